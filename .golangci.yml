@@ -106,7 +106,7 @@ linters:
               desc: libraries own no metrics; expose Stats
         fallback:
           list-mode: lax
-          files: ["**/fallback/**", "!$test"]
+          files: ["**/iptables/**", "!$test"]
           deny: *leaf
         lab:
           list-mode: lax
@@ -146,7 +146,7 @@ linters:
               desc: only ctguard (and the laboratory) touches ctnetlink
         only-fallback-and-tap-touch-the-network:
           list-mode: lax
-          files: ["!**/fallback/**", "!**/tap/**", "!**/internal/lab/**", "!**/bench/**", "!$test"]
+          files: ["!**/iptables/**", "!**/tap/**", "!**/internal/lab/**", "!**/bench/**", "!$test"]
           deny:
             - pkg: github.com/google/nftables
               desc: only fallback (and the laboratory) touches nftables

@@ -18,9 +18,9 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/fallback"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
@@ -181,7 +181,7 @@ func runDaemon() error {
 		return err
 	}
 	if len(first.Ends) > 0 {
-		go fallback.Run(context.Background(), fallback.Config{ClusterIPs: first.Servers, Priority: tap.Priority}, func(fallback.Status) {})
+		go iptables.Run(context.Background(), iptables.Config{ClusterIPs: first.Servers, Priority: tap.Priority}, func(iptables.Status) {})
 	}
 	served := make(chan error, 1)
 	go func() {

@@ -8,9 +8,9 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/dnsguard/dnsguard/fallback"
 	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/tap"
 )
 
@@ -69,5 +69,5 @@ func cleanup(ctx context.Context, control string) error {
 	if errors.Is(err, agent.ErrLocked) {
 		return fmt.Errorf("%w, and does not answer on %s: end it first, or name its control socket (--control=PATH)", agent.ErrLocked, control)
 	}
-	return errors.Join(err, tap.Cleanup(), fallback.Remove(), lock.Close())
+	return errors.Join(err, tap.Cleanup(), iptables.Remove(), lock.Close())
 }

@@ -16,10 +16,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
-	"github.com/dnsguard/dnsguard/fallback"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/status"
+	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
@@ -65,7 +65,7 @@ type agent struct {
 	changed      chan struct{} // capacity 1: a watch, or an upstream's health
 	probed       chan probeResult
 	sickFlows    chan upstream.Sick // capacity 1
-	fallbackNews chan fallback.Status
+	fallbackNews chan iptables.Status
 	tapEnded     chan error // nil: there is no tap
 	nextProbe    *time.Timer
 	nextTap      *time.Timer
@@ -75,7 +75,7 @@ type agent struct {
 	down           bool                    // see serviceDown
 	lock           io.Closer               // see Lock
 	tapProblem     string                  // why there is no tap
-	table          fallback.Config         // in use
+	table          iptables.Config         // in use
 	endFallback    func()                  // see runFallback
 	endpointErrors map[string]sickEndpoint // by pod
 	lastSick       time.Time
@@ -140,7 +140,7 @@ func newAgent(o Options, cfg *config.Config) *agent {
 	a := &agent{
 		options: o, started: time.Now(), countedAt: time.Now(), unanswered: "none has answered yet", endpointErrors: map[string]sickEndpoint{},
 		states: make(chan *kube.State), changed: make(chan struct{}, 1), probed: make(chan probeResult), sickFlows: make(chan upstream.Sick, 1),
-		fallbackNews: make(chan fallback.Status), endFallback: func() {},
+		fallbackNews: make(chan iptables.Status), endFallback: func() {},
 		nextProbe: time.NewTimer(0), nextTap: time.NewTimer(0),
 	}
 	if cfg.Intercept.Mode == config.InterceptNone {

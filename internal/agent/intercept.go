@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dnsguard/dnsguard/fallback"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/tap"
 )
 
@@ -126,7 +126,7 @@ func (a *agent) intercept(watched bool) (notReady string) {
 }
 
 // runFallback keeps the fallback's table until endFallback is called. The table stays then.
-func (a *agent) runFallback(c fallback.Config) {
+func (a *agent) runFallback(c iptables.Config) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	a.endFallback = func() {
@@ -135,7 +135,7 @@ func (a *agent) runFallback(c fallback.Config) {
 	}
 	go func() {
 		defer close(done)
-		fallback.Run(ctx, c, func(s fallback.Status) {
+		iptables.Run(ctx, c, func(s iptables.Status) {
 			select {
 			case a.fallbackNews <- s:
 			case <-ctx.Done():
@@ -145,7 +145,7 @@ func (a *agent) runFallback(c fallback.Config) {
 }
 
 // tellFallback tells what the fallback has found.
-func (a *agent) tellFallback(s fallback.Status) {
+func (a *agent) tellFallback(s iptables.Status) {
 	var served, left []string
 	for _, h := range s.Holders {
 		if h.Served {

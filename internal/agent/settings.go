@@ -6,10 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dnsguard/dnsguard/fallback"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/search"
@@ -30,7 +30,7 @@ type settings struct {
 
 	resolverSettings resolver.Settings // without Forwarder
 	upstreamConfig   upstream.Config   // without functions, so that it can be compared
-	fallbackConfig   fallback.Config
+	fallbackConfig   iptables.Config
 	tapSettings      tap.Settings
 	notIntercepted   string // why all queries take the ordinary path; empty: they need not
 }
@@ -66,7 +66,7 @@ func build(cfg *config.Config, cluster *kube.State, m machine) (*settings, error
 		return s, nil
 	}
 	// The environment tells one family's address: the table may know more.
-	s.fallbackConfig = fallback.Config{ClusterIPs: s.service, Provisional: !fromCluster, Zone: cfg.Intercept.Zone, Priority: tap.Priority}
+	s.fallbackConfig = iptables.Config{ClusterIPs: s.service, Provisional: !fromCluster, Zone: cfg.Intercept.Zone, Priority: tap.Priority}
 	for _, a := range cfg.Listen {
 		s.fallbackConfig.Addresses = append(s.fallbackConfig.Addresses, a.Addr())
 	}

@@ -1,4 +1,4 @@
-// Package fallback keeps the nftables table "inet dnsguard-fallback": the
+// Package iptables keeps the nftables table "inet dnsguard-fallback": the
 // ordinary path of DNS queries that nobody has answered at the pod's link, where
 // kube-proxy alone gives them none. It outlives the process on purpose.
 //
@@ -39,4 +39,4 @@
 //
 // Linux 5.2 (chains of type route in family inet). The package logs nothing and
 // owns no metrics. Sources: nft(8), net/netfilter/nft_ct.c, xt_CT.c.
-package fallback
+package iptables

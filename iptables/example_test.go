@@ -1,15 +1,15 @@
-package fallback_test
+package iptables_test
 
 import (
 	"fmt"
 	"net/netip"
 
-	"github.com/dnsguard/dnsguard/fallback"
+	"github.com/dnsguard/dnsguard/iptables"
 )
 
 // Example prints the table that leads queries to 169.254.20.10 to the DNS Service.
 func Example() {
-	c := fallback.Config{
+	c := iptables.Config{
 		Addresses:  []netip.Addr{netip.MustParseAddr("169.254.20.10")},
 		ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.10")},
 	}
