@@ -81,14 +81,14 @@ linters:
             - github.com/dnsguard/dnsguard/internal/dnswire
             - github.com/dnsguard/dnsguard/internal/mmsg
             - github.com/dnsguard/dnsguard/resolver
-            - github.com/dnsguard/dnsguard/tap
+            - github.com/dnsguard/dnsguard/datapath
           deny: *resolver
         tap:
           list-mode: lax
-          files: ["**/tap/**", "!$test"]
+          files: ["**/datapath/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/mmsg
-            - github.com/dnsguard/dnsguard/tap
+            - github.com/dnsguard/dnsguard/datapath
           deny: *resolver
         ctguard:
           list-mode: lax
@@ -146,7 +146,7 @@ linters:
               desc: only ctguard (and the laboratory) touches ctnetlink
         only-fallback-and-tap-touch-the-network:
           list-mode: lax
-          files: ["!**/iptables/**", "!**/tap/**", "!**/internal/lab/**", "!**/bench/**", "!$test"]
+          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/lab/**", "!**/bench/**", "!$test"]
           deny:
             - pkg: github.com/google/nftables
               desc: only fallback (and the laboratory) touches nftables

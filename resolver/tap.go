@@ -5,16 +5,16 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // tapReader serves what a tap takes off pods' links.
 type tapReader struct {
 	r   *Resolver
-	t   *tap.Tap
+	t   *datapath.Tap
 	c   counters
 	s   *scratch
 	key []byte
@@ -22,14 +22,14 @@ type tapReader struct {
 	used *scratch // the other goroutine's, for Used
 }
 
-func newTapReader(r *Resolver, t *tap.Tap) *tapReader {
+func newTapReader(r *Resolver, t *datapath.Tap) *tapReader {
 	u := &tapReader{r: r, t: t}
 	u.s, u.used = newScratch(&u.c), newScratch(&u.c)
 	return u
 }
 
 // ServeTap answers the queries that the tap takes, until it is closed.
-func (r *Resolver) ServeTap(t *tap.Tap) error {
+func (r *Resolver) ServeTap(t *datapath.Tap) error {
 	u := newTapReader(r, t)
 	r.mu.Lock()
 	r.taps = append(r.taps, u)
@@ -47,7 +47,7 @@ func (r *Resolver) dropTap(u *tapReader) {
 }
 
 // tapQuery is the replier of one query.
-type tapQuery struct{ *tap.Query }
+type tapQuery struct{ *datapath.Query }
 
 func (q tapQuery) reply(w *waiter, msg []byte) {
 	if !q.Answer(msg) { // the ordinary path does, and that response is not ours
@@ -55,12 +55,12 @@ func (q tapQuery) reply(w *waiter, msg []byte) {
 	}
 }
 
-// Serve implements tap.Handler.
-func (u *tapReader) Serve(q *tap.Query, dst []byte) (answer []byte, keeps bool) {
+// Serve implements datapath.Handler.
+func (u *tapReader) Serve(q *datapath.Query, dst []byte) (answer []byte, keeps bool) {
 	msg, now := q.Message(), u.r.cache.Now()
 	src := source{transport: UDP, replier: tapQuery{q}, peer: q.Client()}
 	answer, keeps = u.r.work(u.s, msg, false, &src, now, dst)
-	if len(answer) > 0 && !tap.Good(answer) { // the ordinary path answers, as in reply
+	if len(answer) > 0 && !datapath.Good(answer) { // the ordinary path answers, as in reply
 		u.s.responses[answer[3]&15]--
 		return nil, false
 	}
@@ -82,23 +82,23 @@ func (u *tapReader) learn(key []byte, now time.Duration) {
 	}
 	name := key[:len(key)-5] // type, class and flags are behind it
 	// A kernel without memory has room for what matters: the daemon answers.
-	_ = u.t.Learn(name, uint16(key[len(name)])<<8|uint16(key[len(name)+1]), int64(e.Stored()), func() *tap.Answer {
+	_ = u.t.Learn(name, uint16(key[len(name)])<<8|uint16(key[len(name)+1]), int64(e.Stored()), func() *datapath.Answer {
 		v := e.View()
-		return &tap.Answer{
+		return &datapath.Answer{
 			Flags: v.Flags, Counts: v.Counts, Body: v.Records, TTLs: v.TTLs, First: v.First, Rotating: v.Rotating,
 			Age: max(0, now-v.Stored), Left: e.TTL(now),
 		}
 	})
 }
 
-// Served implements tap.Handler.
+// Served implements datapath.Handler.
 func (u *tapReader) Served(n int, took time.Duration) {
 	u.s.publish()
 	u.c.duration(took, uint64(n)) //nolint:gosec // a batch
 }
 
-// Retry implements tap.Handler.
-func (u *tapReader) Retry(q *tap.Query) bool {
+// Retry implements datapath.Handler.
+func (u *tapReader) Retry(q *datapath.Query) bool {
 	f, ok := u.r.settings.Load().Forwarder.(interface{ Retry(name []byte) bool })
 	if !ok {
 		return true // no budget
@@ -108,7 +108,7 @@ func (u *tapReader) Retry(q *tap.Query) bool {
 	return dnswire.ParseQuery(msg, &query) != dnswire.Accept || f.Retry(dnswire.AppendFolded(nil, query.Name(msg)))
 }
 
-// Used implements tap.Handler: what the kernel answers is used in the cache, too, and renewed before
+// Used implements datapath.Handler: what the kernel answers is used in the cache, too, and renewed before
 // it expires.
 func (u *tapReader) Used(name []byte, qtype uint16) {
 	now := u.r.cache.Now()

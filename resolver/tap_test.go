@@ -7,8 +7,8 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/lab/labtest"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // What only the kernel answers is used all the same: it is renewed in the last tenth of its life.
@@ -18,7 +18,7 @@ func TestTapRenews(t *testing.T) {
 		f := &fakeForwarder{answer: addressOf(t, 100)}
 		r := newTestResolver(t, f)
 		defer end(t, r)
-		p, err := tap.New(tap.Config{})
+		p, err := datapath.New(datapath.Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -43,7 +43,7 @@ func TestClosedTaps(t *testing.T) {
 	r := newTestResolver(t, &fakeForwarder{})
 	defer end(t, r)
 	for range 2 {
-		p, err := tap.New(tap.Config{})
+		p, err := datapath.New(datapath.Config{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,7 +9,7 @@ test)
 	# gcc and libc6-dev: the race detector. nftables, iptables, conntrack, iproute2:
 	# independent witnesses of what our netlink code did to the kernel. musl-tools,
 	# libc-ares-dev, busybox-static, dnsutils: the resolvers whose search-list walk we must
-	# agree with. unbound: a real recursive server behind the forwarder. clang, llvm, libbpf-dev: tap/bpf.
+	# agree with. unbound: a real recursive server behind the forwarder. clang, llvm, libbpf-dev: datapath/bpf.
 	# qemu-system-x86: other kernels. containerd, runc, CNI plugins, ipset: the nodes of e2e.
 	packages=(make git ca-certificates gcc libc6-dev nftables iptables conntrack
 		iproute2 musl-tools libc-ares-dev busybox-static dnsutils unbound procps

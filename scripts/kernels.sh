@@ -99,7 +99,7 @@ tests() {
 		add "$arch" "$1" "$2"
 	else
 		add "$arch" ctguard 'Kernel|Incident|LaggingProxy|GracefulDelete|ReplyInFlight|NewerFlow|Zones'
-		add "$arch" tap '^TestPath$'
+		add "$arch" datapath '^TestPath$'
 	fi
 	cat >>"$init/init" <<-'END'
 		echo "end: $rc"

@@ -27,7 +27,7 @@ var wallClock = []string{
 // code can be shown.
 func TestNoWallClock(t *testing.T) {
 	files := 0
-	for _, dir := range []string{"../../resolver", "../../ctguard", "../../iptables", "../../tap", "../../internal/dnswire", "../../internal/kube", "../../internal/config", "../../internal/agent", "."} {
+	for _, dir := range []string{"../../resolver", "../../ctguard", "../../iptables", "../../datapath", "../../internal/dnswire", "../../internal/kube", "../../internal/config", "../../internal/agent", "."} {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 				return err

@@ -8,10 +8,10 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/iptables"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 func rulesCommand() command {
@@ -69,5 +69,5 @@ func cleanup(ctx context.Context, control string) error {
 	if errors.Is(err, agent.ErrLocked) {
 		return fmt.Errorf("%w, and does not answer on %s: end it first, or name its control socket (--control=PATH)", agent.ErrLocked, control)
 	}
-	return errors.Join(err, tap.Cleanup(), iptables.Remove(), lock.Close())
+	return errors.Join(err, datapath.Cleanup(), iptables.Remove(), lock.Close())
 }

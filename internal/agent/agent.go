@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/status"
@@ -23,7 +24,6 @@ import (
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // Options are what [Run] needs.
@@ -94,7 +94,7 @@ type state struct {
 	*settings
 	forwarder    *upstream.Forwarder
 	listening    []netip.AddrPort  // the sockets
-	tap          *tap.Tap          // nil: not loaded
+	tap          *datapath.Tap     // nil: not loaded
 	intercepted  []netip.Addr      // for which the tap answers
 	sick         map[string]string // DNS pods, with the error that they answer
 	hour         []status.Minute   // oldest first

@@ -8,16 +8,16 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
 	u := s.upstreamConfig
 	if s.config.Intercept.Mode != config.InterceptNone {
-		u.Control = tap.Own
+		u.Control = datapath.Own
 	}
 	u.OnHealth = func(h upstream.Health) {
 		a.wake() // the tap has to know

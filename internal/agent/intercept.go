@@ -12,10 +12,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/iptables"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 const (
@@ -53,7 +53,7 @@ func (a *agent) loadTap() {
 		}
 		a.lock = lock
 	}
-	t, err := tap.New(tap.Config{Alive: a.config.Intercept.AliveTimeout, Twins: a.twins})
+	t, err := datapath.New(datapath.Config{Alive: a.config.Intercept.AliveTimeout, Twins: a.twins})
 	if err != nil {
 		a.tapFailed(err)
 		return
@@ -160,8 +160,8 @@ func (a *agent) tellFallback(s iptables.Status) {
 }
 
 // podLinks returns the links of pods that the tap knows.
-func podLinks(t *tap.Tap) []tap.Link {
-	return slices.DeleteFunc(t.Stats().Links, func(l tap.Link) bool { return !l.Pod })
+func podLinks(t *datapath.Tap) []datapath.Link {
+	return slices.DeleteFunc(t.Stats().Links, func(l datapath.Link) bool { return !l.Pod })
 }
 
 // checkTap asks whether the tap works, and keeps the conditions. It is called for each

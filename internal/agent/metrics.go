@@ -12,11 +12,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // newRegistry returns a registry with all metrics of the process.
@@ -117,7 +117,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	if now.tap != nil {
 		for r, n := range now.tap.Stats().Passed {
-			counter(ch, descPassed, n, tap.Reason(r).String()) //nolint:gosec // an index
+			counter(ch, descPassed, n, datapath.Reason(r).String()) //nolint:gosec // an index
 		}
 	}
 	reasons, _ := a.conditions.get()

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
@@ -14,7 +15,6 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/search"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // settings are all that a configuration and a state of the cluster decide. They do not
@@ -31,7 +31,7 @@ type settings struct {
 	resolverSettings resolver.Settings // without Forwarder
 	upstreamConfig   upstream.Config   // without functions, so that it can be compared
 	fallbackConfig   iptables.Config
-	tapSettings      tap.Settings
+	tapSettings      datapath.Settings
 	notIntercepted   string // why all queries take the ordinary path; empty: they need not
 }
 
@@ -66,11 +66,11 @@ func build(cfg *config.Config, cluster *kube.State, m machine) (*settings, error
 		return s, nil
 	}
 	// The environment tells one family's address: the table may know more.
-	s.fallbackConfig = iptables.Config{ClusterIPs: s.service, Provisional: !fromCluster, Zone: cfg.Intercept.Zone, Priority: tap.Priority}
+	s.fallbackConfig = iptables.Config{ClusterIPs: s.service, Provisional: !fromCluster, Zone: cfg.Intercept.Zone, Priority: datapath.Priority}
 	for _, a := range cfg.Listen {
 		s.fallbackConfig.Addresses = append(s.fallbackConfig.Addresses, a.Addr())
 	}
-	s.tapSettings = tap.Settings{
+	s.tapSettings = datapath.Settings{
 		Servers: slices.Clone(s.fallbackConfig.Addresses), Endpoints: dnsEndpoints(cluster, cfg.Kubernetes.DNSService),
 		Exclude: slices.Clone(cfg.Intercept.Exclude),
 	}
@@ -147,7 +147,7 @@ func upstreamConfig(cfg *config.Config, service []netip.Addr, m machine) (upstre
 		Budget:   upstream.Budget{Hedge: cfg.Budget.Hedge, Retry: cfg.Budget.Retry},
 	}
 	if cfg.Intercept.Mode != config.InterceptNone { // the ordinary answer comes as much later than ours
-		u.Timeouts.Total += tap.Silence
+		u.Timeouts.Total += datapath.Silence
 	}
 	domain, _ := dnswire.ParseName(cfg.ClusterDomain) // it is validated
 	for _, up := range cfg.Upstreams {

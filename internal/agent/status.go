@@ -12,10 +12,10 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 const (
@@ -244,7 +244,7 @@ func (a *agent) addFacts(s *status.Status, now *state) {
 		}
 	}
 	if now.tap != nil {
-		served := slices.DeleteFunc(podLinks(now.tap), func(l tap.Link) bool { return l.Waits || l.Err != nil })
+		served := slices.DeleteFunc(podLinks(now.tap), func(l datapath.Link) bool { return l.Waits || l.Err != nil })
 		add("tap", "answers for %v at %d links of pods", now.intercepted, len(served))
 	}
 	if a.guard != nil {

@@ -1,4 +1,4 @@
-package tap_test
+package datapath_test
 
 import (
 	"errors"

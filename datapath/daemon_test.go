@@ -1,4 +1,4 @@
-package tap_test
+package datapath_test
 
 import (
 	"bytes"
@@ -18,13 +18,13 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/lab"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // The tests run a process of this test binary in the laboratory's node: the tap with the
@@ -77,7 +77,7 @@ func (p *process) Exchange(ctx context.Context, q upstream.Question) (upstream.A
 		return upstream.Answer{}, ctx.Err()
 	}
 	query := dnswire.AppendQuery(nil, uint16(p.asked.Load()), dnswire.FlagRD, q.Name, q.Type, q.Class, &dnswire.OPT{Size: 1232, DO: q.DO})
-	conn, err := (&net.Dialer{Control: tap.Own}).DialContext(ctx, "udp", netip.AddrPortFrom(o.Servers[0], 53).String())
+	conn, err := (&net.Dialer{Control: datapath.Own}).DialContext(ctx, "udp", netip.AddrPortFrom(o.Servers[0], 53).String())
 	if err != nil {
 		return upstream.Answer{}, err
 	}
@@ -106,7 +106,7 @@ func (p *process) hang(what string) {
 // simple answers NXDOMAIN to all but names that begin with "silent".
 type simple struct{ *process }
 
-func (s simple) Serve(q *tap.Query, dst []byte) ([]byte, bool) {
+func (s simple) Serve(q *datapath.Query, dst []byte) ([]byte, bool) {
 	s.hang(reader)
 	var query dnswire.Query
 	msg := q.Message()
@@ -123,7 +123,7 @@ func (s simple) Serve(q *tap.Query, dst []byte) ([]byte, bool) {
 	return answer, false
 }
 
-func (s simple) Retry(*tap.Query) bool {
+func (s simple) Retry(*datapath.Query) bool {
 	s.hang(keeper)
 	return true
 }
@@ -157,7 +157,7 @@ func runDaemon() error {
 	if err != nil {
 		return err
 	}
-	t, err := tap.New(tap.Config{
+	t, err := datapath.New(datapath.Config{
 		Clsact: first.Clsact,
 		Twins: func(client netip.Addr) (twins []netip.Addr) {
 			for _, a := range p.orders.Load().Twins[client] {
@@ -175,13 +175,13 @@ func runDaemon() error {
 		if o.Close {
 			return t.Close()
 		}
-		return t.Update(tap.Settings{Servers: o.Servers, Endpoints: o.Ends})
+		return t.Update(datapath.Settings{Servers: o.Servers, Endpoints: o.Ends})
 	}
 	if err := apply(first); err != nil {
 		return err
 	}
 	if len(first.Ends) > 0 {
-		go iptables.Run(context.Background(), iptables.Config{ClusterIPs: first.Servers, Priority: tap.Priority}, func(iptables.Status) {})
+		go iptables.Run(context.Background(), iptables.Config{ClusterIPs: first.Servers, Priority: datapath.Priority}, func(iptables.Status) {})
 	}
 	served := make(chan error, 1)
 	go func() {
@@ -237,9 +237,9 @@ const roleEnv = "TAP_TEST_DAEMON"
 
 // state is what a daemon tells.
 type state struct {
-	tap.Stats
+	datapath.Stats
 	Resolver resolver.Stats
-	Clients  []tap.Client
+	Clients  []datapath.Client
 	Asked    int64
 	Problems []string
 }

@@ -1,4 +1,4 @@
-package tap
+package datapath
 
 // clang is the compiler's version: another one makes other octets of the same program.
 const clang = "14.0.6"

@@ -1,4 +1,4 @@
-// Package tap answers pods' DNS queries at the node's end of their links, and hands on
+// Package datapath answers pods' DNS queries at the node's end of their links, and hands on
 // what it cannot answer as if nobody had looked at it.
 //
 //	pod ── link ──► tap_ingress ──answers──► pod                 (a hit: the kernel alone)
@@ -26,4 +26,4 @@
 //
 // Linux 5.10 is the first that can load the programs; only loading them tells. Documents:
 // bpf(2), bpf-helpers(7), tc-bpf(8), packet(7), the kernel's bpf/ringbuf.rst.
-package tap
+package datapath

@@ -1,4 +1,4 @@
-package tap_test
+package datapath_test
 
 import (
 	"fmt"
@@ -11,9 +11,9 @@ import (
 	"github.com/miekg/dns"
 	"github.com/vishvananda/netlink"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/lab"
 	"github.com/dnsguard/dnsguard/internal/lab/labtest"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // clients asks for n names, one every 10 ms, and returns how many got each rcode and how long the
@@ -120,8 +120,8 @@ func TestOwnPathCut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s.Passed[tap.GivenBack] > 3 || waited > 3 {
-		t.Errorf("%d queries waited for us and %d were given back, want two, by which we notice", waited, s.Passed[tap.GivenBack])
+	if s.Passed[datapath.GivenBack] > 3 || waited > 3 {
+		t.Errorf("%d queries waited for us and %d were given back, want two, by which we notice", waited, s.Passed[datapath.GivenBack])
 	}
 }
 
@@ -208,8 +208,8 @@ func TestAnswerTooLong(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s.Taken != 1 || s.Passed[tap.GivenBack] != 1 {
-		t.Errorf("%d queries taken, %d given back, want 1 and 1", s.Taken, s.Passed[tap.GivenBack])
+	if s.Taken != 1 || s.Passed[datapath.GivenBack] != 1 {
+		t.Errorf("%d queries taken, %d given back, want 1 and 1", s.Taken, s.Passed[datapath.GivenBack])
 	}
 }
 

@@ -1,4 +1,4 @@
-package tap_test
+package datapath_test
 
 import (
 	"errors"
@@ -11,9 +11,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/lab"
 	"github.com/dnsguard/dnsguard/internal/lab/labtest"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // bridge puts a link of the node behind a bridge, as flannel and kubenet do it.
@@ -77,7 +77,7 @@ func TestPath(t *testing.T) {
 				if len(s.Clients) != i+1 {
 					t.Errorf("clients %+v, want one for each server", s.Clients)
 				}
-				if n := s.Passed[tap.Unproven] - before.Passed[tap.Unproven]; n != 1 {
+				if n := s.Passed[datapath.Unproven] - before.Passed[datapath.Unproven]; n != 1 {
 					t.Errorf("%d queries were left alone as unproven, want the first", n)
 				}
 				if p, n := s.Positive-before.Positive, s.NXDomain-before.NXDomain; p < 1 || n < 2 {

@@ -1,4 +1,4 @@
-package tap_test
+package datapath_test
 
 import (
 	"context"
@@ -11,9 +11,9 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/lab"
 	"github.com/dnsguard/dnsguard/internal/lab/labtest"
-	"github.com/dnsguard/dnsguard/tap"
 )
 
 // TestNode serves clients on the node itself: with an endpoint in a pod of this node, and with one
@@ -69,7 +69,7 @@ func TestNode(t *testing.T) {
 					t.Errorf("%d of 200 questions left the node", n)
 				}
 				// Probes of an endpoint, and our own questions, get there.
-				for _, c := range []net.Conn{dial(t, l, ends[0], nil), dial(t, l, l.DNS.Addr(true), tap.Own)} {
+				for _, c := range []net.Conn{dial(t, l, ends[0], nil), dial(t, l, l.DNS.Addr(true), datapath.Own)} {
 					before = asked()
 					if err := askOver(c); err != nil || asked() == before {
 						t.Errorf("%v was not asked: %v", c.RemoteAddr(), err)
