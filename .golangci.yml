@@ -110,9 +110,9 @@ linters:
           deny: *leaf
         lab:
           list-mode: lax
-          files: ["**/internal/lab/**", "!$test"]
+          files: ["**/e2e/testbed/**", "!$test"]
           allow:
-            - github.com/dnsguard/dnsguard/internal/lab
+            - github.com/dnsguard/dnsguard/e2e/testbed
           deny: *leaf
         kube:
           list-mode: lax
@@ -140,13 +140,13 @@ linters:
 
         only-ctguard-touches-conntrack:
           list-mode: lax
-          files: ["!**/ctguard/**", "!**/internal/lab/**", "!$test"]
+          files: ["!**/ctguard/**", "!**/e2e/testbed/**", "!$test"]
           deny:
             - pkg: github.com/ti-mo
               desc: only ctguard (and the laboratory) touches ctnetlink
         only-fallback-and-tap-touch-the-network:
           list-mode: lax
-          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/lab/**", "!**/bench/**", "!$test"]
+          files: ["!**/iptables/**", "!**/datapath/**", "!**/e2e/testbed/**", "!**/bench/**", "!$test"]
           deny:
             - pkg: github.com/google/nftables
               desc: only fallback (and the laboratory) touches nftables

@@ -35,7 +35,7 @@ bench: build ## measure against peers; wants a quiet machine (root)
 	.cache/bench/run $(BENCHFLAGS)
 losses: ## docs/LOSSES.md: what clients lose when a cluster's parts fail, on real nodes (root)
 	scripts/deps.sh test
-	go test -C e2e -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/docs/LOSSES.md
+	go test -C e2e/cluster -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/docs/LOSSES.md
 clean:
 	rm -rf bin dist .cache
 .cache/bin/gotestsum: tools/go.mod

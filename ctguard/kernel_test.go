@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 var compareAddrs = cmp.Options{
@@ -91,7 +91,7 @@ func mixture(n int) []Flow {
 // TestKernelFilter: a dump has every flow to the frontend, and no other, and the
 // kernel sends hardly more than these.
 func TestKernelFilter(t *testing.T) {
-	labtest.RequireKernel(t, 5, 8)
+	testenv.RequireKernel(t, 5, 8)
 	n := newNamespace(t)
 	k := n.kernel()
 	flows := mixture(600)
@@ -145,7 +145,7 @@ func TestKernelLookup(t *testing.T) {
 // TestKernelFilteredDumpPauses: the kernel walks no further than until a small
 // datagram is full, before it gives the CPU to others.
 func TestKernelFilteredDumpPauses(t *testing.T) {
-	labtest.RequireKernel(t, 5, 8)
+	testenv.RequireKernel(t, 5, 8)
 	n := newNamespace(t)
 	k := n.kernel()
 	n.fill(foreign(1000))

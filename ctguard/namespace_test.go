@@ -19,7 +19,7 @@ import (
 	vnetlink "github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // namespace is a network namespace of a test's own. It goes with its thread.
@@ -31,7 +31,7 @@ type namespace struct {
 
 func newNamespace(t testing.TB) *namespace {
 	t.Helper()
-	labtest.Require(t)
+	testenv.Require(t)
 	n := &namespace{t: t, jobs: make(chan func())}
 	ready := make(chan error)
 	go func() {

@@ -11,7 +11,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // BenchmarkSweep compares whole sweeps of the guard, in each of which 100 stale
@@ -130,7 +130,7 @@ func conntrackTool(b *testing.B, n *namespace) func() {
 	b.Helper()
 	path, err := exec.LookPath("conntrack")
 	if err != nil {
-		labtest.Missing(b, err)
+		testenv.Missing(b, err)
 	}
 	return func() {
 		n.do(func() error { return exec.CommandContext(b.Context(), path, "-L").Run() })

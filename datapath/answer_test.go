@@ -11,8 +11,8 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
@@ -32,7 +32,7 @@ type bench struct {
 var benchServers = []netip.Addr{netip.MustParseAddr("10.96.0.10"), netip.MustParseAddr("fd00::a")}
 
 func newBench(t testing.TB) *bench {
-	labtest.Require(t)
+	testenv.Require(t)
 	b, err := New(Config{})
 	if err != nil {
 		t.Fatal(err)

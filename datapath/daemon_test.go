@@ -19,8 +19,8 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/lab"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
@@ -246,14 +246,14 @@ type state struct {
 
 // daemon is a running one.
 type daemon struct {
-	*lab.Process
+	*testbed.Process
 	t      testing.TB
 	orders orders
 	http   http.Client
 }
 
 // start starts a daemon in the node, and returns when its tap is on every pod's link.
-func start(t testing.TB, l *lab.Lab, o orders) *daemon {
+func start(t testing.TB, l *testbed.Testbed, o orders) *daemon {
 	t.Helper()
 	d := &daemon{t: t, orders: o, http: http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -269,7 +269,7 @@ func start(t testing.TB, l *lab.Lab, o orders) *daemon {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.Process, err = l.Node.Start(lab.Command{Path: exe, Env: append(os.Environ(), roleEnv+"=tap", "TAP_ORDERS="+string(text)), Stdout: os.Stderr, Stderr: os.Stderr})
+	d.Process, err = l.Node.Start(testbed.Command{Path: exe, Env: append(os.Environ(), roleEnv+"=tap", "TAP_ORDERS="+string(text)), Stdout: os.Stderr, Stderr: os.Stderr})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -334,12 +334,12 @@ func (d *daemon) await(what string, ok func(state) bool) (s state) {
 }
 
 // ask sends a query from a pod and returns the answer.
-func ask(t testing.TB, pod *lab.Pod, server netip.Addr, name string, qtype uint16) *dns.Msg {
+func ask(t testing.TB, pod *testbed.Pod, server netip.Addr, name string, qtype uint16) *dns.Msg {
 	t.Helper()
 	return askFor(t, pod, server, new(dns.Msg).SetQuestion(name, qtype))
 }
 
-func askFor(t testing.TB, pod *lab.Pod, server netip.Addr, query *dns.Msg) *dns.Msg {
+func askFor(t testing.TB, pod *testbed.Pod, server netip.Addr, query *dns.Msg) *dns.Msg {
 	t.Helper()
 	m, err := exchange(t.Context(), pod, server, query)
 	if err != nil {
@@ -348,18 +348,18 @@ func askFor(t testing.TB, pod *lab.Pod, server netip.Addr, query *dns.Msg) *dns.
 	return m
 }
 
-func tryAsk(ctx context.Context, pod *lab.Pod, server netip.Addr, name string, qtype uint16) (*dns.Msg, error) {
+func tryAsk(ctx context.Context, pod *testbed.Pod, server netip.Addr, name string, qtype uint16) (*dns.Msg, error) {
 	return exchange(ctx, pod, server, new(dns.Msg).SetQuestion(name, qtype))
 }
 
-func exchange(ctx context.Context, pod *lab.Pod, server netip.Addr, m *dns.Msg) (*dns.Msg, error) {
+func exchange(ctx context.Context, pod *testbed.Pod, server netip.Addr, m *dns.Msg) (*dns.Msg, error) {
 	query, err := m.Pack()
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	answer, err := lab.Exchange(ctx, pod.Namespace, "udp", netip.AddrPortFrom(server, 53), query)
+	answer, err := testbed.Exchange(ctx, pod.Namespace, "udp", netip.AddrPortFrom(server, 53), query)
 	if err != nil {
 		return nil, err
 	}
@@ -368,7 +368,7 @@ func exchange(ctx context.Context, pod *lab.Pod, server netip.Addr, m *dns.Msg) 
 }
 
 // servers returns the DNS Service's addresses.
-func servers(l *lab.Lab) (all []netip.Addr) {
+func servers(l *testbed.Testbed) (all []netip.Addr) {
 	all = append(all, l.DNS.Addr(true).Addr())
 	if l.IPv6 {
 		all = append(all, l.DNS.Addr(false).Addr())

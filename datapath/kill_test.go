@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // What clients lose while the daemon is killed, or replaced by another one.
 func TestLosses(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	const rate = 500
 	for _, c := range []struct {
 		name   string
@@ -26,13 +26,13 @@ func TestLosses(t *testing.T) {
 		{"upgrade, clsact", true, false, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			l := labtest.New(t)
-			labtest.AddDNS(t, l, "dns")
-			pod := labtest.AddPod(t, l, "client")
+			l := testenv.New(t)
+			testenv.AddDNS(t, l, "dns")
+			pod := testenv.AddPod(t, l, "client")
 			old := start(t, l, orders{Servers: servers(l), Clsact: c.clsact})
 			served(t, l, old, pod)
-			load := lab.Load{Server: netip.AddrPortFrom(servers(l)[0], 53), Rate: rate, Queries: 3 * rate, Sockets: 8, Names: []string{name}}
-			results := map[bool]chan *lab.LoadResult{false: make(chan *lab.LoadResult, 1), true: make(chan *lab.LoadResult, 1)}
+			load := testbed.Load{Server: netip.AddrPortFrom(servers(l)[0], 53), Rate: rate, Queries: 3 * rate, Sockets: 8, Names: []string{name}}
+			results := map[bool]chan *testbed.LoadResult{false: make(chan *testbed.LoadResult, 1), true: make(chan *testbed.LoadResult, 1)}
 			for _, unique := range []bool{false, true} {
 				load := load
 				if load.Unique = unique; unique {

@@ -14,14 +14,14 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 const name = "echo.default.svc.cluster.local."
 
 // served waits until the kernel answers the pod.
-func served(t *testing.T, l *lab.Lab, d *daemon, pod *lab.Pod) {
+func served(t *testing.T, l *testbed.Testbed, d *daemon, pod *testbed.Pod) {
 	t.Helper()
 	before := d.await("it runs", func(state) bool { return true })
 	d.await("the kernel answers "+pod.Name, func(s state) bool {
@@ -31,7 +31,7 @@ func served(t *testing.T, l *lab.Lab, d *daemon, pod *lab.Pod) {
 }
 
 // onLink does something with a link of a namespace.
-func onLink(t *testing.T, ns *lab.Namespace, name string, do func(netlink.Link) error) {
+func onLink(t *testing.T, ns *testbed.Namespace, name string, do func(netlink.Link) error) {
 	t.Helper()
 	err := ns.Do(func() error {
 		link, err := netlink.LinkByName(name)
@@ -46,7 +46,7 @@ func onLink(t *testing.T, ns *lab.Namespace, name string, do func(netlink.Link) 
 }
 
 // filters returns the names and handles of a link's filters, the first to see a packet first.
-func filters(t *testing.T, l *lab.Lab, link string) (names []string) {
+func filters(t *testing.T, l *testbed.Testbed, link string) (names []string) {
 	t.Helper()
 	onLink(t, l.Node.Namespace, link, func(veth netlink.Link) error {
 		all, err := netlink.FilterList(veth, netlink.HANDLE_MIN_INGRESS)
@@ -62,9 +62,9 @@ func filters(t *testing.T, l *lab.Lab, link string) (names []string) {
 
 // Proofs end with their link.
 func TestLinkGoes(t *testing.T) {
-	l := labtest.New(t)
-	labtest.AddDNS(t, l, "dns")
-	pod, other := labtest.AddPod(t, l, "client"), labtest.AddPod(t, l, "other")
+	l := testenv.New(t)
+	testenv.AddDNS(t, l, "dns")
+	pod, other := testenv.AddPod(t, l, "client"), testenv.AddPod(t, l, "other")
 	d := start(t, l, orders{Servers: servers(l)})
 	served(t, l, d, pod)
 	served(t, l, d, other)
@@ -78,9 +78,9 @@ func TestLinkGoes(t *testing.T) {
 
 // What a killed process leaves on a link does nothing, and goes with the next one's start.
 func TestLeftOverFilters(t *testing.T) {
-	l := labtest.New(t)
-	labtest.AddDNS(t, l, "dns")
-	pod := labtest.AddPod(t, l, "client")
+	l := testenv.New(t)
+	testenv.AddDNS(t, l, "dns")
+	pod := testenv.AddPod(t, l, "client")
 	first := start(t, l, orders{Servers: servers(l), Clsact: true})
 	served(t, l, first, pod)
 	if err := first.Signal(syscall.SIGKILL); err != nil {
@@ -114,9 +114,9 @@ func TestLeftOverFilters(t *testing.T) {
 
 // Another owner's filter, added after ours, would be the first to see a packet, and end the walk.
 func TestOtherOwner(t *testing.T) {
-	l := labtest.New(t)
-	labtest.AddDNS(t, l, "dns")
-	pod := labtest.AddPod(t, l, "client")
+	l := testenv.New(t)
+	testenv.AddDNS(t, l, "dns")
+	pod := testenv.AddPod(t, l, "client")
 	d := start(t, l, orders{Servers: servers(l), Clsact: true})
 	served(t, l, d, pod)
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, License: "GPL", Instructions: asm.Instructions{
@@ -167,10 +167,10 @@ func TestOtherOwner(t *testing.T) {
 // Before Linux 6.6 a new link is left alone until its network plugin has done its work: the CNI plugin bandwidth
 // adds an ingress qdisc, which there cannot be beside ours. And whoever deletes our qdisc gets it back.
 func TestNetworkPlugins(t *testing.T) {
-	l := labtest.New(t)
-	labtest.AddDNS(t, l, "dns")
+	l := testenv.New(t)
+	testenv.AddDNS(t, l, "dns")
 	d := start(t, l, orders{Servers: servers(l), Clsact: true})
-	pod := labtest.AddPod(t, l, "client")
+	pod := testenv.AddPod(t, l, "client")
 	qdisc := func(kind string, do func(netlink.Qdisc) error) {
 		t.Helper()
 		onLink(t, l.Node.Namespace, "veth3", func(veth netlink.Link) error {

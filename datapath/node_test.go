@@ -12,8 +12,8 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // TestNode serves clients on the node itself: with an endpoint in a pod of this node, and with one
@@ -23,13 +23,13 @@ func TestNode(t *testing.T) {
 	for _, clsact := range []bool{false, true} {
 		for _, beyond := range []bool{false, true} {
 			t.Run(fmt.Sprintf("clsact=%v,uplink=%v", clsact, beyond), func(t *testing.T) {
-				l := labtest.New(t)
-				pod := labtest.AddDNS(t, l, "dns")[0]
+				l := testenv.New(t)
+				pod := testenv.AddDNS(t, l, "dns")[0]
 				ends, server := pod.Endpoints(), pod.Server
 				if beyond {
 					ends = []netip.AddrPort{netip.MustParseAddrPort("172.30.0.1:53"), netip.MustParseAddrPort("[fd00:172:30::1]:53")}
 					var err error
-					if server, err = lab.NewDNSServer(t.Context(), l.Gateway, []*lab.Zone{lab.ClusterZone(), lab.ExternalZone()}, ends...); err != nil {
+					if server, err = testbed.NewDNSServer(t.Context(), l.Gateway, []*testbed.Zone{testbed.ClusterZone(), testbed.ExternalZone()}, ends...); err != nil {
 						t.Fatal(err)
 					}
 					defer server.Close()
@@ -96,14 +96,14 @@ func TestNode(t *testing.T) {
 
 // nodeClient returns a client on the node that asks over a new socket, and, over UDP, over one that it
 // keeps.
-func nodeClient(t *testing.T, l *lab.Lab, server netip.Addr) func(network string) error {
+func nodeClient(t *testing.T, l *testbed.Testbed, server netip.Addr) func(network string) error {
 	t.Helper()
 	to := netip.AddrPortFrom(server, 53)
 	kept := dial(t, l, to, nil)
 	return func(network string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		m, err := lab.Ask(ctx, l.Node.Namespace, network, to, "www.example.com", dns.TypeA)
+		m, err := testbed.Ask(ctx, l.Node.Namespace, network, to, "www.example.com", dns.TypeA)
 		if err != nil || len(m.Answer) == 0 {
 			return fmt.Errorf("a new socket: %v: %w", m, err)
 		}
@@ -115,7 +115,7 @@ func nodeClient(t *testing.T, l *lab.Lab, server netip.Addr) func(network string
 }
 
 // dial returns a UDP socket on the node.
-func dial(t *testing.T, l *lab.Lab, to netip.AddrPort, control func(string, string, syscall.RawConn) error) (c net.Conn) {
+func dial(t *testing.T, l *testbed.Testbed, to netip.AddrPort, control func(string, string, syscall.RawConn) error) (c net.Conn) {
 	t.Helper()
 	err := l.Node.Do(func() (err error) {
 		c, err = (&net.Dialer{Control: control}).DialContext(t.Context(), "udp", to.String())

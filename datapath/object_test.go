@@ -11,16 +11,16 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // The committed object is what its source says. With another compiler than that of the object it is
 // built all the same, and must load and answer.
 func TestObject(t *testing.T) {
-	labtest.Require(t)
+	testenv.Require(t)
 	version, err := exec.CommandContext(t.Context(), "clang", "--version").Output()
 	if err != nil {
-		labtest.Missing(t, err)
+		testenv.Missing(t, err)
 	}
 	// As bpf2go does it.
 	object := filepath.Join(t.TempDir(), "object")

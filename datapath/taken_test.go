@@ -12,13 +12,13 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // clients asks for n names, one every 10 ms, and returns how many got each rcode and how long the
 // slowest took. A query without an answer fails the test.
-func clients(t *testing.T, l *lab.Lab, pod *lab.Pod, label string, n int) (rcodes map[int]int, slowest time.Duration) {
+func clients(t *testing.T, l *testbed.Testbed, pod *testbed.Pod, label string, n int) (rcodes map[int]int, slowest time.Duration) {
 	t.Helper()
 	type result struct {
 		rcode int
@@ -54,9 +54,9 @@ func clients(t *testing.T, l *lab.Lab, pod *lab.Pod, label string, n int) (rcode
 // Whichever goroutine of the query path hangs, every query has its answer, and we answer again when
 // it goes on.
 func TestHang(t *testing.T) {
-	l := labtest.New(t)
-	labtest.AddDNS(t, l, "dns")
-	pod := labtest.AddPod(t, l, "client")
+	l := testenv.New(t)
+	testenv.AddDNS(t, l, "dns")
+	pod := testenv.AddPod(t, l, "client")
 	d := start(t, l, orders{Servers: servers(l), Simple: true})
 	awaitOurs := func() { // every answer, not one in a few
 		for deadline, n := time.Now().Add(20*time.Second), 0; n < 20; n++ {
@@ -99,9 +99,9 @@ func TestHang(t *testing.T) {
 
 // dnsguard's own way to the upstream is cut, the clients' is not.
 func TestOwnPathCut(t *testing.T) {
-	l := labtest.New(t)
-	labtest.AddDNS(t, l, "dns")
-	pod := labtest.AddPod(t, l, "client")
+	l := testenv.New(t)
+	testenv.AddDNS(t, l, "dns")
+	pod := testenv.AddPod(t, l, "client")
 	d := start(t, l, orders{Servers: servers(l)})
 	ask(t, pod, servers(l)[0], "echo.default.svc.cluster.local.", dns.TypeA)
 	d.tell(func(o *orders) { o.Cut = true })
@@ -129,9 +129,9 @@ func TestOwnPathCut(t *testing.T) {
 func TestClose(t *testing.T) {
 	for _, clsact := range []bool{false, true} {
 		t.Run(fmt.Sprintf("clsact=%v", clsact), func(t *testing.T) {
-			l := labtest.New(t)
-			labtest.AddDNS(t, l, "dns")
-			pod := labtest.AddPod(t, l, "client")
+			l := testenv.New(t)
+			testenv.AddDNS(t, l, "dns")
+			pod := testenv.AddPod(t, l, "client")
 			d := start(t, l, orders{Servers: servers(l), Clsact: clsact})
 			served(t, l, d, pod)
 			d.tell(func(o *orders) { o.Cut = true })
@@ -152,12 +152,12 @@ func TestClose(t *testing.T) {
 
 // The upstream fails every question. With us it gets hardly more of them than without.
 func TestOfferedLoad(t *testing.T) {
-	l := labtest.New(t)
-	pods := labtest.AddDNS(t, l, "dns")
-	pod := labtest.AddPod(t, l, "client")
+	l := testenv.New(t)
+	pods := testenv.AddDNS(t, l, "dns")
+	pod := testenv.AddPod(t, l, "client")
 	d := start(t, l, orders{Servers: servers(l), Spent: true})
 	ask(t, pod, servers(l)[0], "echo.default.svc.cluster.local.", dns.TypeA)
-	if err := pods[0].Server.SetFaults(lab.Faults{Rcode: dns.RcodeServerFailure}); err != nil {
+	if err := pods[0].Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}); err != nil {
 		t.Fatal(err)
 	}
 	before, _ := pods[0].Server.Total()
@@ -176,19 +176,19 @@ func TestOfferedLoad(t *testing.T) {
 
 // An answer that the pod's link does not take in one frame comes by the ordinary path, in fragments.
 func TestAnswerTooLong(t *testing.T) {
-	l := labtest.New(t)
-	zone, err := lab.ParseZone("example.org.", "$TTL 60\n@ SOA ns host 1 7200 1800 86400 60\nlong 0 TXT "+strings.Repeat("\""+strings.Repeat("x", 200)+"\" ", 4))
+	l := testenv.New(t)
+	zone, err := testbed.ParseZone("example.org.", "$TTL 60\n@ SOA ns host 1 7200 1800 86400 60\nlong 0 TXT "+strings.Repeat("\""+strings.Repeat("x", 200)+"\" ", 4))
 	if err != nil {
 		t.Fatal(err)
 	}
 	server, err := l.AddDNS(t.Context(), "dns", zone)
 	if err == nil {
-		err = l.DNS.SetEndpoints(lab.Endpoints(server)...)
+		err = l.DNS.SetEndpoints(testbed.Endpoints(server)...)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	pod := labtest.AddPod(t, l, "client")
+	pod := testenv.AddPod(t, l, "client")
 	d := start(t, l, orders{Servers: servers(l)})
 	onLink(t, l.Node.Namespace, "veth3", func(veth netlink.Link) error { return netlink.LinkSetMTU(veth, 600) })
 	long := new(dns.Msg).SetQuestion("long.example.org.", dns.TypeTXT).SetEdns0(1232, false)
@@ -215,9 +215,9 @@ func TestAnswerTooLong(t *testing.T) {
 
 // ANY is asked like any other type.
 func TestAny(t *testing.T) {
-	l := labtest.New(t)
-	labtest.AddDNS(t, l, "dns")
-	pod := labtest.AddPod(t, l, "client")
+	l := testenv.New(t)
+	testenv.AddDNS(t, l, "dns")
+	pod := testenv.AddPod(t, l, "client")
 	want := ask(t, pod, servers(l)[0], name, dns.TypeANY)
 	start(t, l, orders{Servers: servers(l)})
 	ask(t, pod, servers(l)[0], name, dns.TypeA)
@@ -229,15 +229,15 @@ func TestAny(t *testing.T) {
 
 // While no upstream answers, a new pod gets what its twin gets, and nobody else does.
 func TestInheritance(t *testing.T) {
-	l := labtest.New(t)
-	pods := labtest.AddDNS(t, l, "dns")
-	twin := labtest.AddPod(t, l, "twin")
+	l := testenv.New(t)
+	pods := testenv.AddDNS(t, l, "dns")
+	twin := testenv.AddPod(t, l, "twin")
 	d := start(t, l, orders{Servers: servers(l)})
 	served(t, l, d, twin)
-	if err := pods[0].Server.SetFaults(lab.Faults{Silent: true}); err != nil {
+	if err := pods[0].Server.SetFaults(testbed.Faults{Silent: true}); err != nil {
 		t.Fatal(err)
 	}
-	heir, stranger := labtest.AddPod(t, l, "heir"), labtest.AddPod(t, l, "stranger")
+	heir, stranger := testenv.AddPod(t, l, "heir"), testenv.AddPod(t, l, "stranger")
 	d.tell(func(o *orders) {
 		o.Down = true
 		o.Twins = map[netip.Addr][]string{heir.IP4: {twin.IP4.String()}}

@@ -12,12 +12,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // bridge puts a link of the node behind a bridge, as flannel and kubenet do it.
-func bridge(t *testing.T, l *lab.Lab, name string) {
+func bridge(t *testing.T, l *testbed.Testbed, name string) {
 	t.Helper()
 	onLink(t, l.Node.Namespace, name, func(link netlink.Link) error {
 		addrs, err := netlink.AddrList(link, netlink.FAMILY_ALL)
@@ -45,9 +45,9 @@ func bridge(t *testing.T, l *lab.Lab, name string) {
 func TestPath(t *testing.T) {
 	for _, c := range []struct{ clsact, bridge bool }{{}, {clsact: true}, {bridge: true}} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
-			l := labtest.New(t)
-			labtest.AddDNS(t, l, "dns")
-			pod := labtest.AddPod(t, l, "client")
+			l := testenv.New(t)
+			testenv.AddDNS(t, l, "dns")
+			pod := testenv.AddPod(t, l, "client")
 			if c.bridge {
 				bridge(t, l, "veth3")
 			}

@@ -457,7 +457,7 @@ func TestAlerts(t *testing.T) {
 }
 
 // TestIncidents plays all alerts over what dnsguard's metrics said in incidents on real nodes,
-// recorded by "go test -C e2e -run TestRecord . -record", a second for a minute.
+// recorded by "go test -C e2e/cluster -run TestRecord . -record", a second for a minute.
 func TestIncidents(t *testing.T) {
 	for incident, want := range map[string][]string{
 		"all-is-well":         nil,

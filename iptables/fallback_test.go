@@ -12,8 +12,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 func TestRules(t *testing.T) {
@@ -32,7 +32,7 @@ func TestRules(t *testing.T) {
 			table := tc.table(tc.held, true, name == "alone")
 			golden(t, name+".nft", table.String())
 			// What the kernel is sent is what is printed: nft shows the same for both.
-			printed, sent := labtest.NewNamespace(t, "printed"), labtest.NewNamespace(t, "sent")
+			printed, sent := testenv.NewNamespace(t, "printed"), testenv.NewNamespace(t, "sent")
 			shell(t, printed, "nft -f - <<'END'\n"+table.String()+"END\n")
 			var b batch
 			b.replace(table)
@@ -117,7 +117,7 @@ func TestPaths(t *testing.T) {
 
 // samePort asks two servers in turn from one source port: each answer comes from
 // the address that was asked.
-func samePort(t *testing.T, ns *lab.Namespace, servers ...netip.Addr) {
+func samePort(t *testing.T, ns *testbed.Namespace, servers ...netip.Addr) {
 	t.Helper()
 	c, err := ns.ListenPacket(t.Context(), "udp", "[::]:0")
 	if err != nil {
@@ -146,11 +146,11 @@ func samePort(t *testing.T, ns *lab.Namespace, servers ...netip.Addr) {
 func TestNodeLocalLives(t *testing.T) {
 	s := newScene(t)
 	shell(t, s.Node.Namespace, nodeLocal("iptables-nft", link4, vip4))
-	var server *lab.DNSServer
+	var server *testbed.DNSServer
 	start := func() {
 		t.Helper()
 		var err error
-		server, err = lab.NewDNSServer(t.Context(), s.Node.Namespace, []*lab.Zone{lab.ExternalZone()}, netip.AddrPortFrom(link4, 53), netip.AddrPortFrom(vip4, 53))
+		server, err = testbed.NewDNSServer(t.Context(), s.Node.Namespace, []*testbed.Zone{testbed.ExternalZone()}, netip.AddrPortFrom(link4, 53), netip.AddrPortFrom(vip4, 53))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -199,7 +199,7 @@ func TestWithoutProcess(t *testing.T) {
 	_, stop := s.keep(t, testConfig())
 	stop()
 	shell(t, s.Node.Namespace, nodeLocal("iptables-nft", link4, vip4))
-	server, err := lab.NewDNSServer(t.Context(), s.Node.Namespace, []*lab.Zone{lab.ExternalZone()}, netip.AddrPortFrom(link4, 53), netip.AddrPortFrom(vip4, 53))
+	server, err := testbed.NewDNSServer(t.Context(), s.Node.Namespace, []*testbed.Zone{testbed.ExternalZone()}, netip.AddrPortFrom(link4, 53), netip.AddrPortFrom(vip4, 53))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -247,7 +247,7 @@ func TestNoPath(t *testing.T) {
 }
 
 func TestRepair(t *testing.T) {
-	node := labtest.NewNamespace(t, "node")
+	node := testenv.NewNamespace(t, "node")
 	check := func(k *keeper) (s Status) {
 		t.Helper()
 		if err := node.Do(func() error { s = k.check(); return nil }); err != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -37,15 +37,15 @@ func testConfig() Config {
 // scene is a laboratory with two DNS pods that know no way to the node's
 // nameserver addresses, as pods of another node, and a client pod.
 type scene struct {
-	*lab.Lab
-	dns []*lab.DNSPod
-	pod *lab.Pod
+	*testbed.Testbed
+	dns []*testbed.DNSPod
+	pod *testbed.Pod
 }
 
 func newScene(t *testing.T) *scene {
 	t.Helper()
-	l := labtest.New(t)
-	s := &scene{Lab: l, dns: labtest.AddDNS(t, l, "dns-a", "dns-b"), pod: labtest.AddPod(t, l, "client")}
+	l := testenv.New(t)
+	s := &scene{Testbed: l, dns: testenv.AddDNS(t, l, "dns-a", "dns-b"), pod: testenv.AddPod(t, l, "client")}
 	for _, p := range s.dns {
 		for _, a := range []netip.Addr{vip4, vip6, link4, link6} {
 			shell(t, p.Namespace, fmt.Sprintf("ip route add blackhole %v", a))
@@ -55,7 +55,7 @@ func newScene(t *testing.T) *scene {
 }
 
 // shell runs a script in a namespace and returns what it prints.
-func shell(t *testing.T, ns *lab.Namespace, script string) string {
+func shell(t *testing.T, ns *testbed.Namespace, script string) string {
 	t.Helper()
 	var out bytes.Buffer
 	err := ns.Do(func() error {
@@ -114,11 +114,11 @@ func (s *scene) ask(t *testing.T, timeout time.Duration, addrs ...netip.Addr) (f
 	failed := make(chan error)
 	n := 0
 	for _, a := range addrs {
-		for _, from := range []*lab.Namespace{s.pod.Namespace, s.Node.Namespace} {
+		for _, from := range []*testbed.Namespace{s.pod.Namespace, s.Node.Namespace} {
 			for _, network := range []string{"udp", "tcp"} {
 				n++
 				go func() {
-					_, err := lab.Ask(ctx, from, network, netip.AddrPortFrom(a, 53), "www.example.com", dns.TypeA)
+					_, err := testbed.Ask(ctx, from, network, netip.AddrPortFrom(a, 53), "www.example.com", dns.TypeA)
 					if err != nil {
 						err = fmt.Errorf("%v: %w", from, err)
 					}

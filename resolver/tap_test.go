@@ -8,12 +8,12 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // What only the kernel answers is used all the same: it is renewed in the last tenth of its life.
 func TestTapRenews(t *testing.T) {
-	labtest.Require(t)
+	testenv.Require(t)
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: addressOf(t, 100)}
 		r := newTestResolver(t, f)
@@ -39,7 +39,7 @@ func TestTapRenews(t *testing.T) {
 
 // TestClosedTaps: what a closed tap has counted stays, and its memory does not.
 func TestClosedTaps(t *testing.T) {
-	labtest.Require(t)
+	testenv.Require(t)
 	r := newTestResolver(t, &fakeForwarder{})
 	defer end(t, r)
 	for range 2 {

@@ -10,7 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // wire makes a pair of devices in the present namespace, one of them with
@@ -43,7 +43,7 @@ func wire() error {
 // the send buffer holds answers for, hold up neither a reader nor an inflight question. Their
 // answers stay in the kernel until it has given up on the neighbours.
 func TestAnswersToNobody(t *testing.T) {
-	ns := labtest.NewNamespace(t, "resolver")
+	ns := testenv.NewNamespace(t, "resolver")
 	if err := ns.Do(wire); err != nil {
 		t.Fatal(err)
 	}

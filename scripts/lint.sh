@@ -6,16 +6,11 @@ bin=$PWD/.cache/bin
 
 echo "== golangci-lint"
 "$bin/golangci-lint" run ./...
-for module in deploy e2e; do
-	if [ -f $module/go.mod ]; then
-		(cd $module && "$bin/golangci-lint" run --config ../.golangci.yml ./...)
-	fi
-done
+(cd deploy && "$bin/golangci-lint" run --config ../.golangci.yml ./...)
 
 echo "== go.mod holds what is imported"
 go mod tidy -diff
 go -C deploy mod tidy -diff
-go -C e2e mod tidy -diff
 
 echo "== shellcheck"
 shellcheck .ci/run scripts/*.sh e2e/kubelab/*.sh

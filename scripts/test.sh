@@ -24,7 +24,7 @@ tests() {
 	(cd "$module" && "$gotestsum" --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log.json" \
 		--packages "$packages" --rerun-fails=1 --rerun-fails-run-root-test --rerun-fails-abort-on-data-race \
 		--rerun-fails-report "$log.again" -- "$@") || rc=$?
-	# labtest.Missing says "missing: REASON".
+	# testenv.Missing says "missing: REASON".
 	sed -n 's/.*"Output":"[^"]*: missing: \(.*\)\\n"}$/\1/p' "$log.json" | sort | uniq -c |
 		sed 's/^ *\([0-9]*\)/skipped \1: missing:/'
 	return $rc
@@ -32,11 +32,11 @@ tests() {
 
 stage_short() { tests short . ./... -short -vet=all; }
 
-stage_smoke() { tests smoke . ./internal/lab -vet=off -count=1 -run '^TestSmoke$'; }
+stage_smoke() { tests smoke . ./e2e/testbed -vet=off -count=1 -run '^TestSmoke$'; }
 
 stage_kernel() {
 	local left packages names compiler rc=0
-	left=$(sed -n 's/.*"Action":"skip","Package":"\([^"]*\)","Test":"\(Test[^"/]*\).*/\1 \2/p' "$logs/short.json")
+	left=$(sed -n 's/.*"Action":"skip","Package":"\([^"]*\)","Test":"\(Test[^"/]*\).*/\1 \2/p' "$logs/short.json" | grep -v /e2e/cluster)
 	packages=$(cut -d ' ' -f 1 <<<"$left" | sort -u | paste -sd ' ')
 	names=$(cut -d ' ' -f 2 <<<"$left" | sort -u | paste -sd '|')
 	# These tests wait for half of their time: what later stages need is compiled meanwhile, with
@@ -61,7 +61,7 @@ compile() {
 # locking lists the packages with locks, in which there can be races.
 locking() {
 	go list -f '{{range .Imports}}{{if eq . "sync" "sync/atomic"}}{{$.ImportPath}}{{"\n"}}{{end}}{{end}}' ./... |
-		grep -v -e /bench/ -e /lab | sort -u
+		grep -v -e /bench/ -e /e2e/ | sort -u
 }
 
 stage_race() { CGO_ENABLED=1 tests race . "$(locking | paste -sd ' ')" -short -vet=off -race; }
@@ -71,7 +71,7 @@ stage_deploy() {
 	tests deploy deploy ./... -vet=all
 }
 
-stage_e2e() { tests e2e e2e ./... -vet=all -count=1 -timeout 30m; }
+stage_e2e() { tests e2e . ./e2e/cluster -vet=all -count=1 -timeout 30m; }
 
 stage_kernels() { scripts/kernels.sh; }
 

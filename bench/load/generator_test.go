@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // serve answers on a loopback socket with whatever reply makes of the i-th query
@@ -55,7 +55,7 @@ func countsOf(r *result) counts {
 }
 
 func TestGenerator(t *testing.T) {
-	labtest.Long(t)
+	testenv.Long(t)
 	// change turns query i's good answer into something else.
 	change := func(f func(msg []byte)) func(int, []byte) [][]byte {
 		return func(i int, query []byte) [][]byte {
@@ -155,7 +155,7 @@ func TestGenerator(t *testing.T) {
 // A server that stands still for a while must show in the open loop's latencies
 // for every query that was due meanwhile, asked or not.
 func TestOpenLoopCountsStalls(t *testing.T) {
-	labtest.Long(t)
+	testenv.Long(t)
 	const stall = 100 * time.Millisecond
 	addr := serve(t, func(i int, query []byte) [][]byte {
 		if i == 100 {
@@ -187,7 +187,7 @@ func TestOpenLoopCountsStalls(t *testing.T) {
 }
 
 func TestGeneratorRefused(t *testing.T) {
-	labtest.Long(t)
+	testenv.Long(t)
 	// A closed port: the kernel reports ICMP errors, and every query is lost in time.
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {

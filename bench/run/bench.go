@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/bench/internal/proc"
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/miekg/dns"
 )
 
@@ -45,7 +45,7 @@ type bench struct {
 	network  *network
 	tools    string // directory of load and echo
 	duration time.Duration
-	upstream *lab.Process
+	upstream *testbed.Process
 	target   string // whom the generator asks
 }
 
@@ -72,7 +72,7 @@ type load struct {
 }
 
 func (b *bench) startUpstream(ctx context.Context) (err error) {
-	b.upstream, err = b.network.client.Start(lab.Command{
+	b.upstream, err = b.network.client.Start(testbed.Command{
 		Path: "taskset",
 		Args: []string{"-c", clientCPU, filepath.Join(b.tools, "echo"), "-answer", "-listen", clientAddr + ":53"},
 		// What it says goes where the server's words go: to whoever watches.
@@ -87,19 +87,19 @@ func (b *bench) startUpstream(ctx context.Context) (err error) {
 // round measures everything once, each trial on a server that has just started.
 func (b *bench) round(ctx context.Context, s installed) (sample, error) {
 	m := sample{binarySize: float64(s.size)}
-	err := b.with(ctx, s, func(p *lab.Process, took time.Duration) error {
+	err := b.with(ctx, s, func(p *testbed.Process, took time.Duration) error {
 		m[startup] = float64(took) / float64(time.Millisecond)
 		return b.rates(ctx, s, p, m)
 	})
 	if err != nil || s.limit {
 		return m, err
 	}
-	err = b.with(ctx, s, func(p *lab.Process, _ time.Duration) error { return b.memory(ctx, s, p, m) })
+	err = b.with(ctx, s, func(p *testbed.Process, _ time.Duration) error { return b.memory(ctx, s, p, m) })
 	return m, err
 }
 
 // rates measures hits, then misses.
-func (b *bench) rates(ctx context.Context, s installed, p *lab.Process, m sample) error {
+func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sample) error {
 	if err := b.fill(ctx, hitNames); err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (b *bench) rates(ctx context.Context, s installed, p *lab.Process, m sample
 }
 
 // memory measures what an entry costs: the growth from few names to many.
-func (b *bench) memory(ctx context.Context, s installed, p *lab.Process, m sample) error {
+func (b *bench) memory(ctx context.Context, s installed, p *testbed.Process, m sample) error {
 	var err error
 	if m[rssEmpty], err = resident(p); err != nil {
 		return err
@@ -192,14 +192,14 @@ func (b *bench) memory(ctx context.Context, s installed, p *lab.Process, m sampl
 }
 
 // with starts a server, waits for its first answer, and ends it after f.
-func (b *bench) with(ctx context.Context, s installed, f func(p *lab.Process, took time.Duration) error) (err error) {
+func (b *bench) with(ctx context.Context, s installed, f func(p *testbed.Process, took time.Duration) error) (err error) {
 	var output bytes.Buffer
 	files := map[string][]byte{}
 	for name, text := range s.files {
 		files[strings.TrimPrefix(filepath.Join(runDir, name), "/run/")] = []byte(text)
 	}
 	if s.tap {
-		ordinary, err := b.network.beyond.Start(lab.Command{
+		ordinary, err := b.network.beyond.Start(testbed.Command{
 			Path: "taskset", Args: []string{"-c", serverCPU, filepath.Join(b.tools, "echo"), "-answer", "-listen", beyondAddr + ":53"},
 			Stderr: os.Stderr,
 		})
@@ -214,7 +214,7 @@ func (b *bench) with(ctx context.Context, s installed, f func(p *lab.Process, to
 		}
 	}
 	begin := time.Now()
-	p, err := b.network.server.Start(lab.Command{
+	p, err := b.network.server.Start(testbed.Command{
 		Path:   "taskset",
 		Args:   append([]string{"-c", serverCPU, s.path}, s.args...),
 		Stdout: &output,
@@ -249,7 +249,7 @@ func (b *bench) with(ctx context.Context, s installed, f func(p *lab.Process, to
 
 // awaitTap waits until dnsguard says that it answers at the client's link: until then, and
 // where it does not, another server answers.
-func (b *bench) awaitTap(ctx context.Context, p *lab.Process) error {
+func (b *bench) awaitTap(ctx context.Context, p *testbed.Process) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -277,7 +277,7 @@ func (b *bench) awaitTap(ctx context.Context, p *lab.Process) error {
 }
 
 // awaitAnswer asks until the process p answers at addr.
-func (b *bench) awaitAnswer(ctx context.Context, p *lab.Process, addr string) error {
+func (b *bench) awaitAnswer(ctx context.Context, p *testbed.Process, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	conn, err := b.network.client.Dial(ctx, "udp", addr+":53")
@@ -316,7 +316,7 @@ func (b *bench) awaitAnswer(ctx context.Context, p *lab.Process, addr string) er
 }
 
 // resident is a server's memory as a figure.
-func resident(p *lab.Process) (float64, error) {
+func resident(p *testbed.Process) (float64, error) {
 	bytes, err := proc.RSS(p.Pid())
 	return float64(bytes), err
 }
@@ -340,7 +340,7 @@ func (b *bench) load(ctx context.Context, args ...string) (*load, error) {
 		"-c", clientCPU, filepath.Join(b.tools, "load"), "-json", "-names", pattern,
 		"-server", b.target + ":53", "-duration", b.duration.String(),
 	}
-	p, err := b.network.client.Start(lab.Command{
+	p, err := b.network.client.Start(testbed.Command{
 		Path: "taskset", Args: append(all, args...), Stdout: &stdout, Stderr: &stderr,
 	})
 	if err != nil {

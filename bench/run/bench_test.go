@@ -5,13 +5,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // The whole apparatus, on the one server that is always there: namespaces, wire,
 // server, generator, report. Its figures mean nothing here.
 func TestRoundOfEcho(t *testing.T) {
-	labtest.Require(t)
+	testenv.Require(t)
 	tools := t.TempDir()
 	build := exec.CommandContext(t.Context(), "go", "build", "-o", tools+"/", "../load", "../echo")
 	if out, err := build.CombinedOutput(); err != nil {

@@ -8,7 +8,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -26,7 +26,7 @@ const (
 // bridge, no rules, no connection tracking. The tap needs a third one: what it does not
 // answer is forwarded there.
 type network struct {
-	server, client, beyond *lab.Namespace
+	server, client, beyond *testbed.Namespace
 }
 
 func newNetwork() (_ *network, err error) {
@@ -37,10 +37,10 @@ func newNetwork() (_ *network, err error) {
 		}
 	}()
 	for _, ns := range []struct {
-		to    **lab.Namespace
+		to    **testbed.Namespace
 		label string
 	}{{&n.server, "server"}, {&n.client, "client"}, {&n.beyond, "beyond"}} {
-		if *ns.to, err = lab.NewNamespace(ns.label); err != nil {
+		if *ns.to, err = testbed.NewNamespace(ns.label); err != nil {
 			return nil, err
 		}
 	}
@@ -58,7 +58,7 @@ func newNetwork() (_ *network, err error) {
 // ordinaryPath leads clusterIP to beyondAddr, as kube-proxy does, until the function that it
 // returns is called: other servers are measured without rules.
 func (n *network) ordinaryPath() (end func() error, err error) {
-	s, err := lab.NewProxy(n.server).AddService("dns", netip.MustParseAddrPort(clusterIP+":53"))
+	s, err := testbed.NewProxy(n.server).AddService("dns", netip.MustParseAddrPort(clusterIP+":53"))
 	if err == nil {
 		err = s.SetEndpoints(netip.MustParseAddrPort(beyondAddr + ":53"))
 	}
@@ -75,7 +75,7 @@ func (n *network) ordinaryPath() (end func() error, err error) {
 }
 
 // join links a namespace with the server's, which forwards for it.
-func (n *network) join(ns *lab.Namespace, link, addr, serverEnd string) error {
+func (n *network) join(ns *testbed.Namespace, link, addr, serverEnd string) error {
 	var peer netns.NsHandle
 	err := ns.Do(func() (err error) { peer, err = netns.Get(); return err })
 	if err != nil {
@@ -139,7 +139,7 @@ func awaitCarrier(name string) error {
 
 func (n *network) close() error {
 	var errs []error
-	for _, ns := range []*lab.Namespace{n.server, n.client, n.beyond} {
+	for _, ns := range []*testbed.Namespace{n.server, n.client, n.beyond} {
 		if ns != nil {
 			errs = append(errs, ns.Close())
 		}

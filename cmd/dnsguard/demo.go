@@ -8,7 +8,7 @@ import (
 	"os"
 	"text/tabwriter"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 func demoCommand() command {
@@ -22,7 +22,7 @@ func demoCommand() command {
 			return func(ctx context.Context, c *cli, _ []string) error {
 				if *list {
 					w := tabwriter.NewWriter(c.out, 0, 0, 3, ' ', 0)
-					for _, s := range lab.Scenarios() {
+					for _, s := range testbed.Scenarios() {
 						fmt.Fprintf(w, "%s\t%s\n", s.Name, s.Summary)
 					}
 					_ = w.Flush()
@@ -32,9 +32,9 @@ func demoCommand() command {
 				if err != nil {
 					return fmt.Errorf("find the dnsguard program: %w", err)
 				}
-				err = lab.RunDemo(ctx, c.out, exe, *scenario)
+				err = testbed.RunDemo(ctx, c.out, exe, *scenario)
 				switch {
-				case errors.Is(err, lab.ErrUnknownScenario):
+				case errors.Is(err, testbed.ErrUnknownScenario):
 					return usageError(err.Error() + "; dnsguard demo --list shows them")
 				case errors.Is(err, context.Canceled):
 					return errSaid

@@ -15,8 +15,8 @@ import (
 	"github.com/miekg/dns"
 	"github.com/vishvananda/netlink"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // hostileZone is the upstream's that does its worst, route to it with
@@ -48,7 +48,7 @@ type hostile struct {
 // addHostile adds a pod with one.
 func (n *node) addHostile() *hostile {
 	n.t.Helper()
-	pod := labtest.AddPod(n.t, n.Lab, "hostile")
+	pod := testenv.AddPod(n.t, n.Testbed, "hostile")
 	h := &hostile{addr: netip.AddrPortFrom(pod.IP4, 53), conns: map[net.Conn]bool{}}
 	h.ctx, h.closed = context.WithCancel(n.t.Context())
 	var err error
@@ -238,7 +238,7 @@ func (h *hostile) serveConn(c net.Conn) {
 
 // manyAddresses lets a pod send from, and receive at, every address of
 // 10.245.0.0/16, and returns them one after the other.
-func (n *node) manyAddresses(pod *lab.Pod) func() netip.Addr {
+func (n *node) manyAddresses(pod *testbed.Pod) func() netip.Addr {
 	n.t.Helper()
 	all := &net.IPNet{IP: net.IPv4(10, 245, 0, 0).To4(), Mask: net.CIDRMask(16, 32)}
 	err := pod.Do(func() error {
@@ -272,7 +272,7 @@ func (n *node) manyAddresses(pod *lab.Pod) func() netip.Addr {
 }
 
 // dialFrom opens a TCP connection from an address, with a small receive buffer.
-func dialFrom(ctx context.Context, pod *lab.Pod, from netip.Addr, to netip.AddrPort) (conn net.Conn, err error) {
+func dialFrom(ctx context.Context, pod *testbed.Pod, from netip.Addr, to netip.AddrPort) (conn net.Conn, err error) {
 	err = pod.Do(func() error {
 		d := net.Dialer{Timeout: 2 * time.Second}
 		if from.IsValid() {

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"text/tabwriter"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // The ways to DNS for a pod: straight to the server, or through a dnsguard that asks the
@@ -34,7 +34,7 @@ type libcLab struct {
 	clients []libcClient
 	server  [numModes]netip.Addr // what pods ask
 	world   [numModes]*libcWorld
-	pods    [numModes][]*lab.Pod // by client
+	pods    [numModes][]*testbed.Pod // by client
 }
 
 func newLibcLab(t *testing.T) *libcLab {
@@ -46,7 +46,7 @@ func newLibcLab(t *testing.T) *libcLab {
 	}
 	for mode, name := range libcModes {
 		for _, client := range l.clients {
-			pod := labtest.AddPod(t, l.Lab, name+"-"+client.name)
+			pod := testenv.AddPod(t, l.Testbed, name+"-"+client.name)
 			l.pods[mode] = append(l.pods[mode], pod)
 			fmt.Fprintf(&manifest, `---
 apiVersion: v1
@@ -62,7 +62,7 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 		t.Fatal(err)
 	}
 	for mode, name := range libcModes {
-		upstream := labtest.AddPod(t, l.Lab, "world-"+name)
+		upstream := testenv.AddPod(t, l.Testbed, "world-"+name)
 		l.world[mode] = newLibcWorld(t, upstream, l.clients)
 		if mode == alone {
 			l.server[mode] = upstream.IP4
@@ -95,10 +95,10 @@ type libcRow struct{ cold, warm libcMeasure }
 
 type libcMeasure struct {
 	found     string
-	details   string               // canonical name, aliases, order of families, as far as the client tells
-	datagrams int                  // sent by the pod
-	asked     map[lab.Question]int // of the world
-	waits     int                  // for the world, one after the other
+	details   string                   // canonical name, aliases, order of families, as far as the client tells
+	datagrams int                      // sent by the pod
+	asked     map[testbed.Question]int // of the world
+	waits     int                      // for the world, one after the other
 }
 
 // questions returns how many questions the world was asked.
@@ -142,7 +142,7 @@ func (l *libcLab) run(mode, client int) (rows []libcRow, err error) {
 	return rows, process.stop()
 }
 
-func (l *libcLab) measure(mode int, pod *lab.Pod, p *libcProcess, c libcCase) (m libcMeasure, err error) {
+func (l *libcLab) measure(mode int, pod *testbed.Pod, p *libcProcess, c libcCase) (m libcMeasure, err error) {
 	before, err := datagramsSent(pod)
 	if err != nil {
 		return m, err
@@ -159,7 +159,7 @@ func (l *libcLab) measure(mode int, pod *lab.Pod, p *libcProcess, c libcCase) (m
 }
 
 // datagramsSent returns how many UDP datagrams have been sent in the pod.
-func datagramsSent(pod *lab.Pod) (int, error) {
+func datagramsSent(pod *testbed.Pod) (int, error) {
 	var text []byte
 	err := pod.Do(func() (err error) {
 		text, err = os.ReadFile("/proc/thread-self/net/snmp")

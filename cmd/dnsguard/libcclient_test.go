@@ -18,8 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // goLookupEnv makes the test binary a client that looks names up with Go's own
@@ -86,7 +86,7 @@ func libcClients(t *testing.T) []libcClient {
 	}
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
-		labtest.Missing(t, fmt.Errorf("Debian package busybox: %w", err))
+		testenv.Missing(t, fmt.Errorf("Debian package busybox: %w", err))
 	}
 	return []libcClient{
 		{name: "glibc", command: "exec $1", args: []string{compile(t, "gcc", "lookup.c")}},
@@ -101,14 +101,14 @@ func libcClients(t *testing.T) []libcClient {
 func compile(t *testing.T, compiler, source string, flags ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath(compiler); err != nil {
-		labtest.Missing(t, fmt.Errorf("Debian packages gcc, musl-tools: %w", err))
+		testenv.Missing(t, fmt.Errorf("Debian packages gcc, musl-tools: %w", err))
 	}
 	program := filepath.Join(t.TempDir(), strings.TrimSuffix(source, ".c"))
 	args := append([]string{"-O1", "-Wall", "-Wextra", "-o", program, filepath.Join("testdata", "libc", source)}, flags...)
 	out, err := exec.CommandContext(t.Context(), compiler, args...).CombinedOutput()
 	if err != nil {
 		if strings.Contains(string(out), "ares.h") {
-			labtest.Missing(t, fmt.Errorf("Debian package libc-ares-dev: %w\n%s", err, out))
+			testenv.Missing(t, fmt.Errorf("Debian package libc-ares-dev: %w\n%s", err, out))
 		}
 		t.Fatalf("%s %v: %v\n%s", compiler, args, err, out)
 	}
@@ -157,13 +157,13 @@ shift
 // libcProcess is a client that runs in a pod.
 type libcProcess struct {
 	client  libcClient
-	process *lab.Process
+	process *testbed.Process
 	in      *os.File
 	out     *bufio.Scanner
 }
 
 // start starts the client in the pod.
-func (c libcClient) start(pod *lab.Pod, dir, resolvConf string) (*libcProcess, error) {
+func (c libcClient) start(pod *testbed.Pod, dir, resolvConf string) (*libcProcess, error) {
 	pipe := filepath.Join(dir, pod.Name+".names")
 	if err := unix.Mkfifo(pipe, 0o600); err != nil {
 		return nil, err
@@ -174,7 +174,7 @@ func (c libcClient) start(pod *lab.Pod, dir, resolvConf string) (*libcProcess, e
 		return nil, err
 	}
 	out, stdout := io.Pipe()
-	p, err := pod.Start(lab.Command{
+	p, err := pod.Start(testbed.Command{
 		Path: "/bin/sh", Args: append([]string{"-c", inPod + "echo ready\n" + c.command, "sh", pipe}, c.args...),
 		Env: append(os.Environ(), c.env), Stdout: stdout, Stderr: os.Stderr,
 		Files: map[string][]byte{"resolv.conf": []byte(resolvConf), "nsswitch.conf": []byte("hosts: files dns\n")},

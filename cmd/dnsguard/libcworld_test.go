@@ -11,7 +11,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // libcCase is a name to look up, and what there is of it and of the names that
@@ -266,16 +266,16 @@ func (c libcCase) mark(client string) string {
 // libcWorld is the DNS outside of the node: the cluster's zone, the node's
 // domain and everything else. It counts questions.
 type libcWorld struct {
-	zones *lab.DNSServer
-	fails map[lab.Question]bool
+	zones *testbed.DNSServer
+	fails map[testbed.Question]bool
 
 	mu    sync.Mutex
-	asked map[lab.Question]int
+	asked map[testbed.Question]int
 	far   map[string][]*farRound // by the first label of names far away
 }
 
 // newLibcWorld serves the cases' names in the pod.
-func newLibcWorld(t *testing.T, pod *lab.Pod, clients []libcClient) *libcWorld {
+func newLibcWorld(t *testing.T, pod *testbed.Pod, clients []libcClient) *libcWorld {
 	t.Helper()
 	var cases []libcCase
 	for _, client := range clients {
@@ -283,7 +283,7 @@ func newLibcWorld(t *testing.T, pod *lab.Pod, clients []libcClient) *libcWorld {
 			cases = append(cases, c.forClient(client.name))
 		}
 	}
-	w := &libcWorld{fails: map[lab.Question]bool{}, asked: map[lab.Question]int{}, far: map[string][]*farRound{}}
+	w := &libcWorld{fails: map[testbed.Question]bool{}, asked: map[testbed.Question]int{}, far: map[string][]*farRound{}}
 	origins := []string{"cluster.local.", "node.example.", "."} // the root last: the first that fits answers
 	texts := map[string]*strings.Builder{}
 	for _, origin := range origins {
@@ -301,19 +301,19 @@ func newLibcWorld(t *testing.T, pod *lab.Pod, clients []libcClient) *libcWorld {
 		}
 		for _, line := range c.fails {
 			name, qtype, _ := strings.Cut(line, " ")
-			w.fails[lab.Question{Name: name, Type: dns.StringToType[qtype]}] = true
+			w.fails[testbed.Question{Name: name, Type: dns.StringToType[qtype]}] = true
 		}
 	}
-	var zones []*lab.Zone
+	var zones []*testbed.Zone
 	for _, origin := range origins {
-		z, err := lab.ParseZone(origin, texts[origin].String())
+		z, err := testbed.ParseZone(origin, texts[origin].String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		zones = append(zones, z)
 	}
 	var err error
-	if w.zones, err = lab.NewDNSServer(t.Context(), pod.Namespace, zones); err != nil { // listens nowhere: see below
+	if w.zones, err = testbed.NewDNSServer(t.Context(), pod.Namespace, zones); err != nil { // listens nowhere: see below
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = w.zones.Close() })
@@ -322,7 +322,7 @@ func newLibcWorld(t *testing.T, pod *lab.Pod, clients []libcClient) *libcWorld {
 }
 
 // serveDNS has a handler answer on an address of a namespace, until the test's end.
-func serveDNS(t *testing.T, ns *lab.Namespace, addr netip.AddrPort, h dns.Handler) {
+func serveDNS(t *testing.T, ns *testbed.Namespace, addr netip.AddrPort, h dns.Handler) {
 	t.Helper()
 	pc, err := ns.ListenPacket(t.Context(), "udp", addr.String())
 	if err != nil {
@@ -359,7 +359,7 @@ func (w *libcWorld) ServeDNS(to dns.ResponseWriter, query *dns.Msg) {
 	if len(query.Question) != 1 {
 		return
 	}
-	q := lab.Question{Name: dns.CanonicalName(query.Question[0].Name), Type: query.Question[0].Qtype}
+	q := testbed.Question{Name: dns.CanonicalName(query.Question[0].Name), Type: query.Question[0].Qtype}
 	w.mu.Lock()
 	w.asked[q]++
 	var round *farRound
@@ -408,10 +408,10 @@ func (w *libcWorld) waits(label string) int {
 
 // count returns the questions about names with the label since it was last
 // called for them.
-func (w *libcWorld) count(label string) map[lab.Question]int {
+func (w *libcWorld) count(label string) map[testbed.Question]int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	asked := map[lab.Question]int{}
+	asked := map[testbed.Question]int{}
 	for q, n := range w.asked {
 		if slices.Contains(strings.Split(q.Name, "."), label) {
 			asked[q] = n

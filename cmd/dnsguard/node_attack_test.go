@@ -14,13 +14,13 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // hotLoad asks for what is cached, from one pod.
-func (n *node) hotLoad(pod *lab.Pod, overTCP bool, rate int, length time.Duration) *stream {
-	s := &stream{name: "hot", ns: pod.Namespace, load: lab.Load{
+func (n *node) hotLoad(pod *testbed.Pod, overTCP bool, rate int, length time.Duration) *stream {
+	s := &stream{name: "hot", ns: pod.Namespace, load: testbed.Load{
 		Server: listen4, TCP: overTCP, Rate: rate, Queries: int(float64(rate) * length.Seconds()),
 		Sockets: 4, Names: []string{cachedName}, Timeout: 4 * time.Second,
 	}}
@@ -34,10 +34,10 @@ func (n *node) hotLoad(pod *lab.Pod, overTCP bool, rate int, length time.Duratio
 // from their answers, and leaves nothing behind in the daemon. What is measured is
 // compared within the run: a machine may be slow.
 func TestNodeFloods(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	n := newNode(t)
 	h := n.addHostile()
-	attacker, polite := labtest.AddPod(t, n.Lab, "attacker"), n.pod
+	attacker, polite := testenv.AddPod(t, n.Testbed, "attacker"), n.pod
 	d := n.start("a", h.upstreams())
 	defer d.stop()
 	if err := n.ask(polite.Namespace, "udp", listen4, cachedName); err != nil {
@@ -50,7 +50,7 @@ func TestNodeFloods(t *testing.T) {
 	}
 	before := d.footprint()
 	attack := func(name string, rate int) *stream {
-		return &stream{name: name, ns: attacker.Namespace, load: lab.Load{
+		return &stream{name: name, ns: attacker.Namespace, load: testbed.Load{
 			Server: listen4, Rate: rate, Queries: int(float64(rate) * length.Seconds()), Sockets: 4,
 			Names: []string{name}, Unique: true, Timeout: 4 * time.Second,
 		}}
@@ -60,14 +60,14 @@ func TestNodeFloods(t *testing.T) {
 	t.Run("random names", func(t *testing.T) {
 		// A miss takes 200 ms here; who is led to wait behind one, shows it.
 		for _, pod := range n.dns {
-			if err := pod.Server.SetFaults(lab.Faults{Delay: 200 * time.Millisecond}); err != nil {
+			if err := pod.Server.SetFaults(testbed.Faults{Delay: 200 * time.Millisecond}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		hot, flood := n.hotLoad(polite, false, 500, length), attack("uncached.example.com.", 800)
 		drive(t, []*stream{hot, flood})()
 		for _, pod := range n.dns {
-			if err := pod.Server.SetFaults(lab.Faults{}); err != nil {
+			if err := pod.Server.SetFaults(testbed.Faults{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -88,7 +88,7 @@ func TestNodeFloods(t *testing.T) {
 	t.Run("one client asks for everything", func(t *testing.T) {
 		flood := attack("silent."+hostileZone, 4000)
 		// Names that are not known: they need room among the questions under way.
-		misses := &stream{name: "polite", ns: polite.Namespace, load: lab.Load{
+		misses := &stream{name: "polite", ns: polite.Namespace, load: testbed.Load{
 			Server: listen4, Rate: 100, Queries: int(100 * length.Seconds()), Sockets: 4,
 			Names: []string{"uncached.example.com."}, Unique: true, Timeout: 4 * time.Second,
 		}}
@@ -155,7 +155,7 @@ func TestNodeFloods(t *testing.T) {
 
 // slowLoris always has a connection open, on which a query comes octet by octet
 // and never whole.
-func slowLoris(ctx context.Context, pod *lab.Pod, from func() netip.Addr, query []byte) {
+func slowLoris(ctx context.Context, pod *testbed.Pod, from func() netip.Addr, query []byte) {
 	for ctx.Err() == nil {
 		c, err := dialFrom(ctx, pod, from(), listen4)
 		if err != nil {
@@ -176,7 +176,7 @@ func slowLoris(ctx context.Context, pod *lab.Pod, from func() netip.Addr, query 
 
 // malformed sends datagrams that are no queries as fast as it can, and returns
 // how many of the answers are none of errors.
-func (n *node) malformed(t *testing.T, from *lab.Pod, length time.Duration) (good int) {
+func (n *node) malformed(t *testing.T, from *testbed.Pod, length time.Duration) (good int) {
 	t.Helper()
 	conn, err := from.Dial(t.Context(), "udp", listen4.String())
 	if err != nil {
@@ -238,9 +238,9 @@ func (n *node) malformed(t *testing.T, from *lab.Pod, length time.Duration) (goo
 // it were tens of thousands of clients. What is remembered of each is bounded, a
 // client that is new is served, and nothing stays behind.
 func TestNodeForgedSources(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	n := newNode(t)
-	attacker := labtest.AddPod(t, n.Lab, "attacker")
+	attacker := testenv.AddPod(t, n.Testbed, "attacker")
 	n.manyAddresses(attacker)
 	d := n.start("a")
 	defer d.stop()
@@ -274,7 +274,7 @@ func TestNodeForgedSources(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := d.metric("dnsguard_queries_total") - queries
-	newcomer := labtest.AddPod(t, n.Lab, "newcomer")
+	newcomer := testenv.AddPod(t, n.Testbed, "newcomer")
 	hot := n.hotLoad(newcomer, false, 200, 2*time.Second)
 	if lost := drive(t, []*stream{hot})(); lost > 0 {
 		t.Errorf("a new client lost %d", lost)

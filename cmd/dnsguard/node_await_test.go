@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // Tests of starts before the cluster's DNS Service is known.
@@ -64,7 +64,7 @@ func TestNodeAwaitsService(t *testing.T) {
 				}
 				// Nobody is there, and the port says so: a client's next server is asked at once.
 				err := n.ask(n.Node.Namespace, "udp", loopback53, cachedName)
-				if !intercepts && !errors.Is(err, lab.ErrRefused) {
+				if !intercepts && !errors.Is(err, testbed.ErrRefused) {
 					t.Errorf("127.0.0.1 is asked: %v", err)
 				}
 				if !appears {

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // TestNodeClusterBreaks: the source of the cluster's objects breaks while the
@@ -65,7 +65,7 @@ func clusterBehind(t *testing.T, broken bool) {
 	n := newNode(t)
 	newcomer := n.dns[1]
 	n.tell(func(c *cluster) { c.leave(newcomer) })
-	if err := n.DNS.SetEndpoints(lab.Endpoints(n.dns[0])...); err != nil {
+	if err := n.DNS.SetEndpoints(testbed.Endpoints(n.dns[0])...); err != nil {
 		t.Fatal(err)
 	}
 	d := n.start("a", guardOnly()...)
@@ -80,7 +80,7 @@ func clusterBehind(t *testing.T, broken bool) {
 			return d.metric("dnsguard_guard_state_info") == 1 && d.metric("dnsguard_guard_state_info", `state="waiting"`) == 0
 		})
 	}
-	if err := n.DNS.SetEndpoints(lab.Endpoints(newcomer)...); err != nil {
+	if err := n.DNS.SetEndpoints(testbed.Endpoints(newcomer)...); err != nil {
 		t.Fatal(err)
 	}
 	for range 50 {
@@ -114,7 +114,7 @@ func TestNodeGuardRestart(t *testing.T) {
 	c := n.crowd()
 	dead, alive := n.dns[0], n.dns[1]
 	d.stop()
-	if err := n.DNS.SetEndpoints(lab.Endpoints(alive)...); err != nil {
+	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil {
 		t.Fatal(err)
 	}
 	if err := dead.Kill(); err != nil {
@@ -213,7 +213,7 @@ func TestNodeMemory(t *testing.T) {
 }
 
 // residentMiB is the resident memory of a process.
-func residentMiB(t *testing.T, p *lab.Process) float64 {
+func residentMiB(t *testing.T, p *testbed.Process) float64 {
 	t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
 	if err != nil {

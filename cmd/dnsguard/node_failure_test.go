@@ -20,8 +20,8 @@ import (
 	"github.com/ti-mo/netfilter"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // answerTime is a client's patience: every question has an answer within 1.8 s,
@@ -34,7 +34,7 @@ func (n *node) reply(network string, server netip.AddrPort, name string, qtype u
 	ctx, cancel := context.WithTimeout(n.t.Context(), answerTime)
 	defer cancel()
 	start := time.Now()
-	m, err := lab.Ask(ctx, n.pod.Namespace, network, server, name, qtype)
+	m, err := testbed.Ask(ctx, n.pod.Namespace, network, server, name, qtype)
 	if err != nil {
 		n.t.Fatalf("no answer to %s: %v", name, err)
 	}
@@ -64,7 +64,7 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 		},
 		"all dead": func(n *node) error { return errors.Join(n.dns[0].Kill(), n.dns[1].Kill()) },
 		"all silent": func(n *node) error {
-			return errors.Join(n.dns[0].Server.SetFaults(lab.Faults{Silent: true}), n.dns[1].Server.SetFaults(lab.Faults{Silent: true}))
+			return errors.Join(n.dns[0].Server.SetFaults(testbed.Faults{Silent: true}), n.dns[1].Server.SetFaults(testbed.Faults{Silent: true}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -102,7 +102,7 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 // TestNodeUpstreamTransports: a firewall lets only one transport through to the
 // upstreams. All that fits is answered, and it is said which one is silent.
 func TestNodeUpstreamTransports(t *testing.T) {
-	for blocked, faults := range map[string]lab.Faults{"udp": {BlockUDP: true}, "tcp": {BlockTCP: true}} {
+	for blocked, faults := range map[string]testbed.Faults{"udp": {BlockUDP: true}, "tcp": {BlockTCP: true}} {
 		t.Run(blocked+" blocked", func(t *testing.T) {
 			n := newNode(t)
 			n.t = t
@@ -135,14 +135,14 @@ func TestNodeUpstreamTransports(t *testing.T) {
 				t.Error("failures are not counted")
 			}
 			for _, pod := range n.dns {
-				if err := pod.Server.SetFaults(lab.Faults{}); err != nil {
+				if err := pod.Server.SetFaults(testbed.Faults{}); err != nil {
 					t.Fatal(err)
 				}
 			}
 			await(t, "large answers again", func() bool {
 				ctx, cancel := context.WithTimeout(t.Context(), answerTime)
 				defer cancel()
-				m, err := lab.Ask(ctx, n.pod.Namespace, "tcp", listen4, "text.example.com.", dns.TypeTXT)
+				m, err := testbed.Ask(ctx, n.pod.Namespace, "tcp", listen4, "text.example.com.", dns.TypeTXT)
 				return err == nil && len(m.Answer) > 0
 			})
 		})
@@ -158,10 +158,10 @@ func TestNodeGarbage(t *testing.T) {
 	d := n.start("a", h.upstreams())
 	defer d.stop()
 	before := d.footprint()
-	garbage := &stream{name: "garbage", ns: n.pod.Namespace, load: lab.Load{
+	garbage := &stream{name: "garbage", ns: n.pod.Namespace, load: testbed.Load{
 		Server: listen4, Rate: 200, Queries: 600, Sockets: 4, Names: []string{"garbage." + hostileZone}, Unique: true, Timeout: answerTime,
 	}}
-	others := &stream{name: "others", ns: n.pod.Namespace, load: lab.Load{
+	others := &stream{name: "others", ns: n.pod.Namespace, load: testbed.Load{
 		Server: listen4, Rate: 100, Queries: 300, Sockets: 4, Names: []string{"uncached.example.com."}, Unique: true, Timeout: answerTime,
 	}}
 	drive(t, []*stream{garbage, others})()
@@ -188,7 +188,7 @@ func TestNodeServiceMoves(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(s.SetEndpoints(lab.Endpoints(n.dns...)...), n.DNS.SetEndpoints()); err != nil {
+	if err := errors.Join(s.SetEndpoints(testbed.Endpoints(n.dns...)...), n.DNS.SetEndpoints()); err != nil {
 		t.Fatal(err)
 	}
 	text, err := os.ReadFile(n.clusterFile())
@@ -223,7 +223,7 @@ func TestNodeServiceMoves(t *testing.T) {
 // that the kernel may not drop. What is known is answered, since answers at the link are
 // not tracked.
 func TestNodeConntrackFull(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
@@ -232,7 +232,7 @@ func TestNodeConntrackFull(t *testing.T) {
 	}
 	limit := int(d.metric("dnsguard_conntrack_limit"))
 	if limit == 0 || limit > 600_000 {
-		labtest.Missing(t, fmt.Errorf("a table of %d entries takes too long to fill", limit))
+		testenv.Missing(t, fmt.Errorf("a table of %d entries takes too long to fill", limit))
 	}
 	start := time.Now()
 	n.fillConntrack(0, limit)
@@ -308,9 +308,9 @@ func assuredFlow(t *testing.T, src, dst netip.AddrPort) netlink.Message {
 // TestNodeDescriptors: the process has no descriptor left. UDP goes on; TCP does
 // when connections have ended.
 func TestNodeDescriptors(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	n := newNode(t)
-	hoarder := labtest.AddPod(t, n.Lab, "hoarder")
+	hoarder := testenv.AddPod(t, n.Testbed, "hoarder")
 	from := n.manyAddresses(hoarder)
 	n.exe = built(t)
 	const limit = 100
@@ -407,13 +407,13 @@ var nodeSoak = flag.Duration("node.soak", 12*time.Second, "the length of TestNod
 // TestNodeSoak: all kinds of load, with reloads and deaths of upstreams all the
 // time. Nothing is lost, and the daemon holds no more in the end than at first.
 func TestNodeSoak(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	n := newNode(t)
 	n.exe = built(t)
 	d := n.start("a", "log: {level: warn, format: text}")
 	defer d.stop()
 	load := func(name string, tcp bool, rate, sockets int, qtype uint16, unique bool, length time.Duration, names ...string) *stream {
-		return &stream{name: name, ns: n.pod.Namespace, load: lab.Load{
+		return &stream{name: name, ns: n.pod.Namespace, load: testbed.Load{
 			Server: listen4, TCP: tcp, Rate: rate, Queries: max(1, int(float64(rate)*length.Seconds())), Sockets: sockets,
 			Names: names, Type: qtype, Unique: unique, Timeout: answerTime,
 		}}
@@ -432,11 +432,11 @@ func TestNodeSoak(t *testing.T) {
 		for ; ; rounds++ {
 			dead := n.dns[rounds%2].Server
 			steps := []func(){
-				func() { _ = dead.SetFaults(lab.Faults{Silent: true}) },
+				func() { _ = dead.SetFaults(testbed.Faults{Silent: true}) },
 				func() {
 					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 16%02dms}", rounds%2))
 				},
-				func() { _ = dead.SetFaults(lab.Faults{}) },
+				func() { _ = dead.SetFaults(testbed.Faults{}) },
 				func() { n.tell(func(c *cluster) { c.leave(n.dns[rounds%2]) }) },
 				func() { n.tell(func(c *cluster) { c.serve(n.dns[rounds%2], "") }) },
 				func() {
@@ -447,7 +447,7 @@ func TestNodeSoak(t *testing.T) {
 				step()
 				select {
 				case <-ctx.Done():
-					_ = dead.SetFaults(lab.Faults{})
+					_ = dead.SetFaults(testbed.Faults{})
 					return rounds
 				case <-time.After(400 * time.Millisecond):
 				}
@@ -485,12 +485,12 @@ func TestNodeSoak(t *testing.T) {
 // TestNodeSlowUpstreams: both upstreams take half a second for each answer. All is
 // answered, and they are not asked more than a tenth above what clients ask.
 func TestNodeSlowUpstreams(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	n := newNode(t)
 	d := n.start("a")
 	defer d.stop()
 	for _, pod := range n.dns {
-		if err := pod.Server.SetFaults(lab.Faults{Delay: 500 * time.Millisecond}); err != nil {
+		if err := pod.Server.SetFaults(testbed.Faults{Delay: 500 * time.Millisecond}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -502,7 +502,7 @@ func TestNodeSlowUpstreams(t *testing.T) {
 		return sum
 	}
 	before := total()
-	load := &stream{name: "misses", ns: n.pod.Namespace, load: lab.Load{
+	load := &stream{name: "misses", ns: n.pod.Namespace, load: testbed.Load{
 		Server: listen4, Rate: 300, Queries: 1500, Sockets: 4, Names: []string{"uncached.example.com."}, Unique: true, Timeout: answerTime,
 	}}
 	if lost := drive(t, []*stream{load})(); lost > 0 {

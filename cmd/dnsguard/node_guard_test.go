@@ -15,8 +15,8 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/agent"
-	"github.com/dnsguard/dnsguard/internal/lab"
 )
 
 // guardOnly is a daemon that does not intercept: clients stay on kube-proxy's
@@ -27,9 +27,9 @@ func guardOnly() []string {
 
 // pinned is a client that keeps its source port, and where its flow leads.
 type pinned struct {
-	*lab.PinnedClient
+	*testbed.PinnedClient
 	endpoint netip.Addr
-	outcomes lab.Timeline
+	outcomes testbed.Timeline
 }
 
 // crowd are pinned clients of one pod, at least one at each DNS pod.
@@ -52,7 +52,7 @@ func (n *node) crowd() *crowd {
 		if number > 40 {
 			n.t.Fatalf("all of %d flows lead to the same DNS pod", number)
 		}
-		client, err := lab.NewPinnedClient(n.t.Context(), n.pod.Namespace, lab.ClientConfig{
+		client, err := testbed.NewPinnedClient(n.t.Context(), n.pod.Namespace, testbed.ClientConfig{
 			Server: clusterIP4, Interval: 20 * time.Millisecond, Timeout: time.Second,
 			Name: func(seq int) string { return fmt.Sprintf("c%d-%d.uncached.svc.cluster.local.", number, seq) },
 		})
@@ -85,7 +85,7 @@ func (c *crowd) end() {
 }
 
 // at returns the clients that began at the DNS pod.
-func (c *crowd) at(d *lab.DNSPod) []*pinned {
+func (c *crowd) at(d *testbed.DNSPod) []*pinned {
 	var out []*pinned
 	for _, p := range c.clients {
 		if p.endpoint == d.IP4 {
@@ -150,14 +150,14 @@ func TestNodeGuard(t *testing.T) {
 	victims := c.at(dead)
 
 	// The old rules name nobody else, so that every flow comes back to it.
-	if err := n.DNS.SetEndpoints(lab.Endpoints(dead)...); err != nil {
+	if err := n.DNS.SetEndpoints(testbed.Endpoints(dead)...); err != nil {
 		t.Fatal(err)
 	}
 	n.Node.Proxy.Hold()
 	if err := dead.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.DNS.SetEndpoints(lab.Endpoints(alive)...); err != nil { // held
+	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil { // held
 		t.Fatal(err)
 	}
 	n.tell(func(c *cluster) { c.leave(dead) })
@@ -203,10 +203,10 @@ func TestNodeGuardTerminating(t *testing.T) {
 	// Only who has answered a probe before is believed dead: a policy may
 	// keep probes away. The first comes within a second; the daemon itself
 	// asks the same, so a count does not tell it.
-	probe := lab.Question{Name: "cluster.local.", Type: dns.TypeSOA}
+	probe := testbed.Question{Name: "cluster.local.", Type: dns.TypeSOA}
 	<-time.After(1500 * time.Millisecond)
 	await(t, "probes of the endpoints", func() bool { return dead.Server.Counts()[probe] >= len(dead.Endpoints()) })
-	if err := n.DNS.SetEndpoints(lab.Endpoints(alive)...); err != nil {
+	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil {
 		t.Fatal(err)
 	}
 	if err := dead.Kill(); err != nil {
@@ -233,7 +233,7 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	dead, alive := n.dns[0], n.dns[1]
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
-	load := &stream{name: "own sockets", ns: n.Node.Namespace, load: lab.Load{
+	load := &stream{name: "own sockets", ns: n.Node.Namespace, load: testbed.Load{
 		Server: loopback53, Rate: 300, Queries: 900, Sockets: 4,
 		Names: []string{"uncached.svc.cluster.local."}, Unique: true, Timeout: 2 * time.Second,
 	}}
@@ -244,7 +244,7 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	if err := dead.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.DNS.SetEndpoints(lab.Endpoints(alive)...); err != nil {
+	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil {
 		t.Fatal(err)
 	}
 	n.tell(func(c *cluster) { c.leave(dead) })

@@ -12,8 +12,8 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // intercepting are the settings of a daemon that answers pods at their links.
@@ -26,11 +26,11 @@ func intercepting(n *node) []string {
 }
 
 // nft runs nft in a namespace, with a script or with arguments.
-func nft(t *testing.T, ns *lab.Namespace, script string, args ...string) string {
+func nft(t *testing.T, ns *testbed.Namespace, script string, args ...string) string {
 	t.Helper()
 	path, err := exec.LookPath("nft")
 	if err != nil {
-		labtest.Missing(t, err)
+		testenv.Missing(t, err)
 	}
 	if script != "" {
 		args = []string{"-f", "-"}
@@ -51,7 +51,7 @@ func nft(t *testing.T, ns *lab.Namespace, script string, args ...string) string 
 
 // taken tells whether a pod's queries are answered at its link: then they leave no flow.
 // The first shows that the pod may ask.
-func (n *node) taken(pod *lab.Pod, server netip.AddrPort) bool {
+func (n *node) taken(pod *testbed.Pod, server netip.AddrPort) bool {
 	n.t.Helper()
 	flows := 0
 	for i := range 2 {
@@ -86,7 +86,7 @@ func (n *node) run(name string, args ...string) string {
 	n.t.Helper()
 	path, err := exec.LookPath(name)
 	if err != nil {
-		labtest.Missing(n.t, err)
+		testenv.Missing(n.t, err)
 	}
 	var out []byte
 	err = n.Node.Do(func() (err error) {
@@ -116,7 +116,7 @@ func TestNode(t *testing.T) {
 				if got := n.taken(n.pod, server); got != taken {
 					t.Errorf("queries to %v are taken: %v", server, got)
 				}
-				for who, ns := range map[string]*lab.Namespace{"pod": n.pod.Namespace, "node": n.Node.Namespace} {
+				for who, ns := range map[string]*testbed.Namespace{"pod": n.pod.Namespace, "node": n.Node.Namespace} {
 					if err := n.ask(ns, "tcp", server, cachedName); err != nil {
 						t.Errorf("%s: %v", who, err)
 					}
@@ -155,7 +155,7 @@ func TestNode(t *testing.T) {
 // while the daemon runs.
 func TestNodeExclude(t *testing.T) {
 	n := newNode(t)
-	byRange, byAnnotation := labtest.AddPod(t, n.Lab, "by-range"), labtest.AddPod(t, n.Lab, "by-annotation")
+	byRange, byAnnotation := testenv.AddPod(t, n.Testbed, "by-range"), testenv.AddPod(t, n.Testbed, "by-annotation")
 	n.tell(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "by-annotation", pod: byAnnotation}) })
 	exclude := byRange.IP4.String() + "/32"
 	if n.IPv6 {
@@ -213,7 +213,7 @@ func TestNodeCleanup(t *testing.T) {
 	if code != exitOK {
 		t.Fatalf("code %d: %s", code, text)
 	}
-	nft(t, labtest.NewNamespace(t, "printed"), text)
+	nft(t, testenv.NewNamespace(t, "printed"), text)
 	for _, end := range []func(){d.exited, func() {}} {
 		if n.leftovers() == nil {
 			t.Error("there is nothing to clean up")
@@ -290,7 +290,7 @@ func TestNodeAnother(t *testing.T) {
 // not use DNS any more is noticed as ever.
 func TestNodeDeadForwarder(t *testing.T) {
 	n := newNode(t)
-	pod := labtest.AddPod(t, n.Lab, "coredns")
+	pod := testenv.AddPod(t, n.Testbed, "coredns")
 	answer := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		if name := q.Question[0].Name; name == "." || strings.HasSuffix(name, "vendor.com.") {
@@ -313,14 +313,14 @@ func TestNodeDeadForwarder(t *testing.T) {
 	if err := n.DNS.SetEndpoints(pod.Endpoints()...); err != nil {
 		t.Fatal(err)
 	}
-	banned := labtest.AddPod(t, n.Lab, "banned")
+	banned := testenv.AddPod(t, n.Testbed, "banned")
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
 	await(t, "the pods to be answered", func() bool { return n.taken(banned, clusterIP4) && n.taken(n.pod, clusterIP4) })
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		_, _ = lab.Load{Server: clusterIP4, Names: []string{"vendor.com."}, Unique: true, Rate: 10, Queries: 300}.Run(t.Context(), n.pod.Namespace)
+		_, _ = testbed.Load{Server: clusterIP4, Names: []string{"vendor.com."}, Unique: true, Rate: 10, Queries: 300}.Run(t.Context(), n.pod.Namespace)
 	}()
 	begin, last := time.Now(), time.Duration(0)
 	for i := 0; time.Since(begin) < 20*time.Second; i++ {
@@ -342,18 +342,18 @@ func TestNodeDeadForwarder(t *testing.T) {
 
 // TestNodeSlowDNS: where CoreDNS takes longer than we wait alone, our answer is still the first.
 func TestNodeSlowDNS(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
 	await(t, "the pod to be answered", func() bool { return n.taken(n.pod, clusterIP4) })
 	const delay = 1600 * time.Millisecond
 	for _, pod := range n.dns {
-		if err := pod.Server.SetFaults(lab.Faults{Delay: delay}); err != nil {
+		if err := pod.Server.SetFaults(testbed.Faults{Delay: delay}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	r, err := lab.Load{Server: clusterIP4, Names: []string{"uncached.example.com."}, Unique: true, Rate: 5, Queries: 40, Timeout: 4 * time.Second}.Run(t.Context(), n.pod.Namespace)
+	r, err := testbed.Load{Server: clusterIP4, Names: []string{"uncached.example.com."}, Unique: true, Rate: 5, Queries: 40, Timeout: 4 * time.Second}.Run(t.Context(), n.pod.Namespace)
 	if err != nil {
 		t.Fatal(err)
 	}

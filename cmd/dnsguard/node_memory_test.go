@@ -15,8 +15,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // kernelShare is what GOMEMLIMIT leaves of the limit to the kernel, for sockets
@@ -32,7 +32,7 @@ type watermark struct {
 	stop         context.CancelFunc
 }
 
-func watch(t *testing.T, g *labtest.MemoryGroup) *watermark {
+func watch(t *testing.T, g *testenv.MemoryGroup) *watermark {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
 	w := &watermark{stop: stop}
@@ -74,9 +74,9 @@ func mib(octets int64) float64 { return float64(octets) / (1 << 20) }
 // are no queries, as fast as they can be sent.
 func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 	n.t.Helper()
-	pods := map[string]*lab.Pod{}
+	pods := map[string]*testbed.Pod{}
 	for _, name := range []string{"silent-0", "silent-1", "silent-2", "big", "huge", "hoarders", "junk"} {
-		pods[name] = labtest.AddPod(n.t, n.Lab, name)
+		pods[name] = testenv.AddPod(n.t, n.Testbed, name)
 	}
 	var junk []net.Conn
 	for _, server := range []netip.AddrPort{listen4} {
@@ -91,7 +91,7 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 	var wg sync.WaitGroup
 	load := func(pod, name string, rate int, tcp bool) {
 		wg.Go(func() {
-			r, err := lab.Load{
+			r, err := testbed.Load{
 				Server: listen4, TCP: tcp, Rate: rate, Queries: rate * int(length.Seconds()), Sockets: 8,
 				Names: []string{name + "." + hostileZone}, Type: dns.TypeTXT, Unique: true, Timeout: 2 * time.Second,
 			}.Run(n.t.Context(), pods[pod].Namespace)
@@ -165,7 +165,7 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 // the settings, no flood has the process killed, and what is known is answered
 // afterwards.
 func TestNodeMemoryLimit(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	for _, tt := range []struct {
 		name     string
 		limit    int64 // of memory, octets
@@ -180,7 +180,7 @@ func TestNodeMemoryLimit(t *testing.T) {
 }
 
 func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.Duration) {
-	group := labtest.NewMemoryGroup(t, limit)
+	group := testenv.NewMemoryGroup(t, limit)
 	n := newNode(t)
 	h := n.addHostile()
 	t.Setenv("GOMEMLIMIT", strconv.FormatInt(limit-kernelShare, 10))

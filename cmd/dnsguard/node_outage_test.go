@@ -6,16 +6,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // stream is one kind of client.
 type stream struct {
 	name   string
-	ns     *lab.Namespace
-	load   lab.Load
-	result *lab.LoadResult
+	ns     *testbed.Namespace
+	load   testbed.Load
+	result *testbed.LoadResult
 }
 
 // drive runs all streams; the returned function waits for their end, logs what
@@ -50,7 +50,7 @@ func after(start time.Time, d time.Duration) { <-time.After(time.Until(start.Add
 // TestNodeOutages: whatever becomes of the daemon, pods and the node's own processes are
 // answered, and it serves again when it is back.
 func TestNodeOutages(t *testing.T) {
-	labtest.RequireSpeed(t)
+	testenv.RequireSpeed(t)
 	const rate, length = 300, 3 * time.Second
 	for _, tt := range []struct {
 		name string
@@ -84,11 +84,11 @@ func TestNodeOutages(t *testing.T) {
 					t.Errorf("queries to %v are not taken", server)
 				}
 				streams = append(streams,
-					&stream{name: "hits, " + server.String(), ns: n.pod.Namespace, load: lab.Load{Server: server, Names: []string{cachedName}, Sockets: 4}},
-					&stream{name: "misses, " + server.String(), ns: n.pod.Namespace, load: lab.Load{Server: server, Names: []string{"uncached.example.com."}, Unique: true}},
+					&stream{name: "hits, " + server.String(), ns: n.pod.Namespace, load: testbed.Load{Server: server, Names: []string{cachedName}, Sockets: 4}},
+					&stream{name: "misses, " + server.String(), ns: n.pod.Namespace, load: testbed.Load{Server: server, Names: []string{"uncached.example.com."}, Unique: true}},
 				)
 			}
-			streams = append(streams, &stream{name: "the node's", ns: n.Node.Namespace, load: lab.Load{Server: clusterIP4, Names: []string{cachedName}}})
+			streams = append(streams, &stream{name: "the node's", ns: n.Node.Namespace, load: testbed.Load{Server: clusterIP4, Names: []string{cachedName}}})
 			for _, s := range streams {
 				s.load.Rate, s.load.Queries, s.load.Timeout = rate/len(streams), int(rate*length.Seconds())/len(streams), 3*time.Second
 			}
@@ -123,12 +123,12 @@ func TestNodeStaleForPods(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, pod := range n.dns {
-		if err := pod.Server.SetFaults(lab.Faults{Silent: true}); err != nil {
+		if err := pod.Server.SetFaults(testbed.Faults{Silent: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	unknown := lab.Load{Server: clusterIP4, Names: []string{"uncached.example.com."}, Unique: true, Rate: 50, Queries: 750, Timeout: time.Second}
-	known := lab.Load{Server: clusterIP4, Names: []string{short}, Rate: 10, Queries: 150, Timeout: 2 * time.Second}
+	unknown := testbed.Load{Server: clusterIP4, Names: []string{"uncached.example.com."}, Unique: true, Rate: 50, Queries: 750, Timeout: time.Second}
+	known := testbed.Load{Server: clusterIP4, Names: []string{short}, Rate: 10, Queries: 150, Timeout: 2 * time.Second}
 	streams := []*stream{
 		{name: "an expired name", ns: n.pod.Namespace, load: known},
 		{name: "unknown names", ns: n.pod.Namespace, load: unknown},

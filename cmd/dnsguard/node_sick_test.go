@@ -7,7 +7,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // TestNodeSickPod: one of two DNS pods answers every question with SERVFAIL. Clients get
@@ -15,7 +15,7 @@ import (
 func TestNodeSickPod(t *testing.T) {
 	n := newNode(t)
 	sick := n.dns[0]
-	if err := sick.Server.SetFaults(lab.Faults{Rcode: dns.RcodeServerFailure}); err != nil {
+	if err := sick.Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}); err != nil {
 		t.Fatal(err)
 	}
 	// The laboratory's DNS refuses names of the world outside, which are asked ahead: errors
@@ -23,7 +23,7 @@ func TestNodeSickPod(t *testing.T) {
 	d := n.start("a", "search: {lookahead: false}")
 	defer d.stop()
 	const queries = 2200
-	load := &stream{name: "one pod sick", ns: n.Node.Namespace, load: lab.Load{
+	load := &stream{name: "one pod sick", ns: n.Node.Namespace, load: testbed.Load{
 		Server: loopback53, Rate: 300, Queries: queries, Sockets: 4,
 		Names: []string{"uncached.svc.cluster.local."}, Unique: true, Timeout: 2 * time.Second,
 	}}
@@ -58,11 +58,11 @@ func TestNodeDeadPod(t *testing.T) {
 		t.Fatal("queries are not taken")
 	}
 	dead := n.dns[0]
-	if err := dead.Server.SetFaults(lab.Faults{Silent: true}); err != nil {
+	if err := dead.Server.SetFaults(testbed.Faults{Silent: true}); err != nil {
 		t.Fatal(err)
 	}
 	const queries = 400
-	load := &stream{name: "one pod dead", ns: n.pod.Namespace, load: lab.Load{
+	load := &stream{name: "one pod dead", ns: n.pod.Namespace, load: testbed.Load{
 		Server: clusterIP4, Rate: 40, Queries: queries, Sockets: 4,
 		Names: []string{"uncached.svc.cluster.local."}, Unique: true, Timeout: 2 * time.Second,
 	}}

@@ -10,14 +10,14 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
 
 // TestNodeStatus plays incidents. In each the first sentence of dnsguard status names the culprit.
 func TestNodeStatus(t *testing.T) {
-	fault := func(f lab.Faults) func(*node) {
+	fault := func(f testbed.Faults) func(*node) {
 		return func(n *node) {
 			if err := n.dns[0].Server.SetFaults(f); err != nil {
 				n.t.Fatal(err)
@@ -28,7 +28,7 @@ func TestNodeStatus(t *testing.T) {
 	pinned := func(n *node) {
 		c := n.crowd()
 		n.t.Cleanup(c.end)
-		if err := n.DNS.SetEndpoints(lab.Endpoints(n.dns[1])...); err != nil {
+		if err := n.DNS.SetEndpoints(testbed.Endpoints(n.dns[1])...); err != nil {
 			n.t.Fatal(err)
 		}
 		if err := n.dns[0].Kill(); err != nil {
@@ -44,16 +44,16 @@ func TestNodeStatus(t *testing.T) {
 		code     int
 		want     string
 	}{
-		{"a DNS pod is sick", nil, fault(lab.Faults{Rcode: dns.RcodeServerFailure}), exitWrong, "DNS pod dns-a answers SERVFAIL to all of its queries" + restart},
-		{"a DNS pod is slow", nil, fault(lab.Faults{Delay: 300 * time.Millisecond}), exitWrong, "DNS pod dns-a is slow, 30"},
-		{"a DNS pod hangs", nil, fault(lab.Faults{Silent: true}), exitWrong, "DNS pod dns-a does not answer" + restart},
+		{"a DNS pod is sick", nil, fault(testbed.Faults{Rcode: dns.RcodeServerFailure}), exitWrong, "DNS pod dns-a answers SERVFAIL to all of its queries" + restart},
+		{"a DNS pod is slow", nil, fault(testbed.Faults{Delay: 300 * time.Millisecond}), exitWrong, "DNS pod dns-a is slow, 30"},
+		{"a DNS pod hangs", nil, fault(testbed.Faults{Silent: true}), exitWrong, "DNS pod dns-a does not answer" + restart},
 		{"a NetworkPolicy blocks DNS", nil, func(n *node) {
-			pod := labtest.AddPod(n.t, n.Lab, "blocked")
+			pod := testenv.AddPod(n.t, n.Testbed, "blocked")
 			n.tell(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "blocked", pod: pod}) })
 			nft(n.t, n.Node.Namespace, fmt.Sprintf("add table inet np; add chain inet np forward { type filter hook forward priority 0; }; add rule inet np forward ip saddr %v drop", pod.IP4))
 			for range 4 {
 				ctx, cancel := context.WithTimeout(n.t.Context(), 100*time.Millisecond)
-				_, err := lab.Ask(ctx, pod.Namespace, "udp", clusterIP4, cachedName, dns.TypeA)
+				_, err := testbed.Ask(ctx, pod.Namespace, "udp", clusterIP4, cachedName, dns.TypeA)
 				cancel()
 				if err == nil {
 					n.t.Error("the policy does not hold")
@@ -144,7 +144,7 @@ func TestNodeLog(t *testing.T) {
 		t.Error("a name that nobody has is answered")
 	}
 	await(t, "a failure", func() bool { return strings.Contains(failures.String(), `"name":"refused.invalid."`) })
-	for _, p := range []*lab.Process{log, failed} {
+	for _, p := range []*testbed.Process{log, failed} {
 		if err := p.Signal(syscall.SIGINT); err != nil {
 			t.Fatal(err)
 		}

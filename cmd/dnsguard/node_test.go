@@ -16,8 +16,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // Tests of the whole daemon on a laboratory's node, as a process of its own.
@@ -61,10 +61,10 @@ const cachedName = "www.example.com."
 // node is a laboratory with two DNS pods, a client pod, and a file that stands
 // for the API server.
 type node struct {
-	*lab.Lab
+	*testbed.Testbed
 	t       *testing.T
-	dns     []*lab.DNSPod
-	pod     *lab.Pod
+	dns     []*testbed.DNSPod
+	pod     *testbed.Pod
 	dir     string // of the files: short, since a socket's path must be
 	exe     string // the program; empty: this test binary
 	cluster cluster
@@ -75,16 +75,16 @@ type node struct {
 // newNode makes one. All DNS pods serve.
 func newNode(t *testing.T) *node {
 	t.Helper()
-	labtest.Require(t)
-	labtest.CheckLeaks(t)
+	testenv.Require(t)
+	testenv.CheckLeaks(t)
 	dir, err := os.MkdirTemp("", "dg") //nolint:usetesting // its paths are too long for sockets
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	n := &node{Lab: labtest.New(t), t: t, dir: dir}
-	n.dns = labtest.AddDNS(t, n.Lab, "dns-a", "dns-b")
-	n.pod = labtest.AddPod(t, n.Lab, "client")
+	n := &node{Testbed: testenv.New(t), t: t, dir: dir}
+	n.dns = testenv.AddDNS(t, n.Testbed, "dns-a", "dns-b")
+	n.pod = testenv.AddPod(t, n.Testbed, "client")
 	n.cluster = cluster{endpoints: map[string][]clusterEndpoint{}}
 	for _, d := range n.dns {
 		n.cluster.serve(d, "")
@@ -132,7 +132,7 @@ func (n *node) control(name string) string { return filepath.Join(n.dir, name+".
 type guardd struct {
 	n       *node
 	t       *testing.T
-	proc    *lab.Process
+	proc    *testbed.Process
 	log     *lines
 	config  string
 	control string
@@ -163,7 +163,7 @@ func (n *node) start(name string, more ...string) *guardd {
 }
 
 // program starts dnsguard on the node.
-func (n *node) program(out *lines, args ...string) *lab.Process {
+func (n *node) program(out *lines, args ...string) *testbed.Process {
 	n.t.Helper()
 	exe := n.exe
 	if exe == "" {
@@ -176,7 +176,7 @@ func (n *node) program(out *lines, args ...string) *lab.Process {
 	if !n.noVariable {
 		env = append(env, "KUBE_DNS_SERVICE_HOST="+clusterIP4.Addr().String())
 	}
-	p, err := n.Node.Start(lab.Command{Path: exe, Args: args, Env: env, Stdout: out, Stderr: out})
+	p, err := n.Node.Start(testbed.Command{Path: exe, Args: args, Env: env, Stdout: out, Stderr: out})
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -326,16 +326,16 @@ func (d *guardd) stop() {
 func (n *node) asked() int {
 	sum := 0
 	for _, d := range n.dns {
-		sum += d.Server.Counts()[lab.Question{Name: cachedName, Type: dns.TypeA}]
+		sum += d.Server.Counts()[testbed.Question{Name: cachedName, Type: dns.TypeA}]
 	}
 	return sum
 }
 
 // ask asks once and returns the error, if any.
-func (n *node) ask(from *lab.Namespace, network string, server netip.AddrPort, name string) error {
+func (n *node) ask(from *testbed.Namespace, network string, server netip.AddrPort, name string) error {
 	ctx, cancel := context.WithTimeout(n.t.Context(), 2*time.Second)
 	defer cancel()
-	reply, err := lab.Ask(ctx, from, network, server, name, dns.TypeA)
+	reply, err := testbed.Ask(ctx, from, network, server, name, dns.TypeA)
 	switch {
 	case err != nil:
 		return err
@@ -354,13 +354,13 @@ func (n *node) servers() []netip.AddrPort {
 }
 
 // flowsFrom lists the tracked DNS flows of one client.
-func (n *node) flowsFrom(addr netip.Addr) []lab.Flow {
+func (n *node) flowsFrom(addr netip.Addr) []testbed.Flow {
 	n.t.Helper()
 	all, err := n.Node.Flows()
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	var out []lab.Flow
+	var out []testbed.Flow
 	for _, f := range all {
 		if f.Client.Addr() == addr {
 			out = append(out, f)
@@ -386,12 +386,12 @@ type clusterEndpoint struct {
 
 type clusterPod struct {
 	name        string
-	pod         *lab.Pod
+	pod         *testbed.Pod
 	annotations string
 }
 
 // serve makes a DNS pod an endpoint.
-func (c *cluster) serve(d *lab.DNSPod, conditions string) {
+func (c *cluster) serve(d *testbed.DNSPod, conditions string) {
 	c.leave(d)
 	if conditions == "" {
 		conditions = "{ready: true, serving: true, terminating: false}"
@@ -403,7 +403,7 @@ func (c *cluster) serve(d *lab.DNSPod, conditions string) {
 }
 
 // leave takes a DNS pod out of the slices.
-func (c *cluster) leave(d *lab.DNSPod) {
+func (c *cluster) leave(d *testbed.DNSPod) {
 	for kind, all := range c.endpoints {
 		var rest []clusterEndpoint
 		for _, e := range all {

@@ -16,8 +16,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // reportedWorld is what there is, by "name type". api0 is behind a server that denies AAAA
@@ -51,7 +51,7 @@ func answerReported(w dns.ResponseWriter, q *dns.Msg) {
 // nameEngine stands between a pod and its DNS server, as engines do that enforce policies
 // by domain name: an address is allowed once it was the answer to a question for the name.
 type nameEngine struct {
-	pod    *lab.Pod
+	pod    *testbed.Pod
 	server netip.Addr
 
 	mu   sync.Mutex
@@ -82,7 +82,7 @@ func (e *nameEngine) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 // they print without dnsguard.
 func TestSearchReports(t *testing.T) {
 	n := newNode(t)
-	world := labtest.AddPod(t, n.Lab, "world")
+	world := testenv.AddPod(t, n.Testbed, "world")
 	serveDNS(t, world.Namespace, netip.AddrPortFrom(world.IP4, 53), dns.HandlerFunc(answerReported))
 	manifest := filepath.Join(n.dir, "pods.yaml")
 	tell := func(namespaces ...string) {
@@ -165,7 +165,7 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 func (n *node) shell(command string) string {
 	n.t.Helper()
 	var out bytes.Buffer
-	p, err := n.pod.Start(lab.Command{
+	p, err := n.pod.Start(testbed.Command{
 		Path: "/bin/sh", Stdout: &out, Stderr: &out,
 		Args: []string{"-c", "mount --bind /run/resolv.conf /etc/resolv.conf && mount --bind /run/nsswitch.conf /etc/nsswitch.conf && " + command},
 		Files: map[string][]byte{

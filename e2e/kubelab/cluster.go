@@ -17,7 +17,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // Where things are.
@@ -47,10 +47,10 @@ type Cluster struct {
 	proxyMode string
 	authority *authority
 	dir       string // of kubectl's configuration
-	world     *lab.DNSServer
-	wire      *lab.Namespace
-	control   *lab.Namespace
-	internet  *lab.Namespace
+	world     *testbed.DNSServer
+	wire      *testbed.Namespace
+	control   *testbed.Namespace
+	internet  *testbed.Namespace
 	apiFiles  map[string][]byte
 	etcd      *Program
 	api       *Program
@@ -99,9 +99,9 @@ func (c *Cluster) AddCoreDNS(ctx context.Context) error {
 
 // connect makes the namespaces that all nodes share.
 func (c *Cluster) connect(ctx context.Context) error {
-	for name, ns := range map[string]**lab.Namespace{"wire": &c.wire, "control": &c.control, "internet": &c.internet} {
+	for name, ns := range map[string]**testbed.Namespace{"wire": &c.wire, "control": &c.control, "internet": &c.internet} {
 		var err error
-		if *ns, err = lab.NewNamespace(name); err != nil {
+		if *ns, err = testbed.NewNamespace(name); err != nil {
 			return err
 		}
 	}
@@ -121,11 +121,11 @@ func (c *Cluster) connect(ctx context.Context) error {
 	if err := plug(c.wire, "internet", wireAddr, c.internet, []netip.Addr{worldDNS.Addr()}); err != nil {
 		return err
 	}
-	root, err := lab.ParseZone(".", "$TTL 60\n@ SOA ns.invalid. nobody.invalid. 1 7200 1800 86400 60\n")
+	root, err := testbed.ParseZone(".", "$TTL 60\n@ SOA ns.invalid. nobody.invalid. 1 7200 1800 86400 60\n")
 	if err != nil {
 		return err
 	}
-	c.world, err = lab.NewDNSServer(ctx, c.internet, []*lab.Zone{lab.ExternalZone(), root}, worldDNS)
+	c.world, err = testbed.NewDNSServer(ctx, c.internet, []*testbed.Zone{testbed.ExternalZone(), root}, worldDNS)
 	return err
 }
 
@@ -271,7 +271,7 @@ func (c *Cluster) Close() error {
 	if c.world != nil {
 		errs = append(errs, c.world.Close())
 	}
-	for _, ns := range []*lab.Namespace{c.internet, c.control, c.wire} {
+	for _, ns := range []*testbed.Namespace{c.internet, c.control, c.wire} {
 		if ns != nil {
 			errs = append(errs, ns.Close())
 		}

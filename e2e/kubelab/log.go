@@ -7,7 +7,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // logKept bounds what is kept of one program's output.
@@ -56,19 +56,19 @@ func logs(lines int, programs ...*Program) string {
 
 // Program is a running program of the cluster, and what it printed.
 type Program struct {
-	*lab.Process
+	*testbed.Process
 	Name string
 	Log  *Log
 }
 
 // start starts a program in a namespace, with files below a /run of its own.
-func start(ns *lab.Namespace, name, path string, args []string, files map[string][]byte, env ...string) (*Program, error) {
+func start(ns *testbed.Namespace, name, path string, args []string, files map[string][]byte, env ...string) (*Program, error) {
 	p := &Program{Name: name, Log: new(Log)}
 	// Every program gets a /run of its own: nothing is left in the machine's.
 	own := map[string][]byte{".e2e": nil}
 	maps.Copy(own, files)
 	var err error
-	p.Process, err = ns.Start(lab.Command{
+	p.Process, err = ns.Start(testbed.Command{
 		Path: path, Args: args, Stdout: p.Log, Stderr: p.Log, Files: own,
 		Env: append([]string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/run"}, env...), // the last of a name wins
 	})

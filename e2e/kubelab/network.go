@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // poll is how often what nothing announces is looked at: kubectl takes 0.1 s of CPU.
@@ -33,7 +33,7 @@ func Await(ctx context.Context, what string, ok func(context.Context) error) err
 }
 
 // ip runs commands of iproute2 in a namespace.
-func ip(ns *lab.Namespace, commands ...string) error {
+func ip(ns *testbed.Namespace, commands ...string) error {
 	return ns.Do(func() error {
 		cmd := exec.CommandContext(context.Background(), "ip", "-batch", "-")
 		cmd.Stdin = strings.NewReader(strings.Join(commands, "\n") + "\n")
@@ -46,7 +46,7 @@ func ip(ns *lab.Namespace, commands ...string) error {
 
 // Output runs a program of the machine in a namespace to its end and returns
 // what it printed: how tests look at the kernel's tables.
-func Output(ctx context.Context, ns *lab.Namespace, name string, args ...string) (string, error) {
+func Output(ctx context.Context, ns *testbed.Namespace, name string, args ...string) (string, error) {
 	var out []byte
 	err := ns.Do(func() (err error) {
 		if out, err = exec.CommandContext(ctx, name, args...).CombinedOutput(); err != nil {
@@ -60,7 +60,7 @@ func Output(ctx context.Context, ns *lab.Namespace, name string, args ...string)
 // plug connects spoke, as a pod is connected to its node: hub's end of the link
 // has hub's addresses with no network around them, and a route to each of
 // spoke's addresses and networks; spoke's default route leads to hub.
-func plug(hub *lab.Namespace, link string, hubAddrs []netip.Addr, spoke *lab.Namespace, addrs []netip.Addr, networks ...netip.Prefix) error {
+func plug(hub *testbed.Namespace, link string, hubAddrs []netip.Addr, spoke *testbed.Namespace, addrs []netip.Addr, networks ...netip.Prefix) error {
 	var fd *os.File
 	err := spoke.Do(func() (err error) {
 		fd, err = os.Open("/proc/thread-self/ns/net")
@@ -115,7 +115,7 @@ func nodad(a netip.Addr) string {
 }
 
 // router lets a namespace forward.
-func router(ns *lab.Namespace) error {
+func router(ns *testbed.Namespace) error {
 	for _, family := range []string{"ipv4", "ipv6"} {
 		if err := ns.Sysctl("net."+family+".conf.all.forwarding", "1"); err != nil {
 			return err

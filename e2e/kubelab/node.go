@@ -17,12 +17,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // Node is a real node: containerd, kubelet and kube-proxy in namespaces of their own.
 type Node struct {
-	*lab.Namespace
+	*testbed.Namespace
 	Name     string
 	IP4, IP6 netip.Addr
 
@@ -49,7 +49,7 @@ func (c *Cluster) AddNodes(ctx context.Context, names ...string) ([]*Node, error
 			IP6: netip.MustParseAddr(fmt.Sprintf("fd00:172:30::%x", number)),
 		}
 		var err error
-		if n.Namespace, err = lab.NewNamespace(name); err != nil {
+		if n.Namespace, err = testbed.NewNamespace(name); err != nil {
 			return nil, err
 		}
 		c.nodes = append(c.nodes, n)

@@ -16,8 +16,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/lab"
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // filterChain gives the present namespace, its lo set up, a chain for what passes a
@@ -42,7 +42,7 @@ func filterChain(family nftables.TableFamily, hook *nftables.ChainHook) (*nftabl
 }
 
 // within returns the dial function of a Config whose sockets are in the namespace.
-func within(t *testing.T, ns *lab.Namespace) func(Transport, netip.AddrPort, bool, time.Time) (socket, error) {
+func within(t *testing.T, ns *testbed.Namespace) func(Transport, netip.AddrPort, bool, time.Time) (socket, error) {
 	inside := newSockets(nil)
 	t.Cleanup(inside.close)
 	return func(over Transport, server netip.AddrPort, newPort bool, until time.Time) (s socket, err error) {
@@ -87,7 +87,7 @@ func TestRefusedOnTheWayOut(t *testing.T) {
 
 func testRefusedOnTheWayOut(t *testing.T, verdict expr.Any) {
 	t.Helper()
-	ns := labtest.NewNamespace(t, "upstream")
+	ns := testenv.NewNamespace(t, "upstream")
 	pc, err := ns.ListenPacket(t.Context(), "udp4", "127.0.0.1:5300")
 	if err != nil {
 		t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/lab/labtest"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // load asks n questions, one every interval, each for another name, and returns
@@ -72,7 +72,7 @@ func dropping(dice *rand.Rand, percent int, script func(*fakeQuery)) func(*fakeQ
 // 1.1 times as much as the clients ask. More is asked only where that gets the answers: of a
 // service half of which is dead, or of a network that loses half of the packets.
 func TestOfferedLoad(t *testing.T) {
-	labtest.Long(t)
+	testenv.Long(t)
 	const questions = 2000
 	dice := rand.New(rand.NewPCG(1, 2))
 	jittery := func(q *fakeQuery) { q.reply(time.Duration(dice.IntN(600))*ms, q.good()) }
@@ -135,7 +135,7 @@ func TestOfferedLoad(t *testing.T) {
 // A dead endpoint behind a ClusterIP takes a share of all new sockets. Hedges
 // find the living one, and the sockets that lead to the dead one are left.
 func TestDeadEndpoint(t *testing.T) {
-	labtest.Long(t)
+	testenv.Long(t)
 	for _, interval := range []time.Duration{ms / 4, ms, 10 * ms, 40 * ms} {
 		t.Run(fmt.Sprintf("one question every %v", interval), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

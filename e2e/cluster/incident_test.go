@@ -1,0 +1,239 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/kubelab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// meshClient is a running testdata/mesh.c.
+type meshClient struct {
+	t       *testing.T
+	process *testbed.Process
+	out     *kubelab.Log
+	early   int // failures before the incident
+}
+
+var meshProgram struct {
+	once sync.Once
+	path string
+	err  error
+}
+
+// compileMesh compiles the client, once.
+func compileMesh(t *testing.T) string {
+	t.Helper()
+	p := &meshProgram
+	p.once.Do(func() {
+		p.path = filepath.Join("../..", ".cache", "e2e", "mesh")
+		if p.path, p.err = filepath.Abs(p.path); p.err != nil {
+			return
+		}
+		out, err := exec.CommandContext(t.Context(), "cc", "-O1", "-Wall", "-Wextra", "-o", p.path, "testdata/mesh.c", "-lcares").CombinedOutput()
+		if err != nil {
+			p.err = fmt.Errorf("compile testdata/mesh.c (Debian packages gcc, libc6-dev, libc-ares-dev): %w\n%s", err, out)
+		}
+	})
+	if p.err != nil {
+		testenv.Missing(t, p.err)
+	}
+	return p.path
+}
+
+// How the client asks: names at once, each again after the interval; c-ares asks
+// three times and waits twice as long each time, 4.2 s in all.
+const (
+	meshNames    = 200
+	meshInterval = time.Second
+	meshTimeout  = 600 * time.Millisecond
+	meshTries    = 3
+)
+
+// startMesh starts the client in a pod, and waits until each name has been answered twice.
+func startMesh(t *testing.T, pod *testbed.Namespace) *meshClient {
+	t.Helper()
+	m := &meshClient{t: t, out: new(kubelab.Log)}
+	var names strings.Builder
+	for i := range meshNames { // CoreDNS answers for any pod ("pods insecure")
+		fmt.Fprintf(&names, "10-1-0-%d.default.pod.cluster.local.\n", i)
+	}
+	script := fmt.Sprintf("exec %s %v %d %d %d </run/names", compileMesh(t), kubelab.DNS4.Addr(), meshInterval.Milliseconds(), meshTimeout.Milliseconds(), meshTries)
+	var err error
+	m.process, err = pod.Start(testbed.Command{
+		Path: "/bin/sh", Args: []string{"-c", script}, Stdout: m.out, Stderr: os.Stderr,
+		Files: map[string][]byte{"names": []byte(names.String())},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.awaitRounds(2)
+	m.early = m.failed()
+	return m
+}
+
+// awaitRounds waits until every name has had so many outcomes more.
+func (m *meshClient) awaitRounds(more int) {
+	m.t.Helper()
+	want := m.round() + more
+	ctx, cancel := context.WithTimeout(m.t.Context(), eventually)
+	defer cancel()
+	err := kubelab.Await(ctx, fmt.Sprintf("%d more rounds of the mesh client", more), func(context.Context) error {
+		if got := m.round(); got < want {
+			return fmt.Errorf("%d of %d", got, want)
+		}
+		return nil
+	})
+	if err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+// round returns how often every name has had an outcome.
+func (m *meshClient) round() int {
+	n := 0
+	for line := range strings.Lines(m.out.String()) {
+		fmt.Sscanf(line, "round %d", &n)
+	}
+	return n
+}
+
+// failed returns how many resolutions have failed so far.
+func (m *meshClient) failed() int { return strings.Count(m.out.String(), "fail ") }
+
+// port returns the client's UDP port, which must be one for ever.
+func (m *meshClient) port() uint16 {
+	m.t.Helper()
+	var ports []uint16
+	for line := range strings.Lines(m.out.String()) {
+		var port uint16
+		if n, _ := fmt.Sscanf(line, "socket udp %d", &port); n == 1 {
+			ports = append(ports, port)
+		}
+	}
+	if len(ports) != 1 {
+		m.t.Fatalf("the mesh client has used the ports %v, not one", ports)
+	}
+	return ports[0]
+}
+
+// brief is what the client printed, without most of the failures.
+func (m *meshClient) brief() string {
+	const shown = 20
+	var b strings.Builder
+	fails := 0
+	for line := range strings.Lines(m.out.String()) {
+		if strings.HasPrefix(line, "fail") {
+			if fails++; fails > shown {
+				continue
+			}
+		}
+		b.WriteString(line)
+	}
+	return b.String()
+}
+
+// meshResult is what the client tells at its end.
+type meshResult struct {
+	resolutions, failed int
+	early               int // of the failed: before the incident
+	worst               time.Duration
+	said                string // the client, in brief
+}
+
+// stop ends the client.
+func (m *meshClient) stop() meshResult {
+	m.t.Helper()
+	if err := m.process.Signal(syscall.SIGTERM); err != nil {
+		m.t.Fatalf("mesh client: %v\n%s", err, m.out.Tail(20))
+	}
+	<-m.process.Done()
+	r := meshResult{early: m.early, said: m.brief()}
+	var worst int
+	for line := range strings.Lines(m.out.String()) {
+		fmt.Sscanf(line, "done %d %d %d", &r.resolutions, &r.failed, &worst)
+	}
+	r.worst = time.Duration(worst) * time.Millisecond
+	if r.resolutions == 0 {
+		m.t.Fatalf("the mesh client told nothing: %v\n%s", m.process.Err(), m.out.Tail(20))
+	}
+	return r
+}
+
+// TestIncident: a CoreDNS pod hangs and is deleted. Clients that keep one UDP port for ever,
+// as meshes' proxies do, and whose flow leads there resolve nothing until it is gone:
+// kube-proxy leaves the flows of a pod that terminates alone. On a node with dnsguard no name
+// fails, whether it answers the pod or only guards its flows.
+func TestIncident(t *testing.T) {
+	testenv.RequireSpeed(t)
+	w := sharedWorld(t)
+	without := startMesh(t, w.without.pod)
+	hangs := w.leadsTo(w.without, "app=client", without)
+	answered := startMesh(t, w.with.pod)
+	var guarded *meshClient
+	for range 32 { // each has an even chance
+		guarded = startMesh(t, w.inside(w.with, "app=excluded"))
+		if w.leadsTo(w.with, "app=excluded", guarded) == hangs {
+			break
+		}
+		guarded.stop()
+		guarded = nil
+	}
+	if guarded == nil {
+		t.Fatalf("no flow of the excluded pod leads to %v", hangs)
+	}
+
+	var victim *node
+	for _, n := range []*node{w.with, w.without} {
+		if w.podOn(n, dnsLabel).Status.PodIP == hangs.String() {
+			victim = n
+		}
+	}
+	if victim == nil {
+		t.Fatalf("no CoreDNS pod has the address %v", hangs)
+	}
+	name := w.podOn(victim, dnsLabel).Metadata.Name
+	w.must(syscall.Kill(w.process(victim, dnsLabel), syscall.SIGSTOP))
+	w.kubectl("-n", "kube-system", "delete", "pod", name) // returns when kubelet has killed it
+	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
+	for _, m := range []*meshClient{without, guarded, answered} {
+		m.awaitRounds(2)
+	}
+
+	r := without.stop()
+	t.Logf("without dnsguard: %d of %d resolutions failed, the slowest took %v", r.failed, r.resolutions, r.worst)
+	if r.failed-r.early < meshNames {
+		t.Errorf("only %d resolutions failed: no outage:\n%s", r.failed-r.early, r.said)
+	}
+	for what, m := range map[string]*meshClient{"answered by dnsguard": answered, "guarded only": guarded} {
+		r := m.stop()
+		t.Logf("%s: %d of %d resolutions failed, the slowest took %v", what, r.failed, r.resolutions, r.worst)
+		if r.failed > r.early {
+			t.Errorf("%s: %d resolutions failed:\n%s", what, r.failed-r.early, r.said)
+		}
+	}
+}
+
+// leadsTo returns the CoreDNS pod that the flow of a client leads to, in the pod with the
+// label.
+func (w *world) leadsTo(n *node, label string, m *meshClient) netip.Addr {
+	w.t.Helper()
+	client, err := netip.ParseAddr(w.podOn(n, label).Status.PodIP)
+	w.must(err)
+	f, ok, err := n.FlowOf(netip.AddrPortFrom(client, m.port()), kubelab.DNS4)
+	if err != nil || !ok {
+		w.t.Fatalf("no flow of %s on %s: %v", label, n.Name, err)
+	}
+	return f.Endpoint.Addr()
+}

@@ -1,0 +1,98 @@
+package cluster
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/kubelab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+var record = flag.Bool("record", false, "record what dnsguard costs, and what its metrics say in incidents")
+
+// TestRecord plays incidents, and writes dnsguard's metrics of each second into
+// deploy/monitoring/testdata. The alerts' test takes a second for a minute.
+func TestRecord(t *testing.T) {
+	if !*record {
+		t.Skip("only with -record")
+	}
+	w := sharedWorld(t)
+	const cut = `nft -f - <<X
+table inet cut { chain out { type filter hook output priority 0; ip daddr 10.244.0.0/16 udp dport 53 drop; ip daddr 10.244.0.0/16 tcp dport 53 drop; }; }
+X`
+	for _, incident := range []struct {
+		name        string
+		begin, undo func()
+	}{
+		{"all-is-well", func() {}, func() {}},
+		{"coredns-is-gone", func() {
+			w.kubectl("-n", "kube-system", "scale", "deploy/coredns", "--replicas=0")
+			w.kubectl("-n", "kube-system", "wait", "--for=delete", "pod", "-l", dnsLabel)
+		}, func() {
+			w.kubectl("-n", "kube-system", "scale", "deploy/coredns", "--replicas=2")
+			w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
+		}},
+		{"firewall-drops-ipv4", func() {
+			_, err := kubelab.Output(w.soon(), w.with.Namespace, "sh", "-c", cut)
+			w.must(err)
+		}, func() {
+			_, err := kubelab.Output(w.soon(), w.with.Namespace, "nft", "delete", "table", "inet", "cut")
+			w.must(err)
+		}},
+	} {
+		ctx, stop := context.WithCancel(t.Context())
+		// Known names, and new ones.
+		for _, load := range []testbed.Load{{Rate: 50, Names: []string{apiName}}, {Rate: 50, Names: []string{uncached}, Unique: true}} {
+			load.Server, load.Queries = kubelab.DNS4, load.Rate*600
+			go func() { _, _ = load.Run(ctx, w.with.pod) }()
+		}
+		<-time.After(5 * time.Second) // of ordinary life
+		incident.begin()
+		w.must(os.WriteFile(filepath.Join("../..", "deploy", "monitoring", "testdata", incident.name+".txt"), []byte(w.recording(60)), 0o644))
+		incident.undo()
+		stop()
+	}
+}
+
+// guardPage is where the API server leads to dnsguard's metrics.
+func (w *world) guardPage() string {
+	return "/api/v1/namespaces/kube-system/pods/" + w.podOn(w.with, guardLabel).Metadata.Name + ":9453/proxy/metrics"
+}
+
+// recording returns each of dnsguard's series that the alerts may need, with a value a second.
+func (w *world) recording(seconds int) string {
+	series := map[string][]string{}
+	page := w.guardPage()
+	line := regexp.MustCompile(`(?m)^(dnsguard_\w+)(?:\{(.*)\})? (\S+)$`)
+	for i := range seconds {
+		for _, m := range line.FindAllStringSubmatch(w.kubectl("get", "--raw", page), -1) {
+			if strings.HasSuffix(m[1], "_bucket") {
+				continue
+			}
+			name := fmt.Sprintf("%s{%s}", m[1], strings.Trim(`instance="n1",`+m[2], ","))
+			for len(series[name]) < i {
+				series[name] = append(series[name], "_") // it has just come
+			}
+			series[name] = append(series[name], m[3])
+		}
+		<-time.After(time.Second)
+	}
+	var out strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(series)) {
+		values := series[name]
+		if same := slices.Compact(slices.Clone(values)); len(same) == 1 {
+			values = []string{fmt.Sprintf("%sx%d", same[0], len(values)-1)}
+		}
+		fmt.Fprintln(&out, name, strings.Join(values, " "))
+	}
+	return out.String()
+}

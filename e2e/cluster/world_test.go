@@ -1,0 +1,289 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/kubelab"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+const (
+	// eventually is how long a test waits for what must come, on a machine that is busy
+	// otherwise.
+	eventually = 5 * time.Minute
+	// buildLimit bounds the first build of the cluster's programs.
+	buildLimit = 40 * time.Minute
+)
+
+// world is a cluster of two nodes with CoreDNS and clients on both, and dnsguard on one.
+type world struct {
+	*kubelab.Cluster
+	t       *testing.T
+	with    *node // has dnsguard
+	without *node // has not: what is lost there, dnsguard would have to prevent
+}
+
+// node is a node with a client pod.
+type node struct {
+	*kubelab.Node
+	pod *testbed.Namespace
+}
+
+// shared is one cluster for all tests.
+var shared struct {
+	once  sync.Once
+	world *world
+}
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	code := m.Run()
+	if w := shared.world; w != nil {
+		if err := w.Close(); err != nil {
+			fmt.Fprintln(os.Stderr, "close the cluster:", err)
+			code = max(code, 1)
+		}
+	}
+	os.Exit(code)
+}
+
+// sharedWorld returns the cluster that tests share, whose kube-proxy is in nftables mode.
+func sharedWorld(t *testing.T) *world {
+	t.Helper()
+	testenv.Require(t)
+	shared.once.Do(func() { shared.world = newWorld(t, "nftables") })
+	if shared.world == nil {
+		t.Fatal("the cluster did not start")
+	}
+	w := *shared.world
+	w.t = t
+	t.Cleanup(func() {
+		if t.Failed() {
+			w.tell(t)
+		}
+	})
+	w.spreadCoreDNS()
+	return &w
+}
+
+// spreadCoreDNS has one CoreDNS pod on each node. The test before may have left both on one.
+func (w *world) spreadCoreDNS() {
+	w.t.Helper()
+	w.await("a CoreDNS pod on each node", func(context.Context) error {
+		pods := strings.Fields(w.kubectl("-n", "kube-system", "get", "pods", "-l", dnsLabel,
+			"-o", "jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {end}"))
+		if len(pods) != 4 {
+			return errors.New("not two of them")
+		}
+		if pods[1] != pods[3] {
+			return nil
+		}
+		w.kubectl("-n", "kube-system", "delete", "pod", pods[0]) // the next one prefers the other node
+		return errors.New("both on " + pods[1])
+	})
+	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
+}
+
+// clients are pods that do nothing: tests ask from inside their network. One on each node
+// is for dnsguard to answer, one is excluded from it.
+const clients = `
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: client}
+spec:
+  selector: {matchLabels: {app: client}}
+  template:
+    metadata: {labels: {app: client}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      containers: [{name: pause, image: localhost/pause, imagePullPolicy: Never}]
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: excluded}
+spec:
+  selector: {matchLabels: {app: excluded}}
+  template:
+    metadata: {labels: {app: excluded}, annotations: {dnsguard.io/intercept: "false"}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      containers: [{name: pause, image: localhost/pause, imagePullPolicy: Never}]
+`
+
+// newWorld starts a cluster and installs dnsguard as its users do.
+func newWorld(t *testing.T, proxyMode string) *world {
+	t.Helper()
+	testenv.Require(t)
+	begin := time.Now()
+	ctx, cancel := context.WithTimeout(t.Context(), buildLimit)
+	defer cancel()
+	programs, err := kubelab.Build(ctx, "../..", os.Stderr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("programs and image: %v", time.Since(begin).Round(time.Second))
+	begin = time.Now()
+	ctx, cancel = context.WithTimeout(t.Context(), eventually)
+	defer cancel()
+	w := &world{t: t}
+	if w.Cluster, err = kubelab.Start(ctx, programs, proxyMode); err != nil {
+		t.Fatal(err)
+	}
+	complete := false
+	defer func() {
+		if !complete {
+			w.tell(t)
+			if err := w.Close(); err != nil {
+				t.Error(err)
+			}
+		}
+	}()
+	nodes, err := w.AddNodes(ctx, "n1", "n2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := w.AddCoreDNS(ctx); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("control plane and two nodes: %v", time.Since(begin).Round(100*time.Millisecond))
+	w.apply(clients)
+	w.apply(manifest(t))
+	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns", "ds/dnsguard")
+	w.kubectl("rollout", "status", "ds/client", "ds/excluded")
+	t.Logf("everything ready: %v\n%s", time.Since(begin).Round(100*time.Millisecond), w.kubectl("get", "pods", "-A", "-o", "wide"))
+
+	w.with, w.without = &node{Node: nodes[0]}, &node{Node: nodes[1]}
+	for _, n := range []*node{w.with, w.without} {
+		n.pod = w.inside(n, "app=client")
+	}
+	w.keepOff(w.without)
+	complete = true
+	return w
+}
+
+// keepOff takes dnsguard off a node.
+func (w *world) keepOff(n *node) {
+	w.kubectl("label", "node", n.Name, "dnsguard.io/off=true")
+	w.kubectl("-n", "kube-system", "wait", "--for=delete", "pod", "-l", guardLabel, "--field-selector=spec.nodeName="+n.Name, "--timeout=1m")
+}
+
+// tell logs what helps to see why a test failed.
+func (w *world) tell(t *testing.T) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	for _, args := range [][]string{
+		{"get", "pods", "-A", "-o", "wide"},
+		{"-n", "kube-system", "logs", "-l", dnsLabel, "--tail=10"},
+		{"-n", "kube-system", "logs", "-l", guardLabel, "--tail=20"},
+	} {
+		out, err := w.Kubectl(ctx, args...)
+		t.Logf("kubectl %v: %v\n%s", args, err, out)
+	}
+	t.Logf("the last that the cluster's programs said:\n%s", w.Logs(15))
+}
+
+// manifest is what is installed, unedited.
+func manifest(t *testing.T) string {
+	t.Helper()
+	text, err := os.ReadFile("../../deploy/daemonset.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// soon is a context that ends when what must come has not come.
+func (w *world) soon() context.Context {
+	// Cleanup functions use it, too.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.t.Context()), eventually)
+	w.t.Cleanup(cancel)
+	return ctx
+}
+
+func (w *world) must(err error) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// kubectl runs kubectl, which must succeed.
+func (w *world) kubectl(args ...string) string {
+	w.t.Helper()
+	out, err := w.Kubectl(w.soon(), args...)
+	w.must(err)
+	return out
+}
+
+func (w *world) apply(manifest string) {
+	w.t.Helper()
+	w.must(w.Apply(w.soon(), []byte(manifest)))
+}
+
+// await looks until ok is nil.
+func (w *world) await(what string, ok func(context.Context) error) {
+	w.t.Helper()
+	w.must(kubelab.Await(w.soon(), what, ok))
+}
+
+// pod is what tests read of a pod.
+type pod struct {
+	Metadata struct{ Name, Namespace, DeletionTimestamp string }
+	Status   struct {
+		PodIP             string
+		ContainerStatuses []struct {
+			ContainerID  string
+			RestartCount int
+			State        struct{ Waiting struct{ Reason string } }
+		}
+	}
+}
+
+// podOn returns the pod with a label that is to stay on a node, once it has had a container.
+func (w *world) podOn(n *node, label string) (found pod) {
+	w.t.Helper()
+	w.await(label+" on "+n.Name, func(context.Context) error {
+		var list struct{ Items []pod }
+		text := w.kubectl("get", "pods", "-A", "-l", label, "--field-selector=spec.nodeName="+n.Name, "-o", "json")
+		if err := json.Unmarshal([]byte(text), &list); err != nil {
+			return err
+		}
+		for _, p := range list.Items {
+			if p.Metadata.DeletionTimestamp == "" && len(p.Status.ContainerStatuses) > 0 {
+				found = p
+				return nil
+			}
+		}
+		return errors.New("none")
+	})
+	return found
+}
+
+// process returns the id of the first process of the pod with a label on a node.
+func (w *world) process(n *node, label string) int {
+	w.t.Helper()
+	pid, err := kubelab.Container(w.podOn(n, label).Status.ContainerStatuses[0].ContainerID)
+	w.must(err)
+	return pid
+}
+
+// inside returns the network of the pod with a label on a node.
+func (w *world) inside(n *node, label string) *testbed.Namespace {
+	w.t.Helper()
+	ns, err := testbed.NamespaceOf(label+" on "+n.Name, w.process(n, label))
+	w.must(err)
+	return ns
+}
+
+// guardLabel is that of dnsguard's pods.
+const guardLabel = "app.kubernetes.io/name=dnsguard"

@@ -1,0 +1,204 @@
+package testbed_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+func addrPort(a net.Addr) netip.AddrPort { return a.(*net.UDPAddr).AddrPort() }
+
+// tryOn asks once on a given UDP socket.
+func tryOn(conn net.Conn, timeout time.Duration) error {
+	query := new(dns.Msg).SetQuestion(echo+".", dns.TypeA)
+	packed, err := query.Pack()
+	if err != nil {
+		return err
+	}
+	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	if _, err := conn.Write(packed); err != nil {
+		return err
+	}
+	buf := make([]byte, dns.MaxMsgSize)
+	for {
+		n, err := conn.Read(buf)
+		if ne := net.Error(nil); errors.As(err, &ne) && ne.Timeout() {
+			return testbed.ErrTimeout
+		}
+		if err != nil {
+			return err
+		}
+		var reply dns.Msg
+		if err := reply.Unpack(buf[:n]); err != nil {
+			return err
+		}
+		if reply.Id == query.Id {
+			return nil
+		}
+	}
+}
+
+func askOn(t *testing.T, conn net.Conn, timeout time.Duration) {
+	t.Helper()
+	if err := tryOn(conn, timeout); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// runUntil runs a client until as many outcomes are known.
+func runUntil(t *testing.T, outcomes int, start func(cfg testbed.ClientConfig) *testbed.Client, cfg testbed.ClientConfig) testbed.Timeline {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), enough)
+	defer cancel()
+	var seen atomic.Int64
+	cfg.Observe = func(testbed.Outcome) {
+		if seen.Add(1) == int64(outcomes) {
+			cancel()
+		}
+	}
+	timeline := start(cfg).Run(ctx)
+	if len(timeline) < outcomes {
+		t.Fatalf("only %d outcomes", len(timeline))
+	}
+	if int(seen.Load()) != len(timeline) {
+		t.Errorf("%d outcomes observed, %d in the timeline", seen.Load(), len(timeline))
+	}
+	for i, o := range timeline {
+		if o.Seq != i || o.Name != cfg.Name(i) {
+			t.Errorf("outcome %d is %d, %s", i, o.Seq, o.Name)
+		}
+	}
+	return timeline
+}
+
+func uncached(seq int) string { return fmt.Sprintf("q%d.uncached.example.com.", seq) }
+
+func TestPinnedClientKeepsItsPort(t *testing.T) {
+	testenv.CheckLeaks(t)
+	l := testenv.New(t)
+	pods := testenv.AddDNS(t, l, "dns-a", "dns-b")
+	client := testenv.AddPod(t, l, "client")
+	var local netip.AddrPort
+	timeline := runUntil(t, 20, func(cfg testbed.ClientConfig) *testbed.Client {
+		p, err := testbed.NewPinnedClient(t.Context(), client.Namespace, cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = p.Close() })
+		local = p.Local
+		return p.Client
+	}, testbed.ClientConfig{Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: enough, Name: uncached})
+	if timeline.Failed() != 0 {
+		t.Errorf("%d failed: %+v", timeline.Failed(), timeline)
+	}
+	flows, err := l.Node.Flows()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(flows) != 1 || flows[0].Client != local {
+		t.Errorf("flows %v, want one of %v", flows, local)
+	}
+	a, _ := pods[0].Server.Total()
+	b, _ := pods[1].Server.Total()
+	if a*b != 0 || a+b != len(timeline) {
+		t.Errorf("%d questions at one pod, %d at the other", a, b)
+	}
+}
+
+func TestFreshClientChangesItsPort(t *testing.T) {
+	testenv.CheckLeaks(t)
+	l := testenv.New(t)
+	testenv.AddDNS(t, l, "dns-a", "dns-b")
+	client := testenv.AddPod(t, l, "client")
+	timeline := runUntil(t, 20, func(cfg testbed.ClientConfig) *testbed.Client {
+		return testbed.NewFreshClient(client.Namespace, cfg)
+	}, testbed.ClientConfig{Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: enough, Name: uncached})
+	if timeline.Failed() != 0 {
+		t.Errorf("%d failed: %+v", timeline.Failed(), timeline)
+	}
+	flows, err := l.Node.Flows()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// A port may come twice by chance.
+	if len(flows) < len(timeline)-2 || len(flows) > len(timeline) {
+		t.Errorf("%d flows of %d queries", len(flows), len(timeline))
+	}
+}
+
+// Each way to fail is told apart by both kinds of client.
+func TestClientFailures(t *testing.T) {
+	testenv.CheckLeaks(t)
+	l := testenv.New(t)
+	pod := testenv.AddDNS(t, l, "dns-a")[0]
+	client := testenv.AddPod(t, l, "client")
+	kinds := map[string]func(t *testing.T, cfg testbed.ClientConfig) *testbed.Client{
+		"pinned": func(t *testing.T, cfg testbed.ClientConfig) *testbed.Client {
+			p, err := testbed.NewPinnedClient(t.Context(), client.Namespace, cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = p.Close() })
+			return p.Client
+		},
+		"fresh": func(_ *testing.T, cfg testbed.ClientConfig) *testbed.Client {
+			return testbed.NewFreshClient(client.Namespace, cfg)
+		},
+	}
+	cases := []struct {
+		name    string
+		faults  testbed.Faults
+		qname   string
+		timeout time.Duration
+		want    error
+	}{
+		{"answered", testbed.Faults{}, echo, enough, nil},
+		{"slow", testbed.Faults{Delay: time.Minute}, echo, brief, testbed.ErrTimeout},
+		{"silent", testbed.Faults{Silent: true}, echo, brief, testbed.ErrTimeout},
+		{"blocked", testbed.Faults{BlockUDP: true}, echo, brief, testbed.ErrTimeout},
+		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, echo, enough, testbed.RcodeError(dns.RcodeServerFailure)},
+		{"nxdomain", testbed.Faults{}, "nobody.default.svc.cluster.local", enough, testbed.RcodeError(dns.RcodeNameError)},
+		{"nodata", testbed.Faults{}, "_dns._udp.kube-dns.kube-system.svc.cluster.local", enough, testbed.ErrMismatch},
+		{"truncated", testbed.Faults{Truncate: true}, echo, enough, testbed.ErrMismatch},
+	}
+	for kind, start := range kinds {
+		for _, c := range cases {
+			t.Run(kind+"/"+c.name, func(t *testing.T) {
+				if err := pod.Server.SetFaults(c.faults); err != nil {
+					t.Fatal(err)
+				}
+				timeline := runUntil(t, 2, func(cfg testbed.ClientConfig) *testbed.Client { return start(t, cfg) }, testbed.ClientConfig{
+					Server: l.DNS.Addr(true), Interval: 10 * time.Millisecond, Timeout: c.timeout,
+					Name: func(int) string { return c.qname + "." },
+				})
+				for _, o := range timeline {
+					if !errors.Is(o.Err, c.want) {
+						t.Errorf("outcome %+v, want %v", o, c.want)
+					}
+				}
+			})
+		}
+		t.Run(kind+"/refused", func(t *testing.T) {
+			timeline := runUntil(t, 2, func(cfg testbed.ClientConfig) *testbed.Client { return start(t, cfg) }, testbed.ClientConfig{
+				Server: netip.AddrPortFrom(client.IP4, 53), Interval: 10 * time.Millisecond, Timeout: enough, Name: uncached,
+			})
+			for _, o := range timeline {
+				if !errors.Is(o.Err, testbed.ErrRefused) {
+					t.Errorf("outcome %+v, want ErrRefused", o)
+				}
+			}
+		})
+	}
+}
