@@ -21,6 +21,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
@@ -175,7 +176,7 @@ func (r *running) eventually(what string, is func() bool) {
 
 // page gets a page over the control socket.
 func (r *running) page(path string) (string, error) {
-	return askDaemon(r.t.Context(), r.control, path)
+	return admin.Get(r.t.Context(), r.control, path)
 }
 
 // lookup returns the address that the daemon gives for a name.

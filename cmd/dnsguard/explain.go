@@ -12,6 +12,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/resolver"
 
 	"github.com/dnsguard/dnsguard/internal/config"
@@ -36,9 +37,9 @@ func explainCommand() command {
 				defer cancel()
 				q := url.Values{"name": args, "type": {*qtype}, "client": {*client}, "namespace": {*namespace}}
 				x := new(resolver.Explanation)
-				err := getJSON(ctx, cfg.Control, "/explain?"+q.Encode(), x)
-				if status := (*statusError)(nil); errors.As(err, &status) && status.status == http.StatusBadRequest {
-					return usageError(status.text)
+				err := admin.GetJSON(ctx, cfg.Control, "/explain?"+q.Encode(), x)
+				if status := (*admin.StatusError)(nil); errors.As(err, &status) && status.Status == http.StatusBadRequest {
+					return usageError(status.Error())
 				}
 				if err != nil {
 					return err

@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
@@ -28,7 +29,7 @@ func flowsCommand() command {
 				ctx, cancel := context.WithTimeout(ctx, flowsTimeout)
 				defer cancel()
 				flows := []agent.Flow{}
-				if err := getJSON(ctx, cfg.Control, "/flows", &flows); err != nil {
+				if err := admin.GetJSON(ctx, cfg.Control, "/flows", &flows); err != nil {
 					return err
 				}
 				if *stale {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
@@ -24,7 +25,7 @@ func healthCommand() command {
 				}
 				ctx, cancel := context.WithTimeout(ctx, *timeout)
 				defer cancel()
-				body, err := askDaemon(ctx, cfg.Control, page)
+				body, err := admin.Get(ctx, cfg.Control, page)
 				if err != nil {
 					return err
 				}

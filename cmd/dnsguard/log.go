@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
@@ -31,7 +32,7 @@ func logCommand() command {
 				ctx, cancel := context.WithTimeout(ctx, logFor)
 				defer cancel()
 				q := url.Values{"client": {*client}, "name": {*name}, "failed": {fmt.Sprint(*failed)}}
-				page, err := openPage(ctx, http.MethodGet, cfg.Control, "/log?"+q.Encode())
+				page, err := admin.Open(ctx, http.MethodGet, cfg.Control, "/log?"+q.Encode())
 				if err != nil {
 					return err
 				}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/iptables"
@@ -53,16 +54,16 @@ func cleanupCommand() command {
 func cleanup(ctx context.Context, control string) error {
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	_, err := callDaemon(ctx, http.MethodPost, control, "/leave")
+	_, err := admin.Call(ctx, http.MethodPost, control, "/leave")
 	for err == nil {
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
 			return fmt.Errorf("dnsguard has not ended %v after it was told to; end it first", leaveTimeout)
 		}
-		_, err = askDaemon(ctx, control, "/healthz")
+		_, err = admin.Get(ctx, control, "/healthz")
 	}
-	if !errors.Is(err, errNoDaemon) {
+	if !errors.Is(err, admin.ErrNoDaemon) {
 		return err
 	}
 	lock, err := agent.Lock() // until the end: none begins meanwhile

@@ -10,6 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/status"
@@ -38,7 +39,7 @@ func statusCommand() command {
 				ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 				defer cancel()
 				s := new(status.Status)
-				if err := getJSON(ctx, cfg.Control, "/statusz", s); err != nil {
+				if err := admin.GetJSON(ctx, cfg.Control, "/statusz", s); err != nil {
 					return err
 				}
 				if *format == "text" {

@@ -1,4 +1,4 @@
-package main
+package node
 
 import (
 	"bytes"
@@ -312,7 +312,6 @@ func TestNodeDescriptors(t *testing.T) {
 	n := newNode(t)
 	hoarder := testenv.AddPod(t, n.Testbed, "hoarder")
 	from := n.manyAddresses(hoarder)
-	n.exe = built(t)
 	const limit = 100
 	var d *guardd
 	confinement{Exe: n.exe, NoFile: limit}.on(t, n, func() { d = n.launch("a") })
@@ -409,7 +408,6 @@ var nodeSoak = flag.Duration("node.soak", 12*time.Second, "the length of TestNod
 func TestNodeSoak(t *testing.T) {
 	testenv.RequireSpeed(t)
 	n := newNode(t)
-	n.exe = built(t)
 	d := n.start("a", "log: {level: warn, format: text}")
 	defer d.stop()
 	load := func(name string, tcp bool, rate, sockets int, qtype uint16, unique bool, length time.Duration, names ...string) *stream {

@@ -1,4 +1,4 @@
-package main
+package node
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
 
@@ -107,7 +108,7 @@ func (d *guardd) status() (s status.Status) {
 	d.t.Helper()
 	ctx, cancel := context.WithTimeout(d.t.Context(), eventually)
 	defer cancel()
-	if err := getJSON(ctx, d.control, "/statusz", &s); err != nil {
+	if err := admin.GetJSON(ctx, d.control, "/statusz", &s); err != nil {
 		d.t.Fatal(err)
 	}
 	return s

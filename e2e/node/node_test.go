@@ -1,4 +1,4 @@
-package main
+package node
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -18,21 +19,20 @@ import (
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/internal/admin"
 )
 
 // Tests of the whole daemon on a laboratory's node, as a process of its own.
 
-// roleEnv makes the test binary the program that it tests: it is dnsguard with
-// the command line that it is given.
-const roleEnv = "DNSGUARD_TEST_IS_DNSGUARD"
+// Exit codes of dnsguard.
+const (
+	exitOK    = 0
+	exitWrong = 1
+)
 
 func TestMain(m *testing.M) {
 	if text := os.Getenv(confineEnv); text != "" {
 		becomeConfined(text)
-	}
-	if os.Getenv(roleEnv) != "" {
-		main()
-		return
 	}
 	if os.Getenv(goLookupEnv) != "" {
 		goLookups(os.Stdin, os.Stdout)
@@ -66,7 +66,7 @@ type node struct {
 	dns     []*testbed.DNSPod
 	pod     *testbed.Pod
 	dir     string // of the files: short, since a socket's path must be
-	exe     string // the program; empty: this test binary
+	exe     string // the program
 	cluster cluster
 
 	noVariable bool // as of pods that were started before the DNS Service
@@ -76,13 +76,14 @@ type node struct {
 func newNode(t *testing.T) *node {
 	t.Helper()
 	testenv.Require(t)
+	exe := built(t)
 	testenv.CheckLeaks(t)
 	dir, err := os.MkdirTemp("", "dg") //nolint:usetesting // its paths are too long for sockets
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	n := &node{Testbed: testenv.New(t), t: t, dir: dir}
+	n := &node{Testbed: testenv.New(t), t: t, dir: dir, exe: exe}
 	n.dns = testenv.AddDNS(t, n.Testbed, "dns-a", "dns-b")
 	n.pod = testenv.AddPod(t, n.Testbed, "client")
 	n.cluster = cluster{endpoints: map[string][]clusterEndpoint{}}
@@ -165,18 +166,11 @@ func (n *node) start(name string, more ...string) *guardd {
 // program starts dnsguard on the node.
 func (n *node) program(out *lines, args ...string) *testbed.Process {
 	n.t.Helper()
-	exe := n.exe
-	if exe == "" {
-		var err error
-		if exe, err = os.Executable(); err != nil {
-			n.t.Fatal(err)
-		}
-	}
-	env := append(os.Environ(), roleEnv+"=1")
+	env := os.Environ()
 	if !n.noVariable {
 		env = append(env, "KUBE_DNS_SERVICE_HOST="+clusterIP4.Addr().String())
 	}
-	p, err := n.Node.Start(testbed.Command{Path: exe, Args: args, Env: env, Stdout: out, Stderr: out})
+	p, err := n.Node.Start(testbed.Command{Path: n.exe, Args: args, Env: env, Stdout: out, Stderr: out})
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -223,7 +217,7 @@ func await(t *testing.T, what string, ok func() bool) time.Duration {
 func (d *guardd) page(path string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	body, err := askDaemon(ctx, d.control, path)
+	body, err := admin.Get(ctx, d.control, path)
 	if err != nil {
 		return err.Error()
 	}
@@ -477,4 +471,22 @@ status: {phase: Running, podIP: %q, podIPs: [%s]}
 	if err := os.Rename(file+".new", file); err != nil {
 		panic(err)
 	}
+}
+
+// lines collects what a daemon logs.
+type lines struct {
+	mu  sync.Mutex
+	buf bytes.Buffer
+}
+
+func (l *lines) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.buf.Write(b)
+}
+
+func (l *lines) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.buf.String()
 }

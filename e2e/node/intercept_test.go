@@ -1,4 +1,4 @@
-package main
+package node
 
 import (
 	"fmt"
@@ -234,7 +234,6 @@ func TestNodeCleanup(t *testing.T) {
 // do, and pods keep their DNS.
 func TestNodeWithoutTap(t *testing.T) {
 	n := newNode(t)
-	n.exe = built(t)
 	var d *guardd
 	confinement{Exe: n.exe, Drop: []uintptr{unix.CAP_BPF, unix.CAP_SYS_ADMIN}}.on(t, n, func() { d = n.launch("a", intercepting(n)...) })
 	defer d.stop()

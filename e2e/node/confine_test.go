@@ -1,4 +1,4 @@
-package main
+package node
 
 import (
 	"encoding/json"
@@ -34,7 +34,7 @@ func (c confinement) on(t *testing.T, n *node, fn func()) {
 	}
 	defer func() { _ = os.Unsetenv(confineEnv) }()
 	exe := n.exe
-	n.exe = "" // this test binary
+	n.exe = "/proc/self/exe"
 	defer func() { n.exe = exe }()
 	fn()
 }

@@ -1,4 +1,4 @@
-package main
+package node
 
 import (
 	"bytes"
@@ -184,7 +184,6 @@ func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.
 	n := newNode(t)
 	h := n.addHostile()
 	t.Setenv("GOMEMLIMIT", strconv.FormatInt(limit-kernelShare, 10))
-	n.exe = built(t)
 	var d *guardd
 	confinement{Exe: n.exe, Procs: group.Procs()}.on(t, n, func() {
 		d = n.launch("a", append(settings, `http: ":9253"`, "log: {level: info, format: json}", h.upstreams())...)

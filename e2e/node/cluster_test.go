@@ -1,4 +1,4 @@
-package main
+package node
 
 import (
 	"context"
@@ -153,7 +153,7 @@ var builtIn = sync.OnceValues(func() (string, error) {
 		return "", err
 	}
 	builtDir = dir
-	cmd := exec.CommandContext(context.Background(), "go", "build", "-buildvcs=false", "-o", dir, ".")
+	cmd := exec.CommandContext(context.Background(), "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", dir, "../../cmd/dnsguard")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build dnsguard: %w\n%s", err, out)
 	}
@@ -165,7 +165,6 @@ var builtDir string // to be removed
 // TestNodeMemory: what the whole daemon needs when idle, and that it serves
 // without an API server.
 func TestNodeMemory(t *testing.T) {
-	exe := built(t)
 	kubeconfig := func(n *node) string {
 		file := filepath.Join(n.dir, "kubeconfig")
 		text := "apiVersion: v1\nkind: Config\ncurrent-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\nclusters: [{name: c, cluster: {server: 'https://127.0.0.1:1'}}]\nusers: [{name: u, user: {token: t}}]\n"
@@ -182,7 +181,6 @@ func TestNodeMemory(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t)
-			n.exe = exe
 			start := time.Now()
 			d := n.launch("a", append(intercepting(n), "kubernetes: "+kubernetes(n), "log: {level: info, format: json}")...)
 			defer d.stop()
