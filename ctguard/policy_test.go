@@ -35,7 +35,24 @@ func kubeDNS(es ...Endpoint) Service {
 
 func services(ss ...Service) Snapshot { return Snapshot{Services: ss} }
 
-const client = "10.244.1.1:40000"
+const (
+	client     = "10.244.1.1:40000"
+	vip4, vip6 = "10.96.0.10:53", "[fd00:10:96::a]:53"
+	podA, podB = "10.244.0.3:5353", "10.244.0.4:5353"
+	pod6       = "[fd00:10:244::3]:5353"
+)
+
+func up(addr string) Endpoint { return Endpoint{Addr: netip.MustParseAddrPort(addr), Serving: true} }
+
+// flow returns an active flow from client to frontend, translated to endpoint.
+func flow(client, frontend, endpoint string) Flow {
+	src := netip.MustParseAddrPort(client)
+	return Flow{
+		Proto: unix.IPPROTO_UDP, Remaining: 600 * time.Second, SeenReply: true, Assured: true,
+		Orig:  Tuple{Src: src, Dst: netip.MustParseAddrPort(frontend)},
+		Reply: Tuple{Src: netip.MustParseAddrPort(endpoint), Dst: src},
+	}
+}
 
 func TestDecide(t *testing.T) {
 	leaving := func(a string) Endpoint { e := up(a); e.Terminating = true; return e }
@@ -369,4 +386,16 @@ func FuzzDecide(f *testing.F) {
 			}
 		}
 	})
+}
+
+// BenchmarkDecide judges one flow.
+func BenchmarkDecide(b *testing.B) {
+	p := NewPolicy(services(kubeDNS(up(podA), up(podB))), Facts{})
+	f := flow(client, vip4, podA)
+	b.ReportAllocs()
+	for b.Loop() {
+		if v, _ := p.Decide(f); v != Live {
+			b.Fatal(v)
+		}
+	}
 }

@@ -98,7 +98,7 @@ tests() {
 	if [ $# -gt 0 ]; then
 		add "$arch" "$1" "$2"
 	else
-		add "$arch" ctguard 'Kernel|Incident|LaggingProxy|GracefulDelete|ReplyInFlight|NewerFlow|Zones'
+		add "$arch" ctguard/ctnetlink 'Kernel|Incident|LaggingProxy|GracefulDelete|ReplyInFlight|NewerFlow|Zones'
 		add "$arch" datapath '^TestPath$'
 	fi
 	cat >>"$init/init" <<-'END'

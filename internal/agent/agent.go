@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
@@ -51,8 +52,8 @@ type agent struct {
 	conditions *conditions
 	cache      *cache.Cache
 	resolver   *resolver.Resolver
-	guard      *ctguard.Guard  // nil: off
-	kernel     *ctguard.Kernel // the guard's table
+	guard      *ctguard.Guard   // nil: off
+	kernel     *ctnetlink.Table // the guard's table
 	purges     purgeLog
 	lookups    lookups
 	dnsPods    sync.Map      // the names of pods by endpoint

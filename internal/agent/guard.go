@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
@@ -30,7 +31,7 @@ func (a *agent) openGuard(cfg *config.Config) (err error) {
 	if !cfg.Guard.Enabled {
 		return nil
 	}
-	if a.kernel, err = ctguard.OpenKernel(0); err != nil {
+	if a.kernel, err = ctnetlink.Open(0); err != nil {
 		return fmt.Errorf("guard: %w; without the capability NET_ADMIN or conntrack, set guard.enabled to false", err)
 	}
 	prober, err := ctguard.NewUDPProber(cfg.ClusterDomain)

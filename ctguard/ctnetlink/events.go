@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"errors"
@@ -9,21 +9,23 @@ import (
 	"github.com/ti-mo/netfilter"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 // eventBuffer is the room for events that wait to be read, in bytes. 4 MiB
 // hold about 5,000 events; the default of 208 KiB overflows in a burst.
 const eventBuffer = 4 << 20
 
-// Subscribe implements [Events]. The kernel drops every event but those of
+// Subscribe implements [ctguard.Events]. The kernel drops every event but those of
 // new UDP flows to the ports, in a socket filter that is there before the
 // first event can be. Minimum: Linux 2.6.14. Where the sysctl
 // net.netfilter.nf_conntrack_events is 0 there are no events.
-func (k *Kernel) Subscribe(ports []uint16) (Subscription, error) {
+func (k *Table) Subscribe(ports []uint16) (ctguard.Subscription, error) {
 	return k.subscribe(ports, eventBuffer)
 }
 
-func (k *Kernel) subscribe(ports []uint16, buffer int) (*subscription, error) {
+func (k *Table) subscribe(ports []uint16, buffer int) (*subscription, error) {
 	filter, err := eventFilter(ports)
 	if err != nil {
 		return nil, fmt.Errorf("subscribe to conntrack events: %w", err)
@@ -45,19 +47,19 @@ func (k *Kernel) subscribe(ports []uint16, buffer int) (*subscription, error) {
 	return &subscription{transport: s, ports: slices.Clone(ports), buf: make([]byte, answerSize)}, nil
 }
 
-// subscription is a [Subscription] to the kernel's events.
+// subscription is a [ctguard.Subscription] to the kernel's events.
 type subscription struct {
 	transport
 	ports []uint16
 	buf   []byte
 }
 
-// Next implements [Subscription]. Each event is a datagram of its own.
-func (s *subscription) Next() (f Flow, err error) {
+// Next implements [ctguard.Subscription]. Each event is a datagram of its own.
+func (s *subscription) Next() (f ctguard.Flow, err error) {
 	for {
 		n, err := s.receive(s.buf)
 		if errors.Is(err, unix.ENOBUFS) {
-			return Flow{}, ErrEventsLost
+			return ctguard.Flow{}, ctguard.ErrEventsLost
 		}
 		if err == nil {
 			err = messages(s.buf[:n], func(h netlink.Header, data []byte) (err error) {
@@ -66,7 +68,7 @@ func (s *subscription) Next() (f Flow, err error) {
 			})
 		}
 		if err != nil {
-			return Flow{}, fmt.Errorf("receive conntrack event: %w", err)
+			return ctguard.Flow{}, fmt.Errorf("receive conntrack event: %w", err)
 		}
 		// The filter lets everything pass if there are too many ports.
 		if f.Proto == unix.IPPROTO_UDP && slices.Contains(s.ports, f.Orig.Dst.Port()) {

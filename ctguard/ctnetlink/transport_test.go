@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"encoding/binary"
@@ -11,6 +11,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 func (s *script) send(msgs []netlink.Message) error {
@@ -35,8 +37,8 @@ func (s *script) receive(buf []byte) (int, error) {
 func (s *script) Close() error { return nil }
 
 // scripted is a Kernel that talks to the scripts, one for each operation.
-func scripted(scripts ...*script) *Kernel {
-	return &Kernel{dial: func() (transport, error) {
+func scripted(scripts ...*script) *Table {
+	return &Table{dial: func() (transport, error) {
 		if len(scripts) == 0 {
 			return nil, unix.EMFILE
 		}
@@ -52,7 +54,7 @@ const (
 	intr    = unix.NLM_F_DUMP_INTR
 )
 
-func entry(t *testing.T, flags uint16, f Flow) []byte {
+func entry(t *testing.T, flags uint16, f ctguard.Flow) []byte {
 	t.Helper()
 	msg, err := createRequest(f)
 	if err != nil {
@@ -73,53 +75,53 @@ func TestDumpScripts(t *testing.T) {
 	for _, tt := range []struct {
 		name, frontend string
 		script         func(s *script)
-		want           []Flow
+		want           []ctguard.Flow
 		wantErr        error
 	}{
 		{"two datagrams", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a), entry(t, multi, b))
 			s.datagram(done)
-		}, []Flow{a, b}, nil},
+		}, []ctguard.Flow{a, b}, nil},
 		{"done in the same datagram", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a), done)
-		}, []Flow{a}, nil},
+		}, []ctguard.Flow{a}, nil},
 		{"interrupted, said by an entry", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a), entry(t, multi|intr, b))
 			s.datagram(done)
-		}, []Flow{a, b}, errInterrupted},
+		}, []ctguard.Flow{a, b}, errInterrupted},
 		{"interrupted, said at the end", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a))
 			s.datagram(part(unix.NLMSG_DONE, multi|intr, 1, number(0)))
-		}, []Flow{a}, errInterrupted},
+		}, []ctguard.Flow{a}, errInterrupted},
 		{"overrun", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a), part(unix.NLMSG_OVERRUN, multi, 1, nil), done)
-		}, []Flow{a}, errInterrupted},
+		}, []ctguard.Flow{a}, errInterrupted},
 		{"error at the end", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a))
 			s.datagram(part(unix.NLMSG_DONE, multi, 1, number(-int32(unix.ENOMEM))))
-		}, []Flow{a}, unix.ENOMEM},
+		}, []ctguard.Flow{a}, unix.ENOMEM},
 		{"refused", vip4, func(s *script) {
 			s.datagram(part(unix.NLMSG_ERROR, 0, 1, number(-int32(unix.EPERM))))
 		}, nil, unix.EPERM},
 		{"socket fails", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a))
 			s.err = unix.ENOBUFS
-		}, []Flow{a}, unix.ENOBUFS},
+		}, []ctguard.Flow{a}, unix.ENOBUFS},
 		{"message longer than its datagram", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a)[:60])
 		}, nil, unix.EBADMSG},
 		{"kernel that ignores the filter", vip4, func(s *script) {
 			s.datagram(entry(t, multi, tcp), entry(t, multi, a), entry(t, multi, six))
 			s.datagram(entry(t, multi, flow("10.244.1.1:3", "10.96.0.11:53", podA)), done)
-		}, []Flow{a}, nil},
+		}, []ctguard.Flow{a}, nil},
 		{"IPv6: the kernel is not asked for the address", vip6, func(s *script) {
 			s.datagram(entry(t, multi, six), entry(t, multi, other6), done)
-		}, []Flow{six}, nil},
+		}, []ctguard.Flow{six}, nil},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := new(script)
 			tt.script(s)
-			var got []Flow
+			var got []ctguard.Flow
 			var err error
 			for f, ferr := range scripted(s).Flows(t.Context(), netip.MustParseAddrPort(tt.frontend)) {
 				if err = ferr; err == nil {
@@ -137,7 +139,7 @@ func TestDumpScripts(t *testing.T) {
 }
 
 func TestDeleteScripts(t *testing.T) {
-	flows := []Flow{flow("10.244.1.1:1", vip4, podA), flow("10.244.1.1:2", vip4, podA), flow("10.244.1.1:3", vip4, podA)}
+	flows := []ctguard.Flow{flow("10.244.1.1:1", vip4, podA), flow("10.244.1.1:2", vip4, podA), flow("10.244.1.1:3", vip4, podA)}
 	failed := func(seq uint32, e unix.Errno) []byte {
 		return part(unix.NLMSG_ERROR, 0, seq, number(-int32(e)))
 	}
@@ -174,7 +176,7 @@ func TestDeleteScripts(t *testing.T) {
 
 func TestDialFails(t *testing.T) {
 	k := scripted()
-	if _, err := k.Delete(t.Context(), []Flow{flow("10.244.1.1:1", vip4, podA)}); !errors.Is(err, unix.EMFILE) {
+	if _, err := k.Delete(t.Context(), []ctguard.Flow{flow("10.244.1.1:1", vip4, podA)}); !errors.Is(err, unix.EMFILE) {
 		t.Errorf("Delete: %v", err)
 	}
 	for _, err := range k.Flows(t.Context(), netip.MustParseAddrPort(vip4)) {

@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"context"
@@ -11,12 +11,14 @@ import (
 	"github.com/mdlayher/netlink"
 	"github.com/ti-mo/netfilter"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 // Kernel is the connection tracking table of a network namespace. It
-// implements [Table], [Events] and [Host], needs CAP_NET_ADMIN there, and is
+// implements [ctguard.Table], [ctguard.Events] and [ctguard.Host], needs CAP_NET_ADMIN there, and is
 // safe for concurrent use.
-type Kernel struct {
+type Table struct {
 	ns   int
 	dial func() (transport, error)
 
@@ -24,17 +26,17 @@ type Kernel struct {
 }
 
 var (
-	_ Table  = (*Kernel)(nil)
-	_ Events = (*Kernel)(nil)
-	_ Host   = (*Kernel)(nil)
+	_ ctguard.Table  = (*Table)(nil)
+	_ ctguard.Events = (*Table)(nil)
+	_ ctguard.Host   = (*Table)(nil)
 )
 
-// OpenKernel opens the table of the network namespace with the file
+// Open opens the table of the network namespace with the file
 // descriptor ns, or of the calling thread's if ns is 0.
 //
 // The kernel needs ctnetlink (nf_conntrack_netlink), which it loads by itself.
-func OpenKernel(ns int) (*Kernel, error) {
-	k := &Kernel{ns: ns, dial: func() (transport, error) { return openSocket(ns) }}
+func Open(ns int) (*Table, error) {
+	k := &Table{ns: ns, dial: func() (transport, error) { return openSocket(ns) }}
 	if _, err := k.Usage(); err != nil {
 		return nil, fmt.Errorf("conntrack table: %w", err)
 	}
@@ -43,7 +45,7 @@ func OpenKernel(ns int) (*Kernel, error) {
 
 // exchange sends requests and hands the messages of the answer to fn, until fn
 // says that it was the last one, or returns an error.
-func (k *Kernel) exchange(t transport, buf []byte, requests []netlink.Message, fn func(netlink.Header, []byte) (last bool, err error)) error {
+func (k *Table) exchange(t transport, buf []byte, requests []netlink.Message, fn func(netlink.Header, []byte) (last bool, err error)) error {
 	if err := t.send(requests); err != nil {
 		return err
 	}
@@ -67,7 +69,7 @@ func (k *Kernel) exchange(t transport, buf []byte, requests []netlink.Message, f
 }
 
 // ask sends a request that has one answer, and hands the answer to fn.
-func (k *Kernel) ask(req netlink.Message, fn func(netlink.Header, []byte) error) error {
+func (k *Table) ask(req netlink.Message, fn func(netlink.Header, []byte) error) error {
 	t, err := k.dial()
 	if err != nil {
 		return err
@@ -84,7 +86,7 @@ func (k *Kernel) ask(req netlink.Message, fn func(netlink.Header, []byte) error)
 // Lookup returns the UDP flow from src to dst, as its client sees it. Its reply source
 // is the endpoint to which it leads. The error is ENOENT if there is no such flow. The cost
 // does not depend on the size of the table. Minimum: Linux 2.6.14.
-func (k *Kernel) Lookup(src, dst netip.AddrPort) (f Flow, err error) {
+func (k *Table) Lookup(src, dst netip.AddrPort) (f ctguard.Flow, err error) {
 	req, err := request(ctGet, familyOf(dst.Addr()), 0, []netfilter.Attribute{tuple(ctaTupleOrig, endOf(src), endOf(dst), 0)})
 	if err == nil {
 		err = k.ask(req, func(h netlink.Header, data []byte) (err error) {
@@ -93,7 +95,7 @@ func (k *Kernel) Lookup(src, dst netip.AddrPort) (f Flow, err error) {
 		})
 	}
 	if err != nil {
-		return Flow{}, fmt.Errorf("look up flow %v -> %v: %w", src, dst, err)
+		return ctguard.Flow{}, fmt.Errorf("look up flow %v -> %v: %w", src, dst, err)
 	}
 	return f, nil
 }
@@ -103,22 +105,22 @@ var (
 	errStopped     = errors.New("stopped by the reader")
 )
 
-// Flows implements [Table]. The kernel filters the flows (CTA_FILTER, Linux 5.8),
+// Flows implements [ctguard.Table]. The kernel filters the flows (CTA_FILTER, Linux 5.8),
 // but older kernels send the whole table, and no kernel compares IPv6 addresses.
 // So each flow is compared here again. Memory does not grow with the table.
-func (k *Kernel) Flows(ctx context.Context, frontend netip.AddrPort) iter.Seq2[Flow, error] {
-	return func(yield func(Flow, error) bool) {
-		err := k.dump(ctx, frontend, func(f Flow) bool { return yield(f, nil) })
+func (k *Table) Flows(ctx context.Context, frontend netip.AddrPort) iter.Seq2[ctguard.Flow, error] {
+	return func(yield func(ctguard.Flow, error) bool) {
+		err := k.dump(ctx, frontend, func(f ctguard.Flow) bool { return yield(f, nil) })
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
 		if err != nil && !errors.Is(err, errStopped) {
-			yield(Flow{}, fmt.Errorf("dump conntrack table: %w", err))
+			yield(ctguard.Flow{}, fmt.Errorf("dump conntrack table: %w", err))
 		}
 	}
 }
 
-func (k *Kernel) dump(ctx context.Context, frontend netip.AddrPort, yield func(Flow) bool) error {
+func (k *Table) dump(ctx context.Context, frontend netip.AddrPort, yield func(ctguard.Flow) bool) error {
 	req, err := dumpRequest(frontend)
 	if err != nil || ctx.Err() != nil {
 		return err
@@ -155,10 +157,10 @@ func (k *Kernel) dump(ctx context.Context, frontend netip.AddrPort, yield func(F
 // back as an error message of up to 1 KiB of socket buffer, 208 KiB by default.
 const deleteBatch = 128
 
-// Delete implements [Table]: one message for each flow, by reply tuple and
+// Delete implements [ctguard.Table]: one message for each flow, by reply tuple and
 // zone, many in a datagram. Minimum: Linux 2.6.14; for the zone of one
 // direction 4.3.
-func (k *Kernel) Delete(ctx context.Context, flows []Flow) ([]bool, error) {
+func (k *Table) Delete(ctx context.Context, flows []ctguard.Flow) ([]bool, error) {
 	removed := make([]bool, len(flows))
 	t, err := k.dial()
 	if err != nil {
@@ -183,7 +185,7 @@ func (k *Kernel) Delete(ctx context.Context, flows []Flow) ([]bool, error) {
 
 // deleteBatch deletes up to deleteBatch flows. It returns the errors of single
 // flows, and that of the whole.
-func (k *Kernel) deleteBatch(t transport, flows []Flow, removed []bool) (each []error, err error) {
+func (k *Table) deleteBatch(t transport, flows []ctguard.Flow, removed []bool) (each []error, err error) {
 	requests := make([]netlink.Message, len(flows))
 	for i, f := range flows {
 		if requests[i], err = deleteRequest(f); err != nil {

@@ -1,6 +1,7 @@
-package ctguard
+package ctnetlink
 
 import (
+	"context"
 	"fmt"
 	"os/exec"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -65,8 +67,8 @@ func benchSweep(b *testing.B, n *namespace, own, all int) {
 		who  int
 		run  func()
 	}{
-		{"one", unix.RUSAGE_SELF, sweeper(b, n, k, one)},
-		{"both", unix.RUSAGE_SELF, sweeper(b, n, k, snapshotOf(up(podA), up(podB)))},
+		{"one", unix.RUSAGE_SELF, sweeper(b, k, one)},
+		{"both", unix.RUSAGE_SELF, sweeper(b, k, snapshotOf(up(podA), up(podB)))},
 		{"conntrack", unix.RUSAGE_CHILDREN, conntrackTool(b, n)},
 		{"library", unix.RUSAGE_SELF, libraryList(b, n)},
 	}
@@ -102,24 +104,28 @@ func benchSweep(b *testing.B, n *namespace, own, all int) {
 }
 
 // sweeper returns a sweep that finds 100 stale flows and deletes them.
-func sweeper(b *testing.B, n *namespace, k *Kernel, s *Snapshot) func() {
+func sweeper(b *testing.B, k *Table, s *ctguard.Snapshot) func() {
 	b.Helper()
-	g, err := New(Config{Table: k, Host: k})
-	if err != nil {
-		b.Fatal(err)
-	}
-	g.Update(s)
-	deleted := uint64(0)
 	return func() {
-		g.sweep(b.Context())
-		if deleted += 100; g.Stats().Deleted[EndpointGone] != deleted {
-			b.Fatalf("%d flows deleted, want %d", g.Stats().Deleted[EndpointGone], deleted)
+		ctx, cancel := context.WithCancel(b.Context())
+		defer cancel()
+		// The first state change marks the end of the first sweep.
+		g, err := ctguard.New(ctguard.Config{Table: k, Host: k, OnState: func(ctguard.State) { cancel() }})
+		if err != nil {
+			b.Fatal(err)
+		}
+		g.Update(s)
+		if err := g.Run(ctx); err != nil {
+			b.Fatal(err)
+		}
+		if n := g.Stats().Deleted[ctguard.EndpointGone]; n != 100 {
+			b.Fatalf("%d flows deleted, want 100", n)
 		}
 	}
 }
 
 // remove deletes what is left of some flows.
-func (n *namespace) remove(k *Kernel, flows []Flow) {
+func (n *namespace) remove(k *Table, flows []ctguard.Flow) {
 	n.t.Helper()
 	if _, err := k.Delete(n.t.Context(), flows); err != nil {
 		n.t.Fatal(err)
@@ -149,5 +155,59 @@ func libraryList(b *testing.B, n *namespace) func() {
 		if err != nil || len(flows) < 10_000 {
 			b.Fatalf("%d flows, %v", len(flows), err)
 		}
+	}
+}
+
+// frontendFlows makes n flows to the frontend.
+func frontendFlows(n int, endpoint string) []ctguard.Flow {
+	flows := make([]ctguard.Flow, n)
+	for i := range flows {
+		flows[i] = flow(fmt.Sprintf("10.244.%d.%d:%d", 1+i/50000, i%250+1, 1024+i/250), vip4, endpoint)
+	}
+	return flows
+}
+
+// BenchmarkNewsToPurge has an endpoint leave the slices, with one flow to it, and
+// waits until that is gone: a flow in the cache, and one that only a sweep finds.
+// The two take turns, so that whatever else the machine does meets both.
+func BenchmarkNewsToPurge(b *testing.B) {
+	for _, size := range []struct{ own, elsewhere int }{{10_000, 0}, {240_000, 60_000}, {240_000, 760_000}} {
+		b.Run(fmt.Sprint(size.own+size.elsewhere), func(b *testing.B) {
+			for left := size.elsewhere; left > 0; left -= 254_000 {
+				newNamespace(b).fill(foreign(min(left, 254_000)))
+			}
+			n := newNamespace(b)
+			n.fill(foreign(size.own))
+			k := n.kernel()
+			purges := make(chan ctguard.Purge, 1)
+			g, err := ctguard.New(ctguard.Config{Table: k, Events: k, Host: k, OnPurge: func(p ctguard.Purge) { purges <- p }})
+			if err != nil {
+				b.Fatal(err)
+			}
+			ctx, cancel := context.WithCancel(b.Context())
+			done := make(chan error)
+			go func() { done <- g.Run(ctx) }()
+			took := make(map[bool][]float64) // by whether the flow was in the cache
+			for i := 0; b.Loop(); i++ {
+				g.Update(snapshotOf(up(podA), up(podB)))
+				f := flow(fmt.Sprintf("10.244.%d.%d:1024", i/250%250, i%250+1), vip4, podA)
+				cached := i%2 == 0
+				f.Assured = cached // only assured flows are cached
+				n.fill([]ctguard.Flow{f})
+				time.Sleep(4500 * time.Millisecond) // between the sweeps at 3 and 10 s, like most news
+				news := time.Now()
+				g.Update(snapshotOf(up(podB)))
+				<-purges
+				took[cached] = append(took[cached], float64(time.Since(news))/1e6)
+			}
+			cancel()
+			<-done
+			for cached, name := range map[bool]string{true: "cached", false: "swept"} {
+				slices.Sort(took[cached])
+				for _, p := range []int{50, 90} {
+					b.ReportMetric(took[cached][len(took[cached])*p/100], fmt.Sprintf("%s-p%d-ms", name, p))
+				}
+			}
+		})
 	}
 }

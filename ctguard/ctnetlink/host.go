@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"bytes"
@@ -8,11 +8,13 @@ import (
 	"os"
 	"strconv"
 	"time"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// Settings implements [Host], for the network namespace of the calling thread. Minimum:
+// Settings implements [ctguard.Host], for the network namespace of the calling thread. Minimum:
 // Linux 2.6.14.
-func (k *Kernel) Settings() (t Timeouts, ipvs bool, err error) {
+func (k *Table) Settings() (t ctguard.Timeouts, ipvs bool, err error) {
 	var err1, err2 error
 	t.Unreplied, err1 = readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout")
 	t.Stream, err2 = readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout_stream")

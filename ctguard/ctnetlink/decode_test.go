@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"errors"
@@ -12,26 +12,28 @@ import (
 	"github.com/ti-mo/conntrack"
 	"github.com/ti-mo/netfilter"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 // decodeByLibrary is decode, as the library does it.
-func decodeByLibrary(h netlink.Header, data []byte) (Flow, error) {
+func decodeByLibrary(h netlink.Header, data []byte) (ctguard.Flow, error) {
 	var e conntrack.Event
 	if err := e.Unmarshal(netlink.Message{Header: h, Data: data}); err != nil {
-		return Flow{}, err
+		return ctguard.Flow{}, err
 	}
 	if e.Flow == nil {
-		return Flow{}, errors.New("no flow")
+		return ctguard.Flow{}, errors.New("no flow")
 	}
 	f := e.Flow
-	tuple := func(t conntrack.Tuple) Tuple {
-		return Tuple{
+	tuple := func(t conntrack.Tuple) ctguard.Tuple {
+		return ctguard.Tuple{
 			Src:  netip.AddrPortFrom(t.IP.SourceAddress, t.Proto.SourcePort),
 			Dst:  netip.AddrPortFrom(t.IP.DestinationAddress, t.Proto.DestinationPort),
 			Zone: t.Zone,
 		}
 	}
-	return Flow{
+	return ctguard.Flow{
 		Proto: f.TupleOrig.Proto.Protocol, Orig: tuple(f.TupleOrig), Reply: tuple(f.TupleReply), Zone: f.Zone,
 		Remaining: time.Duration(f.Timeout) * time.Second,
 		SeenReply: f.Status&conntrack.StatusSeenReply != 0, Assured: f.Status&conntrack.StatusAssured != 0, Start: f.Timestamp.Start,
@@ -129,16 +131,16 @@ func TestDecodeOffloaded(t *testing.T) {
 	timer := attr(ctaTimeout, netfilter.Uint32Bytes(100))
 	leaving := up(podA)
 	leaving.Terminating = true
-	p := NewPolicy(services(kubeDNS(leaving, up(podB))), Facts{})
+	p := ctguard.NewPolicy(*snapshotOf(leaving, up(podB)), ctguard.Facts{})
 	for _, tt := range []struct {
 		name  string
 		attrs []netfilter.Attribute
-		want  Reason
+		want  ctguard.Reason
 	}{
-		{"ordinary", []netfilter.Attribute{status(statusAssured), timer}, TerminatingIdle},
-		{"in a flowtable", []netfilter.Attribute{status(statusAssured | 1<<14)}, TerminatingBusy},
-		{"in hardware", []netfilter.Attribute{status(statusAssured | 1<<15), timer}, TerminatingBusy},
-		{"no timer", []netfilter.Attribute{status(statusAssured)}, TerminatingBusy},
+		{"ordinary", []netfilter.Attribute{status(statusAssured), timer}, ctguard.TerminatingIdle},
+		{"in a flowtable", []netfilter.Attribute{status(statusAssured | 1<<14)}, ctguard.TerminatingBusy},
+		{"in hardware", []netfilter.Attribute{status(statusAssured | 1<<15), timer}, ctguard.TerminatingBusy},
+		{"no timer", []netfilter.Attribute{status(statusAssured)}, ctguard.TerminatingBusy},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			msg, err := request(ctGet, netfilter.ProtoIPv4, 0, append(tuples, tt.attrs...))
@@ -172,7 +174,7 @@ func wide(b []byte) bool {
 // same, and nothing makes decode panic. (They differ in what no kernel sends:
 // the library takes attributes of length 0, and reads eight bits of a type.)
 func FuzzDecode(f *testing.F) {
-	for _, fl := range []Flow{flow("10.244.1.1:1", vip4, podA), flow("[fd00::1]:1", vip6, pod6)} {
+	for _, fl := range []ctguard.Flow{flow("10.244.1.1:1", vip4, podA), flow("[fd00::1]:1", vip6, pod6)} {
 		fl.Zone = 7
 		msg, err := createRequest(fl)
 		if err != nil {

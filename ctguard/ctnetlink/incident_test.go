@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"context"
@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 // node is a namespace that plays a node with two DNS pods and kube-proxy. Pods
@@ -21,22 +23,22 @@ import (
 // source port are all real.
 type node struct {
 	*namespace
-	kernel *Kernel
-	guard  *Guard
+	kernel *Table
+	guard  *ctguard.Guard
 }
 
-func newNode(t testing.TB, change func(*Config)) *node {
+func newNode(t testing.TB, change func(*ctguard.Config)) *node {
 	t.Helper()
 	n := &node{namespace: newNamespace(t)}
 	n.kernel = n.namespace.kernel()
 	for _, a := range []string{"10.96.0.10/32", "10.244.0.3/32", "10.244.0.4/32", "fd00:10:96::a/128", "fd00:10:244::3/128", "fd00:10:244::4/128"} {
 		n.addAddr("lo", a)
 	}
-	cfg := Config{Table: n.kernel, Events: n.kernel, Host: n.kernel}
+	cfg := ctguard.Config{Table: n.kernel, Events: n.kernel, Host: n.kernel}
 	if change != nil {
 		change(&cfg)
 	}
-	g, err := New(cfg)
+	g, err := ctguard.New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,22 +108,21 @@ func eventually(t testing.TB, what string, ok func() bool) time.Duration {
 // sweeps may have begun before that.
 func (n *node) settled() {
 	n.t.Helper()
-	for range 2 {
-		before := n.guard.Stats().Sweeps
-		n.guard.mu.Lock()
-		n.guard.pending.sweep = true
-		n.guard.mu.Unlock()
-		n.guard.wakeRun()
-		eventually(n.t, "sweep", func() bool { return n.guard.Stats().Sweeps > before })
-	}
+	before := n.guard.Stats().Sweeps
+	eventually(n.t, "two sweeps", func() bool { return n.guard.Stats().Sweeps >= before+2 })
 }
 
-func snapshotOf(es ...Endpoint) *Snapshot {
-	s := services(kubeDNS(es...))
-	return &s
+func snapshotOf(es ...ctguard.Endpoint) *ctguard.Snapshot {
+	return &ctguard.Snapshot{Services: []ctguard.Service{{
+		Name:  "kube-system/kube-dns",
+		Addrs: []netip.Addr{netip.MustParseAddrPort(vip4).Addr(), netip.MustParseAddrPort(vip6).Addr()},
+		Ports: []ctguard.Port{{Name: "dns", Port: 53, Endpoints: es}},
+	}}}
 }
 
-func up(addr string) Endpoint { return Endpoint{Addr: netip.MustParseAddrPort(addr), Serving: true} }
+func up(addr string) ctguard.Endpoint {
+	return ctguard.Endpoint{Addr: netip.MustParseAddrPort(addr), Serving: true}
+}
 
 // TestIncident is the incident: a client that keeps its port is bound to a
 // dead pod although the rules have long changed.
@@ -154,7 +155,7 @@ func TestIncident(t *testing.T) {
 			}
 			news := time.Now()
 			n.guard.Update(snapshotOf(up(tt.living)))
-			purged := eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[EndpointGone] == 1 })
+			purged := eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.EndpointGone] == 1 })
 			if who := query(t, c, tt.vip, time.Second); who != tt.living {
 				t.Errorf("%q answered, want %q", who, tt.living)
 			}
@@ -216,7 +217,7 @@ func TestLaggingProxy(t *testing.T) {
 // nsProber probes from within the node's namespace.
 type nsProber struct {
 	n *node
-	p Prober
+	p ctguard.Prober
 }
 
 func (p nsProber) Probe(ctx context.Context, at netip.AddrPort) error {
@@ -224,7 +225,7 @@ func (p nsProber) Probe(ctx context.Context, at netip.AddrPort) error {
 	go func() { // not in the namespace's one thread: the second probe must not wait for the first
 		runtime.LockOSThread() // and never unlock: the thread ends here
 		if err := unix.Setns(p.n.fd, unix.CLONE_NEWNET); err != nil {
-			done <- fmt.Errorf("enter namespace: %w: %w", ErrNotSent, err)
+			done <- fmt.Errorf("enter namespace: %w: %w", ctguard.ErrNotSent, err)
 			return
 		}
 		done <- p.p.Probe(ctx, at)
@@ -235,12 +236,12 @@ func (p nsProber) Probe(ctx context.Context, at netip.AddrPort) error {
 // TestGracefulDeleteOfDeadPod is the case that kube-proxy strands for ten
 // seconds: the endpoint is serving and terminating, and nobody is there.
 func TestGracefulDeleteOfDeadPod(t *testing.T) {
-	probe, err := NewUDPProber("cluster.local")
+	probe, err := ctguard.NewUDPProber("cluster.local")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var prober nsProber
-	n := newNode(t, func(c *Config) {
+	n := newNode(t, func(c *ctguard.Config) {
 		prober.p = probe
 		c.Prober = &prober
 	})
@@ -261,7 +262,7 @@ func TestGracefulDeleteOfDeadPod(t *testing.T) {
 	leaving := up(podA)
 	leaving.Terminating = true
 	n.guard.Update(snapshotOf(leaving, up(podB)))
-	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[TerminatingSilent] == 1 })
+	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.TerminatingSilent] == 1 })
 	who := query(t, c, vip4, time.Second)
 	took := time.Since(news)
 	// A third of a second, but not on a machine at work.
@@ -301,7 +302,7 @@ func TestReplyInFlight(t *testing.T) {
 	if who := <-got; who != podA {
 		t.Errorf("%q answered: the reply in flight was lost", who)
 	}
-	if s := n.guard.Stats(); len(s.Deleted) != 0 || s.Flows[Held] != 1 {
+	if s := n.guard.Stats(); len(s.Deleted) != 0 || s.Flows[ctguard.Held] != 1 {
 		t.Errorf("stats %+v", s)
 	}
 }
@@ -332,12 +333,12 @@ func TestLivingFlowsUnderLoad(t *testing.T) {
 	for i := 0; ctx.Err() == nil; i++ {
 		client := fmt.Sprintf("10.244.1.%d:%d", i%250+1, 1024+i)
 		n.guard.Update(snapshotOf(up(podA), up(podB)))
-		n.fill([]Flow{flow(client, vip4, podA)})
+		n.fill([]ctguard.Flow{flow(client, vip4, podA)})
 		n.guard.Update(snapshotOf(up(podB)))
 		purged++
 		eventually(t, "purge", func() bool {
 			s := n.guard.Stats()
-			return s.Deleted[EndpointGone] >= purged
+			return s.Deleted[ctguard.EndpointGone] >= purged
 		})
 	}
 	wg.Wait()
@@ -379,10 +380,10 @@ func TestNewerFlowOfTheSameClient(t *testing.T) {
 // still sending the table.
 func TestManyStaleFlows(t *testing.T) {
 	n := newNode(t, nil)
-	const many = 2*maxCachedFlows + 100
+	const many = 2*4096 + 100
 	n.fill(frontendFlows(many, podA))
 	n.guard.Update(snapshotOf(up(podB)))
-	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[EndpointGone] == many })
+	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.EndpointGone] == many })
 	if left := collect(t, n.kernel, vip4); len(left) != 0 {
 		t.Errorf("%d flows left", len(left))
 	}
@@ -399,7 +400,7 @@ func TestZones(t *testing.T) {
 		{"someone else's", nil, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			n := newNode(t, func(c *Config) { c.Zones = tt.zones })
+			n := newNode(t, func(c *ctguard.Config) { c.Zones = tt.zones })
 			n.deadPod(podA)
 			n.pod(podB)
 			n.guard.Update(snapshotOf(up(podA), up(podB)))
@@ -427,11 +428,11 @@ func TestTerminatingInKernel(t *testing.T) {
 	n := newNode(t, nil)
 	busy, idle := flow("10.244.1.1:1", vip4, podA), flow("10.244.1.1:2", vip4, podA)
 	busy.Remaining, idle.Remaining = 120*time.Second, 20*time.Second
-	n.fill([]Flow{busy, idle})
+	n.fill([]ctguard.Flow{busy, idle})
 	leaving := up(podA)
 	leaving.Terminating = true
 	n.guard.Update(snapshotOf(leaving, up(podB)))
-	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[TerminatingIdle] == 1 })
+	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.TerminatingIdle] == 1 })
 	if left := collect(t, n.kernel, vip4); len(left) != 1 || left[0].Orig != busy.Orig {
 		t.Errorf("flows %v", left)
 	}

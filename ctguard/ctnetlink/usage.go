@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"fmt"
@@ -23,7 +23,7 @@ type Usage struct {
 }
 
 // Usage asks the kernel. Minimum: Linux 3.6; for Limit 4.18.
-func (k *Kernel) Usage() (Usage, error) {
+func (k *Table) Usage() (Usage, error) {
 	u, err := k.tableSize()
 	if err != nil {
 		return Usage{}, fmt.Errorf("read conntrack table size: %w", err)
@@ -47,7 +47,7 @@ func (k *Kernel) Usage() (Usage, error) {
 // tableSize reads Entries and Limit. (The library's StatsGlobal waits for ever
 // with mdlayher/netlink 1.10 and newer: it takes the kernel's single answer
 // for the first part of several.)
-func (k *Kernel) tableSize() (u Usage, err error) {
+func (k *Table) tableSize() (u Usage, err error) {
 	const (
 		ctGetStats             = 5 // IPCTNL_MSG_CT_GET_STATS
 		ctaStatsGlobalEntries  = 1 // CTA_STATS_GLOBAL_ENTRIES

@@ -1,7 +1,8 @@
-package ctguard_test
+package ctnetlink
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -26,8 +27,8 @@ type contract interface {
 func bothTables(t *testing.T, test func(t *testing.T, table contract, add func(...ctguard.Flow))) {
 	t.Helper()
 	t.Run("kernel", func(t *testing.T) {
-		k, add := ctguard.NewNamespaceKernel(t)
-		test(t, k, add)
+		n := newNamespace(t)
+		test(t, n.kernel(), func(flows ...ctguard.Flow) { n.fill(flows) })
 	})
 	t.Run("ctguardtest", func(t *testing.T) {
 		table := &ctguardtest.Table{}
@@ -41,16 +42,13 @@ func bothTables(t *testing.T, test func(t *testing.T, table contract, add func(.
 	})
 }
 
-const (
-	vip6 = "[fd00:10:96::a]:53"
-	pod6 = "[fd00:10:244::3]:5353"
-)
+// flow4 and flow6 return a flow from the given port of a fixed client.
+func flow4(port int, frontend, endpoint string) ctguard.Flow {
+	return flow(fmt.Sprint("10.244.1.1:", port), frontend, endpoint)
+}
 
-func flow6(client int, frontend, endpoint string) ctguard.Flow {
-	f := flow(client, frontend, endpoint)
-	c := netip.AddrPortFrom(netip.MustParseAddr("fd00:10:244:1::1"), uint16(client))
-	f.Orig.Src, f.Reply.Dst = c, c
-	return f
+func flow6(port int, frontend, endpoint string) ctguard.Flow {
+	return flow(fmt.Sprint("[fd00:10:244:1::1]:", port), frontend, endpoint)
 }
 
 // read collects the flows to the frontends.
@@ -58,7 +56,7 @@ func read(t *testing.T, table ctguard.Table, frontends ...string) []ctguard.Flow
 	t.Helper()
 	var fs []ctguard.Flow
 	for _, to := range frontends {
-		for f, err := range table.Flows(t.Context(), addr(to)) {
+		for f, err := range table.Flows(t.Context(), netip.MustParseAddrPort(to)) {
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -78,10 +76,10 @@ func diffFlows(want, got []ctguard.Flow) string {
 }
 
 func TestContractFlows(t *testing.T) {
-	zoned, origZoned := flow(3, vip, podA), flow(4, vip, podA)
+	zoned, origZoned := flow4(3, vip4, podA), flow4(4, vip4, podA)
 	zoned.Zone, origZoned.Orig.Zone = 7, 5353
 	all := []ctguard.Flow{
-		flow(1, vip, podA), flow(2, vip, podB), zoned, origZoned, flow(5, "10.96.0.11:53", podA), flow(6, "10.96.0.10:54", podA),
+		flow4(1, vip4, podA), flow4(2, vip4, podB), zoned, origZoned, flow4(5, "10.96.0.11:53", podA), flow4(6, "10.96.0.10:54", podA),
 		flow6(1, vip6, pod6), flow6(2, "[fd00:10:96::b]:53", pod6),
 	}
 	bothTables(t, func(t *testing.T, table contract, add func(...ctguard.Flow)) {
@@ -90,7 +88,7 @@ func TestContractFlows(t *testing.T) {
 			name, frontend string
 			want           []ctguard.Flow
 		}{
-			{"a frontend, in all zones", vip, []ctguard.Flow{all[0], all[1], zoned, origZoned}},
+			{"a frontend, in all zones", vip4, []ctguard.Flow{all[0], all[1], zoned, origZoned}},
 			{"IPv6", vip6, []ctguard.Flow{all[6]}},
 			{"any address", "0.0.0.0:53", []ctguard.Flow{all[0], all[1], zoned, origZoned, all[4]}},
 			{"any IPv6 address", "[::]:53", []ctguard.Flow{all[6], all[7]}},
@@ -105,11 +103,11 @@ func TestContractFlows(t *testing.T) {
 }
 
 func TestContractDelete(t *testing.T) {
-	stale, moved := flow(40000, vip, podA), flow(40000, vip, podB)
-	zoned, origZoned := stale, flow(40001, vip, podA)
+	stale, moved := flow4(40000, vip4, podA), flow4(40000, vip4, podB)
+	zoned, origZoned := stale, flow4(40001, vip4, podA)
 	zoned.Zone, origZoned.Orig.Zone = 7, 5353
-	remapped := flow(40002, vip, podA)
-	remapped.Reply.Dst = addr("10.0.0.1:14548")
+	remapped := flow4(40002, vip4, podA)
+	remapped.Reply.Dst = netip.MustParseAddrPort("10.0.0.1:14548")
 	six := flow6(40000, vip6, pod6)
 	for _, tt := range []struct {
 		name    string
@@ -140,7 +138,7 @@ func TestContractDelete(t *testing.T) {
 				if !slices.Equal(removed, tt.removed) {
 					t.Errorf("removed %v, want %v", removed, tt.removed)
 				}
-				left := read(t, table, vip, vip6)
+				left := read(t, table, vip4, vip6)
 				if diff := diffFlows(tt.want, left); diff != "" {
 					t.Errorf("left in the table (-want +got):\n%s", diff)
 				}
@@ -151,13 +149,13 @@ func TestContractDelete(t *testing.T) {
 
 func TestContractSubscribe(t *testing.T) {
 	bothTables(t, func(t *testing.T, table contract, add func(...ctguard.Flow)) {
-		add(flow(1, vip, podA)) // before
+		add(flow4(1, vip4, podA)) // before
 		s, err := table.Subscribe([]uint16{53, 5300})
 		if err != nil {
 			t.Fatal(err)
 		}
-		want := []ctguard.Flow{flow(2, vip, podA), flow6(3, vip6, pod6), flow(4, "10.96.0.10:5300", podB)}
-		add(want[0], flow(9, "10.96.0.10:54", podA), want[1], flow6(9, "[fd00:10:96::a]:54", pod6), want[2])
+		want := []ctguard.Flow{flow4(2, vip4, podA), flow6(3, vip6, pod6), flow4(4, "10.96.0.10:5300", podB)}
+		add(want[0], flow4(9, "10.96.0.10:54", podA), want[1], flow6(9, "[fd00:10:96::a]:54", pod6), want[2])
 		late := time.AfterFunc(10*time.Second, func() { _ = s.Close() })
 		defer late.Stop()
 		var got []ctguard.Flow

@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"encoding/binary"
@@ -14,6 +14,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 // TestEventFilter runs the filter on messages that are laid out as the
@@ -30,7 +32,7 @@ func TestEventFilter(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		ports []uint16
-		flow  Flow
+		flow  ctguard.Flow
 		want  bool
 	}{
 		{"IPv4", []uint16{53}, flow("10.244.1.1:40000", vip4, podA), true},
@@ -95,7 +97,7 @@ func (n *namespace) send(to string) {
 }
 
 // next reads an event, and fails the test if none comes.
-func next(t *testing.T, s Subscription) (Flow, error) {
+func next(t *testing.T, s ctguard.Subscription) (ctguard.Flow, error) {
 	t.Helper()
 	late := time.AfterFunc(10*time.Second, func() { _ = s.Close() })
 	defer late.Stop()
@@ -177,11 +179,11 @@ func TestKernelEvents(t *testing.T) {
 // countedEvents counts the datagrams that its subscriptions read: what the
 // kernel's filter drops is none.
 type countedEvents struct {
-	*Kernel
+	*Table
 	read, lost atomic.Int64
 }
 
-func (e *countedEvents) Subscribe(ports []uint16) (Subscription, error) {
+func (e *countedEvents) Subscribe(ports []uint16) (ctguard.Subscription, error) {
 	s, err := e.subscribe(ports, eventBuffer)
 	if err != nil {
 		return nil, err
@@ -207,7 +209,7 @@ func (t countedTransport) receive(buf []byte) (int, error) {
 }
 
 // entries is how many the namespace's table has.
-func (n *namespace) entries(k *Kernel) int {
+func (n *namespace) entries(k *Table) int {
 	n.t.Helper()
 	u, err := k.Usage()
 	if err != nil {
@@ -224,7 +226,7 @@ func TestKernelUnrelatedEvents(t *testing.T) {
 	n.rules(route{netip.MustParseAddrPort(vip4), netip.MustParseAddrPort(podA)}) // so that the kernel tracks flows
 	n.listen(fmt.Sprintf("0.0.0.0:%d", otherPort))
 	c := n.listen("127.0.0.1:0")
-	e := &countedEvents{Kernel: n.kernel()}
+	e := &countedEvents{Table: n.kernel()}
 	s, err := e.Subscribe([]uint16{53})
 	if err != nil {
 		t.Fatal(err)
@@ -237,7 +239,7 @@ func TestKernelUnrelatedEvents(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := n.entries(e.Kernel); got < flows {
+	if got := n.entries(e.Table); got < flows {
 		t.Fatalf("%d entries of %d flows: the kernel does not track them", got, flows)
 	}
 	n.send("127.0.0.1:53")
@@ -261,7 +263,7 @@ func TestKernelEventsLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	many := func(net, count int) (flows []Flow) {
+	many := func(net, count int) (flows []ctguard.Flow) {
 		for i := range count {
 			flows = append(flows, flow(fmt.Sprintf("10.244.%d.1:%d", net, 1024+i), vip4, podA))
 		}
@@ -269,16 +271,16 @@ func TestKernelEventsLost(t *testing.T) {
 	}
 	n.fill(foreign(1000)) // these are not in the way
 	n.fill(many(1, 500))
-	if _, err := next(t, s); !errors.Is(err, ErrEventsLost) {
+	if _, err := next(t, s); !errors.Is(err, ctguard.ErrEventsLost) {
 		t.Fatalf("500 events that nobody reads: %v", err)
 	}
 	// It goes on, with what is in the buffer, and then with what comes.
 	old, fresh := 0, 0
 	for _, f := range many(2, 500) {
-		n.fill([]Flow{f})
+		n.fill([]ctguard.Flow{f})
 		got, err := next(t, s)
 		switch {
-		case errors.Is(err, ErrEventsLost):
+		case errors.Is(err, ctguard.ErrEventsLost):
 		case err != nil:
 			t.Fatal(err)
 		case got.Orig.Src.Addr() == f.Orig.Src.Addr():

@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"encoding/binary"
@@ -8,6 +8,8 @@ import (
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 // Bits of CTA_STATUS (enum ip_conntrack_status).
@@ -56,12 +58,12 @@ func bigEndian(b []byte) (n uint64) {
 // decode reads a flow from an event or an entry of a dump, without allocating:
 // a busy node has tens of thousands of flows to its DNS Service. What it does
 // not know, it skips.
-func decode(h netlink.Header, data []byte) (Flow, error) {
+func decode(h netlink.Header, data []byte) (ctguard.Flow, error) {
 	const nfgenmsg = 4
 	if uint16(h.Type) != unix.NFNL_SUBSYS_CTNETLINK<<8 || len(data) < nfgenmsg {
-		return Flow{}, fmt.Errorf("message of type %#x with %d bytes is no flow", uint16(h.Type), len(data))
+		return ctguard.Flow{}, fmt.Errorf("message of type %#x with %d bytes is no flow", uint16(h.Type), len(data))
 	}
-	var f Flow
+	var f ctguard.Flow
 	var timed, offloaded bool
 	attrs := attributes{rest: data[nfgenmsg:]}
 	for typ, b, ok := attrs.next(); ok; typ, b, ok = attrs.next() {
@@ -84,17 +86,17 @@ func decode(h netlink.Header, data []byte) (Flow, error) {
 			}
 		}
 	}
-	if attrs.bad || !f.Orig.valid() || !f.Reply.valid() {
-		return Flow{}, fmt.Errorf("flow without two whole tuples: %w", unix.EBADMSG)
+	if attrs.bad || !complete(f.Orig) || !complete(f.Reply) {
+		return ctguard.Flow{}, fmt.Errorf("flow without two whole tuples: %w", unix.EBADMSG)
 	}
 	f.Offloaded = offloaded || !timed // ctnetlink_dump_info leaves out a timer that does not run
 	return f, nil
 }
 
-func (t Tuple) valid() bool { return t.Src.IsValid() && t.Dst.IsValid() }
+func complete(t ctguard.Tuple) bool { return t.Src.IsValid() && t.Dst.IsValid() }
 
 // decodeTuple reads a tuple and returns its protocol.
-func decodeTuple(b []byte, t *Tuple, bad *bool) (proto uint8) {
+func decodeTuple(b []byte, t *ctguard.Tuple, bad *bool) (proto uint8) {
 	var src, dst netip.Addr
 	var sport, dport uint16
 	attrs := attributes{rest: b}

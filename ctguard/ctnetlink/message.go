@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"encoding/binary"
@@ -7,6 +7,8 @@ import (
 	"github.com/mdlayher/netlink"
 	"github.com/ti-mo/netfilter"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 // Message types of ctnetlink (enum cntl_msg_types).
@@ -133,7 +135,7 @@ func dumpRequest(frontend netip.AddrPort) (netlink.Message, error) {
 }
 
 // deleteRequest removes the flow with f's reply tuple.
-func deleteRequest(f Flow) (netlink.Message, error) {
+func deleteRequest(f ctguard.Flow) (netlink.Message, error) {
 	attrs := []netfilter.Attribute{tuple(ctaTupleReply, endOf(f.Reply.Src), endOf(f.Reply.Dst), f.Reply.Zone)}
 	if f.Zone != 0 {
 		attrs = append(attrs, attr(ctaZone, netfilter.Uint16Bytes(f.Zone)))

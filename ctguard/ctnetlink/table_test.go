@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"context"
@@ -13,23 +13,24 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"golang.org/x/sys/unix"
 
+	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 var compareAddrs = cmp.Options{
 	cmp.Comparer(func(a, b netip.AddrPort) bool { return a == b }),
-	cmpopts.IgnoreFields(Flow{}, "Remaining", "Start"),
+	cmpopts.IgnoreFields(ctguard.Flow{}, "Remaining", "Start"),
 	cmpopts.EquateEmpty(),
 }
 
-func sorted(fs []Flow) []Flow {
-	slices.SortFunc(fs, func(a, b Flow) int {
+func sorted(fs []ctguard.Flow) []ctguard.Flow {
+	slices.SortFunc(fs, func(a, b ctguard.Flow) int {
 		return compareKeys(a, b)
 	})
 	return fs
 }
 
-func compareKeys(a, b Flow) int {
+func compareKeys(a, b ctguard.Flow) int {
 	for _, c := range []int{
 		a.Orig.Src.Compare(b.Orig.Src), a.Orig.Dst.Compare(b.Orig.Dst),
 		a.Reply.Src.Compare(b.Reply.Src), int(a.Proto) - int(b.Proto), int(a.OriginalZone()) - int(b.OriginalZone()),
@@ -48,9 +49,9 @@ const (
 )
 
 // collect reads all flows to the frontends.
-func collect(t testing.TB, k *Kernel, frontends ...string) []Flow {
+func collect(t testing.TB, k *Table, frontends ...string) []ctguard.Flow {
 	t.Helper()
-	var fs []Flow
+	var fs []ctguard.Flow
 	for _, to := range frontends {
 		for f, err := range k.Flows(t.Context(), netip.MustParseAddrPort(to)) {
 			if err != nil {
@@ -63,7 +64,7 @@ func collect(t testing.TB, k *Kernel, frontends ...string) []Flow {
 }
 
 // mixture is a table with everything in it that a filter could get wrong.
-func mixture(n int) []Flow {
+func mixture(n int) []ctguard.Flow {
 	flows := foreign(n)
 	for i := range n / 10 {
 		// Clients differ, since the reply tuples must.
@@ -107,7 +108,7 @@ func TestKernelFilter(t *testing.T) {
 		{"nothing there", "10.96.0.12:53", 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			var want []Flow
+			var want []ctguard.Flow
 			for _, f := range flows {
 				if f.GoesTo(netip.MustParseAddrPort(tt.frontend)) {
 					want = append(want, f)
@@ -129,7 +130,7 @@ func TestKernelFilter(t *testing.T) {
 func TestKernelLookup(t *testing.T) {
 	n := newNamespace(t)
 	k := n.kernel()
-	want := []Flow{flow("10.244.1.1:1024", vip4, podA), flow("[fd00:10:244:1::1]:1024", vip6, pod6)}
+	want := []ctguard.Flow{flow("10.244.1.1:1024", vip4, podA), flow("[fd00:10:244:1::1]:1024", vip6, pod6)}
 	n.fill(append(foreign(100), append(want, flow("10.244.1.1:1025", vip4, podB))...))
 	for _, f := range want {
 		got, err := k.Lookup(f.Orig.Src, f.Orig.Dst)
@@ -150,7 +151,7 @@ func TestKernelFilteredDumpPauses(t *testing.T) {
 	k := n.kernel()
 	n.fill(foreign(1000))
 	n.fill(frontendFlows(1000, podA))
-	e := &countedEvents{Kernel: k}
+	e := &countedEvents{Table: k}
 	k.dial = func() (transport, error) {
 		s, err := openSocket(k.ns)
 		return countedTransport{s, e}, err
@@ -168,13 +169,13 @@ func TestKernelDeleteManyBatches(t *testing.T) {
 	n := newNamespace(t)
 	k := n.kernel()
 	const many = 5*deleteBatch + 1
-	var stale, missing []Flow
+	var stale, missing []ctguard.Flow
 	for i := range many {
 		stale = append(stale, flow(fmt.Sprintf("10.244.1.1:%d", 1024+i), vip4, podA))
 		missing = append(missing, flow(fmt.Sprintf("10.244.1.2:%d", 1024+i), vip4, podA))
 	}
 	n.fill(stale)
-	var mixed []Flow
+	var mixed []ctguard.Flow
 	for i := range many {
 		mixed = append(mixed, stale[i], missing[i])
 	}
@@ -236,7 +237,7 @@ func TestKernelUsageAndTimeouts(t *testing.T) {
 	n.setSysctl("net/netfilter/nf_conntrack_udp_timeout_stream", "182")
 	n.do(func() error {
 		got, ipvs, err := k.Settings()
-		if want := (Timeouts{31 * time.Second, 182 * time.Second}); got != want || ipvs {
+		if want := (ctguard.Timeouts{31 * time.Second, 182 * time.Second}); got != want || ipvs {
 			t.Errorf("settings %+v, %v; want %+v", got, ipvs, want)
 		}
 		return err

@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"encoding/binary"

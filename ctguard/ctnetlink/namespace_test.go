@@ -1,4 +1,4 @@
-package ctguard
+package ctnetlink
 
 import (
 	"context"
@@ -19,6 +19,7 @@ import (
 	vnetlink "github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -97,11 +98,11 @@ func (n *namespace) setSysctl(name, value string) {
 }
 
 // kernel opens the namespace's table.
-func (n *namespace) kernel() *Kernel {
+func (n *namespace) kernel() *Table {
 	n.t.Helper()
-	var k *Kernel
+	var k *Table
 	n.do(func() (err error) {
-		k, err = OpenKernel(n.fd)
+		k, err = Open(n.fd)
 		return err
 	})
 	return k
@@ -221,7 +222,7 @@ func (n *namespace) zone(id uint16) {
 }
 
 // fill makes entries, many to a message.
-func (n *namespace) fill(flows []Flow) {
+func (n *namespace) fill(flows []ctguard.Flow) {
 	n.t.Helper()
 	s, err := openSocket(n.fd)
 	if err != nil {
@@ -261,7 +262,7 @@ func (n *namespace) fill(flows []Flow) {
 	}
 }
 
-func createRequest(f Flow) (netlink.Message, error) {
+func createRequest(f ctguard.Flow) (netlink.Message, error) {
 	const confirmed = 1 << 3 // IPS_CONFIRMED
 	status := uint32(confirmed | statusSeenReply)
 	if f.Assured {
@@ -287,12 +288,12 @@ func createRequest(f Flow) (netlink.Message, error) {
 }
 
 // flow makes a flow of a client to a frontend, translated to an endpoint.
-func flow(client, frontend, endpoint string) Flow {
+func flow(client, frontend, endpoint string) ctguard.Flow {
 	c, v, e := netip.MustParseAddrPort(client), netip.MustParseAddrPort(frontend), netip.MustParseAddrPort(endpoint)
-	return Flow{
+	return ctguard.Flow{
 		Proto:     unix.IPPROTO_UDP,
-		Orig:      Tuple{Src: c, Dst: v},
-		Reply:     Tuple{Src: e, Dst: c},
+		Orig:      ctguard.Tuple{Src: c, Dst: v},
+		Reply:     ctguard.Tuple{Src: e, Dst: c},
 		Remaining: 600 * time.Second,
 		SeenReply: true,
 		Assured:   true,
@@ -301,16 +302,16 @@ func flow(client, frontend, endpoint string) Flow {
 
 // foreign makes n flows that are nothing to the guard: UDP to other ports and
 // addresses.
-func foreign(n int) []Flow {
-	flows := make([]Flow, n)
+func foreign(n int) []ctguard.Flow {
+	flows := make([]ctguard.Flow, n)
 	for i := range flows {
 		s := netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), uint16(i>>1)|1024)
 		if s.Port() == 53 {
 			s = netip.AddrPortFrom(s.Addr(), 54)
 		}
 		c := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 100, byte(i >> 16), byte(i >> 8)}), uint16(1024+i%60000))
-		flows[i] = Flow{
-			Proto: unix.IPPROTO_UDP, Orig: Tuple{Src: c, Dst: s}, Reply: Tuple{Src: s, Dst: c},
+		flows[i] = ctguard.Flow{
+			Proto: unix.IPPROTO_UDP, Orig: ctguard.Tuple{Src: c, Dst: s}, Reply: ctguard.Tuple{Src: s, Dst: c},
 			Remaining: 600 * time.Second, SeenReply: true, Assured: true,
 		}
 	}
