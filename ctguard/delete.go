@@ -2,9 +2,9 @@ package ctguard
 
 import "context"
 
-// deleteStale deletes stale flows, and returns how many of them were still there. A dry
-// run only reports.
-func (g *Guard) deleteStale(ctx context.Context, stale []Judged, event bool) int {
+// deleteStale deletes the flows and returns how many still existed. In a dry run it
+// only reports them.
+func (g *Guard) deleteStale(ctx context.Context, stale []Decision, event bool) int {
 	if g.cfg.DryRun {
 		g.reportDryRun(stale, event)
 		return 0
@@ -20,7 +20,7 @@ func (g *Guard) deleteStale(ctx context.Context, stale []Judged, event bool) int
 	if err != nil && ctx.Err() == nil {
 		g.failed(OpDelete, err)
 	}
-	var deleted []Judged
+	var deleted []Decision
 	g.mu.Lock()
 	for i, was := range removed {
 		if was {
@@ -33,14 +33,14 @@ func (g *Guard) deleteStale(ctx context.Context, stale []Judged, event bool) int
 	return len(deleted)
 }
 
-// reportDryRun reports the flows that would be deleted, each once.
-func (g *Guard) reportDryRun(stale []Judged, event bool) {
-	var fresh []Judged
+// reportDryRun reports each flow that would be deleted, once.
+func (g *Guard) reportDryRun(stale []Decision, event bool) {
+	var fresh []Decision
 	g.mu.Lock()
-	for _, j := range stale {
-		k := keyOf(j.Flow)
+	for _, d := range stale {
+		k := keyOf(d.Flow)
 		if _, before := g.reported[k]; !before {
-			fresh = append(fresh, j)
+			fresh = append(fresh, d)
 		}
 		g.reported[k] = g.stats.Sweeps
 	}
@@ -49,13 +49,13 @@ func (g *Guard) reportDryRun(stale []Judged, event bool) {
 }
 
 // report calls OnPurge for each flow.
-func (g *Guard) report(flows []Judged, p Purge) {
+func (g *Guard) report(flows []Decision, p Purge) {
 	if g.cfg.OnPurge == nil {
 		return
 	}
 	g.callbacks.Lock()
 	defer g.callbacks.Unlock()
-	for _, p.Judged = range flows {
+	for _, p.Decision = range flows {
 		g.cfg.OnPurge(p)
 	}
 }

@@ -14,25 +14,25 @@ func TestDryRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, func(c *ctguard.Config) { c.DryRun = true })
 		l.add(flow(1, vip, podA), flow(2, vip, podB))
-		// Of both families, since each is a part of its own.
+		// Cover both families, which are dumped separately.
 		dual := kubeDNS(podB)
 		dual.Services[0].Addrs = append(dual.Services[0].Addrs, netip.MustParseAddr("fd00:10:96::a"))
 		l.guard.Update(dual)
 		time.Sleep(607 * time.Second)
-		l.wantPurges("1 endpoint-gone dry")
+		l.wantPurges("1 endpoint_gone dry")
 		l.add(flow(3, vip, podA))
 		time.Sleep(607 * time.Second)
-		l.wantPurges("3 endpoint-gone event dry")
+		l.wantPurges("3 endpoint_gone event dry")
 		l.wantFlows(1, 2, 3)
 
-		// What goes and comes back is reported again.
+		// A flow that expires and is recreated is reported again.
 		if _, err := l.table.Delete(t.Context(), []ctguard.Flow{flow(3, vip, podA)}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(127 * time.Second)
 		l.add(flow(3, vip, podA))
 		time.Sleep(127 * time.Second)
-		l.wantPurges("3 endpoint-gone event dry")
+		l.wantPurges("3 endpoint_gone event dry")
 		s := l.guard.Stats()
 		if r := l.table.Requests(); r.Deletes != 1 || len(s.Deleted) != 0 {
 			t.Errorf("a dry run deleted: %+v, %v", r, s.Deleted)

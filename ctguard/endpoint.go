@@ -9,30 +9,30 @@ import (
 	"time"
 )
 
-// endpointRecord is all that the guard knows of an endpoint. Guard.mu guards it.
+// endpointRecord is the state of one endpoint. It is protected by Guard.mu.
 type endpointRecord struct {
 	addr netip.AddrPort
 
-	// known tells that some snapshot has said that the endpoint serves or terminates.
-	// Otherwise kube-proxy knows it first, or it left before the guard began: its flows
-	// are held, and a probe decides.
+	// known is set once a snapshot has listed the endpoint as serving or terminating. An
+	// unknown endpoint is either newer than the snapshot or was removed before the guard
+	// started, so its flows are deferred until a probe shows which.
 	known bool
 
-	// By the latest snapshot:
+	// From the latest snapshot:
 
 	serving     bool
-	terminating bool      // and serving; kube-proxy leaves it the flows that it has
-	servedAt    time.Time // when it was last known to serve, or to terminate
+	terminating bool      // and still serving; kube-proxy keeps its existing flows
+	servedAt    time.Time // when it was last listed as serving or terminating
 
-	flowAt   time.Time      // when a flow to it was last seen, while it is unknown
-	frontend netip.AddrPort // of that flow
-	answered bool           // it has answered a probe
-	unheard  bool           // it has not, while it served: a NetworkPolicy may block probes to it
-	silent   bool           // it does not answer, and another endpoint does
-	probed   bool           // a prober is at work
+	flowAt       time.Time      // when a flow to the unknown endpoint was last seen
+	frontend     netip.AddrPort // the original destination of that flow
+	answered     bool           // it has answered a probe
+	blocked      bool           // probes failed while it was ready, perhaps due to a NetworkPolicy
+	unresponsive bool           // probes fail while another endpoint answers them
+	probing      bool           // probeEndpoint is running
 }
 
-// update takes what a snapshot says of the endpoint.
+// update applies the endpoint's conditions from a new snapshot.
 func (e *endpointRecord) update(by Endpoint, now time.Time) {
 	if e.serving || by.Serving || by.Terminating {
 		e.servedAt = now
@@ -41,60 +41,63 @@ func (e *endpointRecord) update(by Endpoint, now time.Time) {
 	known := e.known || by.Serving || by.Terminating
 	terminating := by.Serving && by.Terminating
 	if known && !terminating {
-		e.silent = false // the snapshot is believed
+		e.unresponsive = false // the snapshot takes precedence over earlier probes
 	}
 	e.known, e.serving, e.terminating = known, by.Serving, terminating
 }
 
-// inQuestion tells whether verdicts depend on the endpoint's answers.
-func (e *endpointRecord) inQuestion() bool {
-	return e.terminating || !e.known && time.Since(e.flowAt) < forgetUnknown
+// isSuspect reports whether verdicts depend on probing the endpoint.
+func (e *endpointRecord) isSuspect() bool {
+	return e.terminating || !e.known && time.Since(e.flowAt) < unknownTTL
 }
 
-// needsProber tells whether the endpoint is in question, or has never answered: people want to
-// know whether it can.
-func (e *endpointRecord) needsProber() bool { return e.inQuestion() || e.serving && !e.answered }
+// needsProber reports whether the endpoint should be probed. Ready endpoints are probed
+// until they answer once, which shows that no NetworkPolicy blocks the probes.
+func (e *endpointRecord) needsProber() bool { return e.isSuspect() || e.serving && !e.answered }
 
 const (
-	// rememberLeft is how long an endpoint is known that has left. By then its flows are deleted, and
-	// kube-proxy makes no more. If it does, it may know better: the pod may be back, or another one
-	// may have the address. The last sweep after news (sweepsAfterChange) forgets it.
-	rememberLeft = 20 * time.Second
-	// rememberBlind is the same where no endpoint answers probes, which a NetworkPolicy may block.
-	rememberBlind = time.Hour
+	// removedTTL is how long a removed endpoint stays known. By then its flows are
+	// deleted and kube-proxy has synced. A later flow to the address suggests that the
+	// pod is back or the address was reused, so it needs a probe. The last of
+	// sweepsAfterChange expires the record.
+	removedTTL = 20 * time.Second
+	// removedTTLWithoutProbes replaces removedTTL when no endpoint answers probes, for example
+	// because a NetworkPolicy blocks them.
+	removedTTLWithoutProbes = time.Hour
 
-	// probeEvery is the pause between the probes of a terminating endpoint, or of an unknown
-	// one that is silent.
-	probeEvery = time.Second
+	// probeInterval applies to terminating endpoints and to unknown endpoints that do not
+	// answer.
+	probeInterval = time.Second
 
-	// probeSeldom is the first pause for others, and probeRarely the last: every node probes them.
-	probeSeldom = 5 * time.Second
-	probeRarely = 5 * time.Minute
+	// Other endpoints are probed with exponential backoff, because every node probes
+	// them.
+	minProbeBackoff = 5 * time.Second
+	maxProbeBackoff = 5 * time.Minute
 
-	// probeJitter spreads the first probes of all nodes to a new endpoint.
+	// probeJitter keeps all nodes from probing a new endpoint at the same time.
 	probeJitter = time.Second
 
-	// forgetUnknown is for how long an unknown endpoint is probed without a flow.
-	forgetUnknown = time.Minute
+	// unknownTTL is how long an unknown endpoint is probed after its last flow.
+	unknownTTL = time.Minute
 )
 
-// noteUnknown notes, with mu held, a flow to an unknown endpoint.
+// noteUnknown records a flow to an unknown endpoint. The caller holds g.mu.
 func (g *Guard) noteUnknown(f Flow) {
 	e := g.local.record(f.Reply.Src)
 	e.flowAt, e.frontend = time.Now(), f.Orig.Dst
-	if !e.probed {
+	if !e.probing {
 		g.wakeRun()
 	}
 }
 
-// startProbers starts, with mu held, a prober for each endpoint that needs one and has
-// none.
+// startProbers starts a goroutine for each endpoint that needs probing and has none.
+// The caller holds g.mu.
 func (g *Guard) startProbers(ctx context.Context) {
 	for _, e := range g.local.endpoints {
-		if g.cfg.Prober != nil && !e.probed && e.needsProber() {
-			e.probed = true
+		if g.cfg.Prober != nil && !e.probing && e.needsProber() {
+			e.probing = true
 			pause := time.Duration(0)
-			if !e.inQuestion() {
+			if !e.isSuspect() {
 				pause = rand.N(probeJitter)
 			}
 			g.tasks.Go(func() { g.probeEndpoint(ctx, e, pause) })
@@ -102,7 +105,7 @@ func (g *Guard) startProbers(ctx context.Context) {
 	}
 }
 
-// probeEndpoint probes an endpoint until nobody needs its answers any more, or ctx ends.
+// probeEndpoint probes e until the result is no longer needed or ctx is canceled.
 func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time.Duration) {
 	for {
 		select {
@@ -112,7 +115,7 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 		}
 		g.mu.Lock()
 		if !e.needsProber() {
-			e.probed = false
+			e.probing = false
 			if !e.known {
 				delete(g.local.endpoints, e.addr)
 				g.policy.Store(g.local.policy())
@@ -121,41 +124,41 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 			return
 		}
 		var peers []netip.AddrPort
-		if e.inQuestion() {
+		if e.isSuspect() {
 			peers = g.policy.Load().peers(e)
 		}
 		g.mu.Unlock()
 
-		r := compare(ctx, g.cfg.Prober, e.addr, peers)
+		r := probeWithControl(ctx, g.cfg.Prober, e.addr, peers)
 		g.mu.Lock()
-		if r == answers {
+		if r == responsive {
 			e.answered, g.local.answeredAt = true, time.Now()
 		}
-		e.unheard = !e.answered && (e.unheard || !e.inQuestion())
-		if r == silent && e.unheard {
-			r = unclear
+		e.blocked = !e.answered && (e.blocked || !e.isSuspect())
+		if r == unresponsive && e.blocked {
+			r = inconclusive
 		}
-		if silent := r == silent; r != unclear && e.silent != silent && e.inQuestion() {
-			e.silent = silent
+		if down := r == unresponsive; r != inconclusive && e.unresponsive != down && e.isSuspect() {
+			e.unresponsive = down
 			g.markChanged()
 		}
 		switch {
 		case !e.needsProber():
-			pause = 0 // to end
-		case e.terminating, e.inQuestion() && r != answers:
-			pause = probeEvery*3/4 + rand.N(probeEvery/2) // or all nodes would ask together
-		case e.inQuestion() || pause < probeSeldom:
-			pause = probeSeldom
+			pause = 0 // the next iteration returns
+		case e.terminating, e.isSuspect() && r != responsive:
+			pause = probeInterval*3/4 + rand.N(probeInterval/2) // jitter across nodes
+		case e.isSuspect() || pause < minProbeBackoff:
+			pause = minProbeBackoff
 		default:
-			pause = min(2*pause, probeRarely)
+			pause = min(2*pause, maxProbeBackoff)
 		}
 		g.mu.Unlock()
 	}
 }
 
-// peers returns the other endpoints that serve the same frontends. Their answers tell whether e is
-// dead, or our way to all of them is blocked, as by a NetworkPolicy. Endpoints of another Service
-// would prove nothing: e may be no DNS server.
+// peers returns the other serving endpoints behind e's frontends. Probing them
+// distinguishes a dead endpoint from a blocked path. Endpoints of other Services are
+// not a valid control, because e may not be a DNS server.
 func (p *Policy) peers(e *endpointRecord) []netip.AddrPort {
 	peers := make(map[netip.AddrPort]bool)
 	for frontend, t := range p.frontends {

@@ -12,25 +12,24 @@ import (
 
 const podC = "10.244.0.5:5353"
 
-// silenceFound is when a silent unknown endpoint is believed dead: two probes, and another
-// endpoint's answer.
-const silenceFound = 301 * time.Millisecond
+// detectionTime is the time it takes to declare an unknown endpoint dead: two failed
+// probes and a successful control.
+const detectionTime = 301 * time.Millisecond
 
 func withProber(p *prober) func(*ctguard.Config) {
 	return func(c *ctguard.Config) { c.Prober = p }
 }
 
-// TestNewsLag: kube-proxy uses an endpoint before any snapshot has it, and no
-// watch reports an error. None of its flows is touched, whatever the news say
-// later, until it leaves.
-func TestNewsLag(t *testing.T) {
+// TestWatchLag checks that flows are kept when kube-proxy uses an endpoint before any
+// snapshot lists it.
+func TestWatchLag(t *testing.T) {
 	for _, tt := range []struct {
-		name   string
-		before *ctguard.Snapshot
-		probed bool // the others can be
+		name    string
+		before  *ctguard.Snapshot
+		probing bool // the other endpoints answer probes
 	}{
 		{"another endpoint serves", kubeDNS(podB), true},
-		{"another serves, and no probe comes through to it", kubeDNS(podB), false},
+		{"another serves, and probes to it are blocked", kubeDNS(podB), false},
 		{"none serves", kubeDNS(), true},
 		{"none serves, and it is listed", notServing(podC), true},
 		{"it is listed, and another serves", notServing(podC, podB), true},
@@ -39,7 +38,7 @@ func TestNewsLag(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newProber(podC)
-				p.set(podB, tt.probed)
+				p.set(podB, tt.probing)
 				l := start(t, &ctguardtest.Table{}, withProber(p))
 				l.guard.Update(tt.before)
 				time.Sleep(37 * time.Second)
@@ -52,19 +51,19 @@ func TestNewsLag(t *testing.T) {
 				if n := p.probes(podC); n < 7 || n > 14 {
 					t.Errorf("%d probes in 40 s", n)
 				}
-				if s := l.guard.Stats(); s.Flows[ctguard.Held] == 0 || s.Recreated != 0 {
+				if s := l.guard.Stats(); s.Flows[ctguard.Deferred] == 0 || s.Recreated != 0 {
 					t.Errorf("stats %+v", s)
 				}
 
-				// The news come, and it is an endpoint like others.
+				// The watch catches up, and the endpoint is treated like any other.
 				l.guard.Update(kubeDNS(podB, podC))
 				time.Sleep(67 * time.Second)
 				l.wantPurges()
-				if s := l.guard.Stats(); s.Flows[ctguard.Live] != 41 || s.Flows[ctguard.Held] != 0 {
+				if s := l.guard.Stats(); s.Flows[ctguard.Live] != 41 || s.Flows[ctguard.Deferred] != 0 {
 					t.Errorf("flows %v", s.Flows)
 				}
 				if n := p.probes(podC); n > 17 {
-					t.Errorf("%d probes: it is probed on", n)
+					t.Errorf("%d probes: probing did not stop", n)
 				}
 				l.guard.Update(kubeDNS(podB))
 				l.wantFlows()
@@ -82,16 +81,17 @@ func notServing(pods ...string) *ctguard.Snapshot {
 	return s
 }
 
-// TestRestartWithDeadEndpoint: an endpoint died and left before the guard began.
+// TestRestartWithDeadEndpoint covers an endpoint that was removed before the guard
+// started.
 func TestRestartWithDeadEndpoint(t *testing.T) {
 	for _, tt := range []struct {
-		name string
-		news *ctguard.Snapshot
-		want string
+		name    string
+		updated *ctguard.Snapshot
+		want    string
 	}{
-		{"gone", kubeDNS(podB), "endpoint-gone"},
-		{"not serving", notServing(podA, podB), "not-serving"},
-		{"other port", kubeDNS("10.244.0.3:53", podB), "endpoint-gone"},
+		{"gone", kubeDNS(podB), "endpoint_gone"},
+		{"not serving", notServing(podA, podB), "not_serving"},
+		{"other port", kubeDNS("10.244.0.3:53", podB), "endpoint_gone"},
 	} {
 		for _, known := range []string{"found by the sweep", "event"} {
 			t.Run(tt.name+", "+known, func(t *testing.T) {
@@ -100,17 +100,17 @@ func TestRestartWithDeadEndpoint(t *testing.T) {
 					if known != "event" {
 						l.table.Set(flow(1, vip, podA))
 					}
-					l.guard.Update(tt.news)
+					l.guard.Update(tt.updated)
 					synctest.Wait()
 					if known == "event" {
 						l.add(flow(1, vip, podA))
 					}
-					time.Sleep(silenceFound - 2*time.Millisecond)
+					time.Sleep(detectionTime - 2*time.Millisecond)
 					l.wantPurges()
 					time.Sleep(2 * time.Millisecond)
 					l.wantPurges("1 " + tt.want)
 
-					// The old rules make it again.
+					// Outdated rules recreate the flow.
 					l.add(flow(2, vip, podA))
 					l.wantPurges("2 " + tt.want + " event")
 				})
@@ -119,8 +119,8 @@ func TestRestartWithDeadEndpoint(t *testing.T) {
 	}
 }
 
-// TestUnknownEndpoint is its life: it answers, falls silent, answers again, and is
-// forgotten when no flow leads to it any more.
+// TestUnknownEndpoint follows an unknown endpoint that answers, fails, recovers, and
+// expires after its last flow.
 func TestUnknownEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newProber(podB, podC)
@@ -132,7 +132,7 @@ func TestUnknownEndpoint(t *testing.T) {
 		l.wantPurges()
 		p.set(podC, false)
 		time.Sleep(7 * time.Second)
-		l.wantPurges("1 endpoint-gone")
+		l.wantPurges("1 endpoint_gone")
 		p.set(podC, true)
 		time.Sleep(2 * time.Second)
 		l.add(flow(2, vip, podC))
@@ -150,11 +150,11 @@ func TestUnknownEndpoint(t *testing.T) {
 			t.Errorf("%d probes without a flow", n-before)
 		}
 
-		// Nor is its silence remembered.
+		// The failed probes expire with the record.
 		p.set(podC, false)
 		l.add(flow(3, vip, podC))
-		time.Sleep(silenceFound)
-		l.wantPurges("3 endpoint-gone")
+		time.Sleep(detectionTime)
+		l.wantPurges("3 endpoint_gone")
 		time.Sleep(127 * time.Second)
 		p.set(podC, true)
 		l.add(flow(4, vip, podC))
@@ -163,8 +163,8 @@ func TestUnknownEndpoint(t *testing.T) {
 	})
 }
 
-// TestUnknownWithoutPeer: a flow to a silent unknown endpoint stays until another endpoint
-// answers. Our probes may be blocked, and its client has nowhere else to go.
+// TestUnknownWithoutPeer checks that a flow to an unresponsive unknown endpoint is kept
+// until a peer answers, since the probes may be blocked.
 func TestUnknownWithoutPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newProber()
@@ -175,20 +175,20 @@ func TestUnknownWithoutPeer(t *testing.T) {
 		l.wantPurges()
 		p.set(podB, true)
 		time.Sleep(2 * time.Second)
-		l.wantPurges("1 endpoint-gone")
+		l.wantPurges("1 endpoint_gone")
 	})
 }
 
-// TestPeersOfOtherService: that a DNS pod answers tells nothing of the endpoints of another Service,
-// which are no DNS servers.
+// TestPeersOfOtherService checks that DNS pods are not used as the control for
+// endpoints of another Service.
 func TestPeersOfOtherService(t *testing.T) {
-	const syslog, leaving, staying, unknown = "10.96.0.20:514", "10.244.0.7:514", "10.244.0.8:514", "10.244.0.9:514"
+	const syslog, leaving, ready, unknown = "10.96.0.20:514", "10.244.0.7:514", "10.244.0.8:514", "10.244.0.9:514"
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, withProber(newProber(podA, podB)))
 		s := kubeDNS(podA, podB)
 		s.Services = append(s.Services, ctguard.Service{
 			Name: "x/syslog", Addrs: []netip.Addr{addr(syslog).Addr()},
-			Ports: []ctguard.Port{{Port: 514, Endpoints: []ctguard.Endpoint{{Addr: addr(leaving), Serving: true, Terminating: true}, {Addr: addr(staying), Serving: true}}}},
+			Ports: []ctguard.Port{{Port: 514, Endpoints: []ctguard.Endpoint{{Addr: addr(leaving), Serving: true, Terminating: true}, {Addr: addr(ready), Serving: true}}}},
 		})
 		l.guard.Update(s)
 		l.add(flow(1, syslog, leaving), flow(2, syslog, unknown))
@@ -197,21 +197,20 @@ func TestPeersOfOtherService(t *testing.T) {
 	})
 }
 
-// TestLeftIsForgotten: where kube-proxy goes on using an endpoint that left, it may know better than the
-// last snapshot, as when the pod is back: its answers decide. Where probes get none the snapshot is
-// believed for an hour.
-func TestLeftIsForgotten(t *testing.T) {
+// TestRemovedEndpointExpires checks that probes decide if kube-proxy keeps using a removed
+// endpoint. If probes are blocked, the snapshot is trusted for an hour.
+func TestRemovedEndpointExpires(t *testing.T) {
 	for name, tt := range map[string]struct {
 		answer []string // probes
 		before time.Duration
 		after  time.Duration
 		purges []string
 	}{
-		"at once":                      {[]string{podA, podB}, 7 * time.Second, 2 * time.Second, []string{"1 endpoint-gone event"}},
-		"50 s later, after a calm day": {[]string{podA, podB}, 24 * time.Hour, 50 * time.Second, nil},
-		"50 s later":                   {[]string{podA, podB}, 7 * time.Second, 50 * time.Second, nil},
-		"50 s later, probes blocked":   {nil, 7 * time.Second, 50 * time.Second, []string{"1 endpoint-gone event"}},
-		"hours later, probes blocked":  {nil, 7 * time.Second, 2 * time.Hour, nil},
+		"at once": {[]string{podA, podB}, 7 * time.Second, 2 * time.Second, []string{"1 endpoint_gone event"}},
+		"50 s later, after a day without updates": {[]string{podA, podB}, 24 * time.Hour, 50 * time.Second, nil},
+		"50 s later":                  {[]string{podA, podB}, 7 * time.Second, 50 * time.Second, nil},
+		"50 s later, probes blocked":  {nil, 7 * time.Second, 50 * time.Second, []string{"1 endpoint_gone event"}},
+		"hours later, probes blocked": {nil, 7 * time.Second, 2 * time.Hour, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -227,8 +226,8 @@ func TestLeftIsForgotten(t *testing.T) {
 	}
 }
 
-// TestFirstSeenTerminating: an endpoint that terminates and does not serve any more when the guard
-// begins is known: no probe has to prove that it is dead.
+// TestFirstSeenTerminating checks that an endpoint first seen as terminating and not
+// serving is purged without a probe.
 func TestFirstSeenTerminating(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, withProber(newProber()))
@@ -236,6 +235,6 @@ func TestFirstSeenTerminating(t *testing.T) {
 		s := notServing(podA, podB)
 		s.Services[0].Ports[0].Endpoints[0].Terminating = true
 		l.guard.Update(s)
-		l.wantPurges("1 not-serving")
+		l.wantPurges("1 not_serving")
 	})
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 )
 
-// A guard on a table in memory. On a node, the table is that of OpenKernel,
-// which also reports events and tells timeouts.
+// This example uses an in-memory table. On a node, use ctnetlink.Open for Table, Events
+// and Host.
 func ExampleGuard() {
 	table := &ctguardtest.Table{}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -36,5 +36,5 @@ func ExampleGuard() {
 	if err := g.Run(ctx); err != nil {
 		fmt.Println(err)
 	}
-	// Output: 10.244.1.1:40000 -> 10.96.0.10:53 => 10.244.0.3:53 endpoint-gone
+	// Output: 10.244.1.1:40000 -> 10.96.0.10:53 => 10.244.0.3:53 endpoint_gone
 }

@@ -17,43 +17,40 @@ type Tuple struct {
 	Zone uint16
 }
 
-// Flow is one entry of the connection tracking table.
+// Flow is a conntrack entry.
 type Flow struct {
-	// Proto is the IP protocol number. A [Table] reports UDP only, but a
-	// policy has to be right about everything.
+	// Proto is the IP protocol number. A [Table] returns only UDP flows.
 	Proto uint8
 
 	// Orig is the flow as its client sees it: Orig.Dst is the frontend.
 	Orig Tuple
 
-	// Reply is the direction of the replies. Reply.Src is the endpoint to which the
-	// flow leads, or the frontend itself if the flow is not translated. Reply.Dst
-	// may differ from Orig.Src: masquerading changes it, and the kernel does where two
-	// flows would have the same port.
+	// Reply is the reply direction. Reply.Src is the endpoint, or the frontend if the
+	// flow was not translated. Reply.Dst differs from Orig.Src after masquerading or a
+	// source port collision.
 	Reply Tuple
 
 	// Zone is the conntrack zone of both directions.
 	Zone uint16
 
-	// Remaining is the time until the entry expires if no packet comes, in
-	// whole seconds, rounded down.
+	// Remaining is the entry's remaining timeout, rounded down to whole seconds.
 	Remaining time.Duration
 
-	// Offloaded tells that a flowtable forwards the packets, past connection tracking
-	// (Linux 4.16). Meanwhile Remaining is not known, and before Linux 6.4 the
-	// kernel refuses to delete the entry (EBUSY).
+	// Offloaded is set if a flowtable forwards the packets, bypassing conntrack (Linux
+	// 4.16). Remaining is then unknown, and before Linux 6.4 deleting the entry fails
+	// with EBUSY.
 	Offloaded bool
 
 	// SeenReply and Assured are the entry's status bits. Assured flows have lasted for two
 	// seconds or more.
 	SeenReply, Assured bool
 
-	// Start is when the entry was made: zero unless nf_conntrack_timestamp
-	// is on.
+	// Start is when the entry was created. It is zero unless nf_conntrack_timestamp is
+	// enabled.
 	Start time.Time
 }
 
-// String gives the flow as client -> frontend => endpoint.
+// String formats the flow as client -> frontend => endpoint.
 func (f Flow) String() string {
 	s := fmt.Sprintf("%v -> %v => %v", f.Orig.Src, f.Orig.Dst, f.Reply.Src)
 	if z := f.OriginalZone(); z != 0 {
@@ -62,8 +59,8 @@ func (f Flow) String() string {
 	return s
 }
 
-// GoesTo tells whether f is a UDP flow to a frontend. An unspecified address stands
-// for any address of its family.
+// GoesTo reports whether f is a UDP flow to frontend. An unspecified address matches
+// any address of its family.
 func (f Flow) GoesTo(frontend netip.AddrPort) bool {
 	to, a := f.Orig.Dst, frontend.Addr()
 	return f.Proto == unix.IPPROTO_UDP && to.Port() == frontend.Port() &&
@@ -78,7 +75,7 @@ func (f Flow) OriginalZone() uint16 {
 	return f.Orig.Zone
 }
 
-// Age is how long the flow has been there, and whether that is known.
+// Age returns the time since the entry was created, and whether that is known.
 func (f Flow) Age(now time.Time) (time.Duration, bool) {
 	if f.Start.IsZero() {
 		return 0, false
@@ -88,7 +85,7 @@ func (f Flow) Age(now time.Time) (time.Duration, bool) {
 
 // Timeouts are the kernel's UDP timeouts.
 type Timeouts struct {
-	// Unreplied is net.netfilter.nf_conntrack_udp_timeout. It also holds for
+	// Unreplied is net.netfilter.nf_conntrack_udp_timeout. It also applies to
 	// replied flows in their first two seconds.
 	Unreplied time.Duration
 
@@ -96,24 +93,24 @@ type Timeouts struct {
 	Stream time.Duration
 }
 
-// DefaultTimeouts are the kernel's own (the stream timeout is 180 s on older
-// kernels).
+// DefaultTimeouts returns the kernel's defaults. Older kernels use a stream timeout of
+// 180 s.
 func DefaultTimeouts() Timeouts {
 	return Timeouts{Unreplied: 30 * time.Second, Stream: 120 * time.Second}
 }
 
-// Idle is the time for which the flow has certainly carried no packet. Each packet, of
-// either direction, starts the entry's timer anew: so the idle time is what has run off.
-// It is a lower bound, since a flow that is wrongly taken for idle loses a reply:
+// Idle returns a lower bound on the time since the flow's last packet. Every packet
+// resets the entry's timer, so the idle time is the elapsed part of the timeout. The
+// estimate is conservative, because deleting an active flow loses a reply:
 //
-//   - The entry does not tell which of the two timeouts it was given. If more than the
-//     shorter one remains, it was the longer one. Otherwise the shorter one is assumed.
-//   - One second is taken off: the kernel reports whole seconds, rounded
-//     down, and older kernels move a timer only when it changes by a second.
-//   - Of a flow that is offloaded nothing is known.
+//   - The entry does not record which timeout applies. The shorter one is assumed
+//     unless more than that remains.
+//   - One second is subtracted: the kernel rounds down to whole seconds, and older
+//     kernels skip timer updates of less than a second.
+//   - An offloaded flow is never idle.
 //
-// The exception is a timeout policy (iptables' CT --timeout), which is not known here. If its timeouts are
-// shorter than the kernel's, a flow seems to have been idle for longer than it was.
+// Per-flow timeout policies (iptables CT --timeout) are not visible here. One with
+// shorter timeouts than the kernel's makes Idle overestimate.
 func (t Timeouts) Idle(f Flow) time.Duration {
 	if f.Offloaded {
 		return 0

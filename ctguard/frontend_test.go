@@ -11,14 +11,14 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 )
 
-// TestUntranslated is B35: a flow made while the Service had no endpoints.
+// TestUntranslated covers a flow created while the Service had no endpoints.
 func TestUntranslated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, nil)
 		l.add(flow(1, vip, vip))
 		l.guard.Update(kubeDNS(podA))
 		time.Sleep(607 * time.Second)
-		// No translated flow has been seen: something else may answer here.
+		// Without a translated flow, netfilter may not be implementing the Service.
 		l.wantPurges()
 		l.add(flow(2, vip, podA))
 		l.wantPurges("1 untranslated")
@@ -45,15 +45,15 @@ func TestStates(t *testing.T) {
 		l.guard.Update(&ctguard.Snapshot{})
 		wantStates(ctguard.NoService)
 		l.guard.Update(kubeDNS(podA))
-		wantStates(ctguard.Unseen)
+		wantStates(ctguard.NoFlows)
 		l.add(flow(1, vip, vip))
-		wantStates(ctguard.Untouched)
+		wantStates(ctguard.NoDNAT)
 		l.add(flow(2, vip, podA))
 		wantStates(ctguard.Guarding)
 		l.table.SetHost(ctguard.DefaultTimeouts(), true)
 		l.add(flow(3, vip, podB))
 		wantStates(ctguard.IPVS)
-		l.wantPurges("1 untranslated", "3 endpoint-gone event")
+		l.wantPurges("1 untranslated", "3 endpoint_gone event")
 		l.add(flow(4, vip, podB))
 		l.wantPurges()
 	})

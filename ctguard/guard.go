@@ -11,45 +11,43 @@ import (
 	"time"
 )
 
-// Config is what a [Guard] needs. Only Table is required.
+// Config configures a [Guard]. Only Table is required.
 type Config struct {
 	Table Table
 
-	// Events reports new flows. Without it, a flow that kube-proxy's old rules make
-	// again lives until the next sweep.
+	// Events reports new flows. If nil, a flow recreated by outdated kube-proxy rules
+	// remains until the next sweep.
 	Events Events
 
-	// Host reads the node's settings. Without it [DefaultTimeouts] hold.
+	// Host provides the node's settings. If nil, [DefaultTimeouts] apply.
 	Host Host
 
-	// Prober probes endpoints. Without it, flows to a terminating endpoint are
-	// deleted only when they are idle, and an endpoint that no snapshot has listed
-	// is taken for gone.
+	// Prober probes endpoints. If nil, flows to a terminating endpoint are deleted only
+	// when idle, and an endpoint that no snapshot has listed counts as removed.
 	Prober Prober
 
-	// Zones are the conntrack zones to guard beside the default zone 0.
+	// Zones are the conntrack zones to guard in addition to the default zone 0.
 	Zones []uint16
 
-	// Resync is the time between sweeps when nothing happens: 30 s if zero.
+	// Resync is the interval between periodic sweeps. The default is 30 s.
 	Resync time.Duration
 
-	// DryRun judges and reports, but deletes nothing.
+	// DryRun reports stale flows without deleting them.
 	DryRun bool
 
-	// OnPurge is called for each flow that was deleted, or that a dry run would
-	// have deleted. There is one call at a time. It must not call the guard, and
-	// should return soon.
+	// OnPurge is called for each flow that was deleted, or would be in a dry run.
+	// Callbacks are serialized. They must not block or call the Guard.
 	OnPurge func(Purge)
 
-	// OnState is called at each change of state, under the same conditions.
+	// OnState is called when the state changes.
 	OnState func(State)
 
-	// OnError is called at each error that [Stats] count, under the same conditions.
+	// OnError is called for each error counted in [Stats].
 	OnError func(Op, error)
 }
 
-// Judged is a flow to a frontend, with the policy's verdict.
-type Judged struct {
+// Decision is the policy's verdict on a flow.
+type Decision struct {
 	Flow     Flow
 	Frontend Frontend
 	Verdict  Verdict
@@ -58,43 +56,43 @@ type Judged struct {
 
 // Purge is a stale flow that was deleted.
 type Purge struct {
-	Judged
+	Decision
 
-	// Event tells that an event of the new flow led to its deletion, not a sweep.
+	// Event is set if a conntrack event, rather than a sweep, found the flow.
 	Event bool
 
-	// DryRun tells that the flow was not deleted.
+	// DryRun is set if the flow was only reported.
 	DryRun bool
 }
 
-// Guard keeps the table free of stale flows. [Guard.Update] takes the news,
-// [Guard.Run] does the work. Its methods are safe for concurrent use.
+// Guard deletes stale conntrack entries. [Guard.Update] sets the desired state and
+// [Guard.Run] reconciles the table with it. Its methods are safe for concurrent use.
 type Guard struct {
 	cfg    Config
 	policy atomic.Pointer[Policy] // nil before the first snapshot
-	wake   chan struct{}          // capacity 1: pending has work for Run
+	wake   chan struct{}          // signals Run that pending has changed
 
 	callbacks sync.Mutex // held while OnPurge, OnState or OnError runs
 
-	mu       sync.Mutex // guards what follows
-	local    localState
-	pending  pending
-	newsAt   time.Time // the oldest news that no sweep has dealt with, or zero
-	cache    []Flow    // assured flows that the last sweep saw, and that were in order
-	stats    Stats
-	reported map[flowKey]uint64 // the flows that a dry run has reported, with the last sweep that saw each
+	mu        sync.Mutex // protects the fields up to reported
+	local     localState
+	pending   pending
+	changedAt time.Time // time of the oldest change not yet swept, or zero
+	cache     []Flow    // assured flows that were not stale in the last sweep
+	stats     Stats
+	reported  map[flowKey]uint64 // dry run: reported flows and the last sweep that saw each
 
-	// Run and the sweeps, of which there is one at a time, use these alone.
+	// Used only by Run and the single sweep in progress.
 	tasks    sync.WaitGroup
 	schedule schedule
 	events   *listener // nil before the first subscription
 }
 
-// pending is the work for which Run is woken.
+// pending is the work queued for Run.
 type pending struct {
-	changed bool // verdicts have: sweep several times
-	sweep   bool // sweep now
-	again   bool // something was left undone: sweep soon
+	changed  bool // the policy changed: start a series of sweeps
+	sweep    bool // sweep now
+	followUp bool // an operation failed: sweep again soon
 }
 
 // flowKey identifies a flow.
@@ -105,7 +103,8 @@ type flowKey struct {
 
 func keyOf(f Flow) flowKey { return flowKey{f.Orig, f.Reply, f.Zone} }
 
-// New makes a guard. It does nothing before [Guard.Run].
+// New returns a Guard, which is idle until [Guard.Run] is called. It fails if cfg.Table
+// is nil.
 func New(cfg Config) (*Guard, error) {
 	if cfg.Table == nil {
 		return nil, errors.New("guard without a conntrack table")
@@ -129,9 +128,9 @@ func New(cfg Config) (*Guard, error) {
 	}, nil
 }
 
-// Update gives the guard a new snapshot, which must not be changed any more.
-// It never waits. Several updates during a sweep are one change to the next sweep.
-// A snapshot that equals the last one changes nothing.
+// Update replaces the snapshot without blocking. The caller must not modify s
+// afterwards. Updates that arrive during a sweep are coalesced, and an unchanged
+// snapshot is ignored.
 func (g *Guard) Update(s *Snapshot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -140,18 +139,17 @@ func (g *Guard) Update(s *Snapshot) {
 	}
 }
 
-// markChanged makes, with mu held, a new policy after news that changes verdicts, and
-// has Run act on it.
+// markChanged rebuilds the policy and triggers a reconciliation. The caller holds g.mu.
 func (g *Guard) markChanged() {
 	g.policy.Store(g.local.policy())
-	if g.newsAt.IsZero() {
-		g.newsAt = time.Now()
+	if g.changedAt.IsZero() {
+		g.changedAt = time.Now()
 	}
 	g.pending.changed = true
 	g.wakeRun()
 }
 
-// wakeRun has Run look at pending.
+// wakeRun signals Run without blocking.
 func (g *Guard) wakeRun() {
 	select {
 	case g.wake <- struct{}{}:
@@ -159,17 +157,17 @@ func (g *Guard) wakeRun() {
 	}
 }
 
-// failed counts an error and has the next sweep come soon.
+// failed records an error and schedules a retry.
 func (g *Guard) failed(op Op, err error) {
-	g.count(op, err)
+	g.recordError(op, err)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.pending.again = true
+	g.pending.followUp = true
 	g.wakeRun()
 }
 
-// count counts and reports an error.
-func (g *Guard) count(op Op, err error) {
+// recordError counts an error and passes it to OnError.
+func (g *Guard) recordError(op Op, err error) {
 	g.mu.Lock()
 	g.stats.Errors[op]++
 	g.mu.Unlock()
@@ -180,29 +178,28 @@ func (g *Guard) count(op Op, err error) {
 	}
 }
 
-// Stats tells what the guard has seen and done so far.
+// Stats returns a copy of the current counters and state.
 func (g *Guard) Stats() Stats {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	s := g.stats.clone()
 	for at, e := range g.local.endpoints {
-		if e.silent {
-			s.Silent = append(s.Silent, at)
+		if e.unresponsive {
+			s.Unresponsive = append(s.Unresponsive, at)
 		}
 		if e.answered {
 			s.Answered = append(s.Answered, at)
 		}
 	}
-	slices.SortFunc(s.Silent, netip.AddrPort.Compare)
+	slices.SortFunc(s.Unresponsive, netip.AddrPort.Compare)
 	s.Cached = len(g.cache)
 	return s
 }
 
-// Flows reads the table and judges all flows to frontends, without deleting
-// any. It works before and without [Guard.Run], after the first
-// [Guard.Update]. Without Run nothing is probed, and endpoints that the snapshot
-// lacks are taken for gone.
-func (g *Guard) Flows(ctx context.Context) ([]Judged, error) {
+// Flows dumps the table and classifies every flow to a frontend, without deleting any.
+// It returns nil before the first [Guard.Update]. It also works without [Guard.Run];
+// nothing is probed then, and unlisted endpoints count as removed.
+func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 	p := g.policy.Load()
 	if p == nil {
 		return nil, nil
@@ -222,14 +219,14 @@ func (g *Guard) Flows(ctx context.Context) ([]Judged, error) {
 	}
 	seen := *p
 	seen.facts.Translated = translated
-	var judged []Judged
+	var decisions []Decision
 	for _, f := range flows {
-		if j := seen.judge(f); j.Verdict != Foreign {
-			judged = append(judged, j)
+		if d := seen.classify(f); d.Verdict != Foreign {
+			decisions = append(decisions, d)
 		}
 	}
-	slices.SortFunc(judged, func(a, b Judged) int {
+	slices.SortFunc(decisions, func(a, b Decision) int {
 		return cmp.Or(a.Flow.Orig.Dst.Compare(b.Flow.Orig.Dst), a.Flow.Orig.Src.Compare(b.Flow.Orig.Src))
 	})
-	return judged, nil
+	return decisions, nil
 }

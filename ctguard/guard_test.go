@@ -24,7 +24,7 @@ const (
 
 func addr(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }
 
-// flow is one of a client that has just sent a packet.
+// flow returns the flow of a client that has just sent a packet.
 func flow(client int, frontend, endpoint string) ctguard.Flow {
 	c := netip.AddrPortFrom(netip.MustParseAddr("10.244.1.1"), uint16(client))
 	return ctguard.Flow{
@@ -37,8 +37,7 @@ func flow(client int, frontend, endpoint string) ctguard.Flow {
 	}
 }
 
-// kubeDNS is a snapshot of the usual Service. A pod with a "-" before it
-// terminates.
+// kubeDNS returns a snapshot of kube-dns. A "-" prefix marks a terminating pod.
 func kubeDNS(pods ...string) *ctguard.Snapshot {
 	var es []ctguard.Endpoint
 	for _, p := range pods {
@@ -55,24 +54,24 @@ func kubeDNS(pods ...string) *ctguard.Snapshot {
 	}}}
 }
 
-// The tests sleep for seven seconds more than a multiple of 30, so that what
-// they do next does not meet a regular sweep at the same instant.
+// The tests sleep 7 s past a multiple of 30 s, so that the next step does not coincide
+// with a periodic sweep.
 
-// lab is a guard with a table in memory.
-type lab struct {
+// fixture is a guard with an in-memory table.
+type fixture struct {
 	t     *testing.T
 	table *ctguardtest.Table
 	guard *ctguard.Guard
 
 	mu     sync.Mutex
-	purges []string // client port, reason, and how
+	purges []string // client port, reason and trigger
 	states []ctguard.State
 }
 
-// start runs a guard until the test ends. It must be called in a bubble.
-func start(t *testing.T, table *ctguardtest.Table, change func(*ctguard.Config)) *lab {
+// start runs a guard until the test ends. It must be called in a synctest bubble.
+func start(t *testing.T, table *ctguardtest.Table, change func(*ctguard.Config)) *fixture {
 	t.Helper()
-	l := &lab{t: t, table: table}
+	l := &fixture{t: t, table: table}
 	cfg := ctguard.Config{
 		Table: table, Events: table, Host: table,
 		OnPurge: func(p ctguard.Purge) {
@@ -113,8 +112,8 @@ func start(t *testing.T, table *ctguardtest.Table, change func(*ctguard.Config))
 	return l
 }
 
-// add makes entries.
-func (l *lab) add(fs ...ctguard.Flow) {
+// add creates entries.
+func (l *fixture) add(fs ...ctguard.Flow) {
 	l.t.Helper()
 	for _, f := range fs {
 		if err := l.table.Add(f); err != nil {
@@ -123,8 +122,8 @@ func (l *lab) add(fs ...ctguard.Flow) {
 	}
 }
 
-// wantPurges compares and forgets what was reported.
-func (l *lab) wantPurges(want ...string) {
+// wantPurges checks and clears the reported purges.
+func (l *fixture) wantPurges(want ...string) {
 	l.t.Helper()
 	synctest.Wait()
 	l.mu.Lock()
@@ -136,7 +135,7 @@ func (l *lab) wantPurges(want ...string) {
 }
 
 // wantFlows compares the table by the client ports.
-func (l *lab) wantFlows(want ...int) {
+func (l *fixture) wantFlows(want ...int) {
 	l.t.Helper()
 	synctest.Wait()
 	var got []int
@@ -148,24 +147,24 @@ func (l *lab) wantFlows(want ...int) {
 	}
 }
 
-// TestPurgesAtOnce: a flow that the guard knows goes with the news, one that it
-// does not with the sweep after it.
+// TestPurgesAtOnce checks that cached flows are deleted on the update and others in the
+// next sweep.
 func TestPurgesAtOnce(t *testing.T) {
 	const walk = 20 * time.Millisecond
 	for _, tt := range []struct {
 		name    string
-		prepare func(*lab) // after the first news, by which all is well
+		prepare func(*fixture) // after the first update, in which nothing is stale
 		within  time.Duration
 	}{
-		{"seen by a sweep", func(l *lab) {
+		{"seen by a sweep", func(l *fixture) {
 			l.table.Set(flow(1, vip, podA))
 			time.Sleep(65 * time.Second)
 		}, 0},
-		{"not known", func(l *lab) {
+		{"not known", func(l *fixture) {
 			time.Sleep(65 * time.Second)
 			l.table.Set(flow(1, vip, podA))
 		}, walk},
-		{"too short to be remembered by a sweep", func(l *lab) {
+		{"too short to be remembered by a sweep", func(l *fixture) {
 			f := flow(1, vip, podA)
 			f.Assured = false
 			l.table.Set(f)
@@ -174,7 +173,7 @@ func TestPurgesAtOnce(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				// It goes on to answer, and yet it is not asked.
+				// The removed endpoint still answers, but is not probed.
 				l := start(t, &ctguardtest.Table{DumpTime: walk}, withProber(newProber(podA, podB)))
 				l.table.Set(flow(2, vip, podB))
 				l.table.Set(flow(3, "10.96.0.99:53", podA))
@@ -187,13 +186,13 @@ func TestPurgesAtOnce(t *testing.T) {
 					l.wantPurges()
 					time.Sleep(tt.within)
 				}
-				l.wantPurges("1 endpoint-gone")
+				l.wantPurges("1 endpoint_gone")
 				l.wantFlows(2, 3)
 				time.Sleep(50 * time.Millisecond)
 
 				s := l.guard.Stats()
-				if n := s.NewsToPurge.Count(); n != 1 || s.NewsToPurge.Sum != tt.within {
-					t.Errorf("news to purge: %d times, %v", n, s.NewsToPurge.Sum)
+				if n := s.PurgeLatency.Count(); n != 1 || s.PurgeLatency.Sum != tt.within {
+					t.Errorf("purge latency: %d times, %v", n, s.PurgeLatency.Sum)
 				}
 				want := map[ctguard.Reason]uint64{ctguard.EndpointGone: 1}
 				if diff := cmp.Diff(want, s.Deleted); diff != "" {
@@ -221,7 +220,7 @@ func TestNothingBeforeFirstSnapshot(t *testing.T) {
 		time.Sleep(607 * time.Second)
 		l.wantFlows(1)
 		if r := l.table.Requests(); r != (ctguardtest.Requests{}) {
-			t.Errorf("asked the kernel: %+v", r)
+			t.Errorf("unexpected table operations: %+v", r)
 		}
 		if fs, err := l.guard.Flows(t.Context()); err != nil || fs != nil {
 			t.Errorf("Flows = %v, %v", fs, err)
@@ -233,7 +232,7 @@ func TestNothingBeforeFirstSnapshot(t *testing.T) {
 }
 
 func TestFlows(t *testing.T) {
-	// Without Run, as the command does when no daemon is there.
+	// Flows must work without Run.
 	table, prober := &ctguardtest.Table{}, newProber()
 	g, err := ctguard.New(ctguard.Config{Table: table, Prober: prober})
 	if err != nil {
@@ -254,7 +253,7 @@ func TestFlows(t *testing.T) {
 		got = append(got, fmt.Sprintf("%v: %v, %v (%s)", f.Flow, f.Verdict, f.Reason, f.Frontend.Service))
 	}
 	want := []string{
-		"10.244.1.1:1 -> 10.96.0.10:53 => 10.244.0.3:5353: stale, endpoint-gone (kube-system/kube-dns)",
+		"10.244.1.1:1 -> 10.96.0.10:53 => 10.244.0.3:5353: stale, endpoint_gone (kube-system/kube-dns)",
 		"10.244.1.1:2 -> 10.96.0.10:53 => 10.244.0.4:5353: live, serving (kube-system/kube-dns)",
 		"10.244.1.1:4 -> 10.96.0.10:53 => 10.96.0.10:53: stale, untranslated (kube-system/kube-dns)",
 	}

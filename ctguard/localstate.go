@@ -7,24 +7,24 @@ import (
 	"time"
 )
 
-// localState is the latest snapshot, and all that the guard has found out on this
-// node. It turns both into policies. Guard.mu guards it.
+// localState holds the inputs of the policy: the latest snapshot and what the guard has
+// observed on this node. It is protected by Guard.mu.
 type localState struct {
-	snapshot  *Snapshot // nil before the first
+	snapshot  *Snapshot // nil before the first update
 	endpoints map[netip.AddrPort]*endpointRecord
 	probes    bool // unknown endpoints are probed
 
 	answeredAt time.Time // when an endpoint last answered a probe
 
-	flowSeen   bool                    // some flow to a frontend
-	translated map[netip.AddrPort]bool // frontends to which translated flows lead
+	flowSeen   bool                    // a flow to any frontend has been seen
+	translated map[netip.AddrPort]bool // frontends with at least one DNATed flow
 
 	zones    []uint16
 	timeouts Timeouts
 	ipvs     bool
 }
 
-// update takes a new snapshot and tells whether it differs from the last one.
+// update stores a snapshot and reports whether it differs from the previous one.
 func (l *localState) update(s *Snapshot, now time.Time) bool {
 	if l.snapshot != nil && reflect.DeepEqual(l.snapshot, s) {
 		return false
@@ -44,7 +44,7 @@ func (l *localState) update(s *Snapshot, now time.Time) bool {
 		}
 	}
 	for at, e := range l.endpoints {
-		if e.answered { // and is not asked any more
+		if e.answered { // probing stops after the first answer, so assume that it still works
 			l.answeredAt = now
 		}
 		e.update(listed[at], now)
@@ -52,19 +52,20 @@ func (l *localState) update(s *Snapshot, now time.Time) bool {
 	return true
 }
 
-// forgetLeft drops the endpoints that left long ago, and tells whether there were any.
-func (l *localState) forgetLeft(now time.Time) bool {
-	before, remember := len(l.endpoints), rememberBlind
-	if now.Sub(l.answeredAt) < rememberBlind {
-		remember = rememberLeft
+// expireRemoved drops expired records of removed endpoints and reports whether there were
+// any.
+func (l *localState) expireRemoved(now time.Time) bool {
+	before, ttl := len(l.endpoints), removedTTLWithoutProbes
+	if now.Sub(l.answeredAt) < removedTTLWithoutProbes {
+		ttl = removedTTL
 	}
 	maps.DeleteFunc(l.endpoints, func(_ netip.AddrPort, e *endpointRecord) bool {
-		return e.known && !e.serving && now.Sub(e.servedAt) > remember
+		return e.known && !e.serving && now.Sub(e.servedAt) > ttl
 	})
 	return len(l.endpoints) < before
 }
 
-// record returns the record of an endpoint, which is made if there is none.
+// record returns an endpoint's record, creating it if necessary.
 func (l *localState) record(at netip.AddrPort) *endpointRecord {
 	e := l.endpoints[at]
 	if e == nil {
@@ -74,24 +75,24 @@ func (l *localState) record(at netip.AddrPort) *endpointRecord {
 	return e
 }
 
-// policy returns the policy of this moment, or nil before the first snapshot.
+// policy builds the current policy. It returns nil before the first snapshot.
 func (l *localState) policy() *Policy {
 	if l.snapshot == nil {
 		return nil
 	}
 	facts := Facts{
-		Timeouts:   l.timeouts,
-		Zones:      l.zones,
-		Translated: maps.Clone(l.translated),
-		Silent:     make(map[netip.AddrPort]bool),
-		IPVS:       l.ipvs,
+		Timeouts:     l.timeouts,
+		Zones:        l.zones,
+		Translated:   maps.Clone(l.translated),
+		Unresponsive: make(map[netip.AddrPort]bool),
+		IPVS:         l.ipvs,
 	}
 	if l.probes {
 		facts.Known = make(map[netip.AddrPort]bool)
 	}
 	for at, e := range l.endpoints {
-		if e.silent {
-			facts.Silent[at] = true
+		if e.unresponsive {
+			facts.Unresponsive[at] = true
 		}
 		if e.known && l.probes {
 			facts.Known[at] = true
@@ -100,7 +101,7 @@ func (l *localState) policy() *Policy {
 	return NewPolicy(*l.snapshot, facts)
 }
 
-// state is what the guard has to do by the latest snapshot and sweep.
+// state derives the guard's State from the latest snapshot and sweep.
 func (l *localState) state(p *Policy) State {
 	switch {
 	case len(p.frontends) == 0:
@@ -110,8 +111,8 @@ func (l *localState) state(p *Policy) State {
 	case len(l.translated) > 0:
 		return Guarding
 	case l.flowSeen:
-		return Untouched
+		return NoDNAT
 	default:
-		return Unseen
+		return NoFlows
 	}
 }

@@ -9,32 +9,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// idleAfter is how long a flow to an endpoint that terminates, and still answers, must
-// have been idle before it is deleted. It has to exceed the time that the endpoint may
-// take for a query: CoreDNS gives up on an upstream after two seconds, and a lost reply
-// costs the client five.
+// idleAfter is how long a flow to a responsive terminating endpoint must be idle before
+// it is deleted. It must exceed the time a query can take: CoreDNS times out an
+// upstream after 2 s, and a lost reply costs the client 5 s.
 const idleAfter = 3 * time.Second
 
-// Facts are what the guard has found out on this node, beside the [Snapshot].
+// Facts are the node-local observations that complement a [Snapshot].
 type Facts struct {
 	// Timeouts are the kernel's; zero means [DefaultTimeouts].
 	Timeouts Timeouts
 
-	// Zones are the conntrack zones to judge beside the default zone 0.
+	// Zones are the conntrack zones to guard in addition to the default zone 0.
 	Zones []uint16
 
 	// Translated holds the frontends to which a translated flow was seen.
 	Translated map[netip.AddrPort]bool
 
-	// Silent holds the endpoints that do not answer probes, while others do.
-	Silent map[netip.AddrPort]bool
+	// Unresponsive holds the endpoints that fail probes while others answer them.
+	Unresponsive map[netip.AddrPort]bool
 
-	// Known holds the endpoints of which some snapshot has said that they serve, and
-	// those that have left lately. Others may have come since the snapshot. If it is nil,
-	// the snapshot is believed to have every endpoint.
+	// Known holds the endpoints that a snapshot has listed, including recently removed
+	// ones. Any other endpoint may be newer than the snapshot. If Known is nil, the
+	// snapshot is assumed to be complete.
 	Known map[netip.AddrPort]bool
 
-	// IPVS tells that kube-proxy uses IPVS.
+	// IPVS is set if kube-proxy runs in IPVS mode.
 	IPVS bool
 }
 
@@ -44,22 +43,21 @@ type Frontend struct {
 	Service string // namespace/name
 }
 
-// Policy is a [Snapshot] and [Facts], prepared for judging flows. It is
-// immutable and safe for concurrent use.
+// Policy classifies flows according to a [Snapshot] and [Facts]. It is immutable and
+// safe for concurrent use.
 type Policy struct {
 	facts     Facts
 	frontends map[netip.AddrPort]*target
 }
 
-// target has the endpoints to which flows to one frontend may lead.
+// target holds the endpoints behind one frontend.
 type target struct {
 	frontend  Frontend
-	endpoints map[netip.AddrPort]Endpoint // those of the frontend's family
+	endpoints map[netip.AddrPort]Endpoint // only those of the frontend's address family
 }
 
-// NewPolicy prepares a policy. It has no side effect, keeps s and facts, and
-// never fails: what makes no sense (an invalid address, a port 0, an endpoint
-// of a family that the Service has no address of) takes no part.
+// NewPolicy builds a policy and retains s and facts. It ignores invalid addresses, port
+// 0, and endpoints of an address family that their Service does not have.
 func NewPolicy(s Snapshot, facts Facts) *Policy {
 	if facts.Timeouts == (Timeouts{}) {
 		facts.Timeouts = DefaultTimeouts()
@@ -75,8 +73,8 @@ func NewPolicy(s Snapshot, facts Facts) *Policy {
 	return p
 }
 
-// addFrontend adds a port of a Service at one of its addresses. Two Services can have the same
-// frontend (a shared load balancer address): then the endpoints of both are right.
+// addFrontend adds one address and port of a Service. If Services share a frontend, as
+// with a shared load balancer address, their endpoints are merged.
 func (p *Policy) addFrontend(service string, port Port, addr netip.Addr) {
 	at := netip.AddrPortFrom(addr, port.Port)
 	if !reachable(at) {
@@ -97,15 +95,15 @@ func (p *Policy) addFrontend(service string, port Port, addr netip.Addr) {
 	}
 }
 
-// reachable tells whether packets can be sent there.
+// reachable reports whether a is a valid packet destination.
 func reachable(a netip.AddrPort) bool {
 	return a.IsValid() && !a.Addr().IsUnspecified() && a.Port() != 0
 }
 
-// has tells whether the target has such an endpoint.
-func (t *target) has(such func(Endpoint) bool) bool {
+// has reports whether any endpoint matches.
+func (t *target) has(match func(Endpoint) bool) bool {
 	for _, e := range t.endpoints {
-		if such(e) {
+		if match(e) {
 			return true
 		}
 	}
@@ -113,22 +111,22 @@ func (t *target) has(such func(Endpoint) bool) bool {
 }
 
 func serving(e Endpoint) bool { return e.Serving }
-func staying(e Endpoint) bool { return e.Serving && !e.Terminating }
+func ready(e Endpoint) bool   { return e.Serving && !e.Terminating }
 
-// Decide judges one flow.
+// Decide classifies a flow.
 func (p *Policy) Decide(f Flow) (Verdict, Reason) {
 	r := p.reason(f)
 	return r.Verdict(), r
 }
 
-// judge judges one flow, and names its frontend.
-func (p *Policy) judge(f Flow) Judged {
+// classify is like Decide but also identifies the frontend.
+func (p *Policy) classify(f Flow) Decision {
 	r := p.reason(f)
-	j := Judged{Flow: f, Verdict: r.Verdict(), Reason: r}
+	d := Decision{Flow: f, Verdict: r.Verdict(), Reason: r}
 	if t := p.frontends[f.Orig.Dst]; t != nil {
-		j.Frontend = t.frontend
+		d.Frontend = t.frontend
 	}
-	return j
+	return d
 }
 
 func (p *Policy) reason(f Flow) Reason {
@@ -139,24 +137,24 @@ func (p *Policy) reason(f Flow) Reason {
 	if t == nil {
 		return NoFrontend
 	}
-	// An endpoint on the host's network can have the same address as a frontend (an
-	// external IP). Then a flow to it looks untranslated, and is in order.
+	// A host-network endpoint can have the same address as a frontend (an external IP). A
+	// flow to it looks untranslated but is valid.
 	e, listed := t.endpoints[f.Reply.Src]
 	switch {
 	case !p.watches(f.OriginalZone()):
 		return OtherZone
 	case p.facts.IPVS:
-		return IPVSHeld
+		return IPVSDeferred
 	case f.Reply.Src == f.Orig.Dst && !listed:
 		if p.facts.Translated[f.Orig.Dst] && t.has(serving) {
 			return Untranslated
 		}
-		return UntranslatedHeld
+		return UntranslatedDeferred
 	case listed && e.Serving && e.Terminating:
 		return p.terminating(t, f)
 	case listed && e.Serving:
 		return Serving
-	case p.unknown(f) && !p.facts.Silent[f.Reply.Src]:
+	case p.unknown(f) && !p.facts.Unresponsive[f.Reply.Src]:
 		return EndpointUnknown
 	case !t.has(serving):
 		return NoEndpoints
@@ -167,19 +165,19 @@ func (p *Policy) reason(f Flow) Reason {
 	}
 }
 
-// terminating judges a flow to an endpoint that serves and terminates.
-// kube-proxy gives it no new flows as long as another endpoint is ready, and
-// leaves it those that it has, even if the process behind it is dead already.
+// terminating classifies a flow to an endpoint that is serving and terminating. While
+// another endpoint is ready, kube-proxy sends it no new flows but keeps the existing
+// ones, even if its process has already exited.
 func (p *Policy) terminating(t *target, f Flow) Reason {
 	switch {
-	case p.facts.Silent[f.Reply.Src]:
-		// Without another that answers, the next packet would come back here.
-		if !t.has(func(e Endpoint) bool { return staying(e) || e.Serving && !p.facts.Silent[e.Addr] }) {
+	case p.facts.Unresponsive[f.Reply.Src]:
+		// Without a responsive alternative, the next packet would recreate the flow.
+		if !t.has(func(e Endpoint) bool { return ready(e) || e.Serving && !p.facts.Unresponsive[e.Addr] }) {
 			return TerminatingLast
 		}
-		return TerminatingSilent
-	case !t.has(staying):
-		// kube-proxy gives new flows to terminating endpoints now.
+		return TerminatingUnresponsive
+	case !t.has(ready):
+		// kube-proxy falls back to terminating endpoints when none is ready.
 		return TerminatingLast
 	case p.facts.Timeouts.Idle(f) >= idleAfter:
 		return TerminatingIdle
@@ -188,26 +186,26 @@ func (p *Policy) terminating(t *target, f Flow) Reason {
 	}
 }
 
-// unknown tells whether kube-proxy may know better than the snapshot where f leads.
+// unknown reports whether f's endpoint may be newer than the snapshot.
 func (p *Policy) unknown(f Flow) bool { return p.facts.Known != nil && !p.facts.Known[f.Reply.Src] }
 
-// asksProbe tells whether the verdict depends on probes of an unknown endpoint, which go on as long as
-// there are flows to it.
-func (p *Policy) asksProbe(j Judged) bool {
-	return p.unknown(j.Flow) && (j.Reason == EndpointUnknown || j.Reason.Gone())
+// needsProbe reports whether the decision depends on probing an unknown endpoint.
+// Probing continues as long as such flows exist.
+func (p *Policy) needsProbe(d Decision) bool {
+	return p.unknown(d.Flow) && (d.Reason == EndpointUnknown || d.Reason.Gone())
 }
 
 func (p *Policy) watches(zone uint16) bool {
 	return zone == 0 || slices.Contains(p.facts.Zones, zone)
 }
 
-// translates tells whether f shows that flows to its frontend are translated.
+// translates reports whether f shows that netfilter DNATs its frontend.
 func (p *Policy) translates(f Flow) bool {
 	t := p.frontends[f.Orig.Dst]
 	return t != nil && f.Reply.Src != f.Orig.Dst && p.watches(f.OriginalZone())
 }
 
-// ports are the ports of all frontends, ascending.
+// ports returns the distinct frontend ports in ascending order.
 func (p *Policy) ports() []uint16 {
 	var ports []uint16
 	for a := range p.frontends {
@@ -217,9 +215,9 @@ func (p *Policy) ports() []uint16 {
 	return slices.Compact(ports)
 }
 
-// toDump returns the arguments for [Table].Flows that together find every flow to a
-// frontend. Each costs the kernel a walk over its whole table, about 0.25 µs for each
-// entry: so frontends of one family and port share a walk, for any address.
+// toDump returns the [Table].Flows arguments that cover all frontends. Each dump scans
+// the whole table, at about 0.25 µs per entry, so frontends with the same family and
+// port share one wildcard dump.
 func (p *Policy) toDump() []netip.AddrPort {
 	dumps := make(map[netip.AddrPort]netip.AddrPort) // by wildcard
 	for a := range p.frontends {

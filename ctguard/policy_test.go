@@ -79,21 +79,21 @@ func TestDecide(t *testing.T) {
 		flow     Flow
 		want     Reason
 	}{
-		// What is not the guard's.
+		// Out of scope.
 		{"nothing known", Snapshot{}, Facts{}, flow(client, vip4, podA), NoFrontend},
 		{"other Service's address", services(kubeDNS()), Facts{}, flow(client, "10.96.0.11:53", podA), NoFrontend},
-		{"B38 130484: other port of the VIP", services(kubeDNS()), Facts{}, flow(client, "10.96.0.10:9153", "10.244.0.9:9153"), NoFrontend},
-		{"B38 kpng174: TCP on the same VIP and port", services(kubeDNS()), Facts{}, proto(flow(client, vip4, podA), unix.IPPROTO_TCP), NotUDP},
+		{"kubernetes#130484: other port of the VIP", services(kubeDNS()), Facts{}, flow(client, "10.96.0.10:9153", "10.244.0.9:9153"), NoFrontend},
+		{"TCP on the same VIP and port", services(kubeDNS()), Facts{}, proto(flow(client, vip4, podA), unix.IPPROTO_TCP), NotUDP},
 		{"flow from a frontend", services(kubeDNS()), Facts{}, flow(vip4, client, client), NoFrontend},
 		{"direct query to a pod", services(kubeDNS(up(podA))), Facts{}, flow(client, podA, podA), NoFrontend},
 
-		// Living ones.
+		// Live flows.
 		{"serving", services(kubeDNS(up(podA), up(podB))), Facts{}, flow(client, vip4, podA), Serving},
 		{"IPv6 serving", services(kubeDNS(up(podA), up(pod6))), Facts{}, flow("[fd00::1]:4000", vip6, pod6), Serving},
-		{"silent but not terminating", services(kubeDNS(up(podA), up(podB))), Facts{Silent: at(podA)}, flow(client, vip4, podA), Serving},
+		{"unresponsive but not terminating", services(kubeDNS(up(podA), up(podB))), Facts{Unresponsive: at(podA)}, flow(client, vip4, podA), Serving},
 
 		// Endpoints that are gone.
-		{"B34: endpoint gone", services(kubeDNS(up(podB))), Facts{}, flow(client, vip4, podA), EndpointGone},
+		{"endpoint gone", services(kubeDNS(up(podB))), Facts{}, flow(client, vip4, podA), EndpointGone},
 		{"IPv6 endpoint gone", services(kubeDNS(up("[fd00:10:244::4]:5353"))), Facts{}, flow("[fd00::1]:4000", vip6, pod6), EndpointGone},
 		{"gone, masqueraded, with remapped port", services(kubeDNS(up(podB))), Facts{}, replyTo(flow(client, vip4, podA), "172.30.0.2:14548"), EndpointGone},
 		{"not serving", services(kubeDNS(down(podA), up(podB))), Facts{}, flow(client, vip4, podA), NotServing},
@@ -101,7 +101,7 @@ func TestDecide(t *testing.T) {
 		{"no endpoint serves", services(kubeDNS(down(podA), down(podB))), Facts{}, flow(client, vip4, podA), NoEndpoints},
 		{"none of the flow's family", services(kubeDNS(up(pod6))), Facts{}, flow(client, vip4, podA), NoEndpoints},
 
-		// Endpoints of which no snapshot has said that they serve.
+		// Endpoints that no snapshot has listed as serving.
 		{"known before", services(kubeDNS(up(podB))), Facts{Known: at(podA, podB)}, flow(client, vip4, podA), EndpointGone},
 		{"known before, none left", services(kubeDNS()), Facts{Known: at(podA)}, flow(client, vip4, podA), NoEndpoints},
 		{"known before, does not serve now", services(kubeDNS(down(podA), up(podB))), Facts{Known: at(podA, podB)}, flow(client, vip4, podA), NotServing},
@@ -110,21 +110,21 @@ func TestDecide(t *testing.T) {
 		{"not known, none serves", services(kubeDNS()), Facts{Known: at()}, flow(client, vip4, podA), EndpointUnknown},
 		{"not known to serve", services(kubeDNS(down(podA), up(podB))), Facts{Known: at(podB)}, flow(client, vip4, podA), EndpointUnknown},
 		{"not known, new target port", services(kubeDNS(up("10.244.0.3:5354"))), Facts{Known: at("10.244.0.3:5354")}, flow(client, vip4, podA), EndpointUnknown},
-		{"not known and silent", services(kubeDNS(up(podB))), Facts{Known: at(podB), Silent: at(podA)}, flow(client, vip4, podA), EndpointGone},
-		{"not known and silent, none serves", services(kubeDNS()), Facts{Known: at(), Silent: at(podA)}, flow(client, vip4, podA), NoEndpoints},
-		{"not known to serve and silent", services(kubeDNS(down(podA), up(podB))), Facts{Known: at(), Silent: at(podA)}, flow(client, vip4, podA), NotServing},
-		{"silent, now it serves", services(kubeDNS(up(podA))), Facts{Known: at(podA), Silent: at(podA)}, flow(client, vip4, podA), Serving},
+		{"not known and unresponsive", services(kubeDNS(up(podB))), Facts{Known: at(podB), Unresponsive: at(podA)}, flow(client, vip4, podA), EndpointGone},
+		{"not known and unresponsive, none serves", services(kubeDNS()), Facts{Known: at(), Unresponsive: at(podA)}, flow(client, vip4, podA), NoEndpoints},
+		{"not known to serve and unresponsive", services(kubeDNS(down(podA), up(podB))), Facts{Known: at(), Unresponsive: at(podA)}, flow(client, vip4, podA), NotServing},
+		{"unresponsive, now it serves", services(kubeDNS(up(podA))), Facts{Known: at(podA), Unresponsive: at(podA)}, flow(client, vip4, podA), Serving},
 		{"never translated is not unknown", services(kubeDNS(up(podA))), Facts{Known: at(), Translated: at(vip4)}, untranslated(client, vip4), Untranslated},
 
 		// Target ports.
 		{"OpenShift: target port 5353", services(kubeDNS(up("10.128.0.5:5353"))), Facts{}, flow(client, vip4, "10.128.0.5:5353"), Serving},
 
-		{"B38 130542: target port changed", services(kubeDNS(up("10.244.0.3:5354"))), Facts{}, flow(client, vip4, podA), EndpointGone},
+		{"kubernetes#130542: target port changed", services(kubeDNS(up("10.244.0.3:5354"))), Facts{}, flow(client, vip4, podA), EndpointGone},
 		{"two UDP ports with one target each", services(twoPorts), Facts{}, flow(client, "10.96.0.10:5300", "10.244.0.3:53"), EndpointGone},
 
-		// Other ways to a Service.
-		{"B38 65228: load balancer address, serving", services(exposed), Facts{}, flow(client, "192.0.2.53:53", podA), Serving},
-		{"B38 65228: load balancer address, gone", services(exposed), Facts{}, flow(client, "192.0.2.53:53", podB), EndpointGone},
+		// External and load balancer addresses.
+		{"kubernetes#65228: load balancer address, serving", services(exposed), Facts{}, flow(client, "192.0.2.53:53", podA), Serving},
+		{"kubernetes#65228: load balancer address, gone", services(exposed), Facts{}, flow(client, "192.0.2.53:53", podB), EndpointGone},
 		{"endpoint on the host's network that is its own load balancer address", services(exposedHost), Facts{Translated: at("172.30.0.2:53")}, untranslated(client, "172.30.0.2:53"), Serving},
 		{"its address, no longer an endpoint", services(exposedHost), Facts{Translated: at("172.30.0.4:53")}, untranslated(client, "172.30.0.4:53"), Untranslated},
 		{
@@ -137,40 +137,40 @@ func TestDecide(t *testing.T) {
 		},
 
 		// Never translated.
-		{"B35: not translated, an endpoint serves", services(kubeDNS(up(podA))), Facts{Translated: at(vip4)}, untranslated(client, vip4), Untranslated},
-		{"not translated, none serves", services(kubeDNS()), Facts{Translated: at(vip4)}, untranslated(client, vip4), UntranslatedHeld},
-		{"not translated, nor any other", services(kubeDNS(up(podA))), Facts{}, untranslated(client, vip4), UntranslatedHeld},
-		{"not translated, others to another frontend", services(kubeDNS(up(podA))), Facts{Translated: at(vip6)}, untranslated(client, vip4), UntranslatedHeld},
-		{"not translated, only the other family serves", services(kubeDNS(up(pod6))), Facts{Translated: at(vip4)}, untranslated(client, vip4), UntranslatedHeld},
+		{"not translated, an endpoint serves", services(kubeDNS(up(podA))), Facts{Translated: at(vip4)}, untranslated(client, vip4), Untranslated},
+		{"not translated, none serves", services(kubeDNS()), Facts{Translated: at(vip4)}, untranslated(client, vip4), UntranslatedDeferred},
+		{"not translated, nor any other", services(kubeDNS(up(podA))), Facts{}, untranslated(client, vip4), UntranslatedDeferred},
+		{"not translated, others to another frontend", services(kubeDNS(up(podA))), Facts{Translated: at(vip6)}, untranslated(client, vip4), UntranslatedDeferred},
+		{"not translated, only the other family serves", services(kubeDNS(up(pod6))), Facts{Translated: at(vip4)}, untranslated(client, vip4), UntranslatedDeferred},
 
 		// Terminating but serving.
-		{"B33: terminating, flow in use", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 119), TerminatingBusy},
+		{"terminating, flow in use", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 119), TerminatingBusy},
 		{"terminating, idle for 3 s as far as is known", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 116), TerminatingIdle},
 		{"terminating, idle for less", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 117), TerminatingBusy},
-		{"terminating, young flow in use", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 29), TerminatingBusy},
-		{"terminating, young idle flow", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 26), TerminatingIdle},
+		{"terminating, new flow in use", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 29), TerminatingBusy},
+		{"terminating, new idle flow", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 26), TerminatingIdle},
 		{
 			"terminating, other timeouts", services(kubeDNS(leaving(podA), up(podB))),
 			Facts{Timeouts: Timeouts{Unreplied: 10 * time.Second, Stream: 20 * time.Second}},
 			remaining(flow(client, vip4, podA), 17), TerminatingBusy,
 		},
-		{"dead while terminating", services(kubeDNS(leaving(podA), up(podB))), Facts{Silent: at(podA)}, remaining(flow(client, vip4, podA), 119), TerminatingSilent},
-		{"the other one is dead", services(kubeDNS(leaving(podA), up(podB))), Facts{Silent: at(podB)}, remaining(flow(client, vip4, podA), 119), TerminatingBusy},
+		{"dead while terminating", services(kubeDNS(leaving(podA), up(podB))), Facts{Unresponsive: at(podA)}, remaining(flow(client, vip4, podA), 119), TerminatingUnresponsive},
+		{"the other one is dead", services(kubeDNS(leaving(podA), up(podB))), Facts{Unresponsive: at(podB)}, remaining(flow(client, vip4, podA), 119), TerminatingBusy},
 		{"all terminate: idle flow stays", services(kubeDNS(leaving(podA), leaving(podB))), Facts{}, remaining(flow(client, vip4, podA), 50), TerminatingLast},
-		{"all terminate, this one dead", services(kubeDNS(leaving(podA), leaving(podB))), Facts{Silent: at(podA)}, flow(client, vip4, podA), TerminatingSilent},
-		{"all terminate, all dead", services(kubeDNS(leaving(podA), leaving(podB))), Facts{Silent: at(podA, podB)}, flow(client, vip4, podA), TerminatingLast},
-		{"the last one terminates and is dead", services(kubeDNS(leaving(podA), down(podB))), Facts{Silent: at(podA)}, flow(client, vip4, podA), TerminatingLast},
+		{"all terminate, this one dead", services(kubeDNS(leaving(podA), leaving(podB))), Facts{Unresponsive: at(podA)}, flow(client, vip4, podA), TerminatingUnresponsive},
+		{"all terminate, all dead", services(kubeDNS(leaving(podA), leaving(podB))), Facts{Unresponsive: at(podA, podB)}, flow(client, vip4, podA), TerminatingLast},
+		{"the last one terminates and is dead", services(kubeDNS(leaving(podA), down(podB))), Facts{Unresponsive: at(podA)}, flow(client, vip4, podA), TerminatingLast},
 
 		// Zones.
-		{"zone of someone else's", services(kubeDNS(up(podB))), Facts{}, zone(flow(client, vip4, podA), 65520), OtherZone},
-		{"B40: zone of the original direction, not ours", services(kubeDNS(up(podB))), Facts{}, origZone(flow(client, vip4, podA), 1), OtherZone},
+		{"unguarded zone", services(kubeDNS(up(podB))), Facts{}, zone(flow(client, vip4, podA), 65520), OtherZone},
+		{"zone of the original direction, not ours", services(kubeDNS(up(podB))), Facts{}, origZone(flow(client, vip4, podA), 1), OtherZone},
 		{"link-local fallback's zone, gone", services(kubeDNS(up(podB))), Facts{Zones: []uint16{5353}}, origZone(flow(client, vip4, podA), 5353), EndpointGone},
 		{"link-local fallback's zone, serving", services(kubeDNS(up(podA))), Facts{Zones: []uint16{5353}}, origZone(flow(client, vip4, podA), 5353), Serving},
 
 		// IPVS.
-		{"IPVS keeps its own table", services(kubeDNS(up(podB))), Facts{IPVS: true}, flow(client, vip4, podA), IPVSHeld},
+		{"IPVS keeps its own table", services(kubeDNS(up(podB))), Facts{IPVS: true}, flow(client, vip4, podA), IPVSDeferred},
 
-		// What should not be in a snapshot.
+		// Invalid snapshots.
 		{"endpoint with port 0", services(kubeDNS(up("10.244.0.3:0"))), Facts{}, flow(client, vip4, podA), NoEndpoints},
 		{"Service without an address", services(Service{Name: "x", Addrs: []netip.Addr{{}}, Ports: []Port{{Port: 53}}}), Facts{}, flow(client, vip4, podA), NoFrontend},
 		{"Service with an unspecified address", services(Service{Name: "x", Addrs: addrs("0.0.0.0"), Ports: []Port{{Port: 53}}}), Facts{}, flow(client, "0.0.0.0:53", podA), NoFrontend},
@@ -186,7 +186,7 @@ func TestDecide(t *testing.T) {
 }
 
 func TestReasons(t *testing.T) {
-	for r := range reasons {
+	for r := range numReasons {
 		if r.String() == "unknown" || r.String() == "" {
 			t.Errorf("reason %d has no name", r)
 		}
@@ -196,9 +196,9 @@ func TestReasons(t *testing.T) {
 			t.Errorf("%v is %v", r, r.Verdict())
 		}
 	}
-	want := map[Verdict]int{Foreign: 3, Live: 1, Held: 5, Stale: 6}
+	want := map[Verdict]int{Foreign: 3, Live: 1, Deferred: 5, Stale: 6}
 	got := make(map[Verdict]int)
-	for r := range reasons {
+	for r := range numReasons {
 		got[r.Verdict()]++
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -214,8 +214,8 @@ func TestReasons(t *testing.T) {
 			t.Errorf("state %d has no name", s)
 		}
 	}
-	if s := Guarding + 1; s.String() != "unknown" || reasons.String() != "unknown" || Verdict(9).String() != "unknown" {
-		t.Error("what does not exist has a name")
+	if s := Guarding + 1; s.String() != "unknown" || numReasons.String() != "unknown" || Verdict(9).String() != "unknown" {
+		t.Error("an invalid value has a name")
 	}
 }
 
@@ -256,8 +256,8 @@ func TestIdle(t *testing.T) {
 		{"just refreshed stream", 120, 0},
 		{"rounded down", 119, 0},
 		{"stream idle", 100, 19},
-		{"long idle stream, or a young flow: the shorter", 29, 0},
-		{"young flow idle", 20, 9},
+		{"long idle stream, or a new flow: the shorter", 29, 0},
+		{"new flow idle", 20, 9},
 		{"about to expire", 0, 29},
 		{"longer than any timeout", 600, 0},
 	} {
@@ -270,8 +270,8 @@ func TestIdle(t *testing.T) {
 	}
 }
 
-// TestIdleIsALowerBound: whatever the timeouts are, a flow is not idle for longer
-// than it has been, whichever of them it was given.
+// TestIdleIsALowerBound checks that Idle never overestimates, whichever timeout
+// applies.
 func TestIdleIsALowerBound(t *testing.T) {
 	for _, ts := range []Timeouts{
 		DefaultTimeouts(),
@@ -289,8 +289,8 @@ func TestIdleIsALowerBound(t *testing.T) {
 	}
 }
 
-// FuzzDecide builds a snapshot and a flow from few values, so that they meet
-// often, and checks what must hold whatever they are.
+// FuzzDecide checks the policy's invariants. It draws from few values so that flows
+// often match the snapshot.
 func FuzzDecide(f *testing.F) {
 	f.Add([]byte{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15})
 	f.Add([]byte{})
@@ -326,7 +326,7 @@ func FuzzDecide(f *testing.F) {
 			}
 			s.Services = append(s.Services, svc)
 		}
-		facts := Facts{Zones: []uint16{uint16(next(3))}, Translated: some(), Silent: some()}
+		facts := Facts{Zones: []uint16{uint16(next(3))}, Translated: some(), Unresponsive: some()}
 		if next(2) == 1 {
 			facts.Known = some()
 		}
@@ -337,18 +337,18 @@ func FuzzDecide(f *testing.F) {
 
 		p := NewPolicy(s, facts)
 		v, r := p.Decide(fl)
-		if v != r.Verdict() || r >= reasons {
+		if v != r.Verdict() || r >= numReasons {
 			t.Fatalf("verdict %v for reason %v", v, r)
 		}
 		if v2, r2 := NewPolicy(s, facts).Decide(fl); v != v2 || r != r2 {
 			t.Fatalf("not the same twice: %v, %v", r, r2)
 		}
-		// Said once more, naively: is there an endpoint behind the flow's
-		// frontend that serves, and does one of these stay?
+		// A naive model: does the frontend have a serving endpoint, and one that is not
+		// terminating?
 		same := func(a netip.Addr, port uint16, b netip.AddrPort) bool {
 			return a.IsValid() && !a.IsUnspecified() && port != 0 && netip.AddrPortFrom(a, port) == b
 		}
-		serving, staying := false, false
+		serving, ready := false, false
 		for _, svc := range s.Services {
 			for _, port := range svc.Ports {
 				to := false
@@ -358,16 +358,16 @@ func FuzzDecide(f *testing.F) {
 				for _, e := range port.Endpoints {
 					if to && e.Serving && same(e.Addr.Addr(), e.Addr.Port(), fl.Reply.Src) {
 						serving = true
-						staying = staying || !e.Terminating
+						ready = ready || !e.Terminating
 					}
 				}
 			}
 		}
 		sameFamily := fl.Reply.Src.Addr().Is4() == fl.Orig.Dst.Addr().Is4()
-		if v == Stale && staying && sameFamily {
+		if v == Stale && ready && sameFamily {
 			t.Fatalf("a flow to an endpoint that serves and stays is %v: %v", r, fl)
 		}
-		if v == Stale && r != Untranslated && !serving && facts.Known != nil && !facts.Known[fl.Reply.Src] && !facts.Silent[fl.Reply.Src] {
+		if v == Stale && r != Untranslated && !serving && facts.Known != nil && !facts.Known[fl.Reply.Src] && !facts.Unresponsive[fl.Reply.Src] {
 			t.Fatalf("a flow to an endpoint that is not known is %v: %v", r, fl)
 		}
 		if v == Live && !serving {
@@ -388,7 +388,7 @@ func FuzzDecide(f *testing.F) {
 	})
 }
 
-// BenchmarkDecide judges one flow.
+// BenchmarkDecide classifies one flow.
 func BenchmarkDecide(b *testing.B) {
 	p := NewPolicy(services(kubeDNS(up(podA), up(podB))), Facts{})
 	f := flow(client, vip4, podA)

@@ -29,40 +29,38 @@ type Prober interface {
 var ErrNotSent = errors.New("probe not sent")
 
 const (
-	// probeTimeout is the time in which one of two probes has to be answered:
-	// many times the round trip within a cluster, and short beside the ten
-	// seconds for which kube-proxy leaves flows at a dead endpoint.
+	// probeTimeout bounds both attempts of a probe. It is many cluster round trips, but
+	// short compared to the 10 s for which kube-proxy keeps flows to a dead endpoint.
 	probeTimeout = 300 * time.Millisecond
 
-	// probeAgain is when the second probe follows, if the first is not
-	// answered: one lost packet proves nothing.
-	probeAgain = 100 * time.Millisecond
+	// probeRetryDelay is the delay before the second attempt, which covers a lost packet.
+	probeRetryDelay = 100 * time.Millisecond
 
-	// maxPeers is how many other endpoints are probed when one is silent.
+	// maxPeers is the number of other endpoints probed as a control.
 	maxPeers = 2
 )
 
-// probeResult is what the probes of an endpoint have shown.
+// probeResult is the outcome of probing an endpoint.
 type probeResult uint8
 
 const (
-	unclear probeResult = iota // no probe could be sent, or no peer answers either
-	answers
-	silent // it does not answer, and a peer does
+	inconclusive probeResult = iota // no probe could be sent, or no peer answers either
+	responsive
+	unresponsive // the endpoint does not answer, but a peer does
 )
 
-// compare probes an endpoint and, if it is silent, some of its peers.
-func compare(ctx context.Context, p Prober, endpoint netip.AddrPort, peers []netip.AddrPort) probeResult {
-	r := probe(ctx, p, endpoint)
-	if r == silent && !anyAnswers(ctx, p, peers) {
-		return unclear
+// probeWithControl probes an endpoint and, if that fails, some of its peers.
+func probeWithControl(ctx context.Context, p Prober, endpoint netip.AddrPort, peers []netip.AddrPort) probeResult {
+	r := probeTwice(ctx, p, endpoint)
+	if r == unresponsive && !anyAnswers(ctx, p, peers) {
+		return inconclusive
 	}
 	return r
 }
 
-// probe sends up to two probes. It ends early when both have failed, as when the
-// endpoint's host refuses.
-func probe(ctx context.Context, p Prober, endpoint netip.AddrPort) probeResult {
+// probeTwice makes up to two attempts. It returns early if both fail, for example with
+// ICMP port unreachable.
+func probeTwice(ctx context.Context, p Prober, endpoint netip.AddrPort) probeResult {
 	var probes sync.WaitGroup
 	defer probes.Wait()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -70,19 +68,19 @@ func probe(ctx context.Context, p Prober, endpoint netip.AddrPort) probeResult {
 	results := make(chan error, 2)
 	send := func() { results <- p.Probe(ctx, endpoint) }
 	probes.Go(send)
-	second := time.NewTimer(probeAgain)
+	second := time.NewTimer(probeRetryDelay)
 	defer second.Stop()
-	result := silent
+	result := unresponsive
 	for sent, failed := 1, 0; ; {
-		// The probes end with ctx. It is not looked at here: when this goroutine was
-		// held up, the answer may be there all the same.
+		// The attempts end with ctx. Selecting on ctx here could discard an answer that
+		// arrived while this goroutine was descheduled.
 		select {
 		case err := <-results:
 			if err == nil {
-				return answers
+				return responsive
 			}
 			if errors.Is(err, ErrNotSent) {
-				result = unclear
+				result = inconclusive
 			}
 			if failed++; failed == 2 {
 				return result
@@ -96,7 +94,8 @@ func probe(ctx context.Context, p Prober, endpoint netip.AddrPort) probeResult {
 	}
 }
 
-// anyAnswers probes some of the endpoints at once, and tells whether one answers.
+// anyAnswers probes up to maxPeers endpoints in parallel and reports whether one
+// answers.
 func anyAnswers(ctx context.Context, p Prober, endpoints []netip.AddrPort) bool {
 	rand.Shuffle(len(endpoints), func(i, j int) { endpoints[i], endpoints[j] = endpoints[j], endpoints[i] })
 	var probes sync.WaitGroup

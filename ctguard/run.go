@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// Run guards until ctx ends, and returns nil then. It must be called once.
+// Run reconciles the table until ctx is canceled, and then returns nil. It must be
+// called only once.
 //
-// Its loop deletes the cached flows that news makes stale, starts probers, and
-// starts the sweeps, one at a time. The loop goes on during a sweep: a sweep of a
-// large table takes hundreds of milliseconds, and news is urgent.
+// Sweeps run one at a time in a separate goroutine. On a large table they take hundreds
+// of milliseconds, and cached flows must be deleted without that delay.
 func (g *Guard) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer g.tasks.Wait()
@@ -33,14 +33,14 @@ func (g *Guard) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-g.wake:
-			g.takePending(ctx)
+			g.processPending(ctx)
 		case <-timer.C:
 			sweeping = true
 			g.schedule.begin(time.Now())
 			g.tasks.Go(func() { done <- g.sweep(ctx) })
-		case again := <-done:
+		case followUp := <-done:
 			sweeping = false
-			g.schedule.end(time.Now(), again)
+			g.schedule.end(time.Now(), followUp)
 		}
 		if !sweeping {
 			now := time.Now()
@@ -49,13 +49,14 @@ func (g *Guard) Run(ctx context.Context) error {
 	}
 }
 
-// takePending does what cannot wait for a sweep, and schedules the sweeps.
-func (g *Guard) takePending(ctx context.Context) {
+// processPending starts probes, deletes cached flows that became stale, and schedules
+// sweeps.
+func (g *Guard) processPending(ctx context.Context) {
 	g.mu.Lock()
-	todo, newsAt := g.pending, g.newsAt
+	todo, changedAt := g.pending, g.changedAt
 	g.pending = pending{}
 	g.startProbers(ctx)
-	var stale []Judged
+	var stale []Decision
 	if todo.changed {
 		stale = g.takeStale()
 	}
@@ -65,36 +66,36 @@ func (g *Guard) takePending(ctx context.Context) {
 	if n := g.deleteStale(ctx, stale, false); n > 0 {
 		g.mu.Lock()
 		g.stats.DeletedFromCache += uint64(n)
-		if !newsAt.IsZero() { // a sweep has taken it over
-			g.stats.NewsToPurge.observe(time.Since(newsAt))
+		if !changedAt.IsZero() { // otherwise a sweep records the latency
+			g.stats.PurgeLatency.observe(time.Since(changedAt))
 		}
 		g.mu.Unlock()
 	}
 }
 
-// takeStale removes, with mu held, the flows from the cache whose endpoint is gone. A flow
-// that is stale for another reason may still get answers, and may have changed since it
-// was seen: so the sweep looks at it again.
-func (g *Guard) takeStale() (stale []Judged) {
+// takeStale removes and returns the cached flows whose endpoint is gone. Other reasons,
+// such as idleness, depend on the entry's current state and are left to the sweep. The
+// caller holds g.mu.
+func (g *Guard) takeStale() (stale []Decision) {
 	p := g.policy.Load()
 	g.cache = slices.DeleteFunc(g.cache, func(f Flow) bool {
-		j := p.judge(f)
-		if j.Reason.Gone() {
-			stale = append(stale, j)
+		d := p.classify(f)
+		if d.Reason.Gone() {
+			stale = append(stale, d)
 		}
-		return j.Reason.Gone()
+		return d.Reason.Gone()
 	})
 	return stale
 }
 
-// listener is a subscription in use.
+// listener is an active subscription.
 type listener struct {
 	Subscription
 	ports  []uint16
-	broken atomic.Bool // it has ended by itself
+	broken atomic.Bool // it failed and must be replaced
 }
 
-// subscribe has new flows to the ports reported, unless they already are.
+// subscribe ensures that there is a working subscription for the ports.
 func (g *Guard) subscribe(ctx context.Context, ports []uint16) {
 	old := g.events
 	if g.cfg.Events == nil || len(ports) == 0 || old != nil && !old.broken.Load() && slices.Equal(old.ports, ports) {
@@ -105,7 +106,7 @@ func (g *Guard) subscribe(ctx context.Context, ports []uint16) {
 		g.failed(OpSubscribe, err)
 		return
 	}
-	// The two overlap, so that nothing is missed.
+	// Close the old subscription only now, so that no event is missed.
 	if old != nil {
 		_ = old.Close()
 	}
@@ -115,19 +116,19 @@ func (g *Guard) subscribe(ctx context.Context, ports []uint16) {
 	g.tasks.Go(func() { g.listen(ctx, l) })
 }
 
-// listen judges new flows until the subscription ends.
+// listen handles new flows until the subscription ends.
 func (g *Guard) listen(ctx context.Context, l *listener) {
 	for {
 		f, err := l.Next()
 		switch {
 		case err == nil:
-			g.judgeNew(ctx, f)
+			g.handleNewFlow(ctx, f)
 		case errors.Is(err, ErrEventsLost):
-			// The kernel says so once, and goes on losing events until those that
-			// wait have been read. So a second sweep follows a little later.
+			// The kernel reports an overflow once but keeps dropping events until the queue
+			// is drained, so a second sweep must follow.
 			g.mu.Lock()
 			g.stats.EventsLost++
-			g.pending.sweep, g.pending.again = true, true
+			g.pending.sweep, g.pending.followUp = true, true
 			g.mu.Unlock()
 			g.wakeRun()
 		case errors.Is(err, net.ErrClosed):
@@ -140,27 +141,27 @@ func (g *Guard) listen(ctx context.Context, l *listener) {
 	}
 }
 
-// judgeNew judges a flow that has just been made, and deletes it if it is stale.
-func (g *Guard) judgeNew(ctx context.Context, f Flow) {
+// handleNewFlow classifies a new flow and deletes it if it is stale.
+func (g *Guard) handleNewFlow(ctx context.Context, f Flow) {
 	g.mu.Lock()
 	p := g.policy.Load()
-	j := p.judge(f)
-	if j.Verdict == Foreign {
+	d := p.classify(f)
+	if d.Verdict == Foreign {
 		g.mu.Unlock()
 		return
 	}
 	g.local.flowSeen = true
-	if p.asksProbe(j) {
+	if p.needsProbe(d) {
 		g.noteUnknown(f)
 	}
 	if p.translates(f) {
 		g.noteTranslated(f.Orig.Dst)
 	}
-	if j.Verdict == Stale {
+	if d.Verdict == Stale {
 		g.stats.Recreated++
 	}
 	g.mu.Unlock()
-	if j.Verdict == Stale {
-		g.deleteStale(ctx, []Judged{j}, true)
+	if d.Verdict == Stale {
+		g.deleteStale(ctx, []Decision{d}, true)
 	}
 }

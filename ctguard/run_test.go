@@ -15,16 +15,16 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 )
 
-// TestLaggingRules is the race of kube-proxy: the rules make the flow to the
-// dead endpoint again until they change.
+// TestLaggingRules covers the race with kube-proxy, whose outdated rules recreate the
+// deleted flow.
 func TestLaggingRules(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		events bool
-		within time.Duration // of the rules' change, the client is at a living endpoint
+		within time.Duration // from the rule update until the client reaches a live endpoint
 	}{
 		{"events", true, 0},
-		{"sweeps alone", false, 6 * time.Second}, // that at 10 s
+		{"sweeps alone", false, 6 * time.Second}, // the sweep at 10 s
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -38,10 +38,9 @@ func TestLaggingRules(t *testing.T) {
 				l.guard.Update(kubeDNS(podA, podB))
 				time.Sleep(67 * time.Second)
 
-				// A client that asks every 200 ms, and rules that change 4 s
-				// after the news.
+				// The client queries every 200 ms, and the rules lag by 4 s.
 				rules := podA
-				ask := func() string {
+				roundTrip := func() string {
 					for _, f := range table.All() {
 						return f.Reply.Src.String()
 					}
@@ -49,30 +48,29 @@ func TestLaggingRules(t *testing.T) {
 					return rules
 				}
 				l.guard.Update(kubeDNS(podB))
-				var healed time.Duration
+				var recovered time.Duration
 				for began := time.Now(); time.Since(began) < 15*time.Second; time.Sleep(200 * time.Millisecond) {
 					if time.Since(began) >= 4*time.Second {
 						rules = podB
 					}
 					synctest.Wait()
-					if ask() == podB && healed == 0 {
-						healed = time.Since(began) - 4*time.Second
+					if roundTrip() == podB && recovered == 0 {
+						recovered = time.Since(began) - 4*time.Second
 					}
 				}
-				if healed > tt.within+400*time.Millisecond || healed < 0 {
-					t.Errorf("healed %v after the rules changed", healed)
+				if recovered > tt.within+400*time.Millisecond || recovered < 0 {
+					t.Errorf("recovered %v after the rules changed", recovered)
 				}
 				if got := l.guard.Stats().Recreated; (got > 10) != tt.events {
-					t.Errorf("%d flows counted as made again", got)
+					t.Errorf("%d flows counted as recreated", got)
 				}
 			})
 		})
 	}
 }
 
-// TestEndpointIsBackDuringSweep: an endpoint leaves, and is there again before
-// the table has been read. What leads to it by then is alive, be it one flow or
-// so many that one message would delete them all.
+// TestEndpointIsBackDuringSweep checks that no flow is deleted if its endpoint returns
+// before the dump completes.
 func TestEndpointIsBackDuringSweep(t *testing.T) {
 	for _, flows := range []int{1, 1000} {
 		t.Run(strconv.Itoa(flows), func(t *testing.T) {
@@ -90,14 +88,15 @@ func TestEndpointIsBackDuringSweep(t *testing.T) {
 				time.Sleep(67 * time.Second)
 				l.wantPurges()
 				if n := len(l.table.All()); n != flows {
-					t.Errorf("%d of %d living flows are left", n, flows)
+					t.Errorf("%d of %d live flows are left", n, flows)
 				}
 			})
 		})
 	}
 }
 
-// TestEndpointIsBackAndTerminates: of what leads to it, only what is idle goes.
+// TestEndpointIsBackAndTerminates checks that only idle flows are deleted if the
+// endpoint returns as terminating.
 func TestEndpointIsBackAndTerminates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{DumpTime: 5 * time.Millisecond}, nil)
@@ -128,7 +127,7 @@ func TestSubscribesBeforeFirstDump(t *testing.T) {
 		l.guard.Update(kubeDNS(podB))
 		time.Sleep(500 * time.Millisecond) // in the middle of the dump
 		l.add(flow(1, vip, podA))
-		l.wantPurges("1 endpoint-gone event")
+		l.wantPurges("1 endpoint_gone event")
 	})
 }
 
@@ -140,9 +139,9 @@ func TestEventsLost(t *testing.T) {
 		before := l.table.Requests()
 		l.table.Set(flow(1, vip, podA)) // without an event
 		l.table.Fail(ctguard.OpEvents, ctguard.ErrEventsLost)
-		l.wantPurges("1 endpoint-gone")
+		l.wantPurges("1 endpoint_gone")
 		l.add(flow(2, vip, podA))
-		l.wantPurges("2 endpoint-gone event")
+		l.wantPurges("2 endpoint_gone event")
 		after := l.table.Requests()
 		if after.Subscribes != before.Subscribes || after.Dumps != before.Dumps+1 {
 			t.Errorf("requests before %+v, after %+v", before, after)
@@ -150,10 +149,10 @@ func TestEventsLost(t *testing.T) {
 		if n := l.guard.Stats().EventsLost; n != 1 {
 			t.Errorf("EventsLost %d", n)
 		}
-		// One that was lost while the guard was reading the others.
+		// This event is dropped while the guard drains the queue.
 		l.table.Set(flow(3, vip, podA))
 		time.Sleep(2001 * time.Millisecond)
-		l.wantPurges("3 endpoint-gone")
+		l.wantPurges("3 endpoint_gone")
 	})
 }
 
@@ -166,7 +165,7 @@ func TestSubscriptionBreaks(t *testing.T) {
 		l.table.Fail(ctguard.OpEvents, errors.New("broken"))
 		time.Sleep(10 * time.Second)
 		l.add(flow(1, vip, podA))
-		l.wantPurges("1 endpoint-gone event")
+		l.wantPurges("1 endpoint_gone event")
 		if diff := cmp.Diff(map[ctguard.Op]uint64{ctguard.OpEvents: 1, ctguard.OpSubscribe: 2}, l.guard.Stats().Errors); diff != "" {
 			t.Errorf("errors (-want +got):\n%s", diff)
 		}
@@ -185,7 +184,7 @@ func TestPortsChange(t *testing.T) {
 		l.guard.Update(s)
 		time.Sleep(time.Millisecond)
 		l.add(flow(1, "10.96.0.10:5300", podA), flow(2, vip, podA))
-		l.wantPurges("1 endpoint-gone event", "2 endpoint-gone event")
+		l.wantPurges("1 endpoint_gone event", "2 endpoint_gone event")
 	})
 }
 
@@ -212,7 +211,7 @@ func TestFailures(t *testing.T) {
 				l.table.Fail(op, errs...)
 				l.guard.Update(kubeDNS(podB))
 				time.Sleep(6500 * time.Millisecond)
-				l.wantPurges("1 endpoint-gone")
+				l.wantPurges("1 endpoint_gone")
 				s := l.guard.Stats()
 				if s.Errors[op] != 3 || told != 3 {
 					t.Errorf("errors %v, %d told", s.Errors, told)
@@ -222,7 +221,7 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// TestHostFails: what the host has told stays in force.
+// TestHostFails checks that the previous settings are kept after an error.
 func TestHostFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, nil)

@@ -2,48 +2,47 @@ package ctguard
 
 import "time"
 
-// sweepsAfterChange are the sweeps that follow a change. kube-proxy gets the
-// same news and takes up to a second to change its rules (minSyncPeriod), in
-// large clusters much longer; until then it can make the flows again that
-// were deleted. The first sweep deletes them, the others delete what came back.
+// sweepsAfterChange returns the delays of the sweeps that follow a change. kube-proxy
+// takes up to a second (minSyncPeriod) to update its rules, and much longer in large
+// clusters. Until then deleted flows can be recreated, which the later sweeps clean up.
 func sweepsAfterChange() [5]time.Duration {
 	return [...]time.Duration{0, time.Second, 3 * time.Second, 10 * time.Second, 30 * time.Second}
 }
 
 const (
-	// againAfter is the pause before the next sweep if something failed, or flows lead to
-	// terminating endpoints: they may be idle by then.
-	againAfter = 2 * time.Second
+	// followUpDelay is the delay before the next sweep after a failure, or while flows to
+	// terminating endpoints have yet to become idle.
+	followUpDelay = 2 * time.Second
 
-	// againShare bounds the cost of these sweeps on a large table: one part in 20 of a CPU.
-	againShare = 20
+	// followUpShare limits these sweeps to 1/20 of a CPU on a large table.
+	followUpShare = 20
 )
 
-// schedule says when to sweep next. The zero value has nothing to do.
+// schedule computes the time of the next sweep.
 type schedule struct {
 	resync time.Duration
 
-	changed time.Time // the last change
-	step    int       // the next of sweepsAfterChange's, if changed is set
-	soon    bool      // a sweep is wanted as soon as possible
-	again   bool      // another one is to follow
+	changed  time.Time // the last change
+	step     int       // index into sweepsAfterChange, if changed is set
+	soon     bool      // a sweep is wanted as soon as possible
+	followUp bool      // a follow-up sweep is needed
 
 	began, ended time.Time // the last sweep
 }
 
-// add takes new work. A change starts the series of sweeps anew.
+// add merges pending work. A change restarts the series of sweeps.
 func (s *schedule) add(p pending, now time.Time) {
 	if p.changed {
 		s.changed, s.step = now, 0
 	}
 	s.soon = s.soon || p.sweep
-	s.again = s.again || p.again
+	s.followUp = s.followUp || p.followUp
 }
 
 // begin records the beginning of a sweep.
 func (s *schedule) begin(now time.Time) {
 	s.began = now
-	s.again = s.again && s.soon // the sweep that was wanted at once, and the other one follows
+	s.followUp = s.followUp && s.soon // an immediate sweep does not count as the follow-up
 	s.soon = false
 	after := sweepsAfterChange()
 	for s.step < len(after) && !s.changed.Add(after[s.step]).After(now) {
@@ -52,9 +51,11 @@ func (s *schedule) begin(now time.Time) {
 }
 
 // end records the end of a sweep.
-func (s *schedule) end(now time.Time, again bool) { s.ended, s.again = now, s.again || again }
+func (s *schedule) end(now time.Time, followUp bool) {
+	s.ended, s.followUp = now, s.followUp || followUp
+}
 
-// next is the time of the next sweep. Sweeps take at most four fifths of the time.
+// next returns the time of the next sweep. It limits the duty cycle to 80%.
 func (s *schedule) next(now time.Time) time.Time {
 	took := s.ended.Sub(s.began)
 	at := s.began.Add(s.resync)
@@ -66,8 +67,8 @@ func (s *schedule) next(now time.Time) time.Time {
 	if after := sweepsAfterChange(); s.step < len(after) && !s.changed.IsZero() {
 		earlier(s.changed.Add(after[s.step]))
 	}
-	if s.again {
-		earlier(s.ended.Add(max(againAfter, againShare*took)))
+	if s.followUp {
+		earlier(s.ended.Add(max(followUpDelay, followUpShare*took)))
 	}
 	if s.soon {
 		earlier(now)

@@ -37,7 +37,7 @@ func TestSchedule(t *testing.T) {
 				t.Errorf("%v after the change: %d dumps, want %d", step.at, n, step.dumps)
 			}
 		}
-		// What says nothing new starts nothing.
+		// An unchanged snapshot triggers no sweep.
 		before := l.table.Requests().Dumps
 		l.guard.Update(kubeDNS(podA))
 		time.Sleep(20 * time.Second)
@@ -47,8 +47,8 @@ func TestSchedule(t *testing.T) {
 	})
 }
 
-// TestBurstOfUpdates: sweeps do not take all of the time, however many updates
-// come, and the last update is not missed.
+// TestBurstOfUpdates checks that the duty cycle is limited and the last update is not
+// missed.
 func TestBurstOfUpdates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{DumpTime: 50 * time.Millisecond}, nil)
@@ -70,8 +70,8 @@ func TestBurstOfUpdates(t *testing.T) {
 	})
 }
 
-// TestCost: what a sweep asks of the kernel does not grow with the number of
-// Services' foreign flows, and nothing is deleted when all is well.
+// TestCost checks that unrelated flows add no table operations and that live flows are
+// not deleted.
 func TestCost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, nil)

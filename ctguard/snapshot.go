@@ -2,11 +2,11 @@ package ctguard
 
 import "net/netip"
 
-// Snapshot is all that the cluster says about the watched Services at one moment. It
-// is plain data, and must not be changed after [Guard.Update] or [NewPolicy] has it.
+// Snapshot is the state of the watched Services at one point in time. It must not be
+// modified after it is passed to [Guard.Update] or [NewPolicy].
 //
-// An endpoint that one snapshot has and the next one lacks has left, and its flows go. So
-// make no snapshot before every watch has synced.
+// Flows to an endpoint that disappears between snapshots are deleted, so do not build a
+// snapshot before every watch has synced.
 type Snapshot struct{ Services []Service }
 
 // Service is one watched Service.
@@ -14,9 +14,7 @@ type Service struct {
 	// Name is "namespace/name", for reports only.
 	Name string
 
-	// Addrs are the addresses under which the Service is reached at its own
-	// ports: cluster IPs of both families, external IPs, load balancer
-	// ingress IPs.
+	// Addrs are the Service's cluster IPs, external IPs and load balancer ingress IPs.
 	Addrs []netip.Addr
 
 	// Ports are the Service's UDP ports. Others must be left out.
@@ -43,18 +41,18 @@ type Endpoint struct {
 	// Addr is the pod's address with the target port (not the Service's).
 	Addr netip.AddrPort
 
-	// Serving and Terminating are the conditions of the EndpointSlice. The ready condition
-	// does not count: an endpoint that takes no new flows may still answer those that it
-	// has.
+	// Serving and Terminating are the EndpointSlice conditions. Ready is ignored: an
+	// endpoint that receives no new flows may still answer existing ones.
 	Serving     bool
 	Terminating bool
 
-	// Pod is "namespace/name", or empty. It is shown to people and decides nothing.
+	// Pod is "namespace/name" or empty. It is used only for display.
 	Pod string
 }
 
-// or returns the better of what two slices say of an endpoint: they overlap while the
-// controller moves endpoints between them, and the better state harms no flow.
+// or returns the healthier of two entries for the same endpoint. Slices overlap while
+// the controller moves endpoints between them, and the healthier state is the safe
+// choice.
 func (e Endpoint) or(o Endpoint) Endpoint {
 	if o.Serving && (!e.Serving || e.Terminating) {
 		return o

@@ -19,55 +19,51 @@ const (
 	OpHost      Op = "host"
 )
 
-// Ops are all operations.
+// Ops returns all operations.
 func Ops() []Op { return []Op{OpDump, OpDelete, OpSubscribe, OpEvents, OpHost} }
 
-// Stats are the guard's counters, from its start on, and its state.
+// Stats holds the guard's state and cumulative counters.
 type Stats struct {
 	State State
 
 	// Flows counts the flows that the last sweep saw, before it deleted any.
 	Flows map[Verdict]int
 
-	// Deleted counts deleted flows: neither those that a dry run would have deleted,
-	// nor those that were gone already.
+	// Deleted counts deleted flows. It excludes dry runs and flows that no longer
+	// existed.
 	Deleted map[Reason]uint64
 
-	// DeletedFromCache counts those of them that the guard remembered and deleted at
-	// the news, before it read the table.
+	// DeletedFromCache counts the deletions that did not have to wait for a dump.
 	DeletedFromCache uint64
 
-	// Recreated counts flows that were stale when they were made: kube-proxy had not
-	// changed its rules yet.
+	// Recreated counts flows that were stale on creation because kube-proxy had not yet
+	// updated its rules.
 	Recreated uint64
 
 	// Errors counts failed operations.
 	Errors map[Op]uint64
 
-	// EventsLost counts how often the kernel had no room for events.
+	// EventsLost counts overflows of the event socket.
 	EventsLost uint64
 
 	// Sweeps counts complete sweeps.
 	Sweeps uint64
 
-	// SweepDuration has each complete sweep.
+	// SweepDuration is the duration of complete sweeps.
 	SweepDuration Histogram
 
-	// NewsToPurge has the times from the news (a snapshot that differs, or the
-	// silence of an endpoint) to the deletion of cached flows, and to that of flows
-	// that the next sweep found.
-	NewsToPurge Histogram
+	// PurgeLatency is the time from a change (a new snapshot or a failed probe) to the
+	// deletion of cached flows, and to that of flows found by the next sweep.
+	PurgeLatency Histogram
 
-	// Silent are the endpoints that are believed dead: they do not answer probes, while
-	// others do.
-	Silent []netip.AddrPort
+	// Unresponsive lists the endpoints that fail probes while others answer them.
+	Unresponsive []netip.AddrPort
 
-	// Answered are the endpoints that have answered a probe, dead or alive: no NetworkPolicy
-	// keeps probes away from them.
+	// Answered lists the endpoints that have answered at least one probe, so no
+	// NetworkPolicy blocks probes to them.
 	Answered []netip.AddrPort
 
-	// Cached counts the flows that the guard remembers between sweeps, to delete them at
-	// the news.
+	// Cached is the number of flows kept between sweeps for immediate deletion.
 	Cached int
 }
 
@@ -83,8 +79,7 @@ type Histogram struct {
 	Sum time.Duration
 }
 
-// durationBounds lie around the 100 ms within which a purge has to follow the
-// news, and reach from a sweep of a small table to kube-proxy's lag.
+// durationBounds returns buckets around the purge latency target of 100 ms.
 func durationBounds() []time.Duration {
 	return []time.Duration{
 		time.Millisecond, 2500 * time.Microsecond, 5 * time.Millisecond, 10 * time.Millisecond,
@@ -123,6 +118,6 @@ func (s *Stats) clone() Stats {
 	c.Deleted = maps.Clone(s.Deleted)
 	c.Errors = maps.Clone(s.Errors)
 	c.SweepDuration = s.SweepDuration.clone()
-	c.NewsToPurge = s.NewsToPurge.clone()
+	c.PurgeLatency = s.PurgeLatency.clone()
 	return c
 }

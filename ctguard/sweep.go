@@ -7,85 +7,84 @@ import (
 	"time"
 )
 
-// maxCachedFlows bounds the flows that the guard remembers between sweeps, and the stale
-// ones that it gathers during a sweep, to 1 MB each.
+// maxCachedFlows limits the flow cache and a sweep's delete batch to about 1 MB each.
 const maxCachedFlows = 4096
 
-// sweepResult is what a sweep has seen and done.
+// sweepResult accumulates the results of one sweep.
 type sweepResult struct {
 	flows      map[Verdict]int
-	translated map[netip.AddrPort]bool // frontends to which translated flows lead
+	translated map[netip.AddrPort]bool // frontends with at least one DNATed flow
 	unknown    map[netip.AddrPort]Flow // a flow to each unknown endpoint
-	cache      []Flow                  // flows that last and are in order
-	again      bool                    // some flows are to be judged again soon
-	stale      []Judged                // found, and not deleted yet
+	cache      []Flow                  // assured flows that are not stale
+	followUp   bool                    // some flows must be checked again soon
+	stale      []Decision              // found, and not deleted yet
 	deletedAt  time.Time               // the end of the last deletion, or zero
 }
 
-// add judges a flow.
-func (d *sweepResult) add(p *Policy, f Flow) {
-	j := p.judge(f)
-	if j.Verdict == Foreign {
+// add classifies and records a flow.
+func (r *sweepResult) add(p *Policy, f Flow) {
+	d := p.classify(f)
+	if d.Verdict == Foreign {
 		return
 	}
-	d.flows[j.Verdict]++
+	r.flows[d.Verdict]++
 	if p.translates(f) {
-		d.translated[f.Orig.Dst] = true
+		r.translated[f.Orig.Dst] = true
 	}
-	if p.asksProbe(j) {
-		d.unknown[f.Reply.Src] = f
+	if p.needsProbe(d) {
+		r.unknown[f.Reply.Src] = f
 	}
 	switch {
-	case j.Verdict == Stale:
-		d.stale = append(d.stale, j)
-	case j.Reason == TerminatingBusy:
-		d.again = true
+	case d.Verdict == Stale:
+		r.stale = append(r.stale, d)
+	case d.Reason == TerminatingBusy:
+		r.followUp = true
 	}
-	if f.Assured && j.Verdict != Stale && len(d.cache) < maxCachedFlows {
-		d.cache = append(d.cache, f)
+	if f.Assured && d.Verdict != Stale && len(r.cache) < maxCachedFlows {
+		r.cache = append(r.cache, f)
 	}
 }
 
-// sweep reads the table once, and deletes the stale flows. It reports whether another one
-// is to follow soon.
-func (g *Guard) sweep(ctx context.Context) (again bool) {
+// sweep dumps the table and deletes stale flows. It reports whether a follow-up sweep
+// is needed.
+func (g *Guard) sweep(ctx context.Context) (followUp bool) {
 	began := time.Now()
-	d := &sweepResult{
+	result := &sweepResult{
 		flows: make(map[Verdict]int), translated: make(map[netip.AddrPort]bool), unknown: make(map[netip.AddrPort]Flow),
 	}
-	p, newsAt := g.prepare()
-	// Before the table is read, so that no flow slips through between.
+	p, changedAt := g.prepare()
+	// Subscribe first, so that flows created during the dump are not missed.
 	g.subscribe(ctx, p.ports())
-	if err := g.dump(ctx, p, d); err != nil {
+	if err := g.dump(ctx, p, result); err != nil {
 		if ctx.Err() == nil {
 			g.failed(OpDump, err)
 		}
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if !newsAt.IsZero() {
-			g.newsAt = newsAt
+		if !changedAt.IsZero() {
+			g.changedAt = changedAt
 		}
 		return true
 	}
-	g.record(d, began, newsAt)
-	return d.again
+	g.record(result, began, changedAt)
+	return result.followUp
 }
 
-// dump reads the flows to all frontends. It deletes the stale ones after each walk
-// of the kernel over its table, and before they are too many to keep.
-func (g *Guard) dump(ctx context.Context, p *Policy, d *sweepResult) error {
+// dump reads the flows to all frontends. It deletes stale flows after each dump and
+// whenever the batch is full.
+func (g *Guard) dump(ctx context.Context, p *Policy, result *sweepResult) error {
 	for _, frontend := range p.toDump() {
 		for f, err := range g.cfg.Table.Flows(ctx, frontend) {
 			if err != nil {
 				return err
 			}
-			if d.add(p, f); len(d.stale) == maxCachedFlows {
-				g.deleteFound(ctx, d)
+			if result.add(p, f); len(result.stale) == maxCachedFlows {
+				g.deleteFound(ctx, result)
 			}
 		}
-		g.deleteFound(ctx, d)
+		g.deleteFound(ctx, result)
 		g.mu.Lock()
-		for _, f := range d.unknown {
+		for _, f := range result.unknown {
 			g.noteUnknown(f)
 		}
 		g.mu.Unlock()
@@ -93,64 +92,63 @@ func (g *Guard) dump(ctx context.Context, p *Policy, d *sweepResult) error {
 	return nil
 }
 
-// deleteFound deletes the stale flows that a dump has found. It judges them again by
-// the latest news: an endpoint that has come back may have got some of them since.
-func (g *Guard) deleteFound(ctx context.Context, d *sweepResult) {
+// deleteFound deletes the batch of stale flows. It checks them against the current
+// policy first, because their endpoint may have returned during the dump.
+func (g *Guard) deleteFound(ctx context.Context, result *sweepResult) {
 	p := g.policy.Load()
-	var stale []Judged
-	for _, f := range d.stale {
-		if j := p.judge(f.Flow); j.Verdict == Stale {
-			stale = append(stale, j)
+	var stale []Decision
+	for _, f := range result.stale {
+		if d := p.classify(f.Flow); d.Verdict == Stale {
+			stale = append(stale, d)
 		}
 	}
-	d.stale = d.stale[:0]
+	result.stale = result.stale[:0]
 	if g.deleteStale(ctx, stale, false) > 0 {
-		d.deletedAt = time.Now()
+		result.deletedAt = time.Now()
 	}
 }
 
-// prepare brings the policy up to date, and takes over the time of the news
-// with which the sweep is going to deal.
-func (g *Guard) prepare() (p *Policy, newsAt time.Time) {
+// prepare refreshes the policy. It also returns and clears the time of the oldest
+// change that this sweep covers.
+func (g *Guard) prepare() (p *Policy, changedAt time.Time) {
 	timeouts, ipvs, err := DefaultTimeouts(), false, error(nil)
 	if g.cfg.Host != nil {
 		timeouts, ipvs, err = g.cfg.Host.Settings()
 	}
 	if err != nil {
-		g.count(OpHost, err)
+		g.recordError(OpHost, err)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	l := &g.local
-	changed := l.forgetLeft(time.Now())
-	if err == nil && (timeouts != l.timeouts || ipvs != l.ipvs) { // else the last settings stay in force
+	changed := l.expireRemoved(time.Now())
+	if err == nil && (timeouts != l.timeouts || ipvs != l.ipvs) { // on error, keep the previous settings
 		l.timeouts, l.ipvs = timeouts, ipvs
 		changed = true
 	}
 	if changed {
 		g.policy.Store(l.policy())
 	}
-	newsAt, g.newsAt = g.newsAt, time.Time{}
-	return g.policy.Load(), newsAt
+	changedAt, g.changedAt = g.changedAt, time.Time{}
+	return g.policy.Load(), changedAt
 }
 
-// record enters a complete sweep into the statistics and the local state.
-func (g *Guard) record(d *sweepResult, began, newsAt time.Time) {
+// record updates the statistics and local state after a complete sweep.
+func (g *Guard) record(result *sweepResult, began, changedAt time.Time) {
 	took := time.Since(began)
 	g.mu.Lock()
 	s := &g.stats
-	// A flow that neither this sweep nor an event since the last one has reported is
-	// gone.
+	// Drop flows that have not been seen since the previous sweep.
 	maps.DeleteFunc(g.reported, func(_ flowKey, sweep uint64) bool { return sweep < s.Sweeps })
-	s.Flows = d.flows
+	s.Flows = result.flows
 	s.Sweeps++
 	s.SweepDuration.observe(took)
-	if !d.deletedAt.IsZero() && !newsAt.IsZero() {
-		s.NewsToPurge.observe(d.deletedAt.Sub(newsAt))
+	if !result.deletedAt.IsZero() && !changedAt.IsZero() {
+		s.PurgeLatency.observe(result.deletedAt.Sub(changedAt))
 	}
-	g.cache = d.cache
-	g.local.flowSeen = g.local.flowSeen || len(d.flows) > 0
-	for at := range d.translated {
+	g.cache = result.cache
+	g.local.flowSeen = g.local.flowSeen || len(result.flows) > 0
+	for at := range result.translated {
 		g.noteTranslated(at)
 	}
 	state := g.local.state(g.policy.Load())
@@ -164,13 +162,13 @@ func (g *Guard) record(d *sweepResult, began, newsAt time.Time) {
 	}
 }
 
-// noteTranslated notes, with mu held, that flows to a frontend are translated on this
-// node. So those that are not translated are stale: the next sweep deletes them.
+// noteTranslated records that netfilter DNATs the frontend on this node. That makes
+// untranslated flows to it stale. The caller holds g.mu.
 func (g *Guard) noteTranslated(frontend netip.AddrPort) {
 	if !g.local.translated[frontend] {
 		g.local.translated[frontend] = true
 		g.policy.Store(g.local.policy())
-		if g.stats.Flows[Held] > 0 {
+		if g.stats.Flows[Deferred] > 0 {
 			g.pending.sweep = true
 			g.wakeRun()
 		}

@@ -7,29 +7,28 @@ import (
 	"net/netip"
 )
 
-// ErrEventsLost says that the kernel had more events than room for them. The
-// subscription goes on, but the table has to be read.
+// ErrEventsLost means that the event socket overflowed. The subscription remains
+// usable, but the table must be dumped to find the missed flows.
 var ErrEventsLost = errors.New("conntrack events lost")
 
-// Table is the connection tracking table of one network namespace. [Kernel]
-// is the real one; package ctguardtest has one for tests.
+// Table is the conntrack table of one network namespace. Package ctnetlink implements
+// it, and package ctguardtest provides a fake.
 type Table interface {
-	// Flows reads the UDP flows to a frontend, of all zones, in no order. An
-	// unspecified address (0.0.0.0 or ::) stands for any address of its family.
-	// An error comes last; then some flows may be missing, or there twice.
+	// Flows yields the UDP flows to frontend from all zones, in no particular order. An
+	// unspecified address (0.0.0.0 or ::) matches any address of its family. An error
+	// ends the sequence; flows may then be missing or duplicated.
 	Flows(ctx context.Context, frontend netip.AddrPort) iter.Seq2[Flow, error]
 
-	// Delete removes flows, each known by its reply tuple and zone. A flow
-	// that is no longer there, or now leads to another endpoint, is left
-	// alone: this is no error. removed[i] tells whether flows[i] was there. On
-	// an error some flows may have been removed.
+	// Delete removes flows by reply tuple and zone. It is not an error if a flow no
+	// longer exists or now points to another endpoint. removed[i] reports whether
+	// flows[i] was deleted. Some flows may be deleted despite an error.
 	Delete(ctx context.Context, flows []Flow) (removed []bool, err error)
 }
 
-// Events is where news of flows comes from.
+// Events is a source of conntrack events.
 type Events interface {
-	// Subscribe returns when each new UDP flow to one of the ports will be
-	// reported.
+	// Subscribe starts reporting new UDP flows to the given destination ports. It covers
+	// every flow created after it returns.
 	Subscribe(ports []uint16) (Subscription, error)
 }
 
@@ -39,11 +38,11 @@ type Subscription interface {
 	// again; after Close it returns net.ErrClosed; any other error is final.
 	Next() (Flow, error)
 
-	// Close ends the subscription, and a Next that waits.
+	// Close ends the subscription and unblocks Next.
 	Close() error
 }
 
-// Host has the settings of the node that matter to the guard.
+// Host provides the node settings that the policy depends on.
 type Host interface {
 	// Settings returns the kernel's UDP timeouts, and whether kube-proxy uses IPVS.
 	Settings() (t Timeouts, ipvs bool, err error)

@@ -79,29 +79,29 @@ func TestTerminatingEndpointThatIsDead(t *testing.T) {
 		time.Sleep(299 * time.Millisecond)
 		l.wantPurges()
 		time.Sleep(2 * time.Millisecond)
-		l.wantPurges("1 terminating-silent")
+		l.wantPurges("1 terminating_unresponsive")
 		l.wantFlows(2)
 		if n := p.probes(podA); n != 3 {
 			t.Errorf("%d probes, want the first and two more", n)
 		}
 		s := l.guard.Stats()
-		if s.NewsToPurge.Count() != 1 || s.NewsToPurge.Sum != 0 || !slices.Equal(s.Silent, []netip.AddrPort{addr(podA)}) {
+		if s.PurgeLatency.Count() != 1 || s.PurgeLatency.Sum != 0 || !slices.Equal(s.Unresponsive, []netip.AddrPort{addr(podA)}) {
 			t.Errorf("stats %+v", s)
 		}
 
-		// Made again by rules that lag.
+		// Outdated rules recreate the flow.
 		l.add(flow(3, vip, podA))
-		l.wantPurges("3 terminating-silent event")
+		l.wantPurges("3 terminating_unresponsive event")
 
-		// It was only slow: it answers again, and is left alone.
+		// The endpoint recovers, and its flows are kept.
 		p.set(podA, true)
 		time.Sleep(2 * time.Second)
 		l.add(flow(4, vip, podA))
 		l.wantPurges()
 
-		// It leaves the slices, and is forgotten.
+		// Probing stops when the endpoint is removed.
 		l.guard.Update(kubeDNS(podB))
-		l.wantPurges("4 endpoint-gone")
+		l.wantPurges("4 endpoint_gone")
 		before := p.probes(podA)
 		time.Sleep(67 * time.Second)
 		if n := p.probes(podA); n != before {
@@ -110,9 +110,9 @@ func TestTerminatingEndpointThatIsDead(t *testing.T) {
 	})
 }
 
-// TestTerminatingEndpointNeverHeard: a NetworkPolicy may block probes to some endpoints, as to those on other
-// nodes.
-func TestTerminatingEndpointNeverHeard(t *testing.T) {
+// TestTerminatingEndpointBlocked covers a NetworkPolicy that blocks probes to some
+// endpoints, such as those on other nodes.
+func TestTerminatingEndpointBlocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, withProber(newProber(podB)))
 		l.add(flow(1, vip, podA))
@@ -125,8 +125,8 @@ func TestTerminatingEndpointNeverHeard(t *testing.T) {
 	})
 }
 
-// TestProbesBlocked: a firewall begins to drop our probes to every endpoint. That
-// one of them terminates then does not make it dead.
+// TestProbesBlocked checks that a terminating endpoint is not declared dead while a
+// firewall drops all probes.
 func TestProbesBlocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const podC = "[fd00:10:244::4]:5353" // of the other family: not blocked
@@ -141,22 +141,21 @@ func TestProbesBlocked(t *testing.T) {
 		time.Sleep(7 * time.Second)
 		l.add(flow(3, vip, podA))
 		l.wantPurges()
-		if s := l.guard.Stats(); len(s.Silent) != 0 {
-			t.Errorf("silent: %v", s.Silent)
+		if s := l.guard.Stats(); len(s.Unresponsive) != 0 {
+			t.Errorf("silent: %v", s.Unresponsive)
 		}
 
-		// The firewall lets some pass: now it is seen who is silent.
+		// Once the control succeeds, the dead endpoint is detected.
 		p.set(podB, true)
 		time.Sleep(2 * time.Second)
 		l.wantFlows(2)
-		if n := l.guard.Stats().Deleted[ctguard.TerminatingSilent]; n != 2 {
+		if n := l.guard.Stats().Deleted[ctguard.TerminatingUnresponsive]; n != 2 {
 			t.Errorf("%d flows deleted", n)
 		}
 	})
 }
 
-// TestProbesNotSent: that no probe can be sent is not the endpoint's silence, nor
-// does it make a silent one alive.
+// TestProbesNotSent checks that a local send error does not change an endpoint's state.
 func TestProbesNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newProber(podA, podB)
@@ -175,11 +174,11 @@ func TestProbesNotSent(t *testing.T) {
 		p.stuck(false)
 		p.set(podA, false)
 		time.Sleep(2 * time.Second)
-		l.wantPurges("1 terminating-silent")
+		l.wantPurges("1 terminating_unresponsive")
 		p.stuck(true)
 		time.Sleep(2 * time.Second)
 		l.add(flow(2, vip, podA))
-		l.wantPurges("2 terminating-silent event")
+		l.wantPurges("2 terminating_unresponsive event")
 	})
 }
 
@@ -198,18 +197,18 @@ func TestTerminatingEndpointThatAnswers(t *testing.T) {
 		quiet.Remaining = 116 * time.Second
 		l.table.Set(quiet)
 		time.Sleep(2 * time.Second)
-		l.wantPurges("2 terminating-idle")
+		l.wantPurges("2 terminating_idle")
 		l.wantFlows(1)
 		if n := p.probes(podA); n < 7 {
-			t.Errorf("%d probes in 7 s: it has to be probed on", n)
+			t.Errorf("%d probes in 7 s: probing must continue", n)
 		}
 
 		// It dies before it leaves the slices.
 		p.set(podA, false)
 		time.Sleep(2 * time.Second)
-		l.wantPurges("1 terminating-silent")
+		l.wantPurges("1 terminating_unresponsive")
 
-		// Nothing waits to become idle any more: no more sweeps than usual.
+		// No flow is deferred any more, so only periodic sweeps remain.
 		time.Sleep(3607 * time.Second)
 		before := l.table.Requests().Dumps
 		time.Sleep(607 * time.Second)

@@ -1,90 +1,85 @@
 package ctguard
 
-// Verdict is the policy's judgement of a flow.
+// Verdict is the policy's classification of a flow.
 type Verdict uint8
 
 // The verdicts.
 const (
-	// Foreign flows are none of the guard's business: other protocols, other
-	// destinations than frontends, other conntrack zones.
+	// Foreign flows are out of scope: other protocols, destinations or conntrack zones.
 	Foreign Verdict = iota
 
-	// Live flows lead to an endpoint that serves.
+	// Live flows point to a serving endpoint.
 	Live
 
-	// Held flows are not in order, but to delete them now would do harm, or no
-	// good.
-	Held
+	// Deferred flows are suspect, but deleting them now would be harmful or useless.
+	Deferred
 
 	// Stale flows are to be deleted.
 	Stale
 )
 
-// Verdicts are the verdicts that flows to a frontend can get.
-func Verdicts() []Verdict { return []Verdict{Live, Held, Stale} }
+// Verdicts returns the possible verdicts for flows to a frontend.
+func Verdicts() []Verdict { return []Verdict{Live, Deferred, Stale} }
 
 // String is the verdict's name in metrics, logs and JSON.
 func (v Verdict) String() string {
-	names := [...]string{Foreign: "foreign", Live: "live", Held: "held", Stale: "stale"}
+	names := [...]string{Foreign: "foreign", Live: "live", Deferred: "deferred", Stale: "stale"}
 	if int(v) < len(names) {
 		return names[v]
 	}
 	return "unknown"
 }
 
-// Reason says why a flow got its verdict. Each belongs to one verdict.
+// Reason explains a verdict. Each reason implies exactly one verdict.
 type Reason uint8
 
 // The reasons, in the order of their verdicts.
 const (
-	// NotUDP: the guard leaves other protocols alone. A TCP client notices a
-	// dead peer by itself.
+	// NotUDP: other protocols are ignored. TCP clients detect a dead peer themselves.
 	NotUDP Reason = iota
-	// NoFrontend: the original destination is not one of a watched Service.
+	// NoFrontend: the original destination is not a watched Service.
 	NoFrontend
 	// OtherZone: the flow is in a conntrack zone that is not guarded.
 	OtherZone
 
-	// Serving: the endpoint serves and is there to stay.
+	// Serving: the endpoint is serving and not terminating.
 	Serving
 
-	// TerminatingBusy: the endpoint terminates, and may still answer a query of
-	// this flow. The deletion would lose the reply.
+	// TerminatingBusy: the endpoint is terminating and a query may be in flight. Deleting
+	// the entry would lose the reply.
 	TerminatingBusy
-	// TerminatingLast: the endpoint terminates, and no other is better.
+	// TerminatingLast: the endpoint is terminating, but there is no better one.
 	TerminatingLast
-	// UntranslatedHeld: the flow was never translated. Either no endpoint serves,
-	// or no flow to this frontend is translated on this node: then something other
-	// than netfilter may do it.
-	UntranslatedHeld
-	// IPVSHeld: IPVS serves the frontend. It has a table of its own, from which
-	// the entry would be made again.
-	IPVSHeld
-	// EndpointUnknown: no snapshot has said that the endpoint serves, or not lately, and it is
-	// not known to be silent. kube-proxy may have heard of it first.
+	// UntranslatedDeferred: the flow was never translated, but either no endpoint is serving
+	// or netfilter does not appear to implement this frontend.
+	UntranslatedDeferred
+	// IPVSDeferred: IPVS would recreate the entry from its own connection table.
+	IPVSDeferred
+	// EndpointUnknown: no recent snapshot lists the endpoint, and it has not failed a
+	// probe. kube-proxy's watch may be ahead of the guard's.
 	EndpointUnknown
 
 	// EndpointGone: the endpoint has left the EndpointSlices, or has another port.
 	EndpointGone
-	// NotServing: the endpoint is in the EndpointSlices, but does not serve.
+	// NotServing: the endpoint is listed but not serving.
 	NotServing
-	// NoEndpoints: nothing serves this port.
+	// NoEndpoints: the port has no serving endpoint.
 	NoEndpoints
-	// Untranslated: the flow was made when there was no endpoint, so that it was
-	// never translated. Now there is one.
+	// Untranslated: the flow was created while the Service had no endpoints and missed
+	// DNAT. The Service has an endpoint now.
 	Untranslated
-	// TerminatingSilent: the endpoint terminates, and does not answer any more.
-	TerminatingSilent
-	// TerminatingIdle: the endpoint terminates, and the flow is idle.
+	// TerminatingUnresponsive: the endpoint is terminating and fails probes.
+	TerminatingUnresponsive
+	// TerminatingIdle: the endpoint is terminating and the flow is idle.
 	TerminatingIdle
 
-	reasons // how many there are
+	numReasons // the number of reasons
 )
 
-// StaleReasons are the reasons for which flows are deleted.
+// StaleReasons returns the reasons for which flows are deleted.
 func StaleReasons() []Reason {
 	var rs []Reason
-	for r := EndpointGone; r < reasons; r++ {
+	for r := EndpointGone; r < numReasons; r++ {
 		rs = append(rs, r)
 	}
 	return rs
@@ -98,16 +93,17 @@ func (r Reason) Verdict() Verdict {
 	case r == Serving:
 		return Live
 	case r <= EndpointUnknown:
-		return Held
+		return Deferred
 	default:
 		return Stale
 	}
 }
 
-// Gone tells that the flow's endpoint does not serve any more, so that its client gets no answers.
+// Gone reports whether the flow's endpoint has stopped serving, so that its client gets
+// no answers.
 func (r Reason) Gone() bool {
 	switch r {
-	case EndpointGone, NotServing, NoEndpoints, TerminatingSilent:
+	case EndpointGone, NotServing, NoEndpoints, TerminatingUnresponsive:
 		return true
 	}
 	return false
@@ -116,13 +112,13 @@ func (r Reason) Gone() bool {
 // String is the reason's name in metrics, logs and JSON.
 func (r Reason) String() string {
 	names := [...]string{
-		NotUDP: "not-udp", NoFrontend: "no-frontend", OtherZone: "other-zone",
+		NotUDP: "not_udp", NoFrontend: "no_frontend", OtherZone: "other_zone",
 		Serving:         "serving",
-		TerminatingBusy: "terminating-busy", TerminatingLast: "terminating-last",
-		UntranslatedHeld: "untranslated-held", IPVSHeld: "ipvs", EndpointUnknown: "endpoint-unknown",
-		EndpointGone: "endpoint-gone", NotServing: "not-serving",
-		NoEndpoints: "no-endpoints", Untranslated: "untranslated",
-		TerminatingSilent: "terminating-silent", TerminatingIdle: "terminating-idle",
+		TerminatingBusy: "terminating_busy", TerminatingLast: "terminating_last",
+		UntranslatedDeferred: "untranslated_deferred", IPVSDeferred: "ipvs", EndpointUnknown: "endpoint_unknown",
+		EndpointGone: "endpoint_gone", NotServing: "not_serving",
+		NoEndpoints: "no_endpoints", Untranslated: "untranslated",
+		TerminatingUnresponsive: "terminating_unresponsive", TerminatingIdle: "terminating_idle",
 	}
 	if int(r) < len(names) {
 		return names[r]

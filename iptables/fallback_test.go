@@ -23,7 +23,7 @@ func TestRules(t *testing.T) {
 	}{
 		"both-families": {Config: testConfig()},
 		"priority":      {Config: Config{ClusterIPs: []netip.Addr{vip4, vip6}, Priority: 0x53350000}},
-		"other-zone":    {Config: Config{Addresses: []netip.Addr{link4, link6}, ClusterIPs: []netip.Addr{vip4}, Zone: 9}},
+		"other_zone":    {Config: Config{Addresses: []netip.Addr{link4, link6}, ClusterIPs: []netip.Addr{vip4}, Zone: 9}},
 		"left-over":     {testConfig(), []Holder{{Addr: link4}, {Addr: vip4}}},
 		"alone":         {testConfig(), []Holder{{Addr: link4}}},
 		"served":        {testConfig(), []Holder{{Addr: link4, Served: true}, {Addr: vip4, Served: true}}},

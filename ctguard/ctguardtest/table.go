@@ -1,6 +1,6 @@
-// Package ctguardtest provides a connection tracking table for tests of what
-// uses package ctguard, without a kernel. It is kept to the same contract as
-// the real one by the tests of package ctguard.
+// Package ctguardtest provides an in-memory conntrack table for tests that run without
+// root. The contract tests in package ctnetlink run against both this fake and the
+// kernel.
 package ctguardtest
 
 import (
@@ -18,11 +18,10 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// Requests counts what a [Table] was asked for, so that tests can tell what
-// something would cost the kernel.
+// Requests counts the operations on a [Table], as a proxy for their cost in the kernel.
 type Requests struct {
-	Dumps      int // walks over the table
-	Entries    int // entries handed out by them
+	Dumps      int // table scans
+	Entries    int // entries returned by dumps
 	Deletes    int // flows to be deleted
 	Subscribes int
 }
@@ -33,11 +32,11 @@ type Requests struct {
 //
 // Entries do not expire and have whatever remaining time they were added with.
 type Table struct {
-	// OnDelete, if set, is told of each flow that has been removed, without
-	// any lock held: what a client's next packet does.
+	// OnDelete, if set, is called for each removed flow with no lock held. Tests use it
+	// to simulate the client's next packet.
 	OnDelete func(ctguard.Flow)
 
-	// DumpTime is how long each walk takes.
+	// DumpTime is how long each dump takes.
 	DumpTime time.Duration
 
 	mu       sync.Mutex
@@ -49,7 +48,7 @@ type Table struct {
 	ipvs     bool
 }
 
-// key is what the kernel knows an entry by: a tuple in its zone.
+// key identifies an entry as the kernel does: by tuple and zone.
 type key struct {
 	src, dst netip.AddrPort
 	zone     uint16
@@ -63,8 +62,8 @@ func origKey(f ctguard.Flow) key {
 	return key{f.Orig.Src, f.Orig.Dst, max(f.Zone, f.Orig.Zone)}
 }
 
-// Add makes an entry and reports it to the subscribers. A flow whose tuple is
-// there already is refused.
+// Add creates an entry and notifies subscribers. It fails if either tuple already
+// exists.
 func (t *Table) Add(f ctguard.Flow) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -77,15 +76,14 @@ func (t *Table) Add(f ctguard.Flow) error {
 	return nil
 }
 
-// Announce is Add for a great many entries: it does not look for others with
-// the same tuple.
+// Announce is like Add but skips the linear search for duplicates.
 func (t *Table) Announce(f ctguard.Flow) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.announce(f)
 }
 
-// announce makes, with mu held, an entry and reports it.
+// announce implements Announce. The caller holds t.mu.
 func (t *Table) announce(f ctguard.Flow) {
 	if t.flows == nil {
 		t.flows = make(map[key]ctguard.Flow)
@@ -98,8 +96,8 @@ func (t *Table) announce(f ctguard.Flow) {
 	}
 }
 
-// Set makes or replaces an entry, without an event: as packets do that change
-// its remaining time.
+// Set creates or replaces an entry without an event, like a packet that refreshes its
+// timeout.
 func (t *Table) Set(f ctguard.Flow) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -109,7 +107,7 @@ func (t *Table) Set(f ctguard.Flow) {
 	t.flows[replyKey(f)] = f
 }
 
-// All are the entries, by original source and destination.
+// All returns the entries, sorted by original source and destination.
 func (t *Table) All() []ctguard.Flow {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -121,16 +119,15 @@ func (t *Table) All() []ctguard.Flow {
 	})
 }
 
-// Requests tells what the table was asked for so far.
+// Requests returns the operation counts so far.
 func (t *Table) Requests() Requests {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.requests
 }
 
-// Fail makes the next operations of a kind fail, one for each error. A dump
-// hands out half of its entries before. For [ctguard.OpEvents], a subscriber
-// gets the errors.
+// Fail queues errors for the next operations of a kind. A failing dump first yields
+// half of its entries. Errors for [ctguard.OpEvents] go to the current subscribers.
 func (t *Table) Fail(op ctguard.Op, errs ...error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -148,7 +145,7 @@ func (t *Table) Fail(op ctguard.Op, errs ...error) {
 	t.fail[op] = append(t.fail[op], errs...)
 }
 
-// failure is, with mu held, the next error that an operation has to return.
+// failure pops the next queued error for op. The caller holds t.mu.
 func (t *Table) failure(op ctguard.Op) error {
 	if errs := t.fail[op]; len(errs) > 0 {
 		t.fail[op] = errs[1:]
@@ -157,7 +154,7 @@ func (t *Table) failure(op ctguard.Op) error {
 	return nil
 }
 
-// SetHost sets what [ctguard.Host] tells.
+// SetHost sets the values that Settings returns.
 func (t *Table) SetHost(timeouts ctguard.Timeouts, ipvs bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -263,7 +260,7 @@ type event struct {
 type subscription struct {
 	table *Table
 	ports []uint16
-	wake  chan struct{} // capacity 1: there is something new
+	wake  chan struct{} // signals a change of queue or closed
 
 	// Guarded by table.mu:
 	queue  []event

@@ -16,26 +16,18 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// BenchmarkSweep compares whole sweeps of the guard, in each of which 100 stale
-// flows among foreign ones are found and deleted, with the ways of others to look at
-// the table:
+// BenchmarkSweep measures the median CPU time to find and delete 100 stale flows in a
+// large table. Run it with -benchtime 5x. The variants are interleaved so that noise
+// affects all of them:
 //
-//	go test ./ctguard -run '^$' -bench 'Sweep/' -benchtime 5x -timeout 20m
+//   - one: a sweep for an IPv4 Service
+//   - both: a sweep for a dual-stack Service, which needs a dump per family
+//   - conntrack: conntrack -L
+//   - library: the full dump of vishvananda/netlink, as in kube-proxy
 //
-//	one        a sweep for a Service with an IPv4 address
-//	both       the same for a dual-stack Service: the kernel's filter wants a family
-//	conntrack  conntrack -L, in C, which also prints each entry
-//	library    the full dump of vishvananda/netlink, which is what kube-proxy does
-//
-// They take turns, so that whatever else the machine does meets all of them. The
-// figures are medians: user and system time of the process (with the guard, nearly
-// all of it the kernel's walk), and what is read from netlink.
-//
-// A namespace holds at most nf_conntrack_max of the root namespace, 262,144 by
-// default. The kernel has one hash table for all namespaces, and each walk goes
-// over all of it; so of a million entries three quarters are in others. A full dump
-// passes these by, so it is flattered; full-estimate is what conntrack -L would take
-// if all were in one: the walk, and for each entry what it takes beyond the walk.
+// A namespace holds at most nf_conntrack_max entries, so larger tables are spread over
+// several. The kernel scans one hash table for all of them, but a full dump returns
+// only its own namespace. full-estimate extrapolates conntrack -L to all entries.
 func BenchmarkSweep(b *testing.B) {
 	for _, size := range []struct{ own, elsewhere int }{{10_000, 0}, {240_000, 60_000}, {240_000, 760_000}} {
 		b.Run(fmt.Sprint(size.own+size.elsewhere), func(b *testing.B) {
@@ -76,7 +68,7 @@ func benchSweep(b *testing.B, n *namespace, own, all int) {
 	cpu, read := make(map[string][]float64), make(map[string]float64)
 	for i := 0; b.Loop(); i++ {
 		for j := range ways {
-			w := ways[(i+j)%len(ways)] // nobody is always the first
+			w := ways[(i+j)%len(ways)] // rotate the order
 			n.fill(stale)
 			bytes, before := k.bytes.Load(), cpuTime(w.who)
 			w.run()
@@ -167,10 +159,9 @@ func frontendFlows(n int, endpoint string) []ctguard.Flow {
 	return flows
 }
 
-// BenchmarkNewsToPurge has an endpoint leave the slices, with one flow to it, and
-// waits until that is gone: a flow in the cache, and one that only a sweep finds.
-// The two take turns, so that whatever else the machine does meets both.
-func BenchmarkNewsToPurge(b *testing.B) {
+// BenchmarkPurgeLatency measures the time from the removal of an endpoint to the
+// deletion of its flow, alternating between cached and uncached flows.
+func BenchmarkPurgeLatency(b *testing.B) {
 	for _, size := range []struct{ own, elsewhere int }{{10_000, 0}, {240_000, 60_000}, {240_000, 760_000}} {
 		b.Run(fmt.Sprint(size.own+size.elsewhere), func(b *testing.B) {
 			for left := size.elsewhere; left > 0; left -= 254_000 {
@@ -194,11 +185,11 @@ func BenchmarkNewsToPurge(b *testing.B) {
 				cached := i%2 == 0
 				f.Assured = cached // only assured flows are cached
 				n.fill([]ctguard.Flow{f})
-				time.Sleep(4500 * time.Millisecond) // between the sweeps at 3 and 10 s, like most news
-				news := time.Now()
+				time.Sleep(4500 * time.Millisecond) // between the sweeps at 3 and 10 s, like most updates
+				updated := time.Now()
 				g.Update(snapshotOf(up(podB)))
 				<-purges
-				took[cached] = append(took[cached], float64(time.Since(news))/1e6)
+				took[cached] = append(took[cached], float64(time.Since(updated))/1e6)
 			}
 			cancel()
 			<-done

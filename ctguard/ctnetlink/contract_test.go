@@ -16,14 +16,14 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 )
 
-// contract is what a table promises, be it the kernel's or the one for tests.
+// contract is implemented by both the kernel's table and the fake.
 type contract interface {
 	ctguard.Table
 	ctguard.Events
 	ctguard.Host
 }
 
-// bothTables runs a test on both. add makes entries.
+// bothTables runs a test against both implementations. add creates entries.
 func bothTables(t *testing.T, test func(t *testing.T, table contract, add func(...ctguard.Flow))) {
 	t.Helper()
 	t.Run("kernel", func(t *testing.T) {
@@ -119,7 +119,7 @@ func TestContractDelete(t *testing.T) {
 		{"nothing", []ctguard.Flow{stale}, nil, []bool{}, []ctguard.Flow{stale}},
 		{"there", []ctguard.Flow{stale}, []ctguard.Flow{stale}, []bool{true}, nil},
 		{"gone already", nil, []ctguard.Flow{stale}, []bool{false}, nil},
-		{"moved to a living endpoint", []ctguard.Flow{moved}, []ctguard.Flow{stale}, []bool{false}, []ctguard.Flow{moved}},
+		{"moved to a live endpoint", []ctguard.Flow{moved}, []ctguard.Flow{stale}, []bool{false}, []ctguard.Flow{moved}},
 		{"IPv6", []ctguard.Flow{six}, []ctguard.Flow{six}, []bool{true}, nil},
 		{"reply port remapped", []ctguard.Flow{remapped}, []ctguard.Flow{remapped}, []bool{true}, nil},
 		{"its own zone only", []ctguard.Flow{stale, zoned}, []ctguard.Flow{zoned}, []bool{true}, []ctguard.Flow{stale}},

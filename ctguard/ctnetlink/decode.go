@@ -20,10 +20,10 @@ const (
 	statusOffload = 1<<14 | 1<<15
 )
 
-// attributes walks through netlink attributes.
+// attributes is an iterator over netlink attributes.
 type attributes struct {
 	rest []byte
-	bad  bool // they do not add up
+	bad  bool // an attribute had an invalid length
 }
 
 // next returns the next attribute's type, without flags, and its payload.
@@ -47,7 +47,7 @@ func (a *attributes) next() (typ uint16, data []byte, ok bool) {
 	return typ, data, true
 }
 
-// bigEndian reads a number of any size, 0 of none.
+// bigEndian decodes an unsigned integer of up to 8 bytes.
 func bigEndian(b []byte) (n uint64) {
 	for _, c := range b[:min(len(b), 8)] {
 		n = n<<8 | uint64(c)
@@ -55,13 +55,12 @@ func bigEndian(b []byte) (n uint64) {
 	return n
 }
 
-// decode reads a flow from an event or an entry of a dump, without allocating:
-// a busy node has tens of thousands of flows to its DNS Service. What it does
-// not know, it skips.
+// decode parses an event or a dump entry and skips unknown attributes. It does not
+// allocate, because a busy node has tens of thousands of DNS flows.
 func decode(h netlink.Header, data []byte) (ctguard.Flow, error) {
 	const nfgenmsg = 4
 	if uint16(h.Type) != unix.NFNL_SUBSYS_CTNETLINK<<8 || len(data) < nfgenmsg {
-		return ctguard.Flow{}, fmt.Errorf("message of type %#x with %d bytes is no flow", uint16(h.Type), len(data))
+		return ctguard.Flow{}, fmt.Errorf("message of type %#x with %d bytes is not a conntrack entry", uint16(h.Type), len(data))
 	}
 	var f ctguard.Flow
 	var timed, offloaded bool
@@ -87,9 +86,9 @@ func decode(h netlink.Header, data []byte) (ctguard.Flow, error) {
 		}
 	}
 	if attrs.bad || !complete(f.Orig) || !complete(f.Reply) {
-		return ctguard.Flow{}, fmt.Errorf("flow without two whole tuples: %w", unix.EBADMSG)
+		return ctguard.Flow{}, fmt.Errorf("conntrack entry with an incomplete tuple: %w", unix.EBADMSG)
 	}
-	f.Offloaded = offloaded || !timed // ctnetlink_dump_info leaves out a timer that does not run
+	f.Offloaded = offloaded || !timed // ctnetlink_dump_info omits the timeout of offloaded entries
 	return f, nil
 }
 
@@ -133,7 +132,7 @@ func decodeTuple(b []byte, t *ctguard.Tuple, bad *bool) (proto uint8) {
 	return proto
 }
 
-// child finds an attribute among others.
+// child returns the payload of a nested attribute, or nil.
 func child(b []byte, want uint16, bad *bool) (found []byte) {
 	attrs := attributes{rest: b}
 	for typ, b, ok := attrs.next(); ok; typ, b, ok = attrs.next() {

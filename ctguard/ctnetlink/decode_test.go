@@ -16,7 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// decodeByLibrary is decode, as the library does it.
+// decodeByLibrary decodes an entry with ti-mo/conntrack, as a reference.
 func decodeByLibrary(h netlink.Header, data []byte) (ctguard.Flow, error) {
 	var e conntrack.Event
 	if err := e.Unmarshal(netlink.Message{Header: h, Data: data}); err != nil {
@@ -40,7 +40,8 @@ func decodeByLibrary(h netlink.Header, data []byte) (ctguard.Flow, error) {
 	}, nil
 }
 
-// TestKernelDecode compares with the library on what this kernel sends, with flows dated.
+// TestKernelDecode compares decode with the library on real entries, with timestamps
+// enabled.
 func TestKernelDecode(t *testing.T) {
 	n := newNamespace(t)
 	n.setSysctl("net/netfilter/nf_conntrack_timestamp", "1")
@@ -105,11 +106,11 @@ func TestDecodeRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := decode(netlink.Header{Type: 0x0a00}, whole.Data); err == nil {
-		t.Error("a message of nftables is no flow")
+		t.Error("decoded an nftables message")
 	}
 	deleted := netlink.Header{Type: 0x0102}
 	if _, err := decode(deleted, whole.Data); err == nil {
-		t.Error("the end of a flow is no flow")
+		t.Error("decoded a destroy event")
 	}
 	// The reply tuple ends at 4 + 2*52.
 	for n := range 4 + 2*52 {
@@ -119,8 +120,8 @@ func TestDecodeRefuses(t *testing.T) {
 	}
 }
 
-// TestDecodeOffloaded: of an entry whose packets go past connection tracking the
-// kernel tells no timer. It is not idle for that.
+// TestDecodeOffloaded checks that an offloaded entry, which has no timeout, is not
+// considered idle.
 func TestDecodeOffloaded(t *testing.T) {
 	want := flow("10.244.1.1:1", vip4, podA)
 	tuples := []netfilter.Attribute{
@@ -158,8 +159,7 @@ func TestDecodeOffloaded(t *testing.T) {
 	}
 }
 
-// wide tells whether an attribute in b, or in what may be its payload, has a
-// type of more than eight bits.
+// wide reports whether any attribute in b, nested or not, has a type above 255.
 func wide(b []byte) bool {
 	attrs := attributes{rest: b}
 	for typ, b, ok := attrs.next(); ok; typ, b, ok = attrs.next() {
@@ -170,9 +170,9 @@ func wide(b []byte) bool {
 	return false
 }
 
-// FuzzDecode: where decode and the library both read a UDP flow, it is the
-// same, and nothing makes decode panic. (They differ in what no kernel sends:
-// the library takes attributes of length 0, and reads eight bits of a type.)
+// FuzzDecode checks that decode never panics and agrees with the library when both
+// accept a UDP flow. They differ only on input that no kernel sends: the library
+// accepts zero-length attributes and truncates types to 8 bits.
 func FuzzDecode(f *testing.F) {
 	for _, fl := range []ctguard.Flow{flow("10.244.1.1:1", vip4, podA), flow("[fd00::1]:1", vip6, pod6)} {
 		fl.Zone = 7
@@ -186,7 +186,7 @@ func FuzzDecode(f *testing.F) {
 		h := netlink.Header{Type: typeNew}
 		got, err := decode(h, data)
 		want, libErr := decodeByLibrary(h, data)
-		want.Offloaded = got.Offloaded // which the library does not tell
+		want.Offloaded = got.Offloaded // not exposed by the library
 		if err == nil && libErr == nil && want.Proto == unix.IPPROTO_UDP && got != want && !wide(data[4:]) {
 			t.Fatalf("got %+v, the library %+v", got, want)
 		}

@@ -13,14 +13,13 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// eventBuffer is the room for events that wait to be read, in bytes. 4 MiB
-// hold about 5,000 events; the default of 208 KiB overflows in a burst.
+// eventBuffer is the receive buffer of the event socket, in bytes. 4 MiB holds about
+// 5,000 events; the default of 208 KiB overflows in a burst.
 const eventBuffer = 4 << 20
 
-// Subscribe implements [ctguard.Events]. The kernel drops every event but those of
-// new UDP flows to the ports, in a socket filter that is there before the
-// first event can be. Minimum: Linux 2.6.14. Where the sysctl
-// net.netfilter.nf_conntrack_events is 0 there are no events.
+// Subscribe implements [ctguard.Events]. A socket filter, attached before joining the
+// multicast group, drops unrelated events in the kernel. No events are delivered if
+// net.netfilter.nf_conntrack_events is 0.
 func (k *Table) Subscribe(ports []uint16) (ctguard.Subscription, error) {
 	return k.subscribe(ports, eventBuffer)
 }
@@ -44,7 +43,7 @@ func (k *Table) subscribe(ports []uint16, buffer int) (*subscription, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("subscribe to conntrack events: %w", err), s.Close())
 	}
-	return &subscription{transport: s, ports: slices.Clone(ports), buf: make([]byte, answerSize)}, nil
+	return &subscription{transport: s, ports: slices.Clone(ports), buf: make([]byte, replySize)}, nil
 }
 
 // subscription is a [ctguard.Subscription] to the kernel's events.
@@ -54,7 +53,7 @@ type subscription struct {
 	buf   []byte
 }
 
-// Next implements [ctguard.Subscription]. Each event is a datagram of its own.
+// Next implements [ctguard.Subscription]. Each event is one datagram.
 func (s *subscription) Next() (f ctguard.Flow, err error) {
 	for {
 		n, err := s.receive(s.buf)
@@ -70,30 +69,29 @@ func (s *subscription) Next() (f ctguard.Flow, err error) {
 		if err != nil {
 			return ctguard.Flow{}, fmt.Errorf("receive conntrack event: %w", err)
 		}
-		// The filter lets everything pass if there are too many ports.
+		// The filter ignores ports if there are more than maxFilterPorts.
 		if f.Proto == unix.IPPROTO_UDP && slices.Contains(s.ports, f.Orig.Dst.Port()) {
 			return f, nil
 		}
 	}
 }
 
-// maxFilterPorts is how many ports the filter compares: beyond, it lets every
-// UDP flow pass. A conditional jump of BPF spans at most 255 instructions.
+// maxFilterPorts is the most ports that the filter compares. A conditional jump in
+// classic BPF spans at most 255 instructions.
 const maxFilterPorts = 64
 
-// eventFilter is a socket filter that lets pass messages on UDP flows to one
-// of the ports.
+// eventFilter returns a socket filter that accepts events for UDP flows to the ports.
 //
-// ctnetlink has all that it needs at fixed places: the netlink header (16 bytes) is
-// followed by nfgenmsg (4), and by CTA_TUPLE_ORIG. In that, each attribute has a header
-// of 4 and is padded to 4: CTA_TUPLE_IP { source, destination }, CTA_TUPLE_PROTO {
-// number, source port, destination port }.
+// The fields are at fixed offsets: the netlink header (16 bytes), nfgenmsg (4), then
+// CTA_TUPLE_ORIG with CTA_TUPLE_IP {source, destination} and CTA_TUPLE_PROTO {number,
+// source port, destination port}. Each attribute has a 4-byte header and is padded to 4
+// bytes.
 func eventFilter(ports []uint16) ([]bpf.RawInstruction, error) {
 	const pass, drop = 0xffffffff, 0
 	tail := []bpf.Instruction{}
 	if len(ports) <= maxFilterPorts {
 		for i, p := range ports {
-			// On equality over the remaining comparisons and the drop.
+			// On a match, skip the remaining comparisons and the drop.
 			tail = append(tail, bpf.JumpIf{Cond: bpf.JumpEqual, Val: uint32(p), SkipTrue: uint8(len(ports) - i)})
 		}
 		tail = append(tail, bpf.RetConstant{Val: drop})

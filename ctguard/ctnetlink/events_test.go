@@ -108,8 +108,7 @@ func next(t *testing.T, s ctguard.Subscription) (ctguard.Flow, error) {
 	return f, err
 }
 
-// TestKernelEvents sends packets of all kinds, and wants to see those to the
-// watched ports, and no others.
+// TestKernelEvents checks that only UDP flows to the watched ports are reported.
 func TestKernelEvents(t *testing.T) {
 	n := newNamespace(t)
 	k := n.kernel()
@@ -176,8 +175,7 @@ func TestKernelEvents(t *testing.T) {
 	}
 }
 
-// countedEvents counts the datagrams that its subscriptions read: what the
-// kernel's filter drops is none.
+// countedEvents counts the datagrams that pass the socket filter.
 type countedEvents struct {
 	*Table
 	read, lost atomic.Int64
@@ -208,7 +206,7 @@ func (t countedTransport) receive(buf []byte) (int, error) {
 	return n, err
 }
 
-// entries is how many the namespace's table has.
+// entries returns the size of the namespace's table.
 func (n *namespace) entries(k *Table) int {
 	n.t.Helper()
 	u, err := k.Usage()
@@ -218,8 +216,8 @@ func (n *namespace) entries(k *Table) int {
 	return int(u.Entries)
 }
 
-// TestKernelUnrelatedEvents: of new flows to other ports not one message reaches
-// the process, while those to a watched port do.
+// TestKernelUnrelatedEvents checks that events for other ports are dropped in the
+// kernel.
 func TestKernelUnrelatedEvents(t *testing.T) {
 	n := newNamespace(t)
 	const otherPort = 9999
@@ -247,8 +245,7 @@ func TestKernelUnrelatedEvents(t *testing.T) {
 	if err != nil || f.Orig.Dst != netip.MustParseAddrPort("127.0.0.1:53") {
 		t.Fatalf("event %v, %v", f, err)
 	}
-	// Events come in the order of the flows: had one of the others passed, it
-	// would have been read first.
+	// Events are ordered, so an unrelated one would have been read first.
 	if read, lost := e.read.Load(), e.lost.Load(); read != 1 || lost != 0 {
 		t.Errorf("%d messages read, %d times lost, with one flow to a watched port after %d others", read, lost, flows)
 	}
@@ -269,12 +266,12 @@ func TestKernelEventsLost(t *testing.T) {
 		}
 		return flows
 	}
-	n.fill(foreign(1000)) // these are not in the way
+	n.fill(foreign(1000)) // filtered events take no buffer space
 	n.fill(many(1, 500))
 	if _, err := next(t, s); !errors.Is(err, ctguard.ErrEventsLost) {
-		t.Fatalf("500 events that nobody reads: %v", err)
+		t.Fatalf("500 unread events: %v", err)
 	}
-	// It goes on, with what is in the buffer, and then with what comes.
+	// The subscription delivers the buffered events, then new ones.
 	old, fresh := 0, 0
 	for _, f := range many(2, 500) {
 		n.fill([]ctguard.Flow{f})
@@ -294,14 +291,16 @@ func TestKernelEventsLost(t *testing.T) {
 	}
 }
 
-// script is a kernel that says what it is told to.
+// script is a transport that replays prepared datagrams.
 type script struct {
-	sent    [][]byte
-	answers [][]byte // datagrams
-	err     error    // after these
+	sent       [][]byte
+	responsive [][]byte // datagrams
+	err        error    // returned after the last datagram
 }
 
-func (s *script) datagram(parts ...[]byte) { s.answers = append(s.answers, slices.Concat(parts...)) }
+func (s *script) datagram(parts ...[]byte) {
+	s.responsive = append(s.responsive, slices.Concat(parts...))
+}
 
 // part is one netlink message.
 func part(typ, flags uint16, seq uint32, data []byte) []byte {

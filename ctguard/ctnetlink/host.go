@@ -12,13 +12,12 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// Settings implements [ctguard.Host], for the network namespace of the calling thread. Minimum:
-// Linux 2.6.14.
+// Settings implements [ctguard.Host] for the calling thread's network namespace.
 func (k *Table) Settings() (t ctguard.Timeouts, ipvs bool, err error) {
 	var err1, err2 error
 	t.Unreplied, err1 = readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout")
 	t.Stream, err2 = readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout_stream")
-	// kube-proxy gives this interface the addresses of all Services.
+	// In IPVS mode kube-proxy assigns all Service addresses to this interface.
 	_, absent := net.InterfaceByName("kube-ipvs0")
 	return t, absent == nil, errors.Join(err1, err2)
 }

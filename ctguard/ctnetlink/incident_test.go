@@ -18,9 +18,8 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// node is a namespace that plays a node with two DNS pods and kube-proxy. Pods
-// are addresses of lo, clients sockets: translation, tracking and the fixed
-// source port are all real.
+// node simulates a node with two DNS pods and kube-proxy. Pods are loopback addresses;
+// DNAT and conntrack are real.
 type node struct {
 	*namespace
 	kernel *Table
@@ -55,20 +54,19 @@ func newNode(t testing.TB, change func(*ctguard.Config)) *node {
 	return n
 }
 
-// proxy has kube-proxy send new flows to an endpoint.
+// proxy DNATs new flows to an endpoint.
 func (n *node) proxy(vip, to string) {
 	n.t.Helper()
 	n.rules(route{netip.MustParseAddrPort(vip), netip.MustParseAddrPort(to)})
 }
 
-// pod is a DNS server that says its address.
+// pod starts a DNS server that replies with its own address.
 func (n *node) pod(addr string) { go answer(n.listen(addr)) }
 
-// deadPod takes packets and says nothing, like an address that is routed to
-// nowhere.
+// deadPod discards packets without an ICMP error.
 func (n *node) deadPod(addr string) { n.listen(addr) }
 
-// query asks and returns who answered, or "" if nobody did in time.
+// query returns the address of the pod that answered, or "" on timeout.
 func query(t testing.TB, c *net.UDPConn, vip string, within time.Duration) string {
 	t.Helper()
 	q := []byte{0x12, 0x34, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}
@@ -89,7 +87,7 @@ func query(t testing.TB, c *net.UDPConn, vip string, within time.Duration) strin
 	return string(buf[len(q):m])
 }
 
-// eventually polls the kernel or the guard, which have no other way to tell.
+// eventually polls until ok returns true, and returns the elapsed time.
 func eventually(t testing.TB, what string, ok func() bool) time.Duration {
 	t.Helper()
 	began := time.Now()
@@ -104,8 +102,8 @@ func eventually(t testing.TB, what string, ok func() bool) time.Duration {
 	return time.Since(began)
 }
 
-// settled waits until the guard has swept for what it was told. The first of two
-// sweeps may have begun before that.
+// settled waits for a sweep that covers the last update. The first of the two may have
+// started before it.
 func (n *node) settled() {
 	n.t.Helper()
 	before := n.guard.Stats().Sweeps
@@ -124,43 +122,42 @@ func up(addr string) ctguard.Endpoint {
 	return ctguard.Endpoint{Addr: netip.MustParseAddrPort(addr), Serving: true}
 }
 
-// TestIncident is the incident: a client that keeps its port is bound to a
-// dead pod although the rules have long changed.
+// TestIncident reproduces the original problem: a client with a fixed source port stays
+// pinned to a dead pod after the rules have changed.
 func TestIncident(t *testing.T) {
-	for _, tt := range []struct{ name, local, vip, dead, living string }{
+	for _, tt := range []struct{ name, local, vip, dead, live string }{
 		{"IPv4", "127.0.0.1:0", vip4, podA, podB},
 		{"IPv6", "[::1]:0", vip6, pod6, "[fd00:10:244::4]:5353"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			n := newNode(t, nil)
 			n.deadPod(tt.dead)
-			n.pod(tt.living)
-			n.guard.Update(snapshotOf(up(tt.dead), up(tt.living)))
+			n.pod(tt.live)
+			n.guard.Update(snapshotOf(up(tt.dead), up(tt.live)))
 			n.proxy(tt.vip, tt.dead)
 			c := n.listen(tt.local)
-			// More than once: IPv6 needs a moment in a fresh namespace, in which
-			// it drops packets.
+			// Retry, because a new namespace briefly drops IPv6 packets.
 			eventually(t, "flow to the dead pod", func() bool {
 				if who := query(t, c, tt.vip, 20*time.Millisecond); who != "" {
 					t.Fatalf("the dead pod answered: %q", who)
 				}
 				return len(collect(t, n.kernel, tt.vip)) == 1
 			})
-			n.proxy(tt.vip, tt.living)
+			n.proxy(tt.vip, tt.live)
 			n.settled()
 			for range 3 {
 				if who := query(t, c, tt.vip, 50*time.Millisecond); who != "" {
 					t.Fatalf("not bound to the dead pod: %q answered", who)
 				}
 			}
-			news := time.Now()
-			n.guard.Update(snapshotOf(up(tt.living)))
+			updated := time.Now()
+			n.guard.Update(snapshotOf(up(tt.live)))
 			purged := eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.EndpointGone] == 1 })
-			if who := query(t, c, tt.vip, time.Second); who != tt.living {
-				t.Errorf("%q answered, want %q", who, tt.living)
+			if who := query(t, c, tt.vip, time.Second); who != tt.live {
+				t.Errorf("%q answered, want %q", who, tt.live)
 			}
-			t.Logf("purged %v, and healed %v after the news", purged, time.Since(news))
-			// Tens of milliseconds, but not on a machine at work.
+			t.Logf("purged %v, and recovered %v after the update", purged, time.Since(updated))
+			// Any later purge would come from a follow-up sweep.
 			if purged > 3*time.Second {
 				t.Errorf("purged only after %v", purged)
 			}
@@ -168,8 +165,8 @@ func TestIncident(t *testing.T) {
 	}
 }
 
-// TestLaggingProxy: the rules name the dead pod for another second after the
-// news. A single early purge would leave the client bound to it for good.
+// TestLaggingProxy keeps the rules outdated for a second after the update. A single
+// purge would leave the client pinned.
 func TestLaggingProxy(t *testing.T) {
 	n := newNode(t, nil)
 	n.deadPod(podA)
@@ -181,16 +178,16 @@ func TestLaggingProxy(t *testing.T) {
 	for i := range clients {
 		clients[i] = n.listen("127.0.0.1:0")
 	}
-	var changed atomic.Int64 // when the rules did, in ns since news
-	news := time.Now()
+	var changed atomic.Int64 // time from the update to the rule change, in ns
+	updated := time.Now()
 	n.guard.Update(snapshotOf(up(podB)))
-	healed := make([]time.Duration, len(clients))
+	recovered := make([]time.Duration, len(clients))
 	var wg sync.WaitGroup
 	for i, c := range clients {
 		wg.Go(func() {
-			for time.Since(news) < 5*time.Second && healed[i] == 0 {
+			for time.Since(updated) < 5*time.Second && recovered[i] == 0 {
 				if query(t, c, vip4, 20*time.Millisecond) == podB {
-					healed[i] = time.Since(news)
+					recovered[i] = time.Since(updated)
 				}
 			}
 		})
@@ -199,18 +196,18 @@ func TestLaggingProxy(t *testing.T) {
 	defer timer.Stop()
 	<-timer.C
 	n.proxy(vip4, podB)
-	changed.Store(int64(time.Since(news)))
+	changed.Store(int64(time.Since(updated)))
 	wg.Wait()
-	for i, d := range healed {
+	for i, d := range recovered {
 		after := d - time.Duration(changed.Load())
-		t.Logf("client %d healed %v after the rules changed", i, after)
+		t.Logf("client %d recovered %v after the rules changed", i, after)
 		// The next sweep, 1.8 s after the change, would be too late.
 		if d == 0 || after > 1500*time.Millisecond {
-			t.Errorf("client %d: healed after %v, rules changed after %v", i, d, time.Duration(changed.Load()))
+			t.Errorf("client %d: recovered after %v, rules changed after %v", i, d, time.Duration(changed.Load()))
 		}
 	}
 	if s := n.guard.Stats(); s.Recreated < 10 {
-		t.Errorf("%d flows counted as made again", s.Recreated)
+		t.Errorf("%d flows counted as recreated", s.Recreated)
 	}
 }
 
@@ -222,7 +219,7 @@ type nsProber struct {
 
 func (p nsProber) Probe(ctx context.Context, at netip.AddrPort) error {
 	done := make(chan error, 1)
-	go func() { // not in the namespace's one thread: the second probe must not wait for the first
+	go func() { // a separate thread, so that probes run concurrently
 		runtime.LockOSThread() // and never unlock: the thread ends here
 		if err := unix.Setns(p.n.fd, unix.CLONE_NEWNET); err != nil {
 			done <- fmt.Errorf("enter namespace: %w: %w", ctguard.ErrNotSent, err)
@@ -233,8 +230,8 @@ func (p nsProber) Probe(ctx context.Context, at netip.AddrPort) error {
 	return <-done
 }
 
-// TestGracefulDeleteOfDeadPod is the case that kube-proxy strands for ten
-// seconds: the endpoint is serving and terminating, and nobody is there.
+// TestGracefulDeleteOfDeadPod covers a dead endpoint that is still serving and
+// terminating. kube-proxy keeps its flows for 10 s.
 func TestGracefulDeleteOfDeadPod(t *testing.T) {
 	probe, err := ctguard.NewUDPProber("cluster.local")
 	if err != nil {
@@ -258,21 +255,22 @@ func TestGracefulDeleteOfDeadPod(t *testing.T) {
 	_ = alive.Close()
 	n.deadPod(podA)
 	n.proxy(vip4, podB)
-	news := time.Now()
+	updated := time.Now()
 	leaving := up(podA)
 	leaving.Terminating = true
 	n.guard.Update(snapshotOf(leaving, up(podB)))
-	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.TerminatingSilent] == 1 })
+	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.TerminatingUnresponsive] == 1 })
 	who := query(t, c, vip4, time.Second)
-	took := time.Since(news)
-	// A third of a second, but not on a machine at work.
+	took := time.Since(updated)
+	// The purge must come well before kube-proxy's.
 	if who != podB || took > 3*time.Second {
-		t.Errorf("%q answered, %v after the news", who, took)
+		t.Errorf("%q answered, %v after the update", who, took)
 	}
-	t.Logf("healed %v after the news", took)
+	t.Logf("recovered %v after the update", took)
 }
 
-// TestReplyInFlight: a terminating endpoint has a query in hand. The reply arrives.
+// TestReplyInFlight checks that a query in flight to a terminating endpoint is
+// answered.
 func TestReplyInFlight(t *testing.T) {
 	n := newNode(t, nil)
 	slow := n.listen(podA)
@@ -302,14 +300,14 @@ func TestReplyInFlight(t *testing.T) {
 	if who := <-got; who != podA {
 		t.Errorf("%q answered: the reply in flight was lost", who)
 	}
-	if s := n.guard.Stats(); len(s.Deleted) != 0 || s.Flows[ctguard.Held] != 1 {
+	if s := n.guard.Stats(); len(s.Deleted) != 0 || s.Flows[ctguard.Deferred] != 1 {
 		t.Errorf("stats %+v", s)
 	}
 }
 
-// TestLivingFlowsUnderLoad: clients of a living pod ask as fast as they can,
-// while another endpoint comes and goes and its flows are deleted.
-func TestLivingFlowsUnderLoad(t *testing.T) {
+// TestLiveFlowsUnderLoad checks that a live pod's clients lose nothing while another
+// endpoint flaps.
+func TestLiveFlowsUnderLoad(t *testing.T) {
 	n := newNode(t, nil)
 	n.pod(podB)
 	n.proxy(vip4, podB)
@@ -348,8 +346,8 @@ func TestLivingFlowsUnderLoad(t *testing.T) {
 	t.Logf("%d queries, none lost, beside %d purges", asked.Load(), purged)
 }
 
-// TestNewerFlowOfTheSameClient: the client has moved to a living pod between
-// the guard's look at the table and its deletion.
+// TestNewerFlowOfTheSameClient covers a client that moves to a live pod between the
+// dump and the delete.
 func TestNewerFlowOfTheSameClient(t *testing.T) {
 	n := newNode(t, nil)
 	n.deadPod(podA)
@@ -371,13 +369,13 @@ func TestNewerFlowOfTheSameClient(t *testing.T) {
 	if removed, err := n.kernel.Delete(t.Context(), stale); err != nil || removed[0] {
 		t.Errorf("second Delete = %v, %v", removed, err)
 	}
-	if living := collect(t, n.kernel, vip4); len(living) != 1 || living[0].Reply.Src.String() != podB {
-		t.Errorf("flows %v", living)
+	if live := collect(t, n.kernel, vip4); len(live) != 1 || live[0].Reply.Src.String() != podB {
+		t.Errorf("flows %v", live)
 	}
 }
 
-// TestManyStaleFlows: the guard deletes more flows than it keeps, while the kernel is
-// still sending the table.
+// TestManyStaleFlows exceeds the guard's batch of 4,096 flows, so it deletes while the
+// dump is in progress.
 func TestManyStaleFlows(t *testing.T) {
 	n := newNode(t, nil)
 	const many = 2*4096 + 100
@@ -389,12 +387,12 @@ func TestManyStaleFlows(t *testing.T) {
 	}
 }
 
-// TestZones: the flows of the link-local fallback are in a zone of their own.
+// TestZones covers flows in a separate zone, like those to the link-local address.
 func TestZones(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		zones []uint16
-		want  string // who answers after the endpoint is gone
+		want  string // the pod that answers after the removal
 	}{
 		{"ours", []uint16{5353}, podB},
 		{"someone else's", nil, ""},
@@ -422,8 +420,8 @@ func TestZones(t *testing.T) {
 	}
 }
 
-// TestTerminatingInKernel: of two flows to an endpoint that terminates, the idle
-// one is moved.
+// TestTerminatingInKernel checks that only the idle flow to a terminating endpoint is
+// deleted.
 func TestTerminatingInKernel(t *testing.T) {
 	n := newNode(t, nil)
 	busy, idle := flow("10.244.1.1:1", vip4, podA), flow("10.244.1.1:2", vip4, podA)

@@ -62,7 +62,7 @@ func nest(typ uint16, children ...netfilter.Attribute) netfilter.Attribute {
 	return netfilter.Attribute{Type: typ, Nested: true, Children: children}
 }
 
-// side is one end of a tuple, which may lack its address or be left out.
+// side is one end of a tuple. Either field may be zero.
 type side struct {
 	addr netip.Addr
 	port uint16
@@ -70,7 +70,7 @@ type side struct {
 
 func endOf(a netip.AddrPort) side { return side{a.Addr(), a.Port()} }
 
-// tuple encodes what is given of a UDP tuple.
+// tuple encodes a UDP tuple and omits zero fields.
 func tuple(typ uint16, src, dst side, zone uint16) netfilter.Attribute {
 	var ips []netfilter.Attribute
 	proto := []netfilter.Attribute{attr(ctaProtoNum, []byte{unix.IPPROTO_UDP})}
@@ -118,10 +118,9 @@ func request(typ netfilter.MessageType, family netfilter.ProtoFamily, flags netl
 	}, attrs)
 }
 
-// dumpRequest asks for the UDP flows to a frontend (CTA_FILTER, Linux 5.8; older
-// kernels send the whole table of the family). An IPv6 address is left out: the
-// kernel takes an address that differs for one that is equal, and the reverse
-// (seen on Linux 6.18).
+// dumpRequest builds a request for the UDP flows to a frontend (CTA_FILTER, Linux 5.8).
+// IPv6 addresses are omitted because the kernel inverts their comparison (observed on
+// Linux 6.18).
 func dumpRequest(frontend netip.AddrPort) (netlink.Message, error) {
 	dst, flags := side{port: frontend.Port()}, uint32(filterProtoNum|filterDstPort)
 	if a := frontend.Addr(); a.Is4() && !a.IsUnspecified() {
@@ -129,12 +128,12 @@ func dumpRequest(frontend netip.AddrPort) (netlink.Message, error) {
 	}
 	return request(ctGet, familyOf(frontend.Addr()), netlink.Dump, []netfilter.Attribute{
 		tuple(ctaTupleOrig, side{}, dst, 0),
-		// Alone among netfilter's numbers, the flags are in host order.
+		// Unlike other netfilter attributes, the flags are in host byte order.
 		nest(ctaFilter, attr(ctaFilterOrigFlags, binary.NativeEndian.AppendUint32(nil, flags))),
 	})
 }
 
-// deleteRequest removes the flow with f's reply tuple.
+// deleteRequest builds a request to delete the entry with f's reply tuple.
 func deleteRequest(f ctguard.Flow) (netlink.Message, error) {
 	attrs := []netfilter.Attribute{tuple(ctaTupleReply, endOf(f.Reply.Src), endOf(f.Reply.Dst), f.Reply.Zone)}
 	if f.Zone != 0 {

@@ -23,7 +23,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// namespace is a network namespace of a test's own. It goes with its thread.
+// namespace is a private network namespace that ends with its thread.
 type namespace struct {
 	t    testing.TB
 	fd   int
@@ -138,8 +138,8 @@ func answer(c *net.UDPConn) {
 	}
 }
 
-// route is one rule of kube-proxy's: what goes to vip is translated to to, or
-// not at all if that is not valid.
+// route is a DNAT rule from vip to an endpoint. If to is invalid, vip is not
+// translated.
 type route struct{ vip, to netip.AddrPort }
 
 // rules replaces the namespace's translation rules.
@@ -221,7 +221,7 @@ func (n *namespace) zone(id uint16) {
 	}
 }
 
-// fill makes entries, many to a message.
+// fill creates entries in batches.
 func (n *namespace) fill(flows []ctguard.Flow) {
 	n.t.Helper()
 	s, err := openSocket(n.fd)
@@ -300,8 +300,7 @@ func flow(client, frontend, endpoint string) ctguard.Flow {
 	}
 }
 
-// foreign makes n flows that are nothing to the guard: UDP to other ports and
-// addresses.
+// foreign returns n UDP flows to unwatched addresses and ports.
 func foreign(n int) []ctguard.Flow {
 	flows := make([]ctguard.Flow, n)
 	for i := range flows {

@@ -13,18 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dumpSize is the room for one datagram of a dump. The kernel fills datagrams of up
-// to 32 KiB, and until one is full it walks on with softirqs disabled: neither
-// packets nor other threads have that CPU. Small datagrams make these stretches
-// short (design note 0008). The least that works is 8 KiB, on large pages.
+// dumpSize is the read buffer for dumps. The kernel sizes datagrams to the buffer, up
+// to 32 KiB, and scans the table with softirqs disabled until one is full. A small
+// buffer shortens these stalls (design note 0008). 8 KiB is the minimum on systems with
+// large pages.
 const dumpSize = 8 << 10
 
-// answerSize is the room for a datagram of any other kind: one event, or one
-// answer with a copy of the request, of a few hundred bytes.
-const answerSize = 8 << 10
+// replySize is the read buffer for events and replies, which take a few hundred bytes.
+const replySize = 8 << 10
 
-// transport is a netlink socket. Each operation opens one: so no answer to one operation
-// is ever read by the next, and closing the socket ends the operation.
+// transport is a netlink socket. Each operation opens its own, and closing it aborts
+// the operation.
 type transport interface {
 	send(msgs []netlink.Message) error
 	// receive waits for a datagram from the kernel.
@@ -32,10 +31,9 @@ type transport interface {
 	Close() error
 }
 
-// socket is the transport to the kernel.
-//
-// It does not read through mdlayher/netlink, which copies each datagram twice and
-// drops the message that ends a dump: there the kernel says that it was interrupted.
+// socket implements transport. It reads from the raw descriptor because
+// mdlayher/netlink copies each datagram twice and discards NLMSG_DONE, which carries
+// the flag for an interrupted dump.
 type socket struct {
 	conn   *netlink.Conn
 	raw    syscall.RawConn
@@ -79,7 +77,7 @@ func (s *socket) receive(buf []byte) (n int, err error) {
 	})
 	switch {
 	case rerr != nil && s.closed.Load():
-		// The file's own error cannot be tested for: package internal/poll has it.
+		// The underlying error is private to package internal/poll.
 		return 0, net.ErrClosed
 	case rerr != nil:
 		return 0, rerr
@@ -96,7 +94,7 @@ func (s *socket) Close() error {
 	return s.conn.Close()
 }
 
-// messages walks through a datagram.
+// messages calls fn for each netlink message in a datagram.
 func messages(b []byte, fn func(h netlink.Header, data []byte) error) error {
 	for len(b) >= unix.NLMSG_HDRLEN {
 		h := netlink.Header{
@@ -118,8 +116,7 @@ func messages(b []byte, fn func(h netlink.Header, data []byte) error) error {
 	return nil
 }
 
-// errno reads the error number with which the kernel ends an operation: nil
-// is success. Both an error message and the end of a dump begin with it.
+// errno decodes the status at the start of an NLMSG_ERROR or NLMSG_DONE payload.
 func errno(data []byte) error {
 	if len(data) < 4 {
 		return nil

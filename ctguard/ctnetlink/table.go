@@ -15,14 +15,13 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// Kernel is the connection tracking table of a network namespace. It
-// implements [ctguard.Table], [ctguard.Events] and [ctguard.Host], needs CAP_NET_ADMIN there, and is
+// Table is the conntrack table of a network namespace. It requires CAP_NET_ADMIN and is
 // safe for concurrent use.
 type Table struct {
 	ns   int
 	dial func() (transport, error)
 
-	bytes atomic.Uint64 // read from netlink, without events: tests measure by it what a dump costs
+	bytes atomic.Uint64 // read from netlink, excluding events; tests use it to verify filtering
 }
 
 var (
@@ -31,10 +30,9 @@ var (
 	_ ctguard.Host   = (*Table)(nil)
 )
 
-// Open opens the table of the network namespace with the file
-// descriptor ns, or of the calling thread's if ns is 0.
-//
-// The kernel needs ctnetlink (nf_conntrack_netlink), which it loads by itself.
+// Open opens the table of the network namespace with file descriptor ns, or of the
+// calling thread if ns is 0. It fails if the capability is missing or the kernel cannot
+// load nf_conntrack_netlink.
 func Open(ns int) (*Table, error) {
 	k := &Table{ns: ns, dial: func() (transport, error) { return openSocket(ns) }}
 	if _, err := k.Usage(); err != nil {
@@ -43,8 +41,8 @@ func Open(ns int) (*Table, error) {
 	return k, nil
 }
 
-// exchange sends requests and hands the messages of the answer to fn, until fn
-// says that it was the last one, or returns an error.
+// exchange sends requests and passes each reply to fn until fn returns true or an
+// error.
 func (k *Table) exchange(t transport, buf []byte, requests []netlink.Message, fn func(netlink.Header, []byte) (last bool, err error)) error {
 	if err := t.send(requests); err != nil {
 		return err
@@ -68,14 +66,14 @@ func (k *Table) exchange(t transport, buf []byte, requests []netlink.Message, fn
 	return nil
 }
 
-// ask sends a request that has one answer, and hands the answer to fn.
-func (k *Table) ask(req netlink.Message, fn func(netlink.Header, []byte) error) error {
+// roundTrip sends a request and passes its single reply to fn.
+func (k *Table) roundTrip(req netlink.Message, fn func(netlink.Header, []byte) error) error {
 	t, err := k.dial()
 	if err != nil {
 		return err
 	}
 	defer func() { _ = t.Close() }()
-	return k.exchange(t, make([]byte, answerSize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
+	return k.exchange(t, make([]byte, replySize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
 		if h.Type == netlink.Error {
 			return true, errno(data)
 		}
@@ -83,13 +81,12 @@ func (k *Table) ask(req netlink.Message, fn func(netlink.Header, []byte) error) 
 	})
 }
 
-// Lookup returns the UDP flow from src to dst, as its client sees it. Its reply source
-// is the endpoint to which it leads. The error is ENOENT if there is no such flow. The cost
-// does not depend on the size of the table. Minimum: Linux 2.6.14.
+// Lookup returns the UDP flow with the given original tuple, in constant time. The
+// error wraps ENOENT if there is none.
 func (k *Table) Lookup(src, dst netip.AddrPort) (f ctguard.Flow, err error) {
 	req, err := request(ctGet, familyOf(dst.Addr()), 0, []netfilter.Attribute{tuple(ctaTupleOrig, endOf(src), endOf(dst), 0)})
 	if err == nil {
-		err = k.ask(req, func(h netlink.Header, data []byte) (err error) {
+		err = k.roundTrip(req, func(h netlink.Header, data []byte) (err error) {
 			f, err = decode(h, data)
 			return err
 		})
@@ -101,13 +98,12 @@ func (k *Table) Lookup(src, dst netip.AddrPort) (f ctguard.Flow, err error) {
 }
 
 var (
-	errInterrupted = errors.New("the table changed too much")
+	errInterrupted = errors.New("interrupted by concurrent changes")
 	errStopped     = errors.New("stopped by the reader")
 )
 
-// Flows implements [ctguard.Table]. The kernel filters the flows (CTA_FILTER, Linux 5.8),
-// but older kernels send the whole table, and no kernel compares IPv6 addresses.
-// So each flow is compared here again. Memory does not grow with the table.
+// Flows implements [ctguard.Table]. It filters again in user space, because CTA_FILTER
+// requires Linux 5.8 and does not work for IPv6 addresses.
 func (k *Table) Flows(ctx context.Context, frontend netip.AddrPort) iter.Seq2[ctguard.Flow, error] {
 	return func(yield func(ctguard.Flow, error) bool) {
 		err := k.dump(ctx, frontend, func(f ctguard.Flow) bool { return yield(f, nil) })
@@ -130,7 +126,7 @@ func (k *Table) dump(ctx context.Context, frontend netip.AddrPort, yield func(ct
 		return err
 	}
 	defer func() { _ = t.Close() }()
-	// The kernel ends a dump when its socket is closed, and knows no other way.
+	// Closing the socket is the only way to abort a dump.
 	defer context.AfterFunc(ctx, func() { _ = t.Close() })()
 	interrupted := false
 	return k.exchange(t, make([]byte, dumpSize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
@@ -153,13 +149,11 @@ func (k *Table) dump(ctx context.Context, frontend netip.AddrPort, yield func(ct
 	})
 }
 
-// deleteBatch is how many deletions go to the kernel at once. Each can come
-// back as an error message of up to 1 KiB of socket buffer, 208 KiB by default.
+// deleteBatch is the number of deletes per datagram. Each can produce an error reply
+// that takes up to 1 KiB of the receive buffer, which is 208 KiB by default.
 const deleteBatch = 128
 
-// Delete implements [ctguard.Table]: one message for each flow, by reply tuple and
-// zone, many in a datagram. Minimum: Linux 2.6.14; for the zone of one
-// direction 4.3.
+// Delete implements [ctguard.Table]. Per-direction zones require Linux 4.3.
 func (k *Table) Delete(ctx context.Context, flows []ctguard.Flow) ([]bool, error) {
 	removed := make([]bool, len(flows))
 	t, err := k.dial()
@@ -176,15 +170,15 @@ func (k *Table) Delete(ctx context.Context, flows []ctguard.Flow) ([]bool, error
 		es, err := k.deleteBatch(t, flows[start:end], removed[start:end])
 		errs = append(errs, es...)
 		if err != nil {
-			clear(removed[start:end]) // not known
+			clear(removed[start:end]) // the outcome is unknown
 			return removed, errors.Join(append(errs, fmt.Errorf("delete %d flows: %w", end-start, err))...)
 		}
 	}
 	return removed, errors.Join(errs...)
 }
 
-// deleteBatch deletes up to deleteBatch flows. It returns the errors of single
-// flows, and that of the whole.
+// deleteBatch deletes one batch. It returns per-flow errors separately from an error
+// that affects the whole batch.
 func (k *Table) deleteBatch(t transport, flows []ctguard.Flow, removed []bool) (each []error, err error) {
 	requests := make([]netlink.Message, len(flows))
 	for i, f := range flows {
@@ -194,11 +188,11 @@ func (k *Table) deleteBatch(t transport, flows []ctguard.Flow, removed []bool) (
 		requests[i].Header.Sequence = uint32(i + 1)
 		removed[i] = true
 	}
-	// The kernel answers in order, and only errors unless it is asked for more.
-	// The answer to the last request says that all have been dealt with.
+	// The kernel processes requests in order and by default replies only on error, so an
+	// acknowledgment of the last request completes the batch.
 	last := uint32(len(requests))
 	requests[last-1].Header.Flags |= netlink.Acknowledge
-	err = k.exchange(t, make([]byte, answerSize), requests, func(h netlink.Header, data []byte) (bool, error) {
+	err = k.exchange(t, make([]byte, replySize), requests, func(h netlink.Header, data []byte) (bool, error) {
 		if h.Type != netlink.Error || h.Sequence == 0 || h.Sequence > last {
 			return false, nil
 		}

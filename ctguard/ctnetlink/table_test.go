@@ -63,7 +63,7 @@ func collect(t testing.TB, k *Table, frontends ...string) []ctguard.Flow {
 	return sorted(fs)
 }
 
-// mixture is a table with everything in it that a filter could get wrong.
+// mixture returns flows that a faulty filter could confuse.
 func mixture(n int) []ctguard.Flow {
 	flows := foreign(n)
 	for i := range n / 10 {
@@ -89,8 +89,8 @@ func mixture(n int) []ctguard.Flow {
 	return flows
 }
 
-// TestKernelFilter: a dump has every flow to the frontend, and no other, and the
-// kernel sends hardly more than these.
+// TestKernelFilter checks that a dump returns exactly the frontend's flows and that the
+// kernel does the filtering.
 func TestKernelFilter(t *testing.T) {
 	testenv.RequireKernel(t, 5, 8)
 	n := newNamespace(t)
@@ -99,7 +99,7 @@ func TestKernelFilter(t *testing.T) {
 	n.fill(flows)
 	for _, tt := range []struct {
 		name, frontend string
-		others         int // flows that the kernel sends besides
+		others         int // extra flows that the kernel filter passes
 	}{
 		{"IPv4 frontend", vip4, 0},
 		{"IPv6 frontend", vip6, 60},
@@ -143,8 +143,8 @@ func TestKernelLookup(t *testing.T) {
 	}
 }
 
-// TestKernelFilteredDumpPauses: the kernel walks no further than until a small
-// datagram is full, before it gives the CPU to others.
+// TestKernelFilteredDumpPauses checks that dumps use small datagrams, between which the
+// kernel yields the CPU.
 func TestKernelFilteredDumpPauses(t *testing.T) {
 	testenv.RequireKernel(t, 5, 8)
 	n := newNamespace(t)
@@ -213,7 +213,7 @@ func TestKernelFlowsCanceled(t *testing.T) {
 			t.Errorf("dump with a canceled context: %v", err)
 		}
 	}
-	// Stopping in the middle harms nothing.
+	// An aborted dump does not affect later ones.
 	for range k.Flows(t.Context(), netip.MustParseAddrPort(vip4)) {
 		break
 	}

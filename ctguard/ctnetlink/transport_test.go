@@ -23,20 +23,20 @@ func (s *script) send(msgs []netlink.Message) error {
 }
 
 func (s *script) receive(buf []byte) (int, error) {
-	if len(s.answers) == 0 {
+	if len(s.responsive) == 0 {
 		if s.err == nil {
 			return 0, net.ErrClosed
 		}
 		return 0, s.err
 	}
-	n := copy(buf, s.answers[0])
-	s.answers = s.answers[1:]
+	n := copy(buf, s.responsive[0])
+	s.responsive = s.responsive[1:]
 	return n, nil
 }
 
 func (s *script) Close() error { return nil }
 
-// scripted is a Kernel that talks to the scripts, one for each operation.
+// scripted returns a Table that uses one script per operation.
 func scripted(scripts ...*script) *Table {
 	return &Table{dial: func() (transport, error) {
 		if len(scripts) == 0 {
@@ -65,7 +65,7 @@ func entry(t *testing.T, flags uint16, f ctguard.Flow) []byte {
 
 func number(n int32) []byte { return binary.NativeEndian.AppendUint32(nil, uint32(n)) }
 
-// TestDumpScripts has what this machine's kernel does not do.
+// TestDumpScripts covers kernel behavior that cannot be triggered on demand.
 func TestDumpScripts(t *testing.T) {
 	a, b := flow("10.244.1.1:1", vip4, podA), flow("10.244.1.1:2", vip4, podB)
 	tcp := a
@@ -85,11 +85,11 @@ func TestDumpScripts(t *testing.T) {
 		{"done in the same datagram", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a), done)
 		}, []ctguard.Flow{a}, nil},
-		{"interrupted, said by an entry", vip4, func(s *script) {
+		{"interrupted, flagged on an entry", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a), entry(t, multi|intr, b))
 			s.datagram(done)
 		}, []ctguard.Flow{a, b}, errInterrupted},
-		{"interrupted, said at the end", vip4, func(s *script) {
+		{"interrupted, flagged at the end", vip4, func(s *script) {
 			s.datagram(entry(t, multi, a))
 			s.datagram(part(unix.NLMSG_DONE, multi|intr, 1, number(0)))
 		}, []ctguard.Flow{a}, errInterrupted},
@@ -155,7 +155,7 @@ func TestDeleteScripts(t *testing.T) {
 			s.datagram(failed(1, unix.ENOENT))
 			s.datagram(failed(2, unix.EBUSY), failed(3, 0))
 		}, []bool{false, false, true}, unix.EBUSY},
-		{"answers to nobody", func(s *script) {
+		{"unknown sequence numbers", func(s *script) {
 			s.datagram(failed(0, unix.EIO), failed(99, unix.EIO), failed(3, 0))
 		}, []bool{true, true, true}, nil},
 		{"socket fails", func(s *script) { s.err = unix.ENOBUFS }, []bool{false, false, false}, unix.ENOBUFS},
@@ -186,7 +186,7 @@ func TestDialFails(t *testing.T) {
 	}
 }
 
-// FuzzMessages: whatever the kernel sends, reading ends, within bounds.
+// FuzzMessages checks that parsing terminates and stays in bounds.
 func FuzzMessages(f *testing.F) {
 	f.Add(part(unix.NLMSG_DONE, multi, 1, number(0)))
 	msg, err := createRequest(flow("10.244.1.1:1", vip4, podA))

@@ -8,21 +8,21 @@ import (
 	"github.com/ti-mo/netfilter"
 )
 
-// Usage tells how full the connection tracking table is, and the packets lost for it.
+// Usage describes the occupancy of the conntrack table and its drop counters.
 type Usage struct {
 	Entries uint64 // of this network namespace
 	Limit   uint64 // nf_conntrack_max, 0 if unknown
 
-	// Since boot, of all CPUs:
+	// Totals over all CPUs since boot:
 
-	// InsertFailed counts packets dropped because the table had an entry with the
-	// same tuple: so a client that sends A and AAAA from one socket waits for 5 s.
+	// InsertFailed counts packets dropped because an entry with the same tuple existed.
+	// This race causes the 5 s delay of clients that send A and AAAA from one socket.
 	InsertFailed uint64
 	// EarlyDrop counts entries evicted because the table was full.
 	EarlyDrop uint64
 }
 
-// Usage asks the kernel. Minimum: Linux 3.6; for Limit 4.18.
+// Usage returns the current statistics. Limit requires Linux 4.18.
 func (k *Table) Usage() (Usage, error) {
 	u, err := k.tableSize()
 	if err != nil {
@@ -44,9 +44,9 @@ func (k *Table) Usage() (Usage, error) {
 	return u, nil
 }
 
-// tableSize reads Entries and Limit. (The library's StatsGlobal waits for ever
-// with mdlayher/netlink 1.10 and newer: it takes the kernel's single answer
-// for the first part of several.)
+// tableSize reads Entries and Limit. conntrack.Conn.StatsGlobal blocks forever with
+// mdlayher/netlink 1.10 and later, which treats the single reply as the start of a
+// multipart message.
 func (k *Table) tableSize() (u Usage, err error) {
 	const (
 		ctGetStats             = 5 // IPCTNL_MSG_CT_GET_STATS
@@ -57,7 +57,7 @@ func (k *Table) tableSize() (u Usage, err error) {
 	if err != nil {
 		return u, err
 	}
-	err = k.ask(req, func(h netlink.Header, data []byte) error {
+	err = k.roundTrip(req, func(h netlink.Header, data []byte) error {
 		_, ad, err := netfilter.DecodeNetlink(netlink.Message{Header: h, Data: data})
 		if err != nil {
 			return err

@@ -91,7 +91,7 @@ func clusterBehind(t *testing.T, broken bool) {
 	if line := d.logged("deleted=true", "client="+n.pod.IP4.String()); line != "" {
 		t.Errorf("a living flow was deleted: %s", line)
 	}
-	if _, out := n.command("flows", "--config", d.config); !strings.Contains(out, "endpoint-unknown") {
+	if _, out := n.command("flows", "--config", d.config); !strings.Contains(out, "endpoint_unknown") {
 		t.Errorf("the flows:\n%s", out)
 	}
 
@@ -126,7 +126,7 @@ func TestNodeGuardRestart(t *testing.T) {
 	started := time.Now()
 	victims := c.at(dead)
 	await(t, "the flows to be purged", func() bool {
-		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint-gone"`) >= float64(len(victims))
+		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint_gone"`) >= float64(len(victims))
 	})
 	t.Logf("purged %v after the start", time.Since(started))
 	purged := time.Now()

@@ -163,7 +163,7 @@ func TestNodeGuard(t *testing.T) {
 	n.tell(func(c *cluster) { c.leave(dead) })
 	told := time.Now()
 	await(t, "the flows to be purged", func() bool {
-		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint-gone"`) >= float64(len(victims))
+		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint_gone"`) >= float64(len(victims))
 	})
 	t.Logf("purged %v after the file changed", time.Since(told))
 	await(t, "flows made again by the old rules", func() bool { return d.metric("dnsguard_guard_recreated_total") >= 3 })
@@ -177,7 +177,7 @@ func TestNodeGuard(t *testing.T) {
 	undisturbed(t, d, c.at(alive))
 
 	line := d.awaitLog("deleted=true", victims[0].Local.String())
-	for _, want := range []string{"frontend=10.96.0.10:53", "endpoint=" + dead.Endpoints()[0].String(), "service=kube-system/kube-dns", "reason=endpoint-gone"} {
+	for _, want := range []string{"frontend=10.96.0.10:53", "endpoint=" + dead.Endpoints()[0].String(), "service=kube-system/kube-dns", "reason=endpoint_gone"} {
 		if !strings.Contains(line, want) {
 			t.Errorf("the audit log lacks %s: %s", want, line)
 		}
@@ -215,7 +215,7 @@ func TestNodeGuardTerminating(t *testing.T) {
 	killed := time.Now()
 	n.tell(func(c *cluster) { c.serve(dead, "{ready: false, serving: true, terminating: true}") })
 	await(t, "the flows to be purged", func() bool {
-		return d.metric("dnsguard_guard_deleted_total", `reason="terminating-silent"`) > 0
+		return d.metric("dnsguard_guard_deleted_total", `reason="terminating_unresponsive"`) > 0
 	})
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "believed dead") || !strings.Contains(s, dead.Endpoints()[0].String()) {
 		t.Errorf("the status does not tell of the dead endpoint: %s", s)
@@ -291,7 +291,7 @@ func TestNodeFlows(t *testing.T) {
 			if strings.HasPrefix(f.Client, n.pod.IP4.String()) {
 				got[f.Client] = f.Verdict
 			}
-			if f.Verdict == "stale" && (f.Reason != "endpoint-gone" || f.Endpoint != dead.Endpoints()[0].String()) {
+			if f.Verdict == "stale" && (f.Reason != "endpoint_gone" || f.Endpoint != dead.Endpoints()[0].String()) {
 				t.Errorf("%+v", f)
 			}
 		}
@@ -368,11 +368,11 @@ func TestNodeGuardServices(t *testing.T) {
 	if code, out := n.command("flows", "--config", d.config); code != exitOK || strings.Contains(out, clusterIP4.String()) {
 		t.Errorf("code %d: the flows of a Service that is not guarded are judged:\n%s", code, out)
 	}
-	await(t, "nothing to guard", func() bool { return d.metric("dnsguard_guard_state_info", `state="no-service"`) == 1 })
+	await(t, "nothing to guard", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_service"`) == 1 })
 	n.tell(func(c *cluster) { c.other = "10.96.0.20" })
 	await(t, "the Service", func() bool { return d.page("/readyz") == "ok" })
 	d.awaitLog("warning is over", "kubernetes services")
-	await(t, "a guard with something to do", func() bool { return d.metric("dnsguard_guard_state_info", `state="unseen"`) == 1 })
+	await(t, "a guard with something to do", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_flows"`) == 1 })
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "the guard has seen no flow") {
 		t.Errorf("the status does not tell of an idle guard: %s", s)
 	}

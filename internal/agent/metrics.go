@@ -248,7 +248,7 @@ func collectGuard(ch chan<- prometheus.Metric, s ctguard.Stats) {
 	gauge(ch, descKnown, float64(s.Cached))
 	counter(ch, descRecreated, s.Recreated)
 	histogram(ch, descSweep, s.SweepDuration.Bounds, s.SweepDuration.Counts, s.SweepDuration.Sum)
-	histogram(ch, descNewsToPurge, s.NewsToPurge.Bounds, s.NewsToPurge.Counts, s.NewsToPurge.Sum)
+	histogram(ch, descNewsToPurge, s.PurgeLatency.Bounds, s.PurgeLatency.Counts, s.PurgeLatency.Sum)
 	for _, op := range ctguard.Ops() {
 		counter(ch, descGuardErrors, s.Errors[op], string(op))
 	}

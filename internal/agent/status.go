@@ -250,8 +250,8 @@ func (a *agent) addFacts(s *status.Status, now *state) {
 	if a.guard != nil {
 		g := a.guard.Stats()
 		add("guard", "%s: %s", g.State, g.State.Message())
-		if len(g.Silent) > 0 {
-			add("believed dead", "%v", g.Silent)
+		if len(g.Unresponsive) > 0 {
+			add("believed dead", "%v", g.Unresponsive)
 		}
 	}
 	for _, addr := range now.listening {

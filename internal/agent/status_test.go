@@ -61,7 +61,7 @@ func TestStatusRollOut(t *testing.T) {
 		t.Fatal(flows, err)
 	}
 	for _, f := range flows {
-		a.purges.add(ctguard.Purge{Judged: f})
+		a.purges.add(ctguard.Purge{Decision: f})
 	}
 	s := new(status.Status)
 	a.addFlows(t.Context(), s, a.published.Load())
