@@ -29,7 +29,7 @@ linters:
         dnswire:
           list-mode: strict
           files: ["**/internal/dnswire/**", "!$test"]
-          allow: [$gostd]
+          allow: [$gostd, github.com/miekg/dns]
           deny: &library
             - pkg: log
               desc: libraries return errors and never log
@@ -64,10 +64,12 @@ linters:
           files: ["**/resolver/cache/**", "**/resolver/search/**", "**/resolver/upstream/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
+            - github.com/dnsguard/dnsguard/internal/histogram
+            - github.com/dnsguard/dnsguard/internal/probe
             - github.com/dnsguard/dnsguard/internal/mmsg
           deny: &resolver
             - pkg: github.com/dnsguard/dnsguard
-              desc: the parts of the resolver know internal/dnswire and internal/mmsg and nothing else of ours
+              desc: the parts of the resolver may import only the shared leaf packages
             - pkg: k8s.io
               desc: the resolver does not know Kubernetes
             - pkg: log
@@ -79,6 +81,8 @@ linters:
           files: ["**/resolver/*.go", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
+            - github.com/dnsguard/dnsguard/internal/histogram
+            - github.com/dnsguard/dnsguard/internal/probe
             - github.com/dnsguard/dnsguard/internal/mmsg
             - github.com/dnsguard/dnsguard/resolver
             - github.com/dnsguard/dnsguard/datapath

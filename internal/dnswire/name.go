@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/miekg/dns"
 )
 
 // maxPointers is how many compression pointers a name may have: one after each label
@@ -244,4 +246,11 @@ func LabelCount(name []byte) int {
 		n++
 	}
 	return n
+}
+
+// NameString returns an uncompressed wire-format name in presentation format, with the trailing dot
+// and with special bytes escaped. It returns "" for a malformed name.
+func NameString(name []byte) string {
+	text, _, _ := dns.UnpackDomainName(name, 0)
+	return text
 }
