@@ -1,0 +1,112 @@
+package probe
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// ErrNotSent reports that a probe did not leave the host, for example because no file descriptor
+// was free or a local firewall rule dropped it.
+var ErrNotSent = errors.New("not sent")
+
+// Query is a probe in wire format.
+type Query []byte
+
+// NewQuery returns a query with a random ID for the SOA record of zone, a wire-format name. An
+// empty zone is the root. The query has no OPT record, because some firewalls drop EDNS.
+func NewQuery(zone []byte) Query {
+	if len(zone) == 0 {
+		zone = []byte{0}
+	}
+	return dnswire.AppendQuery(nil, dns.Id(), dnswire.FlagRD, zone, dnswire.TypeSOA, dnswire.ClassIN, nil)
+}
+
+// Match reports whether msg is a response to q, and returns its rcode. An error response may omit
+// the question.
+func (q Query) Match(msg []byte) (rcode uint16, ok bool) {
+	if !dnswire.IsResponseTo(msg, q) {
+		return 0, false
+	}
+	return dnswire.Rcode(msg), true
+}
+
+// Prober sends probes. The zero value queries the root zone. It is safe for concurrent use.
+type Prober struct {
+	// Zone is the wire-format name to query, normally the cluster domain.
+	Zone []byte
+	// Dial opens the socket. If nil, a zero [net.Dialer] is used.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// Probe sends one query over network ("udp" or "tcp") and returns the rcode of the response. It
+// waits until ctx is done or an ICMP error or reset arrives. The error wraps [ErrNotSent] if the
+// cause is local. Its text omits the source port, so repeated failures compare equal.
+func (p Prober) Probe(ctx context.Context, network string, server netip.AddrPort) (rcode uint16, err error) {
+	if rcode, err = p.exchange(ctx, network, server); err != nil {
+		return 0, fmt.Errorf("probe %v over %s: %w", server, network, err)
+	}
+	return rcode, nil
+}
+
+func (p Prober) exchange(ctx context.Context, network string, server netip.AddrPort) (uint16, error) {
+	if p.Dial == nil {
+		p.Dial = new(net.Dialer).DialContext
+	}
+	c, err := p.Dial(ctx, network, server.String())
+	if err != nil {
+		return 0, sendError(network, err)
+	}
+	defer func() { _ = c.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
+
+	conn, query := dns.Conn{Conn: c}, NewQuery(p.Zone)
+	if _, err := conn.Write(query); err != nil {
+		return 0, sendError(network, err)
+	}
+	for expired := false; ; {
+		msg, err := conn.ReadMsgHeader(nil)
+		if rcode, ok := query.Match(msg); ok {
+			return rcode, nil
+		}
+		switch {
+		case errors.Is(err, os.ErrDeadlineExceeded) && !expired:
+			// If this process was descheduled, the response may be queued. Read once more.
+			expired = true
+			_ = c.SetReadDeadline(time.Now().Add(time.Millisecond))
+		case err != nil && !errors.Is(err, dns.ErrShortRead):
+			return 0, cause(err)
+		}
+	}
+}
+
+// sendError wraps err in ErrNotSent unless it came from the network.
+func sendError(network string, err error) error {
+	err = cause(err)
+	if network == "tcp" && (os.IsTimeout(err) || errors.Is(err, context.Canceled)) {
+		return err // the SYN was sent
+	}
+	for _, remote := range []error{syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EHOSTUNREACH, syscall.ENETUNREACH} {
+		if errors.Is(err, remote) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", ErrNotSent, err)
+}
+
+// cause strips the socket addresses from err.
+func cause(err error) error {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		return op.Err
+	}
+	return err
+}
