@@ -13,7 +13,7 @@ import (
 // question copies the question out of a query.
 func question(s *scratch, msg []byte) upstream.Question {
 	return upstream.Question{
-		Name: dnswire.AppendFolded(nil, s.q.Name(msg)), Type: s.q.Type, Class: s.q.Class, DO: s.q.DO, CD: s.q.CD(),
+		Name: dnswire.AppendLower(nil, s.q.Name(msg)), Type: s.q.Type, Class: s.q.Class, DO: s.q.DO, CD: s.q.CD(),
 	}
 }
 

@@ -105,7 +105,7 @@ func (u *tapReader) Retry(q *datapath.Query) bool {
 	}
 	var query dnswire.Query
 	msg := q.Message()
-	return dnswire.ParseQuery(msg, &query) != dnswire.Accept || f.Retry(dnswire.AppendFolded(nil, query.Name(msg)))
+	return dnswire.ParseQuery(msg, &query) != dnswire.Accept || f.Retry(dnswire.AppendLower(nil, query.Name(msg)))
 }
 
 // Used implements datapath.Handler: what the kernel answers is used in the cache, too, and renewed before

@@ -227,11 +227,11 @@ func FuzzName(f *testing.F) {
 			return
 		}
 		wireA, wireB := packName(t, nameA), packName(t, nameB)
-		foldedA, foldedB := AppendFolded(nil, wireA), AppendFolded(nil, wireB)
+		foldedA, foldedB := AppendLower(nil, wireA), AppendLower(nil, wireB)
 		same := strings.EqualFold(nameA, nameB) // presentation form is all ASCII
 		for what, got := range map[string]bool{
 			"NameEqual": NameEqual(msg, int(a), int(b)), "NameEqual, swapped": NameEqual(msg, int(b), int(a)),
-			"EqualFold": EqualFold(wireA, wireB), "AppendFolded": bytes.Equal(foldedA, foldedB),
+			"EqualFold": EqualFold(wireA, wireB), "AppendLower": bytes.Equal(foldedA, foldedB),
 		} {
 			if got != same {
 				t.Errorf("%s(%q, %q) = %t", what, nameA, nameB, got)

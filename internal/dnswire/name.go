@@ -55,11 +55,11 @@ func ParseName(text string) ([]byte, error) {
 	if name = append(name, 0); bad || len(name) > MaxNameLen {
 		return nil, fmt.Errorf("%q is not a domain name", text)
 	}
-	return AppendFolded(nil, name), nil
+	return AppendLower(nil, name), nil
 }
 
-// AppendFolded appends the wire-form name in lower case.
-func AppendFolded(dst, name []byte) []byte {
+// AppendLower appends the wire-form name in lower case.
+func AppendLower(dst, name []byte) []byte {
 	n := len(dst)
 	dst = append(dst, name...)
 	folded := dst[n:]
@@ -195,7 +195,7 @@ func AppendName(dst, msg []byte, off int) []byte {
 		if next > len(msg) {
 			break
 		}
-		dst = AppendFolded(dst, msg[off:next])
+		dst = AppendLower(dst, msg[off:next])
 		if next == off+1 {
 			break
 		}

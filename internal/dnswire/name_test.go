@@ -46,9 +46,9 @@ func TestParseName(t *testing.T) {
 	}
 }
 
-func TestAppendFolded(t *testing.T) {
+func TestAppendLower(t *testing.T) {
 	in := wireName(t, `wWw.\193BC.ExAmple.`) // 193 is a capital letter in Latin-1, but not in ASCII
-	got := AppendFolded([]byte("HEAD"), in)
+	got := AppendLower([]byte("HEAD"), in)
 	if want := "HEAD\x03www\x03\xc1bc\x07example\x00"; string(got) != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -351,8 +351,8 @@ func TestLongName(t *testing.T) { // the tests above lean on it
 	}
 }
 
-// AppendFolded is fold of each octet, whatever stands at whatever place of a word.
-func TestAppendFoldedWords(t *testing.T) {
+// AppendLower is fold of each octet, whatever stands at whatever place of a word.
+func TestAppendLowerWords(t *testing.T) {
 	for n := range 40 {
 		for c := range 256 {
 			for at := range n {
@@ -365,8 +365,8 @@ func TestAppendFoldedWords(t *testing.T) {
 				for _, o := range name {
 					want = append(want, fold(o))
 				}
-				if got := AppendFolded([]byte("before"), name); !bytes.Equal(got, want) {
-					t.Fatalf("AppendFolded(%q) = %q, want %q", name, got, want)
+				if got := AppendLower([]byte("before"), name); !bytes.Equal(got, want) {
+					t.Fatalf("AppendLower(%q) = %q, want %q", name, got, want)
 				}
 			}
 		}

@@ -20,7 +20,7 @@ const questionLen = 5
 // as they stand in a question, and one octet for DO and CD. The name may be
 // folded already.
 func AppendKey(dst, name []byte, qtype, qclass uint16, do, cd bool) []byte {
-	dst = dnswire.AppendFolded(dst, name)
+	dst = dnswire.AppendLower(dst, name)
 	dst = binary.BigEndian.AppendUint16(dst, qtype)
 	dst = binary.BigEndian.AppendUint16(dst, qclass)
 	var bits byte

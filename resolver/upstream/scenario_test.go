@@ -435,7 +435,7 @@ func checkAnswer(t *testing.T, q Question, ans Answer) {
 	if r.Flags&dnswire.FlagTC != 0 {
 		t.Error("answer has TC")
 	}
-	got := dnswire.AppendFolded(nil, ans.Msg[dnswire.HeaderLen:dnswire.HeaderLen+r.NameLen])
+	got := dnswire.AppendLower(nil, ans.Msg[dnswire.HeaderLen:dnswire.HeaderLen+r.NameLen])
 	if string(got) != string(q.Name) || r.Type != q.Type || r.Class != q.Class {
 		t.Errorf("answer to %q %d %d, asked %q %d %d", got, r.Type, r.Class, q.Name, q.Type, q.Class)
 	}
