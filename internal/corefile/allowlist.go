@@ -1,0 +1,100 @@
+package corefile
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// CheckCacheable returns nil if every plugin is known to give all clients the same
+// answer. Otherwise the error names the first line that may not.
+func (c Corefile) CheckCacheable() error {
+	for _, block := range c {
+		for _, plugin := range block.Body {
+			if err := checkPlugin(plugin); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// Transparent reports whether a plugin leaves the set of records in an answer unchanged.
+// That includes metadata and geoip: the plugins that use their values are checked instead.
+func Transparent(plugin string) bool {
+	switch plugin {
+	case "bind", "bufsize", "cache", "cancel", "debug", "dnstap", "errors", "geoip", "health",
+		"loadbalance", "log", "loop", "metadata", "minimal", "multisocket", "nsid", "pprof",
+		"prometheus", "ready", "reload", "root", "timeouts", "tls", "trace":
+		return true
+	}
+	return false
+}
+
+func checkPlugin(p Directive) error {
+	switch p.Name() {
+	case "any", "auto", "azure", "chaos", "clouddns", "dnssec", "etcd", "file", "forward", "grpc", "header",
+		"hosts", "k8s_external", "kubernetes", "local", "route53", "secondary", "sign":
+		return nil
+	case "acl":
+		return checkLines(p, matchesSource, "matches the client's address")
+	case "rewrite":
+		return checkLines(p, rewritesEDNS, "sets EDNS options, which can identify the client")
+	case "template":
+		return checkLines(p, templateUsesClient, "may use the client's address, metadata or EDNS options")
+	case "dns64":
+		if _, ok := p.Find("allow_ipv4"); !ok {
+			return fmt.Errorf("%s: dns64 without allow_ipv4 depends on the client's address family", p.Pos)
+		}
+		return nil
+	}
+	if !Transparent(p.Name()) {
+		return fmt.Errorf("%s: plugin %s is not known to give every client the same answer", p.Pos, p.Name())
+	}
+	return nil
+}
+
+// checkLines returns an error for the first line of a plugin that is client-dependent.
+func checkLines(p Directive, dependent func(Directive) bool, why string) error {
+	for _, line := range append([]Directive{p}, p.Body...) {
+		if dependent(line) {
+			return fmt.Errorf("%s: %s %s", line.Pos, p.Name(), why)
+		}
+	}
+	return nil
+}
+
+// matchesSource reports whether an acl rule, "ACTION [type QTYPE...] [net SOURCE...]",
+// applies to only some clients.
+func matchesSource(rule Directive) bool {
+	sources := false
+	for _, word := range rule.Args() {
+		switch word = strings.ToLower(word); {
+		case word == "net" || word == "type":
+			sources = word == "net"
+		case sources && word != "*":
+			return true
+		}
+	}
+	return false
+}
+
+func rewritesEDNS(line Directive) bool {
+	return slices.ContainsFunc(line.Words, func(word string) bool { return strings.EqualFold(word, "edns0") })
+}
+
+var (
+	templateAction = regexp.MustCompile(`(?s){{.*?}}`)
+	// clientField matches the template fields that describe the client, and "." and "$",
+	// which stand for all fields.
+	clientField = regexp.MustCompile(`\.(Remote|Meta|Message)\b|[\s({][.$][\s)|}]`)
+)
+
+func templateUsesClient(line Directive) bool {
+	if line.Name() == "var" || line.Name() == "expr" { // expressions can call client_ip()
+		return true
+	}
+	actions := templateAction.FindAllString(strings.Join(line.Words, " "), -1)
+	return slices.ContainsFunc(actions, clientField.MatchString)
+}

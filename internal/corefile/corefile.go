@@ -1,0 +1,138 @@
+package corefile
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/miekg/dns"
+)
+
+// A Corefile is a list of server blocks.
+type Corefile []Directive
+
+// A Directive is a server block, a plugin or an option.
+type Directive struct {
+	Pos   string      // "file:line"
+	Words []string    // the name and arguments, or a server block's addresses; never empty
+	Body  []Directive // nil without braces
+}
+
+// Name returns the first word.
+func (d Directive) Name() string { return d.Words[0] }
+
+// Args returns the words after the name.
+func (d Directive) Args() []string { return d.Words[min(1, len(d.Words)):] }
+
+// Find returns the first directive with the given name in d's body.
+func (d Directive) Find(name string) (Directive, bool) {
+	i := slices.IndexFunc(d.Body, func(o Directive) bool { return o.Name() == name })
+	if i < 0 {
+		return Directive{}, false
+	}
+	return d.Body[i], true
+}
+
+// String formats d in Corefile syntax, without a final newline.
+func (d Directive) String() string {
+	words := slices.Clone(d.Words)
+	for i, w := range words {
+		if w == "" || strings.ContainsAny(w, " \t\n") {
+			words[i] = `"` + strings.ReplaceAll(w, `"`, `\"`) + `"`
+		}
+	}
+	head := strings.Join(words, " ")
+	if len(d.Body) == 0 {
+		return head
+	}
+	lines := []string{head + " {"}
+	for _, o := range d.Body {
+		lines = append(lines, strings.Split(o.String(), "\n")...)
+	}
+	return strings.Join(lines, "\n    ") + "\n}"
+}
+
+// An Address is one key of a server block, such as dns://corp.example:53.
+type Address struct {
+	Transport string   // "dns", "tls", ...
+	Zones     []string // as returned by [Zones]
+	Port      string   // empty if not given
+}
+
+// Addresses returns the keys of a server block.
+func (d Directive) Addresses() []Address {
+	var all []Address
+	for _, key := range d.Words {
+		a := Address{Transport: "dns"}
+		key = strings.TrimSuffix(key, ",")
+		if transport, rest, ok := strings.Cut(key, "://"); ok {
+			a.Transport, key = transport, rest
+		}
+		if i := strings.LastIndex(key, ":"); i > strings.LastIndex(key, "/") {
+			key, a.Port = key[:i], key[i+1:]
+		}
+		a.Zones = Zones(key)
+		all = append(all, a)
+	}
+	return all
+}
+
+// Zones normalizes zone arguments to lowercase without a trailing dot; the root is ".".
+// As in CoreDNS, a CIDR stands for the reverse zones that cover it.
+func Zones(words ...string) (zones []string) {
+	for _, word := range words {
+		if network, err := netip.ParsePrefix(word); err == nil {
+			zones = append(zones, reverseZones(network.Masked())...)
+		} else {
+			zones = append(zones, cmp.Or(strings.TrimSuffix(strings.ToLower(word), "."), "."))
+		}
+	}
+	return zones
+}
+
+// reverseZones halves a network until its length falls on a label boundary.
+func reverseZones(network netip.Prefix) []string {
+	addr, bits, labelBits := network.Addr(), network.Bits(), 4
+	if addr.Is4() {
+		labelBits = 8
+	}
+	if bits%labelBits == 0 {
+		name, _ := dns.ReverseAddr(addr.String()) // the address is valid
+		labels := dns.SplitDomainName(name)
+		return []string{strings.Join(labels[min((addr.BitLen()-bits)/labelBits, len(labels)):], ".")}
+	}
+	b := addr.AsSlice()
+	b[bits/8] |= 0x80 >> (bits % 8)
+	upper, _ := netip.AddrFromSlice(b)
+	return append(reverseZones(netip.PrefixFrom(addr, bits+1)), reverseZones(netip.PrefixFrom(upper, bits+1))...)
+}
+
+// Blocks returns the server blocks for plain DNS by zone. If a zone is served on several
+// ports, the first block wins.
+func (c Corefile) Blocks() map[string]Directive {
+	blocks := map[string]Directive{}
+	for _, block := range slices.Backward(c) {
+		for _, a := range block.Addresses() {
+			if a.Transport != "dns" {
+				continue
+			}
+			for _, zone := range a.Zones {
+				blocks[zone] = block
+			}
+		}
+	}
+	return blocks
+}
+
+// Rotation reports for each zone whether CoreDNS shuffles address records uniformly.
+// Elsewhere their order may be significant and a cache must keep it.
+func (c Corefile) Rotation() map[string]bool {
+	zones := map[string]bool{}
+	for zone, block := range c.Blocks() {
+		plugin, ok := block.Find("loadbalance")
+		_, prefer := plugin.Find("prefer")
+		zones[zone] = ok && !prefer && !slices.Contains(plugin.Args(), "weighted")
+	}
+	return zones
+}

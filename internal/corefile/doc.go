@@ -1,0 +1,13 @@
+// Package corefile reads CoreDNS configuration files and decides whether their answers
+// can be shared between clients.
+//
+//	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation
+//
+// A shared cache is correct only if CoreDNS gives every client the same answer.
+// [Corefile.CheckCacheable] uses an allowlist for this, so an unknown plugin or an
+// unreadable import disables caching instead of leaking an answer to another tenant.
+//
+// Tokens come from CoreDNS's own lexer. Its parser is not used, because it resolves
+// imports and environment variables in the calling process and discards the nesting of
+// options.
+package corefile

@@ -1,0 +1,203 @@
+package corefile
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/coredns/caddy/caddyfile"
+)
+
+// Files maps file names to their contents, like the data of a ConfigMap. Imports are
+// matched by base name, because the directories that CoreDNS mounts them in are unknown.
+type Files map[string]string
+
+// ReadDir reads the files in dir, following symbolic links. A missing directory is
+// treated as empty.
+func ReadDir(dir string) (Files, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	files := Files{}
+	for _, e := range entries {
+		// kubelet keeps the versions of a volume under names that start with "..".
+		if e.IsDir() || strings.HasPrefix(e.Name(), "..") {
+			continue
+		}
+		data, err := os.ReadFile(filepath.Join(dir, e.Name()))
+		if err != nil {
+			return nil, err
+		}
+		files[e.Name()] = string(data)
+	}
+	return files, nil
+}
+
+// Parse parses files[name] and expands imports of snippets and of other files. As in
+// CoreDNS, a glob may match nothing, but a missing file is an error. Errors start with
+// "file:line:".
+func Parse(name string, files Files) (Corefile, error) {
+	e := expander{files: files, snippets: map[string][]Directive{}}
+	lines, err := parseFile(name, files[name])
+	if err == nil {
+		lines, err = e.expand(lines, []string{name})
+	}
+	if err != nil {
+		return nil, err
+	}
+	// A server block without braces extends to the end of the file.
+	if i := slices.IndexFunc(lines, func(d Directive) bool { return d.Body == nil }); i >= 0 {
+		lines[i].Body, lines = lines[i+1:], lines[:i+1]
+	}
+	return lines, nil
+}
+
+// expander replaces imports with the directives that they refer to.
+type expander struct {
+	files    Files
+	snippets map[string][]Directive // by "(name)"
+}
+
+// expand expands the imports in lines. stack lists the files and snippets being expanded.
+func (e *expander) expand(lines []Directive, stack []string) ([]Directive, error) {
+	out := []Directive{}
+	for _, d := range lines {
+		switch {
+		case strings.HasPrefix(d.Name(), "(") && d.Body != nil:
+			e.snippets[d.Name()] = d.Body
+		case d.Name() == "import":
+			imported, err := e.resolve(d, stack)
+			if err != nil {
+				return nil, err
+			}
+			out = append(out, imported...)
+		case d.Body != nil:
+			body, err := e.expand(d.Body, stack)
+			if err != nil {
+				return nil, err
+			}
+			d.Body = body
+			out = append(out, d)
+		default:
+			out = append(out, d)
+		}
+	}
+	return out, nil
+}
+
+// resolve returns the expanded directives of one import.
+func (e *expander) resolve(d Directive, stack []string) ([]Directive, error) {
+	names, err := e.targets(d, stack[0])
+	if err != nil {
+		return nil, err
+	}
+	var out []Directive
+	for _, name := range names {
+		if slices.Contains(stack, name) {
+			return nil, fmt.Errorf("%s: import cycle through %s", d.Pos, name)
+		}
+		lines, isSnippet := e.snippets[name]
+		if !isSnippet {
+			if lines, err = parseFile(name, e.files[name]); err != nil {
+				return nil, err
+			}
+		}
+		if lines, err = e.expand(lines, append(stack, name)); err != nil {
+			return nil, err
+		}
+		out = append(out, lines...)
+	}
+	return out, nil
+}
+
+// targets returns the snippet or the files that an import names. The root file never
+// matches, since "custom/*" means another directory.
+func (e *expander) targets(d Directive, root string) ([]string, error) {
+	if len(d.Args()) != 1 {
+		return nil, fmt.Errorf("%s: import takes one argument", d.Pos)
+	}
+	pattern := d.Args()[0]
+	if snippet := "(" + pattern + ")"; e.snippets[snippet] != nil {
+		return []string{snippet}, nil
+	}
+	var names []string
+	for _, name := range slices.Sorted(maps.Keys(e.files)) {
+		match, err := path.Match(path.Base(pattern), name)
+		if err != nil {
+			return nil, fmt.Errorf("%s: import %s: %w", d.Pos, pattern, err)
+		}
+		if match && name != root {
+			names = append(names, name)
+		}
+	}
+	if len(names) == 0 && !strings.ContainsAny(pattern, "*?[") {
+		return nil, fmt.Errorf("%s: imported file %s is not available", d.Pos, pattern)
+	}
+	return names, nil
+}
+
+// parser builds directives from the tokens of one file.
+type parser struct {
+	tokens caddyfile.Dispenser
+	file   string
+	more   bool // there is a current token
+}
+
+func parseFile(name, text string) ([]Directive, error) {
+	p := parser{tokens: caddyfile.NewDispenser(name, strings.NewReader(text)), file: name}
+	p.next()
+	lines, err := p.block()
+	if err == nil && p.more {
+		err = fmt.Errorf("%s: unexpected closing brace", p.pos())
+	}
+	return lines, err
+}
+
+func (p *parser) next()                { p.more = p.tokens.Next() }
+func (p *parser) at(token string) bool { return p.more && p.tokens.Val() == token }
+func (p *parser) pos() string          { return fmt.Sprintf("%s:%d", p.file, p.tokens.Line()) }
+
+// block reads directives up to a closing brace or the end of the file.
+func (p *parser) block() ([]Directive, error) {
+	lines := []Directive{}
+	for p.more && !p.at("}") {
+		d := Directive{Pos: p.pos()}
+		if d.Words = p.words(); len(d.Words) == 0 {
+			return nil, fmt.Errorf("%s: block without a name", d.Pos)
+		}
+		if p.at("{") {
+			p.next()
+			var err error
+			if d.Body, err = p.block(); err != nil {
+				return nil, err
+			}
+			if !p.at("}") {
+				return nil, fmt.Errorf("%s: block is not closed", d.Pos)
+			}
+			p.next()
+		}
+		lines = append(lines, d)
+	}
+	return lines, nil
+}
+
+// words reads one logical line. It continues after a quoted line break, and in a list of
+// server addresses in which each is followed by a comma.
+func (p *parser) words() (words []string) {
+	line, list := p.tokens.Line(), true
+	for p.more && !p.at("{") && !p.at("}") && (list || p.tokens.Line() == line) {
+		word := p.tokens.Val()
+		line = p.tokens.Line() + strings.Count(word, "\n")
+		list = list && strings.HasSuffix(word, ",")
+		words = append(words, word)
+		p.next()
+	}
+	return words
+}
