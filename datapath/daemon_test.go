@@ -67,33 +67,33 @@ type process struct {
 }
 
 // Exchange implements resolver.Forwarder.
-func (p *process) Exchange(ctx context.Context, q upstream.Question) (upstream.Answer, error) {
+func (p *process) Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error) {
 	p.asked.Add(1)
 	ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
 	defer cancel()
 	o := p.orders.Load()
 	if o.Cut {
 		<-ctx.Done()
-		return upstream.Answer{}, ctx.Err()
+		return upstream.Response{}, ctx.Err()
 	}
 	query := dnswire.AppendQuery(nil, uint16(p.asked.Load()), dnswire.FlagRD, q.Name, q.Type, q.Class, &dnswire.OPT{Size: 1232, DO: q.DO})
 	conn, err := (&net.Dialer{Control: datapath.Own}).DialContext(ctx, "udp", netip.AddrPortFrom(o.Servers[0], 53).String())
 	if err != nil {
-		return upstream.Answer{}, err
+		return upstream.Response{}, err
 	}
 	defer conn.Close()
 	deadline, _ := ctx.Deadline()
 	_ = conn.SetDeadline(deadline)
 	if _, err := conn.Write(query); err != nil {
-		return upstream.Answer{}, err
+		return upstream.Response{}, err
 	}
 	msg := make([]byte, 4096)
 	n, err := conn.Read(msg)
 	if err != nil {
-		return upstream.Answer{}, err
+		return upstream.Response{}, err
 	}
-	a := upstream.Answer{Msg: msg[:n]}
-	return a, dnswire.ParseResponse(a.Msg, &a.Response)
+	m := new(dns.Msg)
+	return upstream.Response{Msg: m}, m.Unpack(msg[:n])
 }
 
 // hang waits as long as the orders want it.

@@ -16,14 +16,14 @@ const aaaaNegativeTTL = 300
 // spared: to it, our unsigned denial would be bogus. HTTPS and SVCB records
 // stay as they are, ipv6hint included: a hint is tried beside A and AAAA (RFC
 // 9460 section 7.3), and a client without IPv6 passes over it.
-func (s *Settings) withoutAAAA(q upstream.Question) bool {
+func (s *Settings) withoutAAAA(q upstream.Query) bool {
 	return s.AAAAZone != nil && q.Type == dnswire.TypeAAAA && !q.DO && !dnswire.IsSubdomain(q.Name, s.AAAAZone)
 }
 
 // noAAAA answers NODATA (RFC 2308 section 2.2): the name may well exist, so it
 // is never NXDOMAIN, which would deny its IPv4 addresses too (RFC 4074 section
 // 4.2). The SOA record is the root's name and ours: it covers every name.
-func (r *Resolver) noAAAA(s *Settings, key []byte, q upstream.Question) outcome {
+func (r *Resolver) noAAAA(s *Settings, key []byte, q upstream.Query) outcome {
 	m := new(dns.Msg).SetQuestion(nameText(q.Name), q.Type)
 	m.Response, m.RecursionAvailable = true, true
 	m.Ns = []dns.RR{&dns.SOA{

@@ -131,7 +131,7 @@ func (r *Resolver) hit(s *scratch, msg []byte, src *source, o *outcome, now time
 	default:
 		s.hits[HitPositive]++
 		if o.entry.PrefetchDue(now) {
-			r.prefetch(s.c, s.key, now, func() upstream.Question { return question(s, msg) })
+			r.prefetch(s.c, s.key, now, func() upstream.Query { return question(s, msg) })
 		}
 	}
 	long := src.transport == UDP && min(o.entry.Len(), limit(&s.q, UDP)) > cap(dst)

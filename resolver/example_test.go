@@ -8,7 +8,6 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
@@ -18,15 +17,12 @@ import (
 // [upstream.Forwarder].
 type everywhere struct{}
 
-func (everywhere) Exchange(_ context.Context, q upstream.Question) (a upstream.Answer, err error) {
+func (everywhere) Exchange(_ context.Context, q upstream.Query) (a upstream.Response, err error) {
 	name, _, _ := dns.UnpackDomainName(q.Name, 0)
 	m := new(dns.Msg).SetReply(new(dns.Msg).SetQuestion(name, q.Type))
 	record, _ := dns.NewRR(name + " 300 IN A 192.0.2.1")
 	m.Answer = []dns.RR{record}
-	if a.Msg, err = m.Pack(); err != nil {
-		return a, err
-	}
-	return a, dnswire.ParseResponse(a.Msg, &a.Response)
+	return upstream.Response{Msg: m}, nil
 }
 
 // A resolver serves an address, and a client asks there.

@@ -161,7 +161,7 @@ func (r *Resolver) explainStep(ctx context.Context, name []byte, t uint16) (x Ex
 		if t == 0 {
 			continue
 		}
-		q := upstream.Question{Name: name, Type: t, Class: dnswire.ClassIN}
+		q := upstream.Query{Name: name, Type: t, Class: dnswire.ClassIN}
 		_, kind := r.cache.Peek(keyOf(q), r.cache.Now())
 		m, err := r.explainAsk(ctx, q)
 		if err != nil {
@@ -190,7 +190,7 @@ func (r *Resolver) explainStep(ctx context.Context, name []byte, t uint16) (x Ex
 }
 
 // explainAsk asks a question as a client does, but for the counters.
-func (r *Resolver) explainAsk(ctx context.Context, q upstream.Question) (*dns.Msg, error) {
+func (r *Resolver) explainAsk(ctx context.Context, q upstream.Query) (*dns.Msg, error) {
 	answers := make(oneAnswer, 1)
 	src := source{transport: TCP, replier: answers}
 	s := newScratch(new(counters))

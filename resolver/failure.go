@@ -27,8 +27,8 @@ func failureOf(err error) cache.Failure {
 // between us and the upstream (BADVERS, BADCOOKIE, TSIG's), and to a client without
 // EDNS the lower four bits would be another one, of 19 NXDOMAIN. Others, such as
 // NOTIMP, are the upstream's word on the question.
-func failureAnswer(ans *upstream.Answer) cache.Failure {
-	f := cache.Failure{Rcode: ans.Response.Rcode, EDE: dnswire.EDEOther, Text: "upstream " + ans.Server.String() + " answered " + dns.RcodeToString[int(ans.Response.Rcode)]}
+func failureAnswer(ans *upstream.Response) cache.Failure {
+	f := cache.Failure{Rcode: uint16(ans.Msg.Rcode), EDE: dnswire.EDEOther, Text: "upstream " + ans.Server.String() + " answered " + dns.RcodeToString[ans.Msg.Rcode]}
 	if f.Rcode == dnswire.RcodeRefused || f.Rcode >= dnswire.RcodeBadVers {
 		f.Rcode = dnswire.RcodeServFail
 	}

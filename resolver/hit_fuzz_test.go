@@ -15,9 +15,9 @@ import (
 // rawForwarder answers every question with the same octets.
 type rawForwarder []byte
 
-func (f rawForwarder) Exchange(context.Context, upstream.Question) (upstream.Answer, error) {
-	a := upstream.Answer{Msg: bytes.Clone(f)}
-	return a, dnswire.ParseResponse(a.Msg, &a.Response)
+func (f rawForwarder) Exchange(context.Context, upstream.Query) (upstream.Response, error) {
+	m := new(dns.Msg)
+	return upstream.Response{Msg: m}, m.Unpack(f)
 }
 
 // rawClient keeps the octets that it is answered.

@@ -18,7 +18,7 @@ import (
 // finished are guarded by inflightTable.mu, the others do not change.
 type inflight struct {
 	key      string
-	question upstream.Question
+	question upstream.Query
 	settings *Settings // as they were when it began
 	ahead    bool      // no client has asked it
 	renews   bool      // an entry that is about to expire
@@ -125,7 +125,7 @@ func (r *Resolver) start(fl *inflight) {
 
 // startAhead starts a question that no client waits for, if there is room: it gives way to
 // clients, and nothing of it starts in the upper half of the total.
-func (r *Resolver) startAhead(key []byte, renews bool, question func() upstream.Question) (started bool) {
+func (r *Resolver) startAhead(key []byte, renews bool, question func() upstream.Query) (started bool) {
 	f, s := &r.inflight, r.settings.Load()
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -229,20 +229,28 @@ func (r *Resolver) answerStale(fl *inflight) {
 // ask asks the forwarder and stores what comes back. A failure is remembered
 // apart from answers (RFC 9520) and covered by a stale entry where there is
 // one (RFC 8767 section 4: a failure is no reason to lose what we knew).
-func (r *Resolver) ask(ctx context.Context, s *Settings, key []byte, q upstream.Question) outcome {
+func (r *Resolver) ask(ctx context.Context, s *Settings, key []byte, q upstream.Query) outcome {
 	if s.withoutAAAA(q) {
 		return r.noAAAA(s, key, q)
 	}
 	ans, err := s.Forwarder.Exchange(ctx, q)
+	var wire []byte
+	var layout dnswire.Response
+	if err == nil {
+		ans.Msg.Compress = true
+		if wire, err = ans.Msg.Pack(); err == nil {
+			err = dnswire.ParseResponse(wire, &layout)
+		}
+	}
 	now := r.cache.Now()
 	var failure cache.Failure
 	switch {
 	case err != nil:
 		failure = failureOf(err)
-	case ans.Response.Classify(ans.Msg).Kind == dnswire.Referral:
+	case layout.Classify(wire).Kind == dnswire.Referral:
 		failure = cache.Failure{Rcode: dnswire.RcodeServFail, EDE: dnswire.EDENoReachable, Text: "upstream " + ans.Server.String() + " does not recurse"}
-	case ans.Response.Rcode == dnswire.RcodeNoError || ans.Response.Rcode == dnswire.RcodeNXDomain:
-		e, _ := r.cache.Store(key, ans.Msg, &ans.Response, now, s.Zones.Of(q.Name))
+	case layout.Rcode == dnswire.RcodeNoError || layout.Rcode == dnswire.RcodeNXDomain:
+		e, _ := r.cache.Store(key, wire, &layout, now, s.Zones.Of(q.Name))
 		if e.Kind() != cache.Miss {
 			return outcome{entry: e, ok: true}
 		}

@@ -25,7 +25,7 @@ type Search struct {
 // lookAhead asks what the client of a question that is asked upstream now will
 // certainly ask next. Each later step of its search is then a hit, or joins the
 // question under way.
-func (r *Resolver) lookAhead(client netip.Addr, q upstream.Question, now time.Duration) {
+func (r *Resolver) lookAhead(client netip.Addr, q upstream.Query, now time.Duration) {
 	s := r.settings.Load().Search
 	if s == nil || !s.Lookahead || !slices.Contains(s.Types, q.Type) {
 		return
@@ -40,16 +40,16 @@ func (r *Resolver) lookAhead(client netip.Addr, q upstream.Question, now time.Du
 }
 
 // askAhead asks a question for the cache, if there is room.
-func (r *Resolver) askAhead(q upstream.Question, now time.Duration) {
+func (r *Resolver) askAhead(q upstream.Query, now time.Duration) {
 	key := keyOf(q)
 	_, kind := r.cache.Peek(key, now)
-	if kind == cache.Miss && r.startAhead(key, false, func() upstream.Question { return q }) {
+	if kind == cache.Miss && r.startAhead(key, false, func() upstream.Query { return q }) {
 		r.ahead.Add(1)
 	}
 }
 
 // prefetch renews an entry that is about to expire, unless its question is failing.
-func (r *Resolver) prefetch(c *counters, key []byte, now time.Duration, question func() upstream.Question) {
+func (r *Resolver) prefetch(c *counters, key []byte, now time.Duration, question func() upstream.Query) {
 	_, failing := r.cache.Failure(key, now)
 	if !failing && r.settings.Load().Prefetch && r.startAhead(key, true, question) {
 		c.prefetches.Add(1)

@@ -28,10 +28,10 @@ type fakeForwarder struct {
 
 func (f *fakeForwarder) Down([]byte) bool { return f.down }
 
-func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Question) (upstream.Answer, error) {
+func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error) {
 	name, _, err := dns.UnpackDomainName(q.Name, 0)
 	if err != nil {
-		return upstream.Answer{}, err
+		return upstream.Response{}, err
 	}
 	f.mu.Lock()
 	if f.asked == nil {
@@ -43,14 +43,9 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Question) (upst
 	m.SetQuestion(name, q.Type)
 	m.Response, m.RecursionAvailable, m.Compress = true, true, true
 	if err := f.answer(ctx, m); err != nil {
-		return upstream.Answer{}, err
+		return upstream.Response{}, err
 	}
-	var a upstream.Answer
-	if a.Msg, err = m.Pack(); err != nil {
-		return a, err
-	}
-	a.Server = netip.MustParseAddrPort("192.0.2.53:53")
-	return a, dnswire.ParseResponse(a.Msg, &a.Response)
+	return upstream.Response{Msg: m, Server: netip.MustParseAddrPort("192.0.2.53:53")}, nil
 }
 
 // count returns how often a question was asked.

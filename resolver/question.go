@@ -11,20 +11,20 @@ import (
 )
 
 // question copies the question out of a query.
-func question(s *scratch, msg []byte) upstream.Question {
-	return upstream.Question{
+func question(s *scratch, msg []byte) upstream.Query {
+	return upstream.Query{
 		Name: dnswire.AppendLower(nil, s.q.Name(msg)), Type: s.q.Type, Class: s.q.Class, DO: s.q.DO, CD: s.q.CD(),
 	}
 }
 
 // named returns the question for another name.
-func named(q upstream.Question, name []byte) upstream.Question {
+func named(q upstream.Query, name []byte) upstream.Query {
 	q.Name = name
 	return q
 }
 
 // keyOf returns the cache's key of a question.
-func keyOf(q upstream.Question) []byte {
+func keyOf(q upstream.Query) []byte {
 	return cache.AppendKey(make([]byte, 0, len(q.Name)+8), q.Name, q.Type, q.Class, q.DO, q.CD)
 }
 

@@ -18,7 +18,7 @@ import (
 // Forwarder answers questions that the cache cannot. Exchange returns an
 // answer to exactly this question or an error, within its own total deadline.
 type Forwarder interface {
-	Exchange(ctx context.Context, q upstream.Question) (upstream.Answer, error)
+	Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error)
 }
 
 // Limits bound what is held for clients.

@@ -116,8 +116,8 @@ func (u *tapReader) Used(name []byte, qtype uint16) {
 	s.key = cache.AppendKey(s.key[:0], name, qtype, dnswire.ClassIN, false, false)
 	if e, kind := u.r.cache.Lookup(s.key, now); kind == cache.Positive || kind == cache.Negative {
 		if e.PrefetchDue(now) {
-			u.r.prefetch(&u.c, s.key, now, func() upstream.Question {
-				return upstream.Question{Name: bytes.Clone(name), Type: qtype, Class: dnswire.ClassIN}
+			u.r.prefetch(&u.c, s.key, now, func() upstream.Query {
+				return upstream.Query{Name: bytes.Clone(name), Type: qtype, Class: dnswire.ClassIN}
 			})
 		}
 		u.learn(s.key, now)

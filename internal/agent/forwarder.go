@@ -19,7 +19,7 @@ func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
 	if s.config.Intercept.Mode != config.InterceptNone {
 		u.Control = datapath.Own
 	}
-	u.OnHealth = func(h upstream.Health) {
+	u.OnHealth = func(h upstream.PathHealth) {
 		a.wake() // the tap has to know
 		if h.Up {
 			a.log.Info("upstream answers again", "server", h.Server, "transport", h.Transport.String())
@@ -66,7 +66,7 @@ const (
 type probeResult struct {
 	of     *upstream.Forwarder
 	domain string // that was asked for; empty: the root
-	answer upstream.Answer
+	answer upstream.Response
 	err    error
 }
 
@@ -78,7 +78,7 @@ func (a *agent) probeUpstreams(ctx context.Context) {
 		return
 	}
 	r := probeResult{of: a.forwarder}
-	q := upstream.Question{Name: []byte{0}, Type: dnswire.TypeNS, Class: dnswire.ClassIN}
+	q := upstream.Query{Name: []byte{0}, Type: dnswire.TypeNS, Class: dnswire.ClassIN}
 	if asksService(a.config) {
 		if zone, err := dnswire.ParseName(a.config.ClusterDomain); err == nil {
 			q.Name, q.Type, r.domain = zone, dnswire.TypeSOA, a.config.ClusterDomain
@@ -104,7 +104,7 @@ func (a *agent) takeProbe(r probeResult) {
 		a.nextProbe.Reset(firstAnswerRetry)
 	default:
 		a.unanswered = ""
-		problem := domainProblem(r.domain, r.answer.Response.Rcode)
+		problem := domainProblem(r.domain, uint16(r.answer.Msg.Rcode))
 		a.conditions.warn("clusterDomain", problem)
 		if problem != "" {
 			a.nextProbe.Reset(domainRecheck)

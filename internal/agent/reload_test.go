@@ -65,7 +65,7 @@ func TestReloadWhileDown(t *testing.T) {
 	const text = "kubernetes: {source: file, file: /none}\nintercept: {mode: none}\nguard: {enabled: false}\n"
 	a := started(t, text)
 	eventually(t, "the Service to be down", func() bool {
-		_, _ = a.forwarder.Exchange(t.Context(), upstream.Question{Name: []byte{0}, Type: 2, Class: 1})
+		_, _ = a.forwarder.Exchange(t.Context(), upstream.Query{Name: []byte{0}, Type: 2, Class: 1})
 		a.down = a.serviceDown()
 		return a.down
 	})

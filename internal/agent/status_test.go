@@ -85,7 +85,7 @@ func TestStatusTCPAlone(t *testing.T) {
 	defer func() { _ = l.Close() }()
 	a := started(t, strings.Replace(alone, "127.0.0.1:9", l.Addr().String(), 1))
 	eventually(t, "a notice", func() bool {
-		_, _ = a.forwarder.Exchange(t.Context(), upstream.Question{Name: []byte{0}, Type: 2, Class: 1})
+		_, _ = a.forwarder.Exchange(t.Context(), upstream.Query{Name: []byte{0}, Type: 2, Class: 1})
 		s := new(status.Status)
 		a.addFacts(s, a.published.Load())
 		return len(s.Down) == 1 && s.AnyUp

@@ -54,7 +54,7 @@ type attempt struct {
 }
 
 // ask sends the question; over UDP it leaves with the first receive. An error leaves the attempt over.
-func (a *attempt) ask(q *Question, until time.Duration) {
+func (a *attempt) ask(q *Query, until time.Duration) {
 	if a.err = a.srv.open(a, until); a.err != nil {
 		return
 	}
@@ -65,7 +65,7 @@ func (a *attempt) ask(q *Question, until time.Duration) {
 
 // pack writes the query, OPT last. AD is set so that a validating server tells even where
 // DO is not (RFC 6840 section 5.7).
-func (a *attempt) pack(q *Question) []byte {
+func (a *attempt) pack(q *Query) []byte {
 	flags := dnswire.FlagRD | dnswire.FlagAD
 	if q.CD {
 		flags |= dnswire.FlagCD
@@ -79,7 +79,7 @@ func (a *attempt) pack(q *Question) []byte {
 
 // receive waits for the answer and reports whether the attempt is over. A wrong answer
 // never ends the wait (RFC 5452 section 9.1).
-func (a *attempt) receive(q *Question, until time.Duration) bool {
+func (a *attempt) receive(q *Query, until time.Duration) bool {
 	if a.err != nil {
 		return true
 	}
@@ -100,7 +100,7 @@ func (a *attempt) receive(q *Question, until time.Duration) bool {
 }
 
 // finish waits for the answer until the instant and no longer.
-func (a *attempt) finish(q *Question, until time.Duration) {
+func (a *attempt) finish(q *Query, until time.Duration) {
 	if !a.receive(q, until) {
 		a.err = errSilent
 		a.srv.close(a)
@@ -109,7 +109,7 @@ func (a *attempt) finish(q *Question, until time.Duration) {
 
 // accepts reports whether the message is an answer to the question, and keeps it. An
 // error answer may lack its question: it is known by its id.
-func (a *attempt) accepts(msg []byte, q *Question) bool {
+func (a *attempt) accepts(msg []byte, q *Query) bool {
 	r := &a.resp
 	if dnswire.ParseResponse(msg, r) == nil && r.ID == a.id &&
 		(r.NameLen == 0 || r.Type == q.Type && r.Class == q.Class && dnswire.EqualFold(msg[dnswire.HeaderLen:dnswire.HeaderLen+r.NameLen], q.Name)) &&
@@ -126,13 +126,10 @@ func (a *attempt) accepts(msg []byte, q *Question) bool {
 
 // answer returns the answer that came. An error that came without its question gets the
 // one that was asked.
-func (a *attempt) answer(q *Question) Answer {
-	ans := Answer{Msg: a.msg, Response: a.resp, Server: a.srv.addr, Transport: a.tr}
-	ans.Response.Records = append(make([]dnswire.Record, 0, len(a.resp.Records)), a.resp.Records...)
-	if a.resp.NameLen == 0 {
-		ans.Msg = dnswire.AppendQuery(nil, a.id, dnswire.Flags(a.msg), q.Name, q.Type, q.Class, nil)
-		_ = dnswire.ParseResponse(ans.Msg, &ans.Response) // a header of an error and a question of ours: well-formed
-	}
+func (a *attempt) answer(q *Query) Response {
+	ans := Response{Msg: new(dns.Msg), Server: a.srv.addr, Transport: a.tr}
+	_ = ans.Msg.Unpack(a.msg) // validated by accepts
+	ans.Msg.Question = []dns.Question{{Name: dnswire.NameString(q.Name), Qtype: q.Type, Qclass: q.Class}}
 	return ans
 }
 

@@ -20,7 +20,7 @@ type Config struct {
 	// socket marks.
 	Control func(network, address string, c syscall.RawConn) error
 	// OnHealth is told when a server stops or resumes answering over a transport.
-	OnHealth func(Health)
+	OnHealth func(PathHealth)
 	// OnSick is told of error answers to questions that the same address, a balanced one, answered
 	// when it was asked again.
 	OnSick func(Sick)

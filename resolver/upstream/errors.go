@@ -28,13 +28,14 @@ const (
 	Canceled                // the caller's context ended first
 	Local                   // not sent: no descriptor, memory or port
 	Rcode                   // the server answered with an error (SERVFAIL, REFUSED, ...) or a referral
+	Unusable                // the DNS Service fails its health check
 
 	numReasons
 )
 
 // String returns the reason in the form of a metric's label.
 func (r Reason) String() string {
-	return [numReasons]string{"timeout", "network", "no_servers", "truncated", "canceled", "local", "rcode"}[r]
+	return [numReasons]string{"timeout", "network", "no_servers", "truncated", "canceled", "local", "rcode", "unusable"}[r]
 }
 
 // reasonOf returns why an attempt came to nothing. That there is no way to the server

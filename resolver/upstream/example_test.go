@@ -35,7 +35,7 @@ func Example() {
 	}
 	defer f.Close()
 	name, _ := dnswire.ParseName("www.example")
-	answer, err := f.Exchange(context.Background(), upstream.Question{Name: name, Type: dns.TypeA, Class: dns.ClassINET})
+	answer, err := f.Exchange(context.Background(), upstream.Query{Name: name, Type: dns.TypeA, Class: dns.ClassINET})
 	if err != nil {
 		panic(err)
 	}

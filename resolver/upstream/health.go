@@ -22,8 +22,8 @@ const (
 	minPause, maxPause = 2 * time.Second, time.Minute
 )
 
-// Health is whether a server answers over a transport.
-type Health struct {
+// PathHealth is whether a server answers over a transport.
+type PathHealth struct {
 	Server    netip.AddrPort
 	Transport Transport
 	Up        bool
@@ -110,7 +110,7 @@ func (s *server) probe(t Transport) (err error) {
 	start := s.f.now()
 	results := make(chan error, checkQuestions)
 	for i := range checkQuestions {
-		q := &Question{Name: []byte{0}, Type: dnswire.TypeNS, Class: dnswire.ClassIN}
+		q := &Query{Name: []byte{0}, Type: dnswire.TypeNS, Class: dnswire.ClassIN}
 		if i > 0 && s.domain != "" {
 			q.Name, q.Type = []byte(s.domain), dnswire.TypeSOA
 		}
@@ -136,6 +136,6 @@ func (s *server) probe(t Transport) (err error) {
 
 func (s *server) setDown(t Transport, down bool) {
 	if s.paths[t].down.Swap(down) != down && s.f.config.OnHealth != nil && s.f.ctx.Err() == nil {
-		s.f.config.OnHealth(Health{Server: s.addr, Transport: t, Up: !down})
+		s.f.config.OnHealth(PathHealth{Server: s.addr, Transport: t, Up: !down})
 	}
 }

@@ -27,15 +27,15 @@ func except(script func(*fakeQuery), names ...string) func(*fakeQuery) {
 }
 
 // watched adds what happens to the servers' health to the configuration.
-func watched(config Config) (Config, func() []Health) {
+func watched(config Config) (Config, func() []PathHealth) {
 	var mu sync.Mutex
-	var all []Health
-	config.OnHealth = func(h Health) {
+	var all []PathHealth
+	config.OnHealth = func(h PathHealth) {
 		mu.Lock()
 		defer mu.Unlock()
 		all = append(all, h)
 	}
-	return config, func() []Health {
+	return config, func() []PathHealth {
 		mu.Lock()
 		defer mu.Unlock()
 		return slices.Clone(all)

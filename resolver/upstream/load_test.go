@@ -170,9 +170,9 @@ func TestDeadFirstServer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var health []Health
+				var health []PathHealth
 				n := newFakeNet(t, healthy(ms), healthy(ms))
-				f := n.forwarder(Config{Budget: usual, OnHealth: func(h Health) { health = append(health, h) }})
+				f := n.forwarder(Config{Budget: usual, OnHealth: func(h PathHealth) { health = append(health, h) }})
 				if answered, slowest := load(t, f, 1000, ms); answered != 1000 || slowest != ms || n.count(addr(2), "udp") != 0 {
 					t.Fatalf("%d answered, slowest %v, %d by the second server", answered, slowest, n.count(addr(2), "udp"))
 				}

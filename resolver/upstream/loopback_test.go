@@ -308,7 +308,7 @@ func TestFailedConnect(t *testing.T) {
 			t.Fatal(err)
 		}
 		a := attempt{id: 1}
-		_, _ = c.Write(a.pack(&Question{Name: []byte{0}, Type: dns.TypeNS, Class: dns.ClassINET}))
+		_, _ = c.Write(a.pack(&Query{Name: []byte{0}, Type: dns.TypeNS, Class: dns.ClassINET}))
 		_, err = c.next()
 		if want := map[netip.AddrPort]error{broadcast: syscall.EACCES}[to]; !errors.Is(err, want) {
 			t.Errorf("%v: %v, want %v", to, err, want)

@@ -423,7 +423,7 @@ func lastOctet(a netip.AddrPort) int {
 }
 
 // checkAnswer checks what is promised of every answer.
-func checkAnswer(t *testing.T, q Question, ans Answer) {
+func checkAnswer(t *testing.T, q Query, ans Response) {
 	t.Helper()
 	var r dnswire.Response
 	if err := dnswire.ParseResponse(ans.Msg, &r); err != nil {
