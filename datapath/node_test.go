@@ -103,7 +103,7 @@ func nodeClient(t *testing.T, l *testbed.Testbed, server netip.Addr) func(networ
 	return func(network string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		m, err := testbed.Ask(ctx, l.Node.Namespace, network, to, "www.example.com", dns.TypeA)
+		m, err := testbed.Query(ctx, l.Node.Namespace, network, to, "www.example.com", dns.TypeA)
 		if err != nil || len(m.Answer) == 0 {
 			return fmt.Errorf("a new socket: %v: %w", m, err)
 		}

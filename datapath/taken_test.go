@@ -234,7 +234,7 @@ func TestInheritance(t *testing.T) {
 	twin := testenv.AddPod(t, l, "twin")
 	d := start(t, l, orders{Servers: servers(l)})
 	served(t, l, d, twin)
-	if err := pods[0].Server.SetFaults(testbed.Faults{Silent: true}); err != nil {
+	if err := pods[0].Server.SetFaults(testbed.Faults{Unresponsive: true}); err != nil {
 		t.Fatal(err)
 	}
 	heir, stranger := testenv.AddPod(t, l, "heir"), testenv.AddPod(t, l, "stranger")

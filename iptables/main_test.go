@@ -118,7 +118,7 @@ func (s *scene) ask(t *testing.T, timeout time.Duration, addrs ...netip.Addr) (f
 			for _, network := range []string{"udp", "tcp"} {
 				n++
 				go func() {
-					_, err := testbed.Ask(ctx, from, network, netip.AddrPortFrom(a, 53), "www.example.com", dns.TypeA)
+					_, err := testbed.Query(ctx, from, network, netip.AddrPortFrom(a, 53), "www.example.com", dns.TypeA)
 					if err != nil {
 						err = fmt.Errorf("%v: %w", from, err)
 					}

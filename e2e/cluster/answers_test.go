@@ -69,7 +69,7 @@ func (w *world) answer(n *node, place, network string, server netip.AddrPort, na
 	}
 	ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second)
 	defer cancel()
-	m, err := testbed.Ask(ctx, ns, network, server, name, qtype)
+	m, err := testbed.Query(ctx, ns, network, server, name, qtype)
 	if err != nil {
 		w.t.Errorf("%s on %s asks %v over %s for %s: %v", place, n.Name, server, network, name, err)
 		return ""

@@ -175,7 +175,7 @@ func (w *world) alike(answered bool) error {
 func (w *world) asked(n *node, network string, server netip.AddrPort, name string) error {
 	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
 	defer cancel()
-	m, err := testbed.Ask(ctx, n.pod, network, server, name, dns.TypeA)
+	m, err := testbed.Query(ctx, n.pod, network, server, name, dns.TypeA)
 	if err == nil && m.Rcode != dns.RcodeSuccess {
 		err = errors.New(dns.RcodeToString[m.Rcode])
 	}

@@ -40,7 +40,7 @@ func TestNodeFloods(t *testing.T) {
 	attacker, polite := testenv.AddPod(t, n.Testbed, "attacker"), n.pod
 	d := n.start("a", h.upstreams())
 	defer d.stop()
-	if err := n.ask(polite.Namespace, "udp", listen4, cachedName); err != nil {
+	if err := n.query(polite.Namespace, "udp", listen4, cachedName); err != nil {
 		t.Fatal(err)
 	}
 	const length = 3 * time.Second
@@ -244,7 +244,7 @@ func TestNodeForgedSources(t *testing.T) {
 	n.manyAddresses(attacker)
 	d := n.start("a")
 	defer d.stop()
-	if err := n.ask(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
+	if err := n.query(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
 		t.Fatal(err)
 	}
 	before := d.footprint()
@@ -285,7 +285,7 @@ func TestNodeForgedSources(t *testing.T) {
 	}
 	before.heap += 16 << 20 // accounts of 65,536 clients at most, for five minutes
 	d.settles(t, before)
-	if page := d.page("/readyz"); !strings.HasPrefix(page, "ok") {
-		t.Errorf("/readyz: %s", page)
+	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
+		t.Errorf("/readyz: %s", body)
 	}
 }

@@ -45,7 +45,7 @@ func TestNodeAwaitsService(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			n := newNode(t)
-			n.noVariable = true
+			n.noServiceEnv = true
 			kubernetes, appear := c.source(n)
 			config := []string{"kubernetes: " + kubernetes, "guard: {enabled: false}"}
 			intercepts := c.mode != plain
@@ -59,11 +59,11 @@ func TestNodeAwaitsService(t *testing.T) {
 				if left := n.leftovers(); left != nil {
 					t.Errorf("made before there is anybody to ask: %v", left)
 				}
-				if n.taken(n.pod, clusterIP4) {
+				if n.intercepted(n.pod, clusterIP4) {
 					t.Error("queries are taken")
 				}
 				// Nobody is there, and the port says so: a client's next server is asked at once.
-				err := n.ask(n.Node.Namespace, "udp", loopback53, cachedName)
+				err := n.query(n.Node.Namespace, "udp", loopback53, cachedName)
 				if !intercepts && !errors.Is(err, testbed.ErrRefused) {
 					t.Errorf("127.0.0.1 is asked: %v", err)
 				}
@@ -81,11 +81,11 @@ func TestNodeAwaitsService(t *testing.T) {
 				if got := d.metric("dnsguard_service_awaited"); got != 0 {
 					t.Errorf("service_awaited is %v", got)
 				}
-				if intercepts && !n.taken(n.pod, linkLocal4) {
+				if intercepts && !n.intercepted(n.pod, linkLocal4) {
 					t.Error("queries are not taken")
 				}
 				if !intercepts {
-					if err := n.ask(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
+					if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
 						t.Error(err)
 					}
 				}
@@ -119,12 +119,12 @@ func TestNodeAwaitsServiceInVain(t *testing.T) {
 			nil,
 			[]string{"/nonexistent"},
 		},
-		{"a port taken meanwhile", plain, func(n *node) { n.hold(loopback53); n.tell(func(c *cluster) { c.noService = false }) }, []string{"127.0.0.1:53", "another process"}},
+		{"a port taken meanwhile", plain, func(n *node) { n.hold(loopback53); n.update(func(c *cluster) { c.noService = false }) }, []string{"127.0.0.1:53", "another process"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			n := newNode(t)
-			n.noVariable = true
-			n.tell(func(c *cluster) { c.noService = true })
+			n.noServiceEnv = true
+			n.update(func(c *cluster) { c.noService = true })
 			d := n.launch("a", c.config...)
 			if c.later != nil {
 				d.waits("the cluster has no such Service")
@@ -137,7 +137,7 @@ func TestNodeAwaitsServiceInVain(t *testing.T) {
 				t.Fatal("does not end")
 			}
 			var exit interface{ ExitCode() int }
-			if err := d.proc.Err(); !errors.As(err, &exit) || exit.ExitCode() != exitWrong {
+			if err := d.proc.Err(); !errors.As(err, &exit) || exit.ExitCode() != exitFailure {
 				t.Errorf("ended: %v", err)
 			}
 			if d.logged(append([]string{"dnsguard run: "}, c.want...)...) == "" {
@@ -155,8 +155,8 @@ func TestNodeAwaitsServiceInVain(t *testing.T) {
 // moment on. A daemon that answers is not made to wait.
 func TestNodeAwaitsServiceReloads(t *testing.T) {
 	n := newNode(t)
-	n.noVariable = true
-	n.tell(func(c *cluster) { c.noService = true })
+	n.noServiceEnv = true
+	n.update(func(c *cluster) { c.noService = true })
 	d := n.launch("a", guardOnly()...)
 	defer d.stop()
 	d.awaitLog("msg=starting")
@@ -168,38 +168,38 @@ func TestNodeAwaitsServiceReloads(t *testing.T) {
 	}
 	rewrite("budget: {retry: 5}")
 	await(t, "another configuration, that waits too", func() bool {
-		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.page("/readyz"), "upstream: waiting: ")
+		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.get("/readyz"), "upstream: waiting: ")
 	})
 	d.saidOnce("waiting")
 	rewrite(fmt.Sprintf("upstreams: [{servers: [%v]}]", n.dns[0].IP4))
 	d.awaitReady()
-	if err := n.ask(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
+	if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
 		t.Error(err)
 	}
 	rewrite()
 	await(t, "the unknown Service to be refused", func() bool {
-		return strings.Contains(d.page("/readyz"), "in use: upstreams: the address of the Service kube-system/kube-dns is not known")
+		return strings.Contains(d.get("/readyz"), "in use: upstreams: the address of the Service kube-system/kube-dns is not known")
 	})
-	if err := n.ask(n.Node.Namespace, "udp", loopback53, "other.uncached.example.com."); err != nil {
+	if err := n.query(n.Node.Namespace, "udp", loopback53, "other.uncached.example.com."); err != nil {
 		t.Error(err)
 	}
 }
 
 // waits awaits the state in which the Service is waited for, and checks that it is
 // said wherever an operator looks.
-func (d *guardd) waits(why string) {
+func (d *daemon) waits(why string) {
 	d.t.Helper()
 	reason := "upstream: waiting: the address of the Service kube-system/kube-dns is not known: " + why
 	last := ""
 	await(d.t, "waiting for the Service, "+why, func() bool {
-		last = d.page("/readyz")
+		last = d.get("/readyz")
 		return strings.Contains(last, reason)
 	})
-	if page := d.page("/healthz"); page != "ok" {
-		d.t.Errorf("/healthz: %s", page)
+	if body := d.get("/healthz"); body != "ok" {
+		d.t.Errorf("/healthz: %s", body)
 	}
-	if page := d.page("/statusz"); !strings.Contains(page, reason) {
-		d.t.Errorf("/statusz does not say what is waited for:\n%s", page)
+	if body := d.get("/statusz"); !strings.Contains(body, reason) {
+		d.t.Errorf("/statusz does not say what is waited for:\n%s", body)
 	}
 	if awaited, ready := d.metric("dnsguard_service_awaited"), d.metric("dnsguard_ready"); awaited != 1 || ready != 0 {
 		d.t.Errorf("service_awaited is %v, ready %v", awaited, ready)
@@ -207,16 +207,16 @@ func (d *guardd) waits(why string) {
 	if code, out := d.n.command("health", "--control", d.control); code != exitOK {
 		d.t.Errorf("health: code %d: %s", code, out)
 	}
-	if code, out := d.n.command("health", "--ready", "--control", d.control); code != exitWrong || !strings.Contains(out, reason) {
+	if code, out := d.n.command("health", "--ready", "--control", d.control); code != exitFailure || !strings.Contains(out, reason) {
 		d.t.Errorf("health --ready: code %d: %s", code, out)
 	}
-	if code, out := d.n.command("explain", "www.example.com.", "--control", d.control); code != exitWrong || !strings.Contains(out, "nobody can be asked yet: the address of the Service") {
+	if code, out := d.n.command("explain", "www.example.com.", "--control", d.control); code != exitFailure || !strings.Contains(out, "nobody can be asked yet: the address of the Service") {
 		d.t.Errorf("explain: code %d: %s", code, out)
 	}
 }
 
 // ends has SIGTERM end the process in order, and soon: nothing is under way.
-func (d *guardd) ends(t *testing.T) {
+func (d *daemon) ends(t *testing.T) {
 	t.Helper()
 	start := time.Now()
 	d.stop()
@@ -226,7 +226,7 @@ func (d *guardd) ends(t *testing.T) {
 }
 
 // saidOnce checks that no line of a message is logged twice.
-func (d *guardd) saidOnce(message string) {
+func (d *daemon) saidOnce(message string) {
 	d.t.Helper()
 	seen := map[string]bool{}
 	for line := range strings.Lines(d.log.String()) {
@@ -243,9 +243,9 @@ func (d *guardd) saidOnce(message string) {
 
 // fileWithoutService is a file in which the Service is missing.
 func fileWithoutService(n *node) (kubernetes string, appear func()) {
-	n.tell(func(c *cluster) { c.noService = true })
+	n.update(func(c *cluster) { c.noService = true })
 	return fmt.Sprintf("{source: file, file: %s, nodeName: node1}", n.clusterFile()), func() {
-		n.tell(func(c *cluster) { c.noService = false })
+		n.update(func(c *cluster) { c.noService = false })
 	}
 }
 

@@ -22,15 +22,15 @@ func TestNodeClusterBreaks(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
-	c := n.crowd()
+	c := n.pinnedClients()
 	check := func(what string) {
 		t.Helper()
 		d.awaitLog("msg=warning about=kubernetes", what)
 		await(t, "a warning", func() bool {
-			page := d.page("/readyz")
-			return strings.HasPrefix(page, "ok\nwarning: kubernetes: out of date: ") && strings.Contains(page, what)
+			body := d.get("/readyz")
+			return strings.HasPrefix(body, "ok\nwarning: kubernetes: out of date: ") && strings.Contains(body, what)
 		})
-		if err := n.ask(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
+		if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
 		if _, out := n.command("flows", "--config", d.config); strings.Count(out, " live ") < len(c.clients) {
@@ -48,7 +48,7 @@ func TestNodeClusterBreaks(t *testing.T) {
 	c.end()
 	undisturbed(t, d, c.clients)
 
-	n.tell(func(c *cluster) { c.leave(n.dns[0]) })
+	n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
 	d.awaitLog("warning is over", "about=kubernetes")
 	await(t, "the guard to follow", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
 }
@@ -64,7 +64,7 @@ func TestNodeClusterBehind(t *testing.T) {
 func clusterBehind(t *testing.T, broken bool) {
 	n := newNode(t)
 	newcomer := n.dns[1]
-	n.tell(func(c *cluster) { c.leave(newcomer) })
+	n.update(func(c *cluster) { c.removeEndpoint(newcomer) })
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(n.dns[0])...); err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func clusterBehind(t *testing.T, broken bool) {
 		t.Fatal(err)
 	}
 	for range 50 {
-		if err := n.ask(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
+		if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
 			t.Error(err)
 		}
 	}
@@ -96,7 +96,7 @@ func clusterBehind(t *testing.T, broken bool) {
 	}
 
 	// The newcomer is heard of.
-	n.tell(func(c *cluster) { c.serve(newcomer, "") })
+	n.update(func(c *cluster) { c.setEndpoint(newcomer, "") })
 	if broken {
 		d.awaitLog("warning is over", "about=kubernetes")
 	}
@@ -111,7 +111,7 @@ func clusterBehind(t *testing.T, broken bool) {
 func TestNodeGuardRestart(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
-	c := n.crowd()
+	c := n.pinnedClients()
 	dead, alive := n.dns[0], n.dns[1]
 	d.stop()
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil {
@@ -120,7 +120,7 @@ func TestNodeGuardRestart(t *testing.T) {
 	if err := dead.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	n.tell(func(c *cluster) { c.leave(dead) })
+	n.update(func(c *cluster) { c.removeEndpoint(dead) })
 	d = n.start("b", guardOnly()...)
 	defer d.stop()
 	started := time.Now()
@@ -193,16 +193,16 @@ func TestNodeMemory(t *testing.T) {
 				t.Error("that is before it can know whether it may")
 			}
 			for range 100 {
-				if err := n.ask(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
+				if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if !n.taken(n.pod, clusterIP4) {
+			if !n.intercepted(n.pod, clusterIP4) {
 				t.Error("queries are not taken")
 			}
 			<-time.After(2 * time.Second) // idle
 			rss := residentMiB(t, d.proc)
-			t.Logf("resident: %.1f MiB; /readyz: %s", rss, d.page("/readyz"))
+			t.Logf("resident: %.1f MiB; /readyz: %s", rss, d.get("/readyz"))
 			if rss > 40 {
 				t.Errorf("%.1f MiB are resident, more than 40", rss)
 			}

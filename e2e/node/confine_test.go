@@ -43,7 +43,7 @@ func (c confinement) on(t *testing.T, n *node, fn func()) {
 func becomeConfined(text string) {
 	fail := func(err error) {
 		fmt.Fprintln(os.Stderr, "confine:", err)
-		os.Exit(exitWrong)
+		os.Exit(exitFailure)
 	}
 	var c confinement
 	if err := json.Unmarshal([]byte(text), &c); err != nil {

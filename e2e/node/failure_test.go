@@ -34,7 +34,7 @@ func (n *node) reply(network string, server netip.AddrPort, name string, qtype u
 	ctx, cancel := context.WithTimeout(n.t.Context(), answerTime)
 	defer cancel()
 	start := time.Now()
-	m, err := testbed.Ask(ctx, n.pod.Namespace, network, server, name, qtype)
+	m, err := testbed.Query(ctx, n.pod.Namespace, network, server, name, qtype)
 	if err != nil {
 		n.t.Fatalf("no answer to %s: %v", name, err)
 	}
@@ -59,12 +59,12 @@ func extendedError(m *dns.Msg) int {
 func TestNodeWithoutUpstreams(t *testing.T) {
 	for name, fail := range map[string]func(*node) error{
 		"no endpoints": func(n *node) error {
-			n.tell(func(c *cluster) { c.leave(n.dns[0]); c.leave(n.dns[1]) })
+			n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]); c.removeEndpoint(n.dns[1]) })
 			return n.DNS.SetEndpoints()
 		},
 		"all dead": func(n *node) error { return errors.Join(n.dns[0].Kill(), n.dns[1].Kill()) },
 		"all silent": func(n *node) error {
-			return errors.Join(n.dns[0].Server.SetFaults(testbed.Faults{Silent: true}), n.dns[1].Server.SetFaults(testbed.Faults{Silent: true}))
+			return errors.Join(n.dns[0].Server.SetFaults(testbed.Faults{Unresponsive: true}), n.dns[1].Server.SetFaults(testbed.Faults{Unresponsive: true}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -92,8 +92,8 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 			if d.metric("dnsguard_cache_hits_total", `kind="stale"`) == 0 {
 				t.Error("stale answers are not counted")
 			}
-			if page := d.page("/readyz"); !strings.HasPrefix(page, "ok") {
-				t.Errorf("/readyz: %s", page) // kube-proxy's path has nobody either
+			if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
+				t.Errorf("/readyz: %s", body) // kube-proxy's path has nobody either
 			}
 		})
 	}
@@ -142,7 +142,7 @@ func TestNodeUpstreamTransports(t *testing.T) {
 			await(t, "large answers again", func() bool {
 				ctx, cancel := context.WithTimeout(t.Context(), answerTime)
 				defer cancel()
-				m, err := testbed.Ask(ctx, n.pod.Namespace, "tcp", listen4, "text.example.com.", dns.TypeTXT)
+				m, err := testbed.Query(ctx, n.pod.Namespace, "tcp", listen4, "text.example.com.", dns.TypeTXT)
 				return err == nil && len(m.Answer) > 0
 			})
 		})
@@ -204,18 +204,18 @@ func TestNodeServiceMoves(t *testing.T) {
 		return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", moved)) == 1
 	})
 	t.Logf("taken %v after the news", took)
-	if !n.taken(n.pod, moved) {
+	if !n.intercepted(n.pod, moved) {
 		t.Error("queries to the new address are not taken")
 	}
 	// The forwarder asks the new address: the old one has no endpoints any more.
 	await(t, "unknown names to be answered", func() bool {
-		return n.ask(n.pod.Namespace, "udp", moved, fmt.Sprintf("n%d.uncached.example.com.", time.Now().UnixNano())) == nil
+		return n.query(n.pod.Namespace, "udp", moved, fmt.Sprintf("n%d.uncached.example.com.", time.Now().UnixNano())) == nil
 	})
 	await(t, "the old address to be given up", func() bool {
 		return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", clusterIP4)) == 0
 	})
-	if page := d.page("/readyz"); !strings.HasPrefix(page, "ok") {
-		t.Errorf("/readyz: %s", page)
+	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
+		t.Errorf("/readyz: %s", body)
 	}
 }
 
@@ -227,7 +227,7 @@ func TestNodeConntrackFull(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	if !n.taken(n.pod, clusterIP4) {
+	if !n.intercepted(n.pod, clusterIP4) {
 		t.Fatal("queries are not taken")
 	}
 	limit := int(d.metric("dnsguard_conntrack_limit"))
@@ -242,7 +242,7 @@ func TestNodeConntrackFull(t *testing.T) {
 	if lost := drive(t, []*stream{hot})(); lost > 0 {
 		t.Errorf("%d of what is known were lost", lost)
 	}
-	if err := n.ask(n.pod.Namespace, "udp", clusterIP4, "full.uncached.example.com."); err == nil {
+	if err := n.query(n.pod.Namespace, "udp", clusterIP4, "full.uncached.example.com."); err == nil {
 		t.Error("an unknown name is answered: the table was not full")
 	}
 	if got := d.metric("dnsguard_conntrack_entries"); got < float64(limit)*0.99 {
@@ -313,11 +313,11 @@ func TestNodeDescriptors(t *testing.T) {
 	hoarder := testenv.AddPod(t, n.Testbed, "hoarder")
 	from := n.manyAddresses(hoarder)
 	const limit = 100
-	var d *guardd
+	var d *daemon
 	confinement{Exe: n.exe, NoFile: limit}.on(t, n, func() { d = n.launch("a") })
 	defer d.stop()
 	d.awaitReady()
-	if err := n.ask(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
+	if err := n.query(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
 		t.Fatal(err)
 	}
 	before := d.footprint()
@@ -365,7 +365,7 @@ func TestNodeDescriptors(t *testing.T) {
 	stop()
 	wg.Wait()
 	took := await(t, "TCP to be answered", func() bool {
-		return n.ask(n.pod.Namespace, "tcp", listen4, cachedName) == nil
+		return n.query(n.pod.Namespace, "tcp", listen4, cachedName) == nil
 	})
 	t.Logf("%d descriptors at most; TCP answered %v after the crowd had gone", most, took)
 	d.awaitReady()
@@ -378,7 +378,7 @@ func TestNodeStarved(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	if !n.taken(n.pod, clusterIP4) {
+	if !n.intercepted(n.pod, clusterIP4) {
 		t.Fatal("queries are not taken")
 	}
 	var usual unix.Rlimit
@@ -389,7 +389,7 @@ func TestNodeStarved(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 20 {
-		if err := n.ask(n.pod.Namespace, "udp", clusterIP4, fmt.Sprintf("%d.uncached.example.com.", i)); err != nil {
+		if err := n.query(n.pod.Namespace, "udp", clusterIP4, fmt.Sprintf("%d.uncached.example.com.", i)); err != nil {
 			t.Error(err)
 		}
 	}
@@ -430,13 +430,13 @@ func TestNodeSoak(t *testing.T) {
 		for ; ; rounds++ {
 			dead := n.dns[rounds%2].Server
 			steps := []func(){
-				func() { _ = dead.SetFaults(testbed.Faults{Silent: true}) },
+				func() { _ = dead.SetFaults(testbed.Faults{Unresponsive: true}) },
 				func() {
 					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 16%02dms}", rounds%2))
 				},
 				func() { _ = dead.SetFaults(testbed.Faults{}) },
-				func() { n.tell(func(c *cluster) { c.leave(n.dns[rounds%2]) }) },
-				func() { n.tell(func(c *cluster) { c.serve(n.dns[rounds%2], "") }) },
+				func() { n.update(func(c *cluster) { c.removeEndpoint(n.dns[rounds%2]) }) },
+				func() { n.update(func(c *cluster) { c.setEndpoint(n.dns[rounds%2], "") }) },
 				func() {
 					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 14%02dms}", rounds%2))
 				},
@@ -522,8 +522,8 @@ func TestNodeClusterDomain(t *testing.T) {
 	defer d.stop()
 	const wrong = "warning: clusterDomain: its DNS says REFUSED to the SOA of wrong.internal: "
 	d.awaitReady()
-	if page := d.page("/readyz"); !strings.HasPrefix(page, "ok\n") || !strings.Contains(page, wrong) {
-		t.Errorf("/readyz says %q", page)
+	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok\n") || !strings.Contains(body, wrong) {
+		t.Errorf("/readyz says %q", body)
 	}
 	if got := strings.Count(d.log.String(), "msg=warning about=clusterDomain"); got != 1 {
 		t.Errorf("%d lines in the log", got)
@@ -549,7 +549,7 @@ func TestNodeBrokenConfiguration(t *testing.T) {
 	if d.logged("cache.size", "many") == "" {
 		t.Errorf("it does not say what is wrong:\n%s", d.log)
 	}
-	if err := n.ask(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
+	if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
 		t.Error(err)
 	}
 
@@ -562,8 +562,8 @@ func TestNodeBrokenConfiguration(t *testing.T) {
 	if err := os.WriteFile(d.config, append(bytes.Clone(good), broken...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "a warning", func() bool { return strings.Contains(d.page("/readyz"), "configuration was refused") })
-	if err := n.ask(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
+	await(t, "a warning", func() bool { return strings.Contains(d.get("/readyz"), "configuration was refused") })
+	if err := n.query(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
 		t.Errorf("it does not go on: %v", err)
 	}
 	if err := os.WriteFile(d.config, good, 0o600); err != nil {

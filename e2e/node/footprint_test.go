@@ -19,10 +19,10 @@ func (f footprint) String() string {
 }
 
 // footprint asks the daemon over its control socket, and the kernel.
-func (d *guardd) footprint() (f footprint) {
+func (d *daemon) footprint() (f footprint) {
 	d.t.Helper()
-	number := func(page, pattern string) int {
-		m := regexp.MustCompile(pattern).FindStringSubmatch(d.page(page))
+	number := func(body, pattern string) int {
+		m := regexp.MustCompile(pattern).FindStringSubmatch(d.get(body))
 		if m == nil {
 			return 1 << 30 // it is busy: look again
 		}
@@ -49,7 +49,7 @@ const (
 )
 
 // settles waits until the daemon holds no more than before.
-func (d *guardd) settles(t *testing.T, before footprint) {
+func (d *daemon) settles(t *testing.T, before footprint) {
 	t.Helper()
 	var now footprint
 	defer func() { t.Logf("before: %v; after: %v", before, now) }()

@@ -33,7 +33,7 @@ type pinned struct {
 }
 
 // crowd are pinned clients of one pod, at least one at each DNS pod.
-type crowd struct {
+type pinnedClients struct {
 	n       *node
 	clients []*pinned
 	stop    context.CancelFunc
@@ -42,10 +42,10 @@ type crowd struct {
 
 // crowd starts clients that ask the ClusterIP every 20 ms for names that no
 // cache has. Stop it.
-func (n *node) crowd() *crowd {
+func (n *node) pinnedClients() *pinnedClients {
 	n.t.Helper()
 	ctx, cancel := context.WithCancel(n.t.Context())
-	c := &crowd{n: n, stop: cancel}
+	c := &pinnedClients{n: n, stop: cancel}
 	n.t.Cleanup(c.end)
 	for seen := map[netip.Addr]int{}; len(seen) < len(n.dns) || len(c.clients) < 4; {
 		number := len(c.clients)
@@ -76,7 +76,7 @@ func (n *node) crowd() *crowd {
 }
 
 // end stops the clients and waits for their queries. Ending twice is no error.
-func (c *crowd) end() {
+func (c *pinnedClients) end() {
 	c.stop()
 	c.running.Wait()
 	for _, p := range c.clients {
@@ -85,7 +85,7 @@ func (c *crowd) end() {
 }
 
 // at returns the clients that began at the DNS pod.
-func (c *crowd) at(d *testbed.DNSPod) []*pinned {
+func (c *pinnedClients) at(d *testbed.DNSPod) []*pinned {
 	var out []*pinned
 	for _, p := range c.clients {
 		if p.endpoint == d.IP4 {
@@ -122,7 +122,7 @@ func healed(t *testing.T, clients []*pinned, since time.Time, grace time.Duratio
 
 // undisturbed checks clients whose DNS pod lives: no query failed, and their
 // flows were never touched.
-func undisturbed(t *testing.T, d *guardd, clients []*pinned) {
+func undisturbed(t *testing.T, d *daemon, clients []*pinned) {
 	t.Helper()
 	for _, p := range clients {
 		if failed := p.outcomes.Failed(); failed > 0 {
@@ -145,7 +145,7 @@ func TestNodeGuard(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
-	c := n.crowd()
+	c := n.pinnedClients()
 	dead, alive := n.dns[0], n.dns[1]
 	victims := c.at(dead)
 
@@ -160,7 +160,7 @@ func TestNodeGuard(t *testing.T) {
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil { // held
 		t.Fatal(err)
 	}
-	n.tell(func(c *cluster) { c.leave(dead) })
+	n.update(func(c *cluster) { c.removeEndpoint(dead) })
 	told := time.Now()
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint_gone"`) >= float64(len(victims))
@@ -198,7 +198,7 @@ func TestNodeGuardTerminating(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
-	c := n.crowd()
+	c := n.pinnedClients()
 	dead, alive := n.dns[0], n.dns[1]
 	// Only who has answered a probe before is believed dead: a policy may
 	// keep probes away. The first comes within a second; the daemon itself
@@ -213,7 +213,7 @@ func TestNodeGuardTerminating(t *testing.T) {
 		t.Fatal(err)
 	}
 	killed := time.Now()
-	n.tell(func(c *cluster) { c.serve(dead, "{ready: false, serving: true, terminating: true}") })
+	n.update(func(c *cluster) { c.setEndpoint(dead, "{ready: false, serving: true, terminating: true}") })
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="terminating_unresponsive"`) > 0
 	})
@@ -247,7 +247,7 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil {
 		t.Fatal(err)
 	}
-	n.tell(func(c *cluster) { c.leave(dead) })
+	n.update(func(c *cluster) { c.removeEndpoint(dead) })
 	d.awaitLog("deleted=true")
 	<-time.After(500 * time.Millisecond)
 	if err := n.Node.Proxy.Release(); err != nil {
@@ -268,9 +268,9 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 func TestNodeFlows(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", append(guardOnly(), "guard: {enabled: true, dryRun: true}")...)
-	c := n.crowd()
+	c := n.pinnedClients()
 	dead := n.dns[0]
-	n.tell(func(c *cluster) { c.leave(dead) }) // it goes on to answer: the flows stay
+	n.update(func(c *cluster) { c.removeEndpoint(dead) }) // it goes on to answer: the flows stay
 	d.awaitLog("deleted=false", c.at(dead)[0].Local.String())
 	check := func() {
 		t.Helper()
@@ -327,15 +327,15 @@ func TestNodeGuardZones(t *testing.T) {
 	nft(t, n.Node.Namespace, "table ip another { chain c { type filter hook prerouting priority raw; ip daddr 10.96.0.10 udp dport 53 notrack; }; }")
 	for server, zone := range map[netip.AddrPort]string{linkLocal4: `"zone": 5353`, clusterIP4: `"zone": 5354`} {
 		await(t, "a flow with "+zone, func() bool {
-			_ = n.ask(n.pod.Namespace, "udp", server, cachedName)
-			return strings.Contains(d.page("/flows"), zone)
+			_ = n.query(n.pod.Namespace, "udp", server, cachedName)
+			return strings.Contains(d.get("/flows"), zone)
 		})
 	}
 }
 
 // rewrite replaces the daemon's configuration and tells it, which is sooner than that
 // it looks.
-func (d *guardd) rewrite(more ...string) {
+func (d *daemon) rewrite(more ...string) {
 	d.t.Helper()
 	name := strings.TrimSuffix(filepath.Base(d.config), ".yaml")
 	if err := os.WriteFile(d.config, []byte(d.n.configuration(name, more...)), 0o600); err != nil {
@@ -345,7 +345,7 @@ func (d *guardd) rewrite(more ...string) {
 }
 
 // reconfigure waits until a new configuration is in use.
-func (d *guardd) reconfigure(more ...string) {
+func (d *daemon) reconfigure(more ...string) {
 	d.t.Helper()
 	before := d.metric("dnsguard_config_reloads_total", `result="success"`)
 	d.rewrite(more...)
@@ -360,17 +360,17 @@ func TestNodeGuardServices(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", append(guardOnly(), "guard: {services: [kube-system/other]}")...)
 	defer d.stop()
-	c := n.crowd()
+	c := n.pinnedClients()
 	await(t, "a warning", func() bool {
-		return d.page("/readyz") == "ok\nwarning: kubernetes services: no such Service: kube-system/other"
+		return d.get("/readyz") == "ok\nwarning: kubernetes services: no such Service: kube-system/other"
 	})
 	d.awaitLog("msg=warning", "no such Service: kube-system/other")
 	if code, out := n.command("flows", "--config", d.config); code != exitOK || strings.Contains(out, clusterIP4.String()) {
 		t.Errorf("code %d: the flows of a Service that is not guarded are judged:\n%s", code, out)
 	}
 	await(t, "nothing to guard", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_service"`) == 1 })
-	n.tell(func(c *cluster) { c.other = "10.96.0.20" })
-	await(t, "the Service", func() bool { return d.page("/readyz") == "ok" })
+	n.update(func(c *cluster) { c.other = "10.96.0.20" })
+	await(t, "the Service", func() bool { return d.get("/readyz") == "ok" })
 	d.awaitLog("warning is over", "kubernetes services")
 	await(t, "a guard with something to do", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_flows"`) == 1 })
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "the guard has seen no flow") {

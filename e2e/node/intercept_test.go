@@ -51,11 +51,11 @@ func nft(t *testing.T, ns *testbed.Namespace, script string, args ...string) str
 
 // taken tells whether a pod's queries are answered at its link: then they leave no flow.
 // The first shows that the pod may ask.
-func (n *node) taken(pod *testbed.Pod, server netip.AddrPort) bool {
+func (n *node) intercepted(pod *testbed.Pod, server netip.AddrPort) bool {
 	n.t.Helper()
 	flows := 0
 	for i := range 2 {
-		if err := n.ask(pod.Namespace, "udp", server, cachedName); err != nil {
+		if err := n.query(pod.Namespace, "udp", server, cachedName); err != nil {
 			n.t.Errorf("%v asks %v: %v", pod, server, err)
 		}
 		count := len(n.flowsFrom(pod.IP4))
@@ -109,26 +109,26 @@ func TestNode(t *testing.T) {
 			d := n.start("a", append(intercepting(n), "intercept: {mode: "+mode+"}")...)
 			defer d.stop()
 			for _, server := range n.servers() {
-				taken := mode == "cluster-ip" || server == linkLocal4 || server == linkLocal6
-				if got := d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", server)) == 1; got != taken {
+				intercepted := mode == "cluster-ip" || server == linkLocal4 || server == linkLocal6
+				if got := d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", server)) == 1; got != intercepted {
 					t.Errorf("%v is active: %v", server, got)
 				}
-				if got := n.taken(n.pod, server); got != taken {
+				if got := n.intercepted(n.pod, server); got != intercepted {
 					t.Errorf("queries to %v are taken: %v", server, got)
 				}
 				for who, ns := range map[string]*testbed.Namespace{"pod": n.pod.Namespace, "node": n.Node.Namespace} {
-					if err := n.ask(ns, "tcp", server, cachedName); err != nil {
+					if err := n.query(ns, "tcp", server, cachedName); err != nil {
 						t.Errorf("%s: %v", who, err)
 					}
 				}
-				if err := n.ask(n.Node.Namespace, "udp", server, cachedName); err != nil {
+				if err := n.query(n.Node.Namespace, "udp", server, cachedName); err != nil {
 					t.Errorf("node: %v", err)
 				}
 			}
-			before, asked := d.metric("dnsguard_queries_total"), n.asked()
+			before, asked := d.metric("dnsguard_queries_total"), n.upstreamQueries()
 			const hits = 20
 			for range hits {
-				if err := n.ask(n.pod.Namespace, "udp", linkLocal4, cachedName); err != nil {
+				if err := n.query(n.pod.Namespace, "udp", linkLocal4, cachedName); err != nil {
 					t.Error(err)
 				}
 			}
@@ -136,11 +136,11 @@ func TestNode(t *testing.T) {
 				t.Errorf("%v queries are counted, want %d", got, hits)
 			}
 			for range hits { // the node's own clients, with hits alone
-				if err := n.ask(n.Node.Namespace, "udp", clusterIP4, cachedName); err != nil {
+				if err := n.query(n.Node.Namespace, "udp", clusterIP4, cachedName); err != nil {
 					t.Error(err)
 				}
 			}
-			if n.asked() != asked {
+			if n.upstreamQueries() != asked {
 				t.Error("DNS pods were asked for what is cached")
 			}
 			if got := d.metric("dnsguard_intercept_passed_total", `reason="unproven"`); got == 0 {
@@ -156,7 +156,7 @@ func TestNode(t *testing.T) {
 func TestNodeExclude(t *testing.T) {
 	n := newNode(t)
 	byRange, byAnnotation := testenv.AddPod(t, n.Testbed, "by-range"), testenv.AddPod(t, n.Testbed, "by-annotation")
-	n.tell(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "by-annotation", pod: byAnnotation}) })
+	n.update(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "by-annotation", pod: byAnnotation}) })
 	exclude := byRange.IP4.String() + "/32"
 	if n.IPv6 {
 		exclude += fmt.Sprintf(", %q", byRange.IP6.String()+"/128")
@@ -164,43 +164,43 @@ func TestNodeExclude(t *testing.T) {
 	d := n.start("a", append(intercepting(n), "intercept: {mode: cluster-ip, exclude: ["+exclude+"]}")...)
 	defer d.stop()
 	for _, server := range n.servers() {
-		if !n.taken(n.pod, server) || !n.taken(byAnnotation, server) {
+		if !n.intercepted(n.pod, server) || !n.intercepted(byAnnotation, server) {
 			t.Errorf("queries to %v are not taken", server)
 		}
-		if n.taken(byRange, server) {
+		if n.intercepted(byRange, server) {
 			t.Errorf("queries of an excluded client to %v are taken", server)
 		}
 	}
-	n.tell(func(c *cluster) { c.pods[1].annotations = `dnsguard.io/intercept: "false"` })
+	n.update(func(c *cluster) { c.pods[1].annotations = `dnsguard.io/intercept: "false"` })
 	for _, server := range n.servers() {
-		took := await(t, "the annotation to work", func() bool { return !n.taken(byAnnotation, server) })
+		took := await(t, "the annotation to work", func() bool { return !n.intercepted(byAnnotation, server) })
 		t.Logf("%v: let past after %v", server, took)
-		if !n.taken(n.pod, server) {
+		if !n.intercepted(n.pod, server) {
 			t.Errorf("%v: the other pod is let past, too", server)
 		}
 	}
-	n.tell(func(c *cluster) { c.pods[1].annotations = "" })
+	n.update(func(c *cluster) { c.pods[1].annotations = "" })
 	for _, server := range n.servers() {
-		await(t, "the pod to be taken again", func() bool { return n.taken(byAnnotation, server) })
+		await(t, "the pod to be taken again", func() bool { return n.intercepted(byAnnotation, server) })
 	}
 
 	d.reconfigure(intercepting(n)...)
 	for _, server := range n.servers() {
-		await(t, "the range to be taken after a reload", func() bool { return n.taken(byRange, server) })
+		await(t, "the range to be taken after a reload", func() bool { return n.intercepted(byRange, server) })
 	}
 
 	// The emergency switch: nobody is taken, from one moment to the next.
-	n.tell(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
-	await(t, "everybody to be let past", func() bool { return !n.taken(n.pod, clusterIP4) })
+	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
+	await(t, "everybody to be let past", func() bool { return !n.intercepted(n.pod, clusterIP4) })
 	await(t, "the node's own clients, too", func() bool {
-		before := n.asked()
-		if err := n.ask(n.Node.Namespace, "udp", clusterIP4, cachedName); err != nil {
+		before := n.upstreamQueries()
+		if err := n.query(n.Node.Namespace, "udp", clusterIP4, cachedName); err != nil {
 			t.Error(err)
 		}
-		return n.asked() > before
+		return n.upstreamQueries() > before
 	})
-	if page := d.page("/readyz"); !strings.HasPrefix(page, "ok") || !strings.Contains(page, "no query is taken") {
-		t.Errorf("/readyz: %s", page)
+	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") || !strings.Contains(body, "no query is taken") {
+		t.Errorf("/readyz: %s", body)
 	}
 }
 
@@ -234,17 +234,17 @@ func TestNodeCleanup(t *testing.T) {
 // do, and pods keep their DNS.
 func TestNodeWithoutTap(t *testing.T) {
 	n := newNode(t)
-	var d *guardd
+	var d *daemon
 	confinement{Exe: n.exe, Drop: []uintptr{unix.CAP_BPF, unix.CAP_SYS_ADMIN}}.on(t, n, func() { d = n.launch("a", intercepting(n)...) })
 	defer d.stop()
 	await(t, "the remedy", func() bool {
-		return strings.Contains(d.page("/readyz"), "give the container the capabilities BPF, NET_ADMIN")
+		return strings.Contains(d.get("/readyz"), "give the container the capabilities BPF, NET_ADMIN")
 	})
 	for _, server := range n.servers() { // a link-local address has its ordinary path a little later
-		await(t, "an answer by the ordinary path", func() bool { return n.ask(n.pod.Namespace, "udp", server, cachedName) == nil })
+		await(t, "an answer by the ordinary path", func() bool { return n.query(n.pod.Namespace, "udp", server, cachedName) == nil })
 	}
-	if page := d.page("/healthz"); page != "ok" {
-		t.Errorf("it would be killed: %s", page)
+	if body := d.get("/healthz"); body != "ok" {
+		t.Errorf("it would be killed: %s", body)
 	}
 }
 
@@ -255,14 +255,14 @@ func TestNodeCilium(t *testing.T) {
 	n.run("ip", "link", "add", "cilium_host", "type", "bridge")
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	if n.taken(n.pod, clusterIP4) {
+	if n.intercepted(n.pod, clusterIP4) {
 		t.Error("queries are taken")
 	}
-	if page := d.page("/readyz"); !strings.Contains(page, "Cilium or Antrea runs here") {
-		t.Errorf("/readyz: %s", page)
+	if body := d.get("/readyz"); !strings.Contains(body, "Cilium or Antrea runs here") {
+		t.Errorf("/readyz: %s", body)
 	}
-	n.tell(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "true"` })
-	await(t, "queries to be taken", func() bool { return n.taken(n.pod, clusterIP4) })
+	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "true"` })
+	await(t, "queries to be taken", func() bool { return n.intercepted(n.pod, clusterIP4) })
 }
 
 // TestNodeAnother: of two on a node the second waits, says so, and answers once the first has
@@ -273,14 +273,14 @@ func TestNodeAnother(t *testing.T) {
 	second := n.launch("b", intercepting(n)...)
 	defer second.stop()
 	await(t, "a reason not to be ready", func() bool {
-		return strings.Contains(second.page("/readyz"), "another dnsguard answers the pods of this node")
+		return strings.Contains(second.get("/readyz"), "another dnsguard answers the pods of this node")
 	})
-	if !n.taken(n.pod, clusterIP4) {
+	if !n.intercepted(n.pod, clusterIP4) {
 		t.Error("queries are not taken beside the second")
 	}
 	first.stop()
 	second.awaitReady()
-	if !n.taken(n.pod, clusterIP4) {
+	if !n.intercepted(n.pod, clusterIP4) {
 		t.Error("the second does not take over")
 	}
 }
@@ -315,7 +315,7 @@ func TestNodeDeadForwarder(t *testing.T) {
 	banned := testenv.AddPod(t, n.Testbed, "banned")
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	await(t, "the pods to be answered", func() bool { return n.taken(banned, clusterIP4) && n.taken(n.pod, clusterIP4) })
+	await(t, "the pods to be answered", func() bool { return n.intercepted(banned, clusterIP4) && n.intercepted(n.pod, clusterIP4) })
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -327,7 +327,7 @@ func TestNodeDeadForwarder(t *testing.T) {
 			nft(t, n.Node.Namespace, fmt.Sprintf("table ip banning {\nchain f {\ntype filter hook forward priority 0\nip saddr %v udp dport 53 drop\n}\n}\n", banned.IP4))
 			begin = time.Now()
 		}
-		if n.ask(banned.Namespace, "udp", clusterIP4, "db.prod.svc.cluster.local.") == nil {
+		if n.query(banned.Namespace, "udp", clusterIP4, "db.prod.svc.cluster.local.") == nil {
 			last = time.Since(begin)
 		}
 		<-time.After(100 * time.Millisecond)
@@ -345,7 +345,7 @@ func TestNodeSlowDNS(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	await(t, "the pod to be answered", func() bool { return n.taken(n.pod, clusterIP4) })
+	await(t, "the pod to be answered", func() bool { return n.intercepted(n.pod, clusterIP4) })
 	const delay = 1600 * time.Millisecond
 	for _, pod := range n.dns {
 		if err := pod.Server.SetFaults(testbed.Faults{Delay: delay}); err != nil {

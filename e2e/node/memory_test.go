@@ -184,13 +184,13 @@ func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.
 	n := newNode(t)
 	h := n.addHostile()
 	t.Setenv("GOMEMLIMIT", strconv.FormatInt(limit-kernelShare, 10))
-	var d *guardd
+	var d *daemon
 	confinement{Exe: n.exe, Procs: group.Procs()}.on(t, n, func() {
 		d = n.launch("a", append(settings, `http: ":9253"`, "log: {level: info, format: json}", h.upstreams())...)
 	})
 	defer d.stop()
 	d.awaitReady()
-	if err := n.ask(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
+	if err := n.query(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
 		t.Fatal(err)
 	}
 	if all, _, err := group.Usage(); err != nil || all < 1<<20 {
@@ -210,7 +210,7 @@ func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.
 	if n := strings.Count(d.log.String(), "\n"); n > 500 {
 		t.Errorf("%d lines of log: clients write them", n)
 	}
-	await(t, "what is known to be answered", func() bool { return n.ask(n.pod.Namespace, "udp", listen4, cachedName) == nil })
+	await(t, "what is known to be answered", func() bool { return n.query(n.pod.Namespace, "udp", listen4, cachedName) == nil })
 	if shed := d.metric("dnsguard_shed_total"); shed < 500 || h.asked.Load() < 500 {
 		t.Errorf("%v shed, and %d questions asked: it was no flood", shed, h.asked.Load())
 	}

@@ -26,8 +26,8 @@ import (
 
 // Exit codes of dnsguard.
 const (
-	exitOK    = 0
-	exitWrong = 1
+	exitOK      = 0
+	exitFailure = 1
 )
 
 func TestMain(m *testing.M) {
@@ -69,7 +69,7 @@ type node struct {
 	exe     string // the program
 	cluster cluster
 
-	noVariable bool // as of pods that were started before the DNS Service
+	noServiceEnv bool // as of pods that were started before the DNS Service
 }
 
 // newNode makes one. All DNS pods serve.
@@ -88,7 +88,7 @@ func newNode(t *testing.T) *node {
 	n.pod = testenv.AddPod(t, n.Testbed, "client")
 	n.cluster = cluster{endpoints: map[string][]clusterEndpoint{}}
 	for _, d := range n.dns {
-		n.cluster.serve(d, "")
+		n.cluster.setEndpoint(d, "")
 	}
 	n.cluster.pods = append(n.cluster.pods, clusterPod{name: "client", pod: n.pod})
 	n.cluster.write(n.clusterFile())
@@ -98,7 +98,7 @@ func newNode(t *testing.T) *node {
 func (n *node) clusterFile() string { return filepath.Join(n.dir, "cluster.yaml") }
 
 // tell writes what the API server would say now.
-func (n *node) tell(change func(*cluster)) {
+func (n *node) update(change func(*cluster)) {
 	n.t.Helper()
 	change(&n.cluster)
 	n.cluster.write(n.clusterFile())
@@ -130,19 +130,19 @@ func (n *node) configuration(name string, more ...string) string {
 func (n *node) control(name string) string { return filepath.Join(n.dir, name+".sock") }
 
 // guardd is a dnsguard process on the node.
-type guardd struct {
+type daemon struct {
 	n       *node
 	t       *testing.T
 	proc    *testbed.Process
-	log     *lines
+	log     *logBuffer
 	config  string
 	control string
 }
 
 // launch starts "dnsguard run". name tells apart those that run together.
-func (n *node) launch(name string, more ...string) *guardd {
+func (n *node) launch(name string, more ...string) *daemon {
 	n.t.Helper()
-	d := &guardd{n: n, t: n.t, log: new(lines), config: filepath.Join(n.dir, name+".yaml"), control: n.control(name)}
+	d := &daemon{n: n, t: n.t, log: new(logBuffer), config: filepath.Join(n.dir, name+".yaml"), control: n.control(name)}
 	if err := os.WriteFile(d.config, []byte(n.configuration(name, more...)), 0o600); err != nil {
 		n.t.Fatal(err)
 	}
@@ -156,7 +156,7 @@ func (n *node) launch(name string, more ...string) *guardd {
 }
 
 // start launches and waits until it is ready.
-func (n *node) start(name string, more ...string) *guardd {
+func (n *node) start(name string, more ...string) *daemon {
 	n.t.Helper()
 	d := n.launch(name, more...)
 	d.awaitReady()
@@ -164,10 +164,10 @@ func (n *node) start(name string, more ...string) *guardd {
 }
 
 // program starts dnsguard on the node.
-func (n *node) program(out *lines, args ...string) *testbed.Process {
+func (n *node) program(out *logBuffer, args ...string) *testbed.Process {
 	n.t.Helper()
 	env := os.Environ()
-	if !n.noVariable {
+	if !n.noServiceEnv {
 		env = append(env, "KUBE_DNS_SERVICE_HOST="+clusterIP4.Addr().String())
 	}
 	p, err := n.Node.Start(testbed.Command{Path: n.exe, Args: args, Env: env, Stdout: out, Stderr: out})
@@ -181,7 +181,7 @@ func (n *node) program(out *lines, args ...string) *testbed.Process {
 // what it printed, errors too.
 func (n *node) command(args ...string) (code int, out string) {
 	n.t.Helper()
-	var l lines
+	var l logBuffer
 	p := n.program(&l, args...)
 	select {
 	case <-p.Done():
@@ -214,7 +214,7 @@ func await(t *testing.T, what string, ok func() bool) time.Duration {
 }
 
 // page gets a page over the control socket, whatever its status.
-func (d *guardd) page(path string) string {
+func (d *daemon) get(path string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 	body, err := admin.Get(ctx, d.control, path)
@@ -224,7 +224,7 @@ func (d *guardd) page(path string) string {
 	return body
 }
 
-func (d *guardd) awaitReady() {
+func (d *daemon) awaitReady() {
 	d.t.Helper()
 	last := ""
 	defer func() {
@@ -233,13 +233,13 @@ func (d *guardd) awaitReady() {
 		}
 	}()
 	await(d.t, "ready", func() bool {
-		last = d.page("/readyz")
+		last = d.get("/readyz")
 		return strings.HasPrefix(last, "ok")
 	})
 }
 
 // awaitLog waits for a line of the log that holds all texts.
-func (d *guardd) awaitLog(texts ...string) string {
+func (d *daemon) awaitLog(texts ...string) string {
 	d.t.Helper()
 	var line string
 	await(d.t, fmt.Sprintf("a line of the log with %q", texts), func() bool {
@@ -250,7 +250,7 @@ func (d *guardd) awaitLog(texts ...string) string {
 }
 
 // logged returns the first line of the log that holds all texts.
-func (d *guardd) logged(texts ...string) string {
+func (d *daemon) logged(texts ...string) string {
 	for line := range strings.Lines(d.log.String()) {
 		all := true
 		for _, text := range texts {
@@ -264,9 +264,9 @@ func (d *guardd) logged(texts ...string) string {
 }
 
 // metric sums a metric's series whose labels hold all the texts.
-func (d *guardd) metric(name string, labels ...string) float64 {
+func (d *daemon) metric(name string, labels ...string) float64 {
 	sum := 0.0
-	for line := range strings.Lines(d.page("/metrics")) {
+	for line := range strings.Lines(d.get("/metrics")) {
 		series, value, ok := strings.Cut(strings.TrimSpace(line), " ")
 		bare, set, _ := strings.Cut(series, "{")
 		if !ok || bare != name {
@@ -282,7 +282,7 @@ func (d *guardd) metric(name string, labels ...string) float64 {
 	return sum
 }
 
-func (d *guardd) signal(s syscall.Signal) {
+func (d *daemon) signal(s syscall.Signal) {
 	d.t.Helper()
 	if err := d.proc.Signal(s); err != nil {
 		d.t.Fatal(err)
@@ -290,14 +290,14 @@ func (d *guardd) signal(s syscall.Signal) {
 }
 
 // kill ends the process as the OOM killer would.
-func (d *guardd) kill() {
+func (d *daemon) kill() {
 	d.t.Helper()
 	d.signal(syscall.SIGKILL)
 	<-d.proc.Done()
 }
 
 // exited waits for the process's end, which must be in order.
-func (d *guardd) exited() {
+func (d *daemon) exited() {
 	d.t.Helper()
 	select {
 	case <-d.proc.Done():
@@ -310,14 +310,14 @@ func (d *guardd) exited() {
 }
 
 // stop ends the process as kubelet would.
-func (d *guardd) stop() {
+func (d *daemon) stop() {
 	d.t.Helper()
 	d.signal(syscall.SIGTERM)
 	d.exited()
 }
 
 // asked counts how often the DNS pods were asked for cachedName.
-func (n *node) asked() int {
+func (n *node) upstreamQueries() int {
 	sum := 0
 	for _, d := range n.dns {
 		sum += d.Server.Counts()[testbed.Question{Name: cachedName, Type: dns.TypeA}]
@@ -326,10 +326,10 @@ func (n *node) asked() int {
 }
 
 // ask asks once and returns the error, if any.
-func (n *node) ask(from *testbed.Namespace, network string, server netip.AddrPort, name string) error {
+func (n *node) query(from *testbed.Namespace, network string, server netip.AddrPort, name string) error {
 	ctx, cancel := context.WithTimeout(n.t.Context(), 2*time.Second)
 	defer cancel()
-	reply, err := testbed.Ask(ctx, from, network, server, name, dns.TypeA)
+	reply, err := testbed.Query(ctx, from, network, server, name, dns.TypeA)
 	switch {
 	case err != nil:
 		return err
@@ -385,8 +385,8 @@ type clusterPod struct {
 }
 
 // serve makes a DNS pod an endpoint.
-func (c *cluster) serve(d *testbed.DNSPod, conditions string) {
-	c.leave(d)
+func (c *cluster) setEndpoint(d *testbed.DNSPod, conditions string) {
+	c.removeEndpoint(d)
 	if conditions == "" {
 		conditions = "{ready: true, serving: true, terminating: false}"
 	}
@@ -397,7 +397,7 @@ func (c *cluster) serve(d *testbed.DNSPod, conditions string) {
 }
 
 // leave takes a DNS pod out of the slices.
-func (c *cluster) leave(d *testbed.DNSPod) {
+func (c *cluster) removeEndpoint(d *testbed.DNSPod) {
 	for kind, all := range c.endpoints {
 		var rest []clusterEndpoint
 		for _, e := range all {
@@ -474,18 +474,18 @@ status: {phase: Running, podIP: %q, podIPs: [%s]}
 }
 
 // lines collects what a daemon logs.
-type lines struct {
+type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
 }
 
-func (l *lines) Write(b []byte) (int, error) {
+func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.buf.Write(b)
 }
 
-func (l *lines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.buf.String()

@@ -56,18 +56,18 @@ func TestNodeOutages(t *testing.T) {
 		name string
 		// lost is how many of 300 queries a second and kind may be in its hands.
 		lost int
-		do   func(n *node, d *guardd) *guardd
+		do   func(n *node, d *daemon) *daemon
 	}{
-		{"killed", rate / 10, func(n *node, d *guardd) *guardd {
+		{"killed", rate / 10, func(n *node, d *daemon) *daemon {
 			d.kill()
 			return n.start("b", intercepting(n)...)
 		}},
-		{"ended", 0, func(n *node, d *guardd) *guardd {
+		{"ended", 0, func(n *node, d *daemon) *daemon {
 			d.stop()
 			return n.start("b", intercepting(n)...)
 		}},
 		// Those that it has read when it stops are asked again by their clients.
-		{"hangs", rate, func(_ *node, d *guardd) *guardd {
+		{"hangs", rate, func(_ *node, d *daemon) *daemon {
 			d.signal(syscall.SIGSTOP)
 			<-time.After(1500 * time.Millisecond)
 			d.signal(syscall.SIGCONT)
@@ -80,7 +80,7 @@ func TestNodeOutages(t *testing.T) {
 			d := n.start("a", intercepting(n)...)
 			var streams []*stream
 			for _, server := range n.servers() {
-				if !n.taken(n.pod, server) {
+				if !n.intercepted(n.pod, server) {
 					t.Errorf("queries to %v are not taken", server)
 				}
 				streams = append(streams,
@@ -100,7 +100,7 @@ func TestNodeOutages(t *testing.T) {
 			if lost := wait(); lost > tt.lost {
 				t.Errorf("%d queries lost", lost)
 			}
-			if !n.taken(n.pod, clusterIP4) {
+			if !n.intercepted(n.pod, clusterIP4) {
 				t.Error("queries are not taken again")
 			}
 		})
@@ -115,15 +115,15 @@ func TestNodeStaleForPods(t *testing.T) {
 	n.t = t
 	d := n.start("a", append(intercepting(n), `cache: {zones: {".": {positive: 1s}}}`)...)
 	defer d.stop()
-	if !n.taken(n.pod, clusterIP4) {
+	if !n.intercepted(n.pod, clusterIP4) {
 		t.Fatal("queries are not taken")
 	}
 	const short = "soon.example.com."
-	if err := n.ask(n.pod.Namespace, "udp", clusterIP4, short); err != nil {
+	if err := n.query(n.pod.Namespace, "udp", clusterIP4, short); err != nil {
 		t.Fatal(err)
 	}
 	for _, pod := range n.dns {
-		if err := pod.Server.SetFaults(testbed.Faults{Silent: true}); err != nil {
+		if err := pod.Server.SetFaults(testbed.Faults{Unresponsive: true}); err != nil {
 			t.Fatal(err)
 		}
 	}

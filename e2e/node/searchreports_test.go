@@ -85,7 +85,7 @@ func TestSearchReports(t *testing.T) {
 	world := testenv.AddPod(t, n.Testbed, "world")
 	serveDNS(t, world.Namespace, netip.AddrPortFrom(world.IP4, 53), dns.HandlerFunc(answerReported))
 	manifest := filepath.Join(n.dir, "pods.yaml")
-	tell := func(namespaces ...string) {
+	update := func(namespaces ...string) {
 		text := fmt.Appendf(nil, `---
 apiVersion: v1
 kind: Pod
@@ -100,7 +100,7 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 			t.Fatal(err)
 		}
 	}
-	tell("shop", "dev", "default")
+	update("shop", "dev", "default")
 	addr := netip.MustParseAddr("169.254.20.11")
 	if err := n.Node.AddAddress(addr); err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 		t.Fatalf("%s prints %q before there is the namespace", late, got)
 	}
 	lateExists.Store(true)
-	tell("shop", "dev", "default", "late")
+	update("shop", "dev", "default", "late")
 	got := ""
 	for deadline := time.Now().Add(eventually); got == "" && time.Now().Before(deadline); {
 		got = ask(with, late)

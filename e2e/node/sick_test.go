@@ -37,8 +37,8 @@ func TestNodeSickPod(t *testing.T) {
 	}
 	const name = "kube-system/dns-a"
 	d.awaitLog("answers with errors what other pods answer", name)
-	if page := d.page("/readyz"); !strings.Contains(page, name+" (SERVFAIL) answers with errors what other pods answer") {
-		t.Errorf("/readyz: %s", page)
+	if body := d.get("/readyz"); !strings.Contains(body, name+" (SERVFAIL) answers with errors what other pods answer") {
+		t.Errorf("/readyz: %s", body)
 	}
 	if v := d.metric("dnsguard_upstream_sick_endpoint", `endpoint="`+name+`"`); v != 1 {
 		t.Errorf("dnsguard_upstream_sick_endpoint of %s is %v", name, v)
@@ -54,11 +54,11 @@ func TestNodeDeadPod(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	if !n.taken(n.pod, clusterIP4) {
+	if !n.intercepted(n.pod, clusterIP4) {
 		t.Fatal("queries are not taken")
 	}
 	dead := n.dns[0]
-	if err := dead.Server.SetFaults(testbed.Faults{Silent: true}); err != nil {
+	if err := dead.Server.SetFaults(testbed.Faults{Unresponsive: true}); err != nil {
 		t.Fatal(err)
 	}
 	const queries = 400

@@ -27,7 +27,7 @@ func TestNodeStatus(t *testing.T) {
 	}
 	// The client keeps its port, and with it the dead pod.
 	pinned := func(n *node) {
-		c := n.crowd()
+		c := n.pinnedClients()
 		n.t.Cleanup(c.end)
 		if err := n.DNS.SetEndpoints(testbed.Endpoints(n.dns[1])...); err != nil {
 			n.t.Fatal(err)
@@ -35,7 +35,7 @@ func TestNodeStatus(t *testing.T) {
 		if err := n.dns[0].Kill(); err != nil {
 			n.t.Fatal(err)
 		}
-		n.tell(func(c *cluster) { c.leave(n.dns[0]) })
+		n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
 	}
 	const restart = ": restart it (kubectl -n kube-system delete pod dns-a)."
 	for _, tt := range []struct {
@@ -45,24 +45,24 @@ func TestNodeStatus(t *testing.T) {
 		code     int
 		want     string
 	}{
-		{"a DNS pod is sick", nil, fault(testbed.Faults{Rcode: dns.RcodeServerFailure}), exitWrong, "DNS pod dns-a answers SERVFAIL to all of its queries" + restart},
-		{"a DNS pod is slow", nil, fault(testbed.Faults{Delay: 300 * time.Millisecond}), exitWrong, "DNS pod dns-a is slow, 30"},
-		{"a DNS pod hangs", nil, fault(testbed.Faults{Silent: true}), exitWrong, "DNS pod dns-a does not answer" + restart},
+		{"a DNS pod is sick", nil, fault(testbed.Faults{Rcode: dns.RcodeServerFailure}), exitFailure, "DNS pod dns-a answers SERVFAIL to all of its queries" + restart},
+		{"a DNS pod is slow", nil, fault(testbed.Faults{Delay: 300 * time.Millisecond}), exitFailure, "DNS pod dns-a is slow, 30"},
+		{"a DNS pod hangs", nil, fault(testbed.Faults{Unresponsive: true}), exitFailure, "DNS pod dns-a does not answer" + restart},
 		{"a NetworkPolicy blocks DNS", nil, func(n *node) {
 			pod := testenv.AddPod(n.t, n.Testbed, "blocked")
-			n.tell(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "blocked", pod: pod}) })
+			n.update(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "blocked", pod: pod}) })
 			nft(n.t, n.Node.Namespace, fmt.Sprintf("add table inet np; add chain inet np forward { type filter hook forward priority 0; }; add rule inet np forward ip saddr %v drop", pod.IP4))
 			for range 4 {
 				ctx, cancel := context.WithTimeout(n.t.Context(), 100*time.Millisecond)
-				_, err := testbed.Ask(ctx, pod.Namespace, "udp", clusterIP4, cachedName, dns.TypeA)
+				_, err := testbed.Query(ctx, pod.Namespace, "udp", clusterIP4, cachedName, dns.TypeA)
 				cancel()
 				if err == nil {
 					n.t.Error("the policy does not hold")
 				}
 			}
-		}, exitWrong, "default/blocked asks DNS in vain, while others get answers: allow port 53 of the DNS pods in the NetworkPolicies of its namespace."},
+		}, exitFailure, "default/blocked asks DNS in vain, while others get answers: allow port 53 of the DNS pods in the NetworkPolicies of its namespace."},
 		{
-			"a client is pinned to a dead pod", append(guardOnly(), "guard: {dryRun: true}"), pinned, exitWrong,
+			"a client is pinned to a dead pod", append(guardOnly(), "guard: {dryRun: true}"), pinned, exitFailure,
 			"Queries of default/client go to a DNS pod that is gone (dns-a): set guard.dryRun to false, or restart them.",
 		},
 		{
@@ -104,7 +104,7 @@ func TestNodeStatus(t *testing.T) {
 }
 
 // status gets the status as JSON.
-func (d *guardd) status() (s status.Status) {
+func (d *daemon) status() (s status.Status) {
 	d.t.Helper()
 	ctx, cancel := context.WithTimeout(d.t.Context(), eventually)
 	defer cancel()
@@ -120,18 +120,18 @@ func TestNodeLog(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	if !n.taken(n.pod, clusterIP4) {
+	if !n.intercepted(n.pod, clusterIP4) {
 		t.Fatal("queries are not taken")
 	}
 	ask := func(times int) {
 		for range times {
-			if err := n.ask(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
+			if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
 	ask(5) // so that the kernel knows the answer
-	out, failures := new(lines), new(lines)
+	out, failures := new(logBuffer), new(logBuffer)
 	log := n.program(out, "log", "--config", d.config, "--client", "default/client", "--name", "WWW.example")
 	failed := n.program(failures, "log", "--config", d.config, "--failed", "-o", "json")
 	await(t, "a query in the log", func() bool {
@@ -141,7 +141,7 @@ func TestNodeLog(t *testing.T) {
 	before := strings.Count(out.String(), "\n")
 	ask(50)
 	await(t, "all queries in the log", func() bool { return strings.Count(out.String(), "\n") >= before+50 })
-	if err := n.ask(n.pod.Namespace, "udp", clusterIP4, "refused.invalid."); err == nil {
+	if err := n.query(n.pod.Namespace, "udp", clusterIP4, "refused.invalid."); err == nil {
 		t.Error("a name that nobody has is answered")
 	}
 	await(t, "a failure", func() bool { return strings.Contains(failures.String(), `"name":"refused.invalid."`) })

@@ -207,7 +207,7 @@ func readMessage(conn net.Conn, stream bool, buf []byte) (int, error) {
 }
 
 // Ask asks for a name once, from a new socket, and returns the whole answer.
-func Ask(ctx context.Context, ns *Namespace, network string, server netip.AddrPort, name string, qtype uint16) (*dns.Msg, error) {
+func Query(ctx context.Context, ns *Namespace, network string, server netip.AddrPort, name string, qtype uint16) (*dns.Msg, error) {
 	query, err := new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype).SetEdns0(ednsSize, false).Pack()
 	if err != nil {
 		return nil, fmt.Errorf("pack query for %s: %w", name, err)

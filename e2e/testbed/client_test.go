@@ -166,7 +166,7 @@ func TestClientFailures(t *testing.T) {
 	}{
 		{"answered", testbed.Faults{}, echo, enough, nil},
 		{"slow", testbed.Faults{Delay: time.Minute}, echo, brief, testbed.ErrTimeout},
-		{"silent", testbed.Faults{Silent: true}, echo, brief, testbed.ErrTimeout},
+		{"silent", testbed.Faults{Unresponsive: true}, echo, brief, testbed.ErrTimeout},
 		{"blocked", testbed.Faults{BlockUDP: true}, echo, brief, testbed.ErrTimeout},
 		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, echo, enough, testbed.RcodeError(dns.RcodeServerFailure)},
 		{"nxdomain", testbed.Faults{}, "nobody.default.svc.cluster.local", enough, testbed.RcodeError(dns.RcodeNameError)},

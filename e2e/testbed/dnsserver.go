@@ -23,10 +23,10 @@ const ednsSize = 1232
 // Faults are the ways in which a stand-in CoreDNS can misbehave. The zero
 // value is none.
 type Faults struct {
-	Delay    time.Duration // before each answer
-	Silent   bool          // queries are counted, never answered
-	Truncate bool          // UDP answers carry TC and no records
-	Rcode    int           // not 0: every answer is this and no records, for example dns.RcodeServerFailure
+	Delay        time.Duration // before each answer
+	Unresponsive bool          // queries are counted, never answered
+	Truncate     bool          // UDP answers carry TC and no records
+	Rcode        int           // not 0: every answer is this and no records, for example dns.RcodeServerFailure
 	// BlockUDP and BlockTCP drop the protocol's packets to port 53 before they
 	// reach the server, as a firewall does: nothing comes back.
 	BlockUDP, BlockTCP bool
@@ -186,7 +186,7 @@ func (s *DNSServer) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	_, overUDP := w.RemoteAddr().(*net.UDPAddr)
 	s.count(query.Question[0], overUDP)
 	faults := s.faults.Load()
-	if faults.Silent {
+	if faults.Unresponsive {
 		return
 	}
 	if faults.Delay > 0 {

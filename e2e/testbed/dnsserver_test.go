@@ -95,7 +95,7 @@ func TestDNSServerFaults(t *testing.T) {
 		udp, tcp func(t *testing.T, m *dns.Msg) // nil: no answer in time
 	}{
 		{"none", testbed.Faults{}, answered, answered},
-		{"silent", testbed.Faults{Silent: true}, nil, nil},
+		{"silent", testbed.Faults{Unresponsive: true}, nil, nil},
 		{"slow", testbed.Faults{Delay: time.Hour}, nil, nil},
 		{"truncated", testbed.Faults{Truncate: true}, func(t *testing.T, m *dns.Msg) {
 			if !m.Truncated || len(m.Answer) != 0 {
@@ -159,7 +159,7 @@ func TestDNSServerClosesAtOnce(t *testing.T) {
 	waiting := make(chan error, 2)
 	for _, network := range []string{"udp", "tcp"} {
 		go func() {
-			_, err := testbed.Ask(ctx, client.Namespace, network, server, echo, dns.TypeA)
+			_, err := testbed.Query(ctx, client.Namespace, network, server, echo, dns.TypeA)
 			waiting <- err
 		}()
 	}

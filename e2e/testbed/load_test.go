@@ -140,8 +140,8 @@ func TestLoadFailures(t *testing.T) {
 		tcp    bool
 		check  func(r *testbed.LoadResult) bool
 	}{
-		{"silent", testbed.Faults{Silent: true}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused == 0 }},
-		{"silent, tcp", testbed.Faults{Silent: true}, echo, l.DNS.Addr(true), true, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
+		{"silent", testbed.Faults{Unresponsive: true}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused == 0 }},
+		{"silent, tcp", testbed.Faults{Unresponsive: true}, echo, l.DNS.Addr(true), true, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
 		{"blocked, tcp", testbed.Faults{BlockTCP: true}, echo, l.DNS.Addr(true), true, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
 		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Rcodes[dns.RcodeServerFailure] == queries }},
 		{"nxdomain", testbed.Faults{}, "nobody.example.com", l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Rcodes[dns.RcodeNameError] == queries }},

@@ -22,7 +22,7 @@ func TestSmoke(t *testing.T) {
 	server := l.DNS.Addr(true)
 	ask := func() {
 		t.Helper()
-		reply, err := testbed.Ask(t.Context(), client.Namespace, "udp", server, "www.example.com.", dns.TypeA)
+		reply, err := testbed.Query(t.Context(), client.Namespace, "udp", server, "www.example.com.", dns.TypeA)
 		if err != nil || reply.Rcode != dns.RcodeSuccess || len(reply.Answer) == 0 {
 			t.Fatalf("ask %v: %v, %v", server, reply, err)
 		}

@@ -31,7 +31,7 @@ func ask(t *testing.T, ns *testbed.Namespace, network string, server netip.AddrP
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	return testbed.Ask(ctx, ns, network, server, name, dns.TypeA)
+	return testbed.Query(ctx, ns, network, server, name, dns.TypeA)
 }
 
 // mustAsk asks and wants an answer with data.
