@@ -294,10 +294,10 @@ func TestRun(t *testing.T) {
 			text, err := r.page("/metrics")
 			return err == nil && strings.Contains(text, "\ndnsguard_config_restart_required 1\n")
 		}
-		r.rewrite(r.configuration(r.listen, second, "intercept: {aliveTimeout: 2s}\n"))
+		r.rewrite(r.configuration(r.listen, second, "intercept: {heartbeatTimeout: 2s}\n"))
 		r.hangup()
 		r.eventually("waiting for a restart", waits)
-		const warning = "these keys change only with a restart: intercept.aliveTimeout"
+		const warning = "these keys change only with a restart: intercept.heartbeatTimeout"
 		r.eventually("ready, with a warning", func() bool {
 			body, err := r.page("/readyz")
 			return err == nil && strings.HasPrefix(body, "ok") && strings.Contains(body, warning)

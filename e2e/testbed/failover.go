@@ -20,7 +20,7 @@ const (
 	// failoverDeath is how long a process may take to die. It is a matter of
 	// milliseconds where its threads do not have to wait for a CPU.
 	failoverDeath = 300 * time.Millisecond
-	// failoverAlive is intercept.aliveTimeout, and as much as a busy machine
+	// failoverAlive is intercept.heartbeatTimeout, and as much as a busy machine
 	// may add to it.
 	failoverAlive = 1500 * time.Millisecond
 )

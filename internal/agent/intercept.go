@@ -53,7 +53,7 @@ func (a *agent) loadTap() {
 		}
 		a.lock = lock
 	}
-	t, err := datapath.New(datapath.Config{Alive: a.config.Intercept.AliveTimeout, Twins: a.twins})
+	t, err := datapath.New(datapath.Config{Alive: a.config.Intercept.HeartbeatTimeout, Twins: a.twins})
 	if err != nil {
 		a.tapFailed(err)
 		return

@@ -69,10 +69,17 @@ const (
 
 // Intercept says which queries are answered at the pods' links.
 type Intercept struct {
-	Mode         InterceptMode  `yaml:"mode" default:"none" allowed:"none, link-local, cluster-ip" doc:"Which queries of pods are answered at their links. 'none': none, only addresses of this machine are served. 'link-local': those to the addresses in 'listen', which no interface has. 'cluster-ip': also those to the ClusterIPs of 'kubernetes.dnsService'."`
-	Zone         uint16         `yaml:"zone" default:"5353" allowed:"1 to 65534" doc:"The connection-tracking zone of queries to link-local addresses that take the ordinary path. The next zone is used, too."`
-	AliveTimeout time.Duration  `yaml:"aliveTimeout" default:"1s" allowed:"500ms to 30s" doc:"When dnsguard has given no sign of life for so long, the kernel leaves every query alone."`
-	Exclude      []netip.Prefix `yaml:"exclude,flow" allowed:"IP or CIDR" doc:"Clients whose queries are left alone. The annotation 'dnsguard.io/intercept: \"false\"' does the same for a pod or a namespace, and on 'kubernetes.dnsService' for everybody."`
+	Mode             InterceptMode  `yaml:"mode" default:"none" allowed:"none, link-local, cluster-ip" doc:"Which queries of pods are answered at their links. 'none': none, only addresses of this machine are served. 'link-local': those to the addresses in 'listen', which no interface has. 'cluster-ip': also those to the ClusterIPs of 'kubernetes.dnsService'."`
+	Zone             uint16         `yaml:"zone" default:"5353" allowed:"1 to 65534" doc:"The connection-tracking zone of queries to link-local addresses that take the ordinary path. The next zone is used, too."`
+	HeartbeatTimeout time.Duration  `yaml:"heartbeatTimeout" default:"1s" allowed:"500ms to 30s" doc:"If the daemon writes no heartbeat for this long, the kernel fails open: all queries go to kube-dns."`
+	Exclude          []netip.Prefix `yaml:"exclude,flow" allowed:"IP or CIDR" doc:"Clients whose queries are left alone. The annotation 'dnsguard.io/intercept: \"false\"' does the same for a pod or a namespace, and on 'kubernetes.dnsService' for everybody."`
+	Access           Access         `yaml:"access" doc:"Access probes. dnsguard answers before NetworkPolicies are enforced, so it first checks that the pod can reach kube-dns."`
+}
+
+// Access configures the access probes.
+type Access struct {
+	Check bool          `yaml:"check" default:"true" doc:"Serve only pods whose probe kube-dns answered. 'false' serves every pod, including those that a policy denies DNS."`
+	Lease time.Duration `yaml:"lease" default:"30s" allowed:"2s to 2m" doc:"How long an answered probe is valid, and therefore how long a new policy can take to apply to DNS. The first lease of a pod lasts at most 5 s."`
 }
 
 // An InterceptMode says for which addresses queries are intercepted.

@@ -73,7 +73,8 @@ kubernetes:
 intercept:
   mode: none
   zone: 7
-  aliveTimeout: 2s
+  heartbeatTimeout: 2s
+  access: {check: false, lease: 10s}
   exclude: [10.0.0.0/8, fd00::/8, 192.0.2.1]
 upstreams:
   - zones: [Corp.Example., consul]
@@ -118,7 +119,7 @@ log: {level: debug, format: text}
 			DNSService: ServiceName{"dns", "coredns"},
 		},
 		Intercept: Intercept{
-			Mode: InterceptNone, Zone: 7, AliveTimeout: 2 * time.Second,
+			Mode: InterceptNone, Zone: 7, HeartbeatTimeout: 2 * time.Second, Access: Access{Lease: 10 * time.Second},
 			Exclude: []netip.Prefix{
 				netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8"), netip.MustParsePrefix("192.0.2.1/32"),
 			},

@@ -35,8 +35,8 @@ func writeSection(b *strings.Builder, section reflect.Type, path string) {
 	writeRows(b, section, path)
 	for i, name := range keyNames(section) {
 		if field := section.Field(i); isSection(field.Type) {
-			fmt.Fprintf(b, "\n### %s\n\n%s\n", name, field.Tag.Get("doc"))
-			writeSection(b, field.Type, name+".")
+			fmt.Fprintf(b, "\n### %s\n\n%s\n", path+name, field.Tag.Get("doc"))
+			writeSection(b, field.Type, path+name+".")
 		}
 	}
 }
