@@ -136,7 +136,7 @@ linters:
             - pkg: log
               desc: only internal/agent logs
             - pkg: github.com/prometheus
-              desc: only internal/agent has metrics
+              desc: only internal/admin has metrics
         migrate:
           list-mode: lax
           files: ["**/internal/migrate/**", "!$test"]
@@ -216,11 +216,11 @@ linters:
         linters: [gochecknoglobals, errcheck]
       # What a command prints, and a page that a client fetches: who does not
       # take it is not there any more.
-      - path: ^(cmd|internal/agent|internal/status)/
+      - path: ^(cmd|internal/admin|internal/status)/
         linters: [errcheck]
         text: "`fmt.Fprint"
       # Descriptions of metrics are constants that Go cannot spell as such.
-      - path: ^internal/agent/metrics\.go$
+      - path: ^internal/admin/metrics\.go$
         linters: [gochecknoglobals]
         text: "^desc"
 

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
-	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
@@ -28,12 +27,12 @@ func flowsCommand() command {
 			return withConfig(fs, func(ctx context.Context, c *cli, cfg *config.Config, _ []string) error {
 				ctx, cancel := context.WithTimeout(ctx, flowsTimeout)
 				defer cancel()
-				flows := []agent.Flow{}
+				flows := []admin.Flow{}
 				if err := admin.GetJSON(ctx, cfg.Control, "/flows", &flows); err != nil {
 					return err
 				}
 				if *stale {
-					flows = slices.DeleteFunc(flows, func(f agent.Flow) bool { return f.Verdict != "stale" })
+					flows = slices.DeleteFunc(flows, func(f admin.Flow) bool { return f.Verdict != "stale" })
 				}
 				if *format == "json" {
 					return c.json(flows)
@@ -45,7 +44,7 @@ func flowsCommand() command {
 	}
 }
 
-func writeFlows(out io.Writer, flows []agent.Flow) {
+func writeFlows(out io.Writer, flows []admin.Flow) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "CLIENT\tFRONTEND\tENDPOINT\tSERVICE\tVERDICT\tREASON\tEXPIRES")
 	for _, f := range flows {

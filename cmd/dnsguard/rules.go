@@ -54,7 +54,7 @@ func cleanupCommand() command {
 func cleanup(ctx context.Context, control string) error {
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	_, err := admin.Call(ctx, http.MethodPost, control, "/leave")
+	_, err := admin.Call(ctx, http.MethodPost, control, "/shutdown")
 	for err == nil {
 		select {
 		case <-time.After(100 * time.Millisecond):

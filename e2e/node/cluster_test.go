@@ -49,7 +49,7 @@ func TestNodeClusterBreaks(t *testing.T) {
 	undisturbed(t, d, c.clients)
 
 	n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
-	d.awaitLog("warning is over", "about=kubernetes")
+	d.awaitLog("warning cleared", "about=kubernetes")
 	await(t, "the guard to follow", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
 }
 
@@ -98,7 +98,7 @@ func clusterBehind(t *testing.T, broken bool) {
 	// The newcomer is heard of.
 	n.update(func(c *cluster) { c.setEndpoint(newcomer, "") })
 	if broken {
-		d.awaitLog("warning is over", "about=kubernetes")
+		d.awaitLog("warning cleared", "about=kubernetes")
 	}
 	await(t, "its flows to be in order", func() bool { return d.metric("dnsguard_guard_flows", `verdict="live"`) > 0 })
 	if line := d.logged("deleted=true", "client="+n.pod.IP4.String()); line != "" {

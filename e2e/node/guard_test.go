@@ -16,7 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/internal/agent"
+	"github.com/dnsguard/dnsguard/internal/admin"
 )
 
 // guardOnly is a daemon that does not intercept: clients stay on kube-proxy's
@@ -282,7 +282,7 @@ func TestNodeFlows(t *testing.T) {
 			}
 		}
 		code, out := n.command("flows", "--config", d.config, "-o", "json")
-		var flows []agent.Flow
+		var flows []admin.Flow
 		if err := json.Unmarshal([]byte(out), &flows); code != exitOK || err != nil {
 			t.Fatalf("code %d, %v: %s", code, err, out)
 		}
@@ -371,7 +371,7 @@ func TestNodeGuardServices(t *testing.T) {
 	await(t, "nothing to guard", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_service"`) == 1 })
 	n.update(func(c *cluster) { c.other = "10.96.0.20" })
 	await(t, "the Service", func() bool { return d.get("/readyz") == "ok" })
-	d.awaitLog("warning is over", "kubernetes services")
+	d.awaitLog("warning cleared", "kubernetes services")
 	await(t, "a guard with something to do", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_flows"`) == 1 })
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "the guard has seen no flow") {
 		t.Errorf("the status does not tell of an idle guard: %s", s)

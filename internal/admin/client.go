@@ -1,4 +1,3 @@
-// Package admin is the HTTP interface of the daemon.
 package admin
 
 import (

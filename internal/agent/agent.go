@@ -18,9 +18,9 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
-	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
@@ -42,23 +42,21 @@ type Options struct {
 // agent is the running process. After the start only the loop changes it, but for parts that
 // several goroutines may use at once.
 type agent struct {
-	options Options
-	log     *slog.Logger
-	level   *slog.LevelVar
-	started time.Time
-	leave   context.CancelFunc // ends the process in order
+	options  Options
+	log      *slog.Logger
+	level    *slog.LevelVar
+	started  time.Time
+	shutdown context.CancelFunc // ends the process in order
 
 	// The parts that live as long as the process.
-	conditions *conditions
+	conditions *admin.Conditions
+	admin      *admin.Server
 	cache      *cache.Cache
 	resolver   *resolver.Resolver
 	guard      *ctguard.Guard   // nil: off
 	kernel     *ctnetlink.Table // the guard's table
-	purges     purgeLog
-	lookups    lookups
-	dnsPods    sync.Map      // the names of pods by endpoint
-	watcher    *kube.Watcher // nil: there is no cluster
-	nodeName   string        // whose pods are watched
+	watcher    *kube.Watcher    // nil: there is no cluster
+	nodeName   string           // whose pods are watched
 	tasks      sync.WaitGroup
 
 	// What the loop waits for.
@@ -80,30 +78,16 @@ type agent struct {
 	endFallback    func()                  // see runFallback
 	endpointErrors map[string]sickEndpoint // by pod
 	lastSick       time.Time
-	counted        status.Minute // since the start, at the end of the last minute
-	countedAt      time.Time
+	clients        atomic.Pointer[map[netip.Addr]kube.Client] // for twins
 
-	state
-	published atomic.Pointer[state] // a copy for everybody else
-
-	statusMu   sync.Mutex     // held while a status is gathered
-	lastStatus *status.Status // nil: none was asked for
-}
-
-// state is what the loop knows and pages show.
-type state struct {
 	*settings
-	forwarder    *upstream.Forwarder
-	listening    []netip.AddrPort  // the sockets
-	tap          *datapath.Tap     // nil: not loaded
-	intercepted  []netip.Addr      // for which the tap answers
-	sick         map[string]string // DNS pods, with the error that they answer
-	hour         []status.Minute   // oldest first
-	nodeInDoubt  bool
-	refused      string // why the latest configuration was; empty: it was not
-	needsRestart bool   // the latest configuration does
-	reloads      uint64
-	refusals     uint64
+	forwarder   *upstream.Forwarder
+	listening   []netip.AddrPort  // the sockets
+	tap         *datapath.Tap     // nil: not loaded
+	intercepted []netip.Addr      // for which the tap answers
+	sick        map[string]string // DNS pods, with the error that they answer
+	nodeInDoubt bool
+	reloads     admin.Reloads
 }
 
 const (
@@ -126,20 +110,19 @@ func Run(ctx context.Context, o Options) error {
 	}
 	a := newAgent(o, cfg)
 	a.log.Info("starting", "version", o.Version, "config", o.Path, "hash", cfg.Hash())
-	ctx, a.leave = context.WithCancel(ctx)
+	ctx, a.shutdown = context.WithCancel(ctx)
 	err = a.start(ctx, cfg)
 	if err == nil {
-		endPages := a.servePages(ctx)
-		defer endPages()
+		defer a.admin.Start()()
 		err = a.loop(ctx, hangup)
 	}
-	a.leave()
+	a.shutdown()
 	return errors.Join(err, a.close())
 }
 
 func newAgent(o Options, cfg *config.Config) *agent {
 	a := &agent{
-		options: o, started: time.Now(), countedAt: time.Now(), unanswered: "none has answered yet", endpointErrors: map[string]sickEndpoint{},
+		options: o, started: time.Now(), unanswered: "none has answered yet", endpointErrors: map[string]sickEndpoint{},
 		states: make(chan *kube.State), changed: make(chan struct{}, 1), probed: make(chan probeResult), sickFlows: make(chan upstream.Sick, 1),
 		fallbackNews: make(chan iptables.Status), endFallback: func() {},
 		nextProbe: time.NewTimer(0), nextTap: time.NewTimer(0),
@@ -150,9 +133,8 @@ func newAgent(o Options, cfg *config.Config) *agent {
 		a.tapProblem = "not begun yet"
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)
-	a.purges.log = a.log
-	a.conditions = newConditions(a.log)
-	a.lookups = lookups{wake: a.wake, watchers: map[*lookupWatcher]bool{}}
+	a.conditions = admin.NewConditions(a.log)
+	a.admin = admin.NewServer(admin.Options{Version: o.Version, Log: a.log, Conditions: a.conditions, Shutdown: func() { a.shutdown() }})
 	return a
 }
 
@@ -174,6 +156,7 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if a.resolver, err = resolver.New(a.cache, first); err != nil {
 		return err
 	}
+	a.resolver.Observe(true, a.admin.Observe)
 	if err := a.openGuard(cfg); err != nil {
 		return err
 	}
@@ -234,7 +217,6 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 			tick.Reset(tickInterval)
 			a.takeFiles()
 			a.tellSick()
-			a.countMinute()
 		}
 		if err := a.update(ctx); err != nil {
 			return err
@@ -247,21 +229,48 @@ func (a *agent) update(ctx context.Context) error {
 	if err := a.listen(ctx); err != nil {
 		return err
 	}
-	watched := a.lookups.watched()
-	a.resolver.Observe(watched, a.lookups.add)
-	notIntercepting := a.intercept(watched)
-	state := a.state
-	a.published.Store(&state)
+	notIntercepting := a.intercept()
+	a.publish()
 	// The reasons not to be ready go last: all parts follow now.
 	if a.noUpstream != nil {
 		a.unanswered = "waiting: " + a.noUpstream.Error()
 	}
-	if a.conditions.notReady("upstream", a.unanswered) && a.noUpstream != nil {
+	if a.conditions.NotReady("upstream", a.unanswered) && a.noUpstream != nil {
 		a.log.Info("waiting", "reason", a.noUpstream)
 	}
-	a.conditions.notReady("intercept", notIntercepting)
+	a.conditions.NotReady("intercept", notIntercepting)
 	a.tellWatches()
 	return nil
+}
+
+// publish gives the admin server a snapshot of the agent.
+func (a *agent) publish() {
+	a.admin.Publish(&admin.State{
+		Config:  a.config,
+		Reloads: a.reloads,
+
+		Resolver:  a.resolver,
+		Cache:     a.cache,
+		Forwarder: a.forwarder,
+		Listening: a.listening,
+
+		Datapath:    a.tap,
+		Servers:     a.tapSettings.Servers,
+		Intercepted: a.intercepted,
+
+		Guard:     a.guard,
+		Conntrack: a.kernel,
+
+		Watcher:          a.watcher,
+		Cluster:          a.cluster,
+		NodeName:         a.nodeName,
+		NodeNameMismatch: a.nodeInDoubt,
+		NodeAddrs:        a.machine.addrs,
+
+		Service:    a.service,
+		NoUpstream: a.noUpstream,
+		Unhealthy:  a.sick,
+	})
 }
 
 // wake has the loop look again.
@@ -318,7 +327,7 @@ func (a *agent) listen(ctx context.Context) error {
 // close answers what has been received, and ends all parts that there are.
 func (a *agent) close() error {
 	a.log.Info("leaving: answering what was received")
-	a.conditions.notReady("leaving", "the process was told to end")
+	a.conditions.NotReady("leaving", "the process was told to end")
 	a.closeTap()
 	a.endFallback()
 	var errs []error
@@ -334,7 +343,7 @@ func (a *agent) close() error {
 	if a.forwarder != nil {
 		a.forwarder.Close()
 	}
-	a.purges.flush()
+	a.admin.Purges.Flush()
 	a.log.Info("left")
 	return errors.Join(errs...)
 }

@@ -3,11 +3,14 @@ package agent
 import (
 	"context"
 	"io"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
@@ -28,9 +31,9 @@ func started(t *testing.T, text string) *agent {
 	cfg.Listen = nil
 	a := newAgent(Options{Log: io.Discard, Version: "test"}, cfg)
 	var ctx context.Context
-	ctx, a.leave = context.WithCancel(t.Context())
+	ctx, a.shutdown = context.WithCancel(t.Context())
 	t.Cleanup(func() {
-		a.leave()
+		a.shutdown()
 		if err := a.close(); err != nil {
 			t.Error(err)
 		}
@@ -44,14 +47,16 @@ func started(t *testing.T, text string) *agent {
 // alone is a configuration without a cluster.
 const alone = "upstreams: [{servers: ['127.0.0.1:9']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n"
 
-// TestMetricsLint: names and help texts are as Prometheus wants them.
 func TestMetricsLint(t *testing.T) {
-	problems, err := testutil.CollectAndLint(collector{started(t, alone)})
-	for _, p := range problems {
-		t.Errorf("%s: %s", p.Metric, p.Text)
-	}
-	if err != nil {
-		t.Error(err)
+	control := filepath.Join(t.TempDir(), "control.sock")
+	defer started(t, alone+"http: ''\ncontrol: "+control).admin.Start()()
+	var metrics string
+	eventually(t, "the control socket answers", func() bool {
+		metrics, _ = admin.Get(t.Context(), control, "/metrics")
+		return metrics != ""
+	})
+	if problems, err := promlint.New(strings.NewReader(metrics + "\n")).Lint(); err != nil || len(problems) > 0 {
+		t.Errorf("Lint() = %v, %v", problems, err)
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
@@ -54,17 +53,16 @@ func (a *agent) openCluster(ctx context.Context, cfg config.Kubernetes, guarded 
 func (a *agent) takeCluster(state *kube.State) error {
 	if a.guard != nil && state.Guard != nil {
 		a.guard.Update(state.Guard) // first: it is urgent
-		a.rememberPods(state.Guard)
 	}
 	missing := make([]string, len(state.Missing))
 	for i, name := range state.Missing {
 		missing[i] = name.String()
 	}
-	a.conditions.warnIf(len(missing) > 0, "kubernetes services", "no such Service: "+strings.Join(missing, ", "))
+	a.conditions.WarnIf(len(missing) > 0, "kubernetes services", "no such Service: "+strings.Join(missing, ", "))
 	// A file may say nothing of pods.
 	if a.config.Kubernetes.Source == config.SourceAPI && (a.nodeName == "" || state.Clients != nil) {
 		problem := nodeProblem(a.nodeName, state.Clients, interfaceAddrs())
-		a.conditions.warn("kubernetes node", problem)
+		a.conditions.Warn("kubernetes node", problem)
 		a.nodeInDoubt = problem != ""
 	}
 	err := a.useCluster(state)
@@ -93,10 +91,10 @@ func (a *agent) tellWatches() {
 			outdated = "out of date: " + w.Name + ": " + w.Err.Error()
 		}
 	}
-	if a.conditions.notReady("kubernetes", unread) && unread != "" {
+	if a.conditions.NotReady("kubernetes", unread) && unread != "" {
 		a.log.Info("waiting", "reason", "kubernetes: "+unread)
 	}
-	a.conditions.warn("kubernetes", outdated)
+	a.conditions.Warn("kubernetes", outdated)
 }
 
 // useCluster has resolver, upstreams and tap follow another state of the cluster.
@@ -126,7 +124,7 @@ func (a *agent) useCluster(state *kube.State) error {
 // takeFiles has upstreams and interception follow what has changed on the node. A configuration that
 // was refused may be right by now, as when a resolv.conf was still empty.
 func (a *agent) takeFiles() {
-	if a.refused != "" {
+	if a.reloads.Err != nil {
 		a.reload()
 	}
 	m := readMachine(a.config, a.machine)
@@ -174,27 +172,4 @@ func nodeProblem(name string, pods map[netip.Addr]kube.Client, own []netip.Addr)
 		return fmt.Sprintf("no pod on node %q (kubernetes.nodeName, $NODE_NAME) has an address of this machine: is it another's? Then no search list is known, and annotations are not seen; %s", name, remedy)
 	}
 	return ""
-}
-
-// podAt returns the name of the pod that is or was at an endpoint of a guarded Service, or the
-// address.
-func (a *agent) podAt(addr netip.AddrPort) string {
-	if pod, ok := a.dnsPods.Load(addr); ok {
-		return pod.(string)
-	}
-	return addr.String()
-}
-
-// rememberPods keeps the names of the guarded Services' pods, also of those that are gone: flows
-// may still lead there.
-func (a *agent) rememberPods(s *ctguard.Snapshot) {
-	for _, service := range s.Services {
-		for _, p := range service.Ports {
-			for _, e := range p.Endpoints {
-				if e.Pod != "" {
-					a.dnsPods.Store(e.Addr, e.Pod)
-				}
-			}
-		}
-	}
 }

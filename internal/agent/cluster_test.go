@@ -46,7 +46,7 @@ func TestMissingPermission(t *testing.T) {
 	reason := regexp.MustCompile(`^kubernetes: not read yet: (services|pods|namespaces)\b.* cannot (list|watch) resource "(services|pods|namespaces)"`)
 	eventually(t, "the reason", func() bool {
 		a.tellWatches()
-		reasons, _ := a.conditions.get()
+		reasons, _ := a.conditions.Get()
 		return slices.ContainsFunc(reasons, reason.MatchString)
 	})
 }

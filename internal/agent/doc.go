@@ -15,11 +15,6 @@
 //	cluster.go    the watches, and what is wrong with them
 //	guard.go      the guard, its log, and the node's flows
 //	sick.go       DNS pods that answer with errors what others answer
-//	conditions.go the reasons not to be ready, and warnings
-//	pages.go      /healthz /readyz /metrics /statusz, on TCP and on the control socket
-//	status.go     the facts for package status: /statusz, dnsguard status
-//	lookups.go    clients' queries, for dnsguard log, and the last that failed
-//	metrics.go    the parts' Stats as metrics
 //
 // A new configuration and a new state of the cluster take the same way. build makes settings of
 // both; useSettings gives them to resolver and upstreams; update, which ends each turn of the
@@ -31,7 +26,7 @@
 //	a metric                           metrics.go, from the Stats of the part that counts
 //	a reason to answer no pod          notIntercepted in settings.go
 //	a reason to leave a client alone   tapSettings.Exclude, in build
-//	a reason not to be ready           conditions.notReady, where it is found out
+//	a reason not to be ready           conditions.NotReady, where it is found out
 //
 // # Invariants
 //

@@ -105,7 +105,7 @@ func (a *agent) takeProbe(r probeResult) {
 	default:
 		a.unanswered = ""
 		problem := domainProblem(r.domain, uint16(r.answer.Msg.Rcode))
-		a.conditions.warn("clusterDomain", problem)
+		a.conditions.Warn("clusterDomain", problem)
 		if problem != "" {
 			a.nextProbe.Reset(domainRecheck)
 		}

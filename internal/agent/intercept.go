@@ -60,7 +60,7 @@ func (a *agent) loadTap() {
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- a.resolver.ServeTap(t) }()           // until closeTap
-	a.conditions.notReady("intercept tap", "not checked yet") // checkTap does, for whoever asks
+	a.conditions.NotReady("intercept tap", "not checked yet") // checkTap does, for whoever asks
 	a.tap, a.tapEnded, a.tapProblem = t, ended, ""
 	a.log.Info("the tap is loaded")
 }
@@ -87,14 +87,14 @@ func (a *agent) closeTap() {
 // intercept has the kernel follow the settings, and says why that is not ready. Before an
 // upstream has answered, nothing is taken: queries are better off elsewhere. While look-ups are
 // watched, the kernel answers no pod, so that all queries come to us.
-func (a *agent) intercept(watched bool) (notReady string) {
+func (a *agent) intercept() (notReady string) {
 	switch {
 	case a.config.Intercept.Mode == config.InterceptNone:
 		return ""
 	case len(a.service) == 0:
 		return "waiting: " + a.noService.Error()
 	}
-	a.conditions.warnIf(a.notIntercepted != "", "intercept off", "no query is taken: "+a.notIntercepted)
+	a.conditions.WarnIf(a.notIntercepted != "", "intercept off", "no query is taken: "+a.notIntercepted)
 	to, table := a.tapSettings, a.fallbackConfig
 	unread := a.watcher != nil && (a.cluster.DNS == nil || !a.watcher.Stats().Synced) && time.Since(a.started) < clusterWait
 	if a.unanswered != "" || a.notIntercepted != "" || unread {
@@ -106,13 +106,8 @@ func (a *agent) intercept(watched bool) (notReady string) {
 		a.table = table
 		a.runFallback(table)
 	}
-	if watched {
-		for addr, c := range a.cluster.Clients {
-			if !c.HostNetwork {
-				to.Special = append(to.Special, addr)
-			}
-		}
-	}
+	a.clients.Store(&a.cluster.Clients)
+	defer a.checkTap()
 	a.down = a.serviceDown()
 	if a.tap != nil {
 		a.tap.SetUpstreamDown(a.down)
@@ -154,9 +149,9 @@ func (a *agent) tellFallback(s iptables.Status) {
 			left = append(left, fmt.Sprintf("%v on %s (ip link del %s)", h.Addr, h.Interface, h.Interface))
 		}
 	}
-	a.conditions.warnIf(len(served) > 0, "intercept NodeLocal", "another process, such as NodeLocal DNSCache, serves "+strings.Join(served, ", ")+": it gets what dnsguard does not answer")
-	a.conditions.warnIf(len(left) > 0, "intercept left-over", "a NodeLocal DNSCache that is gone has left "+strings.Join(left, ", ")+": its address works all the same")
-	a.conditions.warnIf(s.Err != nil, "intercept fallback", fmt.Sprint(s.Err))
+	a.conditions.WarnIf(len(served) > 0, "intercept NodeLocal", "another process, such as NodeLocal DNSCache, serves "+strings.Join(served, ", ")+": it gets what dnsguard does not answer")
+	a.conditions.WarnIf(len(left) > 0, "intercept left-over", "a NodeLocal DNSCache that is gone has left "+strings.Join(left, ", ")+": its address works all the same")
+	a.conditions.WarnIf(s.Err != nil, "intercept fallback", fmt.Sprint(s.Err))
 }
 
 // podLinks returns the links of pods that the tap knows.
@@ -167,7 +162,7 @@ func podLinks(t *datapath.Tap) []datapath.Link {
 // checkTap asks whether the tap works, and keeps the conditions. It is called for each
 // page that tells of them, and so costs an idle node nothing.
 func (a *agent) checkTap() (works bool) {
-	s := a.published.Load()
+	s := a
 	if s.tap == nil {
 		return false // a condition says why
 	}
@@ -175,7 +170,7 @@ func (a *agent) checkTap() (works bool) {
 	if err := s.tap.Check(); err != nil {
 		problem = err.Error()
 	}
-	a.conditions.notReady("intercept tap", problem)
+	a.conditions.NotReady("intercept tap", problem)
 	links := podLinks(s.tap)
 	var failed []string
 	for _, l := range links {
@@ -183,18 +178,18 @@ func (a *agent) checkTap() (works bool) {
 			failed = append(failed, l.Err.Error())
 		}
 	}
-	a.conditions.warnIf(len(failed) > 0, "intercept links", "pods whose queries take the ordinary path: "+strings.Join(failed, "; "))
+	a.conditions.WarnIf(len(failed) > 0, "intercept links", "pods whose queries take the ordinary path: "+strings.Join(failed, "; "))
 	hasPods := false
 	for _, c := range s.cluster.Clients {
 		hasPods = hasPods || !c.HostNetwork
 	}
-	a.conditions.warnIf(len(links) == 0 && hasPods, "intercept no links", "no pod of this node has a link that ends here, so all queries take the ordinary path: run dnsguard on the host network; network plugins with ipvlan or SR-IOV have no such links")
+	a.conditions.WarnIf(len(links) == 0 && hasPods, "intercept no links", "no pod of this node has a link that ends here, so all queries take the ordinary path: run dnsguard on the host network; network plugins with ipvlan or SR-IOV have no such links")
 	return problem == ""
 }
 
 // twins returns the node's pods that NetworkPolicies cannot tell from a client.
 func (a *agent) twins(client netip.Addr) (twins []netip.Addr) {
-	clients := a.published.Load().cluster.Clients
+	clients := *a.clients.Load()
 	identity := clients[client].Identity
 	for addr, other := range clients {
 		if identity != "" && other.Identity == identity && addr != client {

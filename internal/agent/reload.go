@@ -31,15 +31,15 @@ func (a *agent) reload() {
 	switch {
 	case err != nil:
 		refused = "the latest configuration was refused, an older one is in use: " + strings.ReplaceAll(err.Error(), "\n", "; ")
-		if refused != a.refused { // takeFiles tries it again and again
-			a.refusals++
+		if a.reloads.Err == nil || a.reloads.Err.Error() != err.Error() { // takeFiles tries it again and again
+			a.reloads.Failed++
 			a.log.Error("configuration refused, the old one stays in use", "error", strings.Split(err.Error(), "\n"))
 		}
 	case len(keys) > 0:
 		waits = "the latest configuration waits, an older one is in use: these keys change only with a restart: " + strings.Join(keys, ", ")
 	}
-	a.refused, a.needsRestart = refused, waits != ""
-	a.conditions.warn("config", refused+waits)
+	a.reloads.Err, a.reloads.RestartKeys = err, keys
+	a.conditions.Warn("config", refused+waits)
 }
 
 // Check returns an error if no process can start with a configuration, whatever the machine and
@@ -68,7 +68,7 @@ func (a *agent) useConfig(cfg *config.Config) error {
 		return err
 	}
 	a.level.Set(cfg.Log.Level)
-	a.reloads++
+	a.reloads.Succeeded++
 	a.log.Info("configuration in use", "hash", cfg.Hash())
 	return nil
 }

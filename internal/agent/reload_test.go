@@ -132,7 +132,7 @@ func TestReloadRefuses(t *testing.T) {
 		return parse(t, "intercept: {mode: cluster-ip}\nlisten: [169.254.20.10, 169.254.20.11]\n"), nil
 	}
 	a.reload()
-	if _, warnings := a.conditions.get(); !strings.Contains(strings.Join(warnings, "\n"), "refused, an older one is in use: listen: 169.254.20.10 and 169.254.20.11") {
+	if _, warnings := a.conditions.Get(); !strings.Contains(strings.Join(warnings, "\n"), "refused, an older one is in use: listen: 169.254.20.10 and 169.254.20.11") {
 		t.Errorf("warnings %q", warnings)
 	}
 }
@@ -149,15 +149,15 @@ func TestReloadTriesAgain(t *testing.T) {
 	}
 	a.reload()
 	a.takeFiles()
-	if _, warnings := a.conditions.get(); a.refusals != 1 || !strings.Contains(strings.Join(warnings, "\n"), "no nameservers in "+file) {
-		t.Errorf("%d refusals, warnings %q", a.refusals, warnings)
+	if _, warnings := a.conditions.Get(); a.reloads.Failed != 1 || !strings.Contains(strings.Join(warnings, "\n"), "no nameservers in "+file) {
+		t.Errorf("%d refusals, warnings %q", a.reloads.Failed, warnings)
 	}
 	if err := os.WriteFile(file, []byte("nameserver 192.0.2.1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	a.takeFiles()
-	if _, warnings := a.conditions.get(); a.reloads != 1 || strings.Contains(strings.Join(warnings, "\n"), "config") {
-		t.Errorf("%d reloads, warnings %q", a.reloads, warnings)
+	if _, warnings := a.conditions.Get(); a.reloads.Succeeded != 1 || strings.Contains(strings.Join(warnings, "\n"), "config") {
+		t.Errorf("%d reloads, warnings %q", a.reloads.Succeeded, warnings)
 	}
 }
 

@@ -39,7 +39,7 @@ func (a *agent) takeSick(flow upstream.Sick) {
 	name := "one behind " + flow.Server.String()
 	if a.kernel != nil {
 		if f, err := a.kernel.Lookup(flow.Local, flow.Server); err == nil {
-			name = a.podAt(f.Reply.Src)
+			name = a.admin.EndpointName(f.Reply.Src)
 		}
 	}
 	a.endpointErrors[name] = sickEndpoint{a.endpointErrors[name].errors + 1, flow.Rcode, now}
@@ -61,5 +61,5 @@ func (a *agent) tellSick() {
 	if len(texts) > 0 {
 		problem = strings.Join(texts, ", ") + " answers with errors what other pods answer; questions are asked again"
 	}
-	a.conditions.warn("dns pods", problem)
+	a.conditions.Warn("dns pods", problem)
 }

@@ -1,4 +1,4 @@
-package agent
+package admin
 
 import (
 	"cmp"
@@ -36,39 +36,38 @@ const (
 
 // status gathers the facts, and judges them. It probes all DNS pods, so callers that wait for a
 // status under way share its result.
-func (a *agent) status() *status.Status {
+func (srv *Server) status() *status.Status {
 	asked := time.Now()
-	a.statusMu.Lock()
-	defer a.statusMu.Unlock()
-	if a.lastStatus != nil && a.lastStatus.Time.After(asked) {
-		return a.lastStatus
+	srv.statusMu.Lock()
+	defer srv.statusMu.Unlock()
+	if srv.lastStatus != nil && srv.lastStatus.Time.After(asked) {
+		return srv.lastStatus
 	}
 	ctx := context.Background() // other callers may wait for the result
-	now := a.published.Load()
+	now := srv.state.Load()
 	s := &status.Status{
-		Node: a.nodeName, DryRun: now.config.Guard.DryRun, Hour: now.hour,
+		Node: now.NodeName, DryRun: now.Config.Guard.DryRun, Hour: srv.hour,
 	}
 	var looking sync.WaitGroup
-	looking.Go(func() { a.countLookups(s, now) })
-	a.probeDNS(ctx, s, now)
+	looking.Go(func() { srv.countLookups(s, now) })
+	srv.probeDNS(ctx, s, now)
 	looking.Wait()
-	a.addFlows(ctx, s, now)
-	a.checkTap()
-	a.addFacts(s, now)
-	failed, _ := a.lookups.last()
+	srv.addFlows(ctx, s, now)
+	srv.addFacts(s, now)
+	failed, _ := srv.lookups.last()
 	for _, l := range failed {
 		s.Failures = append(s.Failures, now.present(l))
 	}
 	s.Time = time.Now()
 	s.Findings = status.Judge(s)
 	s.Judgement, s.Severity = s.Findings[0].Text, s.Findings[0].Severity
-	a.lastStatus = s
+	srv.lastStatus = s
 	return s
 }
 
 // countLookups counts who asks, and what, for a while.
-func (a *agent) countLookups(s *status.Status, now *state) {
-	w, end := a.lookups.watch()
+func (srv *Server) countLookups(s *status.Status, now *State) {
+	w, end := srv.lookups.watch()
 	defer end()
 	clients, names := map[string]int{}, map[string]int{}
 	for over := time.After(statusWindow); ; {
@@ -95,17 +94,17 @@ func most(counts map[string]int) []status.Count {
 }
 
 // probeDNS probes the DNS Service and its pods, where the guard watches them.
-func (a *agent) probeDNS(ctx context.Context, s *status.Status, now *state) {
-	if now.cluster.Guard == nil || len(now.service) == 0 {
+func (srv *Server) probeDNS(ctx context.Context, s *status.Status, now *State) {
+	if now.Cluster.Guard == nil || len(now.Service) == 0 {
 		return
 	}
-	name := now.config.Kubernetes.DNSService.String()
-	i := slices.IndexFunc(now.cluster.Guard.Services, func(s ctguard.Service) bool { return s.Name == name })
+	name := now.Config.Kubernetes.DNSService.String()
+	i := slices.IndexFunc(now.Cluster.Guard.Services, func(s ctguard.Service) bool { return s.Name == name })
 	if i < 0 {
 		return
 	}
-	s.Service = &status.DNSPod{Name: name, Address: netip.AddrPortFrom(now.service[0], dnsPort).String()}
-	for _, p := range now.cluster.Guard.Services[i].Ports {
+	s.Service = &status.DNSPod{Name: name, Address: netip.AddrPortFrom(now.Service[0], dnsPort).String()}
+	for _, p := range now.Cluster.Guard.Services[i].Ports {
 		for _, e := range p.Endpoints {
 			known := slices.ContainsFunc(s.DNSPods, func(d status.DNSPod) bool { return d.Name == e.Pod && e.Pod != "" })
 			if e.Serving && !known { // of two families one tells enough
@@ -116,9 +115,9 @@ func (a *agent) probeDNS(ctx context.Context, s *status.Status, now *state) {
 	ctx, cancel := context.WithTimeout(ctx, statusWindow)
 	defer cancel()
 	var probing sync.WaitGroup
-	probing.Go(func() { probePod(ctx, s.Service, now.config.ClusterDomain) })
+	probing.Go(func() { probePod(ctx, s.Service, now.Config.ClusterDomain) })
 	for i := range s.DNSPods {
-		probing.Go(func() { probePod(ctx, &s.DNSPods[i], now.config.ClusterDomain) })
+		probing.Go(func() { probePod(ctx, &s.DNSPods[i], now.Config.ClusterDomain) })
 	}
 	probing.Wait()
 }
@@ -168,17 +167,17 @@ func probePod(ctx context.Context, p *status.DNSPod, domain string) {
 }
 
 // addFlows adds what guard and tap know of DNS pods and of their clients.
-func (a *agent) addFlows(ctx context.Context, s *status.Status, now *state) {
-	name := func(client netip.Addr) string { return cmp.Or(now.cluster.Clients[client].Pod(), client.String()) }
-	if now.tap != nil {
-		clients, _ := now.tap.Clients() // without them the rest is told, as below
+func (srv *Server) addFlows(ctx context.Context, s *status.Status, now *State) {
+	name := now.clientName
+	if now.Datapath != nil {
+		clients, _ := now.Datapath.Clients() // without them the rest is told, as below
 		for _, c := range clients {
 			if !c.Proven && c.Queries >= manyQueries && c.Age < waitingFor {
 				s.Unanswered = append(s.Unanswered, name(c.Address))
 			}
 		}
 	}
-	if a.guard == nil {
+	if now.Guard == nil {
 		return
 	}
 	pods := map[string]*status.DNSPod{}
@@ -186,21 +185,21 @@ func (a *agent) addFlows(ctx context.Context, s *status.Status, now *state) {
 		p := &s.DNSPods[i]
 		pods[p.Name] = p
 	}
-	for _, at := range a.guard.Stats().Answered {
-		if p := pods[a.podAt(at)]; p != nil {
+	for _, at := range now.Guard.Stats().Answered {
+		if p := pods[srv.EndpointName(at)]; p != nil {
 			p.Answered = true
 		}
 	}
-	for name, rcode := range now.sick {
+	for name, rcode := range now.Unhealthy {
 		if p := pods[name]; p != nil {
 			p.Sick = rcode
 		}
 	}
-	own := interfaceAddrs() // each question of ours has a flow of its own
-	flows, _ := a.guard.Flows(ctx)
+	own := now.NodeAddrs // each question of ours has a flow of its own
+	flows, _ := now.Guard.Flows(ctx)
 	for _, f := range flows {
 		client, endpoint := f.Flow.Orig.Src.Addr(), f.Flow.Reply.Src
-		if p := pods[a.podAt(endpoint)]; p != nil {
+		if p := pods[srv.EndpointName(endpoint)]; p != nil {
 			p.Flows++
 			s.Service.Flows++
 			if !f.Flow.SeenReply && !slices.Contains(own, client) {
@@ -208,26 +207,26 @@ func (a *agent) addFlows(ctx context.Context, s *status.Status, now *state) {
 			}
 		}
 		if f.Reason.Gone() && !slices.Contains(own, client) {
-			s.Pinned = append(s.Pinned, status.Pinned{Client: name(client), Endpoint: a.podAt(endpoint)})
+			s.Pinned = append(s.Pinned, status.Pinned{Client: name(client), Endpoint: srv.EndpointName(endpoint)})
 		}
 	}
-	for _, f := range a.purges.freed() {
+	for _, f := range srv.Purges.freed() {
 		if !slices.Contains(own, f.client) && time.Since(f.at) < freedFor {
-			s.Pinned = append(s.Pinned, status.Pinned{Client: name(f.client), Endpoint: a.podAt(f.endpoint), Freed: f.at})
+			s.Pinned = append(s.Pinned, status.Pinned{Client: name(f.client), Endpoint: srv.EndpointName(f.endpoint), Freed: f.at})
 		}
 	}
 }
 
 // addFacts adds what there is to tell of each part.
-func (a *agent) addFacts(s *status.Status, now *state) {
+func (srv *Server) addFacts(s *status.Status, now *State) {
 	add := func(name, format string, args ...any) {
 		s.Facts = append(s.Facts, status.Fact{Name: name, Text: fmt.Sprintf(format, args...)})
 	}
-	rs, cs := a.resolver.Stats(), a.cache.Stats()
+	rs, cs := now.Resolver.Stats(), now.Cache.Stats()
 	queries := rs.Queries[resolver.UDP] + rs.Queries[resolver.TCP]
 	add("queries", "%d, %d%% of them answered from the cache", queries, 100*(queries-min(queries, rs.Misses))/max(1, queries))
 	add("cache", "%d answers, %.1f of %.0f MiB", cs.Entries(), float64(cs.Bytes)/(1<<20), float64(cs.Size)/(1<<20))
-	for _, p := range now.forwarder.Stats().Paths {
+	for _, p := range now.Forwarder.Stats().Paths {
 		s.AnyUp = s.AnyUp || p.Up && p.RTT > 0
 		if p.Transport == upstream.UDP && !p.Up {
 			s.Down = append(s.Down, p.Server.String())
@@ -243,24 +242,24 @@ func (a *agent) addFacts(s *status.Status, now *state) {
 			add("upstream", "%v over %v: %d questions, %s", p.Server, p.Transport, p.Queries, how)
 		}
 	}
-	if now.tap != nil {
-		served := slices.DeleteFunc(podLinks(now.tap), func(l datapath.Link) bool { return l.Waits || l.Err != nil })
-		add("tap", "answers for %v at %d links of pods", now.intercepted, len(served))
+	if now.Datapath != nil {
+		served := slices.DeleteFunc(now.Datapath.Stats().Links, func(l datapath.Link) bool { return !l.Pod || l.Waits || l.Err != nil })
+		add("tap", "answers for %v at %d links of pods", now.Intercepted, len(served))
 	}
-	if a.guard != nil {
-		g := a.guard.Stats()
+	if now.Guard != nil {
+		g := now.Guard.Stats()
 		add("guard", "%s: %s", g.State, g.State.Message())
 		if len(g.Unresponsive) > 0 {
 			add("believed dead", "%v", g.Unresponsive)
 		}
 	}
-	for _, addr := range now.listening {
+	for _, addr := range now.Listening {
 		add("listen", "%v", addr)
 	}
-	add("configuration", "%s", now.config.Hash())
-	add("version", "%s, up for %v", a.options.Version, time.Since(a.started).Round(time.Second))
+	add("configuration", "%s", now.Config.Hash())
+	add("version", "%s, up for %v", srv.opts.Version, time.Since(srv.started).Round(time.Second))
 	var warnings []string
-	s.Reasons, warnings = a.conditions.get()
+	s.Reasons, warnings = srv.opts.Conditions.Get()
 	for _, text := range warnings {
 		add("warning", "%s", text)
 	}
@@ -269,20 +268,22 @@ func (a *agent) addFacts(s *status.Status, now *state) {
 const (
 	minutes = 60
 	// countEvery is a minute, less what the ticks of the loop may differ by.
-	countEvery = time.Minute - tickInterval/2
+	countEvery = time.Minute - sampleInterval/2
 )
 
 // countMinute adds a minute to the last hour, if one is over.
-func (a *agent) countMinute() {
-	if time.Since(a.countedAt) < countEvery {
+func (srv *Server) countMinute() {
+	srv.statusMu.Lock()
+	defer srv.statusMu.Unlock()
+	if time.Since(srv.countedAt) < countEvery {
 		return
 	}
-	st, before := a.resolver.Stats(), a.counted
+	st, before := srv.state.Load().Resolver.Stats(), srv.counted
 	now := status.Minute{Queries: st.Queries[resolver.UDP] + st.Queries[resolver.TCP], Misses: st.Misses, Wait: st.Duration.Sum.Seconds()}
-	_, now.Failures = a.lookups.last()
-	a.counted, a.countedAt = now, time.Now()
+	_, now.Failures = srv.lookups.last()
+	srv.counted, srv.countedAt = now, time.Now()
 	misses := now.Misses - before.Misses
-	a.hour = append(slices.Clone(a.hour[max(0, len(a.hour)+1-minutes):]), status.Minute{
+	srv.hour = append(slices.Clone(srv.hour[max(0, len(srv.hour)+1-minutes):]), status.Minute{
 		Queries: now.Queries - before.Queries, Misses: misses, Failures: now.Failures - before.Failures,
 		Wait: (now.Wait - before.Wait) / float64(max(1, misses)),
 	})

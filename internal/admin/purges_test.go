@@ -1,4 +1,4 @@
-package agent
+package admin
 
 import (
 	"bytes"
@@ -14,18 +14,17 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
-	"github.com/dnsguard/dnsguard/internal/config"
 )
 
 // TestGuardErrors: each cause is logged once, with one of the flows.
 func TestGuardErrors(t *testing.T) {
 	var out bytes.Buffer
-	log, _ := newLogger(&out, config.Log{Format: "text"})
-	l := purgeLog{log: log}
+	log := slog.New(slog.NewTextHandler(&out, nil))
+	l := PurgeLog{log: log}
 	for i := range 3 {
 		refused := fmt.Errorf("delete %d: %w", i, unix.EPERM)
-		l.failed(ctguard.OpDelete, errors.Join(refused, refused))
-		l.failed(ctguard.OpDump, unix.EPERM)
+		l.RecordError(ctguard.OpDelete, errors.Join(refused, refused))
+		l.RecordError(ctguard.OpDump, unix.EPERM)
 	}
 	if got := out.String(); strings.Count(got, "\n") != 2 || !strings.Contains(got, `operation=delete error="delete 0: operation not permitted"`) {
 		t.Error(got)
@@ -42,13 +41,13 @@ func TestPurgeLog(t *testing.T) {
 		t.Run(tt.level.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var out bytes.Buffer
-				log, _ := newLogger(&out, config.Log{Level: tt.level, Format: "text"})
-				l := purgeLog{log: log}
+				log := slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: tt.level}))
+				l := PurgeLog{log: log}
 				for i := range 5000 {
 					p := ctguard.Purge{}
 					p.Frontend.Service, p.Reason = "kube-system/kube-dns", ctguard.StaleReasons()[0]
 					p.Flow.Reply.Src = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 244, 0, byte(2 + i%2)}), 53)
-					l.add(p)
+					l.Record(p)
 				}
 				time.Sleep(purgeLogDelay)
 				synctest.Wait()

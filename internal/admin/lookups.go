@@ -1,4 +1,4 @@
-package agent
+package admin
 
 import (
 	"encoding/json"
@@ -25,8 +25,6 @@ const (
 // lookups passes look-ups to watchers, and keeps the last failures. Without watchers the resolver
 // reports only failures.
 type lookups struct {
-	wake func() // called when the first watcher has come or the last has gone
-
 	mu       sync.Mutex // guards what follows
 	failures uint64
 	failed   []lookup // the last ones, latest first
@@ -67,19 +65,11 @@ func (l *lookups) watch() (w *lookupWatcher, end func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.watchers[w] = true
-	l.wake()
 	return w, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		delete(l.watchers, w)
-		l.wake()
 	}
-}
-
-func (l *lookups) watched() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.watchers) > 0
 }
 
 // last returns the last failures, latest first, and how many there were since the start.
@@ -90,23 +80,23 @@ func (l *lookups) last() ([]lookup, uint64) {
 }
 
 // present converts a look-up for display.
-func (s *state) present(l lookup) status.Lookup {
+func (s *State) present(l lookup) status.Lookup {
 	return status.Lookup{
-		Time: l.at, Client: l.Client.String(), Pod: s.cluster.Clients[l.Client].Pod(),
+		Time: l.at, Client: l.Client.String(), Pod: s.Cluster.Clients[l.Client].Pod(),
 		Name: l.Name, Type: dns.Type(l.Type).String(), Rcode: dns.RcodeToString[int(l.Rcode)],
 		Source: l.Source, Took: l.Took.Seconds(), Error: l.Error,
 	}
 }
 
 // logPage tells look-ups as they come, a line of JSON for each ([status.Lookup]), until the client goes.
-func (a *agent) logPage(w http.ResponseWriter, r *http.Request) {
+func (srv *Server) logPage(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	client, name, failed := q.Get("client"), strings.ToLower(q.Get("name")), q.Get("failed") == "true"
-	watcher, end := a.lookups.watch()
+	watcher, end := srv.lookups.watch()
 	defer end()
 	c, e := http.NewResponseController(w), json.NewEncoder(w)
 	for {
-		_ = c.SetWriteDeadline(time.Now().Add(pageTimeout))
+		_ = c.SetWriteDeadline(time.Now().Add(httpTimeout))
 		if len(watcher.lookups) == 0 && c.Flush() != nil {
 			return
 		}
@@ -114,7 +104,7 @@ func (a *agent) logPage(w http.ResponseWriter, r *http.Request) {
 		case <-r.Context().Done():
 			return
 		case l := <-watcher.lookups:
-			line := a.published.Load().present(l)
+			line := srv.state.Load().present(l)
 			if failed && !l.Failed() || !strings.Contains(strings.ToLower(l.Name), name) || client != line.Client && !strings.Contains(line.Pod, client) {
 				continue
 			}
@@ -125,3 +115,6 @@ func (a *agent) logPage(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 }
+
+// Observe records a response of the resolver.
+func (srv *Server) Observe(l resolver.Lookup) { srv.lookups.add(l) }

@@ -1,6 +1,8 @@
-package agent
+package admin
 
 import (
+	"bytes"
+	"net/http"
 	"net/netip"
 	"runtime"
 	"slices"
@@ -10,6 +12,7 @@ import (
 	"github.com/miekg/dns"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/datapath"
@@ -19,20 +22,38 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// newRegistry returns a registry with all metrics of the process.
-func (a *agent) newRegistry() *prometheus.Registry {
-	r := prometheus.NewRegistry()
-	r.MustRegister(
-		collectors.NewGoCollector(),
-		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
-		collector{a},
-	)
-	return r
+// metricsHandler serves /metrics. Scrapes are rendered one at a time, which bounds their
+// CPU and memory, and into a buffer, so that a peer that stops reading blocks no other.
+func (srv *Server) metricsHandler() http.Handler {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), collector{srv})
+	handler := promhttp.HandlerFor(registry, promhttp.HandlerOpts{Registry: registry})
+	turn := make(chan struct{}, 1)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case turn <- struct{}{}:
+		case <-r.Context().Done():
+			return
+		}
+		buffered := &bufferedResponse{ResponseWriter: w}
+		func() {
+			defer func() { <-turn }()
+			handler.ServeHTTP(buffered, r)
+		}()
+		_, _ = buffered.body.WriteTo(w) // the client disconnected
+	})
 }
+
+type bufferedResponse struct {
+	http.ResponseWriter
+	body bytes.Buffer
+}
+
+func (b *bufferedResponse) Write(p []byte) (int, error) { return b.body.Write(p) }
 
 // collector turns the Stats of all parts into metrics when it is scraped: what is counted on
 // the query path is counted there without a library.
-type collector struct{ a *agent }
+type collector struct{ srv *Server }
 
 // desc makes the description of a metric.
 func desc(name, help string, labels ...string) *prometheus.Desc {
@@ -110,38 +131,38 @@ func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect sends all metrics.
 func (c collector) Collect(ch chan<- prometheus.Metric) {
-	a, now := c.a, c.a.published.Load()
-	works := a.checkTap() // first: it keeps conditions
-	for _, addr := range now.tapSettings.Servers {
-		gauge(ch, descActive, boolean(works && slices.Contains(now.intercepted, addr)), netip.AddrPortFrom(addr, dnsPort).String())
+	srv, now := c.srv, c.srv.state.Load()
+	works := now.Datapath != nil && now.Datapath.Check() == nil
+	for _, addr := range now.Servers {
+		gauge(ch, descActive, boolean(works && slices.Contains(now.Intercepted, addr)), netip.AddrPortFrom(addr, dnsPort).String())
 	}
-	if now.tap != nil {
-		for r, n := range now.tap.Stats().Passed {
+	if now.Datapath != nil {
+		for r, n := range now.Datapath.Stats().Passed {
 			counter(ch, descPassed, n, datapath.Reason(r).String()) //nolint:gosec // an index
 		}
 	}
-	reasons, _ := a.conditions.get()
-	gauge(ch, descBuildInfo, 1, a.options.Version, runtime.Version())
-	gauge(ch, descConfigHash, 1, now.config.Hash())
-	counter(ch, descReloads, now.reloads, "success")
-	counter(ch, descReloads, now.refusals, "failure")
-	gauge(ch, descRefused, boolean(now.refused != ""))
-	gauge(ch, descRestart, boolean(now.needsRestart))
+	reasons, _ := srv.opts.Conditions.Get()
+	gauge(ch, descBuildInfo, 1, srv.opts.Version, runtime.Version())
+	gauge(ch, descConfigHash, 1, now.Config.Hash())
+	counter(ch, descReloads, now.Reloads.Succeeded, "success")
+	counter(ch, descReloads, now.Reloads.Failed, "failure")
+	gauge(ch, descRefused, boolean(now.Reloads.Err != nil))
+	gauge(ch, descRestart, boolean(len(now.Reloads.RestartKeys) > 0))
 	gauge(ch, descReady, boolean(len(reasons) == 0))
-	collectResolver(ch, a.resolver.Stats())
-	collectCache(ch, a.cache.Stats())
-	collectUpstream(ch, now.forwarder.Stats())
-	for name := range now.sick {
+	collectResolver(ch, now.Resolver.Stats())
+	collectCache(ch, now.Cache.Stats())
+	collectUpstream(ch, now.Forwarder.Stats())
+	for name := range now.Unhealthy {
 		gauge(ch, descSick, 1, name)
 	}
-	if a.watcher != nil {
-		gauge(ch, descSnapshotAge, a.watcher.Stats().Age.Seconds())
-		gauge(ch, descAwaited, boolean(now.noUpstream != nil || now.noService != nil && now.config.Intercept.Mode == config.InterceptClusterIP))
-		gauge(ch, descNodeInDoubt, boolean(now.nodeInDoubt))
+	if now.Watcher != nil {
+		gauge(ch, descSnapshotAge, now.Watcher.Stats().Age.Seconds())
+		gauge(ch, descAwaited, boolean(now.NoUpstream != nil || len(now.Service) == 0 && now.Config.Intercept.Mode == config.InterceptClusterIP))
+		gauge(ch, descNodeInDoubt, boolean(now.NodeNameMismatch))
 	}
-	if a.guard != nil {
-		collectGuard(ch, a.guard.Stats())
-		if u, err := a.kernel.Usage(); err == nil {
+	if now.Guard != nil {
+		collectGuard(ch, now.Guard.Stats())
+		if u, err := now.Conntrack.Usage(); err == nil {
 			gauge(ch, descCtEntries, float64(u.Entries))
 			gauge(ch, descCtLimit, float64(u.Limit))
 			counter(ch, descCtInsert, u.InsertFailed)

@@ -1,0 +1,104 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// TestControlNotToBeHad: the warning says once whose it is, and what to do.
+func TestControlNotToBeHad(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	ctx, end := context.WithCancel(t.Context())
+	end()
+	srv := newTestServer()
+	srv.serve(ctx, "control", http.NotFoundHandler(), func() (net.Listener, error) { return listenControl(ctx, filepath.Join(file, "control.sock")) })
+	_, warnings := srv.opts.Conditions.Get()
+	if len(warnings) != 1 || strings.Count(warnings[0], "control: ") != 1 || !strings.HasPrefix(warnings[0], "control: mkdir ") || !strings.Contains(warnings[0], "--control=PATH") {
+		t.Errorf("warnings %q", warnings)
+	}
+}
+
+// TestControlSocketTaken: a living process keeps its socket, a dead one's is replaced.
+func TestControlSocketTaken(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "run", "control.sock")
+	first, err := listenControl(t.Context(), path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := listenControl(t.Context(), path); err == nil {
+		t.Error("taken from a living process")
+	}
+	first.(*net.UnixListener).SetUnlinkOnClose(false)
+	if err := first.Close(); err != nil {
+		t.Fatal(err)
+	}
+	again, err := listenControl(t.Context(), path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if fi, err := os.Stat(path); err != nil || fi.Mode().Perm() != 0o600 {
+		t.Errorf("mode %v, %v", fi.Mode(), err)
+	}
+	_ = again.Close()
+	file := filepath.Join(t.TempDir(), "plain")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := listenControl(t.Context(), file); err == nil {
+		t.Error("replaced a file that is no socket")
+	}
+}
+
+func newTestServer() *Server {
+	log := slog.New(slog.DiscardHandler)
+	return NewServer(Options{Log: log, Conditions: NewConditions(log)})
+}
+
+// A peer that opens idle connections must evict only its own: neither a scraper's kept-alive
+// connection nor a new one.
+func TestIdleConnectionsDoNotBlockScrapes(t *testing.T) {
+	l, err := listenHTTP(t.Context(), "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	go newTestServer().serve(t.Context(), "http", http.NotFoundHandler(), func() (net.Listener, error) { return l, nil })
+	dial := func(from string) net.Conn {
+		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
+		c, err := d.DialContext(t.Context(), "tcp", l.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = c.Close() })
+		return c
+	}
+	served := func(c net.Conn) bool {
+		fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: dnsguard\r\n\r\n")
+		_, err := c.Read(make([]byte, 1))
+		return err == nil
+	}
+	scraper := dial("127.0.0.2")
+	idle := make([]net.Conn, 3*maxRemoteConns)
+	for i := range idle {
+		idle[i] = dial("127.0.0.3")
+	}
+	if !served(dial("127.0.0.4")) {
+		t.Error("a new scraper was not served")
+	}
+	if !served(scraper) {
+		t.Error("a connected scraper was evicted")
+	}
+	if open := slices.DeleteFunc(idle, func(c net.Conn) bool { return !served(c) }); len(open) != maxRemoteConns-2 {
+		t.Errorf("the idle peer kept %d connections, want %d", len(open), maxRemoteConns-2)
+	}
+}

@@ -1,0 +1,143 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/status"
+)
+
+const (
+	// httpTimeout bounds reading a request, writing a response, and idle time.
+	httpTimeout = 10 * time.Second
+	// listenRetry is the interval between attempts to bind a socket that is in use: by a
+	// terminating dnsguard, or by NodeLocal DNSCache, which has the same metrics port.
+	listenRetry = time.Second
+	// sampleInterval is how often counters are sampled for the status page.
+	sampleInterval = 2 * time.Second
+
+	dnsPort = 53
+)
+
+// Options configure a [Server].
+type Options struct {
+	Version    string
+	Log        *slog.Logger
+	Conditions *Conditions
+	Shutdown   func() // starts a graceful shutdown of the daemon
+}
+
+// Server serves the daemon's HTTP endpoints. It is safe for concurrent use.
+type Server struct {
+	// Purges receives the guard's callbacks.
+	Purges *PurgeLog
+
+	opts    Options
+	started time.Time
+	state   atomic.Pointer[State]
+	dnsPods sync.Map // netip.AddrPort to namespace/name; see EndpointName
+	lookups lookups
+
+	statusMu   sync.Mutex // held while a status is gathered
+	lastStatus *status.Status
+	hour       []status.Minute
+	counted    status.Minute
+	countedAt  time.Time
+}
+
+// NewServer returns a server that does not listen yet.
+func NewServer(o Options) *Server {
+	return &Server{Purges: &PurgeLog{log: o.Log}, opts: o, started: time.Now(), countedAt: time.Now(), lookups: lookups{watchers: map[*lookupWatcher]bool{}}}
+}
+
+// Publish replaces the state that handlers report.
+func (srv *Server) Publish(s *State) {
+	if old := srv.state.Swap(s); s.Cluster.Guard == nil || old != nil && old.Cluster == s.Cluster {
+		return
+	}
+	for _, service := range s.Cluster.Guard.Services {
+		for _, p := range service.Ports {
+			for _, e := range p.Endpoints {
+				if e.Pod != "" {
+					srv.dnsPods.Store(e.Addr, e.Pod)
+				}
+			}
+		}
+	}
+}
+
+// EndpointName returns namespace/name of the pod behind an endpoint of a guarded Service, or
+// else the address. Removed endpoints are remembered, because flows may still point to them.
+func (srv *Server) EndpointName(addr netip.AddrPort) string {
+	if pod, ok := srv.dnsPods.Load(addr); ok {
+		return pod.(string)
+	}
+	return addr.String()
+}
+
+// Start serves the configured HTTP port and control socket until stop is called. A state must
+// have been published. A socket that cannot be bound raises a warning and is retried.
+func (srv *Server) Start() (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	cfg, metrics := srv.state.Load().Config, srv.metricsHandler()
+	var running sync.WaitGroup
+	if cfg.HTTP != "" {
+		running.Go(func() {
+			srv.serve(ctx, "http", srv.handler(metrics, false), func() (net.Listener, error) { return listenHTTP(ctx, cfg.HTTP) })
+		})
+	}
+	if cfg.Control != "" {
+		running.Go(func() {
+			srv.serve(ctx, "control", srv.handler(metrics, true), func() (net.Listener, error) { return listenControl(ctx, cfg.Control) })
+		})
+	}
+	running.Go(func() {
+		for sleep(ctx, sampleInterval) {
+			srv.countMinute()
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+func (srv *Server) serve(ctx context.Context, name string, h http.Handler, listen func() (net.Listener, error)) {
+	l, err := listen()
+	for ; err != nil; l, err = listen() {
+		srv.opts.Conditions.Warn(name, err.Error())
+		if !sleep(ctx, listenRetry) {
+			return
+		}
+	}
+	srv.opts.Conditions.Warn(name, "")
+	s := &http.Server{
+		Handler: h, ReadTimeout: httpTimeout, IdleTimeout: httpTimeout, MaxHeaderBytes: 16 << 10,
+		ErrorLog: slog.NewLogLogger(srv.opts.Log.Handler(), slog.LevelDebug), // any peer can cause these
+	}
+	if l.Addr().Network() == "tcp" { // the control socket is trusted, and has long-running requests
+		s.WriteTimeout, s.ConnState = httpTimeout, new(connLimiter).track
+	}
+	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
+	defer stop()
+	if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		srv.opts.Log.Error("HTTP server failed", "address", l.Addr().String(), "error", err)
+	}
+}
+
+// sleep waits for d, and returns false if ctx is canceled first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

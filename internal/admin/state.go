@@ -1,0 +1,75 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+
+	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// State is a snapshot of the daemon. It must not be modified after [Server.Publish].
+type State struct {
+	Config  *config.Config
+	Reloads Reloads
+
+	Resolver  *resolver.Resolver
+	Cache     *cache.Cache
+	Forwarder *upstream.Forwarder
+	Listening []netip.AddrPort
+
+	Datapath    *datapath.Tap // nil if not loaded
+	Servers     []netip.Addr  // that should be intercepted
+	Intercepted []netip.Addr  // that are
+
+	Guard     *ctguard.Guard   // nil if disabled
+	Conntrack *ctnetlink.Table // nil if the guard is disabled
+
+	Watcher          *kube.Watcher // nil without a cluster
+	Cluster          *kube.State   // never nil
+	NodeName         string
+	NodeNameMismatch bool
+	NodeAddrs        []netip.Addr
+
+	Service    []netip.Addr      // ClusterIPs of the DNS Service, if known
+	NoUpstream error             // why queries cannot be forwarded yet
+	Unhealthy  map[string]string // by DNS pod, the rcode it returns for queries that others answer
+}
+
+// Reloads is the outcome of configuration reloads.
+type Reloads struct {
+	Succeeded, Failed uint64
+	Err               error    // why the latest configuration was rejected
+	RestartKeys       []string // changed keys that take effect only after a restart
+}
+
+// clientName returns namespace/name of the pod with this address, or else the address.
+func (s *State) clientName(addr netip.Addr) string {
+	return cmp.Or(s.Cluster.Clients[addr].Pod(), addr.String())
+}
+
+// parseClient resolves an address, or a pod's namespace/name, to a client on this node.
+// Empty text yields the zero address.
+func (s *State) parseClient(text string) (netip.Addr, error) {
+	if text == "" {
+		return netip.Addr{}, nil
+	}
+	client, err := netip.ParseAddr(text)
+	client = client.Unmap()
+	if s.Cluster.Clients == nil && err == nil {
+		return client, nil
+	}
+	for addr, c := range s.Cluster.Clients {
+		if addr == client || c.Pod() == text {
+			return addr, nil
+		}
+	}
+	return client, fmt.Errorf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use --pod", text)
+}
