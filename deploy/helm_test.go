@@ -97,32 +97,18 @@ func TestChart(t *testing.T) {
 // digest is an image's.
 const digest = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
-// TestPresets: each of the chart's presets, and those that go together, say what they are for,
-// and pass what the chart passes.
+// TestPresets checks that each preset selects its DNS Service and passes the common checks.
 func TestPresets(t *testing.T) {
-	files, err := filepath.Glob(filepath.Join(chartDir, "presets", "*.yaml"))
-	if err != nil || len(files) != 3 {
-		t.Errorf("%v, %v: a preset is not tested", files, err)
-	}
-	rke2 := config.ServiceName{Namespace: "kube-system", Name: "rke2-coredns-rke2-coredns"}
-	upstream := config.ServiceName{Namespace: "kube-system", Name: "dnsguard-upstream"}
-	for _, c := range []struct {
-		presets    []string
-		dns        config.ServiceName // that dnsguard asks
-		redirected string             // the Service whose queries Cilium leads to dnsguard
-	}{
-		{[]string{"rke2"}, rke2, ""},
-		{[]string{"openshift"}, config.ServiceName{Namespace: "openshift-dns", Name: "dns-default"}, ""},
-		{[]string{"cilium"}, upstream, "kube-dns"},
-		{[]string{"cilium", "rke2"}, upstream, rke2.Name},
-		{[]string{"rke2", "cilium"}, upstream, rke2.Name},
+	for name, service := range map[string]config.ServiceName{
+		"rke2":      {Namespace: "kube-system", Name: "rke2-coredns-rke2-coredns"},
+		"openshift": {Namespace: "openshift-dns", Name: "dns-default"},
 	} {
-		t.Run(strings.Join(c.presets, " "), func(t *testing.T) {
-			values, err := Presets(c.presets...)
+		t.Run(name, func(t *testing.T) {
+			values, err := Presets(name)
 			if err != nil {
 				t.Fatal(err)
 			}
-			text, err := template(t, c.dns.Namespace, values)
+			text, err := template(t, service.Namespace, values)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -131,44 +117,10 @@ func TestPresets(t *testing.T) {
 				t.Fatalf("%v\n%s", err, text)
 			}
 			check(t, all)
-			if got := configOf(t, all).Kubernetes.DNSService; got != c.dns {
-				t.Errorf("asks %v, want %v", got, c.dns)
-			}
-			if c.redirected != "" {
-				checkRedirect(t, all, c.redirected)
+			if got := configOf(t, all).Kubernetes.DNSService; got != service {
+				t.Errorf("DNS Service is %v, want %v", got, service)
 			}
 		})
-	}
-}
-
-// checkRedirect: Cilium's policy leads a Service's queries to the pods' ports, and not the pods'
-// own.
-func checkRedirect(t *testing.T, all objects, service string) {
-	t.Helper()
-	policy := the[*unstructured.Unstructured](t, all).Object
-	front, _, _ := unstructured.NestedStringMap(policy, "spec", "redirectFrontend", "serviceMatcher")
-	if front["serviceName"] != service || front["namespace"] != "kube-system" {
-		t.Errorf("redirects %v", front)
-	}
-	upstream := the[*corev1.Service](t, all)
-	if own := configOf(t, all).Kubernetes.DNSService; own.Name != upstream.Name || own.Namespace != upstream.Namespace {
-		t.Errorf("asks %v, has %s/%s", own, upstream.Namespace, upstream.Name)
-	}
-	ds := the[*appsv1.DaemonSet](t, all)
-	labels, _, _ := unstructured.NestedStringMap(policy, "spec", "redirectBackend", "localEndpointSelector", "matchLabels")
-	if diff := cmp.Diff(ds.Spec.Selector.MatchLabels, labels); diff != "" {
-		t.Errorf("selects (-pods +policy)\n%s", diff)
-	}
-	ports, _, _ := unstructured.NestedSlice(policy, "spec", "redirectBackend", "toPorts")
-	c := ds.Spec.Template.Spec.Containers[0]
-	if len(ports) != 2 || len(c.Ports) != 2 {
-		t.Fatalf("ports %v and %+v", ports, c.Ports)
-	}
-	for i, p := range ports {
-		p := p.(map[string]any)
-		if p["name"] != c.Ports[i].Name || p["protocol"] != string(c.Ports[i].Protocol) || p["port"] != "53" || c.Ports[i].ContainerPort != 53 {
-			t.Errorf("port %v is not %+v", p, c.Ports[i])
-		}
 	}
 }
 

@@ -276,17 +276,9 @@ func checkRights(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1
 	if spec.HostPID || spec.HostIPC || spec.SecurityContext != nil {
 		t.Errorf("hostPID %v, hostIPC %v, %+v", spec.HostPID, spec.HostIPC, spec.SecurityContext)
 	}
-	var want []corev1.Capability
-	switch low := slices.ContainsFunc(cfg.Listen, func(a netip.AddrPort) bool { return a.Port() < 1024 }); {
-	case cfg.Intercept.Mode != config.InterceptNone:
-		want = []corev1.Capability{"BPF", "NET_ADMIN", "NET_RAW", "PERFMON"}
-		if cfg.Kubernetes.DNSService.Namespace == "openshift-dns" { // CRI-O
-			want = append(want, "SYS_ADMIN")
-		}
-	case cfg.Guard.Enabled:
-		want = []corev1.Capability{"NET_ADMIN"}
-	case low:
-		want = []corev1.Capability{"NET_BIND_SERVICE"}
+	want := []corev1.Capability{"BPF", "NET_ADMIN", "NET_RAW", "PERFMON"}
+	if cfg.Kubernetes.DNSService.Namespace == "openshift-dns" { // CRI-O
+		want = append(want, "SYS_ADMIN")
 	}
 	confined(t, c, want)
 	for _, v := range spec.Volumes {
@@ -331,20 +323,12 @@ func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1
 		t.Fatal(err)
 	}
 	if addr, err := netip.ParseAddr(host); host == "" || err == nil && addr.IsUnspecified() {
-		host = "" // the pod's address
-		if spec.HostNetwork {
-			host = "127.0.0.1"
-		}
+		host = "127.0.0.1"
 	}
 	for path, p := range map[string]*corev1.Probe{"/healthz": c.LivenessProbe, "/readyz": c.ReadinessProbe} {
-		// On the pod network it is readiness that leads queries to a pod; elsewhere it
-		// decides about roll-outs, and one late answer must not end a pod that works.
 		failures := int32(30) // a full conntrack table fails probes
 		if p == c.ReadinessProbe {
 			failures = 3
-			if !spec.HostNetwork {
-				failures = 1
-			}
 		}
 		if p == nil || p.HTTPGet == nil || p.HTTPGet.Path != path || p.HTTPGet.Port.String() != port || p.HTTPGet.Host != host ||
 			p.FailureThreshold != failures || p.InitialDelaySeconds < 3 {

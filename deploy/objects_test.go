@@ -43,7 +43,7 @@ func newObject(kind string) metav1.Object {
 		return new(rbacv1.ClusterRoleBinding)
 	case "DaemonSet":
 		return new(appsv1.DaemonSet)
-	case "CiliumLocalRedirectPolicy", "PodMonitor", "PrometheusRule":
+	case "PodMonitor", "PrometheusRule":
 		return new(unstructured.Unstructured)
 	}
 	return nil

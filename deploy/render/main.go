@@ -41,7 +41,7 @@ func write(to string) error {
 	if err := render("chart", "kube-system", "{podMonitor: {enabled: true}, prometheusRule: {enabled: true}}"); err != nil {
 		return err
 	}
-	for name, namespace := range map[string]string{"cilium": "kube-system", "rke2": "kube-system", "openshift": "openshift-dns"} {
+	for name, namespace := range map[string]string{"rke2": "kube-system", "openshift": "openshift-dns"} {
 		values, err := deploy.Presets(name)
 		if err != nil {
 			return err

@@ -70,7 +70,6 @@ func TestChart(t *testing.T) {
 		t.Fatalf("render: %v\n%s", err, out)
 	}
 	for _, d := range [][4]string{
-		{"ciliumlocalredirectpolicies", "cilium.io", "CiliumLocalRedirectPolicy", "v2"},
 		{"podmonitors", "monitoring.coreos.com", "PodMonitor", "v1"},
 		{"prometheusrules", "monitoring.coreos.com", "PrometheusRule", "v1"},
 	} {

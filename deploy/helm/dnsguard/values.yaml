@@ -48,8 +48,6 @@ affinity:
 priorityClassName: system-node-critical
 
 capabilities: [BPF, NET_ADMIN, NET_RAW, PERFMON]
-# presets/cilium.yaml
-ciliumRedirect: false
 
 # The ConfigMaps with CoreDNS's Corefile and what it imports, if there are any. Where those have rules
 # by the client's address (view, or acl with net), CoreDNS has to see who asks, and no query is taken.

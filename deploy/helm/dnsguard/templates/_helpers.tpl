@@ -1,14 +1,3 @@
-{{- /* The configuration as the daemon gets it. Where Cilium redirects queries it has sockets on the pod
-network, and asks a Service that is not redirected. */ -}}
-{{- define "dnsguard.config" -}}
-{{- $config := deepCopy .Values.config }}
-{{- if .Values.ciliumRedirect }}
-{{- $upstream := printf "%s/dnsguard-upstream" .Release.Namespace }}
-{{- $config = mergeOverwrite $config (dict "listen" (list "0.0.0.0" "::") "kubernetes" (dict "dnsService" $upstream) "intercept" (dict "mode" "none") "guard" (dict "enabled" false)) }}
-{{- end }}
-{{- toYaml $config }}
-{{- end }}
-
 {{- define "dnsguard.dnsService" -}}
 {{ get (get .Values.config "kubernetes" | default dict) "dnsService" | default "kube-system/kube-dns" }}
 {{- end }}
@@ -31,10 +20,8 @@ network, and asks a Service that is not redirected. */ -}}
 {{- define "dnsguard.probe" -}}
 {{- $http := include "dnsguard.http" .root }}
 {{- $host := regexReplaceAll ":[0-9]+$" $http "" | trimAll "[]" }}
-{{- if has $host (list "" "0.0.0.0" "::") }}{{ $host = ternary "" "127.0.0.1" .root.Values.ciliumRedirect }}{{ end }}
-{{- $get := dict "path" .path "port" (regexFind "[0-9]+$" $http | int) }}
-{{- if $host }}{{ $get = merge $get (dict "host" $host) }}{{ end }}
-{{- toJson $get }}
+{{- if has $host (list "" "0.0.0.0" "::") }}{{ $host = "127.0.0.1" }}{{ end }}
+{{- dict "host" $host "path" .path "port" (regexFind "[0-9]+$" $http | int) | toJson }}
 {{- end }}
 
 {{- define "dnsguard.image" -}}

@@ -38,7 +38,7 @@ spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{ toJson . }}
       {{- end }}
-      hostNetwork: {{ not .Values.ciliumRedirect }}
+      hostNetwork: true
       dnsPolicy: Default
       enableServiceLinks: true
       terminationGracePeriodSeconds: 15
@@ -53,11 +53,6 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: GOMEMLIMIT
               valueFrom: {resourceFieldRef: {resource: requests.memory}}
-          {{- if .Values.ciliumRedirect }}
-          ports:
-            - {name: dns, containerPort: 53, protocol: UDP}
-            - {name: dns-tcp, containerPort: 53, protocol: TCP}
-          {{- end }}
           resources: {{ .Values.resources | toJson }}
           securityContext:
             runAsUser: 0
@@ -65,12 +60,10 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             seccompProfile: {type: RuntimeDefault}
-            {{- if not .Values.ciliumRedirect }}
             seLinuxOptions: {type: spc_t}
-            {{- end }}
             capabilities:
               drop: [ALL]
-              add: {{ ternary (list "NET_BIND_SERVICE") .Values.capabilities .Values.ciliumRedirect | toJson }}
+              add: {{ .Values.capabilities | toJson }}
           {{- if include "dnsguard.http" . }}
           livenessProbe:
             httpGet: {{ include "dnsguard.probe" (dict "root" . "path" "/healthz") }}
@@ -83,7 +76,7 @@ spec:
             initialDelaySeconds: 3
             periodSeconds: 5
             timeoutSeconds: 5
-            failureThreshold: {{ ternary 1 3 .Values.ciliumRedirect }}
+            failureThreshold: 3
           {{- end }}
           volumeMounts:
             - {name: config, mountPath: /etc/dnsguard, readOnly: true}

@@ -1,5 +1,5 @@
 {{- /* A Role in each namespace that has a Service of the configuration. */ -}}
-{{- $config := include "dnsguard.config" . | fromYaml }}
+{{- $config := .Values.config }}
 {{- $dns := get (get $config "kubernetes" | default dict) "dnsService" | default "kube-system/kube-dns" }}
 {{- $guard := get $config "guard" | default dict }}
 {{- $guarded := list }}
