@@ -1,6 +1,5 @@
-# dnsguard on every node, in front of kube-dns: pods ask what they ask today, and nothing on the
-# cluster needs changing. Applies as it is where the DNS Service is kube-system/kube-dns.
-# docs/guide/install.md has the image, one node first, other clusters, and the way back.
+# Runs dnsguard on every node, in front of kube-system/kube-dns. Pods and kubelet need no changes.
+# See docs/guide/install.md for the image, a canary node, other distributions and rollback.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -56,9 +55,8 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: dnsguard
 subjects:
   - {kind: ServiceAccount, name: dnsguard, namespace: kube-system}
 ---
-# docs/configuration.md has every key. A change is taken as soon as kubelet has written it out, but
-# for a few keys that need a restart (docs/reference.md, "Reload"). A mistake leaves the old
-# configuration in use, with a warning that says why:
+# See docs/configuration.md. Most keys are reloaded without a restart (docs/reference.md, "Reload").
+# An invalid file is rejected, and the previous configuration stays in use. To see the error:
 # kubectl -n kube-system exec ds/dnsguard -- dnsguard health --ready
 apiVersion: v1
 kind: ConfigMap
@@ -68,8 +66,8 @@ metadata:
   labels: {app.kubernetes.io/name: dnsguard}
 data:
   config.yaml: |
-    listen: [169.254.20.10]       # for pods that know NodeLocal DNSCache's address
-    intercept: {mode: cluster-ip} # pods' queries to kube-dns, and to the address above
+    listen: [169.254.20.10]       # for pods configured for NodeLocal DNSCache
+    intercept: {mode: cluster-ip} # also intercept queries to the kube-dns ClusterIP
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -80,8 +78,8 @@ metadata:
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: dnsguard}
-  # The old pod goes first: in the gap queries take kube-proxy's path. On a full node a
-  # second pod would have others evicted.
+  # No surge: queries fail open to kube-dns between the two pods, and a second pod could
+  # cause evictions on a full node.
   updateStrategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 0, maxUnavailable: 10%}
@@ -96,8 +94,8 @@ spec:
       serviceAccountName: dnsguard
       priorityClassName: system-node-critical
       nodeSelector: {kubernetes.io/os: linux}
-      # Off one node: kubectl label node NODE dnsguard.io/off=true. Virtual kubelets and Fargate are
-      # left out: pods there would stay pending, and stop every roll-out.
+      # To exclude a node: kubectl label node NODE dnsguard.io/off=true. Virtual kubelets and
+      # Fargate are excluded because pending pods there would block rollouts.
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -108,45 +106,43 @@ spec:
                   - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
       tolerations:
         - operator: Exists
-      hostNetwork: true           # the node's ends of pods' links, and its connection tracking
-      dnsPolicy: Default          # /etc/resolv.conf is the node's, never ourselves
-      enableServiceLinks: true    # KUBE_DNS_SERVICE_HOST: works before the API server does
+      hostNetwork: true           # for pods' veths and the node's conntrack table
+      dnsPolicy: Default          # use the node's resolv.conf
+      enableServiceLinks: true    # KUBE_DNS_SERVICE_HOST: start without the API server
       terminationGracePeriodSeconds: 15 # a drain takes up to 6 s, or 8 s if something hangs
       containers:
         - name: dnsguard
-          image: localhost/dnsguard:dev # build it, then load it or name yours: docs/guide/install.md
+          image: localhost/dnsguard:dev # see docs/guide/install.md
           imagePullPolicy: IfNotPresent
           command: [dnsguard]
           args: [run, --config=/etc/dnsguard/config.yaml]
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
-            # 48 MiB less than the limit: the rest is the kernel's buffers.
+            # Keep it 48 MiB below the memory limit, which also covers eBPF maps and socket buffers.
             - name: GOMEMLIMIT
-              valueFrom: {resourceFieldRef: {resource: requests.memory}}
+              value: 144MiB
           resources:
-            requests: {cpu: 100m, memory: 144Mi}
-            limits: {memory: 192Mi} # none for the CPU: throttled, it would be let past
+            requests: {cpu: 100m, memory: 64Mi}
+            limits: {memory: 192Mi} # no CPU limit: throttling delays queries
           securityContext:
-            runAsUser: 0          # others get no capabilities
+            runAsUser: 0          # added capabilities take effect only for root
             privileged: false
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             seccompProfile: {type: RuntimeDefault}
-            seLinuxOptions: {type: spc_t} # where there is SELinux, others may not use eBPF
+            seLinuxOptions: {type: spc_t} # container_t may not use eBPF
             capabilities:
               drop: [ALL]
               add: [BPF, NET_ADMIN, NET_RAW, PERFMON] # PERFMON: before Linux 6.12
-          # kubelet asks on the node's loopback, where no firewall stands between. It asks for
-          # the first time when a start is over, else each would leave a Warning event.
+          # Loopback avoids host firewalls. The initial delay avoids a Warning event on every start.
           livenessProbe:
             httpGet: {path: /healthz, port: 9453, host: 127.0.0.1}
             initialDelaySeconds: 3
             periodSeconds: 10
             timeoutSeconds: 5
-            failureThreshold: 30 # what hangs harms nobody, and a full conntrack table fails probes
-          # Only roll-outs use this probe: the kernel lets queries past us without being told, and
-          # dnsguard_ready tells Prometheus.
+            failureThreshold: 30 # a hang fails open, and a full conntrack table fails probes
+          # Readiness only gates rollouts. Failing open does not depend on it.
           readinessProbe:
             httpGet: {path: /readyz, port: 9453, host: 127.0.0.1}
             initialDelaySeconds: 3
@@ -162,7 +158,7 @@ spec:
           configMap: {name: dnsguard}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        - name: corefile # with rules by the client's address in it, no query is taken
+        - name: corefile # checked for client-dependent answers
           projected:
             sources:
               - configMap: {name: coredns, optional: true}

@@ -5,15 +5,15 @@ import (
 	"testing"
 )
 
-// TestChartExtraArgs: what probes, ports, RBAC rules and the update strategy are made of
-// is set where the chart sees it.
+// TestChartExtraArgs checks that flags cannot override the keys that the templates
+// depend on.
 func TestChartExtraArgs(t *testing.T) {
 	for _, arg := range []string{
 		"--config=/x", "--control=/run/x.sock", "--http=:1", "--kubernetes.source=none", "--kubernetes.dnsService=a/b",
 		"--intercept.mode=none", "--guard.enabled=false", "--guard.services=a/b", "--control",
 	} {
 		_, err := template(t, "kube-system", `extraArgs: ['`+arg+`']`)
-		if err == nil || !strings.Contains(err.Error(), "extraArgs: "+arg+" belongs into config") {
+		if err == nil || !strings.Contains(err.Error(), "extraArgs: "+arg+" belongs in config") {
 			t.Errorf("%s: %v", arg, err)
 		}
 	}

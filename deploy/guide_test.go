@@ -15,8 +15,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// TestGuide: what the handbook tells operators to write is what the programs read, and what
-// it points to is there.
+// TestGuide checks that the configuration snippets, Helm commands and paths in the
+// guides are valid.
 func TestGuide(t *testing.T) {
 	pages, err := filepath.Glob(filepath.Join("..", "docs", "guide", "*.md"))
 	if err != nil || len(pages) == 0 {
@@ -49,7 +49,7 @@ func TestGuide(t *testing.T) {
 		t.Error("no policy")
 	}
 
-	// What Helm is told to set gives objects that hold together.
+	// Each Helm command must render objects that pass the common checks.
 	helm := regexp.MustCompile(`helm (?:install|upgrade) dnsguard dist/dnsguard-0.1.0.tgz -n (\S+)([^\n]*)`).FindAllStringSubmatch(guide, -1)
 	for _, m := range helm {
 		var presets []string
@@ -94,7 +94,7 @@ func TestGuide(t *testing.T) {
 	}
 }
 
-// anchors returns what a link can lead to in a page, as GitHub makes them of headings.
+// anchors returns the link anchors that GitHub derives from a page's headings.
 func anchors(page string) map[string]bool {
 	all := map[string]bool{}
 	for _, m := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(page, -1) {

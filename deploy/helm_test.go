@@ -38,9 +38,8 @@ func loadChart(t *testing.T) *chart.Chart {
 	return c
 }
 
-// template returns what helm template would print, for values as YAML. Where no default
-// is taken away, the strict rendering prints the same: the templates ask for no value that
-// there is not.
+// template renders the chart. Unless values remove a default, it also checks that
+// strict mode gives the same output, so the templates use no undefined value.
 func template(t *testing.T, namespace, values string) (string, error) {
 	t.Helper()
 	c := loadChart(t)
@@ -66,8 +65,7 @@ func renderChart(t *testing.T, values string) objects {
 	return all
 }
 
-// equal compares two renderings object by object, and their configurations by what
-// they say.
+// equal compares two sets of objects, ignoring the formatting of config.yaml.
 func equal(t *testing.T, got, want objects) {
 	t.Helper()
 	for _, all := range []objects{got, want} {
@@ -87,14 +85,38 @@ func equal(t *testing.T, got, want objects) {
 	}
 }
 
-// TestChart: as it stands it is the manifest.
+// TestChart checks that the default values render daemonset.yaml.
 func TestChart(t *testing.T) {
 	all := renderChart(t, "")
 	check(t, all)
+	delete(the[*appsv1.DaemonSet](t, all).Spec.Template.Annotations, "checksum/config")
 	equal(t, all, decodeFile(t, "daemonset.yaml"))
 }
 
-// digest is an image's.
+func TestChartRollsOnConfigChange(t *testing.T) {
+	pod := func(values string) corev1.PodTemplateSpec {
+		return the[*appsv1.DaemonSet](t, renderChart(t, values)).Spec.Template
+	}
+	for values, want := range map[string]bool{`config: {log: {level: debug}}`: true, `podMonitor: {enabled: true}`: false} {
+		if got := !cmp.Equal(pod(""), pod(values)); got != want {
+			t.Errorf("%s: pod template changed = %v, want %v", values, got, want)
+		}
+	}
+}
+
+func TestChartDashboard(t *testing.T) {
+	want, err := os.ReadFile(filepath.Join("monitoring", "dashboard.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	made(t, filepath.Join(chartDir, "dashboard.json"), string(want))
+	all := renderChart(t, `dashboard: {enabled: true, namespace: monitoring}`)
+	cm, ok := all["ConfigMap monitoring/dnsguard-dashboard"].(*corev1.ConfigMap)
+	if !ok || cm.Labels["grafana_dashboard"] != "1" || cm.Data["dnsguard.json"] != string(want) {
+		t.Errorf("dashboard ConfigMap: %v", cm)
+	}
+}
+
 const digest = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
 // TestPresets checks that each preset selects its DNS Service and passes the common checks.
@@ -124,7 +146,8 @@ func TestPresets(t *testing.T) {
 	}
 }
 
-// TestChartValues: other settings pass the same checks, and are where they belong.
+// TestChartValues checks that non-default values take effect and pass the common
+// checks.
 func TestChartValues(t *testing.T) {
 	for name, c := range map[string]struct {
 		values string
@@ -164,8 +187,8 @@ func TestChartValues(t *testing.T) {
 	}
 }
 
-// TestChartAlerts: the chart's are those of monitoring/, and lead to the page that its
-// values name.
+// TestChartAlerts checks that the chart's alerts equal those in monitoring/, apart from
+// the runbook URL.
 func TestChartAlerts(t *testing.T) {
 	ours, err := os.ReadFile(filepath.Join("monitoring", "prometheusrule.yaml"))
 	if err != nil {
@@ -188,28 +211,31 @@ func TestChartAlerts(t *testing.T) {
 	}
 }
 
-// TestChartRefuses: what is wrong is refused before anything is applied.
+// TestChartRefuses checks that invalid values fail at render time.
 func TestChartRefuses(t *testing.T) {
 	for name, c := range map[string]struct{ values, says string }{
-		"unknown value":            {`imge: {}`, "imge"},
-		"unknown key":              {`config: {intercept: {mod: cluster-ip}}`, "mod"},
-		"no such mode":             {`config: {intercept: {mode: clusterip}}`, "mode"},
-		"text for a number":        {`config: {limits: {inFlight: many}}`, "inFlight"},
-		"a word for a switch":      {`config: {guard: {enabled: "yes"}}`, "enabled"},
-		"a Service without dot":    {`config: {guard: {services: [kube-dns]}}`, "services"},
-		"a duration without unit":  {`config: {timeouts: {retry: "700"}}`, "retry"},
-		"out of range":             {`config: {intercept: {rulePriority: 0}}`, "rulePriority"},
-		"no servers":               {`config: {upstreams: [{zones: ["."]}]}`, "servers"},
-		"no memory":                {`resources: {requests: {memory: null}}`, "memory"},
-		"memory of no size":        {`resources: {limits: {memory: ""}}`, "memory"},
-		"no cluster domain":        {`config: {clusterDomain: ""}`, "clusterDomain"},
-		"an argument that is none": {`extraArgs: [cleanup]`, "extraArgs"},
-		"pull policy":              {`image: {pullPolicy: Sometimes}`, "pullPolicy"},
-		"a runbook within one":     {`prometheusRule: {runbookURL: "https://a.example/b#c"}`, "runbookURL"},
-		"a runbook in the tree":    {`prometheusRule: {runbookURL: docs/runbook.md}`, "runbookURL"},
-		"no digest":                {`image: {digest: "sha256:1"}`, "digest"},
-		"a digest for a name":      {`image: {repository: "r@` + digest + `"}`, "repository"},
-		"tag and digest":           {`image: {tag: v1, digest: "` + digest + `"}`, "image.tag and image.digest are both set"},
+		"unknown value":             {`imge: {}`, "imge"},
+		"unknown key":               {`config: {intercept: {mod: cluster-ip}}`, "mod"},
+		"no such mode":              {`config: {intercept: {mode: clusterip}}`, "mode"},
+		"text for a number":         {`config: {limits: {inFlight: many}}`, "inFlight"},
+		"string for a boolean":      {`config: {guard: {enabled: "yes"}}`, "enabled"},
+		"Service without namespace": {`config: {guard: {services: [kube-dns]}}`, "services"},
+		"a duration without unit":   {`config: {timeouts: {retry: "700"}}`, "retry"},
+		"out of range":              {`config: {intercept: {rulePriority: 0}}`, "rulePriority"},
+		"no servers":                {`config: {upstreams: [{zones: ["."]}]}`, "servers"},
+		"no memory":                 {`resources: {requests: {memory: null}}`, "memory"},
+		"memory of no size":         {`resources: {limits: {memory: ""}}`, "memory"},
+		"cache above the limit":     {`config: {cache: {size: 1Gi}}`, "at least 1320Mi"},
+		"cache size in bytes":       {`config: {cache: {size: 268435456}}`, "at least 360Mi"},
+		"limit below the cache":     {`resources: {limits: {memory: 0.1G}}`, "at least 112Mi"},
+		"no cluster domain":         {`config: {clusterDomain: ""}`, "clusterDomain"},
+		"positional argument":       {`extraArgs: [cleanup]`, "extraArgs"},
+		"pull policy":               {`image: {pullPolicy: Sometimes}`, "pullPolicy"},
+		"runbook with a fragment":   {`prometheusRule: {runbookURL: "https://a.example/b#c"}`, "runbookURL"},
+		"relative runbook URL":      {`prometheusRule: {runbookURL: docs/runbook.md}`, "runbookURL"},
+		"no digest":                 {`image: {digest: "sha256:1"}`, "digest"},
+		"a digest for a name":       {`image: {repository: "r@` + digest + `"}`, "repository"},
+		"tag and digest":            {`image: {tag: v1, digest: "` + digest + `"}`, "image.tag and image.digest are both set"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := template(t, "kube-system", c.values)
@@ -225,7 +251,7 @@ func TestChartRefuses(t *testing.T) {
 	})
 }
 
-// TestChartSchema: the schema knows every key of the configuration, and no other.
+// TestChartSchema checks that the schema has exactly the keys of the configuration.
 func TestChartSchema(t *testing.T) {
 	var schema node
 	data, err := os.ReadFile(filepath.Join(chartDir, "values.schema.json"))
@@ -246,7 +272,7 @@ func TestChartSchema(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("keys (-configuration +schema)\n%s", diff)
 	}
-	// And every value of the chart.
+	// The same for the chart's top-level values.
 	values := slices.Sorted(maps.Keys(loadChart(t).Values))
 	known := slices.Sorted(maps.Keys(schema.Properties))
 	if diff := cmp.Diff(append(values, "global", "enabled"), known, cmpopts.SortSlices(strings.Compare)); diff != "" {
@@ -254,7 +280,7 @@ func TestChartSchema(t *testing.T) {
 	}
 }
 
-// node is a JSON schema, as far as it matters here.
+// node is the part of a JSON schema that the test reads.
 type node struct {
 	Properties map[string]node `json:"properties"`
 }

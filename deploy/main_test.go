@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the files that are made of others")
+var update = flag.Bool("update", false, "rewrite generated files")
 
 // binary is dnsguard, built for these tests.
 var binary string

@@ -14,18 +14,18 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/selection"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// TestDaemonSet: the manifest that applies as it is.
 func TestDaemonSet(t *testing.T) {
 	all := decodeFile(t, "daemonset.yaml")
 	check(t, all)
 
-	// kubectl apply makes them in their order.
+	// kubectl apply creates objects in file order.
 	data, err := os.ReadFile("daemonset.yaml")
 	if err != nil {
 		t.Fatal(err)
@@ -35,8 +35,8 @@ func TestDaemonSet(t *testing.T) {
 	}
 }
 
-// TestRemove: what removes the rest runs wherever dnsguard may have run, with no right but the one
-// that it needs.
+// TestRemove checks that the cleanup DaemonSet runs on every node that dnsguard could
+// have run on, with only NET_ADMIN.
 func TestRemove(t *testing.T) {
 	spec := the[*appsv1.DaemonSet](t, decodeFile(t, "remove.yaml")).Spec.Template.Spec
 	if len(spec.InitContainers) != 1 || len(spec.Containers) != 1 || !spec.HostNetwork {
@@ -65,7 +65,7 @@ func configOf(t *testing.T, all objects) *config.Config {
 	return cfg
 }
 
-// made keeps a file equal to what it is made of.
+// made checks that a generated file is up to date, or rewrites it with -update.
 func made(t *testing.T, file, text string) {
 	t.Helper()
 	if *update {
@@ -74,11 +74,11 @@ func made(t *testing.T, file, text string) {
 		}
 	}
 	if data, err := os.ReadFile(file); err != nil || string(data) != text {
-		t.Errorf("%s is not what it is made of any more (%v); go test . -update", file, err)
+		t.Errorf("%s is out of date (%v): run go test . -update", file, err)
 	}
 }
 
-// check holds for every rendering.
+// check runs the checks common to every rendering.
 func check(t *testing.T, all objects) {
 	t.Helper()
 	ds := the[*appsv1.DaemonSet](t, all)
@@ -90,7 +90,7 @@ func check(t *testing.T, all objects) {
 	cfg := checkConfig(t, all, ds, c)
 	checkIdentity(t, all, ds)
 	checkNode(t, cfg, ds, c)
-	checkRights(t, cfg, spec, c)
+	checkPrivileges(t, cfg, spec, c)
 	checkProbes(t, cfg, spec, c)
 	checkUpdate(t, ds)
 	checkMetrics(t, cfg, all, ds)
@@ -98,8 +98,7 @@ func check(t *testing.T, all objects) {
 	checkRequests(t, cfg, all)
 }
 
-// checkConfig puts the ConfigMap to dnsguard check, as the container will read it,
-// and returns it as dnsguard understands it.
+// checkConfig runs dnsguard check on the mounted configuration and returns it parsed.
 func checkConfig(t *testing.T, all objects, ds *appsv1.DaemonSet, c corev1.Container) *config.Config {
 	t.Helper()
 	if !slices.Equal(c.Command, []string{"dnsguard"}) || len(c.Args) < 2 || c.Args[0] != "run" {
@@ -134,7 +133,7 @@ func checkConfig(t *testing.T, all objects, ds *appsv1.DaemonSet, c corev1.Conta
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Every argument is one that the command has.
+	// The command must accept every argument.
 	if out, err := dnsguard(t, append(slices.Clone(c.Args), "--help")...); err != nil {
 		t.Errorf("dnsguard %q: %v\n%s", c.Args, err, out)
 	}
@@ -189,7 +188,7 @@ func checkIdentity(t *testing.T, all objects, ds *appsv1.DaemonSet) {
 	}
 }
 
-// checkNode: where and how the pod runs on its node.
+// checkNode checks scheduling and networking.
 func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.Container) {
 	t.Helper()
 	spec := ds.Spec.Template.Spec
@@ -199,7 +198,7 @@ func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.
 		}
 	}
 	if spec.DNSPolicy != corev1.DNSDefault {
-		t.Errorf("dnsPolicy %s would lead to ourselves", spec.DNSPolicy)
+		t.Errorf("dnsPolicy %s would cause a forwarding loop", spec.DNSPolicy)
 	}
 	if spec.PriorityClassName != "system-node-critical" {
 		t.Errorf("priorityClassName %q", spec.PriorityClassName)
@@ -270,8 +269,8 @@ func runsOn(t *testing.T, affinity *corev1.Affinity, label string) bool {
 	return false
 }
 
-// checkRights: no right but those that the configuration needs.
-func checkRights(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1.Container) {
+// checkPrivileges checks that the pod has only the privileges it needs.
+func checkPrivileges(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1.Container) {
 	t.Helper()
 	if spec.HostPID || spec.HostIPC || spec.SecurityContext != nil {
 		t.Errorf("hostPID %v, hostIPC %v, %+v", spec.HostPID, spec.HostIPC, spec.SecurityContext)
@@ -305,8 +304,7 @@ func confined(t *testing.T, c corev1.Container, capabilities []corev1.Capability
 	}
 }
 
-// checkProbes: kubelet asks where the configuration has the pages, and not before a start
-// is over.
+// checkProbes checks that the probes match the configured HTTP address.
 func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1.Container) {
 	t.Helper()
 	if source := volumeAt(t, spec, c, path.Dir(cfg.Control)); source.EmptyDir == nil {
@@ -337,35 +335,30 @@ func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1
 	}
 }
 
-// checkUpdate: a node never needs room for a second pod.
+// checkUpdate checks that an update never runs two pods on a node.
 func checkUpdate(t *testing.T, ds *appsv1.DaemonSet) {
 	t.Helper()
-	// What is left out is a rolling update without surge.
+	// The default is a rolling update without surge.
 	if u := ds.Spec.UpdateStrategy; u.Type == appsv1.OnDeleteDaemonSetStrategyType ||
 		u.RollingUpdate != nil && u.RollingUpdate.MaxSurge != nil && u.RollingUpdate.MaxSurge.String() != "0" {
 		t.Errorf("%+v", u)
 	}
 }
 
-// checkMemory: Go's heap keeps to the request, and that to four fifths of the limit and to
-// 48 MiB less than it, as docs/reference.md (Memory) tells everybody.
+// checkMemory checks that GOMEMLIMIT leaves 20% of the limit, and at least 48 MiB, to the kernel.
 func checkMemory(t *testing.T, c corev1.Container) {
 	t.Helper()
-	from := ""
-	for _, e := range c.Env {
-		if e.Name == "GOMEMLIMIT" && e.ValueFrom != nil && e.ValueFrom.ResourceFieldRef != nil && e.ValueFrom.ResourceFieldRef.Divisor.IsZero() {
-			from = e.ValueFrom.ResourceFieldRef.Resource
-		}
+	i := slices.IndexFunc(c.Env, func(e corev1.EnvVar) bool { return e.Name == "GOMEMLIMIT" })
+	if i < 0 {
+		t.Fatal("GOMEMLIMIT is not set")
 	}
-	if from != "requests.memory" {
-		t.Errorf("GOMEMLIMIT comes from %q", from)
-	}
-	heap, limit := c.Resources.Requests.Memory().Value(), c.Resources.Limits.Memory().Value()
+	quantity := resource.MustParse(strings.TrimSuffix(c.Env[i].Value, "B"))
+	heap, limit := quantity.Value(), c.Resources.Limits.Memory().Value()
 	const mebi = 1 << 20
 	if most := min(limit*4/5+mebi, limit-48*mebi); heap > most || heap < most*9/10 {
 		t.Errorf("heap %d of %d bytes; %d at most", heap, limit, most)
 	}
 	if !c.Resources.Limits.Cpu().IsZero() {
-		t.Errorf("a CPU limit of %v: throttled, it is let past", c.Resources.Limits.Cpu())
+		t.Errorf("a CPU limit of %v would cause throttling", c.Resources.Limits.Cpu())
 	}
 }

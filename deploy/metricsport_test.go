@@ -17,8 +17,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// checkMetrics: Prometheus finds the pods' pages where the configuration has them, by the
-// annotations and by the PodMonitor, and looks for none where there is none.
+// checkMetrics checks that the annotations and the PodMonitor point to the configured
+// HTTP address, or to nothing if there is none.
 func checkMetrics(t *testing.T, cfg *config.Config, all objects, ds *appsv1.DaemonSet) {
 	t.Helper()
 	host, port, err := net.SplitHostPort(cfg.HTTP)
@@ -49,14 +49,14 @@ func checkMetrics(t *testing.T, cfg *config.Config, all objects, ds *appsv1.Daem
 				want = net.JoinHostPort(ip, port)
 			}
 			if got := target(t, m, ip, annotations); got != want {
-				t.Errorf("PodMonitor: a pod at %s is asked at %q, want %q", ip, got, want)
+				t.Errorf("PodMonitor: a pod at %s is scraped at %q, want %q", ip, got, want)
 			}
 		}
 	}
 }
 
-// target returns the address at which Prometheus asks a pod that a PodMonitor selects, as
-// service discovery and the operator tell it of the pod; "" if it does not.
+// target applies a PodMonitor's relabeling and returns the scrape address, or "" if the
+// pod is dropped.
 func target(t *testing.T, monitor *unstructured.Unstructured, ip string, annotations map[string]string) string {
 	t.Helper()
 	data, err := yaml.Marshal(monitor.Object["spec"])
@@ -121,7 +121,7 @@ func target(t *testing.T, monitor *unstructured.Unstructured, ip string, annotat
 	return address
 }
 
-// TestChartPort: another port of the metrics is everywhere the other port.
+// TestChartPort checks that config.http changes the port everywhere.
 func TestChartPort(t *testing.T) {
 	const monitored = `, podMonitor: {enabled: true}}`
 	for _, http := range []string{`":9300"`, `"0.0.0.0:9300"`, `"[::]:9300"`} {
@@ -140,7 +140,7 @@ func TestChartPort(t *testing.T) {
 		}
 		check(t, renderChart(t, `{config: {http: `+http+`}}`))
 	}
-	if _, err := template(t, "kube-system", `podAnnotations: {prometheus.io/port: "9300"}`); err == nil || !strings.Contains(err.Error(), "prometheus.io/port is made of config.http") {
+	if _, err := template(t, "kube-system", `podAnnotations: {prometheus.io/port: "9300"}`); err == nil || !strings.Contains(err.Error(), "prometheus.io/port is derived from config.http") {
 		t.Error(err)
 	}
 }

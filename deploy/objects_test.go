@@ -23,8 +23,7 @@ import (
 // objects are those of one rendering, by kind, namespace and name.
 type objects map[string]metav1.Object
 
-// newObject returns what an object is decoded into. Kinds that are not Kubernetes'
-// own are decoded into what has no fields to be strict about.
+// newObject returns an empty object of a kind. Custom resources are unstructured.
 func newObject(kind string) metav1.Object {
 	switch kind {
 	case "ServiceAccount":
@@ -49,8 +48,7 @@ func newObject(kind string) metav1.Object {
 	return nil
 }
 
-// decode reads YAML documents strictly: no field that the API does not have, none
-// twice.
+// decode reads YAML documents and rejects unknown or duplicate fields.
 func decode(data []byte) (objects, error) {
 	all := objects{}
 	r := utilyaml.NewYAMLReader(bufio.NewReader(bytes.NewReader(data)))

@@ -1,5 +1,5 @@
-# Removes the table that leads 169.254.20.10 to kube-dns from every node, once dnsguard has been
-# deleted and no pod asks that address any more:
+# Deletes the nftables rules that send 169.254.20.10 to kube-dns. Apply it after uninstalling
+# dnsguard, once no pod queries that address:
 #
 #     kubectl apply -f remove.yaml
 #     kubectl -n kube-system rollout status ds/dnsguard-remove

@@ -12,8 +12,8 @@ import (
 	"helm.sh/helm/v3/pkg/engine"
 )
 
-// Presets returns the values of some of the chart's presets, by their names, as helm -f
-// merges them.
+// Presets merges the named presets of the chart, like repeated helm -f flags, and
+// returns the values as YAML.
 func Presets(names ...string) (string, error) {
 	all := map[string]any{}
 	for _, name := range names {
@@ -26,8 +26,7 @@ func Presets(names ...string) (string, error) {
 	return chartutil.Values(all).YAML()
 }
 
-// Chart returns what helm template prints of a chart, and helm install applies, for
-// values in YAML.
+// Chart renders a chart with values in YAML, like helm template.
 func Chart(c *chart.Chart, namespace, values string) ([]byte, error) {
 	return renderWith(engine.Engine{}, c, namespace, values)
 }
@@ -47,7 +46,9 @@ func renderWith(e engine.Engine, c *chart.Chart, namespace, values string) ([]by
 	}
 	var out strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		out.WriteString("---\n" + files[name] + "\n")
+		if filepath.Base(name) != "NOTES.txt" {
+			out.WriteString("---\n" + files[name] + "\n")
+		}
 	}
 	return []byte(out.String()), nil
 }

@@ -15,8 +15,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// newImage returns an image that holds one program and nothing else. The program runs as
-// root; the manifest's capabilities say what it may do.
+// newImage returns an image that contains only the binary and runs it as root.
 func newImage(arch string, binary []byte) (v1.Image, error) {
 	var files bytes.Buffer
 	w := tar.NewWriter(&files)
@@ -78,7 +77,7 @@ func writeArchive(file, name string, img v1.Image) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = out.Close() }() // closed below where it matters
+	defer func() { _ = out.Close() }() // the success path checks Close below
 	w := tar.NewWriter(out)
 	root := os.DirFS(dir)
 	err = fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {

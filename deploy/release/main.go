@@ -1,15 +1,11 @@
-// Command release writes what a release consists of into a directory, from the binaries
-// of scripts/dist.sh. It needs no container engine and no registry, and the same
-// binaries give the same bytes, but for the times in the chart's archive. It runs in deploy:
+// Command release builds the release artifacts from the binaries of scripts/dist.sh;
+// "make release" runs it. It needs no container engine, and its output is reproducible
+// except for the timestamps in the chart archive.
 //
-//	go run -C deploy ./release -version v0.1.0 -image ghcr.io/dnsguard/dnsguard ../bin ../dist
-//
-// With -push it also puts the image for both architectures into its registry, with the
-// login of docker or podman, and prints the digest.
-//
-// For each architecture: the binary, its image as an OCI archive, its list of modules
-// (CycloneDX). For all: install.yaml, remove.yaml and the chart, which name that image, and
-// SHA256SUMS.
+// For each architecture it writes the binary, an OCI image archive and a CycloneDX
+// SBOM. It also writes install.yaml, remove.yaml, the chart and SHA256SUMS. With -push
+// it pushes a multi-architecture image, using the docker or podman login, and prints
+// its digest.
 package main
 
 import (
@@ -64,7 +60,7 @@ func main() {
 type release struct {
 	version, image, bin, out string
 	arches                   []string
-	images                   []mutate.IndexAddendum // one an architecture
+	images                   []mutate.IndexAddendum // one per architecture
 }
 
 func (r *release) write() error {
@@ -106,7 +102,7 @@ func (r *release) architecture(arch string) error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(file+".cdx.json", bom, 0o644); err != nil { //nolint:gosec // for everybody
+	if err := os.WriteFile(file+".cdx.json", bom, 0o644); err != nil { //nolint:gosec // a public artifact
 		return err
 	}
 	img, err := newImage(arch, binary)
@@ -147,11 +143,10 @@ func (r *release) manifest(from, to string) error {
 		return fmt.Errorf("it does not name %s", devImage)
 	}
 	text = image.ReplaceAllLiteral(text, []byte("image: "+r.image+":"+r.version))
-	return os.WriteFile(filepath.Join(r.out, to), text, 0o644) //nolint:gosec // for everybody
+	return os.WriteFile(filepath.Join(r.out, to), text, 0o644) //nolint:gosec // a public artifact
 }
 
-// chart packs the chart: its version follows the release's, without the v that Helm's
-// versions do not have.
+// chart packages the chart with the release's version, minus the "v" prefix.
 func (r *release) chart() error {
 	c, err := loader.LoadDir(filepath.Join("helm", "dnsguard"))
 	if err != nil {
@@ -185,5 +180,5 @@ func (r *release) sums() error {
 		}
 		fmt.Fprintf(&out, "%x  %s\n", sha256.Sum256(data), f.Name())
 	}
-	return os.WriteFile(filepath.Join(r.out, "SHA256SUMS"), out.Bytes(), 0o644) //nolint:gosec // for everybody
+	return os.WriteFile(filepath.Join(r.out, "SHA256SUMS"), out.Bytes(), 0o644) //nolint:gosec // a public artifact
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/dnsguard/dnsguard/deploy"
 )
 
-// TestRelease: a release made from two programs has all of its files, they name the
-// release's image, and a registry that got it gives each architecture its program.
+// TestRelease checks that a release is complete, refers to its own image, and pushes
+// the right binary for each architecture.
 func TestRelease(t *testing.T) {
 	t.Chdir("..") // as the command runs
 	server := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))

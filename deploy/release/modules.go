@@ -7,7 +7,7 @@ import (
 	cdx "github.com/CycloneDX/cyclonedx-go"
 )
 
-// modules lists what a binary was built from, by its own account, as CycloneDX has it.
+// modules returns a CycloneDX SBOM from a binary's build information.
 func modules(binary []byte, version string) ([]byte, error) {
 	info, err := buildinfo.Read(bytes.NewReader(binary))
 	if err != nil {

@@ -1,8 +1,6 @@
-// Command render writes into a directory what helm install would apply of the chart, with its
-// monitoring (chart.yaml) and with each preset (PRESET.yaml): for the end-to-end tests, without
-// Helm. It runs in deploy:
-//
-//	go run -C deploy ./render /tmp/rendered
+// Command render writes the rendered chart to a directory, once with monitoring enabled
+// (chart.yaml) and once per preset (NAME.yaml). The end-to-end tests use it instead of
+// Helm: go run -C deploy ./render DIRECTORY.
 package main
 
 import (

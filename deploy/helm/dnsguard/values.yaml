@@ -1,31 +1,31 @@
-# As it stands, the chart is deploy/daemonset.yaml; a test compares them. Install into the
-# namespace of the DNS Service, for kubelet tells its address to pods there only:
+# The defaults render deploy/daemonset.yaml. Install into the namespace of the DNS Service,
+# because kubelet passes its address only to pods there:
 #
 #     helm install dnsguard deploy/helm/dnsguard -n kube-system
 #
-# Other clusters: add -f presets/CLUSTER.yaml, more than one if need be.
+# For RKE2 and OpenShift, add -f presets/NAME.yaml.
 
 image:
-  repository: localhost/dnsguard # yours
-  tag: "" # the chart's appVersion
+  repository: localhost/dnsguard
+  tag: "" # defaults to the chart's appVersion
   digest: "" # sha256:…, instead of a tag
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# dnsguard's configuration, printed as it is; docs/configuration.md has every key. The RBAC rules
-# and the probes follow from it.
+# dnsguard's configuration file; see docs/configuration.md. RBAC rules and probes are derived
+# from it, and a change rolls the pods.
 config:
   listen: [169.254.20.10]
   intercept: {mode: cluster-ip}
 
-# Flags besides the configuration: --cache.size=64Mi. Keys of which the chart makes other
-# things (control, http, intercept.mode and the Services) are refused here.
+# Additional flags, such as --log.level=debug. Keys that the chart depends on (cache.size,
+# control, http, intercept.mode and the Services) must be set in config.
 extraArgs: []
 
-# The limit holds the kernel's buffers as well; the request is what Go's
-# heap keeps to (GOMEMLIMIT): four fifths of the limit, and 48 MiB less than it at least.
+# The request covers normal use, and the limit a full cache during a flood. GOMEMLIMIT is derived
+# from the limit. Do not set a CPU limit: throttling delays queries and the heartbeat.
 resources:
-  requests: {cpu: 100m, memory: 144Mi}
+  requests: {cpu: 100m, memory: 64Mi}
   limits: {memory: 192Mi}
 
 updateStrategy:
@@ -36,7 +36,7 @@ minReadySeconds: 5
 nodeSelector: {kubernetes.io/os: linux}
 tolerations:
   - operator: Exists
-# Keep dnsguard.io/off in what you put in its place: it takes a node out.
+# If you replace this, keep dnsguard.io/off: that label removes dnsguard from a node.
 affinity:
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
@@ -49,14 +49,20 @@ priorityClassName: system-node-critical
 
 capabilities: [BPF, NET_ADMIN, NET_RAW, PERFMON]
 
-# The ConfigMaps with CoreDNS's Corefile and what it imports, if there are any. Where those have rules
-# by the client's address (view, or acl with net), CoreDNS has to see who asks, and no query is taken.
+# The ConfigMaps with CoreDNS's Corefile and its imports. dnsguard intercepts queries only if
+# these show that CoreDNS gives every client the same answer.
 corefile: [coredns, coredns-custom]
 
 podLabels: {}
 podAnnotations: {}
 extraVolumes: []
 extraVolumeMounts: []
+
+# A ConfigMap for Grafana's dashboard sidecar.
+dashboard:
+  enabled: false
+  namespace: "" # defaults to the release's
+  labels: {grafana_dashboard: "1"}
 
 # For the Prometheus operator.
 podMonitor:
@@ -66,5 +72,5 @@ podMonitor:
 prometheusRule:
   enabled: false
   labels: {}
-  # The page that an alert's runbook_url points into: a heading for each alert.
+  # The base of each alert's runbook_url. The page needs a heading per alert.
   runbookURL: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md

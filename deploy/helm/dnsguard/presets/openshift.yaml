@@ -1,8 +1,8 @@
-# Install with -n openshift-dns, and then, for the host network and the capabilities:
+# Install with -n openshift-dns, then allow the host network and the capabilities:
 #
 #     oc adm policy add-scc-to-user privileged -z dnsguard -n openshift-dns
 #
-# Not tried yet with a real OpenShift.
+# Not tested on a real OpenShift cluster.
 config:
   kubernetes: {dnsService: openshift-dns/dns-default}
 corefile: [dns-default]

@@ -1,4 +1,4 @@
-# RKE2's DNS Service and its ConfigMap have names of their own. Not tried yet with a real RKE2.
+# RKE2 uses its own names for the DNS Service and its ConfigMap. Not tested on a real RKE2 cluster.
 config:
   kubernetes: {dnsService: kube-system/rke2-coredns-rke2-coredns}
 corefile: [rke2-coredns-rke2-coredns]

@@ -10,13 +10,13 @@
 {{ hasKey .Values.config "http" | ternary (get .Values.config "http") ":9453" }}
 {{- end }}
 
-{{- /* Where Prometheus finds a pod: nowhere without HTTP, and on loopback. */ -}}
+{{- /* The port that Prometheus scrapes. Empty if HTTP is disabled or bound to loopback. */ -}}
 {{- define "dnsguard.httpPort" -}}
 {{- $http := include "dnsguard.http" . }}
 {{- if not (regexMatch "^(127[.]|\\[::1\\])" $http) }}{{ regexFind "[0-9]+$" $http }}{{ end }}
 {{- end }}
 
-{{- /* Where kubelet does: on the node's loopback, or at the one address that is served. */ -}}
+{{- /* A probe's httpGet: on loopback, unless HTTP is bound to one address. */ -}}
 {{- define "dnsguard.probe" -}}
 {{- $http := include "dnsguard.http" .root }}
 {{- $host := regexReplaceAll ":[0-9]+$" $http "" | trimAll "[]" }}
@@ -26,7 +26,27 @@
 
 {{- define "dnsguard.image" -}}
 {{- if and .Values.image.tag .Values.image.digest }}
-{{- fail "image.tag and image.digest are both set: only the digest would count; leave one empty" }}
+{{- fail "image.tag and image.digest are both set: leave one empty" }}
 {{- end }}
 {{- .Values.image.repository }}{{ with .Values.image.digest }}@{{ . }}{{ else }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}
+{{- end }}
+
+{{- /* A resource quantity in whole MiB. */ -}}
+{{- define "dnsguard.mebibytes" -}}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $unit := regexFind "[a-zA-Z]*$" (toString .) }}
+{{- if not (hasKey $units $unit) }}{{ fail (printf "%v is not a memory size: use a unit such as Mi or Gi" .) }}{{ end }}
+{{- divf (mulf (trimSuffix $unit (toString .)) (get $units $unit)) 1048576 | int }}
+{{- end }}
+
+{{- /* GOMEMLIMIT in MiB. It leaves 20% of the memory limit, and at least 48 MiB, for eBPF maps
+and socket buffers. Fails if the cache would not fit with 32 MiB for the rest of the process. */ -}}
+{{- define "dnsguard.heapLimit" -}}
+{{- $limit := include "dnsguard.mebibytes" .Values.resources.limits.memory }}
+{{- $heap := min (div (mul $limit 4) 5) (sub $limit 48) }}
+{{- $needed := add 32 (include "dnsguard.mebibytes" (dig "cache" "size" "32Mi" .Values.config)) }}
+{{- if gt $needed $heap }}
+{{- fail (printf "config.cache.size does not fit in resources.limits.memory: lower it, or raise the limit to at least %dMi" (max (div (add 3 (mul $needed 5)) 4) (add $needed 48))) }}
+{{- end }}
+{{- $heap }}
 {{- end }}

@@ -1,11 +1,11 @@
 {{- $control := include "dnsguard.control" . }}
 {{- $port := include "dnsguard.httpPort" . }}
 {{- if hasKey (.Values.podAnnotations | default dict) "prometheus.io/port" }}
-{{- fail "podAnnotations: prometheus.io/port is made of config.http" }}
+{{- fail "podAnnotations: prometheus.io/port is derived from config.http" }}
 {{- end }}
 {{- range .Values.extraArgs }}
-{{- if regexMatch "^--?(config|control|http|kubernetes[.](source|dnsService)|intercept[.]mode|guard[.](enabled|services))(=|$)" . }}
-{{- fail (printf "extraArgs: %s belongs into config: probes, ports and RBAC rules are made of it" .) }}
+{{- if regexMatch "^--?(config|cache[.]size|control|http|kubernetes[.](source|dnsService)|intercept[.]mode|guard[.](enabled|services))(=|$)" . }}
+{{- fail (printf "extraArgs: %s belongs in config, where the chart can see it" .) }}
 {{- end }}
 {{- end }}
 apiVersion: apps/v1
@@ -25,8 +25,9 @@ spec:
       labels:
         {{- merge (dict "app.kubernetes.io/name" "dnsguard") (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
+        {{- $checksum := dict "checksum/config" (toYaml .Values.config | sha256sum) }}
         {{- $scrape := ternary (dict "prometheus.io/scrape" "true" "prometheus.io/port" $port) dict (ne $port "") }}
-        {{- merge (.Values.podAnnotations | default dict) $scrape | toYaml | nindent 8 }}
+        {{- merge (.Values.podAnnotations | default dict) $scrape $checksum | toYaml | nindent 8 }}
     spec:
       serviceAccountName: dnsguard
       priorityClassName: {{ .Values.priorityClassName }}
@@ -51,8 +52,10 @@ spec:
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            {{- if dig "limits" "memory" "" .Values.resources }}
             - name: GOMEMLIMIT
-              valueFrom: {resourceFieldRef: {resource: requests.memory}}
+              value: {{ include "dnsguard.heapLimit" . }}MiB
+            {{- end }}
           resources: {{ .Values.resources | toJson }}
           securityContext:
             runAsUser: 0

@@ -1,8 +1,8 @@
 {{- $monitor := .Values.podMonitor | default dict }}
 {{- if $monitor.enabled }}
 {{- if eq (include "dnsguard.httpPort" .) "" }}{{ fail "podMonitor.enabled needs config.http, on an address that is not loopback" }}{{ end }}
-# The pod declares no ports (on the host network they would be the host's), so the address
-# is put together here, of the port that each pod's annotation says.
+# The pod declares no ports, because they would become host ports. The scrape address is
+# built from its prometheus.io/port annotation instead.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
