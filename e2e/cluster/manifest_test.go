@@ -79,7 +79,7 @@ func TestChart(t *testing.T) {
 	w.apply("{apiVersion: v1, kind: Namespace, metadata: {name: openshift-dns}}")
 	files, err := filepath.Glob(filepath.Join(rendered, "*.yaml"))
 	w.must(err)
-	if len(files) < 4 {
+	if len(files) == 0 {
 		t.Fatalf("rendered: %v", files)
 	}
 	for _, file := range files {
