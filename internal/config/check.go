@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// check reports keys that are allowed by themselves, but not together.
+// check validates the constraints between keys.
 func (r *reader) check(c *Config) {
 	k, cluster, mode := c.Kubernetes, c.Kubernetes.Source != SourceNone, c.Intercept.Mode
 	r.require(k.Source != SourceFile || k.File != "",
@@ -64,12 +64,12 @@ func (r *reader) check(c *Config) {
 	}
 }
 
-// require reports a problem unless ok. The problem belongs to the first of the keys that was
-// given. If one of the keys has a problem already, there is no second one.
+// require reports a problem unless ok, at the first of the keys that was set. It is
+// suppressed if one of the keys already has a problem.
 func (r *reader) require(ok bool, problem string, keys ...string) {
 	for _, key := range keys {
-		ok = ok || slices.ContainsFunc(r.wrong, func(wrong string) bool {
-			return strings.HasPrefix(wrong, key) || strings.HasPrefix(key, wrong)
+		ok = ok || slices.ContainsFunc(r.invalid, func(invalid string) bool {
+			return strings.HasPrefix(invalid, key) || strings.HasPrefix(key, invalid)
 		})
 	}
 	if ok {

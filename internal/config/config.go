@@ -16,11 +16,11 @@ import (
 //
 //	yaml     the name
 //	default  the value if the key is left out, written as for a flag
-//	allowed  the values that it takes. A range ("1s to 10m"), a choice ("api, file, none") and
-//	         "domain name" are checked as they stand. Else the field's type decides
+//	allowed  the valid values. A range ("1s to 10m"), a choice ("api, file, none") and
+//	         "domain name" are enforced. Anything else is validated by the field's type
 //	doc      the meaning. 'x' is x in docs/configuration.md
 //
-// The method complete has the defaults that depend on other keys.
+// reader.complete sets the defaults that depend on other keys.
 type Config struct {
 	Listen        []netip.AddrPort `yaml:"listen,flow" default:"169.254.20.10" allowed:"IP[:port]" doc:"Addresses that pods query, UDP and TCP. The port is 53 if left out. With 'intercept.mode: none' each must be an address of this machine. With 'cluster-ip' the list may be empty."`
 	Control       string           `yaml:"control" default:"/run/dnsguard/control.sock" allowed:"a path" doc:"The Unix socket through which the other commands talk to the running daemon."`
@@ -39,7 +39,7 @@ type Config struct {
 	Log           Log              `yaml:"log" doc:"The log, on standard error."`
 }
 
-// An AAAAPolicy says how to answer questions for IPv6 addresses.
+// An AAAAPolicy selects how AAAA queries are answered.
 type AAAAPolicy string
 
 // The values of aaaa.
@@ -48,16 +48,16 @@ const (
 	AAAANoData AAAAPolicy = "nodata"
 )
 
-// Kubernetes says where Services, EndpointSlices, Pods and Namespaces come from.
+// Kubernetes configures the source of Services, EndpointSlices, Pods and Namespaces.
 type Kubernetes struct {
-	Source     KubernetesSource `yaml:"source" default:"api" allowed:"api, file, none" doc:"'api': the API server. 'file': the file in 'kubernetes.file'. 'none': there is no cluster, hence no guard and no Service to ask. Without a configuration file the default is 'none'."`
+	Source     KubernetesSource `yaml:"source" default:"api" allowed:"api, file, none" doc:"'api': the API server. 'file': the file in 'kubernetes.file'. 'none': run as a standalone resolver, without the guard. Without a configuration file the default is 'none'."`
 	File       string           `yaml:"file" allowed:"a path" doc:"With 'source: file': Service, EndpointSlice, Pod and Namespace objects as YAML documents. A changed file is read again."`
-	Kubeconfig string           `yaml:"kubeconfig" allowed:"a path" doc:"With 'source: api': how to reach the API server. Empty: as a pod of the cluster does."`
-	NodeName   string           `yaml:"nodeName" allowed:"a name" doc:"The node whose Pods are watched. Empty: the one in the environment variable 'NODE_NAME'."`
+	Kubeconfig string           `yaml:"kubeconfig" allowed:"a path" doc:"With 'source: api': the kubeconfig file. Empty: use the pod's service account."`
+	NodeName   string           `yaml:"nodeName" allowed:"a name" doc:"The node whose Pods are watched. Defaults to the environment variable 'NODE_NAME'."`
 	DNSService ServiceName      `yaml:"dnsService" default:"kube-system/kube-dns" allowed:"namespace/name" doc:"The cluster's DNS Service. In 'upstreams' the word 'service' stands for it."`
 }
 
-// A KubernetesSource says where the cluster's objects are read.
+// A KubernetesSource selects where cluster objects are read from.
 type KubernetesSource string
 
 // The values of kubernetes.source.
@@ -148,12 +148,12 @@ type Search struct {
 	Types     []RRType `yaml:"types,flow" default:"A,AAAA" allowed:"A, AAAA, HTTPS, MX, NAPTR, SRV, SVCB, TXT" doc:"The types of questions that 'lookahead' asks."`
 }
 
-// Guard says which Services' flows are watched.
+// Guard configures the deletion of stale conntrack entries.
 type Guard struct {
-	Enabled  bool          `yaml:"enabled" default:"true" doc:"Whether the guard runs. With 'kubernetes.source: none' it does not."`
-	Services []ServiceName `yaml:"services,flow" allowed:"namespace/name" doc:"The Services whose flows are watched. If left out: 'kubernetes.dnsService'."`
-	DryRun   bool          `yaml:"dryRun" default:"false" doc:"Count and log the flows that would be removed, and leave them."`
-	Resync   time.Duration `yaml:"resync" default:"30s" allowed:"1s to 10m" doc:"How often all flows are looked at when nothing has changed."`
+	Enabled  bool          `yaml:"enabled" default:"true" doc:"Enables the guard. Defaults to false with 'kubernetes.source: none'."`
+	Services []ServiceName `yaml:"services,flow" allowed:"namespace/name" doc:"The Services whose conntrack entries are guarded. Defaults to 'kubernetes.dnsService'."`
+	DryRun   bool          `yaml:"dryRun" default:"false" doc:"Count and log stale entries without deleting them."`
+	Resync   time.Duration `yaml:"resync" default:"30s" allowed:"1s to 10m" doc:"Interval between periodic scans of the conntrack table."`
 }
 
 // Limits bounds the work in progress.
@@ -164,13 +164,13 @@ type Limits struct {
 	TCPConnectionsPerClient int `yaml:"tcpConnectionsPerClient" default:"100" allowed:"1 to 1000000" doc:"The same, for each client address."`
 }
 
-// Log says what is logged and how.
+// Log configures logging.
 type Log struct {
-	Level  slog.Level `yaml:"level" default:"info" allowed:"debug, info, warn, error" doc:"The least severe records that are written."`
+	Level  slog.Level `yaml:"level" default:"info" allowed:"debug, info, warn, error" doc:"Minimum severity of log records."`
 	Format LogFormat  `yaml:"format" default:"auto" allowed:"auto, json, text" doc:"'auto': 'text' on a terminal, 'json' elsewhere."`
 }
 
-// A LogFormat says how log records are written.
+// A LogFormat selects the encoding of log records.
 type LogFormat string
 
 // The values of log.format.

@@ -57,8 +57,8 @@ func parseFlags(t *testing.T, args ...string) *Flags {
 	return flags
 }
 
-// TestFields reads a value other than the default into every field, and the configuration's
-// own text again.
+// TestFields sets every field to a non-default value and checks that the result
+// round-trips.
 func TestFields(t *testing.T) {
 	got := parse(t, `
 listen: [127.0.0.1, "[::1]:5353", fd53:dd:20::10, "::ffff:10.0.0.1"]
@@ -160,8 +160,7 @@ log: {level: debug, format: text}
 	equal(t, want, parse(t, got.String()))
 }
 
-// TestSame: the configurations of each line are equal, and have the same hash. docs/configuration.md has
-// those of an empty file.
+// TestSame checks that equivalent inputs give equal configurations and hashes.
 func TestSame(t *testing.T) {
 	type input struct {
 		file string

@@ -9,11 +9,11 @@
 // the field's tags. The reader, the flags and the tables of docs/configuration.md all come
 // from these tags, so a new key is one new line in config.go.
 //
-// What always holds:
+// Invariants:
 //   - A *Config from [Load] or [Parse] has passed every check. If anything is wrong, there is
-//     no *Config, and [Problems] has a line for each mistake.
+//     no *Config, and [Problems] lists every error.
 //   - Parse reads what [Config.String] writes, and returns an equal Config.
-//   - The package looks at no file but the configuration, at no environment variable and at
-//     no network. If kubernetes.nodeName or search.domains is empty, the caller finds the
+//   - The package reads only the configuration file, not the environment or the
+//     network. If kubernetes.nodeName or search.domains is empty, the caller supplies the
 //     value.
 package config

@@ -9,8 +9,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Flags holds the keys that were given on the command line, each as a file that has only
-// this key.
+// Flags holds the keys given on the command line, each as a YAML document with that one
+// key.
 type Flags struct {
 	given []*yaml.Node
 }
@@ -26,7 +26,7 @@ func RegisterFlags(fs *flag.FlagSet) *Flags {
 				return err
 			}
 			for _, name := range slices.Backward(strings.Split(path, ".")) {
-				n = &yaml.Node{Kind: yaml.MappingNode, Content: []*yaml.Node{word(name), n}}
+				n = &yaml.Node{Kind: yaml.MappingNode, Content: []*yaml.Node{scalar(name), n}}
 			}
 			flags.given = append(flags.given, n)
 			return nil
@@ -42,22 +42,22 @@ func RegisterFlags(fs *flag.FlagSet) *Flags {
 	return flags
 }
 
-// flagNode returns what a flag's text would be in a file. The words of a list are separated
-// by commas. Upstreams and zones are written in YAML.
+// flagNode converts a flag value to a YAML node. Lists are comma-separated; upstreams
+// and zones are written in YAML.
 func flagNode(t reflect.Type, text string) (*yaml.Node, error) {
 	switch {
 	case t.Kind() == reflect.Map, t.Kind() == reflect.Slice && isSection(t.Elem()):
 		return parseYAML([]byte(text))
 	case t.Kind() != reflect.Slice:
-		return word(text), nil
+		return scalar(text), nil
 	}
 	list := &yaml.Node{Kind: yaml.SequenceNode}
 	for entry := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' || r == ' ' }) {
-		list.Content = append(list.Content, word(entry))
+		list.Content = append(list.Content, scalar(entry))
 	}
 	return list, nil
 }
 
-func word(text string) *yaml.Node {
+func scalar(text string) *yaml.Node {
 	return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: text}
 }

@@ -10,11 +10,9 @@ import (
 	"time"
 )
 
-// Load returns the configuration of the file at path and of the flags, which win over
-// the file. Flags may be nil. With an empty path there is no file, and the default of
-// kubernetes.source is none.
-//
-// If the configuration is wrong, the error is Problems, with everything that is wrong.
+// Load reads the file at path and applies flags, which may be nil, on top of it. With
+// an empty path no file is read and kubernetes.source defaults to none. Validation
+// errors are returned as [Problems].
 func Load(path string, flags *Flags) (*Config, error) {
 	if path == "" {
 		return Parse("", []byte("kubernetes: {source: none}"), flags)
@@ -58,7 +56,7 @@ func Parse(file string, data []byte, flags *Flags) (*Config, error) {
 func Default() *Config {
 	c, err := Parse("", nil, nil)
 	if err != nil {
-		panic("config: " + err.Error()) // a default is wrong: every test fails
+		panic("config: " + err.Error()) // an invalid default tag
 	}
 	return c
 }

@@ -10,7 +10,7 @@ import (
 
 const problemsFile = "testdata/problems.txt"
 
-// cases returns the name of each case in problemsFile, and what an operator gave.
+// cases returns the name of each case in problemsFile, and its input.
 func cases(t testing.TB) (names, inputs []string) {
 	t.Helper()
 	text, err := os.ReadFile(problemsFile)
@@ -25,7 +25,7 @@ func cases(t testing.TB) (names, inputs []string) {
 	return names, inputs
 }
 
-// TestProblems: what an operator gives, and the lines that he reads.
+// TestProblems checks error messages. Each case in problemsFile has this form:
 //
 //	=== name of the case
 //	$ --flag=... --flag=...       (may be missing; without a file below it, there is no file)
@@ -52,8 +52,7 @@ func TestProblems(t *testing.T) {
 	golden(t, problemsFile, strings.TrimSuffix(b.String(), "\n"))
 }
 
-// FuzzParse: no file makes Parse panic, and the text of a configuration that is right gives the
-// same configuration.
+// FuzzParse checks that Parse never panics and that valid configurations round-trip.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(Default().String()))
 	_, inputs := cases(f)

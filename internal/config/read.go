@@ -18,25 +18,25 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Problems is the error of a configuration that is wrong. Each problem is a line:
+// Problems lists the validation errors of a configuration, each in one of these forms:
 //
 //	FILE:LINE: path.to.key: is "x", allowed: ...
 //	--path.to.key: is "x", allowed: ...
 type Problems []string
 
-// Error returns the problems, one a line.
+// Error returns the problems, one per line.
 func (p Problems) Error() string { return strings.Join(p, "\n") }
 
 // A reader sets the fields of a Config from a file and from flags.
 type reader struct {
-	file     string // its name
+	file     string // for error messages
 	flags    bool   // flags are being read, not the file
 	problems Problems
-	wrong    []string          // the paths of the keys that have problems
-	given    map[string]string // where each key was given, by path: the beginning of a problem
+	invalid  []string          // the paths of the keys that have problems
+	given    map[string]string // by path: where the key was set, as a prefix for error messages
 }
 
-// place notes where the key at path stands.
+// place records where the key at path was set.
 func (r *reader) place(path string, line int) {
 	switch {
 	case r.flags:
@@ -50,7 +50,7 @@ func (r *reader) place(path string, line int) {
 
 func (r *reader) problem(path, format string, args ...any) {
 	r.problems = append(r.problems, cmp.Or(r.given[path], path)+": "+fmt.Sprintf(format, args...))
-	r.wrong = append(r.wrong, path)
+	r.invalid = append(r.invalid, path)
 }
 
 // read sets v, the field of the key at path, from a node of the file.
@@ -87,7 +87,7 @@ func (r *reader) readSection(n *yaml.Node, v reflect.Value, path string) {
 		case field < 0:
 			r.problem(at, "unknown key, allowed: %s", strings.Join(names, ", "))
 		case seen[name]:
-			r.problem(at, "is there twice")
+			r.problem(at, "duplicate key")
 		default:
 			r.read(n.Content[i+1], v.Field(field), v.Type().Field(field).Tag, at)
 		}
@@ -95,7 +95,7 @@ func (r *reader) readSection(n *yaml.Node, v reflect.Value, path string) {
 	}
 }
 
-// readZones sets the caps that are given, and leaves the others.
+// readZones merges the given limits into zones.
 func (r *reader) readZones(n *yaml.Node, zones map[string]CacheZone, path string) {
 	seen := map[string]bool{}
 	for i := 0; i < len(n.Content); i += 2 {
@@ -106,7 +106,7 @@ func (r *reader) readZones(n *yaml.Node, zones map[string]CacheZone, path string
 		case err != nil:
 			r.problem(path, "has the zone %q, allowed: domain names", n.Content[i].Value)
 		case seen[name]:
-			r.problem(at, "is there twice")
+			r.problem(at, "duplicate key")
 		default:
 			zone := zones[name]
 			r.read(n.Content[i+1], reflect.ValueOf(&zone).Elem(), "", at)
@@ -118,8 +118,8 @@ func (r *reader) readZones(n *yaml.Node, zones map[string]CacheZone, path string
 
 func zonePath(name string) string { return "cache.zones[" + name + "]" }
 
-// parseText sets v from a word of the file or of a flag. The error is not for operators: they
-// read what is allowed.
+// parseText sets v from a scalar. Callers replace its error with the list of allowed
+// values.
 func parseText(text string, v reflect.Value, allowed string) (err error) {
 	switch p := v.Addr().Interface().(type) {
 	case *string:
@@ -162,12 +162,11 @@ func number(v reflect.Value) int64 { return v.Convert(reflect.TypeFor[int64]()).
 
 func bound(t reflect.Type, text string) int64 {
 	v := reflect.New(t).Elem()
-	_ = parseText(text, v, "") // it is a constant of ours
+	_ = parseText(text, v, "") // from a struct tag
 	return number(v)
 }
 
-// setDefaults sets the fields that have a default in their tag. The tests find defaults that
-// are not allowed.
+// setDefaults applies the default tags.
 func setDefaults(v reflect.Value) {
 	if !isSection(v.Type()) {
 		return
@@ -182,7 +181,7 @@ func setDefaults(v reflect.Value) {
 	}
 }
 
-// isSection reports whether a type holds keys, and not one value.
+// isSection reports whether a type is a mapping of keys rather than a scalar.
 func isSection(t reflect.Type) bool {
 	return t.Kind() == reflect.Struct && !reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
 }
@@ -196,7 +195,7 @@ func keyNames(section reflect.Type) (names []string) {
 	return names
 }
 
-// allowed says what a key takes.
+// allowed describes the valid values of a key.
 func allowed(t reflect.Type, tag reflect.StructTag) string {
 	switch {
 	case isSection(t):
@@ -211,7 +210,7 @@ func allowed(t reflect.Type, tag reflect.StructTag) string {
 	return tag.Get("allowed")
 }
 
-// describe says what a node is.
+// describe describes a node for an error message.
 func describe(n *yaml.Node) string {
 	switch {
 	case n.Kind == yaml.MappingNode:
@@ -228,9 +227,9 @@ func describe(n *yaml.Node) string {
 
 func isNull(n *yaml.Node) bool { return n.ShortTag() == "!!null" }
 
-// trueLine corrects the line of an error: those of the library's parser, unlike its scanner's, count from 0,
-// and leave out 0.
-func trueLine(err error) error {
+// fixLineNumber fixes the line number of a YAML error. The library's parser, unlike its
+// scanner, counts lines from 0 and omits line 0.
+func fixLineNumber(err error) error {
 	text := strings.Replace(err.Error(), "yaml: did not", "yaml: line 0: did not", 1)
 	m := regexp.MustCompile(`^yaml: line (\d+): (did not find .*)`).FindStringSubmatch(text)
 	if m == nil {
@@ -248,7 +247,7 @@ func parseYAML(data []byte) (*yaml.Node, error) {
 	case errors.Is(err, io.EOF):
 		return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!null"}, nil
 	case err != nil:
-		return nil, trueLine(err)
+		return nil, fixLineNumber(err)
 	}
 	if err := documents.Decode(&second); !errors.Is(err, io.EOF) {
 		return nil, cmp.Or(err, fmt.Errorf("yaml: line %d: a second document, allowed: one", second.Line))

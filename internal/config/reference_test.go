@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestReference: the tables of docs/configuration.md are those of the tags in config.go. The
-// text above them is written by hand.
+// TestReference checks that the tables in docs/configuration.md match the tags in
+// config.go. The introduction is written by hand.
 func TestReference(t *testing.T) {
 	const file, tables = "../../docs/configuration.md", "\n## Keys\n"
 	page, err := os.ReadFile(file)
@@ -26,7 +26,7 @@ func TestReference(t *testing.T) {
 	golden(t, file, head+tables+b.String()+"\n## All keys with their defaults\n\n```yaml\n"+Default().String()+"```\n")
 }
 
-// quoted is a 'word' of a tag, which cannot have the backquotes of Markdown.
+// quoted matches a 'word' in a struct tag, which cannot contain backquotes.
 var quoted = regexp.MustCompile(`(^|[ (])'([^']*)'`)
 
 // writeSection writes a table of the section's keys, and then the sections in it.

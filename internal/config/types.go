@@ -12,8 +12,8 @@ import (
 
 const dnsPort = 53
 
-// errInvalid is the error of any value that is not allowed. Operators read what is allowed
-// instead.
+// errInvalid marks an invalid value. The message shown to operators lists the allowed
+// values instead.
 var errInvalid = errors.New("invalid")
 
 // A ByteSize is a number of bytes, written with the unit Ki, Mi or Gi or without one.
@@ -111,8 +111,7 @@ func (s *Server) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// parseAddrPort reads IP[:port]. An IPv4-mapped address becomes IPv4, as sockets and
-// packets have it.
+// parseAddrPort parses IP[:port] and unmaps IPv4-mapped addresses.
 func parseAddrPort(text string) (netip.AddrPort, error) {
 	a, err := netip.ParseAddrPort(text)
 	if err != nil {
@@ -134,8 +133,7 @@ func parsePrefix(text string) (netip.Prefix, error) {
 
 var domainName = regexp.MustCompile(`^([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}$`)
 
-// parseDomain returns the name in lower case and without the dot at its end, so that
-// each name has one form. The root stays a dot.
+// parseDomain normalizes a name to lowercase without a trailing dot. The root is ".".
 func parseDomain(text string) (string, error) {
 	name := strings.ToLower(text)
 	if name == "." {
@@ -151,8 +149,8 @@ func parseDomain(text string) (string, error) {
 // An RRType is the number of a resource record type.
 type RRType uint16
 
-// rrTypes are the types that programs look up through search lists. PTR is not among
-// them: reverse names are complete.
+// rrTypes returns the types that clients resolve through search lists. PTR is absent
+// because reverse names are fully qualified.
 func rrTypes() map[string]RRType {
 	return map[string]RRType{"A": 1, "AAAA": 28, "HTTPS": 65, "MX": 15, "NAPTR": 35, "SRV": 33, "SVCB": 64, "TXT": 16}
 }

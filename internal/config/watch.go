@@ -8,9 +8,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/filewatch"
 )
 
-// Watch calls changed at once and whenever the file at path has a new content. If the file
-// cannot be read any more, it calls changed with the error, once. Watch returns when ctx
-// ends, and does not call changed after that.
+// Watch calls changed immediately and whenever the content of the file at path changes.
+// A read error is passed to it once. Watch returns when ctx is canceled.
 func Watch(ctx context.Context, path string, changed func(error)) {
 	var last []byte
 	var lastErr error

@@ -16,14 +16,15 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// replace gives the file at path another content in one step.
+// replace replaces a file atomically.
 func replace(t *testing.T, path, content string) {
 	t.Helper()
 	must(t, os.WriteFile(path+"~", []byte(content), 0o644))
 	must(t, os.Rename(path+"~", path))
 }
 
-// TestWatch: each content is reported once, and what was merely touched is none.
+// TestWatch checks that each change of content is reported once and that other file
+// events are ignored.
 func TestWatch(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "config.yaml")
 	ctx, cancel := context.WithCancel(t.Context())
