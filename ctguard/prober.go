@@ -2,31 +2,24 @@ package ctguard
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"fmt"
 	"math/rand/v2"
-	"net"
 	"net/netip"
-	"os"
-	"strings"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/dnsguard/dnsguard/internal/probe"
 )
 
-// Prober asks an endpoint whether it is alive, without any translation.
+// Prober queries an endpoint directly, bypassing the Service.
 type Prober interface {
-	// Probe returns nil as soon as the endpoint has answered anything, and an
-	// error if it did not before the context's end. The error is ErrNotSent if it
-	// says nothing of the endpoint.
-	Probe(ctx context.Context, endpoint netip.AddrPort) error
+	// Probe sends one DNS query and waits for the response until ctx is done. Any rcode shows
+	// that the endpoint is alive. The error wraps [ErrNotSent] if the cause is local.
+	Probe(ctx context.Context, network string, endpoint netip.AddrPort) (rcode uint16, err error)
 }
 
-// ErrNotSent says that a probe did not leave this machine in time, as without a free
-// file descriptor, behind a firewall of its own, or stopped for a while.
-var ErrNotSent = errors.New("probe not sent")
+// ErrNotSent means that a probe did not leave the host, so it says nothing about the endpoint.
+var ErrNotSent = probe.ErrNotSent
 
 const (
 	// probeTimeout bounds both attempts of a probe. It is many cluster round trips, but
@@ -58,6 +51,11 @@ func probeWithControl(ctx context.Context, p Prober, endpoint netip.AddrPort, pe
 	return r
 }
 
+func probeOnce(ctx context.Context, p Prober, endpoint netip.AddrPort) error {
+	_, err := p.Probe(ctx, "udp", endpoint)
+	return err
+}
+
 // probeTwice makes up to two attempts. It returns early if both fail, for example with
 // ICMP port unreachable.
 func probeTwice(ctx context.Context, p Prober, endpoint netip.AddrPort) probeResult {
@@ -66,7 +64,7 @@ func probeTwice(ctx context.Context, p Prober, endpoint netip.AddrPort) probeRes
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	results := make(chan error, 2)
-	send := func() { results <- p.Probe(ctx, endpoint) }
+	send := func() { results <- probeOnce(ctx, p, endpoint) }
 	probes.Go(send)
 	second := time.NewTimer(probeRetryDelay)
 	defer second.Stop()
@@ -105,7 +103,7 @@ func anyAnswers(ctx context.Context, p Prober, endpoints []netip.AddrPort) bool 
 	results := make(chan error, maxPeers)
 	some := endpoints[:min(len(endpoints), maxPeers)]
 	for _, at := range some {
-		probes.Go(func() { results <- p.Probe(ctx, at) })
+		probes.Go(func() { results <- probeOnce(ctx, p, at) })
 	}
 	for range some {
 		if <-results == nil {
@@ -113,91 +111,4 @@ func anyAnswers(ctx context.Context, p Prober, endpoints []netip.AddrPort) bool 
 		}
 	}
 	return false
-}
-
-// UDPProber probes DNS servers with a query over UDP. Anything that comes
-// back under the query's id is an answer: a server that refuses the question
-// is alive. It implements [Prober].
-type UDPProber struct {
-	query []byte // with id 0
-}
-
-// NewUDPProber makes a prober that asks for the SOA record of name, which
-// should be a zone that the servers answer from memory: the cluster's domain.
-// Recursion is not desired, so that the server asks no other.
-func NewUDPProber(name string) (*UDPProber, error) {
-	// RFC 1035, 4.1.1: no flags, one question.
-	q := []byte{0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}
-	if name = strings.TrimSuffix(name, "."); name != "" {
-		for label := range strings.SplitSeq(name, ".") {
-			if label == "" || len(label) > 63 {
-				return nil, fmt.Errorf("probe name %q: label of %d bytes", name, len(label))
-			}
-			q = append(q, byte(len(label)))
-			q = append(q, label...)
-		}
-	}
-	if len(q) > 12+254 {
-		return nil, fmt.Errorf("probe name %q: longer than 255 bytes", name)
-	}
-	const typeSOA, classIN = 6, 1
-	return &UDPProber{append(q, 0, 0, typeSOA, 0, classIN)}, nil
-}
-
-// Probe implements [Prober]. An ICMP error from the endpoint's host ends it
-// early.
-func (p *UDPProber) Probe(ctx context.Context, endpoint netip.AddrPort) error {
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "udp", endpoint.String())
-	if err != nil {
-		return fmt.Errorf("probe %v: %w", endpoint, unsent(err))
-	}
-	defer func() { _ = conn.Close() }()
-	// The past: whatever waits returns at once.
-	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
-
-	id := uint16(rand.Uint32())
-	query := append([]byte(nil), p.query...)
-	binary.BigEndian.PutUint16(query, id)
-	if _, err := conn.Write(query); err != nil {
-		return fmt.Errorf("probe %v: %w", endpoint, unsent(err))
-	}
-	if err := awaitAnswer(conn, id); err != nil {
-		return fmt.Errorf("probe %v: %w", endpoint, err)
-	}
-	return nil
-}
-
-// unsent is err as [ErrNotSent], unless it says something of the endpoint.
-func unsent(err error) error {
-	for _, theirs := range []error{unix.ECONNREFUSED, unix.EHOSTUNREACH, unix.ENETUNREACH} {
-		if errors.Is(err, theirs) {
-			return err
-		}
-	}
-	return fmt.Errorf("%w: %w", ErrNotSent, err)
-}
-
-// awaitAnswer reads until there is an answer or the connection's deadline is
-// over. What has come by then counts, also if this process was held up.
-func awaitAnswer(conn net.Conn, id uint16) error {
-	var buf [512]byte
-	for last := false; ; {
-		n, err := conn.Read(buf[:])
-		if errors.Is(err, os.ErrDeadlineExceeded) && !last {
-			// Past its deadline, a connection does not look.
-			last = true
-			if err := conn.SetReadDeadline(time.Now().Add(time.Millisecond)); err != nil {
-				return err
-			}
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		const header, response = 12, 0x80
-		if n >= header && binary.BigEndian.Uint16(buf[:]) == id && buf[2]&response != 0 {
-			return nil
-		}
-	}
 }

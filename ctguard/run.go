@@ -67,7 +67,7 @@ func (g *Guard) processPending(ctx context.Context) {
 		g.mu.Lock()
 		g.stats.DeletedFromCache += uint64(n)
 		if !changedAt.IsZero() { // otherwise a sweep records the latency
-			g.stats.PurgeLatency.observe(time.Since(changedAt))
+			g.stats.PurgeLatency.Observe(time.Since(changedAt))
 		}
 		g.mu.Unlock()
 	}

@@ -3,8 +3,8 @@ package ctguard
 import (
 	"maps"
 	"net/netip"
-	"slices"
-	"time"
+
+	"github.com/dnsguard/dnsguard/internal/histogram"
 )
 
 // Op is an operation that can fail.
@@ -50,11 +50,11 @@ type Stats struct {
 	Sweeps uint64
 
 	// SweepDuration is the duration of complete sweeps.
-	SweepDuration Histogram
+	SweepDuration histogram.Histogram
 
 	// PurgeLatency is the time from a change (a new snapshot or a failed probe) to the
 	// deletion of cached flows, and to that of flows found by the next sweep.
-	PurgeLatency Histogram
+	PurgeLatency histogram.Histogram
 
 	// Unresponsive lists the endpoints that fail probes while others answer them.
 	Unresponsive []netip.AddrPort
@@ -67,57 +67,10 @@ type Stats struct {
 	Cached int
 }
 
-// Histogram is a distribution of durations.
-type Histogram struct {
-	// Bounds are the upper bounds of all buckets but the last, which has
-	// none. They are shared: do not change them.
-	Bounds []time.Duration
-
-	// Counts has one element more than Bounds, and is not cumulative.
-	Counts []uint64
-
-	Sum time.Duration
-}
-
-// durationBounds returns buckets around the purge latency target of 100 ms.
-func durationBounds() []time.Duration {
-	return []time.Duration{
-		time.Millisecond, 2500 * time.Microsecond, 5 * time.Millisecond, 10 * time.Millisecond,
-		25 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond, 250 * time.Millisecond,
-		500 * time.Millisecond, time.Second, 2500 * time.Millisecond, 5 * time.Second,
-	}
-}
-
-// Count is the number of observations.
-func (h Histogram) Count() uint64 {
-	var n uint64
-	for _, c := range h.Counts {
-		n += c
-	}
-	return n
-}
-
-func (h *Histogram) observe(d time.Duration) {
-	if h.Counts == nil {
-		h.Bounds = durationBounds()
-		h.Counts = make([]uint64, len(h.Bounds)+1)
-	}
-	i, _ := slices.BinarySearch(h.Bounds, d)
-	h.Counts[i]++
-	h.Sum += d
-}
-
-func (h Histogram) clone() Histogram {
-	h.Counts = slices.Clone(h.Counts)
-	return h
-}
-
 func (s *Stats) clone() Stats {
 	c := *s
 	c.Flows = maps.Clone(s.Flows)
 	c.Deleted = maps.Clone(s.Deleted)
 	c.Errors = maps.Clone(s.Errors)
-	c.SweepDuration = s.SweepDuration.clone()
-	c.PurgeLatency = s.PurgeLatency.clone()
 	return c
 }

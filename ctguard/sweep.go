@@ -142,9 +142,9 @@ func (g *Guard) record(result *sweepResult, began, changedAt time.Time) {
 	maps.DeleteFunc(g.reported, func(_ flowKey, sweep uint64) bool { return sweep < s.Sweeps })
 	s.Flows = result.flows
 	s.Sweeps++
-	s.SweepDuration.observe(took)
+	s.SweepDuration.Observe(took)
 	if !result.deletedAt.IsZero() && !changedAt.IsZero() {
-		s.PurgeLatency.observe(result.deletedAt.Sub(changedAt))
+		s.PurgeLatency.Observe(result.deletedAt.Sub(changedAt))
 	}
 	g.cache = result.cache
 	g.local.flowSeen = g.local.flowSeen || len(result.flows) > 0

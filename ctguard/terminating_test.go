@@ -48,19 +48,19 @@ func (p *prober) probes(a string) int {
 	return p.count[addr(a)]
 }
 
-func (p *prober) Probe(ctx context.Context, at netip.AddrPort) error {
+func (p *prober) Probe(ctx context.Context, _ string, at netip.AddrPort) (uint16, error) {
 	p.mu.Lock()
 	p.count[at]++
 	alive, local := p.alive[at], p.local
 	p.mu.Unlock()
 	if local {
-		return fmt.Errorf("no file descriptor: %w", ctguard.ErrNotSent)
+		return 0, fmt.Errorf("no file descriptor: %w", ctguard.ErrNotSent)
 	}
 	if alive {
-		return nil
+		return 0, nil
 	}
 	<-ctx.Done()
-	return ctx.Err()
+	return 0, ctx.Err()
 }
 
 func TestTerminatingEndpointThatIsDead(t *testing.T) {

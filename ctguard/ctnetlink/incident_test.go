@@ -7,15 +7,13 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/internal/probe"
 )
 
 // node simulates a node with two DNS pods and kube-proxy. Pods are loopback addresses;
@@ -211,38 +209,21 @@ func TestLaggingProxy(t *testing.T) {
 	}
 }
 
-// nsProber probes from within the node's namespace.
-type nsProber struct {
-	n *node
-	p ctguard.Prober
-}
-
-func (p nsProber) Probe(ctx context.Context, at netip.AddrPort) error {
-	done := make(chan error, 1)
-	go func() { // a separate thread, so that probes run concurrently
-		runtime.LockOSThread() // and never unlock: the thread ends here
-		if err := unix.Setns(p.n.fd, unix.CLONE_NEWNET); err != nil {
-			done <- fmt.Errorf("enter namespace: %w: %w", ctguard.ErrNotSent, err)
-			return
-		}
-		done <- p.p.Probe(ctx, at)
-	}()
-	return <-done
+// dial opens a socket in the node's namespace.
+func (n *node) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
+	n.do(func() error {
+		conn, err = new(net.Dialer).DialContext(ctx, network, address)
+		return nil
+	})
+	return conn, err
 }
 
 // TestGracefulDeleteOfDeadPod covers a dead endpoint that is still serving and
 // terminating. kube-proxy keeps its flows for 10 s.
 func TestGracefulDeleteOfDeadPod(t *testing.T) {
-	probe, err := ctguard.NewUDPProber("cluster.local")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var prober nsProber
-	n := newNode(t, func(c *ctguard.Config) {
-		prober.p = probe
-		c.Prober = &prober
-	})
-	prober.n = n
+	var prober probe.Prober
+	n := newNode(t, func(c *ctguard.Config) { c.Prober = &prober })
+	prober.Dial = n.dial
 	alive := n.listen(podA)
 	go answer(alive)
 	n.pod(podB)

@@ -268,8 +268,8 @@ func collectGuard(ch chan<- prometheus.Metric, s ctguard.Stats) {
 	counter(ch, descEarly, s.DeletedFromCache)
 	gauge(ch, descKnown, float64(s.Cached))
 	counter(ch, descRecreated, s.Recreated)
-	histogram(ch, descSweep, s.SweepDuration.Bounds, s.SweepDuration.Counts, s.SweepDuration.Sum)
-	histogram(ch, descNewsToPurge, s.PurgeLatency.Bounds, s.PurgeLatency.Counts, s.PurgeLatency.Sum)
+	ch <- prometheus.MustNewConstHistogram(descSweep, s.SweepDuration.Count(), s.SweepDuration.Sum.Seconds(), s.SweepDuration.Cumulative())
+	ch <- prometheus.MustNewConstHistogram(descNewsToPurge, s.PurgeLatency.Count(), s.PurgeLatency.Sum.Seconds(), s.PurgeLatency.Cumulative())
 	for _, op := range ctguard.Ops() {
 		counter(ch, descGuardErrors, s.Errors[op], string(op))
 	}

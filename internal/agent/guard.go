@@ -6,6 +6,8 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/probe"
 )
 
 // guarded returns the Services that a configuration has guarded.
@@ -24,12 +26,12 @@ func (a *agent) openGuard(cfg *config.Config) (err error) {
 	if a.kernel, err = ctnetlink.Open(0); err != nil {
 		return fmt.Errorf("guard: %w; without the capability NET_ADMIN or conntrack, set guard.enabled to false", err)
 	}
-	prober, err := ctguard.NewUDPProber(cfg.ClusterDomain)
+	zone, err := dnswire.ParseName(cfg.ClusterDomain)
 	if err != nil {
 		return err
 	}
 	c := ctguard.Config{
-		Table: a.kernel, Events: a.kernel, Host: a.kernel, Prober: prober,
+		Table: a.kernel, Events: a.kernel, Host: a.kernel, Prober: probe.Prober{Zone: zone},
 		Resync: cfg.Guard.Resync, DryRun: cfg.Guard.DryRun,
 		OnPurge: a.admin.Purges.Record, OnError: a.admin.Purges.RecordError,
 		OnState: func(s ctguard.State) { a.log.Info("guard", "state", s.String(), "message", s.Message()) },
