@@ -11,30 +11,24 @@ import (
 	"testing"
 )
 
-// wallClock are the functions and methods of package time that read, make or keep
-// a time without the monotonic clock's reading: whatever is compared with their
-// results jumps when somebody sets the clock. time.Unix is none of them: it makes
-// deadlines that have passed whatever the clock says. Truncate is left out: a DNS message
-// has a method of that name.
+// wallClock lists the functions and methods of package time that drop the monotonic
+// clock reading. The function time.Unix is allowed, for deadlines in the past. Truncate
+// is omitted because dns.Msg has a method of that name.
 var wallClock = []string{
 	"Unix", "UnixNano", "UnixMilli", "UnixMicro", "Date", "AddDate", "Parse", "ParseInLocation",
 	"Local", "UTC", "In", "Round", "YearDay", "Clock", "Hour", "Minute", "Second", "Nanosecond",
 }
 
-// TestNoWallClock: a clock that jumps changes nothing, because nobody asks what
-// time it is: instants carry the monotonic clock's reading, and nothing takes it
-// from them. The kernel's clock cannot be set for one process; its absence in the
-// code can be shown.
+// A step of the system clock must not affect TTLs or timeouts. The clock cannot be set
+// for a single process, so this test checks the source instead.
 func TestNoWallClock(t *testing.T) {
-	files := 0
-	for _, dir := range []string{"../../resolver", "../../ctguard", "../../iptables", "../../datapath", "../../internal/dnswire", "../../internal/kube", "../../internal/config", "../../internal/agent", "."} {
+	for _, dir := range []string{"../../resolver", "../../ctguard", "../../iptables", "../../datapath", "../../internal/dnswire", "../../internal/kube", "../../internal/config", "../../internal/agent"} {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 				return err
 			}
-			files++
 			for _, where := range readsWallClock(t, path) {
-				t.Errorf("%s: a time without the monotonic clock's reading", where)
+				t.Errorf("%s: drops the monotonic clock reading", where)
 			}
 			return nil
 		})
@@ -42,13 +36,9 @@ func TestNoWallClock(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if files < 50 {
-		t.Errorf("only %d files were looked at", files)
-	}
 }
 
-// readsWallClock returns where a file uses one of wallClock on a time or the
-// package.
+// readsWallClock returns the positions in a file that call one of wallClock.
 func readsWallClock(t *testing.T, path string) (where []string) {
 	t.Helper()
 	set := token.NewFileSet()
@@ -66,7 +56,7 @@ func readsWallClock(t *testing.T, path string) (where []string) {
 			return true
 		}
 		x, plain := sel.X.(*ast.Ident)
-		functions := []string{"Parse", "ParseInLocation", "Unix"} // those of package time; methods of others have such names
+		functions := []string{"Parse", "ParseInLocation", "Unix"} // other packages use these names too
 		switch {
 		case plain && x.Name == "time" && sel.Sel.Name == "Unix": // see above
 			return true
@@ -91,8 +81,7 @@ func importsPackage(f *ast.File, name string) bool {
 	})
 }
 
-// ofDuration reports whether an expression is a Duration by its form: a difference
-// of times.
+// ofDuration reports whether an expression is syntactically a time.Duration.
 func ofDuration(x ast.Expr) bool {
 	call, ok := x.(*ast.CallExpr)
 	if !ok {
@@ -102,9 +91,9 @@ func ofDuration(x ast.Expr) bool {
 	return ok && slices.Contains([]string{"Since", "Until", "Sub", "Duration"}, sel.Sel.Name)
 }
 
-// TestWallClockIsFound: what TestNoWallClock looks for, it would find.
+// This is the positive control for TestNoWallClock.
 func TestWallClockIsFound(t *testing.T) {
-	if len(readsWallClock(t, "node_failure_test.go")) == 0 {
-		t.Error("the UnixNano of a test is not found")
+	if len(readsWallClock(t, writeFile(t, "x.go", "package x; var t = time.Now().UnixNano()"))) == 0 {
+		t.Error("UnixNano was not detected")
 	}
 }

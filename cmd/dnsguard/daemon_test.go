@@ -109,7 +109,7 @@ func start(t *testing.T, upstream netip.AddrPort, more ...string) *running {
 	ctx, cancel := context.WithCancel(context.Background())
 	r.end = cancel
 	go func() {
-		r.code <- dispatch(ctx, &cli{out: io.Discard, err: r.log}, []string{"run", "--config", r.file})
+		r.code <- execute(ctx, io.Discard, r.log, []string{"run", "--config", r.file})
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -207,23 +207,23 @@ func TestRun(t *testing.T) {
 
 	t.Run("health", func(t *testing.T) {
 		for _, args := range [][]string{{"health"}, {"health", "--ready"}} {
-			if code, out, err := dispatched(t, append(args, "--control", r.control)...); code != exitOK || out != "ok\n" {
+			if code, out, err := runCLI(t, append(args, "--control", r.control)...); code != exitOK || out != "ok\n" {
 				t.Errorf("%v: code %d, %q, %q", args, code, out, err)
 			}
 		}
 	})
 
 	t.Run("explain", func(t *testing.T) {
-		code, out, err := dispatched(t, "explain", "www.example.com", "--namespace", "shop", "--control", r.control)
+		code, out, err := runCLI(t, "explain", "www.example.com", "--namespace", "shop", "--control", r.control)
 		if code != exitOK || !strings.Contains(out, "www.example.com.shop.svc.cluster.local.") || !strings.Contains(out, "192.0.2.1") {
 			t.Errorf("code %d: %s\n%s", code, err, out)
 		}
-		code, out, err = dispatched(t, "explain", "www.example.com.", "-o", "json", "--control", r.control)
+		code, out, err = runCLI(t, "explain", "www.example.com.", "-o", "json", "--control", r.control)
 		var x resolver.Explanation
 		if jerr := json.Unmarshal([]byte(out), &x); code != exitOK || jerr != nil || len(x.Steps) != 1 || !x.Steps[0].States[0].Cached {
 			t.Errorf("code %d: %s, %v\n%s", code, err, jerr, out)
 		}
-		if code, _, err := dispatched(t, "explain", "a..b", "--control", r.control); code != exitUsage || !strings.Contains(err, "a..b") {
+		if code, _, err := runCLI(t, "explain", "a..b", "--control", r.control); code != exitUsage || !strings.Contains(err, "a..b") {
 			t.Errorf("code %d: %s", code, err)
 		}
 	})
@@ -381,8 +381,8 @@ func TestStartErrors(t *testing.T) {
 			var log lines
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
-			code := dispatch(ctx, &cli{out: io.Discard, err: &log}, append(args, tt.args...))
-			if code != exitWrong {
+			code := execute(ctx, io.Discard, &log, append(args, tt.args...))
+			if code != exitFailure {
 				t.Fatalf("code %d:\n%s", code, log.String())
 			}
 			for _, w := range tt.want {

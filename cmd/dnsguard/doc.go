@@ -1,8 +1,7 @@
-// Command dnsguard answers a Kubernetes node's DNS queries from a local cache
-// and keeps the node's connection tracking free of DNS flows to pods that are
-// gone.
+// Command dnsguard is a node-local DNS cache and conntrack guard for Kubernetes.
 //
-// The package is flags in, text out: one file a subcommand. "dnsguard run" is
-// package internal/agent; other commands ask the running daemon over its control
-// socket (client.go), or look at the configuration alone.
+// This package only parses flags and formats output, with one file per subcommand.
+// "dnsguard run" is implemented by internal/agent. Most other commands query a running daemon:
+// the local one over its control socket or, with --pod and --all, those of other nodes by
+// running the same command in their pods (remote.go).
 package main

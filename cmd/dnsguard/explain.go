@@ -2,64 +2,51 @@ package main
 
 import (
 	"context"
-	"errors"
-	"flag"
 	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"strings"
 	"text/tabwriter"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/admin"
-	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/spf13/cobra"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/resolver"
 )
 
-// explainTimeout is longer than the daemon takes, whatever the upstreams do.
+// explainTimeout exceeds the daemon's own timeout for an explanation.
 const explainTimeout = 40 * time.Second
 
-func explainCommand() command {
-	return command{
-		name:     "explain",
-		summary:  "show how a client's look-up of a name goes in the running daemon: each name that is tried, and the answer",
-		operands: 1,
-		example:  "dnsguard explain api.example.com --namespace shop",
-		setup: func(fs *flag.FlagSet) action {
-			qtype := fs.String("type", "A", "type of the records")
-			client := fs.String("client", "", "address or NAMESPACE/NAME of the pod whose search list counts")
-			namespace := fs.String("namespace", "", "namespace of a pod with the ordinary search list")
-			format := outputFlag(fs)
-			return withConfig(fs, func(ctx context.Context, c *cli, cfg *config.Config, args []string) error {
-				ctx, cancel := context.WithTimeout(ctx, explainTimeout)
-				defer cancel()
-				q := url.Values{"name": args, "type": {*qtype}, "client": {*client}, "namespace": {*namespace}}
-				x := new(resolver.Explanation)
-				err := admin.GetJSON(ctx, cfg.Control, "/explain?"+q.Encode(), x)
-				if status := (*admin.StatusError)(nil); errors.As(err, &status) && status.Status == http.StatusBadRequest {
-					return usageError(status.Error())
-				}
-				if err != nil {
-					return err
-				}
-				if *format == "json" {
-					return c.json(x)
-				}
-				writeExplanation(c.out, x)
-				return nil
-			})
-		},
+func explainCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "explain NAME",
+		Short:   "Trace a lookup through a client's search list",
+		Example: "  dnsguard explain api.example.com --pod shop/cart-0\n  dnsguard explain api.example.com --namespace shop",
+		Args:    cobra.ExactArgs(1),
 	}
+	qtype := cmd.Flags().String("type", "A", "record type")
+	client := cmd.Flags().String("client", "", "use the search list of this local pod: an address or NAMESPACE/NAME")
+	namespace := cmd.Flags().String("namespace", "", "use the search list of a ClusterFirst pod in this namespace")
+	output := outputFlag(cmd)
+	return withPod(cmd, kubeconfigFlag(cmd), func(ctx context.Context, cfg *config.Config, args []string) error {
+		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
+		defer cancel()
+		q := url.Values{"name": args, "type": {*qtype}, "client": {*client}, "namespace": {*namespace}}
+		x := new(resolver.Explanation)
+		if err := admin.GetJSON(ctx, cfg.Control, "/explain?"+q.Encode(), x); err != nil {
+			return err
+		}
+		return output.print(cmd, x, func(w io.Writer) { writeExplanation(w, x) })
+	})
 }
 
-// writeExplanation prints an explanation for a person.
 func writeExplanation(out io.Writer, x *resolver.Explanation) {
 	fmt.Fprintf(out, "%s %s\n", x.Name, x.Type)
 	switch x.Source {
 	case "none":
-		fmt.Fprintln(out, "search list: none is known for this client, so the name is looked up as it is; name a pod of this node with --client, or a --namespace")
+		fmt.Fprintln(out, "search list: unknown, so the name is looked up as given; select one with --pod, --client or --namespace")
 	default:
 		from := map[string]string{"pod": "of the pod " + x.Client, "namespace": "of a ClusterFirst pod of the namespace"}[x.Source]
 		fmt.Fprintf(out, "search list: %s (ndots %d), %s\n", strings.Join(x.List, " "), x.NDots, from)
@@ -69,7 +56,7 @@ func writeExplanation(out io.Writer, x *resolver.Explanation) {
 	for _, s := range x.Steps {
 		fmt.Fprintf(w, "%s\t", s.Name)
 		for _, state := range s.States {
-			cached := "asked"
+			cached := "forwarded"
 			if state.Cached {
 				cached = "cached"
 			}
@@ -78,7 +65,7 @@ func writeExplanation(out io.Writer, x *resolver.Explanation) {
 		fmt.Fprintf(w, "%s\n", s.Step)
 	}
 	_ = w.Flush()
-	fmt.Fprintf(out, "\nasked for %s: %s\n", x.Asked, x.Rcode)
+	fmt.Fprintf(out, "\nresult for %s: %s\n", x.Asked, x.Rcode)
 	for _, rr := range x.Answer {
 		fmt.Fprintf(out, "    %s\n", rr)
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
-// TestExplanationText: whose list it is, in words.
 func TestExplanationText(t *testing.T) {
 	list := []string{"shop.svc.cluster.local."}
 	for name, tt := range map[string]struct {
@@ -16,7 +15,7 @@ func TestExplanationText(t *testing.T) {
 	}{
 		"a pod":       {resolver.Explanation{Source: "pod", Client: "10.0.0.1", List: list, NDots: 5}, []string{"search list: shop.svc.cluster.local. (ndots 5), of the pod 10.0.0.1"}},
 		"a namespace": {resolver.Explanation{Source: "namespace", List: list}, []string{"of a ClusterFirst pod of the namespace"}},
-		"nobody":      {resolver.Explanation{Source: "none"}, []string{"search list: none is known"}},
+		"no client":   {resolver.Explanation{Source: "none"}, []string{"search list: unknown"}},
 		"an error":    {resolver.Explanation{Source: "none", Error: "22 why"}, []string{"extended error 22 why"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -24,7 +23,7 @@ func TestExplanationText(t *testing.T) {
 			writeExplanation(&out, &tt.x)
 			for _, want := range tt.want {
 				if !strings.Contains(out.String(), want) {
-					t.Errorf("does not say %q:\n%s", want, out.String())
+					t.Errorf("output lacks %q:\n%s", want, out.String())
 				}
 			}
 		})

@@ -3,75 +3,55 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/signal"
-	"strings"
+	"strconv"
 
+	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
 // Exit codes.
 const (
-	exitOK    = 0
-	exitWrong = 1 // the thing asked about is wrong
-	exitUsage = 2
+	exitOK       = 0
+	exitFailure  = 1 // the command failed, or found a problem
+	exitUsage    = 2
+	exitNoDaemon = 3 // no daemon could be queried, so the state of DNS is unknown
 )
 
-// cli is where a subcommand reads and writes.
-type cli struct {
-	out io.Writer
-	err io.Writer
+// exitError sets the exit code of a command that has already printed its result.
+type exitError int
+
+func (e exitError) Error() string { return "exit code " + strconv.Itoa(int(e)) }
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal kills the process
+	code := execute(ctx, os.Stdout, os.Stderr, os.Args[1:])
+	stop()
+	os.Exit(code)
 }
 
-// usageError tells that a command line is wrong.
-type usageError string
+func rootCommand() *cobra.Command {
+	root := &cobra.Command{
+		Use: "dnsguard",
+		Long: `dnsguard is a node-local DNS cache and conntrack guard for Kubernetes.
 
-func (e usageError) Error() string { return string(e) }
-
-// errSaid ends a command with exitWrong; it has said why.
-var errSaid = errors.New("said")
-
-// code returns the exit code for an error, and prints the error.
-func (c *cli) code(command string, err error) int {
-	problems, wrongConfig := errors.AsType[config.Problems](err)
-	switch {
-	case err == nil:
-		return exitOK
-	case errors.Is(err, errSaid):
-	case wrongConfig:
-		fmt.Fprintln(c.err, problems) // each line says where
-	default:
-		fmt.Fprintf(c.err, "dnsguard %s: %v\n", command, err)
+Exit codes: 0 success, 1 failure or a problem was found, 2 usage error, 3 no daemon reachable.`,
+		Version:       versionText(),
+		SilenceErrors: true,
+		SilenceUsage:  true,
 	}
-	if _, usage := errors.AsType[usageError](err); usage {
-		return exitUsage
-	}
-	return exitWrong
-}
-
-// command is one subcommand.
-type command struct {
-	name     string
-	summary  string
-	example  string
-	operands int
-	// setup defines the command's flags, and returns what runs it.
-	setup func(fs *flag.FlagSet) action
-}
-
-// action runs a command with its operands.
-type action func(ctx context.Context, c *cli, args []string) error
-
-func commands() []command {
-	return []command{
+	root.SetVersionTemplate("{{.Version}}\n")
+	root.AddCommand(
 		runCommand(),
 		checkCommand(),
-		demoCommand(),
 		statusCommand(),
 		logCommand(),
 		healthCommand(),
@@ -81,133 +61,46 @@ func commands() []command {
 		cleanupCommand(),
 		migrateCommand(),
 		versionCommand(),
-	}
+	)
+	return root
 }
 
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
-	code := dispatch(ctx, &cli{out: os.Stdout, err: os.Stderr}, os.Args[1:])
-	stop()
-	os.Exit(code)
-}
-
-// dispatch runs the subcommand that args name.
-func dispatch(ctx context.Context, c *cli, args []string) int {
+// execute runs a command line, prints its error, and returns the exit code.
+func execute(ctx context.Context, stdout, stderr io.Writer, args []string) int {
+	root := rootCommand()
+	root.SetOut(stdout)
+	root.SetErr(stderr)
 	if len(args) == 0 {
-		usage(c.err)
+		fmt.Fprint(stderr, root.UsageString())
 		return exitUsage
 	}
-	switch args[0] {
-	case "-h", "-help", "--help", "help":
-		usage(c.out)
+	// cobra's errors have no type. Any error before the command starts is a usage error.
+	started := false
+	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		err := cmd.ValidateFlagGroups()
+		started = err == nil
+		return err
+	}
+	root.SetArgs(args)
+	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil {
 		return exitOK
-	case "--version", "-version":
-		args[0] = "version"
 	}
-	for _, cmd := range commands() {
-		if cmd.name == args[0] {
-			return cmd.run(ctx, c, args[1:])
-		}
+	if code, ok := errors.AsType[exitError](err); ok {
+		return int(code)
 	}
-	fmt.Fprintf(c.err, "dnsguard: there is no command %q; dnsguard --help lists them\n", args[0])
-	return exitUsage
-}
-
-func (cmd *command) run(ctx context.Context, c *cli, args []string) int {
-	fs := flag.NewFlagSet(cmd.name, flag.ContinueOnError)
-	fs.SetOutput(io.Discard)
-	do := cmd.setup(fs)
-	args, err := parseInterspersed(fs, args)
+	if problems, ok := errors.AsType[config.Problems](err); ok {
+		fmt.Fprintln(stderr, problems) // each line starts with its location
+		return exitFailure
+	}
+	fmt.Fprintf(stderr, "%s: %v\n", cmd.CommandPath(), err)
+	response, fromDaemon := errors.AsType[*admin.StatusError](err)
 	switch {
-	case errors.Is(err, flag.ErrHelp):
-		cmd.help(c.out, fs)
-		return exitOK
-	case err != nil:
-		return c.code(cmd.name, usageError(fmt.Sprintf("%v; dnsguard %s --help lists its flags", err, cmd.name)))
-	case len(args) > cmd.operands:
-		return c.code(cmd.name, usageError(fmt.Sprintf("unexpected argument %q; flags come as --name=value", args[cmd.operands])))
-	case len(args) < cmd.operands:
-		return c.code(cmd.name, usageError("an argument is missing, as in: "+cmd.example))
+	case !started, fromDaemon && response.Status == http.StatusBadRequest:
+		fmt.Fprintf(stderr, "Run '%s --help' for usage.\n", cmd.CommandPath())
+		return exitUsage
+	case errors.Is(err, admin.ErrNoDaemon):
+		return exitNoDaemon
 	}
-	return c.code(cmd.name, do(ctx, c, args))
-}
-
-// parseInterspersed parses flags wherever they stand, as people write them, and
-// returns the operands.
-func parseInterspersed(fs *flag.FlagSet, args []string) (operands []string, err error) {
-	for {
-		if err := fs.Parse(args); err != nil {
-			return nil, err
-		}
-		if fs.NArg() == 0 {
-			return operands, nil
-		}
-		operands = append(operands, fs.Arg(0))
-		args = fs.Args()[1:]
-	}
-}
-
-func (cmd *command) help(w io.Writer, fs *flag.FlagSet) {
-	fmt.Fprintf(w, "dnsguard %s: %s\n\nExample:\n\n    %s\n", cmd.name, cmd.summary, cmd.example)
-	keys := flag.NewFlagSet("", flag.ContinueOnError)
-	config.RegisterFlags(keys)
-	isKey := func(f *flag.Flag) bool { return keys.Lookup(f.Name) != nil }
-	// The few of the command itself would be lost among the keys.
-	helpFlags(w, "Flags:", fs, func(f *flag.Flag) bool { return !isKey(f) })
-	switch {
-	case cmd.name == "run":
-		helpFlags(w, "Keys of the configuration, which win over the file:", fs, isKey)
-	case fs.Lookup("control") != nil:
-		fmt.Fprint(w, "\nKeys of the configuration are flags, too, such as --control=PATH: dnsguard run --help lists them.\n")
-	}
-}
-
-func helpFlags(w io.Writer, title string, fs *flag.FlagSet, which func(*flag.Flag) bool) {
-	first := true
-	fs.VisitAll(func(f *flag.Flag) {
-		if !which(f) {
-			return
-		}
-		if first {
-			fmt.Fprintf(w, "\n%s\n", title)
-		}
-		first = false
-		fmt.Fprintf(w, "\n    --%s", f.Name)
-		if f.DefValue != "" {
-			fmt.Fprintf(w, "   (default %s)", f.DefValue)
-		}
-		for line := range strings.SplitSeq(f.Usage, "\n") {
-			fmt.Fprintf(w, "\n        %s", line)
-		}
-		fmt.Fprintln(w)
-	})
-}
-
-func usage(w io.Writer) {
-	fmt.Fprint(w, "dnsguard answers a node's DNS queries from a local cache and keeps its connection\ntracking free of DNS flows to pods that are gone.\n\nCommands:\n\n")
-	for _, cmd := range commands() {
-		fmt.Fprintf(w, "    %-8s %s\n", cmd.name, cmd.summary)
-	}
-	fmt.Fprint(w, "\ndnsguard COMMAND --help shows its flags and an example.\n")
-}
-
-// configFlags defines --config and a flag for every key, and returns how to
-// load them.
-func configFlags(fs *flag.FlagSet) (load func() (*config.Config, error), path *string) {
-	path = fs.String("config", "", "configuration file (YAML); without one there is no Kubernetes,\nand the nameservers of /etc/resolv.conf are asked")
-	flags := config.RegisterFlags(fs)
-	return func() (*config.Config, error) { return config.Load(*path, flags) }, path
-}
-
-// withConfig is configFlags for a command that runs with the configuration.
-func withConfig(fs *flag.FlagSet, run func(ctx context.Context, c *cli, cfg *config.Config, args []string) error) action {
-	load, _ := configFlags(fs)
-	return func(ctx context.Context, c *cli, args []string) error {
-		cfg, err := load()
-		if err != nil {
-			return err
-		}
-		return run(ctx, c, cfg, args)
-	}
+	return exitFailure
 }

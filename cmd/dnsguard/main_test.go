@@ -7,11 +7,11 @@ import (
 	"testing"
 )
 
-// dispatched runs a command line and returns what it printed.
-func dispatched(t *testing.T, args ...string) (code int, out, err string) {
+// runCLI runs a command line and returns what it printed.
+func runCLI(t *testing.T, args ...string) (code int, out, err string) {
 	t.Helper()
 	var o, e bytes.Buffer
-	code = dispatch(t.Context(), &cli{out: &o, err: &e}, args)
+	code = execute(t.Context(), &o, &e, args)
 	return code, o.String(), e.String()
 }
 
@@ -24,25 +24,28 @@ func TestCommandLine(t *testing.T) {
 	}{
 		"nothing":                {nil, exitUsage, "", "Commands:"},
 		"help":                   {[]string{"--help"}, exitOK, "Commands:", ""},
-		"no such command":        {[]string{"serve"}, exitUsage, "", `no command "serve"`},
+		"no such command":        {[]string{"serve"}, exitUsage, "", `unknown command "serve"`},
 		"no such flag":           {[]string{"run", "--lisen=x"}, exitUsage, "", "lisen"},
 		"an operand":             {[]string{"check", "file"}, exitUsage, "", `"file"`},
 		"version":                {[]string{"version"}, exitOK, "dnsguard unknown", ""},
 		"--version":              {[]string{"--version"}, exitOK, "dnsguard unknown", ""},
 		"version in no format":   {[]string{"version", "-o", "xml"}, exitUsage, "", "xml"},
 		"check by flags":         {[]string{"check", "--listen=127.0.0.1"}, exitOK, "", ""},
-		"check a wrong value":    {[]string{"check", "--cache.size=much"}, exitWrong, "", "--cache.size"},
-		"check without a file":   {[]string{"check", "--config=/nonexistent"}, exitWrong, "", "/nonexistent"},
-		"check what run refuses": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, exitWrong, "", "of one family: keep one"},
+		"check a wrong value":    {[]string{"check", "--cache.size=much"}, exitFailure, "", "--cache.size"},
+		"check without a file":   {[]string{"check", "--config=/nonexistent"}, exitFailure, "", "/nonexistent"},
+		"check what run refuses": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, exitFailure, "", "of one family: keep one"},
 		"the effective values":   {[]string{"check", "--print", "--cache.size=8Mi"}, exitOK, "size: 8Mi", ""},
 		"the guard follows":      {[]string{"check", "--print", "--kubernetes.dnsService=dns/coredns"}, exitOK, "services: [dns/coredns]", ""},
-		"list of scenarios":      {[]string{"demo", "--list"}, exitOK, "incident", ""},
-		"no such scenario":       {[]string{"demo", "--scenario=none"}, exitUsage, "", "none"},
-		"health without daemon":  {[]string{"health", "--control=/nonexistent/control.sock"}, exitWrong, "", "no running dnsguard"},
+		"health without daemon":  {[]string{"health", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},
+		"status without daemon":  {[]string{"status", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},
+		"malformed pod":          {[]string{"log", "--pod=cart"}, exitUsage, "", "NAMESPACE/NAME"},
+		"pod and all":            {[]string{"status", "--pod=shop/cart", "--all"}, exitUsage, "", "[all pod]"},
+		"boolean key":            {[]string{"check", "--print", "--guard.dryRun"}, exitOK, "dryRun: true", ""},
+		"completion":             {[]string{"completion", "bash"}, exitOK, "__start_dnsguard", ""},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			code, out, err := dispatched(t, tt.args...)
+			code, out, err := runCLI(t, tt.args...)
 			if code != tt.code || !strings.Contains(out, tt.out) || !strings.Contains(err, tt.err) {
 				t.Errorf("code %d, output %q, errors %q; want code %d, %q, %q", code, out, err, tt.code, tt.out, tt.err)
 			}
@@ -53,44 +56,36 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
-// TestHelpHasExamples: --help of every command prints its flags and an example
-// that the command line understands.
-func TestHelpHasExamples(t *testing.T) {
-	for _, cmd := range commands() {
-		t.Run(cmd.name, func(t *testing.T) {
-			code, out, _ := dispatched(t, cmd.name, "--help")
-			if code != exitOK || !strings.Contains(out, cmd.summary) || !strings.Contains(out, cmd.example) {
-				t.Errorf("code %d, help:\n%s", code, out)
+// Every example in the help must parse, and only "run" lists the configuration keys.
+func TestHelp(t *testing.T) {
+	for _, cmd := range rootCommand().Commands() {
+		for example := range strings.SplitSeq(cmd.Example, "\n") {
+			words := strings.Fields(example)
+			if len(words) < 2 || words[1] != cmd.Name() {
+				t.Fatalf("%s has the example %q", cmd.Name(), example)
 			}
-			own, keys, _ := strings.Cut(out, "Keys of the configuration")
-			if strings.Contains(own, "--cache.size") || strings.Contains(keys, "--config") {
-				t.Errorf("the command's own flags do not come before the keys:\n%s", out)
+			code, out, err := runCLI(t, append(words[1:], "--help")...)
+			if code != exitOK || strings.Contains(out, "--cache.size") != (cmd.Name() == "run") {
+				t.Errorf("%s --help: code %d: %s%s", example, code, out, err)
 			}
-			words := strings.Fields(cmd.example)
-			if words[0] != "dnsguard" || words[1] != cmd.name {
-				t.Errorf("example %q is of another command", cmd.example)
-			}
-			if code, _, err := dispatched(t, append(words[1:], "--help")...); code != exitOK {
-				t.Errorf("example %q: code %d: %s", cmd.example, code, err)
-			}
-		})
+		}
 	}
 }
 
 func TestVersionJSON(t *testing.T) {
-	_, out, _ := dispatched(t, "version", "-o", "json")
+	_, out, _ := runCLI(t, "version", "-o", "json")
 	var v map[string]string
 	if err := json.Unmarshal([]byte(out), &v); err != nil || v["version"] == "" || v["goversion"] == "" {
 		t.Errorf("%v in %q", err, out)
 	}
 }
 
-// TestCheckListsEverything: one line a problem, with file, line and key.
+// check prints one line per problem, with file, line and key.
 func TestCheckListsEverything(t *testing.T) {
 	file := writeFile(t, "config.yaml", "listn: [x]\ncache: {size: 1}\nlimits: {inFlight: 0}\n")
-	code, _, err := dispatched(t, "check", "--config", file)
+	code, _, err := runCLI(t, "check", "--config", file)
 	lines := strings.Split(strings.TrimSpace(err), "\n")
-	if code != exitWrong || len(lines) != 3 {
+	if code != exitFailure || len(lines) != 3 {
 		t.Fatalf("code %d:\n%s", code, err)
 	}
 	for i, want := range []string{"config.yaml:1: listn:", "config.yaml:2: cache.size:", "config.yaml:3: limits.inFlight:"} {

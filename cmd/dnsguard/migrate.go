@@ -3,57 +3,58 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
 	"regexp"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/migrate"
 )
 
-func migrateCommand() command {
-	return command{
-		name:    "migrate",
-		summary: "turn another node cache's configuration into ours, and find the pods that would lose their DNS",
-		example: "dnsguard migrate >config.yaml     # reads the cluster of your kubeconfig; changes nothing",
-		setup: func(fs *flag.FlagSet) action {
-			from := fs.String("from", "", "a Corefile, or objects as kubectl prints them (ConfigMap, NetworkPolicy, Pod, ...);\n- is standard input; without it the cluster is asked")
-			kubeconfig := fs.String("kubeconfig", "", "how to reach the cluster; as for kubectl if left out")
-			return func(ctx context.Context, c *cli, _ []string) error {
-				objects, source, err := migrateSource(ctx, *from, *kubeconfig)
-				if err != nil {
-					return err
-				}
-				var result *migrate.Result
-				if source != nil {
-					result, err = migrate.Translate(*source)
-				} else {
-					result, err = objects.Translate()
-				}
-				if err != nil {
-					return err
-				}
-				fmt.Fprint(c.out, result.Config.YAML())
-				return c.migrateNotes(result, objects)
-			}
-		},
+func migrateCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "migrate",
+		Short:   "Translate a NodeLocal DNSCache configuration and find pods that would lose DNS",
+		Example: "  dnsguard migrate > config.yaml",
+		Args:    cobra.NoArgs,
 	}
+	from := cmd.Flags().String("from", "", "read a Corefile or Kubernetes objects (ConfigMap, NetworkPolicy, Pod, ...) from this `file`\ninstead of the cluster; - is standard input")
+	kubeconfig := kubeconfigFlag(cmd)
+	cmd.RunE = func(*cobra.Command, []string) error {
+		objects, source, err := migrateSource(cmd.Context(), *from, *kubeconfig)
+		if err != nil {
+			return err
+		}
+		var result *migrate.Result
+		if source != nil {
+			result, err = migrate.Translate(*source)
+		} else {
+			result, err = objects.Translate()
+		}
+		if err != nil {
+			return err
+		}
+		fmt.Fprint(cmd.OutOrStdout(), result.Config.YAML())
+		return migrateNotes(cmd.ErrOrStderr(), result, objects)
+	}
+	return cmd
 }
 
 // migrateNotes writes what the configuration does not cover to standard error, and
-// returns [errSaid] where pods would lose their DNS.
-func (c *cli) migrateNotes(r *migrate.Result, o *migrate.Objects) error {
+// returns an error where pods would lose their DNS.
+func migrateNotes(w io.Writer, r *migrate.Result, o *migrate.Objects) error {
 	for _, n := range r.Notes {
-		fmt.Fprintln(c.err, n)
+		fmt.Fprintln(w, n)
 	}
 	if o == nil {
 		return nil
 	}
 	if host, tcp := o.NotCached(); host+tcp > 0 {
-		fmt.Fprintf(c.err, "%d pods on the host's network and %d that ask by TCP (use-vc) go on asking CoreDNS, which the old cache answered for: watch its load.\n", host, tcp)
+		fmt.Fprintf(w, "%d pods on the host's network and %d that ask by TCP (use-vc) go on asking CoreDNS, which the old cache answered for: watch its load.\n", host, tcp)
 	}
 	lost := o.LostPolicies()
 	for _, l := range lost {
@@ -61,13 +62,13 @@ func (c *cli) migrateNotes(r *migrate.Result, o *migrate.Objects) error {
 		if len(o.Pods) == 0 { // none were given
 			pods = "the pods that it selects"
 		}
-		fmt.Fprintf(c.err, "NetworkPolicy %s/%s allows DNS to the old cache and not to kube-dns: %s would lose their DNS.\n", l.Namespace, l.Policy, pods)
+		fmt.Fprintf(w, "NetworkPolicy %s/%s allows DNS to the old cache and not to kube-dns: %s would lose their DNS.\n", l.Namespace, l.Policy, pods)
 	}
 	if len(lost) == 0 {
 		return nil
 	}
-	fmt.Fprintf(c.err, "\nAdd this to spec.egress of each, before the old cache goes:\n\n%s", o.Rule())
-	return errSaid
+	fmt.Fprintf(w, "\nAdd this to spec.egress of each, before the old cache goes:\n\n%s", o.Rule())
+	return exitError(exitFailure)
 }
 
 // objectsText is how a file with Kubernetes objects looks, in YAML or JSON. No Corefile

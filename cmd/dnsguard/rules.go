@@ -3,10 +3,12 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"net/http"
+	"os"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/admin"
@@ -15,55 +17,53 @@ import (
 	"github.com/dnsguard/dnsguard/iptables"
 )
 
-func rulesCommand() command {
-	return command{
-		name:    "rules",
-		summary: "print what dnsguard would put into the kernel, without doing it",
-		example: "dnsguard rules --config /etc/dnsguard/config.yaml",
-		setup: func(fs *flag.FlagSet) action {
-			return withConfig(fs, func(_ context.Context, c *cli, cfg *config.Config, _ []string) error {
-				text, err := agent.Rules(cfg)
-				fmt.Fprint(c.out, text)
-				return err
-			})
-		},
+func rulesCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "rules",
+		Short:   "Print the netfilter rules without installing them",
+		Example: "  dnsguard rules --config /etc/dnsguard/config.yaml",
+		Args:    cobra.NoArgs,
 	}
+	return withConfig(cmd, func(_ context.Context, cfg *config.Config, _ []string) error {
+		text, err := agent.Rules(cfg)
+		fmt.Fprint(cmd.OutOrStdout(), text)
+		return err
+	})
 }
 
-// leaveTimeout is how long cleanup waits for a daemon that was told to leave.
-const leaveTimeout = 10 * time.Second
+// shutdownTimeout is how long cleanup waits for the daemon to exit.
+const shutdownTimeout = 10 * time.Second
 
-func cleanupCommand() command {
-	return command{
-		name:    "cleanup",
-		summary: "remove what dnsguard leaves in the kernel; a running daemon is told to leave first",
-		example: "dnsguard cleanup --config /etc/dnsguard/config.yaml",
-		setup: func(fs *flag.FlagSet) action {
-			return withConfig(fs, func(ctx context.Context, c *cli, cfg *config.Config, _ []string) error {
-				err := cleanup(ctx, cfg.Control)
-				if err == nil {
-					fmt.Fprintln(c.out, "nothing of dnsguard is left in the kernel")
-				}
-				return err
-			})
-		},
+func cleanupCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "cleanup",
+		Short:   "Stop the daemon and remove its kernel state",
+		Example: "  dnsguard cleanup --config /etc/dnsguard/config.yaml",
+		Args:    cobra.NoArgs,
 	}
+	return withConfig(cmd, func(ctx context.Context, cfg *config.Config, _ []string) error {
+		if err := cleanup(ctx, cfg.Control); err != nil {
+			return err
+		}
+		fmt.Fprintln(cmd.OutOrStdout(), "removed all kernel state of dnsguard")
+		return nil
+	})
 }
 
-// cleanup has the running daemon leave, if there is one, and removes the rest.
+// cleanup shuts down the daemon, if one is running, and removes what outlives it.
 func cleanup(ctx context.Context, control string) error {
-	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
+	ctx, cancel := context.WithTimeout(ctx, shutdownTimeout)
 	defer cancel()
 	_, err := admin.Call(ctx, http.MethodPost, control, "/shutdown")
 	for err == nil {
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("dnsguard has not ended %v after it was told to; end it first", leaveTimeout)
+			return fmt.Errorf("the daemon did not exit within %v; stop it and try again", shutdownTimeout)
 		}
 		_, err = admin.Get(ctx, control, "/healthz")
 	}
-	if !errors.Is(err, admin.ErrNoDaemon) {
+	if !errors.Is(err, admin.ErrNoDaemon) || errors.Is(err, os.ErrPermission) {
 		return err
 	}
 	lock, err := agent.Lock() // until the end: none begins meanwhile

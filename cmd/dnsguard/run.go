@@ -1,22 +1,23 @@
 package main
 
 import (
-	"context"
-	"flag"
+	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/agent"
 )
 
-func runCommand() command {
-	return command{
-		name:    "run",
-		summary: "answer queries (foreground; SIGTERM drains and leaves, SIGHUP or a changed file reloads)",
-		example: "dnsguard run --listen 127.0.0.1:5353",
-		setup: func(fs *flag.FlagSet) action {
-			load, path := configFlags(fs)
-			return func(ctx context.Context, c *cli, _ []string) error {
-				return agent.Run(ctx, agent.Options{Load: load, Path: *path, Log: c.err, Version: version})
-			}
-		},
+func runCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "run",
+		Short: "Run the daemon",
+		Long: `Run the daemon in the foreground. SIGTERM drains it; SIGHUP or a change to the file reloads
+the configuration. Every configuration key is also a flag, which overrides the file.`,
+		Example: "  dnsguard run --listen 127.0.0.1:5353",
+		Args:    cobra.NoArgs,
 	}
+	load, path := configFlags(cmd)
+	cmd.RunE = func(*cobra.Command, []string) error {
+		return agent.Run(cmd.Context(), agent.Options{Load: load, Path: *path, Log: cmd.ErrOrStderr(), Version: version})
+	}
+	return cmd
 }

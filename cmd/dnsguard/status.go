@@ -4,105 +4,88 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"flag"
 	"fmt"
+	"io"
 	"slices"
 	"text/tabwriter"
-	"time"
+
+	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
-	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
 
-const (
-	// statusTimeout is more than the daemon takes to ask the DNS pods.
-	statusTimeout = 5 * time.Second
-	// podLabel is what the pods of deploy/daemonset.yaml and of the chart have.
-	podLabel = "app.kubernetes.io/name=dnsguard"
-)
-
-func statusCommand() command {
-	return command{
-		name:    "status",
-		summary: "say whether DNS on this node is fine, and if not, whose fault it is and what to do: exit 1 then",
-		example: "dnsguard status --all",
-		setup: func(fs *flag.FlagSet) action {
-			all := fs.Bool("all", false, "every node of the cluster, worst first; takes a kubeconfig")
-			kubeconfig := fs.String("kubeconfig", "", "for --all; without one it is found as kubectl finds it")
-			format := outputFlag(fs)
-			return withConfig(fs, func(ctx context.Context, c *cli, cfg *config.Config, _ []string) error {
-				if *all {
-					return statusAll(ctx, c, *kubeconfig, *format)
-				}
-				ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-				defer cancel()
-				s := new(status.Status)
-				if err := admin.GetJSON(ctx, cfg.Control, "/statusz", s); err != nil {
-					return err
-				}
-				if *format == "text" {
-					s.WriteText(c.out)
-				} else if err := c.json(s); err != nil {
-					return err
-				}
-				return trouble(s)
-			})
-		},
+func statusCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Diagnose DNS on a node",
+		Long: `Diagnose DNS on a node: which workloads are affected, why, and what to do.
+Exits 1 if DNS is degraded or down, and 3 if a daemon could not be queried.`,
+		Example: "  dnsguard status --all\n  dnsguard status --pod shop/cart-0",
+		Args:    cobra.NoArgs,
 	}
+	all := cmd.Flags().Bool("all", false, "every node of the cluster, worst first")
+	output, kubeconfig := outputFlag(cmd), kubeconfigFlag(cmd)
+	return withPod(cmd, kubeconfig, func(ctx context.Context, cfg *config.Config, _ []string) error {
+		if *all {
+			return statusAll(ctx, cmd, *kubeconfig, output)
+		}
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		s := new(status.Status)
+		if err := admin.GetJSON(ctx, cfg.Control, "/statusz", s); err != nil {
+			return err
+		}
+		if err := output.print(cmd, s, s.WriteText); err != nil {
+			return err
+		}
+		if s.Severity >= status.Trouble {
+			return exitError(exitFailure)
+		}
+		return nil
+	})
 }
 
-// trouble returns an error if clients suffer.
-func trouble(s *status.Status) error {
-	if s.Severity >= status.Trouble {
-		return errSaid
-	}
-	return nil
-}
-
-// statusAll has each node's daemon say how it is, by the API server.
-func statusAll(ctx context.Context, c *cli, kubeconfig, format string) error {
-	outputs, err := kube.ExecAll(ctx, kubeconfig, podLabel, "dnsguard", "status", "-o", "json")
+// statusAll prints the diagnosis of every node, worst first.
+func statusAll(ctx context.Context, cmd *cobra.Command, kubeconfig string, output *format) error {
+	outputs, err := execAll(ctx, kubeconfig, "status", "-o", "json")
 	if err != nil {
 		return err
 	}
-	if len(outputs) == 0 {
-		return fmt.Errorf("the cluster has no pod with the label %s", podLabel)
-	}
-	nodes, bad, silent := make([]status.Status, len(outputs)), 0, 0
+	nodes, failing, unreachable := make([]status.Status, len(outputs)), 0, 0
 	for i, o := range outputs {
 		s := &nodes[i]
-		if err := json.Unmarshal(o.Stdout, s); err != nil { // else its exit code does not matter
-			text := fmt.Sprintf("dnsguard does not tell (%v): see kubectl -n %s logs %s", cmp.Or(o.Err, err), o.Pod.Namespace, o.Pod.Name)
+		if err := json.Unmarshal(o.Stdout, s); err != nil { // o.Err alone may just be exit code 1
+			text := fmt.Sprintf("dnsguard did not respond (%v): see kubectl -n %s logs %s", cmp.Or(o.Err, err), o.Pod.Namespace, o.Pod.Name)
 			*s = status.Status{Severity: status.Notice, Judgement: text}
-			silent++
+			unreachable++
 		}
 		s.Node = o.Node
-		if trouble(s) != nil {
-			bad++
+		if s.Severity >= status.Trouble {
+			failing++
 		}
 	}
 	slices.SortFunc(nodes, func(a, b status.Status) int {
 		return cmp.Or(cmp.Compare(b.Severity, a.Severity), cmp.Compare(a.Node, b.Node))
 	})
-	err = trouble(&nodes[0])
-	if silent == len(nodes) {
-		err = errSaid
+	err = output.print(cmd, nodes, func(out io.Writer) {
+		fmt.Fprintf(out, "DNS has problems on %d of %d nodes.", failing, len(nodes))
+		if unreachable > 0 {
+			fmt.Fprintf(out, " %d did not respond.", unreachable)
+		}
+		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+		fmt.Fprintln(w, "\n\nNODE\tDIAGNOSIS")
+		for i := range nodes {
+			fmt.Fprintf(w, "%s\t%s\n", nodes[i].Node, nodes[i].Judgement)
+		}
+		_ = w.Flush()
+	})
+	switch {
+	case failing > 0:
+		return exitError(exitFailure)
+	case unreachable > 0:
+		return exitError(exitNoDaemon)
 	}
-	if format == "json" {
-		return cmp.Or(c.json(nodes), err)
-	}
-	fmt.Fprintf(c.out, "DNS has trouble on %d of %d nodes.", bad, len(nodes))
-	if silent > 0 {
-		fmt.Fprintf(c.out, " %d did not tell.", silent)
-	}
-	fmt.Fprint(c.out, "\n\n")
-	w := tabwriter.NewWriter(c.out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NODE\tJUDGEMENT")
-	for _, n := range nodes {
-		fmt.Fprintf(w, "%s\t%s\n", n.Node, n.Judgement)
-	}
-	_ = w.Flush()
 	return err
 }

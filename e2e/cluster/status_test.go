@@ -33,10 +33,10 @@ func TestStatus(t *testing.T) {
 			return nil
 		}
 	}
-	w.await("a cluster that is well", says("DNS has trouble on 0 of 1 nodes.", w.with.Name+"    DNS on this node is fine"))
+	w.await("a cluster that is well", says("DNS has problems on 0 of 1 nodes.", w.with.Name+"    DNS on this node is fine"))
 	name, process := w.podOn(w.with, dnsLabel).Metadata.Name, w.process(w.with, dnsLabel)
 	w.must(syscall.Kill(process, syscall.SIGSTOP))
 	t.Cleanup(func() { _ = syscall.Kill(process, syscall.SIGCONT) }) // kubelet may have replaced it
-	w.await("the pod that hangs to be named", says("DNS has trouble on 1 of 1 nodes.", "DNS pod "+name+" does not answer: restart it"))
+	w.await("the pod that hangs to be named", says("DNS has problems on 1 of 1 nodes.", "DNS pod "+name+" does not answer: restart it"))
 	t.Log(said)
 }

@@ -12,13 +12,12 @@ import (
 	"strings"
 )
 
-// ErrNoDaemon tells that nothing answers on the control socket.
-var ErrNoDaemon = errors.New("no running dnsguard answers on the control socket")
+// ErrNoDaemon means that the daemon is not running, not responding, or not accessible.
+var ErrNoDaemon = errors.New("cannot reach dnsguard")
 
-// PodHint tells how to reach the daemon of a node.
-const PodHint = "in a cluster, run this in the node's pod: kubectl -n kube-system exec POD -- dnsguard"
+const podHint = "in a cluster, run this in the node's pod: kubectl -n kube-system exec POD -- dnsguard"
 
-// StatusError is an answer with a status other than 200; its text is the body's.
+// StatusError is an HTTP response other than 200. Its message is the response body.
 type StatusError struct {
 	Status int
 	text   string
@@ -26,24 +25,24 @@ type StatusError struct {
 
 func (e *StatusError) Error() string { return e.text }
 
-// Get gets a page from the running daemon over its control socket. The error wraps
-// [ErrNoDaemon], or is a *StatusError.
-func Get(ctx context.Context, control, page string) (string, error) {
-	return Call(ctx, http.MethodGet, control, page)
+// Get requests a path over the daemon's control socket. The error wraps [ErrNoDaemon],
+// or is a [*StatusError].
+func Get(ctx context.Context, control, path string) (string, error) {
+	return Call(ctx, http.MethodGet, control, path)
 }
 
-// GetJSON gets a page as JSON into v.
-func GetJSON(ctx context.Context, control, page string, v any) error {
-	body, err := Get(ctx, control, page)
+// GetJSON is [Get], with the response decoded into v.
+func GetJSON(ctx context.Context, control, path string, v any) error {
+	body, err := Get(ctx, control, path)
 	if err != nil {
 		return err
 	}
 	return json.Unmarshal([]byte(body), v)
 }
 
-// Call returns a page without the white space around it.
-func Call(ctx context.Context, method, control, page string) (string, error) {
-	body, err := Open(ctx, method, control, page)
+// Call is [Get] for any HTTP method. It trims white space from the response.
+func Call(ctx context.Context, method, control, path string) (string, error) {
+	body, err := Open(ctx, method, control, path)
 	if err != nil {
 		return "", err
 	}
@@ -55,29 +54,29 @@ func Call(ctx context.Context, method, control, page string) (string, error) {
 	return strings.TrimSpace(string(text)), nil
 }
 
-// Open returns a page that may not end.
-func Open(ctx context.Context, method, control, page string) (io.ReadCloser, error) {
+// Open is [Call] for a streaming response.
+func Open(ctx context.Context, method, control, path string) (io.ReadCloser, error) {
 	client := &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", control)
 		},
 	}}
-	req, err := http.NewRequestWithContext(ctx, method, "http://dnsguard"+page, nil)
+	req, err := http.NewRequestWithContext(ctx, method, "http://dnsguard"+path, nil)
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set("Accept", "application/json") // where there is a choice
+	req.Header.Set("Accept", "application/json") // for /statusz
 	resp, err := client.Do(req)
 	if errors.Is(err, fs.ErrPermission) {
-		return nil, fmt.Errorf("%s: %w: run this as root, or as the user of the running dnsguard", control, fs.ErrPermission)
+		return nil, fmt.Errorf("%w at %s: %w: run this as root, or as the daemon's user", ErrNoDaemon, control, fs.ErrPermission)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w %s: %w; if it was started with --control, give the same; %s", ErrNoDaemon, control, errors.Unwrap(err), PodHint)
+		return nil, fmt.Errorf("%w at %s: %w; if it was started with --control, pass the same path; %s", ErrNoDaemon, control, errors.Unwrap(err), podHint)
 	}
 	if resp.StatusCode != http.StatusOK {
 		defer func() { _ = resp.Body.Close() }()
-		text, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10)) // the status tells enough
+		text, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10)) // the status code suffices
 		return nil, &StatusError{resp.StatusCode, strings.TrimSpace(string(text))}
 	}
 	return resp.Body, nil

@@ -1,52 +1,49 @@
 package admin
 
-import (
-	"context"
-	"errors"
-)
+import "net/http"
 
-// Flow is a DNS flow of this node with the guard's verdict, as on the page /flows.
+// Flow is a DNS conntrack entry with the guard's verdict. /flows returns a list of them.
 type Flow struct {
-	Client   string `json:"client"`
-	Frontend string `json:"frontend"`
-	Endpoint string `json:"endpoint"`
-	Service  string `json:"service"`
-	Verdict  string `json:"verdict"`
-	Reason   string `json:"reason"`
-	Expires  int    `json:"expiresSeconds"`
-	Assured  bool   `json:"assured"`
-	Zone     uint16 `json:"zone"`
+	Client      string `json:"client"`
+	Pod         string `json:"pod,omitempty"` // namespace/name
+	Frontend    string `json:"frontend"`
+	Endpoint    string `json:"endpoint"`
+	EndpointPod string `json:"endpointPod,omitempty"` // namespace/name
+	Service     string `json:"service"`
+	Verdict     string `json:"verdict"`
+	Reason      string `json:"reason"`
+	Expires     int    `json:"expiresSeconds"`
+	Assured     bool   `json:"assured"`
+	Zone        uint16 `json:"zone"`
 }
 
-// flows lists the flows to the watched Services, and the pods whose queries take the
-// ordinary path since none of them has been answered by it yet: of such a pod it is not
-// known whether it may use DNS.
-func (srv *Server) flows(ctx context.Context) ([]Flow, error) {
+// flows lists the conntrack entries of the guarded Services, optionally for one client.
+func (srv *Server) flows(w http.ResponseWriter, r *http.Request) {
 	now := srv.state.Load()
 	if now.Guard == nil {
-		return nil, errors.New("the guard is off: guard.enabled is false, or kubernetes.source is none; conntrack -L -p udp --dport 53 lists the flows")
+		http.Error(w, "the guard is off: guard.enabled is false, or kubernetes.source is none; conntrack -L -p udp --dport 53 lists the flows", http.StatusConflict)
+		return
 	}
-	found, err := now.Guard.Flows(ctx)
+	found, err := now.Guard.Flows(r.Context())
 	if err != nil {
-		return nil, err
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
 	}
-	flows := make([]Flow, 0, len(found))
+	flows, selected := []Flow{}, now.clientFilter(r.FormValue("client"))
 	for _, f := range found {
-		flows = append(flows, Flow{
-			Client: f.Flow.Orig.Src.String(), Frontend: f.Flow.Orig.Dst.String(), Endpoint: f.Flow.Reply.Src.String(),
+		client, endpoint := f.Flow.Orig.Src, f.Flow.Reply.Src
+		flow := Flow{
+			Client: client.String(), Pod: now.Cluster.Clients[client.Addr()].Pod(),
+			Frontend: f.Flow.Orig.Dst.String(), Endpoint: endpoint.String(),
 			Service: f.Frontend.Service, Verdict: f.Verdict.String(), Reason: f.Reason.String(),
 			Expires: int(f.Flow.Remaining.Seconds()), Assured: f.Flow.Assured, Zone: f.Flow.OriginalZone(),
-		})
-	}
-	t := now.Datapath
-	if t == nil {
-		return flows, nil
-	}
-	clients, err := t.Clients()
-	for _, c := range clients {
-		if !c.Proven {
-			flows = append(flows, Flow{Client: c.Address.String(), Frontend: c.Server.String() + " on " + c.Link, Verdict: "unproven", Reason: "no-answer-yet"})
+		}
+		if name := srv.EndpointName(endpoint); name != flow.Endpoint {
+			flow.EndpointPod = name
+		}
+		if selected(client.Addr(), flow.Pod) {
+			flows = append(flows, flow)
 		}
 	}
-	return flows, err
+	writeJSON(w, flows)
 }

@@ -17,9 +17,8 @@ import (
 // explainTimeout bounds /explain, which may walk a long search list against an unresponsive upstream.
 const explainTimeout = 30 * time.Second
 
-// handler serves the pages. With private, all of them are served to everyone who can connect:
-// on the control socket file permissions decide who that is. Without, /statusz and profiling
-// only to loopback: on a host network the port is everybody's.
+// handler returns the routes of the HTTP port or, if private is set, those of the
+// control socket, which is protected by its file permissions.
 func (srv *Server) handler(metrics http.Handler, private bool) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", srv.healthz)
@@ -29,7 +28,8 @@ func (srv *Server) handler(metrics http.Handler, private bool) http.Handler {
 	if private {
 		restrict = func(h http.HandlerFunc) http.HandlerFunc { return h }
 		mux.HandleFunc("GET /explain", srv.explain)
-		mux.HandleFunc("GET /flows", srv.flowsPage)
+		mux.HandleFunc("GET /flows", srv.flows)
+		mux.HandleFunc("GET /pods/{pod...}", srv.hasPod)
 		mux.HandleFunc("GET /log", srv.logPage)
 		mux.HandleFunc("POST /shutdown", func(w http.ResponseWriter, _ *http.Request) {
 			srv.opts.Log.Info("shutdown requested on the control socket")
@@ -57,8 +57,8 @@ func loopbackOnly(h http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// healthz takes the locks that every query takes in resolver, cache and upstreams. If one is never
-// given back, it does not answer, and kubelet starts the process anew. The tap looks after itself.
+// healthz acquires the locks on the query path. After a deadlock it hangs, and kubelet
+// restarts the daemon.
 func (srv *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 	now := srv.state.Load()
 	now.Resolver.Stats()
@@ -67,7 +67,8 @@ func (srv *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-// readyz answers 200 with the warnings, or 503 with the reasons, one a line.
+// readyz responds with 200, or with 503 and one reason per line. Warnings follow in
+// both cases.
 func (srv *Server) readyz(w http.ResponseWriter, _ *http.Request) {
 	reasons, warnings := srv.opts.Conditions.Get()
 	if len(reasons) > 0 {
@@ -81,7 +82,8 @@ func (srv *Server) readyz(w http.ResponseWriter, _ *http.Request) {
 	}
 }
 
-// statusz answers with the status as JSON, as a page for browsers, or as text.
+// statusz responds with the status as JSON, HTML or text, depending on the Accept
+// header.
 func (srv *Server) statusz(w http.ResponseWriter, r *http.Request) {
 	s := srv.status()
 	switch accept := r.Header.Get("Accept"); {
@@ -96,22 +98,19 @@ func (srv *Server) statusz(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// flowsPage answers with the node's DNS flows, see [Flow].
-func (srv *Server) flowsPage(w http.ResponseWriter, r *http.Request) {
-	flows, err := srv.flows(r.Context())
-	if err != nil {
-		http.Error(w, err.Error(), http.StatusConflict)
-		return
+// hasPod responds with 200 if the pod is on this node, and with 404 otherwise.
+func (srv *Server) hasPod(w http.ResponseWriter, r *http.Request) {
+	if _, err := srv.state.Load().parseClient(r.PathValue("pod")); err != nil {
+		http.NotFound(w, r)
 	}
-	writeJSON(w, flows)
 }
 
-// explain answers with a [resolver.Explanation] of a look-up: name, type, and the client's
-// address or its namespace.
+// explain responds with a [resolver.Explanation]. Its parameters are name, type, and
+// either client or namespace.
 func (srv *Server) explain(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	if q.Get("client") != "" && q.Get("namespace") != "" {
-		http.Error(w, "client and namespace exclude each other: a client's namespace is known by its address", http.StatusBadRequest)
+		http.Error(w, "client and namespace are mutually exclusive", http.StatusBadRequest)
 		return
 	}
 	client, err := srv.state.Load().parseClient(q.Get("client"))
@@ -120,8 +119,8 @@ func (srv *Server) explain(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if waiting := srv.state.Load().NoUpstream; waiting != nil {
-		// A failure to ask would be remembered.
-		http.Error(w, "nobody can be asked yet: "+waiting.Error(), http.StatusServiceUnavailable)
+		// The failure would be cached.
+		http.Error(w, "no upstream is known yet: "+waiting.Error(), http.StatusServiceUnavailable)
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), explainTimeout)
@@ -138,7 +137,7 @@ func (srv *Server) explain(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// writeJSON answers with v.
+// writeJSON responds with v as indented JSON.
 func writeJSON(w http.ResponseWriter, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	e := json.NewEncoder(w)

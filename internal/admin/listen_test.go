@@ -13,8 +13,8 @@ import (
 	"testing"
 )
 
-// TestControlNotToBeHad: the warning says once whose it is, and what to do.
-func TestControlNotToBeHad(t *testing.T) {
+// The warning names the socket once, and gives the remedy.
+func TestControlSocketUnavailable(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -29,7 +29,7 @@ func TestControlNotToBeHad(t *testing.T) {
 	}
 }
 
-// TestControlSocketTaken: a living process keeps its socket, a dead one's is replaced.
+// A running process keeps its socket; that of a dead one is replaced.
 func TestControlSocketTaken(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "run", "control.sock")
 	first, err := listenControl(t.Context(), path)
@@ -37,7 +37,7 @@ func TestControlSocketTaken(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := listenControl(t.Context(), path); err == nil {
-		t.Error("taken from a living process")
+		t.Error("replaced the socket of a running process")
 	}
 	first.(*net.UnixListener).SetUnlinkOnClose(false)
 	if err := first.Close(); err != nil {
@@ -56,7 +56,7 @@ func TestControlSocketTaken(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := listenControl(t.Context(), file); err == nil {
-		t.Error("replaced a file that is no socket")
+		t.Error("replaced a file that is not a socket")
 	}
 }
 

@@ -15,33 +15,33 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// purgeLogDelay is how long the deletions of a change are gathered: those at the news, and
-// those of the sweep a second later.
+// purgeLogDelay is how long deletions are aggregated. It covers those at the endpoint
+// update and those of the follow-up sweep.
 const purgeLogDelay = 2 * time.Second
 
-// PurgeLog is the guard's audit log: one line for the flows that a change has made stale,
-// and one for each flow at the level debug.
+// PurgeLog is the guard's audit log: one line per endpoint and reason, and one per flow
+// at debug level. It is safe for concurrent use.
 type PurgeLog struct {
 	log    *slog.Logger
-	errors sync.Map // those that were logged
+	errors sync.Map // causes already logged
 
 	mu     sync.Mutex
-	counts map[purgeKind]int // since the last lines
-	last   []freedClient     // the last ones, oldest first
+	counts map[purgeKind]int // since the last Flush
+	last   []purgedFlow      // oldest first
 }
 
-// freedClient is a client whose flow led to an endpoint that was gone, until it was deleted.
-type freedClient struct {
+// purgedFlow is a deleted flow that pointed to a removed endpoint.
+type purgedFlow struct {
 	client   netip.Addr
 	endpoint netip.AddrPort
 	at       time.Time
 }
 
-// mostFreed is how many clients are remembered.
-const mostFreed = 20
+// keptPurges is how many deleted flows are kept for the status.
+const keptPurges = 20
 
-// freed returns the clients of the last flows that were deleted.
-func (l *PurgeLog) freed() []freedClient {
+// recent returns the most recently deleted flows.
+func (l *PurgeLog) recent() []purgedFlow {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.last)
@@ -54,7 +54,7 @@ type purgeKind struct {
 	dryRun   bool
 }
 
-// Record takes a flow that was deleted, or in a dry run would have been.
+// Record logs a flow that was deleted, or would have been in a dry run.
 func (l *PurgeLog) Record(p ctguard.Purge) {
 	if l.log.Enabled(context.Background(), slog.LevelDebug) {
 		age, _ := p.Flow.Age(time.Now())
@@ -70,24 +70,24 @@ func (l *PurgeLog) Record(p ctguard.Purge) {
 	}
 	l.counts[purgeKind{p.Frontend.Service, p.Flow.Reply.Src, p.Reason, p.DryRun}]++
 	if !p.DryRun && p.Reason.Gone() {
-		l.last = append(l.last[max(0, len(l.last)+1-mostFreed):], freedClient{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()})
+		l.last = append(l.last[max(0, len(l.last)+1-keptPurges):], purgedFlow{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()})
 	}
 }
 
-// RecordError logs an error of the guard, once for each cause: it comes again with each sweep, and names
-// other flows.
+// RecordError logs an error of the guard once per cause, because it recurs in every
+// sweep.
 func (l *PurgeLog) RecordError(op ctguard.Op, err error) {
 	cause := err.Error()
 	if errno := unix.Errno(0); errors.As(err, &errno) {
 		cause = errno.Error()
 	}
 	if _, known := l.errors.LoadOrStore(string(op)+cause, true); !known {
-		first, _, _ := strings.Cut(err.Error(), "\n") // of many flows
-		l.log.Warn("an operation of the guard failed", "operation", string(op), "error", first)
+		first, _, _ := strings.Cut(err.Error(), "\n") // one line per flow
+		l.log.Warn("guard operation failed", "operation", string(op), "error", first)
 	}
 }
 
-// Flush writes what was gathered.
+// Flush logs the aggregated deletions.
 func (l *PurgeLog) Flush() {
 	l.mu.Lock()
 	counts := l.counts
@@ -96,7 +96,7 @@ func (l *PurgeLog) Flush() {
 	for k, n := range counts {
 		attrs := []any{"count", n, "service", k.service, "endpoint", k.endpoint.String(), "reason", k.reason.String()}
 		if k.dryRun {
-			l.log.Info("flows would be deleted, were this no dry run", attrs...)
+			l.log.Info("dry run: flows would be deleted", attrs...)
 		} else {
 			l.log.Info("flows deleted", attrs...)
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// TestGuardErrors: each cause is logged once, with one of the flows.
+// Each cause is logged once, with one example flow.
 func TestGuardErrors(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
@@ -31,8 +31,8 @@ func TestGuardErrors(t *testing.T) {
 	}
 }
 
-// TestPurgeLog: a rollout that takes thousands of flows with it is a line for each
-// endpoint that has gone, and the flows themselves are there for who asks for them.
+// A rollout that purges thousands of flows logs one line per endpoint, and the
+// individual flows only at debug level.
 func TestPurgeLog(t *testing.T) {
 	for _, tt := range []struct {
 		level     slog.Level

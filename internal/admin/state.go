@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"strings"
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
@@ -72,4 +73,16 @@ func (s *State) parseClient(text string) (netip.Addr, error) {
 		}
 	}
 	return client, fmt.Errorf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use --pod", text)
+}
+
+// clientFilter returns a predicate for --client. The full name of a local pod selects only that pod,
+// so that db-1 does not include db-10. Other text is an address, or part of a pod's name.
+func (s *State) clientFilter(text string) func(client netip.Addr, pod string) bool {
+	if addr, err := netip.ParseAddr(text); err == nil {
+		return func(client netip.Addr, _ string) bool { return client == addr }
+	}
+	if addr, _ := s.parseClient(text); addr.IsValid() {
+		return func(_ netip.Addr, pod string) bool { return pod == text }
+	}
+	return func(_ netip.Addr, pod string) bool { return strings.Contains(pod, text) }
 }

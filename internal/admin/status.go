@@ -210,7 +210,7 @@ func (srv *Server) addFlows(ctx context.Context, s *status.Status, now *State) {
 			s.Pinned = append(s.Pinned, status.Pinned{Client: name(client), Endpoint: srv.EndpointName(endpoint)})
 		}
 	}
-	for _, f := range srv.Purges.freed() {
+	for _, f := range srv.Purges.recent() {
 		if !slices.Contains(own, f.client) && time.Since(f.at) < freedFor {
 			s.Pinned = append(s.Pinned, status.Pinned{Client: name(f.client), Endpoint: srv.EndpointName(f.endpoint), Freed: f.at})
 		}

@@ -167,29 +167,3 @@ func TestSearchDomains(t *testing.T) {
 		})
 	}
 }
-
-// TestClient: a client is named by its address or its pod, and must be one of this node.
-func TestClient(t *testing.T) {
-	at := netip.MustParseAddr("10.244.0.7")
-	pods := &state{settings: &settings{cluster: &kube.State{Clients: map[netip.Addr]kube.Client{at: {Namespace: "shop", Name: "cart"}}}}}
-	none := &state{settings: &settings{cluster: &kube.State{}}}
-	for _, tt := range []struct {
-		from *state
-		text string
-		want netip.Addr
-		ok   bool
-	}{
-		{pods, "", netip.Addr{}, true},
-		{pods, "10.244.0.7", at, true},
-		{pods, "::ffff:10.244.0.7", at, true},
-		{pods, "shop/cart", at, true},
-		{pods, "shop/car", netip.Addr{}, false},
-		{pods, "10.244.0.8", netip.Addr{}, false},
-		{none, "10.244.0.7", at, true},
-		{none, "shop/cart", netip.Addr{}, false},
-	} {
-		if got, err := tt.from.client(tt.text); (err == nil) != tt.ok || tt.ok && got != tt.want {
-			t.Errorf("%q: %v, %v", tt.text, got, err)
-		}
-	}
-}

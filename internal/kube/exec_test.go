@@ -45,7 +45,7 @@ func TestExecAll(t *testing.T) {
 			http.Error(w, "pods is forbidden", http.StatusForbidden)
 			return
 		}
-		channels := []wsstream.ChannelType{wsstream.IgnoreChannel, wsstream.WriteChannel, wsstream.IgnoreChannel, wsstream.WriteChannel, wsstream.IgnoreChannel}
+		channels := []wsstream.ChannelType{wsstream.IgnoreChannel, wsstream.WriteChannel, wsstream.WriteChannel, wsstream.WriteChannel, wsstream.IgnoreChannel}
 		conn := wsstream.NewConn(map[string]wsstream.ChannelProtocolConfig{execProtocol: {Binary: true, Channels: channels}})
 		_, streams, err := conn.Open(w, r)
 		if err != nil {

@@ -1,0 +1,88 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/dnsguard/dnsguard/internal/config"
+)
+
+// configFlags defines --config and a flag for every configuration key, and returns a function
+// that loads them. Only "run" lists all keys in its help; elsewhere they would bury the
+// command's own flags.
+func configFlags(cmd *cobra.Command) (load func() (*config.Config, error), path *string) {
+	cmd.Flags().SortFlags = false
+	path = cmd.Flags().String("config", "", "configuration `file` (YAML); without one, Kubernetes is not used and\nqueries are forwarded to the nameservers of /etc/resolv.conf")
+	keys := flag.NewFlagSet("", flag.ContinueOnError)
+	given := config.RegisterFlags(keys)
+	keys.VisitAll(func(key *flag.Flag) {
+		f := pflag.PFlagFromGoFlag(key)
+		f.DefValue, f.Hidden = key.DefValue, cmd.Name() != "run" && key.Name != "control"
+		if f.Usage = strings.ReplaceAll(f.Usage, "`", ""); key.DefValue != "" {
+			f.Usage, f.DefValue = f.Usage+"\nDefault: "+key.DefValue, ""
+		}
+		cmd.Flags().AddFlag(f)
+	})
+	return func() (*config.Config, error) { return config.Load(*path, given) }, path
+}
+
+// action is the body of a command that needs the configuration.
+type action func(ctx context.Context, cfg *config.Config, args []string) error
+
+// withConfig adds the configuration flags to cmd, and makes run its body.
+func withConfig(cmd *cobra.Command, run action) *cobra.Command {
+	load, _ := configFlags(cmd)
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		cfg, err := load()
+		if err != nil {
+			return err
+		}
+		return run(cmd.Context(), cfg, args)
+	}
+	return cmd
+}
+
+// format is the value of --output.
+type format string
+
+const (
+	formatText format = "text"
+	formatJSON format = "json"
+)
+
+func outputFlag(cmd *cobra.Command) *format {
+	f := new(formatText)
+	cmd.Flags().VarP(f, "output", "o", "output format: text or json")
+	formats := cobra.FixedCompletions([]string{string(formatText), string(formatJSON)}, cobra.ShellCompDirectiveNoFileComp)
+	_ = cmd.RegisterFlagCompletionFunc("output", formats) // fails only for an undefined flag
+	return f
+}
+
+func (f *format) String() string { return string(*f) }
+
+func (*format) Type() string { return "format" }
+
+func (f *format) Set(s string) error {
+	if *f = format(s); *f != formatText && *f != formatJSON {
+		return errors.New("must be text or json")
+	}
+	return nil
+}
+
+// print writes v as JSON, or calls text.
+func (f *format) print(cmd *cobra.Command, v any, text func(io.Writer)) error {
+	if *f == formatText {
+		text(cmd.OutOrStdout())
+		return nil
+	}
+	e := json.NewEncoder(cmd.OutOrStdout())
+	e.SetIndent("", "  ")
+	return e.Encode(v)
+}

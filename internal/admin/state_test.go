@@ -1,0 +1,33 @@
+package admin
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/dnsguard/dnsguard/internal/kube"
+)
+
+func TestParseClient(t *testing.T) {
+	at := netip.MustParseAddr("10.244.0.7")
+	pods := &State{Cluster: &kube.State{Clients: map[netip.Addr]kube.Client{at: {Namespace: "shop", Name: "cart"}}}}
+	none := &State{Cluster: &kube.State{}}
+	for _, tt := range []struct {
+		from *State
+		text string
+		want netip.Addr
+		ok   bool
+	}{
+		{pods, "", netip.Addr{}, true},
+		{pods, "10.244.0.7", at, true},
+		{pods, "::ffff:10.244.0.7", at, true},
+		{pods, "shop/cart", at, true},
+		{pods, "shop/car", netip.Addr{}, false},
+		{pods, "10.244.0.8", netip.Addr{}, false},
+		{none, "10.244.0.7", at, true},
+		{none, "shop/cart", netip.Addr{}, false},
+	} {
+		if got, err := tt.from.parseClient(tt.text); (err == nil) != tt.ok || tt.ok && got != tt.want {
+			t.Errorf("%q: %v, %v", tt.text, got, err)
+		}
+	}
+}
