@@ -1,18 +1,11 @@
 package node
 
 import (
-	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
-	"net/http"
 	"net/netip"
-	"os"
-	"path"
 	"path/filepath"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -255,99 +248,15 @@ func noFile(n *node) (kubernetes string, appear func()) {
 	return fmt.Sprintf("{source: file, file: %s, nodeName: node1}", file), func() { n.cluster.write(file) }
 }
 
-// apiWithoutService is an API server that knows no Service.
+// apiWithoutService is an API server in which the Service does not exist yet.
 func apiWithoutService(n *node) (kubernetes string, appear func()) {
-	api := newServiceAPI(n)
-	api.serve()
-	return api.config(), api.create
+	_, appear = fileWithoutService(n)
+	return strings.TrimPrefix(n.apiSource(), "kubernetes: "), appear
 }
 
-// apiAway is an API server that nobody reaches, until it knows the Service.
+// apiAway is an API server that is unreachable at first.
 func apiAway(n *node) (kubernetes string, appear func()) {
-	api := newServiceAPI(n)
-	return api.config(), func() {
-		api.create()
-		api.serve()
-	}
-}
-
-// serviceAPI is an API server on the node, of one Service that is there or not.
-type serviceAPI struct {
-	n       *node
-	addr    netip.AddrPort
-	created context.Context // ends when the Service is there
-	create  context.CancelFunc
-}
-
-func newServiceAPI(n *node) *serviceAPI {
-	a := &serviceAPI{n: n, addr: netip.MustParseAddrPort("127.0.0.1:6443")}
-	a.created, a.create = context.WithCancel(context.Background())
-	n.t.Cleanup(a.create)
-	return a
-}
-
-// config is the group kubernetes for who asks it.
-func (a *serviceAPI) config() string {
-	file := filepath.Join(a.n.dir, "kubeconfig")
-	text := fmt.Sprintf("apiVersion: v1\nkind: Config\ncurrent-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\nclusters: [{name: c, cluster: {server: 'http://%v'}}]\nusers: [{name: u, user: {token: t}}]\n", a.addr)
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		a.n.t.Fatal(err)
-	}
-	return fmt.Sprintf("{source: api, kubeconfig: %s, nodeName: node1}", file)
-}
-
-// serve answers from now on.
-func (a *serviceAPI) serve() {
-	a.n.t.Helper()
-	l, err := a.n.Node.Listen(a.n.t.Context(), "tcp", a.addr.String())
-	if err != nil {
-		a.n.t.Fatal(err)
-	}
-	s := &http.Server{Handler: http.HandlerFunc(a.answer), ReadHeaderTimeout: time.Minute, BaseContext: func(net.Listener) context.Context { return a.n.t.Context() }}
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = s.Serve(l) })
-	a.n.t.Cleanup(func() {
-		_ = s.Close()
-		serving.Wait()
-	})
-}
-
-// answer answers a reflector: lists of what there is, and watches.
-func (a *serviceAPI) answer(w http.ResponseWriter, r *http.Request) {
-	resource, query := path.Base(r.URL.Path), r.URL.Query()
-	send := func(v any) { _ = json.NewEncoder(w).Encode(v) } // the client went
-	w.Header().Set("Content-Type", "application/json")
-	type object = map[string]any
-	service := object{
-		"apiVersion": "v1", "kind": "Service", "metadata": object{"name": "kube-dns", "namespace": "kube-system", "resourceVersion": "2"},
-		"spec": object{
-			"clusterIP": clusterIP4.Addr().String(), "clusterIPs": []string{clusterIP4.Addr().String(), clusterIP6.Addr().String()},
-			"ports": []object{{"name": "dns", "protocol": "UDP", "port": 53}, {"name": "dns-tcp", "protocol": "TCP", "port": 53}},
-		},
-	}
-	switch {
-	case query.Get("sendInitialEvents") != "": // an older server, which is asked for a list then
-		w.WriteHeader(http.StatusUnprocessableEntity)
-		send(object{"apiVersion": "v1", "kind": "Status", "status": "Failure", "reason": "Invalid", "code": http.StatusUnprocessableEntity, "message": "sendInitialEvents is forbidden"})
-	case query.Get("watch") != "":
-		_ = http.NewResponseController(w).Flush()
-		if resource == "services" && query.Get("resourceVersion") == "1" {
-			select {
-			case <-a.created.Done():
-				send(object{"type": "ADDED", "object": service})
-				_ = http.NewResponseController(w).Flush()
-			case <-r.Context().Done():
-			}
-		}
-		<-r.Context().Done()
-	default:
-		kinds := map[string]string{"services": "Service", "pods": "Pod", "namespaces": "Namespace"}
-		list := object{"apiVersion": "v1", "kind": kinds[resource] + "List", "metadata": object{"resourceVersion": "1"}, "items": []object{}}
-		if resource == "services" && a.created.Err() != nil {
-			list["metadata"], list["items"] = object{"resourceVersion": "2"}, []object{service}
-		}
-		send(list)
-	}
+	return strings.TrimPrefix(n.unreachableAPISource(), "kubernetes: "), func() { n.apiSource() }
 }
 
 // hold has somebody else listen on an address of the node.

@@ -1,15 +1,12 @@
 package node
 
 import (
-	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -135,32 +132,6 @@ func TestNodeGuardRestart(t *testing.T) {
 	t.Logf("healed %v after that", healed(t, victims, purged, 200*time.Millisecond))
 	undisturbed(t, d, c.at(alive))
 }
-
-// built returns the program as it is shipped; a test binary is larger. It is built
-// once, and TestMain removes it.
-func built(t *testing.T) string {
-	t.Helper()
-	dir, err := builtIn()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return filepath.Join(dir, "dnsguard")
-}
-
-var builtIn = sync.OnceValues(func() (string, error) {
-	dir, err := os.MkdirTemp("", "dnsguard-built")
-	if err != nil {
-		return "", err
-	}
-	builtDir = dir
-	cmd := exec.CommandContext(context.Background(), "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", dir, "../../cmd/dnsguard")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build dnsguard: %w\n%s", err, out)
-	}
-	return dir, nil
-})
-
-var builtDir string // to be removed
 
 // TestNodeMemory: what the whole daemon needs when idle, and that it serves
 // without an API server.

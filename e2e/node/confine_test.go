@@ -4,42 +4,39 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
 	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
 )
 
-// confineEnv, if set, makes the test binary confine itself and become the
-// program under test: what is measured is its memory, and nothing of the test's.
+// confineEnv holds a confinement as JSON. If it is set, the test binary applies the
+// limits to itself and executes dnsguard.
 const confineEnv = "DNSGUARD_TEST_CONFINE"
 
-// confinement is what a process has to live with from its first instruction.
+// confinement holds the limits under which a process starts.
 type confinement struct {
-	Exe    string    // the program
-	Procs  string    // of a cgroup; empty: none
-	NoFile uint64    // RLIMIT_NOFILE; 0: as it is
-	Drop   []uintptr // capabilities that it must not have
+	Exe    string    // the binary to execute
+	Procs  string    // path of the cgroup.procs file to join, if any
+	NoFile uint64    // RLIMIT_NOFILE, or 0 to inherit it
+	Drop   []uintptr // capabilities to drop
 }
 
-// on has the programs that fn starts confined.
+// on applies the confinement to the dnsguard processes that fn starts.
 func (c confinement) on(t *testing.T, n *node, fn func()) {
 	t.Helper()
 	text, err := json.Marshal(c)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Setenv(confineEnv, string(text)); err != nil { //nolint:usetesting // not to the end of the test
-		t.Fatal(err)
-	}
-	defer func() { _ = os.Unsetenv(confineEnv) }()
-	exe := n.exe
-	n.exe = "/proc/self/exe"
-	defer func() { n.exe = exe }()
+	exe, env := n.exe, n.env
+	n.exe, n.env = "/proc/self/exe", append(slices.Clip(env), confineEnv+"="+string(text))
+	defer func() { n.exe, n.env = exe, env }()
 	fn()
 }
 
-// becomeConfined does not return.
+// becomeConfined applies the limits and executes dnsguard. It does not return.
 func becomeConfined(text string) {
 	fail := func(err error) {
 		fmt.Fprintln(os.Stderr, "confine:", err)

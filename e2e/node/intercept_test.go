@@ -3,8 +3,6 @@ package node
 import (
 	"fmt"
 	"net"
-	"net/netip"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -15,89 +13,6 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
-
-// intercepting are the settings of a daemon that answers pods at their links.
-func intercepting(n *node) []string {
-	addrs := linkLocal4.Addr().String()
-	if n.IPv6 {
-		addrs += fmt.Sprintf(", %q", linkLocal6.Addr())
-	}
-	return []string{"intercept: {mode: cluster-ip}", "listen: [" + addrs + "]"}
-}
-
-// nft runs nft in a namespace, with a script or with arguments.
-func nft(t *testing.T, ns *testbed.Namespace, script string, args ...string) string {
-	t.Helper()
-	path, err := exec.LookPath("nft")
-	if err != nil {
-		testenv.Missing(t, err)
-	}
-	if script != "" {
-		args = []string{"-f", "-"}
-	}
-	var out []byte
-	err = ns.Do(func() error {
-		cmd := exec.CommandContext(t.Context(), path, args...)
-		cmd.Stdin = strings.NewReader(script)
-		var err error
-		out, err = cmd.CombinedOutput()
-		return err
-	})
-	if err != nil {
-		t.Fatalf("nft %v: %v\n%s", args, err, out)
-	}
-	return string(out)
-}
-
-// taken tells whether a pod's queries are answered at its link: then they leave no flow.
-// The first shows that the pod may ask.
-func (n *node) intercepted(pod *testbed.Pod, server netip.AddrPort) bool {
-	n.t.Helper()
-	flows := 0
-	for i := range 2 {
-		if err := n.query(pod.Namespace, "udp", server, cachedName); err != nil {
-			n.t.Errorf("%v asks %v: %v", pod, server, err)
-		}
-		count := len(n.flowsFrom(pod.IP4))
-		if pod.IP6.IsValid() {
-			count += len(n.flowsFrom(pod.IP6))
-		}
-		if i > 0 {
-			return count == flows
-		}
-		flows = count
-	}
-	return false
-}
-
-// leftovers are the tables of ours that the node's kernel has.
-func (n *node) leftovers() (out []string) {
-	n.t.Helper()
-	for line := range strings.Lines(nft(n.t, n.Node.Namespace, "", "list", "tables")) {
-		if strings.Contains(line, "dnsguard") {
-			out = append(out, strings.TrimSpace(line))
-		}
-	}
-	return out
-}
-
-// run runs a program on the node and returns what it prints.
-func (n *node) run(name string, args ...string) string {
-	n.t.Helper()
-	path, err := exec.LookPath(name)
-	if err != nil {
-		testenv.Missing(n.t, err)
-	}
-	var out []byte
-	err = n.Node.Do(func() (err error) {
-		out, err = exec.CommandContext(n.t.Context(), path, args...).Output()
-		return err
-	})
-	if err != nil {
-		n.t.Fatalf("%s %v: %v", name, args, err)
-	}
-	return string(out)
-}
 
 // TestNode: pods' queries are answered at their links, the node's own hits on their way to a DNS
 // pod. Those over TCP take their ordinary path, and metrics tell which are which.

@@ -113,7 +113,7 @@ func (m *libcMeasure) questions() (n int) {
 func (l *libcLab) run(mode, client int) (rows []libcRow, err error) {
 	c, pod := l.clients[client], l.pods[mode][client]
 	resolvConf := fmt.Sprintf("nameserver %v\nsearch shop.svc.cluster.local svc.cluster.local cluster.local node.example\noptions ndots:5\n", l.server[mode])
-	process, err := c.start(pod, l.dir, resolvConf)
+	process, err := c.start(pod, resolvConf)
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +124,7 @@ func (l *libcLab) run(mode, client int) (rows []libcRow, err error) {
 			if err := process.stop(); err != nil {
 				return nil, err
 			}
-			if process, err = c.start(pod, l.dir, strings.Replace(resolvConf, "ndots:5", "ndots:5 timeout:1", 1)); err != nil {
+			if process, err = c.start(pod, strings.Replace(resolvConf, "ndots:5", "ndots:5 timeout:1", 1)); err != nil {
 				return nil, err
 			}
 		}

@@ -14,9 +14,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
@@ -26,7 +23,7 @@ import (
 // resolver.
 const goLookupEnv = "DNSGUARD_TEST_GO_LOOKUP"
 
-// goLookups is testdata/libc/lookup.c for Go.
+// goLookups implements the protocol of testbed.Stub with Go's resolver.
 func goLookups(in io.Reader, out io.Writer) {
 	for names := bufio.NewScanner(in); names.Scan(); {
 		fmt.Fprintf(out, "%s\n.\n", goLookup(names.Text()))
@@ -55,7 +52,7 @@ func goLookup(name string) string {
 	return addressLine(found) + "\n" + families
 }
 
-// addressLine writes each address once, in ascending order of their text.
+// addressLine formats addresses as a sorted list without duplicates.
 func addressLine(addrs []netip.Addr) string {
 	var texts []string
 	for _, a := range addrs {
@@ -65,15 +62,14 @@ func addressLine(addrs []netip.Addr) string {
 	return strings.Join(slices.Compact(texts), " ")
 }
 
-// libcClient is a program that looks names up by way of /etc/resolv.conf.
+// libcClient is a program that resolves names according to /etc/resolv.conf.
 type libcClient struct {
 	name string
-	// command is what a shell runs. It reads names, a line each, and prints
-	// what it finds for each and then a line with a dot.
+	// command is a shell command that implements the protocol of testbed.Stub.
 	command string
-	args    []string // of the command: $1 and so on
+	args    []string // the command's positional parameters
 	env     string
-	// read turns what it prints for a name into what lookup.c would print.
+	// read, if set, converts the output to the format of the getaddrinfo client.
 	read func(string) string
 }
 
@@ -89,15 +85,15 @@ func libcClients(t *testing.T) []libcClient {
 		testenv.Missing(t, fmt.Errorf("Debian package busybox: %w", err))
 	}
 	return []libcClient{
-		{name: "glibc", command: "exec $1", args: []string{compile(t, "gcc", "lookup.c")}},
-		{name: "musl", command: "exec $1", args: []string{compile(t, "musl-gcc", "lookup.c", "-static")}},
+		{name: "glibc", command: "exec $1", args: []string{libcProgram(t, testbed.Glibc)}},
+		{name: "musl", command: "exec $1", args: []string{libcProgram(t, testbed.Musl)}},
 		{name: "c-ares", command: "exec $1", args: []string{compile(t, "gcc", "cares.c", "-lcares")}},
 		{name: "go", command: "exec $1", args: []string{self}, env: goLookupEnv + "=1"},
 		{name: "busybox", command: "while read -r name; do $1 nslookup $name; echo .; done", args: []string{busybox}, read: nslookupLine},
 	}
 }
 
-// compile makes a program of a C file in testdata/libc.
+// compile builds a C file from testdata/libc and returns the binary's path.
 func compile(t *testing.T, compiler, source string, flags ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath(compiler); err != nil {
@@ -118,107 +114,50 @@ func compile(t *testing.T, compiler, source string, flags ...string) string {
 // nslookupLine reads the output of busybox nslookup.
 func nslookupLine(out string) string {
 	var found []netip.Addr
-	var told []string
+	var failures []string
 	named := false
 	for line := range strings.Lines(out) {
 		line = strings.TrimSpace(line)
 		key, value, _ := strings.Cut(line, ":")
 		switch {
 		case key == "Name":
-			named = true // before, the address is the server's
+			named = true // earlier addresses are the server's
 		case named && strings.HasPrefix(key, "Address"):
 			if a, err := netip.ParseAddr(strings.TrimSpace(value)); err == nil {
 				found = append(found, a)
 			}
 		case strings.HasPrefix(line, "**"):
-			told = append(told, strings.TrimLeft(line, "* "))
+			failures = append(failures, strings.TrimLeft(line, "* "))
 		}
 	}
 	if len(found) > 0 {
 		return addressLine(found)
 	}
-	slices.Sort(told)
-	return strings.Join(slices.Compact(told), "; ")
+	slices.Sort(failures)
+	return strings.Join(slices.Compact(failures), "; ")
 }
 
-// lookupTimeout bounds one look-up: more than any client tries.
-const lookupTimeout = 30 * time.Second
-
-// inPod makes the pod's own resolv.conf the one that a program sees, whatever
-// the machine does, and names come from a pipe. The files are in a /run of the
-// pod's own, in a mount namespace that ends with it.
-const inPod = `
-mount --bind /run/resolv.conf /etc/resolv.conf || exit
-[ ! -e /etc/nsswitch.conf ] || mount --bind /run/nsswitch.conf /etc/nsswitch.conf || exit
-exec <"$1" 2>&1
-shift
-`
-
-// libcProcess is a client that runs in a pod.
+// libcProcess is a running libcClient.
 type libcProcess struct {
-	client  libcClient
-	process *testbed.Process
-	in      *os.File
-	out     *bufio.Scanner
+	client libcClient
+	stub   *testbed.Stub
 }
 
 // start starts the client in the pod.
-func (c libcClient) start(pod *testbed.Pod, dir, resolvConf string) (*libcProcess, error) {
-	pipe := filepath.Join(dir, pod.Name+".names")
-	if err := unix.Mkfifo(pipe, 0o600); err != nil {
-		return nil, err
-	}
-	defer func() { _ = os.Remove(pipe) }() // both ends are open then
-	in, err := os.OpenFile(pipe, os.O_RDWR, 0)
-	if err != nil {
-		return nil, err
-	}
-	out, stdout := io.Pipe()
-	p, err := pod.Start(testbed.Command{
-		Path: "/bin/sh", Args: append([]string{"-c", inPod + "echo ready\n" + c.command, "sh", pipe}, c.args...),
-		Env: append(os.Environ(), c.env), Stdout: stdout, Stderr: os.Stderr,
-		Files: map[string][]byte{"resolv.conf": []byte(resolvConf), "nsswitch.conf": []byte("hosts: files dns\n")},
-	})
-	if err != nil {
-		return nil, errors.Join(err, in.Close())
-	}
-	go func() {
-		<-p.Done()
-		_ = stdout.Close()
-	}()
-	lp := &libcProcess{client: c, process: p, in: in, out: bufio.NewScanner(out)}
-	lp.out.Buffer(nil, 1<<16)
-	if !lp.out.Scan() || lp.out.Text() != "ready" {
-		return nil, fmt.Errorf("%s in pod %s: %w", c.name, pod.Name, errors.Join(lp.stop(), errors.New("did not start")))
-	}
-	return lp, nil
+func (c libcClient) start(pod *testbed.Pod, resolvConf string) (*libcProcess, error) {
+	stub, err := testbed.StartStub(pod.Namespace, testbed.Command{
+		Path: "/bin/sh", Args: append([]string{"-c", c.command, "sh"}, c.args...), Env: append(os.Environ(), c.env),
+	}, resolvConf)
+	return &libcProcess{client: c, stub: stub}, err
 }
 
-// lookup looks a name up.
+// lookup resolves a name and returns the result in the format of the getaddrinfo client.
 func (p *libcProcess) lookup(name string) (string, error) {
-	if _, err := fmt.Fprintln(p.in, name); err != nil {
-		return "", err
+	out, err := p.stub.Lookup(name)
+	if p.client.read != nil {
+		out = p.client.read(out)
 	}
-	timer := time.AfterFunc(lookupTimeout, func() { _ = p.process.Signal(os.Kill) })
-	defer timer.Stop()
-	var text []string
-	for p.out.Scan() {
-		if line := p.out.Text(); line != "." {
-			text = append(text, line)
-			continue
-		}
-		out := strings.Join(text, "\n")
-		if p.client.read != nil {
-			out = p.client.read(out)
-		}
-		return out, nil
-	}
-	return "", fmt.Errorf("%s ended while it looked %s up: %w", p.client.name, name, p.process.Err())
+	return out, err
 }
 
-// stop has the client come to the end of its names, and waits for its own.
-func (p *libcProcess) stop() error {
-	err := p.in.Close()
-	<-p.process.Done()
-	return errors.Join(err, p.process.Err())
-}
+func (p *libcProcess) stop() error { return p.stub.Close() }

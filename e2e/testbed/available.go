@@ -20,14 +20,14 @@ func Available() error {
 }
 
 func probe() (err error) {
-	l, err := New()
+	tb, err := New()
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, l.Close()) }()
-	if err := l.DNS.SetEndpoints(netip.AddrPortFrom(l.Node.IP4, dnsPort)); err != nil {
+	defer func() { err = errors.Join(err, tb.Close()) }()
+	if err := tb.DNS.SetEndpoints(netip.AddrPortFrom(tb.Node.IP4, dnsPort)); err != nil {
 		return err
 	}
-	_, err = l.Node.Flows()
+	_, err = tb.Node.Flows()
 	return err
 }

@@ -43,12 +43,12 @@ type Question struct {
 // concurrent use.
 type DNSServer struct {
 	ns      *Namespace
-	zones   []*Zone
 	servers []*dns.Server
 	serving sync.WaitGroup
 	ctx     context.Context // done when the server closes: ends delayed answers
 	cancel  context.CancelFunc
 
+	zones  atomic.Pointer[[]*Zone]
 	faults atomic.Pointer[Faults]
 
 	mu     sync.Mutex
@@ -60,8 +60,9 @@ type DNSServer struct {
 // NewDNSServer starts a server in the namespace on UDP and TCP of each
 // address. It answers when NewDNSServer returns. Close it.
 func NewDNSServer(ctx context.Context, ns *Namespace, zones []*Zone, addrs ...netip.AddrPort) (*DNSServer, error) {
-	s := &DNSServer{ns: ns, zones: zones, counts: make(map[Question]int)}
+	s := &DNSServer{ns: ns, counts: make(map[Question]int)}
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	s.SetZones(zones...)
 	s.faults.Store(&Faults{})
 	for _, addr := range addrs {
 		if err := s.listen(ctx, addr.String()); err != nil {
@@ -130,6 +131,9 @@ func (s *DNSServer) serve(server *dns.Server) error {
 	s.servers = append(s.servers, server)
 	return nil
 }
+
+// SetZones replaces the zones. The first zone that contains a name answers it.
+func (s *DNSServer) SetZones(zones ...*Zone) { s.zones.Store(&zones) }
 
 // SetFaults replaces the faults. Queries that are waiting already keep theirs.
 func (s *DNSServer) SetFaults(f Faults) error {
@@ -219,7 +223,7 @@ func (s *DNSServer) reply(query *dns.Msg, faults *Faults) *dns.Msg {
 		reply.Rcode = faults.Rcode
 		return reply
 	}
-	for _, z := range s.zones {
+	for _, z := range *s.zones.Load() {
 		if dns.IsSubDomain(z.origin, dns.CanonicalName(question.Name)) {
 			reply.Authoritative = true
 			z.answer(reply, question)

@@ -3,8 +3,10 @@ package testbed
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 )
 
 // manifest is the Service and its EndpointSlices as YAML documents: what an
@@ -43,4 +45,65 @@ func (s *Service) present() []netip.AddrPort {
 	s.proxy.mu.Lock()
 	defer s.proxy.mu.Unlock()
 	return slices.Clone(s.endpoints)
+}
+
+// ServiceSpec describes an application's Service. Set one of its fields.
+type ServiceSpec struct {
+	ClusterIPs   []string
+	Hosts        map[string]string // of a headless Service: address by pod hostname
+	ExternalName string
+}
+
+// Manifest returns the Service, and a headless Service's EndpointSlices, as YAML
+// documents. CoreDNS serves it only if its Namespace object exists too.
+func (s ServiceSpec) Manifest(namespace, name string) []byte {
+	const ports = "ports: [{name: http, protocol: TCP, port: 80}]"
+	b := fmt.Appendf(nil, "---\napiVersion: v1\nkind: Service\nmetadata: {name: %s, namespace: %s}\n", name, namespace)
+	switch {
+	case s.ExternalName != "":
+		return fmt.Appendf(b, "spec: {type: ExternalName, externalName: %q}\n", s.ExternalName)
+	case len(s.ClusterIPs) > 0:
+		return fmt.Appendf(b, "spec: {type: ClusterIP, clusterIP: %q, clusterIPs: ['%s'], %s}\n", s.ClusterIPs[0], strings.Join(s.ClusterIPs, "', '"), ports)
+	}
+	b = fmt.Appendf(b, "spec: {type: ClusterIP, clusterIP: None, clusterIPs: [None], %s}\n", ports)
+	for _, version := range []int{4, 6} {
+		b = fmt.Appendf(b, `---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: %[1]s-ipv%[3]d, namespace: %[2]s, labels: {kubernetes.io/service-name: %[1]s}}
+addressType: IPv%[3]d
+%[4]s
+endpoints:
+`, name, namespace, version, ports)
+		for _, host := range slices.Sorted(maps.Keys(s.Hosts)) {
+			if addr := s.Hosts[host]; strings.Contains(addr, ":") == (version == 6) {
+				b = fmt.Appendf(b, "- {addresses: [%q], hostname: %s, conditions: {ready: true}}\n", addr, host)
+			}
+		}
+	}
+	return b
+}
+
+// NamespaceManifest returns Namespace objects as YAML documents.
+func NamespaceManifest(names ...string) (b []byte) {
+	for _, name := range names {
+		b = fmt.Appendf(b, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s}\n", name)
+	}
+	return b
+}
+
+// Manifest returns the pod as a YAML document, running on NodeName. metadata holds
+// additional fields in flow style, such as "labels: {app: web}".
+func (p *Pod) Manifest(namespace, metadata string) []byte {
+	ips := fmt.Sprintf("{ip: %q}", p.IP4)
+	if p.IP6.IsValid() {
+		ips += fmt.Sprintf(", {ip: %q}", p.IP6)
+	}
+	return fmt.Appendf(nil, `---
+apiVersion: v1
+kind: Pod
+metadata: {name: %s, namespace: %s, %s}
+spec: {nodeName: %s, dnsPolicy: ClusterFirst, containers: [{name: app, image: app}]}
+status: {phase: Running, podIP: %q, podIPs: [%s]}
+`, p.Name, namespace, metadata, NodeName, p.IP4, ips)
 }

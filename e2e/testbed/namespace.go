@@ -251,8 +251,7 @@ func (n *Namespace) Close() error {
 	}
 	n.mu.Unlock()
 	for _, p := range processes {
-		p.kill()
-		<-p.Done()
+		p.Kill()
 	}
 	return err
 }

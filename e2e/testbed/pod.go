@@ -21,14 +21,14 @@ type Pod struct {
 	Name     string
 	IP4, IP6 netip.Addr // IP6 is the zero Addr without IPv6
 
-	lab  *Testbed
+	tb   *Testbed
 	veth string // the node's end
 }
 
 // newPod makes the pod with the given host number.
-func newPod(l *Testbed, name string, number byte) (p *Pod, err error) {
-	p = &Pod{Name: name, lab: l, veth: fmt.Sprintf("veth%d", number)}
-	p.IP4, p.IP6 = l.addresses(podNet4, podNet6, number)
+func newPod(tb *Testbed, name string, number byte) (p *Pod, err error) {
+	p = &Pod{Name: name, tb: tb, veth: fmt.Sprintf("veth%d", number)}
+	p.IP4, p.IP6 = tb.addresses(podNet4, podNet6, number)
 	if p.Namespace, err = NewNamespace(name); err != nil {
 		return nil, err
 	}
@@ -40,8 +40,8 @@ func newPod(l *Testbed, name string, number byte) (p *Pod, err error) {
 
 // connect plugs the pod into the node.
 func (p *Pod) connect(number byte) error {
-	node := p.lab.Node.Namespace
-	nets := p.lab.networks(podNet4, podNet6)
+	node := p.tb.Node.Namespace
+	nets := p.tb.networks(podNet4, podNet6)
 	if err := addVeth(node, p.veth, p.Namespace, podLink); err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (p *Pod) connect(number byte) error {
 // is sent to its address from now on goes to the gateway and vanishes. What
 // runs in the pod runs on, cut off.
 func (p *Pod) Unplug() error {
-	return p.lab.Node.configure(p.veth, netlink.LinkDel)
+	return p.tb.Node.configure(p.veth, netlink.LinkDel)
 }
 
 // Endpoints returns the pod's port 53 in every family that it has.
@@ -101,29 +101,6 @@ func (p *Pod) Endpoints() []netip.AddrPort {
 	eps := []netip.AddrPort{netip.AddrPortFrom(p.IP4, dnsPort)}
 	if p.IP6.IsValid() {
 		eps = append(eps, netip.AddrPortFrom(p.IP6, dnsPort))
-	}
-	return eps
-}
-
-// DNSPod is a pod with a stand-in CoreDNS in it.
-type DNSPod struct {
-	*Pod
-	Server *DNSServer
-}
-
-// Kill is the abrupt end of pod and server, as of a node that loses power: the
-// link goes first, so that no ICMP error tells a client that the socket has
-// gone. (For a process that dies in a living pod, close Server instead:
-// clients are then refused.)
-func (d *DNSPod) Kill() error {
-	return errors.Join(d.Unplug(), d.Server.Close())
-}
-
-// Endpoints returns the endpoints of the pods together, for a Service.
-func Endpoints(pods ...*DNSPod) []netip.AddrPort {
-	var eps []netip.AddrPort
-	for _, p := range pods {
-		eps = append(eps, p.Endpoints()...)
 	}
 	return eps
 }

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -29,11 +30,11 @@ type Command struct {
 	Path   string
 	Args   []string // without the program's own name
 	Env    []string // nil: this process's environment
+	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
-	// Files are written below /run, by their path relative to it. With any of
-	// them the child gets a /run of its own: a tmpfs in a mount namespace that
-	// ends with the child, so that nothing stays behind however it ends.
+	// Files are written to a private tmpfs on /run, by relative path. Those under
+	// "etc/" also replace the host's files in /etc. The mounts end with the child.
 	Files map[string][]byte
 }
 
@@ -51,7 +52,7 @@ type Process struct {
 func (n *Namespace) Start(c Command) (*Process, error) {
 	p := &Process{done: make(chan struct{})}
 	p.cmd = exec.CommandContext(context.Background(), c.Path, c.Args...)
-	p.cmd.Env, p.cmd.Stdout, p.cmd.Stderr = c.Env, c.Stdout, c.Stderr
+	p.cmd.Env, p.cmd.Stdin, p.cmd.Stdout, p.cmd.Stderr = c.Env, c.Stdin, c.Stdout, c.Stderr
 	p.cmd.WaitDelay = outputWait
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 
@@ -122,11 +123,33 @@ func mountScratch(files map[string][]byte) error {
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 			return err
 		}
-		if err := os.WriteFile(file, data, 0o600); err != nil {
+		if err := os.WriteFile(file, data, 0o644); err != nil {
 			return err
 		}
 	}
+	if err := overlayEtc(); err != nil {
+		return fmt.Errorf("overlay /etc: %w", err)
+	}
 	return nil
+}
+
+// overlayEtc mounts /run/etc, if it exists, on /etc and links the host's other
+// entries into it. Unlike overlayfs this needs no kernel module.
+func overlayEtc() error {
+	const own, host = scratch + "/etc", scratch + "/host-etc"
+	if _, err := os.Stat(own); errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	entries, err := os.ReadDir("/etc")
+	if err = errors.Join(err, os.Mkdir(host, 0o755), unix.Mount("/etc", host, "", unix.MS_BIND|unix.MS_REC, "")); err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if err := os.Symlink(filepath.Join(host, e.Name()), filepath.Join(own, e.Name())); err != nil && !errors.Is(err, os.ErrExist) {
+			return err
+		}
+	}
+	return unix.Mount(own, "/etc", "", unix.MS_BIND, "")
 }
 
 // Pid returns the process id.
@@ -159,11 +182,59 @@ func (p *Process) Stop(ctx context.Context) error {
 	case <-p.done:
 		return p.err
 	case <-ctx.Done():
-		p.kill()
-		<-p.done
+		p.Kill()
 		return fmt.Errorf("process %d ignored SIGTERM and was killed: %w", p.Pid(), ctx.Err())
 	}
 }
 
-// kill ends the child at once; one that has ended already needs no killing.
-func (p *Process) kill() { _ = p.cmd.Process.Kill() }
+// Kill sends SIGKILL, unless the child has exited, and waits for it.
+func (p *Process) Kill() {
+	_ = p.cmd.Process.Kill()
+	<-p.done
+}
+
+// Suspend sends SIGSTOP and waits until all of the child's threads have stopped.
+func (p *Process) Suspend() error {
+	err := p.Signal(syscall.SIGSTOP)
+	if err == nil {
+		err = unix.Waitid(unix.P_PID, p.Pid(), new(unix.Siginfo), unix.WSTOPPED|unix.WEXITED|unix.WNOWAIT, nil)
+	}
+	return err
+}
+
+// Await polls ready until it returns nil. It fails if the child exits or ctx is done first.
+func (p *Process) Await(ctx context.Context, ready func() error) error {
+	for {
+		err := ready()
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-time.After(20 * time.Millisecond):
+		case <-p.done:
+			return fmt.Errorf("exited before it was ready: %v", p.cmd.ProcessState)
+		case <-ctx.Done():
+			return fmt.Errorf("not ready (%w): %w", err, ctx.Err())
+		}
+	}
+}
+
+// LogBuffer collects a child's output. It is safe for concurrent use.
+type LogBuffer struct {
+	mu  sync.Mutex
+	buf strings.Builder
+}
+
+// Write implements io.Writer. It never fails.
+func (l *LogBuffer) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.buf.Write(b)
+}
+
+// String returns the output so far.
+func (l *LogBuffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.buf.String()
+}

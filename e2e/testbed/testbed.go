@@ -22,9 +22,12 @@ type Testbed struct {
 	// IPv6 tells whether the kernel has IPv6; without it everything here has
 	// IPv4 addresses only.
 	IPv6 bool
+	// API is the fake API server. It starts without objects.
+	API *APIServer
 
-	pods []*Pod
-	dns  []*DNSPod
+	pods     []*Pod
+	dns      []*DNSPod
+	captures []*Capture
 }
 
 // Node is the namespace of a Kubernetes node: it routes between its pods, and
@@ -35,6 +38,9 @@ type Node struct {
 	Proxy    *Proxy
 }
 
+// NodeName is the Kubernetes name of the node.
+const NodeName = "node1"
+
 // Names of the link between node and gateway, at its two ends.
 const (
 	uplink   = "eth0"
@@ -42,38 +48,38 @@ const (
 )
 
 // New builds a laboratory without pods. Close it.
-func New() (l *Testbed, err error) {
-	l = &Testbed{IPv6: hasIPv6()}
+func New() (tb *Testbed, err error) {
+	tb = &Testbed{IPv6: hasIPv6(), API: newAPIServer()}
 	defer func() {
 		if err != nil {
-			err = errors.Join(fmt.Errorf("build the laboratory: %w", err), l.Close())
-			l = nil
+			err = errors.Join(fmt.Errorf("build the laboratory: %w", err), tb.Close())
+			tb = nil
 		}
 	}()
-	if l.Gateway, err = NewNamespace("gateway"); err != nil {
-		return l, err
+	if tb.Gateway, err = NewNamespace("gateway"); err != nil {
+		return tb, err
 	}
 	ns, err := NewNamespace("node")
 	if err != nil {
-		return l, err
+		return tb, err
 	}
-	l.Node = &Node{Namespace: ns, Proxy: NewProxy(ns)}
-	l.Node.IP4, l.Node.IP6 = l.addresses(nodeNet4, nodeNet6, nodeHost)
+	tb.Node = &Node{Namespace: ns, Proxy: NewProxy(ns)}
+	tb.Node.IP4, tb.Node.IP6 = tb.addresses(nodeNet4, nodeNet6, nodeHost)
 	frontends := []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr(dnsVIP4), dnsPort)}
-	if l.IPv6 {
+	if tb.IPv6 {
 		frontends = append(frontends, netip.AddrPortFrom(netip.MustParseAddr(dnsVIP6), dnsPort))
 	}
-	if err = l.connectGateway(); err != nil {
-		return l, err
+	if err = tb.connectGateway(); err != nil {
+		return tb, err
 	}
-	l.DNS, err = l.Node.Proxy.AddService("kube-dns", frontends...)
-	return l, err
+	tb.DNS, err = tb.Node.Proxy.AddService("kube-dns", frontends...)
+	return tb, err
 }
 
 // networks returns those of the two networks whose family this kernel has.
-func (l *Testbed) networks(v4, v6 string) []netip.Prefix {
+func (tb *Testbed) networks(v4, v6 string) []netip.Prefix {
 	nets := []netip.Prefix{netip.MustParsePrefix(v4)}
-	if l.IPv6 {
+	if tb.IPv6 {
 		nets = append(nets, netip.MustParsePrefix(v6))
 	}
 	return nets
@@ -81,8 +87,8 @@ func (l *Testbed) networks(v4, v6 string) []netip.Prefix {
 
 // addresses returns the addresses with a host number in the two networks; the
 // second is the zero Addr without IPv6.
-func (l *Testbed) addresses(v4, v6 string, number byte) (ip4, ip6 netip.Addr) {
-	both := hosts(l.networks(v4, v6), number)
+func (tb *Testbed) addresses(v4, v6 string, number byte) (ip4, ip6 netip.Addr) {
+	both := hosts(tb.networks(v4, v6), number)
 	if len(both) > 1 {
 		ip6 = both[1]
 	}
@@ -94,12 +100,12 @@ func (l *Testbed) addresses(v4, v6 string, number byte) (ip4, ip6 netip.Addr) {
 // route, which is silent for IPv6 too (where a missing route is answered with
 // an ICMP error). So the address of a pod that is gone behaves as on a real
 // network: nothing comes back.
-func (l *Testbed) connectGateway() error {
-	if err := addVeth(l.Node.Namespace, uplink, l.Gateway, downlink); err != nil {
+func (tb *Testbed) connectGateway() error {
+	if err := addVeth(tb.Node.Namespace, uplink, tb.Gateway, downlink); err != nil {
 		return err
 	}
-	nets := l.networks(nodeNet4, nodeNet6)
-	err := l.Gateway.configure(downlink, func(link netlink.Link) error {
+	nets := tb.networks(nodeNet4, nodeNet6)
+	err := tb.Gateway.configure(downlink, func(link netlink.Link) error {
 		if err := netlink.LinkSetUp(link); err != nil {
 			return fmt.Errorf("bring up: %w", err)
 		}
@@ -117,9 +123,9 @@ func (l *Testbed) connectGateway() error {
 	if err != nil {
 		return err
 	}
-	err = l.Node.configure(uplink, func(link netlink.Link) error {
+	err = tb.Node.configure(uplink, func(link netlink.Link) error {
 		forwarding := []string{"net.ipv4.conf.all.forwarding"}
-		if l.IPv6 {
+		if tb.IPv6 {
 			forwarding = append(forwarding, "net.ipv6.conf.all.forwarding")
 		}
 		for _, key := range forwarding {
@@ -144,10 +150,10 @@ func (l *Testbed) connectGateway() error {
 	if err != nil {
 		return err
 	}
-	if err := l.Node.awaitLink(uplink, hosts(nets, nodeHost)...); err != nil {
+	if err := tb.Node.awaitLink(uplink, hosts(nets, nodeHost)...); err != nil {
 		return err
 	}
-	return l.Gateway.awaitLink(downlink, hosts(nets, gatewayHost)...)
+	return tb.Gateway.awaitLink(downlink, hosts(nets, gatewayHost)...)
 }
 
 // AddAddress puts an address on the node's loopback device, as a listening
@@ -162,23 +168,23 @@ func (n *Node) AddAddress(addr netip.Addr) error {
 }
 
 // AddPod connects a new pod to the node.
-func (l *Testbed) AddPod(name string) (*Pod, error) {
-	number := firstPod + len(l.pods)
+func (tb *Testbed) AddPod(name string) (*Pod, error) {
+	number := firstPod + len(tb.pods)
 	if number > lastPod {
 		return nil, fmt.Errorf("add pod %s: the pod network is full", name)
 	}
-	p, err := newPod(l, name, byte(number))
+	p, err := newPod(tb, name, byte(number))
 	if err != nil {
 		return nil, fmt.Errorf("add pod %s: %w", name, err)
 	}
-	l.pods = append(l.pods, p)
+	tb.pods = append(tb.pods, p)
 	return p, nil
 }
 
 // AddDNS adds a pod with a stand-in CoreDNS that answers on port 53 from the
 // zones. It is not an endpoint of DNS until SetEndpoints names it.
-func (l *Testbed) AddDNS(ctx context.Context, name string, zones ...*Zone) (*DNSPod, error) {
-	p, err := l.AddPod(name)
+func (tb *Testbed) AddDNS(ctx context.Context, name string, zones ...*Zone) (*DNSPod, error) {
+	p, err := tb.AddPod(name)
 	if err != nil {
 		return nil, err
 	}
@@ -187,25 +193,29 @@ func (l *Testbed) AddDNS(ctx context.Context, name string, zones ...*Zone) (*DNS
 		return nil, fmt.Errorf("serve in pod %s: %w", name, err)
 	}
 	d := &DNSPod{Pod: p, Server: s}
-	l.dns = append(l.dns, d)
+	tb.dns = append(tb.dns, d)
 	return d, nil
 }
 
 // Close ends every process and stand-in of the laboratory and gives its
 // namespaces up. Sockets that others made in them are theirs to close.
-func (l *Testbed) Close() error {
+func (tb *Testbed) Close() error {
 	var errs []error
-	for _, d := range l.dns {
-		errs = append(errs, d.Server.Close())
+	for _, d := range tb.dns {
+		errs = append(errs, d.Crash())
 	}
-	for _, p := range l.pods {
+	for _, c := range tb.captures {
+		c.close()
+	}
+	for _, p := range tb.pods {
 		errs = append(errs, p.Close())
 	}
-	if l.Node != nil {
-		errs = append(errs, l.Node.Close())
+	if tb.Node != nil {
+		errs = append(errs, tb.Node.Close())
 	}
-	if l.Gateway != nil {
-		errs = append(errs, l.Gateway.Close())
+	if tb.Gateway != nil {
+		errs = append(errs, tb.Gateway.Close())
 	}
+	tb.API.close()
 	return errors.Join(errs...)
 }

@@ -162,6 +162,12 @@ text       TXT  `+long+`
 `)
 }
 
+// RootZone returns an empty root zone. As a server's last zone it turns REFUSED for
+// unknown names into the NXDOMAIN that a recursive resolver would return.
+func RootZone() *Zone {
+	return mustZone(".", "@ 3600 SOA ns.invalid. hostmaster.invalid. 1 7200 1800 86400 3600\n")
+}
+
 // mustZone parses a zone of this file; the package's tests parse each.
 func mustZone(origin, text string) *Zone {
 	z, err := ParseZone(origin, text)

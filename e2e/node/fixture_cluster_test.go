@@ -1,0 +1,139 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"strings"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+// cluster holds the API objects. Change it through node.update.
+type cluster struct {
+	endpoints   map[string][]clusterEndpoint // by address type
+	pods        []clusterPod
+	services    map[string]testbed.ServiceSpec // by "namespace/name"
+	namespaces  map[string]string              // annotations by name; a namespace in use needs no entry
+	extra       string                         // additional YAML documents
+	noService   bool
+	annotations string // of the DNS Service
+	other       string // the address of a Service kube-system/other
+}
+
+type clusterEndpoint struct {
+	addr       netip.Addr
+	conditions string
+	pod        string
+}
+
+type clusterPod struct {
+	name        string
+	namespace   string // empty means "default"
+	pod         *testbed.Pod
+	annotations string
+	metadata    string // other metadata fields, in YAML flow style
+}
+
+// setEndpoint adds or updates a kube-dns endpoint. Empty conditions mean ready.
+func (c *cluster) setEndpoint(d *testbed.DNSPod, conditions string) {
+	c.removeEndpoint(d)
+	if conditions == "" {
+		conditions = "{ready: true, serving: true, terminating: false}"
+	}
+	c.endpoints["IPv4"] = append(c.endpoints["IPv4"], clusterEndpoint{d.IP4, conditions, d.Name})
+	if d.IP6.IsValid() {
+		c.endpoints["IPv6"] = append(c.endpoints["IPv6"], clusterEndpoint{d.IP6, conditions, d.Name})
+	}
+}
+
+// removeEndpoint removes a DNS pod from the EndpointSlices.
+func (c *cluster) removeEndpoint(d *testbed.DNSPod) {
+	for kind, all := range c.endpoints {
+		var rest []clusterEndpoint
+		for _, e := range all {
+			if e.addr != d.IP4 && e.addr != d.IP6 {
+				rest = append(rest, e)
+			}
+		}
+		c.endpoints[kind] = rest
+	}
+}
+
+// manifest returns the objects as YAML documents.
+func (c *cluster) manifest() []byte {
+	var b bytes.Buffer
+	if !c.noService {
+		fmt.Fprintf(&b, `---
+apiVersion: v1
+kind: Service
+metadata: {name: kube-dns, namespace: kube-system, annotations: {%[3]s}}
+spec:
+  clusterIP: %[1]s
+  clusterIPs: ["%[1]s", "%[2]s"]
+  ports:
+  - {name: dns, protocol: UDP, port: 53, targetPort: 53}
+  - {name: dns-tcp, protocol: TCP, port: 53, targetPort: 53}
+`, clusterIP4.Addr(), clusterIP6.Addr(), c.annotations)
+	}
+	if c.other != "" {
+		fmt.Fprintf(&b, `---
+apiVersion: v1
+kind: Service
+metadata: {name: other, namespace: kube-system}
+spec:
+  clusterIP: %[1]s
+  clusterIPs: [%[1]q]
+  ports: [{name: dns, protocol: UDP, port: 53}]
+`, c.other)
+	}
+	for kind, endpoints := range c.endpoints {
+		fmt.Fprintf(&b, `---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: kube-dns-%s, namespace: kube-system, labels: {kubernetes.io/service-name: kube-dns}}
+addressType: %s
+ports:
+- {name: dns, protocol: UDP, port: 53}
+- {name: dns-tcp, protocol: TCP, port: 53}
+endpoints:
+`, strings.ToLower(kind), kind)
+		for _, e := range endpoints {
+			fmt.Fprintf(&b, "- {addresses: [%q], conditions: %s, targetRef: {kind: Pod, namespace: kube-system, name: %s}}\n", e.addr, e.conditions, e.pod)
+		}
+	}
+	namespaces := map[string]string{"default": "", "kube-system": ""}
+	for _, p := range c.pods {
+		pod, namespace := *p.pod, cmp.Or(p.namespace, "default")
+		pod.Name, namespaces[namespace] = p.name, ""
+		metadata := p.metadata
+		if p.annotations != "" {
+			metadata = fmt.Sprintf("annotations: {%s}, %s", p.annotations, metadata)
+		}
+		b.Write(pod.Manifest(namespace, metadata))
+	}
+	for key, s := range c.services {
+		namespace, name, _ := strings.Cut(key, "/")
+		namespaces[namespace] = ""
+		b.Write(s.Manifest(namespace, name))
+	}
+	maps.Copy(namespaces, c.namespaces)
+	for name, annotations := range namespaces {
+		fmt.Fprintf(&b, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s, annotations: {%s}}\n", name, annotations)
+	}
+	b.WriteString("---\n" + c.extra)
+	return b.Bytes()
+}
+
+// write replaces the file atomically, as kubelet updates a mounted ConfigMap.
+func (c *cluster) write(file string) {
+	if err := os.WriteFile(file+".new", c.manifest(), 0o600); err != nil {
+		panic(err)
+	}
+	if err := os.Rename(file+".new", file); err != nil {
+		panic(err)
+	}
+}

@@ -1,0 +1,220 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/internal/admin"
+)
+
+// configuration returns a configuration file. Each element of more is a "key: value"
+// line that adds or replaces a top-level key.
+func (n *node) configuration(name string, more ...string) string {
+	keys := map[string]string{
+		"listen":     fmt.Sprintf("[%v, 127.0.0.1]", listen4.Addr()),
+		"control":    n.control(name),
+		"http":       `""`,
+		"kubernetes": fmt.Sprintf("{source: file, file: %s, nodeName: node1}", n.clusterFile()),
+		"intercept":  "{mode: none}",
+		"guard":      "{enabled: true}",
+		"log":        "{level: debug, format: text}",
+	}
+	for _, line := range more {
+		key, value, _ := strings.Cut(line, ":")
+		keys[key] = value
+	}
+	var b strings.Builder
+	for key, value := range keys {
+		fmt.Fprintf(&b, "%s: %s\n", key, value)
+	}
+	return b.String()
+}
+
+func (n *node) control(name string) string { return filepath.Join(n.dir, name+".sock") }
+
+// daemon is a dnsguard process on the node.
+type daemon struct {
+	n       *node
+	t       *testing.T
+	proc    *testbed.Process
+	log     *logBuffer
+	config  string
+	control string
+}
+
+// launch starts "dnsguard run". Daemons that run at the same time need different names.
+func (n *node) launch(name string, more ...string) *daemon {
+	n.t.Helper()
+	d := &daemon{n: n, t: n.t, log: new(logBuffer), config: filepath.Join(n.dir, name+".yaml"), control: n.control(name)}
+	if err := os.WriteFile(d.config, []byte(n.configuration(name, more...)), 0o600); err != nil {
+		n.t.Fatal(err)
+	}
+	d.proc = n.program(d.log, "run", "--config", d.config)
+	n.t.Cleanup(func() {
+		if n.t.Failed() {
+			n.t.Logf("log of %s:\n%s", name, d.log)
+		}
+	})
+	return d
+}
+
+// start launches a daemon and waits until it is ready.
+func (n *node) start(name string, more ...string) *daemon {
+	n.t.Helper()
+	d := n.launch(name, more...)
+	d.awaitReady()
+	return d
+}
+
+// program starts dnsguard on the node.
+func (n *node) program(out *logBuffer, args ...string) *testbed.Process {
+	n.t.Helper()
+	env := append(os.Environ(), n.env...)
+	if !n.noServiceEnv {
+		env = append(env, "KUBE_DNS_SERVICE_HOST="+clusterIP4.Addr().String())
+	}
+	var files map[string][]byte
+	if n.corefile != "" {
+		files = map[string][]byte{"etc/coredns/Corefile": []byte(n.corefile)}
+	}
+	p, err := n.Node.Start(testbed.Command{Path: n.exe, Args: args, Env: env, Stdout: out, Stderr: out, Files: files})
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return p
+}
+
+// command runs a dnsguard command on the node and returns its exit code and combined
+// output.
+func (n *node) command(args ...string) (code int, out string) {
+	n.t.Helper()
+	var l logBuffer
+	p := n.program(&l, args...)
+	select {
+	case <-p.Done():
+	case <-time.After(eventually):
+		_ = p.Signal(syscall.SIGKILL)
+		n.t.Errorf("dnsguard %v did not exit: %s", args, &l)
+	}
+	var exit interface{ ExitCode() int }
+	if errors.As(p.Err(), &exit) {
+		code = exit.ExitCode()
+	}
+	return code, l.String()
+}
+
+// get requests a path over the control socket and returns the body, or the text of the
+// error.
+func (d *daemon) get(path string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	body, err := admin.Get(ctx, d.control, path)
+	if err != nil {
+		return err.Error()
+	}
+	return body
+}
+
+func (d *daemon) awaitReady() {
+	d.t.Helper()
+	last := ""
+	defer func() {
+		if d.t.Failed() {
+			d.t.Logf("last response from /readyz: %q", last)
+		}
+	}()
+	await(d.t, "ready", func() bool {
+		last = d.get("/readyz")
+		return strings.HasPrefix(last, "ok")
+	})
+}
+
+// awaitLog waits for a log line that contains all texts.
+func (d *daemon) awaitLog(texts ...string) string {
+	d.t.Helper()
+	var line string
+	await(d.t, fmt.Sprintf("a log line with %q", texts), func() bool {
+		line = d.logged(texts...)
+		return line != ""
+	})
+	return line
+}
+
+// logged returns the first log line that contains all texts, or "".
+func (d *daemon) logged(texts ...string) string {
+	for line := range strings.Lines(d.log.String()) {
+		all := true
+		for _, text := range texts {
+			all = all && strings.Contains(line, text)
+		}
+		if all {
+			return line
+		}
+	}
+	return ""
+}
+
+// metric returns the sum of a metric's series whose label sets contain all given texts.
+func (d *daemon) metric(name string, labels ...string) float64 {
+	sum := 0.0
+	for line := range strings.Lines(d.get("/metrics")) {
+		series, value, ok := strings.Cut(strings.TrimSpace(line), " ")
+		bare, set, _ := strings.Cut(series, "{")
+		if !ok || bare != name {
+			continue
+		}
+		for _, l := range labels {
+			ok = ok && strings.Contains(set, l)
+		}
+		if v, err := strconv.ParseFloat(value, 64); ok && err == nil {
+			sum += v
+		}
+	}
+	return sum
+}
+
+func (d *daemon) signal(s syscall.Signal) {
+	d.t.Helper()
+	if err := d.proc.Signal(s); err != nil {
+		d.t.Fatal(err)
+	}
+}
+
+// kill sends SIGKILL and waits for the process to exit.
+func (d *daemon) kill() {
+	d.t.Helper()
+	d.signal(syscall.SIGKILL)
+	<-d.proc.Done()
+}
+
+// exited waits for the process to exit and expects status 0.
+func (d *daemon) exited() {
+	d.t.Helper()
+	select {
+	case <-d.proc.Done():
+		if err := d.proc.Err(); err != nil {
+			d.t.Errorf("dnsguard exited: %v", err)
+		}
+	case <-time.After(eventually):
+		d.t.Fatal("dnsguard did not exit")
+	}
+}
+
+// stop sends SIGTERM and expects a clean exit.
+func (d *daemon) stop() {
+	d.t.Helper()
+	d.signal(syscall.SIGTERM)
+	d.exited()
+}
+
+// logBuffer collects the output of a process.
+type logBuffer = testbed.LogBuffer

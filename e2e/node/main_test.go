@@ -1,0 +1,95 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// binaryEnv names a prebuilt dnsguard binary to test instead of the working tree.
+const binaryEnv = "DNSGUARD_TEST_BINARY"
+
+// root is the top of the repository.
+const root = "../.."
+
+// buildDir holds the programs that are built once per run.
+var buildDir string
+
+func TestMain(m *testing.M) {
+	if text := os.Getenv(confineEnv); text != "" {
+		becomeConfined(text)
+	}
+	if os.Getenv(goLookupEnv) != "" {
+		goLookups(os.Stdin, os.Stdout)
+		return
+	}
+	// Parallel tests mostly wait for timers, so the default of one per CPU is too
+	// low. The command line is parsed later and takes precedence.
+	err := flag.Set("test.parallel", "8")
+	if err == nil {
+		buildDir, err = os.MkdirTemp("", "dnsguard-test")
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	defer os.RemoveAll(buildDir)
+	m.Run()
+}
+
+var builds sync.Map // program name to its memoized build function
+
+// buildOnce returns the path of a program, which it builds on first use.
+func buildOnce(t *testing.T, name string, build func(context.Context) (string, error)) string {
+	t.Helper()
+	once, _ := builds.LoadOrStore(name, sync.OnceValues(func() (string, error) { return build(context.Background()) }))
+	exe, err := once.(func() (string, error))()
+	if errors.Is(err, exec.ErrNotFound) {
+		testenv.Missing(t, err)
+	}
+	must(t, err)
+	return exe
+}
+
+// built returns the path of the dnsguard binary.
+func built(t *testing.T) string {
+	t.Helper()
+	if exe := os.Getenv(binaryEnv); exe != "" {
+		return exe
+	}
+	return buildOnce(t, "dnsguard", func(ctx context.Context) (string, error) {
+		cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", buildDir, root+"/cmd/dnsguard")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return "", fmt.Errorf("build dnsguard: %w\n%s", err, out)
+		}
+		return filepath.Join(buildDir, "dnsguard"), nil
+	})
+}
+
+// tool returns the path of a program from a nested module.
+func tool(t *testing.T, dir string) string {
+	t.Helper()
+	return buildOnce(t, dir, func(ctx context.Context) (string, error) { return testbed.BuildTool(ctx, root, dir) })
+}
+
+// libcProgram returns the path of the getaddrinfo client for a C library.
+func libcProgram(t *testing.T, libc testbed.Libc) string {
+	t.Helper()
+	return buildOnce(t, string(libc), func(ctx context.Context) (string, error) { return libc.Compile(ctx, buildDir) })
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

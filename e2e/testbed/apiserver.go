@@ -1,0 +1,239 @@
+package testbed
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"path"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// APIAddress is where [APIServer.Listen] serves HTTPS. It is a loopback address, so
+// API traffic is not affected by the faults that a test injects into the network.
+const APIAddress = "127.0.0.1:6443"
+
+// APIServer is a read-only fake of the Kubernetes API server. It implements what a
+// client-go reflector needs: list and watch of Namespaces, Pods, Services and
+// EndpointSlices, as JSON, with equality selectors. It is safe for concurrent use.
+type APIServer struct {
+	ctx    context.Context // cancelled by close to end the watches
+	cancel context.CancelFunc
+
+	mu        sync.Mutex
+	versions  []map[string]object // snapshots by resource version, keyed by kind/namespace/name
+	changed   chan struct{}       // closed and replaced on every change
+	forbidden []string
+	servers   []*httptest.Server
+}
+
+// object is a decoded Kubernetes object.
+type object = map[string]any
+
+func newAPIServer() *APIServer {
+	// Resource version 0 means "any" to a client, so the first real version is 1.
+	a := &APIServer{versions: make([]map[string]object, 2), changed: make(chan struct{})}
+	a.ctx, a.cancel = context.WithCancel(context.Background())
+	return a
+}
+
+// SetObjects replaces all objects with the YAML documents in manifest and sends
+// the differences to the open watches.
+func (a *APIServer) SetObjects(manifest []byte) error {
+	objects := map[string]object{}
+	for decoder := yaml.NewDecoder(bytes.NewReader(manifest)); ; {
+		var o object
+		if err := decoder.Decode(&o); errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return fmt.Errorf("decode API objects: %w", err)
+		}
+		if name := field(o, "metadata", "name"); name != "" {
+			objects[path.Join(field(o, "kind"), field(o, "metadata", "namespace"), name)] = o
+		} else if o != nil {
+			return fmt.Errorf("decode API objects: no metadata.name in %v", o)
+		}
+	}
+	a.update(func() { a.versions = append(a.versions, objects) })
+	return nil
+}
+
+// Forbid denies the given resources, such as "services", to every client except
+// CoreDNS, and ends their watches. Each call replaces the previous list.
+func (a *APIServer) Forbid(resources ...string) {
+	a.update(func() { a.forbidden = resources })
+}
+
+func (a *APIServer) update(change func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	change()
+	close(a.changed)
+	a.changed = make(chan struct{})
+}
+
+// Listen serves the API on APIAddress in ns until the testbed is closed. It returns
+// the server's CA certificate in PEM format.
+func (a *APIServer) Listen(ns *Namespace) (ca []byte, err error) {
+	l, err := ns.Listen(a.ctx, "tcp", APIAddress)
+	if err != nil {
+		return nil, err
+	}
+	s := &httptest.Server{Listener: l, Config: &http.Server{
+		Handler:     http.HandlerFunc(a.serve),
+		BaseContext: func(net.Listener) context.Context { return a.ctx },
+	}}
+	s.StartTLS()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.servers = append(a.servers, s)
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), nil
+}
+
+func (a *APIServer) close() {
+	a.cancel()
+	a.mu.Lock()
+	servers := a.servers
+	a.mu.Unlock()
+	for _, s := range servers {
+		s.Close()
+	}
+}
+
+// state returns the snapshots, a channel that is closed on the next change, and
+// whether the request is authorized.
+func (a *APIServer) state(r *http.Request) (versions []map[string]object, changed <-chan struct{}, allowed bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	allowed = r.Header.Get("Authorization") == "Bearer "+coreDNSToken || !slices.Contains(a.forbidden, path.Base(r.URL.Path))
+	return a.versions, a.changed, allowed
+}
+
+func (a *APIServer) serve(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	fail := func(code int, reason, message string) {
+		w.WriteHeader(code)
+		send(w, object{"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": message})
+	}
+	resource := path.Base(r.URL.Path)
+	kind := map[string]string{"namespaces": "Namespace", "pods": "Pod", "services": "Service", "endpointslices": "EndpointSlice"}[resource]
+	versions, _, allowed := a.state(r)
+	latest := len(versions) - 1
+	switch {
+	case kind == "":
+		fail(http.StatusNotFound, "NotFound", "the fake API server does not serve "+r.URL.Path)
+	case !allowed:
+		fail(http.StatusForbidden, "Forbidden", resource+" is forbidden")
+	case r.FormValue("sendInitialEvents") != "": // the reflector falls back to a list
+		fail(http.StatusUnprocessableEntity, "Invalid", "sendInitialEvents is not supported")
+	case r.FormValue("watch") != "":
+		since, _ := strconv.Atoi(r.FormValue("resourceVersion")) // unset: from the beginning
+		a.watch(w, r, kind, min(since, latest))
+	default:
+		items := []object{}
+		for _, o := range selected(r, kind, versions[latest]) {
+			items = append(items, withVersion(o, latest))
+		}
+		apiVersion := "v1"
+		if kind == "EndpointSlice" {
+			apiVersion = "discovery.k8s.io/v1"
+		}
+		send(w, withVersion(object{"apiVersion": apiVersion, "kind": kind + "List", "metadata": object{}, "items": items}, latest))
+	}
+}
+
+// watch streams the changes after the given resource version.
+func (a *APIServer) watch(w http.ResponseWriter, r *http.Request, kind string, since int) {
+	for {
+		versions, changed, allowed := a.state(r)
+		if !allowed {
+			return
+		}
+		for ; since+1 < len(versions); since++ {
+			before, after := selected(r, kind, versions[since]), selected(r, kind, versions[since+1])
+			event := func(verb string, o object) { send(w, object{"type": verb, "object": withVersion(o, since+1)}) }
+			for key, o := range after {
+				if before[key] == nil {
+					event("ADDED", o)
+				} else if !reflect.DeepEqual(before[key], o) {
+					event("MODIFIED", o)
+				}
+			}
+			for key, o := range before {
+				if after[key] == nil {
+					event("DELETED", o)
+				}
+			}
+		}
+		_ = http.NewResponseController(w).Flush()
+		select {
+		case <-changed:
+		case <-r.Context().Done():
+			return
+		}
+	}
+}
+
+// send ignores write errors: they mean that the client has disconnected.
+func send(w io.Writer, o object) { _ = json.NewEncoder(w).Encode(o) }
+
+// selected returns the objects of a kind that match the request's namespace and selectors.
+func selected(r *http.Request, kind string, all map[string]object) map[string]object {
+	prefix := kind + "/"
+	if _, rest, ok := strings.Cut(r.URL.Path, "/namespaces/"); ok {
+		prefix += path.Dir(rest) + "/"
+	}
+	out := map[string]object{}
+	for key, o := range all {
+		if strings.HasPrefix(key, prefix) &&
+			matches(r.FormValue("fieldSelector"), func(k string) string { return field(o, strings.Split(k, ".")...) }) &&
+			matches(r.FormValue("labelSelector"), func(k string) string { return field(o, "metadata", "labels", k) }) {
+			out[key] = o
+		}
+	}
+	return out
+}
+
+// matches evaluates a selector made of key=value and key!=value terms.
+func matches(selector string, get func(key string) string) bool {
+	for term := range strings.SplitSeq(selector, ",") {
+		key, value, _ := strings.Cut(term, "=")
+		key, negated := strings.CutSuffix(key, "!")
+		if (get(key) == value) == negated {
+			return false
+		}
+	}
+	return true
+}
+
+// field returns the string at the given path, or "" if there is none.
+func field(value any, keys ...string) string {
+	for _, key := range keys {
+		o, _ := value.(object)
+		value = o[key]
+	}
+	s, _ := value.(string)
+	return s
+}
+
+// withVersion returns a copy of o with its resource version set.
+func withVersion(o object, version int) object {
+	metadata := maps.Clone(o["metadata"].(object))
+	metadata["resourceVersion"] = strconv.Itoa(version)
+	o = maps.Clone(o)
+	o["metadata"] = metadata
+	return o
+}

@@ -1,0 +1,157 @@
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"syscall"
+	"time"
+
+	"github.com/miekg/dns"
+)
+
+// KubeadmCorefile is the Corefile that kubeadm installs.
+const KubeadmCorefile = `.:53 {
+    errors
+    health {
+       lameduck 5s
+    }
+    ready
+    kubernetes cluster.local in-addr.arpa ip6.arpa {
+       pods insecure
+       fallthrough in-addr.arpa ip6.arpa
+       ttl 30
+    }
+    prometheus :9153
+    forward . /etc/resolv.conf {
+       max_concurrent 1000
+    }
+    cache 30 {
+       disable success cluster.local
+       disable denial cluster.local
+    }
+    loop
+    reload
+    loadbalance
+}
+`
+
+const (
+	coreDNSToken        = "coredns" // its service account token
+	coreDNSStartTimeout = time.Minute
+)
+
+// DNSPod is a pod that serves DNS on port 53. Either Server or CoreDNS is set.
+type DNSPod struct {
+	*Pod
+	Server  *DNSServer
+	CoreDNS *CoreDNS
+}
+
+// CoreDNS is a CoreDNS process and a capture of the queries sent to its pod.
+type CoreDNS struct {
+	*Process
+	*Capture
+	Log *LogBuffer
+}
+
+// AddCoreDNS adds a pod that runs the CoreDNS binary exe with an unmodified
+// Corefile, and waits until it responds. The kubernetes plugin finds tb.API through
+// the in-cluster configuration, and /etc/resolv.conf names the given resolver. The
+// pod receives Service traffic once it is passed to [Service.SetEndpoints].
+func (tb *Testbed) AddCoreDNS(ctx context.Context, name, exe, corefile string, resolver netip.Addr) (*DNSPod, error) {
+	p, err := tb.AddPod(name)
+	if err != nil {
+		return nil, err
+	}
+	ca, err := tb.API.Listen(p.Namespace)
+	if err != nil {
+		return nil, err
+	}
+	apiHost, apiPort, _ := net.SplitHostPort(APIAddress)
+	c := &CoreDNS{Log: new(LogBuffer)}
+	c.Process, err = p.Start(Command{
+		Path: exe, Args: []string{"-conf", "/etc/coredns/Corefile"}, Stdout: c.Log, Stderr: c.Log,
+		Env: []string{"KUBERNETES_SERVICE_HOST=" + apiHost, "KUBERNETES_SERVICE_PORT=" + apiPort},
+		Files: map[string][]byte{
+			"etc/coredns/Corefile":                        []byte(corefile),
+			"etc/resolv.conf":                             fmt.Appendln(nil, "nameserver", resolver),
+			"secrets/kubernetes.io/serviceaccount/token":  []byte(coreDNSToken),
+			"secrets/kubernetes.io/serviceaccount/ca.crt": ca,
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, coreDNSStartTimeout)
+	defer cancel()
+	err = c.Await(ctx, func() error {
+		_, err := Query(ctx, p.Namespace, "tcp", p.Endpoints()[0], "cluster.local.", dns.TypeSOA)
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("start CoreDNS in pod %s: %w\n%s", name, err, c.Log)
+	}
+	if c.Capture, err = NewCapture(p); err != nil {
+		return nil, err
+	}
+	d := &DNSPod{Pod: p, CoreDNS: c}
+	tb.dns = append(tb.dns, d)
+	return d, nil
+}
+
+// Hang makes the server unresponsive. Its sockets stay open, so TCP handshakes
+// succeed and clients get no ICMP error.
+func (d *DNSPod) Hang() error {
+	if d.CoreDNS != nil {
+		return d.CoreDNS.Suspend()
+	}
+	return d.Server.SetFaults(Faults{Unresponsive: true})
+}
+
+// Resume undoes Hang.
+func (d *DNSPod) Resume() error {
+	if d.CoreDNS != nil {
+		return d.CoreDNS.Signal(syscall.SIGCONT)
+	}
+	return d.Server.SetFaults(Faults{})
+}
+
+// Kill simulates a power loss of the pod's node. The veth is removed before the
+// server stops, so clients time out and get no ICMP error or TCP reset.
+func (d *DNSPod) Kill() error {
+	return errors.Join(d.Unplug(), d.Crash())
+}
+
+// Crash stops the server but leaves the pod connected, so clients are refused.
+func (d *DNSPod) Crash() error {
+	if d.CoreDNS != nil {
+		d.CoreDNS.Kill()
+		return nil
+	}
+	return d.Server.Close()
+}
+
+// Counts returns how many queries the pod has received for each question.
+func (d *DNSPod) Counts() (map[Question]int, error) {
+	if d.Server != nil {
+		return d.Server.Counts(), nil
+	}
+	queries, err := d.CoreDNS.Queries()
+	counts := map[Question]int{}
+	for _, q := range queries {
+		counts[q.Question]++
+	}
+	return counts, err
+}
+
+// Endpoints returns the endpoints of all given pods, for [Service.SetEndpoints].
+func Endpoints(pods ...*DNSPod) []netip.AddrPort {
+	var eps []netip.AddrPort
+	for _, p := range pods {
+		eps = append(eps, p.Endpoints()...)
+	}
+	return eps
+}

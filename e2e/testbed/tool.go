@@ -1,0 +1,27 @@
+package testbed
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+)
+
+// BuildTool builds a main package from one of the repository's nested modules, such
+// as "e2e/tools/coredns", and returns the binary's path under root/.cache/bin. The
+// first build takes minutes. Later ones only check that the binary is up to date.
+func BuildTool(ctx context.Context, root, dir string) (string, error) {
+	exe, err := filepath.Abs(filepath.Join(root, ".cache", "bin", filepath.Base(dir)))
+	if err != nil {
+		return "", err
+	}
+	// The flags match package kubelab's, so the two share compiled packages.
+	cmd := exec.CommandContext(ctx, "go", "build", "-C", filepath.Join(root, dir), "-trimpath", "-buildvcs=false",
+		"-gcflags=all=-dwarf=false", "-gcflags=std=", "-ldflags", "-s -w", "-o", exe, ".")
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off", "GOFLAGS=")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build %s: %w\n%s", dir, err, out)
+	}
+	return exe, nil
+}
