@@ -22,6 +22,7 @@ const unheard = "the cluster has not told it, and the environment has no KUBE_DN
 // and says so, takes and answers nothing, ends in order, and begins when the Service
 // is there.
 func TestNodeAwaitsService(t *testing.T) {
+	t.Parallel()
 	const clusterIP, linkLocal, plain = "cluster-ip", "link-local", "none"
 	for _, c := range []struct {
 		name   string
@@ -37,6 +38,7 @@ func TestNodeAwaitsService(t *testing.T) {
 		{"API away, cluster-ip", apiAway, unheard, clusterIP},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			n := newNode(t)
 			n.noServiceEnv = true
 			kubernetes, appear := c.source(n)
@@ -98,6 +100,7 @@ func TestNodeAwaitsService(t *testing.T) {
 // TestNodeAwaitsServiceInVain: what waiting cannot heal ends the process, with what is
 // wrong.
 func TestNodeAwaitsServiceInVain(t *testing.T) {
+	t.Parallel()
 	plain := []string{"intercept: {mode: none}", "listen: [127.0.0.1]", "guard: {enabled: false}"}
 	for _, c := range []struct {
 		name   string
@@ -115,6 +118,7 @@ func TestNodeAwaitsServiceInVain(t *testing.T) {
 		{"a port taken meanwhile", plain, func(n *node) { n.hold(loopback53); n.update(func(c *cluster) { c.noService = false }) }, []string{"127.0.0.1:53", "another process"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			n := newNode(t)
 			n.noServiceEnv = true
 			n.update(func(c *cluster) { c.noService = true })
@@ -147,6 +151,7 @@ func TestNodeAwaitsServiceInVain(t *testing.T) {
 // and one that is wrong is refused, while the Service is waited for, from the first
 // moment on. A daemon that answers is not made to wait.
 func TestNodeAwaitsServiceReloads(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	n.noServiceEnv = true
 	n.update(func(c *cluster) { c.noService = true })

@@ -16,6 +16,7 @@ import (
 // TestNodeClusterBreaks: the source of the cluster's objects breaks while the
 // daemon runs. DNS and guard keep what was known, and follow when it is back.
 func TestNodeClusterBreaks(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
@@ -54,6 +55,7 @@ func TestNodeClusterBreaks(t *testing.T) {
 // know, since its source is broken, or lags without a word. Its answers are not
 // lost.
 func TestNodeClusterBehind(t *testing.T) {
+	t.Parallel()
 	t.Run("broken", func(t *testing.T) { clusterBehind(t, true) })
 	t.Run("late", func(t *testing.T) { clusterBehind(t, false) })
 }
@@ -136,6 +138,7 @@ func TestNodeGuardRestart(t *testing.T) {
 // TestNodeMemory: what the whole daemon needs when idle, and that it serves
 // without an API server.
 func TestNodeMemory(t *testing.T) {
+	t.Parallel()
 	kubeconfig := func(n *node) string {
 		file := filepath.Join(n.dir, "kubeconfig")
 		text := "apiVersion: v1\nkind: Config\ncurrent-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\nclusters: [{name: c, cluster: {server: 'https://127.0.0.1:1'}}]\nusers: [{name: u, user: {token: t}}]\n"
@@ -151,6 +154,7 @@ func TestNodeMemory(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			n := newNode(t)
 			start := time.Now()
 			d := n.launch("a", append(intercepting(n), "kubernetes: "+kubernetes(n), "log: {level: info, format: json}")...)

@@ -57,6 +57,7 @@ func extendedError(m *dns.Msg) int {
 // TestNodeWithoutUpstreams: there is nobody to ask: no endpoints, or none that
 // lives. What was known is answered, stale; what was not, SERVFAIL; all in time.
 func TestNodeWithoutUpstreams(t *testing.T) {
+	t.Parallel()
 	for name, fail := range map[string]func(*node) error{
 		"no endpoints": func(n *node) error {
 			n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]); c.removeEndpoint(n.dns[1]) })
@@ -68,6 +69,7 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			n := newNode(t)
 			n.t = t
 			d := n.start("a", `cache: {zones: {".": {positive: 1s}}}`)
@@ -102,8 +104,10 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 // TestNodeUpstreamTransports: a firewall lets only one transport through to the
 // upstreams. All that fits is answered, and it is said which one is silent.
 func TestNodeUpstreamTransports(t *testing.T) {
+	t.Parallel()
 	for blocked, faults := range map[string]testbed.Faults{"udp": {BlockUDP: true}, "tcp": {BlockTCP: true}} {
 		t.Run(blocked+" blocked", func(t *testing.T) {
+			t.Parallel()
 			n := newNode(t)
 			n.t = t
 			d := n.start("a")
@@ -153,6 +157,7 @@ func TestNodeUpstreamTransports(t *testing.T) {
 // questions fail in time, none of it is believed, others are answered, and nothing
 // of it stays.
 func TestNodeGarbage(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	h := n.addHostile()
 	d := n.start("a", h.upstreams())
@@ -180,6 +185,7 @@ func TestNodeGarbage(t *testing.T) {
 // TestNodeServiceMoves: the DNS Service is made anew with other addresses, as when
 // somebody deletes and applies it. The new address is intercepted and asked.
 func TestNodeServiceMoves(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
@@ -517,6 +523,7 @@ func TestNodeSlowUpstreams(t *testing.T) {
 // TestNodeClusterDomain: a cluster domain that the cluster's DNS denies is a warning and
 // one line of the log. Nothing is unready for it.
 func TestNodeClusterDomain(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", "clusterDomain: wrong.internal")
 	defer d.stop()
@@ -534,6 +541,7 @@ func TestNodeClusterDomain(t *testing.T) {
 // wrong and ends, and queries take their ordinary path; one that gets it later
 // goes on with the old one and says so.
 func TestNodeBrokenConfiguration(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	const broken = "cache: {size: many}"
 	d := n.launch("a", broken)

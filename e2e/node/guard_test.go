@@ -266,6 +266,7 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 // TestNodeFlows: the command lists flows with the guard's verdict. A dry run leaves what is
 // stale.
 func TestNodeFlows(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", append(guardOnly(), "guard: {enabled: true, dryRun: true}")...)
 	c := n.pinnedClients()
@@ -321,6 +322,7 @@ func TestNodeFlows(t *testing.T) {
 // TestNodeGuardZones: the guard knows the flows in the conntrack zones of the fallback: those to
 // link-local addresses, and those to the ClusterIP that another's rules exempt from tracking.
 func TestNodeGuardZones(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", append(intercepting(n), "intercept: {mode: cluster-ip, exclude: [0.0.0.0/0]}")...)
 	defer d.stop()
@@ -357,6 +359,7 @@ func (d *daemon) reconfigure(more ...string) {
 // TestNodeGuardServices: a Service that is not guarded has its flows left alone. One that is
 // configured and does not exist is a warning, until it appears.
 func TestNodeGuardServices(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", append(guardOnly(), "guard: {services: [kube-system/other]}")...)
 	defer d.stop()

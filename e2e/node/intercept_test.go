@@ -17,10 +17,11 @@ import (
 // TestNode: pods' queries are answered at their links, the node's own hits on their way to a DNS
 // pod. Those over TCP take their ordinary path, and metrics tell which are which.
 func TestNode(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []string{"cluster-ip", "link-local"} {
 		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
 			n := newNode(t)
-			n.t = t
 			d := n.start("a", append(intercepting(n), "intercept: {mode: "+mode+"}")...)
 			defer d.stop()
 			for _, server := range n.servers() {
@@ -69,6 +70,7 @@ func TestNode(t *testing.T) {
 // for it by an annotation, take their ordinary path; the annotation works
 // while the daemon runs.
 func TestNodeExclude(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	byRange, byAnnotation := testenv.AddPod(t, n.Testbed, "by-range"), testenv.AddPod(t, n.Testbed, "by-annotation")
 	n.update(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "by-annotation", pod: byAnnotation}) })
@@ -122,6 +124,7 @@ func TestNodeExclude(t *testing.T) {
 // TestNodeCleanup: cleanup ends the daemon and leaves nothing, also after a crash. What
 // rules prints is what nft takes.
 func TestNodeCleanup(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	code, text := n.command("rules", "--config", d.config)
@@ -148,6 +151,7 @@ func TestNodeCleanup(t *testing.T) {
 // TestNodeWithoutTap: where the kernel does not let the daemon load the tap, it says what to
 // do, and pods keep their DNS.
 func TestNodeWithoutTap(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	var d *daemon
 	confinement{Exe: n.exe, Drop: []uintptr{unix.CAP_BPF, unix.CAP_SYS_ADMIN}}.on(t, n, func() { d = n.launch("a", intercepting(n)...) })
@@ -166,6 +170,7 @@ func TestNodeWithoutTap(t *testing.T) {
 // TestNodeCilium: where Cilium runs, nobody is taken before the operator says that no policy has
 // to see the answers.
 func TestNodeCilium(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	n.run("ip", "link", "add", "cilium_host", "type", "bridge")
 	d := n.start("a", intercepting(n)...)
@@ -183,6 +188,7 @@ func TestNodeCilium(t *testing.T) {
 // TestNodeAnother: of two on a node the second waits, says so, and answers once the first has
 // gone.
 func TestNodeAnother(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	first := n.start("a", intercepting(n)...)
 	second := n.launch("b", intercepting(n)...)
@@ -203,6 +209,7 @@ func TestNodeAnother(t *testing.T) {
 // TestNodeDeadForwarder: CoreDNS is alive, though the servers that it forwards to are dead. So a pod that may
 // not use DNS any more is noticed as ever.
 func TestNodeDeadForwarder(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	pod := testenv.AddPod(t, n.Testbed, "coredns")
 	answer := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {

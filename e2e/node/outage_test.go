@@ -111,6 +111,7 @@ func TestNodeOutages(t *testing.T) {
 // asked for it before gets the expired answer, from the moment at which the upstream is known
 // to be down.
 func TestNodeStaleForPods(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	n.t = t
 	d := n.start("a", append(intercepting(n), `cache: {zones: {".": {positive: 1s}}}`)...)

@@ -81,6 +81,7 @@ func (e *nameEngine) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 // TestSearchReports: commands that were reported to go wrong behind node caches print what
 // they print without dnsguard.
 func TestSearchReports(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	world := testenv.AddPod(t, n.Testbed, "world")
 	serveDNS(t, world.Namespace, netip.AddrPortFrom(world.IP4, 53), dns.HandlerFunc(answerReported))

@@ -18,6 +18,7 @@ import (
 
 // TestNodeStatus plays incidents. In each the first sentence of dnsguard status names the culprit.
 func TestNodeStatus(t *testing.T) {
+	t.Parallel()
 	fault := func(f testbed.Faults) func(*node) {
 		return func(n *node) {
 			if err := n.dns[0].Server.SetFaults(f); err != nil {
@@ -71,6 +72,7 @@ func TestNodeStatus(t *testing.T) {
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
 			n := newNode(t)
 			if tt.settings == nil {
 				tt.settings = intercepting(n)
@@ -117,6 +119,7 @@ func (d *daemon) status() (s status.Status) {
 // TestNodeLog: the log has each query of a pod, also those that the kernel answers while nobody
 // looks.
 func TestNodeLog(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
