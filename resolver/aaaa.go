@@ -30,15 +30,7 @@ func (r *Resolver) noAAAA(s *Settings, key []byte, q upstream.Query) outcome {
 		Hdr: dns.RR_Header{Name: ".", Rrtype: dns.TypeSOA, Class: q.Class, Ttl: aaaaNegativeTTL},
 		Ns:  policyZone, Mbox: "hostmaster." + policyZone, Serial: 1, Refresh: 3600, Retry: 600, Expire: 86400, Minttl: aaaaNegativeTTL,
 	}}
-	var resp dnswire.Response
-	msg, err := m.Pack()
-	if err == nil {
-		err = dnswire.ParseResponse(msg, &resp)
-	}
-	if err != nil {
-		return outcome{failure: failureOf(err)}
-	}
-	e, _ := r.cache.Store(key, msg, &resp, r.cache.Now(), s.Zones.Of(q.Name))
+	e, _ := r.cache.Put(key, m, r.cache.Now(), s.CachePolicy)
 	return outcome{entry: e, ok: true}
 }
 

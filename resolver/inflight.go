@@ -234,23 +234,13 @@ func (r *Resolver) ask(ctx context.Context, s *Settings, key []byte, q upstream.
 		return r.noAAAA(s, key, q)
 	}
 	ans, err := s.Forwarder.Exchange(ctx, q)
-	var wire []byte
-	var layout dnswire.Response
-	if err == nil {
-		ans.Msg.Compress = true
-		if wire, err = ans.Msg.Pack(); err == nil {
-			err = dnswire.ParseResponse(wire, &layout)
-		}
-	}
 	now := r.cache.Now()
 	var failure cache.Failure
 	switch {
 	case err != nil:
 		failure = failureOf(err)
-	case layout.Classify(wire).Kind == dnswire.Referral:
-		failure = cache.Failure{Rcode: dnswire.RcodeServFail, EDE: dnswire.EDENoReachable, Text: "upstream " + ans.Server.String() + " does not recurse"}
-	case layout.Rcode == dnswire.RcodeNoError || layout.Rcode == dnswire.RcodeNXDomain:
-		e, _ := r.cache.Store(key, wire, &layout, now, s.Zones.Of(q.Name))
+	case ans.Msg.Rcode == int(dnswire.RcodeNoError) || ans.Msg.Rcode == int(dnswire.RcodeNXDomain):
+		e, _ := r.cache.Put(key, ans.Msg, now, s.CachePolicy)
 		if e.Kind() != cache.Miss {
 			return outcome{entry: e, ok: true}
 		}
@@ -263,7 +253,7 @@ func (r *Resolver) ask(ctx context.Context, s *Settings, key []byte, q upstream.
 
 // failed remembers a failure, and covers it by a stale entry.
 func (r *Resolver) failed(key []byte, failure cache.Failure, now time.Duration) outcome {
-	r.cache.StoreFailure(key, failure, now)
+	r.cache.PutFailure(key, failure, now)
 	if e, ok := r.cache.Stale(key, now); ok {
 		return outcome{entry: e, ok: true, stale: true}
 	}

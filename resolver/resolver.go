@@ -32,12 +32,12 @@ type Limits struct {
 // Settings are all that a configuration and the state of the cluster decide about
 // answers. They do not change: Use has others take their place.
 type Settings struct {
-	Forwarder  Forwarder
-	Zones      cache.Zones // for how long answers are kept
-	Limits     Limits
-	StaleAfter time.Duration // how long a client waits before it gets a stale answer; 1.2 s
-	Prefetch   bool
-	Search     *Search // nil: nothing is known of search lists
+	Forwarder   Forwarder
+	CachePolicy cache.Policy
+	Limits      Limits
+	StaleAfter  time.Duration // how long a client waits before it gets a stale answer; 1.2 s
+	Prefetch    bool
+	Search      *Search // nil: nothing is known of search lists
 	// AAAAZone, a folded wire-form name, keeps IPv6 addresses to the names
 	// at and below it: others have none, and nobody is asked. nil: all names
 	// may have them.
@@ -185,7 +185,7 @@ func (r *Resolver) Shutdown(ctx context.Context) error {
 // true, also in the kernel. Questions under way may still bring answers that were asked for
 // before.
 func (r *Resolver) Forget(about func(name string) bool) {
-	r.cache.Forget(about)
+	r.cache.Invalidate(about)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, u := range r.taps {

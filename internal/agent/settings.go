@@ -123,18 +123,15 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, m machine) (r res
 			return r, fmt.Errorf("clusterDomain: %w", err)
 		}
 	}
-	var zones []cache.Zone
+	zones := dnswire.Zones[cache.TTLPolicy]{}
 	for name, z := range cfg.Cache.Zones {
-		zone := cache.Zone{Name: name, Terms: cache.Terms{Positive: z.Positive, Negative: z.Negative, Stale: z.Stale}}
-		if name == cfg.ClusterDomain {
-			// To ask every 2 s for the steps of outside names would be most of what a
-			// node asks CoreDNS.
-			zone.MayAppear = func(qname []byte) bool { return policy.MayAppear(qname, cluster.Namespaces) }
+		if err := zones.Add(name, cache.TTLPolicy(z)); err != nil {
+			return r, fmt.Errorf("cache.zones: %w", err)
 		}
-		zones = append(zones, zone)
 	}
-	if r.Zones, err = cache.NewZones(zones); err != nil {
-		return r, fmt.Errorf("cache: %w", err)
+	r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy {
+		limits, _ := zones.Match(name)
+		return limits
 	}
 	return r, nil
 }

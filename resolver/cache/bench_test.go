@@ -5,20 +5,21 @@ import (
 	"testing"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// benchmarkNames are how many names the look-up benchmarks go through: what
-// fits the processor's caches, and what does not.
+// benchmarkNames are working sets that do and do not fit in the CPU's caches.
 var benchmarkNames = []int{1000, 100_000}
 
 func benchmarkCache(b *testing.B, names int) (c *Cache, keys, queries [][]byte) {
 	b.Helper()
 	c = newCache(b, 64<<20)
-	fill(b, c, 0, names)
+	fill(c, names)
 	for i := range names {
 		name := numbered(i)
-		keys = append(keys, AppendKey(nil, name, dnswire.TypeA, dnswire.ClassIN, false, false))
+		keys = append(keys, keyA(name))
 		queries = append(queries, dnswire.AppendQuery(nil, 1, dnswire.FlagRD, name, dnswire.TypeA, dnswire.ClassIN, nil))
 	}
 	b.ReportAllocs()
@@ -26,7 +27,7 @@ func benchmarkCache(b *testing.B, names int) (c *Cache, keys, queries [][]byte) 
 	return c, keys, queries
 }
 
-// stride makes successive names fall far apart.
+// stride spreads successive lookups over the working set.
 const stride = 7919
 
 func BenchmarkLookup(b *testing.B) {
@@ -44,8 +45,7 @@ func BenchmarkLookup(b *testing.B) {
 	}
 }
 
-// BenchmarkHit is the cache's whole part of a hit, from the datagram to the
-// reply.
+// BenchmarkHit measures parsing the query, the lookup and encoding the reply.
 func BenchmarkHit(b *testing.B) {
 	for _, names := range benchmarkNames {
 		b.Run(fmt.Sprintf("names=%d", names), func(b *testing.B) {
@@ -108,19 +108,14 @@ func BenchmarkAppendReply(b *testing.B) {
 		{"records=1,edns", 1, &dnswire.OPT{Size: 1232}, ReplyOptions{Limit: 1232}},
 		{"records=1,stale", 1, &dnswire.OPT{Size: 1232}, ReplyOptions{Limit: 1232, Stale: true}},
 		{"records=30,aged", 30, nil, ReplyOptions{Limit: 1232, Now: time.Minute}},
-		{"records=30,cut", 30, nil, ReplyOptions{Limit: 512, Now: time.Minute}},
-		{"records=3700,cut", 3700, nil, ReplyOptions{Limit: 512, Now: time.Minute}}, // 60 KB
-		{"records=3700,cut,edns", 3700, &dnswire.OPT{Size: 1232}, ReplyOptions{Limit: 1232, Now: time.Minute}},
+		{"records=30,truncated", 30, nil, ReplyOptions{Limit: 512, Now: time.Minute}},
+		{"records=3700,truncated", 3700, nil, ReplyOptions{Limit: 512, Now: time.Minute}}, // 60 KB
+		{"records=3700,truncated,edns", 3700, &dnswire.OPT{Size: 1232}, ReplyOptions{Limit: 1232, Now: time.Minute}},
 	} {
 		b.Run(bm.name, func(b *testing.B) {
 			c := newCache(b, 8<<20)
 			name := numbered(1)
-			wire := rawAnswer(name, 300, bm.records)
-			var r dnswire.Response
-			if err := dnswire.ParseResponse(wire, &r); err != nil {
-				b.Fatal(err)
-			}
-			e, _ := c.Store(AppendKey(nil, name, dnswire.TypeA, dnswire.ClassIN, false, false), wire, &r, 0, usual)
+			e := putA(c, 1, bm.records)
 			query := dnswire.AppendQuery(nil, 1, dnswire.FlagRD, name, dnswire.TypeA, dnswire.ClassIN, bm.opt)
 			var q dnswire.Query
 			dnswire.ParseQuery(query, &q)
@@ -133,55 +128,29 @@ func BenchmarkAppendReply(b *testing.B) {
 	}
 }
 
-func BenchmarkStore(b *testing.B) {
-	plainAnswer := rawAnswer(numbered(1), 300, 4)
-	spelled := rawAnswer(numbered(1), 300, 1)
-	second := len(spelled)
-	spelled = append(spelled, numbered(1)...)
-	spelled = append(spelled, spelled[second-14:second]...)
-	dnswire.SetCounts(spelled, 1, 2, 0, 0)
-	for _, bm := range []struct {
-		name string
-		wire []byte
-	}{{"plain", plainAnswer}, {"repacked", spelled}} {
-		b.Run(bm.name, func(b *testing.B) {
-			c := newCache(b, 4<<20)
-			var r dnswire.Response
-			if err := dnswire.ParseResponse(bm.wire, &r); err != nil {
-				b.Fatal(err)
-			}
-			key := AppendKey(nil, numbered(1), dnswire.TypeA, dnswire.ClassIN, false, false)
-			b.ReportAllocs()
+// BenchmarkPut stores responses in a full cache.
+func BenchmarkPut(b *testing.B) {
+	const names = 5000
+	c, policy := newCache(b, MinSize), Fixed(testLimits)
+	keys, responses := make([][]byte, names), make([]*dns.Msg, names)
+	for i := range names {
+		keys[i], responses[i] = keyA(numbered(i)), responseA(numbered(i), 300, 2)
+	}
+	b.ReportAllocs()
+	for i := 0; b.Loop(); i = (i + 1) % names {
+		if _, cached := c.Put(keys[i], responses[i], 0, policy); !cached {
+			b.Fatal("not cached")
+		}
+	}
+}
+
+func BenchmarkInvalidate(b *testing.B) {
+	for _, names := range benchmarkNames {
+		b.Run(fmt.Sprintf("names=%d", names), func(b *testing.B) {
+			c, _, _ := benchmarkCache(b, names)
 			for b.Loop() {
-				if _, ok := c.Store(key, bm.wire, &r, 0, usual); !ok {
-					b.Fatal("not cached")
-				}
+				c.Invalidate(func(string) bool { return false })
 			}
 		})
 	}
-	b.Run("evicting", func(b *testing.B) {
-		c := newCache(b, MinSize)
-		fill(b, c, 0, 2000)
-		wire := rawAnswer(numbered(1), 300, 1)
-		var r dnswire.Response
-		if err := dnswire.ParseResponse(wire, &r); err != nil {
-			b.Fatal(err)
-		}
-		key := AppendKey(nil, numbered(1), dnswire.TypeA, dnswire.ClassIN, false, false)
-		digits := key[6:12]
-		b.ReportAllocs()
-		for b.Loop() {
-			// The next name, in the key and in the answer.
-			for i := len(digits) - 1; i >= 0; i-- {
-				if digits[i]++; digits[i] <= '9' {
-					break
-				}
-				digits[i] = '0'
-			}
-			copy(wire[dnswire.HeaderLen+6:], digits)
-			if _, ok := c.Store(key, wire, &r, 0, usual); !ok {
-				b.Fatal("not cached")
-			}
-		}
-	})
 }

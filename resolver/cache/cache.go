@@ -2,118 +2,140 @@ package cache
 
 import (
 	"fmt"
-	"hash/maphash"
-	"sync/atomic"
+	"sync"
 	"time"
-	"unsafe"
+
+	"github.com/miekg/dns"
 )
 
-// MinSize is the smallest size of a cache in bytes. It holds about 1,500 answers of one
-// address, and any single one up to 32 KiB.
+// MinSize is the smallest cache size in bytes, enough for about 1,000 typical entries.
 const MinSize = 256 << 10
 
-// largest is the part of the budget that a single answer may take.
-const largest = 8
-
-// Cache is safe for use by several goroutines. It has none of its own, and
-// needs no closing.
+// Cache is a DNS cache. It is safe for concurrent use. Its keys come from [AppendKey], and its
+// now arguments from [Cache.Now].
 type Cache struct {
-	base time.Time
-	seed maphash.Seed
-	size int64
+	created time.Time
 
-	used        atomic.Int64           // bytes: of all segments, and the tables
-	segmentUsed [segments]atomic.Int64 // bytes
-	shards      [shards]shard
+	mu       sync.Mutex
+	segments segments
 }
 
-// fixedBytes is what an empty cache takes.
-const fixedBytes = int64(unsafe.Sizeof(Cache{}))
-
-// New returns an empty cache of so many bytes, for everything that it keeps. Its clock
-// starts now.
+// New returns an empty cache with a budget of size bytes. It fails if size is below [MinSize].
 func New(size int64) (*Cache, error) {
 	if size < MinSize {
 		return nil, fmt.Errorf("cache size %d: less than %d bytes", size, MinSize)
 	}
-	c := &Cache{base: time.Now(), seed: maphash.MakeSeed(), size: size}
-	c.used.Store(fixedBytes)
-	return c, nil
+	return &Cache{created: time.Now(), segments: newSegments(size)}, nil
 }
 
-// Now returns the instant of the query path: the monotonic time since the
-// cache was made.
-func (c *Cache) Now() time.Duration { return time.Since(c.base) }
+// Now returns the monotonic time since the cache was created.
+func (c *Cache) Now() time.Duration { return time.Since(c.created) }
 
-// limit returns how many bytes a segment may take at most. What negatives and
-// failures leave is the positive answers'; the protected ones have three fifths
-// of the whole, so that there is always a probation segment to evict from.
-func (c *Cache) limit(seg segment) int64 {
-	switch seg {
-	case protected:
-		return c.size / 5 * 3
-	case negative:
-		return c.size / 4
-	case failures:
-		return c.size / 32
-	default:
-		return c.size
+// Put packs a response as [Pack] does and stores it. It returns the entry, and whether Lookup will
+// find it fresh.
+//
+// A usable response always supersedes the key's previous answer and failure, even if its TTL is 0
+// or it is too large to store. An unusable one changes nothing and gives the zero Entry.
+func (c *Cache) Put(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, cached bool) {
+	e, size := pack(key, msg, now, p)
+	if e.Kind() == Miss {
+		return e, false
 	}
-}
-
-// hash returns the key's hash in the two parts that are used: which shard, and
-// the node's tag there.
-func (c *Cache) hash(key []byte) (shard int, tag uint32) {
-	h := maphash.Bytes(c.seed, key)
-	return int(h >> shardShift), uint32(h) //nolint:gosec // the low half
-}
-
-// makeRoom accounts for a node of so many bytes that is about to enter a
-// segment of the shard, and evicts what is too much then.
-func (c *Cache) makeRoom(seg segment, bytes int64, shard int) {
-	c.used.Add(bytes)
-	if seg == negative || seg == failures {
-		for c.segmentUsed[seg].Load()+bytes > c.limit(seg) && c.evict(seg, shard) {
-		}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if failure := c.segments.failure(key); failure != nil {
+		c.segments.remove(failure)
 	}
-	for c.used.Load() > c.size && (c.evict(probation, shard) || c.evict(protected, shard)) {
+	it := newItem(e, size)
+	if old := c.segments.answer(key); old != nil {
+		c.segments.remove(old)
+		// A refresh counts as a use. Otherwise names with short TTLs would rarely be protected.
+		it.uses = min(old.uses+1, protectAfter)
 	}
+	return e, now < e.staleUntil() && c.segments.add(it) && now < e.expires()
 }
 
-// evict takes the least recently used node out of a segment, in the shard or
-// in the next one that has any.
-func (c *Cache) evict(seg segment, shard int) bool {
-	for i := range shards {
-		s := &c.shards[(shard+i)%shards]
-		s.mu.Lock()
-		n := s.lists[seg].oldest
-		if n != nil {
-			s.drop(c, n)
-			s.evictions[seg]++
-		}
-		s.mu.Unlock()
-		if n != nil {
-			return true
-		}
+// Lookup returns what to answer a query with, and counts a use of the entry. In order of priority:
+//
+//	a fresh answer                                        Positive or Negative
+//	an active failure, and an answer in its stale window  Stale
+//	an active failure                                     Failed, with the zero Entry
+//	otherwise                                             Miss, with the zero Entry
+func (c *Cache) Lookup(key []byte, now time.Duration) (Entry, Kind) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	it, kind := c.lookup(key, now)
+	if it == nil {
+		return Entry{}, kind
 	}
-	return false
+	e := it.entry()
+	it.hit, it.uses = true, min(it.uses+1, protectAfter)
+	c.segments.touch(it)
+	return e, kind
 }
 
-// Forget drops everything about the names, in folded wire form, for which about returns
-// true.
-func (c *Cache) Forget(about func(name string) bool) {
-	for i := range c.shards {
-		s := &c.shards[i]
-		s.mu.Lock()
-		for seg := range s.lists {
-			for n := s.lists[seg].oldest; n != nil; {
-				key, newer := Entry{blob: n.blob}.key(), n.prev
-				if about(key[:len(key)-questionLen]) {
-					s.drop(c, n)
-				}
-				n = newer
+// Peek is like Lookup, but does not affect eviction or prefetching.
+func (c *Cache) Peek(key []byte, now time.Duration) (Entry, Kind) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	it, kind := c.lookup(key, now)
+	if it == nil {
+		return Entry{}, kind
+	}
+	return it.entry(), kind
+}
+
+// Stale returns the key's answer if it has expired and is within its stale window (RFC 8767
+// section 5). Send it with [ReplyOptions.Stale].
+func (c *Cache) Stale(key []byte, now time.Duration) (Entry, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	it := c.answer(key, now)
+	if it == nil || now < it.entry().expires() {
+		return Entry{}, false
+	}
+	c.segments.touch(it) // not a use: Put counts the refresh that follows
+	return it.entry(), true
+}
+
+// Invalidate removes the answers and failures for which [Entry.Matches] is true, and returns their
+// number. It scans the whole cache. Entries stored during the call may remain.
+func (c *Cache) Invalidate(match func(name string) bool) (removed int) {
+	c.mu.Lock()
+	items := c.segments.all()
+	c.mu.Unlock()
+	for _, it := range items {
+		if (Entry{blob: it.blob}).Matches(match) {
+			c.mu.Lock()
+			if c.segments.remove(it) {
+				removed++
 			}
+			c.mu.Unlock()
 		}
-		s.mu.Unlock()
 	}
+	return removed
+}
+
+func (c *Cache) lookup(key []byte, now time.Duration) (*item, Kind) {
+	it := c.answer(key, now)
+	switch {
+	case it != nil && now < it.entry().expires():
+		return it, it.entry().Kind()
+	case c.activeFailure(key, now) == nil:
+		return nil, Miss
+	case it != nil:
+		return it, Stale
+	default:
+		return nil, Failed
+	}
+}
+
+// answer returns the key's fresh or stale answer, or nil. It removes one past its stale window.
+func (c *Cache) answer(key []byte, now time.Duration) *item {
+	it := c.segments.answer(key)
+	if it != nil && now >= it.entry().staleUntil() {
+		c.segments.remove(it)
+		return nil
+	}
+	return it
 }

@@ -2,7 +2,6 @@ package cache
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -12,31 +11,9 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-func TestZoneErrors(t *testing.T) {
-	root := Zone{Name: "."}
-	for _, tt := range []struct {
-		name  string
-		zones []Zone
-		want  string
-	}{
-		{"no root", []Zone{{Name: "cluster.local"}}, `zone ".": missing, and some names are in no other`},
-		{"no name", []Zone{root, {Name: "a..b"}}, `zone: "a..b" is not a domain name`},
-		{"long name", []Zone{root, {Name: strings.Repeat("a.", 128)}}, "not a domain name"},
-		{"twice", []Zone{root, {Name: "a.b"}, {Name: "A.B."}}, `zone "A.B.": given twice`},
-		{"negative", []Zone{{Name: ".", Terms: Terms{Positive: -1}}}, `zone ".": positive -1ns: not between 0 and 168h0m0s`},
-		{"too long", []Zone{{Name: ".", Terms: Terms{Stale: 169 * time.Hour}}}, `zone ".": stale 169h0m0s: not between 0 and 168h0m0s`},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			if _, err := NewZones(tt.zones); err == nil || !strings.Contains(err.Error(), tt.want) {
-				t.Errorf("%v, want %s", err, tt.want)
-			}
-		})
-	}
-}
-
 func TestTooSmall(t *testing.T) {
 	if _, err := New(MinSize - 1); err == nil {
-		t.Error("New takes it")
+		t.Error("New accepted a size below MinSize")
 	}
 }
 
@@ -68,21 +45,10 @@ func TestAppendKey(t *testing.T) {
 	}
 }
 
-// parse returns an accepted answer's layout.
-func parse(t *testing.T, wire []byte) *dnswire.Response {
-	t.Helper()
-	r := new(dnswire.Response)
-	if err := dnswire.ParseResponse(wire, r); err != nil {
-		t.Fatal(err)
-	}
-	return r
-}
-
-// The zero Entry, and one of another name's length, answer SERVFAIL.
+// The zero Entry and an entry for a name of another length reply with SERVFAIL.
 func TestEntryOfAnotherQuestion(t *testing.T) {
 	c := newCache(t, MinSize)
-	wire := rawAnswer(numbered(1), 300, 1)
-	good, _ := c.Store(AppendKey(nil, numbered(1), dnswire.TypeA, dnswire.ClassIN, false, false), wire, parse(t, wire), 0, usual)
+	good := putA(c, 1, 1)
 	for name, e := range map[string]Entry{"zero": {}, "another": good} {
 		query := dnswire.AppendQuery(nil, 9, dnswire.FlagRD, []byte("\x03www\x00"), dnswire.TypeA, dnswire.ClassIN, &dnswire.OPT{Size: 1232})
 		var q dnswire.Query
@@ -101,31 +67,29 @@ func TestEntryOfAnotherQuestion(t *testing.T) {
 	}
 }
 
-// What a client gets to know of a failure.
-func TestFailureIsKept(t *testing.T) {
+func TestFailure(t *testing.T) {
 	c := newCache(t, MinSize)
-	key := AppendKey(nil, numbered(1), dnswire.TypeA, dnswire.ClassIN, false, false)
+	key := keyA(numbered(1))
 	want := Failure{Rcode: dnswire.RcodeNotImp, EDE: dnswire.EDENotReady, Text: strings.Repeat("t", maxText)}
 	long := want
 	long.Text += "more"
-	c.StoreFailure(key, long, time.Minute)
+	c.PutFailure(key, long, time.Minute)
 	for _, now := range []time.Duration{time.Minute, time.Minute + firstBackoff - 1} {
 		if got, ok := c.Failure(key, now); !ok || got != want {
 			t.Errorf("at %v: %+v, %v", now, got, ok)
 		}
 	}
 	if _, ok := c.Failure(key, time.Minute+firstBackoff); ok {
-		t.Error("it does not end")
+		t.Error("the failure did not expire")
 	}
 }
 
-// An instant that was read for a whole batch may lie before that of an answer
-// stored meanwhile.
-func TestInstantBeforeStored(t *testing.T) {
+// A reader takes the time once per batch, so it may be earlier than that of a
+// concurrent Put.
+func TestLookupTimeBeforePut(t *testing.T) {
 	c := newCache(t, MinSize)
-	wire := rawAnswer(numbered(1), 300, 1)
-	key := AppendKey(nil, numbered(1), dnswire.TypeA, dnswire.ClassIN, false, false)
-	c.Store(key, wire, parse(t, wire), time.Minute, usual)
+	key := keyA(numbered(1))
+	c.Put(key, responseA(numbered(1), 300, 1), time.Minute, Fixed(testLimits))
 	e, kind := c.Lookup(key, 50*time.Second)
 	if kind != Positive {
 		t.Fatal(kind)
@@ -134,8 +98,8 @@ func TestInstantBeforeStored(t *testing.T) {
 	var q dnswire.Query
 	dnswire.ParseQuery(query, &q)
 	reply := e.AppendReply(nil, query, &q, ReplyOptions{Now: 50 * time.Second})
-	if r := parse(t, reply); r.Records[0].TTL(reply) != 300 {
-		t.Errorf("TTL %d", r.Records[0].TTL(reply))
+	if ttl := unpack(t, reply).Answer[0].Header().Ttl; ttl != 300 {
+		t.Errorf("TTL = %d, want 300", ttl)
 	}
 }
 
@@ -147,49 +111,42 @@ func TestKindNames(t *testing.T) {
 	}
 }
 
-// The table against a map: keys whose tags collide are told apart, and growing
-// and shrinking lose nothing.
-func TestTable(t *testing.T) {
-	rnd := rand.New(rand.NewPCG(1, 2))
-	var tab table
-	model := map[string]*node{}
-	bytesUsed := int64(0)
-	newNode := func(key string, tag uint32) *node {
-		var b strings.Builder
-		newBlob(&b, &header{}, []byte(key), 0)
-		n := &node{tag: tag}
-		n.setBlob(b.String(), b.Cap())
-		return n
-	}
-	most := 0
-	for round := range 40_000 {
-		id := rnd.IntN(2000)
-		key, tag := fmt.Sprint("a long key", id), uint32(id%700)
-		// Growing for the first half, shrinking for the second.
-		insert := rnd.IntN(6) > 0 == (round < 20_000)
-		if found := tab.find(tag, []byte(key)); found != model[key] {
-			t.Fatalf("%s: found %p, want %p", key, found, model[key])
+func TestRotatePolicy(t *testing.T) {
+	policy := Fixed(testLimits)
+	policy.Rotate = func(name []byte) bool { return string(name) == string(numbered(1)) }
+	for _, tt := range []struct{ name, leaders, rotating int }{{1, 4, 4}, {2, 1, 0}} {
+		name := numbered(tt.name)
+		e := Pack(keyA(name), responseA(name, 300, 4), 0, policy)
+		leaders := map[string]bool{}
+		for id := range uint16(16) {
+			query := dnswire.AppendQuery(nil, id, 0, name, dns.TypeA, dns.ClassINET, nil)
+			var q dnswire.Query
+			dnswire.ParseQuery(query, &q)
+			leaders[unpack(t, e.AppendReply(nil, query, &q, ReplyOptions{})).Answer[0].(*dns.A).A.String()] = true
 		}
-		switch n := model[key]; {
-		case insert && n == nil:
-			n = newNode(key, tag)
-			model[key] = n
-			bytesUsed += tab.insert(n)
-		case !insert && n != nil:
-			delete(model, key)
-			bytesUsed += tab.remove(n)
-		}
-		most = max(most, tab.n)
-		if tab.n != len(model) || bytesUsed != bucketBytes*int64(len(tab.buckets)) {
-			t.Fatalf("%d nodes, want %d; %d bytes for %d buckets", tab.n, len(model), bytesUsed, len(tab.buckets))
+		if len(leaders) != tt.leaders || !leaders["192.0.2.0"] || e.View().Rotating != tt.rotating {
+			t.Errorf("%+v: first addresses %v, View().Rotating = %d", tt, leaders, e.View().Rotating)
 		}
 	}
-	if most < 1000 || len(tab.buckets) > 1024 {
-		t.Errorf("at most %d nodes, at the end %d and %d buckets", most, tab.n, len(tab.buckets))
-	}
-	for key := range model {
-		if tab.find(model[key].tag, []byte(key)) != model[key] {
-			t.Errorf("%s is lost", key)
+}
+
+// TestLargeAnswerFlood stores and uses 700 answers of 60 KB in a cache of the default size.
+func TestLargeAnswerFlood(t *testing.T) {
+	const others = 1000
+	c := newCache(t, 32<<20)
+	fill(c, others)
+	for i := others; i < others+700; i++ {
+		key, m := keyA(numbered(i)), responseA(numbered(i), 300, 1)
+		m.Extra = []dns.RR{&dns.NULL{Hdr: dns.RR_Header{Name: ".", Rrtype: dns.TypeNULL, Ttl: 300}, Data: strings.Repeat("x", 60_000)}}
+		c.Put(key, m, 0, Fixed(testLimits))
+		for range protectAfter {
+			if _, kind := c.Lookup(key, 0); kind != Positive {
+				t.Fatalf("large answer %d: %v", i, kind)
+			}
 		}
 	}
+	if st := c.Stats(); st.Probation.Entries != others || st.Bytes > st.Size/10 {
+		t.Errorf("want %d small answers and a mostly empty cache, got %+v", others, st)
+	}
+	audit(t, c)
 }

@@ -8,89 +8,103 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// Kind is what a look-up found.
+// Kind is the result of a lookup.
 type Kind uint8
 
-// The kinds. A Stale entry is only found while a failure is active for its
-// key; of Failed, the cause is had from Cache.Failure.
+// The results of [Cache.Lookup].
 const (
 	Miss     Kind = iota
 	Positive      // a fresh answer with data
 	Negative      // a fresh NXDOMAIN or NODATA
 	Stale         // an expired answer, to be sent with ReplyOptions.Stale
-	Failed        // the question failed a moment ago (RFC 9520)
+	Failed        // the query failed recently; Cache.Failure has the cause
 )
 
-// String returns the kind's name as it stands in metrics.
+// String returns the kind's metric label.
 func (k Kind) String() string {
 	return [...]string{"miss", "positive", "negative", "stale", "failure"}[k]
 }
 
-// Entry is an answer, ready to be sent to whoever asks its question. It is
-// immutable and stays valid after the cache has dropped it. The zero Entry
-// answers SERVFAIL.
+// Entry is a packed response. It is immutable and stays valid after eviction. The zero Entry
+// replies with SERVFAIL.
 type Entry struct {
 	blob string
-	hit  bool // it had been hit before the look-up that returned it
+	hit  bool // an earlier Lookup has returned it too
 }
 
-// A blob is a header, the key, the offset of each record's TTL from the
-// message's first octet (the counts tell how many), and the body: the records.
-// A failure's body is its EDE code and text instead.
+// A blob consists of this header, the key, the message offset of each record's TTL (uint16), the
+// body, and the CNAME targets, each with a length byte. The body holds the records or, for a
+// failure, the EDE code and text.
 const (
-	blobStored  = 0  // int64: nanoseconds since the cache was made
-	blobLife    = 8  // uint32: milliseconds from then to expiry
+	blobStored  = 0  // int64: nanoseconds on the cache's clock
+	blobTTL     = 8  // uint32: milliseconds from then to expiry
 	blobStale   = 12 // uint32: milliseconds from expiry to the end of the stale window
-	blobFlags   = 16 // uint16: AA and AD as they came, and the rcode
-	blobCounts  = 18 // 3 uint16: answer, authority, additional
-	blobNameLen = 24 // uint8: length of the qname in octets, with the root
+	blobFlags   = 16 // uint16: storedFlags
+	blobCounts  = 18 // 3 uint16: records per section
+	blobNameLen = 24 // uint8: length of the qname in bytes
 	blobKind    = 25 // uint8
-	blobAddrs   = 26 // 2 uint16: the first address record of the answer section, and how many
-	blobHeader  = 30
+	blobAddrs   = 26 // 2 uint16: index and number of the address records that rotate
+	blobTargets = 30 // uint16: length of the CNAME targets in bytes
+	blobHeader  = 32
 )
 
-// storedFlags are the bits of an answer's flags that are its own, and not the
-// hop's.
+// The sections of a message.
 const (
-	storedFlags        = dnswire.FlagAA | dnswire.FlagAD
-	rcodeMask   uint16 = 0xf // RFC 1035 section 4.1.1
+	answer = iota
+	authority
+	additional
+	numSections
 )
 
-// header is a blob's header before it is packed.
+const (
+	rcodeMask uint16 = 0xf // RFC 1035 section 4.1.1
+	// storedFlags are the header bits that replies copy from the upstream's response.
+	storedFlags = dnswire.FlagAA | dnswire.FlagAD | rcodeMask
+)
+
+// header is the unpacked form of a blob's header.
 type header struct {
-	stored      time.Duration
-	life, stale time.Duration
-	flags       uint16
-	counts      [3]uint16
-	kind        Kind
+	stored, ttl, stale time.Duration
+	flags              uint16
+	counts             [numSections]uint16
+	kind               Kind
 
 	firstAddr, addrs int
 }
 
-// newBlob returns a builder that holds header and key and has room for n more
-// octets. Its Cap is what the blob takes from the heap.
-func newBlob(b *strings.Builder, h *header, key []byte, n int) {
-	b.Grow(blobHeader + len(key) + n)
+// newEntry assembles a blob. size is the length of its allocation.
+//
+//nolint:gosec // the conversions are bounded by the length of a name or a message
+func newEntry(h *header, key, offsets, body, targets []byte) (e Entry, size int) {
 	var p [blobHeader]byte
-	binary.BigEndian.PutUint64(p[blobStored:], uint64(h.stored)) //nolint:gosec // read back as int64
-	binary.BigEndian.PutUint32(p[blobLife:], millis(h.life))
+	binary.BigEndian.PutUint64(p[blobStored:], uint64(h.stored))
+	binary.BigEndian.PutUint32(p[blobTTL:], millis(h.ttl))
 	binary.BigEndian.PutUint32(p[blobStale:], millis(h.stale))
 	binary.BigEndian.PutUint16(p[blobFlags:], h.flags)
 	for i, count := range h.counts {
 		binary.BigEndian.PutUint16(p[blobCounts+2*i:], count)
 	}
-	p[blobNameLen] = byte(len(key) - questionLen) //nolint:gosec // dnswire.MaxNameLen is 255
+	p[blobNameLen] = byte(len(key) - keySuffixLen)
 	p[blobKind] = byte(h.kind)
-	binary.BigEndian.PutUint16(p[blobAddrs:], uint16(h.firstAddr)) //nolint:gosec // as the counts
-	binary.BigEndian.PutUint16(p[blobAddrs+2:], uint16(h.addrs))   //nolint:gosec // as the counts
-	b.Write(p[:])
-	b.Write(key)
+	binary.BigEndian.PutUint16(p[blobAddrs:], uint16(h.firstAddr))
+	binary.BigEndian.PutUint16(p[blobAddrs+2:], uint16(h.addrs))
+	binary.BigEndian.PutUint16(p[blobTargets:], uint16(len(targets)))
+
+	var b strings.Builder
+	b.Grow(blobHeader + len(key) + len(offsets) + len(body) + len(targets))
+	for _, part := range [...][]byte{p[:], key, offsets, body, targets} {
+		b.Write(part)
+	}
+	return Entry{blob: b.String()}, b.Cap()
 }
+
+// recordsStart returns the offset of the first record in a message with a qname of nameLen bytes.
+func recordsStart(nameLen int) int { return dnswire.HeaderLen + nameLen + 4 }
 
 // millis returns d, which is at most maxPeriod, in whole milliseconds.
 func millis(d time.Duration) uint32 { return uint32(d / time.Millisecond) } //nolint:gosec // see above
 
-// Like encoding/binary's, one load each.
+// These are encoding/binary's functions for strings. Each compiles to a single load.
 
 func be16(s string, i int) uint16 {
 	s = s[i : i+2]
@@ -108,15 +122,16 @@ func be64(s string, i int) uint64 {
 		uint64(s[3])<<32 | uint64(s[2])<<40 | uint64(s[1])<<48 | uint64(s[0])<<56
 }
 
-func (e Entry) stored() time.Duration {
-	return time.Duration(be64(e.blob, blobStored)) //nolint:gosec // written by newBlob
+// Stored returns when the response was received, on the cache's clock. The Entry must not be zero.
+func (e Entry) Stored() time.Duration {
+	return time.Duration(be64(e.blob, blobStored)) //nolint:gosec // written by newEntry
 }
 
-func (e Entry) life() time.Duration {
-	return time.Duration(be32(e.blob, blobLife)) * time.Millisecond
+func (e Entry) ttl() time.Duration {
+	return time.Duration(be32(e.blob, blobTTL)) * time.Millisecond
 }
 
-func (e Entry) expires() time.Duration { return e.stored() + e.life() }
+func (e Entry) expires() time.Duration { return e.Stored() + e.ttl() }
 
 func (e Entry) staleUntil() time.Duration {
 	return e.expires() + time.Duration(be32(e.blob, blobStale))*time.Millisecond
@@ -125,10 +140,10 @@ func (e Entry) staleUntil() time.Duration {
 func (e Entry) flags() uint16 { return be16(e.blob, blobFlags) }
 
 // count returns the number of records in a section.
-func (e Entry) count(s dnswire.Section) uint16 { return be16(e.blob, blobCounts+2*int(s)) }
+func (e Entry) count(section int) uint16 { return be16(e.blob, blobCounts+2*section) }
 
 func (e Entry) records() int {
-	return int(e.count(dnswire.Answer)) + int(e.count(dnswire.Authority)) + int(e.count(dnswire.Additional))
+	return int(e.count(answer)) + int(e.count(authority)) + int(e.count(additional))
 }
 
 // addresses returns which address records rotate.
@@ -136,17 +151,29 @@ func (e Entry) addresses() (first, n int) {
 	return int(be16(e.blob, blobAddrs)), int(be16(e.blob, blobAddrs+2))
 }
 
-func (e Entry) keyEnd() int { return blobHeader + int(e.blob[blobNameLen]) + questionLen }
+func (e Entry) keyEnd() int { return blobHeader + int(e.blob[blobNameLen]) + keySuffixLen }
 
 func (e Entry) key() string { return e.blob[blobHeader:e.keyEnd()] }
 
 // ttlOff returns the offset of the i-th record's TTL in a message.
 func (e Entry) ttlOff(i int) int { return int(be16(e.blob, e.keyEnd()+2*i)) }
 
-func (e Entry) body() string { return e.blob[e.keyEnd()+2*e.records():] }
+func (e Entry) body() string { return e.blob[e.keyEnd()+2*e.records() : e.bodyEnd()] }
 
-// Kind returns Positive or Negative, whether the answer is fresh or not; Miss
-// of the zero Entry.
+func (e Entry) bodyEnd() int { return len(e.blob) - int(be16(e.blob, blobTargets)) }
+
+// Matches reports whether match is true for the qname or a target in its CNAME chain. Names are
+// passed in lowercased wire format. The Entry must not be zero.
+func (e Entry) Matches(match func(name string) bool) bool {
+	for rest := e.blob[e.bodyEnd():]; rest != ""; rest = rest[1+int(rest[0]):] {
+		if match(rest[1:][:rest[0]]) {
+			return true
+		}
+	}
+	return match(e.blob[blobHeader:][:e.blob[blobNameLen]])
+}
+
+// Kind returns Positive or Negative, even after expiry, or Miss for the zero Entry.
 func (e Entry) Kind() Kind {
 	if e.blob == "" {
 		return Miss
@@ -154,7 +181,7 @@ func (e Entry) Kind() Kind {
 	return Kind(e.blob[blobKind])
 }
 
-// Rcode returns the answer's response code; SERVFAIL of the zero Entry.
+// Rcode returns the response code, which is SERVFAIL for the zero Entry.
 func (e Entry) Rcode() uint16 {
 	if e.blob == "" {
 		return dnswire.RcodeServFail
@@ -162,16 +189,16 @@ func (e Entry) Rcode() uint16 {
 	return e.flags() & rcodeMask
 }
 
-// Len returns the length in octets of the whole reply to a query without EDNS.
+// Len returns the length in bytes of the untruncated reply to a query without EDNS.
 func (e Entry) Len() int {
 	if e.blob == "" {
 		return 0
 	}
-	return dnswire.HeaderLen + int(e.blob[blobNameLen]) + 4 + len(e.body())
+	return recordsStart(int(e.blob[blobNameLen])) + len(e.body())
 }
 
-// TTL returns how long the answer still holds; nothing or less if it has
-// expired or was never to be kept.
+// TTL returns the time until expiry. It is not positive for an expired or uncacheable
+// entry.
 func (e Entry) TTL(now time.Duration) time.Duration {
 	if e.blob == "" {
 		return 0
@@ -179,15 +206,14 @@ func (e Entry) TTL(now time.Duration) time.Duration {
 	return e.expires() - now
 }
 
-// minPrefetch is the shortest life that is worth renewing early. Below, the
-// last tenth is under a second, and an upstream that caches itself would
-// answer with the remainder of the very same TTL.
+// minPrefetch is the shortest TTL that is prefetched. Below it the prefetch window is
+// under a second, and a caching upstream would only return the remainder of the same
+// TTL.
 const minPrefetch = 10 * time.Second
 
-// PrefetchDue reports whether the answer should be renewed before it expires:
-// it is positive and in the last tenth of its life, and the hit that returned
-// it was not the first.
+// PrefetchDue reports whether the entry should be refreshed now: it is positive, in the
+// last tenth of its TTL, and has been hit more than once.
 func (e Entry) PrefetchDue(now time.Duration) bool {
 	left := e.TTL(now)
-	return e.hit && e.Kind() == Positive && e.life() >= minPrefetch && left > 0 && left <= e.life()/10
+	return e.hit && e.Kind() == Positive && e.ttl() >= minPrefetch && left > 0 && left <= e.ttl()/10
 }

@@ -10,25 +10,20 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
-// An upstream's answer is kept, and answers the next query a minute later.
+// Store a response and reply from it a minute later.
 func Example() {
 	c, err := cache.New(1 << 20)
 	if err != nil {
 		panic(err)
 	}
-	asked := new(dns.Msg).SetQuestion("www.example.", dns.TypeA)
-	answer := new(dns.Msg).SetReply(asked)
+	request := new(dns.Msg).SetQuestion("www.example.", dns.TypeA)
+	answer := new(dns.Msg).SetReply(request)
 	record, _ := dns.NewRR("www.example. 300 IN A 192.0.2.1")
 	answer.Answer = []dns.RR{record}
-	msg, _ := answer.Pack()
-	var response dnswire.Response
-	if err := dnswire.ParseResponse(msg, &response); err != nil {
-		panic(err)
-	}
 	name, _ := dnswire.ParseName("www.example")
 	key := cache.AppendKey(nil, name, dns.TypeA, dns.ClassINET, false, false)
 	now := c.Now()
-	c.Store(key, msg, &response, now, cache.Terms{Positive: time.Hour})
+	c.Put(key, answer, now, cache.Fixed(cache.TTLPolicy{Positive: time.Hour}))
 
 	query, _ := new(dns.Msg).SetQuestion("WWW.Example.", dns.TypeA).Pack()
 	var parsed dnswire.Query

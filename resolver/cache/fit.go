@@ -1,34 +1,30 @@
 package cache
 
-import "github.com/dnsguard/dnsguard/internal/dnswire"
-
-// fit returns how many of the entry's records, from the first on, a reply of at most limit
-// octets has, where the last of them ends, and whether the client misses something, so that
-// TC must be set. The first record begins at from.
+// fit truncates a reply whose records start at from to limit bytes. It returns how many
+// records remain, where they end, and whether TC must be set.
 //
-// The additional section goes first, as a whole, and then the authority section, unless
-// the client validates or the answer is a negative one. Of an answer section that is too
-// long the part that fits stays, with TC (RFC 2181 section 9): there are clients without
-// EDNS and without TCP, which use what there is (musl before 1.2.4, busybox), and BIND and
-// CoreDNS answer them so. A client that validates gets nothing then: without its other
-// records a signature is bogus.
+// The additional section is dropped first, then the authority section. That needs no
+// TC, unless the authority section is required for validation or negative caching. An
+// answer section that is too long is sent in part, with TC (RFC 2181 section 9), as
+// BIND and CoreDNS do: clients without TCP (musl before 1.2.4, busybox) use what they
+// get. A client with DO gets no records, because a partial RRset fails validation.
 func (e Entry) fit(from, limit int, do bool) (n, end int, tc bool) {
 	body := e.body()
 	endOf := func(i int) int { // of the i-th record
 		ttl := e.ttlOff(i)
 		return ttl + 6 + int(be16(body, ttl+4-from))
 	}
-	answers := int(e.count(dnswire.Answer))
-	authority := answers + int(e.count(dnswire.Authority))
+	answers := int(e.count(answer))
+	withAuthority := answers + int(e.count(authority))
 	needed := answers
 	if do || e.Kind() == Negative {
-		needed = authority
+		needed = withAuthority
 	}
-	for n < authority && endOf(n) <= limit {
+	for n < withAuthority && endOf(n) <= limit {
 		n++
 	}
 	switch {
-	case n == authority:
+	case n == withAuthority:
 	case n >= needed:
 		n = needed
 	case do:

@@ -13,16 +13,15 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// wantReply is what the whole reply, without OPT, to query must say age after
-// the answer came, by way of whole messages: a model of Store and AppendReply.
-func wantReply(answer, query *dns.Msg, kind dnswire.Kind, terms Terms, age uint32) *dns.Msg {
+// wantReply is a reference implementation of Put and AppendReply. It returns the
+// untruncated reply, without OPT, for an entry that is age seconds old.
+func wantReply(answer, query *dns.Msg, kind Kind, limits TTLPolicy, age uint32) *dns.Msg {
 	m := answer.Copy()
 	m.Id, m.Question = query.Id, query.Question
 	m.RecursionDesired, m.CheckingDisabled = query.RecursionDesired, query.CheckingDisabled
 	m.RecursionAvailable, m.Zero = true, false
 	opt := query.IsEdns0()
 	m.AuthenticatedData = answer.AuthenticatedData && (query.AuthenticatedData || opt != nil && opt.Do())
-	denial := kind == dnswire.NoData || kind == dnswire.NXDomain
 	for i, section := range []*[]dns.RR{&m.Answer, &m.Ns, &m.Extra} {
 		var out []dns.RR
 		for len(*section) > 0 {
@@ -31,10 +30,10 @@ func wantReply(answer, query *dns.Msg, kind dnswire.Kind, terms Terms, age uint3
 			if set[0].Header().Rrtype == dns.TypeOPT {
 				continue
 			}
-			limit := seconds(terms.Positive)
+			limit := seconds(limits.Positive)
 			_, soa := set[0].(*dns.SOA)
-			if soa = soa && denial && i == 1; soa {
-				limit = seconds(terms.Negative)
+			if soa = soa && kind == Negative && i == 1; soa {
+				limit = seconds(limits.Negative)
 			}
 			for _, rr := range set {
 				if soa {
@@ -74,7 +73,7 @@ func rotate(m *dns.Msg) {
 		return rr.Header().Rrtype == dns.TypeA || rr.Header().Rrtype == dns.TypeAAAA
 	})
 	set, _ := splitSet(m.Answer[first:])
-	k := turn(m.Id, len(set))
+	k := rotation(m.Id, len(set))
 	copy(m.Answer[first:], slices.Concat(set[k:], set[:k]))
 }
 
@@ -99,9 +98,8 @@ func sameSetRR(a, b dns.RR) bool {
 	return !signed || s.TypeCovered == b.(*dns.RRSIG).TypeCovered
 }
 
-// lines are a message as text, for comparison. Names in RDATA may follow the
-// client's case (they may point into the question), so only owners and text
-// are compared by case.
+// lines renders a message for comparison. Only the qname and TXT data keep their case:
+// other names may be compressed into the question and then follow the client's.
 func lines(m *dns.Msg) []string {
 	h := *m
 	h.Question, h.Answer, h.Ns, h.Extra, h.Compress = nil, nil, nil, nil, false
@@ -127,9 +125,9 @@ func lines(m *dns.Msg) []string {
 	return out
 }
 
-// A reply says what the answer said, but for the rules; a hit is octet for
-// octet what those who waited would have got at that instant; a cut reply is
-// the whole one without its last RRsets.
+// FuzzReply compares replies to generated responses with wantReply. It also checks that
+// a hit equals the reply to the miss, and that a truncated reply is a prefix of the
+// full one.
 func FuzzReply(f *testing.F) {
 	for i := range 64 {
 		f.Add([]byte{byte(i), byte(i * 7), byte(i * 31), byte(i * 101)})
@@ -143,14 +141,9 @@ func FuzzReply(f *testing.F) {
 		if err != nil {
 			t.Skip("no message: ", err)
 		}
-		var r dnswire.Response
-		if err := dnswire.ParseResponse(wire, &r); err != nil {
-			t.Fatalf("answer is refused: %v\n%v", err, answer)
-		}
 		if err := answer.Unpack(wire); err != nil {
 			t.Fatal(err)
 		}
-		sum := r.Classify(wire)
 		query := g.query(answer)
 		edns := query.IsEdns0() != nil
 		do := edns && query.IsEdns0().Do()
@@ -160,22 +153,17 @@ func FuzzReply(f *testing.F) {
 		}
 		var q dnswire.Query
 		if v := dnswire.ParseQuery(qwire, &q); v != dnswire.Accept {
-			t.Fatalf("query is refused: %v", v)
+			t.Fatalf("query rejected: %v", v)
 		}
 		key := AppendKey(nil, q.Name(qwire), q.Type, q.Class, q.DO, q.CD())
 		const stored = 90 * time.Second
-		before := bytes.Clone(wire)
-		e, cached := c.Store(key, wire, &r, stored, usual)
-		if !bytes.Equal(before, wire) {
-			t.Fatal("Store changed the answer")
-		}
-		if len(e.blob) == 0 {
-			// Repacked names may need more room than there is.
+		e, cached := c.Put(key, answer.Copy(), stored, Fixed(testLimits))
+		if e.Kind() == Miss {
 			answer.Compress = true
-			if answer.Len() < dnswire.MaxMsgLen {
-				t.Fatalf("not to be sent:\n%v", answer)
+			if class, _ := classify(answer); class != classUnusable && answer.Len() < dnswire.MaxMsgLen {
+				t.Fatalf("usable response rejected:\n%v", answer)
 			}
-			t.Skip("too long")
+			return
 		}
 		age := uint32(g.n(256))
 		now := stored + time.Duration(age)*time.Second + time.Duration(g.n(256))*time.Millisecond
@@ -189,7 +177,7 @@ func FuzzReply(f *testing.F) {
 			t.Fatalf("OPT %v for\n%v", opt, query)
 		}
 		got.Extra = slices.DeleteFunc(got.Extra, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })
-		want := wantReply(answer, query, sum.Kind, usual, age)
+		want := wantReply(answer, query, e.Kind(), testLimits, age)
 		if _, n := e.addresses(); n > 0 {
 			rotate(want)
 		}
@@ -201,12 +189,12 @@ func FuzzReply(f *testing.F) {
 		}
 
 		hit, kind := c.Lookup(key, now)
-		if fresh := cached && now < stored+e.life(); fresh != (kind == Positive || kind == Negative) {
-			t.Fatalf("cached %v, life %v, age %d: found %v", cached, e.life(), age, kind)
+		if fresh := cached && now < stored+e.ttl(); fresh != (kind == Positive || kind == Negative) {
+			t.Fatalf("cached %v, TTL %v, age %d: found %v", cached, e.ttl(), age, kind)
 		}
 		if kind == Positive || kind == Negative {
 			if again := hit.AppendReply(nil, qwire, &q, o); !bytes.Equal(again, reply) {
-				t.Fatalf("a hit is not what a waiter got:\n%x\n%x", again, reply)
+				t.Fatalf("a hit differs from the reply to the miss:\n%x\n%x", again, reply)
 			}
 		}
 
@@ -214,10 +202,10 @@ func FuzzReply(f *testing.F) {
 		short := e.AppendReply(nil, qwire, &q, o)
 		var cut dns.Msg
 		if err := cut.Unpack(short); err != nil {
-			t.Fatalf("cut reply: %v", err)
+			t.Fatalf("truncated reply: %v", err)
 		}
 		if len(short) > o.Limit {
-			t.Fatalf("%d octets, limit %d", len(short), o.Limit)
+			t.Fatalf("%d bytes, limit %d", len(short), o.Limit)
 		}
 		cut.Extra = slices.DeleteFunc(cut.Extra, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })
 		isPrefix(t, &got, &cut, do)
@@ -228,15 +216,15 @@ func FuzzReply(f *testing.F) {
 	})
 }
 
-// isPrefix checks that short is whole without its last RRsets, or, with TC, with
-// a part of the answer section's last one if the client does not validate.
+// isPrefix checks that short is a prefix of whole. It may end inside an RRset only in
+// the answer section, with TC and without DO.
 func isPrefix(t *testing.T, whole, short *dns.Msg, do bool) {
 	t.Helper()
-	open := true // nothing has been left out yet
+	open := true // no record has been omitted yet
 	for i, pair := range [][2][]dns.RR{{whole.Answer, short.Answer}, {whole.Ns, short.Ns}, {whole.Extra, short.Extra}} {
 		all, some := pair[0], pair[1]
 		if len(some) > len(all) || !open && len(some) > 0 {
-			t.Fatalf("section %d: %d records of %d after something was left out", i, len(some), len(all))
+			t.Fatalf("section %d: %d records of %d after an omitted record", i, len(some), len(all))
 		}
 		for j := range some {
 			if all[j].String() != some[j].String() {
@@ -247,53 +235,40 @@ func isPrefix(t *testing.T, whole, short *dns.Msg, do bool) {
 			open = false
 			partial := i == 0 && short.Truncated && !do
 			if n > 0 && sameSetRR(all[n-1], all[n]) && !partial {
-				t.Fatalf("section %d: RRset of %v is cut", i, all[n])
+				t.Fatalf("section %d: RRset of %v is partial", i, all[n])
 			}
 		}
 	}
 }
 
-// Whatever ParseResponse accepts, at any age, what AppendReply makes of it is
-// accepted too, and no panic.
+// FuzzRaw checks that any response that miekg/dns parses gives well-formed replies at
+// any age and size limit.
 func FuzzRaw(f *testing.F) {
 	for i := range 32 {
 		if wire, err := newGenerator([]byte{byte(i * 13)}).answer().Pack(); err == nil {
-			f.Add(wire)
+			f.Add(wire, uint16(i*37), i%2 == 0)
 		}
 	}
-	f.Add(nameInTTL())
-	f.Add(targetInTTL())
-	f.Fuzz(func(t *testing.T, wire []byte) {
-		c := newCache(t, 1<<20)
-		var r dnswire.Response
-		if len(wire) > dnswire.MaxMsgLen || dnswire.ParseResponse(wire, &r) != nil || r.NameLen == 0 {
-			t.Skip("no answer")
+	f.Add(nameInTTL(), uint16(512), false)
+	f.Add(targetInTTL(), uint16(512), false)
+	f.Fuzz(func(t *testing.T, wire []byte, limit uint16, do bool) {
+		m := new(dns.Msg)
+		if m.Unpack(wire) != nil || len(m.Question) != 1 {
+			return
 		}
-		if r.Unchecked && new(dns.Msg).Unpack(wire) != nil {
-			t.Skip("not to be accepted by the forwarder")
+		records := len(slices.DeleteFunc(slices.Concat(m.Answer, m.Ns, m.Extra), func(rr dns.RR) bool {
+			return rr.Header().Rrtype == dns.TypeOPT
+		}))
+		e, query, q := packResponse(t, m, &dnswire.OPT{Size: 1232, DO: do})
+		if again, err := m.Pack(); e.Kind() == Miss || err != nil || new(dns.Msg).Unpack(again) != nil {
+			return // unusable, or malformed RDATA that miekg/dns does not round-trip
 		}
-		name := wire[dnswire.HeaderLen : dnswire.HeaderLen+r.NameLen]
-		key := AppendKey(nil, name, r.Type, r.Class, false, false)
-		e, _ := c.Store(key, wire, &r, 0, usual)
-		query := dnswire.AppendQuery(nil, 7, dnswire.FlagRD, name, r.Type, r.Class, &dnswire.OPT{Size: 1232})
-		var q dnswire.Query
-		if v := dnswire.ParseQuery(query, &q); v != dnswire.Accept {
-			t.Skip("not to be asked")
-		}
-		for _, o := range []ReplyOptions{
-			{}, {Now: time.Second}, {Now: 97 * time.Second}, {Now: 100 * time.Hour}, {Stale: true}, {Limit: 512}, {Limit: 1232, Stale: true},
-		} {
-			reply := e.AppendReply(nil, query, &q, o)
-			var again dnswire.Response
-			if err := dnswire.ParseResponse(reply, &again); err != nil {
-				t.Fatalf("%+v: %v\n%x\n%x", o, err, wire, reply)
-			}
-			if again.ID != 7 || !again.EDNS || o.Limit > 0 && len(reply) > o.Limit {
-				t.Fatalf("%+v: id %d, EDNS %v, %d octets", o, again.ID, again.EDNS, len(reply))
-			}
-			if o.Limit == 0 && len(e.blob) > 0 && len(again.Records) != len(r.Records) {
-				t.Fatalf("%+v: %d records of %d", o, len(again.Records), len(r.Records))
+		for _, o := range []ReplyOptions{{}, {Now: 97 * time.Second}, {Now: 100 * time.Hour}, {Stale: true}} {
+			got := unpack(t, e.AppendReply(nil, query, q, o))
+			if got.Id != q.ID || got.IsEdns0() == nil || len(got.Answer)+len(got.Ns)+len(got.Extra) != records+1 {
+				t.Fatalf("%+v: want %d records and OPT, got\n%v", o, records, got)
 			}
 		}
+		checkFit(t, e, query, max(1, int(limit)))
 	})
 }

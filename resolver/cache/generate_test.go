@@ -9,9 +9,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// generator makes answers out of a fuzzer's octets, of every shape that the
-// cache has a rule for. When the octets run out, a random source seeded with
-// them goes on.
+// generator builds responses from fuzz input. When the input is exhausted it continues
+// with a random source seeded from it.
 type generator struct {
 	data []byte
 	rand *rand.Rand
@@ -124,7 +123,7 @@ var generated = []uint16{
 	dns.TypeSOA, dns.TypeRRSIG, dns.TypeHTTPS, dns.TypeNAPTR, dns.TypeTXT, dns.TypeDNAME,
 }
 
-// answer returns an answer, complete with OPT if it is to have one.
+// answer returns a response, sometimes with an OPT record.
 func (g *generator) answer() *dns.Msg {
 	m := new(dns.Msg)
 	m.SetQuestion(g.name(), pick(g, generated...))
@@ -161,7 +160,7 @@ func (g *generator) answer() *dns.Msg {
 	return m
 }
 
-// query returns a client's query for the question of m, and its octets.
+// query returns a query for the question of m.
 func (g *generator) query(m *dns.Msg) *dns.Msg {
 	q := new(dns.Msg)
 	q.SetQuestion(g.recase(m.Question[0].Name), m.Question[0].Qtype)

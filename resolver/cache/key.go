@@ -6,19 +6,19 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// keyDO and keyCD are bits of a key's last octet: answers differ by them (DO:
-// RFC 3225; CD: RFC 4035 section 3.2.2).
+// Flags in a key's last byte. Responses depend on DO (RFC 3225) and CD (RFC 4035
+// section 3.2.2).
 const (
 	keyDO = 1 << iota
 	keyCD
 )
 
-// questionLen is how much of a key stands behind the name.
-const questionLen = 5
+// keySuffixLen is the length of the type, class and flags that follow the name in a
+// key.
+const keySuffixLen = 5
 
-// AppendKey appends the key of a question: the folded qname, qtype and qclass
-// as they stand in a question, and one octet for DO and CD. The name may be
-// folded already.
+// AppendKey appends the cache key of a query to dst: the lowercased wire-format name,
+// the type, the class, and one byte for DO and CD.
 func AppendKey(dst, name []byte, qtype, qclass uint16, do, cd bool) []byte {
 	dst = dnswire.AppendLower(dst, name)
 	dst = binary.BigEndian.AppendUint16(dst, qtype)
@@ -31,10 +31,4 @@ func AppendKey(dst, name []byte, qtype, qclass uint16, do, cd bool) []byte {
 		bits |= keyCD
 	}
 	return append(dst, bits)
-}
-
-// asks reports whether key was made for the question of the answer resp.
-func asks(key, resp []byte, r *dnswire.Response) bool {
-	n := r.NameLen + 4
-	return r.NameLen > 0 && len(key) == n+1 && dnswire.EqualFold(key[:n], resp[dnswire.HeaderLen:dnswire.HeaderLen+n])
 }

@@ -1,109 +1,192 @@
 package cache
 
 import (
+	"bytes"
 	"encoding/binary"
+	"math"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// answer is an accepted answer of a shape that can be packed as it is.
-type answer struct {
-	msg   []byte
-	r     *dnswire.Response
-	kind  dnswire.Kind
-	terms Terms
-	life  time.Duration
+// Pack converts a response to the question in key into an Entry, without storing it. It modifies
+// the TTLs and the case of owner names in msg.
+//
+// It returns the zero Entry if the response is unusable: truncated, a referral, for another
+// question, with an rcode other than NOERROR and NXDOMAIN, or impossible to encode.
+func Pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) Entry {
+	e, _ := pack(key, msg, now, p)
+	return e
 }
 
-// denial reports whether the answer denies the name or the type.
-func (a *answer) denial() bool { return a.kind == dnswire.NoData || a.kind == dnswire.NXDomain }
-
-// pack returns the answer as a blob, and what that takes from the heap.
-func (a *answer) pack(key []byte, now time.Duration) (blob string, size int) {
-	h := header{
-		stored: now, life: a.life, kind: Negative,
-		flags: a.r.Flags&storedFlags | a.r.Rcode,
+// pack also returns the entry's size on the heap.
+func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size int) {
+	if len(msg.Question) != 1 {
+		return Entry{}, 0
 	}
-	if a.kind == dnswire.Positive {
+	class, chain := classify(msg)
+	if class == classUnusable {
+		return Entry{}, 0
+	}
+	qname := key[:len(key)-keySuffixLen]
+	limits := p.TTL(qname).Min(TTLPolicy{maxPeriod, maxPeriod, maxPeriod})
+	var targets []byte
+	for _, target := range chain[1:] {
+		name, err := wireName(target)
+		if err != nil {
+			return Entry{}, 0
+		}
+		limits = limits.Min(p.TTL(name))
+		targets = append(append(targets, byte(len(name))), name...) //nolint:gosec // at most 255
+	}
+
+	sets := [numSections][]rrset{group(msg.Answer, chain), group(msg.Ns, chain), group(msg.Extra, chain)}
+	h := header{stored: now, kind: Negative}
+	if class == classPositive {
 		h.kind = Positive
 	}
-	if a.kind != dnswire.NXDomain {
-		h.stale = a.terms.Stale
+	h.ttl, h.stale = lifetime(class, capTTLs(&sets, h.kind, limits), limits)
+
+	out := dns.Msg{
+		MsgHdr: msg.MsgHdr, Compress: true, Question: msg.Question,
+		Answer: slices.Concat(sets[answer]...), Ns: slices.Concat(sets[authority]...), Extra: slices.Concat(sets[additional]...),
 	}
-	recs := a.r.Records
-	h.firstAddr, h.addrs = addressSet(a.msg, recs)
-	for i := range recs {
-		h.counts[recs[i].Section]++
+	wire, err := out.Pack()
+	if err != nil || len(wire) > dnswire.MaxMsgLen || !hasQuestion(wire, key) {
+		return Entry{}, 0
 	}
-	from := dnswire.HeaderLen + a.r.NameLen + 4
-	end := from
-	if len(recs) > 0 {
-		end = recs[len(recs)-1].End
+	h.flags = dnswire.Flags(wire) & storedFlags
+	_, h.counts[answer], h.counts[authority], h.counts[additional] = dnswire.Counts(wire)
+	start := recordsStart(len(qname))
+	offsets, lengths := scanRecords(wire, start)
+	if p.Rotate == nil || p.Rotate(qname) {
+		h.firstAddr, h.addrs = addressSet(sets[answer], lengths)
 	}
-	var b strings.Builder
-	newBlob(&b, &h, key, 2*len(recs)+end-from)
-	var p [4]byte
-	for i := range recs {
-		binary.BigEndian.PutUint16(p[:], uint16(recs[i].TTLOff)) //nolint:gosec // a message has 65,535 octets
-		b.Write(p[:2])
+	return newEntry(&h, key, offsets, wire[start:], targets)
+}
+
+// wireName converts a name from miekg/dns's presentation format to lowercased wire format.
+func wireName(text string) ([]byte, error) {
+	var buf [dnswire.MaxNameLen]byte
+	n, err := dns.PackDomainName(dns.Fqdn(text), buf[:], 0, nil, false)
+	return dnswire.AppendLower(nil, buf[:n]), err
+}
+
+// lifetime returns how long a response with the given TTL is fresh, and then stale.
+func lifetime(class class, ttl time.Duration, limits TTLPolicy) (fresh, stale time.Duration) {
+	limit := limits.Negative
+	if class == classPositive {
+		limit = limits.Positive
 	}
-	for i := 0; i < len(recs); {
-		n := setLen(a.msg, recs[i:])
-		binary.BigEndian.PutUint32(p[:], a.ttl(recs[i:i+n]))
-		for ; n > 0; n-- {
-			b.Write(a.msg[from:recs[i].TTLOff])
-			b.Write(p[:])
-			from = recs[i].TTLOff + len(p)
-			i++
+	switch fresh = min(ttl, limit); {
+	case fresh == 0, class == classInvalid:
+		return 0, 0
+	case class == classNoSOA:
+		// Never fresh (RFC 2308 section 5), but needed in an outage: this is how CoreDNS answers
+		// AAAA queries for IPv4-only hosts entries and ExternalName targets.
+		return 0, limits.Stale
+	default:
+		return fresh, limits.Stale
+	}
+}
+
+// rrset is the records of a section that share owner name, type and class.
+type rrset []dns.RR
+
+// group splits a section into RRsets, in order of first appearance, and drops OPT records. CNAMEs
+// come first, because glibc reads a response in one pass. Owner names get the case that they have
+// in the chain, because miekg/dns compresses case-sensitively.
+func group(section []dns.RR, chain []string) []rrset {
+	type id struct {
+		name                   string
+		rrtype, class, covered uint16
+	}
+	index := make(map[id]int)
+	var cnames, others []rrset
+	for _, rr := range section {
+		h, sets := rr.Header(), &others
+		k := id{name: dns.CanonicalName(h.Name), rrtype: h.Rrtype, class: h.Class}
+		switch rr := rr.(type) {
+		case *dns.OPT:
+			continue
+		case *dns.CNAME:
+			sets = &cnames
+		case *dns.RRSIG:
+			k.covered = rr.TypeCovered // RFC 4034 section 3
+		}
+		if i, ok := index[k]; ok {
+			h.Name = (*sets)[i][0].Header().Name
+			(*sets)[i] = append((*sets)[i], rr)
+			continue
+		}
+		if i := slices.IndexFunc(chain, func(name string) bool { return strings.EqualFold(name, h.Name) }); i >= 0 {
+			h.Name = chain[i]
+		}
+		index[k] = len(*sets)
+		*sets = append(*sets, rrset{rr})
+	}
+	return append(cnames, others...)
+}
+
+// capTTLs gives each RRset a single TTL (RFC 2181 section 5.2) within the limits. The SOA record of
+// a negative response gets the negative TTL (RFC 2308 section 3). It returns the smallest TTL
+// before the limits were applied.
+func capTTLs(sections *[numSections][]rrset, kind Kind, limits TTLPolicy) time.Duration {
+	smallest := maxPeriod
+	for section, sets := range sections {
+		for _, set := range sets {
+			ttl, limit := maxPeriod, limits.Positive
+			for _, rr := range set {
+				ttl = min(ttl, ttlDuration(rr.Header().Ttl))
+				if soa, ok := rr.(*dns.SOA); ok && kind == Negative && section == authority {
+					ttl, limit = min(ttl, ttlDuration(soa.Minttl)), limits.Negative
+				}
+			}
+			for _, rr := range set {
+				rr.Header().Ttl = seconds(min(ttl, limit))
+			}
+			smallest = min(smallest, ttl)
 		}
 	}
-	b.Write(a.msg[from:end])
-	return b.String(), b.Cap()
+	return smallest
 }
 
-// ttl returns the one TTL of an RRset (RFC 2181 section 5.2), capped. A
-// denial's SOA record tells those who cache behind us how long it holds (RFC
-// 2308 section 3).
-func (a *answer) ttl(set []dnswire.Record) uint32 {
-	soa := a.denial() && set[0].Type == dnswire.TypeSOA && set[0].Section == dnswire.Authority
-	ttl := seconds(a.terms.Positive)
-	if soa {
-		ttl = seconds(a.terms.Negative)
-	}
-	for i := range set {
-		ttl = min(ttl, set[i].TTL(a.msg))
-		if soa {
-			ttl = min(ttl, binary.BigEndian.Uint32(a.msg[set[i].End-4:]))
-		}
-	}
-	return ttl
-}
-
-func seconds(d time.Duration) uint32 { return uint32(d / time.Second) } //nolint:gosec // at most maxPeriod
-
-// setLen returns how many of the records, from the first on, are of one RRset.
-func setLen(msg []byte, recs []dnswire.Record) int {
-	for i := 1; i < len(recs); i++ {
-		if !sameSet(msg, &recs[0], &recs[i]) {
-			return i
-		}
-	}
-	return len(recs)
-}
-
-// sameSet reports whether two records are of one RRset. RRSIG records are told
-// apart by the type that they cover (RFC 4034 section 3).
-func sameSet(msg []byte, a, b *dnswire.Record) bool {
-	return a.Section == b.Section && a.Type == b.Type && a.Class == b.Class &&
-		covered(msg, a) == covered(msg, b) && dnswire.NameEqual(msg, a.Off, b.Off)
-}
-
-// covered returns the type that an RRSIG record covers, and 0 for others.
-func covered(msg []byte, rec *dnswire.Record) uint16 {
-	if rec.Type != dnswire.TypeRRSIG || rec.End-rec.DataOff < 2 {
+// ttlDuration treats a TTL with the top bit set as 0 (RFC 2181 section 8).
+func ttlDuration(ttl uint32) time.Duration {
+	if ttl > math.MaxInt32 {
 		return 0
 	}
-	return binary.BigEndian.Uint16(msg[rec.DataOff:])
+	return time.Duration(ttl) * time.Second
+}
+
+func seconds(d time.Duration) uint32 { return uint32(d / time.Second) } //nolint:gosec // overflows after 136 years
+
+// hasQuestion reports whether a packed message has the question in key.
+func hasQuestion(wire, key []byte) bool {
+	question, n := wire[dnswire.HeaderLen:], len(key)-keySuffixLen
+	return len(question) >= n+4 && dnswire.EqualFold(question[:n], key[:n]) && bytes.Equal(question[n:n+4], key[n:n+4])
+}
+
+// scanRecords returns the TTL offset (as a big-endian uint16) and the length of each record from
+// off on. The message must come from dns.Msg.Pack.
+func scanRecords(wire []byte, off int) (offsets []byte, lengths []int) {
+	const pointer = 0xc0 // RFC 1035 section 4.1.4
+	for off < len(wire) {
+		start := off
+		for wire[off] != 0 && wire[off] < pointer {
+			off += 1 + int(wire[off])
+		}
+		if wire[off] >= pointer {
+			off++
+		}
+		ttl := off + 1 + 4 // after the name's last byte, the type and the class
+		off = ttl + 6 + int(binary.BigEndian.Uint16(wire[ttl+4:]))
+		offsets = binary.BigEndian.AppendUint16(offsets, uint16(ttl)) //nolint:gosec // within a message
+		lengths = append(lengths, off-start)
+	}
+	return offsets, lengths
 }

@@ -9,20 +9,19 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// Readers, writers and changes of the configuration at once: every reply is to
-// its question, and at the end everything is accounted.
+// TestConcurrentUse checks that replies match their queries and that the accounting
+// stays correct.
 func TestConcurrentUse(t *testing.T) {
 	const (
 		workers = 8
 		rounds  = 4000
 		names   = 3000
 	)
-	c := newCache(t, 512<<10)
+	c := newCache(t, MinSize)
 	var wg sync.WaitGroup
 	for w := range workers {
 		wg.Go(func() {
 			rnd := rand.New(rand.NewPCG(uint64(w), 2))
-			var r dnswire.Response
 			var q dnswire.Query
 			var key, reply []byte
 			for round := range rounds {
@@ -36,15 +35,10 @@ func TestConcurrentUse(t *testing.T) {
 				case op < 60:
 					e, kind = c.Lookup(key, now)
 				case op < 85:
-					// The number of records says whose answer it is.
-					msg := rawAnswer(name, uint32(rnd.IntN(40)), 1+i%3)
-					if err := dnswire.ParseResponse(msg, &r); err != nil {
-						t.Error(err)
-						return
-					}
-					e, _ = c.Store(key, msg, &r, now, Terms{Positive: time.Duration(1+rnd.IntN(60)) * time.Second, Stale: time.Minute})
+					msg := responseA(name, uint32(rnd.IntN(40)), 1+i%3) // the count identifies the name
+					e, _ = c.Put(key, msg, now, Fixed(TTLPolicy{Positive: time.Duration(1+rnd.IntN(60)) * time.Second, Stale: time.Minute}))
 				case op < 90:
-					c.StoreFailure(key, Failure{Rcode: dnswire.RcodeServFail, Text: "no answer"}, now)
+					c.PutFailure(key, Failure{Rcode: dnswire.RcodeServFail, Text: "no answer"}, now)
 					kind = Miss
 				case op < 93:
 					e, _ = c.Stale(key, now)
@@ -59,7 +53,7 @@ func TestConcurrentUse(t *testing.T) {
 					}
 					kind = Miss
 				default:
-					c.Forget(func(name string) bool { return name[5] == byte('0'+rnd.IntN(10)) })
+					c.Invalidate(func(name string) bool { return name[10:12] == string(key[10:12]) })
 					kind = Miss
 				}
 				if e == (Entry{}) || kind == Miss || kind == Failed {
@@ -76,7 +70,4 @@ func TestConcurrentUse(t *testing.T) {
 	}
 	wg.Wait()
 	audit(t, c)
-	if st := c.Stats(); st.Bytes > st.Size {
-		t.Errorf("%d bytes of %d", st.Bytes, st.Size)
-	}
 }

@@ -49,7 +49,7 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 	from := q.QuestionEnd()
 	body := e.body()
 	n, end, tc := e.records(), from+len(body), false
-	an, ns, ar := e.count(dnswire.Answer), e.count(dnswire.Authority), e.count(dnswire.Additional)
+	an, ns, ar := e.count(answer), e.count(authority), e.count(additional)
 	flags := dnswire.FlagQR | dnswire.FlagRA | q.Flags&(dnswire.FlagRD|dnswire.FlagCD) | e.flags()
 	if end > limit {
 		n, end, tc = e.fit(from, limit, q.DO)
@@ -97,7 +97,7 @@ func (e Entry) age(msg []byte, n int, o *ReplyOptions) {
 		return
 	}
 	// A batch's instant may lie before that of an answer stored meanwhile.
-	age := seconds(max(0, o.Now-e.stored()))
+	age := seconds(max(0, o.Now-e.Stored()))
 	if age == 0 {
 		return
 	}

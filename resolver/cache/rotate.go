@@ -1,45 +1,38 @@
 package cache
 
-import "github.com/dnsguard/dnsguard/internal/dnswire"
+import (
+	"slices"
 
-// Clients that take the first address are spread over all of them, as CoreDNS's
-// loadbalance does it: of an answer's n address records the i-th in a reply is the
-// (i+turn) mod n-th that came, and no other record moves.
+	"github.com/miekg/dns"
+)
 
-// turn returns by how many of n records a reply is rotated. It depends on the query's
-// id alone, so that the kernel and we give the same answer. Some clients count their
-// ids up, and ask for A and AAAA in turn: multiples of the golden ratio (2^32/1.618)
-// are spread evenly all the same.
-func turn(id uint16, n int) int {
+// rotation returns by how many positions n address records are rotated. Like CoreDNS's loadbalance
+// plugin, this spreads clients that use the first address. It depends only on the query ID, so the
+// datapath computes the same order. Fibonacci hashing also spreads sequential IDs evenly.
+func rotation(id uint16, n int) int {
 	return int(uint64(uint32(id)*0x9e3779b1) * uint64(n) >> 32) //nolint:gosec // below n
 }
 
-// addressSet returns the first record of the answer section's address RRset, and how
-// many rotate: all of them, unless their owner names are written in different ways.
-func addressSet(msg []byte, recs []dnswire.Record) (first, n int) {
-	for i := range recs {
-		if recs[i].Section != dnswire.Answer {
-			break
-		}
-		if recs[i].Type != dnswire.TypeA && recs[i].Type != dnswire.TypeAAAA {
-			continue
-		}
-		set := recs[i : i+setLen(msg, recs[i:])]
-		for j := range set {
-			if set[j].End-set[j].Off != set[0].End-set[0].Off {
-				return 0, 0
+// addressSet returns the index and size of the first A or AAAA RRset, given the length of each
+// packed record. Records of different lengths cannot be rotated in place, so n is then 0.
+func addressSet(sets []rrset, lengths []int) (first, n int) {
+	for _, set := range sets {
+		if t := set[0].Header().Rrtype; t == dns.TypeA || t == dns.TypeAAAA {
+			if l := lengths[first:][:len(set)]; slices.Min(l) != slices.Max(l) {
+				break
 			}
+			return first, len(set)
 		}
-		return i, len(set)
+		first += len(set)
 	}
 	return 0, 0
 }
 
-// rotate rotates the address records of msg, which has so many of them, at least one,
-// and the entry's body at from. They have one length.
+// rotate rewrites the address records of a reply. Its records start at from, and it holds kept
+// address records, which are fewer than the entry's if it is truncated.
 func (e Entry) rotate(msg []byte, from, kept int, id uint16) {
 	first, n := e.addresses()
-	k := turn(id, n)
+	k := rotation(id, n)
 	ttl, body := e.ttlOff(first), e.body()
 	size := e.ttlOff(first+1) - ttl
 	start := ttl + 6 + int(be16(body, ttl+4-from)) - size

@@ -12,13 +12,16 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// key returns the key of the question for a name in presentation format.
-func (s *script) key(name string, qtype uint16, do, cd bool) []byte {
-	wire, err := dnswire.ParseName(name)
+func (s *script) name(text string) []byte {
+	wire, err := dnswire.ParseName(text)
 	if err != nil {
 		s.fatalf("%v", err)
 	}
-	return AppendKey(nil, wire, qtype, dnswire.ClassIN, do, cd)
+	return wire
+}
+
+func (s *script) key(name string, qtype uint16, do, cd bool) []byte {
+	return AppendKey(nil, s.name(name), qtype, dnswire.ClassIN, do, cd)
 }
 
 func (s *script) qtype(word string) uint16 {
@@ -30,7 +33,7 @@ func (s *script) qtype(word string) uint16 {
 }
 
 func (s *script) answer(args []string) {
-	p := &pendingAnswer{msg: new(dns.Msg), asked: args[0]}
+	p := &pendingAnswer{msg: new(dns.Msg), keyName: args[0]}
 	p.msg.SetQuestion(dns.Fqdn(args[0]), s.qtype(args[1]))
 	p.msg.Response, p.msg.RecursionAvailable, p.msg.Compress = true, true, true
 	for _, arg := range args[2:] {
@@ -49,11 +52,11 @@ func (s *script) answer(args []string) {
 			p.opt = true
 		case "opt-first":
 			p.optFirst = true
-		case "loose":
+		case "uncompressed":
 			p.msg.Compress = false
 		default:
-			if name, ok := strings.CutPrefix(arg, "asked="); ok {
-				p.asked = name
+			if name, ok := strings.CutPrefix(arg, "key="); ok {
+				p.keyName = name
 				continue
 			}
 			rcode, ok := dns.StringToRcode[arg]
@@ -113,16 +116,12 @@ func (s *script) finishAnswer() {
 	if err != nil {
 		s.fatalf("%v", err)
 	}
-	var r dnswire.Response
-	if err := dnswire.ParseResponse(wire, &r); err != nil {
-		s.fatalf("%v", err)
-	}
 	qtype := p.msg.Question[0].Qtype
-	e, cached := s.cache.Store(s.key(p.asked, qtype, p.do, p.cd), wire, &r, s.cache.Now(), s.terms(p.asked))
+	e, cached := s.cache.Put(s.key(p.keyName, qtype, p.do, p.cd), unpack(s.t, wire), s.cache.Now(), s.policy())
 	clear(s.facts)
 	s.facts["cached"] = yes(cached)
 	q := new(dns.Msg)
-	q.SetQuestion(dns.Fqdn(p.asked), qtype)
+	q.SetQuestion(dns.Fqdn(p.keyName), qtype)
 	s.reply(e, q, ReplyOptions{})
 }
 
@@ -136,7 +135,7 @@ func yes(b bool) string {
 func (s *script) query(verb string, args []string) {
 	q := new(dns.Msg)
 	q.SetQuestion(dns.Fqdn(args[0]), s.qtype(args[1]))
-	q.Id = 0 // addresses in the order in which they came
+	q.Id = 0 // no rotation
 	var o ReplyOptions
 	edns, do, keepalive, tcp := 0, false, false, false
 	for _, arg := range args[2:] {
@@ -192,7 +191,7 @@ func (s *script) query(verb string, args []string) {
 	case Failed:
 		f, ok := s.cache.Failure(key, now)
 		if !ok {
-			s.fatalf("failed, but without a failure")
+			s.fatalf("Lookup returned Failed, but Failure found none")
 		}
 		s.facts["rcode"] = dns.RcodeToString[int(f.Rcode)]
 		s.facts["ede"] = strconv.Itoa(int(f.EDE))
@@ -208,7 +207,7 @@ func (s *script) query(verb string, args []string) {
 	}
 }
 
-// reply notes what the entry answers to the query.
+// reply records the properties of the entry's reply for CHECK.
 func (s *script) reply(e Entry, q *dns.Msg, o ReplyOptions) {
 	s.t.Helper()
 	query, err := q.Pack()
@@ -283,7 +282,7 @@ func (s *script) options(opt *dns.OPT) {
 		case *dns.EDNS0_TCP_KEEPALIVE:
 			s.facts["keepalive"] = strconv.Itoa(int(o.Timeout))
 		default:
-			s.fatalf("an option that is not ours: %v", o)
+			s.fatalf("unexpected EDNS option: %v", o)
 		}
 	}
 }
@@ -300,7 +299,7 @@ func (s *script) fail(args []string) {
 			s.fatalf("unknown %s", arg)
 		}
 	}
-	s.cache.StoreFailure(s.key(args[0], s.qtype(args[1]), false, false), f, s.cache.Now())
+	s.cache.PutFailure(s.key(args[0], s.qtype(args[1]), false, false), f, s.cache.Now())
 }
 
 // flood stores, or looks up, many names of one kind.
@@ -325,7 +324,7 @@ func (s *script) flood(verb string, args []string) {
 			continue
 		}
 		if kind == "failure" {
-			s.cache.StoreFailure(key, Failure{Rcode: dnswire.RcodeServFail, Text: "no answer"}, now)
+			s.cache.PutFailure(key, Failure{Rcode: dnswire.RcodeServFail, Text: "no answer"}, now)
 			continue
 		}
 		m := new(dns.Msg)
@@ -345,21 +344,13 @@ func (s *script) flood(verb string, args []string) {
 		} else {
 			m.Answer = append(m.Answer, parsed)
 		}
-		wire, err := m.Pack()
-		if err != nil {
-			s.fatalf("%v", err)
-		}
-		var r dnswire.Response
-		if err := dnswire.ParseResponse(wire, &r); err != nil {
-			s.fatalf("%v", err)
-		}
-		if _, cached := s.cache.Store(key, wire, &r, now, s.terms(name)); !cached {
+		if _, cached := s.cache.Put(key, m, now, s.policy()); !cached {
 			s.fatalf("%s is not cached", name)
 		}
 	}
 }
 
-// check compares facts with what the script says.
+// check evaluates the conditions of a CHECK step.
 func (s *script) check(args []string) {
 	s.t.Helper()
 	st := s.cache.Stats()
@@ -378,7 +369,7 @@ func (s *script) check(args []string) {
 	for _, arg := range args {
 		i := strings.IndexAny(arg, "<>=")
 		if i < 0 {
-			s.fatalf("%q says nothing", arg)
+			s.fatalf("%q has no operator", arg)
 		}
 		name, op, want := arg[:i], arg[i:i+1], arg[i+1:]
 		if op != "=" {
@@ -386,7 +377,7 @@ func (s *script) check(args []string) {
 		}
 		got, ok := facts[name]
 		if !ok {
-			s.fatalf("nothing known of %s", name)
+			s.fatalf("unknown value %s", name)
 		}
 		good := got == want
 		switch op {

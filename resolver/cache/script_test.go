@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -15,52 +16,57 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// script plays one file of testdata: what happens to a cache, step by step, in
-// virtual time. Blank lines and what follows a # are nothing. Before the steps:
+// TestScripts runs each file of testdata in virtual time.
+func TestScripts(t *testing.T) {
+	files, err := filepath.Glob("testdata/*.txt")
+	if len(files) == 0 {
+		t.Fatalf("no scripts: %v", err)
+	}
+	for _, file := range files {
+		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) { runScript(t, file) })
+	}
+}
+
+// script interprets one file. # starts a comment. The file begins with optional settings:
 //
 //	SIZE bytes
 //	ZONE name [positive=D] [negative=D] [stale=D]
 //
-// The steps, each "STEP n ...", numbered upwards:
+// Each step starts with "STEP n", in ascending order:
 //
-//	ANSWER name type [rcode] [aa|ad|tc|do|cd|opt|opt-first|loose] [asked=name]
-//	    section RR ...             the answer's records follow, indented;
-//	                               "repeat N section RR" has %d for 0 to N-1
-//	                               loose: packed without compression
-//	                               asked: the key is for this name
-//	QUERY name type [do|ad|cd|nord|edns=N|keepalive] [limit=N] [tcp] [trust]
-//	STALE, PEEK                    as QUERY, through Cache.Stale and Cache.Peek
+//	ANSWER name type [rcode] [aa|ad|tc|do|cd|opt|opt-first|uncompressed] [key=name]
+//	    [repeat N] section RR      the records, indented; %d counts from 0 to N-1
+//	QUERY name type [do|ad|cd|nord|edns=N|keepalive] [limit=N] [tcp]
+//	STALE, PEEK                    like QUERY, using Cache.Stale and Cache.Peek
 //	FAIL name type [ede=N] [text=word]
-//	FLOOD n positive|negative|failure [ttl=N] [from=N]    names n.flood.example.
-//	TOUCH n [from=N]               look-ups of the same names
+//	FLOOD n positive|negative|failure [ttl=N] [from=N]    stores <i>.flood.example
+//	TOUCH n [from=N]               looks up the same names
+//	INVALIDATE zone
 //	TIME +D
-//	ZONE                           reconfigure
-//	CHECK what=value ...           of the last ANSWER (as a waiting client
-//	                               without EDNS gets it), QUERY, STALE or
-//	                               PEEK, and of Stats; also <= and >=
+//	ZONE ...                       changes the policy
+//	CHECK what=value ...           checks Stats and the last result; also <= and >=
 type script struct {
 	t     *testing.T
 	file  string
 	line  int
 	step  int
 	size  int64
-	list  []Zone
-	zones Zones // of list
+	zones dnswire.Zones[TTLPolicy]
 	cache *Cache
 	facts map[string]string
-	// The answer that is being read, until a line is not indented.
+	// pending is the ANSWER whose indented records are being read.
 	pending *pendingAnswer
 }
 
 type pendingAnswer struct {
 	msg      *dns.Msg
-	asked    string
+	keyName  string
 	do, cd   bool
 	opt      bool
 	optFirst bool
 }
 
-func playScript(t *testing.T, file string) {
+func runScript(t *testing.T, file string) {
 	f, err := os.Open(file)
 	if err != nil {
 		t.Fatal(err)
@@ -74,9 +80,9 @@ func playScript(t *testing.T, file string) {
 		s := &script{
 			t: t, file: file, facts: map[string]string{},
 			size: 1 << 20,
-			list: []Zone{
-				{Name: ".", Terms: usual},
-				{Name: "cluster.local", Terms: Terms{Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute}},
+			zones: dnswire.Zones[TTLPolicy]{
+				"\x00":                     testLimits,
+				"\x07cluster\x05local\x00": {Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute},
 			},
 		}
 		checks := 0
@@ -101,7 +107,7 @@ func playScript(t *testing.T, file string) {
 				s.start()
 				words = words[2:]
 			} else if s.cache != nil {
-				s.fatalf("%s is no step", words[0])
+				s.fatalf("%s must be in a STEP", words[0])
 			}
 			if words[0] == "CHECK" {
 				checks++
@@ -110,7 +116,7 @@ func playScript(t *testing.T, file string) {
 		}
 		s.finishAnswer()
 		if checks == 0 {
-			s.fatalf("nothing is checked")
+			s.fatalf("the script has no CHECK")
 		}
 		audit(t, s.cache)
 	})
@@ -137,7 +143,7 @@ func (s *script) duration(word string) time.Duration {
 	return d
 }
 
-// start makes the cache, before the first step.
+// start creates the cache before the first step.
 func (s *script) start() {
 	if s.cache != nil {
 		return
@@ -147,23 +153,13 @@ func (s *script) start() {
 		s.fatalf("%v", err)
 	}
 	s.cache = c
-	s.makeZones()
 }
 
-func (s *script) makeZones() {
-	var err error
-	if s.zones, err = NewZones(s.list); err != nil {
-		s.fatalf("%v", err)
-	}
-}
-
-// terms returns the terms for a name.
-func (s *script) terms(name string) Terms {
-	wire, err := dnswire.ParseName(name)
-	if err != nil {
-		s.fatalf("%v", err)
-	}
-	return s.zones.Of(wire)
+func (s *script) policy() Policy {
+	return Policy{TTL: func(name []byte) TTLPolicy {
+		limits, _ := s.zones.Match(name)
+		return limits
+	}}
 }
 
 func (s *script) do(verb string, args []string) {
@@ -179,6 +175,9 @@ func (s *script) do(verb string, args []string) {
 		s.fail(args)
 	case "FLOOD", "TOUCH":
 		s.flood(verb, args)
+	case "INVALIDATE":
+		zone := s.name(args[0])
+		s.facts["removed"] = strconv.Itoa(s.cache.Invalidate(func(name string) bool { return dnswire.IsSubdomain([]byte(name), zone) }))
 	case "TIME":
 		time.Sleep(s.duration(args[0]))
 	case "CHECK":
@@ -192,7 +191,7 @@ func (s *script) configure(verb string, args []string) {
 	if verb == "SIZE" {
 		s.size = int64(s.int(args[0]))
 	} else {
-		zone := Zone{Name: args[0]}
+		var zone TTLPolicy
 		for _, arg := range args[1:] {
 			name, value, _ := strings.Cut(arg, "=")
 			d := s.duration(value)
@@ -207,15 +206,6 @@ func (s *script) configure(verb string, args []string) {
 				s.fatalf("unknown cap %s", name)
 			}
 		}
-		kept := s.list[:0:0]
-		for _, z := range s.list {
-			if z.Name != zone.Name {
-				kept = append(kept, z)
-			}
-		}
-		s.list = append(kept, zone)
-	}
-	if s.cache != nil {
-		s.makeZones()
+		s.zones[string(s.name(args[0]))] = zone
 	}
 }

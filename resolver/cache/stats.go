@@ -1,52 +1,45 @@
 package cache
 
-// Stats is what the cache holds and has had to let go. Hits and misses are the
-// resolver's to count: it knows a client's query from its own look-ups.
+// Stats describes the cache's contents. Hits and misses are counted by the resolver, which can
+// distinguish client queries from its own lookups.
 type Stats struct {
-	Size  int64 // the budget, bytes
-	Bytes int64 // taken of it, tables included
+	Size  int64 // the budget in bytes
+	Bytes int64 // in use
 
-	Probation SegmentStats // positive answers that are new or not in demand
-	Protected SegmentStats // positive answers in demand
-	Negative  SegmentStats // NXDOMAIN and NODATA
-	Failures  SegmentStats // RFC 9520; no answers
+	Protected SegmentStats // answers in regular use
+	Probation SegmentStats // other positive answers
+	Negative  SegmentStats // other NXDOMAIN and NODATA answers
+	Large     SegmentStats // answers longer than 1,232 bytes
+	Failures  SegmentStats
 }
 
-// SegmentStats is one segment's part.
+// SegmentStats describes one segment of the cache.
 type SegmentStats struct {
-	Entries   int    // fresh and expired
-	Bytes     int64  // of entries alone
-	Evictions uint64 // since the start, for want of room
+	Entries   int // fresh and expired
+	Bytes     int64
+	Evictions uint64 // cumulative
 }
 
 // Entries returns the number of answers, fresh and expired.
 func (s *Stats) Entries() int {
-	return s.Probation.Entries + s.Protected.Entries + s.Negative.Entries
+	return s.Protected.Entries + s.Probation.Entries + s.Negative.Entries + s.Large.Entries
 }
 
-// Evictions returns how often something was dropped for want of room.
+// Evictions returns how many answers and failures were removed to stay within the budget.
 func (s *Stats) Evictions() uint64 {
-	return s.Probation.Evictions + s.Protected.Evictions + s.Negative.Evictions + s.Failures.Evictions
+	return s.Probation.Evictions + s.Negative.Evictions + s.Large.Evictions + s.Failures.Evictions
 }
 
-// Stats counts. It takes each shard's lock in turn: call it for a scrape, not
-// for a query.
+// Stats returns a snapshot of the cache's statistics.
 func (c *Cache) Stats() Stats {
-	st := Stats{Size: c.size, Bytes: c.used.Load()}
-	parts := [segments]*SegmentStats{
-		probation: &st.Probation, protected: &st.Protected, negative: &st.Negative, failures: &st.Failures,
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	of := func(id segmentID) SegmentStats {
+		s := &c.segments[id]
+		return SegmentStats{Entries: s.lru.Len(), Bytes: s.bytes, Evictions: s.evictions}
 	}
-	for i := range c.shards {
-		s := &c.shards[i]
-		s.mu.Lock()
-		for seg, part := range parts {
-			part.Entries += s.lists[seg].n
-			part.Evictions += s.evictions[seg]
-		}
-		s.mu.Unlock()
+	return Stats{
+		Size: c.segments[probation].limit, Bytes: c.segments.bytes(),
+		Protected: of(protected), Probation: of(probation), Negative: of(negative), Large: of(large), Failures: of(failures),
 	}
-	for seg, part := range parts {
-		part.Bytes = c.segmentUsed[seg].Load()
-	}
-	return st
 }

@@ -1,0 +1,80 @@
+package cache
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/miekg/dns"
+)
+
+// maxChain is the longest CNAME chain that is cached. Other resolvers stop at 10 (dnsmasq),
+// 11 (Unbound), 13 (Knot) or 16 (BIND before 9.20).
+const maxChain = 16
+
+// class is the meaning of a response for its question (RFC 2308 section 2).
+type class uint8
+
+const (
+	classUnusable class = iota // truncated, a referral, or an rcode other than NOERROR and NXDOMAIN
+	classPositive              // the requested type exists at the end of the CNAME chain
+	classNegative              // NXDOMAIN or NODATA, with an SOA record that covers the end of the chain
+	classNoSOA                 // NXDOMAIN or NODATA without one, and therefore without a TTL
+	classInvalid               // a looping or overlong chain, or NXDOMAIN with the requested data
+)
+
+// classify returns the class of a response with one question, and its CNAME chain: the qname,
+// followed by each target.
+func classify(m *dns.Msg) (class, []string) {
+	if m.Truncated || m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
+		return classUnusable, nil
+	}
+	q, chain := m.Question[0], cnameChain(m)
+	end := chain[len(chain)-1]
+	owned := func(owner string) bool { return strings.EqualFold(owner, end) }
+	covers := func(owner string) bool { return dns.IsSubDomain(owner, end) }
+	anyOwner := func(string) bool { return true }
+	has := func(section []dns.RR, rrtype uint16, owner func(string) bool) bool {
+		return find(section, rrtype, q.Qclass, owner) != nil
+	}
+	found := has(m.Answer, q.Qtype, owned)
+	switch {
+	case len(chain) > 1+maxChain, found && m.Rcode == dns.RcodeNameError:
+		return classInvalid, chain
+	case found:
+		return classPositive, chain
+	case has(m.Ns, dns.TypeSOA, covers):
+		return classNegative, chain
+	case m.Rcode == dns.RcodeSuccess && has(m.Ns, dns.TypeNS, covers) &&
+		!has(m.Ns, dns.TypeSOA, anyOwner) && !has(m.Answer, dns.TypeANY, owned):
+		return classUnusable, nil // a referral: the server does not recurse
+	default:
+		return classNoSOA, chain
+	}
+}
+
+// cnameChain follows the CNAME records from the qname, for at most maxChain+1 steps.
+func cnameChain(m *dns.Msg) []string {
+	q := m.Question[0]
+	chain := []string{q.Name}
+	atEnd := func(owner string) bool { return strings.EqualFold(owner, chain[len(chain)-1]) }
+	for q.Qtype != dns.TypeCNAME && q.Qtype != dns.TypeANY && len(chain) <= 1+maxChain {
+		cname, ok := find(m.Answer, dns.TypeCNAME, q.Qclass, atEnd).(*dns.CNAME)
+		if !ok {
+			break
+		}
+		chain = append(chain, cname.Target)
+	}
+	return chain
+}
+
+// find returns the first matching record, or nil. The type and class may be ANY.
+func find(section []dns.RR, rrtype, rrclass uint16, owner func(string) bool) dns.RR {
+	i := slices.IndexFunc(section, func(rr dns.RR) bool {
+		h := rr.Header()
+		return (rrtype == h.Rrtype || rrtype == dns.TypeANY) && (rrclass == h.Class || rrclass == dns.ClassANY) && owner(h.Name)
+	})
+	if i < 0 {
+		return nil
+	}
+	return section[i]
+}

@@ -1,0 +1,34 @@
+package cache
+
+import "time"
+
+// maxPeriod caps every duration of a TTLPolicy (RFC 8767 section 4).
+const maxPeriod = 7 * 24 * time.Hour
+
+// TTLPolicy limits how long a response is cached. The durations must not be negative.
+type TTLPolicy struct {
+	Positive time.Duration // maximum TTL of a positive response
+	Negative time.Duration // maximum TTL of NXDOMAIN and NODATA
+	Stale    time.Duration // how long after expiry a response may be served stale; 0 disables that
+}
+
+// Min returns the smaller value of each limit.
+func (p TTLPolicy) Min(o TTLPolicy) TTLPolicy {
+	return TTLPolicy{min(p.Positive, o.Positive), min(p.Negative, o.Negative), min(p.Stale, o.Stale)}
+}
+
+// Policy decides by name how responses are cached. Its functions receive lowercased wire-format
+// names, and must be safe for concurrent use.
+type Policy struct {
+	// TTL is called for the qname and every CNAME target. The smallest limits apply.
+	TTL func(name []byte) TTLPolicy
+
+	// Rotate reports whether the address records for a qname are rotated in each reply.
+	// Otherwise they keep the upstream's order. If it is nil, they are always rotated.
+	Rotate func(name []byte) bool
+}
+
+// Fixed returns a Policy with the same limits for every name.
+func Fixed(p TTLPolicy) Policy {
+	return Policy{TTL: func([]byte) TTLPolicy { return p }}
+}
