@@ -21,6 +21,17 @@ type Client struct {
 	// Excluded says that its queries are not to be intercepted.
 	Excluded bool
 
+	// Workload names the controller that owns the pod, without generated suffixes. It is empty for
+	// the node's own address.
+	Workload string
+
+	// BandwidthLimited is set if the pod has an ingress or egress bandwidth annotation.
+	BandwidthLimited bool
+
+	// Expand is the annotation dnsguard.io/expand of the pod, or else of its namespace. It is nil
+	// if neither has it.
+	Expand *bool
+
 	// The rest decides on the pod's search list.
 
 	Namespace   string
@@ -74,6 +85,11 @@ func newClient(p *corev1.Pod, namespace map[string]string) Client {
 		c.Identity = p.Namespace + "/" + p.Spec.ServiceAccountName + "/" + labels.FormatLabels(p.Labels)
 		// The pod's own annotation has the last word.
 		c.Excluded = cmp.Or(p.Annotations[interceptAnnotation], namespace[interceptAnnotation]) == "false"
+		if v := cmp.Or(p.Annotations[expandAnnotation], namespace[expandAnnotation]); v == "true" || v == "false" {
+			c.Expand = new(v == "true")
+		}
+		c.Workload = workload(p)
+		c.BandwidthLimited = p.Annotations[ingressBandwidthAnnotation] != "" || p.Annotations[egressBandwidthAnnotation] != ""
 	}
 	if config := p.Spec.DNSConfig; config != nil {
 		c.Searches = config.Searches

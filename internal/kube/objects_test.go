@@ -7,8 +7,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
-	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 var kubeDNS = Name{"kube-system", "kube-dns"}
@@ -85,8 +83,8 @@ func addrs(texts ...string) []netip.Addr {
 	return as
 }
 
-func serving(addrPort string) ctguard.Endpoint {
-	return ctguard.Endpoint{Addr: netip.MustParseAddrPort(addrPort), Serving: true}
+func serving(addrPort string) Endpoint {
+	return Endpoint{Addr: netip.MustParseAddrPort(addrPort), Serving: true}
 }
 
 func must(t *testing.T, err error) {

@@ -52,7 +52,11 @@ func guarded(s *corev1.Service, of []*discoveryv1.EndpointSlice) ctguard.Service
 	}
 	for _, p := range s.Spec.Ports {
 		if p.Protocol == corev1.ProtocolUDP {
-			g.Ports = append(g.Ports, ctguard.Port{Name: p.Name, Port: uint16(p.Port), Endpoints: endpoints(of, p.Name)})
+			port := ctguard.Port{Name: p.Name, Port: uint16(p.Port)}
+			for _, e := range endpoints(of, p.Name) {
+				port.Endpoints = append(port.Endpoints, ctguard.Endpoint{Addr: e.Addr, Pod: e.Pod, Serving: e.Serving, Terminating: e.Terminating})
+			}
+			g.Ports = append(g.Ports, port)
 		}
 	}
 	return g
@@ -60,7 +64,7 @@ func guarded(s *corev1.Service, of []*discoveryv1.EndpointSlice) ctguard.Service
 
 // endpoints returns the UDP endpoints that the slices have for a port
 // (EndpointSliceCache.addEndpoints of kube-proxy). Only the first address of each counts.
-func endpoints(of []*discoveryv1.EndpointSlice, port string) (all []ctguard.Endpoint) {
+func endpoints(of []*discoveryv1.EndpointSlice, port string) (all []Endpoint) {
 	for _, s := range of {
 		for _, p := range s.Ports {
 			if ptr.Deref(p.Name, "") != port || ptr.Deref(p.Protocol, "") != corev1.ProtocolUDP || p.Port == nil {
@@ -73,14 +77,15 @@ func endpoints(of []*discoveryv1.EndpointSlice, port string) (all []ctguard.Endp
 			}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b ctguard.Endpoint) int { return a.Addr.Compare(b.Addr) })
+	slices.SortStableFunc(all, func(a, b Endpoint) int { return a.Addr.Compare(b.Addr) })
 	return all
 }
 
-func newEndpoint(addr netip.AddrPort, o *discoveryv1.Endpoint) ctguard.Endpoint {
+func newEndpoint(addr netip.AddrPort, o *discoveryv1.Endpoint) Endpoint {
 	c := o.Conditions // each may be absent
-	e := ctguard.Endpoint{
+	e := Endpoint{
 		Addr: addr,
+		Node: ptr.Deref(o.NodeName, ""),
 		// With publishNotReadyAddresses, kube-proxy sends new flows to endpoints that do not
 		// serve.
 		Serving:     ptr.Deref(c.Serving, true) || ptr.Deref(c.Ready, false),

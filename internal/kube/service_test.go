@@ -13,7 +13,7 @@ import (
 )
 
 // equateComparable lets cmp compare addresses.
-var equateComparable = cmpopts.EquateComparable(ctguard.Endpoint{}, addrs("::1")[0])
+var equateComparable = cmpopts.EquateComparable(addrPort("[::1]:53"), addrs("::1")[0])
 
 func TestServices(t *testing.T) {
 	dns := ctguard.Port{Name: "dns", Port: 53}
@@ -93,15 +93,15 @@ func TestEndpoints(t *testing.T) {
 	oneWith := func(c discoveryv1.EndpointConditions) []sliceOf {
 		return []sliceOf{dnsSlice("a", []string{"10.244.0.2"}, func(s sliceOf) { s.Endpoints[0].Conditions = c })}
 	}
-	one := func(serving, terminating bool) []ctguard.Endpoint {
-		e := ctguard.Endpoint{Addr: addrPort("10.244.0.2:53"), Serving: serving, Terminating: terminating}
-		return []ctguard.Endpoint{e}
+	one := func(serving, terminating bool) []Endpoint {
+		e := Endpoint{Addr: addrPort("10.244.0.2:53"), Serving: serving, Terminating: terminating}
+		return []Endpoint{e}
 	}
 	tests := []struct {
 		name   string
 		slices []sliceOf
 		port   string // "dns" if empty
-		want   []ctguard.Endpoint
+		want   []Endpoint
 	}{
 		{"none", nil, "", nil},
 		{"a slice without endpoints", []sliceOf{dnsSlice("a", nil)}, "", nil},
@@ -119,7 +119,7 @@ func TestEndpoints(t *testing.T) {
 			"target port of OpenShift",
 			[]sliceOf{dnsSlice("a", []string{"10.244.0.2"}, func(s sliceOf) { s.Ports[0].Port = new(int32(5353)) })},
 			"",
-			[]ctguard.Endpoint{serving("10.244.0.2:5353")},
+			[]Endpoint{serving("10.244.0.2:5353")},
 		},
 		{
 			"a named target port that differs from pod to pod",
@@ -128,7 +128,7 @@ func TestEndpoints(t *testing.T) {
 				dnsSlice("b", []string{"10.244.0.3"}, func(s sliceOf) { s.Ports[0].Port = new(int32(8053)) }),
 			},
 			"",
-			[]ctguard.Endpoint{serving("10.244.0.2:53"), serving("10.244.0.3:8053")},
+			[]Endpoint{serving("10.244.0.2:53"), serving("10.244.0.3:8053")},
 		},
 		{
 			"two ports of one target",
@@ -138,7 +138,7 @@ func TestEndpoints(t *testing.T) {
 				})
 			})},
 			"alt",
-			[]ctguard.Endpoint{serving("10.244.0.2:53")},
+			[]Endpoint{serving("10.244.0.2:53")},
 		},
 		{"TCP ports have no endpoints", []sliceOf{dnsSlice("a", []string{"10.244.0.2"}, func(s sliceOf) { s.Ports = s.Ports[1:] })}, "dns-tcp", nil},
 		{
@@ -148,7 +148,7 @@ func TestEndpoints(t *testing.T) {
 				dnsSlice("b", []string{"10.244.0.3"}, func(s sliceOf) { s.Ports[0].Name = new("alt") }),
 			},
 			"alt",
-			[]ctguard.Endpoint{serving("10.244.0.3:53")},
+			[]Endpoint{serving("10.244.0.3:53")},
 		},
 		{
 			"another port of the Service has the only endpoints",
@@ -161,7 +161,7 @@ func TestEndpoints(t *testing.T) {
 				s.Ports[1].Name, s.Ports[1].Port = new("dns"), new(int32(5300))
 			})},
 			"",
-			[]ctguard.Endpoint{serving("10.244.0.2:53")},
+			[]Endpoint{serving("10.244.0.2:53")},
 		},
 		{
 			"the name of an only port is empty",
@@ -170,7 +170,7 @@ func TestEndpoints(t *testing.T) {
 				s.Ports[0].Name = new("")
 			})},
 			"-",
-			[]ctguard.Endpoint{serving("10.244.0.2:53")},
+			[]Endpoint{serving("10.244.0.2:53")},
 		},
 		{
 			"a port without a number is all ports",
@@ -188,7 +188,7 @@ func TestEndpoints(t *testing.T) {
 				s.Endpoints[0].Addresses = append(s.Endpoints[0].Addresses, "10.244.0.99")
 			})},
 			"",
-			[]ctguard.Endpoint{serving("10.244.0.2:53")},
+			[]Endpoint{serving("10.244.0.2:53")},
 		},
 		{
 			"an endpoint without an address",
@@ -196,7 +196,7 @@ func TestEndpoints(t *testing.T) {
 				s.Endpoints[0].Addresses = nil
 			})},
 			"",
-			[]ctguard.Endpoint{serving("10.244.0.3:53")},
+			[]Endpoint{serving("10.244.0.3:53")},
 		},
 		{
 			"dual stack",
@@ -205,7 +205,7 @@ func TestEndpoints(t *testing.T) {
 				dnsSlice("a", []string{"10.244.0.2"}),
 			},
 			"",
-			[]ctguard.Endpoint{serving("10.244.0.2:53"), serving("[fd00::2]:53")},
+			[]Endpoint{serving("10.244.0.2:53"), serving("[fd00::2]:53")},
 		},
 		{
 			"one address, two target ports, while they change",
@@ -216,7 +216,7 @@ func TestEndpoints(t *testing.T) {
 				dnsSlice("b", []string{"10.244.0.2"}, func(s sliceOf) { s.Ports[0].Port = new(int32(5353)) }),
 			},
 			"",
-			[]ctguard.Endpoint{{Addr: addrPort("10.244.0.2:53")}, serving("10.244.0.2:5353")},
+			[]Endpoint{{Addr: addrPort("10.244.0.2:53")}, serving("10.244.0.2:5353")},
 		},
 	}
 	for _, tt := range tests {

@@ -11,9 +11,15 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// interceptAnnotation is "false" on pods and namespaces whose queries are to be left
-// alone, and on the DNS Service for all queries.
-const interceptAnnotation = "dnsguard.io/intercept"
+const (
+	// interceptAnnotation set to "false" bypasses a pod, a namespace or, on the DNS Service, all clients.
+	interceptAnnotation = "dnsguard.io/intercept"
+	// expandAnnotation overrides search.expand for a pod or namespace.
+	expandAnnotation = "dnsguard.io/expand"
+
+	ingressBandwidthAnnotation = "kubernetes.io/ingress-bandwidth"
+	egressBandwidthAnnotation  = "kubernetes.io/egress-bandwidth"
+)
 
 // State is what the cluster says at one moment. It is immutable. A part that is
 // nil is not known yet, or not wanted.
@@ -43,6 +49,21 @@ type DNSService struct {
 	// Intercept is its annotation dnsguard.io/intercept: "false" for no queries to it,
 	// "true" for all that can be, or nothing.
 	Intercept string
+
+	// Endpoints are the backends of UDP port 53, sorted by address.
+	Endpoints []Endpoint
+
+	// EndpointsCurrent is false before the EndpointSlices are listed and while their watch fails.
+	EndpointsCurrent bool
+}
+
+// Endpoint is a backend of a Service's port.
+type Endpoint struct {
+	Addr        netip.AddrPort
+	Pod         string // namespace/name, or empty
+	Node        string // may be empty
+	Serving     bool
+	Terminating bool
 }
 
 // state makes the state of all objects.
@@ -52,6 +73,14 @@ func (w *Watcher) state() *State {
 		s.DNS = new(DNSService)
 		for _, o := range services {
 			s.DNS = &DNSService{ClusterIPs: clusterIPs(o), Intercept: o.Annotations[interceptAnnotation]}
+			stats := w.slices[w.cfg.DNSService].stats()
+			s.DNS.EndpointsCurrent = stats.Synced && stats.Err == nil
+			of, _ := read[*discoveryv1.EndpointSlice](w.slices[w.cfg.DNSService])
+			for _, p := range o.Spec.Ports {
+				if p.Protocol == corev1.ProtocolUDP && p.Port == 53 {
+					s.DNS.Endpoints = endpoints(of, p.Name)
+				}
+			}
 		}
 	}
 	namespaces, synced := read[*corev1.Namespace](w.namespaces)
@@ -76,7 +105,7 @@ func (w *Watcher) state() *State {
 // snapshot is the guard's part. It is nil before everything that it is made of is known:
 // an endpoint that it lacks is one that has gone.
 func (w *Watcher) snapshot() *ctguard.Snapshot {
-	if len(w.slices) == 0 {
+	if len(w.cfg.Services) == 0 {
 		return nil
 	}
 	g := new(ctguard.Snapshot)

@@ -71,10 +71,6 @@ func New(c Config) *Watcher {
 				name: "services " + n.String(), kind: new(corev1.Service), resource: "services",
 				namespace: n.Namespace, fields: fields.Set{"metadata.name": n.Name},
 			})
-		}
-	}
-	for _, n := range c.Services {
-		if w.slices[n] == nil {
 			w.slices[n] = w.add(&watch{
 				name: "endpointslices of " + n.String(), kind: new(discoveryv1.EndpointSlice), resource: "endpointslices",
 				namespace: n.Namespace, labels: labels.Set{discoveryv1.LabelServiceName: n.Name},

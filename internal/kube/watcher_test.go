@@ -1,12 +1,11 @@
 package kube
 
 import (
-	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 )
@@ -35,24 +34,26 @@ func TestOrderOfFirstNews(t *testing.T) {
 	}
 }
 
-// TestDNSServiceAlone watches no more than is asked for.
-func TestDNSServiceAlone(t *testing.T) {
+func TestDNSServiceWithoutGuard(t *testing.T) {
 	inBubble(t, Config{DNSService: kubeDNS}, withDNS, func(t *testing.T, r *rig) {
-		s := r.state()
-		if s.Guard != nil || s.DNS == nil || !slices.Equal(s.DNS.ClusterIPs, addrs("10.96.0.10")) {
-			t.Errorf("state %+v", s)
-		}
-		for _, req := range r.take() {
-			if !strings.HasSuffix(req.path, "/services") {
-				t.Errorf("asked for %s", req.path)
+		r.put(dnsService(func(s *corev1.Service) { s.Spec.ClusterIPs = []string{"10.96.0.11"} }),
+			dnsSlice("kube-dns-a", []string{"10.244.0.2"}, func(s *discoveryv1.EndpointSlice) {
+				s.Endpoints[0].NodeName = new(thisNode)
+				s.Endpoints[0].TargetRef = &corev1.ObjectReference{Kind: "Pod", Namespace: "kube-system", Name: "coredns-a"}
+			}))
+		want := &State{DNS: &DNSService{
+			ClusterIPs: addrs("10.96.0.11"),
+			Endpoints:  []Endpoint{{Addr: addrPort("10.244.0.2:53"), Pod: "kube-system/coredns-a", Node: thisNode, Serving: true}},
+		}}
+		for _, up := range []bool{true, false, true} {
+			synctest.Wait()
+			r.behave(func() { r.down = !up })
+			r.cut()
+			r.after(2 * time.Minute)
+			want.DNS.EndpointsCurrent = up
+			if diff := cmp.Diff(want, r.state(), equateComparable); diff != "" {
+				t.Errorf("API server up = %v (-want +got):\n%s", up, diff)
 			}
-		}
-		// Its address changes.
-		r.put(dnsService(func(s *corev1.Service) { s.Spec.ClusterIPs = []string{"10.96.0.11"} }))
-		r.put(dnsSlice("b", nil, func(s *discoveryv1.EndpointSlice) { s.Name = "b" }))
-		synctest.Wait()
-		if s := r.state(); !slices.Equal(s.DNS.ClusterIPs, addrs("10.96.0.11")) {
-			t.Errorf("state %+v", s)
 		}
 	})
 }

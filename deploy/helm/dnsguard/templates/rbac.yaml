@@ -23,14 +23,9 @@ rules:
     resources: [services]
     resourceNames: {{ get $services $namespace | toJson }}
     verbs: [list, watch]
-  {{- range $guarded }}
-  {{- if eq $namespace (splitn "/" 2 .)._0 }}
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [list, watch]
-  {{- break }}
-  {{- end }}
-  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
