@@ -78,14 +78,14 @@ linters:
               desc: libraries own no metrics; expose Stats
         resolver:
           list-mode: lax
-          files: ["**/resolver/*.go", "!$test"]
+          files: ["**/resolver/*.go", "**/resolver/server/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
             - github.com/dnsguard/dnsguard/internal/histogram
             - github.com/dnsguard/dnsguard/internal/probe
             - github.com/dnsguard/dnsguard/internal/mmsg
             - github.com/dnsguard/dnsguard/resolver
-            - github.com/dnsguard/dnsguard/datapath
+            - github.com/dnsguard/dnsguard/internal/histogram
           deny: *resolver
         tap:
           list-mode: lax

@@ -7,32 +7,25 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// aaaaNegativeTTL is how long a denial of IPv6 addresses holds, in seconds:
-// the policy does not change from one minute to the next.
-const aaaaNegativeTTL = 300
-
-// withoutAAAA reports whether the policy answers the question: IPv6 addresses
-// of a name outside the zone that keeps them. A validating client (DO) is
-// spared: to it, our unsigned denial would be bogus. HTTPS and SVCB records
-// stay as they are, ipv6hint included: a hint is tried beside A and AAAA (RFC
-// 9460 section 7.3), and a client without IPv6 passes over it.
-func (s *Settings) withoutAAAA(q upstream.Query) bool {
+// suppressesAAAA reports whether AAAAZone makes the answer to q NODATA. Validating clients (DO)
+// are exempt, because they would reject the unsigned response. The ipv6hint of HTTPS records is
+// left in place: clients without IPv6 ignore it (RFC 9460 section 7.3).
+func (s *Settings) suppressesAAAA(q upstream.Query) bool {
 	return s.AAAAZone != nil && q.Type == dnswire.TypeAAAA && !q.DO && !dnswire.IsSubdomain(q.Name, s.AAAAZone)
 }
 
-// noAAAA answers NODATA (RFC 2308 section 2.2): the name may well exist, so it
-// is never NXDOMAIN, which would deny its IPv4 addresses too (RFC 4074 section
-// 4.2). The SOA record is the root's name and ours: it covers every name.
-func (r *Resolver) noAAAA(s *Settings, key []byte, q upstream.Query) outcome {
-	m := new(dns.Msg).SetQuestion(nameText(q.Name), q.Type)
+// noData synthesizes a NODATA response (RFC 2308 section 2.2). NXDOMAIN would also negate the
+// name's A records. The SOA is owned by the root so that it covers every name.
+func noData(q upstream.Query) *dns.Msg {
+	const (
+		ttl    = 300                 // seconds
+		origin = "dnsguard.invalid." // reserved by RFC 6761 section 6.4
+	)
+	m := new(dns.Msg).SetQuestion(dnswire.NameString(q.Name), q.Type)
 	m.Response, m.RecursionAvailable = true, true
 	m.Ns = []dns.RR{&dns.SOA{
-		Hdr: dns.RR_Header{Name: ".", Rrtype: dns.TypeSOA, Class: q.Class, Ttl: aaaaNegativeTTL},
-		Ns:  policyZone, Mbox: "hostmaster." + policyZone, Serial: 1, Refresh: 3600, Retry: 600, Expire: 86400, Minttl: aaaaNegativeTTL,
+		Hdr: dns.RR_Header{Name: ".", Rrtype: dns.TypeSOA, Class: q.Class, Ttl: ttl},
+		Ns:  origin, Mbox: "hostmaster." + origin, Serial: 1, Refresh: 3600, Retry: 600, Expire: 86400, Minttl: ttl,
 	}}
-	e, _ := r.cache.Put(key, m, r.cache.Now(), s.CachePolicy)
-	return outcome{entry: e, ok: true}
+	return m
 }
-
-// policyZone is a name that nobody can own (RFC 6761 section 6.4).
-const policyZone = "dnsguard.invalid."

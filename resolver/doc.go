@@ -1,40 +1,25 @@
-// Package resolver is the query path of dnsguard: it answers the DNS queries that come in on
-// sockets and from taps, from a cache or through a forwarder.
+// Package resolver answers DNS queries from a cache or through a forwarder. It is independent of
+// the transport: package server calls it for sockets, and the eBPF datapath's driver for packets.
 //
-//	tap, UDP, TCP --> ParseQuery --> cache.Lookup --hit--> AppendReply --> client
-//	                                      |                     ^
-//	                                      |miss                 |
-//	                                      v                     |
-//	          admission --> inflight --> Forwarder.Exchange --> cache.Store
+//	Resolve ─► parse ─► lookup ──── hit ────────────────────────────► expand ─► encode
+//	                      │ miss                                        ▲
+//	                      └─► admit ─► flight ─► Forwarder ─► store ────┤
+//	                            └──────── failure ──┴─► fallback ───────┘
 //
-// A hit is answered by the goroutine that read the query, without an allocation. A miss joins
-// the same question in flight, or starts it, if admission allows. The question's goroutine asks
-// the forwarder once and answers every client that waits, by the code that serves hits.
-//
-// A UDP socket has one reader goroutine, a TCP connection has one, and so has each question in
-// flight. Shutdown ends all of them, and answers first what the kernel had already taken in.
-//
-// Clients that search (package search) have their next questions asked ahead (lookahead.go).
-//
-// A query's way begins with work in answer.go, and goes on with join in inflight.go.
-//
-//	a rule for how long answers live   cache/zone.go; Settings.Zones has its values
-//	a query that is refused            work in answer.go
-//	a counter                          stats.go; the daemon makes a metric of it
-//	a client to leave alone            not here: tap.Settings
+// A hit is answered on the caller's goroutine without allocating. A miss joins the flight (the
+// upstream query) for its cache key, or starts one. Each flight has a goroutine that completes
+// all its waiters. Start reading at [Resolver.Resolve]; fallback decides between a stale answer,
+// reinjection and an error.
 //
 // Invariants:
-//   - Every query gets at most one answer, and one that was accepted gets
-//     exactly one, within the forwarder's total deadline.
-//   - What is held for clients is bounded: questions, clients that wait for them, and TCP
-//     connections by number, and each connection holds one answer.
-//   - Overload is a stale answer or SERVFAIL with an extended error, never
-//     REFUSED: musl treats REFUSED as no answer and stalls (it waits out its
-//     5 s timeout).
-//   - The package knows neither Kubernetes nor configuration files. It logs
-//     nothing and owns no metrics: Stats has what a daemon publishes.
+//   - A query ends in exactly one way: one reply, or one request to reinject it.
+//   - A failure affects only the name and type that failed.
+//   - Flights and waiters are bounded, and charged to the client that caused them.
+//   - An answer that depends on the client (search-list expansion, client subnet) enters neither
+//     the cache nor the kernel.
+//   - After Invalidate returns, no affected answer that was requested earlier is cached.
+//   - The package knows neither Kubernetes nor configuration files, and does not log.
 //
-// Sources: RFC 1035 (transport), RFC 2308, RFC 7766 and RFC 9210 (TCP), RFC
-// 7828 (TCP keepalive), RFC 8767 (stale answers), RFC 8914 (extended errors), RFC 9520
-// (failures); recvmmsg(2), socket(7), udp(7).
+// Sources: RFC 1035, RFC 2308 (negative caching), RFC 7871 (client subnet), RFC 7873 (cookies),
+// RFC 8767 (stale answers), RFC 8914 (extended errors), RFC 9520 (failure caching).
 package resolver

@@ -1,6 +1,7 @@
 package resolver
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -98,14 +99,14 @@ func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip
 	if list != nil {
 		x.NDots = list.NDots
 		for _, d := range list.Domains {
-			x.List = append(x.List, nameText(d))
+			x.List = append(x.List, dnswire.NameString(d))
 		}
 		if !strings.HasSuffix(name, ".") {
 			names = list.Names(wire)
 		}
 	}
 	for _, n := range names {
-		step, answer, err := r.explainStep(ctx, n, t)
+		step, answer, err := r.explainStep(ctx, client, n, t)
 		if err != nil {
 			return nil, err
 		}
@@ -155,15 +156,15 @@ func sibling(qtype uint16) uint16 {
 }
 
 // explainStep asks one name for both address families, or for the one type, whose answer it returns, too.
-func (r *Resolver) explainStep(ctx context.Context, name []byte, t uint16) (x ExplainedStep, answer *dns.Msg, err error) {
-	x = ExplainedStep{Name: nameText(name), Step: notHere}
+func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []byte, t uint16) (x ExplainedStep, answer *dns.Msg, err error) {
+	x = ExplainedStep{Name: dnswire.NameString(name), Step: notHere}
 	for _, t := range []uint16{t, sibling(t)} {
 		if t == 0 {
 			continue
 		}
-		q := upstream.Query{Name: name, Type: t, Class: dnswire.ClassIN}
+		q := upstream.Query{Name: name, Type: t, Class: dnswire.ClassIN, Client: client}
 		_, kind := r.cache.Peek(keyOf(q), r.cache.Now())
-		m, err := r.explainAsk(ctx, q)
+		m, err := r.explainQuery(ctx, q)
 		if err != nil {
 			return x, nil, err
 		}
@@ -180,7 +181,7 @@ func (r *Resolver) explainStep(ctx context.Context, name []byte, t uint16) (x Ex
 			if m.Rcode != dns.RcodeSuccess {
 				state.State = "failure: " + extendedError(m)
 			}
-			if x.Step == notHere && !r.settings.Load().withoutAAAA(q) {
+			if x.Step == notHere && !r.settings.Load().suppressesAAAA(q) {
 				x.Step = leftToClient
 			}
 		}
@@ -189,17 +190,21 @@ func (r *Resolver) explainStep(ctx context.Context, name []byte, t uint16) (x Ex
 	return x, answer, nil
 }
 
-// explainAsk asks a question as a client does, but for the counters.
-func (r *Resolver) explainAsk(ctx context.Context, q upstream.Query) (*dns.Msg, error) {
-	answers := make(oneAnswer, 1)
-	src := source{transport: TCP, replier: answers}
-	s := newScratch(new(counters))
-	s.explains = true
-	query := dnswire.AppendQuery(nil, 0, dnswire.FlagRD, q.Name, q.Type, q.Class, &dnswire.OPT{Size: dnswire.UDPSize})
-	reply, waits := r.answer(s, query, false, &src, r.cache.Now(), nil)
-	if waits {
+// explainQuery resolves q as the client would, without counting it.
+func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg, error) {
+	replies := make(chan []byte, 1)
+	respond := ResponderFunc(func(res Result) bool {
+		replies <- bytes.Clone(res.Msg)
+		return true
+	})
+	res := r.resolve(&query{uncounted: true, Request: Request{
+		Msg:    dnswire.AppendQuery(nil, 0, dnswire.FlagRD, q.Name, q.Type, q.Class, &dnswire.OPT{Size: dnswire.UDPSize}),
+		Client: q.Client, Transport: TCP, Defer: func() Responder { return respond },
+	}}, nil)
+	reply := res.Msg
+	if res.Action == Pending {
 		select {
-		case reply = <-answers:
+		case reply = <-replies:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}

@@ -2,280 +2,234 @@ package resolver
 
 import (
 	"bytes"
-	"context"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// inflight is one question under way, with all clients that wait for it. waiters, stale and
-// finished are guarded by inflightTable.mu, the others do not change.
-type inflight struct {
-	key      string
-	question upstream.Query
-	settings *Settings // as they were when it began
-	ahead    bool      // no client has asked it
-	renews   bool      // an entry that is about to expire
-	waiters  []*waiter
-	// stale, once stale.ok, is what clients that come now are answered
-	// with: the stale timer has run out (RFC 8767 section 5).
-	stale    outcome
-	finished bool
+// flight is one upstream query and the client queries that wait for it.
+type flight struct {
+	key      []byte
+	query    upstream.Query // its Client is charged until the flight ends
+	settings *Settings
+	prefetch bool          // refreshes an entry that is still fresh
+	since    *invalidation // the latest one when the flight started
+
+	// Guarded by flightTable.mu.
+	waiters []*query
+	starter *query // the waiter that is covered by the flight's own charge
+	overdue bool   // the stale timer has fired
 }
 
-// waiter is a client that waits for an inflight question.
-type waiter struct {
-	src     source
-	to      unix.RawSockaddrInet6 // over UDP
-	q       dnswire.Query
-	query   []byte // header and question as sent
-	arrived time.Duration
-	c       *counters
+func newFlight(s *Settings, key []byte, q upstream.Query) *flight {
+	key = bytes.Clone(key)
+	q.Name = key[:len(q.Name):len(q.Name)]
+	return &flight{key: key, query: q, settings: s}
 }
 
-// newWaiter returns the waiter of a query. The query and the local address lie
-// in the reader's buffers, which the next batch overwrites: it has copies.
-func newWaiter(s *scratch, msg []byte, src *source, now time.Duration, c *counters) *waiter {
-	w := &waiter{src: *src, q: s.q, query: bytes.Clone(msg[:s.q.QuestionEnd()]), arrived: now, c: c}
-	if src.from != nil {
-		w.src.from, w.to = nil, *src.from
+// invalidation is a call to Invalidate, in a list from older to newer. A flight checks its result
+// against the calls made since it started, because CNAME targets are not known any earlier.
+// Elements become garbage when the flights that precede them end.
+type invalidation struct {
+	match func(name string) bool
+	next  *invalidation
+}
+
+// invalidated reports whether name has been invalidated since the flight started. The caller holds
+// Resolver.storeMu.
+func (f *flight) invalidated(name string) bool {
+	for i := f.since.next; i != nil; i = i.next {
+		if i.match(name) {
+			return true
+		}
 	}
-	w.src.local = bytes.Clone(src.local)
-	return w
+	return false
 }
 
-// inflightTable has the questions under way, and the admission to it.
-type inflightTable struct {
-	mu        sync.Mutex
-	byKey     map[string]*inflight
-	ahead     int                // of them, those that no client has asked: they take from nobody
-	waiters   int                // queries
-	perClient map[netip.Addr]int // queries that wait
+// flightTable tracks flights and enforces Limits.
+type flightTable struct {
+	mu      sync.Mutex
+	all     map[*flight]struct{}
+	byKey   map[string]*flight // the flights that may be joined
+	charged map[netip.Addr]int // flights started plus flights joined, by client
+	waiters int
+	latest  *invalidation
+	closed  bool
 }
 
-// waitersPerQuestion bounds all waiters by a multiple of Limits.InFlight:
-// waiting on a question that is under way costs no question, but it does cost
-// memory (about 0.4 KiB).
-const waitersPerQuestion = 8
+// waitersPerFlight bounds all waiters at this multiple of Limits.InFlight. A waiter costs no
+// upstream query, but about 0.5 KiB of memory.
+const waitersPerFlight = 8
 
-// admit says whether one more query of the client may wait, and start a question if there is
-// none. Fairness between clients is enforced only under pressure, from half of the total on:
-// a proxy with 500 clusters rightly asks 1,000 names at once when it starts. The caller holds
-// mu, as for all that follow.
-func (f *inflightTable) admit(l *Limits, client netip.Addr, start bool) (Shed, bool) {
-	asked, most := len(f.byKey)-f.ahead, l.InFlight*waitersPerQuestion
+// admitLocked decides whether a client's query may start a flight, or join one. A client may
+// exceed its share while the table is less than half full, because a proxy legitimately resolves
+// a thousand names at startup. The other half is reserved for clients within their share.
+func (t *flightTable) admitLocked(l Limits, client netip.Addr, start bool) (Shed, bool) {
+	maxWaiters := l.InFlight * waitersPerFlight
 	switch {
-	case start && asked >= l.InFlight:
+	case start && len(t.all) >= l.InFlight:
 		return ShedInFlight, false
-	case f.waiters >= most:
+	case t.waiters >= maxWaiters:
 		return ShedWaiters, false
-	case (start && asked >= l.InFlight/2 || f.waiters >= most/2) && f.perClient[client] >= l.InFlightPerClient:
+	case t.charged[client] >= l.InFlightPerClient && (start && len(t.all) >= l.InFlight/2 || t.waiters >= maxWaiters/2):
 		return ShedClient, false
 	}
 	return 0, true
 }
 
-// wait has a query wait for the question.
-func (f *inflightTable) wait(fl *inflight, w *waiter) {
-	fl.waiters = append(fl.waiters, w)
-	f.waiters++
-	f.perClient[w.src.peer.Addr()]++
+func (t *flightTable) releaseLocked(client netip.Addr) {
+	if t.charged[client]--; t.charged[client] == 0 {
+		delete(t.charged, client)
+	}
 }
 
-// take returns and forgets the question's waiters.
-func (f *inflightTable) take(fl *inflight) []*waiter {
-	waiters := fl.waiters
-	fl.waiters = nil
-	f.waiters -= len(waiters)
-	for _, w := range waiters {
-		client := w.src.peer.Addr()
-		if f.perClient[client]--; f.perClient[client] == 0 {
-			delete(f.perClient, client)
+// takeLocked removes and returns a flight's waiters.
+func (t *flightTable) takeLocked(f *flight) []*query {
+	waiters := f.waiters
+	for _, q := range waiters {
+		if q != f.starter {
+			t.releaseLocked(q.Client)
 		}
+	}
+	t.waiters -= len(waiters)
+	f.waiters, f.starter = nil, nil
+	return waiters
+}
+
+func (t *flightTable) takeAll() (waiters []*query) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for f := range t.all {
+		waiters = append(waiters, t.takeLocked(f)...)
 	}
 	return waiters
 }
 
-// finish takes the question out of the table and returns who waits for it.
-func (f *inflightTable) finish(fl *inflight) []*waiter {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	fl.finished = true
-	delete(f.byKey, fl.key)
-	if fl.ahead {
-		f.ahead--
-	}
-	return f.take(fl)
+func (t *flightTable) takeOverdue(f *flight) []*query {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f.overdue = true
+	return t.takeLocked(f)
 }
 
-// start enters a new question and has it worked on; the caller holds the table's mu.
-func (r *Resolver) start(fl *inflight) {
-	r.inflight.byKey[fl.key] = fl
-	if fl.ahead {
-		r.inflight.ahead++
+// finish removes a flight and returns its waiters.
+func (t *flightTable) finish(f *flight) []*query {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.all, f)
+	if t.byKey[string(f.key)] == f {
+		delete(t.byKey, string(f.key))
 	}
-	r.running.Go(func() { r.resolve(fl) })
+	t.releaseLocked(f.query.Client)
+	return t.takeLocked(f)
 }
 
-// startAhead starts a question that no client waits for, if there is room: it gives way to
-// clients, and nothing of it starts in the upper half of the total.
-func (r *Resolver) startAhead(key []byte, renews bool, question func() upstream.Query) (started bool) {
-	f, s := &r.inflight, r.settings.Load()
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.byKey[string(key)] != nil || r.draining.Load() || len(f.byKey) >= s.Limits.InFlight/2 {
-		return false
-	}
-	r.start(&inflight{key: string(key), question: question(), settings: s, ahead: true, renews: renews})
-	return true
-}
-
-// join makes the query wait for the same question in flight, starting it if
-// there is none. Where that is not admitted, or the stale timer has run out
-// already, it appends the answer: what is not admitted is not to be had in time
-// either, and a stale answer does for it.
-func (r *Resolver) join(s *scratch, msg []byte, src *source, now time.Duration, dst []byte) (reply []byte, waits bool) {
-	s.c.misses.Add(1)
-	client, settings := src.peer.Addr(), r.settings.Load()
-	if _, tapped := src.replier.(tapQuery); tapped && settings.down(s.key[:s.q.NameLen]) {
-		if _, stale := r.cache.Stale(s.key, now); !stale {
-			return dst, false // the tap gives the query back; a question of ours would double the load
+// clients returns the distinct clients that wait for a flight.
+func (t *flightTable) clients(f *flight) (clients []netip.Addr) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, q := range f.waiters {
+		if !q.uncounted && !slices.Contains(clients, q.Client) {
+			clients = append(clients, q.Client)
 		}
 	}
-	f := &r.inflight
-	f.mu.Lock()
-	fl := f.byKey[string(s.key)]
-	if fl != nil && fl.stale.ok {
-		o := fl.stale
-		f.mu.Unlock()
-		return r.hit(s, msg, src, &o, now, dst), false
-	}
-	start := fl == nil
-	if reason, ok := f.admit(&settings.Limits, client, start); !ok {
-		f.mu.Unlock()
-		if e, stale := r.cache.Stale(s.key, now); stale {
-			return r.hit(s, msg, src, &outcome{entry: e, ok: true, stale: true}, now, dst), false
-		}
-		return r.shed(s, msg, src, dst, reason), false
-	}
-	if start {
-		fl = &inflight{key: string(s.key), question: question(s, msg), settings: settings}
-		r.start(fl)
-	}
-	c := &r.missCounters
-	if s.explains {
-		c = s.c // nobody asked
-	}
-	f.wait(fl, newWaiter(s, msg, src, now, c))
-	f.mu.Unlock()
-	if start && !s.explains {
-		r.lookAhead(client, fl.question, now)
-	}
-	return dst, true
+	return clients
 }
 
-// resolve works on one question until it is answered. What was stored between a
-// client's look into the cache and the question's start answers it, but for an entry that
-// is to be renewed.
-func (r *Resolver) resolve(fl *inflight) {
-	key := []byte(fl.key)
-	now := r.cache.Now()
-	if !fl.renews {
-		if e, kind := r.cache.Lookup(key, now); kind == cache.Positive || kind == cache.Negative {
-			r.answerAll(r.inflight.finish(fl), now, outcome{entry: e, ok: true})
-			return
+// invalidate keeps new queries from joining the flights for matching names. The caller holds
+// Resolver.storeMu.
+func (t *flightTable) invalidate(match func(name string) bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.latest.next = &invalidation{match: match}
+	t.latest = t.latest.next
+	for key, f := range t.byKey {
+		if match(key[:len(f.query.Name)]) {
+			delete(t.byKey, key)
 		}
 	}
-	if _, expired := r.cache.Stale(key, now); expired || fl.renews {
-		patience := fl.settings.StaleAfter
-		if fl.settings.down(fl.question.Name) {
-			patience = 0
-		}
-		// Clients wait for a renewal only when the entry has expired meanwhile.
-		e, _ := r.cache.Peek(key, now)
-		timer := time.AfterFunc(max(patience, e.TTL(now)), func() { r.answerStale(fl) })
-		defer timer.Stop()
-	}
-	o := r.ask(r.ctx, fl.settings, key, fl.question)
-	r.answerAll(r.inflight.finish(fl), r.cache.Now(), o)
 }
 
-// answerStale answers those who wait with the stale entry, while the question
-// goes on: the client response timer of RFC 8767 section 5.
-func (r *Resolver) answerStale(fl *inflight) {
-	e, ok := r.cache.Stale([]byte(fl.key), r.cache.Now())
-	if !ok {
+func (t *flightTable) close() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.closed = true
+}
+
+func (r *Resolver) startLocked(f *flight) {
+	t := &r.flights
+	t.all[f] = struct{}{}
+	t.charged[f.query.Client]++
+	f.since = t.latest
+	if f.query.Subnet == nil {
+		t.byKey[string(f.key)] = f
+	}
+	r.running.Go(func() {
+		o := r.forward(f)
+		r.complete(t.finish(f), o)
+	})
+}
+
+// join makes q wait for the flight for its target, starting one if needed. If q cannot or need
+// not wait, join sets o and returns true.
+func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (done bool) {
+	t := &r.flights
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed {
+		*o = declined(ReasonShutdown, textShutdown)
+		return true
+	}
+	var f *flight
+	if q.target.Subnet == nil {
+		f = t.byKey[string(q.key)]
+	}
+	if f != nil && f.overdue {
+		if e, ok := r.cache.Stale(q.key, now); ok {
+			*o = outcome{entry: e, source: SourceStale}
+			return true
+		}
+	}
+	if shed, ok := t.admitLocked(s.Limits, q.Client, f == nil); !ok {
+		r.counters.shed[shed].Add(1)
+		*o = declined(ReasonOverload, shed.text())
+		return true
+	}
+	q.suspend()
+	if f == nil {
+		f = newFlight(s, q.key, q.target)
+		f.starter = q
+		r.startLocked(f)
+		r.lookAheadLocked(s, q, now)
+	} else {
+		t.charged[q.Client]++
+	}
+	f.waiters = append(f.waiters, q)
+	t.waiters++
+	return false
+}
+
+// maySpeculateLocked reports whether a prefetch or look-ahead may start. Speculative flights stay
+// within their client's share, and leave the last quarter of the table to clients' own queries.
+func (t *flightTable) maySpeculateLocked(l Limits, key []byte, client netip.Addr) bool {
+	return !t.closed && t.byKey[string(key)] == nil && len(t.all) < l.InFlight*3/4 && t.charged[client] < l.InFlightPerClient
+}
+
+// prefetch refreshes an entry that is about to expire, unless its upstream is failing.
+func (r *Resolver) prefetch(key []byte, q upstream.Query, now time.Duration) {
+	s := r.settings.Load()
+	if _, failing := r.cache.Failure(key, now); failing || !s.Prefetch || s.Forwarder.Down(q.Name) {
 		return
 	}
-	o := outcome{entry: e, ok: true, stale: true}
-	f := &r.inflight
-	f.mu.Lock()
-	if fl.finished {
-		f.mu.Unlock()
-		return
+	r.flights.mu.Lock()
+	defer r.flights.mu.Unlock()
+	if r.flights.maySpeculateLocked(s.Limits, key, q.Client) {
+		f := newFlight(s, key, q)
+		f.prefetch = true
+		r.startLocked(f)
+		r.counters.prefetches.Add(1)
 	}
-	fl.stale = o
-	waiters := f.take(fl)
-	f.mu.Unlock()
-	r.answerAll(waiters, r.cache.Now(), o)
-}
-
-// ask asks the forwarder and stores what comes back. A failure is remembered
-// apart from answers (RFC 9520) and covered by a stale entry where there is
-// one (RFC 8767 section 4: a failure is no reason to lose what we knew).
-func (r *Resolver) ask(ctx context.Context, s *Settings, key []byte, q upstream.Query) outcome {
-	if s.withoutAAAA(q) {
-		return r.noAAAA(s, key, q)
-	}
-	ans, err := s.Forwarder.Exchange(ctx, q)
-	now := r.cache.Now()
-	var failure cache.Failure
-	switch {
-	case err != nil:
-		failure = failureOf(err)
-	case ans.Msg.Rcode == int(dnswire.RcodeNoError) || ans.Msg.Rcode == int(dnswire.RcodeNXDomain):
-		e, _ := r.cache.Put(key, ans.Msg, now, s.CachePolicy)
-		if e.Kind() != cache.Miss {
-			return outcome{entry: e, ok: true}
-		}
-		failure = cache.Failure{Rcode: dnswire.RcodeServFail, EDE: dnswire.EDEInvalidData, Text: "upstream " + ans.Server.String() + ": unusable answer"}
-	default:
-		failure = failureAnswer(&ans)
-	}
-	return r.failed(key, failure, now)
-}
-
-// failed remembers a failure, and covers it by a stale entry.
-func (r *Resolver) failed(key []byte, failure cache.Failure, now time.Duration) outcome {
-	r.cache.PutFailure(key, failure, now)
-	if e, ok := r.cache.Stale(key, now); ok {
-		return outcome{entry: e, ok: true, stale: true}
-	}
-	return outcome{failure: failure}
-}
-
-// answerAll answers an inflight question's waiters with the same outcome.
-func (r *Resolver) answerAll(waiters []*waiter, now time.Duration, o outcome) {
-	if len(waiters) == 0 {
-		return
-	}
-	buf := r.buffers.Get().(*[]byte)
-	for _, w := range waiters {
-		if o.stale {
-			w.c.hits[HitStale].Add(1)
-		}
-		msg, rcode := r.encode((*buf)[:0], w.query, &w.q, w.src.transport, now, &o)
-		w.c.response(rcode)
-		r.observe(&w.src, w.query, &w.q, rcode, &o, now-w.arrived, fromUpstream)
-		w.src.replier.reply(w, msg)
-		w.c.duration(now-w.arrived, 1)
-		*buf = msg
-	}
-	r.buffers.Put(buf)
 }

@@ -5,54 +5,53 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
-// Lookup is a client's query and its answer, as an observer sees them.
-type Lookup struct {
-	Client netip.Addr
-	Name   string
-	Type   uint16
-	Rcode  uint16
-	Source string        // of the answer: cache, stale or upstream; empty: nobody was asked
-	Took   time.Duration // 0: answered at once
-	Error  string        // the cause of a failure
+// Event describes a response that was sent to a client.
+type Event struct {
+	Client    netip.Addr
+	Transport Transport
+	// Name is in wire form, in the client's case, and empty if the query was malformed. It is
+	// valid only during the call to the observer.
+	Name    []byte
+	Type    uint16
+	Rcode   uint16
+	Source  Source
+	Latency time.Duration // time spent waiting for the upstream; 0 for an immediate reply
+	Error   string        // the cause of a failure, if known
+	// SearchStep marks a negative response for a name under one of the client's search domains.
+	SearchStep bool
 }
 
-const (
-	fromNowhere  = ""
-	fromCache    = "cache"
-	fromStale    = "stale"
-	fromUpstream = "upstream"
-)
+// NameText returns Name in presentation form.
+func (e *Event) NameText() string { return dnswire.NameString(e.Name) }
 
-// Failed reports whether the client got neither an answer nor a denial.
-func (l *Lookup) Failed() bool { return isFailure(l.Rcode) }
+// Failed reports whether the rcode is neither NOERROR nor NXDOMAIN.
+func (e *Event) Failed() bool { return isFailure(e.Rcode) }
 
 func isFailure(rcode uint16) bool {
 	return rcode != dnswire.RcodeNoError && rcode != dnswire.RcodeNXDomain
 }
 
-type observer struct {
-	all  bool
-	tell func(Lookup)
-}
+// Observe sets the function that is called for every response, except those of the kernel cache.
+// It is called concurrently on the query path, and must not be nil or block.
+func (r *Resolver) Observe(f func(Event)) { r.observer.Store(&f) }
 
-// Observe has each query told that is answered from now on, or only those that fail. tell must not
-// block. Answers that the kernel gives are not seen: it gives none to tap.Settings.Special.
-func (r *Resolver) Observe(all bool, tell func(Lookup)) { r.observer.Store(&observer{all, tell}) }
-
-// observe tells of a query and its outcome, if somebody wants to know. The question lies in query, or
-// in the answer that has taken its place.
-func (r *Resolver) observe(src *source, query []byte, q *dnswire.Query, rcode uint16, o *outcome, took time.Duration, from string) {
-	w := r.observer.Load()
-	if w == nil || !w.all && !isFailure(rcode) {
+func (r *Resolver) countResponse(q *query, o *outcome, rcode uint16, latency time.Duration) {
+	if q.uncounted {
 		return
 	}
-	if src.setPeer(); src.peer.Port() == 0 {
-		return // Explain asks, and no client
+	r.counters.responses[o.source][min(rcode, NumRcodes-1)].Add(1)
+	r.counters.duration.Add(latency, 1)
+	observer := r.observer.Load()
+	if observer == nil {
+		return
 	}
-	if o.stale {
-		from = fromStale
-	}
-	w.tell(Lookup{Client: src.peer.Addr(), Name: nameText(q.Name(query)), Type: q.Type, Rcode: rcode, Source: from, Took: took, Error: o.failure.Text})
+	s := r.settings.Load().Search
+	(*observer)(Event{
+		Client: q.Client, Transport: q.Transport, Name: q.header.Name(q.Msg), Type: q.header.Type,
+		Rcode: rcode, Source: o.source, Latency: latency, Error: o.failure.Text,
+		SearchStep: o.entry.Kind() == cache.Negative && q.expansion == nil && s != nil && s.Clients[q.Client].Covers(q.target.Name),
+	})
 }

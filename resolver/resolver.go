@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,205 +13,138 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// Forwarder answers questions that the cache cannot. Exchange returns an
-// answer to exactly this question or an error, within its own total deadline.
+// Forwarder resolves cache misses. [upstream.Forwarder] implements it. Names are lowercased and
+// in wire form.
 type Forwarder interface {
+	// Exchange returns the response to q, whatever its rcode, or an error. It applies its own
+	// timeout and retries.
 	Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error)
+	// Down reports whether all servers for name are known to be unusable.
+	Down(name []byte) bool
+	// ViaService reports whether name is forwarded to the cluster's DNS Service.
+	ViaService(name []byte) bool
 }
 
-// Limits bound what is held for clients.
+// Limits bound the work in progress.
 type Limits struct {
-	InFlight          int // questions under way
-	InFlightPerClient int // queries of one client address that wait, once half of InFlight is taken
-	Conns             int // TCP connections
-	ConnsPerClient    int // of one client address
+	// InFlight is the maximum number of upstream queries.
+	InFlight int
+	// InFlightPerClient is one client address's share of upstream queries and waiting
+	// duplicates. A client's own queries may exceed it while half of InFlight is free.
+	InFlightPerClient int
 }
 
-// Settings are all that a configuration and the state of the cluster decide about
-// answers. They do not change: Use has others take their place.
+// Settings is the resolver's configuration. What it refers to must not be modified after it has
+// been passed to [New] or [Resolver.Use].
 type Settings struct {
 	Forwarder   Forwarder
-	CachePolicy cache.Policy
+	CachePolicy cache.Policy // how long answers are cached
 	Limits      Limits
-	StaleAfter  time.Duration // how long a client waits before it gets a stale answer; 1.2 s
-	Prefetch    bool
-	Search      *Search // nil: nothing is known of search lists
-	// AAAAZone, a folded wire-form name, keeps IPv6 addresses to the names
-	// at and below it: others have none, and nobody is asked. nil: all names
-	// may have them.
+	// StaleAfter is how long an upstream query may stay unanswered before its clients get a
+	// stale answer, if there is one: the client response timer of RFC 8767.
+	StaleAfter time.Duration
+	Prefetch   bool    // refresh popular entries before they expire
+	Search     *Search // nil disables look-ahead, expansion and Explain
+	// AAAAZone, if not nil, is the only zone (lowercased, wire form) whose AAAA queries are
+	// forwarded. All others get NODATA.
 	AAAAZone []byte
-}
 
-// down reports whether the servers for a name are known not to answer.
-func (s *Settings) down(name []byte) bool {
-	f, ok := s.Forwarder.(interface{ Down(name []byte) bool })
-	return ok && f.Down(name)
+	expanding bool // at least one client has opted in to expansion
 }
 
 func (s *Settings) validate() error {
-	if s.Forwarder == nil {
+	switch {
+	case s.Forwarder == nil:
 		return errors.New("resolver: no Forwarder")
-	}
-	for name, n := range map[string]int{
-		"InFlight": s.Limits.InFlight, "InFlightPerClient": s.Limits.InFlightPerClient,
-		"Conns": s.Limits.Conns, "ConnsPerClient": s.Limits.ConnsPerClient,
-	} {
-		if n < 1 {
-			return fmt.Errorf("resolver: Limits.%s is %d, must be at least 1", name, n)
-		}
-	}
-	if s.StaleAfter <= 0 {
+	case s.Limits.InFlight < 1 || s.Limits.InFlightPerClient < 1:
+		return fmt.Errorf("resolver: Limits are %+v, each must be at least 1", s.Limits)
+	case s.StaleAfter <= 0:
 		return fmt.Errorf("resolver: StaleAfter is %v, must be positive", s.StaleAfter)
 	}
 	return nil
 }
 
-// Resolver answers queries, from sockets and from taps.
+// Resolver answers queries. It is safe for concurrent use.
 type Resolver struct {
 	cache    *cache.Cache
 	settings atomic.Pointer[Settings]
-	draining atomic.Bool
-	observer atomic.Pointer[observer]
+	observer atomic.Pointer[func(Event)]
+	onSlow   atomic.Pointer[func(netip.Addr)]
+	counters counters
+	flights  flightTable
+	queries  sync.Pool // of *query
 
-	inflight inflightTable
-	ahead    atomic.Uint64 // questions asked before their clients did
-	buffers  sync.Pool     // *[]byte, for answers of inflight questions
+	// storeMu orders writes to the cache and the kernel (read lock) against invalidation (write
+	// lock). It also guards kernel and invalidation.next. Acquire it before flights.mu.
+	storeMu sync.RWMutex
+	kernel  KernelCache
 
-	// ctx ends inflight questions that Shutdown will not wait for.
-	ctx     context.Context
+	ctx     context.Context // of all flights
 	cancel  context.CancelFunc
-	running sync.WaitGroup // readers, connections and inflight questions
-
-	missCounters counters // of inflight questions
-	tcpCounters  counters // of TCP connections
-
-	mu         sync.Mutex
-	endpoints  []*Endpoint
-	readers    []*udpReader // of all endpoints
-	conns      map[net.Conn]netip.Addr
-	taps       []*tapReader
-	closedTaps Stats // what taps had counted that are closed
+	running sync.WaitGroup
 }
 
-// New returns a Resolver that serves nothing yet.
+// New returns a Resolver that uses the cache c, or an error if s is invalid.
 func New(c *cache.Cache, s Settings) (*Resolver, error) {
-	r := &Resolver{cache: c, conns: map[net.Conn]netip.Addr{}}
+	r := &Resolver{
+		cache: c,
+		flights: flightTable{
+			all: map[*flight]struct{}{}, byKey: map[string]*flight{}, charged: map[netip.Addr]int{},
+			latest: new(invalidation),
+		},
+		queries: sync.Pool{New: func() any { return new(query) }},
+	}
 	if err := r.Use(s); err != nil {
 		return nil, err
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	r.closedTaps.Duration = Histogram{Bounds: durationBounds[:], Counts: make([]uint64, len(durationBounds)+1)}
-	r.inflight.byKey = map[string]*inflight{}
-	r.inflight.perClient = map[netip.Addr]int{}
-	r.buffers.New = func() any { b := make([]byte, 0, 2048); return &b }
 	return r, nil
 }
 
-// Use answers all queries to come by these settings. Questions under way end by those with
-// which they began.
+// Use replaces the settings, or returns an error and changes nothing. Upstream queries in flight
+// keep the settings that they started with.
 func (r *Resolver) Use(s Settings) error {
 	if err := s.validate(); err != nil {
 		return err
 	}
-	r.settings.Store(&s)
+	s.expanding = s.Search.anyExpands()
+	r.storeMu.Lock()
+	defer r.storeMu.Unlock()
+	if old := r.settings.Swap(&s); r.kernel != nil && s.expanding && !old.expanding {
+		r.kernel.Invalidate(func(name string) bool { return s.mayExpand([]byte(name)) })
+	}
 	return nil
 }
 
-// Serve starts to serve the endpoint, whose sockets are the resolver's from now on.
-func (r *Resolver) Serve(ep *Endpoint) error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.draining.Load() {
-		return fmt.Errorf("serve %v: %w", ep.Addr, net.ErrClosed)
+// Invalidate removes the matching names (lowercased, wire form) and their aliases from the cache and
+// the kernel, and returns the number of cache entries removed. Upstream queries in flight for them
+// still answer their waiters, but are not cached. match is called concurrently until those queries
+// have ended, and must not call the Resolver.
+func (r *Resolver) Invalidate(match func(name string) bool) int {
+	r.storeMu.Lock()
+	defer r.storeMu.Unlock()
+	r.flights.invalidate(match)
+	if r.kernel != nil {
+		r.kernel.Invalidate(match)
 	}
-	for _, conn := range ep.UDP {
-		u, err := newUDPReader(r, conn)
-		if err != nil {
-			return fmt.Errorf("serve %v: %w", ep.Addr, err)
-		}
-		r.readers = append(r.readers, u)
-		r.running.Go(u.run)
-	}
-	r.endpoints = append(r.endpoints, ep)
-	r.running.Go(func() { r.accept(ep.TCP) })
-	return nil
+	return r.cache.Invalidate(match)
 }
 
-// Shutdown takes no new queries, answers those that had been received, and closes all
-// sockets. When ctx ends first, what is still waiting is answered SERVFAIL, TCP connections
-// are cut, and the context's error returned.
+// FailPending completes all pending queries without waiting for the upstream. Each is reinjected
+// with ReasonShutdown, or gets a stale answer or SERVFAIL. The Resolver remains usable.
+func (r *Resolver) FailPending() {
+	r.complete(r.flights.takeAll(), declined(ReasonShutdown, textShutdown))
+}
+
+// Shutdown stops forwarding and waits for the upstream queries in flight. If ctx ends first, it
+// cancels them, completes their clients as FailPending does and returns ctx's error.
 func (r *Resolver) Shutdown(ctx context.Context) error {
-	past := time.Unix(1, 0)
-	r.mu.Lock()
-	r.draining.Store(true)
-	for _, ep := range r.endpoints {
-		_ = ep.TCP.Close()
-		for _, conn := range ep.UDP {
-			_ = conn.SetReadDeadline(past) // wakes the reader, which empties the queue
-		}
+	defer r.cancel()
+	r.flights.close()
+	stop := context.AfterFunc(ctx, r.cancel)
+	r.running.Wait()
+	if !stop() {
+		return ctx.Err()
 	}
-	for conn := range r.conns {
-		_ = conn.SetReadDeadline(past)
-	}
-	r.mu.Unlock()
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		r.running.Wait()
-	}()
-	var err error
-	select {
-	case <-done:
-	case <-ctx.Done():
-		err = ctx.Err()
-		r.cancel()
-		r.mu.Lock()
-		for conn := range r.conns {
-			_ = conn.Close()
-		}
-		r.mu.Unlock()
-		<-done
-	}
-	r.cancel()
-	for _, ep := range r.endpoints {
-		_ = ep.Close()
-	}
-	return err
-}
-
-// Forget drops what is cached about the names, in folded wire form, for which about returns
-// true, also in the kernel. Questions under way may still bring answers that were asked for
-// before.
-func (r *Resolver) Forget(about func(name string) bool) {
-	r.cache.Invalidate(about)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, u := range r.taps {
-		u.t.Forget(about)
-	}
-}
-
-// Stats returns the counters, summed over all goroutines, and the state.
-func (r *Resolver) Stats() Stats {
-	r.mu.Lock()
-	s := r.closedTaps
-	s.Duration.Counts = slices.Clone(s.Duration.Counts)
-	for _, u := range r.readers {
-		s.add(&u.c)
-	}
-	for _, ep := range r.endpoints {
-		s.Drops = append(s.Drops, ep.drops())
-	}
-	for _, u := range r.taps {
-		u.count(&s)
-	}
-	s.Conns = len(r.conns)
-	r.mu.Unlock()
-	s.add(&r.missCounters)
-	s.add(&r.tcpCounters)
-	s.Ahead = r.ahead.Load()
-	r.inflight.mu.Lock()
-	defer r.inflight.mu.Unlock()
-	s.InFlight, s.Waiters = len(r.inflight.byKey), r.inflight.waiters
-	return s
+	return nil
 }

@@ -32,7 +32,7 @@ type lookups struct {
 }
 
 type lookup struct {
-	resolver.Lookup
+	resolver.Event
 	at time.Time
 }
 
@@ -42,7 +42,8 @@ type lookupWatcher struct {
 }
 
 // add takes a look-up.
-func (l *lookups) add(r resolver.Lookup) {
+func (l *lookups) add(r resolver.Event) {
+	r.Name = slices.Clone(r.Name)
 	found := lookup{r, time.Now()}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,8 +84,8 @@ func (l *lookups) last() ([]lookup, uint64) {
 func (s *State) present(l lookup) status.Lookup {
 	return status.Lookup{
 		Time: l.at, Client: l.Client.String(), Pod: s.Cluster.Clients[l.Client].Pod(),
-		Name: l.Name, Type: dns.Type(l.Type).String(), Rcode: dns.RcodeToString[int(l.Rcode)],
-		Source: l.Source, Took: l.Took.Seconds(), Error: l.Error,
+		Name: l.NameText(), Type: dns.Type(l.Type).String(), Rcode: dns.RcodeToString[int(l.Rcode)],
+		Source: l.Source.String(), Took: l.Latency.Seconds(), Error: l.Error,
 	}
 }
 
@@ -105,7 +106,7 @@ func (srv *Server) logPage(w http.ResponseWriter, r *http.Request) {
 			return
 		case l := <-watcher.lookups:
 			line := srv.state.Load().present(l)
-			if failed && !l.Failed() || !strings.Contains(strings.ToLower(l.Name), name) || client != line.Client && !strings.Contains(line.Pod, client) {
+			if failed && !l.Failed() || !strings.Contains(strings.ToLower(l.NameText()), name) || client != line.Client && !strings.Contains(line.Pod, client) {
 				continue
 			}
 			line.Missed = int(watcher.missed.Swap(0))
@@ -117,4 +118,4 @@ func (srv *Server) logPage(w http.ResponseWriter, r *http.Request) {
 }
 
 // Observe records a response of the resolver.
-func (srv *Server) Observe(l resolver.Lookup) { srv.lookups.add(l) }
+func (srv *Server) Observe(l resolver.Event) { srv.lookups.add(l) }

@@ -19,6 +19,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/server"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -149,7 +150,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	gauge(ch, descRefused, boolean(now.Reloads.Err != nil))
 	gauge(ch, descRestart, boolean(len(now.Reloads.RestartKeys) > 0))
 	gauge(ch, descReady, boolean(len(reasons) == 0))
-	collectResolver(ch, now.Resolver.Stats())
+	collectResolver(ch, now.Resolver.Stats(), now.Server.Stats())
 	collectCache(ch, now.Cache.Stats())
 	collectUpstream(ch, now.Forwarder.Stats())
 	for name := range now.Unhealthy {
@@ -171,11 +172,15 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats) {
+func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats, sockets server.Stats) {
 	for t, n := range s.Queries {
 		counter(ch, descQueries, n, resolver.Transport(t).String()) //nolint:gosec // an index
 	}
-	for rcode, n := range s.Responses {
+	for rcode := range resolver.NumRcodes {
+		var n uint64
+		for _, bySource := range s.Responses {
+			n += bySource[rcode]
+		}
 		name, ok := dns.RcodeToString[rcode]
 		switch {
 		case rcode == dns.RcodeBadVers:
@@ -188,17 +193,19 @@ func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats) {
 		}
 	}
 	counter(ch, descDropped, s.Dropped)
-	histogram(ch, descDuration, s.Duration.Bounds, s.Duration.Counts, s.Duration.Sum)
+	ch <- prometheus.MustNewConstHistogram(descDuration, s.Duration.Count(), s.Duration.Sum.Seconds(), s.Duration.Cumulative())
+	counter(ch, descShed, sockets.RejectedTotal, "tcp_connections")
+	counter(ch, descShed, sockets.RejectedClient, "tcp_client")
 	for reason, n := range s.Shed {
 		counter(ch, descShed, n, resolver.Shed(reason).String()) //nolint:gosec // an index
 	}
 	gauge(ch, descInFlight, float64(s.InFlight))
 	gauge(ch, descWaiters, float64(s.Waiters))
-	gauge(ch, descConns, float64(s.Conns))
-	for _, drops := range s.Drops {
+	gauge(ch, descConns, float64(sockets.Conns))
+	for _, drops := range sockets.Drops {
 		counter(ch, descDrops, drops.Drops, drops.Address)
 	}
-	counter(ch, descSendErrs, s.SendErrors)
+	counter(ch, descSendErrs, sockets.SendErrors)
 	for kind, n := range s.Hits {
 		counter(ch, descHits, n, resolver.Hit(kind).String()) //nolint:gosec // an index
 	}

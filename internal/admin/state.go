@@ -13,6 +13,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/server"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -22,6 +23,7 @@ type State struct {
 	Reloads Reloads
 
 	Resolver  *resolver.Resolver
+	Server    *server.Server
 	Cache     *cache.Cache
 	Forwarder *upstream.Forwarder
 	Listening []netip.AddrPort

@@ -24,6 +24,7 @@ import (
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/server"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -53,6 +54,7 @@ type agent struct {
 	admin      *admin.Server
 	cache      *cache.Cache
 	resolver   *resolver.Resolver
+	server     *server.Server
 	guard      *ctguard.Guard   // nil: off
 	kernel     *ctnetlink.Table // the guard's table
 	watcher    *kube.Watcher    // nil: there is no cluster
@@ -156,7 +158,8 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if a.resolver, err = resolver.New(a.cache, first); err != nil {
 		return err
 	}
-	a.resolver.Observe(true, a.admin.Observe)
+	a.resolver.Observe(a.admin.Observe)
+	a.server = server.New(a.resolver, serverConfig(cfg))
 	if err := a.openGuard(cfg); err != nil {
 		return err
 	}
@@ -250,6 +253,7 @@ func (a *agent) publish() {
 		Reloads: a.reloads,
 
 		Resolver:  a.resolver,
+		Server:    a.server,
 		Cache:     a.cache,
 		Forwarder: a.forwarder,
 		Listening: a.listening,
@@ -289,23 +293,27 @@ const (
 	maxReceiveBuffer = 4 << 20
 )
 
+func connLimits(cfg *config.Config) server.Limits {
+	return server.Limits{Conns: cfg.Limits.TCPConnections, ConnsPerClient: cfg.Limits.TCPConnectionsPerClient}
+}
+
+func serverConfig(cfg *config.Config) server.Config {
+	readers := min(runtime.GOMAXPROCS(0), 4) // four handle 600,000 queries a second
+	return server.Config{
+		Limits: connLimits(cfg), Readers: readers,
+		ReceiveBuffer: min(receiveBuffers/(readers*max(1, len(cfg.Listen))), maxReceiveBuffer),
+	}
+}
+
 // listen opens the configured addresses, once an upstream is known. Until then a closed port sends
 // clients to their next nameserver at once. With interception there are no sockets.
 func (a *agent) listen(ctx context.Context) error {
 	if a.config.Intercept.Mode != config.InterceptNone || a.noUpstream != nil || a.listening != nil {
 		return nil
 	}
-	readers := min(runtime.GOMAXPROCS(0), 4) // four take 600,000 queries a second, more than a node has
-	o := resolver.ListenOptions{
-		Readers:       readers,
-		ReceiveBuffer: min(receiveBuffers/(readers*max(1, len(a.config.Listen))), maxReceiveBuffer),
-	}
 	var errs, skipped []error
 	for _, addr := range a.config.Listen {
-		ep, err := resolver.Listen(ctx, addr, o)
-		if err == nil {
-			err = a.resolver.Serve(ep)
-		}
+		bound, err := a.server.Listen(ctx, addr)
 		if errors.Is(err, unix.EAFNOSUPPORT) && addr.Addr() == netip.IPv6Unspecified() {
 			a.log.Warn("not served: this machine has no IPv6", "address", addr.String())
 			skipped = append(skipped, err)
@@ -315,8 +323,8 @@ func (a *agent) listen(ctx context.Context) error {
 			errs = append(errs, err)
 			continue
 		}
-		a.listening = append(a.listening, ep.Addr)
-		a.log.Info("serving", "address", ep.Addr.String(), "readers", readers)
+		a.listening = append(a.listening, bound)
+		a.log.Info("serving", "address", bound.String())
 	}
 	if a.listening == nil {
 		errs = append(errs, skipped...)
@@ -337,7 +345,7 @@ func (a *agent) close() error {
 	if a.resolver != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		defer cancel()
-		errs = append(errs, a.resolver.Shutdown(ctx))
+		errs = append(errs, a.server.Shutdown(ctx), a.resolver.Shutdown(ctx))
 	}
 	a.tasks.Wait()
 	if a.forwarder != nil {

@@ -59,7 +59,7 @@ func (a *agent) loadTap() {
 		return
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- a.resolver.ServeTap(t) }()           // until closeTap
+	go func() { ended <- serveTap(a.resolver, t) }()          // until closeTap
 	a.conditions.NotReady("intercept tap", "not checked yet") // checkTap does, for whoever asks
 	a.tap, a.tapEnded, a.tapProblem = t, ended, ""
 	a.log.Info("the tap is loaded")

@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"reflect"
 	"strings"
-	"time"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
@@ -91,26 +90,21 @@ func (a *agent) useSettings(next *settings) error {
 	if err := a.resolver.Use(r); err != nil {
 		return err
 	}
+	a.server.SetLimits(connLimits(next.config))
 	a.settings, a.forwarder = next, forwarder
 	if come := newNamespaces(next.config.ClusterDomain, old.cluster.Namespaces, next.cluster.Namespaces); come != nil {
-		a.forget(come, old)
+		a.resolver.Invalidate(come)
 	}
 	if old.config.AAAA != next.config.AAAA {
-		a.forget(outside(next.config.ClusterDomain), old)
+		a.resolver.Invalidate(outside(next.config.ClusterDomain))
 	}
 	if forwarder == before {
 		return nil
 	}
 	a.nextProbe.Reset(0)
 	before.Close()
-	a.forget(movedNames(old.upstreamConfig, next.upstreamConfig), old)
+	a.resolver.Invalidate(movedNames(old.upstreamConfig, next.upstreamConfig))
 	return nil
-}
-
-// forget drops what is cached about names, and what the last questions by the old settings still bring.
-func (a *agent) forget(about func(name string) bool, old *settings) {
-	a.resolver.Forget(about)
-	time.AfterFunc(old.upstreamConfig.Timeouts.Total+time.Second, func() { a.resolver.Forget(about) })
 }
 
 // keysOfRestart names the keys in which the configurations differ and that a running

@@ -111,7 +111,6 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, m machine) (r res
 		},
 		Limits: resolver.Limits{
 			InFlight: cfg.Limits.InFlight, InFlightPerClient: cfg.Limits.InFlightPerClient,
-			Conns: cfg.Limits.TCPConnections, ConnsPerClient: cfg.Limits.TCPConnectionsPerClient,
 		},
 		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch,
 	}

@@ -32,11 +32,12 @@ type OPT struct {
 	EDE       uint16
 	EDEText   string        // UTF-8; cut to 64 octets
 	Keepalive time.Duration // edns-tcp-keepalive, in steps of 100 ms; none if zero
+	Options   []byte        // further options, packed by AppendOption
 }
 
 // Len returns the length in octets of the record.
 func (o *OPT) Len() int {
-	n := optHeaderLen
+	n := optHeaderLen + len(o.Options)
 	if o.HasEDE {
 		n += 6 + len(o.text())
 	}
@@ -69,7 +70,8 @@ func AppendOPT(dst []byte, o *OPT) []byte {
 	}
 	dst = append(dst, byte(o.Rcode>>4), 0)
 	dst = binary.BigEndian.AppendUint16(dst, flags)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(o.Len()-optHeaderLen)) //nolint:gosec // at most 82
+	dst = binary.BigEndian.AppendUint16(dst, uint16(o.Len()-optHeaderLen)) //nolint:gosec // a few short options
+	dst = append(dst, o.Options...)
 	if o.HasEDE {
 		text := o.text()
 		dst = binary.BigEndian.AppendUint16(dst, optEDE)

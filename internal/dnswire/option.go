@@ -5,11 +5,39 @@ import "encoding/binary"
 // EDNS option codes.
 const (
 	optNSID      = 3  // RFC 5001
-	optCookie    = 10 // RFC 7873
+	OptionSubnet = 8  // RFC 7871
+	OptionCookie = 10 // RFC 7873
 	optKeepalive = 11 // RFC 7828
 	optPadding   = 12 // RFC 7830
 	optEDE       = 15 // RFC 8914
 )
+
+// ClientCookieLen is the length in bytes of a COOKIE option without a server cookie.
+const ClientCookieLen = 8
+
+// AppendOption appends an EDNS option (RFC 6891 section 6.1.2) whose value is below 64 KiB.
+func AppendOption(dst []byte, code uint16, value []byte) []byte {
+	dst = binary.BigEndian.AppendUint16(dst, code)
+	dst = binary.BigEndian.AppendUint16(dst, uint16(len(value))) //nolint:gosec // see above
+	return append(dst, value...)
+}
+
+func optionValue(msg []byte, off int) []byte {
+	if off == 0 {
+		return nil
+	}
+	return msg[off : off+int(binary.BigEndian.Uint16(msg[off-2:]))]
+}
+
+// validSubnet checks a client subnet option (RFC 7871 section 6) as leniently as CoreDNS does, but
+// bounds its length. dig +subnet=0 sends family 0.
+func validSubnet(value []byte) bool {
+	addressBits := [...]int{0, 32, 128} // by family
+	if len(value) < 4 || int(binary.BigEndian.Uint16(value)) >= len(addressBits) {
+		return false
+	}
+	return max(int(value[2]), int(value[3]), 8*len(value[4:])) <= addressBits[value[1]]
+}
 
 // cutOption reads the first EDNS option of an OPT record's RDATA (RFC 6891
 // section 6.1.2). It returns the option's code, the length of its value, and the rest of
@@ -29,7 +57,7 @@ func cutOption(data []byte) (code uint16, n int, rest []byte, ok bool) {
 // well-formed value of it.
 func optionChecked(code uint16, n int) bool {
 	switch code {
-	case optNSID, optCookie, optPadding:
+	case optNSID, OptionCookie, optPadding:
 		return true
 	case optKeepalive:
 		return n == 0 || n == 2

@@ -39,7 +39,15 @@ type Query struct {
 	// UDPSize is the longest UDP answer in octets that the client takes: at least
 	// 512, and 512 without EDNS.
 	UDPSize uint16
+	// CookieAt and SubnetAt are the offsets of those options' values, or 0 if they are absent.
+	CookieAt, SubnetAt int
 }
+
+// Cookie returns the value of the COOKIE option (RFC 7873) as a slice of msg, or nil.
+func (q *Query) Cookie(msg []byte) []byte { return optionValue(msg, q.CookieAt) }
+
+// Subnet returns the value of the client subnet option (RFC 7871) as a slice of msg, or nil.
+func (q *Query) Subnet(msg []byte) []byte { return optionValue(msg, q.SubnetAt) }
 
 // QuestionEnd returns the offset past the question, or past the header if
 // there is no readable question.
@@ -122,7 +130,7 @@ func ParseQuery(msg []byte, q *Query) Verdict {
 			q.Version = msg[end+5]
 			q.DO = msg[end+6]&0x80 != 0
 			// The options of a later version may look different.
-			if q.Version == 0 && !q.options(msg[data:next]) {
+			if q.Version == 0 && !q.options(msg[data:next], next) {
 				return FormErr
 			}
 		}
@@ -137,19 +145,25 @@ func ParseQuery(msg []byte, q *Query) Verdict {
 	return Accept
 }
 
-// options reads the RDATA of an OPT record. It reports whether it is well
-// formed.
-func (q *Query) options(data []byte) bool {
+// options parses the RDATA of an OPT record, which ends at offset end, and reports whether it is
+// well formed.
+func (q *Query) options(data []byte, end int) bool {
 	for len(data) > 0 {
 		code, n, rest, ok := cutOption(data)
 		if !ok {
 			return false
 		}
 		switch code {
-		case optCookie:
-			if n != 8 && (n < 16 || n > 40) {
+		case OptionCookie:
+			if n != ClientCookieLen && (n < 16 || n > 40) {
 				return false
 			}
+			q.CookieAt = end - len(rest) - n
+		case OptionSubnet:
+			if !validSubnet(data[4 : 4+n]) {
+				return false
+			}
+			q.SubnetAt = end - len(rest) - n
 		case optKeepalive:
 			// RFC 7828: a client sends no value (section 3.2.1), but over
 			// UDP the option must be ignored (section 3.3.1), so that one

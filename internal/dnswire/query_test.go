@@ -75,7 +75,7 @@ func TestParseQuery(t *testing.T) {
 		{"DSO", header(6<<11, 0, 0, 0, 0), NotImp, flags(6 << 11)},
 		{"opcode 15, malformed", header(15<<11, 7, 7, 7, 7), NotImp, flags(15 << 11)},
 		{"QDCOUNT 0", header(FlagRD, 0, 0, 0, 0), FormErr, noQuestion},
-		{"QDCOUNT 0, only a cookie", append(header(FlagRD, 0, 0, 0, 1), withOptions(option(optCookie, "12345678"))...), FormErr, noQuestion},
+		{"QDCOUNT 0, only a cookie", append(header(FlagRD, 0, 0, 0, 1), withOptions(option(OptionCookie, "12345678"))...), FormErr, noQuestion},
 		{"QDCOUNT 2", append(header(FlagRD, 2, 0, 0, 0), qA+qA...), FormErr, noQuestion},
 		{"QDCOUNT 65535", append(header(FlagRD, 65535, 0, 0, 0), qA...), FormErr, noQuestion},
 		{"an answer record", append(header(FlagRD, 1, 1, 0, 0), qA+rrA...), FormErr, base},
@@ -185,7 +185,7 @@ func TestParseQuery(t *testing.T) {
 	for n := range 43 {
 		tt := test{
 			fmt.Sprintf("cookie of %d octets", n),
-			query(1, qA, withOptions(option(optCookie, strings.Repeat("c", n)))), FormErr, edns,
+			query(1, qA, withOptions(option(OptionCookie, strings.Repeat("c", n)))), FormErr, edns,
 		}
 		if n == 8 || n >= 16 && n <= 40 { // RFC 7873 section 5.2.2
 			tt.want = Accept
@@ -250,7 +250,7 @@ func checkErrorAnswer(t *testing.T, msg []byte, q *Query, v Verdict) {
 }
 
 func TestParseQueryCutAtEveryOctet(t *testing.T) {
-	whole := append(header(FlagRD, 1, 0, 0, 2), qA+withOptions(option(optCookie, "12345678"), option(optKeepalive, ""))+rrTSIG...)
+	whole := append(header(FlagRD, 1, 0, 0, 2), qA+withOptions(option(OptionCookie, "12345678"), option(optKeepalive, ""))+rrTSIG...)
 	for n := range whole {
 		want := FormErr
 		if n < HeaderLen {

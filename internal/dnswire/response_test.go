@@ -117,7 +117,7 @@ func TestParseResponseVerdicts(t *testing.T) {
 		{"OPT, option cut short", reply(0, 0, 0, 1, withOptions("\x00\x0a\x00\x09x")), errOPT, nil},
 		{
 			"OPT, checked options",
-			reply(0, 0, 0, 1, withOptions(option(optNSID, "id"), option(optCookie, "short"), option(optPadding, "\x00\x00"),
+			reply(0, 0, 0, 1, withOptions(option(optNSID, "id"), option(OptionCookie, "short"), option(optPadding, "\x00\x00"),
 				option(optKeepalive, ""), option(optKeepalive, "xx"), option(optEDE, "\x00\x03"), option(optEDE, "\x00\x03text"))), nil,
 			func(r *Response) bool { return !r.Unchecked },
 		},

@@ -20,6 +20,8 @@ type ReplyOptions struct {
 	// Keepalive is the idle timeout to tell a TCP client that asks (RFC
 	// 7828); 0: none.
 	Keepalive time.Duration
+	// Options are further EDNS options, packed by dnswire.AppendOption.
+	Options []byte
 }
 
 // AppendReply appends the entry's answer to the query q, which lies in query
@@ -80,7 +82,7 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 
 // opt returns the OPT record of the reply to q.
 func (o *ReplyOptions) opt(q *dnswire.Query) dnswire.OPT {
-	opt := dnswire.OPT{Size: dnswire.UDPSize, DO: q.DO, HasEDE: o.Stale, EDE: dnswire.EDEStale}
+	opt := dnswire.OPT{Size: dnswire.UDPSize, Options: o.Options, DO: q.DO, HasEDE: o.Stale, EDE: dnswire.EDEStale}
 	if q.Keepalive {
 		opt.Keepalive = o.Keepalive
 	}

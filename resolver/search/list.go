@@ -26,6 +26,24 @@ type List struct {
 	Domains [][]byte
 	// NDots is how many dots make the client try a name as it is first.
 	NDots int
+	// Expand is set if the client has opted in to expansion by the server.
+	Expand bool
+}
+
+// Covers reports whether name is at or below one of the list's domains. A nil list covers nothing.
+func (l *List) Covers(name []byte) bool {
+	return l != nil && slices.ContainsFunc(l.Domains, func(d []byte) bool { return dnswire.IsSubdomain(name, d) })
+}
+
+// Expansions returns the names to try, in order, for a name that does not exist as given. There are
+// none if l is nil or has not opted in, if name has at least NDots dots, or if it ends in a search
+// domain, which shows that the client searches by itself.
+func (l *List) Expansions(name []byte) [][]byte {
+	if l == nil || !l.Expand || len(name) == 1 || dnswire.LabelCount(name) > l.NDots || l.Covers(name) {
+		return nil
+	}
+	names := l.Names(name)
+	return names[:len(names)-1]
 }
 
 // Names returns the names that a client's libc tries for a name, in its order
@@ -109,6 +127,7 @@ type Pod struct {
 	DNSPolicy   DNSPolicy
 	Searches    []string // dnsConfig.searches
 	NDots       *int     // dnsConfig's option ndots
+	Expand      bool     // see List.Expand
 }
 
 // Config is what a Policy is made of.
@@ -161,7 +180,7 @@ func (p *Policy) ListOf(pod Pod) *List {
 		return nil
 	}
 	var domains []string
-	l := &List{NDots: p.ndots}
+	l := &List{NDots: p.ndots, Expand: pod.Expand}
 	switch pod.DNSPolicy {
 	case ClusterFirst, ClusterFirstWithHostNet, "":
 		ns, err := dnswire.ParseName(pod.Namespace)
@@ -190,6 +209,9 @@ func (p *Policy) ListOf(pod Pod) *List {
 	}
 	return l
 }
+
+// InCluster reports whether name is at or below the cluster domain.
+func (p *Policy) InCluster(name []byte) bool { return dnswire.IsSubdomain(name, p.cluster) }
 
 // namespaceLabel returns the offset of the label before svc.<cluster domain>.
 func (p *Policy) namespaceLabel(qname []byte) (int, bool) {

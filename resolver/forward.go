@@ -1,0 +1,151 @@
+package resolver
+
+import (
+	"bytes"
+	"errors"
+	"net/netip"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// slowAfter leaves the receiver of OnSlow time to probe kube-dns and reinject the query well
+// before musl's first retransmission at 2.5 s.
+const slowAfter = 700 * time.Millisecond
+
+// OnSlow sets a function that is called for each client that is waiting when a query to kube-dns
+// has been unanswered for 700 ms. It must not be nil or block.
+func (r *Resolver) OnSlow(f func(client netip.Addr)) { r.onSlow.Store(&f) }
+
+// forward performs a flight's upstream query and stores the result.
+func (r *Resolver) forward(f *flight) outcome {
+	s, now := f.settings, r.cache.Now()
+	r.storeMu.RLock() // wait for a running invalidation
+	current, kind := r.cache.Peek(f.key, now)
+	r.storeMu.RUnlock()
+	if isFresh(kind) && !f.prefetch && f.query.Subnet == nil {
+		return outcome{entry: current, source: SourceCache} // stored since the client's miss
+	}
+	if s.suppressesAAAA(f.query) {
+		return r.store(f, noData(f.query))
+	}
+	if _, stale := r.cache.Stale(f.key, now); stale || f.prefetch {
+		// A prefetch has no waiters until the current entry expires.
+		defer time.AfterFunc(max(s.StaleAfter, current.TTL(now)), func() { r.serveStale(f) }).Stop()
+	}
+	if report := r.onSlow.Load(); report != nil && s.Forwarder.ViaService(f.query.Name) {
+		defer time.AfterFunc(slowAfter, func() {
+			for _, client := range r.flights.clients(f) {
+				(*report)(client)
+			}
+		}).Stop()
+	}
+
+	resp, err := s.Forwarder.Exchange(r.ctx, f.query)
+	switch {
+	case err != nil && r.ctx.Err() != nil:
+		return declined(ReasonShutdown, textShutdown)
+	case err != nil:
+		return r.storeFailure(f, errorFailure(err))
+	case isFailure(uint16(resp.Msg.Rcode)): //nolint:gosec // 12 bits
+		return r.storeFailure(f, rcodeFailure(resp, s.Forwarder.ViaService(f.query.Name)))
+	}
+	subnet := subnetOption(f.query.Subnet, resp.Msg)
+	o := r.store(f, resp.Msg)
+	if o.failed() {
+		return r.storeFailure(f, o.failure)
+	}
+	o.subnet = subnet
+	return o
+}
+
+// serveStale answers a flight's waiters from the expired entry while the flight continues.
+func (r *Resolver) serveStale(f *flight) {
+	if e, ok := r.cache.Stale(f.key, r.cache.Now()); ok {
+		r.complete(r.flights.takeOverdue(f), outcome{entry: e, source: SourceStale})
+	}
+}
+
+// store packs a response and puts it in the cache and the kernel, unless it is for one client's
+// subnet or has been invalidated.
+func (r *Resolver) store(f *flight, m *dns.Msg) outcome {
+	r.storeMu.RLock()
+	defer r.storeMu.RUnlock()
+	now, policy := r.cache.Now(), f.settings.CachePolicy
+	if f.query.Subnet != nil {
+		return packed(cache.Pack(f.key, m, now, policy), SourceUpstream)
+	}
+	if f.since.next != nil {
+		if o := packed(cache.Pack(f.key, m.Copy(), now, policy), SourceUpstream); o.failed() || o.entry.Matches(f.invalidated) {
+			return o
+		}
+	}
+	e, stored := r.cache.Put(f.key, m, now, policy)
+	if stored {
+		r.putKernelLocked(f.query, e, now)
+	}
+	return packed(e, SourceUpstream)
+}
+
+// packed returns the outcome for a new entry, which is zero if the cache rejected the response.
+func packed(e cache.Entry, source Source) outcome {
+	o := outcome{entry: e, source: source}
+	if o.failed() {
+		o.failure = servFail(dnswire.EDEInvalidData, "upstream: invalid response")
+	}
+	return o
+}
+
+// storeFailure caches a name's failure for a few seconds (RFC 9520). An outage of the whole
+// upstream is not cached, so that it ends as soon as the upstream recovers.
+func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
+	r.storeMu.RLock()
+	defer r.storeMu.RUnlock()
+	if f.query.Subnet == nil && !f.invalidated(string(f.query.Name)) && !f.settings.Forwarder.Down(f.query.Name) {
+		r.cache.PutFailure(f.key, failure, r.cache.Now())
+	}
+	return outcome{source: SourceUpstream, failure: failure}
+}
+
+func servFail(ede uint16, text string) cache.Failure {
+	return cache.Failure{Rcode: dnswire.RcodeServFail, EDE: ede, Text: text}
+}
+
+func errorFailure(err error) cache.Failure {
+	if e, ok := errors.AsType[*upstream.Error](err); ok {
+		return servFail(e.EDE())
+	}
+	return servFail(dnswire.EDENetworkError, err.Error())
+}
+
+// rcodeFailure passes an error response on as the client would have received it from kube-dns.
+// Two cases concern only our own hop and become SERVFAIL: extended rcodes such as BADCOOKIE, and
+// REFUSED from any other server.
+func rcodeFailure(resp upstream.Response, viaService bool) cache.Failure {
+	rcode := resp.Msg.Rcode
+	f := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[rcode])
+	if rcode < dns.RcodeBadVers && (rcode != dns.RcodeRefused || viaService) {
+		f.Rcode = uint16(rcode) //nolint:gosec // 4 bits
+	}
+	return f
+}
+
+// subnetOption returns the client's subnet option with the scope that the upstream reported
+// (RFC 7871 section 7.2.2), or nil unless both sent the option.
+func subnetOption(requested []byte, m *dns.Msg) []byte {
+	const scopeOffset = 3
+	if opt := m.IsEdns0(); opt != nil && requested != nil {
+		for _, option := range opt.Option {
+			if subnet, ok := option.(*dns.EDNS0_SUBNET); ok {
+				value := bytes.Clone(requested)
+				value[scopeOffset] = subnet.SourceScope
+				return value
+			}
+		}
+	}
+	return nil
+}

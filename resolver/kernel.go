@@ -1,0 +1,65 @@
+package resolver
+
+import (
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// KernelCache is a cache in front of the Resolver that answers class IN queries without DO or CD.
+// Names are lowercased and in wire form. Its methods must not call the Resolver.
+type KernelCache interface {
+	// Put offers a fresh entry that must not be served for longer than e.TTL(now). It is called
+	// concurrently: when an answer is stored, and again when a reinjectable query hits it in
+	// the Resolver. It must not retain name.
+	Put(name []byte, qtype uint16, e cache.Entry, now time.Duration)
+	// Invalidate removes the matching names. It never runs concurrently with Put.
+	Invalidate(match func(name string) bool)
+}
+
+// SetKernelCache sets the cache to fill and invalidate; nil removes it. After it returns, the
+// previous one is no longer called.
+func (r *Resolver) SetKernelCache(k KernelCache) {
+	r.storeMu.Lock()
+	defer r.storeMu.Unlock()
+	r.kernel = k
+}
+
+// Touch records that the kernel has answered a query, so that the entry is not evicted as unused
+// and is prefetched before it expires. name is lowercased and in wire form.
+func (r *Resolver) Touch(name []byte, qtype uint16) {
+	q := upstream.Query{Name: name, Type: qtype, Class: dnswire.ClassIN}
+	key, now := keyOf(q), r.cache.Now()
+	if e, _ := r.cache.Lookup(key, now); e.PrefetchDue(now) {
+		r.prefetch(key, q, now)
+	}
+}
+
+func keyOf(q upstream.Query) []byte {
+	return cache.AppendKey(nil, q.Name, q.Type, q.Class, q.DO, q.CD)
+}
+
+// refillKernel offers the current entry again. A hit must not wait for an invalidation to
+// finish; the next one will retry.
+func (r *Resolver) refillKernel(key []byte, q upstream.Query, now time.Duration) {
+	if !r.storeMu.TryRLock() {
+		return
+	}
+	defer r.storeMu.RUnlock()
+	if e, kind := r.cache.Peek(key, now); isFresh(kind) {
+		r.putKernelLocked(q, e, now)
+	}
+}
+
+func (r *Resolver) putKernelLocked(q upstream.Query, e cache.Entry, now time.Duration) {
+	if r.kernel == nil || q.DO || q.CD {
+		return
+	}
+	// The kernel gives all clients the same answer, which would preempt expansion.
+	if e.Rcode() == dnswire.RcodeNXDomain && r.settings.Load().mayExpand(q.Name) {
+		return
+	}
+	r.kernel.Put(q.Name, q.Type, e, now)
+}

@@ -1,0 +1,120 @@
+package resolver
+
+import (
+	"net/netip"
+	"time"
+)
+
+// Transport is the protocol over which a query arrived.
+type Transport uint8
+
+// The transports.
+const (
+	UDP Transport = iota
+	TCP
+	numTransports
+)
+
+// String returns the transport as a metric label.
+func (t Transport) String() string { return [numTransports]string{"udp", "tcp"}[t] }
+
+// Request is one client query. [Resolver.Resolve] retains neither it nor Msg.
+type Request struct {
+	Msg       []byte     // the DNS message, without a TCP length prefix
+	Client    netip.Addr // selects the search list and is charged for upstream queries
+	Transport Transport
+	// MaxSize, if not zero, caps the response in bytes below what the client accepts, for
+	// example at the path MTU. Longer responses are truncated. It must be at least 512.
+	MaxSize int
+	// Keepalive is the idle timeout reported to TCP clients that request it (RFC 7828).
+	Keepalive time.Duration
+	// CacheOnly forbids upstream queries on the client's behalf, including prefetch and
+	// look-ahead. Fresh and stale answers are still served.
+	CacheOnly bool
+	// Reinject says when the caller prefers sending the query on to kube-dns to an error.
+	Reinject ReinjectPolicy
+	// Defer is called once, before Resolve returns, if and only if the result is Pending.
+	// This lets callers copy their buffers for misses only. It must not call the Resolver.
+	Defer func() Responder
+}
+
+// ReinjectPolicy selects the failures that end with the action Reinject. Names that are not
+// forwarded to kube-dns are never reinjected: it might answer them with a false NXDOMAIN.
+type ReinjectPolicy uint8
+
+// The policies. Each includes the previous one.
+const (
+	ReinjectNever       ReinjectPolicy = iota // sockets: answer stale or SERVFAIL instead
+	ReinjectUnavailable                       // every Reason except ReasonRefused
+	ReinjectRefused                           // also REFUSED: an acl may refuse only the node
+)
+
+// Responder completes a Pending query.
+type Responder interface {
+	// Respond is called exactly once, from another goroutine and possibly before Resolve has
+	// returned, with the action Reply or Reinject. It must not block or retain res.Msg. It
+	// reports whether it sent the reply; one that was not sent is not counted or observed.
+	Respond(res Result) (sent bool)
+}
+
+// ResponderFunc adapts a function to a Responder.
+type ResponderFunc func(Result) bool
+
+// Respond calls f.
+func (f ResponderFunc) Respond(res Result) bool { return f(res) }
+
+// Result tells the caller what to do with a query.
+type Result struct {
+	Action Action
+	Msg    []byte // Reply: the response
+	Rcode  uint16 // Reply
+	Source Source // Reply
+	Reason Reason // Reinject
+}
+
+// Action is what the caller has to do with a query.
+type Action uint8
+
+// The actions.
+const (
+	Drop     Action = iota // not a DNS query: send nothing
+	Reply                  // send Result.Msg
+	Pending                // the Responder will be called
+	Reinject               // send the query on to kube-dns
+)
+
+// Source is where a response came from.
+type Source uint8
+
+// The sources.
+const (
+	SourceCache    Source = iota // a fresh cache entry
+	SourceStale                  // an expired cache entry (RFC 8767)
+	SourceUpstream               // an upstream query, or its recent failure (RFC 9520)
+	SourceLocal                  // an error of our own: a malformed query, overload
+	NumSources
+)
+
+// String returns the source as a metric label.
+func (s Source) String() string {
+	return [NumSources]string{"cache", "stale", "upstream", "local"}[s]
+}
+
+// Reason is why a query is to be reinjected.
+type Reason uint8
+
+// The reasons.
+const (
+	ReasonNone      Reason = iota
+	ReasonOverload         // no in-flight slot for this client
+	ReasonUnusable         // kube-dns does not answer the node, and nothing is cached
+	ReasonCacheOnly        // Request.CacheOnly, and nothing is cached
+	ReasonShutdown
+	ReasonRefused
+	NumReasons
+)
+
+// String returns the reason as a metric label.
+func (r Reason) String() string {
+	return [NumReasons]string{"none", "overload", "upstream_unusable", "cache_only", "shutdown", "refused"}[r]
+}

@@ -1,0 +1,260 @@
+package resolver
+
+import (
+	"bytes"
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// query is the state of one Request. It belongs to one goroutine at a time: the caller of Resolve
+// until it joins a flight, then the goroutine that takes it off that flight.
+type query struct {
+	Request
+	header    dnswire.Query
+	arrived   time.Duration
+	options   []byte    // EDNS options of the response
+	responder Responder // set once the query is pending
+	uncounted bool      // made by Explain or a health check
+
+	// target is what is being looked up: the client's question, or a step of its expansion.
+	// Its Name is a slice of key.
+	target    upstream.Query
+	key       []byte
+	expansion *expansion
+}
+
+func (q *query) setTarget(name []byte, qtype uint16) {
+	q.key = cache.AppendKey(q.key[:0], name, qtype, q.target.Class, q.target.DO, q.target.CD)
+	q.target.Name, q.target.Type = q.key[:len(name)], qtype
+}
+
+// suspend prepares the query for outliving the call to Resolve.
+func (q *query) suspend() {
+	if q.responder == nil {
+		q.responder = q.Defer()
+		q.Msg = bytes.Clone(q.Msg[:q.header.QuestionEnd()])
+	}
+}
+
+// outcome is the result of a lookup: an entry or a failure.
+type outcome struct {
+	entry   cache.Entry
+	source  Source
+	subnet  []byte // the upstream's client subnet option
+	failure cache.Failure
+	reason  Reason // why the failure qualifies for reinjection
+}
+
+func (o *outcome) failed() bool { return o.entry.Kind() == cache.Miss }
+
+// declined returns the outcome of a query that is not forwarded. Its rcode is SERVFAIL because
+// musl ignores REFUSED and waits for its 5 s timeout.
+func declined(reason Reason, text string) outcome {
+	return outcome{source: SourceLocal, reason: reason, failure: servFail(dnswire.EDEOther, text)}
+}
+
+const textShutdown = "dnsguard: shutting down"
+
+// Resolve handles one query and never waits for the network. An immediate reply is written to
+// buf, which may be nil, grows as needed and must not overlap req.Msg.
+//
+// A bare 12-byte header serves as a health check: it gets FORMERR and is not counted.
+func (r *Resolver) Resolve(req *Request, buf []byte) Result {
+	q := r.queries.Get().(*query)
+	*q = query{Request: *req, key: q.key, options: q.options[:0]}
+	res := r.resolve(q, buf[:0])
+	if res.Action != Pending {
+		r.queries.Put(q)
+	}
+	return res
+}
+
+func (r *Resolver) resolve(q *query, buf []byte) Result {
+	h := &q.header
+	verdict := dnswire.ParseQuery(q.Msg, h)
+	if verdict == dnswire.Drop {
+		r.counters.dropped.Add(1)
+		return Result{Action: Drop}
+	}
+	q.uncounted = q.uncounted || len(q.Msg) == dnswire.HeaderLen
+	if !q.uncounted {
+		r.counters.queries[q.Transport].Add(1)
+	}
+	q.arrived = r.cache.Now()
+	// A client that obtained a server cookie during fail-open discards responses without one.
+	// Issuing our own would cause the same problem in reverse (design note 0030).
+	if cookie := h.Cookie(q.Msg); len(cookie) > dnswire.ClientCookieLen {
+		q.options = dnswire.AppendOption(q.options, dnswire.OptionCookie, cookie)
+	}
+
+	o := outcome{source: SourceLocal, failure: cache.Failure{Rcode: check(verdict, h)}}
+	if o.failure.Rcode == dnswire.RcodeNoError {
+		q.target = upstream.Query{Class: h.Class, DO: h.DO, CD: h.CD(), Client: q.Client, Subnet: bytes.Clone(h.Subnet(q.Msg))}
+		q.setTarget(h.Name(q.Msg), h.Type)
+		if !r.lookup(q, &o, q.arrived) || !r.advance(q, &o, q.arrived) {
+			return Result{Action: Pending}
+		}
+		r.countLookup(q, &o)
+	}
+	res := q.encode(buf, &o, q.arrived)
+	if res.Action == Reply {
+		r.countResponse(q, &o, res.Rcode, 0)
+	}
+	return res
+}
+
+// check returns the rcode with which a query is rejected, or NOERROR.
+func check(verdict dnswire.Verdict, h *dnswire.Query) uint16 {
+	switch {
+	case verdict == dnswire.FormErr:
+		return dnswire.RcodeFormErr
+	case verdict == dnswire.BadVers:
+		return dnswire.RcodeBadVers
+	case verdict == dnswire.NotImp, h.Class != dnswire.ClassIN:
+		return dnswire.RcodeNotImp
+	}
+	switch h.Type {
+	case dnswire.TypeAXFR, dnswire.TypeIXFR, dnswire.TypeMAILA, dnswire.TypeMAILB, dnswire.TypeTKEY, dnswire.TypeTSIG:
+		return dnswire.RcodeNotImp // zone transfers and meta types (RFC 6895 section 3.1)
+	}
+	return dnswire.RcodeNoError
+}
+
+// lookup sets o to the outcome for q's target. If it returns false, q has joined a flight instead
+// and no longer belongs to the caller.
+func (r *Resolver) lookup(q *query, o *outcome, now time.Duration) (done bool) {
+	if q.target.Subnet == nil && r.lookupCache(q, o, now) {
+		return true
+	}
+	s := r.settings.Load()
+	switch {
+	case s.suppressesAAAA(q.target):
+		// Answered without the upstream.
+	case q.CacheOnly:
+		*o = declined(ReasonCacheOnly, "dnsguard: client's access to kube-dns is unconfirmed")
+		return true
+	case s.Forwarder.Down(q.target.Name):
+		// The forwarder's health checks detect recovery. Forward only as a last resort.
+		if _, stale := r.cache.Stale(q.key, now); stale || q.reinjectable(s) {
+			*o = declined(ReasonUnusable, "dnsguard: upstream is unusable")
+			return true
+		}
+	}
+	return r.join(s, q, o, now)
+}
+
+func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found bool) {
+	e, kind := r.cache.Lookup(q.key, now)
+	switch kind {
+	case cache.Miss:
+		return false
+	case cache.Failed:
+		*o = outcome{source: SourceUpstream}
+		o.failure, found = r.cache.Failure(q.key, now)
+		return found
+	case cache.Stale:
+		*o = outcome{entry: e, source: SourceStale}
+		return true
+	}
+	*o = outcome{entry: e, source: SourceCache}
+	if !q.CacheOnly && e.PrefetchDue(now) {
+		r.prefetch(q.key, q.target, now)
+	}
+	if q.Reinject != ReinjectNever { // the query passed the kernel cache, and missed
+		r.refillKernel(q.key, q.target, now)
+	}
+	return true
+}
+
+// advance turns the outcome of a lookup into the query's final outcome. Expansion may need further
+// lookups, so it can return false as lookup does.
+func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) {
+	s := r.settings.Load()
+	for {
+		if o.failed() {
+			r.fallback(s, q, o, now)
+		}
+		if !s.expanding && q.expansion == nil || !r.expand(s, q, o, now) {
+			return true
+		}
+		if !r.lookup(q, o, now) {
+			return false
+		}
+	}
+}
+
+func (q *query) reinjectable(s *Settings) bool {
+	return q.Reinject != ReinjectNever && s.Forwarder.ViaService(q.target.Name)
+}
+
+// fallback decides what becomes of a failed lookup. Afterwards o is a cached answer, has a reason
+// for reinjection, or is the failure to return.
+func (r *Resolver) fallback(s *Settings, q *query, o *outcome, now time.Duration) {
+	reinject := q.reinjectable(s)
+	if reinject && (o.reason == ReasonOverload || o.reason == ReasonShutdown) {
+		return // kube-dns has not failed, and its answer is better than a stale one
+	}
+	if e, ok := r.cache.Stale(q.key, now); ok {
+		*o = outcome{entry: e, source: SourceStale}
+		return
+	}
+	switch e, kind := r.cache.Peek(q.key, now); {
+	case isFresh(kind): // queries with a client subnet skip the cache at first
+		*o = outcome{entry: e, source: SourceCache}
+	case !reinject:
+		o.reason = ReasonNone
+	case s.Forwarder.Down(q.target.Name):
+		o.reason = ReasonUnusable
+	case o.failure.Rcode == dnswire.RcodeRefused && q.Reinject == ReinjectRefused:
+		o.reason = ReasonRefused
+	}
+}
+
+func isFresh(kind cache.Kind) bool { return kind == cache.Positive || kind == cache.Negative }
+
+// complete resumes queries that were waiting for a flight.
+func (r *Resolver) complete(waiters []*query, result outcome) {
+	var buf []byte
+	for _, q := range waiters {
+		o, now := result, r.cache.Now()
+		if !r.advance(q, &o, now) {
+			continue
+		}
+		r.countLookup(q, &o)
+		res := q.encode(buf[:0], &o, now)
+		if q.responder.Respond(res) && res.Action == Reply {
+			r.countResponse(q, &o, res.Rcode, now-q.arrived)
+		}
+		buf = res.Msg
+		r.queries.Put(q)
+	}
+}
+
+// encode returns the result for a final outcome, with the response appended to buf.
+func (q *query) encode(buf []byte, o *outcome, now time.Duration) Result {
+	if o.reason != ReasonNone {
+		return Result{Action: Reinject, Reason: o.reason}
+	}
+	if o.subnet != nil {
+		q.options = dnswire.AppendOption(q.options, dnswire.OptionSubnet, o.subnet)
+	}
+	opts := cache.ReplyOptions{Now: now, Limit: dnswire.MaxMsgLen, Stale: o.source == SourceStale, Options: q.options}
+	if q.Transport == UDP {
+		opts.Limit = int(min(q.header.UDPSize, dnswire.MaxUDPSize))
+	} else if q.header.Keepalive {
+		opts.Keepalive = q.Keepalive
+	}
+	if q.MaxSize > 0 {
+		opts.Limit = min(opts.Limit, q.MaxSize)
+	}
+	if !o.failed() {
+		return Result{Action: Reply, Source: o.source, Rcode: o.entry.Rcode(), Msg: o.entry.AppendReply(buf, q.Msg, &q.header, opts)}
+	}
+	f := &o.failure
+	return Result{Action: Reply, Source: o.source, Rcode: f.Rcode, Msg: dnswire.AppendError(buf, q.Msg, &q.header, f.Rcode, dnswire.OPT{
+		Size: dnswire.UDPSize, HasEDE: f.Text != "", EDE: f.EDE, EDEText: f.Text, Keepalive: opts.Keepalive, Options: q.options,
+	})}
+}

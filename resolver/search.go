@@ -1,0 +1,132 @@
+package resolver
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/search"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// Search configures look-ahead and expansion.
+type Search struct {
+	Policy     *search.Policy
+	Types      []uint16                    // the query types that both apply to
+	Lookahead  bool                        // resolve a client's next search steps in advance
+	Clients    map[netip.Addr]*search.List // missing or nil if a client's list is unknown
+	Namespaces search.Namespaces
+}
+
+func (s *Search) anyExpands() bool {
+	if s != nil {
+		for _, list := range s.Clients {
+			if list != nil && list.Expand {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// mayExpand reports whether NXDOMAIN for name might be expanded for some client.
+func (s *Settings) mayExpand(name []byte) bool {
+	return s.expanding && !s.Search.Policy.InCluster(name)
+}
+
+// lookAheadLocked starts flights for the names that q's client will try next, so that those
+// queries hit the cache or join a flight. The caller holds flights.mu.
+func (r *Resolver) lookAheadLocked(settings *Settings, q *query, now time.Duration) {
+	s, step := settings.Search, q.target
+	if s == nil || !s.Lookahead || !slices.Contains(s.Types, step.Type) || step.Subnet != nil || q.CacheOnly || q.uncounted {
+		return
+	}
+	absent := func(name []byte) bool {
+		step.Name = name
+		e, _ := r.cache.Peek(keyOf(step), now)
+		return e.Rcode() == dnswire.RcodeNXDomain
+	}
+	for _, name := range s.Policy.Ahead(s.Clients[q.Client], q.target.Name, s.Namespaces, absent) {
+		step.Name = name
+		key := keyOf(step)
+		if _, kind := r.cache.Peek(key, now); kind == cache.Miss && r.flights.maySpeculateLocked(settings.Limits, key, q.Client) {
+			r.startLocked(newFlight(settings, key, step))
+			r.counters.ahead.Add(1)
+		}
+	}
+}
+
+// expansion is a walk along the search list on behalf of a client that does not search itself.
+// Its steps are ordinary shared lookups. Only the CNAME is the client's own, and it is built for
+// each response.
+type expansion struct {
+	original outcome       // NXDOMAIN for the name as given
+	names    [][]byte      // candidates not yet tried
+	ttl      time.Duration // the least remaining TTL of the steps so far
+}
+
+// expand takes the outcome for q's target. It either sets the next target and returns true, or
+// leaves the final outcome in o.
+func (r *Resolver) expand(s *Settings, q *query, o *outcome, now time.Duration) (more bool) {
+	x := q.expansion
+	if x == nil {
+		// A validating client would reject the unsigned CNAME.
+		if !s.mayExpand(q.target.Name) || o.entry.Rcode() != dnswire.RcodeNXDomain || q.target.DO || !slices.Contains(s.Search.Types, q.target.Type) {
+			return false
+		}
+		names := s.Search.Clients[q.Client].Expansions(q.target.Name)
+		if len(names) == 0 || exists(o.entry) {
+			return false
+		}
+		x = &expansion{original: *o, names: names, ttl: o.entry.TTL(now)}
+		q.expansion = x
+		if q.target.Type != dnswire.TypeA {
+			// Some servers answer NXDOMAIN for a missing type (RFC 4074 section 4.2).
+			q.setTarget(q.header.Name(q.Msg), dnswire.TypeA)
+			return true
+		}
+	}
+	if o.failed() {
+		return false // skipping a step could resolve to the wrong host
+	}
+	x.ttl = min(x.ttl, o.entry.TTL(now))
+	switch found := exists(o.entry); {
+	case found && q.target.Type == q.header.Type:
+		*o = alias(s, q, o, now)
+	case found || len(x.names) == 0:
+		*o = x.original
+	default:
+		q.setTarget(x.names[0], q.header.Type)
+		x.names = x.names[1:]
+		return true
+	}
+	return false
+}
+
+// exists reports whether an entry's name exists. After a CNAME, NXDOMAIN refers to the target
+// (RFC 6604).
+func exists(e cache.Entry) bool {
+	return e.Rcode() != dnswire.RcodeNXDomain || e.View().Counts[0] > 0
+}
+
+// alias returns the answer for q's target, preceded by a CNAME from the name as given.
+func alias(s *Settings, q *query, o *outcome, now time.Duration) outcome {
+	var h dnswire.Query
+	msg := dnswire.AppendQuery(nil, 0, 0, q.target.Name, q.target.Type, q.target.Class, nil)
+	dnswire.ParseQuery(msg, &h)
+	m := new(dns.Msg)
+	if err := m.Unpack(o.entry.AppendReply(nil, msg, &h, cache.ReplyOptions{Now: now})); err != nil {
+		return outcome{source: SourceLocal, failure: servFail(dnswire.EDEInvalidData, err.Error())}
+	}
+	given := upstream.Query{Name: q.header.Name(q.Msg), Type: q.header.Type, Class: q.header.Class}
+	cname := &dns.CNAME{Target: m.Question[0].Name, Hdr: dns.RR_Header{
+		Name: dnswire.NameString(given.Name), Rrtype: dns.TypeCNAME, Class: given.Class, Ttl: uint32(max(0, q.expansion.ttl).Seconds()),
+	}}
+	m.Question[0].Name, m.Authoritative = cname.Hdr.Name, false
+	m.Answer = append([]dns.RR{cname}, m.Answer...)
+	return packed(cache.Pack(keyOf(given), m, now, s.CachePolicy), o.source)
+}

@@ -1,0 +1,16 @@
+// Package server serves a resolver on UDP and TCP sockets.
+//
+//	socket ─► Config.Admit ─► Resolver.Resolve ─┬─ reply, written by the reading goroutine
+//	                                            └─ pending, written when the upstream answers
+//
+// Each UDP socket has one goroutine that reads and writes in batches. Each TCP connection has one
+// that reads; pipelined queries are resolved concurrently and answered out of order.
+//
+// Invariants:
+//   - A client that is slow or unreachable never delays another client.
+//   - Connections, pending queries per connection and unwritten responses are bounded.
+//   - Shutdown answers the queries that the sockets have already received.
+//   - A socket cannot reinject a query: failures end in a stale answer or an error response.
+//
+// Sources: RFC 1035 section 4.2, RFC 7766 (TCP), RFC 7828 (keepalive), recvmmsg(2), socket(7).
+package server

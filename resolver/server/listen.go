@@ -1,0 +1,189 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// endpoint is a served address and its sockets.
+type endpoint struct {
+	addr netip.AddrPort
+	udp  []*net.UDPConn
+	tcp  *net.TCPListener
+}
+
+// listen opens the sockets for addr. With port 0 it retries if the port that the kernel chose for
+// UDP is taken for TCP.
+func listen(ctx context.Context, addr netip.AddrPort, c *Config) (*endpoint, error) {
+	ep, err := bind(ctx, addr, c)
+	for try := 1; try < 10 && addr.Port() == 0 && errors.Is(err, unix.EADDRINUSE); try++ {
+		ep, err = bind(ctx, addr, c)
+	}
+	return ep, err
+}
+
+func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*endpoint, error) {
+	// An explicit family keeps [::] from also binding 0.0.0.0.
+	family := "6"
+	if addr.Addr().Unmap().Is4() {
+		family = "4"
+	}
+	// Without SO_REUSEPORT, this fails if anybody holds the address: with it two servers of
+	// one user would silently share the queries.
+	probe, err := (&net.ListenConfig{Control: control(c.Control)}).ListenPacket(ctx, "udp"+family, addr.String())
+	if err != nil {
+		return nil, listenError("udp", addr, err)
+	}
+	_ = probe.Close()
+	udp := net.ListenConfig{Control: control(func(fd int) error { return setUDP(fd, addr.Addr(), c.ReceiveBuffer) }, c.Control)}
+	tcp := net.ListenConfig{KeepAlive: -1, Control: control(setTCP, c.Control)}
+	tcp.SetMultipathTCP(false) // the default since Go 1.24; nobody asks DNS that way
+	ep := &endpoint{addr: addr}
+	for range max(1, c.Readers) {
+		conn, err := udp.ListenPacket(ctx, "udp"+family, ep.addr.String())
+		if err != nil {
+			ep.close()
+			return nil, listenError("udp", addr, err)
+		}
+		ep.udp = append(ep.udp, conn.(*net.UDPConn))
+		// Port 0: the others, and TCP, share the one that the kernel chose.
+		ep.addr = netip.AddrPortFrom(addr.Addr(), conn.LocalAddr().(*net.UDPAddr).AddrPort().Port())
+	}
+	l, err := tcp.Listen(ctx, "tcp"+family, ep.addr.String())
+	if err != nil {
+		ep.close()
+		return nil, listenError("tcp", ep.addr, err)
+	}
+	ep.tcp = l.(*net.TCPListener)
+	return ep, nil
+}
+
+func (ep *endpoint) close() {
+	for _, socket := range ep.udp {
+		_ = socket.Close()
+	}
+	if ep.tcp != nil {
+		_ = ep.tcp.Close()
+	}
+}
+
+// listenError adds the remedy to the errors that operators meet.
+func listenError(network string, addr netip.AddrPort, err error) error {
+	remedy := ""
+	switch {
+	case errors.Is(err, unix.EADDRNOTAVAIL):
+		remedy = ": the address is on no interface of this machine; add it to one, or let dnsguard intercept it (intercept.mode)"
+	case errors.Is(err, unix.EADDRINUSE):
+		remedy = ": another process serves this address and port; stop it or choose another in listen (ss -lnutp shows it)"
+	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
+		remedy = ": ports below 1024 need the capability NET_BIND_SERVICE"
+	}
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		err = errno
+	}
+	return fmt.Errorf("listen on %s %s: %w%s", network, addr, err, remedy)
+}
+
+// control returns a net.ListenConfig.Control that calls the setters that are not nil.
+func control(setters ...func(fd int) error) func(_, _ string, c syscall.RawConn) error {
+	return func(_, _ string, c syscall.RawConn) error {
+		var err error
+		cerr := c.Control(func(fd uintptr) {
+			for _, set := range setters {
+				if set != nil {
+					err = errors.Join(err, set(int(fd)))
+				}
+			}
+		})
+		return errors.Join(cerr, err)
+	}
+}
+
+// sendBuffer is the send buffer of each UDP socket in octets of kernel memory: a
+// bound, taken only by what cannot leave. The system's default, 208 KiB, is what
+// the answers to a single neighbour that does not respond fill
+// (net.ipv4.neigh.default.unres_qlen_bytes).
+const sendBuffer = 4 << 20
+
+// setUDP sets the options of a UDP socket.
+func setUDP(fd int, addr netip.Addr, receiveBuffer int) error {
+	setBuffer(fd, unix.SO_SNDBUFFORCE, unix.SO_SNDBUF, sendBuffer)
+	if receiveBuffer > 0 {
+		setBuffer(fd, unix.SO_RCVBUFFORCE, unix.SO_RCVBUF, receiveBuffer)
+	}
+	// OMIT: never believe ICMP about the path's MTU (anyone can forge it),
+	// fragment only what is longer than the interface itself takes (ip(7), Linux
+	// 3.15): an answer of more than 1,232 octets that its client has asked for.
+	level, pmtu, omit, info := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_OMIT, unix.IP_PKTINFO
+	if addr.Is6() && !addr.Is4In6() {
+		level, pmtu, omit, info = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_OMIT, unix.IPV6_RECVPKTINFO
+	}
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1); err != nil {
+		return fmt.Errorf("set SO_REUSEPORT: %w", err)
+	}
+	if err := unix.SetsockoptInt(fd, level, pmtu, omit); err != nil {
+		return fmt.Errorf("set IP_MTU_DISCOVER: %w", err)
+	}
+	if addr.IsUnspecified() { // a reply must leave from the address that was asked
+		if err := unix.SetsockoptInt(fd, level, info, 1); err != nil {
+			return fmt.Errorf("set IP_PKTINFO: %w", err)
+		}
+	}
+	return nil
+}
+
+// setBuffer sets the size of a socket's buffer, or as much of it as the system allows to a
+// process without the capability. The kernel doubles the value for its own overhead
+// (socket(7)).
+func setBuffer(fd, force, option, size int) {
+	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, force, size/2) != nil {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, option, size/2)
+	}
+}
+
+const (
+	// What the kernel keeps for a TCP connection, in octets of its memory. By itself it
+	// would give a client that reads or asks fast up to 4 and 6 MiB (net.ipv4.tcp_wmem,
+	// tcp_rmem), which count against the memory limit of the process, and keep them when the
+	// client then stops.
+	connReceiveBuffer = 8 << 10
+	connSendBuffer    = 16 << 10
+	// userTimeout is how long the kernel waits for a client that acknowledges nothing, or
+	// takes nothing, also after the connection has been closed here: it keeps what was
+	// written for minutes otherwise, and nobody counts it.
+	userTimeout = 5 * time.Second
+)
+
+// setTCP bounds what the kernel keeps for the connections of a listener, which inherit it.
+func setTCP(fd int) error {
+	return errors.Join(
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, connReceiveBuffer/2),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF, connSendBuffer/2),
+		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds())))
+}
+
+// drops returns how many datagrams the kernel dropped at the endpoint's sockets because
+// their receive buffers were full (SK_MEMINFO_DROPS, Linux 4.12).
+func (ep *endpoint) drops() SocketDrops {
+	d := SocketDrops{Address: ep.addr.String()}
+	for _, conn := range ep.udp {
+		if raw, err := conn.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) {
+				var info [unix.SK_MEMINFO_VARS]uint32
+				size := uint32(unsafe.Sizeof(info))
+				_, _, _ = unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
+					uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
+				d.Drops += uint64(info[unix.SK_MEMINFO_DROPS])
+			})
+		}
+	}
+	return d
+}

@@ -1,0 +1,256 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+// Access is what a client may do.
+type Access uint8
+
+// The levels of access.
+const (
+	Deny      Access = iota // drop the datagram, or close the connection
+	CacheOnly               // see resolver.Request.CacheOnly
+	Allow
+)
+
+// Limits bound TCP connections. A connection beyond them is closed at once; zero allows none.
+type Limits struct {
+	Conns          int
+	ConnsPerClient int
+}
+
+// Config configures a Server. All functions are optional, and are called concurrently.
+type Config struct {
+	Limits Limits
+	// Readers is the number of UDP sockets per address (SO_REUSEPORT); 0 means 1.
+	Readers int
+	// ReceiveBuffer is the kernel memory of each UDP socket in bytes; 0 keeps the system's
+	// default. With CAP_NET_ADMIN it may exceed net.core.rmem_max.
+	ReceiveBuffer int
+	// Control is called for each socket before it is bound.
+	Control func(fd int) error
+	// Admit maps a peer to the client that it stands for and decides its access. It is called
+	// for each connection and each query, and may block only for TCP. By default every peer is
+	// its own client and is allowed.
+	Admit func(peer netip.AddrPort, t resolver.Transport) (client netip.Addr, a Access)
+	// OnCapacity is called when a client, or with the zero address the total, crosses the threshold
+	// of HasCapacity in either direction.
+	OnCapacity func(client netip.Addr)
+}
+
+// Server serves a resolver on a changing set of addresses. It is safe for concurrent use.
+type Server struct {
+	resolver *resolver.Resolver
+	config   Config
+	running  sync.WaitGroup // readers, listeners, connections and pending UDP queries
+
+	drainUntil atomic.Pointer[time.Time] // set by Shutdown, under mu
+	backlog    atomic.Int64              // bytes of deferred TCP responses not yet written
+
+	sendErrors, rejectedTotal, rejectedClient atomic.Uint64
+
+	mu        sync.Mutex
+	limits    Limits
+	endpoints []*endpoint
+	conns     map[*conn]struct{}
+	perClient map[netip.Addr]int
+}
+
+// New returns a Server without any address.
+func New(r *resolver.Resolver, c Config) *Server {
+	if c.Admit == nil {
+		c.Admit = func(peer netip.AddrPort, _ resolver.Transport) (netip.Addr, Access) { return peer.Addr(), Allow }
+	}
+	if c.OnCapacity == nil {
+		c.OnCapacity = func(netip.Addr) {}
+	}
+	return &Server{resolver: r, config: c, limits: c.Limits, conns: map[*conn]struct{}{}, perClient: map[netip.Addr]int{}}
+}
+
+// Listen serves addr over UDP and TCP and returns the bound address, which differs only for port
+// 0. Errors wrap the errno and name a remedy. After Shutdown the error is net.ErrClosed.
+func (s *Server) Listen(ctx context.Context, addr netip.AddrPort) (netip.AddrPort, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.drainUntil.Load() != nil {
+		return netip.AddrPort{}, fmt.Errorf("listen on %v: %w", addr, net.ErrClosed)
+	}
+	ep, err := listen(ctx, addr, &s.config)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	for _, socket := range ep.udp {
+		u, err := newUDPReader(s, socket)
+		if err != nil {
+			ep.close()
+			return netip.AddrPort{}, listenError("udp", addr, err)
+		}
+		s.running.Go(u.run)
+	}
+	s.running.Go(func() { s.accept(ep.tcp) })
+	s.endpoints = append(s.endpoints, ep)
+	return ep.addr, nil
+}
+
+// Remove closes the sockets of an address that Listen returned. Established connections stay
+// open; pending UDP responses are lost.
+func (s *Server) Remove(addr netip.AddrPort) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i := slices.IndexFunc(s.endpoints, func(ep *endpoint) bool { return ep.addr == addr }); i >= 0 {
+		s.endpoints[i].close()
+		s.endpoints = slices.Delete(s.endpoints, i, i+1)
+	}
+}
+
+// SetLimits changes the limits for new connections.
+func (s *Server) SetLimits(l Limits) {
+	s.mu.Lock()
+	var affected []netip.Addr
+	if s.limits != l {
+		affected = slices.AppendSeq([]netip.Addr{{}}, maps.Keys(s.perClient))
+	}
+	s.limits = l
+	s.mu.Unlock()
+	for _, client := range affected {
+		s.config.OnCapacity(client)
+	}
+}
+
+// HasCapacity reports whether more connections from client should be directed here. For the zero
+// address it considers only the total.
+func (s *Server) HasCapacity(client netip.Addr) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return hasHeadroom(len(s.conns), s.limits.Conns) && hasHeadroom(s.perClient[client], s.limits.ConnsPerClient)
+}
+
+// hasHeadroom reserves a quarter of a limit for connections that arrive before steering stops.
+func hasHeadroom(used, limit int) bool { return used < limit-limit/4 }
+
+// account runs change under the lock, and then reports the thresholds that it crossed.
+func (s *Server) account(client netip.Addr, change func()) {
+	headroom := func() (total, own bool) {
+		return hasHeadroom(len(s.conns), s.limits.Conns), hasHeadroom(s.perClient[client], s.limits.ConnsPerClient)
+	}
+	s.mu.Lock()
+	totalBefore, ownBefore := headroom()
+	change()
+	total, own := headroom()
+	s.mu.Unlock()
+	if total != totalBefore {
+		s.config.OnCapacity(netip.Addr{})
+	}
+	if own != ownBefore {
+		s.config.OnCapacity(client)
+	}
+}
+
+// CloseClient closes a client's connections without answering their pending queries.
+func (s *Server) CloseClient(client netip.Addr) {
+	s.eachConn(func(c *conn) {
+		if c.client == client {
+			c.close()
+		}
+	})
+}
+
+func (s *Server) eachConn(f func(*conn)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		f(c)
+	}
+}
+
+// drainGrace is how long Shutdown keeps accepting and reading TCP. A client that has just
+// connected has not sent its query yet, and glibc does not retry when the connection closes.
+const drainGrace = 100 * time.Millisecond
+
+// Shutdown stops reading, answers the queries already received and closes all sockets. If ctx
+// ends first, it calls [resolver.Resolver.FailPending], allows 100 ms for those responses and
+// returns ctx's error. Call it before shutting down the resolver.
+func (s *Server) Shutdown(ctx context.Context) (err error) {
+	until := time.Now().Add(drainGrace)
+	s.mu.Lock()
+	s.drainUntil.Store(&until)
+	endpoints := s.endpoints
+	s.endpoints = nil
+	s.mu.Unlock()
+	for _, ep := range endpoints {
+		_ = ep.tcp.SetDeadline(until)
+		for _, socket := range ep.udp {
+			_ = socket.SetReadDeadline(time.Now()) // the reader empties the queue and returns
+		}
+	}
+	s.eachConn(func(c *conn) { _ = c.socket.SetReadDeadline(until) })
+
+	done := make(chan struct{})
+	go func() {
+		s.running.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+	case <-ctx.Done():
+		err = ctx.Err()
+		s.abort(done)
+	}
+	for _, ep := range endpoints {
+		ep.close()
+	}
+	return err
+}
+
+// abort ends the remaining work. It repeats because readers may still be adding queries.
+func (s *Server) abort(done <-chan struct{}) {
+	for {
+		s.resolver.FailPending()
+		select {
+		case <-done:
+			return
+		case <-time.After(drainGrace):
+			s.eachConn((*conn).close)
+		}
+	}
+}
+
+// Stats holds the Server's counters and gauges.
+type Stats struct {
+	Conns          int    // open TCP connections
+	RejectedTotal  uint64 // connections closed because of Limits.Conns
+	RejectedClient uint64 // connections closed because of Limits.ConnsPerClient
+	SendErrors     uint64 // responses that could not be written
+	Drops          []SocketDrops
+}
+
+// SocketDrops counts the datagrams that overflowed the receive buffers of an address.
+type SocketDrops struct {
+	Address string
+	Drops   uint64
+}
+
+// Stats returns the current values.
+func (s *Server) Stats() Stats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	st := Stats{
+		Conns: len(s.conns), RejectedTotal: s.rejectedTotal.Load(), RejectedClient: s.rejectedClient.Load(),
+		SendErrors: s.sendErrors.Load(),
+	}
+	for _, ep := range s.endpoints {
+		st.Drops = append(st.Drops, ep.drops())
+	}
+	return st
+}

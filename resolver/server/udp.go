@@ -1,0 +1,260 @@
+package server
+
+import (
+	"bytes"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/internal/mmsg"
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+// Sizes of a batch. Each reader owns one, in whose buffers the answers are written
+// as well: 64 x 2 KiB and its headers, about 150 KiB.
+const (
+	// batchLen bounds how long one RawSyscall keeps its P: receiving 64
+	// small datagrams takes the kernel about 60 us.
+	batchLen = 64
+	// datagramLen is the largest query taken in over UDP. Queries are far
+	// below 512 octets but for EDNS padding (RFC 8467: up to 128 octets'
+	// steps); a longer one is answered FORMERR.
+	datagramLen = 2048
+	// controlLen holds one IP_PKTINFO or IPV6_PKTINFO message.
+	controlLen = 64
+)
+
+// udpReader serves one UDP socket: batches in, hits out, misses to inflight questions.
+//
+// The goroutine is not locked to a thread and waits in the runtime's poller:
+// of the forms that were measured (blocking recvmmsg on a locked thread,
+// RawConn with Syscall, ReadFromUDPAddrPort), this one costs half the CPU at
+// 1,000 to 5,000 queries a second.
+type udpReader struct {
+	server *Server
+	raw    syscall.RawConn
+	in     *mmsg.Batch
+	out    []mmsg.Header // responses, in the buffers of in
+	buf    []byte        // the latest response
+	long   unix.Iovec    // points to buf if the response is too long for in
+
+	req     resolver.Request
+	current int // index in the batch of the query in req
+
+	// The functions given to raw, made once so that a batch allocates
+	// nothing, with their arguments and results.
+	readFunc    func(fd uintptr) bool
+	receiveFunc func(fd uintptr)
+	sendFunc    func(fd uintptr)
+	received    int
+	wildcard    bool
+	errno       syscall.Errno
+}
+
+// newUDPReader returns the reader of one of an address's sockets.
+func newUDPReader(s *Server, conn *net.UDPConn) (*udpReader, error) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	u := &udpReader{server: s, raw: raw, out: make([]mmsg.Header, 0, batchLen)}
+	u.req = resolver.Request{Transport: resolver.UDP, Defer: u.deferCurrent}
+	local := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
+	u.wildcard = local.IsUnspecified()
+	batch := mmsg.Config{Len: batchLen, Size: datagramLen, Peers: true}
+	if u.wildcard {
+		batch.Control = controlLen
+	}
+	u.in = mmsg.NewBatch(batch)
+	u.readFunc, u.receiveFunc, u.sendFunc = u.read, u.receive, u.sendAll
+	return u, nil
+}
+
+// read takes a batch in, and reports whether there is one to serve, or an error.
+//
+// A batch of one it serves itself: with that, the queue was empty, and at low rates it
+// still is. To find it so would be one system call of the five that a query costs there.
+// RawConn.Read goes on to wait in the poller, which reports what has come since this
+// call to Read began; a new call would forget it.
+func (u *udpReader) read(fd uintptr) bool {
+	u.receiveFunc(fd)
+	if u.errno == 0 && u.received == 1 {
+		u.serve()
+		return false
+	}
+	return u.errno != unix.EAGAIN
+}
+
+// receive takes a batch in, if there is one.
+func (u *udpReader) receive(fd uintptr) { u.received, u.errno = u.in.Recv(fd, unix.MSG_DONTWAIT) }
+
+const (
+	// errorPause: what refuses every read, such as a security module, may not keep a
+	// processor busy.
+	errorPause = 20 * time.Millisecond
+	// maxDrained batches are more than a queue holds. What comes later is not waited for.
+	maxDrained = 1000
+)
+
+// run serves the socket until it is closed or told to drain; then it reads the queue empty.
+func (u *udpReader) run() {
+	for {
+		err := u.raw.Read(u.readFunc)
+		switch {
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			for range maxDrained {
+				if u.raw.Control(u.receiveFunc) != nil || u.errno != 0 {
+					return
+				}
+				u.serve()
+			}
+			return
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err != nil || u.errno != 0:
+			time.Sleep(errorPause)
+		default:
+			u.serve()
+		}
+	}
+}
+
+// serve answers the received batch.
+func (u *udpReader) serve() {
+	for i := range u.received {
+		peer := sockaddr(u.in.Peer(i))
+		client, access := u.server.config.Admit(peer, resolver.UDP)
+		if access == Deny || peer.Port() == 0 { // nothing can be sent to port 0
+			continue
+		}
+		if u.wildcard {
+			unpinInterface(u.in.Control(i))
+		}
+		u.req.Msg, _ = u.in.Datagram(i)
+		u.current, u.req.Client, u.req.CacheOnly = i, client, access == CacheOnly
+		res := u.server.resolver.Resolve(&u.req, u.buf)
+		if res.Action != resolver.Reply {
+			continue
+		}
+		u.buf = res.Msg
+		u.out = append(u.out, u.in.Reply(i, len(u.buf)))
+		if copy(u.in.Buffer(i), u.buf) < len(u.buf) {
+			// Send it from buf, before the next response overwrites that.
+			u.long.Base = &u.buf[0]
+			u.long.SetLen(len(u.buf))
+			u.out[len(u.out)-1].Iov = &u.long
+			u.flush()
+		}
+	}
+	u.flush()
+}
+
+func (u *udpReader) flush() {
+	if len(u.out) > 0 && u.raw.Control(u.sendFunc) != nil { // the socket is closed
+		u.server.sendErrors.Add(uint64(len(u.out)))
+	}
+	u.out = u.out[:0]
+}
+
+// sendAll sends the batch. A message that the kernel refuses (no route, a
+// firewall's EPERM) is counted and skipped.
+//
+// It never waits for room. The send buffer is shared by all clients, and what
+// fills it is no load: it is answers to neighbours that do not respond any more
+// (or never existed: addresses can be forged), which the kernel holds until it
+// has given up on them, for about 3 s (arp(7), unres_qlen_bytes). A reader that
+// waited would stand still as long for everybody. Such answers are lost to their
+// clients, like any datagram.
+func (u *udpReader) sendAll(fd uintptr) {
+	for out := u.out; len(out) > 0; {
+		n, errno := mmsg.Send(fd, out, unix.MSG_DONTWAIT)
+		switch {
+		case errno == unix.EAGAIN:
+			u.server.sendErrors.Add(uint64(len(out)))
+			return
+		case errno != 0:
+			u.server.sendErrors.Add(1)
+			n = 1
+		}
+		out = out[n:]
+	}
+}
+
+// udpResponder holds the addresses of a pending query, which the next batch would overwrite.
+type udpResponder struct {
+	reader *udpReader
+	to     unix.RawSockaddrInet6
+	local  []byte // the PKTINFO control message, on a wildcard socket
+}
+
+func (u *udpReader) deferCurrent() resolver.Responder {
+	w := &udpResponder{reader: u, to: *u.in.Peer(u.current)}
+	if u.wildcard {
+		w.local = bytes.Clone(u.in.Control(u.current))
+	}
+	u.server.running.Add(1)
+	return w
+}
+
+// Respond implements resolver.Responder. Like sendAll, it never waits for buffer space.
+func (w *udpResponder) Respond(res resolver.Result) bool {
+	u, msg := w.reader, res.Msg
+	defer u.server.running.Done()
+	iov := unix.Iovec{Base: &msg[0]}
+	iov.SetLen(len(msg))
+	h := mmsg.Header{Msghdr: unix.Msghdr{Name: (*byte)(unsafe.Pointer(&w.to)), Namelen: unix.SizeofSockaddrInet6, Iov: &iov}}
+	h.SetIovlen(1)
+	if len(w.local) > 0 {
+		h.Control = &w.local[0]
+		h.SetControllen(len(w.local))
+	}
+	errno := unix.EBADF // closed meanwhile
+	_ = u.raw.Control(func(fd uintptr) { _, errno = mmsg.Send(fd, []mmsg.Header{h}, unix.MSG_DONTWAIT) })
+	if errno != 0 {
+		u.server.sendErrors.Add(1)
+	}
+	return errno == 0
+}
+
+// unpinInterface clears the interface index in an IP_PKTINFO or IPV6_PKTINFO
+// message, so that the reply takes the route that the routing table gives
+// rather than the interface that the query came in by. Link-local IPv6 needs
+// the index: there it stays.
+func unpinInterface(c []byte) {
+	if len(c) < unix.SizeofCmsghdr {
+		return
+	}
+	h := (*unix.Cmsghdr)(unsafe.Pointer(&c[0]))
+	data := c[unix.CmsgLen(0):]
+	switch {
+	case h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(data) >= unix.SizeofInet4Pktinfo:
+		(*unix.Inet4Pktinfo)(unsafe.Pointer(&data[0])).Ifindex = 0
+	case h.Level == unix.IPPROTO_IPV6 && h.Type == unix.IPV6_PKTINFO && len(data) >= unix.SizeofInet6Pktinfo:
+		info := (*unix.Inet6Pktinfo)(unsafe.Pointer(&data[0]))
+		if !netip.AddrFrom16(info.Addr).IsLinkLocalUnicast() {
+			info.Ifindex = 0
+		}
+	}
+}
+
+// port returns the port of a raw socket address of either family: it stands at the
+// same place.
+func port(sa *unix.RawSockaddrInet6) uint16 {
+	b := (*[2]byte)(unsafe.Pointer(&sa.Port))
+	return uint16(b[0])<<8 | uint16(b[1])
+}
+
+// sockaddr converts a raw socket address. IPv4-mapped addresses become IPv4.
+func sockaddr(sa *unix.RawSockaddrInet6) netip.AddrPort {
+	if sa.Family == unix.AF_INET {
+		in := (*unix.RawSockaddrInet4)(unsafe.Pointer(sa))
+		return netip.AddrPortFrom(netip.AddrFrom4(in.Addr), port(sa))
+	}
+	return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr).Unmap(), port(sa))
+}
