@@ -3,6 +3,7 @@ package resolver
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,7 +13,6 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
@@ -36,7 +36,7 @@ func libcLookup(t *testing.T, r *Resolver, name string, types ...uint16) (answer
 	for _, n := range names {
 		c, found := newClient(t, r, "10.0.0.1", UDP), false
 		for _, qtype := range types {
-			c.ask(query(nameText(n), qtype))
+			c.query(newQuery(dnswire.NameString(n), qtype))
 		}
 		got := map[uint16]string{}
 		for range types {
@@ -44,7 +44,7 @@ func libcLookup(t *testing.T, r *Resolver, name string, types ...uint16) (answer
 			found = found || len(m.Answer) > 0
 			got[m.Question[0].Qtype] = short(m)
 		}
-		answers = append(answers, fmt.Sprint(nameText(n), got))
+		answers = append(answers, fmt.Sprint(dnswire.NameString(n), got))
 		if found {
 			break
 		}
@@ -72,14 +72,14 @@ func TestLookahead(t *testing.T) {
 		"a Service":                             {"db", both, [2]int{1, 1}, nil},
 		"of another namespace":                  {"redis.cache", both, [2]int{2, 1}, nil},
 		"with svc":                              {"db.prod.svc", both, [2]int{3, 1}, nil},
-		"outside, one dot":                      {"github.com", both, [2]int{5, 3}, nil},
-		"outside":                               {"api.example.com", both, [2]int{5, 1}, nil},
-		"outside, A only":                       {"api.example.com", both[:1], [2]int{5, 1}, nil},
-		"nowhere":                               {"no.example.com", both, [2]int{5, 1}, nil},
+		"outside, one dot":                      {"github.com", both, [2]int{5, 4}, nil},
+		"outside":                               {"api.example.com", both, [2]int{5, 2}, nil},
+		"outside, A only":                       {"api.example.com", both[:1], [2]int{5, 2}, nil},
+		"nowhere":                               {"no.example.com", both, [2]int{5, 2}, nil},
 		"a missing peer by its whole name":      {"web-3.web.shop.svc.cluster.local.", both, [2]int{1, 1}, nil},
 		"a Service in a namespace that is gone": {"db.gone.svc.cluster.local.", both, [2]int{1, 1}, nil},
-		"one dot, in the node's domain":         {"ldap.eu", both, [2]int{4, 2}, nil},
-		"two dots, in the node's domain":        {"ldap.dc1.eu", both, [2]int{4, 1}, []string{"ldap.dc1.eu. A", "ldap.dc1.eu. AAAA"}},
+		"one dot, in the node's domain":         {"ldap.eu", both, [2]int{4, 3}, nil},
+		"two dots, in the node's domain":        {"ldap.dc1.eu", both, [2]int{4, 2}, []string{"ldap.dc1.eu. A", "ldap.dc1.eu. AAAA"}},
 		"a missing Service of a namespace":      {"no.cache", both, [2]int{5, 4}, nil},
 	}
 	for name, tt := range tests {
@@ -90,7 +90,6 @@ func TestLookahead(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					f := &fakeForwarder{answer: world.answer(t)}
 					r := newTestResolver(t, f, withSearch(t, lookingAhead(on)))
-					defer end(t, r)
 					start := time.Now()
 					answers[i] = libcLookup(t, r, tt.name, tt.types...)
 					if trips := int(time.Since(start) / rtt); trips != tt.trips[i] {
@@ -98,7 +97,7 @@ func TestLookahead(t *testing.T) {
 					}
 					time.Sleep(rtt) // what nobody waits for
 					synctest.Wait()
-					asked[i] = f.asked
+					asked[i] = f.queries
 				})
 			}
 			t.Logf("%s: %d round trips without, %d with; %d and %d questions", tt.name, tt.trips[0], tt.trips[1], sumOf(asked[0]), sumOf(asked[1]))
@@ -109,7 +108,7 @@ func TestLookahead(t *testing.T) {
 				asked[0][q]++
 			}
 			if !maps.Equal(asked[0], asked[1]) {
-				t.Errorf("questions upstream (-without +with):\n%s", cmp.Diff(asked[0], asked[1]))
+				t.Errorf("upstream queries (-without +with):\n%s", cmp.Diff(asked[0], asked[1]))
 			}
 		})
 	}
@@ -122,106 +121,115 @@ func sumOf(asked map[string]int) (n int) {
 	return n
 }
 
-// TestLookaheadDisplacesNobody: what is asked ahead takes at most half of what clients
-// may have under way, and nothing from them.
-func TestLookaheadDisplacesNobody(t *testing.T) {
+// No name leaves the cluster when a step inside it has the answer.
+func TestLookaheadDoesNotLeak(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fakeForwarder{answer: zone{}.answer(t)}
-		const limit = 20
-		r := newTestResolver(t, f, withSearch(t, lookingAhead(true)), func(s *Settings) { s.Limits.InFlight = limit })
-		defer end(t, r)
-		c := newClient(t, r, "10.0.0.1", UDP)
-		for i := range limit {
-			c.ask(query(fmt.Sprintf("a%d.example.com.shop.svc.cluster.local.", i), dns.TypeA))
+		z := zone{}
+		for i := range 300 {
+			z[fmt.Sprintf("pod%d.db.eu.shop.svc.cluster.local.", i)] = "A, denies AAAA"
 		}
+		f := &fakeForwarder{answer: z.answer(t)}
+		r := newTestResolver(t, f, withSearch(t, lookingAhead(true)))
+		for i := range 300 {
+			libcLookup(t, r, fmt.Sprintf("pod%d.db.eu", i), dns.TypeA, dns.TypeAAAA)
+		}
+		time.Sleep(time.Second)
 		synctest.Wait()
-		if n := f.total(); n > limit+limit/2 {
-			t.Errorf("%d questions under way, limit %d", n, limit)
-		}
-		for range limit {
-			if m := <-c.answers; m.Rcode != dns.RcodeNameError {
-				t.Errorf("%s: %s", m.Question[0].Name, short(m))
+		for q := range f.queries {
+			if !strings.Contains(q, ".cluster.local. ") {
+				t.Fatalf("%s left the cluster", q)
 			}
 		}
-		if s := r.Stats(); s.Ahead == 0 || s.Ahead > limit/2 {
-			t.Errorf("%d questions asked ahead", s.Ahead)
+		if r.Stats().Ahead == 0 {
+			t.Error("look-ahead did not run")
 		}
 	})
 }
 
-// TestHotOutsideNames: the steps of ten names that pods ask all the time cost CoreDNS
-// what its own SOA record says, and not a question every 2 s: 150,000 a second on 5,000
-// nodes.
-func TestHotOutsideNames(t *testing.T) {
-	const seconds = 60
-	cost := func(capped bool) float64 {
-		f := &fakeForwarder{answer: zone{}.answer(t)}
+// Look-ahead stops at its client's share, and continues for other clients.
+func TestLookaheadIsChargedToItsClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: hang}
+		r := newTestResolver(t, f, withSearch(t, lookingAhead(true)), func(s *Settings) {
+			s.Limits = Limits{InFlight: 100, InFlightPerClient: 9}
+		})
+		greedy, other := newClient(t, r, "10.0.0.1", UDP), newClient(t, r, "10.0.0.2", UDP)
+		for i := range 800 {
+			greedy.query(newQuery(fmt.Sprintf("a%d.example.com.shop.svc.cluster.local.", i), dns.TypeA))
+		}
+		if s := r.Stats(); s.Ahead != 6 || s.InFlight != 50 {
+			t.Errorf("%d of %d flights are look-ahead, want 6 of 50", s.Ahead, s.InFlight)
+		}
+		synctest.Wait()
+		other.query(newQuery("b.example.com.shop.svc.cluster.local.", dns.TypeA))
+		synctest.Wait()
+		if s := r.Stats(); s.Ahead != 8 || s.InFlight != 53 || f.last.Client != other.Client {
+			t.Errorf("%d of %d flights are look-ahead, the last for %v; want 8 of 53", s.Ahead, s.InFlight, f.last.Client)
+		}
+	})
+}
+
+// In random zones and with random timing, every response equals the upstream's own.
+func TestLookaheadIsTransparent(t *testing.T) {
+	names := []string{"db", "db.other", "db.other.svc", "web-0.web", "www.a.uk", "www.a.shop", "a.b.c.d.e.f"}
+	domains := []string{"shop.svc.cluster.local.", "svc.cluster.local.", "cluster.local.", "node.example.", ""}
+	contents := []string{"A", "AAAA", "A AAAA", "nothing", "fails", "A, denies AAAA"}
+	for seed := range uint64(200) {
 		synctest.Test(t, func(t *testing.T) {
-			r := newTestResolver(t, f, withSearch(t, lookingAhead(true)))
-			defer end(t, r)
-			s := r.settings.Load().Search
-			zones := testZones()
-			if !capped {
-				zones[1].MayAppear = func(qname []byte) bool { return s.Policy.MayAppear(qname, s.Namespaces) }
+			rng, z := rand.New(rand.NewPCG(seed, 0)), zone{}
+			pick := func(from []string) string { return from[rng.IntN(len(from))] }
+			for range 10 {
+				z[pick(names)+"."+pick(domains)] = pick(contents)
 			}
-			settings := *r.settings.Load()
-			var err error
-			if settings.Zones, err = cache.NewZones(zones); err != nil {
-				t.Fatal(err)
-			}
-			if err := r.Use(settings); err != nil {
-				t.Fatal(err)
-			}
-			for range seconds {
-				for i := range 10 {
-					libcLookup(t, r, fmt.Sprintf("api%d.example.com", i), dns.TypeA, dns.TypeAAAA)
+			c := newClient(t, newTestResolver(t, &fakeForwarder{answer: z.answer(t)}, withSearch(t, lookingAhead(true))), "10.0.0.1", UDP)
+			for range 8 {
+				name := pick(names)
+				for _, domain := range domains {
+					c.query(newQuery(name+"."+domain, dns.TypeA))
+					c.query(newQuery(name+"."+domain, dns.TypeAAAA))
+					time.Sleep(time.Duration(rng.IntN(20)) * time.Millisecond)
 				}
-				time.Sleep(time.Second)
+				for range 2 * len(domains) {
+					got := <-c.answers
+					want := &dns.Msg{Question: got.Question}
+					if err := z.answer(t)(t.Context(), want); err != nil || short(got) != short(want) {
+						t.Fatalf("seed %d, %v: got %s, want %s (%v)", seed, got.Question, short(got), short(want), err)
+					}
+				}
+				time.Sleep(time.Duration(rng.IntN(20)) * time.Second)
 			}
 		})
-		inCluster := 0
-		for q, n := range f.asked {
-			if strings.Contains(q, "cluster.local.") {
-				inCluster += n
-			}
-		}
-		return float64(inCluster) / seconds
-	}
-	before, after := cost(true), cost(false)
-	t.Logf("questions a second in the cluster's zone: %.1f with a cap of 2 s on all names, %.1f with it on those that may appear", before, after)
-	if before < 20 || after > 2 {
-		t.Errorf("%.1f and %.1f questions a second, want 20 at least and 2 at most", before, after)
 	}
 }
 
-// newDenial returns a look-up of the first name that a pod asks for a name outside, where
-// the cache has the denial.
-func newDenial(t testing.TB) (once func()) {
-	r := newTestResolver(t, &fakeForwarder{answer: zone{}.answer(t)}, withSearch(t, lookingAhead(true)))
+// newNegativeHit returns a function that resolves a cached search step, the most common query.
+func newNegativeHit(t testing.TB) (once func()) {
+	r := newTestResolver(t, &fakeForwarder{answer: zone{}.answer(t)}, withSearch(t))
 	c := newClient(t, r, "10.0.0.1", UDP)
 	const name = "api.example.com.shop.svc.cluster.local."
 	c.lookup(name)
-	packed, err := query(name, dns.TypeA).Pack()
+	packed, err := newQuery(name, dns.TypeA).Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
-	now, buf := r.cache.Now(), make([]byte, 0, 1500)
+	r.Observe(func(Event) {})
+	c.Msg, c.Reinject = packed, ReinjectUnavailable
+	buf := make([]byte, 0, 1500)
 	return func() {
-		if reply, waits := r.answer(c.s, packed, false, &c.src, now, buf); waits || len(reply) < 60 {
+		if res := r.Resolve(&c.Request, buf); res.Rcode != dns.RcodeNameError {
 			t.Fatal("no hit")
 		}
 	}
 }
 
-// TestDenialAllocatesNothing: most of a pod's questions are denied, by the cache.
-func TestDenialAllocatesNothing(t *testing.T) {
-	if n := testing.AllocsPerRun(100, newDenial(t)); n != 0 && !raced {
+func TestNegativeHitAllocatesNothing(t *testing.T) {
+	if n := testing.AllocsPerRun(100, newNegativeHit(t)); n != 0 && !raceEnabled {
 		t.Errorf("%v allocations per hit, want 0", n)
 	}
 }
 
-func BenchmarkDenial(b *testing.B) {
-	once := newDenial(b)
+func BenchmarkNegativeHit(b *testing.B) {
+	once := newNegativeHit(b)
 	b.ReportAllocs()
 	for b.Loop() {
 		once()

@@ -19,24 +19,53 @@ func (n Namespaces) has(name []byte) bool {
 
 const svc = "\x03svc"
 
-// Ahead returns the names that a client certainly asks next if it asks for qname, a
-// folded wire-form name that does not exist. The first and the second step of a search
-// can be told from whole names: only Services and their pods have names below svc.
+// maxAhead bounds the upstream queries that one client query can add. Pods choose their own search
+// lists, of up to 32 domains.
+const maxAhead = 5
+
+// Ahead returns at most five names that the client will query next if qname does not exist. A query
+// inside the cluster domain never yields a name outside it.
 //
-//	db                nothing: a Service of the client's namespace
-//	redis.cache       with the first step, as far as ns.svc leads: svc.cluster.local
-//	db.prod.svc       with the first step, as far as cluster.local
-//	api.example.com   with the first step, all others
-//	github.com        with the second step, as far as the node's first domain. The first
-//	                  may be the whole name of a pod that is away, and the node's domain
-//	                  may have the name: both are no business of servers outside.
+//	name              step                  yields
+//	db                any                   nothing: probably a Service of the client's namespace
+//	redis.cache       first                 the steps up to svc.cluster.local
+//	db.prod.svc       first                 the steps up to cluster.local
+//	github.com        second                the same; the first may be an absent pod's full name
+//	api.example.com   first                 the same
+//	api.example.com   outside the cluster   the remaining steps
 //
-// The port and protocol of an SRV record before a name change nothing of this.
-//
-// list is the client's, or nil for that of a ClusterFirst pod. asked reports whether a name
-// has been asked for a moment ago: the second step for github.com reads like the whole name
-// of a Service in a namespace that is gone, but for the first step before it.
-func (p *Policy) Ahead(list *List, qname []byte, ns Namespaces, asked func(name []byte) bool) (names [][]byte) {
+// The port and protocol labels of an SRV name are ignored. A nil list stands for that of a
+// ClusterFirst pod. absent reports whether a name is cached as NXDOMAIN, which distinguishes a later
+// step of a search from an absolute name.
+func (p *Policy) Ahead(list *List, qname []byte, ns Namespaces, absent func(name []byte) bool) (names [][]byte) {
+	if p.InCluster(qname) {
+		names = p.aheadInside(list, qname, ns, absent)
+	} else if list != nil {
+		names = p.aheadOutside(list, qname, ns, absent)
+	}
+	return names[:min(len(names), maxAhead)]
+}
+
+func (p *Policy) aheadOutside(list *List, qname []byte, ns Namespaces, absent func([]byte) bool) [][]byte {
+	for i, domain := range list.Domains {
+		if i == 0 || !dnswire.IsSubdomain(qname, domain) {
+			continue
+		}
+		// A name with one dot is likely to be found in this domain, and a Service's name is private.
+		base := qname[:len(qname)-len(domain)]
+		if dnswire.LabelCount(host(base)) < 3 || string(lastLabel(base)) == svc || ns.has(lastLabel(base)) {
+			continue
+		}
+		steps := list.Names(slices.Concat(base, []byte{0}))
+		at := indexOf(steps, qname)
+		if absent(steps[0]) && !slices.ContainsFunc(steps, func(step []byte) bool { return p.InCluster(step) && !absent(step) }) {
+			return steps[at+1:]
+		}
+	}
+	return nil
+}
+
+func (p *Policy) aheadInside(list *List, qname []byte, ns Namespaces, absent func([]byte) bool) (names [][]byte) {
 	off, ok := p.namespaceLabel(qname)
 	if !ok {
 		return nil
@@ -46,23 +75,20 @@ func (p *Policy) Ahead(list *List, qname []byte, ns Namespaces, asked func(name 
 	if !first {
 		off += 1 + int(qname[off])
 	}
-	base, domains, ndots := qname[:off], p.others, p.ndots
+	base, domains := qname[:off], [][]byte{p.svc, p.cluster}
 	switch {
 	case list != nil:
 		i := indexOf(list.Domains, qname[off:])
 		if i < 0 {
 			return nil
 		}
-		domains, ndots = list.Domains[i+1:], list.NDots
+		domains = list.Domains[i+1:]
 	case !first:
 		return nil
 	}
 	dots := dnswire.LabelCount(host(base)) - 1
 	if dots < 1 {
 		return nil
-	}
-	if dnswire.LabelCount(base)-1 < ndots { // else it was asked as it is before the list
-		domains = append(slices.Clip(domains), root)
 	}
 	last := len(domains) - 1
 	switch end := lastLabel(base); {
@@ -73,12 +99,14 @@ func (p *Policy) Ahead(list *List, qname []byte, ns Namespaces, asked func(name 
 	case first == (dots == 1): // not certain yet, or asked with the first step
 		return nil
 	case !first:
-		if step, ok := join(base, list.Domains[0]); !ok || !asked(step) {
+		if step, ok := join(base, list.Domains[0]); !ok || !absent(step) {
 			return nil
 		}
-		last = slices.IndexFunc(domains, func(d []byte) bool { return !dnswire.IsSubdomain(d, p.cluster) })
 	}
 	for _, d := range domains[:last+1] {
+		if !p.InCluster(d) {
+			break
+		}
 		if name, ok := join(base, d); ok {
 			names = append(names, name)
 		}
@@ -121,5 +149,3 @@ func lastLabel(base []byte) []byte {
 func join(base, domain []byte) (name []byte, ok bool) {
 	return slices.Concat(base, domain), len(base)+len(domain) <= dnswire.MaxNameLen
 }
-
-var root = []byte{0} //nolint:gochecknoglobals // a constant

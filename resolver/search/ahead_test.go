@@ -7,15 +7,13 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// TestAhead: what is asked with a step of a client's search, and what is not.
 func TestAhead(t *testing.T) {
 	p, err := New(Config{ClusterDomain: "cluster.local", Domains: []string{"corp.example", "lab.example"}, NDots: 5})
 	if err != nil {
 		t.Fatal(err)
 	}
 	known := Namespaces{"shop": {}, "cache": {}, "prod": {}, "dev": {}}
-	two := 2
-	pod := func(pod Pod) *List { return p.ListOf(pod) }
+	usual := p.ListOf(Pod{Namespace: "shop"})
 	const shop = ".shop.svc.cluster.local"
 	tests := map[string]struct {
 		qname string
@@ -23,32 +21,37 @@ func TestAhead(t *testing.T) {
 		ns    Namespaces
 		want  string
 
-		before string // was asked just now
+		absent string // suffix of the names that are cached as NXDOMAIN
 	}{
-		"a Service":                    {qname: "db" + shop},
-		"its SRV record":               {qname: "_mongodb._tcp.db" + shop},
-		"that of another namespace's":  {qname: "_redis._tcp.redis.cache" + shop, want: "_redis._tcp.redis.cache.svc.cluster.local"},
-		"and as second step":           {qname: "db.svc.cluster.local"},
-		"a Service of another":         {qname: "redis.cache" + shop, want: "redis.cache.svc.cluster.local"},
-		"which it has not":             {qname: "redis.cache.svc.cluster.local"},
-		"its pod":                      {qname: "redis-0.redis.cache" + shop, want: "redis-0.redis.cache.svc.cluster.local"},
-		"with svc":                     {qname: "db.prod.svc" + shop, want: "db.prod.svc.svc.cluster.local db.prod.svc.cluster.local"},
-		"outside":                      {qname: "api.example.com" + shop, want: "api.example.com.svc.cluster.local api.example.com.cluster.local api.example.com.corp.example api.example.com.lab.example api.example.com"},
-		"and its second step":          {qname: "api.example.com.svc.cluster.local"},
-		"one dot, may be a pod's":      {qname: "github.com" + shop},
-		"one dot, second step":         {qname: "github.com.svc.cluster.local", list: pod(Pod{Namespace: "shop"}), before: "github.com" + shop, want: "github.com.cluster.local github.com.corp.example"},
-		"in a namespace that is gone":  {qname: "db.gone.svc.cluster.local", list: pod(Pod{Namespace: "shop"})},
-		"a step outside":               {qname: "github.com.corp.example"},
-		"as it is":                     {qname: "api.example.com"},
-		"namespaces are not known":     {qname: "web-0.web.stage" + shop, ns: Namespaces{}, want: "web-0.web.stage.svc.cluster.local"},
-		"the pod's own list":           {qname: "a.b.c" + shop, list: pod(Pod{Namespace: "shop", Searches: []string{"own.example"}}), want: "a.b.c.svc.cluster.local a.b.c.cluster.local a.b.c.corp.example a.b.c.lab.example a.b.c.own.example a.b.c"},
-		"which is short":               {qname: "a.b.c" + shop, list: pod(Pod{DNSPolicy: None, Searches: []string{"shop.svc.cluster.local"}, NDots: &two})},
-		"and has none for a namespace": {qname: "a.b.dev" + shop, list: pod(Pod{DNSPolicy: None, Searches: []string{"shop.svc.cluster.local", "corp.example"}, NDots: &two})},
-		"another namespace than its":   {qname: "a.b.c" + shop, list: pod(Pod{Namespace: "dev"})},
-		"asked as it is before: ndots": {qname: "a.b.c" + shop, list: pod(Pod{Namespace: "shop", NDots: &two}), want: "a.b.c.svc.cluster.local a.b.c.cluster.local a.b.c.corp.example a.b.c.lab.example"},
-		"in a namespace that is new":   {qname: "db.new.svc.cluster.local", list: pod(Pod{Namespace: "new"})},
-		"the zone of Services":         {qname: "svc.cluster.local"},
-		"a namespace":                  {qname: "shop.svc.cluster.local"},
+		"own Service":                    {qname: "db" + shop},
+		"own Service, SRV":               {qname: "_mongodb._tcp.db" + shop},
+		"own Service, second step":       {qname: "db.svc.cluster.local"},
+		"other namespace":                {qname: "redis.cache" + shop, want: "redis.cache.svc.cluster.local"},
+		"other namespace, SRV":           {qname: "_redis._tcp.redis.cache" + shop, want: "_redis._tcp.redis.cache.svc.cluster.local"},
+		"other namespace, full name":     {qname: "redis.cache.svc.cluster.local"},
+		"other namespace, pod":           {qname: "redis-0.redis.cache" + shop, want: "redis-0.redis.cache.svc.cluster.local"},
+		"with svc":                       {qname: "db.prod.svc" + shop, want: "db.prod.svc.svc.cluster.local db.prod.svc.cluster.local"},
+		"external, first step":           {qname: "a.b.c" + shop, list: usual, want: "a.b.c.svc.cluster.local a.b.c.cluster.local"},
+		"external, second step":          {qname: "a.b.c.svc.cluster.local"},
+		"external, node's domain":        {qname: "a.b.c.corp.example", list: usual, absent: "local", want: "a.b.c.lab.example a.b.c"},
+		"a cluster step is not negative": {qname: "a.b.c.corp.example", list: usual, absent: "svc.cluster.local"},
+		"absolute name in node's domain": {qname: "a.b.c.corp.example", list: usual},
+		"pod name in node's domain":      {qname: "a.b.cache.corp.example", list: usual, absent: "local"},
+		"external, as given":             {qname: "a.b.c", list: usual, absent: "local"},
+		"one dot, first step":            {qname: "github.com" + shop},
+		"one dot, second step":           {qname: "github.com.svc.cluster.local", list: usual, absent: shop, want: "github.com.cluster.local"},
+		"one dot, node's domain":         {qname: "github.com.corp.example", list: usual, absent: "local"},
+		"deleted namespace":              {qname: "db.gone.svc.cluster.local", list: usual},
+		"new namespace":                  {qname: "db.new.svc.cluster.local", list: p.ListOf(Pod{Namespace: "new"})},
+		"unknown namespaces":             {qname: "web-0.web.stage" + shop, ns: Namespaces{}, want: "web-0.web.stage.svc.cluster.local"},
+		"domain not in the list":         {qname: "a.b.c" + shop, list: p.ListOf(Pod{Namespace: "dev"})},
+		"list without svc":               {qname: "a.b.dev" + shop, list: p.ListOf(Pod{DNSPolicy: None, Searches: []string{shop[1:], "corp.example"}})},
+		"at most five": {
+			qname: "a.b.c.lab.example", list: p.ListOf(Pod{Namespace: "shop", Searches: strings.Fields("s t u v w x y z")}),
+			absent: "local", want: "a.b.c.s a.b.c.t a.b.c.u a.b.c.v a.b.c.w",
+		},
+		"the svc zone": {qname: "svc.cluster.local"},
+		"a namespace":  {qname: "shop.svc.cluster.local"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -60,7 +63,7 @@ func TestAhead(t *testing.T) {
 				tt.ns = known
 			}
 			var got []string
-			for _, n := range p.Ahead(tt.list, wire, tt.ns, func(name []byte) bool { return presentation(name) == tt.before }) {
+			for _, n := range p.Ahead(tt.list, wire, tt.ns, func(name []byte) bool { return tt.absent != "" && strings.HasSuffix(presentation(name), tt.absent) }) {
 				got = append(got, presentation(n))
 			}
 			if strings.Join(got, " ") != tt.want {

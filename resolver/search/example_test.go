@@ -25,5 +25,4 @@ func ExamplePolicy_Ahead() {
 	// Output:
 	// api.example.com.svc.cluster.local.
 	// api.example.com.cluster.local.
-	// api.example.com.
 }

@@ -39,6 +39,9 @@ func FuzzSearch(f *testing.F) {
 		}
 		for _, next := range policy.Ahead(list, name, namespaces, func([]byte) bool { return true }) {
 			isName("ahead", next)
+			if policy.InCluster(name) && !policy.InCluster(next) {
+				t.Errorf("%q leaks %q", qname, next)
+			}
 		}
 		if list != nil {
 			for _, next := range list.Names(name) {

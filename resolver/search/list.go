@@ -139,9 +139,8 @@ type Config struct {
 
 // Policy makes lists, and says what comes next in a search.
 type Policy struct {
-	cluster []byte   // folded wire form
-	svc     []byte   // svc.<cluster>
-	others  [][]byte // what follows the namespace's in the list of a ClusterFirst pod
+	cluster []byte // folded wire form
+	svc     []byte // svc.<cluster>
 	ndots   int
 	// As kubelet writes them, without final dots:
 	domain string   // the cluster's
@@ -156,7 +155,6 @@ func New(c Config) (*Policy, error) {
 	}
 	p := &Policy{cluster: cluster, svc: append([]byte(svc), cluster...), ndots: c.NDots}
 	p.domain = strings.TrimSuffix(c.ClusterDomain, ".")
-	p.others = [][]byte{p.svc, p.cluster}
 	if c.NDots < 0 || c.NDots > maxNDots {
 		return nil, fmt.Errorf("ndots %d: from 0 to %d", c.NDots, maxNDots)
 	}
@@ -165,7 +163,6 @@ func New(c Config) (*Policy, error) {
 		if err != nil || len(w) == 1 {
 			return nil, fmt.Errorf("search domain: %q is not a domain name below the root", d)
 		}
-		p.others = append(p.others, w)
 		p.node = append(p.node, strings.TrimSuffix(d, "."))
 	}
 	return p, nil
