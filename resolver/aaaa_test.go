@@ -36,12 +36,11 @@ func TestNoAAAA(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := &fakeForwarder{answer: z.answer(t)}
 				r := newTestResolver(t, f, withSearch(t), func(s *Settings) { s.AAAAZone = cluster })
-				defer end(t, r)
 				c := newClient(t, r, "10.0.0.1", UDP)
 				for range 2 {
-					m := query(tt.name, tt.qtype)
+					m := newQuery(tt.name, tt.qtype)
 					m.IsEdns0().SetDo(tt.do)
-					c.ask(m)
+					c.query(m)
 					a := <-c.answers
 					if a.Rcode != tt.rcode || len(a.Answer) != tt.answer {
 						t.Errorf("got %v", a)
@@ -51,7 +50,7 @@ func TestNoAAAA(t *testing.T) {
 					}
 				}
 				if n := f.total(); n != tt.asked {
-					t.Errorf("%d questions upstream, want %d", n, tt.asked)
+					t.Errorf("%d upstream queries, want %d", n, tt.asked)
 				}
 			})
 		})

@@ -66,7 +66,6 @@ func TestExplain(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newTestResolver(t, &fakeForwarder{answer: z.answer(t)}, withSearch(t))
-				defer end(t, r)
 				client, _ := netip.ParseAddr(tt.client)
 				for _, cached := range []bool{false, true} {
 					x, err := r.Explain(t.Context(), tt.name, "a", client, tt.namespace)
@@ -119,7 +118,6 @@ func TestExplainEnds(t *testing.T) {
 					pod := search.Pod{Namespace: "shop", Searches: []string{strings.Repeat("d.", 60) + "example", "corp.example"}}
 					s.Clients = map[netip.Addr]*search.List{testClient: s.Policy.ListOf(pod)}
 				}), func(s *Settings) { s.AAAAZone = []byte("\x07cluster\x05local\x00") })
-				defer end(t, r)
 				x, err := r.Explain(t.Context(), tt.ask, tt.qtype, testClient, "")
 				if err != nil {
 					t.Fatal(err)
@@ -144,7 +142,7 @@ func TestExplainTypes(t *testing.T) {
 		}
 	}
 	if f.total() != 0 {
-		t.Errorf("asked upstream: %v", f.asked)
+		t.Errorf("asked upstream: %v", f.queries)
 	}
 }
 
@@ -169,7 +167,7 @@ func TestExplainCountsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := r.Stats()
-	if s.Queries != [numTransports]uint64{} || s.Responses != [NumRcodes]uint64{} || sum(s.Duration.Counts) != 0 {
+	if s.Queries != [numTransports]uint64{} || s.Responses != [NumSources][NumRcodes]uint64{} || s.Duration.Count() != 0 {
 		t.Errorf("stats %+v", s)
 	}
 }

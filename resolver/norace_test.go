@@ -2,4 +2,4 @@
 
 package resolver
 
-const raced = false
+const raceEnabled = false

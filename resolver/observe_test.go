@@ -3,59 +3,51 @@ package resolver
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
 )
 
-// TestObserve: an observer hears of each query and its answer, or of those that fail.
 func TestObserve(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {
-			time.Sleep(10 * time.Millisecond)
 			if m.Question[0].Name == "bad.example." {
 				return errors.New("no answer")
 			}
-			return addressOf(t, 60)(ctx, m)
+			return zone{"good.example.": "A"}.answer(t)(ctx, m)
 		}}
-		r := newTestResolver(t, f)
-		defer end(t, r)
+		r := newTestResolver(t, f, withSearch(t))
+		var got []string
+		r.Observe(func(e Event) {
+			got = append(got, fmt.Sprintf("%v %s %s %v %v step=%v %s", e.Client, e.NameText(), dns.RcodeToString[int(e.Rcode)], e.Source, e.Latency, e.SearchStep, e.Error))
+		})
 		c := newClient(t, r, "10.0.0.1", UDP)
-		var told []Lookup
-		lookups := func(all bool) []Lookup {
-			told = nil
-			r.Observe(all, func(l Lookup) { told = append(told, l) })
-			for _, name := range []string{"Good.example.", "good.example.", "bad.example.", "bad.example."} {
-				c.lookup(name)
-			}
-			return told
+		for _, name := range []string{"Good.example.", "good.example.", "bad.example.", "bad.example.", "x.Cluster.local.", "x.example."} {
+			c.lookup(name)
+			synctest.Wait()
 		}
-		want := []Lookup{
-			{Name: "Good.example.", Source: fromUpstream, Took: 10 * time.Millisecond},
-			{Name: "good.example.", Source: fromCache},
-			{Name: "bad.example.", Source: fromUpstream, Took: 10 * time.Millisecond, Rcode: dns.RcodeServerFailure},
-			{Name: "bad.example.", Source: fromCache, Rcode: dns.RcodeServerFailure},
+		// Neither a health check nor a response that was not sent is observed.
+		c.send(make([]byte, 12))
+		c.Defer = func() Responder { return ResponderFunc(func(Result) bool { return false }) }
+		c.query(newQuery("unsent.example.", dns.TypeA))
+		time.Sleep(time.Second)
+		want := []string{
+			"10.0.0.1 Good.example. NOERROR upstream 10ms step=false ",
+			"10.0.0.1 good.example. NOERROR cache 0s step=false ",
+			"10.0.0.1 bad.example. SERVFAIL upstream 0s step=false no answer",
+			"10.0.0.1 bad.example. SERVFAIL upstream 0s step=false no answer",
+			"10.0.0.1 x.Cluster.local. NXDOMAIN upstream 10ms step=true ",
+			"10.0.0.1 x.example. NXDOMAIN upstream 10ms step=false ",
 		}
-		for i := range want {
-			want[i].Client, want[i].Type = c.src.peer.Addr(), dns.TypeA
-		}
-		ignoreText := cmpopts.IgnoreFields(Lookup{}, "Error")
-		if diff := cmp.Diff(want, lookups(true), ignoreText, cmpopts.EquateComparable(want[0].Client)); diff != "" {
+		if diff := cmp.Diff(want, got); diff != "" {
 			t.Error(diff)
 		}
-		time.Sleep(time.Minute) // until the failure is forgotten
-		got := lookups(false)
-		if diff := cmp.Diff(want[2:], got, ignoreText, cmpopts.EquateComparable(want[0].Client)); diff != "" {
-			t.Error(diff)
-		}
-		for _, l := range got {
-			if l.Error == "" || !l.Failed() {
-				t.Errorf("no cause: %+v", l)
-			}
+		if s := r.Stats(); s.Queries[UDP] != 7 || s.Misses != 5 || s.Hits != [NumHits]uint64{HitPositive: 1, HitFailure: 1} {
+			t.Errorf("stats: %+v", s)
 		}
 	})
 }

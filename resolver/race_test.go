@@ -2,5 +2,5 @@
 
 package resolver
 
-// raced: less is inlined then, and what would stay on the stack escapes.
-const raced = true
+// raceEnabled disables allocation checks: sync.Pool drops items under the race detector.
+const raceEnabled = true

@@ -27,42 +27,42 @@ func option(t *testing.T, c syscall.Conn, level, name int) int {
 func TestListenOptions(t *testing.T) {
 	for _, addr := range []string{"127.0.0.1:0", "[::1]:0"} {
 		t.Run(addr, func(t *testing.T) {
-			ep, err := Listen(t.Context(), netip.MustParseAddrPort(addr), ListenOptions{Readers: 2, ReceiveBuffer: 1 << 16})
+			ep, err := listen(t.Context(), netip.MustParseAddrPort(addr), &Config{Readers: 2, ReceiveBuffer: 1 << 16})
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer ep.Close()
+			defer ep.close()
 			level, pmtu, omit := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_OMIT
-			if ep.Addr.Addr().Is6() {
+			if ep.addr.Addr().Is6() {
 				level, pmtu, omit = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_OMIT
 			}
-			for _, c := range ep.UDP {
+			for _, c := range ep.udp {
 				if got := option(t, c, level, pmtu); got != omit {
 					t.Errorf("UDP: path MTU discovery is %d, want OMIT (%d)", got, omit)
 				}
 				if got := option(t, c, unix.SOL_SOCKET, unix.SO_RCVBUF); got != 1<<16 {
-					t.Errorf("UDP: receive buffer of %d octets, want %d", got, 1<<16)
+					t.Errorf("UDP: receive buffer of %d bytes, want %d", got, 1<<16)
 				}
 				if got := option(t, c, unix.SOL_SOCKET, unix.SO_REUSEPORT); got != 1 {
 					t.Error("UDP: the address is not shared")
 				}
 			}
-			l := ep.TCP
+			l := ep.tcp
 			// Multipath TCP is protocol 262.
 			if got := option(t, l, unix.SOL_SOCKET, unix.SO_PROTOCOL); got != unix.IPPROTO_TCP {
 				t.Errorf("TCP: protocol %d, want plain TCP (%d)", got, unix.IPPROTO_TCP)
 			}
-			dial(t, "tcp", ep.Addr)
+			dial(t, "tcp", ep.addr)
 			c, err := l.AcceptTCP()
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer c.Close()
 			if r, s := option(t, c, unix.SOL_SOCKET, unix.SO_RCVBUF), option(t, c, unix.SOL_SOCKET, unix.SO_SNDBUF); r != connReceiveBuffer || s != connSendBuffer {
-				t.Errorf("TCP: buffers of %d and %d octets, want %d and %d", r, s, connReceiveBuffer, connSendBuffer)
+				t.Errorf("TCP: buffers of %d and %d bytes, want %d and %d", r, s, connReceiveBuffer, connSendBuffer)
 			}
-			if got := option(t, c, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); got != int(connPatience.Milliseconds()) {
-				t.Errorf("TCP: the kernel waits for %d ms, want %v", got, connPatience)
+			if got := option(t, c, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); got != int(userTimeout.Milliseconds()) {
+				t.Errorf("TCP: the kernel waits for %d ms, want %v", got, userTimeout)
 			}
 		})
 	}

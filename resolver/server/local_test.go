@@ -16,19 +16,19 @@ import (
 func TestWaiterKeepsItsLocalAddress(t *testing.T) {
 	release := make(chan struct{})
 	waiting := make(chan struct{})
-	r := newTestResolver(t, &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {
+	srv := newTestServer(t, &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {
 		if strings.HasPrefix(m.Question[0].Name, "miss") {
 			waiting <- struct{}{}
 			<-release
 		}
 		return addressOf(t, 60)(ctx, m)
 	}})
-	ep := serve(t, r, "0.0.0.0:0", 1)
+	ep := serve(t, srv, "0.0.0.0:0", 1)
 	var conns []*dns.Conn
 	for i := range 4 {
 		// A connected socket: an answer from another address than the one
 		// asked does not reach it.
-		addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, byte(i + 1)}), ep.Addr.Port())
+		addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, byte(i + 1)}), ep.addr.Port())
 		conn := &dns.Conn{Conn: dial(t, "udp", addr)}
 		conns = append(conns, conn)
 		if err := conn.WriteMsg(query(fmt.Sprintf("miss%d.example.com.", i), dns.TypeA)); err != nil {

@@ -5,23 +5,28 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/resolver"
 )
 
 // pipeConn serves one end of an in-memory connection and returns the other.
-func pipeConn(t *testing.T, r *Resolver) net.Conn {
+func pipeConn(t *testing.T, srv *Server) net.Conn {
 	t.Helper()
 	ours, theirs := net.Pipe()
-	r.admitConn(ours, netip.MustParseAddrPort("10.0.0.1:4000"))
+	srv.startConn(ours, netip.MustParseAddrPort("10.0.0.1:4000"))
 	t.Cleanup(func() { _ = theirs.Close() })
 	return theirs
 }
@@ -69,9 +74,9 @@ func mustWrite(t *testing.T, conn io.Writer, b []byte) {
 // other (RFC 7766 section 8).
 func TestTCPPipelined(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newTestResolver(t, &fakeForwarder{answer: addressOf(t, 60)})
-		conn := pipeConn(t, r)
-		names := []string{"a.example.", "b.example.", "a.example."}
+		srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+		conn := pipeConn(t, srv)
+		names := []string{"a.example.", "a.example.", "b.example."}
 		var all []byte
 		for _, name := range names {
 			all = append(all, frame(t, query(name, dns.TypeA))...)
@@ -86,15 +91,16 @@ func TestTCPPipelined(t *testing.T) {
 					time.Sleep(10 * time.Millisecond)
 				}
 			})
-			for _, name := range names {
-				if m := mustRead(t, conn); m.Question[0].Name != name || len(m.Answer) != 1 {
-					t.Errorf("got %v, want %s", m, name)
-				}
+			var got []string
+			for range names {
+				got = append(got, mustRead(t, conn).Answer[0].Header().Name)
+			}
+			if slices.Sort(got); !slices.Equal(got, names) {
+				t.Errorf("answers for %v, want %v", got, names)
 			}
 			writing.Wait()
 		}
 		_ = conn.Close()
-		end(t, r)
 	})
 }
 
@@ -114,8 +120,8 @@ func TestTCPCloses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newTestResolver(t, &fakeForwarder{answer: addressOf(t, 60)})
-				conn := pipeConn(t, r)
+				srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+				conn := pipeConn(t, srv)
 				mustWrite(t, conn, whole)
 				mustRead(t, conn)
 				mustWrite(t, conn, tt.sends)
@@ -127,22 +133,21 @@ func TestTCPCloses(t *testing.T) {
 					t.Errorf("closed after %v, want %v", d, tt.want)
 				}
 				synctest.Wait()
-				if n := r.Stats().Conns; n != 0 {
+				if n := srv.Stats().Conns; n != 0 {
 					t.Errorf("%d connections left", n)
 				}
-				end(t, r)
 			})
 		})
 	}
 }
 
-// TestTCPClientTakesNothing: a client that reads no answers loses the connection, and holds
+// TestTCPStalledClient: a client that reads no answers loses the connection, and holds
 // up nobody else meanwhile.
-func TestTCPClientTakesNothing(t *testing.T) {
+func TestTCPStalledClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newTestResolver(t, &fakeForwarder{answer: addressOf(t, 60)})
-		deaf, good := pipeConn(t, r), pipeConn(t, r)
-		mustWrite(t, deaf, frame(t, query("example.com.", dns.TypeA)))
+		srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+		stalled, good := pipeConn(t, srv), pipeConn(t, srv)
+		mustWrite(t, stalled, frame(t, query("example.com.", dns.TypeA)))
 		start := time.Now()
 		mustWrite(t, good, frame(t, query("example.com.", dns.TypeA)))
 		mustRead(t, good)
@@ -151,10 +156,9 @@ func TestTCPClientTakesNothing(t *testing.T) {
 		}
 		time.Sleep(idleTimeout)
 		synctest.Wait()
-		if n := r.Stats().Conns; n != 0 {
+		if n := srv.Stats().Conns; n != 0 {
 			t.Errorf("%d connections", n)
 		}
-		end(t, r)
 	})
 }
 
@@ -168,31 +172,157 @@ func textOf(t testing.TB) func(context.Context, *dns.Msg) error {
 	}
 }
 
-// TestShutdownOfConnections: a query that was read is answered before the connection ends,
+// TestTCPDrain: a query that was read is answered before the connection ends,
 // and neither an idle client nor one that takes no answers keeps the process.
-func TestShutdownOfConnections(t *testing.T) {
+func TestTCPDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {
 			time.Sleep(time.Second)
 			return textOf(t)(ctx, m)
 		}}
-		r := newTestResolver(t, f)
-		idle, asks, deaf := pipeConn(t, r), pipeConn(t, r), pipeConn(t, r)
-		mustWrite(t, asks, frame(t, query("example.com.", dns.TypeTXT)))
-		mustWrite(t, deaf, bytes.Repeat(frame(t, query("example.com.", dns.TypeTXT)), 2))
+		srv := newTestServer(t, f)
+		idle, active, late, stalled := pipeConn(t, srv), pipeConn(t, srv), pipeConn(t, srv), pipeConn(t, srv)
+		mustWrite(t, active, frame(t, query("example.com.", dns.TypeTXT)))
+		mustWrite(t, stalled, bytes.Repeat(frame(t, query("example.com.", dns.TypeTXT)), 2))
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		down := make(chan error)
-		go func() { down <- r.Shutdown(ctx) }()
+		go func() { down <- srv.Shutdown(ctx) }()
+		time.Sleep(drainGrace / 2)
+		mustWrite(t, late, frame(t, query("example.com.", dns.TypeTXT)))
 		if _, err := readMsg(idle); !errors.Is(err, io.EOF) {
 			t.Errorf("idle: %v, want EOF", err)
 		}
-		if m := mustRead(t, asks); len(m.Answer) == 0 {
+		if m := mustRead(t, active); len(m.Answer) == 0 {
 			t.Errorf("got %v", m)
 		}
+		mustRead(t, late)
 		if err := <-down; !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("shutdown: %v", err)
 		}
 	})
+}
+
+// slowNames answers names that start with "slow" after a second, and others at once.
+func slowNames(answer func(context.Context, *dns.Msg) error) *fakeForwarder {
+	return &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {
+		if strings.HasPrefix(m.Question[0].Name, "slow") {
+			time.Sleep(time.Second)
+		}
+		return answer(ctx, m)
+	}}
+}
+
+// A slow query does not delay later ones on its connection (RFC 7766 section 6.2.1.1).
+func TestTCPOutOfOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn := pipeConn(t, newTestServer(t, slowNames(addressOf(t, 60))))
+		mustWrite(t, conn, append(frame(t, query("slow.", dns.TypeA)), frame(t, query("fast.", dns.TypeA))...))
+		for _, want := range []string{"fast.", "slow."} {
+			if got := mustRead(t, conn).Question[0].Name; got != want {
+				t.Errorf("response for %s, want %s", got, want)
+			}
+		}
+	})
+}
+
+// Clients that pipeline queries for large answers and never read hold a bounded amount of memory.
+func TestTCPBacklog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const conns = 10
+		srv := newTestServer(t, slowNames(textOf(t)))
+		one := frame(t, query("slow.", dns.TypeTXT))
+		for range conns {
+			conn := pipeConn(t, srv)
+			go func() { _, _ = conn.Write(bytes.Repeat(one, 1000)) }()
+		}
+		synctest.Wait()
+		if n := srv.resolver.Stats().Waiters; n != conns*maxPipelined {
+			t.Errorf("%d queries are pending, want %d", n, conns*maxPipelined)
+		}
+		good := pipeConn(t, srv)
+		mustWrite(t, good, one)
+		mustRead(t, good)
+		synctest.Wait()
+		if n := srv.backlog.Load(); n > sharedBacklog+conns*connBacklog {
+			t.Errorf("backlog of %d bytes", n)
+		}
+	})
+}
+
+func TestAdmit(t *testing.T) {
+	pod := netip.MustParseAddr("10.244.0.7")
+	for _, network := range []string{"udp", "tcp"} {
+		t.Run(network, func(t *testing.T) {
+			srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+			var access atomic.Value
+			access.Store(Allow)
+			srv.config.Admit = func(netip.AddrPort, resolver.Transport) (netip.Addr, Access) { return pod, access.Load().(Access) }
+			seen := make(chan netip.Addr, 10)
+			srv.resolver.Observe(func(e resolver.Event) { seen <- e.Client })
+			conn := &dns.Conn{Conn: dial(t, network, serve(t, srv, "127.0.0.1:0", 1).addr)}
+			for _, step := range []struct {
+				access     Access
+				name, want string
+			}{{Allow, "a.", "NOERROR"}, {CacheOnly, "a.", "NOERROR"}, {CacheOnly, "b.", "SERVFAIL"}, {Deny, "a.", "nothing"}} {
+				access.Store(step.access)
+				if err := conn.WriteMsg(query(step.name, dns.TypeA)); err != nil {
+					t.Fatal(err)
+				}
+				if step.access == Deny {
+					_ = conn.SetReadDeadline(time.Now().Add(200 * time.Millisecond))
+				}
+				got := "nothing"
+				if m, err := conn.ReadMsg(); err == nil {
+					got = dns.RcodeToString[m.Rcode]
+				}
+				if got != step.want {
+					t.Fatalf("%+v: got %s", step, got)
+				}
+			}
+			if got := <-seen; got != pod {
+				t.Errorf("client %v, want %v", got, pod)
+			}
+		})
+	}
+}
+
+func TestCapacityAndCloseClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newTestServer(t, &fakeForwarder{})
+		srv.SetLimits(Limits{Conns: 100, ConnsPerClient: 4})
+		var events []string
+		srv.config.OnCapacity = func(client netip.Addr) { events = append(events, fmt.Sprint(client, srv.HasCapacity(client))) }
+		for range 3 {
+			pipeConn(t, srv)
+		}
+		for _, step := range []struct {
+			client string
+			left   int
+		}{{"10.0.0.2", 3}, {"10.0.0.1", 0}} {
+			synctest.Wait()
+			srv.CloseClient(netip.MustParseAddr(step.client))
+			synctest.Wait()
+			if n := srv.Stats().Conns; n != step.left {
+				t.Errorf("%d connections after closing %s, want %d", n, step.client, step.left)
+			}
+		}
+		if want := []string{"10.0.0.1 false", "10.0.0.1 true"}; !slices.Equal(events, want) {
+			t.Errorf("OnCapacity: %q, want %q", events, want)
+		}
+	})
+}
+
+// Remove frees the address and leaves established connections open.
+func TestRemove(t *testing.T) {
+	srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+	addr := serve(t, srv, "127.83.6.1:0", 2).addr
+	conn := dial(t, "tcp", addr)
+	for range 2 {
+		mustWrite(t, conn, frame(t, query("a.", dns.TypeA)))
+		mustRead(t, conn)
+		srv.Remove(addr)
+		serve(t, srv, addr.String(), 2)
+	}
 }

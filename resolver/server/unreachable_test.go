@@ -11,11 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/resolver"
 )
 
-// wire makes a pair of devices in the present namespace, one of them with
+// addVeth makes a pair of devices in the present namespace, one of them with
 // 10.9.0.1/24. Nobody else is there.
-func wire() error {
+func addVeth() error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = "here"
 	if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: "there"}); err != nil {
@@ -39,12 +40,12 @@ func wire() error {
 	return nil
 }
 
-// TestAnswersToNobody: queries from neighbours that do not respond, more than
+// TestUnreachableClients: queries from neighbours that do not respond, more than
 // the send buffer holds answers for, hold up neither a reader nor an inflight question. Their
 // answers stay in the kernel until it has given up on the neighbours.
-func TestAnswersToNobody(t *testing.T) {
+func TestUnreachableClients(t *testing.T) {
 	ns := testenv.NewNamespace(t, "resolver")
-	if err := ns.Do(wire); err != nil {
+	if err := ns.Do(addVeth); err != nil {
 		t.Fatal(err)
 	}
 	pc, err := ns.ListenPacket(t.Context(), "udp4", "10.9.0.1:53")
@@ -52,12 +53,12 @@ func TestAnswersToNobody(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer pc.Close()
-	r := newTestResolver(t, &fakeForwarder{answer: addressOf(t, 3600)})
-	u, err := newUDPReader(r, pc.(*net.UDPConn))
+	srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 3600)})
+	u, err := newUDPReader(srv, pc.(*net.UDPConn))
 	if err != nil {
 		t.Fatal(err)
 	}
-	newClient(t, r, "10.0.0.1", UDP).lookup("example.com.")
+	warm(t, srv, "example.com.")
 	hit, err := query("example.com.", dns.TypeA).Pack()
 	if err != nil {
 		t.Fatal(err)
@@ -73,7 +74,7 @@ func TestAnswersToNobody(t *testing.T) {
 		}
 		u.received = len(u.in.Headers)
 		u.serve()
-		refused = u.c.sendErrors.Load()
+		refused = srv.sendErrors.Load()
 	}
 	if refused == 0 {
 		t.Fatal("the send buffer never filled: the test tests nothing")
@@ -83,13 +84,13 @@ func TestAnswersToNobody(t *testing.T) {
 	var flights sync.WaitGroup
 	for i := range 10 {
 		flights.Go(func() {
-			w := &waiter{c: &r.missCounters}
+			w := u.deferCurrent().(*udpResponder)
 			*(*unix.RawSockaddrInet4)(unsafe.Pointer(&w.to)) = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: 0x3930, Addr: [4]byte{10, 9, 0, byte(210 + i)}}
-			u.reply(w, hit)
+			w.Respond(resolver.Result{Msg: hit})
 		})
 	}
 	flights.Wait()
-	if n := r.missCounters.sendErrors.Load(); n == 0 {
+	if n := srv.sendErrors.Load(); n == refused {
 		t.Error("no answer of a flight was refused")
 	}
 }

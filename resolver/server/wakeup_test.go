@@ -47,9 +47,9 @@ func newEagerClient(t testing.TB, to netip.AddrPort, name string, spins int) *ea
 }
 
 // send asks n times, with a pause before each.
-func (c *eagerClient) send(dice *rand.Rand, n int) {
+func (c *eagerClient) send(rng *rand.Rand, n int) {
 	for range n {
-		for pause := dice.IntN(4) * dice.IntN(4000); pause > 0; pause-- {
+		for pause := rng.IntN(4) * rng.IntN(4000); pause > 0; pause-- {
 			c.buf[0]++
 		}
 		if _, err := unix.Write(c.fd, c.query); err != nil {
@@ -85,21 +85,21 @@ func TestNoWakeUpIsLost(t *testing.T) {
 	for i, tt := range []struct{ procs, readers, clients int }{{1, 1, 1}, {2, 1, 1}, {4, 1, 1}, {1, 2, 3}, {4, 2, 3}} {
 		t.Run(fmt.Sprintf("procs=%d,readers=%d,clients=%d", tt.procs, tt.readers, tt.clients), func(t *testing.T) {
 			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(tt.procs))
-			r := newTestResolver(t, &fakeForwarder{answer: addressOf(t, 3600)})
-			newClient(t, r, "10.0.0.1", UDP).lookup("hit.example.com.")
-			ep := serve(t, r, fmt.Sprintf("127.83.5.%d:0", i+1), tt.readers)
+			srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 3600)})
+			warm(t, srv, "hit.example.com.")
+			ep := serve(t, srv, fmt.Sprintf("127.83.5.%d:0", i+1), tt.readers)
 			spins := 0
 			if tt.procs > 2 {
 				spins = 500
 			}
 			var asking sync.WaitGroup
 			for k := range tt.clients {
-				c := newEagerClient(t, ep.Addr, "hit.example.com.", spins)
-				dice := rand.New(rand.NewPCG(uint64(i), uint64(k))) //nolint:gosec // not negative, and no secret
+				c := newEagerClient(t, ep.addr, "hit.example.com.", spins)
+				rng := rand.New(rand.NewPCG(uint64(i), uint64(k))) //nolint:gosec // not negative, and no secret
 				asking.Go(func() {
 					for start := time.Now(); time.Since(start) < each; {
-						n := 1 + dice.IntN(3)
-						c.send(dice, n)
+						n := 1 + rng.IntN(3)
+						c.send(rng, n)
 						if !c.receive(n) {
 							return
 						}

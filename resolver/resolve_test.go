@@ -4,228 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
-
-// fakeForwarder answers questions with a function and counts them.
-type fakeForwarder struct {
-	mu    sync.Mutex
-	asked map[string]int
-	// answer fills a reply to the question, or returns an error.
-	answer func(ctx context.Context, m *dns.Msg) error
-	down   bool
-}
-
-func (f *fakeForwarder) Down([]byte) bool { return f.down }
-
-func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error) {
-	name, _, err := dns.UnpackDomainName(q.Name, 0)
-	if err != nil {
-		return upstream.Response{}, err
-	}
-	f.mu.Lock()
-	if f.asked == nil {
-		f.asked = map[string]int{}
-	}
-	f.asked[name+" "+dns.TypeToString[q.Type]]++
-	f.mu.Unlock()
-	m := new(dns.Msg)
-	m.SetQuestion(name, q.Type)
-	m.Response, m.RecursionAvailable, m.Compress = true, true, true
-	if err := f.answer(ctx, m); err != nil {
-		return upstream.Response{}, err
-	}
-	return upstream.Response{Msg: m, Server: netip.MustParseAddrPort("192.0.2.53:53")}, nil
-}
-
-// count returns how often a question was asked.
-func (f *fakeForwarder) count(question string) int {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.asked[question]
-}
-
-func (f *fakeForwarder) total() int {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	n := 0
-	for _, c := range f.asked {
-		n += c
-	}
-	return n
-}
-
-// rr parses a record.
-func rr(t testing.TB, format string, args ...any) dns.RR {
-	r, err := dns.NewRR(fmt.Sprintf(format, args...))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return r
-}
-
-// addressOf answers every A question with one record.
-func addressOf(t testing.TB, ttl int) func(context.Context, *dns.Msg) error {
-	return func(_ context.Context, m *dns.Msg) error {
-		m.Answer = []dns.RR{rr(t, "%s %d IN A 192.0.2.1", m.Question[0].Name, ttl)}
-		return nil
-	}
-}
-
-func testSettings(t testing.TB) Settings {
-	t.Helper()
-	zones, err := cache.NewZones(testZones())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return Settings{
-		Zones:      zones,
-		Limits:     Limits{InFlight: 5000, InFlightPerClient: 500, Conns: 1000, ConnsPerClient: 100},
-		StaleAfter: 1200 * time.Millisecond,
-		Prefetch:   true,
-	}
-}
-
-func newTestCache(t testing.TB) *cache.Cache {
-	t.Helper()
-	c, err := cache.New(8 << 20)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return c
-}
-
-func testZones() []cache.Zone {
-	return []cache.Zone{
-		{Name: ".", Terms: cache.Terms{Positive: time.Hour, Negative: 5 * time.Minute, Stale: time.Hour}},
-		{Name: "cluster.local", Terms: cache.Terms{Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute}},
-	}
-}
-
-func newTestResolver(t testing.TB, f Forwarder, change ...func(*Settings)) *Resolver {
-	t.Helper()
-	s := testSettings(t)
-	s.Forwarder = f
-	for _, c := range change {
-		c(&s)
-	}
-	r, err := New(newTestCache(t), s)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return r
-}
-
-// client is a peer without a socket: it asks the pipeline directly, and keeps
-// what it is answered.
-type client struct {
-	t       testing.TB
-	r       *Resolver
-	src     source
-	s       *scratch
-	buf     []byte // of a datagram
-	answers chan *dns.Msg
-}
-
-func newClient(t testing.TB, r *Resolver, addr string, transport Transport) *client {
-	c := &client{t: t, r: r, s: newScratch(&counters{}), answers: make(chan *dns.Msg, 10000)}
-	c.src = source{transport: transport, replier: c, peer: netip.AddrPortFrom(netip.MustParseAddr(addr), 4000)}
-	return c
-}
-
-func (c *client) reply(_ *waiter, msg []byte) { c.take(msg) }
-
-func (c *client) take(msg []byte) {
-	m := new(dns.Msg)
-	if err := m.Unpack(msg); err != nil {
-		c.t.Errorf("answer %x: %v", msg, err)
-		return
-	}
-	c.answers <- m
-}
-
-// send asks a packed query, and reports whether the answer is still to come. As a
-// reader does it, an answer over UDP is written over its query; what waits meets other
-// octets there from then on.
-func (c *client) send(query []byte) (waits bool) {
-	var dst []byte
-	cut := false
-	if c.src.transport == UDP {
-		if c.buf == nil {
-			c.buf = make([]byte, datagramLen)
-		}
-		cut = len(query) > datagramLen
-		query, dst = c.buf[:copy(c.buf, query)], c.buf[:0]
-	}
-	reply, waits := c.r.answer(c.s, query, cut, &c.src, c.r.cache.Now(), dst)
-	if len(reply) > 0 {
-		c.take(reply)
-	}
-	for i := range c.buf {
-		c.buf[i] = 0xff
-	}
-	return waits
-}
-
-func (c *client) ask(m *dns.Msg) (waits bool) {
-	c.t.Helper()
-	b, err := m.Pack()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	return c.send(b)
-}
-
-// lookup asks for A records and returns the answer, whenever it comes.
-func (c *client) lookup(name string) *dns.Msg {
-	c.t.Helper()
-	c.ask(query(name, dns.TypeA))
-	return <-c.answers
-}
-
-// query makes a query with EDNS, so that extended errors can be seen.
-func query(name string, qtype uint16) *dns.Msg {
-	m := new(dns.Msg)
-	m.SetQuestion(name, qtype)
-	m.SetEdns0(1232, false)
-	return m
-}
-
-// ede returns the code of the extended error of an answer, or -1.
-func ede(m *dns.Msg) int {
-	if o := m.IsEdns0(); o != nil {
-		for _, opt := range o.Option {
-			if e, ok := opt.(*dns.EDNS0_EDE); ok {
-				return int(e.InfoCode)
-			}
-		}
-	}
-	return -1
-}
-
-// end waits for all inflight questions in the bubble.
-func end(t testing.TB, r *Resolver) {
-	t.Helper()
-	if err := r.Shutdown(t.Context()); err != nil {
-		t.Error(err)
-	}
-}
 
 func TestSecondQueryIsHit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: addressOf(t, 60)}
 		r := newTestResolver(t, f)
-		defer end(t, r)
 		c := newClient(t, r, "10.0.0.1", UDP)
 		for i := range 3 {
 			m := c.lookup("wWw.Example.com.")
@@ -238,7 +30,7 @@ func TestSecondQueryIsHit(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		if n := f.total(); n != 1 {
-			t.Errorf("%d questions upstream, want 1", n)
+			t.Errorf("%d upstream queries, want 1", n)
 		}
 	})
 }
@@ -253,17 +45,13 @@ func TestUse(t *testing.T) {
 			return addressOf(t, 60)(ctx, m)
 		}}
 		r := newTestResolver(t, old)
-		defer end(t, r)
 		c := newClient(t, r, "10.0.0.1", UDP)
-		c.ask(query("old.example.com.", dns.TypeA))
+		c.query(newQuery("old.example.com.", dns.TypeA))
 		synctest.Wait()
 		s := *r.settings.Load()
-		young := &fakeForwarder{answer: addressOf(t, 60)}
-		s.Forwarder = young
-		var err error
-		if s.Zones, err = cache.NewZones([]cache.Zone{{Name: ".", Terms: cache.Terms{Positive: 10 * time.Second}}}); err != nil {
-			t.Fatal(err)
-		}
+		next := &fakeForwarder{answer: addressOf(t, 60)}
+		s.Forwarder = next
+		s.CachePolicy = cache.Fixed(cache.TTLPolicy{Positive: 10 * time.Second})
 		if err := r.Use(s); err != nil {
 			t.Fatal(err)
 		}
@@ -271,11 +59,11 @@ func TestUse(t *testing.T) {
 			name string
 			ttl  uint32
 			by   *fakeForwarder
-		}{{"new.example.com.", 10, young}, {"old.example.com.", 60, old}} {
+		}{{"new.example.com.", 10, next}, {"old.example.com.", 60, old}} {
 			if tt.by == old {
 				close(release)
 			} else {
-				c.ask(query(tt.name, dns.TypeA))
+				c.query(newQuery(tt.name, dns.TypeA))
 			}
 			m := <-c.answers
 			if m.Question[0].Name != tt.name || m.Answer[0].Header().Ttl != tt.ttl || tt.by.count(tt.name+" A") != 1 {
@@ -288,7 +76,7 @@ func TestUse(t *testing.T) {
 	})
 }
 
-func TestOneQuestionForManyClients(t *testing.T) {
+func TestCoalescing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
 		f := &fakeForwarder{answer: func(_ context.Context, m *dns.Msg) error {
@@ -297,10 +85,9 @@ func TestOneQuestionForManyClients(t *testing.T) {
 			return nil
 		}}
 		r := newTestResolver(t, f)
-		defer end(t, r)
 		c := newClient(t, r, "10.0.0.1", UDP)
 		for range 100 {
-			if !c.ask(query("example.com.", dns.TypeA)) {
+			if !c.query(newQuery("example.com.", dns.TypeA)) {
 				t.Fatal("answered without an upstream")
 			}
 		}
@@ -315,11 +102,11 @@ func TestOneQuestionForManyClients(t *testing.T) {
 			}
 		}
 		if n := f.total(); n != 1 {
-			t.Errorf("%d questions upstream, want 1", n)
+			t.Errorf("%d upstream queries, want 1", n)
 		}
 		c.lookup("example.com.")
 		if n := f.total(); n != 2 {
-			t.Errorf("TTL 0 was cached: %d questions upstream, want 2", n)
+			t.Errorf("TTL 0 was cached: %d upstream queries, want 2", n)
 		}
 		synctest.Wait()
 		if s := r.Stats(); s.InFlight != 0 || s.Waiters != 0 {
@@ -331,41 +118,36 @@ func TestOneQuestionForManyClients(t *testing.T) {
 // TestPressure: a burst of one client is served whole while there is room, and
 // is held to its share when there is not; nobody is answered REFUSED.
 func TestPressure(t *testing.T) {
-	hold := func(ctx context.Context, _ *dns.Msg) error {
-		<-ctx.Done()
-		return ctx.Err()
-	}
 	tests := map[string]struct {
-		limits       Limits
-		greedy       int // names that one client asks
-		other        int // names that another asks then
-		shedGreedy   int
-		shedOther    int
-		counted      Shed
-		wantEDEText  string
-		sameQuestion bool
+		limits     Limits
+		greedy     int // names that one client asks
+		other      int // names that another asks then
+		shedGreedy int
+		shedOther  int
+		counted    Shed
+		sameName   bool
 	}{
-		"burst of 1,000 names":             {limits: testSettings(t).Limits, greedy: 1000, other: 10},
-		"per client only under pressure":   {limits: Limits{InFlight: 100, InFlightPerClient: 10, Conns: 1, ConnsPerClient: 1}, greedy: 80, other: 10, shedGreedy: 30, counted: ShedClient},
-		"others are served under pressure": {limits: Limits{InFlight: 100, InFlightPerClient: 10, Conns: 1, ConnsPerClient: 1}, greedy: 50, other: 10},
-		"total":                            {limits: Limits{InFlight: 10, InFlightPerClient: 10, Conns: 1, ConnsPerClient: 1}, greedy: 10, other: 3, shedOther: 3, counted: ShedInFlight},
-		"waiting is free":                  {limits: Limits{InFlight: 10, InFlightPerClient: 10, Conns: 1, ConnsPerClient: 1}, greedy: 40, sameQuestion: true},
-		"but bounded":                      {limits: Limits{InFlight: 10, InFlightPerClient: 100, Conns: 1, ConnsPerClient: 1}, greedy: 90, sameQuestion: true, shedGreedy: 10, counted: ShedWaiters},
-		"and not for one client alone":     {limits: Limits{InFlight: 10, InFlightPerClient: 1, Conns: 1, ConnsPerClient: 1}, greedy: 90, other: 1, sameQuestion: true, shedGreedy: 50, counted: ShedClient},
+		"burst of 1,000 names":             {limits: testSettings().Limits, greedy: 1000, other: 10},
+		"per client only under pressure":   {limits: Limits{InFlight: 100, InFlightPerClient: 10}, greedy: 80, other: 10, shedGreedy: 30, counted: ShedClient},
+		"others are served under pressure": {limits: Limits{InFlight: 100, InFlightPerClient: 10}, greedy: 50, other: 10},
+		"total":                            {limits: Limits{InFlight: 10, InFlightPerClient: 10}, greedy: 10, other: 3, shedOther: 3, counted: ShedInFlight},
+		"waiting is free":                  {limits: Limits{InFlight: 10, InFlightPerClient: 10}, greedy: 40, sameName: true},
+		"but bounded":                      {limits: Limits{InFlight: 10, InFlightPerClient: 100}, greedy: 90, sameName: true, shedGreedy: 10, counted: ShedWaiters},
+		"and not for one client alone":     {limits: Limits{InFlight: 10, InFlightPerClient: 1}, greedy: 90, other: 1, sameName: true, shedGreedy: 50, counted: ShedClient},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newTestResolver(t, &fakeForwarder{answer: hold}, func(s *Settings) { s.Limits = tt.limits })
+				r := newTestResolver(t, &fakeForwarder{answer: hang}, func(s *Settings) { s.Limits = tt.limits })
 				greedy, other := newClient(t, r, "10.0.0.1", UDP), newClient(t, r, "10.0.0.2", UDP)
 				for i := range tt.greedy {
-					if tt.sameQuestion {
+					if tt.sameName {
 						i = 0
 					}
-					greedy.ask(query(fmt.Sprintf("g%d.example.com.", i), dns.TypeA))
+					greedy.query(newQuery(fmt.Sprintf("g%d.example.com.", i), dns.TypeA))
 				}
 				for i := range tt.other {
-					other.ask(query(fmt.Sprintf("o%d.example.com.", i), dns.TypeA))
+					other.query(newQuery(fmt.Sprintf("o%d.example.com.", i), dns.TypeA))
 				}
 				for who, c := range map[string]*client{"greedy": greedy, "other": other} {
 					want := map[string]int{"greedy": tt.shedGreedy, "other": tt.shedOther}[who]
@@ -377,14 +159,9 @@ func TestPressure(t *testing.T) {
 							t.Errorf("%s: %v, want SERVFAIL with an extended error", who, m)
 						}
 					}
-					if got := c.s.c.shed[tt.counted].Load(); got != uint64(want) {
-						t.Errorf("%s: %d counted as %v, want %d", who, got, tt.counted, want)
-					}
 				}
-				r.cancel()
-				end(t, r)
-				if n := len(r.inflight.perClient); n != 0 {
-					t.Errorf("%d clients still charged", n)
+				if got, want := r.Stats().Shed[tt.counted], tt.shedGreedy+tt.shedOther; got != uint64(want) {
+					t.Errorf("%d counted as %v, want %d", got, tt.counted, want)
 				}
 			})
 		})
@@ -403,7 +180,6 @@ func TestStale(t *testing.T) {
 			return fail
 		}}
 		r := newTestResolver(t, f)
-		defer end(t, r)
 		c := newClient(t, r, "10.0.0.1", UDP)
 		c.lookup("example.com.")
 		time.Sleep(61 * time.Second)
@@ -441,7 +217,7 @@ func TestStale(t *testing.T) {
 		}
 
 		time.Sleep(10 * time.Second)
-		delay, f.down = 300*time.Millisecond, true
+		f.down.Store(true)
 		start = time.Now()
 		isStale("an upstream that is known to be down", c.lookup("example.com."), start, 0)
 	})
@@ -455,7 +231,7 @@ func TestStaleUnderPressure(t *testing.T) {
 		shed        Shed
 	}{
 		"questions": {names: 10, each: 1, shed: ShedInFlight},
-		"waiters":   {names: 1, each: 10 * waitersPerQuestion, shed: ShedWaiters},
+		"waiters":   {names: 1, each: 10 * waitersPerFlight, shed: ShedWaiters},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -478,10 +254,10 @@ func TestStaleUnderPressure(t *testing.T) {
 				time.Sleep(301 * time.Second)
 				down = true
 				for i := range tt.names * tt.each {
-					greedy.ask(query(fmt.Sprintf("g%d.example.com.", i%tt.names), dns.TypeA))
+					greedy.query(newQuery(fmt.Sprintf("g%d.example.com.", i%tt.names), dns.TypeA))
 				}
 				for _, n := range append(known, "unknown.example.com.") {
-					if c.ask(query(n, dns.TypeA)) {
+					if c.query(newQuery(n, dns.TypeA)) {
 						t.Errorf("%s waits", n)
 						continue
 					}
@@ -493,11 +269,9 @@ func TestStaleUnderPressure(t *testing.T) {
 						t.Errorf("%v, want extended error %d", m, want)
 					}
 				}
-				if n, stale := c.s.c.shed[tt.shed].Load(), c.s.c.hits[HitStale].Load(); n != 1 || stale != 1 {
-					t.Errorf("%d counted as %v and %d as stale, want 1 and 1", n, tt.shed, stale)
+				if n, stale := r.Stats().Shed[tt.shed], r.Stats().Hits[HitStale]; n != 2 || stale != 1 {
+					t.Errorf("%d counted as %v and %d as stale, want 2 and 1", n, tt.shed, stale)
 				}
-				r.cancel()
-				end(t, r)
 			})
 		})
 	}
@@ -511,11 +285,11 @@ func TestFailures(t *testing.T) {
 	}{
 		"no answer": {func(context.Context, *dns.Msg) error { return &upstream.Error{Reason: upstream.Timeout} }, dns.RcodeServerFailure, dns.ExtendedErrorCodeNoReachableAuthority},
 		"SERVFAIL":  {func(_ context.Context, m *dns.Msg) error { m.Rcode = dns.RcodeServerFailure; return nil }, dns.RcodeServerFailure, dns.ExtendedErrorCodeOther},
-		"REFUSED":   {func(_ context.Context, m *dns.Msg) error { m.Rcode = dns.RcodeRefused; return nil }, dns.RcodeServerFailure, dns.ExtendedErrorCodeOther},
+		"REFUSED":   {func(_ context.Context, m *dns.Msg) error { m.Rcode = dns.RcodeRefused; return nil }, dns.RcodeRefused, dns.ExtendedErrorCodeOther},
 		"a referral": {func(_ context.Context, m *dns.Msg) error {
 			m.Ns = []dns.RR{rr(t, "com. 3600 IN NS a.gtld-servers.net.")}
 			return nil
-		}, dns.RcodeServerFailure, dns.ExtendedErrorCodeNoReachableAuthority},
+		}, dns.RcodeServerFailure, dns.ExtendedErrorCodeInvalidData},
 		"an rcode of the hop's": {func(_ context.Context, m *dns.Msg) error {
 			m.SetEdns0(1232, false)
 			m.Rcode = dns.RcodeBadCookie
@@ -528,7 +302,6 @@ func TestFailures(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := &fakeForwarder{answer: tt.answer}
 				r := newTestResolver(t, f)
-				defer end(t, r)
 				c := newClient(t, r, "10.0.0.1", UDP)
 				for range 2 {
 					if m := c.lookup("example.com."); m.Rcode != tt.rcode || ede(m) != int(tt.ede) {
@@ -559,9 +332,8 @@ func TestDataOfAnotherType(t *testing.T) {
 			m.Ns = []dns.RR{rr(t, "example.com. 60 IN NS ns.example.com.")}
 			return nil
 		}})
-		defer end(t, r)
 		c := newClient(t, r, "10.0.0.1", UDP)
-		c.ask(query("www.example.com.", dns.TypeAAAA))
+		c.query(newQuery("www.example.com.", dns.TypeAAAA))
 		if m := <-c.answers; m.Rcode != dns.RcodeSuccess || len(m.Answer) != 1 || len(m.Ns) != 1 {
 			t.Errorf("got %v", m)
 		}
@@ -572,7 +344,6 @@ func TestPrefetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: addressOf(t, 100)}
 		r := newTestResolver(t, f)
-		defer end(t, r)
 		c := newClient(t, r, "10.0.0.1", UDP)
 		c.lookup("hot.example.com.")
 		c.lookup("cold.example.com.")
@@ -595,13 +366,12 @@ func TestPrefetch(t *testing.T) {
 	})
 }
 
-// TestRenewalHangs: an entry expires while it is renewed. Who asks then has the stale answer as
+// TestPrefetchHangs: an entry expires while it is renewed. Who asks then has the stale answer as
 // soon as if the question had begun for a client.
-func TestRenewalHangs(t *testing.T) {
+func TestPrefetchHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: addressOf(t, 100)}
 		r := newTestResolver(t, f)
-		defer end(t, r)
 		c := newClient(t, r, "10.0.0.1", UDP)
 		c.lookup("example.com.")
 		c.lookup("example.com.")

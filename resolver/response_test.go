@@ -78,6 +78,23 @@ func TestEchoRules(t *testing.T) {
 				}
 			},
 		},
+		"a server cookie is echoed": {
+			query: edns(func(o *dns.OPT) {
+				o.Option = append(o.Option, &dns.EDNS0_PADDING{Padding: make([]byte, 3)},
+					&dns.EDNS0_COOKIE{Code: dns.EDNS0COOKIE, Cookie: strings.Repeat("0123456789abcdef", 3)})
+			}),
+			check: func(t *testing.T, q, a *dns.Msg) {
+				if o := a.IsEdns0(); o == nil || len(o.Option) != 1 || o.Option[0].String() != q.IsEdns0().Option[1].String() {
+					t.Errorf("got %v", a)
+				}
+			},
+		},
+		"a client subnet of 33 bits": {
+			query: edns(func(o *dns.OPT) {
+				o.Option = append(o.Option, &dns.EDNS0_LOCAL{Code: dns.EDNS0SUBNET, Data: []byte{0, 1, 33, 0, 192, 0, 2, 1}})
+			}),
+			check: wantRcode(dns.RcodeFormatError),
+		},
 		"keepalive over TCP": {
 			tcp: true,
 			query: edns(func(o *dns.OPT) {
@@ -104,7 +121,7 @@ func TestEchoRules(t *testing.T) {
 			query: edns(func(o *dns.OPT) { o.SetVersion(1) }),
 			check: wantRcode(dns.RcodeBadVers),
 		},
-		"a cookie of 7 octets": {
+		"a cookie of 7 bytes": {
 			query: edns(func(o *dns.OPT) {
 				o.Option = append(o.Option, &dns.EDNS0_LOCAL{Code: dns.EDNS0COOKIE, Data: make([]byte, 7)})
 			}),
@@ -114,23 +131,22 @@ func TestEchoRules(t *testing.T) {
 			query: func(m *dns.Msg) { m.SetEdns0(512, false); m.SetEdns0(512, false) },
 			check: wantRcode(dns.RcodeFormatError),
 		},
-		"no question":            {query: func(m *dns.Msg) { m.Question = nil }, check: wantRcode(dns.RcodeFormatError)},
-		"two questions":          {query: func(m *dns.Msg) { m.Question = append(m.Question, m.Question[0]) }, check: wantRcode(dns.RcodeFormatError)},
-		"opcode NOTIFY":          {query: func(m *dns.Msg) { m.Opcode = dns.OpcodeNotify }, check: wantRcode(dns.RcodeNotImplemented)},
-		"opcode UPDATE":          {query: func(m *dns.Msg) { m.Opcode = dns.OpcodeUpdate }, check: wantRcode(dns.RcodeNotImplemented)},
-		"zone transfer":          {query: func(m *dns.Msg) { m.Question[0].Qtype = dns.TypeAXFR }, check: wantRcode(dns.RcodeNotImplemented)},
-		"class CHAOS":            {query: func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }, check: wantRcode(dns.RcodeNotImplemented)},
-		"cut in the name":        {raw: func(b []byte) []byte { return b[:15] }, query: func(*dns.Msg) {}, check: wantRcode(dns.RcodeFormatError)},
-		"an answer":              {query: func(m *dns.Msg) { m.Response = true }, check: nil},
-		"shorter than a header":  {raw: func(b []byte) []byte { return b[:11] }, query: func(*dns.Msg) {}, check: nil},
-		"octets after the query": {raw: func(b []byte) []byte { return append(b, "trailing"...) }, query: func(*dns.Msg) {}, check: wantRcode(dns.RcodeSuccess)},
+		"no question":           {query: func(m *dns.Msg) { m.Question = nil }, check: wantRcode(dns.RcodeFormatError)},
+		"two questions":         {query: func(m *dns.Msg) { m.Question = append(m.Question, m.Question[0]) }, check: wantRcode(dns.RcodeFormatError)},
+		"opcode NOTIFY":         {query: func(m *dns.Msg) { m.Opcode = dns.OpcodeNotify }, check: wantRcode(dns.RcodeNotImplemented)},
+		"opcode UPDATE":         {query: func(m *dns.Msg) { m.Opcode = dns.OpcodeUpdate }, check: wantRcode(dns.RcodeNotImplemented)},
+		"zone transfer":         {query: func(m *dns.Msg) { m.Question[0].Qtype = dns.TypeAXFR }, check: wantRcode(dns.RcodeNotImplemented)},
+		"class CHAOS":           {query: func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }, check: wantRcode(dns.RcodeNotImplemented)},
+		"cut in the name":       {raw: func(b []byte) []byte { return b[:15] }, query: func(*dns.Msg) {}, check: wantRcode(dns.RcodeFormatError)},
+		"an answer":             {query: func(m *dns.Msg) { m.Response = true }, check: nil},
+		"shorter than a header": {raw: func(b []byte) []byte { return b[:11] }, query: func(*dns.Msg) {}, check: nil},
+		"bytes after the query": {raw: func(b []byte) []byte { return append(b, "trailing"...) }, query: func(*dns.Msg) {}, check: wantRcode(dns.RcodeSuccess)},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := &fakeForwarder{answer: addressOf(t, 60)}
 				r := newTestResolver(t, f)
-				defer end(t, r)
 				transport := UDP
 				if tt.tcp {
 					transport = TCP
@@ -138,7 +154,7 @@ func TestEchoRules(t *testing.T) {
 				c := newClient(t, r, "10.0.0.1", transport)
 				q := new(dns.Msg)
 				q.SetQuestion("example.com.", dns.TypeA)
-				tt.query(q)
+				tt.newQuery(q)
 				b, err := q.Pack()
 				if err != nil {
 					t.Fatal(err)
@@ -147,10 +163,10 @@ func TestEchoRules(t *testing.T) {
 					b = tt.raw(b)
 				}
 				for range 2 {
-					waits := c.send(b)
+					pending := c.send(b)
 					synctest.Wait()
 					if tt.check == nil {
-						if waits || len(c.answers) > 0 {
+						if pending || len(c.answers) > 0 {
 							t.Error("answered, want silence")
 						}
 						continue
@@ -182,20 +198,13 @@ func TestAuthenticatedData(t *testing.T) {
 		m.AuthenticatedData = strings.HasPrefix(m.Question[0].Name, "signed.")
 		return addressOf(t, 60)(ctx, m)
 	}})
-	ep := serve(t, r, "127.0.0.1:0", 1)
-	conn := &dns.Conn{Conn: dial(t, "udp", ep.Addr)}
+	c := newClient(t, r, "10.0.0.1", UDP)
 	for _, name := range []string{"signed.example.com.", "unsigned.example.com."} {
 		for _, client := range []struct{ ad, do bool }{{}, {ad: true}, {do: true}, {ad: true, do: true}} {
 			q := new(dns.Msg).SetQuestion(name, dns.TypeA).SetEdns0(1232, client.do)
 			q.AuthenticatedData = client.ad
 			for _, from := range []string{"upstream", "cache"} {
-				if err := conn.WriteMsg(q); err != nil {
-					t.Fatal(err)
-				}
-				a, err := conn.ReadMsg()
-				if err != nil {
-					t.Fatal(err)
-				}
+				a := c.exchange(q)
 				want := name[0] == 's' && (client.ad || client.do)
 				if a.AuthenticatedData != want || len(a.Answer) != 1 {
 					t.Errorf("%s, AD %v, DO %v, from the %s: AD is %v, want %v", name, client.ad, client.do, from, a.AuthenticatedData, want)
@@ -218,8 +227,7 @@ func TestRotation(t *testing.T) {
 		m.Answer = append(m.Answer, rr(t, "%s 60 IN CNAME pods.example.com.", m.Question[0].Name))
 		return nil
 	}})
-	ep := serve(t, r, "127.0.0.1:0", 1)
-	conn := &dns.Conn{Conn: dial(t, "udp", ep.Addr)}
+	c := newClient(t, r, "10.0.0.1", UDP)
 	for _, n := range []int{1, 2, 3, 5, 8} {
 		for _, step := range []uint16{0, 1, 2, 4, 10} { // 0: random
 			t.Run(fmt.Sprintf("%d addresses, ids by %d", n, step), func(t *testing.T) {
@@ -229,13 +237,7 @@ func TestRotation(t *testing.T) {
 					if step > 0 {
 						q.Id = 7 + i*step
 					}
-					if err := conn.WriteMsg(q); err != nil {
-						t.Fatal(err)
-					}
-					a, err := conn.ReadMsg()
-					if err != nil {
-						t.Fatal(err)
-					}
+					a := c.exchange(q)
 					if _, ok := a.Answer[0].(*dns.CNAME); !ok || len(a.Answer) != 1+n {
 						t.Fatalf("got %v", a)
 					}
@@ -256,7 +258,7 @@ func TestRotation(t *testing.T) {
 	}
 }
 
-// TestSizes: a client gets over UDP as much as it says that it takes, 512 octets if
+// TestSizes: a client gets over UDP as much as it says that it takes, 512 bytes if
 // it does not say, and never more than a datagram can hold. What does not fit is cut,
 // with TC, and comes whole, compressed, over TCP. What fits of the RRset stays for
 // clients without TCP (RFC 2181 section 9), but not for validators.
@@ -271,13 +273,12 @@ func TestSizes(t *testing.T) {
 		}
 		return nil
 	}})
-	ep := serve(t, r, "127.0.0.1:0", 1)
 	for _, records := range []int{1, 20, 60, 240, 4092} { // 0.05, 0.4, 1, 4 and 65.5 KB
 		for _, client := range []struct {
 			size uint16
 			do   bool
 		}{{0, false}, {100, false}, {512, false}, {1232, false}, {4096, false}, {65535, false}, {1232, true}, {4096, true}} {
-			for _, network := range []string{"udp", "tcp"} {
+			for _, network := range []Transport{UDP, TCP} {
 				t.Run(fmt.Sprintf("%d records, size %d, DO %v, %s", records, client.size, client.do, network), func(t *testing.T) {
 					q := new(dns.Msg).SetQuestion(fmt.Sprintf("n%d.example.com.", records), dns.TypeA)
 					whole := 12 + len(q.Question[0].Name) + 1 + 4 + 16*records
@@ -285,17 +286,11 @@ func TestSizes(t *testing.T) {
 						q.SetEdns0(client.size, client.do)
 						whole += 11
 					}
-					conn := &dns.Conn{Conn: dial(t, network, ep.Addr), UDPSize: 65535}
+					c := newClient(t, r, "10.0.0.1", network)
 					for range 2 {
-						if err := conn.WriteMsg(q); err != nil {
-							t.Fatal(err)
-						}
-						a, err := conn.ReadMsg()
-						if err != nil {
-							t.Fatal(err)
-						}
+						a := c.exchange(q)
 						limit := min(max(512, int(client.size)), 65507)
-						fits := network == "tcp" || whole <= limit
+						fits := network == TCP || whole <= limit
 						want := records
 						switch {
 						case !fits && client.do:
@@ -307,7 +302,7 @@ func TestSizes(t *testing.T) {
 							t.Errorf("%d records, TC %v, want %d, %v", len(a.Answer), a.Truncated, want, !fits)
 						}
 						if a.Compress = true; fits && a.Len() != whole {
-							t.Errorf("%d octets, want %d", a.Len(), whole)
+							t.Errorf("%d bytes, want %d", a.Len(), whole)
 						}
 					}
 				})
@@ -319,7 +314,7 @@ func TestSizes(t *testing.T) {
 // FuzzDatagram: whatever comes in costs at most one answer, to the same id and
 // question.
 func FuzzDatagram(f *testing.F) {
-	for _, m := range []*dns.Msg{query("example.com.", dns.TypeA), query("a.b.c.", dns.TypeANY), new(dns.Msg)} {
+	for _, m := range []*dns.Msg{newQuery("example.com.", dns.TypeA), newQuery("a.b.c.", dns.TypeANY), new(dns.Msg)} {
 		b, err := m.Pack()
 		if err != nil {
 			f.Fatal(err)
@@ -328,11 +323,10 @@ func FuzzDatagram(f *testing.F) {
 		f.Add(b[:len(b)/2], true)
 	}
 	r := newTestResolver(f, &fakeForwarder{answer: addressOf(f, 60)})
-	f.Cleanup(r.running.Wait)
 	f.Fuzz(func(t *testing.T, b []byte, tcp bool) {
 		c := newClient(t, r, "10.0.0.1", UDP)
 		if tcp {
-			c.src.transport = TCP
+			c.Transport = TCP
 		}
 		if c.send(b) {
 			<-c.answers

@@ -1,0 +1,228 @@
+package resolver
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// fakeForwarder is a Forwarder that counts queries. It treats stub.example as a stub zone.
+type fakeForwarder struct {
+	answer func(ctx context.Context, m *dns.Msg) error // fills in the response
+	down   atomic.Bool
+
+	mu      sync.Mutex
+	queries map[string]int // by "name type"
+	last    upstream.Query
+}
+
+func (f *fakeForwarder) Down([]byte) bool { return f.down.Load() }
+
+func (*fakeForwarder) ViaService(name []byte) bool {
+	return !dnswire.IsSubdomain(name, []byte("\x04stub\x07example\x00"))
+}
+
+func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error) {
+	name := dnswire.NameString(q.Name)
+	f.mu.Lock()
+	if f.queries == nil {
+		f.queries = map[string]int{}
+	}
+	f.queries[name+" "+dns.TypeToString[q.Type]]++
+	f.last = q
+	f.mu.Unlock()
+	m := new(dns.Msg).SetQuestion(name, q.Type)
+	m.Response, m.RecursionAvailable = true, true
+	return upstream.Response{Msg: m, Server: netip.MustParseAddrPort("192.0.2.53:53")}, f.answer(ctx, m)
+}
+
+func (f *fakeForwarder) count(question string) int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.queries[question]
+}
+
+func (f *fakeForwarder) total() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	n := 0
+	for _, c := range f.queries {
+		n += c
+	}
+	return n
+}
+
+// rr parses a record.
+func rr(t testing.TB, format string, args ...any) dns.RR {
+	r, err := dns.NewRR(fmt.Sprintf(format, args...))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+// addressOf answers every A question with one record.
+func addressOf(t testing.TB, ttl int) func(context.Context, *dns.Msg) error {
+	return func(_ context.Context, m *dns.Msg) error {
+		m.Answer = []dns.RR{rr(t, "%s %d IN A 192.0.2.1", m.Question[0].Name, ttl)}
+		return nil
+	}
+}
+
+func hang(ctx context.Context, _ *dns.Msg) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// fakeKernel is a KernelCache that records its entries by "name type".
+type fakeKernel struct{ entries sync.Map }
+
+func newFakeKernel(r *Resolver) *fakeKernel {
+	k := new(fakeKernel)
+	r.SetKernelCache(k)
+	return k
+}
+
+func (k *fakeKernel) Put(name []byte, qtype uint16, e cache.Entry, _ time.Duration) {
+	k.entries.Store(dnswire.NameString(name)+" "+dns.TypeToString[qtype], e)
+}
+
+func (k *fakeKernel) Invalidate(match func(string) bool) {
+	for key, e := range k.entries.Range {
+		if e.(cache.Entry).Matches(match) {
+			k.entries.Delete(key)
+		}
+	}
+}
+
+func (k *fakeKernel) has(key string) bool {
+	_, ok := k.entries.Load(key)
+	return ok
+}
+
+func testSettings() Settings {
+	return Settings{
+		CachePolicy: cache.Fixed(cache.TTLPolicy{Positive: time.Hour, Negative: 5 * time.Minute, Stale: time.Hour}),
+		Limits:      Limits{InFlight: 5000, InFlightPerClient: 500},
+		StaleAfter:  1200 * time.Millisecond,
+		Prefetch:    true,
+	}
+}
+
+// newTestResolver returns a resolver that is shut down and checked for leaks when the test ends.
+func newTestResolver(t testing.TB, f Forwarder, change ...func(*Settings)) *Resolver {
+	t.Helper()
+	s := testSettings()
+	s.Forwarder = f
+	for _, c := range change {
+		c(&s)
+	}
+	c, err := cache.New(8 << 20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := New(c, s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = r.Shutdown(t.Context()) // already cancelled
+		if s := r.Stats(); s.InFlight != 0 || s.Waiters != 0 || len(r.flights.charged) != 0 || len(r.flights.byKey) != 0 {
+			t.Errorf("leaked %d flights, %d waiters, charges %v", s.InFlight, s.Waiters, r.flights.charged)
+		}
+	})
+	return r
+}
+
+// client calls Resolve and collects the results.
+type client struct {
+	Request
+	t          testing.TB
+	r          *Resolver
+	answers    chan *dns.Msg
+	reinjected chan Reason
+}
+
+func newClient(t testing.TB, r *Resolver, addr string, transport Transport) *client {
+	c := &client{t: t, r: r, answers: make(chan *dns.Msg, 2000), reinjected: make(chan Reason, 2000)}
+	c.Request = Request{
+		Client: netip.MustParseAddr(addr), Transport: transport, Keepalive: 10 * time.Second,
+		Defer: func() Responder { return c },
+	}
+	return c
+}
+
+func (c *client) Respond(res Result) bool {
+	switch res.Action {
+	case Reinject:
+		c.reinjected <- res.Reason
+	case Reply:
+		m := new(dns.Msg)
+		if err := m.Unpack(res.Msg); err != nil || m.Rcode != int(res.Rcode) {
+			c.t.Errorf("response %x with rcode %d: %v", res.Msg, res.Rcode, err)
+		}
+		c.answers <- m
+	}
+	return true
+}
+
+// send resolves a packed query and then overwrites it, as a reader that reuses its buffer would.
+func (c *client) send(msg []byte) (pending bool) {
+	req := c.Request
+	req.Msg = bytes.Clone(msg)
+	res := c.r.Resolve(&req, nil)
+	clear(req.Msg)
+	c.Respond(res)
+	return res.Action == Pending
+}
+
+func (c *client) query(m *dns.Msg) (pending bool) {
+	c.t.Helper()
+	b, err := m.Pack()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return c.send(b)
+}
+
+func (c *client) exchange(m *dns.Msg) *dns.Msg {
+	c.t.Helper()
+	c.query(m)
+	return <-c.answers
+}
+
+func (c *client) lookup(name string) *dns.Msg {
+	c.t.Helper()
+	return c.exchange(newQuery(name, dns.TypeA))
+}
+
+// newQuery returns a query with EDNS, so that responses carry extended errors.
+func newQuery(name string, qtype uint16) *dns.Msg {
+	m := new(dns.Msg)
+	m.SetQuestion(name, qtype)
+	m.SetEdns0(1232, false)
+	return m
+}
+
+// ede returns the code of the extended error of an answer, or -1.
+func ede(m *dns.Msg) int {
+	if o := m.IsEdns0(); o != nil {
+		for _, opt := range o.Option {
+			if e, ok := opt.(*dns.EDNS0_EDE); ok {
+				return int(e.InfoCode)
+			}
+		}
+	}
+	return -1
+}

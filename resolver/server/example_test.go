@@ -1,0 +1,59 @@
+package server_test
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/server"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// static is a forwarder that answers every query with one address.
+type static struct{}
+
+func (static) Exchange(_ context.Context, q upstream.Query) (a upstream.Response, err error) {
+	name, _, _ := dns.UnpackDomainName(q.Name, 0)
+	m := new(dns.Msg).SetReply(new(dns.Msg).SetQuestion(name, q.Type))
+	record, _ := dns.NewRR(name + " 300 IN A 192.0.2.1")
+	m.Answer = []dns.RR{record}
+	return upstream.Response{Msg: m}, nil
+}
+
+func (static) Down([]byte) bool       { return false }
+func (static) ViaService([]byte) bool { return false }
+
+func Example() {
+	c, err := cache.New(8 << 20)
+	if err != nil {
+		panic(err)
+	}
+	r, err := resolver.New(c, resolver.Settings{
+		Forwarder: static{}, CachePolicy: cache.Fixed(cache.TTLPolicy{Positive: time.Hour}),
+		StaleAfter: 1200 * time.Millisecond,
+		Limits:     resolver.Limits{InFlight: 5000, InFlightPerClient: 500},
+	})
+	if err != nil {
+		panic(err)
+	}
+	ctx := context.Background()
+	s := server.New(r, server.Config{Limits: server.Limits{Conns: 250, ConnsPerClient: 100}})
+	addr, err := s.Listen(ctx, netip.MustParseAddrPort("127.0.0.1:0"))
+	if err != nil {
+		panic(err)
+	}
+	m, _, err := new(dns.Client).Exchange(new(dns.Msg).SetQuestion("www.example.", dns.TypeA), addr.String())
+	if err != nil {
+		panic(err)
+	}
+	fmt.Println(m.Answer[0])
+	fmt.Println(s.Shutdown(ctx), r.Shutdown(ctx))
+	// Output:
+	// www.example.	300	IN	A	192.0.2.1
+	// <nil> <nil>
+}

@@ -1,0 +1,6 @@
+//go:build race
+
+package server
+
+// raceEnabled disables allocation checks: sync.Pool drops items under the race detector.
+const raceEnabled = true
