@@ -392,8 +392,8 @@ func TestAlerts(t *testing.T) {
 			silent: []series{`dnsguard_upstream_up{instance="a",upstream="u",transport="udp"} 1x20 0x3 1x40`},
 		},
 		"DNSGuardWrongAnswers": {
-			fires: []series{`dnsguard_upstream_wrong_answers_total{instance="a",upstream="u"} 0+6x60`}, labels: `{instance="a",upstream="u"}`,
-			silent: []series{`dnsguard_upstream_wrong_answers_total{instance="a",upstream="u"} 5x60`},
+			fires: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 0+6x60`}, labels: `{instance="a",upstream="u"}`,
+			silent: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 5x60`},
 		},
 		"DNSGuardNotTaking": {
 			fires: []series{`dnsguard_intercept_active{instance="a",address="10.96.0.10"} 0x60`}, labels: `{instance="a",address="10.96.0.10"}`,

@@ -99,7 +99,7 @@ spec:
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardupstreamdown
         - alert: DNSGuardWrongAnswers
           expr: |-
-            sum by (instance, upstream) (rate(dnsguard_upstream_wrong_answers_total[5m])) > 0
+            sum by (instance, upstream) (rate(dnsguard_upstream_mismatched_responses_total[5m])) > 0
           for: 5m
           labels: {severity: warning}
           annotations:

@@ -40,8 +40,8 @@ func TestNodeSickPod(t *testing.T) {
 	if body := d.get("/readyz"); !strings.Contains(body, name+" (SERVFAIL) answers with errors what other pods answer") {
 		t.Errorf("/readyz: %s", body)
 	}
-	if v := d.metric("dnsguard_upstream_sick_endpoint", `endpoint="`+name+`"`); v != 1 {
-		t.Errorf("dnsguard_upstream_sick_endpoint of %s is %v", name, v)
+	if v := d.metric("dnsguard_upstream_endpoint_unhealthy", `endpoint="`+name+`"`); v != 1 {
+		t.Errorf("dnsguard_upstream_endpoint_unhealthy of %s is %v", name, v)
 	}
 	if line := d.logged("dns pods", "kube-system/dns-b"); line != "" {
 		t.Errorf("the other pod is blamed: %s", line)

@@ -90,18 +90,18 @@ var (
 
 	descAhead = desc("search_lookahead_total", "Questions asked upstream before the client that searches came to them.")
 
-	descUpQueries   = desc("upstream_queries_total", "Queries sent upstream, all kinds together.", "upstream", "transport")
-	descUpFailures  = desc("upstream_failures_total", "Queries sent upstream that came to nothing.", "upstream", "reason")
-	descUpDuration  = desc("upstream_duration_seconds", "Time from a query's sending to its answer, answers of every kind.", "upstream")
-	descUpHedges    = desc("upstream_hedges_total", "Queries sent a second time because the first was slow.")
-	descUpRetries   = desc("upstream_retries_total", "Queries sent a second time because the first was not answered.")
-	descUpResends   = desc("upstream_resends_total", "Queries sent again because nobody received them.")
-	descUpFallbacks = desc("upstream_tcp_fallbacks_total", "Truncated answers fetched whole over TCP.")
-	descUpBudget    = desc("upstream_budget_exhausted_total", "Second queries that the budget refused.", "kind")
-	descUpUp        = desc("upstream_up", "Whether the server is asked over the transport (1), or only tried now and then (0).", "upstream", "transport")
-	descUpWrong     = desc("upstream_wrong_answers_total", "Messages that were not the answer to the question.", "upstream")
-	descUpRTT       = desc("upstream_rtt_seconds", "Smoothed round-trip time.", "upstream", "transport")
-	descSick        = desc("upstream_sick_endpoint", "An endpoint that answers with errors what others answer.", "endpoint")
+	descUpQueries   = desc("upstream_queries_total", "Queries sent upstream, including hedges, retries and probes.", "upstream", "transport")
+	descUpFailures  = desc("upstream_failures_total", "Forwarded queries that failed, counted per transmission.", "upstream", "reason")
+	descUpDuration  = desc("upstream_duration_seconds", "Round-trip time of forwarded queries, with any rcode.", "upstream")
+	descUpHedges    = desc("upstream_hedges_total", "Queries repeated because an endpoint of the DNS Service did not respond.")
+	descUpRetries   = desc("upstream_retries_total", "Queries repeated after an error response or the retransmission timeout.")
+	descUpResends   = desc("upstream_resends_total", "Queries resent after a network error or a failed health check.")
+	descUpFallbacks = desc("upstream_tcp_fallbacks_total", "Queries moved to TCP by a truncated or mismatched response.")
+	descUpBudget    = desc("upstream_budget_exhausted_total", "Queries that were denied a hedge or retry by their client's budget.", "kind")
+	descUpUp        = desc("upstream_up", "0 if the server failed its health check over the transport and has not responded since.", "upstream", "transport")
+	descUpMismatch  = desc("upstream_mismatched_responses_total", "Responses that were malformed or had the wrong ID or question.", "upstream")
+	descUpRTT       = desc("upstream_rtt_seconds", "Smoothed round-trip time; 0 before the first response.", "upstream", "transport", "class")
+	descSick        = desc("upstream_endpoint_unhealthy", "1 for a DNS pod that, in the last minute, failed queries that another pod answered.", "endpoint")
 
 	descSnapshotAge = desc("snapshot_age_seconds", "Time since the source of the cluster's objects was last heard, for the watch that has been silent longest.")
 	descAwaited     = desc("service_awaited", "Whether the address of the cluster's DNS Service is needed and not known (1) or not (0).")
@@ -222,44 +222,32 @@ func collectCache(ch chan<- prometheus.Metric, s cache.Stats) {
 }
 
 func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats) {
-	bounds := upstream.LatencyBounds()
-	var hedges, retries, resends, fallbacks uint64
-	// UDP and TCP of one server are one series where the contract has no
-	// label for the transport.
-	for i := 0; i < len(s.Paths); {
-		server := s.Paths[i].Server
-		name := server.String()
-		var failures [len(s.Paths[i].Failures)]uint64
-		wrong := uint64(0)
-		var latency upstream.Histogram
-		for ; i < len(s.Paths) && s.Paths[i].Server == server; i++ {
-			p := &s.Paths[i]
-			counter(ch, descUpQueries, p.Queries, name, p.Transport.String())
-			gauge(ch, descUpUp, boolean(p.Up), name, p.Transport.String())
-			gauge(ch, descUpRTT, p.RTT.Seconds(), name, p.Transport.String())
-			hedges += p.Hedges
-			retries += p.Retries
-			resends += p.Resends
-			fallbacks += p.Fallbacks
-			for r, n := range p.Failures {
-				failures[r] += n
-			}
-			wrong += p.Wrong
-			for b, n := range p.Latency.Buckets {
-				latency.Buckets[b] += n
-			}
-			latency.Sum += p.Latency.Sum
+	servers := map[string]upstream.PathStats{} // both transports together
+	for _, p := range s.Paths {
+		name, transport := p.Server.String(), p.Transport.String()
+		counter(ch, descUpQueries, p.Queries, name, transport)
+		gauge(ch, descUpUp, boolean(p.Up), name, transport)
+		gauge(ch, descUpRTT, p.RTT.Seconds(), name, transport, "cluster")
+		gauge(ch, descUpRTT, p.ExternalRTT.Seconds(), name, transport, "external")
+		sum := servers[name]
+		for r, n := range p.Failures {
+			sum.Failures[r] += n
 		}
-		for r, n := range failures {
+		sum.Mismatched += p.Mismatched
+		sum.Latency.Merge(p.Latency)
+		servers[name] = sum
+	}
+	for name, sum := range servers {
+		for r, n := range sum.Failures {
 			counter(ch, descUpFailures, n, name, upstream.Reason(r).String()) //nolint:gosec // an index
 		}
-		counter(ch, descUpWrong, wrong, name)
-		histogram(ch, descUpDuration, bounds[:], latency.Buckets[:], latency.Sum, name)
+		counter(ch, descUpMismatch, sum.Mismatched, name)
+		ch <- prometheus.MustNewConstHistogram(descUpDuration, sum.Latency.Count(), sum.Latency.Sum.Seconds(), sum.Latency.Cumulative(), name)
 	}
-	counter(ch, descUpHedges, hedges)
-	counter(ch, descUpRetries, retries)
-	counter(ch, descUpResends, resends)
-	counter(ch, descUpFallbacks, fallbacks)
+	counter(ch, descUpHedges, s.Hedges)
+	counter(ch, descUpRetries, s.Retries)
+	counter(ch, descUpResends, s.Resends)
+	counter(ch, descUpFallbacks, s.Fallbacks)
 	for k, n := range s.Denied {
 		counter(ch, descUpBudget, n, upstream.Kind(k).String()) //nolint:gosec // an index
 	}

@@ -65,7 +65,7 @@ type agent struct {
 	states       chan *kube.State
 	changed      chan struct{} // capacity 1: a watch, or an upstream's health
 	probed       chan probeResult
-	sickFlows    chan upstream.Sick // capacity 1
+	sickFlows    chan upstream.EndpointError // capacity 1
 	fallbackNews chan iptables.Status
 	tapEnded     chan error // nil: there is no tap
 	nextProbe    *time.Timer
@@ -125,7 +125,7 @@ func Run(ctx context.Context, o Options) error {
 func newAgent(o Options, cfg *config.Config) *agent {
 	a := &agent{
 		options: o, started: time.Now(), unanswered: "none has answered yet", endpointErrors: map[string]sickEndpoint{},
-		states: make(chan *kube.State), changed: make(chan struct{}, 1), probed: make(chan probeResult), sickFlows: make(chan upstream.Sick, 1),
+		states: make(chan *kube.State), changed: make(chan struct{}, 1), probed: make(chan probeResult), sickFlows: make(chan upstream.EndpointError, 1),
 		fallbackNews: make(chan iptables.Status), endFallback: func() {},
 		nextProbe: time.NewTimer(0), nextTap: time.NewTimer(0),
 	}

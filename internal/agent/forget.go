@@ -19,7 +19,7 @@ func newZoneServers(c upstream.Config) zoneServers {
 	for _, r := range c.Routes {
 		var servers []upstream.Server
 		for _, s := range r.Servers {
-			if s.Balanced {
+			if s.Service {
 				s.Addr = netip.AddrPort{}
 			}
 			servers = append(servers, s)

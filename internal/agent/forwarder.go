@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/miekg/dns"
@@ -19,15 +18,16 @@ func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
 	if s.config.Intercept.Mode != config.InterceptNone {
 		u.Control = datapath.Own
 	}
-	u.OnHealth = func(h upstream.PathHealth) {
-		a.wake() // the tap has to know
-		if h.Up {
-			a.log.Info("upstream answers again", "server", h.Server, "transport", h.Transport.String())
-			return
+	u.OnHealth = func(h upstream.HealthChange) {
+		a.wake()
+		switch upstream.Unhealthy {
+		case h.To:
+			a.log.Warn("upstream is unhealthy", "server", h.Server, "transport", h.Transport.String())
+		case h.From:
+			a.log.Info("upstream has recovered", "server", h.Server, "transport", h.Transport.String())
 		}
-		a.log.Warn("upstream does not answer, asked only now and then", "server", h.Server, "transport", h.Transport.String())
 	}
-	u.OnSick = func(flow upstream.Sick) {
+	u.OnEndpointError = func(flow upstream.EndpointError) {
 		select {
 		case a.sickFlows <- flow:
 		default: // a sick endpoint has many
@@ -43,15 +43,8 @@ func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
 // serviceDown reports whether the cluster's DNS Service answers nothing to us. A new forwarder
 // does not know before it has asked: what the last one has found holds until then.
 func (a *agent) serviceDown() (down bool) {
-	for _, p := range a.forwarder.Stats().Paths {
-		if p.Transport == upstream.UDP && slices.Contains(a.service, p.Server.Addr()) {
-			if p.Up && (p.RTT > 0 || !a.down) {
-				return false
-			}
-			down = true
-		}
-	}
-	return down
+	h := a.forwarder.ServiceHealth()
+	return h == upstream.Unhealthy || h == upstream.HealthUnknown && a.down
 }
 
 const (

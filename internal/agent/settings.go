@@ -139,13 +139,10 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, m machine) (r res
 // while its addresses are not known.
 func upstreamConfig(cfg *config.Config, service []netip.Addr, m machine) (upstream.Config, error) {
 	u := upstream.Config{
-		Timeouts: upstream.Timeouts{Hedge: cfg.Timeouts.Hedge, Retry: cfg.Timeouts.Retry, Total: cfg.Timeouts.Total},
-		Budget:   upstream.Budget{Hedge: cfg.Budget.Hedge, Retry: cfg.Budget.Retry},
+		ClusterDomain: cfg.ClusterDomain,
+		Timeouts:      upstream.Timeouts{Hedge: cfg.Timeouts.Hedge, Retry: cfg.Timeouts.Retry, Total: cfg.Timeouts.Total},
+		Budget:        upstream.Budget{Hedge: cfg.Budget.Hedge, Retry: cfg.Budget.Retry},
 	}
-	if cfg.Intercept.Mode != config.InterceptNone { // the ordinary answer comes as much later than ours
-		u.Timeouts.Total += datapath.Silence
-	}
-	domain, _ := dnswire.ParseName(cfg.ClusterDomain) // it is validated
 	for _, up := range cfg.Upstreams {
 		r := upstream.Route{Zones: up.Zones}
 		switch up.Protocol {
@@ -158,7 +155,7 @@ func upstreamConfig(cfg *config.Config, service []netip.Addr, m machine) (upstre
 			switch {
 			case s.Service:
 				for _, addr := range service {
-					r.Servers = append(r.Servers, upstream.Server{Addr: netip.AddrPortFrom(addr, dnsPort), Balanced: true, Domain: string(domain)})
+					r.Servers = append(r.Servers, upstream.Server{Addr: netip.AddrPortFrom(addr, dnsPort), Service: true})
 				}
 			case s.File == "" && m.isSelf(cfg.Listen, s.Addr):
 				return u, fmt.Errorf("%v is an address of our own: forwarding to it would loop", s.Addr)

@@ -30,7 +30,7 @@ type sickEndpoint struct {
 
 // takeSick finds the endpoint that gave an error, and counts the error. It ignores reports within
 // sickPause of the last one: a sick endpoint sends many errors.
-func (a *agent) takeSick(flow upstream.Sick) {
+func (a *agent) takeSick(flow upstream.EndpointError) {
 	now := time.Now()
 	if now.Sub(a.lastSick) < sickPause {
 		return
@@ -42,7 +42,7 @@ func (a *agent) takeSick(flow upstream.Sick) {
 			name = a.admin.EndpointName(f.Reply.Src)
 		}
 	}
-	a.endpointErrors[name] = sickEndpoint{a.endpointErrors[name].errors + 1, flow.Rcode, now}
+	a.endpointErrors[name] = sickEndpoint{a.endpointErrors[name].errors + 1, uint16(flow.Rcode), now}
 	a.tellSick()
 }
 

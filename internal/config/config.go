@@ -31,7 +31,7 @@ type Config struct {
 	Intercept     Intercept        `yaml:"intercept" doc:"Answering queries that pods send elsewhere, so that nothing in the cluster needs changing."`
 	Upstreams     []Upstream       `yaml:"upstreams,flow" allowed:"entries of zones and servers" doc:"The servers to ask. The longest zone that holds a name wins. If no entry has the zone '.', its server is 'service', or with 'kubernetes.source: none' '/etc/resolv.conf'."`
 	Timeouts      Timeouts         `yaml:"timeouts" doc:"What becomes of a question that waits for an upstream, by the time that has passed: hedge < retry < stale < total."`
-	Budget        Budget           `yaml:"budget" doc:"How much dnsguard may add to the load of an upstream, in per cent of the recent questions."`
+	Budget        Budget           `yaml:"budget" doc:"Limits on repeated queries that do not succeed, in percent of the forwarded queries of each pod. Each pod starts with 50 of each kind."`
 	Cache         Cache            `yaml:"cache" doc:"What is kept of the answers, and for how long."`
 	Search        Search           `yaml:"search" doc:"Search lists: a pod that looks up api.example.com asks for up to five names, each for A and AAAA."`
 	Guard         Guard            `yaml:"guard" doc:"Removing UDP flows that lead to DNS pods which are gone."`
@@ -97,7 +97,7 @@ const (
 type Upstream struct {
 	Zones    []string `yaml:"zones,flow" default:"." allowed:"domain name" doc:"The zones that these servers answer for. '.' is every name."`
 	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"'service': the ClusterIP of 'kubernetes.dnsService', reached as pods reach it. A path: the nameservers in that file, which has the form of '/etc/resolv.conf'. A changed file is read again."`
-	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': UDP, and TCP after a truncated answer."`
+	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': pooled TCP connections for cluster names and UDP for other names, each falling back to the other."`
 }
 
 // A Protocol says how an upstream is asked.
@@ -113,16 +113,16 @@ const (
 // Timeouts count from the arrival of a question. glibc and musl ask again after 5 s: the
 // answer must be there before.
 type Timeouts struct {
-	Hedge time.Duration `yaml:"hedge" default:"0s" allowed:"0s to 4500ms" doc:"The question is asked again from another port, and again after as long, within the budget. 0s: after about three times as long as the upstream usually takes."`
-	Retry time.Duration `yaml:"retry" default:"700ms" allowed:"10ms to 4500ms" doc:"The question is asked again: of the next server, or over TCP."`
+	Hedge time.Duration `yaml:"hedge" default:"0s" allowed:"0s to 4500ms" doc:"Wait before trying another endpoint of the DNS Service. 0s: follow the round-trip time, between 50 and 250 ms."`
+	Retry time.Duration `yaml:"retry" default:"700ms" allowed:"10ms to 4500ms" doc:"Wait before checking the health of the server and trying the next server."`
 	Stale time.Duration `yaml:"stale" default:"1200ms" allowed:"10ms to 4500ms" doc:"The client gets an expired answer, if there is one (RFC 8767)."`
-	Total time.Duration `yaml:"total" default:"1500ms" allowed:"10ms to 4500ms" doc:"The client gets an error. With interception pods get none, and the question ends 0.7 s later."`
+	Total time.Duration `yaml:"total" default:"5s" allowed:"10ms to 5s" doc:"Wait before the client gets SERVFAIL."`
 }
 
 // Budget limits the questions that are sent more than once.
 type Budget struct {
-	Hedge int `yaml:"hedge" default:"5" allowed:"0 to 100" doc:"Questions asked again because the answer is slow."`
-	Retry int `yaml:"retry" default:"10" allowed:"0 to 100" doc:"Questions asked again because there was no answer, or an error."`
+	Hedge int `yaml:"hedge" default:"5" allowed:"0 to 100" doc:"Queries repeated because an endpoint of the DNS Service does not respond."`
+	Retry int `yaml:"retry" default:"10" allowed:"0 to 100" doc:"Queries repeated after an error response, or after at least 1 s without a response."`
 }
 
 // Cache says how much is kept, and for how long.

@@ -1,155 +1,181 @@
 package upstream
 
 import (
-	"bytes"
-	"errors"
-	"net/netip"
-	"os"
+	"context"
+	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/probe"
 )
 
-// attemptKind says why a question is sent.
-type attemptKind uint8
+// outcome is what an attempt reports to its exchange. All but endpointAlive end the attempt.
+type outcome uint8
 
 const (
-	first    attemptKind = iota
-	hedged               // no answer yet
-	retried              // still none, or an error
-	resent               // nobody received it
-	followed             // as the answer asks for: over TCP, without OPT, from another server
-	probed               // a health check
+	pending       outcome = iota // nothing yet
+	positive                     // NOERROR with data
+	negative                     // NXDOMAIN or NODATA
+	errorResponse                // SERVFAIL, REFUSED, ...
+	ednsRejected                 // an error that the OPT record may have caused
+	referral                     // the server does not recurse
+	truncated                    // TC is set
+	mismatched                   // malformed, or with the wrong ID or question
+	networkError                 // ICMP error, reset or local failure
+	poolBusy                     // not sent: no pooled connection became idle
+	endpointAlive                // the flow probe was answered
 )
 
-const (
-	datagramLen = 1500                                            // one Ethernet frame
-	maxQuery    = dnswire.HeaderLen + dnswire.MaxNameLen + 4 + 11 // with an OPT record
-)
-
-// attempt is one sending of a question. No other has its socket meanwhile: what comes there, an answer
-// or an ICMP error, is about that question, but for a late answer to the one before, which has
-// another id.
-type attempt struct {
-	srv   *server
-	index int // of srv in the exchange's servers
-	tr    Transport
-	kind  attemptKind
-	plain bool // without an OPT record
-	id    uint16
-	sock  socket
-	sent  time.Duration
-
-	// What came of it, once it is over: an answer or an error.
-	resp  dnswire.Response
-	msg   []byte
-	err   error
-	rtt   time.Duration
-	local netip.AddrPort // where the answer came in, if it is an error over UDP
-	over  bool           // for the exchange: it knows
-
-	query [maxQuery]byte
+type event struct {
+	attempt *attempt
+	outcome outcome
+	msg     *dns.Msg
+	err     error
 }
 
-// ask sends the question; over UDP it leaves with the first receive. An error leaves the attempt over.
-func (a *attempt) ask(q *Query, until time.Duration) {
-	if a.err = a.srv.open(a, until); a.err != nil {
+// attempt is one transmission of a query. A goroutine waits for the response and reports it.
+type attempt struct {
+	x      *exchange
+	target *target
+	path   *path
+	query  []byte
+	udp    net.Conn // nil over TCP
+	probe  atomic.Pointer[flowProbe]
+
+	// Owned by the exchange's goroutine.
+	result event
+	spent  [numKinds]int // the tokens spent on the target up to this attempt
+}
+
+// flowProbe is an SOA query on the socket of an unanswered attempt. It shares the attempt's conntrack
+// entry and reaches the same endpoint, so it distinguishes a slow name from a dead endpoint.
+type flowProbe struct {
+	query probe.Query
+	sent  time.Time
+}
+
+// maxDatagram is above the EDNS size that we advertise. A longer response fails to parse and is
+// fetched over TCP.
+const maxDatagram = 1500
+
+func (a *attempt) report(e event) {
+	e.attempt = a
+	select {
+	case a.x.events <- e:
+	case <-a.x.ctx.Done():
+	}
+}
+
+// sendUDP sends the query from a new socket, which the exchange closes when it ends. Until then no
+// other attempt can get the same port.
+func (a *attempt) sendUDP() {
+	sent := a.path.countQuery()
+	conn, err := a.path.dial(a.x.ctx)
+	if err == nil {
+		a.udp = conn
+		_, err = conn.Write(a.query)
+	}
+	if err != nil {
+		go a.report(event{outcome: networkError, err: err})
 		return
 	}
-	if _, a.err = a.sock.Write(a.pack(q)); a.err != nil {
-		a.srv.close(a)
-	}
+	go func() { a.report(a.receiveUDP(sent)) }()
 }
 
-// pack writes the query, OPT last. AD is set so that a validating server tells even where
-// DO is not (RFC 6840 section 5.7).
-func (a *attempt) pack(q *Query) []byte {
-	flags := dnswire.FlagRD | dnswire.FlagAD
-	if q.CD {
-		flags |= dnswire.FlagCD
-	}
-	var opt *dnswire.OPT
-	if !a.plain {
-		opt = &dnswire.OPT{Size: dnswire.UDPSize, DO: q.DO}
-	}
-	return dnswire.AppendQuery(a.query[:0], a.id, flags, q.Name, q.Type, q.Class, opt)
-}
-
-// receive waits for the answer and reports whether the attempt is over. A wrong answer
-// never ends the wait (RFC 5452 section 9.1).
-func (a *attempt) receive(q *Query, until time.Duration) bool {
-	if a.err != nil {
-		return true
-	}
-	_ = a.sock.SetReadDeadline(a.srv.f.base.Add(until))
+func (a *attempt) receiveUDP(sent time.Time) event {
+	buf := make([]byte, maxDatagram)
 	for {
-		msg, err := a.sock.next()
-		switch {
-		case errors.Is(err, os.ErrDeadlineExceeded):
-			return false
-		case err != nil:
-			a.err = err
-		case !a.accepts(msg, q):
-			continue
+		n, err := a.udp.Read(buf)
+		if err != nil {
+			return event{outcome: networkError, err: err}
 		}
-		a.srv.close(a)
-		return true
-	}
-}
-
-// finish waits for the answer until the instant and no longer.
-func (a *attempt) finish(q *Query, until time.Duration) {
-	if !a.receive(q, until) {
-		a.err = errSilent
-		a.srv.close(a)
-	}
-}
-
-// accepts reports whether the message is an answer to the question, and keeps it. An
-// error answer may lack its question: it is known by its id.
-func (a *attempt) accepts(msg []byte, q *Query) bool {
-	r := &a.resp
-	if dnswire.ParseResponse(msg, r) == nil && r.ID == a.id &&
-		(r.NameLen == 0 || r.Type == q.Type && r.Class == q.Class && dnswire.EqualFold(msg[dnswire.HeaderLen:dnswire.HeaderLen+r.NameLen], q.Name)) &&
-		(!r.Unchecked || new(dns.Msg).Unpack(msg[:r.End]) == nil) {
-		a.msg, a.rtt = msg[:r.End], a.srv.f.now()-a.sent
-		if a.tr == UDP { // the buffer is used again
-			a.msg = bytes.Clone(a.msg)
+		p := a.probe.Load()
+		if p == nil || !dnswire.IsResponseTo(buf[:n], p.query) {
+			return a.received(buf[:n], sent)
 		}
-		return true
+		a.path.observe(clusterName, dnswire.Rcode(buf), p.sent)
+		a.report(event{outcome: endpointAlive})
 	}
-	a.srv.count(func() { a.srv.paths[a.tr].Wrong++ })
-	return false
 }
 
-// answer returns the answer that came. An error that came without its question gets the
-// one that was asked.
-func (a *attempt) answer(q *Query) Response {
-	ans := Response{Msg: new(dns.Msg), Server: a.srv.addr, Transport: a.tr}
-	_ = ans.Msg.Unpack(a.msg) // validated by accepts
-	ans.Msg.Question = []dns.Question{{Name: dnswire.NameString(q.Name), Qtype: q.Type, Qclass: q.Class}}
-	return ans
+func (a *attempt) sendFlowProbe() {
+	p := &flowProbe{query: probe.NewQuery(a.path.server.zone), sent: a.path.countQuery()}
+	a.probe.Store(p)
+	_, _ = a.udp.Write(p.query) // handled like a lost probe
 }
 
-func (a *attempt) truncated() bool { return a.resp.Flags&dnswire.FlagTC != 0 }
-
-// failed reports whether another server might know better: the answer is an error, or a
-// referral from a server that does not recurse.
-func (a *attempt) failed() bool {
-	switch {
-	case a.truncated() || a.resp.Rcode == dnswire.RcodeNXDomain:
-		return false
-	case a.resp.Rcode == dnswire.RcodeNoError:
-		_, an, ns, _ := dnswire.Counts(a.msg)
-		return an == 0 && ns > 0 && a.resp.Classify(a.msg).Kind == dnswire.Referral
+// sendTCP sends the query on a pooled connection. If none becomes idle within poolWait, it reports
+// poolBusy or, if UDP is not an option, opens a connection for this query alone.
+func (a *attempt) sendTCP(udpAllowed bool) {
+	ctx, cancel := context.WithCancel(a.x.ctx)
+	defer cancel()
+	var pool chan<- job
+	var wait time.Duration
+	if a.path.pool != nil {
+		pool, wait = a.path.pool.jobs[a.target.class], poolWait
 	}
-	return true
+	// Keep offering the job to the pool while dialing: the dial hangs if the conntrack table is full.
+	dedicated := make(chan job)
+	dialFailed := make(chan error, 1)
+	timeout := time.After(wait)
+	for {
+		select {
+		case pool <- a.roundTrip:
+		case dedicated <- a.roundTrip:
+		case err := <-dialFailed:
+			a.report(event{outcome: networkError, err: err})
+		case <-timeout:
+			if !udpAllowed {
+				go a.serveDedicated(ctx, dedicated, dialFailed)
+				continue
+			}
+			a.report(event{outcome: poolBusy})
+		case <-ctx.Done():
+		}
+		return
+	}
 }
 
-// refusesOPT reports whether the error may be about the OPT record (RFC 6891 section 7).
-func (a *attempt) refusesOPT() bool {
-	r := a.resp.Rcode
-	return !a.plain && (r == dnswire.RcodeFormErr || r == dnswire.RcodeNotImp || r == dnswire.RcodeBadVers)
+// serveDedicated opens a connection and runs at most one job on it.
+func (a *attempt) serveDedicated(ctx context.Context, jobs <-chan job, failed chan<- error) {
+	conn, err := a.path.dial(ctx)
+	if err != nil {
+		a.path.countQuery()
+		failed <- err
+		return
+	}
+	context.AfterFunc(a.x.ctx, func() { _ = conn.Close() })
+	select {
+	case run := <-jobs:
+		_ = run(conn) // the job reports its own error
+	case <-ctx.Done():
+	}
+}
+
+// roundTrip is the attempt's job. On a pooled connection it outlives the exchange, so that a late
+// response does not cost the connection.
+func (a *attempt) roundTrip(conn net.Conn) error {
+	sent := a.path.countQuery()
+	wire, err := roundTripTCP(conn, a.query, a.x.f.config.Timeouts.Total)
+	e := event{outcome: networkError, err: err}
+	if err == nil {
+		e = a.received(wire, sent)
+	}
+	a.report(e)
+	return e.err
+}
+
+// received parses a message and updates the path's health and statistics.
+func (a *attempt) received(wire []byte, sent time.Time) event {
+	outcome, msg := parse(wire, a.query)
+	if outcome == mismatched {
+		a.path.count(func(s *PathStats) { s.Mismatched++ })
+		return event{outcome: mismatched, err: errMismatched}
+	}
+	a.path.count(func(s *PathStats) { s.Latency.Observe(time.Since(sent)) })
+	a.path.observe(a.target.class, dnswire.Rcode(wire), sent)
+	return event{outcome: outcome, msg: msg}
 }

@@ -1,117 +1,100 @@
 package upstream
 
 import (
-	"cmp"
-	"errors"
-	"fmt"
+	"context"
+	"net"
 	"net/netip"
 	"syscall"
 	"time"
-
-	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// Config says whom to ask and how patiently. The functions may be nil, and must not block.
+// Config configures a [Forwarder]. The callbacks may be nil. They are called concurrently and must
+// not block.
 type Config struct {
-	Routes   []Route // the longest zone wins
-	Timeouts Timeouts
-	Budget   Budget
-	// Control is called on each new socket before it is connected (net.Dialer.Control): for
-	// socket marks.
+	Routes []Route // the longest matching zone wins
+	// ClusterDomain is the zone that the DNS Service answers from memory. It is required if a
+	// server is marked as the Service.
+	ClusterDomain string
+	Timeouts      Timeouts
+	Budget        Budget
+
+	// Control is called for each socket before it is connected, as in [net.Dialer].
 	Control func(network, address string, c syscall.RawConn) error
-	// OnHealth is told when a server stops or resumes answering over a transport.
-	OnHealth func(PathHealth)
-	// OnSick is told of error answers to questions that the same address, a balanced one, answered
-	// when it was asked again.
-	OnSick func(Sick)
+	// OnHealth is called when the health of a path has changed.
+	OnHealth func(HealthChange)
+	// OnEndpointError is called when one endpoint of the Service failed a query that another answered.
+	OnEndpointError func(EndpointError)
 
-	// dial makes the sockets, within the time: the seam for tests. See sockets.dial.
-	dial func(t Transport, server netip.AddrPort, newPort bool, until time.Time) (socket, error)
+	dial func(ctx context.Context, network, address string) (net.Conn, error) // replaced by tests
 }
 
-// Sick is an error answer over UDP. The connection tracker knows which endpoint gave it.
-type Sick struct {
+// EndpointError identifies the UDP flow that returned an error. Its conntrack entry names the endpoint.
+type EndpointError struct {
 	Local, Server netip.AddrPort
-	Rcode         uint16
+	Rcode         int
 }
 
-// Route sends the questions for some zones to some servers.
+// Route sends the queries for some zones to a list of servers.
 type Route struct {
-	Zones []string // presentation form; "." is every name
-	// Servers are asked in order, as resolv.conf(5) has it: the next gets only what the ones
-	// before leave unanswered. At most 64.
+	Zones []string // as text; "." matches every name
+	// Servers are tried in order, as in resolv.conf(5), so an internal resolver may be followed by a
+	// public one.
 	Servers  []Server
 	Protocol Protocol
 }
 
-// Server is one server.
+// Server is the address of a DNS server.
 type Server struct {
 	Addr netip.AddrPort
-	// Balanced: several endpoints answer under the address, and each new port may lead
-	// to another, as behind a ClusterIP.
-	Balanced bool
-	// Domain, in wire form, is one that the server knows by itself. It is asked for that, too, when it seems to be
-	// dead: others that it asks may be. Empty: none is known.
-	Domain string
+	// Service marks a ClusterIP of the DNS Service, where each new flow may reach another endpoint.
+	// The ClusterIPs of a dual-stack Service count as one server.
+	Service bool
 }
 
-// Protocol says over which transports a route's servers are asked.
+// Protocol restricts the transports of a route.
 type Protocol uint8
 
 // The protocols.
 const (
-	Auto    Protocol = iota // UDP, and TCP where an answer is truncated or UDP goes unanswered
-	UDPOnly                 // a truncated answer becomes an Error with reason Truncated
+	Auto    Protocol = iota // TCP for cluster names, UDP for others; each falls back to the other
+	UDPOnly                 // a truncated response is an error
 	TCPOnly
 )
 
-// Timeouts say what happens while no answer comes.
+func (p Protocol) allows(t Transport) bool { return p == Auto || (p == TCPOnly) == (t == TCP) }
+
+// Transport is UDP or TCP.
+type Transport uint8
+
+// The transports.
+const (
+	UDP Transport = iota
+	TCP
+)
+
+// String returns "udp" or "tcp".
+func (t Transport) String() string { return [...]string{"udp", "tcp"}[t] }
+
+func (t Transport) other() Transport { return TCP - t }
+
+// Timeouts control an unanswered query. Zero selects the default.
 type Timeouts struct {
-	Hedge time.Duration // after each query: the same server is asked again; 0: about three smoothed round trips
-	Retry time.Duration // after the first query: the next server is asked, or TCP; 0: 700 ms
-	Total time.Duration // after the call of Exchange: it gives up; 0: 1.5 s
+	// Hedge is the wait before trying another endpoint of the Service. By default it follows the
+	// round-trip time, between 50 and 250 ms.
+	Hedge time.Duration
+	// Retry is the wait before checking the server's health and trying the next one. Default: 700 ms.
+	Retry time.Duration
+	// Total limits the exchange. Default: 5 s, the timeout of glibc and musl.
+	Total time.Duration
 }
 
 const (
 	defaultRetry = 700 * time.Millisecond
-	defaultTotal = 1500 * time.Millisecond
-	maxServers   = 64 // an exchange keeps them in one word
+	defaultTotal = 5 * time.Second
 )
 
-// Budget says how many questions may be asked again, in per cent of a route's questions; both
-// together no more than the larger of the two. Those that help earn others. Zero is none.
+// Budget limits unsuccessful hedges and retries, in percent of each client's queries. Zero disables them.
 type Budget struct {
 	Hedge int
 	Retry int
-}
-
-// newRoutes makes the routes, and the servers, which they share.
-func (f *Forwarder) newRoutes() error {
-	for i, c := range f.config.Routes {
-		if len(c.Servers) == 0 || len(c.Servers) > maxServers {
-			return fmt.Errorf("route %d: %d servers, want 1 to %d", i, len(c.Servers), maxServers)
-		}
-		r := &route{protocol: c.Protocol, budget: newBudget(f.config.Budget), young: make(chan struct{}, maxYoung)}
-		f.all = append(f.all, r)
-		for _, s := range c.Servers {
-			srv := f.servers[s.Addr]
-			if srv == nil {
-				srv = &server{f: f, addr: s.Addr}
-				f.servers[s.Addr] = srv
-			}
-			srv.balanced, srv.domain = srv.balanced || s.Balanced, cmp.Or(srv.domain, s.Domain)
-			r.servers = append(r.servers, srv)
-		}
-		for _, zone := range c.Zones {
-			name, err := dnswire.ParseName(zone)
-			if err == nil && f.routes[string(name)] != nil {
-				err = errors.New("two routes")
-			}
-			if err != nil {
-				return fmt.Errorf("route %d: zone %q: %w", i, zone, err)
-			}
-			f.routes[string(name)] = r
-		}
-	}
-	return nil
 }

@@ -1,41 +1,29 @@
-// Package upstream forwards questions to upstream DNS servers.
+// Package upstream forwards DNS queries to the cluster's DNS Service and to other servers.
 //
-// Its one job is to get the right answer to one question in time, at the least cost for
-// the servers: which server, over which transport, when to ask again and when not.
+//	Exchange ─► route ─► server ─► path ─┬─ UDP: a new socket for each attempt
+//	                                     └─ TCP: a pooled connection, or a new one
 //
-//	Exchange --route--> attempt --socket--> server
-//	   |                   ^
-//	   +--> exchange ------+ asks again: hedge, retry, TCP, next server
+// A route lists the servers for some zones, in order of preference. A path is one address of a
+// server over one transport, with its health and latency. An exchange resolves one query by making
+// attempts on paths; the table in exchange.go lists every event and its action.
 //
-// An attempt is one sending of a question, over a socket of its own. Its random port is new: a new
-// entry of the connection tracker, and behind a ClusterIP a new throw of kube-proxy's dice. A first
-// attempt may have a port that has just brought another question's good answer.
-// Most questions need one, which the caller's goroutine waits for. An exchange goes on with
-// the others: a hedge asks the same server again after about three round trips of silence, a retry
-// after 700 ms or an error, and a resend where nobody received the question. A server keeps what
-// is known of one address: round trips, health, counts.
+// Cluster names go to the Service over persistent TCP connections, which cannot be spoofed off-path
+// and keep working when the conntrack table is full. Other names go over UDP, because CoreDNS
+// forwards on the transport that it was queried on and many resolvers handle TCP badly.
 //
 // # Invariants
 //
-//   - Only the right answer ends a wait: from the connected socket's server, with the id
-//     and the question of the query, well-formed (RFC 5452 section 9.1).
-//   - An answer with TC set never leaves the package; TCP has the whole.
+//   - A response is accepted only if it is well formed and matches the socket, ID and question of
+//     its query. After one mismatch the query accepts no more UDP responses, unless TCP is disabled.
+//   - A UDP socket is never reused for another attempt.
+//   - Truncated responses and referrals are never returned.
 //   - An exchange ends within Timeouts.Total.
-//   - A question costs a server one query. What is asked again comes out of the route's
-//     budget, which questions fill, and asking again fills where it helps
-//     (docs/design/0013-a-socket-a-question.md). Free are what the answer itself asks for
-//     (TCP, no OPT record), what nobody received, and the first question to the next server.
-//   - What this machine lacks (descriptors, memory, ports) is never held against a server.
-//   - What a later server denies does not count while an earlier one is alive.
-//   - Routes and servers do not change. For others there is another Forwarder, and questions
-//     under way end with the one that they began with.
+//   - Hedges and retries are charged to the client that caused them.
+//   - Only a failed health check marks a path unhealthy. Slow or failing names do not, and neither
+//     does a local shortage of file descriptors, memory or ports.
+//   - A negative response is not accepted while a preferred server might still know the name.
+//   - The configuration is immutable. To change it, create another Forwarder.
 //
-// Servers are asked in the order of the configuration, not by speed: resolv.conf means it
-// so, and a list may mix an internal resolver and a public one. One that answers nothing,
-// not even for the root's name servers or a domain of its own (Server.Domain), is passed over
-// until it does.
-//
-// Sources: RFC 1035 section 4.2 (transports), RFC 5452 (forged answers), RFC 6298 (smoothed
-// round trips), RFC 6891 section 7 (servers without EDNS), RFC 7766 (TCP), RFC 8914
-// (extended errors), RFC 9520 (resolution failures), RFC 9715 (EDNS size).
+// See docs/design/0013-a-socket-a-question.md for the reasoning, and RFC 5452 (spoofing), RFC 6298
+// (retransmission), RFC 6891 (EDNS), RFC 7766 (TCP) and RFC 7871 (client subnet).
 package upstream

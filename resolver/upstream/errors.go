@@ -1,66 +1,64 @@
 package upstream
 
 import (
+	"context"
 	"errors"
 	"net/netip"
+	"os"
 	"strings"
+	"syscall"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/miekg/dns"
 )
 
 var (
-	errSilent    = errors.New("no answer")
-	errTruncated = errors.New("truncated, and not to be had whole")
+	errMismatched         = errors.New("malformed or mismatched response")
+	errTransportUnhealthy = errors.New("the required transport fails its health check")
 )
 
-// Reason says why there is no answer.
+// Reason classifies a failure.
 type Reason uint8
 
-// The reasons. Rcode is never in an Error: Exchange returns such an answer as it is; it
-// counts the server's failures in PathStats.
+// The reasons.
 const (
-	Timeout   Reason = iota // nobody answered in time
-	Network                 // not delivered: ICMP unreachable, a failed dial, a closed connection
-	NoServers               // no route for the name
-	Truncated               // the answer does not fit UDP, and TCP is not allowed or does not work
-	Canceled                // the caller's context ended first
-	Local                   // not sent: no descriptor, memory or port
-	Rcode                   // the server answered with an error (SERVFAIL, REFUSED, ...) or a referral
+	Timeout   Reason = iota // no response in time
+	Network                 // ICMP error, failed or closed connection, or invalid response
+	NoServers               // no route matches the name
+	Truncated               // the response is truncated and TCP is disabled or truncated too
+	Canceled                // the caller's context was canceled
+	Local                   // not sent for lack of a file descriptor, memory or a port
+	Rcode                   // an error response; only in PathStats, since Exchange returns the response
+	Referral                // the server does not recurse
 	Unusable                // the DNS Service fails its health check
 
 	numReasons
 )
 
-// String returns the reason in the form of a metric's label.
+// String returns the reason as a metric label.
 func (r Reason) String() string {
-	return [numReasons]string{"timeout", "network", "no_servers", "truncated", "canceled", "local", "rcode", "unusable"}[r]
+	return [numReasons]string{"timeout", "network", "no_servers", "truncated", "canceled", "local", "rcode", "referral", "unusable"}[r]
 }
 
-// reasonOf returns why an attempt came to nothing. That there is no way to the server
-// (ENETUNREACH, EADDRNOTAVAIL, EACCES by a prohibiting route) is not local: another server
-// may do. Nor is EPERM, by a rule of the firewall: kube-proxy rejects so what goes to a
-// Service without endpoints.
+// reasonOf classifies a socket or context error. EPERM is not Local: it is how a full conntrack
+// table and kube-proxy's rule for a Service without endpoints appear to the sender.
 func reasonOf(err error) Reason {
-	if errors.Is(err, errSilent) {
-		return Timeout
+	switch errno, _ := errors.AsType[syscall.Errno](err); errno {
+	case syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EAGAIN: // EAGAIN: no free port
+		return Local
 	}
-	for _, local := range []error{
-		unix.EMFILE, unix.ENFILE, unix.ENOMEM, unix.ENOBUFS,
-		unix.EAGAIN, // no free port, connect(2)
-	} {
-		if errors.Is(err, local) {
-			return Local
-		}
+	switch {
+	case errors.Is(err, context.Canceled):
+		return Canceled
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
+		return Timeout
 	}
 	return Network
 }
 
-// Error tells why a question was not answered. Exchange returns no other error.
+// Error is the type of every error that [Forwarder.Exchange] returns.
 type Error struct {
 	Reason Reason
-	Server netip.AddrPort // the last that was asked; invalid if none was
+	Server netip.AddrPort // invalid if no server was selected
 	Err    error          // may be nil
 }
 
@@ -76,19 +74,21 @@ func (e *Error) Error() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// EDE returns the extended DNS error that tells a client of this (RFC 8914
-// section 4).
+// EDE returns the extended DNS error for the client (RFC 8914 section 4). The text omits the cause,
+// which may contain our source port.
 func (e *Error) EDE() (code uint16, text string) {
-	code, text = dnswire.EDENetworkError, strings.ReplaceAll(e.Reason.String(), "_", " ")
+	code, text = dns.ExtendedErrorCodeNetworkError, strings.ReplaceAll(e.Reason.String(), "_", " ")
 	switch e.Reason {
-	case Timeout, NoServers:
-		code = dnswire.EDENoReachable
+	case Timeout, NoServers, Unusable:
+		code = dns.ExtendedErrorCodeNoReachableAuthority
+	case Referral:
+		code, text = dns.ExtendedErrorCodeNoReachableAuthority, "does not recurse"
 	case Truncated:
-		code = dnswire.EDEInvalidData
+		code = dns.ExtendedErrorCodeInvalidData
 	case Local:
-		code, text = dnswire.EDENotReady, "not sent, trouble on this node"
+		code, text = dns.ExtendedErrorCodeNotReady, "out of local resources"
 	case Canceled:
-		code = dnswire.EDEOther
+		code = dns.ExtendedErrorCodeOther
 	}
 	if e.Server.IsValid() {
 		return code, "upstream " + e.Server.String() + ": " + text

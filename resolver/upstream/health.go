@@ -1,141 +1,216 @@
 package upstream
 
 import (
-	"math/rand/v2"
+	"context"
 	"net/netip"
+	"sync/atomic"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/probe"
 )
 
+// Health is the state of a path or server.
+type Health int8
+
+// The states, from worst to best.
 const (
-	// maxSilent questions in a row without an answer in time start a check.
-	maxSilent = 3
-	// checkTimeout is nearly as long as clients wait: who answers later is of no use.
-	checkTimeout = 1240 * time.Millisecond
-	// checkQuestions are asked at once.
-	checkQuestions = 3
-	// trust is how long a server that has answered a check is not checked again: it is the
-	// names that are dead.
-	trust = time.Minute
-	// How long after a failed check comes the next one.
-	minPause, maxPause = 2 * time.Second, time.Minute
+	Unhealthy     Health = iota - 1 // failed a check and has not responded since
+	HealthUnknown                   // has neither responded nor been checked
+	Healthy
 )
 
-// PathHealth is whether a server answers over a transport.
-type PathHealth struct {
+// String returns "unhealthy", "unknown" or "healthy".
+func (h Health) String() string { return [...]string{"unhealthy", "unknown", "healthy"}[h-Unhealthy] }
+
+// HealthChange describes a transition of one server address over one transport.
+type HealthChange struct {
 	Server    netip.AddrPort
 	Transport Transport
-	Up        bool
+	From, To  Health
 }
 
-// health is what a path's checks go by.
-type health struct {
-	silent    int // questions in a row
-	checking  bool
-	nextCheck time.Duration
-}
+const (
+	// Each probe of the Service may reach another endpoint. With one of two dead, all 12 probes are
+	// lost in 1 check of 4,096, and on both transports in 1 of 17 million.
+	serviceProbes, serviceCheckTime = 12, 600 * time.Millisecond
+	// Other servers may be far away, or may have to resolve the probe recursively.
+	serverProbes, serverCheckTime = 3, 1200 * time.Millisecond
+	// recheckProbes is small because an unhealthy server may be overloaded.
+	recheckProbes = 2
 
-// overdue notes a question that got no answer in time. A few in a row start a check, or
-// the first, where there are others to ask.
-func (s *server) overdue(t Transport, b *budget, others bool) {
-	s.mu.Lock()
-	p := &s.paths[t]
-	p.silent++
-	few := p.silent >= maxSilent || others
-	s.mu.Unlock()
-	if few {
-		s.suspect(t, b)
+	// minSilence is the time without a response before a path is probed. It rate-limits checks.
+	minSilence = 500 * time.Millisecond
+	// An unhealthy path is checked periodically, and more often while queries fail with Unusable.
+	recheckInterval, unusableRecheckInterval = 5 * time.Second, 400 * time.Millisecond
+)
+
+// health returns the state of the best path that protocol allows.
+func (s *server) health(protocol Protocol) Health {
+	if len(s.paths) == 0 {
+		return HealthUnknown
 	}
-}
-
-// suspect has a server checked, unless that is under way. If it was checked lately, it is trusted for a
-// minute, and checked then: by that time nobody may ask us any more.
-func (s *server) suspect(t Transport, b *budget) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	p := &s.paths[t]
-	if p.checking || s.f.ctx.Err() != nil {
-		return
-	}
-	p.checking = true
-	go s.check(t, b, p.nextCheck)
-}
-
-// check asks until there is an answer. From the first silence on the path is down.
-func (s *server) check(t Transport, b *budget, from time.Duration) {
-	if !s.wait(from, func() bool { return false }) {
-		return
-	}
-	trusted := trust
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
-		err := s.probe(t)
-		if err == nil {
-			b.forgive()
-			s.setDown(t, false)
-			break
-		}
-		trusted = 0                 // who comes back may leave again
-		if reasonOf(err) != Local { // that says nothing about the server
-			b.owe()
-			s.setDown(t, true)
-		}
-		up := func() bool { return !s.paths[t].down.Load() } // by an answer to anything
-		if !s.wait(s.f.now()+pause*3/4+rand.N(pause/2), up) || up() {
-			break
+	best := Unhealthy
+	for _, p := range s.paths {
+		if protocol.allows(p.transport) {
+			best = max(best, p.health())
 		}
 	}
-	s.count(func() {
-		p := &s.paths[t]
-		p.checking, p.silent, p.nextCheck = false, 0, s.f.now()+trusted
-	})
+	return best
 }
 
-// wait waits until the instant, or until something is so. It returns false if the forwarder is closed.
-func (s *server) wait(until time.Duration, so func() bool) bool {
-	for !so() && s.f.now() < until && s.f.ctx.Err() == nil {
+func (p *path) health() Health {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.state
+}
+
+func (p *path) respondedAt() time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.lastResponse
+}
+
+// requestCheck checks all paths, except unhealthy ones, which have their own schedule.
+func (s *server) requestCheck() {
+	for _, p := range s.paths {
+		if p.health() != Unhealthy {
+			p.wake()
+		}
+	}
+}
+
+// suspect requests a check after a failure on p. All paths of the Service are checked in parallel,
+// because failing open waits for the result. Other servers may not support TCP at all.
+func (p *path) suspect() {
+	if p.server.isService {
+		p.server.requestCheck()
+	} else if p.health() != Unhealthy {
+		p.wake()
+	}
+}
+
+func (p *path) wake() {
+	select {
+	case p.checkWanted <- struct{}{}:
+	default:
+	}
+}
+
+// monitor checks the path on request, and periodically while it is unhealthy.
+func (p *path) monitor(ctx context.Context) {
+	for {
+		changed := p.f.healthChanged.next()
+		var recheck <-chan time.Time
+		switch {
+		case p.server.isService && p.server.health(Auto) == Unhealthy:
+			recheck = time.After(jitter(unusableRecheckInterval))
+		case p.health() == Unhealthy:
+			recheck = time.After(jitter(recheckInterval))
+		}
 		select {
-		case <-time.After(min(until-s.f.now(), time.Second)):
-		case <-s.f.ctx.Done():
+		case <-p.checkWanted:
+			p.check(ctx)
+		case <-recheck:
+			p.check(ctx)
+		case <-changed:
+			if p.health() == Unhealthy { // paths tend to recover together
+				p.check(ctx)
+			}
+		case <-ctx.Done():
+			return
 		}
 	}
-	return s.f.ctx.Err() == nil
 }
 
-// probe asks for the root's name servers, which every resolver has a word on, so that
-// names which nobody can answer never take a server down, and for a domain of its own; without an
-// OPT record, which some drop; and three times at once, since packets are lost and one endpoint of
-// several may be dead. An answer to anything else meanwhile will do.
-func (s *server) probe(t Transport) (err error) {
-	start := s.f.now()
-	results := make(chan error, checkQuestions)
-	for i := range checkQuestions {
-		q := &Query{Name: []byte{0}, Type: dnswire.TypeNS, Class: dnswire.ClassIN}
-		if i > 0 && s.domain != "" {
-			q.Name, q.Type = []byte(s.domain), dnswire.TypeSOA
-		}
+// check sends probes until the path responds to any query, and marks it unhealthy if it does not.
+// Probes outlive the check, so a late response makes the path healthy again.
+func (p *path) check(ctx context.Context) {
+	probes, duration := serverProbes, serverCheckTime
+	if p.server.isService {
+		probes, duration = serviceProbes, serviceCheckTime
+	}
+	if p.health() == Unhealthy {
+		probes = recheckProbes
+	}
+	duration = min(max(duration, p.overdueAfter(clusterName)), defaultTotal)
+
+	last := p.respondedAt()
+	silentFor := func(d time.Duration) bool { return sleep(ctx, d) && p.respondedAt().Equal(last) }
+	if !silentFor(time.Until(last.Add(minSilence))) {
+		return
+	}
+	var inconclusive atomic.Bool
+	for range probes {
 		go func() {
-			a := &attempt{srv: s, tr: t, kind: probed, plain: true}
-			a.ask(q, start+checkTimeout)
-			a.finish(q, start+checkTimeout)
-			results <- a.err
+			if err := p.probe(ctx); err != nil && reasonOf(err) == Local {
+				inconclusive.Store(true)
+			}
 		}()
-	}
-	for range checkQuestions {
-		if err = <-results; err == nil || reasonOf(err) == Local {
-			return err
+		if !silentFor(duration / time.Duration(probes)) {
+			return
 		}
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.paths[t].lastAnswer > start {
+	if !inconclusive.Load() {
+		p.markUnhealthy(last)
+	}
+}
+
+// probe sends one SOA query. It prefers an idle pooled connection, which works even if no new flow
+// can be created.
+func (p *path) probe(ctx context.Context) error {
+	if p.pool != nil && p.pool.probeIdle() {
 		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, defaultTotal)
+	defer cancel()
+	sent := p.countQuery()
+	rcode, err := probe.Prober{Zone: p.server.zone, Dial: p.f.config.dial}.Probe(ctx, p.transport.String(), p.addr)
+	if err == nil {
+		p.observe(clusterName, rcode, sent)
 	}
 	return err
 }
 
-func (s *server) setDown(t Transport, down bool) {
-	if s.paths[t].down.Swap(down) != down && s.f.config.OnHealth != nil && s.f.ctx.Err() == nil {
-		s.f.config.OnHealth(PathHealth{Server: s.addr, Transport: t, Up: !down})
+// observe records a response and marks the path healthy. REFUSED from the Service does not count:
+// a CoreDNS acl may refuse every query of the node.
+func (p *path) observe(c class, rcode uint16, sent time.Time) {
+	if rcode == dnswire.RcodeRefused && p.server.isService {
+		return
+	}
+	p.mu.Lock()
+	from := p.state
+	p.state, p.lastResponse = Healthy, time.Now()
+	p.rtt[c].observe(p.lastResponse.Sub(sent))
+	p.mu.Unlock()
+	if from == Unhealthy && p.server.isService {
+		// The outage has drained the budgets, and endpoints return one at a time.
+		p.f.clients.Purge()
+	}
+	p.publish(from, Healthy)
+}
+
+// markUnhealthy records a failed check, unless the path has responded after lastResponse.
+func (p *path) markUnhealthy(lastResponse time.Time) {
+	p.mu.Lock()
+	from := p.state
+	if p.lastResponse.Equal(lastResponse) {
+		p.state = Unhealthy
+	}
+	to := p.state
+	p.mu.Unlock()
+	if from != to {
+		p.server.requestCheck() // queries now move to the other paths
+	}
+	p.publish(from, to)
+}
+
+func (p *path) publish(from, to Health) {
+	if from == to {
+		return
+	}
+	p.f.healthChanged.notify()
+	if p.f.config.OnHealth != nil && p.f.ctx.Err() == nil {
+		p.f.config.OnHealth(HealthChange{Server: p.addr, Transport: p.transport, From: from, To: to})
 	}
 }

@@ -1,0 +1,83 @@
+package upstream
+
+import (
+	"slices"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// pack returns q in wire format with an ID from crypto/rand. It sets AD, so that a validating
+// server reports its result even without DO (RFC 6840 section 5.7).
+func (q *Query) pack(edns bool) []byte {
+	flags := dnswire.FlagRD | dnswire.FlagAD
+	if q.CD {
+		flags |= dnswire.FlagCD
+	}
+	var opt *dnswire.OPT
+	if edns {
+		opt = &dnswire.OPT{Size: dnswire.UDPSize, DO: q.DO}
+		if len(q.Subnet) > 0 {
+			opt.Options = dnswire.AppendOption(nil, dns.EDNS0SUBNET, q.Subnet)
+		}
+	}
+	return dnswire.AppendQuery(make([]byte, 0, 128), dns.Id(), flags, q.Name, q.Type, q.Class, opt)
+}
+
+// parse validates and classifies a message received for query. It is the only place where upstream
+// responses are parsed. The returned message is nil for mismatched and truncated.
+func parse(wire, query []byte) (outcome, *dns.Msg) {
+	if !dnswire.IsResponseTo(wire, query) {
+		return mismatched, nil
+	}
+	if dnswire.Flags(wire)&dnswire.FlagTC != 0 {
+		return truncated, nil // it may end in the middle of a record (RFC 2181 section 9)
+	}
+	m := new(dns.Msg)
+	if m.Unpack(wire) != nil || !complete(m, wire) {
+		return mismatched, nil
+	}
+	switch m.Rcode {
+	case dns.RcodeSuccess:
+		return classifySuccess(m), m
+	case dns.RcodeNameError:
+		return negative, m
+	case dns.RcodeFormatError, dns.RcodeNotImplemented, dns.RcodeBadVers:
+		if _, _, _, opt := dnswire.Counts(query); opt > 0 {
+			return ednsRejected, m // RFC 6891 section 7
+		}
+	}
+	return errorResponse, m
+}
+
+// complete rejects two defects that miekg/dns tolerates: fewer records than the header counts, and
+// the empty RDATA of dynamic updates.
+func complete(m *dns.Msg, wire []byte) bool {
+	records := slices.Concat(m.Answer, m.Ns, m.Extra)
+	for _, rr := range records {
+		switch rr.(type) {
+		case *dns.OPT, *dns.NULL, *dns.APL, *dns.RFC3597:
+		default:
+			if rr.Header().Rdlength == 0 {
+				return false
+			}
+		}
+	}
+	_, an, ns, ar := dnswire.Counts(wire)
+	return len(wire) == dnswire.HeaderLen || len(records) == int(an)+int(ns)+int(ar)
+}
+
+// classifySuccess distinguishes data, NODATA and referrals (RFC 2308 section 2.2).
+func classifySuccess(m *dns.Msg) outcome {
+	has := func(section []dns.RR, rrtype uint16) bool {
+		return slices.ContainsFunc(section, func(rr dns.RR) bool { return rrtype == dns.TypeANY || rr.Header().Rrtype == rrtype })
+	}
+	switch {
+	case has(m.Answer, m.Question[0].Qtype):
+		return positive
+	case len(m.Answer) == 0 && has(m.Ns, dns.TypeNS) && !has(m.Ns, dns.TypeSOA):
+		return referral
+	}
+	return negative
+}

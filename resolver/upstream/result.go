@@ -1,0 +1,81 @@
+package upstream
+
+import (
+	"net"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// finish releases the exchange's sockets and returns its result.
+func (x *exchange) finish() (Response, error) {
+	x.closeAttempts()
+	switch {
+	case x.answered():
+		x.creditSuccess()
+		return x.response(x.answer), nil
+	case x.failure != nil:
+		return x.response(x.failure), nil
+	case x.err != nil && x.ctx.Err() == nil:
+		return Response{}, x.err
+	}
+	return Response{}, &Error{Reason: reasonOf(x.ctx.Err()), Server: x.attempts[0].path.addr, Err: x.ctx.Err()}
+}
+
+// closeAttempts closes the UDP sockets and counts the attempts that failed.
+func (x *exchange) closeAttempts() {
+	unanswered := Timeout
+	if reasonOf(x.ctx.Err()) == Canceled {
+		unanswered = Canceled
+	}
+	redundant := false // sent after the attempt that got the answer
+	for _, a := range x.attempts {
+		if a.udp != nil {
+			_ = a.udp.Close()
+		}
+		redundant = redundant || a == x.answer
+		switch a.result.outcome {
+		case pending:
+			if !redundant {
+				a.path.countFailure(unanswered)
+			}
+		case networkError, mismatched:
+			a.path.countFailure(reasonOf(a.result.err))
+		case errorResponse, ednsRejected:
+			a.path.countFailure(Rcode)
+		case referral:
+			a.path.countFailure(Referral)
+		}
+	}
+}
+
+// creditSuccess refills the budgets that paid for the answer, and reports the endpoints of the
+// Service that failed the same query.
+func (x *exchange) creditSuccess() {
+	if x.answer.spent != [numKinds]int{} {
+		x.f.rescued.Add(1)
+	}
+	for k, paid := range x.answer.spent {
+		if paid > 0 {
+			x.client.budget[k].add(successTokens)
+		}
+	}
+	if !x.answer.target.isService || x.f.config.OnEndpointError == nil {
+		return
+	}
+	for _, a := range x.attempts {
+		if a.target.isService && a.udp != nil && a.result.outcome == errorResponse {
+			local, _ := a.udp.LocalAddr().(*net.UDPAddr)
+			x.f.config.OnEndpointError(EndpointError{Local: local.AddrPort(), Server: a.path.addr, Rcode: a.result.msg.Rcode})
+		}
+	}
+}
+
+func (x *exchange) response(a *attempt) Response {
+	m := a.result.msg
+	if len(m.Question) == 0 { // an error response may omit it
+		m.Question = []dns.Question{{Name: dnswire.NameString(x.query.Name), Qtype: x.query.Type, Qclass: x.query.Class}}
+	}
+	return Response{Msg: m, Server: a.path.addr, Transport: a.path.transport}
+}
