@@ -87,11 +87,11 @@ linters:
             - github.com/dnsguard/dnsguard/resolver
             - github.com/dnsguard/dnsguard/internal/histogram
           deny: *resolver
-        tap:
+        datapath:
           list-mode: lax
           files: ["**/datapath/**", "!$test"]
           allow:
-            - github.com/dnsguard/dnsguard/internal/mmsg
+            - github.com/dnsguard/dnsguard/resolver/cache
             - github.com/dnsguard/dnsguard/datapath
           deny: *resolver
         ctguard:

@@ -1,29 +1,28 @@
-// Package datapath answers pods' DNS queries at the node's end of their links, and hands on
-// what it cannot answer as if nobody had looked at it.
+// Package datapath intercepts pods' DNS traffic with eBPF programs on the node's end of each
+// veth. It provides mechanisms only; internal/intercept decides which clients are served.
 //
-//	pod ── link ──► tap_ingress ──answers──► pod                 (a hit: the kernel alone)
-//	                    │ misses
-//	                    ▼
-//	                ring.go ──► Handler ──► Query.Answer ──► frame on the link ──► pod
-//	                                             │ no good answer, or none in time
-//	                                             └──► the query enters the node as if the pod had just sent it
+//	pod ─► dnsguard_ingress ─┬─ UDP hit, client has a lease ─► answered in the kernel
+//	                         ├─ UDP miss, or unknown client ─► Handler ─► Reply or Reinject
+//	                         ├─ TCP, client has a lease ─────► the link-local listener
+//	                         ├─ spoofed kube-dns source ─────► dropped
+//	                         └─ anything else ───────────────► kube-proxy path, unchanged
 //
-// The programs (bpf/tap.c) take a query only while the daemon's heartbeat is fresh, and only
-// of clients that are proven: an answer has reached them by the ordinary path, so that
-// whoever enforces rules lets them use DNS.
+//	pod ◄─ dnsguard_egress ◄── kube-proxy path (consumes probe replies, counts responses)
 //
-// Clients on the node itself have no such link. Where their queries leave for an endpoint, tap_egress
-// on pods' links and tap_node on others answer what they can, and let the rest go on (Priority).
+// The programs run before policy engines see a packet. A client is therefore served only while
+// it has a lease, which the caller grants once [Datapath.Probe] has shown that the client can
+// reach kube-dns on its own.
 //
 // # Invariants
 //
-//   - A query that was taken ends answered or given back within two seconds, also if the
-//     handler hangs or a send fails. The heartbeat is written only while that holds.
-//   - Without a heartbeat the programs do nothing. What a killed process leaves in the
-//     kernel (clsact filters, before Linux 6.6) is harmless, and the next process removes it.
-//   - Answers are those of resolver/cache, octet by octet.
-//   - The package does not log.
+//   - A delivered packet ends exactly once. The watchdog reinjects it if the Handler does not
+//     end it within [MaxHold].
+//   - The heartbeat is written only while the Handler makes progress. Without it no query is
+//     intercepted and no packet is dropped as spoofed, so the clsact filters that a killed
+//     process leaves behind before Linux 6.6 are harmless.
+//   - Traffic never creates or extends a lease. Leases end with their veth.
+//   - The kernel's responses equal those of resolver/cache byte for byte, and expire with them.
 //
-// Linux 5.10 is the first that can load the programs; only loading them tells. Documents:
-// bpf(2), bpf-helpers(7), tc-bpf(8), packet(7), the kernel's bpf/ringbuf.rst.
+// The caller must ensure that only one Datapath serves a network namespace at a time.
+// Linux 5.10 or later is required. See bpf-helpers(7), tc-bpf(8) and packet(7).
 package datapath

@@ -3,135 +3,169 @@ package datapath
 import (
 	"encoding/binary"
 	"net/netip"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
 
-// Lengths in octets of the headers in front of a DNS message.
+// Header lengths in bytes.
 const (
-	ethLen     = 14
-	ip4Len     = 20
-	ip6Len     = 40
-	udpLen     = 8
-	maxHeaders = ethLen + ip6Len + udpLen
+	ethLen       = 14
+	ip4Len       = 20
+	ip6Len       = 40
+	fragmentLen  = 8
+	udpLen       = 8
+	tcpLen       = 20
+	dnsHeaderLen = 12
 )
 
-// frame is an Ethernet frame with a DNS query: tap_ingress has seen to it that the
-// IP header has no options.
+const (
+	dnsPort    = 53
+	maxPayload = 65535 - ip4Len - udpLen
+)
+
+// frame is an Ethernet frame with UDP or TCP. The programs only deliver frames without IP options
+// or extension headers, that include the ports, and whose UDP length covers a DNS header.
 type frame []byte
 
-func (f frame) is4() bool { return binary.BigEndian.Uint16(f[12:]) == unix.ETH_P_IP }
+// endpoint is the source or the destination of a frame.
+type endpoint struct {
+	mac  [6]byte
+	addr netip.Addr
+	port uint16
+}
 
-// udp returns where the UDP header is.
-func (f frame) udp() int {
+func (f frame) is4() bool { return f.get16(12) == unix.ETH_P_IP }
+
+func (f frame) get16(offset int) int { return int(binary.BigEndian.Uint16(f[offset:])) }
+
+func (f frame) put16(offset, v int) { binary.BigEndian.PutUint16(f[offset:], uint16(v)) } //nolint:gosec // bounded by maxPayload
+
+// l4 returns the offset of the transport header.
+func (f frame) l4() int {
 	if f.is4() {
 		return ethLen + ip4Len
 	}
 	return ethLen + ip6Len
 }
 
-// addresses returns source and destination, next to each other.
+// addresses returns the source address followed by the destination address.
 func (f frame) addresses() []byte {
 	if f.is4() {
-		return f[ethLen+12 : ethLen+20]
+		return f[ethLen+12 : ethLen+ip4Len]
 	}
-	return f[ethLen+8 : ethLen+40]
+	return f[ethLen+8 : ethLen+ip6Len]
 }
 
-// client returns who has sent the frame.
-func (f frame) client() netip.AddrPort {
-	a := f.addresses()
-	addr, _ := netip.AddrFromSlice(a[:len(a)/2])
-	return netip.AddrPortFrom(addr, binary.BigEndian.Uint16(f[f.udp():]))
+func (f frame) endpoints() (src, dst endpoint) {
+	a, ports := f.addresses(), f[f.l4():]
+	dst.mac, src.mac = [6]byte(f), [6]byte(f[6:])
+	src.addr, _ = netip.AddrFromSlice(a[:len(a)/2])
+	dst.addr, _ = netip.AddrFromSlice(a[len(a)/2:])
+	src.port, dst.port = binary.BigEndian.Uint16(ports), binary.BigEndian.Uint16(ports[2:])
+	return src, dst
 }
 
-// ends returns who has sent the frame, and to whom, as the maps have it.
-func (f frame) ends() (client, server [4]uint32) {
-	a := f.addresses()
-	return words(a[:len(a)/2]), words(a[len(a)/2:])
+// payload returns as much of the UDP payload as the frame contains.
+func (f frame) payload() []byte {
+	udp := f.l4()
+	return slices.Clip(f[udp+udpLen : min(udp+f.get16(udp+4), len(f))])
 }
 
-// words returns an address as struct address of tap.c.
-func words(a []byte) (w [4]uint32) {
-	addr, _ := netip.AddrFromSlice(a)
-	b := addr.As16()
-	for i := range w {
-		w[i] = binary.NativeEndian.Uint32(b[4*i:])
-	}
-	return w
-}
-
-// message returns the DNS message; nil if the lengths do not match.
-func (f frame) message() []byte {
-	udp := f.udp()
-	end := udp + int(binary.BigEndian.Uint16(f[udp+4:]))
-	if end < udp+udpLen || end > len(f) {
-		return nil
-	}
-	return f[udp+udpLen : end]
-}
-
-// reply writes the headers of the answer to f in front of the message in b[maxHeaders:], and
-// returns the frame.
-func (f frame) reply(b []byte) frame {
-	udp := f.udp()
-	r := frame(b[maxHeaders-udp-udpLen:])
-	length := uint16(len(r) - udp) //nolint:gosec // the caller has checked maxMessage
-	copy(r[0:6], f[6:12])
-	copy(r[6:12], f[0:6])
-	copy(r[12:14], f[12:14])
-	ip := r[ethLen:udp]
-	clear(ip)
-	if f.is4() {
-		ip[0] = 0x45 // version 4, five words
-		binary.BigEndian.PutUint16(ip[2:], length+ip4Len)
-		ip[6] = 0x40 // do not fragment
-		ip[8], ip[9] = 64, unix.IPPROTO_UDP
+// udpFrame builds a frame, reusing the memory of buf. payload has at most maxPayload bytes.
+func udpFrame(buf []byte, src, dst endpoint, payload []byte) frame {
+	const hopLimit = 64
+	f := append(append(frame(buf[:0]), dst.mac[:]...), src.mac[:]...)
+	if src.addr.Is4() {
+		const dontFragment = 0x40
+		f = binary.BigEndian.AppendUint16(f, unix.ETH_P_IP)
+		f = append(f, 0x45, 0, 0, 0, 0, 0, dontFragment, 0, hopLimit, unix.IPPROTO_UDP, 0, 0)
 	} else {
-		ip[0] = 0x60
-		binary.BigEndian.PutUint16(ip[4:], length)
-		ip[6], ip[7] = unix.IPPROTO_UDP, 64
+		f = binary.BigEndian.AppendUint16(f, unix.ETH_P_IPV6)
+		f = append(f, 0x60, 0, 0, 0, 0, 0, unix.IPPROTO_UDP, hopLimit)
 	}
-	from, to := f.addresses(), r.addresses()
-	copy(to, from[len(from)/2:])
-	copy(to[len(to)/2:], from[:len(from)/2])
+	f = append(append(f, src.addr.AsSlice()...), dst.addr.AsSlice()...)
+	f = binary.BigEndian.AppendUint16(f, src.port)
+	f = binary.BigEndian.AppendUint16(f, dst.port)
+	f = append(append(f, 0, 0, 0, 0), payload...)
+	f.put16(f.l4()+4, udpLen+len(payload))
+	f.finishIPHeader()
+	f.setChecksum()
+	return f
+}
+
+// finishIPHeader sets the length field and, for IPv4, the header checksum.
+func (f frame) finishIPHeader() {
+	if !f.is4() {
+		f.put16(ethLen+4, len(f)-ethLen-ip6Len)
+		return
+	}
+	f.put16(ethLen+2, len(f)-ethLen)
+	f.put16(ethLen+10, 0)
+	f.put16(ethLen+10, 0xffff^checksum(f[ethLen:ethLen+ip4Len], 0))
+}
+
+// fragments splits a frame from udpFrame into packets of the size that every host must accept
+// (RFC 791, RFC 8200). The MTU at the pod's end of the veth is not known.
+func (f frame) fragments(id uint32) (fragments []frame) {
+	header, data := f[:f.l4()], f[f.l4():]
+	size := 1280 - ip6Len - fragmentLen
 	if f.is4() {
-		binary.LittleEndian.PutUint16(ip[10:], ^fold(sum(ip, 0)))
+		size = (576 - ip4Len) &^ 7
 	}
-	copy(r[udp:], f[udp+2:udp+4])
-	copy(r[udp+2:], f[udp:udp+2])
-	binary.BigEndian.PutUint16(r[udp+4:], length)
-	r.seal()
-	return r
+	for offset := 0; offset < len(data); offset += size {
+		more := 0
+		if offset+size < len(data) {
+			more = 1
+		}
+		part := slices.Clone(header)
+		if f.is4() {
+			part.put16(ethLen+4, int(id&0xffff))
+			part.put16(ethLen+6, more<<13|offset/8)
+		} else {
+			part[ethLen+6] = unix.IPPROTO_FRAGMENT
+			part = binary.BigEndian.AppendUint32(append(part, unix.IPPROTO_UDP, 0, 0, 0), id)
+			part.put16(len(header)+2, offset|more)
+		}
+		part = append(part, data[offset:min(offset+size, len(data))]...)
+		part.finishIPHeader()
+		fragments = append(fragments, part)
+	}
+	return fragments
 }
 
-// seal writes the UDP checksum, which a client may have left to its device.
-func (f frame) seal() {
-	udp := f.udp()
-	segment := f[udp : udp+int(binary.BigEndian.Uint16(f[udp+4:]))]
-	segment[6], segment[7] = 0, 0
-	pseudo := sum(f.addresses(), uint64(unix.IPPROTO_UDP)<<8) + sum(segment[4:6], 0)
-	check := ^fold(sum(segment, pseudo))
-	if check == 0 { // which would say that there is none
-		check = 0xffff
+// setChecksum computes the UDP or TCP checksum. It does not change a truncated segment, which
+// the kernel discards anyway.
+func (f frame) setChecksum() {
+	protocol, length := f[ethLen+6], f.get16(ethLen+4)
+	if f.is4() {
+		protocol, length = f[ethLen+9], f.get16(ethLen+2)-ip4Len
 	}
-	binary.LittleEndian.PutUint16(segment[6:], check)
+	segment, field, header := f[f.l4():], 16, tcpLen
+	if protocol == unix.IPPROTO_UDP {
+		field, header, length = 6, udpLen, segment.get16(4)
+	}
+	if length < header || length > len(segment) {
+		return
+	}
+	segment.put16(field, 0)
+	sum := 0xffff ^ checksum(segment[:length], checksum(f.addresses(), int(protocol)+length))
+	if sum == 0 { // which in UDP means "no checksum"
+		sum = 0xffff
+	}
+	segment.put16(field, sum)
 }
 
-// sum adds little-endian words to s: the order of octets does not matter to the one's
-// complement sum (RFC 1071).
-func sum(b []byte, s uint64) uint64 {
-	for ; len(b) >= 4; b = b[4:] {
-		s += uint64(binary.LittleEndian.Uint32(b))
+// checksum adds b to a one's complement sum (RFC 1071).
+func checksum(b []byte, sum int) int {
+	for ; len(b) >= 2; b = b[2:] {
+		sum += int(binary.BigEndian.Uint16(b))
 	}
-	var rest [4]byte
-	copy(rest[:], b)
-	return s + uint64(binary.LittleEndian.Uint32(rest[:]))
-}
-
-func fold(s uint64) uint16 {
-	for s > 0xffff {
-		s = s&0xffff + s>>16
+	if len(b) == 1 {
+		sum += int(b[0]) << 8
 	}
-	return uint16(s)
+	for sum > 0xffff {
+		sum = sum&0xffff + sum>>16
+	}
+	return sum
 }

@@ -4,8 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"net"
-	"strings"
+	"slices"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
@@ -13,205 +12,201 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tcx is a program on a link since Linux 6.6. It ends with this process, however that ends.
+// hook is a program attached to one direction of an interface.
+type hook interface {
+	// check returns an error if the program is no longer attached. That is also how a new
+	// interface with the index of a removed one is recognized.
+	check() error
+	Close() error
+}
+
+var errDetached = errors.New("the program was detached")
+
+// attachProgram attaches with tcx if the kernel has it, and otherwise as a clsact filter. The
+// hooks of an interface must be closed in reverse order.
+func (l *links) attachProgram(program *ebpf.Program, ifindex int, ingress bool) (hook, error) {
+	if l.clsact {
+		return attachFilter(program, ifindex, ingress)
+	}
+	// Run first for what the pod sends, and last for what it receives: a probe reply only counts
+	// if all other programs have accepted it.
+	o := link.TCXOptions{Program: program, Interface: ifindex, Attach: ebpf.AttachTCXEgress, Anchor: link.Tail()}
+	if ingress {
+		o.Attach, o.Anchor = ebpf.AttachTCXIngress, link.Head()
+	}
+	attached, err := link.AttachTCX(o)
+	if err != nil {
+		return nil, err
+	}
+	return tcx{attached}, nil
+}
+
+// tcx is a hook on Linux 6.6 and later. The kernel detaches it when the process exits.
 type tcx struct{ link.Link }
 
-func (tcx) check() error { return nil }
-
-// hasTCX reports whether the kernel has tcx.
+// hasTCX tries to attach to an interface that does not exist.
 func hasTCX(program *ebpf.Program) bool {
 	_, err := link.AttachTCX(link.TCXOptions{Program: program, Interface: math.MaxInt32, Attach: ebpf.AttachTCXIngress})
-	return !errors.Is(err, ebpf.ErrNotSupported) // but: no such link
+	return !errors.Is(err, ebpf.ErrNotSupported)
 }
 
-// attachTCX attaches a program. Of a pod's packets the tap is the first to see; of those for the pod it sees what all others have let pass.
-func attachTCX(program *ebpf.Program, index int, egress bool) (hook, error) {
-	o := link.TCXOptions{Program: program, Interface: index, Attach: ebpf.AttachTCXIngress, Anchor: link.Head()}
-	if egress {
-		o.Attach, o.Anchor = ebpf.AttachTCXEgress, link.Tail()
+func (t tcx) check() error {
+	info, err := t.Info()
+	if err == nil && info.TCX().Ifindex == 0 {
+		return errDetached
 	}
-	l, err := link.AttachTCX(o)
-	if err != nil {
-		return nil, err
-	}
-	return tcx{l}, nil
+	return err
 }
 
-// Before tcx a program is a filter of the link's clsact qdisc, which outlives its process. A filter's
-// handle tells its owner: each process has two, so that it can add a filter again before it takes the
-// old one away. 1 is never among them: Cilium and the AWS network policy agent use it.
-const firstHandle = 0x53350000
+const (
+	filterName = "dnsguard"
+	// Filters alternate between this handle and the next, so that one can be moved without a gap.
+	// Cilium and the AWS network policy agent use handle 1.
+	filterHandle = 0x53350000
+)
 
-// owner is a process's right to its handles: an abstract socket, which the kernel closes with the
-// process. It works across PID namespaces, but not across network namespaces, as do links.
-type owner struct {
-	net.Listener
-	number uint32
-}
-
-func newOwner() (*owner, error) {
-	var err error
-	for n := range uint32(64) {
-		var l net.Listener
-		if l, err = claim(n); err == nil {
-			return &owner{l, n}, nil
-		}
-	}
-	return nil, fmt.Errorf("too many dnsguards on this node: %w", err)
-}
-
-func claim(n uint32) (net.Listener, error) {
-	return net.Listen("unix", fmt.Sprintf("@dnsguard-tap-%d", n)) //nolint:noctx // nothing to wait for
-}
-
-// ours reports whether a filter is a dnsguard's, and whose.
-func ours(f netlink.Filter) (number uint32, ok bool) {
-	b, ok := f.(*netlink.BpfFilter)
-	return (f.Attrs().Handle - firstHandle) / 2, ok && strings.HasPrefix(b.Name, "tap_") && f.Attrs().Handle >= firstHandle
-}
-
-// filter is a program on a link before Linux 6.6.
+// filter is a hook before Linux 6.6. It outlives a killed process.
 type filter struct {
-	*netlink.BpfFilter
-	owner *owner
+	netlink.BpfFilter
+	ownsQdisc bool
 }
 
-// attachFilter adds the program to the filters of priority 1, where those of others are. The last that
-// came is the first to see a packet, and one that says TC_ACT_OK ends the walk.
-func attachFilter(program *ebpf.Program, index int, egress bool, o *owner) (hook, error) {
-	f := filter{owner: o, BpfFilter: &netlink.BpfFilter{Fd: program.FD(), Name: "tap_ingress", DirectAction: true, FilterAttrs: netlink.FilterAttrs{
-		LinkIndex: index, Parent: netlink.HANDLE_MIN_INGRESS, Handle: firstHandle + 2*o.number, Protocol: unix.ETH_P_ALL, Priority: 1,
+func isOurs(f netlink.Filter) bool {
+	b, ok := f.(*netlink.BpfFilter)
+	return ok && b.Name == filterName && b.Handle&^1 == filterHandle
+}
+
+// attachFilter adds a filter with priority 1, which other agents also use. Within a priority the
+// newest filter runs first.
+func attachFilter(program *ebpf.Program, ifindex int, ingress bool) (hook, error) {
+	f := &filter{BpfFilter: netlink.BpfFilter{Fd: program.FD(), Name: filterName, DirectAction: true, FilterAttrs: netlink.FilterAttrs{
+		LinkIndex: ifindex, Parent: netlink.HANDLE_MIN_EGRESS, Handle: filterHandle, Protocol: unix.ETH_P_ALL, Priority: 1,
 	}}}
-	if egress {
-		f.Name, f.Parent = "tap_egress", netlink.HANDLE_MIN_EGRESS
+	if ingress {
+		f.Parent = netlink.HANDLE_MIN_INGRESS
 	}
-	if err := errors.Join(f.addQdisc(), f.checkQdisc()); err != nil {
-		return nil, err
-	}
-	all, err := f.list()
+	created, err := ensureClsact(ifindex)
 	if err != nil {
 		return nil, err
 	}
-	if err := deleteDead(all, o); err != nil {
-		return nil, err
+	inherited, err := deleteOurFilters(ifindex, f.Parent)
+	f.ownsQdisc = created || inherited
+	if err == nil {
+		err = netlink.FilterAdd(&f.BpfFilter)
 	}
-	return f, f.add()
-}
-
-// deleteDead deletes the filters that killed processes have left. The number of one of them may be
-// ours now.
-func deleteDead(filters []netlink.Filter, own *owner) error {
-	for _, f := range filters {
-		number, ok := ours(f)
-		if !ok {
-			continue
-		}
-		if own == nil || own.number != number {
-			l, err := claim(number)
-			if err != nil {
-				continue // its process lives
-			}
-			_ = l.Close()
-		}
-		if err := netlink.FilterDel(f); err != nil && !errors.Is(err, unix.ENOENT) {
-			return fmt.Errorf("delete a dead dnsguard's filter: %w", err)
-		}
-	}
-	return nil
-}
-
-// addQdisc adds the qdisc that filters need, if there is none or somebody has deleted it.
-func (f filter) addQdisc() error {
-	clsact := &netlink.GenericQdisc{QdiscType: "clsact", QdiscAttrs: netlink.QdiscAttrs{
-		LinkIndex: f.LinkIndex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
-	}}
-	if err := netlink.QdiscAdd(clsact); err != nil && !errors.Is(err, unix.EEXIST) {
-		return fmt.Errorf("add a clsact qdisc: %w", err)
-	}
-	return nil
-}
-
-func (f filter) list() ([]netlink.Filter, error) {
-	all, err := netlink.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: f.LinkIndex}}, f.Parent)
 	if err != nil {
-		return nil, fmt.Errorf("list filters: %w", err)
+		return nil, errors.Join(fmt.Errorf("add a tc filter: %w", err), f.Close())
 	}
-	return all, nil
+	return f, nil
 }
 
-// checkQdisc returns an error if the link has an ingress qdisc, which takes filters for egress and applies them
-// to ingress.
-func (f filter) checkQdisc() error {
-	all, err := netlink.QdiscList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: f.LinkIndex}})
+// check also moves the filter back to the front, because a filter that returns TC_ACT_OK hides
+// packets from those behind it.
+func (f *filter) check() error {
+	all, err := netlink.FilterList(device(f.LinkIndex), f.Parent)
 	if err != nil {
-		return fmt.Errorf("list qdiscs: %w", err)
+		return fmt.Errorf("list tc filters: %w", err)
 	}
-	for _, q := range all {
-		if q.Type() == "ingress" {
-			return errors.New("it has an ingress qdisc, as the CNI plugin bandwidth makes it; Linux 6.6 is needed beside that")
-		}
-	}
-	return nil
-}
-
-func (f filter) add() error {
-	if err := netlink.FilterAdd(f.BpfFilter); err != nil {
-		return fmt.Errorf("add a filter: %w", err)
-	}
-	return nil
-}
-
-// check adds the filter again if somebody else's is in front of it, or has taken its place: Cilium
-// deletes every filter of a link when it changes to tcx.
-func (f filter) check() error {
-	if err := f.addQdisc(); err != nil {
-		return err
-	}
-	all, err := f.list()
-	if err != nil {
-		return err
-	}
-	first, there := true, false
-	for _, other := range all {
-		_, isOurs := ours(other)
-		first = first && isOurs
-		if other.Attrs().Handle == f.Handle {
-			there = true
-			break
-		}
-	}
-	if there && first {
+	switch slices.IndexFunc(all, isOurs) {
+	case -1:
+		return errDetached
+	case 0:
 		return nil
 	}
-	old := *f.BpfFilter
+	old := f.BpfFilter
 	f.Handle ^= 1
-	if err := f.add(); err != nil {
+	return errors.Join(netlink.FilterAdd(&f.BpfFilter), netlink.FilterDel(&old))
+}
+
+func (f *filter) Close() error {
+	if _, err := deleteOurFilters(f.LinkIndex, f.Parent); err != nil || !f.ownsQdisc {
 		return err
 	}
-	if err := netlink.FilterDel(&old); err != nil && !errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("delete a filter: %w", err)
+	return deleteUnusedClsact(f.LinkIndex)
+}
+
+func device(ifindex int) netlink.Link {
+	return &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}
+}
+
+func clsact(ifindex int) netlink.Qdisc {
+	return &netlink.GenericQdisc{QdiscType: "clsact", QdiscAttrs: netlink.QdiscAttrs{
+		LinkIndex: ifindex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
+	}}
+}
+
+// ensureClsact adds a clsact qdisc unless the interface has one.
+func ensureClsact(ifindex int) (created bool, err error) {
+	if err = netlink.QdiscAdd(clsact(ifindex)); err == nil {
+		return true, nil
+	}
+	if errors.Is(err, unix.EEXIST) {
+		// An ingress qdisc has the same handle, and would run our egress filter on ingress. This
+		// empty change fails if the kinds differ, and is much cheaper than dumping all qdiscs.
+		if err = netlink.QdiscChange(clsact(ifindex)); errors.Is(err, unix.EINVAL) {
+			return false, errors.New("it has an ingress qdisc, probably for a bandwidth limit; intercepting such pods needs Linux 6.6")
+		}
+	}
+	if err != nil {
+		return false, fmt.Errorf("add a clsact qdisc: %w", err)
+	}
+	return false, nil
+}
+
+// deleteUnusedClsact deletes the clsact qdisc unless it has filters. Left behind, it would keep
+// the CNI plugin from enforcing a bandwidth limit later.
+func deleteUnusedClsact(ifindex int) error {
+	for _, parent := range []uint32{netlink.HANDLE_MIN_INGRESS, netlink.HANDLE_MIN_EGRESS} {
+		if all, err := netlink.FilterList(device(ifindex), parent); err != nil || len(all) > 0 {
+			return err
+		}
+	}
+	// EINVAL means that a qdisc of another kind has replaced it.
+	if err := netlink.QdiscDel(clsact(ifindex)); err != nil && !isGone(err) && !errors.Is(err, unix.EINVAL) {
+		return fmt.Errorf("delete the clsact qdisc: %w", err)
 	}
 	return nil
 }
 
-func (f filter) Close() error { return netlink.FilterDel(f.BpfFilter) }
-
-// Cleanup removes the filters that killed processes have left on links, which do nothing. Only
-// kernels before Linux 6.6 have such.
-func Cleanup() error {
-	links, err := netlink.LinkList()
+func deleteOurFilters(ifindex int, parent uint32) (found bool, err error) {
+	all, err := netlink.FilterList(device(ifindex), parent)
 	if err != nil {
-		return fmt.Errorf("list links: %w", err)
+		return false, fmt.Errorf("list tc filters: %w", err)
 	}
-	for _, link := range links {
-		for _, parent := range []uint32{netlink.HANDLE_MIN_INGRESS, netlink.HANDLE_MIN_EGRESS} {
-			filters, err := netlink.FilterList(link, parent)
-			if err != nil {
-				continue // the link has no clsact qdisc, or is gone
-			}
-			if err := deleteDead(filters, nil); err != nil {
-				return fmt.Errorf("link %s: %w", link.Attrs().Name, err)
-			}
+	for _, f := range all {
+		if !isOurs(f) {
+			continue
+		}
+		found = true
+		if err := netlink.FilterDel(f); err != nil && !isGone(err) {
+			return true, fmt.Errorf("delete a tc filter: %w", err)
+		}
+	}
+	return found, nil
+}
+
+func isGone(err error) bool { return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENODEV) }
+
+// removeLeftovers removes a killed process's filters and qdisc from an interface.
+func removeLeftovers(ifindex int) error {
+	ingress, ingressErr := deleteOurFilters(ifindex, netlink.HANDLE_MIN_INGRESS)
+	egress, egressErr := deleteOurFilters(ifindex, netlink.HANDLE_MIN_EGRESS)
+	if err := errors.Join(ingressErr, egressErr); err != nil || !ingress && !egress {
+		return err
+	}
+	return deleteUnusedClsact(ifindex)
+}
+
+// Cleanup removes the tc filters and qdiscs that a killed process leaves behind before Linux 6.6.
+// No Datapath may be serving the node.
+func Cleanup() error {
+	all, err := listInterfaces()
+	if err != nil {
+		return err
+	}
+	for _, iface := range all {
+		if err := removeLeftovers(iface.Attrs().Index); err != nil {
+			return fmt.Errorf("clean up %s: %w", iface.Attrs().Name, err)
 		}
 	}
 	return nil

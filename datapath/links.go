@@ -4,249 +4,269 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
-	"net/netip"
-	"os"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cilium/ebpf"
 	mdnetlink "github.com/mdlayher/netlink"
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
 
-// Link is the node's end of a pod's link.
+// LinkState says whether a pod's veth is intercepted.
+type LinkState uint8
+
+// The states of a veth. LinkWaiting and LinkBandwidthLimited only occur before Linux 6.6.
+const (
+	LinkWaiting LinkState = iota // the CNI plugins may still be configuring it
+	LinkAttached
+	LinkBandwidthLimited // see Settings.BandwidthLimited
+	LinkFailed           // see Link.Err
+)
+
+// Link is the node's end of a pod's veth.
 type Link struct {
 	Name  string
 	Index int
-	Pod   bool  // else the node's own queries leave by it
-	Waits bool  // it is new, and its network plugin may still be at work
-	Err   error // why it has no tap: its pod's queries take the ordinary path
+	State LinkState
+	Err   error
 }
 
-// links attaches the programs to pods' links: to each veth whose other end is in another network
-// namespace, but for the node's own way out (a node may be a container itself).
+const (
+	// cniGrace delays adding a clsact qdisc to a new veth. The bandwidth plugin fails the pod's
+	// sandbox if it cannot add its ingress qdisc, and can be configured to add one to every pod.
+	cniGrace = 10 * time.Second
+	// attachRetry is the interval between attempts to attach to a veth.
+	attachRetry = 10 * time.Second
+	// debounce coalesces the dozen netlink events of a new pod.
+	debounce = 5 * time.Millisecond
+	// Routes are not watched, because large clusters change them constantly. They are read again
+	// shortly after each event, when the CNI plugin has finished, and then periodically.
+	resyncAfterEvent, resyncInterval = time.Second, time.Minute
+	// counterRetention lets a poller read the final counters of a removed veth.
+	counterRetention = 5 * time.Second
+)
+
+// links reconciles everything that depends on the node's interfaces: attachments, the node's MACs
+// and anti-spoofing. Attaching can take seconds, so other goroutines only exchange snapshots with it.
 type links struct {
 	objects *programObjects
-	clsact  bool // filters, not tcx
-	news    *mdnetlink.Conn
+	control *programControl
+	clsact  bool          // the kernel has no tcx
+	grace   time.Duration // cniGrace, except in tests
+	events  *mdnetlink.Conn
+	wake    chan struct{}
 
-	mu        sync.Mutex // guards what follows
-	attached  map[int]*attached
-	endpoints []netip.Addr // the node's own queries leave by the links that lead there
-	owner     *owner       // of clsact filters; nil as long as there are none
-	synced    bool
-	closed    bool
+	settings atomic.Pointer[Settings]
+	topology atomic.Pointer[topology]
+	status   atomic.Pointer[linksStatus]
+
+	// Owned by run.
+	veths     map[int]*veth
+	endpoints localEndpoints
+	active    bool // the previous reconciliation had servers to intercept
 }
 
-type attached struct {
+type linksStatus struct {
+	settings *Settings
+	links    []Link
+	warning  error
+}
+
+type veth struct {
 	Link
-	tried time.Time
-	hooks []hook
+	notBefore time.Time // of the next attempt to attach
+	hooks     []hook
 }
 
-// retryAfter is when a link is tried again that would not have the programs, or that is new and waits:
-// beside our clsact qdisc there can be no ingress qdisc, which the CNI plugin bandwidth adds, and
-// without which it does not let the pod start. Trying makes news, too.
-const retryAfter = 10 * time.Second
+// Links returns the pods' veths as of the last reconciliation, ordered by index.
+func (d *Datapath) Links() []Link { return slices.Clone(d.links.status.Load().links) }
 
-// hook is one program on one link.
-type hook interface {
-	// check repairs what others have done.
-	check() error
-	Close() error
-}
+// Synced reports whether the last Update has been applied to all veths.
+func (d *Datapath) Synced() bool { return d.links.status.Load().settings == d.links.settings.Load() }
 
-func (l *links) init(objects *programObjects, clsact bool) (err error) {
-	l.objects, l.clsact, l.attached = objects, clsact || !hasTCX(objects.TapEgress), map[int]*attached{}
-	// News of links, and of filters that others add.
-	l.news, err = mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: unix.RTMGRP_LINK | unix.RTMGRP_TC})
+// Warning returns the problems of the last reconciliation that do not concern a single veth.
+func (d *Datapath) Warning() error { return d.links.status.Load().warning }
+
+func (l *links) init(objects *programObjects, control *programControl) (err error) {
+	l.objects, l.control, l.clsact, l.grace = objects, control, !hasTCX(objects.DnsguardEgress), cniGrace
+	l.wake, l.veths, l.endpoints = make(chan struct{}, 1), map[int]*veth{}, localEndpoints{}
+	l.settings.Store(&Settings{})
+	l.topology.Store(&topology{})
+	l.status.Store(&linksStatus{})
+	l.events, err = mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: unix.RTMGRP_LINK | unix.RTMGRP_TC})
 	if err != nil {
-		return fmt.Errorf("listen for news of links: %w", err)
+		return fmt.Errorf("subscribe to interface events: %w", err)
 	}
 	return nil
 }
 
-// settle is how long news are collected: a new pod's link is ten of them within milliseconds.
-const settle = 10 * time.Millisecond
+func (l *links) update(s *Settings) {
+	l.settings.Store(s)
+	l.trigger()
+}
 
-// follow keeps the programs on all links until close. It compares the whole list each time, so
-// that news which the kernel had to drop (ENOBUFS) do no harm.
-func (l *links) follow() {
-	for {
-		l.sync()
-		_ = l.news.SetReadDeadline(time.Time{})
-		_, err := l.news.Receive()
-		for _ = l.news.SetReadDeadline(time.Now().Add(settle)); err == nil; {
-			_, err = l.news.Receive()
-		}
-		if !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, unix.ENOBUFS) {
-			return // closed
-		}
+func (l *links) trigger() {
+	select {
+	case l.wake <- struct{}{}:
+	default:
 	}
 }
 
-// sync attaches the programs where they are missing, and forgets links that are gone.
-func (l *links) sync() {
-	l.mu.Lock() // first: an older list would have new links forgotten
-	defer l.mu.Unlock()
-	all, err := netlink.LinkList()
-	for errors.Is(err, netlink.ErrDumpInterrupted) { // it changed while it was read
-		all, err = netlink.LinkList()
-	}
-	if err != nil || l.closed {
-		return // there will be more news
-	}
-	// The way to the rest of the world: addresses for documentation (RFC 5737, RFC 3849), to which nothing is sent.
-	uplinks := linksTo(netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1"))
-	toEndpoints := linksTo(l.endpoints...)
-	gone := maps.Clone(l.attached)
-	for _, link := range all {
-		a := link.Attrs()
-		pod := link.Type() == "veth" && a.NetNsID >= 0 && !slices.Contains(uplinks, a.Index)
-		if !pod && (!slices.Contains(toEndpoints, a.Index) || a.Flags&net.FlagLoopback != 0) {
-			continue
-		}
-		delete(gone, a.Index)
-		switch known := l.attached[a.Index]; {
-		case known == nil && l.clsact && l.synced:
-			l.attached[a.Index] = &attached{Link: Link{Name: a.Name, Index: a.Index, Pod: pod, Waits: true}, tried: time.Now()}
-		case known == nil, (known.Waits || known.Err != nil) && time.Since(known.tried) > retryAfter:
-			l.attached[a.Index] = l.attach(a, pod)
-		case known.Err == nil:
-			known.Name = a.Name
-			known.check()
-		}
-	}
-	for index, link := range gone {
-		link.close() // the kernel has done it, if the link is no more
-		delete(l.attached, index)
-	}
-	if len(gone) > 0 {
-		l.forget(gone)
-	}
-	l.synced = true
-}
-
-func (l *links) setEndpoints(endpoints []netip.Addr) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.endpoints = endpoints
-}
-
-// linksTo returns the links by which the node reaches some addresses.
-func linksTo(addrs ...netip.Addr) (indexes []int) {
-	for _, to := range addrs {
-		if routes, err := netlink.RouteGet(to.AsSlice()); err == nil && len(routes) > 0 {
-			indexes = append(indexes, routes[0].LinkIndex)
-		}
-	}
-	return indexes
-}
-
-// isBehind reports whether the node reaches an address by a link, or by the bridge that the link belongs
-// to: a pod can send from any address.
-func isBehind(a netip.Addr, index int) bool {
-	link, err := netlink.LinkByIndex(index)
-	to := linksTo(a)
-	return err == nil && len(to) > 0 && (to[0] == index || to[0] == link.Attrs().MasterIndex)
-}
-
-// attach puts its programs on a link, the one that takes queries last.
-func (l *links) attach(a *netlink.LinkAttrs, pod bool) *attached {
-	link := &attached{Link: Link{Name: a.Name, Index: a.Index, Pod: pod}, tried: time.Now()}
-	programs := []*ebpf.Program{l.objects.TapEgress, l.objects.TapIngress}
-	if !pod {
-		programs = []*ebpf.Program{l.objects.TapNode}
-	}
-	for _, p := range programs {
-		h, err := l.hook(p, a.Index)
+// watch triggers a reconciliation for every netlink event. Their contents are not needed, so an
+// overrun of the socket (ENOBUFS) is just another trigger.
+func (l *links) watch(stop <-chan struct{}) {
+	for !isClosed(stop) {
+		_, err := l.events.Receive()
+		l.trigger()
 		if err != nil {
-			link.close()
-			link.Err = fmt.Errorf("attach to link %s: %w", a.Name, err)
-			return link
+			time.Sleep(debounce)
 		}
-		link.hooks = append(link.hooks, h)
 	}
-	return link
 }
 
-func (l *links) hook(program *ebpf.Program, index int) (hook, error) {
-	egress := program != l.objects.TapIngress
+func (l *links) run(stop <-chan struct{}, removed func(ifindex int)) {
+	go l.watch(stop)
+	for resync := resyncAfterEvent; ; {
+		status := &linksStatus{settings: l.settings.Load()}
+		status.warning = l.reconcile(status.settings, stop, removed)
+		for _, ifindex := range slices.Sorted(maps.Keys(l.veths)) {
+			v := l.veths[ifindex]
+			status.links = append(status.links, v.Link)
+			if v.pending() {
+				resync = min(resync, max(time.Until(v.notBefore), resyncAfterEvent))
+			}
+		}
+		l.status.Store(status)
+		select {
+		case <-l.wake:
+			time.Sleep(debounce)
+			resync = resyncAfterEvent
+		case <-time.After(resync):
+			resync = resyncInterval
+		case <-stop:
+			return
+		}
+	}
+}
+
+func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifindex int)) error {
+	t, err := readTopology()
+	if err != nil {
+		return err
+	}
+	l.topology.Store(t)
+	wasActive := l.active
+	l.active = len(s.Servers) > 0
+	locator := t.locator()
+	limited := l.bandwidthLimited(s, locator)
+	for ifindex, v := range l.veths {
+		_, exists := t.pods[ifindex]
+		if !l.active || !exists || limited[ifindex] != (v.State == LinkBandwidthLimited) || !v.intact() {
+			removed(ifindex) // first, so that the Handler writes no lease after they are deleted
+			err = errors.Join(err, l.remove(v))
+		}
+	}
+	if !l.active {
+		return err
+	}
+
+	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), l.applySpoofRules(l.endpoints.rules(s, locator.locate, time.Now())))
+	for ifindex, pod := range t.pods {
+		v := l.veths[ifindex]
+		if v == nil {
+			v = &veth{Link: Link{Index: ifindex}}
+			l.veths[ifindex] = v
+			if limited[ifindex] {
+				v.State, err = LinkBandwidthLimited, errors.Join(err, removeLeftovers(ifindex))
+			} else if l.clsact && wasActive {
+				v.notBefore = time.Now().Add(l.grace)
+			}
+		}
+		v.Name = pod.name
+		if v.pending() && time.Now().After(v.notBefore) && !isClosed(stop) {
+			l.attach(v)
+		}
+	}
+	return err
+}
+
+// bandwidthLimited returns the veths that must not have a clsact qdisc.
+func (l *links) bandwidthLimited(s *Settings, locator locator) map[int]bool {
 	if !l.clsact {
-		return attachTCX(program, index, egress)
+		return nil
 	}
-	if l.owner == nil {
-		var err error
-		if l.owner, err = newOwner(); err != nil {
-			return nil, err
+	limited := map[int]bool{}
+	for _, addr := range s.BandwidthLimited {
+		veths, _ := locator.locate(addr)
+		for _, ifindex := range veths {
+			limited[ifindex] = true
 		}
 	}
-	return attachFilter(program, index, egress, l.owner)
+	return limited
 }
 
-func (a *attached) check() {
-	for _, h := range a.hooks {
-		if a.Err == nil {
-			a.Err = h.check()
+func (l *links) attach(v *veth) {
+	v.State, v.Err = LinkAttached, nil
+	if err := l.attachPrograms(v); err != nil {
+		v.State, v.Err = LinkFailed, fmt.Errorf("attach to %s: %w", v.Name, errors.Join(err, v.detach()))
+		v.notBefore = time.Now().Add(attachRetry)
+	}
+}
+
+// attachPrograms attaches the egress program first, because probes and reinjection depend on it.
+func (l *links) attachPrograms(v *veth) error {
+	if err := l.objects.VethClients.Put(kernelIndex(v.Index), uint32(0)); err != nil {
+		return err
+	}
+	for _, program := range []*ebpf.Program{l.objects.DnsguardEgress, l.objects.DnsguardIngress} {
+		h, err := l.attachProgram(program, v.Index, program == l.objects.DnsguardIngress)
+		if err != nil {
+			return err
 		}
+		v.hooks = append(v.hooks, h)
 	}
-	if a.Err != nil {
-		a.close()
-	}
+	return nil
 }
 
-func (a *attached) close() {
-	for _, h := range slices.Backward(a.hooks) {
-		_ = h.Close()
-	}
-	a.hooks = nil
+// remove detaches from a veth and deletes all state for its index, which the kernel may reuse.
+func (l *links) remove(v *veth) error {
+	err := v.detach()
+	delete(l.veths, v.Index)
+	l.endpoints.removeVeth(v.Index)
+	_ = l.objects.VethClients.Delete(kernelIndex(v.Index)) // absent if it was never attached
+	deleteClients(l.objects.Leases, clientsOn(l.objects.Leases, v.Index))
+	counted := clientsOn(l.objects.ClientUsage, v.Index)
+	time.AfterFunc(counterRetention, func() { deleteClients(l.objects.ClientUsage, counted) })
+	return err
 }
 
-// forget deletes the proofs of clients behind links that are gone: another link may get the index.
-func (l *links) forget(gone map[int]*attached) {
-	var client programClient
-	var proof programProof
-	var old []programClient
-	for all := l.objects.Proofs.Iterate(); all.Next(&client, &proof); {
-		if gone[int(client.Link)] != nil {
-			old = append(old, client)
-		}
-	}
-	for _, c := range old {
-		_ = l.objects.Proofs.Delete(c)
-	}
+// pending reports whether the programs have yet to be attached.
+func (v *veth) pending() bool { return v.State == LinkWaiting || v.State == LinkFailed }
+
+// intact reports whether the programs that were attached still are.
+func (v *veth) intact() bool {
+	return !slices.ContainsFunc(v.hooks, func(h hook) bool { return h.check() != nil })
 }
 
-// list returns the links, by name.
-func (l *links) list() []Link {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	all := make([]Link, 0, len(l.attached))
-	for _, a := range l.attached {
-		all = append(all, a.Link)
+func (v *veth) detach() (err error) {
+	for _, h := range slices.Backward(v.hooks) {
+		err = errors.Join(err, h.Close())
 	}
-	slices.SortFunc(all, func(a, b Link) int { return a.Index - b.Index })
-	return all
+	v.hooks = nil
+	if err != nil {
+		return fmt.Errorf("detach from %s: %w", v.Name, err)
+	}
+	return nil
 }
 
-// close takes the programs off all links.
-func (l *links) close() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
-		return
+// close detaches from all veths. run must have returned.
+func (l *links) close() (err error) {
+	if l.events != nil {
+		err = l.events.Close()
 	}
-	l.closed = true
-	if l.news != nil {
-		_ = l.news.Close()
+	for _, v := range l.veths {
+		err = errors.Join(err, v.detach())
 	}
-	for _, a := range l.attached {
-		a.close()
-	}
-	if l.owner != nil {
-		_ = l.owner.Close()
-	}
+	return err
 }

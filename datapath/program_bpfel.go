@@ -14,73 +14,127 @@ import (
 )
 
 type programAddress struct {
-	_ structs.HostLayout
-	A [4]uint32
+	_     structs.HostLayout
+	Words [4]uint32
 }
 
 type programAnswer struct {
-	_        structs.HostLayout
-	Version  uint64
-	Question programQuestion
-	Stored   uint64
-	Expires  uint64
-	Slot     uint32
-	Flags    uint16
-	Counts   [3]uint16
-	Records  uint16
-	Length   uint16
-	Ttl      [16]uint16
-	First    uint16
-	Step     uint16
-	Size     uint16
-	Rotating uint16
-	Body     [528]uint8
-	Check    uint64
+	_          structs.HostLayout
+	Version    uint64
+	Question   programQuestion
+	Stored     uint64
+	Expires    uint64
+	Slot       uint32
+	Flags      uint16
+	Counts     [3]uint16
+	NameLength uint16
+	Records    uint16
+	Length     uint16
+	Ttls       [45]uint16
+	First      uint16
+	Step       uint16
+	Size       uint16
+	Rotating   uint16
+	Body       [528]uint8
+	_          [4]byte
+	Check      uint64
 }
 
 type programClient struct {
 	_       structs.HostLayout
-	Link    uint32
+	Ifindex uint32
 	Address programAddress
 	Server  programAddress
 }
 
 type programControl struct {
-	_       structs.HostLayout
-	Alive   uint64
-	Read    uint64
-	Down    uint64
-	Sparing uint64
-	Pad     [4]uint64
-	Waiting uint64
+	_              structs.HostLayout
+	Heartbeat      uint64
+	LastRead       uint64
+	ProtectedPorts uint64
+	BypassAll      uint32
+	Trace          uint32
+	Pad            [8]uint32
+	UnreadSince    uint64
 }
 
-type programExchange struct {
-	_      structs.HostLayout
-	Client programClient
-	Port   uint16
-	Id     uint16
+type programCounter uint32
+
+const (
+	programCounterHIT_POSITIVE     programCounter = 0
+	programCounterHIT_NODATA       programCounter = 1
+	programCounterHIT_NXDOMAIN     programCounter = 2
+	programCounterBYPASSED         programCounter = 3
+	programCounterBYPASS_RESPONSES programCounter = 4
+	programCounterCOUNTERS         programCounter = 20
+)
+
+type programEvent struct {
+	_        structs.HostLayout
+	Client   programAddress
+	Bypassed uint16
+	Length   uint16
+	Message  [272]uint8
 }
+
+type programFlag uint32
+
+const (
+	programFlagRECORD_LEASED      programFlag = 1
+	programFlagRECORD_SYN         programFlag = 2
+	programFlagRECORD_PROBE_REPLY programFlag = 4
+)
+
+type programLease struct {
+	_        structs.HostLayout
+	Expires  uint64
+	LastUsed uint64
+	Denied   uint64
+}
+
+type programLimit uint32
+
+const (
+	programLimitMAX_NAME    programLimit = 126
+	programLimitMAX_BODY    programLimit = 500
+	programLimitMAX_RECORDS programLimit = 45
+)
+
+type programMac struct {
+	_     structs.HostLayout
+	Bytes [6]uint8
+}
+
+type programMark uint32
+
+const (
+	programMarkMARK_REINJECT programMark = 1145510739
+	programMarkMARK_REPLAY   programMark = 1145510740
+	programMarkMARK_PROBE    programMark = 1145510741
+)
 
 type programOutcome uint32
 
 const (
-	programOutcomeHIT_POSITIVE    programOutcome = 0
-	programOutcomeHIT_NODATA      programOutcome = 1
-	programOutcomeHIT_NXDOMAIN    programOutcome = 2
-	programOutcomeTAKEN           programOutcome = 3
-	programOutcomeSPOILT          programOutcome = 4
-	programOutcomeFORGED          programOutcome = 5
-	programOutcomeLEFT_UNPROVEN   programOutcome = 6
-	programOutcomeLEFT_EXCLUDED   programOutcome = 7
-	programOutcomeLEFT_HEARTBEAT  programOutcome = 8
-	programOutcomeLEFT_UNREAD     programOutcome = 9
-	programOutcomeLEFT_FULL       programOutcome = 10
-	programOutcomeLEFT_RENEWAL    programOutcome = 11
-	programOutcomeLEFT_BUDGET     programOutcome = 12
-	programOutcomeLEFT_FORM       programOutcome = 13
-	programOutcomeLEFT_GIVEN_BACK programOutcome = 14
-	programOutcomeOUTCOMES        programOutcome = 15
+	programOutcomeBYPASS_DENIED          programOutcome = 0
+	programOutcomeBYPASS_EXCLUDED        programOutcome = 1
+	programOutcomeBYPASS_DISABLED        programOutcome = 2
+	programOutcomeBYPASS_DAEMON_DOWN     programOutcome = 3
+	programOutcomeBYPASS_DAEMON_SLOW     programOutcome = 4
+	programOutcomeBYPASS_RING_FULL       programOutcome = 5
+	programOutcomeBYPASS_UNSUPPORTED     programOutcome = 6
+	programOutcomeBYPASS_UPSTREAM        programOutcome = 7
+	programOutcomeBYPASS_OVERLOAD        programOutcome = 8
+	programOutcomeBYPASS_SHUTDOWN        programOutcome = 9
+	programOutcomeDROPPED_SPOOFED        programOutcome = 10
+	programOutcomeDROPPED_REWRITE_FAILED programOutcome = 11
+	programOutcomeDROPPED_SEND_FAILED    programOutcome = 12
+	programOutcomeDROPPED_DISCARDED      programOutcome = 13
+	programOutcomeDELIVERED              programOutcome = 14
+	programOutcomeEVENT_LOST             programOutcome = 15
+	programOutcomeOUTCOMES               programOutcome = 16
+	programOutcomeLEASED                 programOutcome = 17
+	programOutcomeUNKNOWN                programOutcome = 18
 )
 
 type programPrefix struct {
@@ -89,12 +143,16 @@ type programPrefix struct {
 	Address programAddress
 }
 
-type programProof struct {
+type programProbe struct {
 	_       structs.HostLayout
-	Seen    uint64
-	Next    uint64
-	Failing uint64
-	Refused uint64
+	Expires uint64
+	Id      uint64
+}
+
+type programProbeKey struct {
+	_      structs.HostLayout
+	Client programClient
+	Port   uint32
 }
 
 type programQuestion struct {
@@ -103,30 +161,79 @@ type programQuestion struct {
 	Type uint16
 }
 
-type programStranger struct {
+type programQuota uint32
+
+const (
+	programQuotaCLIENTS_PER_VETH  programQuota = 32
+	programQuotaEVENTS_PER_WINDOW programQuota = 16
+)
+
+type programRecord struct {
 	_       structs.HostLayout
-	Last    uint64
-	Queries uint64
+	Ifindex uint32
+	Length  uint32
+	Flags   uint32
+	Frame   [512]uint8
+}
+
+type programRole uint32
+
+const (
+	programRoleROLE_SERVICE  programRole = 1
+	programRoleROLE_ENDPOINT programRole = 2
+)
+
+type programSource struct {
+	_       structs.HostLayout
+	Address programAddress
+	Port    uint32
+}
+
+type programTotals struct {
+	_        structs.HostLayout
+	Outcomes [16]uint64
+	Counters [20]uint64
+}
+
+type programUsage struct {
+	_        structs.HostLayout
+	Window   uint32
+	Events   uint32
+	Counters [20]uint64
 }
 
 // Names of all BPF objects in the ELF.
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	programMapAnswers     = "answers"
-	programMapControls    = "controls"
-	programMapHits        = "hits"
-	programMapMisses      = "misses"
-	programMapOutcomes    = "outcomes"
-	programMapProofs      = "proofs"
-	programMapRaces       = "races"
-	programMapServers     = "servers"
-	programMapSpecials    = "specials"
-	programMapStrangers   = "strangers"
-	programProgTapEgress  = "tap_egress"
-	programProgTapIngress = "tap_ingress"
-	programProgTapNode    = "tap_node"
-	programVarHeartbeat   = "heartbeat"
+	programMapAnswerUsed       = "answer_used"
+	programMapAnswers          = "answers"
+	programMapClientUsage      = "client_usage"
+	programMapControls         = "controls"
+	programMapEndpointVeths    = "endpoint_veths"
+	programMapEvents           = "events"
+	programMapExcluded         = "excluded"
+	programMapLeases           = "leases"
+	programMapNodeMacs         = "node_macs"
+	programMapNodeTotals       = "node_totals"
+	programMapPackets          = "packets"
+	programMapProbes           = "probes"
+	programMapProtectedSources = "protected_sources"
+	programMapServers          = "servers"
+	programMapVethClients      = "veth_clients"
+	programProgDnsguardEgress  = "dnsguard_egress"
+	programProgDnsguardIngress = "dnsguard_ingress"
+	programVarExportCounter    = "export_counter"
+	programVarExportEvent      = "export_event"
+	programVarExportFlag       = "export_flag"
+	programVarExportLimit      = "export_limit"
+	programVarExportMark       = "export_mark"
+	programVarExportOutcome    = "export_outcome"
+	programVarExportQuota      = "export_quota"
+	programVarExportRecord     = "export_record"
+	programVarExportRole       = "export_role"
+	programVarHeartbeatTimeout = "heartbeat_timeout"
+	programVarUnreadTimeout    = "unread_timeout"
 )
 
 // loadProgram returns the embedded CollectionSpec for program.
@@ -171,32 +278,46 @@ type programSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programProgramSpecs struct {
-	TapEgress  *ebpf.ProgramSpec `ebpf:"tap_egress"`
-	TapIngress *ebpf.ProgramSpec `ebpf:"tap_ingress"`
-	TapNode    *ebpf.ProgramSpec `ebpf:"tap_node"`
+	DnsguardEgress  *ebpf.ProgramSpec `ebpf:"dnsguard_egress"`
+	DnsguardIngress *ebpf.ProgramSpec `ebpf:"dnsguard_ingress"`
 }
 
 // programMapSpecs contains maps before they are loaded into the kernel.
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programMapSpecs struct {
-	Answers   *ebpf.MapSpec `ebpf:"answers"`
-	Controls  *ebpf.MapSpec `ebpf:"controls"`
-	Hits      *ebpf.MapSpec `ebpf:"hits"`
-	Misses    *ebpf.MapSpec `ebpf:"misses"`
-	Outcomes  *ebpf.MapSpec `ebpf:"outcomes"`
-	Proofs    *ebpf.MapSpec `ebpf:"proofs"`
-	Races     *ebpf.MapSpec `ebpf:"races"`
-	Servers   *ebpf.MapSpec `ebpf:"servers"`
-	Specials  *ebpf.MapSpec `ebpf:"specials"`
-	Strangers *ebpf.MapSpec `ebpf:"strangers"`
+	AnswerUsed       *ebpf.MapSpec `ebpf:"answer_used"`
+	Answers          *ebpf.MapSpec `ebpf:"answers"`
+	ClientUsage      *ebpf.MapSpec `ebpf:"client_usage"`
+	Controls         *ebpf.MapSpec `ebpf:"controls"`
+	EndpointVeths    *ebpf.MapSpec `ebpf:"endpoint_veths"`
+	Events           *ebpf.MapSpec `ebpf:"events"`
+	Excluded         *ebpf.MapSpec `ebpf:"excluded"`
+	Leases           *ebpf.MapSpec `ebpf:"leases"`
+	NodeMacs         *ebpf.MapSpec `ebpf:"node_macs"`
+	NodeTotals       *ebpf.MapSpec `ebpf:"node_totals"`
+	Packets          *ebpf.MapSpec `ebpf:"packets"`
+	Probes           *ebpf.MapSpec `ebpf:"probes"`
+	ProtectedSources *ebpf.MapSpec `ebpf:"protected_sources"`
+	Servers          *ebpf.MapSpec `ebpf:"servers"`
+	VethClients      *ebpf.MapSpec `ebpf:"veth_clients"`
 }
 
 // programVariableSpecs contains global variables before they are loaded into the kernel.
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programVariableSpecs struct {
-	Heartbeat *ebpf.VariableSpec `ebpf:"heartbeat"`
+	ExportCounter    *ebpf.VariableSpec `ebpf:"export_counter"`
+	ExportEvent      *ebpf.VariableSpec `ebpf:"export_event"`
+	ExportFlag       *ebpf.VariableSpec `ebpf:"export_flag"`
+	ExportLimit      *ebpf.VariableSpec `ebpf:"export_limit"`
+	ExportMark       *ebpf.VariableSpec `ebpf:"export_mark"`
+	ExportOutcome    *ebpf.VariableSpec `ebpf:"export_outcome"`
+	ExportQuota      *ebpf.VariableSpec `ebpf:"export_quota"`
+	ExportRecord     *ebpf.VariableSpec `ebpf:"export_record"`
+	ExportRole       *ebpf.VariableSpec `ebpf:"export_role"`
+	HeartbeatTimeout *ebpf.VariableSpec `ebpf:"heartbeat_timeout"`
+	UnreadTimeout    *ebpf.VariableSpec `ebpf:"unread_timeout"`
 }
 
 // programObjects contains all objects after they have been loaded into the kernel.
@@ -219,30 +340,40 @@ func (o *programObjects) Close() error {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programMaps struct {
-	Answers   *ebpf.Map `ebpf:"answers"`
-	Controls  *ebpf.Map `ebpf:"controls"`
-	Hits      *ebpf.Map `ebpf:"hits"`
-	Misses    *ebpf.Map `ebpf:"misses"`
-	Outcomes  *ebpf.Map `ebpf:"outcomes"`
-	Proofs    *ebpf.Map `ebpf:"proofs"`
-	Races     *ebpf.Map `ebpf:"races"`
-	Servers   *ebpf.Map `ebpf:"servers"`
-	Specials  *ebpf.Map `ebpf:"specials"`
-	Strangers *ebpf.Map `ebpf:"strangers"`
+	AnswerUsed       *ebpf.Map `ebpf:"answer_used"`
+	Answers          *ebpf.Map `ebpf:"answers"`
+	ClientUsage      *ebpf.Map `ebpf:"client_usage"`
+	Controls         *ebpf.Map `ebpf:"controls"`
+	EndpointVeths    *ebpf.Map `ebpf:"endpoint_veths"`
+	Events           *ebpf.Map `ebpf:"events"`
+	Excluded         *ebpf.Map `ebpf:"excluded"`
+	Leases           *ebpf.Map `ebpf:"leases"`
+	NodeMacs         *ebpf.Map `ebpf:"node_macs"`
+	NodeTotals       *ebpf.Map `ebpf:"node_totals"`
+	Packets          *ebpf.Map `ebpf:"packets"`
+	Probes           *ebpf.Map `ebpf:"probes"`
+	ProtectedSources *ebpf.Map `ebpf:"protected_sources"`
+	Servers          *ebpf.Map `ebpf:"servers"`
+	VethClients      *ebpf.Map `ebpf:"veth_clients"`
 }
 
 func (m *programMaps) Close() error {
 	return _ProgramClose(
+		m.AnswerUsed,
 		m.Answers,
+		m.ClientUsage,
 		m.Controls,
-		m.Hits,
-		m.Misses,
-		m.Outcomes,
-		m.Proofs,
-		m.Races,
+		m.EndpointVeths,
+		m.Events,
+		m.Excluded,
+		m.Leases,
+		m.NodeMacs,
+		m.NodeTotals,
+		m.Packets,
+		m.Probes,
+		m.ProtectedSources,
 		m.Servers,
-		m.Specials,
-		m.Strangers,
+		m.VethClients,
 	)
 }
 
@@ -250,23 +381,31 @@ func (m *programMaps) Close() error {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programVariables struct {
-	Heartbeat *ebpf.Variable `ebpf:"heartbeat"`
+	ExportCounter    *ebpf.Variable `ebpf:"export_counter"`
+	ExportEvent      *ebpf.Variable `ebpf:"export_event"`
+	ExportFlag       *ebpf.Variable `ebpf:"export_flag"`
+	ExportLimit      *ebpf.Variable `ebpf:"export_limit"`
+	ExportMark       *ebpf.Variable `ebpf:"export_mark"`
+	ExportOutcome    *ebpf.Variable `ebpf:"export_outcome"`
+	ExportQuota      *ebpf.Variable `ebpf:"export_quota"`
+	ExportRecord     *ebpf.Variable `ebpf:"export_record"`
+	ExportRole       *ebpf.Variable `ebpf:"export_role"`
+	HeartbeatTimeout *ebpf.Variable `ebpf:"heartbeat_timeout"`
+	UnreadTimeout    *ebpf.Variable `ebpf:"unread_timeout"`
 }
 
 // programPrograms contains all programs after they have been loaded into the kernel.
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programPrograms struct {
-	TapEgress  *ebpf.Program `ebpf:"tap_egress"`
-	TapIngress *ebpf.Program `ebpf:"tap_ingress"`
-	TapNode    *ebpf.Program `ebpf:"tap_node"`
+	DnsguardEgress  *ebpf.Program `ebpf:"dnsguard_egress"`
+	DnsguardIngress *ebpf.Program `ebpf:"dnsguard_ingress"`
 }
 
 func (p *programPrograms) Close() error {
 	return _ProgramClose(
-		p.TapEgress,
-		p.TapIngress,
-		p.TapNode,
+		p.DnsguardEgress,
+		p.DnsguardIngress,
 	)
 }
 

@@ -1,119 +1,83 @@
 package datapath
 
 import (
+	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
+	"sync"
 	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/dnsguard/dnsguard/internal/mmsg"
 )
 
-// Marks of frames that tap_egress looks at: MARK_GIVEN_BACK and MARK_LATE of tap.c.
-const (
-	markGivenBack = 0x44471b53
-	markLate      = 0x44471b54
-)
-
-// socket is a packet socket that only sends.
+// socket is a send-only packet socket.
 type socket struct {
 	file *os.File
 	raw  syscall.RawConn
 }
 
-// newSocket returns a socket whose frames have a mark or, with none, pass tap_egress by.
-func newSocket(mark int) (*socket, error) {
-	// Protocol 0: it receives nothing.
-	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+// newSocket returns a socket whose frames carry mark. With mark 0 they skip the egress program
+// and go straight to the pod.
+func newSocket(mark programMark) (*socket, error) {
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // protocol 0 receives nothing
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
 	s := &socket{file: os.NewFile(uintptr(fd), "packet")}
 	if mark != 0 {
-		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, mark)
+		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, int(mark))
 	} else {
 		err = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_QDISC_BYPASS, 1)
 	}
-	if err == nil { // frames wait nowhere but in pods' queues: a burst is bound by this alone
+	if err == nil { // frames are charged to the socket while they wait in a backlog queue
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 4<<20)
 	}
 	if err == nil {
 		s.raw, err = s.file.SyscallConn()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("set up a packet socket: %w", err)
+		_ = s.file.Close()
+		return nil, fmt.Errorf("configure a packet socket: %w", err)
 	}
 	return s, nil
 }
 
-// address returns where a frame goes out.
-func address(link int, f frame) unix.RawSockaddrLinklayer {
-	return unix.RawSockaddrLinklayer{Family: unix.AF_PACKET, Protocol: binary.NativeEndian.Uint16(f[12:]), Ifindex: int32(link), Halen: 6} //nolint:gosec // an interface's index
-}
-
-// send sends a frame.
-func (s *socket) send(link int, f frame) error {
-	to := address(link, f)
-	err := error(unix.ENODEV) // closed
-	_ = s.raw.Control(func(fd uintptr) {
-		err = nil
+// send transmits a frame without blocking. A raw system call avoids waking the runtime's monitor
+// thread, which costs more than the call at low query rates.
+func (s *socket) send(ifindex int, f frame) error {
+	var sendErr error
+	err := s.raw.Control(func(fd uintptr) {
+		to := unix.RawSockaddrLinklayer{Family: unix.AF_PACKET, Protocol: binary.NativeEndian.Uint16(f[12:]), Ifindex: int32(ifindex)} //nolint:gosec // an int32 in the kernel
 		if _, _, errno := unix.RawSyscall6(unix.SYS_SENDTO, fd, uintptr(unsafe.Pointer(unsafe.SliceData(f))), uintptr(len(f)),
 			unix.MSG_DONTWAIT, uintptr(unsafe.Pointer(&to)), unix.SizeofSockaddrLinklayer); errno != 0 {
-			err = errno
+			sendErr = errno
 		}
 	})
-	return err
+	return cmp.Or(err, sendErr)
 }
 
-// batch are frames that leave with one system call.
-type batch struct {
-	headers   []mmsg.Header
-	vectors   []unix.Iovec
-	addresses []unix.RawSockaddrLinklayer
-	queries   []*Query
-}
+var frameBuffers = sync.Pool{New: func() any { return new([2048]byte) }}
 
-func newBatch(n int) *batch {
-	return &batch{headers: make([]mmsg.Header, 0, n), vectors: make([]unix.Iovec, n), addresses: make([]unix.RawSockaddrLinklayer, n), queries: make([]*Query, n)}
-}
-
-// add puts the answer to a query into the batch, which has room for it.
-func (b *batch) add(link int, f frame, q *Query) {
-	i := len(b.headers)
-	b.queries[i] = q
-	b.addresses[i] = address(link, f)
-	b.vectors[i].Base = unsafe.SliceData(f)
-	b.vectors[i].SetLen(len(f))
-	var h mmsg.Header
-	h.Name, h.Namelen = (*byte)(unsafe.Pointer(&b.addresses[i])), unix.SizeofSockaddrLinklayer
-	h.Iov = &b.vectors[i]
-	h.SetIovlen(1)
-	b.headers = append(b.headers, h)
-}
-
-// send sends the batch, and says of each frame what became of it.
-func (b *batch) send(s *socket, sent func(q *Query, err error)) {
-	err := s.raw.Control(func(fd uintptr) {
-		for i := 0; i < len(b.headers); {
-			n, errno := mmsg.Send(fd, b.headers[i:], unix.MSG_DONTWAIT)
-			if errno != 0 {
-				sent(b.queries[i], errno)
-				i++
-				continue
-			}
-			for range n {
-				sent(b.queries[i], nil)
-				i++
-			}
-		}
-	})
-	if err != nil { // closed
-		for i := range b.headers {
-			sent(b.queries[i], unix.ENODEV)
+// sendUDP transmits a datagram, in fragments if necessary.
+func (s *socket) sendUDP(ifindex int, src, dst endpoint, payload []byte) error {
+	if len(payload) > maxPayload {
+		return unix.EMSGSIZE
+	}
+	buf := frameBuffers.Get().(*[2048]byte)
+	defer frameBuffers.Put(buf)
+	f := udpFrame(buf[:], src, dst, payload)
+	// Exceeding the MTU gives EMSGSIZE at this end of the veth, and ENOBUFS at the other.
+	if err := s.send(ifindex, f); !errors.Is(err, unix.EMSGSIZE) && !errors.Is(err, unix.ENOBUFS) {
+		return err
+	}
+	for _, fragment := range f.fragments(rand.Uint32()) { //nolint:gosec // ChaCha8, seeded by the OS
+		if err := s.send(ifindex, fragment); err != nil {
+			return err
 		}
 	}
-	b.headers = b.headers[:0]
+	return nil
 }

@@ -1,0 +1,66 @@
+/* Definitions used by all parts of the datapath. The Go constants and types of the enums
+ * and structs named in ../generate.go are generated from these files. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+/* Verdicts with the same meaning for tcx and clsact. */
+#define NEXT (-1) /* TCX_NEXT, TC_ACT_UNSPEC */
+#define DROP 2    /* TCX_DROP, TC_ACT_SHOT */
+
+#define SECOND 1000000000ll
+#define UNROLL _Pragma("clang loop unroll(full)")
+
+/* The verifiers of Linux 5.10 and 6.1 lose the bounds of values spilled to the stack.
+ * These macros restore them with a mask that the compiler cannot optimize away. */
+#define BOUND(x, mask) ({ __u64 _x = (x); asm volatile("" : "+r"(_x)); _x & (mask); })
+#define SIZE(x, mask) (BOUND((__u64)(x) - 1, mask) + 1) /* 1 to mask+1 */
+
+/* EXPORT keeps a type that no map refers to in the BTF, where bpf2go looks for it. */
+#define EXPORT(kind, name) const kind name *export_##name __attribute__((unused))
+
+/* An IPv6 address, or an IPv4 address mapped into ::ffff:0:0/96. */
+struct address { __u32 words[4]; };
+
+/* The key of leases and counters. Pods can spoof their address but not their veth. */
+struct client { __u32 ifindex; struct address address, server; };
+
+/* State shared with the daemon through mmap. All times are CLOCK_MONOTONIC, in ns. */
+struct control {
+	__u64 heartbeat;
+	__u64 last_read;       /* when the daemon last consumed the packet ring */
+	__u64 protected_ports; /* bit (port % 64) is set for each port in protected_sources */
+	__u32 bypass_all, trace;
+	__u32 pad[8];
+	__u64 unread_since; /* written by the programs, so on a cache line of its own */
+};
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__type(key, __u32);
+	__type(value, struct control);
+} controls SEC(".maps");
+
+/* Set by the daemon before loading. */
+const volatile __s64 heartbeat_timeout = SECOND;
+const volatile __s64 unread_timeout = SECOND / 10;
+
+static __always_inline struct control *get_control(void)
+{
+	__u32 zero = 0;
+	return bpf_map_lookup_elem(&controls, &zero);
+}
+
+/* since is signed because another CPU may have written a time later than our now. */
+static __always_inline __s64 since(__u64 at, __u64 now)
+{
+	return now - at;
+}
+
+static __always_inline int daemon_alive(struct control *c, __u64 now)
+{
+	return c->heartbeat && since(c->heartbeat, now) <= heartbeat_timeout;
+}

@@ -1,0 +1,121 @@
+/* The tc programs on the node's end of each pod's veth. See ../doc.go for the data flow. */
+#include "access.h"
+#include "cache.h"
+#include "spoof.h"
+#include "tcp.h"
+
+char LICENSE[] SEC("license") = "Dual MIT/GPL";
+
+/* To inject a frame as if the pod had sent it, the daemon transmits it on the veth with one of
+ * these marks, and dnsguard_egress redirects it to the ingress. Pods cannot do the same: the
+ * mark is cleared when a packet crosses network namespaces. */
+enum mark {
+	MARK_REINJECT = 0x44471b53, /* a client's packet, for the kube-proxy path */
+	MARK_REPLAY,                /* a client's SYN, to be handled again now that it has a lease */
+	MARK_PROBE,                 /* an access probe */
+};
+EXPORT(enum, mark);
+
+static __always_inline int is_injected(__u32 mark)
+{
+	return mark >= MARK_REINJECT && mark <= MARK_PROBE;
+}
+
+static __always_inline int drop(enum outcome why)
+{
+	count(why);
+	return DROP;
+}
+
+/* bypass leaves a UDP query to the kube-proxy path. */
+static __always_inline int bypass(struct client *client)
+{
+	count_client(get_usage(client, 1), BYPASSED);
+	return NEXT;
+}
+
+static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client)
+{
+	if (p->reinjected) /* the daemon counts the reason */
+		return bypass(client);
+	__u64 now = bpf_ktime_get_ns();
+	enum outcome outcome = is_plain_datagram(skb, p) ? admit(c, client, now) : BYPASS_UNSUPPORTED;
+	if (outcome == LEASED) {
+		int hit = answer_query(skb, p->l4, pseudo_header(p), now);
+		if (hit == REWRITE_FAILED)
+			return drop(DROPPED_REWRITE_FAILED);
+		if (hit != MISS) {
+			struct usage *u = get_usage(client, 1);
+			count_client(u, hit);
+			report_response(skb, c, u, client, p->l4, 0, now);
+			/* A query to a bridge's MAC is PACKET_OTHERHOST, and before Linux 6.15
+			 * bpf_redirect_peer keeps that type, so the pod would discard the response. */
+			bpf_skb_change_type(skb, PACKET_HOST);
+			return bpf_redirect_peer(skb->ifindex, 0);
+		}
+	}
+	if (outcome == LEASED || outcome == UNKNOWN)
+		outcome = deliver(skb, c, p, outcome == LEASED, now);
+	count(outcome);
+	return outcome == DELIVERED ? DROP : bypass(client);
+}
+
+/* dnsguard_ingress sees what the pod sends. */
+SEC("tc")
+int dnsguard_ingress(struct __sk_buff *skb)
+{
+	__u32 mark = skb->mark;
+	if (is_injected(mark))
+		skb->mark = 0; /* kube-proxy and policy engines assign meanings to its bits */
+	struct control *c = get_control();
+	if (!c || mark == MARK_PROBE)
+		return NEXT;
+
+	struct packet p = {};
+	if (!parse(skb, ETH_HLEN, &p))
+		return hides_behind_vlan(skb, c) ? drop(DROPPED_SPOOFED) : NEXT;
+	if (is_spoofed(skb, c, &p))
+		return drop(DROPPED_SPOOFED);
+	if (p.dport != DNS_PORT || !bpf_map_lookup_elem(&servers, &p.dst) || !to_node(skb))
+		return NEXT;
+
+	p.reinjected = mark == MARK_REINJECT;
+	p.replayed = mark == MARK_REPLAY;
+	struct client client = {skb->ifindex, p.src, p.dst};
+	return p.protocol == IPPROTO_TCP ? tcp_from_pod(skb, &p, c, &client) : udp_from_pod(skb, &p, c, &client);
+}
+
+/* dnsguard_egress sees what the pod receives, except for dnsguard's own responses: both
+ * bpf_redirect_peer and the daemon's PACKET_QDISC_BYPASS skip this hook. */
+SEC("tc")
+int dnsguard_egress(struct __sk_buff *skb)
+{
+	if (is_injected(skb->mark))
+		return bpf_redirect(skb->ifindex, BPF_F_INGRESS);
+
+	struct packet p = {};
+	if (!parse(skb, ETH_HLEN, &p))
+		return NEXT;
+	if (p.protocol == IPPROTO_ICMP || p.protocol == IPPROTO_ICMPV6)
+		return is_probe_error(skb, &p) ? DROP : NEXT;
+	if (p.protocol != IPPROTO_UDP || p.sport != DNS_PORT)
+		return NEXT;
+
+	struct dnshdr h;
+	struct control *c = get_control();
+	if (!c || bpf_skb_load_bytes(skb, p.l4 + sizeof(struct udphdr), &h, sizeof h) || !(h.flags & DNS_QR))
+		return NEXT;
+	__u64 now = bpf_ktime_get_ns();
+	struct client client = {skb->ifindex, p.dst, p.src};
+	if (is_plain_datagram(skb, &p) && is_probe_reply(&client, p.dport, h.id, now)) {
+		submit(skb, c, RECORD_PROBE_REPLY, now);
+		return DROP;
+	}
+	/* A client without an entry has sent no query to the node: this is another network's DNS. */
+	struct usage *u = bpf_map_lookup_elem(&servers, &p.src) ? get_usage(&client, 0) : NULL;
+	if (u) {
+		count_client(u, BYPASS_RESPONSES + DNS_RCODE(h.flags));
+		report_response(skb, c, u, &client, p.l4, 1, now);
+	}
+	return NEXT;
+}

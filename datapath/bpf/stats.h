@@ -1,0 +1,143 @@
+/* Counters and events. Nothing here affects how a packet is handled. */
+#pragma once
+
+#include "packet.h"
+
+/* What happened to a packet. The BYPASS and DROPPED values are contiguous ranges. */
+enum outcome {
+	BYPASS_DENIED, BYPASS_EXCLUDED, BYPASS_DISABLED, BYPASS_DAEMON_DOWN, BYPASS_DAEMON_SLOW,
+	BYPASS_RING_FULL, BYPASS_UNSUPPORTED, BYPASS_UPSTREAM, BYPASS_OVERLOAD, BYPASS_SHUTDOWN,
+	DROPPED_SPOOFED, DROPPED_REWRITE_FAILED, DROPPED_SEND_FAILED, DROPPED_DISCARDED,
+	DELIVERED, EVENT_LOST,
+	OUTCOMES,
+	/* Intermediate results of admit. They are not counted. */
+	LEASED, UNKNOWN,
+};
+EXPORT(enum, outcome);
+
+/* What a client saw. BYPASS_RESPONSES is the first of 16 counters, one per rcode. */
+enum counter { HIT_POSITIVE, HIT_NODATA, HIT_NXDOMAIN, BYPASSED, BYPASS_RESPONSES, COUNTERS = BYPASS_RESPONSES + 16 };
+EXPORT(enum, counter);
+
+struct totals { __u64 outcomes[OUTCOMES], counters[COUNTERS]; };
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct totals);
+} node_totals SEC(".maps");
+
+struct usage {
+	__u32 window, events; /* the current sampling window, and the events sent in it */
+	__u64 counters[COUNTERS];
+};
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 16384);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct client);
+	__type(value, struct usage);
+} client_usage SEC(".maps");
+
+/* The number of client_usage entries of each veth. It is limited so that a pod that spoofs
+ * addresses cannot fill that map. Further clients share an entry with zero addresses. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 8192);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u32);
+	__type(value, __u32);
+} veth_clients SEC(".maps");
+
+enum quota { CLIENTS_PER_VETH = 32, EVENTS_PER_WINDOW = 16 };
+EXPORT(enum, quota);
+
+/* A response that the daemon did not send. */
+struct event {
+	struct address client;
+	__u16 bypassed, length;
+	__u8 message[sizeof(struct dnshdr) + 256 + 4]; /* enough for the header and any question */
+};
+EXPORT(struct, event);
+struct {
+	__uint(type, BPF_MAP_TYPE_RINGBUF);
+	__uint(max_entries, 1 << 20);
+} events SEC(".maps");
+
+static __always_inline struct totals *get_totals(void)
+{
+	__u32 zero = 0;
+	return bpf_map_lookup_elem(&node_totals, &zero);
+}
+
+static __always_inline void count(enum outcome what)
+{
+	struct totals *t = get_totals();
+	__u64 i = BOUND(what, 255);
+	if (t && i < OUTCOMES)
+		t->outcomes[i]++;
+}
+
+static const struct usage no_usage;
+
+/* get_usage returns the client's entry, or that which its veth's excess clients share. */
+static __always_inline struct usage *get_usage(struct client *client, const int create)
+{
+	struct usage *u = bpf_map_lookup_elem(&client_usage, client);
+	if (u)
+		return u;
+	struct client key = {.ifindex = client->ifindex};
+	if (create) {
+		__u32 *n = bpf_map_lookup_elem(&veth_clients, &key.ifindex);
+		if (n && *n < CLIENTS_PER_VETH) {
+			__sync_fetch_and_add(n, 1);
+			key = *client;
+		}
+		bpf_map_update_elem(&client_usage, &key, &no_usage, BPF_NOEXIST);
+	}
+	return bpf_map_lookup_elem(&client_usage, &key);
+}
+
+static __always_inline void count_client(struct usage *u, enum counter what)
+{
+	struct totals *t = get_totals();
+	__u64 i = BOUND(what, 255);
+	if (!t || i >= COUNTERS)
+		return;
+	t->counters[i]++;
+	if (u)
+		__sync_fetch_and_add(&u->counters[i], 1);
+}
+
+/* report_response sends an event for the response in skb, unless it is sampled out. The daemon
+ * polls the ring: waking it would cost more than the cache hit itself. */
+static __always_inline void report_response(struct __sk_buff *skb, struct control *c, struct usage *u,
+					    struct client *client, __u32 l4, const int bypassed, __u64 now)
+{
+	if (!c->trace) {
+		__u32 window = now >> 30; /* 1.07 s */
+		if (!u)
+			return;
+		if (u->window != window) {
+			u->window = window;
+			u->events = 0;
+		}
+		if (u->events >= EVENTS_PER_WINDOW)
+			return;
+		u->events++;
+	}
+	struct event *e = bpf_ringbuf_reserve(&events, sizeof *e, 0);
+	if (!e) {
+		count(EVENT_LOST);
+		return;
+	}
+	__u32 offset = l4 + sizeof(struct udphdr);
+	__u64 length = SIZE(skb->len - offset, 0xffff);
+	asm volatile("" : "+r"(length)); /* compare the register that is passed to the helper */
+	if (length > sizeof e->message)
+		length = sizeof e->message;
+	e->client = client->address;
+	e->bypassed = bypassed;
+	e->length = bpf_skb_load_bytes(skb, offset, e->message, length) ? 0 : length;
+	bpf_ringbuf_submit(e, BPF_RB_NO_WAKEUP);
+}

@@ -1,0 +1,190 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"math/bits"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dnsguard/dnsguard/resolver/cache"
+)
+
+// answerMap is the part of *ebpf.Map that answers uses.
+type answerMap interface {
+	Put(key, value any) error
+	Delete(key any) error
+}
+
+// answers tracks the contents of the kernel cache, and evicts with the CLOCK algorithm.
+type answers struct {
+	kernel answerMap
+	used   []atomic.Uint64 // by slot; set by the kernel on a hit
+
+	mu      sync.Mutex
+	slots   []slot
+	free    []int // indexes of empty slots
+	index   map[question]int
+	hand    int
+	version uint64
+}
+
+// question is a lowercased wire-format name and a type.
+type question struct {
+	name  string
+	qtype uint16
+}
+
+func (q question) kernel() *programQuestion {
+	k := &programQuestion{Type: bits.ReverseBytes16(q.qtype)}
+	copy(k.Name[:], q.name)
+	return k
+}
+
+type slot struct {
+	question
+	entry      cache.Entry
+	expires    uint64
+	referenced bool // it had a hit since the hand last passed
+}
+
+func (a *answers) init(kernel answerMap, used []atomic.Uint64) {
+	a.kernel, a.used, a.index = kernel, used, map[question]int{}
+}
+
+// Put copies a cache entry into the kernel, where it answers queries of class IN without DO and
+// CD until it expires. name is lowercased and in wire format, and now is on the cache's clock.
+//
+// Put is best effort. Queries for names over 126 bytes, for records over 500 bytes, or for an
+// entry that the kernel had no memory for keep going to the Handler.
+func (d *Datapath) Put(name []byte, qtype uint16, e cache.Entry, now time.Duration) {
+	if len(name) <= int(programLimitMAX_NAME) {
+		d.answers.put(name, qtype, e, now, d.now())
+	}
+}
+
+func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duration, kernelNow uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	i, replaces := a.index[question{string(name), qtype}]
+	if e.TTL(now) <= 0 || replaces && a.slots[i].entry.Stored() >= e.Stored() {
+		return
+	}
+	value := packAnswer(e.View())
+	if value == nil {
+		if replaces {
+			a.remove(i)
+		}
+		return
+	}
+	if !replaces {
+		i = a.allocate()
+	}
+	q := question{string(name), qtype}
+	a.version++
+	value.Version, value.Check = a.version, a.version
+	value.Question, value.NameLength, value.Slot = *q.kernel(), uint16(len(name)), uint32(i) //nolint:gosec // both are small
+	value.Stored, value.Expires = kernelNow-nanos(now-e.Stored()), kernelNow+nanos(e.TTL(now))
+	a.slots[i], a.index[q] = slot{q, e, value.Expires, a.slots[i].referenced}, i
+	if err := a.kernel.Put(&value.Question, value); err != nil {
+		a.remove(i)
+	}
+}
+
+// optRecord advertises a UDP payload size of 1,232 bytes (DNS flag day 2020).
+const optRecord = "\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x00"
+
+// packAnswer converts the records of an entry. It returns nil if the kernel cannot serve them.
+func packAnswer(v cache.View) *programAnswer {
+	if len(v.Records) > int(programLimitMAX_BODY) || len(v.TTLs) > int(programLimitMAX_RECORDS) {
+		return nil
+	}
+	a := &programAnswer{Flags: bits.ReverseBytes16(v.Flags), Records: uint16(len(v.TTLs)), Length: uint16(len(v.Records))} //nolint:gosec // checked above
+	for i, n := range v.Counts {
+		a.Counts[i] = bits.ReverseBytes16(n)
+	}
+	copy(a.Ttls[:], v.TTLs)
+	copy(a.Body[copy(a.Body[:], v.Records):], optRecord)
+	if v.Rotating > 1 { // the cache only rotates records of equal length
+		const rdlength, rdata = 4, 6 // offsets from the TTL
+		ttl := v.TTLs[v.First]
+		a.First, a.Step, a.Rotating = ttl+rdata, v.TTLs[v.First+1]-ttl, uint16(v.Rotating) //nolint:gosec // at most len(v.TTLs)
+		if a.Size = binary.BigEndian.Uint16(a.Body[ttl+rdlength:]); a.Size != 4 && a.Size != 16 {
+			return nil
+		}
+	}
+	return a
+}
+
+// allocate returns an empty slot. New answers start unreferenced, so a flood of unique names
+// does not evict the answers that are in use.
+func (a *answers) allocate() int {
+	if len(a.free) == 0 && len(a.slots) < len(a.used) {
+		a.slots = append(a.slots, slot{})
+		return len(a.slots) - 1
+	}
+	for ; len(a.free) == 0; a.hand = (a.hand + 1) % len(a.slots) {
+		if s := &a.slots[a.hand]; s.referenced {
+			s.referenced = false
+		} else {
+			a.remove(a.hand)
+		}
+	}
+	i := a.free[len(a.free)-1]
+	a.free = a.free[:len(a.free)-1]
+	return i
+}
+
+func (a *answers) remove(i int) {
+	q := a.slots[i].question
+	_ = a.kernel.Delete(q.kernel()) // fails only if the key is absent
+	delete(a.index, q)
+	a.used[i].Store(0)
+	a.slots[i] = slot{}
+	a.free = append(a.free, i)
+}
+
+// Invalidate removes the answers whose name, or any name in whose CNAME chain, satisfies match.
+// Names are lowercased and in wire format.
+func (d *Datapath) Invalidate(match func(name string) bool) {
+	a := &d.answers
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, i := range a.index {
+		if a.slots[i].entry.Matches(match) {
+			a.remove(i)
+		}
+	}
+}
+
+// runSweeper reports kernel hits to h, so that it can refresh popular answers before they expire.
+func (d *Datapath) runSweeper(h Handler) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			for _, q := range d.answers.sweep(d.now()) {
+				h.AnswerUsed([]byte(q.name), q.qtype)
+			}
+		case <-d.stop:
+			return
+		}
+	}
+}
+
+// sweep frees expired answers and returns the questions that had hits since the last sweep.
+func (a *answers) sweep(kernelNow uint64) (used []question) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for q, i := range a.index {
+		if a.used[i].Swap(0) != 0 {
+			a.slots[i].referenced = true
+			used = append(used, q)
+		}
+		if a.slots[i].expires <= kernelNow {
+			a.remove(i)
+		}
+	}
+	return used
+}

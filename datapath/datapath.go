@@ -1,0 +1,251 @@
+package datapath
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/rlimit"
+	"golang.org/x/sys/unix"
+)
+
+// Config holds the parameters that are fixed when the programs are loaded.
+type Config struct {
+	// HeartbeatTimeout is how long the kernel keeps intercepting after the last heartbeat.
+	// Misses already fail open when the ring has not been read for a tenth of it.
+	// The default is 1 s and the minimum 500 ms.
+	HeartbeatTimeout time.Duration
+}
+
+// Handler receives packets and events from the kernel. Its methods must not block. Different
+// methods may be called concurrently.
+type Handler interface {
+	// HandlePacket takes ownership of p. Within MaxHold, and from any goroutine, it must be
+	// passed to Reply, Reinject, Replay or Discard.
+	HandlePacket(p *Packet)
+	// ProbeReply reports the reply to a Probe. msg holds at least the DNS header; a long
+	// reply is cut off.
+	ProbeReply(key Key, msg []byte)
+	// LinkRemoved reports that a veth is gone or no longer intercepted. Its leases are deleted.
+	LinkRemoved(ifindex int)
+	// AnswerUsed reports, once a second, each cached answer that had kernel hits. The name is
+	// lowercased and in wire format.
+	AnswerUsed(name []byte, qtype uint16)
+}
+
+// Errors wrapped by New.
+var (
+	ErrPermission   = errors.New("not permitted")
+	ErrNotSupported = errors.New("not supported by this kernel")
+)
+
+// Datapath owns the eBPF programs and their maps. It is safe for concurrent use.
+type Datapath struct {
+	conf    Config
+	started time.Time
+	epoch   uint64 // started on the kernel's clock
+
+	// The maps are left to the garbage collector, so that Close cannot race with their users.
+	objects programObjects
+	control *programControl
+	packets *ring
+	events  *ring
+	answers answers
+	links   links
+
+	replySocket, reinjectSocket, replaySocket, probeSocket *socket
+
+	inFlight  inFlight
+	busySince atomic.Uint64                         // start of the current call to the Handler, or 0
+	outcomes  [programOutcomeOUTCOMES]atomic.Uint64 // those decided in user space
+
+	settingsMu sync.Mutex
+	settings   *Settings // nil unless the last Update succeeded
+
+	lifecycle sync.Mutex     // serializes Close and the start of Serve
+	stop      chan struct{}  // closed by Close
+	workers   sync.WaitGroup // the goroutines that Close waits for
+}
+
+// New loads the programs without attaching them. If the cause of an error is known, it wraps
+// ErrPermission or ErrNotSupported.
+func New(conf Config) (*Datapath, error) {
+	conf.HeartbeatTimeout = max(cmp.Or(conf.HeartbeatTimeout, time.Second), 500*time.Millisecond)
+	d := &Datapath{conf: conf, stop: make(chan struct{})}
+	if err := d.load(); err != nil {
+		_ = d.release()
+		return nil, explainLoadError(err)
+	}
+	return d, nil
+}
+
+func (d *Datapath) load() error {
+	if err := d.calibrateClock(); err != nil {
+		return err
+	}
+	// Before Linux 5.11 maps count as locked memory. If this fails, the limit may still suffice.
+	_ = rlimit.RemoveMemlock()
+	spec, err := loadProgram()
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(
+		spec.Variables[programVarHeartbeatTimeout].Set(int64(d.conf.HeartbeatTimeout)),
+		spec.Variables[programVarUnreadTimeout].Set(int64(d.conf.HeartbeatTimeout/10)),
+	); err != nil {
+		return err
+	}
+	if err := spec.LoadAndAssign(&d.objects, nil); err != nil {
+		return err
+	}
+	control, err := mmapArray[programControl](d, d.objects.Controls)
+	if err != nil {
+		return err
+	}
+	d.control = &control[0]
+	used, err := mmapArray[atomic.Uint64](d, d.objects.AnswerUsed)
+	if err != nil {
+		return err
+	}
+	d.answers.init(d.objects.Answers, used)
+	if d.packets, err = newRing(d.objects.Packets); err != nil {
+		return err
+	}
+	if d.events, err = newRing(d.objects.Events); err != nil {
+		return err
+	}
+	for mark, s := range d.sockets() {
+		if *s, err = newSocket(mark); err != nil {
+			return err
+		}
+	}
+	return d.links.init(&d.objects, d.control)
+}
+
+func (d *Datapath) sockets() map[programMark]**socket {
+	return map[programMark]**socket{
+		0:                        &d.replySocket,
+		programMarkMARK_REINJECT: &d.reinjectSocket,
+		programMarkMARK_REPLAY:   &d.replaySocket,
+		programMarkMARK_PROBE:    &d.probeSocket,
+	}
+}
+
+// mmapArray maps the values of an array map into memory for as long as d is reachable.
+func mmapArray[T any](d *Datapath, m *ebpf.Map) ([]T, error) {
+	page := os.Getpagesize()
+	size := (int(m.MaxEntries()*m.ValueSize()) + page - 1) / page * page
+	b, err := unix.Mmap(m.FD(), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if err != nil {
+		return nil, fmt.Errorf("mmap %v: %w", m, err)
+	}
+	runtime.AddCleanup(d, func(b []byte) { _ = unix.Munmap(b) }, b)
+	return unsafe.Slice((*T)(unsafe.Pointer(&b[0])), m.MaxEntries()), nil
+}
+
+// explainLoadError adds the remedy to an error from load.
+func explainLoadError(err error) error {
+	var rejected *ebpf.VerifierError
+	switch {
+	case errors.As(err, &rejected):
+		err = fmt.Errorf("%w: the verifier rejected the program; it needs Linux 5.10, and before 6.12 the capability PERFMON: %w", ErrNotSupported, err)
+	case errors.Is(err, fs.ErrPermission):
+		err = fmt.Errorf("%w: give the container the capabilities BPF, NET_ADMIN and NET_RAW (before Linux 6.12 also PERFMON, "+
+			"before 5.11 also SYS_RESOURCE), and a seccomp profile, SCC and SELinux type (spc_t) that allow bpf(2): %w", ErrPermission, err)
+	case errors.Is(err, ebpf.ErrNotSupported), errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENOSYS):
+		err = fmt.Errorf("%w: it needs Linux 5.10 or later with eBPF enabled: %w", ErrNotSupported, err)
+	}
+	return fmt.Errorf("load the eBPF datapath: %w", err)
+}
+
+// calibrateClock relates Go's monotonic clock to CLOCK_MONOTONIC, which saves now a system call.
+// It keeps the best of several samples because the thread may be preempted between two readings.
+func (d *Datapath) calibrateClock() error {
+	d.started = time.Now()
+	for range 4 {
+		var ts unix.Timespec
+		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {
+			return fmt.Errorf("read the monotonic clock: %w", err)
+		}
+		d.epoch = max(d.epoch, nanos(time.Duration(ts.Nano())-time.Since(d.started)))
+	}
+	return nil
+}
+
+// now returns the time as bpf_ktime_get_ns does.
+func (d *Datapath) now() uint64 { return d.epoch + nanos(time.Since(d.started)) }
+
+// since returns the time elapsed since a reading of the kernel's clock.
+func (d *Datapath) since(t uint64) time.Duration { return time.Duration(d.now() - t) } //nolint:gosec // wraps to the signed difference
+
+// nanos converts a duration for the kernel's clock. Negative durations become 0.
+func nanos(d time.Duration) uint64 { return uint64(max(d, 0)) } //nolint:gosec // not negative
+
+// Serve keeps the programs attached to all pods' veths and delivers packets to h. It returns nil
+// after Close. It may be called once, and Close must be called even if it fails.
+func (d *Datapath) Serve(h Handler) error {
+	if !d.start(h) {
+		return nil
+	}
+	err := d.packets.wait(func() { d.dispatch(h) })
+	if isClosed(d.stop) {
+		return nil
+	}
+	return fmt.Errorf("read the datapath's ring buffer: %w", err)
+}
+
+func (d *Datapath) start(h Handler) bool {
+	d.lifecycle.Lock()
+	defer d.lifecycle.Unlock()
+	if isClosed(d.stop) {
+		return false
+	}
+	d.workers.Go(d.runWatchdog)
+	d.workers.Go(func() { d.links.run(d.stop, h.LinkRemoved) })
+	go d.runSweeper(h) // not awaited: it hangs if the Handler does
+	return true
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// Close stops intercepting at once, gives the Handler a second to end the packets in flight,
+// reinjects the rest and detaches the programs. Detaching can take an RCU grace period per
+// program, or seconds on a full node. Stats and Counters remain valid afterwards.
+func (d *Datapath) Close() error {
+	d.lifecycle.Lock()
+	defer d.lifecycle.Unlock()
+	if isClosed(d.stop) {
+		return nil
+	}
+	close(d.stop)
+	d.workers.Wait() // reinjection needs the programs, so they are detached last
+	return d.release()
+}
+
+// release frees what load has created, even if load failed halfway.
+func (d *Datapath) release() error {
+	d.packets.close()
+	d.events.close()
+	err := d.links.close()
+	for _, s := range d.sockets() {
+		if *s != nil {
+			err = errors.Join(err, (*s).file.Close())
+		}
+	}
+	return errors.Join(err, d.objects.programPrograms.Close())
+}

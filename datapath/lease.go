@@ -1,0 +1,103 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"time"
+
+	"github.com/cilium/ebpf"
+)
+
+// Key identifies a client of one DNS address. It includes the veth because a pod can spoof its
+// source address.
+type Key struct {
+	Ifindex        int
+	Client, Server netip.Addr
+}
+
+func (k Key) kernel() programClient {
+	return programClient{Ifindex: kernelIndex(k.Ifindex), Address: kernelAddr(k.Client), Server: kernelAddr(k.Server)}
+}
+
+func (c programClient) key() Key { return Key{int(c.Ifindex), c.Address.addr(), c.Server.addr()} }
+
+// Origin holds what is needed to send a frame as a client, or to it.
+type Origin struct {
+	Key
+	ClientMAC, NodeMAC [6]byte
+}
+
+func (o Origin) endpoints(clientPort uint16) (client, server endpoint) {
+	return endpoint{o.ClientMAC, o.Client, clientPort}, endpoint{o.NodeMAC, o.Server, dnsPort}
+}
+
+// SetLease lets the kernel serve a client for ttl. After that its packets are delivered with
+// Leased unset. The entry takes up one of 16,384 until DeleteLease or the removal of the veth;
+// SetLease fails if none is free.
+func (d *Datapath) SetLease(k Key, ttl time.Duration) error {
+	return d.putLease(k, &programLease{Expires: d.now() + nanos(ttl)})
+}
+
+// SetBypass is like SetLease, but leaves the client's packets to the kube-proxy path.
+func (d *Datapath) SetBypass(k Key, ttl time.Duration) error {
+	return d.putLease(k, &programLease{Expires: d.now() + nanos(ttl), Denied: 1})
+}
+
+func (d *Datapath) putLease(k Key, l *programLease) error {
+	if err := d.objects.Leases.Put(k.kernel(), l); err != nil {
+		return fmt.Errorf("write the lease of %v: %w", k.Client, err)
+	}
+	return nil
+}
+
+// DeleteLease removes what SetLease or SetBypass wrote. A missing entry is not an error.
+func (d *Datapath) DeleteLease(k Key) error {
+	if err := d.objects.Leases.Delete(k.kernel()); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+		return fmt.Errorf("delete the lease of %v: %w", k.Client, err)
+	}
+	return nil
+}
+
+// LastUsed returns the time of the client's last query or SYN, to within 10 ms. It is zero if
+// there was none since SetLease or SetBypass.
+func (d *Datapath) LastUsed(k Key) time.Time {
+	var l programLease
+	if err := d.objects.Leases.Lookup(k.kernel(), &l); err != nil || l.LastUsed == 0 {
+		return time.Time{}
+	}
+	return time.Now().Add(-d.since(l.LastUsed))
+}
+
+const (
+	// probeTimeout is how long the reply to a probe is recognized.
+	probeTimeout = 5 * time.Second
+	// Probes use source ports below the NodePort and ephemeral ranges. On a port that the pod has
+	// used itself, an established conntrack entry could carry a probe past a new policy.
+	firstProbePort, probePorts = 10000, 20000
+)
+
+// Probe injects a DNS query at the client's veth, from its address and a random port, so that it
+// passes the same policies and DNAT as the client's own. The query's ID must be random. A reply
+// within 5 s goes to Handler.ProbeReply. The pod sees neither the query, nor that reply, nor an
+// ICMP error.
+func (d *Datapath) Probe(o Origin, query []byte) error {
+	if len(query) < dnsHeaderLen {
+		return fmt.Errorf("probe for %v: the query has only %d bytes", o.Client, len(query))
+	}
+	port := firstProbePort + rand.N[uint16](probePorts) //nolint:gosec // ChaCha8, seeded by the OS
+	err := d.objects.Probes.Put(
+		programProbeKey{Client: o.kernel(), Port: uint32(port)},
+		programProbe{Expires: d.now() + nanos(probeTimeout), Id: uint64(binary.BigEndian.Uint16(query))},
+	)
+	if err == nil {
+		client, server := o.endpoints(port)
+		err = d.probeSocket.sendUDP(o.Ifindex, client, server, query)
+	}
+	if err != nil {
+		return fmt.Errorf("probe for %v: %w", o.Client, err)
+	}
+	return nil
+}

@@ -1,0 +1,137 @@
+package datapath
+
+import (
+	"bytes"
+	"sync/atomic"
+	"unsafe"
+)
+
+// Packet is a UDP query or a TCP SYN that the kernel has intercepted. Its fields are read-only.
+type Packet struct {
+	Origin
+	Port    uint16 // the client's source port
+	Leased  bool   // the client had a lease
+	SYN     bool
+	Message []byte // the UDP payload, at least a DNS header long; nil for a SYN
+
+	frame    frame
+	received uint64
+	ended    atomic.Bool
+}
+
+// record is a struct record, copied out of the packet ring.
+type record struct {
+	ifindex int
+	flags   programFlag
+	frame   frame
+}
+
+// nextRecord consumes one record. Reading no further ahead lets the watchdog reinject the rest
+// of the ring if the Handler hangs.
+func (d *Datapath) nextRecord() (r record, ok bool) {
+	ok = d.packets.next(func(b []byte) {
+		raw := (*programRecord)(unsafe.Pointer(&b[0]))
+		r = record{int(raw.Ifindex), programFlag(raw.Flags), bytes.Clone(raw.Frame[:raw.Length])}
+	})
+	return r, ok
+}
+
+func (r record) isProbeReply() bool { return r.flags&programFlagRECORD_PROBE_REPLY != 0 }
+
+func (r record) packet(now uint64) *Packet {
+	src, dst := r.frame.endpoints()
+	p := &Packet{
+		Origin:   Origin{Key{r.ifindex, src.addr, dst.addr}, src.mac, dst.mac},
+		Port:     src.port,
+		Leased:   r.flags&programFlagRECORD_LEASED != 0,
+		SYN:      r.flags&programFlagRECORD_SYN != 0,
+		frame:    r.frame,
+		received: now,
+	}
+	if !p.SYN {
+		p.Message = r.frame.payload()
+	}
+	return p
+}
+
+// dispatch passes the records in the ring to h.
+func (d *Datapath) dispatch(h Handler) {
+	defer d.busySince.Store(0)
+	for r, ok := d.nextRecord(); ok; r, ok = d.nextRecord() {
+		now := d.now()
+		d.busySince.Store(now)
+		atomic.StoreUint64(&d.control.LastRead, now)
+		if r.isProbeReply() {
+			server, client := r.frame.endpoints()
+			h.ProbeReply(Key{r.ifindex, client.addr, server.addr}, r.frame.payload())
+		} else if p := r.packet(now); d.inFlight.add(p) {
+			h.HandlePacket(p)
+		} else {
+			d.reinject(p, ReasonOverload)
+		}
+	}
+}
+
+// Reply sends msg as the response to a UDP query, in IP fragments if it exceeds the veth's MTU.
+// It returns false if p had already ended, or if sending failed and p was reinjected instead.
+// It does not retain msg.
+func (d *Datapath) Reply(p *Packet, msg []byte) bool {
+	defer d.inFlight.remove(p)
+	if p.ended.Swap(true) {
+		return false
+	}
+	client, server := p.endpoints(p.Port)
+	if err := d.replySocket.sendUDP(p.Ifindex, server, client, msg); err != nil {
+		d.reinject(p, ReasonOverload)
+		return false
+	}
+	return true
+}
+
+// Reinject sends p along the kube-proxy path as if the pod had just sent it. It returns false if
+// p had already ended.
+func (d *Datapath) Reinject(p *Packet, why Reason) bool {
+	defer d.inFlight.remove(p)
+	if p.ended.Swap(true) {
+		return false
+	}
+	d.reinject(p, why)
+	return true
+}
+
+// Replay passes a SYN through the programs again, after its client has been given a lease. It
+// returns false if p had already ended.
+func (d *Datapath) Replay(p *Packet) bool {
+	defer d.inFlight.remove(p)
+	if p.ended.Swap(true) {
+		return false
+	}
+	d.inject(d.replaySocket, p)
+	return true
+}
+
+// Discard ends a packet that must not be answered, such as a response sent to port 53. It returns
+// false if p had already ended.
+func (d *Datapath) Discard(p *Packet) bool {
+	defer d.inFlight.remove(p)
+	if p.ended.Swap(true) {
+		return false
+	}
+	d.outcomes[programOutcomeDROPPED_DISCARDED].Add(1)
+	return true
+}
+
+func (d *Datapath) reinject(p *Packet, why Reason) {
+	if d.inject(d.reinjectSocket, p) && !p.SYN {
+		d.outcomes[why].Add(1)
+	}
+}
+
+func (d *Datapath) inject(s *socket, p *Packet) bool {
+	p.frame.setChecksum() // the client may have offloaded it, and the copy has lost that state
+	if err := s.send(p.Ifindex, p.frame); err != nil {
+		d.outcomes[programOutcomeDROPPED_SEND_FAILED].Add(1)
+		return false
+	}
+	return true
+}

@@ -1,0 +1,177 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"sync/atomic"
+	"unsafe"
+)
+
+// Reason is why a UDP query was left to the kube-proxy path.
+type Reason uint8
+
+// The reasons for bypassing or reinjecting a query.
+const (
+	ReasonDenied      = Reason(programOutcomeBYPASS_DENIED)      // the client's access probes failed
+	ReasonExcluded    = Reason(programOutcomeBYPASS_EXCLUDED)    // Settings.Exclude
+	ReasonDisabled    = Reason(programOutcomeBYPASS_DISABLED)    // Settings.BypassAll
+	ReasonDaemonDown  = Reason(programOutcomeBYPASS_DAEMON_DOWN) // no heartbeat
+	ReasonDaemonSlow  = Reason(programOutcomeBYPASS_DAEMON_SLOW) // the Handler did not keep up
+	ReasonRingFull    = Reason(programOutcomeBYPASS_RING_FULL)
+	ReasonUnsupported = Reason(programOutcomeBYPASS_UNSUPPORTED) // fragments, IP options, GSO, VLAN, frames over 512 bytes
+	ReasonUpstream    = Reason(programOutcomeBYPASS_UPSTREAM)    // the node cannot use kube-dns
+	ReasonOverload    = Reason(programOutcomeBYPASS_OVERLOAD)
+	ReasonShutdown    = Reason(programOutcomeBYPASS_SHUTDOWN)
+	NumReasons        = Reason(firstDrop)
+)
+
+// String returns the reason as a metric label value.
+func (r Reason) String() string {
+	return [NumReasons]string{
+		ReasonDenied: "denied", ReasonExcluded: "excluded", ReasonDisabled: "disabled",
+		ReasonDaemonDown: "daemon_down", ReasonDaemonSlow: "daemon_slow", ReasonRingFull: "ring_full",
+		ReasonUnsupported: "unsupported_packet", ReasonUpstream: "upstream_unusable",
+		ReasonOverload: "overload", ReasonShutdown: "shutdown",
+	}[r]
+}
+
+// DropReason is why a packet from a pod was dropped.
+type DropReason uint8
+
+// The reasons for dropping a packet.
+const (
+	DropSpoofed       = DropReason(programOutcomeDROPPED_SPOOFED - firstDrop)        // its source is that of kube-dns
+	DropRewriteFailed = DropReason(programOutcomeDROPPED_REWRITE_FAILED - firstDrop) // the answer was replaced while it was copied
+	DropSendFailed    = DropReason(programOutcomeDROPPED_SEND_FAILED - firstDrop)    // reinjection failed; usually the pod is gone
+	DropDiscarded     = DropReason(programOutcomeDROPPED_DISCARDED - firstDrop)      // Datapath.Discard
+	NumDropReasons    = DropReason(programOutcomeDELIVERED - firstDrop)
+
+	firstDrop = programOutcomeDROPPED_SPOOFED
+)
+
+// String returns the reason as a metric label value.
+func (r DropReason) String() string {
+	return [NumDropReasons]string{
+		DropSpoofed: "spoofed", DropRewriteFailed: "rewrite_failed", DropSendFailed: "send_failed", DropDiscarded: "discarded",
+	}[r]
+}
+
+// Counters counts the UDP queries that the Handler did not answer. Probes are not included.
+type Counters struct {
+	Positive, NoData, NXDomain uint64     // kernel cache hits
+	Bypassed                   uint64     // queries bypassed or reinjected
+	BypassResponses            [16]uint64 // responses from the kube-proxy path, by rcode
+}
+
+func (c *Counters) add(kernel *[programCounterCOUNTERS]uint64) {
+	c.Positive += kernel[programCounterHIT_POSITIVE]
+	c.NoData += kernel[programCounterHIT_NODATA]
+	c.NXDomain += kernel[programCounterHIT_NXDOMAIN]
+	c.Bypassed += kernel[programCounterBYPASSED]
+	for rcode, n := range kernel[programCounterBYPASS_RESPONSES:] {
+		c.BypassResponses[rcode] += n
+	}
+}
+
+// Stats holds the node's totals since New.
+type Stats struct {
+	Counters
+	Delivered  uint64 // UDP queries passed to user space
+	BypassedBy [NumReasons]uint64
+	Dropped    [NumDropReasons]uint64
+	EventsLost uint64 // because ReadEvents was not called often enough
+}
+
+// Stats returns the node's totals.
+func (d *Datapath) Stats() (s Stats) {
+	var cpus []programTotals
+	_ = d.objects.NodeTotals.Lookup(uint32(0), &cpus) // an array element always exists
+	var outcomes [programOutcomeOUTCOMES]uint64
+	for i := range outcomes {
+		outcomes[i] = d.outcomes[i].Load()
+	}
+	for cpu := range cpus {
+		s.add(&cpus[cpu].Counters)
+		for i, n := range cpus[cpu].Outcomes {
+			outcomes[i] += n
+		}
+	}
+	copy(s.BypassedBy[:], outcomes[:])
+	copy(s.Dropped[:], outcomes[firstDrop:])
+	s.Delivered, s.EventsLost = outcomes[programOutcomeDELIVERED], outcomes[programOutcomeEVENT_LOST]
+	return s
+}
+
+// Counters returns each client's cumulative counters, whether or not it has a lease. They remain
+// for 5 s after the veth is removed. A veth has at most 32 keys; further clients share one with
+// unspecified addresses.
+func (d *Datapath) Counters() map[Key]Counters {
+	usage, _ := readMap[programClient, programUsage](d.objects.ClientUsage) // incomplete at worst
+	all := make(map[Key]Counters, len(usage))
+	for client, u := range usage {
+		var c Counters
+		c.add(&u.Counters)
+		all[client.key()] = c
+	}
+	return all
+}
+
+// Event describes a UDP response that the Handler did not send.
+type Event struct {
+	Client      netip.Addr
+	Name        []byte // wire format, in the client's case; valid only during the callback
+	Type, Rcode uint16
+	Answers     int  // records in the answer section
+	Bypassed    bool // it came from the kube-proxy path rather than the kernel cache
+}
+
+// SetTrace selects whether every response causes an Event, or only each client's first 16 per
+// second. It does not change how queries are answered.
+func (d *Datapath) SetTrace(on bool) { atomic.StoreUint32(&d.control.Trace, kernelBool(on)) }
+
+// ReadEvents calls f for the buffered events, oldest first, without waiting for more. The buffer
+// holds about 3,400.
+func (d *Datapath) ReadEvents(f func(Event)) {
+	var raw programEvent
+	// At most one buffer's worth, so that a flood cannot keep the caller here.
+	for range d.events.size / uint64(unsafe.Sizeof(raw)) {
+		if !d.events.next(func(b []byte) { raw = *(*programEvent)(unsafe.Pointer(&b[0])) }) {
+			return
+		}
+		if e, ok := raw.parse(); ok {
+			f(e)
+		}
+	}
+}
+
+// parse returns false if the response has no well-formed question.
+func (e *programEvent) parse() (Event, bool) {
+	msg := e.Message[:e.Length]
+	if len(msg) < dnsHeaderLen || binary.BigEndian.Uint16(msg[4:]) != 1 {
+		return Event{}, false
+	}
+	question := msg[dnsHeaderLen:]
+	n := nameLen(question)
+	if n == 0 || len(question) < n+2 {
+		return Event{}, false
+	}
+	return Event{
+		Client:   e.Client.addr(),
+		Name:     question[:n],
+		Type:     binary.BigEndian.Uint16(question[n:]),
+		Rcode:    uint16(msg[3] & 15),
+		Answers:  int(binary.BigEndian.Uint16(msg[6:])),
+		Bypassed: e.Bypassed != 0,
+	}, true
+}
+
+// nameLen returns the length of the uncompressed name at the start of b, or 0 if it is malformed.
+func nameLen(b []byte) int {
+	const maxLabel, maxName = 63, 255 // RFC 1035, section 2.3.4
+	for i := 0; i < min(len(b), maxName) && b[i] <= maxLabel; i += int(b[i]) + 1 {
+		if b[i] == 0 {
+			return i + 1
+		}
+	}
+	return 0
+}
