@@ -14,6 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/iptables"
 )
 
@@ -66,9 +67,12 @@ func cleanup(ctx context.Context, control string) error {
 	if !errors.Is(err, admin.ErrNoDaemon) || errors.Is(err, os.ErrPermission) {
 		return err
 	}
-	lock, err := agent.Lock() // until the end: none begins meanwhile
-	if errors.Is(err, agent.ErrLocked) {
-		return fmt.Errorf("%w, and does not answer on %s: end it first, or name its control socket (--control=PATH)", agent.ErrLocked, control)
+	lock, err := intercept.Lock() // keeps a new daemon from starting meanwhile
+	if errors.Is(err, intercept.ErrLocked) {
+		return fmt.Errorf("%w, but does not answer on %s: stop it first, or name its control socket (--control=PATH)", err, control)
 	}
-	return errors.Join(err, datapath.Cleanup(), iptables.Remove(), lock.Close())
+	if err != nil {
+		return err
+	}
+	return errors.Join(datapath.Cleanup(), iptables.Remove(), lock.Close())
 }

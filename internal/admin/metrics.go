@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/netip"
 	"runtime"
-	"slices"
 	"strconv"
 	"time"
 
@@ -133,13 +132,15 @@ func (c collector) Describe(chan<- *prometheus.Desc) {}
 // Collect sends all metrics.
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	srv, now := c.srv, c.srv.state.Load()
-	works := now.Datapath != nil && now.Datapath.Check() == nil
-	for _, addr := range now.Servers {
-		gauge(ch, descActive, boolean(works && slices.Contains(now.Intercepted, addr)), netip.AddrPortFrom(addr, dnsPort).String())
-	}
-	if now.Datapath != nil {
-		for r, n := range now.Datapath.Stats().Passed {
-			counter(ch, descPassed, n, datapath.Reason(r).String()) //nolint:gosec // an index
+	if now.Interceptor != nil {
+		s := now.Interceptor.Status()
+		for _, addr := range s.Servers {
+			gauge(ch, descActive, boolean(s.State.Active() && s.DatapathErr == nil), netip.AddrPortFrom(addr, dnsPort).String())
+		}
+		if d := now.Interceptor.Datapath(); d != nil {
+			for r, n := range d.Stats().BypassedBy {
+				counter(ch, descPassed, n, datapath.Reason(r).String()) //nolint:gosec // an index
+			}
 		}
 	}
 	reasons, _ := srv.opts.Conditions.Get()

@@ -8,8 +8,8 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
-	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
@@ -28,9 +28,7 @@ type State struct {
 	Forwarder *upstream.Forwarder
 	Listening []netip.AddrPort
 
-	Datapath    *datapath.Tap // nil if not loaded
-	Servers     []netip.Addr  // that should be intercepted
-	Intercepted []netip.Addr  // that are
+	Interceptor *intercept.Interceptor // nil with intercept.mode none
 
 	Guard     *ctguard.Guard   // nil if disabled
 	Conntrack *ctnetlink.Table // nil if the guard is disabled

@@ -12,7 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/ctguard"
-	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
@@ -169,11 +169,10 @@ func probePod(ctx context.Context, p *status.DNSPod, domain string) {
 // addFlows adds what guard and tap know of DNS pods and of their clients.
 func (srv *Server) addFlows(ctx context.Context, s *status.Status, now *State) {
 	name := now.clientName
-	if now.Datapath != nil {
-		clients, _ := now.Datapath.Clients() // without them the rest is told, as below
-		for _, c := range clients {
-			if !c.Proven && c.Queries >= manyQueries && c.Age < waitingFor {
-				s.Unanswered = append(s.Unanswered, name(c.Address))
+	if now.Interceptor != nil {
+		for _, c := range now.Interceptor.Status().Clients {
+			if c.Verdict == intercept.Denied {
+				s.Unanswered = append(s.Unanswered, name(c.Client))
 			}
 		}
 	}
@@ -242,9 +241,9 @@ func (srv *Server) addFacts(s *status.Status, now *State) {
 			add("upstream", "%v over %v: %d questions, %s", p.Server, p.Transport, p.Queries, how)
 		}
 	}
-	if now.Datapath != nil {
-		served := slices.DeleteFunc(now.Datapath.Stats().Links, func(l datapath.Link) bool { return !l.Pod || l.Waits || l.Err != nil })
-		add("tap", "answers for %v at %d links of pods", now.Intercepted, len(served))
+	if now.Interceptor != nil {
+		i := now.Interceptor.Status()
+		add("intercept", "%v: %v", i.Servers, i.State)
 	}
 	if now.Guard != nil {
 		g := now.Guard.Stats()

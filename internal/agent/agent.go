@@ -10,18 +10,16 @@ import (
 	"os/signal"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
-	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
-	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -50,43 +48,35 @@ type agent struct {
 	shutdown context.CancelFunc // ends the process in order
 
 	// The parts that live as long as the process.
-	conditions *admin.Conditions
-	admin      *admin.Server
-	cache      *cache.Cache
-	resolver   *resolver.Resolver
-	server     *server.Server
-	guard      *ctguard.Guard   // nil: off
-	kernel     *ctnetlink.Table // the guard's table
-	watcher    *kube.Watcher    // nil: there is no cluster
-	nodeName   string           // whose pods are watched
-	tasks      sync.WaitGroup
+	conditions  *admin.Conditions
+	admin       *admin.Server
+	cache       *cache.Cache
+	resolver    *resolver.Resolver
+	server      *server.Server
+	interceptor *intercept.Interceptor // nil with intercept.mode none
+	guard       *ctguard.Guard         // nil: off
+	kernel      *ctnetlink.Table       // the guard's table
+	watcher     *kube.Watcher          // nil: there is no cluster
+	nodeName    string                 // whose pods are watched
+	tasks       sync.WaitGroup
 
 	// What the loop waits for.
-	states       chan *kube.State
-	changed      chan struct{} // capacity 1: a watch, or an upstream's health
-	probed       chan probeResult
-	sickFlows    chan upstream.EndpointError // capacity 1
-	fallbackNews chan iptables.Status
-	tapEnded     chan error // nil: there is no tap
-	nextProbe    *time.Timer
-	nextTap      *time.Timer
+	states        chan *kube.State
+	changed       chan struct{} // capacity 1: a watch, or an upstream's health
+	probed        chan probeResult
+	sickFlows     chan upstream.EndpointError // capacity 1
+	interceptDone chan error                  // the result of interceptor.Run
+	nextProbe     *time.Timer
 
 	// What only the loop knows.
 	unanswered     string                  // why no upstream has answered yet; empty: one has
 	down           bool                    // see serviceDown
-	lock           io.Closer               // see Lock
-	tapProblem     string                  // why there is no tap
-	table          iptables.Config         // in use
-	endFallback    func()                  // see runFallback
 	endpointErrors map[string]sickEndpoint // by pod
 	lastSick       time.Time
-	clients        atomic.Pointer[map[netip.Addr]kube.Client] // for twins
 
 	*settings
 	forwarder   *upstream.Forwarder
 	listening   []netip.AddrPort  // the sockets
-	tap         *datapath.Tap     // nil: not loaded
-	intercepted []netip.Addr      // for which the tap answers
 	sick        map[string]string // DNS pods, with the error that they answer
 	nodeInDoubt bool
 	reloads     admin.Reloads
@@ -126,13 +116,7 @@ func newAgent(o Options, cfg *config.Config) *agent {
 	a := &agent{
 		options: o, started: time.Now(), unanswered: "none has answered yet", endpointErrors: map[string]sickEndpoint{},
 		states: make(chan *kube.State), changed: make(chan struct{}, 1), probed: make(chan probeResult), sickFlows: make(chan upstream.EndpointError, 1),
-		fallbackNews: make(chan iptables.Status), endFallback: func() {},
-		nextProbe: time.NewTimer(0), nextTap: time.NewTimer(0),
-	}
-	if cfg.Intercept.Mode == config.InterceptNone {
-		a.nextTap.Stop()
-	} else {
-		a.tapProblem = "not begun yet"
+		nextProbe: time.NewTimer(0),
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)
 	a.conditions = admin.NewConditions(a.log)
@@ -172,6 +156,11 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if a.watcher != nil {
 		a.tasks.Go(func() { a.watcher.Run(ctx) })
 	}
+	if cfg.Intercept.Mode != config.InterceptNone {
+		a.interceptor = intercept.New(intercept.Config{Resolver: a.resolver, Conditions: a.conditions, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout})
+		a.interceptDone = make(chan error, 1)
+		go func() { a.interceptDone <- a.interceptor.Run(ctx) }()
+	}
 	return a.update(ctx)
 }
 
@@ -209,13 +198,6 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 		case flow := <-a.sickFlows:
 			a.takeSick(flow)
 			continue // there may be many, and pages can wait for the next tick
-		case <-a.nextTap.C:
-			a.loadTap()
-		case err := <-a.tapEnded:
-			a.closeTap()
-			a.tapFailed(err)
-		case s := <-a.fallbackNews:
-			a.tellFallback(s)
 		case <-tick.C:
 			tick.Reset(tickInterval)
 			a.takeFiles()
@@ -232,7 +214,7 @@ func (a *agent) update(ctx context.Context) error {
 	if err := a.listen(ctx); err != nil {
 		return err
 	}
-	notIntercepting := a.intercept()
+	a.updateInterceptor()
 	a.publish()
 	// The reasons not to be ready go last: all parts follow now.
 	if a.noUpstream != nil {
@@ -241,7 +223,6 @@ func (a *agent) update(ctx context.Context) error {
 	if a.conditions.NotReady("upstream", a.unanswered) && a.noUpstream != nil {
 		a.log.Info("waiting", "reason", a.noUpstream)
 	}
-	a.conditions.NotReady("intercept", notIntercepting)
 	a.tellWatches()
 	return nil
 }
@@ -258,9 +239,7 @@ func (a *agent) publish() {
 		Forwarder: a.forwarder,
 		Listening: a.listening,
 
-		Datapath:    a.tap,
-		Servers:     a.tapSettings.Servers,
-		Intercepted: a.intercepted,
+		Interceptor: a.interceptor,
 
 		Guard:     a.guard,
 		Conntrack: a.kernel,
@@ -336,11 +315,9 @@ func (a *agent) listen(ctx context.Context) error {
 func (a *agent) close() error {
 	a.log.Info("leaving: answering what was received")
 	a.conditions.NotReady("leaving", "the process was told to end")
-	a.closeTap()
-	a.endFallback()
 	var errs []error
-	if a.lock != nil {
-		errs = append(errs, a.lock.Close())
+	if a.interceptor != nil { // first: it needs the resolver to drain
+		errs = append(errs, <-a.interceptDone)
 	}
 	if a.resolver != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)

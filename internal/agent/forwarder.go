@@ -7,16 +7,16 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
 	u := s.upstreamConfig
 	if s.config.Intercept.Mode != config.InterceptNone {
-		u.Control = datapath.Own
+		u.Control = iptables.Exempt
 	}
 	u.OnHealth = func(h upstream.HealthChange) {
 		a.wake()

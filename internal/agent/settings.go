@@ -6,11 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
-	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/search"
@@ -28,11 +27,10 @@ type settings struct {
 	noService  error        // why service is empty
 	noUpstream error        // the same, if the Service is an upstream: then nobody can be asked
 
-	resolverSettings resolver.Settings // without Forwarder
-	upstreamConfig   upstream.Config   // without functions, so that it can be compared
-	fallbackConfig   iptables.Config
-	tapSettings      datapath.Settings
-	notIntercepted   string // why all queries take the ordinary path; empty: they need not
+	resolverSettings  resolver.Settings // without Forwarder
+	upstreamConfig    upstream.Config   // without functions, so that it can be compared
+	interceptSettings intercept.Settings
+	notIntercepted    string // why all queries take the ordinary path; empty: they need not
 }
 
 // dnsPort is the port of the cluster's DNS Service, as kubelet assumes it.
@@ -65,29 +63,9 @@ func build(cfg *config.Config, cluster *kube.State, m machine) (*settings, error
 	if cfg.Intercept.Mode == config.InterceptNone {
 		return s, nil
 	}
-	// The environment tells one family's address: the table may know more.
-	s.fallbackConfig = iptables.Config{ClusterIPs: s.service, Provisional: !fromCluster, Zone: cfg.Intercept.Zone, Priority: datapath.Priority}
-	for _, a := range cfg.Listen {
-		s.fallbackConfig.Addresses = append(s.fallbackConfig.Addresses, a.Addr())
-	}
-	s.tapSettings = datapath.Settings{
-		Servers: slices.Clone(s.fallbackConfig.Addresses), Endpoints: dnsEndpoints(cluster, cfg.Kubernetes.DNSService),
-		Exclude: slices.Clone(cfg.Intercept.Exclude),
-	}
-	if cfg.Intercept.Mode == config.InterceptClusterIP {
-		for _, a := range s.service {
-			if !slices.Contains(s.tapSettings.Servers, a) { // listen may have it, too
-				s.tapSettings.Servers = append(s.tapSettings.Servers, a)
-			}
-		}
-	}
-	for a, client := range cluster.Clients {
-		if client.Excluded {
-			s.tapSettings.Exclude = append(s.tapSettings.Exclude, netip.PrefixFrom(a, a.BitLen()))
-		}
-	}
 	s.notIntercepted = notIntercepted(cfg, cluster, m)
-	return s, s.fallbackConfig.Validate()
+	s.interceptSettings = interceptSettings(s)
+	return s, s.interceptSettings.Rules.Validate()
 }
 
 func resolverSettings(cfg *config.Config, cluster *kube.State, m machine) (r resolver.Settings, err error) {
@@ -218,27 +196,6 @@ func notIntercepted(cfg *config.Config, cluster *kube.State, m machine) string {
 		return ""
 	}
 	return fmt.Sprintf("%s; if that concerns no pod, annotate the Service %v with dnsguard.io/intercept: \"true\"", strings.Join(reasons, "; "), cfg.Kubernetes.DNSService)
-}
-
-// dnsEndpoints returns the serving endpoints of the DNS Service, where the guard watches
-// them: the tap answers the node's own clients on the way there.
-func dnsEndpoints(cluster *kube.State, name config.ServiceName) (addrs []netip.Addr) {
-	if cluster.Guard == nil {
-		return nil
-	}
-	for _, service := range cluster.Guard.Services {
-		if service.Name != name.String() {
-			continue
-		}
-		for _, p := range service.Ports {
-			for _, e := range p.Endpoints {
-				if e.Serving && !slices.Contains(addrs, e.Addr.Addr()) {
-					addrs = append(addrs, e.Addr.Addr())
-				}
-			}
-		}
-	}
-	return addrs
 }
 
 // searchDomains returns the domains that pods of this node search after the cluster's:

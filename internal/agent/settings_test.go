@@ -29,43 +29,43 @@ func TestBuild(t *testing.T) {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{},
 			machine{},
-			[]string{"unknown: the cluster has not told it, and the environment has no KUBE_DNS_SERVICE_HOST", "tap: 169.254.20.10", "fallback: provisional"},
+			[]string{"unknown: the cluster has not told it, and the environment has no KUBE_DNS_SERVICE_HOST", "intercepted: 169.254.20.10", "fallback: provisional"},
 		},
 		"no such Service": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{DNS: new(kube.DNSService), Missing: missing},
 			machine{},
-			[]string{"unknown: the cluster has no such Service", "tap: 169.254.20.10", "fallback: provisional"},
+			[]string{"unknown: the cluster has no such Service", "intercepted: 169.254.20.10", "fallback: provisional"},
 		},
 		"headless": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{DNS: new(kube.DNSService)},
 			machine{},
-			[]string{"unknown: it has no ClusterIP", "tap: 169.254.20.10", "fallback: provisional"},
+			[]string{"unknown: it has no ClusterIP", "intercepted: 169.254.20.10", "fallback: provisional"},
 		},
 		"the environment alone": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{},
 			machine{service: "10.96.0.10"},
-			[]string{"upstream: 10.96.0.10:53", "tap: 169.254.20.10", "tap: 10.96.0.10", "fallback: provisional"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "intercepted: 10.96.0.10", "fallback: provisional"},
 		},
 		"the cluster wins": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both}, Clients: map[netip.Addr]kube.Client{pod: {Excluded: true}, other: {}}},
 			machine{service: "192.0.2.1"},
-			[]string{"upstream: 10.96.0.10:53", "upstream: [fd00:10:96::a]:53", "tap: 169.254.20.10", "tap: 10.96.0.10", "tap: fd00:10:96::a", "excluded: 10.244.0.2/32"},
+			[]string{"upstream: 10.96.0.10:53", "upstream: [fd00:10:96::a]:53", "intercepted: 169.254.20.10", "intercepted: 10.96.0.10", "intercepted: fd00:10:96::a", "excluded: 10.244.0.2/32"},
 		},
 		"the ClusterIP is among the addresses": {
 			"listen: [10.96.0.10]\nintercept: {mode: cluster-ip}\n",
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1]}},
 			machine{},
-			[]string{"upstream: 10.96.0.10:53", "tap: 10.96.0.10"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 10.96.0.10"},
 		},
 		"the link-local address alone": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{},
 			machine{service: "10.96.0.10"},
-			[]string{"upstream: 10.96.0.10:53", "tap: 169.254.20.10", "fallback: provisional"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "fallback: provisional"},
 		},
 		"sockets": {
 			"listen: [127.0.0.1]\nintercept: {mode: none}\nupstreams: [{servers: [192.0.2.1]}]\n",
@@ -77,25 +77,25 @@ func TestBuild(t *testing.T) {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1], Intercept: "false"}},
 			machine{},
-			[]string{"upstream: 10.96.0.10:53", "tap: 169.254.20.10", `not intercepted: the Service kube-system/kube-dns has the annotation dnsguard.io/intercept: "false"`},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", `not intercepted: the Service kube-system/kube-dns has the annotation dnsguard.io/intercept: "false"`},
 		},
 		"Cilium": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1]}},
 			machine{byName: true},
-			[]string{"upstream: 10.96.0.10:53", "tap: 169.254.20.10", "not intercepted: Cilium or Antrea runs here"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "not intercepted: Cilium or Antrea runs here"},
 		},
 		"CoreDNS has to see who asks": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1]}},
 			machine{clientRules: true, byName: true},
-			[]string{"upstream: 10.96.0.10:53", "tap: 169.254.20.10", "which have to see the answers; CoreDNS's Corefile has rules by the client's address"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "which have to see the answers; CoreDNS's Corefile has rules by the client's address"},
 		},
 		"Cilium without policies by name": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1], Intercept: "true"}},
 			machine{byName: true},
-			[]string{"upstream: 10.96.0.10:53", "tap: 169.254.20.10"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -123,13 +123,13 @@ func summary(s *settings) (lines []string) {
 			add("upstream", server.Addr)
 		}
 	}
-	for _, addr := range s.tapSettings.Servers {
-		add("tap", addr)
+	for _, addr := range s.interceptSettings.Servers() {
+		add("intercepted", addr)
 	}
-	for _, prefix := range s.tapSettings.Exclude {
+	for _, prefix := range s.interceptSettings.Exclude {
 		add("excluded", prefix)
 	}
-	if s.fallbackConfig.Provisional {
+	if s.interceptSettings.Rules.Provisional {
 		add("fallback", "provisional")
 	}
 	if s.notIntercepted != "" {

@@ -1,0 +1,356 @@
+package intercept
+
+import (
+	"math/rand/v2"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// equal compares a value of the fake, which is read under its lock, or any other.
+func equal[T any](f *fake, what string, got *T, want T) {
+	f.Helper()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if diff := cmp.Diff(want, *got, cmpopts.EquateComparable(netip.Addr{}, netip.AddrPort{}), cmpopts.EquateEmpty()); diff != "" {
+		f.Errorf("%s (-want +got):\n%s", what, diff)
+	}
+}
+
+func (f *fake) expectVerdict(key datapath.Key, want Verdict) {
+	f.Helper()
+	equal(f, "verdict of "+key.Client.String(), new(f.verdict(key)), want)
+}
+
+func (f *fake) beginOutage() {
+	f.setNetwork(down)
+	f.update(func(s *Settings) { s.UpstreamUnusable = true })
+}
+
+func TestIdleClientCostsOneProbe(t *testing.T) {
+	run(t, func(f *fake) {
+		syn := f.send(podA, true)
+		f.expect(podA, forwarded, rtt)
+		equal(f, "SYN", new(<-syn), replayed)
+		f.expect(podA, forwarded, 0)
+		sleep(time.Hour)
+		equal(f, "probes", &f.probes, map[netip.Addr]int{podA.Client: 1})
+		f.expect(podA, forwarded, rtt)
+	})
+}
+
+func TestActiveClientNeverWaits(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		f.expect(podB, forwarded, rtt)
+		start := time.Now()
+		for range 100 {
+			equal(f, "kernel hits", new(f.hitFor(podA, time.Second)), time.Second)
+			equal(f, "TCP query", new(f.interceptor.admit(podB)), serve)
+		}
+		equal(f, "elapsed time", new(time.Since(start)), 100*time.Second)
+		equal(f, "probes at 0, 4, 31, 58 and 85 s", &f.probes, map[netip.Addr]int{podA.Client: 5, podB.Client: 5})
+	})
+}
+
+func TestRevocation(t *testing.T) {
+	for age, limit := range map[time.Duration]time.Duration{0: shortLease, 4100 * time.Millisecond: testLease} {
+		run(t, func(f *fake) {
+			f.expect(podA, forwarded, rtt)
+			f.hitFor(podA, age)
+			f.setNetwork(dropFrom(podA.Client))
+			if took := f.hitFor(podA, time.Hour); took > limit {
+				f.Errorf("a client aged %v was served for %v after its denial, want at most %v", age, took, limit)
+			}
+			f.expect(podA, passed, 0)
+			equal(f, "TCP query", new(f.interceptor.admit(podA)), bypass)
+			equal(f, "closed clients", &f.closed, []datapath.Key{podA})
+		})
+	}
+}
+
+func TestDeniedClient(t *testing.T) {
+	refuse := func(from netip.Addr) (uint16, time.Duration) {
+		if from == podA.Client {
+			return dnswire.RcodeRefused, rtt
+		}
+		return healthy(from)
+	}
+	for name, policy := range map[string]network{"dropped": dropFrom(podA.Client), "refused": refuse} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fake) {
+				f.expect(podA, forwarded, rtt)
+				f.setNetwork(policy)
+				sleep(90 * time.Second)
+				f.expect(podA, reinjected, probeWindow)
+				sleep(probeInterval)
+				f.expectVerdict(podA, Denied)
+
+				f.locked(func() { clear(f.probes) })
+				for range 10 {
+					f.expect(podA, passed, 0)
+					sleep(reprobeInterval)
+					f.expect(podA, reinjected, 0)
+				}
+				sleep(time.Hour)
+				equal(f, "probes", &f.probes, map[netip.Addr]int{podA.Client: 10 * fewProbes})
+
+				f.setNetwork(healthy)
+				f.expect(podA, reinjected, 0)
+				sleep(rtt)
+				f.expect(podA, forwarded, 0)
+			})
+		})
+	}
+}
+
+func TestLateServfailGrantsLease(t *testing.T) {
+	run(t, func(f *fake) {
+		f.setNetwork(func(netip.Addr) (uint16, time.Duration) { return dnswire.RcodeServFail, 4 * time.Second })
+		f.expect(podA, reinjected, probeWindow)
+		sleep(4 * time.Second)
+		f.expect(podA, forwarded, 0)
+	})
+}
+
+// With one of two endpoints dead, allowed pods are served and revoked ones are not.
+func TestHalfOfProbesLost(t *testing.T) {
+	run(t, func(f *fake) {
+		random := rand.New(rand.NewPCG(1, 2))
+		for n := range byte(50) {
+			f.setNetwork(dropIf(func(netip.Addr) bool { return random.IntN(2) == 0 }))
+			equal(f, "first query", new(<-f.send(pod(n), false)), forwarded)
+			sleep(time.Minute)
+			f.setNetwork(dropIf(func(from netip.Addr) bool { return from != nodeIP || random.IntN(2) == 0 }))
+			f.expect(pod(n), reinjected, probeWindow)
+			sleep(time.Minute)
+		}
+	})
+}
+
+// Whenever an outage begins or ends relative to a series of probes, it must not cause a denial.
+func TestOutageIsNeverADenial(t *testing.T) {
+	for _, begins := range []bool{true, false} {
+		for offset := 10 * time.Millisecond; offset < probeWindow; offset += probeInterval {
+			run(t, func(f *fake) {
+				f.expect(podA, forwarded, rtt)
+				sleep(time.Minute)
+				start := time.Now()
+				f.setNetwork(dropIf(func(from netip.Addr) bool {
+					at := time.Since(start)
+					if begins { // the pod is unlucky until then
+						return at > offset || from != nodeIP
+					}
+					// It ends after the early controls, and the pod is unlucky for the rest of the series.
+					return at < offset+fewProbes*probeInterval || from != nodeIP && at < probeWindow
+				}))
+				<-f.send(podA, false)
+				sleep(time.Minute)
+				f.expectVerdict(podA, Allowed)
+				equal(f, "closed clients", &f.closed, nil)
+			})
+		}
+	}
+}
+
+func TestOtherPodsCountAsControls(t *testing.T) {
+	run(t, func(f *fake) {
+		f.setNetwork(dropIf(func(from netip.Addr) bool { return from == nodeIP || from == podA.Client }))
+		first := f.send(podA, false)
+		f.expect(podB, forwarded, rtt)
+		<-first
+		f.expect(pod(3), forwarded, rtt)
+		sleep(probeInterval)
+		f.expectVerdict(podA, Denied)
+	})
+}
+
+func TestOutageKeepsVerdicts(t *testing.T) {
+	for name, detect := range map[string]func(*fake){
+		"upstream unusable": (*fake).beginOutage,
+		"no endpoints":      func(f *fake) { f.update(func(s *Settings) { s.EndpointsCurrent = true }) },
+		"controls lost":     func(f *fake) { f.expect(pod(3), reinjected, probeWindow) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fake) {
+				f.setNetwork(dropFrom(podB.Client))
+				f.expect(podA, forwarded, rtt)
+				lastReply := time.Now()
+				f.expect(podB, reinjected, probeWindow)
+				sleep(time.Minute)
+				f.setNetwork(down)
+				detect(f)
+				f.expect(podB, reinjected, 0)
+				f.expect(pod(4), reinjected, 0)
+
+				for ; time.Since(lastReply) < forwardLimit-shortLease; sleep(time.Second) {
+					f.expect(podA, forwarded, 0)
+				}
+				f.hitFor(podA, forwardLimit-time.Since(lastReply))
+				f.expect(podA, cachedOnly, 0)
+				f.expectVerdict(podB, Denied)
+
+				f.setNetwork(healthy)
+				f.hitFor(podA, shortLease)
+				f.expect(podA, forwarded, 0)
+			})
+		})
+	}
+}
+
+func TestRecoveryEndsUnprobedLeases(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		sleep(time.Minute)
+		f.beginOutage()
+		f.expect(podB, reinjected, 0)
+		sleep(time.Second)
+		f.setNetwork(dropFrom(podA.Client))
+		f.update(func(s *Settings) { s.UpstreamUnusable = false })
+		f.expect(podA, reinjected, probeWindow)
+	})
+}
+
+func TestInheritance(t *testing.T) {
+	anonymous, newPod := pod(3), pod(4)
+	for name, tt := range map[string]struct {
+		identity string
+		spoofed  datapath.Key
+		idle     time.Duration
+		want     fate
+	}{
+		"same identity":              {identity: "web", want: forwarded},
+		"same identity, idle peer":   {identity: "web", idle: forwardLimit, want: cachedOnly},
+		"identity of a denied pod":   {identity: "sandbox", want: reinjected},
+		"other identity":             {identity: "batch", want: reinjected},
+		"no identity":                {want: reinjected},
+		"address behind another pod": {identity: "web", spoofed: newPod, want: reinjected},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fake) {
+				f.setNetwork(dropFrom(podB.Client))
+				f.expect(podA, forwarded, rtt)
+				f.expect(anonymous, forwarded, rtt)
+				f.expect(podB, reinjected, probeWindow)
+				sleep(time.Second + tt.idle)
+				f.beginOutage()
+				f.expect(newPod, reinjected, 0) // before its Pod object has arrived
+				sleep(inheritInterval)
+				f.update(func(s *Settings) {
+					s.Identities = map[netip.Addr]string{podA.Client: "web", podB.Client: "sandbox", newPod.Client: tt.identity}
+				})
+				f.expect(newPod, tt.want, 0)
+			}, func(f *fake) { f.spoofed = tt.spoofed })
+		})
+	}
+}
+
+func TestNodeCutOff(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		f.setNetwork(dropFrom(nodeIP))
+		f.update(func(s *Settings) { s.UpstreamUnusable = true })
+		sleep(probeWindow)
+		for range 60 {
+			f.expectState(CutOff, "allow the node's addresses")
+			f.expect(podA, passed, 0)
+			sleep(time.Second)
+		}
+
+		f.setNetwork(down)
+		sleep(cutOffInterval + 2*probeWindow)
+		f.expectState(Outage, "")
+		f.expect(podA, forwarded, 0)
+
+		// Neither heavy loss nor a recovery that the forwarder has yet to notice is a cut-off.
+		sent := 0
+		lossy := dropIf(func(from netip.Addr) bool {
+			if from != nodeIP {
+				sent++
+			}
+			return from == nodeIP || sent%5 != 0
+		})
+		for _, n := range []network{lossy, healthy} {
+			f.setNetwork(n)
+			for range 100 {
+				sleep(100 * time.Millisecond)
+				f.expectState(Outage, "")
+			}
+		}
+		f.update(func(s *Settings) { s.UpstreamUnusable = false })
+		f.expectState(Serving, "")
+	})
+}
+
+func TestSlowQueryTriggersProbe(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		f.hitFor(podA, 10*time.Second)
+		f.locked(func() { clear(f.probes) })
+		for range 100 {
+			f.slow(podA.Client)
+			sleep(100 * time.Millisecond)
+		}
+		equal(f, "probes in 10 s", &f.probes, map[netip.Addr]int{podA.Client: 2})
+	})
+}
+
+func TestLeaseEndsWithVeth(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		f.setNetwork(down)
+		held := f.send(podB, false)
+		f.handler.LinkRemoved(podA.Ifindex)
+		f.handler.LinkRemoved(podB.Ifindex)
+		equal(f, "held query", new(<-held), reinjected)
+		equal(f, "kernel hit", new(f.hit(podA)), false)
+		equal(f, "closed clients", &f.closed, []datapath.Key{podA, podB})
+		f.expect(podA, reinjected, probeWindow)
+	})
+}
+
+func TestSpoofingPodIsContained(t *testing.T) {
+	run(t, func(f *fake) {
+		f.setNetwork(dropIf(func(from netip.Addr) bool { return from != nodeIP && from != podB.Client }))
+		held := 0
+		for n := range 10000 {
+			key := podA
+			key.Client = netip.AddrFrom4([4]byte{10, 9, 0, byte(n)})
+			if len(f.send(key, false)) == 0 {
+				held++
+			}
+		}
+		equal(f, "held queries", &held, maxHeldPerVeth)
+		equal(f, "clients", new(len(f.interceptor.Status().Clients)), maxClientsPerVeth)
+		f.expect(podB, forwarded, rtt)
+	})
+}
+
+func TestIdleAddressesAreEvicted(t *testing.T) {
+	run(t, func(f *fake) {
+		for n := range byte(3 * maxClientsPerVeth) {
+			key := pod(n)
+			key.Ifindex = 1
+			f.expect(key, forwarded, rtt)
+			sleep(time.Second)
+		}
+	})
+}
+
+func TestAccessCheckOff(t *testing.T) {
+	run(t, func(f *fake) {
+		f.update(func(s *Settings) { s.CheckAccess = false })
+		f.beginOutage()
+		for range 20 {
+			f.expect(podA, forwarded, 0)
+			equal(f, "kernel hits", new(f.hitFor(podA, time.Hour)), testLease)
+		}
+		equal(f, "probes", &f.probes, nil)
+	})
+}

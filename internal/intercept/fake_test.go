@@ -1,0 +1,349 @@
+package intercept
+
+import (
+	"context"
+	"io"
+	"net/netip"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/iptables"
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+const (
+	rtt       = time.Millisecond
+	testLease = 30 * time.Second
+)
+
+var (
+	clusterIP = netip.MustParseAddr("10.96.0.10")
+	nodeIP    = netip.MustParseAddr("192.0.2.1")
+	podA      = pod(1)
+	podB      = pod(2)
+)
+
+func pod(n byte) datapath.Key {
+	return datapath.Key{Ifindex: int(n), Client: netip.AddrFrom4([4]byte{10, 244, 0, n}), Server: clusterIP}
+}
+
+// fate is how a query ended.
+type fate string
+
+const (
+	forwarded  fate = "answered, forwarding allowed"
+	cachedOnly fate = "answered from the cache only"
+	reinjected fate = "reinjected"
+	passed     fate = "bypassed in the kernel"
+	replayed   fate = "replayed"
+	discarded  fate = "discarded"
+)
+
+// network returns kube-dns's response to a probe from an address. A zero delay drops the probe.
+type network func(from netip.Addr) (rcode uint16, delay time.Duration)
+
+func dropIf(drop func(from netip.Addr) bool) network {
+	return func(from netip.Addr) (uint16, time.Duration) {
+		if drop(from) {
+			return 0, 0
+		}
+		return dnswire.RcodeNoError, rtt
+	}
+}
+
+func dropFrom(addr netip.Addr) network { return dropIf(func(a netip.Addr) bool { return a == addr }) }
+
+var (
+	healthy = dropIf(func(netip.Addr) bool { return false })
+	down    = dropIf(func(netip.Addr) bool { return true })
+)
+
+// fake is the node, the datapath, the resolver and the conditions of an Interceptor under test.
+type fake struct {
+	resolver.KernelCache // never called
+	*testing.T
+
+	interceptor *Interceptor
+	settings    Settings
+	stop        func()
+
+	mu sync.Mutex
+	// Inputs.
+	network                    network
+	lockErr, loadErr, checkErr error
+	attachedAt                 time.Time
+	loadTime                   time.Duration
+	links                      []datapath.Link
+	spoofed                    datapath.Key     // the one key that Owns rejects
+	result                     *resolver.Result // if set, the resolver completes queries with it later
+	// State of the kernel.
+	handler          datapath.Handler
+	serveResult      chan error
+	programmed       datapath.Settings
+	leases, bypasses map[datapath.Key]time.Time // expiry
+	lastHit          map[datapath.Key]time.Time
+	pending          map[*datapath.Packet]chan fate
+	// Records.
+	calls       []string           // to the node, without repetitions
+	probes      map[netip.Addr]int // by source
+	closed      []datapath.Key     // by clientBypassed
+	conditions  map[string]string
+	kernelCache resolver.KernelCache
+	policy      resolver.ReinjectPolicy
+	slow        func(netip.Addr)
+}
+
+// run runs test in virtual time against a started Interceptor. setup runs before the start.
+func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		f := &fake{
+			T: t, network: healthy,
+			settings: Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, ClusterIP: true, CheckAccess: true, Lease: testLease},
+			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{}, lastHit: map[datapath.Key]time.Time{},
+			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[string]string{},
+		}
+		for _, s := range setup {
+			s(f)
+		}
+		f.interceptor = newInterceptor(f, f, f)
+		ctx, cancel := context.WithCancel(t.Context())
+		done := make(chan error)
+		go func() { done <- f.interceptor.Run(ctx) }()
+		f.stop = sync.OnceFunc(func() {
+			cancel()
+			if err := <-done; err != nil {
+				t.Errorf("Run: %v", err)
+			}
+		})
+		defer f.stop()
+		f.update(func(*Settings) {})
+		test(f)
+	})
+}
+
+func (f *fake) locked(do func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	do()
+}
+
+func (f *fake) setNetwork(n network) { f.locked(func() { f.network = n }) }
+
+func (f *fake) update(change func(*Settings)) {
+	change(&f.settings)
+	f.interceptor.Update(f.settings)
+	synctest.Wait()
+}
+
+func sleep(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+// send sends a packet that misses the kernel cache.
+func (f *fake) send(key datapath.Key, syn bool) <-chan fate {
+	p, result := &datapath.Packet{Origin: datapath.Origin{Key: key}, SYN: syn}, make(chan fate, 1)
+	f.mu.Lock()
+	f.pending[p] = result
+	h, pass := f.handler, f.programmed.BypassAll || time.Now().Before(f.bypasses[key])
+	f.mu.Unlock()
+	if pass {
+		f.end(p, passed)
+	} else {
+		h.HandlePacket(p)
+	}
+	return result
+}
+
+// hit sends a query for a name in the kernel cache, and reports whether the kernel answered.
+func (f *fake) hit(key datapath.Key) (ok bool) {
+	f.locked(func() {
+		if ok = time.Now().Before(f.leases[key]); ok {
+			f.lastHit[key] = time.Now()
+		}
+	})
+	return ok
+}
+
+// hitFor sends kernel hits until one fails or limit has passed, and returns the time taken.
+func (f *fake) hitFor(key datapath.Key, limit time.Duration) time.Duration {
+	start := time.Now()
+	for time.Since(start) < limit && f.hit(key) {
+		sleep(100 * time.Millisecond)
+	}
+	return time.Since(start)
+}
+
+// expect sends a query, and checks how and when it ends.
+func (f *fake) expect(key datapath.Key, want fate, after time.Duration) {
+	f.Helper()
+	start := time.Now()
+	if got := <-f.send(key, false); got != want || time.Since(start) != after {
+		f.Fatalf("query from %v: %s after %v, want %s after %v", key.Client, got, time.Since(start), want, after)
+	}
+	synctest.Wait()
+}
+
+func (f *fake) verdict(key datapath.Key) Verdict {
+	for _, c := range f.interceptor.Status().Clients {
+		if c.Key == key {
+			return c.Verdict
+		}
+	}
+	return Unknown
+}
+
+func (f *fake) end(p *datapath.Packet, how fate) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	result, ok := f.pending[p]
+	if !ok {
+		f.Errorf("a packet from %v ended twice: %s", p.Client, how)
+		return false
+	}
+	delete(f.pending, p)
+	result <- how
+	return true
+}
+
+func (f *fake) record(call string) {
+	f.locked(func() {
+		if n := len(f.calls); n == 0 || f.calls[n-1] != call {
+			f.calls = append(f.calls, call)
+		}
+	})
+}
+
+func (f *fake) transmit(from netip.Addr) (uint16, time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.probes[from]++
+	return f.network(from)
+}
+
+// The node.
+
+func (f *fake) lock() (_ io.Closer, err error) {
+	f.record("lock")
+	f.locked(func() { err = f.lockErr })
+	return f, err
+}
+
+func (f *fake) Close() error { f.record("unlock"); return nil }
+
+func (f *fake) load() (_ packetPath, err error) {
+	f.record("load")
+	time.Sleep(f.loadTime)
+	f.locked(func() { f.serveResult, err = make(chan error), f.loadErr })
+	return f, err
+}
+
+func (f *fake) unload() error {
+	f.record("unload")
+	close(f.serveResult)
+	return nil
+}
+
+func (f *fake) control(ctx context.Context, _ []byte, _ netip.Addr) (uint16, error) {
+	rcode, delay := f.transmit(nodeIP)
+	if delay == 0 {
+		delay = time.Hour
+	}
+	select {
+	case <-time.After(delay):
+		return rcode, nil
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+}
+
+func (f *fake) steer(_ *Settings, active bool) {
+	f.record(map[bool]string{false: "rules", true: "steer"}[active])
+}
+
+func (f *fake) stopSteering()                 { f.record("stop steering") }
+func (*fake) loaded() *datapath.Datapath      { return nil }
+func (f *fake) clientBypassed(k datapath.Key) { f.locked(func() { f.closed = append(f.closed, k) }) }
+
+// The datapath.
+
+func (f *fake) Serve(h datapath.Handler) error {
+	var result chan error
+	f.locked(func() { f.handler, result = h, f.serveResult })
+	return <-result
+}
+
+func (f *fake) Update(s datapath.Settings) error { f.locked(func() { f.programmed = s }); return nil }
+func (f *fake) Synced() bool                     { return !time.Now().Before(f.attachedAt) }
+func (*fake) Warning() error                     { return nil }
+func (f *fake) Check() (err error)               { f.locked(func() { err = f.checkErr }); return err }
+func (f *fake) Links() (l []datapath.Link)       { f.locked(func() { l = f.links }); return l }
+func (f *fake) Owns(k datapath.Key) bool         { return k != f.spoofed }
+
+func (f *fake) Reply(p *datapath.Packet, msg []byte) bool           { return f.end(p, fate(msg)) }
+func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) bool { return f.end(p, reinjected) }
+func (f *fake) Replay(p *datapath.Packet) bool                      { return f.end(p, replayed) }
+func (f *fake) Discard(p *datapath.Packet) bool                     { return f.end(p, discarded) }
+
+func (f *fake) Probe(o datapath.Origin, query []byte) error {
+	if rcode, delay := f.transmit(o.Client); delay > 0 {
+		query[2], query[3] = 0x80, byte(rcode)
+		h := f.handler
+		time.AfterFunc(delay, func() { h.ProbeReply(o.Key, query) })
+	}
+	return nil
+}
+
+func (f *fake) setEntry(k datapath.Key, lease, bypass time.Duration) error {
+	f.locked(func() {
+		f.leases[k], f.bypasses[k] = time.Now().Add(lease), time.Now().Add(bypass)
+		delete(f.lastHit, k)
+	})
+	return nil
+}
+
+func (f *fake) SetLease(k datapath.Key, ttl time.Duration) error  { return f.setEntry(k, ttl, 0) }
+func (f *fake) SetBypass(k datapath.Key, ttl time.Duration) error { return f.setEntry(k, 0, ttl) }
+func (f *fake) DeleteLease(k datapath.Key) error                  { return f.setEntry(k, 0, 0) }
+
+func (f *fake) LastUsed(k datapath.Key) (t time.Time) {
+	f.locked(func() { t = f.lastHit[k] })
+	return t
+}
+
+// The resolver.
+
+func (f *fake) Resolve(req *resolver.Request, _ []byte) resolver.Result {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.policy = req.Reinject
+	switch {
+	case f.result != nil:
+		responder, res := req.Defer(), *f.result
+		time.AfterFunc(rtt, func() { responder.Respond(res) })
+		return resolver.Result{Action: resolver.Pending}
+	case req.CacheOnly:
+		return resolver.Result{Action: resolver.Reply, Msg: []byte(cachedOnly)}
+	}
+	return resolver.Result{Action: resolver.Reply, Msg: []byte(forwarded)}
+}
+
+func (*fake) Touch([]byte, uint16)                    {}
+func (f *fake) SetKernelCache(k resolver.KernelCache) { f.locked(func() { f.kernelCache = k }) }
+func (f *fake) OnSlow(slow func(netip.Addr))          { f.slow = slow }
+
+// The conditions.
+
+func (f *fake) NotReady(key, text string) bool { f.WarnIf(true, key, text); return false }
+
+func (f *fake) WarnIf(set bool, key, text string) {
+	if !set {
+		text = ""
+	}
+	f.locked(func() { f.conditions[key] = text })
+}

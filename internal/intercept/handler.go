@@ -1,0 +1,91 @@
+package intercept
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+// handler connects one loaded datapath to the resolver. It implements [datapath.Handler].
+type handler struct {
+	datapath packetPath
+	resolver queryResolver
+	access   *access
+	settings *atomic.Pointer[Settings]
+}
+
+// replyBuffers fit any response without EDNS and most with it. Longer ones are allocated.
+var replyBuffers = sync.Pool{New: func() any { return new([1232]byte) }}
+
+func (h *handler) HandlePacket(p *datapath.Packet) {
+	if act, ok := h.access.leased(p.Key); ok {
+		h.dispatch(p, act)
+		return
+	}
+	h.access.check(p.Origin, func(act action) { h.dispatch(p, act) })
+}
+
+func (h *handler) ProbeReply(key datapath.Key, msg []byte) {
+	if dnswire.Rcode(msg) != dnswire.RcodeRefused {
+		h.access.probeAnswered(key)
+	}
+}
+
+func (h *handler) LinkRemoved(ifindex int) { h.access.removeVeth(ifindex) }
+
+func (h *handler) AnswerUsed(name []byte, qtype uint16) { h.resolver.Touch(name, qtype) }
+
+func (h *handler) dispatch(p *datapath.Packet, act action) {
+	switch {
+	case act == bypass:
+		h.datapath.Reinject(p, h.access.bypassReason(p.Key))
+	case p.SYN:
+		h.datapath.Replay(p) // finds the lease this time, and is steered to the listener
+	default:
+		h.resolve(p, act == serveCached)
+	}
+}
+
+func (h *handler) resolve(p *datapath.Packet, cacheOnly bool) {
+	req := resolver.Request{
+		Msg: p.Message, Client: p.Client, Transport: resolver.UDP,
+		CacheOnly: cacheOnly, Reinject: resolver.ReinjectUnavailable,
+		Defer: func() resolver.Responder {
+			return resolver.ResponderFunc(func(res resolver.Result) bool { return h.finish(p, res) })
+		},
+	}
+	if h.settings.Load().ReinjectRefused {
+		req.Reinject = resolver.ReinjectRefused
+	}
+	buf := replyBuffers.Get().(*[1232]byte)
+	defer replyBuffers.Put(buf)
+	h.finish(p, h.resolver.Resolve(&req, buf[:0]))
+}
+
+// finish carries out the resolver's result, and reports whether a reply was sent.
+func (h *handler) finish(p *datapath.Packet, res resolver.Result) (sent bool) {
+	switch res.Action {
+	case resolver.Reply:
+		return h.datapath.Reply(p, res.Msg)
+	case resolver.Reinject:
+		h.datapath.Reinject(p, reinjectReason(res.Reason))
+	case resolver.Drop:
+		h.datapath.Discard(p)
+	case resolver.Pending:
+	}
+	return false
+}
+
+func reinjectReason(r resolver.Reason) datapath.Reason {
+	switch r {
+	case resolver.ReasonOverload:
+		return datapath.ReasonOverload
+	case resolver.ReasonShutdown:
+		return datapath.ReasonShutdown
+	default:
+		return datapath.ReasonUpstream
+	}
+}

@@ -1,0 +1,288 @@
+package intercept
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+const (
+	// resyncInterval is how often the heartbeat and the veths are checked for the conditions.
+	resyncInterval = 2 * time.Second
+	// startupInterval replaces it while waiting for the lock or for the first attachments.
+	startupInterval = 100 * time.Millisecond
+	// loadRetry is long because every attempt runs the verifier over the whole program.
+	loadRetry = time.Minute
+)
+
+var (
+	errStarting = errors.New("starting")
+	errCutOff   = errors.New("kube-dns answers pods but not this node, so all queries bypass the cache: " +
+		"allow the node's addresses in the NetworkPolicies, firewalls and acl rules that protect CoreDNS")
+)
+
+// Config is fixed for the life of an [Interceptor].
+type Config struct {
+	Resolver         *resolver.Resolver
+	Conditions       Conditions
+	HeartbeatTimeout time.Duration
+}
+
+// Conditions receives problems for the operator, by key. It must be safe for concurrent use.
+type Conditions interface {
+	// NotReady sets a reason for not being ready. Empty text clears it.
+	NotReady(key, text string) (changed bool)
+	// WarnIf sets or clears a warning.
+	WarnIf(set bool, key, text string)
+}
+
+// queryResolver is the part of [resolver.Resolver] that serves the datapath.
+type queryResolver interface {
+	Resolve(req *resolver.Request, dst []byte) resolver.Result
+	Touch(name []byte, qtype uint16)
+	SetKernelCache(k resolver.KernelCache)
+	OnSlow(f func(client netip.Addr))
+}
+
+// Interceptor reconciles a node's interception with its [Settings]. It is safe for concurrent use.
+type Interceptor struct {
+	node       node
+	resolver   queryResolver
+	conditions Conditions
+
+	changed  chan struct{} // capacity 1
+	settings atomic.Pointer[Settings]
+	status   atomic.Pointer[Status]
+	handler  atomic.Pointer[handler] // nil unless the datapath is loaded
+
+	// Owned by Run.
+	lock     io.Closer
+	stopped  chan error // the result of the datapath's Serve
+	attached bool       // the datapath has been attached to all veths once
+	loadErr  error
+	nextLoad time.Time
+}
+
+// New returns an Interceptor that does nothing until it runs and has settings.
+func New(c Config) *Interceptor {
+	n := &linuxNode{heartbeatTimeout: c.HeartbeatTimeout}
+	i := newInterceptor(n, c.Resolver, c.Conditions)
+	n.steering = newSteering(c, i.admit)
+	return i
+}
+
+func newInterceptor(n node, r queryResolver, c Conditions) *Interceptor {
+	i := &Interceptor{node: n, resolver: r, conditions: c, changed: make(chan struct{}, 1)}
+	i.settings.Store(&Settings{Waiting: errStarting})
+	i.publish(Status{Reason: errStarting})
+	r.OnSlow(func(client netip.Addr) {
+		if h := i.handler.Load(); h != nil {
+			h.access.reprobe(client)
+		}
+	})
+	return i
+}
+
+// Update replaces the settings, whose maps and slices must not be modified afterwards. It does not
+// wait for them to take effect.
+func (i *Interceptor) Update(s Settings) {
+	i.settings.Store(&s)
+	i.wake()
+}
+
+func (i *Interceptor) wake() {
+	select {
+	case i.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Run reconciles until ctx ends. It then drains the intercepted queries, for which the resolver
+// must still be running, and removes everything except the persistent rules. It returns only errors
+// of that shutdown; other failures are reported as conditions and retried.
+func (i *Interceptor) Run(ctx context.Context) error {
+	for {
+		status := i.reconcile(i.settings.Load())
+		i.publish(status)
+		interval := resyncInterval
+		if errors.Is(status.Reason, ErrLocked) || errors.Is(status.DatapathErr, errStarting) {
+			interval = startupInterval
+		}
+		select {
+		case <-i.changed:
+		case <-time.After(interval):
+		case err := <-i.stopped:
+			i.fail(err)
+		case <-ctx.Done():
+			if i.lock == nil {
+				return nil
+			}
+			return errors.Join(i.teardown(), i.lock.Close())
+		}
+	}
+}
+
+func (i *Interceptor) reconcile(s *Settings) Status {
+	status := Status{Servers: s.Servers(), Reason: s.Waiting}
+	if len(s.Rules.ClusterIPs) == 0 {
+		return status
+	}
+	if i.lock == nil {
+		lock, err := i.node.lock()
+		if err != nil {
+			status.Reason = fmt.Errorf("%w; waiting for the node lock: run only one dnsguard per node", err)
+			return status
+		}
+		i.lock = lock
+	}
+
+	h := i.ensureDatapath(s)
+	if h != nil {
+		h.access.update(s)
+	}
+	switch {
+	case s.Off != nil:
+		status.State, status.Reason = Off, s.Off
+	case s.Waiting != nil:
+	case h != nil && h.access.isCutOff():
+		status.State, status.Reason = CutOff, errCutOff
+	case s.outage():
+		status.State = Outage
+	default:
+		status.State = Serving
+	}
+
+	if h != nil {
+		if err := h.datapath.Update(s.forDatapath(status.State.Active())); err != nil {
+			i.fail(err)
+		}
+	}
+	i.node.steer(s, status.State.Active())
+	status.DatapathErr = i.checkDatapath(s)
+	return status
+}
+
+// ensureDatapath loads or unloads the datapath as s requires. It returns nil if none is loaded.
+func (i *Interceptor) ensureDatapath(s *Settings) *handler {
+	h := i.handler.Load()
+	if !s.needsDatapath() {
+		i.loadErr = nil
+		if h != nil {
+			i.loadErr = i.teardown()
+		}
+		return nil
+	}
+	if h != nil || time.Now().Before(i.nextLoad) {
+		return h
+	}
+	// After a reboot the link-local addresses lead nowhere until the rules are installed. Do not
+	// let that wait for the verifier.
+	if i.loadErr == nil {
+		i.node.steer(s, false)
+	}
+	d, err := i.node.load()
+	if i.loadErr = err; err != nil {
+		i.nextLoad = time.Now().Add(loadRetry)
+		return nil
+	}
+	hooks := accessHooks{control: i.control, bypassed: i.node.clientBypassed, changed: i.wake}
+	h = &handler{datapath: d, resolver: i.resolver, access: newAccess(d, s, hooks), settings: &i.settings}
+	i.handler.Store(h)
+	i.resolver.SetKernelCache(d)
+	stopped := make(chan error, 1)
+	i.stopped, i.attached = stopped, false
+	go func() { stopped <- d.Serve(h) }()
+	return h
+}
+
+// fail unloads a broken datapath, so that pods fail open until it is loaded again.
+func (i *Interceptor) fail(err error) {
+	i.loadErr, i.nextLoad = errors.Join(err, i.teardown()), time.Now().Add(loadRetry)
+}
+
+// teardown stops steering first, because pods' TCP connections drain through the datapath. The
+// kernel cache keeps receiving invalidations for as long as it answers.
+func (i *Interceptor) teardown() error {
+	i.node.stopSteering()
+	h := i.handler.Swap(nil)
+	if h == nil {
+		return nil
+	}
+	i.stopped = nil
+	h.access.close()
+	defer i.resolver.SetKernelCache(nil)
+	return i.node.unload()
+}
+
+// admit returns the action for a query on a pod's TCP connection. It may block for probeWindow.
+func (i *Interceptor) admit(key datapath.Key) action {
+	if h := i.handler.Load(); h != nil {
+		return h.access.admit(key)
+	}
+	return bypass
+}
+
+// control reports whether kube-dns answers the node over the address family of server.
+func (i *Interceptor) control(ctx context.Context, server netip.Addr) bool {
+	s := i.settings.Load()
+	for _, addr := range s.Rules.ClusterIPs {
+		if addr.Is4() == server.Is4() {
+			rcode, err := i.node.control(ctx, s.ClusterDomain, addr)
+			return err == nil && rcode != dnswire.RcodeRefused
+		}
+	}
+	return false
+}
+
+func (i *Interceptor) publish(s Status) {
+	i.status.Store(&s)
+	notReady := ""
+	if err := cmp.Or(s.Reason, s.DatapathErr); err != nil && s.State != Off {
+		notReady = err.Error()
+	}
+	i.conditions.WarnIf(s.State == Off, "intercept off", fmt.Sprint("no query is intercepted: ", s.Reason))
+	i.conditions.NotReady("intercept", notReady)
+}
+
+// checkDatapath sets the datapath's warnings. It returns an error if pods are not being served.
+func (i *Interceptor) checkDatapath(s *Settings) error {
+	var warning error
+	defer func() { i.conditions.WarnIf(warning != nil, "intercept datapath", fmt.Sprint(warning)) }()
+	h := i.handler.Load()
+	if h == nil {
+		return i.loadErr
+	}
+	err := h.datapath.Check()
+	if !i.attached && (err != nil || !h.datapath.Synced()) {
+		return errStarting
+	}
+	i.attached = true
+	warning = cmp.Or(h.datapath.Warning(), vethProblem(h.datapath.Links(), len(s.Identities) > 0))
+	return err
+}
+
+// vethProblem describes the pods that the datapath cannot serve, if there are any.
+func vethProblem(links []datapath.Link, hasPods bool) error {
+	if hasPods && len(links) == 0 {
+		return errors.New("found no veth for any pod, so pods bypass the cache: run dnsguard with hostNetwork; ipvlan and SR-IOV are not supported")
+	}
+	var errs []error
+	for _, l := range links {
+		if l.Err != nil {
+			errs = append(errs, l.Err)
+		}
+	}
+	if len(errs) > 0 {
+		return fmt.Errorf("%d of %d veths bypass the cache: %w", len(errs), len(links), errs[0])
+	}
+	return nil
+}

@@ -1,0 +1,136 @@
+package intercept
+
+import (
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+// expectCondition checks that a condition contains want, or is clear if want is empty.
+func (f *fake) expectCondition(key, want string) {
+	f.Helper()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if got := f.conditions[key]; !strings.Contains(got, want) || want == "" && got != "" {
+		f.Errorf("condition %q = %q, want %q", key, got, want)
+	}
+}
+
+func (f *fake) expectState(want State, notReady string) {
+	f.Helper()
+	if got := f.interceptor.Status().State; got != want {
+		f.Fatalf("state = %v, want %v", got, want)
+	}
+	f.expectCondition("intercept", notReady)
+}
+
+func TestLifecycle(t *testing.T) {
+	run(t, func(f *fake) {
+		sleep(time.Minute)
+		f.expectState(Waiting, "another dnsguard")
+		equal(f, "calls without the lock", &f.calls, []string{"lock"})
+
+		f.locked(func() { f.lockErr = nil })
+		sleep(startupInterval)
+		f.expectState(Serving, "")
+		equal(f, "kernel cache is set", new(f.kernelCache != nil), true)
+
+		f.setNetwork(down)
+		held := f.send(podA, false)
+		f.stop()
+		equal(f, "held query", new(<-held), reinjected)
+		equal(f, "calls", &f.calls, []string{"lock", "rules", "load", "steer", "stop steering", "unload", "unlock"})
+		equal(f, "kernel cache is set", new(f.kernelCache != nil), false)
+	}, func(f *fake) { f.lockErr = ErrLocked })
+}
+
+func TestUpdateDoesNotWaitForTheKernel(t *testing.T) {
+	run(t, func(f *fake) {
+		start := time.Now()
+		for range 10 {
+			f.update(func(s *Settings) { s.Off = errors.New("by annotation") })
+			f.expectState(Waiting, "starting")
+		}
+		equal(f, "time blocked", new(time.Since(start)), 0)
+		sleep(f.loadTime)
+		f.expectState(Off, "")
+		f.expectCondition("intercept off", "by annotation")
+		f.expect(podA, passed, 0)
+	}, func(f *fake) { f.loadTime = 10 * time.Second })
+}
+
+func TestReadyOnceAttached(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectCondition("intercept", "starting")
+		sleep(time.Until(f.attachedAt))
+		f.expectState(Serving, "")
+	}, func(f *fake) { f.attachedAt = time.Now().Add(7 * time.Second) })
+}
+
+func TestDatapathFailures(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectCondition("intercept", "no eBPF")
+		equal(f, "calls", &f.calls, []string{"lock", "rules", "load", "steer"})
+		f.locked(func() { f.loadErr = nil })
+		sleep(loadRetry)
+		f.expectState(Serving, "")
+
+		f.serveResult <- errors.New("ring buffer")
+		sleep(resyncInterval)
+		f.expectCondition("intercept", "ring buffer")
+		sleep(loadRetry)
+		f.expect(podA, forwarded, rtt)
+
+		f.locked(func() {
+			f.checkErr, f.links = errors.New("late heartbeat"), []datapath.Link{{Err: errors.New("attach to veth1")}}
+		})
+		sleep(resyncInterval)
+		f.expectCondition("intercept", "late heartbeat")
+		f.expectCondition("intercept datapath", "attach to veth1")
+	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
+}
+
+func TestRulesOnlyUnloads(t *testing.T) {
+	run(t, func(f *fake) {
+		f.locked(func() { f.calls = nil })
+		f.update(func(s *Settings) { s.RulesOnly, s.Off = true, errors.New("another datapath") })
+		sleep(time.Hour)
+		equal(f, "calls", &f.calls, []string{"stop steering", "unload", "rules"})
+	})
+}
+
+func TestAntiSpoofingNeedsCurrentEndpoints(t *testing.T) {
+	run(t, func(f *fake) {
+		servers, endpoints := []netip.Addr{clusterIP}, []netip.AddrPort{netip.MustParseAddrPort("10.244.1.2:53")}
+		f.update(func(s *Settings) { s.Endpoints = endpoints })
+		equal(f, "watch down", &f.programmed, datapath.Settings{Servers: servers})
+		f.update(func(s *Settings) { s.EndpointsCurrent = true })
+		equal(f, "watch current", &f.programmed, datapath.Settings{Servers: servers, ServiceIPs: servers, Endpoints: endpoints})
+		f.update(func(s *Settings) { s.Off = errors.New("by annotation") })
+		equal(f, "off", &f.programmed, datapath.Settings{Servers: servers, BypassAll: true})
+	})
+}
+
+func TestResolverResults(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		for want, result := range map[fate]resolver.Result{
+			"REFUSED":  {Action: resolver.Reply, Msg: []byte("REFUSED")},
+			reinjected: {Action: resolver.Reinject, Reason: resolver.ReasonOverload},
+			discarded:  {Action: resolver.Drop},
+		} {
+			f.locked(func() { f.result = &result })
+			f.expect(podA, want, rtt)
+			equal(f, "kernel hit afterwards", new(f.hit(podA)), true)
+		}
+		equal(f, "reinject policy", &f.policy, resolver.ReinjectUnavailable)
+		f.update(func(s *Settings) { s.ReinjectRefused = true })
+		<-f.send(podA, false)
+		equal(f, "reinject policy", &f.policy, resolver.ReinjectRefused)
+	})
+}

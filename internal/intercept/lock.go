@@ -1,0 +1,26 @@
+package intercept
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"syscall"
+)
+
+// ErrLocked reports that another process holds the node lock.
+var ErrLocked = errors.New("another dnsguard is running on this node")
+
+// Lock acquires the node lock, or returns [ErrLocked]. The lock is an abstract Unix socket, so it
+// is scoped to the network namespace and the kernel releases it however the process exits.
+func Lock() (io.Closer, error) {
+	l, err := new(net.ListenConfig).Listen(context.Background(), "unix", "@dnsguard")
+	switch {
+	case errors.Is(err, syscall.EADDRINUSE):
+		return nil, ErrLocked
+	case err != nil:
+		return nil, fmt.Errorf("acquire the node lock: %w", err)
+	}
+	return l, nil
+}

@@ -1,0 +1,91 @@
+package intercept
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/iptables"
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+// node is everything that needs privileges or the network. Tests use a fake.
+type node interface {
+	lock() (io.Closer, error)
+	// load loads the datapath, and unload drains and closes it.
+	load() (packetPath, error)
+	unload() error
+	loaded() *datapath.Datapath
+	// control queries server for the SOA record of zone, from the node and on a new UDP flow.
+	control(ctx context.Context, zone []byte, server netip.Addr) (rcode uint16, err error)
+
+	// steer reconciles the listener and the rules. If active is false, they lead every query to
+	// kube-dns. stopSteering drains the listener and leaves only the persistent rules; steer
+	// may be called again afterwards.
+	steer(s *Settings, active bool)
+	stopSteering()
+	// clientBypassed closes the TCP connections of a client that was denied or removed.
+	clientBypassed(key datapath.Key)
+}
+
+// packetPath is the part of [datapath.Datapath] that this package drives.
+type packetPath interface {
+	resolver.KernelCache
+
+	Serve(h datapath.Handler) error
+	Update(s datapath.Settings) error
+	Synced() bool
+	Check() error
+	Warning() error
+	Links() []datapath.Link
+
+	Reply(p *datapath.Packet, msg []byte) bool
+	Reinject(p *datapath.Packet, reason datapath.Reason) bool
+	Replay(p *datapath.Packet) bool
+	Discard(p *datapath.Packet) bool
+
+	Probe(origin datapath.Origin, query []byte) error
+	SetLease(key datapath.Key, ttl time.Duration) error
+	SetBypass(key datapath.Key, ttl time.Duration) error
+	DeleteLease(key datapath.Key) error
+	LastUsed(key datapath.Key) time.Time
+	Owns(key datapath.Key) bool
+}
+
+// linuxNode is the real node.
+type linuxNode struct {
+	*steering
+	heartbeatTimeout time.Duration
+	current          atomic.Pointer[datapath.Datapath]
+}
+
+func (*linuxNode) lock() (io.Closer, error) { return Lock() }
+
+func (n *linuxNode) load() (packetPath, error) {
+	d, err := datapath.New(datapath.Config{HeartbeatTimeout: n.heartbeatTimeout})
+	if err != nil {
+		return nil, err
+	}
+	n.current.Store(d)
+	return d, nil
+}
+
+func (n *linuxNode) unload() error { return n.current.Swap(nil).Close() }
+
+func (n *linuxNode) loaded() *datapath.Datapath { return n.current.Load() }
+
+func (*linuxNode) control(ctx context.Context, zone []byte, server netip.Addr) (uint16, error) {
+	dialer := net.Dialer{Control: iptables.Exempt}
+	return probe.Prober{Zone: zone, Dial: dialer.DialContext}.Probe(ctx, "udp", netip.AddrPortFrom(server, 53))
+}
+
+func (n *linuxNode) steer(s *Settings, active bool) {
+	n.reconcile(steeringState{Settings: s, Datapath: n.loaded(), Active: active})
+}
+
+func (n *linuxNode) stopSteering() { n.close() }

@@ -1,0 +1,73 @@
+package intercept
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/iptables"
+)
+
+// Settings are the desired state of interception.
+type Settings struct {
+	// Rules holds the link-local addresses and the ClusterIPs of the DNS Service. Nothing is
+	// set up until the ClusterIPs are known.
+	Rules iptables.Config
+	// ClusterIP also intercepts queries to the ClusterIPs.
+	ClusterIP bool
+	// Exclude lists clients that are always bypassed.
+	Exclude []netip.Prefix
+	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the node.
+	ReinjectRefused bool
+
+	// Waiting, if not nil, bypasses all queries and is reported as the reason for not being ready.
+	Waiting error
+	// Off, if not nil, bypasses all queries and is reported as a warning.
+	Off error
+	// RulesOnly installs nothing but the persistent rules. Off must say why.
+	RulesOnly bool
+
+	CheckAccess   bool          // false grants leases without probing
+	Lease         time.Duration // how long an answered probe is valid
+	ClusterDomain []byte        // in wire format; probes query its SOA record
+
+	// Identities has an entry for each pod address outside the host network. NetworkPolicies cannot
+	// distinguish pods with the same non-empty identity.
+	Identities map[netip.Addr]string
+	// BandwidthLimited lists the pods with bandwidth annotations.
+	BandwidthLimited []netip.Addr
+
+	// Endpoints are the serving endpoints of the DNS Service. They are ignored unless EndpointsCurrent.
+	Endpoints        []netip.AddrPort
+	EndpointsCurrent bool
+	// UpstreamUnusable is set while kube-dns answers the node over neither UDP nor TCP.
+	UpstreamUnusable bool
+}
+
+// Servers returns the addresses whose port 53 is intercepted.
+func (s *Settings) Servers() []netip.Addr {
+	servers := slices.Clone(s.Rules.Addresses)
+	for _, addr := range s.Rules.ClusterIPs {
+		if s.ClusterIP && !slices.Contains(servers, addr) {
+			servers = append(servers, addr)
+		}
+	}
+	return servers
+}
+
+// outage reports whether kube-dns is known not to answer the node.
+func (s *Settings) outage() bool {
+	return s.UpstreamUnusable || s.EndpointsCurrent && len(s.Endpoints) == 0
+}
+
+// needsDatapath reports whether the eBPF programs have to be loaded.
+func (s *Settings) needsDatapath() bool { return !s.RulesOnly }
+
+func (s *Settings) forDatapath(active bool) datapath.Settings {
+	d := datapath.Settings{Servers: s.Servers(), BypassAll: !active, Exclude: s.Exclude, BandwidthLimited: s.BandwidthLimited}
+	if s.EndpointsCurrent && s.Off == nil { // switching dnsguard off also stops its anti-spoofing drops
+		d.ServiceIPs, d.Endpoints = s.Rules.ClusterIPs, s.Endpoints
+	}
+	return d
+}

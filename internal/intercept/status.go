@@ -1,0 +1,73 @@
+package intercept
+
+import (
+	"net/netip"
+
+	"github.com/dnsguard/dnsguard/datapath"
+)
+
+// State summarizes what happens to the node's queries.
+type State uint8
+
+// The states. All queries go to kube-dns unless the state is [State.Active].
+const (
+	Waiting State = iota // for the node lock, the cluster's objects or a first upstream response
+	Off                  // by annotation, or because caching would change answers
+	CutOff               // kube-dns answers pods but not the node
+	Serving
+	Outage // kube-dns does not answer; clients keep their verdicts and get cached answers
+)
+
+// String returns the state as a metric label.
+func (s State) String() string {
+	return [...]string{"waiting", "off", "node_cut_off", "serving", "outage"}[s]
+}
+
+// Active reports whether queries are intercepted.
+func (s State) Active() bool { return s == Serving || s == Outage }
+
+// Status is a snapshot of an [Interceptor].
+type Status struct {
+	State  State
+	Reason error // why State is not active
+	// DatapathErr says why pods are not served although State may be active: the datapath did not
+	// load, or its heartbeat is late.
+	DatapathErr error
+	Servers     []netip.Addr // intercepted while State is active
+	Clients     []Client     // in no particular order
+	Probes      ProbeStats
+}
+
+// Client is a source address on a veth that has queried one server address.
+type Client struct {
+	datapath.Key
+	Verdict Verdict
+}
+
+// Status returns the state as of the last reconciliation, with the current clients. It has no
+// side effects.
+func (i *Interceptor) Status() Status {
+	s := *i.status.Load()
+	if h := i.handler.Load(); h != nil {
+		s.Clients, s.Probes = h.access.snapshot()
+	}
+	return s
+}
+
+// Datapath returns the loaded datapath for reading its counters, or nil.
+func (i *Interceptor) Datapath() *datapath.Datapath { return i.node.loaded() }
+
+func (a *access) snapshot() (clients []Client, stats ProbeStats) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for c := range a.clients {
+		clients = append(clients, Client{Key: c.Key, Verdict: c.verdict})
+	}
+	return clients, a.stats
+}
+
+func (a *access) isCutOff() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.cutOff
+}
