@@ -1,8 +1,9 @@
 package node
 
 import (
+	"context"
 	"fmt"
-	"net"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -14,9 +15,52 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestNode: pods' queries are answered at their links, the node's own hits on their way to a DNS
-// pod. Those over TCP take their ordinary path, and metrics tell which are which.
-func TestNode(t *testing.T) {
+// clientPath is one of the ways in which a query reaches dnsguard.
+type clientPath struct {
+	ns      *testbed.Namespace
+	network string
+}
+
+func (p clientPath) String() string { return fmt.Sprint(p.ns, "/", p.network) }
+
+// clientPaths returns UDP and TCP, from n.pod and from the host network.
+func (n *node) clientPaths() []clientPath {
+	pod, host := n.pod.Namespace, n.Node.Namespace
+	return []clientPath{{pod, "udp"}, {pod, "tcp"}, {host, "udp"}, {host, "tcp"}}
+}
+
+// resolve sends one A query and returns the last address of the answer, the rcode, or the error.
+func (p clientPath) resolve(server netip.AddrPort, name string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // the timeout of libc
+	defer cancel()
+	m, err := testbed.Query(ctx, p.ns, p.network, server, name, dns.TypeA)
+	switch {
+	case err != nil:
+		return err.Error()
+	case len(m.Answer) == 0:
+		return dns.RcodeToString[m.Rcode]
+	}
+	return dns.Field(m.Answer[len(m.Answer)-1], 1)
+}
+
+func (p clientPath) expect(t *testing.T, server netip.AddrPort, name, want string) {
+	t.Helper()
+	if got := p.resolve(server, name); got != want {
+		t.Errorf("%v to %v: %s = %s, want %s", p, server, name, got, want)
+	}
+}
+
+// wildcardZone returns a zone in which every name has the given TTL and address.
+func wildcardZone(t *testing.T, origin string, ttl int, addr string) *testbed.Zone {
+	t.Helper()
+	z, err := testbed.ParseZone(origin, fmt.Sprintf("@ 60 SOA ns hostmaster 1 7200 1800 86400 60\n* %d A %s\n", ttl, addr))
+	must(t, err)
+	return z
+}
+
+// TestNodeModes checks which addresses each mode intercepts, and that one upstream query then
+// serves pods and the host, over UDP and TCP.
+func TestNodeModes(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"cluster-ip", "link-local"} {
 		t.Run(mode, func(t *testing.T) {
@@ -24,56 +68,139 @@ func TestNode(t *testing.T) {
 			n := newNode(t)
 			d := n.start("a", append(intercepting(n), "intercept: {mode: "+mode+"}")...)
 			defer d.stop()
+			must(t, n.query(n.pod.Namespace, "udp", linkLocal4, cachedName))
 			for _, server := range n.servers() {
-				intercepted := mode == "cluster-ip" || server == linkLocal4 || server == linkLocal6
-				if got := d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", server)) == 1; got != intercepted {
-					t.Errorf("%v is active: %v", server, got)
+				want := mode == "cluster-ip" || server == linkLocal4 || server == linkLocal6
+				if got := d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", server)) == 1; got != want {
+					t.Errorf("%v reported as intercepted: %v, want %v", server, got, want)
 				}
-				if got := n.intercepted(n.pod, server); got != intercepted {
-					t.Errorf("queries to %v are taken: %v", server, got)
-				}
-				for who, ns := range map[string]*testbed.Namespace{"pod": n.pod.Namespace, "node": n.Node.Namespace} {
-					if err := n.query(ns, "tcp", server, cachedName); err != nil {
-						t.Errorf("%s: %v", who, err)
+				for _, p := range n.clientPaths() {
+					before := n.upstreamQueries()
+					p.expect(t, server, cachedName, "192.0.2.1")
+					if got := n.upstreamQueries() == before; got != want {
+						t.Errorf("%v to %v answered from the cache: %v, want %v", p, server, got, want)
 					}
 				}
-				if err := n.query(n.Node.Namespace, "udp", server, cachedName); err != nil {
-					t.Errorf("node: %v", err)
-				}
-			}
-			before, asked := d.metric("dnsguard_queries_total"), n.upstreamQueries()
-			const hits = 20
-			for range hits {
-				if err := n.query(n.pod.Namespace, "udp", linkLocal4, cachedName); err != nil {
-					t.Error(err)
-				}
-			}
-			if got := d.metric("dnsguard_queries_total") - before; got != hits {
-				t.Errorf("%v queries are counted, want %d", got, hits)
-			}
-			for range hits { // the node's own clients, with hits alone
-				if err := n.query(n.Node.Namespace, "udp", clusterIP4, cachedName); err != nil {
-					t.Error(err)
-				}
-			}
-			if n.upstreamQueries() != asked {
-				t.Error("DNS pods were asked for what is cached")
-			}
-			if got := d.metric("dnsguard_intercept_passed_total", `reason="unproven"`); got == 0 {
-				t.Error("the first queries are not counted as left alone")
 			}
 		})
 	}
 }
 
-// TestNodeExclude: clients that the configuration excludes, and pods that ask
-// for it by an annotation, take their ordinary path; the annotation works
-// while the daemon runs.
+// TestNodeStubZone queries a zone that CoreDNS does not know, so that every query which slips past
+// dnsguard returns NXDOMAIN.
+func TestNodeStubZone(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		const addr = "192.0.2.77"
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		stub, err := n.AddDNS(t.Context(), "stub", wildcardZone(t, "corp.test.", 0, addr))
+		must(t, err)
+		paths := n.clientPaths()
+		paths[1].ns = n.addPod("default/tcp").Namespace // its SYN has to wait for a probe, too
+		check := func(when, want string) {
+			t.Helper()
+			correct := 0
+			for _, p := range paths {
+				if got := p.resolve(f.clusterIP, "wiki.corp.test."); got == want {
+					correct++
+				} else {
+					t.Errorf("%s, %v: got %s, want %s", when, p, got, want)
+				}
+			}
+			t.Logf("%s: %d of %d got %s", when, correct, len(paths), want)
+		}
+		check("without dnsguard", "NXDOMAIN")
+
+		d := n.start("a", withShortLease(n, fmt.Sprintf("upstreams: [{zones: [corp.test], servers: [%q]}]", f.addr(stub.Pod)))...)
+		defer d.stop()
+		check("first query", addr)
+		time.Sleep(idleTime)
+		check("after the lease expired", addr)
+		must(t, stub.Server.SetFaults(testbed.Faults{Delay: 900 * time.Millisecond}))
+		check("stub server takes 0.9 s", addr)
+		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, f.clusterIP, "wiki.corp.test"); got != addr {
+			t.Errorf("glibc: got %s, want %s", got, addr)
+		}
+		must(t, stub.Crash())
+		check("stub server is down", "SERVFAIL")
+	})
+}
+
+// TestNodeRefusedName checks that REFUSED, from the external resolver or from max_concurrent,
+// affects only the name that was refused.
+func TestNodeRefusedName(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newCoreDNSNode(t, strings.Replace(testbed.KubeadmCorefile, "max_concurrent 1000", "max_concurrent 2", 1))
+		n.external.Server.SetZones(testbed.ExternalZone())
+		d := n.start("a", intercepting(n)...)
+		defer d.stop()
+		must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName))
+		before := n.upstreamQueries()
+
+		for _, p := range n.clientPaths() {
+			p.expect(t, f.clusterIP, "unknown.test.", "REFUSED")
+		}
+		must(t, n.external.Server.SetFaults(testbed.Faults{Delay: 500 * time.Millisecond}))
+		burst, err := uncachedLoad(f.clusterIP, 1000, 40).Run(t.Context(), n.pod.Namespace)
+		must(t, err)
+		if burst.Rcodes[dns.RcodeRefused] == 0 || burst.Lost > 0 {
+			t.Errorf("burst above max_concurrent: %v, want some refused and none lost", burst)
+		}
+
+		for range 5 {
+			for _, p := range n.clientPaths() {
+				p.expect(t, f.clusterIP, cachedName, "192.0.2.1")
+			}
+		}
+		forwarded := n.upstreamQueries() - before
+		t.Logf("after %d REFUSED, %d of 20 queries for a cached name reached CoreDNS", burst.Rcodes[dns.RcodeRefused], forwarded)
+		if forwarded > 0 {
+			t.Error("want none")
+		}
+	})
+}
+
+// TestNodeKernelCache checks that the kernel answers the second query for a name, and stops when
+// the entry expires or is invalidated.
+func TestNodeKernelCache(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		const ttl, oldAddr, newAddr = 3, "192.0.2.10", "192.0.2.11"
+		n := newNode(t)
+		n.setEndpoints(n.dns[0])
+		serve := func(addr string) {
+			for _, pod := range n.dns {
+				pod.Server.SetZones(testbed.ClusterZone(), wildcardZone(t, "short.test.", ttl, addr), wildcardZone(t, "long.test.", 300, addr))
+			}
+		}
+		serve(oldAddr)
+		// A prefetch or an expired lease would hide an outdated kernel entry.
+		settings := append(intercepting(n), "cache: {prefetch: false}", "intercept: {mode: cluster-ip, access: {check: false, lease: 2m}}")
+		d := n.start("a", settings...)
+		defer d.stop()
+		p := clientPath{n.pod.Namespace, "udp"}
+		for range 2 {
+			p.expect(t, f.clusterIP, "a.short.test.", oldAddr)
+			p.expect(t, f.clusterIP, "a.long.test.", oldAddr)
+		}
+		cached := time.Now()
+		await(t, "two kernel hits", func() bool { return d.metric("dnsguard_responses_total", `source="kernel"`) == 2 })
+
+		serve(newAddr)
+		after(cached, ttl*time.Second)
+		p.expect(t, f.clusterIP, "a.short.test.", newAddr)
+		p.expect(t, f.clusterIP, "a.long.test.", oldAddr)
+		d.reconfigure(append(settings, fmt.Sprintf("upstreams: [{zones: [long.test], servers: [%v]}]", n.dns[1].IP4))...)
+		p.expect(t, f.clusterIP, "a.long.test.", newAddr)
+	})
+}
+
+// TestNodeExclude checks intercept.exclude and the annotations, and that they apply without a restart.
 func TestNodeExclude(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	byRange, byAnnotation := testenv.AddPod(t, n.Testbed, "by-range"), testenv.AddPod(t, n.Testbed, "by-annotation")
-	n.update(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "by-annotation", pod: byAnnotation}) })
+	byAnnotation, byRange := n.addPod("default/by-annotation"), n.addPod("default/by-range")
 	exclude := byRange.IP4.String() + "/32"
 	if n.IPv6 {
 		exclude += fmt.Sprintf(", %q", byRange.IP6.String()+"/128")
@@ -82,204 +209,110 @@ func TestNodeExclude(t *testing.T) {
 	defer d.stop()
 	for _, server := range n.servers() {
 		if !n.intercepted(n.pod, server) || !n.intercepted(byAnnotation, server) {
-			t.Errorf("queries to %v are not taken", server)
+			t.Errorf("queries to %v are not intercepted", server)
 		}
 		if n.intercepted(byRange, server) {
-			t.Errorf("queries of an excluded client to %v are taken", server)
+			t.Errorf("queries of an excluded client to %v are intercepted", server)
 		}
 	}
 	n.update(func(c *cluster) { c.pods[1].annotations = `dnsguard.io/intercept: "false"` })
 	for _, server := range n.servers() {
-		took := await(t, "the annotation to work", func() bool { return !n.intercepted(byAnnotation, server) })
-		t.Logf("%v: let past after %v", server, took)
+		await(t, "the annotated pod to be bypassed", func() bool { return !n.intercepted(byAnnotation, server) })
 		if !n.intercepted(n.pod, server) {
-			t.Errorf("%v: the other pod is let past, too", server)
+			t.Errorf("%v: a pod without the annotation is bypassed", server)
 		}
 	}
 	n.update(func(c *cluster) { c.pods[1].annotations = "" })
-	for _, server := range n.servers() {
-		await(t, "the pod to be taken again", func() bool { return n.intercepted(byAnnotation, server) })
-	}
-
 	d.reconfigure(intercepting(n)...)
 	for _, server := range n.servers() {
-		await(t, "the range to be taken after a reload", func() bool { return n.intercepted(byRange, server) })
+		await(t, "both pods to be intercepted", func() bool { return n.intercepted(byAnnotation, server) && n.intercepted(byRange, server) })
 	}
 
-	// The emergency switch: nobody is taken, from one moment to the next.
+	// On the DNS Service, the annotation turns interception off for all clients.
 	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
-	await(t, "everybody to be let past", func() bool { return !n.intercepted(n.pod, clusterIP4) })
-	await(t, "the node's own clients, too", func() bool {
-		before := n.upstreamQueries()
-		if err := n.query(n.Node.Namespace, "udp", clusterIP4, cachedName); err != nil {
-			t.Error(err)
-		}
-		return n.upstreamQueries() > before
-	})
-	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") || !strings.Contains(body, "no query is taken") {
-		t.Errorf("/readyz: %s", body)
+	await(t, "the warning", func() bool { return strings.Contains(d.get("/readyz"), "no query is intercepted") })
+	for _, p := range n.clientPaths() {
+		await(t, p.String()+" to be bypassed", func() bool {
+			before := n.upstreamQueries()
+			p.expect(t, clusterIP4, cachedName, "192.0.2.1")
+			return n.upstreamQueries() > before
+		})
 	}
+	d.awaitReady()
 }
 
-// TestNodeCleanup: cleanup ends the daemon and leaves nothing, also after a crash. What
-// rules prints is what nft takes.
+// TestNodeCleanup checks that "cleanup" stops the daemon and removes its tables, also after a crash,
+// and that nft accepts the output of "rules".
 func TestNodeCleanup(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	code, text := n.command("rules", "--config", d.config)
 	if code != exitOK {
-		t.Fatalf("code %d: %s", code, text)
+		t.Fatalf("rules: exit code %d: %s", code, text)
 	}
 	nft(t, testenv.NewNamespace(t, "printed"), text)
-	for _, end := range []func(){d.exited, func() {}} {
-		if n.leftovers() == nil {
-			t.Error("there is nothing to clean up")
-		}
+	cleanup := func() {
+		t.Helper()
+		await(t, "a table to clean up", func() bool { return n.leftovers() != nil })
 		if code, out := n.command("cleanup", "--config", d.config); code != exitOK {
-			t.Errorf("code %d: %s", code, out)
+			t.Errorf("cleanup: exit code %d: %s", code, out)
 		}
-		end()
 		if left := n.leftovers(); left != nil {
-			t.Errorf("left: %v", left)
+			t.Errorf("tables after cleanup: %v", left)
 		}
-		d = n.start("a", intercepting(n)...)
-		d.kill()
 	}
+	cleanup()
+	d.exited()
+	n.start("a", intercepting(n)...).kill()
+	cleanup()
 }
 
-// TestNodeWithoutTap: where the kernel does not let the daemon load the tap, it says what to
-// do, and pods keep their DNS.
-func TestNodeWithoutTap(t *testing.T) {
+// TestNodeWithoutEBPF checks that a daemon that may not load eBPF names the remedy, leaves pods on
+// the kube-proxy path, and still serves the host.
+func TestNodeWithoutEBPF(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	var d *daemon
 	confinement{Exe: n.exe, Drop: []uintptr{unix.CAP_BPF, unix.CAP_SYS_ADMIN}}.on(t, n, func() { d = n.launch("a", intercepting(n)...) })
 	defer d.stop()
-	await(t, "the remedy", func() bool {
-		return strings.Contains(d.get("/readyz"), "give the container the capabilities BPF, NET_ADMIN")
+	await(t, "the remedy", func() bool { return strings.Contains(d.get("/readyz"), "capabilities BPF") })
+	await(t, "the host to be served from the cache", func() bool {
+		before := n.upstreamQueries()
+		must(t, n.query(n.Node.Namespace, "udp", clusterIP4, cachedName))
+		return n.upstreamQueries() == before
 	})
-	for _, server := range n.servers() { // a link-local address has its ordinary path a little later
-		await(t, "an answer by the ordinary path", func() bool { return n.query(n.pod.Namespace, "udp", server, cachedName) == nil })
+	for _, server := range n.servers() {
+		for _, p := range n.clientPaths() {
+			p.expect(t, server, cachedName, "192.0.2.1")
+		}
 	}
 	if body := d.get("/healthz"); body != "ok" {
-		t.Errorf("it would be killed: %s", body)
+		t.Errorf("/healthz = %q, want ok", body)
 	}
 }
 
-// TestNodeCilium: where Cilium runs, nobody is taken before the operator says that no policy has
-// to see the answers.
-func TestNodeCilium(t *testing.T) {
+// TestNodeSecondDaemon checks that a second dnsguard changes nothing until the first has exited.
+func TestNodeSecondDaemon(t *testing.T) {
 	t.Parallel()
+	const otherAddr = "169.254.20.99"
 	n := newNode(t)
-	n.run("ip", "link", "add", "cilium_host", "type", "bridge")
-	d := n.start("a", intercepting(n)...)
-	defer d.stop()
-	if n.intercepted(n.pod, clusterIP4) {
-		t.Error("queries are taken")
+	installed := func() bool {
+		return strings.Contains(n.run("nft", "list", "ruleset")+n.run("ip", "address")+n.run("ss", "-lntu"), otherAddr)
 	}
-	if body := d.get("/readyz"); !strings.Contains(body, "Cilium or Antrea runs here") {
-		t.Errorf("/readyz: %s", body)
-	}
-	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "true"` })
-	await(t, "queries to be taken", func() bool { return n.intercepted(n.pod, clusterIP4) })
-}
-
-// TestNodeAnother: of two on a node the second waits, says so, and answers once the first has
-// gone.
-func TestNodeAnother(t *testing.T) {
-	t.Parallel()
-	n := newNode(t)
 	first := n.start("a", intercepting(n)...)
-	second := n.launch("b", intercepting(n)...)
+	second := n.launch("b", append(intercepting(n), "listen: ["+otherAddr+"]")...)
 	defer second.stop()
-	await(t, "a reason not to be ready", func() bool {
-		return strings.Contains(second.get("/readyz"), "another dnsguard answers the pods of this node")
-	})
+	await(t, "the second to wait", func() bool { return strings.Contains(second.get("/readyz"), "another dnsguard is running") })
 	if !n.intercepted(n.pod, clusterIP4) {
-		t.Error("queries are not taken beside the second")
+		t.Error("the first stopped intercepting")
+	}
+	if installed() {
+		t.Error("the second installed its address without the lock")
 	}
 	first.stop()
 	second.awaitReady()
-	if !n.intercepted(n.pod, clusterIP4) {
-		t.Error("the second does not take over")
-	}
-}
-
-// TestNodeDeadForwarder: CoreDNS is alive, though the servers that it forwards to are dead. So a pod that may
-// not use DNS any more is noticed as ever.
-func TestNodeDeadForwarder(t *testing.T) {
-	t.Parallel()
-	n := newNode(t)
-	pod := testenv.AddPod(t, n.Testbed, "coredns")
-	answer := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
-		m := new(dns.Msg).SetReply(q)
-		if name := q.Question[0].Name; name == "." || strings.HasSuffix(name, "vendor.com.") {
-			time.Sleep(5 * time.Second) // plugin forward gives up then
-			m.Rcode = dns.RcodeServerFailure
-		} else {
-			m.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 30}, A: net.IPv4(10, 96, 7, 1)}}
-		}
-		_ = w.WriteMsg(m)
-	})
-	for _, at := range pod.Endpoints() {
-		conn, err := pod.ListenPacket(t.Context(), "udp", at.String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		s := &dns.Server{PacketConn: conn, Handler: answer}
-		go func() { _ = s.ActivateAndServe() }()
-		t.Cleanup(func() { _ = s.Shutdown() })
-	}
-	if err := n.DNS.SetEndpoints(pod.Endpoints()...); err != nil {
-		t.Fatal(err)
-	}
-	banned := testenv.AddPod(t, n.Testbed, "banned")
-	d := n.start("a", intercepting(n)...)
-	defer d.stop()
-	await(t, "the pods to be answered", func() bool { return n.intercepted(banned, clusterIP4) && n.intercepted(n.pod, clusterIP4) })
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		_, _ = testbed.Load{Server: clusterIP4, Names: []string{"vendor.com."}, Unique: true, Rate: 10, Queries: 300}.Run(t.Context(), n.pod.Namespace)
-	}()
-	begin, last := time.Now(), time.Duration(0)
-	for i := 0; time.Since(begin) < 20*time.Second; i++ {
-		if i == 80 { // 8 s of dead names
-			nft(t, n.Node.Namespace, fmt.Sprintf("table ip banning {\nchain f {\ntype filter hook forward priority 0\nip saddr %v udp dport 53 drop\n}\n}\n", banned.IP4))
-			begin = time.Now()
-		}
-		if n.query(banned.Namespace, "udp", clusterIP4, "db.prod.svc.cluster.local.") == nil {
-			last = time.Since(begin)
-		}
-		<-time.After(100 * time.Millisecond)
-	}
-	t.Logf("the last answer after %v", last)
-	if last > 16*time.Second {
-		t.Error("that is more than 15 s after the policy")
-	}
-	<-ended
-}
-
-// TestNodeSlowDNS: where CoreDNS takes longer than we wait alone, our answer is still the first.
-func TestNodeSlowDNS(t *testing.T) {
-	testenv.RequireSpeed(t)
-	n := newNode(t)
-	d := n.start("a", intercepting(n)...)
-	defer d.stop()
-	await(t, "the pod to be answered", func() bool { return n.intercepted(n.pod, clusterIP4) })
-	const delay = 1600 * time.Millisecond
-	for _, pod := range n.dns {
-		if err := pod.Server.SetFaults(testbed.Faults{Delay: delay}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	r, err := testbed.Load{Server: clusterIP4, Names: []string{"uncached.example.com."}, Unique: true, Rate: 5, Queries: 40, Timeout: 4 * time.Second}.Run(t.Context(), n.pod.Namespace)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Log(r)
-	if r.Failed() > 0 || r.Percentile(100) > delay+400*time.Millisecond {
-		t.Errorf("%d failed, the slowest took %v", r.Failed(), r.Percentile(100))
+	if !n.intercepted(n.pod, clusterIP4) || !installed() {
+		t.Error("the second did not take over")
 	}
 }

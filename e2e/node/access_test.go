@@ -1,0 +1,198 @@
+package node
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+const (
+	shortLease = 2 * time.Second
+	// idleTime is long enough for a short lease and one renewal to expire.
+	idleTime = 2 * shortLease
+)
+
+// withShortLease returns the settings of intercepting with shortLease, followed by more.
+func withShortLease(n *node, more ...string) []string {
+	settings := append(intercepting(n), fmt.Sprintf("intercept: {mode: cluster-ip, access: {lease: %v}}", shortLease))
+	return append(settings, more...)
+}
+
+// denyEgress drops what the node forwards from addr, as a policy engine would, until allow is called.
+func (n *node) denyEgress(addr netip.Addr) (allow func()) {
+	n.t.Helper()
+	family := "ip"
+	if addr.Is6() {
+		family = "ip6"
+	}
+	nft(n.t, n.Node.Namespace, fmt.Sprintf("table inet egress { chain forward { type filter hook forward priority 0; %s saddr %v drop; }; }", family, addr))
+	return func() { nft(n.t, n.Node.Namespace, "delete table inet egress") }
+}
+
+// admitOnlyPods makes the DNS pods drop queries from the node, until restore is called.
+func (n *node) admitOnlyPods() (restore func()) {
+	n.t.Helper()
+	for _, pod := range n.dns {
+		nft(n.t, pod.Namespace, `table inet pods_only { chain input {
+			type filter hook input priority 0
+			ip saddr 10.244.0.2-10.244.0.254 accept
+			ip6 saddr fd00:10:244::2-fd00:10:244::fe accept
+			meta l4proto { tcp, udp } th dport 53 drop
+		}; }`)
+	}
+	return func() {
+		for _, pod := range n.dns {
+			nft(n.t, pod.Namespace, "delete table inet pods_only")
+		}
+	}
+}
+
+// TestLeaseIdlePodDenied checks that a pod which was denied while idle gets no answer and cannot
+// make dnsguard forward a name.
+func TestLeaseIdlePodDenied(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newNode(t)
+		d := n.start("a", withShortLease(n)...)
+		defer d.stop()
+		if !n.intercepted(n.pod, f.clusterIP) || !n.intercepted(n.pod, f.linkLocal) {
+			t.Fatal("the pod is not intercepted")
+		}
+		allow := n.denyEgress(f.addr(n.pod))
+		time.Sleep(idleTime)
+
+		var streams []*stream
+		for _, server := range []netip.AddrPort{f.clusterIP, f.linkLocal} {
+			streams = append(streams, streamsOver(n.clientPaths()[:2], uncachedLoad(server, 50, 100))...)
+			streams = append(streams, streamsOver(n.clientPaths()[:1], cachedLoad(server, 50, 100))...)
+		}
+		for _, s := range streams {
+			s.load.Timeout = time.Second
+		}
+		answered, leaked := 100*len(streams)-drive(t, streams)(), n.uncachedQueries()
+		t.Logf("%d queries answered, %d forwarded", answered, leaked)
+		if answered > 0 || leaked > 0 {
+			t.Error("want none")
+		}
+
+		allow()
+		await(t, "the pod to be served again", func() bool { return n.intercepted(n.pod, f.clusterIP) })
+	})
+}
+
+// TestLeaseRevocation checks that kernel hits and an open TCP connection end within one lease.
+func TestLeaseRevocation(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newNode(t)
+		d := n.start("a", withShortLease(n)...)
+		defer d.stop()
+		n.checkRevocation(f)
+	})
+}
+
+// checkRevocation denies n.pod while it sends queries. The daemon must use shortLease.
+func (n *node) checkRevocation(f family) {
+	t := n.t
+	t.Helper()
+	const rate = 20
+	load := cachedLoad(f.clusterIP, rate, 5*rate)
+	load.Sockets, load.Timeout = 1, time.Second
+	must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName))
+	streams, start := streamsOver(n.clientPaths()[:2], load), time.Now()
+	wait := drive(t, streams)
+	after(start, time.Second)
+	n.denyEgress(f.addr(n.pod))
+	denied := time.Since(start)
+	wait()
+	for _, s := range streams {
+		served := time.Duration(s.result.Answered-1)*time.Second/rate - denied
+		t.Logf("%s: served for %v after the denial, with a lease of %v", s.name, served.Round(time.Millisecond), shortLease)
+		if s.result.Answered == 0 || served > shortLease {
+			t.Errorf("%s: want answers that end within one lease", s.name)
+		}
+	}
+}
+
+// TestLeaseInheritance checks that of the pods that first query during an outage, only a replica of
+// an allowed pod is served.
+func TestLeaseInheritance(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newNode(t)
+		const web = "labels: {app: web}"
+		allowed, replica := n.addPod("shop/web-1", web), n.addPod("shop/web-2", web)
+		others := []*testbed.Pod{n.addPod("shop/batch", "labels: {app: batch}"), n.addPod("other/web-3", web)}
+		d := n.start("a", intercepting(n)...)
+		defer d.stop()
+		must(t, n.query(allowed.Namespace, "udp", f.clusterIP, cachedName))
+		for _, pod := range n.dns {
+			must(t, pod.Hang())
+		}
+		clientPath{replica.Namespace, "udp"}.expect(t, f.clusterIP, cachedName, "192.0.2.1")
+		for _, pod := range others {
+			if n.query(pod.Namespace, "udp", f.clusterIP, cachedName) == nil {
+				t.Errorf("%v inherited a lease", pod)
+			}
+		}
+	})
+}
+
+// TestNodeAccessCheckOff checks that without probes even a denied pod is served.
+func TestNodeAccessCheckOff(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newNode(t)
+		n.denyEgress(f.addr(n.pod))
+		d := n.start("a", append(intercepting(n), "intercept: {mode: cluster-ip, access: {check: false}}")...)
+		defer d.stop()
+		for _, p := range n.clientPaths() {
+			p.expect(t, f.clusterIP, cachedName, "192.0.2.1")
+		}
+	})
+}
+
+// TestNodeCoreDNSAdmitsOnlyPods checks that pods keep their DNS if CoreDNS rejects the node's queries.
+func TestNodeCoreDNSAdmitsOnlyPods(t *testing.T) {
+	t.Parallel()
+	acl := func(zone string) string {
+		return strings.Replace(testbed.KubeadmCorefile, "errors\n", "errors\nacl "+zone+" {\nblock net 172.30.0.0/24 fd00:172:30::/64 10.244.0.1/32 fd00:10:244::1/128\n}\n", 1)
+	}
+	const override = `dnsguard.io/intercept: "true"`
+	for name, tt := range map[string]struct{ corefile, annotations, readyz string }{
+		"policy":                    {testbed.KubeadmCorefile, "", "upstream"},
+		"acl":                       {acl("."), "", "acl"},
+		"acl, overridden":           {acl("."), override, "upstream"},
+		"acl on a zone, overridden": {acl("example.com"), override, "ok"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, tt.corefile)
+			n.update(func(c *cluster) { c.annotations = tt.annotations })
+			if name == "policy" {
+				n.admitOnlyPods()
+			}
+			d := n.launch("a", intercepting(n)...)
+			defer d.stop()
+			await(t, "the rules", func() bool { return n.leftovers() != nil })
+			await(t, "/readyz to contain "+tt.readyz, func() bool { return strings.Contains(d.get("/readyz"), tt.readyz) })
+			paths := n.clientPaths()[:2]
+			if tt.readyz == "ok" {
+				d.awaitReady()
+				paths = paths[:1] // a query on a TCP connection cannot be reinjected
+			}
+			var streams []*stream
+			for _, server := range n.servers() {
+				streams = append(streams, streamsOver(paths, uncachedLoad(server, 10, 30))...)
+			}
+			if failed := drive(t, streams)(); failed > 0 {
+				t.Errorf("%d queries failed", failed)
+			}
+			t.Logf("/readyz: %s", d.get("/readyz"))
+		})
+	}
+}
