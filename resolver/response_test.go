@@ -154,7 +154,7 @@ func TestEchoRules(t *testing.T) {
 				c := newClient(t, r, "10.0.0.1", transport)
 				q := new(dns.Msg)
 				q.SetQuestion("example.com.", dns.TypeA)
-				tt.newQuery(q)
+				tt.query(q)
 				b, err := q.Pack()
 				if err != nil {
 					t.Fatal(err)

@@ -200,6 +200,7 @@ func TestParseQuery(t *testing.T) {
 			if got != tt.want {
 				t.Errorf("verdict %d, want %d", got, tt.want)
 			}
+			q.CookieAt, q.SubnetAt = 0, 0 // see TestQueryOptions
 			if d := cmp.Diff(tt.q, q); d != "" {
 				t.Errorf("query (-want +got):\n%s", d)
 			}
@@ -285,5 +286,27 @@ func TestQueryMethods(t *testing.T) {
 	}
 	if got := new(Query).QuestionEnd(); got != HeaderLen {
 		t.Errorf("QuestionEnd without a question = %d", got)
+	}
+}
+
+func TestQueryOptions(t *testing.T) {
+	const cookie = "clientcoserverco"
+	for subnet, want := range map[string]Verdict{
+		"\x00\x01\x18\x00abc":     Accept,
+		"\x00\x02\x38\x00abcdefg": Accept,
+		"\x00\x00\x00\x00":        Accept,
+		"\x00\x01\x00":            FormErr,
+		"\x01\x01\x00\x00":        FormErr, // family
+		"\x00\x01\x21\x00abcd":    FormErr, // prefix length
+		"\x00\x01\x20\x21abcd":    FormErr, // scope
+		"\x00\x01\x20\x00abcde":   FormErr,
+	} {
+		options := AppendOption(AppendOption(nil, OptionCookie, []byte(cookie)), OptionSubnet, []byte(subnet))
+		msg := AppendQuery(nil, 1, 0, []byte{0}, TypeA, ClassIN, &OPT{Options: options})
+		var q Query
+		got := ParseQuery(msg, &q)
+		if got != want || string(q.Cookie(msg)) != cookie || want == Accept && string(q.Subnet(msg)) != subnet {
+			t.Errorf("%q: verdict %d, want %d; cookie %q, subnet %q", subnet, got, want, q.Cookie(msg), q.Subnet(msg))
+		}
 	}
 }

@@ -1,7 +1,6 @@
 /*
- * What c-ares finds for each name on standard input: the addresses, each once,
- * in ascending order of their text, or the error; then, in a line of its own, the
- * aliases that led there; then a line with a dot.
+ * Resolves each name on standard input with one c-ares channel. Prints the sorted
+ * addresses and a line of aliases, or an error, and then a line with a dot.
  */
 #include <ares.h>
 #include <arpa/inet.h>
@@ -42,13 +41,10 @@ static void done(void *arg, int status, int timeouts, struct ares_addrinfo *resu
 	ares_freeaddrinfo(result);
 }
 
-static int lookup(const char *name)
+static void lookup(ares_channel channel, const char *name)
 {
 	struct ares_addrinfo_hints hints = {.ai_family = AF_UNSPEC, .ai_flags = ARES_AI_NOSORT};
-	ares_channel channel;
 
-	if (ares_init(&channel) != ARES_SUCCESS)
-		return -1;
 	ares_getaddrinfo(channel, name, NULL, &hints, done, NULL);
 	for (;;) {
 		fd_set readers, writers;
@@ -63,20 +59,18 @@ static int lookup(const char *name)
 		select(n, &readers, &writers, NULL, timeout);
 		ares_process(channel, &readers, &writers);
 	}
-	ares_destroy(channel);
-	return 0;
 }
 
 int main(void)
 {
 	char name[512];
+	ares_channel channel;
 
-	if (ares_library_init(ARES_LIB_INIT_ALL) != ARES_SUCCESS)
+	if (ares_library_init(ARES_LIB_INIT_ALL) != ARES_SUCCESS || ares_init(&channel) != ARES_SUCCESS)
 		return 1;
 	while (fgets(name, sizeof name, stdin)) {
 		name[strcspn(name, "\n")] = 0;
-		if (lookup(name))
-			return 1;
+		lookup(channel, name);
 		puts(".");
 		fflush(stdout);
 	}

@@ -1,0 +1,171 @@
+package resolver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// result waits for the end of one query and describes it.
+func (c *client) result() string {
+	select {
+	case reason := <-c.reinjected:
+		return "reinject " + reason.String()
+	case m := <-c.answers:
+		if code := ede(m); code == int(dns.ExtendedErrorCodeStaleAnswer) || code == int(dns.ExtendedErrorCodeStaleNXDOMAINAnswer) {
+			return "stale " + dns.RcodeToString[m.Rcode]
+		}
+		return dns.RcodeToString[m.Rcode]
+	}
+}
+
+func TestQueryEndsInOneWay(t *testing.T) {
+	type fault func(*fakeForwarder, *client)
+	rcode := func(rcode int) fault {
+		return func(f *fakeForwarder, _ *client) {
+			f.answer = func(_ context.Context, m *dns.Msg) error { m.Rcode = rcode; return nil }
+		}
+	}
+	after := func(d time.Duration, err error, down bool) fault {
+		return func(f *fakeForwarder, c *client) {
+			f.answer = func(ctx context.Context, m *dns.Msg) error {
+				time.Sleep(d)
+				f.down.Store(down)
+				return cmp.Or(err, addressOf(c.t, 60)(ctx, m))
+			}
+		}
+	}
+	timeout := &upstream.Error{Reason: upstream.Timeout}
+	faults := map[string]fault{
+		"SERVFAIL":     rcode(dns.RcodeServerFailure),
+		"REFUSED":      rcode(dns.RcodeRefused),
+		"slow":         after(900*time.Millisecond, nil, false),
+		"very slow":    after(4*time.Second, nil, false),
+		"timeout":      after(5*time.Second, timeout, false),
+		"becomes down": after(time.Second, timeout, true),
+		"down":         func(f *fakeForwarder, c *client) { after(time.Second, timeout, true)(f, c); f.down.Store(true) },
+		"cache only":   func(_ *fakeForwarder, c *client) { c.CacheOnly = true },
+		"shut down":    func(_ *fakeForwarder, c *client) { _ = c.r.Shutdown(c.t.Context()) },
+		"aborted":      func(f *fakeForwarder, c *client) { f.answer = hang; time.AfterFunc(time.Second, c.r.FailPending) },
+		"overload": func(f *fakeForwarder, c *client) {
+			f.answer = hang
+			newClient(c.t, c.r, "10.0.0.2", UDP).query(newQuery("other.", dns.TypeA))
+		},
+	}
+	const (
+		socket, packet, acl             = ReinjectNever, ReinjectUnavailable, ReinjectRefused
+		uncached, expired, absent, stub = "new.example.", "old.example.", "absent.example.", "a.stub.example."
+	)
+	for _, tt := range []struct {
+		fault, name string
+		policy      ReinjectPolicy
+		want        string
+		forwarded   int
+	}{
+		{"SERVFAIL", uncached, acl, "SERVFAIL 0s", 1},
+		{"SERVFAIL", expired, packet, "stale NOERROR 0s", 1},
+		{"SERVFAIL", absent, packet, "stale NXDOMAIN 0s", 1},
+		{"REFUSED", uncached, packet, "REFUSED 0s", 1},
+		{"REFUSED", expired, packet, "stale NOERROR 0s", 1},
+		{"REFUSED", uncached, acl, "reinject refused 0s", 1},
+		{"REFUSED", stub, acl, "SERVFAIL 0s", 1},
+		{"slow", absent, packet, "NOERROR 900ms", 1},
+		{"very slow", uncached, packet, "NOERROR 4s", 1},
+		{"timeout", uncached, packet, "SERVFAIL 5s", 1},
+		{"timeout", expired, packet, "stale NOERROR 1.2s", 1},
+		{"becomes down", uncached, packet, "reinject upstream_unusable 1s", 1},
+		{"down", expired, packet, "stale NOERROR 0s", 0},
+		{"down", absent, socket, "stale NXDOMAIN 0s", 0},
+		{"down", uncached, packet, "reinject upstream_unusable 0s", 0},
+		{"down", uncached, socket, "SERVFAIL 1s", 1},
+		{"down", stub, packet, "SERVFAIL 1s", 1},
+		{"cache only", expired, packet, "stale NOERROR 0s", 0},
+		{"cache only", uncached, packet, "reinject cache_only 0s", 0},
+		{"cache only", uncached, socket, "SERVFAIL 0s", 0},
+		{"overload", expired, packet, "reinject overload 0s", 0},
+		{"overload", expired, socket, "stale NOERROR 0s", 0},
+		{"overload", stub, packet, "SERVFAIL 0s", 0},
+		{"shut down", uncached, packet, "reinject shutdown 0s", 0},
+		{"aborted", expired, packet, "reinject shutdown 1s", 1},
+		{"aborted", uncached, socket, "SERVFAIL 1s", 1},
+	} {
+		t.Run(fmt.Sprintf("%s/%s/policy %d", tt.fault, tt.name, tt.policy), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeForwarder{answer: zone{expired: "A", "fresh.example.": "A"}.answer(t)}
+				c := newClient(t, newTestResolver(t, f, func(s *Settings) { s.Limits.InFlight = 1 }), "10.0.0.1", UDP)
+				c.Reinject = tt.policy
+				c.lookup(expired)
+				c.lookup(absent)
+				time.Sleep(301 * time.Second)
+				c.lookup("fresh.example.")
+
+				faults[tt.fault](f, c)
+				start, before := time.Now(), f.count(tt.name+" A")
+				c.query(newQuery(tt.name, dns.TypeA))
+				if got := fmt.Sprint(c.result(), " ", time.Since(start)); got != tt.want {
+					t.Errorf("got %q, want %q", got, tt.want)
+				}
+				if c.query(newQuery("fresh.example.", dns.TypeA)); c.result() != "NOERROR" {
+					t.Error("another name is affected")
+				}
+				time.Sleep(time.Minute)
+				if extra, n := len(c.answers)+len(c.reinjected), f.count(tt.name+" A")-before; extra != 0 || n != tt.forwarded {
+					t.Errorf("%d extra results and %d upstream queries, want 0 and %d", extra, n, tt.forwarded)
+				}
+			})
+		})
+	}
+}
+
+func TestOutageIsNotCached(t *testing.T) {
+	f := &fakeForwarder{answer: func(context.Context, *dns.Msg) error { return &upstream.Error{Reason: upstream.Timeout} }}
+	f.down.Store(true)
+	c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+	c.lookup("a.example.")
+	f.answer = addressOf(t, 60)
+	f.down.Store(false)
+	if m := c.lookup("a.example."); len(m.Answer) != 1 {
+		t.Errorf("after recovery: %v", m)
+	}
+}
+
+func TestCacheOnlyDoesNotPrefetch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: addressOf(t, 100)}
+		c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+		for range 100 {
+			c.lookup("a.example.")
+			c.CacheOnly = true
+			time.Sleep(time.Second)
+		}
+		if n := f.total(); n != 1 {
+			t.Errorf("%d upstream queries, want 1", n)
+		}
+	})
+}
+
+func TestOnSlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestResolver(t, &fakeForwarder{answer: hang})
+		var got []string
+		start := time.Now()
+		r.OnSlow(func(client netip.Addr) { got = append(got, fmt.Sprint(client, time.Since(start))) })
+		for _, q := range [][2]string{{"10.0.0.1", "a."}, {"10.0.0.1", "a."}, {"10.0.0.2", "a."}, {"10.0.0.3", "a.stub.example."}} {
+			newClient(t, r, q[0], UDP).query(newQuery(q[1], dns.TypeA))
+		}
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if want := []string{"10.0.0.1 700ms", "10.0.0.2 700ms"}; !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+}
