@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
 // Event describes a response that was sent to a client.
@@ -20,8 +19,6 @@ type Event struct {
 	Source  Source
 	Latency time.Duration // time spent waiting for the upstream; 0 for an immediate reply
 	Error   string        // the cause of a failure, if known
-	// SearchStep marks a negative response for a name under one of the client's search domains.
-	SearchStep bool
 }
 
 // NameText returns Name in presentation form.
@@ -48,10 +45,8 @@ func (r *Resolver) countResponse(q *query, o *outcome, rcode uint16, latency tim
 	if observer == nil {
 		return
 	}
-	s := r.settings.Load().Search
 	(*observer)(Event{
 		Client: q.Client, Transport: q.Transport, Name: q.header.Name(q.Msg), Type: q.header.Type,
 		Rcode: rcode, Source: o.source, Latency: latency, Error: o.failure.Text,
-		SearchStep: o.entry.Kind() == cache.Negative && q.expansion == nil && s != nil && s.Clients[q.Client].Covers(q.target.Name),
 	})
 }

@@ -20,10 +20,10 @@ func TestObserve(t *testing.T) {
 			}
 			return zone{"good.example.": "A"}.answer(t)(ctx, m)
 		}}
-		r := newTestResolver(t, f, withSearch(t))
+		r := newTestResolver(t, f)
 		var got []string
 		r.Observe(func(e Event) {
-			got = append(got, fmt.Sprintf("%v %s %s %v %v step=%v %s", e.Client, e.NameText(), dns.RcodeToString[int(e.Rcode)], e.Source, e.Latency, e.SearchStep, e.Error))
+			got = append(got, fmt.Sprintf("%v %s %s %v %v %s", e.Client, e.NameText(), dns.RcodeToString[int(e.Rcode)], e.Source, e.Latency, e.Error))
 		})
 		c := newClient(t, r, "10.0.0.1", UDP)
 		for _, name := range []string{"Good.example.", "good.example.", "bad.example.", "bad.example.", "x.Cluster.local.", "x.example."} {
@@ -36,12 +36,12 @@ func TestObserve(t *testing.T) {
 		c.query(newQuery("unsent.example.", dns.TypeA))
 		time.Sleep(time.Second)
 		want := []string{
-			"10.0.0.1 Good.example. NOERROR upstream 10ms step=false ",
-			"10.0.0.1 good.example. NOERROR cache 0s step=false ",
-			"10.0.0.1 bad.example. SERVFAIL upstream 0s step=false no answer",
-			"10.0.0.1 bad.example. SERVFAIL upstream 0s step=false no answer",
-			"10.0.0.1 x.Cluster.local. NXDOMAIN upstream 10ms step=true ",
-			"10.0.0.1 x.example. NXDOMAIN upstream 10ms step=false ",
+			"10.0.0.1 Good.example. NOERROR upstream 10ms ",
+			"10.0.0.1 good.example. NOERROR cache 0s ",
+			"10.0.0.1 bad.example. SERVFAIL upstream 0s no answer",
+			"10.0.0.1 bad.example. SERVFAIL upstream 0s no answer",
+			"10.0.0.1 x.Cluster.local. NXDOMAIN upstream 10ms ",
+			"10.0.0.1 x.example. NXDOMAIN upstream 10ms ",
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Error(diff)

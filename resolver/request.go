@@ -49,7 +49,7 @@ const (
 	ReinjectRefused                           // also REFUSED: an acl may refuse only the node
 )
 
-// Responder completes a Pending query.
+// Responder completes a Pending query, at the latest 2 s after the Forwarder's timeout.
 type Responder interface {
 	// Respond is called exactly once, from another goroutine and possibly before Resolve has
 	// returned, with the action Reply or Reinject. It must not block or retain res.Msg. It

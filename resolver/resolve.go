@@ -133,6 +133,9 @@ func (r *Resolver) lookup(q *query, o *outcome, now time.Duration) (done bool) {
 	switch {
 	case s.suppressesAAAA(q.target):
 		// Answered without the upstream.
+	case now-q.arrived > expansionTimeout:
+		*o = declined(ReasonNone, "dnsguard: search-list expansion timed out")
+		return true
 	case q.CacheOnly:
 		*o = declined(ReasonCacheOnly, "dnsguard: client's access to kube-dns is unconfirmed")
 		return true
@@ -177,7 +180,7 @@ func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) 
 		if o.failed() {
 			r.fallback(s, q, o, now)
 		}
-		if !s.expanding && q.expansion == nil || !r.expand(s, q, o, now) {
+		if !s.expanding && q.expansion == nil || !q.expand(s, o, now) {
 			return true
 		}
 		if !r.lookup(q, o, now) {

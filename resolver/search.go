@@ -60,51 +60,68 @@ func (r *Resolver) lookAheadLocked(settings *Settings, q *query, now time.Durati
 	}
 }
 
+// expansionTimeout is how long after its arrival a query may start to wait for another step.
+// Without it, a pod with 32 slow search domains could keep a packet pending for minutes.
+const expansionTimeout = 2 * time.Second
+
 // expansion is a walk along the search list on behalf of a client that does not search itself.
 // Its steps are ordinary shared lookups. Only the CNAME is the client's own, and it is built for
 // each response.
+//
+// The walk uses A queries whatever the client's type, and looks up that type at the name it finds.
+// Some servers answer NXDOMAIN for other types of an existing name (RFC 4074 section 4.2), and
+// A and AAAA must not lead to different hosts.
 type expansion struct {
 	original outcome       // NXDOMAIN for the name as given
-	names    [][]byte      // candidates not yet tried
+	names    [][]byte      // the name as given, then the candidates
+	step     int           // index in names of the current target
 	ttl      time.Duration // the least remaining TTL of the steps so far
 }
 
 // expand takes the outcome for q's target. It either sets the next target and returns true, or
 // leaves the final outcome in o.
-func (r *Resolver) expand(s *Settings, q *query, o *outcome, now time.Duration) (more bool) {
-	x := q.expansion
-	if x == nil {
-		// A validating client would reject the unsigned CNAME.
-		if !s.mayExpand(q.target.Name) || o.entry.Rcode() != dnswire.RcodeNXDomain || q.target.DO || !slices.Contains(s.Search.Types, q.target.Type) {
-			return false
-		}
-		names := s.Search.Clients[q.Client].Expansions(q.target.Name)
-		if len(names) == 0 || exists(o.entry) {
-			return false
-		}
-		x = &expansion{original: *o, names: names, ttl: o.entry.TTL(now)}
-		q.expansion = x
-		if q.target.Type != dnswire.TypeA {
-			// Some servers answer NXDOMAIN for a missing type (RFC 4074 section 4.2).
-			q.setTarget(q.header.Name(q.Msg), dnswire.TypeA)
-			return true
-		}
-	}
+func (q *query) expand(s *Settings, o *outcome, now time.Duration) (more bool) {
 	if o.failed() {
 		return false // skipping a step could resolve to the wrong host
 	}
+	if q.expansion == nil {
+		if q.expansion = newExpansion(s, q, o, now); q.expansion == nil {
+			return false
+		}
+		if q.target.Type != dnswire.TypeA {
+			q.setTarget(q.expansion.names[0], dnswire.TypeA)
+			return true
+		}
+	}
+	x := q.expansion
 	x.ttl = min(x.ttl, o.entry.TTL(now))
-	switch found := exists(o.entry); {
-	case found && q.target.Type == q.header.Type:
-		*o = alias(s, q, o, now)
-	case found || len(x.names) == 0:
-		*o = x.original
-	default:
-		q.setTarget(x.names[0], q.header.Type)
-		x.names = x.names[1:]
+	switch found := q.target.Type != dnswire.TypeA || exists(o.entry); {
+	case !found && x.step+1 < len(x.names):
+		x.step++
+		q.setTarget(x.names[x.step], dnswire.TypeA)
 		return true
+	case !found || x.step == 0:
+		*o = x.original
+	case q.target.Type != q.header.Type:
+		q.setTarget(x.names[x.step], q.header.Type)
+		return true
+	default:
+		*o = alias(s, q, o, now)
 	}
 	return false
+}
+
+// newExpansion returns nil unless the outcome for the name as given calls for an expansion.
+func newExpansion(s *Settings, q *query, o *outcome, now time.Duration) *expansion {
+	// A validating client (DO) would reject the unsigned CNAME.
+	if !s.mayExpand(q.target.Name) || o.entry.Rcode() != dnswire.RcodeNXDomain || q.target.DO || !slices.Contains(s.Search.Types, q.target.Type) {
+		return nil
+	}
+	names := s.Search.Clients[q.Client].Expansions(q.target.Name)
+	if len(names) == 0 || exists(o.entry) {
+		return nil
+	}
+	return &expansion{original: *o, names: slices.Insert(names, 0, slices.Clone(q.target.Name)), ttl: o.entry.TTL(now)}
 }
 
 // exists reports whether an entry's name exists. After a CNAME, NXDOMAIN refers to the target

@@ -67,7 +67,7 @@ status: {phase: Running, podIP: 127.0.0.1, podIPs: [{ip: 127.0.0.1}]}
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := "dnsguard_search_lookahead_total 4"; !strings.Contains(metrics, want+"\n") {
+	if want := "dnsguard_search_lookahead_total 3"; !strings.Contains(metrics, want+"\n") {
 		t.Errorf("/metrics has no line %s", want)
 	}
 }

@@ -256,8 +256,8 @@ func judgeLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
 	if c.names == 0 || client == "busybox" {
 		return
 	}
-	if got := [2]int{r[alone].cold.waits, r[ahead].cold.waits}; strings.HasPrefix(c.lookup, far) && got != [2]int{c.names, 1} {
-		t.Errorf("waits %d times for the upstream alone and with dnsguard, want %d and 1", got, c.names)
+	if got := [2]int{r[alone].cold.waits, r[ahead].cold.waits}; strings.HasPrefix(c.lookup, far) && got != [2]int{c.names, 2} {
+		t.Errorf("%d upstream round trips without and with dnsguard, want %d and 2", got, c.names)
 	}
 	for mode, name := range libcModes {
 		want := 2 * c.names // each for A and AAAA

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -79,7 +80,7 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, m machine) (r res
 	for a, c := range cluster.Clients {
 		lists[a] = policy.ListOf(search.Pod{
 			Namespace: c.Namespace, HostNetwork: c.HostNetwork, DNSPolicy: search.DNSPolicy(c.DNSPolicy),
-			Searches: c.Searches, NDots: c.NDots,
+			Searches: c.Searches, NDots: c.NDots, Expand: *cmp.Or(c.Expand, &cfg.Search.Expand),
 		})
 	}
 	r = resolver.Settings{

@@ -140,12 +140,13 @@ type CacheZone struct {
 	Stale    time.Duration `yaml:"stale" allowed:"0s to 72h" doc:"Expired answers, for times when no upstream answers. 0s: never."`
 }
 
-// Search says how clients are helped that go through their search lists.
+// Search configures look-ahead and expansion along pods' search lists.
 type Search struct {
-	Lookahead bool     `yaml:"lookahead" default:"true" doc:"Ask upstream now what the client will certainly ask next, so that a search takes one round trip. Every answer is still the upstream's own. It costs no more questions, unless a name of two dots or more is found before the end of the list: the later names were then asked in vain, also of servers outside the cluster."`
+	Lookahead bool     `yaml:"lookahead" default:"true" doc:"Resolve up to five of a client's next search steps in advance. Answers do not change. A name is sent outside the cluster only after the cluster's steps were negative."`
+	Expand    bool     `yaml:"expand" default:"false" doc:"Search on behalf of clients that do not, such as nginx: a name with fewer dots than 'ndots' that does not exist is tried along the pod's search list and answered with a CNAME. The annotation 'dnsguard.io/expand' on a pod or namespace overrides this. Such names resolve only while dnsguard runs."`
 	NDots     int      `yaml:"ndots" default:"5" allowed:"0 to 15" doc:"The option 'ndots' of pods that do not set it: names with fewer dots are looked up in the search list first."`
 	Domains   []string `yaml:"domains,flow" allowed:"domain name" doc:"The node's own search domains, which follow the three of the cluster in every pod's list. Empty: those of '/etc/resolv.conf', as for kubelet."`
-	Types     []RRType `yaml:"types,flow" default:"A,AAAA" allowed:"A, AAAA, HTTPS, MX, NAPTR, SRV, SVCB, TXT" doc:"The types of questions that 'lookahead' asks."`
+	Types     []RRType `yaml:"types,flow" default:"A,AAAA" allowed:"A, AAAA, HTTPS, MX, NAPTR, SRV, SVCB, TXT" doc:"The query types that 'lookahead' and 'expand' apply to."`
 }
 
 // Guard configures the deletion of stale conntrack entries.
@@ -158,9 +159,9 @@ type Guard struct {
 
 // Limits bounds the work in progress.
 type Limits struct {
-	InFlight                int `yaml:"inFlight" default:"5000" allowed:"1 to 1000000" doc:"Questions that wait for an upstream."`
-	InFlightPerClient       int `yaml:"inFlightPerClient" default:"500" allowed:"1 to 1000000" doc:"The same, for each client address."`
-	TCPConnections          int `yaml:"tcpConnections" default:"250" allowed:"1 to 1000000" doc:"Open TCP connections of clients. Each may take 80 KiB."`
+	InFlight                int `yaml:"inFlight" default:"5000" allowed:"1 to 1000000" doc:"Upstream queries in flight."`
+	InFlightPerClient       int `yaml:"inFlightPerClient" default:"500" allowed:"1 to 1000000" doc:"One client address's share, including its look-ahead. A client may exceed it while half of 'inFlight' is free."`
+	TCPConnections          int `yaml:"tcpConnections" default:"250" allowed:"1 to 1000000" doc:"Open TCP connections of clients. Each may use up to 160 KiB."`
 	TCPConnectionsPerClient int `yaml:"tcpConnectionsPerClient" default:"100" allowed:"1 to 1000000" doc:"The same, for each client address."`
 }
 

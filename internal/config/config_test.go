@@ -93,6 +93,7 @@ cache:
   prefetch: false
 search:
   lookahead: false
+  expand: true
   ndots: 2
   domains: [Example.Org.]
   types: [a, HTTPS]
@@ -148,7 +149,7 @@ log: {level: debug, format: text}
 				"k8s.example":      {Positive: 30 * time.Second, Negative: time.Second, Stale: 5 * time.Minute},
 			},
 		},
-		Search: Search{NDots: 2, Domains: []string{"example.org"}, Types: []RRType{1, 65}},
+		Search: Search{Expand: true, NDots: 2, Domains: []string{"example.org"}, Types: []RRType{1, 65}},
 		Guard: Guard{
 			Services: []ServiceName{{"dns", "coredns"}, {"dns", "stub"}},
 			DryRun:   true, Resync: time.Minute,

@@ -118,17 +118,6 @@ func indexOf(domains [][]byte, domain []byte) int {
 	return slices.IndexFunc(domains, func(d []byte) bool { return bytes.Equal(d, domain) })
 }
 
-// MayAppear reports whether a name of the cluster's zone that does not exist can come to
-// life at any moment: a Service of an existing namespace, or a pod of one, also with the
-// port and protocol of an SRV record before it.
-func (p *Policy) MayAppear(qname []byte, ns Namespaces) bool {
-	off, ok := p.namespaceLabel(qname)
-	if !ok || !ns.has(qname[off:]) {
-		return false
-	}
-	return dnswire.LabelCount(host(qname[:off])) <= 2
-}
-
 // host returns a base without the port and protocol of an SRV record (RFC 2782).
 func host(base []byte) []byte {
 	for len(base) > 1 && base[1] == '_' {

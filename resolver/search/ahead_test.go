@@ -72,31 +72,3 @@ func TestAhead(t *testing.T) {
 		})
 	}
 }
-
-func TestMayAppear(t *testing.T) {
-	p, err := New(Config{ClusterDomain: "cluster.local", NDots: 5})
-	if err != nil {
-		t.Fatal(err)
-	}
-	known := Namespaces{"shop": {}}
-	for qname, want := range map[string]bool{
-		"db.shop.svc.cluster.local":              true,
-		"web-0.web.shop.svc.cluster.local":       true,
-		"_grpc._tcp.web.shop.svc.cluster.local":  true,
-		"shop.svc.cluster.local":                 true,
-		"api.example.com.shop.svc.cluster.local": false,
-		"github.com.svc.cluster.local":           false,
-		"api.example.com.svc.cluster.local":      false,
-		"api.example.com.cluster.local":          false,
-		"10-0-0-1.shop.pod.cluster.local":        false,
-		"cluster.local":                          false,
-	} {
-		wire, err := dnswire.ParseName(qname)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := p.MayAppear(wire, known); got != want {
-			t.Errorf("%s: %v, want %v", qname, got, want)
-		}
-	}
-}

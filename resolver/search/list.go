@@ -30,16 +30,12 @@ type List struct {
 	Expand bool
 }
 
-// Covers reports whether name is at or below one of the list's domains. A nil list covers nothing.
-func (l *List) Covers(name []byte) bool {
-	return l != nil && slices.ContainsFunc(l.Domains, func(d []byte) bool { return dnswire.IsSubdomain(name, d) })
-}
-
 // Expansions returns the names to try, in order, for a name that does not exist as given. There are
 // none if l is nil or has not opted in, if name has at least NDots dots, or if it ends in a search
 // domain, which shows that the client searches by itself.
 func (l *List) Expansions(name []byte) [][]byte {
-	if l == nil || !l.Expand || len(name) == 1 || dnswire.LabelCount(name) > l.NDots || l.Covers(name) {
+	if l == nil || !l.Expand || len(name) == 1 || dnswire.LabelCount(name) > l.NDots ||
+		slices.ContainsFunc(l.Domains, func(d []byte) bool { return dnswire.IsSubdomain(name, d) }) {
 		return nil
 	}
 	names := l.Names(name)
