@@ -9,8 +9,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// TestNoAAAA: outside the cluster zone, no name has IPv6 addresses, no name is
-// denied for that, and nobody is asked.
+// AAAA queries outside the cluster domain get NODATA without an upstream query.
 func TestNoAAAA(t *testing.T) {
 	cluster, err := dnswire.ParseName("cluster.local")
 	if err != nil {
@@ -18,18 +17,18 @@ func TestNoAAAA(t *testing.T) {
 	}
 	z := zone{"www.example.com.": "A AAAA", "web.shop.svc.cluster.local.": "A AAAA"}
 	tests := map[string]struct {
-		name   string
-		qtype  uint16
-		do     bool
-		rcode  int
-		answer int
-		asked  int
+		name      string
+		qtype     uint16
+		do        bool
+		rcode     int
+		answer    int
+		forwarded int
 	}{
 		"outside":              {name: "www.example.com.", qtype: dns.TypeAAAA},
 		"outside, nonexistent": {name: "nowhere.example.", qtype: dns.TypeAAAA},
-		"its A":                {name: "www.example.com.", qtype: dns.TypeA, answer: 1, asked: 1},
-		"in the cluster":       {name: "web.shop.svc.cluster.local.", qtype: dns.TypeAAAA, answer: 1, asked: 1},
-		"a validating client":  {name: "www.example.com.", qtype: dns.TypeAAAA, do: true, answer: 1, asked: 1},
+		"its A":                {name: "www.example.com.", qtype: dns.TypeA, answer: 1, forwarded: 1},
+		"in the cluster":       {name: "web.shop.svc.cluster.local.", qtype: dns.TypeAAAA, answer: 1, forwarded: 1},
+		"a validating client":  {name: "www.example.com.", qtype: dns.TypeAAAA, do: true, answer: 1, forwarded: 1},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -49,8 +48,8 @@ func TestNoAAAA(t *testing.T) {
 						t.Errorf("authority %v, want an SOA record", a.Ns)
 					}
 				}
-				if n := f.total(); n != tt.asked {
-					t.Errorf("%d upstream queries, want %d", n, tt.asked)
+				if n := f.total(); n != tt.forwarded {
+					t.Errorf("%d upstream queries, want %d", n, tt.forwarded)
 				}
 			})
 		})

@@ -40,11 +40,11 @@ func TestExpand(t *testing.T) {
 		"a step of a search":      {nil, "db.node.example.", dns.TypeA, "NXDOMAIN"},
 		"exists":                  {zone{"db.": "A"}, "db.", dns.TypeA, "NOERROR | db. A 192.0.2.1"},
 		"exists without records":  {zone{"db.": "nothing"}, "db.", dns.TypeA, "NOERROR"},
-		"exists despite NXDOMAIN": {zone{"db.": "A, denies AAAA"}, "db.", dns.TypeAAAA, "NXDOMAIN"},
+		"exists despite NXDOMAIN": {zone{"db.": "A, NXDOMAIN for AAAA"}, "db.", dns.TypeAAAA, "NXDOMAIN"},
 		"is a dangling alias":     {nil, "alias.", dns.TypeA, "NXDOMAIN | alias. CNAME gone."},
 		"may exist":               {zone{"db.": "fails"}, "db.", dns.TypeA, "SERVFAIL"},
 		"a step fails":            {zone{"db." + shop: "fails", "db.node.example.": "A"}, "db.", dns.TypeA, "SERVFAIL"},
-		"a step hides AAAA":       {zone{"db." + shop: "A, denies AAAA", "db.node.example.": "AAAA"}, "db.", dns.TypeAAAA, "NXDOMAIN | db. CNAME db.@"},
+		"a step hides AAAA":       {zone{"db." + shop: "A, NXDOMAIN for AAAA", "db.node.example.": "AAAA"}, "db.", dns.TypeAAAA, "NXDOMAIN | db. CNAME db.@"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -18,22 +18,20 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// Explanation tells how a client's look-up of a name goes. Its JSON is what
-// dnsguard explain prints.
+// Explanation describes a client's lookup of a name, step by step. dnsguard explain
+// prints it.
 type Explanation struct {
 	Name   string `json:"name"`
 	Type   string `json:"type"`
 	Client string `json:"client,omitempty"`
-	// Source tells where the search list came from: "pod", "namespace"
-	// or "none".
+	// Source is the origin of the search list: "pod", "namespace" or "none".
 	Source string   `json:"listSource"`
 	List   []string `json:"searchList"`
 	NDots  int      `json:"ndots"`
 	// Steps are the names in the order in which the client's libc tries
 	// them, up to the one that ends its search.
 	Steps []ExplainedStep `json:"steps"`
-	// Asked is the last of them, and Answer what a query for it is answered
-	// with now.
+	// Asked is the name of the last step. The following fields describe its response.
 	Asked  string   `json:"asked"`
 	Rcode  string   `json:"rcode"`
 	Answer []string `json:"answer"`
@@ -44,10 +42,10 @@ type Explanation struct {
 type ExplainedStep struct {
 	Name   string           `json:"name"`
 	States []ExplainedState `json:"states"`
-	Step   string           `json:"step"` // what follows from them
+	Step   string           `json:"step"` // how the search continues
 }
 
-// ExplainedState is what a name has of a type.
+// ExplainedState is the response for one type at one step.
 type ExplainedState struct {
 	Type   string `json:"type"`
 	State  string `json:"state"`
@@ -55,21 +53,20 @@ type ExplainedState struct {
 	TTL    int    `json:"ttlSeconds"`
 }
 
-// QuestionError tells that what Explain was asked is no question.
+// QuestionError reports an invalid argument to Explain.
 type QuestionError struct{ Problem string }
 
 func (e *QuestionError) Error() string { return e.Problem }
 
-// parseQuestion returns a name in wire form and a type of records by its number. The
-// error is a *QuestionError.
+// parseQuestion parses a name and a type. The error is a *QuestionError.
 func parseQuestion(name, qtype string) (wire []byte, t uint16, err error) {
 	t, ok := dns.StringToType[strings.ToUpper(qtype)]
 	if !ok {
-		return nil, 0, &QuestionError{fmt.Sprintf("%q is no type of records", qtype)}
+		return nil, 0, &QuestionError{fmt.Sprintf("%q is not a record type: try A, AAAA, SRV or TXT", qtype)}
 	}
 	switch t {
 	case dns.TypeNone, dns.TypeOPT, dns.TypeANY, dns.TypeAXFR, dns.TypeIXFR, dns.TypeMAILA, dns.TypeMAILB, dns.TypeTKEY, dns.TypeTSIG, dns.TypeReserved:
-		return nil, 0, &QuestionError{fmt.Sprintf("%s is no type of records that are looked up", dns.TypeToString[t])}
+		return nil, 0, &QuestionError{fmt.Sprintf("%s is a meta type and cannot be looked up", dns.TypeToString[t])}
 	}
 	wire, err = dnswire.ParseName(name)
 	if err != nil {
@@ -78,9 +75,10 @@ func parseQuestion(name, qtype string) (wire []byte, t uint16, err error) {
 	return wire, t, nil
 }
 
-// Explain looks a name up as a client would, through the cache, and tells each step. The
-// client is known by its address or, if that is not valid, by its namespace; with neither
-// there is no list. Names with a final dot are absolute: libcs do not search for them.
+// Explain resolves name as a client would and reports each step. It fills the cache but
+// is not counted as a client query. The search list is that of client if that is valid,
+// otherwise that of namespace, otherwise none. A name with a final dot is not searched.
+// Invalid arguments yield a *QuestionError.
 func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip.Addr, namespace string) (*Explanation, error) {
 	wire, t, err := parseQuestion(name, qtype)
 	if err != nil {
@@ -93,7 +91,7 @@ func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip
 	x := &Explanation{Name: name, Type: dns.TypeToString[t]}
 	list := explainList(s, x, client, namespace)
 	if list == nil && x.Source == "namespace" {
-		return nil, &QuestionError{fmt.Sprintf("%q is no namespace", namespace)}
+		return nil, &QuestionError{fmt.Sprintf("%q is not a valid namespace name", namespace)}
 	}
 	names := [][]byte{wire}
 	if list != nil {
@@ -115,7 +113,7 @@ func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip
 		for _, rr := range answer.Answer {
 			x.Answer = append(x.Answer, strings.ReplaceAll(rr.String(), "\t", " "))
 		}
-		if step.Step == endsHere {
+		if step.Step == stepFound {
 			break
 		}
 	}
@@ -137,14 +135,14 @@ func explainList(s *Search, x *Explanation, client netip.Addr, namespace string)
 	return l
 }
 
-// What follows from what a name has.
+// Values of ExplainedStep.Step.
 const (
-	notHere      = "not here"
-	endsHere     = "the look-up ends here"
-	leftToClient = "glibc goes on, musl ends here"
+	stepNotFound  = "not found"
+	stepFound     = "the lookup ends here"
+	stepAmbiguous = "glibc continues, musl stops"
 )
 
-// sibling returns the other address type; other types have none, 0.
+// sibling returns the other address type, or 0 if qtype is not one.
 func sibling(qtype uint16) uint16 {
 	switch qtype {
 	case dnswire.TypeA:
@@ -155,9 +153,10 @@ func sibling(qtype uint16) uint16 {
 	return 0
 }
 
-// explainStep asks one name for both address families, or for the one type, whose answer it returns, too.
+// explainStep queries name for type t and its sibling, and also returns the response
+// for t.
 func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []byte, t uint16) (x ExplainedStep, answer *dns.Msg, err error) {
-	x = ExplainedStep{Name: dnswire.NameString(name), Step: notHere}
+	x = ExplainedStep{Name: dnswire.NameString(name), Step: stepNotFound}
 	for _, t := range []uint16{t, sibling(t)} {
 		if t == 0 {
 			continue
@@ -174,15 +173,15 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 		state := ExplainedState{Type: dns.TypeToString[t], State: "NODATA", Cached: kind != cache.Miss, TTL: int(max(0, entry.TTL(now)).Seconds())}
 		switch {
 		case slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == t }):
-			state.State, x.Step = "data", endsHere
+			state.State, x.Step = "data", stepFound
 		case m.Rcode == dns.RcodeNameError:
 			state.State = "NXDOMAIN"
 		default:
 			if m.Rcode != dns.RcodeSuccess {
 				state.State = "failure: " + extendedError(m)
 			}
-			if x.Step == notHere && !r.settings.Load().suppressesAAAA(q) {
-				x.Step = leftToClient
+			if x.Step == stepNotFound && !r.settings.Load().suppressesAAAA(q) {
+				x.Step = stepAmbiguous
 			}
 		}
 		x.States = append(x.States, state)
@@ -211,13 +210,13 @@ func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg
 	}
 	m := new(dns.Msg)
 	if err := m.Unpack(reply); err != nil {
-		return nil, fmt.Errorf("unpack our own answer: %w", err)
+		return nil, fmt.Errorf("unpack response: %w", err)
 	}
 	return m, nil
 }
 
-// extendedError returns the code and the text of an answer's extended error, if it has one:
-// its own, or what the code means (RFC 8914 section 4).
+// extendedError formats the extended error of m, if any. Missing text is replaced by
+// the name of the code (RFC 8914 section 4).
 func extendedError(m *dns.Msg) string {
 	if o := m.IsEdns0(); o != nil {
 		for _, option := range o.Option {

@@ -19,47 +19,47 @@ func TestExplain(t *testing.T) {
 		name, client, namespace string
 		source                  string
 		steps                   string // names, their states and what follows
-		answer                  string // rcode and the last record's first octets
+		answer                  string // the rcode and the last record
 	}{
-		"a pod's look-up": {
+		"a pod's lookup": {
 			name: "api.example.com", client: "10.0.0.1", source: "pod",
-			steps: "api.example.com.shop.svc.cluster.local. NXDOMAIN NXDOMAIN not here; " +
-				"api.example.com.svc.cluster.local. NXDOMAIN NXDOMAIN not here; " +
-				"api.example.com.cluster.local. NXDOMAIN NXDOMAIN not here; " +
-				"api.example.com.node.example. NXDOMAIN NXDOMAIN not here; " +
-				"api.example.com. data NODATA the look-up ends here",
+			steps: "api.example.com.shop.svc.cluster.local. NXDOMAIN NXDOMAIN not found; " +
+				"api.example.com.svc.cluster.local. NXDOMAIN NXDOMAIN not found; " +
+				"api.example.com.cluster.local. NXDOMAIN NXDOMAIN not found; " +
+				"api.example.com.node.example. NXDOMAIN NXDOMAIN not found; " +
+				"api.example.com. data NODATA the lookup ends here",
 			answer: "NOERROR api.example.com. 300 IN A 192.0.2.1",
 		},
 		"a namespace's": {
 			name: "bad.svc", namespace: "shop", source: "namespace",
-			steps: "bad.svc.shop.svc.cluster.local. NXDOMAIN NXDOMAIN not here; " +
-				"bad.svc.svc.cluster.local. NXDOMAIN NXDOMAIN not here; " +
-				"bad.svc.cluster.local. failure failure glibc goes on, musl ends here; " +
-				"bad.svc.node.example. NXDOMAIN NXDOMAIN not here; " +
-				"bad.svc. NXDOMAIN NXDOMAIN not here",
+			steps: "bad.svc.shop.svc.cluster.local. NXDOMAIN NXDOMAIN not found; " +
+				"bad.svc.svc.cluster.local. NXDOMAIN NXDOMAIN not found; " +
+				"bad.svc.cluster.local. failure failure glibc continues, musl stops; " +
+				"bad.svc.node.example. NXDOMAIN NXDOMAIN not found; " +
+				"bad.svc. NXDOMAIN NXDOMAIN not found",
 			answer: "NXDOMAIN",
 		},
 		"an absolute name": {
 			name: "api.example.com.", client: "10.0.0.1", source: "pod",
-			steps:  "api.example.com. data NODATA the look-up ends here",
+			steps:  "api.example.com. data NODATA the lookup ends here",
 			answer: "NOERROR api.example.com. 300 IN A 192.0.2.1",
 		},
 		"a step of an unknown client": {
 			name: "api.example.com.shop.svc.cluster.local", client: "10.9.9.9", source: "none",
-			steps: "api.example.com.shop.svc.cluster.local. NXDOMAIN NXDOMAIN not here", answer: "NXDOMAIN",
+			steps: "api.example.com.shop.svc.cluster.local. NXDOMAIN NXDOMAIN not found", answer: "NXDOMAIN",
 		},
 		"nowhere": {
 			name: "a.b.c", client: "10.0.0.1", source: "pod",
-			steps: "a.b.c.shop.svc.cluster.local. NXDOMAIN NXDOMAIN not here; " +
-				"a.b.c.svc.cluster.local. NXDOMAIN NXDOMAIN not here; " +
-				"a.b.c.cluster.local. NXDOMAIN NXDOMAIN not here; " +
-				"a.b.c.node.example. NXDOMAIN NXDOMAIN not here; " +
-				"a.b.c. NXDOMAIN NXDOMAIN not here",
+			steps: "a.b.c.shop.svc.cluster.local. NXDOMAIN NXDOMAIN not found; " +
+				"a.b.c.svc.cluster.local. NXDOMAIN NXDOMAIN not found; " +
+				"a.b.c.cluster.local. NXDOMAIN NXDOMAIN not found; " +
+				"a.b.c.node.example. NXDOMAIN NXDOMAIN not found; " +
+				"a.b.c. NXDOMAIN NXDOMAIN not found",
 			answer: "NXDOMAIN",
 		},
-		"nobody's": {
+		"no client": {
 			name: "nowhere.example", source: "none",
-			steps: "nowhere.example. NXDOMAIN NXDOMAIN not here", answer: "NXDOMAIN",
+			steps: "nowhere.example. NXDOMAIN NXDOMAIN not found", answer: "NXDOMAIN",
 		},
 	}
 	for name, tt := range tests {
@@ -99,18 +99,17 @@ func TestExplain(t *testing.T) {
 	}
 }
 
-// TestExplainEnds: where a look-up ends, in cases that are easily told wrong.
 func TestExplainEnds(t *testing.T) {
 	long := strings.Repeat("x", 60) + "." + strings.Repeat("y", 60) + "." + strings.Repeat("z", 40)
 	for name, tt := range map[string]struct {
 		zone       zone
 		ask, qtype string
-		ends       string // at, and how
+		ends       string // the last step and its verdict
 	}{
-		"no addresses at all":            {zone{"x.a.b.": "nothing"}, "x.a.b", "A", "x.a.b. glibc goes on, musl ends here"},
-		"no such type":                   {zone{"x.a.b.": "MX"}, "x.a.b", "NS", "x.a.b. glibc goes on, musl ends here"},
-		"AAAA by policy":                 {zone{"x.a.b.": "A"}, "x.a.b", "AAAA", "x.a.b. the look-up ends here"},
-		"behind a name that is too long": {zone{long + ".corp.example.": "A"}, long, "A", long + ".corp.example. the look-up ends here"},
+		"no addresses at all":            {zone{"x.a.b.": "nothing"}, "x.a.b", "A", "x.a.b. glibc continues, musl stops"},
+		"no such type":                   {zone{"x.a.b.": "MX"}, "x.a.b", "NS", "x.a.b. glibc continues, musl stops"},
+		"AAAA by policy":                 {zone{"x.a.b.": "A"}, "x.a.b", "AAAA", "x.a.b. the lookup ends here"},
+		"behind a name that is too long": {zone{long + ".corp.example.": "A"}, long, "A", long + ".corp.example. the lookup ends here"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -131,8 +130,7 @@ func TestExplainEnds(t *testing.T) {
 	}
 }
 
-// TestExplainTypes: what the pipeline answers by itself is not asked upstream for
-// an explanation either.
+// Meta types are rejected without an upstream query.
 func TestExplainTypes(t *testing.T) {
 	f := &fakeForwarder{answer: addressOf(t, 60)}
 	r := newTestResolver(t, f, withSearch(t))
@@ -142,7 +140,7 @@ func TestExplainTypes(t *testing.T) {
 		}
 	}
 	if f.total() != 0 {
-		t.Errorf("asked upstream: %v", f.queries)
+		t.Errorf("upstream queries: %v", f.queries)
 	}
 }
 
@@ -159,8 +157,6 @@ func TestExplainErrors(t *testing.T) {
 	}
 }
 
-// TestExplainCountsNothing: what nobody asked is nobody's query, and no answer to
-// one either, also where it waits for an upstream.
 func TestExplainCountsNothing(t *testing.T) {
 	r := newTestResolver(t, &fakeForwarder{answer: addressOf(t, 0)}, withSearch(t))
 	if _, err := r.Explain(t.Context(), "a.example.", "A", netip.Addr{}, ""); err != nil {
@@ -172,13 +168,11 @@ func TestExplainCountsNothing(t *testing.T) {
 	}
 }
 
-// TestExtendedErrorText: an extended error without a text is told by what its code
-// means.
 func TestExtendedErrorText(t *testing.T) {
 	for want, e := range map[string]*dns.EDNS0_EDE{
-		"3 Stale Answer":  {InfoCode: dns.ExtendedErrorCodeStaleAnswer},
-		"22 nobody there": {InfoCode: dns.ExtendedErrorCodeNoReachableAuthority, ExtraText: "nobody there"},
-		"65000":           {InfoCode: 65000},
+		"3 Stale Answer": {InfoCode: dns.ExtendedErrorCodeStaleAnswer},
+		"22 timed out":   {InfoCode: dns.ExtendedErrorCodeNoReachableAuthority, ExtraText: "timed out"},
+		"65000":          {InfoCode: 65000},
 	} {
 		m := new(dns.Msg).SetEdns0(1232, false)
 		m.IsEdns0().Option = []dns.EDNS0{e}

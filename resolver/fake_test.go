@@ -72,7 +72,7 @@ func rr(t testing.TB, format string, args ...any) dns.RR {
 	return r
 }
 
-// addressOf answers every A question with one record.
+// addressOf answers every query with one A record.
 func addressOf(t testing.TB, ttl int) func(context.Context, *dns.Msg) error {
 	return func(_ context.Context, m *dns.Msg) error {
 		m.Answer = []dns.RR{rr(t, "%s %d IN A 192.0.2.1", m.Question[0].Name, ttl)}

@@ -16,13 +16,11 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// lookingAhead has clients search by themselves, with or without look-ahead.
 func lookingAhead(on bool) func(*Search) {
 	return func(s *Search) { s.Lookahead = on }
 }
 
-// libcLookup goes through a pod's list as glibc does, and returns what it was
-// answered.
+// libcLookup walks a pod's search list as glibc does and returns the responses.
 func libcLookup(t *testing.T, r *Resolver, name string, types ...uint16) (answers []string) {
 	t.Helper()
 	wire, err := dnswire.ParseName(name)
@@ -52,8 +50,7 @@ func libcLookup(t *testing.T, r *Resolver, name string, types ...uint16) (answer
 	return answers
 }
 
-// TestLookahead: a search takes the fewest round trips that its name allows, its client
-// gets the same answers as without look-ahead, and the upstream the same questions.
+// Look-ahead saves round trips without changing the responses or the upstream queries.
 func TestLookahead(t *testing.T) {
 	const rtt = 10 * time.Millisecond // zone.answer's
 	world := zone{
@@ -67,7 +64,7 @@ func TestLookahead(t *testing.T) {
 		name  string
 		types []uint16
 		trips [2]int   // without and with look-ahead
-		more  []string // questions that without it are not asked
+		more  []string // upstream queries that only look-ahead causes
 	}{
 		"a Service":                             {"db", both, [2]int{1, 1}, nil},
 		"of another namespace":                  {"redis.cache", both, [2]int{2, 1}, nil},
@@ -85,7 +82,7 @@ func TestLookahead(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			var answers [2][]string
-			var asked [2]map[string]int
+			var forwarded [2]map[string]int
 			for i, on := range []bool{false, true} {
 				synctest.Test(t, func(t *testing.T) {
 					f := &fakeForwarder{answer: world.answer(t)}
@@ -95,27 +92,27 @@ func TestLookahead(t *testing.T) {
 					if trips := int(time.Since(start) / rtt); trips != tt.trips[i] {
 						t.Errorf("look-ahead %v: %d round trips, want %d", on, trips, tt.trips[i])
 					}
-					time.Sleep(rtt) // what nobody waits for
+					time.Sleep(rtt) // let unused look-ahead finish
 					synctest.Wait()
-					asked[i] = f.queries
+					forwarded[i] = f.queries
 				})
 			}
-			t.Logf("%s: %d round trips without, %d with; %d and %d questions", tt.name, tt.trips[0], tt.trips[1], sumOf(asked[0]), sumOf(asked[1]))
+			t.Logf("%s: %d round trips without, %d with; %d and %d queries", tt.name, tt.trips[0], tt.trips[1], sumOf(forwarded[0]), sumOf(forwarded[1]))
 			if diff := cmp.Diff(answers[0], answers[1]); diff != "" {
 				t.Errorf("answers (-without +with):\n%s", diff)
 			}
 			for _, q := range tt.more {
-				asked[0][q]++
+				forwarded[0][q]++
 			}
-			if !maps.Equal(asked[0], asked[1]) {
-				t.Errorf("upstream queries (-without +with):\n%s", cmp.Diff(asked[0], asked[1]))
+			if !maps.Equal(forwarded[0], forwarded[1]) {
+				t.Errorf("upstream queries (-without +with):\n%s", cmp.Diff(forwarded[0], forwarded[1]))
 			}
 		})
 	}
 }
 
-func sumOf(asked map[string]int) (n int) {
-	for _, times := range asked {
+func sumOf(forwarded map[string]int) (n int) {
+	for _, times := range forwarded {
 		n += times
 	}
 	return n
@@ -126,7 +123,7 @@ func TestLookaheadDoesNotLeak(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		z := zone{}
 		for i := range 300 {
-			z[fmt.Sprintf("pod%d.db.eu.shop.svc.cluster.local.", i)] = "A, denies AAAA"
+			z[fmt.Sprintf("pod%d.db.eu.shop.svc.cluster.local.", i)] = "A, NXDOMAIN for AAAA"
 		}
 		f := &fakeForwarder{answer: z.answer(t)}
 		r := newTestResolver(t, f, withSearch(t, lookingAhead(true)))
@@ -173,7 +170,7 @@ func TestLookaheadIsChargedToItsClient(t *testing.T) {
 func TestLookaheadIsTransparent(t *testing.T) {
 	names := []string{"db", "db.other", "db.other.svc", "web-0.web", "www.a.uk", "www.a.shop", "a.b.c.d.e.f"}
 	domains := []string{"shop.svc.cluster.local.", "svc.cluster.local.", "cluster.local.", "node.example.", ""}
-	contents := []string{"A", "AAAA", "A AAAA", "nothing", "fails", "A, denies AAAA"}
+	contents := []string{"A", "AAAA", "A AAAA", "nothing", "fails", "A, NXDOMAIN for AAAA"}
 	for seed := range uint64(200) {
 		synctest.Test(t, func(t *testing.T) {
 			rng, z := rand.New(rand.NewPCG(seed, 0)), zone{}

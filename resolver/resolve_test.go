@@ -35,8 +35,7 @@ func TestSecondQueryIsHit(t *testing.T) {
 	})
 }
 
-// TestUse: a question under way ends by the settings with which it began, the next one
-// goes by the new ones.
+// A flight keeps the settings that it started with.
 func TestUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
@@ -71,7 +70,7 @@ func TestUse(t *testing.T) {
 			}
 		}
 		if err := r.Use(Settings{}); err == nil {
-			t.Error("settings without a forwarder are taken")
+			t.Error("settings without a forwarder were accepted")
 		}
 	})
 }
@@ -115,25 +114,24 @@ func TestCoalescing(t *testing.T) {
 	})
 }
 
-// TestPressure: a burst of one client is served whole while there is room, and
-// is held to its share when there is not; nobody is answered REFUSED.
+// A client may exceed its share only while the table is less than half full.
 func TestPressure(t *testing.T) {
 	tests := map[string]struct {
 		limits     Limits
-		greedy     int // names that one client asks
-		other      int // names that another asks then
+		greedy     int // queries of the first client
+		other      int // later queries of a second client
 		shedGreedy int
 		shedOther  int
 		counted    Shed
 		sameName   bool
 	}{
-		"burst of 1,000 names":             {limits: testSettings().Limits, greedy: 1000, other: 10},
-		"per client only under pressure":   {limits: Limits{InFlight: 100, InFlightPerClient: 10}, greedy: 80, other: 10, shedGreedy: 30, counted: ShedClient},
-		"others are served under pressure": {limits: Limits{InFlight: 100, InFlightPerClient: 10}, greedy: 50, other: 10},
-		"total":                            {limits: Limits{InFlight: 10, InFlightPerClient: 10}, greedy: 10, other: 3, shedOther: 3, counted: ShedInFlight},
-		"waiting is free":                  {limits: Limits{InFlight: 10, InFlightPerClient: 10}, greedy: 40, sameName: true},
-		"but bounded":                      {limits: Limits{InFlight: 10, InFlightPerClient: 100}, greedy: 90, sameName: true, shedGreedy: 10, counted: ShedWaiters},
-		"and not for one client alone":     {limits: Limits{InFlight: 10, InFlightPerClient: 1}, greedy: 90, other: 1, sameName: true, shedGreedy: 50, counted: ShedClient},
+		"burst of 1,000 names":              {limits: testSettings().Limits, greedy: 1000, other: 10},
+		"per client only under pressure":    {limits: Limits{InFlight: 100, InFlightPerClient: 10}, greedy: 80, other: 10, shedGreedy: 30, counted: ShedClient},
+		"others are served under pressure":  {limits: Limits{InFlight: 100, InFlightPerClient: 10}, greedy: 50, other: 10},
+		"total":                             {limits: Limits{InFlight: 10, InFlightPerClient: 10}, greedy: 10, other: 3, shedOther: 3, counted: ShedInFlight},
+		"duplicates need no flight":         {limits: Limits{InFlight: 10, InFlightPerClient: 10}, greedy: 40, sameName: true},
+		"duplicates are bounded":            {limits: Limits{InFlight: 10, InFlightPerClient: 100}, greedy: 90, sameName: true, shedGreedy: 10, counted: ShedWaiters},
+		"duplicates are bounded per client": {limits: Limits{InFlight: 10, InFlightPerClient: 1}, greedy: 90, other: 1, sameName: true, shedGreedy: 50, counted: ShedClient},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -168,8 +166,8 @@ func TestPressure(t *testing.T) {
 	}
 }
 
-// TestStale: RFC 8767. An expired answer covers a slow upstream from the stale
-// timer on, and a failing one at once.
+// A stale answer is served after StaleAfter if the upstream is slow, and at once if it
+// fails.
 func TestStale(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var delay time.Duration
@@ -202,7 +200,7 @@ func TestStale(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		synctest.Wait()
 		if m := c.lookup("example.com."); m.Answer[0].Header().Ttl != 60 {
-			t.Errorf("the question that went on did not renew the entry: %v", m)
+			t.Errorf("the late response did not refresh the entry: %v", m)
 		}
 
 		time.Sleep(61 * time.Second)
@@ -211,9 +209,9 @@ func TestStale(t *testing.T) {
 		isStale("failing upstream", c.lookup("example.com."), start, 300*time.Millisecond)
 		n := f.total()
 		start = time.Now()
-		isStale("failure remembered", c.lookup("example.com."), start, 0)
+		isStale("failure cached", c.lookup("example.com."), start, 0)
 		if f.total() != n {
-			t.Error("a failing question was asked again at once (RFC 9520)")
+			t.Error("a failed query was forwarded again at once (RFC 9520)")
 		}
 
 		time.Sleep(10 * time.Second)
@@ -223,15 +221,14 @@ func TestStale(t *testing.T) {
 	})
 }
 
-// TestStaleUnderPressure: who is not admitted has a stale answer rather than none, be
-// it for want of a question or of a place to wait.
+// A query that is shed and cannot be reinjected gets a stale answer if there is one.
 func TestStaleUnderPressure(t *testing.T) {
 	for name, tt := range map[string]struct {
-		names, each int // of another client's questions, under way
+		names, each int // another client's pending names, and queries per name
 		shed        Shed
 	}{
-		"questions": {names: 10, each: 1, shed: ShedInFlight},
-		"waiters":   {names: 1, each: 10 * waitersPerFlight, shed: ShedWaiters},
+		"flights": {names: 10, each: 1, shed: ShedInFlight},
+		"waiters": {names: 1, each: 10 * waitersPerFlight, shed: ShedWaiters},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -250,7 +247,7 @@ func TestStaleUnderPressure(t *testing.T) {
 				for _, n := range known {
 					c.lookup(n)
 				}
-				// TTLs of 300 s are over; the cluster's stale window is not.
+				// Let the entries expire.
 				time.Sleep(301 * time.Second)
 				down = true
 				for i := range tt.names * tt.each {
@@ -290,7 +287,7 @@ func TestFailures(t *testing.T) {
 			m.Ns = []dns.RR{rr(t, "com. 3600 IN NS a.gtld-servers.net.")}
 			return nil
 		}, dns.RcodeServerFailure, dns.ExtendedErrorCodeInvalidData},
-		"an rcode of the hop's": {func(_ context.Context, m *dns.Msg) error {
+		"an extended rcode": {func(_ context.Context, m *dns.Msg) error {
 			m.SetEdns0(1232, false)
 			m.Rcode = dns.RcodeBadCookie
 			return nil
@@ -309,21 +306,20 @@ func TestFailures(t *testing.T) {
 					}
 				}
 				if n := f.total(); n != 1 {
-					t.Errorf("asked %d times within a second, want once (RFC 9520 section 3.2)", n)
+					t.Errorf("forwarded %d times within a second, want once (RFC 9520 section 3.2)", n)
 				}
 				time.Sleep(6 * time.Second)
 				c.lookup("example.com.")
 				if n := f.total(); n != 2 {
-					t.Errorf("asked %d times after the failure expired, want 2", n)
+					t.Errorf("forwarded %d times after the failure expired, want 2", n)
 				}
 			})
 		})
 	}
 }
 
-// TestDataOfAnotherType: CoreDNS with "rewrite stop type AAAA A" in front of a zone's file
-// answers AAAA with the A records, AA and the zone's NS records. Clients get that, not the
-// error that a referral is.
+// With "rewrite stop type AAAA A", CoreDNS answers AAAA with A and NS records. That
+// must not be mistaken for a referral.
 func TestDataOfAnotherType(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestResolver(t, &fakeForwarder{answer: func(_ context.Context, m *dns.Msg) error {
@@ -355,19 +351,19 @@ func TestPrefetch(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := f.count("hot.example.com. A"); n != 2 {
-			t.Errorf("hot name asked %d times, want 2: once more before it expired", n)
+			t.Errorf("hot name forwarded %d times, want 2: once more before it expired", n)
 		}
 		if m := c.lookup("hot.example.com."); m.Answer[0].Header().Ttl != 100 {
-			t.Errorf("not renewed: %v", m)
+			t.Errorf("not refreshed: %v", m)
 		}
 		if n := f.count("cold.example.com. A"); n != 1 {
-			t.Errorf("cold name asked %d times, want 1", n)
+			t.Errorf("cold name forwarded %d times, want 1", n)
 		}
 	})
 }
 
-// TestPrefetchHangs: an entry expires while it is renewed. Who asks then has the stale answer as
-// soon as if the question had begun for a client.
+// If an entry expires during its prefetch, the stale timer counts from the start of the
+// prefetch.
 func TestPrefetchHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: addressOf(t, 100)}
@@ -380,7 +376,7 @@ func TestPrefetchHangs(t *testing.T) {
 			return errors.New("no answer")
 		}
 		time.Sleep(99500 * time.Millisecond)
-		c.lookup("example.com.") // begins the renewal
+		c.lookup("example.com.") // starts the prefetch
 		time.Sleep(600 * time.Millisecond)
 		start := time.Now()
 		m := c.lookup("example.com.")

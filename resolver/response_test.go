@@ -15,8 +15,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// TestEchoRules checks what an answer takes from its query and what never
-// (DESIGN: the echo rules), for a miss and for the hit that follows.
+// TestEchoRules checks which parts of a query a response echoes, for a miss and for a
+// hit.
 func TestEchoRules(t *testing.T) {
 	edns := func(change func(*dns.OPT)) func(*dns.Msg) {
 		return func(m *dns.Msg) {
@@ -65,7 +65,7 @@ func TestEchoRules(t *testing.T) {
 				}
 			},
 		},
-		"OPT is ours": {
+		"a client cookie and other options are not echoed": {
 			query: edns(func(o *dns.OPT) {
 				o.SetDo()
 				o.Option = append(o.Option, &dns.EDNS0_COOKIE{Code: dns.EDNS0COOKIE, Cookie: "0102030405060708"},
@@ -167,7 +167,7 @@ func TestEchoRules(t *testing.T) {
 					synctest.Wait()
 					if tt.check == nil {
 						if pending || len(c.answers) > 0 {
-							t.Error("answered, want silence")
+							t.Error("answered, want no response")
 						}
 						continue
 					}
@@ -190,9 +190,7 @@ func wantRcode(rcode int) func(*testing.T, *dns.Msg, *dns.Msg) {
 	}
 }
 
-// TestAuthenticatedData: who asks by AD or DO is told whether the upstream has
-// validated the answer (RFC 6840 sections 5.7 and 5.8), from the cache as well; others
-// never are.
+// AD is returned only to clients that set AD or DO (RFC 6840 sections 5.7 and 5.8).
 func TestAuthenticatedData(t *testing.T) {
 	r := newTestResolver(t, &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {
 		m.AuthenticatedData = strings.HasPrefix(m.Question[0].Name, "signed.")
@@ -214,9 +212,8 @@ func TestAuthenticatedData(t *testing.T) {
 	}
 }
 
-// TestRotation: clients that take the first address are spread over all of them, from
-// the upstream and from the cache, whether their ids are random or counted up, and
-// whatever else they ask in between. CNAME records stay in front.
+// Every address comes first about equally often, whether query IDs are random or
+// sequential. CNAME records stay in front.
 func TestRotation(t *testing.T) {
 	const rounds = 200
 	r := newTestResolver(t, &fakeForwarder{answer: func(_ context.Context, m *dns.Msg) error {
@@ -258,10 +255,8 @@ func TestRotation(t *testing.T) {
 	}
 }
 
-// TestSizes: a client gets over UDP as much as it says that it takes, 512 bytes if
-// it does not say, and never more than a datagram can hold. What does not fit is cut,
-// with TC, and comes whole, compressed, over TCP. What fits of the RRset stays for
-// clients without TCP (RFC 2181 section 9), but not for validators.
+// UDP responses are truncated to the client's EDNS size, or 512 bytes. They keep a
+// partial RRset for clients without TCP (RFC 2181 section 9), unless DO is set.
 func TestSizes(t *testing.T) {
 	r := newTestResolver(t, &fakeForwarder{answer: func(_ context.Context, m *dns.Msg) error {
 		var records int
@@ -311,8 +306,8 @@ func TestSizes(t *testing.T) {
 	}
 }
 
-// FuzzDatagram: whatever comes in costs at most one answer, to the same id and
-// question.
+// FuzzDatagram checks that every message with a query header gets a response with its
+// ID.
 func FuzzDatagram(f *testing.F) {
 	for _, m := range []*dns.Msg{newQuery("example.com.", dns.TypeA), newQuery("a.b.c.", dns.TypeANY), new(dns.Msg)} {
 		b, err := m.Pack()

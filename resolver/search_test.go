@@ -13,8 +13,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// zone is a world of names for a fakeForwarder: what each has, as "A", "AAAA",
-// "A AAAA", "nothing" (NODATA for all types), "fails", or "A, denies AAAA".
+// zone holds test data by name: "A", "AAAA", "A AAAA", "nothing" (NODATA), "fails"
+// (SERVFAIL), or "A, NXDOMAIN for AAAA" (RFC 4074 section 4.2).
 type zone map[string]string
 
 // answer answers from the zone, after a round trip of 10 ms.
@@ -23,12 +23,12 @@ func (z zone) answer(t testing.TB) func(context.Context, *dns.Msg) error {
 		time.Sleep(10 * time.Millisecond)
 		q := m.Question[0]
 		has, ok := z[q.Name]
-		has, denies := strings.CutSuffix(has, ", denies AAAA")
+		has, broken := strings.CutSuffix(has, ", NXDOMAIN for AAAA")
 		switch {
 		case has == "fails":
 			m.Rcode = dns.RcodeServerFailure
 			return nil
-		case !ok, denies && q.Qtype == dns.TypeAAAA:
+		case !ok, broken && q.Qtype == dns.TypeAAAA:
 			m.Rcode = dns.RcodeNameError
 		case slices.Contains(strings.Fields(has), dns.TypeToString[q.Qtype]):
 			m.Answer = []dns.RR{rr(t, "%s 300 IN %s %s", q.Name, dns.TypeToString[q.Qtype], map[uint16]string{dns.TypeA: "192.0.2.1", dns.TypeAAAA: "2001:db8::1"}[q.Qtype])}
@@ -43,10 +43,10 @@ func (z zone) answer(t testing.TB) func(context.Context, *dns.Msg) error {
 	}
 }
 
-// testClient is a pod of the namespace shop, unless a test says something else.
+// testClient is a pod in the namespace shop.
 var testClient = netip.MustParseAddr("10.0.0.1")
 
-// withSearch has the resolver know clients' search lists.
+// withSearch configures search lists, with the node domain node.example.
 func withSearch(t testing.TB, change ...func(*Search)) func(*Settings) {
 	s := &Search{Policy: searchPolicy(t), Types: []uint16{dns.TypeA, dns.TypeAAAA}}
 	s.Namespaces = search.Namespaces{"shop": {}, "cache": {}, "prod": {}, "dev": {}, "other": {}}
@@ -67,7 +67,7 @@ func searchPolicy(t testing.TB) *search.Policy {
 	return p
 }
 
-// short writes an answer in a line: rcode, then the answer section.
+// short formats the rcode and the answer section on one line.
 func short(m *dns.Msg) string {
 	out := []string{dns.RcodeToString[m.Rcode]}
 	for _, r := range m.Answer {

@@ -364,7 +364,7 @@ func TestStartErrors(t *testing.T) {
 		args []string
 		want []string
 	}{
-		"address not here":     {[]string{"--listen=192.0.2.77:5353"}, []string{"192.0.2.77:5353", "on no interface of this machine"}},
+		"address not here":     {[]string{"--listen=192.0.2.77:5353"}, []string{"192.0.2.77:5353", "on no interface of this host"}},
 		"port in use":          {[]string{"--listen=" + held.LocalAddr().String()}, []string{held.LocalAddr().String(), "another process"}},
 		"no nameservers":       {[]string{"--listen=" + free(), "--upstreams=[{zones: [.], servers: [" + empty + "]}]"}, []string{empty, "no nameservers"}},
 		"no such resolv.conf":  {[]string{"--listen=" + free(), "--upstreams=[{zones: [.], servers: [/nonexistent]}]"}, []string{"/nonexistent"}},

@@ -18,7 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// hotLoad asks for what is cached, from one pod.
+// hotLoad returns a stream of queries for a cached name.
 func (n *node) hotLoad(pod *testbed.Pod, overTCP bool, rate int, length time.Duration) *stream {
 	s := &stream{name: "hot", ns: pod.Namespace, load: testbed.Load{
 		Server: listen4, TCP: overTCP, Rate: rate, Queries: int(float64(rate) * length.Seconds()),
@@ -30,21 +30,20 @@ func (n *node) hotLoad(pod *testbed.Pod, overTCP bool, rate int, length time.Dur
 	return s
 }
 
-// TestNodeFloods: what one pod does, be it malice or a bug, does not keep others
-// from their answers, and leaves nothing behind in the daemon. What is measured is
-// compared within the run: a machine may be slow.
+// TestNodeFloods checks that a flood from one pod neither affects other pods nor leaks
+// resources. Latencies are compared only within the run.
 func TestNodeFloods(t *testing.T) {
 	testenv.RequireSpeed(t)
 	n := newNode(t)
 	h := n.addHostile()
-	attacker, polite := testenv.AddPod(t, n.Testbed, "attacker"), n.pod
+	attacker, victim := testenv.AddPod(t, n.Testbed, "attacker"), n.pod
 	d := n.start("a", h.upstreams())
 	defer d.stop()
-	if err := n.query(polite.Namespace, "udp", listen4, cachedName); err != nil {
+	if err := n.query(victim.Namespace, "udp", listen4, cachedName); err != nil {
 		t.Fatal(err)
 	}
 	const length = 3 * time.Second
-	calm := n.hotLoad(polite, false, 500, 2*time.Second)
+	calm := n.hotLoad(victim, false, 500, 2*time.Second)
 	if lost := drive(t, []*stream{calm})(); lost > 0 {
 		t.Fatalf("%d lost without a flood", lost)
 	}
@@ -58,26 +57,26 @@ func TestNodeFloods(t *testing.T) {
 	failed := func(s *stream) int { return s.result.Failed() }
 
 	t.Run("random names", func(t *testing.T) {
-		// A miss takes 200 ms here; who is led to wait behind one, shows it.
+		// Misses take 200 ms, which exposes hits that queue behind them.
 		for _, pod := range n.dns {
 			if err := pod.Server.SetFaults(testbed.Faults{Delay: 200 * time.Millisecond}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		hot, flood := n.hotLoad(polite, false, 500, length), attack("uncached.example.com.", 800)
+		hot, flood := n.hotLoad(victim, false, 500, length), attack("uncached.example.com.", 800)
 		drive(t, []*stream{hot, flood})()
 		for _, pod := range n.dns {
 			if err := pod.Server.SetFaults(testbed.Faults{}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		t.Logf("hot names, 99 of 100: %v without, %v beside the flood; a random name: %v", calm.result.Percentile(99), hot.result.Percentile(99), flood.result.Percentile(50))
+		t.Logf("p99 of cached names: %v without, %v beside the flood; a random name: %v", calm.result.Percentile(99), hot.result.Percentile(99), flood.result.Percentile(50))
 		if failed(hot) > 0 {
 			t.Errorf("%d hot names were not answered", failed(hot))
 		}
 		for _, p := range []float64{50, 99} {
 			if flood.result.Answered == 0 || hot.result.Percentile(p) > flood.result.Percentile(p)/2 {
-				t.Errorf("a hot name waits as if it were not known: %v of %v for %v of 100", hot.result.Percentile(p), flood.result.Percentile(p), p)
+				t.Errorf("hits take %v and misses %v at percentile %v", hot.result.Percentile(p), flood.result.Percentile(p), p)
 			}
 		}
 		if got := d.metric("dnsguard_cache_evictions_total"); got > 0 {
@@ -85,21 +84,21 @@ func TestNodeFloods(t *testing.T) {
 		}
 	})
 
-	t.Run("one client asks for everything", func(t *testing.T) {
+	t.Run("in-flight slots", func(t *testing.T) {
 		flood := attack("silent."+hostileZone, 4000)
-		// Names that are not known: they need room among the questions under way.
-		misses := &stream{name: "polite", ns: polite.Namespace, load: testbed.Load{
+		// Uncached names need in-flight slots.
+		misses := &stream{name: "polite", ns: victim.Namespace, load: testbed.Load{
 			Server: listen4, Rate: 100, Queries: int(100 * length.Seconds()), Sockets: 4,
 			Names: []string{"uncached.example.com."}, Unique: true, Timeout: 4 * time.Second,
 		}}
-		hot := n.hotLoad(polite, false, 200, length)
+		hot := n.hotLoad(victim, false, 200, length)
 		drive(t, []*stream{flood, misses, hot})()
 		if failed(misses) > 0 || failed(hot) > 0 {
 			t.Errorf("another client had %d misses and %d hits not answered", failed(misses), failed(hot))
 		}
 		t.Logf("shed: %v of the client, %v in all", d.metric("dnsguard_shed_total", `reason="client"`), d.metric("dnsguard_shed_total"))
 		if d.metric("dnsguard_shed_total") == 0 {
-			t.Error("nothing was shed: it was no flood")
+			t.Error("nothing was shed: the flood did not reach the limit")
 		}
 	})
 
@@ -108,7 +107,7 @@ func TestNodeFloods(t *testing.T) {
 		name   string
 		conns  int
 		from   func() netip.Addr
-		reason string // why the attacker's are refused
+		reason string // the limit that the attacker hits
 	}{
 		{"slow connections", 300, func() netip.Addr { return netip.Addr{} }, "tcp_client"},
 		{"slow connections from many", 1500, many, ""},
@@ -123,16 +122,16 @@ func TestNodeFloods(t *testing.T) {
 			if tt.reason != "" {
 				await(t, "connections of the attacker to be refused", func() bool { return d.metric("dnsguard_shed_total", fmt.Sprintf("reason=%q", tt.reason)) > 0 })
 			} else {
-				await(t, "all connections to be taken", func() bool { return d.metric("dnsguard_tcp_connections") >= 240 })
+				await(t, "the connection limit", func() bool { return d.metric("dnsguard_tcp_connections") >= 240 })
 			}
-			others, hot := n.hotLoad(polite, true, 100, length), n.hotLoad(polite, false, 200, length)
+			others, hot := n.hotLoad(victim, true, 100, length), n.hotLoad(victim, false, 200, length)
 			drive(t, []*stream{others, hot})()
 			stop()
 			wg.Wait()
 			if failed(hot) > 0 {
 				t.Errorf("another client had %d queries over UDP not answered", failed(hot))
 			}
-			// Where all places are taken, there is none for others.
+			// An attacker with many addresses can exhaust the total.
 			if tt.reason != "" && failed(others) > 0 {
 				t.Errorf("another client had %d queries over TCP not answered", failed(others))
 			}
@@ -142,19 +141,18 @@ func TestNodeFloods(t *testing.T) {
 	t.Run("malformed", func(t *testing.T) {
 		good := n.malformed(t, attacker, length)
 		if good > 0 {
-			t.Errorf("%d answers to what is no query are no errors", good)
+			t.Errorf("%d malformed queries got NOERROR", good)
 		}
-		hot := n.hotLoad(polite, false, 200, time.Second)
+		hot := n.hotLoad(victim, false, 200, time.Second)
 		if lost := drive(t, []*stream{hot})(); lost > 0 {
-			t.Errorf("%d lost after it", lost)
+			t.Errorf("%d queries lost after the flood", lost)
 		}
 	})
 
 	d.settles(t, before)
 }
 
-// slowLoris always has a connection open, on which a query comes octet by octet
-// and never whole.
+// slowLoris keeps a connection open by sending an incomplete query byte by byte.
 func slowLoris(ctx context.Context, pod *testbed.Pod, from func() netip.Addr, query []byte) {
 	for ctx.Err() == nil {
 		c, err := dialFrom(ctx, pod, from(), listen4)
@@ -174,8 +172,8 @@ func slowLoris(ctx context.Context, pod *testbed.Pod, from func() netip.Addr, qu
 	}
 }
 
-// malformed sends datagrams that are no queries as fast as it can, and returns
-// how many of the answers are none of errors.
+// malformed floods the daemon with invalid queries and returns the number of NOERROR
+// responses.
 func (n *node) malformed(t *testing.T, from *testbed.Pod, length time.Duration) (good int) {
 	t.Helper()
 	conn, err := from.Dial(t.Context(), "udp", listen4.String())
@@ -193,12 +191,12 @@ func (n *node) malformed(t *testing.T, from *testbed.Pod, length time.Duration) 
 		func(m []byte) []byte { return m[:20] },                      // within the name
 		func(m []byte) []byte { return m[:len(m)-3] },                // within OPT
 		func(m []byte) []byte { m[2] |= 0x80; return m },             // an answer
-		func(m []byte) []byte { m[2] |= 0x28; return m },             // an opcode that is none
+		func(m []byte) []byte { m[2] |= 0x28; return m },             // an unsupported opcode
 		func(m []byte) []byte { m[5] = 2; return m },                 // two questions
 		func(m []byte) []byte { m[5] = 0; return m },                 // none
 		func(m []byte) []byte { m[7] = 9; return m },                 // answers in a query
 		func(m []byte) []byte { m[12] = 0xc0; m[13] = 12; return m }, // a name that points to itself
-		func(m []byte) []byte { m[12] = 77; return m },               // a label of 77 octets
+		func(m []byte) []byte { m[12] = 77; return m },               // a label of 77 bytes
 		func(m []byte) []byte { m[11] = 40; return m },               // 40 records announced
 		func(m []byte) []byte { return make([]byte, 1400) },
 	}
@@ -234,10 +232,9 @@ func (n *node) malformed(t *testing.T, from *testbed.Pod, length time.Duration) 
 	return good
 }
 
-// TestNodeForgedSources: one pod asks with every address of a large network, as if
-// it were tens of thousands of clients. What is remembered of each is bounded, a
-// client that is new is served, and nothing stays behind.
-func TestNodeForgedSources(t *testing.T) {
+// TestNodeSpoofedSources sends queries from 60,000 addresses. Per-client state must stay
+// bounded, and a new client must still be served.
+func TestNodeSpoofedSources(t *testing.T) {
 	testenv.RequireSpeed(t)
 	n := newNode(t)
 	attacker := testenv.AddPod(t, n.Testbed, "attacker")
@@ -283,7 +280,7 @@ func TestNodeForgedSources(t *testing.T) {
 	if got < sources/2 {
 		t.Errorf("only %v queries arrived", got)
 	}
-	before.heap += 16 << 20 // accounts of 65,536 clients at most, for five minutes
+	before.heap += 16 << 20 // allowance for bounded per-client state
 	d.settles(t, before)
 	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
 		t.Errorf("/readyz: %s", body)

@@ -19,19 +19,16 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// hostileZone is the upstream's that does its worst, route to it with
-// upstreamsWith.
+// hostileZone is the zone of the hostile server.
 const hostileZone = "hostile.example."
 
-// hostile is a server that does what a name's second label says:
+// hostile is an upstream server whose behaviour depends on a name's second label. It
+// builds responses by hand so that it can keep up with a flood.
 //
-//	N.silent.hostile.example.   nothing
-//	N.big.hostile.example.      an answer that fills a datagram
-//	N.huge.hostile.example.     TC, and 64 KB over TCP, many at the same time
-//	N.garbage.hostile.example.  one of many things that are no answer
-//
-// It is quicker than the stand-ins: what it costs is not to be what bounds a
-// flood.
+//   - silent: no response
+//   - big: a response that fills a datagram
+//   - huge: TC, then bursts of 64 KB responses over TCP
+//   - garbage: an invalid response
 type hostile struct {
 	addr   netip.AddrPort
 	closed context.CancelFunc
@@ -45,7 +42,7 @@ type hostile struct {
 	conns map[net.Conn]bool
 }
 
-// addHostile adds a pod with one.
+// addHostile starts a hostile server in a new pod.
 func (n *node) addHostile() *hostile {
 	n.t.Helper()
 	pod := testenv.AddPod(n.t, n.Testbed, "hostile")
@@ -76,13 +73,14 @@ func (h *hostile) close() {
 	h.wg.Wait()
 }
 
-// upstreams is the configuration line that leads the zone to it.
+// upstreams returns the setting that forwards hostileZone to the server.
 func (h *hostile) upstreams() string {
 	return `upstreams: [{zones: ["."], servers: [service]}, {zones: [` + hostileZone[:len(hostileZone)-1] + `], servers: ["` + h.addr.String() + `"]}]`
 }
 
-// question returns the end of a query's question, and its second label.
-func question2(msg []byte) (end int, label string) {
+// parseQuestion returns the offset past a query's question, and the name's second
+// label.
+func parseQuestion(msg []byte) (end int, label string) {
 	at := 12
 	for i := 0; at < len(msg) && msg[at] != 0; i++ {
 		n := int(msg[at])
@@ -97,7 +95,7 @@ func question2(msg []byte) (end int, label string) {
 	return min(at+5, len(msg)), label
 }
 
-// textAnswer answers the query with about size octets, with a TTL of 5 min.
+// textAnswer answers the query with about size bytes, with a TTL of 5 min.
 func textAnswer(query []byte, end, size int) []byte {
 	out := make([]byte, 0, size+300)
 	out = append(out, query[:end]...)
@@ -126,7 +124,7 @@ func (h *hostile) serveUDP() {
 		}
 		h.asked.Add(1)
 		query := buf[:n]
-		end, label := question2(query)
+		end, label := parseQuestion(query)
 		if end < 17 {
 			continue
 		}
@@ -147,8 +145,7 @@ func (h *hostile) serveUDP() {
 	}
 }
 
-// garbage is what comes back instead of an answer: one of the kinds for each
-// name.
+// garbage returns an invalid response whose kind depends on the name.
 func garbage(query []byte, end int) [][]byte {
 	good := textAnswer(query, end, 400)
 	kinds := []func() []byte{
@@ -168,7 +165,7 @@ func garbage(query []byte, end int) [][]byte {
 	return [][]byte{kinds[int(query[19]+query[20])%len(kinds)]()} // the last digits of a unique name
 }
 
-// serveTCP takes questions in for a moment and then answers all at once.
+// serveTCP collects queries for 200 ms and then answers them in a burst.
 func (h *hostile) serveTCP() {
 	for {
 		c, err := h.tcp.Accept()
@@ -217,7 +214,7 @@ func (h *hostile) serveConn(c net.Conn) {
 			return
 		}
 		for more := true; more; {
-			if end, label := question2(query); end >= 17 && label != "silent" {
+			if end, label := parseQuestion(query); end >= 17 && label != "silent" {
 				size := 1200
 				if label == "huge" {
 					size = 65000
@@ -236,8 +233,8 @@ func (h *hostile) serveConn(c net.Conn) {
 	}
 }
 
-// manyAddresses lets a pod send from, and receive at, every address of
-// 10.245.0.0/16, and returns them one after the other.
+// manyAddresses assigns all of 10.245.0.0/16 to a pod, and returns a generator of those
+// addresses.
 func (n *node) manyAddresses(pod *testbed.Pod) func() netip.Addr {
 	n.t.Helper()
 	all := &net.IPNet{IP: net.IPv4(10, 245, 0, 0).To4(), Mask: net.CIDRMask(16, 32)}
@@ -287,7 +284,7 @@ func dialFrom(ctx context.Context, pod *testbed.Pod, from netip.Addr, to netip.A
 	return conn, err
 }
 
-// pipeline is n framed queries for a name.
+// pipeline returns n length-prefixed queries for a name.
 func pipeline(t *testing.T, name string, qtype uint16, n int) []byte {
 	t.Helper()
 	query, err := new(dns.Msg).SetQuestion(name, qtype).Pack()

@@ -16,30 +16,28 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// The ways to DNS for a pod: straight to the server, or through a dnsguard that asks the
-// steps of searches ahead.
+// A pod queries its server either directly or through dnsguard with look-ahead.
 const (
-	alone = iota
-	ahead
+	libcDirect = iota
+	libcGuarded
 	numModes
 )
 
-var libcModes = [numModes]string{"alone", "ahead"}
+var libcModes = [numModes]string{"direct", "guarded"}
 
-// libcLab is a node with a dnsguard. Each mode has a
-// server of its own, and each client a pod of its own in each mode, so that all
-// can work at once and be counted apart.
-type libcLab struct {
+// libcFixture has a server for each mode and a pod for each mode and client, so that
+// lookups run concurrently and are counted separately.
+type libcFixture struct {
 	*node
 	clients []libcClient
-	server  [numModes]netip.Addr // what pods ask
+	server  [numModes]netip.Addr // the pods' nameserver
 	world   [numModes]*libcWorld
 	pods    [numModes][]*testbed.Pod // by client
 }
 
-func newLibcLab(t *testing.T) *libcLab {
+func newLibcFixture(t *testing.T) *libcFixture {
 	t.Helper()
-	l := &libcLab{node: newNode(t), clients: libcClients(t)}
+	l := &libcFixture{node: newNode(t), clients: libcClients(t)}
 	var manifest strings.Builder
 	for _, namespace := range []string{"shop", "other"} {
 		fmt.Fprintf(&manifest, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s}\n", namespace)
@@ -64,7 +62,7 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 	for mode, name := range libcModes {
 		upstream := testenv.AddPod(t, l.Testbed, "world-"+name)
 		l.world[mode] = newLibcWorld(t, upstream, l.clients)
-		if mode == alone {
+		if mode == libcDirect {
 			l.server[mode] = upstream.IP4
 			continue
 		}
@@ -79,7 +77,7 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 			fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", pods),
 			fmt.Sprintf("upstreams: [{zones: [.], servers: ['%v']}]", upstream.IP4),
 			"search: {domains: [node.example]}",
-			// What is counted must not depend on how busy the machine is.
+			// Disable retries so that counts do not depend on the host's load.
 			"timeouts: {hedge: 2s, retry: 3s, stale: 4s, total: 4500ms}",
 			"budget: {hedge: 0, retry: 0}",
 			"cache: {prefetch: false, zones: {cluster.local: {negative: 1m}}}",
@@ -89,28 +87,26 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 	return l
 }
 
-// libcRow is what a client found for a case in one mode, and what it took: cold,
-// and at once again.
+// libcRow holds the measurements of a first lookup and of its immediate repetition.
 type libcRow struct{ cold, warm libcMeasure }
 
 type libcMeasure struct {
 	found     string
-	details   string                   // canonical name, aliases, order of families, as far as the client tells
+	details   string                   // canonical name, aliases and order of families, if reported
 	datagrams int                      // sent by the pod
-	asked     map[testbed.Question]int // of the world
-	waits     int                      // for the world, one after the other
+	forwarded map[testbed.Question]int // received by the upstream
+	waits     int                      // sequential upstream round trips
 }
 
-// questions returns how many questions the world was asked.
-func (m *libcMeasure) questions() (n int) {
-	for _, asked := range m.asked {
-		n += asked
+func (m *libcMeasure) upstreamQueries() (n int) {
+	for _, forwarded := range m.forwarded {
+		n += forwarded
 	}
 	return n
 }
 
-// run has a client look up all cases.
-func (l *libcLab) run(mode, client int) (rows []libcRow, err error) {
+// run resolves all cases with one client.
+func (l *libcFixture) run(mode, client int) (rows []libcRow, err error) {
 	c, pod := l.clients[client], l.pods[mode][client]
 	resolvConf := fmt.Sprintf("nameserver %v\nsearch shop.svc.cluster.local svc.cluster.local cluster.local node.example\noptions ndots:5\n", l.server[mode])
 	process, err := c.start(pod, resolvConf)
@@ -119,7 +115,7 @@ func (l *libcLab) run(mode, client int) (rows []libcRow, err error) {
 	}
 	failing := false
 	for _, lookup := range libcCases() {
-		if len(lookup.fails) > 0 && !failing { // musl waits on SERVFAIL until its time is up
+		if len(lookup.fails) > 0 && !failing { // musl waits for its timeout after SERVFAIL
 			failing = true
 			if err := process.stop(); err != nil {
 				return nil, err
@@ -142,7 +138,7 @@ func (l *libcLab) run(mode, client int) (rows []libcRow, err error) {
 	return rows, process.stop()
 }
 
-func (l *libcLab) measure(mode int, pod *testbed.Pod, p *libcProcess, c libcCase) (m libcMeasure, err error) {
+func (l *libcFixture) measure(mode int, pod *testbed.Pod, p *libcProcess, c libcCase) (m libcMeasure, err error) {
 	before, err := datagramsSent(pod)
 	if err != nil {
 		return m, err
@@ -154,7 +150,7 @@ func (l *libcLab) measure(mode int, pod *testbed.Pod, p *libcProcess, c libcCase
 	m.waits = l.world[mode].waits(c.mark(p.client.name))
 	after, err := datagramsSent(pod)
 	m.datagrams = after - before
-	m.asked = l.world[mode].count(c.mark(p.client.name))
+	m.forwarded = l.world[mode].count(c.mark(p.client.name))
 	return m, err
 }
 
@@ -181,26 +177,21 @@ func datagramsSent(pod *testbed.Pod) (int, error) {
 	return 0, fmt.Errorf("no UDP counters in %q", text)
 }
 
-// TestLibcs: real clients, with the resolv.conf that kubelet writes, find the
-// same with dnsguard and without it, at the cost that is promised. With -v it
-// prints what each found and what it took.
+// TestLibcs checks that real stub resolvers get the same results with and without
+// dnsguard, at the expected cost. With -v it prints a table.
 //
-// What it showed of the clients (glibc 2.36, musl 1.2.3, c-ares 1.18, Go 1.26,
-// busybox 1.35) beyond their manuals:
+// Undocumented behaviour of glibc 2.36, musl 1.2.3, c-ares 1.18 and busybox 1.35:
 //
-//   - SERVFAIL is no better for musl than REFUSED: it asks again four times at
-//     once, ignores what comes, and fails when its 5 s are over.
-//   - musl judges A first: where A is NXDOMAIN it goes on to the next name,
-//     although AAAA failed, but not the other way round.
-//   - c-ares does not go on after SERVFAIL. Where one family fails and the
-//     other is denied, it does what the answer that comes last says.
-//   - glibc makes the whole search again when the addresses do not fit its
-//     buffer: twice more for 60.
-//   - musl 1.2.3 has no error of its own for NODATA: it is EAI_NONAME.
-//   - busybox nslookup searches for names without a dot only, asks all domains
-//     at once, and then not the name as it is.
+//   - After SERVFAIL, musl retries four times at once and then waits for its timeout.
+//   - musl evaluates A first: it continues after NXDOMAIN for A even if AAAA failed.
+//   - musl reports NODATA as EAI_NONAME.
+//   - c-ares stops at SERVFAIL. If the other family is negative, the later response
+//     decides.
+//   - glibc repeats the search when the addresses overflow its buffer.
+//   - busybox nslookup searches only for names without a dot, in all domains at once,
+//     and never tries those names as given.
 func TestLibcs(t *testing.T) {
-	l := newLibcLab(t)
+	l := newLibcFixture(t)
 	rows := make([][numModes][]libcRow, len(l.clients))
 	var running sync.WaitGroup
 	for i, client := range l.clients {
@@ -225,18 +216,18 @@ func TestLibcs(t *testing.T) {
 				for mode := range r {
 					r[mode] = rows[i][mode][j]
 				}
-				judgeLibc(t, client.name, c, r)
+				checkLibc(t, client.name, c, r)
 			})
 		}
 	}
 }
 
-// judgeLibc checks what a client found in a case, and what it took.
-func judgeLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
-	want := r[alone].cold.found
+// checkLibc checks one client's results and costs for one case.
+func checkLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
+	want := r[libcDirect].cold.found
 	if client == "glibc" || client == "go" {
 		if c.found != "" && want != c.found || c.found == "" && strings.ContainsAny(want, ".:") {
-			t.Errorf("alone, it finds %q, not %q: the case is wrong", want, c.found)
+			t.Errorf("invalid test case: got %q without dnsguard, want %q", want, c.found)
 		}
 	}
 	for mode, name := range libcModes {
@@ -244,19 +235,19 @@ func judgeLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
 			want = r[mode].cold.found
 		}
 		if got := r[mode].cold.found; !sameFound(got, want) {
-			t.Errorf("%s: finds %q, alone %q", name, got, want)
+			t.Errorf("%s: finds %q, without dnsguard %q", name, got, want)
 		}
-		if got, want := r[mode].cold.details, r[alone].cold.details; got != want {
-			t.Errorf("%s: canonical name, aliases and order %q, alone %q", name, got, want)
+		if got, want := r[mode].cold.details, r[libcDirect].cold.details; got != want {
+			t.Errorf("%s: canonical name, aliases and order %q, without dnsguard %q", name, got, want)
 		}
 		if got := r[mode].warm.found; !sameFound(got, want) && len(c.fails) == 0 {
-			t.Errorf("%s: finds %q when asked again, alone %q", name, got, want)
+			t.Errorf("%s: finds %q on the second lookup, without dnsguard %q", name, got, want)
 		}
 	}
 	if c.names == 0 || client == "busybox" {
 		return
 	}
-	if got := [2]int{r[alone].cold.waits, r[ahead].cold.waits}; strings.HasPrefix(c.lookup, far) && got != [2]int{c.names, 2} {
+	if got := [2]int{r[libcDirect].cold.waits, r[libcGuarded].cold.waits}; strings.HasPrefix(c.lookup, far) && got != [2]int{c.names, 2} {
 		t.Errorf("%d upstream round trips without and with dnsguard, want %d and 2", got, c.names)
 	}
 	for mode, name := range libcModes {
@@ -264,39 +255,39 @@ func judgeLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
 		if got := [2]int{r[mode].cold.datagrams, r[mode].warm.datagrams}; got != [2]int{want, want} {
 			t.Errorf("%s: %d datagrams cold and warm, want %d", name, got, want)
 		}
-		for q := range r[mode].warm.asked { // what was asked ahead in vain may come late, but not twice
-			if mode != alone && r[mode].cold.asked[q] > 0 && !strings.Contains(c.what, "TTL 0") {
-				t.Errorf("%s: %v is asked upstream when warm", name, q)
+		for q := range r[mode].warm.forwarded { // unused look-ahead may arrive late, but only once
+			if mode != libcDirect && r[mode].cold.forwarded[q] > 0 && !strings.Contains(c.what, "TTL 0") {
+				t.Errorf("%s: %v was forwarded although it is cached", name, q)
 			}
 		}
 	}
 }
 
-// sameFound reports whether a client has found the same. Addresses rotate: of more than fit
-// into a datagram, clients without TCP find others each time.
+// sameFound compares results. Truncated answers are compared by size, because rotation
+// changes which addresses fit.
 func sameFound(got, want string) bool {
 	n := strings.Count(want, " ")
 	return got == want || n > 20 && strings.Count(got, " ") == n
 }
 
-// libcTable shows everything.
+// libcTable formats all measurements.
 func libcTable(clients []libcClient, rows [][numModes][]libcRow) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprint(w, "\n\t\tdatagrams\tquestions upstream\t\t\n")
-	fmt.Fprint(w, "name\tclient\talone/ahead\talone/ahead\tagain\tfound\n")
+	fmt.Fprint(w, "\n\t\tdatagrams\tupstream queries\t\t\n")
+	fmt.Fprint(w, "name\tclient\tdirect/guarded\tdirect/guarded\tagain\tfound\n")
 	for j, c := range libcCases() {
 		for i, client := range clients {
-			a, o := rows[i][alone][j], rows[i][ahead][j]
+			a, o := rows[i][libcDirect][j], rows[i][libcGuarded][j]
 			found := a.cold.found
 			if all := strings.Fields(found); len(all) > 2 && strings.HasPrefix(all[2], "192.0.2.") {
 				found = fmt.Sprintf("%d addresses", len(all))
 			}
 			if o.cold.found != a.cold.found {
-				found += "; ahead: " + o.cold.found
+				found += "; guarded: " + o.cold.found
 			}
 			fmt.Fprintf(w, "%s\t%s\t%d/%d\t%d/%d\t%d\t%s\n", c.what, client.name,
-				a.cold.datagrams, o.cold.datagrams, a.cold.questions(), o.cold.questions(), o.warm.questions(), found)
+				a.cold.datagrams, o.cold.datagrams, a.cold.upstreamQueries(), o.cold.upstreamQueries(), o.warm.upstreamQueries(), found)
 		}
 	}
 	_ = w.Flush() // into memory

@@ -20,9 +20,9 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// reportedWorld is what there is, by "name type". api0 is behind a server that denies AAAA
-// with NXDOMAIN (CoreDNS's template, many load balancers; RFC 4074 section 4.2).
-var reportedWorld = map[string]string{
+// reportedRecords holds records by "name type". Missing types get NXDOMAIN, as from
+// CoreDNS's template plugin and many load balancers (RFC 4074 section 4.2).
+var reportedRecords = map[string]string{
 	"api0.dev.svc.cluster.local. A":           "10.96.0.7",
 	"api0.dev. A":                             "203.0.113.1",
 	"ldap.eu.corp.example. A":                 "192.0.2.20",
@@ -37,7 +37,7 @@ var lateExists atomic.Bool
 func answerReported(w dns.ResponseWriter, q *dns.Msg) {
 	m := new(dns.Msg).SetReply(q)
 	name := dns.CanonicalName(q.Question[0].Name)
-	address, ok := reportedWorld[name+" "+dns.TypeToString[q.Question[0].Qtype]]
+	address, ok := reportedRecords[name+" "+dns.TypeToString[q.Question[0].Qtype]]
 	if ok && (address != "10.96.0.8" || lateExists.Load()) {
 		record, _ := dns.NewRR(name + " 30 A " + address)
 		m.Answer = []dns.RR{record}
@@ -48,17 +48,17 @@ func answerReported(w dns.ResponseWriter, q *dns.Msg) {
 	_ = w.WriteMsg(m)
 }
 
-// nameEngine stands between a pod and its DNS server, as engines do that enforce policies
-// by domain name: an address is allowed once it was the answer to a question for the name.
-type nameEngine struct {
+// fqdnProxy is a fake FQDN policy proxy. It allows an address once it has seen it in
+// the response to a query for that exact name.
+type fqdnProxy struct {
 	pod    *testbed.Pod
 	server netip.Addr
 
-	mu   sync.Mutex
-	said map[string][]string // addresses by question
+	mu      sync.Mutex
+	allowed map[string][]string // addresses by query name
 }
 
-func (e *nameEngine) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
+func (e *fqdnProxy) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	conn, err := e.pod.Dial(context.Background(), "udp", netip.AddrPortFrom(e.server, 53).String())
 	if err != nil {
 		return
@@ -71,15 +71,15 @@ func (e *nameEngine) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	e.mu.Lock()
 	for _, record := range m.Answer {
 		if a, ok := record.(*dns.A); ok {
-			e.said[m.Question[0].Name] = append(e.said[m.Question[0].Name], a.A.String())
+			e.allowed[m.Question[0].Name] = append(e.allowed[m.Question[0].Name], a.A.String())
 		}
 	}
 	e.mu.Unlock()
 	_ = w.WriteMsg(m)
 }
 
-// TestSearchReports: commands that were reported to go wrong behind node caches print what
-// they print without dnsguard.
+// TestSearchReports runs commands that are known to break behind server-side
+// search-list handling. Their output must be the same with and without dnsguard.
 func TestSearchReports(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -113,12 +113,12 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 	t.Cleanup(d.stop)
 	const without, with = "without dnsguard", "with dnsguard"
 	servers := map[string]netip.Addr{without: world.IP4, with: addr}
-	engine := &nameEngine{pod: n.pod}
+	engine := &fqdnProxy{pod: n.pod}
 	serveDNS(t, n.pod.Namespace, netip.MustParseAddrPort("127.0.0.1:53"), engine)
 
-	ask := func(mode, command string) string {
+	run := func(mode, command string) string {
 		engine.mu.Lock()
-		engine.server, engine.said = servers[mode], map[string][]string{}
+		engine.server, engine.allowed = servers[mode], map[string][]string{}
 		engine.mu.Unlock()
 		return n.shell(command)
 	}
@@ -130,10 +130,10 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 		{"getent hosts www.example.com", "203.0.113.3 www.example.com allowed"},
 	} {
 		for _, mode := range []string{without, with} {
-			got := ask(mode, tt.command)
+			got := run(mode, tt.command)
 			if strings.HasSuffix(tt.want, " allowed") {
 				verdict := " refused"
-				if slices.Contains(engine.said["www.example.com."], "203.0.113.3") {
+				if slices.Contains(engine.allowed["www.example.com."], "203.0.113.3") {
 					verdict = " allowed"
 				}
 				got += verdict
@@ -145,24 +145,24 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 		}
 	}
 
-	// A namespace that comes later: its names were denied for 300 s.
+	// Creating a namespace and a Service must end the negative caching of their names.
 	const late = "getent hosts db.late"
-	if got := ask(with, late); got != "" {
-		t.Fatalf("%s prints %q before there is the namespace", late, got)
+	if got := run(with, late); got != "" {
+		t.Fatalf("%s prints %q before the namespace exists", late, got)
 	}
 	lateExists.Store(true)
 	update("shop", "dev", "default", "late")
 	got := ""
 	for deadline := time.Now().Add(eventually); got == "" && time.Now().Before(deadline); {
-		got = ask(with, late)
+		got = run(with, late)
 	}
 	if want := "10.96.0.8 db.late.svc.cluster.local"; got != want {
 		t.Errorf("%s prints %q, want %q", late, got, want)
 	}
 }
 
-// shell runs a command in the client pod, with the resolv.conf of a pod of the namespace
-// shop on a node that searches corp.example, and returns what it prints, blanks as one.
+// shell runs a command in the client pod with the search list of the namespace shop and
+// the node domain corp.example. It returns the output with whitespace collapsed.
 func (n *node) shell(command string) string {
 	n.t.Helper()
 	var out bytes.Buffer
@@ -177,6 +177,6 @@ func (n *node) shell(command string) string {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	<-p.Done() // getent says with its exit code that there is nothing
+	<-p.Done() // getent exits with an error for unknown names
 	return strings.Join(strings.Fields(out.String()), " ")
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// Namespaces are the cluster's namespaces by name. While there is none, they are not
-// known, and any label may be one.
+// Namespaces is the set of the cluster's namespaces. An empty set means that they are
+// unknown, so any label may be one.
 type Namespaces map[string]struct{}
 
 // has reports whether the label at the start of name is a namespace.
@@ -96,7 +96,7 @@ func (p *Policy) aheadInside(list *List, qname []byte, ns Namespaces, absent fun
 		last = indexOf(domains, p.cluster)
 	case ns.has(end):
 		last = indexOf(domains, p.svc)
-	case first == (dots == 1): // not certain yet, or asked with the first step
+	case first == (dots == 1): // still ambiguous, or already handled at the first step
 		return nil
 	case !first:
 		if step, ok := join(base, list.Domains[0]); !ok || !absent(step) {
@@ -118,7 +118,8 @@ func indexOf(domains [][]byte, domain []byte) int {
 	return slices.IndexFunc(domains, func(d []byte) bool { return bytes.Equal(d, domain) })
 }
 
-// host returns a base without the port and protocol of an SRV record (RFC 2782).
+// host strips the port and protocol labels of an SRV name (RFC 2782) from base, the
+// part of a name before its search domain.
 func host(base []byte) []byte {
 	for len(base) > 1 && base[1] == '_' {
 		base = base[1+int(base[0]):]
@@ -126,7 +127,7 @@ func host(base []byte) []byte {
 	return base
 }
 
-// lastLabel returns the last label of a base, with its length octet.
+// lastLabel returns the last label of a base, with its length byte.
 func lastLabel(base []byte) []byte {
 	for int(base[0])+1 < len(base) {
 		base = base[1+int(base[0]):]

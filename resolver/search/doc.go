@@ -1,8 +1,7 @@
-// Package search knows how clients' libcs go through their search lists.
+// Package search models how stub resolvers use their search lists.
 //
-// A client with the list ns.svc.cluster.local, svc.cluster.local,
-// cluster.local, example.net and ndots 5 that wants api.example.com asks up to
-// five names, each for A and AAAA:
+// With kubelet's list for the namespace ns, the node domain example.net and ndots 5, a lookup of
+// api.example.com takes up to five steps:
 //
 //	api.example.com.ns.svc.cluster.local
 //	api.example.com.svc.cluster.local
@@ -10,18 +9,15 @@
 //	api.example.com.example.net
 //	api.example.com
 //
-// The package is pure: from what is known of a client (Pod) it makes a List. From a qname
-// and the cluster's namespaces it says what the client certainly asks next (Ahead), and
-// whether a name may come to life (MayAppear). Asking is the caller's.
+// [Policy.ListOf] derives a pod's list, [Policy.Ahead] predicts a client's next steps, and
+// [List.Expansions] gives the steps for a client that does not search. The package does no I/O.
+// Names of type []byte are lowercased and in wire form.
 //
 // Invariants:
-//   - No name of a Service, and none that may be one, is asked outside the cluster before
-//     its client does so.
-//   - A list is what kubelet writes, octet by octet: duplicates as spelled, 32
-//     domains, none over 253 characters, 2,048 in all. Where libcs differ on what
-//     they read (a domain that is none, the root before others, a negative
-//     ndots), there is no list.
+//   - Ahead yields a name outside the cluster only after all steps inside it were NXDOMAIN.
+//   - A list matches what kubelet writes, including its limits. A pod has no list if C libraries
+//     would disagree about its resolv.conf.
 //
-// Sources: resolv.conf(5) of glibc; musl src/network/lookup_name.c; kubelet's
-// pkg/kubelet/network/dns (v1.37).
+// Sources: resolv.conf(5); musl's src/network/lookup_name.c; Kubernetes 1.37,
+// pkg/kubelet/network/dns.
 package search

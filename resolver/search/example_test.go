@@ -9,7 +9,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// A pod looks api.example.com up. Its first question tells all others.
+// The first step of a search for api.example.com predicts the other steps inside the
+// cluster.
 func ExamplePolicy_Ahead() {
 	policy, err := search.New(search.Config{ClusterDomain: "cluster.local", NDots: 5})
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// FuzzSearch: whatever a pod's list and a query's name, all names of the search are names, and
-// so is what is asked ahead.
+// FuzzSearch checks that all derived names are valid, and that look-ahead stays in the
+// cluster.
 func FuzzSearch(f *testing.F) {
 	f.Add("db.prod.default.svc.cluster.local", "corp.example a.b", "default", 5)
 	f.Add("www.example.com.prod.svc.cluster.local", "", "prod", 5)
@@ -25,7 +25,7 @@ func FuzzSearch(f *testing.F) {
 		}
 		name, err := dnswire.ParseName(qname)
 		if err != nil {
-			t.Skip("no name")
+			t.Skip("invalid name")
 		}
 		pod := Pod{Namespace: namespace, DNSPolicy: ClusterFirst, Searches: strings.Fields(searches), NDots: &ndots}
 		list, namespaces := policy.ListOf(pod), Namespaces{"prod": {}}
@@ -34,7 +34,7 @@ func FuzzSearch(f *testing.F) {
 		}
 		isName := func(what string, got []byte) {
 			if _, end, err := dns.UnpackDomainName(got, 0); err != nil || end != len(got) || end > dnswire.MaxNameLen {
-				t.Errorf("%s of %q: no name: %x", what, qname, got)
+				t.Errorf("%s of %q: invalid name: %x", what, qname, got)
 			}
 		}
 		for _, next := range policy.Ahead(list, name, namespaces, func([]byte) bool { return true }) {

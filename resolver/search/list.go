@@ -18,13 +18,11 @@ const (
 	maxNDots       = 15
 )
 
-// List is a client's search list: what its libc appends to a name, and to
-// which names.
+// List is the search configuration of a client's resolv.conf.
 type List struct {
-	// Domains are folded wire-form names, in the order in which they are
-	// tried.
+	// Domains are in the order in which they are tried.
 	Domains [][]byte
-	// NDots is how many dots make the client try a name as it is first.
+	// NDots is the number of dots from which a name is first tried as given.
 	NDots int
 	// Expand is set if the client has opted in to expansion by the server.
 	Expand bool
@@ -42,10 +40,8 @@ func (l *List) Expansions(name []byte) [][]byte {
 	return names[:len(names)-1]
 }
 
-// Names returns the names that a client's libc tries for a name, in its order
-// (resolv.conf(5)): with fewer than ndots dots the list first and the name as it is last,
-// else the other way round. musl does not search at all in the latter case. Names are in
-// folded wire form; those that would be too long are left out.
+// Names returns the names that glibc tries for name, in order: as given last if it has
+// fewer than NDots dots, and otherwise first. Names that would be too long are omitted.
 func (l *List) Names(name []byte) [][]byte {
 	base := name[:len(name)-1]
 	var names [][]byte
@@ -60,9 +56,8 @@ func (l *List) Names(name []byte) [][]byte {
 	return append(names, name)
 }
 
-// written returns the domains of those given that kubelet writes into a pod's
-// resolv.conf: each once as it is spelled, at most 32, none too long, and no more
-// than a line has room for.
+// written applies kubelet's rules for the search line: it removes exact duplicates and
+// enforces the limits above.
 func written(domains []string) []string {
 	var list []string
 	for _, d := range domains {
@@ -78,12 +73,10 @@ func written(domains []string) []string {
 	return list
 }
 
-// asRead returns written domains in folded wire form, as libcs read them. What
-// differs in case, or by a final dot, is the same to them, and nothing between two
-// spaces is nothing. glibc tries the name as it is where the root stands, so the
-// root as the last domain adds no name; musl 1.2.3 asks what no server can read,
-// and fails, unless a name before has been found. ok is false where more depends on
-// it, and for what is no name.
+// asRead parses a search line as C libraries do, ignoring case, final dots and empty
+// entries. A trailing root domain adds no name. ok is false for an invalid domain, and
+// for the root before other domains: glibc tries the name as given there, while musl
+// 1.2.3 sends a malformed query and fails.
 func asRead(domains []string) (list [][]byte, ok bool) {
 	rooted := false
 	for _, d := range domains {
@@ -116,7 +109,7 @@ const (
 	None                    DNSPolicy = "None"
 )
 
-// Pod is what decides on a pod's search list.
+// Pod holds the fields of a pod that determine its search list.
 type Pod struct {
 	Namespace   string
 	HostNetwork bool
@@ -126,16 +119,16 @@ type Pod struct {
 	Expand      bool     // see List.Expand
 }
 
-// Config is what a Policy is made of.
+// Config holds the node's part of every search list.
 type Config struct {
 	ClusterDomain string   // cluster.local
 	Domains       []string // the node's own search domains, after the cluster's three
-	NDots         int      // of pods that do not say: 5 is kubelet's
+	NDots         int      // for pods that do not set it; kubelet uses 5
 }
 
-// Policy makes lists, and says what comes next in a search.
+// Policy derives search lists and predicts search steps. It is immutable.
 type Policy struct {
-	cluster []byte // folded wire form
+	cluster []byte // the cluster domain
 	svc     []byte // svc.<cluster>
 	ndots   int
 	// As kubelet writes them, without final dots:
@@ -143,7 +136,7 @@ type Policy struct {
 	node   []string // the node's own search domains
 }
 
-// New returns the policy for a node.
+// New returns the policy for a node, or an error for an invalid domain or ndots.
 func New(c Config) (*Policy, error) {
 	cluster, err := dnswire.ParseName(c.ClusterDomain)
 	if err != nil {
@@ -152,7 +145,7 @@ func New(c Config) (*Policy, error) {
 	p := &Policy{cluster: cluster, svc: append([]byte(svc), cluster...), ndots: c.NDots}
 	p.domain = strings.TrimSuffix(c.ClusterDomain, ".")
 	if c.NDots < 0 || c.NDots > maxNDots {
-		return nil, fmt.Errorf("ndots %d: from 0 to %d", c.NDots, maxNDots)
+		return nil, fmt.Errorf("ndots %d: must be from 0 to %d", c.NDots, maxNDots)
 	}
 	for _, d := range c.Domains {
 		w, err := dnswire.ParseName(d)
@@ -164,10 +157,9 @@ func New(c Config) (*Policy, error) {
 	return p, nil
 }
 
-// ListOf returns the search list that kubelet writes for a pod, or nil if that
-// cannot be known here, or libcs differ on what it means: hostNetwork pods share
-// their address with the node, and a pod without a list, or with a domain that is
-// no name, is left alone.
+// ListOf returns the search list that kubelet writes for a pod. It returns nil for a
+// host-network pod, which shares its address with other clients, and if the list is
+// empty, invalid or ambiguous.
 func (p *Policy) ListOf(pod Pod) *List {
 	if pod.HostNetwork {
 		return nil
@@ -182,8 +174,7 @@ func (p *Policy) ListOf(pod Pod) *List {
 		}
 		domains = p.clusterDomains(pod.Namespace)
 	case Default:
-		// The host's resolv.conf, whose ndots is libc's own 1 unless it
-		// says otherwise; kubelet's ClusterFirst sets 5.
+		// The pod inherits the host's resolv.conf, where ndots defaults to 1.
 		domains, l.NDots = slices.Clone(p.node), 1
 	case None:
 		l.NDots = 1
@@ -195,7 +186,7 @@ func (p *Policy) ListOf(pod Pod) *List {
 		return nil
 	}
 	if pod.NDots != nil {
-		// A negative number is 15 to glibc, and none to musl.
+		// glibc reads a negative value as 15, and musl ignores it.
 		if l.NDots = min(*pod.NDots, maxNDots); l.NDots < 0 {
 			return nil
 		}

@@ -20,9 +20,7 @@ func lettered(n int, first string) string {
 	return b.String()
 }
 
-// TestListAsWritten: lists that nobody wants are those that kubelet writes
-// (v1.37, pkg/kubelet/network/dns) and libcs read (glibc 2.36, musl 1.2.3). Where
-// libcs differ there is no list.
+// Edge cases of what kubelet 1.37 writes and glibc 2.36 and musl 1.2.3 read.
 func TestListAsWritten(t *testing.T) {
 	p, err := New(Config{ClusterDomain: "cluster.local", Domains: []string{"node.example."}, NDots: 5})
 	if err != nil {
@@ -63,21 +61,21 @@ func TestListAsWritten(t *testing.T) {
 		"nothing but one too long":              {Pod{DNSPolicy: None, Searches: []string{lettered(300, "a")}}, "", 0},
 		"duplicates":                            {Pod{Searches: []string{"a.example", "svc.cluster.local", "a.example", "node.example"}}, usual + " a.example", 5},
 		"duplicates but for case and dots":      {Pod{Searches: []string{"A.Example", "a.example.", "a.example", "Cluster.LOCAL."}}, usual + " a.example", 5},
-		"which count for kubelet, all the same": {Pod{DNSPolicy: None, Searches: append(forty[:31:31], "D00.example", "last.example")}, strings.Join(forty[:31], " "), 1},
+		"case variants count against the limit": {Pod{DNSPolicy: None, Searches: append(forty[:31:31], "D00.example", "last.example")}, strings.Join(forty[:31], " "), 1},
 		"an empty one":                          {Pod{DNSPolicy: None, Searches: []string{"a.example", "", "b.example"}}, "a.example b.example", 1},
 		"nothing but an empty one":              {Pod{DNSPolicy: None, Searches: []string{""}}, "", 0},
 		"the root last":                         {Pod{DNSPolicy: None, Searches: []string{"a.example", "."}}, "a.example", 1},
 		"the root after the usual":              {Pod{Searches: []string{"."}}, usual, 5},
 		"the root alone":                        {Pod{DNSPolicy: None, Searches: []string{"."}}, "", 0},
 		"the root before others":                {Pod{DNSPolicy: None, Searches: []string{".", "a.example"}}, "", 0},
-		"no name":                               {Pod{Searches: []string{"a..example"}}, "", 0},
+		"invalid domain":                        {Pod{Searches: []string{"a..example"}}, "", 0},
 		"a label of 64":                         {Pod{Searches: []string{strings.Repeat("x", 64) + ".example"}}, "", 0},
 		"ndots 0":                               {Pod{NDots: number(0)}, usual, 0},
 		"ndots 15":                              {Pod{NDots: number(15)}, usual, 15},
 		"ndots 16":                              {Pod{NDots: number(16)}, usual, 15},
 		"ndots 2,000,000,000":                   {Pod{NDots: number(2_000_000_000)}, usual, 15},
 		"ndots -1: 15 to glibc, 1 to musl":      {Pod{NDots: number(-1)}, "", 0},
-		"a policy that is none":                 {Pod{DNSPolicy: "Sometimes"}, "", 0},
+		"invalid policy":                        {Pod{DNSPolicy: "Sometimes"}, "", 0},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -114,14 +112,13 @@ func shown(l *List) string {
 	return strings.Join(domains, " ")
 }
 
-// TestNewRefuses: the node's domains are the operator's, and are to be right.
-func TestNewRefuses(t *testing.T) {
+func TestNewErrors(t *testing.T) {
 	for name, c := range map[string]Config{
 		"ndots 16":         {ClusterDomain: "cluster.local", NDots: 16},
 		"ndots -1":         {ClusterDomain: "cluster.local", NDots: -1},
 		"an empty domain":  {ClusterDomain: "cluster.local", Domains: []string{""}},
 		"the root":         {ClusterDomain: "cluster.local", Domains: []string{"."}},
-		"no name":          {ClusterDomain: "cluster.local", Domains: []string{"a..b"}},
+		"invalid domain":   {ClusterDomain: "cluster.local", Domains: []string{"a..b"}},
 		"a cluster domain": {ClusterDomain: "a..b"},
 	} {
 		if _, err := New(c); err == nil {
@@ -154,18 +151,18 @@ func TestListOf(t *testing.T) {
 		domains string
 		ndots   int
 	}{
-		"ClusterFirst":             {Pod{Namespace: "shop", DNSPolicy: ClusterFirst}, "shop.svc.cluster.local svc.cluster.local cluster.local node.example", 5},
-		"no policy":                {Pod{Namespace: "shop"}, "shop.svc.cluster.local svc.cluster.local cluster.local node.example", 5},
-		"ClusterFirstWithHostNet":  {Pod{Namespace: "shop", DNSPolicy: ClusterFirstWithHostNet}, "shop.svc.cluster.local svc.cluster.local cluster.local node.example", 5},
-		"on the host's network":    {Pod{Namespace: "shop", DNSPolicy: ClusterFirstWithHostNet, HostNetwork: true}, "", 0},
-		"Default":                  {Pod{Namespace: "shop", DNSPolicy: Default}, "node.example", 1},
-		"None":                     {Pod{Namespace: "shop", DNSPolicy: None, Searches: []string{"My.Example."}, NDots: &two}, "my.example", 2},
-		"None without searches":    {Pod{Namespace: "shop", DNSPolicy: None}, "", 0},
-		"own searches come last":   {Pod{Namespace: "shop", DNSPolicy: ClusterFirst, Searches: []string{"x.example", "cluster.local"}, NDots: &two}, "shop.svc.cluster.local svc.cluster.local cluster.local node.example x.example", 2},
-		"ndots has a limit":        {Pod{Namespace: "shop", DNSPolicy: None, Searches: []string{"x.example"}, NDots: &many}, "x.example", 15},
-		"a search that is none":    {Pod{Namespace: "shop", DNSPolicy: None, Searches: []string{"a..b"}}, "", 0},
-		"a namespace that is none": {Pod{Namespace: "a.b"}, "", 0},
-		"kubelet's limit":          {Pod{Namespace: "shop", DNSPolicy: None, Searches: long}, strings.Join(long[:32], " "), 1},
+		"ClusterFirst":            {Pod{Namespace: "shop", DNSPolicy: ClusterFirst}, "shop.svc.cluster.local svc.cluster.local cluster.local node.example", 5},
+		"no policy":               {Pod{Namespace: "shop"}, "shop.svc.cluster.local svc.cluster.local cluster.local node.example", 5},
+		"ClusterFirstWithHostNet": {Pod{Namespace: "shop", DNSPolicy: ClusterFirstWithHostNet}, "shop.svc.cluster.local svc.cluster.local cluster.local node.example", 5},
+		"on the host's network":   {Pod{Namespace: "shop", DNSPolicy: ClusterFirstWithHostNet, HostNetwork: true}, "", 0},
+		"Default":                 {Pod{Namespace: "shop", DNSPolicy: Default}, "node.example", 1},
+		"None":                    {Pod{Namespace: "shop", DNSPolicy: None, Searches: []string{"My.Example."}, NDots: &two}, "my.example", 2},
+		"None without searches":   {Pod{Namespace: "shop", DNSPolicy: None}, "", 0},
+		"own searches come last":  {Pod{Namespace: "shop", DNSPolicy: ClusterFirst, Searches: []string{"x.example", "cluster.local"}, NDots: &two}, "shop.svc.cluster.local svc.cluster.local cluster.local node.example x.example", 2},
+		"ndots has a limit":       {Pod{Namespace: "shop", DNSPolicy: None, Searches: []string{"x.example"}, NDots: &many}, "x.example", 15},
+		"invalid search domain":   {Pod{Namespace: "shop", DNSPolicy: None, Searches: []string{"a..b"}}, "", 0},
+		"invalid namespace":       {Pod{Namespace: "a.b"}, "", 0},
+		"kubelet's limit":         {Pod{Namespace: "shop", DNSPolicy: None, Searches: long}, strings.Join(long[:32], " "), 1},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {

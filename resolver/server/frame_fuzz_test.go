@@ -13,10 +13,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// FuzzFrames sends any stream over a TCP connection, in two pieces. Every whole
-// frame before the first that is no query's has as many answers as it deserves,
-// under its id; then the connection ends, however it was cut, and nothing of it is
-// left.
+// FuzzFrames sends arbitrary bytes over TCP in two writes. Each query before the first
+// invalid frame must get one response, and the connection must be released.
 func FuzzFrames(f *testing.F) {
 	one := frame(f, query("example.com.", dns.TypeA))
 	other := frame(f, query("other.example.com.", dns.TypeANY))
@@ -24,7 +22,7 @@ func FuzzFrames(f *testing.F) {
 	f.Add(one, 1)
 	f.Add(one[:len(one)-1], 7)
 	f.Add(append(bytes.Clone(one), other...), len(one)+1)
-	f.Add(bytes.Repeat(one, 200), 1000) // more than are worked on at a time
+	f.Add(bytes.Repeat(one, 200), 1000) // more than maxPipelined
 	f.Add(append(bytes.Clone(one), 0, 0), 3)
 	f.Add(append(bytes.Clone(one), 0xff, 0xff, 1, 2, 3), 2)
 	f.Add(append([]byte{0, 12}, make([]byte, 12)...), 5)
@@ -52,8 +50,8 @@ func FuzzFrames(f *testing.F) {
 			go func() {
 				defer close(sent)
 				at := max(0, min(cut, len(stream)))
-				_, _ = conn.Write(stream[:at]) // it may end the connection first
-				time.Sleep(time.Millisecond)   // of the bubble's time
+				_, _ = conn.Write(stream[:at]) // the server may have closed the connection
+				time.Sleep(time.Millisecond)
 				_, _ = conn.Write(stream[at:])
 			}()
 			var got []uint16
@@ -61,12 +59,12 @@ func FuzzFrames(f *testing.F) {
 				m, err := readMsg(conn)
 				if err != nil {
 					if m != nil {
-						t.Errorf("no message: %v", err)
+						t.Errorf("malformed response: %v", err)
 					}
 					break
 				}
 				if !m.Response {
-					t.Errorf("no answer: %v", m)
+					t.Errorf("QR is not set: %v", m)
 				}
 				got = append(got, m.Id)
 			}

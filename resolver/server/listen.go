@@ -36,8 +36,8 @@ func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*endpoint, error
 	if addr.Addr().Unmap().Is4() {
 		family = "4"
 	}
-	// Without SO_REUSEPORT, this fails if anybody holds the address: with it two servers of
-	// one user would silently share the queries.
+	// Bind once without SO_REUSEPORT to detect another server, which would otherwise
+	// silently receive a share of the queries.
 	probe, err := (&net.ListenConfig{Control: control(c.Control)}).ListenPacket(ctx, "udp"+family, addr.String())
 	if err != nil {
 		return nil, listenError("udp", addr, err)
@@ -45,7 +45,7 @@ func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*endpoint, error
 	_ = probe.Close()
 	udp := net.ListenConfig{Control: control(func(fd int) error { return setUDP(fd, addr.Addr(), c.ReceiveBuffer) }, c.Control)}
 	tcp := net.ListenConfig{KeepAlive: -1, Control: control(setTCP, c.Control)}
-	tcp.SetMultipathTCP(false) // the default since Go 1.24; nobody asks DNS that way
+	tcp.SetMultipathTCP(false) // on by default since Go 1.24, and unused by DNS clients
 	ep := &endpoint{addr: addr}
 	for range max(1, c.Readers) {
 		conn, err := udp.ListenPacket(ctx, "udp"+family, ep.addr.String())
@@ -54,7 +54,7 @@ func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*endpoint, error
 			return nil, listenError("udp", addr, err)
 		}
 		ep.udp = append(ep.udp, conn.(*net.UDPConn))
-		// Port 0: the others, and TCP, share the one that the kernel chose.
+		// For port 0, the remaining sockets use the port that the kernel chose.
 		ep.addr = netip.AddrPortFrom(addr.Addr(), conn.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 	}
 	l, err := tcp.Listen(ctx, "tcp"+family, ep.addr.String())
@@ -75,12 +75,12 @@ func (ep *endpoint) close() {
 	}
 }
 
-// listenError adds the remedy to the errors that operators meet.
+// listenError adds a remedy to common errors.
 func listenError(network string, addr netip.AddrPort, err error) error {
 	remedy := ""
 	switch {
 	case errors.Is(err, unix.EADDRNOTAVAIL):
-		remedy = ": the address is on no interface of this machine; add it to one, or let dnsguard intercept it (intercept.mode)"
+		remedy = ": the address is on no interface of this host; add it to one, or let dnsguard intercept it (intercept.mode)"
 	case errors.Is(err, unix.EADDRINUSE):
 		remedy = ": another process serves this address and port; stop it or choose another in listen (ss -lnutp shows it)"
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
@@ -107,9 +107,8 @@ func control(setters ...func(fd int) error) func(_, _ string, c syscall.RawConn)
 	}
 }
 
-// sendBuffer is the send buffer of each UDP socket in octets of kernel memory: a
-// bound, taken only by what cannot leave. The system's default, 208 KiB, is what
-// the answers to a single neighbour that does not respond fill
+// sendBuffer is the send buffer of each UDP socket in bytes. Responses to a single
+// unreachable neighbour would fill the default of 208 KiB
 // (net.ipv4.neigh.default.unres_qlen_bytes).
 const sendBuffer = 4 << 20
 
@@ -119,9 +118,8 @@ func setUDP(fd int, addr netip.Addr, receiveBuffer int) error {
 	if receiveBuffer > 0 {
 		setBuffer(fd, unix.SO_RCVBUFFORCE, unix.SO_RCVBUF, receiveBuffer)
 	}
-	// OMIT: never believe ICMP about the path's MTU (anyone can forge it),
-	// fragment only what is longer than the interface itself takes (ip(7), Linux
-	// 3.15): an answer of more than 1,232 octets that its client has asked for.
+	// PMTUDISC_OMIT ignores path MTU updates, which can be spoofed, and fragments only
+	// above the interface's MTU (Linux 3.15).
 	level, pmtu, omit, info := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_OMIT, unix.IP_PKTINFO
 	if addr.Is6() && !addr.Is4In6() {
 		level, pmtu, omit, info = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_OMIT, unix.IPV6_RECVPKTINFO
@@ -132,7 +130,7 @@ func setUDP(fd int, addr netip.Addr, receiveBuffer int) error {
 	if err := unix.SetsockoptInt(fd, level, pmtu, omit); err != nil {
 		return fmt.Errorf("set IP_MTU_DISCOVER: %w", err)
 	}
-	if addr.IsUnspecified() { // a reply must leave from the address that was asked
+	if addr.IsUnspecified() { // replies must come from the query's destination address
 		if err := unix.SetsockoptInt(fd, level, info, 1); err != nil {
 			return fmt.Errorf("set IP_PKTINFO: %w", err)
 		}
@@ -140,9 +138,8 @@ func setUDP(fd int, addr netip.Addr, receiveBuffer int) error {
 	return nil
 }
 
-// setBuffer sets the size of a socket's buffer, or as much of it as the system allows to a
-// process without the capability. The kernel doubles the value for its own overhead
-// (socket(7)).
+// setBuffer sets a socket's buffer size, capped by the sysctl without CAP_NET_ADMIN.
+// The kernel doubles the value (socket(7)).
 func setBuffer(fd, force, option, size int) {
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, force, size/2) != nil {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, option, size/2)
@@ -150,19 +147,16 @@ func setBuffer(fd, force, option, size int) {
 }
 
 const (
-	// What the kernel keeps for a TCP connection, in octets of its memory. By itself it
-	// would give a client that reads or asks fast up to 4 and 6 MiB (net.ipv4.tcp_wmem,
-	// tcp_rmem), which count against the memory limit of the process, and keep them when the
-	// client then stops.
+	// Socket buffers of a TCP connection in bytes. Autotuning would let a client grow
+	// them to 10 MiB, which count against the pod's memory limit.
 	connReceiveBuffer = 8 << 10
 	connSendBuffer    = 16 << 10
-	// userTimeout is how long the kernel waits for a client that acknowledges nothing, or
-	// takes nothing, also after the connection has been closed here: it keeps what was
-	// written for minutes otherwise, and nobody counts it.
+	// userTimeout bounds how long the kernel keeps unacknowledged data. By default it
+	// does so for minutes, even after the connection has been closed.
 	userTimeout = 5 * time.Second
 )
 
-// setTCP bounds what the kernel keeps for the connections of a listener, which inherit it.
+// setTCP sets the options that a listener's connections inherit.
 func setTCP(fd int) error {
 	return errors.Join(
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, connReceiveBuffer/2),

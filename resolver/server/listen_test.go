@@ -23,7 +23,6 @@ func option(t *testing.T, c syscall.Conn, level, name int) int {
 	return value
 }
 
-// TestListenOptions: what the kernel has of the sockets that Listen opens.
 func TestListenOptions(t *testing.T) {
 	for _, addr := range []string{"127.0.0.1:0", "[::1]:0"} {
 		t.Run(addr, func(t *testing.T) {
@@ -62,7 +61,7 @@ func TestListenOptions(t *testing.T) {
 				t.Errorf("TCP: buffers of %d and %d bytes, want %d and %d", r, s, connReceiveBuffer, connSendBuffer)
 			}
 			if got := option(t, c, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); got != int(userTimeout.Milliseconds()) {
-				t.Errorf("TCP: the kernel waits for %d ms, want %v", got, userTimeout)
+				t.Errorf("TCP: user timeout of %d ms, want %v", got, userTimeout)
 			}
 		})
 	}

@@ -10,9 +10,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// TestWaiterKeepsItsLocalAddress: on an unspecified address, the answer to a
-// question that waited leaves from the address that was asked, whatever the
-// reader has received meanwhile.
+// On a wildcard socket, a deferred response comes from its own query's destination
+// address.
 func TestWaiterKeepsItsLocalAddress(t *testing.T) {
 	release := make(chan struct{})
 	waiting := make(chan struct{})
@@ -26,8 +25,7 @@ func TestWaiterKeepsItsLocalAddress(t *testing.T) {
 	ep := serve(t, srv, "0.0.0.0:0", 1)
 	var conns []*dns.Conn
 	for i := range 4 {
-		// A connected socket: an answer from another address than the one
-		// asked does not reach it.
+		// A connected socket discards responses from the wrong source address.
 		addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, byte(i + 1)}), ep.addr.Port())
 		conn := &dns.Conn{Conn: dial(t, "udp", addr)}
 		conns = append(conns, conn)
@@ -39,7 +37,7 @@ func TestWaiterKeepsItsLocalAddress(t *testing.T) {
 	close(release)
 	for i, conn := range conns {
 		if _, err := conn.ReadMsg(); err != nil {
-			t.Fatalf("asked at 127.0.0.%d: %v", i+1, err)
+			t.Fatalf("query to 127.0.0.%d: %v", i+1, err)
 		}
 	}
 }

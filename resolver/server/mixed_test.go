@@ -19,8 +19,7 @@ import (
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
-// mixedAddr is the address of a name in TestMixedBatches: an answer to another
-// question would have another one.
+// mixedAddr derives an address from a name, so that mixed-up responses are detected.
 func mixedAddr(name string) string {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(dns.CanonicalName(name)))
@@ -28,12 +27,11 @@ func mixedAddr(name string) string {
 	return fmt.Sprintf("10.%d.%d.%d", byte(s>>16), byte(s>>8), byte(s))
 }
 
-// longAnswer is how many records a long answer has in TestMixedBatches: more than most
-// clients there take, and than the buffer of a query holds.
+// longAnswer records exceed a batch buffer and most EDNS sizes.
 const longAnswer = 150
 
-// mixedUpstream answers some names at once and some late, with much and with
-// little, and some not at all.
+// mixedUpstream responds according to a name's first letter: slow, failing, nonexistent
+// (x) or long.
 func mixedUpstream(t testing.TB) *fakeForwarder {
 	return &fakeForwarder{answer: func(_ context.Context, m *dns.Msg) error {
 		q := m.Question[0]
@@ -60,13 +58,12 @@ func mixedUpstream(t testing.TB) *fakeForwarder {
 	}}
 }
 
-// mixedQuery returns a query with the id, of which much is left to chance, and
-// whether it deserves an answer.
+// mixedQuery returns a random query and whether it should get a response.
 func mixedQuery(t testing.TB, rng *rand.Rand, id uint16) (wire []byte, answered bool) {
 	kinds := []string{"h", "h", "h", "s", "f", "x", "l", "m"}
 	kind := kinds[rng.IntN(len(kinds))]
 	name := fmt.Sprintf("%s%d.", kind, rng.IntN(20))
-	if kind == "m" || kind == "s" { // hardly asked twice
+	if kind == "m" || kind == "s" { // unique, so it misses
 		name = fmt.Sprintf("%s%d.", kind, rng.IntN(1<<30))
 	}
 	for range rng.IntN(3) {
@@ -107,7 +104,7 @@ func mixedQuery(t testing.TB, rng *rand.Rand, id uint16) (wire []byte, answered 
 		if n := rng.IntN(len(wire)); n != dnswire.HeaderLen { // a bare header is not counted
 			wire = wire[:n]
 		}
-	case 1: // longer, perhaps than is taken in
+	case 1: // trailing bytes, possibly beyond datagramLen
 		wire = append(wire, bytes.Repeat([]byte("t"), rng.IntN(3000))...)
 	case 2:
 		wire[2] |= 0x80 // an answer
@@ -115,7 +112,7 @@ func mixedQuery(t testing.TB, rng *rand.Rand, id uint16) (wire []byte, answered 
 	return wire, len(wire) >= dnswire.HeaderLen && wire[2]&0x80 == 0
 }
 
-// checkMixed says what is wrong with an answer to a query.
+// checkMixed validates the response to a query.
 func checkMixed(query, answer []byte) error {
 	var q dnswire.Query
 	verdict := dnswire.ParseQuery(query[:min(len(query), datagramLen)], &q)
@@ -153,7 +150,7 @@ func checkMixed(query, answer []byte) error {
 	case !a.Truncated:
 		records = longAnswer
 	case int(q.UDPSize) > q.QuestionEnd()+longAnswer*16+11, q.DO && len(a.Answer) > 0, !q.DO && len(a.Answer) < 10:
-		return fmt.Errorf("cut, or not well: %v", a)
+		return fmt.Errorf("incorrectly truncated: %v", a)
 	default:
 		records = len(a.Answer)
 	}
@@ -175,21 +172,20 @@ func checkMixed(query, answer []byte) error {
 	return nil
 }
 
-// TestMixedBatches asks what hits, what misses, what fails and what is malformed, of
-// all sizes, many at a time from several sockets: each answer is that to its query, and
-// each query is counted once.
+// TestMixedBatches sends bursts of hits, misses, failures and malformed queries. Each
+// must get its own response and be counted once.
 func TestMixedBatches(t *testing.T) {
-	for listen, ask := range map[string]string{"127.0.0.1:0": "127.0.0.1", "[::1]:0": "::1", "0.0.0.0:0": "127.0.0.2", "[::]:0": "::1"} {
+	for listen, target := range map[string]string{"127.0.0.1:0": "127.0.0.1", "[::1]:0": "::1", "0.0.0.0:0": "127.0.0.2", "[::]:0": "::1"} {
 		t.Run(listen, func(t *testing.T) {
 			srv := newTestServer(t, mixedUpstream(t))
 			ep := serve(t, srv, listen, 1)
-			addr := netip.AddrPortFrom(netip.MustParseAddr(ask), ep.addr.Port())
-			var asking sync.WaitGroup
-			var deserved atomic.Uint64
-			const askers, rounds, burst = 4, 10, 48
-			for i := range askers {
+			addr := netip.AddrPortFrom(netip.MustParseAddr(target), ep.addr.Port())
+			var wg sync.WaitGroup
+			var expected atomic.Uint64
+			const clients, rounds, burst = 4, 10, 48
+			for i := range clients {
 				c := dial(t, "udp", addr)
-				asking.Go(func() {
+				wg.Go(func() {
 					rng := rand.New(rand.NewPCG(uint64(i), 7)) //nolint:gosec // a test
 					var id uint16
 					buf := make([]byte, 65535)
@@ -200,7 +196,7 @@ func TestMixedBatches(t *testing.T) {
 							wire, answered := mixedQuery(t, rng, id)
 							if answered {
 								waiting[id] = wire
-								deserved.Add(1)
+								expected.Add(1)
 							}
 							if _, err := c.Write(wire); err != nil {
 								t.Error(err)
@@ -215,7 +211,7 @@ func TestMixedBatches(t *testing.T) {
 							}
 							q, ok := waiting[dnswire.ID(buf)]
 							if !ok {
-								t.Errorf("answer %x to nothing that was asked", buf[:n])
+								t.Errorf("unexpected response %x", buf[:n])
 								return
 							}
 							delete(waiting, dnswire.ID(buf))
@@ -226,15 +222,15 @@ func TestMixedBatches(t *testing.T) {
 					}
 				})
 			}
-			asking.Wait()
-			// What comes last may deserve no answer.
-			const sent = askers * rounds * burst
+			wg.Wait()
+			// The last datagrams may get no response, so wait for the counters.
+			const sent = clients * rounds * burst
 			s := srv.resolver.Stats()
 			for start := time.Now(); s.Queries[resolver.UDP]+s.Dropped < sent && time.Since(start) < 10*time.Second; s = srv.resolver.Stats() {
 				time.Sleep(time.Millisecond)
 			}
-			if s.Queries[resolver.UDP] != deserved.Load() || s.Dropped != sent-deserved.Load() {
-				t.Errorf("sent %d, dropped %d, counted %d queries, want %d", sent, s.Dropped, s.Queries[resolver.UDP], deserved.Load())
+			if s.Queries[resolver.UDP] != expected.Load() || s.Dropped != sent-expected.Load() {
+				t.Errorf("sent %d, dropped %d, counted %d queries, want %d", sent, s.Dropped, s.Queries[resolver.UDP], expected.Load())
 			}
 		})
 	}

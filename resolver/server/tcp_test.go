@@ -70,8 +70,7 @@ func mustWrite(t *testing.T, conn io.Writer, b []byte) {
 	}
 }
 
-// TestTCPPipelined: queries that come at once, or in pieces, are answered one after the
-// other (RFC 7766 section 8).
+// Queries may share a segment or be split across segments (RFC 7766 section 8).
 func TestTCPPipelined(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
@@ -104,8 +103,7 @@ func TestTCPPipelined(t *testing.T) {
 	})
 }
 
-// TestTCPCloses: clients that are silent, trickle, or send what is no DNS lose the
-// connection.
+// Idle clients, incomplete queries and invalid frames close the connection.
 func TestTCPCloses(t *testing.T) {
 	whole := frame(t, query("a.", dns.TypeA))
 	for name, tt := range map[string]struct {
@@ -141,8 +139,7 @@ func TestTCPCloses(t *testing.T) {
 	}
 }
 
-// TestTCPStalledClient: a client that reads no answers loses the connection, and holds
-// up nobody else meanwhile.
+// A client that does not read is disconnected and does not delay others.
 func TestTCPStalledClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
@@ -162,7 +159,7 @@ func TestTCPStalledClient(t *testing.T) {
 	})
 }
 
-// textOf answers every question with about 60 KiB.
+// textOf answers every query with about 60 KiB.
 func textOf(t testing.TB) func(context.Context, *dns.Msg) error {
 	return func(_ context.Context, m *dns.Msg) error {
 		for range 290 {
@@ -172,8 +169,8 @@ func textOf(t testing.TB) func(context.Context, *dns.Msg) error {
 	}
 }
 
-// TestTCPDrain: a query that was read is answered before the connection ends,
-// and neither an idle client nor one that takes no answers keeps the process.
+// Shutdown answers pending queries and those of clients that have just connected. Idle
+// and stalled clients do not block it.
 func TestTCPDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {

@@ -16,26 +16,21 @@ import (
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
-// Sizes of a batch. Each reader owns one, in whose buffers the answers are written
-// as well: 64 x 2 KiB and its headers, about 150 KiB.
+// Each reader owns one batch of about 150 KiB, whose buffers are reused for the
+// responses.
 const (
 	// batchLen bounds how long one RawSyscall keeps its P: receiving 64
 	// small datagrams takes the kernel about 60 us.
 	batchLen = 64
-	// datagramLen is the largest query taken in over UDP. Queries are far
-	// below 512 octets but for EDNS padding (RFC 8467: up to 128 octets'
-	// steps); a longer one is answered FORMERR.
+	// datagramLen is far above any real query, even with EDNS padding. Longer datagrams
+	// are cut, and get FORMERR if that damages them.
 	datagramLen = 2048
 	// controlLen holds one IP_PKTINFO or IPV6_PKTINFO message.
 	controlLen = 64
 )
 
-// udpReader serves one UDP socket: batches in, hits out, misses to inflight questions.
-//
-// The goroutine is not locked to a thread and waits in the runtime's poller:
-// of the forms that were measured (blocking recvmmsg on a locked thread,
-// RawConn with Syscall, ReadFromUDPAddrPort), this one costs half the CPU at
-// 1,000 to 5,000 queries a second.
+// udpReader serves one UDP socket. It waits in the runtime's poller, which costs half
+// the CPU of a blocking read at typical rates (design note 0002).
 type udpReader struct {
 	server *Server
 	raw    syscall.RawConn
@@ -47,8 +42,8 @@ type udpReader struct {
 	req     resolver.Request
 	current int // index in the batch of the query in req
 
-	// The functions given to raw, made once so that a batch allocates
-	// nothing, with their arguments and results.
+	// Callbacks for raw and their results. They are created once so that a batch does not
+	// allocate.
 	readFunc    func(fd uintptr) bool
 	receiveFunc func(fd uintptr)
 	sendFunc    func(fd uintptr)
@@ -57,7 +52,6 @@ type udpReader struct {
 	errno       syscall.Errno
 }
 
-// newUDPReader returns the reader of one of an address's sockets.
 func newUDPReader(s *Server, conn *net.UDPConn) (*udpReader, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -76,12 +70,11 @@ func newUDPReader(s *Server, conn *net.UDPConn) (*udpReader, error) {
 	return u, nil
 }
 
-// read takes a batch in, and reports whether there is one to serve, or an error.
+// read receives a batch and reports whether run has to handle it, or an error.
 //
-// A batch of one it serves itself: with that, the queue was empty, and at low rates it
-// still is. To find it so would be one system call of the five that a query costs there.
-// RawConn.Read goes on to wait in the poller, which reports what has come since this
-// call to Read began; a new call would forget it.
+// A single datagram means that the queue is now empty, so read serves it and lets
+// RawConn.Read wait, which saves one of five system calls. No wakeup is lost: the
+// poller reports everything that has arrived since that call to Read began.
 func (u *udpReader) read(fd uintptr) bool {
 	u.receiveFunc(fd)
 	if u.errno == 0 && u.received == 1 {
@@ -91,18 +84,17 @@ func (u *udpReader) read(fd uintptr) bool {
 	return u.errno != unix.EAGAIN
 }
 
-// receive takes a batch in, if there is one.
 func (u *udpReader) receive(fd uintptr) { u.received, u.errno = u.in.Recv(fd, unix.MSG_DONTWAIT) }
 
 const (
-	// errorPause: what refuses every read, such as a security module, may not keep a
-	// processor busy.
+	// errorPause prevents a busy loop if every read fails, for example because of an LSM.
 	errorPause = 20 * time.Millisecond
-	// maxDrained batches are more than a queue holds. What comes later is not waited for.
+	// maxDrained batches exceed any receive queue. The bound ends a drain under a flood.
 	maxDrained = 1000
 )
 
-// run serves the socket until it is closed or told to drain; then it reads the queue empty.
+// run serves the socket until it is closed, or until Shutdown sets a deadline and the
+// queue is empty.
 func (u *udpReader) run() {
 	for {
 		err := u.raw.Read(u.readFunc)
@@ -162,15 +154,11 @@ func (u *udpReader) flush() {
 	u.out = u.out[:0]
 }
 
-// sendAll sends the batch. A message that the kernel refuses (no route, a
-// firewall's EPERM) is counted and skipped.
+// sendAll sends the responses, counting and skipping those that the kernel rejects.
 //
-// It never waits for room. The send buffer is shared by all clients, and what
-// fills it is no load: it is answers to neighbours that do not respond any more
-// (or never existed: addresses can be forged), which the kernel holds until it
-// has given up on them, for about 3 s (arp(7), unres_qlen_bytes). A reader that
-// waited would stand still as long for everybody. Such answers are lost to their
-// clients, like any datagram.
+// It never waits for buffer space. The buffer fills with responses to unreachable or
+// spoofed neighbours, which the kernel holds for about 3 s (arp(7)), and waiting would
+// stall all clients.
 func (u *udpReader) sendAll(fd uintptr) {
 	for out := u.out; len(out) > 0; {
 		n, errno := mmsg.Send(fd, out, unix.MSG_DONTWAIT)
@@ -214,7 +202,7 @@ func (w *udpResponder) Respond(res resolver.Result) bool {
 		h.Control = &w.local[0]
 		h.SetControllen(len(w.local))
 	}
-	errno := unix.EBADF // closed meanwhile
+	errno := unix.EBADF // if the socket is closed
 	_ = u.raw.Control(func(fd uintptr) { _, errno = mmsg.Send(fd, []mmsg.Header{h}, unix.MSG_DONTWAIT) })
 	if errno != 0 {
 		u.server.sendErrors.Add(1)
@@ -222,10 +210,8 @@ func (w *udpResponder) Respond(res resolver.Result) bool {
 	return errno == 0
 }
 
-// unpinInterface clears the interface index in an IP_PKTINFO or IPV6_PKTINFO
-// message, so that the reply takes the route that the routing table gives
-// rather than the interface that the query came in by. Link-local IPv6 needs
-// the index: there it stays.
+// unpinInterface clears the interface index of a PKTINFO message so that the reply
+// follows the routing table. Link-local IPv6 addresses need the index and keep it.
 func unpinInterface(c []byte) {
 	if len(c) < unix.SizeofCmsghdr {
 		return
@@ -243,8 +229,8 @@ func unpinInterface(c []byte) {
 	}
 }
 
-// port returns the port of a raw socket address of either family: it stands at the
-// same place.
+// port returns the port of a raw socket address, whose offset is the same in both
+// families.
 func port(sa *unix.RawSockaddrInet6) uint16 {
 	b := (*[2]byte)(unsafe.Pointer(&sa.Port))
 	return uint16(b[0])<<8 | uint16(b[1])

@@ -30,7 +30,7 @@ func dial(t testing.TB, network string, addr netip.AddrPort) net.Conn {
 	return c
 }
 
-// dialFrom is dial from an address of loopback.
+// dialFrom dials from the given loopback address.
 func dialFrom(t testing.TB, network, from string, to netip.AddrPort) net.Conn {
 	t.Helper()
 	d := net.Dialer{LocalAddr: &net.UDPAddr{IP: net.ParseIP(from)}}
@@ -46,17 +46,16 @@ func dialFrom(t testing.TB, network, from string, to netip.AddrPort) net.Conn {
 	return c
 }
 
-// TestSockets asks over real sockets of both families and transports, on named
-// and on unspecified addresses, a miss and then a hit.
+// TestSockets sends a miss and a hit for each family and transport, to specific and
+// wildcard sockets.
 func TestSockets(t *testing.T) {
-	for listen, ask := range map[string]string{"127.0.0.1:0": "127.0.0.1", "[::1]:0": "::1", "0.0.0.0:0": "127.0.0.2", "[::]:0": "::1"} {
+	for listen, target := range map[string]string{"127.0.0.1:0": "127.0.0.1", "[::1]:0": "::1", "0.0.0.0:0": "127.0.0.2", "[::]:0": "::1"} {
 		t.Run(listen, func(t *testing.T) {
 			srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
 			ep := serve(t, srv, listen, 2)
-			addr := netip.AddrPortFrom(netip.MustParseAddr(ask), ep.addr.Port())
+			addr := netip.AddrPortFrom(netip.MustParseAddr(target), ep.addr.Port())
 			for _, network := range []string{"udp", "tcp"} {
-				// A connected socket: an answer from another address than
-				// the one asked would not reach it.
+				// A connected socket discards responses from the wrong source address.
 				conn := &dns.Conn{Conn: dial(t, network, addr)}
 				for range 2 {
 					q := query(network+".example.com.", dns.TypeA)
@@ -80,8 +79,7 @@ func TestSockets(t *testing.T) {
 	}
 }
 
-// TestHitAllocatesNothing counts the allocations of a hit from socket to
-// socket, also of one that is longer than the buffer of its query.
+// A hit does not allocate, even if the response is longer than the batch's buffer.
 func TestHitAllocatesNothing(t *testing.T) {
 	for _, records := range []int{1, 200} {
 		h := newHitLoop(t, records)
@@ -99,8 +97,7 @@ func BenchmarkHit(b *testing.B) {
 	}
 }
 
-// idleReader returns the reader of a socket on loopback, without its goroutine: the
-// caller makes its moves.
+// idleReader returns a reader on loopback whose goroutine is not running.
 func idleReader(t testing.TB, srv *Server) (*udpReader, *endpoint) {
 	t.Helper()
 	ep, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"), &Config{Readers: 1})
@@ -115,16 +112,14 @@ func idleReader(t testing.TB, srv *Server) (*udpReader, *endpoint) {
 	return u, ep
 }
 
-// onlyOnce returns a function for RawConn.Read that has the reader take in a batch of
-// one, and does not wait for another.
+// onlyOnce returns a callback for RawConn.Read that serves a single datagram.
 func onlyOnce(u *udpReader) func(fd uintptr) bool {
 	return func(fd uintptr) bool {
 		return u.read(fd) || u.errno == 0
 	}
 }
 
-// hitLoop asks a cached name through a socket and lets the reader answer it
-// without its goroutine, so that one round is one call.
+// hitLoop sends a query for a cached name and runs the reader synchronously.
 type hitLoop struct {
 	t       testing.TB
 	u       *udpReader
@@ -172,8 +167,7 @@ func (h *hitLoop) once() {
 	}
 }
 
-// TestShutdownAnswersEverything: what the sockets had taken in when Shutdown
-// was called is answered, hits and misses.
+// Shutdown answers all hits and misses that the sockets have received.
 func TestShutdownAnswersEverything(t *testing.T) {
 	const n = 400
 	var arrived sync.WaitGroup
@@ -232,8 +226,7 @@ func TestShutdownAnswersEverything(t *testing.T) {
 	}
 }
 
-// TestShutdownDeadline: an upstream that never answers does not keep the
-// process alive.
+// An unresponsive upstream does not delay Shutdown beyond its deadline.
 func TestShutdownDeadline(t *testing.T) {
 	f := &fakeForwarder{answer: func(ctx context.Context, _ *dns.Msg) error {
 		<-ctx.Done()
@@ -258,13 +251,11 @@ func TestShutdownDeadline(t *testing.T) {
 	}
 }
 
-// TestConnectionLimits: over the limits, connections are closed at once, and
-// counted.
 func TestConnectionLimits(t *testing.T) {
 	srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
 	srv.SetLimits(Limits{Conns: 4, ConnsPerClient: 2})
 	ep := serve(t, srv, "0.0.0.0:0", 1)
-	// refused tells whether a new connection from the address is closed.
+	// refused reports whether a new connection from the address is closed.
 	refused := func(from string) bool {
 		t.Helper()
 		conn := &dns.Conn{Conn: dialFrom(t, "tcp", from, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), ep.addr.Port()))}
@@ -287,7 +278,7 @@ func TestConnectionLimits(t *testing.T) {
 	}
 }
 
-// TestListenErrors: each says what is to be done.
+// Errors name the address, the cause and a remedy.
 func TestListenErrors(t *testing.T) {
 	held, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"), &Config{Readers: 1})
 	if err != nil {
@@ -321,7 +312,6 @@ func TestListenErrors(t *testing.T) {
 	}
 }
 
-// TestSocketDrops: datagrams that the kernel dropped are seen.
 func TestSocketDrops(t *testing.T) {
 	ep, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"), &Config{Readers: 1, ReceiveBuffer: 8192})
 	if err != nil {
@@ -333,19 +323,18 @@ func TestSocketDrops(t *testing.T) {
 		_, _ = conn.Write(make([]byte, 512))
 	}
 	if ep.drops().Drops == 0 {
-		t.Error("no drops seen after 1,000 datagrams that nobody read")
+		t.Error("no drops counted after 1,000 unread datagrams")
 	}
 }
 
-// TestEveryReadRefused: a reader whose every read is refused leaves the processor to
-// others, and does not keep the resolver from ending.
+// A reader whose reads all fail neither spins nor blocks Shutdown.
 func TestEveryReadRefused(t *testing.T) {
 	srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
 	u, ep := idleReader(t, srv)
 	const most = 1000
 	reads := 0
 	u.receiveFunc = func(uintptr) {
-		if reads++; reads == most { // after 20 s, or at once
+		if reads++; reads == most { // reached early only by a busy loop
 			go func() { ep.close() }()
 		}
 		u.errno = unix.EACCES
@@ -354,6 +343,6 @@ func TestEveryReadRefused(t *testing.T) {
 	defer timer.Stop()
 	u.run() // and drains
 	if reads >= most {
-		t.Errorf("%d reads that were refused", reads)
+		t.Errorf("%d failed reads", reads)
 	}
 }

@@ -14,8 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
-// addVeth makes a pair of devices in the present namespace, one of them with
-// 10.9.0.1/24. Nobody else is there.
+// addVeth creates a veth pair with the address 10.9.0.1/24 and no neighbours.
 func addVeth() error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = "here"
@@ -40,9 +39,8 @@ func addVeth() error {
 	return nil
 }
 
-// TestUnreachableClients: queries from neighbours that do not respond, more than
-// the send buffer holds answers for, hold up neither a reader nor an inflight question. Their
-// answers stay in the kernel until it has given up on the neighbours.
+// Responses to unreachable neighbours fill the send buffer, but block neither a reader
+// nor a flight.
 func TestUnreachableClients(t *testing.T) {
 	ns := testenv.NewNamespace(t, "resolver")
 	if err := ns.Do(addVeth); err != nil {
@@ -77,10 +75,9 @@ func TestUnreachableClients(t *testing.T) {
 		refused = srv.sendErrors.Load()
 	}
 	if refused == 0 {
-		t.Fatal("the send buffer never filled: the test tests nothing")
+		t.Fatal("the send buffer never filled")
 	}
-	// From here on nothing leaves by this socket; that an inflight question's answer does
-	// not wait is that the test ends.
+	// The buffer is full, so a blocking send would hang here.
 	var flights sync.WaitGroup
 	for i := range 10 {
 		flights.Go(func() {
@@ -91,6 +88,6 @@ func TestUnreachableClients(t *testing.T) {
 	}
 	flights.Wait()
 	if n := srv.sendErrors.Load(); n == refused {
-		t.Error("no answer of a flight was refused")
+		t.Error("no deferred response was counted as a send error")
 	}
 }

@@ -14,9 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// eagerClient is a client outside of the runtime's poller. Where it has a processor of
-// its own, it has an answer the moment it is there, and asks again while the reader that
-// gave it is on its way to wait.
+// eagerClient busy-polls its socket, so that its next query arrives while the reader is
+// about to wait.
 type eagerClient struct {
 	t     testing.TB
 	fd    int
@@ -39,14 +38,14 @@ func newEagerClient(t testing.TB, to netip.AddrPort, name string, spins int) *ea
 	if err := unix.Connect(fd, &unix.SockaddrInet4{Port: int(to.Port()), Addr: to.Addr().As4()}); err != nil {
 		t.Fatal(err)
 	}
-	// Far more than a busy machine takes: what was forgotten never comes.
+	// Generous, because a lost wakeup never ends.
 	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 20}); err != nil {
 		t.Fatal(err)
 	}
 	return c
 }
 
-// send asks n times, with a pause before each.
+// send sends n queries with random pauses.
 func (c *eagerClient) send(rng *rand.Rand, n int) {
 	for range n {
 		for pause := rng.IntN(4) * rng.IntN(4000); pause > 0; pause-- {
@@ -58,7 +57,7 @@ func (c *eagerClient) send(rng *rand.Rand, n int) {
 	}
 }
 
-// receive takes n answers, and reports whether they came.
+// receive reports whether n responses arrive.
 func (c *eagerClient) receive(n int) bool {
 	for spins := c.spins; n > 0; spins-- {
 		flags := 0
@@ -69,17 +68,15 @@ func (c *eagerClient) receive(n int) bool {
 		case err == nil:
 			n, spins = n-1, c.spins
 		case spins <= 0 && !errors.Is(err, unix.EINTR):
-			c.t.Errorf("%d answers have not come: %v", n, err)
+			c.t.Errorf("%d responses are missing: %v", n, err)
 			return false
 		}
 	}
 	return true
 }
 
-// TestNoWakeUpIsLost: a reader that goes on to wait sees what came meanwhile. Whoever
-// waits for an answer here sends nothing before it has come: nothing else would wake a
-// reader that has forgotten a datagram. With processors to spare, a thread waits in the
-// poller while the reader serves, and takes note of it for the reader.
+// A datagram that arrives while the reader is serving must wake it. Clients send
+// nothing until they have their responses, so a lost wakeup makes them time out.
 func TestNoWakeUpIsLost(t *testing.T) {
 	const each = 200 * time.Millisecond
 	for i, tt := range []struct{ procs, readers, clients int }{{1, 1, 1}, {2, 1, 1}, {4, 1, 1}, {1, 2, 3}, {4, 2, 3}} {
@@ -92,11 +89,11 @@ func TestNoWakeUpIsLost(t *testing.T) {
 			if tt.procs > 2 {
 				spins = 500
 			}
-			var asking sync.WaitGroup
+			var wg sync.WaitGroup
 			for k := range tt.clients {
 				c := newEagerClient(t, ep.addr, "hit.example.com.", spins)
 				rng := rand.New(rand.NewPCG(uint64(i), uint64(k))) //nolint:gosec // not negative, and no secret
-				asking.Go(func() {
+				wg.Go(func() {
 					for start := time.Now(); time.Since(start) < each; {
 						n := 1 + rng.IntN(3)
 						c.send(rng, n)
@@ -106,7 +103,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 					}
 				})
 			}
-			asking.Wait()
+			wg.Wait()
 		})
 	}
 }
