@@ -14,8 +14,9 @@ dist: ## bin/dnsguard-linux-amd64 and -arm64
 release: ## dist/: binaries, images, module lists, install.yaml, chart, checksums
 	VERSION=$(VERSION) scripts/dist.sh --verify
 	go run -C deploy ./release -version $(VERSION) -image $(IMAGE) $(RELEASEFLAGS) ../bin ../dist
-demo: build ## play an incident in a network-namespace laboratory (root)
-	bin/dnsguard demo
+demo: build ## DNS incidents with and without dnsguard; SCENARIO=kill, hang or upgrade (root)
+	go build -buildvcs=false -o bin/demo ./e2e/demo
+	bin/demo $(if $(SCENARIO),-scenario $(SCENARIO))
 test: .cache/bin/gotestsum ## vet, the tests that need no kernel, the program once in namespaces
 	scripts/test.sh short smoke
 test-all: .cache/bin/gotestsum ## every test: kernel, race, image, Kubernetes, other kernels (root)

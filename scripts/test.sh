@@ -32,7 +32,7 @@ tests() {
 
 stage_short() { tests short . ./... -short -vet=all; }
 
-stage_smoke() { tests smoke . ./e2e/testbed -vet=off -count=1 -run '^TestSmoke$'; }
+stage_smoke() { tests smoke . ./e2e/node -vet=off -count=1 -run '^TestSmoke$'; }
 
 stage_kernel() {
 	local left packages names compiler rc=0

@@ -151,7 +151,7 @@ func (n *node) update(change func(*cluster)) {
 }
 
 // apiSource serves n.API on the node and returns the setting that makes dnsguard
-// watch it instead of the file. Call it once per node.
+// watch it instead of the file.
 func (n *node) apiSource() string {
 	n.t.Helper()
 	_, err := n.API.Listen(n.Node.Namespace)
@@ -163,13 +163,7 @@ func (n *node) apiSource() string {
 func (n *node) unreachableAPISource() string {
 	n.t.Helper()
 	file := filepath.Join(n.dir, "kubeconfig")
-	must(n.t, os.WriteFile(file, []byte(`apiVersion: v1
-kind: Config
-current-context: test
-contexts: [{name: test, context: {cluster: test, user: test}}]
-clusters: [{name: test, cluster: {server: "https://`+testbed.APIAddress+`", insecure-skip-tls-verify: true}}]
-users: [{name: test, user: {token: dnsguard}}]
-`), 0o600))
+	must(n.t, os.WriteFile(file, []byte(testbed.Kubeconfig), 0o600))
 	return fmt.Sprintf("kubernetes: {source: api, kubeconfig: %s, nodeName: %s}", file, testbed.NodeName)
 }
 

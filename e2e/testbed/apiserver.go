@@ -37,7 +37,7 @@ type APIServer struct {
 	versions  []map[string]object // snapshots by resource version, keyed by kind/namespace/name
 	changed   chan struct{}       // closed and replaced on every change
 	forbidden []string
-	servers   []*httptest.Server
+	servers   map[*Namespace]*httptest.Server
 }
 
 // object is a decoded Kubernetes object.
@@ -45,16 +45,16 @@ type object = map[string]any
 
 func newAPIServer() *APIServer {
 	// Resource version 0 means "any" to a client, so the first real version is 1.
-	a := &APIServer{versions: make([]map[string]object, 2), changed: make(chan struct{})}
+	a := &APIServer{versions: make([]map[string]object, 2), changed: make(chan struct{}), servers: map[*Namespace]*httptest.Server{}}
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a
 }
 
-// SetObjects replaces all objects with the YAML documents in manifest and sends
+// SetObjects replaces all objects with the YAML documents in manifests and sends
 // the differences to the open watches.
-func (a *APIServer) SetObjects(manifest []byte) error {
+func (a *APIServer) SetObjects(manifests ...[]byte) error {
 	objects := map[string]object{}
-	for decoder := yaml.NewDecoder(bytes.NewReader(manifest)); ; {
+	for decoder := yaml.NewDecoder(bytes.NewReader(slices.Concat(manifests...))); ; {
 		var o object
 		if err := decoder.Decode(&o); errors.Is(err, io.EOF) {
 			break
@@ -86,27 +86,30 @@ func (a *APIServer) update(change func()) {
 }
 
 // Listen serves the API on APIAddress in ns until the testbed is closed. It returns
-// the server's CA certificate in PEM format.
+// the server's CA certificate in PEM format. It may be called more than once.
 func (a *APIServer) Listen(ns *Namespace) (ca []byte, err error) {
-	l, err := ns.Listen(a.ctx, "tcp", APIAddress)
-	if err != nil {
-		return nil, err
-	}
-	s := &httptest.Server{Listener: l, Config: &http.Server{
-		Handler:     http.HandlerFunc(a.serve),
-		BaseContext: func(net.Listener) context.Context { return a.ctx },
-	}}
-	s.StartTLS()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.servers = append(a.servers, s)
+	s := a.servers[ns]
+	if s == nil {
+		l, err := ns.Listen(a.ctx, "tcp", APIAddress)
+		if err != nil {
+			return nil, err
+		}
+		s = &httptest.Server{Listener: l, Config: &http.Server{
+			Handler:     http.HandlerFunc(a.serve),
+			BaseContext: func(net.Listener) context.Context { return a.ctx },
+		}}
+		s.StartTLS()
+		a.servers[ns] = s
+	}
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), nil
 }
 
 func (a *APIServer) close() {
 	a.cancel()
 	a.mu.Lock()
-	servers := a.servers
+	servers := maps.Clone(a.servers)
 	a.mu.Unlock()
 	for _, s := range servers {
 		s.Close()

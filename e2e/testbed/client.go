@@ -24,6 +24,7 @@ type ClientConfig struct {
 	Server   netip.AddrPort
 	Interval time.Duration
 	Timeout  time.Duration
+	Queries  int // how many to send; 0 means until the context is done
 	// Name gives the question of each query, from 0; its type is A.
 	Name func(seq int) string
 	// Observe, if set, is called with each outcome as it is known, one at a time.
@@ -80,7 +81,7 @@ func (c *Client) Run(ctx context.Context) Timeline {
 	var inFlight sync.WaitGroup
 	tick := time.NewTicker(c.cfg.Interval)
 	defer tick.Stop()
-	for seq := 0; ctx.Err() == nil; seq++ {
+	for seq := 0; ctx.Err() == nil && (c.cfg.Queries == 0 || seq < c.cfg.Queries); seq++ {
 		inFlight.Go(func() { c.ask(context.WithoutCancel(ctx), seq) })
 		select {
 		case <-tick.C:

@@ -16,8 +16,11 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
+// roleEnv makes the test binary act as a child process instead of running tests.
+const roleEnv = "DNSGUARD_TESTBED_ROLE"
+
 func TestMain(m *testing.M) {
-	role := os.Getenv(testbed.RoleEnv)
+	role := os.Getenv(roleEnv)
 	if role == "" {
 		os.Exit(m.Run())
 	}
@@ -42,7 +45,7 @@ func play(role string) error {
 	r := childReport{Pid: os.Getpid(), Group: syscall.Getpgrp(), Namespace: ns, Scratch: make(map[string]string)}
 	switch role {
 	case "exit":
-		return errors.New("as told")
+		return errors.New("exiting on request")
 	case "stubborn":
 		signal.Ignore(syscall.SIGTERM)
 	case "scratch":
@@ -85,7 +88,7 @@ func playLab() (child int, err error) {
 }
 
 // startRole starts this test binary in the namespace, in a role, and returns
-// when it has told about itself.
+// when it hexiting on request about itself.
 func startRole(ns *testbed.Namespace, role string, files map[string][]byte) (*testbed.Process, childReport, error) {
 	var r childReport
 	exe, err := os.Executable()
@@ -94,7 +97,7 @@ func startRole(ns *testbed.Namespace, role string, files map[string][]byte) (*te
 	}
 	out, in := io.Pipe()
 	p, err := ns.Start(testbed.Command{
-		Path: exe, Env: append(os.Environ(), testbed.RoleEnv+"="+role), Stdout: in, Stderr: os.Stderr, Files: files,
+		Path: exe, Env: append(os.Environ(), roleEnv+"="+role), Stdout: in, Stderr: os.Stderr, Files: files,
 	})
 	if err != nil {
 		return nil, r, err

@@ -4,16 +4,15 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
-	"net/netip"
 	"slices"
 	"strings"
 )
 
-// manifest is the Service and its EndpointSlices as YAML documents: what an
-// API server would say.
-func (s *Service) manifest(endpoints []netip.AddrPort) []byte {
+// Manifest returns the Service and its current EndpointSlices as YAML documents.
+func (s *Service) Manifest() []byte {
+	endpoints := s.Endpoints()
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "apiVersion: v1\nkind: Service\nmetadata: {name: %s, namespace: kube-system}\nspec:\n  clusterIPs:\n", s.name)
+	fmt.Fprintf(&b, "---\napiVersion: v1\nkind: Service\nmetadata: {name: %s, namespace: kube-system}\nspec:\n  clusterIP: %q\n  clusterIPs:\n", s.name, s.frontends[0].Addr())
 	for _, f := range s.frontends {
 		fmt.Fprintf(&b, "  - %q\n", f.Addr())
 	}
@@ -38,13 +37,6 @@ endpoints:
 		}
 	}
 	return b.Bytes()
-}
-
-// present returns the Service's endpoints.
-func (s *Service) present() []netip.AddrPort {
-	s.proxy.mu.Lock()
-	defer s.proxy.mu.Unlock()
-	return slices.Clone(s.endpoints)
 }
 
 // ServiceSpec describes an application's Service. Set one of its fields.

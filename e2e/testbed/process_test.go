@@ -104,7 +104,7 @@ func TestProcessErrors(t *testing.T) {
 	if _, err := n.Start(testbed.Command{Path: "/nonexistent"}); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("start of a missing program: %v", err)
 	}
-	p, err := n.Start(testbed.Command{Path: "/proc/self/exe", Env: []string{testbed.RoleEnv + "=exit"}})
+	p, err := n.Start(testbed.Command{Path: "/proc/self/exe", Env: []string{roleEnv + "=exit"}})
 	if err != nil {
 		t.Fatal(err)
 	}

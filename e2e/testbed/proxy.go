@@ -3,6 +3,7 @@ package testbed
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 
 	"github.com/google/nftables"
@@ -58,6 +59,13 @@ func (s *Service) SetEndpoints(endpoints ...netip.AddrPort) error {
 	defer s.proxy.mu.Unlock()
 	s.endpoints = append([]netip.AddrPort(nil), endpoints...)
 	return s.proxy.sync()
+}
+
+// Endpoints returns the Service's endpoints.
+func (s *Service) Endpoints() []netip.AddrPort {
+	s.proxy.mu.Lock()
+	defer s.proxy.mu.Unlock()
+	return slices.Clone(s.endpoints)
 }
 
 // Addr returns the frontend of the wanted family.

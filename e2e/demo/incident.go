@@ -1,0 +1,268 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+const (
+	// queryTimeout is shorter than the 5 s of glibc and Envoy, which understates outages.
+	queryTimeout = 2 * time.Second
+	// proxyLag is how long kube-proxy 1.37 takes to remove a deleted pod from its
+	// rules (measured: 80 to 150 ms).
+	proxyLag = 100 * time.Millisecond
+	// maxRecovery bounds the outage with the guard alone, on a loaded host.
+	maxRecovery = 3 * time.Second
+)
+
+// The three nodes of the incident, in the order of their columns.
+const (
+	control = iota
+	guardOnly
+	full
+	numNodes
+)
+
+func columns() []string { return []string{"without dnsguard", "guard only", "dnsguard"} }
+
+// phase is one part of the incident. It runs on all nodes at the same time.
+type phase struct {
+	heading, description string
+	name                 func(seq int) string // of each query
+	rate, seconds        int                  // queries per second, and for how long
+
+	faultAt   int // seconds after the start
+	faultText string
+	fault     func(context.Context, *result) error // nil if there is none
+}
+
+// result is what one node's client saw during a phase.
+type result struct {
+	node     *node
+	client   netip.AddrPort
+	timeline testbed.Timeline // complete once the phase has ended
+	received int              // queries that reached the DNS pods
+
+	mu               sync.Mutex
+	answered, failed int    // since the last progress line
+	lastAnswered     string // query name
+}
+
+type results [numNodes]*result
+
+func serviceName(seq int) string {
+	return []string{"cart", "catalog", "checkout", "payment"}[seq%4] + ".shop.svc.cluster.local."
+}
+
+func runIncident(ctx context.Context, p *printer, exe string) (err error) {
+	p.line(plain, `Three Kubernetes nodes, simulated in network namespaces. Each has kube-proxy's rules, two
+fake CoreDNS pods behind 10.96.0.10, and a client that reuses one UDP socket, as Envoy does.
+The second node runs only dnsguard's conntrack guard. The third also runs the cache.`)
+	var nodes [numNodes]*node
+	for i, settings := range [numNodes]string{guardOnly: testbed.GuardOnly, full: testbed.Intercepting} {
+		if nodes[i], err = newNode(ctx, exe, settings); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, nodes[i].Close()) }()
+		if i != control {
+			if err := nodes[i].start(ctx); err != nil {
+				return err
+			}
+		}
+	}
+
+	cache, err := phase{
+		heading:     "1. Normal operation",
+		description: "The client looks up four Services, which have a TTL of 5 s.",
+		name:        serviceName, rate: 100, seconds: 3,
+	}.run(ctx, p, nodes)
+	if err != nil {
+		return err
+	}
+	cache.row(p, "queries that reached CoreDNS", (*result).load)
+
+	kill, err := phase{
+		heading:     "2. One CoreDNS pod is killed",
+		description: "Every query is for a new name, so no cache can help.",
+		name:        func(seq int) string { return fmt.Sprintf("q%d.uncached.svc.cluster.local.", seq) },
+		rate:        4, seconds: 9,
+		// After 2 s of traffic conntrack treats the flow as a stream, with a 120 s timeout.
+		faultAt: 3, fault: killServingPod,
+		faultText: "The pod that serves the client dies. kube-proxy removes it from its rules.",
+	}.run(ctx, p, nodes)
+	if err != nil {
+		return err
+	}
+	kill.row(p, "client's conntrack entry", (*result).conntrack)
+
+	outage, err := phase{
+		heading:     "3. All CoreDNS pods are down",
+		description: "The client looks up the four Services again. Their TTL has expired.",
+		name:        serviceName, rate: 4, seconds: 5,
+		fault:     hangAllPods,
+		faultText: "The remaining pod stops responding.",
+	}.run(ctx, p, nodes)
+	if err != nil {
+		return err
+	}
+
+	p.section("Summary", "", columns()...)
+	cache.row(p, "queries that reached CoreDNS", (*result).load)
+	kill.row(p, "one CoreDNS pod killed: answered", (*result).score)
+	kill.row(p, "  longest outage", (*result).outage)
+	outage.row(p, "all CoreDNS pods down: answered", (*result).score)
+	return verify(cache, kill, outage)
+}
+
+// killServingPod kills the DNS pod that answered the client's latest query.
+func killServingPod(ctx context.Context, r *result) error {
+	r.mu.Lock()
+	i := r.node.serverOf(r.lastAnswered)
+	r.mu.Unlock()
+	if i < 0 {
+		return errors.New("no DNS pod has answered the client")
+	}
+	return errors.Join(r.node.dns[i].Kill(), sleep(ctx, proxyLag), r.node.setEndpoints(r.node.dns[1-i]))
+}
+
+func hangAllPods(_ context.Context, r *result) error {
+	return errors.Join(r.node.dns[0].Hang(), r.node.dns[1].Hang())
+}
+
+// run runs the phase and prints a line of progress every second.
+func (ph phase) run(ctx context.Context, p *printer, nodes [numNodes]*node) (rs results, err error) {
+	p.section(ph.heading, ph.description, columns()...)
+	var wg sync.WaitGroup
+	var errs [numNodes]error
+	for i, n := range nodes {
+		rs[i] = &result{node: n}
+		wg.Go(func() { errs[i] = ph.runOn(ctx, rs[i]) })
+	}
+	for second := range ph.seconds {
+		if ph.fault != nil && second == ph.faultAt {
+			p.line(yellow, "  "+ph.faultText)
+		}
+		if sleep(ctx, time.Second) != nil {
+			break
+		}
+		rs.row(p, fmt.Sprintf("%d s", second+1), (*result).progress)
+	}
+	wg.Wait()
+	return rs, errors.Join(append(errs[:], ctx.Err())...)
+}
+
+// runOn runs the client and injects the fault on one node.
+func (ph phase) runOn(ctx context.Context, r *result) error {
+	n, interval := r.node, time.Second/time.Duration(ph.rate)
+	client, err := testbed.NewPinnedClient(ctx, n.client.Namespace, testbed.ClientConfig{
+		Server: n.DNS.Addr(true), Name: ph.name, Queries: ph.rate * ph.seconds,
+		Interval: interval, Timeout: queryTimeout, Observe: r.observe,
+	})
+	if err != nil {
+		return err
+	}
+	r.client = client.Local
+	before := n.received()
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		// The offset lets the fault precede the query of the same second.
+		if sleep(ctx, proxyLag/2) == nil {
+			r.timeline = client.Run(ctx)
+		}
+	})
+	if ph.fault != nil && sleep(ctx, time.Duration(ph.faultAt)*time.Second) == nil {
+		err = ph.fault(ctx, r)
+	}
+	wg.Wait()
+	r.received = n.received() - before
+	return errors.Join(err, client.Close())
+}
+
+func (r *result) observe(o testbed.Outcome) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if o.Err != nil {
+		r.failed++
+		return
+	}
+	r.answered++
+	r.lastAnswered = o.Name
+}
+
+func (rs results) row(p *printer, label string, value func(*result) cell) {
+	p.row(label, value(rs[control]), value(rs[guardOnly]), value(rs[full]))
+}
+
+// progress describes the outcomes since the previous call.
+func (r *result) progress() cell {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	answered, failed := r.answered, r.failed
+	r.answered, r.failed = 0, 0
+	switch {
+	case answered > 0 && failed > 0:
+		return cell{fmt.Sprintf("%d ok, %d failed", answered, failed), true}
+	case failed > 0:
+		return cell{fmt.Sprintf("%d failed", failed), true}
+	case answered > 0:
+		return cell{text: fmt.Sprintf("%d ok", answered)}
+	}
+	return cell{text: "waiting"}
+}
+
+func (r *result) load() cell { return cell{text: fmt.Sprintf("%d of %d", r.received, len(r.timeline))} }
+
+func (r *result) score() cell {
+	return cell{fmt.Sprintf("%d of %d", r.timeline.Answered(), len(r.timeline)), r.timeline.Failed() > 0}
+}
+
+func (r *result) outage() cell {
+	switch length, over := r.timeline.LongestOutage(); {
+	case length == 0:
+		return cell{text: "none"}
+	case over:
+		return cell{fmt.Sprintf("%.1f s", length.Seconds()), true}
+	}
+	return cell{"did not recover", true}
+}
+
+// conntrack describes the node's conntrack entry for the client's socket.
+func (r *result) conntrack() cell {
+	switch flow, found, err := r.node.Node.FlowOf(r.client, r.node.DNS.Addr(true)); {
+	case err != nil:
+		return cell{err.Error(), true}
+	case !found:
+		return cell{text: "none"}
+	case slices.Contains(r.node.DNS.Endpoints(), flow.Endpoint):
+		return cell{text: "to the live pod"}
+	}
+	return cell{"to the dead pod", true}
+}
+
+// verify returns an error unless the results support what the demo claims.
+func verify(cache, kill, outage results) error {
+	var errs []error
+	claim := func(ok bool, text string) {
+		if !ok {
+			errs = append(errs, errors.New("expected that "+text))
+		}
+	}
+	allAnswered := func(r *result) bool { return len(r.timeline) > 0 && r.timeline.Failed() == 0 }
+	claim(allAnswered(cache[full]) && cache[full].received < cache[control].received/5, "the cache answers most queries")
+	_, recovered := kill[control].timeline.LongestOutage()
+	claim(!recovered, "the client stays on the dead pod without dnsguard")
+	length, recovered := kill[guardOnly].timeline.LongestOutage()
+	claim(recovered && length <= maxRecovery, "the guard moves the client to the live pod")
+	claim(allAnswered(kill[full]), "no query fails with dnsguard when a pod is killed")
+	claim(kill[full].received >= len(kill[full].timeline), "every new name is forwarded to CoreDNS")
+	claim(outage[control].timeline.Failed() > 0, "queries fail without dnsguard when all pods are down")
+	claim(allAnswered(outage[full]), "dnsguard serves stale answers when all pods are down")
+	return errors.Join(errs...)
+}

@@ -1,0 +1,41 @@
+package testbed_test
+
+import (
+	"context"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+func TestStartDaemonErrors(t *testing.T) {
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct {
+		name, exe, role string
+		want            []string
+	}{
+		{"exits", self, "exit", []string{"exited before it was ready", "exiting on request"}},
+		{"never ready", self, "wait", []string{"not ready", "deadline exceeded", `"Namespace"`}},
+		{"missing binary", "/nonexistent", "", []string{"/nonexistent", "no such file"}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			testenv.CheckLeaks(t)
+			tb := testenv.New(t)
+			t.Setenv(roleEnv, tt.role)
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			defer cancel()
+			_, err := tb.StartDaemon(ctx, tt.exe, testbed.Intercepting)
+			for _, want := range tt.want {
+				if err == nil || !strings.Contains(err.Error(), want) {
+					t.Errorf("error %v does not contain %q", err, want)
+				}
+			}
+		})
+	}
+}
