@@ -6,12 +6,11 @@ import (
 	"net/netip"
 )
 
-// ErrUnavailable reports that this machine cannot hold a laboratory; the error
-// that wraps it says why.
-var ErrUnavailable = errors.New("no laboratory on this machine (it needs root and a kernel with network namespaces, veth, nftables nat and conntrack)")
+// ErrUnavailable means that this host cannot run a testbed.
+var ErrUnavailable = errors.New("cannot create a testbed on this host (it needs root and a kernel with network namespaces, veth, nftables nat and conntrack)")
 
-// Available tells whether this machine can hold a laboratory, by making the
-// smallest one; nil if so, else an error that wraps ErrUnavailable.
+// Available creates a minimal testbed. If that fails, it returns an error that wraps
+// ErrUnavailable and the cause.
 func Available() error {
 	if err := probe(); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)

@@ -16,22 +16,21 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// reclaimTimeout bounds the kernel's own work of taking namespaces apart; it
-// does so one after the other, some ten milliseconds each.
+// reclaimTimeout bounds the kernel's asynchronous removal of namespaces.
 const reclaimTimeout = 30 * time.Second
 
-// witness tells when the kernel has removed namespaces: each is connected to
-// the witness's own by a veth, which goes when either end goes.
-type witness struct {
+// removalWatcher detects the removal of namespaces. It connects a veth pair to each,
+// which the kernel deletes with the namespace.
+type removalWatcher struct {
 	links   map[string]bool // still there
 	removed chan netlink.LinkUpdate
 }
 
-// newWitness connects to namespaces given as open files, which it closes.
-func newWitness(t *testing.T, namespaces []*os.File) *witness {
+// newRemovalWatcher connects to namespaces given as open files, which it closes.
+func newRemovalWatcher(t *testing.T, namespaces []*os.File) *removalWatcher {
 	t.Helper()
 	n := testenv.NewNamespace(t, "witness")
-	w := &witness{links: make(map[string]bool), removed: make(chan netlink.LinkUpdate)}
+	w := &removalWatcher{links: make(map[string]bool), removed: make(chan netlink.LinkUpdate)}
 	done := make(chan struct{})
 	t.Cleanup(func() {
 		close(done)
@@ -60,7 +59,7 @@ func newWitness(t *testing.T, namespaces []*os.File) *witness {
 }
 
 // await waits until every namespace has gone.
-func (w *witness) await(t *testing.T) {
+func (w *removalWatcher) await(t *testing.T) {
 	t.Helper()
 	timeout := time.After(reclaimTimeout)
 	for len(w.links) > 0 {
@@ -99,25 +98,24 @@ func TestCloseLeavesNothing(t *testing.T) {
 	}
 	mustStartRole(t, l.Node.Namespace, "wait", map[string][]byte{"x": nil})
 	for range 10 {
-		mustAsk(t, client.Namespace, "udp", l.DNS.Addr(true), "echo.default.svc.cluster.local")
+		mustQuery(t, client.Namespace, "udp", l.DNS.Addr(true), "echo.default.svc.cluster.local")
 	}
 	var files []*os.File
 	for _, n := range []*testbed.Namespace{l.Node.Namespace, l.Gateway, client.Namespace, dns[0].Namespace, dns[1].Namespace} {
 		files = append(files, openNamespace(t, n))
 	}
-	w := newWitness(t, files)
+	w := newRemovalWatcher(t, files)
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
 	w.await(t)
 }
 
-// A laboratory in another process, with a child there, is killed as hard as it
-// goes: the kernel must take everything back.
+// After SIGKILL the kernel must release a testbed's namespaces, children and files.
 func TestKillLeavesNothing(t *testing.T) {
 	testenv.CheckLeaks(t)
 	outer := testenv.NewNamespace(t, "outer")
-	p, r := mustStartRole(t, outer, "lab", nil)
+	p, r := mustStartRole(t, outer, "testbed", nil)
 
 	held, err := filepath.Glob("/proc/" + strconv.Itoa(p.Pid()) + "/fd/*")
 	if err != nil {
@@ -135,9 +133,9 @@ func TestKillLeavesNothing(t *testing.T) {
 		files = append(files, f)
 	}
 	if len(files) != 3 {
-		t.Fatalf("the laboratory holds %d namespaces, want node, gateway and one pod", len(files))
+		t.Fatalf("the testbed holds %d namespaces, want node, gateway and one pod", len(files))
 	}
-	w := newWitness(t, files)
+	w := newRemovalWatcher(t, files)
 	child, err := unix.PidfdOpen(r.Child, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -150,10 +148,10 @@ func TestKillLeavesNothing(t *testing.T) {
 	<-p.Done()
 	ended := []unix.PollFd{{Fd: int32(child), Events: unix.POLLIN}}
 	if n, err := unix.Poll(ended, int(reclaimTimeout.Milliseconds())); n != 1 {
-		t.Errorf("the laboratory's child %d lives on (%v)", r.Child, err)
+		t.Errorf("the testbed's child %d is still running (%v)", r.Child, err)
 	}
 	w.await(t)
-	if _, err := os.Stat("/run/held-by-lab"); !os.IsNotExist(err) {
-		t.Errorf("its file is in the machine's /run: %v", err)
+	if _, err := os.Stat("/run/held-by-testbed"); !os.IsNotExist(err) {
+		t.Errorf("its file is in the host's /run: %v", err)
 	}
 }

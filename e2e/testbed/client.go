@@ -19,21 +19,20 @@ import (
 	"github.com/miekg/dns"
 )
 
-// ClientConfig is how a client asks.
+// ClientConfig configures a Client.
 type ClientConfig struct {
 	Server   netip.AddrPort
 	Interval time.Duration
 	Timeout  time.Duration
 	Queries  int // how many to send; 0 means until the context is done
-	// Name gives the question of each query, from 0; its type is A.
+	// Name returns the name of each A query. seq starts at 0.
 	Name func(seq int) string
-	// Observe, if set, is called with each outcome as it is known, one at a time.
+	// Observe, if set, is called with each outcome. Calls are serialized.
 	Observe func(Outcome)
 }
 
-// Client asks over UDP on an interval, whether earlier queries have been
-// answered or not, each once. A PinnedClient does so from one source port for
-// ever, as Envoy's resolver does; a FreshClient from a new port each time.
+// Client sends UDP queries at a fixed interval. It does not wait for earlier responses
+// and does not retry.
 type Client struct {
 	cfg      ClientConfig
 	exchange func(ctx context.Context, query []byte) ([]byte, error)
@@ -55,14 +54,13 @@ func NewFreshClient(ns *Namespace, cfg ClientConfig) *Client {
 	}
 }
 
-// PinnedClient is a Client with one source port.
+// PinnedClient is a Client that reuses one source port, as Envoy's resolver does.
 type PinnedClient struct {
 	*Client
-	Local netip.AddrPort // its one source address
+	Local netip.AddrPort // the socket's address
 }
 
-// NewPinnedClient returns a client in the namespace that keeps one socket.
-// Close it.
+// NewPinnedClient opens a socket in the namespace. The caller must close the client.
 func NewPinnedClient(ctx context.Context, ns *Namespace, cfg ClientConfig) (*PinnedClient, error) {
 	conn, err := ns.Dial(ctx, "udp", cfg.Server.String())
 	if err != nil {
@@ -75,14 +73,14 @@ func NewPinnedClient(ctx context.Context, ns *Namespace, cfg ClientConfig) (*Pin
 	}, nil
 }
 
-// Run asks until ctx is done, waits for the queries in flight (at most the
-// timeout) and returns every outcome. A client runs once.
+// Run sends queries until ctx is done or the configured number is reached, waits for
+// those in flight, and returns all outcomes. It may be called once.
 func (c *Client) Run(ctx context.Context) Timeline {
 	var inFlight sync.WaitGroup
 	tick := time.NewTicker(c.cfg.Interval)
 	defer tick.Stop()
 	for seq := 0; ctx.Err() == nil && (c.cfg.Queries == 0 || seq < c.cfg.Queries); seq++ {
-		inFlight.Go(func() { c.ask(context.WithoutCancel(ctx), seq) })
+		inFlight.Go(func() { c.query(context.WithoutCancel(ctx), seq) })
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -95,13 +93,13 @@ func (c *Client) Run(ctx context.Context) Timeline {
 	return c.timeline
 }
 
-// ask sends one query and records what becomes of it.
-func (c *Client) ask(ctx context.Context, seq int) {
+// query sends one query and records its outcome.
+func (c *Client) query(ctx context.Context, seq int) {
 	o := Outcome{Seq: seq, Name: c.cfg.Name(seq), Sent: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
 	defer cancel()
 	query := new(dns.Msg).SetQuestion(o.Name, dns.TypeA)
-	// Consecutive ids: a socket with many queries in flight never has two of one.
+	// Sequential IDs cannot collide among the queries in flight on one socket.
 	query.Id = uint16(seq)
 	packed, err := query.Pack()
 	if err == nil {
@@ -122,7 +120,7 @@ func (c *Client) ask(ctx context.Context, seq int) {
 // Close closes the client's socket; Run must have returned.
 func (c *Client) Close() error { return c.close() }
 
-// verify accepts an answer with data to exactly the question.
+// verify returns nil if packed is a positive response to query.
 func verify(query *dns.Msg, packed []byte) error {
 	var reply dns.Msg
 	if err := reply.Unpack(packed); err != nil {
@@ -139,7 +137,7 @@ func verify(query *dns.Msg, packed []byte) error {
 	return nil
 }
 
-// classify replaces what the net package says by the errors of Outcome.
+// classify maps socket errors to ErrTimeout and ErrRefused.
 func classify(err error) error {
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
@@ -159,7 +157,7 @@ func Exchange(ctx context.Context, ns *Namespace, network string, server netip.A
 		return nil, classify(err)
 	}
 	defer func() { _ = conn.Close() }()
-	// Without a deadline of ctx this is the zero time: none.
+	// The zero time means no deadline.
 	deadline, _ := ctx.Deadline()
 	if err := conn.SetDeadline(deadline); err != nil {
 		return nil, err
@@ -207,7 +205,8 @@ func readMessage(conn net.Conn, stream bool, buf []byte) (int, error) {
 	return io.ReadFull(conn, buf[:binary.BigEndian.Uint16(size[:])])
 }
 
-// Ask asks for a name once, from a new socket, and returns the whole answer.
+// Query sends one EDNS query from a new socket and returns the response, whatever its
+// rcode. It does not retry on truncation. Errors wrap those of [Exchange].
 func Query(ctx context.Context, ns *Namespace, network string, server netip.AddrPort, name string, qtype uint16) (*dns.Msg, error) {
 	query, err := new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype).SetEdns0(ednsSize, false).Pack()
 	if err != nil {
@@ -215,7 +214,7 @@ func Query(ctx context.Context, ns *Namespace, network string, server netip.Addr
 	}
 	packed, err := Exchange(ctx, ns, network, server, query)
 	if err != nil {
-		return nil, fmt.Errorf("ask %v over %s for %s: %w", server, network, name, err)
+		return nil, fmt.Errorf("query %v over %s for %s: %w", server, network, name, err)
 	}
 	reply := new(dns.Msg)
 	if err := reply.Unpack(packed); err != nil {

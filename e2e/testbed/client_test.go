@@ -18,7 +18,7 @@ import (
 
 func addrPort(a net.Addr) netip.AddrPort { return a.(*net.UDPAddr).AddrPort() }
 
-// tryOn asks once on a given UDP socket.
+// tryOn sends one query on an existing UDP socket.
 func tryOn(conn net.Conn, timeout time.Duration) error {
 	query := new(dns.Msg).SetQuestion(echo+".", dns.TypeA)
 	packed, err := query.Pack()
@@ -50,17 +50,17 @@ func tryOn(conn net.Conn, timeout time.Duration) error {
 	}
 }
 
-func askOn(t *testing.T, conn net.Conn, timeout time.Duration) {
+func queryOn(t *testing.T, conn net.Conn, timeout time.Duration) {
 	t.Helper()
 	if err := tryOn(conn, timeout); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// runUntil runs a client until as many outcomes are known.
+// runUntil runs a client until it has the given number of outcomes.
 func runUntil(t *testing.T, outcomes int, start func(cfg testbed.ClientConfig) *testbed.Client, cfg testbed.ClientConfig) testbed.Timeline {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), enough)
+	ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
 	defer cancel()
 	var seen atomic.Int64
 	cfg.Observe = func(testbed.Outcome) {
@@ -99,7 +99,7 @@ func TestPinnedClientKeepsItsPort(t *testing.T) {
 		t.Cleanup(func() { _ = p.Close() })
 		local = p.Local
 		return p.Client
-	}, testbed.ClientConfig{Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: enough, Name: uncached})
+	}, testbed.ClientConfig{Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: longTimeout, Name: uncached})
 	if timeline.Failed() != 0 {
 		t.Errorf("%d failed: %+v", timeline.Failed(), timeline)
 	}
@@ -113,7 +113,7 @@ func TestPinnedClientKeepsItsPort(t *testing.T) {
 	a, _ := pods[0].Server.Total()
 	b, _ := pods[1].Server.Total()
 	if a*b != 0 || a+b != len(timeline) {
-		t.Errorf("%d questions at one pod, %d at the other", a, b)
+		t.Errorf("%d queries at one pod, %d at the other", a, b)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestFreshClientChangesItsPort(t *testing.T) {
 	client := testenv.AddPod(t, l, "client")
 	timeline := runUntil(t, 20, func(cfg testbed.ClientConfig) *testbed.Client {
 		return testbed.NewFreshClient(client.Namespace, cfg)
-	}, testbed.ClientConfig{Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: enough, Name: uncached})
+	}, testbed.ClientConfig{Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: longTimeout, Name: uncached})
 	if timeline.Failed() != 0 {
 		t.Errorf("%d failed: %+v", timeline.Failed(), timeline)
 	}
@@ -132,13 +132,13 @@ func TestFreshClientChangesItsPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A port may come twice by chance.
+	// The kernel may pick the same port twice.
 	if len(flows) < len(timeline)-2 || len(flows) > len(timeline) {
 		t.Errorf("%d flows of %d queries", len(flows), len(timeline))
 	}
 }
 
-// Each way to fail is told apart by both kinds of client.
+// Both kinds of client distinguish every kind of failure.
 func TestClientFailures(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
@@ -164,14 +164,14 @@ func TestClientFailures(t *testing.T) {
 		timeout time.Duration
 		want    error
 	}{
-		{"answered", testbed.Faults{}, echo, enough, nil},
-		{"slow", testbed.Faults{Delay: time.Minute}, echo, brief, testbed.ErrTimeout},
-		{"silent", testbed.Faults{Unresponsive: true}, echo, brief, testbed.ErrTimeout},
-		{"blocked", testbed.Faults{BlockUDP: true}, echo, brief, testbed.ErrTimeout},
-		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, echo, enough, testbed.RcodeError(dns.RcodeServerFailure)},
-		{"nxdomain", testbed.Faults{}, "nobody.default.svc.cluster.local", enough, testbed.RcodeError(dns.RcodeNameError)},
-		{"nodata", testbed.Faults{}, "_dns._udp.kube-dns.kube-system.svc.cluster.local", enough, testbed.ErrMismatch},
-		{"truncated", testbed.Faults{Truncate: true}, echo, enough, testbed.ErrMismatch},
+		{"answered", testbed.Faults{}, echo, longTimeout, nil},
+		{"slow", testbed.Faults{Delay: time.Minute}, echo, shortTimeout, testbed.ErrTimeout},
+		{"unresponsive", testbed.Faults{Unresponsive: true}, echo, shortTimeout, testbed.ErrTimeout},
+		{"blocked", testbed.Faults{BlockUDP: true}, echo, shortTimeout, testbed.ErrTimeout},
+		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, echo, longTimeout, testbed.RcodeError(dns.RcodeServerFailure)},
+		{"nxdomain", testbed.Faults{}, "nobody.default.svc.cluster.local", longTimeout, testbed.RcodeError(dns.RcodeNameError)},
+		{"nodata", testbed.Faults{}, "_dns._udp.kube-dns.kube-system.svc.cluster.local", longTimeout, testbed.ErrMismatch},
+		{"truncated", testbed.Faults{Truncate: true}, echo, longTimeout, testbed.ErrMismatch},
 	}
 	for kind, start := range kinds {
 		for _, c := range cases {
@@ -192,7 +192,7 @@ func TestClientFailures(t *testing.T) {
 		}
 		t.Run(kind+"/refused", func(t *testing.T) {
 			timeline := runUntil(t, 2, func(cfg testbed.ClientConfig) *testbed.Client { return start(t, cfg) }, testbed.ClientConfig{
-				Server: netip.AddrPortFrom(client.IP4, 53), Interval: 10 * time.Millisecond, Timeout: enough, Name: uncached,
+				Server: netip.AddrPortFrom(client.IP4, 53), Interval: 10 * time.Millisecond, Timeout: longTimeout, Name: uncached,
 			})
 			for _, o := range timeline {
 				if !errors.Is(o.Err, testbed.ErrRefused) {

@@ -17,30 +17,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ednsSize is the UDP size that the stand-in announces, as CoreDNS does.
+// ednsSize is the advertised UDP payload size, the same as CoreDNS's.
 const ednsSize = 1232
 
-// Faults are the ways in which a stand-in CoreDNS can misbehave. The zero
-// value is none.
+// Faults configures the failures of a DNSServer. The zero value is a healthy server.
 type Faults struct {
 	Delay        time.Duration // before each answer
 	Unresponsive bool          // queries are counted, never answered
 	Truncate     bool          // UDP answers carry TC and no records
-	Rcode        int           // not 0: every answer is this and no records, for example dns.RcodeServerFailure
-	// BlockUDP and BlockTCP drop the protocol's packets to port 53 before they
-	// reach the server, as a firewall does: nothing comes back.
+	Rcode        int           // if not 0, the rcode of every response
+	// BlockUDP and BlockTCP drop packets to port 53 with a firewall rule.
 	BlockUDP, BlockTCP bool
 }
 
 // Question is what a DNSServer counts.
 type Question struct {
-	Name string // folded, absolute
+	Name string // lowercase and fully qualified
 	Type uint16
 }
 
-// DNSServer is a stand-in for CoreDNS: it answers from its zones, REFUSED for
-// names outside them, and counts what it is asked. Methods are safe for
-// concurrent use.
+// DNSServer is a fake CoreDNS. It answers from its zones, returns REFUSED for other
+// names, and counts queries. It is safe for concurrent use.
 type DNSServer struct {
 	ns      *Namespace
 	servers []*dns.Server
@@ -57,8 +54,8 @@ type DNSServer struct {
 	tcp    int
 }
 
-// NewDNSServer starts a server in the namespace on UDP and TCP of each
-// address. It answers when NewDNSServer returns. Close it.
+// NewDNSServer serves UDP and TCP on each address in the namespace. The caller must
+// close the server.
 func NewDNSServer(ctx context.Context, ns *Namespace, zones []*Zone, addrs ...netip.AddrPort) (*DNSServer, error) {
 	s := &DNSServer{ns: ns, counts: make(map[Question]int)}
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
@@ -96,8 +93,8 @@ func (s *DNSServer) listen(ctx context.Context, addr string) error {
 	return nil
 }
 
-// enlarge gives a socket room for bursts: what a test loses must not be the
-// stand-in's loss.
+// enlarge grows the receive buffer, so that drops at the fake server are not attributed
+// to the code under test.
 func enlarge(pc net.PacketConn) error {
 	raw, err := pc.(*net.UDPConn).SyscallConn()
 	if err != nil {
@@ -121,7 +118,7 @@ func (s *DNSServer) serve(server *dns.Server) error {
 		if err := server.ActivateAndServe(); err != nil {
 			select {
 			case started <- err:
-			default: // it served; its socket broke afterwards
+			default: // the socket failed after a successful start
 			}
 		}
 	})
@@ -144,8 +141,8 @@ func (s *DNSServer) SetFaults(f Faults) error {
 	return s.ns.Do(func() error { return writeFirewall(f.BlockUDP, f.BlockTCP) })
 }
 
-// firewallTable drops what BlockUDP and BlockTCP name.
-const firewallTable = "lab-firewall"
+// firewallTable holds the rules for BlockUDP and BlockTCP.
+const firewallTable = "testbed-firewall"
 
 // writeFirewall drops queries in the calling thread's namespace.
 func writeFirewall(udp, tcp bool) error {
@@ -208,7 +205,7 @@ func (s *DNSServer) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 			reply.Truncated, reply.Answer, reply.Ns = true, nil, nil
 		}
 	}
-	_ = w.WriteMsg(reply) // a client that has gone is the client's affair
+	_ = w.WriteMsg(reply) // the client may have disconnected
 }
 
 // reply builds the whole answer.
@@ -234,7 +231,7 @@ func (s *DNSServer) reply(query *dns.Msg, faults *Faults) *dns.Msg {
 	return reply
 }
 
-// udpSize is how much the asker takes over UDP, RFC 6891 section 6.2.3.
+// udpSize returns the client's UDP payload limit (RFC 6891, section 6.2.3).
 func udpSize(query *dns.Msg) int {
 	if opt := query.IsEdns0(); opt != nil {
 		return max(int(opt.UDPSize()), dns.MinMsgSize)
@@ -253,22 +250,21 @@ func (s *DNSServer) count(q dns.Question, overUDP bool) {
 	}
 }
 
-// Counts returns how often each question was asked, over either transport.
+// Counts returns the number of queries for each question, over both transports.
 func (s *DNSServer) Counts() map[Question]int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return maps.Clone(s.counts)
 }
 
-// Total returns the number of questions over each transport.
+// Total returns the number of queries over each transport.
 func (s *DNSServer) Total() (udp, tcp int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.udp, s.tcp
 }
 
-// Close ends the server as a killed process would: the sockets vanish, delayed
-// answers are not sent. Closing twice is no error.
+// Close closes the sockets and discards delayed responses. It is idempotent.
 func (s *DNSServer) Close() error {
 	s.cancel()
 	var errs []error

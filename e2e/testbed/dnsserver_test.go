@@ -19,7 +19,7 @@ func TestDNSServerCounts(t *testing.T) {
 	server := endpoint(pod.Pod, true)
 	client := testenv.AddPod(t, l, "client")
 	for _, network := range []string{"udp", "udp", "tcp"} {
-		mustAsk(t, client.Namespace, network, server, "ECHO.default.svc.cluster.local")
+		mustQuery(t, client.Namespace, network, server, "ECHO.default.svc.cluster.local")
 	}
 	if udp, tcp := pod.Server.Total(); udp != 2 || tcp != 1 {
 		t.Errorf("%d over UDP, %d over TCP", udp, tcp)
@@ -47,7 +47,7 @@ func TestDNSServerEDNSAndSize(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), enough)
+		ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
 		defer cancel()
 		reply, err := testbed.Exchange(ctx, client.Namespace, network, server, packed)
 		if err != nil {
@@ -55,7 +55,7 @@ func TestDNSServerEDNSAndSize(t *testing.T) {
 		}
 		limit := max(int(size), dns.MinMsgSize)
 		if network == "udp" && len(reply) > limit {
-			t.Errorf("%d octets over UDP, limit %d", len(reply), limit)
+			t.Errorf("%d bytes over UDP, limit %d", len(reply), limit)
 		}
 		m := new(dns.Msg)
 		if err := m.Unpack(reply); err != nil {
@@ -95,7 +95,7 @@ func TestDNSServerFaults(t *testing.T) {
 		udp, tcp func(t *testing.T, m *dns.Msg) // nil: no answer in time
 	}{
 		{"none", testbed.Faults{}, answered, answered},
-		{"silent", testbed.Faults{Unresponsive: true}, nil, nil},
+		{"unresponsive", testbed.Faults{Unresponsive: true}, nil, nil},
 		{"slow", testbed.Faults{Delay: time.Hour}, nil, nil},
 		{"truncated", testbed.Faults{Truncate: true}, func(t *testing.T, m *dns.Msg) {
 			if !m.Truncated || len(m.Answer) != 0 {
@@ -114,11 +114,11 @@ func TestDNSServerFaults(t *testing.T) {
 				t.Fatal(err)
 			}
 			for network, check := range map[string]func(*testing.T, *dns.Msg){"udp": c.udp, "tcp": c.tcp} {
-				timeout := enough
+				timeout := longTimeout
 				if check == nil {
-					timeout = brief
+					timeout = shortTimeout
 				}
-				m, err := ask(t, client.Namespace, network, server, echo, timeout)
+				m, err := queryA(t, client.Namespace, network, server, echo, timeout)
 				switch {
 				case check == nil && !errors.Is(err, testbed.ErrTimeout):
 					t.Errorf("over %s: %v, want ErrTimeout", network, err)
@@ -154,7 +154,7 @@ func TestDNSServerClosesAtOnce(t *testing.T) {
 	if err := pod.Server.SetFaults(testbed.Faults{Delay: time.Hour}); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), enough)
+	ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
 	defer cancel()
 	waiting := make(chan error, 2)
 	for _, network := range []string{"udp", "tcp"} {
@@ -164,7 +164,7 @@ func TestDNSServerClosesAtOnce(t *testing.T) {
 		}()
 	}
 	for udp, tcp := 0, 0; udp*tcp == 0; udp, tcp = pod.Server.Total() {
-		time.Sleep(time.Millisecond) // the questions are on their way
+		time.Sleep(time.Millisecond) // wait for the queries to arrive
 	}
 	start := time.Now()
 	for range 2 {
@@ -172,7 +172,7 @@ func TestDNSServerClosesAtOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The server's patience with an idle connection is 2 s.
+	// The server's idle timeout is 2 s.
 	if took := time.Since(start); took > time.Second {
 		t.Errorf("closing took %v", took)
 	}

@@ -9,21 +9,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Flow is a connection-tracking entry of UDP port 53.
+// Flow is a UDP/53 conntrack entry.
 type Flow struct {
 	Client   netip.AddrPort // original source
-	Frontend netip.AddrPort // original destination: what the client asked
-	Endpoint netip.AddrPort // reply source: who answers, or should
-	Timeout  time.Duration  // until the kernel forgets it
+	Frontend netip.AddrPort // original destination
+	Endpoint netip.AddrPort // reply source, which is the DNAT target
+	Timeout  time.Duration  // remaining lifetime
 	Replied  bool           // an answer has been seen
 	Assured  bool           // lives for nf_conntrack_udp_timeout_stream (120 s)
 	Zone     uint16
 
-	// What the kernel knows the entry by.
+	// The tuples identify the entry for deletion.
 	original, reply conntrack.Tuple
 }
 
-// String tells where the flow leads.
+// String formats the entry for logs.
 func (f Flow) String() string {
 	return fmt.Sprintf("%v -> %v, answered by %v, %v left", f.Client, f.Frontend, f.Endpoint, f.Timeout)
 }
@@ -69,8 +69,8 @@ func (n *Namespace) FlowOf(client, frontend netip.AddrPort) (Flow, bool, error) 
 	return Flow{}, false, err
 }
 
-// DeleteFlow makes the kernel forget a flow; the next packet of the client
-// meets the rules again.
+// DeleteFlow deletes a conntrack entry, so that the client's next packet traverses the
+// NAT rules again.
 func (n *Namespace) DeleteFlow(f Flow) error {
 	return n.conntrack(func(c *conntrack.Conn) error {
 		if err := c.Delete(conntrack.Flow{TupleOrig: f.original, TupleReply: f.reply, Zone: f.Zone}); err != nil {

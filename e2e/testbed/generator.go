@@ -14,8 +14,8 @@ import (
 
 const (
 	headerLen = 12 // RFC 1035 section 4.1.1
-	// burst bounds the sends between two looks at the sockets, so that catching
-	// up after a pause does not overflow their buffers.
+	// burst limits the sends between two polls, so that catching up after a pause does
+	// not overflow the socket buffers.
 	burst = 32
 )
 
@@ -29,8 +29,8 @@ type generator struct {
 	conns              []*loadConn // fixed sockets, by query number modulo their count
 	byFD               []*loadConn // open sockets, by file descriptor
 	waiting            []*loadConn // by query number: the socket that a query waits on
-	oldest             int         // every query before it has ended
-	pending            int         // queries sent and not ended
+	oldest             int         // all earlier queries have completed
+	pending            int         // queries in flight
 	start              time.Time
 	now                time.Duration // since start; read once per turn
 	query, answer      []byte        // scratch
@@ -132,7 +132,7 @@ func (g *generator) run(ctx context.Context) error {
 			return fmt.Errorf("wait for sockets: %w", err)
 		}
 		g.now = time.Since(g.start)
-		g.expire() // first: an answer that comes too late is none
+		g.expire() // before reading, so that a late response counts as lost
 		for _, e := range events[:max(n, 0)] {
 			switch fd := int(e.Fd); {
 			case fd == g.wake:
@@ -201,7 +201,7 @@ func (g *generator) send(number int) error {
 	}
 	g.result.Sent++
 	g.result.took[number] = notAnswered
-	if refused { // by a TCP server so near that connect already knows
+	if refused { // a local TCP server can refuse during connect
 		g.result.Refused++
 		g.result.Lost++
 		return nil
@@ -213,7 +213,7 @@ func (g *generator) send(number int) error {
 	return nil
 }
 
-// end takes a query off its socket. A socket made for it goes with it.
+// end completes a query and closes its socket unless that is long-lived.
 func (g *generator) end(number int) {
 	c := g.waiting[number]
 	g.waiting[number] = nil
@@ -224,7 +224,7 @@ func (g *generator) end(number int) {
 	}
 }
 
-// expire gives up the queries whose time is over.
+// expire counts the queries that have timed out as lost.
 func (g *generator) expire() {
 	for g.oldest < g.result.Sent {
 		if g.waiting[g.oldest] != nil {
@@ -242,7 +242,7 @@ func (g *generator) lose(number int) {
 	g.end(number)
 }
 
-// receive judges one answer that came on a socket.
+// receive classifies a response.
 func (g *generator) receive(c *loadConn, answer []byte) {
 	r := g.result
 	if len(answer) < headerLen || r.Sent == 0 {
@@ -257,7 +257,7 @@ func (g *generator) receive(c *loadConn, answer []byte) {
 		return
 	}
 	const (
-		response  = 0x80 // in the third octet
+		response  = 0x80 // in the third byte
 		truncated = 0x02
 		rcode     = 0x0f // in the fourth
 	)

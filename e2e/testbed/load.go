@@ -10,24 +10,20 @@ import (
 	"github.com/miekg/dns"
 )
 
-// Load is an open-loop generator: it sends each query when it is due, whether
-// or not earlier ones have been answered, and measures latency from that
-// moment, so that a server that stalls is not spared the queries of its stall.
-//
-// It runs on one thread with one epoll instance and no goroutine per query.
+// Load is an open-loop query generator. It sends each query on schedule and measures
+// latency from the scheduled time, which avoids coordinated omission. It runs on one
+// thread with epoll.
 type Load struct {
 	Server  netip.AddrPort
 	TCP     bool
 	Rate    int // queries per second
-	Queries int // how many in all: the load is bounded
-	// Sockets is how many sockets, and so source ports, share the load and
-	// stay for its whole length (a TCP connection that breaks is opened again).
-	// 0 means a new one for each query.
+	Queries int // total number to send
+	// Sockets is the number of long-lived sockets. A broken TCP connection is reopened. 0
+	// means a new socket for each query.
 	Sockets int
-	Names   []string // asked in turn
+	Names   []string // queried round-robin
 	Type    uint16   // of every query; 0 means A
-	// Unique puts the query's number before the name as a label of its own, so
-	// that no name is asked twice.
+	// Unique prepends the sequence number as a label, so that no name repeats.
 	Unique  bool
 	Timeout time.Duration // after which a query is lost; 0 means 2 s
 }
@@ -40,9 +36,8 @@ const (
 	uniqueDigits = 8
 )
 
-// Run generates the load from inside the namespace, until every query is
-// answered or lost, or ctx is done. What has been counted is returned in both
-// cases.
+// Run sends the load from the namespace until every query is answered or lost. If ctx
+// is done first, it returns the partial result and an error.
 func (l Load) Run(ctx context.Context, ns *Namespace) (*LoadResult, error) {
 	if l.Type == 0 {
 		l.Type = dns.TypeA

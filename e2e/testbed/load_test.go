@@ -14,8 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// Every form of the load, against servers that answer: nothing is lost, every
-// question arrives once, and the sockets are as many as asked for.
+// With healthy servers, every kind of load delivers each query exactly once.
 func TestLoad(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
@@ -59,7 +58,7 @@ func TestLoad(t *testing.T) {
 				for _, name := range names {
 					q := testbed.Question{Name: dns.CanonicalName(name), Type: dns.TypeA}
 					if got := countAll(pods)[q] - before[q]; got != queries/len(names) {
-						t.Errorf("%s was asked %d times, want %d", name, got, queries/len(names))
+						t.Errorf("%s was queried %d times, want %d", name, got, queries/len(names))
 					}
 				}
 			})
@@ -94,7 +93,7 @@ func TestLoadUsesItsSockets(t *testing.T) {
 		}
 		want, slack := sockets, 0
 		if sockets == 0 {
-			want, slack = queries, 4 // a port may come again by chance
+			want, slack = queries, 4 // the kernel may pick a port twice
 		}
 		if len(flows) > want || len(flows) < want-slack {
 			t.Errorf("%d sockets: %d flows, want %d", sockets, len(flows), want)
@@ -120,11 +119,11 @@ func TestLoadUnique(t *testing.T) {
 		t.Errorf("%v; %d different questions", r, len(counts))
 	}
 	if counts[testbed.Question{Name: "00000119.uncached.svc.cluster.local.", Type: dns.TypeA}] != 1 {
-		t.Errorf("the last name was not asked: %v", counts)
+		t.Errorf("the last name was not queried: %v", counts)
 	}
 }
 
-// What goes wrong is counted as what it is.
+// Each kind of failure increments its own counter.
 func TestLoadFailures(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
@@ -140,8 +139,8 @@ func TestLoadFailures(t *testing.T) {
 		tcp    bool
 		check  func(r *testbed.LoadResult) bool
 	}{
-		{"silent", testbed.Faults{Unresponsive: true}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused == 0 }},
-		{"silent, tcp", testbed.Faults{Unresponsive: true}, echo, l.DNS.Addr(true), true, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
+		{"unresponsive", testbed.Faults{Unresponsive: true}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused == 0 }},
+		{"unresponsive, tcp", testbed.Faults{Unresponsive: true}, echo, l.DNS.Addr(true), true, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
 		{"blocked, tcp", testbed.Faults{BlockTCP: true}, echo, l.DNS.Addr(true), true, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
 		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Rcodes[dns.RcodeServerFailure] == queries }},
 		{"nxdomain", testbed.Faults{}, "nobody.example.com", l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Rcodes[dns.RcodeNameError] == queries }},
@@ -173,8 +172,8 @@ func TestLoadFailures(t *testing.T) {
 	}
 }
 
-// A pod dies in the middle of a load from one port: everything after that is
-// lost, also when the rules have changed, while new ports lose nothing then.
+// After a pod dies and its rule is removed, a long-lived socket loses every query and
+// new sockets lose none.
 func TestLoadSeesAnOutage(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
@@ -191,7 +190,7 @@ func TestLoadSeesAnOutage(t *testing.T) {
 		result <- r
 	}()
 	serving := -1
-	for serving < 0 { // until the load is well under way
+	for serving < 0 { // wait for the load to start
 		time.Sleep(time.Millisecond)
 		serving = slices.IndexFunc(pods, func(p *testbed.DNSPod) bool {
 			udp, _ := p.Server.Total()
@@ -252,8 +251,7 @@ func TestLoadIsBounded(t *testing.T) {
 	}
 }
 
-// BenchmarkLoad tells what a query costs the generator: its own thread's CPU
-// time, and the latency of the whole path at the given rate.
+// BenchmarkLoad measures the generator's CPU time per query and the end-to-end latency.
 func BenchmarkLoad(b *testing.B) {
 	for _, c := range []struct {
 		name string

@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// receiveBuffer is asked for each fixed socket: the default overflows in bursts.
+// receiveBuffer is the buffer size of long-lived sockets. The default overflows in
+// bursts.
 const receiveBuffer = 4 << 20
 
 // loadConn is one socket of a generator.
@@ -17,7 +18,7 @@ type loadConn struct {
 	fd       int // -1 once closed
 	fresh    bool
 	inFlight int
-	in, out  []byte // TCP: octets not yet parsed, not yet written
+	in, out  []byte // TCP: bytes not yet parsed, not yet written
 }
 
 // connFor returns the socket for a query, opening it if need be.
@@ -82,7 +83,7 @@ func (g *generator) drop(c *loadConn) {
 	c.fd = -1
 }
 
-// write sends a query; what does not go out is lost, in its own time.
+// write sends a query. One that cannot be sent times out later.
 func (g *generator) write(c *loadConn, query []byte) {
 	if g.load.TCP {
 		c.out = binary.BigEndian.AppendUint16(c.out, uint16(len(query)))
@@ -123,13 +124,13 @@ func (g *generator) readDatagrams(c *loadConn) {
 				g.loseAll(c)
 			}
 		case errors.Is(err, unix.EINTR):
-		default: // EAGAIN: read empty
+		default: // EAGAIN: drained
 			return
 		}
 	}
 }
 
-// flush writes what a TCP connection takes.
+// flush writes as much pending output as the TCP connection accepts.
 func (g *generator) flush(c *loadConn) {
 	for len(c.out) > 0 {
 		n, err := unix.Write(c.fd, c.out)
@@ -146,7 +147,7 @@ func (g *generator) flush(c *loadConn) {
 	}
 }
 
-// readStream reads a TCP connection empty; edge-triggered events demand it.
+// readStream drains a TCP connection, as edge-triggered epoll requires.
 func (g *generator) readStream(c *loadConn) {
 	for c.fd >= 0 {
 		n, err := unix.Read(c.fd, g.answer)
@@ -186,7 +187,7 @@ func (g *generator) broken(c *loadConn) {
 	g.drop(c)
 }
 
-// loseAll gives up every query that waits on the socket.
+// loseAll counts every query in flight on the socket as lost.
 func (g *generator) loseAll(c *loadConn) {
 	for number := g.oldest; number < g.result.Sent && c.inFlight > 0; number++ {
 		if g.waiting[number] == c {

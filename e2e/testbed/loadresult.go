@@ -9,32 +9,32 @@ import (
 	"github.com/miekg/dns"
 )
 
-// LoadResult counts what became of a load. Sent is the sum of Answered, Lost,
-// Wrong and Rcodes, unless the load was interrupted.
+// LoadResult holds the outcome of a Load. Unless it was interrupted, Sent is the sum of
+// Answered, Lost, Wrong and Rcodes.
 type LoadResult struct {
 	Sent     int
-	Answered int         // NOERROR with data, id and question as asked
+	Answered int         // NOERROR with records and a matching ID and question
 	Lost     int         // no answer in time, or the connection broke
 	Wrong    int         // the right id with another question, no data, or truncated
 	Rcodes   map[int]int // answers with another code than NOERROR, by code
-	Refused  int         // ICMP errors and connections refused or reset: a cause, not a sum
-	Stray    int         // answers to nothing that was waiting: late, doubled, foreign
+	Refused  int         // ICMP errors and refused or reset connections; their queries count as Lost
+	Stray    int         // late, duplicate or unsolicited responses
 	Elapsed  time.Duration
-	CPU      time.Duration // that the generator itself used, kernel time included
+	CPU      time.Duration // user and system time of the generator
 
 	interval time.Duration
-	took     []time.Duration // by number of the query; negative: no good answer
+	took     []time.Duration // latency by sequence number, or notAnswered
 	sorted   []time.Duration
 }
 
-// notAnswered marks queries without a good answer in LoadResult.took.
+// notAnswered marks a failed query in LoadResult.took.
 const notAnswered time.Duration = -1
 
-// Failed counts the queries without a good answer.
+// Failed returns the number of queries without a positive answer.
 func (r *LoadResult) Failed() int { return r.Sent - r.Answered }
 
-// Percentile returns the latency, from the moment that a query was due, that p
-// per cent of the answered queries did not exceed; 0 if none was answered.
+// Percentile returns the p-th percentile (0 to 100) of the answered queries' latency,
+// or 0 if there are none.
 func (r *LoadResult) Percentile(p float64) time.Duration {
 	if r.sorted == nil {
 		for _, d := range r.took[:r.Sent] {
@@ -51,8 +51,7 @@ func (r *LoadResult) Percentile(p float64) time.Duration {
 	return r.sorted[min(max(i, 0), len(r.sorted)-1)]
 }
 
-// LongestOutage returns the longest span of the schedule in which no query got
-// a good answer, and where it began.
+// LongestOutage returns the start and length of the longest run of failed queries.
 func (r *LoadResult) LongestOutage() (from, length time.Duration) {
 	start := -1
 	for i := 0; i <= r.Sent; i++ {

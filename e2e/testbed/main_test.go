@@ -24,11 +24,11 @@ func TestMain(m *testing.M) {
 	if role == "" {
 		os.Exit(m.Run())
 	}
-	fmt.Fprintln(os.Stderr, play(role))
+	fmt.Fprintln(os.Stderr, runRole(role))
 	os.Exit(1)
 }
 
-// childReport is what a child tells of itself.
+// childReport is what a child process prints about itself.
 type childReport struct {
 	Pid, Group int
 	Namespace  string
@@ -36,8 +36,8 @@ type childReport struct {
 	Child      int               // a child of its own
 }
 
-// play tells about itself and then waits to be ended.
-func play(role string) error {
+// runRole prints a childReport and waits to be killed.
+func runRole(role string) error {
 	ns, err := os.Readlink("/proc/self/ns/net")
 	if err != nil {
 		return err
@@ -46,7 +46,7 @@ func play(role string) error {
 	switch role {
 	case "exit":
 		return errors.New("exiting on request")
-	case "stubborn":
+	case "ignore-sigterm":
 		signal.Ignore(syscall.SIGTERM)
 	case "scratch":
 		err = filepath.WalkDir("/run", func(path string, d os.DirEntry, err error) error {
@@ -57,8 +57,8 @@ func play(role string) error {
 			r.Scratch[path] = string(data)
 			return err
 		})
-	case "lab":
-		r.Child, err = playLab()
+	case "testbed":
+		r.Child, err = holdTestbed()
 	}
 	if err != nil {
 		return err
@@ -70,8 +70,8 @@ func play(role string) error {
 	return nil
 }
 
-// playLab holds a laboratory with a child process in it.
-func playLab() (child int, err error) {
+// holdTestbed creates a testbed with a child process and never closes it.
+func holdTestbed() (child int, err error) {
 	l, err := testbed.New()
 	if err != nil {
 		return 0, err
@@ -83,12 +83,11 @@ func playLab() (child int, err error) {
 	if err := l.DNS.SetEndpoints(testbed.Endpoints(d)...); err != nil {
 		return 0, err
 	}
-	_, r, err := startRole(l.Node.Namespace, "wait", map[string][]byte{"held-by-lab": nil})
+	_, r, err := startRole(l.Node.Namespace, "wait", map[string][]byte{"held-by-testbed": nil})
 	return r.Pid, err
 }
 
-// startRole starts this test binary in the namespace, in a role, and returns
-// when it hexiting on request about itself.
+// startRole starts this test binary in the namespace and waits for its report.
 func startRole(ns *testbed.Namespace, role string, files map[string][]byte) (*testbed.Process, childReport, error) {
 	var r childReport
 	exe, err := os.Executable()

@@ -23,11 +23,8 @@ var (
 	errGoexit = errors.New("function ended its goroutine instead of returning")
 )
 
-// Namespace is an anonymous network namespace: it has no name in /run/netns
-// and lives only as long as this process holds its file descriptor, a socket
-// or a process in it. However this process ends, the kernel reclaims it.
-//
-// Methods are safe for concurrent use.
+// Namespace is an anonymous network namespace. It exists only while a file descriptor,
+// socket or process refers to it. It is safe for concurrent use.
 type Namespace struct {
 	label string // for error messages only
 
@@ -65,8 +62,8 @@ func NewNamespace(label string) (*Namespace, error) {
 	return n, nil
 }
 
-// NamespaceOf returns the network namespace of a process that others have started, a pod's
-// for example. label names it in errors.
+// NamespaceOf opens the network namespace of a running process. label identifies it in
+// errors.
 func NamespaceOf(label string, pid int) (*Namespace, error) {
 	handle, err := netns.GetFromPid(pid)
 	if err != nil {
@@ -78,22 +75,18 @@ func NamespaceOf(label string, pid int) (*Namespace, error) {
 // prepare readies the calling thread's new namespace.
 func prepare() error {
 	settings := [][2]string{
-		// A new namespace inherits the IPv4 settings of the machine
-		// (devconf_inherit_init_net 0), whatever they are: the laboratory
-		// must not depend on them.
+		// By default a new namespace inherits the host's IPv4 settings.
 		{"net.ipv4.conf.all.rp_filter", "0"},
 		{"net.ipv4.conf.default.rp_filter", "0"},
 		{"net.ipv4.conf.all.forwarding", "0"},
-		// Whether a refused client hears of it must not depend on how many
-		// were refused before.
+		// Rate limiting would make ICMP errors depend on earlier traffic.
 		{"net.ipv4.icmp_ratelimit", "0"},
 	}
 	if hasIPv6() {
 		settings = append(settings,
 			[2]string{"net.ipv6.conf.all.disable_ipv6", "0"},
 			[2]string{"net.ipv6.conf.default.disable_ipv6", "0"},
-			// Duplicate address detection keeps an address unusable for a
-			// second; nobody else is on these links.
+			// Duplicate address detection delays every new address by a second.
 			[2]string{"net.ipv6.conf.all.accept_dad", "0"},
 			[2]string{"net.ipv6.conf.default.accept_dad", "0"},
 			[2]string{"net.ipv6.conf.default.accept_ra", "0"},
@@ -122,10 +115,9 @@ func hasIPv6() bool {
 	return err == nil
 }
 
-// Do runs f on a thread of its own inside the namespace and returns f's error.
-// What f creates belongs to the namespace for good: a socket made here may be
-// used from any goroutine afterwards. f must not start goroutines that rely on
-// the namespace, nor end its own (testing's FailNow): that is an error here.
+// Do runs f on a dedicated thread inside the namespace and returns its error. Sockets
+// that f creates stay in the namespace and may be used from any goroutine. Goroutines
+// that f starts run outside it. f must not call runtime.Goexit, as t.Fatal does.
 func (n *Namespace) Do(f func() error) error {
 	err := fmt.Errorf("in namespace %s: %w", n.label, errGoexit)
 	onThread(func() bool {
@@ -189,9 +181,8 @@ func (n *Namespace) Dial(ctx context.Context, network, address string) (net.Conn
 	return c, err
 }
 
-// literal runs f inside the namespace if address is an IP address and port.
-// Package net would resolve a name in goroutines of its own, and they would
-// run in the machine's namespace.
+// literal runs f inside the namespace if address is an IP address and port. Package net
+// would resolve a name on other goroutines, in the host's namespace.
 func (n *Namespace) literal(address string, f func() error) error {
 	if _, err := netip.ParseAddrPort(address); err != nil {
 		return fmt.Errorf("address in namespace %s: %w", n.label, err)
@@ -199,16 +190,14 @@ func (n *Namespace) literal(address string, f func() error) error {
 	return n.Do(f)
 }
 
-// Sysctl sets a kernel parameter below net. for this namespace, for example
-// net.netfilter.nf_conntrack_udp_timeout. Parts may be divided by dots or
-// slashes (interface names hold dots).
+// Sysctl sets a net.* parameter in the namespace. Separate the key with slashes instead
+// of dots if it contains an interface name with a dot.
 func (n *Namespace) Sysctl(key, value string) error {
 	return n.Do(func() error { return writeSysctl(key, value) })
 }
 
-// writeSysctl sets a parameter in the calling thread's namespace. /proc/sys/net
-// shows the namespace of the thread that opens it. Everything outside net. is
-// the whole machine's and therefore refused.
+// writeSysctl sets a parameter in the calling thread's namespace. It rejects keys
+// outside net.*, which would affect the host.
 func writeSysctl(key, value string) error {
 	name := key
 	if !strings.Contains(name, "/") {
@@ -236,9 +225,8 @@ func (n *Namespace) fd() (int, error) {
 	return int(n.handle), nil
 }
 
-// Close kills the namespace's processes, waits for them and gives the
-// namespace up. The kernel removes it, with its links, when the last socket in
-// it is closed too; those are their owners' to close. Closing twice is no error.
+// Close kills the namespace's processes, waits for them and closes its descriptor. The
+// kernel removes the namespace once its last socket is closed. Close is idempotent.
 func (n *Namespace) Close() error {
 	n.mu.Lock()
 	processes := make([]*Process, 0, len(n.processes))

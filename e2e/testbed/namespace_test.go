@@ -41,8 +41,7 @@ func TestDoRunsInsideAndRestores(t *testing.T) {
 	}
 }
 
-// Many goroutines in two namespaces at once: none may see the other's, and the
-// main thread none at all.
+// Concurrent calls each see their own namespace, and none runs on the main thread.
 func TestDoIsConcurrent(t *testing.T) {
 	testenv.CheckLeaks(t)
 	spaces := []*testbed.Namespace{testenv.NewNamespace(t, "one"), testenv.NewNamespace(t, "two")}
@@ -190,7 +189,7 @@ func TestSysctl(t *testing.T) {
 	}
 	for _, key := range []string{"kernel.pid_max", "net/../kernel/pid_max", "vm.swappiness"} {
 		if err := n.Sysctl(key, "1"); err == nil {
-			t.Errorf("%s: no error, although it belongs to the whole machine", key)
+			t.Errorf("%s: no error, although the parameter is not namespaced", key)
 		}
 	}
 }

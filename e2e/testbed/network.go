@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The address plan: a kubeadm cluster's usual ranges, and a twin for IPv6.
+// The IPv4 ranges are kubeadm's usual ones.
 const (
 	nodeNet4 = "172.30.0.0/24"
 	nodeNet6 = "fd00:172:30::/64"
@@ -29,8 +29,8 @@ const (
 	lastPod     = 254
 )
 
-// readyTimeout bounds the wait for new links and addresses to work: some
-// milliseconds on an idle machine.
+// readyTimeout bounds the wait for a new interface or address, normally a few
+// milliseconds.
 const readyTimeout = 10 * time.Second
 
 // host returns the address with the given host number in a network.
@@ -59,11 +59,10 @@ func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-// single is the prefix that holds addr alone.
+// single returns the /32 or /128 prefix of addr.
 func single(addr netip.Addr) *net.IPNet { return ipNet(netip.PrefixFrom(addr, addr.BitLen())) }
 
-// addVeth makes a veth pair between two namespaces. Either end's removal, or
-// the end of either namespace, removes both.
+// addVeth creates a veth pair between two namespaces.
 func addVeth(a *Namespace, nameA string, b *Namespace, nameB string) error {
 	fd, err := b.fd()
 	if err != nil {
@@ -80,7 +79,7 @@ func addVeth(a *Namespace, nameA string, b *Namespace, nameB string) error {
 	})
 }
 
-// configure runs on the namespace's thread with one of its links.
+// configure calls f inside the namespace with the named interface.
 func (n *Namespace) configure(name string, f func(netlink.Link) error) error {
 	return n.Do(func() error {
 		link, err := netlink.LinkByName(name)
@@ -94,7 +93,7 @@ func (n *Namespace) configure(name string, f func(netlink.Link) error) error {
 	})
 }
 
-// addAddress puts an address on a link; IPv6 addresses work at once.
+// addAddress adds an address to an interface, without duplicate address detection.
 func addAddress(link netlink.Link, p *net.IPNet) error {
 	a := &netlink.Addr{IPNet: p}
 	if p.IP.To4() == nil {
@@ -123,7 +122,7 @@ func defaultRoute(via netip.Addr) *net.IPNet {
 	return ipNet(netip.PrefixFrom(via, 0).Masked())
 }
 
-// awaitLink waits until a link works and the addresses on it too.
+// awaitLink waits until an interface and its addresses are usable.
 func (n *Namespace) awaitLink(name string, addrs ...netip.Addr) error {
 	return n.configure(name, func(link netlink.Link) error {
 		if err := awaitCarrier(link); err != nil {
@@ -133,8 +132,8 @@ func (n *Namespace) awaitLink(name string, addrs ...netip.Addr) error {
 	})
 }
 
-// awaitCarrier waits until the link passes packets. The kernel gives a link
-// its queue some time after its peer came up, and drops packets until then.
+// awaitCarrier waits until the interface is operational. The kernel activates its queue
+// asynchronously and drops packets until then.
 func awaitCarrier(link netlink.Link) error {
 	return await("carrier", func() (bool, error) {
 		l, err := netlink.LinkByIndex(link.Attrs().Index)
@@ -145,9 +144,8 @@ func awaitCarrier(link netlink.Link) error {
 	})
 }
 
-// awaitLocal waits until packets to the addresses are delivered here. An IPv6
-// address can be bound as soon as it is added, but its route follows from a
-// work queue of the kernel: until then the node calls it unreachable.
+// awaitLocal waits for the local routes of the addresses. For IPv6 the kernel adds them
+// from a work queue, and reports the address unreachable until then.
 func awaitLocal(addrs ...netip.Addr) error {
 	for _, addr := range addrs {
 		err := await("local route to "+addr.String(), func() (bool, error) {
@@ -167,8 +165,7 @@ func awaitLocal(addrs ...netip.Addr) error {
 	return nil
 }
 
-// await asks until the answer is yes. The kernel announces neither of the
-// above in a way that would be simpler, or sooner.
+// await polls until ready returns true or an error.
 func await(what string, ready func() (bool, error)) error {
 	deadline := time.Now().Add(readyTimeout)
 	for {

@@ -8,13 +8,13 @@ import (
 	"github.com/miekg/dns"
 )
 
-// How a query can fail. A bad response code is a RcodeError.
+// Errors in Outcome.Err. See also RcodeError.
 var (
-	// ErrTimeout means that nothing came back in time.
-	ErrTimeout = errors.New("no answer in time")
-	// ErrRefused means that an ICMP error came back: nobody listens there.
+	// ErrTimeout means that no response arrived in time.
+	ErrTimeout = errors.New("query timed out")
+	// ErrRefused means an ICMP port unreachable error or a refused TCP connection.
 	ErrRefused = errors.New("port unreachable")
-	// ErrMismatch means an answer to something else than was asked.
+	// ErrMismatch means that the response has another question or no records.
 	ErrMismatch = errors.New("answer does not match the question")
 )
 
@@ -29,19 +29,19 @@ func (e RcodeError) Error() string {
 	return fmt.Sprintf("answered RCODE %d", int(e))
 }
 
-// Outcome is what became of one query.
+// Outcome is the result of one query.
 type Outcome struct {
 	Seq  int // 0, 1, 2 ... in the order of sending
 	Name string
 	Sent time.Time
-	Took time.Duration // until the answer, or until it was given up
-	Err  error         // nil: answered; ErrTimeout, ErrRefused, ErrMismatch, RcodeError or what the socket said
+	Took time.Duration // until the response or the timeout
+	Err  error         // nil, ErrTimeout, ErrRefused, ErrMismatch, an RcodeError or a socket error
 }
 
 // Timeline is a client's outcomes in the order of sending.
 type Timeline []Outcome
 
-// Failed counts the queries without a good answer.
+// Failed returns the number of failed queries.
 func (t Timeline) Failed() int {
 	n := 0
 	for _, o := range t {
@@ -52,10 +52,10 @@ func (t Timeline) Failed() int {
 	return n
 }
 
-// Answered counts the queries with a good answer.
+// Answered returns the number of successful queries.
 func (t Timeline) Answered() int { return len(t) - t.Failed() }
 
-// Slowest returns the longest time that a good answer took.
+// Slowest returns the highest latency of a successful query.
 func (t Timeline) Slowest() time.Duration {
 	var longest time.Duration
 	for _, o := range t {
@@ -66,10 +66,8 @@ func (t Timeline) Slowest() time.Duration {
 	return longest
 }
 
-// LongestOutage returns the longest time in which the client got no answer
-// although it asked: from the sending of a query that failed until the next
-// good answer arrived; over is false if none arrived before the last query was
-// given up.
+// LongestOutage returns the longest time from sending a failed query to the next
+// successful response. over is false if that outage lasted to the end.
 func (t Timeline) LongestOutage() (outage time.Duration, over bool) {
 	over = true
 	for i := 0; i < len(t); i++ {

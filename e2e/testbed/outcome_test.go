@@ -7,7 +7,7 @@ import (
 )
 
 // script makes a timeline with one query a second: '.' answered after 100 ms,
-// 'x' given up after 2 s.
+// 'x' timed out after 2 s.
 func script(marks string) Timeline {
 	start := time.Unix(1000, 0)
 	var t Timeline

@@ -53,7 +53,7 @@ func (p *pinnedSocket) exchange(ctx context.Context, query []byte) ([]byte, erro
 	}
 }
 
-// readLoop gives each answer to the query that waits for it, until close.
+// readLoop dispatches responses by ID until the socket is closed.
 func (p *pinnedSocket) readLoop() {
 	buf := make([]byte, dns.MaxMsgSize)
 	for {
@@ -62,8 +62,8 @@ func (p *pinnedSocket) readLoop() {
 		case err == nil && n >= 2:
 			p.deliver([2]byte(buf), result{reply: append([]byte(nil), buf[:n]...)})
 		case errors.Is(err, syscall.ECONNREFUSED):
-			// An ICMP error does not say which query it answers: all fail. The
-			// socket stays, as Envoy's does.
+			// An ICMP error does not identify a query, so all pending ones fail. The socket
+			// stays open, as Envoy's does.
 			p.refuse(result{err: err})
 		case err != nil:
 			return

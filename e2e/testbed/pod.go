@@ -8,14 +8,14 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// podLink is a pod's device, as in Kubernetes.
+// podLink is the name of the interface inside a pod.
 const podLink = "eth0"
 
 // dnsPort is the port of DNS, RFC 1035 section 4.2.
 const dnsPort = 53
 
-// Pod is a namespace connected to the node by a veth pair, routed as most CNI
-// plugins do it: a host address, the default route over a link-scoped gateway.
+// Pod is a namespace connected to the node by a veth pair. As with most CNI plugins, it
+// has a host address and a default route through a link-scoped gateway.
 type Pod struct {
 	*Namespace
 	Name     string
@@ -89,9 +89,8 @@ func (p *Pod) connect(number byte) error {
 	return node.awaitLink(p.veth, hosts(nets, gatewayHost)...)
 }
 
-// Unplug removes the pod's link, and with it the node's route to the pod: what
-// is sent to its address from now on goes to the gateway and vanishes. What
-// runs in the pod runs on, cut off.
+// Unplug deletes the pod's veth and route, so that packets to it are dropped at the
+// gateway. Processes in the pod keep running.
 func (p *Pod) Unplug() error {
 	return p.tb.Node.configure(p.veth, netlink.LinkDel)
 }

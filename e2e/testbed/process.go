@@ -16,9 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// scratch is the directory that a child with Files sees as its own tmpfs.
-// Every Linux system has it, and it holds nothing that a child needs: the
-// executables are elsewhere (a test's under /tmp, for example).
+// scratch is where a child's private tmpfs is mounted. It exists on every Linux system
+// and hides no executables.
 const scratch = "/run"
 
 // outputWait bounds the wait for the output of a child that has ended, since
@@ -46,9 +45,8 @@ type Process struct {
 	err  error // valid once done is closed
 }
 
-// Start starts c inside the namespace, in a process group of its own: a Ctrl-C
-// on the terminal reaches this process only, which then ends its children in
-// the right order.
+// Start starts c inside the namespace. The child gets its own process group, so that
+// Ctrl-C reaches only this process, which can then shut down in order.
 func (n *Namespace) Start(c Command) (*Process, error) {
 	p := &Process{done: make(chan struct{})}
 	p.cmd = exec.CommandContext(context.Background(), c.Path, c.Args...)
@@ -57,9 +55,8 @@ func (n *Namespace) Start(c Command) (*Process, error) {
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 
 	started := make(chan error, 1)
-	// The kernel sends the death signal when the *thread* that forked ends, not
-	// when the process does. So this thread waits for the child, and is
-	// discarded afterwards: its namespaces are the child's.
+	// The parent-death signal is sent when the forking thread exits, so this thread waits
+	// for the child. It is terminated afterwards because it has changed namespaces.
 	go onThread(func() bool {
 		defer close(p.done)
 		err := n.fork(p, c.Files)
@@ -92,7 +89,7 @@ func (n *Namespace) fork(p *Process, files map[string][]byte) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.handle.IsOpen() { // closed meanwhile: nobody would end the child
+	if !n.handle.IsOpen() { // Close has run and would not kill the child
 		return ErrClosed
 	}
 	if err := p.cmd.Start(); err != nil {
@@ -108,7 +105,7 @@ func mountScratch(files map[string][]byte) error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return fmt.Errorf("make a mount namespace: %w", err)
 	}
-	// Where the machine's mounts are shared, ours would spread back to them.
+	// Shared mounts would propagate to the host.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
 	}
@@ -155,25 +152,23 @@ func overlayEtc() error {
 // Pid returns the process id.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// ScratchPath returns the path under which this process reaches the child's
-// /run/name, for example its control socket. It ends with the child.
+// ScratchPath returns a path to /run/name in the child's mount namespace. It is valid
+// while the child runs.
 func (p *Process) ScratchPath(name string) string {
 	return fmt.Sprintf("/proc/%d/root%s/%s", p.Pid(), scratch, strings.TrimPrefix(name, "/"))
 }
 
-// Signal sends a signal; os.ErrProcessDone if the child has ended.
+// Signal sends a signal. It returns os.ErrProcessDone if the child has exited.
 func (p *Process) Signal(s os.Signal) error { return p.cmd.Process.Signal(s) }
 
 // Done is closed when the child has ended and its output has been read.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Err returns how the child ended, as exec.Cmd.Wait has it. It is valid once
-// Done is closed.
+// Err returns the result of exec.Cmd.Wait. It is valid once Done is closed.
 func (p *Process) Err() error { return p.err }
 
-// Stop asks the child to end (SIGTERM), kills it when ctx is done before it
-// has, waits for it and returns how it ended, as Err does; with ctx's error if
-// the child had to be killed.
+// Stop sends SIGTERM, waits for the child and returns Err. If ctx is done first, it
+// kills the child and returns an error that wraps ctx's.
 func (p *Process) Stop(ctx context.Context) error {
 	if err := p.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("stop process %d: %w", p.Pid(), err)

@@ -65,7 +65,7 @@ func TestProcessFiles(t *testing.T) {
 		t.Errorf("through %s: %q, %v", p.ScratchPath(name), data, err)
 	}
 	if _, err := os.Stat("/run/" + name); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the machine's own /run has the file too: %v", err)
+		t.Errorf("the host's /run has the file too: %v", err)
 	}
 	if _, err := n.Start(testbed.Command{Path: "/proc/self/exe", Files: map[string][]byte{"../x": nil}}); err == nil {
 		t.Error("a file outside /run was accepted")
@@ -87,7 +87,7 @@ func TestProcessStop(t *testing.T) {
 		t.Errorf("signal to an ended child: %v", err)
 	}
 
-	p, _ = mustStartRole(t, n, "stubborn", nil)
+	p, _ = mustStartRole(t, n, "ignore-sigterm", nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := p.Stop(ctx); !errors.Is(err, context.DeadlineExceeded) {
@@ -118,7 +118,7 @@ func TestProcessErrors(t *testing.T) {
 func TestCloseKillsProcesses(t *testing.T) {
 	testenv.CheckLeaks(t)
 	n := testenv.NewNamespace(t, "one")
-	p, _ := mustStartRole(t, n, "stubborn", map[string][]byte{"x": nil})
+	p, _ := mustStartRole(t, n, "ignore-sigterm", map[string][]byte{"x": nil})
 	if err := n.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -132,8 +132,8 @@ func TestCloseKillsProcesses(t *testing.T) {
 	}
 }
 
-// The kernel kills a child when the thread that forked it ends. Threads come
-// and go here; the child must not notice.
+// The parent-death signal is tied to the forking thread. The exit of other threads must
+// not kill the child.
 func TestChildOutlivesThreads(t *testing.T) {
 	testenv.CheckLeaks(t)
 	n := testenv.NewNamespace(t, "one")

@@ -9,21 +9,13 @@ import (
 	"github.com/google/nftables"
 )
 
-// Proxy programs Services into a namespace's nftables the way kube-proxy does:
-// a table of its name in each family, DNAT to one of the endpoints by random
-// choice for each new flow, UDP and TCP alike, from pods (prerouting) and from
-// the node itself (output); a Service without endpoints is rejected. A change
-// is one transaction per family.
+// Proxy is a fake kube-proxy in nftables mode. It DNATs each new UDP or TCP flow, from
+// pods or the host, to a random endpoint, and rejects traffic to a Service without
+// endpoints. It is safe for concurrent use.
 //
-// Like some kube-proxies, it never touches conntrack: flows that exist keep
-// their endpoint. Unlike kube-proxy it does not masquerade the node's own
-// flows. The pods need no masquerading to answer the node, and a flow
-// masqueraded over a veth would be forgotten by the kernel when the veth goes
-// (nf_nat_masquerade watches devices), which would heal what a laboratory of
-// one node has to show: there, the pod's death takes a device with it; in a
-// cluster, the pod is mostly on another node.
-//
-// Methods are safe for concurrent use.
+// It never deletes conntrack entries. It also does not masquerade the host's flows: the
+// kernel flushes masqueraded entries when their interface is removed, which would hide
+// the stale entries that a pod on another node leaves behind.
 type Proxy struct {
 	ns *Namespace
 
@@ -78,15 +70,14 @@ func (s *Service) Addr(is4 bool) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// Hold makes the Proxy lag: from now on changes are remembered but not
-// programmed, as by a kube-proxy that is busy, slow or dead.
+// Hold defers all rule changes until Release, to simulate a slow or dead kube-proxy.
 func (p *Proxy) Hold() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.held = true
 }
 
-// Release ends a Hold and programs what was remembered.
+// Release applies the changes deferred by Hold.
 func (p *Proxy) Release() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

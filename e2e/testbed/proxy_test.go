@@ -13,7 +13,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// shares asks over fresh ports and returns how many questions each pod got.
+// shares sends queries from new ports and returns how many each pod received.
 func shares(t *testing.T, from *testbed.Namespace, network string, server netip.AddrPort, queries int, pods []*testbed.DNSPod) []int {
 	t.Helper()
 	before := make([]int, len(pods))
@@ -22,7 +22,7 @@ func shares(t *testing.T, from *testbed.Namespace, network string, server netip.
 		before[i] = udp + tcp
 	}
 	for range queries {
-		mustAsk(t, from, network, server, echo)
+		mustQuery(t, from, network, server, echo)
 	}
 	got := make([]int, len(pods))
 	for i, p := range pods {
@@ -58,7 +58,7 @@ func TestSetEndpoints(t *testing.T) {
 	pods := testenv.AddDNS(t, l, "dns-a", "dns-b")
 	const queries = 20
 	clients := 0
-	newClient := func() *testbed.Pod { // whose ports no flow has yet that an older rule made
+	newClient := func() *testbed.Pod { // has no conntrack entries from earlier rules
 		clients++
 		return testenv.AddPod(t, l, fmt.Sprintf("client-%d", clients))
 	}
@@ -90,9 +90,8 @@ func TestSetEndpoints(t *testing.T) {
 		set()
 		for _, from := range []*testbed.Namespace{newClient().Namespace, l.Node.Namespace} {
 			for _, network := range []string{"udp", "tcp"} {
-				_, err := ask(t, from, network, l.DNS.Addr(is4), echo, enough)
-				// The kernel tells a local sender of the rejection at once (EPERM)
-				// or by the ICMP error, whichever is first.
+				_, err := queryA(t, from, network, l.DNS.Addr(is4), echo, longTimeout)
+				// A local sender sees either EPERM or the ICMP error.
 				if err == nil || errors.Is(err, testbed.ErrTimeout) {
 					t.Errorf("from %v over %s without endpoints: %v, want a rejection", from, network, err)
 				}
@@ -103,7 +102,7 @@ func TestSetEndpoints(t *testing.T) {
 }
 
 // Several Services live in one table, and each goes to its own endpoints.
-func TestServicesAreApart(t *testing.T) {
+func TestServicesAreIndependent(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
 	pods := testenv.AddDNS(t, l, "dns-a", "dns-b")
@@ -155,9 +154,8 @@ func TestTableName(t *testing.T) {
 	}
 }
 
-// The incident in small: a flow keeps its endpoint while its client keeps its
-// port, whatever the rules say and although the endpoint is dead; each query
-// renews it; once it is deleted the next query is answered.
+// A socket stays on its endpoint, even a dead and removed one, until its conntrack
+// entry is deleted.
 func TestPinnedFlow(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
@@ -177,7 +175,7 @@ func TestPinnedFlow(t *testing.T) {
 			}
 			return f
 		}
-		askOn(t, conn, enough)
+		queryOn(t, conn, longTimeout)
 		first := flow()
 		if !first.Replied || first.Timeout <= 0 || first.Timeout > 30*time.Second {
 			t.Errorf("first flow %+v", first)
@@ -193,22 +191,22 @@ func TestPinnedFlow(t *testing.T) {
 			t.Fatal(err)
 		}
 		before, _ := other.Server.Total()
-		askOn(t, conn, enough)
+		queryOn(t, conn, longTimeout)
 		if got, _ := other.Server.Total(); got != before {
 			t.Error("the flow has moved to the new endpoint by itself")
 		}
 
-		// The endpoint stops answering (silently: the server stays for the next
-		// family's turn): the flow still leads there.
+		// The endpoint becomes unresponsive. It is not killed, because the other family's
+		// subtest needs it.
 		if err := serving.Server.SetFaults(testbed.Faults{BlockUDP: true}); err != nil {
 			t.Fatal(err)
 		}
 		for range 2 {
-			if err := tryOn(conn, brief); !errors.Is(err, testbed.ErrTimeout) {
+			if err := tryOn(conn, shortTimeout); !errors.Is(err, testbed.ErrTimeout) {
 				t.Errorf("pinned query: %v, want ErrTimeout", err)
 			}
 		}
-		mustAsk(t, client.Namespace, "udp", l.DNS.Addr(is4), echo) // a new port is fine
+		mustQuery(t, client.Namespace, "udp", l.DNS.Addr(is4), echo) // a new port is fine
 		if f := flow(); f.Endpoint != first.Endpoint {
 			t.Errorf("flow moved to %v", f.Endpoint)
 		}
@@ -216,7 +214,7 @@ func TestPinnedFlow(t *testing.T) {
 		if err := l.Node.DeleteFlow(flow()); err != nil {
 			t.Fatal(err)
 		}
-		askOn(t, conn, enough)
+		queryOn(t, conn, longTimeout)
 		if f := flow(); f.Endpoint != endpoint(other.Pod, is4) {
 			t.Errorf("after the deletion the flow leads to %v, want %s", f.Endpoint, other.Name)
 		}

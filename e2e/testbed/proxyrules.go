@@ -22,7 +22,7 @@ const (
 
 // writeTable puts the whole table of one family into the connection's batch.
 // It replaces the table instead of changing it, in one transaction. A packet that
-// passes during it may still meet neither.
+// is being evaluated during the commit can still miss both versions.
 //
 //	table ip kube-proxy {
 //	  chain nat-prerouting   { type nat hook prerouting priority dstnat; jump services }
@@ -151,8 +151,7 @@ func (w *tableWriter) reject() []expr.Any {
 
 // matchFrontend matches packets to a Service's address, protocol and port.
 func matchFrontend(frontend netip.AddrPort, proto byte) []expr.Any {
-	// Where the destination address stands in the header, RFC 791 section 3.1
-	// and RFC 8200 section 3.
+	// Offset of the destination address (RFC 791, section 3.1; RFC 8200, section 3).
 	offset := uint32(24)
 	if frontend.Addr().Is4() {
 		offset = 16
@@ -169,8 +168,7 @@ func matchFrontend(frontend netip.AddrPort, proto byte) []expr.Any {
 	}
 }
 
-// stateNew matches packets of flows that begin. Untracked ones are none: kube-proxy
-// leaves those to whoever took them (pkg/proxy/iptables, pkg/proxy/nftables).
+// stateNew matches "ct state new". As in kube-proxy, this excludes untracked packets.
 func stateNew() []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Key: expr.CtKeySTATE, Register: unix.NFT_REG_1},

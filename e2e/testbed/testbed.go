@@ -10,17 +10,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Testbed is one laboratory: a node with its pods, and the gateway behind which
-// nothing answers. Its methods are not safe for concurrent use; the things
-// that it holds are.
+// Testbed is a node with its pods and its gateway. Its methods are not safe for
+// concurrent use, but those of its components are.
 type Testbed struct {
 	Node    *Node
 	Gateway *Namespace
-	// DNS is the kube-dns Service of the node's Proxy, at first without
-	// endpoints: 10.96.0.10:53 and, with IPv6, [fd00:10:96::a]:53.
+	// DNS is the kube-dns Service, at 10.96.0.10:53 and [fd00:10:96::a]:53. It starts
+	// without endpoints.
 	DNS *Service
-	// IPv6 tells whether the kernel has IPv6; without it everything here has
-	// IPv4 addresses only.
+	// IPv6 reports whether the testbed is dual-stack, which depends on the kernel.
 	IPv6 bool
 	// API is the fake API server. It starts without objects.
 	API *APIServer
@@ -41,18 +39,18 @@ type Node struct {
 // NodeName is the Kubernetes name of the node.
 const NodeName = "node1"
 
-// Names of the link between node and gateway, at its two ends.
+// The two ends of the veth pair between node and gateway.
 const (
 	uplink   = "eth0"
 	downlink = "node0"
 )
 
-// New builds a laboratory without pods. Close it.
+// New creates a testbed without pods. The caller must close it.
 func New() (tb *Testbed, err error) {
 	tb = &Testbed{IPv6: hasIPv6(), API: newAPIServer()}
 	defer func() {
 		if err != nil {
-			err = errors.Join(fmt.Errorf("build the laboratory: %w", err), tb.Close())
+			err = errors.Join(fmt.Errorf("create the testbed: %w", err), tb.Close())
 			tb = nil
 		}
 	}()
@@ -76,7 +74,7 @@ func New() (tb *Testbed, err error) {
 	return tb, err
 }
 
-// networks returns those of the two networks whose family this kernel has.
+// networks parses the IPv4 prefix and, on a dual-stack testbed, the IPv6 prefix.
 func (tb *Testbed) networks(v4, v6 string) []netip.Prefix {
 	nets := []netip.Prefix{netip.MustParsePrefix(v4)}
 	if tb.IPv6 {
@@ -95,11 +93,9 @@ func (tb *Testbed) addresses(v4, v6 string, number byte) (ip4, ip6 netip.Addr) {
 	return both[0], ip6
 }
 
-// connectGateway makes the gateway the node's default route. It swallows what
-// it gets: it does not forward, which is silent for IPv4, and has a blackhole
-// route, which is silent for IPv6 too (where a missing route is answered with
-// an ICMP error). So the address of a pod that is gone behaves as on a real
-// network: nothing comes back.
+// connectGateway makes the gateway the node's default route. The gateway drops all
+// packets without an ICMP error: forwarding is off, which suffices for IPv4, and IPv6
+// needs a blackhole route. Queries to a removed pod therefore time out.
 func (tb *Testbed) connectGateway() error {
 	if err := addVeth(tb.Node.Namespace, uplink, tb.Gateway, downlink); err != nil {
 		return err
@@ -113,8 +109,8 @@ func (tb *Testbed) connectGateway() error {
 			if err := addAddress(link, ipNet(netip.PrefixFrom(host(n, gatewayHost), n.Bits()))); err != nil {
 				return err
 			}
-			swallow := &netlink.Route{Dst: defaultRoute(n.Addr()), Type: unix.RTN_BLACKHOLE}
-			if err := netlink.RouteAdd(swallow); err != nil {
+			blackhole := &netlink.Route{Dst: defaultRoute(n.Addr()), Type: unix.RTN_BLACKHOLE}
+			if err := netlink.RouteAdd(blackhole); err != nil {
 				return fmt.Errorf("add blackhole route: %w", err)
 			}
 		}
@@ -156,8 +152,8 @@ func (tb *Testbed) connectGateway() error {
 	return tb.Gateway.awaitLink(downlink, hosts(nets, gatewayHost)...)
 }
 
-// AddAddress puts an address on the node's loopback device, as a listening
-// address for a daemon there; pods reach it over their default route.
+// AddAddress adds an address to the node's loopback interface. Pods reach it through
+// their default route.
 func (n *Node) AddAddress(addr netip.Addr) error {
 	return n.configure("lo", func(link netlink.Link) error {
 		if err := addAddress(link, single(addr)); err != nil {
@@ -181,8 +177,8 @@ func (tb *Testbed) AddPod(name string) (*Pod, error) {
 	return p, nil
 }
 
-// AddDNS adds a pod with a stand-in CoreDNS that answers on port 53 from the
-// zones. It is not an endpoint of DNS until SetEndpoints names it.
+// AddDNS adds a pod with a fake DNS server for the zones. The pod receives Service
+// traffic once it is passed to [Service.SetEndpoints].
 func (tb *Testbed) AddDNS(ctx context.Context, name string, zones ...*Zone) (*DNSPod, error) {
 	p, err := tb.AddPod(name)
 	if err != nil {
@@ -197,8 +193,8 @@ func (tb *Testbed) AddDNS(ctx context.Context, name string, zones ...*Zone) (*DN
 	return d, nil
 }
 
-// Close ends every process and stand-in of the laboratory and gives its
-// namespaces up. Sockets that others made in them are theirs to close.
+// Close stops all processes and servers and releases the namespaces. Callers must close
+// the sockets that they opened themselves.
 func (tb *Testbed) Close() error {
 	var errs []error
 	for _, d := range tb.dns {

@@ -19,25 +19,25 @@ import (
 
 const (
 	echo = "echo.default.svc.cluster.local"
-	// enough is far more than any answer in a laboratory takes.
-	enough = 5 * time.Second
-	// brief is for queries that must not be answered: long enough for an ICMP
-	// error or an answer to come, on a busy machine too.
-	brief = 300 * time.Millisecond
+	// longTimeout is for queries that must be answered.
+	longTimeout = 5 * time.Second
+	// shortTimeout is for queries that must time out. It leaves time for an unexpected
+	// response on a loaded host.
+	shortTimeout = 300 * time.Millisecond
 )
 
-// ask asks once for an address record.
-func ask(t *testing.T, ns *testbed.Namespace, network string, server netip.AddrPort, name string, timeout time.Duration) (*dns.Msg, error) {
+// queryA sends one A query.
+func queryA(t *testing.T, ns *testbed.Namespace, network string, server netip.AddrPort, name string, timeout time.Duration) (*dns.Msg, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	return testbed.Query(ctx, ns, network, server, name, dns.TypeA)
 }
 
-// mustAsk asks and wants an answer with data.
-func mustAsk(t *testing.T, ns *testbed.Namespace, network string, server netip.AddrPort, name string) *dns.Msg {
+// mustQuery fails the test unless it gets a positive answer.
+func mustQuery(t *testing.T, ns *testbed.Namespace, network string, server netip.AddrPort, name string) *dns.Msg {
 	t.Helper()
-	m, err := ask(t, ns, network, server, name, enough)
+	m, err := queryA(t, ns, network, server, name, longTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,7 +47,7 @@ func mustAsk(t *testing.T, ns *testbed.Namespace, network string, server netip.A
 	return m
 }
 
-// eachFamily runs a subtest per address family that the laboratory has.
+// eachFamily runs a subtest for each IP family of the testbed.
 func eachFamily(t *testing.T, l *testbed.Testbed, f func(t *testing.T, is4 bool)) {
 	t.Helper()
 	t.Run("ipv4", func(t *testing.T) { f(t, true) })
@@ -66,8 +66,8 @@ func endpoint(p *testbed.Pod, is4 bool) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// Everything that must reach a pod's server does: from another pod and from
-// the node, over both transports and families, directly and by the Service.
+// A DNS pod is reachable from pods and the host, over both transports and families,
+// directly and through the Service.
 func TestReach(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
@@ -77,7 +77,7 @@ func TestReach(t *testing.T) {
 		for _, from := range []*testbed.Namespace{client.Namespace, l.Node.Namespace} {
 			for _, network := range []string{"udp", "tcp"} {
 				for _, server := range []netip.AddrPort{endpoint(dnsPod.Pod, is4), l.DNS.Addr(is4)} {
-					mustAsk(t, from, network, server, echo)
+					mustQuery(t, from, network, server, echo)
 				}
 			}
 		}
@@ -102,17 +102,16 @@ func TestNodeAddress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		mustAsk(t, client.Namespace, "udp", server, echo)
-		mustAsk(t, client.Namespace, "tcp", server, echo)
+		mustQuery(t, client.Namespace, "udp", server, echo)
+		mustQuery(t, client.Namespace, "tcp", server, echo)
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// A dead process in a living pod refuses; a pod that is gone is silent. That
-// difference makes the incident.
-func TestDeadProcessRefusesDeadPodIsSilent(t *testing.T) {
+// A crashed server refuses queries, but queries to a removed pod time out.
+func TestCrashRefusesAndKillTimesOut(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
 	pods := testenv.AddDNS(t, l, "dns-a", "dns-b")
@@ -126,10 +125,10 @@ func TestDeadProcessRefusesDeadPodIsSilent(t *testing.T) {
 	eachFamily(t, l, func(t *testing.T, is4 bool) {
 		for _, from := range []*testbed.Namespace{client.Namespace, l.Node.Namespace} {
 			for _, network := range []string{"udp", "tcp"} {
-				if _, err := ask(t, from, network, endpoint(pods[0].Pod, is4), echo, enough); !errors.Is(err, testbed.ErrRefused) {
+				if _, err := queryA(t, from, network, endpoint(pods[0].Pod, is4), echo, longTimeout); !errors.Is(err, testbed.ErrRefused) {
 					t.Errorf("%v over %s, dead process: %v, want ErrRefused", from, network, err)
 				}
-				if _, err := ask(t, from, network, endpoint(pods[1].Pod, is4), echo, brief); !errors.Is(err, testbed.ErrTimeout) {
+				if _, err := queryA(t, from, network, endpoint(pods[1].Pod, is4), echo, shortTimeout); !errors.Is(err, testbed.ErrTimeout) {
 					t.Errorf("%v over %s, dead pod: %v, want ErrTimeout", from, network, err)
 				}
 			}
@@ -137,9 +136,8 @@ func TestDeadProcessRefusesDeadPodIsSilent(t *testing.T) {
 	})
 }
 
-// The gateway swallows whatever is not on the node, and sends no ICMP error,
-// not even those that a socket would not show.
-func TestGatewayIsSilent(t *testing.T) {
+// The gateway drops packets without sending any ICMP error.
+func TestGatewayDrops(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
 	client := testenv.AddPod(t, l, "client")
@@ -150,7 +148,7 @@ func TestGatewayIsSilent(t *testing.T) {
 	// From the node too: the gateway has no route to a pod to send an error on.
 	for _, from := range []*testbed.Namespace{client.Namespace, l.Node.Namespace} {
 		for _, server := range servers {
-			if _, err := ask(t, from, "udp", netip.MustParseAddrPort(server), echo, brief); !errors.Is(err, testbed.ErrTimeout) {
+			if _, err := queryA(t, from, "udp", netip.MustParseAddrPort(server), echo, shortTimeout); !errors.Is(err, testbed.ErrTimeout) {
 				t.Errorf("from %v, %s: %v, want ErrTimeout", from, server, err)
 			}
 		}

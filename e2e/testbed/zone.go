@@ -14,7 +14,7 @@ const maxAlias = 10
 type Zone struct {
 	origin string
 	soa    *dns.SOA
-	names  map[string][]dns.RR // by folded owner; an empty non-terminal has no records
+	names  map[string][]dns.RR // by lowercase owner name; an empty non-terminal has no records
 }
 
 // ParseZone reads a zone from master-file text (RFC 1035 section 5) that must
@@ -56,11 +56,11 @@ func parentOf(name string) string {
 
 // find returns the records of a name, synthesised from a wildcard if need be.
 func (z *Zone) find(name string) (records []dns.RR, exists bool) {
-	folded := dns.CanonicalName(name)
-	if records, exists = z.names[folded]; exists {
+	lower := dns.CanonicalName(name)
+	if records, exists = z.names[lower]; exists {
 		return records, true
 	}
-	for parent := folded; parent != z.origin; {
+	for parent := lower; parent != z.origin; {
 		parent = parentOf(parent)
 		if wild, ok := z.names["*."+parent]; ok {
 			for _, rr := range wild {
@@ -104,23 +104,22 @@ func (z *Zone) answer(m *dns.Msg, q dns.Question) {
 		}
 		m.Answer = append(m.Answer, alias)
 		if name = alias.Target; !dns.IsSubDomain(z.origin, dns.CanonicalName(name)) {
-			return // the asker follows it
+			return // the client follows the CNAME
 		}
 	}
-	m.Ns = append(m.Ns, z.denial())
+	m.Ns = append(m.Ns, z.negativeSOA())
 }
 
-// denial is the SOA of a negative answer; its TTL is the lesser of the
-// record's own and MINIMUM, RFC 2308 section 3.
-func (z *Zone) denial() dns.RR {
+// negativeSOA returns the SOA for a negative response. Its TTL is the lesser of the
+// record's TTL and MINIMUM (RFC 2308, section 3).
+func (z *Zone) negativeSOA() dns.RR {
 	soa := *z.soa
 	soa.Hdr.Ttl = min(soa.Hdr.Ttl, soa.Minttl)
 	return &soa
 }
 
-// ClusterZone is the zone cluster.local of the laboratory's Services, with the
-// TTLs of a stock CoreDNS (30 s, denials 5 s). Every name below
-// uncached.svc.cluster.local exists, with TTL 0.
+// ClusterZone returns a cluster.local zone with a TTL of 30 s and a negative TTL of 5
+// s. Every name under uncached.svc.cluster.local exists, with TTL 0.
 func ClusterZone() *Zone {
 	return mustZone("cluster.local.", `
 $TTL 30
@@ -142,9 +141,8 @@ external.prod.svc      CNAME www.example.com.
 `)
 }
 
-// ExternalZone is the zone example.com: what stands for the world outside the
-// cluster. text.example.com does not fit into one UDP answer; every name below
-// uncached.example.com exists, with TTL 0.
+// ExternalZone returns the zone example.com. The TXT record of text.example.com is too
+// large for UDP. Every name under uncached.example.com exists, with TTL 0.
 func ExternalZone() *Zone {
 	long := strings.Repeat("\""+strings.Repeat("x", 250)+"\" ", 20)
 	return mustZone("example.com.", `
@@ -168,7 +166,7 @@ func RootZone() *Zone {
 	return mustZone(".", "@ 3600 SOA ns.invalid. hostmaster.invalid. 1 7200 1800 86400 3600\n")
 }
 
-// mustZone parses a zone of this file; the package's tests parse each.
+// mustZone parses a constant zone and panics on an error.
 func mustZone(origin, text string) *Zone {
 	z, err := ParseZone(origin, text)
 	if err != nil {

@@ -1,8 +1,7 @@
 /*
- * What getaddrinfo finds for each name on standard input: the addresses, each
- * once, in ascending order of their text, or the name of the error; then, in a line
- * of its own, the canonical name and the order of the families; then a line with a
- * dot.
+ * Calls getaddrinfo for each name on standard input. On success it prints the sorted
+ * addresses, then a line with the canonical name and the order of the families. On
+ * failure it prints the error code. A line with a single dot ends each result.
  */
 #define _GNU_SOURCE
 #include <netdb.h>

@@ -14,15 +14,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MemoryGroup is a memory cgroup with a limit, of either version, below or beside
-// the group of this process. The kernel kills in it what does not fit.
+// MemoryGroup is a cgroup (v1 or v2) with a memory limit.
 type MemoryGroup struct {
 	dir string
 	v2  bool
 }
 
-// NewMemoryGroup makes a group for the test. Its processes must end before the
-// test does: make it before the laboratory that they run in.
+// NewMemoryGroup creates a cgroup with a limit in bytes and removes it when the test
+// ends. Create it before the testbed, so that its processes exit first.
 func NewMemoryGroup(t testing.TB, limit int64) *MemoryGroup {
 	t.Helper()
 	Require(t)
@@ -41,7 +40,7 @@ func NewMemoryGroup(t testing.TB, limit int64) *MemoryGroup {
 				t.Errorf("remove the memory cgroup: %v", err)
 				return
 			}
-			time.Sleep(time.Millisecond) // its processes have ended; the kernel tells nobody when they are gone
+			time.Sleep(time.Millisecond) // exited processes leave the cgroup asynchronously
 		}
 	})
 	return g
@@ -68,9 +67,8 @@ func newMemoryGroup(limit int64) (*MemoryGroup, error) {
 	return nil, errors.Join(errs...)
 }
 
-// memoryGroups returns the groups in which another can be tried: this process's
-// own, and for version 2 those above it, since a group that has processes has no
-// groups with controllers in it.
+// memoryGroups returns the candidate parents: this process's cgroup and, for v2, its
+// ancestors. A v2 cgroup that has processes cannot delegate controllers.
 func memoryGroups() (dirs []string, v2 bool, err error) {
 	own, err := os.ReadFile("/proc/self/cgroup") // "4:memory:/a/b", "0::/a/b"
 	if err != nil {
@@ -128,8 +126,8 @@ func memoryMount(v2 bool) (mount, root string, err error) {
 	return "", "", fmt.Errorf("no memory cgroups are mounted: %w", fs.ErrNotExist)
 }
 
-// confine sets the limit. Version 1 counts the memory of sockets only where they
-// have a limit of their own.
+// confine sets the limit. cgroup v1 accounts socket memory only if it has its own
+// limit.
 func (g *MemoryGroup) confine(limit int64) error {
 	if g.v2 {
 		if err := g.write("memory.swap.max", "0"); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -146,8 +144,8 @@ func (g *MemoryGroup) confine(limit int64) error {
 // Procs is the file in which a process writes "0" to enter the group.
 func (g *MemoryGroup) Procs() string { return filepath.Join(g.dir, "cgroup.procs") }
 
-// Usage returns the octets that are charged to the group now: those of its
-// processes, and of the kernel on their behalf; and what of them is for sockets.
+// Usage returns the bytes charged to the cgroup, including kernel memory, and the part
+// of them used by sockets.
 func (g *MemoryGroup) Usage() (all, sockets int64, err error) {
 	if g.v2 {
 		all, err = g.number("memory.current")
@@ -159,16 +157,14 @@ func (g *MemoryGroup) Usage() (all, sockets int64, err error) {
 	return all + sockets, sockets, errors.Join(err, serr)
 }
 
-// Unreclaimable returns what of it is no page of a file, which the kernel can
-// take back.
+// Unreclaimable returns the usage in bytes without the page cache.
 func (g *MemoryGroup) Unreclaimable() (int64, error) {
 	all, _, err := g.Usage()
 	stat, serr := g.table("memory.stat")
 	return all - stat["active_file"] - stat["inactive_file"], errors.Join(err, serr)
 }
 
-// Kills returns how many processes were killed because the group had no memory
-// for them.
+// Kills returns the number of OOM kills in the cgroup.
 func (g *MemoryGroup) Kills() (int64, error) {
 	file := "memory.oom_control" // Linux 4.13
 	if g.v2 {

@@ -15,14 +15,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// leakTimeout bounds the wait for what ends on its own: threads and goroutines
-// that have been told to.
+// leakTimeout is how long threads and goroutines get to exit.
 const leakTimeout = 5 * time.Second
 
-// CheckLeaks fails the test if, when it and its other clean-ups are over, this
-// process still has a thread, a descriptor or a socket in a namespace other
-// than its own, a child process, or more goroutines than now. Call it first in
-// the test; the test must not be parallel.
+// CheckLeaks fails the test if it leaks a goroutine, a child process, or a thread or
+// descriptor in another network namespace. Call it before registering other cleanups.
+// It inspects the whole process, so the test must not be parallel.
 func CheckLeaks(t testing.TB) {
 	t.Helper()
 	goroutines := runtime.NumGoroutine()
@@ -38,10 +36,10 @@ func CheckLeaks(t testing.TB) {
 			}
 			if time.Now().After(deadline) {
 				stacks := make([]byte, 1<<16)
-				t.Errorf("left behind:\n%v\n%s", err, stacks[:runtime.Stack(stacks, true)])
+				t.Errorf("leaked:\n%v\n%s", err, stacks[:runtime.Stack(stacks, true)])
 				return
 			}
-			time.Sleep(time.Millisecond) // the end of a thread is not announced
+			time.Sleep(time.Millisecond)
 		}
 	})
 }
@@ -113,7 +111,7 @@ func namespaceOf(socket int) (string, bool) {
 	return name, err == nil
 }
 
-// children reports child processes, dead ones that nobody waited for included.
+// children reports child processes, including zombies.
 func children() error {
 	lists, err := filepath.Glob("/proc/self/task/*/children")
 	if err != nil {

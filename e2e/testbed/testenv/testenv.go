@@ -1,6 +1,5 @@
-// Package testenv is what kernel tests need around package lab: the decision
-// whether they can run, and a laboratory or namespace that ends with the test.
-// It is apart from lab so that the daemon does not link package testing.
+// Package testenv connects package testbed to package testing. It skips tests whose
+// prerequisites are missing, closes testbeds when a test ends, and checks for leaks.
 package testenv
 
 import (
@@ -18,8 +17,7 @@ import (
 // Missing into failures. .ci/run sets it.
 const RequireEnv = "DNSGUARD_REQUIRE_KERNEL"
 
-// Require skips a test that needs the kernel: in short mode, and where the
-// machine cannot hold a laboratory.
+// Require skips the test in short mode, or if the host cannot run a testbed.
 func Require(t testing.TB) {
 	t.Helper()
 	Long(t)
@@ -28,10 +26,9 @@ func Require(t testing.TB) {
 	}
 }
 
-var available = sync.OnceValue(testbed.Available) //nolint:gochecknoglobals // one answer for a machine
+var available = sync.OnceValue(testbed.Available) //nolint:gochecknoglobals // the probe runs once per process
 
-// Long skips the test in short mode, as `make test` runs it: it needs the kernel
-// or takes many seconds.
+// Long skips the test in short mode, which `make test` uses.
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
@@ -39,18 +36,17 @@ func Long(t testing.TB) {
 	}
 }
 
-// Missing skips the test because the machine lacks what err says: for a test
-// that needs more than Require checks and has probed it.
+// Missing skips the test because of the missing prerequisite that err describes. If
+// RequireEnv is set, the test fails instead.
 func Missing(t testing.TB, err error) {
 	t.Helper()
 	if os.Getenv(RequireEnv) == "1" {
-		t.Fatalf("%s=1 forbids to skip: %v", RequireEnv, err)
+		t.Fatalf("missing prerequisite with %s=1: %v", RequireEnv, err)
 	}
 	t.Skipf("missing: %v", err)
 }
 
-// RequireKernel skips the test on Linux before major.minor, which lacks what it
-// tests.
+// RequireKernel skips the test on kernels older than major.minor.
 func RequireKernel(t testing.TB, major, minor int) {
 	t.Helper()
 	var u unix.Utsname
@@ -67,33 +63,32 @@ func RequireKernel(t testing.TB, major, minor int) {
 	}
 }
 
-// RequireSpeed skips a test of losses under load in a run with the race
-// detector: it makes everything ten times slower, and the same test runs
-// without it.
+// RequireSpeed skips a load test under the race detector, whose tenfold slowdown would
+// itself cause lost queries.
 func RequireSpeed(t testing.TB) {
 	t.Helper()
 	if race {
-		t.Skip("the race detector is on: a load says nothing")
+		t.Skip("load tests do not run under the race detector")
 	}
 }
 
-// New builds a laboratory for the test.
+// New creates a testbed that is closed when the test ends.
 func New(t testing.TB) *testbed.Testbed {
 	t.Helper()
 	Require(t)
-	l, err := testbed.New()
+	tb, err := testbed.New()
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := l.Close(); err != nil {
-			t.Errorf("close the laboratory: %v", err)
+		if err := tb.Close(); err != nil {
+			t.Errorf("close the testbed: %v", err)
 		}
 	})
-	return l
+	return tb
 }
 
-// NewNamespace makes a lone namespace for the test.
+// NewNamespace creates an unconnected namespace that is closed when the test ends.
 func NewNamespace(t testing.TB, label string) *testbed.Namespace {
 	t.Helper()
 	Require(t)
@@ -110,28 +105,28 @@ func NewNamespace(t testing.TB, label string) *testbed.Namespace {
 }
 
 // AddPod adds a client pod.
-func AddPod(t testing.TB, l *testbed.Testbed, name string) *testbed.Pod {
+func AddPod(t testing.TB, tb *testbed.Testbed, name string) *testbed.Pod {
 	t.Helper()
-	p, err := l.AddPod(name)
+	p, err := tb.AddPod(name)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return p
 }
 
-// AddDNS adds pods with stand-in CoreDNS for the cluster's and the external
-// zone, and makes them the endpoints of the DNS Service.
-func AddDNS(t testing.TB, l *testbed.Testbed, names ...string) []*testbed.DNSPod {
+// AddDNS adds fake DNS pods that serve ClusterZone and ExternalZone, and makes them the
+// endpoints of kube-dns.
+func AddDNS(t testing.TB, tb *testbed.Testbed, names ...string) []*testbed.DNSPod {
 	t.Helper()
 	var pods []*testbed.DNSPod
 	for _, name := range names {
-		p, err := l.AddDNS(t.Context(), name, testbed.ClusterZone(), testbed.ExternalZone())
+		p, err := tb.AddDNS(t.Context(), name, testbed.ClusterZone(), testbed.ExternalZone())
 		if err != nil {
 			t.Fatal(err)
 		}
 		pods = append(pods, p)
 	}
-	if err := l.DNS.SetEndpoints(testbed.Endpoints(pods...)...); err != nil {
+	if err := tb.DNS.SetEndpoints(testbed.Endpoints(pods...)...); err != nil {
 		t.Fatal(err)
 	}
 	return pods
