@@ -6,7 +6,8 @@ TOOLS   := .cache/bin/.built
 export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
-.PHONY: build dist release test test-all fuzz lint fmt demo bench losses clean
+.PHONY: build dist release test test-all fuzz lint fmt demo bench bench-node bench-servers losses clean
+.NOTPARALLEL:
 build: ## bin/dnsguard, one static binary
 	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/dnsguard ./cmd/dnsguard
 dist: ## bin/dnsguard-linux-amd64 and -arm64
@@ -29,7 +30,11 @@ lint: $(TOOLS) ## static checks
 	scripts/lint.sh
 fmt: $(TOOLS)
 	.cache/bin/gofumpt -w $$(git ls-files '*.go')
-bench: build ## measure against peers; wants a quiet machine (root)
+bench: bench-node bench-servers ## both benchmarks; need an idle host (root)
+bench-node: build ## a typical node: no cache, NodeLocal DNSCache's configuration, dnsguard
+	scripts/deps.sh bench-node
+	go run ./bench/node $(NODEFLAGS)
+bench-servers: build ## cost per query, compared with other DNS caches
 	scripts/deps.sh bench
 	go build -C bench/peers -buildvcs=false -ldflags '-s -w' -o ../../.cache/bench/ ./coredns
 	go build -o .cache/bench/ ./bench/load ./bench/echo ./bench/run

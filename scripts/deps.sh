@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that a make target needs, and only those that are
 # missing. What cannot be installed it names; who needs it says so again.
-# Usage: scripts/deps.sh test|lint|bench
+# Usage: scripts/deps.sh test|lint|bench|bench-node
 set -euo pipefail
 
 case "${1:-}" in
@@ -20,13 +20,16 @@ test)
 lint)
 	packages=(make git ca-certificates gcc libc6-dev shellcheck)
 	;;
+bench-node)
+	packages=(gcc libc6-dev nftables)
+	;;
 bench)
 	# The peers that bench/run measures, and what compiles the load generator.
 	packages=(make git gcc libc6-dev iproute2 unbound dnsdist knot-resolver
 		pdns-recursor dnsmasq-base)
 	;;
 *)
-	echo "usage: $0 test|lint|bench" >&2
+	echo "usage: $0 test|lint|bench|bench-node" >&2
 	exit 2
 	;;
 esac
