@@ -4,16 +4,16 @@ import "encoding/binary"
 
 const (
 	headerLen  = 12
-	maxNameLen = 255 // octets of a name, the root's among them (RFC 1035 section 3.1)
+	maxNameLen = 255 // in bytes, including the root label (RFC 1035, section 3.1)
 	typeA      = 1
 	typeOPT    = 41
 )
 
-// answerer makes a reply function that answers any query in place: A with one
-// address, other types with an SOA (RFC 2308, so that caches may keep the NODATA).
-// What is no plain query gets no answer.
+// answerer returns a function that turns a query into its response in place. A queries
+// get one address, and other types a cacheable NODATA (RFC 2308). Malformed queries get
+// no response.
 func answerer(ttl uint32) func(buf []byte, n int) int {
-	// Both name the question by a compression pointer to offset 12.
+	// The owner name is a compression pointer to the question.
 	address := []byte{0xc0, headerLen, 0, typeA, 0, 1, 0, 0, 0, 0, 0, 4, 192, 0, 2, 1}
 	binary.BigEndian.PutUint32(address[6:], ttl)
 	soa := []byte{0, 0, 6, 0, 1, 0, 0, 0, 0, 0, 22, 0, 0} // owner, MNAME and RNAME: the root
@@ -33,7 +33,7 @@ func answerer(ttl uint32) func(buf []byte, n int) int {
 			buf[end] == 0 && binary.BigEndian.Uint16(buf[end+1:]) == typeOPT
 
 		buf[2] = buf[2]&0x01 | 0x80 // QR; opcode 0; RD as asked
-		buf[3] = 0x80               // RA: the stand-in plays a recursive server
+		buf[3] = 0x80               // RA, as from a recursive resolver
 		clear(buf[6:headerLen])
 		out := buf[:end]
 		if qtype == typeA {

@@ -1,10 +1,8 @@
-// Command echo is what the kernel alone costs: a UDP server that sets the QR bit
-// of whatever arrives and sends it back, in batches, on one thread. No DNS server
-// can be cheaper on the same sockets, so bench/run measures it beside them.
+// Command echo is the baseline for bench/run: a single-threaded UDP server that sets
+// the QR bit and returns each datagram, so it costs only the kernel's socket path.
 //
-// With -answer it is the stand-in for the rest of the world behind the forwarders
-// under test: every A question has the address 192.0.2.1, every other type NODATA,
-// at the same cost per packet.
+// With -answer it is the upstream of the caches under test. It answers A queries
+// with 192.0.2.1 and all other types with NODATA.
 //
 //	echo -listen 10.99.0.1:53
 //	echo -listen 10.99.0.2:53 -answer -ttl 3600
@@ -23,8 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// batchLen is how many datagrams move per system call: as many as the servers
-// beside it take, and the generator sends.
+// batchLen is the number of datagrams per system call, the same as the generator's.
 const batchLen = 64
 
 func main() {
@@ -52,8 +49,8 @@ func serve(addr netip.AddrPort, reply func(buf []byte, n int) int) error {
 	if err != nil {
 		return err
 	}
-	// One thread, nothing allocated: neither the collector nor the scheduler has
-	// anything to do, and both stay out of the measurement.
+	// The loop is single-threaded and does not allocate, so the garbage collector and the
+	// scheduler can be kept out of the measurement.
 	runtime.LockOSThread()
 	debug.SetGCPercent(-1)
 
@@ -71,7 +68,7 @@ func serve(addr netip.AddrPort, reply func(buf []byte, n int) int) error {
 				out = append(out, in.Reply(i, size))
 			}
 		}
-		// A client that went away is no reason to stop: skip what cannot be sent.
+		// Skip datagrams that cannot be sent: their client has gone.
 		for rest := out; len(rest) > 0; {
 			sent, errno := mmsg.Send(uintptr(fd), rest, 0)
 			if errno != 0 {

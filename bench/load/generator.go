@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// options is what a generator does, apart from for how long.
+// options configures a generator.
 type options struct {
 	server      netip.AddrPort
 	local       netip.Addr
@@ -22,7 +22,7 @@ type options struct {
 	tail        []byte        // what follows the question: an OPT record or nothing
 }
 
-// generator asks one server from one thread.
+// generator queries one server from one thread.
 type generator struct {
 	options
 	names  names
@@ -39,12 +39,13 @@ func newGenerator(o options, ns names) (*generator, error) {
 	if o.rate > 0 {
 		inFlight = int(o.rate*o.timeout.Seconds()) + batchLen
 	}
-	// Twice what is needed, since one late answer holds its slot while others turn.
+	// Allocate twice the window, because a late response keeps its slot while the ring
+	// advances.
 	depth := max(2*(inFlight/o.sourcePorts+1), batchLen)
 	g := &generator{
 		options: o,
 		names:   ns,
-		// Room for the largest answer that is asked for, at EDNS size 1232.
+		// Large enough for any response at an EDNS size of 1232.
 		inbox: mmsg.NewBatch(mmsg.Config{Len: batchLen, Size: 1232}),
 		base:  time.Now(),
 	}
@@ -75,10 +76,8 @@ func (g *generator) close() {
 // now is the generator's clock, in nanoseconds.
 func (g *generator) now() int64 { return int64(time.Since(g.base)) }
 
-// run asks for the given time, or n questions if n is not zero, whichever ends
-// first; then it waits for what is still in flight. Every query that it sent is
-// answered, or counted as lost, when it returns. during, if not nil, is called at
-// the end of the time, before the wait.
+// run sends queries for the given duration, or until n are sent if n is not 0. It then
+// calls during, if set, and waits until every query is answered or lost.
 func (g *generator) run(duration time.Duration, n uint64, during func()) *result {
 	r := &result{Rcodes: map[string]uint64{}}
 	start := g.now()
@@ -117,7 +116,7 @@ func (g *generator) run(duration time.Duration, n uint64, during func()) *result
 	}
 }
 
-// send asks what is due, and returns when the next query will be.
+// send sends the queries that are due and returns the time of the next one.
 func (g *generator) send(r *result, start, now int64, n uint64) (next int64) {
 	if g.rate > 0 {
 		next = g.sendByRate(r, start, now, n)
@@ -148,9 +147,8 @@ func (g *generator) sendByWindow(r *result, now int64, n uint64) (next int64) {
 	return now + int64(g.timeout)
 }
 
-// sendByRate asks every query whose time has come. A query keeps the time at which
-// it was scheduled even if it leaves late, so that a stall of the server, or of this
-// process, shows in every latency that it touched.
+// sendByRate sends every query that is due. Latency counts from the scheduled time even
+// if the query leaves late, which avoids coordinated omission.
 func (g *generator) sendByRate(r *result, start, now int64, n uint64) (next int64) {
 	for {
 		due := start + int64(float64(r.Sent)/g.rate*float64(time.Second))
@@ -172,7 +170,7 @@ func (g *generator) fill(p *port, r *result, due int64) {
 	g.flight++
 }
 
-// receive takes what has arrived on every port and returns how many datagrams.
+// receive reads from every port and returns the number of datagrams.
 func (g *generator) receive(r *result) (got int) {
 	for _, p := range g.ports {
 		if !p.inFlight() {
@@ -210,7 +208,7 @@ func (g *generator) wait(d time.Duration) {
 		return
 	}
 	ts := unix.NsecToTimespec(int64(d))
-	// Raw, like everything here: nothing else needs the processor.
+	// A raw system call is safe because no other goroutine needs to run.
 	_, _, _ = unix.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(unsafe.SliceData(g.polls))),
 		uintptr(len(g.polls)), uintptr(unsafe.Pointer(&ts)), 0, 0, 0)
 }

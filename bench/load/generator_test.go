@@ -40,7 +40,7 @@ func serve(t *testing.T, reply func(i int, query []byte) [][]byte) netip.AddrPor
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
-// good is the answer without records to a query.
+// good returns an empty NOERROR response to a query.
 func good(query []byte) []byte {
 	msg := append([]byte(nil), query...)
 	msg[2] |= 0x80
@@ -152,8 +152,8 @@ func TestGenerator(t *testing.T) {
 	}
 }
 
-// A server that stands still for a while must show in the open loop's latencies
-// for every query that was due meanwhile, asked or not.
+// In the open loop, a server stall must show in the latency of every query scheduled
+// during it.
 func TestOpenLoopCountsStalls(t *testing.T) {
 	testenv.Long(t)
 	const stall = 100 * time.Millisecond
@@ -211,7 +211,7 @@ func TestGeneratorRefused(t *testing.T) {
 		t.Errorf("got %+v, want %+v", countsOf(r), want)
 	}
 	if r.Refused == 0 {
-		t.Error("no send was refused, though nobody listens")
+		t.Error("no send was refused, although the port is closed")
 	}
 }
 

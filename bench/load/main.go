@@ -1,11 +1,10 @@
 // Command load is a DNS load generator that costs little more than the kernel's own
 // UDP path, so that what it measures is the server.
 //
-// It asks over UDP from one thread, in batches. Closed loop (-window): so many
-// queries are always in flight, for the highest rate. Open loop (-rate): so many
-// queries a second, each with its latency counted from the time at which it was
-// scheduled, so that a stalled server cannot hide its stalls. An answer counts only
-// if it carries the id and the exact question of a query in flight.
+// It sends batches of UDP queries from one thread. The closed loop (-window) keeps a
+// fixed number in flight, to find the maximum rate. The open loop (-rate) sends on a
+// schedule and measures latency from the scheduled time. A response counts only if it
+// matches the ID and the exact question of a query in flight.
 //
 //	load -server 10.99.0.1:53 -window 100 -names 'host-########.names.bench.example' -n 1000
 //	load -server 10.99.0.1:53 -rate 5000 -busy -pid 4711 -json
@@ -39,14 +38,14 @@ func run() error {
 	window := flag.Int("window", 100, "closed loop: queries in flight")
 	rate := flag.Float64("rate", 0, "open loop: queries a second; 0 means closed loop")
 	duration := flag.Duration("duration", 10*time.Second, "how long to measure")
-	warmup := flag.Duration("warmup", time.Second, "how long to ask the same way before that")
+	warmup := flag.Duration("warmup", time.Second, "how long to run before measuring")
 	timeout := flag.Duration("timeout", time.Second, "when a query counts as lost")
 	pattern := flag.String("names", "host-########.names.bench.example", "a name with # for digits, or @FILE with lines `name [type]`")
 	count := flag.Uint64("n", 1000, "distinct names of the pattern; 0: never the same one twice")
 	first := flag.Uint64("first", 0, "number of the first name with -n 0")
 	qtype := flag.String("type", "A", "query type")
 	edns := flag.Bool("edns", false, "send an OPT record, size 1232")
-	once := flag.Bool("once", false, "only ask each name once, to fill a cache, and report that")
+	once := flag.Bool("once", false, "query each name once, to fill a cache")
 	busy := flag.Bool("busy", false, "never sleep: no wake-up in the measured latency")
 	pids := flag.String("pid", "", "server's process `ids`, comma-separated, for CPU per query")
 	asJSON := flag.Bool("json", false, "write the result as JSON")
@@ -85,8 +84,7 @@ func run() error {
 		return err
 	}
 
-	// One thread, nothing allocated while it measures: neither the collector nor the
-	// scheduler has anything to do.
+	// The generator is single-threaded and does not allocate while it measures.
 	runtime.LockOSThread()
 	debug.SetGCPercent(-1)
 	g, err := newGenerator(o, ns)
@@ -98,7 +96,7 @@ func run() error {
 	var r *result
 	if *once {
 		if ns.count() == 0 {
-			return fmt.Errorf("-once wants a finite set of names")
+			return fmt.Errorf("-once requires a finite set of names")
 		}
 		r, err = measure(g, time.Hour, uint64(ns.count()), watched)
 	} else {
@@ -117,7 +115,7 @@ func run() error {
 	return r.writeText(os.Stdout)
 }
 
-// measure runs g once and sets its result beside the CPU time that passed.
+// measure runs g once and adds the CPU times to its result.
 func measure(g *generator, duration time.Duration, n uint64, pids []int) (*result, error) {
 	before, err := proc.CPU(pids...)
 	if err != nil {

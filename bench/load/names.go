@@ -11,13 +11,13 @@ import (
 	"github.com/miekg/dns"
 )
 
-// names yields the questions to ask, in wire form.
+// names yields question sections in wire format.
 type names interface {
 	// next writes one question over dst and returns its length.
 	next(dst []byte) int
 	// longest is the greatest length that next returns.
 	longest() int
-	// count is how many distinct questions there are, 0 for a stream without end.
+	// count returns the number of distinct questions, or 0 if it is unlimited.
 	count() int
 	// shuffle makes next choose at random from then on; before, it goes in order.
 	shuffle()
@@ -46,8 +46,8 @@ func newPattern(name, qtype string, n, first uint64) (*pattern, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Text offset i stands at wire offset i+1: each dot is the next label's length,
-	// the first label's stands before it.
+	// Text offset i is wire offset i+1: each dot becomes a length byte, and one more
+	// precedes the first label.
 	return &pattern{question: question, digits: question[start+1 : end+1], n: n, at: first, rng: rand.NewPCG(1, 2)}, nil
 }
 

@@ -11,8 +11,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// ask unpacks the next n questions.
-func ask(t *testing.T, ns names, n int) (got []string) {
+// nextQuestions unpacks the next n questions.
+func nextQuestions(t *testing.T, ns names, n int) (got []string) {
 	t.Helper()
 	for range n {
 		buf := make([]byte, ns.longest())
@@ -45,7 +45,7 @@ func TestPattern(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if diff := cmp.Diff(tt.want, ask(t, p, 3)); diff != "" {
+			if diff := cmp.Diff(tt.want, nextQuestions(t, p, 3)); diff != "" {
 				t.Error(diff)
 			}
 		})
@@ -59,7 +59,7 @@ func TestPatternShuffled(t *testing.T) {
 	}
 	p.shuffle()
 	seen := map[string]int{}
-	for _, q := range ask(t, p, 1000) {
+	for _, q := range nextQuestions(t, p, 1000) {
 		seen[q]++
 	}
 	if len(seen) != 10 {
@@ -85,7 +85,7 @@ func TestPatternErrors(t *testing.T) {
 
 func TestReadList(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "names")
-	text := "# what we ask\na.example\n\nb.example. AAAA\n  c.example\tmx\n"
+	text := "# a comment\na.example\n\nb.example. AAAA\n  c.example\tmx\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +94,7 @@ func TestReadList(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []string{"a.example. A", "b.example. AAAA", "c.example. MX", "a.example. A"}
-	if diff := cmp.Diff(want, ask(t, l, 4)); diff != "" {
+	if diff := cmp.Diff(want, nextQuestions(t, l, 4)); diff != "" {
 		t.Error(diff)
 	}
 

@@ -17,13 +17,13 @@ const (
 	// batchLen is how many datagrams move per system call. Larger batches gained
 	// nothing measurable and hold answers back.
 	batchLen = 64
-	// maxDepth is how many queries one source port can have in flight: its ids.
+	// maxDepth is the number of message IDs, which limits a port's queries in flight.
 	maxDepth = 1 << 16
 )
 
 // port is one source port: a connected socket and a ring of the queries in flight.
 // A query's id is the low 16 bits of its sequence number, which is also its place
-// in the ring; its bytes stay there until it is answered or given up.
+// in the ring; its bytes stay there until it is answered or expired.
 type port struct {
 	fd      int
 	packets []byte // stride bytes per slot
@@ -77,10 +77,10 @@ func (p *port) close() error {
 	return nil
 }
 
-// full says that no further query fits the ring.
+// full reports whether the ring has no free slot.
 func (p *port) full() bool { return p.slots[p.next&p.mask].live }
 
-// inFlight says that at least one query waits for its answer.
+// inFlight reports whether any query is waiting for its response.
 func (p *port) inFlight() bool { return p.oldest != p.next }
 
 // fill puts the next question of ns into the ring, as due at the given time.
@@ -106,31 +106,31 @@ func (p *port) flush() (refused uint64) {
 		i := p.unsent & p.mask
 		n := min(p.next-p.unsent, uint32(len(p.slots))-i)
 		sent, errno := mmsg.Send(uintptr(p.fd), p.headers[i:i+min(n, batchLen)], 0)
-		// ECONNREFUSED here belongs to an earlier query, whose answer was an ICMP
-		// error; reporting it has cleared it, so the same send is due again.
+		// ECONNREFUSED reports and clears the ICMP error of an earlier query, so retry the
+		// send.
 		if errno == unix.ECONNREFUSED {
 			refused++
 			continue
 		}
 		if errno != 0 {
 			refused++
-			sent = 1 // the kernel names the first of the batch; go on behind it
+			sent = 1 // the error belongs to the first datagram; skip it
 		}
 		p.unsent += uint32(sent)
 	}
 	return refused
 }
 
-// verdict says what a datagram was.
+// verdict classifies a received datagram.
 type verdict uint8
 
 const (
 	answered   verdict = iota
-	unexpected         // no query with that id is in flight: late or doubled
-	mismatched         // not an answer to the question that was asked under that id
+	unexpected         // no query with that id is in flight: late or duplicate
+	mismatched         // the ID is in flight, but with another question
 )
 
-// match takes an answer to one of the port's queries and returns when that was due.
+// match finds the query for a response and returns its scheduled time.
 func (p *port) match(msg []byte) (due int64, v verdict) {
 	if len(msg) < headerLen {
 		return 0, mismatched
@@ -152,7 +152,7 @@ func (p *port) match(msg []byte) (due int64, v verdict) {
 	return s.due, answered
 }
 
-// expire gives up the queries that were due before the given time.
+// expire counts the queries scheduled before the given time as lost.
 func (p *port) expire(before int64) (lost uint64) {
 	for p.oldest != p.next {
 		s := &p.slots[p.oldest&p.mask]

@@ -13,7 +13,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// result is what one run saw. Its JSON form is read by bench/run.
+// result is the outcome of one run. bench/run reads it as JSON.
 type result struct {
 	Server  string  `json:"server"`
 	Loop    string  `json:"loop"` // "window N" or "rate N"
@@ -24,7 +24,7 @@ type result struct {
 	Answered   uint64            `json:"answered"`
 	Lost       uint64            `json:"lost"`
 	Mismatched uint64            `json:"mismatched"` // right id, wrong question
-	Unexpected uint64            `json:"unexpected"` // no such id in flight: late or doubled
+	Unexpected uint64            `json:"unexpected"` // no such id in flight: late or duplicate
 	Refused    uint64            `json:"refused"`    // errors of send and receive
 	Truncated  uint64            `json:"truncated"`
 	Rcodes     map[string]uint64 `json:"rcodes"`
@@ -33,10 +33,11 @@ type result struct {
 	Latency latency `json:"latency_us"`
 	CPU     *cpu    `json:"server_cpu,omitempty"`
 	// Together is the CPU time of server and generator, in microseconds per answered
-	// query. Answers of the tap come from the generator's own system calls.
+	// query. Kernel hits are charged to the generator, because the datapath runs in its
+	// system calls.
 	Together float64 `json:"cpu_us_per_query,omitempty"`
-	// Busy is the share of its time that the generator computed. Near 1 without
-	// -busy, it was the limit and not the server.
+	// Busy is the generator's CPU utilization. A value near 1 without -busy means that
+	// the generator was the bottleneck.
 	Busy float64 `json:"generator_busy"`
 
 	elapsed        time.Duration

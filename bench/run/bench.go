@@ -46,7 +46,7 @@ type bench struct {
 	tools    string // directory of load and echo
 	duration time.Duration
 	upstream *testbed.Process
-	target   string // whom the generator asks
+	target   string // the address that the generator queries
 }
 
 // sample is one round of one server: metric to value.
@@ -73,9 +73,8 @@ type load struct {
 
 func (b *bench) startUpstream(ctx context.Context) (err error) {
 	b.upstream, err = b.network.client.Start(testbed.Command{
-		Path: "taskset",
-		Args: []string{"-c", clientCPU, filepath.Join(b.tools, "echo"), "-answer", "-listen", clientAddr + ":53"},
-		// What it says goes where the server's words go: to whoever watches.
+		Path:   "taskset",
+		Args:   []string{"-c", clientCPU, filepath.Join(b.tools, "echo"), "-answer", "-listen", clientAddr + ":53"},
 		Stderr: os.Stderr,
 	})
 	if err != nil {
@@ -91,7 +90,7 @@ func (b *bench) round(ctx context.Context, s installed) (sample, error) {
 		m[startup] = float64(took) / float64(time.Millisecond)
 		return b.rates(ctx, s, p, m)
 	})
-	if err != nil || s.limit {
+	if err != nil || s.baseline {
 		return m, err
 	}
 	err = b.with(ctx, s, func(p *testbed.Process, _ time.Duration) error { return b.memory(ctx, s, p, m) })
@@ -117,8 +116,8 @@ func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sa
 		return err
 	}
 	// CPU time comes in steps of 10 ms.
-	if asked := after.Sub(before).Total(); asked > max(b.duration/50, 50*time.Millisecond) {
-		return fmt.Errorf("hits at saturation: not hits: the upstream worked for %v", asked)
+	if used := after.Sub(before).Total(); used > max(b.duration/50, 50*time.Millisecond) {
+		return fmt.Errorf("hits at saturation: not hits: the upstream worked for %v", used)
 	}
 	m[hitQPS], m[hitCPU], m[hitTogether] = saturated.QPS, saturated.CPU.Both, saturated.Together
 	m[lost] = float64(saturated.Lost + saturated.Mismatched)
@@ -137,7 +136,7 @@ func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sa
 		m[at.cpu], m[at.p50], m[at.p99], m[at.p999] = l.CPU.Both, l.Latency.P50, l.Latency.P99, l.Latency.P999
 		m[lost] += float64(l.Lost + l.Mismatched)
 	}
-	// As clients are: they sleep until an answer comes.
+	// Real clients block while they wait for the response.
 	many, err := b.load(ctx, append(hits, "-rate", "5000")...)
 	if err != nil {
 		return fmt.Errorf("hits of a sleeping client: %w", err)
@@ -148,7 +147,7 @@ func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sa
 		return fmt.Errorf("hits one at a time: %w", err)
 	}
 	m[wait] = single.Latency.P50
-	if s.limit {
+	if s.baseline {
 		return nil
 	}
 	misses, err := b.load(ctx, "-n", "0", "-first", strconv.Itoa(manyNames), "-window", strconv.Itoa(window),
@@ -198,19 +197,19 @@ func (b *bench) with(ctx context.Context, s installed, f func(p *testbed.Process
 	for name, text := range s.files {
 		files[strings.TrimPrefix(filepath.Join(runDir, name), "/run/")] = []byte(text)
 	}
-	if s.tap {
-		ordinary, err := b.network.beyond.Start(testbed.Command{
-			Path: "taskset", Args: []string{"-c", serverCPU, filepath.Join(b.tools, "echo"), "-answer", "-listen", beyondAddr + ":53"},
+	if s.intercepts {
+		kubeDNS, err := b.network.kubeDNS.Start(testbed.Command{
+			Path: "taskset", Args: []string{"-c", serverCPU, filepath.Join(b.tools, "echo"), "-answer", "-listen", kubeDNSAddr + ":53"},
 			Stderr: os.Stderr,
 		})
 		if err != nil {
 			return err
 		}
-		defer func() { _ = ordinary.Stop(context.WithoutCancel(ctx)) }()
-		end, err := b.network.ordinaryPath()
+		defer func() { _ = kubeDNS.Stop(context.WithoutCancel(ctx)) }()
+		end, err := b.network.addKubeProxy()
 		defer func() { _ = end() }()
 		if err != nil {
-			return fmt.Errorf("lead the ClusterIP: %w", err)
+			return fmt.Errorf("install kube-proxy's rules: %w", err)
 		}
 	}
 	begin := time.Now()
@@ -227,18 +226,18 @@ func (b *bench) with(ctx context.Context, s installed, f func(p *testbed.Process
 	defer func() {
 		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
-		_ = p.Stop(stopping) // how it ends is not what is measured
+		_ = p.Stop(stopping) // the exit status is irrelevant
 		if err != nil {
-			err = fmt.Errorf("%w; %s said: %s", err, s.name, bytes.TrimSpace(output.Bytes()))
+			err = fmt.Errorf("%w; output of %s: %s", err, s.name, bytes.TrimSpace(output.Bytes()))
 		}
 	}()
-	if s.tap {
-		if err := b.awaitTap(ctx, p); err != nil {
+	if s.intercepts {
+		if err := b.awaitDatapath(ctx, p); err != nil {
 			return err
 		}
 	}
 	b.target = serverAddr
-	if s.tap {
+	if s.intercepts {
 		b.target = clusterIP
 	}
 	if err := b.awaitAnswer(ctx, p, b.target); err != nil {
@@ -247,9 +246,9 @@ func (b *bench) with(ctx context.Context, s installed, f func(p *testbed.Process
 	return f(p, time.Since(begin))
 }
 
-// awaitTap waits until dnsguard says that it answers at the client's link: until then, and
-// where it does not, another server answers.
-func (b *bench) awaitTap(ctx context.Context, p *testbed.Process) error {
+// awaitDatapath waits until dnsguard is ready. Until then kube-dns answers the
+// ClusterIP.
+func (b *bench) awaitDatapath(ctx context.Context, p *testbed.Process) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -268,7 +267,7 @@ func (b *bench) awaitTap(ctx context.Context, p *testbed.Process) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("wait for the tap: %w", ctx.Err())
+			return fmt.Errorf("wait for the datapath: %w", ctx.Err())
 		case <-p.Done():
 			return errors.Join(errors.New("server ended before it was ready"), p.Err())
 		case <-time.After(time.Millisecond):
@@ -276,7 +275,7 @@ func (b *bench) awaitTap(ctx context.Context, p *testbed.Process) error {
 	}
 }
 
-// awaitAnswer asks until the process p answers at addr.
+// awaitAnswer queries addr until the process p responds.
 func (b *bench) awaitAnswer(ctx context.Context, p *testbed.Process, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
@@ -288,7 +287,7 @@ func (b *bench) awaitAnswer(ctx context.Context, p *testbed.Process, addr string
 	query := new(dns.Msg).SetQuestion("ready.bench.example.", dns.TypeA)
 	packed, err := query.Pack()
 	if err != nil {
-		return fmt.Errorf("pack the first question: %w", err)
+		return fmt.Errorf("pack the first query: %w", err)
 	}
 	buf := make([]byte, 1232)
 	for {
@@ -299,14 +298,14 @@ func (b *bench) awaitAnswer(ctx context.Context, p *testbed.Process, addr string
 			return errors.Join(errors.New("server ended before its first answer"), p.Err())
 		default:
 		}
-		// Until it listens the kernel refuses; that costs no time worth waiting.
+		// Writes are refused until the server listens.
 		if _, err := conn.Write(packed); err == nil {
 			if err := conn.SetReadDeadline(time.Now().Add(2 * time.Millisecond)); err != nil {
 				return fmt.Errorf("wait for the first answer: %w", err)
 			}
 			n, err := conn.Read(buf)
-			// The echo's answer has no answer section; a server's SERVFAIL, while
-			// it does not yet trust its upstream, is not an answer.
+			// Check only the rcode: the echo server returns no records, and some servers
+			// return SERVFAIL until their first health check.
 			if err == nil && n >= 12 && buf[0] == packed[0] && buf[1] == packed[1] && buf[3]&0x0f == 0 {
 				return nil
 			}
@@ -315,13 +314,13 @@ func (b *bench) awaitAnswer(ctx context.Context, p *testbed.Process, addr string
 	}
 }
 
-// resident is a server's memory as a figure.
+// resident returns the server's RSS in bytes.
 func resident(p *testbed.Process) (float64, error) {
 	bytes, err := proc.RSS(p.Pid())
 	return float64(bytes), err
 }
 
-// fill has the first n names cached.
+// fill loads the first n names into the cache.
 func (b *bench) fill(ctx context.Context, n int) error {
 	l, err := b.load(ctx, "-once", "-n", strconv.Itoa(n), "-window", "20", "-timeout", "5s")
 	if err != nil {

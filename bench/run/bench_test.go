@@ -8,8 +8,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// The whole apparatus, on the one server that is always there: namespaces, wire,
-// server, generator, report. Its figures mean nothing here.
+// Runs a complete round against the echo server. The figures are not checked.
 func TestRoundOfEcho(t *testing.T) {
 	testenv.Require(t)
 	tools := t.TempDir()

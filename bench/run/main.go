@@ -1,14 +1,13 @@
-// Command run measures dnsguard beside its peers on this machine.
+// Command run compares the cost per query of dnsguard and other DNS caches.
 //
-// It joins two network namespaces with a veth pair: the server alone on CPU 0, the
-// load generator and the stand-in upstream on CPU 1. Servers take turns, round by
-// round, so that whatever drifts drifts for all of them; every figure is the median
-// of the rounds, with the least and the greatest beside it. Servers that are not
-// installed are left out. It writes results.json, results.md and results.svg.
+// The server runs on CPU 0. The load generator and the fake upstream run on CPU 1, in
+// another network namespace. Every round measures all servers, so that drift affects
+// them equally. It writes the median and range of the rounds to results.json,
+// results.md and results.svg.
 //
-//	make bench                                     # final figures: a quiet machine, about half an hour
-//	make bench BENCHFLAGS='-rounds 1 -duration 2s' # does it work
-//	run -from bench/results/results.json           # only write the table and the plot again
+//	make bench-servers
+//	make bench-servers BENCHFLAGS='-rounds 1 -duration 1s'
+//	run -from bench/results/results.json    # regenerate the table and the plot
 package main
 
 import (
@@ -49,7 +48,7 @@ func run(ctx context.Context) error {
 	paths := map[string]string{
 		"echo":     filepath.Join(tools, "echo"),
 		"coredns":  filepath.Join(tools, "coredns"),
-		"dnsguard": "bin/dnsguard", "dnsguard-tap": "bin/dnsguard",
+		"dnsguard": "bin/dnsguard", "dnsguard-ebpf": "bin/dnsguard",
 	}
 	flag.Func("path", "`name=file`: a server's program, if not on $PATH (repeat)", func(s string) error {
 		name, file, ok := strings.Cut(s, "=")

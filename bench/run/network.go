@@ -14,19 +14,19 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-// The ends of the wires. Nothing but the namespaces ever sees them.
+// Addresses inside the namespaces.
 const (
-	serverAddr = "10.99.0.1"
-	clientAddr = "10.99.0.2"
-	beyondAddr = "10.98.0.2"  // a DNS server on the ordinary path, behind the server's namespace
-	clusterIP  = "10.96.0.10" // which leads there
+	serverAddr  = "10.99.0.1"
+	clientAddr  = "10.99.0.2"
+	kubeDNSAddr = "10.98.0.2"  // the endpoint of kube-dns
+	clusterIP   = "10.96.0.10" // of kube-dns
 )
 
-// network is a server's and a client's namespace, joined by one veth pair: no
-// bridge, no rules, no connection tracking. The tap needs a third one: what it does not
-// answer is forwarded there.
+// network is a server and a client namespace joined by a veth pair, without rules or
+// conntrack. A third namespace holds kube-dns, which answers the datapath's access
+// probes.
 type network struct {
-	server, client, beyond *testbed.Namespace
+	server, client, kubeDNS *testbed.Namespace
 }
 
 func newNetwork() (_ *network, err error) {
@@ -39,7 +39,7 @@ func newNetwork() (_ *network, err error) {
 	for _, ns := range []struct {
 		to    **testbed.Namespace
 		label string
-	}{{&n.server, "server"}, {&n.client, "client"}, {&n.beyond, "beyond"}} {
+	}{{&n.server, "server"}, {&n.client, "client"}, {&n.kubeDNS, "kubedns"}} {
 		if *ns.to, err = testbed.NewNamespace(ns.label); err != nil {
 			return nil, err
 		}
@@ -47,7 +47,7 @@ func newNetwork() (_ *network, err error) {
 	if err := n.join(n.client, "client0", clientAddr, serverAddr); err != nil {
 		return nil, err
 	}
-	if err := n.join(n.beyond, "beyond0", beyondAddr, "10.98.0.1"); err != nil {
+	if err := n.join(n.kubeDNS, "kubedns0", kubeDNSAddr, "10.98.0.1"); err != nil {
 		return nil, err
 	}
 	return n, n.server.Do(func() error {
@@ -55,12 +55,12 @@ func newNetwork() (_ *network, err error) {
 	})
 }
 
-// ordinaryPath leads clusterIP to beyondAddr, as kube-proxy does, until the function that it
-// returns is called: other servers are measured without rules.
-func (n *network) ordinaryPath() (end func() error, err error) {
+// addKubeProxy installs kube-proxy's rules for clusterIP and returns a function that
+// removes them. The other servers are measured without rules.
+func (n *network) addKubeProxy() (end func() error, err error) {
 	s, err := testbed.NewProxy(n.server).AddService("dns", netip.MustParseAddrPort(clusterIP+":53"))
 	if err == nil {
-		err = s.SetEndpoints(netip.MustParseAddrPort(beyondAddr + ":53"))
+		err = s.SetEndpoints(netip.MustParseAddrPort(kubeDNSAddr + ":53"))
 	}
 	return func() error {
 		return n.server.Do(func() error {
@@ -123,7 +123,7 @@ func configure(name, addr string) error {
 	return nil
 }
 
-// awaitCarrier polls, for a veth has no event of its own that says "packets pass".
+// awaitCarrier waits until the interface is operational.
 func awaitCarrier(name string) error {
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		link, err := netlink.LinkByName(name)
@@ -139,7 +139,7 @@ func awaitCarrier(name string) error {
 
 func (n *network) close() error {
 	var errs []error
-	for _, ns := range []*testbed.Namespace{n.server, n.client, n.beyond} {
+	for _, ns := range []*testbed.Namespace{n.server, n.client, n.kubeDNS} {
 		if ns != nil {
 			errs = append(errs, ns.Close())
 		}

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Measures of the plot, in pixels.
+// Dimensions of the plot, in pixels.
 const (
 	plotWidth   = 860
 	panelWidth  = plotWidth / 2

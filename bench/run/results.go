@@ -52,7 +52,7 @@ const (
 	binarySize    metric = "binary_bytes"
 )
 
-// results is everything that was measured and on what.
+// results holds all measurements and a description of the host.
 type results struct {
 	Date     string          `json:"date"`
 	Kernel   string          `json:"kernel"`
@@ -150,7 +150,7 @@ func (r *results) write(dir string) error {
 	)
 }
 
-// quiet says that nothing much ran on the machine before the first round.
+// quiet reports whether the host was idle before the first round.
 func (r *results) quiet() bool {
 	const much = 0.5
 	minute, _, _ := strings.Cut(r.Load, " ")

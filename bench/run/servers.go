@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// runDir is where a server finds its files: a /run of its own.
+// runDir holds a server's files, in its private /run.
 const runDir = "/run/bench"
 
 // cacheEntries is how many names every cache is configured to hold, so that the
@@ -23,18 +23,18 @@ type server struct {
 	name    string
 	program string
 	args    []string
-	version []string          // arguments that make it say its version
+	version []string          // arguments that print the version
 	files   map[string]string // below runDir
-	// limit marks the echo: it has no cache to miss or to fill.
-	limit bool
-	// tap marks the server that answers at the client's link what is sent to clusterIP.
-	tap bool
-	// preallocates marks a cache that takes all its memory at the start: its growth
-	// says nothing about an entry.
+	// baseline marks the echo server, which has no cache.
+	baseline bool
+	// intercepts marks the server that answers queries to clusterIP at the client's veth.
+	intercepts bool
+	// preallocates marks a cache that allocates all memory at startup, so that the size
+	// of an entry cannot be measured.
 	preallocates bool
 }
 
-// installed is a server whose program is on this machine.
+// installed is a server whose binary was found.
 type installed struct {
 	server
 	path        string
@@ -46,7 +46,7 @@ func servers() []server {
 	const listen, upstream = serverAddr, clientAddr
 	return []server{
 		{
-			name: "echo", program: "echo", limit: true,
+			name: "echo", program: "echo", baseline: true,
 			args: []string{"-listen", listen + ":53"},
 		},
 		{
@@ -64,7 +64,7 @@ log: {level: warn}
 `},
 		},
 		{
-			name: "dnsguard-tap", program: "dnsguard", version: []string{"version"}, tap: true,
+			name: "dnsguard-ebpf", program: "dnsguard", version: []string{"version"}, intercepts: true,
 			args: []string{"run", "--config", runDir + "/dnsguard.yaml"},
 			files: map[string]string{
 				"dnsguard.yaml": `
@@ -86,6 +86,13 @@ spec:
   clusterIP: ` + clusterIP + `
   clusterIPs: [` + clusterIP + `]
   ports: [{name: dns, port: 53, protocol: UDP}]
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: kube-dns, namespace: kube-system, labels: {kubernetes.io/service-name: kube-dns}}
+addressType: IPv4
+ports: [{name: dns, port: 53, protocol: UDP}]
+endpoints: [{addresses: [` + kubeDNSAddr + `]}]
 `,
 			},
 		},
@@ -179,8 +186,8 @@ policy.add(policy.all(policy.STUB('` + upstream + `')))
 	}
 }
 
-// choose finds the servers to measure: those named in only, which must be there, or
-// all that are. paths overrides where a server's program is.
+// choose returns the servers named in only, or all installed ones if only is empty.
+// paths overrides the location of binaries.
 func choose(ctx context.Context, only string, paths map[string]string) ([]installed, error) {
 	var wanted []string
 	if only != "" {
@@ -198,7 +205,7 @@ func choose(ctx context.Context, only string, paths map[string]string) ([]instal
 		case wanted != nil:
 			return nil, err
 		default:
-			fmt.Fprintf(os.Stderr, "leaving out %s: %v\n", s.name, err)
+			fmt.Fprintf(os.Stderr, "skipping %s: %v\n", s.name, err)
 		}
 		wanted = slices.DeleteFunc(wanted, func(name string) bool { return name == s.name })
 	}
@@ -212,7 +219,7 @@ func find(ctx context.Context, s server, path string) (installed, error) {
 	if path == "" {
 		path = s.program
 	}
-	// Debian keeps daemons where not every user's $PATH goes.
+	// /usr/sbin is not in every user's $PATH.
 	full, err := exec.LookPath(path)
 	if err != nil && filepath.Base(path) == path {
 		full, err = exec.LookPath("/usr/sbin/" + path)
@@ -238,8 +245,8 @@ func find(ctx context.Context, s server, path string) (installed, error) {
 	return i, nil
 }
 
-// versionLine is what a program says of itself in its first line of words, from its
-// name on: pdns_recursor logs it, with the time in front.
+// versionLine returns the first non-empty line, without the timestamp that
+// pdns_recursor prepends.
 func versionLine(text string) string {
 	for line := range strings.Lines(text) {
 		if line = strings.TrimSpace(line); line != "" {

@@ -17,26 +17,26 @@ type column struct {
 // markdown is the report: for every table the medians, each with its spread.
 func (r *results) markdown() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, `# Measured beside its peers
+	fmt.Fprintf(&b, `# Cost per query, compared with other DNS caches
 
 %s; kernel %s; %s; %s. %d rounds, %s per measurement, servers taking turns; load average at
-the start %s. Cells are the median of the rounds (least – greatest).
+the start %s. Cells are the median of the rounds (minimum – maximum).
 
 Two namespaces joined by a veth pair, no rules, no connection tracking; the server alone on
-CPU 0, generator and stand-in upstream on CPU 1. Queries of 51 bytes for A without EDNS,
-answers of 67; every server is a forwarder on one thread with room for all names. Trust
-ratios within this page; absolute figures change with the machine and the day.
+CPU 0, generator and fake upstream on CPU 1. Queries of 51 bytes for A without EDNS,
+answers of 67; every server is a forwarder on one thread with capacity for all names. Compare
+ratios within this page; absolute figures change between hosts and runs.
 
 ![CPU per query and memory per entry](results.svg)
 `, r.Date, r.Kernel, r.CPU, r.Go, r.Rounds, r.Duration, r.Load)
 
 	if !r.quiet() {
-		b.WriteString("\n**The machine was busy with other things: these figures are provisional.**\n")
+		b.WriteString("\n**The host was not idle: these figures are provisional.**\n")
 	}
 	r.table(&b, "Hits at saturation", "1,000 names, 100 queries in flight on 4 source ports. CPU is the server's, user and system, per answer.", []column{
 		{"queries/s", hitQPS, 1, 0}, {"CPU µs/query", hitCPU, 1, 2}, {"lost", lost, 1, 0},
 	})
-	r.table(&b, "Hits, as clients see them", "CPU of server and client together, per answer: the tap answers within the client's own system call. The client sleeps until an answer comes; its wait is that of one query at a time.", []column{
+	r.table(&b, "Hits, as clients see them", "CPU of server and client together, per answer: the eBPF datapath answers within the client's own system call. The client sleeps until an answer comes; its wait is that of one query at a time.", []column{
 		{"saturation: CPU µs", hitTogether, 1, 2}, {"5,000/s: CPU µs", together5k, 1, 1}, {"wait, p50 µs", wait, 1, 0},
 	})
 	r.table(&b, "Hits at a fixed rate", "Open loop, latency from the scheduled time, the client never sleeping.", []column{
@@ -49,7 +49,7 @@ ratios within this page; absolute figures change with the machine and the day.
 		{"p99 µs", p99At5k, 1, 0},
 		{"p99.9 µs", p999At5k, 1, 0},
 	})
-	r.table(&b, "Misses", "No name twice, 100 in flight; then 1,000 a second, the client sleeping meanwhile. The stand-in upstream answers at once, on the generator's CPU.", []column{
+	r.table(&b, "Misses", "Unique names, 100 in flight; then 1,000 a second, the client sleeping meanwhile. The fake upstream answers at once, on the generator's CPU.", []column{
 		{"queries/s", missQPS, 1, 0},
 		{"CPU µs/query", missCPU, 1, 2},
 		{"with the client", missTogether, 1, 2},
@@ -57,7 +57,7 @@ ratios within this page; absolute figures change with the machine and the day.
 		{"1,000/s: CPU µs with the client", missTogether1k, 1, 1},
 		{"p50 µs", missP50, 1, 0},
 	})
-	r.table(&b, "Memory and size", "Resident memory; bytes per entry between 10,000 and 100,000 names (dnsmasq takes all of its 200,000 at the start). Start is from exec to the first forwarded answer. The program file alone, without its shared libraries.", []column{
+	r.table(&b, "Memory and size", "Resident memory; bytes per entry between 10,000 and 100,000 names (dnsmasq takes all of its 200,000 at the start). Start is from exec to the first forwarded answer. The binary's size excludes shared libraries.", []column{
 		{"empty MiB", rssEmpty, 1 << 20, 1},
 		{"10k MiB", rssFew, 1 << 20, 1},
 		{"100k MiB", rssMany, 1 << 20, 1},

@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// Times is CPU time, all threads of a process together.
+// Times is the CPU time of all threads of a process.
 type Times struct{ User, System time.Duration }
 
-// Sub is what was used between o and t.
+// Sub returns t - o.
 func (t Times) Sub(o Times) Times { return Times{t.User - o.User, t.System - o.System} }
 
 // Total is user and system time together.
