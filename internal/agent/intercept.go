@@ -71,6 +71,7 @@ func (a *agent) updateInterceptor() {
 		return
 	}
 	s := a.interceptSettings
+	s.CheckUpstream = a.forwarder.CheckService
 	a.down = a.serviceDown()
 	s.UpstreamUnusable = a.down
 	switch {

@@ -101,7 +101,7 @@ func (a *access) update(s *Settings) {
 	defer a.unlock()
 	if a.settings != nil && a.settings.outage() && !s.outage() {
 		for _, p := range a.paths {
-			p.lostAt = time.Time{}
+			p.lostAt, p.losses = time.Time{}, 0
 		}
 	}
 	a.settings = s

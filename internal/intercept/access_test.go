@@ -3,6 +3,8 @@ package intercept
 import (
 	"math/rand/v2"
 	"net/netip"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -159,23 +161,58 @@ func TestOutageIsNeverADenial(t *testing.T) {
 	}
 }
 
+// A policy that admits the node only over TCP leaves the upstream usable but drops its controls.
 func TestOtherPodsCountAsControls(t *testing.T) {
 	run(t, func(f *fake) {
-		f.setNetwork(dropIf(func(from netip.Addr) bool { return from == nodeIP || from == podA.Client }))
-		first := f.send(podA, false)
+		f.expect(podA, forwarded, rtt)
+		sleep(time.Minute)
+		f.setNetwork(dropIf(func(from netip.Addr) bool { return from != podB.Client }))
 		f.expect(podB, forwarded, rtt)
-		<-first
-		f.expect(pod(3), forwarded, rtt)
-		sleep(probeInterval)
+		f.expect(podA, reinjected, probeWindow)
+		sleep(probeWindow)
 		f.expectVerdict(podA, Denied)
 	})
+}
+
+// A full conntrack table or an overloaded CoreDNS lets a few controls through. If those counted,
+// allowed pods would be denied one by one, and stay denied, when they need the cache most.
+func TestHeavyLossIsAnOutage(t *testing.T) {
+	for _, percent := range []int{80, 90, 95, 99} {
+		run(t, func(f *fake) {
+			var served, sent atomic.Int64
+			var pods sync.WaitGroup
+			for n := range byte(100) {
+				f.expect(pod(n), forwarded, rtt)
+				pods.Go(func() {
+					for range 280 {
+						time.Sleep(rand.N(2 * time.Second))
+						sent.Add(1)
+						if got := <-f.send(pod(n), false); got == forwarded || got == cachedOnly {
+							served.Add(1)
+						}
+					}
+				})
+				sleep(testLease / 100)
+			}
+			f.setNetwork(dropIf(func(netip.Addr) bool { return rand.IntN(100) < percent }))
+			pods.Wait()
+			share := 100 * float64(served.Load()) / float64(sent.Load())
+			f.Logf("%d %% of probes and controls lost: %.1f %% of queries served", percent, share)
+			if share < 95 {
+				f.Error("want at least 95 %")
+			}
+		})
+	}
 }
 
 func TestOutageKeepsVerdicts(t *testing.T) {
 	for name, detect := range map[string]func(*fake){
 		"upstream unusable": (*fake).beginOutage,
 		"no endpoints":      func(f *fake) { f.update(func(s *Settings) { s.EndpointsCurrent = true }) },
-		"controls lost":     func(f *fake) { f.expect(pod(3), reinjected, probeWindow) },
+		"controls lost": func(f *fake) {
+			f.expect(pod(3), reinjected, probeWindow)
+			equal(f, "health checks", &f.checks, 1)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fake) {

@@ -9,7 +9,7 @@
 //
 // The datapath answers before any policy engine sees a packet, so a pod is served only while it
 // holds a lease, which an answered probe grants. policy.go has the decision as a pure function,
-// access.go the leases, and probes.go the timing of probes and controls.
+// access.go the leases, probes.go the probes, and controls.go what lost probes are compared with.
 // docs/design/0005-interception.md gives the reasons.
 //
 // # Invariants

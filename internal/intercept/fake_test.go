@@ -91,6 +91,7 @@ type fake struct {
 	calls       []string           // to the node, without repetitions
 	probes      map[netip.Addr]int // by source
 	closed      []datapath.Key     // by clientBypassed
+	checks      int                // of the upstream
 	conditions  map[string]string
 	kernelCache resolver.KernelCache
 	policy      resolver.ReinjectPolicy
@@ -107,6 +108,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{}, lastHit: map[datapath.Key]time.Time{},
 			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[string]string{},
 		}
+		f.settings.CheckUpstream = func() { f.locked(func() { f.checks++ }) }
 		for _, s := range setup {
 			s(f)
 		}

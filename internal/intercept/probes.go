@@ -2,7 +2,6 @@ package intercept
 
 import (
 	"context"
-	"net/netip"
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
@@ -17,13 +16,10 @@ const (
 	probeWindow   = maxProbes * probeInterval
 	// fewProbes replaces maxProbes when no reply is expected: for a denied client, and during an
 	// outage, when every node's probes add to the load of a recovering CoreDNS. It is also the
-	// number of controls at each end of a series that can support a denial. More would let heavy
-	// random loss, as from a full conntrack table, pass for a policy.
+	// number of controls at each end of a series that can support a denial.
 	fewProbes = 3
 	// maxSeries bounds how often an inconclusive series is repeated without a new query.
 	maxSeries = 3
-	// outageMemory is how long lost controls indicate an outage. Active clients refresh it.
-	outageMemory = 2 * shortLease
 
 	// While the upstream is unusable, cutOffProbes pairs of a probe and a control are sent every
 	// cutOffInterval. One answered probe would be too little evidence: an overloaded CoreDNS
@@ -37,13 +33,6 @@ const (
 type ProbeStats struct {
 	Probes, ProbesAnswered     uint64
 	Controls, ControlsAnswered uint64
-}
-
-// path is the state of the controls for one server address. All its clients share them.
-type path struct {
-	rounds      map[*round]struct{}
-	lastControl time.Time // when one was last sent
-	lostAt      time.Time // when a whole series was last lost; zero after any reply
 }
 
 // round is the probing of one client, from the first probe to a decision.
@@ -117,7 +106,7 @@ func (a *access) comparePaths(ctx context.Context) (pods int, node uint64) {
 	for i := 0; i < cutOffProbes && ctx.Err() == nil; i++ {
 		c := sample[i%len(sample)]
 		a.sendProbe(c)
-		a.sendControl(c.Server)
+		a.controlFromNode(c.Server)
 		a.sleep(ctx, probeInterval)
 	}
 	a.sleep(ctx, probeWindow-cutOffProbes*probeInterval)
@@ -125,36 +114,6 @@ func (a *access) comparePaths(ctx context.Context) (pods int, node uint64) {
 		pods += c.replies
 	}
 	return pods, a.stats.ControlsAnswered - before
-}
-
-func (a *access) path(server netip.Addr) *path {
-	p := a.paths[server]
-	if p == nil {
-		p = &path{rounds: map[*round]struct{}{}}
-		a.paths[server] = p
-	}
-	return p
-}
-
-// answered records that the server answered the node, or any pod, at the given time.
-func (p *path) answered(at time.Time) {
-	p.lostAt = time.Time{}
-	for r := range p.rounds {
-		if at.Before(r.began) {
-			continue
-		}
-		if r.firstControl.IsZero() || at.Before(r.firstControl) {
-			r.firstControl = at
-		}
-		if at.After(r.lastControl) {
-			r.lastControl = at
-		}
-	}
-}
-
-// outage reports whether controls to server are expected to be lost.
-func (a *access) outage(server netip.Addr) bool {
-	return a.settings.outage() || time.Since(a.path(server).lostAt) < outageMemory
 }
 
 // startRound starts probing c, unless that is in progress.
@@ -199,7 +158,7 @@ func (a *access) probeSeries(ctx context.Context, c *client, r *round) (done boo
 		if i < fewProbes || !denied && (!outage || reachable) {
 			a.sendProbe(c)
 			if i > 0 && !denied && !reachable { // a healthy first probe needs no control
-				a.sendControl(c.Server)
+				a.sendControl(c)
 			}
 		}
 		if !a.sleep(ctx, probeInterval) {
@@ -209,11 +168,15 @@ func (a *access) probeSeries(ctx context.Context, c *client, r *round) (done boo
 			earlyUntil = time.Now()
 		}
 	}
-	switch {
-	case denied:
+	if denied {
 		return true
-	case r.firstControl.IsZero():
-		a.path(c.Server).lostAt = time.Now()
+	}
+	p := a.path(c.Server)
+	if r.firstControl.IsZero() {
+		p.lostAt = time.Now()
+		a.deferred = append(a.deferred, a.settings.CheckUpstream)
+	}
+	if p.down() {
 		a.apply(c, observation{probes: lost, controls: lost, inherits: a.inherit(c)})
 		return true
 	}
@@ -228,7 +191,7 @@ func (a *access) confirmDenial(ctx context.Context, c *client, r *round) (done b
 	began := time.Now()
 	for i := range maxProbes {
 		if i < fewProbes {
-			a.sendControl(c.Server)
+			a.sendControl(c)
 		}
 		if !a.sleep(ctx, probeInterval) {
 			return true
@@ -246,24 +209,4 @@ func (a *access) sendProbe(c *client) {
 	a.stats.Probes++
 	origin, query := c.Origin, probe.NewQuery(a.settings.ClusterDomain)
 	a.deferred = append(a.deferred, func() { _ = a.datapath.Probe(origin, query) }) // unsent counts as lost
-}
-
-// sendControl sends a control, unless another client has just sent one.
-func (a *access) sendControl(server netip.Addr) {
-	p, now := a.path(server), time.Now()
-	if now.Sub(p.lastControl) < probeInterval {
-		return
-	}
-	p.lastControl = now
-	a.stats.Controls++
-	a.tasks.Go(func() {
-		ctx, cancel := context.WithTimeout(a.ctx, probeWindow)
-		defer cancel()
-		if a.hooks.control(ctx, server) {
-			a.mu.Lock()
-			defer a.unlock()
-			a.stats.ControlsAnswered++
-			p.answered(now)
-		}
-	})
 }
