@@ -149,7 +149,7 @@ func TestParseQuery(t *testing.T) {
 		},
 
 		// Options.
-		{"unknown options", query(1, qA, withOptions(option(65001, "x"), option(0, ""), option(8, "y"))), Accept, edns},
+		{"unknown options", query(1, qA, withOptions(option(65001, "x"), option(0, ""), option(9, "y"))), Accept, edns},
 		{"option header cut short", query(1, qA, withOptions("\x00\x0a\x00")), FormErr, edns},
 		{"option value cut short", query(1, qA, withOptions("\xff\x01\x00\x02x")), FormErr, edns},
 		{"second option cut short", query(1, qA, withOptions(option(65001, "x"), "\xff")), FormErr, edns},
