@@ -21,7 +21,7 @@ func write(t *testing.T, path, content string) {
 	must(t, os.WriteFile(path, []byte(content), 0o600))
 }
 
-// mount changes a directory as the kubelet does a ConfigMap's volume.
+// mount updates a directory as kubelet updates a ConfigMap volume.
 func mount(t *testing.T, dir, version, content string) {
 	t.Helper()
 	must(t, os.Mkdir(filepath.Join(dir, version), 0o700))
@@ -30,8 +30,7 @@ func mount(t *testing.T, dir, version, content string) {
 	must(t, os.Rename(filepath.Join(dir, "..data_tmp"), filepath.Join(dir, "..data")))
 }
 
-// TestWatch changes a file in the ways that files are changed. Each change must be seen
-// long before the call that comes every minute.
+// TestWatch checks that each kind of change is noticed before the periodic refresh.
 func TestWatch(t *testing.T) {
 	type step struct {
 		do   func(t *testing.T, dir string)
@@ -40,7 +39,7 @@ func TestWatch(t *testing.T) {
 	put := func(name, content string) func(*testing.T, string) {
 		return func(t *testing.T, dir string) { write(t, filepath.Join(dir, name), content) }
 	}
-	const missing = "(not there)"
+	const missing = "(missing)"
 	for _, tt := range []struct {
 		name  string
 		path  string
@@ -66,7 +65,7 @@ func TestWatch(t *testing.T) {
 				mount(t, dir, "..3", "three")
 			}, "three"},
 		}},
-		{"not there, nor its directory", "a/b/file", func(*testing.T, string) {}, missing, []step{
+		{"missing directory", "a/b/file", func(*testing.T, string) {}, missing, []step{
 			{func(t *testing.T, dir string) {
 				must(t, os.MkdirAll(filepath.Join(dir, "a/b"), 0o700))
 				write(t, filepath.Join(dir, "a/b/file"), "one")
@@ -77,7 +76,7 @@ func TestWatch(t *testing.T) {
 				write(t, filepath.Join(dir, "a/b/file"), "two")
 			}, "two"},
 		}},
-		{"a link to elsewhere", "file", func(t *testing.T, dir string) {
+		{"symlink to another directory", "file", func(t *testing.T, dir string) {
 			must(t, os.Mkdir(filepath.Join(dir, "run"), 0o700))
 			write(t, filepath.Join(dir, "run/file"), "one")
 			must(t, os.Symlink(filepath.Join(dir, "run/file"), filepath.Join(dir, "file")))

@@ -22,13 +22,13 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// APIConfig says how the API server is reached.
+// APIConfig configures the connection to the API server.
 type APIConfig struct {
-	// Kubeconfig is a file's path. Empty: with the pod's service account.
+	// Kubeconfig is the path of a kubeconfig file. If it is empty, the pod's service
+	// account is used.
 	Kubeconfig string
 
-	// Version is dnsguard's own, for the User-Agent header: the API server's
-	// audit log and metrics tell releases apart by it.
+	// Version is dnsguard's version, for the User-Agent header.
 	Version string
 }
 
@@ -37,8 +37,8 @@ type API struct {
 	core, discovery *rest.RESTClient
 }
 
-// NewAPI reads what is needed to reach the API server. It does not try to: that
-// the server is out of reach, now or later, is no error.
+// NewAPI loads the client configuration, and fails if that is missing or invalid. It
+// does not contact the server.
 func NewAPI(c APIConfig) (*API, error) {
 	cfg, err := restConfig(c.Kubeconfig)
 	if err != nil {
@@ -58,16 +58,16 @@ func restConfig(kubeconfig string) (*rest.Config, error) {
 	}
 	cfg, err := rest.InClusterConfig()
 	if err != nil {
-		return nil, fmt.Errorf("reach the API server with the pod's service account: %w", err)
+		return nil, fmt.Errorf("load in-cluster configuration: %w", err)
 	}
-	if cfg.CAFile == "" { // the reason was logged
-		return nil, errors.New("reach the API server with the pod's service account: its ca.crt cannot be read")
+	if cfg.CAFile == "" { // client-go only logs this error
+		return nil, errors.New("load in-cluster configuration: cannot read the service account's ca.crt")
 	}
 	return cfg, nil
 }
 
-// requestTimeout bounds every request. The longest are watches, of which a reflector asks
-// for up to 10 minutes: a server or proxy that takes longer has forgotten about us.
+// requestTimeout bounds every request. A reflector requests watches of up to 10
+// minutes, so a longer one is stuck.
 const requestTimeout = 11 * time.Minute
 
 func newAPI(cfg *rest.Config) (*API, error) {
@@ -79,23 +79,22 @@ func newAPI(cfg *rest.Config) (*API, error) {
 	cfg.WarningHandler = rest.NoWarnings{}
 	http, err := rest.HTTPClientFor(cfg)
 	if err != nil {
-		return nil, fmt.Errorf("reach the API server: %w", err)
+		return nil, fmt.Errorf("create API client: %w", err)
 	}
 	client := func(path string, gv schema.GroupVersion) *rest.RESTClient {
 		cfg.APIPath, cfg.GroupVersion = path, &gv
-		c, failure := rest.RESTClientForConfigAndClient(cfg, http) // both over one connection
+		c, failure := rest.RESTClientForConfigAndClient(cfg, http) // the clients share one connection
 		err = errors.Join(err, failure)
 		return c
 	}
 	a := &API{core: client("/api", corev1.SchemeGroupVersion), discovery: client("/apis", discoveryv1.SchemeGroupVersion)}
 	if err != nil {
-		return nil, fmt.Errorf("reach the API server: %w", err)
+		return nil, fmt.Errorf("create API client: %w", err)
 	}
 	return a, nil
 }
 
-// newScheme knows what is read and nothing else: see the package's remark on
-// memory.
+// newScheme registers only the kinds that are watched. See the package comment.
 func newScheme() *runtime.Scheme {
 	s := runtime.NewScheme()
 	s.AddKnownTypes(
@@ -110,83 +109,65 @@ func newScheme() *runtime.Scheme {
 	return s
 }
 
-// follow implements [Source]: a reflector for each watch. One that waits to try again
-// ends up to a minute after ctx.
-func (a *API) follow(ctx context.Context, watches []*watch) {
-	ctx = klog.NewContext(ctx, klog.Logger{}) // the watches report what client-go would log
+// start runs a reflector for each watch. One that is backing off can outlive ctx by a
+// minute.
+func (a *API) start(ctx context.Context, watches []*watch) {
+	ctx = klog.NewContext(ctx, klog.Logger{}) // errors are reported through the watches
 	for _, w := range watches {
 		client := a.core
 		if w.resource == "endpointslices" {
 			client = a.discovery
 		}
-		store := store{&cache.UndeltaStore{Store: cache.NewStore(cache.MetaNamespaceKeyFunc, cache.WithTransformer(slim)), PushFunc: w.set}, w}
-		go cache.NewReflectorWithOptions(requests(client, w), w.kind, store, cache.ReflectorOptions{Name: w.name}).RunWithContext(ctx)
+		go cache.NewReflectorWithOptions(listWatch(client, w), w.kind, store{w}, cache.ReflectorOptions{Name: w.name}).RunWithContext(ctx)
 	}
 }
 
-// store holds the objects of a watch for a reflector.
-type store struct {
-	*cache.UndeltaStore
-	watch *watch
-}
-
-// UpdateResourceVersion implements [cache.ResourceVersionUpdater]. The reflector calls it
-// at each event, also at bookmarks.
-func (s store) UpdateResourceVersion(string) { s.watch.report(nil) }
-
-// slim drops the bulk of an object, of which nothing is used.
-func slim(object any) (any, error) {
-	object.(metav1.Object).SetManagedFields(nil)
-	if p, ok := object.(*corev1.Pod); ok {
-		p.Spec.Containers, p.Spec.Volumes, p.Status.ContainerStatuses = nil, nil, nil
-	}
-	return object, nil
-}
-
-// getter makes requests that fail at once: the reflector tries again.
-type getter struct{ *rest.RESTClient }
-
-// Get implements [cache.Getter].
-func (g getter) Get() *rest.Request { return g.RESTClient.Get().MaxRetries(0) }
-
-// requests makes a reflector's requests for a watch, and reports how they fare.
-func requests(client *rest.RESTClient, w *watch) *cache.ListWatch {
-	requests := cache.NewFilteredListWatchFromClient(getter{client}, w.resource, w.namespace, func(o *metav1.ListOptions) {
+// listWatch returns the requests of a reflector. They report their outcome to w.
+func listWatch(client *rest.RESTClient, w *watch) *cache.ListWatch {
+	request := func(o metav1.ListOptions) *rest.Request {
 		o.FieldSelector, o.LabelSelector = w.fields.String(), w.labels.String()
-	})
-	list, watch := requests.ListWithContextFunc, requests.WatchFuncWithContext
-	requests.ListWithContextFunc = func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		objects, err := list(ctx, o)
-		w.answered(ctx, o, err)
+		// The reflector retries, with backoff.
+		return client.Get().MaxRetries(0).Namespace(w.namespace).Resource(w.resource).VersionedParams(&o, metav1.ParameterCodec)
+	}
+	list := func(ctx context.Context, o metav1.ListOptions) (objects runtime.Object, err error) {
+		body, err := request(o).Stream(ctx)
+		if err == nil {
+			objects, err = w.decodeList(body)
+			_ = body.Close()
+		}
+		w.reportRequest(ctx, o, err)
 		return objects, err
 	}
-	requests.WatchFuncWithContext = func(ctx context.Context, o metav1.ListOptions) (apiwatch.Interface, error) {
-		events, err := watch(ctx, o)
+	watch := func(ctx context.Context, o metav1.ListOptions) (apiwatch.Interface, error) {
+		o.Watch = true
+		events, err := request(o).Watch(ctx)
 		if _, ok := events.(*apiwatch.StreamWatcher); !ok && err == nil {
-			// client-go makes an empty watch of a connection that breaks or times out.
-			w.answered(ctx, o, errors.New("the API server does not answer"))
+			// client-go returns an empty watch and no error if the connection breaks or times
+			// out.
+			w.reportRequest(ctx, o, errors.New("no response from the API server"))
 		} else {
-			w.answered(ctx, o, err)
+			w.reportRequest(ctx, o, err)
 		}
 		return events, err
 	}
-	return requests
+	return &cache.ListWatch{ListWithContextFunc: list, WatchFuncWithContext: watch}
 }
 
-// answered reports the outcome of a request, unless the reflector has a remedy.
-func (w *watch) answered(ctx context.Context, o metav1.ListOptions, err error) {
+// reportRequest records the outcome of a request, except for errors that the reflector
+// handles.
+func (w *watch) reportRequest(ctx context.Context, o metav1.ListOptions, err error) {
 	switch {
 	case ctx.Err() != nil:
-	case apierrors.IsResourceExpired(err), apierrors.IsGone(err): // it begins anew
-	case o.SendInitialEvents != nil && apierrors.IsInvalid(err): // an older server: it lists instead
+	case apierrors.IsResourceExpired(err), apierrors.IsGone(err): // the reflector relists
+	case o.SendInitialEvents != nil && apierrors.IsInvalid(err): // no streaming lists: it falls back to a list
 	default:
-		w.report(lasting(err))
+		w.report(stableError(err))
 	}
 }
 
-// lasting returns err without what differs from one attempt to the next: the request's
-// time-out and our own port.
-func lasting(err error) error {
+// stableError strips the URL and the source port from err, so that repeated failures
+// compare equal.
+func stableError(err error) error {
 	if u := (*url.Error)(nil); errors.As(err, &u) {
 		err = u.Err
 	}

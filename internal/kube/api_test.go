@@ -18,38 +18,38 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-func TestAPIFollows(t *testing.T) {
-	inBubble(t, onlyDNS, withDNS, func(t *testing.T, r *rig) {
+func TestAPIUpdates(t *testing.T) {
+	withWatcher(t, onlyDNS, withDNS, func(t *testing.T, r *fixture) {
 		r.wantEndpoints(t, "10.244.0.2:53, 10.244.0.3:53")
 		if s := r.watcher.Stats(); !s.Synced {
 			t.Errorf("not synced: %+v", s)
 		}
-		r.tellings()
+		r.takeReports()
 
-		// News travel in no time.
+		// An update is reported without delay.
 		r.put(dnsSlice("kube-dns-a", []string{"10.244.0.2", "10.244.0.3"}, func(s *discoveryv1.EndpointSlice) {
 			s.Endpoints[1].Conditions.Terminating = new(true)
 		}))
 		synctest.Wait()
 		r.wantEndpoints(t, "10.244.0.2:53, 10.244.0.3:53 terminating")
-		if states, problems := r.tellings(); states != 1 || problems != nil {
-			t.Errorf("told %d states, problems %q", states, problems)
+		if states, problems := r.takeReports(); states != 1 || problems != nil {
+			t.Errorf("%d states, problems %q", states, problems)
 		}
 
-		// What says nothing new is no news.
+		// An irrelevant change is not reported.
 		before := r.state()
 		r.put(dnsSlice("kube-dns-a", []string{"10.244.0.2", "10.244.0.3"}, func(s *discoveryv1.EndpointSlice) {
 			s.Annotations = map[string]string{"endpoints.kubernetes.io/last-change-trigger-time": "now"}
 			s.Endpoints[1].Conditions.Terminating = new(true)
 		}))
-		// Other Services' objects are not even heard of.
+		// Neither are other Services.
 		r.put(dnsService(func(s *corev1.Service) { s.Name = "other" }),
 			dnsSlice("other-a", []string{"10.244.9.9"}, func(s *discoveryv1.EndpointSlice) {
 				s.Labels[discoveryv1.LabelServiceName] = "other"
 			}))
 		synctest.Wait()
-		if states, problems := r.tellings(); states != 0 || problems != nil || r.state() != before {
-			t.Errorf("told %d states of nothing new, problems %q", states, problems)
+		if states, problems := r.takeReports(); states != 0 || problems != nil || r.state() != before {
+			t.Errorf("an irrelevant update gave %d states, problems %q", states, problems)
 		}
 
 		r.remove(dnsSlice("kube-dns-a", nil))
@@ -70,8 +70,8 @@ func TestAPIFollows(t *testing.T) {
 	})
 }
 
-// TestAPIAsksLittle is about what ten thousand nodes do to an API server.
-func TestAPIAsksLittle(t *testing.T) {
+// TestAPIRequests checks the load that each node puts on the API server.
+func TestAPIRequests(t *testing.T) {
 	all := Config{
 		Services: []Name{kubeDNS}, DNSService: kubeDNS, NodeName: thisNode,
 	}
@@ -81,8 +81,8 @@ func TestAPIAsksLittle(t *testing.T) {
 		// per watch: at the start, and when a watch ends
 		start, rewatch []string
 	}{
-		{"streamed lists", false, []string{"stream"}, []string{"watch"}},
-		{"a server without streamed lists", true, []string{"stream", "list", "watch"}, []string{"watch"}},
+		{"streaming lists", false, []string{"stream"}, []string{"watch"}},
+		{"a server without streaming lists", true, []string{"stream", "list", "watch"}, []string{"watch"}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -90,18 +90,18 @@ func TestAPIAsksLittle(t *testing.T) {
 				withDNS(a)
 				a.noWatchList = tt.noWatchList
 			}
-			inBubble(t, all, prepare, func(t *testing.T, r *rig) {
-				wantRequests(t, "at the start", r.take(), tt.start)
-				if _, problems := r.tellings(); problems != nil {
+			withWatcher(t, all, prepare, func(t *testing.T, r *fixture) {
+				wantRequests(t, "at the start", r.takeRequests(), tt.start)
+				if _, problems := r.takeReports(); problems != nil {
 					t.Errorf("problems %q", problems)
 				}
 				r.after(4*time.Minute + 59*time.Second)
-				wantRequests(t, "within five minutes", r.take(), nil)
-				// By now each watch has come to its end once.
+				wantRequests(t, "within five minutes", r.takeRequests(), nil)
+				// Each watch has timed out once by now.
 				r.after(5 * time.Minute)
-				wantRequests(t, "within ten minutes", r.take(), tt.rewatch)
-				if states, problems := r.tellings(); states != 0 || problems != nil {
-					t.Errorf("told %d states, problems %q", states, problems)
+				wantRequests(t, "within ten minutes", r.takeRequests(), tt.rewatch)
+				if states, problems := r.takeReports(); states != 0 || problems != nil {
+					t.Errorf("%d states, problems %q", states, problems)
 				}
 			})
 		})
@@ -117,7 +117,7 @@ func wantRequests(t *testing.T, when string, rs []request, want []string) {
 		case r.query.Get("sendInitialEvents") == "true":
 			what = "stream"
 			if r.query.Get("resourceVersionMatch") != "NotOlderThan" {
-				t.Errorf("streamed list not from the server's cache: %v", r.query)
+				t.Errorf("streaming list not from the server's cache: %v", r.query)
 			}
 		case r.isWatch():
 			what = "watch"
@@ -161,16 +161,16 @@ const (
 	refusedText     = "dial tcp 10.96.0.1:443: connect: connection refused"
 )
 
-func TestAPIAbsent(t *testing.T) {
+func TestAPIDownAtStart(t *testing.T) {
 	prepare := func(a *apiServer) {
 		withDNS(a)
 		a.down = true
 	}
-	inBubble(t, onlyDNS, prepare, func(t *testing.T, r *rig) {
+	withWatcher(t, onlyDNS, prepare, func(t *testing.T, r *fixture) {
 		wantProblems(t, r, dnsServiceWatch+": "+refusedText, dnsSliceWatch+": "+refusedText)
 		r.after(time.Hour)
-		if states, problems := r.tellings(); states != 0 || problems != nil {
-			t.Errorf("told %d states of an API server that is not there, problems %q", states, problems)
+		if states, problems := r.takeReports(); states != 0 || problems != nil {
+			t.Errorf("%d states without an API server, problems %q", states, problems)
 		}
 		if s := r.state(); s.Guard != nil || s.DNS != nil || s.Missing != nil {
 			t.Errorf("state %+v before anything is known", s)
@@ -178,8 +178,8 @@ func TestAPIAbsent(t *testing.T) {
 		if s := r.watcher.Stats(); s.Synced || s.Age != time.Hour {
 			t.Errorf("synced %v, age %v; want false and an hour", s.Synced, s.Age)
 		}
-		r.behave(func() {
-			// Two watches, each of which asks about every 18 s on average.
+		r.configure(func() {
+			// Each of the two watches retries about every 18 s.
 			if n := len(r.dials); n < 2*100 || n > 2*300 {
 				t.Errorf("tried %d times in an hour", n)
 			}
@@ -189,31 +189,30 @@ func TestAPIAbsent(t *testing.T) {
 			}
 			r.down = false
 		})
-		r.after(time.Minute) // the longest pause
+		r.after(time.Minute) // the maximum backoff
 		r.wantEndpoints(t, "10.244.0.2:53, 10.244.0.3:53")
-		wantProblems(t, r, dnsServiceWatch+": well", dnsSliceWatch+": well")
+		wantProblems(t, r, dnsServiceWatch+": recovered", dnsSliceWatch+": recovered")
 	})
 }
 
-// TestAPIGoes is about an API server that was there and goes.
-func TestAPIGoes(t *testing.T) {
-	inBubble(t, onlyDNS, withDNS, func(t *testing.T, r *rig) {
+func TestAPIOutage(t *testing.T) {
+	withWatcher(t, onlyDNS, withDNS, func(t *testing.T, r *fixture) {
 		r.after(10 * time.Minute)
-		// While all is well, the age is that of the last bookmark.
+		// The age of a healthy watch is that of its last bookmark.
 		for range 30 {
 			r.after(10 * time.Second)
 			if age := r.watcher.Stats().Age; age > bookmarkInterval {
 				t.Fatalf("age %v", age)
 			}
 		}
-		// A watch that is cut within its first second is listed anew by client-go.
-		// These two are new, and ten seconds old.
-		r.cut()
+		// client-go relists if a watch ends within its first second. Start new ones and let
+		// them age.
+		r.disconnect()
 		r.after(10 * time.Second)
-		r.tellings()
-		r.take()
-		r.behave(func() { r.down = true })
-		r.cut()
+		r.takeReports()
+		r.takeRequests()
+		r.configure(func() { r.down = true })
+		r.disconnect()
 		r.after(30 * time.Minute)
 		wantProblems(t, r, dnsServiceWatch+": "+refusedText, dnsSliceWatch+": "+refusedText)
 		r.wantEndpoints(t, "10.244.0.2:53, 10.244.0.3:53")
@@ -222,28 +221,28 @@ func TestAPIGoes(t *testing.T) {
 			t.Errorf("synced %v, age %v; want true and about half an hour", s.Synced, s.Age)
 		}
 
-		// It goes on where it was cut off, although things have happened.
+		// The watches resume from their resource versions and receive the missed events.
 		r.put(dnsSlice("kube-dns-a", []string{"10.244.0.4"}))
-		r.behave(func() { r.down = false })
+		r.configure(func() { r.down = false })
 		r.after(time.Minute)
 		r.wantEndpoints(t, "10.244.0.4:53")
-		for _, req := range r.take() {
+		for _, req := range r.takeRequests() {
 			if !req.isWatch() || req.query.Get("sendInitialEvents") != "" {
-				t.Errorf("listed anew: %s %v", req.path, req.query)
+				t.Errorf("relisted: %s %v", req.path, req.query)
 			}
 		}
-		wantProblems(t, r, dnsServiceWatch+": well", dnsSliceWatch+": well")
+		wantProblems(t, r, dnsServiceWatch+": recovered", dnsSliceWatch+": recovered")
 		if age := r.watcher.Stats().Age; age > time.Minute {
 			t.Errorf("age %v", age)
 		}
 	})
 }
 
-func TestAPICut(t *testing.T) {
-	inBubble(t, onlyDNS, withDNS, func(t *testing.T, r *rig) {
+func TestAPIDisconnect(t *testing.T) {
+	withWatcher(t, onlyDNS, withDNS, func(t *testing.T, r *fixture) {
 		r.after(5 * time.Second)
-		r.tellings()
-		r.cut()
+		r.takeReports()
+		r.disconnect()
 		r.put(dnsSlice("kube-dns-a", []string{"10.244.0.5"}))
 		r.after(2 * time.Second)
 		r.wantEndpoints(t, "10.244.0.5:53")
@@ -251,20 +250,20 @@ func TestAPICut(t *testing.T) {
 	})
 }
 
-func TestAPIGone(t *testing.T) {
-	inBubble(t, onlyDNS, withDNS, func(t *testing.T, r *rig) {
+func TestAPIResourceExpired(t *testing.T) {
+	withWatcher(t, onlyDNS, withDNS, func(t *testing.T, r *fixture) {
 		r.after(5 * time.Second)
-		r.tellings()
+		r.takeReports()
 		r.put(dnsSlice("kube-dns-a", []string{"10.244.0.6"}))
 		synctest.Wait()
-		r.behave(func() { r.down = true })
-		r.cut()
+		r.configure(func() { r.down = true })
+		r.disconnect()
 		r.after(time.Second)
-		// Deletions that nobody will ever tell of.
+		// These events are compacted away, so only a relist finds the changes.
 		r.remove(dnsSlice("kube-dns-a", nil))
 		r.put(dnsSlice("kube-dns-b", []string{"10.244.0.8"}))
-		r.forget()
-		r.behave(func() { r.down = false })
+		r.compact()
+		r.configure(func() { r.down = false })
 		r.after(time.Minute)
 		r.wantEndpoints(t, "10.244.0.8:53")
 	})
@@ -277,9 +276,9 @@ func TestAPIForbidden(t *testing.T) {
 		withDNS(a)
 		a.refuse = forbidden("pods")
 	}
-	inBubble(t, c, prepare, func(t *testing.T, r *rig) {
+	withWatcher(t, c, prepare, func(t *testing.T, r *fixture) {
 		r.after(time.Minute)
-		// One part's trouble is not another's.
+		// The other watches are not affected.
 		r.wantEndpoints(t, "10.244.0.2:53, 10.244.0.3:53")
 		wantProblems(t, r, "pods of node node1: pods is forbidden: not allowed")
 		if s := r.watcher.Stats(); s.Synced {
@@ -288,51 +287,50 @@ func TestAPIForbidden(t *testing.T) {
 		if r.state().Clients != nil {
 			t.Error("clients known without the pods")
 		}
-		r.take()
+		r.takeRequests()
 		r.after(time.Hour)
-		if n := len(r.take()); n > 4*60*2+20 {
-			t.Errorf("asked %d times in an hour", n) // each attempt: stream, then list
+		if n := len(r.takeRequests()); n > 4*60*2+20 {
+			t.Errorf("%d requests in an hour", n) // each attempt: stream, then list
 		}
-		r.behave(func() { r.refuse = nil })
+		r.configure(func() { r.refuse = nil })
 		r.after(time.Minute)
-		wantProblems(t, r, "pods of node node1: well")
+		wantProblems(t, r, "pods of node node1: recovered")
 		if s := r.state(); s.Clients == nil {
 			t.Error("clients still not known")
 		}
 	})
 }
 
-// TestAPISilent is about a server that takes requests and does not answer.
-func TestAPISilent(t *testing.T) {
-	inBubble(t, onlyDNS, func(a *apiServer) {
+// TestAPIUnresponsive uses a server that accepts requests and never responds.
+func TestAPIUnresponsive(t *testing.T) {
+	withWatcher(t, onlyDNS, func(a *apiServer) {
 		withDNS(a)
 		a.noWatchList = true
 		a.hang = func(r *http.Request) <-chan struct{} { return make(chan struct{}) }
-	}, func(t *testing.T, r *rig) {
+	}, func(t *testing.T, r *fixture) {
 		r.after(time.Hour)
 		if s := r.watcher.Stats(); s.Synced || s.Age != time.Hour {
 			t.Errorf("synced %v, age %v", s.Synced, s.Age)
 		}
-		_, problems := r.tellings()
-		if len(problems) != 2 || !strings.Contains(problems[0], "does not answer") {
+		_, problems := r.takeReports()
+		if len(problems) != 2 || !strings.Contains(problems[0], "no response") {
 			t.Errorf("problems %q", problems)
 		}
-		r.behave(func() { r.hang = nil })
+		r.configure(func() { r.hang = nil })
 		r.after(20 * time.Minute)
 		r.wantEndpoints(t, "10.244.0.2:53, 10.244.0.3:53")
 	})
 }
 
-// TestAPISlow is about a server whose answers come late.
 func TestAPISlow(t *testing.T) {
-	inBubble(t, onlyDNS, func(a *apiServer) {
+	withWatcher(t, onlyDNS, func(a *apiServer) {
 		withDNS(a)
 		a.hang = func(r *http.Request) <-chan struct{} {
 			late := make(chan struct{})
 			time.AfterFunc(30*time.Second, func() { close(late) })
 			return late
 		}
-	}, func(t *testing.T, r *rig) {
+	}, func(t *testing.T, r *fixture) {
 		r.wantEndpoints(t, "unknown")
 		r.after(29 * time.Second)
 		r.wantEndpoints(t, "unknown")
@@ -346,13 +344,13 @@ func TestAPIPods(t *testing.T) {
 	c := onlyDNS
 	c.NodeName = thisNode
 	ip := netip.MustParseAddr("10.244.1.5")
-	inBubble(t, c, func(a *apiServer) {
+	withWatcher(t, c, func(a *apiServer) {
 		a.put(
 			namespaceObject("shop", nil),
 			runningPod("shop", "web", "10.244.1.5"),
 			runningPod("shop", "elsewhere", "10.244.2.5", func(p *corev1.Pod) { p.Spec.NodeName = "node2" }),
 		)
-	}, func(t *testing.T, r *rig) {
+	}, func(t *testing.T, r *fixture) {
 		s := r.state()
 		if _, shop := s.Namespaces["shop"]; !shop || len(s.Clients) != 1 || s.Clients[ip].Namespace != "shop" || s.Clients[ip].Excluded {
 			t.Fatalf("clients %v, namespaces %v", s.Clients, s.Namespaces)
@@ -370,37 +368,37 @@ func TestAPIPods(t *testing.T) {
 	})
 }
 
-// TestAPINamespacesForbidden: a pod's own annotation holds all the same.
+// A pod's own annotation applies even without access to Namespaces.
 func TestAPINamespacesForbidden(t *testing.T) {
 	c := onlyDNS
 	c.NodeName = thisNode
-	inBubble(t, c, func(a *apiServer) {
+	withWatcher(t, c, func(a *apiServer) {
 		a.refuse = forbidden("namespaces")
 		a.put(runningPod("shop", "web", "10.244.1.5", func(p *corev1.Pod) {
 			p.Annotations = map[string]string{"dnsguard.io/intercept": "false"}
 		}))
-	}, func(t *testing.T, r *rig) {
+	}, func(t *testing.T, r *fixture) {
 		if s := r.state(); s.Namespaces != nil || !s.Clients[netip.MustParseAddr("10.244.1.5")].Excluded {
 			t.Errorf("clients %v, namespaces %v", s.Clients, s.Namespaces)
 		}
 	})
 }
 
-// TestCoalescing is about a receiver that is slower than the news.
+// TestCoalescing uses an OnChange that is slower than the updates.
 func TestCoalescing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := startAPI(t)
 		withDNS(a)
 		api, err := newAPI(a.config())
 		must(t, err)
-		var told []*ctguard.Snapshot
+		var snapshots []*ctguard.Snapshot
 		c := onlyDNS
 		c.Source = api
 		c.OnChange = func(s *State) {
 			if s.Guard == nil {
 				return
 			}
-			told = append(told, s.Guard)
+			snapshots = append(snapshots, s.Guard)
 			time.Sleep(time.Second)
 		}
 		c.OnProblem = func(Problem) {}
@@ -416,10 +414,10 @@ func TestCoalescing(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		cancel()
 		running.Wait()
-		if len(told) != 2 {
-			t.Fatalf("told %d times, want the first and the latest", len(told))
+		if len(snapshots) != 2 {
+			t.Fatalf("%d calls, want the first and the latest", len(snapshots))
 		}
-		if got := told[1].Services[0].Ports[0].Endpoints[0].Addr.String(); got != "10.244.1.49:53" {
+		if got := snapshots[1].Services[0].Ports[0].Endpoints[0].Addr.String(); got != "10.244.1.49:53" {
 			t.Errorf("the latest is %s", got)
 		}
 	})

@@ -32,25 +32,25 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// apiServer speaks as much of the API as a reflector hears: lists, streamed
-// lists and watches, with selectors, resource versions, bookmarks and 410. It
-// is reached through pipes in memory, so that time can be virtual.
+// apiServer is a fake API server with lists, streaming lists, watches, selectors,
+// resource versions, bookmarks and 410 Gone. It uses in-memory pipes, so it works with
+// synctest.
 type apiServer struct {
 	t      *testing.T
 	codecs serializer.CodecFactory
 	server *http.Server
 	conns  chan net.Conn
 
-	// How it behaves; nil or false: well. Change under lock.
+	// Faults; set them through configure. The zero values give a healthy server.
 	mu          sync.Mutex
 	down        bool                                // refuses connections
 	refuse      func(*http.Request) *metav1.Status  // answers with an error
-	hang        func(*http.Request) <-chan struct{} // does not answer before
-	noWatchList bool                                // as older ones do
+	hang        func(*http.Request) <-chan struct{} // delays the response until the channel closes
+	noWatchList bool                                // rejects streaming lists
 	noBookmarks bool
 
 	version  int64
-	oldest   int64 // watches from before are gone
+	oldest   int64 // older resource versions are compacted
 	objects  map[key]runtime.Object
 	history  []change
 	changed  chan struct{} // closed at each change
@@ -96,14 +96,14 @@ func startAPI(t *testing.T) *apiServer {
 		}
 	})
 	t.Cleanup(func() {
-		a.cut()
+		a.disconnect()
 		a.server.Close()
 		serving.Wait()
 	})
 	return a
 }
 
-// config returns what reaches the server.
+// config returns a client configuration for the server.
 func (a *apiServer) config() *rest.Config {
 	return &rest.Config{Host: "http://api.test", Dial: a.dial, UserAgent: "dnsguard/test"}
 }
@@ -149,15 +149,15 @@ func (a *apiServer) Close() error {
 // Addr implements [net.Listener].
 func (a *apiServer) Addr() net.Addr { return &net.TCPAddr{} }
 
-// behave changes how the server behaves.
-func (a *apiServer) behave(change func()) {
+// configure calls change with the lock held.
+func (a *apiServer) configure(change func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	change()
 }
 
-// cut ends all connections.
-func (a *apiServer) cut() {
+// disconnect closes all connections.
+func (a *apiServer) disconnect() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for c := range a.open {
@@ -166,8 +166,8 @@ func (a *apiServer) cut() {
 	clear(a.open)
 }
 
-// take returns the requests since it was last called.
-func (a *apiServer) take() []request {
+// takeRequests returns the requests since its last call.
+func (a *apiServer) takeRequests() []request {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	rs := a.requests
@@ -199,7 +199,7 @@ func (a *apiServer) put(objects ...runtime.Object) {
 		o = o.DeepCopyObject()
 		k := keyOf(o)
 		what := apiwatch.Modified
-		if _, there := a.objects[k]; !there {
+		if _, exists := a.objects[k]; !exists {
 			what = apiwatch.Added
 		}
 		a.objects[k] = o
@@ -227,8 +227,8 @@ func (a *apiServer) change(what apiwatch.EventType, k key, o runtime.Object) {
 	a.changed = make(chan struct{})
 }
 
-// forget makes all watches from before now impossible.
-func (a *apiServer) forget() {
+// compact expires all existing resource versions.
+func (a *apiServer) compact() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.version++
@@ -285,7 +285,7 @@ func (a *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.list(out, path, wanted)
 }
 
-// selected returns whether a request is about an object.
+// selected returns a predicate for the objects that a request selects.
 func selected(resource, namespace string, q url.Values) (func(runtime.Object) bool, error) {
 	byField, err := fields.ParseSelector(q.Get("fieldSelector"))
 	if err != nil {
@@ -322,7 +322,7 @@ func (a *apiServer) list(out *output, resource string, wanted func(runtime.Objec
 	out.object(http.StatusOK, list)
 }
 
-// current returns the objects there are, with the lock held.
+// current returns the selected objects. The caller holds the lock.
 func (a *apiServer) current(wanted func(runtime.Object) bool) []runtime.Object {
 	var items []runtime.Object
 	for _, o := range slices.SortedFunc(maps.Values(a.objects), func(x, y runtime.Object) int {
@@ -335,7 +335,7 @@ func (a *apiServer) current(wanted func(runtime.Object) bool) []runtime.Object {
 	return items
 }
 
-// bookmarkInterval is the API server's.
+// bookmarkInterval matches kube-apiserver.
 const bookmarkInterval = time.Minute
 
 func (a *apiServer) watch(ctx context.Context, out *output, q url.Values, resource string, wanted func(runtime.Object) bool) {
@@ -369,9 +369,9 @@ func (a *apiServer) watch(ctx context.Context, out *output, q url.Values, resour
 	defer ticker.Stop()
 	for {
 		a.mu.Lock()
-		news, changed, noBookmarks := slices.Clone(a.history), a.changed, a.noBookmarks
+		events, changed, noBookmarks := slices.Clone(a.history), a.changed, a.noBookmarks
 		a.mu.Unlock()
-		for _, c := range news {
+		for _, c := range events {
 			if c.version > version {
 				version = c.version
 				if wanted(c.object) {
@@ -411,7 +411,7 @@ func bookmark(resource string, version int64, initial bool) runtime.Object {
 	return o
 }
 
-// output writes objects in the encoding that was asked for.
+// output writes objects in the requested encoding.
 type output struct {
 	t      *testing.T
 	w      http.ResponseWriter
@@ -431,7 +431,7 @@ func (a *apiServer) output(w http.ResponseWriter, r *http.Request, gv schema.Gro
 }
 
 func (o *output) encode(obj runtime.Object, with runtime.Serializer) []byte {
-	// An encoder writes the kind into the object; others may be at it, too.
+	// The encoder modifies the object, which other requests share.
 	b, err := runtime.Encode(o.codecs.EncoderForVersion(with, o.gv), obj.DeepCopyObject())
 	if err != nil {
 		o.t.Errorf("encode %T: %v", obj, err)
@@ -460,7 +460,7 @@ func (o *output) flush() {
 func (o *output) event(what apiwatch.EventType, obj runtime.Object) {
 	o.flush()
 	raw := o.encode(obj, o.info.Serializer)
-	_ = o.stream.Encode(&metav1.WatchEvent{Type: string(what), Object: runtime.RawExtension{Raw: raw}}) // the client may have left
+	_ = o.stream.Encode(&metav1.WatchEvent{Type: string(what), Object: runtime.RawExtension{Raw: raw}}) // the client may have disconnected
 	o.w.(http.Flusher).Flush()
 }
 

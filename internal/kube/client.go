@@ -2,23 +2,27 @@ package kube
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/utils/ptr"
 )
 
-// Client is what matters of a pod to the queries that come from its address.
+// Client describes the pod behind a source address.
 type Client struct {
-	// Identity is the same for pods that NetworkPolicies cannot tell apart: those with
-	// the same namespace, service account and labels. It is empty for the node's own
-	// address.
+	// Identity is equal for pods with the same namespace, service account and labels,
+	// which network policies treat alike. It is empty for the node's own address.
 	Identity string
 
-	// Excluded says that its queries are not to be intercepted.
+	// Excluded is set if the pod has opted out of interception.
 	Excluded bool
 
 	// Workload names the controller that owns the pod, without generated suffixes. It is empty for
@@ -32,17 +36,17 @@ type Client struct {
 	// if neither has it.
 	Expand *bool
 
-	// The rest decides on the pod's search list.
+	// The remaining fields identify the pod and determine its search list.
 
 	Namespace   string
-	Name        string // the pod's
-	HostNetwork bool   // the address is the node's
+	Name        string
+	HostNetwork bool // the address is the node's
 	DNSPolicy   string
 	Searches    []string // dnsConfig.searches
-	NDots       *int     // dnsConfig's option ndots; negative if it is no number
+	NDots       *int     // from dnsConfig.options; negative if invalid
 }
 
-// Pod returns namespace/name of the pod, or nothing for the node's own address.
+// Pod returns the pod's namespace/name, or "" for the node's own address.
 func (c Client) Pod() string {
 	if c.HostNetwork || c.Name == "" {
 		return ""
@@ -50,45 +54,78 @@ func (c Client) Pod() string {
 	return c.Namespace + "/" + c.Name
 }
 
-// clients returns the pods by address.
-func clients(pods []*corev1.Pod, namespaces []*corev1.Namespace) map[netip.Addr]Client {
-	annotations := make(map[string]map[string]string)
-	for _, ns := range namespaces {
-		annotations[ns.Name] = ns.Annotations
+// overrides are the annotations that a pod inherits from its namespace. Unset values are nil.
+type overrides struct{ intercept, expand *bool }
+
+func parseOverrides(annotations map[string]string) overrides {
+	values := map[string]*bool{"true": new(true), "false": new(false)}
+	return overrides{values[annotations[interceptAnnotation]], values[annotations[expandAnnotation]]}
+}
+
+type namespaceSummary struct {
+	name      string
+	overrides overrides
+}
+
+func summarizeNamespace(o runtime.Object) any {
+	ns := o.(*corev1.Namespace)
+	return namespaceSummary{ns.Name, parseOverrides(ns.Annotations)}
+}
+
+// podSummary is what is kept of a Pod. A tenant can make a Pod as large as etcd allows, so every
+// field here must be bounded, by API validation or by summarizePod.
+type podSummary struct {
+	client    Client // without the overrides
+	overrides overrides
+	addrs     []netip.Addr // empty once the pod has terminated
+	started   time.Time
+}
+
+func summarizePod(o runtime.Object) any {
+	p := o.(*corev1.Pod)
+	s := podSummary{
+		client: newClient(p), overrides: parseOverrides(p.Annotations),
+		started: cmp.Or(p.Status.StartTime, &p.CreationTimestamp).Time,
 	}
-	// An address may be another pod's while the API still shows the one before as
-	// running: the pod that started last has it.
-	slices.SortStableFunc(pods, func(a, b *corev1.Pod) int { return startOf(a).Compare(startOf(b)) })
+	for _, ip := range p.Status.PodIPs {
+		if a, ok := parseAddr(ip.IP); ok && p.Status.Phase != corev1.PodSucceeded && p.Status.Phase != corev1.PodFailed {
+			s.addrs = append(s.addrs, a)
+		}
+	}
+	return s
+}
+
+// clients indexes the pods by address.
+func clients(pods []podSummary, namespaces []namespaceSummary) map[netip.Addr]Client {
+	inherited := make(map[string]overrides, len(namespaces))
+	for _, ns := range namespaces {
+		inherited[ns.name] = ns.overrides
+	}
+	// An address can be reused before the API shows its previous pod as terminated. The newest pod wins.
+	slices.SortStableFunc(pods, func(a, b podSummary) int { return a.started.Compare(b.started) })
 	found := make(map[netip.Addr]Client)
 	for _, p := range pods {
-		if p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
-			continue
+		c := p.client
+		if ns := inherited[c.Namespace]; !c.HostNetwork { // one pod must not decide for the whole node
+			c.Excluded = !ptr.Deref(cmp.Or(p.overrides.intercept, ns.intercept), true)
+			c.Expand = cmp.Or(p.overrides.expand, ns.expand)
 		}
-		for _, ip := range p.Status.PodIPs {
-			if a, ok := parseAddr(ip.IP); ok && !found[a].HostNetwork {
-				found[a] = newClient(p, annotations[p.Namespace])
+		for _, a := range p.addrs {
+			if !found[a].HostNetwork {
+				found[a] = c
 			}
 		}
 	}
 	return found
 }
 
-func startOf(p *corev1.Pod) time.Time {
-	return cmp.Or(p.Status.StartTime, &p.CreationTimestamp).Time
-}
-
-func newClient(p *corev1.Pod, namespace map[string]string) Client {
+func newClient(p *corev1.Pod) Client {
 	c := Client{
 		Namespace: p.Namespace, Name: p.Name, HostNetwork: p.Spec.HostNetwork, DNSPolicy: string(p.Spec.DNSPolicy),
 	}
 	if !c.HostNetwork {
-		c.Identity = p.Namespace + "/" + p.Spec.ServiceAccountName + "/" + labels.FormatLabels(p.Labels)
-		// The pod's own annotation has the last word.
-		c.Excluded = cmp.Or(p.Annotations[interceptAnnotation], namespace[interceptAnnotation]) == "false"
-		if v := cmp.Or(p.Annotations[expandAnnotation], namespace[expandAnnotation]); v == "true" || v == "false" {
-			c.Expand = new(v == "true")
-		}
-		c.Workload = workload(p)
+		c.Identity = fmt.Sprintf("%s/%s/%x", p.Namespace, p.Spec.ServiceAccountName, sha256.Sum256([]byte(labels.FormatLabels(p.Labels))))
+		c.Workload = strings.ToValidUTF8(fmt.Sprintf("%.63s", workload(p)), "") // the API does not validate owner names
 		c.BandwidthLimited = p.Annotations[ingressBandwidthAnnotation] != "" || p.Annotations[egressBandwidthAnnotation] != ""
 	}
 	if config := p.Spec.DNSConfig; config != nil {
@@ -102,8 +139,8 @@ func newClient(p *corev1.Pod, namespace map[string]string) Client {
 	return c
 }
 
-// ndots reads the option as libcs do: without a value it is 1. What is no number is
-// negative, since each libc reads it in its own way.
+// ndots parses the option's value, which defaults to 1. An invalid value gives -1,
+// because libcs differ in how they read it.
 func ndots(value *string) int {
 	if value == nil {
 		return 1

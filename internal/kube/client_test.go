@@ -32,7 +32,7 @@ func TestClients(t *testing.T) {
 		name       string
 		pods       []podOf
 		namespaces []*corev1.Namespace
-		want       string // clients by address: the pod's namespace, and what is special
+		want       string // address=namespace, followed by non-default fields
 	}{
 		{name: "none"},
 		{
@@ -47,17 +47,17 @@ func TestClients(t *testing.T) {
 			pods: []podOf{runningPod("a", "p", ip, phase(corev1.PodSucceeded)), runningPod("a", "q", "10.244.1.6", phase(corev1.PodFailed))},
 		},
 		{
-			name: "an address of the host's is never a pod's",
+			name: "a host address stays a host address",
 			pods: []podOf{runningPod("a", "p", ip, host, started(0)), runningPod("b", "q", ip, started(time.Hour))},
 			want: "10.244.1.5=a,host",
 		},
 		{
-			name: "address given away while the pod before seems to run",
+			name: "address reused before the old pod terminates",
 			pods: []podOf{runningPod("new", "p", ip, started(time.Second)), runningPod("old", "p", ip, started(0), annotated("false"))},
 			want: "10.244.1.5=new",
 		},
 		{
-			name: "DNS of its own",
+			name: "dnsConfig",
 			pods: []podOf{runningPod("a", "p", ip, config([]string{"example.net"}, corev1.PodDNSConfigOption{Name: "ndots", Value: new("2")}))},
 			want: "10.244.1.5=a,example.net,ndots2",
 		},
@@ -70,12 +70,12 @@ func TestClients(t *testing.T) {
 			want: "10.244.1.5=a,ndots3",
 		},
 		{
-			name: "ndots without a value is the libc's own",
+			name: "ndots without a value",
 			pods: []podOf{runningPod("a", "p", ip, config(nil, corev1.PodDNSConfigOption{Name: "ndots"}))},
 			want: "10.244.1.5=a,ndots1",
 		},
 		{
-			name: "ndots that is no number", pods: []podOf{runningPod("a", "p", ip, config(nil, corev1.PodDNSConfigOption{Name: "ndots", Value: new("many")}))},
+			name: "invalid ndots", pods: []podOf{runningPod("a", "p", ip, config(nil, corev1.PodDNSConfigOption{Name: "ndots", Value: new("many")}))},
 			want: "10.244.1.5=a,ndots-1",
 		},
 		{
@@ -88,20 +88,43 @@ func TestClients(t *testing.T) {
 			want: "10.244.1.5=a,excluded 10.244.1.6=b",
 		},
 		{
-			name:       "the pod's annotation has the last word",
+			name:       "the pod overrides its namespace",
 			pods:       []podOf{runningPod("a", "p", ip, annotated("true")), runningPod("b", "p", "10.244.1.6", annotated("false"))},
 			namespaces: []*corev1.Namespace{namespaceObject("a", map[string]string{"dnsguard.io/intercept": "false"})},
 			want:       "10.244.1.5=a 10.244.1.6=b,excluded",
 		},
 		{
-			name: "no pod excludes the whole host",
+			name: "expand",
+			pods: []podOf{runningPod("a", "p", ip), runningPod("a", "q", "10.244.1.6", func(p podOf) {
+				p.Annotations = map[string]string{"dnsguard.io/expand": "false"}
+			})},
+			namespaces: []*corev1.Namespace{namespaceObject("a", map[string]string{"dnsguard.io/expand": "true"})},
+			want:       "10.244.1.5=a,expand=true 10.244.1.6=a,expand=false",
+		},
+		{
+			name: "bandwidth limit",
+			pods: []podOf{runningPod("a", "p", ip, func(p podOf) {
+				p.Annotations = map[string]string{"kubernetes.io/egress-bandwidth": "1M"}
+			})},
+			want: "10.244.1.5=a,bandwidth",
+		},
+		{
+			name: "annotations of host-network pods are ignored",
 			pods: []podOf{runningPod("a", "p", "192.0.2.1", host, annotated("false"))},
 			want: "192.0.2.1=a,host",
 		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			found := clients(tt.pods, tt.namespaces)
+			var pods []podSummary
+			for _, p := range tt.pods {
+				pods = append(pods, summarizePod(p).(podSummary))
+			}
+			var namespaces []namespaceSummary
+			for _, ns := range tt.namespaces {
+				namespaces = append(namespaces, summarizeNamespace(ns).(namespaceSummary))
+			}
+			found := clients(pods, namespaces)
 			var got []string
 			for _, a := range slices.SortedFunc(maps.Keys(found), netip.Addr.Compare) {
 				got = append(got, a.String()+"="+describe(found[a]))
@@ -115,10 +138,13 @@ func TestClients(t *testing.T) {
 
 func describe(c Client) string {
 	words := append([]string{c.Namespace}, c.Searches...)
+	if c.Expand != nil {
+		words = append(words, fmt.Sprint("expand=", *c.Expand))
+	}
 	if c.NDots != nil {
 		words = append(words, fmt.Sprint("ndots", *c.NDots))
 	}
-	for word, is := range map[string]bool{"host": c.HostNetwork, "excluded": c.Excluded} {
+	for word, is := range map[string]bool{"host": c.HostNetwork, "excluded": c.Excluded, "bandwidth": c.BandwidthLimited} {
 		if is {
 			words = append(words, word)
 		}
@@ -126,7 +152,7 @@ func describe(c Client) string {
 	return strings.Join(words, ",")
 }
 
-// TestIdentities: pods are alike only if no NetworkPolicy can tell them apart.
+// Pods have the same identity only if no network policy can distinguish them.
 func TestIdentities(t *testing.T) {
 	of := func(namespace, account, app string) *corev1.Pod {
 		return runningPod(namespace, "p", "10.244.1.5", func(p *corev1.Pod) {
@@ -134,18 +160,18 @@ func TestIdentities(t *testing.T) {
 			p.Spec.ServiceAccountName = account
 		})
 	}
-	cart := newClient(of("shop", "default", "cart"), nil)
+	cart := newClient(of("shop", "default", "cart"))
 	for _, tt := range []struct {
 		name  string
 		other *corev1.Pod
-		alike bool
+		same  bool
 	}{
 		{"the same", of("shop", "default", "cart"), true},
 		{"another namespace", of("test", "default", "cart"), false},
 		{"another service account", of("shop", "admin", "cart"), false},
 		{"another label", of("shop", "default", "till"), false},
 	} {
-		if other := newClient(tt.other, nil); (cart.Identity == other.Identity) != tt.alike {
+		if other := newClient(tt.other); (cart.Identity == other.Identity) != tt.same {
 			t.Errorf("%s: %q and %q", tt.name, cart.Identity, other.Identity)
 		}
 	}

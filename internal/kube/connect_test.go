@@ -16,8 +16,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// TestKubeconfig goes the whole way once: a kubeconfig, TLS, HTTP/2, protobuf,
-// a cut, and on real sockets.
+// TestKubeconfig uses real sockets: a kubeconfig, TLS, HTTP/2, protobuf and a
+// reconnect.
 func TestKubeconfig(t *testing.T) {
 	a := startAPI(t)
 	withDNS(a)
@@ -69,7 +69,7 @@ current-context: x
 	a.put(dnsSlice("kube-dns-a", []string{"10.244.0.7"}))
 	await("10.244.0.7:53")
 
-	for _, r := range a.take() {
+	for _, r := range a.takeRequests() {
 		h := r.header
 		if h.Get("User-Agent") != "dnsguard/1.2.3" || h.Get("Authorization") != "Bearer secret" ||
 			!strings.HasPrefix(h.Get("Accept"), runtime.ContentTypeProtobuf) || r.proto != "HTTP/2.0" {
@@ -92,6 +92,6 @@ func TestCannotConnect(t *testing.T) {
 	cfg := startAPI(t).config()
 	cfg.CAData = []byte("no certificate")
 	if _, err := newAPI(cfg); err == nil {
-		t.Error("a CA that is none: no error")
+		t.Error("an invalid CA: no error")
 	}
 }

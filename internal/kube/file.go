@@ -22,23 +22,24 @@ import (
 	"github.com/dnsguard/dnsguard/internal/filewatch"
 )
 
-// File is a file of Service, EndpointSlice, Pod and Namespace objects, as YAML
-// documents, as a [Source].
+// File is a [Source] that reads Services, EndpointSlices, Pods and Namespaces from a
+// YAML file.
 //
-// A content with anything wrong in it is refused as a whole, and the one before stays
-// in force. Half of a file can be a whole one with endpoints missing, whose flows would
-// be deleted: a file that takes long to write is to be replaced by rename(2).
+// A file with any error is rejected, and the previous objects stay in effect. Replace
+// the file with rename(2): a partly written one may be valid but lack endpoints, whose
+// conntrack entries would then be purged.
 type File struct{ path string }
 
-// NewFile returns the file at path, which need not exist yet.
+// NewFile returns a source for path. The file need not exist yet.
 func NewFile(path string) *File { return &File{path} }
 
-// follow implements [Source].
-func (f *File) follow(ctx context.Context, watches []*watch) {
+// start implements [Source].
+func (f *File) start(ctx context.Context, watches []*watch) {
 	go filewatch.Watch(ctx, f.path, func() { f.read(watches) })
 }
 
-// read fills the watches. An error is reported once, for the first watch.
+// read updates the watches. An error is reported only on the first, to avoid duplicate
+// warnings.
 func (f *File) read(watches []*watch) {
 	data, err := os.ReadFile(f.path)
 	var objects []runtime.Object
@@ -46,7 +47,7 @@ func (f *File) read(watches []*watch) {
 		objects, err = decode(data)
 	}
 	if err != nil {
-		watches[0].report(fmt.Errorf("%s is refused, what it said before stays in force: %w", f.path, err))
+		watches[0].report(fmt.Errorf("rejected %s, keeping its previous contents: %w", f.path, err))
 		return
 	}
 	for _, w := range watches {
@@ -56,11 +57,11 @@ func (f *File) read(watches []*watch) {
 				selected = append(selected, o)
 			}
 		}
-		w.set(selected)
+		w.replace(selected)
 	}
 }
 
-// selects tells whether an object belongs to the watch, as the API server would.
+// selects applies the watch's selectors as the API server would.
 func (w *watch) selects(o runtime.Object) bool {
 	name := nameOf(o)
 	has := fields.Set{"metadata.name": name.Name}
@@ -81,14 +82,14 @@ func decode(data []byte) (objects []runtime.Object, err error) {
 			break
 		}
 		if json, _ := utilyaml.ToJSON(document); string(json) == "null" && err == nil {
-			continue // nothing but comments
+			continue // only comments
 		}
 		var o runtime.Object
 		if err == nil {
 			o, _, err = decoder.Decode(document, nil, nil)
 		}
 		if _, ok := o.(metav1.Object); !ok && err == nil {
-			err = fmt.Errorf("%T is no object with a name", o)
+			err = fmt.Errorf("%T is not a named object", o)
 		}
 		if s, ok := o.(*discoveryv1.EndpointSlice); ok && err == nil {
 			err = checkAddresses(s)
@@ -99,13 +100,13 @@ func decode(data []byte) (objects []runtime.Object, err error) {
 		objects = append(objects, o)
 	}
 	if len(objects) == 0 {
-		return nil, errors.New("there is no object in it")
+		return nil, errors.New("the file contains no objects")
 	}
 	return objects, nil
 }
 
-// checkAddresses refuses a slice with an address that cannot be read: without it, the
-// endpoint would seem to have gone.
+// checkAddresses rejects invalid addresses. Skipping one would look like a removed
+// endpoint.
 func checkAddresses(s *discoveryv1.EndpointSlice) error {
 	for _, e := range s.Endpoints {
 		for _, a := range e.Addresses {

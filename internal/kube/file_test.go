@@ -11,7 +11,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// example is a file as an operator would write it.
 func example(t testing.TB) string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join("testdata", "cluster.yaml"))
@@ -21,7 +20,7 @@ func example(t testing.TB) string {
 	return string(data)
 }
 
-// TestFile reads one file after the other: each is taken or refused as a whole.
+// TestFile loads a sequence of files. Each is accepted or rejected as a whole.
 func TestFile(t *testing.T) {
 	whole := example(t)
 	path := filepath.Join(t.TempDir(), "cluster.yaml")
@@ -29,19 +28,19 @@ func TestFile(t *testing.T) {
 	for _, tt := range []struct {
 		name, content string
 		endpoints     int
-		err           string // part of it
+		err           string // substring
 	}{
-		{"none yet", "", 0, "no such file"},
+		{"missing", "", 0, "no such file"},
 		{"an example", whole, 3, ""},
 		{"a tab", strings.Replace(whole, "kind: EndpointSlice", "\tkind: EndpointSlice", 1), 3, "document 2: "},
 		{"a misspelt key", strings.Replace(whole, "endpoints:", "endpionts:", 1), 3, `document 2: strict decoding error: unknown field "endpionts"`},
-		{"a number for text", strings.Replace(whole, `"false"`, "false", 1), 3, "document 4: "},
+		{"a wrong type", strings.Replace(whole, `"false"`, "false", 1), 3, "document 4: "},
 		{"another kind", whole + "---\napiVersion: v1\nkind: Node\n", 3, `no kind "Node"`},
-		{"what the API server says of an error", whole + "---\napiVersion: v1\nkind: Status\nmetadata: {}\n", 3, "is no object with a name"},
-		{"a separator with a mistake", strings.Replace(whole, "\n---\n", "\n----\n", 1), 3, "document "},
+		{"a Status object", whole + "---\napiVersion: v1\nkind: Status\nmetadata: {}\n", 3, "is not a named object"},
+		{"a bad separator", strings.Replace(whole, "\n---\n", "\n----\n", 1), 3, "document "},
 		{"a misspelt address", strings.Replace(whole, "[10.244.0.3]", "[10.244.0]", 1), 3, `EndpointSlice kube-dns-4: "10.244.0" is not an IP address`},
 		{"comments only", "# nothing\n---\n# still nothing\n", 3, "no object"},
-		{"an endpoint less", strings.Replace(whole, "- addresses: [10.244.0.3]\n  conditions: {ready: false, serving: true, terminating: true}\n", "", 1), 2, ""},
+		{"one endpoint removed", strings.Replace(whole, "- addresses: [10.244.0.3]\n  conditions: {ready: false, serving: true, terminating: true}\n", "", 1), 2, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.content != "" {
@@ -60,14 +59,14 @@ func TestFile(t *testing.T) {
 	}
 }
 
-// TestSourcesAgree has both sources tell of the same objects.
+// TestSourcesAgree checks that both sources give the same state for the same objects.
 func TestSourcesAgree(t *testing.T) {
 	c := Config{Services: []Name{kubeDNS, {"kube-system", "absent"}}, DNSService: kubeDNS, NodeName: thisNode}
 	objects, err := decode([]byte(example(t)))
 	must(t, err)
 	fromFile := New(c)
 	NewFile(filepath.Join("testdata", "cluster.yaml")).read(fromFile.watches)
-	inBubble(t, c, func(a *apiServer) { a.put(objects...) }, func(t *testing.T, r *rig) {
+	withWatcher(t, c, func(a *apiServer) { a.put(objects...) }, func(t *testing.T, r *fixture) {
 		synctest.Wait()
 		if diff := cmp.Diff(fromFile.state(), r.state(), equateComparable); diff != "" {
 			t.Errorf("state (-file +API):\n%s", diff)
@@ -91,10 +90,10 @@ func FuzzDecode(f *testing.F) {
 		for _, watch := range w.watches {
 			for _, o := range objects {
 				if watch.selects(o) {
-					watch.set([]any{o})
+					watch.replace([]any{o})
 				}
 			}
 		}
-		w.state() // whatever is accepted can be made a state of
+		w.state() // must not panic
 	})
 }

@@ -13,23 +13,24 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// operatorConfig finds the API server as kubectl does: by the kubeconfig given, $KUBECONFIG,
-// ~/.kube/config, or the pod's service account.
+// operatorConfig loads the client configuration as kubectl does: from the given file,
+// $KUBECONFIG, ~/.kube/config, or the pod's service account.
 func operatorConfig(kubeconfig string) (*rest.Config, error) {
 	rules := clientcmd.NewDefaultClientConfigLoadingRules()
 	rules.ExplicitPath = kubeconfig
 	cfg, err := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, nil).ClientConfig()
 	switch {
-	case clientcmd.IsEmptyConfig(err): // its text names a variable that nobody reads
-		return nil, errors.New("there is no kubeconfig: name one with --kubeconfig or $KUBECONFIG")
+	case clientcmd.IsEmptyConfig(err): // client-go's message recommends an obsolete variable
+		return nil, errors.New("no kubeconfig found: set --kubeconfig or $KUBECONFIG")
 	case err != nil:
 		return nil, fmt.Errorf("read kubeconfig: %w", err)
 	}
 	return cfg, nil
 }
 
-// List reads all objects of each path, such as /api/v1/pods, once, with the rights of
-// whoever runs the command. It hands them to add as JSON lists of up to 500 objects.
+// List fetches all objects at each API path, such as /api/v1/pods, with the user's
+// credentials. It passes them to add as JSON lists of up to 500 objects, and returns
+// the first error.
 func List(ctx context.Context, kubeconfig string, paths []string, add func(list []byte) error) error {
 	cfg, err := operatorConfig(kubeconfig)
 	if err != nil {
@@ -38,7 +39,7 @@ func List(ctx context.Context, kubeconfig string, paths []string, add func(list 
 	cfg.GroupVersion, cfg.NegotiatedSerializer = &schema.GroupVersion{}, serializer.NewCodecFactory(runtime.NewScheme()).WithoutConversion()
 	client, err := rest.UnversionedRESTClientFor(cfg)
 	if err != nil {
-		return fmt.Errorf("reach the API server: %w", err)
+		return fmt.Errorf("create API client: %w", err)
 	}
 	for _, path := range paths {
 		for next, more := "", true; more; more = next != "" {

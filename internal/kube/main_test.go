@@ -8,6 +8,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	utilruntime.ErrorHandlers = nil // one of them sleeps by real and by virtual time
+	utilruntime.ErrorHandlers = nil // their rate limiter mixes real and virtual time
 	os.Exit(m.Run())
 }

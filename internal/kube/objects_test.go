@@ -11,7 +11,7 @@ import (
 
 var kubeDNS = Name{"kube-system", "kube-dns"}
 
-// dnsService is a kube-dns as kubeadm makes it.
+// dnsService returns kubeadm's kube-dns Service.
 func dnsService(change ...func(*corev1.Service)) *corev1.Service {
 	s := &corev1.Service{
 		ObjectMeta: metav1.ObjectMeta{Namespace: "kube-system", Name: "kube-dns"},
@@ -30,7 +30,7 @@ func dnsService(change ...func(*corev1.Service)) *corev1.Service {
 	return s
 }
 
-// dnsSlice is an EndpointSlice of kube-dns, of endpoints that are ready.
+// dnsSlice returns an EndpointSlice of kube-dns with ready endpoints.
 func dnsSlice(name string, addrs []string, change ...func(*discoveryv1.EndpointSlice)) *discoveryv1.EndpointSlice {
 	s := &discoveryv1.EndpointSlice{
 		ObjectMeta: metav1.ObjectMeta{

@@ -12,13 +12,14 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-// parseAddr reads an address as kube-proxy does, which accepts IPv4 with leading zeros.
+// parseAddr parses an address as kube-proxy does, which accepts IPv4 with leading
+// zeros.
 func parseAddr(s string) (netip.Addr, bool) {
 	a, ok := netip.AddrFromSlice(netutils.ParseIPSloppy(s))
 	return a.Unmap(), ok
 }
 
-// parseAddrs reads those that are addresses, each once.
+// parseAddrs skips invalid and duplicate addresses.
 func parseAddrs(texts []string) (addrs []netip.Addr) {
 	for _, s := range texts {
 		if a, ok := parseAddr(s); ok && !slices.Contains(addrs, a) {
@@ -28,16 +29,16 @@ func parseAddrs(texts []string) (addrs []netip.Addr) {
 	return addrs
 }
 
-// clusterIPs are none for a headless Service and an ExternalName.
+// clusterIPs returns no addresses for headless and ExternalName Services.
 func clusterIPs(s *corev1.Service) []netip.Addr {
-	if len(s.Spec.ClusterIPs) == 0 { // made before dual stack
+	if len(s.Spec.ClusterIPs) == 0 { // created before dual-stack support
 		return parseAddrs([]string{s.Spec.ClusterIP})
 	}
 	return parseAddrs(s.Spec.ClusterIPs)
 }
 
-// guarded makes one Service of a snapshot. It has the addresses for which kube-proxy makes
-// rules (pkg/proxy/serviceport.go), but for node ports.
+// guarded converts a Service for the guard, with all addresses that kube-proxy
+// translates (pkg/proxy/serviceport.go) except node ports.
 func guarded(s *corev1.Service, of []*discoveryv1.EndpointSlice) ctguard.Service {
 	g := ctguard.Service{Name: nameOf(s).String(), Addrs: clusterIPs(s)}
 	if len(g.Addrs) == 0 {

@@ -21,10 +21,10 @@ const (
 	egressBandwidthAnnotation  = "kubernetes.io/egress-bandwidth"
 )
 
-// State is what the cluster says at one moment. It is immutable. A part that is
-// nil is not known yet, or not wanted.
+// State is an immutable snapshot of the cluster. A nil field is not yet synced, or not
+// watched.
 type State struct {
-	// Guard is for the guard: the watched Services and their endpoints.
+	// Guard holds the guarded Services and their endpoints.
 	Guard *ctguard.Snapshot
 
 	// DNS is the cluster's DNS Service, without addresses if there is no
@@ -34,20 +34,20 @@ type State struct {
 	// Clients are this node's pods by address.
 	Clients map[netip.Addr]Client
 
-	// Namespaces are the names of the cluster's, also of terminating ones.
+	// Namespaces holds the names of all namespaces, including terminating ones.
 	Namespaces map[string]struct{}
 
 	// Missing are the configured Services that do not exist.
 	Missing []Name
 }
 
-// DNSService is where the cluster's DNS Service is reached.
+// DNSService describes the cluster's DNS Service.
 type DNSService struct {
-	// ClusterIPs are of one or both families, the cluster's primary first.
+	// ClusterIPs has one address per IP family, the primary family first.
 	ClusterIPs []netip.Addr
 
-	// Intercept is its annotation dnsguard.io/intercept: "false" for no queries to it,
-	// "true" for all that can be, or nothing.
+	// Intercept is the annotation dnsguard.io/intercept: "false" disables interception,
+	// and "true" overrides the checks that would disable it.
 	Intercept string
 
 	// Endpoints are the backends of UDP port 53, sorted by address.
@@ -66,7 +66,6 @@ type Endpoint struct {
 	Terminating bool
 }
 
-// state makes the state of all objects.
 func (w *Watcher) state() *State {
 	s := &State{Guard: w.snapshot()}
 	if services, synced := read[*corev1.Service](w.services[w.cfg.DNSService]); synced {
@@ -83,15 +82,15 @@ func (w *Watcher) state() *State {
 			}
 		}
 	}
-	namespaces, synced := read[*corev1.Namespace](w.namespaces)
+	namespaces, synced := read[namespaceSummary](w.namespaces)
 	if synced {
 		s.Namespaces = make(map[string]struct{}, len(namespaces))
 		for _, ns := range namespaces {
-			s.Namespaces[ns.Name] = struct{}{}
+			s.Namespaces[ns.name] = struct{}{}
 		}
 	}
-	// Pods' own annotations hold also where the namespaces cannot be read.
-	if pods, synced := read[*corev1.Pod](w.pods); synced {
+	// Pod annotations apply even if the Namespaces cannot be listed.
+	if pods, synced := read[podSummary](w.pods); synced {
 		s.Clients = clients(pods, namespaces)
 	}
 	for _, n := range slices.SortedFunc(maps.Keys(w.services), Name.compare) {
@@ -102,8 +101,8 @@ func (w *Watcher) state() *State {
 	return s
 }
 
-// snapshot is the guard's part. It is nil before everything that it is made of is known:
-// an endpoint that it lacks is one that has gone.
+// snapshot returns the guard's view, or nil until all its watches have synced. A
+// partial view would make the guard purge the flows of live endpoints.
 func (w *Watcher) snapshot() *ctguard.Snapshot {
 	if len(w.cfg.Services) == 0 {
 		return nil

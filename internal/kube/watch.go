@@ -2,6 +2,8 @@ package kube
 
 import (
 	"cmp"
+	"maps"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -12,38 +14,88 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// watch is a selection of objects of one kind, as the source last told them.
+// watch holds a selection of objects of one kind. A single goroutine writes the objects.
 type watch struct {
-	name      string          // for people
-	kind      runtime.Object  // an empty object of the kind
-	resource  string          // the kind in the API's paths
-	namespace string          // empty: all
-	fields    fields.Set      // selects by metadata.name or spec.nodeName
-	labels    labels.Set      // selects by labels
-	changed   chan<- struct{} // wakes the watcher
+	name      string     // for messages
+	kind      object     // an empty object of the kind
+	resource  string     // the kind's name in API paths
+	namespace string     // empty selects all
+	fields    fields.Set // metadata.name or spec.nodeName
+	labels    labels.Set
+	summarize func(runtime.Object) any // returns what to keep of an object; nil keeps all of it
+	onChange  func(Name)               // if set, receives the changes instead of the Watcher
+	changed   chan<- struct{}          // wakes the Watcher
 
-	mu      sync.Mutex // guards what follows
-	objects []any      // by name
-	synced  bool       // has been read once
-	heard   time.Time  // the last sign of life of the source, or the beginning
-	err     error      // why the watch does not get on at present
+	mu          sync.Mutex
+	objects     map[Name]any // nil until the first list
+	lastContact time.Time    // with the source; initially the creation time
+	err         error        // why the watch is failing, or nil
 }
 
-// set takes all objects of the selection.
-func (w *watch) set(objects []any) {
-	slices.SortFunc(objects, func(a, b any) int { return nameOf(a).compare(nameOf(b)) })
+// record summarizes an object, unless it is a record already.
+func (w *watch) record(o any) *record {
+	if r, ok := o.(*record); ok {
+		return r
+	}
+	if w.summarize == nil {
+		return &record{nameOf(o), o}
+	}
+	return &record{nameOf(o), w.summarize(o.(runtime.Object))}
+}
+
+// update adds, modifies or deletes one object, after the first replace.
+func (w *watch) update(r *record) {
 	w.mu.Lock()
-	w.objects, w.synced, w.heard, w.err = objects, true, time.Now(), nil
+	old := w.objects[r.name]
+	if r.value == nil {
+		delete(w.objects, r.name)
+	} else {
+		w.objects[r.name] = r.value
+	}
+	w.mu.Unlock()
+	w.notify(r.name, old, r.value)
+}
+
+// replace sets all objects from a list.
+func (w *watch) replace(objects []any) {
+	next := make(map[Name]any, len(objects))
+	for _, o := range objects {
+		r := w.record(o)
+		next[r.name] = r.value
+	}
+	w.mu.Lock()
+	old := w.objects
+	w.objects, w.lastContact, w.err = next, time.Now(), nil
 	w.mu.Unlock()
 	w.wake()
+	if old == nil {
+		return
+	}
+	for name, value := range next {
+		w.notify(name, old[name], value)
+		delete(old, name)
+	}
+	for name, value := range old {
+		w.notify(name, value, nil)
+	}
 }
 
-// report notes whether the source answers: err is why it does not, or nil.
+func (w *watch) notify(name Name, before, after any) {
+	switch {
+	case reflect.DeepEqual(before, after):
+	case w.onChange != nil:
+		w.onChange(name)
+	default:
+		w.wake()
+	}
+}
+
+// report records the outcome of a contact with the source.
 func (w *watch) report(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err == nil {
-		w.heard = time.Now()
+		w.lastContact = time.Now()
 	}
 	if err != nil || w.err != nil {
 		w.err = err
@@ -51,7 +103,6 @@ func (w *watch) report(err error) {
 	}
 }
 
-// wake has the watcher look at the watch.
 func (w *watch) wake() {
 	select {
 	case w.changed <- struct{}{}:
@@ -62,21 +113,20 @@ func (w *watch) wake() {
 func (w *watch) stats() WatchStats {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return WatchStats{Name: w.name, Synced: w.synced, Age: time.Since(w.heard), Err: w.err}
+	return WatchStats{Name: w.name, Synced: w.objects != nil, Age: time.Since(w.lastContact), Err: w.err}
 }
 
-// read returns the objects of a watch, and whether it has been read once. O is the type
-// of its kind.
+// read returns a watch's objects or summaries, sorted by name, and whether it has synced.
 func read[O any](w *watch) (objects []O, synced bool) {
 	if w == nil {
 		return nil, false
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, o := range w.objects {
-		objects = append(objects, o.(O))
+	for _, name := range slices.SortedFunc(maps.Keys(w.objects), Name.compare) {
+		objects = append(objects, w.objects[name].(O))
 	}
-	return objects, w.synced
+	return objects, w.objects != nil
 }
 
 // Name is the namespace and name of an object. Namespaces have no namespace.

@@ -12,57 +12,58 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 )
 
-// Config says what is watched, and who is told.
+// Config selects what a [Watcher] watches and where it reports.
 type Config struct {
 	// Source is an [API] or a [File].
 	Source Source
 
-	// Services are guarded: they and their EndpointSlices are watched.
+	// Services are the guarded Services. Their EndpointSlices are watched too.
 	Services []Name
 
 	// DNSService is the cluster's DNS Service.
 	DNSService Name
 
-	// NodeName is the node whose Pods are watched. If it is empty, neither Pods nor
-	// Namespaces are.
+	// NodeName selects the Pods to watch. If it is empty, Pods and Namespaces are not watched.
 	NodeName string
 
-	// OnChange takes each new state. It is never called twice at the same
-	// time, nor after Run has returned. What happens while it runs is one
-	// change to the next call.
+	// OnChange receives each new state, on Run's goroutine. Updates that arrive during a call are
+	// coalesced into the next one.
 	OnChange func(*State)
 
-	// OnProblem is told when a watch does not get on, and, with a nil Err,
-	// when it does again, under the same conditions.
+	// OnProblem is called on Run's goroutine when a watch fails or recovers.
 	OnProblem func(Problem)
+
+	// OnServiceChange, if set, enables the watch on all Services. It is called when one is created
+	// or deleted, or its ClusterIPs, ports or external name change, but not for the initial list.
+	// It runs on the source's goroutine and must not block.
+	OnServiceChange func(Name)
 }
 
-// Problem is what keeps a watch from getting on. What it has brought before
-// stays in force.
+// Problem reports a failing watch, or its recovery if Err is nil.
 type Problem struct {
 	Watch string // as in [WatchStats]
 	Err   error
 }
 
-// Source is where objects come from.
+// Source provides the objects.
 type Source interface {
-	// follow starts to keep the watches up to date, until ctx ends.
-	follow(ctx context.Context, watches []*watch)
+	// start updates the watches in the background until ctx is canceled.
+	start(ctx context.Context, watches []*watch)
 }
 
-// Watcher follows a source. [Watcher.Run] does the work; Stats is safe for
-// concurrent use at any time.
+// Watcher turns a source's objects into states. Stats and Service are safe for concurrent use.
 type Watcher struct {
 	cfg        Config
-	services   map[Name]*watch // each of one object
+	services   map[Name]*watch // one object each
 	slices     map[Name]*watch // by Service
-	pods       *watch          // nil: not wanted
-	namespaces *watch          // nil: not wanted
-	watches    []*watch        // all of them
+	pods       *watch          // may be nil
+	namespaces *watch          // may be nil
+	index      *watch          // all Services; may be nil
+	watches    []*watch        // all of the above
 	changed    chan struct{}   // capacity 1
 }
 
-// New makes a watcher. It reads nothing before [Watcher.Run].
+// New returns a Watcher. It does not contact the source before [Watcher.Run].
 func New(c Config) *Watcher {
 	w := &Watcher{cfg: c, services: map[Name]*watch{}, slices: map[Name]*watch{}, changed: make(chan struct{}, 1)}
 	for _, n := range append(slices.Clone(c.Services), c.DNSService) {
@@ -80,22 +81,28 @@ func New(c Config) *Watcher {
 	if c.NodeName != "" {
 		w.pods = w.add(&watch{
 			name: "pods of node " + c.NodeName, kind: new(corev1.Pod), resource: "pods",
-			fields: fields.Set{"spec.nodeName": c.NodeName},
+			fields: fields.Set{"spec.nodeName": c.NodeName}, summarize: summarizePod,
 		})
-		w.namespaces = w.add(&watch{name: "namespaces", kind: new(corev1.Namespace), resource: "namespaces"})
+		w.namespaces = w.add(&watch{name: "namespaces", kind: new(corev1.Namespace), resource: "namespaces", summarize: summarizeNamespace})
+	}
+	if c.OnServiceChange != nil {
+		w.index = w.add(&watch{
+			name: "services", kind: new(corev1.Service), resource: "services",
+			summarize: summarizeService, onChange: c.OnServiceChange,
+		})
 	}
 	return w
 }
 
 func (w *Watcher) add(added *watch) *watch {
-	added.changed, added.heard = w.changed, time.Now()
+	added.changed, added.lastContact = w.changed, time.Now()
 	w.watches = append(w.watches, added)
 	return added
 }
 
 // Run watches until ctx ends. It must be called once.
 func (w *Watcher) Run(ctx context.Context) {
-	w.cfg.Source.follow(ctx, w.watches)
+	w.cfg.Source.start(ctx, w.watches)
 	last := new(State)
 	reported := make(map[string]string) // errors by watch
 	for {
@@ -110,8 +117,8 @@ func (w *Watcher) Run(ctx context.Context) {
 			last = next
 			w.cfg.OnChange(next)
 		}
-		for _, s := range w.Stats().Watches {
-			text := ""
+		for _, watch := range w.watches {
+			s, text := watch.stats(), ""
 			if s.Err != nil {
 				text = s.Err.Error()
 			}
@@ -123,32 +130,39 @@ func (w *Watcher) Run(ctx context.Context) {
 	}
 }
 
-// Stats is how fresh a [Watcher]'s state is.
+// Stats describes how current a [Watcher] is.
 type Stats struct {
-	// Synced tells whether everything has been read once.
+	// Synced is true once all Watches have completed their first list.
 	Synced bool
 
-	// Age is the time since the source was last heard, for the watch that has
-	// been silent longest: since the beginning if it never was. It does not
-	// exceed about a minute while all is well.
+	// Age is the largest age of the Watches. The API server sends a bookmark every minute, so a
+	// much larger value indicates a problem.
 	Age time.Duration
 
+	// Watches are the watches that a State is built from.
 	Watches []WatchStats
+
+	// Services is the watch on all Services, without which dnsguard still works.
+	Services WatchStats
 }
 
-// WatchStats is how one watch is faring.
+// WatchStats describes one watch.
 type WatchStats struct {
-	Name   string // for people: the kind and what is watched of it
+	Name   string // the resource and selection, for messages
 	Synced bool
-	Age    time.Duration
-	Err    error // why it does not get on at present, or nil
+	Age    time.Duration // since the last contact with the source, or since the start
+	Err    error         // why the watch is failing, or nil
 }
 
-// Stats tells how fresh the state is.
+// Stats returns the current state of the watches.
 func (w *Watcher) Stats() Stats {
 	s := Stats{Synced: true}
 	for _, watch := range w.watches {
 		one := watch.stats()
+		if watch == w.index {
+			s.Services = one
+			continue
+		}
 		s.Synced = s.Synced && one.Synced
 		s.Age = max(s.Age, one.Age)
 		s.Watches = append(s.Watches, one)

@@ -10,14 +10,15 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 )
 
-// TestOrderOfFirstNews holds back one kind after the other.
-func TestOrderOfFirstNews(t *testing.T) {
+// TestPartialSync checks that the guard gets no snapshot until both watches have
+// synced.
+func TestPartialSync(t *testing.T) {
 	for _, held := range []string{"services", "endpointslices"} {
 		t.Run(held, func(t *testing.T) {
-			inBubble(t, onlyDNS, func(a *apiServer) {
+			withWatcher(t, onlyDNS, func(a *apiServer) {
 				withDNS(a)
 				a.refuse = forbidden(held)
-			}, func(t *testing.T, r *rig) {
+			}, func(t *testing.T, r *fixture) {
 				r.after(time.Minute)
 				s := r.state()
 				if s.Guard != nil {
@@ -26,7 +27,7 @@ func TestOrderOfFirstNews(t *testing.T) {
 				if known := s.DNS != nil; known != (held != "services") {
 					t.Errorf("DNS Service known: %v", known)
 				}
-				r.behave(func() { r.refuse = nil })
+				r.configure(func() { r.refuse = nil })
 				r.after(time.Minute)
 				r.wantEndpoints(t, "10.244.0.2:53, 10.244.0.3:53")
 			})
@@ -35,7 +36,7 @@ func TestOrderOfFirstNews(t *testing.T) {
 }
 
 func TestDNSServiceWithoutGuard(t *testing.T) {
-	inBubble(t, Config{DNSService: kubeDNS}, withDNS, func(t *testing.T, r *rig) {
+	withWatcher(t, Config{DNSService: kubeDNS}, withDNS, func(t *testing.T, r *fixture) {
 		r.put(dnsService(func(s *corev1.Service) { s.Spec.ClusterIPs = []string{"10.96.0.11"} }),
 			dnsSlice("kube-dns-a", []string{"10.244.0.2"}, func(s *discoveryv1.EndpointSlice) {
 				s.Endpoints[0].NodeName = new(thisNode)
@@ -47,8 +48,8 @@ func TestDNSServiceWithoutGuard(t *testing.T) {
 		}}
 		for _, up := range []bool{true, false, true} {
 			synctest.Wait()
-			r.behave(func() { r.down = !up })
-			r.cut()
+			r.configure(func() { r.down = !up })
+			r.disconnect()
 			r.after(2 * time.Minute)
 			want.DNS.EndpointsCurrent = up
 			if diff := cmp.Diff(want, r.state(), equateComparable); diff != "" {

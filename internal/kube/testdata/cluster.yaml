@@ -1,4 +1,4 @@
-# A cluster as dnsguard needs to know it, with both families.
+# The objects that dnsguard reads, for a dual-stack cluster.
 apiVersion: v1
 kind: Service
 metadata:

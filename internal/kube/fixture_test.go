@@ -10,23 +10,22 @@ import (
 	"time"
 )
 
-// rig is a watcher over an API server, in virtual time.
-type rig struct {
+// fixture is a Watcher connected to a fake API server.
+type fixture struct {
 	*apiServer
 	watcher *Watcher
 
-	told     sync.Mutex
+	reportMu sync.Mutex
 	last     *State
 	states   []*State
 	problems []Problem
 }
 
-// inBubble plays a scenario. That nothing is left running is part of each: a
-// bubble ends only with its last goroutine.
-func inBubble(t *testing.T, c Config, prepare func(*apiServer), play func(t *testing.T, r *rig)) {
+// withWatcher runs test in a synctest bubble, which also detects leaked goroutines.
+func withWatcher(t *testing.T, c Config, prepare func(*apiServer), test func(t *testing.T, r *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{apiServer: startAPI(t), last: new(State)}
+		r := &fixture{apiServer: startAPI(t), last: new(State)}
 		if prepare != nil {
 			prepare(r.apiServer)
 		}
@@ -34,13 +33,13 @@ func inBubble(t *testing.T, c Config, prepare func(*apiServer), play func(t *tes
 		must(t, err)
 		c.Source = api
 		c.OnChange = func(s *State) {
-			r.told.Lock()
-			defer r.told.Unlock()
+			r.reportMu.Lock()
+			defer r.reportMu.Unlock()
 			r.last, r.states = s, append(r.states, s)
 		}
 		c.OnProblem = func(p Problem) {
-			r.told.Lock()
-			defer r.told.Unlock()
+			r.reportMu.Lock()
+			defer r.reportMu.Unlock()
 			r.problems = append(r.problems, p)
 		}
 		r.watcher = New(c)
@@ -48,7 +47,7 @@ func inBubble(t *testing.T, c Config, prepare func(*apiServer), play func(t *tes
 		var running sync.WaitGroup
 		running.Go(func() { r.watcher.Run(ctx) })
 		synctest.Wait()
-		play(t, r)
+		test(t, r)
 
 		began := time.Now()
 		cancel()
@@ -59,22 +58,21 @@ func inBubble(t *testing.T, c Config, prepare func(*apiServer), play func(t *tes
 	})
 }
 
-// state is the latest.
-func (r *rig) state() *State {
-	r.told.Lock()
-	defer r.told.Unlock()
+// state returns the latest state.
+func (r *fixture) state() *State {
+	r.reportMu.Lock()
+	defer r.reportMu.Unlock()
 	return r.last
 }
 
-// after lets time go by.
-func (r *rig) after(d time.Duration) {
+// after advances the virtual time.
+func (r *fixture) after(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// endpoints are those that the state has for the first port of the first
-// Service, in short.
-func (r *rig) endpoints() string {
+// endpoints describes the endpoints of the first guarded Service's first port.
+func (r *fixture) endpoints() string {
 	g := r.state().Guard
 	switch {
 	case g == nil:
@@ -96,21 +94,21 @@ func (r *rig) endpoints() string {
 	return strings.Join(es, ", ")
 }
 
-func (r *rig) wantEndpoints(t *testing.T, want string) {
+func (r *fixture) wantEndpoints(t *testing.T, want string) {
 	t.Helper()
 	if got := r.endpoints(); got != want {
 		t.Errorf("endpoints %q, want %q", got, want)
 	}
 }
 
-// tellings returns how many states and which problems were told since it was
-// last called.
-func (r *rig) tellings() (states int, problems []string) {
-	r.told.Lock()
-	defer r.told.Unlock()
+// takeReports returns the number of states and the problems reported since its last
+// call.
+func (r *fixture) takeReports() (states int, problems []string) {
+	r.reportMu.Lock()
+	defer r.reportMu.Unlock()
 	states = len(r.states)
 	for _, p := range r.problems {
-		text := p.Watch + ": well"
+		text := p.Watch + ": recovered"
 		if p.Err != nil {
 			text = p.Watch + ": " + p.Err.Error()
 		}
@@ -127,10 +125,10 @@ func withDNS(a *apiServer) {
 	a.put(dnsService(), dnsSlice("kube-dns-a", []string{"10.244.0.2", "10.244.0.3"}))
 }
 
-func wantProblems(t *testing.T, r *rig, want ...string) {
+func wantProblems(t *testing.T, r *fixture, want ...string) {
 	t.Helper()
 	slices.Sort(want)
-	if _, got := r.tellings(); !slices.Equal(got, want) {
+	if _, got := r.takeReports(); !slices.Equal(got, want) {
 		t.Errorf("problems %q, want %q", got, want)
 	}
 }

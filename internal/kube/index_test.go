@@ -1,0 +1,74 @@
+package kube
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+)
+
+func TestServiceIndex(t *testing.T) {
+	type spec = corev1.ServiceSpec
+	changes := make(chan string, 100)
+	c := onlyDNS
+	c.OnServiceChange = func(n Name) { changes <- n.Name }
+	service := func(name string) *corev1.Service {
+		return dnsService(func(s *corev1.Service) { s.Namespace, s.Name = "shop", name })
+	}
+	withWatcher(t, c, func(a *apiServer) {
+		withDNS(a)
+		a.put(service("cart"), service("same"), service("old"))
+		a.down = true
+	}, func(t *testing.T, r *fixture) {
+		cart := service("cart")
+		edit := func(change func(*spec)) func() {
+			return func() {
+				change(&cart.Spec)
+				r.put(cart)
+			}
+		}
+		down := func(down bool) func() {
+			return func() {
+				r.configure(func() { r.down = down })
+				r.disconnect()
+			}
+		}
+		for _, step := range []struct {
+			name    string
+			do      func()
+			changed []string
+			cart    ServiceType
+			current bool
+		}{
+			{"before the first list", func() {}, nil, ServiceUnknown, false},
+			{"first list", down(false), nil, ServiceClusterIP, true},
+			{"selector", edit(func(s *spec) { s.Selector = map[string]string{"app": "cart"} }), nil, ServiceClusterIP, true},
+			{"port", edit(func(s *spec) { s.Ports[0].Port++ }), []string{"cart"}, ServiceClusterIP, true},
+			{"dual stack", edit(func(s *spec) { s.ClusterIPs = append(s.ClusterIPs, "fd00::1") }), []string{"cart"}, ServiceClusterIP, true},
+			{"ExternalName", edit(func(s *spec) { *s = spec{Type: "ExternalName", ExternalName: "a.example"} }), []string{"cart"}, ServiceExternalName, true},
+			{"other target", edit(func(s *spec) { s.ExternalName = "b.example" }), []string{"cart"}, ServiceExternalName, true},
+			{"deleted", func() { r.remove(cart) }, []string{"cart"}, ServiceAbsent, true},
+			{"created", edit(func(s *spec) { *s = spec{ClusterIP: "None"} }), []string{"cart"}, ServiceHeadless, true},
+			{"outage", down(true), nil, ServiceHeadless, false},
+			{"relist", func() {
+				r.put(service("cart"), service("new"))
+				r.remove(service("old"))
+				r.compact()
+				down(false)()
+			}, []string{"cart", "new", "old"}, ServiceClusterIP, true},
+		} {
+			step.do()
+			r.after(3 * time.Minute)
+			var changed []string
+			for len(changes) > 0 {
+				changed = append(changed, <-changes)
+			}
+			slices.Sort(changed)
+			got, current := r.watcher.Service(Name{"shop", "cart"})
+			if !slices.Equal(changed, step.changed) || got != step.cart || current != step.current {
+				t.Errorf("%s: changed %v, type %d, current %v; want %v, %d, %v", step.name, changed, got, current, step.changed, step.cart, step.current)
+			}
+		}
+	})
+}
