@@ -34,8 +34,8 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: dnsguard}
 subjects:
   - {kind: ServiceAccount, name: dnsguard, namespace: kube-system}
 ---
-# Search lists and annotations of the node's own pods. RBAC knows no "of this node":
-# dnsguard asks for those alone, by field selector.
+# Pods and Namespaces provide search lists and annotations. RBAC cannot restrict Pods to one node,
+# but dnsguard requests only its own. Services are watched to invalidate their cached names.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -43,7 +43,7 @@ metadata:
   labels: {app.kubernetes.io/name: dnsguard}
 rules:
   - apiGroups: [""]
-    resources: [pods, namespaces]
+    resources: [pods, namespaces, services]
     verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

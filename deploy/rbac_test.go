@@ -223,7 +223,7 @@ func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats
 	// As cmd/dnsguard does.
 	c := kube.Config{
 		Source: api, DNSService: kube.Name(cfg.Kubernetes.DNSService),
-		NodeName: "node-1", OnChange: func(*kube.State) {},
+		NodeName: "node-1", OnChange: func(*kube.State) {}, OnServiceChange: func(kube.Name) {},
 		OnProblem: func(p kube.Problem) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -275,7 +275,7 @@ func checkRequests(t *testing.T, cfg *config.Config, all objects) {
 					watched++
 				}
 			}
-			return len(problems)+len(s.refused)+len(s.strange) > 0 || stats.Synced && (streams || watched == len(s.used)-watched)
+			return len(problems)+len(s.refused)+len(s.strange) > 0 || stats.Synced && stats.Services.Synced && (streams || watched == len(s.used)-watched)
 		})
 		s.mu.Lock()
 		for _, a := range s.refused {

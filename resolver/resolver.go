@@ -48,6 +48,8 @@ type Settings struct {
 	// AAAAZone, if not nil, is the only zone (lowercased, wire form) whose AAAA queries are
 	// forwarded. All others get NODATA.
 	AAAAZone []byte
+	// IsExternalName, if not nil, provides [upstream.Query.External].
+	IsExternalName func(name []byte) bool
 
 	expanding bool // at least one client has opted in to expansion
 }

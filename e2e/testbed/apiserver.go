@@ -71,7 +71,7 @@ func (a *APIServer) SetObjects(manifests ...[]byte) error {
 	return nil
 }
 
-// Forbid denies the given resources, such as "services", to every client except
+// Forbid denies resources ("services") or exact paths ("/api/v1/services") to every client except
 // CoreDNS, and ends their watches. Each call replaces the previous list.
 func (a *APIServer) Forbid(resources ...string) {
 	a.update(func() { a.forbidden = resources })
@@ -121,7 +121,8 @@ func (a *APIServer) close() {
 func (a *APIServer) state(r *http.Request) (versions []map[string]object, changed <-chan struct{}, allowed bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	allowed = r.Header.Get("Authorization") == "Bearer "+coreDNSToken || !slices.Contains(a.forbidden, path.Base(r.URL.Path))
+	allowed = r.Header.Get("Authorization") == "Bearer "+coreDNSToken ||
+		!slices.Contains(a.forbidden, path.Base(r.URL.Path)) && !slices.Contains(a.forbidden, r.URL.Path)
 	return a.versions, a.changed, allowed
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -57,6 +58,7 @@ type agent struct {
 	guard       *ctguard.Guard         // nil: off
 	kernel      *ctnetlink.Table       // the guard's table
 	watcher     *kube.Watcher          // nil: there is no cluster
+	freshness   *freshness.Tracker     // nil without a watcher
 	nodeName    string                 // whose pods are watched
 	tasks       sync.WaitGroup
 
@@ -137,7 +139,10 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if a.forwarder, err = a.newForwarder(s); err != nil {
 		return err
 	}
-	first := s.resolverSettings
+	if err := a.openCluster(ctx, cfg.Kubernetes, guarded(cfg)); err != nil {
+		return err
+	}
+	first := a.withFreshness(s.resolverSettings)
 	first.Forwarder = a.forwarder
 	if a.resolver, err = resolver.New(a.cache, first); err != nil {
 		return err
@@ -147,14 +152,12 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if err := a.openGuard(cfg); err != nil {
 		return err
 	}
-	if err := a.openCluster(ctx, cfg.Kubernetes, guarded(cfg)); err != nil {
-		return err
-	}
 	if a.guard != nil {
 		a.tasks.Go(func() { _ = a.guard.Run(ctx) }) // nil, always
 	}
 	if a.watcher != nil {
 		a.tasks.Go(func() { a.watcher.Run(ctx) })
+		a.tasks.Go(func() { a.freshness.Run(ctx, a.resolver.Invalidate) })
 	}
 	if cfg.Intercept.Mode != config.InterceptNone {
 		a.interceptor = intercept.New(intercept.Config{Resolver: a.resolver, Conditions: a.conditions, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout})

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
@@ -30,7 +31,8 @@ func (a *agent) openCluster(ctx context.Context, cfg config.Kubernetes, guarded 
 			case <-ctx.Done():
 			}
 		},
-		OnProblem: func(kube.Problem) { a.wake() },
+		OnProblem:       func(kube.Problem) { a.wake() },
+		OnServiceChange: func(name kube.Name) { a.freshness.Changed(name) },
 	}
 	for _, name := range guarded {
 		c.Services = append(c.Services, kube.Name(name))
@@ -45,7 +47,9 @@ func (a *agent) openCluster(ctx context.Context, cfg config.Kubernetes, guarded 
 		c.Source = api
 	}
 	a.watcher = kube.New(c)
-	return nil
+	var err error
+	a.freshness, err = freshness.New(a.config.ClusterDomain, a.watcher)
+	return err
 }
 
 // takeCluster has the parts follow what the cluster says. The error is one that would have
@@ -79,6 +83,7 @@ func (a *agent) tellWatches() {
 		return
 	}
 	stats := a.watcher.Stats()
+	a.conditions.Warn("freshness", serviceWatchWarning(stats.Services.Err))
 	if stats.Synced && a.cluster.DNS == nil {
 		return // what was read is on its way
 	}

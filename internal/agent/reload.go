@@ -85,16 +85,13 @@ func (a *agent) useSettings(next *settings) error {
 			return err
 		}
 	}
-	r := next.resolverSettings
+	r := a.withFreshness(next.resolverSettings)
 	r.Forwarder = forwarder
 	if err := a.resolver.Use(r); err != nil {
 		return err
 	}
 	a.server.SetLimits(connLimits(next.config))
 	a.settings, a.forwarder = next, forwarder
-	if come := newNamespaces(next.config.ClusterDomain, old.cluster.Namespaces, next.cluster.Namespaces); come != nil {
-		a.resolver.Invalidate(come)
-	}
 	if old.config.AAAA != next.config.AAAA {
 		a.resolver.Invalidate(outside(next.config.ClusterDomain))
 	}

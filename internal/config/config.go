@@ -125,19 +125,18 @@ type Budget struct {
 	Retry int `yaml:"retry" default:"10" allowed:"0 to 100" doc:"Queries repeated after an error response, or after at least 1 s without a response."`
 }
 
-// Cache says how much is kept, and for how long.
+// Cache configures the size of the cache and how long it keeps answers.
 type Cache struct {
 	Size     ByteSize             `yaml:"size" default:"32Mi" allowed:"1Mi to 64Gi" doc:"Memory for cached answers, in bytes or with the unit Ki, Mi or Gi."`
-	Zones    map[string]CacheZone `yaml:"zones,flow" allowed:"zones with their caps" doc:"How long answers are kept at most, by zone. The longest zone that holds a name wins. What an entry leaves out is as in the zone around it. By default the three are 1h, 5m and 1h, and 30s, 2s and 5m in 'clusterDomain'."`
-	Prefetch bool                 `yaml:"prefetch" default:"true" doc:"Ask again for names in use before their answers expire."`
+	Zones    map[string]CacheZone `yaml:"zones,flow" allowed:"zones with their caps" doc:"TTL caps by zone. The longest matching zone applies, and inherits omitted values from its parent. '.' and 'clusterDomain' each default to 30s, 30s and 1h. With 'kubernetes.source: none' they default to 1h, 5m, 1h and to 30s, 2s, 5m. Names under headless or recently changed Services are cached for at most 2s."`
+	Prefetch bool                 `yaml:"prefetch" default:"true" doc:"Refresh frequently used answers before they expire."`
 }
 
-// A CacheZone caps the lifetimes of a zone's answers. The upper limits are those that RFC
-// 8767 and RFC 2308 advise.
+// A CacheZone caps the lifetimes of a zone's answers. The allowed ranges follow RFC 8767 and RFC 2308.
 type CacheZone struct {
-	Positive time.Duration `yaml:"positive" allowed:"0s to 168h" doc:"Answers with data."`
-	Negative time.Duration `yaml:"negative" allowed:"0s to 24h" doc:"Answers that there is no such name or no such data. For the zone 'clusterDomain' this is only about names that a new Service may get. Others are denied for as long as the SOA record says."`
-	Stale    time.Duration `yaml:"stale" allowed:"0s to 72h" doc:"Expired answers, for times when no upstream answers. 0s: never."`
+	Positive time.Duration `yaml:"positive" allowed:"0s to 168h" doc:"Maximum TTL of positive answers."`
+	Negative time.Duration `yaml:"negative" allowed:"0s to 24h" doc:"Maximum TTL of NXDOMAIN and NODATA."`
+	Stale    time.Duration `yaml:"stale" allowed:"0s to 72h" doc:"How long after expiry an answer is served if the upstream fails; at most 5m under headless Services. 0s disables stale answers."`
 }
 
 // Search configures look-ahead and expansion along pods' search lists.

@@ -143,10 +143,10 @@ log: {level: debug, format: text}
 		Cache: Cache{
 			Size: Gi,
 			Zones: map[string]CacheZone{
-				".":                {Positive: 2 * time.Hour, Negative: 5 * time.Minute, Stale: time.Hour},
-				"corp.example":     {Positive: time.Minute, Negative: 5 * time.Minute, Stale: 0},
+				".":                {Positive: 2 * time.Hour, Negative: 30 * time.Second, Stale: time.Hour},
+				"corp.example":     {Positive: time.Minute, Negative: 30 * time.Second, Stale: 0},
 				"b.a.corp.example": {Positive: time.Minute, Negative: time.Second, Stale: 0},
-				"k8s.example":      {Positive: 30 * time.Second, Negative: time.Second, Stale: 5 * time.Minute},
+				"k8s.example":      {Positive: 30 * time.Second, Negative: time.Second, Stale: time.Hour},
 			},
 		},
 		Search: Search{Expand: true, NDots: 2, Domains: []string{"example.org"}, Types: []RRType{1, 65}},
@@ -182,8 +182,8 @@ func TestSame(t *testing.T) {
 		"the guard follows":       {{args: []string{"--kubernetes.dnsService=dns/coredns"}}, {file: "kubernetes: {dnsService: dns/coredns}\nguard: {services: [dns/coredns]}"}},
 		"the root has an entry":   {{file: "upstreams: [{zones: [a], servers: [10.0.0.1]}]"}, {file: "upstreams: [{zones: [a], servers: [10.0.0.1]}, {servers: [service]}]"}},
 		"no cluster":              {{file: "kubernetes: {source: none}"}, {file: "kubernetes: {source: none}\nupstreams: [{servers: [/etc/resolv.conf]}]\nguard: {enabled: false}"}},
-		"caps of the own domain":  {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 2s, stale: 5m}}}"}},
-		"caps of the zone around": {{file: "cache: {zones: {svc.cluster.local: {negative: 1s}}}"}, {file: "cache: {zones: {svc.cluster.local: {positive: 30s, negative: 1s, stale: 5m}}}"}},
+		"caps of the own domain":  {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 30s, stale: 1h}}}"}},
+		"caps of the zone around": {{file: "cache: {zones: {svc.cluster.local: {negative: 1s}}}"}, {file: "cache: {zones: {svc.cluster.local: {positive: 30s, negative: 1s, stale: 1h}}}"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := parse(t, tt[0].file, tt[0].args...), parse(t, tt[1].file, tt[1].args...)

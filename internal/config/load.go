@@ -87,10 +87,13 @@ func (r *reader) complete(c *Config) {
 // those of the zone around it.
 func (r *reader) caps(c *Config, zone string) CacheZone {
 	var caps CacheZone
-	switch _, parent, _ := strings.Cut(zone, "."); zone {
-	case ".":
+	switch _, parent, _ := strings.Cut(zone, "."); {
+	case c.Kubernetes.Source != SourceNone && (zone == "." || zone == c.ClusterDomain):
+		// 30 s matches the cache in kubeadm's Corefile.
+		caps = CacheZone{Positive: 30 * time.Second, Negative: 30 * time.Second, Stale: time.Hour}
+	case zone == ".":
 		caps = CacheZone{Positive: time.Hour, Negative: 5 * time.Minute, Stale: time.Hour}
-	case c.ClusterDomain:
+	case zone == c.ClusterDomain: // no Service watch reports new names
 		caps = CacheZone{Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute}
 	default:
 		caps = r.caps(c, cmp.Or(parent, "."))

@@ -58,10 +58,10 @@ func restConfig(kubeconfig string) (*rest.Config, error) {
 	}
 	cfg, err := rest.InClusterConfig()
 	if err != nil {
-		return nil, fmt.Errorf("load in-cluster configuration: %w", err)
+		return nil, fmt.Errorf("load the pod's service account: %w", err)
 	}
 	if cfg.CAFile == "" { // client-go only logs this error
-		return nil, errors.New("load in-cluster configuration: cannot read the service account's ca.crt")
+		return nil, errors.New("load the pod's service account: cannot read ca.crt")
 	}
 	return cfg, nil
 }
@@ -164,6 +164,9 @@ func (w *watch) reportRequest(ctx context.Context, o metav1.ListOptions, err err
 		w.report(stableError(err))
 	}
 }
+
+// IsForbidden reports whether a watch failed because an RBAC permission is missing.
+func IsForbidden(err error) bool { return apierrors.IsForbidden(err) }
 
 // stableError strips the URL and the source port from err, so that repeated failures
 // compare equal.

@@ -45,7 +45,7 @@ metadata:
   labels: {app.kubernetes.io/name: dnsguard}
 rules:
   - apiGroups: [""]
-    resources: [pods, namespaces]
+    resources: [pods, namespaces, services]
     verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
