@@ -56,6 +56,7 @@ Exit codes: 0 success, 1 failure or a problem was found, 2 usage error, 3 no dae
 		logCommand(),
 		healthCommand(),
 		explainCommand(),
+		flushCommand(),
 		flowsCommand(),
 		rulesCommand(),
 		cleanupCommand(),

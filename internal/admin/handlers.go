@@ -28,6 +28,7 @@ func (srv *Server) handler(metrics http.Handler, private bool) http.Handler {
 	if private {
 		restrict = func(h http.HandlerFunc) http.HandlerFunc { return h }
 		mux.HandleFunc("GET /explain", srv.explain)
+		mux.HandleFunc("POST /flush", srv.flush)
 		mux.HandleFunc("GET /flows", srv.flows)
 		mux.HandleFunc("GET /pods/{pod...}", srv.hasPod)
 		mux.HandleFunc("GET /log", srv.logPage)

@@ -1,0 +1,20 @@
+package admin
+
+import (
+	"fmt"
+	"net/http"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// flush invalidates the zone in the parameter "name", in the daemon and in the kernel.
+func (srv *Server) flush(w http.ResponseWriter, r *http.Request) {
+	zone, err := dnswire.ParseName(r.URL.Query().Get("name"))
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	removed := srv.state.Load().Resolver.Invalidate(func(name string) bool { return dnswire.IsSubdomain([]byte(name), zone) })
+	srv.opts.Log.Info("cache flushed", "zone", dnswire.NameString(zone), "entries", removed)
+	fmt.Fprintln(w, "cache entries removed:", removed)
+}
