@@ -13,14 +13,13 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// Tests of starts before the cluster's DNS Service is known.
+// These tests start the daemon before the DNS Service's address is known.
 
-// unheard is why it is not, where nobody has told of it.
-const unheard = "the cluster has not told it, and the environment has no KUBE_DNS_SERVICE_HOST"
+// notSynced is the reason given before the first list.
+const notSynced = "the cluster has not told it, and the environment has no KUBE_DNS_SERVICE_HOST"
 
-// TestNodeAwaitsService: where nothing tells the Service's address, the daemon stays
-// and says so, takes and answers nothing, ends in order, and begins when the Service
-// is there.
+// Without the Service's address the daemon reports that it is waiting, serves nothing
+// and still shuts down cleanly. It starts serving when the Service appears.
 func TestNodeAwaitsService(t *testing.T) {
 	t.Parallel()
 	const clusterIP, linkLocal, plain = "cluster-ip", "link-local", "none"
@@ -32,10 +31,10 @@ func TestNodeAwaitsService(t *testing.T) {
 	}{
 		{"file, cluster-ip", fileWithoutService, "the cluster has no such Service", clusterIP},
 		{"file, link-local alone", fileWithoutService, "the cluster has no such Service", linkLocal},
-		{"no file, not intercepted", noFile, unheard, plain},
+		{"no file, not intercepted", noFile, notSynced, plain},
 		{"API, cluster-ip", apiWithoutService, "the cluster has no such Service", clusterIP},
 		{"API, not intercepted", apiWithoutService, "the cluster has no such Service", plain},
-		{"API away, cluster-ip", apiAway, unheard, clusterIP},
+		{"API unreachable, cluster-ip", apiUnreachable, notSynced, clusterIP},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -50,43 +49,43 @@ func TestNodeAwaitsService(t *testing.T) {
 			config = append(config, "intercept: {mode: "+c.mode+"}")
 			for _, appears := range []bool{false, true} {
 				d := n.launch("a", config...)
-				d.waits(c.why)
+				d.checkWaiting(c.why)
 				if left := n.leftovers(); left != nil {
-					t.Errorf("made before there is anybody to ask: %v", left)
+					t.Errorf("rules installed without an upstream: %v", left)
 				}
 				if n.intercepted(n.pod, clusterIP4) {
-					t.Error("queries are taken")
+					t.Error("queries are intercepted")
 				}
-				// Nobody is there, and the port says so: a client's next server is asked at once.
+				// A closed port makes clients try their next nameserver immediately.
 				err := n.query(n.Node.Namespace, "udp", loopback53, cachedName)
 				if !intercepts && !errors.Is(err, testbed.ErrRefused) {
-					t.Errorf("127.0.0.1 is asked: %v", err)
+					t.Errorf("query to 127.0.0.1: %v, want connection refused", err)
 				}
 				if !appears {
-					d.ends(t)
+					d.stopPromptly(t)
 					if left := n.leftovers(); left != nil {
-						t.Errorf("left: %v", left)
+						t.Errorf("rules left behind: %v", left)
 					}
 					continue
 				}
 				appear()
 				start := time.Now()
 				d.awaitReady()
-				t.Logf("ready %v after the Service was there", time.Since(start))
+				t.Logf("ready %v after the Service appeared", time.Since(start))
 				if got := d.metric("dnsguard_service_awaited"); got != 0 {
 					t.Errorf("service_awaited is %v", got)
 				}
 				if intercepts && !n.intercepted(n.pod, linkLocal4) {
-					t.Error("queries are not taken")
+					t.Error("queries are not intercepted")
 				}
 				if !intercepts {
 					if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
 						t.Error(err)
 					}
 				}
-				d.saidOnce("waiting")
+				d.checkLoggedOnce("waiting")
 				if line := d.logged("msg=waiting", "ClusterIP of the Service"); line != "" {
-					t.Errorf("the interception says it, too: %s", line)
+					t.Errorf("duplicate log line: %s", line)
 				}
 				if line := d.logged("level=ERROR"); line != "" {
 					t.Error(line)
@@ -97,25 +96,24 @@ func TestNodeAwaitsService(t *testing.T) {
 	}
 }
 
-// TestNodeAwaitsServiceInVain: what waiting cannot heal ends the process, with what is
-// wrong.
-func TestNodeAwaitsServiceInVain(t *testing.T) {
+// Errors that waiting cannot fix end the process with an explanation.
+func TestNodeAwaitsServiceFatalErrors(t *testing.T) {
 	t.Parallel()
 	plain := []string{"intercept: {mode: none}", "listen: [127.0.0.1]", "guard: {enabled: false}"}
 	for _, c := range []struct {
 		name   string
 		config []string
-		later  func(*node) // while it waits; nil: it does not
+		later  func(*node) // runs while the daemon waits; nil if it must fail immediately
 		want   []string
 	}{
 		{"two addresses of a family", []string{"intercept: {mode: link-local}", "listen: [169.254.20.10, 169.254.20.11]"}, nil, []string{"169.254.20.11", "one family"}},
 		{
-			"an upstream that cannot be",
+			"invalid upstream",
 			append([]string{"upstreams: [{zones: [.], servers: [service]}, {zones: [corp.example], servers: [/nonexistent]}]"}, plain...),
 			nil,
 			[]string{"/nonexistent"},
 		},
-		{"a port taken meanwhile", plain, func(n *node) { n.hold(loopback53); n.update(func(c *cluster) { c.noService = false }) }, []string{"127.0.0.1:53", "another process"}},
+		{"port in use", plain, func(n *node) { n.occupyPort(loopback53); n.update(func(c *cluster) { c.noService = false }) }, []string{"127.0.0.1:53", "another process"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -124,32 +122,31 @@ func TestNodeAwaitsServiceInVain(t *testing.T) {
 			n.update(func(c *cluster) { c.noService = true })
 			d := n.launch("a", c.config...)
 			if c.later != nil {
-				d.waits("the cluster has no such Service")
+				d.checkWaiting("the cluster has no such Service")
 				c.later(n)
 			}
 			select {
 			case <-d.proc.Done():
 			case <-time.After(eventually):
 				d.kill()
-				t.Fatal("does not end")
+				t.Fatal("the daemon did not exit")
 			}
 			var exit interface{ ExitCode() int }
 			if err := d.proc.Err(); !errors.As(err, &exit) || exit.ExitCode() != exitFailure {
-				t.Errorf("ended: %v", err)
+				t.Errorf("exit status: %v", err)
 			}
 			if d.logged(append([]string{"dnsguard run: "}, c.want...)...) == "" {
 				t.Errorf("no line with %q:\n%s", c.want, d.log)
 			}
 			if left := n.leftovers(); left != nil {
-				t.Errorf("left: %v", left)
+				t.Errorf("rules left behind: %v", left)
 			}
 		})
 	}
 }
 
-// TestNodeAwaitsServiceReloads: a configuration that names servers is in use at once,
-// and one that is wrong is refused, while the Service is waited for, from the first
-// moment on. A daemon that answers is not made to wait.
+// Reloads work while the daemon waits. Once it serves, it rejects a configuration that
+// would make it wait again.
 func TestNodeAwaitsServiceReloads(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -158,24 +155,24 @@ func TestNodeAwaitsServiceReloads(t *testing.T) {
 	d := n.launch("a", guardOnly()...)
 	defer d.stop()
 	d.awaitLog("msg=starting")
-	d.signal(syscall.SIGHUP) // does not end who is not there to hear it yet
-	d.waits("the cluster has no such Service")
+	d.signal(syscall.SIGHUP) // an early SIGHUP must not kill the process
+	d.checkWaiting("the cluster has no such Service")
 	rewrite := func(more ...string) {
 		t.Helper()
 		d.rewrite(append(guardOnly(), more...)...)
 	}
 	rewrite("budget: {retry: 5}")
-	await(t, "another configuration, that waits too", func() bool {
+	await(t, "a reload while waiting", func() bool {
 		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.get("/readyz"), "upstream: waiting: ")
 	})
-	d.saidOnce("waiting")
+	d.checkLoggedOnce("waiting")
 	rewrite(fmt.Sprintf("upstreams: [{servers: [%v]}]", n.dns[0].IP4))
 	d.awaitReady()
 	if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
 		t.Error(err)
 	}
 	rewrite()
-	await(t, "the unknown Service to be refused", func() bool {
+	await(t, "the reload to be rejected", func() bool {
 		return strings.Contains(d.get("/readyz"), "in use: upstreams: the address of the Service kube-system/kube-dns is not known")
 	})
 	if err := n.query(n.Node.Namespace, "udp", loopback53, "other.uncached.example.com."); err != nil {
@@ -183,9 +180,9 @@ func TestNodeAwaitsServiceReloads(t *testing.T) {
 	}
 }
 
-// waits awaits the state in which the Service is waited for, and checks that it is
-// said wherever an operator looks.
-func (d *daemon) waits(why string) {
+// checkWaiting checks that every endpoint and command reports that the daemon waits for
+// the Service.
+func (d *daemon) checkWaiting(why string) {
 	d.t.Helper()
 	reason := "upstream: waiting: the address of the Service kube-system/kube-dns is not known: " + why
 	last := ""
@@ -197,7 +194,7 @@ func (d *daemon) waits(why string) {
 		d.t.Errorf("/healthz: %s", body)
 	}
 	if body := d.get("/statusz"); !strings.Contains(body, reason) {
-		d.t.Errorf("/statusz does not say what is waited for:\n%s", body)
+		d.t.Errorf("/statusz lacks the reason:\n%s", body)
 	}
 	if awaited, ready := d.metric("dnsguard_service_awaited"), d.metric("dnsguard_ready"); awaited != 1 || ready != 0 {
 		d.t.Errorf("service_awaited is %v, ready %v", awaited, ready)
@@ -213,18 +210,20 @@ func (d *daemon) waits(why string) {
 	}
 }
 
-// ends has SIGTERM end the process in order, and soon: nothing is under way.
-func (d *daemon) ends(t *testing.T) {
+// stopPromptly checks that an idle daemon exits on SIGTERM without waiting for a
+// timeout.
+func (d *daemon) stopPromptly(t *testing.T) {
 	t.Helper()
 	start := time.Now()
 	d.stop()
 	if took := time.Since(start); took > 5*time.Second {
-		t.Errorf("ended %v after SIGTERM", took)
+		t.Errorf("exited %v after SIGTERM", took)
 	}
 }
 
-// saidOnce checks that no line of a message is logged twice.
-func (d *daemon) saidOnce(message string) {
+// checkLoggedOnce checks that a message was logged, and never twice with the same
+// attributes.
+func (d *daemon) checkLoggedOnce(message string) {
 	d.t.Helper()
 	seen := map[string]bool{}
 	for line := range strings.Lines(d.log.String()) {
@@ -234,7 +233,7 @@ func (d *daemon) saidOnce(message string) {
 		}
 		seen[text] = seen[text] || found
 	}
-	if len(seen) < 2 { // and the lines of other messages
+	if len(seen) < 2 { // other messages add the empty key
 		d.t.Errorf("no line of %q:\n%s", message, d.log)
 	}
 }
@@ -247,7 +246,7 @@ func fileWithoutService(n *node) (kubernetes string, appear func()) {
 	}
 }
 
-// noFile is one that does not exist yet.
+// noFile is a file that does not exist yet.
 func noFile(n *node) (kubernetes string, appear func()) {
 	file := filepath.Join(n.dir, "late.yaml")
 	return fmt.Sprintf("{source: file, file: %s, nodeName: node1}", file), func() { n.cluster.write(file) }
@@ -259,13 +258,13 @@ func apiWithoutService(n *node) (kubernetes string, appear func()) {
 	return strings.TrimPrefix(n.apiSource(), "kubernetes: "), appear
 }
 
-// apiAway is an API server that is unreachable at first.
-func apiAway(n *node) (kubernetes string, appear func()) {
+// apiUnreachable is an API server that is unreachable at first.
+func apiUnreachable(n *node) (kubernetes string, appear func()) {
 	return strings.TrimPrefix(n.unreachableAPISource(), "kubernetes: "), func() { n.apiSource() }
 }
 
-// hold has somebody else listen on an address of the node.
-func (n *node) hold(addr netip.AddrPort) {
+// occupyPort binds a UDP address on the node.
+func (n *node) occupyPort(addr netip.AddrPort) {
 	n.t.Helper()
 	c, err := n.Node.ListenPacket(n.t.Context(), "udp", addr.String())
 	if err != nil {

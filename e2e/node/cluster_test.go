@@ -3,7 +3,6 @@ package node
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -13,8 +12,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// TestNodeClusterBreaks: the source of the cluster's objects breaks while the
-// daemon runs. DNS and guard keep what was known, and follow when it is back.
+// While the source of API objects is broken, the resolver and the guard use the last
+// known state.
 func TestNodeClusterBreaks(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -32,13 +31,13 @@ func TestNodeClusterBreaks(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 		if _, out := n.command("flows", "--config", d.config); strings.Count(out, " live ") < len(c.clients) {
-			t.Errorf("%s: flows are not judged as before:\n%s", what, out)
+			t.Errorf("%s: flows are no longer classified as live:\n%s", what, out)
 		}
 	}
 	if err := os.WriteFile(n.clusterFile(), []byte("kind: Service\napiVersion: v1\nmetadata: {name: kube-dns\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	check("is refused")
+	check("rejected")
 	if err := os.Remove(n.clusterFile()); err != nil {
 		t.Fatal(err)
 	}
@@ -48,12 +47,11 @@ func TestNodeClusterBreaks(t *testing.T) {
 
 	n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
 	d.awaitLog("warning cleared", "about=kubernetes")
-	await(t, "the guard to follow", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
+	await(t, "the guard to purge flows", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
 }
 
-// TestNodeClusterBehind: kube-proxy hears of a DNS pod that the daemon does not
-// know, since its source is broken, or lags without a word. Its answers are not
-// lost.
+// If kube-proxy learns of a new endpoint before dnsguard does, the guard must keep its
+// flows.
 func TestNodeClusterBehind(t *testing.T) {
 	t.Parallel()
 	t.Run("broken", func(t *testing.T) { clusterBehind(t, true) })
@@ -62,8 +60,8 @@ func TestNodeClusterBehind(t *testing.T) {
 
 func clusterBehind(t *testing.T, broken bool) {
 	n := newNode(t)
-	newcomer := n.dns[1]
-	n.update(func(c *cluster) { c.removeEndpoint(newcomer) })
+	added := n.dns[1]
+	n.update(func(c *cluster) { c.removeEndpoint(added) })
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(n.dns[0])...); err != nil {
 		t.Fatal(err)
 	}
@@ -73,13 +71,13 @@ func clusterBehind(t *testing.T, broken bool) {
 		if err := os.WriteFile(n.clusterFile(), []byte("kind: Service\napiVersion: v1\nmetadata: {name: kube-dns\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		d.awaitLog("msg=warning about=kubernetes", "is refused")
+		d.awaitLog("msg=warning about=kubernetes", "rejected")
 	} else {
-		await(t, "the guard to know the cluster", func() bool {
+		await(t, "the guard to sync", func() bool {
 			return d.metric("dnsguard_guard_state_info") == 1 && d.metric("dnsguard_guard_state_info", `state="waiting"`) == 0
 		})
 	}
-	if err := n.DNS.SetEndpoints(testbed.Endpoints(newcomer)...); err != nil {
+	if err := n.DNS.SetEndpoints(testbed.Endpoints(added)...); err != nil {
 		t.Fatal(err)
 	}
 	for range 50 {
@@ -88,25 +86,25 @@ func clusterBehind(t *testing.T, broken bool) {
 		}
 	}
 	if line := d.logged("deleted=true", "client="+n.pod.IP4.String()); line != "" {
-		t.Errorf("a living flow was deleted: %s", line)
+		t.Errorf("a live flow was deleted: %s", line)
 	}
 	if _, out := n.command("flows", "--config", d.config); !strings.Contains(out, "endpoint_unknown") {
-		t.Errorf("the flows:\n%s", out)
+		t.Errorf("no flow has an unknown endpoint:\n%s", out)
 	}
 
-	// The newcomer is heard of.
-	n.update(func(c *cluster) { c.setEndpoint(newcomer, "") })
+	// dnsguard catches up.
+	n.update(func(c *cluster) { c.setEndpoint(added, "") })
 	if broken {
 		d.awaitLog("warning cleared", "about=kubernetes")
 	}
-	await(t, "its flows to be in order", func() bool { return d.metric("dnsguard_guard_flows", `verdict="live"`) > 0 })
+	await(t, "its flows to be classified as live", func() bool { return d.metric("dnsguard_guard_flows", `verdict="live"`) > 0 })
 	if line := d.logged("deleted=true", "client="+n.pod.IP4.String()); line != "" {
-		t.Errorf("a living flow was deleted: %s", line)
+		t.Errorf("a live flow was deleted: %s", line)
 	}
 }
 
-// TestNodeGuardRestart: a DNS pod dies and leaves while the daemon is away. Its
-// flows go soon after the start.
+// Flows to a DNS pod that was removed while the daemon was down are purged after it
+// starts.
 func TestNodeGuardRestart(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
@@ -129,43 +127,35 @@ func TestNodeGuardRestart(t *testing.T) {
 	})
 	t.Logf("purged %v after the start", time.Since(started))
 	purged := time.Now()
-	<-time.After(700 * time.Millisecond) // of answers
+	<-time.After(700 * time.Millisecond) // let the clients send more queries
 	c.end()
-	t.Logf("healed %v after that", healed(t, victims, purged, 200*time.Millisecond))
+	t.Logf("clients recovered %v later", healed(t, victims, purged, 200*time.Millisecond))
 	undisturbed(t, d, c.at(alive))
 }
 
-// TestNodeMemory: what the whole daemon needs when idle, and that it serves
-// without an API server.
+// TestNodeMemory checks the idle daemon's resident memory, and that it serves without
+// an API server.
 func TestNodeMemory(t *testing.T) {
 	t.Parallel()
-	kubeconfig := func(n *node) string {
-		file := filepath.Join(n.dir, "kubeconfig")
-		text := "apiVersion: v1\nkind: Config\ncurrent-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\nclusters: [{name: c, cluster: {server: 'https://127.0.0.1:1'}}]\nusers: [{name: u, user: {token: t}}]\n"
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return file
-	}
 	for name, kubernetes := range map[string]func(*node) string{
-		"a file": func(n *node) string { return fmt.Sprintf("{source: file, file: %s, nodeName: node1}", n.clusterFile()) },
-		"an API server out of reach": func(n *node) string {
-			return fmt.Sprintf("{source: api, kubeconfig: %s, nodeName: node1}", kubeconfig(n))
+		"a file": func(n *node) string {
+			return fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", n.clusterFile())
 		},
+		"an unreachable API server": (*node).unreachableAPISource,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
 			start := time.Now()
-			d := n.launch("a", append(intercepting(n), "kubernetes: "+kubernetes(n), "log: {level: info, format: json}")...)
+			d := n.launch("a", append(intercepting(n), kubernetes(n), "log: {level: info, format: json}")...)
 			defer d.stop()
-			await(t, "queries to be taken", func() bool {
+			await(t, "interception", func() bool {
 				return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", clusterIP4)) == 1
 			})
 			took := time.Since(start)
-			t.Logf("took queries %v after the start", took)
-			if away := name != "a file"; away && took < 10*time.Second {
-				t.Error("that is before it can know whether it may")
+			t.Logf("intercepting %v after the start", took)
+			if unreachable := name != "a file"; unreachable && took < 10*time.Second {
+				t.Error("interception started without waiting for opt-out annotations")
 			}
 			for range 100 {
 				if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
@@ -173,7 +163,7 @@ func TestNodeMemory(t *testing.T) {
 				}
 			}
 			if !n.intercepted(n.pod, clusterIP4) {
-				t.Error("queries are not taken")
+				t.Error("queries are not intercepted")
 			}
 			<-time.After(2 * time.Second) // idle
 			rss := residentMiB(t, d.proc)

@@ -8,23 +8,23 @@ import (
 	"testing"
 )
 
-// footprint is what a process holds.
+// footprint is the resource usage of a process.
 type footprint struct {
 	goroutines, descriptors int
-	heap                    int // octets that live
+	heap                    int // live bytes
 }
 
 func (f footprint) String() string {
 	return fmt.Sprintf("%d goroutines, %d descriptors, %.1f MiB of heap", f.goroutines, f.descriptors, mib(int64(f.heap)))
 }
 
-// footprint asks the daemon over its control socket, and the kernel.
+// footprint reads the daemon's profiles and its file descriptor table.
 func (d *daemon) footprint() (f footprint) {
 	d.t.Helper()
 	number := func(body, pattern string) int {
 		m := regexp.MustCompile(pattern).FindStringSubmatch(d.get(body))
 		if m == nil {
-			return 1 << 30 // it is busy: look again
+			return 1 << 30 // no response; makes the caller poll again
 		}
 		n, _ := strconv.Atoi(m[1]) // digits
 		return n
@@ -39,21 +39,20 @@ func (d *daemon) footprint() (f footprint) {
 	return f
 }
 
-// What a footprint may grow by without a leak: sockets to upstreams, and their
-// goroutines, come and go; buffers are kept for the next burst, and 128 descriptors of the
-// upstream's address family.
+// Growth within these limits is not a leak: upstream connections and buffers are
+// pooled.
 const (
 	moreGoroutines  = 40
 	moreDescriptors = 128 + 20
 	moreHeap        = 8 << 20
 )
 
-// settles waits until the daemon holds no more than before.
+// settles waits until the daemon's resource usage has returned to an earlier level.
 func (d *daemon) settles(t *testing.T, before footprint) {
 	t.Helper()
 	var now footprint
 	defer func() { t.Logf("before: %v; after: %v", before, now) }()
-	await(t, "a footprint as before", func() bool {
+	await(t, "resource usage to return to normal", func() bool {
 		now = d.footprint()
 		return now.goroutines <= before.goroutines+moreGoroutines &&
 			now.descriptors <= before.descriptors+moreDescriptors &&

@@ -19,15 +19,15 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// kernelShare is what GOMEMLIMIT leaves of the limit to the kernel, for sockets
-// mostly, which has no aim and needs as much with any limit.
+// kernelShare is the part of the memory limit that GOMEMLIMIT leaves for socket buffers
+// and eBPF maps.
 const kernelShare = 48 << 20
 
-// watermark follows a memory group.
+// watermark records the peak usage of a memory cgroup.
 type watermark struct {
 	mu           sync.Mutex
-	all, sockets int64 // the most at one time
-	fixed        int64 // without files' pages
+	all, sockets int64 // bytes
+	fixed        int64 // bytes, excluding the page cache
 	wg           sync.WaitGroup
 	stop         context.CancelFunc
 }
@@ -63,19 +63,17 @@ func (w *watermark) end() { w.stop(); w.wg.Wait() }
 func (w *watermark) String() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return fmt.Sprintf("at most %.1f MiB, %.1f without files' pages, of it %.1f of sockets", mib(w.all), mib(w.fixed), mib(w.sockets))
+	return fmt.Sprintf("peak %.1f MiB, %.1f without the page cache, %.1f in sockets", mib(w.all), mib(w.fixed), mib(w.sockets))
 }
 
-func mib(octets int64) float64 { return float64(octets) / (1 << 20) }
+func mib(n int64) float64 { return float64(n) / (1 << 20) }
 
-// flood is everything at once: names that nobody answers from many clients,
-// random names with full and with huge answers, TCP clients that ask for huge
-// answers and read nothing, readers of pages that do not read, and datagrams that
-// are no queries, as fast as they can be sent.
+// flood runs all attacks at once: queries that time out, random names with large and
+// huge answers, TCP and HTTP clients that never read, and malformed datagrams.
 func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 	n.t.Helper()
 	pods := map[string]*testbed.Pod{}
-	for _, name := range []string{"silent-0", "silent-1", "silent-2", "big", "huge", "hoarders", "junk"} {
+	for _, name := range []string{"silent-0", "silent-1", "silent-2", "big", "huge", "slow-readers", "junk"} {
 		pods[name] = testenv.AddPod(n.t, n.Testbed, name)
 	}
 	var junk []net.Conn
@@ -86,7 +84,7 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 		}
 		junk = append(junk, c)
 	}
-	// The time runs from here: on a busy machine pods may take as long as the flood.
+	// Start the clock only now: creating pods is slow on a loaded host.
 	ctx, cancel := context.WithTimeout(n.t.Context(), length)
 	var wg sync.WaitGroup
 	load := func(pod, name string, rate int, tcp bool) {
@@ -106,13 +104,13 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 	}
 	load("big", "big", 3000, false)
 	load("huge", "huge", 1500, false)
-	hoarders := pods["hoarders"]
-	from := n.manyAddresses(hoarders)
+	slowReaders := pods["slow-readers"]
+	from := n.manyAddresses(slowReaders)
 	hot := pipeline(n.t, "0.huge."+hostileZone, dns.TypeTXT, 300)
 	for range 1500 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				c, err := dialFrom(ctx, hoarders, from(), listen4)
+				c, err := dialFrom(ctx, slowReaders, from(), listen4)
 				if err == nil {
 					_ = c.SetDeadline(time.Now().Add(3 * time.Second))
 					_, _ = c.Write(hot)
@@ -130,7 +128,7 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 	for range 300 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				c, err := dialFrom(ctx, hoarders, from(), http)
+				c, err := dialFrom(ctx, slowReaders, from(), http)
 				if err == nil {
 					_ = c.SetDeadline(time.Now().Add(2 * time.Second))
 					_, _ = c.Write(bytes.Repeat([]byte("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), 10_000))
@@ -161,14 +159,13 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 	}
 }
 
-// TestNodeMemoryLimit: within the memory limits that docs/reference.md goes with
-// the settings, no flood has the process killed, and what is known is answered
-// afterwards.
+// With the limits and settings in docs/reference.md, a flood causes no OOM kill, and
+// the daemon still answers afterwards.
 func TestNodeMemoryLimit(t *testing.T) {
 	testenv.RequireSpeed(t)
 	for _, tt := range []struct {
 		name     string
-		limit    int64 // of memory, octets
+		limit    int64 // bytes
 		settings []string
 		length   time.Duration
 	}{
@@ -194,7 +191,7 @@ func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.
 		t.Fatal(err)
 	}
 	if all, _, err := group.Usage(); err != nil || all < 1<<20 {
-		t.Fatalf("%d octets are charged to the group, %v: the process is not in it", all, err)
+		t.Fatalf("%d bytes are charged to the group, %v: the process is not in it", all, err)
 	}
 	marks := watch(t, group)
 	n.flood(length, netip.AddrPortFrom(n.Node.IP4, 9253))()
@@ -208,11 +205,11 @@ func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.
 		t.Errorf("%.1f MiB were needed", mib(marks.fixed))
 	}
 	if n := strings.Count(d.log.String(), "\n"); n > 500 {
-		t.Errorf("%d lines of log: clients write them", n)
+		t.Errorf("the flood caused %d log lines", n)
 	}
-	await(t, "what is known to be answered", func() bool { return n.query(n.pod.Namespace, "udp", listen4, cachedName) == nil })
+	await(t, "an answer after the flood", func() bool { return n.query(n.pod.Namespace, "udp", listen4, cachedName) == nil })
 	if shed := d.metric("dnsguard_shed_total"); shed < 500 || h.asked.Load() < 500 {
-		t.Errorf("%v shed, and %d questions asked: it was no flood", shed, h.asked.Load())
+		t.Errorf("%v shed, and %d forwarded: the flood was too weak", shed, h.asked.Load())
 	}
-	t.Logf("the hostile upstream was asked %d times; %v shed, %v entries evicted", h.asked.Load(), d.metric("dnsguard_shed_total"), d.metric("dnsguard_cache_evictions_total"))
+	t.Logf("the hostile upstream received %d queries; %v shed, %v entries evicted", h.asked.Load(), d.metric("dnsguard_shed_total"), d.metric("dnsguard_cache_evictions_total"))
 }
