@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -322,26 +324,25 @@ func nft(t *testing.T, ns *testbed.Namespace, script string, args ...string) str
 	return string(out)
 }
 
-// intercepted reports whether the datapath answers the pod's queries, in which case
-// they create no conntrack entry. It sends two, because the first triggers the access
-// check.
+// intercepted reports whether dnsguard answers a UDP query of the pod, in which case
+// the query creates no conntrack entry. Access probes do, but from other ports.
 func (n *node) intercepted(pod *testbed.Pod, server netip.AddrPort) bool {
 	n.t.Helper()
-	flows := 0
-	for i := range 2 {
-		if err := n.query(pod.Namespace, "udp", server, cachedName); err != nil {
-			n.t.Errorf("query from %v to %v: %v", pod, server, err)
-		}
-		count := len(n.flowsFrom(pod.IP4))
-		if pod.IP6.IsValid() {
-			count += len(n.flowsFrom(pod.IP6))
-		}
-		if i > 0 {
-			return count == flows
-		}
-		flows = count
+	conn, err := pod.Dial(n.t.Context(), "udp", server.String())
+	must(n.t, err)
+	defer func() { _ = conn.Close() }()
+	source := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+	tracked := func() bool {
+		return slices.ContainsFunc(n.flowsFrom(source.Addr().Unmap()), func(f testbed.Flow) bool { return f.Client.Port() == source.Port() })
 	}
-	return false
+	if tracked() { // an earlier query had the same port
+		return n.intercepted(pod, server)
+	}
+	reply, _, err := new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), &dns.Conn{Conn: conn})
+	if err != nil || len(reply.Answer) == 0 {
+		n.t.Errorf("query from %v to %v: %v, %v", pod, server, reply, err)
+	}
+	return !tracked()
 }
 
 // leftovers returns dnsguard's nftables tables on the node.
