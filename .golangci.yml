@@ -94,6 +94,10 @@ linters:
             - github.com/dnsguard/dnsguard/resolver/cache
             - github.com/dnsguard/dnsguard/datapath
           deny: *resolver
+        intercept:
+          list-mode: lax
+          files: ["**/internal/intercept/**", "!$test"]
+          deny: *library
         ctguard:
           list-mode: lax
           files: ["**/ctguard/**", "!$test"]
