@@ -54,12 +54,13 @@ type Datapath struct {
 	epoch   uint64 // started on the kernel's clock
 
 	// The maps are left to the garbage collector, so that Close cannot race with their users.
-	objects programObjects
-	control *programControl
-	packets *ring
-	events  *ring
-	answers answers
-	links   links
+	objects  programObjects
+	control  *programControl
+	packets  *ring
+	events   *ring
+	answers  answers
+	links    links
+	steering steering
 
 	replySocket, reinjectSocket, replaySocket, probeSocket *socket
 
@@ -241,6 +242,7 @@ func (d *Datapath) Close() error {
 func (d *Datapath) release() error {
 	d.packets.close()
 	d.events.close()
+	d.steering.close()
 	err := d.links.close()
 	for _, s := range d.sockets() {
 		if *s != nil {

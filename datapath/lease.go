@@ -38,7 +38,7 @@ func (o Origin) endpoints(clientPort uint16) (client, server endpoint) {
 // Leased unset. The entry takes up one of 16,384 until DeleteLease or the removal of the veth;
 // SetLease fails if none is free.
 func (d *Datapath) SetLease(k Key, ttl time.Duration) error {
-	return d.putLease(k, &programLease{Expires: d.now() + nanos(ttl)})
+	return errors.Join(d.assignAlias(k), d.putLease(k, &programLease{Expires: d.now() + nanos(ttl)}))
 }
 
 // SetBypass is like SetLease, but leaves the client's packets to the kube-proxy path.

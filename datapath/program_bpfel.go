@@ -18,6 +18,14 @@ type programAddress struct {
 	Words [4]uint32
 }
 
+type programAlias uint32
+
+const (
+	programAliasALIAS_REFLECTOR programAlias = 1
+	programAliasALIAS_FIRST     programAlias = 2
+	programAliasALIAS_COUNT     programAlias = 4096
+)
+
 type programAnswer struct {
 	_          structs.HostLayout
 	Version    uint64
@@ -100,6 +108,16 @@ const (
 	programLimitMAX_RECORDS programLimit = 45
 )
 
+type programListener struct {
+	_          structs.HostLayout
+	Address    programAddress
+	AliasRange programAddress
+	Ifindex    uint32
+	Accepting  uint32
+	Port       uint16
+	Mac        programMac
+}
+
 type programMac struct {
 	_     structs.HostLayout
 	Bytes [6]uint8
@@ -176,6 +194,12 @@ type programRecord struct {
 	Frame   [512]uint8
 }
 
+type programReturnPath struct {
+	_      structs.HostLayout
+	Client programClient
+	Macs   [2]programMac
+}
+
 type programRole uint32
 
 const (
@@ -206,34 +230,40 @@ type programUsage struct {
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	programMapAnswerUsed       = "answer_used"
-	programMapAnswers          = "answers"
-	programMapClientUsage      = "client_usage"
-	programMapControls         = "controls"
-	programMapEndpointVeths    = "endpoint_veths"
-	programMapEvents           = "events"
-	programMapExcluded         = "excluded"
-	programMapLeases           = "leases"
-	programMapNodeMacs         = "node_macs"
-	programMapNodeTotals       = "node_totals"
-	programMapPackets          = "packets"
-	programMapProbes           = "probes"
-	programMapProtectedSources = "protected_sources"
-	programMapServers          = "servers"
-	programMapVethClients      = "veth_clients"
-	programProgDnsguardEgress  = "dnsguard_egress"
-	programProgDnsguardIngress = "dnsguard_ingress"
-	programVarExportCounter    = "export_counter"
-	programVarExportEvent      = "export_event"
-	programVarExportFlag       = "export_flag"
-	programVarExportLimit      = "export_limit"
-	programVarExportMark       = "export_mark"
-	programVarExportOutcome    = "export_outcome"
-	programVarExportQuota      = "export_quota"
-	programVarExportRecord     = "export_record"
-	programVarExportRole       = "export_role"
-	programVarHeartbeatTimeout = "heartbeat_timeout"
-	programVarUnreadTimeout    = "unread_timeout"
+	programMapAliases           = "aliases"
+	programMapAnswerUsed        = "answer_used"
+	programMapAnswers           = "answers"
+	programMapBusyClients       = "busy_clients"
+	programMapClientUsage       = "client_usage"
+	programMapControls          = "controls"
+	programMapEndpointVeths     = "endpoint_veths"
+	programMapEvents            = "events"
+	programMapExcluded          = "excluded"
+	programMapLeases            = "leases"
+	programMapListeners         = "listeners"
+	programMapNodeMacs          = "node_macs"
+	programMapNodeTotals        = "node_totals"
+	programMapPackets           = "packets"
+	programMapProbes            = "probes"
+	programMapProtectedSources  = "protected_sources"
+	programMapReturnPaths       = "return_paths"
+	programMapServers           = "servers"
+	programMapVethClients       = "veth_clients"
+	programProgDnsguardEgress   = "dnsguard_egress"
+	programProgDnsguardIngress  = "dnsguard_ingress"
+	programProgDnsguardListener = "dnsguard_listener"
+	programVarExportAlias       = "export_alias"
+	programVarExportCounter     = "export_counter"
+	programVarExportEvent       = "export_event"
+	programVarExportFlag        = "export_flag"
+	programVarExportLimit       = "export_limit"
+	programVarExportMark        = "export_mark"
+	programVarExportOutcome     = "export_outcome"
+	programVarExportQuota       = "export_quota"
+	programVarExportRecord      = "export_record"
+	programVarExportRole        = "export_role"
+	programVarHeartbeatTimeout  = "heartbeat_timeout"
+	programVarUnreadTimeout     = "unread_timeout"
 )
 
 // loadProgram returns the embedded CollectionSpec for program.
@@ -278,27 +308,32 @@ type programSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programProgramSpecs struct {
-	DnsguardEgress  *ebpf.ProgramSpec `ebpf:"dnsguard_egress"`
-	DnsguardIngress *ebpf.ProgramSpec `ebpf:"dnsguard_ingress"`
+	DnsguardEgress   *ebpf.ProgramSpec `ebpf:"dnsguard_egress"`
+	DnsguardIngress  *ebpf.ProgramSpec `ebpf:"dnsguard_ingress"`
+	DnsguardListener *ebpf.ProgramSpec `ebpf:"dnsguard_listener"`
 }
 
 // programMapSpecs contains maps before they are loaded into the kernel.
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programMapSpecs struct {
+	Aliases          *ebpf.MapSpec `ebpf:"aliases"`
 	AnswerUsed       *ebpf.MapSpec `ebpf:"answer_used"`
 	Answers          *ebpf.MapSpec `ebpf:"answers"`
+	BusyClients      *ebpf.MapSpec `ebpf:"busy_clients"`
 	ClientUsage      *ebpf.MapSpec `ebpf:"client_usage"`
 	Controls         *ebpf.MapSpec `ebpf:"controls"`
 	EndpointVeths    *ebpf.MapSpec `ebpf:"endpoint_veths"`
 	Events           *ebpf.MapSpec `ebpf:"events"`
 	Excluded         *ebpf.MapSpec `ebpf:"excluded"`
 	Leases           *ebpf.MapSpec `ebpf:"leases"`
+	Listeners        *ebpf.MapSpec `ebpf:"listeners"`
 	NodeMacs         *ebpf.MapSpec `ebpf:"node_macs"`
 	NodeTotals       *ebpf.MapSpec `ebpf:"node_totals"`
 	Packets          *ebpf.MapSpec `ebpf:"packets"`
 	Probes           *ebpf.MapSpec `ebpf:"probes"`
 	ProtectedSources *ebpf.MapSpec `ebpf:"protected_sources"`
+	ReturnPaths      *ebpf.MapSpec `ebpf:"return_paths"`
 	Servers          *ebpf.MapSpec `ebpf:"servers"`
 	VethClients      *ebpf.MapSpec `ebpf:"veth_clients"`
 }
@@ -307,6 +342,7 @@ type programMapSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programVariableSpecs struct {
+	ExportAlias      *ebpf.VariableSpec `ebpf:"export_alias"`
 	ExportCounter    *ebpf.VariableSpec `ebpf:"export_counter"`
 	ExportEvent      *ebpf.VariableSpec `ebpf:"export_event"`
 	ExportFlag       *ebpf.VariableSpec `ebpf:"export_flag"`
@@ -340,38 +376,46 @@ func (o *programObjects) Close() error {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programMaps struct {
+	Aliases          *ebpf.Map `ebpf:"aliases"`
 	AnswerUsed       *ebpf.Map `ebpf:"answer_used"`
 	Answers          *ebpf.Map `ebpf:"answers"`
+	BusyClients      *ebpf.Map `ebpf:"busy_clients"`
 	ClientUsage      *ebpf.Map `ebpf:"client_usage"`
 	Controls         *ebpf.Map `ebpf:"controls"`
 	EndpointVeths    *ebpf.Map `ebpf:"endpoint_veths"`
 	Events           *ebpf.Map `ebpf:"events"`
 	Excluded         *ebpf.Map `ebpf:"excluded"`
 	Leases           *ebpf.Map `ebpf:"leases"`
+	Listeners        *ebpf.Map `ebpf:"listeners"`
 	NodeMacs         *ebpf.Map `ebpf:"node_macs"`
 	NodeTotals       *ebpf.Map `ebpf:"node_totals"`
 	Packets          *ebpf.Map `ebpf:"packets"`
 	Probes           *ebpf.Map `ebpf:"probes"`
 	ProtectedSources *ebpf.Map `ebpf:"protected_sources"`
+	ReturnPaths      *ebpf.Map `ebpf:"return_paths"`
 	Servers          *ebpf.Map `ebpf:"servers"`
 	VethClients      *ebpf.Map `ebpf:"veth_clients"`
 }
 
 func (m *programMaps) Close() error {
 	return _ProgramClose(
+		m.Aliases,
 		m.AnswerUsed,
 		m.Answers,
+		m.BusyClients,
 		m.ClientUsage,
 		m.Controls,
 		m.EndpointVeths,
 		m.Events,
 		m.Excluded,
 		m.Leases,
+		m.Listeners,
 		m.NodeMacs,
 		m.NodeTotals,
 		m.Packets,
 		m.Probes,
 		m.ProtectedSources,
+		m.ReturnPaths,
 		m.Servers,
 		m.VethClients,
 	)
@@ -381,6 +425,7 @@ func (m *programMaps) Close() error {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programVariables struct {
+	ExportAlias      *ebpf.Variable `ebpf:"export_alias"`
 	ExportCounter    *ebpf.Variable `ebpf:"export_counter"`
 	ExportEvent      *ebpf.Variable `ebpf:"export_event"`
 	ExportFlag       *ebpf.Variable `ebpf:"export_flag"`
@@ -398,14 +443,16 @@ type programVariables struct {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programPrograms struct {
-	DnsguardEgress  *ebpf.Program `ebpf:"dnsguard_egress"`
-	DnsguardIngress *ebpf.Program `ebpf:"dnsguard_ingress"`
+	DnsguardEgress   *ebpf.Program `ebpf:"dnsguard_egress"`
+	DnsguardIngress  *ebpf.Program `ebpf:"dnsguard_ingress"`
+	DnsguardListener *ebpf.Program `ebpf:"dnsguard_listener"`
 }
 
 func (p *programPrograms) Close() error {
 	return _ProgramClose(
 		p.DnsguardEgress,
 		p.DnsguardIngress,
+		p.DnsguardListener,
 	)
 }
 

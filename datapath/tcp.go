@@ -1,0 +1,174 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"golang.org/x/sys/unix"
+)
+
+// Device is the veth pair between the datapath and the listener.
+type Device struct {
+	Index, PeerIndex int
+	MAC              [6]byte // of Index, where the listener receives
+}
+
+// Listener says where pods' TCP connections of one IP family are steered.
+type Listener struct {
+	Addr netip.AddrPort
+	// Aliases is the range of source addresses that the listener sees. It has 4,096 addresses
+	// and is routed to the Device.
+	Aliases netip.Prefix
+	// Accepting enables steering of new connections. Open ones do not depend on it.
+	Accepting bool
+}
+
+// Reflector returns a reserved address of an alias range. A connection from the listener's address
+// to the listener's port on the reflector arrives at the listener as a pod's would, and so tests
+// that path in both directions.
+func Reflector(aliases netip.Prefix) netip.Addr {
+	a := aliases.Addr()
+	for range programAliasALIAS_REFLECTOR {
+		a = a.Next()
+	}
+	return a
+}
+
+// steering holds the state of TCP steering; see bpf/tcp.h.
+type steering struct {
+	mu sync.Mutex
+	// An alias outlives its lease, since connections still need it to close. When none is free,
+	// the client whose lease is oldest loses its own.
+	aliases *simplelru.LRU[Key, programAlias]
+	clients map[programAlias]Key
+
+	hookMu sync.Mutex
+	device Device
+	hook   hook // on device.PeerIndex
+}
+
+const usableAliases = int(programAliasALIAS_COUNT - programAliasALIAS_FIRST)
+
+// Steer sends the TCP connections of clients with a lease to a listener. Both IP families use the
+// same device. Deleting the device ends steering.
+func (d *Datapath) Steer(device Device, l Listener) error {
+	s := &d.steering
+	s.hookMu.Lock()
+	defer s.hookMu.Unlock()
+	if s.device != device {
+		s.detach()
+		h, err := d.links.attachProgram(d.objects.DnsguardListener, device.PeerIndex, true)
+		if err != nil {
+			return fmt.Errorf("attach to the listener's interface: %w", err)
+		}
+		s.device, s.hook = device, h
+	}
+	value := programListener{
+		Address: kernelAddr(l.Addr.Addr()), Port: l.Addr.Port(), AliasRange: kernelAddr(l.Aliases.Addr()),
+		Ifindex: kernelIndex(device.Index), Mac: programMac{Bytes: device.MAC},
+	}
+	if l.Accepting {
+		value.Accepting = 1
+	}
+	var family uint32
+	if l.Addr.Addr().Is6() {
+		family = 1
+	}
+	if err := d.objects.Listeners.Put(family, value); err != nil {
+		return fmt.Errorf("steer TCP to %v: %w", l.Addr, err)
+	}
+	return nil
+}
+
+func (s *steering) detach() {
+	if s.hook != nil {
+		_ = s.hook.Close() // fails if the device is gone
+	}
+	s.device, s.hook = Device{}, nil
+}
+
+func (s *steering) close() {
+	s.hookMu.Lock()
+	defer s.hookMu.Unlock()
+	s.detach()
+}
+
+// SetBusy sets whether a client's new connections take the kube-proxy path because the listener has
+// no capacity for them. The zero address stands for all clients.
+func (d *Datapath) SetBusy(client netip.Addr, busy bool) {
+	if busy {
+		_ = d.objects.BusyClients.Put(kernelAddr(client), uint8(1)) // the listener enforces its limits anyway
+	} else {
+		_ = d.objects.BusyClients.Delete(kernelAddr(client))
+	}
+}
+
+// ClientOf returns the client behind an address in Listener.Aliases.
+func (d *Datapath) ClientOf(alias netip.Addr) (Key, bool) {
+	bytes := alias.As16()
+	d.steering.mu.Lock()
+	defer d.steering.mu.Unlock()
+	k, ok := d.steering.clients[programAlias(binary.BigEndian.Uint16(bytes[14:]))%programAliasALIAS_COUNT]
+	return k, ok
+}
+
+// assignAlias gives a client an alias, or marks the one it has as recently used.
+func (d *Datapath) assignAlias(k Key) error {
+	s := &d.steering
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.aliases == nil {
+		s.aliases, _ = simplelru.NewLRU[Key, programAlias](usableAliases, nil) // the size is positive
+		s.clients = map[programAlias]Key{}
+	}
+	if _, ok := s.aliases.Get(k); ok {
+		return nil
+	}
+	alias := programAliasALIAS_FIRST + programAlias(s.aliases.Len()) //nolint:gosec // at most usableAliases
+	if s.aliases.Len() == usableAliases {
+		var oldest Key
+		oldest, alias, _ = s.aliases.GetOldest()
+		_ = d.objects.Aliases.Delete(oldest.kernel())
+	}
+	if err := d.objects.Aliases.Put(k.kernel(), alias); err != nil {
+		return fmt.Errorf("assign an alias to %v: %w", k.Client, err)
+	}
+	s.aliases.Add(k, alias)
+	s.clients[alias] = k
+	return nil
+}
+
+// Ping delivers a bare DNS header over UDP on the device, as if another host had sent it, and waits
+// up to 1.5 s for a reply. The source must be routed to the device. Ping needs no eBPF.
+func (dev Device) Ping(from netip.Addr, to netip.AddrPort) error {
+	const attempts, timeout = 3, 500 * time.Millisecond
+	client := endpoint{dev.MAC, from, firstProbePort}
+	query := udpFrame(nil, client, endpoint{dev.MAC, to.Addr(), to.Port()}, make([]byte, dnsHeaderLen))
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return fmt.Errorf("open a packet socket (it needs the capability NET_RAW): %w", err)
+	}
+	file := os.NewFile(uintptr(fd), "packet socket")
+	defer func() { _ = file.Close() }()
+	etherType := binary.NativeEndian.Uint16(query[ethLen-2:])
+	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Ifindex: dev.PeerIndex, Protocol: etherType}); err != nil {
+		return fmt.Errorf("bind a packet socket: %w", err)
+	}
+	reply := make(frame, len(query))
+	for range attempts {
+		_, err = file.Write(query)
+		for err = errors.Join(err, file.SetReadDeadline(time.Now().Add(timeout))); err == nil; {
+			_, err = file.Read(reply)
+			if _, dst := reply.endpoints(); err == nil && dst == client {
+				return nil
+			}
+		}
+	}
+	return fmt.Errorf("no reply over UDP: %w", err)
+}
