@@ -1,42 +1,50 @@
-// Package iptables keeps the nftables table "inet dnsguard-fallback": the
-// ordinary path of DNS queries that nobody has answered at the pod's link, where
-// kube-proxy alone gives them none. It outlives the process on purpose.
+// Package iptables manages dnsguard's netfilter rules. It uses the nftables netlink
+// API, needs no helper programs, and works beside iptables-nft and iptables-legacy.
+// A [Manager] maintains two tables.
 //
-// # A link-local address
+// # The fallback table
 //
-// Pods may have an address as nameserver that no interface and no Service has,
-// such as 169.254.20.10. The table writes the DNS Service's ClusterIP into such
-// queries before connection tracking, kube-proxy translates them as all others,
-// and the answer has its source written back when kube-proxy is done:
+// Table "inet dnsguard-fallback" outlives the process. It sends queries for a
+// link-local nameserver address, which no interface or Service has, to kube-dns. The
+// destination is rewritten before connection tracking, so kube-proxy sees a query to
+// the ClusterIP:
 //
-//	prerouting, output    -299  to 169.254.20.10:53: zone 5353, to 10.96.0.10
-//	  (conntrack -200, kube-proxy's DNAT -100, and back at 100)
-//	input, postrouting     110  answer in zone 5353: from 169.254.20.10
+//	prerouting, output  -298  to 169.254.20.10:53: zone 5353, destination 10.96.0.10
+//	  (conntrack at -200, kube-proxy's DNAT at -100, its reversal at 100)
+//	input, postrouting   110  reply in zone 5353: source 169.254.20.10
 //
-// So there is no list of endpoints that could grow stale, and no jump into
-// chains of others, which would keep kube-proxy from deleting them. The zone
-// keeps such a flow apart from one that the same port has to the ClusterIP.
+// The table holds no endpoints that could go stale and refers to none of kube-proxy's
+// chains. The conntrack zone separates such a flow from one that the same socket has
+// to the ClusterIP.
 //
-// # What a dead NodeLocal DNSCache leaves
+// NodeLocal DNSCache assigns both addresses to an interface and exempts them from
+// tracking. While it runs, the table does not touch its queries. If it is killed, its
+// interface and rules remain and would blackhole DNS. The table then turns tracking
+// back on by assigning a zone, and masquerades host clients, which pick the stale
+// address as their source.
 //
-// NodeLocal DNSCache puts both addresses on an interface and exempts them from
-// tracking. Killed, it leaves both, and kube-proxy translates nothing.
+// # The listener table
 //
-//   - A zone of their own has exempt queries tracked after all. Translated before
-//     routing, they are not delivered to the interface.
-//   - The node's own clients have the dead address as source, which only this node
-//     knows: it is masqueraded where a packet leaves the node.
+// Table "inet dnsguard" redirects host-network clients, and optionally pods, to the
+// listener. The translation is stateless and creates no conntrack entries:
 //
-// An address on which a process listens is left alone: that NodeLocal lives. One that ends in order
-// removes its interface, and one that starts makes it. Where dnsguard does not see that, the rules
-// themselves look for the interface.
+//	client queries     routed as            delivered to
+//	10.96.0.10:53      169.254.20.53:9553   169.254.20.53:9553
+//	169.254.20.10:53   169.254.20.53:53     169.254.20.10:9553
 //
-// # Limits
+// A reply's source address thus identifies the address that the client queried.
 //
-// A client on the node needs a route to the address, as it does for the
-// ClusterIP: the default route will do. Where something else than netfilter
-// translates the ClusterIP, the address leads nowhere; Status says so.
+// # Invariants
 //
-// Linux 5.2 (chains of type route in family inet). The package logs nothing and
-// owns no metrics. Sources: nft(8), net/netfilter/nft_ct.c, xt_CT.c.
+//   - The listener table fails open. The kernel deletes it when the process exits
+//     (Linux 5.13), and it redirects no new query once the [Heartbeat] stops.
+//   - A TCP connection keeps the path that was chosen for its SYN.
+//   - dnsguard never makes a nameserver address local. A local address therefore
+//     means NodeLocal DNSCache, and the fallback table detects it without a daemon.
+//   - The listener is reachable only through these rules and through [Interface].
+//   - In the steady state there are no nftables transactions. Each one would force
+//     concurrent users, such as kube-proxy, to reread the ruleset.
+//
+// The package needs Linux 5.10 and CAP_NET_ADMIN. It does not log. Sources: nft(8),
+// net/netfilter/nft_ct.c, nft_dynset.c and xt_CT.c.
 package iptables

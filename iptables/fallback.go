@@ -1,114 +1,91 @@
 package iptables
 
 import (
-	"context"
-	"errors"
-	"fmt"
 	"net/netip"
-	"slices"
-	"time"
+
+	"golang.org/x/sys/unix"
 )
 
-// How often Run compares: often while somebody else has an address, who may leave it at
-// any time; else seldom, since an idle node pays for each look.
-const (
-	checkEvery = 500 * time.Millisecond
-	restEvery  = 5 * time.Second
-)
+const fallbackTableName = "dnsguard-fallback"
 
-// Status is what Run found and did.
-type Status struct {
-	// Holders are the addresses that an interface of this machine has.
-	Holders []Holder
-	// Err says why the kernel does not carry the rules, or not all of them.
-	Err error
-}
-
-// Run makes the kernel carry the table and repairs it until ctx ends. It leaves
-// the table then; a process that does not want it calls Remove. Another Run with
-// another Config replaces it in one transaction.
-//
-// report is called with the first result, and whenever it changes.
-func Run(ctx context.Context, c Config, report func(Status)) {
-	k := keeper{Config: c, probeErrs: make(map[netip.Addr]error)}
-	var last string
-	for {
-		s := k.check()
-		if text := fmt.Sprint(s); text != last {
-			last = text
-			report(s)
-		}
-		k.probe(ctx)
-		pause := restEvery
-		if len(s.Holders) > 0 {
-			pause = checkEvery
-		}
-		select {
-		case <-ctx.Done():
-			k.alone = true
-			k.check()
-			return
-		case <-time.After(pause):
+// fallbackTable builds the persistent table. It must stay correct without a daemon,
+// since the process can be killed at any time.
+func (c Config) fallbackTable(n node) table {
+	query := chain{name: "query", rules: c.dropExternal(n)}
+	for _, server := range c.servers() {
+		match, action := c.toKubeDNS(server)
+		switch h, held := n.holder(server); {
+		case held && !h.Listening: // NodeLocal DNSCache was killed
+			query.add(match, action)
+		case !n.noFib: // follows its interface as it comes and goes
+			query.add(match, notLocal(), action)
+		case !held:
+			query.add(match, action)
 		}
 	}
-}
-
-// keeper compares the table in the kernel with the wanted one.
-type keeper struct {
-	Config
-	text string   // of the table that was written last
-	seen []string // its rules as the kernel showed them then
-
-	lacksFib bool // the kernel does
-	alone    bool // this process leaves
-
-	probeErrs map[netip.Addr]error // of link-local addresses that were asked; nil if one answered
-	probed    time.Time
-}
-
-func (k *keeper) check() Status {
-	s := Status{Holders: holders(slices.Concat(k.Addresses, k.ClusterIPs))}
-	s.Err = k.write(s.Holders)
-	for _, a := range k.Addresses {
-		s.Err = errors.Join(s.Err, k.probeErrs[a])
-		if _, ok := k.clusterIP(a); !ok && !k.Provisional {
-			s.Err = errors.Join(s.Err, fmt.Errorf("%v leads nowhere: the DNS Service has no ClusterIP of its family", a))
+	reply := chain{name: "reply"}
+	for _, a := range c.Addresses {
+		if ip, ok := inFamily(c.ClusterIPs, a); ok && ip != a {
+			reply.add(saddr.is(ip), saddr.set(a))
 		}
 	}
-	return s
+	queries := onQueries(query.name)
+	// Matching the port first spares most packets the conntrack comparison.
+	replies := []rule{join(sport.is(anyProtocol, dnsPort), replyInZone(c.Zone), jump(reply.name))}
+	t := table{name: fallbackTableName, chains: []chain{
+		query, reply,
+		{"prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRedirect, queries},
+		{"output", "route", unix.NF_INET_LOCAL_OUT, afterRedirect, queries},
+		{"input", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, replies},
+		{"postrouting", "filter", unix.NF_INET_POST_ROUTING, afterSourceNAT, replies},
+	}}
+
+	source := chain{"source", "nat", unix.NF_INET_POST_ROUTING, beforeSourceNAT, nil}
+	for _, h := range n.holders {
+		if !h.Listening {
+			source.add(saddr.is(h.Addr), oifname.isNot("lo"), masquerade())
+		}
+	}
+	if len(source.rules) > 0 {
+		t.chains = append(t.chains, source)
+	}
+	return t
 }
 
-// write has the kernel carry the table.
-func (k *keeper) write(held []Holder) error {
-	err := k.ensure(k.table(held, !k.lacksFib, k.alone))
-	if errors.Is(err, ErrNotSupported) && !k.lacksFib {
-		k.lacksFib = true // CONFIG_NFT_FIB_INET, or all of nftables
-		err = k.write(held)
-		k.lacksFib = err == nil
+// servers returns the addresses that can be sent to kube-dns: the link-local
+// addresses that have a ClusterIP in their family, then the ClusterIPs.
+func (c Config) servers() (servers []netip.Addr) {
+	for _, a := range c.Addresses {
+		if ip, ok := inFamily(c.ClusterIPs, a); ok && ip != a {
+			servers = append(servers, a)
+		}
 	}
-	return err
+	return append(servers, c.ClusterIPs...)
 }
 
-// ensure makes the kernel carry the table.
-func (k *keeper) ensure(t table) error {
-	now, err := dump()
-	if err != nil {
-		return fmt.Errorf("read table %s: %w", tableName, err)
+// toKubeDNS returns the halves of the rule that puts queries for server on the
+// kube-proxy path.
+func (c Config) toKubeDNS(server netip.Addr) (match, action rule) {
+	ip, _ := inFamily(c.ClusterIPs, server)
+	if server == ip {
+		return join(daddr.is(ip), untracked()), setZone(c.Zone + 1)
 	}
-	if k.text == "" && k.Provisional && len(now) > 0 {
-		return nil
+	return daddr.is(server), join(setZone(c.Zone), daddr.set(ip))
+}
+
+// dropExternal keeps other hosts from querying a link-local address through this node.
+func (c Config) dropExternal(n node) (rules []rule) {
+	for _, u := range n.uplinks {
+		for _, a := range c.Addresses {
+			if ip, _ := inFamily(c.ClusterIPs, a); ip != a && !u.bridge {
+				rules = append(rules, join(iifname.is(u.name), daddr.is(a), drop()))
+			}
+		}
 	}
-	text := t.String()
-	// If somebody has changed the table before it was read back, the number of rules differs.
-	if text == k.text && len(now) == t.size() && slices.Equal(now, k.seen) {
-		return nil
-	}
-	var b batch
-	b.replace(t)
-	if err := b.commit(); err != nil {
-		return fmt.Errorf("write table %s: %w", tableName, err)
-	}
-	k.text = text
-	k.seen, err = dump()
-	return err
+	return rules
+}
+
+// onQueries returns rules that jump to a chain for packets to port 53.
+func onQueries(target string) []rule {
+	return []rule{join(dport.is(udp, dnsPort), jump(target)), join(dport.is(tcp, dnsPort), jump(target))}
 }

@@ -1,6 +1,7 @@
 package iptables
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -11,54 +12,54 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
+// TestRules checks that the rules that are printed are those sent to the kernel.
 func TestRules(t *testing.T) {
-	for name, tc := range map[string]struct {
-		Config
-		held []Holder
-	}{
-		"both-families": {Config: testConfig()},
-		"priority":      {Config: Config{ClusterIPs: []netip.Addr{vip4, vip6}, Priority: 0x53350000}},
-		"other_zone":    {Config: Config{Addresses: []netip.Addr{link4, link6}, ClusterIPs: []netip.Addr{vip4}, Zone: 9}},
-		"left-over":     {testConfig(), []Holder{{Addr: link4}, {Addr: vip4}}},
-		"alone":         {testConfig(), []Holder{{Addr: link4}}},
-		"served":        {testConfig(), []Holder{{Addr: link4, Served: true}, {Addr: vip4, Served: true}}},
+	redirecting := redirectConfig()
+	redirecting.Listener.Exclude = []netip.Prefix{netip.MustParsePrefix("10.1.16.0/20"), netip.MustParsePrefix("fd00::7/128")}
+	otherZone := testConfig()
+	otherZone.ClusterIPs, otherZone.Zone = []netip.Addr{vip4}, 9
+	uplinks := []uplink{{name: "eth0"}, {name: "br-ex", bridge: true}}
+	for name, table := range map[string]table{
+		"fallback":         testConfig().fallbackTable(node{uplinks: uplinks}),
+		"other-zone":       otherZone.fallbackTable(node{}),
+		"nodelocal-killed": testConfig().fallbackTable(node{holders: []Holder{{Addr: link4}, {Addr: vip4}}}),
+		"without-fib":      testConfig().fallbackTable(node{noFib: true, holders: []Holder{{Addr: link4, Listening: true}}}),
+		"listener":         redirecting.listenerTable(node{uplinks: uplinks}),
 	} {
 		t.Run(name, func(t *testing.T) {
-			table := tc.table(tc.held, true, name == "alone")
 			golden(t, name+".nft", table.String())
-			// What the kernel is sent is what is printed: nft shows the same for both.
+			table.owned = false // it must outlive nft
 			printed, sent := testenv.NewNamespace(t, "printed"), testenv.NewNamespace(t, "sent")
 			shell(t, printed, "nft -f - <<'END'\n"+table.String()+"END\n")
-			var b batch
-			b.replace(table)
-			if err := sent.Do(b.commit); err != nil {
-				t.Fatal(err)
-			}
+			var i installer
+			defer i.close()
+			noError(t, sent.Do(func() error { return i.install(table, false) }))
 			want, got := shell(t, printed, "nft list ruleset"), shell(t, sent, "nft list ruleset")
 			if diff := cmp.Diff(want, got); diff != "" {
-				t.Errorf("printed and sent rules differ (-printed +sent):\n%s", diff)
+				t.Errorf("rules differ (-printed +sent):\n%s", diff)
 			}
-			// nft shows expressions that it does not know as comments.
-			if odd := regexp.MustCompile(`#.*`).FindString(got); odd != "" {
-				t.Errorf("nft does not understand %q", odd)
+			// nft prints unknown expressions as comments.
+			if unknown := regexp.MustCompile(`#.*`).FindString(got); unknown != "" {
+				t.Errorf("nft cannot decode %q", unknown)
 			}
 		})
 	}
 }
 
-// TestPaths asks all four addresses over UDP and TCP, from a pod and from the
-// node, on nodes of every kind; also when the process has gone.
+// TestPaths checks that every address leads to kube-dns on various kinds of node,
+// before and after the daemon is killed.
 func TestPaths(t *testing.T) {
 	all := []netip.Addr{link4, link6, vip4, vip6}
 	for name, tc := range map[string]struct {
 		prepare   string
-		left      bool // an interface has the addresses, and nobody serves them
-		untracked bool
+		stale     bool // an interface has the addresses, but no process listens
+		untracked bool // NOTRACK rules remain
 	}{
 		"kube-proxy alone":          {},
 		"a route to 169.254.0.0/16": {prepare: "ip route add 169.254.0.0/16 dev eth0 metric 1002"},
@@ -76,47 +77,47 @@ func TestPaths(t *testing.T) {
 			ip -6 route replace fd00:10:244::4/128 dev cni0
 			echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
 			echo 1 >/proc/sys/net/bridge/bridge-nf-call-ip6tables`},
-		"NodeLocal killed": {prepare: nodeLocal("iptables-nft", all...), left: true},
+		"NodeLocal killed": {prepare: nodeLocal("iptables-nft", all...), stale: true},
 		"NodeLocal killed, iptables-legacy, interface up": {
-			prepare: nodeLocal("iptables-legacy", all...) + "ip link set nodelocaldns up", left: true,
+			prepare: nodeLocal("iptables-legacy", all...) + "ip link set nodelocaldns up", stale: true,
 		},
 		"NodeLocal killed, interface removed": {prepare: nodeLocal("iptables-nft", all...) + "ip link del nodelocaldns", untracked: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t)
-			shell(t, s.Node.Namespace, tc.prepare)
+			t.Parallel()
+			f := newFixture(t)
+			shell(t, f.Node.Namespace, tc.prepare)
 			dead := []netip.Addr{link4, link6}
-			if tc.left || tc.untracked {
+			if tc.stale || tc.untracked {
 				dead = all
 			}
-			if n := len(s.ask(t, moment, dead...)); n != 4*len(dead) {
-				t.Errorf("without us %d of %d are answered", 4*len(dead)-n, 4*len(dead))
+			if n := len(f.query(t, noReplyTimeout, dead...)); n != 4*len(dead) {
+				t.Errorf("without the rules %d queries failed, want %d", n, 4*len(dead))
 			}
-			await, stop := s.keep(t, testConfig())
-			status := await(func(Status) bool { return true })
-			if status.Err != nil || len(status.Holders) != len(all) && tc.left {
-				t.Errorf("status: %+v", status)
-			}
-			for _, h := range status.Holders {
-				if h.Interface != "nodelocaldns" || h.Served {
-					t.Errorf("left over: %+v", h)
+			var want []Holder
+			for _, a := range all {
+				if tc.stale {
+					want = append(want, Holder{Addr: a, Interface: "nodelocaldns"})
 				}
 			}
-			if failures := s.ask(t, patience, all...); failures != nil {
-				t.Errorf("failed: %q", failures)
+			if got := f.sync(t, testConfig()).Holders; !slices.Equal(got, want) {
+				t.Errorf("Holders = %v, want %v", got, want)
 			}
-			samePort(t, s.pod.Namespace, link4, vip4)
-			samePort(t, s.Node.Namespace, link6, vip6)
-			stop()
-			if failures := s.ask(t, patience, all...); failures != nil {
-				t.Errorf("failed when the process had gone: %q", failures)
+			f.beat(t, false)
+			for _, phase := range []string{"running", "killed"} {
+				if failures := f.query(t, replyTimeoutUnderLoad, all...); failures != nil {
+					t.Errorf("daemon %s: %q", phase, failures)
+				}
+				samePort(t, f.pod.Namespace, link4, vip4)
+				samePort(t, f.Node.Namespace, link6, vip6)
+				f.kill()
 			}
 		})
 	}
 }
 
-// samePort asks two servers in turn from one source port: each answer comes from
-// the address that was asked.
+// samePort queries two servers alternately from one socket, and checks that each reply
+// comes from the address that was queried.
 func samePort(t *testing.T, ns *testbed.Namespace, servers ...netip.Addr) {
 	t.Helper()
 	c, err := ns.ListenPacket(t.Context(), "udp", "[::]:0")
@@ -124,7 +125,7 @@ func samePort(t *testing.T, ns *testbed.Namespace, servers ...netip.Addr) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(replyTimeoutUnderLoad)); err != nil {
 		t.Fatal(err)
 	}
 	for i := range byte(4) {
@@ -141,165 +142,126 @@ func samePort(t *testing.T, ns *testbed.Namespace, servers ...netip.Addr) {
 	}
 }
 
-// TestNodeLocalLives leaves the addresses to a NodeLocal DNSCache as long as it
-// listens there.
-func TestNodeLocalLives(t *testing.T) {
-	s := newScene(t)
-	shell(t, s.Node.Namespace, nodeLocal("iptables-nft", link4, vip4))
+// TestNodeLocal follows NodeLocal DNSCache through its life cycle, first with the daemon
+// running and then after it was killed.
+func TestNodeLocal(t *testing.T) {
+	f := newFixture(t)
+	all := []netip.Addr{link4, link6, vip4, vip6}
 	var server *testbed.DNSServer
-	start := func() {
-		t.Helper()
-		var err error
-		server, err = testbed.NewDNSServer(t.Context(), s.Node.Namespace, []*testbed.Zone{testbed.ExternalZone()}, netip.AddrPortFrom(link4, 53), netip.AddrPortFrom(vip4, 53))
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	start()
-	for _, a := range []netip.Addr{link4, vip4} { // who asks there, as dnsguard does itself, serves nobody
-		client, err := s.Node.Dial(t.Context(), "udp", netip.AddrPortFrom(a, 53).String())
-		if err != nil {
-			t.Fatal(err)
-		}
+	var sockets []netip.AddrPort
+	for _, a := range all {
+		sockets = append(sockets, netip.AddrPortFrom(a, 53))
+		// A client's socket must not be mistaken for a server's.
+		client, err := f.Node.Dial(t.Context(), "udp", netip.AddrPortFrom(a, 53).String())
+		noError(t, err)
 		defer client.Close()
 	}
-	await, _ := s.keep(t, testConfig())
-	lives := func(want bool) func(Status) bool {
-		return func(s Status) bool {
-			return len(s.Holders) == 2 && !slices.ContainsFunc(s.Holders, func(h Holder) bool { return h.Served != want })
+	setUp := func() { shell(t, f.Node.Namespace, nodeLocal("iptables-nft", all...)) }
+	tearDown := func() { shell(t, f.Node.Namespace, "ip link del nodelocaldns") }
+	listen := func() {
+		var err error
+		server, err = testbed.NewDNSServer(t.Context(), f.Node.Namespace, []*testbed.Zone{testbed.ExternalZone()}, sockets...)
+		noError(t, err)
+	}
+	exit := func() { noError(t, server.Close()) }
+	sync := func() { f.sync(t, testConfig()) }
+
+	sync()
+	f.beat(t, false)
+	setUp()
+	for _, s := range sockets {
+		if _, err := testbed.Query(t.Context(), f.pod.Namespace, "udp", s, "www.example.com", dns.TypeA); err != nil {
+			t.Errorf("starting, before the next Sync: %v", err)
 		}
 	}
-	for range 2 {
-		await(lives(true))
-		before := s.coreDNS()
-		if failures := s.ask(t, patience, link4, vip4); failures != nil {
-			t.Errorf("failed beside NodeLocal: %q", failures)
+	for _, step := range []struct {
+		name        string
+		actions     []func()
+		wantKubeDNS int
+	}{
+		{"running", []func(){listen, sync}, 0},
+		{"killed", []func(){exit, sync}, 16},
+		{"restarted", []func(){listen, sync}, 0},
+		{"running, no daemon", []func(){f.kill}, 0},
+		{"removed, no daemon", []func(){exit, tearDown}, 16},
+		{"returning, no daemon", []func(){sync, f.kill, setUp, listen}, 0},
+	} {
+		for _, action := range step.actions {
+			action()
 		}
-		if n := s.coreDNS() - before; n > 0 {
-			t.Errorf("%d queries did not go to NodeLocal", n)
+		before := f.coreDNS()
+		if failures := f.query(t, replyTimeoutUnderLoad, all...); failures != nil {
+			t.Errorf("%s: %q", step.name, failures)
 		}
-		if err := server.Close(); err != nil {
-			t.Fatal(err)
+		if got := f.coreDNS() - before; got != step.wantKubeDNS {
+			t.Errorf("%s: kube-dns received %d queries, want %d", step.name, got, step.wantKubeDNS)
 		}
-		await(lives(false))
-		if failures := s.ask(t, patience, link4, vip4); failures != nil {
-			t.Errorf("failed when NodeLocal had been killed: %q", failures)
-		}
-		start()
 	}
-	if err := server.Close(); err != nil {
-		t.Fatal(err)
-	}
+	exit()
 }
 
-// TestWithoutProcess: a NodeLocal DNSCache that comes when dnsguard has gone gets all queries. When it
-// is told to end it takes its interface and its rules away, and the addresses have their path at once.
-func TestWithoutProcess(t *testing.T) {
-	s := newScene(t)
-	_, stop := s.keep(t, testConfig())
-	stop()
-	shell(t, s.Node.Namespace, nodeLocal("iptables-nft", link4, vip4))
-	server, err := testbed.NewDNSServer(t.Context(), s.Node.Namespace, []*testbed.Zone{testbed.ExternalZone()}, netip.AddrPortFrom(link4, 53), netip.AddrPortFrom(vip4, 53))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer server.Close()
-	if failures := s.ask(t, patience, link4, vip4); failures != nil {
-		t.Errorf("NodeLocal lives: %q", failures)
-	}
-	if n := s.coreDNS(); n > 0 {
-		t.Errorf("%d queries did not go to NodeLocal", n)
-	}
-	shell(t, s.Node.Namespace, "iptables-nft -t raw -F; ip link del nodelocaldns")
-	if failures := s.ask(t, patience, link4, vip4); failures != nil {
-		t.Errorf("NodeLocal has gone: %q", failures)
-	}
-}
+func TestCheckFallback(t *testing.T) {
+	f := newFixture(t)
+	f.sync(t, testConfig())
+	check := func() error { return f.Node.Do(func() error { return testConfig().CheckFallback(t.Context()) }) }
+	noError(t, check())
 
-// TestNoFib: a kernel without the fib expression has no rule for an address that is served.
-func TestNoFib(t *testing.T) {
-	rules := testConfig().table([]Holder{{Addr: link4, Served: true}, {Addr: vip4}}, false, true).String()
-	for a, want := range map[netip.Addr]bool{link4: false, link6: true, vip4: true, vip6: true} {
-		if has := strings.Contains(rules, "daddr "+a.String()+" ct"); has != want {
-			t.Errorf("a rule for %v: %v, want %v", a, has, want)
-		}
+	shell(t, f.Node.Namespace, "nft delete table ip kube-proxy")
+	if err := check(); err == nil || errors.Is(err, ErrNoPath) {
+		t.Errorf("kube-dns unreachable: got %v, want an error other than ErrNoPath", err)
 	}
-	if strings.Contains(rules, "fib") {
-		t.Error(rules)
-	}
-}
 
-// TestNoPath: where something else than netfilter translates the ClusterIP for the
-// node, the link-local address has no path, which is said.
-func TestNoPath(t *testing.T) {
-	s := newScene(t)
-	shell(t, s.Node.Namespace, fmt.Sprintf(`nft -f - <<'END'
-		delete table ip kube-proxy
+	// Like a socket load balancer, this translates the ClusterIP ahead of the fallback table.
+	shell(t, f.Node.Namespace, fmt.Sprintf(`nft -f - <<'END'
 		table ip cilium {
 			chain out { type route hook output priority -301; ip daddr 10.96.0.10 ip daddr set %v; }
-			chain in { type filter hook input priority 120; ip saddr %v ip saddr set 10.96.0.10; }
-		}`, s.dns[0].IP4, s.dns[0].IP4))
-	await, _ := s.keep(t, Config{Addresses: []netip.Addr{link4}, ClusterIPs: []netip.Addr{vip4}})
-	status := await(func(s Status) bool { return s.Err != nil })
-	if text := status.Err.Error(); !strings.HasPrefix(text, "169.254.20.10 leads nowhere, though 10.96.0.10 answers") {
-		t.Error(text)
+			chain in { type filter hook input priority 120; ip saddr %[1]v ip saddr set 10.96.0.10; }
+		}`, f.dns[0].IP4))
+	if err := check(); !errors.Is(err, ErrNoPath) {
+		t.Errorf("kube-proxy replaced: got %v, want ErrNoPath", err)
 	}
 }
 
 func TestRepair(t *testing.T) {
-	node := testenv.NewNamespace(t, "node")
-	check := func(k *keeper) (s Status) {
-		t.Helper()
-		if err := node.Do(func() error { s = k.check(); return nil }); err != nil {
-			t.Fatal(err)
-		}
-		return s
-	}
-	list := func() string { return shell(t, node, "nft list table inet dnsguard-fallback") }
-	first, second := &keeper{Config: testConfig()}, &keeper{Config: testConfig()}
-	check(first)
+	f := newFixture(t)
+	list := func() string { return shell(t, f.Node.Namespace, "nft list table inet dnsguard-fallback") }
+	f.sync(t, testConfig())
 	want := list()
-	for _, k := range []*keeper{second, first, second} { // an upgrade
-		if s := check(k); s.Err != nil || list() != want {
-			t.Errorf("two processes that want the same: %+v", s)
-		}
-	}
 	for _, damage := range []string{
 		"nft flush ruleset",
 		"nft flush table inet dnsguard-fallback",
 		"nft insert rule inet dnsguard-fallback query accept",
-		"nft flush chain inet dnsguard-fallback answer",
+		"nft flush chain inet dnsguard-fallback reply",
 	} {
-		shell(t, node, damage)
-		if s := check(first); s.Err != nil {
-			t.Errorf("%s: %+v", damage, s)
-		}
+		shell(t, f.Node.Namespace, damage)
+		f.sync(t, testConfig())
 		if diff := cmp.Diff(want, list()); diff != "" {
 			t.Errorf("%s (-before +after):\n%s", damage, diff)
 		}
 	}
 
-	// The next process knows one ClusterIP at first, and then that it is the only one.
+	// The next process knows one ClusterIP at first, then finds that it is the only one.
+	f.kill()
 	one := testConfig()
 	one.ClusterIPs, one.Provisional = []netip.Addr{vip4}, true
-	check(&keeper{Config: one})
+	f.sync(t, one)
 	if diff := cmp.Diff(want, list()); diff != "" {
 		t.Errorf("provisional (-before +after):\n%s", diff)
 	}
 	one.Provisional = false
-	if s := check(&keeper{Config: one}); s.Err == nil || !strings.Contains(s.Err.Error(), link6.String()) {
-		t.Errorf("%v has no ClusterIP, and the status is %+v", link6, s)
+	if err := f.Node.Do(func() error { return f.manager.Sync(one).FallbackErr }); err == nil || !strings.Contains(err.Error(), link6.String()) {
+		t.Errorf("FallbackErr = %v, want it to name %v", err, link6)
 	}
 	if got := list(); strings.Contains(got, vip6.String()) {
-		t.Errorf("a ClusterIP that has gone is there: %s", got)
+		t.Errorf("the table still has the removed ClusterIP:\n%s", got)
 	}
+
+	noError(t, f.Node.Do(f.manager.Close))
 	for range 2 {
-		if err := node.Do(Remove); err != nil {
-			t.Error(err)
-		}
+		noError(t, f.Node.Do(Remove))
 	}
-	if tables := shell(t, node, "nft list tables"); tables != "" {
-		t.Errorf("left: %s", tables)
+	if tables := shell(t, f.Node.Namespace, "nft list tables"); tables != "" {
+		t.Errorf("tables after Remove: %s", tables)
 	}
 }
 
@@ -308,16 +270,17 @@ func TestValidate(t *testing.T) {
 		Config
 		want string
 	}{
-		"good":            {testConfig(), ""},
-		"no nameserver":   {Config{Addresses: []netip.Addr{netip.MustParseAddr("fe80::1")}}, "listen: fe80::1"},
+		"valid":           {testConfig(), ""},
+		"scoped address":  {Config{Addresses: []netip.Addr{netip.MustParseAddr("fe80::1")}}, "listen: fe80::1"},
 		"loopback":        {Config{Addresses: []netip.Addr{netip.MustParseAddr("127.0.0.1")}}, "listen: 127.0.0.1"},
 		"two of a family": {Config{Addresses: []netip.Addr{link4, vip4}}, "listen: 169.254.20.10 and 10.96.0.10"},
-		"two Services":    {Config{ClusterIPs: []netip.Addr{link4, vip4}}, "kubernetes.dnsService"},
+		"reserved":        {Config{Addresses: []netip.Addr{ListenerAddr(link6)}}, "listen: fd53:dd:20::53"},
+		"two ClusterIPs":  {Config{ClusterIPs: []netip.Addr{link4, vip4}}, "kubernetes.dnsService"},
 		"last zone":       {Config{Zone: 65535}, "intercept.zone"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := tc.Validate(); (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
-				t.Errorf("%v, want %q", err, tc.want)
+				t.Errorf("Validate() = %v, want %q", err, tc.want)
 			}
 		})
 	}

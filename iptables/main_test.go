@@ -3,6 +3,7 @@ package iptables
 import (
 	"bytes"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"net/netip"
@@ -22,7 +23,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// Addresses of the laboratory's kube-dns, and link-local ones.
+// The testbed's ClusterIPs, and link-local nameserver addresses.
 var (
 	vip4  = netip.MustParseAddr("10.96.0.10")
 	vip6  = netip.MustParseAddr("fd00:10:96::a")
@@ -31,27 +32,32 @@ var (
 )
 
 func testConfig() Config {
-	return Config{Addresses: []netip.Addr{link4, link6}, ClusterIPs: []netip.Addr{vip4, vip6}}
+	return Config{
+		Addresses: []netip.Addr{link4, link6}, ClusterIPs: []netip.Addr{vip4, vip6}, Zone: 5353,
+		Listener: Listener{Port: 9553, HeartbeatTimeout: 30 * time.Second},
+	}
 }
 
-// scene is a laboratory with two DNS pods that know no way to the node's
-// nameserver addresses, as pods of another node, and a client pod.
-type scene struct {
+// fixture is a node with a client pod and two DNS pods. Like pods on another node,
+// the DNS pods have no route back to a nameserver address.
+type fixture struct {
 	*testbed.Testbed
-	dns []*testbed.DNSPod
-	pod *testbed.Pod
+	dns     []*testbed.DNSPod
+	pod     *testbed.Pod
+	manager Manager
 }
 
-func newScene(t *testing.T) *scene {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	l := testenv.New(t)
-	s := &scene{Testbed: l, dns: testenv.AddDNS(t, l, "dns-a", "dns-b"), pod: testenv.AddPod(t, l, "client")}
-	for _, p := range s.dns {
+	f := &fixture{Testbed: l, dns: testenv.AddDNS(t, l, "dns-a", "dns-b"), pod: testenv.AddPod(t, l, "client")}
+	t.Cleanup(f.kill)
+	for _, p := range f.dns {
 		for _, a := range []netip.Addr{vip4, vip6, link4, link6} {
 			shell(t, p.Namespace, fmt.Sprintf("ip route add blackhole %v", a))
 		}
 	}
-	return s
+	return f
 }
 
 // shell runs a script in a namespace and returns what it prints.
@@ -69,52 +75,48 @@ func shell(t *testing.T, ns *testbed.Namespace, script string) string {
 	return out.String()
 }
 
-// keep runs Run on the node until the test ends or stop is called. It returns
-// when the first result is there; await returns the first that satisfies.
-func (s *scene) keep(t *testing.T, c Config) (await func(func(Status) bool) Status, stop func()) {
+func noError(t *testing.T, err error) {
 	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	results, done := make(chan Status, 100), make(chan error, 1)
-	go func() {
-		done <- s.Node.Do(func() error {
-			Run(ctx, c, func(s Status) { results <- s })
-			return nil
-		})
-	}()
-	stop = func() {
-		cancel()
-		<-done
-		done <- nil
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Cleanup(stop)
-	await = func(satisfies func(Status) bool) Status {
-		t.Helper()
-		timeout := time.After(20 * time.Second)
-		for {
-			select {
-			case s := <-results:
-				if satisfies(s) {
-					return s
-				}
-				t.Logf("passing: %+v", s)
-			case <-timeout:
-				t.Fatal("the status does not come")
-			}
-		}
-	}
-	return await, stop
 }
 
-// ask asks each address from the pod and the node, over UDP and TCP, all at once,
-// and returns the failures.
-func (s *scene) ask(t *testing.T, timeout time.Duration, addrs ...netip.Addr) (failures []string) {
+// sync installs the tables and fails the test on an error.
+func (f *fixture) sync(t *testing.T, c Config) (status Status) {
+	t.Helper()
+	noError(t, f.Node.Do(func() error {
+		status = f.manager.Sync(c)
+		return errors.Join(status.FallbackErr, status.ListenerErr)
+	}))
+	return status
+}
+
+// kill does to the manager what SIGKILL would: it only closes the sockets.
+func (f *fixture) kill() {
+	f.manager.fallback.close()
+	f.manager.listener.close()
+}
+
+func (f *fixture) beat(t *testing.T, busy bool) {
+	t.Helper()
+	noError(t, f.Node.Do(func() error {
+		var h Heartbeat
+		h.Beat(busy)
+		return h.Close()
+	}))
+}
+
+// query sends four queries to each address, from the pod and the node over UDP and
+// TCP, and returns the failures.
+func (f *fixture) query(t *testing.T, timeout time.Duration, addrs ...netip.Addr) (failures []string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	failed := make(chan error)
 	n := 0
 	for _, a := range addrs {
-		for _, from := range []*testbed.Namespace{s.pod.Namespace, s.Node.Namespace} {
+		for _, from := range []*testbed.Namespace{f.pod.Namespace, f.Node.Namespace} {
 			for _, network := range []string{"udp", "tcp"} {
 				n++
 				go func() {
@@ -135,19 +137,18 @@ func (s *scene) ask(t *testing.T, timeout time.Duration, addrs ...netip.Addr) (f
 	return failures
 }
 
-// coreDNS returns how many queries the DNS pods have had.
-func (s *scene) coreDNS() (n int) {
-	for _, p := range s.dns {
+// coreDNS returns the number of queries that the DNS pods received.
+func (f *fixture) coreDNS() (n int) {
+	for _, p := range f.dns {
 		udp, tcp := p.Server.Total()
 		n += udp + tcp
 	}
 	return n
 }
 
-// Time for an answer on a busy machine, and to call an address dead.
 const (
-	patience = 5 * time.Second
-	moment   = 300 * time.Millisecond
+	replyTimeoutUnderLoad = 5 * time.Second        // when a reply is expected
+	noReplyTimeout        = 300 * time.Millisecond // when none is
 )
 
 // golden compares text with testdata/name.
@@ -168,9 +169,9 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// nodeLocal is what NodeLocal DNSCache does to a node for two addresses, and
-// leaves there when it is killed: cmd/node-cache/app/cache_app.go, initIptables.
-// (These machines have no dummy interfaces.)
+// nodeLocal returns a script that sets a node up as NodeLocal DNSCache does (initIptables
+// in cmd/node-cache/app/cache_app.go). It uses a bridge, since some kernels lack the
+// dummy driver.
 func nodeLocal(program string, addrs ...netip.Addr) string {
 	var b strings.Builder
 	b.WriteString("ip link add nodelocaldns type bridge\n")

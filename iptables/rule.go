@@ -3,196 +3,256 @@ package iptables
 import (
 	"encoding/binary"
 	"fmt"
+	"net"
 	"net/netip"
+	"slices"
+	"strings"
 
 	"github.com/google/nftables/expr"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
 
-// rule is one rule: its parts as nft shows them, and the expressions that the
-// kernel is sent. A test holds one against the other.
+// rule is a rule or a part of one, both in nft syntax and as kernel expressions.
+// TestRules checks that the two agree.
 type rule struct {
-	text  []string
+	text  string
 	exprs []netlink.Attribute
+	// The packets to which the expressions apply; zero means any. Like nft, encode
+	// inserts the implied matches.
+	family   byte
+	protocol protocol
 }
 
-// reg is the register that every value goes through.
+// reg is the register that holds each value.
 const reg = unix.NFT_REG_1
 
-// field is an address in the packet's header.
-type field string
+func part(text string, exprs ...expr.Any) rule { return rule{text: text}.then(exprs...) }
+
+// join concatenates parts into a rule.
+func join(parts ...rule) rule {
+	var r rule
+	for _, p := range parts {
+		r.text = strings.TrimSpace(r.text + " " + p.text)
+		r.exprs = append(r.exprs, p.exprs...)
+		r.family, r.protocol = max(r.family, p.family), max(r.protocol, p.protocol)
+	}
+	return r
+}
+
+// encode returns the rule's expressions, preceded by the implied matches.
+func (r rule) encode() []netlink.Attribute {
+	var implied rule
+	if r.family != 0 {
+		implied = implied.then(meta(expr.MetaKeyNFPROTO), equal([]byte{r.family}))
+	}
+	if r.protocol != anyProtocol {
+		implied = implied.then(meta(expr.MetaKeyL4PROTO), equal([]byte{byte(r.protocol)}))
+	}
+	return append(implied.exprs, r.exprs...)
+}
+
+// family describes an IP header: RFC 791, section 3.1, and RFC 8200, section 3.
+type family struct {
+	name, typeName       string
+	number               byte
+	typeID               uint32
+	saddrOffset, addrLen uint32
+	checksumOffset       uint32 // 0: the header has no checksum
+}
+
+func familyOf(a netip.Addr) family {
+	if a.Is4() {
+		return family{"ip", "ipv4_addr", unix.NFPROTO_IPV4, typeIPv4Addr, 12, 4, 10}
+	}
+	return family{"ip6", "ipv6_addr", unix.NFPROTO_IPV6, typeIPv6Addr, 8, 16, 0}
+}
+
+// addrField is an address in the IP header.
+type addrField string
 
 const (
-	saddr field = "saddr"
-	daddr field = "daddr"
+	saddr addrField = "saddr"
+	daddr addrField = "daddr"
 )
 
-// place returns what nft calls the field for a's family, and where it stands:
-// RFC 791 section 3.1, RFC 8200 section 3.
-func (f field) place(a netip.Addr) (text string, offset uint32) {
-	text, offset = "ip ", 12
-	if a.Is6() {
-		text, offset = "ip6 ", 8
+func (a addrField) load(f family) *expr.Payload {
+	p := &expr.Payload{DestRegister: reg, Base: expr.PayloadBaseNetworkHeader, Offset: f.saddrOffset, Len: f.addrLen}
+	if a == daddr {
+		p.Offset += f.addrLen
 	}
-	if f == daddr {
-		offset += uint32(a.BitLen() / 8)
+	return p
+}
+
+func (a addrField) is(addr netip.Addr) rule {
+	f := familyOf(addr)
+	return rule{text: fmt.Sprintf("%s %s %v", f.name, a, addr), family: f.number}.then(a.load(f), equal(addr.AsSlice()))
+}
+
+func (a addrField) in(p netip.Prefix) rule {
+	if p.IsSingleIP() {
+		return a.is(p.Addr())
 	}
-	return text + string(f), offset
+	f := familyOf(p.Addr())
+	return rule{text: fmt.Sprintf("%s %s %v", f.name, a, p.Masked()), family: f.number}.
+		then(a.load(f), mask(net.CIDRMask(p.Bits(), p.Addr().BitLen())), equal(p.Masked().Addr().AsSlice()))
 }
 
-// port matches UDP or TCP packets to a port.
-func port(proto byte, number uint16) rule {
-	name := map[byte]string{unix.IPPROTO_UDP: "udp", unix.IPPROTO_TCP: "tcp"}[proto]
-	return rule{}.add(fmt.Sprintf("%s dport %d", name, number),
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg}, equal([]byte{proto}),
-		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, equal(be16(number)))
+func (a addrField) set(addr netip.Addr) rule {
+	f := familyOf(addr)
+	return rule{text: fmt.Sprintf("%s %s set %v", f.name, a, addr), family: f.number}.write(a.load(f), addr.AsSlice(), f.checksumOffset)
 }
 
-// answerFrom matches packets from a port. The port costs less to look at than
-// the flow, and lets most packets go.
-func answerFrom(number uint16) rule {
-	return rule{}.add(fmt.Sprintf("th sport %d", number),
-		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: 0, Len: 2}, equal(be16(number)))
-}
+// protocol is a transport protocol.
+type protocol byte
 
-// match matches packets from or to an address.
-func match(f field, a netip.Addr) rule {
-	family := byte(unix.NFPROTO_IPV4)
-	if a.Is6() {
-		family = unix.NFPROTO_IPV6
+const (
+	anyProtocol protocol = 0
+	tcp         protocol = unix.IPPROTO_TCP
+	udp         protocol = unix.IPPROTO_UDP
+)
+
+func (p protocol) String() string { return [...]string{anyProtocol: "th", tcp: "tcp", udp: "udp"}[p] }
+
+func protocolIs(p protocol) rule { return rule{text: "meta l4proto " + p.String(), protocol: p} }
+
+// portField is a port in the UDP or TCP header.
+type portField string
+
+const (
+	sport portField = "sport"
+	dport portField = "dport"
+)
+
+func (f portField) load(register uint32) *expr.Payload {
+	p := &expr.Payload{DestRegister: register, Base: expr.PayloadBaseTransportHeader, Len: 2}
+	if f == dport {
+		p.Offset = 2
 	}
-	text, offset := f.place(a)
-	return rule{}.add(text+" "+a.String(),
-		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: reg}, equal([]byte{family}),
-		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(a.BitLen() / 8)}, equal(a.AsSlice()))
+	return p
 }
 
-// untracked matches packets that somebody has exempted from tracking.
-func (r rule) untracked() rule {
-	return r.add("ct state untracked",
-		&expr.Ct{Key: expr.CtKeySTATE, Register: reg},
-		&expr.Bitwise{SourceRegister: reg, DestRegister: reg, Len: 4, Mask: host32(expr.CtStateBitUNTRACKED), Xor: host32(0)},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: host32(0)})
+func (f portField) is(p protocol, port uint16) rule {
+	return rule{text: fmt.Sprintf("%v %s %d", p, f, port), protocol: p}.then(f.load(reg), equal(be16(port)))
 }
 
-// elsewhere matches packets to addresses that no interface of this machine has.
-func (r rule) elsewhere() rule {
-	return r.add("fib daddr type != local",
-		&expr.Fib{Register: reg, ResultADDRTYPE: true, FlagDADDR: true},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: host32(unix.RTN_LOCAL)})
+func (f portField) set(p protocol, port uint16) rule {
+	return rule{text: fmt.Sprintf("%v %s set %d", p, f, port), protocol: p}.write(f.load(reg), be16(port), 0)
 }
 
-// leaves matches packets that leave the node: not by the loopback device, whose
-// index is 1 in every network namespace (LOOPBACK_IFINDEX).
-func (r rule) leaves() rule {
-	return r.add(`oif != "lo"`,
-		&expr.Meta{Key: expr.MetaKeyOIF, Register: reg}, &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: host32(1)})
+// notSYN matches TCP segments without the SYN flag (RFC 9293, section 3.1).
+func notSYN() rule {
+	const flagsOffset, syn = 13, 0x02
+	return rule{text: "tcp flags & syn == 0", protocol: tcp}.then(
+		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1}, mask([]byte{syn}), equal([]byte{0}))
 }
 
-// inZone matches answers of flows whose queries are in a conntrack zone.
-func (r rule) inZone(zone uint16) rule {
+// interfaceField is the name or the driver of a packet's interface.
+type interfaceField expr.MetaKey
+
+const (
+	iifname interfaceField = unix.NFT_META_IIFNAME
+	oifname interfaceField = unix.NFT_META_OIFNAME
+	iifkind interfaceField = 26 // NFT_META_IIFKIND, Linux 5.1
+)
+
+func (f interfaceField) is(name string) rule    { return f.compare("", equal, name) }
+func (f interfaceField) isNot(name string) rule { return f.compare("!= ", notEqual, name) }
+
+func (f interfaceField) compare(operator string, cmp func([]byte) *expr.Cmp, name string) rule {
+	keyword := [...]string{iifname: "iifname", oifname: "oifname", iifkind: "meta iifkind"}[f]
+	padded := make([]byte, unix.IFNAMSIZ)
+	copy(padded, name)
+	return part(fmt.Sprintf("%s %s%q", keyword, operator, name), meta(expr.MetaKey(f)), cmp(padded))
+}
+
+// priority matches packets from a socket with that SO_PRIORITY.
+func priority(p uint32) rule {
+	return part(fmt.Sprintf("meta priority %x:%x", p>>16, p&0xffff), meta(expr.MetaKeyPRIORITY), equal(host32(p)))
+}
+
+// untracked matches packets that an earlier rule exempted from connection tracking.
+func untracked() rule {
+	return part("ct state untracked", &expr.Ct{Key: expr.CtKeySTATE, Register: reg}, mask(host32(expr.CtStateBitUNTRACKED)), notEqual(host32(0)))
+}
+
+// notLocal matches packets whose destination is not an address of this node.
+func notLocal() rule {
+	return part("fib daddr type != local", &expr.Fib{Register: reg, ResultADDRTYPE: true, FlagDADDR: true}, notEqual(host32(unix.RTN_LOCAL)))
+}
+
+// replyInZone matches replies in flows whose original direction is in a conntrack zone.
+func replyInZone(zone uint16) rule {
 	const reply = 1 // IP_CT_DIR_REPLY
-	return r.add("ct direction reply", &expr.Ct{Key: expr.CtKeyDIRECTION, Register: reg}, equal([]byte{reply})).
-		add(fmt.Sprintf("ct original zone %d", zone)).raw("ct", zoneAttributes(unix.NFTA_CT_DREG)...).
-		add("", equal(host16(zone)))
+	return part(fmt.Sprintf("ct direction reply ct original zone %d", zone), &expr.Ct{Key: expr.CtKeyDIRECTION, Register: reg}, equal([]byte{reply})).
+		originalZone(unix.NFTA_CT_DREG).then(equal(host16(zone)))
 }
 
-// setZone puts the queries of a new flow into a conntrack zone; its answers stay
-// in zone 0, where they arrive. It tracks what was exempt from it.
-func (r rule) setZone(zone uint16) rule {
-	return r.add(fmt.Sprintf("ct original zone set %d", zone), &expr.Immediate{Register: reg, Data: host16(zone)}).
-		raw("ct", zoneAttributes(unix.NFTA_CT_SREG)...)
+// setZone puts the original direction of a new flow into a conntrack zone. Replies
+// stay in zone 0, where they arrive. It overrides an earlier NOTRACK.
+func setZone(zone uint16) rule {
+	return part(fmt.Sprintf("ct original zone set %d", zone), &expr.Immediate{Register: reg, Data: host16(zone)}).originalZone(unix.NFTA_CT_SREG)
 }
 
-func zoneAttributes(register uint16) []netlink.Attribute {
-	const original = 0 // IP_CT_DIR_ORIGINAL
-	return []netlink.Attribute{
-		{Type: unix.NFTA_CT_KEY, Data: be32(unix.NFT_CT_ZONE)},
-		{Type: unix.NFTA_CT_DIRECTION, Data: []byte{original}},
-		{Type: register, Data: be32(reg)},
-	}
+func notrack() rule    { return part("notrack", &expr.Notrack{}) }
+func masquerade() rule { return part("masquerade", &expr.Masq{}) }
+func accept() rule     { return part("accept", &expr.Verdict{Kind: expr.VerdictAccept}) }
+func drop() rule       { return part("drop", &expr.Verdict{Kind: expr.VerdictDrop}) }
+func ret() rule        { return part("return", &expr.Verdict{Kind: expr.VerdictReturn}) }
+
+func jump(target string) rule {
+	return part("jump "+target, &expr.Verdict{Kind: expr.VerdictJump, Chain: target})
 }
 
-// set writes an address into the header and corrects the checksums.
-func (r rule) set(f field, a netip.Addr) rule {
-	text, offset := f.place(a)
-	kind, at := uint32(unix.NFT_PAYLOAD_CSUM_INET), uint32(10) // RFC 791 section 3.1
-	if a.Is6() {
-		kind, at = unix.NFT_PAYLOAD_CSUM_NONE, 0 // only the transport's
-	}
-	return r.add(text+" set "+a.String(), &expr.Immediate{Register: reg, Data: a.AsSlice()}).raw("payload",
-		netlink.Attribute{Type: unix.NFTA_PAYLOAD_SREG, Data: be32(reg)},
-		netlink.Attribute{Type: unix.NFTA_PAYLOAD_BASE, Data: be32(unix.NFT_PAYLOAD_NETWORK_HEADER)},
-		netlink.Attribute{Type: unix.NFTA_PAYLOAD_OFFSET, Data: be32(offset)},
-		netlink.Attribute{Type: unix.NFTA_PAYLOAD_LEN, Data: be32(uint32(a.BitLen() / 8))},
-		netlink.Attribute{Type: unix.NFTA_PAYLOAD_CSUM_TYPE, Data: be32(kind)},
-		netlink.Attribute{Type: unix.NFTA_PAYLOAD_CSUM_OFFSET, Data: be32(at)},
-		netlink.Attribute{Type: unix.NFTA_PAYLOAD_CSUM_FLAGS, Data: be32(unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR)})
-}
-
-// setPriority gives packets a priority that have none.
-func (r rule) setPriority(p uint32) rule {
-	return r.add("meta priority none", &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: reg}, equal(host32(0))).
-		add(fmt.Sprintf("meta priority set %x:%x", p>>16, p&0xffff),
-			&expr.Immediate{Register: reg, Data: host32(p)}, &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: reg, SourceRegister: true})
-}
-
-// and appends the parts of another rule.
-func (r rule) and(other rule) rule {
-	return rule{text: append(r.text, other.text...), exprs: append(r.exprs, other.exprs...)}
-}
-
-func (r rule) masquerade() rule { return r.add("masquerade", &expr.Masq{}) }
-
-func (r rule) jump(chain string) rule {
-	return r.add("jump "+chain, &expr.Verdict{Kind: expr.VerdictJump, Chain: chain})
-}
-
-// add appends a part, encoded by package expr.
-func (r rule) add(text string, exprs ...expr.Any) rule {
-	if text != "" {
-		r.text = append(r.text, text)
-	}
+// then appends expressions.
+func (r rule) then(exprs ...expr.Any) rule {
 	for _, e := range exprs {
-		r = r.element(must(expr.Marshal(unix.NFPROTO_INET, e)))
+		r = r.appendEncoded(must(expr.Marshal(unix.NFPROTO_INET, e)))
 	}
 	return r
 }
 
-// raw appends an expression that package expr cannot encode: it drops the
-// direction of a conntrack zone, and the checksum flags of an IPv6 header write.
-func (r rule) raw(name string, attrs ...netlink.Attribute) rule {
-	return r.element(attributes(netlink.Attribute{Type: unix.NFTA_EXPR_NAME, Data: cstring(name)}, nested(unix.NFTA_EXPR_DATA, attrs...)))
+// originalZone appends an expression that reads or sets the zone. It is encoded here
+// because package expr omits the direction.
+func (r rule) originalZone(registerAttribute uint16) rule {
+	const original = 0 // IP_CT_DIR_ORIGINAL
+	return r.appendRaw("ct", number(unix.NFTA_CT_KEY, unix.NFT_CT_ZONE),
+		netlink.Attribute{Type: unix.NFTA_CT_DIRECTION, Data: []byte{original}}, number(registerAttribute, reg))
 }
 
-func (r rule) element(b []byte) rule {
-	r.exprs = append(r.exprs, netlink.Attribute{Type: unix.NLA_F_NESTED | unix.NFTA_LIST_ELEM, Data: b})
+// write appends expressions that overwrite a header field and update the transport
+// checksum, and the IP checksum unless its offset is 0. They are encoded here because
+// package expr omits the flags when there is no IP checksum.
+func (r rule) write(field *expr.Payload, value []byte, checksumOffset uint32) rule {
+	checksum := uint32(unix.NFT_PAYLOAD_CSUM_NONE)
+	if checksumOffset != 0 {
+		checksum = unix.NFT_PAYLOAD_CSUM_INET
+	}
+	return r.then(&expr.Immediate{Register: reg, Data: value}).appendRaw("payload",
+		number(unix.NFTA_PAYLOAD_SREG, reg), number(unix.NFTA_PAYLOAD_BASE, uint32(field.Base)),
+		number(unix.NFTA_PAYLOAD_OFFSET, field.Offset), number(unix.NFTA_PAYLOAD_LEN, field.Len),
+		number(unix.NFTA_PAYLOAD_CSUM_TYPE, checksum), number(unix.NFTA_PAYLOAD_CSUM_OFFSET, checksumOffset),
+		number(unix.NFTA_PAYLOAD_CSUM_FLAGS, unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR))
+}
+
+func (r rule) appendRaw(name string, attrs ...netlink.Attribute) rule {
+	return r.appendEncoded(attributes(text(unix.NFTA_EXPR_NAME, name), nested(unix.NFTA_EXPR_DATA, attrs...)))
+}
+
+func (r rule) appendEncoded(b []byte) rule {
+	r.exprs = append(slices.Clip(r.exprs), netlink.Attribute{Type: unix.NLA_F_NESTED | unix.NFTA_LIST_ELEM, Data: b})
 	return r
 }
 
-// must is for encodings that fail only with attributes above 64 KiB; ours have
-// some octets.
-func must(b []byte, err error) []byte {
-	if err != nil {
-		panic(err)
-	}
-	return b
+func meta(key expr.MetaKey) *expr.Meta { return &expr.Meta{Key: key, Register: reg} }
+func equal(v []byte) *expr.Cmp         { return &expr.Cmp{Op: expr.CmpOpEq, Register: reg, Data: v} }
+func notEqual(v []byte) *expr.Cmp      { return &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: v} }
+
+func mask(bits []byte) *expr.Bitwise {
+	return &expr.Bitwise{SourceRegister: reg, DestRegister: reg, Len: uint32(len(bits)), Mask: bits, Xor: make([]byte, len(bits))}
 }
 
-func attributes(attrs ...netlink.Attribute) []byte { return must(netlink.MarshalAttributes(attrs)) }
-
-func nested(kind uint16, attrs ...netlink.Attribute) netlink.Attribute {
-	return netlink.Attribute{Type: unix.NLA_F_NESTED | kind, Data: attributes(attrs...)}
-}
-
-func equal(value []byte) *expr.Cmp { return &expr.Cmp{Op: expr.CmpOpEq, Register: reg, Data: value} }
-
-// Netlink attributes are big-endian; registers hold the kernel's own numbers in
-// the machine's order.
+// Registers hold packet data in network byte order and kernel values in host byte order.
 func be16(v uint16) []byte   { return binary.BigEndian.AppendUint16(nil, v) }
-func be32(v uint32) []byte   { return binary.BigEndian.AppendUint32(nil, v) }
 func host16(v uint16) []byte { return binary.NativeEndian.AppendUint16(nil, v) }
 func host32(v uint32) []byte { return binary.NativeEndian.AppendUint32(nil, v) }
-
-func cstring(s string) []byte { return append([]byte(s), 0) }

@@ -33,7 +33,7 @@ func TestCommandLine(t *testing.T) {
 		"check by flags":         {[]string{"check", "--listen=127.0.0.1"}, exitOK, "", ""},
 		"check a wrong value":    {[]string{"check", "--cache.size=much"}, exitFailure, "", "--cache.size"},
 		"check without a file":   {[]string{"check", "--config=/nonexistent"}, exitFailure, "", "/nonexistent"},
-		"check what run refuses": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, exitFailure, "", "of one family: keep one"},
+		"check what run refuses": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, exitFailure, "", "in the same IP family: keep one"},
 		"the effective values":   {[]string{"check", "--print", "--cache.size=8Mi"}, exitOK, "size: 8Mi", ""},
 		"the guard follows":      {[]string{"check", "--print", "--kubernetes.dnsService=dns/coredns"}, exitOK, "services: [dns/coredns]", ""},
 		"health without daemon":  {[]string{"health", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},

@@ -10,12 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/intercept"
-	"github.com/dnsguard/dnsguard/iptables"
 )
 
 func rulesCommand() *cobra.Command {
@@ -74,5 +72,5 @@ func cleanup(ctx context.Context, control string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(datapath.Cleanup(), iptables.Remove(), lock.Close())
+	return errors.Join(intercept.Cleanup(), lock.Close())
 }

@@ -151,7 +151,11 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	gauge(ch, descRefused, boolean(now.Reloads.Err != nil))
 	gauge(ch, descRestart, boolean(len(now.Reloads.RestartKeys) > 0))
 	gauge(ch, descReady, boolean(len(reasons) == 0))
-	collectResolver(ch, now.Resolver.Stats(), now.Server.Stats())
+	sockets := now.Server.Stats()
+	if now.Interceptor != nil {
+		sockets = now.Interceptor.ListenerStats()
+	}
+	collectResolver(ch, now.Resolver.Stats(), sockets)
 	collectCache(ch, now.Cache.Stats())
 	collectUpstream(ch, now.Forwarder.Stats())
 	for name := range now.Unhealthy {

@@ -36,6 +36,14 @@ func interceptSettings(s *settings) intercept.Settings {
 		Identities:       map[netip.Addr]string{},
 		EndpointsCurrent: dns.EndpointsCurrent,
 	}
+	listener := cfg.Intercept.Listener
+	out.Rules.Listener = iptables.Listener{Port: listener.Port, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout}
+	out.Aliases4, out.Aliases6, out.Limits = listener.AliasesIPv4, listener.AliasesIPv6, connLimits(cfg)
+	for _, route := range s.upstreamConfig.Routes {
+		for _, server := range route.Servers {
+			out.Upstreams = append(out.Upstreams, server.Addr.Addr())
+		}
+	}
 	out.ClusterDomain, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config
 	if s.notIntercepted != "" {
 		out.Off = errors.New(s.notIntercepted)
@@ -85,7 +93,7 @@ func (a *agent) updateInterceptor() {
 	a.interceptor.Update(s)
 }
 
-// Rules returns the persistent rules in nft syntax, based only on cfg and the environment.
+// Rules returns the netfilter rules in nft syntax, based only on cfg and the environment.
 func Rules(cfg *config.Config) (string, error) {
 	if cfg.Intercept.Mode == config.InterceptNone {
 		return "", errors.New("intercept.mode is none, which installs no rules; set it to link-local or cluster-ip")
@@ -97,7 +105,8 @@ func Rules(cfg *config.Config) (string, error) {
 	if len(s.service) == 0 {
 		return "", fmt.Errorf("the address of the Service %v is not known; run: %s=ADDRESS dnsguard rules", cfg.Kubernetes.DNSService, serviceVariable(cfg.Kubernetes.DNSService))
 	}
-	return fmt.Sprintf(`# eBPF programs on each pod's veth intercept port 53 of %v.
-# Queries that they bypass reach kube-dns through this table, which outlives the process:
-%s`, s.interceptSettings.Servers(), s.interceptSettings.Rules.Rules()), nil
+	return fmt.Sprintf(`# dnsguard intercepts port 53 of %v.
+# The first table outlives the process and sends link-local queries to kube-dns.
+# The second redirects to the listener. Rules for this node's interfaces are omitted.
+%s`, s.interceptSettings.Servers(), s.interceptSettings.Ruleset()), nil
 }

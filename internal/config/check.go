@@ -37,6 +37,10 @@ func (r *reader) check(c *Config) {
 			fmt.Sprintf("is %v, allowed: one address and port 53, or intercept.mode none", a), fmt.Sprintf("listen[%d]", i), "intercept.mode")
 	}
 
+	v4, v6 := c.Intercept.Listener.AliasesIPv4, c.Intercept.Listener.AliasesIPv6
+	r.require(v4.Addr().Is4() && v4.Bits() == 20, fmt.Sprintf("is %v, allowed: an IPv4 /20", v4), "intercept.listener.aliasesIPv4")
+	r.require(v6.Bits() == 116, fmt.Sprintf("is %v, allowed: an IPv6 /116", v6), "intercept.listener.aliasesIPv6")
+
 	var zones []string
 	for i, u := range c.Upstreams {
 		path := fmt.Sprintf("upstreams[%d]", i)

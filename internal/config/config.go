@@ -74,6 +74,14 @@ type Intercept struct {
 	HeartbeatTimeout time.Duration  `yaml:"heartbeatTimeout" default:"1s" allowed:"500ms to 30s" doc:"If the daemon writes no heartbeat for this long, the kernel fails open: all queries go to kube-dns."`
 	Exclude          []netip.Prefix `yaml:"exclude,flow" allowed:"IP or CIDR" doc:"Clients whose queries are left alone. The annotation 'dnsguard.io/intercept: \"false\"' does the same for a pod or a namespace, and on 'kubernetes.dnsService' for everybody."`
 	Access           Access         `yaml:"access" doc:"Access probes. dnsguard answers before NetworkPolicies are enforced, so it first checks that the pod can reach kube-dns."`
+	Listener         Listener       `yaml:"listener" doc:"The sockets that serve host-network clients and pods' TCP connections."`
+}
+
+// Listener configures the link-local listener.
+type Listener struct {
+	Port        uint16       `yaml:"port" default:"9553" allowed:"1024 to 65535" doc:"The UDP and TCP port to which port 53 is redirected. Port 53 itself stays free for NodeLocal DNSCache or a host resolver."`
+	AliasesIPv4 netip.Prefix `yaml:"aliasesIPv4" default:"169.254.208.0/20" allowed:"an IPv4 /20" doc:"An unused range from which pods' connections get their source address at the listener. It never leaves the node."`
+	AliasesIPv6 netip.Prefix `yaml:"aliasesIPv6" default:"fd53:dd:20:1::/116" allowed:"an IPv6 /116" doc:"The same for IPv6."`
 }
 
 // Access configures the access probes.

@@ -13,6 +13,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 const (
@@ -268,7 +269,8 @@ func (f *fake) steer(_ *Settings, active bool) {
 	f.record(map[bool]string{false: "rules", true: "steer"}[active])
 }
 
-func (f *fake) stopSteering()                 { f.record("stop steering") }
+func (f *fake) stopSteering() error           { f.record("stop steering"); return nil }
+func (*fake) listenerStats() server.Stats     { return server.Stats{} }
 func (*fake) loaded() *datapath.Datapath      { return nil }
 func (f *fake) clientBypassed(k datapath.Key) { f.locked(func() { f.closed = append(f.closed, k) }) }
 

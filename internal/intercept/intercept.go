@@ -74,9 +74,9 @@ type Interceptor struct {
 
 // New returns an Interceptor that does nothing until it runs and has settings.
 func New(c Config) *Interceptor {
-	n := &linuxNode{heartbeatTimeout: c.HeartbeatTimeout}
+	n := &linuxNode{config: c}
 	i := newInterceptor(n, c.Resolver, c.Conditions)
-	n.steering = newSteering(c, i.admit)
+	n.admit = i.admit
 	return i
 }
 
@@ -212,15 +212,15 @@ func (i *Interceptor) fail(err error) {
 // teardown stops steering first, because pods' TCP connections drain through the datapath. The
 // kernel cache keeps receiving invalidations for as long as it answers.
 func (i *Interceptor) teardown() error {
-	i.node.stopSteering()
+	err := i.node.stopSteering()
 	h := i.handler.Swap(nil)
 	if h == nil {
-		return nil
+		return err
 	}
 	i.stopped = nil
 	h.access.close()
 	defer i.resolver.SetKernelCache(nil)
-	return i.node.unload()
+	return errors.Join(err, i.node.unload())
 }
 
 // admit returns the action for a query on a pod's TCP connection. It may block for probeWindow.

@@ -12,6 +12,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/probe"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 // node is everything that needs privileges or the network. Tests use a fake.
@@ -28,8 +29,9 @@ type node interface {
 	// kube-dns. stopSteering drains the listener and leaves only the persistent rules; steer
 	// may be called again afterwards.
 	steer(s *Settings, active bool)
-	stopSteering()
-	// clientBypassed closes the TCP connections of a client that was denied or removed.
+	stopSteering() error
+	listenerStats() server.Stats
+	// clientBypassed closes the TCP connections of a client that has lost its lease.
 	clientBypassed(key datapath.Key)
 }
 
@@ -59,15 +61,16 @@ type packetPath interface {
 
 // linuxNode is the real node.
 type linuxNode struct {
-	*steering
-	heartbeatTimeout time.Duration
-	current          atomic.Pointer[datapath.Datapath]
+	config   Config
+	admit    func(datapath.Key) action
+	steering atomic.Pointer[steering] // nil while stopped
+	current  atomic.Pointer[datapath.Datapath]
 }
 
 func (*linuxNode) lock() (io.Closer, error) { return Lock() }
 
 func (n *linuxNode) load() (packetPath, error) {
-	d, err := datapath.New(datapath.Config{HeartbeatTimeout: n.heartbeatTimeout})
+	d, err := datapath.New(datapath.Config{HeartbeatTimeout: n.config.HeartbeatTimeout})
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +88,30 @@ func (*linuxNode) control(ctx context.Context, zone []byte, server netip.Addr) (
 }
 
 func (n *linuxNode) steer(s *Settings, active bool) {
-	n.reconcile(steeringState{Settings: s, Datapath: n.loaded(), Active: active})
+	want := steeringState{Settings: s, Datapath: n.loaded(), Active: active}
+	if running := n.steering.Load(); running != nil {
+		running.reconcile(want)
+	} else {
+		n.steering.Store(startSteering(n.config, n.admit, want))
+	}
 }
 
-func (n *linuxNode) stopSteering() { n.close() }
+func (n *linuxNode) stopSteering() error {
+	if s := n.steering.Swap(nil); s != nil {
+		return s.close()
+	}
+	return nil
+}
+
+func (n *linuxNode) listenerStats() server.Stats {
+	if s := n.steering.Load(); s != nil {
+		return s.listener.Stats()
+	}
+	return server.Stats{}
+}
+
+func (n *linuxNode) clientBypassed(key datapath.Key) {
+	if s := n.steering.Load(); s != nil {
+		s.listener.CloseClient(key.Client)
+	}
+}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/iptables"
+	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 // Settings are the desired state of interception.
@@ -20,6 +21,12 @@ type Settings struct {
 	Exclude []netip.Prefix
 	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the node.
 	ReinjectRefused bool
+	// Aliases4 and Aliases6 are the source addresses of pods' TCP connections at the listener.
+	Aliases4, Aliases6 netip.Prefix
+	// Limits bound the listener's connections.
+	Limits server.Limits
+	// Upstreams are the servers that the resolver forwards to.
+	Upstreams []netip.Addr
 
 	// Waiting, if not nil, bypasses all queries and is reported as the reason for not being ready.
 	Waiting error
@@ -64,7 +71,7 @@ func (s *Settings) outage() bool {
 }
 
 // needsDatapath reports whether the eBPF programs have to be loaded.
-func (s *Settings) needsDatapath() bool { return !s.RulesOnly }
+func (s *Settings) needsDatapath() bool { return !s.RulesOnly && !s.direct() }
 
 func (s *Settings) forDatapath(active bool) datapath.Settings {
 	d := datapath.Settings{Servers: s.Servers(), BypassAll: !active, Exclude: s.Exclude, BandwidthLimited: s.BandwidthLimited}

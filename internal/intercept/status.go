@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 // State summarizes what happens to the node's queries.
@@ -56,6 +57,9 @@ func (i *Interceptor) Status() Status {
 
 // Datapath returns the loaded datapath for reading its counters, or nil.
 func (i *Interceptor) Datapath() *datapath.Datapath { return i.node.loaded() }
+
+// ListenerStats returns the counters of the listener's sockets.
+func (i *Interceptor) ListenerStats() server.Stats { return i.node.listenerStats() }
 
 func (a *access) snapshot() (clients []Client, stats ProbeStats) {
 	a.mu.Lock()

@@ -1,0 +1,118 @@
+package intercept
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/iptables"
+)
+
+// peerInterface is the other end of iptables.Interface. Both are in the node's namespace.
+const peerInterface = "dnsguard1"
+
+// ensureDevice creates the listener's veth pair if it is missing, and sets it up.
+func ensureDevice() (d datapath.Device, err error) {
+	// udev replaces a random MAC address shortly after creation, but keeps an assigned one.
+	d.MAC = [6]byte{0x02, 0, 0, 0, 0, 0x53}
+	if _, err := netlink.LinkByName(iptables.Interface); err != nil {
+		attrs := netlink.NewLinkAttrs()
+		attrs.Name, attrs.HardwareAddr = iptables.Interface, d.MAC[:]
+		veth := netlink.NewVeth(attrs)
+		veth.PeerName = peerInterface
+		if err := netlink.LinkAdd(veth); err != nil {
+			return d, fmt.Errorf("create the veth pair %s and %s: %w", iptables.Interface, peerInterface, err)
+		}
+	}
+	// The end that is set up last can transmit at once.
+	if d.PeerIndex, err = setUp(peerInterface); err == nil {
+		d.Index, err = setUp(iptables.Interface)
+	}
+	return d, err
+}
+
+func setUp(name string) (index int, err error) {
+	link, err := netlink.LinkByName(name)
+	if err == nil && link.Attrs().Flags&net.FlagUp == 0 {
+		err = errors.Join(netlink.LinkSetARPOff(link), netlink.LinkSetUp(link))
+	}
+	if err != nil {
+		return 0, fmt.Errorf("set up interface %s: %w", name, err)
+	}
+	return link.Attrs().Index, nil
+}
+
+// removeDevice deletes the veth pair, with its routes and programs, if it exists.
+func removeDevice() error {
+	link, err := netlink.LinkByName(iptables.Interface)
+	if err == nil {
+		err = netlink.LinkDel(link)
+	}
+	if _, missing := errors.AsType[netlink.LinkNotFoundError](err); err != nil && !missing {
+		return fmt.Errorf("delete interface %s: %w", iptables.Interface, err)
+	}
+	return nil
+}
+
+// makeLocal delivers packets for a to this node. Unlike an interface address, a local route
+// is never chosen as a source address or detected as the node's IP by a network plugin.
+func makeLocal(d datapath.Device, a netip.Addr) error {
+	err := netlink.RouteAdd(&netlink.Route{
+		LinkIndex: d.Index, Dst: ipNet(netip.PrefixFrom(a, a.BitLen())),
+		Type: unix.RTN_LOCAL, Table: unix.RT_TABLE_LOCAL, Scope: netlink.SCOPE_HOST,
+	})
+	switch {
+	case err == nil, errors.Is(err, unix.EEXIST):
+		return nil
+	case a.Is6():
+		return fmt.Errorf("add %v to %s: %w; enable IPv6 (sysctl net.ipv6.conf.default.disable_ipv6=0) and restart dnsguard", a, iptables.Interface, err)
+	}
+	return fmt.Errorf("add %v to %s: %w", a, iptables.Interface, err)
+}
+
+// routeAliases routes an alias range to the device, unless the node uses the range otherwise.
+// Finding that out takes a dump of all routes, so it is done only before adding the route.
+func routeAliases(d datapath.Device, aliases netip.Prefix) error {
+	reflector := datapath.Reflector(aliases).AsSlice()
+	if routes, err := netlink.RouteGet(reflector); err == nil && len(routes) > 0 && routes[0].LinkIndex == d.Index {
+		return nil
+	}
+	// With a gateway, all aliases share one neighbour entry. Its address is never resolved.
+	family, gateway := netlink.FAMILY_V4, net.IP(reflector)
+	if aliases.Addr().Is6() {
+		family, gateway = netlink.FAMILY_V6, net.ParseIP("fe80::1")
+	}
+	var collision error
+	everyTable := &netlink.Route{Table: unix.RT_TABLE_UNSPEC}
+	err := netlink.RouteListFilteredIter(family, everyTable, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
+		if dst, err := netip.ParsePrefix(r.Dst.String()); err == nil && r.LinkIndex != d.Index && collides(aliases, dst) {
+			collision = fmt.Errorf("the alias range %v overlaps the route to %v; choose an unused range under intercept.listener", aliases, dst)
+		}
+		return collision == nil
+	})
+	if collision != nil {
+		return collision
+	}
+	if err == nil || errors.Is(err, netlink.ErrDumpInterrupted) {
+		err = netlink.RouteAdd(&netlink.Route{LinkIndex: d.Index, Dst: ipNet(aliases), Gw: gateway, Flags: unix.RTNH_F_ONLINK})
+	}
+	if err != nil && !errors.Is(err, unix.EEXIST) {
+		return fmt.Errorf("route the alias range %v to %s: %w", aliases, iptables.Interface, err)
+	}
+	return nil
+}
+
+// collides reports whether a route indicates that addresses in the alias range are in use.
+// Catch-all routes do not, nor does the zeroconf route that several distributions add.
+func collides(aliases, route netip.Prefix) bool {
+	return route.Overlaps(aliases) && route.Bits() >= 8 && route != netip.MustParsePrefix("169.254.0.0/16")
+}
+
+func ipNet(p netip.Prefix) *net.IPNet {
+	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
+}

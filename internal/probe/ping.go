@@ -1,0 +1,58 @@
+package probe
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"time"
+)
+
+const (
+	pingTimeout = 500 * time.Millisecond
+	// One lost packet, or a pause of this process, does not fail a ping.
+	pingAttempts = 3
+)
+
+// Ping tests the network path to a DNS server over "udp" or "tcp", for at most 1.5 s.
+// It sends a header without a question, which servers answer with FORMERR without
+// resolving or counting anything. The error's text is the same for the same cause.
+func Ping(ctx context.Context, d *net.Dialer, network string, server netip.AddrPort) error {
+	var err error
+	for range pingAttempts {
+		if err = pingOnce(ctx, d, network, server); err == nil {
+			return nil
+		}
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		err = op.Err // without the source port
+	}
+	if os.IsTimeout(err) {
+		err = os.ErrDeadlineExceeded
+	}
+	return fmt.Errorf("%s %v: %w", network, server, err)
+}
+
+func pingOnce(ctx context.Context, d *net.Dialer, network string, server netip.AddrPort) error {
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	c, err := d.DialContext(ctx, network, server.String())
+	if err != nil {
+		return err
+	}
+	defer func() { _ = c.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
+
+	const headerSize = 12 // RFC 1035, section 4.1.1
+	message := make([]byte, headerSize)
+	if network == "tcp" {
+		message = append([]byte{0, headerSize}, message...)
+	}
+	if _, err := c.Write(message); err != nil {
+		return err
+	}
+	_, err = c.Read(message)
+	return err
+}

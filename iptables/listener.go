@@ -1,0 +1,144 @@
+package iptables
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const listenerTableName = "dnsguard"
+
+// Sets that act as flags with a timeout: each holds port 53 or is empty. See [Heartbeat].
+const (
+	aliveSet = "alive" // the daemon is responsive
+	busySet  = "busy"  // the listener has no capacity for new TCP connections
+)
+
+// connectionTimeout is how long an idle TCP connection stays redirected. It exceeds
+// the time after which the listener closes one.
+const connectionTimeout = time.Minute
+
+// listenerTable builds the table that lives as long as the process.
+func (c Config) listenerTable(n node) table {
+	l := c.Listener
+	t := table{name: listenerTableName, owned: !n.noOwner, sets: []set{portSet(aliveSet), portSet(busySet)}}
+	var (
+		host        = chain{name: "host"}
+		pods        = chain{name: "pods"}
+		prerouting  = chain{"prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRaw, nil}
+		output      = chain{"output", "route", unix.NF_INET_LOCAL_OUT, afterRaw, onQueries(host.name)}
+		replies     = chain{"replies", "filter", unix.NF_INET_LOCAL_OUT, afterRaw, nil}
+		restoreAddr = chain{"restore_address", "filter", unix.NF_INET_LOCAL_IN, afterRaw, nil}
+		deliver     = chain{"deliver", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, nil}
+	)
+	host.add(priority(priorityBusy), portSet(busySet).update(l.HeartbeatTimeout), drop())
+	host.add(priority(priorityAlive), portSet(aliveSet).update(l.HeartbeatTimeout), drop())
+	pods.rules = c.dropExternal(n)
+	prerouting.add(iifname.is("lo"), accept())
+	prerouting.add(iifname.is(Interface), notrack(), accept())
+	replies.add(oifname.is(Interface), notrack(), accept())
+	prerouting.add(daddr.is(ListenerAddr(netip.IPv4Unspecified())), drop())
+	prerouting.add(daddr.is(ListenerAddr(netip.IPv6Unspecified())), drop())
+
+	for _, server := range l.Servers {
+		private, socket := ListenerAddr(server), c.Socket(server).Addr()
+		h, _ := n.holder(server)
+		// Without an owner, a crash would cost host clients a full heartbeat timeout.
+		forHost := slices.Contains(l.Host, server) && !h.Listening && t.owned
+		forPods := slices.Contains(l.Pods, server) && !h.Listening
+		fromHost, fromPods := c.addRedirect(&t, n, server, forHost, forPods)
+		host.add(daddr.is(server), jump(fromHost))
+		if socket == private {
+			for _, p := range []protocol{udp, tcp} {
+				replies.add(saddr.is(socket), sport.is(p, l.Port), notrack(), saddr.set(server), sport.set(p, dnsPort))
+			}
+			continue
+		}
+		pods.add(daddr.is(server), jump(fromPods))
+		for _, p := range []protocol{udp, tcp} {
+			replies.add(saddr.is(socket), sport.is(p, l.Port), notrack(), sport.set(p, dnsPort))
+			prerouting.add(daddr.is(socket), dport.is(p, l.Port), drop())
+			deliver.add(daddr.is(private), dport.is(p, dnsPort), daddr.set(socket), dport.set(p, l.Port))
+			if !h.Listening {
+				deliver.add(daddr.is(server), dport.is(p, dnsPort), portSet(aliveSet).contains(), dport.set(p, l.Port))
+			}
+		}
+		// Network policies run between restoreAddr and deliver. They must see the
+		// address and port that the pod queried.
+		restoreAddr.add(daddr.is(private), dport.is(anyProtocol, dnsPort), iifname.isNot("lo"), daddr.set(server))
+	}
+
+	// The fallback table yields to NodeLocal DNSCache as soon as its interface exists,
+	// which is before it listens. While the daemon runs, it yields to the socket instead.
+	for _, server := range c.servers() {
+		if _, held := n.holder(server); !held {
+			match, action := c.toKubeDNS(server)
+			host.add(match, portSet(aliveSet).contains(), action)
+			pods.add(match, portSet(aliveSet).contains(), action)
+		}
+	}
+	prerouting.rules = append(prerouting.rules, onQueries(pods.name)...)
+	// The datapath delivers what leaves through Interface to pods, as replies from kube-dns.
+	forward := chain{"forward", "filter", unix.NF_INET_FORWARD, afterRaw, []rule{join(oifname.is(Interface), drop())}}
+	t.chains = append(t.chains, host, pods, prerouting, forward, output, replies, restoreAddr, deliver)
+	return t
+}
+
+// addRedirect adds the chains that choose the path of a packet to server, and returns
+// the names of their entry points. They return to the caller for the kube-proxy path.
+// A ClusterIP has no entry point for pods.
+func (c Config) addRedirect(t *table, n node, server netip.Addr, forHost, forPods bool) (fromHost, fromPods string) {
+	isService := slices.Contains(c.ClusterIPs, server)
+	prefix, port := "link_local_", uint16(dnsPort)
+	if isService {
+		prefix, port = "service_", c.Listener.Port
+	}
+	prefix += familyOf(server).name
+	connections := connectionSet(prefix+"_connections", server)
+	t.sets = append(t.sets, connections)
+
+	// If the set is full, the update fails and the SYN is not redirected.
+	redirect := chain{name: prefix + "_redirect"}
+	redirect.add(daddr.is(server), dport.is(udp, dnsPort), notrack(), daddr.set(ListenerAddr(server)), dport.set(udp, port), accept())
+	redirect.add(connections.update(connectionTimeout), notrack(), daddr.set(ListenerAddr(server)), dport.set(tcp, port), accept())
+
+	admit := chain{name: prefix + "_admit"}
+	for _, p := range c.Listener.Exclude {
+		if p.Addr().Is4() == server.Is4() {
+			admit.add(saddr.in(p), ret())
+		}
+	}
+	admit.add(protocolIs(tcp), portSet(busySet).contains(), ret())
+	admit.add(portSet(aliveSet).contains(), jump(redirect.name))
+
+	// Only UDP queries and SYNs get past these rules. A SYN ends the record of an
+	// earlier connection from the same port.
+	established := []rule{
+		join(notSYN(), connections.contains(), jump(redirect.name)),
+		join(notSYN(), ret()),
+		connections.remove(),
+	}
+	host := chain{name: prefix + "_host", rules: slices.Clone(established)}
+	host.add(priority(priorityCheck), jump(redirect.name))
+	host.add(priority(priorityExempt), ret())
+	if forHost {
+		host.add(jump(admit.name))
+	}
+	t.chains = append(t.chains, redirect, admit, host)
+	if isService {
+		return host.name, ""
+	}
+
+	pods := chain{name: prefix + "_pods", rules: established}
+	if forPods {
+		for _, u := range n.uplinks {
+			pods.add(iifname.is(u.name), ret())
+		}
+		pods.add(iifkind.is("veth"), jump(admit.name))
+		pods.add(iifkind.is("bridge"), jump(admit.name))
+	}
+	t.chains = append(t.chains, pods)
+	return host.name, pods.name
+}

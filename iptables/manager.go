@@ -1,0 +1,159 @@
+package iptables
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Status is the result of [Manager.Sync].
+type Status struct {
+	// Holders are the configured addresses that are assigned to an interface.
+	Holders []Holder
+	// FallbackErr says why a link-local address may not lead to kube-dns.
+	FallbackErr error
+	// ListenerErr says why the listener table is not installed.
+	ListenerErr error
+	// HostUnsupported means that Listener.Host is ignored, because the kernel cannot
+	// tie a table to a process (before Linux 5.13).
+	HostUnsupported bool
+}
+
+// Manager installs and repairs the tables in the network namespace of the calling
+// thread. The zero value is ready to use. It is not safe for concurrent use, and a
+// node must have only one.
+type Manager struct {
+	node               node
+	fallback, listener installer
+}
+
+// Sync makes the kernel's tables match c and the node's interfaces. It writes only a
+// table that differs. Call it after each change to c, and periodically.
+func (m *Manager) Sync(c Config) Status {
+	m.node.holders, m.node.uplinks = findHolders(c.servers()), findUplinks()
+	s := Status{Holders: m.node.holders}
+	s.FallbackErr = tryWithout(&m.node.noFib, func() error { return m.fallback.install(c.fallbackTable(m.node), c.Provisional) })
+	if s.FallbackErr != nil {
+		s.FallbackErr = fmt.Errorf("%w; give pods with a link-local nameserver the ClusterIP as a second one", s.FallbackErr)
+	}
+	for _, a := range c.Addresses {
+		if _, ok := inFamily(c.ClusterIPs, a); !ok && !c.Provisional {
+			s.FallbackErr = errors.Join(s.FallbackErr, fmt.Errorf("%v has no path to kube-dns: the DNS Service has no ClusterIP in its IP family; remove it from listen", a))
+		}
+	}
+	if c.Listener.Port == 0 {
+		s.ListenerErr = m.removeListener()
+		return s
+	}
+	s.ListenerErr = tryWithout(&m.node.noOwner, func() error { return m.listener.install(c.listenerTable(m.node), false) })
+	s.HostUnsupported = m.node.noOwner
+	return s
+}
+
+// tryWithout calls install and, if the kernel rejects the table, calls it again with
+// an optional feature marked as missing. The mark stays only if that helped.
+func tryWithout(missing *bool, install func() error) error {
+	err := install()
+	// A rejected feature fails the rest of the batch, and so many errors can overflow
+	// the receive buffer.
+	if (errors.Is(err, ErrNotSupported) || errors.Is(err, unix.ENOBUFS)) && !*missing {
+		*missing = true
+		err = install()
+		*missing = err == nil
+	}
+	return err
+}
+
+// Close deletes the listener table. The fallback table stays; see [Remove].
+func (m *Manager) Close() error {
+	m.fallback.close()
+	return m.removeListener()
+}
+
+func (m *Manager) removeListener() error {
+	installed := m.listener.conn != nil
+	m.listener.close()
+	if installed && m.node.noOwner {
+		return deleteTables(listenerTableName)
+	}
+	return nil
+}
+
+// Remove deletes both tables if they exist. It fails while a Manager owns the
+// listener table.
+func Remove() error { return deleteTables(listenerTableName, fallbackTableName) }
+
+func deleteTables(names ...string) error {
+	var b batch
+	for _, name := range names {
+		b.deleteTable(name)
+	}
+	c, err := dial()
+	if err == nil {
+		err = errors.Join(b.commit(c), c.Close())
+	}
+	if err != nil && !errors.Is(err, ErrNotSupported) {
+		return fmt.Errorf("delete nftables tables %v: %w", names, err)
+	}
+	return nil
+}
+
+// installer keeps one table in the kernel.
+type installer struct {
+	conn  *netlink.Conn // the table's owner, if it has one
+	text  string        // the table last written
+	rules []string      // its dump at that time
+}
+
+// install writes t unless the kernel has it. With adopt, it keeps a table that an
+// earlier process left. After an error an owned table is gone, which fails open.
+func (i *installer) install(t table, adopt bool) (err error) {
+	defer func() {
+		if err != nil {
+			i.close()
+			err = fmt.Errorf("install nftables table %s: %w", t.name, err)
+		}
+	}()
+	if i.conn == nil {
+		if i.conn, err = dial(); err != nil {
+			return err
+		}
+	}
+	intact := i.text != ""
+	if !t.owned { // other processes can change it
+		current, err := dump(i.conn, t.name)
+		if err != nil || adopt && i.text == "" && len(current) > 0 {
+			return err
+		}
+		intact = intact && slices.Equal(current, i.rules)
+	}
+	var b batch
+	switch {
+	case !intact:
+		b.replace(t)
+	case t.String() != i.text:
+		b.update(t)
+	default:
+		return nil
+	}
+	if err := b.commit(i.conn); err != nil {
+		return err
+	}
+	i.text = t.String()
+	if !t.owned {
+		if i.rules, err = dump(i.conn, t.name); len(i.rules) != t.ruleCount() {
+			i.text = "" // changed before it was read back
+		}
+	}
+	return err
+}
+
+func (i *installer) close() {
+	if i.conn != nil {
+		_ = i.conn.Close()
+	}
+	*i = installer{}
+}

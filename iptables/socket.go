@@ -1,0 +1,96 @@
+package iptables
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// The rules recognize dnsguard's own packets by their socket priority. Unlike the
+// packet mark, it is not shared with network plugins and policy routing. Setting a
+// value above 6 needs CAP_NET_ADMIN or CAP_NET_RAW. The low four bits are zero, so
+// queueing disciplines treat these packets as best effort.
+const (
+	priorityExempt = 0x53350000 // never redirected to the listener
+	priorityCheck  = 0x53350010 // always redirected
+	priorityAlive  = 0x53350020 // refreshes aliveSet
+	priorityBusy   = 0x53350030 // refreshes busySet
+)
+
+// Exempt is a [net.Dialer] Control function that keeps a socket's queries from being
+// redirected to the listener. Every socket that dnsguard opens to the DNS Service
+// needs it, or dnsguard would query itself.
+func Exempt(_, _ string, c syscall.RawConn) error {
+	if err := setPriority(c, priorityExempt); !errors.Is(err, unix.EPERM) {
+		return err
+	}
+	return nil // An unprivileged process cannot have installed the rules either.
+}
+
+func setPriority(c syscall.RawConn, priority int) error {
+	var err error
+	controlErr := c.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PRIORITY, priority)
+	})
+	return errors.Join(controlErr, err)
+}
+
+// Transparent lets a socket bind to, and send from, an address that no interface has.
+func Transparent(fd int) error {
+	// The option sets the same flag on IPv6 sockets.
+	if err := unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_TRANSPARENT, 1); err != nil {
+		return fmt.Errorf("set IP_TRANSPARENT: %w", err)
+	}
+	return nil
+}
+
+// Heartbeat keeps the listener table redirecting. Each beat is an empty datagram that
+// a rule records in a set and drops. Refreshing the set over netlink would take several
+// transactions a second, each of which makes nft and iptables-nft restart their dumps.
+//
+// The zero value is ready to use.
+type Heartbeat struct {
+	mu   sync.Mutex
+	fd   int
+	open bool
+}
+
+// Beat enables redirection for Listener.HeartbeatTimeout. If busy is set, new TCP
+// connections take the kube-proxy path for that long. Beat does not block, and is
+// safe for concurrent use.
+func (h *Heartbeat) Beat(busy bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.open {
+		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
+			return
+		}
+		h.fd, h.open = fd, true
+	}
+	if busy {
+		h.send(priorityBusy)
+	}
+	h.send(priorityAlive)
+}
+
+// send ignores errors: the drop is reported as EPERM, and a lost beat fails open.
+func (h *Heartbeat) send(priority int) {
+	if unix.SetsockoptInt(h.fd, unix.SOL_SOCKET, unix.SO_PRIORITY, priority) == nil {
+		_ = unix.Sendto(h.fd, nil, 0, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}, Port: dnsPort})
+	}
+}
+
+// Close closes the socket.
+func (h *Heartbeat) Close() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.open {
+		return nil
+	}
+	h.open = false
+	return unix.Close(h.fd)
+}
