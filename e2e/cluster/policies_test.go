@@ -17,29 +17,30 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-var engine = flag.String("engine", "", "the program that enforces NetworkPolicies in TestPolicies, in kube-router's place")
+var engine = flag.String("engine", "", "policy engine for TestPolicies (default kube-router)")
 
-// policies are what people write who restrict their pods, and whether the pods may use DNS.
+// policies are common NetworkPolicies, and whether each leaves the client pods their DNS.
 var policies = []struct {
 	namespace, name string
 	spec            string
-	answers         bool
+	allowed         bool
 }{
 	{"default", "no-ingress", `{podSelector: {matchLabels: {app: client}}, policyTypes: [Ingress]}`, true},
 	{"default", "no-egress", `{podSelector: {matchLabels: {app: client}}, policyTypes: [Egress]}`, false},
-	{"default", "kube-dns-alone", `{podSelector: {matchLabels: {app: client}}, policyTypes: [Egress], egress: [{
+	{"default", "kube-dns-only", `{podSelector: {matchLabels: {app: client}}, policyTypes: [Egress], egress: [{
   ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}],
   to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, podSelector: {matchLabels: {k8s-app: kube-dns}}}]}]}`, true},
-	// dnsguard itself, on the node's network, may not ask then.
-	{"kube-system", "pods-alone", `{podSelector: {matchLabels: {k8s-app: kube-dns}}, policyTypes: [Ingress], ingress: [{from: [{namespaceSelector: {}}]}]}`, true},
+	// This one denies dnsguard, which uses the host network.
+	{"kube-system", "pods-only", `{podSelector: {matchLabels: {k8s-app: kube-dns}}, policyTypes: [Ingress], ingress: [{from: [{namespaceSelector: {}}]}]}`, true},
 }
 
-// forbiddenAfter is how long a pod that may not use DNS any more gets what is known.
-const forbiddenAfter = 15 * time.Second
+const (
+	accessLease   = 30 * time.Second // the default of intercept.access.lease
+	quietInterval = 12 * time.Second // long enough for some leases to expire without renewal
+)
 
-// TestPolicies: beside kube-router's policy engine, as in k3s and k0s, a pod gets with
-// dnsguard what it gets without, over both transports and families. What a policy forbids a
-// running pod ends within 15 s, whether the pod asks often or seldom.
+// TestPolicies checks that under a real policy engine a pod gets the same DNS service with and
+// without dnsguard, and that a denial takes effect within one lease.
 func TestPolicies(t *testing.T) {
 	w := sharedWorld(t)
 	w.enforce()
@@ -47,22 +48,25 @@ func TestPolicies(t *testing.T) {
 		t.Run(p.name, func(t *testing.T) {
 			w := *w
 			w.t = t
-			w.await("the same before", func(context.Context) error { return w.alike(true) })
-			lastAnswers := w.askOn()
+			w.await("DNS to work on both nodes", func(context.Context) error { return w.compareNodes(true) })
+			lastAnswers := w.keepQuerying()
 			w.apply(fmt.Sprintf("{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: %s, namespace: %s}, spec: %s}", p.name, p.namespace, p.spec))
 			defer w.kubectl("-n", p.namespace, "delete", "networkpolicy", p.name)
 			w.awaitRules(p.name)
 			begin := time.Now()
-			<-time.After(forbiddenAfter + 7*time.Second) // the seldom one asks once more
+			if !p.allowed {
+				time.Sleep(accessLease)
+			}
+			time.Sleep(quietInterval)
 			for server, last := range lastAnswers() {
 				after := last.Sub(begin).Round(100 * time.Millisecond)
 				t.Logf("%v: the last answer %v after the policy", server, after)
-				if !p.answers && after > forbiddenAfter {
-					t.Errorf("%v: an answer %v after the policy that forbids it", server, after)
+				if !p.allowed && after > accessLease {
+					t.Errorf("%v: answered %v after the denial, want at most %v", server, after, accessLease)
 				}
 			}
 			for range 3 {
-				if err := w.alike(p.answers); err != nil {
+				if err := w.compareNodes(p.allowed); err != nil {
 					t.Error(err)
 				}
 			}
@@ -75,7 +79,7 @@ func (w *world) enforce() {
 	w.t.Helper()
 	for _, n := range []*node{w.with, w.without} {
 		program, args := "kube-router", []string{
-			"--enable-ipv6", "--health-port=0", "--iptables-sync-period=10s", // a sync that failed is tried again then
+			"--enable-ipv6", "--health-port=0", "--iptables-sync-period=10s", // retries a failed sync
 			"--service-cluster-ip-range=10.96.0.0/16", "--service-cluster-ip-range=fd00:10:96::/112",
 		}
 		if *engine != "" {
@@ -85,12 +89,12 @@ func (w *world) enforce() {
 	}
 }
 
-// awaitRules waits until the engine has told the kernel of a policy, on each node with pods that it
-// selects: kube-router names it, others name these pods.
+// awaitRules waits until the policy is programmed on each node that has pods it selects.
+// kube-router's rules contain its name; those of other engines contain the pods' addresses.
 func (w *world) awaitRules(policy string) {
 	w.t.Helper()
 	label := "app=client"
-	if policy == "pods-alone" {
+	if policy == "pods-only" {
 		label = dnsLabel
 	}
 	where := w.kubectl("get", "pods", "-A", "-l", label, "-o", "jsonpath={.items[*].spec.nodeName}")
@@ -98,13 +102,13 @@ func (w *world) awaitRules(policy string) {
 		if !strings.Contains(where, n.Name) {
 			continue
 		}
-		sign := "nw policy " + policy
+		marker := "nw policy " + policy
 		if *engine != "" {
-			sign = w.podOn(n, label).Status.PodIP
+			marker = w.podOn(n, label).Status.PodIP
 		}
 		w.await("the policy on "+n.Name, func(ctx context.Context) error {
 			rules, err := kubelab.Output(ctx, n.Namespace, "sh", "-c", "iptables-save -t filter; nft list ruleset")
-			if err == nil && !strings.Contains(rules, sign) {
+			if err == nil && !strings.Contains(rules, marker) {
 				err = errors.New("no rule")
 			}
 			return err
@@ -112,22 +116,22 @@ func (w *world) awaitRules(policy string) {
 	}
 }
 
-// askOn has the pod beside dnsguard ask for a known name: every second over IPv4, and every six over
-// IPv6, since what dnsguard knows of a client's rights is by address. lastAnswers ends that, and
-// returns when the last answers came.
-func (w *world) askOn() (lastAnswers func() map[netip.AddrPort]time.Time) {
+// keepQuerying queries a cached name from the pod on the dnsguard node. Leases are per address, so
+// IPv4 acts as a busy client and IPv6 as a quiet one. lastAnswers stops both and returns when each
+// last sent a query that was answered.
+func (w *world) keepQuerying() (lastAnswers func() map[netip.AddrPort]time.Time) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var mu sync.Mutex
 	last := map[netip.AddrPort]time.Time{}
-	var asking sync.WaitGroup
-	for server, every := range map[netip.AddrPort]time.Duration{kubelab.DNS4: time.Second, kubelab.DNS6: 6 * time.Second} {
-		asking.Go(func() {
+	var clients sync.WaitGroup
+	for server, every := range map[netip.AddrPort]time.Duration{kubelab.DNS4: time.Second, kubelab.DNS6: quietInterval} {
+		clients.Go(func() {
 			tick := time.NewTicker(every)
 			defer tick.Stop()
 			for ctx.Err() == nil {
-				if w.asked(w.with, "udp", server, apiName) == nil {
+				if sent := time.Now(); w.queryFromPod(w.with, "udp", server, apiName) == nil {
 					mu.Lock()
-					last[server] = time.Now()
+					last[server] = sent
 					mu.Unlock()
 				}
 				select {
@@ -139,14 +143,14 @@ func (w *world) askOn() (lastAnswers func() map[netip.AddrPort]time.Time) {
 	}
 	return func() map[netip.AddrPort]time.Time {
 		cancel()
-		asking.Wait()
+		clients.Wait()
 		return last
 	}
 }
 
-// alike asks from the pods of both nodes in each way, for a known name and for a new one: each
-// query must have the same fate on both, the one that the policy says.
-func (w *world) alike(answered bool) error {
+// compareNodes checks that on both nodes all queries are answered, or none: for a cached and a new
+// name, over both transports and both families.
+func (w *world) compareNodes(answered bool) error {
 	var mu sync.Mutex
 	var wrong []string
 	var all sync.WaitGroup
@@ -154,7 +158,7 @@ func (w *world) alike(answered bool) error {
 		for _, network := range []string{"udp", "tcp"} {
 			for _, name := range []string{apiName, fmt.Sprintf("%d.%s", time.Now().UnixNano(), uncached)} {
 				all.Go(func() {
-					with, without := w.asked(w.with, network, server, name), w.asked(w.without, network, server, name)
+					with, without := w.queryFromPod(w.with, network, server, name), w.queryFromPod(w.without, network, server, name)
 					if (with == nil) != answered || (without == nil) != answered {
 						mu.Lock()
 						defer mu.Unlock()
@@ -171,8 +175,8 @@ func (w *world) alike(answered bool) error {
 	return nil
 }
 
-// asked is an error if a node's pod gets no good answer.
-func (w *world) asked(n *node, network string, server netip.AddrPort, name string) error {
+// queryFromPod returns an error unless the node's client pod gets NOERROR.
+func (w *world) queryFromPod(n *node, network string, server netip.AddrPort, name string) error {
 	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
 	defer cancel()
 	m, err := testbed.Query(ctx, n.pod, network, server, name, dns.TypeA)
