@@ -23,9 +23,6 @@ type Request struct {
 	Msg       []byte     // the DNS message, without a TCP length prefix
 	Client    netip.Addr // selects the search list and is charged for upstream queries
 	Transport Transport
-	// MaxSize, if not zero, caps the response in bytes below what the client accepts, for
-	// example at the path MTU. Longer responses are truncated. It must be at least 512.
-	MaxSize int
 	// Keepalive is the idle timeout reported to TCP clients that request it (RFC 7828).
 	Keepalive time.Duration
 	// CacheOnly forbids upstream queries on the client's behalf, including prefetch and

@@ -85,7 +85,7 @@ func (r *Resolver) resolve(q *query, buf []byte) Result {
 	}
 	q.arrived = r.cache.Now()
 	// A client that obtained a server cookie during fail-open discards responses without one.
-	// Issuing our own would cause the same problem in reverse (design note 0030).
+	// Issuing our own would cause the same problem in reverse (design note 0021).
 	if cookie := h.Cookie(q.Msg); len(cookie) > dnswire.ClientCookieLen {
 		q.options = dnswire.AppendOption(q.options, dnswire.OptionCookie, cookie)
 	}
@@ -249,9 +249,6 @@ func (q *query) encode(buf []byte, o *outcome, now time.Duration) Result {
 		opts.Limit = int(min(q.header.UDPSize, dnswire.MaxUDPSize))
 	} else if q.header.Keepalive {
 		opts.Keepalive = q.Keepalive
-	}
-	if q.MaxSize > 0 {
-		opts.Limit = min(opts.Limit, q.MaxSize)
 	}
 	if !o.failed() {
 		return Result{Action: Reply, Source: o.source, Rcode: o.entry.Rcode(), Msg: o.entry.AppendReply(buf, q.Msg, &q.header, opts)}
