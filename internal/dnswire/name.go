@@ -30,8 +30,8 @@ func fold(c byte) byte {
 	return c
 }
 
-// foldWord folds eight octets at once: every query pays for folding
-// (docs/design/0011-cost-of-a-hit.md). In from the upper bit of an octet is set if its
+// foldWord folds eight octets at once: every query pays for folding.
+// In from the upper bit of an octet is set if its
 // lower seven bits are 'A' or more, in past if they are more than 'Z'. No sum reaches
 // into the next octet.
 func foldWord(w uint64) uint64 {
