@@ -11,7 +11,7 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// One server is asked about every name.
+// Forward every name to one server.
 func Example() {
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -35,12 +35,10 @@ func Example() {
 	}
 	defer f.Close()
 	name, _ := dnswire.ParseName("www.example")
-	answer, err := f.Exchange(context.Background(), upstream.Query{Name: name, Type: dns.TypeA, Class: dns.ClassINET})
+	resp, err := f.Exchange(context.Background(), upstream.Query{Name: name, Type: dns.TypeA, Class: dns.ClassINET})
 	if err != nil {
 		panic(err)
 	}
-	m := new(dns.Msg)
-	_ = m.Unpack(answer.Msg)
-	fmt.Println(m.Answer[0])
+	fmt.Println(resp.Msg.Answer[0])
 	// Output: www.example.	300	IN	A	192.0.2.1
 }

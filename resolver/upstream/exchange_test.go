@@ -5,239 +5,216 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
-	"os"
-	"sync"
-	"syscall"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
 )
 
-func TestQueryOnTheWire(t *testing.T) {
-	for name, tt := range map[string]struct {
-		do, cd bool
-	}{"plain": {}, "do": {do: true}, "cd": {cd: true}, "both": {do: true, cd: true}} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				n := newFakeNet(t, healthy(0))
-				f := n.forwarder(Config{})
-				q := query("www.example.")
-				q.DO, q.CD = tt.do, tt.cd
-				if _, err := f.Exchange(t.Context(), q); err != nil {
-					t.Fatal(err)
-				}
-				got := n.queries()[0].Msg
-				want := new(dns.Msg)
-				want.Id = got.Id
-				want.RecursionDesired = true
-				want.AuthenticatedData = true
-				want.CheckingDisabled = tt.cd
-				want.Question = []dns.Question{{Name: "www.example.", Qtype: dns.TypeA, Qclass: dns.ClassINET}}
-				want.SetEdns0(1232, tt.do)
-				if diff := cmp.Diff(want.String(), got.String()); diff != "" {
-					t.Error(diff)
-				}
-			})
-		})
-	}
-}
-
-func TestExchangeContext(t *testing.T) {
-	for name, tt := range map[string]struct {
-		context func(context.Context) (context.Context, context.CancelFunc)
-		reason  Reason
-		cause   error
-		after   time.Duration
-	}{
-		"canceled before": {
-			func(ctx context.Context) (context.Context, context.CancelFunc) {
-				ctx, cancel := context.WithCancel(ctx)
-				cancel()
-				return ctx, cancel
-			}, Canceled, context.Canceled, 0,
-		},
-		"canceled while waiting": {
-			func(ctx context.Context) (context.Context, context.CancelFunc) {
-				ctx, cancel := context.WithCancel(ctx)
-				time.AfterFunc(100*ms, cancel)
-				return ctx, cancel
-			}, Canceled, context.Canceled, 100 * ms,
-		},
-		"deadline": {
-			func(ctx context.Context) (context.Context, context.CancelFunc) {
-				return context.WithTimeout(ctx, 300*ms)
-			}, Timeout, context.DeadlineExceeded, 300 * ms,
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				n := newFakeNet(t, blackHole)
-				f := n.forwarder(Config{Budget: usual})
-				ctx, cancel := tt.context(t.Context())
-				defer cancel()
-				start := time.Now()
-				_, err := f.Exchange(ctx, query("www.example."))
-				var e *Error
-				if !errors.As(err, &e) || e.Reason != tt.reason || !errors.Is(err, tt.cause) {
-					t.Errorf("error %v, want reason %v and cause %v", err, tt.reason, tt.cause)
-				}
-				if sent := len(n.queries()) > 0; sent != (tt.after > 0) {
-					t.Errorf("sent a query: %v", sent)
-				}
-				if after := time.Since(start); after != tt.after {
-					t.Errorf("returned after %v, want %v", after, tt.after)
-				}
-				// A late answer must find nobody.
-				if _, err := f.Exchange(t.Context(), query("other.example.")); err == nil {
-					t.Error("a black hole answered")
-				}
-			})
-		})
-	}
-}
-
-// TestClose: a question that is under way, or comes later all the same, is answered.
-func TestClose(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		n := newFakeNet(t, healthy(100*ms))
-		f := n.forwarder(Config{Budget: usual})
-		done := make(chan error)
-		ask := func() {
-			_, err := f.Exchange(t.Context(), query("www.example."))
-			done <- err
-		}
-		go ask()
-		synctest.Wait()
-		f.Close()
-		go ask()
-		for range 2 {
-			if err := <-done; err != nil {
-				t.Error(err)
-			}
-		}
-	})
-}
-
-// A dial may block for as long as a TCP handshake does.
-func TestSlowDial(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		n := newFakeNet(t, healthy(0))
-		n.dialing = func(network string, _ netip.AddrPort) error {
-			if network == "tcp" {
-				time.Sleep(40 * ms)
-			}
-			return nil
-		}
-		f := n.forwarder(Config{Routes: []Route{{Zones: []string{"."}, Protocol: TCPOnly}}})
-		start := time.Now()
-		results := make(chan error, 20)
-		for range cap(results) {
-			go func() {
-				_, err := f.Exchange(t.Context(), query("www.example."))
-				results <- err
-			}()
-		}
-		for range cap(results) {
-			if err := <-results; err != nil {
-				t.Error(err)
-			}
-		}
-		if after := time.Since(start); after != 40*ms {
-			t.Errorf("took %v, want one handshake", after)
-		}
-		if st := f.Stats().Paths[TCP]; st.Queries != 20 {
-			t.Errorf("%d queries, want 20", st.Queries)
-		}
-	})
-}
-
-func TestFailedDial(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		n := newFakeNet(t, healthy(0), healthy(0))
-		n.dialing = func(_ string, s netip.AddrPort) error {
-			if s == addr(1) {
-				return &net.OpError{Op: "dial", Net: "udp", Err: syscall.ENETUNREACH}
-			}
-			return nil
-		}
-		f := n.forwarder(Config{})
-		start := time.Now()
-		ans, err := f.Exchange(t.Context(), query("www.example."))
-		if err != nil || ans.Server != addr(2) || time.Since(start) != 0 {
-			t.Errorf("answer of %v after %v, error %v; want the second server's at once", ans.Server, time.Since(start), err)
-		}
-		n.become(addr(2), refusing)
-		_, err = f.Exchange(t.Context(), query("www.example."))
-		if !errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, syscall.ENETUNREACH) {
-			t.Errorf("error %v does not tell the cause", err)
-		}
-	})
-}
-
-func TestWriteErrors(t *testing.T) {
-	for name, tt := range map[string]struct {
+func TestExchangeWithServers(t *testing.T) {
+	type servers = []handler
+	noEDNS := func(code int, h handler) handler { return when((*request).hasEDNS, rcode(code), h) }
+	refer := modified(asReferral)
+	bare := modified(func(m *dns.Msg) { m.Rcode, m.Question, m.Answer = dns.RcodeRefused, nil, nil })
+	for _, tt := range []struct {
+		name     string
 		protocol Protocol
-		sockets  int // that fail
-		err      error
-		after    time.Duration
-		reason   string // of the error, if there is no answer
+		servers  servers
+		want     string // result, duration, and the transport and server of each transmission
 	}{
-		"a rule drops it":             {UDPOnly, 1, syscall.EPERM, 0, ""},
-		"no room":                     {UDPOnly, 1, syscall.ENOBUFS, 0, ""},
-		"nobody listens there":        {UDPOnly, 1, syscall.ECONNREFUSED, 0, ""},
-		"a Service without endpoints": {UDPOnly, 100, syscall.EPERM, 0, "network"},
-		"a stalled connection":        {TCPOnly, 1, os.ErrDeadlineExceeded, 0, ""},
-		"all connections stall":       {TCPOnly, 100, os.ErrDeadlineExceeded, 0, "network"},
+		{"answer", Auto, servers{healthy, healthy}, "NOERROR 1ms udp0"},
+		{"NXDOMAIN", Auto, servers{nxdomain, healthy}, "NXDOMAIN 1ms udp0"},
+		{"TCP only", TCPOnly, servers{healthy}, "NOERROR 1ms tcp0"},
+		{"slow", Auto, servers{delayed(900*ms, healthy)}, "NOERROR 901ms udp0"},
+		{"one packet lost", Auto, servers{script(drop, healthy)}, "NOERROR 1.001s udp0 udp0"},
+		{"name times out", Auto, servers{script(drop)}, "timeout 5s udp0 udp0 udp0"},
+		{"UDP blocked", Auto, servers{byTransport(drop, healthy)}, "NOERROR 2.201s udp0 udp0 tcp0"},
+		{"first server dead", Auto, servers{drop, healthy}, "NOERROR 701ms udp0 udp1"},
+
+		{"truncated", Auto, servers{byTransport(truncate, healthy)}, "NOERROR 2ms udp0 tcp0"},
+		{"truncated, UDP only", UDPOnly, servers{truncate}, "truncated 1ms udp0"},
+		{"truncated over TCP", Auto, servers{truncate, healthy}, "NOERROR 3ms udp0 tcp0 tcp1"},
+		{"truncated, TCP closed", Auto, servers{byTransport(truncate, reject)}, "network 1ms udp0 tcp0 tcp0 tcp0"},
+		{"truncated, TCP dropped", Auto, servers{byTransport(truncate, drop), healthy}, "NOERROR 701ms udp0 tcp0 tcp1"},
+
+		{"mismatch", Auto, servers{byTransport(wrongID, healthy)}, "NOERROR 2ms udp0 tcp0"},
+		{"mismatch, UDP only", UDPOnly, servers{script(wrongID, healthy)}, "NOERROR 2ms udp0 udp0"},
+		{"only mismatches", Auto, servers{wrongID}, "network 4ms udp0 tcp0 tcp0 tcp0"},
+
+		{"rejected once", Auto, servers{script(reject, healthy)}, "NOERROR 1ms udp0 udp0"},
+		{"closed port", Auto, servers{reject}, "network 0s udp0 udp0 tcp0"},
+		{"closed port, next server", Auto, servers{reject, nxdomain}, "NXDOMAIN 1ms udp0 udp0 tcp0 udp1"},
+
+		{"SERVFAIL", Auto, servers{servfail}, "SERVFAIL 2ms udp0 udp0"},
+		{"SERVFAIL, next server", Auto, servers{servfail, healthy}, "NOERROR 2ms udp0 udp1"},
+		{"first error wins", Auto, servers{servfail, refused}, "SERVFAIL 3ms udp0 udp1 udp1"},
+		{"error without question", Auto, servers{bare}, "REFUSED 2ms udp0 udp0"},
+		{"referral", Auto, servers{refer}, "referral 1ms udp0"},
+		{"referral, next server", Auto, servers{refer, healthy}, "NOERROR 2ms udp0 udp1"},
+
+		{"FORMERR for EDNS", Auto, servers{noEDNS(dns.RcodeFormatError, healthy)}, "NOERROR 2ms udp0 udp0"},
+		{"NOTIMP for EDNS", Auto, servers{noEDNS(dns.RcodeNotImplemented, healthy)}, "NOERROR 2ms udp0 udp0"},
+		{"BADVERS", Auto, servers{noEDNS(dns.RcodeBadVers, healthy)}, "NOERROR 2ms udp0 udp0"},
+		{"FORMERR either way", Auto, servers{rcode(dns.RcodeFormatError)}, "FORMERR 2ms udp0 udp0"},
+
+		// An internal resolver, followed by a public one that does not know the name.
+		{"internal is slow", Auto, servers{delayed(900*ms, healthy), nxdomain}, "NOERROR 901ms udp0 udp1"},
+		{"internal is slow without EDNS", Auto, servers{noEDNS(dns.RcodeFormatError, delayed(900*ms, healthy)), nxdomain}, "NOERROR 902ms udp0 udp0 udp1"},
+		{"internal fails", Auto, servers{servfail, nxdomain}, "SERVFAIL 2ms udp0 udp1"},
+		{"internal drops the name", Auto, servers{script(drop), nxdomain}, "timeout 5s udp0 udp1 udp0 udp0"},
+		{"internal lacks TCP", Auto, servers{byTransport(truncate, reject), nxdomain}, "network 2ms udp0 tcp0 tcp0 tcp0 tcp1"},
+		{"internal refuses", Auto, servers{refused, nxdomain}, "NXDOMAIN 2ms udp0 udp1"},
+		{"internal is dead", Auto, servers{drop, nxdomain}, "NXDOMAIN 3.1s udp0 udp1 udp0 tcp0 tcp0"},
 	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				n := newFakeNet(t, healthy(0))
-				n.writing = func(c *fakeConn) error {
-					if c.number < tt.sockets {
-						return tt.err
-					}
-					return nil
-				}
-				f := n.forwarder(Config{Budget: usual, Routes: []Route{{Zones: []string{"."}, Protocol: tt.protocol}}})
-				start := time.Now()
-				_, err := f.Exchange(t.Context(), query("www.example."))
-				reason := ""
-				if e := (*Error)(nil); errors.As(err, &e) {
-					reason = e.Reason.String()
-				}
-				if after := time.Since(start); reason != tt.reason || after != tt.after {
-					t.Errorf("error %v after %v, want reason %q after %v", err, after, tt.reason, tt.after)
-				}
-			})
+		bubble(t, tt.name, func(t *testing.T) {
+			if got := newServers(t, tt.protocol, tt.servers...).trace(query(external)); got != tt.want {
+				t.Errorf("got %q, want %q", got, tt.want)
+			}
 		})
 	}
 }
 
-// Answers that come in the very moment in which nobody waits any longer must
-// not reach the exchange that uses the same memory next.
-func TestAnswersAtTheDeadline(t *testing.T) {
+func TestExchangeWithService(t *testing.T) {
+	alias := query(inCluster)
+	alias.External = true
+	for _, tt := range []struct {
+		name     string
+		query    Query
+		endpoint handler
+		want     string
+	}{
+		{"cluster name", query(inCluster), healthy, "NOERROR 1ms tcp0"},
+		{"external name", query(external), healthy, "NOERROR 1ms udp0"},
+		{"ExternalName Service", alias, healthy, "NOERROR 1ms udp0"},
+		{"reverse zone", query("1.0.96.10.in-addr.arpa"), healthy, "NOERROR 1ms udp0"},
+		{"hedge on another connection", query(inCluster), script(drop, healthy), "NOERROR 51ms tcp0 tcp0"},
+		{"second hedge over UDP", query(inCluster), script(drop, drop, healthy), "NOERROR 101ms tcp0 tcp0 udp0"},
+		{"connection closed", query(inCluster), script(reject, healthy), "NOERROR 1ms tcp0 tcp0"},
+		{"slow name is not hedged", query(external), script(delayed(900*ms, healthy)), "NOERROR 901ms udp0"},
+		{"slow name gets 5 s", query(external), script(delayed(4900*ms, healthy)), "NOERROR 4.901s udp0 udp0 udp0"},
+		{"SERVFAIL", query(inCluster), script(servfail, servfail, healthy), "NOERROR 3ms tcp0 udp0 udp0"},
+		{"slow SERVFAIL", query(external), script(delayed(2600*ms, servfail)), "SERVFAIL 2.601s udp0 udp0"},
+		{"NXDOMAIN after SERVFAIL", query(external), script(servfail, nxdomain), "NXDOMAIN 2ms udp0 udp0"},
+		{"REFUSED", query(external), script(refused), "REFUSED 2ms udp0 udp0"},
+		{"truncated", query(external), script(truncate, healthy), "NOERROR 2ms udp0 tcp0"},
+	} {
+		bubble(t, tt.name, func(t *testing.T) {
+			n := newService(t, healthy).warm()
+			n.set(tt.endpoint)
+			if got := n.trace(tt.query); got != tt.want {
+				t.Errorf("got %q, want %q", got, tt.want)
+			}
+			if time.Sleep(time.Minute); n.everUnhealthy() {
+				t.Error("one name made a path unhealthy")
+			}
+		})
+	}
+}
+
+// warm opens the pool and samples the round-trip times.
+func (n *fakeNet) warm() *fakeNet {
+	n.expect(external, "NOERROR", ms)
+	time.Sleep(time.Second)
+	n.drain()
+	return n
+}
+
+// trace describes an exchange, and checks that no two of its transmissions share a socket.
+func (n *fakeNet) trace(q Query) string {
+	result, took := n.resolve(q)
+	parts, used := []string{result, took.String()}, map[*flow]bool{}
+	queries, _ := n.drain()
+	for _, r := range queries {
+		parts = append(parts, fmt.Sprint(r.flow.network, r.flow.server.Addr().As4()[3]))
+		if used[r.flow] {
+			n.t.Errorf("transmission %d reused a socket", len(parts)-2)
+		}
+		used[r.flow] = true
+	}
+	return strings.Join(parts, " ")
+}
+
+// After a wrong guess, even a spoofed response with the right ID is ignored, on any socket of the query.
+func TestMismatchEndsUDP(t *testing.T) {
+	spoof := modified(func(m *dns.Msg) { m.Answer[0].(*dns.A).A = net.IP{198, 51, 100, 66} })
+	for name, udp := range map[string]handler{
+		"same socket":    func(r *request) { wrongID(r); spoof(r) },
+		"earlier socket": script(delayed(1010*ms, spoof), wrongID),
+	} {
+		bubble(t, name, func(t *testing.T) {
+			n := newServers(t, Auto, byTransport(udp, delayed(100*ms, healthy)))
+			n.expect(external, "NOERROR", 1200*ms)
+			if s := n.Stats(); s.Paths[UDP].Mismatched != 1 || s.Fallbacks != 1 {
+				t.Errorf("got %d mismatches and %d fallbacks, want 1 of each", s.Paths[UDP].Mismatched, s.Fallbacks)
+			}
+		})
+	}
+}
+
+func TestEDNSFallbackIsPerQuery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newFakeNet(t, healthy(100*ms))
-		f := n.forwarder(Config{Timeouts: Timeouts{Hedge: time.Second, Retry: time.Second, Total: 100 * ms}})
-		var wg sync.WaitGroup
-		for i := range 50 {
-			wg.Go(func() {
-				for j := range 50 {
-					q := query(fmt.Sprintf("n%d.of%d.example.", j, i))
-					if ans, err := f.Exchange(t.Context(), q); err == nil {
-						checkAnswer(t, q, ans)
-					}
+		n := newServers(t, Auto, script(rcode(dns.RcodeFormatError), healthy))
+		n.load(external, 2, time.Second)
+		if q, _ := n.drain(); len(q) != 3 || q[1].hasEDNS() || !q[2].hasEDNS() {
+			t.Errorf("got %v, want only the second of three queries without EDNS", q)
+		}
+	})
+}
+
+func TestCancel(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newServers(t, Auto, drop)
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(100*ms, cancel)
+		start := time.Now()
+		for range 2 {
+			if _, err := n.Exchange(ctx, query(external)); !errors.Is(err, context.Canceled) || time.Since(start) != 100*ms {
+				t.Errorf("got %v after %v, want cancellation after 100ms", err, time.Since(start))
+			}
+		}
+		if q, _ := n.drain(); len(q) != 1 {
+			t.Errorf("sent %d queries, want 1", len(q))
+		}
+	})
+}
+
+func TestExchangeSurvivesClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newService(t, healthy).warm()
+		n.set(delayed(20*ms, healthy))
+		time.AfterFunc(10*ms, n.Close)
+		n.expect(inCluster, "NOERROR", 21*ms)
+		n.expect(inCluster, "NOERROR", 21*ms+poolWait)
+	})
+}
+
+// FuzzExchange gives each transmission an arbitrary fate. The exchange must end in time, return
+// nothing invalid and leak nothing.
+func FuzzExchange(f *testing.F) {
+	f.Add([]byte{1, 2, 3, 4, 5, 6, 7, 0}, true)
+	f.Add([]byte{0x46, 0x18, 9, 0x77, 2, 10}, false)
+	fates := []handler{
+		healthy, drop, reject, servfail, refused, nxdomain, truncate, wrongID, rcode(dns.RcodeFormatError), modified(asReferral),
+		func(r *request) { _, _ = r.flow.peer.Write([]byte{0, 100, 1}) }, // an incomplete frame
+	}
+	f.Fuzz(func(t *testing.T, plan []byte, service bool) {
+		synctest.Test(t, func(t *testing.T) {
+			var steps []handler
+			for _, b := range plan {
+				steps = append(steps, delayed(time.Duration(b>>4)*150*ms, fates[int(b&15)%len(fates)]))
+			}
+			h := script(append(steps, drop)...)
+			n := newServers(t, Auto, h, h)
+			if service {
+				n = newService(t, h, drop)
+			}
+			for _, name := range []string{external, inCluster} {
+				if _, took := n.resolve(query(name)); took > defaultTotal {
+					t.Errorf("took %v", took)
 				}
-			})
-		}
-		wg.Wait()
-		synctest.Wait()
-		if st := f.Stats().Paths[UDP]; st.Sockets != 0 {
-			t.Errorf("%d questions still in flight", st.Sockets)
-		}
+			}
+		})
 	})
 }

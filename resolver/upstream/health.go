@@ -80,10 +80,10 @@ func (s *server) requestCheck() {
 	}
 }
 
-// suspect requests a check after a failure on p. All paths of the Service are checked in parallel,
-// because failing open waits for the result. Other servers may not support TCP at all.
+// suspect requests a check after a failure on p. If p leads to the Service and has stopped responding
+// altogether, all its paths are checked in parallel, because failing open waits for the result.
 func (p *path) suspect() {
-	if p.server.isService {
+	if p.server.isService && time.Since(p.respondedAt()) >= minSilence {
 		p.server.requestCheck()
 	} else if p.health() != Unhealthy {
 		p.wake()

@@ -2,419 +2,162 @@ package upstream
 
 import (
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
-	"os"
-	"runtime"
-	"strings"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
-	"golang.org/x/sys/unix"
-
-	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// serve runs a server of miekg/dns on loopback, UDP and TCP on one port.
-func serve(t testing.TB, handler dns.HandlerFunc) netip.AddrPort {
+// listen serves UDP and TCP on one loopback port.
+func listen(t testing.TB, h dns.HandlerFunc) netip.AddrPort {
 	t.Helper()
 	for range 10 {
-		pc, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.1:0")))
+		udp, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IP{127, 0, 0, 1}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		addr := pc.LocalAddr().(*net.UDPAddr).AddrPort()
-		l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(addr))
-		if err != nil { // the port is taken for TCP
-			pc.Close()
+		t.Cleanup(func() { udp.Close() })
+		addr := udp.LocalAddr().(*net.UDPAddr).AddrPort()
+		tcp, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(addr))
+		if err != nil {
 			continue
 		}
-		var running sync.WaitGroup
-		servers := []*dns.Server{{PacketConn: pc, Handler: handler}, {Listener: l, Handler: handler, MaxTCPQueries: -1}}
-		for _, s := range servers {
-			started := make(chan struct{})
-			s.NotifyStartedFunc = func() { close(started) }
-			running.Go(func() { _ = s.ActivateAndServe() })
-			<-started
+		t.Cleanup(func() { tcp.Close() })
+		for _, s := range []*dns.Server{{PacketConn: udp, Handler: h}, {Listener: tcp, Handler: h, MaxTCPQueries: -1}} {
+			go func() { _ = s.ActivateAndServe() }()
 		}
-		t.Cleanup(func() {
-			for _, s := range servers {
-				_ = s.Shutdown()
-			}
-			running.Wait()
-		})
 		return addr
 	}
 	t.Fatal("no port is free for both UDP and TCP")
 	return netip.AddrPort{}
 }
 
-func newForwarder(t testing.TB, config Config, servers ...netip.AddrPort) *Forwarder {
-	t.Helper()
-	r := Route{Zones: []string{"."}}
-	if len(config.Routes) == 1 {
-		r = config.Routes[0]
-	}
-	for _, s := range servers {
-		r.Servers = append(r.Servers, Server{Addr: s})
-	}
-	config.Routes = []Route{r}
-	f, err := New(config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { f.Close() })
-	return f
-}
+func respond(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(answer(q)) }
 
-func replyA(w dns.ResponseWriter, q *dns.Msg) {
-	m := new(dns.Msg).SetReply(q)
-	m.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 30}, A: net.IPv4(203, 0, 113, 1)}}
-	_ = w.WriteMsg(m)
-}
-
-// patient are timeouts that a loaded machine does not reach.
-func patient() Timeouts {
-	return Timeouts{Hedge: 20 * time.Second, Retry: 20 * time.Second, Total: time.Minute}
-}
-
-const forgeries = 200 // all fit into a socket's queue
-
-// spoof answers each query after a flood of forgeries from its own address: many
-// wrong ids, then the right one with another question, with QR clear, and cut
-// short.
-func spoof(t testing.TB) netip.AddrPort {
-	t.Helper()
-	return serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		if _, tcp := w.LocalAddr().(*net.TCPAddr); tcp {
-			replyA(w, q)
-			return
-		}
-		forged := new(dns.Msg).SetReply(q)
-		forged.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 30}, A: net.IPv4(6, 6, 6, 6)}}
-		for i := range forgeries {
-			forged.Id = q.Id + 1 + uint16(i)
-			_ = w.WriteMsg(forged)
-		}
-		forged.Id = q.Id
-		forged.Question = []dns.Question{{Name: "evil.example.", Qtype: dns.TypeA, Qclass: dns.ClassINET}}
-		_ = w.WriteMsg(forged)
-		forged.Question = q.Question
-		forged.Response = false
-		_ = w.WriteMsg(forged)
-		forged.Response = true
-		msg, _ := forged.Pack()
-		_, _ = w.Write(msg[:len(msg)-1])
-		replyA(w, q)
-	})
-}
-
-func TestForgeriesNeverComplete(t *testing.T) {
-	f := newForwarder(t, Config{Timeouts: patient()}, spoof(t))
-	for i := range 20 {
-		q := query(fmt.Sprintf("n%d.example.", i))
-		ans, err := f.Exchange(t.Context(), q)
-		if err != nil {
-			t.Fatal(err)
-		}
-		checkAnswer(t, q, ans)
-		m := new(dns.Msg)
-		if err := m.Unpack(ans.Msg); err != nil {
-			t.Fatal(err)
-		}
-		if a, ok := m.Answer[0].(*dns.A); !ok || !a.A.Equal(net.IPv4(203, 0, 113, 1)) {
-			t.Fatalf("a forgery was taken: %v", m)
-		}
-	}
-	st := f.Stats().Paths[UDP]
-	if st.Wrong < forgeries {
-		t.Errorf("%d wrong messages counted", st.Wrong)
+// loopbackConfig has timeouts that a loaded host does not reach.
+func loopbackConfig(servers ...Server) Config {
+	return Config{
+		Routes: []Route{{Zones: []string{"."}, Servers: servers}}, ClusterDomain: "cluster.local",
+		Budget: defaultBudget, Timeouts: Timeouts{Hedge: time.Minute, Retry: time.Minute, Total: time.Minute},
 	}
 }
 
-// A datagram from elsewhere does not reach a connected socket at all.
-func TestForeignSource(t *testing.T) {
-	local := make(chan netip.AddrPort, 1)
-	release := make(chan struct{})
-	s := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		local <- w.RemoteAddr().(*net.UDPAddr).AddrPort()
-		<-release
-		replyA(w, q)
-	})
-	f := newForwarder(t, Config{Timeouts: patient()}, s)
-	done := make(chan error, 1)
-	go func() {
-		_, err := f.Exchange(t.Context(), query("www.example."))
-		done <- err
-	}()
-	to := <-local
-	stranger, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(to))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer stranger.Close()
-	for range 10 {
-		_, _ = stranger.Write([]byte("any answer at all"))
-	}
-	close(release)
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
-	if st := f.Stats().Paths[UDP]; st.Wrong > 0 {
-		t.Errorf("a stranger's datagrams were read: %v", st.Wrong)
-	}
-}
-
-func TestAnswerSizes(t *testing.T) {
-	for _, size := range []int{100, 500, 1150, 4000, 60000} {
-		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			s := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
-				m := new(dns.Msg).SetReply(q)
-				m.Compress = true
-				for range size/53 + 1 { // of 53 octets each
-					m.Answer = append(m.Answer, &dns.TXT{
-						Hdr: dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeTXT, Class: dns.ClassINET},
-						Txt: []string{strings.Repeat("x", 40)},
-					})
-				}
-				if _, udp := w.LocalAddr().(*net.UDPAddr); udp {
-					m.Truncate(int(q.IsEdns0().UDPSize()))
-				}
-				_ = w.WriteMsg(m)
-			})
-			f := newForwarder(t, Config{Timeouts: patient()}, s)
-			q := query("www.example.")
-			q.Type = dns.TypeTXT
-			var wg sync.WaitGroup
-			for range 8 {
-				wg.Go(func() {
-					ans, err := f.Exchange(t.Context(), q)
-					if err != nil {
-						t.Error(err)
-						return
-					}
-					checkAnswer(t, q, ans)
-					if len(ans.Msg) < size {
-						t.Errorf("answer of %d octets, want %d", len(ans.Msg), size)
-					}
-					if want := size > dnswire.UDPSize; (ans.Transport == TCP) != want {
-						t.Errorf("answer over %v", ans.Transport)
-					}
-				})
-			}
-			wg.Wait()
-			if st := f.Stats(); size > dnswire.UDPSize && st.Paths[UDP].Fallbacks != 8 {
-				t.Errorf("%d fallbacks counted, want 8", st.Paths[UDP].Fallbacks)
-			}
-		})
-	}
-}
-
-func TestRefusedPort(t *testing.T) {
-	pc, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.MustParseAddrPort("127.0.0.1:0")))
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed := pc.LocalAddr().(*net.UDPAddr).AddrPort()
-	pc.Close()
-	t.Run("alone", func(t *testing.T) {
-		f := newForwarder(t, Config{Timeouts: patient()}, closed)
-		start := time.Now()
-		_, err := f.Exchange(t.Context(), query("www.example."))
-		var e *Error
-		if !errors.As(err, &e) || e.Reason != Network || !errors.Is(err, unix.ECONNREFUSED) {
-			t.Errorf("error %v, want a refused connection", err)
-		}
-		if took := time.Since(start); took > 10*time.Second {
-			t.Errorf("took %v, want it at once", took)
-		}
-	})
-	t.Run("before another", func(t *testing.T) {
-		f := newForwarder(t, Config{Timeouts: patient()}, closed, serve(t, replyA))
-		if _, err := f.Exchange(t.Context(), query("www.example.")); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
-// TestPortsChange: a port serves for a moment, and none after an error. No answer to the question
-// before is taken for its own.
-func TestPortsChange(t *testing.T) {
+func TestEveryAttemptHasANewPort(t *testing.T) {
 	var mu sync.Mutex
-	ports := make(map[string][]string) // by name
-	s := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		name := q.Question[0].Name
-		mu.Lock()
-		ports[name] = append(ports[name], w.RemoteAddr().String())
-		mu.Unlock()
-		if strings.HasPrefix(name, "sick") {
-			_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure))
-			return
-		}
-		replyA(w, q)
-		if strings.HasPrefix(name, "twice") {
-			replyA(w, q)
-		}
-	})
-	f := newForwarder(t, Config{Timeouts: patient()}, s)
-	ask := func(name string) (port string) {
-		q := query(name)
-		ans, err := f.Exchange(t.Context(), q)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !strings.HasPrefix(name, "sick") {
-			checkAnswer(t, q, ans)
-		}
+	var ports []int
+	f := mustNew(t, loopbackConfig(Server{Addr: listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		mu.Lock()
 		defer mu.Unlock()
-		return ports[name][0]
-	}
-	begun := make(map[string]time.Time)
-	for start, i := time.Now(), 0; time.Since(start) < 3*portFor; i++ {
-		now := time.Now()
-		port := ask(fmt.Sprintf("n%d.example.", i))
-		if first, old := begun[port]; !old {
-			begun[port] = time.Now()
-		} else if now.Sub(first) > portFor {
-			t.Errorf("%s was still used after %v", port, now.Sub(first))
+		m := answer(q)
+		if ports = append(ports, w.RemoteAddr().(*net.UDPAddr).Port); len(ports)%2 == 1 {
+			m.Rcode = dns.RcodeServerFailure
 		}
-	}
-	if len(begun) < 3 {
-		t.Errorf("%d ports in %v", len(begun), 3*portFor)
-	}
-	for i := range 100 {
-		ask(fmt.Sprintf("twice%d.example.", i))
-	}
-	if bad := ask("sick.example."); ask("after.example.") == bad {
-		t.Errorf("%s had an error, and was used again", bad)
-	}
-}
-
-// TestFailedConnect: a descriptor that could not be connected is connected the next time.
-func TestFailedConnect(t *testing.T) {
-	s := newSockets(nil)
-	defer s.close()
-	server := serve(t, replyA)
-	broadcast := netip.MustParseAddrPort("255.255.255.255:53") // which needs SO_BROADCAST
-	for _, to := range []netip.AddrPort{server, broadcast, broadcast, server} {
-		c, err := s.dial(UDP, to, false, time.Time{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		a := attempt{id: 1}
-		_, _ = c.Write(a.pack(&Query{Name: []byte{0}, Type: dns.TypeNS, Class: dns.ClassINET}))
-		_, err = c.next()
-		if want := map[netip.AddrPort]error{broadcast: syscall.EACCES}[to]; !errors.Is(err, want) {
-			t.Errorf("%v: %v, want %v", to, err, want)
-		}
-		_ = c.Close()
-	}
-}
-
-func TestControl(t *testing.T) {
-	var mu sync.Mutex
-	called := make(map[string]int)
-	f := newForwarder(t, Config{
-		Timeouts: patient(),
-		Control: func(network, address string, c syscall.RawConn) error {
-			mu.Lock()
-			defer mu.Unlock()
-			called[network]++
-			return nil
-		},
-	}, serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		m := new(dns.Msg).SetReply(q)
-		_, m.Truncated = w.LocalAddr().(*net.UDPAddr)
 		_ = w.WriteMsg(m)
-	}))
-	if _, err := f.Exchange(t.Context(), query("www.example.")); err != nil {
-		t.Fatal(err)
+	})}))
+	for range 100 {
+		if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Msg.Rcode != dns.RcodeSuccess {
+			t.Fatalf("got %v, %v", resp.Msg, err)
+		}
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	if diff := cmp.Diff(map[string]int{"udp4": 1, "tcp4": 1}, called); diff != "" {
-		t.Error(diff)
+	increments := map[int]bool{}
+	for i := 1; i < len(ports); i++ {
+		increments[ports[i]-ports[i-1]] = true
+		if i%2 == 1 && ports[i] == ports[i-1] {
+			t.Fatalf("a retry reused source port %d", ports[i])
+		}
+	}
+	if len(increments) < 180 {
+		t.Errorf("source ports are predictable: %v", ports)
 	}
 }
 
-// Nothing is left behind: no goroutine, no descriptor.
-func TestNoLeaks(t *testing.T) {
-	s := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		if strings.HasPrefix(q.Question[0].Name, "silent") {
+func TestResponseFromAnotherAddress(t *testing.T) {
+	f := mustNew(t, loopbackConfig(Server{Addr: listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		other, err := net.DialUDP("udp", nil, w.RemoteAddr().(*net.UDPAddr))
+		if err != nil {
+			t.Error(err)
 			return
 		}
-		replyA(w, q)
-	})
-	fds := func() int {
-		entries, err := os.ReadDir("/proc/self/fd")
+		defer other.Close()
+		_, _ = other.Write(pack(new(dns.Msg).SetRcode(q, dns.RcodeNameError)))
+		respond(w, q)
+	})}))
+	if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Msg.Rcode != dns.RcodeSuccess {
+		t.Errorf("got %v, %v", resp.Msg, err)
+	}
+}
+
+func TestResponseSizes(t *testing.T) {
+	for _, tt := range []struct {
+		records, udpLimit int
+		want              Transport
+	}{{70, 1232, UDP}, {80, 1232, TCP}, {4000, 1232, TCP}, {200, 4096, TCP}} {
+		c := loopbackConfig(Server{Addr: listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
+			m := answer(q)
+			m.Answer, m.Compress = slices.Repeat(m.Answer, tt.records), true
+			if w.LocalAddr().Network() == "udp" {
+				m.Truncate(tt.udpLimit)
+			}
+			_ = w.WriteMsg(m)
+		})})
+		resp, err := mustNew(t, c).Exchange(t.Context(), query(external))
 		if err != nil {
 			t.Fatal(err)
 		}
-		return len(entries)
-	}
-	round := func() {
-		for _, p := range []Protocol{Auto, TCPOnly} {
-			f := newForwarder(t, Config{Budget: usual, Timeouts: Timeouts{Total: time.Second}, Routes: []Route{{Zones: []string{"."}, Protocol: p}}}, s)
-			var wg sync.WaitGroup
-			for i := range 50 {
-				wg.Go(func() { _, _ = f.Exchange(t.Context(), query(fmt.Sprintf("n%d.example.", i))) })
-			}
-			wg.Wait()
-			wg.Go(func() { _, _ = f.Exchange(t.Context(), query("silent.example.")) })
-			f.Close()
-		}
-	}
-	round() // descriptors that stay open, such as the poller's
-	goroutines, descriptors := runtime.NumGoroutine(), fds()
-	for range 20 {
-		round()
-	}
-	// What is under way ends by itself, and so do the server's goroutines.
-	ticker := time.NewTicker(20 * time.Millisecond)
-	defer ticker.Stop()
-	for start := time.Now(); runtime.NumGoroutine() > goroutines || fds() > descriptors; <-ticker.C {
-		if time.Since(start) > 10*time.Second {
-			t.Fatalf("%d goroutines and %d descriptors, before %d and %d", runtime.NumGoroutine(), fds(), goroutines, descriptors)
+		if len(resp.Msg.Answer) != tt.records || resp.Transport != tt.want {
+			t.Errorf("got %d records over %v, want %d over %v", len(resp.Msg.Answer), resp.Transport, tt.records, tt.want)
 		}
 	}
 }
 
-// Under timeouts, hedges and late answers, everybody gets the answer to his own
-// question: memory that is used again is never reached by an old answer.
-func TestAnswersFindTheirQuestions(t *testing.T) {
-	s := serve(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		delay := time.Duration(q.Id%40) * time.Millisecond
-		if _, tcp := w.LocalAddr().(*net.TCPAddr); tcp { // one after the other
-			delay /= 8
+// Control must see the sockets of both transports, and its error must not affect later queries.
+func TestFailedConnect(t *testing.T) {
+	var broken sync.Map
+	c := loopbackConfig(Server{Addr: listen(t, respond)})
+	c.Control = func(network, _ string, _ syscall.RawConn) error {
+		if _, ok := broken.Load(network); ok {
+			return syscall.EACCES
 		}
-		<-time.After(delay)
-		replyA(w, q)
-	})
-	for name, p := range map[string]Protocol{"udp": UDPOnly, "tcp": TCPOnly} {
-		t.Run(name, func(t *testing.T) {
-			f := newForwarder(t, Config{
-				Budget:   Budget{Hedge: 100, Retry: 100},
-				Timeouts: Timeouts{Hedge: 10 * time.Millisecond, Retry: 15 * time.Millisecond, Total: 30 * time.Millisecond},
-				Routes:   []Route{{Zones: []string{"."}, Protocol: p}},
-			}, s)
-			var wg sync.WaitGroup
-			for i := range 16 {
-				wg.Go(func() {
-					for j := range 50 {
-						q := query(fmt.Sprintf("n%d.of%d.example.", j, i))
-						if ans, err := f.Exchange(t.Context(), q); err == nil {
-							checkAnswer(t, q, ans)
-						}
-					}
-				})
+		return nil
+	}
+	f := mustNew(t, c)
+	broken.Store("udp4", true)
+	broken.Store("tcp4", true)
+	if _, err := f.Exchange(t.Context(), query(external)); !errors.Is(err, syscall.EACCES) {
+		t.Errorf("got %v, want EACCES", err)
+	}
+	broken.Delete("tcp4")
+	if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Transport != TCP {
+		t.Errorf("got %v, %v, want a response over TCP", resp.Transport, err)
+	}
+}
+
+func TestClosedPort(t *testing.T) {
+	closed := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), listen(t, respond).Port())
+	_, err := mustNew(t, loopbackConfig(Server{Addr: closed})).Exchange(t.Context(), query(external))
+	if e, ok := errors.AsType[*Error](err); !ok || e.Reason != Network || !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("got %v, want ECONNREFUSED", err)
+	}
+}
+
+// BenchmarkExchange includes the cost of the server.
+func BenchmarkExchange(b *testing.B) {
+	for _, zone := range []string{inCluster, external} {
+		b.Run(zone, func(b *testing.B) {
+			f, q := mustNew(b, loopbackConfig(Server{listen(b, respond), true})), query(zone)
+			b.ReportAllocs()
+			for b.Loop() {
+				if _, err := f.Exchange(b.Context(), q); err != nil {
+					b.Fatal(err)
+				}
 			}
-			wg.Wait()
 		})
 	}
 }

@@ -1,0 +1,166 @@
+package upstream
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestOneBrokenEndpoint(t *testing.T) {
+	for name, broken := range map[string]handler{
+		"unresponsive": drop, "closed port": reject, "SERVFAIL": servfail, "too slow": delayed(6*time.Second, healthy),
+	} {
+		for _, zone := range []string{inCluster, external} {
+			for _, interval := range []time.Duration{ms, 20 * ms, 2 * time.Second} {
+				bubble(t, fmt.Sprint(name, " ", zone, " ", interval), func(t *testing.T) {
+					n := newService(t, healthy, healthy).warm()
+					n.set(broken, healthy)
+					failed, slowest := n.load(zone, 500, interval)
+					queries, probes := n.drain()
+					t.Logf("%d failed, %d sent, %d probes, slowest %v", failed, len(queries), probes, slowest)
+					// Two transmissions on average, or three if the whole pool leads to the broken endpoint.
+					if failed > 0 || len(queries) > 1600 {
+						t.Error("want no failure and at most 1,600 transmissions for 500 queries")
+					}
+					if (len(n.reported) > 0) != (name == "SERVFAIL") {
+						t.Errorf("%d endpoint errors reported", len(n.reported))
+					}
+					n.locked(func() {
+						for _, e := range n.reported {
+							if n.flows[e.Local.Port()].endpoint != 0 {
+								t.Errorf("the healthy endpoint was reported: %+v", e)
+							}
+						}
+					})
+				})
+			}
+		}
+	}
+}
+
+// oneIn selects every nth request.
+func oneIn(n int64) func(*request) bool {
+	var count atomic.Int64
+	return func(*request) bool { return count.Add(1)%n == 0 }
+}
+
+// A struggling Service gets little extra load. Probes are included.
+func TestOfferedLoad(t *testing.T) {
+	const queries = 2000
+	for name, tt := range map[string]struct {
+		endpoint  handler
+		maxFailed int
+		maxLoad   float64
+	}{
+		"healthy":        {healthy, 0, 1.01},
+		"400 ms":         {delayed(400*ms, healthy), 0, 1.16},
+		"1.2 s":          {delayed(1200*ms, healthy), 0, 1.2},
+		"SERVFAIL":       {servfail, queries, 1.14},
+		"unresponsive":   {drop, queries, 0.3},
+		"1 in 50 lost":   {when(oneIn(50), drop, healthy), 0, 1.1},
+		"9 in 10 lost":   {when(oneIn(10), healthy, drop), queries, 1.6},
+		"1 in 5 rejects": {when(oneIn(5), reject, healthy), 0, 1.8}, // includes the undelivered queries
+	} {
+		for _, zone := range []string{inCluster, external} {
+			bubble(t, name+" "+zone, func(t *testing.T) {
+				n := newService(t, healthy).warm()
+				n.set(tt.endpoint)
+				failed, _ := n.load(zone, queries, 10*ms)
+				sent, probes := n.drain()
+				load := float64(len(sent)+probes) / queries
+				t.Logf("%d failed, load %.2f", failed, load)
+				if failed > tt.maxFailed || load > tt.maxLoad {
+					t.Errorf("want at most %d failures and a load of %.2f", tt.maxFailed, tt.maxLoad)
+				}
+			})
+		}
+	}
+}
+
+// Slow names among fast ones, from many pods with full budgets, are the worst case for hedging.
+func TestSlowResolverLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var slow atomic.Int64
+		n := newService(t, when(under("slow."), func(r *request) {
+			slow.Add(1)
+			delayed(900*ms, healthy)(r)
+		}, healthy))
+		var wg sync.WaitGroup
+		wg.Go(func() { n.load(external, 2000, 50*ms) })
+		failed, _ := n.load("slow.", 100, time.Second, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+		wg.Wait()
+		if failed > 0 || slow.Load() != 100 {
+			t.Errorf("100 slow queries were sent %d times, and %d failed", slow.Load(), failed)
+		}
+	})
+}
+
+func TestBudgetIsPerClient(t *testing.T) {
+	for name, broken := range map[string]handler{"unresponsive": drop, "SERVFAIL": servfail} {
+		bubble(t, name, func(t *testing.T) {
+			n := newService(t, broken, when(under("broken."), servfail, healthy))
+			var wg sync.WaitGroup
+			wg.Go(func() { n.load("broken.", 1500, 20*ms, 1) })
+			failed, _ := n.load(external, 300, 100*ms, 2)
+			wg.Wait()
+			if denied := n.Stats().Denied[Retry]; failed > 0 || denied == 0 {
+				t.Errorf("the victim lost %d of 300 queries, want 0; %d retries were denied, want some", failed, denied)
+			}
+		})
+	}
+}
+
+func TestBurstLimiter(t *testing.T) {
+	bubble(t, "protects the server's socket buffer", func(t *testing.T) {
+		var queued atomic.Int64
+		n := newServers(t, Auto, func(r *request) {
+			if queued.Add(1) > 270 {
+				t.Error("socket buffer overflowed")
+			}
+			time.Sleep(30 * ms)
+			queued.Add(-1)
+			healthy(r)
+		})
+		if failed, _ := n.load(external, 1000, 0); failed > 0 {
+			t.Errorf("%d of 1,000 queries failed", failed)
+		}
+	})
+	bubble(t, "does not delay other clients", func(t *testing.T) {
+		n := newService(t, when(under("slow."), drop, healthy)).warm()
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			if _, slowest := n.load("slow.", 800, 0, 1); slowest != defaultTotal {
+				t.Errorf("the burst ended after %v, want %v", slowest, defaultTotal)
+			}
+		})
+		if failed, slowest := n.load(external, 100, 10*ms, 2); failed > 0 || slowest != ms {
+			t.Errorf("%d queries failed and the slowest took %v, want 0 and 1ms", failed, slowest)
+		}
+		wg.Wait()
+	})
+}
+
+func TestTokenBucket(t *testing.T) {
+	drain := func(b *tokenBucket, reserve int) (n int) {
+		for b.take(reserve) {
+			n++
+		}
+		return n
+	}
+	b := &tokenBucket{perQuery: 0.1}
+	for i, step := range []struct {
+		add           float64
+		reserve, want int
+	}{{0, 20, bucketCapacity - 20}, {0, 0, 20}, {0.5, 0, 0}, {0.5, 0, 1}, {1000, 0, bucketCapacity}} {
+		b.add(step.add)
+		if got := drain(b, step.reserve); got != step.want {
+			t.Errorf("step %d: took %d tokens, want %d", i, got, step.want)
+		}
+	}
+	if new(tokenBucket).take(0) {
+		t.Error("a disabled bucket granted a token")
+	}
+}
