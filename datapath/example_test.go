@@ -1,0 +1,37 @@
+package datapath_test
+
+import (
+	"fmt"
+	"log"
+	"net/netip"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+)
+
+// observer prints the sender of each packet and passes the packet on.
+type observer struct{ d *datapath.Datapath }
+
+func (o observer) HandlePacket(p *datapath.Packet) {
+	fmt.Println("query from", p.Client)
+	o.d.Reinject(p, datapath.ReasonDisabled)
+}
+func (observer) ProbeReply(datapath.Key, []byte) {}
+func (observer) LinkRemoved(int)                 {}
+func (observer) AnswerUsed([]byte, uint16)       {}
+
+// This example shows for one minute which pods query kube-dns. It needs the capabilities BPF,
+// NET_ADMIN and NET_RAW.
+func Example() {
+	d, err := datapath.New(datapath.Config{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := d.Update(datapath.Settings{Servers: []netip.Addr{netip.MustParseAddr("10.96.0.10")}}); err != nil {
+		log.Fatal(err)
+	}
+	time.AfterFunc(time.Minute, func() { _ = d.Close() })
+	if err := d.Serve(observer{d}); err != nil {
+		log.Fatal(err)
+	}
+}

@@ -1,0 +1,221 @@
+package datapath
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	"github.com/google/go-cmp/cmp"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// tc returns a veth's ingress or clsact qdisc, followed by its ingress filters in order.
+func (p *pod) tc() (names []string) {
+	qdiscs, _ := netlink.QdiscList(device(p.ifindex))
+	for _, q := range qdiscs {
+		if q.Attrs().Parent == netlink.HANDLE_CLSACT {
+			names = append(names, q.Type())
+		}
+	}
+	filters, _ := netlink.FilterList(device(p.ifindex), netlink.HANDLE_MIN_INGRESS)
+	for _, f := range filters {
+		names = append(names, f.(*netlink.BpfFilter).Name)
+	}
+	return names
+}
+
+func (p *pod) awaitTC(want ...string) {
+	p.t.Helper()
+	eventually(p.t, fmt.Sprintf("the veth has %q", want), func() bool { return slices.Equal(p.tc(), want) })
+}
+
+func (p *pod) addIngressQdisc() error {
+	return netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: *clsact(p.ifindex).Attrs()})
+}
+
+// The veth is replaced between two reconciliations, by one with the same name, MAC and index.
+func TestReusedIfindex(t *testing.T) {
+	onNode(t, []layout{routed, withoutTCX}, func(t *testing.T, n *node) {
+		d, err := New(Config{})
+		must(t, err)
+		defer d.Close()
+		d.links.clsact, d.links.grace = d.links.clsact || n.layout == withoutTCX, 0
+		must(t, d.Update(Settings{Servers: serviceIPs}))
+		var removed []int
+		reconcile := func() {
+			must(t, d.links.reconcile(d.settings, nil, func(i int) { removed = append(removed, i) }))
+		}
+		reconcile()
+		must(t, d.SetLease(n.client.key(ipv4), time.Hour), d.SetLease(n.dns.key(ipv4), time.Hour), netlink.LinkDel(device(n.client.ifindex)))
+		successor := n.addPod(n.client.host)
+		reconcile()
+
+		if want := []int{n.client.ifindex}; !slices.Equal(removed, want) {
+			t.Errorf("removed veths %v, want %v", removed, want)
+		}
+		leases, err := readMap[programClient, programLease](d.objects.Leases)
+		if _, ok := leases[n.dns.key(ipv4).kernel()]; err != nil || !ok || len(leases) != 1 {
+			t.Errorf("leases %v, %v; want only the other pod's", leases, err)
+		}
+		successor.awaitDNS()
+		if d.Counters()[successor.key(ipv4)].Bypassed == 0 {
+			t.Error("the programs do not see the new veth's queries")
+		}
+	})
+}
+
+func TestPodsComeAndGo(t *testing.T) {
+	onNode(t, []layout{bridged}, func(t *testing.T, n *node) {
+		n.start()
+		p := n.addPod(4)
+		n.awaitState(p, LinkAttached)
+		eventually(t, "the veth is known as a bridge port", func() bool { return n.Owns(p.key(ipv4)) })
+		for _, f := range families {
+			for _, owner := range []*pod{p, n.dns} {
+				stolen := owner.key(f)
+				stolen.Ifindex = n.client.ifindex
+				if own, other := n.Owns(owner.key(f)), n.Owns(stolen); !own || other {
+					t.Errorf("Owns(%v) = %v on its own veth and %v on another", stolen.Client, own, other)
+				}
+			}
+		}
+		must(t, netlink.LinkDel(device(p.ifindex)))
+		if got := receive(t, n.removed); got != p.ifindex {
+			t.Errorf("LinkRemoved(%d), want %d", got, p.ifindex)
+		}
+		if n.update(Settings{}); len(n.Links()) > 0 {
+			t.Errorf("attached without servers: %v", n.Links())
+		}
+	})
+}
+
+// Callers never wait for the reconciler, and an idle node is not reconciled.
+func TestFullNode(t *testing.T) {
+	onNode(t, []layout{routed}, func(t *testing.T, n *node) {
+		const pods = 250
+		n.removed = make(chan int)
+		for i := range pods - 1 {
+			addVeth(t, n.client.Namespace, 1000+i, fmt.Sprint("peer", i))
+		}
+		n.start()
+
+		// From here on the reconciler is blocked in LinkRemoved.
+		must(t, netlink.LinkDel(device(1000)))
+		eventually(t, "the removal is noticed", func() bool { return len(n.links.topology.Load().pods) == pods })
+		settings := Settings{Servers: serviceIPs, BypassAll: true}
+		must(t, n.Update(settings), n.Check(), n.Warning())
+		n.client.query(ipv4)(fromDNSPod)
+		if got := len(n.Links()); got != pods+1 || n.Synced() {
+			t.Errorf("%d links, synced %v; want the previous snapshot", got, n.Synced())
+		}
+		receive(t, n.removed)
+
+		eventually(t, "3 s pass without a reconciliation", func() bool {
+			status, before := n.links.status.Load(), cpuTime(t)
+			must(t, n.Update(settings))
+			time.Sleep(3 * time.Second)
+			t.Logf("%v of CPU in 3 s", cpuTime(t)-before)
+			return n.links.status.Load() == status
+		})
+		if attached := slices.DeleteFunc(n.Links(), func(l Link) bool { return l.State != LinkAttached }); len(attached) != pods {
+			t.Errorf("%d veths attached, want %d", len(attached), pods)
+		}
+	})
+}
+
+func cpuTime(t *testing.T) time.Duration {
+	var ts unix.Timespec
+	must(t, unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &ts))
+	return time.Duration(ts.Nano())
+}
+
+func TestLeftoverFilters(t *testing.T) {
+	onNode(t, []layout{withoutTCX}, func(t *testing.T, n *node) {
+		killed, err := New(Config{})
+		must(t, err)
+		killed.links.clsact = true
+		must(t, killed.Update(Settings{Servers: serviceIPs}))
+		leave := func() {
+			must(t, killed.links.attachPrograms(&veth{Link: Link{Index: n.client.ifindex}}))
+			n.client.awaitTC("clsact", filterName)
+			n.client.query(ipv4)(fromDNSPod)
+		}
+		leave()
+		must(t, Cleanup())
+		n.client.awaitTC()
+
+		leave()
+		n.start()
+		n.awaitState(n.client, LinkAttached)
+		n.client.awaitTC("clsact", filterName)
+		must(t, n.Close())
+		n.client.awaitTC()
+		n.dns.awaitTC()
+	})
+}
+
+func TestOtherAgentsFilters(t *testing.T) {
+	onNode(t, []layout{withoutTCX}, func(t *testing.T, n *node) {
+		n.start()
+		must(t, netlink.QdiscDel(clsact(n.client.ifindex)))
+		n.client.awaitTC("clsact", filterName)
+
+		accept, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 0), asm.Return()}})
+		must(t, err)
+		defer accept.Close()
+		must(t, netlink.FilterAdd(&netlink.BpfFilter{Fd: accept.FD(), Name: "other", DirectAction: true, FilterAttrs: netlink.FilterAttrs{
+			LinkIndex: n.client.ifindex, Parent: netlink.HANDLE_MIN_INGRESS, Handle: 1, Protocol: unix.ETH_P_ALL, Priority: 1,
+		}}))
+		n.client.awaitTC("clsact", filterName, "other")
+		must(t, n.Close())
+		n.client.awaitTC("clsact", "other")
+	})
+}
+
+// A bandwidth limit needs an ingress qdisc, which cannot coexist with clsact.
+func TestBandwidthLimits(t *testing.T) {
+	onNode(t, []layout{withoutTCX}, func(t *testing.T, n *node) {
+		must(t, n.dns.addIngressQdisc())
+		n.startWith(timeout, time.Hour)
+		n.awaitState(n.dns, LinkFailed)
+
+		created := n.addPod(4)
+		n.awaitState(created, LinkWaiting)
+		must(t, created.addIngressQdisc())
+
+		n.awaitState(n.client, LinkAttached)
+		n.update(Settings{Servers: serviceIPs, BandwidthLimited: []netip.Addr{ipv4.host(n.client.host)}})
+		n.awaitState(n.client, LinkBandwidthLimited)
+		must(t, n.client.addIngressQdisc(), n.Close())
+		for _, p := range []*pod{n.dns, created, n.client} {
+			p.awaitTC("ingress")
+		}
+	})
+}
+
+func TestTopology(t *testing.T) {
+	iface := func(kind string, index, master, netns int) netlink.Link {
+		return &netlink.GenericLink{LinkType: kind, LinkAttrs: netlink.LinkAttrs{Index: index, MasterIndex: master, NetNsID: netns}}
+	}
+	got := newTopology([]netlink.Link{
+		iface("veth", 2, 0, 0),  // the uplink
+		iface("veth", 3, 0, -1), // both ends on the node
+		iface("veth", 4, 0, 1),
+		iface("bridge", 5, 0, -1), iface("veth", 6, 5, 2),
+		iface("openvswitch", 7, 0, -1), iface("openvswitch", 8, 0, -1), iface("veth", 9, 8, 3),
+		iface("bridge", 10, 0, -1), // without pods
+	}, 2)
+	want := &topology{
+		pods:     map[int]podVeth{4: {netns: 1}, 6: {master: 5, netns: 2}, 9: {master: 8, netns: 3}},
+		switches: map[int]int{5: 5, 7: 8, 8: 8},
+		macs:     map[programMac]uint8{},
+	}
+	if diff := cmp.Diff(want, got, cmp.AllowUnexported(topology{}, podVeth{})); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}

@@ -1,0 +1,346 @@
+package datapath
+
+import (
+	"bytes"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/miekg/dns"
+	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// loopback is the interface that BPF_PROG_TEST_RUN attributes packets to. Its MAC is zero.
+const loopback = 1
+
+// runner runs the programs on crafted frames, without attaching them or sending anything.
+type runner struct {
+	*Datapath
+	t testing.TB
+}
+
+func newRunner(t testing.TB) runner {
+	testenv.Require(t)
+	d, err := New(Config{HeartbeatTimeout: time.Hour})
+	must(t, err)
+	t.Cleanup(func() { must(t, d.Close()) })
+	must(t, d.Update(Settings{Servers: serviceIPs}), d.objects.VethClients.Put(uint32(loopback), uint32(0)),
+		d.SetLease(ipv4.key(), time.Hour), d.SetLease(ipv6.key(), time.Hour))
+	d.control.Heartbeat = d.now()
+	return runner{d, t}
+}
+
+const clientPort = 40000
+
+// key returns the runner's client.
+func (f family) key() Key { return Key{loopback, f.host(2), f.service} }
+
+func (k Key) query(msg []byte) frame {
+	client, server := Origin{Key: k, ClientMAC: [6]byte{2, 3, 4, 5, 6, 7}}.endpoints(clientPort)
+	return udpFrame(nil, client, server, msg)
+}
+
+func (k Key) response(msg []byte) frame {
+	client, server := k.query(nil).endpoints()
+	return udpFrame(nil, server, client, msg)
+}
+
+// offloaded replaces the checksum with the sum of the pseudo header, as a local socket leaves it.
+func offloaded(f frame) frame {
+	f.put16(f.l4()+6, checksum(f.addresses(), unix.IPPROTO_UDP+f.get16(f.l4()+4)))
+	return f
+}
+
+type verdict string
+
+const (
+	passed   verdict = "passed"
+	dropped  verdict = "dropped"
+	answered verdict = "answered"
+	missed   verdict = "delivered with a lease"
+	held     verdict = "delivered without a lease"
+	consumed verdict = "delivered as a probe reply"
+)
+
+const tcActUnspec, tcActShot, tcActRedirect = 1<<32 - 1, 2, 7
+
+func (r runner) run(program *ebpf.Program, f frame) (verdict, frame) {
+	r.t.Helper()
+	opts := ebpf.RunOptions{Data: f, DataOut: make([]byte, 2048)}
+	action, err := program.Run(&opts)
+	must(r.t, err)
+	rec, delivered := r.nextRecord()
+	switch {
+	case action == tcActRedirect && !delivered:
+		return answered, opts.DataOut
+	case action == tcActUnspec && !delivered && bytes.Equal(f, opts.DataOut):
+		return passed, nil
+	case action == tcActShot && !delivered:
+		return dropped, nil
+	case action == tcActShot && bytes.Equal(f, rec.frame):
+		return map[programFlag]verdict{0: held, programFlagRECORD_LEASED: missed, programFlagRECORD_PROBE_REPLY: consumed}[rec.flags], nil
+	}
+	r.t.Fatalf("frame %x: action %d, result %x, record %x", f, action, opts.DataOut, rec)
+	return "", nil
+}
+
+// expect checks the verdict for a frame from a pod.
+func (r runner) expect(what string, f frame, want verdict) {
+	r.t.Helper()
+	if got, _ := r.run(r.objects.DnsguardIngress, f); got != want {
+		r.t.Errorf("%s (IPv4 %v): %s, want %s", what, f.is4(), got, want)
+	}
+}
+
+func (r runner) expectBypass(what string, f frame, why Reason) {
+	r.t.Helper()
+	want := r.Stats()
+	want.Bypassed++
+	want.BypassedBy[why]++
+	r.expect(what, f, passed)
+	if diff := cmp.Diff(want, r.Stats()); diff != "" {
+		r.t.Errorf("%s: stats (-want +got):\n%s", what, diff)
+	}
+}
+
+// cached puts an answer into the kernel and returns a query for it.
+func (r runner) cached(f family) frame {
+	r.Put(wireName(r.t, testName), dns.TypeA, newEntry(r.t, addresses(r.t, 1), 0), 1500*time.Millisecond)
+	return offloaded(f.key().query(pack(r.t, newQuery())))
+}
+
+func TestAdmission(t *testing.T) {
+	r := newRunner(t)
+	for _, f := range families {
+		k, query := f.key(), r.cached(f)
+		if used := r.LastUsed(k); !used.IsZero() {
+			t.Errorf("LastUsed = %v before the first query", used)
+		}
+		r.expect("lease", query, answered)
+		if used := r.LastUsed(k); time.Since(used).Abs() > timeout {
+			t.Errorf("LastUsed = %v after a query", used)
+		}
+		r.expect("another client", Key{loopback, f.host(3), f.service}.query(query.payload()), held)
+		r.expect("another server", Key{loopback, k.Client, f.service.Next()}.query(query.payload()), passed)
+		r.expectBypass("IP fragment", k.query(make([]byte, 2000)).fragments(1)[0], ReasonUnsupported)
+		r.expectBypass("oversized query", k.query(make([]byte, 600)), ReasonUnsupported)
+
+		must(t, r.Update(Settings{Servers: serviceIPs, Exclude: []netip.Prefix{f.pods}}))
+		r.expectBypass("excluded", query, ReasonExcluded)
+		must(t, r.Update(Settings{Servers: serviceIPs, BypassAll: true}))
+		r.expectBypass("BypassAll", query, ReasonDisabled)
+		must(t, r.Update(Settings{Servers: serviceIPs}))
+		r.control.Heartbeat = r.now() - nanos(2*time.Hour)
+		r.expectBypass("old heartbeat", query, ReasonDaemonDown)
+		r.control.Heartbeat = r.now()
+
+		must(t, r.DeleteLease(k), r.SetLease(Key{loopback + 1, k.Client, k.Server}, time.Hour))
+		r.expect("lease on another veth", query, held)
+		r.run(r.objects.DnsguardEgress, k.response(pack(t, addresses(t, 1))))
+		r.expect("after a response from kube-dns", query, held)
+		must(t, r.SetLease(k, 0))
+		r.expect("expired lease", query, held)
+		must(t, r.SetBypass(k, time.Hour))
+		r.expectBypass("denied", query, ReasonDenied)
+		must(t, r.SetBypass(k, 0))
+		r.expect("expired denial", query, held)
+	}
+	mapped := Key{loopback, ipv6.host(2), netip.AddrFrom16(ipv4.service.As16())}
+	r.expect("IPv4-mapped server", mapped.query(pack(t, newQuery())), passed)
+}
+
+// expectProbe registers a probe without sending it.
+func (r runner) expectProbe(k Key, id uint16, ttl time.Duration) {
+	must(r.t, r.objects.Probes.Put(programProbeKey{Client: k.kernel(), Port: clientPort}, programProbe{Expires: r.now() + nanos(ttl), Id: uint64(id)}))
+}
+
+func TestProbeReplies(t *testing.T) {
+	r := newRunner(t)
+	for _, c := range []struct {
+		name string
+		ttl  time.Duration
+		ids  []uint16
+		want []verdict
+	}{
+		{"consumed once", time.Hour, []uint16{7, 7}, []verdict{consumed, passed}},
+		{"cancelled by a wrong guess", time.Hour, []uint16{8, 7}, []verdict{passed, passed}},
+		{"too late", 0, []uint16{7}, []verdict{passed}},
+	} {
+		for _, f := range families {
+			r.expectProbe(f.key(), 7, c.ttl)
+			for i, id := range c.ids {
+				m := addresses(t, 1)
+				m.Id = id
+				if got, _ := r.run(r.objects.DnsguardEgress, f.key().response(pack(t, m))); got != c.want[i] {
+					t.Errorf("%s, %s: response %d %s, want %s", c.name, f.name, i, got, c.want[i])
+				}
+			}
+		}
+	}
+}
+
+func TestFullRingFailsOpen(t *testing.T) {
+	r := newRunner(t)
+	const flood = 3000
+	miss := ipv4.key().query(pack(t, new(dns.Msg).SetQuestion("miss.", dns.TypeA)))
+	run := func(what string, program *ebpf.Program, f frame, repeat, want uint32) {
+		t.Helper()
+		if got, err := program.Run(&ebpf.RunOptions{Data: f, Repeat: repeat}); err != nil || got != want {
+			t.Errorf("%s: action %d, %v; want %d", what, got, err, want)
+		}
+	}
+	run("miss", r.objects.DnsguardIngress, miss, flood, tcActUnspec)
+	run("hit", r.objects.DnsguardIngress, r.cached(ipv4), 1, tcActRedirect)
+	reply := addresses(t, 1)
+	r.expectProbe(ipv4.key(), reply.Id, time.Hour)
+	run("probe reply", r.objects.DnsguardEgress, ipv4.key().response(pack(t, reply)), 1, tcActShot)
+	r.control.UnreadSince -= nanos(time.Hour)
+	r.control.LastRead = r.control.UnreadSince
+	run("miss, ring not read for long", r.objects.DnsguardIngress, miss, 1, tcActUnspec)
+
+	var queries, probeReplies uint64
+	for rec, ok := r.nextRecord(); ok; rec, ok = r.nextRecord() {
+		if rec.isProbeReply() {
+			probeReplies++
+		} else {
+			queries++
+		}
+	}
+	// A signal restarts the repetitions, so there may have been more than flood.
+	if s := r.Stats(); s.Delivered != queries || s.BypassedBy[ReasonRingFull] < flood-queries || s.BypassedBy[ReasonDaemonSlow] != 1 || probeReplies != 1 {
+		t.Errorf("%d queries and %d probe replies in the ring; stats %+v", queries, probeReplies, s)
+	}
+	r.expect("after reading", miss, missed)
+}
+
+// The daemon must be able to parse every frame that is delivered.
+func TestMalformedFrames(t *testing.T) {
+	r := newRunner(t)
+	for _, f := range families {
+		whole := f.key().query(pack(t, newQuery()))
+		udp := whole.l4()
+		for size := range len(whole) - udp + 1 {
+			for _, length := range []int{0, 7, 8, 19, 20, size - 1, size, size + 1, 65535} {
+				whole.put16(udp+4, length)
+				cut, want := slices.Clone(whole[:udp+size]), passed
+				if length >= udpLen+dnsHeaderLen && length <= size {
+					want = missed
+					record{frame: cut}.packet(0).frame.setChecksum()
+				}
+				r.expect("truncated frame", cut, want)
+			}
+		}
+	}
+}
+
+func TestCountersPerVethAreBounded(t *testing.T) {
+	r := newRunner(t)
+	must(t, r.Update(Settings{Servers: serviceIPs, BypassAll: true}))
+	const limit, excess = int(programQuotaCLIENTS_PER_VETH), 50
+	for host := range limit + excess {
+		r.expect("query", Key{loopback, ipv4.host(host), ipv4.service}.query(pack(t, newQuery())), passed)
+	}
+	all := r.Counters()
+	if shared := all[Key{loopback, netip.IPv6Unspecified(), netip.IPv6Unspecified()}]; len(all) != limit+1 || shared.Bypassed != excess {
+		t.Errorf("%d entries, %d queries in the shared one; want %d and %d", len(all), shared.Bypassed, limit+1, excess)
+	}
+}
+
+func TestEvents(t *testing.T) {
+	r := newRunner(t)
+	query := r.cached(ipv6)
+	after := func(hits int) (events []Event) {
+		for range hits {
+			r.expect("query", query, answered)
+		}
+		r.ReadEvents(func(e Event) {
+			e.Name = bytes.Clone(e.Name)
+			events = append(events, e)
+		})
+		return events
+	}
+	r.expect("query", query, answered)
+	r.run(r.objects.DnsguardEgress, ipv6.key().response(pack(t, new(dns.Msg).SetRcode(newQuery(), dns.RcodeServerFailure))))
+	want := []Event{
+		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA, Answers: 1},
+		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA, Rcode: dns.RcodeServerFailure, Bypassed: true},
+	}
+	if diff := cmp.Diff(want, after(0), cmpopts.EquateComparable(netip.Addr{})); diff != "" {
+		t.Errorf("events (-want +got):\n%s", diff)
+	}
+
+	start := time.Now()
+	if got, limit := len(after(500)), int(programQuotaEVENTS_PER_WINDOW)*int(2+time.Since(start)/time.Second); got > limit {
+		t.Errorf("%d sampled events, want at most %d", got, limit)
+	}
+	r.SetTrace(true)
+	if got, lost := len(after(4000)), int(r.Stats().EventsLost); got+lost != 4000 || got < 3000 || lost == 0 {
+		t.Errorf("tracing 4000 hits: %d events and %d lost", got, lost)
+	}
+}
+
+// TestObject compiles the source with each installed clang. The result must load and answer, and
+// with the compiler that go generate uses it must equal the committed object.
+func TestObject(t *testing.T) {
+	testenv.Require(t)
+	compilers, _ := filepath.Glob("/usr/bin/clang-[0-9]*")
+	if len(compilers) == 0 {
+		testenv.Missing(t, &exec.Error{Name: "clang", Err: exec.ErrNotFound})
+	}
+	directive, err := os.ReadFile("generate.go")
+	must(t, err)
+	flags := strings.Fields(string(regexp.MustCompile(`-cflags "(.*)"`).FindSubmatch(directive)[1]))
+	committed := _ProgramBytes
+	defer func() { _ProgramBytes = committed }()
+	for _, clang := range compilers {
+		t.Run(filepath.Base(clang), func(t *testing.T) {
+			run := func(name string, args ...string) string {
+				out, err := exec.CommandContext(t.Context(), name, args...).CombinedOutput()
+				if err != nil {
+					t.Fatalf("%s: %v\n%s", name, err, out)
+				}
+				return string(out)
+			}
+			object := filepath.Join(t.TempDir(), "object")
+			run(clang, append(flags, "-target", "bpfel", "-c", "bpf/datapath.c", "-o", object, "-fno-ident", "-fdebug-compilation-dir", ".", "-g")...)
+			reference := strings.Contains(run(clang, "--version"), "version 14.0.6")
+			if reference {
+				run("llvm-strip-14", "-g", object)
+			}
+			_ProgramBytes, err = os.ReadFile(object)
+			must(t, err)
+			if reference && !bytes.Equal(_ProgramBytes, committed) {
+				t.Error("program_bpfel.o is out of date: run go generate ./datapath")
+			}
+			r := newRunner(t)
+			r.expect("query", r.cached(ipv4), answered)
+		})
+	}
+}
+
+// BenchmarkHit reports the median run time of the ingress program, as measured by the kernel.
+func BenchmarkHit(b *testing.B) {
+	r := newRunner(b)
+	query := r.cached(ipv4)
+	var times []time.Duration
+	for b.Loop() {
+		action, took, err := r.objects.DnsguardIngress.Benchmark(query, 1, nil) // a hit overwrites its input
+		if err != nil || action != tcActRedirect {
+			b.Fatalf("action %d, %v", action, err)
+		}
+		times = append(times, took)
+	}
+	slices.Sort(times)
+	b.ReportMetric(float64(times[len(times)/2]), "ns/op")
+}
