@@ -1,0 +1,82 @@
+package traffic
+
+import (
+	"slices"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/datapath"
+)
+
+// kernelClient tracks the datapath's counters for one client.
+type kernelClient struct {
+	last datapath.Counters
+	// outstanding holds bypassed queries minus their responses at the last four ticks. They span
+	// 6 s, just over the 5 s timeout of glibc and musl.
+	outstanding [4]uint64
+	unanswered  uint64 // already counted
+	seen        int    // the tick of the last Update that had this client
+}
+
+// Update counts what the datapath's cumulative counters have gained since the last call. Calls
+// must be in the order in which the counters were read.
+func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for key, now := range counters {
+		k := r.kernel[key]
+		if k == nil || wasReset(&k.last, &now) {
+			k = new(kernelClient)
+			r.kernel[key] = k
+		}
+		k.seen = r.ticks
+		if now == k.last {
+			continue
+		}
+		a, _ := r.accountOf(key.Client)
+		noerror, nxdomain := now.Positive+now.NoData-k.last.Positive-k.last.NoData, now.NXDomain-k.last.NXDomain
+		a.pending.Queries += noerror + nxdomain + now.Bypassed - k.last.Bypassed
+		a.pending.Latency.Counts[0] += noerror + nxdomain // a kernel hit takes microseconds
+		r.count(a, Kernel, dns.RcodeSuccess, noerror)
+		r.count(a, Kernel, dns.RcodeNameError, nxdomain)
+		for rcode, n := range now.BypassResponses {
+			r.count(a, Bypass, rcode, n-k.last.BypassResponses[rcode])
+		}
+		k.last = now
+	}
+}
+
+// countUnanswered counts the queries that have been outstanding at every recent tick. The datapath
+// does not match responses to queries, so a client that always has n slow queries in flight is
+// overcounted by n, once.
+func (r *Recorder) countUnanswered() {
+	for key, k := range r.kernel {
+		k.outstanding[r.ticks%len(k.outstanding)] = outstanding(&k.last)
+		if n := slices.Min(k.outstanding[:]); n > k.unanswered {
+			a, _ := r.accountOf(key.Client)
+			a.pending.Unanswered += n - k.unanswered
+			k.unanswered = n
+		}
+		// Not at once: a client that one read of the map has skipped would be counted twice.
+		if r.ticks-k.seen > len(k.outstanding) {
+			delete(r.kernel, key)
+		}
+	}
+}
+
+func outstanding(c *datapath.Counters) uint64 {
+	n := c.Bypassed
+	for _, responses := range c.BypassResponses {
+		n -= min(n, responses)
+	}
+	return n
+}
+
+func wasReset(old, now *datapath.Counters) bool {
+	for rcode, n := range now.BypassResponses {
+		if n < old.BypassResponses[rcode] {
+			return true
+		}
+	}
+	return now.Positive < old.Positive || now.NoData < old.NoData || now.NXDomain < old.NXDomain || now.Bypassed < old.Bypassed
+}

@@ -1,0 +1,204 @@
+package traffic
+
+import (
+	"bytes"
+	"net/netip"
+	"slices"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+var (
+	cartAddr = netip.MustParseAddr("10.244.0.7")
+	cart     = Workload{"shop", "cart"}
+	cartKey  = datapath.Key{Ifindex: 7, Client: cartAddr}
+	domains  = []string{"shop.svc.cluster.local", "svc.cluster.local", "cluster.local", "corp.example"}
+)
+
+func wire(name string) []byte {
+	w, err := dnswire.ParseName(name)
+	if err != nil {
+		panic(err)
+	}
+	return w
+}
+
+func shop() Cluster {
+	c := Client{Workload: cart}
+	for _, d := range domains {
+		c.Search = append(c.Search, wire(d))
+	}
+	return Cluster{
+		Clients:    map[netip.Addr]Client{cartAddr: c},
+		Namespaces: map[string]struct{}{"shop": {}, "pay": {}, "dev": {}},
+		Services:   wire("svc.cluster.local"),
+	}
+}
+
+// withRecorder runs f on a fake clock.
+func withRecorder(t *testing.T, f func(*testing.T, *Recorder)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		r := NewRecorder()
+		r.SetCluster(shop())
+		f(t, r)
+	})
+}
+
+func (r *Recorder) advance(d time.Duration) {
+	for range d / TickInterval {
+		time.Sleep(TickInterval)
+		r.Tick()
+	}
+}
+
+func TestMissingNames(t *testing.T) {
+	for _, tt := range []struct {
+		name, lookup, exists string
+		asGivenFirst         bool
+		services, others     []string
+	}{
+		{name: "external name", lookup: "api.example.com", exists: "api.example.com"},
+		{name: "other namespace", lookup: "db.pay", exists: "db.pay.svc.cluster.local"},
+		{name: "full Service name", lookup: "db.pay.svc.cluster.local", exists: "db.pay.svc.cluster.local"},
+		{name: "node's search domain", lookup: "wiki", exists: "wiki.corp.example"},
+		{name: "TLD that is also a namespace", lookup: "go.dev", exists: "go.dev"},
+		{name: "ndots 1", lookup: "db.pay.svc", exists: "db.pay.svc.cluster.local", asGivenFirst: true},
+		{name: "misspelt Service", lookup: "crat", services: []string{"crat.shop.svc.cluster.local"}},
+		{name: "misspelt full name", lookup: "bd.pay.svc.cluster.local", services: []string{"bd.pay.svc.cluster.local"}},
+		{name: "misspelt namespace", lookup: "db.pya", others: []string{"db.pya"}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			withRecorder(t, func(t *testing.T, r *Recorder) {
+				var steps []string
+				if tt.asGivenFirst {
+					steps = append(steps, tt.lookup)
+				}
+				for _, d := range domains {
+					steps = append(steps, tt.lookup+"."+d)
+				}
+				steps = append(steps, tt.lookup)
+				for range 10 {
+					for _, step := range steps {
+						resp := Response{Client: cartAddr, Name: bytes.ToUpper(wire(step)), Type: dns.TypeA, Source: Cache}
+						if step != tt.exists {
+							resp.Rcode = dns.RcodeNameError
+						}
+						if r.Record(&resp); step == tt.exists {
+							break
+						}
+					}
+					r.advance(TickInterval)
+				}
+				got := r.Recent()[0]
+				if !slices.Equal(got.MissingServices, tt.services) || !slices.Equal(got.MissingNames, tt.others) {
+					t.Errorf("missing Services %q and names %q, want %q and %q", got.MissingServices, got.MissingNames, tt.services, tt.others)
+				}
+				if (got.Unexplained > 1) != (tt.exists == "") || got.Errors() != 0 {
+					t.Errorf("%d unexplained NXDOMAIN responses, %d errors", got.Unexplained, got.Errors())
+				}
+			})
+		})
+	}
+}
+
+func TestKernelCounters(t *testing.T) {
+	withRecorder(t, func(t *testing.T, r *Recorder) {
+		bypassed := func(queries, servfail uint64) datapath.Counters {
+			return datapath.Counters{Positive: 5, NoData: 3, NXDomain: 2, Bypassed: queries, BypassResponses: [16]uint64{dns.RcodeServerFailure: servfail}}
+		}
+		for _, step := range []struct {
+			name     string
+			counters datapath.Counters
+			wait     time.Duration
+			want     [4]uint64 // queries, hits, errors, unanswered
+		}{
+			{"in flight", bypassed(10, 0), 4 * time.Second, [4]uint64{20, 10, 0, 0}},
+			{"slow responses", bypassed(10, 7), 4 * time.Second, [4]uint64{20, 10, 7, 3}},
+			{"counted once", bypassed(10, 7), 8 * time.Second, [4]uint64{20, 10, 7, 3}},
+			{"more in flight", bypassed(11, 7), 0, [4]uint64{21, 10, 7, 3}},
+			{"reset", datapath.Counters{Positive: 1}, 0, [4]uint64{22, 11, 7, 3}},
+		} {
+			r.Update(map[datapath.Key]datapath.Counters{cartKey: step.counters})
+			r.Update(nil) // an incomplete read
+			r.Sample(&Response{Client: cartAddr, Name: wire("example.com")})
+			r.advance(step.wait)
+			totals := r.Totals()
+			c := totals.Workloads[cart]
+			if got := [4]uint64{c.Queries, c.Hits(), c.Errors(), c.Unanswered}; got != step.want || *c != totals.Node {
+				t.Errorf("%s: got %v, want %v; node: %+v", step.name, got, step.want, totals.Node)
+			}
+		}
+	})
+}
+
+func TestWorkloadLifetime(t *testing.T) {
+	withRecorder(t, func(t *testing.T, r *Recorder) {
+		r.SetCluster(Cluster{})
+		r.Record(&Response{Client: cartAddr})
+		r.advance(4 * time.Second)
+		r.SetCluster(shop())
+		if got := r.Recent(); len(got) != 1 || got[0].Workload != cart {
+			t.Errorf("a query sent before the Pod object arrived is reported as %+v", got)
+		}
+		r.advance(Window)
+		if got := r.Recent(); len(got) != 0 {
+			t.Errorf("after the window: %+v", got)
+		}
+		r.advance(time.Hour)
+		r.SetCluster(Cluster{})
+		r.advance(time.Minute)
+		if c := r.Totals().Workloads[cart]; c == nil || c.Queries != 1 {
+			t.Errorf("totals shortly after the last pod was deleted: %+v", c)
+		}
+		r.advance(retention)
+		if r.Totals().Workloads[cart] != nil {
+			t.Error("the deleted workload is still exported")
+		}
+	})
+}
+
+func TestBoundedCardinality(t *testing.T) {
+	withRecorder(t, func(t *testing.T, r *Recorder) {
+		const clients = 2000
+		c, addr := shop(), cartAddr
+		for i := range clients / 2 { // the others remain unknown
+			addr = addr.Next()
+			c.Clients[addr] = Client{Workload: Workload{"ci", strconv.Itoa(i)}}
+		}
+		r.SetCluster(c)
+		addr = cartAddr
+		for i := range clients {
+			addr = addr.Next()
+			r.Record(&Response{Client: addr, Name: wire(strconv.Itoa(i)), Rcode: dns.RcodeServerFailure})
+		}
+		r.advance(2 * podDelay)
+		totals, sum := r.Totals(), uint64(0)
+		for _, c := range totals.Workloads {
+			sum += c.Queries
+		}
+		if len(totals.Workloads) != maxWorkloads || sum != clients {
+			t.Errorf("%d workloads with %d queries, want %d with %d", len(totals.Workloads), sum, maxWorkloads, clients)
+		}
+		if len(r.addresses) != maxAddresses || len(r.other.names.failed) != maxNames {
+			t.Errorf("%d addresses and %d names are kept", len(r.addresses), len(r.other.names.failed))
+		}
+	})
+}
+
+func TestRecordDoesNotAllocate(t *testing.T) {
+	withRecorder(t, func(t *testing.T, r *Recorder) {
+		step := Response{Client: cartAddr, Name: wire("example.com.svc.cluster.local"), Type: dns.TypeA, Rcode: dns.RcodeNameError}
+		found := Response{Client: cartAddr, Name: wire("example.com"), Type: dns.TypeA}
+		if n := testing.AllocsPerRun(100, func() { r.Record(&step); r.Record(&found) }); n != 0 {
+			t.Errorf("%v allocations", n)
+		}
+	})
+}
