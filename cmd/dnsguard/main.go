@@ -53,6 +53,7 @@ Exit codes: 0 success, 1 failure or a problem was found, 2 usage error, 3 no dae
 		runCommand(),
 		checkCommand(),
 		statusCommand(),
+		topCommand(),
 		logCommand(),
 		healthCommand(),
 		explainCommand(),

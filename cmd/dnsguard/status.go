@@ -40,7 +40,7 @@ Exits 1 if DNS is degraded or down, and 3 if a daemon could not be queried.`,
 		if err := output.print(cmd, s, s.WriteText); err != nil {
 			return err
 		}
-		if s.Severity >= status.Trouble {
+		if s.Severity >= status.Degraded {
 			return exitError(exitFailure)
 		}
 		return nil
@@ -58,11 +58,11 @@ func statusAll(ctx context.Context, cmd *cobra.Command, kubeconfig string, outpu
 		s := &nodes[i]
 		if err := json.Unmarshal(o.Stdout, s); err != nil { // o.Err alone may just be exit code 1
 			text := fmt.Sprintf("dnsguard did not respond (%v): see kubectl -n %s logs %s", cmp.Or(o.Err, err), o.Pod.Namespace, o.Pod.Name)
-			*s = status.Status{Severity: status.Notice, Judgement: text}
+			*s = status.Status{Severity: status.Notice, Diagnosis: text}
 			unreachable++
 		}
 		s.Node = o.Node
-		if s.Severity >= status.Trouble {
+		if s.Severity >= status.Degraded {
 			failing++
 		}
 	}
@@ -77,7 +77,7 @@ func statusAll(ctx context.Context, cmd *cobra.Command, kubeconfig string, outpu
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(w, "\n\nNODE\tDIAGNOSIS")
 		for i := range nodes {
-			fmt.Fprintf(w, "%s\t%s\n", nodes[i].Node, nodes[i].Judgement)
+			fmt.Fprintf(w, "%s\t%s\n", nodes[i].Node, nodes[i].Diagnosis)
 		}
 		_ = w.Flush()
 	})

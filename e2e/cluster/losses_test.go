@@ -325,7 +325,7 @@ func (w *world) wrongImage() {
 func (w *world) wrongConfiguration() {
 	w.apply(strings.Replace(manifest(w.t), "mode: cluster-ip", "mode: all", 1))
 	w.await("the refusal", func(context.Context) error {
-		if w.metric(w.guardPage(), "dnsguard_config_refused") != 1 {
+		if w.metric(w.guardPage(), "dnsguard_config_last_reload_successful") != 0 {
 			return errors.New("not yet")
 		}
 		return nil

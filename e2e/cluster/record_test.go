@@ -33,8 +33,8 @@ X`
 		name        string
 		begin, undo func()
 	}{
-		{"all-is-well", func() {}, func() {}},
-		{"coredns-is-gone", func() {
+		{"healthy", func() {}, func() {}},
+		{"coredns-outage", func() {
 			w.kubectl("-n", "kube-system", "scale", "deploy/coredns", "--replicas=0")
 			w.kubectl("-n", "kube-system", "wait", "--for=delete", "pod", "-l", dnsLabel)
 		}, func() {

@@ -37,6 +37,6 @@ func TestStatus(t *testing.T) {
 	name, process := w.podOn(w.with, dnsLabel).Metadata.Name, w.process(w.with, dnsLabel)
 	w.must(syscall.Kill(process, syscall.SIGSTOP))
 	t.Cleanup(func() { _ = syscall.Kill(process, syscall.SIGCONT) }) // kubelet may have replaced it
-	w.await("the pod that hangs to be named", says("DNS has problems on 1 of 1 nodes.", "DNS pod "+name+" does not answer: restart it"))
+	w.await("the pod that hangs to be named", says("DNS has problems on 1 of 1 nodes.", "DNS pod "+name+" is not responding: restart it"))
 	t.Log(said)
 }

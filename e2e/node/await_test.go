@@ -72,8 +72,8 @@ func TestNodeAwaitsService(t *testing.T) {
 				start := time.Now()
 				d.awaitReady()
 				t.Logf("ready %v after the Service appeared", time.Since(start))
-				if got := d.metric("dnsguard_service_awaited"); got != 0 {
-					t.Errorf("service_awaited is %v", got)
+				if got := d.metric("dnsguard_dns_service_unknown"); got != 0 {
+					t.Errorf("dns_service_unknown is %v", got)
 				}
 				if intercepts && !n.intercepted(n.pod, linkLocal4) {
 					t.Error("queries are not intercepted")
@@ -196,8 +196,8 @@ func (d *daemon) checkWaiting(why string) {
 	if body := d.get("/statusz"); !strings.Contains(body, reason) {
 		d.t.Errorf("/statusz lacks the reason:\n%s", body)
 	}
-	if awaited, ready := d.metric("dnsguard_service_awaited"), d.metric("dnsguard_ready"); awaited != 1 || ready != 0 {
-		d.t.Errorf("service_awaited is %v, ready %v", awaited, ready)
+	if awaited, ready := d.metric("dnsguard_dns_service_unknown"), d.metric("dnsguard_ready"); awaited != 1 || ready != 0 {
+		d.t.Errorf("dns_service_unknown is %v, ready %v", awaited, ready)
 	}
 	if code, out := d.n.command("health", "--control", d.control); code != exitOK {
 		d.t.Errorf("health: code %d: %s", code, out)

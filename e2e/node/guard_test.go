@@ -185,10 +185,10 @@ func TestNodeGuard(t *testing.T) {
 	if d.logged("deleted=true", "by_event=true") == "" {
 		t.Error("no flow was deleted by an event")
 	}
-	if n := d.metric("dnsguard_guard_news_to_purge_seconds_count"); n == 0 {
+	if n := d.metric("dnsguard_guard_purge_latency_seconds_count"); n == 0 {
 		t.Error("the time from news to purge was not measured")
 	}
-	t.Logf("news to purge: %v s in all of %v purges", d.metric("dnsguard_guard_news_to_purge_seconds_sum"), d.metric("dnsguard_guard_news_to_purge_seconds_count"))
+	t.Logf("news to purge: %v s in all of %v purges", d.metric("dnsguard_guard_purge_latency_seconds_sum"), d.metric("dnsguard_guard_purge_latency_seconds_count"))
 }
 
 // TestNodeGuardTerminating: the ordinary graceful deletion of a DNS pod whose
@@ -200,7 +200,7 @@ func TestNodeGuardTerminating(t *testing.T) {
 	defer d.stop()
 	c := n.pinnedClients()
 	dead, alive := n.dns[0], n.dns[1]
-	// Only who has answered a probe before is believed dead: a policy may
+	// Only who has answered a probe before is unresponsive endpoints: a policy may
 	// keep probes away. The first comes within a second; the daemon itself
 	// asks the same, so a count does not tell it.
 	probe := testbed.Question{Name: "cluster.local.", Type: dns.TypeSOA}
@@ -217,7 +217,7 @@ func TestNodeGuardTerminating(t *testing.T) {
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="terminating_unresponsive"`) > 0
 	})
-	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "believed dead") || !strings.Contains(s, dead.Endpoints()[0].String()) {
+	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "unresponsive endpoints") || !strings.Contains(s, dead.Endpoints()[0].String()) {
 		t.Errorf("the status does not tell of the dead endpoint: %s", s)
 	}
 	<-time.After(700 * time.Millisecond) // of answers

@@ -2,74 +2,264 @@ package node
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"math"
+	"net/netip"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
 
-// TestNodeStatus plays incidents. In each the first sentence of dnsguard status names the culprit.
+const (
+	cartPod     = "shop/cart-7d4b9-x2x9k"
+	cartService = "cart.default.svc.cluster.local."
+	statusFine  = "DNS on this node is fine."
+)
+
+// addDeploymentPod adds a pod named NAMESPACE/DEPLOYMENT-HASH-SUFFIX.
+func (n *node) addDeploymentPod(name string) *testbed.Pod {
+	parts := strings.Split(filepath.Base(name), "-")
+	return n.addPod(name, fmt.Sprintf("labels: {pod-template-hash: %q}", parts[1]),
+		fmt.Sprintf("ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: %s-%s, uid: u, controller: true}]", parts[0], parts[1]))
+}
+
+func (d *daemon) status() (s status.Status) {
+	d.t.Helper()
+	ctx, cancel := context.WithTimeout(d.t.Context(), eventually)
+	defer cancel()
+	must(d.t, admin.GetJSON(ctx, d.control, "/statusz", &s))
+	return s
+}
+
+// awaitDiagnosis waits until dnsguard status exits with code and its output starts with want. It
+// returns the findings.
+func (d *daemon) awaitDiagnosis(code int, want string) (findings string) {
+	d.t.Helper()
+	got := 0
+	defer func() { d.t.Logf("status (exit %d): %s", got, findings) }()
+	await(d.t, want, func() bool {
+		got, findings = d.n.command("status", "--config", d.config)
+		findings, _, _ = strings.Cut(findings, "\n\n")
+		return got == code && strings.HasPrefix(findings, want)
+	})
+	return findings
+}
+
+// awaitProbed waits until every DNS pod has answered one of the guard's probes.
+func (d *daemon) awaitProbed() {
+	d.t.Helper()
+	await(d.t, "the guard's first probes", func() bool {
+		return !slices.ContainsFunc(d.status().DNSPods, func(p status.DNSPod) bool { return !p.Answered })
+	})
+}
+
+// outcomes counts queries by what the client received.
+type outcomes struct{ NoError, NXDomain, Errors, Unanswered float64 }
+
+func (o outcomes) within2Percent(want outcomes) bool {
+	return cmp.Diff(o, want, cmp.Comparer(func(a, b float64) bool { return math.Abs(a-b) <= 0.02*min(a, b) })) == ""
+}
+
+// outcomes reads the node's or a workload's metrics.
+func (d *daemon) outcomes(prefix string, labels ...string) (o outcomes) {
+	o.Unanswered = d.metric(prefix+"unanswered_queries_total", labels...)
+	o.NoError = d.metric(prefix+"responses_total", append(labels, "NOERROR")...)
+	o.NXDomain = d.metric(prefix+"responses_total", append(labels, "NXDOMAIN")...)
+	o.Errors = d.metric(prefix+"responses_total", labels...) - o.NoError - o.NXDomain
+	return o
+}
+
+// TestNodeIncidentReports runs incidents against CoreDNS. The metrics and dnsguard top must match
+// the client's own counts, and the first line of dnsguard status must name the problem.
+func TestNodeIncidentReports(t *testing.T) {
+	t.Parallel()
+	const deadDomain = "broken.test:53 {\n    forward . 127.0.0.1:9\n}\n"
+	mixed := testbed.Load{Rate: 100, Queries: 150, Names: []string{cartService, "a.uncached.example.com.", cartService}}
+	external := testbed.Load{Rate: 100, Queries: 200, Names: []string{cartService, "api.example.com.", "example.org.", "example.net."}}
+	killForwarder := func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.external.Server.Close()) }
+	switchOff := func(d *daemon, _ *testbed.Pod) {
+		d.n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
+		await(d.t, "interception to stop", func() bool { return d.metric("dnsguard_intercept_active") == 0 })
+	}
+	hangAll := func(d *daemon, _ *testbed.Pod) { must(d.t, errors.Join(d.n.dns[0].Hang(), d.n.dns[1].Hang())) }
+	type faults = []func(*daemon, *testbed.Pod)
+	var running sync.WaitGroup // the incidents mostly wait, so they are not limited by -parallel
+	defer running.Wait()
+	for _, tt := range []struct {
+		name   string
+		faults faults
+		load   testbed.Load
+		source string // must have responses
+		code   int
+		want   string
+	}{
+		{"healthy", nil, mixed, "kernel", exitOK, statusFine},
+		{"dead forwarder", faults{killForwarder}, external, "upstream", exitFailure, "shop/cart cannot resolve names under example.com, example.net, example.org: "},
+		{
+			"dead domain", nil,
+			testbed.Load{Rate: 100, Queries: 150, Names: []string{cachedName, "a.broken.test.", "b.broken.test."}},
+			"upstream", exitFailure, "shop/cart cannot resolve names under broken.test: ",
+		},
+		{
+			"NXDOMAIN flood", nil,
+			testbed.Load{Rate: 500, Queries: 1500, Names: []string{"example.org."}, Unique: true},
+			"upstream", exitFailure, "shop/cart is flooding DNS",
+		},
+		{"one DNS pod hangs", faults{func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.dns[0].Hang()) }}, mixed, "upstream", exitFailure, "DNS pod dns-a is not responding"},
+		{"outage", faults{hangAll}, mixed, "", exitFailure, "No DNS pod is responding"},
+		{"policy", faults{func(d *daemon, pod *testbed.Pod) {
+			nft(d.t, d.n.Node.Namespace, fmt.Sprintf(`table inet policy { chain forward { type filter hook forward priority 0; ip saddr %v drop; meta nfproto ipv6 udp dport 53 drop; }; }`, pod.IP4))
+		}}, mixed, "", exitFailure, "shop/cart cannot reach kube-dns: "},
+		{"switched off", faults{switchOff}, mixed, "bypass", exitOK, "dnsguard is not intercepting"},
+		{"switched off, dead forwarder", faults{switchOff, killForwarder}, external, "bypass", exitFailure, "shop/cart cannot resolve names under example.com, example.net, example.org: "},
+	} {
+		running.Go(func() {
+			t.Run(tt.name, func(t *testing.T) {
+				n := newCoreDNSNode(t, deadDomain+testbed.KubeadmCorefile)
+				pod := n.addDeploymentPod(cartPod)
+				d := n.start("a", intercepting(n)...)
+				defer d.stop()
+				d.awaitProbed()
+				for _, inject := range tt.faults {
+					inject(d, pod)
+				}
+				d.checkCounts(n.observeLoad(pod, tt.load))
+				if tt.source != "" && d.metric("dnsguard_responses_total", tt.source) == 0 {
+					t.Errorf("no responses with the source %s", tt.source)
+				}
+				if findings := d.awaitDiagnosis(tt.code, tt.want); strings.Contains(findings, "policy") != (tt.name == "policy") {
+					t.Error("a policy must be suggested if and only if there is one")
+				}
+			})
+		})
+	}
+}
+
+// observeLoad runs the load once per IP family, concurrently, and returns what the client saw.
+func (n *node) observeLoad(pod *testbed.Pod, load testbed.Load) (o outcomes) {
+	servers := [2]netip.AddrPort{clusterIP4, clusterIP4}
+	if n.IPv6 {
+		servers[1] = clusterIP6
+	}
+	var results [2]*testbed.LoadResult
+	var errs [2]error
+	var running sync.WaitGroup
+	for i, server := range servers {
+		l := load
+		l.Server, l.Timeout = server, 7*time.Second // longer than CoreDNS or dnsguard take to give up
+		running.Go(func() { results[i], errs[i] = l.Run(n.t.Context(), pod.Namespace) })
+	}
+	running.Wait()
+	must(n.t, errors.Join(errs[:]...))
+	for _, r := range results {
+		o.NoError += float64(r.Answered + r.Wrong)
+		o.NXDomain += float64(r.Rcodes[dns.RcodeNameError])
+		o.Errors += float64(r.Rcodes[dns.RcodeServerFailure] + r.Rcodes[dns.RcodeRefused])
+		o.Unanswered += float64(r.Lost)
+	}
+	return o
+}
+
+// checkCounts compares what shop/cart saw with the node's metrics, the workload's, and dnsguard top.
+func (d *daemon) checkCounts(client outcomes) {
+	d.t.Helper()
+	var metrics outcomes
+	defer func() { d.t.Logf("client %+v, dnsguard %+v", client, metrics) }()
+	await(d.t, "the metrics to match the client", func() bool {
+		time.Sleep(250 * time.Millisecond) // unanswered queries take seconds to appear
+		metrics = d.outcomes("dnsguard_")
+		return metrics.within2Percent(client)
+	})
+	if got := d.outcomes("dnsguard_workload_", `namespace="shop"`, `workload="cart"`); !got.within2Percent(client) {
+		d.t.Errorf("workload metrics: %+v", got)
+	}
+	w := d.topWorkload()
+	got := outcomes{float64(w.Queries - w.NXDomain - w.Failures()), float64(w.NXDomain), float64(w.Errors), float64(w.Unanswered)}
+	if w.ID() != "shop/cart" || !got.within2Percent(client) {
+		d.t.Errorf("top: %s %+v", w.ID(), got)
+	}
+}
+
+func (d *daemon) topWorkload() *status.Workload {
+	d.t.Helper()
+	var rows []status.Workload
+	_, out := d.n.command("top", "--config", d.config, "-o", "json")
+	if err := json.Unmarshal([]byte(out), &rows); err != nil || len(rows) == 0 {
+		d.t.Fatalf("top: %v: %s", err, out)
+	}
+	return &rows[0]
+}
+
+// The NXDOMAIN responses of successful searches are normal. Those for a misspelt Service are
+// reported, although the kernel answers all but the first.
+func TestNodeMisspeltService(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	pod := n.addDeploymentPod(cartPod)
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	nft(t, pod.Namespace, "table inet count { chain out { type filter hook output priority 0; udp dport 53 counter; }; }")
+	lookups := func(want map[string]string) {
+		for _, libc := range slices.Repeat([]testbed.Libc{testbed.Glibc, testbed.Musl}, 3) {
+			for name, result := range want {
+				if got := n.getaddrinfo(libc, pod.Namespace, clusterIP4, name); got != result {
+					t.Errorf("%s: %s = %q, want %q", libc, name, got, result)
+				}
+			}
+			time.Sleep(500 * time.Millisecond)
+		}
+	}
+	lookups(map[string]string{"api.example.com": "192.0.2.2", "db.pay": "10.96.7.6", "db.pay.svc.cluster.local": "10.96.7.6"})
+	d.awaitDiagnosis(exitOK, statusFine)
+	lookups(map[string]string{"bd.pay": "EAI_NONAME"})
+	d.awaitDiagnosis(exitFailure, "shop/cart keeps looking up bd.pay.svc.cluster.local and gets NXDOMAIN")
+
+	sent := regexp.MustCompile(`packets (\d+)`).FindStringSubmatch(nft(t, pod.Namespace, "", "list", "ruleset"))[1]
+	w := d.topWorkload()
+	t.Logf("the client sent %s queries; dnsguard counted %d, with %d NXDOMAIN", sent, w.Queries, w.NXDomain)
+	if sent != strconv.FormatUint(w.Queries, 10) || w.Failures() != 0 {
+		t.Errorf("top: %+v", w)
+	}
+}
+
+// TestNodeStatus covers the diagnoses that come from probes and conntrack rather than from traffic.
 func TestNodeStatus(t *testing.T) {
 	t.Parallel()
 	fault := func(f testbed.Faults) func(*node) {
-		return func(n *node) {
-			if err := n.dns[0].Server.SetFaults(f); err != nil {
-				n.t.Fatal(err)
-			}
-		}
+		return func(n *node) { must(n.t, n.dns[0].Server.SetFaults(f)) }
 	}
-	// The client keeps its port, and with it the dead pod.
 	pinned := func(n *node) {
-		c := n.pinnedClients()
-		n.t.Cleanup(c.end)
-		if err := n.DNS.SetEndpoints(testbed.Endpoints(n.dns[1])...); err != nil {
-			n.t.Fatal(err)
-		}
-		if err := n.dns[0].Kill(); err != nil {
-			n.t.Fatal(err)
-		}
-		n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
+		n.t.Cleanup(n.pinnedClients().end)
+		must(n.t, n.dns[0].Kill())
+		n.setEndpoints(n.dns[1])
 	}
-	const restart = ": restart it (kubectl -n kube-system delete pod dns-a)."
 	for _, tt := range []struct {
 		name     string
 		settings []string
-		play     func(*node)
+		inject   func(*node)
 		code     int
 		want     string
 	}{
-		{"a DNS pod is sick", nil, fault(testbed.Faults{Rcode: dns.RcodeServerFailure}), exitFailure, "DNS pod dns-a answers SERVFAIL to all of its queries" + restart},
-		{"a DNS pod is slow", nil, fault(testbed.Faults{Delay: 300 * time.Millisecond}), exitFailure, "DNS pod dns-a is slow, 30"},
-		{"a DNS pod hangs", nil, fault(testbed.Faults{Unresponsive: true}), exitFailure, "DNS pod dns-a does not answer" + restart},
-		{"a NetworkPolicy blocks DNS", nil, func(n *node) {
-			pod := testenv.AddPod(n.t, n.Testbed, "blocked")
-			n.update(func(c *cluster) { c.pods = append(c.pods, clusterPod{name: "blocked", pod: pod}) })
-			nft(n.t, n.Node.Namespace, fmt.Sprintf("add table inet np; add chain inet np forward { type filter hook forward priority 0; }; add rule inet np forward ip saddr %v drop", pod.IP4))
-			for range 4 {
-				ctx, cancel := context.WithTimeout(n.t.Context(), 100*time.Millisecond)
-				_, err := testbed.Query(ctx, pod.Namespace, "udp", clusterIP4, cachedName, dns.TypeA)
-				cancel()
-				if err == nil {
-					n.t.Error("the policy does not hold")
-				}
-			}
-		}, exitFailure, "default/blocked asks DNS in vain, while others get answers: allow port 53 of the DNS pods in the NetworkPolicies of its namespace."},
-		{
-			"a client is pinned to a dead pod", append(guardOnly(), "guard: {dryRun: true}"), pinned, exitFailure,
-			"Queries of default/client go to a DNS pod that is gone (dns-a): set guard.dryRun to false, or restart them.",
-		},
-		{
-			"a client was pinned to a dead pod", guardOnly(), pinned, exitOK,
-			"DNS on this node is fine: default/client was pinned to a DNS pod that is gone (dns-a), until dnsguard deleted the flow ",
-		},
+		{"failing pod", nil, fault(testbed.Faults{Rcode: dns.RcodeServerFailure}), exitFailure, "DNS pod dns-a returned SERVFAIL for 5 of 5 probes"},
+		{"slow pod", nil, fault(testbed.Faults{Delay: 300 * time.Millisecond}), exitFailure, "DNS pod dns-a is slow"},
+		{"no endpoints", nil, func(n *node) { n.setEndpoints() }, exitFailure, "The DNS Service kube-system/kube-dns has no ready pod"},
+		{"pinned", append(guardOnly(), "guard: {dryRun: true}"), pinned, exitFailure, "Queries from default/client go to a removed DNS pod (dns-a)"},
+		{"purged", guardOnly(), pinned, exitOK, "DNS on this node is fine: dnsguard purged conntrack entries from default/client to a removed DNS pod (dns-a)"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -79,85 +269,56 @@ func TestNodeStatus(t *testing.T) {
 			}
 			d := n.start("a", tt.settings...)
 			defer d.stop()
-			sentence := func() (code int, first string) {
-				code, out := n.command("status", "--config", d.config)
-				first, _, _ = strings.Cut(out, "\n")
-				return code, first
+			d.awaitDiagnosis(exitOK, statusFine)
+			tt.inject(n)
+			d.awaitDiagnosis(tt.code, tt.want)
+			if tt.name != "pinned" {
+				return
 			}
-			await(t, "a node that is well", func() bool {
-				for _, p := range d.status().DNSPods {
-					if !p.Answered {
-						return false
-					}
-				}
-				_, first := sentence()
-				return first == "DNS on this node is fine."
-			})
-			tt.play(n)
-			last := ""
-			defer func() { t.Log(last) }()
-			await(t, tt.want, func() bool {
-				var code int
-				code, last = sentence()
-				return code == tt.code && strings.HasPrefix(last, tt.want)
-			})
+			_, out := n.command("flows", "--config", d.config, "--stale", "--pod", "default/client")
+			if !regexp.MustCompile(`(?m)^default/client .* kube-system/dns-a `).MatchString(out) {
+				t.Errorf("flows does not name the pods:\n%s", out)
+			}
 		})
 	}
 }
 
-// status gets the status as JSON.
-func (d *daemon) status() (s status.Status) {
-	d.t.Helper()
-	ctx, cancel := context.WithTimeout(d.t.Context(), eventually)
-	defer cancel()
-	if err := admin.GetJSON(ctx, d.control, "/statusz", &s); err != nil {
-		d.t.Fatal(err)
-	}
-	return s
-}
-
-// TestNodeLog: the log has each query of a pod, also those that the kernel answers while nobody
-// looks.
+// The log shows every response, and neither it nor status or a scrape disables the kernel cache.
 func TestNodeLog(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	if !n.intercepted(n.pod, clusterIP4) {
-		t.Fatal("queries are not taken")
+	all, failures := new(logBuffer), new(logBuffer)
+	logs := []*testbed.Process{
+		n.program(all, "log", "--config", d.config, "--pod", "default/client", "--name", "EXAMPLE.com"),
+		n.program(failures, "log", "--config", d.config, "--failed", "-o", "json"),
 	}
-	ask := func(times int) {
-		for range times {
-			if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	ask(5) // so that the kernel knows the answer
-	out, failures := new(logBuffer), new(logBuffer)
-	log := n.program(out, "log", "--config", d.config, "--client", "default/client", "--name", "WWW.example")
-	failed := n.program(failures, "log", "--config", d.config, "--failed", "-o", "json")
-	await(t, "a query in the log", func() bool {
-		ask(1)
-		return strings.Contains(out.String(), "default/client")
+	await(t, "a kernel hit and a failure in the logs", func() bool {
+		must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
+		_ = n.query(n.pod.Namespace, "udp", clusterIP4, "refused.invalid.")
+		return strings.Contains(all.String(), "kernel") && strings.Contains(failures.String(), `"name":"refused.invalid."`)
 	})
-	before := strings.Count(out.String(), "\n")
-	ask(50)
-	await(t, "all queries in the log", func() bool { return strings.Count(out.String(), "\n") >= before+50 })
-	if err := n.query(n.pod.Namespace, "udp", clusterIP4, "refused.invalid."); err == nil {
-		t.Error("a name that nobody has is answered")
+
+	const name, queries = "api.example.com.", 100
+	before := d.metric("dnsguard_responses_total", `source="kernel"`)
+	var observing sync.WaitGroup
+	observing.Go(func() { d.get("/statusz") })
+	for range queries {
+		must(t, n.query(n.pod.Namespace, "udp", clusterIP4, name))
 	}
-	await(t, "a failure", func() bool { return strings.Contains(failures.String(), `"name":"refused.invalid."`) })
-	for _, p := range []*testbed.Process{log, failed} {
-		if err := p.Signal(syscall.SIGINT); err != nil {
-			t.Fatal(err)
-		}
-		if <-p.Done(); p.Err() != nil {
-			t.Error(p.Err())
-		}
+	observing.Wait()
+	await(t, "every response in the log", func() bool { return strings.Count(all.String(), name) == queries })
+	if hits := d.metric("dnsguard_responses_total", `source="kernel"`) - before; hits != queries-1 {
+		t.Errorf("%v kernel hits while observed, want %d", hits, queries-1)
 	}
-	t.Logf("%s%s", out.String()[:200], failures)
-	if strings.Contains(failures.String(), cachedName) || strings.Contains(out.String(), "invalid") {
-		t.Error("the filters do not hold")
+
+	for _, p := range logs {
+		must(t, p.Signal(syscall.SIGINT))
+		<-p.Done()
+		must(t, p.Err())
+	}
+	if strings.Contains(failures.String(), cachedName) || strings.Contains(all.String(), "invalid") {
+		t.Errorf("the filters were not applied:\n%s%s", all, failures)
 	}
 }

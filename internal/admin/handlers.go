@@ -31,7 +31,8 @@ func (srv *Server) handler(metrics http.Handler, private bool) http.Handler {
 		mux.HandleFunc("POST /flush", srv.flush)
 		mux.HandleFunc("GET /flows", srv.flows)
 		mux.HandleFunc("GET /pods/{pod...}", srv.hasPod)
-		mux.HandleFunc("GET /log", srv.logPage)
+		mux.HandleFunc("GET /log", srv.streamLog)
+		mux.HandleFunc("GET /top", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, srv.workloads()) })
 		mux.HandleFunc("POST /shutdown", func(w http.ResponseWriter, _ *http.Request) {
 			srv.opts.Log.Info("shutdown requested on the control socket")
 			fmt.Fprintln(w, "shutting down")

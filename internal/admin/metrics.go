@@ -2,11 +2,11 @@ package admin
 
 import (
 	"bytes"
+	"maps"
 	"net/http"
 	"net/netip"
 	"runtime"
-	"strconv"
-	"time"
+	"slices"
 
 	"github.com/miekg/dns"
 	"github.com/prometheus/client_golang/prometheus"
@@ -15,7 +15,9 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/histogram"
+	"github.com/dnsguard/dnsguard/internal/intercept"
+	"github.com/dnsguard/dnsguard/internal/traffic"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -51,43 +53,51 @@ type bufferedResponse struct {
 
 func (b *bufferedResponse) Write(p []byte) (int, error) { return b.body.Write(p) }
 
-// collector turns the Stats of all parts into metrics when it is scraped: what is counted on
-// the query path is counted there without a library.
+// collector converts the components' Stats to metrics at each scrape, which keeps the Prometheus
+// client out of the libraries and off the query path.
 type collector struct{ srv *Server }
 
-// desc makes the description of a metric.
+// desc describes a metric. A test in deploy/ compares these calls with docs/metrics.md.
 func desc(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc("dnsguard_"+name, help, labels, nil)
 }
 
 var (
-	descBuildInfo  = desc("build_info", "The version, as labels; always 1.", "version", "goversion")
-	descConfigHash = desc("config_hash_info", "The configuration in use, by its hash; always 1.", "hash")
-	descReloads    = desc("config_reloads_total", "Configurations that were taken over or refused.", "result")
-	descRefused    = desc("config_refused", "Whether the latest configuration was refused (1) or not (0).")
-	descRestart    = desc("config_restart_required", "Whether the latest configuration waits for a restart (1) or not (0).")
-	descReady      = desc("ready", "Whether the process is ready (1) or not (0).")
+	descResponses          = desc("responses_total", "Responses that clients received.", "rcode", "source")
+	descUnanswered         = desc("unanswered_queries_total", "Bypassed UDP queries that got no response within about 6 s.")
+	descDuration           = desc("query_duration_seconds", "Time that a query waited for the upstream. Cache hits count as 0; bypassed queries are not measured.")
+	descWorkloadQueries    = desc("workload_queries_total", "Queries of a workload, answered or bypassed.", "namespace", "workload")
+	descWorkloadResponses  = desc("workload_responses_total", "Responses to a workload: NOERROR, NXDOMAIN, SERVFAIL, REFUSED or other.", "namespace", "workload", "rcode")
+	descWorkloadUnanswered = desc("workload_unanswered_queries_total", "Bypassed UDP queries of a workload that got no response.", "namespace", "workload")
+	descWorkloadDuration   = desc("workload_query_duration_seconds", "Time that a workload's queries waited for the upstream.", "namespace", "workload")
 
-	descQueries   = desc("queries_total", "Queries received.", "transport")
-	descResponses = desc("responses_total", "Answers given.", "rcode")
-	descDropped   = desc("dropped_total", "Datagrams and frames that deserved no answer: shorter than a header, or answers themselves.")
-	descDuration  = desc("query_duration_seconds", "Time from a query's reading to its answer's sending.")
-	descShed      = desc("shed_total", "Queries answered SERVFAIL, and connections closed, for want of room.", "reason")
-	descInFlight  = desc("in_flight", "Questions under way to upstreams.")
-	descWaiters   = desc("waiters", "Queries that wait for a question under way.")
-	descConns     = desc("tcp_connections", "TCP connections of clients.")
-	descDrops     = desc("socket_drops_total", "Datagrams that the kernel dropped because a receive buffer was full.", "address")
-	descSendErrs  = desc("send_errors_total", "Answers that the kernel refused to send.")
+	descBuildInfo      = desc("build_info", "The version; always 1.", "version", "goversion")
+	descReady          = desc("ready", "1 if /readyz reports ready.")
+	descConfigHash     = desc("config_hash_info", "The hash of the active configuration; always 1.", "hash")
+	descReloads        = desc("config_reloads_total", "Changed configurations that were applied or rejected.", "result")
+	descReloadOK       = desc("config_last_reload_successful", "0 if the latest configuration was rejected and the previous one is still active.")
+	descRestart        = desc("config_restart_required", "1 if the latest configuration takes effect only after a restart.")
+	descServiceUnknown = desc("dns_service_unknown", "1 if the ClusterIP of the DNS Service is needed but not known.")
+	descNodeMismatch   = desc("node_name_mismatch", "1 if the node name is missing or belongs to another node, so that local pods are unknown.")
+	descSnapshotAge    = desc("snapshot_age_seconds", "Time since the least recently active watch heard from the API server; normally below 60.")
 
-	descHits       = desc("cache_hits_total", "Queries answered from the cache.", "kind")
+	descQueries  = desc("queries_total", "Queries that reached the kernel cache or the resolver.", "transport")
+	descDropped  = desc("dropped_total", "Messages dropped because they were not DNS queries.")
+	descDrops    = desc("socket_drops_total", "Datagrams dropped because the listener's receive buffer was full.", "address")
+	descSendErrs = desc("send_errors_total", "Responses that the listener could not send.")
+	descShed     = desc("shed_total", "Queries not forwarded, and connections rejected, because of a limit.", "reason")
+	descInFlight = desc("in_flight", "Upstream queries in flight.")
+	descWaiters  = desc("waiters", "Client queries waiting for an upstream query.")
+	descConns    = desc("tcp_connections", "Open client connections.")
+
+	descHits       = desc("cache_hits_total", "Queries answered from the kernel's or the daemon's cache.", "kind")
 	descMisses     = desc("cache_misses_total", "Queries that the cache could not answer.")
-	descPrefetches = desc("prefetches_total", "Entries renewed before they expired.")
-	descEntries    = desc("cache_entries", "Answers in the cache, fresh and expired.")
-	descBytes      = desc("cache_bytes", "Memory that the cache takes of its budget, in bytes.")
-	descLimit      = desc("cache_limit_bytes", "The cache's budget, in bytes.")
-	descEvictions  = desc("cache_evictions_total", "Answers evicted for want of room.")
-
-	descAhead = desc("search_lookahead_total", "Questions asked upstream before the client that searches came to them.")
+	descPrefetches = desc("prefetches_total", "Entries refreshed before they expired.")
+	descEntries    = desc("cache_entries", "Entries in the cache, fresh or expired.")
+	descBytes      = desc("cache_bytes", "Memory used by the cache.")
+	descLimit      = desc("cache_limit_bytes", "The configured cache size.")
+	descEvictions  = desc("cache_evictions_total", "Entries evicted because the cache was full.")
+	descAhead      = desc("search_lookahead_total", "Search-list steps forwarded before the client queried them.")
 
 	descUpQueries   = desc("upstream_queries_total", "Queries sent upstream, including hedges, retries and probes.", "upstream", "transport")
 	descUpFailures  = desc("upstream_failures_total", "Forwarded queries that failed, counted per transmission.", "upstream", "reason")
@@ -100,71 +110,54 @@ var (
 	descUpUp        = desc("upstream_up", "0 if the server failed its health check over the transport and has not responded since.", "upstream", "transport")
 	descUpMismatch  = desc("upstream_mismatched_responses_total", "Responses that were malformed or had the wrong ID or question.", "upstream")
 	descUpRTT       = desc("upstream_rtt_seconds", "Smoothed round-trip time; 0 before the first response.", "upstream", "transport", "class")
-	descSick        = desc("upstream_endpoint_unhealthy", "1 for a DNS pod that, in the last minute, failed queries that another pod answered.", "endpoint")
+	descUpEndpoint  = desc("upstream_endpoint_unhealthy", "1 for a DNS pod that, in the last minute, failed queries that another pod answered.", "endpoint")
+	descUpRescued   = desc("upstream_successful_retries_total", "Queries that were answered by a hedge or retry.")
 
-	descSnapshotAge = desc("snapshot_age_seconds", "Time since the source of the cluster's objects was last heard, for the watch that has been silent longest.")
-	descAwaited     = desc("service_awaited", "Whether the address of the cluster's DNS Service is needed and not known (1) or not (0).")
-	descNodeInDoubt = desc("node_name_in_doubt", "Whether no pods of this node are seen, since its name is not known or another's (1), or not (0).")
+	descInterceptState = desc("intercept_state_info", "The state of interception; always 1.", "state")
+	descActive         = desc("intercept_active", "1 if pods' queries to the address are intercepted.", "address")
+	descClients        = desc("intercept_clients", "Pairs of client and server address, by the result of their access probes.", "verdict")
+	descProbes         = desc("intercept_probes_total", "Access probes sent for clients, and controls sent from the node.", "kind")
+	descProbesAnswered = desc("intercept_probes_answered_total", "Access probes and controls that were answered.", "kind")
+	descBypassed       = desc("intercept_bypassed_total", "UDP queries bypassed or reinjected into the kube-proxy path.", "reason")
+	descPacketsDropped = desc("intercept_dropped_total", "Packets from pods that the datapath dropped.", "reason")
 
-	descActive = desc("intercept_active", "Whether pods' queries to the address are answered at their links (1) or take the ordinary path (0).", "address")
-	descPassed = desc("intercept_passed_total", "Queries left to the ordinary path.", "reason")
-
-	descFlows       = desc("guard_flows", "Flows to watched Services at the last sweep, by the guard's verdict.", "verdict")
-	descDeleted     = desc("guard_deleted_total", "Flows deleted.", "reason")
-	descEarly       = desc("guard_deleted_early_total", "Flows deleted at the news, before the table was read, since the guard knew them.")
-	descKnown       = desc("guard_known_flows", "Flows that are remembered, to be deleted at the news.")
-	descRecreated   = desc("guard_recreated_total", "Flows that were made stale again after the news: kube-proxy's lag.")
-	descSweep       = desc("guard_sweep_duration_seconds", "Duration of a sweep.")
-	descNewsToPurge = desc("guard_news_to_purge_seconds", "Time from news of an endpoint to the deletion of its flows.")
-	descGuardErrors = desc("guard_errors_total", "Operations of the guard that failed.", "op")
-	descGuardState  = desc("guard_state_info", "What the guard is doing; always 1.", "state")
-
-	descCtEntries   = desc("conntrack_entries", "Entries in the connection tracking table.")
-	descCtLimit     = desc("conntrack_limit", "The table's limit.")
-	descCtInsert    = desc("conntrack_insert_failed_total", "Packets dropped because an entry for the same tuple was there already.")
-	descCtEarlyDrop = desc("conntrack_early_drop_total", "Entries evicted because the table was full.")
+	descGuardState   = desc("guard_state_info", "The state of the guard; always 1.", "state")
+	descFlows        = desc("guard_flows", "Flows to guarded Services at the start of the last sweep.", "verdict")
+	descDeleted      = desc("guard_deleted_total", "Flows deleted; none in a dry run.", "reason")
+	descEarly        = desc("guard_deleted_early_total", "Flows deleted from the flow cache, without waiting for a table dump.")
+	descCachedFlows  = desc("guard_cached_flows", "Flows in the flow cache.")
+	descRecreated    = desc("guard_recreated_total", "Flows created to an endpoint after its removal, because kube-proxy lagged.")
+	descSweep        = desc("guard_sweep_duration_seconds", "Duration of a sweep.")
+	descPurgeLatency = desc("guard_purge_latency_seconds", "Time from an endpoint update to the deletion of its flows.")
+	descGuardErrors  = desc("guard_errors_total", "Failed operations of the guard.", "op")
+	descCtEntries    = desc("conntrack_entries", "Entries in the conntrack table.")
+	descCtLimit      = desc("conntrack_limit", "The value of nf_conntrack_max.")
+	descCtInsert     = desc("conntrack_insert_failed_total", "Packets dropped since boot because of a conntrack insertion race.")
+	descCtEarlyDrop  = desc("conntrack_early_drop_total", "Entries evicted since boot because the table was full.")
 )
 
-// Describe sends nothing: the set of metrics depends on what there is (an unchecked
-// collector).
+// Describe sends nothing, because the set of metrics depends on the configuration.
 func (c collector) Describe(chan<- *prometheus.Desc) {}
 
-// Collect sends all metrics.
+// Collect implements [prometheus.Collector].
 func (c collector) Collect(ch chan<- prometheus.Metric) {
-	srv, now := c.srv, c.srv.state.Load()
-	if now.Interceptor != nil {
-		s := now.Interceptor.Status()
-		for _, addr := range s.Servers {
-			gauge(ch, descActive, boolean(s.State.Active() && s.DatapathErr == nil), netip.AddrPortFrom(addr, dnsPort).String())
-		}
-		if d := now.Interceptor.Datapath(); d != nil {
-			for r, n := range d.Stats().BypassedBy {
-				counter(ch, descPassed, n, datapath.Reason(r).String()) //nolint:gosec // an index
-			}
-		}
+	now := c.srv.state.Load()
+	c.collectProcess(ch, now)
+	collectTraffic(ch, new(c.srv.currentTraffic().Totals()))
+	var kernel datapath.Stats
+	if d := now.datapath(); d != nil {
+		kernel = d.Stats()
 	}
-	reasons, _ := srv.opts.Conditions.Get()
-	gauge(ch, descBuildInfo, 1, srv.opts.Version, runtime.Version())
-	gauge(ch, descConfigHash, 1, now.Config.Hash())
-	counter(ch, descReloads, now.Reloads.Succeeded, "success")
-	counter(ch, descReloads, now.Reloads.Failed, "failure")
-	gauge(ch, descRefused, boolean(now.Reloads.Err != nil))
-	gauge(ch, descRestart, boolean(len(now.Reloads.RestartKeys) > 0))
-	gauge(ch, descReady, boolean(len(reasons) == 0))
 	sockets := now.Server.Stats()
 	if now.Interceptor != nil {
 		sockets = now.Interceptor.ListenerStats()
+		collectInterception(ch, now.Interceptor.Status(), &kernel)
 	}
-	collectResolver(ch, now.Resolver.Stats(), sockets)
+	collectResolver(ch, now.Resolver.Stats(), sockets, &kernel)
 	collectCache(ch, now.Cache.Stats())
 	collectUpstream(ch, now.Forwarder.Stats())
 	for name := range now.Unhealthy {
-		gauge(ch, descSick, 1, name)
-	}
-	if now.Watcher != nil {
-		gauge(ch, descSnapshotAge, now.Watcher.Stats().Age.Seconds())
-		gauge(ch, descAwaited, boolean(now.NoUpstream != nil || len(now.Service) == 0 && now.Config.Intercept.Mode == config.InterceptClusterIP))
-		gauge(ch, descNodeInDoubt, boolean(now.NodeNameMismatch))
+		gauge(ch, descUpEndpoint, 1, name)
 	}
 	if now.Guard != nil {
 		collectGuard(ch, now.Guard.Stats())
@@ -177,28 +170,79 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats, sockets server.Stats) {
-	for t, n := range s.Queries {
-		counter(ch, descQueries, n, resolver.Transport(t).String()) //nolint:gosec // an index
+func (c collector) collectProcess(ch chan<- prometheus.Metric, now *State) {
+	reasons, _ := c.srv.opts.Conditions.Get()
+	gauge(ch, descBuildInfo, 1, c.srv.opts.Version, runtime.Version())
+	gauge(ch, descReady, boolean(len(reasons) == 0))
+	gauge(ch, descConfigHash, 1, now.Config.Hash())
+	counter(ch, descReloads, now.Reloads.Succeeded, "success")
+	counter(ch, descReloads, now.Reloads.Failed, "failure")
+	gauge(ch, descReloadOK, boolean(now.Reloads.Err == nil))
+	gauge(ch, descRestart, boolean(len(now.Reloads.RestartKeys) > 0))
+	if now.Watcher != nil {
+		gauge(ch, descSnapshotAge, now.Watcher.Stats().Age.Seconds())
+		gauge(ch, descServiceUnknown, boolean(now.NoUpstream != nil || len(now.Service) == 0 && now.Interceptor != nil))
+		gauge(ch, descNodeMismatch, boolean(now.NodeNameMismatch))
 	}
-	for rcode := range resolver.NumRcodes {
-		var n uint64
-		for _, bySource := range s.Responses {
-			n += bySource[rcode]
-		}
-		name, ok := dns.RcodeToString[rcode]
-		switch {
-		case rcode == dns.RcodeBadVers:
-			name = "BADVERS" // miekg/dns has BADSIG under the same number
-		case !ok:
-			name = strconv.Itoa(rcode)
-		}
-		if n > 0 || rcode <= dns.RcodeRefused {
-			counter(ch, descResponses, n, name)
+}
+
+func collectTraffic(ch chan<- prometheus.Metric, t *traffic.Totals) {
+	// These are exported from 0, because rate() misses the first increase of a new series.
+	common := []int{dns.RcodeSuccess, dns.RcodeNameError, dns.RcodeServerFailure, dns.RcodeRefused}
+	for source := range traffic.NumSources {
+		for rcode, n := range t.Responses[source] {
+			if n > 0 || source != traffic.Local && slices.Contains(common, rcode) {
+				counter(ch, descResponses, n, traffic.RcodeName(rcode), source.String())
+			}
 		}
 	}
+	counter(ch, descUnanswered, t.Node.Unanswered)
+	durations(ch, descDuration, t.Node.Latency)
+	for w, c := range t.Workloads {
+		counter(ch, descWorkloadQueries, c.Queries, w.Namespace, w.Name)
+		counter(ch, descWorkloadUnanswered, c.Unanswered, w.Namespace, w.Name)
+		other := c.Responses()
+		for _, rcode := range common {
+			counter(ch, descWorkloadResponses, c.Rcodes[rcode], w.Namespace, w.Name, traffic.RcodeName(rcode))
+			other -= c.Rcodes[rcode]
+		}
+		counter(ch, descWorkloadResponses, other, w.Namespace, w.Name, "other")
+		buckets := c.Latency.Cumulative() // one per decade is enough, and each costs a series per workload
+		maps.DeleteFunc(buckets, func(le float64, _ uint64) bool { return !slices.Contains([]float64{0.001, 0.01, 0.1, 1}, le) })
+		ch <- prometheus.MustNewConstHistogram(descWorkloadDuration, c.Latency.Count(), c.Latency.Sum.Seconds(), buckets, w.Namespace, w.Name)
+	}
+}
+
+func collectInterception(ch chan<- prometheus.Metric, s intercept.Status, kernel *datapath.Stats) {
+	gauge(ch, descInterceptState, 1, s.State.String())
+	for _, addr := range s.Servers {
+		gauge(ch, descActive, boolean(s.State.Active() && s.DatapathErr == nil), netip.AddrPortFrom(addr, dnsPort).String())
+	}
+	clients := map[intercept.Verdict]float64{intercept.Unknown: 0, intercept.Allowed: 0, intercept.Denied: 0}
+	for _, c := range s.Clients {
+		clients[c.Verdict]++
+	}
+	for verdict, n := range clients {
+		gauge(ch, descClients, n, verdict.String())
+	}
+	counter(ch, descProbes, s.Probes.Probes, "client")
+	counter(ch, descProbes, s.Probes.Controls, "control")
+	counter(ch, descProbesAnswered, s.Probes.ProbesAnswered, "client")
+	counter(ch, descProbesAnswered, s.Probes.ControlsAnswered, "control")
+	for r := range datapath.NumReasons {
+		counter(ch, descBypassed, kernel.BypassedBy[r], r.String())
+	}
+	for r := range datapath.NumDropReasons {
+		counter(ch, descPacketsDropped, kernel.Dropped[r], r.String())
+	}
+}
+
+func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats, sockets server.Stats, kernel *datapath.Stats) {
+	s.Hits[resolver.HitPositive] += kernel.Positive
+	s.Hits[resolver.HitNegative] += kernel.NoData + kernel.NXDomain
+	counter(ch, descQueries, s.Queries[resolver.UDP]+kernel.Positive+kernel.NoData+kernel.NXDomain, "udp")
+	counter(ch, descQueries, s.Queries[resolver.TCP], "tcp")
 	counter(ch, descDropped, s.Dropped)
-	ch <- prometheus.MustNewConstHistogram(descDuration, s.Duration.Count(), s.Duration.Sum.Seconds(), s.Duration.Cumulative())
 	counter(ch, descShed, sockets.RejectedTotal, "tcp_connections")
 	counter(ch, descShed, sockets.RejectedClient, "tcp_client")
 	for reason, n := range s.Shed {
@@ -247,10 +291,11 @@ func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats) {
 			counter(ch, descUpFailures, n, name, upstream.Reason(r).String()) //nolint:gosec // an index
 		}
 		counter(ch, descUpMismatch, sum.Mismatched, name)
-		ch <- prometheus.MustNewConstHistogram(descUpDuration, sum.Latency.Count(), sum.Latency.Sum.Seconds(), sum.Latency.Cumulative(), name)
+		durations(ch, descUpDuration, sum.Latency, name)
 	}
 	counter(ch, descUpHedges, s.Hedges)
 	counter(ch, descUpRetries, s.Retries)
+	counter(ch, descUpRescued, s.Rescued)
 	counter(ch, descUpResends, s.Resends)
 	counter(ch, descUpFallbacks, s.Fallbacks)
 	for k, n := range s.Denied {
@@ -266,10 +311,10 @@ func collectGuard(ch chan<- prometheus.Metric, s ctguard.Stats) {
 		counter(ch, descDeleted, s.Deleted[r], r.String())
 	}
 	counter(ch, descEarly, s.DeletedFromCache)
-	gauge(ch, descKnown, float64(s.Cached))
+	gauge(ch, descCachedFlows, float64(s.Cached))
 	counter(ch, descRecreated, s.Recreated)
-	ch <- prometheus.MustNewConstHistogram(descSweep, s.SweepDuration.Count(), s.SweepDuration.Sum.Seconds(), s.SweepDuration.Cumulative())
-	ch <- prometheus.MustNewConstHistogram(descNewsToPurge, s.PurgeLatency.Count(), s.PurgeLatency.Sum.Seconds(), s.PurgeLatency.Cumulative())
+	durations(ch, descSweep, s.SweepDuration)
+	durations(ch, descPurgeLatency, s.PurgeLatency)
 	for _, op := range ctguard.Ops() {
 		counter(ch, descGuardErrors, s.Errors[op], string(op))
 	}
@@ -284,18 +329,8 @@ func gauge(ch chan<- prometheus.Metric, d *prometheus.Desc, v float64, labels ..
 	ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 }
 
-// histogram sends a histogram of durations whose counts are by bucket, the last
-// being above all bounds.
-func histogram(ch chan<- prometheus.Metric, d *prometheus.Desc, bounds []time.Duration, counts []uint64, sum time.Duration, labels ...string) {
-	buckets := make(map[float64]uint64, len(bounds))
-	total := uint64(0)
-	for i, n := range counts {
-		total += n
-		if i < len(bounds) {
-			buckets[bounds[i].Seconds()] = total
-		}
-	}
-	ch <- prometheus.MustNewConstHistogram(d, total, sum.Seconds(), buckets, labels...)
+func durations(ch chan<- prometheus.Metric, d *prometheus.Desc, h histogram.Histogram, labels ...string) {
+	ch <- prometheus.MustNewConstHistogram(d, h.Count(), h.Sum.Seconds(), h.Cumulative(), labels...)
 }
 
 func boolean(b bool) float64 {

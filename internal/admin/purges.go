@@ -70,7 +70,7 @@ func (l *PurgeLog) Record(p ctguard.Purge) {
 	}
 	l.counts[purgeKind{p.Frontend.Service, p.Flow.Reply.Src, p.Reason, p.DryRun}]++
 	if !p.DryRun && p.Reason.Gone() {
-		l.last = append(l.last[max(0, len(l.last)+1-keptPurges):], purgedFlow{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()})
+		l.last = appendLast(l.last, purgedFlow{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()}, keptPurges)
 	}
 }
 

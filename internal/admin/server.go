@@ -11,7 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/singleflight"
+
 	"github.com/dnsguard/dnsguard/internal/status"
+	"github.com/dnsguard/dnsguard/internal/traffic"
 )
 
 const (
@@ -20,8 +23,6 @@ const (
 	// listenRetry is the interval between attempts to bind a socket that is in use: by a
 	// terminating dnsguard, or by NodeLocal DNSCache, which has the same metrics port.
 	listenRetry = time.Second
-	// sampleInterval is how often counters are sampled for the status page.
-	sampleInterval = 2 * time.Second
 
 	dnsPort = 53
 )
@@ -43,23 +44,30 @@ type Server struct {
 	started time.Time
 	state   atomic.Pointer[State]
 	dnsPods sync.Map // netip.AddrPort to namespace/name; see EndpointName
-	lookups lookups
 
-	statusMu   sync.Mutex // held while a status is gathered
-	lastStatus *status.Status
-	hour       []status.Minute
-	counted    status.Minute
-	countedAt  time.Time
+	traffic     *traffic.Recorder
+	queries     queryLog
+	hour        atomic.Pointer[[]status.Minute]
+	statusCalls singleflight.Group
+
+	kernelMu   sync.Mutex // serializes reads of the datapath's counters and events
+	eventsLost uint64
 }
 
 // NewServer returns a server that does not listen yet.
 func NewServer(o Options) *Server {
-	return &Server{Purges: &PurgeLog{log: o.Log}, opts: o, started: time.Now(), countedAt: time.Now(), lookups: lookups{watchers: map[*lookupWatcher]bool{}}}
+	srv := &Server{Purges: &PurgeLog{log: o.Log}, opts: o, started: time.Now(), traffic: traffic.NewRecorder()}
+	srv.hour.Store(new([]status.Minute))
+	return srv
 }
 
 // Publish replaces the state that handlers report.
 func (srv *Server) Publish(s *State) {
-	if old := srv.state.Swap(s); s.Cluster.Guard == nil || old != nil && old.Cluster == s.Cluster {
+	if old := srv.state.Swap(s); old != nil && old.Cluster == s.Cluster && old.Search == s.Search {
+		return
+	}
+	srv.traffic.SetCluster(s.trafficCluster())
+	if s.Cluster.Guard == nil {
 		return
 	}
 	for _, service := range s.Cluster.Guard.Services {
@@ -98,11 +106,7 @@ func (srv *Server) Start() (stop func()) {
 			srv.serve(ctx, "control", srv.handler(metrics, true), func() (net.Listener, error) { return listenControl(ctx, cfg.Control) })
 		})
 	}
-	running.Go(func() {
-		for sleep(ctx, sampleInterval) {
-			srv.countMinute()
-		}
-	})
+	running.Go(func() { srv.trackTraffic(ctx) })
 	return func() {
 		cancel()
 		running.Wait()

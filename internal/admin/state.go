@@ -8,6 +8,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
+	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
@@ -23,12 +24,15 @@ type State struct {
 	Reloads Reloads
 
 	Resolver  *resolver.Resolver
+	Search    *resolver.Search
 	Server    *server.Server
 	Cache     *cache.Cache
 	Forwarder *upstream.Forwarder
 	Listening []netip.AddrPort
 
-	Interceptor *intercept.Interceptor // nil with intercept.mode none
+	Interceptor   *intercept.Interceptor // nil with intercept.mode none
+	Cilium        bool                   // Cilium is the node's CNI
+	CorefileFound bool
 
 	Guard     *ctguard.Guard   // nil if disabled
 	Conntrack *ctnetlink.Table // nil if the guard is disabled
@@ -85,4 +89,12 @@ func (s *State) clientFilter(text string) func(client netip.Addr, pod string) bo
 		return func(_ netip.Addr, pod string) bool { return pod == text }
 	}
 	return func(_ netip.Addr, pod string) bool { return strings.Contains(pod, text) }
+}
+
+// datapath returns the loaded datapath, or nil.
+func (s *State) datapath() *datapath.Datapath {
+	if s.Interceptor == nil {
+		return nil
+	}
+	return s.Interceptor.Datapath()
 }

@@ -3,7 +3,9 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -11,153 +13,102 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/intercept"
+	"github.com/dnsguard/dnsguard/internal/probe"
 	"github.com/dnsguard/dnsguard/internal/status"
-	"github.com/dnsguard/dnsguard/resolver"
-	"github.com/dnsguard/dnsguard/resolver/upstream"
+	"github.com/dnsguard/dnsguard/internal/traffic"
+	"github.com/dnsguard/dnsguard/iptables"
 )
 
 const (
-	// statusWindow is how long a status counts look-ups and waits for probes.
-	statusWindow = 700 * time.Millisecond
-	// probesEach go to each DNS pod, probePause apart.
-	probesEach = 5
-	probePause = 20 * time.Millisecond
-	// busiest is how many clients and names a status lists.
-	busiest = 10
-	// freedFor is how long a status names a client whose flow the guard has deleted.
-	freedFor = 10 * time.Minute
-	// manyQueries without an answer: a pod that has just started has fewer.
-	manyQueries = 3
-	// waitingFor is how long a status names a client that gets no answers.
-	waitingFor = 5 * time.Minute
+	// The DNS Service and each of its pods get probeCount probes, probeInterval apart.
+	probeCount    = 5
+	probeInterval = 20 * time.Millisecond
+	probeTimeout  = 700 * time.Millisecond
+	// purgeRetention is how long the status mentions a purged flow.
+	purgeRetention = 10 * time.Minute
 )
 
-// status gathers the facts, and judges them. It probes all DNS pods, so callers that wait for a
-// status under way share its result.
+// status gathers and diagnoses the node's status. It probes every DNS pod and dumps the conntrack
+// table, so concurrent callers share one result.
 func (srv *Server) status() *status.Status {
-	asked := time.Now()
-	srv.statusMu.Lock()
-	defer srv.statusMu.Unlock()
-	if srv.lastStatus != nil && srv.lastStatus.Time.After(asked) {
-		return srv.lastStatus
-	}
-	ctx := context.Background() // other callers may wait for the result
-	now := srv.state.Load()
-	s := &status.Status{
-		Node: now.NodeName, DryRun: now.Config.Guard.DryRun, Hour: srv.hour,
-	}
-	var looking sync.WaitGroup
-	looking.Go(func() { srv.countLookups(s, now) })
-	srv.probeDNS(ctx, s, now)
-	looking.Wait()
-	srv.addFlows(ctx, s, now)
-	srv.addFacts(s, now)
-	failed, _ := srv.lookups.last()
-	for _, l := range failed {
-		s.Failures = append(s.Failures, now.present(l))
-	}
-	s.Time = time.Now()
-	s.Findings = status.Judge(s)
-	s.Judgement, s.Severity = s.Findings[0].Text, s.Findings[0].Severity
-	srv.lastStatus = s
-	return s
-}
-
-// countLookups counts who asks, and what, for a while.
-func (srv *Server) countLookups(s *status.Status, now *State) {
-	w, end := srv.lookups.watch()
-	defer end()
-	clients, names := map[string]int{}, map[string]int{}
-	for over := time.After(statusWindow); ; {
-		select {
-		case l := <-w.lookups:
-			line := now.present(l)
-			clients[line.Asker()]++
-			names[line.Name+" "+line.Type]++
-		case <-over:
-			s.Clients, s.Names = most(clients), most(names)
-			return
+	shared, _, _ := srv.statusCalls.Do("", func() (any, error) {
+		ctx, now := context.Background(), srv.state.Load()
+		s := &status.Status{Node: now.NodeName, Cilium: now.Cilium, DryRun: now.Config.Guard.DryRun}
+		now.addDNSPods(ctx, s)
+		srv.addTraffic(s, now)
+		now.addUpstreams(s)
+		if now.Interceptor != nil {
+			now.addInterception(s)
 		}
-	}
+		if now.Guard != nil {
+			srv.addGuard(ctx, s, now)
+		}
+		srv.addProcess(s, now)
+		s.Time = time.Now()
+		s.Diagnose()
+		return s, nil
+	})
+	return shared.(*status.Status)
 }
 
-// most returns the highest counts, descending.
-func most(counts map[string]int) []status.Count {
-	all := make([]status.Count, 0, len(counts))
-	for name, n := range counts {
-		all = append(all, status.Count{Name: name, Count: n})
-	}
-	slices.SortFunc(all, func(a, b status.Count) int { return cmp.Or(b.Count-a.Count, cmp.Compare(a.Name, b.Name)) })
-	return all[:min(len(all), busiest)]
-}
-
-// probeDNS probes the DNS Service and its pods, where the guard watches them.
-func (srv *Server) probeDNS(ctx context.Context, s *status.Status, now *State) {
-	if now.Cluster.Guard == nil || len(now.Service) == 0 {
+// addDNSPods probes the DNS Service and its serving endpoints, in the cluster's primary IP family.
+func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
+	service := s.Cluster.DNS
+	if service == nil || len(s.Service) == 0 || len(service.Endpoints) == 0 && !service.EndpointsCurrent {
 		return
 	}
-	name := now.Config.Kubernetes.DNSService.String()
-	i := slices.IndexFunc(now.Cluster.Guard.Services, func(s ctguard.Service) bool { return s.Name == name })
-	if i < 0 {
-		return
-	}
-	s.Service = &status.DNSPod{Name: name, Address: netip.AddrPortFrom(now.Service[0], dnsPort).String()}
-	for _, p := range now.Cluster.Guard.Services[i].Ports {
-		for _, e := range p.Endpoints {
-			known := slices.ContainsFunc(s.DNSPods, func(d status.DNSPod) bool { return d.Name == e.Pod && e.Pod != "" })
-			if e.Serving && !known { // of two families one tells enough
-				s.DNSPods = append(s.DNSPods, status.DNSPod{Name: cmp.Or(e.Pod, e.Addr.String()), Address: e.Addr.String()})
-			}
+	clusterIP := s.Service[0]
+	out.Service = &status.DNSPod{Name: s.Config.Kubernetes.DNSService.String(), Address: netip.AddrPortFrom(clusterIP, dnsPort).String()}
+	for _, e := range service.Endpoints {
+		if name := cmp.Or(e.Pod, e.Addr.String()); e.Serving && e.Addr.Addr().Is4() == clusterIP.Is4() {
+			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: name, Address: e.Addr.String(), Unhealthy: s.Unhealthy[name]})
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, statusWindow)
-	defer cancel()
+	var prober probe.Prober
+	prober.Zone, _ = dnswire.ParseName(s.Config.ClusterDomain) // validated with the configuration
+	if s.Interceptor != nil {
+		prober.Dial = (&net.Dialer{Control: iptables.Exempt}).DialContext // or our own cache would answer
+	}
 	var probing sync.WaitGroup
-	probing.Go(func() { probePod(ctx, s.Service, now.Config.ClusterDomain) })
-	for i := range s.DNSPods {
-		probing.Go(func() { probePod(ctx, &s.DNSPods[i], now.Config.ClusterDomain) })
+	probing.Go(func() { probePod(ctx, prober, out.Service) })
+	for i := range out.DNSPods {
+		probing.Go(func() { probePod(ctx, prober, &out.DNSPods[i]) })
 	}
 	probing.Wait()
 }
 
-// probePod asks for the SOA of the cluster's domain, which a DNS pod answers without asking others.
-func probePod(ctx context.Context, p *status.DNSPod, domain string) {
+func probePod(ctx context.Context, prober probe.Prober, p *status.DNSPod) {
 	type result struct {
-		sent  bool
-		reply *dns.Msg
+		rcode uint16
+		err   error
 		took  time.Duration
 	}
-	results := make(chan result, probesEach)
-	for i := range probesEach {
-		time.AfterFunc(time.Duration(i)*probePause, func() {
-			c := &dns.Client{Timeout: statusWindow}
-			conn, err := c.DialContext(ctx, p.Address)
-			if err != nil {
-				results <- result{} // trouble of this node
-				return
-			}
-			defer func() { _ = conn.Close() }()
-			m := new(dns.Msg).SetQuestion(dns.Fqdn(domain), dns.TypeSOA)
-			m.CheckingDisabled = true // the kernel answers no such query, so the Service must
-			reply, took, _ := c.ExchangeWithConnContext(ctx, m, conn)
-			results <- result{true, reply, took}
+	results := make(chan result, probeCount)
+	for i := range probeCount {
+		time.AfterFunc(time.Duration(i)*probeInterval, func() {
+			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+			defer cancel()
+			start := time.Now()
+			rcode, err := prober.Probe(ctx, "udp", netip.MustParseAddrPort(p.Address))
+			results <- result{rcode, err, time.Since(start)}
 		})
 	}
 	var latencies []time.Duration
-	for range probesEach {
+	for range probeCount {
 		r := <-results
-		if r.sent {
+		if !errors.Is(r.err, probe.ErrNotSent) { // a local failure says nothing about the pod
 			p.Probes++
 		}
-		if r.reply == nil {
+		if r.err != nil {
 			continue
 		}
 		latencies = append(latencies, r.took)
-		if r.reply.Rcode != dns.RcodeSuccess {
+		if r.rcode != dns.RcodeSuccess {
 			p.Errors++
-			p.Rcode = dns.RcodeToString[r.reply.Rcode]
+			p.Rcode = traffic.RcodeName(int(r.rcode))
 		}
 	}
 	if p.Answers = len(latencies); p.Answers > 0 {
@@ -166,124 +117,122 @@ func probePod(ctx context.Context, p *status.DNSPod, domain string) {
 	}
 }
 
-// addFlows adds what guard and tap know of DNS pods and of their clients.
-func (srv *Server) addFlows(ctx context.Context, s *status.Status, now *State) {
-	name := now.clientName
-	if now.Interceptor != nil {
-		for _, c := range now.Interceptor.Status().Clients {
-			if c.Verdict == intercept.Denied {
-				s.Unanswered = append(s.Unanswered, name(c.Client))
-			}
-		}
+func (srv *Server) addTraffic(s *status.Status, now *State) {
+	s.Workloads, s.Hour = srv.workloads(), *srv.hour.Load()
+	total := srv.traffic.Totals().Node
+	s.Saved.Hits, s.Saved.Stale = total.Hits(), total.Sources[traffic.Stale]
+	for _, e := range slices.Backward(srv.queries.failures()) {
+		s.Failures = append(s.Failures, now.lookup(e))
 	}
-	if now.Guard == nil {
-		return
+	c := now.Cache.Stats()
+	s.AddFact("cache", "%d entries, %.1f of %.0f MiB", c.Entries(), float64(c.Bytes)/(1<<20), float64(c.Size)/(1<<20))
+}
+
+func (s *State) addUpstreams(out *status.Status) {
+	stats := s.Forwarder.Stats()
+	out.Saved.Retries = stats.Rescued
+	for i := range stats.Paths {
+		p := &stats.Paths[i]
+		rtt := cmp.Or(p.RTT, p.ExternalRTT)
+		state := fmt.Sprintf("round trip %.2f ms", 1000*rtt.Seconds())
+		switch {
+		case p.Queries == 0:
+			continue
+		case !p.Up:
+			state = "not responding"
+			if out.Service == nil || !slices.Contains(s.Service, p.Server.Addr()) { // the Service has been probed
+				out.Down = append(out.Down, fmt.Sprintf("%v/%v", p.Server, p.Transport))
+			}
+		case rtt == 0:
+			state = "no response yet"
+		default:
+			out.AnyUp = true
+		}
+		out.AddFact("upstream", "%v/%v: %d queries, %s", p.Server, p.Transport, p.Queries, state)
+	}
+}
+
+func (s *State) addInterception(out *status.Status) {
+	i := s.Interceptor.Status()
+	switch i.State {
+	case intercept.Off:
+		out.NotIntercepting = i.Reason.Error()
+	case intercept.CutOff:
+		out.NodeCutOff = true
+	default: // a readiness reason, if anything
+	}
+	attached := 0
+	if d := s.datapath(); d != nil {
+		attached = len(slices.DeleteFunc(slices.Clone(d.Links()), func(l datapath.Link) bool { return l.State != datapath.LinkAttached }))
+	}
+	out.AddFact("interception", "%v: %v, attached to %d pod interfaces", i.State, i.Servers, attached)
+	if i.State.Active() && !s.CorefileFound {
+		out.AddFact("Corefile", "not mounted; assuming that all clients get the same answers")
+	}
+}
+
+// addGuard adds what the guard and the conntrack table show about DNS pods and their clients.
+func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
+	stats := now.Guard.Stats()
+	for _, n := range stats.Deleted {
+		s.Saved.Purged += n
 	}
 	pods := map[string]*status.DNSPod{}
 	for i := range s.DNSPods {
 		p := &s.DNSPods[i]
+		p.Answered = slices.Contains(stats.Answered, netip.MustParseAddrPort(p.Address))
 		pods[p.Name] = p
 	}
-	for _, at := range now.Guard.Stats().Answered {
-		if p := pods[srv.EndpointName(at)]; p != nil {
-			p.Answered = true
-		}
+	flows, err := now.Guard.Flows(ctx)
+	if err != nil {
+		s.AddFact("warning", "%v", err)
 	}
-	for name, rcode := range now.Unhealthy {
-		if p := pods[name]; p != nil {
-			p.Sick = rcode
-		}
-	}
-	own := now.NodeAddrs // each question of ours has a flow of its own
-	flows, _ := now.Guard.Flows(ctx)
+	podFlows := false
 	for _, f := range flows {
-		client, endpoint := f.Flow.Orig.Src.Addr(), f.Flow.Reply.Src
-		if p := pods[srv.EndpointName(endpoint)]; p != nil {
+		client, endpoint := f.Flow.Orig.Src.Addr(), srv.EndpointName(f.Flow.Reply.Src)
+		fromPod := !slices.Contains(now.NodeAddrs, client) // the node's flows are mostly our own single queries
+		podFlows = podFlows || fromPod && f.Flow.Reply.Src != f.Flow.Orig.Dst
+		if p := pods[endpoint]; p != nil {
 			p.Flows++
 			s.Service.Flows++
-			if !f.Flow.SeenReply && !slices.Contains(own, client) {
+			if fromPod && !f.Flow.SeenReply {
 				p.Waiting++
 			}
 		}
-		if f.Reason.Gone() && !slices.Contains(own, client) {
-			s.Pinned = append(s.Pinned, status.Pinned{Client: name(client), Endpoint: srv.EndpointName(endpoint)})
+		if fromPod && f.Reason.Gone() {
+			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(client), Endpoint: endpoint})
 		}
 	}
 	for _, f := range srv.Purges.recent() {
-		if !slices.Contains(own, f.client) && time.Since(f.at) < freedFor {
-			s.Pinned = append(s.Pinned, status.Pinned{Client: name(f.client), Endpoint: srv.EndpointName(f.endpoint), Freed: f.at})
+		if !slices.Contains(now.NodeAddrs, f.client) && time.Since(f.at) < purgeRetention {
+			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.client), Endpoint: srv.EndpointName(f.endpoint), Purged: f.at})
 		}
+	}
+	if now.Cilium && !podFlows {
+		s.AddFact("guard", "inactive for pods: none of their DNS flows is in conntrack, as Cilium translates Services in eBPF")
+	} else {
+		s.AddFact("guard", "%s: %s", stats.State, stats.State.Message())
+	}
+	if len(stats.Unresponsive) > 0 {
+		s.AddFact("guard", "unresponsive endpoints: %v", stats.Unresponsive)
 	}
 }
 
-// addFacts adds what there is to tell of each part.
-func (srv *Server) addFacts(s *status.Status, now *State) {
-	add := func(name, format string, args ...any) {
-		s.Facts = append(s.Facts, status.Fact{Name: name, Text: fmt.Sprintf(format, args...)})
-	}
-	rs, cs := now.Resolver.Stats(), now.Cache.Stats()
-	queries := rs.Queries[resolver.UDP] + rs.Queries[resolver.TCP]
-	add("queries", "%d, %d%% of them answered from the cache", queries, 100*(queries-min(queries, rs.Misses))/max(1, queries))
-	add("cache", "%d answers, %.1f of %.0f MiB", cs.Entries(), float64(cs.Bytes)/(1<<20), float64(cs.Size)/(1<<20))
-	for _, p := range now.Forwarder.Stats().Paths {
-		s.AnyUp = s.AnyUp || p.Up && p.RTT > 0
-		if p.Transport == upstream.UDP && !p.Up {
-			s.Down = append(s.Down, p.Server.String())
-		}
-		if p.Queries > 0 {
-			how := fmt.Sprintf("round trip %.2f ms", 1000*p.RTT.Seconds())
-			switch {
-			case !p.Up:
-				how = "does not answer"
-			case p.RTT == 0:
-				how = "no answer yet"
-			}
-			add("upstream", "%v over %v: %d questions, %s", p.Server, p.Transport, p.Queries, how)
-		}
-	}
-	if now.Interceptor != nil {
-		i := now.Interceptor.Status()
-		add("intercept", "%v: %v", i.Servers, i.State)
-	}
-	if now.Guard != nil {
-		g := now.Guard.Stats()
-		add("guard", "%s: %s", g.State, g.State.Message())
-		if len(g.Unresponsive) > 0 {
-			add("believed dead", "%v", g.Unresponsive)
+func (srv *Server) addProcess(s *status.Status, now *State) {
+	if now.Conntrack != nil {
+		if u, err := now.Conntrack.Usage(); err == nil && u.Limit > 0 {
+			s.ConntrackFull = u.Entries >= u.Limit-u.Limit/100 // entries expire all the time
+			s.AddFact("conntrack", "%d of %d entries", u.Entries, u.Limit)
 		}
 	}
 	for _, addr := range now.Listening {
-		add("listen", "%v", addr)
+		s.AddFact("listen", "%v", addr)
 	}
-	add("configuration", "%s", now.Config.Hash())
-	add("version", "%s, up for %v", srv.opts.Version, time.Since(srv.started).Round(time.Second))
+	s.AddFact("configuration", "%s", now.Config.Hash())
+	s.AddFact("version", "%s, up for %v", srv.opts.Version, time.Since(srv.started).Round(time.Second))
 	var warnings []string
 	s.Reasons, warnings = srv.opts.Conditions.Get()
 	for _, text := range warnings {
-		add("warning", "%s", text)
+		s.AddFact("warning", "%s", text)
 	}
-}
-
-const (
-	minutes = 60
-	// countEvery is a minute, less what the ticks of the loop may differ by.
-	countEvery = time.Minute - sampleInterval/2
-)
-
-// countMinute adds a minute to the last hour, if one is over.
-func (srv *Server) countMinute() {
-	srv.statusMu.Lock()
-	defer srv.statusMu.Unlock()
-	if time.Since(srv.countedAt) < countEvery {
-		return
-	}
-	st, before := srv.state.Load().Resolver.Stats(), srv.counted
-	now := status.Minute{Queries: st.Queries[resolver.UDP] + st.Queries[resolver.TCP], Misses: st.Misses, Wait: st.Duration.Sum.Seconds()}
-	_, now.Failures = srv.lookups.last()
-	srv.counted, srv.countedAt = now, time.Now()
-	misses := now.Misses - before.Misses
-	srv.hour = append(slices.Clone(srv.hour[max(0, len(srv.hour)+1-minutes):]), status.Minute{
-		Queries: now.Queries - before.Queries, Misses: misses, Failures: now.Failures - before.Failures,
-		Wait: (now.Wait - before.Wait) / float64(max(1, misses)),
-	})
 }

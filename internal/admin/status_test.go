@@ -2,6 +2,7 @@ package admin
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,13 +15,13 @@ import (
 	"github.com/dnsguard/dnsguard/internal/status"
 )
 
-// TestStatusRollOut: a client is not pinned to a DNS pod that terminates, and whose flow is idle: the
-// guard deletes that in every roll-out.
-func TestStatusRollOut(t *testing.T) {
+// Only a flow to a removed endpoint counts as pinned, not an idle one to a terminating pod, which
+// the guard deletes in every rollout.
+func TestStatusFlows(t *testing.T) {
 	vip, client := netip.MustParseAddrPort("10.96.0.10:53"), netip.MustParseAddrPort("10.244.1.1:4000")
-	leaving, gone, next := netip.MustParseAddrPort("10.244.0.2:53"), netip.MustParseAddrPort("10.244.0.3:53"), netip.MustParseAddrPort("10.244.0.4:53")
+	terminating, gone, next := netip.MustParseAddrPort("10.244.0.2:53"), netip.MustParseAddrPort("10.244.0.3:53"), netip.MustParseAddrPort("10.244.0.4:53")
 	table := new(ctguardtest.Table)
-	for _, endpoint := range []netip.AddrPort{leaving, gone} {
+	for _, endpoint := range []netip.AddrPort{terminating, gone} {
 		table.Set(ctguard.Flow{
 			Proto: unix.IPPROTO_UDP, Orig: ctguard.Tuple{Src: client, Dst: vip}, Reply: ctguard.Tuple{Src: endpoint, Dst: client},
 			Remaining: 50 * time.Second, Assured: true,
@@ -33,7 +34,7 @@ func TestStatusRollOut(t *testing.T) {
 	}
 	now.Guard.Update(&ctguard.Snapshot{Services: []ctguard.Service{{
 		Name: "kube-system/kube-dns", Addrs: []netip.Addr{vip.Addr()},
-		Ports: []ctguard.Port{{Port: 53, Endpoints: []ctguard.Endpoint{{Addr: leaving, Serving: true, Terminating: true}, {Addr: next, Serving: true}}}},
+		Ports: []ctguard.Port{{Port: 53, Endpoints: []ctguard.Endpoint{{Addr: terminating, Serving: true, Terminating: true}, {Addr: next, Serving: true}}}},
 	}}})
 	flows, err := now.Guard.Flows(t.Context())
 	if err != nil || len(flows) != 2 {
@@ -43,12 +44,22 @@ func TestStatusRollOut(t *testing.T) {
 		srv.Purges.Record(ctguard.Purge{Decision: f})
 	}
 	s := new(status.Status)
-	srv.addFlows(t.Context(), s, now)
+	srv.addGuard(t.Context(), s, now)
 	for i := range s.Pinned {
-		s.Pinned[i].Freed = time.Time{}
+		s.Pinned[i].Purged = time.Time{}
 	}
 	pinned := status.Pinned{Client: client.Addr().String(), Endpoint: gone.String()}
-	if diff := cmp.Diff([]status.Pinned{pinned, pinned}, s.Pinned); diff != "" { // it is, and it was
+	if diff := cmp.Diff([]status.Pinned{pinned, pinned}, s.Pinned); diff != "" { // in the table, and purged
 		t.Error(diff)
+	}
+
+	// Under Cilium, the node's own flows must not make the guard look effective.
+	now.Cilium = true
+	for _, nodeAddrs := range [][]netip.Addr{nil, {client.Addr()}} {
+		now.NodeAddrs, s.Facts = nodeAddrs, nil
+		srv.addGuard(t.Context(), s, now)
+		if got := s.Facts[0].Text; strings.HasPrefix(got, "inactive for pods") != (nodeAddrs != nil) {
+			t.Errorf("node addresses %v: guard is %q", nodeAddrs, got)
+		}
 	}
 }

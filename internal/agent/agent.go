@@ -237,6 +237,7 @@ func (a *agent) publish() {
 		Reloads: a.reloads,
 
 		Resolver:  a.resolver,
+		Search:    a.resolverSettings.Search,
 		Server:    a.server,
 		Cache:     a.cache,
 		Forwarder: a.forwarder,

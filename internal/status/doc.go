@@ -1,14 +1,13 @@
-// Package status judges the DNS of a node: is it fine, and if not, whose fault is it and what
-// helps?
+// Package status diagnoses DNS on a node: which workloads are affected, why, and what to do.
 //
-// The daemon gathers the facts into a [Status], [Judge] turns them into findings, and [Status.WriteText] and
-// [Status.WriteHTML] show both to a person. The package knows nothing of where the facts come
-// from, and keeps no state.
+// The daemon gathers observations into a [Status]. [Status.Diagnose] derives findings from them,
+// and [Status.WriteText] and [Status.WriteHTML] render both. The package does no I/O of its own
+// and keeps no state.
 //
 // # Invariants
 //
-//   - Each finding names the culprit and what to do about it.
-//   - Only an answer that is missing where others get theirs is a fault of its pod: a
-//     NetworkPolicy may keep the probes of this node away from all of them.
-//   - JSON fields are added, not renamed.
+//   - A finding states what was observed. A cause that was not observed, such as a
+//     NetworkPolicy, is only suggested as something to check.
+//   - A lost probe alone does not blame a DNS pod: a policy may admit pods but not the node.
+//   - Causes are listed before the symptoms of the same severity.
 package status

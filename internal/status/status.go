@@ -1,104 +1,106 @@
 package status
 
-import "time"
+import (
+	"cmp"
+	"fmt"
+	"time"
+)
 
-// Status is what dnsguard status and /statusz show of a node.
+// Status is what dnsguard status and /statusz show for a node.
 type Status struct {
-	// Judgement is one sentence, and Severity how bad it is. Findings are all that was found,
-	// worst first.
-	Judgement string    `json:"judgement"`
+	// Findings are sorted worst first. Diagnosis and Severity repeat the first.
+	Diagnosis string    `json:"diagnosis"`
 	Severity  Severity  `json:"severity"`
 	Findings  []Finding `json:"findings"`
 
 	Node    string    `json:"node"`
 	Time    time.Time `json:"time"`
 	Reasons []string  `json:"reasons"` // why dnsguard is not ready
-	DryRun  bool      `json:"guardDryRun"`
-	Down    []string  `json:"downUpstreams"` // that do not answer over UDP
-	AnyUp   bool      `json:"anyUpstreamUp"` // some upstream answers, over UDP or TCP
+	// NotIntercepting is why interception is configured but disabled.
+	NotIntercepting string `json:"notIntercepting,omitempty"`
+	// NodeCutOff means that kube-dns answers pods but not the node.
+	NodeCutOff bool `json:"nodeCutOff"`
+	// Cilium means that conntrack and probes from the node say little about pods' traffic.
+	Cilium        bool     `json:"cilium"`
+	ConntrackFull bool     `json:"conntrackFull"`
+	DryRun        bool     `json:"guardDryRun"`
+	Down          []string `json:"downUpstreams"` // unresponsive servers other than the DNS Service
+	AnyUp         bool     `json:"anyUpstreamUp"`
 
-	// Service is the cluster's DNS Service, asked as pods do; nil: there is none, or its pods
-	// are not known. DNSPods are the pods that serve it.
-	Service    *DNSPod  `json:"dnsService,omitempty"`
-	DNSPods    []DNSPod `json:"dnsPods"`
-	Unanswered []string `json:"unansweredClients"` // pods whose queries nobody answers
-	Pinned     []Pinned `json:"pinnedClients"`
-	Failures   []Lookup `json:"failedLookups"` // the last ones, latest first
-	// Clients and Names are who asks most, and what, while the status is gathered.
-	Clients []Count  `json:"busiestClients"`
-	Names   []Count  `json:"busiestNames"`
-	Hour    []Minute `json:"hour"` // oldest first; at most 60
+	Service   *DNSPod    `json:"dnsService,omitempty"` // the ClusterIP; nil if the endpoints are unknown
+	DNSPods   []DNSPod   `json:"dnsPods"`
+	Pinned    []Pinned   `json:"pinnedClients"`
+	Workloads []Workload `json:"workloads"`     // sorted by [Rank]
+	Failures  []Lookup   `json:"failedLookups"` // latest first
+	Saved     Saved      `json:"saved"`
+	Hour      []Minute   `json:"hour"` // oldest first, at most 60
 
 	Facts []Fact `json:"facts"`
 }
 
-// DNSPod is an endpoint of the cluster's DNS Service. It was sent a few probes, from the node's
-// network and past the Service.
+// DNSPod is a serving endpoint of the DNS Service, with the result of probing it from the node.
 type DNSPod struct {
-	Name    string  `json:"name"` // namespace/name, or the address
-	Address string  `json:"address"`
-	Probes  int     `json:"probes"`
-	Answers int     `json:"answers"`
-	Errors  int     `json:"errors"`         // answers that are one
-	Latency float64 `json:"latencySeconds"` // the median
-	// Answered tells that it has answered probes before.
-	Answered bool   `json:"answeredBefore"`
-	Rcode    string `json:"rcode,omitempty"` // of the last error
-	// Sick is the error with which it has lately answered questions of clients that other pods
-	// have answered.
-	Sick string `json:"sick,omitempty"`
-	// Flows are the node's flows to it, and Waiting those of its clients without any answer.
-	Flows   int `json:"flows"`
-	Waiting int `json:"waitingFlows"`
+	Name     string  `json:"name"` // namespace/name, or the address
+	Address  string  `json:"address"`
+	Probes   int     `json:"probes"`
+	Answers  int     `json:"answers"`
+	Errors   int     `json:"errors"`          // answers other than NOERROR
+	Rcode    string  `json:"rcode,omitempty"` // of the last error
+	Latency  float64 `json:"latencySeconds"`  // median
+	Answered bool    `json:"answeredBefore"`  // so no policy blocks the node's probes
+	// Unhealthy is the rcode that it recently returned for queries that other pods answered.
+	Unhealthy string `json:"unhealthy,omitempty"`
+	Flows     int    `json:"flows"`        // conntrack entries
+	Waiting   int    `json:"waitingFlows"` // pods' entries that have seen no reply
 }
 
-// Pinned is a client whose queries go to an endpoint that is gone.
+// Pinned is a client with a conntrack entry that points to a removed endpoint.
 type Pinned struct {
 	Client   string    `json:"client"`
 	Endpoint string    `json:"endpoint"`
-	Freed    time.Time `json:"freed,omitzero"` // when the guard deleted its flow
+	Purged   time.Time `json:"purged,omitzero"` // when the guard deleted the entry
 }
 
-// Lookup is a query and its answer: a line of dnsguard log.
+// Lookup is a query and its response: one line of dnsguard log.
 type Lookup struct {
 	Time   time.Time `json:"time"`
-	Client string    `json:"client"`        // its address
+	Client string    `json:"client"`        // address
 	Pod    string    `json:"pod,omitempty"` // namespace/name
 	Name   string    `json:"name"`
 	Type   string    `json:"type"`
 	Rcode  string    `json:"rcode"`
-	Source string    `json:"source"` // of the answer: cache, stale or upstream
-	Took   float64   `json:"seconds"`
+	Source string    `json:"source"`  // as in dnsguard_responses_total
+	Took   float64   `json:"seconds"` // 0 for cache hits and bypassed queries
 	Error  string    `json:"error,omitempty"`
-	// Missed are look-ups before this one that were too many to be told.
-	Missed int `json:"missed,omitempty"`
+	Missed uint64    `json:"missed,omitempty"` // lookups dropped from the log before this one
 }
 
-// Asker returns the client's name, or its address.
-func (l *Lookup) Asker() string {
-	if l.Pod != "" {
-		return l.Pod
-	}
-	return l.Client
+// ClientName returns the pod's name, or else the address.
+func (l Lookup) ClientName() string { return cmp.Or(l.Pod, l.Client) }
+
+// Saved counts what dnsguard has done for clients since it started.
+type Saved struct {
+	Hits    uint64 `json:"cacheHits"`
+	Stale   uint64 `json:"staleAnswers"`
+	Retries uint64 `json:"successfulRetries"` // including hedges
+	Purged  uint64 `json:"purgedFlows"`
 }
 
-// Count is how often something was seen.
-type Count struct {
-	Name  string `json:"name"`
-	Count int    `json:"count"`
-}
-
-// Minute is a minute of the last hour.
+// Minute is the node's traffic during one minute.
 type Minute struct {
 	Queries  uint64  `json:"queries"`
-	Misses   uint64  `json:"misses"` // queries that the cache could not answer
-	Failures uint64  `json:"failures"`
-	Wait     float64 `json:"waitSeconds"` // the mean for a miss
+	Hits     uint64  `json:"cacheHits"`
+	Failures uint64  `json:"failures"`    // errors and unanswered queries
+	Wait     float64 `json:"waitSeconds"` // mean latency of forwarded queries
 }
 
-// Fact is a line about cache, interception, guard or configuration. Numbers for programs are in
-// /metrics.
+// Fact is a line of detail for people. Programs should use /metrics.
 type Fact struct {
 	Name string `json:"name"`
 	Text string `json:"text"`
+}
+
+// AddFact appends a formatted fact.
+func (s *Status) AddFact(name, format string, args ...any) {
+	s.Facts = append(s.Facts, Fact{name, fmt.Sprintf(format, args...)})
 }

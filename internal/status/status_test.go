@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -17,8 +18,7 @@ var update = flag.Bool("update", false, "write golden files")
 
 var noon = time.Date(2026, 3, 4, 12, 0, 0, 0, time.UTC)
 
-// well is a node on which all is well.
-func well() *Status {
+func healthy() *Status {
 	s := &Status{
 		Node: "node-7", Time: noon,
 		Service: &DNSPod{Name: "kube-system/kube-dns", Address: "10.96.0.10:53", Probes: 5, Answers: 5, Latency: 0.00041, Flows: 31},
@@ -27,24 +27,22 @@ func well() *Status {
 			{Name: "kube-system/coredns-7d4b9c5f6-m8w4t", Address: "10.244.3.9:53", Probes: 5, Answers: 5, Latency: 0.00067, Answered: true, Flows: 17},
 		},
 		Failures: []Lookup{
-			{Time: noon.Add(-40 * time.Minute), Client: "10.244.0.14", Pod: "shop/cart-5d8f7c9b4-x2x9k", Name: "api.payments.example.com.", Type: "A", Rcode: "SERVFAIL", Source: "upstream", Took: 1.5, Error: "no answer in time"},
-			{Time: noon.Add(-41 * time.Minute), Client: "10.244.0.23", Name: "api.payments.example.com.", Type: "AAAA", Rcode: "SERVFAIL", Source: "upstream", Took: 1.5, Error: "no answer in time"},
+			{Time: noon.Add(-40 * time.Minute), Client: "10.244.0.14", Pod: "shop/cart-5d8f7c9b4-x2x9k", Name: "api.payments.example.com.", Type: "A", Rcode: "SERVFAIL", Source: "upstream", Took: 1.5, Error: "upstream timeout"},
+			{Time: noon.Add(-41 * time.Minute), Client: "10.244.0.23", Name: "api.payments.example.com.", Type: "AAAA", Rcode: "SERVFAIL", Source: "upstream", Took: 1.5, Error: "upstream timeout"},
 		},
-		Clients: []Count{{"shop/cart-5d8f7c9b4-x2x9k", 212}, {"shop/front-6c7d8", 80}, {"monitoring/prometheus-0", 44}, {"10.244.0.23", 3}},
-		Names:   []Count{{"redis.shop.svc.cluster.local. A", 190}, {"api.payments.example.com. A", 61}, {"kafka-0.kafka-brokers.messaging.svc.cluster.local. AAAA", 12}},
+		Workloads: []Workload{
+			{Namespace: "shop", Name: "cart", Queries: 2120, Hits: 2050, NXDomain: 1500, P99: 0.0025},
+			{Name: "(host)", Queries: 44, Hits: 30, P99: 0.05},
+		},
+		Saved: Saved{Hits: 1234656, Stale: 12, Retries: 85, Purged: 7},
 		Facts: []Fact{
-			{"queries", "1234656, 96% of them answered from the cache"},
-			{"cache", "2311 answers, 0.4 of 32 MiB"},
-			{"upstream", "10.96.0.10:53 over udp: 48211 questions, round trip 500µs"},
-			{"tap", "answers for [10.96.0.10] at 31 links of pods"},
-			{"guard", "guarding: the guard watches the flows to the watched Services"},
 			{"configuration", "5f2c9a1b"},
 			{"version", "v0.9.0, up for 26h3m4s"},
 		},
 	}
 	for i := range 47 {
 		m := Minute{Queries: uint64(2400 + 37*(i*i%23) - 20*(i%7)), Wait: 0.0011 + 0.0002*float64(i*7%5)}
-		m.Misses = m.Queries * uint64(3+i%5) / 100
+		m.Hits = m.Queries * uint64(93+i%5) / 100
 		if i == 6 || i == 7 {
 			m.Failures, m.Wait = 14, 0.041
 		}
@@ -53,157 +51,124 @@ func well() *Status {
 	return s
 }
 
-// ill is a node with two troubles.
-func ill() *Status {
-	s := well()
+func degraded() *Status {
+	s := healthy()
 	s.DNSPods[1].Errors, s.DNSPods[1].Rcode = 3, "SERVFAIL"
-	s.Unanswered = []string{"batch/import"}
-	s.Facts = append(s.Facts, Fact{"warning", "kubernetes: out of date"})
+	s.Workloads = append(s.Workloads, Workload{Namespace: "batch", Name: "import", Queries: 120, Unanswered: 120, Denied: true})
 	return s
 }
 
-func judged(s *Status) *Status {
-	s.Findings = Judge(s)
-	s.Judgement, s.Severity = s.Findings[0].Text, s.Findings[0].Severity
+func diagnosed(s *Status) *Status {
+	s.Diagnose()
 	return s
 }
 
-// TestJudge: the first sentence names the culprit and the remedy.
-func TestJudge(t *testing.T) {
-	silence := func(p *DNSPod) { p.Answers, p.Latency = 0, 0 }
-	fail := func(l Lookup, names ...string) (all []Lookup) {
-		for _, name := range names {
-			l.Time, l.Name = noon.Add(-time.Second), name
-			all = append(all, l)
-		}
-		return all
+func TestDiagnose(t *testing.T) {
+	type change = func(*Status)
+	var (
+		podHangs     = func(s *Status) { s.DNSPods[0].Answers, s.DNSPods[0].Latency = 0, 0 }
+		allHang      = func(s *Status) { s.DNSPods[0].Answers, s.DNSPods[1].Answers = 0, 0 }
+		serviceHangs = func(s *Status) { s.Service.Answers = 0 }
+		neverReached = func(s *Status) { s.DNSPods[0].Answered = false }
+		unreplied    = func(s *Status) { s.DNSPods[0].Waiting = 3 }
+		off          = func(s *Status) { s.NotIntercepting = "annotated" }
+		bypassed     = func(s *Status) { s.Workloads[0].Bypassed = 100 }
+		cilium       = func(s *Status) { s.Cilium, s.NotIntercepting = true, "Cilium" }
+		timeouts     = func(s *Status) { s.Workloads[0].Unanswered = 120 }
+		denied       = func(s *Status) { s.Workloads[0].Denied = true }
+		standalone   = func(s *Status) { s.Service, s.DNSPods = nil, nil }
+		serverDown   = func(s *Status) { s.Down = []string{"192.0.2.1:53"} }
+		pinned       = func(s *Status) { s.Pinned = []Pinned{{Client: "shop/envoy", Endpoint: "kube-system/old"}} }
+	)
+	rcode := func(pod int, name string) change {
+		return func(s *Status) { s.DNSPods[pod].Errors, s.DNSPods[pod].Rcode = 5, name }
+	}
+	latency := func(pod int, seconds float64) change { return func(s *Status) { s.DNSPods[pod].Latency = seconds } }
+	fail := func(n uint64, names ...string) change {
+		return func(s *Status) { s.Workloads[0].Errors, s.Workloads[0].FailedNames = n, names }
 	}
 	for _, tt := range []struct {
 		name     string
-		change   func(*Status)
+		changes  []change
 		severity Severity
-		want     string
+		want     string // part of the diagnosis
 	}{
-		{"all is well", func(*Status) {}, Fine, "DNS on this node is fine"},
-		{
-			"a pod that fails", func(s *Status) { s.DNSPods[0].Errors, s.DNSPods[0].Rcode = 5, "SERVFAIL" }, Trouble,
-			"DNS pod coredns-7d4b9c5f6-2xkqp answers SERVFAIL to all of its queries: restart it (kubectl -n kube-system delete pod coredns-7d4b9c5f6-2xkqp)",
-		},
-		{
-			"a pod that fails now and then", func(s *Status) { s.DNSPods[0].Errors, s.DNSPods[0].Rcode = 2, "SERVFAIL" }, Trouble,
-			"DNS pod coredns-7d4b9c5f6-2xkqp answers SERVFAIL to half of its queries: restart it (kubectl -n kube-system delete pod coredns-7d4b9c5f6-2xkqp)",
-		},
-		{
-			"a pod that fails clients only", func(s *Status) { s.DNSPods[1].Sick = "REFUSED" }, Trouble,
-			"DNS pod coredns-7d4b9c5f6-m8w4t answers REFUSED to questions that others answer: restart it (kubectl -n kube-system delete pod coredns-7d4b9c5f6-m8w4t)",
-		},
-		{"a wrong cluster domain", func(s *Status) {
-			for i := range s.DNSPods {
-				s.DNSPods[i].Errors, s.DNSPods[i].Rcode = 5, "REFUSED"
-			}
-		}, Fine, "DNS on this node is fine"},
-		{
-			"a slow pod", func(s *Status) { s.DNSPods[1].Latency = 0.3 }, Trouble,
-			"DNS pod coredns-7d4b9c5f6-m8w4t is slow, 300ms for an answer where another takes 380µs: see its CPU limit and its node, or restart it (kubectl -n kube-system delete pod coredns-7d4b9c5f6-m8w4t)",
-		},
-		{"a pod in another region", func(s *Status) { s.DNSPods[1].Latency = 0.03 }, Fine, "DNS on this node is fine"},
-		{
-			"a hung pod", func(s *Status) { silence(&s.DNSPods[0]) }, Trouble,
-			"DNS pod coredns-7d4b9c5f6-2xkqp does not answer: restart it (kubectl -n kube-system delete pod coredns-7d4b9c5f6-2xkqp)",
-		},
-		{"a hung pod that was never probed before", func(s *Status) {
-			silence(&s.DNSPods[0])
-			s.DNSPods[0].Answered, s.DNSPods[0].Flows, s.DNSPods[0].Waiting = false, 3, 3
-		}, Trouble, "DNS pod coredns-7d4b9c5f6-2xkqp does not answer: restart it (kubectl -n kube-system delete pod coredns-7d4b9c5f6-2xkqp)"},
-		{"a policy keeps probes away", func(s *Status) {
-			silence(&s.DNSPods[0])
-			s.DNSPods[0].Answered = false
-		}, Fine, "DNS on this node is fine"},
-		{"a policy keeps all probes away", func(s *Status) {
-			for i := range s.DNSPods {
-				silence(&s.DNSPods[i])
-			}
-		}, Fine, "DNS on this node is fine"},
-		{"the only pod hangs", func(s *Status) {
-			s.DNSPods = s.DNSPods[:1]
-			silence(&s.DNSPods[0])
-			silence(s.Service)
-		}, Outage, "DNS pod coredns-7d4b9c5f6-2xkqp does not answer, and there is no other: restart it (kubectl -n kube-system delete pod coredns-7d4b9c5f6-2xkqp)"},
-		{"all pods hang", func(s *Status) {
-			silence(&s.DNSPods[0])
-			silence(&s.DNSPods[1])
-			silence(s.Service)
-		}, Outage, "None of the 2 DNS pods answers (coredns-7d4b9c5f6-2xkqp, coredns-7d4b9c5f6-m8w4t): see their logs, and the network of this node"},
-		{
-			"no pod", func(s *Status) { s.DNSPods = nil }, Outage,
-			"The DNS Service kube-system/kube-dns has no pod that is ready: see why (kubectl -n kube-system describe service kube-dns)",
-		},
-		{
-			"kube-proxy", func(s *Status) { silence(s.Service) }, Outage,
-			"The DNS pods answer, but their Service kube-system/kube-dns (10.96.0.10:53) does not: restart kube-proxy on this node",
-		},
-		{
-			"a client that a policy keeps away", func(s *Status) { s.Unanswered = []string{"shop/cart"} }, Trouble,
-			"shop/cart asks DNS in vain, while others get answers: allow port 53 of the DNS pods in the NetworkPolicies of its namespace",
-		},
-		{"a client pinned to a dead pod, in a dry run", func(s *Status) {
-			s.DryRun = true
-			s.Pinned = []Pinned{{Client: "shop/envoy", Endpoint: "kube-system/coredns-old"}, {Client: "shop/envoy", Endpoint: "kube-system/coredns-old"}}
-		}, Trouble, "Queries of shop/envoy go to a DNS pod that is gone (coredns-old): set guard.dryRun to false, or restart them"},
-		{"clients that kube-proxy leads to a dead pod", func(s *Status) {
-			for _, c := range []string{"d", "c", "b", "a"} {
-				s.Pinned = append(s.Pinned, Pinned{Client: c, Endpoint: "10.244.0.9:53"})
-			}
-		}, Trouble, "Queries of a, b and 2 more go to a DNS pod that is gone (10.244.0.9:53): restart kube-proxy on this node, which still leads them there"},
-		{"a client that the guard has freed", func(s *Status) {
-			s.Pinned = []Pinned{{Client: "shop/envoy", Endpoint: "kube-system/coredns-old", Freed: noon.Add(-12 * time.Second)}}
-		}, Fine, "DNS on this node is fine: shop/envoy was pinned to a DNS pod that is gone (coredns-old), until dnsguard deleted the flow 12s ago"},
-		{"the world outside", func(s *Status) {
-			s.Failures = fail(s.Failures[0], "a.example.", "x.b.example.", "y.c.example.", "z.c.example.")
-		}, Trouble, "Names of many domains fail (a.example, b.example, c.example): see the servers that CoreDNS forwards to"},
-		{"one domain of the world outside", func(s *Status) {
-			s.Failures = fail(s.Failures[0], "a.b.example.", "b.example.", "c.b.example.")
-		}, Fine, "DNS on this node is fine"},
-		{
-			"all pods are slow", func(s *Status) { s.DNSPods[0].Latency, s.DNSPods[1].Latency = 0.3, 0.4 }, Trouble,
-			"All DNS pods are slow, 300ms for an answer at least: see their CPU limits, and the CPU of this node",
-		},
-		{"not ready", func(s *Status) { s.Reasons = []string{"config: wrong"} }, Notice, "dnsguard is not ready: config: wrong"},
-		{"without Kubernetes", func(s *Status) { s.Service, s.DNSPods = nil, nil }, Fine, "DNS on this node is fine"},
-		{"servers that are down", func(s *Status) {
-			s.Service, s.DNSPods = nil, nil
-			s.Down = []string{"10.96.0.10:53"}
-		}, Outage, "A DNS server does not answer (10.96.0.10:53): see upstreams in the configuration, and the network of this node"},
-		{"one server of several is down", func(s *Status) {
-			s.Service, s.DNSPods = nil, nil
-			s.Down, s.AnyUp = []string{"192.0.2.1:53"}, true
-		}, Notice, "A DNS server does not answer (192.0.2.1:53): see upstreams in the configuration, and the network of this node"},
-		{"one server of several is down, and names fail", func(s *Status) {
-			s.Service, s.DNSPods = nil, nil
-			s.Down, s.AnyUp = []string{"192.0.2.1:53"}, true
-			s.Failures = fail(s.Failures[0], "a.example.", "x.b.example.", "y.c.example.")
-		}, Trouble, "Names of many domains fail (a.example, b.example, c.example): see the servers that CoreDNS forwards to"},
-		{"the worst comes first", func(s *Status) {
-			s.Reasons, s.Unanswered = []string{"config: wrong"}, []string{"shop/cart"}
-			silence(&s.DNSPods[0])
-		}, Trouble, "DNS pod coredns-7d4b9c5f6-2xkqp does not answer: restart it (kubectl -n kube-system delete pod coredns-7d4b9c5f6-2xkqp)"},
+		{"search-list NXDOMAINs", []change{}, Fine, "is fine"},
+		{"pod fails", []change{rcode(0, "SERVFAIL")}, Degraded, "2xkqp returned SERVFAIL for 5 of 5 probes: restart it"},
+		{"pod fails only clients", []change{func(s *Status) { s.DNSPods[1].Unhealthy = "REFUSED" }}, Degraded, "m8w4t returns REFUSED for queries"},
+		{"wrong cluster domain", []change{rcode(0, "REFUSED"), rcode(1, "REFUSED")}, Fine, "is fine"},
+		{"slow pod", []change{latency(1, 0.3)}, Degraded, "m8w4t is slow: it takes 300ms and another 380µs"},
+		{"pod in another region", []change{latency(1, 0.03)}, Fine, "is fine"},
+		{"all pods slow", []change{latency(0, 0.3), latency(1, 0.4)}, Degraded, "All DNS pods are slow"},
+		{"pod hangs", []change{podHangs}, Degraded, "2xkqp is not responding"},
+		{"pod hangs and gets all Service probes", []change{podHangs, serviceHangs}, Degraded, "2xkqp is not responding"},
+		{"new pod ignores clients", []change{podHangs, neverReached, unreplied}, Degraded, "2xkqp is not responding"},
+		{"new pod ignores the node", []change{podHangs, neverReached, serviceHangs}, Notice, "2xkqp has never answered"},
+		{"policy blocks direct probes to one pod", []change{podHangs, neverReached}, Fine, "is fine"},
+		{"policy blocks all direct probes", []change{allHang}, Fine, "is fine"},
+		{"outage", []change{allHang, serviceHangs, timeouts, denied}, Outage, "No DNS pod is responding"},
+		{"no endpoints", []change{func(s *Status) { s.DNSPods = nil }}, Outage, "has no ready pod: see kubectl -n kube-system describe service kube-dns"},
+		{"kube-proxy", []change{serviceHangs}, Outage, "check kube-proxy"},
+		{"node cut off", []change{allHang, serviceHangs, func(s *Status) { s.NodeCutOff = true }}, Notice, "answers pods but not this node"},
+		{"conntrack full", []change{allHang, serviceHangs, func(s *Status) { s.ConntrackFull = true }}, Degraded, "conntrack table is full"},
+		{"switched off", []change{off}, Notice, "not intercepting queries on this node: annotated"},
+		{"switched off, node blocked", []change{off, bypassed, allHang, serviceHangs}, Notice, "pods may be unaffected"},
+		{"switched off, outage", []change{off, bypassed, allHang, serviceHangs, timeouts}, Outage, "No DNS pod"},
+		{"Cilium, replies bypass conntrack", []change{cilium, podHangs, neverReached, unreplied}, Notice, "not intercepting"},
+		{"Cilium, node blocked", []change{cilium, allHang, serviceHangs, neverReached}, Notice, "pods may be unaffected"},
+		{"Cilium, no Services for the host", []change{cilium, serviceHangs}, Notice, "pods may be unaffected"},
+		{"Cilium, outage", []change{cilium, allHang, serviceHangs}, Outage, "No DNS pod"},
+		{"denied", []change{timeouts, denied}, Degraded, "shop/cart cannot reach kube-dns: 120 queries timed out in the last minute; kube-dns answers the node"},
+		{"denied by affinity to a hung pod", []change{timeouts, denied, podHangs}, Degraded, "2xkqp is not responding"},
+		{"timeouts", []change{timeouts}, Degraded, "shop/cart is losing queries: 120 timed out"},
+		{"pinned", []change{pinned}, Degraded, "from shop/envoy go to a removed DNS pod (old): check kube-proxy"},
+		{"pinned in a dry run", []change{pinned, func(s *Status) { s.DryRun = true }}, Degraded, "set guard.dryRun to false"},
+		{"purged", []change{pinned, func(s *Status) { s.Pinned[0].Purged = noon.Add(-time.Second) }}, Fine, "from shop/envoy to a removed DNS pod (old) 1s ago"},
+		{"dead forwarder", []change{fail(562, "a.com", "x.b.org", "c.net", "d.io")}, Degraded, "a.com, b.org and 2 more: 562 of 2,120 queries failed in the last minute; check the servers that CoreDNS forwards to"},
+		{"dead domain", []change{fail(50, "a.b.org", "c.b.org")}, Degraded, "shop/cart cannot resolve names under b.org: 50 of"},
+		{"rare errors", []change{fail(4, "a.b.org")}, Notice, "shop/cart cannot resolve a.b.org: 4 of"},
+		{"one failed lookup", []change{fail(2, "a.b.org")}, Fine, "is fine"},
+		{"stale", []change{func(s *Status) { s.Workloads[0].Stale = 9 }}, Notice, "shop/cart is being served stale answers: 9"},
+		{"flood", []change{func(s *Status) { s.Workloads[0].Unexplained = 60000 }}, Degraded, "shop/cart is flooding"},
+		{"misspelt Service", []change{func(s *Status) { s.Workloads[0].MissingServices = []string{"crat"} }}, Degraded, "shop/cart keeps looking up crat"},
+		{"missing external name", []change{func(s *Status) { s.Workloads[0].MissingNames = []string{"a.org"} }}, Notice, "shop/cart keeps looking up a.org"},
+		{"not ready", []change{func(s *Status) { s.Reasons = []string{"upstream"} }}, Notice, "not ready: upstream"},
+		{"standalone", []change{standalone}, Fine, "is fine"},
+		{"only server down", []change{standalone, serverDown}, Outage, "192.0.2.1:53 is not responding"},
+		{"stub server down", []change{serverDown}, Notice, "192.0.2.1:53 is not responding"},
+		{"worst first", []change{serverDown, fail(50)}, Degraded, "cannot resolve some names"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := well()
-			tt.change(s)
-			if judged(s); s.Judgement != tt.want || s.Severity != tt.severity {
-				t.Errorf("severity %d:\n%s\nwant %d:\n%s", s.Severity, s.Judgement, tt.severity, tt.want)
+			s := healthy()
+			for _, apply := range tt.changes {
+				apply(s)
+			}
+			if s.Diagnose(); !strings.Contains(s.Diagnosis, tt.want) || s.Severity != tt.severity {
+				t.Errorf("got severity %d, %q; want %d, %q", s.Severity, s.Diagnosis, tt.severity, tt.want)
+			}
+			if all := fmt.Sprint(s.Findings); strings.Contains(all, "network policy") != (tt.name == "denied") {
+				t.Errorf("a network policy must be suggested only for a denied client without another cause: %s", all)
 			}
 		})
 	}
 }
 
-// TestText compares what people read with golden files.
+func TestRank(t *testing.T) {
+	fast, slow := Workload{Name: "web", Queries: 90}, Workload{Name: "web", Queries: 10}
+	fast.Latency.Counts[0] = 90
+	slow.Latency.Observe(time.Second)
+	got := Rank([]Workload{{Name: "db", Queries: 95}, slow, fast, {Name: "job", Queries: 1, Unanswered: 1}})
+	if len(got) != 3 || got[0].Name != "job" || got[1].Queries != 100 || got[1].P99 != 1 {
+		t.Errorf("want job, web (100 queries, p99 1 s), db; got %+v", got)
+	}
+}
+
+// TestText compares the text output with golden files.
 func TestText(t *testing.T) {
 	time.Local = time.UTC
-	for name, s := range map[string]*Status{"well": well(), "bad": ill()} {
+	for name, s := range map[string]*Status{"healthy": healthy(), "degraded": degraded()} {
 		var got bytes.Buffer
-		judged(s).WriteText(&got)
+		diagnosed(s).WriteText(&got)
 		file := filepath.Join("testdata", name+".txt")
 		if *update {
 			if err := os.WriteFile(file, got.Bytes(), 0o600); err != nil {
@@ -220,12 +185,11 @@ func TestText(t *testing.T) {
 	}
 }
 
-// TestPage: the page has the facts, and needs nothing from elsewhere. With -artifacts it is left
-// in a directory, to look at.
-func TestPage(t *testing.T) {
-	for name, s := range map[string]*Status{"well": well(), "bad": ill(), "bare": {Time: noon}} {
+// The page shows the observations and is self-contained. -artifacts keeps a copy.
+func TestHTML(t *testing.T) {
+	for name, s := range map[string]*Status{"healthy": healthy(), "degraded": degraded(), "bare": {Time: noon}} {
 		var page bytes.Buffer
-		if err := judged(s).WriteHTML(&page); err != nil {
+		if err := diagnosed(s).WriteHTML(&page); err != nil {
 			t.Fatal(err)
 		}
 		if err := os.WriteFile(filepath.Join(t.ArtifactDir(), name+".html"), page.Bytes(), 0o600); err != nil {
@@ -236,9 +200,12 @@ func TestPage(t *testing.T) {
 				t.Errorf("%s: the page has %q", name, outside)
 			}
 		}
-		want := []string{"<h1>" + s.Findings[0].Claim() + ".</h1>", s.Findings[0].Remedy()}
+		want := []string{"<h1>" + s.Findings[0].Summary() + ".</h1>", s.Findings[0].Detail()}
 		for _, p := range s.Endpoints() {
-			want = append(want, p.Short(), p.Address)
+			want = append(want, short(p.Name), p.Address)
+		}
+		for _, w := range s.Workloads {
+			want = append(want, w.ID(), group(w.Queries))
 		}
 		for _, f := range s.Facts {
 			want = append(want, f.Name)
@@ -251,9 +218,9 @@ func TestPage(t *testing.T) {
 	}
 }
 
-// TestJSON: what a node tells is read again by dnsguard status --all.
+// dnsguard status decodes what the daemon encodes.
 func TestJSON(t *testing.T) {
-	s := judged(well())
+	s := diagnosed(healthy())
 	b, err := json.Marshal(s)
 	if err != nil {
 		t.Fatal(err)

@@ -4,46 +4,61 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"strconv"
+	"strings"
 	"text/tabwriter"
 	"time"
 )
 
-// WriteText prints the judgement, and the facts below it.
+// maxWorkloadRows is how many workloads the status shows. dnsguard top shows all.
+const maxWorkloadRows = 10
+
+// WriteText prints the findings, one per line, followed by the observations.
 func (s *Status) WriteText(out io.Writer) {
-	fmt.Fprintf(out, "%s.\n", s.Judgement)
-	for _, f := range s.Findings[min(1, len(s.Findings)):] {
+	for _, f := range s.Findings {
 		fmt.Fprintf(out, "%s.\n", f.Text)
 	}
-	table(out, "DNS POD\tADDRESS\tLATENCY\tPROBES FAILED\tFLOWS", s.Endpoints(), func(p DNSPod) string {
-		return fmt.Sprintf("%s\t%s\t%s\t%s %s\t%d", p.Name, p.Address, p.Took(), p.Failed(), p.Rcode, p.Flows)
-	})
-	table(out, "FAILED LOOK-UPS\tCLIENT\tNAME\tANSWER\tAFTER\tWHY", s.Failures, func(l Lookup) string {
-		return l.format("%s\t%s\t%s\t%s\t%s\t%s", time.TimeOnly)
-	})
-	table(out, "ASK MOST\tQUERIES", s.Clients, Count.row)
-	table(out, "ASKED MOST\tQUERIES", s.Names, Count.row)
-	fmt.Fprintln(out)
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	for _, f := range s.Facts {
-		fmt.Fprintf(w, "%s\t%s\n", f.Name, f.Text)
+	if len(s.Workloads) > 0 {
+		fmt.Fprintln(out)
+		WriteWorkloads(out, s.TopWorkloads())
 	}
-	_ = w.Flush()
+	table(out, "\nDNS POD\tADDRESS\tLATENCY\tPROBES FAILED\tFLOWS", s.Endpoints(), func(p *DNSPod) []string {
+		return []string{p.Name, p.Address, duration(p.Latency), fmt.Sprintf("%d of %d %s", p.Failed(), p.Probes, p.Rcode), strconv.Itoa(p.Flows)}
+	})
+	table(out, "\nFAILED AT\tCLIENT\tQUERY\tRCODE\tLATENCY\tCAUSE", s.Failures, func(l *Lookup) []string {
+		return []string{l.Time.Local().Format(time.TimeOnly), l.ClientName(), l.Name + " " + l.Type, l.Rcode, duration(l.Took), cmp.Or(l.Error, l.Source)}
+	})
+	saved := Fact{"since start", fmt.Sprintf("%s cache hits, %s stale answers, %s successful retries, %s purged flows",
+		group(s.Saved.Hits), group(s.Saved.Stale), group(s.Saved.Retries), group(s.Saved.Purged))}
+	table(out, "", append([]Fact{saved}, s.Facts...), func(f *Fact) []string { return []string{f.Name, f.Text} })
 }
 
-// table prints a header and a row for each element, or nothing without any.
-func table[T any](out io.Writer, header string, all []T, row func(T) string) {
-	if len(all) == 0 {
+// WriteWorkloads prints the table of dnsguard top.
+func WriteWorkloads(out io.Writer, rows []Workload) {
+	table(out, "WORKLOAD (LAST MINUTE)\tQUERIES\tCACHED\tSTALE\tNXDOMAIN\tERRORS\tUNANSWERED\tP99", rows, func(w *Workload) []string {
+		return []string{w.ID(), group(w.Queries), percent(w.Hits, w.Queries), group(w.Stale), group(w.NXDomain), group(w.Errors), group(w.Unanswered), duration(w.P99)}
+	})
+}
+
+// table prints aligned columns, or nothing if there are no rows.
+func table[T any](out io.Writer, header string, rows []T, cells func(*T) []string) {
+	if len(rows) == 0 {
 		return
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(w, "\n%s\n", header)
-	for _, x := range all {
-		fmt.Fprintln(w, row(x))
+	fmt.Fprintln(w, header)
+	for i := range rows {
+		fmt.Fprintln(w, strings.Join(cells(&rows[i]), "\t"))
 	}
 	_ = w.Flush()
 }
 
-// Endpoints are the DNS Service and its pods.
+// TopWorkloads returns the workloads that the status shows.
+func (s *Status) TopWorkloads() []Workload {
+	return s.Workloads[:min(len(s.Workloads), maxWorkloadRows)]
+}
+
+// Endpoints returns the DNS Service followed by its pods.
 func (s *Status) Endpoints() []DNSPod {
 	if s.Service == nil {
 		return nil
@@ -51,41 +66,33 @@ func (s *Status) Endpoints() []DNSPod {
 	return append([]DNSPod{*s.Service}, s.DNSPods...)
 }
 
-// Took is the endpoint's latency for a person.
-func (p DNSPod) Took() string {
-	if p.Answers == 0 {
-		return "no answer"
-	}
-	return millis(p.Latency)
-}
+// Failed returns the number of probes that were lost or got an error.
+func (p *DNSPod) Failed() int { return p.Probes - p.Answers + p.Errors }
 
-// Failed says how many probes had no good answer.
-func (p DNSPod) Failed() string {
-	return fmt.Sprintf("%d of %d", p.Probes-p.Answers+p.Errors, p.Probes)
-}
-
-// Short is the name without its namespace.
-func (p DNSPod) Short() string { return short(p.Name) }
-
-// Bad reports whether probes had no good answer.
-func (p DNSPod) Bad() bool { return p.Answers < p.Probes || p.Errors > 0 }
-
-func (c Count) row() string { return c.Name + "\t" + group(c.Count) }
-
-// String is the look-up as dnsguard log prints it: when, who, what, the answer, after what time and
-// from where.
+// String formats the lookup as a line of dnsguard log.
 func (l Lookup) String() string {
-	return l.format("%s  %-36s  %-56s  %-8s  %6s  %s", "15:04:05.000")
+	return strings.TrimSpace(fmt.Sprintf("%s  %-36s  %-56s  %-8s  %6s  %s  %s",
+		l.Time.Local().Format("15:04:05.000"), l.ClientName(), l.Name+" "+l.Type, l.Rcode, duration(l.Took), l.Source, l.Error))
 }
 
-func (l Lookup) format(columns, clock string) string {
-	return fmt.Sprintf(columns, l.Time.Local().Format(clock), l.Asker(), l.Name+" "+l.Type, l.Rcode, millis(l.Took), cmp.Or(l.Error, l.Source))
-}
-
-// group writes a number in groups of three digits.
-func group[N int | uint64](n N) string {
+// group formats a number with thousands separators.
+func group(n uint64) string {
 	if n < 1000 {
-		return fmt.Sprint(n)
+		return strconv.FormatUint(n, 10)
 	}
 	return fmt.Sprintf("%s,%03d", group(n/1000), n%1000)
+}
+
+func percent(part, whole uint64) string { return group(100*part/max(1, whole)) + "%" }
+
+// duration formats seconds. Zero means not measured.
+func duration(s float64) string {
+	if s == 0 {
+		return "-"
+	}
+	d := time.Duration(s * float64(time.Second))
+	if d < 10*time.Millisecond {
+		return d.Round(10 * time.Microsecond).String()
+	}
+	return d.Round(time.Millisecond).String()
 }

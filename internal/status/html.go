@@ -1,7 +1,7 @@
 package status
 
 import (
-	_ "embed" // the page
+	_ "embed" // for the template
 	"fmt"
 	"html/template"
 	"io"
@@ -9,28 +9,28 @@ import (
 	"time"
 )
 
-//go:embed page.html
+//go:embed status.html
 var page string
 
-// WriteHTML writes the status as a page that needs no scripts and nothing from elsewhere.
+// WriteHTML writes the status as a self-contained page without scripts.
 func (s *Status) WriteHTML(out io.Writer) error {
-	t, err := template.New("status").Parse(page)
+	t, err := template.New("status").Funcs(template.FuncMap{"group": group, "percent": percent, "duration": duration, "short": short}).Parse(page)
 	if err != nil {
 		return err
 	}
 	return t.Execute(out, s)
 }
 
-// Chart is a small chart of the last hour. It is 60 units wide, one a minute, and 20 high.
+// Chart is a sparkline of the last hour. It is 60 units wide, one per minute, and 20 high.
 type Chart struct {
 	Title, Class string
 	Now, Most    string
 	Line         string // the points of an SVG polyline
-	First, Last  int    // where it begins and ends
+	First, Last  int    // the x range of the line
 	Minutes      []Point
 }
 
-// Point is a minute's place in a chart, and what it says there.
+// Point is the position and tooltip of a minute.
 type Point struct {
 	X    int
 	Text string
@@ -41,20 +41,20 @@ const (
 	chartHeight = 20
 )
 
-// Charts shows the last hour.
+// Charts returns the sparklines of the last hour.
 func (s *Status) Charts() []Chart {
 	number := func(v float64) string { return group(uint64(v)) }
 	charts := []Chart{
-		s.chart("Queries a minute", 10, number, func(m Minute) float64 { return float64(m.Queries) }),
-		s.chart("From the cache", 100, func(v float64) string { return number(v) + " %" }, func(m Minute) float64 { return 100 * (1 - float64(m.Misses)/float64(max(1, m.Queries))) }),
-		s.chart("Failures a minute", 10, number, func(m Minute) float64 { return float64(m.Failures) }),
-		s.chart("Wait if not cached", 0.01, millis, func(m Minute) float64 { return m.Wait }),
+		s.chart("Queries per minute", 10, number, func(m Minute) float64 { return float64(m.Queries) }),
+		s.chart("Cache hit ratio", 100, func(v float64) string { return number(v) + "%" }, func(m Minute) float64 { return 100 * float64(m.Hits) / float64(max(1, m.Queries)) }),
+		s.chart("Failures per minute", 10, number, func(m Minute) float64 { return float64(m.Failures) }),
+		s.chart("Latency of misses", 0.01, duration, func(m Minute) float64 { return m.Wait }),
 	}
 	charts[2].Class = "failures"
 	return charts
 }
 
-// chart draws a value of each minute. Its scale reaches to the highest one, but to least at least.
+// chart plots one value per minute. The y axis ends at the maximum, or at least if that is higher.
 func (s *Status) chart(title string, least float64, text func(float64) string, value func(Minute) float64) Chart {
 	c := Chart{Title: title, Now: "–", First: chartWidth - len(s.Hour), Last: chartWidth - 1}
 	most := least

@@ -1,0 +1,130 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/intercept"
+	"github.com/dnsguard/dnsguard/internal/status"
+	"github.com/dnsguard/dnsguard/internal/traffic"
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+// Observe records a response of the resolver. It is called on the query path.
+func (srv *Server) Observe(e resolver.Event) {
+	source := [resolver.NumSources]traffic.Source{
+		resolver.SourceCache:    traffic.Cache,
+		resolver.SourceStale:    traffic.Stale,
+		resolver.SourceUpstream: traffic.Upstream,
+		resolver.SourceLocal:    traffic.Local,
+	}[e.Source]
+	r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: source, Latency: e.Latency, Error: e.Error}
+	srv.traffic.Record(&r)
+	srv.queries.add(&r)
+}
+
+// readEvents passes the datapath's buffered events to the recorder and the query log.
+func (srv *Server) readEvents() {
+	d := srv.state.Load().datapath()
+	if d == nil {
+		return
+	}
+	srv.kernelMu.Lock()
+	defer srv.kernelMu.Unlock()
+	d.SetTrace(srv.queries.active.Load())
+	d.ReadEvents(func(e datapath.Event) {
+		r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: traffic.Kernel}
+		if e.Bypassed {
+			r.Source = traffic.Bypass
+		}
+		srv.traffic.Sample(&r)
+		srv.queries.add(&r)
+	})
+	lost := d.Stats().EventsLost
+	srv.queries.addMissed(lost - min(lost, srv.eventsLost))
+	srv.eventsLost = lost
+}
+
+// currentTraffic returns the recorder, brought up to date with the datapath.
+func (srv *Server) currentTraffic() *traffic.Recorder {
+	srv.readEvents()
+	if d := srv.state.Load().datapath(); d != nil {
+		srv.kernelMu.Lock()
+		defer srv.kernelMu.Unlock()
+		srv.traffic.Update(d.Counters())
+	}
+	return srv.traffic
+}
+
+// trackTraffic drives the recorder, and samples it every minute for the status page's charts.
+func (srv *Server) trackTraffic(ctx context.Context) {
+	var before traffic.Counts
+	for tick := 1; sleep(ctx, traffic.TickInterval); tick++ {
+		srv.currentTraffic().Tick()
+		if tick%int(time.Minute/traffic.TickInterval) != 0 {
+			continue
+		}
+		now := srv.traffic.Totals().Node
+		misses := func(c *traffic.Counts) uint64 { return c.Sources[traffic.Upstream] + c.Sources[traffic.Stale] }
+		srv.hour.Store(new(appendLast(*srv.hour.Load(), status.Minute{
+			Queries:  now.Queries - before.Queries,
+			Hits:     now.Hits() - before.Hits(),
+			Failures: now.Errors() + now.Unanswered - before.Errors() - before.Unanswered,
+			Wait:     (now.Latency.Sum - before.Latency.Sum).Seconds() / float64(max(1, misses(&now)-misses(&before))),
+		}, 60)))
+		before = now
+	}
+}
+
+// trafficCluster maps the node's client addresses to workloads.
+func (s *State) trafficCluster() traffic.Cluster {
+	c := traffic.Cluster{Clients: map[netip.Addr]traffic.Client{}, Namespaces: s.Cluster.Namespaces}
+	c.Services, _ = dnswire.ParseName("svc." + s.Config.ClusterDomain) // validated with the configuration
+	host := traffic.Client{Workload: traffic.Workload{Name: traffic.Host}}
+	for _, addr := range slices.Concat(s.NodeAddrs, []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback()}) {
+		c.Clients[addr] = host
+	}
+	for addr, pod := range s.Cluster.Clients {
+		client := host
+		if !pod.HostNetwork {
+			client.Workload = traffic.Workload{Namespace: pod.Namespace, Name: pod.Workload}
+		}
+		if list := s.Search.Clients[addr]; list != nil {
+			client.Search = list.Domains
+		}
+		c.Clients[addr] = client
+	}
+	return c
+}
+
+// workloads returns the ranked traffic of the last minute.
+func (srv *Server) workloads() []status.Workload {
+	now, denied := srv.state.Load(), map[traffic.Workload]bool{}
+	if now.Interceptor != nil {
+		for _, c := range now.Interceptor.Status().Clients {
+			if pod := now.Cluster.Clients[c.Client]; c.Verdict == intercept.Denied {
+				denied[traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Client.String())}] = true
+			}
+		}
+	}
+	recent := srv.currentTraffic().Recent()
+	rows := make([]status.Workload, len(recent))
+	for i := range recent {
+		a := &recent[i]
+		rows[i] = status.Workload{
+			Namespace: a.Namespace, Name: a.Name, Denied: denied[a.Workload],
+			Queries: a.Queries, Hits: a.Hits(), Stale: a.Sources[traffic.Stale], Bypassed: a.Sources[traffic.Bypass],
+			NXDomain: a.Rcodes[dns.RcodeNameError], Unexplained: a.Unexplained,
+			Errors: a.Errors(), Unanswered: a.Unanswered, Latency: a.Latency,
+			FailedNames: a.FailedNames, MissingServices: a.MissingServices, MissingNames: a.MissingNames,
+		}
+	}
+	return status.Rank(rows)
+}
