@@ -3,12 +3,11 @@ package deploy
 import (
 	"context"
 	"encoding/json"
-	"fmt"
+	"errors"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"log/slog"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -32,7 +31,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// metric is one of the daemon's.
+// metric is a row of docs/metrics.md.
 type metric struct {
 	kind   string // counter, gauge, histogram
 	labels []string
@@ -41,7 +40,7 @@ type metric struct {
 // registered returns the metrics that the daemon's source describes.
 func registered(t *testing.T) map[string][]string {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join("..", "internal", "agent", "*.go"))
+	files, err := filepath.Glob(filepath.Join("..", "internal", "admin", "*.go"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no source: %v", err)
 	}
@@ -63,7 +62,7 @@ func registered(t *testing.T) map[string][]string {
 			for _, a := range call.Args {
 				lit, ok := a.(*ast.BasicLit)
 				if !ok {
-					t.Errorf("%s: a metric whose name is not written out", file)
+					t.Errorf("%s: arguments of desc must be literals", file)
 					return true
 				}
 				word, err := strconv.Unquote(lit.Value)
@@ -92,7 +91,7 @@ func documented(t *testing.T) map[string]metric {
 	for _, m := range row.FindAllStringSubmatch(string(data), -1) {
 		d := metric{kind: m[2]}
 		for group := range strings.SplitSeq(m[3], ";") {
-			// Before a colon there is the label, behind it are its values.
+			// Label names precede a colon, and their values follow it.
 			name, _, values := strings.Cut(group, ":")
 			if values {
 				name += ":"
@@ -106,8 +105,7 @@ func documented(t *testing.T) map[string]metric {
 	return out
 }
 
-// TestMetricsDocumented: docs/metrics.md has the metrics that the daemon has, with
-// their labels.
+// docs/metrics.md must list exactly the daemon's metrics and labels.
 func TestMetricsDocumented(t *testing.T) {
 	got := map[string][]string{}
 	for name, m := range documented(t) {
@@ -122,7 +120,7 @@ func TestMetricsDocumented(t *testing.T) {
 	}
 }
 
-// checkExpr: an expression parses, and names metrics and labels that there are.
+// checkExpr checks that an expression parses and uses only existing metrics and labels.
 func checkExpr(t *testing.T, known map[string]metric, text string) {
 	t.Helper()
 	expr, err := promparser.NewParser(promparser.Options{}).ParseExpr(text)
@@ -160,14 +158,14 @@ func checkExpr(t *testing.T, known map[string]metric, text string) {
 		return nil
 	})
 	if selectors == 0 {
-		t.Errorf("looks at nothing: %s", text)
+		t.Errorf("no selector in: %s", text)
 	}
 	promparser.Inspect(expr, func(n promparser.Node, _ []promparser.Node) error {
 		switch n := n.(type) {
 		case *promparser.AggregateExpr:
 			for _, l := range n.Grouping {
 				if !slices.Contains(allowed, l) {
-					t.Errorf("by %s: none has that label\n%s", l, text)
+					t.Errorf("by %s: no metric has that label\n%s", l, text)
 				}
 			}
 		case *promparser.MatrixSelector:
@@ -195,11 +193,11 @@ func rules(t *testing.T) []rulefmt.Rule {
 	return all
 }
 
-// runbooks is docs/runbook.md where people find it who have an alert and no source.
+// runbooks is the public URL of docs/runbook.md.
 const runbooks = "https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md"
 
-// TestRules: each alert looks at what there is, says what is the matter, and has a section in
-// the runbook that begins with a command; and no other has.
+// Every alert has a valid expression, a summary, and a runbook section that starts with
+// a command.
 func TestRules(t *testing.T) {
 	known := documented(t)
 	guide, err := os.ReadFile(filepath.Join("..", "docs", "runbook.md"))
@@ -231,10 +229,9 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestPrometheusRule: the operator's object has the same groups, and the chart a copy of
-// them.
+// The PrometheusRule and the chart's copy must match rules.yaml.
 func TestPrometheusRule(t *testing.T) {
-	const head = `# Made of rules.yaml by the tests: go test . -update
+	const head = `# Generated from rules.yaml: go test . -update
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -269,15 +266,16 @@ spec:
 	}
 }
 
-// TestDashboard: each panel looks at what there is, has a place of its own, and a
-// unit.
+// Panels have valid expressions and do not overlap, and no ratio exceeds 100% in an
+// incident.
 func TestDashboard(t *testing.T) {
 	type panel struct {
-		ID      int
-		Type    string
-		Title   string
-		GridPos struct{ H, W, X, Y int }
-		Targets []struct{ Expr, LegendFormat string }
+		ID          int
+		Type        string
+		Title       string
+		GridPos     struct{ H, W, X, Y int }
+		Targets     []struct{ Expr, LegendFormat string }
+		FieldConfig struct{ Defaults struct{ Unit string } }
 	}
 	var d struct {
 		Title, UID string
@@ -297,7 +295,6 @@ func TestDashboard(t *testing.T) {
 		t.Fatal(err)
 	}
 	known := documented(t)
-	used := map[string]bool{}
 	ids := map[int]bool{}
 	for i, p := range d.Panels {
 		if ids[p.ID] || p.Title == "" {
@@ -307,7 +304,7 @@ func TestDashboard(t *testing.T) {
 		for _, q := range d.Panels[:i] {
 			a, b := p.GridPos, q.GridPos
 			if a.X < b.X+b.W && b.X < a.X+a.W && a.Y < b.Y+b.H && b.Y < a.Y+a.H {
-				t.Errorf("%q lies over %q", p.Title, q.Title)
+				t.Errorf("%q overlaps %q", p.Title, q.Title)
 			}
 		}
 		if p.GridPos.X+p.GridPos.W > 24 || p.Type != "row" && len(p.Targets) == 0 {
@@ -315,13 +312,16 @@ func TestDashboard(t *testing.T) {
 		}
 		for _, target := range p.Targets {
 			if !strings.Contains(target.Expr, `instance=~"$instance"`) {
-				t.Errorf("%q does not heed the choice of nodes", p.Title)
+				t.Errorf("%q ignores the instance variable", p.Title)
 			}
-			expr := strings.NewReplacer("$__rate_interval", "5m", "$instance", ".*").Replace(target.Expr)
+			expr := strings.NewReplacer("$__rate_interval", "5m", "$__range", "1h", "$instance", ".*").Replace(target.Expr)
 			checkExpr(t, known, expr)
-			for name := range known {
-				if strings.Contains(expr, name+"{") || strings.Contains(expr, name+"_") || strings.HasSuffix(expr, name) || strings.Contains(expr, name+")") {
-					used[name] = true
+			if p.FieldConfig.Defaults.Unit != "percentunit" {
+				continue
+			}
+			for incident := range incidents {
+				if out := firing(t, rulefmt.Rule{Expr: "(" + expr + ") > 1.001"}, recording(t, incident)); len(out) > 0 {
+					t.Errorf("%q exceeds 100%% in the recording %s", p.Title, incident)
 				}
 			}
 		}
@@ -331,21 +331,41 @@ func TestDashboard(t *testing.T) {
 			t.Errorf("variable %s: %s", v.Name, v.Definition)
 		}
 	}
-	t.Logf("%d of %d metrics are shown; not: %v", len(used), len(known), slices.DeleteFunc(slices.Sorted(maps.Keys(known)), func(n string) bool { return used[n] }))
 }
 
-// series are input for an alert, in promtool's notation: a sample a minute.
+// series is a time series in promtool's notation, with one sample per minute.
 type series string
 
-// TestAlerts plays each alert: it fires in time where there is a reason, and is
-// silent where there is none.
+// TestAlerts evaluates each alert on input that must fire it and on input that must
+// not.
 func TestAlerts(t *testing.T) {
 	const steady = "0+600x60" // 10 a second
+	workload := func(rcode, responses, unanswered series) []series {
+		const cart = `{instance="a",namespace="shop",workload="cart"`
+		return []series{
+			"dnsguard_workload_queries_total" + cart + "} " + steady,
+			"dnsguard_workload_responses_total" + cart + `,rcode="other"} 0x60`,
+			"dnsguard_workload_responses_total" + cart + `,rcode="` + rcode + `"} ` + responses,
+			"dnsguard_workload_unanswered_queries_total" + cart + "} " + unanswered,
+		}
+	}
 	cases := map[string]struct {
 		fires  []series
 		labels string // of the alert that fires
 		silent []series
 	}{
+		"DNSGuardClientFailures": {
+			fires: workload("SERVFAIL", "0+9x60", "0+9x60"), labels: `{instance="a",namespace="shop",workload="cart"}`,
+			silent: workload("NXDOMAIN", "0+500x60", "0+9x60"),
+		},
+		"DNSGuardServingStale": {
+			fires: []series{`dnsguard_responses_total{instance="a",source="stale"} ` + steady}, labels: `{instance="a"}`,
+			silent: []series{`dnsguard_responses_total{instance="a",source="stale"} 0x20 500x40`},
+		},
+		"DNSGuardSpoofedPackets": {
+			fires: []series{`dnsguard_intercept_dropped_total{instance="a",reason="spoofed"} 0x20 500x40`}, labels: `{instance="a"}`,
+			silent: []series{`dnsguard_intercept_dropped_total{instance="a",reason="send_failed"} 0x20 500x40`},
+		},
 		"DNSGuardAbsent": {
 			fires: []series{`up{instance="a"} 1x60`}, labels: `{}`,
 			silent: []series{`dnsguard_build_info{instance="a"} 1x60`},
@@ -360,14 +380,14 @@ func TestAlerts(t *testing.T) {
 			silent: []series{`dnsguard_ready{instance="a"} 1x20 0x3 1x40`},
 		},
 		"DNSGuardConfigRefused": {
-			fires: []series{`dnsguard_config_refused{instance="a"} 0x10 1x60`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_config_refused{instance="a"} 0x10 1x3 0x60`},
+			fires: []series{`dnsguard_config_last_reload_successful{instance="a"} 1x10 0x60`}, labels: `{instance="a"}`,
+			silent: []series{`dnsguard_config_last_reload_successful{instance="a"} 1x10 0x3 1x60`},
 		},
 		"DNSGuardRestartRequired": {
 			fires: []series{`dnsguard_config_restart_required{instance="a"} 0x5 1x100`}, labels: `{instance="a"}`,
 			silent: []series{`dnsguard_config_restart_required{instance="a"} 0x5 1x30 0x100`},
 		},
-		"DNSGuardClusterNewsOld": {
+		"DNSGuardWatchStale": {
 			fires: []series{`dnsguard_snapshot_age_seconds{instance="a"} 0+60x60`}, labels: `{instance="a"}`,
 			silent: []series{`dnsguard_snapshot_age_seconds{instance="a"} 60x60`},
 		},
@@ -395,18 +415,18 @@ func TestAlerts(t *testing.T) {
 			fires: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 0+6x60`}, labels: `{instance="a",upstream="u"}`,
 			silent: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 5x60`},
 		},
-		"DNSGuardNotTaking": {
+		"DNSGuardNotIntercepting": {
 			fires: []series{`dnsguard_intercept_active{instance="a",address="10.96.0.10"} 0x60`}, labels: `{instance="a",address="10.96.0.10"}`,
 			silent: []series{`dnsguard_intercept_active{instance="a",address="10.96.0.10"} 1x20 0x5 1x40`},
 		},
-		"DNSGuardGivenBack": {
-			fires: []series{`dnsguard_intercept_passed_total{instance="a",reason="given_back"} 0+6x60`, `dnsguard_intercept_passed_total{instance="a",reason="budget"} 0+90x60`, `dnsguard_cache_misses_total{instance="a"} 0+6x60`}, labels: `{instance="a"}`,
-			// A few names that nobody can resolve.
-			silent: []series{`dnsguard_intercept_passed_total{instance="a",reason="given_back"} 0+60x60`, `dnsguard_cache_misses_total{instance="a"} ` + steady},
+		"DNSGuardHighReinjectRate": {
+			fires: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="overload"} 0+6x60`, `dnsguard_intercept_bypassed_total{instance="a",reason="upstream_unusable"} 0+90x60`, `dnsguard_cache_misses_total{instance="a"} 0+6x60`}, labels: `{instance="a"}`,
+			// A small share of the misses.
+			silent: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="overload"} 0+60x60`, `dnsguard_cache_misses_total{instance="a"} ` + steady},
 		},
 		"DNSGuardTooSlow": {
-			fires: []series{`dnsguard_intercept_passed_total{instance="a",reason="unread"} 0x50 200x10`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_intercept_passed_total{instance="a",reason="unproven"} 0x50 200x10`},
+			fires: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="daemon_slow"} 0x50 200x10`}, labels: `{instance="a"}`,
+			silent: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="denied"} 0x50 200x10`},
 		},
 		"DNSGuardKubeProxyLags": {
 			fires: []series{`dnsguard_guard_recreated_total{instance="a"} 0+2x60`}, labels: `{instance="a"}`,
@@ -429,7 +449,7 @@ func TestAlerts(t *testing.T) {
 		t.Run(r.Alert, func(t *testing.T) {
 			c, ok := cases[r.Alert]
 			if !ok {
-				t.Fatal("is never played")
+				t.Fatal("has no test case")
 			}
 			delete(cases, r.Alert)
 			want, err := promparser.NewParser(promparser.Options{}).ParseMetric(c.labels)
@@ -440,11 +460,11 @@ func TestAlerts(t *testing.T) {
 				t.Errorf("fires for %v, want %s", got, want)
 			}
 			if got := firing(t, r, c.silent); len(got) > 0 {
-				t.Errorf("fires for %v without a reason", got)
+				t.Errorf("fires unexpectedly for %v", got)
 			}
-			// In an update two pods answer for a node, and Prometheus tells them apart.
+			// During a rollout, a node has series from two pods.
 			if got := firing(t, r, twoPods(t, c.silent)); len(got) > 0 {
-				t.Errorf("with two pods: fires for %v without a reason", got)
+				t.Errorf("with two pods: fires unexpectedly for %v", got)
 			}
 			if got := firing(t, r, twoPods(t, c.fires)); len(got) == 0 {
 				t.Error("with two pods: does not fire")
@@ -456,22 +476,29 @@ func TestAlerts(t *testing.T) {
 	}
 }
 
-// TestIncidents plays all alerts over what dnsguard's metrics said in incidents on real nodes,
-// recorded by "go test -C e2e/cluster -run TestRecord . -record", a second for a minute.
+// incidents maps recordings of real nodes to the alerts that must fire. They are written by
+// "go test ./e2e/cluster -run TestRecord -record"; each recorded second is replayed as a minute.
+var incidents = map[string][]string{
+	"healthy":             nil,
+	"coredns-outage":      {"DNSGuardClientFailures", "DNSGuardServingStale", "DNSGuardUpstreamDown", "DNSGuardHighReinjectRate"},
+	"firewall-drops-ipv4": {"DNSGuardUpstreamDown"}, // IPv6 still works
+}
+
+func recording(t *testing.T, incident string) (input []series) {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join("monitoring", "testdata", incident+".txt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(text)) {
+		input = append(input, series(line))
+	}
+	return input
+}
+
 func TestIncidents(t *testing.T) {
-	for incident, want := range map[string][]string{
-		"all-is-well":         nil,
-		"coredns-is-gone":     {"DNSGuardGivenBack"},
-		"firewall-drops-ipv4": {"DNSGuardUpstreamFailing"}, // IPv6 goes on
-	} {
-		text, err := os.ReadFile(filepath.Join("monitoring", "testdata", incident+".txt"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		var input []series
-		for line := range strings.Lines(string(text)) {
-			input = append(input, series(line))
-		}
+	for incident, want := range incidents {
+		input := recording(t, incident)
 		var got []string
 		for _, r := range rules(t) {
 			if len(firing(t, r, input)) > 0 {
@@ -484,7 +511,7 @@ func TestIncidents(t *testing.T) {
 	}
 }
 
-// twoPods gives each series to two pods of its node.
+// twoPods duplicates each series with two pod labels.
 func twoPods(t *testing.T, input []series) []series {
 	t.Helper()
 	var out []series
@@ -498,9 +525,8 @@ func twoPods(t *testing.T, input []series) []series {
 	return out
 }
 
-// firing plays an alert over the series, and returns the labels for which it fires at
-// any time: the expression has to hold at each look, a minute apart, for as long
-// as the rule says.
+// firing evaluates a rule once a minute, and returns the label sets for which it ever
+// fires.
 func firing(t *testing.T, r rulefmt.Rule, input []series) []string {
 	t.Helper()
 	parse := promparser.NewParser(promparser.Options{})
@@ -570,7 +596,7 @@ func (s sample) FH() *histogram.FloatHistogram { return nil }
 func (s sample) Type() chunkenc.ValueType      { return chunkenc.ValFloat }
 func (s sample) Copy() chunks.Sample           { return s }
 
-// queryable is a few series as Prometheus's storage.
+// queryable is an in-memory storage.Queryable.
 type queryable []storage.Series
 
 func (q queryable) Querier(_, _ int64) (storage.Querier, error) { return querier{q}, nil }
@@ -588,11 +614,11 @@ func (q querier) Select(_ context.Context, _ bool, _ *storage.SelectHints, match
 }
 
 func (q querier) LabelValues(context.Context, string, *storage.LabelHints, ...*labels.Matcher) ([]string, annotations.Annotations, error) {
-	return nil, nil, fmt.Errorf("not asked for")
+	return nil, nil, errors.ErrUnsupported
 }
 
 func (q querier) LabelNames(context.Context, *storage.LabelHints, ...*labels.Matcher) ([]string, annotations.Annotations, error) {
-	return nil, nil, fmt.Errorf("not asked for")
+	return nil, nil, errors.ErrUnsupported
 }
 
 func (q querier) Close() error { return nil }

@@ -1,6 +1,5 @@
-# For the Prometheus operator. The pod declares no ports (on the host network they would
-# be the host's, and an update could not overlap), so the address is put together here, of
-# the port that each pod's annotation says: with another `http`, change that.
+# For the Prometheus operator. The pod declares no ports, because they would become host ports.
+# The scrape address is built from its prometheus.io/port annotation instead.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -13,6 +12,7 @@ spec:
   podMetricsEndpoints:
     - path: /metrics
       interval: 30s
+      honorLabels: true # keep the namespace label of dnsguard_workload_*
       relabelings:
         - {action: keep, sourceLabels: [__meta_kubernetes_pod_container_init], regex: "false"}
         - {action: keep, sourceLabels: [__meta_kubernetes_pod_annotation_prometheus_io_port], regex: "[0-9]+"}

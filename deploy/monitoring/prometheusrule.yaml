@@ -33,7 +33,7 @@ spec:
             summary: "dnsguard on {{ $labels.instance }} has not been ready for five minutes."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardnotready
         - alert: DNSGuardConfigRefused
-          expr: dnsguard_config_refused == 1
+          expr: dnsguard_config_last_reload_successful == 0
           for: 5m
           labels: {severity: warning}
           annotations:
@@ -46,13 +46,13 @@ spec:
           annotations:
             summary: "dnsguard on {{ $labels.instance }} goes on with an older configuration until it is restarted."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardrestartrequired
-        - alert: DNSGuardClusterNewsOld
+        - alert: DNSGuardWatchStale
           expr: dnsguard_snapshot_age_seconds > 180
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: "dnsguard on {{ $labels.instance }} has not heard the API server for {{ $value | humanizeDuration }}."
-            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardclusternewsold
+            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardwatchstale
     - name: dnsguard-queries
       rules:
         - alert: DNSGuardOverload
@@ -109,24 +109,24 @@ spec:
       rules:
         # More than half of the misses have no good answer: the way from this node to CoreDNS is cut,
         # or CoreDNS fails. In trouble most of them are not even asked (budget).
-        - alert: DNSGuardGivenBack
+        - alert: DNSGuardHighReinjectRate
           expr: |-
-            (sum by (instance) (rate(dnsguard_intercept_passed_total{reason=~"given_back|budget"}[5m]))
+            (sum by (instance) (rate(dnsguard_intercept_bypassed_total{reason=~"given_back|budget"}[5m]))
               > 0.5 * sum by (instance) (rate(dnsguard_cache_misses_total[5m]))) > 0.1
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: "dnsguard on {{ $labels.instance }} gets no good answers: {{ $value | humanize }} queries a second go on by the ordinary path."
-            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardgivenback
-        - alert: DNSGuardNotTaking
+            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardhighreinjectrate
+        - alert: DNSGuardNotIntercepting
           expr: dnsguard_intercept_active == 0
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: "Queries to {{ $labels.address }} on {{ $labels.instance }} take the ordinary path."
-            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardnottaking
+            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardnotintercepting
         - alert: DNSGuardTooSlow
-          expr: 'sum by (instance) (increase(dnsguard_intercept_passed_total{reason=~"heartbeat|unread|full"}[15m])) > 100'
+          expr: 'sum by (instance) (increase(dnsguard_intercept_bypassed_total{reason=~"heartbeat|unread|full"}[15m])) > 100'
           labels: {severity: warning}
           annotations:
             summary: "dnsguard on {{ $labels.instance }} is too slow: {{ $value | humanize }} queries took the ordinary path."

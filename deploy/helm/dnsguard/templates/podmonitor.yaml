@@ -16,6 +16,7 @@ spec:
   podMetricsEndpoints:
     - path: /metrics
       interval: {{ $monitor.interval }}
+      honorLabels: true # keep the namespace label of dnsguard_workload_*
       relabelings:
         - {action: keep, sourceLabels: [__meta_kubernetes_pod_container_init], regex: "false"}
         - {action: keep, sourceLabels: [__meta_kubernetes_pod_annotation_prometheus_io_port], regex: "[0-9]+"}
