@@ -50,7 +50,7 @@ func (r *Resolver) forward(f *flight) outcome {
 	case err != nil && r.ctx.Err() != nil:
 		return declined(ReasonShutdown, textShutdown)
 	case err != nil:
-		return r.storeFailure(f, errorFailure(err))
+		return r.exchangeFailed(f, err)
 	case isFailure(uint16(resp.Msg.Rcode)): //nolint:gosec // 12 bits
 		return r.storeFailure(f, rcodeFailure(resp, s.Forwarder.ViaService(f.query.Name)))
 	}
@@ -115,11 +115,16 @@ func servFail(ede uint16, text string) cache.Failure {
 	return cache.Failure{Rcode: dnswire.RcodeServFail, EDE: ede, Text: text}
 }
 
-func errorFailure(err error) cache.Failure {
-	if e, ok := errors.AsType[*upstream.Error](err); ok {
-		return servFail(e.EDE())
+// exchangeFailed returns the outcome of a flight that got no response.
+func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
+	switch e, ok := errors.AsType[*upstream.Error](err); {
+	case !ok:
+		return r.storeFailure(f, servFail(dnswire.EDENetworkError, err.Error()))
+	case e.Reason == upstream.Local: // the query was never sent, so the name has not failed
+		return outcome{source: SourceLocal, reason: ReasonOverload, failure: servFail(e.EDE())}
+	default:
+		return r.storeFailure(f, servFail(e.EDE()))
 	}
-	return servFail(dnswire.EDENetworkError, err.Error())
 }
 
 // rcodeFailure passes an error response on as the client would have received it from kube-dns.

@@ -103,7 +103,7 @@ type Reason uint8
 // The reasons.
 const (
 	ReasonNone      Reason = iota
-	ReasonOverload         // no in-flight slot for this client
+	ReasonOverload         // no in-flight slot for this client, or no socket
 	ReasonUnusable         // kube-dns does not answer the node, and nothing is cached
 	ReasonCacheOnly        // Request.CacheOnly, and nothing is cached
 	ReasonShutdown
