@@ -2,11 +2,12 @@ VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 IMAGE   ?= ghcr.io/dnsguard/dnsguard
 TOOLS   := .cache/bin/.built
 
-# The same for all, so that nothing is compiled twice: most of a first run's time is that.
+# All targets use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
-.PHONY: build dist release test test-all fuzz lint fmt demo bench bench-node bench-servers losses clean
+.PHONY: build dist release test test-race test-kernel test-kernels test-node test-all test-deps
+.PHONY: fuzz lint fmt tools demo bench bench-node bench-servers losses clean
 .NOTPARALLEL:
 build: ## bin/dnsguard, one static binary
 	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/dnsguard ./cmd/dnsguard
@@ -18,11 +19,20 @@ release: ## dist/: binaries, images, module lists, install.yaml, chart, checksum
 demo: build ## DNS incidents with and without dnsguard; SCENARIO=kill, hang or upgrade (root)
 	go build -buildvcs=false -o bin/demo ./e2e/demo
 	bin/demo $(if $(SCENARIO),-scenario $(SCENARIO))
-test: .cache/bin/gotestsum ## vet, the tests that need no kernel, the program once in namespaces
+test: .cache/gotestsum ## vet, unit tests and one system test (skipped without root)
 	scripts/test.sh short smoke
-test-all: .cache/bin/gotestsum ## every test: kernel, race, image, Kubernetes, other kernels (root)
+test-race: .cache/gotestsum ## unit tests under the race detector
+	scripts/test.sh race
+test-kernel: .cache/gotestsum test-deps ## datapath, conntrack and netfilter tests on this kernel (root)
+	scripts/test.sh short kernel
+test-kernels: test-deps ## kernel tests on Linux 5.10, 6.1 and the latest, in qemu
+	scripts/test.sh kernels
+test-node: .cache/gotestsum test-deps ## system tests with real CoreDNS, libc and Istio (root)
+	scripts/test.sh node
+test-all: .cache/gotestsum test-deps ## all of the above, the deployment files and a real cluster (root)
+	scripts/test.sh short race kernel node deploy cluster kernels
+test-deps:
 	scripts/deps.sh test
-	scripts/test.sh short kernel race deploy e2e kernels
 fuzz: ## each fuzz target for FUZZTIME=30s
 	scripts/fuzz.sh
 lint: $(TOOLS) ## static checks
@@ -39,13 +49,13 @@ bench-servers: build ## cost per query, compared with other DNS caches
 	go build -C bench/peers -buildvcs=false -ldflags '-s -w' -o ../../.cache/bench/ ./coredns
 	go build -o .cache/bench/ ./bench/load ./bench/echo ./bench/run
 	.cache/bench/run $(BENCHFLAGS)
-losses: ## docs/LOSSES.md: what clients lose when a cluster's parts fail, on real nodes (root)
-	scripts/deps.sh test
+losses: test-deps ## regenerate docs/LOSSES.md on a real cluster (root)
 	go test -C e2e/cluster -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/docs/LOSSES.md
 clean:
 	rm -rf bin dist .cache
-.cache/bin/gotestsum: tools/go.mod
+tools: $(TOOLS)
+.cache/gotestsum: tools/go.mod
 	go build -C tools -o ../$@ gotest.tools/gotestsum
 $(TOOLS): tools/go.mod tools/go.sum
-	@echo 'building the pinned tools into .cache/bin: minutes the first time, nothing later'
+	@echo 'building the pinned tools into .cache/bin; this takes a few minutes, once'
 	go build -C tools -gcflags=all=-dwarf=false -gcflags=std= -ldflags '-s -w' -o ../.cache/bin/ tool && touch $@

@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that a make target needs, and only those that are
-# missing. What cannot be installed it names; who needs it says so again.
+# Installs the missing Debian packages for a make target. If it cannot, it lists them and
+# exits 0; the tests that need them then report what is missing.
 # Usage: scripts/deps.sh test|lint|bench|bench-node
 set -euo pipefail
 
 case "${1:-}" in
 test)
-	# gcc and libc6-dev: the race detector. nftables, iptables, conntrack, iproute2:
-	# independent witnesses of what our netlink code did to the kernel. musl-tools,
-	# libc-ares-dev, busybox-static, dnsutils: the resolvers whose search-list walk we must
-	# agree with. unbound: a real recursive server behind the forwarder. clang, llvm, libbpf-dev: datapath/bpf.
-	# qemu-system-x86: other kernels. containerd, runc, CNI plugins, ipset: the nodes of e2e.
+	# gcc, libc6-dev: the race detector and the C clients.
+	# nftables, iptables, conntrack, iproute2: independent checks of our netlink code.
+	# musl-tools, libc-ares-dev, busybox-static, dnsutils: real stub resolvers.
+	# unbound: a real recursive resolver. clang, llvm, libbpf-dev: datapath/bpf.
+	# qemu-system-x86: other kernels. containerd, runc, CNI plugins, ipset: e2e/cluster.
 	packages=(make git ca-certificates gcc libc6-dev nftables iptables conntrack
 		iproute2 musl-tools libc-ares-dev busybox-static dnsutils unbound procps
 		debian-archive-keyring clang llvm libbpf-dev qemu-system-x86 containernetworking-plugins ipset)
-	# Docker brings its own, which Debian's would replace.
+	# Do not replace the containerd that Docker installs.
 	command -v containerd >/dev/null || packages+=(containerd runc)
 	;;
 lint)
@@ -24,7 +24,7 @@ bench-node)
 	packages=(gcc libc6-dev nftables)
 	;;
 bench)
-	# The peers that bench/run measures, and what compiles the load generator.
+	# The servers that bench/run compares.
 	packages=(make git gcc libc6-dev iproute2 unbound dnsdist knot-resolver
 		pdns-recursor dnsmasq-base)
 	;;
@@ -53,9 +53,8 @@ if [ "$(id -u)" -ne 0 ]; then
 	exit 0
 fi
 
-# The servers among the packages are started by tests, in namespaces; Debian would
-# also start them as services, on the machine's own port 53. policy-rc.d forbids that
-# for the length of the installation.
+# Debian would start the DNS servers on the host's port 53. policy-rc.d prevents that
+# during the installation.
 policy=/usr/sbin/policy-rc.d
 if [ ! -e "$policy" ]; then
 	printf '#!/bin/sh\nexit 101\n' >"$policy"
@@ -75,7 +74,7 @@ if ! { "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "${m
 fi
 rm -f "$log"
 
-# On a machine with systemd, keep them from starting at the next boot as well.
+# On a host with systemd, keep them from starting at the next boot as well.
 if [ -d /run/systemd/system ]; then
 	for p in "${missing[@]}"; do
 		case "$p" in

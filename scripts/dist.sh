@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# Builds what is shipped: static binaries for amd64 and arm64, bin/dnsguard-linux-ARCH,
-# and prints their sizes and digests. The same source, version and Go give the same
-# bytes on any machine; with --verify both are built twice, in two directories, and
-# compared.
+# Builds the static release binaries, bin/dnsguard-linux-ARCH, and prints their sizes and
+# digests. The build is reproducible; --verify builds twice in different directories and
+# compares the results.
 #
-#   VERSION=v0.1.0          what `dnsguard version` says
-#   ARCHES="amd64 arm64"    for which
+#   VERSION=v0.1.0          the version that the binary reports
+#   ARCHES="amd64 arm64"    the target architectures
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -22,10 +21,10 @@ source=$PWD
 if [ "${1:-}" = --verify ]; then
 	copies=$(mktemp -d)
 	trap 'rm -rf "$copies"' EXIT
-	# Of one moment, whatever is edited meanwhile.
+	# Build from a snapshot, in case the tree changes meanwhile.
 	source=$copies/one
 	mkdir "$source"
-	tar -cf - go.mod go.sum cmd ctguard fallback internal resolver tap | tar -xf - -C "$source"
+	tar -cf - go.mod go.sum cmd ctguard datapath internal iptables resolver | tar -xf - -C "$source"
 	cp -r "$source" "$copies/other"
 fi
 
@@ -43,7 +42,7 @@ if [ "${1:-}" = --verify ]; then
 			echo "dist: two builds for $arch differ" >&2
 			exit 1
 		fi
-		# The binary lists its own parts, and does not need a libc.
+		# The binary must embed its module list and be statically linked.
 		if ! go version -m "$file" | grep -q "^	dep	k8s.io/client-go	"; then
 			echo "dist: $file does not list its modules" >&2
 			exit 1
@@ -53,5 +52,5 @@ if [ "${1:-}" = --verify ]; then
 			exit 1
 		fi
 	done
-	echo "dist: two builds of each are the same, byte for byte"
+	echo "dist: the builds are reproducible"
 fi

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Fuzzes each target for a while. What is found is an input, which go test keeps in testdata:
-# commit it with the repair, since `make test` runs it from then on.
+# Runs every fuzz target. go test saves a failing input under testdata; commit it with
+# the fix, so that it becomes a regression test.
 #
-#   FUZZTIME=30s               how long each
-#   fuzz.sh [PACKAGE PATTERN]  some of them
+#   FUZZTIME=30s               duration per target
+#   fuzz.sh [PACKAGE PATTERN]  run only the matching targets
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# Runs kernel tests on other kernels: boots Debian's 5.10, 6.1 and newest one in qemu, and on
-# demand its 6.1 for arm64. Without KVM they are some ten times slower, so these are tests that
-# measure no time and no losses.
-# Needs no root. All output is in .cache/test/linux-*.log.
+# Runs kernel tests in qemu on Debian's Linux 5.10, 6.1 and latest release, one VM per CPU.
+# Emulation is about ten times slower than the host, so it runs no load or timing tests.
+# Needs neither root nor KVM. Logs are in .cache/test/linux-*.log.
 #
-#   KERNELS="5.10 6.1 newest"         others: arm64
-#   kernels.sh [PACKAGE PATTERN]      the tests of one package that match, as in go test -run
+#   KERNELS="5.10 6.1 newest"         the kernels to boot; "arm64" is 6.1 on that architecture
+#   kernels.sh [PACKAGE PATTERN]      run only the matching tests of one package
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=$PWD/.cache/kernels
@@ -20,7 +19,7 @@ mkdir -p "$logs"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# apt with sources and lists of its own: the machine's stay as they are.
+# Use private apt sources and lists, to leave the host's unchanged.
 export APT_CONFIG=$cache/apt.conf
 mkdir -p "$cache/apt/partial"
 printf 'deb [arch=%s signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian %s main\n' \
@@ -37,8 +36,8 @@ cat >"$APT_CONFIG" <<-END
 	APT::Architectures { "amd64"; "arm64"; };
 END
 
-# kernel NAME SERIES ARCH: fetches its newest release, and keeps vmlinuz and modules.cpio: its
-# network modules, and busybox, with which the kernel loads them.
+# kernel NAME SERIES ARCH downloads the latest release of a series. It caches vmlinuz, and
+# modules.cpio with the network modules and busybox.
 kernel() {
 	local dir=$cache/$1 release part
 	[ ! -e "$dir/modules.cpio" ] || return 0
@@ -47,7 +46,7 @@ kernel() {
 		sort -V | grep "^$2" | tail -1)
 	mkdir -p "$dir" "$work/$1" && cd "$work/$1"
 	apt-get -qq download "busybox-static:$3"
-	for part in image binary modules base; do # from Linux 7 on in parts
+	for part in image binary modules base; do # split into several packages since Linux 7
 		! apt-cache show "linux-$part-$release:$3" >/dev/null 2>&1 || apt-get -qq download "linux-$part-$release:$3"
 	done
 	for part in *.deb; do dpkg-deb -x "$part" deb; done
@@ -65,19 +64,20 @@ kernel() {
 	cd "$OLDPWD"
 }
 
-# add ARCH PACKAGE PATTERN: compiles its tests for the initrd, and has init run them.
+# add ARCH PACKAGE PATTERN compiles a package's tests into the initrd and adds them to init.
 add() {
 	local init=$work/init-$1 at=/tests/$2
 	mkdir -p "$init$at"
 	CGO_ENABLED=0 GOARCH=$1 go test -vet=off -c -o "$init$at/test" "./$2"
+	[ "$2" != e2e/node ] || CGO_ENABLED=0 GOARCH=$1 go build -buildvcs=false -ldflags '-s -w' -o "$init/dnsguard" ./cmd/dnsguard
 	[ ! -d "$2/testdata" ] || cp -r "$2/testdata" "$init$at/"
 	cat >>"$init/init" <<-END
 		cd $at
-		if ./test -test.v -test.run '$3' </dev/null; then echo "ok	$2 on \$(uname -r)"; else echo "FAIL	$2 on \$(uname -r)"; rc=1; fi
+		if ./test -test.v -test.parallel 2 -test.run '$3' </dev/null; then echo "ok	$2 on \$(uname -r)"; else echo "FAIL	$2 on \$(uname -r)"; rc=1; fi
 	END
 }
 
-# tests ARCH [PACKAGE PATTERN]: makes the part of the initrd that runs them.
+# tests ARCH [PACKAGE PATTERN] builds the part of the initrd that contains the tests.
 tests() {
 	local arch=$1 init=$work/init-$1
 	shift
@@ -86,8 +86,8 @@ tests() {
 	cat >"$init/init" <<-'END'
 		#!/bin/busybox sh
 		/bin/busybox --install /bin
-		export PATH=/bin:/sbin HOME=/ DNSGUARD_REQUIRE_KERNEL=1
-		mkdir -p /proc /sys /dev /tmp
+		export PATH=/bin:/sbin HOME=/ DNSGUARD_REQUIRE_KERNEL=1 DNSGUARD_TEST_BINARY=/dnsguard
+		mkdir -p /proc /sys /dev /tmp /run /etc
 		mount -t proc proc /proc
 		mount -t sysfs sys /sys
 		mount -t devtmpfs dev /dev
@@ -109,8 +109,8 @@ tests() {
 	(cd "$init" && find . | busybox cpio -o -H newc) >"$init.cpio"
 }
 
-rc=0
-for name in ${KERNELS:-5.10 6.1 newest}; do
+kernels=${KERNELS:-5.10 6.1 newest}
+for name in $kernels; do
 	log=$logs/linux-$name.log
 	series=$name arch=amd64 console=ttyS0 qemu=(qemu-system-x86_64)
 	case $name in
@@ -121,11 +121,18 @@ for name in ${KERNELS:-5.10 6.1 newest}; do
 	esac
 	kernel "$name" "$series" "$arch"
 	tests "$arch" "$@"
-	cat "$cache/$name/modules.cpio" "$work/init-$arch.cpio" >"$work/initrd"
-	# One CPU: emulated ones do not see each other's code being patched, and Linux patches its own.
+	cat "$cache/$name/modules.cpio" "$work/init-$arch.cpio" >"$work/initrd-$name"
+	while [ "$(jobs -pr | wc -l)" -ge "$(nproc)" ]; do wait -n || true; done
+	# Use one vCPU: Linux patches its own code, and other emulated CPUs can miss the change.
 	timeout 900 "${qemu[@]}" -accel tcg -cpu max -m 2048 -nographic -no-reboot -nic none \
-		-kernel "$cache/$name/vmlinuz" -initrd "$work/initrd" \
-		-append "console=$console quiet panic=-1 mitigations=off" </dev/null | tr -d '\r' >"$log" || true
+		-kernel "$cache/$name/vmlinuz" -initrd "$work/initrd-$name" \
+		-append "console=$console quiet panic=-1 mitigations=off" </dev/null | tr -d '\r' >"$log" &
+done
+wait
+
+rc=0
+for name in $kernels; do
+	log=$logs/linux-$name.log
 	grep -E '^(ok|FAIL)	' "$log" || true
 	if ! grep -q '^end: 0' "$log"; then
 		cat "$log"

@@ -8,7 +8,7 @@ echo "== golangci-lint"
 "$bin/golangci-lint" run ./...
 (cd deploy && "$bin/golangci-lint" run --config ../.golangci.yml ./...)
 
-echo "== go.mod holds what is imported"
+echo "== go mod tidy"
 go mod tidy -diff
 go -C deploy mod tidy -diff
 
@@ -18,13 +18,13 @@ shellcheck .ci/run scripts/*.sh e2e/kubelab/*.sh
 echo "== actionlint"
 "$bin/actionlint"
 
-# Exit 3 means that a known vulnerability is reached; anything else that its
-# database could not be had, which says nothing about this code.
+# Status 3 means that a known vulnerability is reachable. Other failures usually mean
+# that the database could not be downloaded.
 echo "== govulncheck"
 rc=0
 timeout 300 "$bin/govulncheck" ./... || rc=$?
 case $rc in
 0) ;;
 3) exit 1 ;;
-*) echo "lint: the vulnerability database is out of reach; not checked" ;;
+*) echo "lint: govulncheck failed with status $rc; vulnerabilities were not checked" ;;
 esac

@@ -1,84 +1,104 @@
 #!/usr/bin/env bash
-# Runs stages of tests, in the order given:
+# Runs the given test stages in order:
 #
-#   short    vet, and every test that needs neither the kernel nor long; go keeps the results
-#   smoke    the whole program once, in network namespaces
-#   kernel   what short left out, one package at a time: some tests count losses under load
-#   race     short again under the race detector, for packages with locks
-#   deploy   the binaries and the image, manifests, chart, alerts
-#   e2e      Kubernetes end to end
-#   kernels  kernel tests on Debian's other kernels, in qemu
+#   short    vet and the unit tests; results are cached
+#   smoke    one system test of the whole daemon
+#   race     the unit tests under the race detector
+#   kernel   the package tests that short skipped, such as the datapath's; run short first
+#   node     system tests on simulated nodes, the testbed, the demo and the benchmarks' tests
+#   deploy   binaries, image, manifests, chart and alerts
+#   cluster  end-to-end tests on a real Kubernetes cluster
+#   kernels  kernel tests on other Linux versions, in qemu
 #
-# A test that fails runs once more, and is named at the end. All output is in .cache/test.
+# Only node and cluster retry a failed test, once: they count lost queries, which a stalled
+# host can cause. Retried tests are listed at the end. Logs are in .cache/test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 logs=$PWD/.cache/test
-gotestsum=$PWD/.cache/bin/gotestsum
+gotestsum=$PWD/.cache/gotestsum
 mkdir -p "$logs"
-rm -f "$logs"/*.again
+rm -f "$logs"/*.retried
 
 # tests STAGE MODULE PACKAGES FLAG...
 tests() {
-	local log=$logs/$1 module=$2 packages=$3 rc=0
+	local stage=$1 log=$logs/$1 module=$2 packages=$3 retry=() rc=0
 	shift 3
+	case $stage in
+	node | cluster) retry=(--rerun-fails=1 --rerun-fails-run-root-test --rerun-fails-report "$log.retried") ;;
+	esac
 	(cd "$module" && "$gotestsum" --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log.json" \
-		--packages "$packages" --rerun-fails=1 --rerun-fails-run-root-test --rerun-fails-abort-on-data-race \
-		--rerun-fails-report "$log.again" -- "$@") || rc=$?
-	# testenv.Missing says "missing: REASON".
+		--packages "$packages" "${retry[@]}" -- "$@") || rc=$?
+	# Summarize the skips of testenv.Missing, which logs "missing: REASON".
 	sed -n 's/.*"Output":"[^"]*: missing: \(.*\)\\n"}$/\1/p' "$log.json" | sort | uniq -c |
 		sed 's/^ *\([0-9]*\)/skipped \1: missing:/'
 	return $rc
 }
 
+# product filters out the lines for packages that are not part of dnsguard itself.
+product() { grep -vE '/(bench|e2e)(/|$)'; }
+
 stage_short() { tests short . ./... -short -vet=all; }
 
 stage_smoke() { tests smoke . ./e2e/node -vet=off -count=1 -run '^TestSmoke$'; }
 
+stage_race() { CGO_ENABLED=1 tests race . "$(go list ./... | product | paste -sd ' ')" -short -vet=off -race; }
+
 stage_kernel() {
-	local left packages names compiler rc=0
-	left=$(sed -n 's/.*"Action":"skip","Package":"\([^"]*\)","Test":"\(Test[^"/]*\).*/\1 \2/p' "$logs/short.json" | grep -v /e2e/cluster)
-	packages=$(cut -d ' ' -f 1 <<<"$left" | sort -u | paste -sd ' ')
-	names=$(cut -d ' ' -f 2 <<<"$left" | sort -u | paste -sd '|')
-	# These tests wait for half of their time: what later stages need is compiled meanwhile, with
-	# idle priority. A process group of its own, but the same session: sched(7), "autogroup".
-	set -m
-	compile >"$logs/compile.log" 2>&1 &
-	compiler=$!
-	set +m
-	tests kernel . "$packages" -vet=off -count=1 -p 1 -timeout 20m -run "^($names)\$" || rc=$?
-	kill -- "-$compiler" 2>/dev/null || true
-	return $rc
+	local skipped packages names
+	skipped=$(sed -n 's/.*"Action":"skip","Package":"\([^"]*\)","Test":"\(Test[^"/]*\).*/\1 \2/p' "$logs/short.json" | product)
+	packages=$(cut -d ' ' -f 1 <<<"$skipped" | sort -u | paste -sd ' ')
+	names=$(cut -d ' ' -f 2 <<<"$skipped" | sort -u | paste -sd '|')
+	tests kernel . "$packages" -vet=off -count=1 -p 1 -timeout 20m -run "^($names)\$"
 }
 
-# compile fills go's cache for the stages after kernel. What fails here fails there.
-compile() {
-	chrt --idle --pid 0 "$BASHPID"
-	go run -C e2e ./build || true
-	locking | CGO_ENABLED=1 xargs go test -vet=off -race -exec true || true
-	go test -C deploy -vet=all -exec true ./... || true
+stage_node() {
+	go run ./e2e/build node # compiling during the tests would disturb them
+	tests node . "./e2e/testbed/... ./e2e/node ./e2e/demo ./bench/..." -vet=off -count=1 -p 1 -timeout 20m
 }
-
-# locking lists the packages with locks, in which there can be races.
-locking() {
-	go list -f '{{range .Imports}}{{if eq . "sync" "sync/atomic"}}{{$.ImportPath}}{{"\n"}}{{end}}{{end}}' ./... |
-		grep -v -e /bench/ -e /e2e/ | sort -u
-}
-
-stage_race() { CGO_ENABLED=1 tests race . "$(locking | paste -sd ' ')" -short -vet=off -race; }
 
 stage_deploy() {
 	scripts/dist.sh
 	tests deploy deploy ./... -vet=all
 }
 
-stage_e2e() { tests e2e . ./e2e/cluster -vet=all -count=1 -timeout 30m; }
+stage_cluster() { tests cluster . ./e2e/cluster -vet=off -count=1 -timeout 40m; }
 
 stage_kernels() { scripts/kernels.sh; }
 
+# precompile fills the build cache for later stages, which also report its errors.
+precompile() {
+	chrt --idle --pid 0 "$BASHPID"
+	go run ./e2e/build cluster || true
+	GOARCH=arm64 go build -o /dev/null ./cmd/dnsguard || true
+	go test -C deploy -vet=all -exec true ./... || true
+}
+
+# The kernel and node stages mostly wait, so a full run compiles during them at idle priority.
+# The job gets its own process group but stays in this session: see "autogroup" in sched(7).
+compiler=
+stop_compiler() {
+	[ -z "$compiler" ] || kill -- "-$compiler" 2>/dev/null || true
+	compiler=
+}
+trap stop_compiler EXIT
+
+for stage; do
+	if ! declare -F "stage_$stage" >/dev/null; then
+		echo "$0: unknown stage $stage; the stages are listed at the top of this script" >&2
+		exit 2
+	fi
+done
 for stage; do
 	begin=$SECONDS
 	echo "== $stage"
+	if [[ $stage =~ ^(kernel|node)$ && " $* " == *" cluster "* ]]; then
+		set -m
+		precompile >"$logs/precompile.log" 2>&1 &
+		compiler=$!
+		set +m
+	fi
 	"stage_$stage"
+	stop_compiler
 	echo "== $stage passed in $((SECONDS - begin)) s"
 done
-echo "tests that needed a second try: $(cat "$logs"/*.again 2>/dev/null | grep . || echo none)"
+echo "retried tests: $(cat "$logs"/*.retried 2>/dev/null | grep . || echo none)"

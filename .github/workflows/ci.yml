@@ -10,7 +10,13 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  test:
+  # test-kernel runs the datapath's tests on the runner's kernel, test-kernels on three others.
+  check:
+    name: make ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test, lint, test-race, test-kernel, test-kernels]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
@@ -18,10 +24,10 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with: {go-version: "1.26", check-latest: true}
-      # As root: the tests make network namespaces.
-      - run: sudo env "PATH=$PATH" make test
+      # The tests need root to create network namespaces.
+      - run: sudo env "PATH=$PATH" DNSGUARD_REQUIRE_KERNEL=1 make ${{ matrix.target }}
 
-  # Everything, with real nodes and other kernels: once a night, and by hand.
+  # The full suite, including the system tests and a real cluster: nightly and on demand.
   all:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04

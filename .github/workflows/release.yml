@@ -1,5 +1,5 @@
-# A tag such as v0.1.0 becomes a release: files, image for two architectures, chart; all
-# signed without a key (the workflow's identity) and attested.
+# Publishes a tag such as v0.1.0: binaries, a multi-arch image and the chart, with keyless
+# signatures and build provenance.
 name: release
 on:
   push: {tags: ["v*"]}
