@@ -16,12 +16,11 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// TestAnswers: pods and the nodes themselves get the same answers with dnsguard as without,
-// over both transports and families, and glibc finds the same for every kind of name, with
-// the search list that kubelet writes.
+// TestAnswers compares the answers with the control's: from pods and the host, over
+// both transports and families, and through glibc with kubelet's resolv.conf.
 func TestAnswers(t *testing.T) {
-	w := sharedWorld(t)
-	questions := 0
+	w := sharedFixture(t)
+	queries := 0
 	for _, server := range []netip.AddrPort{kubelab.DNS4, kubelab.DNS6} {
 		for _, network := range []string{"udp", "tcp"} {
 			for _, q := range []struct {
@@ -33,14 +32,14 @@ func TestAnswers(t *testing.T) {
 				{"_dns._udp.kube-dns.kube-system.svc.cluster.local.", dns.TypeSRV},
 				{"www.example.com.", dns.TypeA},
 				{"text.example.com.", dns.TypeTXT}, // does not fit a datagram
-				{"nobody.default.svc.cluster.local.", dns.TypeA},
+				{"missing.default.svc.cluster.local.", dns.TypeA},
 			} {
-				questions++
+				queries++
 				for _, place := range []string{"pod", "node"} {
 					with := w.answer(w.with, place, network, server, q.name, q.qtype)
 					without := w.answer(w.without, place, network, server, q.name, q.qtype)
 					if with != without {
-						t.Errorf("%s asks %v over %s for %s: with dnsguard %q, without %q", place, server, network, q.name, with, without)
+						t.Errorf("%s querying %v over %s for %s: with dnsguard %q, without %q", place, server, network, q.name, with, without)
 					}
 				}
 			}
@@ -49,19 +48,20 @@ func TestAnswers(t *testing.T) {
 	names := []string{
 		"kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local",
 		"kube-dns.kube-system", "www.example.com", "v4only.example.com", "www.example.com.",
-		"nobody", "nobody.default", "nobody.example.com",
+		"missing", "missing.default", "missing.example.com",
 	}
 	for _, name := range names {
 		with, without := w.getent(w.with, name), w.getent(w.without, name)
-		if with != without || strings.HasPrefix(name, "nobody") != (without == "") {
+		if with != without || strings.HasPrefix(name, "missing") != (without == "") {
 			t.Errorf("%s: with dnsguard %q, without %q", name, with, without)
 		}
 	}
-	t.Logf("%d questions from pod and node, and %d names looked up by glibc: alike with and without dnsguard", questions, len(names))
+	t.Logf("compared %d queries from pod and host, and %d glibc lookups", queries, len(names))
 }
 
-// answer asks from a pod or from the node itself, and returns what matters of the answer.
-func (w *world) answer(n *node, place, network string, server netip.AddrPort, name string, qtype uint16) string {
+// answer sends a query from the pod or the host and returns the rcode, TC bit and
+// record data.
+func (w *fixture) answer(n *node, place, network string, server netip.AddrPort, name string, qtype uint16) string {
 	w.t.Helper()
 	ns := n.pod
 	if place == "node" {
@@ -71,7 +71,7 @@ func (w *world) answer(n *node, place, network string, server netip.AddrPort, na
 	defer cancel()
 	m, err := testbed.Query(ctx, ns, network, server, name, qtype)
 	if err != nil {
-		w.t.Errorf("%s on %s asks %v over %s for %s: %v", place, n.Name, server, network, name, err)
+		w.t.Errorf("%s on %s querying %v over %s for %s: %v", place, n.Name, server, network, name, err)
 		return ""
 	}
 	data := []string{dns.RcodeToString[m.Rcode], fmt.Sprint(m.Truncated)}
@@ -82,8 +82,8 @@ func (w *world) answer(n *node, place, network string, server netip.AddrPort, na
 	return strings.Join(data, " ")
 }
 
-// getent has glibc look a name up in the client pod, and returns the addresses.
-func (w *world) getent(n *node, name string) string {
+// getent resolves a name with glibc in the client pod and returns the addresses.
+func (w *fixture) getent(n *node, name string) string {
 	w.t.Helper()
 	config, err := os.ReadFile(fmt.Sprintf("/proc/%d/root/etc/resolv.conf", w.process(n, "app=client")))
 	w.must(err)
@@ -95,7 +95,7 @@ func (w *world) getent(n *node, name string) string {
 	})
 	w.must(err)
 	<-p.Done()
-	if problem.String() != "" { // getent itself says nothing
+	if problem.String() != "" { // getent does not write to stderr
 		w.t.Fatalf("getent %s: %v: %s", name, p.Err(), problem)
 	}
 	var all []string

@@ -15,15 +15,15 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestBusy: dnsguard is killed, and rolled out, while a pod asks thousands of times a second
-// what is known, or what is new. No hit is lost. Of the misses a kill costs those that dnsguard
-// had taken, and with clsact those that come until the kernel notices.
+// TestBusy kills and rolls out dnsguard at thousands of hits or misses per second. No
+// hit may be lost. A kill loses the misses in flight, and with clsact those that arrive
+// until the datapath fails open.
 func TestBusy(t *testing.T) {
 	if !*record {
 		t.Skip("only with -record")
 	}
 	testenv.RequireSpeed(t)
-	w := sharedWorld(t)
+	w := sharedFixture(t)
 	for _, hook := range []string{"tcx", "clsact"} {
 		t.Run(hook, func(t *testing.T) {
 			w := *w
@@ -34,9 +34,9 @@ func TestBusy(t *testing.T) {
 				w.withoutTCX()
 			}
 			for _, rate := range []int{2000, 10000} {
-				hits := testbed.Load{Server: kubelab.DNS4, Rate: rate, Queries: 120 * rate, Sockets: 8, Names: []string{apiName}, Timeout: patience}
+				hits := testbed.Load{Server: kubelab.DNS4, Rate: rate, Queries: 120 * rate, Sockets: 8, Names: []string{apiName}, Timeout: queryTimeout}
 				misses := hits
-				misses.Names, misses.Unique = []string{"nobody.default.svc.cluster.local."}, true
+				misses.Names, misses.Unique = []string{"missing.default.svc.cluster.local."}, true
 				t.Run(fmt.Sprint(rate, " hits"), func(t *testing.T) { w.killUnder(t, hits, 0) })
 				t.Run(fmt.Sprint(rate, " misses"), func(t *testing.T) { w.killUnder(t, misses, rate/share) })
 			}
@@ -44,33 +44,34 @@ func TestBusy(t *testing.T) {
 	}
 }
 
-// killUnder kills and rolls out dnsguard under a load, of which a kill may cost some queries.
-func (w world) killUnder(t *testing.T, load testbed.Load, most int) {
+// killUnder kills and then rolls out dnsguard under load. The kill may lose up to most
+// queries.
+func (w fixture) killUnder(t *testing.T, load testbed.Load, most int) {
 	w.t = t
-	calm := func() { <-time.After(5 * time.Second) }
-	without := w.lostOf(w.without, load, calm)
-	with := w.lostOf(w.with, load, calm)
+	steady := func() { <-time.After(5 * time.Second) }
+	without := w.lostOf(w.without, load, steady)
+	with := w.lostOf(w.with, load, steady)
 	killed := w.lostOf(w.with, load, w.kill)
 	rolled := w.lostOf(w.with, load, w.rollGuard)
 	t.Logf("lost without dnsguard %v, with it %v; killed %v; rolled out %v", without, with, killed, rolled)
 	if without.lost+with.lost > 0 {
-		return // the machine is too busy to tell
+		return // the host is overloaded, so the result is inconclusive
 	}
 	if killed.lost > most {
 		t.Errorf("a kill cost %d queries, want at most %d", killed.lost, most)
 	}
 	if rolled.lost > 0 {
-		t.Errorf("a roll-out cost %d queries, want none", rolled.lost)
+		t.Errorf("a rollout cost %d queries, want none", rolled.lost)
 	}
 }
 
-// lostOf puts a load on a node's pod while something happens, and returns what was lost, without
-// what CoreDNS was too slow to read.
-func (w *world) lostOf(n *node, load testbed.Load, event func()) tally {
+// lostOf runs a load during an event and returns the losses, excluding drops at
+// CoreDNS's sockets.
+func (w *fixture) lostOf(n *node, load testbed.Load, event func()) tally {
 	w.t.Helper()
 	ctx, cancel := context.WithCancel(w.t.Context())
 	defer cancel()
-	unread := w.unread()
+	socketDrops := w.socketDrops()
 	ended := make(chan *testbed.LoadResult)
 	go func() {
 		r, err := load.Run(ctx, n.pod)
@@ -81,21 +82,21 @@ func (w *world) lostOf(n *node, load testbed.Load, event func()) tally {
 	}()
 	<-time.After(time.Second)
 	event()
-	<-time.After(patience + time.Second) // until what was asked last is lost, or not
+	<-time.After(queryTimeout + time.Second) // let the last queries time out
 	cancel()
 	r := <-ended
-	unread = w.unread() - unread
-	w.t.Logf("%v; CoreDNS's sockets were full for %d", r, unread)
+	socketDrops = w.socketDrops() - socketDrops
+	w.t.Logf("%v; CoreDNS's sockets were full for %d", r, socketDrops)
 	good := r.Answered + r.Rcodes[dns.RcodeNameError]
 	lost := r.Lost + r.Wrong + r.Rcodes[dns.RcodeServerFailure]
-	return tally{max(0, lost-unread), lost + good}
+	return tally{max(0, lost-socketDrops), lost + good}
 }
 
-// unread returns how many queries found the sockets of a CoreDNS pod full.
-func (w *world) unread() (n int) {
+// socketDrops returns the number of receive buffer overflows in the CoreDNS pods.
+func (w *fixture) socketDrops() (n int) {
 	w.t.Helper()
 	for _, on := range []*node{w.with, w.without} {
-		out, err := kubelab.Output(w.soon(), w.inside(on, dnsLabel), "nstat", "-asz", "UdpRcvbufErrors")
+		out, err := kubelab.Output(w.timeout(), w.netns(on, dnsLabel), "nstat", "-asz", "UdpRcvbufErrors")
 		w.must(err)
 		var one int
 		if _, err := fmt.Sscanf(out[strings.LastIndex(out, "UdpRcvbufErrors"):], "UdpRcvbufErrors %d", &one); err != nil {
@@ -106,9 +107,8 @@ func (w *world) unread() (n int) {
 	return n
 }
 
-// withoutTCX has dnsguard run as on a kernel that has no tcx: node.sh has the profile, which
-// refuses BPF_LINK_CREATE.
-func (w *world) withoutTCX() {
+// withoutTCX forces the clsact fallback with the seccomp profile from node.sh.
+func (w *fixture) withoutTCX() {
 	w.t.Cleanup(func() {
 		w.apply(manifest(w.t))
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")

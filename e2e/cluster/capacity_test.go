@@ -17,15 +17,15 @@ import (
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
-// TestCapacity measures what a node with dnsguard costs the cluster, for the table in
-// docs/reference.md: nodes do not know each other, so many cost as many times as much.
+// TestCapacity measures the load that one node puts on the cluster, for the table in
+// docs/reference.md. Nodes are independent, so the load scales linearly.
 func TestCapacity(t *testing.T) {
 	if !*record {
 		t.Skip("only with -record")
 	}
-	w := sharedWorld(t)
+	w := sharedFixture(t)
 
-	cpu := func() float64 { return w.metric(w.guardPage(), "process_cpu_seconds_total") }
+	cpu := func() float64 { return w.metric(w.metricsPath(), "process_cpu_seconds_total") }
 	used := cpu()
 	<-time.After(time.Minute)
 	t.Logf("without queries dnsguard takes %.2f %% of a core, kubelet's probes and its watches included", (cpu()-used)/60*100)
@@ -33,16 +33,16 @@ func TestCapacity(t *testing.T) {
 	const nodes = 500
 	api := func(metric string) float64 { return w.metric("/metrics", metric) }
 	watches, memory := api("apiserver_longrunning_requests"), api("process_resident_memory_bytes")
-	config, err := w.Shell(w.soon(), ".", "cat $KUBECONFIG")
+	config, err := w.Shell(w.timeout(), ".", "cat $KUBECONFIG")
 	w.must(err)
 	out := new(kubelab.Log)
 	p, err := w.with.Start(testbed.Command{
-		Path: "/proc/self/exe", Args: []string{"-test.run=^TestFollow$"}, Env: append(os.Environ(), fmt.Sprintf("%s=%d", followers, nodes)),
+		Path: "/proc/self/exe", Args: []string{"-test.run=^TestWatchHelper$"}, Env: append(os.Environ(), fmt.Sprintf("%s=%d", watchersEnv, nodes)),
 		Stdout: out, Stderr: out, Files: map[string][]byte{"kubeconfig": []byte(config)},
 	})
 	w.must(err)
 	w.await("the watches of many nodes", func(context.Context) error {
-		if !strings.Contains(out.String(), "all follow") {
+		if !strings.Contains(out.String(), "all synced") {
 			return errors.New(out.Tail(5))
 		}
 		return nil
@@ -55,7 +55,7 @@ func TestCapacity(t *testing.T) {
 	}
 
 	const namespaces = 1000
-	own := func() float64 { return w.metric(w.guardPage(), "process_resident_memory_bytes") / (1 << 20) }
+	own := func() float64 { return w.metric(w.metricsPath(), "process_resident_memory_bytes") / (1 << 20) }
 	small := own()
 	var more strings.Builder
 	for i := range namespaces {
@@ -64,26 +64,26 @@ func TestCapacity(t *testing.T) {
 	w.apply(more.String())
 	t.Logf("dnsguard takes %.0f MiB, and %.0f with %d namespaces more", small, own(), namespaces)
 
-	// A node's pods ask 200 times a second for 150 names.
+	// The pod sends 200 queries per second for 150 names.
 	const rate, names, length = 200, 150, time.Minute
 	load := testbed.Load{Server: kubelab.DNS4, Rate: rate, Queries: rate * int(length.Seconds()), Names: podNames(names)}
-	asked := map[*node]float64{}
+	received := map[*node]float64{}
 	for _, n := range []*node{w.without, w.with} {
-		before := w.askedCoreDNS()
-		r, err := load.Run(w.soon(), n.pod)
+		before := w.coreDNSQueries()
+		r, err := load.Run(w.timeout(), n.pod)
 		w.must(err)
 		if r.Answered < r.Sent*99/100 {
 			t.Errorf("%s: %v", n.Name, r)
 		}
-		asked[n] = (w.askedCoreDNS() - before) / length.Seconds()
+		received[n] = (w.coreDNSQueries() - before) / length.Seconds()
 	}
-	t.Logf("%d queries a second for %d names: CoreDNS gets %.1f of them, without dnsguard %.1f", rate, names, asked[w.with], asked[w.without])
-	if asked[w.with] > asked[w.without]/10 {
+	t.Logf("%d queries a second for %d names: CoreDNS gets %.1f of them, without dnsguard %.1f", rate, names, received[w.with], received[w.without])
+	if received[w.with] > received[w.without]/10 {
 		t.Errorf("CoreDNS gets more than a tenth of the queries")
 	}
 }
 
-// podNames returns names of CoreDNS's that are each another one ("pods insecure").
+// podNames returns n distinct names that CoreDNS answers with "pods insecure".
 func podNames(n int) (names []string) {
 	for i := range n {
 		names = append(names, fmt.Sprintf("10-1-%d-%d.default.pod.cluster.local.", i>>8, i&255))
@@ -91,8 +91,8 @@ func podNames(n int) (names []string) {
 	return names
 }
 
-// askedCoreDNS returns how many queries CoreDNS's pods have had.
-func (w *world) askedCoreDNS() (sum float64) {
+// coreDNSQueries returns how many queries CoreDNS's pods have had.
+func (w *fixture) coreDNSQueries() (sum float64) {
 	w.t.Helper()
 	for pod := range strings.FieldsSeq(w.kubectl("-n", "kube-system", "get", "pods", "-l", dnsLabel, "-o", "name")) {
 		sum += w.metric("/api/v1/namespaces/kube-system/pods/"+strings.TrimPrefix(pod, "pod/")+":9153/proxy/metrics", "coredns_dns_requests_total")
@@ -100,10 +100,10 @@ func (w *world) askedCoreDNS() (sum float64) {
 	return sum
 }
 
-// metric returns the sum of a metric's values on a page that the API server has, or leads to.
-func (w *world) metric(page, name string) (sum float64) {
+// metric returns the sum of a metric's series at an API server path.
+func (w *fixture) metric(path, name string) (sum float64) {
 	w.t.Helper()
-	for _, m := range regexp.MustCompile(`(?m)^`+name+`(?:\{.*\})? (\S+)$`).FindAllStringSubmatch(w.kubectl("get", "--raw", page), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^`+name+`(?:\{.*\})? (\S+)$`).FindAllStringSubmatch(w.kubectl("get", "--raw", path), -1) {
 		value, err := strconv.ParseFloat(m[1], 64)
 		w.must(err)
 		sum += value
@@ -111,12 +111,13 @@ func (w *world) metric(page, name string) (sum float64) {
 	return sum
 }
 
-// followers is the variable that says how many nodes TestFollow is.
-const followers = "DNSGUARD_FOLLOWERS"
+// watchersEnv holds the number of nodes that TestWatchHelper simulates.
+const watchersEnv = "DNSGUARD_WATCHERS"
 
-// TestFollow is a process of TestCapacity: it follows the cluster as dnsguard does on many nodes.
-func TestFollow(t *testing.T) {
-	nodes, err := strconv.Atoi(os.Getenv(followers))
+// TestWatchHelper is a child process of TestCapacity. It opens the watches of many
+// nodes.
+func TestWatchHelper(t *testing.T) {
+	nodes, err := strconv.Atoi(os.Getenv(watchersEnv))
 	if err != nil {
 		t.Skip("TestCapacity starts it")
 	}
@@ -132,7 +133,7 @@ func TestFollow(t *testing.T) {
 	}
 	dns := kube.Name{Namespace: "kube-system", Name: "kube-dns"}
 	for i := range nodes {
-		// client-go shares connections where all is the same. No two nodes do.
+		// A different CA bundle keeps client-go from sharing one connection.
 		ca = append(ca, '\n')
 		mine := before + "certificate-authority-data: " + base64.StdEncoding.EncodeToString(ca) + "}" + after
 		if err := os.WriteFile("/run/kubeconfig", []byte(mine), 0o600); err != nil {
@@ -151,6 +152,6 @@ func TestFollow(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
-	fmt.Println("all follow")
+	fmt.Println("all synced")
 	select {} // until it is killed
 }

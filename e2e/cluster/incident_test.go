@@ -52,8 +52,8 @@ func compileMesh(t *testing.T) string {
 	return p.path
 }
 
-// How the client asks: names at once, each again after the interval; c-ares asks
-// three times and waits twice as long each time, 4.2 s in all.
+// The client's settings. c-ares doubles the timeout on each try, so a lookup fails
+// after 4.2 s.
 const (
 	meshNames    = 200
 	meshInterval = time.Second
@@ -83,7 +83,8 @@ func startMesh(t *testing.T, pod *testbed.Namespace) *meshClient {
 	return m
 }
 
-// awaitRounds waits until every name has had so many outcomes more.
+// awaitRounds waits until every name has been looked up the given number of additional
+// times.
 func (m *meshClient) awaitRounds(more int) {
 	m.t.Helper()
 	want := m.round() + more
@@ -100,7 +101,7 @@ func (m *meshClient) awaitRounds(more int) {
 	}
 }
 
-// round returns how often every name has had an outcome.
+// round returns the number of completed rounds.
 func (m *meshClient) round() int {
 	n := 0
 	for line := range strings.Lines(m.out.String()) {
@@ -112,7 +113,7 @@ func (m *meshClient) round() int {
 // failed returns how many resolutions have failed so far.
 func (m *meshClient) failed() int { return strings.Count(m.out.String(), "fail ") }
 
-// port returns the client's UDP port, which must be one for ever.
+// port returns the client's UDP port and fails the test if it has used several.
 func (m *meshClient) port() uint16 {
 	m.t.Helper()
 	var ports []uint16
@@ -128,7 +129,7 @@ func (m *meshClient) port() uint16 {
 	return ports[0]
 }
 
-// brief is what the client printed, without most of the failures.
+// brief returns the client's output with only the first failures.
 func (m *meshClient) brief() string {
 	const shown = 20
 	var b strings.Builder
@@ -144,12 +145,12 @@ func (m *meshClient) brief() string {
 	return b.String()
 }
 
-// meshResult is what the client tells at its end.
+// meshResult is the client's final report.
 type meshResult struct {
 	resolutions, failed int
-	early               int // of the failed: before the incident
+	early               int // failures before the incident
 	worst               time.Duration
-	said                string // the client, in brief
+	output              string // abbreviated
 }
 
 // stop ends the client.
@@ -159,32 +160,32 @@ func (m *meshClient) stop() meshResult {
 		m.t.Fatalf("mesh client: %v\n%s", err, m.out.Tail(20))
 	}
 	<-m.process.Done()
-	r := meshResult{early: m.early, said: m.brief()}
+	r := meshResult{early: m.early, output: m.brief()}
 	var worst int
 	for line := range strings.Lines(m.out.String()) {
 		fmt.Sscanf(line, "done %d %d %d", &r.resolutions, &r.failed, &worst)
 	}
 	r.worst = time.Duration(worst) * time.Millisecond
 	if r.resolutions == 0 {
-		m.t.Fatalf("the mesh client told nothing: %v\n%s", m.process.Err(), m.out.Tail(20))
+		m.t.Fatalf("the mesh client printed no report: %v\n%s", m.process.Err(), m.out.Tail(20))
 	}
 	return r
 }
 
-// TestIncident: a CoreDNS pod hangs and is deleted. Clients that keep one UDP port for ever,
-// as meshes' proxies do, and whose flow leads there resolve nothing until it is gone:
-// kube-proxy leaves the flows of a pod that terminates alone. On a node with dnsguard no name
-// fails, whether it answers the pod or only guards its flows.
+// TestIncident hangs and deletes a CoreDNS pod. kube-proxy keeps the conntrack entries
+// of a terminating pod, so on the control a client with one UDP socket fails until the
+// pod is gone. With dnsguard no lookup may fail, whether the client is intercepted or
+// only guarded.
 func TestIncident(t *testing.T) {
 	testenv.RequireSpeed(t)
-	w := sharedWorld(t)
+	w := sharedFixture(t)
 	without := startMesh(t, w.without.pod)
-	hangs := w.leadsTo(w.without, "app=client", without)
+	hangs := w.endpointOf(w.without, "app=client", without)
 	answered := startMesh(t, w.with.pod)
 	var guarded *meshClient
-	for range 32 { // each has an even chance
-		guarded = startMesh(t, w.inside(w.with, "app=excluded"))
-		if w.leadsTo(w.with, "app=excluded", guarded) == hangs {
+	for range 32 { // each attempt picks one of two pods at random
+		guarded = startMesh(t, w.netns(w.with, "app=excluded"))
+		if w.endpointOf(w.with, "app=excluded", guarded) == hangs {
 			break
 		}
 		guarded.stop()
@@ -214,20 +215,19 @@ func TestIncident(t *testing.T) {
 	r := without.stop()
 	t.Logf("without dnsguard: %d of %d resolutions failed, the slowest took %v", r.failed, r.resolutions, r.worst)
 	if r.failed-r.early < meshNames {
-		t.Errorf("only %d resolutions failed: no outage:\n%s", r.failed-r.early, r.said)
+		t.Errorf("only %d resolutions failed: no outage:\n%s", r.failed-r.early, r.output)
 	}
 	for what, m := range map[string]*meshClient{"answered by dnsguard": answered, "guarded only": guarded} {
 		r := m.stop()
 		t.Logf("%s: %d of %d resolutions failed, the slowest took %v", what, r.failed, r.resolutions, r.worst)
 		if r.failed > r.early {
-			t.Errorf("%s: %d resolutions failed:\n%s", what, r.failed-r.early, r.said)
+			t.Errorf("%s: %d resolutions failed:\n%s", what, r.failed-r.early, r.output)
 		}
 	}
 }
 
-// leadsTo returns the CoreDNS pod that the flow of a client leads to, in the pod with the
-// label.
-func (w *world) leadsTo(n *node, label string, m *meshClient) netip.Addr {
+// endpointOf returns the CoreDNS pod in the client's conntrack entry.
+func (w *fixture) endpointOf(n *node, label string, m *meshClient) netip.Addr {
 	w.t.Helper()
 	client, err := netip.ParseAddr(w.podOn(n, label).Status.PodIP)
 	w.must(err)

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"net/netip"
 	"os"
+	"os/exec"
 	"strings"
 	"sync"
 	"syscall"
@@ -18,65 +18,69 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-var lossesFile = flag.String("losses", "", "play the events beside kube-proxy in both modes, and write what was lost into this file")
+var lossesFile = flag.String("losses", "", "run the events with both kube-proxy modes and write the report to this file")
 
-// event is what happens to a cluster while its clients ask.
+// event is a failure or an operation that happens while clients send queries.
 type event struct {
 	name string
-	// hurts: a node without dnsguard loses queries by it.
-	hurts   bool
-	prepare func(*world)
-	play    func(*world) // until all is well again, or has come to rest
+	// disruptive means that the control node is expected to lose queries.
+	disruptive bool
+	prepare    func(*fixture)
+	run        func(*fixture) // returns once the cluster is stable again
 }
 
-// events are played in this order.
+// events returns the events in the order in which they run.
 func events() []event {
 	return []event{
-		{name: "CoreDNS is rolled out", hurts: true, play: (*world).rollCoreDNS},
-		{name: "a node with one of two CoreDNS pods loses its power", hurts: true, prepare: (*world).addVictim, play: (*world).loseNode},
-		{name: "dnsguard is rolled out", play: (*world).rollGuard},
-		{name: "dnsguard is killed (kill -9)", play: (*world).kill},
-		{name: "dnsguard hangs for 30 s (SIGSTOP)", play: (*world).hang},
-		{name: "dnsguard is killed at its memory limit", play: (*world).outOfMemory},
-		{name: "dnsguard's new image does not exist; undone", play: (*world).wrongImage},
-		{name: "dnsguard's ConfigMap is broken, and rolled out; mended", play: (*world).wrongConfiguration},
-		{name: "the node is drained", play: (*world).drain},
-		{name: "kubelet is restarted", play: func(w *world) { w.restartService("kubelet") }},
-		{name: "containerd is restarted", play: func(w *world) { w.restartService("containerd") }},
-		{name: "kube-proxy is restarted", play: func(w *world) { w.restartService("kube-proxy") }},
-		{name: "the API server is away, and dnsguard is killed meanwhile", play: (*world).loseAPI},
+		{name: "CoreDNS is rolled out", disruptive: true, run: (*fixture).rollCoreDNS},
+		{name: "a node with one of two CoreDNS pods loses power", disruptive: true, prepare: (*fixture).addVictim, run: (*fixture).loseNode},
+		{name: "dnsguard is rolled out", run: (*fixture).rollGuard},
+		{name: "dnsguard is killed (kill -9)", run: (*fixture).kill},
+		{name: "dnsguard hangs for 30 s (SIGSTOP)", run: (*fixture).hang},
+		{name: "dnsguard is OOM-killed", run: (*fixture).outOfMemory},
+		{name: "a missing dnsguard image is rolled out and reverted", run: (*fixture).wrongImage},
+		{name: "an invalid dnsguard ConfigMap is rolled out and reverted", run: (*fixture).wrongConfiguration},
+		{name: "the node is drained", run: (*fixture).drain},
+		{name: "kubelet is restarted", run: func(w *fixture) { w.restartService("kubelet") }},
+		{name: "containerd is restarted", run: func(w *fixture) { w.restartService("containerd") }},
+		{name: "kube-proxy is restarted", run: func(w *fixture) { w.restartService("kube-proxy") }},
+		{name: "dnsguard is killed while the API server is down", run: (*fixture).loseAPI},
 	}
 }
 
-// TestLosses plays each event and counts the queries that clients lose, which ask once
-// each: on a node with dnsguard, and at the same time on one without it.
+// TestLosses counts the queries that each event loses, on the node with dnsguard and on
+// the control.
 func TestLosses(t *testing.T) {
 	testenv.RequireSpeed(t)
 	if *lossesFile == "" {
-		playAll(t, sharedWorld(t))
+		runEvents(t, sharedFixture(t))
 		return
 	}
-	var report report
+	commit, err := exec.CommandContext(t.Context(), "git", "describe", "--always", "--dirty").Output()
+	if err != nil {
+		t.Fatalf("git describe: %v", err)
+	}
+	report := report{commit: strings.TrimSpace(string(commit))}
 	for _, mode := range []string{"nftables", "iptables"} {
-		w := newWorld(t, mode)
-		report.add(mode, playAll(t, w))
+		w := newFixture(t, mode)
+		report.add(mode, runEvents(t, w))
 		w.must(w.Close())
 		w.must(os.WriteFile(*lossesFile, []byte(report.String()), 0o644))
 	}
 }
 
-// losses are what the clients of one kind lost in an event.
+// losses counts the queries of one kind of client during one event.
 type losses struct {
 	event      string
 	guarded    bool // their node has dnsguard
-	pod        bool // they are in a pod, not on the node's own network
+	pod        bool // false for the host network
 	ipv6       bool
 	kind       string
 	lost, sent int
 }
 
-// playAll plays every event, each as a subtest.
-func playAll(t *testing.T, shared *world) (all []losses) {
+// runEvents runs every event as a subtest.
+func runEvents(t *testing.T, shared *fixture) (all []losses) {
 	for _, e := range events() {
 		t.Run(e.name, func(t *testing.T) {
 			w := *shared
@@ -85,23 +89,23 @@ func playAll(t *testing.T, shared *world) (all []losses) {
 				e.prepare(&w)
 			}
 			begin := time.Now()
-			stop := w.ask(kubelab.DNS4, kubelab.DNS6)
-			<-time.After(time.Second) // of ordinary life
-			e.play(&w)
-			<-time.After(patience + time.Second) // until what was asked last is lost, or not
+			stop := w.startClients(kubelab.DNS4, kubelab.DNS6)
+			<-time.After(time.Second) // steady state
+			e.run(&w)
+			<-time.After(queryTimeout + time.Second) // let the last queries time out
 			got := stop()
 			for i := range got {
 				got[i].event = e.name
 			}
 			all = append(all, got...)
-			w.judge(e, got, time.Since(begin))
+			w.checkLosses(e, got, time.Since(begin))
 		})
 	}
 	return all
 }
 
-// judge compares what was lost with dnsguard with what was lost without it.
-func (w *world) judge(e event, got []losses, took time.Duration) {
+// checkLosses compares the node with dnsguard with the control.
+func (w *fixture) checkLosses(e event, got []losses, took time.Duration) {
 	with := func(l losses) bool { return l.guarded }
 	without := func(l losses) bool { return !l.guarded }
 	w.t.Logf("%v: lost with dnsguard %v, without %v", took.Round(time.Second), sum(got, with), sum(got, without))
@@ -112,25 +116,26 @@ func (w *world) judge(e event, got []losses, took time.Duration) {
 	}
 	cached := sum(got, func(l losses) bool { return l.guarded && l.pod && l.kind != "TCP" })
 	other := sum(got, func(l losses) bool { return !l.guarded && l.pod && l.kind != "TCP" })
-	if e.hurts {
+	if e.disruptive {
 		if other.lost == 0 {
 			w.t.Error("pods without dnsguard lost nothing: the event shows nothing")
 		}
-		// A tenth of that is usual, and less; the rest is for a busy machine.
+		// A tenth of the control's losses or less is typical. The margin is for a loaded
+		// host.
 		if cached.share() > other.share()/4+0.002 {
 			w.t.Errorf("pods with dnsguard lost %v, not much less than %v without", cached, other)
 		}
 		return
 	}
-	// What was in the hands of a process that died is lost, and what came until the kernel
-	// noticed that it hangs. An outage until the next start would be a fifth of all, and more.
-	// A machine that is too busy loses queries of both nodes.
+	// A crash loses the queries in flight, and a hang those until the heartbeat expires.
+	// Failing closed would lose a fifth or more. The control shows what host overload
+	// costs.
 	if all, noise := sum(got, with), sum(got, without); all.share() > noise.share()+0.05 {
 		w.t.Errorf("with dnsguard %v were lost, without %v", all, noise)
 	}
 }
 
-// tally is a number of lost queries, of how many.
+// tally counts lost and sent queries.
 type tally struct{ lost, sent int }
 
 func (t tally) share() float64 { return float64(t.lost) / float64(max(t.sent, 1)) }
@@ -147,7 +152,7 @@ func sum(all []losses, of func(losses) bool) (t tally) {
 }
 
 func (l losses) String() string {
-	node, place, family := "without", "node's own network", "IPv4"
+	node, place, family := "without", "host network", "IPv4"
 	if l.guarded {
 		node = "with"
 	}
@@ -161,19 +166,17 @@ func (l losses) String() string {
 }
 
 const (
-	// patience is how long a client waits for an answer: libc's is 5 s.
-	patience = 3 * time.Second
-	// longest bounds a load, should an event not end.
-	longest = 10 * time.Minute
+	// queryTimeout is how long a client waits. glibc waits 5 s.
+	queryTimeout = 3 * time.Second
+	// maxLoadDuration bounds a load if an event never completes.
+	maxLoadDuration = 10 * time.Minute
 	// apiName exists in every cluster.
 	apiName = "kubernetes.default.svc.cluster.local."
-	// uncached exists outside of the cluster below any label, with TTL 0: each question
-	// goes all the way.
+	// Every name under uncached exists, with TTL 0.
 	uncached = "uncached.example.com."
 )
 
-// kinds are the ways in which clients ask. Rates are moderate: two cores carry them all,
-// the cluster too.
+// kinds returns the kinds of client. The rates are low enough for two cores.
 func kinds() map[string]testbed.Load {
 	return map[string]testbed.Load{
 		"fixed ports":            {Rate: 20, Sockets: 8, Names: []string{apiName}},
@@ -184,9 +187,9 @@ func kinds() map[string]testbed.Load {
 	}
 }
 
-// ask starts clients of every kind on both nodes, for each server. stop ends them and returns
-// what they lost.
-func (w *world) ask(servers ...netip.AddrPort) (stop func() []losses) {
+// startClients starts every kind of client on both nodes, for each server. stop ends
+// them and returns their losses.
+func (w *fixture) startClients(servers ...netip.AddrPort) (stop func() []losses) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var running sync.WaitGroup
 	var mu sync.Mutex
@@ -195,8 +198,8 @@ func (w *world) ask(servers ...netip.AddrPort) (stop func() []losses) {
 		for _, ns := range []*testbed.Namespace{n.pod, n.Namespace} {
 			for _, server := range servers {
 				for kind, load := range kinds() {
-					load.Server, load.Timeout = server, patience
-					load.Queries = load.Rate * int(longest.Seconds())
+					load.Server, load.Timeout = server, queryTimeout
+					load.Queries = load.Rate * int(maxLoadDuration.Seconds())
 					running.Go(func() {
 						r, err := load.Run(ctx, ns)
 						if !errors.Is(err, context.Canceled) {
@@ -224,21 +227,21 @@ func (w *world) ask(servers ...netip.AddrPort) (stop func() []losses) {
 	}
 }
 
-// rollCoreDNS replaces the pods, and waits until the old ones have gone: they answer for some
-// seconds after the new ones do.
-func (w *world) rollCoreDNS() {
+// rollCoreDNS restarts the Deployment and waits until the old pods have finished their
+// lameduck period.
+func (w *fixture) rollCoreDNS() {
 	old := strings.Fields(w.kubectl("-n", "kube-system", "get", "pods", "-l", dnsLabel, "-o", "name"))
 	w.kubectl("-n", "kube-system", "rollout", "restart", "deploy/coredns")
 	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
 	w.kubectl(append([]string{"-n", "kube-system", "wait", "--for=delete", "--timeout=2m"}, old...)...)
 }
 
-// victim is the node that loses its power.
+// victim is the node that loses power.
 const victim = "n3"
 
 // addVictim adds a third node and moves a CoreDNS pod there.
-func (w *world) addVictim() {
-	_, err := w.AddNodes(w.soon(), victim)
+func (w *fixture) addVictim() {
+	_, err := w.AddNodes(w.timeout(), victim)
 	w.must(err)
 	w.kubectl("label", "node", victim, "dnsguard.io/off=true")
 	w.kubectl("cordon", w.with.Name, w.without.Name)
@@ -247,11 +250,11 @@ func (w *world) addVictim() {
 	w.kubectl("uncordon", w.with.Name, w.without.Name)
 }
 
-// dnsLabel is that of CoreDNS's pods.
+// dnsLabel selects the CoreDNS pods.
 const dnsLabel = "k8s-app=kube-dns"
 
-// loseNode ends the third node, and waits until the cluster has noticed.
-func (w *world) loseNode() {
+// loseNode powers the third node off and waits until its endpoint is not ready.
+func (w *fixture) loseNode() {
 	w.t.Cleanup(func() {
 		w.kubectl("delete", "node", victim)
 		w.kubectl("delete", "pods", "-A", "--field-selector=spec.nodeName="+victim, "--force", "--grace-period=0")
@@ -267,32 +270,33 @@ func (w *world) loseNode() {
 	})
 }
 
-func (w *world) rollGuard() {
+func (w *fixture) rollGuard() {
 	w.kubectl("-n", "kube-system", "rollout", "restart", "ds/dnsguard")
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 }
 
 // guard returns dnsguard's pod and process.
-func (w *world) guard() (p pod, pid int) {
+func (w *fixture) guard() (p pod, pid int) {
 	p = w.podOn(w.with, guardLabel)
 	pid, err := kubelab.Container(p.Status.ContainerStatuses[0].ContainerID)
 	w.must(err)
 	return p, pid
 }
 
-func (w *world) hang() {
+func (w *fixture) hang() {
 	_, pid := w.guard()
 	w.must(syscall.Kill(pid, syscall.SIGSTOP))
 	<-time.After(30 * time.Second)
 	w.must(syscall.Kill(pid, syscall.SIGCONT))
 }
 
-func (w *world) kill() {
+func (w *fixture) kill() {
 	w.untilRestarted(func(pid int) { w.must(syscall.Kill(pid, syscall.SIGKILL)) })
 }
 
-// untilRestarted does something to dnsguard's process, and waits for the next.
-func (w *world) untilRestarted(do func(pid int)) {
+// untilRestarted calls do with dnsguard's PID and waits for the restarted container to
+// be ready.
+func (w *fixture) untilRestarted(do func(pid int)) {
 	p, pid := w.guard()
 	do(pid)
 	name := "pod/" + p.Metadata.Name
@@ -300,14 +304,13 @@ func (w *world) untilRestarted(do func(pid int)) {
 	w.kubectl("-n", "kube-system", "wait", name, "--timeout=2m", "--for=condition=Ready")
 }
 
-// outOfMemory fills dnsguard's cgroup with a file in memory, which only the end of a
-// process makes room for.
-func (w *world) outOfMemory() {
-	w.untilRestarted(func(pid int) { w.must(w.with.FillMemory(w.soon(), pid)) })
+// outOfMemory triggers the OOM killer in dnsguard's cgroup.
+func (w *fixture) outOfMemory() {
+	w.untilRestarted(func(pid int) { w.must(w.with.FillMemory(w.timeout(), pid)) })
 }
 
-// wrongImage installs a version that is not there, and the old one again.
-func (w *world) wrongImage() {
+// wrongImage rolls out an image that does not exist, and reverts.
+func (w *fixture) wrongImage() {
 	w.apply(strings.Replace(manifest(w.t), "image: localhost/dnsguard:dev", "image: localhost/dnsguard:none", 1))
 	w.await("a pod that waits for its image", func(context.Context) error {
 		reasons := w.kubectl("-n", "kube-system", "get", "pods", "-l", guardLabel, "-o", "jsonpath={..waiting.reason}")
@@ -320,12 +323,12 @@ func (w *world) wrongImage() {
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 }
 
-// wrongConfiguration breaks the ConfigMap, rolls the DaemonSet in spite of what that says,
-// and mends it.
-func (w *world) wrongConfiguration() {
+// wrongConfiguration applies an invalid ConfigMap, restarts the pods although the
+// reload failed, and reverts.
+func (w *fixture) wrongConfiguration() {
 	w.apply(strings.Replace(manifest(w.t), "mode: cluster-ip", "mode: all", 1))
-	w.await("the refusal", func(context.Context) error {
-		if w.metric(w.guardPage(), "dnsguard_config_last_reload_successful") != 0 {
+	w.await("the reload to fail", func(context.Context) error {
+		if w.metric(w.metricsPath(), "dnsguard_config_last_reload_successful") != 0 {
 			return errors.New("not yet")
 		}
 		return nil
@@ -342,22 +345,21 @@ func (w *world) wrongConfiguration() {
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 }
 
-func (w *world) drain() {
+func (w *fixture) drain() {
 	w.kubectl("drain", w.with.Name, "--ignore-daemonsets", "--delete-emptydir-data")
 	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
 	w.kubectl("uncordon", w.with.Name)
 }
 
-// restartService kills a program of both nodes, which is started again, and waits until
-// the nodes work.
-func (w *world) restartService(name string) {
+// restartService kills a service on both nodes and waits until it works again.
+func (w *fixture) restartService(name string) {
 	for _, n := range []*node{w.with, w.without} {
 		old, err := n.Process(name)
 		w.must(err)
 		w.must(syscall.Kill(old, syscall.SIGKILL))
 		w.await("a new "+name, func(context.Context) error {
-			if young, err := n.Process(name); err != nil || young == old {
-				return fmt.Errorf("%d, %w", young, err)
+			if current, err := n.Process(name); err != nil || current == old {
+				return fmt.Errorf("%d, %w", current, err)
 			}
 			return nil
 		})
@@ -368,19 +370,18 @@ func (w *world) restartService(name string) {
 	})
 }
 
-// loseAPI takes the API server away; a dnsguard that starts meanwhile hears nothing of the
-// cluster.
-func (w *world) loseAPI() {
+// loseAPI makes dnsguard start while the API server is down.
+func (w *fixture) loseAPI() {
 	pid := w.process(w.with, guardLabel)
 	w.KillAPI()
 	w.must(syscall.Kill(pid, syscall.SIGKILL))
 	w.await("a new dnsguard", func(context.Context) error {
-		if young, err := w.with.Process("dnsguard"); err != nil || young == pid {
-			return fmt.Errorf("%d, %w", young, err)
+		if current, err := w.with.Process("dnsguard"); err != nil || current == pid {
+			return fmt.Errorf("%d, %w", current, err)
 		}
 		return nil
 	})
-	<-time.After(5 * time.Second) // of life without it
-	w.must(w.StartAPI(w.soon()))
+	<-time.After(5 * time.Second) // run without the API server
+	w.must(w.StartAPI(w.timeout()))
 	w.kubectl("-n", "kube-system", "wait", "pod", "-l", guardLabel, "--for=condition=Ready", "--timeout=2m")
 }

@@ -16,23 +16,22 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
-// TestRights: without its rights a new dnsguard says which it lacks, pods are answered all
-// the same, and it is ready when they are back. Those that the manifest gives are all that it
-// asks for.
-func TestRights(t *testing.T) {
-	w := sharedWorld(t)
+// TestRBAC checks that without its permissions dnsguard names a missing one, DNS keeps
+// working, and it recovers when they return. The manifest's permissions must suffice.
+func TestRBAC(t *testing.T) {
+	w := sharedFixture(t)
 	w.apply(strings.ReplaceAll(manifest(t), "verbs: [list, watch]", "verbs: [get]"))
 	w.kubectl("-n", "kube-system", "delete", "pod", "-l", guardLabel)
 	lacks := regexp.MustCompile(`cannot (?:list|watch) resource "[a-z]+"`)
-	var said string
-	w.await("dnsguard to say which right it lacks", func(ctx context.Context) error {
+	var output string
+	w.await("dnsguard to report a missing permission", func(ctx context.Context) error {
 		out, err := w.Kubectl(ctx, "-n", "kube-system", "exec", "ds/dnsguard", "--", "dnsguard", "health", "--ready")
-		if said = lacks.FindString(out + fmt.Sprint(err)); said == "" {
+		if output = lacks.FindString(out + fmt.Sprint(err)); output == "" {
 			return fmt.Errorf("%q, %w", out, err)
 		}
 		return nil
 	})
-	t.Logf("without rights dnsguard says: %s", said)
+	t.Logf("reported: %s", output)
 	for _, server := range []netip.AddrPort{kubelab.DNS4, kubelab.DNS6} {
 		w.answer(w.with, "pod", "udp", server, apiName, dns.TypeA)
 	}
@@ -41,12 +40,11 @@ func TestRights(t *testing.T) {
 
 	w.rollGuard()
 	if log := w.kubectl("-n", "kube-system", "logs", "ds/dnsguard"); strings.Contains(log, "forbidden") {
-		t.Errorf("dnsguard lacks a right:\n%s", log)
+		t.Errorf("dnsguard lacks a permission:\n%s", log)
 	}
 }
 
-// definition is a kind that others bring to a cluster, as far as what is applied needs it:
-// the API server knows its name, and takes any fields.
+// definition is a minimal CustomResourceDefinition that accepts any fields.
 const definition = `apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: %[1]s.%[2]s}
@@ -61,11 +59,11 @@ spec:
       schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
 `
 
-// TestChart: the API server takes the chart, with its monitoring and with each preset.
+// TestChart checks that the API server accepts the chart, with monitoring and with each
+// preset.
 func TestChart(t *testing.T) {
-	w := sharedWorld(t)
+	w := sharedFixture(t)
 	rendered := t.TempDir()
-	// Built as that module's tests are: what they have compiled is there.
 	if out, err := exec.CommandContext(t.Context(), "go", "run", "-C", filepath.Join("../..", "deploy"), "./render", rendered).CombinedOutput(); err != nil {
 		t.Fatalf("render: %v\n%s", err, out)
 	}
@@ -87,15 +85,16 @@ func TestChart(t *testing.T) {
 	}
 }
 
-// TestSwitch: what has every pod's queries take the ordinary path. An annotation does so within seconds.
+// TestSwitch checks the two ways in which interception is turned off for the whole
+// cluster.
 func TestSwitch(t *testing.T) {
-	w := sharedWorld(t)
-	taken := func(want bool) {
+	w := sharedFixture(t)
+	intercepting := func(want bool) {
 		t.Helper()
 		begin := time.Now()
 		w.await("the switch", func(context.Context) error {
-			if n := w.metric(w.guardPage(), "dnsguard_intercept_active"); n > 0 != want {
-				return fmt.Errorf("%v addresses are answered", n)
+			if n := w.metric(w.metricsPath(), "dnsguard_intercept_active"); n > 0 != want {
+				return fmt.Errorf("%v addresses are intercepted", n)
 			}
 			return nil
 		})
@@ -103,27 +102,27 @@ func TestSwitch(t *testing.T) {
 			t.Errorf("it took %v", took)
 		}
 	}
-	taken(true)
+	intercepting(true)
 	w.kubectl("annotate", "-n", "kube-system", "service", "kube-dns", "dnsguard.io/intercept=false")
-	taken(false)
+	intercepting(false)
 	w.kubectl("annotate", "-n", "kube-system", "service", "kube-dns", "dnsguard.io/intercept-")
-	taken(true)
+	intercepting(true)
 
-	// So do rules of CoreDNS's by the client's address. A new pod sees them at once.
+	// A Corefile whose answers depend on the client has the same effect.
 	rule := func(text string) {
 		w.kubectl("-n", "kube-system", "patch", "configmap", "coredns", "-p", fmt.Sprintf(`{"data": {"rule.override": %s}}`, text))
 		w.rollGuard()
 	}
 	rule(`"allow net 10.0.0.0/8"`)
-	taken(false)
+	intercepting(false)
 	rule("null")
-	taken(true)
+	intercepting(true)
 }
 
-// TestRemove: pods and nodes are answered at NodeLocal DNSCache's address as well, and the guide's
-// way to remove dnsguard leaves nothing behind.
+// TestRemove checks that NodeLocal DNSCache's address is served, and that the
+// documented uninstallation leaves nothing on the node.
 func TestRemove(t *testing.T) {
-	w := sharedWorld(t)
+	w := sharedFixture(t)
 	for _, network := range []string{"udp", "tcp"} {
 		for _, place := range []string{"pod", "node"} {
 			w.answer(w.with, place, network, netip.MustParseAddrPort("169.254.20.10:53"), apiName, dns.TypeA)
@@ -138,7 +137,7 @@ func TestRemove(t *testing.T) {
 	w.kubectl("apply", "-f", remove)
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard-remove")
 	w.kubectl("delete", "-f", remove)
-	rules, err := kubelab.Output(w.soon(), w.with.Namespace, "nft", "list", "ruleset")
+	rules, err := kubelab.Output(w.timeout(), w.with.Namespace, "nft", "list", "ruleset")
 	w.must(err)
 	if strings.Contains(rules, "dnsguard") {
 		t.Errorf("left on the node:\n%s", rules)

@@ -13,11 +13,12 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestMigration follows docs/guide/migrate.md, command by command, on a cluster with NodeLocal
-// DNSCache, and goes back, while pods ask at both addresses: they lose no query over UDP.
+// TestMigration runs the commands of docs/guide/migrate.md on a cluster with NodeLocal
+// DNSCache, and then rolls back. Pods query both addresses throughout and must lose no
+// UDP query.
 func TestMigration(t *testing.T) {
 	testenv.RequireSpeed(t)
-	w := sharedWorld(t)
+	w := sharedFixture(t)
 	text, err := os.ReadFile("testdata/nodelocal.yaml")
 	w.must(err)
 	installNodeLocal := func() {
@@ -28,7 +29,7 @@ func TestMigration(t *testing.T) {
 		w.kubectl("delete", "--ignore-not-found", "-f", "testdata/nodelocal.yaml")
 		w.kubectl("-n", "kube-system", "delete", "pod", "-l", "k8s-app=node-local-dns")
 		w.apply(manifest(t))
-		w.keepOff(w.without)
+		w.disableOn(w.without)
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 	})
 	w.kubectl("delete", "-f", "../../deploy/daemonset.yaml")
@@ -37,11 +38,11 @@ func TestMigration(t *testing.T) {
 
 	during := func(what string, do func()) {
 		begin := time.Now()
-		stop := w.ask(nodeLocalDNS, kubelab.DNS4)
-		<-time.After(time.Second) // of ordinary life
+		stop := w.startClients(nodeLocalDNS, kubelab.DNS4)
+		<-time.After(time.Second) // steady state
 		do()
 		took := time.Since(begin)
-		<-time.After(patience + time.Second) // until what was asked last is lost, or not
+		<-time.After(queryTimeout + time.Second) // let the last queries time out
 		all := stop()
 		t.Logf("%s took %v; lost %v", what, took.Round(time.Second), sum(all, func(losses) bool { return true }))
 		for _, l := range all {
@@ -56,14 +57,14 @@ func TestMigration(t *testing.T) {
 	during("the migration", func() {
 		for _, command := range guide(t, "migrate.md") {
 			begin := time.Now()
-			out, err := w.Shell(w.soon(), "../..", strings.NewReplacer(
+			out, err := w.Shell(w.timeout(), "../..", strings.NewReplacer(
 				"make build", "true", "bin/dnsguard", "bin/dnsguard-linux-"+runtime.GOARCH, ">config.yaml", ">/dev/null", "dist/install.yaml", "deploy/daemonset.yaml",
 			).Replace(command))
 			t.Logf("%v:\n%s\n%s", time.Since(begin).Round(100*time.Millisecond), command, out)
 			w.must(err)
 		}
 	})
-	during("the way back", func() {
+	during("the rollback", func() {
 		installNodeLocal()
 		w.kubectl("delete", "-f", "../../deploy/daemonset.yaml")
 	})
@@ -72,10 +73,10 @@ func TestMigration(t *testing.T) {
 // nodeLocalDNS is NodeLocal DNSCache's own address.
 var nodeLocalDNS = netip.MustParseAddrPort("169.254.20.10:53")
 
-// guide returns the commands of a page, in their order: its indented paragraphs.
-func guide(t *testing.T, page string) (commands []string) {
+// guide returns the indented code blocks of a guide.
+func guide(t *testing.T, path string) (commands []string) {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("../..", "docs", "guide", page))
+	text, err := os.ReadFile(filepath.Join("../..", "docs", "guide", path))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +86,7 @@ func guide(t *testing.T, page string) (commands []string) {
 		}
 	}
 	if len(commands) == 0 {
-		t.Fatalf("%s has no commands", page)
+		t.Fatalf("%s has no commands", path)
 	}
 	return commands
 }

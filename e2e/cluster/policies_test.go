@@ -42,7 +42,7 @@ const (
 // TestPolicies checks that under a real policy engine a pod gets the same DNS service with and
 // without dnsguard, and that a denial takes effect within one lease.
 func TestPolicies(t *testing.T) {
-	w := sharedWorld(t)
+	w := sharedFixture(t)
 	w.enforce()
 	for _, p := range policies {
 		t.Run(p.name, func(t *testing.T) {
@@ -75,7 +75,7 @@ func TestPolicies(t *testing.T) {
 }
 
 // enforce starts a policy engine on both nodes.
-func (w *world) enforce() {
+func (w *fixture) enforce() {
 	w.t.Helper()
 	for _, n := range []*node{w.with, w.without} {
 		program, args := "kube-router", []string{
@@ -91,7 +91,7 @@ func (w *world) enforce() {
 
 // awaitRules waits until the policy is programmed on each node that has pods it selects.
 // kube-router's rules contain its name; those of other engines contain the pods' addresses.
-func (w *world) awaitRules(policy string) {
+func (w *fixture) awaitRules(policy string) {
 	w.t.Helper()
 	label := "app=client"
 	if policy == "pods-only" {
@@ -119,7 +119,7 @@ func (w *world) awaitRules(policy string) {
 // keepQuerying queries a cached name from the pod on the dnsguard node. Leases are per address, so
 // IPv4 acts as a busy client and IPv6 as a quiet one. lastAnswers stops both and returns when each
 // last sent a query that was answered.
-func (w *world) keepQuerying() (lastAnswers func() map[netip.AddrPort]time.Time) {
+func (w *fixture) keepQuerying() (lastAnswers func() map[netip.AddrPort]time.Time) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var mu sync.Mutex
 	last := map[netip.AddrPort]time.Time{}
@@ -150,7 +150,7 @@ func (w *world) keepQuerying() (lastAnswers func() map[netip.AddrPort]time.Time)
 
 // compareNodes checks that on both nodes all queries are answered, or none: for a cached and a new
 // name, over both transports and both families.
-func (w *world) compareNodes(answered bool) error {
+func (w *fixture) compareNodes(answered bool) error {
 	var mu sync.Mutex
 	var wrong []string
 	var all sync.WaitGroup
@@ -176,8 +176,8 @@ func (w *world) compareNodes(answered bool) error {
 }
 
 // queryFromPod returns an error unless the node's client pod gets NOERROR.
-func (w *world) queryFromPod(n *node, network string, server netip.AddrPort, name string) error {
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+func (w *fixture) queryFromPod(n *node, network string, server netip.AddrPort, name string) error {
+	ctx, cancel := context.WithTimeout(w.t.Context(), queryTimeout)
 	defer cancel()
 	m, err := testbed.Query(ctx, n.pod, network, server, name, dns.TypeA)
 	if err == nil && m.Rcode != dns.RcodeSuccess {

@@ -17,15 +17,15 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-var record = flag.Bool("record", false, "record what dnsguard costs, and what its metrics say in incidents")
+var record = flag.Bool("record", false, "run the measurements: TestBusy, TestCapacity and TestRecord")
 
-// TestRecord plays incidents, and writes dnsguard's metrics of each second into
-// deploy/monitoring/testdata. The alerts' test takes a second for a minute.
+// TestRecord scrapes dnsguard every second during incidents and writes the series to
+// deploy/monitoring/testdata. The alert tests replay each second as a minute.
 func TestRecord(t *testing.T) {
 	if !*record {
 		t.Skip("only with -record")
 	}
-	w := sharedWorld(t)
+	w := sharedFixture(t)
 	const cut = `nft -f - <<X
 table inet cut { chain out { type filter hook output priority 0; ip daddr 10.244.0.0/16 udp dport 53 drop; ip daddr 10.244.0.0/16 tcp dport 53 drop; }; }
 X`
@@ -42,20 +42,20 @@ X`
 			w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
 		}},
 		{"firewall-drops-ipv4", func() {
-			_, err := kubelab.Output(w.soon(), w.with.Namespace, "sh", "-c", cut)
+			_, err := kubelab.Output(w.timeout(), w.with.Namespace, "sh", "-c", cut)
 			w.must(err)
 		}, func() {
-			_, err := kubelab.Output(w.soon(), w.with.Namespace, "nft", "delete", "table", "inet", "cut")
+			_, err := kubelab.Output(w.timeout(), w.with.Namespace, "nft", "delete", "table", "inet", "cut")
 			w.must(err)
 		}},
 	} {
 		ctx, stop := context.WithCancel(t.Context())
-		// Known names, and new ones.
+		// Hits and misses.
 		for _, load := range []testbed.Load{{Rate: 50, Names: []string{apiName}}, {Rate: 50, Names: []string{uncached}, Unique: true}} {
 			load.Server, load.Queries = kubelab.DNS4, load.Rate*600
 			go func() { _, _ = load.Run(ctx, w.with.pod) }()
 		}
-		<-time.After(5 * time.Second) // of ordinary life
+		<-time.After(5 * time.Second) // steady state
 		incident.begin()
 		w.must(os.WriteFile(filepath.Join("../..", "deploy", "monitoring", "testdata", incident.name+".txt"), []byte(w.recording(60)), 0o644))
 		incident.undo()
@@ -63,24 +63,24 @@ X`
 	}
 }
 
-// guardPage is where the API server leads to dnsguard's metrics.
-func (w *world) guardPage() string {
+// metricsPath returns the API server's proxy path to dnsguard's metrics.
+func (w *fixture) metricsPath() string {
 	return "/api/v1/namespaces/kube-system/pods/" + w.podOn(w.with, guardLabel).Metadata.Name + ":9453/proxy/metrics"
 }
 
 // recording returns each of dnsguard's series that the alerts may need, with a value a second.
-func (w *world) recording(seconds int) string {
+func (w *fixture) recording(seconds int) string {
 	series := map[string][]string{}
-	page := w.guardPage()
+	path := w.metricsPath()
 	line := regexp.MustCompile(`(?m)^(dnsguard_\w+)(?:\{(.*)\})? (\S+)$`)
 	for i := range seconds {
-		for _, m := range line.FindAllStringSubmatch(w.kubectl("get", "--raw", page), -1) {
+		for _, m := range line.FindAllStringSubmatch(w.kubectl("get", "--raw", path), -1) {
 			if strings.HasSuffix(m[1], "_bucket") {
 				continue
 			}
 			name := fmt.Sprintf("%s{%s}", m[1], strings.Trim(`instance="n1",`+m[2], ","))
 			for len(series[name]) < i {
-				series[name] = append(series[name], "_") // it has just come
+				series[name] = append(series[name], "_") // no earlier sample
 			}
 			series[name] = append(series[name], m[3])
 		}

@@ -16,22 +16,21 @@ import (
 	"syscall"
 )
 
-// kubernetesVersion is what the programs say of themselves; the tools module pins the
-// code.
+// kubernetesVersion is the version that the binaries report. e2e/tools/go.mod pins the
+// source.
 const kubernetesVersion = "v1.37.2"
 
-// Programs are those of a cluster, and the images that its nodes have.
+// Programs holds the binaries and container images of a cluster.
 type Programs struct {
-	Dir    string   // of the programs
-	Images []string // archives: localhost/pause, localhost/coredns and the product's own
+	Dir    string   // contains the binaries
+	Images []string // archives: localhost/pause, localhost/coredns and dnsguard
 }
 
 func (p *Programs) path(name string) string { return filepath.Join(p.Dir, name) }
 
-// Build returns the programs that the repository at root pins, built into its .cache/e2e
-// where they are not there yet, which takes many minutes and is told to progress. What is
-// there is known by a digest of the tools module: a change of a version builds anew,
-// nothing else does. The product's image is always built, as a release has it.
+// Build builds dnsguard's release image from the repository at root and returns it with
+// the programs pinned in e2e/tools. Those are cached in .cache/e2e under a digest of
+// that module. Building them takes minutes and is announced on progress.
 func Build(ctx context.Context, root string, progress io.Writer) (*Programs, error) {
 	root, err := filepath.Abs(root)
 	if err != nil {
@@ -67,7 +66,7 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 	if _, err := os.Stat(p.Dir); !errors.Is(err, fs.ErrNotExist) {
 		return p, err
 	}
-	if _, err := fmt.Fprintf(progress, "building the cluster's programs into %s: many minutes, once\n", p.Dir); err != nil {
+	if _, err := fmt.Fprintf(progress, "building the cluster's programs into %s; this takes about ten minutes, once\n", p.Dir); err != nil {
 		return nil, err
 	}
 	if err := clean(cache); err != nil {
@@ -88,15 +87,13 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 	return p, os.Rename(building, p.Dir)
 }
 
-// compilerFlags: no debugger will look at the programs, and the compiler spends a seventh
-// of its time on what it would see. The standard library stays as it is, to be shared with
-// other builds.
+// compilerFlags disables DWARF, which saves a seventh of the compile time. The standard
+// library keeps its flags, to share the build cache.
 func compilerFlags() []string { return []string{"-gcflags=all=-dwarf=false", "-gcflags=std="} }
 
-// buildTools builds the tools module's programs, without cgo: they must not depend on what
-// the machine has.
+// buildTools builds the programs of the tools module as static binaries.
 func buildTools(ctx context.Context, tools, out string) error {
-	// As Kubernetes's own build does; else it calls itself v0.0.0.
+	// Without these flags Kubernetes reports v0.0.0.
 	const version = "k8s.io/component-base/version."
 	minor := strings.Split(kubernetesVersion, ".")[1]
 	args := append([]string{"build", "-C", tools, "-mod=readonly", "-trimpath", "-buildvcs=false", "-o", out + "/"}, compilerFlags()...)
@@ -109,7 +106,7 @@ func buildTools(ctx context.Context, tools, out string) error {
 	return nil
 }
 
-// digest is the key of what the tools module builds.
+// digest returns the cache key of the tools module.
 func digest(tools string) (string, error) {
 	text := fmt.Appendln(nil, runtime.Version(), runtime.GOARCH, compilerFlags())
 	sources, err := filepath.Glob(filepath.Join(tools, "*", "*.go"))
@@ -127,7 +124,7 @@ func digest(tools string) (string, error) {
 	return hex.EncodeToString(sum[:])[:12], nil
 }
 
-// clean removes what earlier versions and interrupted builds left: 700 MB each.
+// clean removes outdated and interrupted builds, about 700 MB each.
 func clean(cache string) error {
 	entries, err := os.ReadDir(cache)
 	if err != nil {

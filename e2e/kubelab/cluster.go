@@ -20,20 +20,20 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// Where things are.
+// The address plan.
 const (
-	apiServer    = "172.30.0.2:6443" // from anywhere in the laboratory
+	apiServer    = "172.30.0.2:6443" // reachable from every namespace
 	serviceCIDRs = "10.96.0.0/16,fd00:10:96::/112"
 	podCIDRs     = "10.244.0.0/16,fd00:10:244::/48"
 	masters      = "system:masters"
 )
 
-// Addresses of the cluster's DNS Service, and of the world's DNS server.
+// Addresses of kube-dns and of the external resolver.
 var (
-	DNS4     = netip.MustParseAddrPort("10.96.0.10:53")                                               //nolint:gochecknoglobals // a constant that Go cannot spell
-	DNS6     = netip.MustParseAddrPort("[fd00:10:96::a]:53")                                          //nolint:gochecknoglobals // a constant that Go cannot spell
-	worldDNS = netip.MustParseAddrPort("203.0.113.53:53")                                             //nolint:gochecknoglobals // a constant that Go cannot spell
-	wireAddr = []netip.Addr{netip.MustParseAddr("172.30.0.1"), netip.MustParseAddr("fd00:172:30::1")} //nolint:gochecknoglobals // a constant that Go cannot spell
+	DNS4       = netip.MustParseAddrPort("10.96.0.10:53")                                               //nolint:gochecknoglobals // constant
+	DNS6       = netip.MustParseAddrPort("[fd00:10:96::a]:53")                                          //nolint:gochecknoglobals // constant
+	worldDNS   = netip.MustParseAddrPort("203.0.113.53:53")                                             //nolint:gochecknoglobals // constant
+	fabricAddr = []netip.Addr{netip.MustParseAddr("172.30.0.1"), netip.MustParseAddr("fd00:172:30::1")} //nolint:gochecknoglobals // constant
 )
 
 // coreDNS is CoreDNS as kubeadm installs it.
@@ -46,9 +46,9 @@ type Cluster struct {
 	programs  *Programs
 	proxyMode string
 	authority *authority
-	dir       string // of kubectl's configuration
+	dir       string // holds the kubeconfig
 	world     *testbed.DNSServer
-	wire      *testbed.Namespace
+	fabric    *testbed.Namespace
 	control   *testbed.Namespace
 	internet  *testbed.Namespace
 	apiFiles  map[string][]byte
@@ -58,8 +58,8 @@ type Cluster struct {
 	nodes     []*Node
 }
 
-// Start starts a control plane for nodes whose kube-proxy has the mode: iptables or
-// nftables. Close it.
+// Start starts a control plane. proxyMode is the kube-proxy mode of its nodes,
+// "iptables" or "nftables". The caller must close the cluster.
 func Start(ctx context.Context, programs *Programs, proxyMode string) (c *Cluster, err error) {
 	c = &Cluster{programs: programs, proxyMode: proxyMode}
 	defer func() {
@@ -93,32 +93,32 @@ func Start(ctx context.Context, programs *Programs, proxyMode string) (c *Cluste
 // AddCoreDNS installs CoreDNS. Its two pods are spread over the nodes that are ready.
 func (c *Cluster) AddCoreDNS(ctx context.Context) error {
 	return Await(ctx, "CoreDNS's objects", func(ctx context.Context) error {
-		return c.Apply(ctx, coreDNS) // its namespace comes a moment after the API server
+		return c.Apply(ctx, coreDNS) // kube-system is created shortly after the API server is ready
 	})
 }
 
 // connect makes the namespaces that all nodes share.
 func (c *Cluster) connect(ctx context.Context) error {
-	for name, ns := range map[string]**testbed.Namespace{"wire": &c.wire, "control": &c.control, "internet": &c.internet} {
+	for name, ns := range map[string]**testbed.Namespace{"fabric": &c.fabric, "control": &c.control, "internet": &c.internet} {
 		var err error
 		if *ns, err = testbed.NewNamespace(name); err != nil {
 			return err
 		}
 	}
-	if err := router(c.wire); err != nil {
+	if err := router(c.fabric); err != nil {
 		return err
 	}
-	// What is sent to a node that is gone, or to its pods, vanishes, as on a real network.
-	err := ip(c.wire, "route add blackhole 10.244.0.0/16", "route add blackhole fd00:10:244::/48",
+	// Drop packets to removed nodes and their pods.
+	err := ip(c.fabric, "route add blackhole 10.244.0.0/16", "route add blackhole fd00:10:244::/48",
 		"route add blackhole 172.30.0.0/24", "route add blackhole fd00:172:30::/64")
 	if err != nil {
 		return err
 	}
-	err = plug(c.wire, "control", wireAddr, c.control, []netip.Addr{netip.MustParseAddr("172.30.0.2"), netip.MustParseAddr("fd00:172:30::2")})
+	err = plug(c.fabric, "control", fabricAddr, c.control, []netip.Addr{netip.MustParseAddr("172.30.0.2"), netip.MustParseAddr("fd00:172:30::2")})
 	if err != nil {
 		return err
 	}
-	if err := plug(c.wire, "internet", wireAddr, c.internet, []netip.Addr{worldDNS.Addr()}); err != nil {
+	if err := plug(c.fabric, "internet", fabricAddr, c.internet, []netip.Addr{worldDNS.Addr()}); err != nil {
 		return err
 	}
 	root, err := testbed.ParseZone(".", "$TTL 60\n@ SOA ns.invalid. nobody.invalid. 1 7200 1800 86400 60\n")
@@ -192,7 +192,7 @@ func (c *Cluster) StartAPI(ctx context.Context) (err error) {
 	})
 }
 
-// KillAPI ends the API server at once. What it stored stays.
+// KillAPI kills the API server. etcd keeps its data.
 func (c *Cluster) KillAPI() { c.api.Kill() }
 
 func (c *Cluster) startControllers() error {
@@ -210,7 +210,7 @@ func (c *Cluster) startControllers() error {
 	return nil
 }
 
-// Kubectl runs kubectl with all rights and returns what it prints.
+// Kubectl runs kubectl as cluster administrator and returns its output.
 func (c *Cluster) Kubectl(ctx context.Context, args ...string) (string, error) {
 	return c.kubectl(ctx, nil, args...)
 }
@@ -225,8 +225,8 @@ func (c *Cluster) kubectl(ctx context.Context, in []byte, args ...string) (strin
 	return c.run(exec.CommandContext(ctx, c.programs.path("kubectl"), args...), in)
 }
 
-// Shell runs a script in a directory as an administrator would, who has kubectl and all rights,
-// and returns what it prints.
+// Shell runs a script in dir, with kubectl and the administrator's kubeconfig, and
+// returns its output.
 func (c *Cluster) Shell(ctx context.Context, dir, script string) (string, error) {
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-ec", script)
 	cmd.Dir = dir
@@ -256,13 +256,13 @@ func (c *Cluster) Logs(lines int) string {
 	return logs(lines, all...)
 }
 
-// Close ends the cluster.
+// Close stops the cluster.
 func (c *Cluster) Close() error {
 	var errs []error
 	for _, n := range c.nodes {
 		errs = append(errs, n.PowerOff())
 	}
-	// The clients first: the last thing in a log should not be their surprise.
+	// Stop clients before servers, to keep connection errors out of the logs.
 	for _, p := range append(c.others, c.api, c.etcd) {
 		if p != nil {
 			p.Kill()
@@ -271,7 +271,7 @@ func (c *Cluster) Close() error {
 	if c.world != nil {
 		errs = append(errs, c.world.Close())
 	}
-	for _, ns := range []*testbed.Namespace{c.internet, c.control, c.wire} {
+	for _, ns := range []*testbed.Namespace{c.internet, c.control, c.fabric} {
 		if ns != nil {
 			errs = append(errs, ns.Close())
 		}

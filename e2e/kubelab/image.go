@@ -11,8 +11,8 @@ import (
 	"runtime"
 )
 
-// writeImage makes an image that holds one static program, without a registry: PROGRAM.tar
-// beside it, as "docker save localhost/PROGRAM" writes it.
+// writeImage writes PROGRAM.tar, an image named localhost/PROGRAM that contains one
+// static binary, in the format of "docker save".
 func writeImage(program string) error {
 	data, err := os.ReadFile(program)
 	if err != nil {

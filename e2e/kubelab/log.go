@@ -10,16 +10,16 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// logKept bounds what is kept of one program's output.
+// logKept limits the retained output of one program, in bytes.
 const logKept = 1 << 20
 
-// Log keeps the last of what a program printed.
+// Log retains the most recent output of a program.
 type Log struct {
 	mu   sync.Mutex
 	data []byte
 }
 
-// Write takes more output.
+// Write implements io.Writer.
 func (l *Log) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -30,7 +30,7 @@ func (l *Log) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// String returns all that is kept.
+// String returns the retained output.
 func (l *Log) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -43,7 +43,7 @@ func (l *Log) Tail(lines int) string {
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
-// logs returns the last lines of several programs; nil is none.
+// logs returns the last lines of each program that is not nil.
 func logs(lines int, programs ...*Program) string {
 	var b strings.Builder
 	for _, p := range programs {
@@ -54,7 +54,7 @@ func logs(lines int, programs ...*Program) string {
 	return b.String()
 }
 
-// Program is a running program of the cluster, and what it printed.
+// Program is a running cluster component and its log.
 type Program struct {
 	*testbed.Process
 	Name string
@@ -64,13 +64,13 @@ type Program struct {
 // start starts a program in a namespace, with files below a /run of its own.
 func start(ns *testbed.Namespace, name, path string, args []string, files map[string][]byte, env ...string) (*Program, error) {
 	p := &Program{Name: name, Log: new(Log)}
-	// Every program gets a /run of its own: nothing is left in the machine's.
+	// A private /run keeps the program's files off the host.
 	own := map[string][]byte{".e2e": nil}
 	maps.Copy(own, files)
 	var err error
 	p.Process, err = ns.Start(testbed.Command{
 		Path: path, Args: args, Stdout: p.Log, Stderr: p.Log, Files: own,
-		Env: append([]string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/run"}, env...), // the last of a name wins
+		Env: append([]string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/run"}, env...), // later variables override earlier ones
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
@@ -78,7 +78,7 @@ func start(ns *testbed.Namespace, name, path string, args []string, files map[st
 	return p, nil
 }
 
-// Running is an error if the program has ended.
+// Running returns an error if the program has exited.
 func (p *Program) Running() error {
 	select {
 	case <-p.Done():
@@ -88,7 +88,7 @@ func (p *Program) Running() error {
 	}
 }
 
-// Kill ends the program as the OOM killer would, and waits for its end.
+// Kill sends SIGKILL and waits for the program to exit.
 func (p *Program) Kill() {
 	_ = p.Signal(syscall.SIGKILL) // it may have ended
 	<-p.Done()

@@ -13,11 +13,11 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// poll is how often what nothing announces is looked at: kubectl takes 0.1 s of CPU.
+// poll is the interval of Await. One kubectl call takes 0.1 s of CPU.
 const poll = 300 * time.Millisecond
 
-// Await looks until ok says that something has come, or ctx is done; the error
-// then tells what did not come and the last that ok said against it.
+// Await polls until ok returns nil. If ctx is done first, the error includes what and
+// the last error from ok.
 func Await(ctx context.Context, what string, ok func(context.Context) error) error {
 	for {
 		err := ok(ctx)
@@ -44,8 +44,7 @@ func ip(ns *testbed.Namespace, commands ...string) error {
 	})
 }
 
-// Output runs a program of the machine in a namespace to its end and returns
-// what it printed: how tests look at the kernel's tables.
+// Output runs a host binary in a namespace and returns its output.
 func Output(ctx context.Context, ns *testbed.Namespace, name string, args ...string) (string, error) {
 	var out []byte
 	err := ns.Do(func() (err error) {
@@ -57,9 +56,8 @@ func Output(ctx context.Context, ns *testbed.Namespace, name string, args ...str
 	return string(out), err
 }
 
-// plug connects spoke, as a pod is connected to its node: hub's end of the link
-// has hub's addresses with no network around them, and a route to each of
-// spoke's addresses and networks; spoke's default route leads to hub.
+// plug connects spoke to hub with a point-to-point veth pair. hub gets routes to
+// spoke's addresses and networks, and spoke a default route through hub.
 func plug(hub *testbed.Namespace, link string, hubAddrs []netip.Addr, spoke *testbed.Namespace, addrs []netip.Addr, networks ...netip.Prefix) error {
 	var fd *os.File
 	err := spoke.Do(func() (err error) {
@@ -76,16 +74,16 @@ func plug(hub *testbed.Namespace, link string, hubAddrs []netip.Addr, spoke *tes
 	}
 	there := []string{"link set eth0 up"}
 	for _, a := range addrs {
-		there = append(there, fmt.Sprintf("addr add %v dev eth0%s", whole(a), nodad(a)))
+		there = append(there, fmt.Sprintf("addr add %v dev eth0%s", hostPrefix(a), nodad(a)))
 	}
 	for _, a := range hubAddrs {
-		here = append(here, fmt.Sprintf("addr add %v dev %s%s", whole(a), link, nodad(a)))
+		here = append(here, fmt.Sprintf("addr add %v dev %s%s", hostPrefix(a), link, nodad(a)))
 		there = append(there,
-			fmt.Sprintf("route add %v dev eth0", whole(a)),
+			fmt.Sprintf("route add %v dev eth0", hostPrefix(a)),
 			fmt.Sprintf("route add %v via %v dev eth0", netip.PrefixFrom(a, 0).Masked(), a))
 	}
 	for _, a := range addrs {
-		here = append(here, fmt.Sprintf("route add %v dev %s", whole(a), link))
+		here = append(here, fmt.Sprintf("route add %v dev %s", hostPrefix(a), link))
 	}
 	for _, n := range networks {
 		for _, a := range addrs {
@@ -100,13 +98,13 @@ func plug(hub *testbed.Namespace, link string, hubAddrs []netip.Addr, spoke *tes
 	return ip(spoke, there...)
 }
 
-// unplug removes the wire's end of a link, and so the link.
-func (c *Cluster) unplug(link string) error { return ip(c.wire, "link del "+link) }
+// unplug deletes a veth pair from the fabric.
+func (c *Cluster) unplug(link string) error { return ip(c.fabric, "link del "+link) }
 
-// whole is the prefix that holds one address.
-func whole(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
+// hostPrefix returns the /32 or /128 prefix of an address.
+func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
-// nodad makes an IPv6 address work at once: nobody else is on the link.
+// nodad returns the flag that skips duplicate address detection for an IPv6 address.
 func nodad(a netip.Addr) string {
 	if a.Is6() {
 		return " nodad"
@@ -114,7 +112,7 @@ func nodad(a netip.Addr) string {
 	return ""
 }
 
-// router lets a namespace forward.
+// router enables forwarding in a namespace.
 func router(ns *testbed.Namespace) error {
 	for _, family := range []string{"ipv4", "ipv6"} {
 		if err := ns.Sysctl("net."+family+".conf.all.forwarding", "1"); err != nil {

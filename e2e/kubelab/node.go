@@ -34,11 +34,11 @@ type Node struct {
 //go:embed node.sh
 var nodeScript []byte
 
-// firstNode is the number of the first node: the wire and the control plane have those
-// before it.
+// firstNode is the host number of the first node. Lower ones belong to the fabric and
+// the control plane.
 const firstNode = 11
 
-// AddNodes starts nodes, and returns when they can take pods.
+// AddNodes starts nodes and waits until they are schedulable.
 func (c *Cluster) AddNodes(ctx context.Context, names ...string) ([]*Node, error) {
 	var added []*Node
 	for _, name := range names {
@@ -82,12 +82,12 @@ func (n *Node) start(number int) error {
 		netip.MustParsePrefix(fmt.Sprintf("10.244.%d.0/24", number)),
 		netip.MustParsePrefix(fmt.Sprintf("fd00:10:244:%x::/64", number)),
 	}
-	if err := plug(c.wire, n.Name, wireAddr, n.Namespace, []netip.Addr{n.IP4, n.IP6}, pods...); err != nil {
+	if err := plug(c.fabric, n.Name, fabricAddr, n.Namespace, []netip.Addr{n.IP4, n.IP6}, pods...); err != nil {
 		return err
 	}
-	var ranges [][]map[string]string // as the plugin host-local wants them
+	var ranges [][]map[string]string // in the format of the host-local plugin
 	for _, p := range pods {
-		// A pod that is gone is silent.
+		// Drop packets to removed pods.
 		if err := ip(n.Namespace, fmt.Sprintf("route add blackhole %v", p)); err != nil {
 			return err
 		}
@@ -121,8 +121,8 @@ func (n *Node) start(number int) error {
 	return err
 }
 
-// Run starts one of the cluster's programs, or another by its path, on the node until its
-// end; /run/admin.conf gives it all rights.
+// Run starts a cluster program, or another binary by path, for the lifetime of the
+// node. /run/admin.conf is the administrator's kubeconfig.
 func (n *Node) Run(program string, args ...string) error {
 	path := program
 	if !filepath.IsAbs(path) {
@@ -133,8 +133,7 @@ func (n *Node) Run(program string, args ...string) error {
 	return err
 }
 
-// cgroups returns where the machine's groups begin: one root of version 2, or one for each
-// controller of version 1.
+// cgroups returns the cgroup v2 root, or the root of each v1 controller.
 func cgroups() ([]string, error) {
 	const root = "/sys/fs/cgroup"
 	if _, err := os.Stat(filepath.Join(root, "cgroup.procs")); err == nil {
@@ -147,13 +146,13 @@ func cgroups() ([]string, error) {
 	return files, err
 }
 
-// PowerOff ends the node from one moment to the next: nothing comes back from its
-// addresses, and the API server is told nothing.
+// PowerOff simulates a power loss. The node stops responding, and the API server is not
+// notified.
 func (n *Node) PowerOff() error {
 	if n.init == nil {
 		return n.Close()
 	}
-	// The link first: no ICMP error tells that the sockets have gone.
+	// Disconnect first, so that closing sockets sends no reset or ICMP error.
 	err := n.cluster.unplug(n.Name)
 	n.init.Kill()
 	n.init = nil
@@ -176,7 +175,7 @@ func (n *Node) removeGroups() error {
 			if err == nil && d.IsDir() {
 				dirs = append(dirs, path)
 			}
-			return nil // what is not there is removed
+			return nil // already removed
 		})
 		if err != nil {
 			return err
@@ -235,8 +234,8 @@ func Container(id string) (int, error) {
 	})
 }
 
-// FillMemory fills the memory cgroup of a process with a file on the node's tmpfs: only the
-// end of a process makes room then. It returns when the kernel has ended one, or more.
+// FillMemory fills the memory cgroup of a process with a tmpfs file. It returns once
+// the OOM killer has run.
 func (n *Node) FillMemory(ctx context.Context, pid int) error {
 	groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	if err != nil {

@@ -1,12 +1,12 @@
 #!/bin/sh
-# The first process of a node, in PID, mount, UTS and IPC namespaces of its own: what the
-# operating system does at boot, then the node's programs. node.go gives the variables.
+# The init process of a node, in its own PID, mount, UTS and IPC namespaces. It prepares the
+# system and starts the node's services. node.go sets the variables.
 set -eu
 hostname "$NAME"
-# What is written is gone with the node.
+# Keep the node's writes off the host's /var.
 mkdir /run/var /run/work
 mount -t overlay -o lowerdir=/var,upperdir=/run/var,workdir=/run/work overlay /var
-# kubelet sets these for the whole machine: here it writes into files.
+# kubelet sets these global sysctls. Bind mounts protect the host's.
 for s in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1; do
 	f=/run/sysctl-$(basename "${s%=*}")
 	echo "${s#*=}" >"$f"
@@ -15,7 +15,7 @@ done
 mount --make-rshared /
 for c in $CGROUPS; do
 	mkdir -p "$c/$CGROUP"
-	# Version 1: a group without them can hold no process.
+	# A v1 cpuset accepts no process until these are set.
 	for f in cpuset.cpus cpuset.mems; do
 		[ ! -e "$c/$f" ] || cat "$c/$f" >"$c/$CGROUP/$f"
 	done
@@ -28,10 +28,10 @@ cat >/run/cni/net.d/pods.conflist <<X
 X
 cat >/run/containerd.toml <<'X'
 version = 2
-root = "/run/images" # an overlay cannot lie on the one of /var
+root = "/run/images" # the snapshotter cannot use /var, which is an overlay
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "localhost/pause"
-  restrict_oom_score_adj = true # the machine may lack CAP_SYS_RESOURCE
+  restrict_oom_score_adj = true # the host may lack CAP_SYS_RESOURCE
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
     conf_dir = "/run/cni/net.d"
@@ -51,20 +51,20 @@ clusterDNS: [10.96.0.10]
 clusterDomain: cluster.local
 resolvConf: /run/resolv.conf
 volumePluginDir: /run/plugins
-syncFrequency: 10s # a changed ConfigMap is in its volume sooner than after a minute
+syncFrequency: 10s # propagate ConfigMap changes faster than the default of 1m
 X
 
-# For pods that are to find a kernel without tcx (before Linux 6.6): no BPF_LINK_CREATE.
+# This profile denies BPF_LINK_CREATE, to simulate a kernel without tcx (before Linux 6.6).
 mkdir -p /var/lib/kubelet/seccomp
 cat >/var/lib/kubelet/seccomp/no-tcx.json <<'X'
 {"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["bpf"], "action": "SCMP_ACT_ERRNO", "errnoRet": 22,
   "args": [{"index": 0, "value": 28, "op": "SCMP_CMP_EQ"}]}]}
 X
 
-# serve COMMAND...: as a service that is started again when it ends.
+# serve COMMAND... runs a service and restarts it when it exits.
 serve() {
 	while :; do
-		"$@" || echo "$1 has ended: $?"
+		"$@" || echo "$1 exited: $?"
 	done &
 }
 serve containerd --config /run/containerd.toml

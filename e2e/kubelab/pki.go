@@ -14,8 +14,7 @@ import (
 	"time"
 )
 
-// certLife is longer than any run, and short enough to show that nobody keeps
-// these certificates.
+// certLife is longer than any test run.
 const certLife = 24 * time.Hour
 
 // authority is the cluster's certificate authority.
@@ -44,7 +43,7 @@ func newAuthority() (*authority, error) {
 	return a, err
 }
 
-// issue signs a certificate; the authority's own while it has none.
+// issue signs a certificate. The first one is the self-signed CA certificate.
 func (a *authority) issue(template *x509.Certificate) (cert, key []byte, err error) {
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -84,7 +83,7 @@ func (a *authority) server(addrs ...string) (cert, key []byte, err error) {
 	return a.issue(template)
 }
 
-// client issues the certificate of a user, who is in the groups.
+// client issues a client certificate for a user and its groups.
 func (a *authority) client(user string, groups ...string) (cert, key []byte, err error) {
 	return a.issue(&x509.Certificate{
 		Subject:     pkix.Name{CommonName: user, Organization: groups},
@@ -93,7 +92,7 @@ func (a *authority) client(user string, groups ...string) (cert, key []byte, err
 	})
 }
 
-// kubeconfig is the file with which a user finds the API server.
+// kubeconfig returns a kubeconfig file for a user.
 func (a *authority) kubeconfig(user string, groups ...string) ([]byte, error) {
 	cert, key, err := a.client(user, groups...)
 	if err != nil {

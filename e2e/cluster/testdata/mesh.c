@@ -1,8 +1,7 @@
 /*
- * A client like a mesh's proxy: it resolves all names on standard input at once,
- * and each again when INTERVAL ms have passed since its last outcome, over the one
- * UDP socket that c-ares keeps (ARES_OPT_UDP_MAX_QUERIES is 0 by default: no limit;
- * ARES_FLAG_STAYOPEN: also while nothing is asked). SIGTERM ends it.
+ * Resolves names as Envoy does: all names on standard input concurrently, and each
+ * again INTERVAL ms after its last result. c-ares uses one UDP socket throughout
+ * (ARES_FLAG_STAYOPEN, no ARES_OPT_UDP_MAX_QUERIES). Exits on SIGTERM.
  *
  *	mesh SERVER INTERVAL TIMEOUT TRIES
  *
@@ -57,9 +56,8 @@ static int opened(ares_socket_t fd, int type, void *arg)
 	if (getsockname(fd, (struct sockaddr *)&a, &len) == 0)
 		port = ntohs(a.ss_family == AF_INET6 ? ((struct sockaddr_in6 *)&a)->sin6_port : ((struct sockaddr_in *)&a)->sin_port);
 	/*
-	 * The default buffer holds some 270 small datagrams. On a busy machine, where
-	 * answers to 1,000 questions may wait while this program does not run, it would
-	 * lose the rest by itself, whoever answered.
+	 * The default buffer holds about 270 small datagrams. On a loaded host more
+	 * responses can queue up, and the client itself would drop them.
 	 */
 	if (setsockopt(fd, SOL_SOCKET, SO_RCVBUFFORCE, &room, sizeof room))
 		perror("SO_RCVBUFFORCE");

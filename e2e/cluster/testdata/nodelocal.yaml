@@ -1,7 +1,6 @@
-# NodeLocal DNSCache as its manifest installs it, played by CoreDNS and a script. The program
-# node-cache is CoreDNS that gives itself the addresses, and the rules when it serves (-pidfile).
-# Told to end, it takes both back before it stops to serve (cmd/node-cache/app/cache_app.go,
-# TeardownNetworking). The node's own tools do that here.
+# A simulation of NodeLocal DNSCache, made of CoreDNS and a script. Like node-cache, it adds
+# its addresses at startup and its rules once it serves, and removes both on SIGTERM before
+# it stops serving (TeardownNetworking in cmd/node-cache/app/cache_app.go).
 apiVersion: v1
 kind: Service
 metadata: {name: kube-dns-upstream, namespace: kube-system}

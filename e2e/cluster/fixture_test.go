@@ -18,19 +18,18 @@ import (
 )
 
 const (
-	// eventually is how long a test waits for what must come, on a machine that is busy
-	// otherwise.
+	// eventually is the timeout for events that must happen. It allows for a loaded host.
 	eventually = 5 * time.Minute
 	// buildLimit bounds the first build of the cluster's programs.
 	buildLimit = 40 * time.Minute
 )
 
-// world is a cluster of two nodes with CoreDNS and clients on both, and dnsguard on one.
-type world struct {
+// fixture is a cluster of two nodes with CoreDNS and clients on both.
+type fixture struct {
 	*kubelab.Cluster
 	t       *testing.T
-	with    *node // has dnsguard
-	without *node // has not: what is lost there, dnsguard would have to prevent
+	with    *node // runs dnsguard
+	without *node // the control
 }
 
 // node is a node with a client pod.
@@ -41,14 +40,14 @@ type node struct {
 
 // shared is one cluster for all tests.
 var shared struct {
-	once  sync.Once
-	world *world
+	once    sync.Once
+	fixture *fixture
 }
 
 func TestMain(m *testing.M) {
 	flag.Parse()
 	code := m.Run()
-	if w := shared.world; w != nil {
+	if w := shared.fixture; w != nil {
 		if err := w.Close(); err != nil {
 			fmt.Fprintln(os.Stderr, "close the cluster:", err)
 			code = max(code, 1)
@@ -57,33 +56,34 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// sharedWorld returns the cluster that tests share, whose kube-proxy is in nftables mode.
-func sharedWorld(t *testing.T) *world {
+// sharedFixture returns the cluster that tests share, whose kube-proxy is in nftables mode.
+func sharedFixture(t *testing.T) *fixture {
 	t.Helper()
 	testenv.Require(t)
-	shared.once.Do(func() { shared.world = newWorld(t, "nftables") })
-	if shared.world == nil {
+	shared.once.Do(func() { shared.fixture = newFixture(t, "nftables") })
+	if shared.fixture == nil {
 		t.Fatal("the cluster did not start")
 	}
-	w := *shared.world
+	w := *shared.fixture
 	w.t = t
 	t.Cleanup(func() {
 		if t.Failed() {
-			w.tell(t)
+			w.dumpLogs(t)
 		}
 	})
 	w.spreadCoreDNS()
 	return &w
 }
 
-// spreadCoreDNS has one CoreDNS pod on each node. The test before may have left both on one.
-func (w *world) spreadCoreDNS() {
+// spreadCoreDNS ensures that each node runs one CoreDNS pod. An earlier test may have
+// moved them.
+func (w *fixture) spreadCoreDNS() {
 	w.t.Helper()
 	w.await("a CoreDNS pod on each node", func(context.Context) error {
 		pods := strings.Fields(w.kubectl("-n", "kube-system", "get", "pods", "-l", dnsLabel,
 			"-o", "jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {end}"))
 		if len(pods) != 4 {
-			return errors.New("not two of them")
+			return errors.New("want exactly two pods")
 		}
 		if pods[1] != pods[3] {
 			return nil
@@ -94,8 +94,8 @@ func (w *world) spreadCoreDNS() {
 	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
 }
 
-// clients are pods that do nothing: tests ask from inside their network. One on each node
-// is for dnsguard to answer, one is excluded from it.
+// clients are idle pods whose network namespaces the tests send queries from. Each node
+// has one that is intercepted and one that opts out.
 const clients = `
 apiVersion: apps/v1
 kind: DaemonSet
@@ -120,8 +120,8 @@ spec:
       containers: [{name: pause, image: localhost/pause, imagePullPolicy: Never}]
 `
 
-// newWorld starts a cluster and installs dnsguard as its users do.
-func newWorld(t *testing.T, proxyMode string) *world {
+// newFixture starts a cluster and installs dnsguard as its users do.
+func newFixture(t *testing.T, proxyMode string) *fixture {
 	t.Helper()
 	testenv.Require(t)
 	begin := time.Now()
@@ -135,14 +135,14 @@ func newWorld(t *testing.T, proxyMode string) *world {
 	begin = time.Now()
 	ctx, cancel = context.WithTimeout(t.Context(), eventually)
 	defer cancel()
-	w := &world{t: t}
+	w := &fixture{t: t}
 	if w.Cluster, err = kubelab.Start(ctx, programs, proxyMode); err != nil {
 		t.Fatal(err)
 	}
 	complete := false
 	defer func() {
 		if !complete {
-			w.tell(t)
+			w.dumpLogs(t)
 			if err := w.Close(); err != nil {
 				t.Error(err)
 			}
@@ -164,21 +164,21 @@ func newWorld(t *testing.T, proxyMode string) *world {
 
 	w.with, w.without = &node{Node: nodes[0]}, &node{Node: nodes[1]}
 	for _, n := range []*node{w.with, w.without} {
-		n.pod = w.inside(n, "app=client")
+		n.pod = w.netns(n, "app=client")
 	}
-	w.keepOff(w.without)
+	w.disableOn(w.without)
 	complete = true
 	return w
 }
 
-// keepOff takes dnsguard off a node.
-func (w *world) keepOff(n *node) {
+// disableOn removes dnsguard from a node.
+func (w *fixture) disableOn(n *node) {
 	w.kubectl("label", "node", n.Name, "dnsguard.io/off=true")
 	w.kubectl("-n", "kube-system", "wait", "--for=delete", "pod", "-l", guardLabel, "--field-selector=spec.nodeName="+n.Name, "--timeout=1m")
 }
 
-// tell logs what helps to see why a test failed.
-func (w *world) tell(t *testing.T) {
+// dumpLogs logs the state of the cluster after a failure.
+func (w *fixture) dumpLogs(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	for _, args := range [][]string{
@@ -189,10 +189,10 @@ func (w *world) tell(t *testing.T) {
 		out, err := w.Kubectl(ctx, args...)
 		t.Logf("kubectl %v: %v\n%s", args, err, out)
 	}
-	t.Logf("the last that the cluster's programs said:\n%s", w.Logs(15))
+	t.Logf("logs of the cluster's components:\n%s", w.Logs(15))
 }
 
-// manifest is what is installed, unedited.
+// manifest returns deploy/daemonset.yaml.
 func manifest(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile("../../deploy/daemonset.yaml")
@@ -202,15 +202,15 @@ func manifest(t *testing.T) string {
 	return string(text)
 }
 
-// soon is a context that ends when what must come has not come.
-func (w *world) soon() context.Context {
+// timeout returns a context that expires after eventually.
+func (w *fixture) timeout() context.Context {
 	// Cleanup functions use it, too.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.t.Context()), eventually)
 	w.t.Cleanup(cancel)
 	return ctx
 }
 
-func (w *world) must(err error) {
+func (w *fixture) must(err error) {
 	w.t.Helper()
 	if err != nil {
 		w.t.Fatal(err)
@@ -218,25 +218,25 @@ func (w *world) must(err error) {
 }
 
 // kubectl runs kubectl, which must succeed.
-func (w *world) kubectl(args ...string) string {
+func (w *fixture) kubectl(args ...string) string {
 	w.t.Helper()
-	out, err := w.Kubectl(w.soon(), args...)
+	out, err := w.Kubectl(w.timeout(), args...)
 	w.must(err)
 	return out
 }
 
-func (w *world) apply(manifest string) {
+func (w *fixture) apply(manifest string) {
 	w.t.Helper()
-	w.must(w.Apply(w.soon(), []byte(manifest)))
+	w.must(w.Apply(w.timeout(), []byte(manifest)))
 }
 
-// await looks until ok is nil.
-func (w *world) await(what string, ok func(context.Context) error) {
+// await polls until ok returns nil.
+func (w *fixture) await(what string, ok func(context.Context) error) {
 	w.t.Helper()
-	w.must(kubelab.Await(w.soon(), what, ok))
+	w.must(kubelab.Await(w.timeout(), what, ok))
 }
 
-// pod is what tests read of a pod.
+// pod holds the fields of a Pod that the tests read.
 type pod struct {
 	Metadata struct{ Name, Namespace, DeletionTimestamp string }
 	Status   struct {
@@ -249,8 +249,9 @@ type pod struct {
 	}
 }
 
-// podOn returns the pod with a label that is to stay on a node, once it has had a container.
-func (w *world) podOn(n *node, label string) (found pod) {
+// podOn waits for a pod with the label on the node that has a container status and is
+// not terminating.
+func (w *fixture) podOn(n *node, label string) (found pod) {
 	w.t.Helper()
 	w.await(label+" on "+n.Name, func(context.Context) error {
 		var list struct{ Items []pod }
@@ -269,21 +270,21 @@ func (w *world) podOn(n *node, label string) (found pod) {
 	return found
 }
 
-// process returns the id of the first process of the pod with a label on a node.
-func (w *world) process(n *node, label string) int {
+// process returns the PID of the first container of the pod with the label.
+func (w *fixture) process(n *node, label string) int {
 	w.t.Helper()
 	pid, err := kubelab.Container(w.podOn(n, label).Status.ContainerStatuses[0].ContainerID)
 	w.must(err)
 	return pid
 }
 
-// inside returns the network of the pod with a label on a node.
-func (w *world) inside(n *node, label string) *testbed.Namespace {
+// netns returns the network namespace of the pod with the label.
+func (w *fixture) netns(n *node, label string) *testbed.Namespace {
 	w.t.Helper()
 	ns, err := testbed.NamespaceOf(label+" on "+n.Name, w.process(n, label))
 	w.must(err)
 	return ns
 }
 
-// guardLabel is that of dnsguard's pods.
+// guardLabel selects dnsguard's pods.
 const guardLabel = "app.kubernetes.io/name=dnsguard"
