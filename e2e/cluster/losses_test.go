@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net/netip"
 	"os"
 	"os/exec"
 	"strings"
@@ -114,16 +115,20 @@ func (w *fixture) checkLosses(e event, got []losses, took time.Duration) {
 			w.t.Logf("  %v", l)
 		}
 	}
-	cached := sum(got, func(l losses) bool { return l.guarded && l.pod && l.kind != "TCP" })
-	other := sum(got, func(l losses) bool { return !l.guarded && l.pod && l.kind != "TCP" })
 	if e.disruptive {
-		if other.lost == 0 {
-			w.t.Error("pods without dnsguard lost nothing: the event shows nothing")
+		for clients, match := range map[string]func(losses) bool{
+			"pods over UDP":            func(l losses) bool { return l.pod && l.kind != "TCP" },
+			"TCP and the host network": func(l losses) bool { return !l.pod || l.kind == "TCP" },
+		} {
+			guarded := sum(got, func(l losses) bool { return with(l) && match(l) })
+			control := sum(got, func(l losses) bool { return without(l) && match(l) })
+			// A tenth of the control's losses or less is typical. The margin is for a loaded host.
+			if guarded.share() > control.share()/4+0.002 {
+				w.t.Errorf("%s lost %v with dnsguard, and %v on the control", clients, guarded, control)
+			}
 		}
-		// A tenth of the control's losses or less is typical. The margin is for a loaded
-		// host.
-		if cached.share() > other.share()/4+0.002 {
-			w.t.Errorf("pods with dnsguard lost %v, not much less than %v without", cached, other)
+		if sum(got, func(l losses) bool { return without(l) && l.pod && l.kind != "TCP" }).lost == 0 {
+			w.t.Error("the control's pods lost no query, so the event had no effect")
 		}
 		return
 	}
@@ -328,7 +333,7 @@ func (w *fixture) wrongImage() {
 func (w *fixture) wrongConfiguration() {
 	w.apply(strings.Replace(manifest(w.t), "mode: cluster-ip", "mode: all", 1))
 	w.await("the reload to fail", func(context.Context) error {
-		if w.metric(w.metricsPath(), "dnsguard_config_last_reload_successful") != 0 {
+		if !strings.Contains(w.kubectl("get", "--raw", w.metricsPath()), "\ndnsguard_config_last_reload_successful 0") {
 			return errors.New("not yet")
 		}
 		return nil

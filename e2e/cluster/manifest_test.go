@@ -109,13 +109,15 @@ func TestSwitch(t *testing.T) {
 	intercepting(true)
 
 	// A Corefile whose answers depend on the client has the same effect.
-	rule := func(text string) {
-		w.kubectl("-n", "kube-system", "patch", "configmap", "coredns", "-p", fmt.Sprintf(`{"data": {"rule.override": %s}}`, text))
+	// Only dnsguard mounts the imported file, so CoreDNS itself is not affected.
+	corefile := w.kubectl("-n", "kube-system", "get", "configmap", "coredns", "-o", "jsonpath={.data.Corefile}")
+	patch := func(corefile, override string) {
+		w.kubectl("-n", "kube-system", "patch", "configmap", "coredns", "-p", fmt.Sprintf(`{"data": {"Corefile": %q, "acl.override": %s}}`, corefile, override))
 		w.rollGuard()
 	}
-	rule(`"allow net 10.0.0.0/8"`)
+	patch(strings.Replace(corefile, "errors\n", "errors\nimport /etc/coredns/*.override\n", 1), `"acl {\nallow net 10.0.0.0/8\nblock\n}\n"`)
 	intercepting(false)
-	rule("null")
+	patch(corefile, "null")
 	intercepting(true)
 }
 
@@ -137,7 +139,7 @@ func TestRemove(t *testing.T) {
 	w.kubectl("apply", "-f", remove)
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard-remove")
 	w.kubectl("delete", "-f", remove)
-	rules, err := kubelab.Output(w.timeout(), w.with.Namespace, "nft", "list", "ruleset")
+	rules, err := kubelab.Output(w.timeout(), w.with.Namespace, "sh", "-c", "nft list ruleset && ip link && ip route show table all")
 	w.must(err)
 	if strings.Contains(rules, "dnsguard") {
 		t.Errorf("left on the node:\n%s", rules)
