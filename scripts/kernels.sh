@@ -64,12 +64,24 @@ kernel() {
 	cd "$OLDPWD"
 }
 
+# add_program DIRECTORY NAME copies one of the host's programs and its shared libraries.
+add_program() {
+	local path
+	path=$(PATH=$PATH:/usr/sbin command -v "$2")
+	install -D "$path" "$1/host/$2"
+	ldd "$path" | grep -o '/[^ ]*' | xargs -I '{}' install -D '{}' "$1{}"
+}
+
 # add ARCH PACKAGE PATTERN compiles a package's tests into the initrd and adds them to init.
 add() {
 	local init=$work/init-$1 at=/tests/$2
 	mkdir -p "$init$at"
 	CGO_ENABLED=0 GOARCH=$1 go test -vet=off -c -o "$init$at/test" "./$2"
-	[ "$2" != e2e/node ] || CGO_ENABLED=0 GOARCH=$1 go build -buildvcs=false -ldflags '-s -w' -o "$init/dnsguard" ./cmd/dnsguard
+	if [ "$2" = e2e/node ]; then
+		CGO_ENABLED=0 GOARCH=$1 go build -buildvcs=false -ldflags '-s -w' -o "$init/dnsguard" ./cmd/dnsguard
+		add_program "$init" nft
+		add_program "$init" ip
+	fi
 	[ ! -d "$2/testdata" ] || cp -r "$2/testdata" "$init$at/"
 	cat >>"$init/init" <<-END
 		cd $at
@@ -86,7 +98,7 @@ tests() {
 	cat >"$init/init" <<-'END'
 		#!/bin/busybox sh
 		/bin/busybox --install /bin
-		export PATH=/bin:/sbin HOME=/ DNSGUARD_REQUIRE_KERNEL=1 DNSGUARD_TEST_BINARY=/dnsguard
+		export PATH=/host:/bin:/sbin HOME=/ DNSGUARD_REQUIRE_KERNEL=1 DNSGUARD_TEST_BINARY=/dnsguard
 		mkdir -p /proc /sys /dev /tmp /run /etc
 		mount -t proc proc /proc
 		mount -t sysfs sys /sys
@@ -100,6 +112,8 @@ tests() {
 	else
 		add "$arch" ctguard/ctnetlink 'Kernel|Incident|LaggingProxy|GracefulDelete|ReplyInFlight|NewerFlow|Zones'
 		add "$arch" datapath '^TestPath$'
+		# The system tests need the host's nft, which cannot run on another architecture.
+		[ "$arch" != "$(go env GOHOSTARCH)" ] || add "$arch" e2e/node '^TestLease|^TestListener(TCP|LinkLocal|IPVS)$'
 	fi
 	cat >>"$init/init" <<-'END'
 		echo "end: $rc"
