@@ -79,7 +79,6 @@ func (a *agent) updateInterceptor() {
 		return
 	}
 	s := a.interceptSettings
-	s.CheckUpstream = a.forwarder.CheckService
 	a.down = a.serviceDown()
 	s.UpstreamUnusable = a.down
 	switch {
@@ -90,7 +89,7 @@ func (a *agent) updateInterceptor() {
 	case a.watcher != nil && (a.cluster.DNS == nil || !a.watcher.Stats().Synced) && time.Since(a.started) < clusterWait:
 		s.Waiting = errors.New("waiting for the API server")
 	}
-	a.interceptor.Update(s)
+	a.interceptor.Update(s, a.forwarder.CheckService)
 }
 
 // Rules returns the netfilter rules in nft syntax, based only on cfg and the environment.

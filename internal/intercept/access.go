@@ -29,6 +29,8 @@ const (
 type accessHooks struct {
 	// control sends one probe from the node and reports whether it was answered.
 	control func(ctx context.Context, server netip.Addr) bool
+	// controlsLost is called when no control of a series was answered.
+	controlsLost func()
 	// bypassed is called when a client was denied or removed.
 	bypassed func(datapath.Key)
 	// changed is called when the node became cut off, or no longer is.

@@ -109,7 +109,6 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{}, lastHit: map[datapath.Key]time.Time{},
 			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[string]string{},
 		}
-		f.settings.CheckUpstream = func() { f.locked(func() { f.checks++ }) }
 		for _, s := range setup {
 			s(f)
 		}
@@ -139,7 +138,7 @@ func (f *fake) setNetwork(n network) { f.locked(func() { f.network = n }) }
 
 func (f *fake) update(change func(*Settings)) {
 	change(&f.settings)
-	f.interceptor.Update(f.settings)
+	f.interceptor.Update(f.settings, func() { f.locked(func() { f.checks++ }) })
 	synctest.Wait()
 }
 

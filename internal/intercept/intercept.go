@@ -59,10 +59,11 @@ type Interceptor struct {
 	resolver   queryResolver
 	conditions Conditions
 
-	changed  chan struct{} // capacity 1
-	settings atomic.Pointer[Settings]
-	status   atomic.Pointer[Status]
-	handler  atomic.Pointer[handler] // nil unless the datapath is loaded
+	changed       chan struct{} // capacity 1
+	settings      atomic.Pointer[Settings]
+	checkUpstream atomic.Pointer[func()]
+	status        atomic.Pointer[Status]
+	handler       atomic.Pointer[handler] // nil unless the datapath is loaded
 
 	// Owned by Run.
 	lock     io.Closer
@@ -93,8 +94,9 @@ func newInterceptor(n node, r queryResolver, c Conditions) *Interceptor {
 }
 
 // Update replaces the settings, whose maps and slices must not be modified afterwards. It does not
-// wait for them to take effect.
-func (i *Interceptor) Update(s Settings) {
+// wait for them to take effect. checkUpstream requests a health check of kube-dns without blocking.
+func (i *Interceptor) Update(s Settings, checkUpstream func()) {
+	i.checkUpstream.Store(&checkUpstream)
 	i.settings.Store(&s)
 	i.wake()
 }
@@ -194,7 +196,12 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 		i.nextLoad = time.Now().Add(loadRetry)
 		return nil
 	}
-	hooks := accessHooks{control: i.control, bypassed: i.node.clientBypassed, changed: i.wake}
+	hooks := accessHooks{
+		control:      i.control,
+		controlsLost: func() { (*i.checkUpstream.Load())() },
+		bypassed:     i.node.clientBypassed,
+		changed:      i.wake,
+	}
 	h = &handler{datapath: d, resolver: i.resolver, access: newAccess(d, s, hooks), settings: &i.settings}
 	i.handler.Store(h)
 	i.resolver.SetKernelCache(d)

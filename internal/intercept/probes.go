@@ -174,7 +174,7 @@ func (a *access) probeSeries(ctx context.Context, c *client, r *round) (done boo
 	p := a.path(c.Server)
 	if r.firstControl.IsZero() {
 		p.lostAt = time.Now()
-		a.deferred = append(a.deferred, a.settings.CheckUpstream)
+		a.deferred = append(a.deferred, a.hooks.controlsLost)
 	}
 	if p.down() {
 		a.apply(c, observation{probes: lost, controls: lost, inherits: a.inherit(c)})

@@ -50,8 +50,6 @@ type Settings struct {
 	EndpointsCurrent bool
 	// UpstreamUnusable is set while kube-dns answers the node over neither UDP nor TCP.
 	UpstreamUnusable bool
-	// CheckUpstream requests a health check of kube-dns. It must not block.
-	CheckUpstream func()
 }
 
 // Servers returns the addresses whose port 53 is intercepted.
