@@ -31,7 +31,7 @@ type accessHooks struct {
 	control func(ctx context.Context, server netip.Addr) bool
 	// controlsLost is called when no control of a series was answered.
 	controlsLost func()
-	// bypassed is called when a client was denied or removed.
+	// bypassed is called when an allowed client was denied or removed.
 	bypassed func(datapath.Key)
 	// changed is called when the node became cut off, or no longer is.
 	changed func()
@@ -298,9 +298,7 @@ func (a *access) apply(c *client, o observation) action {
 	case act == hold:
 		return hold
 	case verdict == Denied:
-		if c.verdict != Denied {
-			a.revoke(c)
-		}
+		a.revoke(c)
 		// When the entry expires, the next query reaches the daemon and triggers a probe.
 		_ = a.datapath.SetBypass(c.Key, reprobeInterval) // on failure the daemon reinjects each query
 	case act == bypass:
@@ -346,7 +344,12 @@ func (c *client) stopRenewal() {
 	}
 }
 
+// revoke ends the client's lease and TCP connections. Those are closed by address, and a client
+// that is not allowed may be spoofing another pod's.
 func (a *access) revoke(c *client) {
+	if c.verdict != Allowed {
+		return
+	}
 	c.stopRenewal()
 	c.expires, c.firstReply = time.Time{}, time.Time{}
 	key := c.Key

@@ -347,7 +347,7 @@ func TestLeaseEndsWithVeth(t *testing.T) {
 		f.handler.LinkRemoved(podB.Ifindex)
 		equal(f, "held query", new(<-held), reinjected)
 		equal(f, "kernel hit", new(f.hit(podA)), false)
-		equal(f, "closed clients", &f.closed, []datapath.Key{podA, podB})
+		equal(f, "closed clients", &f.closed, []datapath.Key{podA})
 		f.expect(podA, reinjected, probeWindow)
 	})
 }
@@ -366,6 +366,8 @@ func TestSpoofingPodIsContained(t *testing.T) {
 		equal(f, "held queries", &held, maxHeldPerVeth)
 		equal(f, "clients", new(len(f.interceptor.Status().Clients)), maxClientsPerVeth)
 		f.expect(podB, forwarded, rtt)
+		sleep(time.Minute)
+		equal(f, "addresses whose connections were closed", &f.closed, nil)
 	})
 }
 
