@@ -95,14 +95,12 @@ func TestNodeFailOpen(t *testing.T) {
 	t.Parallel()
 	const rate, heartbeatTimeout = 20, time.Second
 	for name, tt := range map[string]struct {
-		fail func(*daemon)
-		// lost is the limit per stream. A crash loses the queries in flight. Those sent to a hung
-		// daemon before its heartbeat expires may be answered too late.
-		lost int
+		fail     func(*daemon) // returns once the kernel must have failed open
+		graceful bool          // otherwise queries sent until then may be lost
 	}{
-		"SIGTERM": {(*daemon).stop, 0},
-		"SIGKILL": {(*daemon).kill, rate / 5},
-		"SIGSTOP": {func(d *daemon) { d.signal(syscall.SIGSTOP); time.Sleep(heartbeatTimeout * 5 / 4) }, rate * 5 / 4},
+		"SIGTERM": {(*daemon).stop, true},
+		"SIGKILL": {(*daemon).kill, false},
+		"SIGSTOP": {func(d *daemon) { d.signal(syscall.SIGSTOP); time.Sleep(heartbeatTimeout * 5 / 4) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -117,9 +115,11 @@ func TestNodeFailOpen(t *testing.T) {
 					streams = append(streams, streamsOver(n.clientPaths()[:1], hits)...)
 					streams = append(streams, streamsOver(n.clientPaths(), uncachedLoad(server, rate, 4*rate))...)
 				}
+				start := time.Now()
 				wait := drive(t, streams)
 				time.Sleep(500 * time.Millisecond)
 				tt.fail(d)
+				failedOpen := time.Since(start)
 				for _, server := range servers {
 					for _, p := range n.clientPaths() {
 						p.expect(t, server, "api.example.com.", "192.0.2.2")
@@ -133,8 +133,8 @@ func TestNodeFailOpen(t *testing.T) {
 				defer d.stop()
 				wait()
 				for _, s := range streams {
-					if s.result.Failed() > tt.lost {
-						t.Errorf("%s: %d queries failed, want at most %d", s.name, s.result.Failed(), tt.lost)
+					if late := s.result.FailedAfter(failedOpen); late > 0 || tt.graceful && s.result.Failed() > 0 {
+						t.Errorf("%s: %d queries failed, %d of them after fail-open", s.name, s.result.Failed(), late)
 					}
 				}
 				await(t, "interception to resume", func() bool { return n.intercepted(n.pod, f.clusterIP) })

@@ -33,6 +33,16 @@ const notAnswered time.Duration = -1
 // Failed returns the number of queries without a positive answer.
 func (r *LoadResult) Failed() int { return r.Sent - r.Answered }
 
+// FailedAfter is like Failed for the queries that were due later than d after the start.
+func (r *LoadResult) FailedAfter(d time.Duration) (failed int) {
+	for i, took := range r.took[:r.Sent] {
+		if took == notAnswered && time.Duration(i)*r.interval > d {
+			failed++
+		}
+	}
+	return failed
+}
+
 // Percentile returns the p-th percentile (0 to 100) of the answered queries' latency,
 // or 0 if there are none.
 func (r *LoadResult) Percentile(p float64) time.Duration {
