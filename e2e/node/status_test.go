@@ -109,6 +109,7 @@ func TestNodeIncidentReports(t *testing.T) {
 		want   string
 	}{
 		{"healthy", nil, mixed, "kernel", exitOK, statusFine},
+		{"TCP", nil, testbed.Load{TCP: true, Sockets: 2, Rate: 100, Queries: 150, Names: mixed.Names}, "cache", exitOK, statusFine},
 		{"dead forwarder", faults{killForwarder}, external, "upstream", exitFailure, "shop/cart cannot resolve names under example.com, example.net, example.org: "},
 		{
 			"dead domain", nil,
@@ -121,9 +122,16 @@ func TestNodeIncidentReports(t *testing.T) {
 			"upstream", exitFailure, "shop/cart is flooding DNS",
 		},
 		{"one DNS pod hangs", faults{func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.dns[0].Hang()) }}, mixed, "upstream", exitFailure, "DNS pod dns-a is not responding"},
-		{"outage", faults{hangAll}, mixed, "", exitFailure, "No DNS pod is responding"},
+		{
+			"outage", faults{hangAll},
+			testbed.Load{Rate: 50, Queries: 150, Names: []string{cartService, "soon.example.com.", "a.uncached.example.com."}},
+			"stale", exitFailure, "No DNS pod is responding",
+		},
+		{"node cut off", faults{func(d *daemon, _ *testbed.Pod) {
+			nft(d.t, d.n.Node.Namespace, "table inet cut { chain in { type filter hook input priority 0; th sport 53 drop; }; }")
+		}}, mixed, "bypass", exitOK, "kube-dns answers pods but not this node"},
 		{"policy", faults{func(d *daemon, pod *testbed.Pod) {
-			nft(d.t, d.n.Node.Namespace, fmt.Sprintf(`table inet policy { chain forward { type filter hook forward priority 0; ip saddr %v drop; meta nfproto ipv6 udp dport 53 drop; }; }`, pod.IP4))
+			nft(d.t, d.n.Node.Namespace, fmt.Sprintf(`table inet np { chain forward { type filter hook forward priority 0; ip saddr %v drop; meta nfproto ipv6 udp dport 53 drop; }; }`, pod.IP4))
 		}}, mixed, "", exitFailure, "shop/cart cannot reach kube-dns: "},
 		{"switched off", faults{switchOff}, mixed, "bypass", exitOK, "dnsguard is not intercepting"},
 		{"switched off, dead forwarder", faults{switchOff, killForwarder}, external, "bypass", exitFailure, "shop/cart cannot resolve names under example.com, example.net, example.org: "},
@@ -135,14 +143,19 @@ func TestNodeIncidentReports(t *testing.T) {
 				d := n.start("a", intercepting(n)...)
 				defer d.stop()
 				d.awaitProbed()
+				var client outcomes
+				if tt.source == "stale" { // fill the cache first
+					n.observeLoad(pod, tt.load, &client)
+				}
 				for _, inject := range tt.faults {
 					inject(d, pod)
 				}
-				d.checkCounts(n.observeLoad(pod, tt.load))
+				n.observeLoad(pod, tt.load, &client)
+				d.checkCounts(client)
 				if tt.source != "" && d.metric("dnsguard_responses_total", tt.source) == 0 {
 					t.Errorf("no responses with the source %s", tt.source)
 				}
-				if findings := d.awaitDiagnosis(tt.code, tt.want); strings.Contains(findings, "policy") != (tt.name == "policy") {
+				if findings := d.awaitDiagnosis(tt.code, tt.want); strings.Contains(findings, "network policy") != (tt.name == "policy") {
 					t.Error("a policy must be suggested if and only if there is one")
 				}
 			})
@@ -150,8 +163,8 @@ func TestNodeIncidentReports(t *testing.T) {
 	}
 }
 
-// observeLoad runs the load once per IP family, concurrently, and returns what the client saw.
-func (n *node) observeLoad(pod *testbed.Pod, load testbed.Load) (o outcomes) {
+// observeLoad runs the load once per IP family, concurrently, and adds what the client saw to o.
+func (n *node) observeLoad(pod *testbed.Pod, load testbed.Load, o *outcomes) {
 	servers := [2]netip.AddrPort{clusterIP4, clusterIP4}
 	if n.IPv6 {
 		servers[1] = clusterIP6
@@ -172,7 +185,6 @@ func (n *node) observeLoad(pod *testbed.Pod, load testbed.Load) (o outcomes) {
 		o.Errors += float64(r.Rcodes[dns.RcodeServerFailure] + r.Rcodes[dns.RcodeRefused])
 		o.Unanswered += float64(r.Lost)
 	}
-	return o
 }
 
 // checkCounts compares what shop/cart saw with the node's metrics, the workload's, and dnsguard top.

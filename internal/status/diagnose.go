@@ -71,6 +71,7 @@ func (s *Status) Diagnose() {
 	var f findings
 	f.upstreams(s)
 	f.pinned(s)
+	f.floods(s)
 	causeKnown := slices.ContainsFunc(f, func(f Finding) bool { return f.Severity >= Degraded })
 	if s.NotIntercepting != "" {
 		f.add(Notice, "dnsguard is not intercepting queries on this node: %s", s.NotIntercepting)
@@ -186,6 +187,15 @@ func (f *findings) pinned(s *Status) {
 	f.add(Degraded, "Queries from %s go to a removed DNS pod (%s): %s", some(clients), some(endpoints), remedy)
 }
 
+// floods reports workloads with masses of NXDOMAIN responses that their search list does not explain.
+func (f *findings) floods(s *Status) {
+	for i := range s.Workloads {
+		if w := &s.Workloads[i]; w.Unexplained >= floodSize {
+			f.add(Degraded, "%s is flooding DNS with names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
+		}
+	}
+}
+
 // failures reports a workload's errors and timeouts. It suggests a cause only if no other is known.
 func (f *findings) failures(w *Workload, causeKnown bool) {
 	severity := Notice
@@ -234,11 +244,8 @@ func failedSubject(failed []string) (subject, remedy string) {
 	return "names under " + some(domains), checkDomain
 }
 
-// missingNames reports NXDOMAIN responses that the search list does not explain.
+// missingNames reports names that a workload repeatedly fails to find.
 func (f *findings) missingNames(w *Workload) {
-	if w.Unexplained >= floodSize {
-		f.add(Degraded, "%s is flooding DNS with names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
-	}
 	if len(w.MissingServices) > 0 {
 		f.add(Degraded, "%s keeps looking up %s and gets NXDOMAIN: check the spelling, and that the Service exists and, if headless, has ready pods", w.ID(), some(w.MissingServices))
 	}

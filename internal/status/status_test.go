@@ -129,7 +129,7 @@ func TestDiagnose(t *testing.T) {
 		{"rare errors", []change{fail(4, "a.b.org")}, Notice, "shop/cart cannot resolve a.b.org: 4 of"},
 		{"one failed lookup", []change{fail(2, "a.b.org")}, Fine, "is fine"},
 		{"stale", []change{func(s *Status) { s.Workloads[0].Stale = 9 }}, Notice, "shop/cart is being served stale answers: 9"},
-		{"flood", []change{func(s *Status) { s.Workloads[0].Unexplained = 60000 }}, Degraded, "shop/cart is flooding"},
+		{"flood", []change{timeouts, func(s *Status) { s.Workloads[0].Unexplained = 60000 }}, Degraded, "shop/cart is flooding"},
 		{"misspelt Service", []change{func(s *Status) { s.Workloads[0].MissingServices = []string{"crat"} }}, Degraded, "shop/cart keeps looking up crat"},
 		{"missing external name", []change{func(s *Status) { s.Workloads[0].MissingNames = []string{"a.org"} }}, Notice, "shop/cart keeps looking up a.org"},
 		{"not ready", []change{func(s *Status) { s.Reasons = []string{"upstream"} }}, Notice, "not ready: upstream"},
