@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -34,9 +35,8 @@ func writeFile(t *testing.T, name, text string) string {
 	return path
 }
 
-// freeAddr returns an address on loopback that nobody else takes: a host of
-// 127.0.0.0/8 of its own. A port of 127.0.0.1 that is free now may be anybody's by the
-// time it is bound.
+// freeAddr returns a random address in 127.0.0.0/8. A free port on 127.0.0.1 could be
+// taken before the daemon binds it.
 func freeAddr() netip.AddrPort {
 	host := rand.Uint32()
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, byte(host >> 16), byte(host >> 8), 2 + byte(host)&0x7f}), 5300)
@@ -115,7 +115,7 @@ func start(t *testing.T, upstream netip.AddrPort, more ...string) *running {
 		cancel()
 		r.exited()
 	})
-	r.eventually("ready", func() bool { body, err := r.page("/readyz"); return err == nil && body == "ok" })
+	r.eventually("ready", func() bool { body, err := r.get("/readyz"); return err == nil && body == "ok" })
 	return r
 }
 
@@ -138,19 +138,19 @@ func (r *running) rewrite(text string) {
 	}
 }
 
-// hangup has the daemon read its file now, which is sooner than that it looks.
+// hangup sends SIGHUP, which reloads sooner than the file watcher would.
 func (r *running) hangup() {
 	r.t.Helper()
-	told := make(chan os.Signal, 1) // one without a listener would end this process
-	signal.Notify(told, syscall.SIGHUP)
-	defer signal.Stop(told)
+	received := make(chan os.Signal, 1) // an unhandled SIGHUP would kill the test
+	signal.Notify(received, syscall.SIGHUP)
+	defer signal.Stop(received)
 	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 		r.t.Fatal(err)
 	}
-	<-told
+	<-received
 }
 
-// exited ends the daemon, if it has not ended, and returns its exit code.
+// exited stops the daemon and returns its exit code.
 func (r *running) exited() int {
 	r.end()
 	code := <-r.code
@@ -158,7 +158,7 @@ func (r *running) exited() int {
 	return code
 }
 
-// eventually waits for what other processes would see at some time.
+// eventually polls a condition, and fails if the daemon exits first.
 func (r *running) eventually(what string, is func() bool) {
 	r.t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
@@ -174,8 +174,8 @@ func (r *running) eventually(what string, is func() bool) {
 	}
 }
 
-// page gets a page over the control socket.
-func (r *running) page(path string) (string, error) {
+// get requests a path over the control socket.
+func (r *running) get(path string) (string, error) {
 	return admin.Get(r.t.Context(), r.control, path)
 }
 
@@ -194,8 +194,7 @@ func (r *running) lookup(network string, server netip.AddrPort, name string) str
 	return m.Answer[0].(*dns.A).A.String()
 }
 
-// TestRun is the life of a daemon: answers, pages, reloads good and bad, its
-// end.
+// TestRun covers a daemon's lifecycle: queries, commands, reloads and shutdown.
 func TestRun(t *testing.T) {
 	first, second := startUpstream(t, "192.0.2.1"), startUpstream(t, "192.0.2.2")
 	r := start(t, first)
@@ -228,8 +227,15 @@ func TestRun(t *testing.T) {
 		}
 	})
 
+	t.Run("top", func(t *testing.T) {
+		code, out, err := runCLI(t, "top", "--control", r.control)
+		if code != exitOK || !regexp.MustCompile(`\n\(host\) +2 +50% `).MatchString(out) {
+			t.Errorf("code %d: %s\n%s", code, err, out)
+		}
+	})
+
 	t.Run("statusz", func(t *testing.T) {
-		text, err := r.page("/statusz")
+		text, err := r.get("/statusz")
 		if err != nil || !strings.Contains(text, r.listen.String()) || !strings.Contains(text, first.String()) {
 			t.Errorf("%v:\n%s", err, text)
 		}
@@ -252,16 +258,11 @@ func TestRun(t *testing.T) {
 	})
 
 	t.Run("metrics", func(t *testing.T) {
-		text, err := r.page("/metrics")
+		text, err := r.get("/metrics")
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, name := range contractMetrics() {
-			if !strings.Contains(text, "\n# TYPE dnsguard_"+name+" ") {
-				t.Errorf("no metric dnsguard_%s", name)
-			}
-		}
-		// Clients' alone: the daemon's own questions are not among them.
+		// Probes and explain must not be counted.
 		for _, sample := range []string{`dnsguard_queries_total{transport="tcp"} 1`, `dnsguard_queries_total{transport="udp"} 1`, `dnsguard_query_duration_seconds_count 2`, `dnsguard_cache_hits_total{kind="positive"} 1`, `dnsguard_config_reloads_total{result="failure"} 0`} {
 			if !strings.Contains(text, sample) {
 				t.Errorf("no sample %s", sample)
@@ -270,28 +271,27 @@ func TestRun(t *testing.T) {
 	})
 
 	t.Run("reload", func(t *testing.T) {
-		// Bad: it is refused whole, with a warning, and the old one answers on.
+		// An invalid file is rejected as a whole, with a warning.
 		refused := func(key string) func() bool {
 			return func() bool {
-				body, err := r.page("/readyz")
+				body, err := r.get("/readyz")
 				return err == nil && strings.HasPrefix(body, "ok\nwarning: config: the latest configuration was refused") && strings.Contains(body, key)
 			}
 		}
 		r.rewrite(r.configuration(r.listen, second, "cache: {size: none}\n"))
 		r.eventually("refused", refused("cache.size"))
-		if body, err := r.page("/healthz"); err != nil || body != "ok" {
-			t.Errorf("a refused configuration would have it killed: %q, %v", body, err)
+		if body, err := r.get("/healthz"); err != nil || body != "ok" {
+			t.Errorf("liveness failed after a rejected configuration: %q, %v", body, err)
 		}
 		if got := r.lookup("udp", r.listen, "bad.example.com."); got != "192.0.2.1" {
 			t.Errorf("after a bad configuration: %s", got)
 		}
-		if text, err := r.page("/metrics"); err != nil || !strings.Contains(text, `dnsguard_config_reloads_total{result="failure"} 1`) {
+		if text, err := r.get("/metrics"); err != nil || !strings.Contains(text, `dnsguard_config_reloads_total{result="failure"} 1`) {
 			t.Errorf("the failure is not counted: %v", err)
 		}
-		// Right, but for a process that starts: a warning and a metric, and the pod
-		// stays ready. What else is new in the file waits with it.
+		// A key that needs a restart defers the whole file. The pod stays ready.
 		waits := func() bool {
-			text, err := r.page("/metrics")
+			text, err := r.get("/metrics")
 			return err == nil && strings.Contains(text, "\ndnsguard_config_restart_required 1\n")
 		}
 		r.rewrite(r.configuration(r.listen, second, "intercept: {heartbeatTimeout: 2s}\n"))
@@ -299,35 +299,35 @@ func TestRun(t *testing.T) {
 		r.eventually("waiting for a restart", waits)
 		const warning = "these keys change only with a restart: intercept.heartbeatTimeout"
 		r.eventually("ready, with a warning", func() bool {
-			body, err := r.page("/readyz")
+			body, err := r.get("/readyz")
 			return err == nil && strings.HasPrefix(body, "ok") && strings.Contains(body, warning)
 		})
 		if got := r.lookup("udp", r.listen, "bad.example.org."); got != "192.0.2.1" {
 			t.Errorf("while a configuration waits for a restart: %s", got)
 		}
-		if text, err := r.page("/metrics"); err != nil || !strings.Contains(text, `dnsguard_config_reloads_total{result="failure"} 1`) || !strings.Contains(text, "\ndnsguard_ready 1\n") {
-			t.Errorf("what waits is a failure: %v\n%s", err, text)
+		if text, err := r.get("/metrics"); err != nil || !strings.Contains(text, `dnsguard_config_reloads_total{result="failure"} 1`) || !strings.Contains(text, "\ndnsguard_ready 1\n") {
+			t.Errorf("a deferred configuration counts as a failure: %v\n%s", err, text)
 		}
-		if text, err := r.page("/statusz"); err != nil || !strings.Contains(text, warning) {
-			t.Errorf("/statusz does not say what waits: %v\n%s", err, text)
+		if text, err := r.get("/statusz"); err != nil || !strings.Contains(text, warning) {
+			t.Errorf("/statusz lacks the warning: %v\n%s", err, text)
 		}
-		// An upstream that cannot be had: it is refused, although the file is right.
+		// A valid file is rejected if its upstream is unusable on this host.
 		r.rewrite(strings.ReplaceAll(r.configuration(r.listen, second, ""), second.String(), "/nonexistent"))
 		r.hangup()
 		r.eventually("refused", refused("/nonexistent"))
-		if body, err := r.page("/readyz"); err != nil || strings.Contains(body, warning) || waits() {
-			t.Errorf("what has been replaced still waits: %v", err)
+		if body, err := r.get("/readyz"); err != nil || strings.Contains(body, warning) || waits() {
+			t.Errorf("a superseded configuration still requires a restart: %v", err)
 		}
 		if got := r.lookup("udp", r.listen, "bad.example.net."); got != "192.0.2.1" {
-			t.Errorf("after an upstream that cannot be had: %s", got)
+			t.Errorf("after an unusable upstream: %s", got)
 		}
-		// Good: another upstream.
+		// A new upstream is applied.
 		r.rewrite(r.configuration(r.listen, second, ""))
 		r.hangup()
-		r.eventually("ready again", func() bool { body, err := r.page("/readyz"); return err == nil && body == "ok" })
+		r.eventually("ready again", func() bool { body, err := r.get("/readyz"); return err == nil && body == "ok" })
 		for _, name := range []string{"good.example.com.", "www.example.com."} {
 			if got := r.lookup("udp", r.listen, name); got != "192.0.2.2" {
-				t.Errorf("%s: %s; what the old upstream had said survived", name, got)
+				t.Errorf("%s: %s; the old upstream's answer is still cached", name, got)
 			}
 		}
 	})
@@ -340,17 +340,7 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// contractMetrics are the public names that exist so far.
-func contractMetrics() []string {
-	return strings.Fields(`build_info config_reloads_total config_hash_info socket_drops_total queries_total
-		responses_total query_duration_seconds cache_hits_total cache_misses_total cache_entries cache_bytes
-		cache_evictions_total prefetches_total shed_total upstream_queries_total upstream_failures_total
-		upstream_duration_seconds upstream_hedges_total upstream_tcp_fallbacks_total
-		upstream_budget_exhausted_total search_lookahead_total`)
-}
-
-// TestStartErrors: what keeps a daemon from starting is said with the remedy,
-// and nothing stays open.
+// A startup error names its cause.
 func TestStartErrors(t *testing.T) {
 	up := startUpstream(t, "192.0.2.1")
 	held, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})

@@ -63,7 +63,7 @@ status: {phase: Running, podIP: 127.0.0.1, podIPs: [{ip: 127.0.0.1}]}
 			t.Fatalf("%s: %v", name, m)
 		}
 	}
-	metrics, err := r.page("/metrics")
+	metrics, err := r.get("/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}

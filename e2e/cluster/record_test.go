@@ -31,17 +31,18 @@ table inet cut { chain out { type filter hook output priority 0; ip daddr 10.244
 X`
 	for _, incident := range []struct {
 		name        string
+		seconds     int
 		begin, undo func()
 	}{
-		{"healthy", func() {}, func() {}},
-		{"coredns-outage", func() {
+		{"healthy", 20, func() {}, func() {}},
+		{"coredns-outage", 45, func() {
 			w.kubectl("-n", "kube-system", "scale", "deploy/coredns", "--replicas=0")
 			w.kubectl("-n", "kube-system", "wait", "--for=delete", "pod", "-l", dnsLabel)
 		}, func() {
 			w.kubectl("-n", "kube-system", "scale", "deploy/coredns", "--replicas=2")
 			w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
 		}},
-		{"firewall-drops-ipv4", func() {
+		{"firewall-drops-ipv4", 25, func() {
 			_, err := kubelab.Output(w.timeout(), w.with.Namespace, "sh", "-c", cut)
 			w.must(err)
 		}, func() {
@@ -57,7 +58,7 @@ X`
 		}
 		<-time.After(5 * time.Second) // steady state
 		incident.begin()
-		w.must(os.WriteFile(filepath.Join("../..", "deploy", "monitoring", "testdata", incident.name+".txt"), []byte(w.recording(60)), 0o644))
+		w.must(os.WriteFile(filepath.Join("../..", "deploy", "monitoring", "testdata", incident.name+".txt"), []byte(w.recording(incident.seconds)), 0o644))
 		incident.undo()
 		stop()
 	}
