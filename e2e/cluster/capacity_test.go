@@ -50,8 +50,8 @@ func TestCapacity(t *testing.T) {
 	watches, memory = api("apiserver_longrunning_requests")-watches, api("process_resident_memory_bytes")-memory
 	w.must(p.Signal(os.Kill))
 	t.Logf("%d nodes: %.0f watches, which take %.0f KiB of the API server's memory for each node", nodes, watches, memory/nodes/1024)
-	if watches > 4*nodes+10 {
-		t.Errorf("more than four watches a node")
+	if watches > 5*nodes+10 {
+		t.Errorf("more than five watches per node")
 	}
 
 	const namespaces = 1000
@@ -145,10 +145,11 @@ func TestWatchHelper(t *testing.T) {
 		}
 		w := kube.New(kube.Config{
 			Source: api, Services: []kube.Name{dns}, DNSService: dns, NodeName: fmt.Sprintf("node-%d", i),
-			OnChange: func(*kube.State) {}, OnProblem: func(p kube.Problem) { fmt.Println(p.Watch, p.Err) },
+			OnChange: func(*kube.State) {}, OnServiceChange: func(kube.Name) {},
+			OnProblem: func(p kube.Problem) { fmt.Println(p.Watch, p.Err) },
 		})
 		go w.Run(t.Context())
-		for !w.Stats().Synced {
+		for !w.Stats().Synced || !w.Stats().Services.Synced {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
