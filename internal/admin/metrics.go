@@ -104,7 +104,7 @@ var (
 	descUpDuration  = desc("upstream_duration_seconds", "Round-trip time of forwarded queries, with any rcode.", "upstream")
 	descUpHedges    = desc("upstream_hedges_total", "Queries repeated because an endpoint of the DNS Service did not respond.")
 	descUpRetries   = desc("upstream_retries_total", "Queries repeated after an error response or the retransmission timeout.")
-	descUpResends   = desc("upstream_resends_total", "Queries resent after a network error or a failed health check.")
+	descUpResends   = desc("upstream_resends_total", "Queries resent after a network error.")
 	descUpFallbacks = desc("upstream_tcp_fallbacks_total", "Queries moved to TCP by a truncated or mismatched response.")
 	descUpBudget    = desc("upstream_budget_exhausted_total", "Queries that were denied a hedge or retry by their client's budget.", "kind")
 	descUpUp        = desc("upstream_up", "0 if the server failed its health check over the transport and has not responded since.", "upstream", "transport")

@@ -47,7 +47,8 @@ func oneIn(n int64) func(*request) bool {
 	return func(*request) bool { return count.Add(1)%n == 0 }
 }
 
-// A struggling Service gets little extra load. Probes are included.
+// The budgets allow 10 % retries and 5 % hedges, each hedge with a flow probe. With the initial
+// tokens that is a load of 1.275 here. Health checks are counted too.
 func TestOfferedLoad(t *testing.T) {
 	const queries = 2000
 	for name, tt := range map[string]struct {
@@ -57,11 +58,11 @@ func TestOfferedLoad(t *testing.T) {
 	}{
 		"healthy":        {healthy, 0, 1.01},
 		"400 ms":         {delayed(400*ms, healthy), 0, 1.16},
-		"1.2 s":          {delayed(1200*ms, healthy), 0, 1.2},
+		"1.2 s":          {delayed(1200*ms, healthy), 0, 1.28},
 		"SERVFAIL":       {servfail, queries, 1.14},
 		"unresponsive":   {drop, queries, 0.3},
 		"1 in 50 lost":   {when(oneIn(50), drop, healthy), 0, 1.1},
-		"9 in 10 lost":   {when(oneIn(10), healthy, drop), queries, 1.6},
+		"9 in 10 lost":   {when(oneIn(10), healthy, drop), queries, 2.1}, // successes add tokens, and health checks never rest
 		"1 in 5 rejects": {when(oneIn(5), reject, healthy), 0, 1.8}, // includes the undelivered queries
 	} {
 		for _, zone := range []string{inCluster, external} {
