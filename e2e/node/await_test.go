@@ -166,7 +166,7 @@ func TestNodeAwaitsServiceReloads(t *testing.T) {
 		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.get("/readyz"), "upstream: waiting: ")
 	})
 	d.checkLoggedOnce("waiting")
-	rewrite(fmt.Sprintf("upstreams: [{servers: [%v]}]", n.dns[0].IP4))
+	rewrite(fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: [%v]}]", n.dns[0].IP4))
 	d.awaitReady()
 	if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
 		t.Error(err)

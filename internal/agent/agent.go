@@ -65,21 +65,16 @@ type agent struct {
 	// What the loop waits for.
 	states        chan *kube.State
 	changed       chan struct{} // capacity 1: a watch, or an upstream's health
-	probed        chan probeResult
-	sickFlows     chan upstream.EndpointError // capacity 1
-	interceptDone chan error                  // the result of interceptor.Run
-	nextProbe     *time.Timer
+	interceptDone chan error    // the result of interceptor.Run
 
 	// What only the loop knows.
-	unanswered     string                  // why no upstream has answered yet; empty: one has
-	down           bool                    // see serviceDown
-	endpointErrors map[string]sickEndpoint // by pod
-	lastSick       time.Time
+	upstreamCheck  upstreamCheck
+	down           bool // see serviceDown
+	endpointErrors endpointErrors
 
 	*settings
 	forwarder   *upstream.Forwarder
-	listening   []netip.AddrPort  // the sockets
-	sick        map[string]string // DNS pods, with the error that they answer
+	listening   []netip.AddrPort // the sockets
 	nodeInDoubt bool
 	reloads     admin.Reloads
 }
@@ -116,9 +111,8 @@ func Run(ctx context.Context, o Options) error {
 
 func newAgent(o Options, cfg *config.Config) *agent {
 	a := &agent{
-		options: o, started: time.Now(), unanswered: "none has answered yet", endpointErrors: map[string]sickEndpoint{},
-		states: make(chan *kube.State), changed: make(chan struct{}, 1), probed: make(chan probeResult), sickFlows: make(chan upstream.EndpointError, 1),
-		nextProbe: time.NewTimer(0),
+		options: o, started: time.Now(), upstreamCheck: newUpstreamCheck(), endpointErrors: newEndpointErrors(),
+		states: make(chan *kube.State), changed: make(chan struct{}, 1),
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)
 	a.conditions = admin.NewConditions(a.log)
@@ -194,17 +188,17 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 				return err
 			}
 		case <-a.changed:
-		case <-a.nextProbe.C:
-			a.probeUpstreams(ctx)
-		case r := <-a.probed:
-			a.takeProbe(r)
-		case flow := <-a.sickFlows:
-			a.takeSick(flow)
+		case <-a.upstreamCheck.timer.C:
+			a.startUpstreamCheck(ctx)
+		case r := <-a.upstreamCheck.results:
+			a.handleCheckResult(r)
+		case flow := <-a.endpointErrors.events:
+			a.recordEndpointError(flow)
 			continue // there may be many, and pages can wait for the next tick
 		case <-tick.C:
 			tick.Reset(tickInterval)
 			a.takeFiles()
-			a.tellSick()
+			a.warnUnhealthyEndpoints()
 		}
 		if err := a.update(ctx); err != nil {
 			return err
@@ -221,9 +215,9 @@ func (a *agent) update(ctx context.Context) error {
 	a.publish()
 	// The reasons not to be ready go last: all parts follow now.
 	if a.noUpstream != nil {
-		a.unanswered = "waiting: " + a.noUpstream.Error()
+		a.upstreamCheck.notReady = "waiting: " + a.noUpstream.Error()
 	}
-	if a.conditions.NotReady("upstream", a.unanswered) && a.noUpstream != nil {
+	if a.conditions.NotReady("upstream", a.upstreamCheck.notReady) && a.noUpstream != nil {
 		a.log.Info("waiting", "reason", a.noUpstream)
 	}
 	a.tellWatches()
@@ -256,7 +250,7 @@ func (a *agent) publish() {
 
 		Service:    a.service,
 		NoUpstream: a.noUpstream,
-		Unhealthy:  a.sick,
+		Unhealthy:  a.endpointErrors.unhealthy(),
 	})
 }
 

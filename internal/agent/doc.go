@@ -14,7 +14,7 @@
 //	intercept.go  the tap and the fallback's table
 //	cluster.go    the watches, and what is wrong with them
 //	guard.go      the guard, its log, and the node's flows
-//	sick.go       DNS pods that answer with errors what others answer
+//	endpoints.go  DNS pods that fail queries or leave the Service
 //
 // A new configuration and a new state of the cluster take the same way. build makes settings of
 // both; useSettings gives them to resolver and upstreams; update, which ends each turn of the

@@ -1,23 +1,34 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"net"
+	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/probe"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
+// upstreamDialer returns a dialer whose sockets are not redirected to our own listener.
+func upstreamDialer(cfg *config.Config) *net.Dialer {
+	if cfg.Intercept.Mode == config.InterceptNone {
+		return new(net.Dialer)
+	}
+	return &net.Dialer{Control: iptables.Exempt}
+}
+
 func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
 	u := s.upstreamConfig
-	if s.config.Intercept.Mode != config.InterceptNone {
-		u.Control = iptables.Exempt
-	}
+	u.Control = upstreamDialer(s.config).Control
 	u.OnHealth = func(h upstream.HealthChange) {
 		a.wake()
 		switch upstream.Unhealthy {
@@ -29,8 +40,8 @@ func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
 	}
 	u.OnEndpointError = func(flow upstream.EndpointError) {
 		select {
-		case a.sickFlows <- flow:
-		default: // a sick endpoint has many
+		case a.endpointErrors.events <- flow:
+		default: // a sample is enough
 		}
 	}
 	f, err := upstream.New(u)
@@ -40,78 +51,135 @@ func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
 	return f, nil
 }
 
-// serviceDown reports whether the cluster's DNS Service answers nothing to us. A new forwarder
-// does not know before it has asked: what the last one has found holds until then.
+// serviceDown reports whether the DNS Service is unusable. After a reload, the previous verdict holds
+// until the new forwarder has one.
 func (a *agent) serviceDown() (down bool) {
 	h := a.forwarder.ServiceHealth()
 	return h == upstream.Unhealthy || h == upstream.HealthUnknown && a.down
 }
 
+// Intervals of the upstream check.
 const (
-	// firstAnswerRetry is how soon the upstreams are asked again before the first of them
-	// has answered.
-	firstAnswerRetry = time.Second
-	// domainRecheck is how often a cluster domain in doubt is asked for again.
-	domainRecheck = 30 * time.Second
+	startupCheckInterval = time.Second      // until the first response
+	problemCheckInterval = 30 * time.Second // after a failure or warning
+	routineCheckInterval = 5 * time.Minute  // the Corefile may change
 )
 
-// probeResult is what came of a probe.
-type probeResult struct {
-	of     *upstream.Forwarder
-	domain string // that was asked for; empty: the root
-	answer upstream.Response
-	err    error
+// stubProbeTimeout covers one attempt of CoreDNS's forward plugin.
+const stubProbeTimeout = 2 * time.Second
+
+// upstreamCheck gates readiness on the first upstream response, and compares the configured zones
+// with those that CoreDNS serves.
+type upstreamCheck struct {
+	timer    *time.Timer
+	results  chan checkResult
+	notReady string // empty after the first response
 }
 
-// probeUpstreams asks what any upstream can answer: before one has answered, queries are better off
-// elsewhere. The cluster's DNS answers for its own zone whatever has become of the world
-// outside, and shows whether it has the cluster's domain.
-func (a *agent) probeUpstreams(ctx context.Context) {
-	if a.noUpstream != nil { // useSettings comes back to it
-		return
+type checkResult struct {
+	forwarder *upstream.Forwarder
+	err       error
+	key       string // the configuration key that was checked
+	warning   string // empty if it is correct
+}
+
+func newUpstreamCheck() upstreamCheck {
+	return upstreamCheck{timer: time.NewTimer(0), results: make(chan checkResult), notReady: "no response yet"}
+}
+
+// startUpstreamCheck runs the check in the background.
+func (a *agent) startUpstreamCheck(ctx context.Context) {
+	if a.noUpstream != nil {
+		return // the timer is reset once the Service's address is known
 	}
-	r := probeResult{of: a.forwarder}
-	q := upstream.Query{Name: []byte{0}, Type: dnswire.TypeNS, Class: dnswire.ClassIN}
-	if asksService(a.config) {
-		if zone, err := dnswire.ParseName(a.config.ClusterDomain); err == nil {
-			q.Name, q.Type, r.domain = zone, dnswire.TypeSOA, a.config.ClusterDomain
+	a.upstreamCheck.timer.Reset(routineCheckInterval)
+	s, f := a.settings, a.forwarder
+	report := func(r checkResult) {
+		select {
+		case a.upstreamCheck.results <- r:
+		case <-ctx.Done():
 		}
 	}
 	a.tasks.Go(func() {
-		r.answer, r.err = r.of.Exchange(ctx, q)
-		select {
-		case a.probed <- r:
-		case <-ctx.Done():
+		zone := "."
+		if usesService(s.config) {
+			zone = s.config.ClusterDomain
+			f.CheckService()
 		}
+		resp, err := f.Exchange(ctx, soaQuery(zone))
+		if err != nil {
+			report(checkResult{forwarder: f, err: err})
+			return
+		}
+		// Two reports, so that a slow stub server does not delay readiness.
+		report(checkResult{forwarder: f, key: "clusterDomain", warning: domainProblem(zone, resp.Msg.Rcode)})
+		warning, err := stubZoneProblem(ctx, s, f)
+		report(checkResult{forwarder: f, key: "upstreams", warning: warning, err: err})
 	})
 }
 
-// takeProbe draws the conclusions. Any answer will do, an error too.
-func (a *agent) takeProbe(r probeResult) {
+func (a *agent) handleCheckResult(r checkResult) {
+	c := &a.upstreamCheck
 	switch {
-	case r.of != a.forwarder: // the next one is asked already
-	case r.err != nil && a.unanswered == "":
-		a.nextProbe.Reset(domainRecheck)
+	case r.forwarder != a.forwarder: // superseded by a reload
+	case r.err != nil && c.notReady != "":
+		c.notReady = "no response yet: " + r.err.Error()
+		c.timer.Reset(startupCheckInterval)
 	case r.err != nil:
-		a.unanswered = "none has answered yet: " + r.err.Error()
-		a.nextProbe.Reset(firstAnswerRetry)
+		c.timer.Reset(problemCheckInterval)
 	default:
-		a.unanswered = ""
-		problem := domainProblem(r.domain, uint16(r.answer.Msg.Rcode))
-		a.conditions.Warn("clusterDomain", problem)
-		if problem != "" {
-			a.nextProbe.Reset(domainRecheck)
+		c.notReady = ""
+		a.conditions.Warn(r.key, r.warning)
+		if r.warning != "" {
+			c.timer.Reset(problemCheckInterval)
 		}
 	}
 }
 
-// domainProblem tells that an answer to the question for the SOA of the cluster's domain
-// denies that there is such a domain, or the server's duty for it. Other errors may be
-// those of a server that is starting.
-func domainProblem(domain string, rcode uint16) string {
-	if domain == "" || rcode != dnswire.RcodeNXDomain && rcode != dnswire.RcodeRefused {
+func soaQuery(zone string) upstream.Query {
+	name, _ := dnswire.ParseName(zone) // validated with the configuration
+	return upstream.Query{Name: name, Type: dns.TypeSOA, Class: dns.ClassINET}
+}
+
+// zoneUnknown reports whether the rcode of an SOA query means that the zone is not served. SERVFAIL
+// does not: CoreDNS returns it while it starts.
+func zoneUnknown(rcode int) bool { return rcode == dns.RcodeNameError || rcode == dns.RcodeRefused }
+
+func domainProblem(domain string, rcode int) string {
+	if domain == "." || !zoneUnknown(rcode) {
 		return ""
 	}
-	return fmt.Sprintf("its DNS says %s to the SOA of %s: is that the cluster's domain? With a wrong one the next steps of searches are not asked ahead, and Services get the caps of public names",
-		dns.RcodeToString[int(rcode)], domain)
+	return fmt.Sprintf("the DNS Service returns %s for the SOA of %s: set clusterDomain to the zone of CoreDNS's kubernetes plugin, and let nodes query it",
+		dns.RcodeToString[rcode], domain)
+}
+
+// stubZoneProblem names the zones that their configured servers know and the DNS Service does not.
+// It returns an error if it found none but could not check them all.
+func stubZoneProblem(ctx context.Context, s *settings, f *upstream.Forwarder) (string, error) {
+	var missing []string
+	var lastErr error
+	for _, r := range s.upstreamConfig.Routes {
+		for _, zone := range r.Zones {
+			q := soaQuery(zone)
+			if zone == "." || len(s.service) == 0 || f.ViaService(q.Name) {
+				continue
+			}
+			prober := probe.Prober{Zone: q.Name, Dial: upstreamDialer(s.config).DialContext}
+			probing, cancel := context.WithTimeout(ctx, stubProbeTimeout)
+			rcode, err := prober.Probe(probing, "udp", netip.AddrPortFrom(s.service[0], dnsPort))
+			cancel()
+			if err == nil && zoneUnknown(int(rcode)) {
+				var resp upstream.Response
+				if resp, err = f.Exchange(ctx, q); err == nil && resp.Msg.Rcode == dns.RcodeSuccess {
+					missing = append(missing, zone)
+				}
+			}
+			lastErr = cmp.Or(err, lastErr)
+		}
+	}
+	if len(missing) == 0 {
+		return "", lastErr
+	}
+	return "CoreDNS does not know " + strings.Join(missing, ", ") +
+		": lookups there fail whenever dnsguard is down or bypassed; add a server block with forward to the Corefile", nil
 }

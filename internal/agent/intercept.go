@@ -84,7 +84,7 @@ func (a *agent) updateInterceptor() {
 	switch {
 	case len(a.service) == 0:
 		s.Waiting = fmt.Errorf("waiting: %w", a.noService)
-	case a.unanswered != "":
+	case a.upstreamCheck.notReady != "":
 		s.Waiting = errors.New("waiting for the first upstream response")
 	case a.watcher != nil && (a.cluster.DNS == nil || !a.watcher.Stats().Synced) && time.Since(a.started) < clusterWait:
 		s.Waiting = errors.New("waiting for the API server")

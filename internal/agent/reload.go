@@ -96,9 +96,12 @@ func (a *agent) useSettings(next *settings) error {
 		a.resolver.Invalidate(outside(next.config.ClusterDomain))
 	}
 	if forwarder == before {
+		if endpointRemoved(old.cluster.DNS, next.cluster.DNS) {
+			forwarder.EndpointRemoved()
+		}
 		return nil
 	}
-	a.nextProbe.Reset(0)
+	a.upstreamCheck.timer.Reset(0)
 	before.Close()
 	a.resolver.Invalidate(movedNames(old.upstreamConfig, next.upstreamConfig))
 	return nil

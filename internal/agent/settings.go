@@ -49,7 +49,7 @@ func build(cfg *config.Config, cluster *kube.State, m machine) (*settings, error
 	}
 	if len(s.service) == 0 {
 		s.noService = serviceUnknown(cfg.Kubernetes.DNSService, cluster)
-		if asksService(cfg) {
+		if usesService(cfg) {
 			s.noUpstream = s.noService
 		}
 	}
@@ -114,8 +114,8 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, m machine) (r res
 	return r, nil
 }
 
-// upstreamConfig returns whom to ask. Routes that have only the DNS Service are left out
-// while its addresses are not known.
+// upstreamConfig returns the routes. Those that have only the DNS Service are omitted until its
+// addresses are known.
 func upstreamConfig(cfg *config.Config, service []netip.Addr, m machine) (upstream.Config, error) {
 	u := upstream.Config{
 		ClusterDomain: cfg.ClusterDomain,
@@ -154,8 +154,8 @@ func upstreamConfig(cfg *config.Config, service []netip.Addr, m machine) (upstre
 	return u, nil
 }
 
-// asksService reports whether the cluster's DNS Service is an upstream.
-func asksService(cfg *config.Config) bool {
+// usesService reports whether the cluster's DNS Service is an upstream.
+func usesService(cfg *config.Config) bool {
 	return slices.ContainsFunc(cfg.Upstreams, func(u config.Upstream) bool {
 		return slices.ContainsFunc(u.Servers, func(s config.Server) bool { return s.Service })
 	})

@@ -71,7 +71,7 @@ func TestBuild(t *testing.T) {
 			"listen: [127.0.0.1]\nintercept: {mode: none}\nupstreams: [{servers: [192.0.2.1]}]\n",
 			kube.State{},
 			machine{service: "10.96.0.10"},
-			[]string{"upstream: 192.0.2.1:53"},
+			[]string{"upstream: 192.0.2.1:53", "upstream: 10.96.0.10:53"},
 		},
 		"switched off": {
 			fmt.Sprintf(mode, "link-local"),

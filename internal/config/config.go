@@ -29,7 +29,7 @@ type Config struct {
 	AAAA          AAAAPolicy       `yaml:"aaaa" default:"pass" allowed:"pass, nodata" doc:"Questions for IPv6 addresses. 'pass': like all others. 'nodata': names outside the cluster have none."`
 	Kubernetes    Kubernetes       `yaml:"kubernetes" doc:"Where the cluster's objects come from."`
 	Intercept     Intercept        `yaml:"intercept" doc:"Answering queries that pods send elsewhere, so that nothing in the cluster needs changing."`
-	Upstreams     []Upstream       `yaml:"upstreams,flow" allowed:"entries of zones and servers" doc:"The servers to ask. The longest zone that holds a name wins. If no entry has the zone '.', its server is 'service', or with 'kubernetes.source: none' '/etc/resolv.conf'."`
+	Upstreams     []Upstream       `yaml:"upstreams,flow" allowed:"entries of zones and servers" doc:"The servers to ask. The longest zone that holds a name wins. If no entry has the zone '.', its server is 'service', or with 'kubernetes.source: none' '/etc/resolv.conf'. 'clusterDomain', 'in-addr.arpa' and 'ip6.arpa' stay with 'service' unless an entry names them."`
 	Timeouts      Timeouts         `yaml:"timeouts" doc:"What becomes of a question that waits for an upstream, by the time that has passed: hedge < retry < stale < total."`
 	Budget        Budget           `yaml:"budget" doc:"Limits on repeated queries that do not succeed, in percent of the forwarded queries of each pod. Each pod starts with 50 of each kind."`
 	Cache         Cache            `yaml:"cache" doc:"What is kept of the answers, and for how long."`

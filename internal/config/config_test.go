@@ -139,6 +139,7 @@ log: {level: debug, format: text}
 				Protocol: ProtocolTCP,
 			},
 			{Zones: []string{"."}, Servers: []Server{{Service: true}, {File: "/run/resolv.conf"}}, Protocol: ProtocolAuto},
+			{Zones: []string{"k8s.example", "in-addr.arpa", "ip6.arpa"}, Servers: []Server{{Service: true}}, Protocol: ProtocolAuto},
 		},
 		Timeouts: Timeouts{Hedge: 100 * time.Millisecond, Retry: 500 * time.Millisecond, Stale: time.Second, Total: 2 * time.Second},
 		Budget:   Budget{Hedge: 0, Retry: 20},

@@ -76,6 +76,9 @@ func (r *reader) complete(c *Config) {
 		}
 		c.Upstreams = append(c.Upstreams, Upstream{Zones: []string{"."}, Servers: []Server{server}, Protocol: ProtocolAuto})
 	}
+	if zones := c.shadowedClusterZones(); len(zones) > 0 && c.Kubernetes.Source != SourceNone {
+		c.Upstreams = append(c.Upstreams, Upstream{Zones: zones, Servers: []Server{{Service: true}}, Protocol: ProtocolAuto})
+	}
 	zones := map[string]CacheZone{".": r.caps(c, "."), c.ClusterDomain: r.caps(c, c.ClusterDomain)}
 	for name := range c.Cache.Zones {
 		zones[name] = r.caps(c, name)
@@ -109,4 +112,20 @@ func (r *reader) caps(c *Config, zone string) CacheZone {
 		caps.Stale = given.Stale
 	}
 	return caps
+}
+
+// shadowedClusterZones returns the cluster's zones that upstreams does not name, but that an entry
+// for a parent zone would send to another server than the DNS Service.
+func (c *Config) shadowedClusterZones() []string {
+	return slices.DeleteFunc([]string{c.ClusterDomain, "in-addr.arpa", "ip6.arpa"}, func(zone string) bool {
+		shadowed := false
+		for _, u := range c.Upstreams {
+			if slices.Contains(u.Zones, zone) {
+				return true
+			}
+			parent := slices.ContainsFunc(u.Zones, func(z string) bool { return z == "." || strings.HasSuffix(zone, "."+z) })
+			shadowed = shadowed || parent && !slices.Equal(u.Servers, []Server{{Service: true}})
+		}
+		return !shadowed
+	})
 }
