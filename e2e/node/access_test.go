@@ -105,7 +105,7 @@ func (n *node) checkRevocation(f family) {
 	must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName))
 	streams, start := streamsOver(n.clientPaths()[:2], load), time.Now()
 	wait := drive(t, streams)
-	after(start, time.Second)
+	after(start, 1500*time.Millisecond) // between two renewals
 	n.denyEgress(f.addr(n.pod))
 	denied := time.Since(start)
 	wait()
@@ -178,7 +178,9 @@ func TestNodeCoreDNSAdmitsOnlyPods(t *testing.T) {
 			}
 			d := n.launch("a", intercepting(n)...)
 			defer d.stop()
-			await(t, "the rules", func() bool { return n.leftovers() != nil })
+			for _, server := range n.servers() {
+				await(t, "the link-local rules", func() bool { return n.query(n.pod.Namespace, "udp", server, "cart.default.svc.cluster.local.") == nil })
+			}
 			await(t, "/readyz to contain "+tt.readyz, func() bool { return strings.Contains(d.get("/readyz"), tt.readyz) })
 			paths := n.clientPaths()[:2]
 			if tt.readyz == "ok" {

@@ -186,8 +186,11 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	if h != nil || time.Now().Before(i.nextLoad) {
 		return h
 	}
-	// After a reboot the link-local addresses lead nowhere until the rules are installed. Do not
-	// let that wait for the verifier.
+	// After a reboot the link-local addresses lead nowhere until the rules are installed. The
+	// verifier must not delay that, nor the rules for the second address family.
+	if s.Rules.Provisional && s.Waiting != nil {
+		return nil
+	}
 	if i.loadErr == nil {
 		i.node.steer(s, false)
 	}

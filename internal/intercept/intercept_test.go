@@ -64,6 +64,14 @@ func TestUpdateDoesNotWaitForTheKernel(t *testing.T) {
 	}, func(f *fake) { f.loadTime = 10 * time.Second })
 }
 
+func TestRulesComeBeforeTheVerifier(t *testing.T) {
+	run(t, func(f *fake) {
+		equal(f, "calls", &f.calls, []string{"lock", "rules"})
+		f.update(func(s *Settings) { s.Waiting = nil })
+		f.expect(podA, forwarded, rtt)
+	}, func(f *fake) { f.settings.Rules.Provisional, f.settings.Waiting = true, errors.New("no API server") })
+}
+
 func TestReadyOnceAttached(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expectCondition("intercept", "starting")
