@@ -127,6 +127,7 @@ func TestNodeIncidentReports(t *testing.T) {
 			testbed.Load{Rate: 50, Queries: 150, Names: []string{cartService, "soon.example.com.", "a.uncached.example.com."}},
 			"stale", exitFailure, "No DNS pod is responding",
 		},
+		{"outage, new pod", faults{hangAll}, mixed, "", exitFailure, "No DNS pod is responding"},
 		{"node cut off", faults{func(d *daemon, _ *testbed.Pod) {
 			nft(d.t, d.n.Node.Namespace, "table inet cut { chain in { type filter hook input priority 0; th sport 53 drop; }; }")
 		}}, mixed, "bypass", exitOK, "kube-dns answers pods but not this node"},

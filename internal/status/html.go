@@ -21,12 +21,12 @@ func (s *Status) WriteHTML(out io.Writer) error {
 	return t.Execute(out, s)
 }
 
-// Chart is a sparkline of the last hour. It is 60 units wide, one per minute, and 20 high.
+// Chart is a sparkline of the last hour. It is one unit wide per minute, and 20 high.
 type Chart struct {
 	Title, Class string
 	Now, Most    string
 	Line         string // the points of an SVG polyline
-	First, Last  int    // the x range of the line
+	Last         int    // the x of the latest minute
 	Minutes      []Point
 }
 
@@ -36,10 +36,7 @@ type Point struct {
 	Text string
 }
 
-const (
-	chartWidth  = 60
-	chartHeight = 20
-)
+const chartHeight = 20
 
 // Charts returns the sparklines of the last hour.
 func (s *Status) Charts() []Chart {
@@ -54,16 +51,16 @@ func (s *Status) Charts() []Chart {
 	return charts
 }
 
-// chart plots one value per minute. The y axis ends at the maximum, or at least if that is higher.
-func (s *Status) chart(title string, least float64, text func(float64) string, value func(Minute) float64) Chart {
-	c := Chart{Title: title, Now: "–", First: chartWidth - len(s.Hour), Last: chartWidth - 1}
-	most := least
+// chart plots one value per minute. The y axis ends at the maximum, or at floor if that is higher.
+func (s *Status) chart(title string, floor float64, text func(float64) string, value func(Minute) float64) Chart {
+	c := Chart{Title: title, Now: "–", Last: max(1, len(s.Hour)-1)}
+	most := floor
 	for _, m := range s.Hour {
 		most = max(most, value(m))
 	}
 	var line strings.Builder
-	for i, m := range s.Hour {
-		x, v := c.First+i, value(m)
+	for x, m := range s.Hour {
+		v := value(m)
 		fmt.Fprintf(&line, "%d,%.2f ", x, chartHeight*(1-v/most))
 		c.Now = text(v)
 		at := s.Time.Add(time.Duration(x-c.Last) * time.Minute)
