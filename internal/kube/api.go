@@ -145,12 +145,29 @@ func listWatch(client *rest.RESTClient, w *watch) *cache.ListWatch {
 			// client-go returns an empty watch and no error if the connection breaks or times
 			// out.
 			w.reportRequest(ctx, o, errors.New("no response from the API server"))
-		} else {
-			w.reportRequest(ctx, o, err)
+			return events, nil
 		}
-		return events, err
+		w.reportRequest(ctx, o, err)
+		if err != nil {
+			return nil, err
+		}
+		w.interrupted.Store(o.SendInitialEvents != nil) // until the streaming list is complete
+		return stream{events, w}, nil
 	}
 	return &cache.ListWatch{ListWithContextFunc: list, WatchFuncWithContext: watch}
+}
+
+// stream notices when a reflector stops receiving events. After 410 Gone it can back off for a
+// minute without any request having failed.
+type stream struct {
+	apiwatch.Interface
+	watch *watch
+}
+
+// Stop implements [apiwatch.Interface].
+func (s stream) Stop() {
+	s.watch.interrupted.Store(true)
+	s.Interface.Stop()
 }
 
 // reportRequest records the outcome of a request, except for errors that the reflector

@@ -45,7 +45,7 @@ func summarizeService(o runtime.Object) any {
 }
 
 // Service returns the last known type of any Service in the cluster. current is false before the
-// first list, while the watch fails, and if [Config.OnServiceChange] is nil.
+// first list, while the watch is failing or reconnecting, and if [Config.OnServiceChange] is nil.
 func (w *Watcher) Service(name Name) (t ServiceType, current bool) {
 	index := w.index
 	if index == nil {
@@ -56,8 +56,9 @@ func (w *Watcher) Service(name Name) (t ServiceType, current bool) {
 	if index.objects == nil {
 		return ServiceUnknown, false
 	}
+	current = index.err == nil && !index.interrupted.Load()
 	if s, ok := index.objects[name]; ok {
-		return s.(serviceSummary).Type, index.err == nil
+		return s.(serviceSummary).Type, current
 	}
-	return ServiceAbsent, index.err == nil
+	return ServiceAbsent, current
 }

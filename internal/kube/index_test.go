@@ -72,3 +72,24 @@ func TestServiceIndex(t *testing.T) {
 		}
 	})
 }
+
+// After 410 Gone the reflector backs off before it relists. No request fails, but events are missed.
+func TestServiceIndexExpired(t *testing.T) {
+	c := onlyDNS
+	c.OnServiceChange = func(Name) {}
+	withWatcher(t, c, withDNS, func(t *testing.T, r *fixture) {
+		check := func(when string, wait time.Duration, want bool) {
+			r.after(wait)
+			if _, current := r.watcher.Service(kubeDNS); current != want {
+				t.Errorf("%s: current = %v", when, current)
+			}
+		}
+		r.after(time.Minute)
+		r.disconnect()
+		check("after resuming", time.Minute, true)
+		r.compact()
+		r.disconnect()
+		check("before the relist", 100*time.Millisecond, false)
+		check("after the relist", time.Minute, true)
+	})
+}

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -25,6 +26,8 @@ type watch struct {
 	summarize func(runtime.Object) any // returns what to keep of an object; nil keeps all of it
 	onChange  func(Name)               // if set, receives the changes instead of the Watcher
 	changed   chan<- struct{}          // wakes the Watcher
+
+	interrupted atomic.Bool // between one event stream and the next
 
 	mu          sync.Mutex
 	objects     map[Name]any // nil until the first list
@@ -67,6 +70,7 @@ func (w *watch) replace(objects []any) {
 	old := w.objects
 	w.objects, w.lastContact, w.err = next, time.Now(), nil
 	w.mu.Unlock()
+	w.interrupted.Store(false)
 	w.wake()
 	if old == nil {
 		return
