@@ -18,24 +18,24 @@ const (
 
 const (
 	optHeaderLen      = 11 // root, type, class, TTL, RDLENGTH
-	maxEDEText        = 64 // our own limit: an error must fit into a UDP answer
+	maxEDEText        = 64 // keeps error responses within 512 bytes
 	keepaliveUnit     = 100 * time.Millisecond
 	maxKeepaliveUnits = 65535
 )
 
 // OPT is an OPT record that we send (RFC 6891 section 6.1).
 type OPT struct {
-	Size      uint16 // largest UDP message that we take, octets
-	Rcode     uint16 // whole rcode; its upper eight bits go into the record
+	Size      uint16 // advertised UDP payload size in bytes
+	Rcode     uint16 // extended rcode; its upper eight bits go into the record
 	DO        bool
 	HasEDE    bool
 	EDE       uint16
-	EDEText   string        // UTF-8; cut to 64 octets
+	EDEText   string        // UTF-8; truncated to 64 bytes
 	Keepalive time.Duration // edns-tcp-keepalive, in steps of 100 ms; none if zero
 	Options   []byte        // further options, packed by AppendOption
 }
 
-// Len returns the length in octets of the record.
+// Len returns the wire length of the record.
 func (o *OPT) Len() int {
 	n := optHeaderLen + len(o.Options)
 	if o.HasEDE {
@@ -47,7 +47,7 @@ func (o *OPT) Len() int {
 	return n
 }
 
-// text returns EDEText, cut between characters if it is too long.
+// text returns EDEText, truncated at a character boundary.
 func (o *OPT) text() string {
 	if len(o.EDEText) <= maxEDEText {
 		return o.EDEText
@@ -59,7 +59,7 @@ func (o *OPT) text() string {
 	return o.EDEText[:n]
 }
 
-// AppendOPT appends the record. The caller counts it in the header.
+// AppendOPT appends the record to dst. The caller increments ARCOUNT.
 func AppendOPT(dst []byte, o *OPT) []byte {
 	dst = append(dst, 0)
 	dst = binary.BigEndian.AppendUint16(dst, TypeOPT)
@@ -87,7 +87,7 @@ func AppendOPT(dst []byte, o *OPT) []byte {
 	return dst
 }
 
-// AppendQuery appends a query for a wire-form name, with an OPT record unless opt
+// AppendQuery appends a query for a wire-format name, with an OPT record unless opt
 // is nil. A query may have the flags RD, AD and CD.
 func AppendQuery(dst []byte, id, flags uint16, name []byte, qtype, qclass uint16, opt *OPT) []byte {
 	var ar byte
@@ -104,13 +104,12 @@ func AppendQuery(dst []byte, id, flags uint16, name []byte, qtype, qclass uint16
 	return dst
 }
 
-// replyFlags are the flag bits that a reply takes from its query.
+// replyFlags are copied from a query to its response.
 const replyFlags = opcodeMask | FlagRD | FlagCD
 
-// AppendError appends an answer without records. Its id, opcode, RD, CD and
-// question are those of the query; there is no question if that of the query was
-// not readable. The answer has an OPT record if the query had one (RFC 6891
-// section 6.1.1): it is opt, with Rcode and DO set here.
+// AppendError appends a response without records to dst. It copies the ID, opcode, RD,
+// CD and, if readable, the question from the query. If the query has EDNS, it adds opt
+// with Rcode and DO filled in (RFC 6891 section 6.1.1).
 func AppendError(dst, query []byte, q *Query, rcode uint16, opt OPT) []byte {
 	n := len(dst)
 	dst = append(dst, query[:q.QuestionEnd()]...)
@@ -134,7 +133,7 @@ func AppendError(dst, query []byte, q *Query, rcode uint16, opt OPT) []byte {
 // SetTTL sets the TTL at offset off, in seconds.
 func SetTTL(msg []byte, off int, ttl uint32) { binary.BigEndian.PutUint32(msg[off:], ttl) }
 
-// AgeTTL takes age seconds from the TTL at offset off, down to zero.
+// AgeTTL subtracts age seconds from the TTL at offset off, stopping at zero.
 func AgeTTL(msg []byte, off int, age uint32) {
 	ttl := binary.BigEndian.Uint32(msg[off:])
 	SetTTL(msg, off, ttl-min(ttl, age))

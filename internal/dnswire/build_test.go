@@ -17,7 +17,7 @@ func unpackOPT(t *testing.T, b []byte) *dns.OPT {
 	t.Helper()
 	rr, n, err := dns.UnpackRR(b, 0)
 	if err != nil || n != len(b) {
-		t.Fatalf("unpack %x: %d of %d octets, %v", b, n, len(b), err)
+		t.Fatalf("unpack %x: %d of %d bytes, %v", b, n, len(b), err)
 	}
 	o, ok := rr.(*dns.OPT)
 	if !ok || o.Hdr.Name != "." {
@@ -44,11 +44,11 @@ func TestAppendOPT(t *testing.T) {
 		{"EDE", OPT{HasEDE: true, EDE: EDEStale}, []dns.EDNS0{ede(3, "")}},
 		{"EDE 0", OPT{HasEDE: true, EDE: EDEOther, EDEText: "x"}, []dns.EDNS0{ede(0, "x")}},
 		{"EDE without HasEDE", OPT{EDE: EDEStale, EDEText: "x"}, nil},
-		{"EDE text of 64 octets", OPT{HasEDE: true, EDE: 65535, EDEText: strings.Repeat("x", 64)}, []dns.EDNS0{ede(65535, strings.Repeat("x", 64))}},
-		{"EDE text of 65 octets", OPT{HasEDE: true, EDEText: strings.Repeat("x", 65)}, []dns.EDNS0{ede(0, strings.Repeat("x", 64))}},
+		{"EDE text of 64 bytes", OPT{HasEDE: true, EDE: 65535, EDEText: strings.Repeat("x", 64)}, []dns.EDNS0{ede(65535, strings.Repeat("x", 64))}},
+		{"EDE text of 65 bytes", OPT{HasEDE: true, EDEText: strings.Repeat("x", 65)}, []dns.EDNS0{ede(0, strings.Repeat("x", 64))}},
 		{"EDE text cut at a character", OPT{HasEDE: true, EDEText: strings.Repeat("x", 62) + "€uro"}, []dns.EDNS0{ede(0, strings.Repeat("x", 62))}},
 		{"EDE text, the last character fits", OPT{HasEDE: true, EDEText: strings.Repeat("x", 61) + "€uro"}, []dns.EDNS0{ede(0, strings.Repeat("x", 61)+"€")}},
-		{"EDE text that is no UTF-8", OPT{HasEDE: true, EDEText: strings.Repeat("\x80", 99)}, []dns.EDNS0{ede(0, "")}},
+		{"EDE text with invalid UTF-8", OPT{HasEDE: true, EDEText: strings.Repeat("\x80", 99)}, []dns.EDNS0{ede(0, "")}},
 		{"keepalive", OPT{Keepalive: 30 * time.Second}, []dns.EDNS0{keepalive(300)}},
 		{"keepalive, rounded down", OPT{Keepalive: 1999 * time.Millisecond}, []dns.EDNS0{keepalive(19)}},
 		{"keepalive, below one step", OPT{Keepalive: time.Nanosecond}, []dns.EDNS0{keepalive(0)}},
@@ -65,11 +65,11 @@ func TestAppendOPT(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			b := AppendOPT([]byte("head"), &tt.opt)
 			if !bytes.HasPrefix(b, []byte("head")) {
-				t.Fatalf("what was there is gone: %q", b)
+				t.Fatalf("the prefix was overwritten: %q", b)
 			}
 			b = b[len("head"):]
 			if len(b) != tt.opt.Len() {
-				t.Errorf("%d octets, Len says %d", len(b), tt.opt.Len())
+				t.Errorf("wrote %d bytes, but Len = %d", len(b), tt.opt.Len())
 			}
 			o := unpackOPT(t, b)
 			if o.UDPSize() != tt.opt.Size || o.Do() != tt.opt.DO || o.Version() != 0 || o.Z() != 0 || o.Co() || o.ExtendedRcode() != int(tt.opt.Rcode&^15) {
@@ -207,7 +207,7 @@ func TestAppendError(t *testing.T) {
 			if d := cmp.Diff(tt.want, got); d != "" {
 				t.Errorf("(-want +got):\n%s", d)
 			}
-			// In place: the answer may take the query's buffer.
+			// The response may overwrite the query's buffer.
 			if got := AppendError(tt.query[:0], tt.query, &q, tt.rcode, tt.opt); !bytes.Equal(got, b[len("head"):]) {
 				t.Errorf("in place: %x, want %x", got, b[len("head"):])
 			}
@@ -252,10 +252,10 @@ func TestHeader(t *testing.T) {
 // TestConstants compares the protocol's numbers with miekg/dns.
 func TestConstants(t *testing.T) {
 	types := map[uint16]string{
-		TypeA: "A", TypeNS: "NS", TypeMD: "MD", TypeMF: "MF", TypeCNAME: "CNAME", TypeSOA: "SOA", TypeMB: "MB",
-		TypeMG: "MG", TypeMR: "MR", TypePTR: "PTR", TypeMX: "MX", TypeTXT: "TXT",
-		TypeAAAA: "AAAA", TypeSRV: "SRV", TypeDNAME: "DNAME", TypeOPT: "OPT", TypeRRSIG: "RRSIG",
-		TypeSVCB: "SVCB", TypeHTTPS: "HTTPS", TypeTKEY: "TKEY", TypeTSIG: "TSIG", TypeIXFR: "IXFR",
+		TypeA: "A", TypeNS: "NS", TypeCNAME: "CNAME", TypeSOA: "SOA",
+		TypePTR: "PTR", TypeTXT: "TXT",
+		TypeAAAA: "AAAA", TypeSRV: "SRV", TypeOPT: "OPT",
+		TypeTKEY: "TKEY", TypeTSIG: "TSIG", TypeIXFR: "IXFR",
 		TypeAXFR: "AXFR", TypeMAILB: "MAILB", TypeMAILA: "MAILA", TypeANY: "ANY",
 	}
 	for n, name := range types {

@@ -15,13 +15,7 @@ func ExampleParseQuery() {
 	if dnswire.ParseQuery(query, &q) == dnswire.Drop {
 		return
 	}
-	answer := dnswire.AppendError(nil, query, &q, dnswire.RcodeRefused, dnswire.OPT{})
-
-	var r dnswire.Response
-	if err := dnswire.ParseResponse(answer, &r); err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Println("id", r.ID, "type", r.Type, "rcode", r.Rcode)
-	// Output: id 7 type 1 rcode 5
+	reply := dnswire.AppendError(nil, query, &q, dnswire.RcodeRefused, dnswire.OPT{})
+	fmt.Println(dnswire.IsResponseTo(reply, query), dnswire.Rcode(reply))
+	// Output: true 5
 }

@@ -8,9 +8,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// The fuzz targets compare with miekg/dns, which is the second opinion on what
-// octets mean. Where the two differ on purpose the difference is written down at
-// the place that lets it pass.
+// The fuzz targets use miekg/dns as the reference. Intended differences are explained
+// where they are tolerated.
 
 // seedQueries are queries as clients send them.
 func seedQueries(t testing.TB) [][]byte {
@@ -60,11 +59,9 @@ func packName(t testing.TB, name string) []byte {
 	return b[:n]
 }
 
-// checkedOptions cuts the RDATA of an OPT record down to the options whose value
-// ParseQuery looks at. Others it must ignore (RFC 6891 section 6.1.2), where
-// miekg/dns refuses the message if it knows the option and dislikes its value; so
-// it does with a keepalive, which is to be ignored over UDP (RFC 7828 section
-// 3.3.1).
+// checkedOptions reduces OPT RDATA to the options that both parsers validate alike.
+// ParseQuery ignores unknown options (RFC 6891 section 6.1.2) and invalid keepalive
+// values (RFC 7828 section 3.3.1), whereas miekg/dns may reject them.
 func checkedOptions(rdata []byte) (kept []byte, keepalive bool) {
 	for len(rdata) >= 4 {
 		n := 4 + (int(rdata[2])<<8 | int(rdata[3]))
@@ -103,11 +100,9 @@ func checkQuery(t *testing.T, msg []byte, q *Query) {
 	_, _, _, ar := Counts(msg)
 	rrs, err := plainWalk(msg, q.QuestionEnd(), int(ar))
 	if err != nil {
-		t.Fatalf("accepted, but its records: %v", err)
+		t.Fatalf("accepted a query with malformed records: %v", err)
 	}
-	// What miekg/dns decodes: the message without the parts that ParseQuery
-	// does not look at, which are additional records other than OPT and the
-	// options that it ignores.
+	// Give miekg/dns the message without the records and options that ParseQuery ignores.
 	known := exact(msg[:q.QuestionEnd()])
 	opts, keepalive := uint16(0), false
 	for _, rr := range rrs {
@@ -148,8 +143,8 @@ func checkQuery(t *testing.T, msg []byte, q *Query) {
 	}
 }
 
-// checkRepackedQuery checks that a query which miekg/dns reads and writes again is
-// accepted, if it is one that RFCs let us answer.
+// checkRepackedQuery checks that a valid query is accepted after a round trip through
+// miekg/dns.
 func checkRepackedQuery(t *testing.T, data []byte) {
 	t.Helper()
 	m := new(dns.Msg)
@@ -189,9 +184,8 @@ func checkRepackedQuery(t *testing.T, data []byte) {
 	}
 }
 
-// priorNames walks the name at off by the letter of RFC 1035 section 4.1.4: every
-// pointer leads to labels that lie wholly before those in which it stands, and not
-// in the header. miekg/dns lets them lead anywhere.
+// priorNames reports whether every pointer in the name at off leads to earlier labels
+// outside the header (RFC 1035 section 4.1.4). miekg/dns does not require that.
 func priorNames(msg []byte, off int) bool {
 	start := off
 	for off < len(msg) && msg[off] > 0 && msg[off] < 0x40 {
@@ -215,7 +209,7 @@ func FuzzName(f *testing.F) {
 	}
 	chain, off := pointerChain(127)
 	f.Add(chain, uint16(off), uint16(off-2))
-	for _, msg := range seedAnswers(f) {
+	for _, msg := range seedQueries(f) {
 		f.Add(msg, uint16(12), uint16(29))
 	}
 	f.Fuzz(func(t *testing.T, data []byte, a, b uint16) {
@@ -223,21 +217,19 @@ func FuzzName(f *testing.F) {
 		nameA, okA := checkName(t, msg, int(a))
 		nameB, okB := checkName(t, msg, int(b))
 		if !okA || !okB {
-			NameEqual(msg, min(int(a), len(msg)), min(int(b), len(msg))) // ends, and does not panic
 			return
 		}
 		wireA, wireB := packName(t, nameA), packName(t, nameB)
-		foldedA, foldedB := AppendLower(nil, wireA), AppendLower(nil, wireB)
+		lowerA, lowerB := AppendLower(nil, wireA), AppendLower(nil, wireB)
 		same := strings.EqualFold(nameA, nameB) // presentation form is all ASCII
 		for what, got := range map[string]bool{
-			"NameEqual": NameEqual(msg, int(a), int(b)), "NameEqual, swapped": NameEqual(msg, int(b), int(a)),
-			"EqualFold": EqualFold(wireA, wireB), "AppendLower": bytes.Equal(foldedA, foldedB),
+			"EqualFold": EqualFold(wireA, wireB), "AppendLower": bytes.Equal(lowerA, lowerB),
 		} {
 			if got != same {
 				t.Errorf("%s(%q, %q) = %t", what, nameA, nameB, got)
 			}
 		}
-		if got, want := IsSubdomain(foldedA, foldedB), dns.IsSubDomain(strings.ToLower(nameB), strings.ToLower(nameA)); got != want {
+		if got, want := IsSubdomain(lowerA, lowerB), dns.IsSubDomain(strings.ToLower(nameB), strings.ToLower(nameA)); got != want {
 			t.Errorf("IsSubdomain(%q, %q) = %t", nameA, nameB, got)
 		}
 		if got, want := LabelCount(wireA), dns.CountLabel(nameA); got != want {
@@ -246,12 +238,11 @@ func FuzzName(f *testing.F) {
 	})
 }
 
-// checkName checks what we make of the name at off against miekg/dns.
+// checkName compares nameEnd with miekg/dns for the name at off.
 func checkName(t *testing.T, msg []byte, off int) (name string, ok bool) {
 	t.Helper()
 	name, miekgEnd, miekgErr := dns.UnpackDomainName(msg, off)
 	end, err := nameEnd(msg, off)
-	AppendName(nil, msg, off) // ends, and does not panic
 	if n, plainErr := plainNameLen(msg, off); plainErr == nil && (err != nil || end != off+n) {
 		t.Fatalf("plainNameLen at %d = %d, nameEnd = %d, %v", off, n, end, err)
 	}
@@ -263,10 +254,6 @@ func checkName(t *testing.T, msg []byte, off int) (name string, ok bool) {
 	}
 	if miekgErr != nil || miekgEnd != end || !priorNames(msg, off) {
 		t.Fatalf("name at %d of %x: end %d, miekg/dns: %q, %d, %v", off, msg, end, name, miekgEnd, miekgErr)
-	}
-	want := lower(packName(t, name))
-	if got := AppendName([]byte("head"), msg, off); string(got) != "head"+string(want) {
-		t.Fatalf("name at %d of %x: %q, miekg/dns: %q", off, msg, got, name)
 	}
 	return name, true
 }

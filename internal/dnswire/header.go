@@ -2,18 +2,18 @@ package dnswire
 
 import "encoding/binary"
 
-// Sizes of RFC 1035 section 4 and RFC 6891, in octets.
+// Sizes in bytes, from RFC 1035 unless noted.
 const (
 	HeaderLen  = 12    // section 4.1.1
-	MaxNameLen = 255   // section 2.3.4, wire form with the root octet
+	MaxNameLen = 255   // section 2.3.4, in wire format, including the root label
 	maxLabel   = 63    // section 2.3.4
 	MinUDPSize = 512   // section 2.3.4; the floor for EDNS sizes too (RFC 6891 section 6.2.3)
-	MaxUDPSize = 65507 // what an IPv4 packet of 65,535 octets has behind its two headers
+	MaxUDPSize = 65507 // 65,535 minus the IPv4 and UDP headers
 	MaxMsgLen  = 65535
 )
 
-// UDPSize is the largest UDP message that we ask others to send: 1,232 octets fit
-// the smallest MTU of IPv6 without fragments (RFC 9715).
+// UDPSize is the EDNS payload size that we advertise. It avoids fragmentation at the
+// minimum IPv6 MTU (RFC 9715).
 const UDPSize = 1232
 
 // Header flag bits, as in the second 16-bit word of a message (RFC 1035
@@ -42,27 +42,17 @@ const (
 	RcodeBadVers  uint16 = 16
 )
 
-// The record types that this module treats in a way of their own.
+// Record types and classes.
 const (
 	TypeA     uint16 = 1
 	TypeNS    uint16 = 2
-	TypeMD    uint16 = 3
-	TypeMF    uint16 = 4
 	TypeCNAME uint16 = 5
 	TypeSOA   uint16 = 6
-	TypeMB    uint16 = 7
-	TypeMG    uint16 = 8
-	TypeMR    uint16 = 9
 	TypePTR   uint16 = 12
-	TypeMX    uint16 = 15
 	TypeTXT   uint16 = 16
 	TypeAAAA  uint16 = 28
 	TypeSRV   uint16 = 33
-	TypeDNAME uint16 = 39
 	TypeOPT   uint16 = 41
-	TypeRRSIG uint16 = 46
-	TypeSVCB  uint16 = 64
-	TypeHTTPS uint16 = 65
 	TypeTKEY  uint16 = 249
 	TypeTSIG  uint16 = 250
 	TypeIXFR  uint16 = 251
@@ -74,8 +64,8 @@ const (
 	ClassIN uint16 = 1
 )
 
-// ID returns the message's id. Like all functions on the header it needs a message
-// of at least HeaderLen octets.
+// ID returns the message ID. Like all header accessors, it requires at least HeaderLen
+// bytes.
 func ID(msg []byte) uint16 { return binary.BigEndian.Uint16(msg) }
 
 // Flags returns the header's flags word: QR, opcode, AA, TC, RD, RA, Z, AD,

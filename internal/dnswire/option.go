@@ -4,11 +4,9 @@ import "encoding/binary"
 
 // EDNS option codes.
 const (
-	optNSID      = 3  // RFC 5001
 	OptionSubnet = 8  // RFC 7871
 	OptionCookie = 10 // RFC 7873
 	optKeepalive = 11 // RFC 7828
-	optPadding   = 12 // RFC 7830
 	optEDE       = 15 // RFC 8914
 )
 
@@ -51,18 +49,4 @@ func cutOption(data []byte) (code uint16, n int, rest []byte, ok bool) {
 		return 0, 0, nil, false
 	}
 	return code, n, data[4+n:], true
-}
-
-// optionChecked reports whether an option of an answer is known here, and n octets are a
-// well-formed value of it.
-func optionChecked(code uint16, n int) bool {
-	switch code {
-	case optNSID, OptionCookie, optPadding:
-		return true
-	case optKeepalive:
-		return n == 0 || n == 2
-	case optEDE:
-		return n >= 2
-	}
-	return false
 }

@@ -2,13 +2,13 @@ package dnswire
 
 import "encoding/binary"
 
-// Verdict says what to do with a datagram from a client.
+// Verdict is the action to take on a client's message.
 type Verdict uint8
 
 // The verdicts of ParseQuery.
 const (
-	// Drop: send no answer. The datagram is shorter than a header, or is an answer
-	// itself: two servers must not answer each other for ever.
+	// Drop: do not reply. The message is shorter than a header or is a response, and
+	// replying could create a loop.
 	Drop Verdict = iota
 	// Accept: a query with one question.
 	Accept
@@ -27,17 +27,16 @@ type Query struct {
 	Flags uint16 // as sent
 	Type  uint16
 	Class uint16
-	// NameLen is the length in octets of the qname in wire form, with the
-	// root; 0 if the datagram has no readable question.
+	// NameLen is the wire length of the qname, including the root label, or 0 if the
+	// question is unreadable.
 	NameLen int
-	// EDNS tells that the query has an OPT record. Without one DO, Keepalive and
-	// Version are zero.
+	// EDNS is set if the query has an OPT record. Otherwise DO, Keepalive and Version are
+	// zero.
 	EDNS      bool
 	DO        bool
 	Keepalive bool // edns-tcp-keepalive was sent
 	Version   uint8
-	// UDPSize is the longest UDP answer in octets that the client takes: at least
-	// 512, and 512 without EDNS.
+	// UDPSize is the client's UDP payload limit in bytes, at least 512.
 	UDPSize uint16
 	// CookieAt and SubnetAt are the offsets of those options' values, or 0 if they are absent.
 	CookieAt, SubnetAt int
@@ -58,28 +57,23 @@ func (q *Query) QuestionEnd() int {
 	return HeaderLen + q.NameLen + 4
 }
 
-// Name returns the qname as it was sent, in wire form.
+// Name returns the qname as it was sent, in wire format.
 func (q *Query) Name(msg []byte) []byte { return msg[HeaderLen : HeaderLen+q.NameLen] }
 
-// AD reports whether the client wants to know of authenticated data (RFC 6840
-// section 5.7).
+// AD reports whether the client requests the AD bit in the response (RFC 6840 section
+// 5.7).
 func (q *Query) AD() bool { return q.Flags&FlagAD != 0 }
 
 // CD reports whether checking is disabled.
 func (q *Query) CD() bool { return q.Flags&FlagCD != 0 }
 
-// ParseQuery reads a client's datagram or TCP message. After FormErr, NotImp and
-// BadVers q has what AppendError needs.
+// ParseQuery parses a client's message into q. Unless the verdict is Drop, q can be
+// passed to [AppendError].
 //
-// It ignores octets after the last record, as most servers do, and the RDATA of
-// additional records other than OPT. Of the EDNS options it checks the length of
-// cookies (RFC 7873 section 5.2.2) and notes a keepalive.
-//
-// Records in the answer or authority section are an error. So is IXFR, whose queries
-// have an SOA record there (RFC 1995 section 3): a cache has no zones to transfer.
-//
-// A client that signs its query takes no unsigned answer (RFC 8945 section 5.3), and
-// we have no keys.
+// It validates the cookie and client subnet options. It ignores trailing bytes, unknown
+// options and the RDATA of other additional records. Records in the answer or authority
+// section give FormErr, which includes IXFR queries (RFC 1995 section 3). TSIG gives
+// NotImp, because the response would have to be signed (RFC 8945 section 5.3).
 func ParseQuery(msg []byte, q *Query) Verdict {
 	*q = Query{UDPSize: MinUDPSize}
 	if len(msg) < HeaderLen {
@@ -165,9 +159,8 @@ func (q *Query) options(data []byte, end int) bool {
 			}
 			q.SubnetAt = end - len(rest) - n
 		case optKeepalive:
-			// RFC 7828: a client sends no value (section 3.2.1), but over
-			// UDP the option must be ignored (section 3.3.1), so that one
-			// with a value is not an error here.
+			// Clients send no value (RFC 7828 section 3.2.1). A value is not an error here,
+			// because the option must be ignored over UDP (section 3.3.1).
 			q.Keepalive = q.Keepalive || n == 0
 		}
 		data = rest

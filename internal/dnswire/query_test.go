@@ -10,9 +10,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// The parts that the tables below put queries together from.
+// Fragments from which the test queries are assembled.
 const (
-	qWWW    = "\x03wWw\x07eXample\x00"   // 13 octets
+	qWWW    = "\x03wWw\x07eXample\x00"   // 13 bytes
 	qA      = qWWW + "\x00\x01\x00\x01"  // A IN
 	optZero = "\x00\x00\x29\x04\xd0\x00" // root, OPT, 1232, upper rcode
 	optV0   = optZero + "\x00\x00\x00"   // version 0, no flags; RDLENGTH follows
@@ -34,7 +34,7 @@ func TestParseQuery(t *testing.T) {
 	query := func(ar uint16, parts ...any) []byte {
 		return append(header(FlagRD, 1, 0, 0, ar), wire(parts...)...)
 	}
-	// What q holds with a readable question and without EDNS.
+	// The expected result for a query without EDNS.
 	base := Query{ID: 0x1234, Flags: FlagRD, Type: TypeA, Class: ClassIN, NameLen: len(qWWW), UDPSize: 512}
 	with := func(f func(*Query)) Query {
 		q := base
@@ -60,12 +60,12 @@ func TestParseQuery(t *testing.T) {
 			with(func(q *Query) { q.Flags = FlagAA | FlagTC | FlagRD | FlagRA | 1<<6 | FlagAD | FlagCD | 9 }),
 		},
 		{"class CH", query(0, qWWW, TypeTXT, uint16(3)), Accept, with(func(q *Query) { q.Type, q.Class = TypeTXT, 3 })},
-		{"trailing octets", query(0, qA, "trailing"), Accept, base},
+		{"trailing bytes", query(0, qA, "trailing"), Accept, base},
 		{"trailing OPT that is not counted", query(0, qA, opt), Accept, base},
 
 		// Header.
 		{"empty", nil, Drop, Query{UDPSize: 512}},
-		{"11 octets", header(FlagRD, 0, 0, 0, 0)[:11], Drop, Query{UDPSize: 512}},
+		{"11 bytes", header(FlagRD, 0, 0, 0, 0)[:11], Drop, Query{UDPSize: 512}},
 		{"an answer", append(header(FlagQR|FlagRD, 1, 0, 0, 0), qA...), Drop, flags(FlagQR | FlagRD)},
 		{"an answer to NOTIFY", append(header(FlagQR|4<<11, 1, 0, 0, 0), qA...), Drop, flags(FlagQR | 4<<11)},
 		{"IQUERY", append(header(1<<11, 0, 1, 0, 0), rrA...), NotImp, flags(1 << 11)},
@@ -87,19 +87,19 @@ func TestParseQuery(t *testing.T) {
 
 		// Question.
 		{"no question", query(0), FormErr, noQuestion},
-		{"name cut short", query(0, "\x03ww"), FormErr, noQuestion},
-		{"type cut short", query(0, qWWW, "\x00"), FormErr, noQuestion},
-		{"class cut short", query(0, qWWW, "\x00\x01\x00"), FormErr, noQuestion},
+		{"name truncated", query(0, "\x03ww"), FormErr, noQuestion},
+		{"type truncated", query(0, qWWW, "\x00"), FormErr, noQuestion},
+		{"class truncated", query(0, qWWW, "\x00\x01\x00"), FormErr, noQuestion},
 		{"compressed qname", query(0, "\xc0\x0c\x00\x01\x00\x01"), FormErr, noQuestion},
 		{"qname compressed into the header", query(0, "\x03www\xc0\x04\x00\x01\x00\x01"), FormErr, noQuestion},
 		{"label type 0x40", query(0, "\x41", strings.Repeat("x", 65), "\x00\x00\x01\x00\x01"), FormErr, noQuestion},
 		{"label type 0x80", query(0, "\x80", strings.Repeat("x", 128), "\x00\x00\x01\x00\x01"), FormErr, noQuestion},
 		{
-			"label of 63 octets", query(0, "\x3f", strings.Repeat("x", 63), "\x00\x00\x01\x00\x01"), Accept,
+			"label of 63 bytes", query(0, "\x3f", strings.Repeat("x", 63), "\x00\x00\x01\x00\x01"), Accept,
 			with(func(q *Query) { q.NameLen = 65 }),
 		},
-		{"name of 255 octets", query(0, longName(255), "\x00\x01\x00\x01"), Accept, with(func(q *Query) { q.NameLen = 255 })},
-		{"name of 256 octets", query(0, longName(256), "\x00\x01\x00\x01"), FormErr, noQuestion},
+		{"name of 255 bytes", query(0, longName(255), "\x00\x01\x00\x01"), Accept, with(func(q *Query) { q.NameLen = 255 })},
+		{"name of 256 bytes", query(0, longName(256), "\x00\x01\x00\x01"), FormErr, noQuestion},
 		{"qtype OPT", query(0, qWWW, TypeOPT, ClassIN), FormErr, with(func(q *Query) { q.Type = TypeOPT })},
 
 		// OPT.
@@ -122,12 +122,12 @@ func TestParseQuery(t *testing.T) {
 			"size 65535", query(1, qA, "\x00\x00\x29\xff\xff\x00\x00\x00\x00\x00\x00"), Accept,
 			with(func(q *Query) { q.EDNS, q.UDPSize = true, 65535 }),
 		},
-		{"OPT behind another record", query(2, qA, rrA, opt), Accept, edns},
+		{"OPT after another record", query(2, qA, rrA, opt), Accept, edns},
 		{"OPT in front of another record", query(2, qA, opt, rrA), Accept, edns},
 		{"OPT between others", query(3, qA, rrA, opt, rrA), Accept, edns},
 		{"two OPTs", query(2, qA, opt, opt), FormErr, edns},
 		{"two OPTs, apart", query(3, qA, opt, rrA, opt), FormErr, edns},
-		{"OPT with a name", query(1, qA, "\x01x", opt), FormErr, base}, // "x" and opt's root octet
+		{"OPT with a name", query(1, qA, "\x01x", opt), FormErr, base}, // "x" and opt's root byte
 		{"OPT at the root through a pointer", query(1, qA, "\xc0\x18", opt[1:]), FormErr, base},
 		{"OPT in the answer section", append(header(FlagRD, 1, 1, 0, 0), qA+opt...), FormErr, base},
 		{"OPT in the authority section", append(header(FlagRD, 1, 0, 1, 0), qA+opt...), FormErr, base},
@@ -150,9 +150,9 @@ func TestParseQuery(t *testing.T) {
 
 		// Options.
 		{"unknown options", query(1, qA, withOptions(option(65001, "x"), option(0, ""), option(9, "y"))), Accept, edns},
-		{"option header cut short", query(1, qA, withOptions("\x00\x0a\x00")), FormErr, edns},
-		{"option value cut short", query(1, qA, withOptions("\xff\x01\x00\x02x")), FormErr, edns},
-		{"second option cut short", query(1, qA, withOptions(option(65001, "x"), "\xff")), FormErr, edns},
+		{"option header truncated", query(1, qA, withOptions("\x00\x0a\x00")), FormErr, edns},
+		{"option value truncated", query(1, qA, withOptions("\xff\x01\x00\x02x")), FormErr, edns},
+		{"second option truncated", query(1, qA, withOptions(option(65001, "x"), "\xff")), FormErr, edns},
 		{
 			"keepalive", query(1, qA, withOptions(option(optKeepalive, ""))), Accept,
 			with(func(q *Query) { q.EDNS, q.Keepalive, q.UDPSize = true, true, 1232 }),
@@ -161,7 +161,7 @@ func TestParseQuery(t *testing.T) {
 		{"keepalive with a bad value", query(1, qA, withOptions(option(optKeepalive, "x"))), Accept, edns},
 		{
 			"keepalive among others",
-			query(1, qA, withOptions(option(optPadding, "\x00"), option(optKeepalive, ""), option(optKeepalive, "xx"))), Accept,
+			query(1, qA, withOptions(option(dns.EDNS0PADDING, "\x00"), option(optKeepalive, ""), option(optKeepalive, "xx"))), Accept,
 			with(func(q *Query) { q.EDNS, q.Keepalive, q.UDPSize = true, true, 1232 }),
 		},
 
@@ -172,8 +172,8 @@ func TestParseQuery(t *testing.T) {
 		{"fewer records than counted", query(2, qA, opt), FormErr, edns},
 		{"65535 records counted", query(65535, qA, opt), FormErr, edns},
 		{"record name malformed", query(1, qA, "\xc0\xff", opt[1:]), FormErr, base},
-		{"record header cut short", query(1, qA, opt[:10]), FormErr, base},
-		{"RDATA cut short", query(1, qA, optV0, uint16(1)), FormErr, base},
+		{"record header truncated", query(1, qA, opt[:10]), FormErr, base},
+		{"RDATA truncated", query(1, qA, optV0, uint16(1)), FormErr, base},
 	}
 	for opcode := range uint16(16) {
 		tt := test{fmt.Sprintf("opcode %d", opcode), append(header(opcode<<11, 1, 0, 0, 0), qA...), NotImp, flags(opcode << 11)}
@@ -184,7 +184,7 @@ func TestParseQuery(t *testing.T) {
 	}
 	for n := range 43 {
 		tt := test{
-			fmt.Sprintf("cookie of %d octets", n),
+			fmt.Sprintf("cookie of %d bytes", n),
 			query(1, qA, withOptions(option(OptionCookie, strings.Repeat("c", n)))), FormErr, edns,
 		}
 		if n == 8 || n >= 16 && n <= 40 { // RFC 7873 section 5.2.2
@@ -212,8 +212,8 @@ func TestParseQuery(t *testing.T) {
 	}
 }
 
-// checkErrorAnswer checks that every refusal can be answered from what
-// ParseQuery found, with an answer that miekg/dns understands.
+// checkErrorAnswer checks that AppendError builds a valid response for every rejected
+// query.
 func checkErrorAnswer(t *testing.T, msg []byte, q *Query, v Verdict) {
 	t.Helper()
 	rcode, ok := map[Verdict]uint16{
@@ -233,10 +233,10 @@ func checkErrorAnswer(t *testing.T, msg []byte, q *Query, v Verdict) {
 		t.Errorf("answer to flags %04x: %s", q.Flags, m.MsgHdr.String())
 	}
 	if (len(m.Question) == 1) != (q.NameLen > 0) || len(m.Answer)+len(m.Ns) > 0 {
-		t.Errorf("answer has %d questions, name of %d octets", len(m.Question), q.NameLen)
+		t.Errorf("answer has %d questions, name of %d bytes", len(m.Question), q.NameLen)
 	}
 	if !bytes.Equal(out[HeaderLen:q.QuestionEnd()], msg[HeaderLen:q.QuestionEnd()]) {
-		t.Error("the question does not come back as it was sent")
+		t.Error("the question was not echoed unchanged")
 	}
 	o := m.IsEdns0()
 	if (o != nil) != q.EDNS {
@@ -246,11 +246,11 @@ func checkErrorAnswer(t *testing.T, msg []byte, q *Query, v Verdict) {
 		t.Errorf("OPT %v", o)
 	}
 	if q.EDNS == (len(out) == q.QuestionEnd()) {
-		t.Errorf("answer of %d octets", len(out))
+		t.Errorf("answer of %d bytes", len(out))
 	}
 }
 
-func TestParseQueryCutAtEveryOctet(t *testing.T) {
+func TestParseQueryTruncated(t *testing.T) {
 	whole := append(header(FlagRD, 1, 0, 0, 2), qA+withOptions(option(OptionCookie, "12345678"), option(optKeepalive, ""))+rrTSIG...)
 	for n := range whole {
 		want := FormErr
@@ -260,7 +260,7 @@ func TestParseQueryCutAtEveryOctet(t *testing.T) {
 		msg := exact(whole[:n])
 		var q Query
 		if got := ParseQuery(msg, &q); got != want {
-			t.Errorf("%d octets: verdict %d, want %d", n, got, want)
+			t.Errorf("%d bytes: verdict %d, want %d", n, got, want)
 		}
 		checkErrorAnswer(t, msg, &q, want)
 	}

@@ -5,14 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/miekg/dns"
 )
 
-// wire concatenates octets (byte), 16- and 32-bit words, and raw octet strings.
+// wire concatenates bytes, big-endian integers and strings.
 func wire(parts ...any) []byte {
 	var b []byte
 	for _, p := range parts {
@@ -39,7 +38,7 @@ func header(flags, qd, an, ns, ar uint16) []byte {
 	return wire(uint16(0x1234), flags, qd, an, ns, ar)
 }
 
-// record is a resource record with the given owner octets.
+// record is a resource record with the given owner bytes.
 func record(owner string, typ, class uint16, ttl uint32, rdata string) []byte {
 	return wire(owner, typ, class, ttl, uint16(len(rdata)), rdata)
 }
@@ -68,13 +67,13 @@ func wireName(t testing.TB, name string) []byte {
 	return exact(b[:n])
 }
 
-// foldedName is wireName in lower case.
-func foldedName(t testing.TB, name string) []byte {
+// lowerName is wireName in lower case.
+func lowerName(t testing.TB, name string) []byte {
 	t.Helper()
 	return lower(wireName(t, name))
 }
 
-// lower returns a wire-form name in lower case. Its length octets are no letters.
+// lower is the reference implementation of AppendLower.
 func lower(name []byte) []byte {
 	name = bytes.Clone(name)
 	for i, c := range name {
@@ -85,83 +84,7 @@ func lower(name []byte) []byte {
 	return name
 }
 
-// parseRRs parses records in presentation form.
-func parseRRs(t testing.TB, lines []string) []dns.RR {
-	t.Helper()
-	var rrs []dns.RR
-	for _, l := range lines {
-		rr, err := dns.NewRR(l)
-		if err != nil {
-			t.Fatalf("record %q: %v", l, err)
-		}
-		rrs = append(rrs, rr)
-	}
-	return rrs
-}
-
-// answer describes an answer for pack, in presentation form.
-type answer struct {
-	qname          string // "www.example." if empty
-	qtype          uint16 // A if 0
-	rcode          int
-	aa, tc         bool
-	plain          bool // do not compress
-	an, ns, ar     []string
-	edns           bool
-	optFirst       bool // put OPT in front of ar
-	optionsInReply []dns.EDNS0
-}
-
-// msg returns the answer as miekg/dns has it.
-func (a answer) msg(t testing.TB) *dns.Msg {
-	t.Helper()
-	if a.qname == "" {
-		a.qname = "www.example."
-	}
-	if a.qtype == 0 {
-		a.qtype = TypeA
-	}
-	m := new(dns.Msg)
-	m.SetQuestion(a.qname, a.qtype)
-	m.Id = 0x1234
-	m.Response, m.RecursionAvailable = true, true
-	m.Authoritative, m.Truncated = a.aa, a.tc
-	m.Rcode = a.rcode
-	m.Compress = !a.plain
-	m.Answer, m.Ns, m.Extra = parseRRs(t, a.an), parseRRs(t, a.ns), parseRRs(t, a.ar)
-	if a.edns {
-		o := &dns.OPT{Hdr: dns.RR_Header{Name: ".", Rrtype: TypeOPT}, Option: a.optionsInReply}
-		o.SetUDPSize(1232)
-		at := len(m.Extra)
-		if a.optFirst {
-			at = 0
-		}
-		m.Extra = slices.Insert(m.Extra, at, dns.RR(o))
-	}
-	return m
-}
-
-// pack packs the answer.
-func (a answer) pack(t testing.TB) []byte {
-	t.Helper()
-	b, err := a.msg(t).Pack()
-	if err != nil {
-		t.Fatalf("pack: %v", err)
-	}
-	return exact(b)
-}
-
-// mustParse parses a good answer.
-func mustParse(t testing.TB, msg []byte) *Response {
-	t.Helper()
-	r := new(Response)
-	if err := ParseResponse(msg, r); err != nil {
-		t.Fatalf("ParseResponse: %v\n%x", err, msg)
-	}
-	return r
-}
-
-// plainRR is a record as an independent walk over a message finds it.
+// plainRR is a record found by plainWalk.
 type plainRR struct {
 	name       string // lower case, presentation form
 	typ, class uint16
@@ -170,9 +93,9 @@ type plainRR struct {
 	off, end   int
 }
 
-var errPlain = errors.New("cut short")
+var errPlain = errors.New("truncated")
 
-// plainWalk reads n records at off with nothing but miekg's name decoding.
+// plainWalk reads n records at off, independently of the code under test.
 func plainWalk(msg []byte, off, n int) ([]plainRR, error) {
 	var rrs []plainRR
 	for range n {
