@@ -75,7 +75,7 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 			"intercept: {mode: none}",
 			"guard: {enabled: false}",
 			fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", pods),
-			fmt.Sprintf("upstreams: [{zones: [.], servers: ['%v']}]", upstream.IP4),
+			fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: ['%v']}]", upstream.IP4),
 			"search: {domains: [node.example]}",
 			// Disable retries so that counts do not depend on the host's load.
 			"timeouts: {hedge: 2s, retry: 3s, stale: 4s, total: 4500ms}",

@@ -109,7 +109,7 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 	d := n.start("reports", // the node's domain is not configured
 		fmt.Sprintf("listen: [%v]", addr), "intercept: {mode: none}", "guard: {enabled: false}",
 		fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", manifest),
-		fmt.Sprintf("upstreams: [{zones: [.], servers: ['%v']}]", world.IP4))
+		fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: ['%v']}]", world.IP4))
 	t.Cleanup(d.stop)
 	const without, with = "without dnsguard", "with dnsguard"
 	servers := map[string]netip.Addr{without: world.IP4, with: addr}
