@@ -115,6 +115,9 @@ linters:
         fallback:
           list-mode: lax
           files: ["**/iptables/**", "!$test"]
+          allow:
+            - github.com/dnsguard/dnsguard/internal/exitorder
+            - github.com/dnsguard/dnsguard/internal/probe
           deny: *leaf
         lab:
           list-mode: lax
@@ -154,7 +157,7 @@ linters:
               desc: only ctguard (and the laboratory) touches ctnetlink
         only-fallback-and-tap-touch-the-network:
           list-mode: lax
-          files: ["!**/iptables/**", "!**/datapath/**", "!**/e2e/testbed/**", "!**/bench/**", "!$test"]
+          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/intercept/device.go", "!**/e2e/testbed/**", "!**/bench/**", "!$test"]
           deny:
             - pkg: github.com/google/nftables
               desc: only fallback (and the laboratory) touches nftables

@@ -2,7 +2,6 @@ package datapath
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -160,15 +159,26 @@ func (dev Device) Ping(from netip.Addr, to netip.AddrPort) error {
 	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Ifindex: dev.PeerIndex, Protocol: etherType}); err != nil {
 		return fmt.Errorf("bind a packet socket: %w", err)
 	}
-	reply := make(frame, len(query))
-	for range attempts {
-		_, err = file.Write(query)
-		for err = errors.Join(err, file.SetReadDeadline(time.Now().Add(timeout))); err == nil; {
-			_, err = file.Read(reply)
-			if _, dst := reply.endpoints(); err == nil && dst == client {
+	exchange := func() error {
+		if err := file.SetDeadline(time.Now().Add(timeout)); err != nil {
+			return err
+		}
+		if _, err := file.Write(query); err != nil {
+			return err
+		}
+		for reply := make(frame, ethLen+ip6Len+udpLen); ; {
+			if _, err := file.Read(reply); err != nil {
+				return err
+			}
+			if _, dst := reply.endpoints(); dst == client {
 				return nil
 			}
 		}
 	}
-	return fmt.Errorf("no reply over UDP: %w", err)
+	for range attempts {
+		if err = exchange(); err == nil {
+			break
+		}
+	}
+	return err
 }

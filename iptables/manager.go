@@ -7,6 +7,8 @@ import (
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/internal/exitorder"
 )
 
 // Status is the result of [Manager.Sync].
@@ -103,9 +105,10 @@ func deleteTables(names ...string) error {
 
 // installer keeps one table in the kernel.
 type installer struct {
-	conn  *netlink.Conn // the table's owner, if it has one
-	text  string        // the table last written
-	rules []string      // its dump at that time
+	conn    *netlink.Conn // the table's owner, if it has one
+	release func()        // closes a duplicate of the owner
+	text    string        // the table last written
+	rules   []string      // its dump at that time
 }
 
 // install writes t unless the kernel has it. With adopt, it keeps a table that an
@@ -120,6 +123,9 @@ func (i *installer) install(t table, adopt bool) (err error) {
 	if i.conn == nil {
 		if i.conn, err = dial(); err != nil {
 			return err
+		}
+		if raw, err := i.conn.SyscallConn(); err == nil && t.owned {
+			_ = raw.Control(func(fd uintptr) { i.release = exitorder.First(int(fd)) })
 		}
 	}
 	intact := i.text != ""
@@ -154,6 +160,9 @@ func (i *installer) install(t table, adopt bool) (err error) {
 func (i *installer) close() {
 	if i.conn != nil {
 		_ = i.conn.Close()
+	}
+	if i.release != nil {
+		i.release()
 	}
 	*i = installer{}
 }

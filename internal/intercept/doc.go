@@ -12,6 +12,10 @@
 // access.go the leases, probes.go the probes, and controls.go what lost probes are compared with.
 // docs/design/0005-interception.md gives the reasons.
 //
+// Host-network clients and pods' TCP connections reach the resolver through the listener. paths.go
+// lists the ways there and checks them, steering.go enables those that work, listener.go admits the
+// clients, and device.go manages dnsguard0. See docs/design/0014-clients-on-the-node.md.
+//
 // # Invariants
 //
 //   - Every intercepted query is either answered or reinjected, never both.

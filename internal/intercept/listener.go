@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/exitorder"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -22,45 +23,63 @@ type listener struct {
 	*server.Server
 	want     *atomic.Pointer[steeringState]
 	admitPod func(datapath.Key) action
-	sockets  []netip.AddrPort // guarded by steering.mu
+	beat     func()      // passes hostBusy on to the rules
+	bypassed atomic.Bool // no new connections arrive, and open ones must end
+
+	// Guarded by steering.mu. The functions close the duplicates of the listening TCP sockets.
+	sockets map[netip.AddrPort]func()
+	binding func()
 
 	mu   sync.Mutex
 	busy map[netip.Addr]bool // clients without capacity; the zero address stands for all
 }
 
-func newListener(r *resolver.Resolver, want *atomic.Pointer[steeringState], admitPod func(datapath.Key) action) *listener {
+func newListener(r *resolver.Resolver, want *atomic.Pointer[steeringState], admitPod func(datapath.Key) action, beat func()) *listener {
 	const receiveBuffer = 2 << 20 // bytes per address, for about 2,500 queries
-	l := &listener{want: want, admitPod: admitPod, busy: map[netip.Addr]bool{}}
+	l := &listener{want: want, admitPod: admitPod, beat: beat, sockets: map[netip.AddrPort]func(){}, busy: map[netip.Addr]bool{}}
 	l.Server = server.New(r, server.Config{
-		ReceiveBuffer: receiveBuffer, Control: iptables.Transparent, Admit: l.admit, OnCapacity: l.capacityChanged,
+		ReceiveBuffer: receiveBuffer, Control: l.control, Admit: l.admit, OnCapacity: l.capacityChanged,
 	})
 	return l
 }
 
+// control prepares a socket during bind. The datapath steers for as long as the TCP socket exists,
+// so a crash must release it early.
+func (l *listener) control(fd int) error {
+	if kind, _ := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_TYPE); kind == syscall.SOCK_STREAM {
+		l.binding()
+		l.binding = exitorder.First(fd)
+	}
+	return iptables.Transparent(fd)
+}
+
 // bind opens the sockets on addr unless they are open.
 func (l *listener) bind(ctx context.Context, addr netip.AddrPort) error {
-	if slices.Contains(l.sockets, addr) {
+	if l.sockets[addr] != nil {
 		return nil
 	}
+	l.binding = func() {}
 	_, err := l.Listen(ctx, addr)
+	if err == nil {
+		l.sockets[addr] = l.binding
+		return nil
+	}
+	l.binding()
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf("port %d is in use; stop the process that has it (ss -lnutp) or change intercept.listener.port", addr.Port())
-	}
-	if err == nil {
-		l.sockets = append(l.sockets, addr)
 	}
 	return err
 }
 
 // closeUnused closes the sockets that no path leads to.
 func (l *listener) closeUnused(paths []listenerPath) {
-	l.sockets = slices.DeleteFunc(l.sockets, func(addr netip.AddrPort) bool {
-		unused := !slices.ContainsFunc(paths, func(p listenerPath) bool { return p.socket == addr })
-		if unused {
+	for addr, release := range l.sockets {
+		if !slices.ContainsFunc(paths, func(p listenerPath) bool { return p.socket == addr }) {
 			l.Remove(addr)
+			release()
+			delete(l.sockets, addr)
 		}
-		return unused
-	})
+	}
 }
 
 // admit checks the lease of a pod behind an alias. Any other peer was admitted by the rules.
@@ -73,7 +92,7 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport) (netip.Addr,
 	switch {
 	case addr == datapath.Reflector(aliases):
 		return addr, server.Allow
-	case t == resolver.TCP && !want.Active:
+	case t == resolver.TCP && l.bypassed.Load():
 		return addr, server.Deny // the client reconnects, to kube-dns
 	case t != resolver.TCP || want.Datapath == nil || !aliases.Contains(addr):
 		return addr, server.Allow
@@ -93,6 +112,7 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport) (netip.Addr,
 }
 
 func (l *listener) capacityChanged(client netip.Addr) {
+	defer l.beat()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// A client's capacity includes the total, so others may have regained theirs.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"syscall"
 
@@ -32,8 +33,12 @@ type listenerPath struct {
 	aliases netip.Prefix   // unset for hostPath
 }
 
-// direct reports whether the rules bring pods' queries to the listener, without eBPF.
-func (s *Settings) direct() bool { return !s.ClusterIP && !s.CheckAccess }
+// direct reports whether the rules bring pods' queries to the listener, without eBPF. They cannot
+// check access, and policies would block a ClusterIP that is delivered to the node.
+func (s *Settings) direct() bool {
+	isClusterIP := func(a netip.Addr) bool { return slices.Contains(s.Rules.ClusterIPs, a) }
+	return !s.CheckAccess && !slices.ContainsFunc(s.Servers(), isClusterIP)
+}
 
 // paths returns the paths that the settings call for.
 func (s *Settings) paths(hasDatapath bool) (paths []listenerPath) {
@@ -48,7 +53,7 @@ func (s *Settings) paths(hasDatapath bool) (paths []listenerPath) {
 		paths = append(paths, listenerPath{kind: hostPath, server: server, socket: socket})
 		tcp := listenerPath{kind: podTCPPath, socket: netip.AddrPortFrom(iptables.ListenerAddr(server), socket.Port()), aliases: aliases}
 		switch {
-		case s.direct() && !slices.Contains(s.Rules.ClusterIPs, server):
+		case s.direct():
 			paths = append(paths, listenerPath{directPath, server, socket, aliases})
 		case hasDatapath && !slices.Contains(paths, tcp):
 			paths = append(paths, tcp)
@@ -85,6 +90,13 @@ func (s *Settings) rules(paths []listenerPath, enabled func(listenerPath) bool) 
 	slices.SortFunc(l.Exclude, netip.Prefix.Compare)
 	return c
 }
+
+func (s *Settings) healthyRules() iptables.Config {
+	return s.rules(s.paths(false), func(listenerPath) bool { return true })
+}
+
+// Ruleset returns the netfilter rules in nft syntax, as they are when every path works.
+func (s *Settings) Ruleset() string { return s.healthyRules().Rules() }
 
 func (s *Settings) isPod(a netip.Addr) bool {
 	_, ok := s.Identities[a]
@@ -127,6 +139,9 @@ func (p listenerPath) check(ctx context.Context, device datapath.Device) error {
 	}
 	if err == nil {
 		return nil
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		err = os.ErrDeadlineExceeded // without addresses, so that paths share one warning
 	}
 	program := "iptables"
 	if private.Is6() {

@@ -34,6 +34,13 @@ type steeringState struct {
 	Active   bool               // false: every query goes to kube-dns
 }
 
+// equivalent reports whether two states need the same kernel state. Most changes to the settings,
+// such as a new pod, do not affect it.
+func (a *steeringState) equivalent(b *steeringState) bool {
+	return a.Datapath == b.Datapath && a.Active == b.Active && slices.Equal(a.Upstreams, b.Upstreams) &&
+		reflect.DeepEqual(a.healthyRules(), b.healthyRules())
+}
+
 // steering owns the listener, its interface and the netfilter rules. It enables a path only
 // while the path is set up and has passed its latest check. The caller holds the node lock.
 type steering struct {
@@ -60,7 +67,7 @@ type steering struct {
 func startSteering(c Config, admit func(datapath.Key) action, want steeringState) *steering {
 	s := &steering{config: c, drained: make(chan struct{}), checked: map[listenerPath]error{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.listener = newListener(c.Resolver, &s.want, admit)
+	s.listener = newListener(c.Resolver, &s.want, admit, s.beat)
 	_ = removeDevice() // left by a crash, with that process's routes; otherwise it is reused
 	s.reconcile(want)
 	s.tasks.Go(s.runHeartbeat)
@@ -72,14 +79,19 @@ func startSteering(c Config, admit func(datapath.Key) action, want steeringState
 // reconcile applies a new state. It checks new paths before it returns, so that a ready daemon
 // serves all its clients.
 func (s *steering) reconcile(want steeringState) {
-	if old := s.want.Load(); old != nil && old.Datapath == want.Datapath && old.Active == want.Active && reflect.DeepEqual(old.Settings, want.Settings) {
+	s.mu.Lock()
+	old := s.want.Swap(&want)
+	s.listener.SetLimits(want.Limits)
+	if old != nil && old.equivalent(&want) {
+		s.mu.Unlock()
 		return
 	}
-	s.mu.Lock()
-	s.want.Store(&want)
-	s.listener.SetLimits(want.Limits)
+	if want.Active {
+		s.listener.bypassed.Store(false)
+	}
 	s.setUp()
 	s.program()
+	s.listener.bypassed.Store(!want.Active)
 	s.mu.Unlock()
 	s.beat()
 	s.check(false)
@@ -182,8 +194,7 @@ func (s *steering) check(all bool) {
 	device := s.device
 	paths := slices.DeleteFunc(slices.Clone(s.paths), func(p listenerPath) bool {
 		_, checked := s.checked[p]
-		return s.setupErrs[p] != nil || checked && !all || p.kind == hostPath && s.status.HostUnsupported ||
-			slices.ContainsFunc(s.status.Holders, func(h iptables.Holder) bool { return h.Listening && h.Addr == p.server && p.kind == directPath })
+		return checked && !all || !s.checkable(p)
 	})
 	s.mu.Unlock()
 	// A listener that is bypassed or full refuses connections, which says nothing about the path.
@@ -209,6 +220,12 @@ func (s *steering) check(all bool) {
 	if !maps.Equal(before, s.checked) {
 		s.program()
 	}
+}
+
+// checkable reports whether a path is set up and has its rules.
+func (s *steering) checkable(p listenerPath) bool {
+	yielded := slices.ContainsFunc(s.status.Holders, func(h iptables.Holder) bool { return h.Listening && h.Addr == p.server })
+	return s.setupErrs[p] == nil && !(p.kind == hostPath && s.status.HostUnsupported) && !(p.kind == directPath && yielded)
 }
 
 // checkFallback warns while a link-local address does not lead to kube-dns. That depends on the
@@ -258,6 +275,7 @@ func (s *steering) close() error {
 	_ = s.listener.Shutdown(ctx) // queries still pending then get a stale answer or SERVFAIL
 	close(s.drained)
 	s.tasks.Wait()
+	s.listener.closeUnused(nil)
 	return errors.Join(s.heartbeat.Close(), s.rules.Close(), removeDevice())
 }
 
@@ -285,11 +303,6 @@ func (s *steering) report() {
 	warn(len(listening) > 0, "intercept NodeLocal", "another process, such as NodeLocal DNSCache, serves "+strings.Join(listening, ", ")+": it receives the queries that dnsguard bypasses")
 	warn(len(stale) > 0, "intercept left-over", "a removed NodeLocal DNSCache has left "+strings.Join(stale, ", ")+": the address still works")
 	warn(s.status.FallbackErr != nil, "intercept fallback", fmt.Sprint(s.status.FallbackErr))
-}
-
-// Ruleset returns the netfilter rules of a healthy node in nft syntax.
-func (s *Settings) Ruleset() string {
-	return s.rules(s.paths(false), func(listenerPath) bool { return true }).Rules()
 }
 
 // Cleanup removes everything that can outlive the daemon. The caller must hold the [Lock].

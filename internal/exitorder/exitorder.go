@@ -1,0 +1,25 @@
+// Package exitorder makes the kernel release selected sockets first when the process dies.
+//
+// Linux releases the files of a dead process from the highest descriptor down, and each eBPF
+// link takes an RCU grace period. A socket whose release makes clients fail open would otherwise
+// wait behind two links per pod: 125 ms with three pods. The order is not a documented interface.
+// If it changes, clients fail open at the heartbeat timeout.
+package exitorder
+
+import "golang.org/x/sys/unix"
+
+// First duplicates fd to a high descriptor, if one is available. The socket stays open until fd is
+// closed and release is called, once.
+func First(fd int) (release func()) {
+	const (
+		ceiling  = 1 << 14 // above what the daemon opens; the descriptor table grows to 128 KiB
+		reserved = 8
+	)
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
+		if high, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, int(min(limit.Cur, ceiling))-reserved); err == nil { //nolint:gosec // small numbers
+			return func() { _ = unix.Close(high) }
+		}
+	}
+	return func() {}
+}
