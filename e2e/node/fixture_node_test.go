@@ -345,9 +345,12 @@ func (n *node) intercepted(pod *testbed.Pod, server netip.AddrPort) bool {
 	return !tracked()
 }
 
-// leftovers returns dnsguard's nftables tables on the node.
+// leftovers returns dnsguard's interface and nftables tables on the node.
 func (n *node) leftovers() (out []string) {
 	n.t.Helper()
+	if strings.Contains(n.run("ip", "link"), "dnsguard0") {
+		out = append(out, "interface dnsguard0")
+	}
 	for line := range strings.Lines(nft(n.t, n.Node.Namespace, "", "list", "tables")) {
 		if strings.Contains(line, "dnsguard") {
 			out = append(out, strings.TrimSpace(line))

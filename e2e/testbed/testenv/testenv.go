@@ -49,6 +49,14 @@ func Missing(t testing.TB, err error) {
 // RequireKernel skips the test on kernels older than major.minor.
 func RequireKernel(t testing.TB, major, minor int) {
 	t.Helper()
+	if !HasKernel(t, major, minor) {
+		t.Skipf("needs Linux %d.%d", major, minor)
+	}
+}
+
+// HasKernel reports whether this is Linux major.minor or later.
+func HasKernel(t testing.TB, major, minor int) bool {
+	t.Helper()
 	var u unix.Utsname
 	if err := unix.Uname(&u); err != nil {
 		t.Fatal(err)
@@ -58,9 +66,7 @@ func RequireKernel(t testing.TB, major, minor int) {
 	if _, err := fmt.Sscanf(release, "%d.%d", &is, &sub); err != nil {
 		t.Fatalf("release %q: %v", release, err)
 	}
-	if is < major || is == major && sub < minor {
-		t.Skipf("needs Linux %d.%d, this is %s", major, minor, release)
-	}
+	return is > major || is == major && sub >= minor
 }
 
 // RequireSpeed skips a load test under the race detector, whose tenfold slowdown would
