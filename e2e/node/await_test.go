@@ -106,7 +106,7 @@ func TestNodeAwaitsServiceFatalErrors(t *testing.T) {
 		later  func(*node) // runs while the daemon waits; nil if it must fail immediately
 		want   []string
 	}{
-		{"two addresses of a family", []string{"intercept: {mode: link-local}", "listen: [169.254.20.10, 169.254.20.11]"}, nil, []string{"169.254.20.11", "one family"}},
+		{"two addresses of a family", []string{"intercept: {mode: link-local}", "listen: [169.254.20.10, 169.254.20.11]"}, nil, []string{"169.254.20.11", "same IP family"}},
 		{
 			"invalid upstream",
 			append([]string{"upstreams: [{zones: [.], servers: [service]}, {zones: [corp.example], servers: [/nonexistent]}]"}, plain...),
@@ -205,7 +205,7 @@ func (d *daemon) checkWaiting(why string) {
 	if code, out := d.n.command("health", "--ready", "--control", d.control); code != exitFailure || !strings.Contains(out, reason) {
 		d.t.Errorf("health --ready: code %d: %s", code, out)
 	}
-	if code, out := d.n.command("explain", "www.example.com.", "--control", d.control); code != exitFailure || !strings.Contains(out, "nobody can be asked yet: the address of the Service") {
+	if code, out := d.n.command("explain", "www.example.com.", "--control", d.control); code != exitFailure || !strings.Contains(out, "no upstream is known yet: the address of the Service") {
 		d.t.Errorf("explain: code %d: %s", code, out)
 	}
 }

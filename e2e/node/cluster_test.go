@@ -146,6 +146,7 @@ func TestNodeMemory(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
+			n.env = []string{"GOGC=100"} // the default, whatever the test runs with
 			start := time.Now()
 			d := n.launch("a", append(intercepting(n), kubernetes(n), "log: {level: info, format: json}")...)
 			defer d.stop()
