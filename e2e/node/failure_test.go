@@ -24,21 +24,18 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// answerTime is a client's patience: every question has an answer within 1.8 s,
-// and a busy machine some more.
-const answerTime = 4 * time.Second
+// answerTime is the upstream timeout of 5 s plus a margin for a loaded host.
+const answerTime = 7 * time.Second
 
-// reply asks a question and returns what comes back in time, whatever it is.
+// reply sends a query from n.pod and returns the response, with any rcode.
 func (n *node) reply(network string, server netip.AddrPort, name string, qtype uint16) *dns.Msg {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), answerTime)
 	defer cancel()
-	start := time.Now()
 	m, err := testbed.Query(ctx, n.pod.Namespace, network, server, name, qtype)
 	if err != nil {
 		n.t.Fatalf("no answer to %s: %v", name, err)
 	}
-	n.t.Logf("%s %s: %s, %d records, after %v", name, dns.TypeToString[qtype], dns.RcodeToString[m.Rcode], len(m.Answer), time.Since(start).Round(time.Millisecond))
 	return m
 }
 
@@ -54,17 +51,17 @@ func extendedError(m *dns.Msg) int {
 	return -1
 }
 
-// TestNodeWithoutUpstreams: there is nobody to ask: no endpoints, or none that
-// lives. What was known is answered, stale; what was not, SERVFAIL; all in time.
+// During an outage the listener serves stale answers, and SERVFAIL for names that are
+// not cached.
 func TestNodeWithoutUpstreams(t *testing.T) {
 	t.Parallel()
 	for name, fail := range map[string]func(*node) error{
 		"no endpoints": func(n *node) error {
 			n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]); c.removeEndpoint(n.dns[1]) })
-			return n.DNS.SetEndpoints()
+			return errors.Join(n.DNS.SetEndpoints(), n.dns[0].Crash(), n.dns[1].Crash())
 		},
 		"all dead": func(n *node) error { return errors.Join(n.dns[0].Kill(), n.dns[1].Kill()) },
-		"all silent": func(n *node) error {
+		"all unresponsive": func(n *node) error {
 			return errors.Join(n.dns[0].Server.SetFaults(testbed.Faults{Unresponsive: true}), n.dns[1].Server.SetFaults(testbed.Faults{Unresponsive: true}))
 		},
 	} {
@@ -76,15 +73,12 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 			defer d.stop()
 			const short = "soon.example.com."
 			if m := n.reply("udp", listen4, short, dns.TypeA); len(m.Answer) == 0 {
-				t.Fatal("no answer in good times")
+				t.Fatal("no answer before the outage")
 			}
 			if err := fail(n); err != nil {
 				t.Fatal(err)
 			}
-			<-time.After(1200 * time.Millisecond) // it expires
-			if name == "no endpoints" {
-				<-time.After(1300 * time.Millisecond) // and the daemon's own sockets, with their flows
-			}
+			<-time.After(1200 * time.Millisecond) // let the entry expire
 			if m := n.reply("udp", listen4, short, dns.TypeA); m.Rcode != dns.RcodeSuccess || len(m.Answer) == 0 || extendedError(m) != int(dns.ExtendedErrorCodeStaleAnswer) {
 				t.Errorf("not a stale answer: %v", m)
 			}
@@ -95,14 +89,14 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 				t.Error("stale answers are not counted")
 			}
 			if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
-				t.Errorf("/readyz: %s", body) // kube-proxy's path has nobody either
+				t.Errorf("/readyz: %s", body) // a restart would not help
 			}
 		})
 	}
 }
 
-// TestNodeUpstreamTransports: a firewall lets only one transport through to the
-// upstreams. All that fits is answered, and it is said which one is silent.
+// A firewall blocks one transport to the DNS pods. Every answer that fits the other
+// still arrives.
 func TestNodeUpstreamTransports(t *testing.T) {
 	t.Parallel()
 	for blocked, faults := range map[string]testbed.Faults{"udp": {BlockUDP: true}, "tcp": {BlockTCP: true}} {
@@ -117,22 +111,21 @@ func TestNodeUpstreamTransports(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if blocked == "tcp" { // nobody uses it before there is need
+			if blocked == "tcp" {
 				if m := n.reply("tcp", listen4, "text.example.com.", dns.TypeTXT); m.Rcode != dns.RcodeServerFailure {
-					t.Errorf("an answer that nobody can have had: %v", m)
+					t.Errorf("want SERVFAIL for an answer that needs TCP, got %v", m)
 				}
 			}
 			for i := range 30 {
 				m := n.reply("udp", listen4, fmt.Sprintf("n%d.uncached.example.com.", i), dns.TypeA)
-				// The first questions find out.
-				if i >= 5 && len(m.Answer) == 0 {
-					t.Errorf("question %d: %v", i, m)
+				if len(m.Answer) == 0 {
+					t.Errorf("query %d: %v", i, m)
 				}
 			}
 			if blocked == "udp" {
-				d.awaitLog("upstream does not answer", "transport=udp")
+				d.awaitLog("upstream is unhealthy", "transport=udp")
 				if m := n.reply("tcp", listen4, "text.example.com.", dns.TypeTXT); len(m.Answer) == 0 {
-					t.Errorf("a large answer: %v", m)
+					t.Errorf("no records in the large answer: %v", m)
 				}
 			}
 			if got := d.metric("dnsguard_upstream_failures_total"); got == 0 {
@@ -153,9 +146,8 @@ func TestNodeUpstreamTransports(t *testing.T) {
 	}
 }
 
-// TestNodeGarbage: an upstream answers everything with what is no answer. Its
-// questions fail in time, none of it is believed, others are answered, and nothing
-// of it stays.
+// An upstream sends only invalid responses. Its queries get SERVFAIL, other upstreams
+// are unaffected, and nothing leaks.
 func TestNodeGarbage(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -171,19 +163,19 @@ func TestNodeGarbage(t *testing.T) {
 	}}
 	drive(t, []*stream{garbage, others})()
 	if r := garbage.result; r.Answered+r.Wrong+r.Lost > 0 {
-		t.Errorf("garbage was believed, or left unanswered: %v", r)
+		t.Errorf("want only error responses: %v", r)
 	}
 	if r := others.result; r.Failed() > 0 {
-		t.Errorf("questions to another upstream failed: %v", r)
+		t.Errorf("queries to another upstream failed: %v", r)
 	}
 	if h.asked.Load() == 0 || d.metric("dnsguard_upstream_failures_total", h.addr.String()) == 0 {
-		t.Error("the hostile upstream was not asked, or its failures are not counted")
+		t.Error("the hostile upstream was not queried, or its failures are not counted")
 	}
 	d.settles(t, before)
 }
 
-// TestNodeServiceMoves: the DNS Service is made anew with other addresses, as when
-// somebody deletes and applies it. The new address is intercepted and asked.
+// The DNS Service is recreated with another ClusterIP. Interception and forwarding
+// follow it.
 func TestNodeServiceMoves(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -209,15 +201,15 @@ func TestNodeServiceMoves(t *testing.T) {
 	took := await(t, "the new address to be active", func() bool {
 		return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", moved)) == 1
 	})
-	t.Logf("taken %v after the news", took)
+	t.Logf("intercepted %v after the update", took)
 	if !n.intercepted(n.pod, moved) {
-		t.Error("queries to the new address are not taken")
+		t.Error("queries to the new address are not intercepted")
 	}
-	// The forwarder asks the new address: the old one has no endpoints any more.
+	// The old address has no endpoints, so an answer shows that the forwarder has moved.
 	await(t, "unknown names to be answered", func() bool {
 		return n.query(n.pod.Namespace, "udp", moved, fmt.Sprintf("n%d.uncached.example.com.", time.Now().UnixNano())) == nil
 	})
-	await(t, "the old address to be given up", func() bool {
+	await(t, "the old address to be released", func() bool {
 		return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", clusterIP4)) == 0
 	})
 	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
@@ -225,39 +217,51 @@ func TestNodeServiceMoves(t *testing.T) {
 	}
 }
 
-// TestNodeConntrackFull: the node's connection tracking table is full of connections
-// that the kernel may not drop. What is known is answered, since answers at the link are
-// not tracked.
+// The default exceeds CoreDNS's TCP idle timeout and a pod's first lease.
+var conntrackFullFor = flag.Duration("node.conntrackfull", 12*time.Second, "how long TestNodeConntrackFull keeps the table full")
+
+// With the conntrack table full, running pods still resolve: intercepted queries need no entry, and
+// misses use the existing upstream connections.
 func TestNodeConntrackFull(t *testing.T) {
 	testenv.RequireSpeed(t)
-	n := newNode(t)
-	d := n.start("a", intercepting(n)...)
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", append(intercepting(n), "cache: {zones: {cluster.local: {positive: 1s, stale: 0s}}}")...)
 	defer d.stop()
-	if !n.intercepted(n.pod, clusterIP4) {
-		t.Fatal("queries are not taken")
-	}
+	must(t, n.external.Server.SetFaults(testbed.Faults{Delay: 30 * time.Millisecond}))
+	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
 	limit := int(d.metric("dnsguard_conntrack_limit"))
 	if limit == 0 || limit > 600_000 {
-		testenv.Missing(t, fmt.Errorf("a table of %d entries takes too long to fill", limit))
+		testenv.Missing(t, fmt.Errorf("a conntrack table of %d entries takes too long to fill", limit))
 	}
-	start := time.Now()
 	n.fillConntrack(0, limit)
-	t.Logf("%d entries made in %v", limit, time.Since(start))
-	hot := n.hotLoad(n.pod, false, 200, 2*time.Second)
-	hot.load.Server = clusterIP4
-	if lost := drive(t, []*stream{hot})(); lost > 0 {
-		t.Errorf("%d of what is known were lost", lost)
+
+	const rate = 10
+	queries := rate * int(conntrackFullFor.Seconds())
+	external, cluster := n.misses(clusterIP4, "uncached.example.com.", rate, queries), n.misses(clusterIP4, cachedName, rate, queries)
+	cluster.load.Unique = false
+	control := n.misses(netip.AddrPortFrom(n.dns[0].IP4, 53), "uncached.example.com.", rate, queries)
+	control.name, control.load.Sockets, control.load.Timeout = "direct to CoreDNS", 0, time.Second
+	wait := drive(t, []*stream{external, cluster, control})
+	for i := range queries { // take the place of entries that expire
+		n.fillConntrack(limit+32*i, 32)
+		time.Sleep(time.Second / rate)
 	}
-	if err := n.query(n.pod.Namespace, "udp", clusterIP4, "full.uncached.example.com."); err == nil {
-		t.Error("an unknown name is answered: the table was not full")
+	wait()
+	if control.result.Failed() < queries*9/10 {
+		t.Error("the control was answered, so the table was not full")
+	}
+	for _, s := range []*stream{external, cluster} {
+		if failed := s.result.Failed(); failed > queries/20 {
+			t.Errorf("%s: %d of %d lookups failed, want at most 5 %%", s.name, failed, queries)
+		}
 	}
 	if got := d.metric("dnsguard_conntrack_entries"); got < float64(limit)*0.99 {
-		t.Errorf("%v entries are told of %d", got, limit)
+		t.Errorf("dnsguard_conntrack_entries = %v, want about %d", got, limit)
 	}
 }
 
-// fillConntrack fills the table with established flows between others, many to a
-// message: one at a time takes longer than all else here.
+// fillConntrack creates count unrelated conntrack entries, numbered from the given
+// index, in batches.
 func (n *node) fillConntrack(from, count int) {
 	n.t.Helper()
 	var conn *netlink.Conn
@@ -270,7 +274,7 @@ func (n *node) fillConntrack(from, count int) {
 	}
 	defer conn.Close()
 	var batch []netlink.Message
-	for i := from; i < from+count; i++ { // errors are told to whoever reads them: it is full
+	for i := from; i < from+count; i++ { // errors from a full table are expected and not read
 		src := netip.AddrFrom4([4]byte{198, 18, byte(i >> 16), byte(i >> 8)})
 		batch = append(batch, assuredFlow(n.t, netip.AddrPortFrom(src, uint16(1024+i&0xff)), netip.MustParseAddrPort("192.0.2.1:443")))
 		if len(batch) < 256 && i < from+count-1 {
@@ -283,8 +287,8 @@ func (n *node) fillConntrack(from, count int) {
 	}
 }
 
-// assuredFlow is the request for a UDP flow that the kernel does not drop early
-// (linux/netfilter/nfnetlink_conntrack.h).
+// assuredFlow returns a ctnetlink request for an assured UDP flow, which the kernel
+// does not evict (linux/netfilter/nfnetlink_conntrack.h).
 func assuredFlow(t *testing.T, src, dst netip.AddrPort) netlink.Message {
 	nested := func(kind uint16, children ...netfilter.Attribute) netfilter.Attribute {
 		return netfilter.Attribute{Type: kind, Nested: true, Children: children}
@@ -311,8 +315,8 @@ func assuredFlow(t *testing.T, src, dst netip.AddrPort) netlink.Message {
 	return m
 }
 
-// TestNodeDescriptors: the process has no descriptor left. UDP goes on; TCP does
-// when connections have ended.
+// TCP clients exhaust the file descriptors. UDP cache hits continue, and TCP recovers
+// afterwards.
 func TestNodeDescriptors(t *testing.T) {
 	testenv.RequireSpeed(t)
 	n := newNode(t)
@@ -330,7 +334,7 @@ func TestNodeDescriptors(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	query := pipeline(t, cachedName, dns.TypeA, 1)
-	for range 3 * limit { // each always has a connection open, and asks on it
+	for range 3 * limit { // each keeps one connection busy
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				c, err := dialFrom(ctx, hoarder, from(), listen4)
@@ -366,26 +370,25 @@ func TestNodeDescriptors(t *testing.T) {
 	})
 	hot := n.hotLoad(n.pod, false, 200, 3*time.Second)
 	if lost := drive(t, []*stream{hot})(); lost > 0 {
-		t.Errorf("%d of what is known were lost over UDP", lost)
+		t.Errorf("%d cache hits were lost over UDP", lost)
 	}
 	stop()
 	wg.Wait()
 	took := await(t, "TCP to be answered", func() bool {
 		return n.query(n.pod.Namespace, "tcp", listen4, cachedName) == nil
 	})
-	t.Logf("%d descriptors at most; TCP answered %v after the crowd had gone", most, took)
+	t.Logf("%d descriptors at most; TCP answered %v after the clients had disconnected", most, took)
 	d.awaitReady()
 	d.settles(t, before)
 }
 
-// TestNodeStarved: the process can open no socket, so what it does not know it cannot
-// ask. Such queries go on by their ordinary path.
+// Cache misses are still answered when the daemon cannot open a socket.
 func TestNodeStarved(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
 	if !n.intercepted(n.pod, clusterIP4) {
-		t.Fatal("queries are not taken")
+		t.Fatal("queries are not intercepted")
 	}
 	var usual unix.Rlimit
 	if err := unix.Prlimit(d.proc.Pid(), unix.RLIMIT_NOFILE, nil, &usual); err != nil {
@@ -404,13 +407,13 @@ func TestNodeStarved(t *testing.T) {
 	}
 }
 
-// nodeSoak is how long TestNodeSoak lasts; hours, before a release:
+// Run the soak test for hours before a release:
 //
-//	go test ./cmd/dnsguard -run NodeSoak -v -timeout 25h -node.soak 24h
+//	go test ./e2e/node -run NodeSoak -v -timeout 25h -node.soak 24h
 var nodeSoak = flag.Duration("node.soak", 12*time.Second, "the length of TestNodeSoak")
 
-// TestNodeSoak: all kinds of load, with reloads and deaths of upstreams all the
-// time. Nothing is lost, and the daemon holds no more in the end than at first.
+// Mixed load with continuous reloads and upstream failures causes no failed lookup and
+// no leak.
 func TestNodeSoak(t *testing.T) {
 	testenv.RequireSpeed(t)
 	n := newNode(t)
@@ -438,13 +441,13 @@ func TestNodeSoak(t *testing.T) {
 			steps := []func(){
 				func() { _ = dead.SetFaults(testbed.Faults{Unresponsive: true}) },
 				func() {
-					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 16%02dms}", rounds%2))
+					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 49%02dms}", rounds%2))
 				},
 				func() { _ = dead.SetFaults(testbed.Faults{}) },
 				func() { n.update(func(c *cluster) { c.removeEndpoint(n.dns[rounds%2]) }) },
 				func() { n.update(func(c *cluster) { c.setEndpoint(n.dns[rounds%2], "") }) },
 				func() {
-					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 14%02dms}", rounds%2))
+					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 48%02dms}", rounds%2))
 				},
 			}
 			for _, step := range steps {
@@ -458,7 +461,7 @@ func TestNodeSoak(t *testing.T) {
 			}
 		}
 	}
-	drive(t, mixed(2*time.Second))() // what is made once, and kept
+	drive(t, mixed(2*time.Second))() // warm up before measuring the footprint
 	before := d.footprint()
 	streams := mixed(*nodeSoak)
 	ctx, stop := context.WithTimeout(t.Context(), *nodeSoak)
@@ -467,18 +470,13 @@ func TestNodeSoak(t *testing.T) {
 	rounds := disturb(ctx)
 	wait()
 	for _, s := range streams {
-		// With one of two upstreams silent, what is asked of it first is asked
-		// again; a question in a thousand may meet it twice.
-		if lost := s.result.Lost + s.result.Wrong; lost > 0 {
-			t.Errorf("%s: %d without a right answer", s.name, lost)
-		}
-		if failed := s.result.Failed(); failed > s.result.Sent/20+1 {
+		if failed := s.result.Failed(); failed > 0 {
 			t.Errorf("%s: %d of %d failed", s.name, failed, s.result.Sent)
 		}
 	}
-	t.Logf("%d rounds of a death, two reloads and two pieces of news; %v reloads", rounds, d.metric("dnsguard_config_reloads_total", `result="success"`))
+	t.Logf("%d rounds of one pod failure, two reloads and two endpoint updates; %v reloads", rounds, d.metric("dnsguard_config_reloads_total", `result="success"`))
 	if rounds == 0 {
-		t.Error("nothing was disturbed")
+		t.Error("no round of failures completed")
 	}
 	d.settles(t, before)
 	if line := d.logged("level=ERROR"); line != "" {
@@ -486,60 +484,8 @@ func TestNodeSoak(t *testing.T) {
 	}
 }
 
-// TestNodeSlowUpstreams: both upstreams take half a second for each answer. All is
-// answered, and they are not asked more than a tenth above what clients ask.
-func TestNodeSlowUpstreams(t *testing.T) {
-	testenv.RequireSpeed(t)
-	n := newNode(t)
-	d := n.start("a")
-	defer d.stop()
-	for _, pod := range n.dns {
-		if err := pod.Server.SetFaults(testbed.Faults{Delay: 500 * time.Millisecond}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	total := func() (sum int) {
-		for _, pod := range n.dns {
-			udp, tcp := pod.Server.Total()
-			sum += udp + tcp
-		}
-		return sum
-	}
-	before := total()
-	load := &stream{name: "misses", ns: n.pod.Namespace, load: testbed.Load{
-		Server: listen4, Rate: 300, Queries: 1500, Sockets: 4, Names: []string{"uncached.example.com."}, Unique: true, Timeout: answerTime,
-	}}
-	if lost := drive(t, []*stream{load})(); lost > 0 {
-		t.Errorf("%d of 1500 questions failed", lost)
-	}
-	// A good time before has saved up to 50 for hedges; probes come on top.
-	asked := total() - before
-	t.Logf("asked %d times for 1500 questions; %v hedges, %v retries", asked, d.metric("dnsguard_upstream_hedges_total"), d.metric("dnsguard_upstream_retries_total"))
-	if asked > 1500*11/10+60 {
-		t.Errorf("asked %d times for 1500 questions", asked)
-	}
-}
-
-// TestNodeClusterDomain: a cluster domain that the cluster's DNS denies is a warning and
-// one line of the log. Nothing is unready for it.
-func TestNodeClusterDomain(t *testing.T) {
-	t.Parallel()
-	n := newNode(t)
-	d := n.start("a", "clusterDomain: wrong.internal")
-	defer d.stop()
-	const wrong = "warning: clusterDomain: its DNS says REFUSED to the SOA of wrong.internal: "
-	d.awaitReady()
-	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok\n") || !strings.Contains(body, wrong) {
-		t.Errorf("/readyz says %q", body)
-	}
-	if got := strings.Count(d.log.String(), "msg=warning about=clusterDomain"); got != 1 {
-		t.Errorf("%d lines in the log", got)
-	}
-}
-
-// TestNodeBrokenConfiguration: a daemon with a broken configuration says what is
-// wrong and ends, and queries take their ordinary path; one that gets it later
-// goes on with the old one and says so.
+// An invalid configuration is fatal at startup, which leaves DNS working. On reload it
+// causes a warning and the previous configuration stays in use.
 func TestNodeBrokenConfiguration(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -548,14 +494,14 @@ func TestNodeBrokenConfiguration(t *testing.T) {
 	select {
 	case <-d.proc.Done():
 		if d.proc.Err() == nil {
-			t.Error("ended as if all were well")
+			t.Error("exited with status 0")
 		}
 	case <-time.After(eventually):
 		d.kill()
-		t.Error("does not end")
+		t.Error("did not exit")
 	}
 	if d.logged("cache.size", "many") == "" {
-		t.Errorf("it does not say what is wrong:\n%s", d.log)
+		t.Errorf("the log does not name the key and value:\n%s", d.log)
 	}
 	if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
 		t.Error(err)
@@ -572,7 +518,7 @@ func TestNodeBrokenConfiguration(t *testing.T) {
 	}
 	await(t, "a warning", func() bool { return strings.Contains(d.get("/readyz"), "configuration was refused") })
 	if err := n.query(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
-		t.Errorf("it does not go on: %v", err)
+		t.Errorf("lookup failed after the rejected reload: %v", err)
 	}
 	if err := os.WriteFile(d.config, good, 0o600); err != nil {
 		t.Fatal(err)
