@@ -63,7 +63,7 @@ func TestOfferedLoad(t *testing.T) {
 		"unresponsive":   {drop, queries, 0.3},
 		"1 in 50 lost":   {when(oneIn(50), drop, healthy), 0, 1.1},
 		"9 in 10 lost":   {when(oneIn(10), healthy, drop), queries, 2.1}, // successes add tokens, and health checks never rest
-		"1 in 5 rejects": {when(oneIn(5), reject, healthy), 0, 1.8}, // includes the undelivered queries
+		"1 in 5 rejects": {when(oneIn(5), reject, healthy), 0, 1.8},      // includes the undelivered queries
 	} {
 		for _, zone := range []string{inCluster, external} {
 			bubble(t, name+" "+zone, func(t *testing.T) {

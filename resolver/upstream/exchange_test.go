@@ -96,6 +96,7 @@ func TestExchangeWithService(t *testing.T) {
 		{"slow name gets 5 s", query(external), script(delayed(4900*ms, healthy)), "NOERROR 4.901s udp0 udp0 udp0"},
 		{"SERVFAIL", query(inCluster), script(servfail, servfail, healthy), "NOERROR 3ms tcp0 udp0 udp0"},
 		{"slow SERVFAIL", query(external), script(delayed(2600*ms, servfail)), "SERVFAIL 2.601s udp0 udp0"},
+		{"retry is unanswered", query(external), script(servfail, drop), "SERVFAIL 2.8s udp0 udp0 udp0"},
 		{"NXDOMAIN after SERVFAIL", query(external), script(servfail, nxdomain), "NXDOMAIN 2ms udp0 udp0"},
 		{"REFUSED", query(external), script(refused), "REFUSED 2ms udp0 udp0"},
 		{"truncated", query(external), script(truncate, healthy), "NOERROR 2ms udp0 tcp0"},

@@ -43,6 +43,10 @@ func parse(wire, query []byte) (outcome, *dns.Msg) {
 		return classifySuccess(m), m
 	case dns.RcodeNameError:
 		return negative, m
+	}
+	// An error response is kept during retries. Decompressed, hostile records could take megabytes.
+	m = &dns.Msg{MsgHdr: m.MsgHdr, Question: m.Question}
+	switch m.Rcode {
 	case dns.RcodeFormatError, dns.RcodeNotImplemented, dns.RcodeBadVers:
 		if _, _, _, opt := dnswire.Counts(query); opt > 0 {
 			return ednsRejected, m // RFC 6891 section 7
