@@ -86,7 +86,8 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 	if err != nil {
 		return err
 	}
-	cache.row(p, "queries that reached CoreDNS", (*result).load)
+	loadLabel := fmt.Sprintf("CoreDNS queries for %d lookups", len(cache[control].timeline))
+	cache.row(p, loadLabel, (*result).load)
 
 	kill, err := phase{
 		heading:     "2. One CoreDNS pod is killed",
@@ -114,7 +115,7 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 	}
 
 	p.section("Summary", "", columns()...)
-	cache.row(p, "queries that reached CoreDNS", (*result).load)
+	cache.row(p, loadLabel, (*result).load)
 	kill.row(p, "one CoreDNS pod killed: answered", (*result).score)
 	kill.row(p, "  longest outage", (*result).outage)
 	outage.row(p, "all CoreDNS pods down: answered", (*result).score)
@@ -217,7 +218,7 @@ func (r *result) progress() cell {
 	return cell{text: "waiting"}
 }
 
-func (r *result) load() cell { return cell{text: fmt.Sprintf("%d of %d", r.received, len(r.timeline))} }
+func (r *result) load() cell { return cell{text: fmt.Sprint(r.received)} }
 
 func (r *result) score() cell {
 	return cell{fmt.Sprintf("%d of %d", r.timeline.Answered(), len(r.timeline)), r.timeline.Failed() > 0}
