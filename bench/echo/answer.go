@@ -32,7 +32,7 @@ func answerer(ttl uint32) func(buf []byte, n int) int {
 		hasOPT := binary.BigEndian.Uint16(buf[10:]) == 1 && n >= end+len(opt) &&
 			buf[end] == 0 && binary.BigEndian.Uint16(buf[end+1:]) == typeOPT
 
-		buf[2] = buf[2]&0x01 | 0x80 // QR; opcode 0; RD as asked
+		buf[2] = buf[2]&0x01 | 0x80 // QR; opcode 0; RD copied
 		buf[3] = 0x80               // RA, as from a recursive resolver
 		clear(buf[6:headerLen])
 		out := buf[:end]

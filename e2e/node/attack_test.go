@@ -72,7 +72,7 @@ func TestNodeFloods(t *testing.T) {
 		}
 		t.Logf("p99 of cached names: %v without, %v beside the flood; a random name: %v", calm.result.Percentile(99), hot.result.Percentile(99), flood.result.Percentile(50))
 		if failed(hot) > 0 {
-			t.Errorf("%d hot names were not answered", failed(hot))
+			t.Errorf("%d queries for cached names failed", failed(hot))
 		}
 		for _, p := range []float64{50, 99} {
 			if flood.result.Answered == 0 || hot.result.Percentile(p) > flood.result.Percentile(p)/2 {
@@ -94,9 +94,9 @@ func TestNodeFloods(t *testing.T) {
 		hot := n.hotLoad(victim, false, 200, length)
 		drive(t, []*stream{flood, misses, hot})()
 		if failed(misses) > 0 || failed(hot) > 0 {
-			t.Errorf("another client had %d misses and %d hits not answered", failed(misses), failed(hot))
+			t.Errorf("another client lost %d misses and %d hits", failed(misses), failed(hot))
 		}
-		t.Logf("shed: %v of the client, %v in all", d.metric("dnsguard_shed_total", `reason="client"`), d.metric("dnsguard_shed_total"))
+		t.Logf("shed: %v by the per-client limit, %v by the total", d.metric("dnsguard_shed_total", `reason="client"`), d.metric("dnsguard_shed_total"))
 		if d.metric("dnsguard_shed_total") == 0 {
 			t.Error("nothing was shed: the flood did not reach the limit")
 		}
@@ -129,11 +129,11 @@ func TestNodeFloods(t *testing.T) {
 			stop()
 			wg.Wait()
 			if failed(hot) > 0 {
-				t.Errorf("another client had %d queries over UDP not answered", failed(hot))
+				t.Errorf("another client lost %d UDP queries", failed(hot))
 			}
 			// An attacker with many addresses can exhaust the total.
 			if tt.reason != "" && failed(others) > 0 {
-				t.Errorf("another client had %d queries over TCP not answered", failed(others))
+				t.Errorf("another client lost %d TCP queries", failed(others))
 			}
 		})
 	}

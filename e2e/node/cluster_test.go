@@ -129,7 +129,7 @@ func TestNodeGuardRestart(t *testing.T) {
 	purged := time.Now()
 	<-time.After(700 * time.Millisecond) // let the clients send more queries
 	c.end()
-	t.Logf("clients recovered %v later", healed(t, victims, purged, 200*time.Millisecond))
+	t.Logf("clients recovered %v later", recoveryTime(t, victims, purged, 200*time.Millisecond))
 	undisturbed(t, d, c.at(alive))
 }
 

@@ -168,7 +168,7 @@ func TestNodeGarbage(t *testing.T) {
 	if r := others.result; r.Failed() > 0 {
 		t.Errorf("queries to another upstream failed: %v", r)
 	}
-	if h.asked.Load() == 0 || d.metric("dnsguard_upstream_failures_total", h.addr.String()) == 0 {
+	if h.received.Load() == 0 || d.metric("dnsguard_upstream_failures_total", h.addr.String()) == 0 {
 		t.Error("the hostile upstream was not queried, or its failures are not counted")
 	}
 	d.settles(t, before)

@@ -19,20 +19,19 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin"
 )
 
-// guardOnly is a daemon that does not intercept: clients stay on kube-proxy's
-// path, and only the guard is at work.
+// guardOnly returns the settings that run the guard without interception.
 func guardOnly() []string {
 	return []string{"intercept: {mode: none}", "listen: [127.0.0.1]"}
 }
 
-// pinned is a client that keeps its source port, and where its flow leads.
+// pinned is a client with a fixed source port, and the endpoint that it first reached.
 type pinned struct {
 	*testbed.PinnedClient
 	endpoint netip.Addr
 	outcomes testbed.Timeline
 }
 
-// crowd are pinned clients of one pod, at least one at each DNS pod.
+// pinnedClients is a set of clients in one pod, at least one per DNS pod.
 type pinnedClients struct {
 	n       *node
 	clients []*pinned
@@ -40,8 +39,7 @@ type pinnedClients struct {
 	running sync.WaitGroup
 }
 
-// crowd starts clients that ask the ClusterIP every 20 ms for names that no
-// cache has. Stop it.
+// pinnedClients starts clients that query an uncacheable name every 20 ms.
 func (n *node) pinnedClients() *pinnedClients {
 	n.t.Helper()
 	ctx, cancel := context.WithCancel(n.t.Context())
@@ -75,16 +73,16 @@ func (n *node) pinnedClients() *pinnedClients {
 	return c
 }
 
-// end stops the clients and waits for their queries. Ending twice is no error.
+// end stops the clients and waits for their queries. It is idempotent.
 func (c *pinnedClients) end() {
 	c.stop()
 	c.running.Wait()
 	for _, p := range c.clients {
-		_ = p.Close() // a second time
+		_ = p.Close() // may be closed already
 	}
 }
 
-// at returns the clients that began at the DNS pod.
+// at returns the clients that were first sent to the DNS pod.
 func (c *pinnedClients) at(d *testbed.DNSPod) []*pinned {
 	var out []*pinned
 	for _, p := range c.clients {
@@ -95,10 +93,9 @@ func (c *pinnedClients) at(d *testbed.DNSPod) []*pinned {
 	return out
 }
 
-// healed returns how long after a moment the last of the clients had its first
-// good answer to a query sent since; and fails the test if any query failed
-// that was sent later than the given grace.
-func healed(t *testing.T, clients []*pinned, since time.Time, grace time.Duration) time.Duration {
+// recoveryTime returns how long after since the slowest client got an answer. It fails
+// the test if a query sent after the grace period failed.
+func recoveryTime(t *testing.T, clients []*pinned, since time.Time, grace time.Duration) time.Duration {
 	t.Helper()
 	var worst time.Duration
 	for _, p := range clients {
@@ -113,34 +110,33 @@ func healed(t *testing.T, clients []*pinned, since time.Time, grace time.Duratio
 			}
 		}
 		if took < 0 {
-			t.Errorf("client %v was never healed", p.Local)
+			t.Errorf("client %v never recovered", p.Local)
 		}
 		worst = max(worst, took)
 	}
 	return worst
 }
 
-// undisturbed checks clients whose DNS pod lives: no query failed, and their
-// flows were never touched.
+// undisturbed checks that clients of a healthy DNS pod lost no query and kept their
+// conntrack entries.
 func undisturbed(t *testing.T, d *daemon, clients []*pinned) {
 	t.Helper()
 	for _, p := range clients {
 		if failed := p.outcomes.Failed(); failed > 0 {
-			t.Errorf("client %v of the living DNS pod: %d queries failed", p.Local, failed)
+			t.Errorf("client %v of the healthy DNS pod: %d queries failed", p.Local, failed)
 		}
 		f, ok, err := d.n.Node.FlowOf(p.Local, clusterIP4)
 		if err != nil || !ok || f.Endpoint.Addr() != p.endpoint {
-			t.Errorf("flow of client %v of the living DNS pod: %v, %v, %v", p.Local, f, ok, err)
+			t.Errorf("flow of client %v of the healthy DNS pod: %v, %v, %v", p.Local, f, ok, err)
 		}
 		if line := d.logged("deleted=true", p.Local.String()); line != "" {
-			t.Errorf("a living flow was deleted: %s", line)
+			t.Errorf("a live flow was deleted: %s", line)
 		}
 	}
 }
 
-// TestNodeGuard: a DNS pod dies and leaves the EndpointSlice while kube-proxy
-// lags. The flows to it go, come back by the old rules, go again, and are
-// healed for good the moment that the rules change.
+// TestNodeGuard removes a dead DNS pod from the EndpointSlice while kube-proxy lags.
+// With a single endpoint, every recreated entry points to the dead pod.
 func TestNodeGuard(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
@@ -161,19 +157,19 @@ func TestNodeGuard(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.update(func(c *cluster) { c.removeEndpoint(dead) })
-	told := time.Now()
+	updated := time.Now()
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint_gone"`) >= float64(len(victims))
 	})
-	t.Logf("purged %v after the file changed", time.Since(told))
-	await(t, "flows made again by the old rules", func() bool { return d.metric("dnsguard_guard_recreated_total") >= 3 })
+	t.Logf("purged %v after the file changed", time.Since(updated))
+	await(t, "flows recreated by the old rules", func() bool { return d.metric("dnsguard_guard_recreated_total") >= 3 })
 	if err := n.Node.Proxy.Release(); err != nil {
 		t.Fatal(err)
 	}
 	released := time.Now()
-	<-time.After(700 * time.Millisecond) // of answers
+	<-time.After(700 * time.Millisecond) // collect more outcomes
 	c.end()
-	t.Logf("healed %v after the rules changed", healed(t, victims, released, 200*time.Millisecond))
+	t.Logf("recovered %v after the rules changed", recoveryTime(t, victims, released, 200*time.Millisecond))
 	undisturbed(t, d, c.at(alive))
 
 	line := d.awaitLog("deleted=true", victims[0].Local.String())
@@ -186,23 +182,22 @@ func TestNodeGuard(t *testing.T) {
 		t.Error("no flow was deleted by an event")
 	}
 	if n := d.metric("dnsguard_guard_purge_latency_seconds_count"); n == 0 {
-		t.Error("the time from news to purge was not measured")
+		t.Error("the purge latency was not measured")
 	}
-	t.Logf("news to purge: %v s in all of %v purges", d.metric("dnsguard_guard_purge_latency_seconds_sum"), d.metric("dnsguard_guard_purge_latency_seconds_count"))
+	t.Logf("purge latency: %v s in total for %v purges", d.metric("dnsguard_guard_purge_latency_seconds_sum"), d.metric("dnsguard_guard_purge_latency_seconds_count"))
 }
 
-// TestNodeGuardTerminating: the ordinary graceful deletion of a DNS pod whose
-// process is dead already. kube-proxy 1.37 leaves its flows alone until the
-// endpoint stops to serve, 10 s.
+// TestNodeGuardTerminating gracefully deletes a DNS pod whose process is already dead.
+// kube-proxy 1.37 keeps its entries until the endpoint stops serving, 10 s later.
 func TestNodeGuardTerminating(t *testing.T) {
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
 	c := n.pinnedClients()
 	dead, alive := n.dns[0], n.dns[1]
-	// Only who has answered a probe before is unresponsive endpoints: a policy may
-	// keep probes away. The first comes within a second; the daemon itself
-	// asks the same, so a count does not tell it.
+	// An endpoint counts as unresponsive only if it has answered a probe before, since a
+	// policy may block probes. The first is sent within a second. Health checks use the
+	// same query, so the count alone is not enough.
 	probe := testbed.Question{Name: "cluster.local.", Type: dns.TypeSOA}
 	<-time.After(1500 * time.Millisecond)
 	await(t, "probes of the endpoints", func() bool { return dead.Server.Counts()[probe] >= len(dead.Endpoints()) })
@@ -218,16 +213,16 @@ func TestNodeGuardTerminating(t *testing.T) {
 		return d.metric("dnsguard_guard_deleted_total", `reason="terminating_unresponsive"`) > 0
 	})
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "unresponsive endpoints") || !strings.Contains(s, dead.Endpoints()[0].String()) {
-		t.Errorf("the status does not tell of the dead endpoint: %s", s)
+		t.Errorf("the status does not report the dead endpoint: %s", s)
 	}
-	<-time.After(700 * time.Millisecond) // of answers
+	<-time.After(700 * time.Millisecond) // collect more outcomes
 	c.end()
-	t.Logf("healed %v after the pod was killed and the file changed", healed(t, c.at(dead), killed, 1500*time.Millisecond))
+	t.Logf("recovered %v after the pod was killed and the file changed", recoveryTime(t, c.at(dead), killed, 1500*time.Millisecond))
 	undisturbed(t, d, c.at(alive))
 }
 
-// TestNodeGuardOwnSockets: a DNS pod that the daemon itself asks dies without a word, and
-// the rules go on to name it for a while. What was asked of it is asked again.
+// TestNodeGuardOwnSockets kills a DNS pod that dnsguard forwards to while kube-proxy
+// lags. Every query must be retried successfully.
 func TestNodeGuardOwnSockets(t *testing.T) {
 	n := newNode(t)
 	dead, alive := n.dns[0], n.dns[1]
@@ -254,24 +249,24 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 		t.Fatal(err)
 	}
 	if lost := wait(); lost > 0 {
-		t.Errorf("%d questions failed", lost)
+		t.Errorf("%d queries failed", lost)
 	}
 	if worst := load.result.Percentile(100); worst >= 1300*time.Millisecond {
-		t.Errorf("a question waited for %v", worst)
+		t.Errorf("a query waited for %v", worst)
 	}
-	t.Logf("the longest wait %v; %v flows deleted, %v made again; %v hedges, %v retries", load.result.Percentile(100),
+	t.Logf("the longest wait %v; %v flows deleted, %v recreated; %v hedges, %v retries", load.result.Percentile(100),
 		d.metric("dnsguard_guard_deleted_total"), d.metric("dnsguard_guard_recreated_total"), d.metric("dnsguard_upstream_hedges_total"), d.metric("dnsguard_upstream_retries_total"))
 }
 
-// TestNodeFlows: the command lists flows with the guard's verdict. A dry run leaves what is
-// stale.
+// TestNodeFlows checks the verdicts of "dnsguard flows", and that a dry run deletes
+// nothing.
 func TestNodeFlows(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", append(guardOnly(), "guard: {enabled: true, dryRun: true}")...)
 	c := n.pinnedClients()
 	dead := n.dns[0]
-	n.update(func(c *cluster) { c.removeEndpoint(dead) }) // it goes on to answer: the flows stay
+	n.update(func(c *cluster) { c.removeEndpoint(dead) }) // the pod keeps answering
 	d.awaitLog("deleted=false", c.at(dead)[0].Local.String())
 	check := func() {
 		t.Helper()
@@ -319,8 +314,9 @@ func TestNodeFlows(t *testing.T) {
 	}
 }
 
-// TestNodeGuardZones: the guard knows the flows in the conntrack zones of the fallback: those to
-// link-local addresses, and those to the ClusterIP that another's rules exempt from tracking.
+// TestNodeGuardZones checks that the guard sees the conntrack zones of the persistent
+// rules: one for link-local addresses, one for a ClusterIP that another agent marks
+// NOTRACK.
 func TestNodeGuardZones(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -335,8 +331,7 @@ func TestNodeGuardZones(t *testing.T) {
 	}
 }
 
-// rewrite replaces the daemon's configuration and tells it, which is sooner than that
-// it looks.
+// rewrite replaces the configuration file and sends SIGHUP.
 func (d *daemon) rewrite(more ...string) {
 	d.t.Helper()
 	name := strings.TrimSuffix(filepath.Base(d.config), ".yaml")
@@ -346,7 +341,7 @@ func (d *daemon) rewrite(more ...string) {
 	d.signal(syscall.SIGHUP)
 }
 
-// reconfigure waits until a new configuration is in use.
+// reconfigure replaces the configuration and waits for the reload.
 func (d *daemon) reconfigure(more ...string) {
 	d.t.Helper()
 	before := d.metric("dnsguard_config_reloads_total", `result="success"`)
@@ -356,8 +351,8 @@ func (d *daemon) reconfigure(more ...string) {
 	})
 }
 
-// TestNodeGuardServices: a Service that is not guarded has its flows left alone. One that is
-// configured and does not exist is a warning, until it appears.
+// TestNodeGuardServices checks that only the configured Services are guarded, and that
+// a missing one causes a warning until it is created.
 func TestNodeGuardServices(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -369,20 +364,20 @@ func TestNodeGuardServices(t *testing.T) {
 	})
 	d.awaitLog("msg=warning", "no such Service: kube-system/other")
 	if code, out := n.command("flows", "--config", d.config); code != exitOK || strings.Contains(out, clusterIP4.String()) {
-		t.Errorf("code %d: the flows of a Service that is not guarded are judged:\n%s", code, out)
+		t.Errorf("code %d: the flows of a Service that is not guarded are listed:\n%s", code, out)
 	}
 	await(t, "nothing to guard", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_service"`) == 1 })
 	n.update(func(c *cluster) { c.other = "10.96.0.20" })
 	await(t, "the Service", func() bool { return d.get("/readyz") == "ok" })
 	d.awaitLog("warning cleared", "kubernetes services")
-	await(t, "a guard with something to do", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_flows"`) == 1 })
+	await(t, "the guard to start", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_flows"`) == 1 })
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "the guard has seen no flow") {
-		t.Errorf("the status does not tell of an idle guard: %s", s)
+		t.Errorf("the status does not report an idle guard: %s", s)
 	}
 	c.end()
 	undisturbed(t, d, c.clients)
 	if n := strings.Count(d.log.String(), "no such Service"); n != 1 {
-		t.Errorf("told %d times", n)
+		t.Errorf("logged %d times", n)
 	}
 	if line := d.logged("level=ERROR"); line != "" {
 		t.Errorf("an error: %s", line)

@@ -30,13 +30,13 @@ const hostileZone = "hostile.example."
 //   - huge: TC, then bursts of 64 KB responses over TCP
 //   - garbage: an invalid response
 type hostile struct {
-	addr   netip.AddrPort
-	closed context.CancelFunc
-	ctx    context.Context
-	udp    net.PacketConn
-	tcp    net.Listener
-	wg     sync.WaitGroup
-	asked  atomic.Int64
+	addr     netip.AddrPort
+	closed   context.CancelFunc
+	ctx      context.Context
+	udp      net.PacketConn
+	tcp      net.Listener
+	wg       sync.WaitGroup
+	received atomic.Int64
 
 	mu    sync.Mutex
 	conns map[net.Conn]bool
@@ -122,7 +122,7 @@ func (h *hostile) serveUDP() {
 		if err != nil {
 			return
 		}
-		h.asked.Add(1)
+		h.received.Add(1)
 		query := buf[:n]
 		end, label := parseQuestion(query)
 		if end < 17 {
@@ -198,7 +198,7 @@ func (h *hostile) serveConn(c net.Conn) {
 			if _, err := io.ReadFull(c, query); err != nil {
 				return
 			}
-			h.asked.Add(1)
+			h.received.Add(1)
 			queries <- query
 		}
 	})

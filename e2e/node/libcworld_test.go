@@ -14,43 +14,42 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// libcCase is a name to look up, and what there is of it and of the names that
-// a search for it passes. Each client has names of its own, so that nobody
-// finds the cache warmed by another: % stands for the client.
+// libcCase is a name to look up and the records that exist along its search path. "%"
+// is replaced by the client's name, so that clients do not share cache entries.
 type libcCase struct {
 	what    string
 	lookup  string
-	records []string // owners absolute
+	records []string // with fully qualified owner names
 	fails   []string // "name type": SERVFAIL
-	found   string   // by glibc; empty: nothing
-	// names is how many names the walk has, of which none is asked for both
-	// families but the last; 0: it is no walk, or is another.
+	found   string   // glibc's result; empty if the lookup fails
+	// names is the number of search steps, or 0 if the case is not a plain walk of the
+	// search list.
 	names int
-	// settled: a name is denied for one family and fails for the other. c-ares does what
-	// the answer that comes last says.
+	// settled marks a name with a negative response for one family and SERVFAIL for the
+	// other. The result in c-ares depends on which arrives last.
 	settled bool
 }
 
-// far begins the names whose questions the world answers together: when it has all of a
-// search, five names for A and AAAA, or after farAway, which no busy machine needs between
-// two questions that are asked at once.
+// far is the prefix of names whose responses are held until all queries of a search
+// have arrived (five names, A and AAAA), or for farAway. This counts round trips
+// without measuring time.
 const (
 	far     = "far-"
 	farAll  = 10
 	farAway = time.Second
 )
 
-// farRound is the questions that are answered together.
+// farRound is a set of queries whose responses are released together.
 type farRound struct {
-	asked    int
+	received int
 	answered chan struct{}
 	once     sync.Once
 }
 
 func (r *farRound) answer() { r.once.Do(func() { close(r.answered) }) }
 
-// libcCases are the cases. The list that is searched has four domains; a name
-// as it is comes fifth.
+// libcCases returns the cases. The search list has four domains, so the literal name is
+// the fifth step.
 func libcCases() []libcCase {
 	many := func(owner string, n int) (records []string) {
 		for i := range n {
@@ -98,8 +97,8 @@ func libcCases() []libcCase {
 			what: "external, 25 addresses", lookup: "many-%.example.com", found: addresses(25), names: 5,
 			records: many("many-%.example.com.", 25),
 		},
-		// 512 octets have room for 29 addresses. Clients that know neither EDNS
-		// nor TCP (busybox, musl before 1.2.4) use what fits.
+		// 29 addresses fit in 512 bytes. Clients without EDNS and TCP (busybox, musl before
+		// 1.2.4) use the truncated answer.
 		{
 			what: "external, 28 addresses", lookup: "m28-%.example.com", found: addresses(28),
 			records: many("m28-%.example.com.", 28),
@@ -155,7 +154,7 @@ func libcCases() []libcCase {
 		{what: "nowhere", lookup: "none-%.example.com", names: 5},
 		{what: "nowhere, one label", lookup: "lone-%"},
 		{
-			what: "nowhere, ends like a Service that is", lookup: "www.shop.lost-%.uk", names: 5,
+			what: "missing, with an existing Service as suffix", lookup: "www.shop.lost-%.uk", names: 5,
 			records: []string{"www.shop.lost-%. A 192.0.2.66"},
 		},
 		{
@@ -239,7 +238,7 @@ func libcCases() []libcCase {
 	}
 }
 
-// forClient puts the client's name into the case's.
+// forClient substitutes the client's name.
 func (c libcCase) forClient(client string) libcCase {
 	fill := func(all []string) (out []string) {
 		for _, s := range all {
@@ -252,8 +251,7 @@ func (c libcCase) forClient(client string) libcCase {
 	return c
 }
 
-// mark returns the label that all names of a case and client have, and no
-// others.
+// mark returns the label that is unique to this case and client.
 func (c libcCase) mark(client string) string {
 	for label := range strings.SplitSeq(c.lookup, ".") {
 		if strings.Contains(label, "%") {
@@ -263,15 +261,14 @@ func (c libcCase) mark(client string) string {
 	panic("case " + c.what + " has no name of its own")
 }
 
-// libcWorld is the DNS outside of the node: the cluster's zone, the node's
-// domain and everything else. It counts questions.
+// libcWorld is the upstream for all zones. It counts queries.
 type libcWorld struct {
 	zones *testbed.DNSServer
 	fails map[testbed.Question]bool
 
-	mu    sync.Mutex
-	asked map[testbed.Question]int
-	far   map[string][]*farRound // by the first label of names far away
+	mu       sync.Mutex
+	received map[testbed.Question]int
+	far      map[string][]*farRound // by first label
 }
 
 // newLibcWorld serves the cases' names in the pod.
@@ -283,8 +280,8 @@ func newLibcWorld(t *testing.T, pod *testbed.Pod, clients []libcClient) *libcWor
 			cases = append(cases, c.forClient(client.name))
 		}
 	}
-	w := &libcWorld{fails: map[testbed.Question]bool{}, asked: map[testbed.Question]int{}, far: map[string][]*farRound{}}
-	origins := []string{"cluster.local.", "node.example.", "."} // the root last: the first that fits answers
+	w := &libcWorld{fails: map[testbed.Question]bool{}, received: map[testbed.Question]int{}, far: map[string][]*farRound{}}
+	origins := []string{"cluster.local.", "node.example.", "."} // the first matching zone answers, so the root comes last
 	texts := map[string]*strings.Builder{}
 	for _, origin := range origins {
 		texts[origin] = new(strings.Builder)
@@ -313,7 +310,7 @@ func newLibcWorld(t *testing.T, pod *testbed.Pod, clients []libcClient) *libcWor
 		zones = append(zones, z)
 	}
 	var err error
-	if w.zones, err = testbed.NewDNSServer(t.Context(), pod.Namespace, zones); err != nil { // listens nowhere: see below
+	if w.zones, err = testbed.NewDNSServer(t.Context(), pod.Namespace, zones); err != nil { // without sockets: ServeDNS calls it
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = w.zones.Close() })
@@ -321,7 +318,7 @@ func newLibcWorld(t *testing.T, pod *testbed.Pod, clients []libcClient) *libcWor
 	return w
 }
 
-// serveDNS has a handler answer on an address of a namespace, until the test's end.
+// serveDNS serves a handler on an address in the namespace until the test ends.
 func serveDNS(t *testing.T, ns *testbed.Namespace, addr netip.AddrPort, h dns.Handler) {
 	t.Helper()
 	pc, err := ns.ListenPacket(t.Context(), "udp", addr.String())
@@ -361,7 +358,7 @@ func (w *libcWorld) ServeDNS(to dns.ResponseWriter, query *dns.Msg) {
 	}
 	q := testbed.Question{Name: dns.CanonicalName(query.Question[0].Name), Type: query.Question[0].Qtype}
 	w.mu.Lock()
-	w.asked[q]++
+	w.received[q]++
 	var round *farRound
 	if label, _, _ := strings.Cut(q.Name, "."); strings.HasPrefix(label, far) {
 		round = w.join(label)
@@ -377,28 +374,28 @@ func (w *libcWorld) ServeDNS(to dns.ResponseWriter, query *dns.Msg) {
 	w.zones.ServeDNS(to, query)
 }
 
-// join adds a question to the round of a label, or to the next if that is answered. The
-// caller holds mu.
+// join adds a query to the label's open round, or starts a new round. The caller holds
+// mu.
 func (w *libcWorld) join(label string) *farRound {
 	rounds := w.far[label]
 	if n := len(rounds); n > 0 {
 		select {
 		case <-rounds[n-1].answered:
 		default:
-			if rounds[n-1].asked++; rounds[n-1].asked == farAll {
+			if rounds[n-1].received++; rounds[n-1].received == farAll {
 				rounds[n-1].answer()
 			}
 			return rounds[n-1]
 		}
 	}
-	r := &farRound{asked: 1, answered: make(chan struct{})}
+	r := &farRound{received: 1, answered: make(chan struct{})}
 	time.AfterFunc(farAway, r.answer)
 	w.far[label] = append(rounds, r)
 	return r
 }
 
-// waits returns how many times somebody who asked about names with the label has waited
-// for answers before asking on, since it was last called for it.
+// waits returns and resets the number of sequential round trips for names with the
+// label.
 func (w *libcWorld) waits(label string) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -406,17 +403,16 @@ func (w *libcWorld) waits(label string) int {
 	return len(w.far[label])
 }
 
-// count returns the questions about names with the label since it was last
-// called for them.
+// count returns and resets the query counts for names with the label.
 func (w *libcWorld) count(label string) map[testbed.Question]int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	asked := map[testbed.Question]int{}
-	for q, n := range w.asked {
+	received := map[testbed.Question]int{}
+	for q, n := range w.received {
 		if slices.Contains(strings.Split(q.Name, "."), label) {
-			asked[q] = n
-			delete(w.asked, q)
+			received[q] = n
+			delete(w.received, q)
 		}
 	}
-	return asked
+	return received
 }

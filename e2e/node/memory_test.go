@@ -208,8 +208,8 @@ func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.
 		t.Errorf("the flood caused %d log lines", n)
 	}
 	await(t, "an answer after the flood", func() bool { return n.query(n.pod.Namespace, "udp", listen4, cachedName) == nil })
-	if shed := d.metric("dnsguard_shed_total"); shed < 500 || h.asked.Load() < 500 {
-		t.Errorf("%v shed, and %d forwarded: the flood was too weak", shed, h.asked.Load())
+	if shed := d.metric("dnsguard_shed_total"); shed < 500 || h.received.Load() < 500 {
+		t.Errorf("%v shed, and %d forwarded: the flood was too weak", shed, h.received.Load())
 	}
-	t.Logf("the hostile upstream received %d queries; %v shed, %v entries evicted", h.asked.Load(), d.metric("dnsguard_shed_total"), d.metric("dnsguard_cache_evictions_total"))
+	t.Logf("the hostile upstream received %d queries; %v shed, %v entries evicted", h.received.Load(), d.metric("dnsguard_shed_total"), d.metric("dnsguard_cache_evictions_total"))
 }

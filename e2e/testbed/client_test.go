@@ -169,7 +169,7 @@ func TestClientFailures(t *testing.T) {
 		{"unresponsive", testbed.Faults{Unresponsive: true}, echo, shortTimeout, testbed.ErrTimeout},
 		{"blocked", testbed.Faults{BlockUDP: true}, echo, shortTimeout, testbed.ErrTimeout},
 		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, echo, longTimeout, testbed.RcodeError(dns.RcodeServerFailure)},
-		{"nxdomain", testbed.Faults{}, "nobody.default.svc.cluster.local", longTimeout, testbed.RcodeError(dns.RcodeNameError)},
+		{"nxdomain", testbed.Faults{}, "missing.default.svc.cluster.local", longTimeout, testbed.RcodeError(dns.RcodeNameError)},
 		{"nodata", testbed.Faults{}, "_dns._udp.kube-dns.kube-system.svc.cluster.local", longTimeout, testbed.ErrMismatch},
 		{"truncated", testbed.Faults{Truncate: true}, echo, longTimeout, testbed.ErrMismatch},
 	}

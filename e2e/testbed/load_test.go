@@ -129,7 +129,7 @@ func TestLoadFailures(t *testing.T) {
 	l := testenv.New(t)
 	pod := testenv.AddDNS(t, l, "dns-a")[0]
 	client := testenv.AddPod(t, l, "client")
-	nobody := netip.AddrPortFrom(client.IP4, 53)
+	closedPort := netip.AddrPortFrom(client.IP4, 53)
 	const queries = 50
 	cases := []struct {
 		name   string
@@ -143,12 +143,12 @@ func TestLoadFailures(t *testing.T) {
 		{"unresponsive, tcp", testbed.Faults{Unresponsive: true}, echo, l.DNS.Addr(true), true, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
 		{"blocked, tcp", testbed.Faults{BlockTCP: true}, echo, l.DNS.Addr(true), true, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
 		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Rcodes[dns.RcodeServerFailure] == queries }},
-		{"nxdomain", testbed.Faults{}, "nobody.example.com", l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Rcodes[dns.RcodeNameError] == queries }},
+		{"nxdomain", testbed.Faults{}, "missing.example.com", l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Rcodes[dns.RcodeNameError] == queries }},
 		{"nodata", testbed.Faults{}, "_dns._udp.kube-dns.kube-system.svc.cluster.local", l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Wrong == queries }},
 		{"truncated", testbed.Faults{Truncate: true}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Wrong == queries }},
 		{"late", testbed.Faults{Delay: 250 * time.Millisecond}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
-		{"refused", testbed.Faults{}, echo, nobody, false, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused > 0 }},
-		{"refused, tcp", testbed.Faults{}, echo, nobody, true, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused == queries }},
+		{"refused", testbed.Faults{}, echo, closedPort, false, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused > 0 }},
+		{"refused, tcp", testbed.Faults{}, echo, closedPort, true, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused == queries }},
 	}
 	for _, c := range cases {
 		for _, sockets := range []int{0, 2} {

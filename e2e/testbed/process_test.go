@@ -55,7 +55,7 @@ func TestProcessInherits(t *testing.T) {
 
 func TestProcessFiles(t *testing.T) {
 	testenv.CheckLeaks(t)
-	const name = "dnsguard-lab-test/config.yaml"
+	const name = "dnsguard-testbed/config.yaml"
 	n := testenv.NewNamespace(t, "one")
 	p, r := mustStartRole(t, n, "scratch", map[string][]byte{name: []byte("listen: []")})
 	if diff := cmp.Diff(map[string]string{"/run/" + name: "listen: []"}, r.Scratch); diff != "" {

@@ -18,7 +18,7 @@ func lines(records []dns.RR) []string {
 }
 
 func TestZoneAnswer(t *testing.T) {
-	const denial = "cluster.local. 5 IN SOA ns.dns.cluster.local. hostmaster.cluster.local. 1 7200 1800 86400 5"
+	const negativeSOA = "cluster.local. 5 IN SOA ns.dns.cluster.local. hostmaster.cluster.local. 1 7200 1800 86400 5"
 	cases := []struct {
 		name   string
 		zone   *Zone
@@ -35,19 +35,19 @@ func TestZoneAnswer(t *testing.T) {
 			"many.prod.svc.cluster.local. 30 IN A 10.244.9.2",
 			"many.prod.svc.cluster.local. 30 IN A 10.244.9.3",
 		}, nil},
-		{"NODATA", ClusterZone(), "payments.prod.svc.cluster.local.", dns.TypeAAAA, dns.RcodeSuccess, nil, []string{denial}},
-		{"NODATA at an empty non-terminal", ClusterZone(), "prod.svc.cluster.local.", dns.TypeA, dns.RcodeSuccess, nil, []string{denial}},
-		{"NXDOMAIN", ClusterZone(), "nobody.prod.svc.cluster.local.", dns.TypeA, dns.RcodeNameError, nil, []string{denial}},
-		{"NXDOMAIN below a name", ClusterZone(), "www.example.com.prod.svc.cluster.local.", dns.TypeA, dns.RcodeNameError, nil, []string{denial}},
+		{"NODATA", ClusterZone(), "payments.prod.svc.cluster.local.", dns.TypeAAAA, dns.RcodeSuccess, nil, []string{negativeSOA}},
+		{"NODATA at an empty non-terminal", ClusterZone(), "prod.svc.cluster.local.", dns.TypeA, dns.RcodeSuccess, nil, []string{negativeSOA}},
+		{"NXDOMAIN", ClusterZone(), "missing.prod.svc.cluster.local.", dns.TypeA, dns.RcodeNameError, nil, []string{negativeSOA}},
+		{"NXDOMAIN below a name", ClusterZone(), "www.example.com.prod.svc.cluster.local.", dns.TypeA, dns.RcodeNameError, nil, []string{negativeSOA}},
 		{"wildcard", ClusterZone(), "Any.uncached.svc.cluster.local.", dns.TypeA, dns.RcodeSuccess, []string{"Any.uncached.svc.cluster.local. 0 IN A 10.96.7.4"}, nil},
 		{"wildcard, deep", ClusterZone(), "a.b.uncached.svc.cluster.local.", dns.TypeA, dns.RcodeSuccess, []string{"a.b.uncached.svc.cluster.local. 0 IN A 10.96.7.4"}, nil},
-		{"wildcard, NODATA", ClusterZone(), "any.uncached.svc.cluster.local.", dns.TypeAAAA, dns.RcodeSuccess, nil, []string{denial}},
+		{"wildcard, NODATA", ClusterZone(), "any.uncached.svc.cluster.local.", dns.TypeAAAA, dns.RcodeSuccess, nil, []string{negativeSOA}},
 		{"CNAME out of the zone", ClusterZone(), "external.prod.svc.cluster.local.", dns.TypeA, dns.RcodeSuccess, []string{"external.prod.svc.cluster.local. 30 IN CNAME www.example.com."}, nil},
 		{"CNAME inside the zone", ExternalZone(), "www.example.com.", dns.TypeA, dns.RcodeSuccess, []string{
 			"www.example.com. 300 IN CNAME example.com.",
 			"example.com. 300 IN A 192.0.2.1",
 		}, nil},
-		{"CNAME asked for", ExternalZone(), "www.example.com.", dns.TypeCNAME, dns.RcodeSuccess, []string{"www.example.com. 300 IN CNAME example.com."}, nil},
+		{"CNAME query", ExternalZone(), "www.example.com.", dns.TypeCNAME, dns.RcodeSuccess, []string{"www.example.com. 300 IN CNAME example.com."}, nil},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {

@@ -50,7 +50,7 @@ static int opened(ares_socket_t fd, int type, void *arg)
 {
 	struct sockaddr_storage a;
 	socklen_t len = sizeof a;
-	int port = 0, room = 4 << 20;
+	int port = 0, size = 4 << 20;
 
 	(void)arg;
 	if (getsockname(fd, (struct sockaddr *)&a, &len) == 0)
@@ -59,7 +59,7 @@ static int opened(ares_socket_t fd, int type, void *arg)
 	 * The default buffer holds about 270 small datagrams. On a loaded host more
 	 * responses can queue up, and the client itself would drop them.
 	 */
-	if (setsockopt(fd, SOL_SOCKET, SO_RCVBUFFORCE, &room, sizeof room))
+	if (setsockopt(fd, SOL_SOCKET, SO_RCVBUFFORCE, &size, sizeof size))
 		perror("SO_RCVBUFFORCE");
 	printf("socket %s %d\n", type == SOCK_DGRAM ? "udp" : "tcp", port);
 	return 0;
