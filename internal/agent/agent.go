@@ -237,7 +237,9 @@ func (a *agent) publish() {
 		Forwarder: a.forwarder,
 		Listening: a.listening,
 
-		Interceptor: a.interceptor,
+		Interceptor:   a.interceptor,
+		Cilium:        a.machine.cilium,
+		CorefileFound: a.machine.coreDNS.found,
 
 		Guard:     a.guard,
 		Conntrack: a.kernel,

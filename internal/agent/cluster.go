@@ -133,14 +133,15 @@ func (a *agent) takeFiles() {
 		a.reload()
 	}
 	m := readMachine(a.config, a.machine)
-	if reflect.DeepEqual(m.nameservers, a.machine.nameservers) && m.clientRules == a.machine.clientRules && m.byName == a.machine.byName {
+	if reflect.DeepEqual(m.nameservers, a.machine.nameservers) && reflect.DeepEqual(m.coreDNS, a.machine.coreDNS) &&
+		m.cilium == a.machine.cilium && m.antrea == a.machine.antrea {
 		return
 	}
 	next, err := build(a.config, a.cluster, m)
 	if err == nil {
 		err = a.useSettings(next)
 	}
-	a.log.Info("the node has changed", "nameservers", m.nameservers, "client_rules", m.clientRules, "policies_by_name", m.byName, "error", err)
+	a.log.Info("the node has changed", "nameservers", m.nameservers, "cilium", m.cilium, "error", err)
 }
 
 // unreadWatches tells which watches have brought nothing yet, and why: one that cannot get

@@ -31,6 +31,7 @@ func interceptSettings(s *settings) intercept.Settings {
 		ClusterIP:        cfg.Intercept.Mode == config.InterceptClusterIP,
 		Exclude:          slices.Clone(cfg.Intercept.Exclude),
 		ReinjectRefused:  dns.Intercept == "true",
+		RulesOnly:        s.machine.cilium,
 		CheckAccess:      cfg.Intercept.Access.Check,
 		Lease:            cfg.Intercept.Access.Lease,
 		Identities:       map[netip.Addr]string{},

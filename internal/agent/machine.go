@@ -4,41 +4,35 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
 // machine is what settings need to know of the machine.
 type machine struct {
-	service     string                      // the DNS Service's address, as kubelet tells a pod
-	searches    []string                    // of resolv.conf
-	nameservers map[string][]netip.AddrPort // of each file among the upstreams
-	addrs       []netip.Addr                // of interfaces, but for loopback
-	byName      bool                        // policies may be by domain name: Cilium or Antrea runs here
-	clientRules bool                        // CoreDNS's answers depend on who asks
+	service        string                      // the DNS Service's address, as kubelet tells a pod
+	searches       []string                    // of resolv.conf
+	nameservers    map[string][]netip.AddrPort // of each file among the upstreams
+	addrs          []netip.Addr                // of interfaces, but for loopback
+	cilium, antrea bool                        // the network plugin
+	coreDNS        coreDNS
 }
 
-const (
-	// nodeResolvConf is the node's own, which kubelet gives a pod with dnsPolicy Default, as
-	// ours is. It appends its domains to the lists of all others.
-	nodeResolvConf = "/etc/resolv.conf"
-	// corefiles is where the manifest mounts the ConfigMaps with CoreDNS's Corefile and what that
-	// imports (coredns-custom of AKS and k3s), if there are any.
-	corefiles = "/etc/coredns"
-)
+// nodeResolvConf is the node's file, because the pod has dnsPolicy Default. kubelet appends its
+// search domains to those of every pod.
+const nodeResolvConf = "/etc/resolv.conf"
 
 // readMachine looks at the machine. A file without nameservers keeps those that it had before.
 func readMachine(cfg *config.Config, before machine) machine {
 	m := machine{service: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, addrs: interfaceAddrs()}
 	m.searches, _ = readResolvConf(nodeResolvConf)
-	for _, link := range []string{"cilium_host", "antrea-gw0"} { // on each node of theirs
-		_, err := net.InterfaceByName(link)
-		m.byName = m.byName || err == nil
-	}
-	m.clientRules = hasClientRules(corefiles)
+	m.cilium = hasInterface("cilium_host", before.cilium)
+	m.antrea = hasInterface("antrea-gw0", before.antrea)
+	m.coreDNS = readCoreDNS(corefileDir)
 	for _, u := range cfg.Upstreams {
 		for _, s := range u.Servers {
 			if s.File == "" {
@@ -55,33 +49,16 @@ func readMachine(cfg *config.Config, before machine) machine {
 	return m
 }
 
-// hasClientRules reports whether a Corefile in the directory, or what it imports, has rules by the client's
-// address.
-func hasClientRules(dir string) bool {
-	for _, pattern := range []string{"Corefile", "*.server", "*.override"} {
-		files, _ := filepath.Glob(filepath.Join(dir, pattern)) // the pattern is good
-		for _, file := range files {
-			text, _ := os.ReadFile(file)
-			if slices.ContainsFunc(strings.Split(strings.ToLower(string(text)), "\n"), isClientRule) {
-				return true
-			}
-		}
+// hasInterface reports whether an interface exists, or returns fallback if it cannot check.
+// Unlike net.InterfaceByName it does not dump every pod's veth.
+func hasInterface(name string, fallback bool) bool {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return fallback
 	}
-	return false
-}
-
-// isClientRule reports whether a line of a Corefile, in lower case, is plugin view, or a rule of acl with
-// networks.
-func isClientRule(line string) bool {
-	line, _, _ = strings.Cut(line, "#")
-	switch words := append(strings.Fields(line), ""); words[0] {
-	case "view":
-		return true
-	case "allow", "block", "drop", "filter":
-		net := slices.Index(words, "net")
-		return net > 0 && words[net+1] != "*"
-	}
-	return false
+	defer func() { _ = unix.Close(fd) }()
+	req, err := unix.NewIfreq(name)
+	return err == nil && unix.IoctlIfreq(fd, unix.SIOCGIFINDEX, req) == nil
 }
 
 // isSelf tells our own addresses from others': forwarding to them would loop.

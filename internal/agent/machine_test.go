@@ -35,29 +35,6 @@ func TestNameservers(t *testing.T) {
 	}
 }
 
-// TestClientRules: a Corefile by which pods get different answers.
-func TestClientRules(t *testing.T) {
-	for text, want := range map[string]bool{
-		"": false,
-		".:53 {\n    errors\n    forward . /etc/resolv.conf\n}\n":                                      false,
-		".:53 {\n    acl {\n        block type ANY\n        filter type AAAA net *\n    }\n}":          false,
-		".:53 {\n    acl internal.example {\n        allow net 10.244.1.0/24\n        block\n    }\n}": true,
-		"example.:53 {\n    acl {\n        DROP type A AAAA NET 10.0.0.0/8\n    }\n}":                  true,
-		".:53 {\n    # view blue\n    acl {\n        block type A # net of pods\n    }\n}":             false,
-		".:53 {\n    view blue {\n        expr incidr(client_ip(), '10.0.0.0/8')\n    }\n}":            true,
-	} {
-		for _, name := range []string{"Corefile", "blue.server"} {
-			dir := t.TempDir()
-			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			if got := hasClientRules(dir); got != want {
-				t.Errorf("%s: %v, want %v:\n%s", name, got, want, text)
-			}
-		}
-	}
-}
-
 // TestNameserversOfFiles: a file's nameservers are upstreams, but for ourselves. While it has
 // none, those that it had stay.
 func TestNameserversOfFiles(t *testing.T) {

@@ -174,31 +174,6 @@ func serviceUnknown(name config.ServiceName, cluster *kube.State) error {
 	return fmt.Errorf("the address of the Service %v is not known: %s; %s", name, why, fix)
 }
 
-// notIntercepted says why all queries are to take the ordinary path, or nothing. Cilium's policies
-// by domain name (toFQDNs) know the addresses from the answers that its own proxy sees. It does
-// not see those that the tap gives, and would refuse connections. Where CoreDNS judges by addresses,
-// it has to see the pods' own.
-func notIntercepted(cfg *config.Config, cluster *kube.State, m machine) string {
-	annotation := ""
-	if cluster.DNS != nil {
-		annotation = cluster.DNS.Intercept
-	}
-	if annotation == "false" {
-		return fmt.Sprintf("the Service %v has the annotation dnsguard.io/intercept: \"false\"", cfg.Kubernetes.DNSService)
-	}
-	var reasons []string
-	if m.byName {
-		reasons = append(reasons, "Cilium or Antrea runs here, and may have policies by domain name, which have to see the answers")
-	}
-	if m.clientRules {
-		reasons = append(reasons, "CoreDNS's Corefile has rules by the client's address (view, or acl with net), and has to see who asks")
-	}
-	if len(reasons) == 0 || annotation == "true" {
-		return ""
-	}
-	return fmt.Sprintf("%s; if that concerns no pod, annotate the Service %v with dnsguard.io/intercept: \"true\"", strings.Join(reasons, "; "), cfg.Kubernetes.DNSService)
-}
-
 // searchDomains returns the domains that pods of this node search after the cluster's:
 // the configured ones or, in a cluster, the node's. Where we are no pod with dnsPolicy
 // Default, the node's are not ours, which have the cluster's, too.

@@ -82,20 +82,8 @@ func TestBuild(t *testing.T) {
 		"Cilium": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1]}},
-			machine{byName: true},
-			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "not intercepted: Cilium or Antrea runs here"},
-		},
-		"CoreDNS has to see who asks": {
-			fmt.Sprintf(mode, "link-local"),
-			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1]}},
-			machine{clientRules: true, byName: true},
-			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "which have to see the answers; CoreDNS's Corefile has rules by the client's address"},
-		},
-		"Cilium without policies by name": {
-			fmt.Sprintf(mode, "link-local"),
-			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1], Intercept: "true"}},
-			machine{byName: true},
-			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10"},
+			machine{cilium: true},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "not intercepted: dnsguard does not cache under Cilium"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

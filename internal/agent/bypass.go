@@ -1,0 +1,70 @@
+package agent
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/corefile"
+	"github.com/dnsguard/dnsguard/internal/kube"
+)
+
+// corefileDir is where the manifest mounts CoreDNS's ConfigMaps.
+const corefileDir = "/etc/coredns"
+
+// coreDNS is what the Corefile implies for a cache. The zero value means that there is no
+// Corefile to read.
+type coreDNS struct {
+	found       bool
+	uncacheable string          // why answers cannot be shared, with file and line
+	rotation    map[string]bool // see [corefile.Corefile.Rotation]
+}
+
+func readCoreDNS(dir string) coreDNS {
+	files, err := corefile.ReadDir(dir)
+	if _, ok := files["Corefile"]; !ok && err == nil {
+		return coreDNS{}
+	}
+	var c corefile.Corefile
+	if err == nil {
+		c, err = corefile.Parse("Corefile", files)
+	}
+	if err != nil {
+		return coreDNS{found: true, uncacheable: "cannot read the CoreDNS configuration: " + err.Error()}
+	}
+	result := coreDNS{found: true, rotation: c.Rotation()}
+	if err := c.CheckCacheable(); err != nil {
+		result.uncacheable = err.Error()
+	}
+	return result
+}
+
+// notIntercepted returns why all queries must bypass dnsguard, or "" if they need not.
+func notIntercepted(cfg *config.Config, cluster *kube.State, m machine) string {
+	service, annotation := cfg.Kubernetes.DNSService, ""
+	if cluster.DNS != nil {
+		annotation = cluster.DNS.Intercept
+	}
+	const cilium = "dnsguard does not cache under Cilium, because it would bypass DNS policies"
+	switch {
+	case annotation == "false":
+		return fmt.Sprintf(`the Service %v has the annotation dnsguard.io/intercept: "false"`, service)
+	case m.cilium && annotation == "true":
+		return fmt.Sprintf(`%s; the annotation dnsguard.io/intercept: "true" on the Service %v is ignored, remove it`, cilium, service)
+	case m.cilium:
+		return cilium
+	case annotation == "true":
+		return ""
+	}
+	var reasons []string
+	if m.antrea {
+		reasons = append(reasons, "Antrea's FQDN policies must see DNS responses")
+	}
+	if m.coreDNS.uncacheable != "" {
+		reasons = append(reasons, m.coreDNS.uncacheable)
+	}
+	if len(reasons) == 0 {
+		return ""
+	}
+	return fmt.Sprintf(`%s; if no pod is affected, annotate the Service %v with dnsguard.io/intercept: "true"`, strings.Join(reasons, "; "), service)
+}
