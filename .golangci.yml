@@ -96,7 +96,7 @@ linters:
           deny: *resolver
         intercept:
           list-mode: lax
-          files: ["**/internal/intercept/**", "!$test"]
+          files: ["**/internal/intercept/**", "**/internal/settings/**", "**/internal/status/**", "**/internal/traffic/**", "!$test"]
           deny: *library
         ctguard:
           list-mode: lax
@@ -141,7 +141,7 @@ linters:
           files: ["**/cmd/**", "!$test"]
           deny:
             - pkg: log
-              desc: only internal/agent logs
+              desc: only internal/agent and internal/admin log
             - pkg: github.com/prometheus
               desc: only internal/admin has metrics
         migrate:

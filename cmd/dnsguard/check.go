@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/settings"
 )
 
 func checkCommand() *cobra.Command {
@@ -21,7 +21,7 @@ Accepts the same flags as "dnsguard run".`,
 	}
 	effective := cmd.Flags().Bool("print", false, "print the effective configuration, including defaults")
 	return withConfig(cmd, func(_ context.Context, cfg *config.Config, _ []string) error {
-		if err := agent.Check(cfg); err != nil {
+		if err := settings.Check(cfg); err != nil {
 			return err
 		}
 		if *effective {

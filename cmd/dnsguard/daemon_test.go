@@ -275,7 +275,7 @@ func TestRun(t *testing.T) {
 		refused := func(key string) func() bool {
 			return func() bool {
 				body, err := r.get("/readyz")
-				return err == nil && strings.HasPrefix(body, "ok\nwarning: config: the latest configuration was refused") && strings.Contains(body, key)
+				return err == nil && strings.HasPrefix(body, "ok\nwarning: config: the latest configuration was rejected") && strings.Contains(body, key)
 			}
 		}
 		r.rewrite(r.configuration(r.listen, second, "cache: {size: none}\n"))

@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
-	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/intercept"
+	"github.com/dnsguard/dnsguard/internal/settings"
 )
 
 func rulesCommand() *cobra.Command {
@@ -24,7 +24,7 @@ func rulesCommand() *cobra.Command {
 		Args:    cobra.NoArgs,
 	}
 	return withConfig(cmd, func(_ context.Context, cfg *config.Config, _ []string) error {
-		text, err := agent.Rules(cfg)
+		text, err := settings.Rules(cfg)
 		fmt.Fprint(cmd.OutOrStdout(), text)
 		return err
 	})

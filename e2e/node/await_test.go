@@ -16,7 +16,7 @@ import (
 // These tests start the daemon before the DNS Service's address is known.
 
 // notSynced is the reason given before the first list.
-const notSynced = "the cluster has not told it, and the environment has no KUBE_DNS_SERVICE_HOST"
+const notSynced = "the watch has not synced, and the environment has no KUBE_DNS_SERVICE_HOST"
 
 // Without the Service's address the daemon reports that it is waiting, serves nothing
 // and still shuts down cleanly. It starts serving when the Service appears.

@@ -516,7 +516,7 @@ func TestNodeBrokenConfiguration(t *testing.T) {
 	if err := os.WriteFile(d.config, append(bytes.Clone(good), broken...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "a warning", func() bool { return strings.Contains(d.get("/readyz"), "configuration was refused") })
+	await(t, "a warning", func() bool { return strings.Contains(d.get("/readyz"), "configuration was rejected") })
 	if err := n.query(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
 		t.Errorf("lookup failed after the rejected reload: %v", err)
 	}

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
-	"runtime"
 	"sync"
 	"time"
 
@@ -21,108 +20,115 @@ import (
 	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/internal/settings"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/server"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// Options are what [Run] needs.
+const (
+	// drainTimeout is how long a shutdown waits for queries in flight.
+	drainTimeout = 3 * time.Second
+	// pollInterval is how often the host is checked for changes that raise no event.
+	pollInterval = 2 * time.Second
+)
+
+// Options configure [Run].
 type Options struct {
-	// Load reads the configuration: at the start, and at each reload.
+	// Load reads the configuration, at startup and on every reload.
 	Load func() (*config.Config, error)
-	// Path is the file that Load reads, and which is watched; empty: there is none.
-	Path string
-	// Log is where the log goes.
-	Log io.Writer
-	// Version is dnsguard's own.
+	// Path is the file that Load reads, if any. It is watched for changes.
+	Path    string
+	Log     io.Writer
 	Version string
 }
 
-// agent is the running process. After the start only the loop changes it, but for parts that
-// several goroutines may use at once.
-type agent struct {
-	options  Options
-	log      *slog.Logger
-	level    *slog.LevelVar
-	started  time.Time
-	shutdown context.CancelFunc // ends the process in order
-
-	// The parts that live as long as the process.
+// components are created at startup and are safe for concurrent use.
+type components struct {
 	conditions  *admin.Conditions
 	admin       *admin.Server
 	cache       *cache.Cache
 	resolver    *resolver.Resolver
-	server      *server.Server
+	server      *server.Server         // listens only with intercept.mode none
 	interceptor *intercept.Interceptor // nil with intercept.mode none
-	guard       *ctguard.Guard         // nil: off
-	kernel      *ctnetlink.Table       // the guard's table
-	watcher     *kube.Watcher          // nil: there is no cluster
-	freshness   *freshness.Tracker     // nil without a watcher
-	nodeName    string                 // whose pods are watched
-	tasks       sync.WaitGroup
-
-	// What the loop waits for.
-	states        chan *kube.State
-	changed       chan struct{} // capacity 1: a watch, or an upstream's health
-	interceptDone chan error    // the result of interceptor.Run
-
-	// What only the loop knows.
-	upstreamCheck  upstreamCheck
-	down           bool // see serviceDown
-	endpointErrors endpointErrors
-
-	*settings
-	forwarder   *upstream.Forwarder
-	listening   []netip.AddrPort // the sockets
-	nodeInDoubt bool
-	reloads     admin.Reloads
+	guard       *ctguard.Guard         // nil if disabled
+	conntrack   *ctnetlink.Table       // nil without the guard
+	watcher     *kube.Watcher          // nil with kubernetes.source none
+	freshness   *freshness.Tracker     // nil without the watcher
 }
 
-const (
-	// drainTimeout is how long a leaving process waits for answers: an upstream's total
-	// deadline and some.
-	drainTimeout = 3 * time.Second
-	// tickInterval is how often the loop looks after what nobody reports.
-	tickInterval = 2 * time.Second
-)
+type agent struct {
+	components
 
-// Run is the life of the process: it returns when ctx has ended and everything that was
-// received has been answered, or when it cannot start.
+	options Options
+	log     *slog.Logger
+	level   *slog.LevelVar
+	started time.Time
+	tasks   sync.WaitGroup
+
+	clusterUpdates chan *kube.State
+	wakeup         trigger    // the health of a watch or an upstream changed
+	interceptDone  chan error // the result of interceptor.Run
+
+	// Only the loop accesses these.
+	settings         *settings.Settings
+	forwarder        *upstream.Forwarder // replaced when the upstream settings change
+	upstreamCheck    upstreamCheck
+	down             bool // see serviceDown
+	endpointErrors   endpointErrors
+	listening        []netip.AddrPort
+	nodeNameMismatch bool
+	reloads          admin.Reloads
+}
+
+// trigger is a channel of capacity 1 that coalesces notifications.
+type trigger chan struct{}
+
+func (t trigger) fire() {
+	select {
+	case t <- struct{}{}:
+	default:
+	}
+}
+
+// Run runs the daemon until ctx is canceled or a shutdown is requested, then drains it. It returns
+// an error if the daemon cannot start.
 func Run(ctx context.Context, o Options) error {
-	hangup := make(chan os.Signal, 1) // first of all: without a listener it ends a process
+	hangup := make(chan os.Signal, 1) // first, because an unhandled SIGHUP kills the process
 	signal.Notify(hangup, unix.SIGHUP)
 	defer signal.Stop(hangup)
 	cfg, err := o.Load()
 	if err != nil {
 		return err
 	}
-	a := newAgent(o, cfg)
+	ctx, shutdown := context.WithCancel(ctx)
+	a := newAgent(o, cfg, shutdown)
 	a.log.Info("starting", "version", o.Version, "config", o.Path, "hash", cfg.Hash())
-	ctx, a.shutdown = context.WithCancel(ctx)
 	err = a.start(ctx, cfg)
 	if err == nil {
-		defer a.admin.Start()()
+		stopAdmin := a.admin.Start()
+		defer stopAdmin() // last, so that probes and scrapes work while draining
 		err = a.loop(ctx, hangup)
 	}
-	a.shutdown()
+	shutdown()
 	return errors.Join(err, a.close())
 }
 
-func newAgent(o Options, cfg *config.Config) *agent {
+func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a := &agent{
 		options: o, started: time.Now(), upstreamCheck: newUpstreamCheck(), endpointErrors: newEndpointErrors(),
-		states: make(chan *kube.State), changed: make(chan struct{}, 1),
+		clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)
 	a.conditions = admin.NewConditions(a.log)
-	a.admin = admin.NewServer(admin.Options{Version: o.Version, Log: a.log, Conditions: a.conditions, Shutdown: func() { a.shutdown() }})
+	a.admin = admin.NewServer(admin.Options{Version: o.Version, Log: a.log, Conditions: a.conditions, Shutdown: shutdown})
 	return a
 }
 
-// start makes the parts.
+// start creates the components and starts their goroutines.
 func (a *agent) start(ctx context.Context, cfg *config.Config) error {
-	s, err := build(cfg, new(kube.State), readMachine(cfg, machine{}))
+	s, err := settings.Build(cfg, new(kube.State), settings.ReadHost(cfg, settings.Host{}))
 	if err != nil {
 		return err
 	}
@@ -133,21 +139,19 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if a.forwarder, err = a.newForwarder(s); err != nil {
 		return err
 	}
-	if err := a.openCluster(ctx, cfg.Kubernetes, guarded(cfg)); err != nil {
+	if err := a.openCluster(ctx, cfg); err != nil {
 		return err
 	}
-	first := a.withFreshness(s.resolverSettings)
-	first.Forwarder = a.forwarder
-	if a.resolver, err = resolver.New(a.cache, first); err != nil {
+	if a.resolver, err = resolver.New(a.cache, a.resolverSettings(s, a.forwarder)); err != nil {
 		return err
 	}
 	a.resolver.Observe(a.admin.Observe)
-	a.server = server.New(a.resolver, serverConfig(cfg))
+	a.server = server.New(a.resolver, s.Server)
 	if err := a.openGuard(cfg); err != nil {
 		return err
 	}
 	if a.guard != nil {
-		a.tasks.Go(func() { _ = a.guard.Run(ctx) }) // nil, always
+		a.tasks.Go(func() { _ = a.guard.Run(ctx) }) // never fails
 	}
 	if a.watcher != nil {
 		a.tasks.Go(func() { a.watcher.Run(ctx) })
@@ -158,163 +162,100 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 		a.interceptDone = make(chan error, 1)
 		go func() { a.interceptDone <- a.interceptor.Run(ctx) }()
 	}
-	return a.update(ctx)
+	return a.reconcile(ctx)
 }
 
-// loop has everything follow what happens, until ctx ends.
+// loop handles events until ctx is canceled, and reconciles after each.
 func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
-	file := make(chan struct{}, 1)
+	fileChanged := make(trigger, 1)
 	if a.options.Path != "" {
-		a.tasks.Go(func() {
-			config.Watch(ctx, a.options.Path, func(error) {
-				select {
-				case file <- struct{}{}:
-				default: // it is read anyway
-				}
-			})
-		})
+		a.tasks.Go(func() { config.Watch(ctx, a.options.Path, func(error) { fileChanged.fire() }) })
 	}
-	tick := time.NewTimer(tickInterval) // no ticker: its ticks may follow at once on a pause of the process
+	poll := time.Tick(pollInterval)
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-file:
+		case <-fileChanged:
 			a.reload()
 		case <-hangup:
 			a.reload()
-		case s := <-a.states:
-			if err := a.takeCluster(s); err != nil {
+		case s := <-a.clusterUpdates:
+			if err := a.handleCluster(s); err != nil {
 				return err
 			}
-		case <-a.changed:
+		case <-a.wakeup:
 		case <-a.upstreamCheck.timer.C:
 			a.startUpstreamCheck(ctx)
 		case r := <-a.upstreamCheck.results:
 			a.handleCheckResult(r)
 		case flow := <-a.endpointErrors.events:
 			a.recordEndpointError(flow)
-			continue // there may be many, and pages can wait for the next tick
-		case <-tick.C:
-			tick.Reset(tickInterval)
-			a.takeFiles()
+			continue // frequent, and published at the next poll
+		case <-poll:
+			a.pollHost()
 			a.warnUnhealthyEndpoints()
 		}
-		if err := a.update(ctx); err != nil {
+		if err := a.reconcile(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-// update has all parts follow the cluster, the settings and the upstreams.
-func (a *agent) update(ctx context.Context) error {
+// reconcile passes the current state to the components that do not get it from apply.
+func (a *agent) reconcile(ctx context.Context) error {
 	if err := a.listen(ctx); err != nil {
 		return err
 	}
 	a.updateInterceptor()
 	a.publish()
-	// The reasons not to be ready go last: all parts follow now.
-	if a.noUpstream != nil {
-		a.upstreamCheck.notReady = "waiting: " + a.noUpstream.Error()
+	// Readiness comes last, so that it implies everything above.
+	if a.settings.NoUpstream != nil {
+		a.upstreamCheck.notReady = "waiting: " + a.settings.NoUpstream.Error()
 	}
-	if a.conditions.NotReady("upstream", a.upstreamCheck.notReady) && a.noUpstream != nil {
-		a.log.Info("waiting", "reason", a.noUpstream)
+	if a.conditions.NotReady("upstream", a.upstreamCheck.notReady) && a.settings.NoUpstream != nil {
+		a.log.Info("waiting", "reason", a.settings.NoUpstream)
 	}
-	a.tellWatches()
+	a.reportWatches()
 	return nil
 }
 
 // publish gives the admin server a snapshot of the agent.
 func (a *agent) publish() {
 	a.admin.Publish(&admin.State{
-		Config:  a.config,
+		Config:  a.settings.Config,
 		Reloads: a.reloads,
 
 		Resolver:  a.resolver,
-		Search:    a.resolverSettings.Search,
+		Search:    a.settings.Resolver.Search,
 		Server:    a.server,
 		Cache:     a.cache,
 		Forwarder: a.forwarder,
 		Listening: a.listening,
 
 		Interceptor:   a.interceptor,
-		Cilium:        a.machine.cilium,
-		CorefileFound: a.machine.coreDNS.found,
+		Cilium:        a.settings.Host.Cilium,
+		CorefileFound: a.settings.Host.HasCorefile(),
 
 		Guard:     a.guard,
-		Conntrack: a.kernel,
+		Conntrack: a.conntrack,
 
 		Watcher:          a.watcher,
-		Cluster:          a.cluster,
-		NodeName:         a.nodeName,
-		NodeNameMismatch: a.nodeInDoubt,
-		NodeAddrs:        a.machine.addrs,
+		Cluster:          a.settings.Cluster,
+		NodeName:         a.nodeName(),
+		NodeNameMismatch: a.nodeNameMismatch,
+		NodeAddrs:        a.settings.Host.Addrs,
 
-		Service:    a.service,
-		NoUpstream: a.noUpstream,
+		Service:    a.settings.Service,
+		NoUpstream: a.settings.NoUpstream,
 		Unhealthy:  a.endpointErrors.unhealthy(),
 	})
 }
 
-// wake has the loop look again.
-func (a *agent) wake() {
-	select {
-	case a.changed <- struct{}{}:
-	default: // it will
-	}
-}
-
-// receiveBuffers is the kernel memory of all UDP receive buffers together. It counts against
-// the pod's memory limit. A socket has no use for more than 4 MiB: 5,000 small datagrams, or
-// 25 ms of a reader's work.
-const (
-	receiveBuffers   = 16 << 20
-	maxReceiveBuffer = 4 << 20
-)
-
-func connLimits(cfg *config.Config) server.Limits {
-	return server.Limits{Conns: cfg.Limits.TCPConnections, ConnsPerClient: cfg.Limits.TCPConnectionsPerClient}
-}
-
-func serverConfig(cfg *config.Config) server.Config {
-	readers := min(runtime.GOMAXPROCS(0), 4) // four handle 600,000 queries a second
-	return server.Config{
-		Limits: connLimits(cfg), Readers: readers,
-		ReceiveBuffer: min(receiveBuffers/(readers*max(1, len(cfg.Listen))), maxReceiveBuffer),
-	}
-}
-
-// listen opens the configured addresses, once an upstream is known. Until then a closed port sends
-// clients to their next nameserver at once. With interception there are no sockets.
-func (a *agent) listen(ctx context.Context) error {
-	if a.config.Intercept.Mode != config.InterceptNone || a.noUpstream != nil || a.listening != nil {
-		return nil
-	}
-	var errs, skipped []error
-	for _, addr := range a.config.Listen {
-		bound, err := a.server.Listen(ctx, addr)
-		if errors.Is(err, unix.EAFNOSUPPORT) && addr.Addr() == netip.IPv6Unspecified() {
-			a.log.Warn("not served: this machine has no IPv6", "address", addr.String())
-			skipped = append(skipped, err)
-			continue
-		}
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		a.listening = append(a.listening, bound)
-		a.log.Info("serving", "address", bound.String())
-	}
-	if a.listening == nil {
-		errs = append(errs, skipped...)
-	}
-	return errors.Join(errs...)
-}
-
-// close answers what has been received, and ends all parts that there are.
+// close drains and stops the components. It also cleans up after a failed start.
 func (a *agent) close() error {
-	a.log.Info("leaving: answering what was received")
-	a.conditions.NotReady("leaving", "the process was told to end")
+	a.log.Info("shutting down")
+	a.conditions.NotReady("shutdown", "draining")
 	var errs []error
 	if a.interceptor != nil { // first: it needs the resolver to drain
 		errs = append(errs, <-a.interceptDone)
@@ -329,26 +270,6 @@ func (a *agent) close() error {
 		a.forwarder.Close()
 	}
 	a.admin.Purges.Flush()
-	a.log.Info("left")
+	a.log.Info("stopped")
 	return errors.Join(errs...)
-}
-
-// newLogger returns a logger to w whose level can be changed.
-func newLogger(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
-	level := new(slog.LevelVar)
-	level.Set(c.Level)
-	opts := &slog.HandlerOptions{Level: level}
-	if c.Format == config.LogText || c.Format == config.LogAuto && isTerminal(w) {
-		return slog.New(slog.NewTextHandler(w, opts)), level
-	}
-	return slog.New(slog.NewJSONHandler(w, opts)), level
-}
-
-func isTerminal(w io.Writer) bool {
-	f, ok := w.(*os.File)
-	if !ok {
-		return false
-	}
-	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS) //nolint:gosec // a file descriptor
-	return err == nil
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// parse returns the configuration that a file with the text gives.
+// parse parses a configuration file's text.
 func parse(t *testing.T, text string) *config.Config {
 	t.Helper()
 	cfg, err := config.Parse("", []byte(text), nil)
@@ -24,16 +24,15 @@ func parse(t *testing.T, text string) *config.Config {
 	return cfg
 }
 
-// started makes the parts of a process that does not listen; nothing but the test calls update from then on.
+// started returns an agent without sockets or an event loop.
 func started(t *testing.T, text string) *agent {
 	t.Helper()
 	cfg := parse(t, text)
 	cfg.Listen = nil
-	a := newAgent(Options{Log: io.Discard, Version: "test"}, cfg)
-	var ctx context.Context
-	ctx, a.shutdown = context.WithCancel(t.Context())
+	ctx, shutdown := context.WithCancel(t.Context())
+	a := newAgent(Options{Log: io.Discard, Version: "test"}, cfg, shutdown)
 	t.Cleanup(func() {
-		a.shutdown()
+		shutdown()
 		if err := a.close(); err != nil {
 			t.Error(err)
 		}
@@ -44,12 +43,12 @@ func started(t *testing.T, text string) *agent {
 	return a
 }
 
-// alone is a configuration without a cluster.
-const alone = "upstreams: [{servers: ['127.0.0.1:9']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n"
+// standalone is a configuration without a cluster.
+const standalone = "upstreams: [{servers: ['127.0.0.1:9']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n"
 
 func TestMetricsLint(t *testing.T) {
 	control := filepath.Join(t.TempDir(), "control.sock")
-	defer started(t, alone+"http: ''\ncontrol: "+control).admin.Start()()
+	defer started(t, standalone+"http: ''\ncontrol: "+control).admin.Start()()
 	var metrics string
 	eventually(t, "the control socket answers", func() bool {
 		metrics, _ = admin.Get(t.Context(), control, "/metrics")
@@ -60,12 +59,12 @@ func TestMetricsLint(t *testing.T) {
 	}
 }
 
-// eventually waits for what other goroutines bring about.
+// eventually polls until a condition holds.
 func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); !is(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }

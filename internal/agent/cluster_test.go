@@ -19,8 +19,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
-// following makes the parts of a process that follows the API server at a URL as node nod-1.
-func following(t *testing.T, url string) *agent {
+// startedWithAPI returns an agent that watches the API server at url.
+func startedWithAPI(t *testing.T, url string) *agent {
 	t.Helper()
 	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
 	text := "apiVersion: v1\nkind: Config\ncurrent-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\nclusters: [{name: c, cluster: {server: '" + url + "'}}]\nusers: [{name: u, user: {token: t}}]\n"
@@ -30,7 +30,7 @@ func following(t *testing.T, url string) *agent {
 	return started(t, fmt.Sprintf("upstreams: [{servers: ['127.0.0.1:9']}]\nintercept: {mode: none}\nkubernetes: {kubeconfig: %s, nodeName: nod-1}\nguard: {enabled: false}\n", kubeconfig))
 }
 
-// TestMissingPermission: it is a reason not to be ready, and names verb and resource.
+// A missing RBAC permission is a readiness reason that names the verb and the resource.
 func TestMissingPermission(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		verb, resource := "list", path.Base(r.URL.Path)
@@ -42,55 +42,54 @@ func TestMissingPermission(t *testing.T) {
 		fmt.Fprintf(w, `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Forbidden","code":403,"message":"%[2]s is forbidden: User \"system:serviceaccount:kube-system:dnsguard\" cannot %[1]s resource \"%[2]s\" in API group \"\""}`, verb, resource)
 	}))
 	defer api.Close()
-	a := following(t, api.URL)
-	reason := regexp.MustCompile(`^kubernetes: not read yet: (services|pods|namespaces)\b.* cannot (list|watch) resource "(services|pods|namespaces)"`)
+	a := startedWithAPI(t, api.URL)
+	reason := regexp.MustCompile(`^kubernetes: not synced: (services|pods|namespaces)\b.* cannot (list|watch) resource "(services|pods|namespaces)"`)
 	eventually(t, "the reason", func() bool {
-		a.tellWatches()
+		a.reportWatches()
 		reasons, _ := a.conditions.Get()
 		return slices.ContainsFunc(reasons, reason.MatchString)
 	})
 }
 
-// TestServiceDeleted: a DNS Service that is deleted keeps the addresses that the cluster told
-// last, whatever the environment says, until it has others. One that never was has none, or
-// the environment's.
+// A deleted DNS Service keeps its last ClusterIPs. The environment counts only if it
+// never existed.
 func TestServiceDeleted(t *testing.T) {
-	a := following(t, "https://127.0.0.1:1")
-	tell := func(what string, state *kube.State, want ...string) {
+	a := startedWithAPI(t, "https://127.0.0.1:1")
+	check := func(what string, state *kube.State, want ...string) {
 		t.Helper()
-		if err := a.useCluster(state); err != nil {
+		if err := a.applyCluster(state); err != nil {
 			t.Fatal(err)
 		}
 		var got []string
-		for _, ip := range a.service {
+		for _, ip := range a.settings.Service {
 			got = append(got, ip.String())
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("%s: %q, want %q", what, got, want)
 		}
 	}
-	there := func(texts ...string) *kube.State {
+	present := func(texts ...string) *kube.State {
 		s := &kube.State{DNS: new(kube.DNSService)}
 		for _, text := range texts {
 			s.DNS.ClusterIPs = append(s.DNS.ClusterIPs, netip.MustParseAddr(text))
 		}
 		return s
 	}
-	gone := there()
+	gone := present()
 	gone.Missing = []kube.Name{{Namespace: "kube-system", Name: "kube-dns"}}
-	tell("never there", gone)
+	check("never there", gone)
 	t.Setenv("KUBE_DNS_SERVICE_HOST", "10.96.0.10")
-	tell("never there, with a variable", gone, "10.96.0.10")
+	check("never there, with a variable", gone, "10.96.0.10")
 	for _, addrs := range [][]string{{"10.96.0.99", "fd00::99"}, {"10.96.0.7"}} {
-		tell("there", there(addrs...), addrs...)
-		tell("deleted", gone, addrs...)
-		tell("still deleted", gone, addrs...)
+		check("there", present(addrs...), addrs...)
+		check("deleted", gone, addrs...)
+		check("still deleted", gone, addrs...)
 	}
 }
 
-// TestNodeProblem: pods that are not this node's are told from its own.
+// A missing or wrong node name is detected.
 func TestNodeProblem(t *testing.T) {
-	machine := []netip.Addr{netip.MustParseAddr("192.0.2.7"), netip.MustParseAddr("2001:db8::7")}
+	local := []netip.Addr{netip.MustParseAddr("192.0.2.7"), netip.MustParseAddr("2001:db8::7")}
 	pods := func(texts ...string) map[netip.Addr]kube.Client {
 		m := map[netip.Addr]kube.Client{}
 		for _, text := range texts {
@@ -102,14 +101,14 @@ func TestNodeProblem(t *testing.T) {
 		node string
 		pods map[netip.Addr]kube.Client
 		own  []netip.Addr
-		want string // a part; empty: no problem
+		want string // a substring, or empty for no problem
 	}{
-		"no name":                   {"", nil, nil, "kubernetes.nodeName and $NODE_NAME are empty"},
-		"no pod":                    {"nod-1", pods(), machine, `no pod is on node "nod-1"`},
-		"another node's":            {"nod-1", pods("10.0.1.2", "192.0.2.8"), machine, "has an address of this machine"},
-		"its own":                   {"nod-1", pods("10.0.1.2", "192.0.2.7"), machine, ""},
-		"its own, by IPv6":          {"nod-1", pods("2001:db8::7"), machine, ""},
-		"no address of the machine": {"nod-1", pods("10.0.1.2"), nil, ""},
+		"no name":                 {"", nil, nil, "kubernetes.nodeName and $NODE_NAME are empty"},
+		"no pod":                  {"nod-1", pods(), local, `no pod is on node "nod-1"`},
+		"another node's":          {"nod-1", pods("10.0.1.2", "192.0.2.8"), local, "has an address of this host"},
+		"its own":                 {"nod-1", pods("10.0.1.2", "192.0.2.7"), local, ""},
+		"its own, by IPv6":        {"nod-1", pods("2001:db8::7"), local, ""},
+		"local addresses unknown": {"nod-1", pods("10.0.1.2"), nil, ""},
 	} {
 		got := nodeProblem(tt.node, tt.pods, tt.own)
 		if tt.want == "" && got != "" || !strings.Contains(got, tt.want) {
@@ -118,10 +117,10 @@ func TestNodeProblem(t *testing.T) {
 	}
 }
 
-// TestUnreadWatches: what cannot be read hides nothing else that cannot.
-func TestUnreadWatches(t *testing.T) {
+// One failing watch must not hide another.
+func TestUnsyncedWatches(t *testing.T) {
 	forbidden := errors.New("services is forbidden")
-	got := unreadWatches(kube.Stats{Watches: []kube.WatchStats{
+	got := unsyncedWatches(kube.Stats{Watches: []kube.WatchStats{
 		{Name: "services a/b", Err: forbidden},
 		{Name: "services c/d", Synced: true, Err: forbidden},
 		{Name: "endpointslices a/b"},

@@ -1,37 +1,18 @@
-// Package agent is the running dnsguard: it makes all parts from the configuration, has
-// them follow the cluster, and tells what they do. It alone logs and has metrics.
+// Package agent wires the daemon together. It creates the components and keeps them in step with
+// the configuration, the cluster and the host. It is not on the query path.
 //
-//	configuration file ──► config.Config ─┐
-//	                                      ├─► build ──► settings ──► resolver, upstream,
-//	API server ──► kube.State ────────────┘                          tap, fallback
+//	reload, cluster update, host change
+//	    └─► settings.Build ──► apply ──► resolver, forwarder
+//	any event
+//	    └─► reconcile ──► interceptor or sockets, admin server, readiness
 //
-//	agent.go      Run: the order of the start, the loop, the order of the end
-//	settings.go   what a configuration and a state of the cluster decide; pure
-//	machine.go    what this machine tells: environment, resolv.conf, interfaces
-//	reload.go     how other settings come into use, and what waits for a restart
-//	forget.go     which cached names new settings make doubtful
-//	forwarder.go  the upstreams: who is asked, and whether one has answered
-//	intercept.go  the tap and the fallback's table
-//	cluster.go    the watches, and what is wrong with them
-//	guard.go      the guard, its log, and the node's flows
-//	endpoints.go  DNS pods that fail queries or leave the Service
-//
-// A new configuration and a new state of the cluster take the same way. build makes settings of
-// both; useSettings gives them to resolver and upstreams; update, which ends each turn of the
-// loop, has tap and fallback follow.
-//
-// # Where things go
-//
-//	a rule for answers or their TTLs   resolverSettings in settings.go hands it to the resolver
-//	a metric                           metrics.go, from the Stats of the part that counts
-//	a reason to answer no pod          notIntercepted in settings.go
-//	a reason to leave a client alone   tapSettings.Exclude, in build
-//	a reason not to be ready           conditions.NotReady, where it is found out
+// Start with agent.go, which has startup, the event loop and shutdown. What the settings should be is
+// decided in package settings, and what operators see in package admin.
 //
 // # Invariants
 //
-//   - One goroutine, the loop of [Run], changes what this package knows. What takes long
-//     is done by others, whose results come back to it. Pages read a copy (state).
-//   - A configuration that is wrong, or that cannot be had, changes nothing.
-//   - No query is taken before an upstream has answered.
+//   - Only the event loop modifies the agent, and it never waits for the network. HTTP handlers
+//     read a snapshot.
+//   - New settings are applied completely or not at all.
+//   - Nothing is intercepted before an upstream has responded.
 package agent

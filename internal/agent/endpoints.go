@@ -9,7 +9,6 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -58,8 +57,8 @@ func (a *agent) recordEndpointError(flow upstream.EndpointError) {
 	}
 	e.sampled = time.Now()
 	pod := "an endpoint of " + flow.Server.String()
-	if a.kernel != nil {
-		if f, err := a.kernel.Lookup(flow.Local, flow.Server); err == nil {
+	if a.conntrack != nil {
+		if f, err := a.conntrack.Lookup(flow.Local, flow.Server); err == nil {
 			pod = a.admin.EndpointName(f.Reply.Src)
 		}
 	}
@@ -73,14 +72,4 @@ func (a *agent) warnUnhealthyEndpoints() {
 	}
 	slices.Sort(problems)
 	a.conditions.Warn("dns pods", strings.Join(problems, "; "))
-}
-
-// endpointRemoved reports whether an endpoint that received new flows in old no longer does in next.
-func endpointRemoved(old, next *kube.DNSService) bool {
-	if old == nil || next == nil {
-		return false
-	}
-	return slices.ContainsFunc(old.Endpoints, func(e kube.Endpoint) bool {
-		return e.Serving && !e.Terminating && !slices.Contains(next.Endpoints, e)
-	})
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// A cache in front of one server, on a loopback address, for a moment.
+// Run a cache for one upstream on a loopback address.
 func ExampleRun() {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	defer cancel()

@@ -14,6 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/settings"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
@@ -26,11 +27,11 @@ func upstreamDialer(cfg *config.Config) *net.Dialer {
 	return &net.Dialer{Control: iptables.Exempt}
 }
 
-func (a *agent) newForwarder(s *settings) (*upstream.Forwarder, error) {
-	u := s.upstreamConfig
-	u.Control = upstreamDialer(s.config).Control
+func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) {
+	u := s.Upstream
+	u.Control = upstreamDialer(s.Config).Control
 	u.OnHealth = func(h upstream.HealthChange) {
-		a.wake()
+		a.wakeup.fire()
 		switch upstream.Unhealthy {
 		case h.To:
 			a.log.Warn("upstream is unhealthy", "server", h.Server, "transport", h.Transport.String())
@@ -89,7 +90,7 @@ func newUpstreamCheck() upstreamCheck {
 
 // startUpstreamCheck runs the check in the background.
 func (a *agent) startUpstreamCheck(ctx context.Context) {
-	if a.noUpstream != nil {
+	if a.settings.NoUpstream != nil {
 		return // the timer is reset once the Service's address is known
 	}
 	a.upstreamCheck.timer.Reset(routineCheckInterval)
@@ -102,8 +103,8 @@ func (a *agent) startUpstreamCheck(ctx context.Context) {
 	}
 	a.tasks.Go(func() {
 		zone := "."
-		if usesService(s.config) {
-			zone = s.config.ClusterDomain
+		if settings.UsesService(s.Config) {
+			zone = s.Config.ClusterDomain
 			f.CheckService()
 		}
 		resp, err := f.Exchange(ctx, soaQuery(zone))
@@ -155,18 +156,18 @@ func domainProblem(domain string, rcode int) string {
 
 // stubZoneProblem names the zones that their configured servers know and the DNS Service does not.
 // It returns an error if it found none but could not check them all.
-func stubZoneProblem(ctx context.Context, s *settings, f *upstream.Forwarder) (string, error) {
+func stubZoneProblem(ctx context.Context, s *settings.Settings, f *upstream.Forwarder) (string, error) {
 	var missing []string
 	var lastErr error
-	for _, r := range s.upstreamConfig.Routes {
+	for _, r := range s.Upstream.Routes {
 		for _, zone := range r.Zones {
 			q := soaQuery(zone)
-			if zone == "." || len(s.service) == 0 || f.ViaService(q.Name) {
+			if zone == "." || len(s.Service) == 0 || f.ViaService(q.Name) {
 				continue
 			}
-			prober := probe.Prober{Zone: q.Name, Dial: upstreamDialer(s.config).DialContext}
+			prober := probe.Prober{Zone: q.Name, Dial: upstreamDialer(s.Config).DialContext}
 			probing, cancel := context.WithTimeout(ctx, stubProbeTimeout)
-			rcode, err := prober.Probe(probing, "udp", netip.AddrPortFrom(s.service[0], dnsPort))
+			rcode, err := prober.Probe(probing, "udp", netip.AddrPortFrom(s.Service[0], 53))
 			cancel()
 			if err == nil && zoneUnknown(int(rcode)) {
 				var resp upstream.Response

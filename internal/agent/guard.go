@@ -10,20 +10,12 @@ import (
 	"github.com/dnsguard/dnsguard/internal/probe"
 )
 
-// guarded returns the Services that a configuration has guarded.
-func guarded(cfg *config.Config) []config.ServiceName {
-	if !cfg.Guard.Enabled {
-		return nil
-	}
-	return cfg.Guard.Services
-}
-
-// openGuard makes the guard, if the configuration wants one.
+// openGuard creates the conntrack guard if it is enabled.
 func (a *agent) openGuard(cfg *config.Config) (err error) {
 	if !cfg.Guard.Enabled {
 		return nil
 	}
-	if a.kernel, err = ctnetlink.Open(0); err != nil {
+	if a.conntrack, err = ctnetlink.Open(0); err != nil {
 		return fmt.Errorf("guard: %w; without the capability NET_ADMIN or conntrack, set guard.enabled to false", err)
 	}
 	zone, err := dnswire.ParseName(cfg.ClusterDomain)
@@ -31,13 +23,13 @@ func (a *agent) openGuard(cfg *config.Config) (err error) {
 		return err
 	}
 	c := ctguard.Config{
-		Table: a.kernel, Events: a.kernel, Host: a.kernel, Prober: probe.Prober{Zone: zone},
+		Table: a.conntrack, Events: a.conntrack, Host: a.conntrack, Prober: probe.Prober{Zone: zone},
 		Resync: cfg.Guard.Resync, DryRun: cfg.Guard.DryRun,
 		OnPurge: a.admin.Purges.Record, OnError: a.admin.Purges.RecordError,
 		OnState: func(s ctguard.State) { a.log.Info("guard", "state", s.String(), "message", s.Message()) },
 	}
 	if cfg.Intercept.Mode != config.InterceptNone {
-		c.Zones = []uint16{cfg.Intercept.Zone, cfg.Intercept.Zone + 1} // the fallback's flows
+		c.Zones = []uint16{cfg.Intercept.Zone, cfg.Intercept.Zone + 1} // flows of the link-local fallback rules
 	}
 	a.guard, err = ctguard.New(c)
 	return err

@@ -2,118 +2,122 @@ package agent
 
 import (
 	"fmt"
-	"net/netip"
 	"reflect"
 	"strings"
 
 	"github.com/dnsguard/dnsguard/internal/config"
-	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/internal/settings"
+	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// reload takes over the configuration as it is now, or keeps the old one and says why.
-//
-// The process stays ready, whatever is wrong: it answers as before, and the DaemonSet controller replaces all
-// pods that are not ready at once, on every node.
+// reload applies the current configuration file, or keeps the old configuration and
+// warns.¶A bad configuration does not affect readiness. It reaches all nodes at once,
+// and a DaemonSet rollout replaces unready pods without regard to maxUnavailable.
 func (a *agent) reload() {
 	cfg, err := a.options.Load()
 	if err == nil {
-		err = Check(cfg) // also what waits for a restart, which would fail on all nodes
+		err = settings.Check(cfg) // even if it needs a restart, which would then fail on every node
 	}
 	var keys []string
 	if err == nil {
-		keys = keysOfRestart(a.config, cfg)
-		if len(keys) == 0 && cfg.Hash() != a.config.Hash() {
-			err = a.useConfig(cfg)
+		keys = settings.RestartKeys(a.settings.Config, cfg)
+		if len(keys) == 0 && cfg.Hash() != a.settings.Config.Hash() {
+			err = a.applyConfig(cfg)
 		}
 	}
-	refused, waits := "", ""
+	warning := ""
 	switch {
 	case err != nil:
-		refused = "the latest configuration was refused, an older one is in use: " + strings.ReplaceAll(err.Error(), "\n", "; ")
-		if a.reloads.Err == nil || a.reloads.Err.Error() != err.Error() { // takeFiles tries it again and again
+		warning = "the latest configuration was rejected, the previous one is still in use: " + strings.ReplaceAll(err.Error(), "\n", "; ")
+		if a.reloads.Err == nil || a.reloads.Err.Error() != err.Error() { // pollHost retries; count each error once
 			a.reloads.Failed++
-			a.log.Error("configuration refused, the old one stays in use", "error", strings.Split(err.Error(), "\n"))
+			a.log.Error("configuration rejected, keeping the previous one", "error", strings.Split(err.Error(), "\n"))
 		}
 	case len(keys) > 0:
-		waits = "the latest configuration waits, an older one is in use: these keys change only with a restart: " + strings.Join(keys, ", ")
+		warning = "the latest configuration is not applied yet: these keys change only with a restart: " + strings.Join(keys, ", ")
 	}
 	a.reloads.Err, a.reloads.RestartKeys = err, keys
-	a.conditions.Warn("config", refused+waits)
+	a.conditions.Warn("config", warning)
 }
 
-// Check returns an error if no process can start with a configuration, whatever the machine and
-// the cluster tell it.
-func Check(cfg *config.Config) error {
-	// Files of nameservers are the machine's: each is taken to have one (RFC 5737).
-	m := machine{nameservers: map[string][]netip.AddrPort{}}
-	for _, u := range cfg.Upstreams {
-		for _, s := range u.Servers {
-			if s.File != "" {
-				m.nameservers[s.File] = []netip.AddrPort{netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, 1}), dnsPort)}
-			}
-		}
-	}
-	_, err := build(cfg, new(kube.State), m)
-	return err
-}
-
-// useConfig has all parts follow another configuration, or changes nothing.
-func (a *agent) useConfig(cfg *config.Config) error {
-	next, err := build(cfg, a.cluster, readMachine(cfg, a.machine))
+// applyConfig rebuilds the settings for a new configuration.
+func (a *agent) applyConfig(cfg *config.Config) error {
+	next, err := settings.Build(cfg, a.settings.Cluster, settings.ReadHost(cfg, a.settings.Host))
 	if err != nil {
 		return err
 	}
-	if err := a.useSettings(next); err != nil {
+	if err := a.apply(next); err != nil {
 		return err
 	}
 	a.level.Set(cfg.Log.Level)
 	a.reloads.Succeeded++
-	a.log.Info("configuration in use", "hash", cfg.Hash())
+	a.log.Info("configuration reloaded", "hash", cfg.Hash())
 	return nil
 }
 
-// useSettings has the resolver answer by other settings, or changes nothing if there is an error.
-// Questions under way end with the upstreams that they began with.
-func (a *agent) useSettings(next *settings) error {
-	if next.noUpstream != nil && a.noUpstream == nil {
-		return fmt.Errorf("upstreams: %w", next.noUpstream)
+// pollHost applies changes to resolv.conf, the Corefile or the CNI. It also retries a rejected
+// configuration, which may have failed only because a resolv.conf was still empty.
+func (a *agent) pollHost() {
+	if a.reloads.Err != nil {
+		a.reload()
+	}
+	host := settings.ReadHost(a.settings.Config, a.settings.Host)
+	if host.Equal(a.settings.Host) {
+		a.conditions.Warn("host", "")
+		return
+	}
+	next, err := settings.Build(a.settings.Config, a.settings.Cluster, host)
+	if err == nil {
+		err = a.apply(next)
+	}
+	a.conditions.WarnIf(err != nil, "host", fmt.Sprint("cannot apply a change on this node: ", err))
+	if err == nil {
+		a.log.Info("applied a change to resolv.conf, the Corefile or the CNI")
+	}
+}
+
+// apply switches to new settings and invalidates the cache entries that they affect. On
+// error nothing changes. Queries in flight finish on the old forwarder.
+func (a *agent) apply(next *settings.Settings) error {
+	if next.NoUpstream != nil && a.settings.NoUpstream == nil {
+		return fmt.Errorf("upstreams: %w", next.NoUpstream)
 	}
 	old, before, forwarder := a.settings, a.forwarder, a.forwarder
-	if !reflect.DeepEqual(old.upstreamConfig, next.upstreamConfig) {
+	if !reflect.DeepEqual(old.Upstream, next.Upstream) {
 		var err error
 		if forwarder, err = a.newForwarder(next); err != nil {
 			return err
 		}
 	}
-	r := a.withFreshness(next.resolverSettings)
-	r.Forwarder = forwarder
-	if err := a.resolver.Use(r); err != nil {
+	if err := a.resolver.Use(a.resolverSettings(next, forwarder)); err != nil {
 		return err
 	}
-	a.server.SetLimits(connLimits(next.config))
+	a.server.SetLimits(next.Server.Limits)
 	a.settings, a.forwarder = next, forwarder
-	if old.config.AAAA != next.config.AAAA {
-		a.resolver.Invalidate(outside(next.config.ClusterDomain))
+	if old.Config.AAAA != next.Config.AAAA {
+		a.resolver.Invalidate(settings.ExternalNames(next.Config.ClusterDomain))
 	}
 	if forwarder == before {
-		if endpointRemoved(old.cluster.DNS, next.cluster.DNS) {
+		if settings.EndpointRemoved(old.Cluster.DNS, next.Cluster.DNS) {
 			forwarder.EndpointRemoved()
 		}
 		return nil
 	}
 	a.upstreamCheck.timer.Reset(0)
 	before.Close()
-	a.resolver.Invalidate(movedNames(old.upstreamConfig, next.upstreamConfig))
+	a.resolver.Invalidate(settings.MovedNames(old.Upstream, next.Upstream))
 	return nil
 }
 
-// keysOfRestart names the keys in which the configurations differ and that a running
-// process does not change.
-func keysOfRestart(old, next *config.Config) []string {
-	like := *old
-	like.Upstreams, like.Timeouts, like.Budget = next.Upstreams, next.Timeouts, next.Budget
-	like.Cache.Zones, like.Cache.Prefetch = next.Cache.Zones, next.Cache.Prefetch
-	like.Search, like.AAAA, like.Limits = next.Search, next.AAAA, next.Limits
-	like.Intercept.Exclude, like.Log.Level = next.Intercept.Exclude, next.Log.Level
-	return like.Differences(next)
+// resolverSettings completes s.Resolver with the forwarder and the Service watch.
+func (a *agent) resolverSettings(s *settings.Settings, f *upstream.Forwarder) resolver.Settings {
+	r := s.Resolver
+	r.Forwarder = f
+	if tracker, configured := a.freshness, r.CachePolicy.TTL; tracker != nil {
+		r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy { return tracker.Limit(name, configured(name)) }
+		r.IsExternalName = tracker.IsExternalName
+	}
+	return r
 }

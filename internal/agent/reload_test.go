@@ -5,10 +5,10 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/config"
@@ -16,50 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// TestKeysOfRestart: what a reload changes, and the names of all others.
-func TestKeysOfRestart(t *testing.T) {
-	for name, tt := range map[string]struct {
-		text string
-		want []string
-	}{
-		"nothing": {"", nil},
-		"what a reload changes": {
-			`
-upstreams: [{servers: [192.0.2.1]}]
-timeouts: {total: 1600ms}
-budget: {retry: 5}
-cache: {prefetch: false, zones: {".": {positive: 1s}}}
-search: {lookahead: false}
-aaaa: nodata
-limits: {inFlight: 4000}
-intercept: {exclude: [10.0.0.0/8]}
-log: {level: debug}
-`, nil,
-		},
-		"what it does not": {
-			`
-listen: [169.254.20.11]
-control: /run/a.sock
-http: ""
-clusterDomain: k8s.example
-kubernetes: {dnsService: dns/coredns}
-intercept: {mode: link-local, zone: 7}
-cache: {size: 8Mi, prefetch: false}
-guard: {dryRun: true}
-log: {format: json}
-`, []string{"listen", "control", "http", "clusterDomain", "kubernetes.dnsService", "intercept.mode", "intercept.zone", "cache.size", "guard.services", "guard.dryRun", "log.format"},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			if diff := cmp.Diff(tt.want, keysOfRestart(parse(t, ""), parse(t, tt.text))); diff != "" {
-				t.Error(diff)
-			}
-		})
-	}
-}
-
-// TestReloadWhileDown: that nobody answers is not forgotten with the upstreams' settings. The tap
-// would end the proofs of all clients, who live on what is known.
+// A reload during an outage must not make the DNS Service look healthy.
 func TestReloadWhileDown(t *testing.T) {
 	t.Setenv("KUBE_DNS_SERVICE_HOST", "127.99.99.99")
 	const text = "kubernetes: {source: file, file: /none}\nintercept: {mode: none}\nguard: {enabled: false}\n"
@@ -72,16 +29,15 @@ func TestReloadWhileDown(t *testing.T) {
 	next := parse(t, text+"timeouts: {total: 1600ms}\n")
 	next.Listen = nil
 	before := a.forwarder
-	if err := a.useConfig(next); err != nil || a.forwarder == before {
+	if err := a.applyConfig(next); err != nil || a.forwarder == before {
 		t.Fatalf("no new forwarder: %v", err)
 	}
 	if !a.serviceDown() {
-		t.Error("the Service is believed to answer")
+		t.Error("the Service is considered healthy")
 	}
 }
 
-// TestReloadAAAA: what was answered by another setting of aaaa is not answered any more, and names of
-// the cluster stay cached.
+// Changing aaaa invalidates external names and keeps cluster names cached.
 func TestReloadAAAA(t *testing.T) {
 	conn, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")
 	if err != nil {
@@ -106,7 +62,7 @@ func TestReloadAAAA(t *testing.T) {
 	for i, tt := range []struct{ aaaa, outside string }{{"pass", "data"}, {"nodata", "NODATA"}, {"pass", "data"}} {
 		next := parse(t, text+"aaaa: "+tt.aaaa+"\n")
 		next.Listen = nil
-		if err := a.useConfig(next); err != nil {
+		if err := a.applyConfig(next); err != nil {
 			t.Fatal(err)
 		}
 		for name, want := range map[string]resolver.ExplainedState{
@@ -124,46 +80,38 @@ func TestReloadAAAA(t *testing.T) {
 	}
 }
 
-// TestReloadRefuses: a configuration that waits for a restart, and with which no process would
-// start, is refused at once.
+// A configuration that would fail at the next restart is rejected immediately.
 func TestReloadRefuses(t *testing.T) {
-	a := started(t, alone)
+	a := started(t, standalone)
 	a.options.Load = func() (*config.Config, error) {
 		return parse(t, "intercept: {mode: cluster-ip}\nlisten: [169.254.20.10, 169.254.20.11]\n"), nil
 	}
 	a.reload()
-	if _, warnings := a.conditions.Get(); !strings.Contains(strings.Join(warnings, "\n"), "refused, an older one is in use: listen: 169.254.20.10 and 169.254.20.11") {
+	if _, warnings := a.conditions.Get(); !strings.Contains(strings.Join(warnings, "\n"), "rejected, the previous one is still in use: listen: 169.254.20.10 and 169.254.20.11") {
 		t.Errorf("warnings %q", warnings)
 	}
 }
 
-// TestReloadTriesAgain: a configuration that is right, and refused for a reason that passes, is in use
-// later. It counts as refused once.
+// A configuration that is rejected for a transient reason is applied later, and counts
+// as one failure.
 func TestReloadTriesAgain(t *testing.T) {
-	a := started(t, alone)
-	file := writeFile(t, "")
+	a := started(t, standalone)
+	file := filepath.Join(t.TempDir(), "resolv.conf")
 	a.options.Load = func() (*config.Config, error) {
-		cfg := parse(t, strings.Replace(alone, "127.0.0.1:9", file, 1))
+		cfg := parse(t, strings.Replace(standalone, "127.0.0.1:9", file, 1))
 		cfg.Listen = nil
 		return cfg, nil
 	}
 	a.reload()
-	a.takeFiles()
+	a.pollHost()
 	if _, warnings := a.conditions.Get(); a.reloads.Failed != 1 || !strings.Contains(strings.Join(warnings, "\n"), "no nameservers in "+file) {
 		t.Errorf("%d refusals, warnings %q", a.reloads.Failed, warnings)
 	}
 	if err := os.WriteFile(file, []byte("nameserver 192.0.2.1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a.takeFiles()
+	a.pollHost()
 	if _, warnings := a.conditions.Get(); a.reloads.Succeeded != 1 || strings.Contains(strings.Join(warnings, "\n"), "config") {
 		t.Errorf("%d reloads, warnings %q", a.reloads.Succeeded, warnings)
-	}
-}
-
-// TestCheckFile: whether a file has nameservers is no matter of the configuration.
-func TestCheckFile(t *testing.T) {
-	if err := Check(parse(t, "upstreams: [{servers: [/run/another/machine/resolv.conf]}]\n")); err != nil {
-		t.Error(err)
 	}
 }

@@ -1,4 +1,4 @@
-package agent
+package settings
 
 import (
 	"os"
@@ -13,7 +13,7 @@ import (
 func TestBypassReason(t *testing.T) {
 	const autopath = ". {\nautopath @kubernetes\n}"
 	for name, tt := range map[string]struct {
-		node                       machine
+		node                       Host
 		corefile, annotation, want string
 	}{
 		"no Corefile":         {},
@@ -22,10 +22,10 @@ func TestBypassReason(t *testing.T) {
 		"autopath":            {corefile: autopath, want: "Corefile:2: plugin autopath"},
 		"autopath overridden": {corefile: autopath, annotation: "true"},
 		"malformed Corefile":  {corefile: "\n. {", want: "Corefile:2: block is not closed"},
-		"Antrea and autopath": {node: machine{antrea: true}, corefile: autopath, want: "DNS responses; Corefile:2"},
-		"Antrea overridden":   {node: machine{antrea: true}, annotation: "true"},
-		"Cilium":              {node: machine{cilium: true}, want: "does not cache under Cilium"},
-		"Cilium overridden":   {node: machine{cilium: true}, annotation: "true", want: "is ignored"},
+		"Antrea and autopath": {node: Host{antrea: true}, corefile: autopath, want: "DNS responses; Corefile:2"},
+		"Antrea overridden":   {node: Host{antrea: true}, annotation: "true"},
+		"Cilium":              {node: Host{Cilium: true}, want: "does not cache under Cilium"},
+		"Cilium overridden":   {node: Host{Cilium: true}, annotation: "true", want: "is ignored"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -1,4 +1,4 @@
-package agent
+package settings
 
 import (
 	"fmt"
@@ -40,7 +40,7 @@ func readCoreDNS(dir string) coreDNS {
 }
 
 // notIntercepted returns why all queries must bypass dnsguard, or "" if they need not.
-func notIntercepted(cfg *config.Config, cluster *kube.State, m machine) string {
+func notIntercepted(cfg *config.Config, cluster *kube.State, h Host) string {
 	service, annotation := cfg.Kubernetes.DNSService, ""
 	if cluster.DNS != nil {
 		annotation = cluster.DNS.Intercept
@@ -49,19 +49,19 @@ func notIntercepted(cfg *config.Config, cluster *kube.State, m machine) string {
 	switch {
 	case annotation == "false":
 		return fmt.Sprintf(`the Service %v has the annotation dnsguard.io/intercept: "false"`, service)
-	case m.cilium && annotation == "true":
+	case h.Cilium && annotation == "true":
 		return fmt.Sprintf(`%s; the annotation dnsguard.io/intercept: "true" on the Service %v is ignored, remove it`, cilium, service)
-	case m.cilium:
+	case h.Cilium:
 		return cilium
 	case annotation == "true":
 		return ""
 	}
 	var reasons []string
-	if m.antrea {
+	if h.antrea {
 		reasons = append(reasons, "Antrea's FQDN policies must see DNS responses")
 	}
-	if m.coreDNS.uncacheable != "" {
-		reasons = append(reasons, m.coreDNS.uncacheable)
+	if h.coreDNS.uncacheable != "" {
+		reasons = append(reasons, h.coreDNS.uncacheable)
 	}
 	if len(reasons) == 0 {
 		return ""

@@ -1,4 +1,4 @@
-package agent
+package settings
 
 import (
 	"errors"
@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
@@ -15,23 +14,19 @@ import (
 	"github.com/dnsguard/dnsguard/iptables"
 )
 
-// clusterWait is how long a new process delays interception for the first list from the API
-// server, which may contain annotations that opt out.
-const clusterWait = 10 * time.Second
-
 // interceptSettings returns what the configuration, the cluster and the host determine.
-func interceptSettings(s *settings) intercept.Settings {
-	cfg, dns := s.config, s.cluster.DNS
+func interceptSettings(s *Settings) intercept.Settings {
+	cfg, dns := s.Config, s.Cluster.DNS
 	if dns == nil {
 		dns = new(kube.DNSService)
 	}
 	out := intercept.Settings{
 		// The environment has the ClusterIP of one family only, so existing rules may know more.
-		Rules:            iptables.Config{ClusterIPs: s.service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
+		Rules:            iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
 		ClusterIP:        cfg.Intercept.Mode == config.InterceptClusterIP,
 		Exclude:          slices.Clone(cfg.Intercept.Exclude),
 		ReinjectRefused:  dns.Intercept == "true",
-		RulesOnly:        s.machine.cilium,
+		RulesOnly:        s.Host.Cilium,
 		CheckAccess:      cfg.Intercept.Access.Check,
 		Lease:            cfg.Intercept.Access.Lease,
 		Identities:       map[netip.Addr]string{},
@@ -39,15 +34,15 @@ func interceptSettings(s *settings) intercept.Settings {
 	}
 	listener := cfg.Intercept.Listener
 	out.Rules.Listener = iptables.Listener{Port: listener.Port, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout}
-	out.Aliases4, out.Aliases6, out.Limits = listener.AliasesIPv4, listener.AliasesIPv6, connLimits(cfg)
-	for _, route := range s.upstreamConfig.Routes {
+	out.Aliases4, out.Aliases6, out.Limits = listener.AliasesIPv4, listener.AliasesIPv6, s.Server.Limits
+	for _, route := range s.Upstream.Routes {
 		for _, server := range route.Servers {
 			out.Upstreams = append(out.Upstreams, server.Addr.Addr())
 		}
 	}
 	out.ClusterDomain, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config
-	if s.notIntercepted != "" {
-		out.Off = errors.New(s.notIntercepted)
+	if reason := notIntercepted(cfg, s.Cluster, s.Host); reason != "" {
+		out.Off = errors.New(reason)
 	}
 	for _, addr := range cfg.Listen {
 		out.Rules.Addresses = append(out.Rules.Addresses, addr.Addr())
@@ -58,8 +53,8 @@ func interceptSettings(s *settings) intercept.Settings {
 		}
 	}
 	// Sorted, so that unchanged settings compare equal.
-	for _, addr := range slices.SortedFunc(maps.Keys(s.cluster.Clients), netip.Addr.Compare) {
-		client := s.cluster.Clients[addr]
+	for _, addr := range slices.SortedFunc(maps.Keys(s.Cluster.Clients), netip.Addr.Compare) {
+		client := s.Cluster.Clients[addr]
 		if client.Excluded {
 			out.Exclude = append(out.Exclude, netip.PrefixFrom(addr, addr.BitLen()))
 		}
@@ -74,39 +69,20 @@ func interceptSettings(s *settings) intercept.Settings {
 	return out
 }
 
-// updateInterceptor passes on the settings together with the state of the upstream and the watches.
-func (a *agent) updateInterceptor() {
-	if a.interceptor == nil {
-		return
-	}
-	s := a.interceptSettings
-	a.down = a.serviceDown()
-	s.UpstreamUnusable = a.down
-	switch {
-	case len(a.service) == 0:
-		s.Waiting = fmt.Errorf("waiting: %w", a.noService)
-	case a.upstreamCheck.notReady != "":
-		s.Waiting = errors.New("waiting for the first upstream response")
-	case a.watcher != nil && (a.cluster.DNS == nil || !a.watcher.Stats().Synced) && time.Since(a.started) < clusterWait:
-		s.Waiting = errors.New("waiting for the API server")
-	}
-	a.interceptor.Update(s, a.forwarder.CheckService)
-}
-
 // Rules returns the netfilter rules in nft syntax, based only on cfg and the environment.
 func Rules(cfg *config.Config) (string, error) {
 	if cfg.Intercept.Mode == config.InterceptNone {
 		return "", errors.New("intercept.mode is none, which installs no rules; set it to link-local or cluster-ip")
 	}
-	s, err := build(cfg, new(kube.State), readMachine(cfg, machine{}))
+	s, err := Build(cfg, new(kube.State), ReadHost(cfg, Host{}))
 	if err != nil {
 		return "", err
 	}
-	if len(s.service) == 0 {
+	if len(s.Service) == 0 {
 		return "", fmt.Errorf("the address of the Service %v is not known; run: %s=ADDRESS dnsguard rules", cfg.Kubernetes.DNSService, serviceVariable(cfg.Kubernetes.DNSService))
 	}
 	return fmt.Sprintf(`# dnsguard intercepts port 53 of %v.
 # The first table outlives the process and sends link-local queries to kube-dns.
 # The second redirects to the listener. Rules for this node's interfaces are omitted.
-%s`, s.interceptSettings.Servers(), s.interceptSettings.Ruleset()), nil
+%s`, s.Intercept.Servers(), s.Intercept.Ruleset()), nil
 }

@@ -1,4 +1,4 @@
-package agent
+package settings
 
 import (
 	"fmt"
@@ -10,10 +10,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// TestBuild: what a configuration, a state of the cluster and the machine decide together.
+// TestBuild covers combinations of configuration, cluster and host.
 func TestBuild(t *testing.T) {
 	both := []netip.Addr{netip.MustParseAddr("10.96.0.10"), netip.MustParseAddr("fd00:10:96::a")}
 	pod, other := netip.MustParseAddr("10.244.0.2"), netip.MustParseAddr("10.244.0.3")
@@ -22,72 +24,72 @@ func TestBuild(t *testing.T) {
 	for name, tt := range map[string]struct {
 		config  string
 		cluster kube.State
-		machine machine
+		host    Host
 		want    []string // lines of summary
 	}{
 		"nothing is known": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{},
-			machine{},
-			[]string{"unknown: the cluster has not told it, and the environment has no KUBE_DNS_SERVICE_HOST", "intercepted: 169.254.20.10", "fallback: provisional"},
+			Host{},
+			[]string{"unknown: the watch has not synced, and the environment has no KUBE_DNS_SERVICE_HOST", "intercepted: 169.254.20.10", "rules: provisional"},
 		},
 		"no such Service": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{DNS: new(kube.DNSService), Missing: missing},
-			machine{},
-			[]string{"unknown: the cluster has no such Service", "intercepted: 169.254.20.10", "fallback: provisional"},
+			Host{},
+			[]string{"unknown: the cluster has no such Service", "intercepted: 169.254.20.10", "rules: provisional"},
 		},
 		"headless": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{DNS: new(kube.DNSService)},
-			machine{},
-			[]string{"unknown: it has no ClusterIP", "intercepted: 169.254.20.10", "fallback: provisional"},
+			Host{},
+			[]string{"unknown: it has no ClusterIP", "intercepted: 169.254.20.10", "rules: provisional"},
 		},
 		"the environment alone": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{},
-			machine{service: "10.96.0.10"},
-			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "intercepted: 10.96.0.10", "fallback: provisional"},
+			Host{service: "10.96.0.10"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "intercepted: 10.96.0.10", "rules: provisional"},
 		},
 		"the cluster wins": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both}, Clients: map[netip.Addr]kube.Client{pod: {Excluded: true}, other: {}}},
-			machine{service: "192.0.2.1"},
+			Host{service: "192.0.2.1"},
 			[]string{"upstream: 10.96.0.10:53", "upstream: [fd00:10:96::a]:53", "intercepted: 169.254.20.10", "intercepted: 10.96.0.10", "intercepted: fd00:10:96::a", "excluded: 10.244.0.2/32"},
 		},
 		"the ClusterIP is among the addresses": {
 			"listen: [10.96.0.10]\nintercept: {mode: cluster-ip}\n",
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1]}},
-			machine{},
+			Host{},
 			[]string{"upstream: 10.96.0.10:53", "intercepted: 10.96.0.10"},
 		},
 		"the link-local address alone": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{},
-			machine{service: "10.96.0.10"},
-			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "fallback: provisional"},
+			Host{service: "10.96.0.10"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "rules: provisional"},
 		},
 		"sockets": {
 			"listen: [127.0.0.1]\nintercept: {mode: none}\nupstreams: [{servers: [192.0.2.1]}]\n",
 			kube.State{},
-			machine{service: "10.96.0.10"},
+			Host{service: "10.96.0.10"},
 			[]string{"upstream: 192.0.2.1:53", "upstream: 10.96.0.10:53"},
 		},
 		"switched off": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1], Intercept: "false"}},
-			machine{},
+			Host{},
 			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", `not intercepted: the Service kube-system/kube-dns has the annotation dnsguard.io/intercept: "false"`},
 		},
 		"Cilium": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1]}},
-			machine{cilium: true},
+			Host{Cilium: true},
 			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "not intercepted: dnsguard does not cache under Cilium"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, err := build(parse(t, tt.config), &tt.cluster, tt.machine)
+			s, err := Build(parse(t, tt.config), &tt.cluster, tt.host)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -99,35 +101,34 @@ func TestBuild(t *testing.T) {
 	}
 }
 
-// summary tells what settings say of the DNS Service's addresses and of interception.
-func summary(s *settings) (lines []string) {
+// summary describes the upstreams and the interception settings.
+func summary(s *Settings) (lines []string) {
 	add := func(key string, value any) { lines = append(lines, fmt.Sprintf("%s: %v", key, value)) }
-	if s.noService != nil {
-		_, why, _ := strings.Cut(s.noService.Error(), "is not known: ")
+	if s.NoService != nil {
+		_, why, _ := strings.Cut(s.NoService.Error(), "is not known: ")
 		add("unknown", why)
 	}
-	for _, r := range s.upstreamConfig.Routes {
+	for _, r := range s.Upstream.Routes {
 		for _, server := range r.Servers {
 			add("upstream", server.Addr)
 		}
 	}
-	for _, addr := range s.interceptSettings.Servers() {
+	for _, addr := range s.Intercept.Servers() {
 		add("intercepted", addr)
 	}
-	for _, prefix := range s.interceptSettings.Exclude {
+	for _, prefix := range s.Intercept.Exclude {
 		add("excluded", prefix)
 	}
-	if s.interceptSettings.Rules.Provisional {
-		add("fallback", "provisional")
+	if s.Intercept.Rules.Provisional {
+		add("rules", "provisional")
 	}
-	if s.notIntercepted != "" {
-		add("not intercepted", s.notIntercepted)
+	if s.Intercept.Off != nil {
+		add("not intercepted", s.Intercept.Off)
 	}
 	return lines
 }
 
-// TestSearchDomains: what kubelet appends to the pods' lists is known without being
-// configured.
+// The node's search domains are found without configuration.
 func TestSearchDomains(t *testing.T) {
 	for name, tt := range map[string]struct {
 		file   string
@@ -138,7 +139,7 @@ func TestSearchDomains(t *testing.T) {
 		"one":                         {file: "nameserver 10.0.0.2\nsearch corp.example\n", want: "corp.example"},
 		"several, and the root":       {file: "search Corp.Example. . lab.example\noptions ndots:1\n", want: "Corp.Example lab.example"},
 		"the last line counts":        {file: "search a.example\nsearch b.example\n", want: "b.example"},
-		"comments, and what is none":  {file: "# search a.example\n; search b.example\nsearch a..b\n"},
+		"comments and invalid names":  {file: "# search a.example\n; search b.example\nsearch a..b\n"},
 		"those of a ClusterFirst pod": {file: "search kube-system.svc.cluster.local svc.cluster.local cluster.local corp.example\n", want: "corp.example"},
 		"configured":                  {file: "search corp.example\n", change: func(c *config.Config) { c.Search.Domains = []string{"lab.example"} }, want: "lab.example"},
 		"without Kubernetes":          {file: "search corp.example\n", change: func(c *config.Config) { c.Kubernetes.Source = config.SourceNone }},
@@ -154,4 +155,46 @@ func TestSearchDomains(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Check must not depend on the files of the host that it runs on.
+func TestCheckFile(t *testing.T) {
+	if err := Check(parse(t, "upstreams: [{servers: [/run/another/machine/resolv.conf]}]\n")); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestClusterZonesStayWithTheService(t *testing.T) {
+	for upstreams, want := range map[string]string{
+		"":                       "",
+		"{servers: [192.0.2.1]}": "example.com",
+		"{zones: [local, arpa], servers: [192.0.2.1]}":     "",
+		"{zones: [cluster.local], servers: [192.0.2.1]}":   "db.pay.svc.cluster.local",
+		"{zones: [10.in-addr.arpa], servers: [192.0.2.1]}": "1.0.96.10.in-addr.arpa",
+	} {
+		c, err := upstreamConfig(parse(t, "upstreams: ["+upstreams+"]"), []netip.Addr{netip.MustParseAddr("10.96.0.10")}, Host{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := upstream.New(c)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range []string{"example.com", "db.pay.svc.cluster.local", "1.0.96.10.in-addr.arpa", "d.f.ip6.arpa"} {
+			wire, _ := dnswire.ParseName(name)
+			if got := f.ViaService(wire); got != (name != want) {
+				t.Errorf("upstreams [%s]: ViaService(%s) = %v", upstreams, name, got)
+			}
+		}
+		f.Close()
+	}
+}
+
+func parse(t *testing.T, text string) *config.Config {
+	t.Helper()
+	cfg, err := config.Parse("", []byte(text), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return cfg
 }

@@ -1,9 +1,10 @@
-package agent
+package settings
 
 import (
 	"net"
 	"net/netip"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -12,41 +13,54 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// machine is what settings need to know of the machine.
-type machine struct {
-	service        string                      // the DNS Service's address, as kubelet tells a pod
-	searches       []string                    // of resolv.conf
-	nameservers    map[string][]netip.AddrPort // of each file among the upstreams
-	addrs          []netip.Addr                // of interfaces, but for loopback
-	cilium, antrea bool                        // the network plugin
-	coreDNS        coreDNS
+// Host is what the settings depend on besides the configuration and the cluster.
+type Host struct {
+	Addrs  []netip.Addr // of all interfaces except loopback
+	Cilium bool
+
+	antrea      bool
+	service     string                      // the DNS Service's ClusterIP from the environment
+	searches    []string                    // the search domains of resolv.conf
+	nameservers map[string][]netip.AddrPort // for each file listed in upstreams
+	coreDNS     coreDNS
+}
+
+// HasCorefile reports whether CoreDNS's configuration is mounted.
+func (h *Host) HasCorefile() bool { return h.coreDNS.found }
+
+// Equal reports whether two readings differ at most in Addrs. Those change with every pod and, under
+// IPVS, with every Service, which is no reason to rebuild the settings.
+func (h *Host) Equal(other Host) bool {
+	other.Addrs = h.Addrs
+	return reflect.DeepEqual(*h, other)
 }
 
 // nodeResolvConf is the node's file, because the pod has dnsPolicy Default. kubelet appends its
 // search domains to those of every pod.
 const nodeResolvConf = "/etc/resolv.conf"
 
-// readMachine looks at the machine. A file without nameservers keeps those that it had before.
-func readMachine(cfg *config.Config, before machine) machine {
-	m := machine{service: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, addrs: interfaceAddrs()}
-	m.searches, _ = readResolvConf(nodeResolvConf)
-	m.cilium = hasInterface("cilium_host", before.cilium)
-	m.antrea = hasInterface("antrea-gw0", before.antrea)
-	m.coreDNS = readCoreDNS(corefileDir)
+// ReadHost inspects the host. An upstream file without nameservers keeps those of the
+// previous reading, because it may be in the middle of a rewrite.
+func ReadHost(cfg *config.Config, before Host) Host {
+	h := Host{service: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, Addrs: interfaceAddrs()}
+	h.searches, _ = readResolvConf(nodeResolvConf)
+	h.Cilium = hasInterface("cilium_host", before.Cilium)
+	h.antrea = hasInterface("antrea-gw0", before.antrea)
+	h.coreDNS = readCoreDNS(corefileDir)
 	for _, u := range cfg.Upstreams {
 		for _, s := range u.Servers {
 			if s.File == "" {
 				continue
 			}
 			_, servers := readResolvConf(s.File)
-			servers = slices.DeleteFunc(servers, func(a netip.AddrPort) bool { return m.isSelf(cfg.Listen, a) })
+			servers = slices.DeleteFunc(servers, func(a netip.AddrPort) bool { return h.isSelf(cfg.Listen, a) })
 			if len(servers) == 0 {
 				servers = before.nameservers[s.File]
 			}
-			m.nameservers[s.File] = servers
+			h.nameservers[s.File] = servers
 		}
 	}
-	return m
+	return h
 }
 
 // hasInterface reports whether an interface exists, or returns fallback if it cannot check.
@@ -61,16 +75,17 @@ func hasInterface(name string, fallback bool) bool {
 	return err == nil && unix.IoctlIfreq(fd, unix.SIOCGIFINDEX, req) == nil
 }
 
-// isSelf tells our own addresses from others': forwarding to them would loop.
-func (m *machine) isSelf(listen []netip.AddrPort, server netip.AddrPort) bool {
+// isSelf reports whether forwarding to server would loop back to one of the listen
+// addresses.
+func (h *Host) isSelf(listen []netip.AddrPort, server netip.AddrPort) bool {
 	a := server.Addr()
-	local := a.IsLoopback() || a.IsUnspecified() || slices.Contains(m.addrs, a.Unmap())
+	local := a.IsLoopback() || a.IsUnspecified() || slices.Contains(h.Addrs, a.Unmap())
 	return slices.ContainsFunc(listen, func(l netip.AddrPort) bool {
 		return l == server || l.Port() == server.Port() && l.Addr().IsUnspecified() && local
 	})
 }
 
-// interfaceAddrs returns the addresses of this machine's interfaces, but for loopback.
+// interfaceAddrs returns the host's addresses, except loopback.
 func interfaceAddrs() []netip.Addr {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
@@ -85,15 +100,15 @@ func interfaceAddrs() []netip.Addr {
 	return out
 }
 
-// serviceVariable is the variable in which kubelet tells every pod of the Service's
-// namespace its address.
+// serviceVariable returns the environment variable in which kubelet passes a Service's
+// ClusterIP to the pods of its namespace.
 func serviceVariable(name config.ServiceName) string {
 	return strings.ToUpper(strings.ReplaceAll(name.Name, "-", "_")) + "_SERVICE_HOST"
 }
 
-// readResolvConf reads a resolv.conf(5): the domains as kubelet does (parseResolvConf; the last
-// line counts, and final dots do not), and the nameservers, each once, as libc does. What is no
-// address is skipped, and the unspecified one is this host. A file that cannot be read has none.
+// readResolvConf parses a resolv.conf(5). As in kubelet, the last search line wins and
+// final dots are dropped. As in libc, invalid nameservers are skipped and the
+// unspecified address means loopback. An unreadable file counts as empty.
 func readResolvConf(file string) (domains []string, servers []netip.AddrPort) {
 	text, _ := os.ReadFile(file)
 	for line := range strings.Lines(string(text)) {

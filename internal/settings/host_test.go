@@ -1,4 +1,4 @@
-package agent
+package settings
 
 import (
 	"fmt"
@@ -18,7 +18,7 @@ func writeFile(t *testing.T, text string) string {
 	return file
 }
 
-// TestNameservers: what libc reads in a resolv.conf.
+// Nameservers are parsed as libc parses them.
 func TestNameservers(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                        "[]",
@@ -35,12 +35,12 @@ func TestNameservers(t *testing.T) {
 	}
 }
 
-// TestNameserversOfFiles: a file's nameservers are upstreams, but for ourselves. While it has
-// none, those that it had stay.
+// A file's nameservers become upstreams, except dnsguard itself. An empty file keeps
+// the previous ones.
 func TestNameserversOfFiles(t *testing.T) {
 	file := writeFile(t, "nameserver 192.0.2.1\nnameserver 127.0.0.1\n")
 	cfg := parse(t, "listen: [127.0.0.1]\nupstreams: [{servers: ["+file+"]}]\n")
-	m := machine{}
+	h := Host{}
 	for _, step := range []struct{ text, want string }{
 		{"", "192.0.2.1:53"},
 		{"nameserver 192.0.2.2\n", "192.0.2.2:53"},
@@ -52,8 +52,8 @@ func TestNameserversOfFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		m = readMachine(cfg, m)
-		u, err := upstreamConfig(cfg, nil, m)
+		h = ReadHost(cfg, h)
+		u, err := upstreamConfig(cfg, nil, h)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -61,11 +61,11 @@ func TestNameserversOfFiles(t *testing.T) {
 			t.Errorf("%q: %v, want %s", step.text, u.Routes[0].Servers, step.want)
 		}
 	}
-	if _, err := upstreamConfig(cfg, nil, readMachine(cfg, machine{})); err == nil || !strings.Contains(err.Error(), file) {
+	if _, err := upstreamConfig(cfg, nil, ReadHost(cfg, Host{})); err == nil || !strings.Contains(err.Error(), file) {
 		t.Errorf("none from the start: %v", err)
 	}
 	cfg = parse(t, "listen: [0.0.0.0]\nupstreams: [{servers: [192.0.2.9]}]\n")
-	if _, err := upstreamConfig(cfg, nil, machine{addrs: []netip.Addr{netip.MustParseAddr("192.0.2.9")}}); err == nil || !strings.Contains(err.Error(), "loop") {
+	if _, err := upstreamConfig(cfg, nil, Host{Addrs: []netip.Addr{netip.MustParseAddr("192.0.2.9")}}); err == nil || !strings.Contains(err.Error(), "loop") {
 		t.Errorf("ourselves: %v", err)
 	}
 }

@@ -1,0 +1,63 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/internal/config"
+)
+
+// clusterWait is how long a new process delays interception for the first list from the API
+// server, which may contain annotations that opt out.
+const clusterWait = 10 * time.Second
+
+// updateInterceptor passes on the settings together with the state of the upstream and the watches.
+func (a *agent) updateInterceptor() {
+	if a.interceptor == nil {
+		return
+	}
+	s := a.settings.Intercept
+	a.down = a.serviceDown()
+	s.UpstreamUnusable = a.down
+	switch {
+	case len(a.settings.Service) == 0:
+		s.Waiting = fmt.Errorf("waiting: %w", a.settings.NoService)
+	case a.upstreamCheck.notReady != "":
+		s.Waiting = errors.New("waiting for the first upstream response")
+	case a.watcher != nil && (a.settings.Cluster.DNS == nil || !a.watcher.Stats().Synced) && time.Since(a.started) < clusterWait:
+		s.Waiting = errors.New("waiting for the API server")
+	}
+	a.interceptor.Update(s, a.forwarder.CheckService)
+}
+
+// listen opens the sockets of intercept.mode none, once an upstream is known. Until
+// then, a closed port makes clients try their next nameserver immediately.
+func (a *agent) listen(ctx context.Context) error {
+	if a.settings.Config.Intercept.Mode != config.InterceptNone || a.settings.NoUpstream != nil || a.listening != nil {
+		return nil
+	}
+	var errs, skipped []error
+	for _, addr := range a.settings.Config.Listen {
+		bound, err := a.server.Listen(ctx, addr)
+		if errors.Is(err, unix.EAFNOSUPPORT) && addr.Addr() == netip.IPv6Unspecified() {
+			a.log.Warn("not listening: this host has no IPv6", "address", addr.String())
+			skipped = append(skipped, err)
+			continue
+		}
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		a.listening = append(a.listening, bound)
+		a.log.Info("serving", "address", bound.String())
+	}
+	if a.listening == nil {
+		errs = append(errs, skipped...)
+	}
+	return errors.Join(errs...)
+}

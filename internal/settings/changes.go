@@ -1,0 +1,65 @@
+package settings
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// RestartKeys returns the changed keys that cannot be reloaded.
+func RestartKeys(old, next *config.Config) []string {
+	like := *old
+	like.Upstreams, like.Timeouts, like.Budget = next.Upstreams, next.Timeouts, next.Budget
+	like.Cache.Zones, like.Cache.Prefetch = next.Cache.Zones, next.Cache.Prefetch
+	like.Search, like.AAAA, like.Limits = next.Search, next.AAAA, next.Limits
+	like.Intercept.Exclude, like.Log.Level = next.Intercept.Exclude, next.Log.Level
+	return like.Differences(next)
+}
+
+// MovedNames matches the names that two configurations forward to different servers.
+func MovedNames(old, next upstream.Config) func(name string) bool {
+	before, after := serversByZone(old), serversByZone(next)
+	return func(name string) bool {
+		a, _ := before.Match([]byte(name))
+		b, _ := after.Match([]byte(name))
+		return !slices.Equal(a, b)
+	}
+}
+
+// serversByZone counts the DNS Service as one server, whatever its addresses are.
+func serversByZone(c upstream.Config) dnswire.Zones[[]upstream.Server] {
+	zones := dnswire.Zones[[]upstream.Server]{}
+	for _, r := range c.Routes {
+		servers := slices.Clone(r.Servers)
+		for i, s := range servers {
+			if s.Service {
+				servers[i].Addr = netip.AddrPort{}
+			}
+		}
+		servers = slices.Compact(servers)
+		for _, zone := range r.Zones {
+			_ = zones.Add(zone, servers) // already validated
+		}
+	}
+	return zones
+}
+
+// ExternalNames matches the names that are not in the cluster domain.
+func ExternalNames(clusterDomain string) func(name string) bool {
+	zone, _ := dnswire.ParseName(clusterDomain) // already validated
+	return func(name string) bool { return !dnswire.IsSubdomain([]byte(name), zone) }
+}
+
+// EndpointRemoved reports whether an endpoint that received new flows in old no longer does in next.
+func EndpointRemoved(old, next *kube.DNSService) bool {
+	if old == nil || next == nil {
+		return false
+	}
+	return slices.ContainsFunc(old.Endpoints, func(e kube.Endpoint) bool {
+		return e.Serving && !e.Terminating && !slices.Contains(next.Endpoints, e)
+	})
+}

@@ -1,0 +1,120 @@
+package settings
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// Exactly the keys that cannot be reloaded are reported.
+func TestRestartKeys(t *testing.T) {
+	for name, tt := range map[string]struct {
+		text string
+		want []string
+	}{
+		"nothing": {"", nil},
+		"reloadable": {
+			`
+upstreams: [{servers: [192.0.2.1]}]
+timeouts: {total: 1600ms}
+budget: {retry: 5}
+cache: {prefetch: false, zones: {".": {positive: 1s}}}
+search: {lookahead: false}
+aaaa: nodata
+limits: {inFlight: 4000}
+intercept: {exclude: [10.0.0.0/8]}
+log: {level: debug}
+`, nil,
+		},
+		"not reloadable": {
+			`
+listen: [169.254.20.11]
+control: /run/a.sock
+http: ""
+clusterDomain: k8s.example
+kubernetes: {dnsService: dns/coredns}
+intercept: {mode: link-local, zone: 7}
+cache: {size: 8Mi, prefetch: false}
+guard: {dryRun: true}
+log: {format: json}
+`, []string{"listen", "control", "http", "clusterDomain", "kubernetes.dnsService", "intercept.mode", "intercept.zone", "cache.size", "guard.services", "guard.dryRun", "log.format"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if diff := cmp.Diff(tt.want, RestartKeys(parse(t, ""), parse(t, tt.text))); diff != "" {
+				t.Error(diff)
+			}
+		})
+	}
+}
+
+func TestEndpointRemoved(t *testing.T) {
+	a, b := kube.Endpoint{Pod: "a", Serving: true}, kube.Endpoint{Pod: "b", Serving: true}
+	terminating := kube.Endpoint{Pod: "b", Serving: true, Terminating: true}
+	with := func(endpoints ...kube.Endpoint) *kube.DNSService { return &kube.DNSService{Endpoints: endpoints} }
+	for name, tt := range map[string]struct {
+		old, next *kube.DNSService
+		want      bool
+	}{
+		"first list":  {nil, with(a), false},
+		"added":       {with(a), with(a, b), false},
+		"deleted":     {with(a, b), with(a), true},
+		"not ready":   {with(a, b), with(a, kube.Endpoint{Pod: "b"}), true},
+		"terminating": {with(a, b), with(a, terminating), true},
+		"terminated":  {with(a, terminating), with(a), false},
+	} {
+		if got := EndpointRemoved(tt.old, tt.next); got != tt.want {
+			t.Errorf("%s: got %v, want %v", name, got, tt.want)
+		}
+	}
+}
+
+// A reload invalidates only the names whose upstream servers change.
+func TestMovedNames(t *testing.T) {
+	const corp = "{zones: [corp.example], servers: [192.0.2.1]}"
+	for _, tt := range []struct{ name, old, next, want string }{
+		{"the same", corp, corp, ""},
+		{"the Service at another address", "{zones: [corp.example], servers: [service]}", "{zones: [corp.example], servers: [service]}", ""},
+		{"other servers", corp, "{zones: [corp.example], servers: [192.0.2.2]}", "corp.example db.corp.example x.eu.corp.example"},
+		{"a new zone", corp, corp + ", {zones: [eu.corp.example], servers: [192.0.2.2]}", "x.eu.corp.example"},
+		{"a removed zone", corp, "", "corp.example db.corp.example x.eu.corp.example"},
+		{"the root zone", corp, corp + ", {zones: [.], servers: [192.0.2.3]}", "example.org notcorp.example"},
+		{"another protocol", corp, "{zones: [corp.example], servers: [192.0.2.1], protocol: tcp}", ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			addr := netip.MustParseAddr("10.96.0.1")
+			of := func(text string) upstream.Config {
+				addr = addr.Next()
+				u, err := upstreamConfig(parse(t, "upstreams: ["+text+"]"), []netip.Addr{addr}, Host{})
+				if err != nil {
+					t.Fatal(err)
+				}
+				return u
+			}
+			moved := MovedNames(of(tt.old), of(tt.next))
+			got := matching(t, moved, "example.org", "corp.example", "db.corp.example", "x.eu.corp.example", "notcorp.example")
+			if got != tt.want {
+				t.Errorf("invalidates %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
+// matching returns the names that match.
+func matching(t *testing.T, match func(string) bool, names ...string) string {
+	t.Helper()
+	return strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		wire, err := dnswire.ParseName(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return !match(string(wire))
+	}), " ")
+}

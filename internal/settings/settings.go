@@ -1,0 +1,227 @@
+package settings
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/intercept"
+	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/search"
+	"github.com/dnsguard/dnsguard/resolver/server"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// Settings holds the inputs of [Build] and the components' settings derived from them. It is
+// immutable.
+type Settings struct {
+	Config  *config.Config
+	Cluster *kube.State // never nil; empty until the watches have synced
+	Host    Host
+
+	Service    []netip.Addr // ClusterIPs of the DNS Service
+	NoService  error        // why Service is empty
+	NoUpstream error        // NoService, if the Service is an upstream
+
+	Resolver  resolver.Settings // without Forwarder
+	Server    server.Config
+	Upstream  upstream.Config    // without callbacks, so that it can be compared
+	Intercept intercept.Settings // zero with intercept.mode none
+}
+
+// dnsPort is the port of the cluster's DNS Service, as kubelet assumes it.
+const dnsPort = 53
+
+// Build derives the settings. An error means that the configuration is unusable with
+// this cluster and host. An unknown DNS Service is not an error; see
+// Settings.NoService.
+func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
+	s := &Settings{Config: cfg, Cluster: cluster, Host: h, Server: serverConfig(cfg)}
+	if cluster.DNS != nil {
+		s.Service = cluster.DNS.ClusterIPs
+	}
+	if addr, err := netip.ParseAddr(h.service); err == nil && len(s.Service) == 0 {
+		s.Service = []netip.Addr{addr}
+	}
+	if len(s.Service) == 0 {
+		s.NoService = serviceUnknown(cfg.Kubernetes.DNSService, cluster)
+		if UsesService(cfg) {
+			s.NoUpstream = s.NoService
+		}
+	}
+
+	var err error
+	if s.Resolver, err = resolverSettings(cfg, cluster, h); err != nil {
+		return nil, err
+	}
+	if s.Upstream, err = upstreamConfig(cfg, s.Service, h); err != nil {
+		return nil, fmt.Errorf("upstreams: %w", err)
+	}
+	if cfg.Intercept.Mode == config.InterceptNone {
+		return s, nil
+	}
+	s.Intercept = interceptSettings(s)
+	return s, s.Intercept.Rules.Validate()
+}
+
+func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolver.Settings, err error) {
+	policy, err := search.New(search.Config{
+		ClusterDomain: cfg.ClusterDomain, Domains: searchDomains(cfg, h.searches), NDots: cfg.Search.NDots,
+	})
+	if err != nil {
+		return r, fmt.Errorf("search: %w", err)
+	}
+	lists := make(map[netip.Addr]*search.List, len(cluster.Clients))
+	for a, c := range cluster.Clients {
+		lists[a] = policy.ListOf(search.Pod{
+			Namespace: c.Namespace, HostNetwork: c.HostNetwork, DNSPolicy: search.DNSPolicy(c.DNSPolicy),
+			Searches: c.Searches, NDots: c.NDots, Expand: *cmp.Or(c.Expand, &cfg.Search.Expand),
+		})
+	}
+	r = resolver.Settings{
+		Search: &resolver.Search{
+			Policy: policy, Lookahead: cfg.Search.Lookahead,
+			Clients: lists, Namespaces: cluster.Namespaces,
+		},
+		Limits: resolver.Limits{
+			InFlight: cfg.Limits.InFlight, InFlightPerClient: cfg.Limits.InFlightPerClient,
+		},
+		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch,
+	}
+	for _, t := range cfg.Search.Types {
+		r.Search.Types = append(r.Search.Types, uint16(t))
+	}
+	if cfg.AAAA == config.AAAANoData {
+		if r.AAAAZone, err = dnswire.ParseName(cfg.ClusterDomain); err != nil {
+			return r, fmt.Errorf("clusterDomain: %w", err)
+		}
+	}
+	zones := dnswire.Zones[cache.TTLPolicy]{}
+	for name, z := range cfg.Cache.Zones {
+		if err := zones.Add(name, cache.TTLPolicy(z)); err != nil {
+			return r, fmt.Errorf("cache.zones: %w", err)
+		}
+	}
+	r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy {
+		limits, _ := zones.Match(name)
+		return limits
+	}
+	return r, nil
+}
+
+// upstreamConfig returns the routes. Those that have only the DNS Service are omitted until its
+// addresses are known.
+func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.Config, error) {
+	u := upstream.Config{
+		ClusterDomain: cfg.ClusterDomain,
+		Timeouts:      upstream.Timeouts{Hedge: cfg.Timeouts.Hedge, Retry: cfg.Timeouts.Retry, Total: cfg.Timeouts.Total},
+		Budget:        upstream.Budget{Hedge: cfg.Budget.Hedge, Retry: cfg.Budget.Retry},
+	}
+	for _, up := range cfg.Upstreams {
+		r := upstream.Route{Zones: up.Zones}
+		switch up.Protocol {
+		case config.ProtocolUDP:
+			r.Protocol = upstream.UDPOnly
+		case config.ProtocolTCP:
+			r.Protocol = upstream.TCPOnly
+		}
+		for _, s := range up.Servers {
+			switch {
+			case s.Service:
+				for _, addr := range service {
+					r.Servers = append(r.Servers, upstream.Server{Addr: netip.AddrPortFrom(addr, dnsPort), Service: true})
+				}
+			case s.File == "" && h.isSelf(cfg.Listen, s.Addr):
+				return u, fmt.Errorf("%v is one of dnsguard's listen addresses: forwarding to it would loop", s.Addr)
+			case s.File == "":
+				r.Servers = append(r.Servers, upstream.Server{Addr: s.Addr})
+			case len(h.nameservers[s.File]) == 0:
+				return u, fmt.Errorf("no nameservers in %s other than dnsguard itself", s.File)
+			}
+			for _, addr := range h.nameservers[s.File] {
+				r.Servers = append(r.Servers, upstream.Server{Addr: addr})
+			}
+		}
+		if len(r.Servers) > 0 {
+			u.Routes = append(u.Routes, r)
+		}
+	}
+	return u, nil
+}
+
+// UsesService reports whether the cluster's DNS Service is an upstream.
+func UsesService(cfg *config.Config) bool {
+	return slices.ContainsFunc(cfg.Upstreams, func(u config.Upstream) bool {
+		return slices.ContainsFunc(u.Servers, func(s config.Server) bool { return s.Service })
+	})
+}
+
+// serviceUnknown says why the address of the DNS Service is not known, and what to do.
+func serviceUnknown(name config.ServiceName, cluster *kube.State) error {
+	why, fix := "the watch has not synced, and the environment has no "+serviceVariable(name), "run in its namespace, or list addresses in upstreams"
+	switch {
+	case cluster.DNS == nil:
+	case slices.Contains(cluster.Missing, kube.Name(name)):
+		why, fix = "the cluster has no such Service", "create it, select another with kubernetes.dnsService, or list addresses in upstreams"
+	default:
+		why, fix = "it has no ClusterIP (headless, or an ExternalName)", "select another with kubernetes.dnsService, or list addresses in upstreams"
+	}
+	return fmt.Errorf("the address of the Service %v is not known: %s; %s", name, why, fix)
+}
+
+// searchDomains returns the domains that follow the cluster's in pods' search lists:
+// the configured ones, or else the node's. Cluster domains are skipped, in case our pod
+// does not have dnsPolicy Default.
+func searchDomains(cfg *config.Config, node []string) (domains []string) {
+	if len(cfg.Search.Domains) > 0 || cfg.Kubernetes.Source == config.SourceNone {
+		return cfg.Search.Domains
+	}
+	for _, d := range node {
+		lower := strings.ToLower(d)
+		w, err := dnswire.ParseName(d)
+		if err == nil && len(w) > 1 && lower != cfg.ClusterDomain && !strings.HasSuffix(lower, "."+cfg.ClusterDomain) {
+			domains = append(domains, d)
+		}
+	}
+	return domains
+}
+
+// Check returns an error if cfg cannot work on any host or cluster.
+func Check(cfg *config.Config) error {
+	// The host that will read these files may be another, so assume a nameserver (RFC
+	// 5737).
+	h := Host{nameservers: map[string][]netip.AddrPort{}}
+	for _, u := range cfg.Upstreams {
+		for _, s := range u.Servers {
+			if s.File != "" {
+				h.nameservers[s.File] = []netip.AddrPort{netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, 1}), dnsPort)}
+			}
+		}
+	}
+	_, err := Build(cfg, new(kube.State), h)
+	return err
+}
+
+// receiveBuffers is the total size of the UDP receive buffers, which count against the
+// pod's memory limit. 4 MiB per socket hold 5,000 small datagrams, or 25 ms of a
+// reader's work.
+const (
+	receiveBuffers   = 16 << 20
+	maxReceiveBuffer = 4 << 20
+)
+
+func serverConfig(cfg *config.Config) server.Config {
+	readers := min(runtime.GOMAXPROCS(0), 4) // four handle 600,000 queries a second
+	return server.Config{
+		Limits:        server.Limits{Conns: cfg.Limits.TCPConnections, ConnsPerClient: cfg.Limits.TCPConnectionsPerClient},
+		Readers:       readers,
+		ReceiveBuffer: min(receiveBuffers/(readers*max(1, len(cfg.Listen))), maxReceiveBuffer),
+	}
+}
