@@ -123,7 +123,7 @@ func (r *running) configuration(listen, upstream netip.AddrPort, more string) st
 	if !strings.Contains(more, "kubernetes:") {
 		more = "kubernetes: {source: none}\n" + more
 	}
-	return fmt.Sprintf("listen: [%v]\nhttp: %q\ncontrol: %s\nupstreams: [{zones: [.], servers: [%v]}]\nlog: {format: text}\n%s", listen, r.http, r.control, upstream, more)
+	return fmt.Sprintf("listen: [%v]\nhttp: %q\ncontrol: %s\nupstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: [%v]}]\nlog: {format: text}\n%s", listen, r.http, r.control, upstream, more)
 }
 
 // rewrite replaces the configuration file as editors do.

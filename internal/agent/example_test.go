@@ -23,7 +23,7 @@ control: ""
 kubernetes: {source: none}
 intercept: {mode: none}
 guard: {enabled: false}
-upstreams: [{servers: [192.0.2.53]}]
+upstreams: [{servers: [127.83.20.53]}]
 `), nil)
 		},
 		Log: io.Discard,

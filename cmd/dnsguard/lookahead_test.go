@@ -10,8 +10,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// startWorld serves an address for one name, and knows of no other.
-func startWorld(t *testing.T, name string) netip.AddrPort {
+// startSingleNameUpstream serves an address for one name, and NXDOMAIN for all others.
+func startSingleNameUpstream(t *testing.T, name string) netip.AddrPort {
 	t.Helper()
 	pc, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -35,8 +35,8 @@ func startWorld(t *testing.T, name string) netip.AddrPort {
 	return pc.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
-// TestWalkPages: a client goes through its search list, and /metrics tells what was asked ahead.
-func TestWalkPages(t *testing.T) {
+// The pod's search list reaches the resolver, and look-ahead is counted.
+func TestLookaheadMetric(t *testing.T) {
 	pods := writeFile(t, "pods.yaml", `apiVersion: v1
 kind: Namespace
 metadata: {name: shop}
@@ -44,7 +44,7 @@ metadata: {name: shop}
 apiVersion: v1
 kind: Service
 metadata: {name: kube-dns, namespace: kube-system}
-spec: {clusterIP: 10.96.0.10, clusterIPs: [10.96.0.10], ports: [{name: dns, port: 53, protocol: UDP}]}
+spec: {clusterIP: 127.96.0.10, clusterIPs: [127.96.0.10], ports: [{name: dns, port: 53, protocol: UDP}]}
 ---
 apiVersion: v1
 kind: Pod
@@ -52,7 +52,7 @@ metadata: {name: client, namespace: shop}
 spec: {nodeName: node1, containers: [{name: c, image: i}]}
 status: {phase: Running, podIP: 127.0.0.1, podIPs: [{ip: 127.0.0.1}]}
 `)
-	r := start(t, startWorld(t, "api.example.com."), "search: {domains: [node.example]}", "guard: {enabled: false}", fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", pods))
+	r := start(t, startSingleNameUpstream(t, "api.example.com."), "search: {domains: [node.example]}", "guard: {enabled: false}", fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", pods))
 	for _, domain := range []string{"shop.svc.cluster.local.", "svc.cluster.local.", "cluster.local.", "node.example.", ""} {
 		name := "api.example.com." + domain
 		m, _, err := new(dns.Client).Exchange(new(dns.Msg).SetQuestion(name, dns.TypeA), r.listen.String())
