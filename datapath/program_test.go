@@ -344,3 +344,14 @@ func BenchmarkHit(b *testing.B) {
 	slices.Sort(times)
 	b.ReportMetric(float64(times[len(times)/2]), "ns/op")
 }
+
+// BenchmarkOtherTraffic reports what both programs together add to a packet that is not DNS.
+func BenchmarkOtherTraffic(b *testing.B) {
+	r := newRunner(b)
+	f := withProtocol(ipv4.key().query(make([]byte, 100)), unix.IPPROTO_TCP)
+	f.put16(f.l4()+2, 443)
+	_, ingress, ingressErr := r.objects.DnsguardIngress.Benchmark(f, b.N, nil)
+	_, egress, egressErr := r.objects.DnsguardEgress.Benchmark(f, b.N, nil)
+	must(b, ingressErr, egressErr)
+	b.ReportMetric(float64(ingress+egress), "ns/op")
+}
