@@ -52,32 +52,45 @@ static __always_inline int is_mapped(struct address *a)
 	return !(a->words[0] | a->words[1] | (a->words[2] ^ bpf_htonl(0xffff)));
 }
 
+/* header returns size bytes of the frame, or NULL if it is too short. offset is below 256.
+ * Like skb_header_pointer it copies to buffer only if it must, because the helper call would
+ * double the cost of every packet. */
+static __always_inline void *header(struct __sk_buff *skb, __u32 offset, void *buffer, const __u32 size)
+{
+	void *at = (void *)(long)skb->data + BOUND(offset, 255);
+	if (at + size <= (void *)(long)skb->data_end) {
+		__builtin_assume(at != NULL); /* the verifier would follow the callers' NULL branches */
+		return at;
+	}
+	return bpf_skb_load_bytes(skb, offset, buffer, size) ? NULL : buffer;
+}
+
 static __always_inline int parse_ipv4(struct __sk_buff *skb, const __u32 l3, struct packet *p)
 {
 	const __be16 more_fragments = bpf_htons(0x2000), fragment_offset = bpf_htons(0x1fff);
-	struct iphdr ip;
-	if (bpf_skb_load_bytes(skb, l3, &ip, sizeof ip))
+	struct iphdr buffer, *ip = header(skb, l3, &buffer, sizeof buffer);
+	if (!ip)
 		return 0;
-	p->src = mapped(ip.saddr);
-	p->dst = mapped(ip.daddr);
-	p->protocol = ip.protocol;
-	p->irregular = *(__u8 *)&ip != 0x45 || ip.frag_off & (more_fragments | fragment_offset);
-	p->l4 = ip.frag_off & fragment_offset ? 0 : l3 + 4 * ip.ihl;
+	p->src = mapped(ip->saddr);
+	p->dst = mapped(ip->daddr);
+	p->protocol = ip->protocol;
+	p->irregular = *(__u8 *)ip != 0x45 || ip->frag_off & (more_fragments | fragment_offset);
+	p->l4 = ip->frag_off & fragment_offset ? 0 : l3 + 4 * ip->ihl;
 	return 1;
 }
 
 /* parse_ipv6 skips the header of a first fragment, but no other extension header. */
 static __always_inline int parse_ipv6(struct __sk_buff *skb, const __u32 l3, struct packet *p)
 {
-	struct ipv6hdr ip;
-	if (bpf_skb_load_bytes(skb, l3, &ip, sizeof ip))
+	struct ipv6hdr buffer, *ip = header(skb, l3, &buffer, sizeof buffer);
+	if (!ip)
 		return 0;
-	__builtin_memcpy(&p->src, &ip.saddr, sizeof p->src);
-	__builtin_memcpy(&p->dst, &ip.daddr, sizeof p->dst);
+	__builtin_memcpy(&p->src, &ip->saddr, sizeof p->src);
+	__builtin_memcpy(&p->dst, &ip->daddr, sizeof p->dst);
 	p->ipv6 = 1;
-	p->protocol = ip.nexthdr;
-	p->l4 = l3 + sizeof ip;
-	if (ip.nexthdr == IPPROTO_FRAGMENT) {
+	p->protocol = ip->nexthdr;
+	p->l4 = l3 + sizeof *ip;
+	if (ip->nexthdr == IPPROTO_FRAGMENT) {
 		struct { __u8 nexthdr, reserved; __be16 offset; __be32 id; } fragment;
 		if (!bpf_skb_load_bytes(skb, p->l4, &fragment, sizeof fragment) && !(fragment.offset & bpf_htons(0xfff8)))
 			p->protocol = fragment.nexthdr;
@@ -99,9 +112,15 @@ static __always_inline int parse(struct __sk_buff *skb, const __u32 l3, struct p
 	if (skb->protocol == bpf_htons(ETH_P_IP) ? !parse_ipv4(skb, l3, p)
 						 : skb->protocol != bpf_htons(ETH_P_IPV6) || !parse_ipv6(skb, l3, p))
 		return 0;
-	if (p->l4 && (p->protocol == IPPROTO_UDP || p->protocol == IPPROTO_TCP) &&
-	    bpf_skb_load_bytes(skb, p->l4, &p->sport, sizeof p->sport + sizeof p->dport))
+	if (!p->l4 || (p->protocol != IPPROTO_UDP && p->protocol != IPPROTO_TCP))
+		return 1;
+	__be16 buffer[2], *ports = header(skb, p->l4, buffer, sizeof buffer);
+	if (ports) {
+		p->sport = ports[0];
+		p->dport = ports[1];
+	} else {
 		p->l4 = 0;
+	}
 	return 1;
 }
 
@@ -109,11 +128,11 @@ static __always_inline int parse(struct __sk_buff *skb, const __u32 l3, struct p
  * enough for a DNS header. The daemon relies on this when it parses a frame. */
 static __always_inline int is_plain_datagram(struct __sk_buff *skb, struct packet *p)
 {
-	struct udphdr udp;
-	if (p->irregular || !p->sport || skb->gso_segs > 1 || skb->vlan_present || bpf_skb_load_bytes(skb, p->l4, &udp, sizeof udp))
+	struct udphdr buffer, *udp = header(skb, p->l4, &buffer, sizeof buffer);
+	if (p->irregular || !p->sport || skb->gso_segs > 1 || skb->vlan_present || !udp)
 		return 0;
-	__u32 length = bpf_ntohs(udp.len);
-	return length >= sizeof udp + sizeof(struct dnshdr) && p->l4 + length <= skb->len;
+	__u32 length = bpf_ntohs(udp->len);
+	return length >= sizeof *udp + sizeof(struct dnshdr) && p->l4 + length <= skb->len;
 }
 
 /* to_node reports whether a frame from a pod is addressed to the veth or to another interface
