@@ -7,12 +7,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/features"
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
@@ -354,4 +356,18 @@ func BenchmarkOtherTraffic(b *testing.B) {
 	_, egress, egressErr := r.objects.DnsguardEgress.Benchmark(f, b.N, nil)
 	must(b, ingressErr, egressErr)
 	b.ReportMetric(float64(ingress+egress), "ns/op")
+}
+
+// Without PERFMON the verifier also rejects uninitialized buffers and speculative accesses.
+func TestLoadsWithoutPERFMON(t *testing.T) {
+	testenv.Require(t)
+	if version, err := features.LinuxVersionCode(); err != nil || version < 6<<16|12<<8 {
+		t.Skip("older kernels need PERFMON")
+	}
+	runtime.LockOSThread() // never unlocked, so the thread exits with its reduced capabilities
+	caps := [2]unix.CapUserData{{Effective: 1<<unix.CAP_NET_ADMIN | 1<<unix.CAP_NET_RAW}, {Effective: 1 << (unix.CAP_BPF - 32)}}
+	caps[0].Permitted, caps[1].Permitted = caps[0].Effective, caps[1].Effective
+	must(t, unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0]))
+	r := newRunner(t)
+	r.expect("query", r.cached(ipv4), answered)
 }

@@ -30,8 +30,27 @@ static __always_inline int drop(enum outcome why)
 /* bypass leaves a UDP query to the kube-proxy path. */
 static __always_inline int bypass(struct client *client)
 {
-	count_client(get_usage(client, 1), BYPASSED);
+	count_node(BYPASSED);
+	struct usage *u = get_usage(client, 1);
+	if (u)
+		count_client(u, BYPASSED);
 	return NEXT;
+}
+
+/* send_hit returns the response from answer_query to the pod. */
+static __always_inline int send_hit(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client,
+				    enum counter hit, __u64 now)
+{
+	count_node(hit);
+	struct usage *u = get_usage(client, 1);
+	if (u) {
+		count_client(u, hit);
+		report_response(skb, c, u, client, p->l4, 0, now);
+	}
+	/* A query to a bridge's MAC is PACKET_OTHERHOST. Before Linux 6.15 bpf_redirect_peer keeps
+	 * that type, and the pod would discard the response. */
+	bpf_skb_change_type(skb, PACKET_HOST);
+	return bpf_redirect_peer(skb->ifindex, 0);
 }
 
 static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client)
@@ -44,15 +63,8 @@ static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p,
 		int hit = answer_query(skb, p->l4, pseudo_header(p), now);
 		if (hit == REWRITE_FAILED)
 			return drop(DROPPED_REWRITE_FAILED);
-		if (hit != MISS) {
-			struct usage *u = get_usage(client, 1);
-			count_client(u, hit);
-			report_response(skb, c, u, client, p->l4, 0, now);
-			/* A query to a bridge's MAC is PACKET_OTHERHOST, and before Linux 6.15
-			 * bpf_redirect_peer keeps that type, so the pod would discard the response. */
-			bpf_skb_change_type(skb, PACKET_HOST);
-			return bpf_redirect_peer(skb->ifindex, 0);
-		}
+		if (hit != MISS)
+			return send_hit(skb, p, c, client, hit, now);
 	}
 	if (outcome == LEASED || outcome == UNKNOWN)
 		outcome = deliver(skb, c, p, outcome == LEASED, now);
@@ -101,7 +113,7 @@ int dnsguard_egress(struct __sk_buff *skb)
 	if (p.protocol != IPPROTO_UDP || p.sport != DNS_PORT)
 		return NEXT;
 
-	struct dnshdr h;
+	struct dnshdr h = {};
 	struct control *c = get_control();
 	if (!c || bpf_skb_load_bytes(skb, p.l4 + sizeof(struct udphdr), &h, sizeof h) || !(h.flags & DNS_QR))
 		return NEXT;
@@ -114,6 +126,7 @@ int dnsguard_egress(struct __sk_buff *skb)
 	/* A client without an entry has sent no query to the node: this is another network's DNS. */
 	struct usage *u = bpf_map_lookup_elem(&servers, &p.src) ? get_usage(&client, 0) : NULL;
 	if (u) {
+		count_node(BYPASS_RESPONSES + DNS_RCODE(h.flags));
 		count_client(u, BYPASS_RESPONSES + DNS_RCODE(h.flags));
 		report_response(skb, c, u, &client, p.l4, 1, now);
 	}

@@ -52,24 +52,25 @@ static __always_inline int is_mapped(struct address *a)
 	return !(a->words[0] | a->words[1] | (a->words[2] ^ bpf_htonl(0xffff)));
 }
 
-/* header returns size bytes of the frame, or NULL if it is too short. offset is below 256.
+/* HEADER points ptr at the header at an offset below 256, and yields 0 if the frame is too short.
  * Like skb_header_pointer it copies to buffer only if it must, because the helper call would
- * double the cost of every packet. */
-static __always_inline void *header(struct __sk_buff *skb, __u32 offset, void *buffer, const __u32 size)
-{
-	void *at = (void *)(long)skb->data + BOUND(offset, 255);
-	if (at + size <= (void *)(long)skb->data_end) {
-		__builtin_assume(at != NULL); /* the verifier would follow the callers' NULL branches */
-		return at;
-	}
-	return bpf_skb_load_bytes(skb, offset, buffer, size) ? NULL : buffer;
-}
+ * double the cost of every packet. Without CAP_PERFMON the verifier wants the buffer initialized,
+ * and would not let callers compare ptr with NULL. */
+#define HEADER(skb, offset, ptr, buffer) ({                                   \
+	int _ok = 1;                                                          \
+	ptr = (void *)(long)skb->data + BOUND(offset, 255);                   \
+	if ((void *)(ptr + 1) > (void *)(long)skb->data_end) {                \
+		ptr = __builtin_memset(&buffer, 0, sizeof buffer);            \
+		_ok = !bpf_skb_load_bytes(skb, offset, ptr, sizeof buffer);   \
+	}                                                                     \
+	_ok;                                                                  \
+})
 
 static __always_inline int parse_ipv4(struct __sk_buff *skb, const __u32 l3, struct packet *p)
 {
 	const __be16 more_fragments = bpf_htons(0x2000), fragment_offset = bpf_htons(0x1fff);
-	struct iphdr buffer, *ip = header(skb, l3, &buffer, sizeof buffer);
-	if (!ip)
+	struct iphdr buffer, *ip;
+	if (!HEADER(skb, l3, ip, buffer))
 		return 0;
 	p->src = mapped(ip->saddr);
 	p->dst = mapped(ip->daddr);
@@ -82,8 +83,8 @@ static __always_inline int parse_ipv4(struct __sk_buff *skb, const __u32 l3, str
 /* parse_ipv6 skips the header of a first fragment, but no other extension header. */
 static __always_inline int parse_ipv6(struct __sk_buff *skb, const __u32 l3, struct packet *p)
 {
-	struct ipv6hdr buffer, *ip = header(skb, l3, &buffer, sizeof buffer);
-	if (!ip)
+	struct ipv6hdr buffer, *ip;
+	if (!HEADER(skb, l3, ip, buffer))
 		return 0;
 	__builtin_memcpy(&p->src, &ip->saddr, sizeof p->src);
 	__builtin_memcpy(&p->dst, &ip->daddr, sizeof p->dst);
@@ -91,7 +92,7 @@ static __always_inline int parse_ipv6(struct __sk_buff *skb, const __u32 l3, str
 	p->protocol = ip->nexthdr;
 	p->l4 = l3 + sizeof *ip;
 	if (ip->nexthdr == IPPROTO_FRAGMENT) {
-		struct { __u8 nexthdr, reserved; __be16 offset; __be32 id; } fragment;
+		struct { __u8 nexthdr, reserved; __be16 offset; __be32 id; } fragment = {};
 		if (!bpf_skb_load_bytes(skb, p->l4, &fragment, sizeof fragment) && !(fragment.offset & bpf_htons(0xfff8)))
 			p->protocol = fragment.nexthdr;
 		p->l4 += sizeof fragment;
@@ -114,10 +115,10 @@ static __always_inline int parse(struct __sk_buff *skb, const __u32 l3, struct p
 		return 0;
 	if (!p->l4 || (p->protocol != IPPROTO_UDP && p->protocol != IPPROTO_TCP))
 		return 1;
-	__be16 buffer[2], *ports = header(skb, p->l4, buffer, sizeof buffer);
-	if (ports) {
-		p->sport = ports[0];
-		p->dport = ports[1];
+	struct { __be16 source, dest; } buffer, *ports;
+	if (HEADER(skb, p->l4, ports, buffer)) {
+		p->sport = ports->source;
+		p->dport = ports->dest;
 	} else {
 		p->l4 = 0;
 	}
@@ -128,8 +129,8 @@ static __always_inline int parse(struct __sk_buff *skb, const __u32 l3, struct p
  * enough for a DNS header. The daemon relies on this when it parses a frame. */
 static __always_inline int is_plain_datagram(struct __sk_buff *skb, struct packet *p)
 {
-	struct udphdr buffer, *udp = header(skb, p->l4, &buffer, sizeof buffer);
-	if (p->irregular || !p->sport || skb->gso_segs > 1 || skb->vlan_present || !udp)
+	struct udphdr buffer, *udp;
+	if (p->irregular || !p->sport || skb->gso_segs > 1 || skb->vlan_present || !HEADER(skb, p->l4, udp, buffer))
 		return 0;
 	__u32 length = bpf_ntohs(udp->len);
 	return length >= sizeof *udp + sizeof(struct dnshdr) && p->l4 + length <= skb->len;
@@ -139,7 +140,7 @@ static __always_inline int is_plain_datagram(struct __sk_buff *skb, struct packe
  * of the node, such as its bridge, as opposed to a neighbour on that bridge. */
 static __always_inline int to_node(struct __sk_buff *skb)
 {
-	struct mac dst;
+	struct mac dst = {};
 	return skb->pkt_type == PACKET_HOST ||
 	       (!bpf_skb_load_bytes(skb, 0, &dst, sizeof dst) && bpf_map_lookup_elem(&node_macs, &dst));
 }

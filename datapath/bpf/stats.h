@@ -98,14 +98,18 @@ static __always_inline struct usage *get_usage(struct client *client, const int 
 	return bpf_map_lookup_elem(&client_usage, &key);
 }
 
-static __always_inline void count_client(struct usage *u, enum counter what)
+static __always_inline void count_node(enum counter what)
 {
 	struct totals *t = get_totals();
 	__u64 i = BOUND(what, 255);
-	if (!t || i >= COUNTERS)
-		return;
-	t->counters[i]++;
-	if (u)
+	if (t && i < COUNTERS)
+		t->counters[i]++;
+}
+
+static __always_inline void count_client(struct usage *u, enum counter what)
+{
+	__u64 i = BOUND(what, 255);
+	if (i < COUNTERS)
 		__sync_fetch_and_add(&u->counters[i], 1);
 }
 
@@ -116,8 +120,6 @@ static __always_inline void report_response(struct __sk_buff *skb, struct contro
 {
 	if (!c->trace) {
 		__u32 window = now >> 30; /* 1.07 s */
-		if (!u)
-			return;
 		if (u->window != window) {
 			u->window = window;
 			u->events = 0;

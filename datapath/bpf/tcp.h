@@ -139,7 +139,7 @@ static __always_inline int has_capacity(struct client *client)
  * It has its own stack frame, which would otherwise add to that of a cache hit. */
 static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client)
 {
-	struct tcphdr tcp;
+	struct tcphdr tcp = {};
 	struct listener *l = get_listener(p->ipv6);
 	if (!l || p->reinjected || p->irregular || skb->vlan_present || bpf_skb_load_bytes(skb, p->l4, &tcp, sizeof tcp))
 		return NEXT;
@@ -157,7 +157,7 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 	enum outcome outcome = admit(c, client, now);
 	if (outcome == UNKNOWN && !p->replayed)
 		return deliver(skb, c, p, 0, now) == DELIVERED ? DROP : NEXT;
-	struct mac macs[2];
+	struct mac macs[2] = {};
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
 	if (outcome != LEASED || !alias || !back || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
 		return NEXT;
