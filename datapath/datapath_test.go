@@ -179,7 +179,7 @@ func TestHung(t *testing.T) {
 		after(time.Hour, false, "idle")
 		p := &Packet{received: d.now()}
 		d.inFlight.add(p)
-		after(6*time.Second, false, "waiting for a slow upstream")
+		after(10*time.Second, false, "waiting for a slow upstream")
 		after(MaxHold, true, "packet held too long")
 		d.Discard(p)
 		after(0, false, "packet ended")

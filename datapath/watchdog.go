@@ -10,9 +10,10 @@ import (
 )
 
 const (
-	// MaxHold is how long a Handler may keep a packet: an access probe, a client's 5 s timeout
-	// and a margin. After that the Handler is considered hung until it ends the packet.
-	MaxHold = 8 * time.Second
+	// MaxHold is how long a Handler may keep a packet. After that it is considered hung until it
+	// ends the packet. This must exceed any delay that a client can cause: an access probe, a
+	// search-list expansion and an upstream timeout add up to almost 8 s.
+	MaxHold = 15 * time.Second
 	// drainTimeout is how long Close waits for the Handler to end its packets.
 	drainTimeout = time.Second
 	// maxInFlight bounds the memory of packets in flight, which is under 1 KiB each.
