@@ -6,29 +6,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Config is what a Batch is made for.
+// Config sets the dimensions of a Batch.
 type Config struct {
-	Len     int  // datagrams
-	Size    int  // of each one's buffer, octets
-	Peers   bool // keep the addresses that datagrams come from: not for connected sockets
-	Control int  // octets of control messages of each datagram
+	Len     int  // number of datagrams
+	Size    int  // buffer size per datagram, in bytes
+	Peers   bool // record source addresses; not needed for connected sockets
+	Control int  // control message buffer size per datagram, in bytes
 }
 
-// Batch receives datagrams. With Peers, each can be answered from its own header
-// and buffer: the reply goes to the very octets that it came from.
+// Batch holds the buffers for receiving datagrams. With Config.Peers, a reply can reuse the header
+// and buffer of its request.
 type Batch struct {
 	Headers []Header
 	iovs    []unix.Iovec
 	buffers [][]byte
-	peers   []unix.RawSockaddrInet6 // has room for an inet one
+	peers   []unix.RawSockaddrInet6 // also large enough for IPv4
 	control int
-	used    int // headers that were written to since they were set: the first ones
+	used    int // the first used headers must be reset before the next Recv
 }
 
-// cacheLine is the unit of processors' caches in octets, on amd64 and arm64.
+// cacheLine is the size of a CPU cache line on amd64 and arm64, in bytes.
 const cacheLine = 64
 
-// NewBatch returns a batch, its buffers from one allocation.
+// NewBatch allocates a Batch.
 func NewBatch(c Config) *Batch {
 	b := &Batch{
 		Headers: make([]Header, c.Len),
@@ -41,9 +41,8 @@ func NewBatch(c Config) *Batch {
 		b.peers = make([]unix.RawSockaddrInet6, c.Len)
 	}
 	control := make([]byte, c.Len*c.Control)
-	// The buffers begin an odd number of cache lines apart. At a distance of a
-	// power of two all of them would fall into a few sets of the processor's
-	// first cache (of 4 KiB a way on most), and a batch would not fit into it.
+	// Space the buffers an odd number of cache lines apart. With a power of two they would all map
+	// to the same few sets of the L1 cache and evict each other.
 	stride := (c.Size + cacheLine - 1) / cacheLine * cacheLine
 	if stride/cacheLine%2 == 0 {
 		stride += cacheLine
@@ -65,10 +64,9 @@ func NewBatch(c Config) *Batch {
 	return b
 }
 
-// Recv fills the batch from its beginning, as the function Recv does.
+// Recv overwrites the batch with new datagrams. Its results are those of the function Recv.
 func (b *Batch) Recv(fd uintptr, flags int) (int, unix.Errno) {
-	// At low rates a batch is one datagram: what was not written to is still as
-	// it was set.
+	// At low rates most batches hold one datagram, so reset only the headers that were used.
 	for i := range b.used {
 		b.iovs[i].SetLen(len(b.buffers[i]))
 		h := &b.Headers[i]
@@ -81,34 +79,31 @@ func (b *Batch) Recv(fd uintptr, flags int) (int, unix.Errno) {
 		}
 	}
 	n, errno := Recv(fd, b.Headers, flags)
-	// The datagram at which the kernel met an error may have been written to in
-	// part.
+	// After an error the kernel may have partly written one more header.
 	b.used = min(n+1, len(b.Headers))
 	return n, errno
 }
 
-// Datagram returns the i-th datagram received, and whether it was longer than its
-// buffer.
-func (b *Batch) Datagram(i int) (msg []byte, cut bool) {
+// Datagram returns datagram i, and whether it was truncated to fit its buffer.
+func (b *Batch) Datagram(i int) (msg []byte, truncated bool) {
 	h := &b.Headers[i]
 	return b.buffers[i][:min(int(h.Len), len(b.buffers[i]))], h.Flags&unix.MSG_TRUNC != 0
 }
 
-// Buffer returns the whole of the i-th buffer, which begins with the datagram.
+// Buffer returns the full buffer of datagram i.
 func (b *Batch) Buffer(i int) []byte { return b.buffers[i] }
 
-// Peer returns the address that the i-th datagram came from, of either family.
+// Peer returns the source address of datagram i. Check its Family: it may be an IPv4 address.
 func (b *Batch) Peer(i int) *unix.RawSockaddrInet6 { return &b.peers[i] }
 
-// Control returns the control messages that came with the i-th datagram.
+// Control returns the control messages of datagram i.
 func (b *Batch) Control(i int) []byte {
 	h := &b.Headers[i]
 	return unsafe.Slice(h.Control, min(int(h.Controllen), b.control)) //nolint:gosec // not negative
 }
 
-// Reply returns the header that sends the first n octets of the i-th buffer to
-// where its datagram came from, with the control messages that came with it. It
-// holds until the next Recv.
+// Reply returns a header that sends the first n bytes of buffer i to the source of datagram i, with
+// the same control messages. It is valid until the next Recv.
 func (b *Batch) Reply(i, n int) Header {
 	b.iovs[i].SetLen(n)
 	return b.Headers[i]

@@ -9,7 +9,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/mmsg"
 )
 
-// Two datagrams come in with one system call, and go back with another.
+// This example echoes two datagrams with one system call in each direction.
 func Example() {
 	server, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {

@@ -6,22 +6,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Header is struct mmsghdr: one datagram of a batch. Len is set by the kernel: the
-// octets received or sent.
+// Header is struct mmsghdr. The kernel sets Len to the number of bytes received or sent.
 type Header struct {
 	unix.Msghdr
 	Len uint32
 }
 
-// Recv receives up to len(headers) datagrams, at least one, and returns how many.
-// With MSG_DONTWAIT an empty queue is EAGAIN. The kernel changes each header's
-// lengths and flags.
+// Recv receives up to len(headers) datagrams and returns their number. With MSG_DONTWAIT it returns
+// EAGAIN if there are none. The kernel overwrites the lengths and flags of the headers it fills.
 func Recv(fd uintptr, headers []Header, flags int) (int, unix.Errno) {
 	return call(unix.SYS_RECVMMSG, fd, headers, flags)
 }
 
-// Send sends the datagrams of at least one header and returns how many went out.
-// The kernel reports an error only if the first one failed.
+// Send sends the datagrams in headers, which must not be empty, and returns how many were sent.
+// It returns an error only if the first one failed.
 func Send(fd uintptr, headers []Header, flags int) (int, unix.Errno) {
 	return call(unix.SYS_SENDMMSG, fd, headers, flags)
 }

@@ -12,8 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// open returns the descriptor of a socket of package net, which lives as long as
-// the test.
+// open returns the file descriptor of c, which must stay open for the rest of the test.
 func open(t *testing.T, c syscall.Conn) uintptr {
 	t.Helper()
 	raw, err := c.SyscallConn()
@@ -64,14 +63,13 @@ func recv(t *testing.T, b *Batch, fd uintptr, want ...string) {
 		t.Fatalf("Recv = %d, %v; want %d", n, errno, len(want))
 	}
 	for i, w := range want {
-		if msg, cut := b.Datagram(i); string(msg) != w || cut {
-			t.Errorf("datagram %d = %q, cut %v; want %q", i, msg, cut, w)
+		if msg, truncated := b.Datagram(i); string(msg) != w || truncated {
+			t.Errorf("datagram %d = %q, truncated %v; want %q", i, msg, truncated, w)
 		}
 	}
 }
 
-// A batch comes in, and some of it goes back to where it came from, in the
-// buffers that it came in; then the same batch takes the next ones.
+// Replies reuse the buffers of their requests, and the batch can be used again afterwards.
 func TestReplies(t *testing.T) {
 	for _, addr := range []string{"127.0.0.1", "::1"} {
 		for _, control := range []int{0, 64} {
@@ -83,7 +81,7 @@ func TestReplies(t *testing.T) {
 					send(t, client, []byte("q0"), []byte("q1"), []byte("question"))
 					recv(t, in, server, "q0", "q1", "question")
 					var out []Header
-					for _, i := range []int{0, 2} { // one deserves no answer
+					for _, i := range []int{0, 2} { // skip one
 						in.Buffer(i)[0] = 'a'
 						out = append(out, in.Reply(i, 2+round))
 					}
@@ -114,7 +112,7 @@ func TestLocalAddress(t *testing.T) {
 	}
 }
 
-func TestCutDatagram(t *testing.T) {
+func TestTruncatedDatagram(t *testing.T) {
 	server, client := pair(t, netip.MustParseAddr("127.0.0.1"))
 	in := NewBatch(Config{Len: 2, Size: 4})
 	send(t, client, []byte("12345"), []byte("1234"))
@@ -122,8 +120,8 @@ func TestCutDatagram(t *testing.T) {
 		t.Fatalf("Recv = %d, %v", n, errno)
 	}
 	for i, want := range []bool{true, false} {
-		if msg, cut := in.Datagram(i); string(msg) != "1234" || cut != want {
-			t.Errorf("datagram %d = %q, cut %v; want cut %v", i, msg, cut, want)
+		if msg, truncated := in.Datagram(i); string(msg) != "1234" || truncated != want {
+			t.Errorf("datagram %d = %q, truncated %v; want truncated %v", i, msg, truncated, want)
 		}
 	}
 }
@@ -136,9 +134,9 @@ func TestEmptyQueue(t *testing.T) {
 	}
 }
 
-// The buffers of a batch do not compete for a few sets of the processor's cache.
+// Each buffer must start in a different set of the L1 cache.
 func TestBuffersSpread(t *testing.T) {
-	const way = 4096 // octets, on most
+	const way = 4096 // bytes per cache way on most CPUs
 	for _, size := range []int{1232, 2048, 4096} {
 		b := NewBatch(Config{Len: way / cacheLine, Size: size})
 		sets := map[uintptr]bool{}
@@ -146,7 +144,7 @@ func TestBuffersSpread(t *testing.T) {
 			sets[uintptr(unsafe.Pointer(&b.buffers[i][0]))%way/cacheLine] = true
 		}
 		if len(sets) != len(b.buffers) {
-			t.Errorf("buffers of %d octets begin in %d sets, want %d", size, len(sets), len(b.buffers))
+			t.Errorf("buffers of %d bytes start in %d sets, want %d", size, len(sets), len(b.buffers))
 		}
 	}
 }
