@@ -296,6 +296,38 @@ func TestNodeStatus(t *testing.T) {
 	}
 }
 
+// Under Cilium, only the node's own flows may be in conntrack. The interface cilium_host stands in
+// for Cilium here, and status's probes create such flows.
+func TestNodeStatusUnderCilium(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.run("ip", "link", "add", "cilium_host", "type", "veth", "peer", "name", "cilium_net")
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	d.awaitDiagnosis(exitOK, "dnsguard is not intercepting queries on this node: dnsguard does not cache under Cilium")
+	if facts := fmt.Sprint(d.status().Facts); strings.Contains(facts, "guarding") || !strings.Contains(facts, "inactive for pods") {
+		t.Errorf("facts: %s", facts)
+	}
+}
+
+func TestNodeHostWorkload(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	var sent uint64
+	for _, server := range n.servers() {
+		for _, network := range []string{"udp", "tcp"} {
+			must(t, n.query(n.Node.Namespace, network, server, cachedName))
+			sent++
+		}
+	}
+	d.status() // its probes must not count
+	if w := d.topWorkload(); w.ID() != "(host)" || w.Queries != sent {
+		t.Errorf("want %d queries from (host), got %s", sent, d.get("/statusz"))
+	}
+}
+
 // The log shows every response, and neither it nor status or a scrape disables the kernel cache.
 func TestNodeLog(t *testing.T) {
 	t.Parallel()
