@@ -68,6 +68,7 @@ func target(t *testing.T, monitor *unstructured.Unstructured, ip string, annotat
 		PodMetricsEndpoints []struct {
 			Path        string `json:"path"`
 			Interval    string `json:"interval"`
+			HonorLabels bool   `json:"honorLabels"`
 			Relabelings []struct {
 				Action       relabel.Action    `json:"action"`
 				SourceLabels []model.LabelName `json:"sourceLabels"`

@@ -430,7 +430,7 @@ func TestAlerts(t *testing.T) {
 		},
 		"DNSGuardKubeProxyLags": {
 			fires: []series{`dnsguard_guard_recreated_total{instance="a"} 0+2x60`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_guard_recreated_total{instance="a"} 0x50 5x10`},
+			silent: []series{`dnsguard_guard_recreated_total{instance="a"} 0x50 500x10`},
 		},
 		"DNSGuardGuardErrors": {
 			fires: []series{`dnsguard_guard_errors_total{instance="a",op="delete"} 0+1x60`}, labels: `{instance="a",op="delete"}`,

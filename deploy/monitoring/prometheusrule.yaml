@@ -1,4 +1,4 @@
-# Made of rules.yaml by the tests: go test . -update
+# Generated from rules.yaml: go test . -update
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -7,6 +7,29 @@ metadata:
   labels: {app.kubernetes.io/name: dnsguard}
 spec:
   groups:
+    - name: dnsguard-clients
+      rules:
+        # Per node, so that healthy replicas elsewhere do not hide a broken one. The ratio is low
+        # because search-list steps make up most queries even when every lookup fails.
+        - alert: DNSGuardClientFailures
+          expr: |-
+            (
+              sum by (instance, namespace, workload) (rate(dnsguard_workload_responses_total{rcode!~"NOERROR|NXDOMAIN"}[5m]))
+                + sum by (instance, namespace, workload) (rate(dnsguard_workload_unanswered_queries_total[5m]))
+                > 0.1
+            ) / sum by (instance, namespace, workload) (rate(dnsguard_workload_queries_total[5m])) > 0.02
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $value | humanizePercentage }} of the DNS queries of {{ $labels.namespace }}/{{ $labels.workload }} on {{ $labels.instance }} fail."
+            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardclientfailures
+        - alert: DNSGuardServingStale
+          expr: sum by (instance) (rate(dnsguard_responses_total{source="stale"}[5m])) > 0.1
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: "dnsguard on {{ $labels.instance }} is serving expired answers."
+            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardservingstale
     - name: dnsguard-process
       rules:
         - alert: DNSGuardAbsent
@@ -14,16 +37,15 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: "No dnsguard is scraped anywhere."
+            summary: "No dnsguard instance is being scraped."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardabsent
-        # A target whose pages were dnsguard's within a day: it crashes again and again, or
-        # the port is not reached. Its instance is the node's, so the next pod has the same.
+        # The instance is the node's address, so it survives the replacement of a pod.
         - alert: DNSGuardDown
           expr: up == 0 and on (instance) last_over_time(dnsguard_build_info[1d])
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: "dnsguard on {{ $labels.instance }} has not been scraped for ten minutes."
+            summary: "dnsguard on {{ $labels.instance }} has been unreachable for ten minutes."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguarddown
         - alert: DNSGuardNotReady
           expr: dnsguard_ready == 0
@@ -37,21 +59,21 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "dnsguard on {{ $labels.instance }} refused its configuration and goes on with an older one."
+            summary: "dnsguard on {{ $labels.instance }} rejected its new configuration."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardconfigrefused
         - alert: DNSGuardRestartRequired
           expr: dnsguard_config_restart_required == 1
           for: 1h
           labels: {severity: info}
           annotations:
-            summary: "dnsguard on {{ $labels.instance }} goes on with an older configuration until it is restarted."
+            summary: "dnsguard on {{ $labels.instance }} needs a restart to apply its configuration."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardrestartrequired
         - alert: DNSGuardWatchStale
           expr: dnsguard_snapshot_age_seconds > 180
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "dnsguard on {{ $labels.instance }} has not heard the API server for {{ $value | humanizeDuration }}."
+            summary: "dnsguard on {{ $labels.instance }} has had no update from the API server for {{ $value | humanizeDuration }}."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardwatchstale
     - name: dnsguard-queries
       rules:
@@ -60,14 +82,14 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "dnsguard on {{ $labels.instance }} turns queries away: {{ $labels.reason }}."
+            summary: "dnsguard on {{ $labels.instance }} is shedding load: {{ $labels.reason }}."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardoverload
         - alert: DNSGuardSocketDrops
           expr: sum by (instance) (rate(dnsguard_socket_drops_total[5m])) > 0
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "The kernel on {{ $labels.instance }} drops queries because dnsguard does not read them in time."
+            summary: "The listener on {{ $labels.instance }} is dropping queries because its receive buffer is full."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardsocketdrops
         - alert: DNSGuardCacheSmall
           expr: |-
@@ -76,7 +98,7 @@ spec:
           for: 30m
           labels: {severity: info}
           annotations:
-            summary: "The cache on {{ $labels.instance }} is full and evicts {{ $value | humanize }} answers a second."
+            summary: "The cache on {{ $labels.instance }} is full and evicts {{ $value | humanize }} entries per second."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardcachesmall
     - name: dnsguard-upstream
       rules:
@@ -88,14 +110,14 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $value | humanizePercentage }} of the questions from {{ $labels.instance }} to {{ $labels.upstream }} come to nothing."
+            summary: "{{ $value | humanizePercentage }} of the queries from {{ $labels.instance }} to {{ $labels.upstream }} fail."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardupstreamfailing
         - alert: DNSGuardUpstreamDown
           expr: dnsguard_upstream_up == 0
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.upstream }} does not answer {{ $labels.instance }} over {{ $labels.transport }}."
+            summary: "{{ $labels.upstream }} does not respond to {{ $labels.instance }} over {{ $labels.transport }}."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardupstreamdown
         - alert: DNSGuardWrongAnswers
           expr: |-
@@ -103,48 +125,56 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "Messages on {{ $labels.instance }} that claim to be from {{ $labels.upstream }} answer what was not asked."
+            summary: "{{ $labels.instance }} receives mismatched responses from {{ $labels.upstream }}."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardwronganswers
     - name: dnsguard-interception
       rules:
-        # More than half of the misses have no good answer: the way from this node to CoreDNS is cut,
-        # or CoreDNS fails. In trouble most of them are not even asked (budget).
+        - alert: DNSGuardSpoofedPackets
+          expr: sum by (instance) (increase(dnsguard_intercept_dropped_total{reason="spoofed"}[15m])) > 10
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: "A pod on {{ $labels.instance }} is sending packets with the source address of kube-dns."
+            runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardspoofedpackets
+        # More than half of the cache misses are reinjected.
         - alert: DNSGuardHighReinjectRate
           expr: |-
-            (sum by (instance) (rate(dnsguard_intercept_bypassed_total{reason=~"given_back|budget"}[5m]))
+            (sum by (instance) (rate(dnsguard_intercept_bypassed_total{reason=~"upstream_unusable|overload"}[5m]))
               > 0.5 * sum by (instance) (rate(dnsguard_cache_misses_total[5m]))) > 0.1
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "dnsguard on {{ $labels.instance }} gets no good answers: {{ $value | humanize }} queries a second go on by the ordinary path."
+            summary: "dnsguard on {{ $labels.instance }} is reinjecting {{ $value | humanize }} queries per second."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardhighreinjectrate
         - alert: DNSGuardNotIntercepting
           expr: dnsguard_intercept_active == 0
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: "Queries to {{ $labels.address }} on {{ $labels.instance }} take the ordinary path."
+            summary: "Queries to {{ $labels.address }} on {{ $labels.instance }} are not intercepted."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardnotintercepting
         - alert: DNSGuardTooSlow
-          expr: 'sum by (instance) (increase(dnsguard_intercept_bypassed_total{reason=~"heartbeat|unread|full"}[15m])) > 100'
+          expr: 'sum by (instance) (increase(dnsguard_intercept_bypassed_total{reason=~"daemon_down|daemon_slow|ring_full"}[15m])) > 100'
           labels: {severity: warning}
           annotations:
-            summary: "dnsguard on {{ $labels.instance }} is too slow: {{ $value | humanize }} queries took the ordinary path."
+            summary: "{{ $value | humanize }} queries on {{ $labels.instance }} bypassed dnsguard because it did not keep up."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardtooslow
     - name: dnsguard-guard
       rules:
         - alert: DNSGuardKubeProxyLags
-          expr: increase(dnsguard_guard_recreated_total[10m]) > 10
+          # A burst is normal: kube-proxy takes up to a second to apply an endpoint change.
+          expr: rate(dnsguard_guard_recreated_total[2m]) > 0
+          for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "kube-proxy on {{ $labels.instance }} goes on making flows to DNS pods that are gone."
+            summary: "kube-proxy on {{ $labels.instance }} still routes new flows to removed DNS pods."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardkubeproxylags
         - alert: DNSGuardGuardErrors
           expr: sum by (instance, op) (rate(dnsguard_guard_errors_total[5m])) > 0
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: "The guard on {{ $labels.instance }} fails to {{ $labels.op }}."
+            summary: "The guard's {{ $labels.op }} operation is failing on {{ $labels.instance }}."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardguarderrors
     - name: dnsguard-conntrack
       rules:
@@ -153,12 +183,12 @@ spec:
           for: 5m
           labels: {severity: critical}
           annotations:
-            summary: "The connection tracking table of {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
+            summary: "The conntrack table on {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardconntrackfull
         - alert: DNSGuardInsertFailed
           expr: rate(dnsguard_conntrack_insert_failed_total[5m]) > 1
           for: 15m
           labels: {severity: info}
           annotations:
-            summary: "{{ $labels.instance }} drops packets whose flow is tracked twice: look-ups of 5 s."
+            summary: "{{ $labels.instance }} is dropping packets in conntrack insertion races."
             runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardinsertfailed

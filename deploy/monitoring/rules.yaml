@@ -156,7 +156,9 @@ groups:
   - name: dnsguard-guard
     rules:
       - alert: DNSGuardKubeProxyLags
-        expr: increase(dnsguard_guard_recreated_total[10m]) > 10
+        # A burst is normal: kube-proxy takes up to a second to apply an endpoint change.
+        expr: rate(dnsguard_guard_recreated_total[2m]) > 0
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "kube-proxy on {{ $labels.instance }} still routes new flows to removed DNS pods."
