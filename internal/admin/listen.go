@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -89,3 +90,29 @@ func listenControl(ctx context.Context, path string) (net.Listener, error) {
 	}
 	return l, nil
 }
+
+// serialized runs one request at a time, which bounds CPU and memory. It renders into a buffer,
+// so that a peer that stops reading blocks no other.
+func serialized(handler http.Handler) http.Handler {
+	turn := make(chan struct{}, 1)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case turn <- struct{}{}:
+		case <-r.Context().Done():
+			return
+		}
+		buffered := &bufferedResponse{ResponseWriter: w}
+		func() {
+			defer func() { <-turn }()
+			handler.ServeHTTP(buffered, r)
+		}()
+		_, _ = buffered.body.WriteTo(w) // the client disconnected
+	})
+}
+
+type bufferedResponse struct {
+	http.ResponseWriter
+	body bytes.Buffer
+}
+
+func (b *bufferedResponse) Write(p []byte) (int, error) { return b.body.Write(p) }

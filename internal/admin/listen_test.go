@@ -6,11 +6,13 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 )
 
 // The warning names the socket once, and gives the remedy.
@@ -101,4 +103,29 @@ func TestIdleConnectionsDoNotBlockScrapes(t *testing.T) {
 	if open := slices.DeleteFunc(idle, func(c net.Conn) bool { return !served(c) }); len(open) != maxRemoteConns-2 {
 		t.Errorf("the idle peer kept %d connections, want %d", len(open), maxRemoteConns-2)
 	}
+}
+
+// stalledWriter is a peer that does not read until done is closed.
+type stalledWriter struct {
+	http.ResponseWriter
+	done <-chan struct{}
+}
+
+func (w stalledWriter) Write([]byte) (int, error) {
+	<-w.done
+	return 0, net.ErrClosed
+}
+
+func TestStalledReadersDoNotBlockScrapes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, req := serialized(http.NotFoundHandler()), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil)
+		for range maxRemoteConns {
+			go h.ServeHTTP(stalledWriter{httptest.NewRecorder(), t.Context().Done()}, req)
+		}
+		synctest.Wait()
+		w := httptest.NewRecorder()
+		if h.ServeHTTP(w, req); w.Body.Len() == 0 { // synctest fails the test if this blocks
+			t.Error("empty response")
+		}
+	})
 }

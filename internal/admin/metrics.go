@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"bytes"
 	"maps"
 	"net/http"
 	"net/netip"
@@ -24,34 +23,11 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// metricsHandler serves /metrics. Scrapes are rendered one at a time, which bounds their
-// CPU and memory, and into a buffer, so that a peer that stops reading blocks no other.
 func (srv *Server) metricsHandler() http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), collector{srv})
-	handler := promhttp.HandlerFor(registry, promhttp.HandlerOpts{Registry: registry})
-	turn := make(chan struct{}, 1)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		select {
-		case turn <- struct{}{}:
-		case <-r.Context().Done():
-			return
-		}
-		buffered := &bufferedResponse{ResponseWriter: w}
-		func() {
-			defer func() { <-turn }()
-			handler.ServeHTTP(buffered, r)
-		}()
-		_, _ = buffered.body.WriteTo(w) // the client disconnected
-	})
+	return serialized(promhttp.HandlerFor(registry, promhttp.HandlerOpts{Registry: registry}))
 }
-
-type bufferedResponse struct {
-	http.ResponseWriter
-	body bytes.Buffer
-}
-
-func (b *bufferedResponse) Write(p []byte) (int, error) { return b.body.Write(p) }
 
 // collector converts the components' Stats to metrics at each scrape, which keeps the Prometheus
 // client out of the libraries and off the query path.

@@ -55,6 +55,8 @@ func (l *queryLog) add(r *traffic.Response) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Failed() {
+		// A retry replaces its predecessor, so that one lookup cannot fill the list.
+		l.failed = slices.DeleteFunc(l.failed, func(old logEntry) bool { return old.Client == e.Client && bytes.Equal(old.Name, e.Name) })
 		l.failed = appendLast(l.failed, e, keptFailures)
 	}
 	for _, s := range l.subscribers {
@@ -96,7 +98,7 @@ func (l *queryLog) subscribe() (s *subscriber, cancel func()) {
 func (l *queryLog) failures() []logEntry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.failed
+	return slices.Clone(l.failed)
 }
 
 func (s *State) lookup(e logEntry) status.Lookup {

@@ -133,8 +133,7 @@ func (s *State) addUpstreams(out *status.Status) {
 	out.Saved.Retries = stats.Rescued
 	for i := range stats.Paths {
 		p := &stats.Paths[i]
-		rtt := cmp.Or(p.RTT, p.ExternalRTT)
-		state := fmt.Sprintf("round trip %.2f ms", 1000*rtt.Seconds())
+		state := "responding"
 		switch {
 		case p.Queries == 0:
 			continue
@@ -143,7 +142,7 @@ func (s *State) addUpstreams(out *status.Status) {
 			if out.Service == nil || !slices.Contains(s.Service, p.Server.Addr()) { // the Service has been probed
 				out.Down = append(out.Down, fmt.Sprintf("%v/%v", p.Server, p.Transport))
 			}
-		case rtt == 0:
+		case p.RTT == 0 && p.ExternalRTT == 0:
 			state = "no response yet"
 		default:
 			out.AnyUp = true

@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/status"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 // Only a flow to a removed endpoint counts as pinned, not an idle one to a terminating pod, which
@@ -61,5 +63,32 @@ func TestStatusFlows(t *testing.T) {
 		if got := s.Facts[0].Text; strings.HasPrefix(got, "inactive for pods") != (nodeAddrs != nil) {
 			t.Errorf("node addresses %v: guard is %q", nodeAddrs, got)
 		}
+	}
+}
+
+// An upstream that answers only over TCP is worth a notice, but is not an outage.
+func TestStatusTCPOnly(t *testing.T) {
+	l, err := listenHTTP(t.Context(), "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go dns.ActivateAndServe(l, nil, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetReply(q)) }))
+	f, err := upstream.New(upstream.Config{Routes: []upstream.Route{{
+		Zones: []string{"."}, Servers: []upstream.Server{{Addr: netip.MustParseAddrPort(l.Addr().String())}},
+	}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	var s status.Status
+	for deadline := time.Now().Add(20 * time.Second); s.Severity != status.Notice; time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("severity %d: %s", s.Severity, s.Diagnosis)
+		}
+		_, _ = f.Exchange(t.Context(), upstream.Query{Name: []byte{0}, Type: dns.TypeNS, Class: dns.ClassINET})
+		s = status.Status{}
+		(&State{Forwarder: f}).addUpstreams(&s)
+		s.Diagnose()
 	}
 }

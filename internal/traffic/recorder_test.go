@@ -202,3 +202,14 @@ func TestRecordDoesNotAllocate(t *testing.T) {
 		}
 	})
 }
+
+func BenchmarkRecord(b *testing.B) {
+	r := NewRecorder()
+	r.SetCluster(shop())
+	resp := Response{Client: cartAddr, Name: wire("example.com"), Type: dns.TypeA}
+	b.RunParallel(func(pb *testing.PB) {
+		for pb.Next() {
+			r.Record(&resp)
+		}
+	})
+}
