@@ -105,6 +105,7 @@ tests() {
 		mount -t devtmpfs dev /dev
 		mount -t tmpfs tmp /tmp
 		ip link set lo up
+		modprobe ip_vs || exit # Linux 5.10 does not load it on demand, and its test would be skipped
 		rc=0
 	END
 	if [ $# -gt 0 ]; then
