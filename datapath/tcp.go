@@ -55,24 +55,25 @@ type steering struct {
 const usableAliases = int(programAliasALIAS_COUNT - programAliasALIAS_FIRST)
 
 // Steer sends the TCP connections of clients with a lease to a listener. Both IP families use the
-// same device. Deleting the device ends steering.
+// same device. If it cannot be used, Steer stops accepting connections and returns an error.
 func (d *Datapath) Steer(device Device, l Listener) error {
 	s := &d.steering
 	s.hookMu.Lock()
 	defer s.hookMu.Unlock()
+	var attachErr error
 	if s.device != device {
 		s.detach()
-		h, err := d.links.attachProgram(d.objects.DnsguardListener, device.PeerIndex, true)
-		if err != nil {
-			return fmt.Errorf("attach to the listener's interface: %w", err)
+		if h, err := d.links.attachProgram(d.objects.DnsguardListener, device.PeerIndex, true); err != nil {
+			attachErr = fmt.Errorf("attach to the listener's interface: %w", err)
+		} else {
+			s.device, s.hook = device, h
 		}
-		s.device, s.hook = device, h
 	}
 	value := programListener{
 		Address: kernelAddr(l.Addr.Addr()), Port: l.Addr.Port(), AliasRange: kernelAddr(l.Aliases.Addr()),
 		Ifindex: kernelIndex(device.Index), Mac: programMac{Bytes: device.MAC},
 	}
-	if l.Accepting {
+	if l.Accepting && attachErr == nil {
 		value.Accepting = 1
 	}
 	var family uint32
@@ -82,7 +83,7 @@ func (d *Datapath) Steer(device Device, l Listener) error {
 	if err := d.objects.Listeners.Put(family, value); err != nil {
 		return fmt.Errorf("steer TCP to %v: %w", l.Addr, err)
 	}
-	return nil
+	return attachErr
 }
 
 func (s *steering) detach() {

@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"math"
 	"net/netip"
 	"testing"
 
@@ -42,5 +43,30 @@ func TestAliasReuse(t *testing.T) {
 	}
 	if err := d.objects.Aliases.Lookup(key(2).kernel(), new(uint32)); err == nil {
 		t.Error("an evicted client still has its alias in the kernel")
+	}
+}
+
+func TestSteerWithoutDevice(t *testing.T) {
+	err := testenv.NewNamespace(t, "node").Do(func() error {
+		d, err := New(Config{})
+		if err != nil {
+			return err
+		}
+		defer d.Close()
+		l := Listener{Addr: netip.MustParseAddrPort("169.254.20.53:9553"), Accepting: true}
+		for _, ifindex := range []int{1, math.MaxInt32} {
+			err := d.Steer(Device{Index: ifindex, PeerIndex: ifindex}, l)
+			var got programListener
+			if err := d.objects.Listeners.Lookup(uint32(0), &got); err != nil {
+				return err
+			}
+			if want := ifindex == 1; (err == nil) != want || (got.Accepting == 1) != want {
+				t.Errorf("ifindex %d: error %v, accepting %d; want accepting: %v", ifindex, err, got.Accepting, want)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -141,8 +141,10 @@ func (s *steering) setUp() {
 	if len(s.paths) == 0 {
 		return
 	}
-	var deviceErr error
-	s.device, deviceErr = ensureDevice()
+	device, deviceErr := ensureDevice()
+	if deviceErr == nil { // otherwise open connections may still be using the previous one
+		s.device = device
+	}
 	for _, p := range s.paths {
 		if s.setupErrs[p] = deviceErr; deviceErr == nil {
 			s.setupErrs[p] = s.setUpPath(p, want.Settings)
