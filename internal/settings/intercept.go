@@ -25,7 +25,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 		Rules:            iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
 		ClusterIP:        cfg.Intercept.Mode == config.InterceptClusterIP,
 		Exclude:          slices.Clone(cfg.Intercept.Exclude),
-		ReinjectRefused:  dns.Intercept == "true",
+		ReinjectRefused:  dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
 		RulesOnly:        s.Host.Cilium,
 		CheckAccess:      cfg.Intercept.Access.Check,
 		Lease:            cfg.Intercept.Access.Lease,
