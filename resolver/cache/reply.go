@@ -6,33 +6,32 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// staleTTL is the TTL of a stale answer's records in seconds (RFC 8767 section
-// 4).
+// staleTTL is the TTL in stale replies, in seconds (RFC 8767 section 4).
 const staleTTL = 30
 
-// ReplyOptions is what a reply depends on besides the entry and the query.
+// ReplyOptions are the inputs of a reply other than the entry and the query.
 type ReplyOptions struct {
 	Now   time.Duration
-	Limit int // largest reply in octets, OPT included; 0: none but the protocol's
+	Limit int // maximum length in bytes, including OPT; 0 means 65,535
 	// Stale marks the reply as stale (RFC 8767): TTLs of 30 s, and EDE 3 for clients with
 	// EDNS.
 	Stale bool
-	// Keepalive is the idle timeout to tell a TCP client that asks (RFC
-	// 7828); 0: none.
+	// Keepalive, if not 0, is the idle timeout sent to TCP clients that request it (RFC
+	// 7828).
 	Keepalive time.Duration
 	// Options are further EDNS options, packed by dnswire.AppendOption.
 	Options []byte
 }
 
-// AppendReply appends the entry's answer to the query q, which lies in query
-// with at least its header and question: the query's id, question octets, RD
-// and CD as they were sent, QR and RA, AA, AD and rcode as the answer came, TTLs
-// aged to o.Now, addresses rotated, an OPT record if the query had one. What does not fit into
-// o.Limit is left out, with TC where the client misses it (Entry.fit); no more
-// than what stays is copied.
+// AppendReply appends the reply to a query to dst. q is the parsed form of query, which
+// must hold at least the header and the question.
 //
-// The query must ask the entry's question; if not even the length of the name
-// is right, the answer is SERVFAIL rather than nonsense.
+// The ID, question, RD and CD come from the query; AA, AD and the rcode from the entry.
+// TTLs are aged to o.Now, and the reply has an OPT record if the query does. A reply
+// longer than o.Limit is truncated, with TC if required records are missing.
+//
+// The query must have the entry's question. If the names differ in length, the reply is
+// SERVFAIL.
 func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) []byte {
 	if len(e.blob) == 0 || q.NameLen != int(e.blob[blobNameLen]) {
 		return dnswire.AppendError(dst, query, q, dnswire.RcodeServFail, o.opt(q))
@@ -55,7 +54,7 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 	flags := dnswire.FlagQR | dnswire.FlagRA | q.Flags&(dnswire.FlagRD|dnswire.FlagCD) | e.flags()
 	if end > limit {
 		n, end, tc = e.fit(from, limit, q.DO)
-		an, ns, ar = kept(an, ns, ar, uint16(n)) //nolint:gosec // a message has 65,535 octets
+		an, ns, ar = kept(an, ns, ar, uint16(n)) //nolint:gosec // at most the entry's record count
 	}
 	if tc {
 		flags |= dnswire.FlagTC
@@ -89,8 +88,7 @@ func (o *ReplyOptions) opt(q *dnswire.Query) dnswire.OPT {
 	return opt
 }
 
-// age sets the TTLs of msg, which has the entry's first n records, to what is
-// left of them.
+// age sets the remaining TTL in each of the n records of msg.
 func (e Entry) age(msg []byte, n int, o *ReplyOptions) {
 	if o.Stale {
 		for i := range n {
@@ -98,7 +96,7 @@ func (e Entry) age(msg []byte, n int, o *ReplyOptions) {
 		}
 		return
 	}
-	// A batch's instant may lie before that of an answer stored meanwhile.
+	// The caller may have read the clock before a concurrent Put.
 	age := seconds(max(0, o.Now-e.Stored()))
 	if age == 0 {
 		return
