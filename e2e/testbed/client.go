@@ -19,7 +19,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// ClientConfig configures a Client.
+// ClientConfig configures a PinnedClient.
 type ClientConfig struct {
 	Server   netip.AddrPort
 	Interval time.Duration
@@ -31,33 +31,16 @@ type ClientConfig struct {
 	Observe func(Outcome)
 }
 
-// Client sends UDP queries at a fixed interval. It does not wait for earlier responses
-// and does not retry.
-type Client struct {
-	cfg      ClientConfig
-	exchange func(ctx context.Context, query []byte) ([]byte, error)
-	close    func() error
+// PinnedClient sends UDP queries at a fixed interval from one source port, as Envoy's
+// resolver does. It does not wait for earlier responses and does not retry.
+type PinnedClient struct {
+	Local netip.AddrPort // the socket's address
+
+	cfg    ClientConfig
+	socket *pinnedSocket
 
 	mu       sync.Mutex
 	timeline Timeline
-}
-
-// NewFreshClient returns a client in the namespace that uses a new socket, and
-// so a new source port, for each query.
-func NewFreshClient(ns *Namespace, cfg ClientConfig) *Client {
-	return &Client{
-		cfg: cfg,
-		exchange: func(ctx context.Context, query []byte) ([]byte, error) {
-			return Exchange(ctx, ns, "udp", cfg.Server, query)
-		},
-		close: func() error { return nil },
-	}
-}
-
-// PinnedClient is a Client that reuses one source port, as Envoy's resolver does.
-type PinnedClient struct {
-	*Client
-	Local netip.AddrPort // the socket's address
 }
 
 // NewPinnedClient opens a socket in the namespace. The caller must close the client.
@@ -66,16 +49,12 @@ func NewPinnedClient(ctx context.Context, ns *Namespace, cfg ClientConfig) (*Pin
 	if err != nil {
 		return nil, err
 	}
-	p := newPinnedSocket(conn)
-	return &PinnedClient{
-		Client: &Client{cfg: cfg, exchange: p.exchange, close: p.close},
-		Local:  conn.LocalAddr().(*net.UDPAddr).AddrPort(),
-	}, nil
+	return &PinnedClient{Local: conn.LocalAddr().(*net.UDPAddr).AddrPort(), cfg: cfg, socket: newPinnedSocket(conn)}, nil
 }
 
 // Run sends queries until ctx is done or the configured number is reached, waits for
 // those in flight, and returns all outcomes. It may be called once.
-func (c *Client) Run(ctx context.Context) Timeline {
+func (c *PinnedClient) Run(ctx context.Context) Timeline {
 	var inFlight sync.WaitGroup
 	tick := time.NewTicker(c.cfg.Interval)
 	defer tick.Stop()
@@ -94,7 +73,7 @@ func (c *Client) Run(ctx context.Context) Timeline {
 }
 
 // query sends one query and records its outcome.
-func (c *Client) query(ctx context.Context, seq int) {
+func (c *PinnedClient) query(ctx context.Context, seq int) {
 	o := Outcome{Seq: seq, Name: c.cfg.Name(seq), Sent: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
 	defer cancel()
@@ -104,7 +83,7 @@ func (c *Client) query(ctx context.Context, seq int) {
 	packed, err := query.Pack()
 	if err == nil {
 		var reply []byte
-		if reply, err = c.exchange(ctx, packed); err == nil {
+		if reply, err = c.socket.exchange(ctx, packed); err == nil {
 			err = verify(query, reply)
 		}
 	}
@@ -118,7 +97,7 @@ func (c *Client) query(ctx context.Context, seq int) {
 }
 
 // Close closes the client's socket; Run must have returned.
-func (c *Client) Close() error { return c.close() }
+func (c *PinnedClient) Close() error { return c.socket.close() }
 
 // verify returns nil if packed is a positive response to query.
 func verify(query *dns.Msg, packed []byte) error {

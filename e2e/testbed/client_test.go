@@ -1,7 +1,6 @@
 package testbed_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -57,20 +56,19 @@ func queryOn(t *testing.T, conn net.Conn, timeout time.Duration) {
 	}
 }
 
-// runUntil runs a client until it has the given number of outcomes.
-func runUntil(t *testing.T, outcomes int, start func(cfg testbed.ClientConfig) *testbed.Client, cfg testbed.ClientConfig) testbed.Timeline {
+// runClient runs a client to completion and returns its outcomes and source address.
+func runClient(t *testing.T, pod *testbed.Pod, cfg testbed.ClientConfig) (testbed.Timeline, netip.AddrPort) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
-	defer cancel()
 	var seen atomic.Int64
-	cfg.Observe = func(testbed.Outcome) {
-		if seen.Add(1) == int64(outcomes) {
-			cancel()
-		}
+	cfg.Observe = func(testbed.Outcome) { seen.Add(1) }
+	c, err := testbed.NewPinnedClient(t.Context(), pod.Namespace, cfg)
+	if err != nil {
+		t.Fatal(err)
 	}
-	timeline := start(cfg).Run(ctx)
-	if len(timeline) < outcomes {
-		t.Fatalf("only %d outcomes", len(timeline))
+	defer c.Close()
+	timeline := c.Run(t.Context())
+	if len(timeline) != cfg.Queries {
+		t.Fatalf("%d outcomes, want %d", len(timeline), cfg.Queries)
 	}
 	if int(seen.Load()) != len(timeline) {
 		t.Errorf("%d outcomes observed, %d in the timeline", seen.Load(), len(timeline))
@@ -80,7 +78,7 @@ func runUntil(t *testing.T, outcomes int, start func(cfg testbed.ClientConfig) *
 			t.Errorf("outcome %d is %d, %s", i, o.Seq, o.Name)
 		}
 	}
-	return timeline
+	return timeline, c.Local
 }
 
 func uncached(seq int) string { return fmt.Sprintf("q%d.uncached.example.com.", seq) }
@@ -90,16 +88,7 @@ func TestPinnedClientKeepsItsPort(t *testing.T) {
 	l := testenv.New(t)
 	pods := testenv.AddDNS(t, l, "dns-a", "dns-b")
 	client := testenv.AddPod(t, l, "client")
-	var local netip.AddrPort
-	timeline := runUntil(t, 20, func(cfg testbed.ClientConfig) *testbed.Client {
-		p, err := testbed.NewPinnedClient(t.Context(), client.Namespace, cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = p.Close() })
-		local = p.Local
-		return p.Client
-	}, testbed.ClientConfig{Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: longTimeout, Name: uncached})
+	timeline, local := runClient(t, client, testbed.ClientConfig{Queries: 20, Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: longTimeout, Name: uncached})
 	if timeline.Failed() != 0 {
 		t.Errorf("%d failed: %+v", timeline.Failed(), timeline)
 	}
@@ -117,46 +106,11 @@ func TestPinnedClientKeepsItsPort(t *testing.T) {
 	}
 }
 
-func TestFreshClientChangesItsPort(t *testing.T) {
-	testenv.CheckLeaks(t)
-	l := testenv.New(t)
-	testenv.AddDNS(t, l, "dns-a", "dns-b")
-	client := testenv.AddPod(t, l, "client")
-	timeline := runUntil(t, 20, func(cfg testbed.ClientConfig) *testbed.Client {
-		return testbed.NewFreshClient(client.Namespace, cfg)
-	}, testbed.ClientConfig{Server: l.DNS.Addr(true), Interval: 5 * time.Millisecond, Timeout: longTimeout, Name: uncached})
-	if timeline.Failed() != 0 {
-		t.Errorf("%d failed: %+v", timeline.Failed(), timeline)
-	}
-	flows, err := l.Node.Flows()
-	if err != nil {
-		t.Fatal(err)
-	}
-	// The kernel may pick the same port twice.
-	if len(flows) < len(timeline)-2 || len(flows) > len(timeline) {
-		t.Errorf("%d flows of %d queries", len(flows), len(timeline))
-	}
-}
-
-// Both kinds of client distinguish every kind of failure.
 func TestClientFailures(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
 	pod := testenv.AddDNS(t, l, "dns-a")[0]
 	client := testenv.AddPod(t, l, "client")
-	kinds := map[string]func(t *testing.T, cfg testbed.ClientConfig) *testbed.Client{
-		"pinned": func(t *testing.T, cfg testbed.ClientConfig) *testbed.Client {
-			p, err := testbed.NewPinnedClient(t.Context(), client.Namespace, cfg)
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() { _ = p.Close() })
-			return p.Client
-		},
-		"fresh": func(_ *testing.T, cfg testbed.ClientConfig) *testbed.Client {
-			return testbed.NewFreshClient(client.Namespace, cfg)
-		},
-	}
 	cases := []struct {
 		name    string
 		faults  testbed.Faults
@@ -173,32 +127,30 @@ func TestClientFailures(t *testing.T) {
 		{"nodata", testbed.Faults{}, "_dns._udp.kube-dns.kube-system.svc.cluster.local", longTimeout, testbed.ErrMismatch},
 		{"truncated", testbed.Faults{Truncate: true}, echo, longTimeout, testbed.ErrMismatch},
 	}
-	for kind, start := range kinds {
-		for _, c := range cases {
-			t.Run(kind+"/"+c.name, func(t *testing.T) {
-				if err := pod.Server.SetFaults(c.faults); err != nil {
-					t.Fatal(err)
-				}
-				timeline := runUntil(t, 2, func(cfg testbed.ClientConfig) *testbed.Client { return start(t, cfg) }, testbed.ClientConfig{
-					Server: l.DNS.Addr(true), Interval: 10 * time.Millisecond, Timeout: c.timeout,
-					Name: func(int) string { return c.qname + "." },
-				})
-				for _, o := range timeline {
-					if !errors.Is(o.Err, c.want) {
-						t.Errorf("outcome %+v, want %v", o, c.want)
-					}
-				}
-			})
-		}
-		t.Run(kind+"/refused", func(t *testing.T) {
-			timeline := runUntil(t, 2, func(cfg testbed.ClientConfig) *testbed.Client { return start(t, cfg) }, testbed.ClientConfig{
-				Server: netip.AddrPortFrom(client.IP4, 53), Interval: 10 * time.Millisecond, Timeout: longTimeout, Name: uncached,
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) {
+			if err := pod.Server.SetFaults(c.faults); err != nil {
+				t.Fatal(err)
+			}
+			timeline, _ := runClient(t, client, testbed.ClientConfig{
+				Queries: 2, Server: l.DNS.Addr(true), Interval: 10 * time.Millisecond, Timeout: c.timeout,
+				Name: func(int) string { return c.qname + "." },
 			})
 			for _, o := range timeline {
-				if !errors.Is(o.Err, testbed.ErrRefused) {
-					t.Errorf("outcome %+v, want ErrRefused", o)
+				if !errors.Is(o.Err, c.want) {
+					t.Errorf("outcome %+v, want %v", o, c.want)
 				}
 			}
 		})
 	}
+	t.Run("refused", func(t *testing.T) {
+		timeline, _ := runClient(t, client, testbed.ClientConfig{
+			Queries: 2, Server: netip.AddrPortFrom(client.IP4, 53), Interval: 10 * time.Millisecond, Timeout: longTimeout, Name: uncached,
+		})
+		for _, o := range timeline {
+			if !errors.Is(o.Err, testbed.ErrRefused) {
+				t.Errorf("outcome %+v, want ErrRefused", o)
+			}
+		}
+	})
 }

@@ -10,14 +10,14 @@
 //	----+--------------+--------------+------
 //	    | 10.244.0.2   | 10.244.0.3   | 10.244.0.4 ...
 //	  DNSPod         DNSPod          Pod
-//	  DNSServer      CoreDNS         Client, Load, Stub
+//	  DNSServer      CoreDNS         PinnedClient, Load, Stub
 //
 // If the kernel supports IPv6 the node is dual-stack, with fd00:172:30::/64,
 // fd00:10:244::/64 and the ClusterIP fd00:10:96::a.
 //
 // A DNS pod runs either [DNSServer], an in-process fake with injectable faults, or
 // real [CoreDNS]. CoreDNS and dnsguard read their objects from a fake [APIServer].
-// Queries come from [Query], a periodic [Client], an open-loop [Load], or a real
+// Queries come from [Query], a [PinnedClient], an open-loop [Load], or a real
 // libc in a [Stub]. Tests create a testbed through package testenv.
 //
 // A [Namespace] is only a file descriptor. [Namespace.Do] enters it on a dedicated

@@ -55,17 +55,6 @@ func (t Timeline) Failed() int {
 // Answered returns the number of successful queries.
 func (t Timeline) Answered() int { return len(t) - t.Failed() }
 
-// Slowest returns the highest latency of a successful query.
-func (t Timeline) Slowest() time.Duration {
-	var longest time.Duration
-	for _, o := range t {
-		if o.Err == nil {
-			longest = max(longest, o.Took)
-		}
-	}
-	return longest
-}
-
 // LongestOutage returns the longest time from sending a failed query to the next
 // successful response. over is false if that outage lasted to the end.
 func (t Timeline) LongestOutage() (outage time.Duration, over bool) {

@@ -50,9 +50,6 @@ func TestTimeline(t *testing.T) {
 			if got, over := timeline.LongestOutage(); got != c.outage || over != c.over {
 				t.Errorf("longest outage %v (over: %v), want %v (%v)", got, over, c.outage, c.over)
 			}
-			if got := timeline.Slowest(); timeline.Answered() > 0 && got != 100*time.Millisecond {
-				t.Errorf("slowest answer %v", got)
-			}
 		})
 	}
 }
