@@ -13,7 +13,7 @@ test)
 	# qemu-system-x86: other kernels. containerd, runc, CNI plugins, ipset: e2e/cluster.
 	packages=(make git ca-certificates gcc libc6-dev nftables iptables conntrack
 		iproute2 musl-tools libc-ares-dev busybox-static dnsutils unbound procps
-		debian-archive-keyring clang llvm libbpf-dev qemu-system-x86 containernetworking-plugins ipset)
+		debian-archive-keyring clang clang-19 llvm libbpf-dev qemu-system-x86 containernetworking-plugins ipset)
 	# Do not replace the containerd that Docker installs.
 	command -v containerd >/dev/null || packages+=(containerd runc)
 	;;
