@@ -85,7 +85,6 @@ linters:
             - github.com/dnsguard/dnsguard/internal/probe
             - github.com/dnsguard/dnsguard/internal/mmsg
             - github.com/dnsguard/dnsguard/resolver
-            - github.com/dnsguard/dnsguard/internal/histogram
           deny: *resolver
         datapath:
           list-mode: lax

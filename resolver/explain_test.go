@@ -159,11 +159,12 @@ func TestExplainErrors(t *testing.T) {
 
 func TestExplainCountsNothing(t *testing.T) {
 	r := newTestResolver(t, &fakeForwarder{answer: addressOf(t, 0)}, withSearch(t))
+	r.Observe(func(e Event) { t.Errorf("observed %+v", e) })
 	if _, err := r.Explain(t.Context(), "a.example.", "A", netip.Addr{}, ""); err != nil {
 		t.Fatal(err)
 	}
 	s := r.Stats()
-	if s.Queries != [numTransports]uint64{} || s.Responses != [NumSources][NumRcodes]uint64{} || s.Duration.Count() != 0 {
+	if s.Queries != [numTransports]uint64{} || s.Misses != 0 {
 		t.Errorf("stats %+v", s)
 	}
 }

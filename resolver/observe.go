@@ -35,14 +35,9 @@ func isFailure(rcode uint16) bool {
 // It is called concurrently on the query path, and must not be nil or block.
 func (r *Resolver) Observe(f func(Event)) { r.observer.Store(&f) }
 
-func (r *Resolver) countResponse(q *query, o *outcome, rcode uint16, latency time.Duration) {
-	if q.uncounted {
-		return
-	}
-	r.counters.responses[o.source][min(rcode, NumRcodes-1)].Add(1)
-	r.counters.duration.Add(latency, 1)
+func (r *Resolver) observe(q *query, o *outcome, rcode uint16, latency time.Duration) {
 	observer := r.observer.Load()
-	if observer == nil {
+	if observer == nil || q.uncounted {
 		return
 	}
 	(*observer)(Event{

@@ -50,7 +50,7 @@ const (
 type Responder interface {
 	// Respond is called exactly once, from another goroutine and possibly before Resolve has
 	// returned, with the action Reply or Reinject. It must not block or retain res.Msg. It
-	// reports whether it sent the reply; one that was not sent is not counted or observed.
+	// reports whether it sent the reply; one that was not sent is not observed.
 	Respond(res Result) (sent bool)
 }
 

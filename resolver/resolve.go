@@ -101,7 +101,7 @@ func (r *Resolver) resolve(q *query, buf []byte) Result {
 	}
 	res := q.encode(buf, &o, q.arrived)
 	if res.Action == Reply {
-		r.countResponse(q, &o, res.Rcode, 0)
+		r.observe(q, &o, res.Rcode, 0)
 	}
 	return res
 }
@@ -229,7 +229,7 @@ func (r *Resolver) complete(waiters []*query, result outcome) {
 		r.countLookup(q, &o)
 		res := q.encode(buf[:0], &o, now)
 		if q.responder.Respond(res) && res.Action == Reply {
-			r.countResponse(q, &o, res.Rcode, now-q.arrived)
+			r.observe(q, &o, res.Rcode, now-q.arrived)
 		}
 		buf = res.Msg
 		r.queries.Put(q)

@@ -3,7 +3,6 @@ package resolver
 import (
 	"sync/atomic"
 
-	"github.com/dnsguard/dnsguard/internal/histogram"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
@@ -44,32 +43,25 @@ const (
 // String returns the kind as a metric label.
 func (h Hit) String() string { return [NumHits]string{"positive", "negative", "failure", "stale"}[h] }
 
-// NumRcodes covers the 16 rcodes of the DNS header and BADVERS.
-const NumRcodes = 17
-
 // Stats holds the Resolver's counters and gauges. Kernel hits are not included. Each valid query
-// counts as either one hit or one miss, when it completes.
+// counts as either one hit or one miss, when it completes. For responses, see [Resolver.Observe].
 type Stats struct {
 	Queries    [numTransports]uint64
-	Dropped    uint64                        // messages that were not queries
-	Responses  [NumSources][NumRcodes]uint64 // reinjected queries have none
+	Dropped    uint64 // messages that were not queries
 	Hits       [NumHits]uint64
 	Misses     uint64
 	Prefetches uint64
 	Ahead      uint64 // upstream queries started by look-ahead
 	Shed       [NumShed]uint64
-	Duration   histogram.Histogram // of Event.Latency
-	InFlight   int                 // upstream queries
-	Waiters    int                 // client queries that wait for them
+	InFlight   int // upstream queries
+	Waiters    int // client queries that wait for them
 }
 
 type counters struct {
 	queries                            [numTransports]atomic.Uint64
-	responses                          [NumSources][NumRcodes]atomic.Uint64
 	hits                               [NumHits]atomic.Uint64
 	shed                               [NumShed]atomic.Uint64
 	dropped, misses, prefetches, ahead atomic.Uint64
-	duration                           histogram.Atomic
 }
 
 func (r *Resolver) countLookup(q *query, o *outcome) {
@@ -93,14 +85,10 @@ func (r *Resolver) Stats() Stats {
 	c := &r.counters
 	s := Stats{
 		Dropped: c.dropped.Load(), Misses: c.misses.Load(), Prefetches: c.prefetches.Load(), Ahead: c.ahead.Load(),
-		Duration: c.duration.Load(),
 	}
 	load(s.Hits[:], c.hits[:])
 	load(s.Shed[:], c.shed[:])
-	for source := range NumSources {
-		load(s.Responses[source][:], c.responses[source][:])
-	}
-	load(s.Queries[:], c.queries[:]) // last, so that responses never exceed queries
+	load(s.Queries[:], c.queries[:]) // last, so that hits and misses never exceed queries
 	r.flights.mu.Lock()
 	defer r.flights.mu.Unlock()
 	s.InFlight, s.Waiters = len(r.flights.all), r.flights.waiters
