@@ -116,6 +116,7 @@ func testSettings() Settings {
 		CachePolicy: cache.Fixed(cache.TTLPolicy{Positive: time.Hour, Negative: 5 * time.Minute, Stale: time.Hour}),
 		Limits:      Limits{InFlight: 5000, InFlightPerClient: 500},
 		StaleAfter:  1200 * time.Millisecond,
+		Timeout:     5 * time.Second,
 		Prefetch:    true,
 	}
 }

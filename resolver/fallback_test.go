@@ -44,6 +44,18 @@ func TestQueryEndsInOneWay(t *testing.T) {
 			}
 		}
 	}
+	// stall makes kube-dns unusable from 1 s after the query until d.
+	stall := func(d time.Duration) fault {
+		return func(f *fakeForwarder, c *client) {
+			f.answer = func(context.Context, *dns.Msg) error {
+				time.Sleep(time.Second)
+				f.down.Store(true)
+				f.answer = addressOf(c.t, 60)
+				return &upstream.Error{Reason: upstream.Unusable}
+			}
+			time.AfterFunc(d, func() { f.down.Store(false) })
+		}
+	}
 	timeout := &upstream.Error{Reason: upstream.Timeout}
 	faults := map[string]fault{
 		"SERVFAIL":     rcode(dns.RcodeServerFailure),
@@ -52,6 +64,8 @@ func TestQueryEndsInOneWay(t *testing.T) {
 		"very slow":    after(4*time.Second, nil, false),
 		"timeout":      after(5*time.Second, timeout, false),
 		"no socket":    after(0, &upstream.Error{Reason: upstream.Local}, false),
+		"short stall":  stall(1950 * time.Millisecond),
+		"long stall":   stall(10 * time.Second),
 		"becomes down": after(time.Second, timeout, true),
 		"down":         func(f *fakeForwarder, c *client) { after(time.Second, timeout, true)(f, c); f.down.Store(true) },
 		"cache only":   func(_ *fakeForwarder, c *client) { c.CacheOnly = true },
@@ -83,6 +97,10 @@ func TestQueryEndsInOneWay(t *testing.T) {
 		{"very slow", uncached, packet, "NOERROR 4s", 1},
 		{"timeout", uncached, packet, "SERVFAIL 5s", 1},
 		{"timeout", expired, packet, "stale NOERROR 1.2s", 1},
+		{"short stall", uncached, socket, "NOERROR 2s", 2},
+		{"short stall", expired, socket, "stale NOERROR 1s", 1},
+		{"short stall", uncached, packet, "reinject upstream_unusable 1s", 1},
+		{"long stall", uncached, socket, "SERVFAIL 2.5s", 1},
 		{"becomes down", uncached, packet, "reinject upstream_unusable 1s", 1},
 		{"down", expired, packet, "stale NOERROR 0s", 0},
 		{"down", absent, socket, "stale NXDOMAIN 0s", 0},

@@ -2,6 +2,7 @@ package resolver
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"net/netip"
 	"time"
@@ -45,7 +46,7 @@ func (r *Resolver) forward(f *flight) outcome {
 		}).Stop()
 	}
 
-	resp, err := s.Forwarder.Exchange(r.ctx, f.query)
+	resp, err := r.exchange(f)
 	switch {
 	case err != nil && r.ctx.Err() != nil:
 		return declined(ReasonShutdown, textShutdown)
@@ -61,6 +62,36 @@ func (r *Resolver) forward(f *flight) outcome {
 	}
 	o.subnet = subnet
 	return o
+}
+
+// recoveryPoll is short compared with the interval of the forwarder's health checks.
+const recoveryPoll = 100 * time.Millisecond
+
+// exchange calls the Forwarder, which fails at once while kube-dns is unusable. A stall of a second
+// or two is enough for that, and after an immediate SERVFAIL libc would use up its retries within
+// a millisecond. So the flight waits for a recovery as long as it has clients without a fallback.
+func (r *Resolver) exchange(f *flight) (upstream.Response, error) {
+	s, start := f.settings, time.Now()
+	resp, err := s.Forwarder.Exchange(r.ctx, f.query)
+	e, ok := errors.AsType[*upstream.Error](err)
+	if !ok || e.Reason != upstream.Unusable {
+		return resp, err
+	}
+	ctx, cancel := context.WithDeadline(r.ctx, start.Add(s.Timeout))
+	defer cancel()
+	for time.Since(start) < s.Timeout/2 && ctx.Err() == nil {
+		if !s.Forwarder.Down(f.query.Name) {
+			return s.Forwarder.Exchange(ctx, f.query)
+		}
+		_, cached := r.anyCached(f.key, r.cache.Now())
+		taken, remaining := r.flights.takeIf(f, func(q *query) bool { return cached || q.reinjectable(s) })
+		r.complete(taken, r.exchangeFailed(f, err))
+		if remaining == 0 {
+			break
+		}
+		time.Sleep(recoveryPoll)
+	}
+	return resp, err
 }
 
 // serveStale answers a flight's waiters from the expired entry while the flight continues.
@@ -122,6 +153,8 @@ func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
 		return r.storeFailure(f, servFail(dnswire.EDENetworkError, err.Error()))
 	case e.Reason == upstream.Local: // the query was never sent, so the name has not failed
 		return outcome{source: SourceLocal, reason: ReasonOverload, failure: servFail(e.EDE())}
+	case e.Reason == upstream.Unusable:
+		return outcome{source: SourceUpstream, reason: ReasonUnusable, failure: servFail(e.EDE())}
 	default:
 		return r.storeFailure(f, servFail(e.EDE()))
 	}

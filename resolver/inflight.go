@@ -87,24 +87,36 @@ func (t *flightTable) releaseLocked(client netip.Addr) {
 	}
 }
 
-// takeLocked removes and returns a flight's waiters.
-func (t *flightTable) takeLocked(f *flight) []*query {
-	waiters := f.waiters
-	for _, q := range waiters {
-		if q != f.starter {
+// takeLocked removes and returns the waiters of a flight that match, or all if match is nil.
+func (t *flightTable) takeLocked(f *flight, match func(*query) bool) (taken []*query) {
+	f.waiters = slices.DeleteFunc(f.waiters, func(q *query) bool {
+		if match != nil && !match(q) {
+			return false
+		}
+		if q == f.starter {
+			f.starter = nil
+		} else {
 			t.releaseLocked(q.Client)
 		}
-	}
-	t.waiters -= len(waiters)
-	f.waiters, f.starter = nil, nil
-	return waiters
+		taken = append(taken, q)
+		return true
+	})
+	t.waiters -= len(taken)
+	return taken
+}
+
+func (t *flightTable) takeIf(f *flight, match func(*query) bool) (taken []*query, remaining int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	taken = t.takeLocked(f, match)
+	return taken, len(f.waiters)
 }
 
 func (t *flightTable) takeAll() (waiters []*query) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for f := range t.all {
-		waiters = append(waiters, t.takeLocked(f)...)
+		waiters = append(waiters, t.takeLocked(f, nil)...)
 	}
 	return waiters
 }
@@ -113,7 +125,7 @@ func (t *flightTable) takeOverdue(f *flight) []*query {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f.overdue = true
-	return t.takeLocked(f)
+	return t.takeLocked(f, nil)
 }
 
 // finish removes a flight and returns its waiters.
@@ -125,7 +137,7 @@ func (t *flightTable) finish(f *flight) []*query {
 		delete(t.byKey, string(f.key))
 	}
 	t.releaseLocked(f.query.Client)
-	return t.takeLocked(f)
+	return t.takeLocked(f, nil)
 }
 
 // clients returns the distinct clients that wait for a flight.

@@ -141,7 +141,7 @@ func (r *Resolver) lookup(q *query, o *outcome, now time.Duration) (done bool) {
 		return true
 	case s.Forwarder.Down(q.target.Name):
 		// The forwarder's health checks detect recovery. Forward only as a last resort.
-		if _, stale := r.cache.Stale(q.key, now); stale || q.reinjectable(s) {
+		if _, cached := r.anyCached(q.key, now); cached || q.reinjectable(s) {
 			*o = declined(ReasonUnusable, "dnsguard: upstream is unusable")
 			return true
 		}
@@ -200,13 +200,9 @@ func (r *Resolver) fallback(s *Settings, q *query, o *outcome, now time.Duration
 	if reinject && (o.reason == ReasonOverload || o.reason == ReasonShutdown) {
 		return // kube-dns has not failed, and its answer is better than a stale one
 	}
-	if e, ok := r.cache.Stale(q.key, now); ok {
-		*o = outcome{entry: e, source: SourceStale}
-		return
-	}
-	switch e, kind := r.cache.Peek(q.key, now); {
-	case isFresh(kind): // queries with a client subnet skip the cache at first
-		*o = outcome{entry: e, source: SourceCache}
+	switch cached, ok := r.anyCached(q.key, now); {
+	case ok:
+		*o = cached
 	case !reinject:
 		o.reason = ReasonNone
 	case s.Forwarder.Down(q.target.Name):
@@ -214,6 +210,16 @@ func (r *Resolver) fallback(s *Settings, q *query, o *outcome, now time.Duration
 	case o.failure.Rcode == dnswire.RcodeRefused && q.Reinject == ReinjectRefused:
 		o.reason = ReasonRefused
 	}
+}
+
+// anyCached returns a stale or a fresh answer. A failed query can have a fresh one if it bypassed the
+// cache because of its client subnet.
+func (r *Resolver) anyCached(key []byte, now time.Duration) (outcome, bool) {
+	if e, ok := r.cache.Stale(key, now); ok {
+		return outcome{entry: e, source: SourceStale}, true
+	}
+	e, kind := r.cache.Peek(key, now)
+	return outcome{entry: e, source: SourceCache}, isFresh(kind)
 }
 
 func isFresh(kind cache.Kind) bool { return kind == cache.Positive || kind == cache.Negative }

@@ -43,8 +43,11 @@ type Settings struct {
 	// StaleAfter is how long an upstream query may stay unanswered before its clients get a
 	// stale answer, if there is one: the client response timer of RFC 8767.
 	StaleAfter time.Duration
-	Prefetch   bool    // refresh popular entries before they expire
-	Search     *Search // nil disables look-ahead, expansion and Explain
+	// Timeout is the Forwarder's timeout. While kube-dns is unusable, a query with no fallback waits
+	// up to half of it for a recovery. Zero fails such a query at once.
+	Timeout  time.Duration
+	Prefetch bool    // refresh popular entries before they expire
+	Search   *Search // nil disables look-ahead, expansion and Explain
 	// AAAAZone, if not nil, is the only zone (lowercased, wire form) whose AAAA queries are
 	// forwarded. All others get NODATA.
 	AAAAZone []byte

@@ -93,7 +93,7 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 		Limits: resolver.Limits{
 			InFlight: cfg.Limits.InFlight, InFlightPerClient: cfg.Limits.InFlightPerClient,
 		},
-		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch,
+		StaleAfter: cfg.Timeouts.Stale, Timeout: cfg.Timeouts.Total, Prefetch: cfg.Cache.Prefetch,
 	}
 	for _, t := range cfg.Search.Types {
 		r.Search.Types = append(r.Search.Types, uint16(t))
