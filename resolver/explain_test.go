@@ -102,9 +102,9 @@ func TestExplain(t *testing.T) {
 func TestExplainEnds(t *testing.T) {
 	long := strings.Repeat("x", 60) + "." + strings.Repeat("y", 60) + "." + strings.Repeat("z", 40)
 	for name, tt := range map[string]struct {
-		zone       zone
-		ask, qtype string
-		ends       string // the last step and its verdict
+		zone         zone
+		qname, qtype string
+		ends         string // the last step and its verdict
 	}{
 		"no addresses at all":            {zone{"x.a.b.": "nothing"}, "x.a.b", "A", "x.a.b. glibc continues, musl stops"},
 		"no such type":                   {zone{"x.a.b.": "MX"}, "x.a.b", "NS", "x.a.b. glibc continues, musl stops"},
@@ -117,7 +117,7 @@ func TestExplainEnds(t *testing.T) {
 					pod := search.Pod{Namespace: "shop", Searches: []string{strings.Repeat("d.", 60) + "example", "corp.example"}}
 					s.Clients = map[netip.Addr]*search.List{testClient: s.Policy.ListOf(pod)}
 				}), func(s *Settings) { s.AAAAZone = []byte("\x07cluster\x05local\x00") })
-				x, err := r.Explain(t.Context(), tt.ask, tt.qtype, testClient, "")
+				x, err := r.Explain(t.Context(), tt.qname, tt.qtype, testClient, "")
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -82,6 +82,7 @@ func (e *fqdnProxy) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 // search-list handling. Their output must be the same with and without dnsguard.
 func TestSearchReports(t *testing.T) {
 	t.Parallel()
+	lateExists.Store(false)
 	n := newNode(t)
 	world := testenv.AddPod(t, n.Testbed, "world")
 	serveDNS(t, world.Namespace, netip.AddrPortFrom(world.IP4, 53), dns.HandlerFunc(answerReported))
@@ -96,6 +97,9 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 `, n.pod.IP4)
 		for _, ns := range namespaces {
 			text = fmt.Appendf(text, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s}\n", ns)
+		}
+		if slices.Contains(namespaces, "late") {
+			text = append(text, "---\napiVersion: v1\nkind: Service\nmetadata: {name: db, namespace: late}\nspec: {clusterIP: 10.96.0.8, clusterIPs: [10.96.0.8]}\n"...)
 		}
 		if err := os.WriteFile(manifest, text, 0o600); err != nil {
 			t.Fatal(err)
