@@ -15,10 +15,11 @@ type handler struct {
 	resolver queryResolver
 	access   *access
 	settings *atomic.Pointer[Settings]
+	buffers  sync.Pool // of *replyBuffer
 }
 
-// replyBuffers fit any response without EDNS and most with it. Longer ones are allocated.
-var replyBuffers = sync.Pool{New: func() any { return new([1232]byte) }}
+// replyBuffer fits any response without EDNS and most with it. Longer ones are allocated.
+type replyBuffer [1232]byte
 
 func (h *handler) HandlePacket(p *datapath.Packet) {
 	if act, ok := h.access.leased(p.Key); ok {
@@ -60,8 +61,11 @@ func (h *handler) resolve(p *datapath.Packet, cacheOnly bool) {
 	if h.settings.Load().ReinjectRefused {
 		req.Reinject = resolver.ReinjectRefused
 	}
-	buf := replyBuffers.Get().(*[1232]byte)
-	defer replyBuffers.Put(buf)
+	buf, ok := h.buffers.Get().(*replyBuffer)
+	if !ok {
+		buf = new(replyBuffer)
+	}
+	defer h.buffers.Put(buf)
 	h.finish(p, h.resolver.Resolve(&req, buf[:0]))
 }
 
