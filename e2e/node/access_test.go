@@ -194,7 +194,9 @@ func TestNodeCoreDNSAdmitsOnlyPods(t *testing.T) {
 			if failed := drive(t, streams)(); failed > 0 {
 				t.Errorf("%d queries failed", failed)
 			}
-			t.Logf("/readyz: %s", d.get("/readyz"))
+			if got := d.get("/readyz"); !strings.Contains(got, tt.readyz) {
+				t.Errorf("/readyz = %q, want it to contain %q", got, tt.readyz)
+			}
 		})
 	}
 }

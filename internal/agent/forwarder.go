@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -108,6 +109,9 @@ func (a *agent) startUpstreamCheck(ctx context.Context) {
 			f.CheckService()
 		}
 		resp, err := f.Exchange(ctx, soaQuery(zone))
+		if err == nil && zone != "." && resp.Msg.Rcode == dns.RcodeRefused {
+			err = errors.New(domainProblem(zone, dns.RcodeRefused)) // an acl may admit only pods
+		}
 		if err != nil {
 			report(checkResult{forwarder: f, err: err})
 			return
