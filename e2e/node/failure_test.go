@@ -227,6 +227,9 @@ func TestNodeConntrackFull(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	d := n.start("a", append(intercepting(n), "cache: {zones: {cluster.local: {positive: 1s, stale: 0s}}}")...)
 	defer d.stop()
+	// The testbed has one node. Exempt CoreDNS's own forwarding, as if it ran on another.
+	nft(t, n.Node.Namespace, fmt.Sprintf(`table ip remote { chain raw {
+		type filter hook prerouting priority raw; ip saddr %[1]v notrack; ip daddr %[1]v notrack; }; }`, n.external.IP4))
 	must(t, n.external.Server.SetFaults(testbed.Faults{Delay: 30 * time.Millisecond}))
 	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
 	limit := int(d.metric("dnsguard_conntrack_limit"))
@@ -237,7 +240,7 @@ func TestNodeConntrackFull(t *testing.T) {
 
 	const rate = 10
 	queries := rate * int(conntrackFullFor.Seconds())
-	external, cluster := n.misses(clusterIP4, "uncached.example.com.", rate, queries), n.misses(clusterIP4, cachedName, rate, queries)
+	external, cluster := n.misses(clusterIP4, "uncached.example.com.", rate, queries), n.misses(clusterIP4, "db.pay.svc.cluster.local.", rate, queries)
 	cluster.load.Unique = false
 	control := n.misses(netip.AddrPortFrom(n.dns[0].IP4, 53), "uncached.example.com.", rate, queries)
 	control.name, control.load.Sockets, control.load.Timeout = "direct to CoreDNS", 0, time.Second
