@@ -261,9 +261,14 @@ func (a *agent) close() error {
 		errs = append(errs, <-a.interceptDone)
 	}
 	if a.resolver != nil {
+		// A slow name may outlast the drain. Its clients get a stale answer or SERVFAIL while the
+		// sockets are still open, and abandoning it is not an error.
+		defer time.AfterFunc(drainTimeout*9/10, a.resolver.FailPending).Stop()
 		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		defer cancel()
-		errs = append(errs, a.server.Shutdown(ctx), a.resolver.Shutdown(ctx))
+		if err := errors.Join(a.server.Shutdown(ctx), a.resolver.Shutdown(ctx)); !errors.Is(err, context.DeadlineExceeded) {
+			errs = append(errs, err)
+		}
 	}
 	a.tasks.Wait()
 	if a.forwarder != nil {
