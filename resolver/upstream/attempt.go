@@ -61,6 +61,10 @@ type flowProbe struct {
 // fetched over TCP.
 const maxDatagram = 1500
 
+// Responses longer than largeResponse are parsed one at a time. Name compression lets 64 KiB expand
+// to megabytes.
+const largeResponse = 4096
+
 func (a *attempt) report(e event) {
 	e.attempt = a
 	select {
@@ -141,6 +145,10 @@ func (a *attempt) sendTCP(udpAllowed bool) {
 
 // serveDedicated opens a connection and runs at most one job on it.
 func (a *attempt) serveDedicated(ctx context.Context, jobs <-chan job, failed chan<- error) {
+	a.x.tcpSlot.Do(func() { a.x.client.admitTCP(a.x.ctx) })
+	if ctx.Err() != nil {
+		return
+	}
 	conn, err := a.path.dial(ctx)
 	if err != nil {
 		a.path.countQuery()
@@ -170,6 +178,10 @@ func (a *attempt) roundTrip(conn net.Conn) error {
 
 // received parses a message and updates the path's health and statistics.
 func (a *attempt) received(wire []byte, sent time.Time) event {
+	if len(wire) > largeResponse {
+		a.x.f.parsingLarge.Lock()
+		defer a.x.f.parsingLarge.Unlock()
+	}
 	outcome, msg := parse(wire, a.query)
 	if outcome == mismatched {
 		a.path.count(func(s *PathStats) { s.Mismatched++ })

@@ -144,6 +144,24 @@ func TestBurstLimiter(t *testing.T) {
 	})
 }
 
+func TestTCPConnectionsArePerClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newServers(t, TCPOnly, when(under("slow."), delayed(200*ms, healthy), healthy))
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			if failed, _ := n.load("slow.", 100, 0, 1); failed > 0 {
+				t.Errorf("%d of 100 queries failed", failed)
+			}
+		})
+		time.Sleep(100 * ms)
+		if open := len(n.open("tcp")); open != maxTCPQueries {
+			t.Errorf("%d connections are open, want %d", open, maxTCPQueries)
+		}
+		n.expect(external, "NOERROR", ms)
+		wg.Wait()
+	})
+}
+
 func TestTokenBucket(t *testing.T) {
 	drain := func(b *tokenBucket, reserve int) (n int) {
 		for b.take(reserve) {

@@ -1,9 +1,11 @@
 package upstream
 
 import (
+	"context"
 	"errors"
 	"net"
 	"net/netip"
+	"runtime"
 	"slices"
 	"sync"
 	"syscall"
@@ -144,6 +146,37 @@ func TestClosedPort(t *testing.T) {
 	_, err := mustNew(t, loopbackConfig(Server{Addr: closed})).Exchange(t.Context(), query(external))
 	if e, ok := errors.AsType[*Error](err); !ok || e.Reason != Network || !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("got %v, want ECONNREFUSED", err)
+	}
+}
+
+// The memory limit must cover limits.inFlight unanswered queries.
+func TestMemoryInFlight(t *testing.T) {
+	const queries = 1000
+	c := loopbackConfig(Server{Addr: listen(t, func(dns.ResponseWriter, *dns.Msg) {})})
+	c.Budget = Budget{}
+	f := mustNew(t, c)
+	measure := func() (m runtime.MemStats) {
+		runtime.GC()
+		runtime.GC() // also empties sync.Pools
+		runtime.ReadMemStats(&m)
+		return m
+	}
+	before := measure()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for range queries {
+		wg.Go(func() { _, _ = f.Exchange(ctx, query(external)) })
+	}
+	for f.Stats().Paths[UDP].Queries < queries {
+		time.Sleep(10 * ms)
+	}
+	after := measure()
+	heap := int64(after.HeapAlloc-before.HeapAlloc) / queries
+	t.Logf("per query: %d bytes of heap, %d of stack", heap, int64(after.StackInuse-before.StackInuse)/queries)
+	if heap > 8<<10 {
+		t.Error("want at most 8 KiB of heap")
 	}
 }
 
