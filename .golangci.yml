@@ -54,7 +54,7 @@ linters:
         status:
           list-mode: strict
           files: ["**/internal/status/**", "!$test"]
-          allow: [$gostd]
+          allow: [$gostd, github.com/dnsguard/dnsguard/internal/histogram]
         filewatch:
           list-mode: strict
           files: ["**/internal/filewatch/**", "!$test"]
@@ -95,7 +95,7 @@ linters:
           deny: *resolver
         intercept:
           list-mode: lax
-          files: ["**/internal/intercept/**", "**/internal/settings/**", "**/internal/status/**", "**/internal/traffic/**", "!$test"]
+          files: ["**/internal/intercept/**", "**/internal/settings/**", "**/internal/traffic/**", "!$test"]
           deny: *library
         ctguard:
           list-mode: lax

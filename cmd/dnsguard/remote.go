@@ -9,7 +9,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"k8s.io/client-go/util/exec"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
@@ -68,7 +67,7 @@ func withPod(cmd *cobra.Command, kubeconfig *string, run action) *cobra.Command 
 			setClient(client)
 			return remoteArgs(cmd, args)
 		})
-		if exit, ok := errors.AsType[exec.CodeExitError](err); ok {
+		if exit, ok := errors.AsType[kube.ExitError](err); ok {
 			return exitError(exit.Code)
 		}
 		if err == nil || errors.Is(err, context.Canceled) {

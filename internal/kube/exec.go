@@ -11,6 +11,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/remotecommand"
+	"k8s.io/client-go/util/exec"
 )
 
 const (
@@ -67,10 +68,13 @@ func ExecAll(ctx context.Context, kubeconfig, selector string, command ...string
 	return all, nil
 }
 
+// ExitError holds the non-zero exit code of a command.
+type ExitError = exec.CodeExitError
+
 // ExecOnNodeOf runs a command in the pod that matches selector on the node of pod, and streams
 // its output. command receives the name under which that node knows pod as a DNS client:
 // namespace/name, or its address if it uses the host network. A non-zero exit code is returned
-// as client-go's exec.CodeExitError.
+// as an [ExitError].
 func ExecOnNodeOf(ctx context.Context, kubeconfig, selector string, pod Name, stdout, stderr io.Writer, command func(client string) []string) error {
 	e, err := newExecutor(kubeconfig)
 	if err != nil {
