@@ -3,7 +3,7 @@
 # Emulation is about ten times slower than the host, so it runs no load or timing tests.
 # Needs neither root nor KVM. Logs are in .cache/test/linux-*.log.
 #
-#   KERNELS="5.10 6.1 newest"         the kernels to boot; "arm64" is 6.1 on that architecture
+#   KERNELS="5.10 6.1 newest"         the kernels to boot; also "6.12", and "arm64" (6.1)
 #   kernels.sh [PACKAGE PATTERN]      run only the matching tests of one package
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -23,7 +23,7 @@ trap 'rm -rf "$work"' EXIT
 export APT_CONFIG=$cache/apt.conf
 mkdir -p "$cache/apt/partial"
 printf 'deb [arch=%s signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian %s main\n' \
-	amd64 bullseye amd64,arm64 bookworm amd64 sid >"$cache/sources.list"
+	amd64 bullseye amd64,arm64 bookworm amd64 trixie amd64 sid >"$cache/sources.list"
 cat >"$APT_CONFIG" <<-END
 	Dir::Etc::sourcelist "$cache/sources.list";
 	Dir::Etc::sourceparts "-";
@@ -43,7 +43,7 @@ kernel() {
 	[ ! -e "$dir/modules.cpio" ] || return 0
 	apt-get -qq update
 	release=$(apt-cache pkgnames linux-image- | sed -n "s/^linux-image-\\([0-9].*-cloud-$3\\)\\(:$3\\)\\?\$/\\1/p" |
-		sort -V | grep "^$2" | tail -1)
+		sort -V | grep "^${2:+$2\\.}" | tail -1)
 	mkdir -p "$dir" "$work/$1" && cd "$work/$1"
 	apt-get -qq download "busybox-static:$3"
 	for part in image binary modules base; do # split into several packages since Linux 7
