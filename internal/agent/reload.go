@@ -63,11 +63,11 @@ func (a *agent) pollHost() {
 	if a.reloads.Err != nil {
 		a.reload()
 	}
-	host := settings.ReadHost(a.settings.Config, a.settings.Host)
-	if host.Equal(a.settings.Host) {
+	if !a.settings.Host.Changed(a.settings.Config) {
 		a.conditions.Warn("host", "")
 		return
 	}
+	host := settings.ReadHost(a.settings.Config, a.settings.Host)
 	next, err := settings.Build(a.settings.Config, a.settings.Cluster, host)
 	if err == nil {
 		err = a.apply(next)

@@ -28,11 +28,10 @@ type Host struct {
 // HasCorefile reports whether CoreDNS's configuration is mounted.
 func (h *Host) HasCorefile() bool { return h.coreDNS.found }
 
-// Equal reports whether two readings differ at most in Addrs. Those change with every pod and, under
-// IPVS, with every Service, which is no reason to rebuild the settings.
-func (h *Host) Equal(other Host) bool {
-	other.Addrs = h.Addrs
-	return reflect.DeepEqual(*h, other)
+// Changed reports whether the host differs from this reading. It does not list the addresses again:
+// that is expensive on a full node, and they change with every pod and, under IPVS, every Service.
+func (h *Host) Changed(cfg *config.Config) bool {
+	return !reflect.DeepEqual(*h, readHost(cfg, *h, h.Addrs))
 }
 
 // nodeResolvConf is the node's file, because the pod has dnsPolicy Default. kubelet appends its
@@ -42,7 +41,11 @@ const nodeResolvConf = "/etc/resolv.conf"
 // ReadHost inspects the host. An upstream file without nameservers keeps those of the
 // previous reading, because it may be in the middle of a rewrite.
 func ReadHost(cfg *config.Config, before Host) Host {
-	h := Host{service: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, Addrs: interfaceAddrs()}
+	return readHost(cfg, before, interfaceAddrs())
+}
+
+func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
+	h := Host{service: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, Addrs: addrs}
 	h.searches, _ = readResolvConf(nodeResolvConf)
 	h.Cilium = hasInterface("cilium_host", before.Cilium)
 	h.antrea = hasInterface("antrea-gw0", before.antrea)
