@@ -246,7 +246,8 @@ func (r rule) appendEncoded(b []byte) rule {
 
 func meta(key expr.MetaKey) *expr.Meta { return &expr.Meta{Key: key, Register: reg} }
 func equal(v []byte) *expr.Cmp         { return &expr.Cmp{Op: expr.CmpOpEq, Register: reg, Data: v} }
-func notEqual(v []byte) *expr.Cmp      { return &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: v} }
+
+func notEqual(v []byte) *expr.Cmp { return &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: v} }
 
 func mask(bits []byte) *expr.Bitwise {
 	return &expr.Bitwise{SourceRegister: reg, DestRegister: reg, Len: uint32(len(bits)), Mask: bits, Xor: make([]byte, len(bits))}

@@ -16,19 +16,22 @@ func TestListenerPaths(t *testing.T) {
 		paths, exclude string
 	}{
 		"cluster-ip": {
-			Settings{ClusterIP: true}, true,
+			Settings{ClusterIP: true},
+			true,
 			"[host-network queries to 169.254.20.10 pods' TCP queries over IPv4 host-network queries to 10.96.0.10 " +
 				"host-network queries to fd00::a pods' TCP queries over IPv6]", "[172.30.0.2/32]",
 		},
 		"link-local": {
-			Settings{CheckAccess: true}, true,
+			Settings{CheckAccess: true},
+			true,
 			"[host-network queries to 169.254.20.10 pods' TCP queries over IPv4]", "[172.30.0.2/32]",
 		},
 		"pods are not served unchecked when eBPF fails": {
 			Settings{CheckAccess: true}, false, "[host-network queries to 169.254.20.10]", "[172.30.0.2/32]",
 		},
 		"link-local without the access check": {
-			Settings{}, false,
+			Settings{},
+			false,
 			"[host-network queries to 169.254.20.10 pods' queries to 169.254.20.10]", "[10.244.0.4/32 172.30.0.2/32]",
 		},
 		"rules only": {Settings{ClusterIP: true, RulesOnly: true}, false, "[]", "[172.30.0.2/32]"},
