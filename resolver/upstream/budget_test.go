@@ -2,6 +2,7 @@ package upstream
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -47,8 +48,7 @@ func oneIn(n int64) func(*request) bool {
 	return func(*request) bool { return count.Add(1)%n == 0 }
 }
 
-// The budgets allow 10 % retries and 5 % hedges, each hedge with a flow probe. With the initial
-// tokens that is a load of 1.275 here. Health checks are counted too.
+// The load on a struggling Service includes probes and the initial tokens.
 func TestOfferedLoad(t *testing.T) {
 	const queries = 2000
 	for name, tt := range map[string]struct {
@@ -57,8 +57,8 @@ func TestOfferedLoad(t *testing.T) {
 		maxLoad   float64
 	}{
 		"healthy":        {healthy, 0, 1.01},
-		"400 ms":         {delayed(400*ms, healthy), 0, 1.16},
-		"1.2 s":          {delayed(1200*ms, healthy), 0, 1.28},
+		"400 ms":         {delayed(400*ms, healthy), 0, 1.1},
+		"1.2 s":          {delayed(1200*ms, healthy), 0, 1.16},
 		"SERVFAIL":       {servfail, queries, 1.14},
 		"unresponsive":   {drop, queries, 0.3},
 		"1 in 50 lost":   {when(oneIn(50), drop, healthy), 0, 1.1},
@@ -97,6 +97,21 @@ func TestSlowResolverLoad(t *testing.T) {
 			t.Errorf("100 slow queries were sent %d times, and %d failed", slow.Load(), failed)
 		}
 	})
+}
+
+func TestOverloadWithManyClients(t *testing.T) {
+	for _, zone := range []string{inCluster, external} {
+		bubble(t, zone, func(t *testing.T) {
+			n := newService(t, healthy).warm()
+			n.set(delayed(900*ms, healthy))
+			failed, _ := n.load(zone, 1000, 50*ms, rand.Perm(100)...)
+			queries, probes := n.drain()
+			t.Logf("%d failed, %d sent, %d probes", failed, len(queries), probes)
+			if failed > 0 || len(queries) > 1100 {
+				t.Error("want no failure and at most 1,100 transmissions for 1,000 queries")
+			}
+		})
+	}
 }
 
 func TestBudgetIsPerClient(t *testing.T) {

@@ -178,6 +178,9 @@ func (p *path) observe(c class, rcode uint16, sent time.Time) {
 	if rcode == dnswire.RcodeRefused && p.server.isService {
 		return
 	}
+	if time.Since(sent) < maxHedge {
+		p.server.recentHedges.Store(0)
+	}
 	p.mu.Lock()
 	from := p.state
 	p.state, p.lastResponse = Healthy, time.Now()
