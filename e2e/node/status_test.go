@@ -91,6 +91,10 @@ func TestNodeIncidentReports(t *testing.T) {
 	const deadDomain = "broken.test:53 {\n    forward . 127.0.0.1:9\n}\n"
 	mixed := testbed.Load{Rate: 100, Queries: 150, Names: []string{cartService, "a.uncached.example.com.", cartService}}
 	external := testbed.Load{Rate: 100, Queries: 200, Names: []string{cartService, "api.example.com.", "example.org.", "example.net."}}
+	missing := make([]string, 100)
+	for i := range missing {
+		missing[i] = fmt.Sprintf("host%d.example.org.", i)
+	}
 	killForwarder := func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.external.Server.Close()) }
 	switchOff := func(d *daemon, _ *testbed.Pod) {
 		d.n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
@@ -98,7 +102,9 @@ func TestNodeIncidentReports(t *testing.T) {
 	}
 	hangAll := func(d *daemon, _ *testbed.Pod) { must(d.t, errors.Join(d.n.dns[0].Hang(), d.n.dns[1].Hang())) }
 	type faults = []func(*daemon, *testbed.Pod)
-	var running sync.WaitGroup // the incidents mostly wait, so they are not limited by -parallel
+	// Starting all nodes at once can starve CoreDNS until it responds after the clients have given up.
+	slots := make(chan struct{}, 3)
+	var running sync.WaitGroup
 	defer running.Wait()
 	for _, tt := range []struct {
 		name   string
@@ -118,7 +124,7 @@ func TestNodeIncidentReports(t *testing.T) {
 		},
 		{
 			"NXDOMAIN flood", nil,
-			testbed.Load{Rate: 500, Queries: 1500, Names: []string{"example.org."}, Unique: true},
+			testbed.Load{Rate: 500, Queries: 1500, Sockets: 8, Names: missing},
 			"upstream", exitFailure, "shop/cart is flooding DNS",
 		},
 		{"one DNS pod hangs", faults{func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.dns[0].Hang()) }}, mixed, "upstream", exitFailure, "DNS pod dns-a is not responding"},
@@ -137,7 +143,9 @@ func TestNodeIncidentReports(t *testing.T) {
 		{"switched off", faults{switchOff}, mixed, "bypass", exitOK, "dnsguard is not intercepting"},
 		{"switched off, dead forwarder", faults{switchOff, killForwarder}, external, "bypass", exitFailure, "shop/cart cannot resolve names under example.com, example.net, example.org: "},
 	} {
+		slots <- struct{}{}
 		running.Go(func() {
+			defer func() { <-slots }()
 			t.Run(tt.name, func(t *testing.T) {
 				n := newCoreDNSNode(t, deadDomain+testbed.KubeadmCorefile)
 				pod := n.addDeploymentPod(cartPod)

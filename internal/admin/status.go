@@ -112,8 +112,7 @@ func probePod(ctx context.Context, prober probe.Prober, p *status.DNSPod) {
 		}
 	}
 	if p.Answers = len(latencies); p.Answers > 0 {
-		slices.Sort(latencies)
-		p.Latency = latencies[len(latencies)/2].Seconds()
+		p.Latency = slices.Min(latencies).Seconds() // the others include this node's scheduling delays
 	}
 }
 

@@ -46,7 +46,7 @@ type DNSPod struct {
 	Answers  int     `json:"answers"`
 	Errors   int     `json:"errors"`          // answers other than NOERROR
 	Rcode    string  `json:"rcode,omitempty"` // of the last error
-	Latency  float64 `json:"latencySeconds"`  // median
+	Latency  float64 `json:"latencySeconds"`  // of the fastest probe
 	Answered bool    `json:"answeredBefore"`  // so no policy blocks the node's probes
 	// Unhealthy is the rcode that it recently returned for queries that other pods answered.
 	Unhealthy string `json:"unhealthy,omitempty"`
