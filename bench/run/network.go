@@ -51,6 +51,10 @@ func newNetwork() (_ *network, err error) {
 		return nil, err
 	}
 	return n, n.server.Do(func() error {
+		// dnsguard's health checks need a route to the ClusterIP before DNAT applies.
+		if err := netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(kubeDNSAddr)}); err != nil {
+			return fmt.Errorf("add the default route: %w", err)
+		}
 		return os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0)
 	})
 }

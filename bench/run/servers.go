@@ -74,7 +74,7 @@ kubernetes: {source: file, file: ` + runDir + `/cluster.yaml, nodeName: node}
 intercept: {mode: cluster-ip}
 upstreams:
   - {zones: ["."], servers: ["` + upstream + `"]}
-cache: {size: 256Mi}
+cache: {size: 256Mi, zones: {".": {positive: 1h}}} # as for the other servers
 guard: {enabled: false}
 log: {level: warn}
 `,
