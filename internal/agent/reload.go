@@ -13,7 +13,7 @@ import (
 )
 
 // reload applies the current configuration file, or keeps the old configuration and
-// warns.¶A bad configuration does not affect readiness. It reaches all nodes at once,
+// warns. A bad configuration does not affect readiness: it reaches all nodes at once,
 // and a DaemonSet rollout replaces unready pods without regard to maxUnavailable.
 func (a *agent) reload() {
 	cfg, err := a.options.Load()
