@@ -58,7 +58,7 @@ func TestMigration(t *testing.T) {
 		for _, command := range guide(t, "migrate.md") {
 			begin := time.Now()
 			out, err := w.Shell(w.timeout(), "../..", strings.NewReplacer(
-				"make build", "true", "bin/dnsguard", "bin/dnsguard-linux-"+runtime.GOARCH, ">config.yaml", ">/dev/null", "dist/install.yaml", "deploy/daemonset.yaml",
+				"$NODE", w.with.Name, "make build", "true", "bin/dnsguard", "bin/dnsguard-linux-"+runtime.GOARCH, ">config.yaml", ">/dev/null", "dist/install.yaml", "deploy/daemonset.yaml",
 			).Replace(command))
 			t.Logf("%v:\n%s\n%s", time.Since(begin).Round(100*time.Millisecond), command, out)
 			w.must(err)

@@ -1,10 +1,15 @@
-// Package migrate turns the configuration of NodeLocal DNSCache into dnsguard's, and finds
-// the pods that would lose their DNS when it goes.
+// Package migrate plans the replacement of NodeLocal DNSCache.
 //
-//	ConfigMap or Corefile ─► parseCorefile ─► translate ─► Result: configuration and notes
-//	NetworkPolicies, Pods ─► LostPolicies: those that allow DNS only to the old address
+//	Kubernetes objects or a Corefile --> Objects --> Plan: configuration, problems, notes
 //
-// The package changes nothing and asks no cluster: cmd/dnsguard brings the objects. A line
-// of the Corefile for which dnsguard has no counterpart becomes a [Note] that says what to
-// do.
+// NodeLocal forwards some zones past CoreDNS. dnsguard sends everything to kube-dns, and
+// so does the node when dnsguard fails open. The plan therefore compares how the two
+// Corefiles resolve each zone (routes.go), and checks that pods can reach kube-dns
+// (policy.go).
+//
+// # Invariants
+//
+//   - Anything that could change an answer is a problem, and so is anything that could
+//     not be checked. Missing input is never replaced by a guess.
+//   - The package does no I/O. cmd/dnsguard supplies the objects.
 package migrate

@@ -1,99 +1,244 @@
 package migrate
 
 import (
-	"flag"
+	"cmp"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
+	gocmp "github.com/google/go-cmp/cmp"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-var update = flag.Bool("update", false, "write the golden files")
+// cluster describes changes to a kubeadm cluster with NodeLocal's published manifest.
+type cluster struct {
+	nodeLocal, coreDNS string   // additional server blocks
+	replace            []string // old and new strings, applied to all objects
+	args               string
+	more               string // additional documents
+	options            Options
+}
 
-// TestTranslate: Corefiles and ConfigMaps as people publish them, each beside the
-// configuration and the notes that come of it. dnsguard accepts every one.
-func TestTranslate(t *testing.T) {
-	files, err := filepath.Glob("testdata/*")
-	files = slices.DeleteFunc(files, func(f string) bool { return strings.HasSuffix(f, ".golden") })
-	if err != nil || len(files) < 12 {
-		t.Fatalf("%d files, %v", len(files), err)
+const manifest = `# A comment before the first document.
+---
+kind: ConfigMapList
+items:
+  - {metadata: {name: node-local-dns, namespace: kube-system}, data: {Corefile: %q}}
+  - {metadata: {name: coredns, namespace: kube-system}, data: {Corefile: %q}}
+---
+kind: ServiceList
+items:
+  - metadata: {name: kube-dns-upstream, namespace: kube-system, labels: {k8s-app: kube-dns}}
+    spec: {clusterIP: 10.96.0.11, selector: {k8s-app: kube-dns}}
+  - metadata: {name: kube-dns, namespace: kube-system, labels: {k8s-app: kube-dns}}
+    spec: {clusterIPs: [10.96.0.10, "fd00::a"], selector: {k8s-app: kube-dns}}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: nodelocaldns, namespace: kube-system}
+spec:
+  selector: {matchLabels: {app: cache}}
+  template:
+    spec:
+      containers: [{args: [%s]}]
+      volumes: [{configMap: {name: node-local-dns}}]
+---
+`
+
+func readFile(t *testing.T, name string) string {
+	t.Helper()
+	data, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
 	}
-	for _, file := range files {
-		name := filepath.Base(file)
-		t.Run(name, func(t *testing.T) {
-			data, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			var r *Result
-			if strings.HasSuffix(name, ".corefile") {
-				r, err = Translate(Source{Name: name, Corefile: string(data)})
-			} else {
-				o := new(Objects)
-				if err := o.Add(data); err != nil {
-					t.Fatal(err)
-				}
-				r, err = o.Translate()
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			if _, err := config.Parse("config.yaml", []byte(r.Config.YAML()), nil); err != nil {
-				t.Errorf("dnsguard refuses the configuration: %v", err)
-			}
-			got := r.Config.YAML()
-			for _, n := range r.Notes {
-				got += fmt.Sprintf("# %v\n", n)
-			}
-			golden := "testdata/" + name + ".golden"
-			if *update {
-				if err := os.WriteFile(golden, []byte(got), 0o600); err != nil {
-					t.Fatal(err)
-				}
-			}
-			want, err := os.ReadFile(golden)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if diff := cmp.Diff(string(want), got); diff != "" {
-				t.Errorf("-want +got:\n%s", diff)
-			}
-		})
+	return string(data)
+}
+
+func (c cluster) plan(t *testing.T) *Plan {
+	t.Helper()
+	text := fmt.Sprintf(manifest, readFile(t, "testdata/nodelocal.corefile")+c.nodeLocal,
+		readFile(t, "../corefile/testdata/kubeadm")+c.coreDNS, cmp.Or(c.args, `-localip, "169.254.20.10,10.96.0.10"`))
+	p, err := planOf(strings.NewReplacer(c.replace...).Replace(text+c.more), c.options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := config.Parse("config.yaml", []byte(p.Config.YAML()), nil); err != nil {
+		t.Errorf("invalid configuration: %v\n%s", err, p.Config.YAML())
+	}
+	return p
+}
+
+func planOf(input string, opts Options) (*Plan, error) {
+	var o Objects
+	if err := o.Add([]byte(input)); err != nil {
+		return nil, err
+	}
+	return o.Plan(opts)
+}
+
+func wantProblems(t *testing.T, p *Plan, want []string) {
+	t.Helper()
+	if !slices.EqualFunc(p.Problems, want, strings.Contains) {
+		t.Errorf("problems:\n%s\nwant them to contain %q", strings.Join(p.Problems, "\n"), want)
 	}
 }
 
-func TestTranslateErrors(t *testing.T) {
-	for _, c := range []struct{ name, corefile, want string }{
-		{"open block", ".:53 {\n forward . 10.0.0.1\n", "Corefile: the file ends within a block: a closing brace is missing"},
-		{"closed twice", ". {\n}\n}\n", "Corefile:3: a closing brace without an opening one"},
-		{"no name", "{\n}\n", "Corefile:1: a block without a name"},
+func TestPublishedManifest(t *testing.T) {
+	want := &Plan{Notes: []string{"NodeLocal's DaemonSet is kube-system/nodelocaldns, and its pods match app=cache."}}
+	want.Config.Listen, want.Config.Intercept.Mode = []string{"169.254.20.10"}, "cluster-ip"
+	want.Config.Cache.Zones = map[string]TTLs{
+		"cluster.local": {"30s", "5s", ""}, ".": {"30s", "30s", ""}, "in-addr.arpa": {"30s", "30s", ""}, "ip6.arpa": {"30s", "30s", ""},
+	}
+	if diff := gocmp.Diff(want, cluster{}.plan(t)); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+const stub = "corp.example:53 {\nbind 169.254.20.10\ncache 60\nforward . 10.1.2.3 10.1.2.4:53 {\nforce_tcp\n}\n}\n"
+
+func TestProblems(t *testing.T) {
+	const cilium = "{kind: ConfigMap, metadata: {name: cilium-config}, data: {kube-proxy-replacement: %q}}"
+	for name, tt := range map[string]struct {
+		cluster
+		want string
+	}{
+		"stub zone missing in CoreDNS": {
+			cluster{nodeLocal: stub},
+			"corp.example:53 {\n    errors\n    cache 60\n    forward . 10.1.2.3 10.1.2.4:53 {\n        force_tcp\n    }\n}",
+		},
+		"stub zone with --direct":   {cluster{nodeLocal: stub, options: Options{Direct: true}}, "only NodeLocal has the zone corp.example"},
+		"stub zone in both":         {cluster{nodeLocal: stub, coreDNS: "corp.example {\nforward . 10.1.2.4 dns://10.1.2.3\n}"}, ""},
+		"different servers":         {cluster{nodeLocal: stub, coreDNS: "corp.example {\nforward . 10.9.9.9\n}"}, "CoreDNS forwards it to 10.9.9.9"},
+		"stub zone only in CoreDNS": {cluster{coreDNS: stub}, `NodeLocal forwards "corp.example" to /etc/resolv.conf`},
+		"stub zone via kube-dns":    {cluster{nodeLocal: "corp.example {\nforward . 10.96.0.11\n}", coreDNS: stub}, ""},
+		"reverse zone as a CIDR":    {cluster{nodeLocal: "10.0.0.0/8 {\nforward . 10.1.2.3\n}"}, "10.in-addr.arpa:53 {"},
+		"stubDomains": {
+			cluster{more: `{kind: ConfigMap, metadata: {name: kube-dns}, data: {stubDomains: '{"acme.local": ["10.0.0.5"]}'}}`},
+			"kube-dns/stubDomains: only NodeLocal has the zone acme.local",
+		},
+		"upstreamNameservers": {
+			cluster{more: `{kind: ConfigMap, metadata: {name: kube-dns}, data: {upstreamNameservers: '["192.0.2.1"]'}}`},
+			`NodeLocal forwards "." to 192.0.2.1`,
+		},
+		"plugin only in NodeLocal": {cluster{nodeLocal: "old {\nrewrite name a.old b.new\nforward . 10.96.0.10\n}"}, "dnsguard has no rewrite plugin"},
+		"plugin only in CoreDNS":   {cluster{replace: []string{"loadbalance", "hosts"}}, "CoreDNS's hosts plugin will apply"},
+		"client-dependent CoreDNS": {cluster{coreDNS: "x.cluster.local {\nwhoami\n}"}, "plugin whoami is not known"},
+		"TLS listener":             {cluster{nodeLocal: "tls://.:853 {\n}"}, "only plain DNS"},
+		"placeholder address":      {cluster{args: "-localip=__PILLAR__LOCAL__DNS__"}, "Set listen"},
+		"two IPv4 addresses":       {cluster{args: `"-localip=169.254.20.10,169.254.20.11"`}, "one address per IP family"},
+		"Calico policy":            {cluster{more: "{apiVersion: crd.projectcalico.org/v1, kind: NetworkPolicyList, items: [{}, {}]}"}, "NetworkPolicy.crd.projectcalico.org were not analyzed"},
+		"no Calico policies":       {cluster{more: "{apiVersion: crd.projectcalico.org/v1, kind: NetworkPolicyList, items: []}"}, ""},
+		"kube-proxy replacement":   {cluster{more: fmt.Sprintf(cilium, "true")}, "169.254.20.10 would have no path to kube-dns"},
+		"Cilium with kube-proxy":   {cluster{more: fmt.Sprintf(cilium, "false")}, ""},
+		"Cilium in unknown mode":   {cluster{more: "{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: cilium}}"}, "does not show whether"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			_, err := Translate(Source{Name: "Corefile", Corefile: c.corefile})
-			if err == nil || err.Error() != c.want {
-				t.Errorf("got %v, want %s", err, c.want)
+		t.Run(name, func(t *testing.T) {
+			var want []string
+			if tt.want != "" {
+				want = []string{tt.want}
+			}
+			wantProblems(t, tt.plan(t), want)
+		})
+	}
+}
+
+// TestSuggestedBlock checks that following the advice clears the problem.
+func TestSuggestedBlock(t *testing.T) {
+	c := cluster{nodeLocal: "corp.example {\ntemplate IN A {\nanswer \"{{ .Name }} 60 A 10.0.0.1\"\n}\nforward . tls://10.1.2.3\n}"}
+	_, c.coreDNS, _ = strings.Cut(c.plan(t).Problems[0], "\n\n")
+	wantProblems(t, c.plan(t), nil)
+}
+
+func TestConfig(t *testing.T) {
+	const bind = "__PILLAR__LOCAL__DNS__ __PILLAR__DNS__SERVER__"
+	for name, tt := range map[string]struct {
+		cluster
+		want string
+	}{
+		"bind 0.0.0.0":   {cluster{args: "-localip, 169.254.20.25", replace: []string{bind, "0.0.0.0"}}, "listen: [169.254.20.25]"},
+		"no -localip":    {cluster{args: "-v", replace: []string{bind, "169.254.25.10 10.96.0.10"}}, "listen: [169.254.25.10]"},
+		"dual stack":     {cluster{args: `"--localip=169.254.20.10,fd53::10,fd00::a"`}, "listen: [169.254.20.10, 'fd53::10']"},
+		"cluster domain": {cluster{replace: []string{"cluster.local", "k8s.example"}}, "clusterDomain: k8s.example"},
+		"Kubespray":      {cluster{replace: []string{"name: kube-dns,", "name: coredns,"}}, "dnsService: kube-system/coredns"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := tt.plan(t)
+			wantProblems(t, p, nil)
+			if !strings.Contains(p.Config.YAML(), tt.want) {
+				t.Errorf("want %q in:\n%s", tt.want, p.Config.YAML())
 			}
 		})
 	}
 }
 
-// NodeLocal's own Service has the label of the DNS Service, and may come first.
-func TestObjectsDNS(t *testing.T) {
-	for _, name := range []string{"coredns", "rke2-coredns-rke2-coredns"} {
-		var o Objects
-		for _, service := range []string{"kube-dns-upstream", name} {
-			if err := o.Add([]byte("{kind: Service, metadata: {name: " + service + ", labels: {k8s-app: kube-dns}}}")); err != nil {
-				t.Fatal(err)
-			}
+func TestDirect(t *testing.T) {
+	p := cluster{nodeLocal: stub + "secure.example {\nforward . tls://10.3.3.3\n}", options: Options{Direct: true}}.plan(t)
+	want := []Upstream{
+		{[]string{"."}, []string{resolvConf}, ""},
+		{[]string{"cluster.local", "in-addr.arpa", "ip6.arpa", "secure.example"}, []string{service}, ""},
+		{[]string{"corp.example"}, []string{"10.1.2.3", "10.1.2.4"}, "tcp"},
+	}
+	if diff := gocmp.Diff(want, p.Config.Upstreams); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func TestCacheTTLs(t *testing.T) {
+	for _, tt := range []struct {
+		plugin, zone string
+		want         TTLs
+	}{
+		{"", "example", TTLs{"0s", "0s", ""}},
+		{"cache", "example", TTLs{"3600s", "1800s", ""}},
+		{"cache 30 {\nsuccess 100 600 60\nserve_stale 2h\n}", "example", TTLs{"600s", "30s", "2h"}},
+		{"cache 30 {\ndisable denial\ndenial 100 5\n}", "example", TTLs{"30s", "0s", ""}},
+		{"cache 30 {\ndisable success db.example\n}", "example", TTLs{"30s", "30s", ""}},
+		{"cache 30 {\ndisable success db.example\n}", "db.example", TTLs{"0s", "30s", ""}},
+		{"cache 10 db.example", "example", TTLs{"0s", "0s", ""}},
+		{"cache 10 db.example", "db.example", TTLs{"10s", "10s", ""}},
+	} {
+		p := cluster{nodeLocal: "example {\nforward . 10.96.0.10\n" + tt.plugin + "\n}"}.plan(t)
+		if got := p.Config.Cache.Zones[tt.zone]; got != tt.want {
+			t.Errorf("%q in %s: got %v, want %v", tt.plugin, tt.zone, got, tt.want)
 		}
-		if o.DNS.Name != name {
-			t.Errorf("the DNS Service is %q, want %q", o.DNS.Name, name)
+	}
+}
+
+func TestCorefileOnly(t *testing.T) {
+	p, err := planOf("cluster.local {\nbind 169.254.20.10 10.96.0.10\nforward . 10.96.0.10\n}\n"+stub, Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantProblems(t, p, []string{"Found 0 Corefiles", "DaemonSet was not found", "Service was not found", "zone corp.example"})
+}
+
+func TestErrors(t *testing.T) {
+	for input, want := range map[string]string{
+		"":                                   "found no Corefile of NodeLocal",
+		". {\nkubernetes\n}":                 "found no Corefile of NodeLocal",
+		"\n. {\nerrors":                      "Corefile:2: block is not closed",
+		"kind: Pod\n---\nkind: Pod\nspec: 1": "document 2",
+		"kind: ConfigMapList\nitems: [data: {Corefile: a}, data: {Corefile: b}]": "several ConfigMaps",
+	} {
+		if _, err := planOf(input, Options{}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", input, err, want)
 		}
+	}
+}
+
+func TestPolicyPaths(t *testing.T) {
+	var o Objects
+	err := o.Add([]byte(`
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinitionList
+items:
+  - spec: {group: cilium.io, names: {kind: CiliumNode, plural: ciliumnodes}, versions: [{name: v2, served: true}]}
+  - spec: {group: cilium.io, names: {kind: CiliumNetworkPolicy, plural: cnps}, versions: [{name: v1}, {name: v2, served: true}]}
+`))
+	if got := o.PolicyPaths(); err != nil || !slices.Equal(got, []string{"/apis/cilium.io/v2/cnps"}) {
+		t.Errorf("got %v, %v", got, err)
 	}
 }

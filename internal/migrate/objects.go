@@ -2,82 +2,148 @@ package migrate
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
+	"regexp"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
 )
 
-// Objects collects the Kubernetes objects that matter for DNS.
+// Objects is the input of a plan. The zero value is empty and ready to use.
 type Objects struct {
-	Cluster
 	configMaps []corev1.ConfigMap
+	daemonSets []daemonSet
+	services   []corev1.Service
+	namespaces []corev1.Namespace
+	pods       []corev1.Pod
+	policies   []networkingv1.NetworkPolicy
+	crds       []crd
+
+	otherPolicies []string // "Kind.group" of each policy that is not a NetworkPolicy
 }
 
-// Add reads objects in YAML or JSON as kubectl and the API server write them: documents, and
-// lists. It ignores other kinds.
+// daemonSet and crd declare only the fields that are read, which keeps two API groups out
+// of the binary.
+type daemonSet struct {
+	metav1.ObjectMeta `json:"metadata"`
+	Spec              struct {
+		Selector *metav1.LabelSelector
+		Template corev1.PodTemplateSpec
+	}
+}
+
+type crd struct {
+	Spec struct {
+		Group    string
+		Names    struct{ Kind, Plural string }
+		Versions []struct {
+			Name   string
+			Served bool
+		}
+	}
+}
+
+// Paths returns the API paths of the lists that a plan needs.
+func Paths() []string {
+	return []string{
+		"/api/v1/namespaces/kube-system/configmaps", "/api/v1/namespaces/kube-system/services",
+		"/api/v1/namespaces", "/api/v1/pods", "/apis/apps/v1/daemonsets",
+		"/apis/networking.k8s.io/v1/networkpolicies", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+	}
+}
+
+// PolicyPaths returns the API paths of the network policy kinds among the
+// CustomResourceDefinitions added so far. Their lists should be added too.
+func (o *Objects) PolicyPaths() (paths []string) {
+	for _, c := range o.crds {
+		for _, v := range c.Spec.Versions {
+			if v.Served && policyKind.MatchString(c.Spec.Names.Kind) {
+				paths = append(paths, "/apis/"+c.Spec.Group+"/"+v.Name+"/"+c.Spec.Names.Plural)
+				break
+			}
+		}
+	}
+	return paths
+}
+
+var (
+	// policyKind matches the kinds of Calico, Cilium, Antrea, OVN-Kubernetes and
+	// policy.networking.k8s.io.
+	policyKind = regexp.MustCompile(`(NetworkPolicy|EgressFirewall)$`)
+	// kindField distinguishes Kubernetes objects from a Corefile.
+	kindField = regexp.MustCompile(`(?m)(^|[{,])\s*"?kind"?\s*:`)
+)
+
+// Add reads Kubernetes objects or lists in YAML or JSON, or NodeLocal's Corefile. It
+// ignores unrelated kinds. An error names the document that could not be decoded.
 func (o *Objects) Add(data []byte) error {
+	if !kindField.Match(data) {
+		o.configMaps = append(o.configMaps, corev1.ConfigMap{Data: map[string]string{"Corefile": string(data)}})
+		return nil
+	}
 	docs := utilyaml.NewYAMLOrJSONDecoder(bytes.NewReader(data), 4096)
 	for n := 1; ; n++ {
 		var raw json.RawMessage
-		switch err := docs.Decode(&raw); {
-		case errors.Is(err, io.EOF):
+		err := docs.Decode(&raw)
+		if errors.Is(err, io.EOF) {
 			return nil
-		case err != nil:
-			return fmt.Errorf("document %d: %w", n, err)
 		}
-		if err := o.add("", raw); err != nil {
+		if err == nil && len(raw) > 0 { // a document may be only a comment
+			err = o.add(metav1.TypeMeta{}, raw)
+		}
+		if err != nil {
 			return fmt.Errorf("document %d: %w", n, err)
 		}
 	}
 }
 
-// add takes one object. The items of a PodList do not say that each is a Pod.
-func (o *Objects) add(kind string, raw []byte) error {
-	var head struct {
-		Kind  string            `json:"kind"`
-		Items []json.RawMessage `json:"items"`
-	}
+// add decodes one object. The items of a typed list inherit their type from it.
+func (o *Objects) add(inherited metav1.TypeMeta, raw []byte) error {
+	head := struct {
+		metav1.TypeMeta
+		Items []json.RawMessage
+	}{TypeMeta: inherited}
 	if err := json.Unmarshal(raw, &head); err != nil {
 		return err
 	}
-	if head.Kind != "" {
-		kind = head.Kind
-	}
-	switch kind {
+	switch kind := head.GroupVersionKind().GroupKind().String(); kind {
 	case "ConfigMap":
-		return put(&o.configMaps, raw)
-	case "NetworkPolicy":
-		return put(&o.Policies, raw)
-	case "Pod":
-		return put(&o.Pods, raw)
-	case "Namespace":
-		return put(&o.Namespaces, raw)
+		return appendJSON(&o.configMaps, raw)
+	case "DaemonSet.apps":
+		return appendJSON(&o.daemonSets, raw)
 	case "Service":
-		var s corev1.Service
-		if err := json.Unmarshal(raw, &s); err != nil {
-			return err
+		return appendJSON(&o.services, raw)
+	case "Namespace":
+		return appendJSON(&o.namespaces, raw)
+	case "Pod":
+		return appendJSON(&o.pods, raw)
+	case "NetworkPolicy.networking.k8s.io":
+		return appendJSON(&o.policies, raw)
+	case "CustomResourceDefinition.apiextensions.k8s.io":
+		return appendJSON(&o.crds, raw)
+	default:
+		if policyKind.MatchString(head.Kind) {
+			o.otherPolicies = append(o.otherPolicies, kind)
 		}
-		// NodeLocal's own Service has that label, too.
-		if s.Name == "kube-dns" || s.Labels["k8s-app"] == "kube-dns" && s.Name != "kube-dns-upstream" && o.DNS.Name == "" {
-			o.DNS = s
-		}
-		return nil
 	}
+	head.Kind = strings.TrimSuffix(head.Kind, "List")
 	for _, item := range head.Items {
-		if err := o.add(strings.TrimSuffix(kind, "List"), item); err != nil {
+		if err := o.add(head.TypeMeta, item); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func put[T any](to *[]T, raw []byte) error {
+func appendJSON[T any](to *[]T, raw []byte) error {
 	var v T
 	if err := json.Unmarshal(raw, &v); err != nil {
 		return err
@@ -86,47 +152,44 @@ func put[T any](to *[]T, raw []byte) error {
 	return nil
 }
 
-// Source returns the configuration of the node cache among the objects.
-func (o *Objects) Source() (Source, error) {
-	var s Source
+// configMap returns the data of the named ConfigMap, or nil.
+func (o *Objects) configMap(name string) map[string]string {
 	for _, m := range o.configMaps {
-		for _, key := range []string{"Corefile.base", "Corefile"} {
-			// The Corefile of CoreDNS has the plugin kubernetes. That of the node cache wins.
-			if text := m.Data[key]; text != "" && (s.Corefile == "" || strings.Contains(s.Corefile, "kubernetes")) {
-				s.Name, s.Corefile = m.Namespace+"/"+m.Name+" "+key, text
-			}
-		}
-		if m.Name == "kube-dns" {
-			s.StubDomains, s.UpstreamNameservers = m.Data["stubDomains"], m.Data["upstreamNameservers"]
-			if s.Name == "" {
-				s.Name = m.Namespace + "/kube-dns"
-			}
+		if m.Name == name {
+			return m.Data
 		}
 	}
-	if s.Name == "" {
-		return s, errors.New("there is no ConfigMap with a Corefile, and no ConfigMap kube-dns")
-	}
-	s.ClusterDNS = addresses(o.DNS.Spec.ClusterIPs)
-	return s, nil
+	return nil
 }
 
-// Translate is [Translate] for these objects. It also sets the addresses of the node cache, which
-// [Cluster.LostPolicies] needs.
-func (o *Objects) Translate() (*Result, error) {
-	s, err := o.Source()
-	if err != nil {
-		return nil, err
+// dnsService returns the cluster's DNS Service, or the zero value. NodeLocal's upstream
+// Service and headless metrics Services carry the same label.
+func (o *Objects) dnsService() (found corev1.Service) {
+	for _, s := range o.services {
+		labeled := s.Labels["k8s-app"] == "kube-dns" && !strings.HasSuffix(s.Name, "-upstream") && len(clusterIPs(s)) > 0
+		if s.Name == "kube-dns" || labeled && found.Name == "" {
+			found = s
+		}
 	}
-	r, err := Translate(s)
-	if err != nil {
-		return nil, err
+	return found
+}
+
+// flag returns the value of a command-line flag of the DaemonSet's containers.
+func (d *daemonSet) flag(name string) string {
+	for _, c := range d.Spec.Template.Spec.Containers {
+		words := strings.Fields(strings.Join(slices.Concat(c.Command, c.Args), " "))
+		for i, word := range words {
+			if key, value, _ := strings.Cut(word, "="); key == "-"+name || key == "--"+name {
+				return cmp.Or(value, words[min(i+1, len(words)-1)])
+			}
+		}
 	}
-	if o.DNS.Name != "" && o.DNS.Name != "kube-dns" { // Kubespray's is coredns
-		r.Config.Kubernetes.DNSService = o.DNS.Namespace + "/" + o.DNS.Name
-	}
-	o.Local = addresses(r.Config.Listen)
-	if len(o.Local) == 0 {
-		o.Local = []netip.Addr{netip.MustParseAddr(linkLocal)}
-	}
-	return r, nil
+	return ""
+}
+
+// mounts reports whether the DaemonSet has the ConfigMap as a volume.
+func (d *daemonSet) mounts(m corev1.ConfigMap) bool {
+	return d.Namespace == m.Namespace && slices.ContainsFunc(d.Spec.Template.Spec.Volumes, func(v corev1.Volume) bool {
+		return v.ConfigMap != nil && v.ConfigMap.Name == m.Name
+	})
 }

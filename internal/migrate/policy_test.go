@@ -3,28 +3,18 @@ package migrate
 import (
 	"fmt"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 )
 
-// TestLostPolicies: a policy is told exactly if one of its pods could ask the node cache
-// and cannot ask CoreDNS.
-func TestLostPolicies(t *testing.T) {
+// TestPolicies checks that a policy is reported exactly if one of its pods can reach
+// NodeLocal but not CoreDNS.
+func TestPolicies(t *testing.T) {
 	const objects = `
-kind: ConfigMap
-metadata: {name: node-local-dns, namespace: kube-system}
-data: {Corefile: "cluster.local {\n bind 169.254.20.10\n forward . __PILLAR__CLUSTER__DNS__\n}"}
----
-kind: Service
-metadata: {name: kube-dns, namespace: kube-system}
-spec: {clusterIPs: [10.96.0.10], selector: {k8s-app: kube-dns}, ports: [{port: 53, protocol: UDP, targetPort: 53}]}
----
 kind: PodList
 items:
   - {metadata: {name: coredns-1, namespace: kube-system, labels: {k8s-app: kube-dns}}, status: {podIP: 10.244.0.2}}
   - {metadata: {name: web-1, namespace: shop, labels: {app: web}}}
   - {metadata: {name: web-2, namespace: shop, labels: {app: web}}}
-  - {metadata: {name: job, namespace: shop, labels: {app: job}}, spec: {dnsConfig: {options: [{name: use-vc}]}}}
+  - {metadata: {name: job, namespace: shop, labels: {app: job}}}
   - {metadata: {name: agent, namespace: shop, labels: {app: web}}, spec: {hostNetwork: true}}
 ---
 apiVersion: networking.k8s.io/v1
@@ -33,10 +23,10 @@ metadata: {name: dns, namespace: shop}
 spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Egress], egress: [{to: [%s], ports: [%s]}]}
 `
 	const udp = "{port: 53, protocol: UDP}"
-	lost := []Lost{{"shop", "dns", 2}}
+	lost := []string{"NetworkPolicy shop/dns allows DNS to NodeLocal but not to kube-dns, so its pods (2 found)"}
 	for _, c := range []struct {
 		name, to, ports, more string
-		want                  []Lost
+		want                  []string
 	}{
 		{name: "node cache only", to: "{ipBlock: {cidr: 169.254.20.10/32}}", ports: udp, want: lost},
 		{name: "ClusterIP only", to: "{ipBlock: {cidr: 10.96.0.10/32}}", ports: udp, want: lost},
@@ -45,9 +35,10 @@ spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Egress], egress: [{
 		{name: "all addresses but the pods'", to: "{ipBlock: {cidr: 0.0.0.0/0, except: [10.244.0.0/16]}}", ports: udp, want: lost},
 		{name: "all addresses", to: "{ipBlock: {cidr: 0.0.0.0/0}}", ports: udp},
 		{name: "kube-dns as well", to: "{ipBlock: {cidr: 169.254.20.10/32}}, {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, podSelector: {matchLabels: {k8s-app: kube-dns}}}", ports: udp},
-		{name: "everybody", ports: udp},
+		{name: "any peer", ports: udp},
 		{name: "TCP only", to: "{ipBlock: {cidr: 169.254.20.10/32}}", ports: "{port: 53}"},
 		{name: "another policy completes it", to: "{ipBlock: {cidr: 169.254.20.10/32}}", ports: udp, more: `---
+apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: all, namespace: shop}
 spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {}}]}]}
@@ -55,19 +46,7 @@ spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{namespaceSelector
 		{name: "a policy of pods alone covers its own namespace", to: "{ipBlock: {cidr: 169.254.20.10/32}}, {podSelector: {}}", ports: udp, want: lost},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			var o Objects
-			if err := o.Add([]byte(fmt.Sprintf(objects, c.to, c.ports) + c.more)); err != nil {
-				t.Fatal(err)
-			}
-			if _, err := o.Translate(); err != nil {
-				t.Fatal(err)
-			}
-			if diff := cmp.Diff(c.want, o.LostPolicies()); diff != "" {
-				t.Errorf("-want +got:\n%s", diff)
-			}
-			if host, tcp := o.NotCached(); host != 1 || tcp != 1 {
-				t.Errorf("%d on the host's network and %d by TCP, want 1 and 1", host, tcp)
-			}
+			wantProblems(t, cluster{more: fmt.Sprintf(objects, c.to, c.ports) + c.more}.plan(t), c.want)
 		})
 	}
 }

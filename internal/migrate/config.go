@@ -1,0 +1,88 @@
+package migrate
+
+import (
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/dnsguard/dnsguard/internal/corefile"
+)
+
+// Config is the part of dnsguard's configuration file that a migration sets. See
+// docs/configuration.md for the keys.
+type Config struct {
+	Listen        []string `yaml:"listen,flow"`
+	ClusterDomain string   `yaml:"clusterDomain,omitempty"`
+	Kubernetes    struct {
+		DNSService string `yaml:"dnsService,omitempty"`
+	} `yaml:"kubernetes,omitempty"`
+	Intercept struct {
+		Mode string `yaml:"mode"`
+	} `yaml:"intercept"`
+	Upstreams []Upstream `yaml:"upstreams,omitempty"`
+	Cache     struct {
+		Zones map[string]TTLs `yaml:"zones,omitempty"`
+	} `yaml:"cache,omitempty"`
+}
+
+// Upstream is an entry of upstreams.
+type Upstream struct {
+	Zones    []string `yaml:"zones,flow"`
+	Servers  []string `yaml:"servers,flow"`
+	Protocol string   `yaml:"protocol,omitempty"`
+}
+
+// TTLs is an entry of cache.zones. The values are Go durations.
+type TTLs struct {
+	Positive string `yaml:"positive"`
+	Negative string `yaml:"negative"`
+	Stale    string `yaml:"stale,omitempty"`
+}
+
+// YAML returns the configuration file.
+func (c *Config) YAML() string {
+	text, err := yaml.Marshal(c)
+	if err != nil {
+		panic("migrate: " + err.Error()) // all values are strings
+	}
+	return string(text)
+}
+
+// cacheTTLs returns the limits that a server block's cache plugin applies to a zone.
+// Capacities are not translated, because dnsguard has a single budget in bytes.
+func cacheTTLs(block corefile.Directive, zone string) TTLs {
+	plugin, ok := block.Find("cache")
+	ttl, zones := cacheArgs(plugin)
+	if !ok || !appliesTo(zones, zone) {
+		return TTLs{Positive: "0s", Negative: "0s"}
+	}
+	limits := map[string]string{"success": "3600", "denial": "1800"} // CoreDNS's defaults
+	if ttl != "" {
+		limits = map[string]string{"success": ttl, "denial": ttl}
+	}
+	var stale string
+	var disabled []string
+	for _, o := range plugin.Body {
+		switch args := o.Args(); {
+		case limits[o.Name()] != "" && len(args) > 1:
+			limits[o.Name()] = args[1]
+		case o.Name() == "disable" && len(args) > 0 && appliesTo(args[1:], zone):
+			disabled = append(disabled, args[0])
+		case o.Name() == "serve_stale" && len(args) > 0:
+			stale = args[0]
+		}
+	}
+	for _, kind := range disabled {
+		limits[kind] = "0"
+	}
+	return TTLs{Positive: limits["success"] + "s", Negative: limits["denial"] + "s", Stale: stale}
+}
+
+// cacheArgs splits the arguments of "cache [TTL] [ZONES...]".
+func cacheArgs(plugin corefile.Directive) (ttl string, zones []string) {
+	args := plugin.Args()
+	if len(args) > 0 && !slices.ContainsFunc([]byte(args[0]), func(c byte) bool { return c < '0' || c > '9' }) {
+		return args[0], args[1:]
+	}
+	return "", args
+}

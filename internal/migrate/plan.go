@@ -1,0 +1,278 @@
+package migrate
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/dnsguard/dnsguard/internal/corefile"
+)
+
+const (
+	resolvConf    = "/etc/resolv.conf"
+	defaultDomain = "cluster.local"
+)
+
+// Options modify a plan.
+type Options struct {
+	// Direct keeps forwarding zones past CoreDNS where NodeLocal does.
+	Direct bool
+}
+
+// A Plan is dnsguard's configuration and what the operator must know before using it.
+type Plan struct {
+	Config Config
+	// Problems could change an answer or take DNS away. Each includes its remedy.
+	Problems []string
+	// Notes are informational.
+	Notes []string
+}
+
+type planner struct {
+	Plan
+	*Objects
+	daemonSet daemonSet      // NodeLocal's; zero if unknown
+	dns       corev1.Service // zero if unknown
+	kubeDNS   []netip.Addr   // every ClusterIP that leads to the DNS pods
+	nodeLocal server
+	coreDNS   server // nil if unknown
+}
+
+// Plan plans the migration. It fails if NodeLocal's configuration is missing, ambiguous
+// or malformed.
+func (o *Objects) Plan(opts Options) (*Plan, error) {
+	p := &planner{Objects: o, dns: o.dnsService()}
+	p.Config.Intercept.Mode, p.Config.Cache.Zones = "cluster-ip", map[string]TTLs{}
+	p.readCoreDNS()
+	if err := p.readNodeLocal(); err != nil {
+		return nil, err
+	}
+	p.readServices()
+	p.setListen()
+	for _, zone := range sortedSet(append(p.nodeLocal.zones(), p.coreDNS.zones()...)) {
+		p.compareRoutes(zone)
+	}
+	// The cluster domain has its own defaults in dnsguard, so it must be set explicitly.
+	for _, zone := range sortedSet(append(p.nodeLocal.zones(), p.clusterDomain())) {
+		if block := p.nodeLocal.route(zone).block; block.Words != nil {
+			p.Config.Cache.Zones[zone] = cacheTTLs(block, zone)
+		}
+		if opts.Direct {
+			p.addUpstream(zone)
+		}
+	}
+	if opts.Direct {
+		p.note("Direct forwarding saves a hop and load on CoreDNS, but applies only while dnsguard runs. " +
+			"When it fails open CoreDNS answers, so the two configurations must be kept in sync.")
+	}
+	p.checkPolicies()
+	p.checkCilium()
+	return &p.Plan, nil
+}
+
+func (p *planner) clusterDomain() string { return cmp.Or(p.Config.ClusterDomain, defaultDomain) }
+
+func (p *planner) problem(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !slices.Contains(p.Problems, text) {
+		p.Problems = append(p.Problems, text)
+	}
+}
+
+func (p *planner) note(format string, args ...any) {
+	p.Notes = append(p.Notes, fmt.Sprintf(format, args...))
+}
+
+// kubernetesPlugin identifies CoreDNS's Corefile. NodeLocal is built without the plugin.
+var kubernetesPlugin = regexp.MustCompile(`(?m)^\s*kubernetes(\s|$)`)
+
+func corefileText(m corev1.ConfigMap) string {
+	return cmp.Or(m.Data["Corefile.base"], m.Data["Corefile"])
+}
+
+// parse parses text as the Corefile of m. It may import the other keys of m, and those of
+// the ConfigMap NAME-custom, as on AKS and k3s.
+func (p *planner) parse(m corev1.ConfigMap, text string) (corefile.Corefile, error) {
+	name, files := path.Join(m.Name, "Corefile"), corefile.Files{}
+	maps.Copy(files, p.configMap(m.Name+"-custom"))
+	maps.Copy(files, m.Data)
+	delete(files, "Corefile")
+	files[name] = text
+	return corefile.Parse(name, files)
+}
+
+// readCoreDNS reads CoreDNS's Corefile and takes the cluster domain from it.
+func (p *planner) readCoreDNS() {
+	found := slices.DeleteFunc(slices.Clone(p.configMaps), func(m corev1.ConfigMap) bool {
+		return !kubernetesPlugin.MatchString(corefileText(m))
+	})
+	if len(found) != 1 {
+		p.problem("Found %d Corefiles with the kubernetes plugin, so the cluster domain and the zones of kube-dns were not checked. "+
+			"Include exactly one CoreDNS ConfigMap in the input.", len(found))
+		return
+	}
+	c, err := p.parse(found[0], corefileText(found[0]))
+	if err != nil {
+		p.problem("%v. dnsguard intercepts nothing until it can read this Corefile.", err)
+		return
+	}
+	if err := c.CheckCacheable(); err != nil {
+		p.problem("%v. dnsguard will not cache, and CoreDNS will see pods' addresses instead of the node's. Review that line.", err)
+	}
+	p.coreDNS = c.Blocks()
+	for _, block := range c {
+		plugin, ok := block.Find("kubernetes")
+		zones := append(corefile.Zones(plugin.Args()...), block.Addresses()[0].Zones...)
+		if i := slices.IndexFunc(zones, func(z string) bool { return z != "." && !strings.HasSuffix(z, ".arpa") }); ok && i >= 0 {
+			if zones[i] != defaultDomain {
+				p.Config.ClusterDomain = zones[i]
+			}
+			return
+		}
+	}
+}
+
+// findNodeLocal returns NodeLocal's ConfigMap and sets its DaemonSet.
+func (p *planner) findNodeLocal() (m corev1.ConfigMap, err error) {
+	found := slices.DeleteFunc(slices.Clone(p.configMaps), func(m corev1.ConfigMap) bool {
+		text := corefileText(m)
+		return strings.TrimSpace(text) == "" || kubernetesPlugin.MatchString(text)
+	})
+	var names []string
+	for _, d := range p.daemonSets {
+		if i := slices.IndexFunc(found, d.mounts); i >= 0 {
+			m, p.daemonSet, names = found[i], d, append(names, d.Name)
+		}
+	}
+	switch {
+	case len(names) == 1:
+		p.note("NodeLocal's DaemonSet is %s/%s, and its pods match %s.",
+			p.daemonSet.Namespace, p.daemonSet.Name, metav1.FormatLabelSelector(p.daemonSet.Spec.Selector))
+		return m, nil
+	case len(names) > 1:
+		return m, fmt.Errorf("several DaemonSets run a DNS cache (%s): pass only one of them with --from", strings.Join(names, ", "))
+	case len(found) == 1:
+		p.problem("NodeLocal's DaemonSet was not found, so its -localip flag was not checked. Include it in the input.")
+		return found[0], nil
+	case len(found) > 1:
+		return m, errors.New("several ConfigMaps could be NodeLocal's: include its DaemonSet in the input")
+	}
+	return m, errors.New("found no Corefile of NodeLocal DNSCache: if it runs outside kube-system, pass its objects with --from")
+}
+
+// readNodeLocal builds the effective Corefile as node-cache does, from the template and
+// the ConfigMap kube-dns.
+func (p *planner) readNodeLocal() error {
+	m, err := p.findNodeLocal()
+	if err != nil {
+		return err
+	}
+	var stubs map[string][]string
+	var upstreams []string
+	for key, value := range map[string]any{"stubDomains": &stubs, "upstreamNameservers": &upstreams} {
+		if err := json.Unmarshal([]byte(cmp.Or(strings.TrimSpace(p.configMap("kube-dns")[key]), "null")), value); err != nil {
+			return fmt.Errorf("ConfigMap kube-dns: %s: %w", key, err)
+		}
+	}
+	c, err := p.parse(m, strings.NewReplacer(
+		"__PILLAR__CLUSTER__DNS__", service,
+		"__PILLAR__DNS__DOMAIN__", p.clusterDomain(),
+		"__PILLAR__UPSTREAM__SERVERS__", cmp.Or(strings.Join(upstreams, " "), resolvConf),
+	).Replace(corefileText(m)))
+	if err != nil {
+		return err
+	}
+	c = slices.DeleteFunc(c, func(block corefile.Directive) bool {
+		other := slices.ContainsFunc(block.Addresses(), func(a corefile.Address) bool { return a.Transport != "dns" || cmp.Or(a.Port, "53") != "53" })
+		if other {
+			p.problem("%s: dnsguard serves only plain DNS on port 53. Move the clients of this block elsewhere.", block.Pos)
+		}
+		return other
+	})
+	for zone, servers := range stubs {
+		c = append(c, corefile.Directive{Pos: "kube-dns/stubDomains", Words: []string{zone}, Body: []corefile.Directive{
+			{Words: []string{"cache", "30"}}, {Words: append([]string{"forward", "."}, servers...)},
+		}})
+	}
+	p.nodeLocal = c.Blocks()
+	return nil
+}
+
+// readServices collects the addresses under which NodeLocal can refer to kube-dns.
+func (p *planner) readServices() {
+	if p.dns.Name == "" {
+		p.problem("The DNS Service was not found, so its address and selector were not checked. Include it in the input.")
+		// Avoid advising a block that would make CoreDNS forward its own zone to itself.
+		forward, _ := p.nodeLocal[p.clusterDomain()].Find("forward")
+		p.kubeDNS = addresses(forward.Args())
+		return
+	}
+	if name := p.dns.Namespace + "/" + p.dns.Name; name != "kube-system/kube-dns" {
+		p.Config.Kubernetes.DNSService = name
+	}
+	for _, s := range p.services {
+		if s.Namespace == p.dns.Namespace && maps.Equal(s.Spec.Selector, p.dns.Spec.Selector) {
+			p.kubeDNS = append(p.kubeDNS, clusterIPs(s)...)
+		}
+	}
+}
+
+// setListen takes NodeLocal's own addresses from -localip, or else from its bind lines.
+func (p *planner) setListen() {
+	words := strings.FieldsFunc(p.daemonSet.flag("localip"), func(r rune) bool { return r == ',' })
+	if len(words) == 0 {
+		for _, block := range p.nodeLocal {
+			bind, _ := block.Find("bind")
+			words = append(words, bind.Args()...)
+		}
+	}
+	if len(words) == 0 {
+		words = []string{"0.0.0.0"} // CoreDNS's default
+	}
+	for _, word := range sortedSet(words) {
+		switch a := address(word); {
+		case slices.Contains(p.kubeDNS, a):
+		case !a.IsValid() || a.IsUnspecified():
+			p.problem("NodeLocal listens on %s, which does not show the address that pods query. Set listen to that address.", word)
+		case p.dns.Name == "" && !a.IsLinkLocalUnicast():
+			p.problem("NodeLocal listens on %v. Add it to listen unless it is a ClusterIP of kube-dns.", a)
+		case slices.ContainsFunc(addresses(p.Config.Listen), func(b netip.Addr) bool { return a.Is4() == b.Is4() }):
+			p.problem("NodeLocal also listens on %v, but dnsguard serves one address per IP family. Move its clients first.", a)
+		default:
+			p.Config.Listen = append(p.Config.Listen, a.String())
+		}
+	}
+}
+
+// checkCilium reports that dnsguard does not cache under Cilium. Its rules then send the
+// link-local address to the ClusterIP, which only kube-proxy's rules can translate.
+func (p *planner) checkCilium() {
+	config := p.configMap("cilium-config")
+	// anetd is Cilium in GKE Dataplane V2.
+	if config == nil && !slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool { return d.Name == "cilium" || d.Name == "anetd" }) {
+		return
+	}
+	const consequence = "without NodeLocal %s would have no path to kube-dns, and dnsguard does not cache under Cilium. Keep NodeLocal."
+	listen := cmp.Or(strings.Join(p.Config.Listen, " and "), "its link-local address")
+	switch config["kube-proxy-replacement"] {
+	case "false", "disabled":
+		p.note("dnsguard does not cache under Cilium. Without NodeLocal, CoreDNS receives every query.")
+	case "true", "strict":
+		p.problem("Cilium replaces kube-proxy: "+consequence, listen)
+	default:
+		p.problem("Cilium is installed, and cilium-config does not show whether it replaces kube-proxy. If it does, "+consequence, listen)
+	}
+}
+
+func clusterIPs(s corev1.Service) []netip.Addr {
+	return addresses(append([]string{s.Spec.ClusterIP}, s.Spec.ClusterIPs...))
+}
