@@ -6,6 +6,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/corefile"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
@@ -37,6 +38,19 @@ func readCoreDNS(dir string) coreDNS {
 		result.uncacheable = err.Error()
 	}
 	return result
+}
+
+// rotates returns whether the cache may reorder a name's address records: where CoreDNS
+// shuffles them, or everywhere if there is no Corefile.
+func (c coreDNS) rotates() func(name []byte) bool {
+	zones := dnswire.Zones[bool]{}
+	for zone, shuffled := range c.rotation {
+		_ = zones.Add(zone, shuffled) // an invalid zone matches no query
+	}
+	return func(name []byte) bool {
+		shuffled, _ := zones.Match(name)
+		return shuffled || !c.found
+	}
 }
 
 // notIntercepted returns why all queries must bypass dnsguard, or "" if they need not.

@@ -113,6 +113,7 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 		limits, _ := zones.Match(name)
 		return limits
 	}
+	r.CachePolicy.Rotate = h.coreDNS.rotates()
 	return r, nil
 }
 
