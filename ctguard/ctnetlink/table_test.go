@@ -237,7 +237,7 @@ func TestKernelUsageAndTimeouts(t *testing.T) {
 	n.setSysctl("net/netfilter/nf_conntrack_udp_timeout_stream", "182")
 	n.do(func() error {
 		got, ipvs, err := k.Settings()
-		if want := (ctguard.Timeouts{31 * time.Second, 182 * time.Second}); got != want || ipvs {
+		if want := (ctguard.Timeouts{Unreplied: 31 * time.Second, Stream: 182 * time.Second}); got != want || ipvs {
 			t.Errorf("settings %+v, %v; want %+v", got, ipvs, want)
 		}
 		return err
