@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestLinks: each link of the papers leads to a file of the tree, and to a heading that it
-// has; each file of Go that they name is there.
+// TestLinks checks that relative links, their anchors and the source files named in the
+// documentation exist.
 func TestLinks(t *testing.T) {
 	root := os.DirFS("..")
 	pages := map[string]string{}
@@ -43,9 +43,6 @@ func TestLinks(t *testing.T) {
 				t.Errorf("%s: %s has no heading #%s", name, to, m[2])
 			}
 		}
-		if strings.HasPrefix(name, "docs/design/") {
-			continue // they tell what was decided then
-		}
 		for _, m := range source.FindAllStringSubmatch(text, -1) {
 			sources++
 			if _, err := fs.Stat(root, m[1]); err != nil {
@@ -54,11 +51,11 @@ func TestLinks(t *testing.T) {
 		}
 	}
 	if links == 0 || sources == 0 {
-		t.Errorf("%d links, %d files", links, sources)
+		t.Errorf("found %d links and %d source files, want some of each", links, sources)
 	}
 }
 
-// headings returns what a link can lead to in a page, as GitHub makes them of headings.
+// headings returns the anchors that GitHub generates for a page.
 func headings(page string) map[string]bool {
 	all := map[string]bool{}
 	for _, m := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(page, -1) {

@@ -350,7 +350,7 @@ func TestListenerDrain(t *testing.T) {
 	queries.Wait()
 }
 
-// TestListenerFailureCost measures the losses in docs/design/0014-clients-on-the-node.md. Each
+// TestListenerFailureCost measures the losses in docs/design/0014-listener.md. Each
 // stream sends a query every 5 ms, and the daemon does not come back.
 func TestListenerFailureCost(t *testing.T) {
 	testenv.RequireSpeed(t)

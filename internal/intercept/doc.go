@@ -14,7 +14,7 @@
 //
 // Host-network clients and pods' TCP connections reach the resolver through the listener. paths.go
 // lists the ways there and checks them, steering.go enables those that work, listener.go admits the
-// clients, and device.go manages dnsguard0. See docs/design/0014-clients-on-the-node.md.
+// clients, and device.go manages dnsguard0. See docs/design/0014-listener.md.
 //
 // # Invariants
 //

@@ -24,6 +24,6 @@
 //   - A negative response is not accepted while a preferred server might still know the name.
 //   - The configuration is immutable. To change it, create another Forwarder.
 //
-// See docs/design/0013-a-socket-a-question.md for the reasoning, and RFC 5452 (spoofing), RFC 6298
+// See docs/design/0013-upstreams.md for the reasoning, and RFC 5452 (spoofing), RFC 6298
 // (retransmission), RFC 6891 (EDNS), RFC 7766 (TCP) and RFC 7871 (client subnet).
 package upstream
