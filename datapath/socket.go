@@ -16,8 +16,9 @@ import (
 
 // socket is a send-only packet socket.
 type socket struct {
-	file *os.File
-	raw  syscall.RawConn
+	file    *os.File
+	raw     syscall.RawConn
+	buffers sync.Pool
 }
 
 // newSocket returns a socket whose frames carry mark. With mark 0 they skip the egress program
@@ -28,6 +29,7 @@ func newSocket(mark programMark) (*socket, error) {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
 	s := &socket{file: os.NewFile(uintptr(fd), "packet")}
+	s.buffers.New = func() any { return new([2048]byte) }
 	if mark != 0 {
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, int(mark))
 	} else {
@@ -60,15 +62,13 @@ func (s *socket) send(ifindex int, f frame) error {
 	return cmp.Or(err, sendErr)
 }
 
-var frameBuffers = sync.Pool{New: func() any { return new([2048]byte) }}
-
 // sendUDP transmits a datagram, in fragments if necessary.
 func (s *socket) sendUDP(ifindex int, src, dst endpoint, payload []byte) error {
 	if len(payload) > maxPayload {
 		return unix.EMSGSIZE
 	}
-	buf := frameBuffers.Get().(*[2048]byte)
-	defer frameBuffers.Put(buf)
+	buf := s.buffers.Get().(*[2048]byte)
+	defer s.buffers.Put(buf)
 	f := udpFrame(buf[:], src, dst, payload)
 	// Exceeding the MTU gives EMSGSIZE at this end of the veth, and ENOBUFS at the other.
 	if err := s.send(ifindex, f); !errors.Is(err, unix.EMSGSIZE) && !errors.Is(err, unix.ENOBUFS) {
