@@ -18,7 +18,7 @@ func (g *Guard) deleteStale(ctx context.Context, stale []Decision, event bool) i
 	}
 	removed, err := g.cfg.Table.Delete(ctx, flows)
 	if err != nil && ctx.Err() == nil {
-		g.failed(OpDelete, err)
+		g.retryAfterError(OpDelete, err)
 	}
 	var deleted []Decision
 	g.mu.Lock()

@@ -33,27 +33,28 @@ type endpointRecord struct {
 }
 
 // update applies the endpoint's conditions from a new snapshot.
-func (e *endpointRecord) update(by Endpoint, now time.Time) {
-	if e.serving || by.Serving || by.Terminating {
+func (e *endpointRecord) update(listed Endpoint, now time.Time) {
+	if e.serving || listed.Serving || listed.Terminating {
 		e.servedAt = now
 	}
-	e.answered = e.answered && by.Serving
-	known := e.known || by.Serving || by.Terminating
-	terminating := by.Serving && by.Terminating
+	e.answered = e.answered && listed.Serving
+	known := e.known || listed.Serving || listed.Terminating
+	terminating := listed.Serving && listed.Terminating
 	if known && !terminating {
 		e.unresponsive = false // the snapshot takes precedence over earlier probes
 	}
-	e.known, e.serving, e.terminating = known, by.Serving, terminating
+	e.known, e.serving, e.terminating = known, listed.Serving, terminating
 }
 
-// isSuspect reports whether verdicts depend on probing the endpoint.
+// isSuspect reports whether verdicts depend on probing the endpoint: it is terminating,
+// or it is unknown and had a flow recently.
 func (e *endpointRecord) isSuspect() bool {
 	return e.terminating || !e.known && time.Since(e.flowAt) < unknownTTL
 }
 
-// needsProber reports whether the endpoint should be probed. Ready endpoints are probed
+// shouldProbe reports whether the endpoint should be probed. Ready endpoints are probed
 // until they answer once, which shows that no NetworkPolicy blocks the probes.
-func (e *endpointRecord) needsProber() bool { return e.isSuspect() || e.serving && !e.answered }
+func (e *endpointRecord) shouldProbe() bool { return e.isSuspect() || e.serving && !e.answered }
 
 const (
 	// removedTTL is how long a removed endpoint stays known. By then its flows are
@@ -94,7 +95,7 @@ func (g *Guard) noteUnknown(f Flow) {
 // The caller holds g.mu.
 func (g *Guard) startProbers(ctx context.Context) {
 	for _, e := range g.local.endpoints {
-		if g.cfg.Prober != nil && !e.probing && e.needsProber() {
+		if g.cfg.Prober != nil && !e.probing && e.shouldProbe() {
 			e.probing = true
 			pause := time.Duration(0)
 			if !e.isSuspect() {
@@ -114,7 +115,7 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 		case <-time.After(pause):
 		}
 		g.mu.Lock()
-		if !e.needsProber() {
+		if !e.shouldProbe() {
 			e.probing = false
 			if !e.known {
 				delete(g.local.endpoints, e.addr)
@@ -134,6 +135,8 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 		if r == responsive {
 			e.answered, g.local.answeredAt = true, time.Now()
 		}
+		// An endpoint that did not answer even while it was ready may be behind a
+		// NetworkPolicy, so its later failures do not show that it is dead.
 		e.blocked = !e.answered && (e.blocked || !e.isSuspect())
 		if r == unresponsive && e.blocked {
 			r = inconclusive
@@ -143,7 +146,7 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 			g.markChanged()
 		}
 		switch {
-		case !e.needsProber():
+		case !e.shouldProbe():
 			pause = 0 // the next iteration returns
 		case e.terminating, e.isSuspect() && r != responsive:
 			pause = probeInterval*3/4 + rand.N(probeInterval/2) // jitter across nodes

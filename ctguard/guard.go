@@ -85,7 +85,7 @@ type Guard struct {
 	// Used only by Run and the single sweep in progress.
 	tasks    sync.WaitGroup
 	schedule schedule
-	events   *listener // nil before the first subscription
+	events   *eventStream // nil before the first subscription
 }
 
 // pending is the work queued for Run.
@@ -107,7 +107,7 @@ func keyOf(f Flow) flowKey { return flowKey{f.Orig, f.Reply, f.Zone} }
 // is nil.
 func New(cfg Config) (*Guard, error) {
 	if cfg.Table == nil {
-		return nil, errors.New("guard without a conntrack table")
+		return nil, errors.New("ctguard: Config.Table is required")
 	}
 	cfg.Resync = cmp.Or(cfg.Resync, 30*time.Second)
 	return &Guard{
@@ -157,8 +157,8 @@ func (g *Guard) wakeRun() {
 	}
 }
 
-// failed records an error and schedules a retry.
-func (g *Guard) failed(op Op, err error) {
+// retryAfterError records an error and schedules a retry.
+func (g *Guard) retryAfterError(op Op, err error) {
 	g.recordError(op, err)
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -34,7 +34,7 @@ func (l *localState) update(s *Snapshot, now time.Time) bool {
 	for _, svc := range s.Services {
 		for _, port := range svc.Ports {
 			for _, e := range port.Endpoints {
-				listed[e.Addr] = e.or(listed[e.Addr])
+				listed[e.Addr] = e.healthier(listed[e.Addr])
 			}
 		}
 	}

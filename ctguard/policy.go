@@ -77,7 +77,7 @@ func NewPolicy(s Snapshot, facts Facts) *Policy {
 // with a shared load balancer address, their endpoints are merged.
 func (p *Policy) addFrontend(service string, port Port, addr netip.Addr) {
 	at := netip.AddrPortFrom(addr, port.Port)
-	if !reachable(at) {
+	if !validDestination(at) {
 		return
 	}
 	t := p.frontends[at]
@@ -89,14 +89,14 @@ func (p *Policy) addFrontend(service string, port Port, addr netip.Addr) {
 		p.frontends[at] = t
 	}
 	for _, e := range port.Endpoints {
-		if reachable(e.Addr) && e.Addr.Addr().Is4() == addr.Is4() {
-			t.endpoints[e.Addr] = e.or(t.endpoints[e.Addr])
+		if validDestination(e.Addr) && e.Addr.Addr().Is4() == addr.Is4() {
+			t.endpoints[e.Addr] = e.healthier(t.endpoints[e.Addr])
 		}
 	}
 }
 
-// reachable reports whether a is a valid packet destination.
-func reachable(a netip.AddrPort) bool {
+// validDestination reports whether a is a valid packet destination.
+func validDestination(a netip.AddrPort) bool {
 	return a.IsValid() && !a.Addr().IsUnspecified() && a.Port() != 0
 }
 
@@ -141,7 +141,7 @@ func (p *Policy) reason(f Flow) Reason {
 	// flow to it looks untranslated but is valid.
 	e, listed := t.endpoints[f.Reply.Src]
 	switch {
-	case !p.watches(f.OriginalZone()):
+	case !p.guardsZone(f.OriginalZone()):
 		return OtherZone
 	case p.facts.IPVS:
 		return IPVSDeferred
@@ -195,14 +195,14 @@ func (p *Policy) needsProbe(d Decision) bool {
 	return p.unknown(d.Flow) && (d.Reason == EndpointUnknown || d.Reason.Gone())
 }
 
-func (p *Policy) watches(zone uint16) bool {
+func (p *Policy) guardsZone(zone uint16) bool {
 	return zone == 0 || slices.Contains(p.facts.Zones, zone)
 }
 
 // translates reports whether f shows that netfilter DNATs its frontend.
 func (p *Policy) translates(f Flow) bool {
 	t := p.frontends[f.Orig.Dst]
-	return t != nil && f.Reply.Src != f.Orig.Dst && p.watches(f.OriginalZone())
+	return t != nil && f.Reply.Src != f.Orig.Dst && p.guardsZone(f.OriginalZone())
 }
 
 // ports returns the distinct frontend ports in ascending order.

@@ -88,8 +88,8 @@ func (g *Guard) takeStale() (stale []Decision) {
 	return stale
 }
 
-// listener is an active subscription.
-type listener struct {
+// eventStream is an active subscription.
+type eventStream struct {
 	Subscription
 	ports  []uint16
 	broken atomic.Bool // it failed and must be replaced
@@ -103,21 +103,21 @@ func (g *Guard) subscribe(ctx context.Context, ports []uint16) {
 	}
 	sub, err := g.cfg.Events.Subscribe(ports)
 	if err != nil {
-		g.failed(OpSubscribe, err)
+		g.retryAfterError(OpSubscribe, err)
 		return
 	}
 	// Close the old subscription only now, so that no event is missed.
 	if old != nil {
 		_ = old.Close()
 	}
-	l := &listener{Subscription: sub, ports: ports}
+	l := &eventStream{Subscription: sub, ports: ports}
 	g.events = l
 	context.AfterFunc(ctx, func() { _ = l.Close() })
-	g.tasks.Go(func() { g.listen(ctx, l) })
+	g.tasks.Go(func() { g.readEvents(ctx, l) })
 }
 
-// listen handles new flows until the subscription ends.
-func (g *Guard) listen(ctx context.Context, l *listener) {
+// readEvents handles new flows until the subscription ends.
+func (g *Guard) readEvents(ctx context.Context, l *eventStream) {
 	for {
 		f, err := l.Next()
 		switch {
@@ -135,7 +135,7 @@ func (g *Guard) listen(ctx context.Context, l *listener) {
 			return
 		default:
 			l.broken.Store(true)
-			g.failed(OpEvents, err)
+			g.retryAfterError(OpEvents, err)
 			return
 		}
 	}

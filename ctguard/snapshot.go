@@ -23,8 +23,8 @@ type Service struct {
 
 // Port is one UDP port of a Service.
 type Port struct {
-	// Name is the port's name: the only link between a Service and the
-	// target ports of its EndpointSlices, which may differ from pod to pod.
+	// Name matches the port to those of the EndpointSlices, whose numbers may differ
+	// between pods.
 	Name string
 
 	// Port is the Service's own port, at each of its addresses.
@@ -50,10 +50,9 @@ type Endpoint struct {
 	Pod string
 }
 
-// or returns the healthier of two entries for the same endpoint. Slices overlap while
-// the controller moves endpoints between them, and the healthier state is the safe
-// choice.
-func (e Endpoint) or(o Endpoint) Endpoint {
+// healthier chooses between two entries for the same endpoint. Slices overlap while the
+// controller moves endpoints between them, and the healthier state is the safe choice.
+func (e Endpoint) healthier(o Endpoint) Endpoint {
 	if o.Serving && (!e.Serving || e.Terminating) {
 		return o
 	}

@@ -52,12 +52,12 @@ func (g *Guard) sweep(ctx context.Context) (followUp bool) {
 	result := &sweepResult{
 		flows: make(map[Verdict]int), translated: make(map[netip.AddrPort]bool), unknown: make(map[netip.AddrPort]Flow),
 	}
-	p, changedAt := g.prepare()
+	p, changedAt := g.prepareSweep()
 	// Subscribe first, so that flows created during the dump are not missed.
 	g.subscribe(ctx, p.ports())
 	if err := g.dump(ctx, p, result); err != nil {
 		if ctx.Err() == nil {
-			g.failed(OpDump, err)
+			g.retryAfterError(OpDump, err)
 		}
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -66,7 +66,7 @@ func (g *Guard) sweep(ctx context.Context) (followUp bool) {
 		}
 		return true
 	}
-	g.record(result, began, changedAt)
+	g.finishSweep(result, began, changedAt)
 	return result.followUp
 }
 
@@ -108,9 +108,9 @@ func (g *Guard) deleteFound(ctx context.Context, result *sweepResult) {
 	}
 }
 
-// prepare refreshes the policy. It also returns and clears the time of the oldest
+// prepareSweep refreshes the policy. It also returns and clears the time of the oldest
 // change that this sweep covers.
-func (g *Guard) prepare() (p *Policy, changedAt time.Time) {
+func (g *Guard) prepareSweep() (p *Policy, changedAt time.Time) {
 	timeouts, ipvs, err := DefaultTimeouts(), false, error(nil)
 	if g.cfg.Host != nil {
 		timeouts, ipvs, err = g.cfg.Host.Settings()
@@ -133,8 +133,8 @@ func (g *Guard) prepare() (p *Policy, changedAt time.Time) {
 	return g.policy.Load(), changedAt
 }
 
-// record updates the statistics and local state after a complete sweep.
-func (g *Guard) record(result *sweepResult, began, changedAt time.Time) {
+// finishSweep updates the statistics and local state after a complete sweep.
+func (g *Guard) finishSweep(result *sweepResult, began, changedAt time.Time) {
 	took := time.Since(began)
 	g.mu.Lock()
 	s := &g.stats

@@ -33,7 +33,8 @@ func (v Verdict) String() string {
 // Reason explains a verdict. Each reason implies exactly one verdict.
 type Reason uint8
 
-// The reasons, in the order of their verdicts.
+// The reasons, grouped by verdict. [Reason.Verdict] and [StaleReasons] depend on this
+// order.
 const (
 	// NotUDP: other protocols are ignored. TCP clients detect a dead peer themselves.
 	NotUDP Reason = iota

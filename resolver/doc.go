@@ -3,13 +3,13 @@
 //
 //	Resolve ─► parse ─► lookup ──── hit ────────────────────────────► expand ─► encode
 //	                      │ miss                                        ▲
-//	                      └─► admit ─► flight ─► Forwarder ─► store ────┤
+//	                      └─► join ──► flight ─► Forwarder ─► store ────┤
 //	                            └──────── failure ──┴─► fallback ───────┘
 //
 // A hit is answered on the caller's goroutine without allocating. A miss joins the flight (the
 // upstream query) for its cache key, or starts one. Each flight has a goroutine that completes
 // all its waiters. Start reading at [Resolver.Resolve]; fallback decides between a stale answer,
-// reinjection and an error.
+// an error and reinjection, in which the caller sends the original packet on to kube-dns.
 //
 // Invariants:
 //   - A query ends in exactly one way: one reply, or one request to reinject it.

@@ -31,11 +31,11 @@ type Explanation struct {
 	// Steps are the names in the order in which the client's libc tries
 	// them, up to the one that ends its search.
 	Steps []ExplainedStep `json:"steps"`
-	// Asked is the name of the last step. The following fields describe its response.
-	Asked  string   `json:"asked"`
-	Rcode  string   `json:"rcode"`
-	Answer []string `json:"answer"`
-	Error  string   `json:"extendedError,omitempty"`
+	// FinalName is the name of the last step. The following fields describe its response.
+	FinalName string   `json:"asked"`
+	Rcode     string   `json:"rcode"`
+	Answer    []string `json:"answer"`
+	Error     string   `json:"extendedError,omitempty"`
 }
 
 // ExplainedStep is one name of a search.
@@ -53,24 +53,24 @@ type ExplainedState struct {
 	TTL    int    `json:"ttlSeconds"`
 }
 
-// QuestionError reports an invalid argument to Explain.
-type QuestionError struct{ Problem string }
+// ArgumentError reports an invalid argument to Explain.
+type ArgumentError struct{ Problem string }
 
-func (e *QuestionError) Error() string { return e.Problem }
+func (e *ArgumentError) Error() string { return e.Problem }
 
-// parseQuestion parses a name and a type. The error is a *QuestionError.
+// parseQuestion parses a name and a type. The error is a *ArgumentError.
 func parseQuestion(name, qtype string) (wire []byte, t uint16, err error) {
 	t, ok := dns.StringToType[strings.ToUpper(qtype)]
 	if !ok {
-		return nil, 0, &QuestionError{fmt.Sprintf("%q is not a record type: try A, AAAA, SRV or TXT", qtype)}
+		return nil, 0, &ArgumentError{fmt.Sprintf("%q is not a record type: try A, AAAA, SRV or TXT", qtype)}
 	}
 	switch t {
 	case dns.TypeNone, dns.TypeOPT, dns.TypeANY, dns.TypeAXFR, dns.TypeIXFR, dns.TypeMAILA, dns.TypeMAILB, dns.TypeTKEY, dns.TypeTSIG, dns.TypeReserved:
-		return nil, 0, &QuestionError{fmt.Sprintf("%s is a meta type and cannot be looked up", dns.TypeToString[t])}
+		return nil, 0, &ArgumentError{fmt.Sprintf("%s is a meta type and cannot be looked up", dns.TypeToString[t])}
 	}
 	wire, err = dnswire.ParseName(name)
 	if err != nil {
-		return nil, 0, &QuestionError{err.Error()}
+		return nil, 0, &ArgumentError{err.Error()}
 	}
 	return wire, t, nil
 }
@@ -78,7 +78,7 @@ func parseQuestion(name, qtype string) (wire []byte, t uint16, err error) {
 // Explain resolves name as a client would and reports each step. It fills the cache but
 // is not counted as a client query. The search list is that of client if that is valid,
 // otherwise that of namespace, otherwise none. A name with a final dot is not searched.
-// Invalid arguments yield a *QuestionError.
+// Invalid arguments yield a *ArgumentError.
 func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip.Addr, namespace string) (*Explanation, error) {
 	wire, t, err := parseQuestion(name, qtype)
 	if err != nil {
@@ -91,7 +91,7 @@ func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip
 	x := &Explanation{Name: name, Type: dns.TypeToString[t]}
 	list := explainList(s, x, client, namespace)
 	if list == nil && x.Source == "namespace" {
-		return nil, &QuestionError{fmt.Sprintf("%q is not a valid namespace name", namespace)}
+		return nil, &ArgumentError{fmt.Sprintf("%q is not a valid namespace name", namespace)}
 	}
 	names := [][]byte{wire}
 	if list != nil {
@@ -109,7 +109,7 @@ func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip
 			return nil, err
 		}
 		x.Steps = append(x.Steps, step)
-		x.Asked, x.Rcode, x.Error, x.Answer = step.Name, dns.RcodeToString[answer.Rcode], extendedError(answer), nil
+		x.FinalName, x.Rcode, x.Error, x.Answer = step.Name, dns.RcodeToString[answer.Rcode], extendedError(answer), nil
 		for _, rr := range answer.Answer {
 			x.Answer = append(x.Answer, strings.ReplaceAll(rr.String(), "\t", " "))
 		}

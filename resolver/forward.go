@@ -108,10 +108,11 @@ func (r *Resolver) store(f *flight, m *dns.Msg) outcome {
 	defer r.storeMu.RUnlock()
 	now, policy := r.cache.Now(), f.settings.CachePolicy
 	if f.query.Subnet != nil {
-		return packed(cache.Pack(f.key, m, now, policy), SourceUpstream)
+		return entryOutcome(cache.Pack(f.key, m, now, policy), SourceUpstream)
 	}
 	if f.since.next != nil {
-		if o := packed(cache.Pack(f.key, m.Copy(), now, policy), SourceUpstream); o.failed() || o.entry.Matches(f.invalidated) {
+		// Invalidate was called during the flight. Pack a copy to check its CNAME targets too.
+		if o := entryOutcome(cache.Pack(f.key, m.Copy(), now, policy), SourceUpstream); o.failed() || o.entry.Matches(f.invalidated) {
 			return o
 		}
 	}
@@ -119,11 +120,12 @@ func (r *Resolver) store(f *flight, m *dns.Msg) outcome {
 	if stored {
 		r.putKernelLocked(f.query, e, now)
 	}
-	return packed(e, SourceUpstream)
+	return entryOutcome(e, SourceUpstream)
 }
 
-// packed returns the outcome for a new entry, which is zero if the cache rejected the response.
-func packed(e cache.Entry, source Source) outcome {
+// entryOutcome returns the outcome for a new entry. A zero entry means that the cache
+// rejected the response.
+func entryOutcome(e cache.Entry, source Source) outcome {
 	o := outcome{entry: e, source: source}
 	if o.failed() {
 		o.failure = servFail(dnswire.EDEInvalidData, "upstream: invalid response")

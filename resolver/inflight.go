@@ -16,7 +16,7 @@ type flight struct {
 	query    upstream.Query // its Client is charged until the flight ends
 	settings *Settings
 	prefetch bool          // refreshes an entry that is still fresh
-	since    *invalidation // the latest one when the flight started
+	since    *invalidation // the latest invalidation when the flight started
 
 	// Guarded by flightTable.mu.
 	waiters []*query
@@ -55,7 +55,7 @@ type flightTable struct {
 	mu      sync.Mutex
 	all     map[*flight]struct{}
 	byKey   map[string]*flight // the flights that may be joined
-	charged map[netip.Addr]int // flights started plus flights joined, by client
+	charged map[netip.Addr]int // slots in use by client: flights started plus flights joined
 	waiters int
 	latest  *invalidation
 	closed  bool
@@ -121,6 +121,7 @@ func (t *flightTable) takeAll() (waiters []*query) {
 	return waiters
 }
 
+// takeOverdue takes all waiters, and makes later queries use the stale answer instead of joining.
 func (t *flightTable) takeOverdue(f *flight) []*query {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -172,7 +173,8 @@ func (t *flightTable) close() {
 	t.closed = true
 }
 
-func (r *Resolver) startLocked(f *flight) {
+// startFlightLocked registers f and starts its goroutine. The caller holds flights.mu.
+func (r *Resolver) startFlightLocked(f *flight) {
 	t := &r.flights
 	t.all[f] = struct{}{}
 	t.charged[f.query.Client]++
@@ -215,7 +217,7 @@ func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (d
 	if f == nil {
 		f = newFlight(s, q.key, q.target)
 		f.starter = q
-		r.startLocked(f)
+		r.startFlightLocked(f)
 		r.lookAheadLocked(s, q, now)
 	} else {
 		t.charged[q.Client]++
@@ -242,7 +244,7 @@ func (r *Resolver) prefetch(key []byte, q upstream.Query, now time.Duration) {
 	if r.flights.maySpeculateLocked(s.Limits, key, q.Client) {
 		f := newFlight(s, key, q)
 		f.prefetch = true
-		r.startLocked(f)
+		r.startFlightLocked(f)
 		r.counters.prefetches.Add(1)
 	}
 }

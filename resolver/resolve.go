@@ -90,7 +90,7 @@ func (r *Resolver) resolve(q *query, buf []byte) Result {
 		q.options = dnswire.AppendOption(q.options, dnswire.OptionCookie, cookie)
 	}
 
-	o := outcome{source: SourceLocal, failure: cache.Failure{Rcode: check(verdict, h)}}
+	o := outcome{source: SourceLocal, failure: cache.Failure{Rcode: rejectionRcode(verdict, h)}}
 	if o.failure.Rcode == dnswire.RcodeNoError {
 		q.target = upstream.Query{Class: h.Class, DO: h.DO, CD: h.CD(), Client: q.Client, Subnet: bytes.Clone(h.Subnet(q.Msg))}
 		q.setTarget(h.Name(q.Msg), h.Type)
@@ -106,8 +106,8 @@ func (r *Resolver) resolve(q *query, buf []byte) Result {
 	return res
 }
 
-// check returns the rcode with which a query is rejected, or NOERROR.
-func check(verdict dnswire.Verdict, h *dnswire.Query) uint16 {
+// rejectionRcode returns the rcode with which a query is rejected, or NOERROR.
+func rejectionRcode(verdict dnswire.Verdict, h *dnswire.Query) uint16 {
 	switch {
 	case verdict == dnswire.FormErr:
 		return dnswire.RcodeFormErr
@@ -132,7 +132,7 @@ func (r *Resolver) lookup(q *query, o *outcome, now time.Duration) (done bool) {
 	s := r.settings.Load()
 	switch {
 	case s.suppressesAAAA(q.target):
-		// Answered without the upstream.
+		// The flight synthesizes NODATA, so the checks below do not apply.
 	case now-q.arrived > expansionTimeout:
 		*o = declined(ReasonNone, "dnsguard: search-list expansion timed out")
 		return true
@@ -180,7 +180,8 @@ func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) 
 		if o.failed() {
 			r.fallback(s, q, o, now)
 		}
-		if !s.expanding && q.expansion == nil || !q.expand(s, o, now) {
+		expanding := s.expanding || q.expansion != nil // a walk in progress outlives a reload
+		if !expanding || !q.expand(s, o, now) {
 			return true
 		}
 		if !r.lookup(q, o, now) {

@@ -54,7 +54,7 @@ func (r *Resolver) lookAheadLocked(settings *Settings, q *query, now time.Durati
 		step.Name = name
 		key := keyOf(step)
 		if _, kind := r.cache.Peek(key, now); kind == cache.Miss && r.flights.maySpeculateLocked(settings.Limits, key, q.Client) {
-			r.startLocked(newFlight(settings, key, step))
+			r.startFlightLocked(newFlight(settings, key, step))
 			r.counters.ahead.Add(1)
 		}
 	}
@@ -145,5 +145,5 @@ func alias(s *Settings, q *query, o *outcome, now time.Duration) outcome {
 	}}
 	m.Question[0].Name, m.Authoritative = cname.Hdr.Name, false
 	m.Answer = append([]dns.RR{cname}, m.Answer...)
-	return packed(cache.Pack(keyOf(given), m, now, s.CachePolicy), o.source)
+	return entryOutcome(cache.Pack(keyOf(given), m, now, s.CachePolicy), o.source)
 }

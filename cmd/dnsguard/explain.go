@@ -65,7 +65,7 @@ func writeExplanation(out io.Writer, x *resolver.Explanation) {
 		fmt.Fprintf(w, "%s\n", s.Step)
 	}
 	_ = w.Flush()
-	fmt.Fprintf(out, "\nresult for %s: %s\n", x.Asked, x.Rcode)
+	fmt.Fprintf(out, "\nresult for %s: %s\n", x.FinalName, x.Rcode)
 	for _, rr := range x.Answer {
 		fmt.Fprintf(out, "    %s\n", rr)
 	}

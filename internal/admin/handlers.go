@@ -128,9 +128,9 @@ func (srv *Server) explain(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), explainTimeout)
 	defer cancel()
 	x, err := srv.state.Load().Resolver.Explain(ctx, q.Get("name"), q.Get("type"), client, q.Get("namespace"))
-	var question *resolver.QuestionError
+	var invalid *resolver.ArgumentError
 	switch {
-	case errors.As(err, &question):
+	case errors.As(err, &invalid):
 		http.Error(w, err.Error(), http.StatusBadRequest)
 	case err != nil:
 		http.Error(w, err.Error(), http.StatusInternalServerError)

@@ -75,7 +75,7 @@ type agent struct {
 	settings         *settings.Settings
 	forwarder        *upstream.Forwarder // replaced when the upstream settings change
 	upstreamCheck    upstreamCheck
-	down             bool // see serviceDown
+	serviceWasDown   bool // the last result of serviceDown
 	endpointErrors   endpointErrors
 	listening        []netip.AddrPort
 	nodeNameMismatch bool
@@ -189,8 +189,8 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 			a.startUpstreamCheck(ctx)
 		case r := <-a.upstreamCheck.results:
 			a.handleCheckResult(r)
-		case flow := <-a.endpointErrors.events:
-			a.recordEndpointError(flow)
+		case event := <-a.endpointErrors.events:
+			a.recordEndpointError(event)
 			continue // frequent, and published at the next poll
 		case <-poll:
 			a.pollHost()
@@ -202,7 +202,9 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 	}
 }
 
-// reconcile passes the current state to the components that do not get it from apply.
+// reconcile opens the sockets or updates the interceptor, publishes a snapshot and sets
+// readiness. The resolver and the forwarder are updated by apply instead. An error is
+// fatal.
 func (a *agent) reconcile(ctx context.Context) error {
 	if err := a.listen(ctx); err != nil {
 		return err

@@ -6,8 +6,9 @@
 //	any event
 //	    └─► reconcile ──► interceptor or sockets, admin server, readiness
 //
-// Start with agent.go, which has startup, the event loop and shutdown. What the settings should be is
-// decided in package settings, and what operators see in package admin.
+// Start with agent.go, which has startup, the event loop and shutdown. Package config parses the
+// user's file, settings combines it with cluster and host state into each component's parameters,
+// and admin serves health, status and metrics.
 //
 // # Invariants
 //

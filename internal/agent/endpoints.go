@@ -50,19 +50,19 @@ func (e *endpointErrors) unhealthy() map[string]string {
 }
 
 // recordEndpointError attributes an error to a pod, using the flow's conntrack entry.
-func (a *agent) recordEndpointError(flow upstream.EndpointError) {
+func (a *agent) recordEndpointError(event upstream.EndpointError) {
 	e := &a.endpointErrors
 	if time.Since(e.sampled) < errorSampleInterval {
 		return
 	}
 	e.sampled = time.Now()
-	pod := "an endpoint of " + flow.Server.String()
+	pod := "an endpoint of " + event.Server.String()
 	if a.conntrack != nil {
-		if f, err := a.conntrack.Lookup(flow.Local, flow.Server); err == nil {
+		if f, err := a.conntrack.Lookup(event.Local, event.Server); err == nil {
 			pod = a.admin.EndpointName(f.Reply.Src)
 		}
 	}
-	e.byPod[pod] = errorCount{count: e.byPod[pod].count + 1, rcode: flow.Rcode, last: e.sampled}
+	e.byPod[pod] = errorCount{count: e.byPod[pod].count + 1, rcode: event.Rcode, last: e.sampled}
 }
 
 func (a *agent) warnUnhealthyEndpoints() {

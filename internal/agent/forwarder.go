@@ -40,9 +40,9 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 			a.log.Info("upstream has recovered", "server", h.Server, "transport", h.Transport.String())
 		}
 	}
-	u.OnEndpointError = func(flow upstream.EndpointError) {
+	u.OnEndpointError = func(event upstream.EndpointError) {
 		select {
-		case a.endpointErrors.events <- flow:
+		case a.endpointErrors.events <- event:
 		default: // a sample is enough
 		}
 	}
@@ -57,7 +57,7 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 // until the new forwarder has one.
 func (a *agent) serviceDown() (down bool) {
 	h := a.forwarder.ServiceHealth()
-	return h == upstream.Unhealthy || h == upstream.HealthUnknown && a.down
+	return h == upstream.Unhealthy || h == upstream.HealthUnknown && a.serviceWasDown
 }
 
 // Intervals of the upstream check.
@@ -70,8 +70,9 @@ const (
 // stubProbeTimeout covers one attempt of CoreDNS's forward plugin.
 const stubProbeTimeout = 2 * time.Second
 
-// upstreamCheck gates readiness on the first upstream response, and compares the configured zones
-// with those that CoreDNS serves.
+// upstreamCheck gates readiness on the first upstream response, and compares the
+// configured zones with those that CoreDNS serves. Outages are detected by the
+// forwarder's own health checks.
 type upstreamCheck struct {
 	timer    *time.Timer
 	results  chan checkResult

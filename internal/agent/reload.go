@@ -13,8 +13,10 @@ import (
 )
 
 // reload applies the current configuration file, or keeps the old configuration and
-// warns. A bad configuration does not affect readiness: it reaches all nodes at once,
-// and a DaemonSet rollout replaces unready pods without regard to maxUnavailable.
+// warns.
+//
+// A bad configuration does not affect readiness. It reaches all nodes at once, and a
+// DaemonSet rollout replaces unready pods without regard to maxUnavailable.
 func (a *agent) reload() {
 	cfg, err := a.options.Load()
 	if err == nil {
@@ -84,7 +86,7 @@ func (a *agent) apply(next *settings.Settings) error {
 	if next.NoUpstream != nil && a.settings.NoUpstream == nil {
 		return fmt.Errorf("upstreams: %w", next.NoUpstream)
 	}
-	old, before, forwarder := a.settings, a.forwarder, a.forwarder
+	old, oldForwarder, forwarder := a.settings, a.forwarder, a.forwarder
 	if !reflect.DeepEqual(old.Upstream, next.Upstream) {
 		var err error
 		if forwarder, err = a.newForwarder(next); err != nil {
@@ -99,14 +101,14 @@ func (a *agent) apply(next *settings.Settings) error {
 	if old.Config.AAAA != next.Config.AAAA {
 		a.resolver.Invalidate(settings.ExternalNames(next.Config.ClusterDomain))
 	}
-	if forwarder == before {
+	if forwarder == oldForwarder {
 		if settings.EndpointRemoved(old.Cluster.DNS, next.Cluster.DNS) {
 			forwarder.EndpointRemoved()
 		}
 		return nil
 	}
 	a.upstreamCheck.timer.Reset(0)
-	before.Close()
+	oldForwarder.Close()
 	a.resolver.Invalidate(settings.MovedNames(old.Upstream, next.Upstream))
 	return nil
 }

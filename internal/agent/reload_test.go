@@ -23,8 +23,8 @@ func TestReloadWhileDown(t *testing.T) {
 	a := started(t, text)
 	eventually(t, "the Service to be down", func() bool {
 		_, _ = a.forwarder.Exchange(t.Context(), upstream.Query{Name: []byte{0}, Type: 2, Class: 1})
-		a.down = a.serviceDown()
-		return a.down
+		a.serviceWasDown = a.serviceDown()
+		return a.serviceWasDown
 	})
 	next := parse(t, text+"timeouts: {total: 1600ms}\n")
 	next.Listen = nil

@@ -22,8 +22,8 @@ func (a *agent) updateInterceptor() {
 		return
 	}
 	s := a.settings.Intercept
-	a.down = a.serviceDown()
-	s.UpstreamUnusable = a.down
+	a.serviceWasDown = a.serviceDown()
+	s.UpstreamUnusable = a.serviceWasDown
 	switch {
 	case len(a.settings.Service) == 0:
 		s.Waiting = fmt.Errorf("waiting: %w", a.settings.NoService)
