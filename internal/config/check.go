@@ -15,9 +15,9 @@ func (r *reader) check(c *Config) {
 	r.require(k.Source != SourceFile || k.File != "",
 		"is file, but kubernetes.file is empty", "kubernetes.source", "kubernetes.file")
 	r.require(k.Source == SourceFile || k.File == "",
-		"is only for kubernetes.source file", "kubernetes.file", "kubernetes.source")
+		"requires kubernetes.source file", "kubernetes.file", "kubernetes.source")
 	r.require(k.Source == SourceAPI || k.Kubeconfig == "",
-		"is only for kubernetes.source api", "kubernetes.kubeconfig", "kubernetes.source")
+		"requires kubernetes.source api", "kubernetes.kubeconfig", "kubernetes.source")
 	r.require(cluster || mode != InterceptClusterIP,
 		"is cluster-ip, which needs kubernetes.source api or file", "intercept.mode", "kubernetes.source")
 	r.require(cluster || !c.Guard.Enabled,
@@ -34,7 +34,7 @@ func (r *reader) check(c *Config) {
 		"is empty, allowed: at least one address, or intercept.mode cluster-ip", "listen", "intercept.mode")
 	for i, a := range c.Listen {
 		r.require(mode == InterceptNone || a.Port() == dnsPort && !a.Addr().IsUnspecified(),
-			fmt.Sprintf("is %v, allowed: one address and port 53, or intercept.mode none", a), fmt.Sprintf("listen[%d]", i), "intercept.mode")
+			fmt.Sprintf("is %v, allowed: a specific address with port 53, or intercept.mode none", a), fmt.Sprintf("listen[%d]", i), "intercept.mode")
 	}
 
 	v4, v6 := c.Intercept.Listener.AliasesIPv4, c.Intercept.Listener.AliasesIPv6
@@ -46,12 +46,12 @@ func (r *reader) check(c *Config) {
 		path := fmt.Sprintf("upstreams[%d]", i)
 		r.require(len(u.Zones) > 0 && len(u.Servers) > 0, "has no zone or no server", path)
 		for _, zone := range u.Zones {
-			r.require(!slices.Contains(zones, zone), fmt.Sprintf("has the zone %q, which has servers already", zone), path)
+			r.require(!slices.Contains(zones, zone), fmt.Sprintf("has the zone %q, which is listed twice", zone), path)
 			zones = append(zones, zone)
 		}
 		for _, s := range u.Servers {
 			r.require(!slices.Contains(c.Listen, s.Addr),
-				fmt.Sprintf("has the server %v, which is this dnsguard (listen)", s.Addr), path, "listen")
+				fmt.Sprintf("has the server %v, which is also in listen and would cause a loop", s.Addr), path, "listen")
 		}
 		r.require(cluster || !slices.ContainsFunc(u.Servers, func(s Server) bool { return s.Service }),
 			"has the server service, which needs kubernetes.source api or file", path, "kubernetes.source")
@@ -64,7 +64,7 @@ func (r *reader) check(c *Config) {
 
 	for i, domain := range c.Search.Domains {
 		r.require(domain != c.ClusterDomain && domain != "svc."+c.ClusterDomain,
-			fmt.Sprintf("is %s, which pods search anyway", domain), fmt.Sprintf("search.domains[%d]", i), "clusterDomain")
+			fmt.Sprintf("is %s, which is already in every pod's search list", domain), fmt.Sprintf("search.domains[%d]", i), "clusterDomain")
 	}
 }
 

@@ -11,32 +11,31 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// A Config is the whole configuration of a dnsguard process, in the shape of the YAML
-// file. The tags of a field are the one place that describes its key:
+// A Config mirrors the YAML configuration file. Struct tags define each key:
 //
-//	yaml     the name
-//	default  the value if the key is left out, written as for a flag
-//	allowed  the valid values. A range ("1s to 10m"), a choice ("api, file, none") and
+//	yaml     its name
+//	default  its default value, in flag syntax
+//	allowed  its valid values. A range ("1s to 10m"), a choice ("api, file, none") and
 //	         "domain name" are enforced. Anything else is validated by the field's type
-//	doc      the meaning. 'x' is x in docs/configuration.md
+//	doc      its description in docs/configuration.md; single quotes become backticks
 //
 // reader.complete sets the defaults that depend on other keys.
 type Config struct {
-	Listen        []netip.AddrPort `yaml:"listen,flow" default:"169.254.20.10" allowed:"IP[:port]" doc:"Addresses that pods query, UDP and TCP. The port is 53 if left out. With 'intercept.mode: none' each must be an address of this machine. With 'cluster-ip' the list may be empty."`
-	Control       string           `yaml:"control" default:"/run/dnsguard/control.sock" allowed:"a path" doc:"The Unix socket through which the other commands talk to the running daemon."`
-	HTTP          string           `yaml:"http" default:":9453" allowed:"[IP]:port, or empty" doc:"Where '/metrics', '/healthz', '/readyz' and '/statusz' are served. Empty: nowhere."`
+	Listen        []netip.AddrPort `yaml:"listen,flow" default:"169.254.20.10" allowed:"IP[:port]" doc:"The addresses to serve, over UDP and TCP. The port defaults to 53. With 'intercept.mode: none' they must be local addresses. With 'cluster-ip' the list may be empty."`
+	Control       string           `yaml:"control" default:"/run/dnsguard/control.sock" allowed:"a path" doc:"The Unix socket that the CLI uses to reach the daemon."`
+	HTTP          string           `yaml:"http" default:":9453" allowed:"[IP]:port, or empty" doc:"The address for '/metrics', '/healthz', '/readyz' and '/statusz'. An empty value disables it."`
 	ClusterDomain string           `yaml:"clusterDomain" default:"cluster.local" allowed:"domain name" doc:"The cluster's DNS domain."`
-	AAAA          AAAAPolicy       `yaml:"aaaa" default:"pass" allowed:"pass, nodata" doc:"Questions for IPv6 addresses. 'pass': like all others. 'nodata': names outside the cluster have none."`
-	Kubernetes    Kubernetes       `yaml:"kubernetes" doc:"Where the cluster's objects come from."`
-	Intercept     Intercept        `yaml:"intercept" doc:"Answering queries that pods send elsewhere, so that nothing in the cluster needs changing."`
-	Upstreams     []Upstream       `yaml:"upstreams,flow" allowed:"entries of zones and servers" doc:"The servers to ask. The longest zone that holds a name wins. If no entry has the zone '.', its server is 'service', or with 'kubernetes.source: none' '/etc/resolv.conf'. 'clusterDomain', 'in-addr.arpa' and 'ip6.arpa' stay with 'service' unless an entry names them."`
-	Timeouts      Timeouts         `yaml:"timeouts" doc:"What becomes of a question that waits for an upstream, by the time that has passed: hedge < retry < stale < total."`
-	Budget        Budget           `yaml:"budget" doc:"Limits on repeated queries that do not succeed, in percent of the forwarded queries of each pod. Each pod starts with 50 of each kind."`
-	Cache         Cache            `yaml:"cache" doc:"What is kept of the answers, and for how long."`
-	Search        Search           `yaml:"search" doc:"Search lists: a pod that looks up api.example.com asks for up to five names, each for A and AAAA."`
-	Guard         Guard            `yaml:"guard" doc:"Removing UDP flows that lead to DNS pods which are gone."`
-	Limits        Limits           `yaml:"limits" doc:"Limits on the work in progress. Those for each client hold only when the total is under pressure."`
-	Log           Log              `yaml:"log" doc:"The log, on standard error."`
+	AAAA          AAAAPolicy       `yaml:"aaaa" default:"pass" allowed:"pass, nodata" doc:"How AAAA queries are answered. 'pass': forward them. 'nodata': return NODATA for names outside 'clusterDomain'."`
+	Kubernetes    Kubernetes       `yaml:"kubernetes" doc:"The source of Kubernetes objects."`
+	Intercept     Intercept        `yaml:"intercept" doc:"Transparent interception of queries from pods and the host network."`
+	Upstreams     []Upstream       `yaml:"upstreams,flow" allowed:"entries of zones and servers" doc:"Where cache misses are forwarded. The longest matching zone applies. The zone '.' defaults to 'service', or to '/etc/resolv.conf' with 'kubernetes.source: none'. 'clusterDomain', 'in-addr.arpa' and 'ip6.arpa' stay with 'service' unless an entry names them."`
+	Timeouts      Timeouts         `yaml:"timeouts" doc:"Timers of a forwarded query. They must satisfy hedge < retry < stale < total."`
+	Budget        Budget           `yaml:"budget" doc:"Limits on unsuccessful hedges and retries, as a percentage of each client's forwarded queries. Each client also has a burst of 50 of each."`
+	Cache         Cache            `yaml:"cache" doc:"Cache size and TTL limits."`
+	Search        Search           `yaml:"search" doc:"Look-ahead and expansion along pods' search lists."`
+	Guard         Guard            `yaml:"guard" doc:"Deletion of UDP conntrack entries that point to removed endpoints."`
+	Limits        Limits           `yaml:"limits" doc:"Concurrency limits, in total and per client."`
+	Log           Log              `yaml:"log" doc:"Logging, to standard error."`
 }
 
 // An AAAAPolicy selects how AAAA queries are answered.
@@ -51,10 +50,10 @@ const (
 // Kubernetes configures the source of Services, EndpointSlices, Pods and Namespaces.
 type Kubernetes struct {
 	Source     KubernetesSource `yaml:"source" default:"api" allowed:"api, file, none" doc:"'api': the API server. 'file': the file in 'kubernetes.file'. 'none': run as a standalone resolver, without the guard. Without a configuration file the default is 'none'."`
-	File       string           `yaml:"file" allowed:"a path" doc:"With 'source: file': Service, EndpointSlice, Pod and Namespace objects as YAML documents. A changed file is read again."`
+	File       string           `yaml:"file" allowed:"a path" doc:"With 'source: file': a YAML file of Services, EndpointSlices, Pods and Namespaces. It is reloaded when it changes."`
 	Kubeconfig string           `yaml:"kubeconfig" allowed:"a path" doc:"With 'source: api': the kubeconfig file. Empty: use the pod's service account."`
 	NodeName   string           `yaml:"nodeName" allowed:"a name" doc:"The node whose Pods are watched. Defaults to the environment variable 'NODE_NAME'."`
-	DNSService ServiceName      `yaml:"dnsService" default:"kube-system/kube-dns" allowed:"namespace/name" doc:"The cluster's DNS Service. In 'upstreams' the word 'service' stands for it."`
+	DNSService ServiceName      `yaml:"dnsService" default:"kube-system/kube-dns" allowed:"namespace/name" doc:"The cluster's DNS Service, which 'upstreams' refers to as 'service'."`
 }
 
 // A KubernetesSource selects where cluster objects are read from.
@@ -67,12 +66,12 @@ const (
 	SourceNone KubernetesSource = "none"
 )
 
-// Intercept says which queries are answered at the pods' links.
+// Intercept configures which queries are intercepted, and how.
 type Intercept struct {
-	Mode             InterceptMode  `yaml:"mode" default:"none" allowed:"none, link-local, cluster-ip" doc:"Which queries of pods are answered at their links. 'none': none, only addresses of this machine are served. 'link-local': those to the addresses in 'listen', which no interface has. 'cluster-ip': also those to the ClusterIPs of 'kubernetes.dnsService'."`
-	Zone             uint16         `yaml:"zone" default:"5353" allowed:"1 to 65534" doc:"The connection-tracking zone of queries to link-local addresses that take the ordinary path. The next zone is used, too."`
+	Mode             InterceptMode  `yaml:"mode" default:"none" allowed:"none, link-local, cluster-ip" doc:"'none': bind ordinary sockets to the addresses in 'listen'. 'link-local': intercept queries to those addresses. 'cluster-ip': also intercept queries to the ClusterIPs of 'kubernetes.dnsService'."`
+	Zone             uint16         `yaml:"zone" default:"5353" allowed:"1 to 65534" doc:"The first of two consecutive conntrack zones for link-local queries that fail open to kube-dns."`
 	HeartbeatTimeout time.Duration  `yaml:"heartbeatTimeout" default:"1s" allowed:"500ms to 30s" doc:"If the daemon writes no heartbeat for this long, the kernel fails open: all queries go to kube-dns."`
-	Exclude          []netip.Prefix `yaml:"exclude,flow" allowed:"IP or CIDR" doc:"Clients whose queries are left alone. The annotation 'dnsguard.io/intercept: \"false\"' does the same for a pod or a namespace, and on 'kubernetes.dnsService' for everybody."`
+	Exclude          []netip.Prefix `yaml:"exclude,flow" allowed:"IP or CIDR" doc:"Clients that bypass dnsguard. The annotation 'dnsguard.io/intercept: \"false\"' excludes a pod or a namespace or, on 'kubernetes.dnsService', all clients."`
 	Access           Access         `yaml:"access" doc:"Access probes. dnsguard answers before NetworkPolicies are enforced, so it first checks that the pod can reach kube-dns."`
 	Listener         Listener       `yaml:"listener" doc:"The sockets that serve host-network clients and pods' TCP connections."`
 }
@@ -90,7 +89,7 @@ type Access struct {
 	Lease time.Duration `yaml:"lease" default:"30s" allowed:"2s to 2m" doc:"How long an answered probe is valid, and therefore how long a new policy can take to apply to DNS. The first lease of a pod lasts at most 5 s."`
 }
 
-// An InterceptMode says for which addresses queries are intercepted.
+// An InterceptMode selects the destination addresses that are intercepted.
 type InterceptMode string
 
 // The values of intercept.mode.
@@ -100,15 +99,15 @@ const (
 	InterceptClusterIP InterceptMode = "cluster-ip"
 )
 
-// An Upstream has the servers for some zones. No zone is in two of them, and one of them
-// has ".".
+// An Upstream maps zones to servers. In a valid Config each zone, including ".",
+// belongs to exactly one Upstream.
 type Upstream struct {
-	Zones    []string `yaml:"zones,flow" default:"." allowed:"domain name" doc:"The zones that these servers answer for. '.' is every name."`
-	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"'service': the ClusterIP of 'kubernetes.dnsService', reached as pods reach it. A path: the nameservers in that file, which has the form of '/etc/resolv.conf'. A changed file is read again."`
+	Zones    []string `yaml:"zones,flow" default:"." allowed:"domain name" doc:"The zones that are forwarded to these servers. '.' matches every name."`
+	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"The servers, in order of preference. 'service': the ClusterIPs of 'kubernetes.dnsService'. A path: the nameservers in that resolv.conf file, which is reloaded when it changes."`
 	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': pooled TCP connections for cluster names and UDP for other names, each falling back to the other."`
 }
 
-// A Protocol says how an upstream is asked.
+// A Protocol selects the transport to an upstream.
 type Protocol string
 
 // The values of an upstream's protocol.
@@ -118,16 +117,16 @@ const (
 	ProtocolTCP  Protocol = "tcp"
 )
 
-// Timeouts count from the arrival of a question. glibc and musl ask again after 5 s: the
-// answer must be there before.
+// Timeouts are the timers of a forwarded query. None may exceed 5 s, the default
+// timeout of glibc and musl.
 type Timeouts struct {
 	Hedge time.Duration `yaml:"hedge" default:"0s" allowed:"0s to 4500ms" doc:"Wait before trying another endpoint of the DNS Service. 0s: follow the round-trip time, between 50 and 250 ms."`
 	Retry time.Duration `yaml:"retry" default:"700ms" allowed:"10ms to 4500ms" doc:"Wait before checking the health of the server and trying the next server."`
-	Stale time.Duration `yaml:"stale" default:"1200ms" allowed:"10ms to 4500ms" doc:"The client gets an expired answer, if there is one (RFC 8767)."`
+	Stale time.Duration `yaml:"stale" default:"1200ms" allowed:"10ms to 4500ms" doc:"Wait before serving a stale answer, if there is one (RFC 8767)."`
 	Total time.Duration `yaml:"total" default:"5s" allowed:"10ms to 5s" doc:"Wait before the client gets SERVFAIL."`
 }
 
-// Budget limits the questions that are sent more than once.
+// Budget limits hedges and retries.
 type Budget struct {
 	Hedge int `yaml:"hedge" default:"5" allowed:"0 to 100" doc:"Queries repeated because an endpoint of the DNS Service does not respond."`
 	Retry int `yaml:"retry" default:"10" allowed:"0 to 100" doc:"Queries repeated after an error response, or after at least 1 s without a response."`
@@ -151,8 +150,8 @@ type CacheZone struct {
 type Search struct {
 	Lookahead bool     `yaml:"lookahead" default:"true" doc:"Resolve up to five of a client's next search steps in advance. Answers do not change. A name is sent outside the cluster only after the cluster's steps were negative."`
 	Expand    bool     `yaml:"expand" default:"false" doc:"Search on behalf of clients that do not, such as nginx: a name with fewer dots than 'ndots' that does not exist is tried along the pod's search list and answered with a CNAME. The annotation 'dnsguard.io/expand' on a pod or namespace overrides this. Such names resolve only while dnsguard runs."`
-	NDots     int      `yaml:"ndots" default:"5" allowed:"0 to 15" doc:"The option 'ndots' of pods that do not set it: names with fewer dots are looked up in the search list first."`
-	Domains   []string `yaml:"domains,flow" allowed:"domain name" doc:"The node's own search domains, which follow the three of the cluster in every pod's list. Empty: those of '/etc/resolv.conf', as for kubelet."`
+	NDots     int      `yaml:"ndots" default:"5" allowed:"0 to 15" doc:"The 'ndots' value assumed for pods that do not set it."`
+	Domains   []string `yaml:"domains,flow" allowed:"domain name" doc:"The search domains that kubelet appends to the cluster's three. Defaults to those in '/etc/resolv.conf'."`
 	Types     []RRType `yaml:"types,flow" default:"A,AAAA" allowed:"A, AAAA, HTTPS, MX, NAPTR, SRV, SVCB, TXT" doc:"The query types that 'lookahead' and 'expand' apply to."`
 }
 
@@ -169,7 +168,7 @@ type Limits struct {
 	InFlight                int `yaml:"inFlight" default:"5000" allowed:"1 to 1000000" doc:"Upstream queries in flight."`
 	InFlightPerClient       int `yaml:"inFlightPerClient" default:"500" allowed:"1 to 1000000" doc:"One client address's share, including its look-ahead. A client may exceed it while half of 'inFlight' is free."`
 	TCPConnections          int `yaml:"tcpConnections" default:"250" allowed:"1 to 1000000" doc:"Open TCP connections of clients. Each may use up to 160 KiB."`
-	TCPConnectionsPerClient int `yaml:"tcpConnectionsPerClient" default:"100" allowed:"1 to 1000000" doc:"The same, for each client address."`
+	TCPConnectionsPerClient int `yaml:"tcpConnectionsPerClient" default:"100" allowed:"1 to 1000000" doc:"One client address's share of 'tcpConnections'."`
 }
 
 // Log configures logging.
@@ -188,11 +187,11 @@ const (
 	LogText LogFormat = "text"
 )
 
-// String returns the configuration as a file with every key.
+// String returns the configuration as YAML, including defaults.
 func (c *Config) String() string {
 	text, err := yaml.Marshal(c)
 	if err != nil {
-		panic("config: " + err.Error()) // no field can fail
+		panic("config: " + err.Error()) // every field can be marshaled
 	}
 	return string(text)
 }
@@ -222,7 +221,7 @@ func eachKey(section reflect.Value, path string, visit func(path string, key ref
 	}
 }
 
-// Hash returns 16 hexadecimal digits, which are the same for equal configurations.
+// Hash returns a fingerprint of the configuration: 16 hexadecimal digits.
 func (c *Config) Hash() string {
 	sum := sha256.Sum256([]byte(c.String()))
 	return hex.EncodeToString(sum[:8])

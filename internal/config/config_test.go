@@ -180,13 +180,13 @@ func TestSame(t *testing.T) {
 		"boolean flag alone":      {{args: []string{"--guard.dryRun"}}, {file: "guard: {dryRun: true}"}},
 		"empty flag":              {{args: []string{"--http="}}, {file: `http: ""`}},
 		"list over list":          {{"listen: [10.0.0.1]", []string{"--listen=10.0.0.3, ::1,[::1]:5353"}}, {file: `listen: [10.0.0.3, "::1", "[::1]:5353"]`}},
-		"upstreams over others":   {{"upstreams: [{zones: [a], servers: [10.0.0.1]}]", []string{"--upstreams=[{servers: [10.1.2.5]}]"}}, {file: "upstreams: [{zones: [.], servers: [10.1.2.5], protocol: auto}]"}},
-		"zones beside others":     {{"cache: {zones: {a: {stale: 1m}}}", []string{"--cache.zones={a: {positive: 2s}, b: {stale: 0s}}"}}, {file: "cache: {zones: {a: {stale: 1m, positive: 2s}, b: {stale: 0s}}}"}},
-		"the guard follows":       {{args: []string{"--kubernetes.dnsService=dns/coredns"}}, {file: "kubernetes: {dnsService: dns/coredns}\nguard: {services: [dns/coredns]}"}},
+		"flag replaces upstreams":   {{"upstreams: [{zones: [a], servers: [10.0.0.1]}]", []string{"--upstreams=[{servers: [10.1.2.5]}]"}}, {file: "upstreams: [{zones: [.], servers: [10.1.2.5], protocol: auto}]"}},
+		"cache zones are merged":     {{"cache: {zones: {a: {stale: 1m}}}", []string{"--cache.zones={a: {positive: 2s}, b: {stale: 0s}}"}}, {file: "cache: {zones: {a: {stale: 1m, positive: 2s}, b: {stale: 0s}}}"}},
+		"guard defaults":       {{args: []string{"--kubernetes.dnsService=dns/coredns"}}, {file: "kubernetes: {dnsService: dns/coredns}\nguard: {services: [dns/coredns]}"}},
 		"the root has an entry":   {{file: "upstreams: [{zones: [a], servers: [10.0.0.1]}]"}, {file: "upstreams: [{zones: [a], servers: [10.0.0.1]}, {servers: [service]}]"}},
 		"no cluster":              {{file: "kubernetes: {source: none}"}, {file: "kubernetes: {source: none}\nupstreams: [{servers: [/etc/resolv.conf]}]\nguard: {enabled: false}"}},
-		"caps of the own domain":  {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 30s, stale: 1h}}}"}},
-		"caps of the zone around": {{file: "cache: {zones: {svc.cluster.local: {negative: 1s}}}"}, {file: "cache: {zones: {svc.cluster.local: {positive: 30s, negative: 1s, stale: 1h}}}"}},
+		"caps of the cluster domain":  {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 30s, stale: 1h}}}"}},
+		"caps of the parent zone": {{file: "cache: {zones: {svc.cluster.local: {negative: 1s}}}"}, {file: "cache: {zones: {svc.cluster.local: {positive: 30s, negative: 1s, stale: 1h}}}"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := parse(t, tt[0].file, tt[0].args...), parse(t, tt[1].file, tt[1].args...)

@@ -86,8 +86,8 @@ func (r *reader) complete(c *Config) {
 	c.Cache.Zones = zones
 }
 
-// caps returns the caps of a zone. Those that were not given are the zone's defaults, or
-// those of the zone around it.
+// caps returns a zone's TTL caps. Omitted values come from the zone's defaults or from
+// its parent.
 func (r *reader) caps(c *Config, zone string) CacheZone {
 	var caps CacheZone
 	switch _, parent, _ := strings.Cut(zone, "."); {

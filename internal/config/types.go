@@ -16,7 +16,7 @@ const dnsPort = 53
 // values instead.
 var errInvalid = errors.New("invalid")
 
-// A ByteSize is a number of bytes, written with the unit Ki, Mi or Gi or without one.
+// A ByteSize is a number of bytes, with an optional suffix Ki, Mi or Gi.
 type ByteSize int64
 
 // The units of a ByteSize.
@@ -38,7 +38,7 @@ func (s ByteSize) MarshalText() ([]byte, error) {
 	return fmt.Appendf(nil, "%d%s", s, unit), nil
 }
 
-// UnmarshalText reads what MarshalText writes.
+// UnmarshalText parses a size such as "32Mi" or "4096".
 func (s *ByteSize) UnmarshalText(text []byte) error {
 	number, unit := string(text), ByteSize(1)
 	for suffix, bytes := range map[string]ByteSize{"Ki": Ki, "Mi": Mi, "Gi": Gi} {
@@ -78,7 +78,7 @@ func (s *ServiceName) UnmarshalText(text []byte) error {
 
 // A Server is one of an upstream's servers. Exactly one field is set.
 type Server struct {
-	Service bool           // kubernetes.dnsService, reached as pods reach it
+	Service bool           // the ClusterIPs of kubernetes.dnsService
 	File    string         // the nameservers of this resolv.conf, which may change
 	Addr    netip.AddrPort // this server
 }
@@ -86,7 +86,7 @@ type Server struct {
 // serviceWord stands for kubernetes.dnsService.
 const serviceWord = "service"
 
-// MarshalText writes the server as UnmarshalText reads it.
+// MarshalText returns "service", the path or the address.
 func (s Server) MarshalText() ([]byte, error) {
 	switch {
 	case s.Service:
