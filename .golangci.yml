@@ -21,9 +21,9 @@ linters:
     - usetesting
 
   settings:
-    # Who may import whom (docs/ARCHITECTURE.md). The first group says, package by
-    # package, which of ours each may know; the second who may touch which part of
-    # the kernel or of Kubernetes. Longest prefix wins between allow and deny.
+    # Enforces the layers in docs/ARCHITECTURE.md. The first rules limit each package's
+    # imports; the only-* rules confine a library to its owners. Between allow and deny,
+    # the longest prefix wins.
     depguard:
       rules:
         dnswire:
@@ -66,12 +66,11 @@ linters:
             - github.com/dnsguard/dnsguard/internal/dnswire
             - github.com/dnsguard/dnsguard/internal/histogram
             - github.com/dnsguard/dnsguard/internal/probe
-            - github.com/dnsguard/dnsguard/internal/mmsg
-          deny: &resolver
+          deny: &layered
             - pkg: github.com/dnsguard/dnsguard
-              desc: the parts of the resolver may import only the shared leaf packages
+              desc: this import crosses a layer; see docs/ARCHITECTURE.md
             - pkg: k8s.io
-              desc: the resolver does not know Kubernetes
+              desc: Kubernetes types belong in internal/kube and internal/migrate
             - pkg: log
               desc: libraries return errors and never log
             - pkg: github.com/prometheus
@@ -81,49 +80,54 @@ linters:
           files: ["**/resolver/*.go", "**/resolver/server/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
-            - github.com/dnsguard/dnsguard/internal/histogram
-            - github.com/dnsguard/dnsguard/internal/probe
             - github.com/dnsguard/dnsguard/internal/mmsg
             - github.com/dnsguard/dnsguard/resolver
-          deny: *resolver
+          deny: *layered
         datapath:
           list-mode: lax
           files: ["**/datapath/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/resolver/cache
             - github.com/dnsguard/dnsguard/datapath
-          deny: *resolver
+          deny: *layered
+        shared:
+          list-mode: lax
+          files: ["**/internal/corefile/**", "**/internal/exitorder/**", "**/internal/histogram/**", "**/internal/probe/**", "!$test"]
+          allow:
+            - github.com/dnsguard/dnsguard/internal/dnswire
+          deny: *layered
         intercept:
           list-mode: lax
-          files: ["**/internal/intercept/**", "**/internal/settings/**", "**/internal/traffic/**", "!$test"]
-          deny: *library
+          files: ["**/internal/intercept/**", "!$test"]
+          allow:
+            - github.com/dnsguard/dnsguard/datapath
+            - github.com/dnsguard/dnsguard/internal/dnswire
+            - github.com/dnsguard/dnsguard/internal/exitorder
+            - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/iptables
+            - github.com/dnsguard/dnsguard/resolver
+          deny: *layered
         ctguard:
           list-mode: lax
           files: ["**/ctguard/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/ctguard
-          deny: &leaf
-            - pkg: github.com/dnsguard/dnsguard
-              desc: ctguard and fallback know no other package of ours
-            - pkg: k8s.io
-              desc: only internal/kube knows Kubernetes
-            - pkg: log
-              desc: libraries return errors and never log
-            - pkg: github.com/prometheus
-              desc: libraries own no metrics; expose Stats
-        fallback:
+            - github.com/dnsguard/dnsguard/internal/histogram
+            - github.com/dnsguard/dnsguard/internal/probe
+          deny: *layered
+        iptables:
           list-mode: lax
           files: ["**/iptables/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/exitorder
             - github.com/dnsguard/dnsguard/internal/probe
-          deny: *leaf
-        lab:
+          deny: *layered
+        testbed:
           list-mode: lax
           files: ["**/e2e/testbed/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/e2e/testbed
-          deny: *leaf
+          deny: *layered
         kube:
           list-mode: lax
           files: ["**/internal/kube/**", "!$test"]
@@ -133,7 +137,7 @@ linters:
             - github.com/dnsguard/dnsguard/ctguard
           deny:
             - pkg: github.com/dnsguard/dnsguard
-              desc: internal/kube hands out the snapshot types of ctguard, and watches a file
+              desc: internal/kube may import only ctguard and internal/filewatch
 
         cmd:
           list-mode: lax
@@ -143,31 +147,43 @@ linters:
               desc: only internal/agent and internal/admin log
             - pkg: github.com/prometheus
               desc: only internal/admin has metrics
-        migrate:
+        other-libraries:
           list-mode: lax
-          files: ["**/internal/migrate/**", "!$test"]
+          files: ["**/internal/freshness/**", "**/internal/migrate/**", "**/internal/settings/**", "**/internal/traffic/**", "!$test"]
           deny: *library
 
-        only-ctguard-touches-conntrack:
+        only-tests-use-the-testbed:
           list-mode: lax
-          files: ["!**/ctguard/**", "!**/e2e/testbed/**", "!$test"]
+          files: ["!**/e2e/**", "!**/bench/**", "!$test"]
+          deny:
+            - pkg: github.com/dnsguard/dnsguard/e2e
+              desc: the privileged binary must not link test code
+        only-datapath-uses-ebpf:
+          list-mode: lax
+          files: ["!**/datapath/**", "!$test"]
+          deny:
+            - pkg: github.com/cilium/ebpf
+              desc: use package datapath
+        only-ctnetlink-uses-conntrack:
+          list-mode: lax
+          files: ["!**/ctguard/ctnetlink/**", "!**/e2e/testbed/**", "!$test"]
           deny:
             - pkg: github.com/ti-mo
-              desc: only ctguard (and the laboratory) touches ctnetlink
-        only-fallback-and-tap-touch-the-network:
+              desc: use package ctguard/ctnetlink
+        only-interception-configures-the-network:
           list-mode: lax
           files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/intercept/device.go", "!**/e2e/testbed/**", "!**/bench/**", "!$test"]
           deny:
             - pkg: github.com/google/nftables
-              desc: only fallback (and the laboratory) touches nftables
+              desc: use package iptables
             - pkg: github.com/vishvananda/netlink
-              desc: only tap and fallback (and the laboratory) touch links and routes
-        only-kube-touches-client-go:
+              desc: interfaces and routes belong in datapath, iptables and internal/intercept/device.go
+        only-kube-uses-client-go:
           list-mode: lax
           files: ["!**/internal/kube/**", "!**/e2e/**"]
           deny:
             - pkg: k8s.io/client-go
-              desc: only internal/kube touches client-go
+              desc: use package internal/kube
         only-the-config-package-parses-yaml:
           list-mode: lax
           files: ["!**/internal/config/**", "!**/internal/kube/**", "!**/internal/migrate/**", "!**/cmd/**", "!**/e2e/**", "!$test"]
@@ -212,20 +228,18 @@ linters:
       static-msg: true
       key-naming-case: snake
     staticcheck:
-      checks: [all, -QF1001] # De Morgan is a matter of taste
+      checks: [all, -QF1001] # applying De Morgan's laws is not always clearer
 
   exclusions:
     rules:
-      # Tests close sockets and delete namespaces on the way out; what matters there
-      # is asserted. Their golden-file flag is a global by nature.
+      # Tests ignore cleanup errors, and use globals for flags and fixtures.
       - path: _test\.go$
         linters: [gochecknoglobals, errcheck]
-      # What a command prints, and a page that a client fetches: who does not
-      # take it is not there any more.
+      # A failed write to stdout or to an HTTP client cannot be reported.
       - path: ^(cmd|internal/admin|internal/status)/
         linters: [errcheck]
         text: "`fmt.Fprint"
-      # Descriptions of metrics are constants that Go cannot spell as such.
+      # Metric descriptors are immutable, but cannot be constants.
       - path: ^internal/admin/metrics\.go$
         linters: [gochecknoglobals]
         text: "^desc"
