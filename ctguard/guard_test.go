@@ -164,7 +164,7 @@ func TestPurgesAtOnce(t *testing.T) {
 			time.Sleep(65 * time.Second)
 			l.table.Set(flow(1, vip, podA))
 		}, walk},
-		{"too short to be remembered by a sweep", func(l *fixture) {
+		{"too short-lived for the flow cache", func(l *fixture) {
 			f := flow(1, vip, podA)
 			f.Assured = false
 			l.table.Set(f)

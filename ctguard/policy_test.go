@@ -103,15 +103,15 @@ func TestDecide(t *testing.T) {
 
 		// Endpoints that no snapshot has listed as serving.
 		{"known before", services(kubeDNS(up(podB))), Facts{Known: at(podA, podB)}, flow(client, vip4, podA), EndpointGone},
-		{"known before, none left", services(kubeDNS()), Facts{Known: at(podA)}, flow(client, vip4, podA), NoEndpoints},
-		{"known before, does not serve now", services(kubeDNS(down(podA), up(podB))), Facts{Known: at(podA, podB)}, flow(client, vip4, podA), NotServing},
+		{"known endpoint removed, none left", services(kubeDNS()), Facts{Known: at(podA)}, flow(client, vip4, podA), NoEndpoints},
+		{"known endpoint no longer serving", services(kubeDNS(down(podA), up(podB))), Facts{Known: at(podA, podB)}, flow(client, vip4, podA), NotServing},
 		{"not known", services(kubeDNS(up(podB))), Facts{Known: at(podB)}, flow(client, vip4, podA), EndpointUnknown},
-		{"not known, IPv6", services(kubeDNS(up("[fd00:10:244::4]:5353"))), Facts{Known: at()}, flow("[fd00::1]:4000", vip6, pod6), EndpointUnknown},
-		{"not known, none serves", services(kubeDNS()), Facts{Known: at()}, flow(client, vip4, podA), EndpointUnknown},
+		{"unknown endpoint, IPv6", services(kubeDNS(up("[fd00:10:244::4]:5353"))), Facts{Known: at()}, flow("[fd00::1]:4000", vip6, pod6), EndpointUnknown},
+		{"unknown endpoint, none serving", services(kubeDNS()), Facts{Known: at()}, flow(client, vip4, podA), EndpointUnknown},
 		{"not known to serve", services(kubeDNS(down(podA), up(podB))), Facts{Known: at(podB)}, flow(client, vip4, podA), EndpointUnknown},
-		{"not known, new target port", services(kubeDNS(up("10.244.0.3:5354"))), Facts{Known: at("10.244.0.3:5354")}, flow(client, vip4, podA), EndpointUnknown},
+		{"unknown endpoint, new target port", services(kubeDNS(up("10.244.0.3:5354"))), Facts{Known: at("10.244.0.3:5354")}, flow(client, vip4, podA), EndpointUnknown},
 		{"not known and unresponsive", services(kubeDNS(up(podB))), Facts{Known: at(podB), Unresponsive: at(podA)}, flow(client, vip4, podA), EndpointGone},
-		{"not known and unresponsive, none serves", services(kubeDNS()), Facts{Known: at(), Unresponsive: at(podA)}, flow(client, vip4, podA), NoEndpoints},
+		{"not known and unresponsive, none serving", services(kubeDNS()), Facts{Known: at(), Unresponsive: at(podA)}, flow(client, vip4, podA), NoEndpoints},
 		{"not known to serve and unresponsive", services(kubeDNS(down(podA), up(podB))), Facts{Known: at(), Unresponsive: at(podA)}, flow(client, vip4, podA), NotServing},
 		{"unresponsive, now it serves", services(kubeDNS(up(podA))), Facts{Known: at(podA), Unresponsive: at(podA)}, flow(client, vip4, podA), Serving},
 		{"never translated is not unknown", services(kubeDNS(up(podA))), Facts{Known: at(), Translated: at(vip4)}, untranslated(client, vip4), Untranslated},
@@ -138,14 +138,14 @@ func TestDecide(t *testing.T) {
 
 		// Never translated.
 		{"not translated, an endpoint serves", services(kubeDNS(up(podA))), Facts{Translated: at(vip4)}, untranslated(client, vip4), Untranslated},
-		{"not translated, none serves", services(kubeDNS()), Facts{Translated: at(vip4)}, untranslated(client, vip4), UntranslatedDeferred},
-		{"not translated, nor any other", services(kubeDNS(up(podA))), Facts{}, untranslated(client, vip4), UntranslatedDeferred},
-		{"not translated, others to another frontend", services(kubeDNS(up(podA))), Facts{Translated: at(vip6)}, untranslated(client, vip4), UntranslatedDeferred},
+		{"not translated, none serving", services(kubeDNS()), Facts{Translated: at(vip4)}, untranslated(client, vip4), UntranslatedDeferred},
+		{"not translated, no DNAT seen", services(kubeDNS(up(podA))), Facts{}, untranslated(client, vip4), UntranslatedDeferred},
+		{"not translated, DNAT seen only for another frontend", services(kubeDNS(up(podA))), Facts{Translated: at(vip6)}, untranslated(client, vip4), UntranslatedDeferred},
 		{"not translated, only the other family serves", services(kubeDNS(up(pod6))), Facts{Translated: at(vip4)}, untranslated(client, vip4), UntranslatedDeferred},
 
 		// Terminating but serving.
 		{"terminating, flow in use", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 119), TerminatingBusy},
-		{"terminating, idle for 3 s as far as is known", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 116), TerminatingIdle},
+		{"terminating, idle for at least 3 s", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 116), TerminatingIdle},
 		{"terminating, idle for less", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 117), TerminatingBusy},
 		{"terminating, new flow in use", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 29), TerminatingBusy},
 		{"terminating, new idle flow", services(kubeDNS(leaving(podA), up(podB))), Facts{}, remaining(flow(client, vip4, podA), 26), TerminatingIdle},
@@ -156,9 +156,9 @@ func TestDecide(t *testing.T) {
 		},
 		{"dead while terminating", services(kubeDNS(leaving(podA), up(podB))), Facts{Unresponsive: at(podA)}, remaining(flow(client, vip4, podA), 119), TerminatingUnresponsive},
 		{"the other one is dead", services(kubeDNS(leaving(podA), up(podB))), Facts{Unresponsive: at(podB)}, remaining(flow(client, vip4, podA), 119), TerminatingBusy},
-		{"all terminate: idle flow stays", services(kubeDNS(leaving(podA), leaving(podB))), Facts{}, remaining(flow(client, vip4, podA), 50), TerminatingLast},
-		{"all terminate, this one dead", services(kubeDNS(leaving(podA), leaving(podB))), Facts{Unresponsive: at(podA)}, flow(client, vip4, podA), TerminatingUnresponsive},
-		{"all terminate, all dead", services(kubeDNS(leaving(podA), leaving(podB))), Facts{Unresponsive: at(podA, podB)}, flow(client, vip4, podA), TerminatingLast},
+		{"all terminating: idle flow stays", services(kubeDNS(leaving(podA), leaving(podB))), Facts{}, remaining(flow(client, vip4, podA), 50), TerminatingLast},
+		{"all terminating, this one dead", services(kubeDNS(leaving(podA), leaving(podB))), Facts{Unresponsive: at(podA)}, flow(client, vip4, podA), TerminatingUnresponsive},
+		{"all terminating, all dead", services(kubeDNS(leaving(podA), leaving(podB))), Facts{Unresponsive: at(podA, podB)}, flow(client, vip4, podA), TerminatingLast},
 		{"the last one terminates and is dead", services(kubeDNS(leaving(podA), down(podB))), Facts{Unresponsive: at(podA)}, flow(client, vip4, podA), TerminatingLast},
 
 		// Zones.
@@ -232,8 +232,8 @@ func TestToDump(t *testing.T) {
 	}{
 		{"nothing", Snapshot{}, nil},
 		{"dual stack", services(kubeDNS()), []string{vip4, vip6}},
-		{"two IPv4 addresses: one walk", services(withAddrs("10.96.0.10", "192.0.2.53")), []string{"0.0.0.0:53"}},
-		{"two IPv6 addresses: one walk", services(withAddrs("fd00::1", "fd00::2")), []string{"[::]:53"}},
+		{"two IPv4 addresses: one dump", services(withAddrs("10.96.0.10", "192.0.2.53")), []string{"0.0.0.0:53"}},
+		{"two IPv6 addresses: one dump", services(withAddrs("fd00::1", "fd00::2")), []string{"[::]:53"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var got []string
@@ -282,7 +282,7 @@ func TestIdleIsALowerBound(t *testing.T) {
 		for _, given := range []time.Duration{ts.Unreplied, ts.Stream} {
 			for idle := time.Duration(0); idle <= given; idle += time.Second {
 				if got := ts.Idle(Flow{Remaining: given - idle}); got > idle {
-					t.Errorf("%v: idle for %v of %v, taken for %v", ts, idle, given, got)
+					t.Errorf("%v: idle for %v of %v, estimated %v", ts, idle, given, got)
 				}
 			}
 		}
@@ -341,7 +341,7 @@ func FuzzDecide(f *testing.F) {
 			t.Fatalf("verdict %v for reason %v", v, r)
 		}
 		if v2, r2 := NewPolicy(s, facts).Decide(fl); v != v2 || r != r2 {
-			t.Fatalf("not the same twice: %v, %v", r, r2)
+			t.Fatalf("nondeterministic result: %v, %v", r, r2)
 		}
 		// A naive model: does the frontend have a serving endpoint, and one that is not
 		// terminating?
@@ -365,10 +365,10 @@ func FuzzDecide(f *testing.F) {
 		}
 		sameFamily := fl.Reply.Src.Addr().Is4() == fl.Orig.Dst.Addr().Is4()
 		if v == Stale && ready && sameFamily {
-			t.Fatalf("a flow to an endpoint that serves and stays is %v: %v", r, fl)
+			t.Fatalf("a flow to a ready endpoint is %v: %v", r, fl)
 		}
 		if v == Stale && r != Untranslated && !serving && facts.Known != nil && !facts.Known[fl.Reply.Src] && !facts.Unresponsive[fl.Reply.Src] {
-			t.Fatalf("a flow to an endpoint that is not known is %v: %v", r, fl)
+			t.Fatalf("a flow to an unknown endpoint is %v: %v", r, fl)
 		}
 		if v == Live && !serving {
 			t.Fatalf("no such endpoint: %v", fl)

@@ -69,9 +69,9 @@ func TestLaggingRules(t *testing.T) {
 	}
 }
 
-// TestEndpointIsBackDuringSweep checks that no flow is deleted if its endpoint returns
+// TestEndpointReturnsDuringSweep checks that no flow is deleted if its endpoint returns
 // before the dump completes.
-func TestEndpointIsBackDuringSweep(t *testing.T) {
+func TestEndpointReturnsDuringSweep(t *testing.T) {
 	for _, flows := range []int{1, 1000} {
 		t.Run(strconv.Itoa(flows), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -95,9 +95,9 @@ func TestEndpointIsBackDuringSweep(t *testing.T) {
 	}
 }
 
-// TestEndpointIsBackAndTerminates checks that only idle flows are deleted if the
+// TestEndpointReturnsTerminating checks that only idle flows are deleted if the
 // endpoint returns as terminating.
-func TestEndpointIsBackAndTerminates(t *testing.T) {
+func TestEndpointReturnsTerminating(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{DumpTime: 5 * time.Millisecond}, nil)
 		l.guard.Update(kubeDNS(podA, podB))
@@ -192,12 +192,12 @@ func TestFailures(t *testing.T) {
 	for _, op := range []ctguard.Op{ctguard.OpDump, ctguard.OpDelete} {
 		t.Run(string(op), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				told := 0
+				reported := 0
 				l := start(t, &ctguardtest.Table{DumpTime: time.Millisecond}, func(c *ctguard.Config) {
 					c.Events = nil
 					c.OnError = func(is ctguard.Op, err error) {
 						if is == op && errors.Is(err, unix.EBUSY) {
-							told++
+							reported++
 						}
 					}
 				})
@@ -213,8 +213,8 @@ func TestFailures(t *testing.T) {
 				time.Sleep(6500 * time.Millisecond)
 				l.wantPurges("1 endpoint_gone")
 				s := l.guard.Stats()
-				if s.Errors[op] != 3 || told != 3 {
-					t.Errorf("errors %v, %d told", s.Errors, told)
+				if s.Errors[op] != 3 || reported != 3 {
+					t.Errorf("errors %v, %d reported", s.Errors, reported)
 				}
 			})
 		})

@@ -70,9 +70,9 @@ func TestBurstOfUpdates(t *testing.T) {
 	})
 }
 
-// TestCost checks that unrelated flows add no table operations and that live flows are
+// TestIdleRequests checks that unrelated flows add no table operations and that live flows are
 // not deleted.
-func TestCost(t *testing.T) {
+func TestIdleRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, nil)
 		for i := range 1000 {

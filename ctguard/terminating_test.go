@@ -36,7 +36,7 @@ func (p *prober) set(a string, alive bool) {
 	p.alive[addr(a)] = alive
 }
 
-func (p *prober) stuck(is bool) {
+func (p *prober) setSendFailure(is bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.local = is
@@ -142,7 +142,7 @@ func TestProbesBlocked(t *testing.T) {
 		l.add(flow(3, vip, podA))
 		l.wantPurges()
 		if s := l.guard.Stats(); len(s.Unresponsive) != 0 {
-			t.Errorf("silent: %v", s.Unresponsive)
+			t.Errorf("unresponsive: %v", s.Unresponsive)
 		}
 
 		// Once the control succeeds, the dead endpoint is detected.
@@ -163,7 +163,7 @@ func TestProbesNotSent(t *testing.T) {
 		l.add(flow(1, vip, podA))
 		l.guard.Update(kubeDNS(podA, podB))
 		time.Sleep(67 * time.Second)
-		p.stuck(true)
+		p.setSendFailure(true)
 		l.guard.Update(kubeDNS("-"+podA, podB))
 		time.Sleep(7 * time.Second)
 		l.wantPurges()
@@ -171,11 +171,11 @@ func TestProbesNotSent(t *testing.T) {
 			t.Errorf("%d probes were tried", n)
 		}
 
-		p.stuck(false)
+		p.setSendFailure(false)
 		p.set(podA, false)
 		time.Sleep(2 * time.Second)
 		l.wantPurges("1 terminating_unresponsive")
-		p.stuck(true)
+		p.setSendFailure(true)
 		time.Sleep(2 * time.Second)
 		l.add(flow(2, vip, podA))
 		l.wantPurges("2 terminating_unresponsive event")
@@ -203,7 +203,7 @@ func TestTerminatingEndpointThatAnswers(t *testing.T) {
 			t.Errorf("%d probes in 7 s: probing must continue", n)
 		}
 
-		// It dies before it leaves the slices.
+		// The process exits before the endpoint is removed.
 		p.set(podA, false)
 		time.Sleep(2 * time.Second)
 		l.wantPurges("1 terminating_unresponsive")

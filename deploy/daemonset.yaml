@@ -7,8 +7,8 @@ metadata:
   namespace: kube-system
   labels: {app.kubernetes.io/name: dnsguard}
 ---
-# What is watched of the DNS Service. Another name in kubernetes.dnsService or
-# guard.services belongs here as well.
+# The DNS Service and its endpoints. Update this Role if you change kubernetes.dnsService or
+# guard.services.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -69,7 +69,7 @@ func renderChart(t *testing.T, values string) objects {
 func equal(t *testing.T, got, want objects) {
 	t.Helper()
 	for _, all := range []objects{got, want} {
-		cm := the[*corev1.ConfigMap](t, all)
+		cm := only[*corev1.ConfigMap](t, all)
 		var values any
 		if err := yaml.Unmarshal([]byte(cm.Data["config.yaml"]), &values); err != nil {
 			t.Fatal(err)
@@ -89,13 +89,13 @@ func equal(t *testing.T, got, want objects) {
 func TestChart(t *testing.T) {
 	all := renderChart(t, "")
 	check(t, all)
-	delete(the[*appsv1.DaemonSet](t, all).Spec.Template.Annotations, "checksum/config")
+	delete(only[*appsv1.DaemonSet](t, all).Spec.Template.Annotations, "checksum/config")
 	equal(t, all, decodeFile(t, "daemonset.yaml"))
 }
 
 func TestChartRollsOnConfigChange(t *testing.T) {
 	pod := func(values string) corev1.PodTemplateSpec {
-		return the[*appsv1.DaemonSet](t, renderChart(t, values)).Spec.Template
+		return only[*appsv1.DaemonSet](t, renderChart(t, values)).Spec.Template
 	}
 	for values, want := range map[string]bool{`config: {log: {level: debug}}`: true, `podMonitor: {enabled: true}`: false} {
 		if got := !cmp.Equal(pod(""), pod(values)); got != want {
@@ -109,7 +109,7 @@ func TestChartDashboard(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	made(t, filepath.Join(chartDir, "dashboard.json"), string(want))
+	checkGenerated(t, filepath.Join(chartDir, "dashboard.json"), string(want))
 	all := renderChart(t, `dashboard: {enabled: true, namespace: monitoring}`)
 	cm, ok := all["ConfigMap monitoring/dnsguard-dashboard"].(*corev1.ConfigMap)
 	if !ok || cm.Labels["grafana_dashboard"] != "1" || cm.Data["dnsguard.json"] != string(want) {
@@ -160,19 +160,19 @@ func TestChartValues(t *testing.T) {
 		}},
 		"large": {values: `{config: {cache: {size: 256Mi}, limits: {inFlight: 1000000}}, resources: {requests: {cpu: 1, memory: 800Mi}, limits: {memory: 1000Mi}}}`},
 		"another registry": {values: `{image: {repository: registry.example/dnsguard, tag: v1}, imagePullSecrets: [{name: pull}], podLabels: {team: dns}, podAnnotations: {example.com/a: b}}`, test: func(t *testing.T, all objects) {
-			p := the[*appsv1.DaemonSet](t, all).Spec.Template
+			p := only[*appsv1.DaemonSet](t, all).Spec.Template
 			if p.Spec.Containers[0].Image != "registry.example/dnsguard:v1" || p.Spec.ImagePullSecrets[0].Name != "pull" || p.Labels["team"] != "dns" || p.Annotations["example.com/a"] != "b" {
 				t.Errorf("%+v", p)
 			}
 		}},
 		"by digest": {values: `image: {repository: "registry.example:5000/dnsguard", digest: "` + digest + `"}`, test: func(t *testing.T, all objects) {
-			if c := the[*appsv1.DaemonSet](t, all).Spec.Template.Spec.Containers[0]; c.Image != "registry.example:5000/dnsguard@"+digest {
+			if c := only[*appsv1.DaemonSet](t, all).Spec.Template.Spec.Containers[0]; c.Image != "registry.example:5000/dnsguard@"+digest {
 				t.Errorf("%s", c.Image)
 			}
 		}},
 		"monitored": {values: `podMonitor: {enabled: true}`, test: func(t *testing.T, all objects) {
 			want := decodeFile(t, filepath.Join("monitoring", "podmonitor.yaml"))
-			if diff := cmp.Diff(the[*unstructured.Unstructured](t, want), the[*unstructured.Unstructured](t, all)); diff != "" {
+			if diff := cmp.Diff(only[*unstructured.Unstructured](t, want), only[*unstructured.Unstructured](t, all)); diff != "" {
 				t.Errorf("(-monitoring/podmonitor.yaml +chart)\n%s", diff)
 			}
 		}},
@@ -205,26 +205,26 @@ func TestChartAlerts(t *testing.T) {
 		}
 		all := renderChart(t, values)
 		check(t, all)
-		if diff := cmp.Diff(the[*unstructured.Unstructured](t, want), the[*unstructured.Unstructured](t, all)); diff != "" {
+		if diff := cmp.Diff(only[*unstructured.Unstructured](t, want), only[*unstructured.Unstructured](t, all)); diff != "" {
 			t.Errorf("%s (-monitoring/prometheusrule.yaml +chart)\n%s", values, diff)
 		}
 	}
 }
 
-// TestChartRefuses checks that invalid values fail at render time.
-func TestChartRefuses(t *testing.T) {
+// TestChartRejectsInvalidValues checks that invalid values fail at render time.
+func TestChartRejectsInvalidValues(t *testing.T) {
 	for name, c := range map[string]struct{ values, says string }{
 		"unknown value":             {`imge: {}`, "imge"},
 		"unknown key":               {`config: {intercept: {mod: cluster-ip}}`, "mod"},
 		"no such mode":              {`config: {intercept: {mode: clusterip}}`, "mode"},
-		"text for a number":         {`config: {limits: {inFlight: many}}`, "inFlight"},
+		"string instead of number":  {`config: {limits: {inFlight: many}}`, "inFlight"},
 		"string for a boolean":      {`config: {guard: {enabled: "yes"}}`, "enabled"},
 		"Service without namespace": {`config: {guard: {services: [kube-dns]}}`, "services"},
 		"a duration without unit":   {`config: {timeouts: {retry: "700"}}`, "retry"},
 		"out of range":              {`config: {intercept: {rulePriority: 0}}`, "rulePriority"},
 		"no servers":                {`config: {upstreams: [{zones: ["."]}]}`, "servers"},
 		"no memory":                 {`resources: {requests: {memory: null}}`, "memory"},
-		"memory of no size":         {`resources: {limits: {memory: ""}}`, "memory"},
+		"invalid memory quantity":   {`resources: {limits: {memory: ""}}`, "memory"},
 		"cache above the limit":     {`config: {cache: {size: 1Gi}}`, "at least 1320Mi"},
 		"cache size in bytes":       {`config: {cache: {size: 268435456}}`, "at least 360Mi"},
 		"limit below the cache":     {`resources: {limits: {memory: 0.1G}}`, "at least 112Mi"},

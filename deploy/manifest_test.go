@@ -31,14 +31,14 @@ func TestDaemonSet(t *testing.T) {
 		t.Fatal(err)
 	}
 	if i, j := bytes.Index(data, []byte("kind: ServiceAccount")), bytes.Index(data, []byte("kind: DaemonSet")); i > j {
-		t.Error("the DaemonSet comes before what it needs")
+		t.Error("the DaemonSet precedes its dependencies")
 	}
 }
 
 // TestRemove checks that the cleanup DaemonSet runs on every node that dnsguard could
 // have run on, with only NET_ADMIN.
 func TestRemove(t *testing.T) {
-	spec := the[*appsv1.DaemonSet](t, decodeFile(t, "remove.yaml")).Spec.Template.Spec
+	spec := only[*appsv1.DaemonSet](t, decodeFile(t, "remove.yaml")).Spec.Template.Spec
 	if len(spec.InitContainers) != 1 || len(spec.Containers) != 1 || !spec.HostNetwork {
 		t.Fatalf("%+v", spec)
 	}
@@ -58,15 +58,15 @@ func TestRemove(t *testing.T) {
 // configOf returns a rendering's configuration.
 func configOf(t *testing.T, all objects) *config.Config {
 	t.Helper()
-	cfg, err := config.Parse("config.yaml", []byte(the[*corev1.ConfigMap](t, all).Data["config.yaml"]), nil)
+	cfg, err := config.Parse("config.yaml", []byte(only[*corev1.ConfigMap](t, all).Data["config.yaml"]), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return cfg
 }
 
-// made checks that a generated file is up to date, or rewrites it with -update.
-func made(t *testing.T, file, text string) {
+// checkGenerated checks that a generated file is up to date, or rewrites it with -update.
+func checkGenerated(t *testing.T, file, text string) {
 	t.Helper()
 	if *update {
 		if err := os.WriteFile(file, []byte(text), 0o644); err != nil { //nolint:gosec // a manifest
@@ -81,7 +81,7 @@ func made(t *testing.T, file, text string) {
 // check runs the checks common to every rendering.
 func check(t *testing.T, all objects) {
 	t.Helper()
-	ds := the[*appsv1.DaemonSet](t, all)
+	ds := only[*appsv1.DaemonSet](t, all)
 	spec := ds.Spec.Template.Spec
 	if len(spec.Containers) != 1 {
 		t.Fatalf("%d containers", len(spec.Containers))
@@ -106,18 +106,18 @@ func checkConfig(t *testing.T, all objects, ds *appsv1.DaemonSet, c corev1.Conta
 	}
 	file, ok := strings.CutPrefix(c.Args[1], "--config=")
 	if !ok {
-		t.Fatalf("the second argument is no --config: %q", c.Args)
+		t.Fatalf("the second argument is not --config: %q", c.Args)
 	}
 	source := volumeAt(t, ds.Spec.Template.Spec, c, path.Dir(file)).ConfigMap
 	if source == nil {
-		t.Fatalf("%s is on no ConfigMap", file)
+		t.Fatalf("%s is not mounted from a ConfigMap", file)
 	}
 	cm, _ := all["ConfigMap "+ds.Namespace+"/"+source.Name].(*corev1.ConfigMap)
 	if cm == nil {
 		t.Fatalf("there is no ConfigMap %s", source.Name)
 	}
 	if len(cm.Data) != 1 || cm.Data[path.Base(file)] == "" {
-		t.Fatalf("the ConfigMap has no %s, or something else: %v", path.Base(file), cm.Data)
+		t.Fatalf("want only the key %s in the ConfigMap, got %v", path.Base(file), cm.Data)
 	}
 	text := cm.Data[path.Base(file)]
 	local := filepath.Join(t.TempDir(), "config.yaml")
@@ -148,7 +148,7 @@ func volumeAt(t *testing.T, spec corev1.PodSpec, c corev1.Container, dir string)
 			continue
 		}
 		if m.SubPath != "" {
-			t.Errorf("%s is mounted by subPath: kubelet would never change it", dir)
+			t.Errorf("%s is mounted by subPath: kubelet would not update it", dir)
 		}
 		for _, v := range spec.Volumes {
 			if v.Name == m.Name {
@@ -163,17 +163,17 @@ func volumeAt(t *testing.T, spec corev1.PodSpec, c corev1.Container, dir string)
 // checkIdentity follows the references between the objects.
 func checkIdentity(t *testing.T, all objects, ds *appsv1.DaemonSet) {
 	t.Helper()
-	sa := the[*corev1.ServiceAccount](t, all)
+	sa := only[*corev1.ServiceAccount](t, all)
 	if ds.Spec.Template.Spec.ServiceAccountName != sa.Name || sa.Namespace != ds.Namespace {
-		t.Errorf("the pods' ServiceAccount is %s, there is %s/%s", ds.Spec.Template.Spec.ServiceAccountName, sa.Namespace, sa.Name)
+		t.Errorf("the pods' ServiceAccount is %s, but the manifest defines %s/%s", ds.Spec.Template.Spec.ServiceAccountName, sa.Namespace, sa.Name)
 	}
 	want := rbacv1.Subject{Kind: "ServiceAccount", Name: sa.Name, Namespace: sa.Namespace}
-	for _, b := range of[*rbacv1.RoleBinding](all) {
+	for _, b := range ofType[*rbacv1.RoleBinding](all) {
 		if !slices.Equal(b.Subjects, []rbacv1.Subject{want}) || b.RoleRef.APIGroup != rbacv1.GroupName || all[b.RoleRef.Kind+" "+b.Namespace+"/"+b.RoleRef.Name] == nil {
 			t.Errorf("RoleBinding %s/%s: %+v, %+v", b.Namespace, b.Name, b.RoleRef, b.Subjects)
 		}
 	}
-	for _, b := range of[*rbacv1.ClusterRoleBinding](all) {
+	for _, b := range ofType[*rbacv1.ClusterRoleBinding](all) {
 		if !slices.Equal(b.Subjects, []rbacv1.Subject{want}) || b.RoleRef.APIGroup != rbacv1.GroupName || all[b.RoleRef.Kind+" /"+b.RoleRef.Name] == nil {
 			t.Errorf("ClusterRoleBinding %s: %+v, %+v", b.Name, b.RoleRef, b.Subjects)
 		}
@@ -194,7 +194,7 @@ func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.
 	spec := ds.Spec.Template.Spec
 	if cfg.Kubernetes.Source == config.SourceAPI {
 		if dns := cfg.Kubernetes.DNSService; dns.Namespace != ds.Namespace || spec.EnableServiceLinks == nil || !*spec.EnableServiceLinks {
-			t.Errorf("kubelet does not tell pods of %s the address of %v", ds.Namespace, dns)
+			t.Errorf("pods in %s get no environment variable for the Service %v", ds.Namespace, dns)
 		}
 	}
 	if spec.DNSPolicy != corev1.DNSDefault {
@@ -223,10 +223,10 @@ func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.
 		t.Errorf("terminationGracePeriodSeconds %v: a drain takes up to 8 s", g)
 	}
 	if (cfg.Intercept.Mode != config.InterceptNone || cfg.Guard.Enabled) && !spec.HostNetwork {
-		t.Error("the node's rules and flows are out of reach on the pod network")
+		t.Error("hostNetwork is required for the node's rules and conntrack table")
 	}
 	if spec.HostNetwork && len(c.Ports) > 0 {
-		t.Errorf("ports become host ports, and the pod of an update waits for them: %+v", c.Ports)
+		t.Errorf("declared ports become host ports and block a replacement pod: %+v", c.Ports)
 	}
 	name := ""
 	for _, e := range c.Env {

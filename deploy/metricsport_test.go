@@ -36,8 +36,8 @@ func checkMetrics(t *testing.T, cfg *config.Config, all objects, ds *appsv1.Daem
 	if annotations["prometheus.io/port"] != port || annotations["prometheus.io/scrape"] != scrape {
 		t.Errorf("metrics are on %q, annotations %v", cfg.HTTP, annotations)
 	}
-	monitors := []*unstructured.Unstructured{the[*unstructured.Unstructured](t, decodeFile(t, filepath.Join("monitoring", "podmonitor.yaml")))}
-	for _, u := range of[*unstructured.Unstructured](all) {
+	monitors := []*unstructured.Unstructured{only[*unstructured.Unstructured](t, decodeFile(t, filepath.Join("monitoring", "podmonitor.yaml")))}
+	for _, u := range ofType[*unstructured.Unstructured](all) {
 		if u.GetKind() == "PodMonitor" {
 			monitors = append(monitors, u)
 		}

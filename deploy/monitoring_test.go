@@ -37,7 +37,7 @@ type metric struct {
 	labels []string
 }
 
-// registered returns the metrics that the daemon's source describes.
+// registered returns the metrics that are declared in the daemon's source.
 func registered(t *testing.T) map[string][]string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join("..", "internal", "admin", "*.go"))
@@ -244,7 +244,7 @@ spec:
 	if err != nil {
 		t.Fatal(err)
 	}
-	made(t, filepath.Join(chartDir, "rules.yaml"), string(plain))
+	checkGenerated(t, filepath.Join(chartDir, "rules.yaml"), string(plain))
 	var out strings.Builder
 	out.WriteString(head)
 	for line := range strings.Lines(string(plain)) {
@@ -252,7 +252,7 @@ spec:
 			out.WriteString(strings.TrimRight("  "+line, " "))
 		}
 	}
-	made(t, filepath.Join("monitoring", "prometheusrule.yaml"), out.String())
+	checkGenerated(t, filepath.Join("monitoring", "prometheusrule.yaml"), out.String())
 	var a struct{ Spec any }
 	var b any
 	if err := yaml.Unmarshal([]byte(out.String()), &a); err != nil {
@@ -350,99 +350,99 @@ func TestAlerts(t *testing.T) {
 		}
 	}
 	cases := map[string]struct {
-		fires  []series
-		labels string // of the alert that fires
-		silent []series
+		fires    []series
+		labels   string // of the alert that fires
+		inactive []series
 	}{
 		"DNSGuardClientFailures": {
 			fires: workload("SERVFAIL", "0+9x60", "0+9x60"), labels: `{instance="a",namespace="shop",workload="cart"}`,
-			silent: workload("NXDOMAIN", "0+500x60", "0+9x60"),
+			inactive: workload("NXDOMAIN", "0+500x60", "0+9x60"),
 		},
 		"DNSGuardServingStale": {
 			fires: []series{`dnsguard_responses_total{instance="a",source="stale"} ` + steady}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_responses_total{instance="a",source="stale"} 0x20 500x40`},
+			inactive: []series{`dnsguard_responses_total{instance="a",source="stale"} 0x20 500x40`},
 		},
 		"DNSGuardSpoofedPackets": {
 			fires: []series{`dnsguard_intercept_dropped_total{instance="a",reason="spoofed"} 0x20 500x40`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_intercept_dropped_total{instance="a",reason="send_failed"} 0x20 500x40`},
+			inactive: []series{`dnsguard_intercept_dropped_total{instance="a",reason="send_failed"} 0x20 500x40`},
 		},
 		"DNSGuardAbsent": {
 			fires: []series{`up{instance="a"} 1x60`}, labels: `{}`,
-			silent: []series{`dnsguard_build_info{instance="a"} 1x60`},
+			inactive: []series{`dnsguard_build_info{instance="a"} 1x60`},
 		},
 		"DNSGuardDown": {
 			fires: []series{`up{instance="a"} 1x5 0x60`, `dnsguard_build_info{instance="a"} 1x5`}, labels: `{instance="a"}`,
 			// Another program's target, and a process that was replaced.
-			silent: []series{`up{instance="b"} 0x60`, `up{instance="a"} 1x20 0x3 1x40`, `dnsguard_build_info{instance="a"} 1x60`},
+			inactive: []series{`up{instance="b"} 0x60`, `up{instance="a"} 1x20 0x3 1x40`, `dnsguard_build_info{instance="a"} 1x60`},
 		},
 		"DNSGuardNotReady": {
 			fires: []series{`dnsguard_ready{instance="a"} 1x10 0x60`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_ready{instance="a"} 1x20 0x3 1x40`},
+			inactive: []series{`dnsguard_ready{instance="a"} 1x20 0x3 1x40`},
 		},
 		"DNSGuardConfigRefused": {
 			fires: []series{`dnsguard_config_last_reload_successful{instance="a"} 1x10 0x60`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_config_last_reload_successful{instance="a"} 1x10 0x3 1x60`},
+			inactive: []series{`dnsguard_config_last_reload_successful{instance="a"} 1x10 0x3 1x60`},
 		},
 		"DNSGuardRestartRequired": {
 			fires: []series{`dnsguard_config_restart_required{instance="a"} 0x5 1x100`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_config_restart_required{instance="a"} 0x5 1x30 0x100`},
+			inactive: []series{`dnsguard_config_restart_required{instance="a"} 0x5 1x30 0x100`},
 		},
 		"DNSGuardWatchStale": {
 			fires: []series{`dnsguard_snapshot_age_seconds{instance="a"} 0+60x60`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_snapshot_age_seconds{instance="a"} 60x60`},
+			inactive: []series{`dnsguard_snapshot_age_seconds{instance="a"} 60x60`},
 		},
 		"DNSGuardOverload": {
 			fires: []series{`dnsguard_shed_total{instance="a",reason="in_flight"} 0+6x60`, `dnsguard_shed_total{instance="a",reason="client"} 0x60`}, labels: `{instance="a",reason="in_flight"}`,
-			silent: []series{`dnsguard_shed_total{instance="a",reason="in_flight"} 7x60`},
+			inactive: []series{`dnsguard_shed_total{instance="a",reason="in_flight"} 7x60`},
 		},
 		"DNSGuardSocketDrops": {
 			fires: []series{`dnsguard_socket_drops_total{instance="a",address="10.96.0.10:53"} 0+6x60`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_socket_drops_total{instance="a",address="10.96.0.10:53"} 7x60`},
+			inactive: []series{`dnsguard_socket_drops_total{instance="a",address="10.96.0.10:53"} 7x60`},
 		},
 		"DNSGuardCacheSmall": {
 			fires: []series{`dnsguard_cache_bytes{instance="a"} 99x60`, `dnsguard_cache_limit_bytes{instance="a"} 100x60`, `dnsguard_cache_evictions_total{instance="a"} ` + steady}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_cache_bytes{instance="a"} 99x60`, `dnsguard_cache_limit_bytes{instance="a"} 100x60`, `dnsguard_cache_evictions_total{instance="a"} 0+6x60`},
+			inactive: []series{`dnsguard_cache_bytes{instance="a"} 99x60`, `dnsguard_cache_limit_bytes{instance="a"} 100x60`, `dnsguard_cache_evictions_total{instance="a"} 0+6x60`},
 		},
 		"DNSGuardUpstreamFailing": {
 			fires: []series{`dnsguard_upstream_failures_total{instance="a",upstream="u",reason="timeout"} 0+60x60`, `dnsguard_upstream_queries_total{instance="a",upstream="u",transport="udp"} ` + steady}, labels: `{instance="a",upstream="u"}`,
-			silent: []series{`dnsguard_upstream_failures_total{instance="a",upstream="u",reason="timeout"} 0+6x60`, `dnsguard_upstream_queries_total{instance="a",upstream="u",transport="udp"} ` + steady},
+			inactive: []series{`dnsguard_upstream_failures_total{instance="a",upstream="u",reason="timeout"} 0+6x60`, `dnsguard_upstream_queries_total{instance="a",upstream="u",transport="udp"} ` + steady},
 		},
 		"DNSGuardUpstreamDown": {
 			fires: []series{`dnsguard_upstream_up{instance="a",upstream="u",transport="udp"} 0x60`}, labels: `{instance="a",upstream="u",transport="udp"}`,
-			silent: []series{`dnsguard_upstream_up{instance="a",upstream="u",transport="udp"} 1x20 0x3 1x40`},
+			inactive: []series{`dnsguard_upstream_up{instance="a",upstream="u",transport="udp"} 1x20 0x3 1x40`},
 		},
 		"DNSGuardWrongAnswers": {
 			fires: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 0+6x60`}, labels: `{instance="a",upstream="u"}`,
-			silent: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 5x60`},
+			inactive: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 5x60`},
 		},
 		"DNSGuardNotIntercepting": {
 			fires: []series{`dnsguard_intercept_active{instance="a",address="10.96.0.10"} 0x60`}, labels: `{instance="a",address="10.96.0.10"}`,
-			silent: []series{`dnsguard_intercept_active{instance="a",address="10.96.0.10"} 1x20 0x5 1x40`},
+			inactive: []series{`dnsguard_intercept_active{instance="a",address="10.96.0.10"} 1x20 0x5 1x40`},
 		},
 		"DNSGuardHighReinjectRate": {
 			fires: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="overload"} 0+6x60`, `dnsguard_intercept_bypassed_total{instance="a",reason="upstream_unusable"} 0+90x60`, `dnsguard_cache_misses_total{instance="a"} 0+6x60`}, labels: `{instance="a"}`,
 			// A small share of the misses.
-			silent: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="overload"} 0+60x60`, `dnsguard_cache_misses_total{instance="a"} ` + steady},
+			inactive: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="overload"} 0+60x60`, `dnsguard_cache_misses_total{instance="a"} ` + steady},
 		},
 		"DNSGuardTooSlow": {
 			fires: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="daemon_slow"} 0x50 200x10`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="denied"} 0x50 200x10`},
+			inactive: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="denied"} 0x50 200x10`},
 		},
 		"DNSGuardKubeProxyLags": {
 			fires: []series{`dnsguard_guard_recreated_total{instance="a"} 0+2x60`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_guard_recreated_total{instance="a"} 0x50 500x10`},
+			inactive: []series{`dnsguard_guard_recreated_total{instance="a"} 0x50 500x10`},
 		},
 		"DNSGuardGuardErrors": {
 			fires: []series{`dnsguard_guard_errors_total{instance="a",op="delete"} 0+1x60`}, labels: `{instance="a",op="delete"}`,
-			silent: []series{`dnsguard_guard_errors_total{instance="a",op="delete"} 0x40 1x20`},
+			inactive: []series{`dnsguard_guard_errors_total{instance="a",op="delete"} 0x40 1x20`},
 		},
 		"DNSGuardConntrackFull": {
 			fires: []series{`dnsguard_conntrack_entries{instance="a"} 95x60`, `dnsguard_conntrack_limit{instance="a"} 100x60`}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_conntrack_entries{instance="a"} 95x60`, `dnsguard_conntrack_limit{instance="a"} 0x60`},
+			inactive: []series{`dnsguard_conntrack_entries{instance="a"} 95x60`, `dnsguard_conntrack_limit{instance="a"} 0x60`},
 		},
 		"DNSGuardInsertFailed": {
 			fires: []series{`dnsguard_conntrack_insert_failed_total{instance="a"} ` + steady}, labels: `{instance="a"}`,
-			silent: []series{`dnsguard_conntrack_insert_failed_total{instance="a"} 0+6x60`},
+			inactive: []series{`dnsguard_conntrack_insert_failed_total{instance="a"} 0+6x60`},
 		},
 	}
 	for _, r := range rules(t) {
@@ -459,11 +459,11 @@ func TestAlerts(t *testing.T) {
 			if got := firing(t, r, c.fires); !slices.Equal(got, []string{want.String()}) {
 				t.Errorf("fires for %v, want %s", got, want)
 			}
-			if got := firing(t, r, c.silent); len(got) > 0 {
+			if got := firing(t, r, c.inactive); len(got) > 0 {
 				t.Errorf("fires unexpectedly for %v", got)
 			}
 			// During a rollout, a node has series from two pods.
-			if got := firing(t, r, twoPods(t, c.silent)); len(got) > 0 {
+			if got := firing(t, r, twoPods(t, c.inactive)); len(got) > 0 {
 				t.Errorf("with two pods: fires unexpectedly for %v", got)
 			}
 			if got := firing(t, r, twoPods(t, c.fires)); len(got) == 0 {

@@ -20,7 +20,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// objects are those of one rendering, by kind, namespace and name.
+// objects holds rendered objects by kind, namespace and name.
 type objects map[string]metav1.Object
 
 // newObject returns an empty object of a kind. Custom resources are unstructured.
@@ -81,7 +81,7 @@ func decode(data []byte) (objects, error) {
 		}
 		key := meta.Kind + " " + o.GetNamespace() + "/" + o.GetName()
 		if all[key] != nil {
-			return nil, fmt.Errorf("%s is there twice", key)
+			return nil, fmt.Errorf("%s is defined twice", key)
 		}
 		all[key] = o
 	}
@@ -97,7 +97,7 @@ func stripComments(doc []byte) []byte {
 	return bytes.Join(kept, nil)
 }
 
-// decodeFile reads a file of documents.
+// decodeFile decodes a multi-document YAML file.
 func decodeFile(t *testing.T, path string) objects {
 	t.Helper()
 	data, err := os.ReadFile(path)
@@ -111,8 +111,8 @@ func decodeFile(t *testing.T, path string) objects {
 	return all
 }
 
-// of returns the objects of one type, in the order of their keys.
-func of[O metav1.Object](all objects) []O {
+// ofType returns the objects of one type, in the order of their keys.
+func ofType[O metav1.Object](all objects) []O {
 	var some []O
 	for _, key := range all.keys() {
 		if o, ok := all[key].(O); ok {
@@ -122,10 +122,10 @@ func of[O metav1.Object](all objects) []O {
 	return some
 }
 
-// the returns the only object of a type.
-func the[O metav1.Object](t *testing.T, all objects) O {
+// only returns the single object of a type.
+func only[O metav1.Object](t *testing.T, all objects) O {
 	t.Helper()
-	some := of[O](all)
+	some := ofType[O](all)
 	if len(some) != 1 {
 		t.Fatalf("%d objects of type %T, want 1", len(some), *new(O))
 	}

@@ -22,11 +22,11 @@ import (
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
-// access is a request as RBAC sees it.
+// access holds the attributes of a request that RBAC evaluates.
 type access struct {
 	verb, group, resource string
-	namespace             string // "": all
-	name                  string // of a list or watch: by field selector
+	namespace             string // empty for all namespaces
+	name                  string // from the field selector
 }
 
 func (a access) String() string {
@@ -40,7 +40,7 @@ func (a access) String() string {
 	return s
 }
 
-// accessOf reads a request as the API server's RequestInfo does.
+// accessOf parses a request like the API server's RequestInfo.
 func accessOf(r *http.Request) (access, error) {
 	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
 	var a access
@@ -70,14 +70,14 @@ func accessOf(r *http.Request) (access, error) {
 	return a, nil
 }
 
-// grant is one thing that a rule allows.
+// grant is a single permission from a rule.
 type grant struct {
 	access
 
 	role string
 }
 
-// grants returns everything that the rules of a rendering allow.
+// grants returns all permissions in the rendered roles.
 func grants(all objects) []grant {
 	var out []grant
 	add := func(role, namespace string, rules []rbacv1.PolicyRule) {
@@ -97,26 +97,25 @@ func grants(all objects) []grant {
 			}
 		}
 	}
-	for _, r := range of[*rbacv1.Role](all) {
+	for _, r := range ofType[*rbacv1.Role](all) {
 		add("Role "+r.Namespace+"/"+r.Name, r.Namespace, r.Rules)
 	}
-	for _, r := range of[*rbacv1.ClusterRole](all) {
+	for _, r := range ofType[*rbacv1.ClusterRole](all) {
 		add("ClusterRole "+r.Name, "", r.Rules)
 	}
 	return out
 }
 
-// allows reports whether the grant covers a request: the whole cluster covers a
-// namespace, all names cover one.
+// allows reports whether the grant covers a request. An empty namespace or name matches
+// any.
 func (g grant) allows(a access) bool {
 	return g.verb == a.verb && g.group == a.group && g.resource == a.resource &&
 		(g.namespace == "" || g.namespace == a.namespace) && (g.name == "" || g.name == a.name)
 }
 
-// apiServer answers lists and watches of an empty cluster to whom the rules allow
-// them.
+// apiServer is a fake API server for an empty cluster that enforces the grants.
 type apiServer struct {
-	streams bool // lists by watch, as current servers do
+	streams bool // supports streaming lists
 
 	mu      sync.Mutex
 	grants  []grant
@@ -144,7 +143,7 @@ func (s *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	initial := r.URL.Query().Get("sendInitialEvents") != ""
 	switch {
 	case err != nil || !allowed:
-		// The API server's own words.
+		// The same message as the real API server's.
 		message := fmt.Sprintf("%s is forbidden: User %q cannot %s resource %q in API group %q", a.resource,
 			"system:serviceaccount:kube-system:dnsguard", a.verb, a.resource, a.group)
 		if a.namespace != "" {
@@ -169,7 +168,7 @@ func (s *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 					"resourceVersion": "1", "annotations": map[string]any{metav1.InitialEventsAnnotationKey: "true"},
 				},
 			}}
-			_ = json.NewEncoder(w).Encode(event) // the client went
+			_ = json.NewEncoder(w).Encode(event) // the client disconnected
 		}
 		_ = http.NewResponseController(w).Flush()
 		<-r.Context().Done()
@@ -179,7 +178,7 @@ func (s *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func status(w http.ResponseWriter, code int, reason metav1.StatusReason, message string) {
 	answer(w, code, metav1.Status{
 		TypeMeta: metav1.TypeMeta{Kind: "Status", APIVersion: "v1"},
-		Status:   metav1.StatusFailure, Code: int32(code), Reason: reason, Message: message, //nolint:gosec // of HTTP
+		Status:   metav1.StatusFailure, Code: int32(code), Reason: reason, Message: message, //nolint:gosec // an HTTP status code
 	})
 }
 
@@ -187,7 +186,7 @@ func answer(w http.ResponseWriter, code int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
 	if body != nil {
-		_ = json.NewEncoder(w).Encode(body) // the client went
+		_ = json.NewEncoder(w).Encode(body) // the client disconnected
 	}
 }
 
@@ -202,8 +201,8 @@ func versionOf(group string) string {
 	return group + "/v1"
 }
 
-// watch follows a stand-in API server as the daemon would, until the condition
-// holds, and returns the problems it was told.
+// watch runs a kube.Watcher against s until the condition holds, and returns the
+// problems that it reported.
 func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats, []kube.Problem) bool) []kube.Problem {
 	t.Helper()
 	s.used = map[grant]bool{}
@@ -220,7 +219,7 @@ func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats
 	}
 	var mu sync.Mutex
 	var problems []kube.Problem
-	// As cmd/dnsguard does.
+	// The same configuration as in internal/agent.
 	c := kube.Config{
 		Source: api, DNSService: kube.Name(cfg.Kubernetes.DNSService),
 		NodeName: "node-1", OnChange: func(*kube.State) {}, OnServiceChange: func(kube.Name) {},
@@ -255,8 +254,8 @@ func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats
 	return seen()
 }
 
-// checkRequests: the rules allow what dnsguard asks for with this configuration, of
-// a current API server and of one that does not stream lists, and nothing else.
+// checkRequests checks that the roles grant exactly the permissions that dnsguard uses,
+// with and without streaming lists.
 func checkRequests(t *testing.T, cfg *config.Config, all objects) {
 	t.Helper()
 	if cfg.Kubernetes.Source != config.SourceAPI {
@@ -265,7 +264,7 @@ func checkRequests(t *testing.T, cfg *config.Config, all objects) {
 	used := map[grant]bool{}
 	for _, streams := range []bool{true, false} {
 		s := &apiServer{streams: streams, grants: grants(all)}
-		// Both verbs: after the list comes the watch.
+		// Wait for the watch that follows each list.
 		watch(t, cfg, s, func(stats kube.Stats, problems []kube.Problem) bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -291,12 +290,12 @@ func checkRequests(t *testing.T, cfg *config.Config, all objects) {
 	}
 	for _, g := range grants(all) {
 		if !used[g] {
-			t.Errorf("%s allows %s, which nothing asks for", g.role, g)
+			t.Errorf("%s allows %s, which is never used", g.role, g)
 		}
 	}
 }
 
-// TestMissingPermission: the verb, the resource and where are named.
+// TestMissingPermission checks that the error names the verb, resource and scope.
 func TestMissingPermission(t *testing.T) {
 	all := decodeFile(t, "daemonset.yaml")
 	cfg := configOf(t, all)
@@ -304,7 +303,7 @@ func TestMissingPermission(t *testing.T) {
 	for _, resource := range []string{"services", "endpointslices", "pods", "namespaces"} {
 		for _, verb := range []string{"list", "watch"} {
 			t.Run(verb+" "+resource, func(t *testing.T) {
-				// Who streams lists never asks for one.
+				// With streaming lists the verb list is never used.
 				s := &apiServer{streams: verb == "watch", grants: slices.DeleteFunc(slices.Clone(have), func(g grant) bool {
 					return g.resource == resource && g.verb == verb
 				})}

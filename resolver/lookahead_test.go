@@ -16,7 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-func lookingAhead(on bool) func(*Search) {
+func withLookahead(on bool) func(*Search) {
 	return func(s *Search) { s.Lookahead = on }
 }
 
@@ -86,7 +86,7 @@ func TestLookahead(t *testing.T) {
 			for i, on := range []bool{false, true} {
 				synctest.Test(t, func(t *testing.T) {
 					f := &fakeForwarder{answer: world.answer(t)}
-					r := newTestResolver(t, f, withSearch(t, lookingAhead(on)))
+					r := newTestResolver(t, f, withSearch(t, withLookahead(on)))
 					start := time.Now()
 					answers[i] = libcLookup(t, r, tt.name, tt.types...)
 					if trips := int(time.Since(start) / rtt); trips != tt.trips[i] {
@@ -126,7 +126,7 @@ func TestLookaheadDoesNotLeak(t *testing.T) {
 			z[fmt.Sprintf("pod%d.db.eu.shop.svc.cluster.local.", i)] = "A, NXDOMAIN for AAAA"
 		}
 		f := &fakeForwarder{answer: z.answer(t)}
-		r := newTestResolver(t, f, withSearch(t, lookingAhead(true)))
+		r := newTestResolver(t, f, withSearch(t, withLookahead(true)))
 		for i := range 300 {
 			libcLookup(t, r, fmt.Sprintf("pod%d.db.eu", i), dns.TypeA, dns.TypeAAAA)
 		}
@@ -147,7 +147,7 @@ func TestLookaheadDoesNotLeak(t *testing.T) {
 func TestLookaheadIsChargedToItsClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: hang}
-		r := newTestResolver(t, f, withSearch(t, lookingAhead(true)), func(s *Settings) {
+		r := newTestResolver(t, f, withSearch(t, withLookahead(true)), func(s *Settings) {
 			s.Limits = Limits{InFlight: 100, InFlightPerClient: 9}
 		})
 		greedy, other := newClient(t, r, "10.0.0.1", UDP), newClient(t, r, "10.0.0.2", UDP)
@@ -178,7 +178,7 @@ func TestLookaheadIsTransparent(t *testing.T) {
 			for range 10 {
 				z[pick(names)+"."+pick(domains)] = pick(contents)
 			}
-			c := newClient(t, newTestResolver(t, &fakeForwarder{answer: z.answer(t)}, withSearch(t, lookingAhead(true))), "10.0.0.1", UDP)
+			c := newClient(t, newTestResolver(t, &fakeForwarder{answer: z.answer(t)}, withSearch(t, withLookahead(true))), "10.0.0.1", UDP)
 			for range 8 {
 				name := pick(names)
 				for _, domain := range domains {

@@ -30,7 +30,7 @@ func TestEchoRules(t *testing.T) {
 		tcp   bool
 		check func(t *testing.T, q, a *dns.Msg)
 	}{
-		"case, id and RD come back": {
+		"case, ID and RD are echoed": {
 			query: func(m *dns.Msg) { m.Id, m.Question[0].Name = 0xbeef, "eXaMpLe.CoM." },
 			check: func(t *testing.T, q, a *dns.Msg) {
 				if a.Id != q.Id || a.Question[0] != q.Question[0] || a.Answer[0].Header().Name != "eXaMpLe.CoM." {

@@ -51,7 +51,7 @@ func answerer(ttl uint32) func(buf []byte, n int) int {
 	}
 }
 
-// questionEnd is where the one question of a query ends.
+// questionEnd returns the offset past a query's question section.
 func questionEnd(msg []byte) (int, bool) {
 	if len(msg) < headerLen || msg[2]&0xf8 != 0 || binary.BigEndian.Uint16(msg[4:]) != 1 {
 		return 0, false

@@ -9,8 +9,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// serve answers on a loopback socket with whatever reply makes of the i-th query
-// that it receives.
+// serve runs a loopback server that calls reply for each query.
 func serve(t *testing.T, reply func(i int, query []byte) [][]byte) netip.AddrPort {
 	t.Helper()
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -47,7 +46,7 @@ func good(query []byte) []byte {
 	return msg
 }
 
-// counts is what a test compares of a result.
+// counts holds the fields of a result that tests compare.
 type counts struct{ sent, answered, lost, mismatched, unexpected uint64 }
 
 func countsOf(r *result) counts {
@@ -56,7 +55,7 @@ func countsOf(r *result) counts {
 
 func TestGenerator(t *testing.T) {
 	testenv.Long(t)
-	// change turns query i's good answer into something else.
+	// change modifies the correct response to query i.
 	change := func(f func(msg []byte)) func(int, []byte) [][]byte {
 		return func(i int, query []byte) [][]byte {
 			msg := good(query)
@@ -88,7 +87,7 @@ func TestGenerator(t *testing.T) {
 			counts{sent: 200, answered: 180, lost: 20},
 		},
 		{
-			// On one port, so that every second answer comes before the last first one.
+			// Use one port, so that duplicates arrive before the run ends.
 			"a tenth doubled", 1,
 			func(i int, query []byte) [][]byte {
 				if i%10 == 0 {
@@ -188,7 +187,7 @@ func TestOpenLoopCountsStalls(t *testing.T) {
 
 func TestGeneratorRefused(t *testing.T) {
 	testenv.Long(t)
-	// A closed port: the kernel reports ICMP errors, and every query is lost in time.
+	// A closed port causes ICMP errors, and every query times out.
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)

@@ -38,8 +38,8 @@ func upper(i int) uint64 {
 	return uint64(i-shift<<subBits+1)<<shift - 1
 }
 
-// quantile is the value that a share q of all records does not exceed; within the
-// bucket's width, and never above the largest record.
+// quantile returns the q-quantile, accurate to a bucket's width and capped at the
+// maximum.
 func (h *histogram) quantile(q float64) time.Duration {
 	if h.count == 0 {
 		return 0

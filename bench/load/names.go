@@ -19,7 +19,7 @@ type names interface {
 	longest() int
 	// count returns the number of distinct questions, or 0 if it is unlimited.
 	count() int
-	// shuffle makes next choose at random from then on; before, it goes in order.
+	// shuffle switches next from sequential to random order.
 	shuffle()
 }
 
@@ -72,7 +72,7 @@ func (p *pattern) longest() int { return len(p.question) }
 func (p *pattern) count() int   { return int(p.n) }
 func (p *pattern) shuffle()     { p.random = p.n > 0 }
 
-// list is the questions of a file.
+// list holds the questions read from a file.
 type list struct {
 	questions [][]byte
 	at        int

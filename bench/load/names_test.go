@@ -105,6 +105,6 @@ func TestReadList(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := readList(file, "A"); err == nil {
-		t.Error("a file without names is no error")
+		t.Error("no error for a file without names")
 	}
 }

@@ -99,8 +99,8 @@ func (p *port) fill(ns names, tail []byte, due int64) {
 	p.next++
 }
 
-// flush sends what was filled. It returns how many sends the kernel refused; those
-// queries count as lost in due time.
+// flush sends the queued queries and returns the number of failed sends. Those queries
+// count as lost after the timeout.
 func (p *port) flush() (refused uint64) {
 	for p.unsent != p.next {
 		i := p.unsent & p.mask
@@ -168,7 +168,7 @@ func (p *port) expire(before int64) (lost uint64) {
 	return lost
 }
 
-// advance moves oldest over what is no longer in flight.
+// advance moves oldest past completed queries.
 func (p *port) advance() {
 	for p.oldest != p.next && !p.slots[p.oldest&p.mask].live {
 		p.oldest++

@@ -56,7 +56,7 @@ type latency struct {
 	Max  float64 `json:"max"`
 }
 
-// cpu is the server's, in microseconds per answered query.
+// cpu is the server's CPU time in microseconds per answered query.
 type cpu struct {
 	User float64 `json:"user_us_per_query"`
 	Sys  float64 `json:"sys_us_per_query"`
@@ -73,8 +73,8 @@ func (r *result) answer(msg []byte, took time.Duration) {
 	r.latencies.record(took)
 }
 
-// finish derives what is reported from what was counted. server and own are the
-// CPU times spent during the run; server is nil where it was not watched.
+// finish computes the reported values from the counters. server and own are the CPU
+// times of the run; server is nil if it was not measured.
 func (r *result) finish(server *proc.Times, own proc.Times) {
 	r.Seconds = r.elapsed.Seconds()
 	r.QPS = float64(r.answeredInTime) / r.Seconds

@@ -19,7 +19,7 @@ import (
 	"github.com/miekg/dns"
 )
 
-// CPUs of the two sides; taskset holds each process to its own.
+// The server and the client are pinned to separate CPUs with taskset.
 const (
 	serverCPU = "0"
 	clientCPU = "1"
@@ -31,7 +31,7 @@ const (
 	window    = 100
 	fewNames  = 10_000
 	manyNames = 100_000
-	fewMisses = 90_000_000 // the first name of misses at a fixed rate: no other trial comes so far
+	fewMisses = 90_000_000 // first name for fixed-rate misses, beyond those of other trials
 )
 
 // pattern makes queries of 51 bytes and answers of 67.
@@ -52,7 +52,7 @@ type bench struct {
 // sample is one round of one server: metric to value.
 type sample map[metric]float64
 
-// load is what we read of the generator's report.
+// load is the subset of the generator's report that is used here.
 type load struct {
 	Sent       uint64            `json:"sent"`
 	Answered   uint64            `json:"answered"`
@@ -117,7 +117,7 @@ func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sa
 	}
 	// CPU time comes in steps of 10 ms.
 	if used := after.Sub(before).Total(); used > max(b.duration/50, 50*time.Millisecond) {
-		return fmt.Errorf("hits at saturation: not hits: the upstream worked for %v", used)
+		return fmt.Errorf("hits at saturation: unexpected misses: the upstream used %v of CPU", used)
 	}
 	m[hitQPS], m[hitCPU], m[hitTogether] = saturated.QPS, saturated.CPU.Both, saturated.Together
 	m[lost] = float64(saturated.Lost + saturated.Mismatched)
@@ -165,7 +165,7 @@ func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sa
 	return nil
 }
 
-// memory measures what an entry costs: the growth from few names to many.
+// memory measures bytes per entry, from the growth in resident memory.
 func (b *bench) memory(ctx context.Context, s installed, p *testbed.Process, m sample) error {
 	var err error
 	if m[rssEmpty], err = resident(p); err != nil {
@@ -190,7 +190,7 @@ func (b *bench) memory(ctx context.Context, s installed, p *testbed.Process, m s
 	return nil
 }
 
-// with starts a server, waits for its first answer, and ends it after f.
+// with starts a server, waits for its first answer, calls f and stops the server.
 func (b *bench) with(ctx context.Context, s installed, f func(p *testbed.Process, took time.Duration) error) (err error) {
 	var output bytes.Buffer
 	files := map[string][]byte{}
@@ -269,7 +269,7 @@ func (b *bench) awaitDatapath(ctx context.Context, p *testbed.Process) error {
 		case <-ctx.Done():
 			return fmt.Errorf("wait for the datapath: %w", ctx.Err())
 		case <-p.Done():
-			return errors.Join(errors.New("server ended before it was ready"), p.Err())
+			return errors.Join(errors.New("server exited before it was ready"), p.Err())
 		case <-time.After(time.Millisecond):
 		}
 	}
@@ -295,7 +295,7 @@ func (b *bench) awaitAnswer(ctx context.Context, p *testbed.Process, addr string
 		case <-ctx.Done():
 			return fmt.Errorf("wait for the first answer: %w", ctx.Err())
 		case <-p.Done():
-			return errors.Join(errors.New("server ended before its first answer"), p.Err())
+			return errors.Join(errors.New("server exited before its first answer"), p.Err())
 		default:
 		}
 		// Writes are refused until the server listens.

@@ -45,14 +45,14 @@ func TestRoundOfEcho(t *testing.T) {
 			}
 		}
 		if got[lost] != 0 {
-			t.Errorf("%v answers of the echo were lost", got[lost])
+			t.Errorf("%v echo responses were lost", got[lost])
 		}
 	})
 
-	t.Run("server that ends", func(t *testing.T) {
+	t.Run("server exits", func(t *testing.T) {
 		s := installed{server: server{name: "false"}, path: "/bin/false"}
 		if _, err := b.round(t.Context(), s); err == nil {
-			t.Error("a server that ends at once is no error")
+			t.Error("no error for a server that exits immediately")
 		}
 	})
 }

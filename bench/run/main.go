@@ -36,7 +36,7 @@ func main() {
 
 func run(ctx context.Context) error {
 	rounds := flag.Int("rounds", 5, "rounds; at least 5 for figures to publish")
-	duration := flag.Duration("duration", 5*time.Second, "of each measurement")
+	duration := flag.Duration("duration", 5*time.Second, "duration of each measurement")
 	only := flag.String("servers", "", "comma-separated `names`; empty means all that are installed")
 	out := flag.String("out", "bench/results", "`directory` for the results")
 	from := flag.String("from", "", "results.json `file` to write the table and the plot from, measuring nothing")
@@ -82,7 +82,7 @@ func run(ctx context.Context) error {
 // measureAll runs every round and prints each figure as it comes.
 func measureAll(ctx context.Context, tools string, servers []installed, rounds int, duration time.Duration) (*results, error) {
 	if os.Getuid() != 0 {
-		return nil, errors.New("must run as root: it makes network namespaces")
+		return nil, errors.New("must run as root: it creates network namespaces")
 	}
 	n, err := newNetwork()
 	if err != nil {

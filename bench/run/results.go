@@ -123,7 +123,7 @@ func readResults(path string) (*results, error) {
 	return r, nil
 }
 
-// add keeps one round of a server.
+// add records one round for a server.
 func (r *results) add(name string, s sample) {
 	i := slices.IndexFunc(r.Servers, func(s serverResults) bool { return s.Name == name })
 	for m, v := range s {
@@ -131,7 +131,7 @@ func (r *results) add(name string, s sample) {
 	}
 }
 
-// write makes results.json, results.md and results.svg in dir.
+// write creates results.json, results.md and results.svg in dir.
 func (r *results) write(dir string) error {
 	text, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
@@ -158,10 +158,10 @@ func (r *results) quiet() bool {
 	return err == nil && load < much
 }
 
-// figure is a metric over the rounds.
+// figure summarizes a metric across rounds.
 type figure struct{ median, least, greatest float64 }
 
-// figure sums up a metric; ok is false where it was not measured.
+// figure summarizes a metric. ok is false if it was not measured.
 func (s *serverResults) figure(m metric) (f figure, ok bool) {
 	v := slices.Sorted(slices.Values(s.Values[m]))
 	if len(v) == 0 {

@@ -14,7 +14,7 @@ type column struct {
 	digits int
 }
 
-// markdown is the report: for every table the medians, each with its spread.
+// markdown renders the report, with the median and spread of each metric.
 func (r *results) markdown() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, `# Cost per query, compared with other DNS caches

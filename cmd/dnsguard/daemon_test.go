@@ -165,7 +165,7 @@ func (r *running) eventually(what string, is func() bool) {
 	for !is() {
 		select {
 		case code := <-r.code:
-			r.t.Fatalf("the daemon ended with code %d before it was %s:\n%s", code, what, r.log)
+			r.t.Fatalf("the daemon exited with code %d before it was %s:\n%s", code, what, r.log)
 		case <-time.After(10 * time.Millisecond):
 		}
 		if time.Now().After(deadline) {
@@ -354,7 +354,7 @@ func TestStartErrors(t *testing.T) {
 		args []string
 		want []string
 	}{
-		"address not here":     {[]string{"--listen=192.0.2.77:5353"}, []string{"192.0.2.77:5353", "on no interface of this host"}},
+		"address not local":    {[]string{"--listen=192.0.2.77:5353"}, []string{"192.0.2.77:5353", "on no interface of this host"}},
 		"port in use":          {[]string{"--listen=" + held.LocalAddr().String()}, []string{held.LocalAddr().String(), "another process"}},
 		"no nameservers":       {[]string{"--listen=" + free(), "--upstreams=[{zones: [.], servers: [" + empty + "]}]"}, []string{empty, "no nameservers"}},
 		"no such resolv.conf":  {[]string{"--listen=" + free(), "--upstreams=[{zones: [.], servers: [/nonexistent]}]"}, []string{"/nonexistent"}},

@@ -22,26 +22,26 @@ func TestCommandLine(t *testing.T) {
 		out  string // contained
 		err  string
 	}{
-		"nothing":                {nil, exitUsage, "", "Commands:"},
-		"help":                   {[]string{"--help"}, exitOK, "Commands:", ""},
-		"no such command":        {[]string{"serve"}, exitUsage, "", `unknown command "serve"`},
-		"no such flag":           {[]string{"run", "--lisen=x"}, exitUsage, "", "lisen"},
-		"an operand":             {[]string{"check", "file"}, exitUsage, "", `"file"`},
-		"version":                {[]string{"version"}, exitOK, "dnsguard unknown", ""},
-		"--version":              {[]string{"--version"}, exitOK, "dnsguard unknown", ""},
-		"version in no format":   {[]string{"version", "-o", "xml"}, exitUsage, "", "xml"},
-		"check by flags":         {[]string{"check", "--listen=127.0.0.1"}, exitOK, "", ""},
-		"check a wrong value":    {[]string{"check", "--cache.size=much"}, exitFailure, "", "--cache.size"},
-		"check without a file":   {[]string{"check", "--config=/nonexistent"}, exitFailure, "", "/nonexistent"},
-		"check what run refuses": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, exitFailure, "", "in the same IP family: keep one"},
-		"the effective values":   {[]string{"check", "--print", "--cache.size=8Mi"}, exitOK, "size: 8Mi", ""},
-		"the guard follows":      {[]string{"check", "--print", "--kubernetes.dnsService=dns/coredns"}, exitOK, "services: [dns/coredns]", ""},
-		"health without daemon":  {[]string{"health", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},
-		"status without daemon":  {[]string{"status", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},
-		"malformed pod":          {[]string{"log", "--pod=cart"}, exitUsage, "", "NAMESPACE/NAME"},
-		"pod and all":            {[]string{"status", "--pod=shop/cart", "--all"}, exitUsage, "", "[all pod]"},
-		"boolean key":            {[]string{"check", "--print", "--guard.dryRun"}, exitOK, "dryRun: true", ""},
-		"completion":             {[]string{"completion", "bash"}, exitOK, "__start_dnsguard", ""},
+		"nothing":                        {nil, exitUsage, "", "Commands:"},
+		"help":                           {[]string{"--help"}, exitOK, "Commands:", ""},
+		"no such command":                {[]string{"serve"}, exitUsage, "", `unknown command "serve"`},
+		"no such flag":                   {[]string{"run", "--lisen=x"}, exitUsage, "", "lisen"},
+		"an operand":                     {[]string{"check", "file"}, exitUsage, "", `"file"`},
+		"version":                        {[]string{"version"}, exitOK, "dnsguard unknown", ""},
+		"--version":                      {[]string{"--version"}, exitOK, "dnsguard unknown", ""},
+		"unknown output format":          {[]string{"version", "-o", "xml"}, exitUsage, "", "xml"},
+		"check by flags":                 {[]string{"check", "--listen=127.0.0.1"}, exitOK, "", ""},
+		"check a wrong value":            {[]string{"check", "--cache.size=much"}, exitFailure, "", "--cache.size"},
+		"check without a file":           {[]string{"check", "--config=/nonexistent"}, exitFailure, "", "/nonexistent"},
+		"check rejects what run rejects": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, exitFailure, "", "in the same IP family: keep one"},
+		"the effective values":           {[]string{"check", "--print", "--cache.size=8Mi"}, exitOK, "size: 8Mi", ""},
+		"guard defaults":                 {[]string{"check", "--print", "--kubernetes.dnsService=dns/coredns"}, exitOK, "services: [dns/coredns]", ""},
+		"health without daemon":          {[]string{"health", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},
+		"status without daemon":          {[]string{"status", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},
+		"malformed pod":                  {[]string{"log", "--pod=cart"}, exitUsage, "", "NAMESPACE/NAME"},
+		"pod and all":                    {[]string{"status", "--pod=shop/cart", "--all"}, exitUsage, "", "[all pod]"},
+		"boolean key":                    {[]string{"check", "--print", "--guard.dryRun"}, exitOK, "dryRun: true", ""},
+		"completion":                     {[]string{"completion", "bash"}, exitOK, "__start_dnsguard", ""},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -81,7 +81,7 @@ func TestVersionJSON(t *testing.T) {
 }
 
 // check prints one line per problem, with file, line and key.
-func TestCheckListsEverything(t *testing.T) {
+func TestCheckReportsAllErrors(t *testing.T) {
 	file := writeFile(t, "config.yaml", "listn: [x]\ncache: {size: 1}\nlimits: {inFlight: 0}\n")
 	code, _, err := runCLI(t, "check", "--config", file)
 	lines := strings.Split(strings.TrimSpace(err), "\n")

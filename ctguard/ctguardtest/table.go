@@ -270,10 +270,10 @@ type subscription struct {
 // push adds an event, with the table's mutex held.
 func (s *subscription) push(f ctguard.Flow, err error) {
 	s.queue = append(s.queue, event{f, err})
-	s.poke()
+	s.notify()
 }
 
-func (s *subscription) poke() {
+func (s *subscription) notify() {
 	select {
 	case s.wake <- struct{}{}:
 	default:
@@ -303,6 +303,6 @@ func (s *subscription) Close() error {
 	defer s.table.mu.Unlock()
 	s.closed = true
 	delete(s.table.subs, s)
-	s.poke()
+	s.notify()
 	return nil
 }

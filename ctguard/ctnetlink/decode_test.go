@@ -92,11 +92,11 @@ func TestKernelDecode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if entries < 100 || !dated {
-		t.Errorf("%d entries; that of the client has an age: %v", entries, dated)
+		t.Errorf("%d entries; client's entry has a timestamp: %v", entries, dated)
 	}
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeErrors(t *testing.T) {
 	whole, err := createRequest(flow("10.244.1.1:1", vip4, podA))
 	if err != nil {
 		t.Fatal(err)

@@ -44,11 +44,11 @@ func TestEventFilter(t *testing.T) {
 		{"IPv4, TCP", []uint16{53}, tcp, false},
 		{"IPv6, TCP", []uint16{53}, tcp6, false},
 		{"no ports", nil, flow("10.244.1.1:40000", vip4, podA), false},
-		{"as many ports as can be, the first", many, flow("10.244.1.1:40000", "10.96.0.10:1000", podA), true},
+		{"first of the maximum number of ports", many, flow("10.244.1.1:40000", "10.96.0.10:1000", podA), true},
 		{"the last", many, flow("10.244.1.1:40000", "10.96.0.10:1063", podA), true},
 		{"none of them", many, flow("10.244.1.1:40000", vip4, podA), false},
 		{"too many ports: any passes", append(slices.Clone(many), 2), flow("10.244.1.1:40000", vip4, podA), true},
-		{"but not TCP", append(slices.Clone(many), 2), tcp, false},
+		{"too many ports: TCP is still dropped", append(slices.Clone(many), 2), tcp, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			raw, err := eventFilter(tt.ports)
@@ -136,7 +136,7 @@ func TestKernelEvents(t *testing.T) {
 	} {
 		n.send(to)
 	}
-	// TCP to the same place: refused, but tracked.
+	// A TCP connection to the same address is refused, but tracked.
 	n.do(func() error {
 		c, err := new(net.Dialer).DialContext(t.Context(), "tcp", vip4)
 		if err == nil {

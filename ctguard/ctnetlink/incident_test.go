@@ -295,13 +295,13 @@ func TestLiveFlowsUnderLoad(t *testing.T) {
 	n.guard.Update(snapshotOf(up(podB)))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	var asked, lost atomic.Int64
+	var sent, lost atomic.Int64
 	var wg sync.WaitGroup
 	for range 4 {
 		fixed := n.listen("127.0.0.1:0")
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				asked.Add(1)
+				sent.Add(1)
 				if query(t, fixed, vip4, 2*time.Second) != podB {
 					lost.Add(1)
 				}
@@ -322,9 +322,9 @@ func TestLiveFlowsUnderLoad(t *testing.T) {
 	}
 	wg.Wait()
 	if lost.Load() != 0 {
-		t.Errorf("%d of %d queries lost", lost.Load(), asked.Load())
+		t.Errorf("%d of %d queries lost", lost.Load(), sent.Load())
 	}
-	t.Logf("%d queries, none lost, beside %d purges", asked.Load(), purged)
+	t.Logf("%d queries, none lost, beside %d purges", sent.Load(), purged)
 }
 
 // TestNewerFlowOfTheSameClient covers a client that moves to a live pod between the

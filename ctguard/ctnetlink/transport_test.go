@@ -114,7 +114,7 @@ func TestDumpScripts(t *testing.T) {
 			s.datagram(entry(t, multi, tcp), entry(t, multi, a), entry(t, multi, six))
 			s.datagram(entry(t, multi, flow("10.244.1.1:3", "10.96.0.11:53", podA)), done)
 		}, []ctguard.Flow{a}, nil},
-		{"IPv6: the kernel is not asked for the address", vip6, func(s *script) {
+		{"IPv6: no address in the kernel filter", vip6, func(s *script) {
 			s.datagram(entry(t, multi, six), entry(t, multi, other6), done)
 		}, []ctguard.Flow{six}, nil},
 	} {

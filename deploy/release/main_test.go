@@ -33,7 +33,7 @@ func TestRelease(t *testing.T) {
 	defer server.Close()
 	host := strings.TrimPrefix(server.URL, "http://")
 
-	tool, err := exec.LookPath("gofmt") // a Go program like ours, and a small one
+	tool, err := exec.LookPath("gofmt") // a small Go binary
 	if err != nil {
 		t.Fatal(err)
 	}

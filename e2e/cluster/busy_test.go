@@ -28,7 +28,7 @@ func TestBusy(t *testing.T) {
 		t.Run(hook, func(t *testing.T) {
 			w := *w
 			w.t = t
-			share := 20 // a kill costs the misses of 1/20 s at most
+			share := 20 // a kill may lose 1/20 s of misses
 			if hook == "clsact" {
 				share = 4
 				w.withoutTCX()

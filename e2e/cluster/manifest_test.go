@@ -22,11 +22,11 @@ func TestRBAC(t *testing.T) {
 	w := sharedFixture(t)
 	w.apply(strings.ReplaceAll(manifest(t), "verbs: [list, watch]", "verbs: [get]"))
 	w.kubectl("-n", "kube-system", "delete", "pod", "-l", guardLabel)
-	lacks := regexp.MustCompile(`cannot (?:list|watch) resource "[a-z]+"`)
+	forbidden := regexp.MustCompile(`cannot (?:list|watch) resource "[a-z]+"`)
 	var output string
 	w.await("dnsguard to report a missing permission", func(ctx context.Context) error {
 		out, err := w.Kubectl(ctx, "-n", "kube-system", "exec", "ds/dnsguard", "--", "dnsguard", "health", "--ready")
-		if output = lacks.FindString(out + fmt.Sprint(err)); output == "" {
+		if output = forbidden.FindString(out + fmt.Sprint(err)); output == "" {
 			return fmt.Errorf("%q, %w", out, err)
 		}
 		return nil

@@ -97,7 +97,7 @@ func (c *Cluster) AddCoreDNS(ctx context.Context) error {
 	})
 }
 
-// connect makes the namespaces that all nodes share.
+// connect creates the namespaces that all nodes share.
 func (c *Cluster) connect(ctx context.Context) error {
 	for name, ns := range map[string]**testbed.Namespace{"fabric": &c.fabric, "control": &c.control, "internet": &c.internet} {
 		var err error
@@ -129,7 +129,7 @@ func (c *Cluster) connect(ctx context.Context) error {
 	return err
 }
 
-// credentials makes the certificates.
+// credentials generates the certificates.
 func (c *Cluster) credentials() error {
 	var err error
 	if c.authority, err = newAuthority(); err != nil {
@@ -215,7 +215,7 @@ func (c *Cluster) Kubectl(ctx context.Context, args ...string) (string, error) {
 	return c.kubectl(ctx, nil, args...)
 }
 
-// Apply is kubectl apply of a manifest.
+// Apply runs kubectl apply on a manifest.
 func (c *Cluster) Apply(ctx context.Context, manifest []byte, args ...string) error {
 	_, err := c.kubectl(ctx, manifest, append([]string{"apply", "-f", "-"}, args...)...)
 	return err

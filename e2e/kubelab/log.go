@@ -10,8 +10,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// logKept limits the retained output of one program, in bytes.
-const logKept = 1 << 20
+// maxLogBytes limits the retained output of one program, in bytes.
+const maxLogBytes = 1 << 20
 
 // Log retains the most recent output of a program.
 type Log struct {
@@ -24,7 +24,7 @@ func (l *Log) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.data = append(l.data, p...)
-	if over := len(l.data) - logKept; over > 0 {
+	if over := len(l.data) - maxLogBytes; over > 0 {
 		l.data = append(l.data[:0], l.data[over:]...)
 	}
 	return len(p), nil

@@ -217,7 +217,7 @@ func (n *Node) Process(name string) (int, error) {
 func Container(id string) (int, error) {
 	_, id, _ = strings.Cut(id, "://")
 	if id == "" {
-		return 0, errors.New("the container does not run")
+		return 0, errors.New("the container is not running")
 	}
 	return process("container "+id, func(dir string) bool {
 		groups, _ := os.ReadFile(dir + "/cgroup")
@@ -252,7 +252,7 @@ func (n *Node) FillMemory(ctx context.Context, pid int) error {
 	}
 	file := n.init.ScratchPath("fill")
 	defer func() { _ = os.Remove(file) }()
-	// The file's pages count as those of its writer, which itself is small.
+	// The file's pages are charged to the writer's cgroup, although its RSS stays small.
 	const script = `echo $$ >"$0/cgroup.procs" && echo -998 >/proc/self/oom_score_adj 2>/dev/null; exec head -c 2G /dev/zero >"$1"`
 	out, err := exec.CommandContext(ctx, "sh", "-c", script, group, file).CombinedOutput()
 	if err == nil || ctx.Err() != nil {

@@ -149,7 +149,7 @@ func TestNodeFloods(t *testing.T) {
 		}
 	})
 
-	d.settles(t, before)
+	d.awaitFootprint(t, before)
 }
 
 // slowLoris keeps a connection open by sending an incomplete query byte by byte.
@@ -281,7 +281,7 @@ func TestNodeSpoofedSources(t *testing.T) {
 		t.Errorf("only %v queries arrived", got)
 	}
 	before.heap += 16 << 20 // allowance for bounded per-client state
-	d.settles(t, before)
+	d.awaitFootprint(t, before)
 	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
 		t.Errorf("/readyz: %s", body)
 	}

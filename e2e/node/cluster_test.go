@@ -14,7 +14,7 @@ import (
 
 // While the source of API objects is broken, the resolver and the guard use the last
 // known state.
-func TestNodeClusterBreaks(t *testing.T) {
+func TestNodeWatchFailure(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
@@ -43,7 +43,7 @@ func TestNodeClusterBreaks(t *testing.T) {
 	}
 	check("no such file")
 	c.end()
-	undisturbed(t, d, c.clients)
+	wantUndisturbed(t, d, c.clients)
 
 	n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
 	d.awaitLog("warning cleared", "about=kubernetes")
@@ -52,7 +52,7 @@ func TestNodeClusterBreaks(t *testing.T) {
 
 // If kube-proxy learns of a new endpoint before dnsguard does, the guard must keep its
 // flows.
-func TestNodeClusterBehind(t *testing.T) {
+func TestNodeWatchLag(t *testing.T) {
 	t.Parallel()
 	t.Run("broken", func(t *testing.T) { clusterBehind(t, true) })
 	t.Run("late", func(t *testing.T) { clusterBehind(t, false) })
@@ -130,7 +130,7 @@ func TestNodeGuardRestart(t *testing.T) {
 	<-time.After(700 * time.Millisecond) // let the clients send more queries
 	c.end()
 	t.Logf("clients recovered %v later", recoveryTime(t, victims, purged, 200*time.Millisecond))
-	undisturbed(t, d, c.at(alive))
+	wantUndisturbed(t, d, c.at(alive))
 }
 
 // TestNodeMemory checks the idle daemon's resident memory, and that it serves without

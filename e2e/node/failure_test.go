@@ -171,7 +171,7 @@ func TestNodeGarbage(t *testing.T) {
 	if h.received.Load() == 0 || d.metric("dnsguard_upstream_failures_total", h.addr.String()) == 0 {
 		t.Error("the hostile upstream was not queried, or its failures are not counted")
 	}
-	d.settles(t, before)
+	d.awaitFootprint(t, before)
 }
 
 // The DNS Service is recreated with another ClusterIP. Interception and forwarding
@@ -382,7 +382,7 @@ func TestNodeDescriptors(t *testing.T) {
 	})
 	t.Logf("%d descriptors at most; TCP answered %v after the clients had disconnected", most, took)
 	d.awaitReady()
-	d.settles(t, before)
+	d.awaitFootprint(t, before)
 }
 
 // Cache misses are still answered when the daemon cannot open a socket.
@@ -481,7 +481,7 @@ func TestNodeSoak(t *testing.T) {
 	if rounds == 0 {
 		t.Error("no round of failures completed")
 	}
-	d.settles(t, before)
+	d.awaitFootprint(t, before)
 	if line := d.logged("level=ERROR"); line != "" {
 		t.Error(line)
 	}

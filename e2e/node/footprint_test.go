@@ -47,8 +47,8 @@ const (
 	moreHeap        = 8 << 20
 )
 
-// settles waits until the daemon's resource usage has returned to an earlier level.
-func (d *daemon) settles(t *testing.T, before footprint) {
+// awaitFootprint waits until the daemon's resource usage has returned to an earlier level.
+func (d *daemon) awaitFootprint(t *testing.T, before footprint) {
 	t.Helper()
 	var now footprint
 	defer func() { t.Logf("before: %v; after: %v", before, now) }()

@@ -117,9 +117,9 @@ func recoveryTime(t *testing.T, clients []*pinned, since time.Time, grace time.D
 	return worst
 }
 
-// undisturbed checks that clients of a healthy DNS pod lost no query and kept their
+// wantUndisturbed checks that clients of a healthy DNS pod lost no query and kept their
 // conntrack entries.
-func undisturbed(t *testing.T, d *daemon, clients []*pinned) {
+func wantUndisturbed(t *testing.T, d *daemon, clients []*pinned) {
 	t.Helper()
 	for _, p := range clients {
 		if failed := p.outcomes.Failed(); failed > 0 {
@@ -145,7 +145,7 @@ func TestNodeGuard(t *testing.T) {
 	dead, alive := n.dns[0], n.dns[1]
 	victims := c.at(dead)
 
-	// The old rules name nobody else, so that every flow comes back to it.
+	// The outdated rules list only the dead pod, so every recreated flow points to it.
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(dead)...); err != nil {
 		t.Fatal(err)
 	}
@@ -170,7 +170,7 @@ func TestNodeGuard(t *testing.T) {
 	<-time.After(700 * time.Millisecond) // collect more outcomes
 	c.end()
 	t.Logf("recovered %v after the rules changed", recoveryTime(t, victims, released, 200*time.Millisecond))
-	undisturbed(t, d, c.at(alive))
+	wantUndisturbed(t, d, c.at(alive))
 
 	line := d.awaitLog("deleted=true", victims[0].Local.String())
 	for _, want := range []string{"frontend=10.96.0.10:53", "endpoint=" + dead.Endpoints()[0].String(), "service=kube-system/kube-dns", "reason=endpoint_gone"} {
@@ -218,7 +218,7 @@ func TestNodeGuardTerminating(t *testing.T) {
 	<-time.After(700 * time.Millisecond) // collect more outcomes
 	c.end()
 	t.Logf("recovered %v after the pod was killed and the file changed", recoveryTime(t, c.at(dead), killed, 1500*time.Millisecond))
-	undisturbed(t, d, c.at(alive))
+	wantUndisturbed(t, d, c.at(alive))
 }
 
 // TestNodeGuardOwnSockets kills a DNS pod that dnsguard forwards to while kube-proxy
@@ -375,7 +375,7 @@ func TestNodeGuardServices(t *testing.T) {
 		t.Errorf("the status does not report an idle guard: %s", s)
 	}
 	c.end()
-	undisturbed(t, d, c.clients)
+	wantUndisturbed(t, d, c.clients)
 	if n := strings.Count(d.log.String(), "no such Service"); n != 1 {
 		t.Errorf("logged %d times", n)
 	}

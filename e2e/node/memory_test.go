@@ -43,7 +43,7 @@ func watch(t *testing.T, g *testenv.MemoryGroup) *watermark {
 			all, sockets, err := g.Usage()
 			fixed, ferr := g.Unreclaimable()
 			if err != nil || ferr != nil {
-				t.Errorf("memory of the group: %v, %v", err, ferr)
+				t.Errorf("read cgroup memory: %v, %v", err, ferr)
 				return
 			}
 			w.mu.Lock()
@@ -202,7 +202,7 @@ func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.
 		t.Fatalf("%d processes were killed, %v", kills, err)
 	}
 	if marks.fixed > limit {
-		t.Errorf("%.1f MiB were needed", mib(marks.fixed))
+		t.Errorf("unreclaimable memory of %.1f MiB exceeds the limit", mib(marks.fixed))
 	}
 	if n := strings.Count(d.log.String(), "\n"); n > 500 {
 		t.Errorf("the flood caused %d log lines", n)

@@ -37,7 +37,7 @@ func TestDNSServerEDNSAndSize(t *testing.T) {
 	server := endpoint(pod.Pod, true)
 	client := testenv.AddPod(t, l, "client")
 	const long = "text.example.com."
-	askLong := func(network string, size uint16) *dns.Msg {
+	queryLong := func(network string, size uint16) *dns.Msg {
 		t.Helper()
 		query := new(dns.Msg).SetQuestion(long, dns.TypeTXT)
 		if size > 0 {
@@ -67,11 +67,11 @@ func TestDNSServerEDNSAndSize(t *testing.T) {
 		return m
 	}
 	for _, size := range []uint16{0, 512, 1232} {
-		if m := askLong("udp", size); !m.Truncated {
+		if m := queryLong("udp", size); !m.Truncated {
 			t.Errorf("over UDP with size %d: not truncated", size)
 		}
 	}
-	if m := askLong("tcp", 1232); m.Truncated || len(m.Answer) != 1 {
+	if m := queryLong("tcp", 1232); m.Truncated || len(m.Answer) != 1 {
 		t.Errorf("over TCP: truncated %v, %d answers", m.Truncated, len(m.Answer))
 	}
 }

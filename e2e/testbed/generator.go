@@ -55,13 +55,13 @@ func newGenerator(l Load, templates [][]byte) (g *generator, err error) {
 		}
 	}()
 	if g.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
-		return nil, fmt.Errorf("make an epoll instance: %w", err)
+		return nil, fmt.Errorf("create an epoll instance: %w", err)
 	}
 	if g.timer, err = unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK); err != nil {
 		return nil, fmt.Errorf("make a timer: %w", err)
 	}
 	if g.wake, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
-		return nil, fmt.Errorf("make an event descriptor: %w", err)
+		return nil, fmt.Errorf("create an eventfd: %w", err)
 	}
 	for _, fd := range []int{g.timer, g.wake} {
 		if err := g.watch(fd, unix.EPOLLIN); err != nil {
@@ -154,14 +154,14 @@ func threadCPU() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// due is when a query is to be sent.
+// due returns a query's scheduled send time.
 func (g *generator) due(number int) time.Duration {
 	return time.Duration(number) * g.result.interval
 }
 
-// arm sets the timer to the next thing to do; the returned timeout for epoll is
-// 0 if that is now, else -1. Setting the timer also clears its last expiry, so
-// it need not be read.
+// arm sets the timer for the next event. It returns the epoll timeout: 0 if the event
+// is due, otherwise -1. Setting the timer clears its last expiry, so it need not be
+// read.
 func (g *generator) arm() (int, error) {
 	next := g.due(g.oldest) + g.load.Timeout
 	if g.result.Sent < g.load.Queries {
@@ -259,7 +259,7 @@ func (g *generator) receive(c *loadConn, answer []byte) {
 	const (
 		response  = 0x80 // in the third byte
 		truncated = 0x02
-		rcode     = 0x0f // in the fourth
+		rcode     = 0x0f // in the header's fourth byte
 	)
 	question := g.compose(number)[headerLen:]
 	switch code := int(answer[3] & rcode); {

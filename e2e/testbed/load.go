@@ -79,7 +79,7 @@ func (l Load) check() error {
 	case len(l.Names) == 0:
 		return errors.New("no names")
 	case float64(l.Rate)*l.Timeout.Seconds() >= idSpace:
-		return fmt.Errorf("%d queries a second for %v are more in flight than there are message ids", l.Rate, l.Timeout)
+		return fmt.Errorf("%d queries a second with a timeout of %v would exhaust the message IDs", l.Rate, l.Timeout)
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func (g *generator) connFor(number int) (*loadConn, error) {
 	return c, err
 }
 
-// open makes a socket connected (for TCP: being connected) to the server.
+// open creates a socket and starts connecting it to the server.
 func (g *generator) open(fresh bool) (*loadConn, error) {
 	family, to := sockaddr(g.load.Server)
 	kind := unix.SOCK_DGRAM
@@ -98,7 +98,7 @@ func (g *generator) write(c *loadConn, query []byte) {
 	}
 }
 
-// ready handles what epoll reports of a socket.
+// ready handles a socket's epoll events.
 func (g *generator) ready(c *loadConn, events uint32) {
 	if !g.load.TCP {
 		g.readDatagrams(c)
@@ -178,7 +178,7 @@ func (g *generator) parse(c *loadConn) {
 	}
 }
 
-// broken ends a TCP connection; its queries are lost at once.
+// broken closes a failed TCP connection and counts its queries as lost.
 func (g *generator) broken(c *loadConn) {
 	if c.inFlight > 0 {
 		g.result.Refused++

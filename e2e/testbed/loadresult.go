@@ -16,7 +16,7 @@ type LoadResult struct {
 	Answered int         // NOERROR with records and a matching ID and question
 	Lost     int         // no answer in time, or the connection broke
 	Wrong    int         // the right id with another question, no data, or truncated
-	Rcodes   map[int]int // answers with another code than NOERROR, by code
+	Rcodes   map[int]int // responses other than NOERROR, by rcode
 	Refused  int         // ICMP errors and refused or reset connections; their queries count as Lost
 	Stray    int         // late, duplicate or unsolicited responses
 	Elapsed  time.Duration
@@ -79,7 +79,7 @@ func (r *LoadResult) LongestOutage() (from, length time.Duration) {
 	return from, length
 }
 
-// String is one line for a test's log.
+// String returns a one-line summary.
 func (r *LoadResult) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d sent in %v: %d answered, %d lost, %d wrong", r.Sent, r.Elapsed.Round(time.Millisecond), r.Answered, r.Lost, r.Wrong)

@@ -33,7 +33,7 @@ type Namespace struct {
 	processes map[*Process]struct{}
 }
 
-// NewNamespace makes a namespace with its loopback device up, IPv6 enabled
+// NewNamespace creates a namespace with its loopback device up, IPv6 enabled
 // where the kernel has it, duplicate address detection and reverse-path
 // filtering off. label names it in errors.
 func NewNamespace(label string) (*Namespace, error) {
@@ -47,7 +47,7 @@ func NewNamespace(label string) (*Namespace, error) {
 		}
 		defer func() { _ = home.Close() }()
 		if n.handle, err = netns.New(); err != nil {
-			err = fmt.Errorf("make network namespace %s: %w", label, err)
+			err = fmt.Errorf("create network namespace %s: %w", label, err)
 		} else if err = prepare(); err != nil {
 			err = fmt.Errorf("prepare network namespace %s: %w", label, err)
 		}

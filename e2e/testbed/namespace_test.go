@@ -92,7 +92,7 @@ func TestDoReportsGoexit(t *testing.T) {
 	}
 }
 
-func TestDoPassesErrorsOn(t *testing.T) {
+func TestDoReturnsErrors(t *testing.T) {
 	testenv.CheckLeaks(t)
 	n := testenv.NewNamespace(t, "one")
 	if err := n.Do(func() error { return os.ErrExist }); !errors.Is(err, os.ErrExist) {

@@ -35,7 +35,7 @@ func TestTimeline(t *testing.T) {
 		{"the longer of two", ".x.xxx..", 4, 3100 * time.Millisecond, true},
 		{"last lost", "...x", 1, 2 * time.Second, false},
 		{"until the end", "..xxxx", 4, 5 * time.Second, false},
-		{"a long one, over, and a short one, not", ".xxxx.x", 5, 4100 * time.Millisecond, true},
+		{"long past outage, short ongoing outage", ".xxxx.x", 5, 4100 * time.Millisecond, true},
 		{"all lost", "xx", 2, 3 * time.Second, false},
 	}
 	for _, c := range cases {

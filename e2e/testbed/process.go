@@ -20,7 +20,7 @@ import (
 // and hides no executables.
 const scratch = "/run"
 
-// outputWait bounds the wait for the output of a child that has ended, since
+// outputWait bounds the wait for the output of a child that has exited, since
 // a grandchild may hold the pipe open.
 const outputWait = time.Second
 
@@ -103,7 +103,7 @@ func (n *Namespace) fork(p *Process, files map[string][]byte) error {
 // /run, and writes the files there.
 func mountScratch(files map[string][]byte) error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
-		return fmt.Errorf("make a mount namespace: %w", err)
+		return fmt.Errorf("create a mount namespace: %w", err)
 	}
 	// Shared mounts would propagate to the host.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
@@ -161,7 +161,7 @@ func (p *Process) ScratchPath(name string) string {
 // Signal sends a signal. It returns os.ErrProcessDone if the child has exited.
 func (p *Process) Signal(s os.Signal) error { return p.cmd.Process.Signal(s) }
 
-// Done is closed when the child has ended and its output has been read.
+// Done is closed when the child has exited and its output has been read.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
 // Err returns the result of exec.Cmd.Wait. It is valid once Done is closed.

@@ -78,13 +78,13 @@ func TestProcessStop(t *testing.T) {
 
 	p, _ := mustStartRole(t, n, "wait", nil)
 	if got := exitSignal(p.Stop(t.Context())); got != syscall.SIGTERM {
-		t.Errorf("ended by %v, want SIGTERM", got)
+		t.Errorf("terminated by %v, want SIGTERM", got)
 	}
 	if got := exitSignal(p.Stop(t.Context())); got != syscall.SIGTERM {
 		t.Errorf("second Stop: %v, want the same answer", p.Err())
 	}
 	if err := p.Signal(syscall.SIGTERM); !errors.Is(err, os.ErrProcessDone) {
-		t.Errorf("signal to an ended child: %v", err)
+		t.Errorf("signal to an exited child: %v", err)
 	}
 
 	p, _ = mustStartRole(t, n, "ignore-sigterm", nil)
@@ -94,7 +94,7 @@ func TestProcessStop(t *testing.T) {
 		t.Errorf("stop of a child that ignores SIGTERM: %v", err)
 	}
 	if got := exitSignal(p.Err()); got != syscall.SIGKILL {
-		t.Errorf("ended by %v, want SIGKILL", got)
+		t.Errorf("terminated by %v, want SIGKILL", got)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestProcessErrors(t *testing.T) {
 	<-p.Done()
 	var exit interface{ ExitCode() int }
 	if !errors.As(p.Err(), &exit) || exit.ExitCode() != 1 {
-		t.Errorf("child ended with %v, want exit status 1", p.Err())
+		t.Errorf("child exited with %v, want exit status 1", p.Err())
 	}
 }
 
@@ -128,7 +128,7 @@ func TestCloseKillsProcesses(t *testing.T) {
 		t.Error("Close returned before the child had ended")
 	}
 	if got := exitSignal(p.Err()); got != syscall.SIGKILL {
-		t.Errorf("ended by %v, want SIGKILL", got)
+		t.Errorf("terminated by %v, want SIGKILL", got)
 	}
 }
 
@@ -149,6 +149,6 @@ func TestChildOutlivesThreads(t *testing.T) {
 		t.Errorf("child: %v", err)
 	}
 	if got := exitSignal(p.Stop(t.Context())); got != syscall.SIGTERM {
-		t.Errorf("ended by %v, want SIGTERM", got)
+		t.Errorf("terminated by %v, want SIGTERM", got)
 	}
 }

@@ -66,7 +66,7 @@ func TestZoneAnswer(t *testing.T) {
 	}
 }
 
-// A chain that leads in a circle ends.
+// A CNAME loop terminates.
 func TestZoneLoop(t *testing.T) {
 	z, err := ParseZone("example.org", "@ 60 SOA ns h 1 2 3 4 5\na 60 CNAME b\nb 60 CNAME a\n")
 	if err != nil {

@@ -32,7 +32,7 @@ func TestControlSocketUnavailable(t *testing.T) {
 }
 
 // A running process keeps its socket; that of a dead one is replaced.
-func TestControlSocketTaken(t *testing.T) {
+func TestControlSocketInUse(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "run", "control.sock")
 	first, err := listenControl(t.Context(), path)
 	if err != nil {

@@ -79,7 +79,7 @@ func TestServiceDeleted(t *testing.T) {
 	gone.Missing = []kube.Name{{Namespace: "kube-system", Name: "kube-dns"}}
 	check("never there", gone)
 	t.Setenv("KUBE_DNS_SERVICE_HOST", "10.96.0.10")
-	check("never there, with a variable", gone, "10.96.0.10")
+	check("never existed, address in the environment", gone, "10.96.0.10")
 	for _, addrs := range [][]string{{"10.96.0.99", "fd00::99"}, {"10.96.0.7"}} {
 		check("there", present(addrs...), addrs...)
 		check("deleted", gone, addrs...)
@@ -107,7 +107,7 @@ func TestNodeProblem(t *testing.T) {
 		"no pod":                  {"nod-1", pods(), local, `no pod is on node "nod-1"`},
 		"another node's":          {"nod-1", pods("10.0.1.2", "192.0.2.8"), local, "has an address of this host"},
 		"its own":                 {"nod-1", pods("10.0.1.2", "192.0.2.7"), local, ""},
-		"its own, by IPv6":        {"nod-1", pods("2001:db8::7"), local, ""},
+		"correct node, IPv6":      {"nod-1", pods("2001:db8::7"), local, ""},
 		"local addresses unknown": {"nod-1", pods("10.0.1.2"), nil, ""},
 	} {
 		got := nodeProblem(tt.node, tt.pods, tt.own)

@@ -81,7 +81,7 @@ func TestReloadAAAA(t *testing.T) {
 }
 
 // A configuration that would fail at the next restart is rejected immediately.
-func TestReloadRefuses(t *testing.T) {
+func TestReloadRejected(t *testing.T) {
 	a := started(t, standalone)
 	a.options.Load = func() (*config.Config, error) {
 		return parse(t, "intercept: {mode: cluster-ip}\nlisten: [169.254.20.10, 169.254.20.11]\n"), nil
@@ -94,7 +94,7 @@ func TestReloadRefuses(t *testing.T) {
 
 // A configuration that is rejected for a transient reason is applied later, and counts
 // as one failure.
-func TestReloadTriesAgain(t *testing.T) {
+func TestReloadRetries(t *testing.T) {
 	a := started(t, standalone)
 	file := filepath.Join(t.TempDir(), "resolv.conf")
 	a.options.Load = func() (*config.Config, error) {

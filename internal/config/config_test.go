@@ -164,29 +164,29 @@ log: {level: debug, format: text}
 	equal(t, want, parse(t, got.String()))
 }
 
-// TestSame checks that equivalent inputs give equal configurations and hashes.
-func TestSame(t *testing.T) {
+// TestEquivalentConfigs checks that equivalent inputs give equal configurations and hashes.
+func TestEquivalentConfigs(t *testing.T) {
 	type input struct {
 		file string
 		args []string
 	}
 	for name, tt := range map[string][2]input{
-		"only comments":           {{file: "# nothing\n"}, {}},
-		"empty document":          {{file: "---\n"}, {}},
-		"defaults written out":    {{file: Default().String()}, {}},
-		"flag":                    {{args: []string{"--cache.size=8Mi", "-aaaa=nodata"}}, {file: "aaaa: nodata\ncache: {size: 8388608}"}},
-		"the last flag wins":      {{args: []string{"--cache.size", "9Mi", "--cache.size", "8Mi"}}, {file: "cache: {size: 8Mi}"}},
-		"flag over file":          {{"log: {level: debug, format: text}", []string{"--log.level=error"}}, {file: "log: {level: error, format: text}"}},
-		"boolean flag alone":      {{args: []string{"--guard.dryRun"}}, {file: "guard: {dryRun: true}"}},
-		"empty flag":              {{args: []string{"--http="}}, {file: `http: ""`}},
-		"list over list":          {{"listen: [10.0.0.1]", []string{"--listen=10.0.0.3, ::1,[::1]:5353"}}, {file: `listen: [10.0.0.3, "::1", "[::1]:5353"]`}},
-		"flag replaces upstreams":   {{"upstreams: [{zones: [a], servers: [10.0.0.1]}]", []string{"--upstreams=[{servers: [10.1.2.5]}]"}}, {file: "upstreams: [{zones: [.], servers: [10.1.2.5], protocol: auto}]"}},
+		"only comments":              {{file: "# nothing\n"}, {}},
+		"empty document":             {{file: "---\n"}, {}},
+		"defaults written out":       {{file: Default().String()}, {}},
+		"flag":                       {{args: []string{"--cache.size=8Mi", "-aaaa=nodata"}}, {file: "aaaa: nodata\ncache: {size: 8388608}"}},
+		"the last flag wins":         {{args: []string{"--cache.size", "9Mi", "--cache.size", "8Mi"}}, {file: "cache: {size: 8Mi}"}},
+		"flag over file":             {{"log: {level: debug, format: text}", []string{"--log.level=error"}}, {file: "log: {level: error, format: text}"}},
+		"boolean flag alone":         {{args: []string{"--guard.dryRun"}}, {file: "guard: {dryRun: true}"}},
+		"empty flag":                 {{args: []string{"--http="}}, {file: `http: ""`}},
+		"list over list":             {{"listen: [10.0.0.1]", []string{"--listen=10.0.0.3, ::1,[::1]:5353"}}, {file: `listen: [10.0.0.3, "::1", "[::1]:5353"]`}},
+		"flag replaces upstreams":    {{"upstreams: [{zones: [a], servers: [10.0.0.1]}]", []string{"--upstreams=[{servers: [10.1.2.5]}]"}}, {file: "upstreams: [{zones: [.], servers: [10.1.2.5], protocol: auto}]"}},
 		"cache zones are merged":     {{"cache: {zones: {a: {stale: 1m}}}", []string{"--cache.zones={a: {positive: 2s}, b: {stale: 0s}}"}}, {file: "cache: {zones: {a: {stale: 1m, positive: 2s}, b: {stale: 0s}}}"}},
-		"guard defaults":       {{args: []string{"--kubernetes.dnsService=dns/coredns"}}, {file: "kubernetes: {dnsService: dns/coredns}\nguard: {services: [dns/coredns]}"}},
-		"the root has an entry":   {{file: "upstreams: [{zones: [a], servers: [10.0.0.1]}]"}, {file: "upstreams: [{zones: [a], servers: [10.0.0.1]}, {servers: [service]}]"}},
-		"no cluster":              {{file: "kubernetes: {source: none}"}, {file: "kubernetes: {source: none}\nupstreams: [{servers: [/etc/resolv.conf]}]\nguard: {enabled: false}"}},
-		"caps of the cluster domain":  {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 30s, stale: 1h}}}"}},
-		"caps of the parent zone": {{file: "cache: {zones: {svc.cluster.local: {negative: 1s}}}"}, {file: "cache: {zones: {svc.cluster.local: {positive: 30s, negative: 1s, stale: 1h}}}"}},
+		"guard defaults":             {{args: []string{"--kubernetes.dnsService=dns/coredns"}}, {file: "kubernetes: {dnsService: dns/coredns}\nguard: {services: [dns/coredns]}"}},
+		"the root has an entry":      {{file: "upstreams: [{zones: [a], servers: [10.0.0.1]}]"}, {file: "upstreams: [{zones: [a], servers: [10.0.0.1]}, {servers: [service]}]"}},
+		"no cluster":                 {{file: "kubernetes: {source: none}"}, {file: "kubernetes: {source: none}\nupstreams: [{servers: [/etc/resolv.conf]}]\nguard: {enabled: false}"}},
+		"caps of the cluster domain": {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 30s, stale: 1h}}}"}},
+		"caps of the parent zone":    {{file: "cache: {zones: {svc.cluster.local: {negative: 1s}}}"}, {file: "cache: {zones: {svc.cluster.local: {positive: 30s, negative: 1s, stale: 1h}}}"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := parse(t, tt[0].file, tt[0].args...), parse(t, tt[1].file, tt[1].args...)

@@ -173,7 +173,7 @@ func TestAPIDownAtStart(t *testing.T) {
 			t.Errorf("%d states without an API server, problems %q", states, problems)
 		}
 		if s := r.state(); s.Guard != nil || s.DNS != nil || s.Missing != nil {
-			t.Errorf("state %+v before anything is known", s)
+			t.Errorf("state %+v before the first sync", s)
 		}
 		if s := r.watcher.Stats(); s.Synced || s.Age != time.Hour {
 			t.Errorf("synced %v, age %v; want false and an hour", s.Synced, s.Age)

@@ -59,7 +59,7 @@ func ExecAll(ctx context.Context, kubeconfig, selector string, command ...string
 			defer cancel()
 			var stdout bytes.Buffer
 			out.Err = e.run(ctx, p, command, &stdout, io.Discard)
-			if ctx.Err() == nil { // else client-go may still be writing
+			if ctx.Err() == nil { // otherwise client-go may still be writing
 				out.Stdout = stdout.Bytes()
 			}
 		})

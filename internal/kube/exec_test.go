@@ -17,11 +17,11 @@ import (
 	"k8s.io/streaming/pkg/httpstream/wsstream"
 )
 
-// TestExecAll: a command runs in each pod that the selector finds. What one node says, or does not,
-// is no matter of the others.
+// TestExecAll checks that a command runs in every selected pod, and that one pod's
+// failure does not affect the others.
 func TestExecAll(t *testing.T) {
 	api := startAPI(t)
-	for i, name := range []string{"fails", "pending", "refused", "well", "hangs"} {
+	for i, name := range []string{"fails", "pending", "refused", "healthy", "hangs"} {
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "kube-system", Name: name, Labels: map[string]string{"app": "dnsguard", "pod": name}}}
 		p.Spec.NodeName, p.Status.Phase = fmt.Sprintf("node%d", i), corev1.PodRunning
 		if name == "pending" {
@@ -53,9 +53,9 @@ func TestExecAll(t *testing.T) {
 			return
 		}
 		defer conn.Close()
-		fmt.Fprint(streams[1], "it says ", pod)
+		fmt.Fprint(streams[1], "output of ", pod)
 		switch pod {
-		case "well":
+		case "healthy":
 			fmt.Fprint(streams[3], `{"status":"Success"}`)
 		case "fails":
 			fmt.Fprint(streams[3], `{"status":"Failure","message":"exit code 1"}`)
@@ -77,7 +77,7 @@ clusters: [{name: c, cluster: {server: %q, insecure-skip-tls-verify: true}}], us
 	if err != nil || len(all) != 4 {
 		t.Fatal(all, err)
 	}
-	for i, want := range []struct{ stdout, err string }{{"it says fails", "exit code 1"}, {"", "the pod is Pending"}, {"", "pods is forbidden"}, {"it says well", "<nil>"}} {
+	for i, want := range []struct{ stdout, err string }{{"output of fails", "exit code 1"}, {"", "the pod is Pending"}, {"", "pods is forbidden"}, {"output of healthy", "<nil>"}} {
 		if got := all[i]; got.Node != fmt.Sprintf("node%d", i) || string(got.Stdout) != want.stdout || !strings.Contains(fmt.Sprint(got.Err), want.err) {
 			t.Errorf("%v on %s: %s, %v", got.Pod, got.Node, got.Stdout, got.Err)
 		}

@@ -164,7 +164,7 @@ func UsesService(cfg *config.Config) bool {
 	})
 }
 
-// serviceUnknown says why the address of the DNS Service is not known, and what to do.
+// serviceUnknown explains why the DNS Service has no known address, with the remedy.
 func serviceUnknown(name config.ServiceName, cluster *kube.State) error {
 	why, fix := "the watch has not synced, and the environment has no "+serviceVariable(name), "run in its namespace, or list addresses in upstreams"
 	switch {

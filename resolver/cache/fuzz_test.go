@@ -185,7 +185,7 @@ func FuzzReply(f *testing.F) {
 			t.Fatalf("reply to\n%v\nafter %d s from\n%v\n-want +got\n%s", query, age, answer, diff)
 		}
 		if !bytes.Equal(reply[dnswire.HeaderLen:q.QuestionEnd()], qwire[dnswire.HeaderLen:q.QuestionEnd()]) {
-			t.Fatal("the question came back changed")
+			t.Fatal("the reply has a different question section")
 		}
 
 		hit, kind := c.Lookup(key, now)

@@ -73,11 +73,11 @@ func written(domains []string) []string {
 	return list
 }
 
-// asRead parses a search line as C libraries do, ignoring case, final dots and empty
+// parseDomains parses a search line as C libraries do, ignoring case, final dots and empty
 // entries. A trailing root domain adds no name. ok is false for an invalid domain, and
 // for the root before other domains: glibc tries the name as given there, while musl
 // 1.2.3 sends a malformed query and fails.
-func asRead(domains []string) (list [][]byte, ok bool) {
+func parseDomains(domains []string) (list [][]byte, ok bool) {
 	rooted := false
 	for _, d := range domains {
 		if d == "" {
@@ -182,7 +182,7 @@ func (p *Policy) ListOf(pod Pod) *List {
 		return nil
 	}
 	var ok bool
-	if l.Domains, ok = asRead(written(append(domains, pod.Searches...))); !ok || len(l.Domains) == 0 {
+	if l.Domains, ok = parseDomains(written(append(domains, pod.Searches...))); !ok || len(l.Domains) == 0 {
 		return nil
 	}
 	if pod.NDots != nil {

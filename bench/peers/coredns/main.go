@@ -1,5 +1,5 @@
 // Command coredns is CoreDNS with exactly the plugins that NodeLocal DNSCache
-// compiles in: what the incumbent node cache costs, without its rules and interface.
+// compiles in: a baseline for its cost, without its iptables rules and interface.
 package main
 
 import (

@@ -27,7 +27,7 @@ func NewMemoryGroup(t testing.TB, limit int64) *MemoryGroup {
 	Require(t)
 	g, err := newMemoryGroup(limit)
 	if err != nil {
-		Missing(t, fmt.Errorf("make a memory cgroup: %w", err))
+		Missing(t, fmt.Errorf("create a memory cgroup: %w", err))
 	}
 	t.Cleanup(func() {
 		deadline := time.Now().Add(leakTimeout)
@@ -95,7 +95,7 @@ func memoryGroups() (dirs []string, v2 bool, err error) {
 	}
 	rel, err := filepath.Rel(root, path)
 	if err != nil || strings.HasPrefix(rel, "..") {
-		rel = "." // ours is above what is mounted here
+		rel = "." // our cgroup is outside the mounted subtree
 	}
 	for {
 		dirs = append(dirs, filepath.Join(mount, rel))
