@@ -21,7 +21,7 @@ import (
 // failure does not affect the others.
 func TestExecAll(t *testing.T) {
 	api := startAPI(t)
-	for i, name := range []string{"fails", "pending", "refused", "healthy", "hangs"} {
+	for i, name := range []string{"fails", "pending", "refused", "succeeds", "hangs"} {
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "kube-system", Name: name, Labels: map[string]string{"app": "dnsguard", "pod": name}}}
 		p.Spec.NodeName, p.Status.Phase = fmt.Sprintf("node%d", i), corev1.PodRunning
 		if name == "pending" {
@@ -55,7 +55,7 @@ func TestExecAll(t *testing.T) {
 		defer conn.Close()
 		fmt.Fprint(streams[1], "output of ", pod)
 		switch pod {
-		case "healthy":
+		case "succeeds":
 			fmt.Fprint(streams[3], `{"status":"Success"}`)
 		case "fails":
 			fmt.Fprint(streams[3], `{"status":"Failure","message":"exit code 1"}`)
@@ -77,7 +77,7 @@ clusters: [{name: c, cluster: {server: %q, insecure-skip-tls-verify: true}}], us
 	if err != nil || len(all) != 4 {
 		t.Fatal(all, err)
 	}
-	for i, want := range []struct{ stdout, err string }{{"output of fails", "exit code 1"}, {"", "the pod is Pending"}, {"", "pods is forbidden"}, {"output of healthy", "<nil>"}} {
+	for i, want := range []struct{ stdout, err string }{{"output of fails", "exit code 1"}, {"", "the pod is Pending"}, {"", "pods is forbidden"}, {"output of succeeds", "<nil>"}} {
 		if got := all[i]; got.Node != fmt.Sprintf("node%d", i) || string(got.Stdout) != want.stdout || !strings.Contains(fmt.Sprint(got.Err), want.err) {
 			t.Errorf("%v on %s: %s, %v", got.Pod, got.Node, got.Stdout, got.Err)
 		}
