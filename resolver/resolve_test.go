@@ -283,8 +283,8 @@ func TestFailures(t *testing.T) {
 		"no answer": {func(context.Context, *dns.Msg) error { return &upstream.Error{Reason: upstream.Timeout} }, dns.RcodeServerFailure, dns.ExtendedErrorCodeNoReachableAuthority},
 		"SERVFAIL":  {func(_ context.Context, m *dns.Msg) error { m.Rcode = dns.RcodeServerFailure; return nil }, dns.RcodeServerFailure, dns.ExtendedErrorCodeOther},
 		"REFUSED":   {func(_ context.Context, m *dns.Msg) error { m.Rcode = dns.RcodeRefused; return nil }, dns.RcodeRefused, dns.ExtendedErrorCodeOther},
-		"a referral": {func(_ context.Context, m *dns.Msg) error {
-			m.Ns = []dns.RR{rr(t, "com. 3600 IN NS a.gtld-servers.net.")}
+		"another question": {func(_ context.Context, m *dns.Msg) error {
+			m.Question[0].Name = "example.org."
 			return nil
 		}, dns.RcodeServerFailure, dns.ExtendedErrorCodeInvalidData},
 		"an extended rcode": {func(_ context.Context, m *dns.Msg) error {

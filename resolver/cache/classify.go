@@ -15,7 +15,7 @@ const maxChain = 16
 type class uint8
 
 const (
-	classUnusable class = iota // truncated, a referral, or an rcode other than NOERROR and NXDOMAIN
+	classUnusable class = iota // truncated, or an rcode other than NOERROR and NXDOMAIN
 	classPositive              // the requested type exists at the end of the CNAME chain
 	classNegative              // NXDOMAIN or NODATA, with an SOA record that covers the end of the chain
 	classNoSOA                 // NXDOMAIN or NODATA without one, and therefore without a TTL
@@ -32,21 +32,14 @@ func classify(m *dns.Msg) (class, []string) {
 	end := chain[len(chain)-1]
 	owned := func(owner string) bool { return strings.EqualFold(owner, end) }
 	covers := func(owner string) bool { return dns.IsSubDomain(owner, end) }
-	anyOwner := func(string) bool { return true }
-	has := func(section []dns.RR, rrtype uint16, owner func(string) bool) bool {
-		return find(section, rrtype, q.Qclass, owner) != nil
-	}
-	found := has(m.Answer, q.Qtype, owned)
+	found := find(m.Answer, q.Qtype, q.Qclass, owned) != nil
 	switch {
 	case len(chain) > 1+maxChain, found && m.Rcode == dns.RcodeNameError:
 		return classInvalid, chain
 	case found:
 		return classPositive, chain
-	case has(m.Ns, dns.TypeSOA, covers):
+	case find(m.Ns, dns.TypeSOA, q.Qclass, covers) != nil:
 		return classNegative, chain
-	case m.Rcode == dns.RcodeSuccess && has(m.Ns, dns.TypeNS, covers) &&
-		!has(m.Ns, dns.TypeSOA, anyOwner) && !has(m.Answer, dns.TypeANY, owned):
-		return classUnusable, nil // a referral: the server does not recurse
 	default:
 		return classNoSOA, chain
 	}

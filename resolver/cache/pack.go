@@ -16,8 +16,8 @@ import (
 // Pack converts a response to the question in key into an Entry, without storing it. It modifies
 // the TTLs and the case of owner names in msg.
 //
-// It returns the zero Entry if the response is unusable: truncated, a referral, for another
-// question, with an rcode other than NOERROR and NXDOMAIN, or impossible to encode.
+// It returns the zero Entry if the response is unusable: truncated, for another question,
+// with an rcode other than NOERROR and NXDOMAIN, or impossible to encode.
 func Pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) Entry {
 	e, _ := pack(key, msg, now, p)
 	return e
@@ -87,7 +87,7 @@ func lifetime(class class, ttl time.Duration, limits TTLPolicy) (fresh, stale ti
 		return 0, 0
 	case class == classNoSOA:
 		// Never fresh (RFC 2308 section 5), but needed in an outage: this is how CoreDNS answers
-		// AAAA queries for IPv4-only hosts entries and ExternalName targets.
+		// AAAA queries for IPv4-only hosts entries, ExternalName targets and aliases in zone files.
 		return 0, limits.Stale
 	default:
 		return fresh, limits.Stale

@@ -187,6 +187,9 @@ func (a *attempt) received(wire []byte, sent time.Time) event {
 		a.path.count(func(s *PathStats) { s.Mismatched++ })
 		return event{outcome: mismatched, err: errMismatched}
 	}
+	if outcome == referral && a.target.isService {
+		outcome = negative // a delegation in one of its zones, which clients also get during fail-open
+	}
 	a.path.count(func(s *PathStats) { s.Latency.Observe(time.Since(sent)) })
 	a.path.observe(a.target.class, dnswire.Rcode(wire), sent)
 	return event{outcome: outcome, msg: msg}

@@ -16,7 +16,7 @@
 //   - A response is accepted only if it is well formed and matches the socket, ID and question of
 //     its query. After one mismatch the query accepts no more UDP responses, unless TCP is disabled.
 //   - A UDP socket is never reused for another attempt.
-//   - Truncated responses and referrals are never returned.
+//   - Truncated responses are never returned, and referrals only from the Service.
 //   - An exchange ends within Timeouts.Total.
 //   - Hedges and retries are charged to the client that caused them.
 //   - Only a failed health check marks a path unhealthy. Slow or failing names do not, and neither

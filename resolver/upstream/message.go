@@ -72,7 +72,8 @@ func complete(m *dns.Msg, wire []byte) bool {
 	return len(wire) == dnswire.HeaderLen || len(records) == int(an)+int(ns)+int(ar)
 }
 
-// classifySuccess distinguishes data, NODATA and referrals (RFC 2308 section 2.2).
+// classifySuccess distinguishes data, NODATA and referrals (RFC 2308 section 2.2). Some load
+// balancers send NODATA with NS records and no SOA, so AA or RA rules out a referral, as in glibc.
 func classifySuccess(m *dns.Msg) outcome {
 	has := func(section []dns.RR, rrtype uint16) bool {
 		return slices.ContainsFunc(section, func(rr dns.RR) bool { return rrtype == dns.TypeANY || rr.Header().Rrtype == rrtype })
@@ -80,7 +81,7 @@ func classifySuccess(m *dns.Msg) outcome {
 	switch {
 	case has(m.Answer, m.Question[0].Qtype):
 		return positive
-	case len(m.Answer) == 0 && has(m.Ns, dns.TypeNS) && !has(m.Ns, dns.TypeSOA):
+	case len(m.Answer) == 0 && has(m.Ns, dns.TypeNS) && !has(m.Ns, dns.TypeSOA) && !m.Authoritative && !m.RecursionAvailable:
 		return referral
 	}
 	return negative

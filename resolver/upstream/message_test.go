@@ -57,6 +57,8 @@ func parseCases() (query []byte, cases map[string]parseCase) {
 		"NODATA":               {with(func(m *dns.Msg) { m.Answer = nil }), negative},
 		"only a CNAME":         {rdata(dns.TypeCNAME, "016100"), negative},
 		"referral":             {with(asReferral), referral},
+		"NODATA with NS, AA":   {with(func(m *dns.Msg) { asReferral(m); m.Authoritative = true }), negative},
+		"NODATA with NS, RA":   {with(func(m *dns.Msg) { asReferral(m); m.RecursionAvailable = true }), negative},
 		"bare REFUSED":         {with(func(m *dns.Msg) { m.Rcode = dns.RcodeRefused })[:12], errorResponse},
 		"TC within a record":   {with(func(m *dns.Msg) { m.Truncated = true })[:len(good)-2], truncated},
 		"empty":                {nil, mismatched},
