@@ -11,7 +11,7 @@ import (
 // are exempt, because they would reject the unsigned response. The ipv6hint of HTTPS records is
 // left in place: clients without IPv6 ignore it (RFC 9460 section 7.3).
 func (s *Settings) suppressesAAAA(q upstream.Query) bool {
-	return s.AAAAZone != nil && q.Type == dnswire.TypeAAAA && !q.DO && !dnswire.IsSubdomain(q.Name, s.AAAAZone)
+	return s.AAAAZone != nil && q.Type == dnswire.TypeAAAA && q.Class == dnswire.ClassIN && !q.DO && !dnswire.IsSubdomain(q.Name, s.AAAAZone)
 }
 
 // noData synthesizes a NODATA response (RFC 2308 section 2.2). NXDOMAIN would also negate the

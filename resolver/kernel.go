@@ -54,7 +54,7 @@ func (r *Resolver) refillKernel(key []byte, q upstream.Query, now time.Duration)
 }
 
 func (r *Resolver) putKernelLocked(q upstream.Query, e cache.Entry, now time.Duration) {
-	if r.kernel == nil || q.DO || q.CD {
+	if r.kernel == nil || q.Class != dnswire.ClassIN || q.DO || q.CD {
 		return
 	}
 	// The kernel gives all clients the same answer, which would preempt expansion.

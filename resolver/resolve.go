@@ -113,7 +113,7 @@ func rejectionRcode(verdict dnswire.Verdict, h *dnswire.Query) uint16 {
 		return dnswire.RcodeFormErr
 	case verdict == dnswire.BadVers:
 		return dnswire.RcodeBadVers
-	case verdict == dnswire.NotImp, h.Class != dnswire.ClassIN:
+	case verdict == dnswire.NotImp, h.Class != dnswire.ClassIN && h.Class != dnswire.ClassCH:
 		return dnswire.RcodeNotImp
 	}
 	switch h.Type {

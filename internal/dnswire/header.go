@@ -62,6 +62,7 @@ const (
 	TypeANY   uint16 = 255
 
 	ClassIN uint16 = 1
+	ClassCH uint16 = 3
 )
 
 // ID returns the message ID. Like all header accessors, it requires at least HeaderLen

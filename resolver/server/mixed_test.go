@@ -81,7 +81,7 @@ func mixedQuery(t testing.TB, rng *rand.Rand, id uint16) (wire []byte, answered 
 	case 3:
 		m.Question = append(m.Question, m.Question[0])
 	case 4:
-		m.Question[0].Qclass = dns.ClassCHAOS
+		m.Question[0].Qclass = dns.ClassHESIOD
 	}
 	if rng.IntN(2) == 0 {
 		m.SetEdns0(uint16(rng.IntN(5000)), rng.IntN(2) == 0) //nolint:gosec // below 65,536
