@@ -8,9 +8,8 @@
 //	kubelab   a real cluster: etcd, the control plane, containerd, kubelet, kube-proxy
 //	cluster   tests of the released image and manifests on a kubelab
 //	tools     a separate module that pins Kubernetes, CoreDNS and kube-router
-//	coredns   a separate module with the CoreDNS that runs on a testbed
 //	sidecar   a separate module with Istio's DNS proxy and capture rules
-//	build     builds those three ahead of time; the tests do so on demand
+//	build     builds tools and sidecar ahead of time; the tests do so on demand
 //
 // # Where a test belongs
 //

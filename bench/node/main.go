@@ -59,7 +59,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if o.coredns, err = testbed.BuildTool(ctx, ".", "e2e/coredns"); err != nil {
+	if o.coredns, err = testbed.BuildTool(ctx, ".", "e2e/tools/coredns"); err != nil {
 		return err
 	}
 	dir, err := os.MkdirTemp("", "dnsguard-bench")

@@ -19,7 +19,7 @@ func TestCounters(t *testing.T) {
 	if o.glibc, err = testbed.Glibc.Compile(t.Context(), t.TempDir()); err != nil {
 		testenv.Missing(t, err)
 	}
-	if o.coredns, err = testbed.BuildTool(t.Context(), "../..", "e2e/coredns"); err != nil {
+	if o.coredns, err = testbed.BuildTool(t.Context(), "../..", "e2e/tools/coredns"); err != nil {
 		t.Fatal(err)
 	}
 	random := rand.New(rand.NewPCG(o.seed, 0))

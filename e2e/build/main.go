@@ -25,7 +25,7 @@ func main() {
 func build(ctx context.Context, suite string) error {
 	switch suite {
 	case "node":
-		for _, dir := range []string{"e2e/coredns", "e2e/sidecar"} {
+		for _, dir := range []string{"e2e/tools/coredns", "e2e/sidecar"} {
 			if _, err := testbed.BuildTool(ctx, ".", dir); err != nil {
 				return err
 			}

@@ -106,7 +106,7 @@ func newEmptyNode(t *testing.T) *node {
 // addCoreDNS starts a CoreDNS pod with n.corefile. It is not yet an endpoint.
 func (n *node) addCoreDNS(name string) *testbed.DNSPod {
 	n.t.Helper()
-	d, err := n.AddCoreDNS(n.t.Context(), name, tool(n.t, "e2e/coredns"), n.corefile, n.external.IP4)
+	d, err := n.AddCoreDNS(n.t.Context(), name, tool(n.t, "e2e/tools/coredns"), n.corefile, n.external.IP4)
 	must(n.t, err)
 	return d
 }

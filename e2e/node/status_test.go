@@ -129,7 +129,8 @@ func TestNodeIncidentReports(t *testing.T) {
 		},
 		{"one DNS pod hangs", faults{func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.dns[0].Hang()) }}, mixed, "upstream", exitFailure, "DNS pod dns-a is not responding"},
 		{
-			"outage", faults{hangAll},
+			"outage",
+			faults{hangAll},
 			testbed.Load{Rate: 50, Queries: 150, Names: []string{cartService, "soon.example.com.", "a.uncached.example.com."}},
 			"stale", exitFailure, "No DNS pod is responding",
 		},

@@ -10,7 +10,7 @@ import (
 )
 
 // BuildTool builds a main package from one of the repository's nested modules, such
-// as "e2e/coredns", and returns the binary's path under root/.cache/bin. The
+// as "e2e/tools/coredns", and returns the binary's path under root/.cache/bin. The
 // first build takes minutes. Later ones only check that the binary is up to date.
 func BuildTool(ctx context.Context, root, dir string) (string, error) {
 	exe, err := filepath.Abs(filepath.Join(root, ".cache", "bin", strings.ReplaceAll(dir, "/", "-")))

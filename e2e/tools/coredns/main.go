@@ -1,8 +1,9 @@
-// Command coredns is CoreDNS with the plugins that a cluster's Corefile names and no
-// others: cloud providers' and tracers' libraries would double the time to build it.
+// Command coredns is CoreDNS with only the plugins that the tests use. The cloud and
+// tracing plugins would double the build time.
 package main
 
 import (
+	_ "github.com/coredns/coredns/plugin/acl"
 	_ "github.com/coredns/coredns/plugin/autopath"
 	_ "github.com/coredns/coredns/plugin/bind"
 	_ "github.com/coredns/coredns/plugin/bufsize"

@@ -1,5 +1,5 @@
-// Command kube-network-policies enforces NetworkPolicies on a node, as kind does it: its own main
-// knows no kubeconfig. It needs a kernel with nft's queue.
+// Command kube-network-policies runs the NetworkPolicy engine that kind uses. Unlike
+// the upstream command it accepts a kubeconfig. It needs a kernel with nft_queue.
 package main
 
 import (

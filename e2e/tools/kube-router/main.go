@@ -1,5 +1,5 @@
-// Command kube-router enforces NetworkPolicies on a node, as k3s and k0s do it: kube-router's
-// policy controller without its router and proxy.
+// Command kube-router runs only kube-router's NetworkPolicy controller, as k3s and k0s
+// do.
 package main
 
 import (
@@ -58,7 +58,7 @@ func run() error {
 	}
 	beats := make(chan *healthcheck.ControllerHeartbeat)
 	go func() {
-		for range beats { // nobody asks whether it is healthy
+		for range beats { // discard the health heartbeats
 		}
 	}()
 	var running sync.WaitGroup

@@ -1,5 +1,4 @@
-// Command pause is the first program of every pod: it holds the pod's network namespace,
-// and ends when it is told to.
+// Command pause holds a pod's namespaces until it receives a termination signal.
 package main
 
 import (
