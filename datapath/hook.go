@@ -28,11 +28,11 @@ func (l *links) attachProgram(program *ebpf.Program, ifindex int, ingress bool) 
 	if l.clsact {
 		return attachFilter(program, ifindex, ingress)
 	}
-	// Run first for what the pod sends, and last for what it receives: a probe reply only counts
-	// if all other programs have accepted it.
-	o := link.TCXOptions{Program: program, Interface: ifindex, Attach: ebpf.AttachTCXEgress, Anchor: link.Tail()}
+	// Run first in both directions. An earlier egress program that ends the chain would keep
+	// injected frames from being redirected, and so lose every reinjected query.
+	o := link.TCXOptions{Program: program, Interface: ifindex, Attach: ebpf.AttachTCXEgress, Anchor: link.Head()}
 	if ingress {
-		o.Attach, o.Anchor = ebpf.AttachTCXIngress, link.Head()
+		o.Attach = ebpf.AttachTCXIngress
 	}
 	attached, err := link.AttachTCX(o)
 	if err != nil {

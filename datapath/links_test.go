@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
+	"github.com/cilium/ebpf/link"
 	"github.com/google/go-cmp/cmp"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -165,10 +167,7 @@ func TestOtherAgentsFilters(t *testing.T) {
 		must(t, netlink.QdiscDel(clsact(n.client.ifindex)))
 		n.client.awaitTC("clsact", filterName)
 
-		accept, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 0), asm.Return()}})
-		must(t, err)
-		defer accept.Close()
-		must(t, netlink.FilterAdd(&netlink.BpfFilter{Fd: accept.FD(), Name: "other", DirectAction: true, FilterAttrs: netlink.FilterAttrs{
+		must(t, netlink.FilterAdd(&netlink.BpfFilter{Fd: acceptAll(t).FD(), Name: "other", DirectAction: true, FilterAttrs: netlink.FilterAttrs{
 			LinkIndex: n.client.ifindex, Parent: netlink.HANDLE_MIN_INGRESS, Handle: 1, Protocol: unix.ETH_P_ALL, Priority: 1,
 		}}))
 		n.client.awaitTC("clsact", filterName, "other")
@@ -218,4 +217,33 @@ func TestTopology(t *testing.T) {
 	if diff := cmp.Diff(want, got, cmp.AllowUnexported(topology{}, podVeth{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
+}
+
+// A network plugin's tcx program may end the chain. Behind it, the egress program would not see
+// injected frames, and every reinjected query would be lost.
+func TestOtherAgentsEgressProgram(t *testing.T) {
+	onNode(t, []layout{routed}, func(t *testing.T, n *node) {
+		other, err := link.AttachTCX(link.TCXOptions{Program: acceptAll(t), Interface: n.client.ifindex, Attach: ebpf.AttachTCXEgress})
+		if errors.Is(err, ebpf.ErrNotSupported) {
+			return // TestOtherAgentsFilters covers these kernels
+		}
+		must(t, err)
+		defer other.Close()
+		n.start()
+		for _, f := range families {
+			wait := n.client.query(f)
+			n.Reinject(receive(t, n.delivered), ReasonDenied)
+			wait(fromDNSPod)
+			must(t, n.Probe(n.client.origin(f), pack(t, newQuery())))
+			receive(t, n.probed)
+		}
+	})
+}
+
+// acceptAll returns a program that ends the chain with TC_ACT_OK.
+func acceptAll(t *testing.T) *ebpf.Program {
+	p, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 0), asm.Return()}})
+	must(t, err)
+	t.Cleanup(func() { _ = p.Close() })
+	return p
 }
