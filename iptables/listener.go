@@ -39,8 +39,13 @@ func (c Config) listenerTable(n node) table {
 	prerouting.add(iifname.is("lo"), accept())
 	prerouting.add(iifname.is(Interface), notrack(), accept())
 	replies.add(oifname.is(Interface), notrack(), accept())
-	prerouting.add(daddr.is(ListenerAddr(netip.IPv4Unspecified())), drop())
-	prerouting.add(daddr.is(ListenerAddr(netip.IPv6Unspecified())), drop())
+	for _, private := range []netip.Addr{ListenerAddr(netip.IPv4Unspecified()), ListenerAddr(netip.IPv6Unspecified())} {
+		prerouting.add(daddr.is(private), drop())
+		// A tenant can make the address an endpoint of a Service. NAT translates before both
+		// input chains, IPVS between them.
+		restoreAddr.add(dnatTo(private), drop())
+		deliver.add(dnatTo(private), drop())
+	}
 
 	for _, server := range l.Servers {
 		private, socket := ListenerAddr(server), c.Socket(server).Addr()

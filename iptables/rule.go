@@ -176,6 +176,16 @@ func untracked() rule {
 	return part("ct state untracked", &expr.Ct{Key: expr.CtKeySTATE, Register: reg}, mask(host32(expr.CtStateBitUNTRACKED)), notEqual(host32(0)))
 }
 
+// dnatTo matches packets whose destination was translated to a, by NAT or by IPVS.
+func dnatTo(a netip.Addr) rule {
+	key := uint32(unix.NFT_CT_DST_IP)
+	if a.Is6() {
+		key = unix.NFT_CT_DST_IP6
+	}
+	text := fmt.Sprintf("ct original %s daddr != %v", familyOf(a).name, a)
+	return join(daddr.is(a), part(text).ctOriginal(key, unix.NFTA_CT_DREG).then(notEqual(a.AsSlice())))
+}
+
 // notLocal matches packets whose destination is not an address of this node.
 func notLocal() rule {
 	return part("fib daddr type != local", &expr.Fib{Register: reg, ResultADDRTYPE: true, FlagDADDR: true}, notEqual(host32(unix.RTN_LOCAL)))
@@ -185,13 +195,13 @@ func notLocal() rule {
 func replyInZone(zone uint16) rule {
 	const reply = 1 // IP_CT_DIR_REPLY
 	return part(fmt.Sprintf("ct direction reply ct original zone %d", zone), &expr.Ct{Key: expr.CtKeyDIRECTION, Register: reg}, equal([]byte{reply})).
-		originalZone(unix.NFTA_CT_DREG).then(equal(host16(zone)))
+		ctOriginal(unix.NFT_CT_ZONE, unix.NFTA_CT_DREG).then(equal(host16(zone)))
 }
 
 // setZone puts the original direction of a new flow into a conntrack zone. Replies
 // stay in zone 0, where they arrive. It overrides an earlier NOTRACK.
 func setZone(zone uint16) rule {
-	return part(fmt.Sprintf("ct original zone set %d", zone), &expr.Immediate{Register: reg, Data: host16(zone)}).originalZone(unix.NFTA_CT_SREG)
+	return part(fmt.Sprintf("ct original zone set %d", zone), &expr.Immediate{Register: reg, Data: host16(zone)}).ctOriginal(unix.NFT_CT_ZONE, unix.NFTA_CT_SREG)
 }
 
 func notrack() rule    { return part("notrack", &expr.Notrack{}) }
@@ -212,11 +222,11 @@ func (r rule) then(exprs ...expr.Any) rule {
 	return r
 }
 
-// originalZone appends an expression that reads or sets the zone. It is encoded here
-// because package expr omits the direction.
-func (r rule) originalZone(registerAttribute uint16) rule {
+// ctOriginal appends an expression that reads or sets a key of a flow's original
+// direction. It is encoded here because package expr omits the direction.
+func (r rule) ctOriginal(key uint32, registerAttribute uint16) rule {
 	const original = 0 // IP_CT_DIR_ORIGINAL
-	return r.appendRaw("ct", number(unix.NFTA_CT_KEY, unix.NFT_CT_ZONE),
+	return r.appendRaw("ct", number(unix.NFTA_CT_KEY, key),
 		netlink.Attribute{Type: unix.NFTA_CT_DIRECTION, Data: []byte{original}}, number(registerAttribute, reg))
 }
 
