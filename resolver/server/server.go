@@ -24,7 +24,8 @@ const (
 	Allow
 )
 
-// Limits bound TCP connections. A connection beyond them is closed at once; zero allows none.
+// Limits bound TCP connections. One beyond them waits up to 2 s for another to end, and is then
+// closed. Zero allows none.
 type Limits struct {
 	Conns          int
 	ConnsPerClient int
@@ -65,6 +66,11 @@ type Server struct {
 	endpoints []*endpoint
 	conns     map[*conn]struct{}
 	perClient map[netip.Addr]int
+
+	// Admitted connections are either active, within the limits, or queued.
+	active          int
+	activePerClient map[netip.Addr]int
+	queue           []*conn
 }
 
 // New returns a Server without any address.
@@ -75,7 +81,10 @@ func New(r *resolver.Resolver, c Config) *Server {
 	if c.OnCapacity == nil {
 		c.OnCapacity = func(netip.Addr) {}
 	}
-	return &Server{resolver: r, config: c, limits: c.Limits, conns: map[*conn]struct{}{}, perClient: map[netip.Addr]int{}}
+	return &Server{
+		resolver: r, config: c, limits: c.Limits,
+		conns: map[*conn]struct{}{}, perClient: map[netip.Addr]int{}, activePerClient: map[netip.Addr]int{},
+	}
 }
 
 // Listen serves addr over UDP and TCP and returns the bound address, which differs only for port

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -28,6 +29,10 @@ const (
 	// closed if all connections together hold more than sharedBacklog.
 	connBacklog   = dnswire.MaxMsgLen
 	sharedBacklog = 4 << 20
+	// The kernel can complete a whole burst of handshakes before OnCapacity stops steering. Up to
+	// maxQueued connections beyond the limits therefore wait, unread, at about 16 KiB each.
+	maxQueued    = 512
+	queueTimeout = 2 * time.Second
 	// acceptPause is the delay after a failed accept, typically for lack of file descriptors.
 	acceptPause = 100 * time.Millisecond
 )
@@ -42,6 +47,8 @@ type conn struct {
 	backlog atomic.Int64
 	closed  atomic.Bool
 	writing chan struct{} // held during a write
+
+	activated chan struct{} // closed once it counts against the limits
 }
 
 func (s *Server) accept(l *net.TCPListener) {
@@ -63,9 +70,12 @@ func (s *Server) accept(l *net.TCPListener) {
 // startConn serves a connection if the limits and Config.Admit allow it. Admit may block, so it
 // runs on the connection's goroutine.
 func (s *Server) startConn(socket net.Conn, peer netip.AddrPort) {
-	c := &conn{server: s, socket: socket, peer: peer, slots: make(chan struct{}, maxPipelined), writing: make(chan struct{}, 1)}
+	c := &conn{
+		server: s, socket: socket, peer: peer,
+		slots: make(chan struct{}, maxPipelined), writing: make(chan struct{}, 1), activated: make(chan struct{}),
+	}
 	s.account(netip.Addr{}, func() {
-		if len(s.conns) >= s.limits.Conns {
+		if len(s.conns) >= s.limits.Conns+maxQueued {
 			s.rejectedTotal.Add(1)
 			c.close()
 			return
@@ -80,25 +90,61 @@ func (s *Server) startConn(socket net.Conn, peer netip.AddrPort) {
 	})
 }
 
-// charge counts a connection against its client's limit.
-func (s *Server) charge(c *conn, client netip.Addr) (fits bool) {
+// charge counts a connection against the limits, waiting up to queueTimeout for it to fit.
+func (s *Server) charge(c *conn, client netip.Addr) bool {
+	timeout := queueTimeout
 	s.account(client, func() {
-		if fits = s.perClient[client] < s.limits.ConnsPerClient; !fits {
-			s.rejectedClient.Add(1)
-			return
-		}
 		c.client = client
 		s.perClient[client]++
+		switch {
+		case s.activate(c):
+		case len(s.queue) < maxQueued:
+			s.queue = append(s.queue, c)
+		default:
+			timeout = 0
+		}
 	})
-	return fits
+	select {
+	case <-c.activated:
+		return true
+	case <-time.After(timeout):
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.activePerClient[client] >= s.limits.ConnsPerClient {
+		s.rejectedClient.Add(1)
+	} else {
+		s.rejectedTotal.Add(1)
+	}
+	return false
 }
 
+// activate lets c be served if the limits allow it. It requires s.mu.
+func (s *Server) activate(c *conn) bool {
+	if s.active >= s.limits.Conns || s.activePerClient[c.client] >= s.limits.ConnsPerClient {
+		return false
+	}
+	s.active++
+	s.activePerClient[c.client]++
+	close(c.activated)
+	return true
+}
+
+// release closes c and passes its place on to the oldest queued connection that fits.
 func (s *Server) release(c *conn) {
 	s.account(c.client, func() {
 		delete(s.conns, c)
+		select {
+		case <-c.activated:
+			s.active--
+			s.activePerClient[c.client]--
+		default:
+		}
 		if s.perClient[c.client]--; s.perClient[c.client] <= 0 {
 			delete(s.perClient, c.client)
+			delete(s.activePerClient, c.client)
 		}
+		s.queue = slices.DeleteFunc(s.queue, func(queued *conn) bool { return queued == c || s.activate(queued) })
 	})
 	c.close()
 }

@@ -323,3 +323,33 @@ func TestRemove(t *testing.T) {
 		serve(t, srv, addr.String(), 2)
 	}
 }
+
+// A connection beyond the limits takes the place of one that ends. The queue is bounded in length
+// and time, and a client that fills it does not keep others out.
+func TestConnectionQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+		srv.SetLimits(Limits{Conns: 2, ConnsPerClient: 1})
+		var conns []net.Conn
+		for range 1 + maxQueued + 3 {
+			conns = append(conns, pipeConn(t, srv))
+			synctest.Wait()
+		}
+		if s := srv.Stats(); s.Conns != 1+maxQueued || s.RejectedClient != 3 {
+			t.Errorf("with a full queue: %+v", s)
+		}
+		ours, neighbour := net.Pipe()
+		defer neighbour.Close()
+		srv.startConn(ours, netip.MustParseAddrPort("10.0.0.2:4000"))
+		_ = conns[0].Close()
+		for _, conn := range []net.Conn{neighbour, conns[1]} {
+			mustWrite(t, conn, frame(t, query("a.", dns.TypeA)))
+			mustRead(t, conn)
+		}
+		time.Sleep(queueTimeout)
+		synctest.Wait()
+		if s := srv.Stats(); s.Conns != 2 || s.RejectedClient != 3+maxQueued-1 {
+			t.Errorf("after the timeout: %+v", s)
+		}
+	})
+}
