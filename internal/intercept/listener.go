@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/exitorder"
@@ -18,13 +19,19 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
+// bypassGrace is how long open connections are still served after steering has stopped. Those
+// steered at the last moment have yet to send their query, and glibc does not retry after EOF.
+const bypassGrace = time.Second
+
 // listener connects the socket server to the lease table and reports its capacity to the kernel.
 type listener struct {
 	*server.Server
 	want     *atomic.Pointer[steeringState]
 	admitPod func(datapath.Key) action
-	beat     func()      // passes hostBusy on to the rules
-	bypassed atomic.Bool // no new connections arrive, and open ones must end
+	beat     func() // passes hostBusy on to the rules
+
+	hasTable   atomic.Bool               // the listener table is installed
+	bypassedAt atomic.Pointer[time.Time] // when steering stopped; nil while it is active
 
 	// Guarded by steering.mu. The functions close the duplicates of the listening TCP sockets.
 	sockets map[netip.AddrPort]func()
@@ -89,10 +96,12 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport) (netip.Addr,
 	if addr.Is6() {
 		aliases = want.Aliases6
 	}
-	switch {
+	switch bypassedAt := l.bypassedAt.Load(); {
+	case !l.hasTable.Load(): // any pod or neighbouring host can address the sockets
+		return addr, server.Deny
 	case addr == datapath.Reflector(aliases):
 		return addr, server.Allow
-	case t == resolver.TCP && l.bypassed.Load():
+	case t == resolver.TCP && bypassedAt != nil && time.Since(*bypassedAt) > bypassGrace:
 		return addr, server.Deny // the client reconnects, to kube-dns
 	case t != resolver.TCP || want.Datapath == nil || !aliases.Contains(addr):
 		return addr, server.Allow

@@ -53,7 +53,6 @@ type steering struct {
 	tasks    sync.WaitGroup
 
 	heartbeat iptables.Heartbeat
-	hasTable  atomic.Bool // without the listener table, heartbeats would not be dropped
 
 	mu        sync.Mutex
 	rules     iptables.Manager
@@ -87,11 +86,13 @@ func (s *steering) reconcile(want steeringState) {
 		return
 	}
 	if want.Active {
-		s.listener.bypassed.Store(false)
+		s.listener.bypassedAt.Store(nil)
 	}
 	s.setUp()
 	s.program()
-	s.listener.bypassed.Store(!want.Active)
+	if !want.Active {
+		s.listener.bypassedAt.CompareAndSwap(nil, new(time.Now()))
+	}
 	s.mu.Unlock()
 	s.beat()
 	s.check(false)
@@ -179,7 +180,7 @@ func (s *steering) program() {
 	}
 	rules := want.rules(s.paths, enabled)
 	s.status = s.rules.Sync(rules)
-	s.hasTable.Store(len(s.paths) > 0 && s.status.ListenerErr == nil)
+	s.listener.hasTable.Store(len(s.paths) > 0 && s.status.ListenerErr == nil)
 	for _, p := range s.paths {
 		s.setupErrs[p] = cmp.Or(s.setupErrs[p], s.status.ListenerErr)
 		if p.kind == podTCPPath {
@@ -260,7 +261,7 @@ func (s *steering) runHeartbeat() {
 }
 
 func (s *steering) beat() {
-	if s.hasTable.Load() {
+	if s.listener.hasTable.Load() { // otherwise no rule would drop the heartbeat
 		s.heartbeat.Beat(s.listener.hostBusy())
 	}
 }
