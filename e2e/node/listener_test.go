@@ -6,9 +6,11 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -318,7 +320,12 @@ func TestListenerSwitchedOff(t *testing.T) {
 	d.awaitWarning("no query is intercepted")
 	n.expectServed("switched off", noPath)
 	for _, c := range open {
-		if _, _, err := new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); !errors.Is(err, io.EOF) {
+		var err error
+		await(t, "the connection to end", func() bool {
+			_, _, err = new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c)
+			return err != nil
+		})
+		if !errors.Is(err, io.EOF) {
 			t.Errorf("open connection from %v: got %v, want EOF", c.LocalAddr(), err)
 		}
 	}
@@ -550,4 +557,90 @@ func TestListenerAliasesUnreachable(t *testing.T) {
 			t.Errorf("want the packets dropped between the two chains:\n%s", out)
 		}
 	}
+}
+
+// TestListenerBurst opens more connections than the limits allow before the daemon has accepted
+// the first. All of them are steered, so none may be refused.
+func TestListenerBurst(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	d := n.start("a", append(intercepting(n), "intercept: {mode: cluster-ip, heartbeatTimeout: 5s}")...)
+	defer d.stop()
+	paths := []clientPath{{n.pod.Namespace, "tcp"}, {n.Node.Namespace, "tcp"}}
+	n.served(paths[0], clusterIP4)
+	d.signal(syscall.SIGSTOP)
+	var conns []*dns.Conn
+	for _, p := range paths {
+		for range 200 {
+			conns = append(conns, p.dial(t, clusterIP4))
+		}
+	}
+	d.signal(syscall.SIGCONT)
+	var failed atomic.Int64
+	var queries sync.WaitGroup
+	for _, c := range conns {
+		queries.Go(func() {
+			defer c.Close()
+			client := dns.Client{Timeout: eventually}
+			if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); err != nil {
+				failed.Add(1)
+			}
+		})
+	}
+	queries.Wait()
+	if failed.Load() > 0 {
+		t.Errorf("%d of %d queries failed", failed.Load(), len(conns))
+	}
+}
+
+// expectNoReply checks that a query of the pod is not answered, from any source address.
+func (n *node) expectNoReply(to string) {
+	n.t.Helper()
+	conn, err := n.pod.ListenPacket(n.t.Context(), "udp", "[::]:0")
+	must(n.t, err)
+	defer conn.Close()
+	query, err := new(dns.Msg).SetQuestion(cachedName, dns.TypeA).Pack()
+	must(n.t, err)
+	_, err = conn.WriteTo(query, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(to)))
+	must(n.t, errors.Join(err, conn.SetDeadline(time.Now().Add(500*time.Millisecond))))
+	if _, from, err := conn.ReadFrom(query); err == nil {
+		n.t.Errorf("a query to %s was answered from %v", to, from)
+	}
+}
+
+// TestListenerIsNoEndpoint checks that a tenant cannot skip the access check with a Service whose
+// endpoint is the listener. The API server accepts its IPv6 address in an EndpointSlice.
+func TestListenerIsNoEndpoint(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	defer n.start("a", intercepting(n)...).stop()
+	nft(t, n.Node.Namespace, `table inet tenant { chain services {
+		type nat hook prerouting priority -110
+		ip daddr 10.96.9.9 dnat ip to 169.254.20.53
+		ip6 daddr fd00:10:96::9:9 dnat ip6 to fd53:dd:20::53
+	}; }`)
+	for _, to := range []string{"10.96.9.9:53", "10.96.9.9:9553", "[fd00:10:96::9:9]:53", "[fd00:10:96::9:9]:9553"} {
+		n.expectNoReply(to)
+	}
+}
+
+// TestListenerWithoutTable checks that the listener serves no client while the rules that guard it
+// cannot be installed, here because another process owns a table of that name.
+func TestListenerWithoutTable(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	owner := exec.CommandContext(t.Context(), "nft", "-i")
+	commands, err := owner.StdinPipe()
+	must(t, errors.Join(err, n.Node.Do(owner.Start)))
+	t.Cleanup(func() { _ = owner.Wait() })
+	_, err = io.WriteString(commands, "add table inet dnsguard { flags owner; }\n")
+	must(t, err)
+	await(t, "the table", func() bool { return len(n.leftovers()) > 0 })
+
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	d.awaitWarning("install nftables table dnsguard")
+	n.expectServed("without the table", func(pod, tcp bool, _ netip.AddrPort) bool { return pod && !tcp })
+	n.expectNoReply("169.254.20.53:9553")
+	n.expectNoReply("[fd53:dd:20::53]:9553")
 }
