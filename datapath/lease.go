@@ -34,8 +34,8 @@ func (o Origin) endpoints(clientPort uint16) (client, server endpoint) {
 	return endpoint{o.ClientMAC, o.Client, clientPort}, endpoint{o.NodeMAC, o.Server, dnsPort}
 }
 
-// SetLease lets the kernel serve a client for ttl. After that its packets are delivered with
-// Leased unset. The entry takes up one of 16,384 until DeleteLease or the removal of the veth;
+// SetLease lets the kernel serve a client for ttl. After that its packets all go to the
+// Handler. The entry takes up one of 16,384 until DeleteLease or the removal of the veth;
 // SetLease fails if none is free.
 func (d *Datapath) SetLease(k Key, ttl time.Duration) error {
 	return errors.Join(d.assignAlias(k), d.putLease(k, &programLease{Expires: d.now() + nanos(ttl)}))

@@ -10,7 +10,6 @@ import (
 type Packet struct {
 	Origin
 	Port    uint16 // the client's source port
-	Leased  bool   // the client had a lease
 	SYN     bool
 	Message []byte // the UDP payload, at least a DNS header long; nil for a SYN
 
@@ -43,7 +42,6 @@ func (r record) packet(now uint64) *Packet {
 	p := &Packet{
 		Origin:   Origin{Key{r.ifindex, src.addr, dst.addr}, src.mac, dst.mac},
 		Port:     src.port,
-		Leased:   r.flags&programFlagRECORD_LEASED != 0,
 		SYN:      r.flags&programFlagRECORD_SYN != 0,
 		frame:    r.frame,
 		received: now,
@@ -88,37 +86,29 @@ func (d *Datapath) Reply(p *Packet, msg []byte) bool {
 	return true
 }
 
-// Reinject sends p along the kube-proxy path as if the pod had just sent it. It returns false if
-// p had already ended.
-func (d *Datapath) Reinject(p *Packet, why Reason) bool {
+// Reinject sends p along the kube-proxy path as if the pod had just sent it. Like Replay and
+// Discard, it does nothing if p has already ended.
+func (d *Datapath) Reinject(p *Packet, why Reason) {
 	defer d.inFlight.remove(p)
-	if p.ended.Swap(true) {
-		return false
+	if !p.ended.Swap(true) {
+		d.reinject(p, why)
 	}
-	d.reinject(p, why)
-	return true
 }
 
-// Replay passes a SYN through the programs again, after its client has been given a lease. It
-// returns false if p had already ended.
-func (d *Datapath) Replay(p *Packet) bool {
+// Replay passes a SYN through the programs again, after its client has been given a lease.
+func (d *Datapath) Replay(p *Packet) {
 	defer d.inFlight.remove(p)
-	if p.ended.Swap(true) {
-		return false
+	if !p.ended.Swap(true) {
+		d.inject(d.replaySocket, p)
 	}
-	d.inject(d.replaySocket, p)
-	return true
 }
 
-// Discard ends a packet that must not be answered, such as a response sent to port 53. It returns
-// false if p had already ended.
-func (d *Datapath) Discard(p *Packet) bool {
+// Discard ends a packet that must not be answered, such as a response sent to port 53.
+func (d *Datapath) Discard(p *Packet) {
 	defer d.inFlight.remove(p)
-	if p.ended.Swap(true) {
-		return false
+	if !p.ended.Swap(true) {
+		d.outcomes[programOutcomeDROPPED_DISCARDED].Add(1)
 	}
-	d.outcomes[programOutcomeDROPPED_DISCARDED].Add(1)
-	return true
 }
 
 func (d *Datapath) reinject(p *Packet, why Reason) {

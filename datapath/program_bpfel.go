@@ -88,9 +88,8 @@ type programEvent struct {
 type programFlag uint32
 
 const (
-	programFlagRECORD_LEASED      programFlag = 1
-	programFlagRECORD_SYN         programFlag = 2
-	programFlagRECORD_PROBE_REPLY programFlag = 4
+	programFlagRECORD_SYN         programFlag = 1
+	programFlagRECORD_PROBE_REPLY programFlag = 2
 )
 
 type programLease struct {

@@ -70,8 +70,7 @@ const (
 	passed   verdict = "passed"
 	dropped  verdict = "dropped"
 	answered verdict = "answered"
-	missed   verdict = "delivered with a lease"
-	held     verdict = "delivered without a lease"
+	missed   verdict = "delivered as a query"
 	consumed verdict = "delivered as a probe reply"
 )
 
@@ -91,7 +90,7 @@ func (r runner) run(program *ebpf.Program, f frame) (verdict, frame) {
 	case action == tcActShot && !delivered:
 		return dropped, nil
 	case action == tcActShot && bytes.Equal(f, rec.frame):
-		return map[programFlag]verdict{0: held, programFlagRECORD_LEASED: missed, programFlagRECORD_PROBE_REPLY: consumed}[rec.flags], nil
+		return map[programFlag]verdict{0: missed, programFlagRECORD_PROBE_REPLY: consumed}[rec.flags], nil
 	}
 	r.t.Fatalf("frame %x: action %d, result %x, record %x", f, action, opts.DataOut, rec)
 	return "", nil
@@ -133,7 +132,7 @@ func TestAdmission(t *testing.T) {
 		if used := r.LastUsed(k); time.Since(used).Abs() > timeout {
 			t.Errorf("LastUsed = %v after a query", used)
 		}
-		r.expect("another client", Key{loopback, f.host(3), f.service}.query(query.payload()), held)
+		r.expect("another client", offloaded(Key{loopback, f.host(3), f.service}.query(query.payload())), missed)
 		r.expect("another server", Key{loopback, k.Client, f.service.Next()}.query(query.payload()), passed)
 		r.expectBypass("IP fragment", k.query(make([]byte, 2000)).fragments(1)[0], ReasonUnsupported)
 		r.expectBypass("oversized query", k.query(make([]byte, 600)), ReasonUnsupported)
@@ -148,15 +147,15 @@ func TestAdmission(t *testing.T) {
 		r.control.Heartbeat = r.now()
 
 		must(t, r.DeleteLease(k), r.SetLease(Key{loopback + 1, k.Client, k.Server}, time.Hour))
-		r.expect("lease on another veth", query, held)
+		r.expect("lease on another veth", query, missed)
 		r.run(r.objects.DnsguardEgress, k.response(pack(t, addresses(t, 1))))
-		r.expect("after a response from kube-dns", query, held)
+		r.expect("after a response from kube-dns", query, missed)
 		must(t, r.SetLease(k, 0))
-		r.expect("expired lease", query, held)
+		r.expect("expired lease", query, missed)
 		must(t, r.SetBypass(k, time.Hour))
 		r.expectBypass("denied", query, ReasonDenied)
 		must(t, r.SetBypass(k, 0))
-		r.expect("expired denial", query, held)
+		r.expect("expired denial", query, missed)
 	}
 	mapped := Key{loopback, ipv6.host(2), netip.AddrFrom16(ipv4.service.As16())}
 	r.expect("IPv4-mapped server", mapped.query(pack(t, newQuery())), passed)

@@ -72,15 +72,9 @@ func (d *Datapath) Steer(device Device, l Listener) error {
 	value := programListener{
 		Address: kernelAddr(l.Addr.Addr()), Port: l.Addr.Port(), AliasRange: kernelAddr(l.Aliases.Addr()),
 		Ifindex: kernelIndex(device.Index), Mac: programMac{Bytes: device.MAC},
+		Accepting: kernelBool(l.Accepting && attachErr == nil),
 	}
-	if l.Accepting && attachErr == nil {
-		value.Accepting = 1
-	}
-	var family uint32
-	if l.Addr.Addr().Is6() {
-		family = 1
-	}
-	if err := d.objects.Listeners.Put(family, value); err != nil {
+	if err := d.objects.Listeners.Put(kernelBool(l.Addr.Addr().Is6()), value); err != nil {
 		return fmt.Errorf("steer TCP to %v: %w", l.Addr, err)
 	}
 	return attachErr

@@ -67,7 +67,7 @@ static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p,
 			return send_hit(skb, p, c, client, hit, now);
 	}
 	if (outcome == LEASED || outcome == UNKNOWN)
-		outcome = deliver(skb, c, p, outcome == LEASED, now);
+		outcome = deliver(skb, c, p, now);
 	count(outcome);
 	return outcome == DELIVERED ? DROP : bypass(client);
 }

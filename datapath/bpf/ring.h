@@ -6,7 +6,7 @@
 #define FRAME_MAX 512 /* fits a query with the longest name, a cookie and a client subnet */
 #define RING_SIZE (1 << 20)
 
-enum flag { RECORD_LEASED = 1, RECORD_SYN = 2, RECORD_PROBE_REPLY = 4 };
+enum flag { RECORD_SYN = 1, RECORD_PROBE_REPLY = 2 };
 EXPORT(enum, flag);
 
 struct record { __u32 ifindex, length, flags; __u8 frame[FRAME_MAX]; };
@@ -37,7 +37,7 @@ static __always_inline enum outcome submit(struct __sk_buff *skb, struct control
 
 /* deliver passes a UDP query or a TCP SYN to the daemon. On DELIVERED the caller must drop the
  * packet; any other result is the reason to bypass it. */
-static __always_inline enum outcome deliver(struct __sk_buff *skb, struct control *c, struct packet *p, int leased, __u64 now)
+static __always_inline enum outcome deliver(struct __sk_buff *skb, struct control *c, struct packet *p, __u64 now)
 {
 	if (skb->len > FRAME_MAX || p->irregular)
 		return BYPASS_UNSUPPORTED;
@@ -48,5 +48,5 @@ static __always_inline enum outcome deliver(struct __sk_buff *skb, struct contro
 	/* The rest is reserved for probe replies, so that a flood cannot end other pods' leases. */
 	if (unread > RING_SIZE / 8 * 7)
 		return BYPASS_RING_FULL;
-	return submit(skb, c, (leased ? RECORD_LEASED : 0) | (p->protocol == IPPROTO_TCP ? RECORD_SYN : 0), now);
+	return submit(skb, c, p->protocol == IPPROTO_TCP ? RECORD_SYN : 0, now);
 }

@@ -156,7 +156,7 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 	__u64 now = bpf_ktime_get_ns();
 	enum outcome outcome = admit(c, client, now);
 	if (outcome == UNKNOWN && !p->replayed)
-		return deliver(skb, c, p, 0, now) == DELIVERED ? DROP : NEXT;
+		return deliver(skb, c, p, now) == DELIVERED ? DROP : NEXT;
 	struct mac macs[2] = {};
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
 	if (outcome != LEASED || !alias || !back || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))

@@ -288,10 +288,10 @@ func (f *fake) Check() (err error)               { f.locked(func() { err = f.che
 func (f *fake) Links() (l []datapath.Link)       { f.locked(func() { l = f.links }); return l }
 func (f *fake) Owns(k datapath.Key) bool         { return k != f.spoofed }
 
-func (f *fake) Reply(p *datapath.Packet, msg []byte) bool           { return f.end(p, fate(msg)) }
-func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) bool { return f.end(p, reinjected) }
-func (f *fake) Replay(p *datapath.Packet) bool                      { return f.end(p, replayed) }
-func (f *fake) Discard(p *datapath.Packet) bool                     { return f.end(p, discarded) }
+func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }
+func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) { f.end(p, reinjected) }
+func (f *fake) Replay(p *datapath.Packet)                      { f.end(p, replayed) }
+func (f *fake) Discard(p *datapath.Packet)                     { f.end(p, discarded) }
 
 func (f *fake) Probe(o datapath.Origin, query []byte) error {
 	if rcode, delay := f.transmit(o.Client); delay > 0 {

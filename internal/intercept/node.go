@@ -47,9 +47,9 @@ type packetPath interface {
 	Links() []datapath.Link
 
 	Reply(p *datapath.Packet, msg []byte) bool
-	Reinject(p *datapath.Packet, reason datapath.Reason) bool
-	Replay(p *datapath.Packet) bool
-	Discard(p *datapath.Packet) bool
+	Reinject(p *datapath.Packet, reason datapath.Reason)
+	Replay(p *datapath.Packet)
+	Discard(p *datapath.Packet)
 
 	Probe(origin datapath.Origin, query []byte) error
 	SetLease(key datapath.Key, ttl time.Duration) error
