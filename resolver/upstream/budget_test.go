@@ -100,18 +100,35 @@ func TestSlowResolverLoad(t *testing.T) {
 }
 
 func TestOverloadWithManyClients(t *testing.T) {
-	for _, zone := range []string{inCluster, external} {
-		bubble(t, zone, func(t *testing.T) {
-			n := newService(t, healthy).warm()
-			n.set(delayed(900*ms, healthy))
-			failed, _ := n.load(zone, 1000, 50*ms, rand.Perm(100)...)
-			queries, probes := n.drain()
-			t.Logf("%d failed, %d sent, %d probes", failed, len(queries), probes)
-			if failed > 0 || len(queries) > 1100 {
-				t.Error("want no failure and at most 1,100 transmissions for 1,000 queries")
-			}
-		})
+	for _, tt := range []struct {
+		latency   time.Duration
+		maxFailed int // the Service is unusable until its first late response
+	}{{900 * ms, 0}, {2500 * ms, 100}} {
+		for _, zone := range []string{inCluster, external} {
+			bubble(t, fmt.Sprint(zone, " ", tt.latency), func(t *testing.T) {
+				n := newService(t, healthy).warm()
+				n.set(delayed(tt.latency, healthy))
+				failed, _ := n.load(zone, 1000, 50*ms, rand.Perm(100)...)
+				queries, probes := n.drain()
+				t.Logf("%d failed, %d sent, %d probes", failed, len(queries), probes)
+				if failed > tt.maxFailed || len(queries) > 1100 {
+					t.Errorf("want at most %d failures and 1,100 transmissions for 1,000 queries", tt.maxFailed)
+				}
+			})
+		}
 	}
+}
+
+// While CoreDNS's forwarder is dead, retransmissions do not repeat the flow probe.
+func TestOneFlowProbePerQuery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newService(t, healthy).warm()
+		n.set(script(drop))
+		n.load(external, 200, 50*ms, rand.Perm(100)...)
+		if _, probes := n.drain(); probes > 250 {
+			t.Errorf("%d probes for 200 queries", probes)
+		}
+	})
 }
 
 func TestBudgetIsPerClient(t *testing.T) {

@@ -99,6 +99,7 @@ func TestExchangeWithService(t *testing.T) {
 		{"retry is unanswered", query(external), script(servfail, drop), "SERVFAIL 2.8s udp0 udp0 udp0"},
 		{"NXDOMAIN after SERVFAIL", query(external), script(servfail, nxdomain), "NXDOMAIN 2ms udp0 udp0"},
 		{"REFUSED", query(external), script(refused), "REFUSED 2ms udp0 udp0"},
+		{"retransmission is refused", query(external), script(delayed(1500*ms, healthy), refused), "NOERROR 1.501s udp0 udp0"},
 		{"delegation", query(external), script(modified(asReferral)), "NOERROR 1ms udp0"},
 		{"truncated", query(external), script(truncate, healthy), "NOERROR 2ms udp0 tcp0"},
 	} {
