@@ -15,6 +15,7 @@
 //   - A query ends in exactly one way: one reply, or one request to reinject it.
 //   - A failure affects only the name and type that failed.
 //   - Flights and waiters are bounded, and charged to the client that caused them.
+//   - A throttled client shares its flights and failures only with other throttled clients.
 //   - An answer that depends on the client (search-list expansion, client subnet) enters neither
 //     the cache nor the kernel.
 //   - After Invalidate returns, no affected answer that was requested earlier is cached.

@@ -21,6 +21,7 @@ import (
 type fakeForwarder struct {
 	answer func(ctx context.Context, m *dns.Msg) error // fills in the response
 	down   atomic.Bool
+	limit  int // if not 0, a client with this many queries in flight is throttled
 
 	mu      sync.Mutex
 	queries map[string]int // by "name type"
@@ -28,6 +29,8 @@ type fakeForwarder struct {
 }
 
 func (f *fakeForwarder) Down([]byte) bool { return f.down.Load() }
+
+func (f *fakeForwarder) Throttled(_ netip.Addr, n int) bool { return f.limit > 0 && n >= f.limit }
 
 func (*fakeForwarder) ViaService(name []byte) bool {
 	return !dnswire.IsSubdomain(name, []byte("\x04stub\x07example\x00"))

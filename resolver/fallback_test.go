@@ -147,6 +147,54 @@ func TestQueryEndsInOneWay(t *testing.T) {
 	}
 }
 
+// A throttled client queries a name first. Its upstream query hangs or fails because of its limits.
+func TestThrottledClientIsIsolated(t *testing.T) {
+	type answer = func(context.Context, *dns.Msg) error
+	servfail := func(_ context.Context, m *dns.Msg) error { m.Rcode = dns.RcodeServerFailure; return nil }
+	for name, tt := range map[string]struct {
+		first, second answer
+		want          string
+	}{
+		"delayed":          {hang, addressOf(t, 60), "NOERROR"},
+		"failed":           {servfail, addressOf(t, 60), "NOERROR"},
+		"fails for anyone": {servfail, servfail, "SERVFAIL"},
+	} {
+		for _, qname := range []string{"new.example.", "expired.example."} {
+			t.Run(name+"/"+qname, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					f := &fakeForwarder{answer: addressOf(t, 60), limit: 1}
+					r := newTestResolver(t, f)
+					throttled, other := newClient(t, r, "10.0.0.1", UDP), newClient(t, r, "10.0.0.2", UDP)
+					other.lookup("expired.example.")
+					time.Sleep(time.Minute)
+					queryTwice := func(c *client, name string, a answer) {
+						synctest.Wait()
+						f.answer = a
+						before := f.total()
+						for range 2 {
+							c.query(newQuery(name, dns.TypeA))
+							synctest.Wait()
+						}
+						if n := f.total() - before; n != 1 {
+							t.Fatalf("%v caused %d upstream queries for %s, want 1", c.Client, n, name)
+						}
+					}
+					queryTwice(throttled, "slow.example.", hang)
+					queryTwice(throttled, qname, tt.first)
+					queryTwice(other, qname, tt.second)
+					want := tt.want
+					if want == "SERVFAIL" && qname == "expired.example." {
+						want = "stale NOERROR"
+					}
+					if got := other.result(); got != want {
+						t.Errorf("got %s, want %s", got, want)
+					}
+				})
+			})
+		}
+	}
+}
+
 func TestOutageIsNotCached(t *testing.T) {
 	f := &fakeForwarder{answer: func(context.Context, *dns.Msg) error { return &upstream.Error{Reason: upstream.Timeout} }}
 	f.down.Store(true)

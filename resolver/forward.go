@@ -139,6 +139,7 @@ func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
 	r.storeMu.RLock()
 	defer r.storeMu.RUnlock()
 	if f.query.Subnet == nil && !f.invalidated(string(f.query.Name)) && !f.settings.Forwarder.Down(f.query.Name) {
+		failure.Throttled = f.throttled
 		r.cache.PutFailure(f.key, failure, r.cache.Now())
 	}
 	return outcome{source: SourceUpstream, failure: failure}

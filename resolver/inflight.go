@@ -12,11 +12,12 @@ import (
 
 // flight is one upstream query and the client queries that wait for it.
 type flight struct {
-	key      []byte
-	query    upstream.Query // its Client is charged until the flight ends
-	settings *Settings
-	prefetch bool          // refreshes an entry that is still fresh
-	since    *invalidation // the latest invalidation when the flight started
+	key       []byte
+	query     upstream.Query // its Client is charged until the flight ends
+	settings  *Settings
+	prefetch  bool          // refreshes an entry that is still fresh
+	since     *invalidation // the latest invalidation when the flight started
+	throttled bool          // its Client was throttled when it started
 
 	// Guarded by flightTable.mu.
 	waiters []*query
@@ -79,6 +80,16 @@ func (t *flightTable) admitLocked(l Limits, client netip.Addr, start bool) (Shed
 		return ShedClient, false
 	}
 	return 0, true
+}
+
+func (t *flightTable) throttledLocked(s *Settings, client netip.Addr) bool {
+	return s.Forwarder.Throttled(client, t.charged[client])
+}
+
+func (t *flightTable) throttled(s *Settings, client netip.Addr) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.throttledLocked(s, client)
 }
 
 func (t *flightTable) releaseLocked(client netip.Addr) {
@@ -177,6 +188,7 @@ func (t *flightTable) close() {
 func (r *Resolver) startFlightLocked(f *flight) {
 	t := &r.flights
 	t.all[f] = struct{}{}
+	f.throttled = t.throttledLocked(f.settings, f.query.Client)
 	t.charged[f.query.Client]++
 	f.since = t.latest
 	if f.query.Subnet == nil {
@@ -201,6 +213,9 @@ func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (d
 	var f *flight
 	if q.target.Subnet == nil {
 		f = t.byKey[string(q.key)]
+	}
+	if f != nil && f.throttled && !t.throttledLocked(s, q.Client) {
+		f = nil // otherwise a pod could impose its limits on others by querying their names first
 	}
 	if f != nil && f.overdue {
 		if e, ok := r.cache.Stale(q.key, now); ok {

@@ -154,13 +154,13 @@ func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found b
 	switch kind {
 	case cache.Miss:
 		return false
-	case cache.Failed:
-		*o = outcome{source: SourceUpstream}
-		o.failure, found = r.cache.Failure(q.key, now)
-		return found
-	case cache.Stale:
+	case cache.Failed, cache.Stale:
+		failure, active := r.cache.Failure(q.key, now)
 		*o = outcome{entry: e, source: SourceStale}
-		return true
+		if kind == cache.Failed {
+			*o = outcome{source: SourceUpstream, failure: failure}
+		}
+		return active && (!failure.Throttled || r.flights.throttled(r.settings.Load(), q.Client))
 	}
 	*o = outcome{entry: e, source: SourceCache}
 	if !q.CacheOnly && e.PrefetchDue(now) {

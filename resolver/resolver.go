@@ -23,6 +23,9 @@ type Forwarder interface {
 	Down(name []byte) bool
 	// ViaService reports whether name is forwarded to the cluster's DNS Service.
 	ViaService(name []byte) bool
+	// Throttled reports whether per-client limits may delay or fail the next query of a client that
+	// has inFlight queries outstanding. It must not block.
+	Throttled(client netip.Addr, inFlight int) bool
 }
 
 // Limits bound the work in progress.

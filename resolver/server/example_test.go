@@ -25,8 +25,9 @@ func (static) Exchange(_ context.Context, q upstream.Query) (a upstream.Response
 	return upstream.Response{Msg: m}, nil
 }
 
-func (static) Down([]byte) bool       { return false }
-func (static) ViaService([]byte) bool { return false }
+func (static) Down([]byte) bool               { return false }
+func (static) ViaService([]byte) bool         { return false }
+func (static) Throttled(netip.Addr, int) bool { return false }
 
 func Example() {
 	c, err := cache.New(8 << 20)

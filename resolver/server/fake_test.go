@@ -19,8 +19,9 @@ type fakeForwarder struct {
 	answer func(ctx context.Context, m *dns.Msg) error // fills in the response
 }
 
-func (*fakeForwarder) Down([]byte) bool       { return false }
-func (*fakeForwarder) ViaService([]byte) bool { return false }
+func (*fakeForwarder) Down([]byte) bool               { return false }
+func (*fakeForwarder) ViaService([]byte) bool         { return false }
+func (*fakeForwarder) Throttled(netip.Addr, int) bool { return false }
 
 func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error) {
 	m := new(dns.Msg).SetQuestion(dnswire.NameString(q.Name), q.Type)

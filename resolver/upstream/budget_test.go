@@ -142,6 +142,10 @@ func TestBudgetIsPerClient(t *testing.T) {
 			if denied := n.Stats().Denied[Retry]; failed > 0 || denied == 0 {
 				t.Errorf("the victim lost %d of 300 queries, want 0; %d retries were denied, want some", failed, denied)
 			}
+			attacker, victim := addr(1).Addr(), addr(2).Addr()
+			if !n.Throttled(attacker, 0) || n.Throttled(victim, maxTCPQueries-1) || !n.Throttled(victim, maxTCPQueries) {
+				t.Error("want only clients without tokens or TCP slots to be throttled")
+			}
 		})
 	}
 }
