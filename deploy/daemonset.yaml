@@ -109,7 +109,7 @@ spec:
       hostNetwork: true           # for pods' veths and the node's conntrack table
       dnsPolicy: Default          # use the node's resolv.conf
       enableServiceLinks: true    # KUBE_DNS_SERVICE_HOST: start without the API server
-      terminationGracePeriodSeconds: 15 # a drain takes up to 6 s, or 8 s if something hangs
+      terminationGracePeriodSeconds: 30 # draining takes up to 8 s, and detaching from 250 veths 7 s
       containers:
         - name: dnsguard
           image: localhost/dnsguard:dev # see docs/guide/install.md

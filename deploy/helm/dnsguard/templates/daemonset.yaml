@@ -42,7 +42,7 @@ spec:
       hostNetwork: true
       dnsPolicy: Default
       enableServiceLinks: true
-      terminationGracePeriodSeconds: 15
+      terminationGracePeriodSeconds: 30
       containers:
         - name: dnsguard
           image: {{ include "dnsguard.image" . | quote }}
