@@ -71,6 +71,7 @@ func TestFreshness(t *testing.T) {
 		{"Service created", "new", "NXDOMAIN", "10.96.8.2"},
 		{"ExternalName changes", "ext", "192.0.2.2", "192.0.2.3"},
 		{"CNAME to a recreated Service", "to-cart", "10.96.7.5", "10.96.8.3"},
+		{"CNAME to a new Service", "to-new", "NOERROR", "10.96.8.2"},
 		{"CNAME to a headless Service", "to-db", "10.244.9.1", "10.244.9.2"},
 	}
 	forEachFamily(t, func(t *testing.T, f family) {
@@ -81,6 +82,7 @@ func TestFreshness(t *testing.T) {
 			c.services["default/old"] = spec{ClusterIPs: []string{"10.96.8.1"}}
 			c.services["default/ext"] = spec{ExternalName: "api.example.com"}
 			c.services["default/to-cart"] = spec{ExternalName: serviceName("cart")}
+			c.services["default/to-new"] = spec{ExternalName: serviceName("new")}
 			c.services["default/to-db"] = spec{ExternalName: serviceName("db")}
 		})
 		for _, c := range cases {

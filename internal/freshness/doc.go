@@ -4,8 +4,8 @@
 //	cache.Put ─────► Tracker.Limit
 //
 // A name is cached for its full TTL only if the watch would report a change to it. That holds for
-// the name of a ClusterIP or ExternalName Service, and for names under a Service that does not
-// exist, such as most search-list steps. All other names under a Service are cached for 2 s.
+// the name of a ClusterIP Service, the records of an ExternalName Service, and names under a Service
+// that does not exist, such as most search-list steps. All others under a Service are cached for 2 s.
 // docs/design/0004-freshness.md has the rationale.
 //
 // Names follow the Kubernetes DNS specification: [prefix.]service.namespace.svc.<cluster domain>.

@@ -70,6 +70,11 @@ func (t *Tracker) Limit(name []byte, p cache.TTLPolicy) cache.TTLPolicy {
 	if fromEndpoints || settling || !current {
 		p.Positive, p.Negative = min(p.Positive, ShortTTL), min(p.Negative, ShortTTL)
 	}
+	if typ == kube.ServiceExternalName {
+		// CoreDNS omits the CNAME if a target in the cluster has no addresses, so the entry would
+		// not depend on that target.
+		p.Negative = min(p.Negative, ShortTTL)
+	}
 	if typ == kube.ServiceHeadless || typ == kube.ServiceUnknown {
 		p.Stale = min(p.Stale, headlessStale)
 	}

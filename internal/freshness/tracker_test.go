@@ -56,7 +56,7 @@ func TestLimit(t *testing.T) {
 		want  cache.TTLPolicy
 	}{
 		{current, "cart.shop.svc", full},
-		{current, "ext.shop.svc", full},
+		{current, "ext.shop.svc", cache.TTLPolicy{Positive: full.Positive, Negative: short.Negative, Stale: full.Stale}},
 		{current, "missing.shop.svc", full},
 		{current, "db.other.svc", full},
 		{current, "api.example.com.shop.svc", full},
