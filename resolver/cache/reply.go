@@ -1,20 +1,22 @@
 package cache
 
 import (
+	"encoding/binary"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// staleTTL is the TTL in stale replies, in seconds (RFC 8767 section 4).
+// staleTTL limits the TTLs in stale replies, in seconds (RFC 8767 section 4). Shorter ones are kept,
+// so that clients do not cache a stale record for longer than a fresh one.
 const staleTTL = 30
 
 // ReplyOptions are the inputs of a reply other than the entry and the query.
 type ReplyOptions struct {
 	Now   time.Duration
 	Limit int // maximum length in bytes, including OPT; 0 means 65,535
-	// Stale marks the reply as stale (RFC 8767): TTLs of 30 s, and EDE 3 for clients with
-	// EDNS.
+	// Stale marks the reply as stale (RFC 8767): TTLs of at most 30 s, and EDE 3 for clients
+	// with EDNS.
 	Stale bool
 	// Keepalive, if not 0, is the idle timeout sent to TCP clients that request it (RFC
 	// 7828).
@@ -92,7 +94,8 @@ func (o *ReplyOptions) opt(q *dnswire.Query) dnswire.OPT {
 func (e Entry) age(msg []byte, n int, o *ReplyOptions) {
 	if o.Stale {
 		for i := range n {
-			dnswire.SetTTL(msg, e.ttlOff(i), staleTTL)
+			off := e.ttlOff(i)
+			dnswire.SetTTL(msg, off, min(max(binary.BigEndian.Uint32(msg[off:]), 1), staleTTL))
 		}
 		return
 	}
