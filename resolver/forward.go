@@ -52,7 +52,7 @@ func (r *Resolver) forward(f *flight) outcome {
 		return declined(ReasonShutdown, textShutdown)
 	case err != nil:
 		return r.exchangeFailed(f, err)
-	case isFailure(uint16(resp.Msg.Rcode)): //nolint:gosec // 12 bits
+	case resp.Msg.Rcode != dns.RcodeSuccess && resp.Msg.Rcode != dns.RcodeNameError:
 		return r.storeFailure(f, rcodeFailure(resp, s.Forwarder.ViaService(f.query.Name)))
 	}
 	subnet := subnetOption(f.query.Subnet, resp.Msg)

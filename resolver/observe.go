@@ -3,8 +3,6 @@ package resolver
 import (
 	"net/netip"
 	"time"
-
-	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
 // Event describes a response that was sent to a client.
@@ -19,16 +17,6 @@ type Event struct {
 	Source  Source
 	Latency time.Duration // time spent waiting for the upstream; 0 for an immediate reply
 	Error   string        // the cause of a failure, if known
-}
-
-// NameText returns Name in presentation form.
-func (e *Event) NameText() string { return dnswire.NameString(e.Name) }
-
-// Failed reports whether the rcode is neither NOERROR nor NXDOMAIN.
-func (e *Event) Failed() bool { return isFailure(e.Rcode) }
-
-func isFailure(rcode uint16) bool {
-	return rcode != dnswire.RcodeNoError && rcode != dnswire.RcodeNXDomain
 }
 
 // Observe sets the function that is called for every response, except those of the kernel cache.

@@ -10,6 +10,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
 func TestObserve(t *testing.T) {
@@ -23,7 +25,7 @@ func TestObserve(t *testing.T) {
 		r := newTestResolver(t, f)
 		var got []string
 		r.Observe(func(e Event) {
-			got = append(got, fmt.Sprintf("%v %s %s %v %v %s", e.Client, e.NameText(), dns.RcodeToString[int(e.Rcode)], e.Source, e.Latency, e.Error))
+			got = append(got, fmt.Sprintf("%v %s %s %v %v %s", e.Client, dnswire.NameString(e.Name), dns.RcodeToString[int(e.Rcode)], e.Source, e.Latency, e.Error))
 		})
 		c := newClient(t, r, "10.0.0.1", UDP)
 		for _, name := range []string{"Good.example.", "good.example.", "bad.example.", "bad.example.", "x.Cluster.local.", "x.example."} {
