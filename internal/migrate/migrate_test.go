@@ -44,7 +44,10 @@ spec:
   template:
     spec:
       containers: [{args: [%s]}]
-      volumes: [{configMap: {name: node-local-dns}}]
+      volumes:
+        - configMap: {name: node-local-dns}
+        - configMap: {name: kube-dns, optional: true}
+        - projected: {sources: [configMap: {name: zones, optional: true}]}
 ---
 `
 
@@ -101,6 +104,11 @@ const stub = "corp.example:53 {\nbind 169.254.20.10\ncache 60\nforward . 10.1.2.
 
 func TestProblems(t *testing.T) {
 	const cilium = "{kind: ConfigMap, metadata: {name: cilium-config}, data: {kube-proxy-replacement: %q}}"
+	const hosts = "corp.example {\nhosts /etc/coredns/hosts\n}"
+	const dnsPod = `{kind: Pod, metadata: {namespace: kube-system, labels: {k8s-app: kube-dns}}, status: {podIP: 10.244.0.2},
+  spec: {volumes: [configMap: {name: coredns}], dnsConfig: {nameservers: [%s]}}}
+---
+`
 	for name, tt := range map[string]struct {
 		cluster
 		want string
@@ -116,24 +124,55 @@ func TestProblems(t *testing.T) {
 		"stub zone via kube-dns":    {cluster{nodeLocal: "corp.example {\nforward . 10.96.0.11\n}", coreDNS: stub}, ""},
 		"reverse zone as a CIDR":    {cluster{nodeLocal: "10.0.0.0/8 {\nforward . 10.1.2.3\n}"}, "10.in-addr.arpa:53 {"},
 		"stubDomains": {
-			cluster{more: `{kind: ConfigMap, metadata: {name: kube-dns}, data: {stubDomains: '{"acme.local": ["10.0.0.5"]}'}}`},
+			cluster{more: `{kind: ConfigMap, metadata: {name: kube-dns, namespace: kube-system}, data: {stubDomains: '{"acme.local": ["10.0.0.5"]}'}}`},
 			"kube-dns/stubDomains: only NodeLocal has the zone acme.local",
 		},
 		"upstreamNameservers": {
-			cluster{more: `{kind: ConfigMap, metadata: {name: kube-dns}, data: {upstreamNameservers: '["192.0.2.1"]'}}`},
+			cluster{more: `{kind: ConfigMap, metadata: {name: kube-dns, namespace: kube-system}, data: {upstreamNameservers: '["192.0.2.1"]'}}`},
 			`NodeLocal forwards "." to 192.0.2.1`,
 		},
-		"plugin only in NodeLocal": {cluster{nodeLocal: "old {\nrewrite name a.old b.new\nforward . 10.96.0.10\n}"}, "dnsguard has no rewrite plugin"},
-		"plugin only in CoreDNS":   {cluster{replace: []string{"loadbalance", "hosts"}}, "CoreDNS's hosts plugin will apply"},
-		"client-dependent CoreDNS": {cluster{coreDNS: "x.cluster.local {\nwhoami\n}"}, "plugin whoami is not known"},
-		"TLS listener":             {cluster{nodeLocal: "tls://.:853 {\n}"}, "only plain DNS"},
-		"placeholder address":      {cluster{args: "-localip=__PILLAR__LOCAL__DNS__"}, "Set listen"},
-		"two IPv4 addresses":       {cluster{args: `"-localip=169.254.20.10,169.254.20.11"`}, "one address per IP family"},
-		"Calico policy":            {cluster{more: "{apiVersion: crd.projectcalico.org/v1, kind: NetworkPolicyList, items: [{}, {}]}"}, "NetworkPolicy.crd.projectcalico.org were not analyzed"},
-		"no Calico policies":       {cluster{more: "{apiVersion: crd.projectcalico.org/v1, kind: NetworkPolicyList, items: []}"}, ""},
-		"kube-proxy replacement":   {cluster{more: fmt.Sprintf(cilium, "true")}, "169.254.20.10 would have no path to kube-dns"},
-		"Cilium with kube-proxy":   {cluster{more: fmt.Sprintf(cilium, "false")}, ""},
-		"Cilium in unknown mode":   {cluster{more: "{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: cilium}}"}, "does not show whether"},
+		"stubDomains not mounted": {cluster{
+			replace: []string{"kube-dns, optional", "other, optional"},
+			more:    `{kind: ConfigMap, metadata: {name: kube-dns, namespace: kube-system}, data: {stubDomains: '{"acme.local": ["10.0.0.5"]}'}}`,
+		}, ""},
+		"import from another ConfigMap": {cluster{
+			nodeLocal: "import /etc/zones/*.server",
+			more:      fmt.Sprintf("{kind: ConfigMap, metadata: {name: zones, namespace: kube-system}, data: {corp.server: %q}}", stub),
+		}, "only NodeLocal has the zone corp.example"},
+		"different hosts files": {cluster{
+			nodeLocal: hosts, coreDNS: hosts,
+			more: "{kind: ConfigMap, metadata: {name: zones, namespace: kube-system}, data: {hosts: 10.0.0.1 db.corp.example}}",
+		}, "/etc/coredns/hosts differs"},
+		"servers in another order": {cluster{
+			nodeLocal: "corp.example {\nforward . 10.1.2.3 192.0.2.1 {\npolicy sequential\n}\n}",
+			coreDNS:   "corp.example {\nforward . 10.1.2.3 192.0.2.1\n}",
+		}, "to 10.1.2.3, then 192.0.2.1, but"},
+		"different resolv.conf": {cluster{more: fmt.Sprintf(dnsPod, "192.0.2.1")}, "dnsConfig.nameservers"},
+		"backup of CoreDNS's ConfigMap": {
+			cluster{more: fmt.Sprintf(dnsPod, "") + `{kind: ConfigMap, metadata: {name: old, namespace: kube-system}, data: {Corefile: ". {\nkubernetes\n}"}}`}, "",
+		},
+		"a tenant's DNS in a dump of all namespaces": {cluster{more: `kind: List
+items:
+  - {kind: Service, metadata: {name: kube-dns, namespace: tenant}, spec: {clusterIP: 10.96.7.7}}
+  - {kind: ConfigMap, metadata: {name: coredns, namespace: tenant}, data: {Corefile: ". {\nkubernetes\n}"}}
+  - {kind: ConfigMap, metadata: {name: kube-dns, namespace: tenant}, data: {upstreamNameservers: '["192.0.2.1"]'}}`}, ""},
+		"upstream Service with other pods": {cluster{
+			args: "-localip, 169.254.20.10, -upstreamsvc, own-dns",
+			more: "{kind: Service, metadata: {name: own-dns, namespace: kube-system}, spec: {clusterIP: 10.96.7.7, selector: {app: own}}}",
+		}, "cluster.local to 10.96.7.7, which is not"},
+		"cluster domain forwarded elsewhere": {cluster{replace: []string{"__PILLAR__CLUSTER__DNS__", "10.96.7.7"}}, "cluster.local to 10.96.7.7, which is not"},
+		"stub zone above the cluster domain": {cluster{nodeLocal: "local {\nforward . 10.1.2.3\n}"}, "First add cluster.local:53 to"},
+		"plugin only in NodeLocal":           {cluster{nodeLocal: "old {\nrewrite name a.old b.new\nforward . 10.96.0.10\n}"}, "dnsguard has no rewrite plugin"},
+		"plugin only in CoreDNS":             {cluster{replace: []string{"loadbalance", "hosts"}}, "CoreDNS's hosts plugin will apply"},
+		"client-dependent CoreDNS":           {cluster{coreDNS: "x.cluster.local {\nwhoami\n}"}, "plugin whoami is not known"},
+		"TLS listener":                       {cluster{nodeLocal: "tls://.:853 {\n}"}, "only plain DNS"},
+		"placeholder address":                {cluster{args: "-localip=__PILLAR__LOCAL__DNS__"}, "Set listen"},
+		"two IPv4 addresses":                 {cluster{args: `"-localip=169.254.20.10,169.254.20.11"`}, "one address per IP family"},
+		"Calico policy":                      {cluster{more: "{apiVersion: crd.projectcalico.org/v1, kind: NetworkPolicyList, items: [{}, {}]}"}, "NetworkPolicy.crd.projectcalico.org were not analyzed"},
+		"no Calico policies":                 {cluster{more: "{apiVersion: crd.projectcalico.org/v1, kind: NetworkPolicyList, items: []}"}, ""},
+		"kube-proxy replacement":             {cluster{more: fmt.Sprintf(cilium, "true")}, "169.254.20.10 would have no path to kube-dns"},
+		"Cilium with kube-proxy":             {cluster{more: fmt.Sprintf(cilium, "false")}, "Keep NodeLocal"},
+		"Cilium in unknown mode":             {cluster{more: "{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: cilium}}"}, "does not show whether"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var want []string

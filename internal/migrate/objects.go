@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -152,14 +153,15 @@ func appendJSON[T any](to *[]T, raw []byte) error {
 	return nil
 }
 
-// configMap returns the data of the named ConfigMap, or nil.
-func (o *Objects) configMap(name string) map[string]string {
+// files merges the data of the matching ConfigMaps.
+func (o *Objects) files(match func(corev1.ConfigMap) bool) map[string]string {
+	files := map[string]string{}
 	for _, m := range o.configMaps {
-		if m.Name == name {
-			return m.Data
+		if match(m) {
+			maps.Copy(files, m.Data)
 		}
 	}
-	return nil
+	return files
 }
 
 // dnsService returns the cluster's DNS Service, or the zero value. NodeLocal's upstream
@@ -167,7 +169,7 @@ func (o *Objects) configMap(name string) map[string]string {
 func (o *Objects) dnsService() (found corev1.Service) {
 	for _, s := range o.services {
 		labeled := s.Labels["k8s-app"] == "kube-dns" && !strings.HasSuffix(s.Name, "-upstream") && len(clusterIPs(s)) > 0
-		if s.Name == "kube-dns" || labeled && found.Name == "" {
+		if s.Namespace == metav1.NamespaceSystem && (s.Name == "kube-dns" || labeled && found.Name == "") {
 			found = s
 		}
 	}
@@ -187,9 +189,28 @@ func (d *daemonSet) flag(name string) string {
 	return ""
 }
 
-// mounts reports whether the DaemonSet has the ConfigMap as a volume.
-func (d *daemonSet) mounts(m corev1.ConfigMap) bool {
-	return d.Namespace == m.Namespace && slices.ContainsFunc(d.Spec.Template.Spec.Volumes, func(v corev1.Volume) bool {
-		return v.ConfigMap != nil && v.ConfigMap.Name == m.Name
-	})
+// pod returns the pod that the DaemonSet runs.
+func (d *daemonSet) pod() *corev1.Pod {
+	return &corev1.Pod{ObjectMeta: d.ObjectMeta, Spec: d.Spec.Template.Spec}
+}
+
+// mountedBy returns a predicate for the ConfigMaps among a pod's volumes.
+func mountedBy(pod *corev1.Pod) func(corev1.ConfigMap) bool {
+	var names []string
+	for _, v := range pod.Spec.Volumes {
+		if v.ConfigMap != nil {
+			names = append(names, v.ConfigMap.Name)
+		}
+		for _, s := range cmp.Or(v.Projected, new(corev1.ProjectedVolumeSource)).Sources {
+			if s.ConfigMap != nil {
+				names = append(names, s.ConfigMap.Name)
+			}
+		}
+	}
+	return func(m corev1.ConfigMap) bool { return m.Namespace == pod.Namespace && slices.Contains(names, m.Name) }
+}
+
+// nameservers returns the servers that a pod's spec adds to its resolv.conf.
+func nameservers(pod *corev1.Pod) []string {
+	return cmp.Or(pod.Spec.DNSConfig, new(corev1.PodDNSConfig)).Nameservers
 }

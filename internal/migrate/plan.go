@@ -43,9 +43,12 @@ type planner struct {
 	*Objects
 	daemonSet daemonSet      // NodeLocal's; zero if unknown
 	dns       corev1.Service // zero if unknown
+	dnsPods   []corev1.Pod   // never empty
 	kubeDNS   []netip.Addr   // every ClusterIP that leads to the DNS pods
 	nodeLocal server
 	coreDNS   server // nil if unknown
+
+	nodeLocalFiles, coreDNSFiles corefile.Files
 }
 
 // Plan plans the migration. It fails if NodeLocal's configuration is missing, ambiguous
@@ -53,11 +56,13 @@ type planner struct {
 func (o *Objects) Plan(opts Options) (*Plan, error) {
 	p := &planner{Objects: o, dns: o.dnsService()}
 	p.Config.Intercept.Mode, p.Config.Cache.Zones = "cluster-ip", map[string]TTLs{}
+	p.findDNSPods()
 	p.readCoreDNS()
 	if err := p.readNodeLocal(); err != nil {
 		return nil, err
 	}
 	p.readServices()
+	p.checkClusterRoute()
 	p.setListen()
 	for _, zone := range sortedSet(append(p.nodeLocal.zones(), p.coreDNS.zones()...)) {
 		p.compareRoutes(zone)
@@ -76,6 +81,7 @@ func (o *Objects) Plan(opts Options) (*Plan, error) {
 			"When it fails open CoreDNS answers, so the two configurations must be kept in sync.")
 	}
 	p.checkPolicies()
+	p.checkIngress()
 	p.checkCilium()
 	return &p.Plan, nil
 }
@@ -99,28 +105,37 @@ func corefileText(m corev1.ConfigMap) string {
 	return cmp.Or(m.Data["Corefile.base"], m.Data["Corefile"])
 }
 
-// parse parses text as the Corefile of m. It may import the other keys of m, and those of
-// the ConfigMap NAME-custom, as on AKS and k3s.
-func (p *planner) parse(m corev1.ConfigMap, text string) (corefile.Corefile, error) {
-	name, files := path.Join(m.Name, "Corefile"), corefile.Files{}
-	maps.Copy(files, p.configMap(m.Name+"-custom"))
-	maps.Copy(files, m.Data)
+// parse parses text as the Corefile of m, and returns the files that it can refer to: those that
+// the pod mounts and, in case the pod is unknown, m and NAME-custom, as on AKS and k3s.
+func (p *planner) parse(pod *corev1.Pod, m corev1.ConfigMap, text string) (corefile.Corefile, corefile.Files, error) {
+	name, mounted := path.Join(m.Name, "Corefile"), mountedBy(pod)
+	files := p.files(func(other corev1.ConfigMap) bool {
+		return mounted(other) || other.Namespace == m.Namespace && (other.Name == m.Name || other.Name == m.Name+"-custom")
+	})
 	delete(files, "Corefile")
 	files[name] = text
-	return corefile.Parse(name, files)
+	c, err := corefile.Parse(name, files)
+	return c, files, err
 }
 
 // readCoreDNS reads CoreDNS's Corefile and takes the cluster domain from it.
 func (p *planner) readCoreDNS() {
+	pod := &p.dnsPods[0]
 	found := slices.DeleteFunc(slices.Clone(p.configMaps), func(m corev1.ConfigMap) bool {
-		return !kubernetesPlugin.MatchString(corefileText(m))
+		return m.Namespace != pod.Namespace || !kubernetesPlugin.MatchString(corefileText(m))
 	})
+	if i := slices.IndexFunc(found, mountedBy(pod)); i >= 0 {
+		found = found[i : i+1]
+	}
 	if len(found) != 1 {
-		p.problem("Found %d Corefiles with the kubernetes plugin, so the cluster domain and the zones of kube-dns were not checked. "+
-			"Include exactly one CoreDNS ConfigMap in the input.", len(found))
+		p.problem("Found %d Corefiles with the kubernetes plugin in %s, so the cluster domain and the zones of kube-dns were not checked. "+
+			"Include CoreDNS's ConfigMap and pods in the input. Without CoreDNS, as on GKE, compare the zones by hand.", len(found), pod.Namespace)
 		return
 	}
-	c, err := p.parse(found[0], corefileText(found[0]))
+	if name := found[0].Name; name != "coredns" {
+		p.note("Install with Helm and --set 'corefile={%s}', so that dnsguard can read CoreDNS's Corefile.", name)
+	}
+	c, files, err := p.parse(pod, found[0], corefileText(found[0]))
 	if err != nil {
 		p.problem("%v. dnsguard intercepts nothing until it can read this Corefile.", err)
 		return
@@ -128,7 +143,7 @@ func (p *planner) readCoreDNS() {
 	if err := c.CheckCacheable(); err != nil {
 		p.problem("%v. dnsguard will not cache, and CoreDNS will see pods' addresses instead of the node's. Review that line.", err)
 	}
-	p.coreDNS = c.Blocks()
+	p.coreDNS, p.coreDNSFiles = c.Blocks(), files
 	for _, block := range c {
 		plugin, ok := block.Find("kubernetes")
 		zones := append(corefile.Zones(plugin.Args()...), block.Addresses()[0].Zones...)
@@ -149,7 +164,7 @@ func (p *planner) findNodeLocal() (m corev1.ConfigMap, err error) {
 	})
 	var names []string
 	for _, d := range p.daemonSets {
-		if i := slices.IndexFunc(found, d.mounts); i >= 0 {
+		if i := slices.IndexFunc(found, mountedBy(d.pod())); i >= 0 {
 			m, p.daemonSet, names = found[i], d, append(names, d.Name)
 		}
 	}
@@ -161,7 +176,7 @@ func (p *planner) findNodeLocal() (m corev1.ConfigMap, err error) {
 	case len(names) > 1:
 		return m, fmt.Errorf("several DaemonSets run a DNS cache (%s): pass only one of them with --from", strings.Join(names, ", "))
 	case len(found) == 1:
-		p.problem("NodeLocal's DaemonSet was not found, so its -localip flag was not checked. Include it in the input.")
+		p.problem("NodeLocal's DaemonSet was not found, so its flags and volumes were not checked. Include it in the input.")
 		return found[0], nil
 	case len(found) > 1:
 		return m, errors.New("several ConfigMaps could be NodeLocal's: include its DaemonSet in the input")
@@ -170,21 +185,28 @@ func (p *planner) findNodeLocal() (m corev1.ConfigMap, err error) {
 }
 
 // readNodeLocal builds the effective Corefile as node-cache does, from the template and
-// the ConfigMap kube-dns.
+// the ConfigMap kube-dns, if it is mounted.
 func (p *planner) readNodeLocal() error {
 	m, err := p.findNodeLocal()
 	if err != nil {
 		return err
 	}
+	pod, clusterDNS := p.daemonSet.pod(), service
+	for _, s := range p.services {
+		if ips := clusterIPs(s); len(ips) > 0 && s.Namespace == pod.Namespace && s.Name == p.daemonSet.flag("upstreamsvc") {
+			clusterDNS = ips[0].String()
+		}
+	}
+	settings := p.files(mountedBy(pod))
 	var stubs map[string][]string
 	var upstreams []string
 	for key, value := range map[string]any{"stubDomains": &stubs, "upstreamNameservers": &upstreams} {
-		if err := json.Unmarshal([]byte(cmp.Or(strings.TrimSpace(p.configMap("kube-dns")[key]), "null")), value); err != nil {
+		if err := json.Unmarshal([]byte(cmp.Or(strings.TrimSpace(settings[key]), "null")), value); err != nil {
 			return fmt.Errorf("ConfigMap kube-dns: %s: %w", key, err)
 		}
 	}
-	c, err := p.parse(m, strings.NewReplacer(
-		"__PILLAR__CLUSTER__DNS__", service,
+	c, files, err := p.parse(pod, m, strings.NewReplacer(
+		"__PILLAR__CLUSTER__DNS__", clusterDNS,
 		"__PILLAR__DNS__DOMAIN__", p.clusterDomain(),
 		"__PILLAR__UPSTREAM__SERVERS__", cmp.Or(strings.Join(upstreams, " "), resolvConf),
 	).Replace(corefileText(m)))
@@ -203,17 +225,14 @@ func (p *planner) readNodeLocal() error {
 			{Words: []string{"cache", "30"}}, {Words: append([]string{"forward", "."}, servers...)},
 		}})
 	}
-	p.nodeLocal = c.Blocks()
+	p.nodeLocal, p.nodeLocalFiles = c.Blocks(), files
 	return nil
 }
 
 // readServices collects the addresses under which NodeLocal can refer to kube-dns.
 func (p *planner) readServices() {
 	if p.dns.Name == "" {
-		p.problem("The DNS Service was not found, so its address and selector were not checked. Include it in the input.")
-		// Avoid advising a block that would make CoreDNS forward its own zone to itself.
-		forward, _ := p.nodeLocal[p.clusterDomain()].Find("forward")
-		p.kubeDNS = addresses(forward.Args())
+		p.problem("The DNS Service was not found in kube-system, so its address and selector were not checked. Include it in the input.")
 		return
 	}
 	if name := p.dns.Namespace + "/" + p.dns.Name; name != "kube-system/kube-dns" {
@@ -224,6 +243,17 @@ func (p *planner) readServices() {
 			p.kubeDNS = append(p.kubeDNS, clusterIPs(s)...)
 		}
 	}
+}
+
+// checkClusterRoute reports other servers that NodeLocal forwards the cluster domain to. They then
+// count as kube-dns, so that CoreDNS is never advised to forward its own zones.
+func (p *planner) checkClusterRoute() {
+	r := p.nodeLocal.route(p.clusterDomain())
+	if p.dns.Name != "" && r.servers != nil && !p.isKubeDNS(r) {
+		p.problem("%s: NodeLocal forwards %s to %s, which is not known to lead to the pods of the Service %s. "+
+			"If it is another DNS Service, set kubernetes.dnsService to it.", r.forward.Pos, p.clusterDomain(), r.destination(), p.dns.Name)
+	}
+	p.kubeDNS = append(p.kubeDNS, addresses(r.servers)...)
 }
 
 // setListen takes NodeLocal's own addresses from -localip, or else from its bind lines.
@@ -256,16 +286,16 @@ func (p *planner) setListen() {
 // checkCilium reports that dnsguard does not cache under Cilium. Its rules then send the
 // link-local address to the ClusterIP, which only kube-proxy's rules can translate.
 func (p *planner) checkCilium() {
-	config := p.configMap("cilium-config")
+	config := p.files(func(m corev1.ConfigMap) bool { return m.Name == "cilium-config" })
 	// anetd is Cilium in GKE Dataplane V2.
-	if config == nil && !slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool { return d.Name == "cilium" || d.Name == "anetd" }) {
+	if len(config) == 0 && !slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool { return d.Name == "cilium" || d.Name == "anetd" }) {
 		return
 	}
 	const consequence = "without NodeLocal %s would have no path to kube-dns, and dnsguard does not cache under Cilium. Keep NodeLocal."
 	listen := cmp.Or(strings.Join(p.Config.Listen, " and "), "its link-local address")
 	switch config["kube-proxy-replacement"] {
 	case "false", "disabled":
-		p.note("dnsguard does not cache under Cilium. Without NodeLocal, CoreDNS receives every query.")
+		p.problem("dnsguard does not cache under Cilium, so CoreDNS would receive every query. Keep NodeLocal.")
 	case "true", "strict":
 		p.problem("Cilium replaces kube-proxy: "+consequence, listen)
 	default:

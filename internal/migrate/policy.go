@@ -47,16 +47,54 @@ func (p *planner) checkPolicies() {
 	}
 }
 
-// dnsPods returns the namespace and labels of the kube-dns pods. Without the Service,
-// which is reported as a problem, they are kubeadm's.
-func (p *planner) dnsPods() (namespace string, selector map[string]string) {
-	if len(p.dns.Spec.Selector) == 0 {
-		return "kube-system", map[string]string{"k8s-app": "kube-dns"}
+// checkIngress reports if the kube-dns pods do not admit all pods. NodeLocal hides that, because it
+// queries them from the node's address.
+func (p *planner) checkIngress() {
+	allPods := func(peer networkingv1.NetworkPolicyPeer) bool {
+		return peer.NamespaceSelector != nil && peer.NamespaceSelector.Size() == 0 && peer.PodSelector.Size() == 0
 	}
-	return p.dns.Namespace, p.dns.Spec.Selector
+	restricting := ""
+	for _, policy := range p.policies {
+		types := policy.Spec.PolicyTypes
+		if !selects(&policy, &p.dnsPods[0]) || len(types) > 0 && !slices.Contains(types, networkingv1.PolicyTypeIngress) {
+			continue
+		}
+		for _, r := range policy.Spec.Ingress {
+			if ruleAllows(r.From, r.Ports, p.targetPort(), allPods) {
+				return
+			}
+		}
+		restricting = policy.Namespace + "/" + policy.Name
+	}
+	if restricting != "" {
+		p.problem("NetworkPolicy %s restricts ingress to the kube-dns pods, and pods that are not admitted would lose DNS. "+
+			"To admit all, add this to spec.ingress:\n\n- from: [namespaceSelector: {}]\n%s", restricting, p.rulePorts())
+	}
 }
 
-// targetPort returns the port on which the pods of kube-dns listen. On OpenShift it is 5353.
+// dnsSelector returns the labels of the kube-dns pods. Without the Service, which is reported as a
+// problem, they are kubeadm's.
+func (p *planner) dnsSelector() map[string]string {
+	if len(p.dns.Spec.Selector) == 0 {
+		return map[string]string{"k8s-app": "kube-dns"}
+	}
+	return p.dns.Spec.Selector
+}
+
+// findDNSPods finds the kube-dns pods that have an address, or else derives one from the selector.
+func (p *planner) findDNSPods() {
+	selector := labels.SelectorFromSet(p.dnsSelector())
+	for _, pod := range p.pods {
+		if pod.Namespace == metav1.NamespaceSystem && pod.Status.PodIP != "" && selector.Matches(labels.Set(pod.Labels)) {
+			p.dnsPods = append(p.dnsPods, pod)
+		}
+	}
+	if p.dnsPods == nil {
+		p.dnsPods = []corev1.Pod{{ObjectMeta: metav1.ObjectMeta{Namespace: metav1.NamespaceSystem, Labels: p.dnsSelector()}}}
+	}
+}
+
+// targetPort returns the port on which the pods of kube-dns listen.
 func (p *planner) targetPort() int32 {
 	for _, port := range p.dns.Spec.Ports {
 		if port.Protocol == corev1.ProtocolUDP && port.TargetPort.IntVal != 0 {
@@ -69,28 +107,21 @@ func (p *planner) targetPort() int32 {
 // isDNS returns a function that reports whether a peer of a policy in the given
 // namespace covers all kube-dns pods, since any of them may receive a query.
 func (p *planner) isDNS(namespace string) func(networkingv1.NetworkPolicyPeer) bool {
-	name, selector := p.dnsPods()
-	home := corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{corev1.LabelMetadataName: name}}}
+	home := map[string]string{corev1.LabelMetadataName: metav1.NamespaceSystem}
 	for _, n := range p.namespaces {
-		if n.Name == home.Name {
-			home = n
+		if n.Name == metav1.NamespaceSystem {
+			maps.Copy(home, n.Labels)
 		}
 	}
-	pods := slices.DeleteFunc(slices.Clone(p.pods), func(pod corev1.Pod) bool {
-		return pod.Namespace != name || !labels.SelectorFromSet(selector).Matches(labels.Set(pod.Labels))
-	})
-	if len(pods) == 0 { // no pods in the input: use the Service's selector
-		pods = []corev1.Pod{{ObjectMeta: metav1.ObjectMeta{Namespace: name, Labels: selector}}}
-	}
 	return func(peer networkingv1.NetworkPolicyPeer) bool {
-		for _, pod := range pods {
+		for _, pod := range p.dnsPods {
 			covered := inBlock(peer.IPBlock)(address(pod.Status.PodIP))
 			if peer.IPBlock == nil {
 				covered = matches(peer.PodSelector, pod.Labels)
 				if peer.NamespaceSelector == nil {
 					covered = covered && pod.Namespace == namespace
 				} else {
-					covered = covered && matches(peer.NamespaceSelector, home.Labels)
+					covered = covered && matches(peer.NamespaceSelector, home)
 				}
 			}
 			if !covered {
@@ -113,13 +144,17 @@ func selects(policy *networkingv1.NetworkPolicy, pod *corev1.Pod) bool {
 	return policy.Namespace == pod.Namespace && !pod.Spec.HostNetwork && matches(&policy.Spec.PodSelector, pod.Labels)
 }
 
-// allows reports whether a policy allows UDP to a port of a matching peer. Empty lists
-// of peers or ports match everything.
+// allows reports whether a policy allows UDP to a port of a matching peer.
 func allows(policy *networkingv1.NetworkPolicy, port int32, to func(networkingv1.NetworkPolicyPeer) bool) bool {
 	return slices.ContainsFunc(policy.Spec.Egress, func(r networkingv1.NetworkPolicyEgressRule) bool {
-		return (len(r.To) == 0 || slices.ContainsFunc(r.To, to)) &&
-			(len(r.Ports) == 0 || slices.ContainsFunc(r.Ports, func(q networkingv1.NetworkPolicyPort) bool { return isPort(q, port) }))
+		return ruleAllows(r.To, r.Ports, port, to)
 	})
+}
+
+// ruleAllows is allows for a single rule. Empty lists of peers or ports match everything.
+func ruleAllows(peers []networkingv1.NetworkPolicyPeer, ports []networkingv1.NetworkPolicyPort, port int32, match func(networkingv1.NetworkPolicyPeer) bool) bool {
+	return (len(peers) == 0 || slices.ContainsFunc(peers, match)) &&
+		(len(ports) == 0 || slices.ContainsFunc(ports, func(q networkingv1.NetworkPolicyPort) bool { return isPort(q, port) }))
 }
 
 func isPort(q networkingv1.NetworkPolicyPort, port int32) bool {
@@ -172,14 +207,17 @@ func addresses(texts []string) []netip.Addr {
 
 // egressRule returns an egress rule that allows kube-dns, as YAML.
 func (p *planner) egressRule() string {
-	namespace, selector := p.dnsPods()
+	selector := p.dnsSelector()
 	var l []string
 	for _, k := range slices.Sorted(maps.Keys(selector)) {
 		l = append(l, k+": "+selector[k])
 	}
-	port := p.targetPort()
 	return fmt.Sprintf(`- to:
     - namespaceSelector: {matchLabels: {%s: %s}}
       podSelector: {matchLabels: {%s}}
-  ports: [{port: %d, protocol: UDP}, {port: %d, protocol: TCP}]`, corev1.LabelMetadataName, namespace, strings.Join(l, ", "), port, port)
+%s`, corev1.LabelMetadataName, metav1.NamespaceSystem, strings.Join(l, ", "), p.rulePorts())
+}
+
+func (p *planner) rulePorts() string {
+	return fmt.Sprintf("  ports: [{port: %d, protocol: UDP}, {port: %[1]d, protocol: TCP}]", p.targetPort())
 }

@@ -12,6 +12,7 @@ func TestPolicies(t *testing.T) {
 kind: PodList
 items:
   - {metadata: {name: coredns-1, namespace: kube-system, labels: {k8s-app: kube-dns}}, status: {podIP: 10.244.0.2}}
+  - {metadata: {name: coredns-2, namespace: kube-system, labels: {k8s-app: kube-dns}}, status: {phase: Pending}}
   - {metadata: {name: web-1, namespace: shop, labels: {app: web}}}
   - {metadata: {name: web-2, namespace: shop, labels: {app: web}}}
   - {metadata: {name: job, namespace: shop, labels: {app: job}}}
@@ -47,6 +48,34 @@ spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{namespaceSelector
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			wantProblems(t, cluster{more: fmt.Sprintf(objects, c.to, c.ports) + c.more}.plan(t), c.want)
+		})
+	}
+}
+
+// NodeLocal queries CoreDNS from the node's address, so its ingress policy may not admit pods.
+func TestIngressPolicies(t *testing.T) {
+	const policy = `
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: dns, namespace: kube-system}
+spec: {%s}
+`
+	for spec, blocked := range map[string]bool{
+		"ingress: [from: [ipBlock: {cidr: 192.168.0.0/24}]]":          true,
+		"ingress: [from: [podSelector: {}]]":                          true,
+		"ingress: [ports: [port: 53]]":                                true, // enough for force_tcp
+		"ingress: [from: [namespaceSelector: {matchLabels: {a: b}}]]": true,
+		"ingress: [from: [namespaceSelector: {}]]":                    false,
+		"ingress: [ports: [{port: 53, protocol: UDP}]]":               false,
+		"podSelector: {matchLabels: {app: other}}":                    false,
+		"policyTypes: [Egress]":                                       false,
+	} {
+		t.Run(spec, func(t *testing.T) {
+			var want []string
+			if blocked {
+				want = []string{"kube-system/dns restricts ingress"}
+			}
+			wantProblems(t, cluster{more: fmt.Sprintf(policy, spec)}.plan(t), want)
 		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"net/netip"
+	"path"
 	"slices"
 	"strings"
 
@@ -88,7 +89,13 @@ func (r route) pluginsMissingFrom(other route) []corefile.Directive {
 	})
 }
 
-func (r route) destination() string { return cmp.Or(strings.Join(r.servers, " "), "no server") }
+// destination describes the servers. Their order matters only with "policy sequential".
+func (r route) destination() string {
+	if policy, _ := r.forward.Find("policy"); slices.Contains(policy.Args(), "sequential") {
+		return strings.Join(r.servers, ", then ")
+	}
+	return cmp.Or(strings.Join(sortedSet(r.servers), " or "), "no server")
+}
 
 // stubBlock returns a server block that makes CoreDNS resolve a zone as r does.
 func (r route) stubBlock(zone string) string {
@@ -114,28 +121,52 @@ func (p *planner) isKubeDNS(r route) bool {
 func (p *planner) compareRoutes(zone string) {
 	before, after := p.nodeLocal.route(zone), p.coreDNS.route(zone)
 	viaKubeDNS, pos := p.isKubeDNS(before), cmp.Or(before.forward.Pos, before.block.Pos, "NodeLocal")
-	if !viaKubeDNS && !slices.Equal(sortedSet(before.servers), sortedSet(after.servers)) {
+	if !viaKubeDNS && before.destination() != after.destination() {
 		if _, exists := p.coreDNS[zone]; exists || zone == "." || !slices.Contains(p.nodeLocal.zones(), zone) {
 			if p.coreDNS != nil {
 				p.problem("%s: NodeLocal forwards %q to %s, but CoreDNS forwards it to %s. Make them agree.",
 					pos, zone, before.destination(), after.destination())
 			}
 		} else {
-			p.problem("%s: only NodeLocal has the zone %s. Add this block to CoreDNS's Corefile, which dnsguard also relies on when it fails open:\n\n%s",
-				pos, zone, before.stubBlock(zone))
+			p.problem("%s: only NodeLocal has the zone %s. %sAdd this block to CoreDNS's Corefile, which dnsguard also relies on when it fails open:\n\n%s",
+				pos, zone, p.shadowAdvice(zone), before.stubBlock(zone))
 			return
 		}
 	}
 	for _, plugin := range before.pluginsMissingFrom(after) {
-		p.problem("%s: dnsguard has no %s plugin. Move it to CoreDNS's Corefile:\n\n%v", plugin.Pos, plugin.Name(), plugin)
+		p.problem("%s: dnsguard has no %s plugin. Move it to CoreDNS's Corefile, limited to the names that NodeLocal's block %q serves:\n\n%v",
+			plugin.Pos, plugin.Name(), before.block.Name(), plugin)
+	}
+	for _, plugin := range before.plugins {
+		for _, arg := range plugin.Args() {
+			if data, ok := p.nodeLocalFiles[path.Base(arg)]; ok && data != p.coreDNSFiles[path.Base(arg)] {
+				p.problem("%s: the file %s differs from CoreDNS's. Copy it to CoreDNS's ConfigMap.", plugin.Pos, arg)
+			}
+		}
 	}
 	if viaKubeDNS {
 		return
+	}
+	if a, b := nameservers(p.daemonSet.pod()), nameservers(&p.dnsPods[0]); slices.Contains(before.servers, resolvConf) && !slices.Equal(a, b) {
+		p.problem("%s differs: dnsConfig.nameservers is %v for NodeLocal and %v for CoreDNS. Name the servers in both Corefiles instead.", resolvConf, a, b)
 	}
 	for _, plugin := range after.pluginsMissingFrom(before) {
 		p.problem("%s: CoreDNS's %s plugin will apply to names that NodeLocal forwards past it (%s). If that is intended, point that forward at kube-dns first.",
 			plugin.Pos, plugin.Name(), pos)
 	}
+}
+
+// shadowAdvice explains how to keep a new block for zone from capturing subzones that CoreDNS
+// serves today, such as cluster.local under local. It is empty if there are none.
+func (p *planner) shadowAdvice(zone string) string {
+	block := p.coreDNS.route(zone).block
+	shadowed := slices.DeleteFunc(p.nodeLocal.zones(), func(sub string) bool {
+		return !appliesTo([]string{zone}, sub) || !p.isKubeDNS(p.nodeLocal.route(sub)) || p.coreDNS.route(sub).block.Pos != block.Pos
+	})
+	if len(shadowed) == 0 {
+		return ""
+	}
+	return "First add " + strings.Join(shadowed, ":53 ") + ":53 to the zones of CoreDNS's existing block, or the new one will capture those names. "
 }
 
 // addUpstream makes dnsguard forward a zone where NodeLocal does, if it can.

@@ -1,0 +1,88 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
+
+// dump is abridged output of kubectl get -A -o yaml.
+const dump = `apiVersion: v1
+kind: List
+items:
+- apiVersion: v1
+  kind: ConfigMap
+  metadata: {name: %s, namespace: kube-system}
+  data: {Corefile: %q}
+- apiVersion: v1
+  kind: Service
+  metadata: {name: %s, namespace: kube-system, labels: {k8s-app: kube-dns}}
+  spec: {clusterIP: 10.43.0.10, selector: {k8s-app: kube-dns}}
+- apiVersion: v1
+  kind: ConfigMap
+  metadata: {name: nodelocaldns, namespace: kube-system}
+  data:
+    Corefile: |
+      cluster.local:53 in-addr.arpa:53 ip6.arpa:53 {
+          cache 30
+          bind 0.0.0.0
+          forward . 10.43.0.10 {
+              force_tcp
+          }
+      }
+      .:53 {
+          cache 30
+          bind 0.0.0.0
+          forward . /etc/resolv.conf
+      }
+- apiVersion: apps/v1
+  kind: DaemonSet
+  metadata: {name: nodelocaldns, namespace: kube-system}
+  spec:
+    selector: {matchLabels: {k8s-app: node-local-dns}}
+    template:
+      spec:
+        containers: [args: [-localip, 169.254.25.10, -conf, /etc/coredns/Corefile, -upstreamsvc, %[3]s]]
+        volumes: [configMap: {name: nodelocaldns}]
+`
+
+func TestMigrateExitCodes(t *testing.T) {
+	cluster := func(distribution, configMap, service string) string {
+		corefile, err := os.ReadFile("../../internal/corefile/testdata/" + distribution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return fmt.Sprintf(dump, configMap, corefile, service)
+	}
+	const rke2 = "rke2-coredns-rke2-coredns"
+	kubeadm := cluster("kubeadm", "coredns", "kube-dns")
+	for name, tt := range map[string]struct {
+		input, args    string
+		code           int
+		stdout, stderr string
+	}{
+		"kubeadm":        {kubeadm, "", exitOK, "listen: [169.254.25.10]", "pods match k8s-app=node-local-dns"},
+		"direct":         {kubeadm, "--direct", exitOK, "upstreams:", "kept in sync"},
+		"ClusterIP only": {strings.Replace(kubeadm, "169.254.25.10", "10.43.0.10", 1), "", exitOK, "listen: []", ""},
+		"Kubespray":      {cluster("kubespray", "coredns", "coredns"), "", exitOK, "dnsService: kube-system/coredns", ""},
+		"RKE2":           {cluster("rke2", rke2, rke2), "", exitOK, "dnsService: kube-system/" + rke2, "corefile={" + rke2 + "}"},
+		"k3s":            {cluster("k3s", "coredns", "kube-dns"), "", exitFailure, "listen:", "hosts plugin will apply"},
+		"no NodeLocal":   {"kind: List", "", exitFailure, "", "found no Corefile"},
+		"malformed":      {"kind: [", "", exitFailure, "", "dump.yaml: document 1"},
+		"argument":       {kubeadm, "now", exitUsage, "", "--help"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			code, out, errs := runCLI(t, append(strings.Fields("migrate "+tt.args), "--from", writeFile(t, "dump.yaml", tt.input))...)
+			if code != tt.code || !strings.Contains(out, tt.stdout) || (out == "") != (tt.stdout == "") || !strings.Contains(errs, tt.stderr) {
+				t.Fatalf("code %d, output:\n%s%s\nwant %d, %q and %q", code, out, errs, tt.code, tt.stdout, tt.stderr)
+			}
+			if out == "" {
+				return
+			}
+			if code, _, errs := runCLI(t, "check", "--config", writeFile(t, "config.yaml", out)); code != exitOK {
+				t.Errorf("the configuration is invalid: %s\n%s", errs, out)
+			}
+		})
+	}
+}
