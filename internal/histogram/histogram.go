@@ -15,9 +15,6 @@ var bounds = [...]time.Duration{ //nolint:gochecknoglobals // a constant table
 	25 * ms, 50 * ms, 100 * ms, 250 * ms, 500 * ms, 1000 * ms, 2500 * ms, 5000 * ms,
 }
 
-// Bounds returns the inclusive upper bounds of all buckets but the last, which is unbounded.
-func Bounds() []time.Duration { return slices.Clone(bounds[:]) }
-
 func bucket(d time.Duration) int {
 	i, _ := slices.BinarySearch(bounds[:], d)
 	return i
