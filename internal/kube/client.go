@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -125,7 +124,7 @@ func newClient(p *corev1.Pod) Client {
 	}
 	if !c.HostNetwork {
 		c.Identity = fmt.Sprintf("%s/%s/%x", p.Namespace, p.Spec.ServiceAccountName, sha256.Sum256([]byte(labels.FormatLabels(p.Labels))))
-		c.Workload = strings.ToValidUTF8(fmt.Sprintf("%.63s", workload(p)), "") // the API does not validate owner names
+		c.Workload = sanitizeName(workload(p))
 		c.BandwidthLimited = p.Annotations[ingressBandwidthAnnotation] != "" || p.Annotations[egressBandwidthAnnotation] != ""
 	}
 	if config := p.Spec.DNSConfig; config != nil {

@@ -2,6 +2,7 @@ package kube
 
 import (
 	"cmp"
+	"fmt"
 	"regexp"
 	"strings"
 
@@ -29,4 +30,12 @@ func workload(p *corev1.Pod) string {
 		name = owner.Name
 	}
 	return generatedSuffix.ReplaceAllString(name, "")
+}
+
+var unprintable = regexp.MustCompile(`[^[:graph:]]`)
+
+// sanitizeName makes a name safe for metric labels and terminals. The API server does not
+// validate the names of owners.
+func sanitizeName(name string) string {
+	return unprintable.ReplaceAllString(fmt.Sprintf("%.63s", name), "_")
 }

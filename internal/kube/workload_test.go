@@ -29,3 +29,9 @@ func TestWorkload(t *testing.T) {
 		}
 	}
 }
+
+func TestSanitizeName(t *testing.T) {
+	if got, want := sanitizeName("web-1\x1b[2J\n\t\xff"), "web-1_[2J___"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
