@@ -136,7 +136,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		gauge(ch, descUpEndpoint, 1, name)
 	}
 	if now.Guard != nil {
-		collectGuard(ch, now.Guard.Stats())
+		collectGuard(ch, now)
 		if u, err := now.Conntrack.Usage(); err == nil {
 			gauge(ch, descCtEntries, float64(u.Entries))
 			gauge(ch, descCtLimit, float64(u.Limit))
@@ -279,7 +279,8 @@ func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats) {
 	}
 }
 
-func collectGuard(ch chan<- prometheus.Metric, s ctguard.Stats) {
+func collectGuard(ch chan<- prometheus.Metric, now *State) {
+	s := now.Guard.Stats()
 	for _, v := range ctguard.Verdicts() {
 		gauge(ch, descFlows, float64(s.Flows[v]), v.String())
 	}
@@ -294,7 +295,8 @@ func collectGuard(ch chan<- prometheus.Metric, s ctguard.Stats) {
 	for _, op := range ctguard.Ops() {
 		counter(ch, descGuardErrors, s.Errors[op], string(op))
 	}
-	gauge(ch, descGuardState, 1, s.State.String())
+	state, _ := now.guardState(s.State)
+	gauge(ch, descGuardState, 1, state)
 }
 
 func counter(ch chan<- prometheus.Metric, d *prometheus.Desc, n uint64, labels ...string) {

@@ -11,8 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
 )
@@ -23,6 +25,9 @@ const (
 	// listenRetry is the interval between attempts to bind a socket that is in use: by a
 	// terminating dnsguard, or by NodeLocal DNSCache, which has the same metrics port.
 	listenRetry = time.Second
+	// keptEndpoints bounds the names of current and removed endpoints. The DNS autoscaler runs
+	// 625 replicas on 10,000 small nodes.
+	keptEndpoints = 8192
 
 	dnsPort = 53
 )
@@ -43,7 +48,7 @@ type Server struct {
 	opts    Options
 	started time.Time
 	state   atomic.Pointer[State]
-	dnsPods sync.Map // netip.AddrPort to namespace/name; see EndpointName
+	dnsPods *lru.Cache[netip.AddrPort, string] // see EndpointName
 
 	traffic     *traffic.Recorder
 	queries     queryLog
@@ -57,6 +62,7 @@ type Server struct {
 // NewServer returns a server that does not listen yet.
 func NewServer(o Options) *Server {
 	srv := &Server{Purges: &PurgeLog{log: o.Log}, opts: o, started: time.Now(), traffic: traffic.NewRecorder()}
+	srv.dnsPods, _ = lru.New[netip.AddrPort, string](keptEndpoints) // the size is positive
 	srv.hour.Store(new([]status.Minute))
 	return srv
 }
@@ -74,7 +80,7 @@ func (srv *Server) Publish(s *State) {
 		for _, p := range service.Ports {
 			for _, e := range p.Endpoints {
 				if e.Pod != "" {
-					srv.dnsPods.Store(e.Addr, e.Pod)
+					srv.dnsPods.Add(e.Addr, e.Pod)
 				}
 			}
 		}
@@ -84,10 +90,16 @@ func (srv *Server) Publish(s *State) {
 // EndpointName returns namespace/name of the pod behind an endpoint of a guarded Service, or
 // else the address. Removed endpoints are remembered, because flows may still point to them.
 func (srv *Server) EndpointName(addr netip.AddrPort) string {
-	if pod, ok := srv.dnsPods.Load(addr); ok {
-		return pod.(string)
+	if pod, ok := srv.dnsPods.Get(addr); ok {
+		return pod
 	}
 	return addr.String()
+}
+
+// LogGuardState logs a change of the guard's state. A [State] must have been published.
+func (srv *Server) LogGuardState(s ctguard.State) {
+	state, message := srv.state.Load().guardState(s)
+	srv.opts.Log.Info("guard", "state", state, "message", message)
 }
 
 // Start serves the configured HTTP port and control socket until stop is called. A state must

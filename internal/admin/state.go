@@ -98,3 +98,12 @@ func (s *State) datapath() *datapath.Datapath {
 	}
 	return s.Interceptor.Datapath()
 }
+
+// guardState returns the guard's state and its explanation, for the status, the metric and the log.
+// The guard itself cannot distinguish the node's flows from pods'.
+func (s *State) guardState(state ctguard.State) (name, message string) {
+	if s.Cilium && state == ctguard.Guarding {
+		return "host_only", "the guard covers host-network clients, but not pods whose Services Cilium translates in eBPF"
+	}
+	return state.String(), state.Message()
+}

@@ -185,11 +185,9 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 	if err != nil {
 		s.AddFact("warning", "%v", err)
 	}
-	podFlows := false
 	for _, f := range flows {
 		client, endpoint := f.Flow.Orig.Src.Addr(), srv.EndpointName(f.Flow.Reply.Src)
 		fromPod := !slices.Contains(now.NodeAddrs, client) // the node's flows are mostly our own single queries
-		podFlows = podFlows || fromPod && f.Flow.Reply.Src != f.Flow.Orig.Dst
 		if p := pods[endpoint]; p != nil {
 			p.Flows++
 			s.Service.Flows++
@@ -206,11 +204,8 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.client), Endpoint: srv.EndpointName(f.endpoint), Purged: f.at})
 		}
 	}
-	if now.Cilium && !podFlows {
-		s.AddFact("guard", "inactive for pods: none of their DNS flows is in conntrack, as Cilium translates Services in eBPF")
-	} else {
-		s.AddFact("guard", "%s: %s", stats.State, stats.State.Message())
-	}
+	state, message := now.guardState(stats.State)
+	s.AddFact("guard", "%s: %s", state, message)
 	if len(stats.Unresponsive) > 0 {
 		s.AddFact("guard", "unresponsive endpoints: %v", stats.Unresponsive)
 	}
@@ -228,9 +223,8 @@ func (srv *Server) addProcess(s *status.Status, now *State) {
 	}
 	s.AddFact("configuration", "%s", now.Config.Hash())
 	s.AddFact("version", "%s, up for %v", srv.opts.Version, time.Since(srv.started).Round(time.Second))
-	var warnings []string
-	s.Reasons, warnings = srv.opts.Conditions.Get()
-	for _, text := range warnings {
+	s.Reasons, s.Warnings = srv.opts.Conditions.Get()
+	for _, text := range s.Warnings {
 		s.AddFact("warning", "%s", text)
 	}
 }

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"net/netip"
-	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
+	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
@@ -54,15 +54,20 @@ func TestStatusFlows(t *testing.T) {
 	if diff := cmp.Diff([]status.Pinned{pinned, pinned}, s.Pinned); diff != "" { // in the table, and purged
 		t.Error(diff)
 	}
+}
 
-	// Under Cilium, the node's own flows must not make the guard look effective.
-	now.Cilium = true
-	for _, nodeAddrs := range [][]netip.Addr{nil, {client.Addr()}} {
-		now.NodeAddrs, s.Facts = nodeAddrs, nil
-		srv.addGuard(t.Context(), s, now)
-		if got := s.Facts[0].Text; strings.HasPrefix(got, "inactive for pods") != (nodeAddrs != nil) {
-			t.Errorf("node addresses %v: guard is %q", nodeAddrs, got)
-		}
+func TestEndpointNamesAreBounded(t *testing.T) {
+	srv, stable := newTestServer(), ctguard.Endpoint{Addr: netip.MustParseAddrPort("[fd00::1]:53"), Pod: "kube-system/stable"}
+	addr := stable.Addr.Addr()
+	for range 2 * keptEndpoints {
+		addr = addr.Next()
+		port := ctguard.Port{Endpoints: []ctguard.Endpoint{stable, {Addr: netip.AddrPortFrom(addr, 53), Pod: "kube-system/new"}}}
+		snapshot := &ctguard.Snapshot{Services: []ctguard.Service{{Ports: []ctguard.Port{port}}}}
+		srv.Publish(&State{Config: new(config.Config), Cluster: &kube.State{Guard: snapshot}})
+	}
+	removed := srv.EndpointName(netip.AddrPortFrom(addr.Prev(), 53))
+	if n, oldest := srv.dnsPods.Len(), srv.EndpointName(stable.Addr); n > keptEndpoints || oldest != stable.Pod || removed != "kube-system/new" {
+		t.Errorf("%d names; the oldest endpoint is %s, the last removed one %s", n, oldest, removed)
 	}
 }
 

@@ -150,9 +150,6 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if err := a.openGuard(cfg); err != nil {
 		return err
 	}
-	if a.guard != nil {
-		a.tasks.Go(func() { _ = a.guard.Run(ctx) }) // never fails
-	}
 	if a.watcher != nil {
 		a.tasks.Go(func() { a.watcher.Run(ctx) })
 		a.tasks.Go(func() { a.freshness.Run(ctx, a.resolver.Invalidate) })
@@ -162,7 +159,13 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 		a.interceptDone = make(chan error, 1)
 		go func() { a.interceptDone <- a.interceptor.Run(ctx) }()
 	}
-	return a.reconcile(ctx)
+	if err := a.reconcile(ctx); err != nil {
+		return err
+	}
+	if a.guard != nil { // its callbacks need the published state
+		a.tasks.Go(func() { _ = a.guard.Run(ctx) }) // never fails
+	}
+	return nil
 }
 
 // loop handles events until ctx is canceled, and reconciles after each.

@@ -26,7 +26,7 @@ func (a *agent) openGuard(cfg *config.Config) (err error) {
 		Table: a.conntrack, Events: a.conntrack, Host: a.conntrack, Prober: probe.Prober{Zone: zone},
 		Resync: cfg.Guard.Resync, DryRun: cfg.Guard.DryRun,
 		OnPurge: a.admin.Purges.Record, OnError: a.admin.Purges.RecordError,
-		OnState: func(s ctguard.State) { a.log.Info("guard", "state", s.String(), "message", s.Message()) },
+		OnState: a.admin.LogGuardState,
 	}
 	if cfg.Intercept.Mode != config.InterceptNone {
 		c.Zones = []uint16{cfg.Intercept.Zone, cfg.Intercept.Zone + 1} // flows of the link-local fallback rules

@@ -80,8 +80,11 @@ func (s *Status) Diagnose() {
 		f.add(Notice, "dnsguard is not ready: %s", strings.Join(s.Reasons, "; "))
 	}
 	for i := range s.Workloads {
-		f.failures(&s.Workloads[i], causeKnown)
+		f.failures(&s.Workloads[i], !causeKnown && s.Service != nil)
 		f.missingNames(&s.Workloads[i])
+	}
+	if len(f) == 0 && len(s.Warnings) > 0 { // status --all shows only the diagnosis
+		f.add(Notice, "DNS on this node is fine, but dnsguard needs attention: %s", strings.Join(s.Warnings, "; "))
 	}
 	if len(f) == 0 {
 		f.add(Fine, "DNS on this node is fine%s", purged(s))
@@ -196,14 +199,15 @@ func (f *findings) floods(s *Status) {
 	}
 }
 
-// failures reports a workload's errors and timeouts. It suggests a cause only if no other is known.
-func (f *findings) failures(w *Workload, causeKnown bool) {
+// failures reports a workload's errors and timeouts. If suggest is set, it adds a likely cause
+// in the cluster.
+func (f *findings) failures(w *Workload, suggest bool) {
 	severity := Notice
 	if 100*w.Failures() >= degradedPercent*w.Queries {
 		severity = Degraded
 	}
 	hint := func(text string) string {
-		if causeKnown {
+		if !suggest {
 			return ""
 		}
 		return "; " + text

@@ -13,9 +13,10 @@ type Status struct {
 	Severity  Severity  `json:"severity"`
 	Findings  []Finding `json:"findings"`
 
-	Node    string    `json:"node"`
-	Time    time.Time `json:"time"`
-	Reasons []string  `json:"reasons"` // why dnsguard is not ready
+	Node     string    `json:"node"`
+	Time     time.Time `json:"time"`
+	Reasons  []string  `json:"reasons"`  // why dnsguard is not ready
+	Warnings []string  `json:"warnings"` // as in /readyz
 	// NotIntercepting is why interception is configured but disabled.
 	NotIntercepting string `json:"notIntercepting,omitempty"`
 	// NodeCutOff means that kube-dns answers pods but not the node.

@@ -133,6 +133,7 @@ func TestDiagnose(t *testing.T) {
 		{"misspelt Service", []change{func(s *Status) { s.Workloads[0].MissingServices = []string{"crat"} }}, Degraded, "shop/cart keeps looking up crat"},
 		{"missing external name", []change{func(s *Status) { s.Workloads[0].MissingNames = []string{"a.org"} }}, Notice, "shop/cart keeps looking up a.org"},
 		{"not ready", []change{func(s *Status) { s.Reasons = []string{"upstream"} }}, Notice, "not ready: upstream"},
+		{"warning", []change{func(s *Status) { s.Warnings = []string{"config: rejected"} }}, Notice, "needs attention: config: rejected"},
 		{"standalone", []change{standalone}, Fine, "is fine"},
 		{"only server down", []change{standalone, serverDown}, Outage, "192.0.2.1:53 is not responding"},
 		{"stub server down", []change{serverDown}, Notice, "192.0.2.1:53 is not responding"},
@@ -150,6 +151,13 @@ func TestDiagnose(t *testing.T) {
 				t.Errorf("a network policy must be suggested only for a denied client without another cause: %s", all)
 			}
 		})
+	}
+}
+
+func TestStandaloneDoesNotBlameCoreDNS(t *testing.T) {
+	s := diagnosed(&Status{Workloads: []Workload{{Name: "(host)", Queries: 5, Errors: 3, FailedNames: []string{"a.org"}}}})
+	if s.Severity != Degraded || strings.Contains(s.Diagnosis, "CoreDNS") {
+		t.Errorf("severity %d: %s", s.Severity, s.Diagnosis)
 	}
 }
 
