@@ -158,7 +158,7 @@ func (r *release) chart() error {
 	}
 	for _, f := range c.Raw {
 		if f.Name == chartutil.ValuesfileName {
-			f.Data = bytes.Replace(f.Data, []byte("repository: localhost/dnsguard # yours"), []byte("repository: "+r.image), 1)
+			f.Data = bytes.Replace(f.Data, []byte("repository: localhost/dnsguard"), []byte("repository: "+r.image), 1)
 		}
 	}
 	c.Values["image"].(map[string]any)["repository"] = r.image
