@@ -1,4 +1,4 @@
-// Package cluster tests dnsguard's image and deploy/daemonset.yaml on a real Kubernetes
+// Package cluster tests a release's image and install.yaml on a real Kubernetes
 // cluster, which package kubelab starts. Run the tests as root, after "scripts/deps.sh test":
 //
 //	go test ./e2e/cluster -v -timeout 40m

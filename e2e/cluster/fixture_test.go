@@ -192,10 +192,13 @@ func (w *fixture) dumpLogs(t *testing.T) {
 	t.Logf("logs of the cluster's components:\n%s", w.Logs(15))
 }
 
-// manifest returns deploy/daemonset.yaml.
+// dist is the release under test, laid out as by make release.
+const dist = "../../" + kubelab.ReleaseDir + "/"
+
+// manifest returns the release's install.yaml.
 func manifest(t *testing.T) string {
 	t.Helper()
-	text, err := os.ReadFile("../../deploy/daemonset.yaml")
+	text, err := os.ReadFile(dist + "install.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -316,7 +316,7 @@ func (w *fixture) outOfMemory() {
 
 // wrongImage rolls out an image that does not exist, and reverts.
 func (w *fixture) wrongImage() {
-	w.apply(strings.Replace(manifest(w.t), "image: localhost/dnsguard:dev", "image: localhost/dnsguard:none", 1))
+	w.apply(strings.Replace(manifest(w.t), kubelab.ReleaseVersion, "none", 1))
 	w.await("a pod that waits for its image", func(context.Context) error {
 		reasons := w.kubectl("-n", "kube-system", "get", "pods", "-l", guardLabel, "-o", "jsonpath={..waiting.reason}")
 		if !strings.Contains(reasons, "ImagePull") {

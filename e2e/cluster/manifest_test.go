@@ -134,8 +134,8 @@ func TestRemove(t *testing.T) {
 		w.apply(manifest(t))
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 	})
-	const remove = "../../deploy/remove.yaml"
-	w.kubectl("delete", "-f", "../../deploy/daemonset.yaml")
+	const remove = dist + "remove.yaml"
+	w.kubectl("delete", "-f", dist+"install.yaml")
 	w.kubectl("apply", "-f", remove)
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard-remove")
 	w.kubectl("delete", "-f", remove)

@@ -32,7 +32,7 @@ func TestMigration(t *testing.T) {
 		w.disableOn(w.without)
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 	})
-	w.kubectl("delete", "-f", "../../deploy/daemonset.yaml")
+	w.kubectl("delete", "-f", dist+"install.yaml")
 	w.kubectl("label", "node", "--all", "dnsguard.io/off-")
 	installNodeLocal()
 
@@ -58,7 +58,7 @@ func TestMigration(t *testing.T) {
 		for _, command := range guide(t, "migrate.md") {
 			begin := time.Now()
 			out, err := w.Shell(w.timeout(), "../..", strings.NewReplacer(
-				"$NODE", w.with.Name, "make build", "true", "bin/dnsguard", "bin/dnsguard-linux-"+runtime.GOARCH, ">config.yaml", ">/dev/null", "dist/install.yaml", "deploy/daemonset.yaml",
+				"$NODE", w.with.Name, "make build", "true", "bin/dnsguard", "bin/dnsguard-linux-"+runtime.GOARCH, ">config.yaml", ">/dev/null", "dist/", kubelab.ReleaseDir+"/",
 			).Replace(command))
 			t.Logf("%v:\n%s\n%s", time.Since(begin).Round(100*time.Millisecond), command, out)
 			w.must(err)
@@ -66,7 +66,7 @@ func TestMigration(t *testing.T) {
 	})
 	during("the rollback", func() {
 		installNodeLocal()
-		w.kubectl("delete", "-f", "../../deploy/daemonset.yaml")
+		w.kubectl("delete", "-f", dist+"install.yaml")
 	})
 }
 

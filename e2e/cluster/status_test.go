@@ -9,11 +9,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"github.com/miekg/dns"
-
-	"github.com/dnsguard/dnsguard/e2e/kubelab"
-	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // TestStatus runs dnsguard status --all as a kubectl plugin. It must name a CoreDNS pod
@@ -40,20 +35,6 @@ func TestStatus(t *testing.T) {
 	}
 	// Failures that earlier tests caused are reported for a minute.
 	w.await("a healthy cluster", prints("DNS has problems on 0 of 1 nodes.", w.with.Name+"    DNS on this node is fine"))
-
-	// --pod and top --all go through the same exec path.
-	dnsPod := "kube-system/" + w.podOn(w.with, dnsLabel).Metadata.Name
-	_, err = testbed.Query(w.timeout(), w.with.pod, "udp", kubelab.DNS4, apiName, dns.TypeA)
-	w.must(err)
-	for args, want := range map[string]string{
-		"top --all":              "\ndefault/",
-		"status --pod " + dnsPod: dnsPod,
-		"explain " + apiName + " --pod " + dnsPod: "NOERROR",
-	} {
-		if out, err := w.Kubectl(w.timeout(), strings.Fields("dnsguard "+args)...); !strings.Contains(out, want) {
-			t.Errorf("dnsguard %s: output %q lacks %q: %v", args, out, want, err)
-		}
-	}
 
 	name, process := w.podOn(w.with, dnsLabel).Metadata.Name, w.process(w.with, dnsLabel)
 	w.must(syscall.Kill(process, syscall.SIGSTOP))

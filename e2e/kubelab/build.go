@@ -20,6 +20,12 @@ import (
 // source.
 const kubernetesVersion = "v1.37.2"
 
+// [Build] writes a release of dnsguard with this version to this directory of the repository.
+const (
+	ReleaseVersion = "v0.0.0-e2e"
+	ReleaseDir     = ".cache/release"
+)
+
 // Programs holds the binaries and container images of a cluster.
 type Programs struct {
 	Dir    string   // contains the binaries
@@ -45,13 +51,13 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 		return nil, err
 	}
 	defer unlock()
-	release := filepath.Join(root, ".cache", "release")
+	release := filepath.Join(root, ReleaseDir)
 	for _, args := range [][]string{
 		{filepath.Join(root, "scripts", "dist.sh")},
-		{"go", "run", "-C", filepath.Join(root, "deploy"), "./release", "-arch", runtime.GOARCH, "../bin", release},
+		{"go", "run", "-C", filepath.Join(root, "deploy"), "./release", "-version", ReleaseVersion, "-arch", runtime.GOARCH, "../bin", release},
 	} {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "ARCHES="+runtime.GOARCH)
+		cmd.Env = append(os.Environ(), "ARCHES="+runtime.GOARCH, "VERSION="+ReleaseVersion)
 		if text, err := cmd.CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%q: %w\n%s", args, err, text)
 		}

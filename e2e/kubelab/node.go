@@ -234,14 +234,9 @@ func Container(id string) (int, error) {
 	})
 }
 
-// FillMemory fills the memory cgroup of a process with a tmpfs file. It returns once
-// the OOM killer has run.
-func (n *Node) FillMemory(ctx context.Context, pid int) error {
+// memoryGroup returns the directory of a process's memory cgroup.
+func memoryGroup(pid int) (group string, err error) {
 	groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
-	if err != nil {
-		return err
-	}
-	group := ""
 	for line := range strings.Lines(strings.TrimSpace(string(groups))) {
 		switch f := strings.SplitN(strings.TrimSpace(line), ":", 3); {
 		case f[1] == "memory": // version 1
@@ -249,6 +244,33 @@ func (n *Node) FillMemory(ctx context.Context, pid int) error {
 		case f[1] == "" && group == "":
 			group = "/sys/fs/cgroup" + f[2]
 		}
+	}
+	return group, err
+}
+
+// MemoryUsage returns the bytes charged to the cgroup of a process, including kernel memory
+// such as eBPF maps.
+func MemoryUsage(pid int) (int64, error) {
+	group, err := memoryGroup(pid)
+	if err != nil {
+		return 0, err
+	}
+	text, err := os.ReadFile(group + "/memory.current")
+	if err != nil {
+		text, err = os.ReadFile(group + "/memory.usage_in_bytes") // version 1
+	}
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
+}
+
+// FillMemory fills the memory cgroup of a process with a tmpfs file. It returns once
+// the OOM killer has run.
+func (n *Node) FillMemory(ctx context.Context, pid int) error {
+	group, err := memoryGroup(pid)
+	if err != nil {
+		return err
 	}
 	file := n.init.ScratchPath("fill")
 	defer func() { _ = os.Remove(file) }()
