@@ -178,3 +178,49 @@ func TestLocalEndpoints(t *testing.T) {
 		}
 	}
 }
+
+// claim returns a gratuitous ARP request (RFC 5227) or an overriding neighbour advertisement
+// (RFC 4861) in which p claims another pod's address.
+func (p *pod) claim(f family, addr netip.Addr) frame {
+	o, ip := p.origin(f), addr.AsSlice()
+	if addr.Is4() {
+		const arpRequest = "\x08\x06\x00\x01\x08\x00\x06\x04\x00\x01"
+		return slices.Concat(o.NodeMAC[:], o.ClientMAC[:], []byte(arpRequest), o.ClientMAC[:], ip, make([]byte, 6), ip)
+	}
+	const advertisement, override, targetMAC = 136, 0x20, 2
+	header := udpFrame(nil, endpoint{o.ClientMAC, addr, 0}, endpoint{o.NodeMAC, f.host(1), 0}, nil)[:ethLen+ip6Len]
+	header[ethLen+6], header[ethLen+7] = unix.IPPROTO_ICMPV6, 255
+	icmp := slices.Concat(frame{advertisement, 0, 0, 0, override, 0, 0, 0}, ip, frame{targetMAC, 1}, o.ClientMAC[:])
+	icmp.put16(2, 0xffff^checksum(icmp, checksum(header.addresses(), unix.IPPROTO_ICMPV6+len(icmp))))
+	packet := slices.Concat(header, icmp)
+	packet.finishIPHeader()
+	return packet
+}
+
+// A pod that has poisoned the node's neighbour table reads the queries to a DNS pod on its bridge,
+// so it has nothing to guess. Its responses must still not arrive.
+func TestARPSpoofing(t *testing.T) {
+	onNode(t, []layout{bridged}, func(t *testing.T, n *node) {
+		local, attacker := n.addPod(4), n.client
+		local.awaitDNS()
+		n.start()
+		for _, protected := range []bool{false, true} {
+			if protected {
+				n.update(Settings{Servers: serviceIPs, ServiceIPs: serviceIPs, Endpoints: local.endpoints()})
+			}
+			for _, f := range families {
+				addr := f.host(local.host)
+				eventually(t, "the neighbour table is poisoned", func() bool {
+					attacker.sendRaw(attacker.claim(f, addr))
+					entries, _ := netlink.NeighList(n.bridge.Attrs().Index, netlink.FAMILY_ALL)
+					return slices.ContainsFunc(entries, func(e netlink.Neigh) bool {
+						return e.IP.Equal(addr.AsSlice()) && bytes.Equal(e.HardwareAddr, attacker.eth0.Attrs().HardwareAddr)
+					})
+				})
+				if got := n.reachesNode(attacker, f, addr, nil); got == protected {
+					t.Errorf("%s, protected %v: arrived = %v", f.name, protected, got)
+				}
+			}
+		}
+	})
+}
