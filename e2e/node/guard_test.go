@@ -230,7 +230,8 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	defer d.stop()
 	load := &stream{name: "own sockets", ns: n.Node.Namespace, load: testbed.Load{
 		Server: loopback53, Rate: 300, Queries: 900, Sockets: 4,
-		Names: []string{"uncached.svc.cluster.local."}, Unique: true, Timeout: 2 * time.Second,
+		// Cluster names use the TCP pool. External names create the UDP flows that the guard deletes.
+		Names: []string{"uncached.svc.cluster.local.", "uncached.example.com."}, Unique: true, Timeout: 2 * time.Second,
 	}}
 	start := time.Now()
 	wait := drive(t, []*stream{load})
@@ -287,7 +288,7 @@ func TestNodeFlows(t *testing.T) {
 			if strings.HasPrefix(f.Client, n.pod.IP4.String()) {
 				got[f.Client] = f.Verdict
 			}
-			if f.Verdict == "stale" && (f.Reason != "endpoint_gone" || f.Endpoint != dead.Endpoints()[0].String()) {
+			if f.Verdict == "stale" && (f.Reason != "endpoint_gone" || f.EndpointPod != "kube-system/dns-a") {
 				t.Errorf("%+v", f)
 			}
 		}
@@ -297,7 +298,7 @@ func TestNodeFlows(t *testing.T) {
 			}
 		}
 		code, out = n.command("flows", "--config", d.config, "--stale")
-		if rows := strings.Count(out, "\n"+n.pod.IP4.String()+":"); code != exitOK || rows != len(c.at(dead)) || strings.Contains(out, "live") {
+		if rows := strings.Count(out, "\ndefault/client "); code != exitOK || rows != len(c.at(dead)) || strings.Contains(out, "live") {
 			t.Errorf("--stale printed:\n%s", out)
 		}
 	}
