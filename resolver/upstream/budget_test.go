@@ -219,3 +219,43 @@ func TestTokenBucket(t *testing.T) {
 		t.Error("a disabled bucket granted a token")
 	}
 }
+
+// saturated is an endpoint that handles one query per interval, and drops UDP queries that would
+// wait longer than maxWait.
+func saturated(interval, maxWait time.Duration) handler {
+	var mu sync.Mutex
+	var idleAt time.Time
+	return func(r *request) {
+		mu.Lock()
+		wait := max(time.Until(idleAt), 0)
+		full := wait > maxWait && r.isUDP()
+		if !full {
+			idleAt = time.Now().Add(wait + interval)
+		}
+		mu.Unlock()
+		if !full {
+			delayed(wait, healthy)(r)
+		}
+	}
+}
+
+// At 1.2 times the Service's capacity a sixth of the queries must fail. Hedges must not add to that.
+func TestNoCongestionCollapse(t *testing.T) {
+	const queries = 4000
+	for _, tt := range []struct {
+		zone    string
+		maxWait time.Duration
+	}{{external, 30 * ms}, {external, 200 * ms}, {inCluster, 200 * ms}} {
+		bubble(t, tt.zone+tt.maxWait.String(), func(t *testing.T) {
+			n := newService(t, healthy).warm()
+			n.set(saturated(12*ms, tt.maxWait))
+			failed, _ := n.load(tt.zone, queries, 10*ms, rand.Perm(100)...)
+			sent, probes := n.drain()
+			load := float64(len(sent)+probes) / queries
+			t.Logf("%d failed, load %.2f", failed, load)
+			if failed > queries/4 || load > 2.2 {
+				t.Error("want at most 25% failures and a load of 2.2")
+			}
+		})
+	}
+}

@@ -178,9 +178,7 @@ func (p *path) observe(c class, rcode uint16, sent time.Time) {
 	if rcode == dnswire.RcodeRefused && p.server.isService {
 		return
 	}
-	if time.Since(sent) < maxHedge {
-		p.server.recentHedges.Store(0)
-	}
+	p.server.hedges.observe(c, time.Since(sent))
 	p.mu.Lock()
 	from := p.state
 	p.state, p.lastResponse = Healthy, time.Now()
