@@ -259,3 +259,15 @@ func TestNoCongestionCollapse(t *testing.T) {
 		})
 	}
 }
+
+// Jitter on a live endpoint must not be mistaken for a queue, which would stop the hedges that
+// avoid the dead one.
+func TestJitterDoesNotPauseHedging(t *testing.T) {
+	bubble(t, external, func(t *testing.T) {
+		n := newService(t, healthy).warm()
+		n.set(drop, when(oneIn(2), delayed(30*ms, healthy), healthy))
+		if failed, _ := n.load(external, 1000, 20*ms); failed > 0 {
+			t.Errorf("%d queries failed", failed)
+		}
+	})
+}
