@@ -85,7 +85,7 @@ add() {
 	[ ! -d "$2/testdata" ] || cp -r "$2/testdata" "$init$at/"
 	cat >>"$init/init" <<-END
 		cd $at
-		if ./test -test.v -test.parallel 2 -test.run '$3' </dev/null; then echo "ok	$2 on \$(uname -r)"; else echo "FAIL	$2 on \$(uname -r)"; rc=1; fi
+		if ./test -test.v -test.parallel 1 -test.run '$3' </dev/null; then echo "ok	$2 on \$(uname -r)"; else echo "FAIL	$2 on \$(uname -r)"; rc=1; fi
 	END
 }
 

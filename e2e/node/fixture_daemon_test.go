@@ -132,7 +132,8 @@ func (d *daemon) awaitReady() {
 			d.t.Logf("last response from /readyz: %q", last)
 		}
 	}()
-	await(d.t, "ready", func() bool {
+	// On an emulated kernel the eBPF verifier alone takes about 10 s.
+	awaitWithin(d.t, 3*eventually, "ready", func() bool {
 		last = d.get("/readyz")
 		return strings.HasPrefix(last, "ok")
 	})

@@ -384,9 +384,14 @@ const eventually = 20 * time.Second
 // on a timeout.
 func await(t *testing.T, what string, ok func() bool) time.Duration {
 	t.Helper()
+	return awaitWithin(t, eventually, what, ok)
+}
+
+func awaitWithin(t *testing.T, timeout time.Duration, what string, ok func() bool) time.Duration {
+	t.Helper()
 	start := time.Now()
 	for !ok() {
-		if time.Since(start) > eventually {
+		if time.Since(start) > timeout {
 			t.Fatalf("timed out waiting for: %s", what)
 		}
 		time.Sleep(20 * time.Millisecond)
