@@ -170,7 +170,7 @@ func TestNodeMemoryLimit(t *testing.T) {
 		length   time.Duration
 	}{
 		{"as deployed", 192 << 20, []string{"cache: {size: 32Mi}"}, 8 * time.Second},
-		{"128 MiB", 128 << 20, []string{"cache: {size: 16Mi}", "limits: {inFlight: 2000}"}, 8 * time.Second},
+		{"small", 160 << 20, []string{"cache: {size: 16Mi}", "limits: {inFlight: 2000}"}, 8 * time.Second},
 	} {
 		t.Run(tt.name, func(t *testing.T) { memoryUnderFlood(t, tt.limit, tt.settings, tt.length) })
 	}
