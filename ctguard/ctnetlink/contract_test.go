@@ -51,21 +51,6 @@ func flow6(port int, frontend, endpoint string) ctguard.Flow {
 	return flow(fmt.Sprint("[fd00:10:244:1::1]:", port), frontend, endpoint)
 }
 
-// read collects the flows to the frontends.
-func read(t *testing.T, table ctguard.Table, frontends ...string) []ctguard.Flow {
-	t.Helper()
-	var fs []ctguard.Flow
-	for _, to := range frontends {
-		for f, err := range table.Flows(t.Context(), netip.MustParseAddrPort(to)) {
-			if err != nil {
-				t.Fatal(err)
-			}
-			fs = append(fs, f)
-		}
-	}
-	return fs
-}
-
 // diffFlows compares without regard to order and time.
 func diffFlows(want, got []ctguard.Flow) string {
 	return cmp.Diff(want, got,
@@ -94,7 +79,7 @@ func TestContractFlows(t *testing.T) {
 			{"any IPv6 address", "[::]:53", []ctguard.Flow{all[6], all[7]}},
 		} {
 			t.Run(tt.name, func(t *testing.T) {
-				if diff := diffFlows(tt.want, read(t, table, tt.frontend)); diff != "" {
+				if diff := diffFlows(tt.want, collect(t, table, tt.frontend)); diff != "" {
 					t.Errorf("flows (-want +got):\n%s", diff)
 				}
 			})
@@ -138,7 +123,7 @@ func TestContractDelete(t *testing.T) {
 				if !slices.Equal(removed, tt.removed) {
 					t.Errorf("removed %v, want %v", removed, tt.removed)
 				}
-				left := read(t, table, vip4, vip6)
+				left := collect(t, table, vip4, vip6)
 				if diff := diffFlows(tt.want, left); diff != "" {
 					t.Errorf("left in the table (-want +got):\n%s", diff)
 				}

@@ -49,11 +49,11 @@ const (
 )
 
 // collect reads all flows to the frontends.
-func collect(t testing.TB, k *Table, frontends ...string) []ctguard.Flow {
+func collect(t testing.TB, table ctguard.Table, frontends ...string) []ctguard.Flow {
 	t.Helper()
 	var fs []ctguard.Flow
 	for _, to := range frontends {
-		for f, err := range k.Flows(t.Context(), netip.MustParseAddrPort(to)) {
+		for f, err := range table.Flows(t.Context(), netip.MustParseAddrPort(to)) {
 			if err != nil {
 				t.Fatal(err)
 			}
