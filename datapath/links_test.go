@@ -76,14 +76,12 @@ func TestPodsComeAndGo(t *testing.T) {
 		n.start()
 		p := n.addPod(4)
 		n.awaitState(p, LinkAttached)
-		eventually(t, "the veth is known as a bridge port", func() bool { return n.Owns(p.key(ipv4)) })
 		for _, f := range families {
 			for _, owner := range []*pod{p, n.dns} {
-				stolen := owner.key(f)
-				stolen.Ifindex = n.client.ifindex
-				if own, other := n.Owns(owner.key(f)), n.Owns(stolen); !own || other {
-					t.Errorf("Owns(%v) = %v on its own veth and %v on another", stolen.Client, own, other)
-				}
+				eventually(t, "the address is located behind its veth", func() bool {
+					veths, _ := n.links.topology.Load().locator().locate(f.host(owner.host))
+					return slices.Equal(veths, []int{owner.ifindex})
+				})
 			}
 		}
 		must(t, netlink.LinkDel(device(p.ifindex)))

@@ -147,10 +147,3 @@ func namespaceAddrs(netns int) (addrs []netip.Addr) {
 	}
 	return addrs
 }
-
-// Owns reports whether the client's address belongs to the pod behind its veth, as opposed to
-// being spoofed. It makes up to two netlink requests.
-func (d *Datapath) Owns(k Key) bool {
-	via, neighbour := nextHop(k.Client)
-	return d.links.topology.Load().locator().leadsTo(k.Ifindex, via, neighbour)
-}

@@ -118,27 +118,25 @@ func (n *node) checkRevocation(f family) {
 	}
 }
 
-// TestLeaseInheritance checks that of the pods that first query during an outage, only a replica of
-// an allowed pod is served.
-func TestLeaseInheritance(t *testing.T) {
+// TestLeaseNeedsOwnProbe checks that a pod which first queries during an outage is bypassed, even
+// if it is a replica of an allowed pod: a policy can tell them apart by address.
+func TestLeaseNeedsOwnProbe(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
 		n := newNode(t)
 		const web = "labels: {app: web}"
 		allowed, replica := n.addPod("shop/web-1", web), n.addPod("shop/web-2", web)
-		others := []*testbed.Pod{n.addPod("shop/batch", "labels: {app: batch}"), n.addPod("other/web-3", web)}
+		n.denyEgress(f.addr(replica))
 		d := n.start("a", intercepting(n)...)
 		defer d.stop()
 		must(t, n.query(allowed.Namespace, "udp", f.clusterIP, cachedName))
 		for _, pod := range n.dns {
 			must(t, pod.Hang())
 		}
-		clientPath{replica.Namespace, "udp"}.expect(t, f.clusterIP, cachedName, "192.0.2.1")
-		for _, pod := range others {
-			if n.query(pod.Namespace, "udp", f.clusterIP, cachedName) == nil {
-				t.Errorf("%v inherited a lease", pod)
-			}
+		if n.query(replica.Namespace, "udp", f.clusterIP, cachedName) == nil {
+			t.Error("the denied replica was served")
 		}
+		clientPath{allowed.Namespace, "udp"}.expect(t, f.clusterIP, cachedName, "192.0.2.1")
 	})
 }
 

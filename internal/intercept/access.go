@@ -15,9 +15,6 @@ const (
 	shortLease = 5 * time.Second
 	// reprobeInterval rate-limits the probes that no query is waiting for.
 	reprobeInterval = 5 * time.Second
-	// inheritInterval is how often an unknown client is reconsidered during an outage. Its Pod
-	// object usually arrives a second or two after its first query.
-	inheritInterval = time.Second
 
 	// A pod can send from any source address, so state is bounded per veth. A dual-stack pod that
 	// uses the ClusterIPs and the link-local addresses counts as four clients.
@@ -232,8 +229,8 @@ func (a *access) findOrAdd(origin datapath.Origin) *client {
 	return c
 }
 
-// evict removes one idle client. It keeps denials, which a pod could otherwise shed during an
-// outage in order to inherit a lease.
+// evict removes one idle client. It keeps denials. Otherwise a denied pod could cycle through source
+// addresses to hide its verdict, and cause a full series of probes and controls for each.
 func (a *access) evict(v *veth) bool {
 	for _, c := range v.clients {
 		if c.verdict != Denied && time.Now().After(c.expires) && time.Since(c.lastRound) >= reprobeInterval {
@@ -275,16 +272,11 @@ func (a *access) enqueue(c *client, done func(action)) {
 		return
 	}
 
-	interval := reprobeInterval
-	if c.verdict == Unknown {
-		interval = inheritInterval
-	}
-	due := time.Since(c.lastRound) >= interval
 	var o observation
 	if a.outage(c.Server) {
-		o.controls, o.inherits = lost, due && a.inherit(c)
+		o.controls = lost
 	}
-	if a.apply(c, o) == hold || due {
+	if a.apply(c, o) == hold || time.Since(c.lastRound) >= reprobeInterval {
 		a.startRound(c)
 	}
 }
@@ -363,25 +355,4 @@ func (a *access) release(c *client, act action) {
 	}
 	c.veth.held -= len(c.held)
 	c.held = nil
-}
-
-// inherit reports whether an unknown client can take over the verdict of the pods that
-// NetworkPolicies cannot distinguish from it. If so, it also takes over their forwardLimit.
-func (a *access) inherit(c *client) bool {
-	identity := a.settings.Identities[c.Client]
-	if c.verdict != Unknown || identity == "" {
-		return false
-	}
-	var latest time.Time
-	for peer := range a.clients {
-		if peer.verdict == Allowed && peer.Server == c.Server && a.settings.Identities[peer.Client] == identity && peer.lastReply.After(latest) {
-			latest = peer.lastReply
-		}
-	}
-	// No reply vouches for the source address, so check that it is routed through this veth.
-	if latest.IsZero() || !a.datapath.Owns(c.Key) {
-		return false
-	}
-	c.lastReply = latest
-	return true
 }

@@ -254,40 +254,6 @@ func TestRecoveryEndsUnprobedLeases(t *testing.T) {
 	})
 }
 
-func TestInheritance(t *testing.T) {
-	anonymous, newPod := pod(3), pod(4)
-	for name, tt := range map[string]struct {
-		identity string
-		spoofed  datapath.Key
-		idle     time.Duration
-		want     fate
-	}{
-		"same identity":              {identity: "web", want: forwarded},
-		"same identity, idle peer":   {identity: "web", idle: forwardLimit, want: cachedOnly},
-		"identity of a denied pod":   {identity: "sandbox", want: reinjected},
-		"other identity":             {identity: "batch", want: reinjected},
-		"no identity":                {want: reinjected},
-		"address behind another pod": {identity: "web", spoofed: newPod, want: reinjected},
-	} {
-		t.Run(name, func(t *testing.T) {
-			run(t, func(f *fake) {
-				f.setNetwork(dropFrom(podB.Client))
-				f.expect(podA, forwarded, rtt)
-				f.expect(anonymous, forwarded, rtt)
-				f.expect(podB, reinjected, probeWindow)
-				sleep(time.Second + tt.idle)
-				f.beginOutage()
-				f.expect(newPod, reinjected, 0) // before its Pod object has arrived
-				sleep(inheritInterval)
-				f.update(func(s *Settings) {
-					s.Identities = map[netip.Addr]string{podA.Client: "web", podB.Client: "sandbox", newPod.Client: tt.identity}
-				})
-				f.expect(newPod, tt.want, 0)
-			}, func(f *fake) { f.spoofed = tt.spoofed })
-		})
-	}
-}
-
 func TestNodeCutOff(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expect(podA, forwarded, rtt)
@@ -379,6 +345,21 @@ func TestIdleAddressesAreEvicted(t *testing.T) {
 			f.expect(key, forwarded, rtt)
 			sleep(time.Second)
 		}
+	})
+}
+
+func TestDenialsAreNotEvicted(t *testing.T) {
+	run(t, func(f *fake) {
+		f.setNetwork(dropIf(func(from netip.Addr) bool { return from != nodeIP }))
+		for n := range byte(2 * maxClientsPerVeth) {
+			key, wait := pod(n), probeWindow
+			if key.Ifindex = podA.Ifindex; n >= maxClientsPerVeth {
+				wait = 0 // the veth is full, so this address is not probed
+			}
+			f.expect(key, reinjected, wait)
+			sleep(2 * reprobeInterval)
+		}
+		f.expectVerdict(podA, Denied)
 	})
 }
 

@@ -79,7 +79,6 @@ type fake struct {
 	attachedAt                 time.Time
 	loadTime                   time.Duration
 	links                      []datapath.Link
-	spoofed                    datapath.Key     // the one key that Owns rejects
 	result                     *resolver.Result // if set, the resolver completes queries with it later
 	// State of the kernel.
 	handler          datapath.Handler
@@ -286,7 +285,6 @@ func (f *fake) Synced() bool                     { return !time.Now().Before(f.a
 func (*fake) Warning() error                     { return nil }
 func (f *fake) Check() (err error)               { f.locked(func() { err = f.checkErr }); return err }
 func (f *fake) Links() (l []datapath.Link)       { f.locked(func() { l = f.links }); return l }
-func (f *fake) Owns(k datapath.Key) bool         { return k != f.spoofed }
 
 func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }
 func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) { f.end(p, reinjected) }

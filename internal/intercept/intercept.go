@@ -276,7 +276,7 @@ func (i *Interceptor) checkDatapath(s *Settings) error {
 		return errStarting
 	}
 	i.attached = true
-	warning = cmp.Or(h.datapath.Warning(), vethProblem(h.datapath.Links(), len(s.Identities) > 0))
+	warning = cmp.Or(h.datapath.Warning(), vethProblem(h.datapath.Links(), len(s.Pods) > 0))
 	return err
 }
 

@@ -140,7 +140,7 @@ func (l *listener) hostBusy() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for client := range l.busy {
-		if !l.want.Load().isPod(client) {
+		if !l.want.Load().Pods[client] {
 			return true
 		}
 	}

@@ -56,7 +56,6 @@ type packetPath interface {
 	SetBypass(key datapath.Key, ttl time.Duration) error
 	DeleteLease(key datapath.Key) error
 	LastUsed(key datapath.Key) time.Time
-	Owns(key datapath.Key) bool
 }
 
 // linuxNode is the real node.

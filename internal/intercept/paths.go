@@ -83,7 +83,7 @@ func (s *Settings) rules(paths []listenerPath, enabled func(listenerPath) bool) 
 	}
 	for _, prefix := range s.Exclude {
 		// Leaving pods to the datapath saves a transaction whenever an excluded one starts.
-		if s.direct() || !prefix.IsSingleIP() || !s.isPod(prefix.Addr()) {
+		if s.direct() || !prefix.IsSingleIP() || !s.Pods[prefix.Addr()] {
 			l.Exclude = append(l.Exclude, prefix)
 		}
 	}
@@ -97,11 +97,6 @@ func (s *Settings) healthyRules() iptables.Config {
 
 // Ruleset returns the netfilter rules in nft syntax, as they are when every path works.
 func (s *Settings) Ruleset() string { return s.healthyRules().Rules() }
-
-func (s *Settings) isPod(a netip.Addr) bool {
-	_, ok := s.Identities[a]
-	return ok
-}
 
 // String names the affected queries in a warning.
 func (p listenerPath) String() string {

@@ -40,7 +40,7 @@ func TestListenerPaths(t *testing.T) {
 			s := tt.settings
 			s.Rules = iptables.Config{Addresses: []netip.Addr{addr("169.254.20.10")}, ClusterIPs: []netip.Addr{addr("10.96.0.10"), addr("fd00::a")}}
 			s.Exclude = []netip.Prefix{prefix("172.30.0.2/32"), prefix("10.244.0.4/32")}
-			s.Identities = map[netip.Addr]string{addr("10.244.0.4"): ""}
+			s.Pods = map[netip.Addr]bool{addr("10.244.0.4"): true}
 			if got := fmt.Sprint(s.paths(tt.hasDatapath)); got != tt.paths {
 				t.Errorf("paths = %s, want %s", got, tt.paths)
 			}

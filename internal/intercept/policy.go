@@ -8,7 +8,7 @@ type Verdict uint8
 // The verdicts.
 const (
 	Unknown Verdict = iota // no probe has been conclusive
-	Allowed                // a probe was answered, or the verdict was inherited during an outage
+	Allowed                // a probe was answered
 	Denied                 // the probes were lost while the controls were answered
 )
 
@@ -45,8 +45,7 @@ type observation struct {
 	cutOff   bool    // kube-dns answers pods but not the node
 
 	last       Verdict       // the client's previous verdict
-	inherits   bool          // a same-identity pod is allowed
-	sinceReply time.Duration // since the last answered probe of the client, or of that pod
+	sinceReply time.Duration // since the client's last answered probe
 }
 
 // decide is the access policy. See docs/design/0005-interception.md.
@@ -62,7 +61,7 @@ func decide(o observation) (Verdict, action) {
 		return o.last, bypass
 
 	// During an outage probes say nothing about policy, so no query waits for them.
-	case o.controls == lost && o.last == Unknown && !o.inherits:
+	case o.controls == lost && o.last == Unknown:
 		return Unknown, bypass
 	case o.controls == lost && o.sinceReply > forwardLimit:
 		return Allowed, serveCached

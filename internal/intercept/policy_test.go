@@ -16,13 +16,12 @@ func TestDecide(t *testing.T) {
 		{"new client waits", o{}, Unknown, hold},
 		{"expired lease waits", o{last: Allowed}, Allowed, hold},
 		{"denied client does not wait", o{last: Denied}, Denied, bypass},
-		{"no inheritance without an outage", o{inherits: true}, Unknown, hold},
 
 		{"normal", o{probes: answered}, Allowed, serve},
 		{"policy removed", o{probes: answered, last: Denied}, Allowed, serve},
 		{"reply ends the forward limit", o{probes: answered, controls: lost, last: Allowed, sinceReply: time.Hour}, Allowed, serve},
 
-		{"policy", o{probes: lost, controls: answered, inherits: true}, Denied, bypass},
+		{"policy", o{probes: lost, controls: answered}, Denied, bypass},
 		{"revocation", o{probes: lost, controls: answered, last: Allowed}, Denied, bypass},
 		{"inconclusive, new client", o{probes: lost}, Unknown, bypass},
 		{"inconclusive, allowed client", o{probes: lost, last: Allowed}, Allowed, bypass},
@@ -32,12 +31,10 @@ func TestDecide(t *testing.T) {
 
 		{"outage, allowed client", o{probes: lost, controls: lost, last: Allowed}, Allowed, serve},
 		{"outage, allowed client does not wait", o{controls: lost, last: Allowed}, Allowed, serve},
-		{"outage, denied client", o{probes: lost, controls: lost, last: Denied, inherits: true}, Denied, bypass},
+		{"outage, denied client", o{probes: lost, controls: lost, last: Denied}, Denied, bypass},
 		{"outage, new pod", o{controls: lost}, Unknown, bypass},
-		{"outage, new replica", o{controls: lost, inherits: true}, Allowed, serve},
 		{"outage, at the forward limit", o{controls: lost, last: Allowed, sinceReply: 5 * time.Minute}, Allowed, serve},
 		{"outage, past the forward limit", o{controls: lost, last: Allowed, sinceReply: 5*time.Minute + 1}, Allowed, serveCached},
-		{"outage, forward limit is inherited", o{controls: lost, inherits: true, sinceReply: time.Hour}, Allowed, serveCached},
 	} {
 		if verdict, action := decide(tt.in); verdict != tt.verdict || action != tt.action {
 			t.Errorf("%s: decide(%+v) = %v, action %d; want %v, action %d", tt.name, tt.in, verdict, action, tt.verdict, tt.action)

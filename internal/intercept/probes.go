@@ -177,7 +177,7 @@ func (a *access) probeSeries(ctx context.Context, c *client, r *round) (done boo
 		a.deferred = append(a.deferred, a.hooks.controlsLost)
 	}
 	if p.down() {
-		a.apply(c, observation{probes: lost, controls: lost, inherits: a.inherit(c)})
+		a.apply(c, observation{probes: lost, controls: lost})
 		return true
 	}
 	a.apply(c, observation{probes: lost}) // held queries have waited long enough

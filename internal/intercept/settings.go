@@ -39,9 +39,8 @@ type Settings struct {
 	Lease         time.Duration // how long an answered probe is valid
 	ClusterDomain []byte        // in wire format; probes query its SOA record
 
-	// Identities has an entry for each pod address outside the host network. NetworkPolicies cannot
-	// distinguish pods with the same non-empty identity.
-	Identities map[netip.Addr]string
+	// Pods is the set of pod addresses outside the host network.
+	Pods map[netip.Addr]bool
 	// BandwidthLimited lists the pods with bandwidth annotations.
 	BandwidthLimited []netip.Addr
 

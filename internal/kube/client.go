@@ -2,25 +2,18 @@ package kube
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/utils/ptr"
 )
 
 // Client describes the pod behind a source address.
 type Client struct {
-	// Identity is equal for pods with the same namespace, service account and labels,
-	// which network policies treat alike. It is empty for the node's own address.
-	Identity string
-
 	// Excluded is set if the pod has opted out of interception.
 	Excluded bool
 
@@ -123,7 +116,6 @@ func newClient(p *corev1.Pod) Client {
 		Namespace: p.Namespace, Name: p.Name, HostNetwork: p.Spec.HostNetwork, DNSPolicy: string(p.Spec.DNSPolicy),
 	}
 	if !c.HostNetwork {
-		c.Identity = fmt.Sprintf("%s/%s/%x", p.Namespace, p.Spec.ServiceAccountName, sha256.Sum256([]byte(labels.FormatLabels(p.Labels))))
 		c.Workload = sanitizeName(workload(p))
 		c.BandwidthLimited = p.Annotations[ingressBandwidthAnnotation] != "" || p.Annotations[egressBandwidthAnnotation] != ""
 	}

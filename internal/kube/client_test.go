@@ -151,28 +151,3 @@ func describe(c Client) string {
 	}
 	return strings.Join(words, ",")
 }
-
-// Pods have the same identity only if no network policy can distinguish them.
-func TestIdentities(t *testing.T) {
-	of := func(namespace, account, app string) *corev1.Pod {
-		return runningPod(namespace, "p", "10.244.1.5", func(p *corev1.Pod) {
-			p.Labels = map[string]string{"app": app, "tier": "web"}
-			p.Spec.ServiceAccountName = account
-		})
-	}
-	cart := newClient(of("shop", "default", "cart"))
-	for _, tt := range []struct {
-		name  string
-		other *corev1.Pod
-		same  bool
-	}{
-		{"the same", of("shop", "default", "cart"), true},
-		{"another namespace", of("test", "default", "cart"), false},
-		{"another service account", of("shop", "admin", "cart"), false},
-		{"another label", of("shop", "default", "till"), false},
-	} {
-		if other := newClient(tt.other); (cart.Identity == other.Identity) != tt.same {
-			t.Errorf("%s: %q and %q", tt.name, cart.Identity, other.Identity)
-		}
-	}
-}

@@ -29,7 +29,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 		RulesOnly:        s.Host.Cilium,
 		CheckAccess:      cfg.Intercept.Access.Check,
 		Lease:            cfg.Intercept.Access.Lease,
-		Identities:       map[netip.Addr]string{},
+		Pods:             map[netip.Addr]bool{},
 		EndpointsCurrent: dns.EndpointsCurrent,
 	}
 	listener := cfg.Intercept.Listener
@@ -61,7 +61,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 		if client.HostNetwork {
 			continue
 		}
-		out.Identities[addr] = client.Identity
+		out.Pods[addr] = true
 		if client.BandwidthLimited {
 			out.BandwidthLimited = append(out.BandwidthLimited, addr)
 		}
