@@ -128,7 +128,7 @@ func (d *Datapath) load() error {
 			return err
 		}
 	}
-	return d.links.init(&d.objects, d.control)
+	return d.links.init(&d.objects)
 }
 
 func (d *Datapath) sockets() map[programMark]**socket {

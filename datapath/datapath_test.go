@@ -118,7 +118,6 @@ func TestOtherNetworkUsesClusterIP(t *testing.T) {
 		}
 		n.client.awaitDNS()
 		n.start()
-		n.update(Settings{Servers: serviceIPs, ServiceIPs: serviceIPs, Endpoints: n.dns.endpoints()})
 		n.Put(wireName(t, testName), dns.TypeA, newEntry(t, addresses(t, 1), 0), 0)
 		for _, f := range families {
 			must(t, n.SetLease(n.client.key(f), time.Hour))

@@ -4,7 +4,6 @@
 //	pod ─► dnsguard_ingress ─┬─ UDP hit, client has a lease ─► answered in the kernel
 //	                         ├─ UDP miss, or unknown client ─► Handler ─► Reply or Reinject
 //	                         ├─ TCP, client has a lease ─────► the link-local listener
-//	                         ├─ spoofed kube-dns source ─────► dropped
 //	                         └─ anything else ───────────────► kube-proxy path, unchanged
 //
 //	pod ◄─ dnsguard_egress ◄── kube-proxy path (consumes probe replies, counts responses)
@@ -18,8 +17,8 @@
 //   - A delivered packet ends exactly once. The watchdog reinjects it if the Handler does not
 //     end it within [MaxHold].
 //   - The heartbeat is written only while the Handler makes progress. Without it no query is
-//     intercepted and no packet is dropped as spoofed, so the clsact filters that a killed
-//     process leaves behind before Linux 6.6 are harmless.
+//     intercepted, so the clsact filters that a killed process leaves behind before Linux 6.6
+//     are harmless.
 //   - Traffic never creates or extends a lease. Leases end with their veth.
 //   - The kernel's responses equal those of resolver/cache byte for byte, and expire with them.
 //

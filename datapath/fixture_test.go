@@ -296,13 +296,3 @@ const (
 	fromDatapath = dns.RcodeSuccess
 	fromDNSPod   = dns.RcodeNameError
 )
-
-// sendRaw sends frames as a pod with NET_RAW can.
-func (p *pod) sendRaw(frames ...frame) {
-	var s *socket
-	must(p.t, p.Do(func() (err error) { s, err = newSocket(programMarkMARK_PROBE); return err })) // the mark must not reach the node
-	defer func() { go s.file.Close() }()                                                          // takes an RCU grace period
-	for _, f := range frames {
-		must(p.t, s.send(p.eth0.Attrs().Index, f))
-	}
-}

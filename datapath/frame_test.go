@@ -70,3 +70,12 @@ func TestParseEvent(t *testing.T) {
 		t.Errorf("a compression pointer was parsed as %q", got.Name)
 	}
 }
+
+func withProtocol(f frame, protocol byte) frame {
+	if f = slices.Clone(f); f.is4() {
+		f[ethLen+9] = protocol
+	} else {
+		f[ethLen+6] = protocol
+	}
+	return f
+}

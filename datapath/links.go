@@ -47,11 +47,10 @@ const (
 	counterRetention = 5 * time.Second
 )
 
-// links reconciles everything that depends on the node's interfaces: attachments, the node's MACs
-// and anti-spoofing. Attaching can take seconds, so other goroutines only exchange snapshots with it.
+// links reconciles everything that depends on the node's interfaces: attachments and the node's
+// MACs. Attaching can take seconds, so other goroutines only exchange snapshots with it.
 type links struct {
 	objects *programObjects
-	control *programControl
 	clsact  bool          // the kernel has no tcx
 	grace   time.Duration // cniGrace, except in tests
 	events  *mdnetlink.Conn
@@ -62,9 +61,8 @@ type links struct {
 	status   atomic.Pointer[linksStatus]
 
 	// Owned by run.
-	veths     map[int]*veth
-	endpoints localEndpoints
-	active    bool // the previous reconciliation had servers to intercept
+	veths  map[int]*veth
+	active bool // the previous reconciliation had servers to intercept
 }
 
 type linksStatus struct {
@@ -88,9 +86,9 @@ func (d *Datapath) Synced() bool { return d.links.status.Load().settings == d.li
 // Warning returns the problems of the last reconciliation that do not concern a single veth.
 func (d *Datapath) Warning() error { return d.links.status.Load().warning }
 
-func (l *links) init(objects *programObjects, control *programControl) (err error) {
-	l.objects, l.control, l.clsact, l.grace = objects, control, !hasTCX(objects.DnsguardEgress), cniGrace
-	l.wake, l.veths, l.endpoints = make(chan struct{}, 1), map[int]*veth{}, localEndpoints{}
+func (l *links) init(objects *programObjects) (err error) {
+	l.objects, l.clsact, l.grace = objects, !hasTCX(objects.DnsguardEgress), cniGrace
+	l.wake, l.veths = make(chan struct{}, 1), map[int]*veth{}
 	l.settings.Store(&Settings{})
 	l.topology.Store(&topology{})
 	l.status.Store(&linksStatus{})
@@ -158,8 +156,7 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	l.topology.Store(t)
 	wasActive := l.active
 	l.active = len(s.Servers) > 0
-	locator := t.locator()
-	limited := l.bandwidthLimited(s, locator)
+	limited := l.bandwidthLimited(s, t.locator())
 	for ifindex, v := range l.veths {
 		_, exists := t.pods[ifindex]
 		if !l.active || !exists || limited[ifindex] != (v.State == LinkBandwidthLimited) || !v.intact() {
@@ -171,7 +168,7 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 		return err
 	}
 
-	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), l.applySpoofRules(l.endpoints.rules(s, locator.locate, time.Now())))
+	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs))
 	for ifindex, pod := range t.pods {
 		v := l.veths[ifindex]
 		if v == nil {
@@ -198,8 +195,7 @@ func (l *links) bandwidthLimited(s *Settings, locator locator) map[int]bool {
 	}
 	limited := map[int]bool{}
 	for _, addr := range s.BandwidthLimited {
-		veths, _ := locator.locate(addr)
-		for _, ifindex := range veths {
+		for _, ifindex := range locator.locate(addr) {
 			limited[ifindex] = true
 		}
 	}
@@ -233,7 +229,6 @@ func (l *links) attachPrograms(v *veth) error {
 func (l *links) remove(v *veth) error {
 	err := v.detach()
 	delete(l.veths, v.Index)
-	l.endpoints.removeVeth(v.Index)
 	_ = l.objects.VethClients.Delete(kernelIndex(v.Index)) // absent if it was never attached
 	deleteClients(l.objects.Leases, clientsOn(l.objects.Leases, v.Index))
 	counted := clientsOn(l.objects.ClientUsage, v.Index)

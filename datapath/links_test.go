@@ -79,7 +79,7 @@ func TestPodsComeAndGo(t *testing.T) {
 		for _, f := range families {
 			for _, owner := range []*pod{p, n.dns} {
 				eventually(t, "the address is located behind its veth", func() bool {
-					veths, _ := n.links.topology.Load().locator().locate(f.host(owner.host))
+					veths := n.links.topology.Load().locator().locate(f.host(owner.host))
 					return slices.Equal(veths, []int{owner.ifindex})
 				})
 			}

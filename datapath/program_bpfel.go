@@ -56,14 +56,13 @@ type programClient struct {
 }
 
 type programControl struct {
-	_              structs.HostLayout
-	Heartbeat      uint64
-	LastRead       uint64
-	ProtectedPorts uint64
-	BypassAll      uint32
-	Trace          uint32
-	Pad            [8]uint32
-	UnreadSince    uint64
+	_           structs.HostLayout
+	Heartbeat   uint64
+	LastRead    uint64
+	BypassAll   uint32
+	Trace       uint32
+	Pad         [10]uint32
+	UnreadSince uint64
 }
 
 type programCounter uint32
@@ -143,15 +142,14 @@ const (
 	programOutcomeBYPASS_UPSTREAM        programOutcome = 7
 	programOutcomeBYPASS_OVERLOAD        programOutcome = 8
 	programOutcomeBYPASS_SHUTDOWN        programOutcome = 9
-	programOutcomeDROPPED_SPOOFED        programOutcome = 10
-	programOutcomeDROPPED_REWRITE_FAILED programOutcome = 11
-	programOutcomeDROPPED_SEND_FAILED    programOutcome = 12
-	programOutcomeDROPPED_DISCARDED      programOutcome = 13
-	programOutcomeDELIVERED              programOutcome = 14
-	programOutcomeEVENT_LOST             programOutcome = 15
-	programOutcomeOUTCOMES               programOutcome = 16
-	programOutcomeLEASED                 programOutcome = 17
-	programOutcomeUNKNOWN                programOutcome = 18
+	programOutcomeDROPPED_REWRITE_FAILED programOutcome = 10
+	programOutcomeDROPPED_SEND_FAILED    programOutcome = 11
+	programOutcomeDROPPED_DISCARDED      programOutcome = 12
+	programOutcomeDELIVERED              programOutcome = 13
+	programOutcomeEVENT_LOST             programOutcome = 14
+	programOutcomeOUTCOMES               programOutcome = 15
+	programOutcomeLEASED                 programOutcome = 16
+	programOutcomeUNKNOWN                programOutcome = 17
 )
 
 type programPrefix struct {
@@ -199,22 +197,9 @@ type programReturnPath struct {
 	Macs   [2]programMac
 }
 
-type programRole uint32
-
-const (
-	programRoleROLE_SERVICE  programRole = 1
-	programRoleROLE_ENDPOINT programRole = 2
-)
-
-type programSource struct {
-	_       structs.HostLayout
-	Address programAddress
-	Port    uint32
-}
-
 type programTotals struct {
 	_        structs.HostLayout
-	Outcomes [16]uint64
+	Outcomes [15]uint64
 	Counters [20]uint64
 }
 
@@ -235,7 +220,6 @@ const (
 	programMapBusyClients       = "busy_clients"
 	programMapClientUsage       = "client_usage"
 	programMapControls          = "controls"
-	programMapEndpointVeths     = "endpoint_veths"
 	programMapEvents            = "events"
 	programMapExcluded          = "excluded"
 	programMapLeases            = "leases"
@@ -244,7 +228,6 @@ const (
 	programMapNodeTotals        = "node_totals"
 	programMapPackets           = "packets"
 	programMapProbes            = "probes"
-	programMapProtectedSources  = "protected_sources"
 	programMapReturnPaths       = "return_paths"
 	programMapServers           = "servers"
 	programMapVethClients       = "veth_clients"
@@ -260,7 +243,6 @@ const (
 	programVarExportOutcome     = "export_outcome"
 	programVarExportQuota       = "export_quota"
 	programVarExportRecord      = "export_record"
-	programVarExportRole        = "export_role"
 	programVarHeartbeatTimeout  = "heartbeat_timeout"
 	programVarUnreadTimeout     = "unread_timeout"
 )
@@ -316,25 +298,23 @@ type programProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programMapSpecs struct {
-	Aliases          *ebpf.MapSpec `ebpf:"aliases"`
-	AnswerUsed       *ebpf.MapSpec `ebpf:"answer_used"`
-	Answers          *ebpf.MapSpec `ebpf:"answers"`
-	BusyClients      *ebpf.MapSpec `ebpf:"busy_clients"`
-	ClientUsage      *ebpf.MapSpec `ebpf:"client_usage"`
-	Controls         *ebpf.MapSpec `ebpf:"controls"`
-	EndpointVeths    *ebpf.MapSpec `ebpf:"endpoint_veths"`
-	Events           *ebpf.MapSpec `ebpf:"events"`
-	Excluded         *ebpf.MapSpec `ebpf:"excluded"`
-	Leases           *ebpf.MapSpec `ebpf:"leases"`
-	Listeners        *ebpf.MapSpec `ebpf:"listeners"`
-	NodeMacs         *ebpf.MapSpec `ebpf:"node_macs"`
-	NodeTotals       *ebpf.MapSpec `ebpf:"node_totals"`
-	Packets          *ebpf.MapSpec `ebpf:"packets"`
-	Probes           *ebpf.MapSpec `ebpf:"probes"`
-	ProtectedSources *ebpf.MapSpec `ebpf:"protected_sources"`
-	ReturnPaths      *ebpf.MapSpec `ebpf:"return_paths"`
-	Servers          *ebpf.MapSpec `ebpf:"servers"`
-	VethClients      *ebpf.MapSpec `ebpf:"veth_clients"`
+	Aliases     *ebpf.MapSpec `ebpf:"aliases"`
+	AnswerUsed  *ebpf.MapSpec `ebpf:"answer_used"`
+	Answers     *ebpf.MapSpec `ebpf:"answers"`
+	BusyClients *ebpf.MapSpec `ebpf:"busy_clients"`
+	ClientUsage *ebpf.MapSpec `ebpf:"client_usage"`
+	Controls    *ebpf.MapSpec `ebpf:"controls"`
+	Events      *ebpf.MapSpec `ebpf:"events"`
+	Excluded    *ebpf.MapSpec `ebpf:"excluded"`
+	Leases      *ebpf.MapSpec `ebpf:"leases"`
+	Listeners   *ebpf.MapSpec `ebpf:"listeners"`
+	NodeMacs    *ebpf.MapSpec `ebpf:"node_macs"`
+	NodeTotals  *ebpf.MapSpec `ebpf:"node_totals"`
+	Packets     *ebpf.MapSpec `ebpf:"packets"`
+	Probes      *ebpf.MapSpec `ebpf:"probes"`
+	ReturnPaths *ebpf.MapSpec `ebpf:"return_paths"`
+	Servers     *ebpf.MapSpec `ebpf:"servers"`
+	VethClients *ebpf.MapSpec `ebpf:"veth_clients"`
 }
 
 // programVariableSpecs contains global variables before they are loaded into the kernel.
@@ -350,7 +330,6 @@ type programVariableSpecs struct {
 	ExportOutcome    *ebpf.VariableSpec `ebpf:"export_outcome"`
 	ExportQuota      *ebpf.VariableSpec `ebpf:"export_quota"`
 	ExportRecord     *ebpf.VariableSpec `ebpf:"export_record"`
-	ExportRole       *ebpf.VariableSpec `ebpf:"export_role"`
 	HeartbeatTimeout *ebpf.VariableSpec `ebpf:"heartbeat_timeout"`
 	UnreadTimeout    *ebpf.VariableSpec `ebpf:"unread_timeout"`
 }
@@ -375,25 +354,23 @@ func (o *programObjects) Close() error {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programMaps struct {
-	Aliases          *ebpf.Map `ebpf:"aliases"`
-	AnswerUsed       *ebpf.Map `ebpf:"answer_used"`
-	Answers          *ebpf.Map `ebpf:"answers"`
-	BusyClients      *ebpf.Map `ebpf:"busy_clients"`
-	ClientUsage      *ebpf.Map `ebpf:"client_usage"`
-	Controls         *ebpf.Map `ebpf:"controls"`
-	EndpointVeths    *ebpf.Map `ebpf:"endpoint_veths"`
-	Events           *ebpf.Map `ebpf:"events"`
-	Excluded         *ebpf.Map `ebpf:"excluded"`
-	Leases           *ebpf.Map `ebpf:"leases"`
-	Listeners        *ebpf.Map `ebpf:"listeners"`
-	NodeMacs         *ebpf.Map `ebpf:"node_macs"`
-	NodeTotals       *ebpf.Map `ebpf:"node_totals"`
-	Packets          *ebpf.Map `ebpf:"packets"`
-	Probes           *ebpf.Map `ebpf:"probes"`
-	ProtectedSources *ebpf.Map `ebpf:"protected_sources"`
-	ReturnPaths      *ebpf.Map `ebpf:"return_paths"`
-	Servers          *ebpf.Map `ebpf:"servers"`
-	VethClients      *ebpf.Map `ebpf:"veth_clients"`
+	Aliases     *ebpf.Map `ebpf:"aliases"`
+	AnswerUsed  *ebpf.Map `ebpf:"answer_used"`
+	Answers     *ebpf.Map `ebpf:"answers"`
+	BusyClients *ebpf.Map `ebpf:"busy_clients"`
+	ClientUsage *ebpf.Map `ebpf:"client_usage"`
+	Controls    *ebpf.Map `ebpf:"controls"`
+	Events      *ebpf.Map `ebpf:"events"`
+	Excluded    *ebpf.Map `ebpf:"excluded"`
+	Leases      *ebpf.Map `ebpf:"leases"`
+	Listeners   *ebpf.Map `ebpf:"listeners"`
+	NodeMacs    *ebpf.Map `ebpf:"node_macs"`
+	NodeTotals  *ebpf.Map `ebpf:"node_totals"`
+	Packets     *ebpf.Map `ebpf:"packets"`
+	Probes      *ebpf.Map `ebpf:"probes"`
+	ReturnPaths *ebpf.Map `ebpf:"return_paths"`
+	Servers     *ebpf.Map `ebpf:"servers"`
+	VethClients *ebpf.Map `ebpf:"veth_clients"`
 }
 
 func (m *programMaps) Close() error {
@@ -404,7 +381,6 @@ func (m *programMaps) Close() error {
 		m.BusyClients,
 		m.ClientUsage,
 		m.Controls,
-		m.EndpointVeths,
 		m.Events,
 		m.Excluded,
 		m.Leases,
@@ -413,7 +389,6 @@ func (m *programMaps) Close() error {
 		m.NodeTotals,
 		m.Packets,
 		m.Probes,
-		m.ProtectedSources,
 		m.ReturnPaths,
 		m.Servers,
 		m.VethClients,
@@ -433,7 +408,6 @@ type programVariables struct {
 	ExportOutcome    *ebpf.Variable `ebpf:"export_outcome"`
 	ExportQuota      *ebpf.Variable `ebpf:"export_quota"`
 	ExportRecord     *ebpf.Variable `ebpf:"export_record"`
-	ExportRole       *ebpf.Variable `ebpf:"export_role"`
 	HeartbeatTimeout *ebpf.Variable `ebpf:"heartbeat_timeout"`
 	UnreadTimeout    *ebpf.Variable `ebpf:"unread_timeout"`
 }

@@ -19,15 +19,10 @@ type Settings struct {
 	// BandwidthLimited lists pods with bandwidth annotations. Before Linux 6.6 they are not
 	// intercepted, because a clsact qdisc excludes the ingress qdisc that enforces the limit.
 	BandwidthLimited []netip.Addr
-
-	// ServiceIPs and Endpoints are the addresses of kube-dns and its serving endpoints. Packets
-	// that other pods send from them are dropped. Leave both empty unless they are current.
-	ServiceIPs []netip.Addr
-	Endpoints  []netip.AddrPort
 }
 
-// Update applies s, whose slices must not be modified afterwards. Attachment and anti-spoofing
-// follow in the background; see Links and Warning.
+// Update applies s, whose slices must not be modified afterwards. Attachment follows
+// in the background; see Links and Warning.
 func (d *Datapath) Update(s Settings) error {
 	d.settingsMu.Lock()
 	defer d.settingsMu.Unlock()

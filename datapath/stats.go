@@ -40,19 +40,18 @@ type DropReason uint8
 
 // The reasons for dropping a packet.
 const (
-	DropSpoofed       = DropReason(programOutcomeDROPPED_SPOOFED - firstDrop)        // its source is that of kube-dns
 	DropRewriteFailed = DropReason(programOutcomeDROPPED_REWRITE_FAILED - firstDrop) // the answer was replaced while it was copied
 	DropSendFailed    = DropReason(programOutcomeDROPPED_SEND_FAILED - firstDrop)    // reinjection failed; usually the pod is gone
 	DropDiscarded     = DropReason(programOutcomeDROPPED_DISCARDED - firstDrop)      // Datapath.Discard
 	NumDropReasons    = DropReason(programOutcomeDELIVERED - firstDrop)
 
-	firstDrop = programOutcomeDROPPED_SPOOFED
+	firstDrop = programOutcomeDROPPED_REWRITE_FAILED
 )
 
 // String returns the reason as a metric label value.
 func (r DropReason) String() string {
 	return [NumDropReasons]string{
-		DropSpoofed: "spoofed", DropRewriteFailed: "rewrite_failed", DropSendFailed: "send_failed", DropDiscarded: "discarded",
+		DropRewriteFailed: "rewrite_failed", DropSendFailed: "send_failed", DropDiscarded: "discarded",
 	}[r]
 }
 

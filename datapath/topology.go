@@ -100,16 +100,15 @@ type locator struct {
 
 func (t *topology) locator() locator { return locator{t, map[int][]netip.Addr{}} }
 
-// locate returns the veths that lead to addr, which are none if it is not a local pod's. known is
-// false if addr is on a bridge with pods but not configured in any, as with gVisor.
-func (l locator) locate(addr netip.Addr) (veths []int, known bool) {
+// locate returns the veths that lead to addr, which are none if it is not a local pod's.
+func (l locator) locate(addr netip.Addr) (veths []int) {
 	via, neighbour := nextHop(addr)
 	for ifindex := range l.pods {
 		if l.leadsTo(ifindex, via, neighbour) {
 			veths = append(veths, ifindex)
 		}
 	}
-	return veths, len(veths) > 0 || l.switches[via] == 0 || neighbour != addr
+	return veths
 }
 
 // leadsTo reports whether a veth leads to the given next hop.

@@ -362,10 +362,6 @@ func TestAlerts(t *testing.T) {
 			fires: []series{`dnsguard_responses_total{instance="a",source="stale"} ` + steady}, labels: `{instance="a"}`,
 			inactive: []series{`dnsguard_responses_total{instance="a",source="stale"} 0x20 500x40`},
 		},
-		"DNSGuardSpoofedPackets": {
-			fires: []series{`dnsguard_intercept_dropped_total{instance="a",reason="spoofed"} 0x20 500x40`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_intercept_dropped_total{instance="a",reason="send_failed"} 0x20 500x40`},
-		},
 		"DNSGuardAbsent": {
 			fires: []series{`up{instance="a"} 1x60`}, labels: `{}`,
 			inactive: []series{`dnsguard_build_info{instance="a"} 1x60`},

@@ -30,10 +30,9 @@ struct client { __u32 ifindex; struct address address, server; };
 /* State shared with the daemon through mmap. All times are CLOCK_MONOTONIC, in ns. */
 struct control {
 	__u64 heartbeat;
-	__u64 last_read;       /* when the daemon last consumed the packet ring */
-	__u64 protected_ports; /* bit (port % 64) is set for each port in protected_sources */
+	__u64 last_read; /* when the daemon last consumed the packet ring */
 	__u32 bypass_all, trace;
-	__u32 pad[8];
+	__u32 pad[10];
 	__u64 unread_since; /* written by the programs, so on a cache line of its own */
 };
 struct {

@@ -1,7 +1,6 @@
 /* The tc programs on the node's end of each pod's veth. See ../doc.go for the data flow. */
 #include "access.h"
 #include "cache.h"
-#include "spoof.h"
 #include "tcp.h"
 
 char LICENSE[] SEC("license") = "Dual MIT/GPL";
@@ -79,16 +78,11 @@ int dnsguard_ingress(struct __sk_buff *skb)
 	__u32 mark = skb->mark;
 	if (is_injected(mark))
 		skb->mark = 0; /* kube-proxy and policy engines assign meanings to its bits */
-	struct control *c = get_control();
-	if (!c || mark == MARK_PROBE)
-		return NEXT;
-
 	struct packet p = {};
-	if (!parse(skb, ETH_HLEN, &p))
-		return hides_behind_vlan(skb, c) ? drop(DROPPED_SPOOFED) : NEXT;
-	if (is_spoofed(skb, c, &p))
-		return drop(DROPPED_SPOOFED);
-	if (p.dport != DNS_PORT || !bpf_map_lookup_elem(&servers, &p.dst) || !to_node(skb))
+	if (mark == MARK_PROBE || !parse(skb, ETH_HLEN, &p) || p.dport != DNS_PORT)
+		return NEXT;
+	struct control *c = get_control();
+	if (!c || !bpf_map_lookup_elem(&servers, &p.dst) || !to_node(skb))
 		return NEXT;
 
 	p.reinjected = mark == MARK_REINJECT;

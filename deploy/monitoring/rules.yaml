@@ -123,13 +123,6 @@ groups:
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardwronganswers
   - name: dnsguard-interception
     rules:
-      - alert: DNSGuardSpoofedPackets
-        expr: sum by (instance) (increase(dnsguard_intercept_dropped_total{reason="spoofed"}[15m])) > 10
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "A pod on {{ $labels.instance }} is sending packets with the source address of kube-dns."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardspoofedpackets
       # More than half of the cache misses are reinjected.
       - alert: DNSGuardHighReinjectRate
         expr: |-

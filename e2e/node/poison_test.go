@@ -26,11 +26,9 @@ func TestCachePoisoning(t *testing.T) {
 	forEachFamily(t, func(t *testing.T, f family) {
 		for _, tt := range []struct {
 			defence      string
-			datapath     bool
 			wrongGuesses uint16
 		}{
 			{defence: "none"},
-			{defence: "drop at the veth", datapath: true},
 			{defence: "TCP after a mismatch", wrongGuesses: 1},
 		} {
 			t.Run(tt.defence, func(t *testing.T) {
@@ -41,10 +39,7 @@ func TestCachePoisoning(t *testing.T) {
 				if f.clusterIP.Addr().Is6() { // make the forwarder use IPv6
 					nft(t, endpoint.Namespace, "table ip v6only { chain input { type filter hook input priority 0; policy drop; }; }")
 				}
-				server, settings := listen4, []string(nil)
-				if tt.datapath {
-					server, settings = f.clusterIP, intercepting(n)
-				}
+				server, settings := f.clusterIP, intercepting(n)
 				// The health check must not end the query while the response is held back.
 				d := n.start("a", append(settings, "timeouts: {retry: 3s, stale: 4s}")...)
 				defer d.stop()
@@ -64,9 +59,7 @@ func TestCachePoisoning(t *testing.T) {
 					wire, err := m.Pack()
 					must(t, err)
 					_, err = spoofer.WriteTo(wire, from)
-					if !errors.Is(err, unix.ENOBUFS) { // a drop may be reported to the sender
-						must(t, err)
-					}
+					must(t, err)
 				}
 				must(t, endpoint.Server.SetFaults(testbed.Faults{}))
 				lookup.Wait()

@@ -208,7 +208,7 @@ func TestHeavyLossIsAnOutage(t *testing.T) {
 func TestOutageKeepsVerdicts(t *testing.T) {
 	for name, detect := range map[string]func(*fake){
 		"upstream unusable": (*fake).beginOutage,
-		"no endpoints":      func(f *fake) { f.update(func(s *Settings) { s.EndpointsCurrent = true }) },
+		"no endpoints":      func(f *fake) { f.update(func(s *Settings) { s.NoEndpoints = true }) },
 		"controls lost": func(f *fake) {
 			f.expect(pod(3), reinjected, probeWindow)
 			equal(f, "health checks", &f.checks, 1)

@@ -2,7 +2,6 @@ package intercept
 
 import (
 	"errors"
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -109,18 +108,6 @@ func TestRulesOnlyUnloads(t *testing.T) {
 		f.update(func(s *Settings) { s.RulesOnly, s.Off = true, errors.New("another datapath") })
 		sleep(time.Hour)
 		equal(f, "calls", &f.calls, []string{"stop steering", "unload", "rules"})
-	})
-}
-
-func TestAntiSpoofingNeedsCurrentEndpoints(t *testing.T) {
-	run(t, func(f *fake) {
-		servers, endpoints := []netip.Addr{clusterIP}, []netip.AddrPort{netip.MustParseAddrPort("10.244.1.2:53")}
-		f.update(func(s *Settings) { s.Endpoints = endpoints })
-		equal(f, "watch down", &f.programmed, datapath.Settings{Servers: servers})
-		f.update(func(s *Settings) { s.EndpointsCurrent = true })
-		equal(f, "watch current", &f.programmed, datapath.Settings{Servers: servers, ServiceIPs: servers, Endpoints: endpoints})
-		f.update(func(s *Settings) { s.Off = errors.New("by annotation") })
-		equal(f, "off", &f.programmed, datapath.Settings{Servers: servers, BypassAll: true})
 	})
 }
 

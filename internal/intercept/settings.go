@@ -44,9 +44,8 @@ type Settings struct {
 	// BandwidthLimited lists the pods with bandwidth annotations.
 	BandwidthLimited []netip.Addr
 
-	// Endpoints are the serving endpoints of the DNS Service. They are ignored unless EndpointsCurrent.
-	Endpoints        []netip.AddrPort
-	EndpointsCurrent bool
+	// NoEndpoints is set while a current watch shows no serving endpoint of the DNS Service.
+	NoEndpoints bool
 	// UpstreamUnusable is set while kube-dns answers the node over neither UDP nor TCP.
 	UpstreamUnusable bool
 }
@@ -64,16 +63,12 @@ func (s *Settings) Servers() []netip.Addr {
 
 // outage reports whether kube-dns is known not to answer the node.
 func (s *Settings) outage() bool {
-	return s.UpstreamUnusable || s.EndpointsCurrent && len(s.Endpoints) == 0
+	return s.UpstreamUnusable || s.NoEndpoints
 }
 
 // needsDatapath reports whether the eBPF programs have to be loaded.
 func (s *Settings) needsDatapath() bool { return !s.RulesOnly && !s.direct() }
 
 func (s *Settings) forDatapath(active bool) datapath.Settings {
-	d := datapath.Settings{Servers: s.Servers(), BypassAll: !active, Exclude: s.Exclude, BandwidthLimited: s.BandwidthLimited}
-	if s.EndpointsCurrent && s.Off == nil { // switching dnsguard off also stops its anti-spoofing drops
-		d.ServiceIPs, d.Endpoints = s.Rules.ClusterIPs, s.Endpoints
-	}
-	return d
+	return datapath.Settings{Servers: s.Servers(), BypassAll: !active, Exclude: s.Exclude, BandwidthLimited: s.BandwidthLimited}
 }

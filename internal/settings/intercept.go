@@ -22,15 +22,15 @@ func interceptSettings(s *Settings) intercept.Settings {
 	}
 	out := intercept.Settings{
 		// The environment has the ClusterIP of one family only, so existing rules may know more.
-		Rules:            iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
-		ClusterIP:        cfg.Intercept.Mode == config.InterceptClusterIP,
-		Exclude:          slices.Clone(cfg.Intercept.Exclude),
-		ReinjectRefused:  dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
-		RulesOnly:        s.Host.Cilium,
-		CheckAccess:      cfg.Intercept.Access.Check,
-		Lease:            cfg.Intercept.Access.Lease,
-		Pods:             map[netip.Addr]bool{},
-		EndpointsCurrent: dns.EndpointsCurrent,
+		Rules:           iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
+		ClusterIP:       cfg.Intercept.Mode == config.InterceptClusterIP,
+		Exclude:         slices.Clone(cfg.Intercept.Exclude),
+		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
+		RulesOnly:       s.Host.Cilium,
+		CheckAccess:     cfg.Intercept.Access.Check,
+		Lease:           cfg.Intercept.Access.Lease,
+		Pods:            map[netip.Addr]bool{},
+		NoEndpoints:     dns.EndpointsCurrent && !slices.ContainsFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Serving }),
 	}
 	listener := cfg.Intercept.Listener
 	out.Rules.Listener = iptables.Listener{Port: listener.Port, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout}
@@ -46,11 +46,6 @@ func interceptSettings(s *Settings) intercept.Settings {
 	}
 	for _, addr := range cfg.Listen {
 		out.Rules.Addresses = append(out.Rules.Addresses, addr.Addr())
-	}
-	for _, e := range dns.Endpoints {
-		if e.Serving {
-			out.Endpoints = append(out.Endpoints, e.Addr)
-		}
 	}
 	// Sorted, so that unchanged settings compare equal.
 	for _, addr := range slices.SortedFunc(maps.Keys(s.Cluster.Clients), netip.Addr.Compare) {
