@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -303,25 +302,12 @@ func intercepting(n *node) []string {
 // nft runs nft in a namespace, with a script or with arguments.
 func nft(t *testing.T, ns *testbed.Namespace, script string, args ...string) string {
 	t.Helper()
-	path, err := exec.LookPath("nft")
-	if err != nil {
-		testenv.Missing(t, err)
-	}
 	if script != "" {
 		args = []string{"-f", "-"}
 	}
-	var out []byte
-	err = ns.Do(func() error {
-		cmd := exec.CommandContext(t.Context(), path, args...)
-		cmd.Stdin = strings.NewReader(script)
-		var err error
-		out, err = cmd.CombinedOutput()
-		return err
-	})
-	if err != nil {
-		t.Fatalf("nft %v: %v\n%s", args, err, out)
-	}
-	return string(out)
+	out, err := ns.Run(t.Context(), script, "nft", args...)
+	testenv.Must(t, err)
+	return out
 }
 
 // intercepted reports whether dnsguard answers a UDP query of the pod, in which case
@@ -362,19 +348,9 @@ func (n *node) leftovers() (out []string) {
 // run runs a program on the node and returns what it prints.
 func (n *node) run(name string, args ...string) string {
 	n.t.Helper()
-	path, err := exec.LookPath(name)
-	if err != nil {
-		testenv.Missing(n.t, err)
-	}
-	var out []byte
-	err = n.Node.Do(func() (err error) {
-		out, err = exec.CommandContext(n.t.Context(), path, args...).Output()
-		return err
-	})
-	if err != nil {
-		n.t.Fatalf("%s %v: %v", name, args, err)
-	}
-	return string(out)
+	out, err := n.Node.Run(n.t.Context(), "", name, args...)
+	testenv.Must(n.t, err)
+	return out
 }
 
 // eventually is the timeout for events that must happen. It allows for a loaded host.

@@ -2,21 +2,15 @@ package node
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"sync"
 	"testing"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
-
-// binaryEnv names a prebuilt dnsguard binary to test instead of the working tree.
-const binaryEnv = "DNSGUARD_TEST_BINARY"
 
 // root is the top of the repository.
 const root = "../.."
@@ -53,25 +47,18 @@ func buildOnce(t *testing.T, name string, build func(context.Context) (string, e
 	t.Helper()
 	once, _ := builds.LoadOrStore(name, sync.OnceValues(func() (string, error) { return build(context.Background()) }))
 	exe, err := once.(func() (string, error))()
-	if errors.Is(err, exec.ErrNotFound) {
-		testenv.Missing(t, err)
-	}
-	must(t, err)
+	testenv.Must(t, err)
 	return exe
 }
 
 // built returns the path of the dnsguard binary.
 func built(t *testing.T) string {
 	t.Helper()
-	if exe := os.Getenv(binaryEnv); exe != "" {
+	if exe := os.Getenv(testenv.BinaryEnv); exe != "" {
 		return exe
 	}
 	return buildOnce(t, "dnsguard", func(ctx context.Context) (string, error) {
-		cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", buildDir, root+"/cmd/dnsguard")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return "", fmt.Errorf("build dnsguard: %w\n%s", err, out)
-		}
-		return filepath.Join(buildDir, "dnsguard"), nil
+		return testbed.BuildDaemon(ctx, root, buildDir)
 	})
 }
 

@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"encoding/pem"
@@ -26,6 +27,15 @@ import (
 // API traffic is not affected by the faults that a test injects into the network.
 const APIAddress = "127.0.0.1:6443"
 
+// APIUser is a client of the API server, and its bearer token.
+type APIUser string
+
+// The clients of the API server.
+const (
+	CoreDNSUser APIUser = "coredns"
+	DaemonUser  APIUser = "dnsguard"
+)
+
 // APIServer is a read-only fake of the Kubernetes API server. It implements what a
 // client-go reflector needs: list and watch of Namespaces, Pods, Services and
 // EndpointSlices, as JSON, with equality selectors. It is safe for concurrent use.
@@ -37,6 +47,7 @@ type APIServer struct {
 	versions  []map[string]object // snapshots by resource version, keyed by kind/namespace/name
 	changed   chan struct{}       // closed and replaced on every change
 	forbidden []string
+	held      map[APIUser]int // how many snapshots a user may see
 	servers   map[*Namespace]*httptest.Server
 }
 
@@ -46,6 +57,7 @@ type object = map[string]any
 func newAPIServer() *APIServer {
 	// Resource version 0 means "any" to a client, so the first real version is 1.
 	a := &APIServer{versions: make([]map[string]object, 2), changed: make(chan struct{}), servers: map[*Namespace]*httptest.Server{}}
+	a.held = map[APIUser]int{}
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a
 }
@@ -77,6 +89,16 @@ func (a *APIServer) Forbid(resources ...string) {
 	a.update(func() { a.forbidden = resources })
 }
 
+// Hold hides further changes from a user until Release. Its watches stay open.
+func (a *APIServer) Hold(user APIUser) {
+	a.update(func() { a.held[user] = len(a.versions) })
+}
+
+// Release sends the changes that Hold has deferred.
+func (a *APIServer) Release(user APIUser) {
+	a.update(func() { delete(a.held, user) })
+}
+
 func (a *APIServer) update(change func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -106,6 +128,18 @@ func (a *APIServer) Listen(ns *Namespace) (ca []byte, err error) {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), nil
 }
 
+// Disconnect closes the connections in ns, and refuses new ones until the next Listen.
+func (a *APIServer) Disconnect(ns *Namespace) {
+	a.mu.Lock()
+	s := a.servers[ns]
+	delete(a.servers, ns)
+	a.mu.Unlock()
+	if s != nil {
+		_ = s.Config.Close() // s.Close alone would wait for the watches
+		s.Close()
+	}
+}
+
 func (a *APIServer) close() {
 	a.cancel()
 	a.mu.Lock()
@@ -121,9 +155,10 @@ func (a *APIServer) close() {
 func (a *APIServer) state(r *http.Request) (versions []map[string]object, changed <-chan struct{}, allowed bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	allowed = r.Header.Get("Authorization") == "Bearer "+coreDNSToken ||
+	user := APIUser(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "))
+	allowed = user == CoreDNSUser ||
 		!slices.Contains(a.forbidden, path.Base(r.URL.Path)) && !slices.Contains(a.forbidden, r.URL.Path)
-	return a.versions, a.changed, allowed
+	return a.versions[:cmp.Or(a.held[user], len(a.versions))], a.changed, allowed
 }
 
 func (a *APIServer) serve(w http.ResponseWriter, r *http.Request) {

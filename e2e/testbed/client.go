@@ -37,7 +37,7 @@ type PinnedClient struct {
 	Local netip.AddrPort // the socket's address
 
 	cfg    ClientConfig
-	socket *pinnedSocket
+	socket *PinnedSocket
 
 	mu       sync.Mutex
 	timeline Timeline
@@ -49,7 +49,7 @@ func NewPinnedClient(ctx context.Context, ns *Namespace, cfg ClientConfig) (*Pin
 	if err != nil {
 		return nil, err
 	}
-	return &PinnedClient{Local: conn.LocalAddr().(*net.UDPAddr).AddrPort(), cfg: cfg, socket: newPinnedSocket(conn)}, nil
+	return &PinnedClient{Local: conn.LocalAddr().(*net.UDPAddr).AddrPort(), cfg: cfg, socket: NewPinnedSocket(conn)}, nil
 }
 
 // Run sends queries until ctx is done or the configured number is reached, waits for
@@ -83,11 +83,11 @@ func (c *PinnedClient) query(ctx context.Context, seq int) {
 	packed, err := query.Pack()
 	if err == nil {
 		var reply []byte
-		if reply, err = c.socket.exchange(ctx, packed); err == nil {
+		if reply, err = c.socket.Exchange(ctx, packed); err == nil {
 			err = verify(query, reply)
 		}
 	}
-	o.Took, o.Err = time.Since(o.Sent), classify(err)
+	o.Took, o.Err = time.Since(o.Sent), err
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.timeline = append(c.timeline, o)
@@ -97,7 +97,7 @@ func (c *PinnedClient) query(ctx context.Context, seq int) {
 }
 
 // Close closes the client's socket; Run must have returned.
-func (c *PinnedClient) Close() error { return c.socket.close() }
+func (c *PinnedClient) Close() error { return c.socket.Close() }
 
 // verify returns nil if packed is a positive response to query.
 func verify(query *dns.Msg, packed []byte) error {
@@ -150,10 +150,15 @@ func Exchange(ctx context.Context, ns *Namespace, network string, server netip.A
 	return reply, classify(err)
 }
 
+// Frame prefixes a message with its length, for TCP (RFC 1035, section 4.2.2).
+func Frame(message []byte) []byte {
+	return append(binary.BigEndian.AppendUint16(nil, uint16(len(message))), message...)
+}
+
 // roundTrip writes the query and reads until an answer has its id.
 func roundTrip(conn net.Conn, stream bool, query []byte) ([]byte, error) {
-	if stream { // RFC 1035 section 4.2.2
-		query = append(binary.BigEndian.AppendUint16(nil, uint16(len(query))), query...)
+	if stream {
+		query = Frame(query)
 	}
 	if _, err := conn.Write(query); err != nil {
 		return nil, err

@@ -38,10 +38,7 @@ const KubeadmCorefile = `.:53 {
 }
 `
 
-const (
-	coreDNSToken        = "coredns" // its service account token
-	coreDNSStartTimeout = time.Minute
-)
+const coreDNSStartTimeout = time.Minute
 
 // DNSPod is a pod that serves DNS on port 53. Either Server or CoreDNS is set.
 type DNSPod struct {
@@ -66,7 +63,21 @@ func (tb *Testbed) AddCoreDNS(ctx context.Context, name, exe, corefile string, r
 	if err != nil {
 		return nil, err
 	}
-	ca, err := tb.API.Listen(p.Namespace)
+	c, err := p.StartCoreDNS(ctx, exe, corefile, resolver)
+	if err != nil {
+		return nil, err
+	}
+	if c.Capture, err = NewCapture(p); err != nil {
+		return nil, err
+	}
+	d := &DNSPod{Pod: p, CoreDNS: c}
+	tb.dns = append(tb.dns, d)
+	return d, nil
+}
+
+// StartCoreDNS is like [Testbed.AddCoreDNS] for an existing pod, and captures nothing.
+func (p *Pod) StartCoreDNS(ctx context.Context, exe, corefile string, resolver netip.Addr) (*CoreDNS, error) {
+	ca, err := p.tb.API.Listen(p.Namespace)
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +89,7 @@ func (tb *Testbed) AddCoreDNS(ctx context.Context, name, exe, corefile string, r
 		Files: map[string][]byte{
 			"etc/coredns/Corefile":                        []byte(corefile),
 			"etc/resolv.conf":                             fmt.Appendln(nil, "nameserver", resolver),
-			"secrets/kubernetes.io/serviceaccount/token":  []byte(coreDNSToken),
+			"secrets/kubernetes.io/serviceaccount/token":  []byte(CoreDNSUser),
 			"secrets/kubernetes.io/serviceaccount/ca.crt": ca,
 		},
 	})
@@ -92,14 +103,9 @@ func (tb *Testbed) AddCoreDNS(ctx context.Context, name, exe, corefile string, r
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("start CoreDNS in pod %s: %w\n%s", name, err, c.Log)
+		return nil, fmt.Errorf("start CoreDNS in pod %s: %w\n%s", p.Name, err, c.Log)
 	}
-	if c.Capture, err = NewCapture(p); err != nil {
-		return nil, err
-	}
-	d := &DNSPod{Pod: p, CoreDNS: c}
-	tb.dns = append(tb.dns, d)
-	return d, nil
+	return c, nil
 }
 
 // Hang makes the server unresponsive. Its sockets stay open, so TCP handshakes

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"syscall"
 	"time"
@@ -54,9 +55,26 @@ func (tb *Testbed) StartDaemon(ctx context.Context, exe, settings string) (*Daem
 	if _, err := tb.API.Listen(tb.Node.Namespace); err != nil {
 		return nil, err
 	}
+	d, err := tb.LaunchDaemon(exe, settings)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, daemonStartTimeout)
+	defer cancel()
+	if err := d.Await(ctx, func() error { return d.Ready(ctx) }); err != nil {
+		d.Kill()
+		return nil, fmt.Errorf("start dnsguard: %w\n%s", err, d.Log)
+	}
+	return d, nil
+}
+
+// LaunchDaemon is like StartDaemon, but neither serves tb.API on the node nor waits. env
+// holds additional environment variables.
+func (tb *Testbed) LaunchDaemon(exe, settings string, env ...string) (*Daemon, error) {
 	log := new(LogBuffer)
 	p, err := tb.Node.Start(Command{
 		Path: exe, Args: []string{"run", "--config", "/run/dnsguard/config.yaml"}, Stdout: log, Stderr: log,
+		Env: append(os.Environ(), env...),
 		Files: map[string][]byte{
 			"dnsguard/config.yaml": []byte(daemonConfig + settings),
 			"dnsguard/kubeconfig":  []byte(Kubeconfig),
@@ -67,18 +85,11 @@ func (tb *Testbed) StartDaemon(ctx context.Context, exe, settings string) (*Daem
 	if err != nil {
 		return nil, err
 	}
-	d := &Daemon{Process: p, Log: log}
-	ctx, cancel := context.WithTimeout(ctx, daemonStartTimeout)
-	defer cancel()
-	if err := p.Await(ctx, func() error { return d.ready(ctx) }); err != nil {
-		p.Kill()
-		return nil, fmt.Errorf("start dnsguard: %w\n%s", err, log)
-	}
-	return d, nil
+	return &Daemon{Process: p, Log: log}, nil
 }
 
-// ready requests /readyz over the control socket.
-func (d *Daemon) ready(ctx context.Context) error {
+// Ready requests /readyz over the control socket. The error holds the daemon's reasons.
+func (d *Daemon) Ready(ctx context.Context) error {
 	client := &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -99,6 +110,15 @@ func (d *Daemon) ready(ctx context.Context) error {
 		err = errors.New(strings.TrimSpace(string(body)))
 	}
 	return err
+}
+
+// Reload replaces the daemon's settings. It does not wait for them to take effect.
+func (d *Daemon) Reload(settings string) error {
+	file := d.ScratchPath("dnsguard/config.yaml")
+	if err := os.WriteFile(file+".new", []byte(daemonConfig+settings), 0o644); err != nil {
+		return err
+	}
+	return os.Rename(file+".new", file)
 }
 
 // Shutdown sends SIGTERM, as kubelet does, and returns an error unless the daemon

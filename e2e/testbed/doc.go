@@ -1,7 +1,7 @@
 // Package testbed simulates a Kubernetes node with network namespaces. The kernel
 // tests, the system tests, the demo and the benchmarks all run on it.
 //
-//	 gateway         drops everything that it receives
+//	 gateway         drops everything that is not to or from a remote pod
 //	    | 172.30.0.1
 //	    | 172.30.0.2
 //	  node           Proxy: DNAT from 10.96.0.10:53 to a random endpoint

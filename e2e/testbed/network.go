@@ -13,12 +13,14 @@ import (
 
 // The IPv4 ranges are kubeadm's usual ones.
 const (
-	nodeNet4 = "172.30.0.0/24"
-	nodeNet6 = "fd00:172:30::/64"
-	podNet4  = "10.244.0.0/24"
-	podNet6  = "fd00:10:244::/64"
-	dnsVIP4  = "10.96.0.10"
-	dnsVIP6  = "fd00:10:96::a"
+	nodeNet4   = "172.30.0.0/24"
+	nodeNet6   = "fd00:172:30::/64"
+	podNet4    = "10.244.0.0/24"
+	podNet6    = "fd00:10:244::/64"
+	remoteNet4 = "10.244.1.0/24" // the pods of other nodes
+	remoteNet6 = "fd00:10:244:1::/64"
+	dnsVIP4    = "10.96.0.10"
+	dnsVIP6    = "fd00:10:96::a"
 )
 
 // Host numbers in the networks above.

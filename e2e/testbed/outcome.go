@@ -14,6 +14,8 @@ var (
 	ErrTimeout = errors.New("query timed out")
 	// ErrRefused means an ICMP port unreachable error or a refused TCP connection.
 	ErrRefused = errors.New("port unreachable")
+	// ErrBroken means that a PinnedSocket was reset or closed.
+	ErrBroken = errors.New("connection broken")
 	// ErrMismatch means that the response has another question or no records.
 	ErrMismatch = errors.New("answer does not match the question")
 )

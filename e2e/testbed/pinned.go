@@ -10,10 +10,12 @@ import (
 	"github.com/miekg/dns"
 )
 
-// pinnedSocket is one connected UDP socket shared by queries in flight.
-type pinnedSocket struct {
-	conn net.Conn
-	read sync.WaitGroup
+// PinnedSocket is one UDP socket or TCP connection that is shared by queries in flight.
+// It is safe for concurrent use.
+type PinnedSocket struct {
+	conn   net.Conn
+	stream bool
+	broken chan struct{} // closed when readLoop ends
 
 	mu      sync.Mutex
 	waiting map[[2]byte]chan result // by message id
@@ -24,14 +26,17 @@ type result struct {
 	err   error
 }
 
-func newPinnedSocket(conn net.Conn) *pinnedSocket {
-	p := &pinnedSocket{conn: conn, waiting: make(map[[2]byte]chan result)}
-	p.read.Go(p.readLoop)
+// NewPinnedSocket takes ownership of conn. The caller must close the socket.
+func NewPinnedSocket(conn net.Conn) *PinnedSocket {
+	_, stream := conn.(*net.TCPConn)
+	p := &PinnedSocket{conn: conn, stream: stream, broken: make(chan struct{}), waiting: make(map[[2]byte]chan result)}
+	go p.readLoop()
 	return p
 }
 
-// exchange sends a query and waits for the answer with its id.
-func (p *pinnedSocket) exchange(ctx context.Context, query []byte) ([]byte, error) {
+// Exchange sends a packed query and waits for the answer with its id. Errors are those of
+// the function [Exchange], or ErrBroken.
+func (p *PinnedSocket) Exchange(ctx context.Context, query []byte) ([]byte, error) {
 	id := [2]byte(query)
 	answer := make(chan result, 1)
 	p.mu.Lock()
@@ -42,22 +47,31 @@ func (p *pinnedSocket) exchange(ctx context.Context, query []byte) ([]byte, erro
 		defer p.mu.Unlock()
 		delete(p.waiting, id)
 	}()
+	if p.stream {
+		query = Frame(query)
+	}
 	if _, err := p.conn.Write(query); err != nil {
-		return nil, err
+		if p.stream {
+			return nil, ErrBroken
+		}
+		return nil, classify(err)
 	}
 	select {
 	case r := <-answer:
-		return r.reply, r.err
+		return r.reply, classify(r.err)
+	case <-p.broken:
+		return nil, ErrBroken
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return nil, classify(ctx.Err())
 	}
 }
 
 // readLoop dispatches responses by ID until the socket is closed.
-func (p *pinnedSocket) readLoop() {
+func (p *PinnedSocket) readLoop() {
+	defer close(p.broken)
 	buf := make([]byte, dns.MaxMsgSize)
 	for {
-		n, err := p.conn.Read(buf)
+		n, err := readMessage(p.conn, p.stream, buf)
 		switch {
 		case err == nil && n >= 2:
 			p.deliver([2]byte(buf), result{reply: append([]byte(nil), buf[:n]...)})
@@ -71,7 +85,7 @@ func (p *pinnedSocket) readLoop() {
 	}
 }
 
-func (p *pinnedSocket) deliver(id [2]byte, r result) {
+func (p *PinnedSocket) deliver(id [2]byte, r result) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if answer, ok := p.waiting[id]; ok {
@@ -80,7 +94,7 @@ func (p *pinnedSocket) deliver(id [2]byte, r result) {
 	}
 }
 
-func (p *pinnedSocket) refuse(r result) {
+func (p *PinnedSocket) refuse(r result) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, answer := range p.waiting {
@@ -89,8 +103,9 @@ func (p *pinnedSocket) refuse(r result) {
 	}
 }
 
-func (p *pinnedSocket) close() error {
+// Close closes the socket. Queries in flight fail with ErrBroken.
+func (p *PinnedSocket) Close() error {
 	err := p.conn.Close()
-	p.read.Wait()
+	<-p.broken
 	return err
 }

@@ -22,26 +22,33 @@ type Pod struct {
 	IP4, IP6 netip.Addr // IP6 is the zero Addr without IPv6
 
 	tb   *Testbed
+	port podPort
 	veth string // the node's end
 }
 
-// newPod makes the pod with the given host number.
-func newPod(tb *Testbed, name string, number byte) (p *Pod, err error) {
-	p = &Pod{Name: name, tb: tb, veth: fmt.Sprintf("veth%d", number)}
-	p.IP4, p.IP6 = tb.addresses(podNet4, podNet6, number)
+// podPort is a pod's place in the network.
+type podPort struct {
+	node       *Namespace // the gateway, for a remote pod
+	net4, net6 string
+	number     byte
+}
+
+func newPod(tb *Testbed, name string, port podPort) (p *Pod, err error) {
+	p = &Pod{Name: name, tb: tb, port: port, veth: fmt.Sprintf("veth%d", port.number)}
+	p.IP4, p.IP6 = tb.addresses(port.net4, port.net6, port.number)
 	if p.Namespace, err = NewNamespace(name); err != nil {
 		return nil, err
 	}
-	if err = p.connect(number); err != nil {
+	if err = p.connect(); err != nil {
 		return nil, errors.Join(err, p.Close())
 	}
 	return p, nil
 }
 
 // connect plugs the pod into the node.
-func (p *Pod) connect(number byte) error {
-	node := p.tb.Node.Namespace
-	nets := p.tb.networks(podNet4, podNet6)
+func (p *Pod) connect() error {
+	node, number := p.port.node, p.port.number
+	nets := p.tb.networks(p.port.net4, p.port.net6)
 	if err := addVeth(node, p.veth, p.Namespace, podLink); err != nil {
 		return err
 	}
@@ -92,8 +99,11 @@ func (p *Pod) connect(number byte) error {
 // Unplug deletes the pod's veth and route, so that packets to it are dropped at the
 // gateway. Processes in the pod keep running.
 func (p *Pod) Unplug() error {
-	return p.tb.Node.configure(p.veth, netlink.LinkDel)
+	return p.port.node.configure(p.veth, netlink.LinkDel)
 }
+
+// HostLink returns the name of the node's end of the pod's veth.
+func (p *Pod) HostLink() string { return p.veth }
 
 // Endpoints returns the pod's port 53 in every family that it has.
 func (p *Pod) Endpoints() []netip.AddrPort {

@@ -76,6 +76,18 @@ func (n *Namespace) Start(c Command) (*Process, error) {
 	return p, nil
 }
 
+// Run runs a program such as nft inside the namespace and returns its standard output.
+// The error includes its standard error, and wraps exec.ErrNotFound if it is not installed.
+func (n *Namespace) Run(ctx context.Context, stdin, program string, args ...string) (string, error) {
+	var stdout, stderr strings.Builder
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
+	if err := n.Do(cmd.Run); err != nil {
+		return "", fmt.Errorf("run %v in namespace %s: %w\n%s", cmd, n.label, err, &stderr)
+	}
+	return stdout.String(), nil
+}
+
 // fork starts the child from the calling thread, whose network (and mount)
 // namespace the child inherits.
 func (n *Namespace) fork(p *Process, files map[string][]byte) error {

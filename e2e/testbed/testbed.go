@@ -23,6 +23,7 @@ type Testbed struct {
 	// API is the fake API server. It starts without objects.
 	API *APIServer
 
+	routing  bool // the gateway routes between the node and remote pods
 	pods     []*Pod
 	dns      []*DNSPod
 	captures []*Capture
@@ -120,14 +121,8 @@ func (tb *Testbed) connectGateway() error {
 		return err
 	}
 	err = tb.Node.configure(uplink, func(link netlink.Link) error {
-		forwarding := []string{"net.ipv4.conf.all.forwarding"}
-		if tb.IPv6 {
-			forwarding = append(forwarding, "net.ipv6.conf.all.forwarding")
-		}
-		for _, key := range forwarding {
-			if err := writeSysctl(key, "1"); err != nil {
-				return err
-			}
+		if err := tb.enableForwarding(); err != nil {
+			return err
 		}
 		if err := netlink.LinkSetUp(link); err != nil {
 			return fmt.Errorf("bring up: %w", err)
@@ -152,6 +147,15 @@ func (tb *Testbed) connectGateway() error {
 	return tb.Gateway.awaitLink(downlink, hosts(nets, gatewayHost)...)
 }
 
+// enableForwarding makes the calling thread's namespace a router.
+func (tb *Testbed) enableForwarding() error {
+	err := writeSysctl("net.ipv4.conf.all.forwarding", "1")
+	if err == nil && tb.IPv6 {
+		err = writeSysctl("net.ipv6.conf.all.forwarding", "1")
+	}
+	return err
+}
+
 // AddAddress adds an address to the node's loopback interface. Pods reach it through
 // their default route.
 func (n *Node) AddAddress(addr netip.Addr) error {
@@ -165,15 +169,32 @@ func (n *Node) AddAddress(addr netip.Addr) error {
 
 // AddPod connects a new pod to the node.
 func (tb *Testbed) AddPod(name string) (*Pod, error) {
+	return tb.addPod(name, tb.Node.Namespace, podNet4, podNet6)
+}
+
+func (tb *Testbed) addPod(name string, node *Namespace, net4, net6 string) (*Pod, error) {
 	number := firstPod + len(tb.pods)
 	if number > lastPod {
 		return nil, fmt.Errorf("add pod %s: the pod network is full", name)
 	}
-	p, err := newPod(tb, name, byte(number))
+	p, err := newPod(tb, name, podPort{node, net4, net6, byte(number)})
 	if err != nil {
 		return nil, fmt.Errorf("add pod %s: %w", name, err)
 	}
 	tb.pods = append(tb.pods, p)
+	return p, nil
+}
+
+// ReplacePod deletes a pod and gives its addresses to a new one, with a new veth.
+func (tb *Testbed) ReplacePod(old *Pod, name string) (*Pod, error) {
+	if err := errors.Join(old.Unplug(), old.Close()); err != nil {
+		return nil, fmt.Errorf("delete pod %s: %w", old.Name, err)
+	}
+	p, err := newPod(tb, name, old.port)
+	if err != nil {
+		return nil, fmt.Errorf("add pod %s: %w", name, err)
+	}
+	tb.pods[old.port.number-firstPod] = p
 	return p, nil
 }
 

@@ -26,3 +26,14 @@ func BuildTool(ctx context.Context, root, dir string) (string, error) {
 	}
 	return exe, nil
 }
+
+// BuildDaemon builds dnsguard from the repository at root into dir, with additional flags
+// for "go build", and returns the binary's path.
+func BuildDaemon(ctx context.Context, root, dir string, flags ...string) (string, error) {
+	exe := filepath.Join(dir, "dnsguard")
+	args := append([]string{"build", "-buildvcs=false", "-ldflags=-s -w", "-o", exe}, flags...)
+	if out, err := exec.CommandContext(ctx, "go", append(args, root+"/cmd/dnsguard")...).CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build dnsguard: %w\n%s", err, out)
+	}
+	return exe, nil
+}

@@ -14,20 +14,56 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MemoryGroup is a cgroup (v1 or v2) with a memory limit.
-type MemoryGroup struct {
+// cgroup is a control group, v1 or v2.
+type cgroup struct {
 	dir string
 	v2  bool
 }
+
+// MemoryGroup is a cgroup with a memory limit.
+type MemoryGroup struct{ cgroup }
 
 // NewMemoryGroup creates a cgroup with a limit in bytes and removes it when the test
 // ends. Create it before the testbed, so that its processes exit first.
 func NewMemoryGroup(t testing.TB, limit int64) *MemoryGroup {
 	t.Helper()
+	return &MemoryGroup{newCgroup(t, "memory", func(g cgroup) error { return (&MemoryGroup{g}).confine(limit) })}
+}
+
+// CPUGroup is a cgroup whose CPU time can be limited.
+type CPUGroup struct{ cgroup }
+
+// NewCPUGroup is like NewMemoryGroup. The group starts without a limit.
+func NewCPUGroup(t testing.TB) *CPUGroup {
+	t.Helper()
+	return &CPUGroup{newCgroup(t, "cpu", func(g cgroup) error { return (&CPUGroup{g}).Unthrottle() })}
+}
+
+// Throttle limits the group to quota in each period. The kernel's minimum is 1 ms.
+func (g *CPUGroup) Throttle(quota, period time.Duration) error {
+	q, p := strconv.FormatInt(quota.Microseconds(), 10), strconv.FormatInt(period.Microseconds(), 10)
+	if g.v2 {
+		return g.write("cpu.max", q+" "+p)
+	}
+	return errors.Join(g.write("cpu.cfs_period_us", p), g.write("cpu.cfs_quota_us", q))
+}
+
+// Unthrottle removes the limit.
+func (g *CPUGroup) Unthrottle() error {
+	if g.v2 {
+		return g.write("cpu.max", "max")
+	}
+	return g.write("cpu.cfs_quota_us", "-1")
+}
+
+// newCgroup creates a group for the duration of the test, under the first parent where
+// configure succeeds.
+func newCgroup(t testing.TB, controller string, configure func(cgroup) error) cgroup {
+	t.Helper()
 	Require(t)
-	g, err := newMemoryGroup(limit)
+	g, err := createCgroup(controller, configure)
 	if err != nil {
-		Missing(t, fmt.Errorf("create a memory cgroup: %w", err))
+		Missing(t, fmt.Errorf("create a %s cgroup: %w", controller, err))
 	}
 	t.Cleanup(func() {
 		deadline := time.Now().Add(leakTimeout)
@@ -37,7 +73,7 @@ func NewMemoryGroup(t testing.TB, limit int64) *MemoryGroup {
 				return
 			}
 			if !errors.Is(err, unix.EBUSY) || time.Now().After(deadline) {
-				t.Errorf("remove the memory cgroup: %v", err)
+				t.Errorf("remove the %s cgroup: %v", controller, err)
 				return
 			}
 			time.Sleep(time.Millisecond) // exited processes leave the cgroup asynchronously
@@ -46,10 +82,10 @@ func NewMemoryGroup(t testing.TB, limit int64) *MemoryGroup {
 	return g
 }
 
-func newMemoryGroup(limit int64) (*MemoryGroup, error) {
-	parents, v2, err := memoryGroups()
+func createCgroup(controller string, configure func(cgroup) error) (cgroup, error) {
+	parents, v2, err := cgroupParents(controller)
 	if err != nil {
-		return nil, err
+		return cgroup{}, err
 	}
 	var errs []error
 	for _, parent := range parents {
@@ -58,18 +94,18 @@ func newMemoryGroup(limit int64) (*MemoryGroup, error) {
 			errs = append(errs, err)
 			continue
 		}
-		g := &MemoryGroup{dir: dir, v2: v2}
-		if err = g.confine(limit); err == nil {
+		g := cgroup{dir: dir, v2: v2}
+		if err = configure(g); err == nil {
 			return g, nil
 		}
 		errs = append(errs, err, os.Remove(dir))
 	}
-	return nil, errors.Join(errs...)
+	return cgroup{}, errors.Join(errs...)
 }
 
-// memoryGroups returns the candidate parents: this process's cgroup and, for v2, its
+// cgroupParents returns the candidate parents: this process's cgroup and, for v2, its
 // ancestors. A v2 cgroup that has processes cannot delegate controllers.
-func memoryGroups() (dirs []string, v2 bool, err error) {
+func cgroupParents(controller string) (dirs []string, v2 bool, err error) {
 	own, err := os.ReadFile("/proc/self/cgroup") // "4:memory:/a/b", "0::/a/b"
 	if err != nil {
 		return nil, false, err
@@ -81,7 +117,7 @@ func memoryGroups() (dirs []string, v2 bool, err error) {
 		case len(f) != 3:
 		case f[0] == "0" && f[1] == "":
 			paths[true] = f[2]
-		case strings.Contains(","+f[1]+",", ",memory,"):
+		case strings.Contains(","+f[1]+",", ","+controller+","):
 			paths[false] = f[2]
 		}
 	}
@@ -89,7 +125,7 @@ func memoryGroups() (dirs []string, v2 bool, err error) {
 	if v2 = !ok; v2 {
 		path = paths[true]
 	}
-	mount, root, err := memoryMount(v2)
+	mount, root, err := cgroupMount(controller, v2)
 	if err != nil {
 		return nil, v2, err
 	}
@@ -106,9 +142,9 @@ func memoryGroups() (dirs []string, v2 bool, err error) {
 	}
 }
 
-// memoryMount finds where the hierarchy is mounted, and which of its groups is
+// cgroupMount finds where the hierarchy is mounted, and which of its groups is
 // the root there.
-func memoryMount(v2 bool) (mount, root string, err error) {
+func cgroupMount(controller string, v2 bool) (mount, root string, err error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return "", "", err
@@ -119,11 +155,11 @@ func memoryMount(v2 bool) (mount, root string, err error) {
 		if len(f) < 5 || len(super) < 3 {
 			continue
 		}
-		if v2 && super[0] == "cgroup2" || !v2 && super[0] == "cgroup" && strings.Contains(","+super[2]+",", ",memory,") {
+		if v2 && super[0] == "cgroup2" || !v2 && super[0] == "cgroup" && strings.Contains(","+super[2]+",", ","+controller+",") {
 			return f[4], f[3], nil
 		}
 	}
-	return "", "", fmt.Errorf("no memory cgroups are mounted: %w", fs.ErrNotExist)
+	return "", "", fmt.Errorf("no %s cgroups are mounted: %w", controller, fs.ErrNotExist)
 }
 
 // confine sets the limit. cgroup v1 accounts socket memory only if it has its own
@@ -142,7 +178,10 @@ func (g *MemoryGroup) confine(limit int64) error {
 }
 
 // Procs is the file in which a process writes "0" to enter the group.
-func (g *MemoryGroup) Procs() string { return filepath.Join(g.dir, "cgroup.procs") }
+func (g cgroup) Procs() string { return filepath.Join(g.dir, "cgroup.procs") }
+
+// Add moves a process into the group. Under cgroup v2 it leaves any other group.
+func (g cgroup) Add(pid int) error { return g.write("cgroup.procs", strconv.Itoa(pid)) }
 
 // Usage returns the bytes charged to the cgroup, including kernel memory, and the part
 // of them used by sockets.
@@ -174,11 +213,11 @@ func (g *MemoryGroup) Kills() (int64, error) {
 	return events["oom_kill"], err
 }
 
-func (g *MemoryGroup) write(file, value string) error {
+func (g cgroup) write(file, value string) error {
 	return os.WriteFile(filepath.Join(g.dir, file), []byte(value), 0)
 }
 
-func (g *MemoryGroup) number(file string) (int64, error) {
+func (g cgroup) number(file string) (int64, error) {
 	text, err := os.ReadFile(filepath.Join(g.dir, file))
 	if err != nil {
 		return 0, err
@@ -187,7 +226,7 @@ func (g *MemoryGroup) number(file string) (int64, error) {
 }
 
 // table reads lines of a name and a number.
-func (g *MemoryGroup) table(file string) (map[string]int64, error) {
+func (g cgroup) table(file string) (map[string]int64, error) {
 	text, err := os.ReadFile(filepath.Join(g.dir, file))
 	if err != nil {
 		return nil, err

@@ -3,8 +3,10 @@
 package testenv
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"sync"
 	"testing"
 
@@ -16,6 +18,10 @@ import (
 // RequireEnv names the environment variable that, set to 1, turns the skips of
 // Missing into failures. .ci/run sets it.
 const RequireEnv = "DNSGUARD_REQUIRE_KERNEL"
+
+// BinaryEnv names the environment variable with the path of a prebuilt dnsguard to test
+// instead of the working tree.
+const BinaryEnv = "DNSGUARD_TEST_BINARY"
 
 // Require skips the test in short mode, or if the host cannot run a testbed.
 func Require(t testing.TB) {
@@ -44,6 +50,17 @@ func Missing(t testing.TB, err error) {
 		t.Fatalf("missing prerequisite with %s=1: %v", RequireEnv, err)
 	}
 	t.Skipf("missing: %v", err)
+}
+
+// Must ends the test on an error. A program that is not installed counts as Missing.
+func Must(t testing.TB, err error) {
+	t.Helper()
+	if errors.Is(err, exec.ErrNotFound) {
+		Missing(t, err)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // RequireKernel skips the test on kernels older than major.minor.

@@ -1,0 +1,40 @@
+package testbed
+
+import (
+	"fmt"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// AddRemotePod adds a pod of another node. It is connected to the gateway, so the node
+// reaches it through its uplink.
+func (tb *Testbed) AddRemotePod(name string) (*Pod, error) {
+	if !tb.routing {
+		if err := tb.Gateway.configure(downlink, tb.routeToNode); err != nil {
+			return nil, fmt.Errorf("add pod %s: %w", name, err)
+		}
+		tb.routing = true
+	}
+	return tb.addPod(name, tb.Gateway, remoteNet4, remoteNet6)
+}
+
+// routeToNode makes the gateway forward packets to the node's pods.
+func (tb *Testbed) routeToNode(link netlink.Link) error {
+	if err := tb.enableForwarding(); err != nil {
+		return err
+	}
+	node := hosts(tb.networks(nodeNet4, nodeNet6), nodeHost)
+	for i, pods := range tb.networks(podNet4, podNet6) {
+		if err := addRoute(link, ipNet(pods), node[i].AsSlice()); err != nil {
+			return err
+		}
+		// The node's packets to a removed pod would otherwise loop and cause an ICMP error.
+		rule := netlink.NewRule()
+		rule.IifName, rule.Dst, rule.Type = downlink, ipNet(pods), unix.FR_ACT_BLACKHOLE
+		if err := netlink.RuleAdd(rule); err != nil {
+			return fmt.Errorf("add blackhole rule for %v: %w", pods, err)
+		}
+	}
+	return nil
+}
