@@ -1,0 +1,154 @@
+package check
+
+import (
+	"math"
+	"slices"
+	"time"
+)
+
+// History is the record of one run. Times count from the start of the schedule.
+type History struct {
+	Schedule string
+	Lookups  []Lookup             // ordered by At
+	Versions map[string][]Version // by Name.FQDN, oldest first
+	Windows  []Window
+}
+
+// Lookup is one name resolved by twin clients on both nodes at the same moment.
+type Lookup struct {
+	Client           Client
+	Pod              string
+	Name             Name
+	At               time.Duration
+	Guarded, Control Result
+}
+
+// end returns when the client on the guarded node had its result.
+func (l Lookup) end() time.Duration { return l.At + l.Guarded.Took }
+
+// Client describes a kind of client.
+type Client struct {
+	Kind      string
+	Host      bool `json:",omitzero"` // on the host network
+	TCP       bool `json:",omitzero"`
+	Pinned    bool `json:",omitzero"` // one socket for all queries
+	LinkLocal bool `json:",omitzero"` // the control's twin uses the ClusterIP instead
+}
+
+// Name describes a name.
+type Name struct {
+	Kind, FQDN string
+	External   bool          `json:",omitzero"` // CoreDNS needs its upstream resolver to answer
+	Large      bool          `json:",omitzero"` // over 512 bytes, so glibc repeats the query over TCP
+	TTL        time.Duration `json:",omitzero"` // how long CoreDNS itself may return an old value
+}
+
+// Result is the outcome of a lookup on one node. Either Answer or Failure is set.
+type Result struct {
+	Answer  string `json:",omitzero"` // an address, NXDomain or NoData
+	Failure string `json:",omitzero"` // a timeout, SERVFAIL and the like
+	Took    time.Duration
+	Dialed  time.Duration `json:",omitzero"` // when a pinned client opened its socket
+}
+
+// The negative answers.
+const (
+	NXDomain = "NXDOMAIN"
+	NoData   = "NODATA"
+)
+
+// Version is the true answer for a name from a time on.
+type Version struct {
+	From   time.Duration
+	Answer string
+}
+
+// Window is a period during which a state held.
+type Window struct {
+	State    State
+	Subject  string `json:",omitzero"`
+	From, To time.Duration
+}
+
+// Forever is the end of a window that is still open. Adding a bound to it does not overflow.
+const Forever time.Duration = math.MaxInt64 / 2
+
+// State is an effect of a fault. Rules refer to states, so a new fault needs no new rule.
+type State string
+
+// States of both nodes.
+const (
+	Outage       State = "outage"        // kube-dns answers nobody
+	Lossy        State = "lossy"         // kube-dns answers some queries, by chance
+	ResolverDown State = "resolver down" // CoreDNS cannot forward some or all queries
+	CutOff       State = "cut off"       // kube-dns answers pods but not the node
+	CoreDNSLags  State = "CoreDNS lags"  // it does not see changes to Services
+	Denied       State = "denied"        // a policy denies DNS to the pod Subject
+	Firewalled   State = "firewalled"    // the host's rules block the listener, or were flushed
+)
+
+// States of dnsguard.
+const (
+	Killed        State = "killed"
+	Down          State = "down" // not running, or not ready yet
+	Hung          State = "hung"
+	Starved       State = "starved"
+	DeviceDeleted State = "device deleted"
+	SwitchedOff   State = "switched off"
+	WatchLags     State = "watch lags" // it does not see changes to API objects
+)
+
+// States of the test.
+const (
+	Fault      State = "fault"      // the fault Subject is injected
+	Transition State = "transition" // a change has reached one node, but perhaps not the other
+	Stall      State = "stall"      // the machine did not run the test
+)
+
+// overlaps reports whether one of the states held at any time in [from, to].
+func (h *History) overlaps(from, to time.Duration, states ...State) bool {
+	return h.any(states, func(w Window) bool { return w.From <= to && from <= w.To })
+}
+
+// covers reports whether one of the states held throughout [from, to].
+func (h *History) covers(from, to time.Duration, states ...State) bool {
+	return h.any(states, func(w Window) bool { return w.From <= from && to <= w.To })
+}
+
+// began reports whether one of the states began in [from, to].
+func (h *History) began(from, to time.Duration, states ...State) bool {
+	return h.any(states, func(w Window) bool { return from <= w.From && w.From <= to })
+}
+
+// ended reports whether one of the states ended in [from, to].
+func (h *History) ended(from, to time.Duration, states ...State) bool {
+	return h.any(states, func(w Window) bool { return from <= w.To && w.To <= to })
+}
+
+func (h *History) any(states []State, match func(Window) bool) bool {
+	return slices.ContainsFunc(h.Windows, func(w Window) bool { return slices.Contains(states, w.State) && match(w) })
+}
+
+// about returns a history of only the windows with the given subject.
+func (h *History) about(subject string) *History {
+	return &History{Windows: slices.DeleteFunc(slices.Clone(h.Windows), func(w Window) bool { return w.Subject != subject })}
+}
+
+// validUntil returns when the answer in r last ceased to be true, or Forever. ok is false
+// if it had never been true when the client received it.
+func (h *History) validUntil(l Lookup, r Result) (until time.Duration, ok bool) {
+	until = Forever
+	for _, v := range slices.Backward(h.Versions[l.Name.FQDN]) {
+		if v.Answer == r.Answer && v.From <= l.At+r.Took {
+			return until, true
+		}
+		until = v.From
+	}
+	return 0, false
+}
+
+// succeeded reports whether r is an answer that is or was true.
+func (h *History) succeeded(l Lookup, r Result) bool {
+	_, ok := h.validUntil(l, r)
+	return ok
+}

@@ -1,0 +1,196 @@
+package check
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"time"
+)
+
+// The limits of the guarantees, from README.md and docs/FAILURES.md.
+const (
+	noticeable = 500 * time.Millisecond // a lookup that is later than its twin by more is worse
+	freshness  = 2 * time.Second        // behind CoreDNS
+	maxTTL     = 30 * time.Second       // the same, if dnsguard's watch does not report the change
+	lease      = 30 * time.Second       // for a new policy to apply
+	recovery   = 2 * time.Second        // to notice that kube-dns works again
+	switchOff  = 2 * time.Second        // for the annotation to apply
+
+	// Resumption is how soon after a fault dnsguard must serve all clients again.
+	Resumption = 6 * time.Second
+	// Backoff is the same after a lack of CPU.
+	Backoff = 20 * time.Second
+)
+
+const (
+	// Precision is how much scheduling delay the checker adds to each bound. The test
+	// records a longer delay as a Stall.
+	Precision = 200 * time.Millisecond
+	// coreDNSFailureTTL is how long CoreDNS's cache plugin keeps a SERVFAIL.
+	coreDNSFailureTTL = 5 * time.Second
+	// significance is the threshold for rates, in standard deviations. Chance exceeds it
+	// in 1 of 30,000 comparisons.
+	significance = 4
+)
+
+// Rule names a guarantee.
+type Rule string
+
+// The rules.
+const (
+	NeverWorse     Rule = "never worse"
+	SameRate       Rule = "same rate under random loss"
+	ResetOnce      Rule = "one reset per fault"
+	TrueAnswers    Rule = "true answers"
+	Fresh          Rule = "fresh"
+	Policies       Rule = "respects policies"
+	StaysOff       Rule = "stays off"
+	SurvivesOutage Rule = "survives an outage"
+)
+
+// lookupRule is a rule that each lookup must satisfy.
+type lookupRule struct {
+	name           Rule
+	applies, holds func(Lookup) bool
+}
+
+func (h *History) lookupRules() []lookupRule {
+	succeeded := func(l Lookup) bool { return h.succeeded(l, l.Guarded) }
+	unanswered := func(l Lookup) bool { return l.Guarded.Answer == "" }
+	return []lookupRule{
+		{NeverWorse, h.comparable, func(l Lookup) bool { return !h.worse(l, l.Guarded, l.Control) }},
+		{TrueAnswers, h.hasAddress, succeeded},
+		{Fresh, h.outdated, h.mayBeOutdated},
+		{Policies, h.denied, unanswered},
+		{StaysOff, h.offDuringOutage, unanswered},
+		{SurvivesOutage, h.cachedDuringOutage, succeeded},
+	}
+}
+
+// disturbed reports whether the test itself may have treated the twins differently.
+func (h *History) disturbed(l Lookup) bool {
+	return h.overlaps(l.At-Precision, l.end(), Stall) || h.overlaps(l.At, min(l.end(), l.At+l.Control.Took+Precision), Transition)
+}
+
+// comparable reports whether the control succeeded, and not by chance.
+func (h *History) comparable(l Lookup) bool { return h.succeeded(l, l.Control) && !h.random(l) }
+
+// random reports whether identical nodes could get different results: from a lost packet,
+// kube-proxy's choice of endpoint, or what that endpoint has cached.
+func (h *History) random(l Lookup) bool {
+	return h.overlaps(l.At, l.At+l.Control.Took, Lossy) ||
+		l.Name.External && h.overlaps(l.At-coreDNSFailureTTL, l.At+l.Control.Took, ResolverDown)
+}
+
+// worse reports whether b succeeded, and a failed or was noticeably later.
+func (h *History) worse(l Lookup, a, b Result) bool {
+	return h.succeeded(l, b) && (!h.succeeded(l, a) || a.Took > b.Took+noticeable)
+}
+
+// hasAddress leaves out negative answers, which libc and CoreDNS also use to report some
+// failures. The other rules count a false one as a failed lookup.
+func (*History) hasAddress(l Lookup) bool {
+	return !slices.Contains([]string{"", NXDomain, NoData}, l.Guarded.Answer)
+}
+
+// outdated reports whether the answer was replaced before the lookup began.
+func (h *History) outdated(l Lookup) bool {
+	until, ok := h.validUntil(l, l.Guarded)
+	return ok && until < l.At
+}
+
+// mayBeOutdated reports whether the change is recent, or CoreDNS could not have told of it.
+func (h *History) mayBeOutdated(l Lookup) bool {
+	changed, _ := h.validUntil(l, l.Guarded)
+	since := l.At - l.Name.TTL - freshness - Precision
+	if h.overlaps(changed, changed+freshness, WatchLags) {
+		since -= maxTTL - freshness
+	}
+	return changed >= since || h.overlaps(since, l.end(), CoreDNSLags, Outage, Lossy, Stall) ||
+		h.began(since, l.end(), CutOff) || l.Client.Host && h.overlaps(since, l.end(), CutOff) ||
+		l.Name.External && h.overlaps(since-coreDNSFailureTTL, l.end(), ResolverDown)
+}
+
+// denied reports whether a policy must have taken effect: at once for a pod that was never
+// allowed, otherwise after a lease during which probes were conclusive.
+func (h *History) denied(l Lookup) bool {
+	policy, since := h.about(l.Pod), l.At-lease-Precision
+	return policy.covers(-Forever, l.end(), Denied) ||
+		policy.covers(since, l.end(), Denied) && !h.overlaps(since, l.end(), Outage, Lossy, CutOff)
+}
+
+// offDuringOutage reports whether only dnsguard could answer, and must not.
+func (h *History) offDuringOutage(l Lookup) bool {
+	return h.covers(l.At, l.end(), Outage) && !h.overlaps(l.At, l.end(), Transition) &&
+		h.any([]State{SwitchedOff}, func(w Window) bool {
+			return w.From+switchOff < l.At && l.end() < w.To && !h.overlaps(w.From, w.From+switchOff, WatchLags, Hung, Starved)
+		})
+}
+
+// cachedDuringOutage reports whether the upstream is down, but the client has resolved the
+// name's current value, and dnsguard has had no reason to bypass the client since.
+func (h *History) cachedDuringOutage(l Lookup) bool {
+	if !h.overlaps(l.At, l.At, Outage) && !(l.Name.External && h.overlaps(l.At, l.At, ResolverDown)) {
+		return false
+	}
+	if l.Client.Pinned && l.Client.TCP && h.mayBypass(l, l.Guarded.Dialed, l.Guarded.Dialed) {
+		return false // a connection to kube-dns stays there
+	}
+	return slices.ContainsFunc(h.Lookups, func(earlier Lookup) bool {
+		if earlier.Name.FQDN != l.Name.FQDN || earlier.Client != l.Client || earlier.Pod != l.Pod || earlier.end() >= l.At {
+			return false
+		}
+		until, ok := h.validUntil(earlier, earlier.Guarded)
+		return ok && until > l.end() && !h.mayBypass(l, earlier.At, l.end()) && !h.overlaps(earlier.At, earlier.end(), Outage, Lossy)
+	})
+}
+
+// mayBypass reports whether dnsguard was entitled to leave the client to kube-dns at some
+// time in [from, to].
+func (h *History) mayBypass(l Lookup, from, to time.Duration) bool {
+	return h.overlaps(from-Resumption, to, Down, Hung, DeviceDeleted, Firewalled, CutOff, SwitchedOff) ||
+		h.overlaps(from-Backoff, to, Starved, Stall) || h.about(l.Pod).overlaps(from-lease, to, Denied)
+}
+
+// excessLosses applies a sign test to the random lookups of each kind of client, and of
+// each kind of name. It returns dnsguard's losses in the first group where they
+// significantly outnumber the control's.
+func (h *History) excessLosses(random []Lookup) []Lookup {
+	losses, wins := map[string][]Lookup{}, map[string]int{}
+	for _, l := range random {
+		if l.Client.Pinned && h.mayBypass(l, l.Guarded.Dialed, l.end()) {
+			continue // one choice of endpoint decides all its lookups, so they are not independent
+		}
+		for _, group := range []string{"all", "client " + l.Client.Kind, "name " + l.Name.Kind} {
+			if h.worse(l, l.Control, l.Guarded) {
+				wins[group]++
+			} else if h.worse(l, l.Guarded, l.Control) && h.exception(l) == "" {
+				losses[group] = append(losses[group], l)
+			}
+		}
+	}
+	for _, group := range slices.Sorted(maps.Keys(losses)) {
+		if lost, won := float64(len(losses[group])), float64(wins[group]); lost-won > significance*math.Sqrt(lost+won) {
+			return losses[group]
+		}
+	}
+	return nil
+}
+
+// excessResets returns the lookups for which a client had to reconnect, although no fault
+// had begun or ended since it last did.
+func (h *History) excessResets() (excess []Lookup) {
+	dialed := map[Client]time.Duration{}
+	for _, l := range h.Lookups {
+		last, ok := dialed[l.Client]
+		if !l.Client.Pinned || !l.Client.TCP || l.Guarded.Answer == "" || ok && l.Guarded.Dialed <= last {
+			continue
+		}
+		now := l.Guarded.Dialed
+		if ok && !h.began(last, now, Fault) && !h.ended(last, now, Fault) && !h.overlaps(last, now, Outage, Lossy, Stall) {
+			excess = append(excess, l)
+		}
+		dialed[l.Client] = now
+	}
+	return excess
+}

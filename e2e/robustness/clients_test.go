@@ -1,0 +1,115 @@
+package robustness
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+// client is a kind of client. It has a twin on each node, in a pod of its own.
+type client struct {
+	check.Client
+	libc   testbed.Libc // if empty, the client sends each query once and has no search list
+	ipv6   bool
+	rhythm rhythm
+	denied bool // by a policy that is older than the pod
+}
+
+// rhythm is how a client spaces its rounds, in each of which it resolves all its names.
+type rhythm int
+
+const (
+	steady   rhythm = iota // lookups are spread evenly
+	quiet                  // a burst, then a pause that outlasts a pod's first lease
+	churning               // a burst from a new pod, which takes the address of the last one
+)
+
+const (
+	roundTime = 3 * time.Second
+	quietTime = 7 * time.Second
+)
+
+var clients = []*client{
+	{Client: check.Client{Kind: "glibc"}, libc: testbed.Glibc},
+	{Client: check.Client{Kind: "musl6"}, libc: testbed.Musl, ipv6: true},
+	{Client: check.Client{Kind: "udp"}},
+	{Client: check.Client{Kind: "udp6-pinned", Pinned: true}, ipv6: true},
+	{Client: check.Client{Kind: "tcp6", TCP: true}, ipv6: true},
+	{Client: check.Client{Kind: "tcp-pinned", TCP: true, Pinned: true}},
+	{Client: check.Client{Kind: "link-local", LinkLocal: true}},
+	{Client: check.Client{Kind: "link-local-pinned", LinkLocal: true, Pinned: true}},
+	{Client: check.Client{Kind: "host-udp6", Host: true}, ipv6: true},
+	{Client: check.Client{Kind: "host-udp-pinned", Host: true, Pinned: true}},
+	{Client: check.Client{Kind: "host-tcp-pinned", Host: true, TCP: true, Pinned: true}},
+	{Client: check.Client{Kind: "host-link-local", Host: true, LinkLocal: true}},
+	{Client: check.Client{Kind: "quiet"}, rhythm: quiet},
+	{Client: check.Client{Kind: "new"}, rhythm: churning},
+	{Client: check.Client{Kind: "denied"}, rhythm: quiet, denied: true},
+	{Client: check.Client{Kind: "denied-tcp", TCP: true}, rhythm: quiet, denied: true},
+}
+
+// runClient makes the client's lookups until ctx is done, and waits for their results.
+func (w *world) runClient(ctx context.Context, c *client) {
+	var twins [2]resolver
+	for i, n := range w.nodes {
+		twins[i] = newResolver(n, c)
+		defer twins[i].close()
+	}
+	var pending sync.WaitGroup
+	defer pending.Wait()
+
+	pod := c.Kind
+	if c.denied {
+		w.openAt(-check.Forever, check.Denied, pod)
+	}
+	for serial := 0; ctx.Err() == nil; serial++ {
+		if c.rhythm == churning {
+			pending.Wait()
+			// Every third pod is denied, and must not profit from its predecessor.
+			denied := serial%3 == 2
+			if pod = fmt.Sprint(c.Kind, "-", serial); denied {
+				w.openAt(-check.Forever, check.Denied, pod)
+			}
+			if !w.onBoth(func(n *node) error { return n.replacePod(c.Kind, pod, denied) }) {
+				return
+			}
+		}
+		names := w.declareNames(c, serial)
+		for _, n := range names {
+			l := check.Lookup{Client: c.Client, Pod: pod, Name: n.Name}
+			pending.Go(func() { w.lookUp(l, n, twins) })
+			if c.rhythm == steady && !sleep(ctx, jitter(roundTime/time.Duration(len(names)))) {
+				return
+			}
+		}
+		switch c.rhythm {
+		case quiet:
+			sleep(ctx, jitter(quietTime))
+		case churning:
+			sleep(ctx, jitter(roundTime))
+		}
+	}
+}
+
+// jitter shortens d by up to a fifth, so that clients drift against each other and against
+// the daemon's timers.
+func jitter(d time.Duration) time.Duration { return d - rand.N(d/5) }
+
+// lookUp resolves a name on both nodes at once and records the results.
+func (w *world) lookUp(l check.Lookup, n name, twins [2]resolver) {
+	l.At = w.now()
+	var wg sync.WaitGroup
+	for i, result := range []*check.Result{guarded: &l.Guarded, control: &l.Control} {
+		wg.Go(func() {
+			*result = twins[i].resolve(n)
+			result.Took = w.now() - l.At
+		})
+	}
+	wg.Wait()
+	w.addLookup(l)
+}

@@ -1,0 +1,83 @@
+package robustness
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// From deploy/daemonset.yaml.
+const (
+	memoryLimit   = 192 << 20
+	goMemoryLimit = "GOMEMLIMIT=144MiB"
+)
+
+// readyTimeout allows for client-go's longest backoff, which is a minute.
+const readyTimeout = 70 * time.Second
+
+// daemon is dnsguard on the guarded node, with the manifest's configuration and real timers.
+type daemon struct {
+	*testbed.Daemon // the current process
+	node            *node
+	memory          *testenv.MemoryGroup
+	cpu             *testenv.CPUGroup
+	logs            []*testbed.LogBuffer // of all processes
+	reloads         int
+}
+
+// launch starts a process under the memory limit.
+func (d *daemon) launch() error {
+	n := d.node
+	p, err := n.LaunchDaemon(n.programs.dnsguard, testbed.Intercepting, goMemoryLimit, "KUBE_DNS_SERVICE_HOST="+n.DNS.Addr(true).Addr().String())
+	if err != nil {
+		return err
+	}
+	d.Daemon, d.logs = p, append(d.logs, p.Log)
+	return d.memory.Add(p.Pid())
+}
+
+// restart launches a process without waiting for it, since another fault may keep it from
+// becoming ready.
+func (d *daemon) restart() error {
+	if err := d.launch(); err != nil {
+		return err
+	}
+	p, ready := d.Daemon, d.node.open(check.Down, "")
+	d.node.background.Go(func() {
+		defer ready()
+		awaitReady(d.node.t.Context(), p) // the end of the run reports a daemon that is not ready
+	})
+	return nil
+}
+
+func awaitReady(ctx context.Context, p *testbed.Daemon) error {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	if err := p.Await(ctx, func() error { return p.Ready(ctx) }); err != nil {
+		return fmt.Errorf("dnsguard: %w", err)
+	}
+	return nil
+}
+
+// kill returns an error if the process has already exited.
+func (d *daemon) kill() error {
+	select {
+	case <-d.Done():
+		return fmt.Errorf("dnsguard exited by itself: %w", d.Err())
+	default:
+		d.Kill()
+		return nil
+	}
+}
+
+func (d *daemon) shutDown() error { return d.Shutdown(d.node.t.Context()) }
+
+// reload alternates a harmless setting, which replaces the forwarder.
+func (d *daemon) reload() error {
+	d.reloads++
+	return d.Reload(fmt.Sprintf("%stimeouts: {total: %dms}\n", testbed.Intercepting, 5000-d.reloads%2))
+}

@@ -1,0 +1,37 @@
+// Package robustness tests that a node is never worse off with dnsguard than without it.
+//
+//	schedule ─► faults ─┬─► guarded node ─┬─► history ─► package check ─► findings
+//	           clients ─┴─► control node ─┘
+//
+// The nodes are identical testbeds, each with its own CoreDNS pods, and only one runs
+// dnsguard. Every fault is injected into both, and every lookup is made on both at the
+// same moment. In each run every kind of client (clients_test.go) resolves every kind of
+// name (names_test.go). A run ends with a short CoreDNS outage, which shows from the
+// outside that dnsguard serves its clients again. See docs/design/0023-differential-test.md.
+//
+// # Schedules
+//
+// A schedule is a list of START+LENGTH:FAULT, in seconds, such as
+//
+//	0+20:dns-hang 5+2:upgrade
+//
+// TestFaults plays each fault of faults_test.go alone. TestSchedules plays the regression
+// schedules of testdata/regressions.txt, or those that its flags select:
+//
+//	go test ./e2e/robustness -v -run TestFaults/dns-hang
+//	go test ./e2e/robustness -v -run TestSchedules -schedule '0+20:dns-hang 5+2:upgrade'
+//	go test ./e2e/robustness -v -run TestSchedules -seeds 1-8
+//
+// A seed fixes the schedule, but not the timing or kube-proxy's choices. TestPlantedBugs
+// builds defective daemons and requires that the checker reports each of them.
+//
+// # When a run fails
+//
+// Every run leaves its history and the daemon's log in .cache/test/robustness. Reduce the
+// schedule to the events that the violation needs, fix the defect, and add the result to
+// the regression schedules:
+//
+//	go test ./e2e/robustness -v -timeout 1h -run TestSchedules -schedule '...' -shrink 'never worse'
+//
+// After a change to the checker, -recheck judges the saved histories again without root.
+package robustness

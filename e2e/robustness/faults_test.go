@@ -1,0 +1,278 @@
+package robustness
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+// fault is something that goes wrong for a while. Its functions are optional, and run on
+// both nodes at once.
+type fault struct {
+	name        string
+	target      target
+	usualLength time.Duration // 0 for an instant
+	states      []check.State // what the checker is told; without any, it expects no effect
+	denies      []string      // the pods that a policy denies meanwhile
+
+	start, end action
+	sustain    func(context.Context, *node) error // runs in between
+}
+
+type action func(*node) error
+
+// target is what a fault acts on. Faults with the same target do not overlap.
+type target string
+
+const (
+	process    target = "daemon"
+	annotation target = "annotation"
+	device     target = "device"
+	dnsPods    target = "CoreDNS pods"
+	upstream   target = "resolver"
+	network    target = "network"
+	netfilter  target = "node's netfilter"
+	apiServer  target = "API server"
+	services   target = "Services"
+	policies   target = "policies"
+	neighbor   target = "neighbor"
+)
+
+// disruptsControl reports whether the exact moment of the fault decides the fate of a
+// lookup on the control too.
+func (f *fault) disruptsControl() bool {
+	return slices.Contains([]target{upstream, network, netfilter, policies}, f.target) || f.target == dnsPods && f.states != nil
+}
+
+func faultNamed(name string) *fault {
+	if i := slices.IndexFunc(faults, func(f *fault) bool { return f.name == name }); i >= 0 {
+		return faults[i]
+	}
+	return nil
+}
+
+// usual exceeds the bounds of the exceptions by a round, and every client's pause.
+const usual = 10 * time.Second
+
+type states = []check.State
+
+var faults = []*fault{
+	policyFault("policy", 35*time.Second, "udp", "tcp-pinned", "link-local"), // longer than a lease
+
+	daemonFault("starve", usual, throttle, func(d *daemon) error { return d.cpu.Unthrottle() }, check.Starved),
+	daemonFault("hang", usual, signal(syscall.SIGSTOP), signal(syscall.SIGCONT), check.Hung),
+	daemonFault("kill", quietTime, (*daemon).kill, (*daemon).restart, check.Killed, check.Down),
+	daemonFault("upgrade", quietTime, (*daemon).shutDown, (*daemon).restart, check.Down),
+	{name: "reload", target: process, start: onDaemon((*daemon).reload)},
+	{name: "delete-dnsguard0", target: device, states: states{check.DeviceDeleted}, start: onDaemon(deleteDevice)},
+	{
+		name: "switch-off", target: annotation, usualLength: usual, states: states{check.SwitchedOff},
+		start: update(func(o *objects) { o.switchedOff = true }), end: update(func(o *objects) { o.switchedOff = false }),
+	},
+
+	dnsFault("dns-hang", check.Outage, onReplicas(replicas, (*testbed.DNSPod).Hang), onReplicas(replicas, (*testbed.DNSPod).Resume)),
+	dnsFault("dns-hang-one", check.Lossy, onReplicas(1, (*testbed.DNSPod).Hang), onReplicas(1, (*testbed.DNSPod).Resume)),
+	dnsFault("dns-crash", check.Outage, onReplicas(replicas, (*testbed.DNSPod).Crash), replace(replicas)),
+	dnsFault("dns-crash-one", check.Lossy, onReplicas(1, (*testbed.DNSPod).Crash), replace(1)),
+	dnsFault("dns-power-loss", check.Outage, onReplicas(replicas, (*testbed.DNSPod).Kill), replace(replicas)),
+	dnsFault("dns-power-loss-one", check.Lossy, onReplicas(1, (*testbed.DNSPod).Kill), replace(1)),
+	dnsFault("dns-scale-to-zero", check.Outage, scaleToZero, replace(replicas)),
+	dnsFault("dns-reinstall", check.Outage,
+		sequence(scaleToZero, update(func(o *objects) { o.dnsDeleted = true })),
+		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas))),
+	{name: "dns-rollout", target: dnsPods, start: rollOut},
+
+	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}),
+	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}),
+	resolverFault("resolver-slow", testbed.Faults{Delay: 900 * time.Millisecond}),
+
+	networkFault("loss-5", "numgen random mod 100 < 5", check.Lossy),
+	networkFault("loss-50", "numgen random mod 100 < 50", check.Lossy),
+	networkFault("partition", "", check.Outage),
+	networkFault("node-cut-off", "meta mark 1", check.CutOff),
+	networkFault("tcp-blocked", "meta l4proto tcp"),
+
+	tableFault("firewall", check.Firewalled, `chain input {
+		type filter hook input priority 0; policy drop
+		ct state established,related accept; iif lo accept; meta l4proto { icmp, icmpv6 } accept
+	}`),
+	// The real limit is shared by all network namespaces.
+	tableFault("conntrack-full", check.Lossy, `
+		chain prerouting { type filter hook prerouting priority -199; ct state new ct status ! confirmed drop; }
+		chain output { type filter hook output priority -199; ct state new ct status ! confirmed drop; }`),
+	{name: "flush-ruleset", target: netfilter, states: states{check.Firewalled}, start: (*node).flushRuleset},
+	{name: "flush-conntrack", target: netfilter, start: command("conntrack -F")},
+
+	{
+		name: "api-down", target: apiServer, usualLength: usual, states: states{check.WatchLags},
+		start: func(n *node) error { n.API.Disconnect(n.Node.Namespace); return nil }, end: serveAPI,
+	},
+	lagFault("api-lags", testbed.DaemonUser, check.WatchLags),
+	lagFault("dns-lags", testbed.CoreDNSUser, check.CoreDNSLags),
+	{name: "records-change", target: services, start: changeRecords},
+	{name: "ports-change", target: services, start: update(func(o *objects) { o.port++ })},
+
+	// Without a cache this flood exhausts CoreDNS's max_concurrent.
+	floodFault("flood-dead-name", floodDeadName, check.ResolverDown),
+	floodFault("flood-expand", floodExpand),
+	floodFault("flood-unread", floodUnread),
+	floodFault("flood-compressed", floodCompressed),
+}
+
+func daemonFault(name string, length time.Duration, start, end func(*daemon) error, s ...check.State) *fault {
+	return &fault{name: name, target: process, usualLength: length, states: s, start: onDaemon(start), end: onDaemon(end)}
+}
+
+func dnsFault(name string, s check.State, start, end action) *fault {
+	return &fault{name: name, target: dnsPods, usualLength: usual, states: states{s}, start: start, end: end}
+}
+
+func resolverFault(name string, f testbed.Faults) *fault {
+	set := func(f testbed.Faults) action { return func(n *node) error { return n.resolver.SetFaults(f) } }
+	return &fault{name: name, target: upstream, usualLength: usual, states: states{check.ResolverDown}, start: set(f), end: set(testbed.Faults{})}
+}
+
+// networkFault drops matching packets on their way from the node to CoreDNS. Those from the
+// node's own addresses have mark 1.
+func networkFault(name, match string, s ...check.State) *fault {
+	return &fault{
+		name: name, target: network, usualLength: usual, states: s,
+		start: func(n *node) error {
+			return n.nftIn(n.Gateway, fmt.Sprintf(`table inet fault { chain forward {
+				type filter hook forward priority 0
+				ip saddr %v meta mark set 1; ip6 saddr %v meta mark set 1; ip daddr %v accept
+				meta l4proto { tcp, udp } th dport 53 %s drop
+			}; }`, n.Node.IP4, n.Node.IP6, n.resolverIP, match))
+		},
+		end: func(n *node) error { return n.nftIn(n.Gateway, "delete table inet fault") },
+	}
+}
+
+// tableFault adds chains to the node's rules.
+func tableFault(name string, s check.State, chains string) *fault {
+	return &fault{
+		name: name, target: netfilter, usualLength: usual, states: states{s},
+		start: func(n *node) error { return n.nft("table inet fault {\n" + chains + "\n}") },
+		end:   command("nft delete table inet fault"),
+	}
+}
+
+func lagFault(name string, user testbed.APIUser, s check.State) *fault {
+	return &fault{
+		name: name, target: apiServer, usualLength: usual, states: states{s},
+		start: func(n *node) error { n.API.Hold(user); return nil },
+		end:   func(n *node) error { n.API.Release(user); return nil },
+	}
+}
+
+func policyFault(name string, length time.Duration, pods ...string) *fault {
+	set := func(denied bool) action {
+		return func(n *node) (err error) {
+			for _, pod := range pods {
+				err = errors.Join(err, n.setDenied(pod, denied))
+			}
+			return err
+		}
+	}
+	return &fault{name: name, target: policies, usualLength: length, denies: pods, start: set(true), end: set(false)}
+}
+
+// onDaemon returns an action that leaves the control alone.
+func onDaemon(f func(*daemon) error) action {
+	return func(n *node) error {
+		if n.daemon == nil {
+			return nil
+		}
+		return f(n.daemon)
+	}
+}
+
+func signal(s syscall.Signal) func(*daemon) error {
+	return func(d *daemon) error { return d.Signal(s) }
+}
+
+// throttle leaves the daemon enough CPU for its heartbeat, but not for its clients.
+func throttle(d *daemon) error {
+	return errors.Join(d.cpu.Add(d.Pid()), d.cpu.Throttle(time.Millisecond, 200*time.Millisecond))
+}
+
+func deleteDevice(d *daemon) error {
+	err := command("ip link delete dnsguard0")(d.node)
+	if err != nil && d.node.holds(check.Down, check.Hung, check.Starved, check.SwitchedOff) {
+		return nil // the device need not exist
+	}
+	return err
+}
+
+func onReplicas(count int, f func(*testbed.DNSPod) error) action {
+	return func(n *node) (err error) {
+		for _, d := range n.dns[:count] {
+			err = errors.Join(err, f(d))
+		}
+		return err
+	}
+}
+
+// replace starts new CoreDNS pods in place of the first ones.
+func replace(count int) action {
+	return func(n *node) error {
+		n.dns = n.dns[count:]
+		return n.scaleUp()
+	}
+}
+
+func scaleToZero(n *node) error {
+	return errors.Join(n.setEndpoints(), onReplicas(replicas, (*testbed.DNSPod).Crash)(n))
+}
+
+// rollOut replaces the CoreDNS pods gracefully. The old ones serve for their lameduck period.
+func rollOut(n *node) error {
+	old := n.dns
+	err := replace(replicas)(n)
+	for _, d := range old {
+		err = errors.Join(err, d.CoreDNS.Signal(syscall.SIGTERM))
+	}
+	for _, d := range old {
+		<-d.CoreDNS.Done()
+		err = errors.Join(err, d.Unplug())
+	}
+	return err
+}
+
+func changeRecords(n *node) error {
+	defer n.open(check.CoreDNSLags, "")() // until the change is published
+	version := n.objects.version + 1
+	n.declareVersion(version)
+	return errors.Join(n.update(func(o *objects) { o.version = version }), n.setZones(version))
+}
+
+func serveAPI(n *node) error {
+	_, err := n.API.Listen(n.Node.Namespace)
+	return err
+}
+
+func update(change func(*objects)) action {
+	return func(n *node) error { return n.update(change) }
+}
+
+func sequence(first, second action) action {
+	return func(n *node) error { return errors.Join(first(n), second(n)) }
+}
+
+// command runs a program on the node.
+func command(line string) action {
+	words := strings.Fields(line)
+	return func(n *node) error {
+		_, err := n.Node.Run(n.t.Context(), "", words[0], words[1:]...)
+		return err
+	}
+}

@@ -1,0 +1,106 @@
+package robustness
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+// A flood comes from a neighbor of the clients, on both nodes. Its own queries are not judged.
+
+// hostileZone is the zone of an attacker. Its answers take about 60 KB. Those for the names
+// under "compressed" take 1 MB without name compression.
+var hostileZone = sync.OnceValues(func() (*testbed.Zone, error) {
+	text := []byte("$TTL 30\n@ SOA ns hostmaster 1 7200 1800 86400 30\n")
+	text = fmt.Appendln(text, "text TXT", strings.Repeat(strings.Repeat("x", 250)+" ", 240))
+	for subnet := range 15 {
+		text = fmt.Appendf(text, "$GENERATE 1-250 *.compressed A 198.18.%d.$\n", subnet)
+	}
+	return testbed.ParseZone("hostile.test.", string(text))
+})
+
+// floodFault runs a flood from a new pod that has search-list expansion enabled.
+func floodFault(name string, flood func(context.Context, *node, *testbed.Pod) error, s ...check.State) *fault {
+	return &fault{name: name, target: neighbor, usualLength: quietTime, states: s, sustain: func(ctx context.Context, n *node) error {
+		p, err := n.addNeighbor()
+		if err != nil {
+			return err
+		}
+		if err := flood(ctx, n, p); !errors.Is(err, context.DeadlineExceeded) {
+			return err
+		}
+		return nil
+	}}
+}
+
+func (n *node) addNeighbor() (*testbed.Pod, error) {
+	n.mu.Lock()
+	p, err := n.AddPod("neighbor")
+	n.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	return p, n.update(func(o *objects) {
+		o.manifests = append(p.Manifest("default", `annotations: {dnsguard.io/expand: "true"}`),
+			testbed.ServiceSpec{ExternalName: "any.compressed.hostile.test"}.Manifest("default", "huge")...)
+	})
+}
+
+// send sends a load to kube-dns until the deadline of ctx.
+func (n *node) send(ctx context.Context, from *testbed.Pod, l testbed.Load) error {
+	deadline, _ := ctx.Deadline()
+	l.Server, l.Queries = n.DNS.Addr(true), max(1, int(time.Until(deadline).Seconds()*float64(l.Rate)))
+	_, err := l.Run(ctx, from.Namespace)
+	return err
+}
+
+// floodDeadName queries a name whose servers do not respond, so that queries pile up.
+func floodDeadName(ctx context.Context, n *node, p *testbed.Pod) error {
+	// The first label of the question follows 8 bytes of UDP header and 12 of DNS header.
+	err := n.nftIn(n.Gateway, fmt.Sprintf(`table inet dead { chain forward {
+		type filter hook forward priority 0; ip daddr %v udp dport 53 @th,160,40 %#x drop
+	}; }`, n.resolverIP, "\x04dead"))
+	if err != nil {
+		return err
+	}
+	return n.send(ctx, p, testbed.Load{Names: []string{"dead.hostile.test."}, Rate: 4000, Sockets: 16})
+}
+
+// floodExpand queries a short name that dnsguard expands to a huge answer.
+func floodExpand(ctx context.Context, n *node, p *testbed.Pod) error {
+	return n.send(ctx, p, testbed.Load{Names: []string{"huge."}, Rate: 500, Sockets: 4})
+}
+
+// floodCompressed queries new names whose answers are expensive to unpack.
+func floodCompressed(ctx context.Context, n *node, p *testbed.Pod) error {
+	long := strings.Repeat(strings.Repeat("x", 50)+".", 4) + "compressed.hostile.test."
+	return n.send(ctx, p, testbed.Load{Names: []string{long}, Unique: true, TCP: true, Rate: 10, Sockets: 10})
+}
+
+// floodUnread requests huge answers on many connections, half-closes them and never reads.
+func floodUnread(ctx context.Context, n *node, p *testbed.Pod) error {
+	query, err := new(dns.Msg).SetQuestion("text.hostile.test.", dns.TypeTXT).Pack()
+	if err != nil {
+		return err
+	}
+	for sleep(ctx, 10*time.Millisecond) {
+		conn, err := p.Dial(ctx, "tcp", n.DNS.Addr(true).String())
+		if err != nil {
+			continue // the neighbor may be refused
+		}
+		defer conn.Close()
+		conn.Write(slices.Repeat(testbed.Frame(query), 4))
+		conn.(*net.TCPConn).CloseWrite()
+	}
+	return nil
+}

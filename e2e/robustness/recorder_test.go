@@ -1,0 +1,83 @@
+package robustness
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+)
+
+// recorder writes the history. It is safe for concurrent use.
+type recorder struct {
+	zero time.Time // when the schedule starts
+
+	mu      sync.Mutex
+	history check.History
+}
+
+func (r *recorder) now() time.Duration { return time.Since(r.zero) }
+
+// open starts a window now, and returns the function that ends it.
+func (r *recorder) open(state check.State, subject string) (end func()) {
+	return r.openAt(r.now(), state, subject)
+}
+
+func (r *recorder) openAt(from time.Duration, state check.State, subject string) (end func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	i := len(r.history.Windows)
+	r.history.Windows = append(r.history.Windows, check.Window{State: state, Subject: subject, From: from, To: check.Forever})
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.history.Windows[i].To = r.now()
+	}
+}
+
+// holds reports whether a window of one of the states is open.
+func (r *recorder) holds(states ...check.State) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.ContainsFunc(r.history.Windows, func(w check.Window) bool { return w.To == check.Forever && slices.Contains(states, w.State) })
+}
+
+// setAnswer records the true answer for a name from now on.
+func (r *recorder) setAnswer(fqdn, answer string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if v := r.history.Versions[fqdn]; len(v) == 0 || v[len(v)-1].Answer != answer {
+		r.history.Versions[fqdn] = append(v, check.Version{From: r.now(), Answer: answer})
+	}
+}
+
+func (r *recorder) addLookup(l check.Lookup) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	i, _ := slices.BinarySearchFunc(r.history.Lookups, l, func(a, b check.Lookup) int { return cmp.Compare(a.At, b.At) })
+	r.history.Lookups = slices.Insert(r.history.Lookups, i, l)
+}
+
+// watchStalls records when the machine is too busy to run the test on time.
+func (r *recorder) watchStalls(ctx context.Context) {
+	const interval = check.Precision / 4
+	for last := r.now(); sleep(ctx, interval); {
+		now := r.now()
+		if now-last > check.Precision {
+			r.openAt(last, check.Stall, "")()
+		}
+		last = now
+	}
+}
+
+// sleep returns false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}

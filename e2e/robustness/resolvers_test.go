@@ -1,0 +1,201 @@
+package robustness
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+// queryTimeout is the same as in docs/LOSSES.md.
+const queryTimeout = 3 * time.Second
+
+var linkLocal = netip.MustParseAddrPort("169.254.20.10:53")
+
+// resolver is one twin of a client. Lookups run concurrently, so that a slow one does not
+// hide what would have happened to the next.
+type resolver interface {
+	resolve(name) check.Result
+	close()
+}
+
+func newResolver(n *node, c *client) resolver {
+	server := n.DNS.Addr(!c.ipv6)
+	if c.LinkLocal && n.daemon != nil {
+		server = linkLocal
+	}
+	if c.libc != "" {
+		return &libcResolver{node: n, client: c, server: server}
+	}
+	r := &rawResolver{node: n, client: c, server: server, network: "udp"}
+	if c.TCP {
+		r.network = "tcp"
+	}
+	return r
+}
+
+// libcResolver calls getaddrinfo with a pod's resolv.conf, in a pool of processes.
+type libcResolver struct {
+	node   *node
+	client *client
+	server netip.AddrPort
+
+	mu   sync.Mutex
+	idle []*testbed.Stub
+}
+
+func (r *libcResolver) resolve(n name) check.Result {
+	out, err := r.getaddrinfo(n.short())
+	if err != nil {
+		r.node.t.Error(err)
+		return check.Result{Failure: err.Error()}
+	}
+	switch out, _, _ = strings.Cut(out, "\n"); out {
+	case "EAI_NONAME":
+		return check.Result{Answer: check.NXDomain}
+	case "EAI_NODATA":
+		return check.Result{Answer: check.NoData}
+	}
+	var addrs []netip.Addr
+	for word := range strings.FieldsSeq(out) {
+		addr, err := netip.ParseAddr(word)
+		if err != nil {
+			return check.Result{Failure: out}
+		}
+		addrs = append(addrs, addr)
+	}
+	return check.Result{Answer: canonicalAnswer(addrs)}
+}
+
+func (r *libcResolver) getaddrinfo(name string) (string, error) {
+	stub, err := r.take()
+	if err != nil {
+		return "", err
+	}
+	out, err := stub.Lookup(name)
+	if err != nil { // glibc has no timeout for TCP, so Lookup has killed the process
+		stub.Close()
+		return testbed.ErrTimeout.Error(), nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.idle = append(r.idle, stub)
+	return out, nil
+}
+
+func (r *libcResolver) take() (stub *testbed.Stub, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.idle) > 0 {
+		stub, r.idle = r.idle[0], r.idle[1:]
+		return stub, nil
+	}
+	program := testbed.Command{Path: r.node.programs.libc[r.client.libc]}
+	return testbed.StartStub(r.node.namespaceOf(r.client), program, testbed.ResolvConf(r.server.Addr(), "default"))
+}
+
+func (r *libcResolver) close() {
+	for _, stub := range r.idle {
+		stub.Close()
+	}
+}
+
+// rawResolver sends one A query and never retransmits it, so every lost packet shows.
+type rawResolver struct {
+	node    *node
+	client  *client
+	network string
+	server  netip.AddrPort
+	lastID  atomic.Uint32
+	pinned  atomic.Pointer[socket]
+}
+
+type socket struct {
+	*testbed.PinnedSocket
+	dialed time.Duration
+}
+
+func (r *rawResolver) resolve(n name) check.Result {
+	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)
+	defer cancel()
+	m := new(dns.Msg).SetQuestion(n.FQDN, dns.TypeA).SetEdns0(dns.DefaultMsgSize, false)
+	m.Id = uint16(r.lastID.Add(1))
+	query, _ := m.Pack()
+	if !r.client.Pinned {
+		return resultOf(testbed.Exchange(ctx, r.node.namespaceOf(r.client), r.network, r.server, query))
+	}
+	// A server may close a connection at any time, and the client then repeats its
+	// unanswered queries (RFC 7766, section 6.2.4). It does not reconnect after a timeout.
+	for retried := false; ; retried = true {
+		s, err := r.connect(ctx)
+		if err != nil {
+			return check.Result{Failure: err.Error(), Dialed: r.node.now()}
+		}
+		reply, err := s.Exchange(ctx, query)
+		if errors.Is(err, testbed.ErrBroken) {
+			r.pinned.CompareAndSwap(s, nil)
+			if s.Close(); !retried {
+				continue
+			}
+		}
+		result := resultOf(reply, err)
+		result.Dialed = s.dialed
+		return result
+	}
+}
+
+// connect returns the pinned socket. Of concurrent dials, the first to complete is kept.
+func (r *rawResolver) connect(ctx context.Context) (*socket, error) {
+	for {
+		if s := r.pinned.Load(); s != nil {
+			return s, nil
+		}
+		conn, err := r.node.namespaceOf(r.client).Dial(ctx, r.network, r.server.String())
+		if err != nil {
+			return nil, err
+		}
+		if s := (&socket{testbed.NewPinnedSocket(conn), r.node.now()}); !r.pinned.CompareAndSwap(nil, s) {
+			s.Close()
+		}
+	}
+}
+
+func (r *rawResolver) close() {
+	if s := r.pinned.Load(); s != nil {
+		s.Close()
+	}
+}
+
+func resultOf(reply []byte, err error) check.Result {
+	var m dns.Msg
+	if err == nil {
+		err = m.Unpack(reply)
+	}
+	var addrs []netip.Addr
+	for _, rr := range m.Answer {
+		if a, ok := rr.(*dns.A); ok {
+			addrs = append(addrs, netip.AddrFrom4([4]byte(a.A.To4())))
+		}
+	}
+	switch {
+	case err != nil:
+		return check.Result{Failure: err.Error()}
+	case m.Truncated:
+		return check.Result{Failure: "truncated"}
+	case m.Rcode == dns.RcodeNameError:
+		return check.Result{Answer: check.NXDomain}
+	case m.Rcode != dns.RcodeSuccess:
+		return check.Result{Failure: dns.RcodeToString[m.Rcode]}
+	case addrs == nil:
+		return check.Result{Answer: check.NoData}
+	}
+	return check.Result{Answer: canonicalAnswer(addrs)}
+}

@@ -1,0 +1,143 @@
+package robustness
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// event is a fault at a time.
+type event struct {
+	at, length time.Duration
+	*fault
+}
+
+type schedule []event
+
+func (s schedule) String() string {
+	var words []string
+	for _, e := range s {
+		words = append(words, fmt.Sprintf("%.6g+%.6g:%s", e.at.Seconds(), e.length.Seconds(), e.name))
+	}
+	return strings.Join(words, " ")
+}
+
+var eventSyntax = regexp.MustCompile(`^([\d.]+)\+([\d.]+):(.+)$`)
+
+func parseSchedule(text string) (s schedule, err error) {
+	for word := range strings.FieldsSeq(text) {
+		m := eventSyntax.FindStringSubmatch(word)
+		if m == nil {
+			return nil, fmt.Errorf("%q is not START+LENGTH:FAULT", word)
+		}
+		at, atErr := time.ParseDuration(m[1] + "s")
+		length, lengthErr := time.ParseDuration(m[2] + "s")
+		if err := errors.Join(atErr, lengthErr); err != nil {
+			return nil, fmt.Errorf("%q: %w", word, err)
+		}
+		e := event{at, length, faultNamed(m[3])}
+		if e.fault == nil {
+			return nil, fmt.Errorf("%q: unknown fault; see faults_test.go", word)
+		}
+		if s.conflicts(e) {
+			return nil, fmt.Errorf("%q overlaps another fault of the %s", word, e.target)
+		}
+		s = append(s, e)
+	}
+	return s, nil
+}
+
+// conflicts reports whether e overlaps an event with the same target.
+func (s schedule) conflicts(e event) bool {
+	return slices.ContainsFunc(s, func(o event) bool { return o.target == e.target && o.at <= e.at+e.length && e.at <= o.at+o.length })
+}
+
+// floods reports whether the schedule needs the whole machine.
+func (s schedule) floods() bool {
+	return slices.ContainsFunc(s, func(e event) bool { return e.target == neighbor })
+}
+
+// randomSchedule draws bursts of overlapping events from a few faults. With all faults in
+// every run, the control would rarely be healthy enough for a comparison.
+func randomSchedule(seed uint64) (s schedule) {
+	const (
+		kinds, bursts, eventsPerBurst = 6, 4, 4
+		interval, spread              = 30 * time.Second, 10 * time.Second
+	)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	upTo := func(d time.Duration) time.Duration {
+		return time.Duration(rng.Float64() * float64(d)).Round(100 * time.Millisecond)
+	}
+	pool := slices.DeleteFunc(slices.Clone(faults), func(f *fault) bool { return f.target == neighbor })
+	rng.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
+	pool = append(pool[:kinds], faultNamed("records-change"))
+	for burst := range time.Duration(bursts) {
+		for range eventsPerBurst {
+			f := pool[rng.IntN(len(pool))]
+			if e := (event{burst*interval + upTo(spread), upTo(2 * f.usualLength), f}); !s.conflicts(e) {
+				s = append(s, e)
+			}
+		}
+	}
+	slices.SortStableFunc(s, func(a, b event) int { return cmp.Compare(a.at, b.at) })
+	return s
+}
+
+// shrink removes events for as long as the schedule still fails.
+func shrink(s schedule, fails func(schedule) bool) schedule {
+	for size := (len(s) + 1) / 2; size > 0; size /= 2 {
+		for i := 0; i < len(s); {
+			if shorter := slices.Concat(s[:i], s[min(i+size, len(s)):]); fails(shorter) {
+				s = shorter
+			} else {
+				i += size
+			}
+		}
+	}
+	return s
+}
+
+func TestParseScheduleErrors(t *testing.T) {
+	for text, want := range map[string]string{
+		"hang":              "is not START+LENGTH:FAULT",
+		"-1+2:hang":         "is not START+LENGTH:FAULT",
+		"1..5+2:hang":       "duration",
+		"0+1:meteor":        "unknown fault",
+		"0+5:hang 4+1:kill": "overlaps another fault of the daemon",
+	} {
+		if _, err := parseSchedule(text); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("parseSchedule(%q) = %v, want an error with %q", text, err, want)
+		}
+	}
+}
+
+func TestRandomScheduleCanBeReplayed(t *testing.T) {
+	for seed := range uint64(100) {
+		if got, want := mustParse(t, randomSchedule(seed).String()), randomSchedule(seed); len(got) == 0 || !slices.Equal(got, want) {
+			t.Errorf("seed %d: got %q, want %q", seed, got, want)
+		}
+	}
+}
+
+func TestShrink(t *testing.T) {
+	s := mustParse(t, "0+1:hang 2+1:dns-hang 4+1:kill 6+1:api-down 8+1:upgrade")
+	got := shrink(s, func(c schedule) bool { return slices.Contains(c, s[1]) && slices.Contains(c, s[4]) })
+	if want := "2+1:dns-hang 8+1:upgrade"; got.String() != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func mustParse(t *testing.T, text string) schedule {
+	t.Helper()
+	s, err := parseSchedule(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}

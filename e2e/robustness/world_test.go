@@ -1,0 +1,181 @@
+package robustness
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// Indexes of the twins.
+const (
+	guarded = iota
+	control
+)
+
+const (
+	// warmUp lets every client resolve all its names before the first fault.
+	warmUp = roundTime + time.Second
+	// finalOutage outlasts queryTimeout, so that a bypassed client's lookups fail.
+	finalOutage = queryTimeout + 2*time.Second
+)
+
+// world is the pair of nodes of one run.
+type world struct {
+	recorder
+	t          *testing.T
+	programs   programs
+	nodes      [2]*node
+	background sync.WaitGroup // goroutines that write to the history
+
+	namesMu sync.Mutex
+	version int // of the names
+}
+
+// settingUp staggers parallel runs: building one takes more CPU than playing it.
+var settingUp sync.Mutex
+
+// newWorld returns a world whose daemon is ready.
+func newWorld(t *testing.T, p programs) *world {
+	settingUp.Lock()
+	defer settingUp.Unlock()
+	w := &world{t: t, programs: p}
+	d := &daemon{memory: testenv.NewMemoryGroup(t, memoryLimit), cpu: testenv.NewCPUGroup(t)}
+	for i := range w.nodes {
+		w.nodes[i] = &node{world: w, Testbed: testenv.New(t)}
+	}
+	n := w.nodes[guarded]
+	n.daemon, d.node = d, n
+	if !n.IPv6 {
+		testenv.Missing(t, errors.New("the kernel has no IPv6"))
+	}
+	if !w.onBoth((*node).populate) {
+		t.FailNow()
+	}
+	testenv.Must(t, errors.Join(serveAPI(n), d.launch()))
+	if err := awaitReady(t.Context(), d.Daemon); err != nil {
+		t.Fatalf("%v\n%s", err, d.Log)
+	}
+	return w
+}
+
+// onBoth applies an action to both nodes at once. It fails the test and returns false on an error.
+func (w *world) onBoth(a action) bool {
+	var errs [2]error
+	var wg sync.WaitGroup
+	for i, n := range w.nodes {
+		wg.Go(func() { errs[i] = a(n) })
+	}
+	wg.Wait()
+	err := errors.Join(errs[:]...)
+	if err != nil {
+		w.t.Error(err)
+	}
+	return err == nil
+}
+
+// run plays a schedule under the clients' traffic. It may be called once.
+func (w *world) run(s schedule) *check.History {
+	w.zero = time.Now().Add(warmUp)
+	w.history = check.History{Schedule: s.String(), Versions: map[string][]check.Version{}}
+	stalls, stopWatching := context.WithCancel(w.t.Context())
+	w.background.Go(func() { w.watchStalls(stalls) })
+	traffic, stopTraffic := context.WithCancel(w.t.Context())
+	var running sync.WaitGroup
+	for _, c := range clients {
+		running.Go(func() { w.runClient(traffic, c) })
+	}
+
+	w.play(s)
+
+	// Once dnsguard has had time to resume, and the clients have resolved their names
+	// again, those names must survive an outage.
+	w.onBoth(onDaemon(func(d *daemon) error { return awaitReady(w.t.Context(), d.Daemon) }))
+	resumption := check.Resumption
+	if slices.ContainsFunc(s, func(e event) bool { return slices.Contains(e.states, check.Starved) }) {
+		resumption = check.Backoff
+	}
+	time.Sleep(resumption + roundTime)
+	time.AfterFunc(finalOutage-queryTimeout, stopTraffic)
+	w.inject(event{length: finalOutage, fault: faultNamed("dns-hang")})
+
+	running.Wait()
+	stopWatching()
+	w.onBoth(onDaemon((*daemon).shutDown))
+	w.background.Wait()
+	return &w.history
+}
+
+// play injects the faults and waits until all have ended.
+func (w *world) play(s schedule) {
+	time.Sleep(-w.now())
+	busy := map[target]*sync.Mutex{} // ending a fault can take until after the next is due
+	for _, e := range s {
+		busy[e.target] = new(sync.Mutex)
+	}
+	var wg sync.WaitGroup
+	for _, e := range s {
+		wg.Go(func() {
+			time.Sleep(e.at)
+			busy[e.target].Lock()
+			defer busy[e.target].Unlock()
+			w.inject(e)
+		})
+	}
+	wg.Wait()
+}
+
+// inject starts a fault on both nodes, and ends it after its length.
+func (w *world) inject(e event) {
+	defer w.open(check.Fault, e.name)()
+	for _, state := range e.states {
+		defer w.open(state, "")()
+	}
+	for _, pod := range e.denies {
+		defer w.open(check.Denied, pod)()
+	}
+	step := func(a action) {
+		if e.disruptsControl() {
+			defer w.open(check.Transition, "")()
+		}
+		w.onBoth(a)
+	}
+	if e.start != nil {
+		step(e.start)
+	}
+	ctx, cancel := context.WithTimeout(w.t.Context(), e.length)
+	defer cancel()
+	if e.sustain != nil {
+		w.onBoth(func(n *node) error { return e.sustain(ctx, n) })
+	}
+	<-ctx.Done()
+	if e.end != nil {
+		step(e.end)
+	}
+}
+
+// declareNames returns a client's names for a round, and records their true answers.
+func (w *world) declareNames(c *client, serial int) []name {
+	w.namesMu.Lock()
+	defer w.namesMu.Unlock()
+	names := c.names(w.version, serial)
+	for _, n := range names {
+		w.setAnswer(n.FQDN, n.answer)
+	}
+	return names
+}
+
+// declareVersion records a change of the names. Call it before a node makes the change.
+func (w *world) declareVersion(version int) {
+	w.namesMu.Lock()
+	w.version = version
+	w.namesMu.Unlock()
+	for _, c := range clients {
+		w.declareNames(c, 0)
+	}
+}
