@@ -109,7 +109,7 @@ func TestNodeFloods(t *testing.T) {
 		from   func() netip.Addr
 		reason string // the limit that the attacker hits
 	}{
-		{"slow connections", 300, func() netip.Addr { return netip.Addr{} }, "tcp_client"},
+		{"slow connections", 900, func() netip.Addr { return netip.Addr{} }, "tcp_client"},
 		{"slow connections from many", 1500, many, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -120,7 +120,7 @@ func TestNodeFloods(t *testing.T) {
 				wg.Go(func() { slowLoris(ctx, attacker, tt.from, query) })
 			}
 			if tt.reason != "" {
-				await(t, "connections of the attacker to be refused", func() bool { return d.metric("dnsguard_shed_total", fmt.Sprintf("reason=%q", tt.reason)) > 0 })
+				await(t, "connections of the attacker to be displaced", func() bool { return d.metric("dnsguard_shed_total", fmt.Sprintf("reason=%q", tt.reason)) > 0 })
 			} else {
 				await(t, "the connection limit", func() bool { return d.metric("dnsguard_tcp_connections") >= 240 })
 			}

@@ -8,7 +8,9 @@
 //
 // Invariants:
 //   - A client that is slow or unreachable never delays another client.
-//   - Connections, pending queries per connection and unwritten responses are bounded.
+//   - Connections, pending queries per connection and unwritten responses are bounded. At a
+//     bound, the client that uses the most loses a connection.
+//   - An accepted connection is served at once, and counts until the kernel holds no data for it.
 //   - Shutdown answers the queries that the sockets have already received.
 //   - A socket cannot reinject a query: failures end in a stale answer or an error response.
 //

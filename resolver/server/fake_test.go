@@ -67,8 +67,8 @@ func newTestServer(t testing.TB, f resolver.Forwarder) *Server {
 	t.Cleanup(func() {
 		_ = srv.Shutdown(t.Context()) // already cancelled
 		_ = r.Shutdown(t.Context())
-		if len(srv.conns) != 0 || len(srv.perClient) != 0 || srv.backlog.Load() != 0 {
-			t.Errorf("leaked %d connections, charges %v, %d bytes", len(srv.conns), srv.perClient, srv.backlog.Load())
+		if len(srv.conns) != 0 || len(srv.perClient) != 0 || srv.backlog != 0 {
+			t.Errorf("leaked %d connections, charges %v, %d bytes", len(srv.conns), srv.perClient, srv.backlog)
 		}
 	})
 	return srv

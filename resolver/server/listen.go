@@ -169,15 +169,19 @@ func setTCP(fd int) error {
 func (ep *endpoint) drops() SocketDrops {
 	d := SocketDrops{Address: ep.addr.String()}
 	for _, conn := range ep.udp {
-		if raw, err := conn.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) {
-				var info [unix.SK_MEMINFO_VARS]uint32
-				size := uint32(unsafe.Sizeof(info))
-				_, _, _ = unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
-					uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
-				d.Drops += uint64(info[unix.SK_MEMINFO_DROPS])
-			})
-		}
+		d.Drops += uint64(memInfo(conn)[unix.SK_MEMINFO_DROPS])
 	}
 	return d
+}
+
+// memInfo returns a socket's SO_MEMINFO, or zeros if it is closed.
+func memInfo(conn syscall.Conn) (info [unix.SK_MEMINFO_VARS]uint32) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			size := uint32(unsafe.Sizeof(info))
+			_, _, _ = unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
+				uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
+		})
+	}
+	return info
 }

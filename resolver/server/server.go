@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -24,8 +25,9 @@ const (
 	Allow
 )
 
-// Limits bound TCP connections. One beyond them waits up to 2 s for another to end, and is then
-// closed. Zero allows none.
+// Limits are the numbers of TCP connections at which HasCapacity becomes false. Connections that
+// arrive nevertheless are served, up to 512 beyond Conns. After that, each new one displaces the
+// oldest connection of the client that has the most.
 type Limits struct {
 	Conns          int
 	ConnsPerClient int
@@ -57,7 +59,7 @@ type Server struct {
 	running  sync.WaitGroup // readers, listeners, connections and pending UDP queries
 
 	drainUntil atomic.Pointer[time.Time] // set by Shutdown, under mu
-	backlog    atomic.Int64              // bytes of deferred TCP responses not yet written
+	admitting  chan struct{}             // one element per connection that waits for Config.Admit
 
 	sendErrors, rejectedTotal, rejectedClient atomic.Uint64
 
@@ -65,12 +67,9 @@ type Server struct {
 	limits    Limits
 	endpoints []*endpoint
 	conns     map[*conn]struct{}
-	perClient map[netip.Addr]int
-
-	// Admitted connections are either active, within the limits, or queued.
-	active          int
-	activePerClient map[netip.Addr]int
-	queue           []*conn
+	perClient map[netip.Addr]*usage
+	accepted  uint64 // connections so far
+	backlog   int    // the sum of conn.backlog
 }
 
 // New returns a Server without any address.
@@ -83,7 +82,7 @@ func New(r *resolver.Resolver, c Config) *Server {
 	}
 	return &Server{
 		resolver: r, config: c, limits: c.Limits,
-		conns: map[*conn]struct{}{}, perClient: map[netip.Addr]int{}, activePerClient: map[netip.Addr]int{},
+		conns: map[*conn]struct{}{}, perClient: map[netip.Addr]*usage{}, admitting: make(chan struct{}, maxBurst),
 	}
 }
 
@@ -142,16 +141,17 @@ func (s *Server) SetLimits(l Limits) {
 func (s *Server) HasCapacity(client netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return hasHeadroom(len(s.conns), s.limits.Conns) && hasHeadroom(s.perClient[client], s.limits.ConnsPerClient)
+	return len(s.conns) < s.limits.Conns && s.withinShareLocked(client)
 }
 
-// hasHeadroom reserves a quarter of a limit for connections that arrive before steering stops.
-func hasHeadroom(used, limit int) bool { return used < limit-limit/4 }
+func (s *Server) withinShareLocked(client netip.Addr) bool {
+	return cmp.Or(s.perClient[client], &usage{}).conns < s.limits.ConnsPerClient
+}
 
 // account runs change under the lock, and then reports the thresholds that it crossed.
 func (s *Server) account(client netip.Addr, change func()) {
 	headroom := func() (total, own bool) {
-		return hasHeadroom(len(s.conns), s.limits.Conns), hasHeadroom(s.perClient[client], s.limits.ConnsPerClient)
+		return len(s.conns) < s.limits.Conns, s.withinShareLocked(client)
 	}
 	s.mu.Lock()
 	totalBefore, ownBefore := headroom()
@@ -238,8 +238,8 @@ func (s *Server) abort(done <-chan struct{}) {
 // Stats holds the Server's counters and gauges.
 type Stats struct {
 	Conns          int    // open TCP connections
-	RejectedTotal  uint64 // connections closed because of Limits.Conns
-	RejectedClient uint64 // connections closed because of Limits.ConnsPerClient
+	RejectedTotal  uint64 // displaced connections of clients within Limits.ConnsPerClient
+	RejectedClient uint64 // displaced connections of clients beyond it
 	SendErrors     uint64 // responses that could not be written
 	Drops          []SocketDrops
 }

@@ -3,15 +3,17 @@ package server
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"io"
 	"net"
 	"net/netip"
 	"os"
-	"slices"
-	"sync/atomic"
+	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -25,14 +27,13 @@ const (
 	maxQueryLen = 4096
 	// maxPipelined is how many queries of a connection may be pending before reading pauses.
 	maxPipelined = 64
-	// Each connection may hold connBacklog bytes of unwritten responses. One that needs more is
-	// closed if all connections together hold more than sharedBacklog.
-	connBacklog   = dnswire.MaxMsgLen
-	sharedBacklog = 4 << 20
-	// The kernel can complete a whole burst of handshakes before OnCapacity stops steering. Up to
-	// maxQueued connections beyond the limits therefore wait, unread, at about 16 KiB each.
-	maxQueued    = 512
-	queueTimeout = 2 * time.Second
+	// maxBacklog bounds the memory of all unwritten responses, in bytes. Each also counts for
+	// writerStack, the stack of the goroutine that writes it.
+	maxBacklog  = 16 << 20
+	writerStack = 4 << 10
+	// maxBurst is how many connections are served beyond Limits.Conns. The kernel can complete a
+	// burst of handshakes before OnCapacity stops steering.
+	maxBurst = 512
 	// acceptPause is the delay after a failed accept, typically for lack of file descriptors.
 	acceptPause = 100 * time.Millisecond
 )
@@ -42,14 +43,20 @@ type conn struct {
 	server  *Server
 	socket  net.Conn
 	peer    netip.AddrPort
-	client  netip.Addr    // set once, under Server.mu
 	slots   chan struct{} // one element per query being resolved or written
-	backlog atomic.Int64
-	closed  atomic.Bool
 	writing chan struct{} // held during a write
+	closed  chan struct{}
+	closing sync.Once
 
-	activated chan struct{} // closed once it counts against the limits
+	// Written under Server.mu.
+	client  netip.Addr // set once
+	usage   *usage     // of client; nil until admitted
+	serial  uint64     // lower is older
+	backlog int        // bytes; see maxBacklog
 }
+
+// usage is the sum over a client's connections.
+type usage struct{ conns, backlog int }
 
 func (s *Server) accept(l *net.TCPListener) {
 	defer func() { _ = l.Close() }()
@@ -67,91 +74,149 @@ func (s *Server) accept(l *net.TCPListener) {
 	}
 }
 
-// startConn serves a connection if the limits and Config.Admit allow it. Admit may block, so it
-// runs on the connection's goroutine.
+// startConn serves a connection if Config.Admit allows it. Admit may block, so it runs on the
+// connection's goroutine.
 func (s *Server) startConn(socket net.Conn, peer netip.AddrPort) {
 	c := &conn{
 		server: s, socket: socket, peer: peer,
-		slots: make(chan struct{}, maxPipelined), writing: make(chan struct{}, 1), activated: make(chan struct{}),
+		slots: make(chan struct{}, maxPipelined), writing: make(chan struct{}, 1), closed: make(chan struct{}),
 	}
+	s.admitting <- struct{}{}
 	s.account(netip.Addr{}, func() {
-		if len(s.conns) >= s.limits.Conns+maxQueued {
-			s.rejectedTotal.Add(1)
-			c.close()
-			return
+		s.accepted++
+		s.conns[c], c.serial = struct{}{}, s.accepted
+	})
+	s.running.Go(func() {
+		defer s.release(c)
+		if s.admit(c) {
+			c.serve()
+			c.flush()
 		}
-		s.conns[c] = struct{}{}
-		s.running.Go(func() {
-			defer s.release(c)
-			if client, access := s.config.Admit(peer, resolver.TCP); access != Deny && s.charge(c, client) {
-				c.serve()
-			}
-		})
 	})
 }
 
-// charge counts a connection against the limits, waiting up to queueTimeout for it to fit.
-func (s *Server) charge(c *conn, client netip.Addr) bool {
-	timeout := queueTimeout
-	s.account(client, func() {
-		c.client = client
-		s.perClient[client]++
-		switch {
-		case s.activate(c):
-		case len(s.queue) < maxQueued:
-			s.queue = append(s.queue, c)
-		default:
-			timeout = 0
-		}
-	})
-	select {
-	case <-c.activated:
-		return true
-	case <-time.After(timeout):
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.activePerClient[client] >= s.limits.ConnsPerClient {
-		s.rejectedClient.Add(1)
-	} else {
-		s.rejectedTotal.Add(1)
-	}
-	return false
-}
-
-// activate lets c be served if the limits allow it. It requires s.mu.
-func (s *Server) activate(c *conn) bool {
-	if s.active >= s.limits.Conns || s.activePerClient[c.client] >= s.limits.ConnsPerClient {
+// admit charges a new connection to its client, unless Config.Admit denies it.
+func (s *Server) admit(c *conn) bool {
+	defer func() { <-s.admitting }()
+	client, access := s.config.Admit(c.peer, resolver.TCP)
+	if access == Deny {
 		return false
 	}
-	s.active++
-	s.activePerClient[c.client]++
-	close(c.activated)
+	s.account(client, func() {
+		c.client, c.usage = client, cmp.Or(s.perClient[client], new(usage))
+		s.perClient[client] = c.usage
+		c.usage.conns++
+		if limit := s.limits.Conns + maxBurst; len(s.conns) > limit {
+			s.shedLocked(limit, func(c *conn) (int, int) { return 1, c.usage.conns })
+		}
+	})
 	return true
 }
 
-// release closes c and passes its place on to the oldest queued connection that fits.
-func (s *Server) release(c *conn) {
-	s.account(c.client, func() {
-		delete(s.conns, c)
-		select {
-		case <-c.activated:
-			s.active--
-			s.activePerClient[c.client]--
-		default:
-		}
-		if s.perClient[c.client]--; s.perClient[c.client] <= 0 {
-			delete(s.perClient, c.client)
-			delete(s.activePerClient, c.client)
-		}
-		s.queue = slices.DeleteFunc(s.queue, func(queued *conn) bool { return queued == c || s.activate(queued) })
-	})
-	c.close()
+// addBacklog charges c for size bytes of unwritten responses, or refunds them if size is negative.
+func (s *Server) addBacklog(c *conn, size int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.isClosed() {
+		return // release refunds everything
+	}
+	c.backlog += size
+	c.usage.backlog += size
+	if s.backlog += size; size > 0 && s.backlog > maxBacklog {
+		s.shedLocked(maxBacklog, func(c *conn) (int, int) { return c.backlog, c.usage.backlog })
+	}
 }
 
+// shedLocked closes connections until their total cost is within limit. It takes them from the
+// client with the highest cost, so that a flood displaces only its own connections.
+func (s *Server) shedLocked(limit int, cost func(*conn) (own, client int)) {
+	for {
+		var victim *conn
+		var total, victimOwn, victimClient int
+		for c := range s.conns {
+			if c.usage == nil || c.isClosed() {
+				continue
+			}
+			own, client := cost(c)
+			total += own
+			if victim == nil || cmp.Or(client-victimClient, own-victimOwn, cmp.Compare(victim.serial, c.serial)) > 0 {
+				victim, victimOwn, victimClient = c, own, client
+			}
+		}
+		if total <= limit {
+			return
+		}
+		victim.close()
+		if victim.usage.conns > s.limits.ConnsPerClient {
+			s.rejectedClient.Add(1)
+		} else {
+			s.rejectedTotal.Add(1)
+		}
+	}
+}
+
+// release closes c and refunds its charges.
+func (s *Server) release(c *conn) {
+	c.close()
+	s.account(c.client, func() {
+		delete(s.conns, c)
+		if c.usage == nil {
+			return
+		}
+		s.backlog -= c.backlog
+		c.usage.backlog -= c.backlog
+		if c.usage.conns--; c.usage.conns == 0 {
+			delete(s.perClient, c.client)
+		}
+	})
+}
+
+// close resets the connection if the client has not acknowledged all data. The kernel would
+// otherwise keep that data, charged to our cgroup but outside all limits.
 func (c *conn) close() {
-	c.closed.Store(true)
-	_ = c.socket.Close()
+	c.closing.Do(func() {
+		close(c.closed)
+		if tcp, ok := c.socket.(*net.TCPConn); ok && c.unacknowledged() {
+			_ = tcp.SetLinger(0)
+		}
+		_ = c.socket.Close()
+	})
+}
+
+func (c *conn) isClosed() bool {
+	select {
+	case <-c.closed:
+		return true
+	default:
+		return false
+	}
+}
+
+func (c *conn) unacknowledged() bool {
+	tcp, ok := c.socket.(*net.TCPConn)
+	return ok && memInfo(tcp)[unix.SK_MEMINFO_WMEM_QUEUED] > 0
+}
+
+// flush waits about userTimeout for the client to acknowledge the last responses. It polls,
+// because SO_LINGER would block a thread.
+func (c *conn) flush() {
+	for pause := time.Millisecond; pause < userTimeout/2 && c.unacknowledged(); pause *= 2 {
+		select {
+		case <-time.After(pause):
+		case <-c.closed:
+			return
+		}
+	}
+}
+
+// takeSlot waits until another query may be pending. It returns false once c is closed.
+func (c *conn) takeSlot() bool {
+	select {
+	case c.slots <- struct{}{}:
+		return !c.isClosed()
+	case <-c.closed:
+		return false
+	}
 }
 
 // serve reads queries until the client stops sending, then waits for the pending responses.
@@ -165,6 +230,7 @@ func (c *conn) serve() {
 	for c.next(in, &req) {
 		res := c.server.resolver.Resolve(&req, buf)
 		if res.Action == resolver.Reply {
+			c.server.addBacklog(c, len(res.Msg)+writerStack)
 			c.write(res.Msg)
 		}
 		if res.Action != resolver.Pending {
@@ -172,13 +238,15 @@ func (c *conn) serve() {
 		}
 	}
 	for range maxPipelined - 1 { // the last call to next took one
-		c.slots <- struct{}{}
+		c.takeSlot()
 	}
 }
 
 // next takes a slot, reads a query into req and reports whether to resolve it.
 func (c *conn) next(in io.Reader, req *resolver.Request) bool {
-	c.slots <- struct{}{}
+	if !c.takeSlot() {
+		return false
+	}
 	_ = c.socket.SetReadDeadline(time.Now().Add(idleTimeout))
 	if until := c.server.drainUntil.Load(); until != nil { // checked second, or Shutdown could be missed
 		_ = c.socket.SetReadDeadline(*until)
@@ -192,34 +260,27 @@ func (c *conn) next(in io.Reader, req *resolver.Request) bool {
 		c.close()
 	}
 	req.CacheOnly = access == CacheOnly
-	return !c.closed.Load()
+	return !c.isClosed()
 }
 
 // Respond implements resolver.Responder. The write may block, so it gets its own goroutine.
 func (c *conn) Respond(res resolver.Result) bool {
-	size := int64(len(res.Msg))
-	if own, all := c.backlog.Add(size), c.server.backlog.Add(size); own > connBacklog && all > sharedBacklog {
-		c.close()
-	}
-	done := func() {
-		c.backlog.Add(-size)
-		c.server.backlog.Add(-size)
-		<-c.slots
-	}
-	if c.closed.Load() {
+	c.server.addBacklog(c, len(res.Msg)+writerStack)
+	if c.isClosed() {
 		c.server.sendErrors.Add(1)
-		done()
 		return false
 	}
 	msg := bytes.Clone(res.Msg)
 	go func() {
-		defer done()
 		c.write(msg)
+		<-c.slots
 	}()
 	return true
 }
 
+// write sends a response and removes it from the backlog.
 func (c *conn) write(msg []byte) {
+	defer c.server.addBacklog(c, -len(msg)-writerStack)
 	c.writing <- struct{}{}
 	defer func() { <-c.writing }()
 	frame := net.Buffers{binary.BigEndian.AppendUint16(nil, uint16(len(msg))), msg} //nolint:gosec // at most MaxMsgLen

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,8 +26,13 @@ import (
 // pipeConn serves one end of an in-memory connection and returns the other.
 func pipeConn(t *testing.T, srv *Server) net.Conn {
 	t.Helper()
+	return pipeConnFrom(t, srv, "10.0.0.1")
+}
+
+func pipeConnFrom(t *testing.T, srv *Server, client string) net.Conn {
+	t.Helper()
 	ours, theirs := net.Pipe()
-	srv.startConn(ours, netip.MustParseAddrPort("10.0.0.1:4000"))
+	srv.startConn(ours, netip.MustParseAddrPort(client+":4000"))
 	t.Cleanup(func() { _ = theirs.Close() })
 	return theirs
 }
@@ -242,8 +248,8 @@ func TestTCPBacklog(t *testing.T) {
 		mustWrite(t, good, one)
 		mustRead(t, good)
 		synctest.Wait()
-		if n := srv.backlog.Load(); n > sharedBacklog+conns*connBacklog {
-			t.Errorf("backlog of %d bytes", n)
+		if n := srv.Stats().Conns - 1; n*maxPipelined*60_000 > maxBacklog {
+			t.Errorf("%d stalled connections are still open", n)
 		}
 	})
 }
@@ -288,7 +294,7 @@ func TestAdmit(t *testing.T) {
 func TestCapacityAndCloseClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestServer(t, &fakeForwarder{})
-		srv.SetLimits(Limits{Conns: 100, ConnsPerClient: 4})
+		srv.SetLimits(Limits{Conns: 100, ConnsPerClient: 3})
 		var events []string
 		srv.config.OnCapacity = func(client netip.Addr) { events = append(events, fmt.Sprint(client, srv.HasCapacity(client))) }
 		for range 3 {
@@ -324,32 +330,58 @@ func TestRemove(t *testing.T) {
 	}
 }
 
-// A connection beyond the limits takes the place of one that ends. The queue is bounded in length
-// and time, and a client that fills it does not keep others out.
-func TestConnectionQueue(t *testing.T) {
+// Connections beyond the limits are served at once. A flood displaces only its own oldest ones,
+// which end without waiting for their pending queries.
+func TestConnectionLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
-		srv.SetLimits(Limits{Conns: 2, ConnsPerClient: 1})
-		var conns []net.Conn
-		for range 1 + maxQueued + 3 {
-			conns = append(conns, pipeConn(t, srv))
-			synctest.Wait()
+		srv := newTestServer(t, slowNames(addressOf(t, 60)))
+		srv.SetLimits(Limits{Conns: 4, ConnsPerClient: 2})
+		older := pipeConnFrom(t, srv, "10.0.0.2")
+		var flood []net.Conn
+		for range 4 + maxBurst {
+			conn := pipeConn(t, srv)
+			mustWrite(t, conn, frame(t, query("slow.", dns.TypeA)))
+			flood = append(flood, conn)
 		}
-		if s := srv.Stats(); s.Conns != 1+maxQueued || s.RejectedClient != 3 {
-			t.Errorf("with a full queue: %+v", s)
-		}
-		ours, neighbour := net.Pipe()
-		defer neighbour.Close()
-		srv.startConn(ours, netip.MustParseAddrPort("10.0.0.2:4000"))
-		_ = conns[0].Close()
-		for _, conn := range []net.Conn{neighbour, conns[1]} {
+		for _, conn := range []net.Conn{older, pipeConnFrom(t, srv, "10.0.0.3")} {
 			mustWrite(t, conn, frame(t, query("a.", dns.TypeA)))
 			mustRead(t, conn)
 		}
-		time.Sleep(queueTimeout)
 		synctest.Wait()
-		if s := srv.Stats(); s.Conns != 2 || s.RejectedClient != 3+maxQueued-1 {
-			t.Errorf("after the timeout: %+v", s)
+		if s := srv.Stats(); s.Conns != 4+maxBurst || s.RejectedClient != 2 || s.RejectedTotal != 0 {
+			t.Errorf("stats %+v", s)
+		}
+		for i, conn := range flood {
+			if _, err := readMsg(conn); (err != nil) != (i < 2) {
+				t.Errorf("connection %d: error %v, want only the first two closed", i, err)
+			}
 		}
 	})
+}
+
+// A client that half-closes and reads late gets all responses. Its connection counts until then.
+func TestTCPHalfClose(t *testing.T) {
+	const queries = 100 // more than the client's window, and less than connSendBuffer
+	srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+	d := net.Dialer{Control: control(func(fd int) error { return syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_RCVBUF, 1) })}
+	conn, err := d.DialContext(t.Context(), "tcp", serve(t, srv, "127.0.0.1:0", 1).addr.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	mustWrite(t, conn, bytes.Repeat(frame(t, query("a.", dns.TypeA)), queries))
+	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
+		t.Fatal(err)
+	}
+	mustRead(t, conn)
+	time.Sleep(100 * time.Millisecond)
+	if n := srv.Stats().Conns; n != 1 {
+		t.Errorf("%d connections count while responses are unread, want 1", n)
+	}
+	for range queries - 1 {
+		mustRead(t, conn)
+	}
+	if _, err := readMsg(conn); !errors.Is(err, io.EOF) {
+		t.Errorf("after the last response: %v, want EOF", err)
+	}
 }

@@ -251,33 +251,6 @@ func TestShutdownDeadline(t *testing.T) {
 	}
 }
 
-func TestConnectionLimits(t *testing.T) {
-	srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
-	srv.SetLimits(Limits{Conns: 4, ConnsPerClient: 2})
-	ep := serve(t, srv, "0.0.0.0:0", 1)
-	// refused reports whether a new connection from the address is closed.
-	refused := func(from string) bool {
-		t.Helper()
-		conn := &dns.Conn{Conn: dialFrom(t, "tcp", from, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), ep.addr.Port()))}
-		if conn.WriteMsg(query("example.com.", dns.TypeA)) != nil {
-			return true
-		}
-		_, err := conn.ReadMsg()
-		return err != nil
-	}
-	for i, want := range []struct {
-		from    string
-		refused bool
-	}{{"127.0.0.1", false}, {"127.0.0.1", false}, {"127.0.0.1", true}, {"127.0.0.2", false}, {"127.0.0.3", false}, {"127.0.0.4", true}} {
-		if got := refused(want.from); got != want.refused {
-			t.Errorf("connection %d from %s: refused %v, want %v", i, want.from, got, want.refused)
-		}
-	}
-	if s := srv.Stats(); s.RejectedClient != 1 || s.RejectedTotal != 1 || s.Conns != 4 {
-		t.Errorf("stats %+v", s)
-	}
-}
-
 // Errors name the address, the cause and a remedy.
 func TestListenErrors(t *testing.T) {
 	held, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"), &Config{Readers: 1})

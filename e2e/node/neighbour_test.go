@@ -1,0 +1,79 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// In these tests one pod attacks a resource of the daemon, and others must not lose a lookup.
+
+// memoryLimit is the limit in the manifest, in bytes.
+const memoryLimit = 192 << 20
+
+// startIn starts an intercepting daemon in a group with memoryLimit.
+func (n *node) startIn(group *testenv.MemoryGroup, more ...string) (d *daemon) {
+	n.t.Helper()
+	n.env = append(n.env, fmt.Sprint("GOMEMLIMIT=", memoryLimit-kernelShare))
+	confinement{Exe: n.exe, Procs: group.Procs()}.on(n.t, n, func() { d = n.start("a", append(intercepting(n), more...)...) })
+	return d
+}
+
+// bystanders sends misses from n.pod and the host, over UDP and TCP. wait fails the test if one is lost.
+func (n *node) bystanders(length time.Duration) (wait func()) {
+	n.t.Helper()
+	const rate = 20
+	done := drive(n.t, streamsOver(n.clientPaths(), uncachedLoad(clusterIP4, rate, rate*int(length.Seconds()))))
+	return func() {
+		n.t.Helper()
+		if failed := done(); failed > 0 {
+			n.t.Errorf("other clients lost %d lookups", failed)
+		}
+	}
+}
+
+// TestHalfClosedConnections has a pod request large answers, half-close and never read. The kernel
+// must not keep those answers for connections that no longer count against the pod's share.
+func TestHalfClosedConnections(t *testing.T) {
+	testenv.RequireSpeed(t)
+	group := testenv.NewMemoryGroup(t, memoryLimit)
+	n := newNode(t)
+	for _, pod := range n.dns {
+		pod.Server.SetZones(largeZone(t), testbed.ClusterZone(), testbed.ExternalZone())
+	}
+	attacker := n.addPod("evil/attacker")
+	defer n.startIn(group).stop()
+	const name = "n900.large.example."
+	must(t, n.query(attacker.Namespace, "tcp", clusterIP4, name))
+	// The attacker's bypassed connections end here, which spares the DNS pods. It drops the answers
+	// instead of closing its window, so that they fit into the listener's send buffer.
+	nft(t, n.Node.Namespace, fmt.Sprintf("table ip spare { chain c { type filter hook forward priority 0; ip saddr %v reject with tcp reset; }; }", attacker.IP4))
+	nft(t, attacker.Namespace, "table ip deaf { chain c { type filter hook input priority 0; meta length > 500 drop; }; }")
+
+	marks, wait, query := watch(t, group), n.bystanders(4*time.Second), pipeline(t, name, dns.TypeA, 1)
+	for i, start := 0, time.Now(); i < 8000 && time.Since(start) < 4*time.Second; i++ {
+		after(start, time.Duration(i)*time.Second/2000)
+		c, err := attacker.Dial(t.Context(), "tcp", clusterIP4.String())
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			continue
+		}
+		must(t, err)
+		t.Cleanup(func() { _ = c.Close() })
+		_, _ = c.Write(query) // the attacker may be reset
+		_ = c.(*net.TCPConn).CloseWrite()
+	}
+	wait()
+	marks.end()
+	t.Log(marks)
+	if marks.sockets < 1<<20 || marks.sockets > kernelShare/3 {
+		t.Errorf("sockets held %.1f MiB, want 1 to %v", mib(marks.sockets), mib(kernelShare/3))
+	}
+}
