@@ -192,9 +192,10 @@ type programRecord struct {
 }
 
 type programReturnPath struct {
-	_      structs.HostLayout
-	Client programClient
-	Macs   [2]programMac
+	_        structs.HostLayout
+	Client   programClient
+	Macs     [2]programMac
+	SynClock uint64
 }
 
 type programTotals struct {

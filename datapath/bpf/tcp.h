@@ -42,7 +42,11 @@ struct {
 } aliases SEC(".maps");
 
 /* The way back from each alias, recorded at its latest SYN. */
-struct return_path { struct client client; struct mac macs[2]; };
+struct return_path {
+	struct client client;
+	struct mac macs[2];
+	__u64 syn_clock; /* see within_syn_rate */
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, ALIAS_COUNT);
@@ -135,6 +139,20 @@ static __always_inline int has_capacity(struct client *client)
 	return !bpf_map_lookup_elem(&busy_clients, &all) && !bpf_map_lookup_elem(&busy_clients, &client->address);
 }
 
+/* within_syn_rate is a token bucket for an alias's SYNs. busy_clients lags while the daemon waits
+ * for the CPU, and does not reflect connections that are reset at once. At this rate one second's
+ * connections still fit into the listener, and cannot fill the accept queue that all pods share.
+ * A race between CPUs only lets an extra SYN through. */
+static __always_inline int within_syn_rate(struct return_path *back, __u64 now)
+{
+	const __u64 interval = SECOND / 500, burst = 100;
+	__u64 clock = back->syn_clock > now ? back->syn_clock : now;
+	if (clock - now >= burst * interval)
+		return 0;
+	back->syn_clock = clock + interval;
+	return 1;
+}
+
 /* tcp_from_pod returns the verdict for a segment to port 53 of an intercepted address.
  * It has its own stack frame, which would otherwise add to that of a cache hit. */
 static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client)
@@ -159,7 +177,7 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 		return deliver(skb, c, p, now) == DELIVERED ? DROP : NEXT;
 	struct mac macs[2] = {};
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
-	if (outcome != LEASED || !alias || !back || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
+	if (outcome != LEASED || !alias || !back || !within_syn_rate(back, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
 		return NEXT;
 	back->client = *client;
 	back->macs[0] = macs[1];

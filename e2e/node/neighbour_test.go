@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -75,5 +76,38 @@ func TestHalfClosedConnections(t *testing.T) {
 	t.Log(marks)
 	if marks.sockets < 1<<20 || marks.sockets > kernelShare/3 {
 		t.Errorf("sockets held %.1f MiB, want 1 to %v", mib(marks.sockets), mib(kernelShare/3))
+	}
+}
+
+// TestConnectionFlood has a pod open more connections than the listener and its accept queue hold,
+// before the daemon can react. Each must be answered, by the listener or by kube-dns.
+func TestConnectionFlood(t *testing.T) {
+	testenv.RequireSpeed(t)
+	n := newNode(t)
+	must(t, n.Node.Sysctl("net.core.somaxconn", "1024"))
+	flooder, neighbour := clientPath{n.addPod("evil/attacker").Namespace, "tcp"}, clientPath{n.pod.Namespace, "tcp"}
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	if !n.served(flooder, clusterIP4) || !n.served(neighbour, clusterIP4) {
+		t.Fatal("the pods are not intercepted")
+	}
+	d.signal(syscall.SIGSTOP)
+	resume := time.AfterFunc(400*time.Millisecond, func() { _ = d.proc.Signal(syscall.SIGCONT) }) // too short for a hang
+	var conns []*dns.Conn
+	for _, p := range append(slices.Repeat([]clientPath{flooder}, 1500), neighbour) {
+		c := p.dial(t, clusterIP4)
+		_ = c.WriteMsg(new(dns.Msg).SetQuestion(cachedName, dns.TypeA)) // the read fails too
+		conns = append(conns, c)
+	}
+	resume.Reset(0)
+	failed, deadline := 0, time.Now().Add(eventually)
+	for _, c := range conns {
+		must(t, c.SetDeadline(deadline))
+		if _, err := c.ReadMsg(); err != nil {
+			failed++
+		}
+	}
+	if failed > 0 {
+		t.Errorf("%d of %d connections got no answer", failed, len(conns))
 	}
 }
