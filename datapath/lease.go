@@ -89,8 +89,8 @@ func (d *Datapath) Probe(o Origin, query []byte) error {
 	}
 	port := firstProbePort + rand.N[uint16](probePorts) //nolint:gosec // ChaCha8, seeded by the OS
 	err := d.objects.Probes.Put(
-		programProbeKey{Client: o.kernel(), Port: uint32(port)},
-		programProbe{Expires: d.now() + nanos(probeTimeout), Id: uint64(binary.BigEndian.Uint16(query))},
+		programProbeKey{Address: kernelAddr(o.Client), Port: uint32(port)},
+		programProbe{Expires: d.now() + nanos(probeTimeout), Client: o.kernel(), Id: uint32(binary.BigEndian.Uint16(query))},
 	)
 	if err == nil {
 		client, server := o.endpoints(port)

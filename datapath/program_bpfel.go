@@ -161,13 +161,14 @@ type programPrefix struct {
 type programProbe struct {
 	_       structs.HostLayout
 	Expires uint64
-	Id      uint64
+	Client  programClient
+	Id      uint32
 }
 
 type programProbeKey struct {
-	_      structs.HostLayout
-	Client programClient
-	Port   uint32
+	_       structs.HostLayout
+	Address programAddress
+	Port    uint32
 }
 
 type programQuestion struct {

@@ -163,7 +163,8 @@ func TestAdmission(t *testing.T) {
 
 // expectProbe registers a probe without sending it.
 func (r runner) expectProbe(k Key, id uint16, ttl time.Duration) {
-	must(r.t, r.objects.Probes.Put(programProbeKey{Client: k.kernel(), Port: clientPort}, programProbe{Expires: r.now() + nanos(ttl), Id: uint64(id)}))
+	must(r.t, r.objects.Probes.Put(programProbeKey{Address: kernelAddr(k.Client), Port: clientPort},
+		programProbe{Expires: r.now() + nanos(ttl), Client: k.kernel(), Id: uint32(id)}))
 }
 
 func TestProbeReplies(t *testing.T) {
@@ -186,6 +187,20 @@ func TestProbeReplies(t *testing.T) {
 				if got, _ := r.run(r.objects.DnsguardEgress, f.key().response(pack(t, m))); got != c.want[i] {
 					t.Errorf("%s, %s: response %d %s, want %s", c.name, f.name, i, got, c.want[i])
 				}
+			}
+		}
+	}
+}
+
+func TestProbeReplyMustRetraceThePath(t *testing.T) {
+	r := newRunner(t)
+	reply := addresses(t, 1)
+	for _, f := range families {
+		k := f.key()
+		for _, probed := range []Key{{loopback + 1, k.Client, k.Server}, {loopback, k.Client, k.Server.Next()}} {
+			r.expectProbe(probed, reply.Id, time.Hour)
+			if got, _ := r.run(r.objects.DnsguardEgress, k.response(pack(t, reply))); got != passed {
+				t.Errorf("probe for %v: a response to %v was %s", probed, k, got)
 			}
 		}
 	}

@@ -31,9 +31,10 @@ struct {
 	__type(value, struct lease);
 } leases SEC(".maps");
 
-/* Access probes in flight. Unanswered ones are left to LRU eviction. */
-struct probe_key { struct client client; __u32 port; };
-struct probe { __u64 expires, id; };
+/* Access probes in flight, by their source. The destination is no part of the key because rules
+ * rewrite it, and not always back. Unanswered probes are left to LRU eviction. */
+struct probe_key { struct address address; __u32 port; };
+struct probe { __u64 expires; struct client client; __u32 id; };
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 8192);
@@ -61,28 +62,34 @@ static __always_inline enum outcome admit(struct control *c, struct client *clie
 	return l->denied ? BYPASS_DENIED : LEASED;
 }
 
-/* is_probe_reply reports whether a response answers a probe. A response with the wrong ID
- * cancels the probe, which limits a spoofer to one guess. */
+static __always_inline int same_client(struct client *a, struct client *b)
+{
+	return a->ifindex == b->ifindex && same_address(&a->address, &b->address) && same_address(&a->server, &b->server);
+}
+
+/* is_probe_reply reports whether a response answers a probe. Any other response to the same
+ * port cancels the probe, which limits a spoofer to one guess. */
 static __always_inline int is_probe_reply(struct client *client, __be16 port, __be16 id, __u64 now)
 {
-	struct probe_key key = {*client, bpf_ntohs(port)};
+	struct probe_key key = {client->address, bpf_ntohs(port)};
 	struct probe *probe = bpf_map_lookup_elem(&probes, &key);
 	if (!probe)
 		return 0;
-	int matches = probe->id == bpf_ntohs(id) && probe->expires > now;
+	int matches = same_client(&probe->client, client) && probe->id == bpf_ntohs(id) && probe->expires > now;
 	bpf_map_delete_elem(&probes, &key);
 	return matches;
 }
 
 /* is_probe_error reports whether an ICMP message quotes a probe, as that of a REJECT rule does.
- * The pod must not see it: the probe's port and ID are all it needs to spoof the reply. */
+ * No pod may see it: the probe's port and ID are all it takes to spoof the reply. The quoted ID
+ * is not compared, or a pod could test its guesses with forged errors. */
 static __always_inline int is_probe_error(struct __sk_buff *skb, struct packet *icmp)
 {
 	const __u32 icmp_header = 8;
 	struct packet quoted = {};
-	if (!icmp->l4 || !parse(skb, icmp->l4 + icmp_header, &quoted) || quoted.protocol != IPPROTO_UDP || quoted.dport != DNS_PORT)
+	if (!icmp->l4 || !parse(skb, icmp->l4 + icmp_header, &quoted) || quoted.protocol != IPPROTO_UDP)
 		return 0;
-	struct probe_key key = {{skb->ifindex, quoted.src, quoted.dst}, bpf_ntohs(quoted.sport)};
+	struct probe_key key = {quoted.src, bpf_ntohs(quoted.sport)};
 	struct probe *probe = bpf_map_lookup_elem(&probes, &key);
 	return probe && probe->expires > bpf_ktime_get_ns();
 }

@@ -52,6 +52,14 @@ static __always_inline int is_mapped(struct address *a)
 	return !(a->words[0] | a->words[1] | (a->words[2] ^ bpf_htonl(0xffff)));
 }
 
+static __always_inline int same_address(struct address *a, struct address *b)
+{
+	__u32 differs = 0;
+	UNROLL for (int i = 0; i < 4; i++)
+		differs |= a->words[i] ^ b->words[i];
+	return !differs;
+}
+
 /* HEADER points ptr at the header at an offset below 256, and yields 0 if the frame is too short.
  * Like skb_header_pointer it copies to buffer only if it must, because the helper call would
  * double the cost of every packet. Without CAP_PERFMON the verifier wants the buffer initialized,

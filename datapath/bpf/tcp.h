@@ -195,11 +195,8 @@ int dnsguard_listener(struct __sk_buff *skb)
 	if (!parse(skb, ETH_HLEN, &p) || p.protocol != IPPROTO_TCP || p.irregular)
 		return DROP;
 	struct listener *l = get_listener(p.ipv6);
-	if (!l)
+	if (!l || !same_address(&p.src, &l->address))
 		return DROP;
-	UNROLL for (int i = 0; i < 4; i++)
-		if (p.src.words[i] != l->address.words[i])
-			return DROP;
 	__u32 alias = bpf_ntohl(p.dst.words[3]) % ALIAS_COUNT;
 	if (alias == ALIAS_REFLECTOR)
 		return to_listener(skb, &p, &(struct tuple){p.dst, p.src, p.sport, p.dport}, l);

@@ -1,11 +1,16 @@
 package node
 
 import (
+	"encoding/binary"
 	"fmt"
+	"net"
 	"net/netip"
 	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
@@ -138,6 +143,67 @@ func TestLeaseNeedsOwnProbe(t *testing.T) {
 		}
 		clientPath{allowed.Namespace, "udp"}.expect(t, f.clusterIP, cachedName, "192.0.2.1")
 	})
+}
+
+// TestLeaseCannotBeForged has a denied pod answer every query that a REJECT rule's ICMP errors
+// quote. An accomplice sends the replies, so that they pass the pod's veth.
+func TestLeaseCannotBeForged(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newNode(t)
+		accomplice := n.addPod("evil/accomplice")
+		must(t, n.Node.Sysctl("net.ipv4.conf.all.rp_filter", "2"))
+		must(t, n.Node.Sysctl("net.ipv4.icmp_ratemask", "0"))
+		must(t, n.Node.Sysctl("net.ipv6.icmp.ratelimit", "0"))
+		nft(t, n.Node.Namespace, "table inet egress { chain forward { type filter hook forward priority 0; udp dport 53 reject; }; }")
+		defer n.start("a", intercepting(n)...).stop()
+		for _, server := range []netip.AddrPort{f.clusterIP, f.linkLocal} {
+			stop := answerQuotedQueries(t, n.pod, f.addr(n.pod), bindForeign(t, accomplice, server))
+			load := uncachedLoad(server, 20, 20)
+			load.Timeout = time.Second
+			failed := drive(t, streamsOver(n.clientPaths()[:1], load))()
+			if quoted := stop(); quoted[dns.TypeSOA] > 0 || quoted[dns.TypeA] == 0 || failed < load.Queries {
+				t.Errorf("%v: the pod saw %d probes and %d of its own queries, and resolved %d names; want only its own queries",
+					server, quoted[dns.TypeSOA], quoted[dns.TypeA], load.Queries-failed)
+			}
+		}
+	})
+}
+
+// answerQuotedQueries sends an empty reply through spoofer for each query in the ICMP errors that
+// the pod receives at addr. stop returns the number of those queries by type.
+func answerQuotedQueries(t *testing.T, pod *testbed.Pod, addr netip.Addr, spoofer net.PacketConn) (stop func() map[uint16]int) {
+	t.Helper()
+	const icmpHeader, udpHeader = 8, 8
+	network, udp := "ip4:1", icmpHeader+20
+	if addr.Is6() {
+		network, udp = "ip6:58", icmpHeader+40
+	}
+	var icmp *net.IPConn
+	must(t, pod.Do(func() (err error) {
+		icmp, err = net.ListenIP(network, &net.IPAddr{IP: addr.AsSlice()})
+		return err
+	}))
+	quoted := map[uint16]int{}
+	var reader sync.WaitGroup
+	reader.Go(func() {
+		for buf := make([]byte, 1500); ; {
+			size, _, err := icmp.ReadFrom(buf)
+			if err != nil {
+				return
+			}
+			if q := new(dns.Msg); size > udp+udpHeader && q.Unpack(buf[udp+udpHeader:size]) == nil && len(q.Question) == 1 {
+				quoted[q.Question[0].Qtype]++
+				reply, _ := new(dns.Msg).SetReply(q).Pack()
+				_, _ = spoofer.WriteTo(reply, &net.UDPAddr{IP: addr.AsSlice(), Port: int(binary.BigEndian.Uint16(buf[udp:]))})
+			}
+		}
+	})
+	return func() map[uint16]int {
+		_ = icmp.Close()
+		reader.Wait()
+		return quoted
+	}
 }
 
 // TestNodeAccessCheckOff checks that without probes even a denied pod is served.
