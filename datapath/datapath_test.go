@@ -166,6 +166,25 @@ func TestCloseEndsAllPackets(t *testing.T) {
 	})
 }
 
+func TestInFlightShare(t *testing.T) {
+	var f inFlight
+	fill := func(ifindex int) (added int) {
+		for f.add(&Packet{Origin: Origin{Key: Key{Ifindex: ifindex, Client: ipv4.host(added % 250)}}}) {
+			added++
+		}
+		return added
+	}
+	for range 2 {
+		if first, second := fill(1), fill(2); first != maxInFlight/2 || second != vethShare {
+			t.Errorf("two floods hold %d and %d packets, want %d and %d", first, second, maxInFlight/2, vethShare)
+		}
+		for _, p := range f.list() {
+			f.remove(p)
+			f.remove(p) // as when a reinjected packet is answered late
+		}
+	}
+}
+
 func TestHung(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &Datapath{conf: Config{HeartbeatTimeout: time.Second}, started: time.Now(), epoch: 1}

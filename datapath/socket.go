@@ -18,6 +18,7 @@ import (
 type socket struct {
 	file    *os.File
 	raw     syscall.RawConn
+	marked  bool
 	buffers sync.Pool
 }
 
@@ -28,9 +29,9 @@ func newSocket(mark programMark) (*socket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
-	s := &socket{file: os.NewFile(uintptr(fd), "packet")}
+	s := &socket{file: os.NewFile(uintptr(fd), "packet"), marked: mark != 0}
 	s.buffers.New = func() any { return new([2048]byte) }
-	if mark != 0 {
+	if s.marked {
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, int(mark))
 	} else {
 		err = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_QDISC_BYPASS, 1)
@@ -59,6 +60,9 @@ func (s *socket) send(ifindex int, f frame) error {
 			sendErr = errno
 		}
 	})
+	if s.marked && errors.Is(sendErr, unix.ENOBUFS) {
+		return nil // the egress program has injected a clone, and dropped the original
+	}
 	return cmp.Or(err, sendErr)
 }
 

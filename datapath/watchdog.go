@@ -18,32 +18,43 @@ const (
 	drainTimeout = time.Second
 	// maxInFlight bounds the memory of packets in flight, which is under 1 KiB each.
 	maxInFlight = 8192
+	// vethShare is how many of them a veth may have once half are in use. It covers the parallel
+	// lookups of a busy pod; the rest of a larger burst is reinjected.
+	vethShare = 128
 )
 
 // inFlight is the set of packets that the Handler owns.
 type inFlight struct {
 	mu      sync.Mutex
 	packets map[*Packet]struct{}
+	perVeth map[int]int
 }
 
-// add returns false if the set is full.
+// add returns false if the set is full, or the packet's veth has used up its share.
 func (f *inFlight) add(p *Packet) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.packets) >= maxInFlight {
+	if len(f.packets) >= maxInFlight || len(f.packets) >= maxInFlight/2 && f.perVeth[p.Ifindex] >= vethShare {
 		return false
 	}
 	if f.packets == nil {
-		f.packets = map[*Packet]struct{}{}
+		f.packets, f.perVeth = map[*Packet]struct{}{}, map[int]int{}
 	}
 	f.packets[p] = struct{}{}
+	f.perVeth[p.Ifindex]++
 	return true
 }
 
 func (f *inFlight) remove(p *Packet) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if _, ok := f.packets[p]; !ok {
+		return
+	}
 	delete(f.packets, p)
+	if f.perVeth[p.Ifindex]--; f.perVeth[p.Ifindex] == 0 {
+		delete(f.perVeth, p.Ifindex)
+	}
 }
 
 func (f *inFlight) list() []*Packet {

@@ -91,13 +91,23 @@ int dnsguard_ingress(struct __sk_buff *skb)
 	return p.protocol == IPPROTO_TCP ? tcp_from_pod(skb, &p, c, &client) : udp_from_pod(skb, &p, c, &client);
 }
 
+/* inject passes a frame from the daemon to the veth's ingress. It sends a clone, which is not
+ * charged to the daemon's socket. Otherwise frames that wait behind one pod's bandwidth limit
+ * would fill the send buffer that all pods share. */
+static __always_inline int inject(struct __sk_buff *skb)
+{
+	if (bpf_clone_redirect(skb, skb->ifindex, BPF_F_INGRESS))
+		count(DROPPED_SEND_FAILED);
+	return DROP;
+}
+
 /* dnsguard_egress sees what the pod receives, except for dnsguard's own responses: both
  * bpf_redirect_peer and the daemon's PACKET_QDISC_BYPASS skip this hook. */
 SEC("tc")
 int dnsguard_egress(struct __sk_buff *skb)
 {
 	if (is_injected(skb->mark))
-		return bpf_redirect(skb->ifindex, BPF_F_INGRESS);
+		return inject(skb);
 
 	struct packet p = {};
 	if (!parse(skb, ETH_HLEN, &p))
