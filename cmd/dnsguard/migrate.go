@@ -31,7 +31,7 @@ code is 1 if migrating could change an answer, or if something could not be chec
 		if *from != "" {
 			err = addFile(&objects, *from, cmd.InOrStdin())
 		} else if err = kube.List(cmd.Context(), *kubeconfig, migrate.Paths(), objects.Add); err == nil {
-			err = kube.List(cmd.Context(), *kubeconfig, objects.PolicyPaths(), objects.Add)
+			err = kube.List(cmd.Context(), *kubeconfig, objects.PluginPaths(), objects.Add)
 		}
 		if err != nil {
 			return err

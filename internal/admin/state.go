@@ -31,7 +31,7 @@ type State struct {
 	Listening []netip.AddrPort
 
 	Interceptor   *intercept.Interceptor // nil with intercept.mode none
-	Cilium        bool                   // Cilium is the node's CNI
+	EBPFDataplane string                 // see status.Status
 	CorefileFound bool
 
 	Guard     *ctguard.Guard   // nil if disabled
@@ -102,8 +102,8 @@ func (s *State) datapath() *datapath.Datapath {
 // guardState returns the guard's state and its explanation, for the status, the metric and the log.
 // The guard itself cannot distinguish the node's flows from pods'.
 func (s *State) guardState(state ctguard.State) (name, message string) {
-	if s.Cilium && state == ctguard.Guarding {
-		return "host_only", "the guard covers host-network clients, but not pods whose Services Cilium translates in eBPF"
+	if s.EBPFDataplane != "" && state == ctguard.Guarding {
+		return "host_only", "the guard covers host-network clients, but not pods whose Services are translated by " + s.EBPFDataplane
 	}
 	return state.String(), state.Message()
 }

@@ -36,7 +36,7 @@ const (
 func (srv *Server) status() *status.Status {
 	shared, _, _ := srv.statusCalls.Do("", func() (any, error) {
 		ctx, now := context.Background(), srv.state.Load()
-		s := &status.Status{Node: now.NodeName, Cilium: now.Cilium, DryRun: now.Config.Guard.DryRun}
+		s := &status.Status{Node: now.NodeName, EBPFDataplane: now.EBPFDataplane, DryRun: now.Config.Guard.DryRun}
 		now.addDNSPods(ctx, s)
 		srv.addTraffic(s, now)
 		now.addUpstreams(s)

@@ -239,7 +239,7 @@ func (a *agent) publish() {
 		Listening: a.listening,
 
 		Interceptor:   a.interceptor,
-		Cilium:        a.settings.Host.Cilium,
+		EBPFDataplane: string(a.settings.Host.Dataplane),
 		CorefileFound: a.settings.Host.HasCorefile(),
 
 		Guard:     a.guard,

@@ -103,6 +103,8 @@ func TestPublishedManifest(t *testing.T) {
 const stub = "corp.example:53 {\nbind 169.254.20.10\ncache 60\nforward . 10.1.2.3 10.1.2.4:53 {\nforce_tcp\n}\n}\n"
 
 func TestProblems(t *testing.T) {
+	const felix = "{apiVersion: crd.projectcalico.org/v1, kind: FelixConfiguration, spec: {bpfEnabled: %v}}"
+	const calicoNode = "{apiVersion: apps/v1, kind: DaemonSet, spec: {template: {spec: {containers: [{env: [{name: FELIX_BPFENABLED, value: %q}]}]}}}}"
 	const cilium = "{kind: ConfigMap, metadata: {name: cilium-config}, data: {kube-proxy-replacement: %q}}"
 	const hosts = "corp.example {\nhosts /etc/coredns/hosts\n}"
 	const dnsPod = `{kind: Pod, metadata: {namespace: kube-system, labels: {k8s-app: kube-dns}}, status: {podIP: 10.244.0.2},
@@ -172,6 +174,9 @@ items:
 		"no Calico policies":                 {cluster{more: "{apiVersion: crd.projectcalico.org/v1, kind: NetworkPolicyList, items: []}"}, ""},
 		"kube-proxy replacement":             {cluster{more: fmt.Sprintf(cilium, "true")}, "169.254.20.10 would have no path to kube-dns"},
 		"Cilium with kube-proxy":             {cluster{more: fmt.Sprintf(cilium, "false")}, "Keep NodeLocal"},
+		"Calico eBPF":                        {cluster{more: fmt.Sprintf(felix, true)}, "Calico's eBPF dataplane"},
+		"Calico eBPF by environment":         {cluster{more: fmt.Sprintf(calicoNode, "true")}, "Calico's eBPF dataplane"},
+		"Calico with iptables":               {cluster{more: fmt.Sprintf(felix+"\n---\n"+calicoNode, false, "false")}, ""},
 		"Cilium in unknown mode":             {cluster{more: "{apiVersion: apps/v1, kind: DaemonSet, metadata: {name: cilium}}"}, "does not show whether"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -268,16 +273,17 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-func TestPolicyPaths(t *testing.T) {
+func TestPluginPaths(t *testing.T) {
 	var o Objects
 	err := o.Add([]byte(`
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinitionList
 items:
+  - spec: {group: crd.projectcalico.org, names: {kind: FelixConfiguration, plural: felix}, versions: [{name: v1, served: true}]}
   - spec: {group: cilium.io, names: {kind: CiliumNode, plural: ciliumnodes}, versions: [{name: v2, served: true}]}
   - spec: {group: cilium.io, names: {kind: CiliumNetworkPolicy, plural: cnps}, versions: [{name: v1}, {name: v2, served: true}]}
 `))
-	if got := o.PolicyPaths(); err != nil || !slices.Equal(got, []string{"/apis/cilium.io/v2/cnps"}) {
+	if got := o.PluginPaths(); err != nil || !slices.Equal(got, []string{"/apis/crd.projectcalico.org/v1/felix", "/apis/cilium.io/v2/cnps"}) {
 		t.Errorf("got %v, %v", got, err)
 	}
 }

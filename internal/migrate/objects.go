@@ -27,11 +27,12 @@ type Objects struct {
 	pods       []corev1.Pod
 	policies   []networkingv1.NetworkPolicy
 	crds       []crd
+	felix      []felixConfiguration
 
 	otherPolicies []string // "Kind.group" of each policy that is not a NetworkPolicy
 }
 
-// daemonSet and crd declare only the fields that are read, which keeps two API groups out
+// These types declare only the fields that are read, which keeps their API groups out
 // of the binary.
 type daemonSet struct {
 	metav1.ObjectMeta `json:"metadata"`
@@ -52,6 +53,11 @@ type crd struct {
 	}
 }
 
+// felixConfiguration configures Calico's node agent, on all nodes or on one.
+type felixConfiguration struct {
+	Spec struct{ BPFEnabled bool }
+}
+
 // Paths returns the API paths of the lists that a plan needs.
 func Paths() []string {
 	return []string{
@@ -61,12 +67,12 @@ func Paths() []string {
 	}
 }
 
-// PolicyPaths returns the API paths of the network policy kinds among the
+// PluginPaths returns the API paths of network plugins' policies and settings among the
 // CustomResourceDefinitions added so far. Their lists should be added too.
-func (o *Objects) PolicyPaths() (paths []string) {
+func (o *Objects) PluginPaths() (paths []string) {
 	for _, c := range o.crds {
 		for _, v := range c.Spec.Versions {
-			if v.Served && policyKind.MatchString(c.Spec.Names.Kind) {
+			if v.Served && (policyKind.MatchString(c.Spec.Names.Kind) || c.Spec.Names.Kind == "FelixConfiguration") {
 				paths = append(paths, "/apis/"+c.Spec.Group+"/"+v.Name+"/"+c.Spec.Names.Plural)
 				break
 			}
@@ -130,6 +136,8 @@ func (o *Objects) add(inherited metav1.TypeMeta, raw []byte) error {
 		return appendJSON(&o.policies, raw)
 	case "CustomResourceDefinition.apiextensions.k8s.io":
 		return appendJSON(&o.crds, raw)
+	case "FelixConfiguration.crd.projectcalico.org", "FelixConfiguration.projectcalico.org":
+		return appendJSON(&o.felix, raw)
 	default:
 		if policyKind.MatchString(head.Kind) {
 			o.otherPolicies = append(o.otherPolicies, kind)
@@ -183,6 +191,18 @@ func (d *daemonSet) flag(name string) string {
 		for i, word := range words {
 			if key, value, _ := strings.Cut(word, "="); key == "-"+name || key == "--"+name {
 				return cmp.Or(value, words[min(i+1, len(words)-1)])
+			}
+		}
+	}
+	return ""
+}
+
+// env returns the literal value of an environment variable of the DaemonSet's containers.
+func (d *daemonSet) env(name string) string {
+	for _, c := range d.Spec.Template.Spec.Containers {
+		for _, e := range c.Env {
+			if e.Name == name {
+				return e.Value
 			}
 		}
 	}

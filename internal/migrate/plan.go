@@ -83,6 +83,7 @@ func (o *Objects) Plan(opts Options) (*Plan, error) {
 	p.checkPolicies()
 	p.checkIngress()
 	p.checkCilium()
+	p.checkCalico()
 	return &p.Plan, nil
 }
 
@@ -300,6 +301,14 @@ func (p *planner) checkCilium() {
 		p.problem("Cilium replaces kube-proxy: "+consequence, listen)
 	default:
 		p.problem("Cilium is installed, and cilium-config does not show whether it replaces kube-proxy. If it does, "+consequence, listen)
+	}
+}
+
+// checkCalico reports Calico's eBPF dataplane, which also replaces kube-proxy.
+func (p *planner) checkCalico() {
+	if slices.ContainsFunc(p.felix, func(f felixConfiguration) bool { return f.Spec.BPFEnabled }) ||
+		slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool { return strings.EqualFold(d.env("FELIX_BPFENABLED"), "true") }) {
+		p.problem("dnsguard does not cache under Calico's eBPF dataplane, and without kube-proxy the link-local address may have no path to kube-dns. Keep NodeLocal.")
 	}
 }
 

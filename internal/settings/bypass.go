@@ -59,14 +59,17 @@ func notIntercepted(cfg *config.Config, cluster *kube.State, h Host) string {
 	if cluster.DNS != nil {
 		annotation = cluster.DNS.Intercept
 	}
-	const cilium = "dnsguard does not cache under Cilium, because it would bypass DNS policies"
+	reason, unsupported := map[Dataplane]string{
+		Cilium:     "dnsguard does not cache under Cilium, because it would bypass DNS policies",
+		CalicoEBPF: "dnsguard does not cache under Calico's eBPF dataplane, because it cannot check pods' access to kube-dns",
+	}[h.Dataplane]
 	switch {
 	case annotation == "false":
 		return fmt.Sprintf(`the Service %v has the annotation dnsguard.io/intercept: "false"`, service)
-	case h.Cilium && annotation == "true":
-		return fmt.Sprintf(`%s; the annotation dnsguard.io/intercept: "true" on the Service %v is ignored, remove it`, cilium, service)
-	case h.Cilium:
-		return cilium
+	case unsupported && annotation == "true":
+		return fmt.Sprintf(`%s; the annotation dnsguard.io/intercept: "true" on the Service %v is ignored, remove it`, reason, service)
+	case unsupported:
+		return reason
 	case annotation == "true":
 		return ""
 	}

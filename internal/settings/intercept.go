@@ -26,7 +26,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 		ClusterIP:       cfg.Intercept.Mode == config.InterceptClusterIP,
 		Exclude:         slices.Clone(cfg.Intercept.Exclude),
 		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
-		RulesOnly:       s.Host.Cilium,
+		RulesOnly:       s.Host.Dataplane != NoDataplane,
 		CheckAccess:     cfg.Intercept.Access.Check,
 		Lease:           cfg.Intercept.Access.Lease,
 		Pods:            map[netip.Addr]bool{},

@@ -131,7 +131,7 @@ func (f *findings) upstreams(s *Status) {
 
 // podsMayBeServed reports whether lost probes to the Service are insufficient evidence of an outage.
 func (s *Status) podsMayBeServed() bool {
-	if s.Cilium {
+	if s.EBPFDataplane != "" {
 		return slices.ContainsFunc(s.DNSPods, func(p DNSPod) bool { return p.Answers > 0 || !p.Answered })
 	}
 	var all Workload
@@ -152,8 +152,8 @@ func (f *findings) dnsPods(s *Status) {
 	}
 	anyResponds := !math.IsInf(fastest, 1)
 	for _, p := range s.DNSPods {
-		// Under Cilium replies can bypass conntrack, so an unreplied entry means nothing.
-		shouldRespond := p.Answered || p.Waiting >= minWaiting && !s.Cilium
+		// Under an eBPF dataplane replies can bypass conntrack, so an unreplied entry means nothing.
+		shouldRespond := p.Answered || p.Waiting >= minWaiting && s.EBPFDataplane == ""
 		switch {
 		case p.Probes > 0 && p.Answers == 0 && anyResponds && shouldRespond:
 			f.add(Degraded, "DNS pod %s is not responding: %s", short(p.Name), restart(p.Name))

@@ -21,8 +21,9 @@ type Status struct {
 	NotIntercepting string `json:"notIntercepting,omitempty"`
 	// NodeCutOff means that kube-dns answers pods but not the node.
 	NodeCutOff bool `json:"nodeCutOff"`
-	// Cilium means that conntrack and probes from the node say little about pods' traffic.
-	Cilium        bool     `json:"cilium"`
+	// EBPFDataplane names the network plugin if it forwards in eBPF, as Cilium does. Conntrack and
+	// probes from the node then say little about pods' traffic.
+	EBPFDataplane string   `json:"ebpfDataplane,omitempty"`
 	ConntrackFull bool     `json:"conntrackFull"`
 	DryRun        bool     `json:"guardDryRun"`
 	Down          []string `json:"downUpstreams"` // unresponsive servers other than the DNS Service

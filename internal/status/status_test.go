@@ -73,7 +73,7 @@ func TestDiagnose(t *testing.T) {
 		unreplied    = func(s *Status) { s.DNSPods[0].Waiting = 3 }
 		off          = func(s *Status) { s.NotIntercepting = "annotated" }
 		bypassed     = func(s *Status) { s.Workloads[0].Bypassed = 100 }
-		cilium       = func(s *Status) { s.Cilium, s.NotIntercepting = true, "Cilium" }
+		cilium       = func(s *Status) { s.EBPFDataplane, s.NotIntercepting = "Cilium", "Cilium" }
 		timeouts     = func(s *Status) { s.Workloads[0].Unanswered = 120 }
 		denied       = func(s *Status) { s.Workloads[0].Denied = true }
 		standalone   = func(s *Status) { s.Service, s.DNSPods = nil, nil }
