@@ -168,7 +168,7 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 		return err
 	}
 
-	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs))
+	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), syncMap(l.objects.OvsPorts, t.ovsPorts))
 	for ifindex, pod := range t.pods {
 		v := l.veths[ifindex]
 		if v == nil {

@@ -211,6 +211,7 @@ func TestTopology(t *testing.T) {
 		pods:     map[int]podVeth{4: {netns: 1}, 6: {master: 5, netns: 2}, 9: {master: 8, netns: 3}},
 		switches: map[int]int{5: 5, 7: 8, 8: 8},
 		macs:     map[programMac]uint8{},
+		ovsPorts: map[uint32]uint8{9: 1},
 	}
 	if diff := cmp.Diff(want, got, cmp.AllowUnexported(topology{}, podVeth{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -228,6 +228,7 @@ const (
 	programMapListeners         = "listeners"
 	programMapNodeMacs          = "node_macs"
 	programMapNodeTotals        = "node_totals"
+	programMapOvsPorts          = "ovs_ports"
 	programMapPackets           = "packets"
 	programMapProbes            = "probes"
 	programMapReturnPaths       = "return_paths"
@@ -312,6 +313,7 @@ type programMapSpecs struct {
 	Listeners   *ebpf.MapSpec `ebpf:"listeners"`
 	NodeMacs    *ebpf.MapSpec `ebpf:"node_macs"`
 	NodeTotals  *ebpf.MapSpec `ebpf:"node_totals"`
+	OvsPorts    *ebpf.MapSpec `ebpf:"ovs_ports"`
 	Packets     *ebpf.MapSpec `ebpf:"packets"`
 	Probes      *ebpf.MapSpec `ebpf:"probes"`
 	ReturnPaths *ebpf.MapSpec `ebpf:"return_paths"`
@@ -368,6 +370,7 @@ type programMaps struct {
 	Listeners   *ebpf.Map `ebpf:"listeners"`
 	NodeMacs    *ebpf.Map `ebpf:"node_macs"`
 	NodeTotals  *ebpf.Map `ebpf:"node_totals"`
+	OvsPorts    *ebpf.Map `ebpf:"ovs_ports"`
 	Packets     *ebpf.Map `ebpf:"packets"`
 	Probes      *ebpf.Map `ebpf:"probes"`
 	ReturnPaths *ebpf.Map `ebpf:"return_paths"`
@@ -389,6 +392,7 @@ func (m *programMaps) Close() error {
 		m.Listeners,
 		m.NodeMacs,
 		m.NodeTotals,
+		m.OvsPorts,
 		m.Packets,
 		m.Probes,
 		m.ReturnPaths,

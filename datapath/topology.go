@@ -19,6 +19,7 @@ type topology struct {
 	// their veths. A Linux bridge maps to itself, an Open vSwitch internal port to ovs-system.
 	switches map[int]int
 	macs     map[programMac]uint8
+	ovsPorts map[uint32]uint8 // the pods' veths that are ports of Open vSwitch
 }
 
 type podVeth struct {
@@ -52,7 +53,7 @@ func readTopology() (*topology, error) {
 // newTopology takes every veth with a peer in another network namespace for a pod's, except for
 // the uplinks of a node that is itself a container.
 func newTopology(all []netlink.Link, uplinks ...int) *topology {
-	t := &topology{pods: map[int]podVeth{}, switches: map[int]int{}, macs: map[programMac]uint8{}}
+	t := &topology{pods: map[int]podVeth{}, switches: map[int]int{}, macs: map[programMac]uint8{}, ovsPorts: map[uint32]uint8{}}
 	var ovs []int
 	for _, iface := range all {
 		a := iface.Attrs()
@@ -72,6 +73,11 @@ func newTopology(all []netlink.Link, uplinks ...int) *topology {
 	if i := slices.IndexFunc(ovs, func(index int) bool { return t.switches[index] != 0 }); i >= 0 {
 		for _, port := range ovs {
 			t.switches[port] = ovs[i]
+		}
+	}
+	for ifindex, pod := range t.pods {
+		if slices.Contains(ovs, pod.master) {
+			t.ovsPorts[kernelIndex(ifindex)] = 1
 		}
 	}
 	return t

@@ -10,10 +10,11 @@ test)
 	# nftables, iptables, conntrack, iproute2: independent checks of our netlink code.
 	# musl-tools, libc-ares-dev, busybox-static, dnsutils: real stub resolvers.
 	# unbound: a real recursive resolver. clang, llvm, libbpf-dev: datapath/bpf.
-	# qemu-system-x86: other kernels. containerd, runc, CNI plugins, ipset: e2e/cluster.
+	# qemu-system-x86, ovn-*: other kernels. containerd, runc, CNI plugins, ipset: e2e/cluster.
 	packages=(make git ca-certificates gcc libc6-dev nftables iptables conntrack
 		iproute2 musl-tools libc-ares-dev busybox-static dnsutils unbound procps
-		debian-archive-keyring clang clang-19 llvm libbpf-dev qemu-system-x86 containernetworking-plugins ipset)
+		debian-archive-keyring clang clang-19 llvm libbpf-dev qemu-system-x86 containernetworking-plugins ipset
+		openvswitch-switch ovn-central ovn-host)
 	# Do not replace the containerd that Docker installs.
 	command -v containerd >/dev/null || packages+=(containerd runc)
 	;;
@@ -78,7 +79,7 @@ rm -f "$log"
 if [ -d /run/systemd/system ]; then
 	for p in "${missing[@]}"; do
 		case "$p" in
-		unbound | dnsdist | pdns-recursor) systemctl disable --quiet "$p" || true ;;
+		unbound | dnsdist | pdns-recursor | openvswitch-switch | ovn-*) systemctl disable --quiet "$p" || true ;;
 		knot-resolver) systemctl disable --quiet kresd@1 kres-cache-gc || true ;;
 		esac
 	done

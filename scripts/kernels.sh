@@ -9,9 +9,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=$PWD/.cache/kernels
 logs=$PWD/.cache/test
-for program in qemu-system-x86_64 busybox apt-get; do
+for program in qemu-system-x86_64 busybox apt-get ovn-northd ovn-controller; do
 	if ! command -v "$program" >/dev/null; then
-		echo "skipped: other kernels: missing: $program (Debian packages qemu-system-x86, busybox-static)"
+		echo "skipped: other kernels: missing: $program (Debian packages qemu-system-x86, busybox-static, ovn-central, ovn-host)"
 		exit "${DNSGUARD_REQUIRE_KERNEL:-0}"
 	fi
 done
@@ -76,11 +76,13 @@ add_program() {
 add() {
 	local init=$work/init-$1 at=/tests/$2
 	mkdir -p "$init$at"
-	CGO_ENABLED=0 GOARCH=$1 go test -vet=off -c -o "$init$at/test" "./$2"
+	CGO_ENABLED=0 GOARCH=$1 go test -vet=off -tags vm -c -o "$init$at/test" "./$2"
 	if [ "$2" = e2e/node ]; then
 		CGO_ENABLED=0 GOARCH=$1 go build -buildvcs=false -ldflags '-s -w' -o "$init/dnsguard" ./cmd/dnsguard
-		add_program "$init" nft
-		add_program "$init" ip
+		for program in nft ip ovsdb-{tool,server} ovs-{vsctl,vswitchd} ovn-{nbctl,northd,controller}; do
+			add_program "$init" "$program"
+		done
+		cp --parents /usr/share/{openvswitch,ovn}/*.ovsschema "$init"
 	fi
 	[ ! -d "$2/testdata" ] || cp -r "$2/testdata" "$init$at/"
 	cat >>"$init/init" <<-END
@@ -114,7 +116,7 @@ tests() {
 		add "$arch" ctguard/ctnetlink 'Kernel|Incident|LaggingProxy|GracefulDelete|ReplyInFlight|NewerFlow|Zones'
 		add "$arch" datapath 'Admission|Lease|Probe|Kernel|MTU|Ifindex|Filters|Bandwidth|Events|FullRing|PERFMON'
 		# The system tests need the host's nft, which cannot run on another architecture.
-		[ "$arch" != "$(go env GOHOSTARCH)" ] || add "$arch" e2e/node '^TestLease|^TestListener(TCP|LinkLocal|IPVS)$'
+		[ "$arch" != "$(go env GOHOSTARCH)" ] || add "$arch" e2e/node '^TestLease|^TestOVN$|^TestListener(TCP|LinkLocal|IPVS)$'
 	fi
 	cat >>"$init/init" <<-'END'
 		echo "end: $rc"

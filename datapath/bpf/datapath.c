@@ -82,7 +82,7 @@ int dnsguard_ingress(struct __sk_buff *skb)
 	if (mark == MARK_PROBE || !parse(skb, ETH_HLEN, &p) || p.dport != DNS_PORT)
 		return NEXT;
 	struct control *c = get_control();
-	if (!c || !bpf_map_lookup_elem(&servers, &p.dst) || !to_node(skb))
+	if (!c || !bpf_map_lookup_elem(&servers, &p.dst) || !to_gateway(skb))
 		return NEXT;
 
 	p.reinjected = mark == MARK_REINJECT;

@@ -42,6 +42,15 @@ struct {
 	__type(value, __u8);
 } node_macs SEC(".maps");
 
+/* The veths that are ports of Open vSwitch. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 8192);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, __u32);
+	__type(value, __u8);
+} ovs_ports SEC(".maps");
+
 static __always_inline struct address mapped(__be32 ipv4)
 {
 	return (struct address){{0, 0, bpf_htonl(0xffff), ipv4}};
@@ -144,11 +153,15 @@ static __always_inline int is_plain_datagram(struct __sk_buff *skb, struct packe
 	return length >= sizeof *udp + sizeof(struct dnshdr) && p->l4 + length <= skb->len;
 }
 
-/* to_node reports whether a frame from a pod is addressed to the veth or to another interface
- * of the node, such as its bridge, as opposed to a neighbour on that bridge. */
-static __always_inline int to_node(struct __sk_buff *skb)
+/* to_gateway reports whether a frame from a pod is addressed to the veth or to another interface
+ * of the node, such as its bridge, as opposed to a neighbour on that bridge. On Open vSwitch any
+ * unicast address counts: the gateway may be a logical router, which has no interface. */
+static __always_inline int to_gateway(struct __sk_buff *skb)
 {
+	if (skb->pkt_type != PACKET_OTHERHOST)
+		return skb->pkt_type == PACKET_HOST;
 	struct mac dst = {};
-	return skb->pkt_type == PACKET_HOST ||
-	       (!bpf_skb_load_bytes(skb, 0, &dst, sizeof dst) && bpf_map_lookup_elem(&node_macs, &dst));
+	__u32 ifindex = skb->ifindex;
+	return (!bpf_skb_load_bytes(skb, 0, &dst, sizeof dst) && bpf_map_lookup_elem(&node_macs, &dst)) ||
+	       bpf_map_lookup_elem(&ovs_ports, &ifindex);
 }
