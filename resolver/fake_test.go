@@ -47,7 +47,12 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstrea
 	f.mu.Unlock()
 	m := new(dns.Msg).SetQuestion(name, q.Type)
 	m.Response, m.RecursionAvailable = true, true
-	return upstream.Response{Msg: m, Server: netip.MustParseAddrPort("192.0.2.53:53")}, f.answer(ctx, m)
+	if err := f.answer(ctx, m); err != nil {
+		return upstream.Response{}, err
+	}
+	m.Compress = true
+	wire, _ := m.Pack() // nil is an invalid response
+	return upstream.Response{Rcode: m.Rcode, Wire: wire, Server: netip.MustParseAddrPort("192.0.2.53:53")}, nil
 }
 
 func (f *fakeForwarder) count(question string) int {

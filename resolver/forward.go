@@ -52,15 +52,19 @@ func (r *Resolver) forward(f *flight) outcome {
 		return declined(ReasonShutdown, textShutdown)
 	case err != nil:
 		return r.exchangeFailed(f, err)
-	case resp.Msg.Rcode != dns.RcodeSuccess && resp.Msg.Rcode != dns.RcodeNameError:
+	case resp.Rcode != dns.RcodeSuccess && resp.Rcode != dns.RcodeNameError:
 		return r.storeFailure(f, rcodeFailure(resp, s.Forwarder.ViaService(f.query.Name)))
 	}
-	subnet := subnetOption(f.query.Subnet, resp.Msg)
-	o := r.store(f, resp.Msg)
+	var o outcome
+	if err := resp.Decode(func(m *dns.Msg) {
+		o = r.store(f, m)
+		o.subnet = subnetOption(f.query.Subnet, m)
+	}); err != nil {
+		o.failure = servFail(dnswire.EDEInvalidData, err.Error())
+	}
 	if o.failed() {
 		return r.storeFailure(f, o.failure)
 	}
-	o.subnet = subnet
 	return o
 }
 
@@ -167,7 +171,7 @@ func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
 // Two cases concern only our own hop and become SERVFAIL: extended rcodes such as BADCOOKIE, and
 // REFUSED from any other server.
 func rcodeFailure(resp upstream.Response, viaService bool) cache.Failure {
-	rcode := resp.Msg.Rcode
+	rcode := resp.Rcode
 	f := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[rcode])
 	if rcode < dns.RcodeBadVers && (rcode != dns.RcodeRefused || viaService) {
 		f.Rcode = uint16(rcode) //nolint:gosec // 4 bits

@@ -28,6 +28,7 @@ const hostileZone = "hostile.example."
 //   - silent: no response
 //   - big: a response that fills a datagram
 //   - huge: TC, then bursts of 64 KB responses over TCP
+//   - dense, dense-huge: like big and huge, but made of compression pointers
 //   - garbage: an invalid response
 type hostile struct {
 	addr     netip.AddrPort
@@ -115,6 +116,24 @@ func textAnswer(query []byte, end, size int) []byte {
 	return out
 }
 
+// denseAnswer answers the query with about size bytes that take 500 times as much once decoded: a
+// HIP record (RFC 8005) whose servers all point to a name of the maximum length.
+func denseAnswer(query []byte, end, size int) []byte {
+	out := textAnswer(query, end, 0)
+	binary.BigEndian.PutUint16(out[end+2:], dns.TypeHIP)
+	rdata := len(out)
+	out = append(out, 1, 2, 0, 1, 0, 0) // a HIT and a key of one byte each
+	pointer := 0xc000 | uint16(len(out))
+	for range 4 {
+		out = append(append(out, 62), make([]byte, 62)...)
+	}
+	for out = append(out, 0); len(out) < size; {
+		out = binary.BigEndian.AppendUint16(out, pointer)
+	}
+	binary.BigEndian.PutUint16(out[rdata-2:], uint16(len(out)-rdata))
+	return out
+}
+
 func (h *hostile) serveUDP() {
 	buf := make([]byte, 4096)
 	for {
@@ -130,7 +149,9 @@ func (h *hostile) serveUDP() {
 		}
 		switch label {
 		case "silent":
-		case "huge":
+		case "dense":
+			_, _ = h.udp.WriteTo(denseAnswer(query, end, 1200), from)
+		case "huge", "dense-huge":
 			reply := append([]byte(nil), query[:end]...)
 			binary.BigEndian.PutUint16(reply[2:], 0x8380) // and TC
 			copy(reply[4:], []byte{0, 1, 0, 0, 0, 0, 0, 0})
@@ -220,6 +241,9 @@ func (h *hostile) serveConn(c net.Conn) {
 					size = 65000
 				}
 				msg := textAnswer(query, end, size)
+				if label == "dense-huge" {
+					msg = denseAnswer(query, end, []int{15000, 65000}[query[20]%2]) // within and beyond the limit
+				}
 				if _, err := c.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(msg))), msg...)); err != nil {
 					return
 				}

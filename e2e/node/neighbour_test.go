@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -109,5 +110,38 @@ func TestConnectionFlood(t *testing.T) {
 	}
 	if failed > 0 {
 		t.Errorf("%d of %d connections got no answer", failed, len(conns))
+	}
+}
+
+// TestCompressedAnswers has pods query a server whose answers expand to megabytes. Another pod's
+// large answers must not wait behind all of them.
+func TestCompressedAnswers(t *testing.T) {
+	testenv.RequireSpeed(t)
+	group := testenv.NewMemoryGroup(t, memoryLimit)
+	n := newNode(t)
+	for _, pod := range n.dns {
+		pod.Server.SetZones(largeZone(t), testbed.ClusterZone(), testbed.ExternalZone())
+	}
+	var attacks []*stream
+	for name, rate := range map[string]int{"dense": 300, "dense-huge": 100} {
+		attacks = append(attacks, &stream{name: name, ns: n.addPod("evil/" + name).Namespace, load: testbed.Load{
+			Server: clusterIP4, Rate: rate, Queries: 4 * rate, Sockets: 4, Names: []string{name + "." + hostileZone}, Unique: true, Timeout: time.Second,
+		}})
+	}
+	h := n.addHostile()
+	defer n.startIn(group, h.upstreams()).stop()
+	marks, attacked, wait := watch(t, group), drive(t, attacks), n.bystanders(4*time.Second)
+	time.Sleep(2 * time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	defer cancel()
+	if m, err := testbed.Query(ctx, n.pod.Namespace, "tcp", clusterIP4, "n900.large.example.", dns.TypeA); err != nil || len(m.Answer) != 900 {
+		t.Errorf("a large answer beside the attack is incomplete or missing: %v", err)
+	}
+	attacked()
+	wait()
+	marks.end()
+	t.Log(marks)
+	if kills, err := group.Kills(); err != nil || kills > 0 || h.received.Load() < 500 {
+		t.Errorf("%d OOM kills (%v) after %d hostile queries, want none after at least 500", kills, err, h.received.Load())
 	}
 }

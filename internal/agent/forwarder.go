@@ -110,7 +110,7 @@ func (a *agent) startUpstreamCheck(ctx context.Context) {
 			f.CheckService()
 		}
 		resp, err := f.Exchange(ctx, soaQuery(zone))
-		if err == nil && zone != "." && resp.Msg.Rcode == dns.RcodeRefused {
+		if err == nil && zone != "." && resp.Rcode == dns.RcodeRefused {
 			err = errors.New(domainProblem(zone, dns.RcodeRefused)) // an acl may admit only pods
 		}
 		if err != nil {
@@ -118,7 +118,7 @@ func (a *agent) startUpstreamCheck(ctx context.Context) {
 			return
 		}
 		// Two reports, so that a slow stub server does not delay readiness.
-		report(checkResult{forwarder: f, key: "clusterDomain", warning: domainProblem(zone, resp.Msg.Rcode)})
+		report(checkResult{forwarder: f, key: "clusterDomain", warning: domainProblem(zone, resp.Rcode)})
 		warning, err := stubZoneProblem(ctx, s, f)
 		report(checkResult{forwarder: f, key: "upstreams", warning: warning, err: err})
 	})
@@ -176,7 +176,7 @@ func stubZoneProblem(ctx context.Context, s *settings.Settings, f *upstream.Forw
 			cancel()
 			if err == nil && zoneUnknown(int(rcode)) {
 				var resp upstream.Response
-				if resp, err = f.Exchange(ctx, q); err == nil && resp.Msg.Rcode == dns.RcodeSuccess {
+				if resp, err = f.Exchange(ctx, q); err == nil && resp.Rcode == dns.RcodeSuccess {
 					missing = append(missing, zone)
 				}
 			}

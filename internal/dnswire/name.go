@@ -120,6 +120,9 @@ func plainNameLen(msg []byte, off int) (int, error) {
 	return 0, errName
 }
 
+// Pointer holds the bits that mark the first byte of a compression pointer (RFC 1035 section 4.1.4).
+const Pointer = 0xc0
+
 // nameEnd validates the possibly compressed name at off and returns the offset that
 // follows it.
 //
@@ -142,7 +145,7 @@ func nameEnd(msg []byte, off int) (int, error) {
 			if total >= MaxNameLen { // leave space for the root label
 				return 0, errName
 			}
-		case c >= 0xc0:
+		case c >= Pointer:
 			if off+1 >= limit {
 				return 0, errName
 			}

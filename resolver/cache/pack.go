@@ -174,13 +174,12 @@ func hasQuestion(wire, key []byte) bool {
 // scanRecords returns the TTL offset (as a big-endian uint16) and the length of each record from
 // off on. The message must come from dns.Msg.Pack.
 func scanRecords(wire []byte, off int) (offsets []byte, lengths []int) {
-	const pointer = 0xc0 // RFC 1035 section 4.1.4
 	for off < len(wire) {
 		start := off
-		for wire[off] != 0 && wire[off] < pointer {
+		for wire[off] != 0 && wire[off] < dnswire.Pointer {
 			off += 1 + int(wire[off])
 		}
-		if wire[off] >= pointer {
+		if wire[off] >= dnswire.Pointer {
 			off++
 		}
 		ttl := off + 1 + 4 // after the name's last byte, the type and the class

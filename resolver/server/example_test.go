@@ -22,7 +22,8 @@ func (static) Exchange(_ context.Context, q upstream.Query) (a upstream.Response
 	m := new(dns.Msg).SetReply(new(dns.Msg).SetQuestion(name, q.Type))
 	record, _ := dns.NewRR(name + " 300 IN A 192.0.2.1")
 	m.Answer = []dns.RR{record}
-	return upstream.Response{Msg: m}, nil
+	a.Wire, err = m.Pack()
+	return a, err
 }
 
 func (static) Down([]byte) bool               { return false }

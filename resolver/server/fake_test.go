@@ -26,7 +26,12 @@ func (*fakeForwarder) Throttled(netip.Addr, int) bool { return false }
 func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error) {
 	m := new(dns.Msg).SetQuestion(dnswire.NameString(q.Name), q.Type)
 	m.Response = true
-	return upstream.Response{Msg: m}, f.answer(ctx, m)
+	if err := f.answer(ctx, m); err != nil {
+		return upstream.Response{}, err
+	}
+	m.Compress = true
+	wire, _ := m.Pack() // nil is an invalid response
+	return upstream.Response{Rcode: m.Rcode, Wire: wire}, nil
 }
 
 func rr(t testing.TB, format string, args ...any) dns.RR {

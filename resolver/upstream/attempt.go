@@ -6,8 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/miekg/dns"
-
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/probe"
 )
@@ -30,10 +28,10 @@ const (
 )
 
 type event struct {
-	attempt *attempt
-	outcome outcome
-	msg     *dns.Msg
-	err     error
+	attempt  *attempt
+	outcome  outcome
+	response Response
+	err      error
 }
 
 // attempt is one transmission of a query. A goroutine waits for the response and reports it.
@@ -60,10 +58,6 @@ type flowProbe struct {
 // maxDatagram is above the EDNS size that we advertise. A longer response fails to parse and is
 // fetched over TCP.
 const maxDatagram = 1500
-
-// Responses longer than largeResponse are parsed one at a time. Name compression lets 64 KiB expand
-// to megabytes.
-const largeResponse = 4096
 
 func (a *attempt) report(e event) {
 	e.attempt = a
@@ -178,19 +172,40 @@ func (a *attempt) roundTrip(conn net.Conn) error {
 
 // received parses a message and updates the path's health and statistics.
 func (a *attempt) received(wire []byte, sent time.Time) event {
-	if len(wire) > largeResponse {
-		a.x.f.parsingLarge.Lock()
-		defer a.x.f.parsingLarge.Unlock()
+	resp := Response{Server: a.path.addr, Transport: a.path.transport}
+	size := expandedLen(wire)
+	if size > maxExpanded || !dnswire.IsResponseTo(wire, a.query) { // a wrong guess must end UDP at once
+		return a.mismatch()
+	}
+	if size > largeResponse {
+		arrived := time.Now()
+		resp.decoding = a.x.f.decoding
+		release, ok := a.x.client.admitDecoding(a.x.ctx, resp.decoding, size)
+		if !ok {
+			return event{outcome: pending} // the exchange times out
+		}
+		defer release()
+		sent = sent.Add(time.Since(arrived)) // the wait is not the server's latency
 	}
 	outcome, msg := parse(wire, a.query)
 	if outcome == mismatched {
-		a.path.count(func(s *PathStats) { s.Mismatched++ })
-		return event{outcome: mismatched, err: errMismatched}
+		return a.mismatch()
 	}
 	if outcome == referral && a.target.isService {
 		outcome = negative // a delegation in one of its zones, which clients also get during fail-open
 	}
 	a.path.count(func(s *PathStats) { s.Latency.Observe(time.Since(sent)) })
 	a.path.observe(a.target.class, dnswire.Rcode(wire), sent)
-	return event{outcome: outcome, msg: msg}
+	if msg != nil {
+		resp.Rcode = msg.Rcode
+	}
+	if outcome == positive || outcome == negative {
+		resp.Wire = wire
+	}
+	return event{outcome: outcome, response: resp}
+}
+
+func (a *attempt) mismatch() event {
+	a.path.count(func(s *PathStats) { s.Mismatched++ })
+	return event{outcome: mismatched, err: errMismatched}
 }

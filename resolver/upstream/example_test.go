@@ -39,6 +39,8 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
-	fmt.Println(resp.Msg.Answer[0])
+	if err := resp.Decode(func(m *dns.Msg) { fmt.Println(m.Answer[0]) }); err != nil {
+		fmt.Println(err)
+	}
 	// Output: www.example.	300	IN	A	192.0.2.1
 }

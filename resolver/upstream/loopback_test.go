@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
 // listen serves UDP and TCP on one loopback port.
@@ -62,8 +64,8 @@ func TestEveryAttemptHasANewPort(t *testing.T) {
 		_ = w.WriteMsg(m)
 	})}))
 	for range 100 {
-		if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Msg.Rcode != dns.RcodeSuccess {
-			t.Fatalf("got %v, %v", resp.Msg, err)
+		if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Rcode != dns.RcodeSuccess {
+			t.Fatalf("got %v, %v", resp, err)
 		}
 	}
 	mu.Lock()
@@ -91,8 +93,8 @@ func TestResponseFromAnotherAddress(t *testing.T) {
 		_, _ = other.Write(pack(new(dns.Msg).SetRcode(q, dns.RcodeNameError)))
 		respond(w, q)
 	})}))
-	if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Msg.Rcode != dns.RcodeSuccess {
-		t.Errorf("got %v, %v", resp.Msg, err)
+	if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Rcode != dns.RcodeSuccess {
+		t.Errorf("got %v, %v", resp, err)
 	}
 }
 
@@ -113,8 +115,8 @@ func TestResponseSizes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(resp.Msg.Answer) != tt.records || resp.Transport != tt.want {
-			t.Errorf("got %d records over %v, want %d over %v", len(resp.Msg.Answer), resp.Transport, tt.records, tt.want)
+		if _, records, _, _ := dnswire.Counts(resp.Wire); int(records) != tt.records || resp.Transport != tt.want {
+			t.Errorf("got %d records over %v, want %d over %v", records, resp.Transport, tt.records, tt.want)
 		}
 	}
 }

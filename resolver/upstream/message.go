@@ -25,8 +25,8 @@ func (q *Query) pack(edns bool) []byte {
 	return dnswire.AppendQuery(make([]byte, 0, 128), dns.Id(), flags, q.Name, q.Type, q.Class, opt)
 }
 
-// parse validates and classifies a message received for query. It is the only place where upstream
-// responses are parsed. The returned message is nil for mismatched and truncated.
+// parse validates and classifies a message received for query. The returned message is nil for
+// mismatched and truncated. It must not be retained; see [Response.Decode].
 func parse(wire, query []byte) (outcome, *dns.Msg) {
 	if !dnswire.IsResponseTo(wire, query) {
 		return mismatched, nil
@@ -43,10 +43,6 @@ func parse(wire, query []byte) (outcome, *dns.Msg) {
 		return classifySuccess(m), m
 	case dns.RcodeNameError:
 		return negative, m
-	}
-	// An error response is kept during retries. Decompressed, hostile records could take megabytes.
-	m = &dns.Msg{MsgHdr: m.MsgHdr, Question: m.Question}
-	switch m.Rcode {
 	case dns.RcodeFormatError, dns.RcodeNotImplemented, dns.RcodeBadVers:
 		if _, _, _, opt := dnswire.Counts(query); opt > 0 {
 			return ednsRejected, m // RFC 6891 section 7

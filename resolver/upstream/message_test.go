@@ -87,13 +87,6 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestParseDropsRecordsOfErrors(t *testing.T) {
-	q := new(dns.Msg).SetQuestion(external, dns.TypeA)
-	if _, m := parse(pack(answer(q).SetRcode(q, dns.RcodeServerFailure)), pack(q)); m.Rcode != dns.RcodeServerFailure || m.Answer != nil {
-		t.Errorf("got:\n%v", m)
-	}
-}
-
 func FuzzParse(f *testing.F) {
 	query, cases := parseCases()
 	for _, tt := range cases {

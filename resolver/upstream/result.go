@@ -1,12 +1,6 @@
 package upstream
 
-import (
-	"net"
-
-	"github.com/miekg/dns"
-
-	"github.com/dnsguard/dnsguard/internal/dnswire"
-)
+import "net"
 
 // finish releases the exchange's sockets and returns its result.
 func (x *exchange) finish() (Response, error) {
@@ -14,9 +8,9 @@ func (x *exchange) finish() (Response, error) {
 	switch {
 	case x.answered():
 		x.creditSuccess()
-		return x.response(x.answer), nil
+		return x.answer.result.response, nil
 	case x.failure != nil:
-		return x.response(x.failure), nil
+		return x.failure.result.response, nil
 	case x.err != nil && x.ctx.Err() == nil:
 		return Response{}, x.err
 	}
@@ -67,15 +61,7 @@ func (x *exchange) creditSuccess() {
 	for _, a := range x.attempts {
 		if a.target.isService && a.udp != nil && a.result.outcome == errorResponse {
 			local, _ := a.udp.LocalAddr().(*net.UDPAddr)
-			x.f.config.OnEndpointError(EndpointError{Local: local.AddrPort(), Server: a.path.addr, Rcode: a.result.msg.Rcode})
+			x.f.config.OnEndpointError(EndpointError{Local: local.AddrPort(), Server: a.path.addr, Rcode: a.result.response.Rcode})
 		}
 	}
-}
-
-func (x *exchange) response(a *attempt) Response {
-	m := a.result.msg
-	if len(m.Question) == 0 { // an error response may omit it
-		m.Question = []dns.Question{{Name: dnswire.NameString(x.query.Name), Qtype: x.query.Type, Qclass: x.query.Class}}
-	}
-	return Response{Msg: m, Server: a.path.addr, Transport: a.path.transport}
 }

@@ -1,0 +1,95 @@
+package upstream
+
+import (
+	"context"
+	"net/netip"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// Response is a server's response. The caller owns it.
+type Response struct {
+	Rcode int // including the extended bits
+	// Wire is the message as received, or nil unless Rcode is NOERROR or NXDOMAIN. It has the question
+	// of the query, possibly in another case, and is never truncated.
+	Wire      []byte
+	Server    netip.AddrPort
+	Transport Transport
+
+	decoding turn // nil unless Wire is a largeResponse
+}
+
+// Decode unpacks Wire and passes it to use, which must not retain the message or wait for the
+// network. Name compression lets 64 KiB expand to megabytes, so a Forwarder has only one large
+// response decoded at a time.
+func (r Response) Decode(use func(*dns.Msg)) error {
+	if r.decoding != nil {
+		r.decoding.take(context.Background())
+		defer r.decoding.release()
+	}
+	m := new(dns.Msg)
+	if err := m.Unpack(r.Wire); err != nil {
+		return err
+	}
+	use(m)
+	return nil
+}
+
+// Thresholds of expandedLen, in bytes. Decoding takes up to four times as much memory, because names
+// are escaped.
+const (
+	largeResponse = 16 << 10
+	// maxExpanded is twice what 64 KiB of address records with the longest name expand to. Responses
+	// above it count as malformed.
+	maxExpanded = 2 << 20
+)
+
+// expandedLen returns an upper bound of a message's length without compression, or some value above
+// maxExpanded. It treats any two bytes that could be a pointer as one, because miekg/dns follows
+// pointers in the RDATA of many types.
+func expandedLen(wire []byte) int {
+	size := len(wire)
+	for i := 0; i < len(wire) && size <= maxExpanded; i++ {
+		if wire[i] >= dnswire.Pointer {
+			size += nameCost(wire, i)
+		}
+	}
+	return size
+}
+
+// nameCost returns the length of the name at off plus its number of pointers. If there is no valid
+// name, it returns the number of steps that it took to find out.
+func nameCost(wire []byte, off int) int {
+	const maxLabel = 63
+	length, steps := 0, 0
+	for ; off < len(wire) && length <= dnswire.MaxNameLen && steps <= dnswire.MaxNameLen; steps++ {
+		switch n := int(wire[off]); {
+		case n == 0:
+			return length + steps
+		case n <= maxLabel:
+			off, length = off+1+n, length+n
+		case n >= dnswire.Pointer && off+1 < len(wire):
+			off = (n-dnswire.Pointer)<<8 | int(wire[off+1])
+		default:
+			return steps
+		}
+	}
+	return steps
+}
+
+// turn is a lock of capacity 1 that is granted in order of arrival.
+type turn chan struct{}
+
+// take returns false if ctx ends first.
+func (t turn) take(ctx context.Context) bool {
+	select {
+	case t <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (t turn) release() { <-t }
