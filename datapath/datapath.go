@@ -19,8 +19,8 @@ import (
 
 // Config holds the parameters that are fixed when the programs are loaded.
 type Config struct {
-	// HeartbeatTimeout is how long the kernel keeps intercepting after the last heartbeat.
-	// Misses already fail open when the ring has not been read for a tenth of it.
+	// HeartbeatTimeout is how long the kernel keeps intercepting after the last [Datapath.Beat].
+	// Misses already fail open when one has waited in the ring for a tenth of it.
 	// The default is 1 s and the minimum 500 ms.
 	HeartbeatTimeout time.Duration
 }
@@ -64,9 +64,9 @@ type Datapath struct {
 
 	replySocket, reinjectSocket, replaySocket, probeSocket *socket
 
-	inFlight  inFlight
-	busySince atomic.Uint64                         // start of the current call to the Handler, or 0
-	outcomes  [programOutcomeOUTCOMES]atomic.Uint64 // those decided in user space
+	inFlight inFlight
+	handling atomic.Uint64                         // when the record in the current call to the Handler arrived, or 0
+	outcomes [programOutcomeOUTCOMES]atomic.Uint64 // those decided in user space
 
 	settingsMu sync.Mutex
 	settings   *Settings // nil unless the last Update succeeded
@@ -98,10 +98,7 @@ func (d *Datapath) load() error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(
-		spec.Variables[programVarHeartbeatTimeout].Set(int64(d.conf.HeartbeatTimeout)),
-		spec.Variables[programVarUnreadTimeout].Set(int64(d.conf.HeartbeatTimeout/10)),
-	); err != nil {
+	if err := spec.Variables[programVarHeartbeatTimeout].Set(int64(d.conf.HeartbeatTimeout)); err != nil {
 		return err
 	}
 	if err := spec.LoadAndAssign(&d.objects, nil); err != nil {
@@ -209,7 +206,6 @@ func (d *Datapath) start(h Handler) bool {
 	if isClosed(d.stop) {
 		return false
 	}
-	d.workers.Go(d.runWatchdog)
 	d.workers.Go(func() { d.links.run(d.stop, h.LinkRemoved) })
 	go d.runSweeper(h) // not awaited: it hangs if the Handler does
 	return true
@@ -234,7 +230,8 @@ func (d *Datapath) Close() error {
 		return nil
 	}
 	close(d.stop)
-	d.workers.Wait() // reinjection needs the programs, so they are detached last
+	d.drain() // reinjection needs the programs, so they are detached last
+	d.workers.Wait()
 	return d.release()
 }
 

@@ -131,20 +131,25 @@ func TestOtherNetworkUsesClusterIP(t *testing.T) {
 
 func TestBlockedHandlerFailsOpen(t *testing.T) {
 	onNode(t, []layout{routed}, func(t *testing.T, n *node) {
-		n.startWith(3*time.Second, 0)
+		n.start()
 		n.blocked.Store(true)
 		inHandler, inRing := n.client.query(ipv4), n.client.query(ipv6)
+		eventually(t, "the delay grows", func() bool {
+			return n.Stats().Delivered == 2 && len(n.delivered) == 1 && n.Delay() > 100*time.Millisecond
+		})
+		n.Pause()
 		inHandler(fromDNSPod)
 		inRing(fromDNSPod)
 		n.client.query(ipv4)(fromDNSPod)
-		if n.Check() == nil {
-			t.Error("Check succeeds while the Handler is blocked")
+		if n.Delay() == 0 {
+			t.Error("no delay while the Handler is blocked")
 		}
 		if n.Reply(receive(t, n.delivered), pack(t, addresses(t, 1))) {
 			t.Error("a reinjected query was answered as well")
 		}
 		n.blocked.Store(false)
-		eventually(t, "the heartbeat resumes", func() bool { return n.Check() == nil })
+		eventually(t, "the delay ends", func() bool { return n.Delay() == 0 })
+		n.Beat()
 		wait := n.client.query(ipv4)
 		n.Reply(receive(t, n.delivered), pack(t, addresses(t, 1)))
 		wait(fromDatapath)
@@ -185,25 +190,24 @@ func TestInFlightShare(t *testing.T) {
 	}
 }
 
-func TestHung(t *testing.T) {
+func TestDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := &Datapath{conf: Config{HeartbeatTimeout: time.Second}, started: time.Now(), epoch: 1}
-		after := func(wait time.Duration, want bool, situation string) {
+		d := &Datapath{packets: new(ring), started: time.Now(), epoch: 1}
+		after := func(wait, want time.Duration, situation string) {
 			t.Helper()
 			time.Sleep(wait)
-			if got := d.hung(); got != want {
-				t.Errorf("%s: hung = %v, want %v", situation, got, want)
+			if got := d.Delay(); got != want {
+				t.Errorf("%s: Delay = %v, want %v", situation, got, want)
 			}
 		}
-		after(time.Hour, false, "idle")
+		after(time.Hour, 0, "idle")
 		p := &Packet{received: d.now()}
 		d.inFlight.add(p)
-		after(10*time.Second, false, "waiting for a slow upstream")
-		after(MaxHold, true, "packet held too long")
+		after(10*time.Second, 0, "waiting for a slow upstream")
+		after(MaxHold, MaxHold+10*time.Second, "packet held too long")
 		d.Discard(p)
-		after(0, false, "packet ended")
-		d.busySince.Store(d.now())
-		after(100*time.Millisecond, false, "short call")
-		after(time.Second, true, "blocked call")
+		after(0, 0, "packet ended")
+		d.handling.Store(d.now())
+		after(time.Second, time.Second, "blocked call")
 	})
 }

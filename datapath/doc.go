@@ -14,9 +14,9 @@
 //
 // # Invariants
 //
-//   - A delivered packet ends exactly once. The watchdog reinjects it if the Handler does not
-//     end it within [MaxHold].
-//   - The heartbeat is written only while the Handler makes progress. Without it no query is
+//   - A delivered packet ends exactly once. [Datapath.Pause] and [Datapath.Close] reinject those
+//     that the Handler still holds.
+//   - The caller writes the heartbeat, while [Datapath.Delay] is low. Without it no query is
 //     intercepted, so the clsact filters that a killed process leaves behind before Linux 6.6
 //     are harmless.
 //   - Traffic never creates or extends a lease. Leases end with their veth.

@@ -23,13 +23,14 @@ func (observer) AnswerUsed([]byte, uint16)       {}
 // This example shows for one minute which pods query kube-dns. It needs the capabilities BPF,
 // NET_ADMIN and NET_RAW.
 func Example() {
-	d, err := datapath.New(datapath.Config{})
+	d, err := datapath.New(datapath.Config{HeartbeatTimeout: time.Minute})
 	if err != nil {
 		log.Fatal(err)
 	}
 	if err := d.Update(datapath.Settings{Servers: []netip.Addr{netip.MustParseAddr("10.96.0.10")}}); err != nil {
 		log.Fatal(err)
 	}
+	d.Beat()
 	time.AfterFunc(time.Minute, func() { _ = d.Close() })
 	if err := d.Serve(observer{d}); err != nil {
 		log.Fatal(err)

@@ -163,10 +163,10 @@ func newNode(t *testing.T, l layout) *node {
 func port53(a netip.Addr) netip.AddrPort { return netip.AddrPortFrom(a, dnsPort) }
 
 // start starts a Datapath that does not fail open merely because the machine is busy.
-func (n *node) start() { n.startWith(timeout, 0) }
+func (n *node) start() { n.startWith(0) }
 
-func (n *node) startWith(heartbeatTimeout, grace time.Duration) {
-	d, err := New(Config{HeartbeatTimeout: heartbeatTimeout})
+func (n *node) startWith(grace time.Duration) {
+	d, err := New(Config{HeartbeatTimeout: time.Hour})
 	must(n.t, err)
 	d.links.clsact, d.links.grace = d.links.clsact || n.layout == withoutTCX, grace
 	n.Datapath = d
@@ -177,7 +177,7 @@ func (n *node) startWith(heartbeatTimeout, grace time.Duration) {
 		must(n.t, d.Close(), receive(n.t, served))
 	})
 	n.update(Settings{Servers: serviceIPs})
-	eventually(n.t, "the heartbeat starts", func() bool { return d.Check() == nil })
+	d.Beat()
 }
 
 func (n *node) update(s Settings) {

@@ -108,7 +108,7 @@ func TestFullNode(t *testing.T) {
 		must(t, netlink.LinkDel(device(1000)))
 		eventually(t, "the removal is noticed", func() bool { return len(n.links.topology.Load().pods) == pods })
 		settings := Settings{Servers: serviceIPs, BypassAll: true}
-		must(t, n.Update(settings), n.Check(), n.Warning())
+		must(t, n.Update(settings), n.Warning())
 		n.client.query(ipv4)(fromDNSPod)
 		if got := len(n.Links()); got != pods+1 || n.Synced() {
 			t.Errorf("%d links, synced %v; want the previous snapshot", got, n.Synced())
@@ -178,7 +178,7 @@ func TestOtherAgentsFilters(t *testing.T) {
 func TestBandwidthLimits(t *testing.T) {
 	onNode(t, []layout{withoutTCX}, func(t *testing.T, n *node) {
 		must(t, n.dns.addIngressQdisc())
-		n.startWith(timeout, time.Hour)
+		n.startWith(time.Hour)
 		n.awaitState(n.dns, LinkFailed)
 
 		created := n.addPod(4)

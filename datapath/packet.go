@@ -20,31 +20,33 @@ type Packet struct {
 
 // record is a struct record, copied out of the packet ring.
 type record struct {
-	ifindex int
-	flags   programFlag
-	frame   frame
+	received uint64
+	ifindex  int
+	flags    programFlag
+	frame    frame
 }
 
-// nextRecord consumes one record. Reading no further ahead lets the watchdog reinject the rest
+// nextRecord consumes one record. Reading no further ahead lets Pause reinject the rest
 // of the ring if the Handler hangs.
 func (d *Datapath) nextRecord() (r record, ok bool) {
 	ok = d.packets.next(func(b []byte) {
 		raw := (*programRecord)(unsafe.Pointer(&b[0]))
-		r = record{int(raw.Ifindex), programFlag(raw.Flags), bytes.Clone(raw.Frame[:raw.Length])}
+		r = record{raw.Received, int(raw.Ifindex), programFlag(raw.Flags), bytes.Clone(raw.Frame[:raw.Length])}
+		atomic.StoreUint64(&d.control.OldestRecord, r.received)
 	})
 	return r, ok
 }
 
 func (r record) isProbeReply() bool { return r.flags&programFlagRECORD_PROBE_REPLY != 0 }
 
-func (r record) packet(now uint64) *Packet {
+func (r record) packet() *Packet {
 	src, dst := r.frame.endpoints()
 	p := &Packet{
 		Origin:   Origin{Key{r.ifindex, src.addr, dst.addr}, src.mac, dst.mac},
 		Port:     src.port,
 		SYN:      r.flags&programFlagRECORD_SYN != 0,
 		frame:    r.frame,
-		received: now,
+		received: r.received,
 	}
 	if !p.SYN {
 		p.Message = r.frame.payload()
@@ -54,15 +56,13 @@ func (r record) packet(now uint64) *Packet {
 
 // dispatch passes the records in the ring to h.
 func (d *Datapath) dispatch(h Handler) {
-	defer d.busySince.Store(0)
+	defer d.handling.Store(0)
 	for r, ok := d.nextRecord(); ok; r, ok = d.nextRecord() {
-		now := d.now()
-		d.busySince.Store(now)
-		atomic.StoreUint64(&d.control.LastRead, now)
+		d.handling.Store(r.received)
 		if r.isProbeReply() {
 			server, client := r.frame.endpoints()
 			h.ProbeReply(Key{r.ifindex, client.addr, server.addr}, r.frame.payload())
-		} else if p := r.packet(now); d.inFlight.add(p) {
+		} else if p := r.packet(); d.inFlight.add(p) {
 			h.HandlePacket(p)
 		} else {
 			d.reinject(p, ReasonOverload)

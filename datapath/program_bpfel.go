@@ -56,13 +56,14 @@ type programClient struct {
 }
 
 type programControl struct {
-	_           structs.HostLayout
-	Heartbeat   uint64
-	LastRead    uint64
-	BypassAll   uint32
-	Trace       uint32
-	Pad         [10]uint32
-	UnreadSince uint64
+	_            structs.HostLayout
+	Heartbeat    uint64
+	MaxWait      int64
+	Paused       uint32
+	BypassAll    uint32
+	Trace        uint32
+	Pad          [9]uint32
+	OldestRecord uint64
 }
 
 type programCounter uint32
@@ -185,11 +186,13 @@ const (
 )
 
 type programRecord struct {
-	_       structs.HostLayout
-	Ifindex uint32
-	Length  uint32
-	Flags   uint32
-	Frame   [512]uint8
+	_        structs.HostLayout
+	Received uint64
+	Ifindex  uint32
+	Length   uint32
+	Flags    uint32
+	Frame    [512]uint8
+	_        [4]byte
 }
 
 type programReturnPath struct {
@@ -247,7 +250,6 @@ const (
 	programVarExportQuota       = "export_quota"
 	programVarExportRecord      = "export_record"
 	programVarHeartbeatTimeout  = "heartbeat_timeout"
-	programVarUnreadTimeout     = "unread_timeout"
 )
 
 // loadProgram returns the embedded CollectionSpec for program.
@@ -335,7 +337,6 @@ type programVariableSpecs struct {
 	ExportQuota      *ebpf.VariableSpec `ebpf:"export_quota"`
 	ExportRecord     *ebpf.VariableSpec `ebpf:"export_record"`
 	HeartbeatTimeout *ebpf.VariableSpec `ebpf:"heartbeat_timeout"`
-	UnreadTimeout    *ebpf.VariableSpec `ebpf:"unread_timeout"`
 }
 
 // programObjects contains all objects after they have been loaded into the kernel.
@@ -415,7 +416,6 @@ type programVariables struct {
 	ExportQuota      *ebpf.Variable `ebpf:"export_quota"`
 	ExportRecord     *ebpf.Variable `ebpf:"export_record"`
 	HeartbeatTimeout *ebpf.Variable `ebpf:"heartbeat_timeout"`
-	UnreadTimeout    *ebpf.Variable `ebpf:"unread_timeout"`
 }
 
 // programPrograms contains all programs after they have been loaded into the kernel.

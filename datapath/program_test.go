@@ -39,7 +39,7 @@ func newRunner(t testing.TB) runner {
 	t.Cleanup(func() { must(t, d.Close()) })
 	must(t, d.Update(Settings{Servers: serviceIPs}), d.objects.VethClients.Put(uint32(loopback), uint32(0)),
 		d.SetLease(ipv4.key(), time.Hour), d.SetLease(ipv6.key(), time.Hour))
-	d.control.Heartbeat = d.now()
+	d.Beat()
 	return runner{d, t}
 }
 
@@ -144,7 +144,10 @@ func TestAdmission(t *testing.T) {
 		must(t, r.Update(Settings{Servers: serviceIPs}))
 		r.control.Heartbeat = r.now() - nanos(2*time.Hour)
 		r.expectBypass("old heartbeat", query, ReasonDaemonDown)
-		r.control.Heartbeat = r.now()
+		r.Beat()
+		r.Pause()
+		r.expectBypass("paused", query, ReasonDaemonSlow)
+		r.Beat()
 
 		must(t, r.DeleteLease(k), r.SetLease(Key{loopback + 1, k.Client, k.Server}, time.Hour))
 		r.expect("lease on another veth", query, missed)
@@ -221,9 +224,10 @@ func TestFullRingFailsOpen(t *testing.T) {
 	reply := addresses(t, 1)
 	r.expectProbe(ipv4.key(), reply.Id, time.Hour)
 	run("probe reply", r.objects.DnsguardEgress, ipv4.key().response(pack(t, reply)), 1, tcActShot)
-	r.control.UnreadSince -= nanos(time.Hour)
-	r.control.LastRead = r.control.UnreadSince
+	r.control.OldestRecord -= nanos(time.Hour / 2)
 	run("miss, ring not read for long", r.objects.DnsguardIngress, miss, 1, tcActUnspec)
+	must(t, r.Update(Settings{Servers: serviceIPs, Outage: true}))
+	run("miss, not counted as slow during an outage", r.objects.DnsguardIngress, miss, 1, tcActUnspec)
 
 	var queries, probeReplies uint64
 	for rec, ok := r.nextRecord(); ok; rec, ok = r.nextRecord() {
@@ -252,7 +256,7 @@ func TestMalformedFrames(t *testing.T) {
 				cut, want := slices.Clone(whole[:udp+size]), passed
 				if length >= udpLen+dnsHeaderLen && length <= size {
 					want = missed
-					record{frame: cut}.packet(0).frame.setChecksum()
+					record{frame: cut}.packet().frame.setChecksum()
 				}
 				r.expect("truncated frame", cut, want)
 			}

@@ -56,11 +56,10 @@ func (r *ring) next(f func(record []byte)) (found bool) {
 	if r.consumer == nil {
 		return false
 	}
-	position := (*atomic.Uint64)(unsafe.Pointer(&r.consumer[0]))
-	end := (*atomic.Uint64)(unsafe.Pointer(&r.producer[0]))
+	start, end := position(r.consumer), position(r.producer)
 	data := r.producer[len(r.consumer):]
-	for !found && position.Load() < end.Load() {
-		record := data[position.Load()&(r.size-1):]
+	for !found && start.Load() < end.Load() {
+		record := data[start.Load()&(r.size-1):]
 		length := atomic.LoadUint32((*uint32)(unsafe.Pointer(&record[0])))
 		if length&unix.BPF_RINGBUF_BUSY_BIT != 0 {
 			break
@@ -68,10 +67,20 @@ func (r *ring) next(f func(record []byte)) (found bool) {
 		if found = length&unix.BPF_RINGBUF_DISCARD_BIT == 0; found {
 			f(record[unix.BPF_RINGBUF_HDR_SZ:][:length])
 		}
-		position.Add((uint64(length&^unix.BPF_RINGBUF_DISCARD_BIT) + unix.BPF_RINGBUF_HDR_SZ + 7) &^ 7)
+		start.Add((uint64(length&^unix.BPF_RINGBUF_DISCARD_BIT) + unix.BPF_RINGBUF_HDR_SZ + 7) &^ 7)
 	}
 	return found
 }
+
+// empty reports whether all records have been consumed.
+func (r *ring) empty() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.consumer == nil || position(r.consumer).Load() >= position(r.producer).Load()
+}
+
+// position returns the consumer's or the producer's position, given its page.
+func position(page []byte) *atomic.Uint64 { return (*atomic.Uint64)(unsafe.Pointer(&page[0])) }
 
 // wait calls read whenever there may be records, until the ring is closed. The poller is
 // edge-triggered, so read must consume all of them.

@@ -14,6 +14,8 @@ type Settings struct {
 	Servers []netip.Addr
 	// BypassAll leaves every query to the kube-proxy path. Counters and probes keep working.
 	BypassAll bool
+	// Outage says that kube-dns is down. Misses then wait for a slow Handler instead of failing open.
+	Outage bool
 	// Exclude lists clients that are always bypassed.
 	Exclude []netip.Prefix
 	// BandwidthLimited lists pods with bandwidth annotations. Before Linux 6.6 they are not
@@ -31,6 +33,11 @@ func (d *Datapath) Update(s Settings) error {
 	}
 	d.settings = nil
 
+	maxWait := d.conf.HeartbeatTimeout / 10
+	if s.Outage {
+		maxWait = d.conf.HeartbeatTimeout
+	}
+	atomic.StoreInt64(&d.control.MaxWait, int64(maxWait))
 	// BypassAll is set first and cleared last, so that no intermediate state intercepts too much.
 	atomic.OrUint32(&d.control.BypassAll, kernelBool(s.BypassAll))
 	excluded := map[programPrefix]uint8{}

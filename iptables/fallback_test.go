@@ -103,7 +103,7 @@ func TestPaths(t *testing.T) {
 			if got := f.sync(t, testConfig()).Holders; !slices.Equal(got, want) {
 				t.Errorf("Holders = %v, want %v", got, want)
 			}
-			f.beat(t, false)
+			f.beat(t)
 			for _, phase := range []string{"running", "killed"} {
 				if failures := f.query(t, replyTimeoutUnderLoad, all...); failures != nil {
 					t.Errorf("daemon %s: %q", phase, failures)
@@ -167,7 +167,7 @@ func TestNodeLocal(t *testing.T) {
 	sync := func() { f.sync(t, testConfig()) }
 
 	sync()
-	f.beat(t, false)
+	f.beat(t)
 	setUp()
 	for _, s := range sockets {
 		if _, err := testbed.Query(t.Context(), f.pod.Namespace, "udp", s, "www.example.com", dns.TypeA); err != nil {

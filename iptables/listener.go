@@ -12,8 +12,9 @@ const listenerTableName = "dnsguard"
 
 // Sets that act as flags with a timeout: each holds port 53 or is empty. See [Heartbeat].
 const (
-	aliveSet = "alive" // the daemon is responsive
-	busySet  = "busy"  // the listener has no capacity for new TCP connections
+	aliveSet  = "alive"  // the daemon is responsive
+	pausedSet = "paused" // the daemon takes no new queries or connections
+	busySet   = "busy"   // the listener has no capacity for new TCP connections
 )
 
 // connectionTimeout is how long an idle TCP connection stays redirected. It exceeds
@@ -23,7 +24,7 @@ const connectionTimeout = time.Minute
 // listenerTable builds the table that lives as long as the process.
 func (c Config) listenerTable(n node) table {
 	l := c.Listener
-	t := table{name: listenerTableName, owned: !n.noOwner, sets: []set{portSet(aliveSet), portSet(busySet)}}
+	t := table{name: listenerTableName, owned: !n.noOwner, sets: []set{portSet(aliveSet), portSet(pausedSet), portSet(busySet)}}
 	var (
 		host        = chain{name: "host"}
 		pods        = chain{name: "pods"}
@@ -34,7 +35,9 @@ func (c Config) listenerTable(n node) table {
 		deliver     = chain{"deliver", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, nil}
 	)
 	host.add(priority(priorityBusy), portSet(busySet).update(l.HeartbeatTimeout), drop())
+	host.add(priority(priorityAlive), portSet(pausedSet).remove())
 	host.add(priority(priorityAlive), portSet(aliveSet).update(l.HeartbeatTimeout), drop())
+	host.add(priority(priorityPaused), portSet(pausedSet).update(l.HeartbeatTimeout), drop())
 	pods.rules = c.dropExternal(n)
 	prerouting.add(iifname.is("lo"), accept())
 	prerouting.add(iifname.is(Interface), notrack(), accept())
@@ -115,6 +118,7 @@ func (c Config) addRedirect(t *table, n node, server netip.Addr, forHost, forPod
 			admit.add(saddr.in(p), ret())
 		}
 	}
+	admit.add(portSet(pausedSet).contains(), ret())
 	admit.add(protocolIs(tcp), portSet(busySet).contains(), ret())
 	admit.add(portSet(aliveSet).contains(), jump(redirect.name))
 

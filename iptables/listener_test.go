@@ -106,7 +106,7 @@ func TestRedirect(t *testing.T) {
 	sockets, early := f.clients(t, "udp"), f.clients(t, "tcp")
 	expect(t, "before the first heartbeat", append(sockets, early...), byKubeDNS)
 
-	f.beat(t, false)
+	f.beat(t)
 	entries := func() string { return shell(t, f.Node.Namespace, "cat /proc/sys/net/netfilter/nf_conntrack_count") }
 	before := entries()
 	redirected := f.clients(t, "tcp")
@@ -134,7 +134,10 @@ func TestRedirect(t *testing.T) {
 	}
 
 	f.sync(t, c)
-	f.beat(t, true)
+	f.beat(t, (*Heartbeat).Pause)
+	expect(t, "paused", append(f.clients(t, "tcp"), sockets...), byKubeDNS)
+	expect(t, "paused", redirected, byListener)
+	f.beat(t, (*Heartbeat).Busy)
 	expect(t, "busy", f.clients(t, "tcp"), byKubeDNS)
 	expect(t, "busy", append(sockets, redirected...), byListener)
 
@@ -147,22 +150,23 @@ func TestRedirect(t *testing.T) {
 func TestReusedPort(t *testing.T) {
 	f := newListenerFixture(t)
 	f.sync(t, redirectConfig())
+	f.beat(t)
 	for _, want := range []int{byListener, byKubeDNS} {
-		f.beat(t, want == byKubeDNS)
 		conns := connect(t, f.Node.Namespace, net.Dialer{LocalAddr: &net.TCPAddr{Port: 20000}}, "tcp", vip4)
 		expect(t, "port 20000", conns, want)
 		noError(t, errors.Join(conns[0].(*net.TCPConn).SetLinger(0), conns[0].Close()))
+		f.beat(t, (*Heartbeat).Busy)
 	}
 }
 
 func TestHeartbeatExpires(t *testing.T) {
 	f, c := newListenerFixture(t), redirectConfig()
 	f.sync(t, c)
-	f.beat(t, false)
+	f.beat(t)
 	expect(t, "alive", f.clients(t, "udp", "tcp"), byListener)
 	c.Listener.HeartbeatTimeout = 50 * time.Millisecond
 	f.sync(t, c)
-	f.beat(t, false)
+	f.beat(t)
 	time.Sleep(2 * c.Listener.HeartbeatTimeout)
 	expect(t, "expired", f.clients(t, "udp", "tcp"), byKubeDNS)
 }
@@ -171,7 +175,7 @@ func TestNoTransactionsInSteadyState(t *testing.T) {
 	f := newListenerFixture(t)
 	generation := func() string {
 		f.sync(t, redirectConfig())
-		f.beat(t, false)
+		f.beat(t)
 		replies, err := f.manager.fallback.conn.Execute(message(unix.NFT_MSG_GETGEN, 0))
 		noError(t, err)
 		return string(replies[0].Data[2:headerSize]) // nfgenmsg.res_id
@@ -206,7 +210,7 @@ func TestUnreachable(t *testing.T) {
 	// With NodeLocal's interface, the socket on the link-local address has a route too.
 	shell(t, f.Node.Namespace, nodeLocal("iptables-nft", link4))
 	f.sync(t, c)
-	f.beat(t, false)
+	f.beat(t)
 	expect(t, "control", connect(t, f.Gateway, net.Dialer{}, "udp", vip4, vip6), byKubeDNS)
 	unreachable := func(from *testbed.Namespace, to netip.AddrPort) {
 		t.Helper()

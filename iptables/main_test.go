@@ -98,11 +98,14 @@ func (f *fixture) kill() {
 	f.manager.listener.close()
 }
 
-func (f *fixture) beat(t *testing.T, busy bool) {
+func (f *fixture) beat(t *testing.T, then ...func(*Heartbeat)) {
 	t.Helper()
 	noError(t, f.Node.Do(func() error {
 		var h Heartbeat
-		h.Beat(busy)
+		h.Beat()
+		for _, signal := range then {
+			signal(&h)
+		}
 		return h.Close()
 	}))
 }

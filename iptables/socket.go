@@ -18,6 +18,7 @@ const (
 	priorityCheck  = 0x53350010 // always redirected
 	priorityAlive  = 0x53350020 // refreshes aliveSet
 	priorityBusy   = 0x53350030 // refreshes busySet
+	priorityPaused = 0x53350040 // refreshes pausedSet
 )
 
 // Exempt is a [net.Dialer] Control function that keeps a socket's queries from being
@@ -51,17 +52,25 @@ func Transparent(fd int) error {
 // a rule records in a set and drops. Refreshing the set over netlink would take several
 // transactions a second, each of which makes nft and iptables-nft restart their dumps.
 //
-// The zero value is ready to use.
+// The zero value is ready to use. Its methods do not block, and are safe for concurrent use.
+// Each signal lasts for Listener.HeartbeatTimeout.
 type Heartbeat struct {
 	mu   sync.Mutex
 	fd   int
 	open bool
 }
 
-// Beat enables redirection for Listener.HeartbeatTimeout. If busy is set, new TCP
-// connections take the kube-proxy path for that long. Beat does not block, and is
-// safe for concurrent use.
-func (h *Heartbeat) Beat(busy bool) {
+// Beat enables redirection, and ends a pause.
+func (h *Heartbeat) Beat() { h.send(priorityAlive) }
+
+// Busy sends new TCP connections along the kube-proxy path.
+func (h *Heartbeat) Busy() { h.send(priorityBusy) }
+
+// Pause sends UDP queries and new TCP connections along the kube-proxy path.
+func (h *Heartbeat) Pause() { h.send(priorityPaused) }
+
+// send ignores errors: the drop is reported as EPERM, and a lost beat fails open.
+func (h *Heartbeat) send(priority int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.open {
@@ -71,14 +80,6 @@ func (h *Heartbeat) Beat(busy bool) {
 		}
 		h.fd, h.open = fd, true
 	}
-	if busy {
-		h.send(priorityBusy)
-	}
-	h.send(priorityAlive)
-}
-
-// send ignores errors: the drop is reported as EPERM, and a lost beat fails open.
-func (h *Heartbeat) send(priority int) {
 	if unix.SetsockoptInt(h.fd, unix.SOL_SOCKET, unix.SO_PRIORITY, priority) == nil {
 		_ = unix.Sendto(h.fd, nil, 0, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}, Port: dnsPort})
 	}

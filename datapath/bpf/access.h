@@ -46,6 +46,8 @@ struct {
  * otherwise the reason to bypass it. */
 static __always_inline enum outcome admit(struct control *c, struct client *client, __u64 now)
 {
+	if (c->paused)
+		return BYPASS_DAEMON_SLOW;
 	if (!daemon_alive(c, now))
 		return BYPASS_DAEMON_DOWN;
 	if (c->bypass_all)

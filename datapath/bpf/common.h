@@ -30,10 +30,11 @@ struct client { __u32 ifindex; struct address address, server; };
 /* State shared with the daemon through mmap. All times are CLOCK_MONOTONIC, in ns. */
 struct control {
 	__u64 heartbeat;
-	__u64 last_read; /* when the daemon last consumed the packet ring */
-	__u32 bypass_all, trace;
-	__u32 pad[10];
-	__u64 unread_since; /* written by the programs, so on a cache line of its own */
+	__s64 max_wait; /* misses are bypassed while the oldest record in the ring is older than this */
+	__u32 paused, bypass_all, trace;
+	__u32 pad[9];
+	/* No record in the ring is older. Written for each one, so on a cache line of its own. */
+	__u64 oldest_record;
 };
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -45,7 +46,6 @@ struct {
 
 /* Set by the daemon before loading. */
 const volatile __s64 heartbeat_timeout = SECOND;
-const volatile __s64 unread_timeout = SECOND / 10;
 
 static __always_inline struct control *get_control(void)
 {

@@ -9,7 +9,7 @@
 enum flag { RECORD_SYN = 1, RECORD_PROBE_REPLY = 2 };
 EXPORT(enum, flag);
 
-struct record { __u32 ifindex, length, flags; __u8 frame[FRAME_MAX]; };
+struct record { __u64 received; __u32 ifindex, length, flags; __u8 frame[FRAME_MAX]; };
 EXPORT(struct, record);
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);
@@ -20,10 +20,11 @@ struct {
 static __always_inline enum outcome submit(struct __sk_buff *skb, struct control *c, __u32 flags, __u64 now)
 {
 	if (!bpf_ringbuf_query(&packets, BPF_RB_AVAIL_DATA))
-		c->unread_since = now;
+		c->oldest_record = now;
 	struct record *r = bpf_ringbuf_reserve(&packets, sizeof *r, 0);
 	if (!r)
 		return BYPASS_RING_FULL;
+	r->received = now;
 	r->ifindex = skb->ifindex;
 	r->length = skb->len < FRAME_MAX ? skb->len : FRAME_MAX;
 	r->flags = flags;
@@ -41,9 +42,9 @@ static __always_inline enum outcome deliver(struct __sk_buff *skb, struct contro
 {
 	if (skb->len > FRAME_MAX || p->irregular)
 		return BYPASS_UNSUPPORTED;
-	/* An unread ring reveals a dead daemon well before the heartbeat expires. */
+	/* The ring reveals a slow or dead daemon well before the heartbeat expires. */
 	__u64 unread = bpf_ringbuf_query(&packets, BPF_RB_AVAIL_DATA);
-	if (unread && since(c->unread_since, now) > unread_timeout && since(c->last_read, now) > unread_timeout)
+	if (unread && since(c->oldest_record, now) > c->max_wait)
 		return BYPASS_DAEMON_SLOW;
 	/* The rest is reserved for probe replies, so that a flood cannot end other pods' leases. */
 	if (unread > RING_SIZE / 8 * 7)

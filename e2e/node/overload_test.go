@@ -2,9 +2,14 @@ package node
 
 import (
 	"fmt"
+	"net/netip"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
@@ -54,4 +59,92 @@ func TestNodeDeadNameFlood(t *testing.T) {
 			t.Errorf("%d queries of other clients failed", failed)
 		}
 	})
+}
+
+// busyCore holds the cgroups of the daemon and of a workload that competes with it.
+type busyCore struct{ daemon, workload *testenv.CPUGroup }
+
+// newBusyCore must be called before the node is created.
+func newBusyCore(t *testing.T) busyCore {
+	t.Helper()
+	c := busyCore{testenv.NewCPUGroup(t), testenv.NewCPUGroup(t)}
+	must(t, c.daemon.Request(100)) // as in the manifest
+	must(t, c.workload.Request(2000))
+	return c
+}
+
+// starve confines the daemon to one core together with a busy loop, until relieve is called.
+func (c busyCore) starve(d *daemon) (relieve func()) {
+	t := d.t
+	t.Helper()
+	var allowed unix.CPUSet
+	must(t, unix.SchedGetaffinity(0, &allowed))
+	core := 0
+	for !allowed.IsSet(core) {
+		core++
+	}
+	loop, err := d.n.Node.Start(testbed.Command{Path: "/bin/bash", Args: []string{"-c", "while ((SECONDS < 60)); do :; done"}})
+	must(t, err)
+	for group, pid := range map[*testenv.CPUGroup]int{c.daemon: d.proc.Pid(), c.workload: loop.Pid()} {
+		must(t, group.Add(pid))
+		d.n.run("taskset", "--all-tasks", "--cpu-list", "--pid", strconv.Itoa(core), strconv.Itoa(pid))
+	}
+	return func() {
+		must(t, loop.Signal(syscall.SIGKILL))
+		must(t, c.daemon.Request(4000))
+	}
+}
+
+// TestNodeBusyCore checks that a daemon which gets too little CPU for its load fails open once,
+// stays away while the core is busy unless kube-dns is down, and returns afterwards.
+func TestNodeBusyCore(t *testing.T) {
+	testenv.RequireSpeed(t)
+	const seconds, rate, detection = 8, 1000, 2 // detection is in seconds
+	for name, settings := range map[string][]string{"datapath": nil, "listener": {linkLocalOnly}} {
+		t.Run(name, func(t *testing.T) {
+			core, n := newBusyCore(t), newNode(t)
+			misses := func(server netip.AddrPort, seconds int) {
+				load := uncachedLoad(server, rate, seconds*rate)
+				load.Sockets = 16
+				streams := append(streamsOver(n.clientPaths()[:1], load), streamsOver(n.clientPaths()[1:], uncachedLoad(server, 10, seconds*10))...)
+				drive(t, streams)()
+				t.Logf("p90 %v", streams[0].result.Percentile(90))
+				for _, s := range streams {
+					if failed := s.result.FailedAfter(detection * time.Second); failed > 0 {
+						t.Errorf("%s: %d queries failed after the first %d s", s.name, failed, detection)
+					}
+				}
+			}
+			misses(clusterIP4, detection+1) // the control
+			d := n.start("a", append(intercepting(n), settings...)...)
+			defer d.stop()
+			must(t, n.query(n.pod.Namespace, "udp", linkLocal4, cachedName))
+
+			relieve := core.starve(d)
+			misses(linkLocal4, seconds)
+			d.awaitLog("did not keep up")
+			if pauses := strings.Count(d.log.String(), "did not keep up"); pauses != 1 {
+				t.Errorf("%d pauses, want 1", pauses)
+			}
+			if line := d.logged("firewall"); line != "" {
+				t.Errorf("the firewall is blamed: %s", line)
+			}
+
+			for _, pod := range n.dns {
+				must(t, pod.Hang())
+			}
+			took := await(t, "a cached answer during the outage", func() bool { return n.query(n.pod.Namespace, "udp", linkLocal4, cachedName) == nil })
+			t.Logf("served again %v into an outage", took)
+			for _, pod := range n.dns {
+				must(t, pod.Resume())
+			}
+			d.awaitWarning("did not keep up")
+			relieve()
+			await(t, "interception to resume", func() bool { return n.intercepted(n.pod, linkLocal4) })
+			taken := d.metric("dnsguard_cache_misses_total")
+			if t.Logf("the daemon took %v misses", taken); taken == 0 || taken > detection*rate {
+				t.Errorf("want at most those of %d s", detection)
+			}
+		})
+	}
 }

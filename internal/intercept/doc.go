@@ -16,6 +16,9 @@
 // lists the ways there and checks them, steering.go enables those that work, listener.go admits the
 // clients, and device.go manages dnsguard0. See docs/design/0014-listener.md.
 //
+// watchdog.go writes the heartbeat of the datapath and the rules, and pauses both while the daemon
+// is slow.
+//
 // # Invariants
 //
 //   - Every intercepted query is either answered or reinjected, never both.

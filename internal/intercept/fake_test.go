@@ -74,15 +74,18 @@ type fake struct {
 
 	mu sync.Mutex
 	// Inputs.
-	network                    network
-	lockErr, loadErr, checkErr error
-	attachedAt                 time.Time
-	loadTime                   time.Duration
-	links                      []datapath.Link
-	result                     *resolver.Result // if set, the resolver completes queries with it later
+	network          network
+	lockErr, loadErr error
+	delay            time.Duration
+	starved          bool
+	attachedAt       time.Time
+	loadTime         time.Duration
+	links            []datapath.Link
+	result           *resolver.Result // if set, the resolver completes queries with it later
 	// State of the kernel.
 	handler          datapath.Handler
 	serveResult      chan error
+	beating          bool
 	programmed       datapath.Settings
 	leases, bypasses map[datapath.Key]time.Time // expiry
 	lastHit          map[datapath.Key]time.Time
@@ -111,7 +114,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 		for _, s := range setup {
 			s(f)
 		}
-		f.interceptor = newInterceptor(f, f, f)
+		f.interceptor = newInterceptor(f, f, f, time.Second)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- f.interceptor.Run(ctx) }()
@@ -151,7 +154,7 @@ func (f *fake) send(key datapath.Key, syn bool) <-chan fate {
 	p, result := &datapath.Packet{Origin: datapath.Origin{Key: key}, SYN: syn}, make(chan fate, 1)
 	f.mu.Lock()
 	f.pending[p] = result
-	h, pass := f.handler, f.programmed.BypassAll || time.Now().Before(f.bypasses[key])
+	h, pass := f.handler, f.programmed.BypassAll || !f.beating || time.Now().Before(f.bypasses[key])
 	f.mu.Unlock()
 	if pass {
 		f.end(p, passed)
@@ -268,6 +271,7 @@ func (f *fake) steer(_ *Settings, active bool) {
 }
 
 func (f *fake) stopSteering() error           { f.record("stop steering"); return nil }
+func (f *fake) hasSpareCPU() (ok bool)        { f.locked(func() { ok = !f.starved }); return ok }
 func (*fake) listenerStats() server.Stats     { return server.Stats{} }
 func (*fake) loaded() *datapath.Datapath      { return nil }
 func (f *fake) clientBypassed(k datapath.Key) { f.locked(func() { f.closed = append(f.closed, k) }) }
@@ -283,7 +287,9 @@ func (f *fake) Serve(h datapath.Handler) error {
 func (f *fake) Update(s datapath.Settings) error { f.locked(func() { f.programmed = s }); return nil }
 func (f *fake) Synced() bool                     { return !time.Now().Before(f.attachedAt) }
 func (*fake) Warning() error                     { return nil }
-func (f *fake) Check() (err error)               { f.locked(func() { err = f.checkErr }); return err }
+func (f *fake) Delay() (d time.Duration)         { f.locked(func() { d = f.delay }); return d }
+func (f *fake) Beat()                            { f.locked(func() { f.beating = true }) }
+func (f *fake) Pause()                           { f.locked(func() { f.beating = false }) }
 func (f *fake) Links() (l []datapath.Link)       { f.locked(func() { l = f.links }); return l }
 
 func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }

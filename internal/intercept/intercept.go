@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// resyncInterval is how often the heartbeat and the veths are checked for the conditions.
+	// resyncInterval is how often the veths are checked for the conditions, and kube-dns while
+	// the daemon is slow.
 	resyncInterval = 2 * time.Second
 	// startupInterval replaces it while waiting for the lock or for the first attachments.
 	startupInterval = 100 * time.Millisecond
@@ -26,7 +27,9 @@ const (
 
 var (
 	errStarting = errors.New("starting")
-	errCutOff   = errors.New("kube-dns answers pods but not this node, so all queries bypass the cache: " +
+	errSlow     = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
+		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
+	errCutOff = errors.New("kube-dns answers pods but not this node, so all queries bypass the cache: " +
 		"allow the node's addresses in the NetworkPolicies, firewalls and acl rules that protect CoreDNS")
 )
 
@@ -58,6 +61,7 @@ type Interceptor struct {
 	node       node
 	resolver   queryResolver
 	conditions Conditions
+	watchdog   *watchdog
 
 	changed       chan struct{} // capacity 1
 	settings      atomic.Pointer[Settings]
@@ -76,13 +80,14 @@ type Interceptor struct {
 // New returns an Interceptor that does nothing until it runs and has settings.
 func New(c Config) *Interceptor {
 	n := &linuxNode{config: c}
-	i := newInterceptor(n, c.Resolver, c.Conditions)
-	n.admit = i.admit
+	i := newInterceptor(n, c.Resolver, c.Conditions, c.HeartbeatTimeout)
+	n.admit, n.watchdog = i.admit, i.watchdog
 	return i
 }
 
-func newInterceptor(n node, r queryResolver, c Conditions) *Interceptor {
+func newInterceptor(n node, r queryResolver, c Conditions, heartbeatTimeout time.Duration) *Interceptor {
 	i := &Interceptor{node: n, resolver: r, conditions: c, changed: make(chan struct{}, 1)}
+	i.watchdog = &watchdog{timeout: heartbeatTimeout, hasCPU: n.hasSpareCPU, changed: i.wake}
 	i.settings.Store(&Settings{Waiting: errStarting})
 	i.publish(Status{Reason: errStarting})
 	r.OnSlow(func(client netip.Addr) {
@@ -112,6 +117,9 @@ func (i *Interceptor) wake() {
 // must still be running, and removes everything except the persistent rules. It returns only errors
 // of that shutdown; other failures are reported as conditions and retried.
 func (i *Interceptor) Run(ctx context.Context) error {
+	draining, drained := context.WithCancel(context.WithoutCancel(ctx))
+	defer drained()
+	go i.watchdog.run(draining)
 	for {
 		status := i.reconcile(i.settings.Load())
 		i.publish(status)
@@ -163,12 +171,17 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		status.State = Serving
 	}
 
+	i.watchdog.outage.Store(status.State == Outage)
 	if h != nil {
-		if err := h.datapath.Update(s.forDatapath(status.State.Active())); err != nil {
+		if err := h.datapath.Update(s.forDatapath(status.State)); err != nil {
 			i.fail(err)
 		}
 	}
 	i.node.steer(s, status.State.Active())
+	if status.State.Active() && i.watchdog.paused.Load() {
+		status.State, status.Reason = Slow, errSlow
+		(*i.checkUpstream.Load())() // without queries, nothing else would reveal an outage
+	}
 	status.DatapathErr = i.checkDatapath(s)
 	return status
 }
@@ -211,6 +224,8 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	stopped := make(chan error, 1)
 	i.stopped, i.attached = stopped, false
 	go func() { stopped <- d.Serve(h) }()
+	i.watchdog.add(d)
+	i.watchdog.signal()
 	return h
 }
 
@@ -228,6 +243,7 @@ func (i *Interceptor) teardown() error {
 		return err
 	}
 	i.stopped = nil
+	i.watchdog.remove(h.datapath)
 	h.access.close()
 	defer i.resolver.SetKernelCache(nil)
 	return errors.Join(err, i.node.unload())
@@ -271,13 +287,12 @@ func (i *Interceptor) checkDatapath(s *Settings) error {
 	if h == nil {
 		return i.loadErr
 	}
-	err := h.datapath.Check()
-	if !i.attached && (err != nil || !h.datapath.Synced()) {
+	if !i.attached && !h.datapath.Synced() {
 		return errStarting
 	}
 	i.attached = true
 	warning = cmp.Or(h.datapath.Warning(), vethProblem(h.datapath.Links(), len(s.Pods) > 0))
-	return err
+	return nil
 }
 
 // vethProblem describes the pods that the datapath cannot serve, if there are any.

@@ -94,10 +94,9 @@ func TestDatapathFailures(t *testing.T) {
 		f.expect(podA, forwarded, rtt)
 
 		f.locked(func() {
-			f.checkErr, f.links = errors.New("late heartbeat"), []datapath.Link{{Err: errors.New("attach to veth1")}}
+			f.links = []datapath.Link{{Err: errors.New("attach to veth1")}}
 		})
 		sleep(resyncInterval)
-		f.expectCondition("intercept", "late heartbeat")
 		f.expectCondition("intercept datapath", "attach to veth1")
 	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
 }

@@ -22,6 +22,7 @@ type node interface {
 	load() (packetPath, error)
 	unload() error
 	loaded() *datapath.Datapath
+	hasSpareCPU() bool
 	// control queries server for the SOA record of zone, from the node and on a new UDP flow.
 	control(ctx context.Context, zone []byte, server netip.Addr) (rcode uint16, err error)
 
@@ -38,11 +39,11 @@ type node interface {
 // packetPath is the part of [datapath.Datapath] that this package drives.
 type packetPath interface {
 	resolver.KernelCache
+	intake
 
 	Serve(h datapath.Handler) error
 	Update(s datapath.Settings) error
 	Synced() bool
-	Check() error
 	Warning() error
 	Links() []datapath.Link
 
@@ -62,6 +63,7 @@ type packetPath interface {
 type linuxNode struct {
 	config   Config
 	admit    func(datapath.Key) action
+	watchdog *watchdog
 	steering atomic.Pointer[steering] // nil while stopped
 	current  atomic.Pointer[datapath.Datapath]
 }
@@ -81,6 +83,8 @@ func (n *linuxNode) unload() error { return n.current.Swap(nil).Close() }
 
 func (n *linuxNode) loaded() *datapath.Datapath { return n.current.Load() }
 
+func (*linuxNode) hasSpareCPU() bool { return hasSpareCPU() }
+
 func (*linuxNode) control(ctx context.Context, zone []byte, server netip.Addr) (uint16, error) {
 	dialer := net.Dialer{Control: iptables.Exempt}
 	return probe.Prober{Zone: zone, Dial: dialer.DialContext}.Probe(ctx, "udp", netip.AddrPortFrom(server, 53))
@@ -91,7 +95,7 @@ func (n *linuxNode) steer(s *Settings, active bool) {
 	if running := n.steering.Load(); running != nil {
 		running.reconcile(want)
 	} else {
-		n.steering.Store(startSteering(n.config, n.admit, want))
+		n.steering.Store(startSteering(n.config, n.admit, n.watchdog, want))
 	}
 }
 

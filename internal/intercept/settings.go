@@ -69,6 +69,6 @@ func (s *Settings) outage() bool {
 // needsDatapath reports whether the eBPF programs have to be loaded.
 func (s *Settings) needsDatapath() bool { return !s.RulesOnly && !s.direct() }
 
-func (s *Settings) forDatapath(active bool) datapath.Settings {
-	return datapath.Settings{Servers: s.Servers(), BypassAll: !active, Exclude: s.Exclude, BandwidthLimited: s.BandwidthLimited}
+func (s *Settings) forDatapath(state State) datapath.Settings {
+	return datapath.Settings{Servers: s.Servers(), BypassAll: !state.Active(), Outage: state == Outage, Exclude: s.Exclude, BandwidthLimited: s.BandwidthLimited}
 }

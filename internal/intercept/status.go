@@ -15,13 +15,14 @@ const (
 	Waiting State = iota // for the node lock, the cluster's objects or a first upstream response
 	Off                  // by annotation, or because caching would change answers
 	CutOff               // kube-dns answers pods but not the node
+	Slow                 // the daemon does not keep up, or is hung
 	Serving
 	Outage // kube-dns does not answer; clients keep their verdicts and get cached answers
 )
 
 // String returns the state as a metric label.
 func (s State) String() string {
-	return [...]string{"waiting", "off", "node_cut_off", "serving", "outage"}[s]
+	return [...]string{"waiting", "off", "node_cut_off", "slow", "serving", "outage"}[s]
 }
 
 // Active reports whether queries are intercepted.
@@ -32,7 +33,7 @@ type Status struct {
 	State  State
 	Reason error // why State is not active
 	// DatapathErr says why pods are not served although State may be active: the datapath did not
-	// load, or its heartbeat is late.
+	// load, or is not attached yet.
 	DatapathErr error
 	Servers     []netip.Addr // intercepted while State is active
 	Clients     []Client     // in no particular order

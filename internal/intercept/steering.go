@@ -49,9 +49,9 @@ type steering struct {
 	listener *listener
 	ctx      context.Context //nolint:containedctx // ends when close begins
 	cancel   context.CancelFunc
-	drained  chan struct{}
 	tasks    sync.WaitGroup
 
+	watchdog  *watchdog
 	heartbeat iptables.Heartbeat
 
 	mu        sync.Mutex
@@ -63,13 +63,13 @@ type steering struct {
 	checked   map[listenerPath]error // the result of each path's latest check
 }
 
-func startSteering(c Config, admit func(datapath.Key) action, want steeringState) *steering {
-	s := &steering{config: c, drained: make(chan struct{}), checked: map[listenerPath]error{}}
+func startSteering(c Config, admit func(datapath.Key) action, w *watchdog, want steeringState) *steering {
+	s := &steering{config: c, watchdog: w, checked: map[listenerPath]error{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.listener = newListener(c.Resolver, &s.want, admit, s.beat)
+	s.listener = newListener(c.Resolver, &s.want, admit, s.reportBusy)
 	_ = removeDevice() // left by a crash, with that process's routes; otherwise it is reused
+	w.add(s)
 	s.reconcile(want)
-	s.tasks.Go(s.runHeartbeat)
 	s.tasks.Go(s.maintain)
 	s.tasks.Go(s.checkFallback)
 	return s
@@ -94,7 +94,7 @@ func (s *steering) reconcile(want steeringState) {
 		s.listener.bypassedAt.CompareAndSwap(nil, new(time.Now()))
 	}
 	s.mu.Unlock()
-	s.beat()
+	s.watchdog.signal()
 	s.check(false)
 }
 
@@ -200,7 +200,7 @@ func (s *steering) check(all bool) {
 		return checked && !all || !s.checkable(p)
 	})
 	s.mu.Unlock()
-	// A listener that is bypassed or full refuses connections, which says nothing about the path.
+	// A listener that is bypassed, full or slow fails the check although the path works.
 	conclusive := func() bool { return s.want.Load().Active && s.ctx.Err() == nil && !s.listener.hostBusy() }
 	if !conclusive() {
 		return
@@ -216,7 +216,7 @@ func (s *steering) check(all bool) {
 	defer s.mu.Unlock()
 	before := maps.Clone(s.checked)
 	for i, p := range paths {
-		if results[i] == nil || conclusive() {
+		if results[i] == nil || conclusive() && !s.watchdog.slow.Load() {
 			s.checked[p] = results[i]
 		}
 	}
@@ -243,26 +243,26 @@ func (s *steering) checkFallback() {
 	}
 }
 
-// runHeartbeat does not take mu, because a transaction can wait for kube-proxy's for seconds. It
-// follows the datapath's watchdog, which detects a hung resolver sooner than a path check.
-func (s *steering) runHeartbeat() {
-	tick := time.NewTicker(s.config.HeartbeatTimeout / 4)
-	defer tick.Stop()
-	for {
-		select {
-		case <-s.drained:
-			return
-		case <-tick.C:
-			if d := s.want.Load().Datapath; d == nil || d.Check() == nil {
-				s.beat()
-			}
-		}
+// Delay, Beat and Pause implement intake. They do not take mu, because a transaction can wait for
+// kube-proxy's for seconds.
+func (s *steering) Delay() time.Duration { return s.listener.Delay() }
+
+func (s *steering) Beat() {
+	s.reportBusy()
+	s.send(s.heartbeat.Beat)
+}
+
+func (s *steering) Pause() { s.send(s.heartbeat.Pause) }
+
+func (s *steering) reportBusy() {
+	if s.listener.hostBusy() {
+		s.send(s.heartbeat.Busy)
 	}
 }
 
-func (s *steering) beat() {
-	if s.listener.hasTable.Load() { // otherwise no rule would drop the heartbeat
-		s.heartbeat.Beat(s.listener.hostBusy())
+func (s *steering) send(signal func()) {
+	if s.listener.hasTable.Load() { // otherwise no rule would drop the datagram
+		signal()
 	}
 }
 
@@ -276,7 +276,7 @@ func (s *steering) close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
 	_ = s.listener.Shutdown(ctx) // queries still pending then get a stale answer or SERVFAIL
-	close(s.drained)
+	s.watchdog.remove(s)
 	s.tasks.Wait()
 	s.listener.closeUnused(nil)
 	return errors.Join(s.heartbeat.Close(), s.rules.Close(), removeDevice())

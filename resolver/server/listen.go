@@ -18,6 +18,8 @@ type endpoint struct {
 	addr netip.AddrPort
 	udp  []*net.UDPConn
 	tcp  *net.TCPListener
+
+	readers []*udpReader
 }
 
 // listen opens the sockets for addr. With port 0 it retries if the port that the kernel chose for

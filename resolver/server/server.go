@@ -104,6 +104,7 @@ func (s *Server) Listen(ctx context.Context, addr netip.AddrPort) (netip.AddrPor
 			ep.close()
 			return netip.AddrPort{}, listenError("udp", addr, err)
 		}
+		ep.readers = append(ep.readers, u)
 		s.running.Go(u.run)
 	}
 	s.running.Go(func() { s.accept(ep.tcp) })
@@ -233,6 +234,21 @@ func (s *Server) abort(done <-chan struct{}) {
 			s.eachConn((*conn).close)
 		}
 	}
+}
+
+// Delay returns how far the Server is behind: the longest time for which a UDP socket has been
+// served without emptying its queue. It grows under overload and while the resolver blocks.
+func (s *Server) Delay() (delay time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, ep := range s.endpoints {
+		for _, u := range ep.readers {
+			if since := u.busySince.Load(); since != 0 {
+				delay = max(delay, time.Since(u.started)-time.Duration(since))
+			}
+		}
+	}
+	return delay
 }
 
 // Stats holds the Server's counters and gauges.

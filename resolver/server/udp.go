@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"sync/atomic"
 	"syscall"
 	"time"
 	"unsafe"
@@ -42,6 +43,9 @@ type udpReader struct {
 	req     resolver.Request
 	current int // index in the batch of the query in req
 
+	started   time.Time
+	busySince atomic.Int64 // in ns after started; 0 while the queue is empty
+
 	// Callbacks for raw and their results. They are created once so that a batch does not
 	// allocate.
 	readFunc    func(fd uintptr) bool
@@ -57,7 +61,7 @@ func newUDPReader(s *Server, conn *net.UDPConn) (*udpReader, error) {
 	if err != nil {
 		return nil, err
 	}
-	u := &udpReader{server: s, raw: raw, out: make([]mmsg.Header, 0, batchLen)}
+	u := &udpReader{server: s, raw: raw, started: time.Now(), out: make([]mmsg.Header, 0, batchLen)}
 	u.req = resolver.Request{Transport: resolver.UDP, Defer: u.deferCurrent}
 	local := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
 	u.wildcard = local.IsUnspecified()
@@ -80,6 +84,9 @@ func (u *udpReader) read(fd uintptr) bool {
 	if u.errno == 0 && u.received == 1 {
 		u.serve()
 		return false
+	}
+	if u.errno != 0 {
+		u.busySince.Store(0)
 	}
 	return u.errno != unix.EAGAIN
 }
@@ -119,6 +126,10 @@ func (u *udpReader) run() {
 
 // serve answers the received batch.
 func (u *udpReader) serve() {
+	u.busySince.CompareAndSwap(0, int64(time.Since(u.started)))
+	if u.received < batchLen {
+		defer u.busySince.Store(0)
+	}
 	for i := range u.received {
 		peer := sockaddr(u.in.Peer(i))
 		client, access := u.server.config.Admit(peer, resolver.UDP)

@@ -319,3 +319,31 @@ func TestEveryReadRefused(t *testing.T) {
 		t.Errorf("%d failed reads", reads)
 	}
 }
+
+func TestDelayWhileResolverBlocks(t *testing.T) {
+	srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 300)})
+	warm(t, srv, "example.")
+	blocked, resume := make(chan struct{}), make(chan struct{})
+	srv.resolver.Observe(func(e resolver.Event) {
+		if e.Source == resolver.SourceCache {
+			close(blocked)
+			<-resume
+		}
+	})
+	c := &dns.Conn{Conn: dial(t, "udp", serve(t, srv, "127.0.0.1:0", 2).addr)}
+	if err := c.WriteMsg(query("example.", dns.TypeA)); err != nil {
+		t.Fatal(err)
+	}
+	<-blocked
+	const hang = 20 * time.Millisecond
+	time.Sleep(hang)
+	if got := srv.Delay(); got < hang {
+		t.Errorf("Delay = %v after a hang of %v", got, hang)
+	}
+	close(resume)
+	for deadline := time.Now().Add(20 * time.Second); srv.Delay() > 0; time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the delay outlasts the hang")
+		}
+	}
+}

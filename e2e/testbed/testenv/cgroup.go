@@ -48,6 +48,15 @@ func (g *CPUGroup) Throttle(quota, period time.Duration) error {
 	return errors.Join(g.write("cpu.cfs_period_us", p), g.write("cpu.cfs_quota_us", q))
 }
 
+// Request gives the group the weight that kubelet derives from a CPU request.
+func (g *CPUGroup) Request(millicores int) error {
+	shares := millicores * 1024 / 1000
+	if g.v2 {
+		return g.write("cpu.weight", strconv.Itoa(1+(shares-2)*9999/262142))
+	}
+	return g.write("cpu.shares", strconv.Itoa(shares))
+}
+
 // Unthrottle removes the limit.
 func (g *CPUGroup) Unthrottle() error {
 	if g.v2 {

@@ -1,7 +1,6 @@
 package datapath
 
 import (
-	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -10,8 +9,8 @@ import (
 )
 
 const (
-	// MaxHold is how long a Handler may keep a packet. After that it is considered hung until it
-	// ends the packet. This must exceed any delay that a client can cause: an access probe, a
+	// MaxHold is how long a Handler may keep a packet. After that the packet's age counts as
+	// [Datapath.Delay]. This must exceed any delay that a client can cause: an access probe, a
 	// search-list expansion and an upstream timeout add up to almost 8 s.
 	MaxHold = 15 * time.Second
 	// drainTimeout is how long Close waits for the Handler to end its packets.
@@ -63,42 +62,42 @@ func (f *inFlight) list() []*Packet {
 	return slices.Collect(maps.Keys(f.packets))
 }
 
-// runWatchdog writes the heartbeat while the Handler makes progress, and fails open while it
-// does not. It never calls the Handler, so it cannot hang with it.
-func (d *Datapath) runWatchdog() {
-	tick := time.NewTicker(d.conf.HeartbeatTimeout / 10)
-	defer tick.Stop()
-	for {
-		if d.hung() {
-			d.failOpen(ReasonDaemonSlow)
-		} else {
-			atomic.StoreUint64(&d.control.Heartbeat, d.now())
-		}
-		select {
-		case <-tick.C:
-		case <-d.stop:
-			d.drain()
-			return
-		}
-	}
+// Beat lets the kernel intercept for Config.HeartbeatTimeout, and ends a pause. Nothing is
+// intercepted before the first call. It must not be called once Close has begun.
+func (d *Datapath) Beat() {
+	atomic.StoreUint64(&d.control.Heartbeat, d.now())
+	atomic.StoreUint32(&d.control.Paused, 0)
 }
 
-// hung reports whether the Handler is blocked in a call or holds a packet for too long.
-func (d *Datapath) hung() bool {
-	// A call takes microseconds. The margin is for a node that is short of CPU.
-	if t := d.busySince.Load(); t != 0 && d.since(t) > d.conf.HeartbeatTimeout/2 {
-		return true
+// Pause bypasses new queries and connections until the next Beat, and reinjects every packet that
+// is waiting for the Handler. It does not call the Handler, so it cannot hang with it.
+func (d *Datapath) Pause() {
+	atomic.StoreUint32(&d.control.Paused, 1)
+	d.reinjectAll(ReasonDaemonSlow)
+}
+
+// Delay returns how far the Handler is behind: the age of the oldest packet that is in the ring,
+// in a call to the Handler, or held for longer than MaxHold. It is 0 if there is none.
+func (d *Datapath) Delay() (delay time.Duration) {
+	if !d.packets.empty() {
+		delay = d.since(atomic.LoadUint64(&d.control.OldestRecord))
+	}
+	if t := d.handling.Load(); t != 0 {
+		delay = max(delay, d.since(t))
 	}
 	now := d.now()
-	return slices.ContainsFunc(d.inFlight.list(), func(p *Packet) bool { return p.received+nanos(MaxHold) < now })
+	for _, p := range d.inFlight.list() {
+		if p.received+nanos(MaxHold) < now {
+			delay = max(delay, d.since(p.received))
+		}
+	}
+	return delay
 }
 
-// failOpen stops the heartbeat and reinjects every packet that is waiting for the Handler.
-func (d *Datapath) failOpen(why Reason) {
-	atomic.StoreUint64(&d.control.Heartbeat, 0)
+func (d *Datapath) reinjectAll(why Reason) {
 	for r, ok := d.nextRecord(); ok; r, ok = d.nextRecord() {
 		if !r.isProbeReply() {
-			d.reinject(r.packet(0), why)
+			d.reinject(r.packet(), why)
 		}
 	}
 	for _, p := range d.inFlight.list() {
@@ -118,14 +117,6 @@ func (d *Datapath) drain() {
 			break
 		}
 	}
-	d.failOpen(ReasonShutdown)
+	d.reinjectAll(ReasonShutdown)
 	time.Sleep(poll) // reinjected frames pass the ingress program asynchronously
-}
-
-// Check returns an error if the kernel bypasses all queries for lack of a heartbeat.
-func (d *Datapath) Check() error {
-	if t := atomic.LoadUint64(&d.control.Heartbeat); t == 0 || d.since(t) > d.conf.HeartbeatTimeout {
-		return errors.New("the datapath has no heartbeat, so queries bypass the cache: dnsguard is hung or short of CPU")
-	}
-	return nil
 }

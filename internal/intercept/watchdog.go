@@ -1,0 +1,155 @@
+package intercept
+
+import (
+	"context"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// beatsPerTimeout is how often the watchdog runs in one heartbeat timeout. The figures below
+	// are for the default timeout of 1 s.
+	beatsPerTimeout = 10
+	// The daemon is slow once its delay averages half a beat, 50 ms. With this weight of the
+	// moving average, that takes one stall of 400 ms or six delays of 100 ms.
+	delayWeight = 8
+
+	// A pause lasts minPause, or pauseFactor times as long as the previous one if that ended less
+	// than pauseMemory ago. Each return that fails delays about a second's misses.
+	minPause, maxPause = 5 * time.Second, 5 * time.Minute
+	pauseFactor        = 4
+	pauseMemory        = time.Minute
+)
+
+// intake is a way by which the kernel hands queries to the daemon: the datapath, or the listener
+// and its rules. Its methods must not depend on the resolver, which may be hung.
+type intake interface {
+	// Delay returns how long the oldest query has been waiting to be handled.
+	Delay() time.Duration
+	// Beat lets queries in for one heartbeat timeout.
+	Beat()
+	// Pause leaves new queries to the kube-proxy path until the next Beat.
+	Pause()
+}
+
+// watchdog writes the heartbeat of all intakes while the daemon keeps up, and pauses them all
+// while it does not. See docs/design/0023-slow-counts-as-down.md.
+type watchdog struct {
+	timeout time.Duration // of the heartbeat
+	hasCPU  func() bool   // hasSpareCPU, except in tests
+	changed func()        // called when paused has changed
+
+	outage atomic.Bool // kube-dns is down, so a late answer is better than none
+	slow   atomic.Bool
+	paused atomic.Bool // slow without an outage, or hung
+
+	// Owned by run.
+	average time.Duration // of the delay
+	backoff time.Duration
+	// The latest slow period. It is reconsidered at its end.
+	start, end time.Time
+
+	mu      sync.Mutex
+	intakes []intake
+}
+
+func (w *watchdog) add(in intake) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.intakes = append(w.intakes, in)
+}
+
+// remove returns once no method of in is being called.
+func (w *watchdog) remove(in intake) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.intakes = slices.DeleteFunc(w.intakes, func(other intake) bool { return other == in })
+}
+
+func (w *watchdog) each(f func(intake)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, in := range w.intakes {
+		f(in)
+	}
+}
+
+// signal passes the current decision on to the kernel.
+func (w *watchdog) signal() {
+	w.each(func(in intake) {
+		if w.paused.Load() {
+			in.Pause()
+		} else {
+			in.Beat()
+		}
+	})
+}
+
+func (w *watchdog) run(ctx context.Context) {
+	interval := w.timeout / beatsPerTimeout
+	for due := time.Now().Add(interval); ; {
+		select {
+		case <-time.After(time.Until(due)):
+		case <-ctx.Done():
+			return
+		}
+		var queued time.Duration
+		w.each(func(in intake) { queued = max(queued, in.Delay()) })
+		// What delays this goroutine also delays those that read upstream responses.
+		slow := w.observe(max(queued, time.Since(due)))
+		due = time.Now().Add(interval)
+
+		// A hung resolver may also keep the forwarder from noticing that an outage has ended.
+		paused := slow && (!w.outage.Load() || queued >= w.timeout)
+		w.slow.Store(slow)
+		changed := w.paused.Swap(paused) != paused
+		w.signal()
+		if changed {
+			w.changed()
+		}
+	}
+}
+
+// observe records a sample of the delay and reports whether the daemon is slow.
+func (w *watchdog) observe(delay time.Duration) (slow bool) {
+	w.average += (min(delay, w.timeout) - w.average) / delayWeight
+	late, now := w.average > w.timeout/beatsPerTimeout/2, time.Now()
+	switch wasSlow := w.slow.Load(); {
+	case !wasSlow && late:
+		if now.Sub(w.end) > pauseMemory {
+			w.backoff = 0
+		}
+		w.backoff = min(max(w.backoff*pauseFactor, minPause), maxPause)
+		w.start, w.end = now, now.Add(w.backoff)
+	case !wasSlow || now.Before(w.end):
+	// Without queries the delay is low even on a busy core. After maxPause the CPU is not
+	// consulted, because the load may have fallen to what little there is.
+	case late || now.Sub(w.start) < maxPause && !w.hasCPU():
+		w.end = now.Add(minPause)
+	}
+	return now.Before(w.end)
+}
+
+// hasSpareCPU reports whether the process can get a quarter of a core, by spinning for at most
+// 200 ms. That spans two periods of a CPU limit, and many time slices.
+func hasSpareCPU() bool {
+	const window = 200 * time.Millisecond
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	used := func() time.Duration {
+		var ts unix.Timespec
+		_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts) // cannot fail for this clock
+		return time.Duration(ts.Nano())
+	}
+	for start, before := time.Now(), used(); time.Since(start) < window; {
+		if used()-before >= window/4 {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,109 @@
+package intercept
+
+import (
+	"testing"
+	"time"
+)
+
+const beat = time.Second / beatsPerTimeout
+
+// stall gives the datapath a delay for the given number of beats.
+func (f *fake) stall(delay time.Duration, beats int) {
+	f.locked(func() { f.delay = delay })
+	sleep(time.Duration(beats) * beat)
+	f.locked(func() { f.delay = 0 })
+}
+
+// expectPause checks how long the daemon stays slow from now on.
+func (f *fake) expectPause(want time.Duration) {
+	f.Helper()
+	start := time.Now()
+	for f.interceptor.Status().State == Slow && time.Since(start) < time.Hour {
+		f.expect(podA, passed, 0)
+		sleep(beat)
+	}
+	equal(f, "length of the pause", new(time.Since(start)), want)
+	f.expectState(Serving, "")
+}
+
+func TestSlowCountsAsDown(t *testing.T) {
+	const ms = time.Millisecond
+	for name, tt := range map[string]struct {
+		delay time.Duration
+		beats int
+		pause time.Duration
+	}{
+		"short delays":     {45 * ms, 1000, 0},
+		"one short stall":  {350 * ms, 1, 0},
+		"one long stall":   {450 * ms, 1, minPause},
+		"a standing queue": {100 * ms, 6, minPause},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fake) {
+				f.stall(tt.delay, tt.beats)
+				f.expectPause(tt.pause)
+			})
+		})
+	}
+}
+
+func TestPauseBacksOff(t *testing.T) {
+	run(t, func(f *fake) {
+		for range 2 {
+			for _, seconds := range []time.Duration{5, 20, 80, 300, 300} {
+				f.stall(time.Hour, 1)
+				f.expectState(Slow, "CPU request")
+				f.expectPause(seconds * time.Second)
+			}
+			sleep(pauseMemory)
+		}
+	})
+}
+
+func TestPauseWaitsForCPU(t *testing.T) {
+	run(t, func(f *fake) {
+		f.stall(time.Second, 1)
+		f.expectPause(maxPause)
+		sleep(pauseMemory)
+
+		f.stall(time.Second, 1)
+		sleep(time.Minute)
+		f.locked(func() { f.starved = false })
+		f.expectPause(minPause)
+	}, func(f *fake) { f.starved = true })
+}
+
+func TestSlowDaemonServesDuringOutage(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		f.locked(func() { f.delay = 300 * time.Millisecond })
+		sleep(10 * resyncInterval)
+		equal(f, "health checks", &f.checks, 10)
+
+		f.beginOutage()
+		sleep(beat)
+		f.expectState(Outage, "")
+		f.expect(podA, forwarded, 0)
+
+		f.update(func(s *Settings) { s.UpstreamUnusable = false })
+		sleep(beat)
+		f.expect(podA, passed, 0)
+	})
+}
+
+// A hung resolver shows only at the intakes that have had a query since.
+func TestHungResolverPausesEveryIntake(t *testing.T) {
+	for _, outage := range []bool{false, true} {
+		run(t, func(f *fake) {
+			f.update(func(s *Settings) { s.NoEndpoints = outage })
+			listener := &fake{T: f.T}
+			f.interceptor.watchdog.add(listener)
+			for _, c := range []struct{ hung, idle *fake }{{f, listener}, {listener, f}} {
+				sleep(maxPause)
+				equal(c.idle, "heartbeat before the hang", &c.idle.beating, true)
+				c.hung.stall(time.Minute, int(2*maxPause/beat))
+				equal(c.idle, "heartbeat during the hang", &c.idle.beating, false)
+			}
+		})
+	}
+}
