@@ -123,14 +123,16 @@ func (c Config) addRedirect(t *table, n node, server netip.Addr, forHost, forPod
 	admit.add(portSet(aliveSet).contains(), jump(redirect.name))
 
 	// Only UDP queries and SYNs get past these rules. A SYN ends the record of an
-	// earlier connection from the same port.
+	// earlier connection from the same port. Without a heartbeat, segments go to
+	// kube-dns, which resets the connection.
 	established := []rule{
-		join(notSYN(), connections.contains(), jump(redirect.name)),
+		join(notSYN(), connections.contains(), portSet(aliveSet).contains(), jump(redirect.name)),
 		join(notSYN(), ret()),
 		connections.remove(),
 	}
-	host := chain{name: prefix + "_host", rules: slices.Clone(established)}
+	host := chain{name: prefix + "_host"}
 	host.add(priority(priorityCheck), jump(redirect.name))
+	host.rules = append(host.rules, established...)
 	host.add(priority(priorityExempt), ret())
 	if forHost {
 		host.add(jump(admit.name))

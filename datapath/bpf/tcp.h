@@ -4,7 +4,7 @@
  *
  * netfilter sees neither the pod's address nor its veth, so network policies do not match;
  * the lease replaces them. There is no connection table that a pod could fill: a connection
- * is steered exactly if the node has a socket for it. */
+ * is steered exactly if the node has a socket for it, and the daemon a heartbeat. */
 #pragma once
 
 #include <linux/tcp.h>
@@ -166,12 +166,14 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 	struct tuple t = {l->alias_range, l->address, p->sport, bpf_htons(l->port)};
 	t.src.words[3] |= bpf_htonl(alias);
 	enum socket_state socket = find_socket(skb, p->ipv6, &t, &tcp);
+	__u64 now = bpf_ktime_get_ns();
+	/* The kernel would acknowledge queries that a hung daemon never reads. kube-dns does not know
+	 * the connection and resets it, so the client reconnects. */
 	if (socket == CONNECTED)
-		return to_listener(skb, p, &t, l);
+		return daemon_alive(c, now) ? to_listener(skb, p, &t, l) : NEXT;
 	if (socket == NO_SOCKET || !tcp.syn || tcp.ack || !l->accepting || !has_capacity(client))
 		return NEXT;
 
-	__u64 now = bpf_ktime_get_ns();
 	enum outcome outcome = admit(c, client, now);
 	if (outcome == UNKNOWN && !p->replayed)
 		return deliver(skb, c, p, now) == DELIVERED ? DROP : NEXT;

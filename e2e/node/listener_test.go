@@ -382,6 +382,66 @@ func TestListenerFailureCost(t *testing.T) {
 	}
 }
 
+// TestListenerResetsConnectionsInHang checks that TCP clients leave a daemon that never resumes:
+// one that keeps sending, one that waits on an open connection, and glibc, which connects before
+// the heartbeat has expired.
+func TestListenerResetsConnectionsInHang(t *testing.T) {
+	t.Parallel()
+	for name, settings := range map[string][]string{"datapath": nil, "without eBPF": {linkLocalOnly}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t)
+			libcProgram(t, testbed.Glibc)
+			d := n.start("a", append(intercepting(n), settings...)...)
+			paths, servers := []clientPath{{n.pod.Namespace, "tcp"}, {n.Node.Namespace, "tcp"}}, n.servers()
+			if settings != nil {
+				servers = []netip.AddrPort{linkLocal4, linkLocal6}
+			}
+			var streams []*stream
+			var waiting []*dns.Conn
+			for _, server := range servers {
+				load := cachedLoad(server, 20, 80)
+				load.Sockets, load.Timeout = 1, 2*time.Second
+				streams = append(streams, streamsOver(paths, load)...)
+				for _, p := range paths {
+					c := p.dial(t, server)
+					answersOn(t, c, cachedName)
+					waiting = append(waiting, c)
+				}
+			}
+			start, wait := time.Now(), drive(t, streams)
+			time.Sleep(500 * time.Millisecond)
+			must(t, d.proc.Suspend())
+			expired := time.Since(start) + 1250*time.Millisecond
+			defer time.AfterFunc(eventually, d.kill).Stop() // or glibc would wait forever
+
+			var clients sync.WaitGroup
+			for _, c := range waiting {
+				clients.Go(func() {
+					client := dns.Client{Timeout: 4 * time.Second}
+					if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); !errors.Is(err, syscall.ECONNRESET) {
+						t.Errorf("%v to %v: got %v, want a reset", c.LocalAddr(), c.RemoteAddr(), err)
+					}
+				})
+			}
+			for _, p := range paths {
+				clients.Go(func() {
+					if got := n.getaddrinfo(testbed.Glibc, p.ns, linkLocal4, "api.example.com.", "use-vc"); got != "192.0.2.2" || time.Since(start) > eventually {
+						t.Errorf("glibc in %v: got %s after %v", p.ns, got, time.Since(start))
+					}
+				})
+			}
+			clients.Wait()
+			wait()
+			for _, s := range streams {
+				if late := s.result.FailedAfter(expired); late > 0 || s.result.Refused != 1 {
+					t.Errorf("%s: %d resets, and %d queries failed after the heartbeat had expired; want 1 and 0", s.name, s.result.Refused, late)
+				}
+			}
+		})
+	}
+}
+
 // TestListenerBesideNodeLocal kills the daemon, which leaves dnsguard0 behind, while NodeLocal
 // DNSCache is running, removed and returning.
 func TestListenerBesideNodeLocal(t *testing.T) {

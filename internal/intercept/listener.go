@@ -56,8 +56,21 @@ func (l *listener) control(fd int) error {
 	if kind, _ := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_TYPE); kind == syscall.SOCK_STREAM {
 		l.binding()
 		l.binding = exitorder.First(fd)
+		if err := keepAlive(fd); err != nil {
+			return err
+		}
 	}
 	return iptables.Transparent(fd)
+}
+
+// keepAlive makes the kernel probe a listening socket's connections after a second of silence. A
+// client that waits for a hung daemon sends nothing, and glibc waits without a timeout. Its
+// acknowledgement of the probe goes to kube-dns, which resets the connection.
+func keepAlive(fd int) error {
+	return errors.Join(
+		syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_KEEPALIVE, 1),
+		syscall.SetsockoptInt(fd, syscall.IPPROTO_TCP, syscall.TCP_KEEPIDLE, 1),
+		syscall.SetsockoptInt(fd, syscall.IPPROTO_TCP, syscall.TCP_KEEPINTVL, 1))
 }
 
 // bind opens the sockets on addr unless they are open.
