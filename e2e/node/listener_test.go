@@ -587,13 +587,30 @@ func TestListenerBadInput(t *testing.T) {
 	}
 }
 
+// TestListenerRestoresInterface damages dnsguard0 as an operator or a network manager might.
 func TestListenerRestoresInterface(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	defer n.start("a", intercepting(n)...).stop()
-	n.run("ip", "link", "del", "dnsguard0")
-	await(t, "the routes", func() bool { return strings.Contains(n.run("ip", "-6", "route"), "fd53:dd:20:1::/116") })
-	await(t, "every path to be served", func() bool { return n.servedDiff(everyPath) == "" })
+	for _, damage := range []string{
+		"link del dnsguard0", "link set dnsguard0 down", "link set dnsguard1 down",
+		"route flush dev dnsguard0", "route flush table local dev dnsguard0", "-6 route flush table all dev dnsguard0",
+	} {
+		var streams []*stream
+		for _, server := range []netip.AddrPort{clusterIP4, linkLocal6} {
+			load := cachedLoad(server, 20, 30)
+			load.Timeout = 900 * time.Millisecond // before a SYN is retransmitted
+			streams = append(streams, streamsOver(n.clientPaths(), load)...)
+		}
+		n.run("ip", strings.Fields(damage)...)
+		drive(t, streams)()
+		for _, s := range streams {
+			if late := s.result.FailedAfter(time.Second); late > 0 {
+				t.Errorf("ip %s: %s: %d queries failed after the first second", damage, s.name, late)
+			}
+		}
+		n.expectServed("after ip "+damage, everyPath)
+	}
 }
 
 // TestListenerAliasesUnreachable checks that a pod cannot use the route to the alias range to send

@@ -1,12 +1,17 @@
 package intercept
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
+	"time"
 
+	mdnetlink "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/datapath"
@@ -57,6 +62,46 @@ func removeDevice() error {
 		return fmt.Errorf("delete interface %s: %w", iptables.Interface, err)
 	}
 	return nil
+}
+
+// watchDevice calls changed for each netlink event that may mean damage to the device or its
+// routes, until ctx ends. It also does so once it has subscribed, and when events were lost.
+func watchDevice(ctx context.Context, current func() datapath.Device, changed func()) error {
+	conn, err := mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: unix.RTMGRP_LINK | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE})
+	if err != nil {
+		return fmt.Errorf("subscribe to the events of %s: %w", iptables.Interface, err)
+	}
+	defer func() { _ = conn.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	changed()
+	for {
+		events, err := conn.Receive()
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err != nil && !errors.Is(err, unix.ENOBUFS) {
+			return fmt.Errorf("read the events of %s: %w", iptables.Interface, err)
+		}
+		d := current()
+		if err != nil || slices.ContainsFunc(events, func(m mdnetlink.Message) bool { return affects(m, d) }) {
+			changed()
+		}
+	}
+}
+
+// affects reports whether an event is a change to the device, or the deletion of one of its routes.
+func affects(m mdnetlink.Message, d datapath.Device) bool {
+	switch m.Header.Type {
+	case unix.RTM_NEWLINK, unix.RTM_DELLINK:
+		index := int(nl.DeserializeIfInfomsg(m.Data).Index)
+		return index == d.Index || index == d.PeerIndex
+	case unix.RTM_DELROUTE:
+		attrs, _ := nl.ParseRouteAttrAsMap(m.Data[unix.SizeofRtMsg:])
+		oif, ok := attrs[unix.RTA_OIF]
+		return ok && int(nl.NativeEndian().Uint32(oif.Value)) == d.Index
+	default:
+		return false
+	}
 }
 
 // makeLocal delivers packets for a to this node. Unlike an interface address, a local route

@@ -20,6 +20,8 @@ import (
 const (
 	// checkInterval is how often the paths are repaired and checked.
 	checkInterval = 5 * time.Second
+	// repairInterval rate-limits repairs, in case another agent keeps undoing them.
+	repairInterval = 100 * time.Millisecond
 	// holderInterval is how often the rules are synced while another interface has a nameserver
 	// address. No event reports that NodeLocal DNSCache has started listening, or was killed.
 	holderInterval = 500 * time.Millisecond
@@ -49,6 +51,7 @@ type steering struct {
 	listener *listener
 	ctx      context.Context //nolint:containedctx // ends when close begins
 	cancel   context.CancelFunc
+	damaged  chan struct{} // capacity 1
 	tasks    sync.WaitGroup
 
 	watchdog  *watchdog
@@ -64,13 +67,14 @@ type steering struct {
 }
 
 func startSteering(c Config, admit func(datapath.Key) action, w *watchdog, want steeringState) *steering {
-	s := &steering{config: c, watchdog: w, checked: map[listenerPath]error{}}
+	s := &steering{config: c, watchdog: w, damaged: make(chan struct{}, 1), checked: map[listenerPath]error{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.listener = newListener(c.Resolver, &s.want, admit, s.reportBusy)
 	_ = removeDevice() // left by a crash, with that process's routes; otherwise it is reused
 	w.add(s)
 	s.reconcile(want)
 	s.tasks.Go(s.maintain)
+	s.tasks.Go(s.watch)
 	s.tasks.Go(s.checkFallback)
 	return s
 }
@@ -100,19 +104,24 @@ func (s *steering) reconcile(want steeringState) {
 
 // maintain repairs and checks the paths until close begins.
 func (s *steering) maintain() {
-	for lastCheck := time.Now(); ; {
+	for lastCheck := time.Now(); s.sleep(repairInterval); {
 		s.mu.Lock()
-		interval := checkInterval
+		next := checkInterval - time.Since(lastCheck)
 		if len(s.status.Holders) > 0 {
-			interval = holderInterval
+			next = holderInterval - repairInterval
 		}
 		s.mu.Unlock()
-		if !s.sleep(interval) {
+		damaged := false
+		select {
+		case <-time.After(next):
+		case <-s.damaged:
+			damaged = true
+		case <-s.ctx.Done():
 			return
 		}
 		due := time.Since(lastCheck) >= checkInterval
 		s.mu.Lock()
-		if due {
+		if due || damaged {
 			s.setUp()
 		}
 		s.program()
@@ -122,6 +131,23 @@ func (s *steering) maintain() {
 			s.tasks.Go(func() { s.check(true) })
 		}
 	}
+}
+
+// watch makes maintain repair the device as soon as it changes. Until then, the queries that the
+// kernel sends there are lost.
+func (s *steering) watch() {
+	device := func() datapath.Device {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.device
+	}
+	err := watchDevice(s.ctx, device, func() {
+		select {
+		case s.damaged <- struct{}{}:
+		default:
+		}
+	})
+	s.config.Conditions.WarnIf(err != nil, "intercept events", fmt.Sprintf("%v; repairs take up to %v", err, checkInterval))
 }
 
 // sleep returns false once close has begun.
