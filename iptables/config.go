@@ -34,7 +34,7 @@ type Config struct {
 	// an earlier process is then kept, because it may cover both families.
 	Provisional bool
 	// Zone is the conntrack zone of queries to Addresses. Zone+1 is used for queries
-	// to ClusterIPs that stale rules exempt from tracking.
+	// to ClusterIPs that stale rules, or a redirect that failed, exempt from tracking.
 	Zone uint16
 	// Listener describes the listener table.
 	Listener Listener

@@ -91,7 +91,31 @@ func (c Config) listenerTable(n node) table {
 	// The datapath delivers what leaves through Interface to pods, as replies from kube-dns.
 	forward := chain{"forward", "filter", unix.NF_INET_FORWARD, afterRaw, []rule{join(oifname.is(Interface), drop())}}
 	t.chains = append(t.chains, host, pods, prerouting, forward, output, replies, restoreAddr, deliver)
+	c.addUndo(&t)
 	return t
+}
+
+// addUndo adds the chains that return a redirected packet to the kube-proxy path if it was not
+// routed to the listener. That happens to sockets that are bound to an interface
+// (SO_BINDTODEVICE), which no rule can recognize beforehand.
+func (c Config) addUndo(t *table) {
+	undo := chain{name: "undo"}
+	undo.add(priority(priorityCheck), ret()) // kube-dns must not answer a check
+	for _, server := range c.Listener.Servers {
+		ip, ok := inFamily(c.ClusterIPs, server)
+		if !ok {
+			continue
+		}
+		port, zone := uint16(dnsPort), c.Zone
+		if server == ip {
+			port, zone = c.Listener.Port, c.Zone+1
+		}
+		for _, p := range []protocol{udp, tcp} {
+			undo.add(routedAway(ListenerAddr(server)), dport.is(p, port), setZone(zone), daddr.set(ip), dport.set(p, dnsPort))
+		}
+	}
+	rerouted := chain{"rerouted", "route", unix.NF_INET_LOCAL_OUT, afterRedirect, []rule{join(untracked(), jump(undo.name))}}
+	t.chains = append(t.chains, undo, rerouted)
 }
 
 // addRedirect adds the chains that choose the path of a packet to server, and returns

@@ -191,6 +191,16 @@ func notLocal() rule {
 	return part("fib daddr type != local", &expr.Fib{Register: reg, ResultADDRTYPE: true, FlagDADDR: true}, notEqual(host32(unix.RTN_LOCAL)))
 }
 
+// routedAway matches packets to a whose route leads to a gateway.
+func routedAway(a netip.Addr) rule {
+	key := expr.RtNexthop4
+	if a.Is6() {
+		key = expr.RtNexthop6
+	}
+	text := fmt.Sprintf("rt %s nexthop != %v", familyOf(a).name, a)
+	return join(daddr.is(a), part(text, &expr.Rt{Register: reg, Key: key}, notEqual(a.AsSlice())))
+}
+
 // replyInZone matches replies in flows whose original direction is in a conntrack zone.
 func replyInZone(zone uint16) rule {
 	const reply = 1 // IP_CT_DIR_REPLY

@@ -613,6 +613,42 @@ func TestListenerRestoresInterface(t *testing.T) {
 	}
 }
 
+// TestListenerBoundToDevice checks host sockets that cannot be routed to the listener.
+func TestListenerBoundToDevice(t *testing.T) {
+	t.Parallel()
+	withControl(t, func(t *testing.T, guarded bool) {
+		n := newNode(t)
+		// Such a socket reaches only endpoints behind its interface.
+		pod, err := n.AddRemotePod("dns-remote")
+		must(t, err)
+		remote := &testbed.DNSPod{Pod: pod}
+		server, err := testbed.NewDNSServer(t.Context(), pod.Namespace, []*testbed.Zone{testbed.ClusterZone(), testbed.ExternalZone()}, testbed.Endpoints(remote)...)
+		must(t, err)
+		defer server.Close()
+		n.setEndpoints(remote)
+		servers := []netip.AddrPort{clusterIP4, clusterIP6}
+		if guarded {
+			defer n.start("a", intercepting(n)...).stop()
+			servers = n.servers()
+		}
+		bound := &net.Dialer{Timeout: 5 * time.Second, Control: func(_, _ string, c syscall.RawConn) (err error) {
+			controlErr := c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), "eth0") })
+			return errors.Join(controlErr, err)
+		}}
+		for _, server := range servers {
+			for _, network := range []string{"udp", "tcp"} {
+				if err := n.Node.Do(func() error {
+					client := dns.Client{Net: network, Dialer: bound}
+					_, _, err := client.Exchange(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), server.String())
+					return err
+				}); err != nil {
+					t.Errorf("%s to %v: %v", network, server, err)
+				}
+			}
+		}
+	})
+}
+
 // TestListenerAliasesUnreachable checks that a pod cannot use the route to the alias range to send
 // segments to other pods or to the listener.
 func TestListenerAliasesUnreachable(t *testing.T) {
