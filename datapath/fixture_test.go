@@ -98,6 +98,7 @@ type node struct {
 	delivered chan *Packet
 	probed    chan Key
 	removed   chan int
+	removing  atomic.Bool // LinkRemoved has been called
 	blocked   atomic.Bool // HandlePacket does not return
 }
 
@@ -108,7 +109,7 @@ func (n *node) HandlePacket(p *Packet) {
 	}
 }
 func (n *node) ProbeReply(k Key, _ []byte) { n.probed <- k }
-func (n *node) LinkRemoved(ifindex int)    { n.removed <- ifindex }
+func (n *node) LinkRemoved(ifindex int)    { n.removing.Store(true); n.removed <- ifindex }
 func (n *node) AnswerUsed([]byte, uint16)  {}
 
 // onNode runs test once for each layout. A Datapath serves the network namespace of its process,

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -47,8 +48,9 @@ const (
 	counterRetention = 5 * time.Second
 )
 
-// links reconciles everything that depends on the node's interfaces: attachments and the node's
-// MACs. Attaching can take seconds, so other goroutines only exchange snapshots with it.
+// links reconciles everything that depends on the node's interfaces: attachments, the node's MACs
+// and the pods' addresses. Attaching can take seconds, so other goroutines only exchange
+// snapshots with it.
 type links struct {
 	objects *programObjects
 	clsact  bool          // the kernel has no tcx
@@ -57,7 +59,7 @@ type links struct {
 	wake    chan struct{}
 
 	settings atomic.Pointer[Settings]
-	topology atomic.Pointer[topology]
+	pods     podTable
 	status   atomic.Pointer[linksStatus]
 
 	// Owned by run.
@@ -75,6 +77,7 @@ type veth struct {
 	Link
 	notBefore time.Time // of the next attempt to attach
 	hooks     []hook
+	addrs     []netip.Addr // see assignAddrs
 }
 
 // Links returns the pods' veths as of the last reconciliation, ordered by index.
@@ -90,7 +93,6 @@ func (l *links) init(objects *programObjects) (err error) {
 	l.objects, l.clsact, l.grace = objects, !hasTCX(objects.DnsguardEgress), cniGrace
 	l.wake, l.veths = make(chan struct{}, 1), map[int]*veth{}
 	l.settings.Store(&Settings{})
-	l.topology.Store(&topology{})
 	l.status.Store(&linksStatus{})
 	l.events, err = mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: unix.RTMGRP_LINK | unix.RTMGRP_TC})
 	if err != nil {
@@ -153,53 +155,47 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	if err != nil {
 		return err
 	}
-	l.topology.Store(t)
-	wasActive := l.active
-	l.active = len(s.Servers) > 0
-	limited := l.bandwidthLimited(s, t.locator())
+	var notBefore time.Time
+	if l.clsact && l.active {
+		notBefore = time.Now().Add(l.grace)
+	}
+	if l.active = len(s.Servers) > 0; !l.active {
+		clear(t.pods)
+	}
+	reset := func(v *veth) {
+		removed(v.Index) // first, so that the Handler writes no lease after they are deleted
+		err = errors.Join(err, l.remove(v))
+	}
 	for ifindex, v := range l.veths {
-		_, exists := t.pods[ifindex]
-		if !l.active || !exists || limited[ifindex] != (v.State == LinkBandwidthLimited) || !v.intact() {
-			removed(ifindex) // first, so that the Handler writes no lease after they are deleted
-			err = errors.Join(err, l.remove(v))
+		if _, exists := t.pods[ifindex]; !exists || !v.intact() {
+			reset(v)
+			delete(l.veths, ifindex)
 		}
 	}
-	if !l.active {
-		return err
+	for ifindex, pod := range t.pods {
+		if l.veths[ifindex] == nil {
+			l.veths[ifindex] = &veth{Link: Link{Index: ifindex}, notBefore: notBefore}
+		}
+		l.veths[ifindex].Name = pod.name
 	}
+	assignAddrs(l.veths, s.Pods, directRoute, t.peerAddrs)
+	l.pods.update(l.veths)
 
 	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), syncMap(l.objects.OvsPorts, t.ovsPorts))
-	for ifindex, pod := range t.pods {
-		v := l.veths[ifindex]
-		if v == nil {
-			v = &veth{Link: Link{Index: ifindex}}
-			l.veths[ifindex] = v
-			if limited[ifindex] {
-				v.State, err = LinkBandwidthLimited, errors.Join(err, removeLeftovers(ifindex))
-			} else if l.clsact && wasActive {
-				v.notBefore = time.Now().Add(l.grace)
-			}
+	for _, v := range l.veths {
+		limited := l.clsact && slices.ContainsFunc(v.addrs, func(a netip.Addr) bool { return slices.Contains(s.BandwidthLimited, a) })
+		switch {
+		case limited && v.State != LinkBandwidthLimited:
+			reset(v)
+			v.State, v.Err, err = LinkBandwidthLimited, nil, errors.Join(err, removeLeftovers(v.Index))
+		case !limited && v.State == LinkBandwidthLimited:
+			v.State, v.notBefore = LinkWaiting, notBefore
 		}
-		v.Name = pod.name
 		if v.pending() && time.Now().After(v.notBefore) && !isClosed(stop) {
 			l.attach(v)
 		}
 	}
 	return err
-}
-
-// bandwidthLimited returns the veths that must not have a clsact qdisc.
-func (l *links) bandwidthLimited(s *Settings, locator locator) map[int]bool {
-	if !l.clsact {
-		return nil
-	}
-	limited := map[int]bool{}
-	for _, addr := range s.BandwidthLimited {
-		for _, ifindex := range locator.locate(addr) {
-			limited[ifindex] = true
-		}
-	}
-	return limited
 }
 
 func (l *links) attach(v *veth) {
@@ -212,7 +208,7 @@ func (l *links) attach(v *veth) {
 
 // attachPrograms attaches the egress program first, because probes and reinjection depend on it.
 func (l *links) attachPrograms(v *veth) error {
-	if err := l.objects.VethClients.Put(kernelIndex(v.Index), uint32(0)); err != nil {
+	if err := l.objects.Veths.Put(kernelIndex(v.Index), programVeth{}); err != nil {
 		return err
 	}
 	for _, program := range []*ebpf.Program{l.objects.DnsguardEgress, l.objects.DnsguardIngress} {
@@ -228,8 +224,7 @@ func (l *links) attachPrograms(v *veth) error {
 // remove detaches from a veth and deletes all state for its index, which the kernel may reuse.
 func (l *links) remove(v *veth) error {
 	err := v.detach()
-	delete(l.veths, v.Index)
-	_ = l.objects.VethClients.Delete(kernelIndex(v.Index)) // absent if it was never attached
+	_ = l.objects.Veths.Delete(kernelIndex(v.Index)) // absent if it was never attached
 	deleteClients(l.objects.Leases, clientsOn(l.objects.Leases, v.Index))
 	counted := clientsOn(l.objects.ClientUsage, v.Index)
 	time.AfterFunc(counterRetention, func() { deleteClients(l.objects.ClientUsage, counted) })

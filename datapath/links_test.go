@@ -76,14 +76,6 @@ func TestPodsComeAndGo(t *testing.T) {
 		n.start()
 		p := n.addPod(4)
 		n.awaitState(p, LinkAttached)
-		for _, f := range families {
-			for _, owner := range []*pod{p, n.dns} {
-				eventually(t, "the address is located behind its veth", func() bool {
-					veths := n.links.topology.Load().locator().locate(f.host(owner.host))
-					return slices.Equal(veths, []int{owner.ifindex})
-				})
-			}
-		}
 		must(t, netlink.LinkDel(device(p.ifindex)))
 		if got := receive(t, n.removed); got != p.ifindex {
 			t.Errorf("LinkRemoved(%d), want %d", got, p.ifindex)
@@ -106,7 +98,7 @@ func TestFullNode(t *testing.T) {
 
 		// From here on the reconciler is blocked in LinkRemoved.
 		must(t, netlink.LinkDel(device(1000)))
-		eventually(t, "the removal is noticed", func() bool { return len(n.links.topology.Load().pods) == pods })
+		eventually(t, "the removal is noticed", n.removing.Load)
 		settings := Settings{Servers: serviceIPs, BypassAll: true}
 		must(t, n.Update(settings), n.Warning())
 		n.client.query(ipv4)(fromDNSPod)
@@ -209,7 +201,6 @@ func TestTopology(t *testing.T) {
 	}, 2)
 	want := &topology{
 		pods:     map[int]podVeth{4: {netns: 1}, 6: {master: 5, netns: 2}, 9: {master: 8, netns: 3}},
-		switches: map[int]int{5: 5, 7: 8, 8: 8},
 		macs:     map[programMac]uint8{},
 		ovsPorts: map[uint32]uint8{9: 1},
 	}

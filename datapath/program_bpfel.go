@@ -79,7 +79,7 @@ const (
 
 type programEvent struct {
 	_        structs.HostLayout
-	Client   programAddress
+	Client   programClient
 	Bypassed uint16
 	Length   uint16
 	Message  [272]uint8
@@ -196,10 +196,9 @@ type programRecord struct {
 }
 
 type programReturnPath struct {
-	_        structs.HostLayout
-	Client   programClient
-	Macs     [2]programMac
-	SynClock uint64
+	_      structs.HostLayout
+	Client programClient
+	Macs   [2]programMac
 }
 
 type programTotals struct {
@@ -209,10 +208,17 @@ type programTotals struct {
 }
 
 type programUsage struct {
+	_           structs.HostLayout
+	Window      uint32
+	Events      uint32
+	Outstanding int64
+	Counters    [20]uint64
+}
+
+type programVeth struct {
 	_        structs.HostLayout
-	Window   uint32
-	Events   uint32
-	Counters [20]uint64
+	Clients  uint64
+	SynClock uint64
 }
 
 // Names of all BPF objects in the ELF.
@@ -236,7 +242,7 @@ const (
 	programMapProbes            = "probes"
 	programMapReturnPaths       = "return_paths"
 	programMapServers           = "servers"
-	programMapVethClients       = "veth_clients"
+	programMapVeths             = "veths"
 	programProgDnsguardEgress   = "dnsguard_egress"
 	programProgDnsguardIngress  = "dnsguard_ingress"
 	programProgDnsguardListener = "dnsguard_listener"
@@ -320,7 +326,7 @@ type programMapSpecs struct {
 	Probes      *ebpf.MapSpec `ebpf:"probes"`
 	ReturnPaths *ebpf.MapSpec `ebpf:"return_paths"`
 	Servers     *ebpf.MapSpec `ebpf:"servers"`
-	VethClients *ebpf.MapSpec `ebpf:"veth_clients"`
+	Veths       *ebpf.MapSpec `ebpf:"veths"`
 }
 
 // programVariableSpecs contains global variables before they are loaded into the kernel.
@@ -376,7 +382,7 @@ type programMaps struct {
 	Probes      *ebpf.Map `ebpf:"probes"`
 	ReturnPaths *ebpf.Map `ebpf:"return_paths"`
 	Servers     *ebpf.Map `ebpf:"servers"`
-	VethClients *ebpf.Map `ebpf:"veth_clients"`
+	Veths       *ebpf.Map `ebpf:"veths"`
 }
 
 func (m *programMaps) Close() error {
@@ -398,7 +404,7 @@ func (m *programMaps) Close() error {
 		m.Probes,
 		m.ReturnPaths,
 		m.Servers,
-		m.VethClients,
+		m.Veths,
 	)
 }
 

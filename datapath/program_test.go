@@ -37,7 +37,7 @@ func newRunner(t testing.TB) runner {
 	d, err := New(Config{HeartbeatTimeout: time.Hour})
 	must(t, err)
 	t.Cleanup(func() { must(t, d.Close()) })
-	must(t, d.Update(Settings{Servers: serviceIPs}), d.objects.VethClients.Put(uint32(loopback), uint32(0)),
+	must(t, d.Update(Settings{Servers: serviceIPs}), d.objects.Veths.Put(uint32(loopback), programVeth{}),
 		d.SetLease(ipv4.key(), time.Hour), d.SetLease(ipv6.key(), time.Hour))
 	d.Beat()
 	return runner{d, t}
@@ -291,7 +291,12 @@ func TestEvents(t *testing.T) {
 		return events
 	}
 	r.expect("query", query, answered)
-	r.run(r.objects.DnsguardEgress, ipv6.key().response(pack(t, new(dns.Msg).SetRcode(newQuery(), dns.RcodeServerFailure))))
+	must(t, r.SetBypass(ipv6.key(), time.Hour))
+	r.expect("bypassed query", query, passed)
+	must(t, r.SetLease(ipv6.key(), time.Hour))
+	for range 2 { // the second response is unsolicited
+		r.run(r.objects.DnsguardEgress, ipv6.key().response(pack(t, new(dns.Msg).SetRcode(newQuery(), dns.RcodeServerFailure))))
+	}
 	want := []Event{
 		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA, Answers: 1},
 		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA, Rcode: dns.RcodeServerFailure, Bypassed: true},

@@ -18,12 +18,14 @@ type Settings struct {
 	Outage bool
 	// Exclude lists clients that are always bypassed.
 	Exclude []netip.Prefix
+	// Pods is the set of addresses in the status of the node's Pod objects. It may be incomplete.
+	Pods map[netip.Addr]bool
 	// BandwidthLimited lists pods with bandwidth annotations. Before Linux 6.6 they are not
 	// intercepted, because a clsact qdisc excludes the ingress qdisc that enforces the limit.
 	BandwidthLimited []netip.Addr
 }
 
-// Update applies s, whose slices must not be modified afterwards. Attachment follows
+// Update applies s, whose maps and slices must not be modified afterwards. Attachment follows
 // in the background; see Links and Warning.
 func (d *Datapath) Update(s Settings) error {
 	d.settingsMu.Lock()

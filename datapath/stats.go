@@ -117,8 +117,8 @@ func (d *Datapath) Counters() map[Key]Counters {
 
 // Event describes a UDP response that the Handler did not send.
 type Event struct {
-	Client      netip.Addr
-	Name        []byte // wire format, in the client's case; valid only during the callback
+	Client      netip.Addr // see Datapath.PodOf
+	Name        []byte     // wire format, in the client's case; valid only during the callback
 	Type, Rcode uint16
 	Answers     int  // records in the answer section
 	Bypassed    bool // it came from the kube-proxy path rather than the kernel cache
@@ -129,7 +129,7 @@ type Event struct {
 func (d *Datapath) SetTrace(on bool) { atomic.StoreUint32(&d.control.Trace, kernelBool(on)) }
 
 // ReadEvents calls f for the buffered events, oldest first, without waiting for more. The buffer
-// holds about 3,400.
+// holds about 3,200.
 func (d *Datapath) ReadEvents(f func(Event)) {
 	var raw programEvent
 	// At most one buffer's worth, so that a flood cannot keep the caller here.
@@ -138,6 +138,7 @@ func (d *Datapath) ReadEvents(f func(Event)) {
 			return
 		}
 		if e, ok := raw.parse(); ok {
+			e.Client = d.PodOf(raw.Client.key())
 			f(e)
 		}
 	}
@@ -155,7 +156,6 @@ func (e *programEvent) parse() (Event, bool) {
 		return Event{}, false
 	}
 	return Event{
-		Client:   e.Client.addr(),
 		Name:     question[:n],
 		Type:     binary.BigEndian.Uint16(question[n:]),
 		Rcode:    uint16(msg[3] & 15),

@@ -93,14 +93,16 @@ func (s *steering) close() {
 	s.detach()
 }
 
-// SetBusy sets whether a client's new connections take the kube-proxy path because the listener has
-// no capacity for them. The zero address stands for all clients.
-func (d *Datapath) SetBusy(client netip.Addr, busy bool) {
-	if busy {
-		_ = d.objects.BusyClients.Put(kernelAddr(client), uint8(1)) // the listener enforces its limits anyway
-	} else {
-		_ = d.objects.BusyClients.Delete(kernelAddr(client))
+// SetBusy replaces the set of pods, as PodOf identifies them, whose new connections take the
+// kube-proxy path because the listener has no capacity for them. The zero address stands for all.
+func (d *Datapath) SetBusy(pods map[netip.Addr]bool) {
+	veths := map[uint32]uint8{}
+	for pod := range pods {
+		if ifindex := d.links.pods.owner(pod); ifindex != 0 || !pod.IsValid() {
+			veths[kernelIndex(ifindex)] = 1
+		}
 	}
+	_ = syncMap(d.objects.BusyClients, veths) // the listener enforces its limits anyway
 }
 
 // ClientOf returns the client behind an address in Listener.Aliases.

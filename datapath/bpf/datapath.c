@@ -31,8 +31,10 @@ static __always_inline int bypass(struct client *client)
 {
 	count_node(BYPASSED);
 	struct usage *u = get_usage(client, 1);
-	if (u)
+	if (u) {
 		count_client(u, BYPASSED);
+		__sync_fetch_and_add(&u->outstanding, 1);
+	}
 	return NEXT;
 }
 
@@ -127,9 +129,10 @@ int dnsguard_egress(struct __sk_buff *skb)
 		submit(skb, c, RECORD_PROBE_REPLY, now);
 		return DROP;
 	}
-	/* A client without an entry has sent no query to the node: this is another network's DNS. */
+	/* An unsolicited response is from another network's DNS, or answers a spoofed query. */
 	struct usage *u = bpf_map_lookup_elem(&servers, &p.src) ? get_usage(&client, 0) : NULL;
-	if (u) {
+	if (u && u->outstanding > 0) {
+		__sync_fetch_and_add(&u->outstanding, -1);
 		count_node(BYPASS_RESPONSES + DNS_RCODE(h.flags));
 		count_client(u, BYPASS_RESPONSES + DNS_RCODE(h.flags));
 		report_response(skb, c, u, &client, p.l4, 1, now);

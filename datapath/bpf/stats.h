@@ -29,6 +29,7 @@ struct {
 
 struct usage {
 	__u32 window, events; /* the current sampling window, and the events sent in it */
+	__s64 outstanding;    /* bypassed queries without a response */
 	__u64 counters[COUNTERS];
 };
 struct {
@@ -39,22 +40,25 @@ struct {
 	__type(value, struct usage);
 } client_usage SEC(".maps");
 
-/* The number of client_usage entries of each veth. It is limited so that a pod that spoofs
- * addresses cannot fill that map. Further clients share an entry with zero addresses. */
+/* The quotas of each veth, which a pod cannot multiply by changing its source address. */
+struct veth {
+	__u64 clients;   /* its client_usage entries; further clients share one with zero addresses */
+	__u64 syn_clock; /* see within_syn_rate */
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 8192);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, __u32);
-	__type(value, __u32);
-} veth_clients SEC(".maps");
+	__type(value, struct veth);
+} veths SEC(".maps");
 
 enum quota { CLIENTS_PER_VETH = 32, EVENTS_PER_WINDOW = 16 };
 EXPORT(enum, quota);
 
 /* A response that the daemon did not send. */
 struct event {
-	struct address client;
+	struct client client;
 	__u16 bypassed, length;
 	__u8 message[sizeof(struct dnshdr) + 256 + 4]; /* enough for the header and any question */
 };
@@ -88,9 +92,9 @@ static __always_inline struct usage *get_usage(struct client *client, const int 
 		return u;
 	struct client key = {.ifindex = client->ifindex};
 	if (create) {
-		__u32 *n = bpf_map_lookup_elem(&veth_clients, &key.ifindex);
-		if (n && *n < CLIENTS_PER_VETH) {
-			__sync_fetch_and_add(n, 1);
+		struct veth *v = bpf_map_lookup_elem(&veths, &key.ifindex);
+		if (v && v->clients < CLIENTS_PER_VETH) {
+			__sync_fetch_and_add(&v->clients, 1);
 			key = *client;
 		}
 		bpf_map_update_elem(&client_usage, &key, &no_usage, BPF_NOEXIST);
@@ -138,7 +142,7 @@ static __always_inline void report_response(struct __sk_buff *skb, struct contro
 	asm volatile("" : "+r"(length)); /* compare the register that is passed to the helper */
 	if (length > sizeof e->message)
 		length = sizeof e->message;
-	e->client = client->address;
+	e->client = *client;
 	e->bypassed = bypassed;
 	e->length = bpf_skb_load_bytes(skb, offset, e->message, length) ? 0 : length;
 	bpf_ringbuf_submit(e, BPF_RB_NO_WAKEUP);

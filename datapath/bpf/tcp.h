@@ -42,11 +42,7 @@ struct {
 } aliases SEC(".maps");
 
 /* The way back from each alias, recorded at its latest SYN. */
-struct return_path {
-	struct client client;
-	struct mac macs[2];
-	__u64 syn_clock; /* see within_syn_rate */
-};
+struct return_path { struct client client; struct mac macs[2]; };
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, ALIAS_COUNT);
@@ -54,12 +50,12 @@ struct {
 	__type(value, struct return_path);
 } return_paths SEC(".maps");
 
-/* Clients for which the listener has no capacity. The zero address stands for all. */
+/* The veths of pods for which the listener has no capacity. Index 0 stands for all. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, ALIAS_COUNT);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, struct address);
+	__type(key, __u32);
 	__type(value, __u8);
 } busy_clients SEC(".maps");
 
@@ -135,21 +131,24 @@ static __always_inline enum socket_state find_socket(struct __sk_buff *skb, int 
 
 static __always_inline int has_capacity(struct client *client)
 {
-	struct address all = {};
-	return !bpf_map_lookup_elem(&busy_clients, &all) && !bpf_map_lookup_elem(&busy_clients, &client->address);
+	__u32 all = 0;
+	return !bpf_map_lookup_elem(&busy_clients, &all) && !bpf_map_lookup_elem(&busy_clients, &client->ifindex);
 }
 
-/* within_syn_rate is a token bucket for an alias's SYNs. busy_clients lags while the daemon waits
+/* within_syn_rate is a token bucket for a pod's SYNs. busy_clients lags while the daemon waits
  * for the CPU, and does not reflect connections that are reset at once. At this rate one second's
  * connections still fit into the listener, and cannot fill the accept queue that all pods share.
  * A race between CPUs only lets an extra SYN through. */
-static __always_inline int within_syn_rate(struct return_path *back, __u64 now)
+static __always_inline int within_syn_rate(struct client *client, __u64 now)
 {
 	const __u64 interval = SECOND / 500, burst = 100;
-	__u64 clock = back->syn_clock > now ? back->syn_clock : now;
+	struct veth *v = bpf_map_lookup_elem(&veths, &client->ifindex);
+	if (!v)
+		return 0;
+	__u64 clock = v->syn_clock > now ? v->syn_clock : now;
 	if (clock - now >= burst * interval)
 		return 0;
-	back->syn_clock = clock + interval;
+	v->syn_clock = clock + interval;
 	return 1;
 }
 
@@ -179,7 +178,7 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 		return deliver(skb, c, p, now) == DELIVERED ? DROP : NEXT;
 	struct mac macs[2] = {};
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
-	if (outcome != LEASED || !alias || !back || !within_syn_rate(back, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
+	if (outcome != LEASED || !alias || !back || !within_syn_rate(client, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
 		return NEXT;
 	back->client = *client;
 	back->macs[0] = macs[1];

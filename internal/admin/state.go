@@ -83,7 +83,9 @@ func (s *State) parseClient(text string) (netip.Addr, error) {
 // so that db-1 does not include db-10. Other text is an address, or part of a pod's name.
 func (s *State) clientFilter(text string) func(client netip.Addr, pod string) bool {
 	if addr, err := netip.ParseAddr(text); err == nil {
-		return func(client netip.Addr, _ string) bool { return client == addr }
+		// A dual-stack pod's queries are all recorded under one of its addresses.
+		owner := s.Cluster.Clients[addr].Pod()
+		return func(client netip.Addr, pod string) bool { return client == addr || pod != "" && pod == owner }
 	}
 	if addr, _ := s.parseClient(text); addr.IsValid() {
 		return func(_ netip.Addr, pod string) bool { return pod == text }

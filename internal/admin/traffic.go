@@ -58,7 +58,7 @@ func (srv *Server) currentTraffic() *traffic.Recorder {
 	if d := srv.state.Load().datapath(); d != nil {
 		srv.kernelMu.Lock()
 		defer srv.kernelMu.Unlock()
-		srv.traffic.Update(d.Counters())
+		srv.traffic.Update(d.Counters(), d.PodOf)
 	}
 	return srv.traffic
 }
@@ -109,8 +109,8 @@ func (srv *Server) workloads() []status.Workload {
 	now, denied := srv.state.Load(), map[traffic.Workload]bool{}
 	if now.Interceptor != nil {
 		for _, c := range now.Interceptor.Status().Clients {
-			if pod := now.Cluster.Clients[c.Client]; c.Verdict == intercept.Denied {
-				denied[traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Client.String())}] = true
+			if pod := now.Cluster.Clients[c.Pod]; c.Verdict == intercept.Denied {
+				denied[traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Pod.String())}] = true
 			}
 		}
 	}

@@ -29,7 +29,7 @@ type accessHooks struct {
 	// controlsLost is called when no control of a series was answered.
 	controlsLost func()
 	// bypassed is called when an allowed client was denied or removed.
-	bypassed func(datapath.Key)
+	bypassed func(pod netip.Addr)
 	// changed is called when the node became cut off, or no longer is.
 	changed func()
 }
@@ -168,11 +168,11 @@ func (a *access) bypassReason(key datapath.Key) datapath.Reason {
 }
 
 // reprobe probes a pod ahead of its renewal, because one of its queries is unanswered.
-func (a *access) reprobe(addr netip.Addr) {
+func (a *access) reprobe(pod netip.Addr) {
 	a.mu.Lock()
 	defer a.unlock()
 	for c := range a.clients {
-		if c.Client == addr && time.Now().Before(c.expires) && time.Since(c.lastRound) >= reprobeInterval {
+		if a.datapath.PodOf(c.Key) == pod && time.Now().Before(c.expires) && time.Since(c.lastRound) >= reprobeInterval {
 			a.startRound(c)
 		}
 	}
@@ -336,16 +336,15 @@ func (c *client) stopRenewal() {
 	}
 }
 
-// revoke ends the client's lease and TCP connections. Those are closed by address, and a client
-// that is not allowed may be spoofing another pod's.
+// revoke ends the client's lease, and with it all TCP connections of its pod.
 func (a *access) revoke(c *client) {
 	if c.verdict != Allowed {
 		return
 	}
 	c.stopRenewal()
 	c.expires, c.firstReply = time.Time{}, time.Time{}
-	key := c.Key
-	a.deferred = append(a.deferred, func() { a.hooks.bypassed(key) })
+	pod := a.datapath.PodOf(c.Key)
+	a.deferred = append(a.deferred, func() { a.hooks.bypassed(pod) })
 }
 
 // release ends the wait of the client's held queries.

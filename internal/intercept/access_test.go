@@ -72,7 +72,7 @@ func TestRevocation(t *testing.T) {
 			}
 			f.expect(podA, passed, 0)
 			equal(f, "TCP query", new(f.interceptor.admit(podA)), bypass)
-			equal(f, "closed clients", &f.closed, []datapath.Key{podA})
+			equal(f, "closed clients", &f.closed, []netip.Addr{podA.Client})
 		})
 	}
 }
@@ -313,7 +313,7 @@ func TestLeaseEndsWithVeth(t *testing.T) {
 		f.handler.LinkRemoved(podB.Ifindex)
 		equal(f, "held query", new(<-held), reinjected)
 		equal(f, "kernel hit", new(f.hit(podA)), false)
-		equal(f, "closed clients", &f.closed, []datapath.Key{podA})
+		equal(f, "closed clients", &f.closed, []netip.Addr{podA.Client})
 		f.expect(podA, reinjected, probeWindow)
 	})
 }

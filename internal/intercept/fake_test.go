@@ -93,7 +93,7 @@ type fake struct {
 	// Records.
 	calls       []string           // to the node, without repetitions
 	probes      map[netip.Addr]int // by source
-	closed      []datapath.Key     // by clientBypassed
+	closed      []netip.Addr       // by clientBypassed
 	checks      int                // of the upstream
 	conditions  map[string]string
 	kernelCache resolver.KernelCache
@@ -274,7 +274,7 @@ func (f *fake) stopSteering() error           { f.record("stop steering"); retur
 func (f *fake) hasSpareCPU() (ok bool)        { f.locked(func() { ok = !f.starved }); return ok }
 func (*fake) listenerStats() server.Stats     { return server.Stats{} }
 func (*fake) loaded() *datapath.Datapath      { return nil }
-func (f *fake) clientBypassed(k datapath.Key) { f.locked(func() { f.closed = append(f.closed, k) }) }
+func (f *fake) clientBypassed(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) }
 
 // The datapath.
 
@@ -317,6 +317,8 @@ func (f *fake) setEntry(k datapath.Key, lease, bypass time.Duration) error {
 func (f *fake) SetLease(k datapath.Key, ttl time.Duration) error  { return f.setEntry(k, ttl, 0) }
 func (f *fake) SetBypass(k datapath.Key, ttl time.Duration) error { return f.setEntry(k, 0, ttl) }
 func (f *fake) DeleteLease(k datapath.Key) error                  { return f.setEntry(k, 0, 0) }
+
+func (*fake) PodOf(k datapath.Key) netip.Addr { return k.Client }
 
 func (f *fake) LastUsed(k datapath.Key) (t time.Time) {
 	f.locked(func() { t = f.lastHit[k] })

@@ -52,7 +52,7 @@ func (h *handler) dispatch(p *datapath.Packet, act action) {
 
 func (h *handler) resolve(p *datapath.Packet, cacheOnly bool) {
 	req := resolver.Request{
-		Msg: p.Message, Client: p.Client, Transport: resolver.UDP,
+		Msg: p.Message, Client: h.datapath.PodOf(p.Key), Transport: resolver.UDP,
 		CacheOnly: cacheOnly, Reinject: resolver.ReinjectUnavailable,
 		Defer: func() resolver.Responder {
 			return resolver.ResponderFunc(func(res resolver.Result) bool { return h.finish(p, res) })

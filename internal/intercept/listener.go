@@ -123,13 +123,13 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport) (netip.Addr,
 	if !ok {
 		return addr, server.Deny
 	}
-	switch l.admitPod(key) {
+	switch pod := want.Datapath.PodOf(key); l.admitPod(key) {
 	case serve:
-		return key.Client, server.Allow
+		return pod, server.Allow
 	case serveCached:
-		return key.Client, server.CacheOnly
+		return pod, server.CacheOnly
 	default:
-		return key.Client, server.Deny
+		return pod, server.Deny
 	}
 }
 
@@ -142,9 +142,9 @@ func (l *listener) capacityChanged(client netip.Addr) {
 		if l.busy[c] = !l.HasCapacity(c); !l.busy[c] {
 			delete(l.busy, c)
 		}
-		if d := l.want.Load().Datapath; d != nil {
-			d.SetBusy(c, l.busy[c])
-		}
+	}
+	if d := l.want.Load().Datapath; d != nil {
+		d.SetBusy(l.busy)
 	}
 }
 
@@ -153,7 +153,7 @@ func (l *listener) hostBusy() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for client := range l.busy {
-		if !l.want.Load().Pods[client] {
+		if want := l.want.Load(); !want.Pods[client] && (want.Datapath == nil || !want.Datapath.IsPod(client)) {
 			return true
 		}
 	}

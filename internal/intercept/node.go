@@ -32,8 +32,8 @@ type node interface {
 	steer(s *Settings, active bool)
 	stopSteering() error
 	listenerStats() server.Stats
-	// clientBypassed closes the TCP connections of a client that has lost its lease.
-	clientBypassed(key datapath.Key)
+	// clientBypassed closes the TCP connections of a pod that has lost a lease.
+	clientBypassed(pod netip.Addr)
 }
 
 // packetPath is the part of [datapath.Datapath] that this package drives.
@@ -46,6 +46,7 @@ type packetPath interface {
 	Synced() bool
 	Warning() error
 	Links() []datapath.Link
+	PodOf(key datapath.Key) netip.Addr
 
 	Reply(p *datapath.Packet, msg []byte) bool
 	Reinject(p *datapath.Packet, reason datapath.Reason)
@@ -113,8 +114,8 @@ func (n *linuxNode) listenerStats() server.Stats {
 	return server.Stats{}
 }
 
-func (n *linuxNode) clientBypassed(key datapath.Key) {
+func (n *linuxNode) clientBypassed(pod netip.Addr) {
 	if s := n.steering.Load(); s != nil {
-		s.listener.CloseClient(key.Client)
+		s.listener.CloseClient(pod)
 	}
 }

@@ -70,5 +70,5 @@ func (s *Settings) outage() bool {
 func (s *Settings) needsDatapath() bool { return !s.RulesOnly && !s.direct() }
 
 func (s *Settings) forDatapath(state State) datapath.Settings {
-	return datapath.Settings{Servers: s.Servers(), BypassAll: !state.Active(), Outage: state == Outage, Exclude: s.Exclude, BandwidthLimited: s.BandwidthLimited}
+	return datapath.Settings{Servers: s.Servers(), BypassAll: !state.Active(), Outage: state == Outage, Exclude: s.Exclude, Pods: s.Pods, BandwidthLimited: s.BandwidthLimited}
 }

@@ -43,6 +43,7 @@ type Status struct {
 // Client is a source address on a veth that has queried one server address.
 type Client struct {
 	datapath.Key
+	Pod     netip.Addr // see [datapath.Datapath.PodOf]
 	Verdict Verdict
 }
 
@@ -66,7 +67,7 @@ func (a *access) snapshot() (clients []Client, stats ProbeStats) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for c := range a.clients {
-		clients = append(clients, Client{Key: c.Key, Verdict: c.verdict})
+		clients = append(clients, Client{Key: c.Key, Pod: a.datapath.PodOf(c.Key), Verdict: c.verdict})
 	}
 	return clients, a.stats
 }

@@ -1,6 +1,7 @@
 package traffic
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/miekg/dns"
@@ -10,6 +11,7 @@ import (
 
 // kernelClient tracks the datapath's counters for one client.
 type kernelClient struct {
+	pod  netip.Addr
 	last datapath.Counters
 	// outstanding holds bypassed queries minus their responses at the last four ticks. They span
 	// 6 s, just over the 5 s timeout of glibc and musl.
@@ -19,8 +21,8 @@ type kernelClient struct {
 }
 
 // Update counts what the datapath's cumulative counters have gained since the last call. Calls
-// must be in the order in which the counters were read.
-func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters) {
+// must be in the order in which the counters were read. podOf is [datapath.Datapath.PodOf].
+func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, podOf func(datapath.Key) netip.Addr) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for key, now := range counters {
@@ -33,7 +35,8 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters) {
 		if now == k.last {
 			continue
 		}
-		a, _ := r.accountOf(key.Client)
+		k.pod = podOf(key)
+		a, _ := r.accountOf(k.pod)
 		noerror, nxdomain := now.Positive+now.NoData-k.last.Positive-k.last.NoData, now.NXDomain-k.last.NXDomain
 		a.pending.Queries += noerror + nxdomain + now.Bypassed - k.last.Bypassed
 		a.pending.Latency.Counts[0] += noerror + nxdomain // a kernel hit takes microseconds
@@ -53,7 +56,7 @@ func (r *Recorder) countUnanswered() {
 	for key, k := range r.kernel {
 		k.outstanding[r.ticks%len(k.outstanding)] = outstanding(&k.last)
 		if n := slices.Min(k.outstanding[:]); n > k.unanswered {
-			a, _ := r.accountOf(key.Client)
+			a, _ := r.accountOf(k.pod)
 			a.pending.Unanswered += n - k.unanswered
 			k.unanswered = n
 		}

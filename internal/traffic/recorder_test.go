@@ -126,8 +126,8 @@ func TestKernelCounters(t *testing.T) {
 			{"more in flight", bypassed(11, 7), 0, [4]uint64{21, 10, 7, 3}},
 			{"reset", datapath.Counters{Positive: 1}, 0, [4]uint64{22, 11, 7, 3}},
 		} {
-			r.Update(map[datapath.Key]datapath.Counters{cartKey: step.counters})
-			r.Update(nil) // an incomplete read
+			r.Update(map[datapath.Key]datapath.Counters{cartKey: step.counters}, func(datapath.Key) netip.Addr { return cartAddr })
+			r.Update(nil, nil) // an incomplete read
 			r.Sample(&Response{Client: cartAddr, Name: wire("example.com")})
 			r.advance(step.wait)
 			totals := r.Totals()
