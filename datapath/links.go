@@ -34,8 +34,9 @@ type Link struct {
 }
 
 const (
-	// cniGrace delays adding a clsact qdisc to a new veth. The bandwidth plugin fails the pod's
-	// sandbox if it cannot add its ingress qdisc, and can be configured to add one to every pod.
+	// cniGrace delays adding a clsact qdisc to a new veth, unless it is reported earlier. The
+	// bandwidth plugin fails the pod's sandbox if it cannot add its ingress qdisc, and can be
+	// configured to add one to every pod.
 	cniGrace = 10 * time.Second
 	// attachRetry is the interval between attempts to attach to a veth.
 	attachRetry = 10 * time.Second
@@ -63,8 +64,9 @@ type links struct {
 	status   atomic.Pointer[linksStatus]
 
 	// Owned by run.
-	veths  map[int]*veth
-	active bool // the previous reconciliation had servers to intercept
+	veths    map[int]*veth
+	active   bool                // the previous reconciliation had servers to intercept
+	reported map[netip.Addr]bool // its Settings.Pods
 }
 
 type linksStatus struct {
@@ -77,7 +79,8 @@ type veth struct {
 	Link
 	notBefore time.Time // of the next attempt to attach
 	hooks     []hook
-	addrs     []netip.Addr // see assignAddrs
+	addrs     []netip.Addr        // see assignAddrs
+	olderPods map[netip.Addr]bool // Settings.Pods before the veth appeared; nil once attached
 }
 
 // Links returns the pods' veths as of the last reconciliation, ordered by index.
@@ -174,10 +177,11 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	}
 	for ifindex, pod := range t.pods {
 		if l.veths[ifindex] == nil {
-			l.veths[ifindex] = &veth{Link: Link{Index: ifindex}, notBefore: notBefore}
+			l.veths[ifindex] = &veth{Link: Link{Index: ifindex}, notBefore: notBefore, olderPods: l.reported}
 		}
 		l.veths[ifindex].Name = pod.name
 	}
+	l.reported = s.Pods
 	assignAddrs(l.veths, s.Pods, directRoute, t.peerAddrs)
 	l.pods.update(l.veths)
 
@@ -191,7 +195,8 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 		case !limited && v.State == LinkBandwidthLimited:
 			v.State, v.notBefore = LinkWaiting, notBefore
 		}
-		if v.pending() && time.Now().After(v.notBefore) && !isClosed(stop) {
+		due := time.Now().After(v.notBefore) || v.State == LinkWaiting && v.reportedIn(s.Pods)
+		if v.pending() && due && !isClosed(stop) {
 			l.attach(v)
 		}
 	}
@@ -199,7 +204,7 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 }
 
 func (l *links) attach(v *veth) {
-	v.State, v.Err = LinkAttached, nil
+	v.State, v.Err, v.olderPods = LinkAttached, nil, nil
 	if err := l.attachPrograms(v); err != nil {
 		v.State, v.Err = LinkFailed, fmt.Errorf("attach to %s: %w", v.Name, errors.Join(err, v.detach()))
 		v.notBefore = time.Now().Add(attachRetry)
@@ -233,6 +238,12 @@ func (l *links) remove(v *veth) error {
 
 // pending reports whether the programs have yet to be attached.
 func (v *veth) pending() bool { return v.State == LinkWaiting || v.State == LinkFailed }
+
+// reportedIn reports whether kubelet has published the veth's address, which it does after the last
+// CNI plugin. An address that was published before the veth appeared is a previous sandbox's.
+func (v *veth) reportedIn(pods map[netip.Addr]bool) bool {
+	return slices.ContainsFunc(v.addrs, func(a netip.Addr) bool { return pods[a] && !v.olderPods[a] })
+}
 
 // intact reports whether the programs that were attached still are.
 func (v *veth) intact() bool {

@@ -187,6 +187,33 @@ func TestBandwidthLimits(t *testing.T) {
 	})
 }
 
+// Before Linux 6.6, the wait for the CNI plugins ends when a Pod object has the address.
+func TestAttachWhenReported(t *testing.T) {
+	onNode(t, []layout{withoutTCX}, func(t *testing.T, n *node) {
+		const routedPod, behindGateway, recreated, limited = 4, 5, 6, 7
+		n.startWith(time.Hour)
+		n.update(Settings{Servers: serviceIPs, Pods: addrSet(ipv4.host(recreated))})
+		want := map[*pod]LinkState{
+			n.addPod(routedPod):     LinkAttached,
+			n.addPod(behindGateway): LinkAttached,
+			n.addPod(recreated):     LinkWaiting, // its Pod object describes the previous sandbox
+			n.addPod(limited):       LinkBandwidthLimited,
+		}
+		must(t, netlink.RouteReplace(&netlink.Route{Dst: hostNet(ipv4.host(behindGateway)), Gw: ipv4.host(n.dns.host).AsSlice()}))
+		reported := addrSet()
+		for p := range want {
+			n.awaitState(p, LinkWaiting)
+			reported[ipv4.host(p.host)] = true
+		}
+		n.update(Settings{Servers: serviceIPs, Pods: reported, BandwidthLimited: []netip.Addr{ipv4.host(limited)}})
+		for p, state := range want {
+			if n.awaitState(p, state); state != LinkAttached {
+				must(t, p.addIngressQdisc())
+			}
+		}
+	})
+}
+
 func TestTopology(t *testing.T) {
 	iface := func(kind string, index, master, netns int) netlink.Link {
 		return &netlink.GenericLink{LinkType: kind, LinkAttrs: netlink.LinkAttrs{Index: index, MasterIndex: master, NetNsID: netns}}

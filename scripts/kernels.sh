@@ -114,7 +114,7 @@ tests() {
 		add "$arch" "$1" "$2"
 	else
 		add "$arch" ctguard/ctnetlink 'Kernel|Incident|LaggingProxy|GracefulDelete|ReplyInFlight|NewerFlow|Zones'
-		add "$arch" datapath 'Admission|Lease|Probe|Kernel|MTU|Ifindex|Filters|Bandwidth|Events|FullRing|PERFMON'
+		add "$arch" datapath 'Admission|Lease|Probe|Kernel|MTU|Ifindex|Filters|Bandwidth|Reported|PodAddresses|Events|FullRing|PERFMON'
 		# The system tests need the host's nft, which cannot run on another architecture.
 		[ "$arch" != "$(go env GOHOSTARCH)" ] || add "$arch" e2e/node '^TestLease|^TestOVN$|^TestListener(TCP|LinkLocal|IPVS)$'
 	fi
