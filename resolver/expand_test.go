@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
@@ -133,4 +135,22 @@ func TestExpandTimeout(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A hit is resolved on a goroutine that all clients share, so it must not unpack the answer.
+func TestExpandLargeAnswer(t *testing.T) {
+	f := &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {
+		err := zone{"db.shop.svc.cluster.local.": "A"}.answer(t)(ctx, m)
+		m.Answer = slices.Repeat(m.Answer, 3700)
+		return err
+	}}
+	r := newTestResolver(t, f, withSearch(t, expanding))
+	c := newClient(t, r, "10.0.0.1", TCP)
+	if got := len(c.lookup("db.").Answer); got != 1+3700 {
+		t.Fatalf("got %d records, want a CNAME and 3700 addresses", got)
+	}
+	c.Msg = dnswire.AppendQuery(nil, 1, 0, []byte("\x02db\x00"), dns.TypeA, dns.ClassINET, nil)
+	if allocs := testing.AllocsPerRun(10, func() { r.Resolve(&c.Request, nil) }); allocs < 1 || allocs > 50 {
+		t.Errorf("a hit makes %v allocations, want 1 to 50", allocs)
+	}
 }

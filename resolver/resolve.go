@@ -43,6 +43,7 @@ func (q *query) suspend() {
 type outcome struct {
 	entry   cache.Entry
 	source  Source
+	aliased bool   // entry is for the name that an expansion has found
 	subnet  []byte // the upstream's client subnet option
 	failure cache.Failure
 	reason  Reason // why the failure qualifies for reinjection
@@ -256,6 +257,9 @@ func (q *query) encode(buf []byte, o *outcome, now time.Duration) Result {
 		opts.Limit = int(min(q.header.UDPSize, dnswire.MaxUDPSize))
 	} else if q.header.Keepalive {
 		opts.Keepalive = q.Keepalive
+	}
+	if o.aliased {
+		opts.Alias, opts.AliasTTL = true, q.expansion.ttl
 	}
 	if !o.failed() {
 		return Result{Action: Reply, Source: o.source, Rcode: o.entry.Rcode(), Msg: o.entry.AppendReply(buf, q.Msg, &q.header, opts)}

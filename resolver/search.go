@@ -5,12 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/miekg/dns"
-
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/search"
-	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 // Search configures look-ahead and expansion.
@@ -106,7 +103,7 @@ func (q *query) expand(s *Settings, o *outcome, now time.Duration) (more bool) {
 		q.setTarget(x.names[x.step], q.header.Type)
 		return true
 	default:
-		*o = alias(s, q, o, now)
+		*o = outcome{entry: o.entry, source: o.source, aliased: true}
 	}
 	return false
 }
@@ -127,23 +124,5 @@ func newExpansion(s *Settings, q *query, o *outcome, now time.Duration) *expansi
 // exists reports whether an entry's name exists. After a CNAME, NXDOMAIN refers to the target
 // (RFC 6604).
 func exists(e cache.Entry) bool {
-	return e.Rcode() != dnswire.RcodeNXDomain || e.View().Counts[0] > 0
-}
-
-// alias returns the answer for q's target, preceded by a CNAME from the name as given.
-func alias(s *Settings, q *query, o *outcome, now time.Duration) outcome {
-	var h dnswire.Query
-	msg := dnswire.AppendQuery(nil, 0, 0, q.target.Name, q.target.Type, q.target.Class, nil)
-	dnswire.ParseQuery(msg, &h)
-	m := new(dns.Msg)
-	if err := m.Unpack(o.entry.AppendReply(nil, msg, &h, cache.ReplyOptions{Now: now})); err != nil {
-		return outcome{source: SourceLocal, failure: servFail(dnswire.EDEInvalidData, err.Error())}
-	}
-	given := upstream.Query{Name: q.header.Name(q.Msg), Type: q.header.Type, Class: q.header.Class}
-	cname := &dns.CNAME{Target: m.Question[0].Name, Hdr: dns.RR_Header{
-		Name: dnswire.NameString(given.Name), Rrtype: dns.TypeCNAME, Class: given.Class, Ttl: uint32(max(0, q.expansion.ttl).Seconds()),
-	}}
-	m.Question[0].Name, m.Authoritative = cname.Hdr.Name, false
-	m.Answer = append([]dns.RR{cname}, m.Answer...)
-	return entryOutcome(cache.Pack(keyOf(given), m, now, s.CachePolicy), o.source)
+	return e.Rcode() != dnswire.RcodeNXDomain || e.Answers() > 0
 }

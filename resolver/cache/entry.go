@@ -189,6 +189,9 @@ func (e Entry) Rcode() uint16 {
 	return e.flags() & rcodeMask
 }
 
+// Answers returns the number of records in the answer section. The Entry must not be zero.
+func (e Entry) Answers() int { return int(e.count(answer)) }
+
 // Len returns the length in bytes of the untruncated reply to a query without EDNS.
 func (e Entry) Len() int {
 	if e.blob == "" {

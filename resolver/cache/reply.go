@@ -23,6 +23,10 @@ type ReplyOptions struct {
 	Keepalive time.Duration
 	// Options are further EDNS options, packed by dnswire.AppendOption.
 	Options []byte
+	// Alias answers a query for another name. The reply starts with a CNAME record from that name to
+	// the entry's, with AliasTTL, and has neither AA nor AD.
+	Alias    bool
+	AliasTTL time.Duration
 }
 
 // AppendReply appends the reply to a query to dst. q is the parsed form of query, which
@@ -32,10 +36,10 @@ type ReplyOptions struct {
 // TTLs are aged to o.Now, and the reply has an OPT record if the query does. A reply
 // longer than o.Limit is truncated, with TC if required records are missing.
 //
-// The query must have the entry's question. If the names differ in length, the reply is
-// SERVFAIL.
+// Unless o.Alias is set, the query must have the entry's question. If the names differ in
+// length, the reply is SERVFAIL.
 func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) []byte {
-	if len(e.blob) == 0 || q.NameLen != int(e.blob[blobNameLen]) {
+	if len(e.blob) == 0 || !o.Alias && q.NameLen != int(e.blob[blobNameLen]) {
 		return dnswire.AppendError(dst, query, q, dnswire.RcodeServFail, o.opt(q))
 	}
 	limit, optCount := dnswire.MaxMsgLen, uint16(0)
@@ -49,14 +53,17 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 		optCount = 1
 	}
 
-	from := q.QuestionEnd()
-	body := e.body()
-	n, end, tc := e.records(), from+len(body), false
-	an, ns, ar := e.count(answer), e.count(authority), e.count(additional)
+	base := len(dst)
+	dst = append(dst, query[:q.QuestionEnd()]...)
 	flags := dnswire.FlagQR | dnswire.FlagRA | q.Flags&(dnswire.FlagRD|dnswire.FlagCD) | e.flags()
-	if end > limit {
-		n, end, tc = e.fit(from, limit, q.DO)
-		an, ns, ar = kept(an, ns, ar, uint16(n)) //nolint:gosec // at most the entry's record count
+	var n int
+	var aliases uint16
+	var tc bool
+	if o.Alias {
+		flags &^= dnswire.FlagAA | dnswire.FlagAD
+		dst, aliases, n, tc = e.appendAliased(dst, q, &o, limit)
+	} else {
+		dst, n, tc = e.appendRecords(dst, q, &o, limit)
 	}
 	if tc {
 		flags |= dnswire.FlagTC
@@ -64,21 +71,30 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 	if !q.AD() && !q.DO { // RFC 6840 section 5.8
 		flags &^= dnswire.FlagAD
 	}
-
-	base := len(dst)
-	dst = append(dst, query[:from]...)
-	dst = append(dst, body[:end-from]...)
-	msg := dst[base:]
-	if first, addrs := e.addresses(); addrs > 1 && n > first {
-		e.rotate(msg, from, min(addrs, n-first), q.ID)
-	}
-	e.age(msg, n, &o)
-	dnswire.SetFlags(msg, flags)
-	dnswire.SetCounts(msg, 1, an, ns, ar+optCount)
+	an, ns, ar := kept(e.count(answer), e.count(authority), e.count(additional), uint16(n)) //nolint:gosec // at most the entry's record count
+	dnswire.SetFlags(dst[base:], flags)
+	dnswire.SetCounts(dst[base:], 1, aliases+an, ns, ar+optCount)
 	if q.EDNS {
 		dst = dnswire.AppendOPT(dst, &opt)
 	}
 	return dst
+}
+
+// appendRecords appends the n records that fit into a reply of limit bytes to the entry's own
+// question. dst must end with at least as many bytes as precede them in that reply.
+func (e Entry) appendRecords(dst []byte, q *dnswire.Query, o *ReplyOptions, limit int) (_ []byte, n int, tc bool) {
+	from, body := recordsStart(int(e.blob[blobNameLen])), e.body()
+	n, end := e.records(), from+len(body)
+	if end > limit {
+		n, end, tc = e.fit(from, limit, q.DO)
+	}
+	dst = append(dst, body[:end-from]...)
+	msg := dst[len(dst)-end:]
+	if first, addrs := e.addresses(); addrs > 1 && n > first {
+		e.rotate(msg, from, min(addrs, n-first), q.ID)
+	}
+	e.age(msg, n, o)
+	return dst, n, tc
 }
 
 // opt returns the OPT record of the reply to q.
