@@ -70,7 +70,10 @@ func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duratio
 	if e.TTL(now) <= 0 || replaces && a.slots[i].entry.Stored() >= e.Stored() {
 		return
 	}
-	value := packAnswer(e.View())
+	var value *programAnswer
+	if e.Len() <= dnsHeaderLen+len(name)+4+int(programLimitMAX_BODY) { // View visits every record, on each hit in the daemon
+		value = packAnswer(e.View())
+	}
 	if value == nil {
 		if replaces {
 			a.remove(i)

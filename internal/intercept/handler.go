@@ -1,6 +1,7 @@
 package intercept
 
 import (
+	"bytes"
 	"sync"
 	"sync/atomic"
 
@@ -16,7 +17,18 @@ type handler struct {
 	access   *access
 	settings *atomic.Pointer[Settings]
 	buffers  sync.Pool // of *replyBuffer
+
+	largeReplies atomic.Int32 // being sent, or waiting for sendingLarge
+	sendingLarge sync.Mutex
 }
+
+const (
+	// largeReply is the highest EDNS size in common use, in bytes. A reply of 64 KiB takes 119
+	// fragments, each with a system call.
+	largeReply = 4096
+	// maxLargeReplies bounds the memory of those that wait at 4 MiB.
+	maxLargeReplies = 64
+)
 
 // replyBuffer fits any response without EDNS and most with it. Longer ones are allocated.
 type replyBuffer [1232]byte
@@ -73,6 +85,9 @@ func (h *handler) resolve(p *datapath.Packet, cacheOnly bool) {
 func (h *handler) finish(p *datapath.Packet, res resolver.Result) (sent bool) {
 	switch res.Action {
 	case resolver.Reply:
+		if len(res.Msg) > largeReply {
+			return h.replyLater(p, res.Msg)
+		}
 		return h.datapath.Reply(p, res.Msg)
 	case resolver.Reinject:
 		h.datapath.Reinject(p, reinjectReason(res.Reason))
@@ -81,6 +96,22 @@ func (h *handler) finish(p *datapath.Packet, res resolver.Result) (sent bool) {
 	case resolver.Pending:
 	}
 	return false
+}
+
+// replyLater sends a large reply without delaying the goroutine that reads all pods' queries.
+func (h *handler) replyLater(p *datapath.Packet, msg []byte) (queued bool) {
+	if h.largeReplies.Add(1) > maxLargeReplies {
+		h.largeReplies.Add(-1)
+		h.datapath.Reinject(p, datapath.ReasonOverload)
+		return false
+	}
+	go func(msg []byte) {
+		defer h.largeReplies.Add(-1)
+		h.sendingLarge.Lock()
+		defer h.sendingLarge.Unlock()
+		h.datapath.Reply(p, msg)
+	}(bytes.Clone(msg))
+	return true
 }
 
 func reinjectReason(r resolver.Reason) datapath.Reason {
