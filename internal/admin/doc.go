@@ -13,5 +13,5 @@
 //   - Reading metrics, the status or the query log changes neither readiness nor how
 //     queries are answered.
 //   - Query names are never served on the network: every pod can reach the HTTP port.
-//   - No peer can lock another out of the HTTP port.
+//   - No peer can lock another out of the HTTP port. Remote peers share 20 requests a second.
 package admin

@@ -13,43 +13,90 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
-// maxRemoteConns limits connections to the HTTP port from outside the host's network
-// namespace. Every pod can reach the port, and a connection costs about 150 kB.
-const maxRemoteConns = 32
+// Every pod can reach the HTTP port. These limits apply to peers outside the host's network
+// namespace, and so never to kubelet's probes.
+const (
+	// maxRemoteConns bounds memory. A connection costs about 150 kB, plus remoteSendBuffer.
+	maxRemoteConns   = 32
+	remoteSendBuffer = 64 << 10
+	// requestInterval bounds CPU. Rendering the metrics takes a few milliseconds. A scrape waits for
+	// one turn of every other connection, which is 1.6 s at most.
+	requestInterval = 50 * time.Millisecond
+)
 
-// connLimiter bounds remote connections without letting one peer starve the others: over
-// the limit it closes the oldest connection of the peer that has the most.
+// connLimiter bounds remote connections and their requests without letting one peer starve the
+// others. Connections take turns, and over the limit the peer that has the most loses its oldest.
 type connLimiter struct {
+	turns <-chan time.Time // received in order of arrival
+
 	mu    sync.Mutex
-	conns []net.Conn // oldest first
+	conns []remoteConn // oldest first
 }
 
-// track is an [http.Server.ConnState] hook.
-func (l *connLimiter) track(c net.Conn, state http.ConnState) {
+type remoteConn struct {
+	*net.TCPConn
+	cancel  context.CancelFunc // of its requests
+	evicted chan struct{}      // closed after cancel has reached them
+}
+
+// limitRemote installs a connLimiter in s.
+func limitRemote(s *http.Server) {
+	l := &connLimiter{turns: time.Tick(requestInterval)}
+	s.ConnContext, s.ConnState = l.admit, l.track
+}
+
+func (l *connLimiter) admit(ctx context.Context, c net.Conn) context.Context {
 	if peerIP(c) == ipOf(c.LocalAddr()) {
-		return // kubelet's probes must never be evicted
+		return ctx
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	added := remoteConn{c.(*net.TCPConn), cancel, make(chan struct{})}
+	_ = added.SetWriteBuffer(remoteSendBuffer / 2) // the kernel doubles it
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if state == http.StateClosed {
-		l.conns = slices.DeleteFunc(l.conns, func(open net.Conn) bool { return open == c })
-	}
-	if state != http.StateNew {
-		return
-	}
-	if l.conns = append(l.conns, c); len(l.conns) <= maxRemoteConns {
-		return
+	if l.conns = append(l.conns, added); len(l.conns) <= maxRemoteConns {
+		return ctx
 	}
 	perPeer, most := map[netip.Addr]int{}, 0
 	for _, open := range l.conns {
 		perPeer[peerIP(open)]++
 		most = max(most, perPeer[peerIP(open)])
 	}
-	i := slices.IndexFunc(l.conns, func(open net.Conn) bool { return perPeer[peerIP(open)] == most })
+	i := slices.IndexFunc(l.conns, func(open remoteConn) bool { return perPeer[peerIP(open)] == most })
 	_ = l.conns[i].Close()
+	l.conns[i].cancel()
+	close(l.conns[i].evicted)
 	l.conns = slices.Delete(l.conns, i, i+1)
+	return ctx
+}
+
+// track waits for a turn when a request has been read, even a malformed one. It waits again after
+// the response, because a pipelined request does not pass through StateActive.
+func (l *connLimiter) track(c net.Conn, state http.ConnState) {
+	l.mu.Lock()
+	i := slices.IndexFunc(l.conns, func(open remoteConn) bool { return open.TCPConn == c })
+	if i < 0 || state == http.StateNew {
+		l.mu.Unlock()
+		return
+	}
+	conn := l.conns[i]
+	if state == http.StateClosed {
+		conn.cancel()
+		l.conns = slices.Delete(l.conns, i, i+1)
+		l.mu.Unlock()
+		return
+	}
+	l.mu.Unlock()
+	select {
+	case <-l.turns:
+	case <-conn.evicted:
+	}
 }
 
 func peerIP(c net.Conn) netip.Addr { return ipOf(c.RemoteAddr()) }
@@ -57,7 +104,15 @@ func peerIP(c net.Conn) netip.Addr { return ipOf(c.RemoteAddr()) }
 func ipOf(a net.Addr) netip.Addr { return a.(*net.TCPAddr).AddrPort().Addr().Unmap() }
 
 func listenHTTP(ctx context.Context, addr string) (net.Listener, error) {
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
+	// By default the kernel keeps an unread response for minutes after its connection was closed.
+	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
+		controlErr := c.Control(func(fd uintptr) {
+			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(httpTimeout.Milliseconds()))
+		})
+		return errors.Join(controlErr, err)
+	}}
+	config.SetMultipathTCP(false) // it lacks that option
+	l, err := config.Listen(ctx, "tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("%w; choose another address with http (--http=ADDRESS:PORT, empty for none)", err)
 	}
@@ -96,6 +151,9 @@ func listenControl(ctx context.Context, path string) (net.Listener, error) {
 func serialized(handler http.Handler) http.Handler {
 	turn := make(chan struct{}, 1)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Context().Err() != nil { // evicted before its turn; select would choose at random
+			return
+		}
 		select {
 		case turn <- struct{}{}:
 		case <-r.Context().Done():

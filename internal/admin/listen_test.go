@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -11,8 +12,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 // The warning names the socket once, and gives the remedy.
@@ -102,6 +106,64 @@ func TestIdleConnectionsDoNotBlockScrapes(t *testing.T) {
 	}
 	if open := slices.DeleteFunc(idle, func(c net.Conn) bool { return !served(c) }); len(open) != maxRemoteConns-2 {
 		t.Errorf("the idle peer kept %d connections, want %d", len(open), maxRemoteConns-2)
+	}
+}
+
+// However a peer sends its requests, they are served at a limited rate. A scraper and kubelet are
+// served meanwhile.
+func TestRequestFlood(t *testing.T) {
+	const request = "GET / HTTP/1.1\r\nHost: dnsguard\r\n\r\n"
+	const last = "GET / HTTP/1.0\r\n\r\n"
+	for name, tt := range map[string]struct {
+		conns int
+		sends string
+	}{
+		"new connections": {4, last},
+		"pipelined":       {4, strings.Repeat(request, 100) + last},
+		"malformed":       {4, "?\r\n\r\n"},
+		"evicted":         {2 * maxRemoteConns, last},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l, err := listenHTTP(t.Context(), "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			var served atomic.Int64
+			ctx, stop := context.WithCancel(t.Context())
+			start, h := time.Now(), serialized(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { served.Add(1) }))
+			go newTestServer().serve(ctx, "http", h, func() (net.Listener, error) { return l, nil })
+			exchange := func(from, text string) string {
+				c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).DialContext(ctx, "tcp", l.Addr().String())
+				if err != nil {
+					return err.Error()
+				}
+				defer c.Close()
+				_ = c.SetDeadline(time.Now().Add(httpTimeout))
+				fmt.Fprint(c, text)
+				response, _ := io.ReadAll(c)
+				return string(response)
+			}
+			var flood sync.WaitGroup
+			for range tt.conns {
+				flood.Go(func() {
+					for range 20 {
+						served.Add(int64(strings.Count(exchange("127.0.0.3", tt.sends), "HTTP/1.1 400")))
+					}
+				})
+			}
+			time.Sleep(4 * requestInterval)
+			for _, from := range []string{"127.0.0.2", "127.0.0.1"} {
+				if got := exchange(from, last); !strings.Contains(got, "200 OK") {
+					t.Errorf("%s got %q", from, got)
+				}
+			}
+			if got, limit := served.Load(), int64(time.Since(start)/requestInterval)+1; got > limit {
+				t.Errorf("%d requests were served, want at most %d", got, limit)
+			}
+			stop()
+			flood.Wait()
+		})
 	}
 }
 

@@ -139,7 +139,8 @@ func (srv *Server) serve(ctx context.Context, name string, h http.Handler, liste
 		ErrorLog: slog.NewLogLogger(srv.opts.Log.Handler(), slog.LevelDebug), // any peer can cause these
 	}
 	if l.Addr().Network() == "tcp" { // the control socket is trusted, and has long-running requests
-		s.WriteTimeout, s.ConnState = httpTimeout, new(connLimiter).track
+		s.WriteTimeout = httpTimeout
+		limitRemote(s)
 	}
 	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
 	defer stop()
