@@ -89,6 +89,28 @@ func TestLeaseIdlePodDenied(t *testing.T) {
 	})
 }
 
+// TestLeaseIdleConnection checks that a connection which has outlived its pod's lease needs a new one
+// for its next query. No renewal is due that could fail and close it.
+func TestLeaseIdleConnection(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	denied := n.addPod("shop/denied")
+	defer n.start("a", withShortLease(n)...).stop()
+	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
+	allowedConn, deniedConn := clientPath{n.pod.Namespace, "tcp"}.dial(t, clusterIP4), clientPath{denied.Namespace, "tcp"}.dial(t, clusterIP4)
+	if !n.servedOn(allowedConn) || !n.servedOn(deniedConn) {
+		t.Fatal("the connections are not intercepted")
+	}
+	time.Sleep(idleTime + shortLease/2)
+	n.denyEgress(denied.IP4)
+	if !n.servedOn(allowedConn) {
+		t.Error("the allowed pod is not served")
+	}
+	if r, _, err := new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), deniedConn); err == nil {
+		t.Errorf("the denied pod got %v", r.Answer)
+	}
+}
+
 // TestLeaseRevocation checks that kernel hits and an open TCP connection end within one lease.
 func TestLeaseRevocation(t *testing.T) {
 	t.Parallel()
