@@ -96,6 +96,37 @@ func TestNodeAwaitsService(t *testing.T) {
 	}
 }
 
+// Each of these lists may hold a reason not to intercept, so the daemon waits for them indefinitely.
+// The link-local address leads to kube-dns meanwhile.
+func TestNodeAwaitsLists(t *testing.T) {
+	t.Parallel()
+	daemons := map[string]*daemon{}
+	for _, missing := range []string{"everything", "services", "endpointslices", "pods", "namespaces"} {
+		n := newNode(t)
+		source := n.unreachableAPISource()
+		if missing == "everything" {
+			n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
+		} else {
+			n.API.Forbid(missing)
+			n.apiSource()
+		}
+		d := n.launch("a", append(intercepting(n), source)...)
+		defer d.stop()
+		d.awaitWarning("waiting for the API server")
+		daemons[missing] = d
+	}
+	time.Sleep(13 * time.Second) // long enough to expose a timeout of 10 s
+	for missing, d := range daemons {
+		for _, server := range []netip.AddrPort{clusterIP4, linkLocal4} {
+			for _, p := range d.n.clientPaths() {
+				if d.n.served(p, server) {
+					t.Errorf("%s missing: %v to %v is intercepted", missing, p, server)
+				}
+			}
+		}
+	}
+}
+
 // Errors that waiting cannot fix end the process with an explanation.
 func TestNodeAwaitsServiceFatalErrors(t *testing.T) {
 	t.Parallel()

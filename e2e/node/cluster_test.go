@@ -133,31 +133,21 @@ func TestNodeGuardRestart(t *testing.T) {
 	wantUndisturbed(t, d, c.at(alive))
 }
 
-// TestNodeMemory checks the idle daemon's resident memory, and that it serves without
-// an API server.
+// TestNodeMemory checks the idle daemon's resident memory.
 func TestNodeMemory(t *testing.T) {
 	t.Parallel()
 	for name, kubernetes := range map[string]func(*node) string{
 		"a file": func(n *node) string {
 			return fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", n.clusterFile())
 		},
-		"an unreachable API server": (*node).unreachableAPISource,
+		"an API server": (*node).apiSource,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
 			n.env = []string{"GOGC=100"} // the default, whatever the test runs with
-			start := time.Now()
-			d := n.launch("a", append(intercepting(n), kubernetes(n), "log: {level: info, format: json}")...)
+			d := n.start("a", append(intercepting(n), kubernetes(n), "log: {level: info, format: json}")...)
 			defer d.stop()
-			await(t, "interception", func() bool {
-				return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", clusterIP4)) == 1
-			})
-			took := time.Since(start)
-			t.Logf("intercepting %v after the start", took)
-			if unreachable := name != "a file"; unreachable && took < 10*time.Second {
-				t.Error("interception started without waiting for opt-out annotations")
-			}
 			for range 100 {
 				if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
 					t.Fatal(err)

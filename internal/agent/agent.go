@@ -64,7 +64,6 @@ type agent struct {
 	options Options
 	log     *slog.Logger
 	level   *slog.LevelVar
-	started time.Time
 	tasks   sync.WaitGroup
 
 	clusterUpdates chan *kube.State
@@ -117,7 +116,7 @@ func Run(ctx context.Context, o Options) error {
 
 func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a := &agent{
-		options: o, started: time.Now(), upstreamCheck: newUpstreamCheck(), endpointErrors: newEndpointErrors(),
+		options: o, upstreamCheck: newUpstreamCheck(), endpointErrors: newEndpointErrors(),
 		clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)

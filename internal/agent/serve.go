@@ -5,16 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 )
-
-// clusterWait is how long a new process delays interception for the first list from the API
-// server, which may contain annotations that opt out.
-const clusterWait = 10 * time.Second
 
 // updateInterceptor passes on the settings together with the state of the upstream and the watches.
 func (a *agent) updateInterceptor() {
@@ -29,8 +24,8 @@ func (a *agent) updateInterceptor() {
 		s.Waiting = fmt.Errorf("waiting: %w", a.settings.NoService)
 	case a.upstreamCheck.notReady != "":
 		s.Waiting = errors.New("waiting for the first upstream response")
-	case a.watcher != nil && (a.settings.Cluster.DNS == nil || !a.watcher.Stats().Synced) && time.Since(a.started) < clusterWait:
-		s.Waiting = errors.New("waiting for the API server")
+	case a.watcher != nil && !a.settings.Cluster.Listed:
+		s.Waiting = errors.New("waiting for the API server to list the DNS Service, its endpoints, Pods and Namespaces")
 	}
 	a.interceptor.Update(s, a.forwarder.CheckService)
 }

@@ -24,6 +24,10 @@ const (
 // State is an immutable snapshot of the cluster. A nil field is not yet synced, or not
 // watched.
 type State struct {
+	// Listed is set once DNS, its endpoints and, if they are watched, Clients and Namespaces are known.
+	// Until then, the state may lack a reason not to intercept a client.
+	Listed bool
+
 	// Guard holds the guarded Services and their endpoints.
 	Guard *ctguard.Snapshot
 
@@ -67,7 +71,10 @@ type Endpoint struct {
 }
 
 func (w *Watcher) state() *State {
-	s := &State{Guard: w.snapshot()}
+	// Checked first, because a watch may sync while the objects are being read.
+	needed := []*watch{w.services[w.cfg.DNSService], w.slices[w.cfg.DNSService], w.pods, w.namespaces}
+	listed := !slices.ContainsFunc(needed, func(w *watch) bool { return w != nil && !w.stats().Synced })
+	s := &State{Listed: listed, Guard: w.snapshot()}
 	if services, synced := read[*corev1.Service](w.services[w.cfg.DNSService]); synced {
 		s.DNS = new(DNSService)
 		for _, o := range services {

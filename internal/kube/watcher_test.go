@@ -42,7 +42,7 @@ func TestDNSServiceWithoutGuard(t *testing.T) {
 				s.Endpoints[0].NodeName = new(thisNode)
 				s.Endpoints[0].TargetRef = &corev1.ObjectReference{Kind: "Pod", Namespace: "kube-system", Name: "coredns-a"}
 			}))
-		want := &State{DNS: &DNSService{
+		want := &State{Listed: true, DNS: &DNSService{
 			ClusterIPs: addrs("10.96.0.11"),
 			Endpoints:  []Endpoint{{Addr: addrPort("10.244.0.2:53"), Pod: "kube-system/coredns-a", Node: thisNode, Serving: true}},
 		}}
