@@ -155,6 +155,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		i.lock = lock
 	}
 
+	i.conditions.WarnIf(s.DNSOnHost, "intercept host", "host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
 	h := i.ensureDatapath(s)
 	if h != nil {
 		h.access.update(s)

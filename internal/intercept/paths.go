@@ -74,7 +74,7 @@ func (s *Settings) rules(paths []listenerPath, enabled func(listenerPath) bool) 
 			l.Servers = append(l.Servers, p.server)
 		}
 		switch {
-		case !enabled(p):
+		case !enabled(p), p.kind == hostPath && s.DNSOnHost:
 		case p.kind == hostPath:
 			l.Host = append(l.Host, p.server)
 		case p.kind == directPath:

@@ -19,6 +19,9 @@ type Settings struct {
 	ClusterIP bool
 	// Exclude lists clients that are always bypassed.
 	Exclude []netip.Prefix
+	// DNSOnHost bypasses host-network clients, because a pod of the DNS Service is among them. Its
+	// queries can have any of the node's addresses.
+	DNSOnHost bool
 	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the node.
 	ReinjectRefused bool
 	// Aliases4 and Aliases6 are the source addresses of pods' TCP connections at the listener.

@@ -47,6 +47,11 @@ func interceptSettings(s *Settings) intercept.Settings {
 	for _, addr := range cfg.Listen {
 		out.Rules.Addresses = append(out.Rules.Addresses, addr.Addr())
 	}
+	dnsPods, onHost := localDNSPods(s, dns.Endpoints)
+	out.DNSOnHost = onHost
+	for _, addr := range dnsPods {
+		out.Exclude = append(out.Exclude, netip.PrefixFrom(addr, addr.BitLen()))
+	}
 	// Sorted, so that unchanged settings compare equal.
 	for _, addr := range slices.SortedFunc(maps.Keys(s.Cluster.Clients), netip.Addr.Compare) {
 		client := s.Cluster.Clients[addr]
@@ -62,6 +67,31 @@ func interceptSettings(s *Settings) intercept.Settings {
 		}
 	}
 	return out
+}
+
+// localDNSPods returns all addresses of the DNS Service's pods on this node, ready or not, and whether
+// one of them uses the host network. They must not be intercepted: a query that CoreDNS forwards
+// to an intercepted address would join the flight that is waiting for CoreDNS.
+func localDNSPods(s *Settings, endpoints []kube.Endpoint) (addrs []netip.Addr, onHost bool) {
+	pods := map[string]bool{}
+	for _, e := range endpoints {
+		addr := e.Addr.Addr()
+		switch client, local := s.Cluster.Clients[addr]; {
+		case client.HostNetwork || slices.Contains(s.Host.Addrs, addr):
+			onHost = true
+		case local:
+			pods[client.Pod()] = true
+		case len(s.Cluster.Clients) == 0: // without the node's Pods, any endpoint may be local
+			addrs = append(addrs, addr)
+		}
+	}
+	for addr, client := range s.Cluster.Clients { // the Service may lack one of the pod's families
+		if pods[client.Pod()] {
+			addrs = append(addrs, addr)
+		}
+	}
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	return slices.Compact(addrs), onHost
 }
 
 // Rules returns the netfilter rules in nft syntax, based only on cfg and the environment.
