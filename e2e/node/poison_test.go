@@ -19,19 +19,23 @@ import (
 
 // TestCachePoisoning has a pod answer dnsguard's upstream query from a DNS pod's address. The test
 // gives it the source port and ID, and holds the real response back, so that luck plays no part.
-// Each case leaves one defence in place. The control has none and must be poisoned.
+// A right first guess must poison the cache, and any later one must not. Cluster names are exposed
+// only while their TCP connections stall, so the test grants the attacker that too.
 func TestCachePoisoning(t *testing.T) {
 	t.Parallel()
-	const name = "v4only.example.com."
+	const external, cluster = "v4only.example.com.", "web.prod.svc.cluster.local."
 	forEachFamily(t, func(t *testing.T, f family) {
-		for _, tt := range []struct {
-			defence      string
+		for title, tt := range map[string]struct {
+			name         string
 			wrongGuesses uint16
 		}{
-			{defence: "none"},
-			{defence: "TCP after a mismatch", wrongGuesses: 1},
+			"external name, first guess":  {external, 0},
+			"external name, second guess": {external, 1},
+			"cluster name, first guess":   {cluster, 0},
+			"cluster name, second guess":  {cluster, 1},
 		} {
-			t.Run(tt.defence, func(t *testing.T) {
+			t.Run(title, func(t *testing.T) {
+				name := tt.name
 				n := newNode(t)
 				endpoint, attacker := n.dns[0], n.addPod("evil/attacker")
 				n.setEndpoints(endpoint)
@@ -47,25 +51,32 @@ func TestCachePoisoning(t *testing.T) {
 				spoofer := bindForeign(t, attacker, netip.AddrPortFrom(f.addr(endpoint.Pod), 53))
 				nextQuery := sniffQueries(t, endpoint.Pod, f.addr(endpoint.Pod))
 
-				must(t, endpoint.Server.SetFaults(testbed.Faults{Unresponsive: true}))
+				must(t, endpoint.Server.SetFaults(testbed.Faults{Unresponsive: true, BlockTCP: name == cluster}))
 				var lookup sync.WaitGroup
 				defer lookup.Wait()
 				lookup.Go(func() { _ = n.query(n.pod.Namespace, "udp", server, name) })
 				query, from := nextQuery(name)
+				hedge, hedgeFrom := nextQuery(name)
 				evil := net.IP{198, 51, 100, 66}
-				m := new(dns.Msg).SetReply(query)
-				m.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 30}, A: evil}}
-				for m.Id -= tt.wrongGuesses; m.Id != query.Id+1; m.Id++ {
+				guess := func(id uint16, to net.Addr) {
+					m := new(dns.Msg).SetReply(query)
+					m.Id, m.Answer = id, []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 30}, A: evil}}
 					wire, err := m.Pack()
 					must(t, err)
-					_, err = spoofer.WriteTo(wire, from)
+					_, err = spoofer.WriteTo(wire, to)
 					must(t, err)
+				}
+				guess(query.Id+tt.wrongGuesses, from)
+				if tt.wrongGuesses > 0 { // the query's other ports give no further guess either
+					guess(query.Id, from)
+					await(t, "the mismatch", func() bool { return d.metric("dnsguard_upstream_mismatched_responses_total") > 0 })
+					guess(hedge.Id, hedgeFrom)
 				}
 				must(t, endpoint.Server.SetFaults(testbed.Faults{}))
 				lookup.Wait()
 
 				got := n.reply("udp", server, name, dns.TypeA)
-				if len(got.Answer) != 1 || got.Answer[0].(*dns.A).A.Equal(evil) != (tt.defence == "none") {
+				if len(got.Answer) != 1 || got.Answer[0].(*dns.A).A.Equal(evil) != (tt.wrongGuesses == 0) {
 					t.Errorf("the victim got %v", got.Answer)
 				}
 			})
