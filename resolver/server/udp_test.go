@@ -30,22 +30,6 @@ func dial(t testing.TB, network string, addr netip.AddrPort) net.Conn {
 	return c
 }
 
-// dialFrom dials from the given loopback address.
-func dialFrom(t testing.TB, network, from string, to netip.AddrPort) net.Conn {
-	t.Helper()
-	d := net.Dialer{LocalAddr: &net.UDPAddr{IP: net.ParseIP(from)}}
-	if network == "tcp" {
-		d.LocalAddr = &net.TCPAddr{IP: net.ParseIP(from)}
-	}
-	c, err := d.DialContext(t.Context(), network, to.String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = c.Close() })
-	_ = c.SetDeadline(time.Now().Add(20 * time.Second))
-	return c
-}
-
 // TestSockets sends a miss and a hit for each family and transport, to specific and
 // wildcard sockets.
 func TestSockets(t *testing.T) {
