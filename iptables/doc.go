@@ -38,7 +38,7 @@
 //
 //   - The listener table fails open. The kernel deletes it when the process exits
 //     (Linux 5.13), and it redirects nothing once the [Heartbeat] stops.
-//   - Until then, a TCP connection keeps the path that was chosen for its SYN.
+//   - A TCP connection keeps the path that was chosen for its SYN, or is reset.
 //   - dnsguard never makes a nameserver address local. A local address therefore
 //     means NodeLocal DNSCache, and the fallback table detects it without a daemon.
 //   - The listener is reachable only through these rules and through [Interface].

@@ -147,10 +147,11 @@ func (c Config) addRedirect(t *table, n node, server netip.Addr, forHost, forPod
 	admit.add(portSet(aliveSet).contains(), jump(redirect.name))
 
 	// Only UDP queries and SYNs get past these rules. A SYN ends the record of an
-	// earlier connection from the same port. Without a heartbeat, segments go to
-	// kube-dns, which resets the connection.
+	// earlier connection from the same port. Without a heartbeat, connections are reset:
+	// the kernel would acknowledge queries that the daemon never reads.
 	established := []rule{
 		join(notSYN(), connections.contains(), portSet(aliveSet).contains(), jump(redirect.name)),
+		join(notSYN(), connections.contains(), reset()),
 		join(notSYN(), ret()),
 		connections.remove(),
 	}

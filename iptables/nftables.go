@@ -13,7 +13,7 @@ import (
 )
 
 // ErrNotSupported means that the kernel lacks nf_tables or an expression that the rules use.
-var ErrNotSupported = errors.New("the kernel lacks nf_tables or one of its modules, such as nft_ct")
+var ErrNotSupported = errors.New("the kernel lacks nf_tables or one of its modules, such as nft_ct or nft_reject_inet")
 
 const (
 	// replyTimeout is a safeguard. The kernel replies before sendmsg returns.

@@ -220,6 +220,10 @@ func accept() rule     { return part("accept", &expr.Verdict{Kind: expr.VerdictA
 func drop() rule       { return part("drop", &expr.Verdict{Kind: expr.VerdictDrop}) }
 func ret() rule        { return part("return", &expr.Verdict{Kind: expr.VerdictReturn}) }
 
+func reset() rule {
+	return part("reject with tcp reset", &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})
+}
+
 func jump(target string) rule {
 	return part("jump "+target, &expr.Verdict{Kind: expr.VerdictJump, Chain: target})
 }

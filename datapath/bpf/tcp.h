@@ -4,12 +4,15 @@
  *
  * netfilter sees neither the pod's address nor its veth, so network policies do not match;
  * the lease replaces them. There is no connection table that a pod could fill: a connection
- * is steered exactly if the node has a socket for it, and the daemon a heartbeat. */
+ * is steered exactly if the node has a socket for it. */
 #pragma once
 
 #include <linux/tcp.h>
 #include <stddef.h>
 #include "access.h"
+
+/* No socket can have this port, so the node answers segments to it with a reset. */
+#define CLOSED_PORT 0
 
 /* An alias is an offset into the alias range of the client's IP family. */
 enum alias {
@@ -166,10 +169,12 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 	t.src.words[3] |= bpf_htonl(alias);
 	enum socket_state socket = find_socket(skb, p->ipv6, &t, &tcp);
 	__u64 now = bpf_ktime_get_ns();
-	/* The kernel would acknowledge queries that a hung daemon never reads. kube-dns does not know
-	 * the connection and resets it, so the client reconnects. */
-	if (socket == CONNECTED)
-		return daemon_alive(c, now) ? to_listener(skb, p, &t, l) : NEXT;
+	if (socket == CONNECTED) {
+		/* The kernel would acknowledge queries that a hung daemon never reads. */
+		if (!daemon_alive(c, now))
+			t.dport = CLOSED_PORT;
+		return to_listener(skb, p, &t, l);
+	}
 	if (socket == NO_SOCKET || !tcp.syn || tcp.ack || !l->accepting || !has_capacity(client))
 		return NEXT;
 
@@ -203,7 +208,7 @@ int dnsguard_listener(struct __sk_buff *skb)
 		return to_listener(skb, &p, &(struct tuple){p.dst, p.src, p.sport, p.dport}, l);
 
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
-	if (!back || p.sport != bpf_htons(l->port))
+	if (!back || (p.sport != bpf_htons(l->port) && p.sport != CLOSED_PORT))
 		return DROP;
 	struct tuple t = {back->client.server, back->client.address, DNS_PORT, p.dport};
 	if (!translate(skb, &p, &t) || bpf_skb_store_bytes(skb, 0, back->macs, sizeof back->macs, 0)) {

@@ -392,6 +392,7 @@ func TestListenerResetsConnectionsInHang(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
 			libcProgram(t, testbed.Glibc)
+			must(t, n.Node.Sysctl("net.netfilter.nf_conntrack_tcp_loose", "0")) // so that kube-dns cannot send the reset
 			d := n.start("a", append(intercepting(n), settings...)...)
 			paths, servers := []clientPath{{n.pod.Namespace, "tcp"}, {n.Node.Namespace, "tcp"}}, n.servers()
 			if settings != nil {

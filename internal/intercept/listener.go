@@ -65,7 +65,7 @@ func (l *listener) control(fd int) error {
 
 // keepAlive makes the kernel probe a listening socket's connections after a second of silence. A
 // client that waits for a hung daemon sends nothing, and glibc waits without a timeout. Its
-// acknowledgement of the probe goes to kube-dns, which resets the connection.
+// acknowledgement of the probe is answered with a reset once the heartbeat has expired.
 func keepAlive(fd int) error {
 	return errors.Join(
 		syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_KEEPALIVE, 1),
