@@ -32,6 +32,9 @@ func (n *node) configuration(name string, more ...string) string {
 		key, value, _ := strings.Cut(line, ":")
 		keys[key] = value
 	}
+	if !strings.Contains(keys["intercept"], "heartbeatTimeout") {
+		keys["intercept"] = strings.Replace(keys["intercept"], "{", fmt.Sprintf("{heartbeatTimeout: %v, ", heartbeatTimeout), 1)
+	}
 	var b strings.Builder
 	for key, value := range keys {
 		fmt.Fprintf(&b, "%s: %s\n", key, value)

@@ -265,7 +265,7 @@ func TestListenerLinkLocal(t *testing.T) {
 
 	d.kill()
 	if !testenv.HasKernel(t, 5, 13) {
-		time.Sleep(1100 * time.Millisecond) // the table remains, until its heartbeat expires
+		time.Sleep(heartbeatTimeout * 11 / 10) // the table remains, until its heartbeat expires
 	}
 	n.expectServed("killed", noPath)
 }
@@ -382,65 +382,87 @@ func TestListenerFailureCost(t *testing.T) {
 	}
 }
 
-// TestListenerResetsConnectionsInHang checks that TCP clients leave a daemon that never resumes:
-// one that keeps sending, one that waits on an open connection, and glibc, which connects before
-// the heartbeat has expired.
-func TestListenerResetsConnectionsInHang(t *testing.T) {
-	t.Parallel()
+// withTCPClients runs test against a started daemon, with and without eBPF. It passes the TCP
+// paths and the servers that the listener serves.
+func withTCPClients(t *testing.T, test func(*testing.T, *daemon, []clientPath, []netip.AddrPort)) {
+	t.Helper()
 	for name, settings := range map[string][]string{"datapath": nil, "without eBPF": {linkLocalOnly}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
-			libcProgram(t, testbed.Glibc)
-			must(t, n.Node.Sysctl("net.netfilter.nf_conntrack_tcp_loose", "0")) // so that kube-dns cannot send the reset
-			d := n.start("a", append(intercepting(n), settings...)...)
-			paths, servers := []clientPath{{n.pod.Namespace, "tcp"}, {n.Node.Namespace, "tcp"}}, n.servers()
+			must(t, n.Node.Sysctl("net.netfilter.nf_conntrack_tcp_loose", "0")) // so that no reset comes from kube-dns
+			paths, servers := []clientPath{{n.pod.Namespace, "tcp"}}, n.servers()
+			if testenv.HasKernel(t, 5, 13) {
+				paths = append(paths, clientPath{n.Node.Namespace, "tcp"})
+			}
 			if settings != nil {
 				servers = []netip.AddrPort{linkLocal4, linkLocal6}
 			}
-			var streams []*stream
-			var waiting []*dns.Conn
-			for _, server := range servers {
-				load := cachedLoad(server, 20, 80)
-				load.Sockets, load.Timeout = 1, 2*time.Second
-				streams = append(streams, streamsOver(paths, load)...)
-				for _, p := range paths {
-					c := p.dial(t, server)
-					answersOn(t, c, cachedName)
-					waiting = append(waiting, c)
-				}
-			}
-			start, wait := time.Now(), drive(t, streams)
-			time.Sleep(500 * time.Millisecond)
-			must(t, d.proc.Suspend())
-			expired := time.Since(start) + 1250*time.Millisecond
-			defer time.AfterFunc(eventually, d.kill).Stop() // or glibc would wait forever
-
-			var clients sync.WaitGroup
-			for _, c := range waiting {
-				clients.Go(func() {
-					client := dns.Client{Timeout: 4 * time.Second}
-					if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); !errors.Is(err, syscall.ECONNRESET) {
-						t.Errorf("%v to %v: got %v, want a reset", c.LocalAddr(), c.RemoteAddr(), err)
-					}
-				})
-			}
-			for _, p := range paths {
-				clients.Go(func() {
-					if got := n.getaddrinfo(testbed.Glibc, p.ns, linkLocal4, "api.example.com.", "use-vc"); got != "192.0.2.2" || time.Since(start) > eventually {
-						t.Errorf("glibc in %v: got %s after %v", p.ns, got, time.Since(start))
-					}
-				})
-			}
-			clients.Wait()
-			wait()
-			for _, s := range streams {
-				if late := s.result.FailedAfter(expired); late > 0 || s.result.Refused != 1 {
-					t.Errorf("%s: %d resets, and %d queries failed after the heartbeat had expired; want 1 and 0", s.name, s.result.Refused, late)
-				}
-			}
+			test(t, n.start("a", append(intercepting(n), settings...)...), paths, servers)
 		})
 	}
+}
+
+// TestListenerReset checks that a client which waits for a hung daemon gets a reset. It also runs
+// on older kernels.
+func TestListenerReset(t *testing.T) {
+	t.Parallel()
+	withTCPClients(t, func(t *testing.T, d *daemon, paths []clientPath, servers []netip.AddrPort) {
+		var conns []*dns.Conn
+		for _, server := range servers {
+			for _, p := range paths {
+				conns = append(conns, p.dial(t, server))
+				answersOn(t, conns[len(conns)-1], cachedName)
+			}
+		}
+		must(t, d.proc.Suspend())
+		var clients sync.WaitGroup
+		defer clients.Wait()
+		for _, c := range conns {
+			clients.Go(func() {
+				client := dns.Client{Timeout: heartbeatTimeout + 3*time.Second}
+				if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); !errors.Is(err, syscall.ECONNRESET) {
+					t.Errorf("%v to %v: got %v, want a reset", c.LocalAddr(), c.RemoteAddr(), err)
+				}
+			})
+		}
+	})
+}
+
+// TestListenerConnectionsInHang checks that TCP clients leave a daemon that never resumes: one
+// that keeps sending on its connection, and glibc, which connects before the heartbeat has expired.
+func TestListenerConnectionsInHang(t *testing.T) {
+	t.Parallel()
+	withTCPClients(t, func(t *testing.T, d *daemon, paths []clientPath, servers []netip.AddrPort) {
+		libcProgram(t, testbed.Glibc)
+		var streams []*stream
+		for _, server := range servers {
+			load := cachedLoad(server, 20, 80)
+			load.Sockets, load.Timeout = 1, 2*time.Second
+			streams = append(streams, streamsOver(paths, load)...)
+		}
+		start, wait := time.Now(), drive(t, streams)
+		await(t, "the connections", func() bool { return int(d.metric("dnsguard_tcp_connections")) >= len(streams) })
+		must(t, d.proc.Suspend())
+		expired := time.Since(start) + heartbeatTimeout*5/4
+		defer time.AfterFunc(eventually, d.kill).Stop() // or glibc would wait forever
+
+		var lookups sync.WaitGroup
+		for _, p := range paths {
+			lookups.Go(func() {
+				if got := d.n.getaddrinfo(testbed.Glibc, p.ns, linkLocal4, "api.example.com.", "use-vc"); got != "192.0.2.2" || time.Since(start) > eventually {
+					t.Errorf("glibc in %v: got %s after %v", p.ns, got, time.Since(start))
+				}
+			})
+		}
+		lookups.Wait()
+		wait()
+		for _, s := range streams {
+			if late := s.result.FailedAfter(expired); late > 0 || s.result.Refused != 1 {
+				t.Errorf("%s: %d resets, and %d queries failed after the heartbeat had expired; want 1 and 0", s.name, s.result.Refused, late)
+			}
+		}
+	})
 }
 
 // TestListenerBesideNodeLocal kills the daemon, which leaves dnsguard0 behind, while NodeLocal

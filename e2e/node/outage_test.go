@@ -93,7 +93,7 @@ func streamsOver(paths []clientPath, load testbed.Load) (streams []*stream) {
 // that it intercepts again afterwards.
 func TestNodeFailOpen(t *testing.T) {
 	t.Parallel()
-	const rate, heartbeatTimeout = 20, time.Second
+	const rate = 20
 	for name, tt := range map[string]struct {
 		fail     func(*daemon) // returns once the kernel must have failed open
 		graceful bool          // otherwise queries sent until then may be lost

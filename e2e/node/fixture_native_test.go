@@ -1,0 +1,8 @@
+//go:build !vm
+
+package node
+
+import "time"
+
+// heartbeatTimeout is the daemon's default.
+const heartbeatTimeout = time.Second
