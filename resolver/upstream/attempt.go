@@ -180,7 +180,7 @@ func (a *attempt) received(wire []byte, sent time.Time) event {
 	if size > largeResponse {
 		arrived := time.Now()
 		resp.decoding = a.x.f.decoding
-		release, ok := a.x.client.admitDecoding(a.x.ctx, resp.decoding, size)
+		release, ok := a.x.client.admitDecoding(a.x.ctx, resp.decoding)
 		if !ok {
 			return event{outcome: pending} // the exchange times out
 		}

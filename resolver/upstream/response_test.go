@@ -39,18 +39,21 @@ func TestExpansionLimit(t *testing.T) {
 	}
 }
 
-// A client's large responses are paced, and do not delay those of another.
+// A client's large responses wait for each other, but not for time to pass or for another client's.
 func TestDecodingIsPerClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, start := newServers(t, TCPOnly, modified(withAddresses)), time.Now()
+		n := newServers(t, TCPOnly, modified(withAddresses))
+		busy := n.client(addr(1).Addr()).decoding
+		busy.take(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if failed, _ := n.load("large.", 6, 0, 1); failed > 0 || time.Since(start) < 500*ms {
-				t.Errorf("%d failed after %v, want 6 MiB to take at least 500 ms", failed, time.Since(start))
+			if failed, slowest := n.load("large.", 10, 0, 1); failed > 0 || slowest != 101*ms {
+				t.Errorf("%d failed and the slowest took %v, want 0 and 101ms", failed, slowest)
 			}
 		})
 		time.Sleep(100 * ms)
 		n.expect(external, "NOERROR", ms)
+		busy.release()
 		wg.Wait()
 	})
 }
