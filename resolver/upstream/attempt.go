@@ -201,6 +201,9 @@ func (a *attempt) received(wire []byte, sent time.Time) event {
 	}
 	if outcome == positive || outcome == negative {
 		resp.Wire = wire
+		if resp.decoding == nil {
+			resp.msg = msg
+		}
 	}
 	return event{outcome: outcome, response: resp}
 }

@@ -19,7 +19,7 @@
 //   - Truncated responses are never returned, and referrals only from the Service.
 //   - An exchange ends within Timeouts.Total.
 //   - Hedges, retries and the decoding of large responses are charged to the client that caused them.
-//   - No response is held in decoded form while waiting for the network.
+//   - No large response is held in decoded form while waiting for the network.
 //   - Only a failed health check marks a path unhealthy. Slow or failing names do not, and neither
 //     does a local shortage of file descriptors, memory or ports.
 //   - A negative response is not accepted while a preferred server might still know the name.

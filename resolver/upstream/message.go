@@ -26,7 +26,7 @@ func (q *Query) pack(edns bool) []byte {
 }
 
 // parse validates and classifies a message received for query. The returned message is nil for
-// mismatched and truncated. It must not be retained; see [Response.Decode].
+// mismatched and truncated. A large one must not be retained; see [Response.Decode].
 func parse(wire, query []byte) (outcome, *dns.Msg) {
 	if !dnswire.IsResponseTo(wire, query) {
 		return mismatched, nil

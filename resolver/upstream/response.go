@@ -18,13 +18,18 @@ type Response struct {
 	Server    netip.AddrPort
 	Transport Transport
 
-	decoding turn // nil unless Wire is a largeResponse
+	decoding turn     // nil unless Wire is a largeResponse
+	msg      *dns.Msg // of any other, so that it is unpacked only once
 }
 
 // Decode unpacks Wire and passes it to use, which must not retain the message or wait for the
 // network. Name compression lets 64 KiB expand to megabytes, so a Forwarder has only one large
-// response decoded at a time.
+// response decoded at a time. Call it at most once.
 func (r Response) Decode(use func(*dns.Msg)) error {
+	if r.msg != nil {
+		use(r.msg)
+		return nil
+	}
 	if r.decoding != nil {
 		r.decoding.take(context.Background())
 		defer r.decoding.release()
