@@ -237,7 +237,8 @@ func (s *Server) abort(done <-chan struct{}) {
 }
 
 // Delay returns how far the Server is behind: the longest time for which a UDP socket has been
-// served without emptying its queue. It grows under overload and while the resolver blocks.
+// serving its current batch, or has been more than half full. It grows while the resolver blocks,
+// and under a load that is about to cost other clients their queries.
 func (s *Server) Delay() (delay time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

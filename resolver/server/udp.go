@@ -34,6 +34,7 @@ const (
 // the CPU of a blocking read at typical rates (design note 0002).
 type udpReader struct {
 	server *Server
+	conn   *net.UDPConn
 	raw    syscall.RawConn
 	in     *mmsg.Batch
 	out    []mmsg.Header // responses, in the buffers of in
@@ -44,7 +45,7 @@ type udpReader struct {
 	current int // index in the batch of the query in req
 
 	started   time.Time
-	busySince atomic.Int64 // in ns after started; 0 while the queue is empty
+	busySince atomic.Int64 // in ns after started; see Server.Delay
 
 	// Callbacks for raw and their results. They are created once so that a batch does not
 	// allocate.
@@ -61,7 +62,7 @@ func newUDPReader(s *Server, conn *net.UDPConn) (*udpReader, error) {
 	if err != nil {
 		return nil, err
 	}
-	u := &udpReader{server: s, raw: raw, started: time.Now(), out: make([]mmsg.Header, 0, batchLen)}
+	u := &udpReader{server: s, conn: conn, raw: raw, started: time.Now(), out: make([]mmsg.Header, 0, batchLen)}
 	u.req = resolver.Request{Transport: resolver.UDP, Defer: u.deferCurrent}
 	local := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
 	u.wildcard = local.IsUnspecified()
@@ -124,10 +125,16 @@ func (u *udpReader) run() {
 	}
 }
 
+// congested reports whether the socket's receive buffer is more than half full.
+func (u *udpReader) congested() bool {
+	info := memInfo(u.conn)
+	return info[unix.SK_MEMINFO_RMEM_ALLOC] > info[unix.SK_MEMINFO_RCVBUF]/2
+}
+
 // serve answers the received batch.
 func (u *udpReader) serve() {
 	u.busySince.CompareAndSwap(0, int64(time.Since(u.started)))
-	if u.received < batchLen {
+	if u.received < batchLen || !u.congested() {
 		defer u.busySince.Store(0)
 	}
 	for i := range u.received {

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -328,6 +329,31 @@ func TestDelayWhileResolverBlocks(t *testing.T) {
 	for deadline := time.Now().Add(20 * time.Second); srv.Delay() > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the delay outlasts the hang")
+		}
+	}
+}
+
+// A busy reader is not behind unless its socket is about to overflow.
+func TestDelayUnderLoad(t *testing.T) {
+	for queued, behind := range map[int]bool{2 * batchLen: false, 100 * batchLen: true} {
+		conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IP{127, 0, 0, 1}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		u, err := newUDPReader(newTestServer(t, new(fakeForwarder)), conn)
+		if err = errors.Join(err, conn.SetReadBuffer(200<<10)); err != nil {
+			t.Fatal(err)
+		}
+		client := dial(t, "udp", conn.LocalAddr().(*net.UDPAddr).AddrPort())
+		for range queued {
+			_, _ = client.Write([]byte{0})
+		}
+		if err := u.raw.Read(u.readFunc); err != nil {
+			t.Fatal(err)
+		}
+		if u.serve(); (u.busySince.Load() != 0) != behind {
+			t.Errorf("after one batch of %d datagrams: behind is %v, want %v", queued, !behind, behind)
 		}
 	}
 }
