@@ -77,7 +77,8 @@ type fake struct {
 	network          network
 	lockErr, loadErr error
 	delay            time.Duration
-	starved          bool
+	cpuUsed          time.Duration
+	cpuAvailable     float64 // in cores
 	attachedAt       time.Time
 	loadTime         time.Duration
 	links            []datapath.Link
@@ -270,8 +271,12 @@ func (f *fake) steer(_ *Settings, active bool) {
 	f.record(map[bool]string{false: "rules", true: "steer"}[active])
 }
 
-func (f *fake) stopSteering() error           { f.record("stop steering"); return nil }
-func (f *fake) hasSpareCPU() (ok bool)        { f.locked(func() { ok = !f.starved }); return ok }
+func (f *fake) stopSteering() error        { f.record("stop steering"); return nil }
+func (f *fake) cpuTime() (d time.Duration) { f.locked(func() { d = f.cpuUsed }); return d }
+func (f *fake) canGet(cores float64) (ok bool) {
+	f.locked(func() { ok = cores <= f.cpuAvailable })
+	return ok
+}
 func (*fake) listenerStats() server.Stats     { return server.Stats{} }
 func (*fake) loaded() *datapath.Datapath      { return nil }
 func (f *fake) clientBypassed(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) }

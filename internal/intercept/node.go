@@ -17,12 +17,13 @@ import (
 
 // node is everything that needs privileges or the network. Tests use a fake.
 type node interface {
+	cpuMeter
+
 	lock() (io.Closer, error)
 	// load loads the datapath, and unload drains and closes it.
 	load() (packetPath, error)
 	unload() error
 	loaded() *datapath.Datapath
-	hasSpareCPU() bool
 	// control queries server for the SOA record of zone, from the node and on a new UDP flow.
 	control(ctx context.Context, zone []byte, server netip.Addr) (rcode uint16, err error)
 
@@ -62,6 +63,8 @@ type packetPath interface {
 
 // linuxNode is the real node.
 type linuxNode struct {
+	processCPU
+
 	config   Config
 	admit    func(datapath.Key) action
 	watchdog *watchdog
@@ -83,8 +86,6 @@ func (n *linuxNode) load() (packetPath, error) {
 func (n *linuxNode) unload() error { return n.current.Swap(nil).Close() }
 
 func (n *linuxNode) loaded() *datapath.Datapath { return n.current.Load() }
-
-func (*linuxNode) hasSpareCPU() bool { return hasSpareCPU() }
 
 func (*linuxNode) control(ctx context.Context, zone []byte, server netip.Addr) (uint16, error) {
 	dialer := net.Dialer{Control: iptables.Exempt}
