@@ -72,8 +72,10 @@ func (d *Datapath) Beat() {
 // Pause bypasses new queries and connections until the next Beat, and reinjects every packet that
 // is waiting for the Handler. It does not call the Handler, so it cannot hang with it.
 func (d *Datapath) Pause() {
-	atomic.StoreUint32(&d.control.Paused, 1)
-	d.reinjectAll(ReasonDaemonSlow)
+	// Emptying the ring discards probe replies, so repeat it only if the Handler is hung.
+	if atomic.SwapUint32(&d.control.Paused, 1) == 0 || d.Delay() >= d.conf.HeartbeatTimeout {
+		d.reinjectAll(ReasonDaemonSlow)
+	}
 }
 
 // Delay returns how far the Handler is behind: the age of the oldest packet that is in the ring,

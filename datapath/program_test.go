@@ -209,6 +209,18 @@ func TestProbeReplyMustRetraceThePath(t *testing.T) {
 	}
 }
 
+func TestProbeRepliesSurviveAPause(t *testing.T) {
+	r, reply := newRunner(t), addresses(t, 1)
+	r.Pause()
+	r.expectProbe(ipv4.key(), reply.Id, time.Hour)
+	_, err := r.objects.DnsguardEgress.Run(&ebpf.RunOptions{Data: ipv4.key().response(pack(t, reply))})
+	must(t, err)
+	r.Pause()
+	if rec, ok := r.nextRecord(); !ok || !rec.isProbeReply() {
+		t.Error("the reply was discarded")
+	}
+}
+
 func TestFullRingFailsOpen(t *testing.T) {
 	r := newRunner(t)
 	const flood = 3000
