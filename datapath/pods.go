@@ -80,13 +80,14 @@ func (p *podTable) update(veths map[int]*veth) {
 // assignAddrs sets the addresses of each veth, giving no address to two. reported is Settings.Pods.
 // In order of precedence, a veth has:
 //
-//  1. the reported addresses that it had before, so that a pod cannot take them later;
-//  2. the reported addresses that the node routes to it;
+//  1. the reported addresses that the node routes to it;
+//  2. the reported addresses that it had before, so that a pod cannot take them later;
 //  3. failing both, those configured on its peer, and if some of these are reported, only them.
 //
 // The neighbour table and the FDB are not consulted: a pod can falsify them with NET_RAW alone.
 func assignAddrs(veths map[int]*veth, reported map[netip.Addr]bool, route func(netip.Addr) int, configured func(ifindex int) []netip.Addr) {
 	taken := map[netip.Addr]bool{}
+	isTaken := func(a netip.Addr) bool { return taken[a] }
 	assign := func(v *veth, addrs []netip.Addr) {
 		v.addrs = addrs
 		for _, addr := range addrs {
@@ -96,16 +97,14 @@ func assignAddrs(veths map[int]*veth, reported map[netip.Addr]bool, route func(n
 	onlyReported := func(addrs []netip.Addr) []netip.Addr {
 		return slices.DeleteFunc(slices.Clone(addrs), func(a netip.Addr) bool { return !reported[a] })
 	}
-	for _, v := range veths {
-		assign(v, onlyReported(v.addrs))
-	}
+	routed := map[int][]netip.Addr{}
 	for addr := range reported {
-		if taken[addr] {
-			continue
+		if ifindex := route(addr); veths[ifindex] != nil {
+			routed[ifindex], taken[addr] = append(routed[ifindex], addr), true
 		}
-		if v := veths[route(addr)]; v != nil {
-			assign(v, append(v.addrs, addr))
-		}
+	}
+	for ifindex, v := range veths {
+		assign(v, append(routed[ifindex], slices.DeleteFunc(onlyReported(v.addrs), isTaken)...))
 	}
 
 	claims := map[int][]netip.Addr{}
@@ -117,7 +116,7 @@ func assignAddrs(veths map[int]*veth, reported map[netip.Addr]bool, route func(n
 	// A pod with NET_ADMIN that adds a neighbour's address to its own has more than the neighbour.
 	fewestFirst := func(a, b int) int { return cmp.Or(len(claims[a])-len(claims[b]), a-b) }
 	for _, ifindex := range slices.SortedFunc(maps.Keys(claims), fewestFirst) {
-		addrs := slices.DeleteFunc(claims[ifindex], func(a netip.Addr) bool { return taken[a] })
+		addrs := slices.DeleteFunc(claims[ifindex], isTaken)
 		if confirmed := onlyReported(addrs); len(confirmed) > 0 {
 			addrs = confirmed
 		}

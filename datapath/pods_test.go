@@ -62,6 +62,10 @@ func TestPodIdentity(t *testing.T) {
 			{configured: map[int]string{1: a}, reported: a, queries: []query{{1, a, a}}},
 			{configured: map[int]string{2: a}, reported: a, queries: []query{{1, a, "::%1"}, {2, a, a}}},
 		},
+		"a leaked sandbox": {
+			{configured: map[int]string{1: a}},
+			{configured: map[int]string{1: a, 2: a}, routes: map[string]int{a: 2}, reported: a, queries: []query{{2, a, a}}},
+		},
 		"an unknown veth": {{queries: []query{{1, a, a}, {1, b, b}}}},
 	} {
 		t.Run(name, func(t *testing.T) {
