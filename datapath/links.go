@@ -185,7 +185,7 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	assignAddrs(l.veths, s.Pods, directRoute, t.peerAddrs)
 	l.pods.update(l.veths)
 
-	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), syncMap(l.objects.OvsPorts, t.ovsPorts))
+	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), syncMap(l.objects.OvsPorts, l.primaryPorts(t.ovsPorts)))
 	for _, v := range l.veths {
 		limited := l.clsact && slices.ContainsFunc(v.addrs, func(a netip.Addr) bool { return slices.Contains(s.BandwidthLimited, a) })
 		switch {
@@ -201,6 +201,17 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 		}
 	}
 	return err
+}
+
+// primaryPorts returns those ports of Open vSwitch that have a Pod's address. The others are on
+// secondary or foreign networks, where the ClusterIP may belong to another server.
+func (l *links) primaryPorts(ports map[uint32]uint8) map[uint32]uint8 {
+	primary := maps.Clone(ports)
+	maps.DeleteFunc(primary, func(ifindex uint32, _ uint8) bool {
+		v := l.veths[int(ifindex)]
+		return v == nil || !slices.ContainsFunc(v.addrs, func(a netip.Addr) bool { return l.reported[a] })
+	})
+	return primary
 }
 
 func (l *links) attach(v *veth) {

@@ -112,3 +112,11 @@ func TestPodAddresses(t *testing.T) {
 		}
 	})
 }
+
+func TestPrimaryPorts(t *testing.T) {
+	pod, secondary := parseAddrs("10.0.0.1"), parseAddrs("192.0.2.1")
+	l := links{reported: addrSet(pod...), veths: map[int]*veth{1: {addrs: pod}, 2: {addrs: secondary}, 3: {}}}
+	if got := l.primaryPorts(map[uint32]uint8{1: 1, 2: 1, 3: 1, 4: 1}); len(got) != 1 || got[1] == 0 {
+		t.Errorf("got %v, want only port 1", got)
+	}
+}
