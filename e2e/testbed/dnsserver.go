@@ -204,6 +204,8 @@ func (s *DNSServer) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 		if reply.Truncate(udpSize(query)); faults.Truncate {
 			reply.Truncated, reply.Answer, reply.Ns = true, nil, nil
 		}
+	} else {
+		reply.Compress = reply.Len() > dns.MaxMsgSize
 	}
 	_ = w.WriteMsg(reply) // the client may have disconnected
 }

@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	_ "embed"
 	"errors"
@@ -55,6 +56,9 @@ func ResolvConf(server netip.Addr, namespace string, options ...string) string {
 
 // Stub is a process that resolves names with a real stub resolver, one at a time.
 type Stub struct {
+	// Timeout is how long Lookup waits before it kills the program. 0 means a minute.
+	Timeout time.Duration
+
 	process *Process
 	in, out *os.File
 	lines   *bufio.Scanner
@@ -91,7 +95,7 @@ func StartStub(ns *Namespace, c Command, resolvConf string) (*Stub, error) {
 // failed, not the lookup.
 func (s *Stub) Lookup(name string) (string, error) {
 	_, err := fmt.Fprintln(s.in, name)
-	if err = errors.Join(err, s.out.SetReadDeadline(time.Now().Add(lookupTimeout))); err != nil {
+	if err = errors.Join(err, s.out.SetReadDeadline(time.Now().Add(cmp.Or(s.Timeout, lookupTimeout)))); err != nil {
 		return "", fmt.Errorf("look up %s: %w", name, err)
 	}
 	var lines []string

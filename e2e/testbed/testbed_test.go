@@ -177,3 +177,19 @@ func TestGatewayDrops(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+func TestRemotePod(t *testing.T) {
+	testenv.CheckLeaks(t)
+	l := testenv.New(t)
+	remote, err := l.AddRemotePod("remote")
+	testenv.Must(t, err)
+	pods := testenv.AddDNS(t, l, "running", "removed")
+	testenv.Must(t, pods[1].Kill())
+	eachFamily(t, l, func(t *testing.T, is4 bool) {
+		mustQuery(t, remote.Namespace, "udp", endpoint(pods[0].Pod, is4), echo)
+		// A routing loop would fail the connection with an ICMP error.
+		if _, err := queryA(t, l.Node.Namespace, "tcp", endpoint(pods[1].Pod, is4), echo, shortTimeout); !errors.Is(err, testbed.ErrTimeout) {
+			t.Errorf("removed pod: %v, want ErrTimeout", err)
+		}
+	})
+}
