@@ -20,7 +20,9 @@ func TestFailures(t *testing.T) {
 		t.Fatal(err)
 	}
 	tests := map[string]map[string]string{}
-	for line := range strings.Lines(string(text)) {
+	// The exceptions before this heading are checked by package e2e/robustness/check.
+	_, modes, _ := strings.Cut(string(text), "\n## The process\n")
+	for line := range strings.Lines(modes) {
 		cells := strings.Split(strings.Trim(strings.TrimSpace(line), "|"), "|")
 		if !strings.HasPrefix(line, "|") || strings.HasPrefix(line, "|--") || strings.TrimSpace(cells[0]) == "failure" {
 			continue

@@ -16,8 +16,8 @@ const (
 	goMemoryLimit = "GOMEMLIMIT=144MiB"
 )
 
-// readyTimeout allows for client-go's longest backoff, which is a minute.
-const readyTimeout = 70 * time.Second
+// readyTimeout allows for the backoff of client-go (a minute) and after a third hang (80 s).
+const readyTimeout = 90 * time.Second
 
 // daemon is dnsguard on the guarded node, with the manifest's configuration and real timers.
 type daemon struct {
@@ -47,7 +47,7 @@ func (d *daemon) restart() error {
 		return err
 	}
 	p, ready := d.Daemon, d.node.open(check.Down, "")
-	d.node.background.Go(func() {
+	d.node.restarts.Go(func() {
 		defer ready()
 		awaitReady(d.node.t.Context(), p) // the end of the run reports a daemon that is not ready
 	})

@@ -79,27 +79,28 @@ var faults = []*fault{
 		start: update(func(o *objects) { o.switchedOff = true }), end: update(func(o *objects) { o.switchedOff = false }),
 	},
 
-	dnsFault("dns-hang", check.Outage, onReplicas(replicas, (*testbed.DNSPod).Hang), onReplicas(replicas, (*testbed.DNSPod).Resume)),
-	dnsFault("dns-hang-one", check.Lossy, onReplicas(1, (*testbed.DNSPod).Hang), onReplicas(1, (*testbed.DNSPod).Resume)),
-	dnsFault("dns-crash", check.Outage, onReplicas(replicas, (*testbed.DNSPod).Crash), replace(replicas)),
-	dnsFault("dns-crash-one", check.Lossy, onReplicas(1, (*testbed.DNSPod).Crash), replace(1)),
-	dnsFault("dns-power-loss", check.Outage, onReplicas(replicas, (*testbed.DNSPod).Kill), replace(replicas)),
-	dnsFault("dns-power-loss-one", check.Lossy, onReplicas(1, (*testbed.DNSPod).Kill), replace(1)),
-	dnsFault("dns-scale-to-zero", check.Outage, scaleToZero, replace(replicas)),
-	dnsFault("dns-reinstall", check.Outage,
+	dnsFault("dns-hang", onReplicas(replicas, (*testbed.DNSPod).Hang), onReplicas(replicas, (*testbed.DNSPod).Resume), check.Outage, check.CoreDNSLags),
+	dnsFault("dns-hang-one", onReplicas(1, (*testbed.DNSPod).Hang), onReplicas(1, (*testbed.DNSPod).Resume), check.Lossy, check.CoreDNSLags),
+	dnsFault("dns-crash", onReplicas(replicas, (*testbed.DNSPod).Crash), replace(replicas), check.Outage),
+	dnsFault("dns-crash-one", onReplicas(1, (*testbed.DNSPod).Crash), replace(1), check.Lossy),
+	dnsFault("dns-power-loss", onReplicas(replicas, (*testbed.DNSPod).Kill), replace(replicas), check.Outage),
+	dnsFault("dns-power-loss-one", onReplicas(1, (*testbed.DNSPod).Kill), replace(1), check.Lossy),
+	dnsFault("dns-scale-to-zero", scaleToZero, replace(replicas), check.Outage),
+	dnsFault("dns-reinstall",
 		sequence(scaleToZero, update(func(o *objects) { o.dnsDeleted = true })),
-		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas))),
+		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)), check.Outage),
 	{name: "dns-rollout", target: dnsPods, start: rollOut},
 
 	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}),
 	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}),
 	resolverFault("resolver-slow", testbed.Faults{Delay: 900 * time.Millisecond}),
 
-	networkFault("loss-5", "numgen random mod 100 < 5", check.Lossy),
-	networkFault("loss-50", "numgen random mod 100 < 50", check.Lossy),
-	networkFault("partition", "", check.Outage),
-	networkFault("node-cut-off", "meta mark 1", check.CutOff),
-	networkFault("tcp-blocked", "meta l4proto tcp"),
+	networkFault("loss-5", "numgen random mod 100 < 5 drop", check.Lossy),
+	networkFault("loss-50", "numgen random mod 100 < 50 drop", check.Lossy),
+	networkFault("partition", "drop", check.Outage),
+	networkFault("node-cut-off", "meta mark 1 drop", check.CutOff),
+	networkFault("node-cut-off-new-flows", "tcp flags & syn == 0 accept; meta mark 1 drop", check.CutOff),
+	networkFault("tcp-blocked", "meta l4proto tcp drop"),
 
 	tableFault("firewall", check.Firewalled, `chain input {
 		type filter hook input priority 0; policy drop
@@ -109,7 +110,7 @@ var faults = []*fault{
 	tableFault("conntrack-full", check.Lossy, `
 		chain prerouting { type filter hook prerouting priority -199; ct state new ct status ! confirmed drop; }
 		chain output { type filter hook output priority -199; ct state new ct status ! confirmed drop; }`),
-	{name: "flush-ruleset", target: netfilter, states: states{check.Firewalled}, start: (*node).flushRuleset},
+	{name: "flush-ruleset", target: netfilter, states: states{check.RulesFlushed}, start: (*node).flushRuleset},
 	{name: "flush-conntrack", target: netfilter, start: command("conntrack -F")},
 
 	{
@@ -132,8 +133,8 @@ func daemonFault(name string, length time.Duration, start, end func(*daemon) err
 	return &fault{name: name, target: process, usualLength: length, states: s, start: onDaemon(start), end: onDaemon(end)}
 }
 
-func dnsFault(name string, s check.State, start, end action) *fault {
-	return &fault{name: name, target: dnsPods, usualLength: usual, states: states{s}, start: start, end: end}
+func dnsFault(name string, start, end action, s ...check.State) *fault {
+	return &fault{name: name, target: dnsPods, usualLength: usual, states: s, start: start, end: end}
 }
 
 func resolverFault(name string, f testbed.Faults) *fault {
@@ -141,17 +142,17 @@ func resolverFault(name string, f testbed.Faults) *fault {
 	return &fault{name: name, target: upstream, usualLength: usual, states: states{check.ResolverDown}, start: set(f), end: set(testbed.Faults{})}
 }
 
-// networkFault drops matching packets on their way from the node to CoreDNS. Those from the
+// networkFault filters queries on their way from the node to CoreDNS. Those from the
 // node's own addresses have mark 1.
-func networkFault(name, match string, s ...check.State) *fault {
+func networkFault(name, rules string, s ...check.State) *fault {
 	return &fault{
 		name: name, target: network, usualLength: usual, states: s,
 		start: func(n *node) error {
 			return n.nftIn(n.Gateway, fmt.Sprintf(`table inet fault { chain forward {
 				type filter hook forward priority 0
 				ip saddr %v meta mark set 1; ip6 saddr %v meta mark set 1; ip daddr %v accept
-				meta l4proto { tcp, udp } th dport 53 %s drop
-			}; }`, n.Node.IP4, n.Node.IP6, n.resolverIP, match))
+				meta l4proto { tcp, udp } th dport 53 jump { %s; }
+			}; }`, n.Node.IP4, n.Node.IP6, n.resolverIP, rules))
 		},
 		end: func(n *node) error { return n.nftIn(n.Gateway, "delete table inet fault") },
 	}

@@ -1,6 +1,7 @@
 package robustness
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,12 +12,14 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // A flood comes from a neighbor of the clients, on both nodes. Its own queries are not judged.
+// The rates are limited to what CoreDNS sustains on the control. e2e/node has heavier floods.
 
 // hostileZone is the zone of an attacker. Its answers take about 60 KB. Those for the names
 // under "compressed" take 1 MB without name compression.
@@ -29,12 +32,19 @@ var hostileZone = sync.OnceValues(func() (*testbed.Zone, error) {
 	return testbed.ParseZone("hostile.test.", string(text))
 })
 
-// floodFault runs a flood from a new pod that has search-list expansion enabled.
+var hugeDomain = strings.Repeat(strings.Repeat("x", 50)+".", 4) + "compressed.hostile.test"
+
+// floodFault runs a flood from a new pod.
 func floodFault(name string, flood func(context.Context, *node, *testbed.Pod) error, s ...check.State) *fault {
 	return &fault{name: name, target: neighbor, usualLength: quietTime, states: s, sustain: func(ctx context.Context, n *node) error {
-		p, err := n.addNeighbor()
+		p, err := n.addNeighbor(name)
 		if err != nil {
 			return err
+		}
+		// A flood whose answers are errors would be harmless.
+		m, err := testbed.Query(ctx, p.Namespace, "tcp", n.DNS.Addr(true), hugeDomain, dns.TypeA)
+		if err != nil || len(m.Answer) == 0 {
+			return errors.Join(fmt.Errorf("%s: the neighbor cannot resolve its huge answer", name), err)
 		}
 		if err := flood(ctx, n, p); !errors.Is(err, context.DeadlineExceeded) {
 			return err
@@ -43,17 +53,17 @@ func floodFault(name string, flood func(context.Context, *node, *testbed.Pod) er
 	}}
 }
 
-func (n *node) addNeighbor() (*testbed.Pod, error) {
+// addNeighbor adds a pod that has expansion enabled and hugeDomain in its search list.
+func (n *node) addNeighbor(name string) (*testbed.Pod, error) {
 	n.mu.Lock()
-	p, err := n.AddPod("neighbor")
+	p, err := n.AddPod(name)
 	n.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
-	return p, n.update(func(o *objects) {
-		o.manifests = append(p.Manifest("default", `annotations: {dnsguard.io/expand: "true"}`),
-			testbed.ServiceSpec{ExternalName: "any.compressed.hostile.test"}.Manifest("default", "huge")...)
-	})
+	manifest := bytes.Replace(p.Manifest("default", `annotations: {dnsguard.io/expand: "true"}`),
+		[]byte("spec: {"), []byte("spec: {dnsConfig: {searches: ["+hugeDomain+"]}, "), 1)
+	return p, n.update(func(o *objects) { o.manifests = append(o.manifests, manifest...) })
 }
 
 // send sends a load to kube-dns until the deadline of ctx.
@@ -65,6 +75,7 @@ func (n *node) send(ctx context.Context, from *testbed.Pod, l testbed.Load) erro
 }
 
 // floodDeadName queries a name whose servers do not respond, so that queries pile up.
+// Meanwhile the replies to another neighbor queue behind its bandwidth limit.
 func floodDeadName(ctx context.Context, n *node, p *testbed.Pod) error {
 	// The first label of the question follows 8 bytes of UDP header and 12 of DNS header.
 	err := n.nftIn(n.Gateway, fmt.Sprintf(`table inet dead { chain forward {
@@ -73,7 +84,21 @@ func floodDeadName(ctx context.Context, n *node, p *testbed.Pod) error {
 	if err != nil {
 		return err
 	}
-	return n.send(ctx, p, testbed.Load{Names: []string{"dead.hostile.test."}, Rate: 4000, Sockets: 16})
+	limited, err := n.addNeighbor("limited")
+	if err != nil {
+		return err
+	}
+	if err := command("tc qdisc add dev " + limited.HostLink() + " root tbf rate 8kbit burst 2kb limit 100mb")(n); err != nil {
+		return err
+	}
+	var g errgroup.Group
+	g.Go(func() error {
+		return n.send(ctx, p, testbed.Load{Names: []string{"dead.hostile.test."}, Rate: 4000, Sockets: 16})
+	})
+	g.Go(func() error {
+		return n.send(ctx, limited, testbed.Load{Names: []string{"svc.cluster.local."}, Unique: true, Rate: 200, Sockets: 1})
+	})
+	return g.Wait()
 }
 
 // floodExpand queries a short name that dnsguard expands to a huge answer.
@@ -83,8 +108,7 @@ func floodExpand(ctx context.Context, n *node, p *testbed.Pod) error {
 
 // floodCompressed queries new names whose answers are expensive to unpack.
 func floodCompressed(ctx context.Context, n *node, p *testbed.Pod) error {
-	long := strings.Repeat(strings.Repeat("x", 50)+".", 4) + "compressed.hostile.test."
-	return n.send(ctx, p, testbed.Load{Names: []string{long}, Unique: true, TCP: true, Rate: 10, Sockets: 10})
+	return n.send(ctx, p, testbed.Load{Names: []string{hugeDomain}, Unique: true, TCP: true, Rate: 20, Sockets: 10})
 }
 
 // floodUnread requests huge answers on many connections, half-closes them and never reads.

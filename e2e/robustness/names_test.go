@@ -46,6 +46,7 @@ func (c *client) names(version, serial int) []name {
 
 	// A Service that is created and deleted in turn.
 	transient := service("transient", c.Kind, addr(14, version), clusterIP(addr(14, version)))
+	transient.External = c.libc != "" // the search for a missing name ends outside the cluster
 	if version%2 == 0 {
 		transient.answer, transient.manifest = check.NXDomain, nil
 	}
@@ -55,7 +56,7 @@ func (c *client) names(version, serial int) []name {
 	alias.External, alias.records = true, target.records
 
 	large := external("large", "large", addr(16, 0))
-	large.Large, large.records = true, fmt.Sprintf("$GENERATE 1-40 %s %d A 16.%d.0.$\n", large.FQDN, externalTTL/time.Second, id)
+	large.Large, large.records = true, fmt.Sprintf("$GENERATE 1-100 %s %d A 16.%d.0.$\n", large.FQDN, externalTTL/time.Second, id)
 
 	newExternal := external("new-external", fmt.Sprint(serial, ".new"), addr(17, 0))
 	newExternal.records = external("", "*.new", newExternal.answer).records

@@ -107,7 +107,7 @@ func (n *node) update(change func(*objects)) error {
 	for _, c := range clients {
 		b = append(b, testbed.NamespaceManifest(c.Kind)...)
 		if !c.Host {
-			b = append(b, n.pod(c.Kind).Manifest("default", "labels: {app: "+c.Kind+"}")...)
+			b = append(b, n.pod(c.Kind).Manifest("default", "")...)
 		}
 		for _, name := range c.names(o.version, 0) {
 			b = append(b, bytes.ReplaceAll(name.manifest, []byte("port: 80"), fmt.Append(nil, "port: ", o.port))...)

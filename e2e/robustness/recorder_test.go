@@ -44,6 +44,12 @@ func (r *recorder) holds(states ...check.State) bool {
 	return slices.ContainsFunc(r.history.Windows, func(w check.Window) bool { return w.To == check.Forever && slices.Contains(states, w.State) })
 }
 
+func (r *recorder) resumed() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.history.Resumed(r.now())
+}
+
 // setAnswer records the true answer for a name from now on.
 func (r *recorder) setAnswer(fqdn, answer string) {
 	r.mu.Lock()
@@ -62,10 +68,10 @@ func (r *recorder) addLookup(l check.Lookup) {
 
 // watchStalls records when the machine is too busy to run the test on time.
 func (r *recorder) watchStalls(ctx context.Context) {
-	const interval = check.Precision / 4
+	const interval = check.Precision / 10
 	for last := r.now(); sleep(ctx, interval); {
 		now := r.now()
-		if now-last > check.Precision {
+		if now-last > interval+check.Precision/2 {
 			r.openAt(last, check.Stall, "")()
 		}
 		last = now

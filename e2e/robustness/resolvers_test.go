@@ -3,20 +3,27 @@ package robustness
 import (
 	"context"
 	"errors"
+	"net"
 	"net/netip"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
+	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// queryTimeout is the same as in docs/LOSSES.md.
-const queryTimeout = 3 * time.Second
+const (
+	// queryTimeout is the same as in docs/LOSSES.md.
+	queryTimeout = 3 * time.Second
+	// libcTimeout is needed because glibc waits forever on a TCP connection.
+	libcTimeout = 20 * time.Second
+)
 
 var linkLocal = netip.MustParseAddrPort("169.254.20.10:53")
 
@@ -54,7 +61,9 @@ type libcResolver struct {
 
 func (r *libcResolver) resolve(n name) check.Result {
 	out, err := r.getaddrinfo(n.short())
-	if err != nil {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return check.Result{Failure: testbed.ErrTimeout.Error()}
+	} else if err != nil {
 		r.node.t.Error(err)
 		return check.Result{Failure: err.Error()}
 	}
@@ -80,10 +89,11 @@ func (r *libcResolver) getaddrinfo(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	stub.Timeout = libcTimeout
 	out, err := stub.Lookup(name)
-	if err != nil { // glibc has no timeout for TCP, so Lookup has killed the process
+	if err != nil {
 		stub.Close()
-		return testbed.ErrTimeout.Error(), nil
+		return "", err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -133,7 +143,8 @@ func (r *rawResolver) resolve(n name) check.Result {
 		return resultOf(testbed.Exchange(ctx, r.node.namespaceOf(r.client), r.network, r.server, query))
 	}
 	// A server may close a connection at any time, and the client then repeats its
-	// unanswered queries (RFC 7766, section 6.2.4). It does not reconnect after a timeout.
+	// unanswered queries (RFC 7766, section 6.2.4). A query that times out is no reason
+	// to reconnect.
 	for retried := false; ; retried = true {
 		s, err := r.connect(ctx)
 		if err != nil {
@@ -158,12 +169,44 @@ func (r *rawResolver) connect(ctx context.Context) (*socket, error) {
 		if s := r.pinned.Load(); s != nil {
 			return s, nil
 		}
-		conn, err := r.node.namespaceOf(r.client).Dial(ctx, r.network, r.server.String())
+		conn, err := r.dial(ctx)
 		if err != nil {
 			return nil, err
 		}
 		if s := (&socket{testbed.NewPinnedSocket(conn), r.node.now()}); !r.pinned.CompareAndSwap(nil, s) {
 			s.Close()
+		}
+	}
+}
+
+func (r *rawResolver) dial(ctx context.Context) (net.Conn, error) {
+	conn, err := r.node.namespaceOf(r.client).Dial(ctx, r.network, r.server.String())
+	if err != nil {
+		return nil, err
+	}
+	if !r.client.TCP {
+		return withoutICMP{conn}, nil
+	}
+	raw, err := conn.(*net.TCPConn).SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	raw.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(check.TCPUserTimeout.Milliseconds()))
+	})
+	return conn, err
+}
+
+// withoutICMP ignores ICMP errors, which would fail the socket's other queries too.
+type withoutICMP struct{ net.Conn }
+
+func (c withoutICMP) Read(b []byte) (int, error)  { return retryRefused(c.Conn.Read, b) }
+func (c withoutICMP) Write(b []byte) (int, error) { return retryRefused(c.Conn.Write, b) }
+
+func retryRefused(io func([]byte) (int, error), b []byte) (int, error) {
+	for {
+		if n, err := io(b); !errors.Is(err, unix.ECONNREFUSED) {
+			return n, err
 		}
 	}
 }

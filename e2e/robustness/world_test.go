@@ -3,7 +3,6 @@ package robustness
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -21,6 +20,8 @@ const (
 const (
 	// warmUp lets every client resolve all its names before the first fault.
 	warmUp = roundTime + time.Second
+	// aftermath exceeds the bounds that count from the end of a fault.
+	aftermath = 6 * time.Second
 	// finalOutage outlasts queryTimeout, so that a bypassed client's lookups fail.
 	finalOutage = queryTimeout + 2*time.Second
 )
@@ -28,10 +29,10 @@ const (
 // world is the pair of nodes of one run.
 type world struct {
 	recorder
-	t          *testing.T
-	programs   programs
-	nodes      [2]*node
-	background sync.WaitGroup // goroutines that write to the history
+	t        *testing.T
+	programs programs
+	nodes    [2]*node
+	restarts sync.WaitGroup // of the daemon, until it is ready
 
 	namesMu sync.Mutex
 	version int // of the names
@@ -83,32 +84,35 @@ func (w *world) onBoth(a action) bool {
 func (w *world) run(s schedule) *check.History {
 	w.zero = time.Now().Add(warmUp)
 	w.history = check.History{Schedule: s.String(), Versions: map[string][]check.Version{}}
+	w.declareVersion(0)
 	stalls, stopWatching := context.WithCancel(w.t.Context())
-	w.background.Go(func() { w.watchStalls(stalls) })
+	var watching, running sync.WaitGroup
+	watching.Go(func() { w.watchStalls(stalls) })
 	traffic, stopTraffic := context.WithCancel(w.t.Context())
-	var running sync.WaitGroup
 	for _, c := range clients {
 		running.Go(func() { w.runClient(traffic, c) })
 	}
 
 	w.play(s)
 
-	// Once dnsguard has had time to resume, and the clients have resolved their names
-	// again, those names must survive an outage.
-	w.onBoth(onDaemon(func(d *daemon) error { return awaitReady(w.t.Context(), d.Daemon) }))
-	resumption := check.Resumption
-	if slices.ContainsFunc(s, func(e event) bool { return slices.Contains(e.states, check.Starved) }) {
-		resumption = check.Backoff
-	}
-	time.Sleep(resumption + roundTime)
+	w.settle()
 	time.AfterFunc(finalOutage-queryTimeout, stopTraffic)
 	w.inject(event{length: finalOutage, fault: faultNamed("dns-hang")})
 
 	running.Wait()
 	stopWatching()
 	w.onBoth(onDaemon((*daemon).shutDown))
-	w.background.Wait()
+	watching.Wait()
 	return &w.history
+}
+
+// settle waits until dnsguard must have resumed and the clients have resolved their names
+// again. Those names must then survive the final outage.
+func (w *world) settle() {
+	time.Sleep(aftermath)
+	w.onBoth(onDaemon(func(d *daemon) error { return awaitReady(w.t.Context(), d.Daemon) }))
+	w.restarts.Wait()
+	time.Sleep(max(0, w.resumed()-w.now()) + roundTime)
 }
 
 // play injects the faults and waits until all have ended.

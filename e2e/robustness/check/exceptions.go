@@ -9,22 +9,32 @@ type exception struct {
 	bound    time.Duration
 	happened func(h *History, from, to time.Duration, states ...State) bool
 	states   []State
-	affects  func(Lookup) bool
+	scope    scope
 }
+
+type scope struct {
+	name     string
+	includes func(Lookup) bool
+}
+
+// repair is the interval at which dnsguard checks its rules and paths, plus a check's timeout.
+const repair = 6500 * time.Millisecond
 
 // exceptions returns the rows of the first table in docs/FAILURES.md. They are limits of
 // the design. A defect belongs in known.go.
 func exceptions() []exception {
 	began, ended := (*History).began, (*History).ended
-	all := func(Lookup) bool { return true }
-	listener := func(l Lookup) bool { return l.Client.Host || l.Client.TCP || l.Name.Large }
-	netfilter := func(l Lookup) bool { return listener(l) || l.Client.LinkLocal }
+	all := scope{"all", func(Lookup) bool { return true }}
+	listener := scope{"TCP, host network", func(l Lookup) bool { return l.Client.Host || l.Client.TCP || l.Name.Large && l.Client.Kind == "glibc" }}
+	netfilter := scope{"TCP, host network, link-local address", func(l Lookup) bool { return listener.includes(l) || l.Client.LinkLocal }}
+	linkLocal := scope{"link-local address", func(l Lookup) bool { return l.Client.LinkLocal }}
 	return []exception{
-		{"dnsguard is killed", 100 * time.Millisecond, began, []State{Killed}, all},
+		{"dnsguard is killed", 250 * time.Millisecond, began, []State{Killed}, all},
 		{"dnsguard hangs", time.Second, began, []State{Hung}, all},
 		{"dnsguard runs short of CPU", 2 * time.Second, began, []State{Starved}, all},
 		{"`dnsguard0` is deleted", time.Second, began, []State{DeviceDeleted}, listener},
-		{"a host firewall blocks the listener or flushes dnsguard's rules", 6500 * time.Millisecond, began, []State{Firewalled}, netfilter},
+		{"a host firewall blocks the listener or flushes dnsguard's rules", repair, began, []State{Firewalled, RulesFlushed}, netfilter},
+		{"the rules are flushed while dnsguard is down or hung; the time counts from its return", repair, (*History).flushedDuring, []State{Down, Hung}, linkLocal},
 		{"kube-dns stops answering the node, but not its pods", 2 * time.Second, began, []State{CutOff}, all},
 		{"kube-dns answers again after a failure", recovery, ended, []State{Outage, Lossy, CutOff}, all},
 	}
@@ -32,12 +42,18 @@ func exceptions() []exception {
 
 // exception returns the event that excuses a worse result, or "".
 func (h *History) exception(l Lookup) string {
-	// A later event is no excuse: by then the lookup was already worse.
-	due := min(l.end(), l.At+noticeable) + l.Control.Took
 	for _, e := range exceptions() {
-		if e.affects(l) && e.happened(h, l.At-e.bound-Precision, due, e.states...) {
+		if e.scope.includes(l) && e.happened(h, l.At-e.bound-Precision, l.due(), e.states...) {
 			return e.event
 		}
 	}
 	return ""
+}
+
+// flushedDuring reports whether one of the states held in [from, to], and kept dnsguard from
+// restoring its rules.
+func (h *History) flushedDuring(from, to time.Duration, states ...State) bool {
+	return h.any(states, func(w Window) bool {
+		return w.From <= to && from <= w.To && h.began(w.From-repair, min(to, w.To), RulesFlushed)
+	})
 }

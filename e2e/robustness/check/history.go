@@ -26,6 +26,9 @@ type Lookup struct {
 // end returns when the client on the guarded node had its result.
 func (l Lookup) end() time.Duration { return l.At + l.Guarded.Took }
 
+// due returns when it was decided whether dnsguard did worse. A later event is no excuse.
+func (l Lookup) due() time.Duration { return l.At + l.Control.Took + min(l.Guarded.Took, noticeable) }
+
 // Client describes a kind of client.
 type Client struct {
 	Kind      string
@@ -39,7 +42,7 @@ type Client struct {
 type Name struct {
 	Kind, FQDN string
 	External   bool          `json:",omitzero"` // CoreDNS needs its upstream resolver to answer
-	Large      bool          `json:",omitzero"` // over 512 bytes, so glibc repeats the query over TCP
+	Large      bool          `json:",omitzero"` // over 1,232 bytes; glibc repeats the query over TCP
 	TTL        time.Duration `json:",omitzero"` // how long CoreDNS itself may return an old value
 }
 
@@ -84,7 +87,8 @@ const (
 	CutOff       State = "cut off"       // kube-dns answers pods but not the node
 	CoreDNSLags  State = "CoreDNS lags"  // it does not see changes to Services
 	Denied       State = "denied"        // a policy denies DNS to the pod Subject
-	Firewalled   State = "firewalled"    // the host's rules block the listener, or were flushed
+	Firewalled   State = "firewalled"    // the host's rules block the listener
+	RulesFlushed State = "rules flushed" // another program deleted all nftables rules
 )
 
 // States of dnsguard.

@@ -15,17 +15,18 @@ const (
 	lease      = 30 * time.Second       // for a new policy to apply
 	recovery   = 2 * time.Second        // to notice that kube-dns works again
 	switchOff  = 2 * time.Second        // for the annotation to apply
+	resumption = 6 * time.Second        // to serve all clients again after a fault
 
-	// Resumption is how soon after a fault dnsguard must serve all clients again.
-	Resumption = 6 * time.Second
-	// Backoff is the same after a lack of CPU.
-	Backoff = 20 * time.Second
+	// After a hang or a lack of CPU, resumption backs off (design note 0023).
+	backoffFactor, maxBackoff = 4, 5 * time.Minute
 )
 
 const (
 	// Precision is how much scheduling delay the checker adds to each bound. The test
-	// records a longer delay as a Stall.
+	// records a delay of half as much as a Stall.
 	Precision = 200 * time.Millisecond
+	// TCPUserTimeout is how long a pinned client's kernel retransmits before it gives up.
+	TCPUserTimeout = 10 * time.Second
 	// coreDNSFailureTTL is how long CoreDNS's cache plugin keeps a SERVFAIL.
 	coreDNSFailureTTL = 5 * time.Second
 	// significance is the threshold for rates, in standard deviations. Chance exceeds it
@@ -69,7 +70,10 @@ func (h *History) lookupRules() []lookupRule {
 
 // disturbed reports whether the test itself may have treated the twins differently.
 func (h *History) disturbed(l Lookup) bool {
-	return h.overlaps(l.At-Precision, l.end(), Stall) || h.overlaps(l.At, min(l.end(), l.At+l.Control.Took+Precision), Transition)
+	if l.Control.Took > Precision/2 && h.succeeded(l, l.Control) && h.succeeded(l, l.Guarded) && !h.overlaps(l.At, l.due(), Fault) {
+		return true // only a busy machine delays the control without a fault
+	}
+	return h.overlaps(l.At-Precision, l.due(), Stall) || h.overlaps(l.At, min(l.end(), l.At+l.Control.Took+Precision), Transition)
 }
 
 // comparable reports whether the control succeeded, and not by chance.
@@ -78,6 +82,9 @@ func (h *History) comparable(l Lookup) bool { return h.succeeded(l, l.Control) &
 // random reports whether identical nodes could get different results: from a lost packet,
 // kube-proxy's choice of endpoint, or what that endpoint has cached.
 func (h *History) random(l Lookup) bool {
+	if h.connectedToKubeDNS(l) && h.overlaps(l.At-TCPUserTimeout, l.At, Lossy, Outage) {
+		return true // both connections are in exponential backoff
+	}
 	return h.overlaps(l.At, l.At+l.Control.Took, Lossy) ||
 		l.Name.External && h.overlaps(l.At-coreDNSFailureTTL, l.At+l.Control.Took, ResolverDown)
 }
@@ -133,23 +140,50 @@ func (h *History) cachedDuringOutage(l Lookup) bool {
 	if !h.overlaps(l.At, l.At, Outage) && !(l.Name.External && h.overlaps(l.At, l.At, ResolverDown)) {
 		return false
 	}
-	if l.Client.Pinned && l.Client.TCP && h.mayBypass(l, l.Guarded.Dialed, l.Guarded.Dialed) {
-		return false // a connection to kube-dns stays there
-	}
-	return slices.ContainsFunc(h.Lookups, func(earlier Lookup) bool {
-		if earlier.Name.FQDN != l.Name.FQDN || earlier.Client != l.Client || earlier.Pod != l.Pod || earlier.end() >= l.At {
-			return false
+	resolved, ok := h.lastResolved(l)
+	return ok && !h.mayBypass(l, resolved, l.end()) && !h.connectedToKubeDNS(l)
+}
+
+// lastResolved returns when the same client last got the name's current answer while
+// kube-dns was working.
+func (h *History) lastResolved(l Lookup) (at time.Duration, ok bool) {
+	for _, e := range slices.Backward(h.Lookups) {
+		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.Pod != l.Pod || e.end() >= l.At {
+			continue
 		}
-		until, ok := h.validUntil(earlier, earlier.Guarded)
-		return ok && until > l.end() && !h.mayBypass(l, earlier.At, l.end()) && !h.overlaps(earlier.At, earlier.end(), Outage, Lossy)
-	})
+		if until, ok := h.validUntil(e, e.Guarded); ok && until > l.end() && !h.overlaps(e.At, e.end(), Outage, Lossy) {
+			return e.At, true
+		}
+	}
+	return 0, false
 }
 
 // mayBypass reports whether dnsguard was entitled to leave the client to kube-dns at some
 // time in [from, to].
 func (h *History) mayBypass(l Lookup, from, to time.Duration) bool {
-	return h.overlaps(from-Resumption, to, Down, Hung, DeviceDeleted, Firewalled, CutOff, SwitchedOff) ||
-		h.overlaps(from-Backoff, to, Starved, Stall) || h.about(l.Pod).overlaps(from-lease, to, Denied)
+	return from <= h.Resumed(to) || h.about(l.Pod).overlaps(from-lease, to, Denied)
+}
+
+// connectedToKubeDNS reports whether the client's connection may have been bypassed when it
+// was opened. It then stays with kube-dns.
+func (h *History) connectedToKubeDNS(l Lookup) bool {
+	return l.Client.Pinned && l.Client.TCP && h.mayBypass(l, l.Guarded.Dialed, l.Guarded.Dialed)
+}
+
+// Resumed returns when dnsguard must serve its clients again after the faults that began
+// by the given time.
+func (h *History) Resumed(by time.Duration) time.Duration {
+	resumed, backoff := -Forever, resumption
+	for _, w := range h.Windows {
+		switch {
+		case w.From > by:
+		case w.State == Hung, w.State == Starved, w.State == Stall && w.To-w.From > 2*Precision:
+			resumed, backoff = max(resumed, w.To+backoff), min(backoff*backoffFactor, maxBackoff)
+		case slices.Contains([]State{Down, DeviceDeleted, Firewalled, RulesFlushed, CutOff, SwitchedOff}, w.State):
+			resumed = max(resumed, w.To+resumption)
+		}
+	}
+	return resumed
 }
 
 // excessLosses applies a sign test to the random lookups of each kind of client, and of
