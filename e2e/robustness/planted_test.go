@@ -1,0 +1,94 @@
+package robustness
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// plantedBug is a statement to insert at the start of a function of dnsguard.
+type plantedBug struct {
+	name                      string
+	file, function, statement string
+	schedule                  string
+	violates                  check.Rule
+}
+
+var plantedBugs = []plantedBug{
+	{
+		"kernel-invalidation-skipped",
+		"datapath/cache.go", "(d *Datapath) Invalidate", "return",
+		"0+0:records-change", check.Fresh,
+	},
+	{
+		"kernel-entry-under-wrong-name",
+		"datapath/cache.go", "(d *Datapath) Put", `name = []byte("\x06shared\x07default\x03svc\x07cluster\x05local\x00")`,
+		"", check.TrueAnswers,
+	},
+	{
+		"heartbeat-lasts-3s",
+		"datapath/datapath.go", "New", "conf.HeartbeatTimeout *= 3",
+		"0+5:hang", check.NeverWorse,
+	},
+	{
+		"denied-pod-gets-lease",
+		"datapath/lease.go", "(d *Datapath) SetBypass", "return d.SetLease(k, time.Minute)",
+		"", check.Policies,
+	},
+	{
+		"never-returns-after-pause",
+		"internal/intercept/watchdog.go", "(w *watchdog) signal", "if w.backoff > 0 { return }",
+		"0+2:hang", check.SurvivesOutage,
+	},
+}
+
+// TestPlantedBugs shows that the checker can fail.
+func TestPlantedBugs(t *testing.T) {
+	testenv.Require(t)
+	for _, bug := range plantedBugs {
+		t.Run(bug.name, func(t *testing.T) {
+			p := built(t)
+			var err error
+			p.dnsguard, err = testbed.BuildDaemon(t.Context(), root, t.TempDir(), "-overlay", bug.overlay(t))
+			testenv.Must(t, err)
+			t.Parallel() // only now: compiling would disturb the other runs
+			if !judge(t, p, mustParse(t, bug.schedule)).Violates(bug.violates) {
+				t.Errorf("no violation of %q was found", bug.violates)
+			}
+		})
+	}
+}
+
+// TestBugsCanBePlanted notices a renamed function without root.
+func TestBugsCanBePlanted(t *testing.T) {
+	for _, bug := range plantedBugs {
+		bug.overlay(t)
+	}
+}
+
+// overlay returns a file for "go build -overlay", which leaves the working tree unchanged.
+func (b plantedBug) overlay(t *testing.T) string {
+	file, err := filepath.Abs(filepath.Join(root, b.file))
+	testenv.Must(t, err)
+	source, err := os.ReadFile(file)
+	testenv.Must(t, err)
+	declaration := "\nfunc " + b.function + "("
+	before, after, ok := strings.Cut(string(source), declaration)
+	if !ok {
+		t.Fatalf("%s has no func %s: update the planted bug %s", b.file, b.function, b.name)
+	}
+	source = []byte(before + declaration + strings.Replace(after, "{\n", "{\n"+b.statement+"\n", 1))
+
+	dir := t.TempDir()
+	planted, overlay := filepath.Join(dir, "planted.go"), filepath.Join(dir, "overlay.json")
+	mapping, err := json.Marshal(map[string]any{"Replace": map[string]string{file: planted}})
+	testenv.Must(t, errors.Join(err, os.WriteFile(planted, source, 0o600), os.WriteFile(overlay, mapping, 0o600)))
+	return overlay
+}
