@@ -6,7 +6,7 @@ TOOLS   := .cache/bin/.built
 export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
-.PHONY: build dist release test test-race test-kernel test-kernels test-node test-all test-deps
+.PHONY: build dist release test test-race test-kernel test-kernels test-node test-robustness test-regressions test-all test-deps
 .PHONY: fuzz lint fmt tools demo bench bench-node bench-servers losses clean
 .NOTPARALLEL:
 build: ## bin/dnsguard, one static binary
@@ -29,8 +29,12 @@ test-kernels: test-deps ## kernel tests on Linux 5.10, 6.1 and the latest, in qe
 	scripts/test.sh kernels
 test-node: .cache/gotestsum test-deps ## system tests with real CoreDNS, libc and Istio (root)
 	scripts/test.sh node
+test-robustness: .cache/gotestsum test-deps ## compare with a node without dnsguard under faults; SEEDS=1-8 adds random ones (root)
+	scripts/test.sh robustness $(if $(SEEDS),random)
+test-regressions: .cache/gotestsum test-deps ## only the regression schedules of test-robustness (root)
+	scripts/test.sh regressions
 test-all: .cache/gotestsum test-deps ## all of the above, the deployment files and a real cluster (root)
-	scripts/test.sh short race kernel node deploy cluster kernels
+	scripts/test.sh short race kernel node robustness deploy cluster kernels
 test-deps:
 	scripts/deps.sh test
 fuzz: ## each fuzz target for FUZZTIME=30s

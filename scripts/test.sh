@@ -1,17 +1,21 @@
 #!/usr/bin/env bash
 # Runs the given test stages in order:
 #
-#   short    vet and the unit tests; results are cached
-#   smoke    one system test of the whole daemon
-#   race     the unit tests under the race detector
-#   kernel   the package tests that short skipped, such as the datapath's; run short first
-#   node     system tests on simulated nodes, the testbed, the demo and the benchmarks' tests
-#   deploy   binaries, image, manifests, chart and alerts
-#   cluster  end-to-end tests on a real Kubernetes cluster
-#   kernels  kernel tests on other Linux versions, in qemu
+#   short        vet and the unit tests; results are cached
+#   smoke        one system test of the whole daemon
+#   race         the unit tests under the race detector
+#   kernel       the package tests that short skipped, such as the datapath's; run short first
+#   node         system tests on simulated nodes, the testbed, the demo and the benchmarks' tests
+#   robustness   the differential test: single faults, regression schedules and planted bugs
+#   regressions  only its regression schedules
+#   random       its random schedules for SEEDS, such as 1-8
+#   deploy       binaries, image, manifests, chart and alerts
+#   cluster      end-to-end tests on a real Kubernetes cluster
+#   kernels      kernel tests on other Linux versions, in qemu
 #
-# Only node and cluster retry a failed test, once: they count lost queries, which a stalled
-# host can cause. Retried tests are listed at the end. Logs are in .cache/test.
+# Only node, robustness, regressions and cluster retry a failed test, once: they count lost
+# queries, which a stalled host can cause. Retried tests are listed at the end.
+# Logs are in .cache/test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 logs=$PWD/.cache/test
@@ -25,6 +29,7 @@ tests() {
 	shift 3
 	case $stage in
 	node | cluster) retry=(--rerun-fails=1 --rerun-fails-run-root-test --rerun-fails-report "$log.retried") ;;
+	robustness | regressions) retry=(--rerun-fails=1 --rerun-fails-report "$log.retried") ;;
 	esac
 	(cd "$module" && "$gotestsum" --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log.json" \
 		--packages "$packages" "${retry[@]}" -- "$@") || rc=$?
@@ -54,6 +59,14 @@ stage_kernel() {
 stage_node() {
 	go run ./e2e/build node # compiling during the tests would disturb them
 	tests node . "./e2e/testbed/... ./e2e/node ./e2e/demo ./bench/..." -vet=off -count=1 -p 1 -timeout 20m
+}
+
+stage_robustness() { tests robustness . ./e2e/robustness -vet=off -count=1 -timeout 25m; }
+
+stage_regressions() { tests regressions . ./e2e/robustness -vet=off -count=1 -timeout 25m -run '^TestSchedules$'; }
+
+stage_random() {
+	tests random . ./e2e/robustness -vet=off -count=1 -timeout 0 -run '^TestSchedules$' -args -seeds "${SEEDS:?set it to a range such as 1-8}"
 }
 
 stage_deploy() {

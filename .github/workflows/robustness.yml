@@ -1,0 +1,23 @@
+# Random overlapping faults, with new seeds every night. A failure is a finding to
+# investigate (e2e/robustness/doc.go), and does not block merges.
+name: robustness
+on:
+  schedule: [{cron: "47 3 * * *"}]
+  workflow_dispatch:
+permissions: {contents: read}
+
+jobs:
+  random:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: {persist-credentials: false}
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        with: {go-version: "1.26", check-latest: true}
+      - run: |
+          first=$((GITHUB_RUN_NUMBER * 30))
+          sudo env "PATH=$PATH" DNSGUARD_REQUIRE_KERNEL=1 make test-robustness "SEEDS=$first-$((first + 29))"
+      - if: failure()
+        uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with: {name: histories, path: .cache/test/robustness, include-hidden-files: true}
