@@ -110,6 +110,11 @@ var faults = []*fault{
 	tableFault("conntrack-full", check.Lossy, `
 		chain prerouting { type filter hook prerouting priority -199; ct state new ct status ! confirmed drop; }
 		chain output { type filter hook output priority -199; ct state new ct status ! confirmed drop; }`),
+	{
+		// Conntrack does not pick up a connection whose handshake it has not seen.
+		name: "conntrack-strict", target: netfilter, usualLength: usual,
+		start: sysctl("net.netfilter.nf_conntrack_tcp_loose", "0"), end: sysctl("net.netfilter.nf_conntrack_tcp_loose", "1"),
+	},
 	{name: "flush-ruleset", target: netfilter, states: states{check.RulesFlushed}, start: (*node).flushRuleset},
 	{name: "flush-conntrack", target: netfilter, start: command("conntrack -F")},
 
@@ -122,8 +127,7 @@ var faults = []*fault{
 	{name: "records-change", target: services, start: changeRecords},
 	{name: "ports-change", target: services, start: update(func(o *objects) { o.port++ })},
 
-	// Without a cache this flood exhausts CoreDNS's max_concurrent.
-	floodFault("flood-dead-name", floodDeadName, check.ResolverDown),
+	floodFault("flood-dead-name", floodDeadName),
 	floodFault("flood-expand", floodExpand),
 	floodFault("flood-unread", floodUnread),
 	floodFault("flood-compressed", floodCompressed),
@@ -267,6 +271,10 @@ func update(change func(*objects)) action {
 
 func sequence(first, second action) action {
 	return func(n *node) error { return errors.Join(first(n), second(n)) }
+}
+
+func sysctl(key, value string) action {
+	return func(n *node) error { return n.Node.Sysctl(key, value) }
 }
 
 // command runs a program on the node.

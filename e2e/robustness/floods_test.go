@@ -35,8 +35,8 @@ var hostileZone = sync.OnceValues(func() (*testbed.Zone, error) {
 var hugeDomain = strings.Repeat(strings.Repeat("x", 50)+".", 4) + "compressed.hostile.test"
 
 // floodFault runs a flood from a new pod.
-func floodFault(name string, flood func(context.Context, *node, *testbed.Pod) error, s ...check.State) *fault {
-	return &fault{name: name, target: neighbor, usualLength: quietTime, states: s, sustain: func(ctx context.Context, n *node) error {
+func floodFault(name string, flood func(context.Context, *node, *testbed.Pod) error) *fault {
+	return &fault{name: name, target: neighbor, usualLength: quietTime, states: states{check.Flooded}, sustain: func(ctx context.Context, n *node) error {
 		p, err := n.addNeighbor(name)
 		if err != nil {
 			return err
@@ -74,13 +74,14 @@ func (n *node) send(ctx context.Context, from *testbed.Pod, l testbed.Load) erro
 	return err
 }
 
-// floodDeadName queries a name whose servers do not respond, so that queries pile up.
-// Meanwhile the replies to another neighbor queue behind its bandwidth limit.
+// floodDeadName queries a name that gets no response, so that queries pile up.
+// Those of a second neighbor also queue behind its bandwidth limit.
 func floodDeadName(ctx context.Context, n *node, p *testbed.Pod) error {
+	// The queries are dropped before CoreDNS, which would otherwise fail the control's clients.
 	// The first label of the question follows 8 bytes of UDP header and 12 of DNS header.
 	err := n.nftIn(n.Gateway, fmt.Sprintf(`table inet dead { chain forward {
-		type filter hook forward priority 0; ip daddr %v udp dport 53 @th,160,40 %#x drop
-	}; }`, n.resolverIP, "\x04dead"))
+		type filter hook forward priority 0; udp dport 53 @th,160,40 %#x drop
+	}; }`, "\x04dead"))
 	if err != nil {
 		return err
 	}
@@ -88,16 +89,13 @@ func floodDeadName(ctx context.Context, n *node, p *testbed.Pod) error {
 	if err != nil {
 		return err
 	}
-	if err := command("tc qdisc add dev " + limited.HostLink() + " root tbf rate 8kbit burst 2kb limit 100mb")(n); err != nil {
+	if err := limited.LimitBandwidth(n.t.Context()); err != nil {
 		return err
 	}
+	load := testbed.Load{Names: []string{"dead.hostile.test."}, Rate: 4000, Sockets: 200}
 	var g errgroup.Group
-	g.Go(func() error {
-		return n.send(ctx, p, testbed.Load{Names: []string{"dead.hostile.test."}, Rate: 4000, Sockets: 16})
-	})
-	g.Go(func() error {
-		return n.send(ctx, limited, testbed.Load{Names: []string{"svc.cluster.local."}, Unique: true, Rate: 200, Sockets: 1})
-	})
+	g.Go(func() error { return n.send(ctx, p, load) })
+	g.Go(func() error { return n.send(ctx, limited, load) })
 	return g.Wait()
 }
 

@@ -1,6 +1,7 @@
 package testbed
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -104,6 +105,20 @@ func (p *Pod) Unplug() error {
 
 // HostLink returns the name of the node's end of the pod's veth.
 func (p *Pod) HostLink() string { return p.veth }
+
+// LimitBandwidth queues what the node forwards from the pod in front of a link of 8 kbit/s,
+// as the CNI plugin bandwidth does.
+func (p *Pod) LimitBandwidth(ctx context.Context) error {
+	ifb := "ifb-" + p.veth
+	if _, err := p.port.node.Run(ctx, "", "ip", "link", "add", ifb, "up", "type", "ifb"); err != nil {
+		return err
+	}
+	_, err := p.port.node.Run(ctx, fmt.Sprintf(`qdisc add dev %[1]s root tbf rate 8kbit burst 2k limit 16m
+qdisc add dev %[2]s ingress
+filter add dev %[2]s ingress protocol ip u32 match u32 0 0 action mirred egress redirect dev %[1]s
+`, ifb, p.veth), "tc", "-batch", "-")
+	return err
+}
 
 // Endpoints returns the pod's port 53 in every family that it has.
 func (p *Pod) Endpoints() []netip.AddrPort {

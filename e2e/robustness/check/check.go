@@ -15,7 +15,7 @@ type Report struct {
 	// Judged counts the lookups to which each rule applied. Without any, the run says
 	// nothing about that rule.
 	Judged map[Rule]int
-	// Disturbed counts the lookups that were ignored because of a Stall or a Transition.
+	// Disturbed counts the lookups that were ignored because of a Transition or a busy machine.
 	Disturbed int
 }
 

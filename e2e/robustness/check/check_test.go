@@ -74,6 +74,7 @@ func TestCheck(t *testing.T) {
 		{"a little later", nil, lookups{lookup(5, old.after(0.54), old.after(0.05))}, ""},
 		{"noticeably later", nil, lookups{lookup(5, old.after(0.56), old.after(0.05))}, NeverWorse},
 		{"both slow on a busy machine", nil, lookups{lookup(5, old.after(0.8), old.after(0.2))}, ""},
+		{"lost on a busy machine", nil, lookups{lookup(5, timeout, old.after(0.2))}, NeverWorse},
 		{"lost during an upgrade", windows{window(Down, 5, 9)}, lookups{lookup(5, timeout, old)}, NeverWorse},
 
 		{"lost in a stall", windows{window(Stall, 5.1, 6)}, lookups{lookup(5, timeout, old)}, ""},

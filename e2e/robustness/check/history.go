@@ -97,6 +97,7 @@ const (
 	Down          State = "down" // not running, or not ready yet
 	Hung          State = "hung"
 	Starved       State = "starved"
+	Flooded       State = "flooded" // it may bypass the node, but must not lose a lookup
 	DeviceDeleted State = "device deleted"
 	SwitchedOff   State = "switched off"
 	WatchLags     State = "watch lags" // it does not see changes to API objects

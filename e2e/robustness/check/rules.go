@@ -70,10 +70,19 @@ func (h *History) lookupRules() []lookupRule {
 
 // disturbed reports whether the test itself may have treated the twins differently.
 func (h *History) disturbed(l Lookup) bool {
-	if l.Control.Took > Precision/2 && h.succeeded(l, l.Control) && h.succeeded(l, l.Guarded) && !h.overlaps(l.At, l.due(), Fault) {
-		return true // only a busy machine delays the control without a fault
+	if h.succeeded(l, l.Guarded) && h.worse(l, l.Guarded, l.Control) && h.machineBusy(l) {
+		return true // late, but not lost
 	}
 	return h.overlaps(l.At-Precision, l.due(), Stall) || h.overlaps(l.At, min(l.end(), l.At+l.Control.Took+Precision), Transition)
+}
+
+// machineBusy reports whether the control was slow without a cause while l was in flight.
+func (h *History) machineBusy(l Lookup) bool {
+	return slices.ContainsFunc(h.Lookups, func(c Lookup) bool {
+		end := c.At + c.Control.Took
+		return c.Control.Took > Precision/2 && c.At <= l.due() && l.At <= end && !c.Client.TCP && !c.Name.Large &&
+			h.succeeded(c, c.Control) && !h.random(c) && !h.overlaps(c.At, end, Outage)
+	})
 }
 
 // comparable reports whether the control succeeded, and not by chance.
@@ -177,7 +186,7 @@ func (h *History) Resumed(by time.Duration) time.Duration {
 	for _, w := range h.Windows {
 		switch {
 		case w.From > by:
-		case w.State == Hung, w.State == Starved, w.State == Stall && w.To-w.From > 2*Precision:
+		case w.State == Hung, w.State == Starved, w.State == Flooded, w.State == Stall && w.To-w.From > 2*Precision:
 			resumed, backoff = max(resumed, w.To+backoff), min(backoff*backoffFactor, maxBackoff)
 		case slices.Contains([]State{Down, DeviceDeleted, Firewalled, RulesFlushed, CutOff, SwitchedOff}, w.State):
 			resumed = max(resumed, w.To+resumption)
