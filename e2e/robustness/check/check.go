@@ -15,7 +15,8 @@ type Report struct {
 	// Judged counts the lookups to which each rule applied. Without any, the run says
 	// nothing about that rule.
 	Judged map[Rule]int
-	// Disturbed counts the lookups that were ignored because of a Transition or a busy machine.
+	// Disturbed counts the lookups that cannot cause a finding, because of a Transition or a
+	// busy machine.
 	Disturbed int
 }
 
@@ -42,20 +43,21 @@ func Check(h *History) Report {
 	r := Report{Judged: map[Rule]int{}}
 	var random []Lookup
 	for _, l := range h.Lookups {
-		if h.disturbed(l) {
+		disturbed := h.disturbed(l)
+		if disturbed {
 			r.Disturbed++
-			continue
-		}
-		if h.random(l) {
+		} else if h.random(l) {
 			r.Judged[SameRate]++
 			random = append(random, l)
 		}
 		for _, rule := range h.lookupRules() {
-			if rule.applies(l) {
+			switch {
+			case !rule.applies(l):
+			case rule.holds(l):
 				r.Judged[rule.name]++
-				if !rule.holds(l) {
-					r.add(h, rule.name, l)
-				}
+			case !disturbed:
+				r.Judged[rule.name]++
+				r.add(h, rule.name, l)
 			}
 		}
 	}

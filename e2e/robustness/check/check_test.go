@@ -147,13 +147,23 @@ func TestCheck(t *testing.T) {
 	}
 }
 
+// TestJudged checks that a stall hides failures, but not successes.
+func TestJudged(t *testing.T) {
+	w := windows{window(Outage, 10, 40), window(Stall, 14, 16)}
+	for result, want := range map[Result]int{old: 1, timeout: 0} {
+		if got := Check(history(w, lookups{lookup(5, old, old), lookup(15, result, timeout)})).Judged[SurvivesOutage]; got != want {
+			t.Errorf("%v: judged %d lookups, want %d", result, got, want)
+		}
+	}
+}
+
 func ExampleCheck() {
 	h := history(windows{window(Hung, 10, 40)}, lookups{lookup(10.2, timeout, old), lookup(10.8, timeout, old), lookup(12, timeout, old), lookup(39, old.after(1), old)})
 	for _, f := range Check(h).Findings {
 		fmt.Println(f)
 	}
 	// Output:
-	// exception (dnsguard hangs): 2 lookups from 10.2 to 10.8 s
+	// exception (dnsguard hangs or is killed): 2 lookups from 10.2 to 10.8 s
 	// VIOLATION of "never worse": 2 lookups from 12.0 to 39.0 s
 	//   clients: udp 2
 	//   names: service 2

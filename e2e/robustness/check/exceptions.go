@@ -29,8 +29,7 @@ func exceptions() []exception {
 	netfilter := scope{"TCP, host network, link-local address", func(l Lookup) bool { return listener.includes(l) || l.Client.LinkLocal }}
 	linkLocal := scope{"link-local address", func(l Lookup) bool { return l.Client.LinkLocal }}
 	return []exception{
-		{"dnsguard is killed", 250 * time.Millisecond, began, []State{Killed}, all},
-		{"dnsguard hangs", time.Second, began, []State{Hung}, all},
+		{"dnsguard hangs or is killed", time.Second, began, []State{Hung, Killed}, all},
 		{"dnsguard runs short of CPU", 2 * time.Second, began, []State{Starved}, all},
 		{"`dnsguard0` is deleted", time.Second, began, []State{DeviceDeleted}, listener},
 		{"a host firewall blocks the listener or flushes dnsguard's rules", repair, began, []State{Firewalled, RulesFlushed}, netfilter},

@@ -149,6 +149,9 @@ func (h *History) cachedDuringOutage(l Lookup) bool {
 	if !h.overlaps(l.At, l.At, Outage) && !(l.Name.External && h.overlaps(l.At, l.At, ResolverDown)) {
 		return false
 	}
+	if h.succeeded(l, l.Guarded) && !h.succeeded(l, l.Control) {
+		return true // served, whether or not it had to be
+	}
 	resolved, ok := h.lastResolved(l)
 	return ok && !h.mayBypass(l, resolved, l.end()) && !h.connectedToKubeDNS(l)
 }
