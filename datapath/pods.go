@@ -113,7 +113,7 @@ func assignAddrs(veths map[int]*veth, reported map[netip.Addr]bool, route func(n
 			claims[ifindex] = configured(ifindex)
 		}
 	}
-	// A pod with NET_ADMIN that adds a neighbour's address to its own has more than the neighbour.
+	// Fewest addresses first: a pod with NET_ADMIN can add a neighbour's address to its own.
 	fewestFirst := func(a, b int) int { return cmp.Or(len(claims[a])-len(claims[b]), a-b) }
 	for _, ifindex := range slices.SortedFunc(maps.Keys(claims), fewestFirst) {
 		addrs := slices.DeleteFunc(claims[ifindex], isTaken)

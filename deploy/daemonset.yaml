@@ -108,7 +108,7 @@ spec:
         - operator: Exists
       hostNetwork: true           # for pods' veths and the node's conntrack table
       dnsPolicy: Default          # use the node's resolv.conf
-      enableServiceLinks: true    # KUBE_DNS_SERVICE_HOST: start without the API server
+      enableServiceLinks: true    # KUBE_DNS_SERVICE_HOST: link-local fallback without the API server
       terminationGracePeriodSeconds: 30 # draining takes up to 8 s, and detaching from 250 veths 7 s
       containers:
         - name: dnsguard

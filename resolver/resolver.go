@@ -32,7 +32,7 @@ type Forwarder interface {
 type Limits struct {
 	// InFlight is the maximum number of upstream queries.
 	InFlight int
-	// InFlightPerClient is one client address's share of upstream queries and waiting
+	// InFlightPerClient is one client's share of upstream queries and waiting
 	// duplicates. A client's own queries may exceed it while half of InFlight is free.
 	InFlightPerClient int
 }

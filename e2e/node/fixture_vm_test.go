@@ -4,5 +4,5 @@ package node
 
 import "time"
 
-// heartbeatTimeout is raised under emulation, where the daemon would often find itself too slow.
+// heartbeatTimeout is raised under emulation, where the watchdog would often pause interception.
 const heartbeatTimeout = 5 * time.Second

@@ -80,7 +80,7 @@ func (c busyCore) starve(d *daemon) (relieve func()) {
 }
 
 // TestNodeBusyCore checks that a daemon which gets too little CPU for its load fails open once,
-// stays away while the core is busy unless kube-dns is down, and returns afterwards.
+// stays paused while the core is busy unless kube-dns is down, and returns afterwards.
 func TestNodeBusyCore(t *testing.T) {
 	testenv.RequireSpeed(t)
 	const seconds, rate, detection = 8, 1000, 2 // detection is in seconds

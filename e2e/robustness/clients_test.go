@@ -70,7 +70,7 @@ func (w *world) runClient(ctx context.Context, c *client) {
 	for serial := 0; ctx.Err() == nil; serial++ {
 		if c.rhythm == churning {
 			pending.Wait()
-			// Every third pod is denied, and must not profit from its predecessor.
+			// Every third pod is denied, and must not inherit its predecessor's lease.
 			denied := serial%3 == 2
 			if pod = fmt.Sprint(c.Kind, "-", serial); denied {
 				w.openAt(-check.Forever, check.Denied, pod)

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// resyncInterval is how often the veths are checked for the conditions, and kube-dns while
-	// the daemon is slow.
+	// resyncInterval is how often the conditions for the veths are updated. While the daemon is
+	// slow, kube-dns is checked at the same interval.
 	resyncInterval = 2 * time.Second
 	// startupInterval replaces it while waiting for the lock or for the first attachments.
 	startupInterval = 100 * time.Millisecond

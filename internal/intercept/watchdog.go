@@ -31,7 +31,7 @@ const (
 	ampleCPU    = 0.25
 )
 
-// intake is a way by which the kernel hands queries to the daemon: the datapath, or the listener
+// intake is a path by which the kernel hands queries to the daemon: the datapath, or the listener
 // and its rules. Its methods must not depend on the resolver, which may be hung.
 type intake interface {
 	// Delay returns how long the oldest query has been waiting to be handled.

@@ -115,7 +115,7 @@ func (h *History) outdated(l Lookup) bool {
 	return ok && until < l.At
 }
 
-// mayBeOutdated reports whether the change is recent, or CoreDNS could not have told of it.
+// mayBeOutdated reports whether the change is recent, or CoreDNS could not have reported it.
 func (h *History) mayBeOutdated(l Lookup) bool {
 	changed, _ := h.validUntil(l, l.Guarded)
 	since := l.At - l.Name.TTL - freshness - Precision
