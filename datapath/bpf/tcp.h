@@ -170,8 +170,9 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 	enum socket_state socket = find_socket(skb, p->ipv6, &t, &tcp);
 	__u64 now = bpf_ktime_get_ns();
 	if (socket == CONNECTED) {
-		/* The kernel would acknowledge queries that a hung daemon never reads. */
-		if (!daemon_alive(c, now))
+		/* The kernel would acknowledge queries that a hung daemon never reads. SYN and RST
+		 * still reach the socket, so that it ends when its port is reused (RFC 9293, section 3.5.1). */
+		if (!daemon_alive(c, now) && !tcp.syn && !tcp.rst)
 			t.dport = CLOSED_PORT;
 		return to_listener(skb, p, &t, l);
 	}

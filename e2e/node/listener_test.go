@@ -418,11 +418,19 @@ func TestListenerReset(t *testing.T) {
 		must(t, d.proc.Suspend())
 		var clients sync.WaitGroup
 		defer clients.Wait()
-		for _, c := range conns {
+		for i, c := range conns {
 			clients.Go(func() {
 				client := dns.Client{Timeout: heartbeatTimeout + 3*time.Second}
 				if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); !errors.Is(err, syscall.ECONNRESET) {
 					t.Errorf("%v to %v: got %v, want a reset", c.LocalAddr(), c.RemoteAddr(), err)
+				}
+				// The listener's socket outlives the reset, and must not keep the port from being reused.
+				client.Net, client.Dialer = "tcp", &net.Dialer{LocalAddr: c.LocalAddr(), Timeout: client.Timeout}
+				if err := errors.Join(c.Close(), paths[i%len(paths)].ns.Do(func() error {
+					_, _, err := client.Exchange(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c.RemoteAddr().String())
+					return err
+				})); err != nil {
+					t.Errorf("reconnect: %v", err)
 				}
 			})
 		}
