@@ -58,7 +58,7 @@ func runHang(ctx context.Context, p *printer, exe string) error {
 	return runFailover(ctx, p, exe, "dnsguard hangs. Its heartbeat expires after 1 s, and queries go to CoreDNS.",
 		step{label: "SIGSTOP", seconds: 2, action: send(syscall.SIGSTOP), maxGap: maxHangGap},
 		step{label: "dnsguard hangs", seconds: 1, want: viaKubeProxy},
-		step{label: "SIGCONT", seconds: 1, action: send(syscall.SIGCONT)},
+		step{label: "SIGCONT, then a pause of 5 s", seconds: 7, action: send(syscall.SIGCONT)},
 	)
 }
 
