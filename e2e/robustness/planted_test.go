@@ -43,6 +43,11 @@ var plantedBugs = []plantedBug{
 		"", check.Policies,
 	},
 	{
+		"switch-off-ignored",
+		"internal/settings/bypass.go", "notIntercepted", `return ""`,
+		"0+8:switch-off 3+4:dns-hang", check.StaysOff,
+	},
+	{
 		"never-returns-after-pause",
 		"internal/intercept/watchdog.go", "(w *watchdog) signal", "if w.backoff > 0 { return }",
 		"0+2:hang", check.SurvivesOutage,

@@ -121,6 +121,15 @@ func judge(t *testing.T, p programs, s schedule) check.Report {
 	for _, f := range report.Findings {
 		t.Log(f)
 	}
+	if report.Disturbed > len(h.Lookups)/2 {
+		t.Error("inconclusive: most lookups were disturbed; is the machine overloaded?")
+	}
+	t.Cleanup(func() {
+		if t.Failed() { // a retry overwrites the other files
+			log, err := os.ReadFile(base + ".log")
+			testenv.Must(t, errors.Join(err, os.WriteFile(base+".failed.json", data, 0o644), os.WriteFile(base+".failed.log", log, 0o644)))
+		}
+	})
 	return report
 }
 

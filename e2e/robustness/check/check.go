@@ -15,7 +15,7 @@ type Report struct {
 	// Judged counts the lookups to which each rule applied. Without any, the run says
 	// nothing about that rule.
 	Judged map[Rule]int
-	// Disturbed counts the lookups that cannot cause a finding, because of a Transition or a
+	// Disturbed counts the lookups whose timing proves nothing, because of a Transition or a
 	// busy machine.
 	Disturbed int
 }
@@ -55,7 +55,7 @@ func Check(h *History) Report {
 			case !rule.applies(l):
 			case rule.holds(l):
 				r.Judged[rule.name]++
-			case !disturbed:
+			case !disturbed || h.timeless(rule.name, l):
 				r.Judged[rule.name]++
 				r.add(h, rule.name, l)
 			}

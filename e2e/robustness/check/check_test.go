@@ -78,6 +78,8 @@ func TestCheck(t *testing.T) {
 		{"lost during an upgrade", windows{window(Down, 5, 9)}, lookups{lookup(5, timeout, old)}, NeverWorse},
 
 		{"lost in a stall", windows{window(Stall, 5.1, 6)}, lookups{lookup(5, timeout, old)}, ""},
+		{"wrong in a stall", windows{window(Stall, 5, 6)}, lookups{lookup(5, current, old)}, TrueAnswers},
+		{"never allowed, in a stall", windows{window(Stall, 5, 6), {Denied, "web", -Forever, Forever}}, lookups{lookup(5, old, timeout)}, Policies},
 		{"lost before a stall", windows{window(Stall, 7, 8)}, lookups{lookup(5, timeout, old)}, NeverWorse},
 		{"lost in a transition", windows{window(Transition, 5.01, 5.02)}, lookups{lookup(5, timeout, old)}, ""},
 		{"lost before a transition", windows{window(Transition, 6, 7)}, lookups{lookup(5, timeout, old)}, NeverWorse},

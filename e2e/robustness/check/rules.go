@@ -76,6 +76,11 @@ func (h *History) disturbed(l Lookup) bool {
 	return h.overlaps(l.At-Precision, l.due(), Stall) || h.overlaps(l.At, min(l.end(), l.At+l.Control.Took+Precision), Transition)
 }
 
+// timeless reports whether no delay could explain that l breaks the rule.
+func (h *History) timeless(rule Rule, l Lookup) bool {
+	return rule == TrueAnswers || rule == Policies && h.about(l.Pod).covers(-Forever, Forever, Denied)
+}
+
 // machineBusy reports whether the control was slow without a cause while l was in flight.
 func (h *History) machineBusy(l Lookup) bool {
 	return slices.ContainsFunc(h.Lookups, func(c Lookup) bool {
@@ -198,8 +203,8 @@ func (h *History) Resumed(by time.Duration) time.Duration {
 	return resumed
 }
 
-// excessLosses applies a sign test to the random lookups of each kind of client, and of
-// each kind of name. It returns dnsguard's losses in the first group where they
+// excessLosses applies a sign test to the random lookups of each kind of client, each kind
+// of name and each pair of them. It returns dnsguard's losses in the first group where they
 // significantly outnumber the control's.
 func (h *History) excessLosses(random []Lookup) []Lookup {
 	losses, wins := map[string][]Lookup{}, map[string]int{}
@@ -207,7 +212,7 @@ func (h *History) excessLosses(random []Lookup) []Lookup {
 		if l.Client.Pinned && h.mayBypass(l, l.Guarded.Dialed, l.end()) {
 			continue // one choice of endpoint decides all its lookups, so they are not independent
 		}
-		for _, group := range []string{"all", "client " + l.Client.Kind, "name " + l.Name.Kind} {
+		for _, group := range []string{"all", "client " + l.Client.Kind, "name " + l.Name.Kind, l.Client.Kind + " for " + l.Name.Kind} {
 			if h.worse(l, l.Control, l.Guarded) {
 				wins[group]++
 			} else if h.worse(l, l.Guarded, l.Control) && h.exception(l) == "" {
