@@ -70,7 +70,7 @@ const (
 type Intercept struct {
 	Mode             InterceptMode  `yaml:"mode" default:"none" allowed:"none, link-local, cluster-ip" doc:"'none': bind ordinary sockets to the addresses in 'listen'. 'link-local': intercept queries to those addresses. 'cluster-ip': also intercept queries to the ClusterIPs of 'kubernetes.dnsService'."`
 	Zone             uint16         `yaml:"zone" default:"5353" allowed:"1 to 65534" doc:"The first of two consecutive conntrack zones for link-local queries that fail open to kube-dns."`
-	HeartbeatTimeout time.Duration  `yaml:"heartbeatTimeout" default:"1s" allowed:"500ms to 30s" doc:"If the daemon writes no heartbeat for this long, the kernel fails open: all queries go to kube-dns. So does a daemon whose delay averages a twentieth of it."`
+	HeartbeatTimeout time.Duration  `yaml:"heartbeatTimeout" default:"1s" allowed:"500ms to 30s" doc:"If the daemon writes no heartbeat for this long, the kernel fails open: all queries go to kube-dns. The daemon also fails open when queries wait a twentieth of this time on average."`
 	Exclude          []netip.Prefix `yaml:"exclude,flow" allowed:"IP or CIDR" doc:"Clients that bypass dnsguard. The annotation 'dnsguard.io/intercept: \"false\"' excludes a pod or a namespace or, on 'kubernetes.dnsService', all clients."`
 	Access           Access         `yaml:"access" doc:"Access probes. dnsguard answers before NetworkPolicies are enforced, so it first checks that the pod can reach kube-dns."`
 	Listener         Listener       `yaml:"listener" doc:"The sockets that serve host-network clients and pods' TCP connections."`
