@@ -77,6 +77,7 @@ type fake struct {
 	network          network
 	lockErr, loadErr error
 	delay            time.Duration
+	preemption       time.Duration // of the next call to cpuTime
 	cpuUsed          time.Duration
 	cpuAvailable     float64 // in cores
 	attachedAt       time.Time
@@ -271,8 +272,15 @@ func (f *fake) steer(_ *Settings, active bool) {
 	f.record(map[bool]string{false: "rules", true: "steer"}[active])
 }
 
-func (f *fake) stopSteering() error        { f.record("stop steering"); return nil }
-func (f *fake) cpuTime() (d time.Duration) { f.locked(func() { d = f.cpuUsed }); return d }
+func (f *fake) stopSteering() error { f.record("stop steering"); return nil }
+
+func (f *fake) cpuTime() (used time.Duration) {
+	var wait time.Duration
+	f.locked(func() { used, wait, f.preemption = f.cpuUsed, f.preemption, 0 })
+	time.Sleep(wait)
+	return used
+}
+
 func (f *fake) canGet(cores float64) (ok bool) {
 	f.locked(func() { ok = cores <= f.cpuAvailable })
 	return ok

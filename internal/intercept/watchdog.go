@@ -117,9 +117,12 @@ func (w *watchdog) run(ctx context.Context) {
 		}
 		var queued time.Duration
 		w.each(func(in intake) { queued = max(queued, in.Delay()) })
-		// What delays this goroutine also delays those that read upstream responses.
-		slow := w.observe(max(queued, time.Since(due)))
-		due = time.Now().Add(interval)
+		// What delays this goroutine also delays those that read upstream responses. One reading
+		// ends this interval and starts the next, so that a stall anywhere in the loop is counted.
+		used := w.cpu.cpuTime()
+		now := time.Now()
+		slow := w.observe(max(queued, now.Sub(due)), used, now)
+		due = now.Add(interval)
 
 		// A hung resolver may also keep the forwarder from noticing that an outage has ended.
 		paused := slow && (!w.outage.Load() || queued >= w.timeout)
@@ -132,13 +135,13 @@ func (w *watchdog) run(ctx context.Context) {
 	}
 }
 
-// observe records a sample of the delay and reports whether the daemon is slow.
-func (w *watchdog) observe(delay time.Duration) (slow bool) {
+// observe records a sample of the delay and the CPU time used, and reports whether the daemon is slow.
+func (w *watchdog) observe(delay, used time.Duration, now time.Time) (slow bool) {
 	w.average += (min(delay, w.timeout) - w.average) / delayWeight
-	limit, now := w.timeout/beatsPerTimeout/2, time.Now()
+	limit := w.timeout / beatsPerTimeout / 2
 	late := w.average > limit
 	if w.average < limit/4 {
-		w.promptAt, w.promptCPU = now, w.cpu.cpuTime()
+		w.promptAt, w.promptCPU = now, used
 	}
 	switch wasSlow := w.slow.Load(); {
 	case !wasSlow && late:
@@ -146,7 +149,7 @@ func (w *watchdog) observe(delay time.Duration) (slow bool) {
 			w.backoff = 0
 		}
 		w.backoff = min(max(w.backoff*pauseFactor, minPause), maxPause)
-		w.needCPU = min(cpuHeadroom*float64(w.cpu.cpuTime()-w.promptCPU)/float64(now.Sub(w.promptAt)), ampleCPU)
+		w.needCPU = min(cpuHeadroom*float64(used-w.promptCPU)/float64(now.Sub(w.promptAt)), ampleCPU)
 		w.start, w.end = now, now.Add(w.backoff)
 	case !wasSlow || now.Before(w.end):
 	// Without queries the delay is low even on a busy core. After maxPause the CPU is not

@@ -47,6 +47,15 @@ func TestSlowCountsAsDown(t *testing.T) {
 	}
 }
 
+// A starved process is often preempted when it reads its CPU clock.
+func TestLateWatchdogPauses(t *testing.T) {
+	run(t, func(f *fake) {
+		f.locked(func() { f.preemption = time.Second })
+		sleep(beat + time.Second)
+		f.expectPause(minPause)
+	})
+}
+
 func TestPauseBacksOff(t *testing.T) {
 	run(t, func(f *fake) {
 		for range 2 {
