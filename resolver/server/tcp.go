@@ -29,8 +29,13 @@ const (
 	maxPipelined = 64
 	// maxBacklog bounds the memory of all unwritten responses, in bytes. Each also counts for
 	// writerStack, the stack of the goroutine that writes it.
-	maxBacklog  = 16 << 20
+	maxBacklog  = 8 << 20
 	writerStack = 4 << 10
+	// Once half of maxBacklog is in use, a connection that has connBacklog bytes pending is closed
+	// by a further response above largeResponse. Displacing others instead would let one upstream
+	// answer be copied for thousands of pipelined queries, faster than the copies are freed.
+	connBacklog   = dnswire.MaxMsgLen
+	largeResponse = 4096
 	// maxBurst is how many connections are served beyond Limits.Conns. The kernel can complete a
 	// burst of handshakes before OnCapacity stops steering.
 	maxBurst = 512
@@ -117,6 +122,9 @@ func (s *Server) admit(c *conn) bool {
 func (s *Server) addBacklog(c *conn, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if size > largeResponse+writerStack && c.backlog >= connBacklog && s.backlog > maxBacklog/2 {
+		c.close()
+	}
 	if c.isClosed() {
 		return // release refunds everything
 	}

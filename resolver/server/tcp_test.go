@@ -248,7 +248,7 @@ func TestTCPBacklog(t *testing.T) {
 		mustWrite(t, good, one)
 		mustRead(t, good)
 		synctest.Wait()
-		if n := srv.Stats().Conns - 1; n*maxPipelined*60_000 > maxBacklog {
+		if n := srv.Stats().Conns - 1; n*maxPipelined*60_000 > maxBacklog/2 {
 			t.Errorf("%d stalled connections are still open", n)
 		}
 	})
