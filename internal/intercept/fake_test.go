@@ -77,9 +77,8 @@ type fake struct {
 	network          network
 	lockErr, loadErr error
 	delay            time.Duration
-	preemption       time.Duration // of the next call to cpuTime
-	cpuUsed          time.Duration
-	cpuAvailable     float64 // in cores
+	preemption       time.Duration // of the next call to Delay
+	starved          bool
 	attachedAt       time.Time
 	loadTime         time.Duration
 	links            []datapath.Link
@@ -274,17 +273,7 @@ func (f *fake) steer(_ *Settings, active bool) {
 
 func (f *fake) stopSteering() error { f.record("stop steering"); return nil }
 
-func (f *fake) cpuTime() (used time.Duration) {
-	var wait time.Duration
-	f.locked(func() { used, wait, f.preemption = f.cpuUsed, f.preemption, 0 })
-	time.Sleep(wait)
-	return used
-}
-
-func (f *fake) canGet(cores float64) (ok bool) {
-	f.locked(func() { ok = cores <= f.cpuAvailable })
-	return ok
-}
+func (f *fake) hasSpareCPU() (ok bool)        { f.locked(func() { ok = !f.starved }); return ok }
 func (*fake) listenerStats() server.Stats     { return server.Stats{} }
 func (*fake) loaded() *datapath.Datapath      { return nil }
 func (f *fake) clientBypassed(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) }
@@ -300,7 +289,6 @@ func (f *fake) Serve(h datapath.Handler) error {
 func (f *fake) Update(s datapath.Settings) error { f.locked(func() { f.programmed = s }); return nil }
 func (f *fake) Synced() bool                     { return !time.Now().Before(f.attachedAt) }
 func (*fake) Warning() error                     { return nil }
-func (f *fake) Delay() (d time.Duration)         { f.locked(func() { d = f.delay }); return d }
 func (f *fake) Beat()                            { f.locked(func() { f.beating = true }) }
 func (f *fake) Pause()                           { f.locked(func() { f.beating = false }) }
 func (f *fake) Links() (l []datapath.Link)       { f.locked(func() { l = f.links }); return l }
@@ -309,6 +297,13 @@ func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p,
 func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) { f.end(p, reinjected) }
 func (f *fake) Replay(p *datapath.Packet)                      { f.end(p, replayed) }
 func (f *fake) Discard(p *datapath.Packet)                     { f.end(p, discarded) }
+
+func (f *fake) Delay() (d time.Duration) {
+	var wait time.Duration
+	f.locked(func() { d, wait, f.preemption = f.delay, f.preemption, 0 })
+	time.Sleep(wait)
+	return d
+}
 
 func (f *fake) Probe(o datapath.Origin, query []byte) error {
 	if rcode, delay := f.transmit(o.Client); delay > 0 {

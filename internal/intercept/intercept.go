@@ -87,7 +87,7 @@ func New(c Config) *Interceptor {
 
 func newInterceptor(n node, r queryResolver, c Conditions, heartbeatTimeout time.Duration) *Interceptor {
 	i := &Interceptor{node: n, resolver: r, conditions: c, changed: make(chan struct{}, 1)}
-	i.watchdog = &watchdog{timeout: heartbeatTimeout, cpu: n, changed: i.wake}
+	i.watchdog = &watchdog{timeout: heartbeatTimeout, hasCPU: n.hasSpareCPU, changed: i.wake}
 	i.settings.Store(&Settings{Waiting: errStarting})
 	i.publish(Status{Reason: errStarting})
 	r.OnSlow(func(client netip.Addr) {

@@ -17,8 +17,7 @@ import (
 
 // node is everything that needs privileges or the network. Tests use a fake.
 type node interface {
-	cpuMeter
-
+	hasSpareCPU() bool
 	lock() (io.Closer, error)
 	// load loads the datapath, and unload drains and closes it.
 	load() (packetPath, error)
@@ -63,8 +62,6 @@ type packetPath interface {
 
 // linuxNode is the real node.
 type linuxNode struct {
-	processCPU
-
 	config   Config
 	admit    func(datapath.Key) action
 	watchdog *watchdog
@@ -86,6 +83,8 @@ func (n *linuxNode) load() (packetPath, error) {
 func (n *linuxNode) unload() error { return n.current.Swap(nil).Close() }
 
 func (n *linuxNode) loaded() *datapath.Datapath { return n.current.Load() }
+
+func (*linuxNode) hasSpareCPU() bool { return hasSpareCPU() }
 
 func (*linuxNode) control(ctx context.Context, zone []byte, server netip.Addr) (uint16, error) {
 	dialer := net.Dialer{Control: iptables.Exempt}

@@ -24,11 +24,6 @@ const (
 	minPause, maxPause = 5 * time.Second, 5 * time.Minute
 	pauseFactor        = 4
 	pauseMemory        = 15 * time.Second
-
-	// A daemon returns once it can get cpuHeadroom times the CPU with which it fell behind, or
-	// ampleCPU cores, which serve about 2,000 misses a second.
-	cpuHeadroom = 4
-	ampleCPU    = 0.25
 )
 
 // intake is a path by which the kernel hands queries to the daemon: the datapath, or the listener
@@ -42,20 +37,12 @@ type intake interface {
 	Pause()
 }
 
-// cpuMeter measures the daemon's CPU. Tests use a fake.
-type cpuMeter interface {
-	// cpuTime returns the CPU time that the process has used.
-	cpuTime() time.Duration
-	// canGet reports whether the process can get that fraction of a core now.
-	canGet(cores float64) bool
-}
-
 // watchdog writes the heartbeat of all intakes while the daemon keeps up, and pauses them all
 // while it does not. See docs/design/0023-slow-counts-as-down.md.
 type watchdog struct {
 	timeout time.Duration // of the heartbeat
-	cpu     cpuMeter
-	changed func() // called when paused has changed
+	hasCPU  func() bool   // hasSpareCPU, except in tests
+	changed func()        // called when paused has changed
 
 	outage atomic.Bool // kube-dns is down, so a late answer is better than none
 	slow   atomic.Bool
@@ -63,11 +50,7 @@ type watchdog struct {
 
 	// Owned by run.
 	average time.Duration // of the delay
-	// When the average was last low, and the CPU time used until then.
-	promptAt  time.Time
-	promptCPU time.Duration
-	needCPU   float64 // in cores, to end the current slow period
-	backoff   time.Duration
+	backoff time.Duration
 	// The latest slow period. It is reconsidered at its end.
 	start, end time.Time
 
@@ -119,9 +102,8 @@ func (w *watchdog) run(ctx context.Context) {
 		w.each(func(in intake) { queued = max(queued, in.Delay()) })
 		// What delays this goroutine also delays those that read upstream responses. One reading
 		// ends this interval and starts the next, so that a stall anywhere in the loop is counted.
-		used := w.cpu.cpuTime()
 		now := time.Now()
-		slow := w.observe(max(queued, now.Sub(due)), used, now)
+		slow := w.observe(max(queued, now.Sub(due)), now)
 		due = now.Add(interval)
 
 		// A hung resolver may also keep the forwarder from noticing that an outage has ended.
@@ -135,52 +117,41 @@ func (w *watchdog) run(ctx context.Context) {
 	}
 }
 
-// observe records a sample of the delay and the CPU time used, and reports whether the daemon is slow.
-func (w *watchdog) observe(delay, used time.Duration, now time.Time) (slow bool) {
+// observe records a sample of the delay and reports whether the daemon is slow.
+func (w *watchdog) observe(delay time.Duration, now time.Time) (slow bool) {
 	w.average += (min(delay, w.timeout) - w.average) / delayWeight
-	limit := w.timeout / beatsPerTimeout / 2
-	late := w.average > limit
-	if w.average < limit/4 {
-		w.promptAt, w.promptCPU = now, used
-	}
+	late := w.average > w.timeout/beatsPerTimeout/2
 	switch wasSlow := w.slow.Load(); {
 	case !wasSlow && late:
 		if now.Sub(w.end) > pauseMemory {
 			w.backoff = 0
 		}
 		w.backoff = min(max(w.backoff*pauseFactor, minPause), maxPause)
-		w.needCPU = min(cpuHeadroom*float64(used-w.promptCPU)/float64(now.Sub(w.promptAt)), ampleCPU)
 		w.start, w.end = now, now.Add(w.backoff)
 	case !wasSlow || now.Before(w.end):
 	// Without queries the delay is low even on a busy core. After maxPause the CPU is not
 	// consulted, because the load may have fallen to what little there is.
-	case late || now.Sub(w.start) < maxPause && !w.cpu.canGet(w.needCPU):
+	case late || now.Sub(w.start) < maxPause && !w.hasCPU():
 		w.end = now.Add(minPause)
 	}
 	return now.Before(w.end)
 }
 
-// processCPU is the real cpuMeter.
-type processCPU struct{}
-
-func (processCPU) cpuTime() time.Duration { return readClock(unix.CLOCK_PROCESS_CPUTIME_ID) }
-
-// canGet spins for at most 200 ms. That spans two periods of a CPU limit, and many time slices.
-func (processCPU) canGet(cores float64) bool {
+// hasSpareCPU reports whether the process can get a quarter of a core, by spinning for at most
+// 200 ms. That spans two periods of a CPU limit, and many time slices.
+func hasSpareCPU() bool {
 	const window = 200 * time.Millisecond
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	goal := readClock(unix.CLOCK_THREAD_CPUTIME_ID) + time.Duration(cores*float64(window))
-	for start := time.Now(); time.Since(start) < window; {
-		if readClock(unix.CLOCK_THREAD_CPUTIME_ID) >= goal {
+	used := func() time.Duration {
+		var ts unix.Timespec
+		_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts) // cannot fail for this clock
+		return time.Duration(ts.Nano())
+	}
+	for start, before := time.Now(), used(); time.Since(start) < window; {
+		if used()-before >= window/4 {
 			return true
 		}
 	}
 	return false
-}
-
-func readClock(id int32) time.Duration {
-	var ts unix.Timespec
-	_ = unix.ClockGettime(id, &ts) // cannot fail for the caller's own clocks
-	return time.Duration(ts.Nano())
 }

@@ -47,7 +47,6 @@ func TestSlowCountsAsDown(t *testing.T) {
 	}
 }
 
-// A starved process is often preempted when it reads its CPU clock.
 func TestLateWatchdogPauses(t *testing.T) {
 	run(t, func(f *fake) {
 		f.locked(func() { f.preemption = time.Second })
@@ -70,24 +69,16 @@ func TestPauseBacksOff(t *testing.T) {
 }
 
 func TestPauseWaitsForCPU(t *testing.T) {
-	for name, tt := range map[string]struct {
-		used, available float64 // in cores: while falling behind, and afterwards
-		pause           time.Duration
-	}{
-		"the core stays busy":         {0.05, 0.05, maxPause},
-		"the core becomes idle":       {0.05, 1, minPause},
-		"a stall under a CPU limit":   {0.01, 0.1, minPause},
-		"a flood that took two cores": {2, 1, minPause},
-	} {
-		t.Run(name, func(t *testing.T) {
-			run(t, func(f *fake) {
-				sleep(time.Minute)
-				f.locked(func() { f.cpuUsed, f.cpuAvailable = time.Duration(tt.used*float64(beat)), tt.available })
-				f.stall(time.Second, 1)
-				f.expectPause(tt.pause)
-			})
-		})
-	}
+	run(t, func(f *fake) {
+		f.stall(time.Second, 1)
+		f.expectPause(maxPause)
+		sleep(pauseMemory)
+
+		f.stall(time.Second, 1)
+		sleep(time.Minute)
+		f.locked(func() { f.starved = false })
+		f.expectPause(minPause)
+	}, func(f *fake) { f.starved = true })
 }
 
 func TestSlowDaemonServesDuringOutage(t *testing.T) {
