@@ -144,7 +144,7 @@ static __always_inline int has_capacity(struct client *client)
  * A race between CPUs only lets an extra SYN through. */
 static __always_inline int within_syn_rate(struct client *client, __u64 now)
 {
-	const __u64 interval = SECOND / 500, burst = 100;
+	const __u64 interval = SECOND / 250, burst = 100;
 	struct veth *v = bpf_map_lookup_elem(&veths, &client->ifindex);
 	if (!v)
 		return 0;

@@ -167,7 +167,7 @@ type Guard struct {
 type Limits struct {
 	InFlight                int `yaml:"inFlight" default:"5000" allowed:"1 to 1000000" doc:"Upstream queries in flight."`
 	InFlightPerClient       int `yaml:"inFlightPerClient" default:"500" allowed:"1 to 1000000" doc:"One pod's share, including its look-ahead. A client may exceed it while half of 'inFlight' is free."`
-	TCPConnections          int `yaml:"tcpConnections" default:"250" allowed:"1 to 1000000" doc:"Open TCP connections of clients at which new ones go to kube-dns. Up to 512 more are served if they arrive anyway. Each may use up to 100 KiB."`
+	TCPConnections          int `yaml:"tcpConnections" default:"250" allowed:"1 to 1000000" doc:"Open TCP connections of clients at which new ones go to kube-dns. Up to 256 more are served if they arrive anyway. Each may use up to 100 KiB."`
 	TCPConnectionsPerClient int `yaml:"tcpConnectionsPerClient" default:"100" allowed:"1 to 1000000" doc:"One pod's share of 'tcpConnections'."`
 }
 

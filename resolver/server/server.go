@@ -26,7 +26,7 @@ const (
 )
 
 // Limits are the numbers of TCP connections at which HasCapacity becomes false. Connections that
-// arrive nevertheless are served, up to 512 beyond Conns. After that, each new one displaces the
+// arrive nevertheless are served, up to 256 beyond Conns. After that, each new one displaces the
 // oldest connection of the client that has the most.
 type Limits struct {
 	Conns          int

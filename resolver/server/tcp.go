@@ -38,7 +38,7 @@ const (
 	largeResponse = 4096
 	// maxBurst is how many connections are served beyond Limits.Conns. The kernel can complete a
 	// burst of handshakes before OnCapacity stops steering.
-	maxBurst = 512
+	maxBurst = 256
 	// acceptPause is the delay after a failed accept, typically for lack of file descriptors.
 	acceptPause = 100 * time.Millisecond
 )
