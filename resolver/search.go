@@ -10,14 +10,15 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// Search configures look-ahead and expansion.
+// Search configures look-ahead and expansion. Both apply only to A and AAAA queries.
 type Search struct {
 	Policy     *search.Policy
-	Types      []uint16                    // the query types that both apply to
 	Lookahead  bool                        // resolve a client's next search steps in advance
 	Clients    map[netip.Addr]*search.List // missing or nil if a client's list is unknown
 	Namespaces search.Namespaces
 }
+
+func isAddress(qtype uint16) bool { return qtype == dnswire.TypeA || qtype == dnswire.TypeAAAA }
 
 func (s *Search) anyExpands() bool {
 	if s != nil {
@@ -39,7 +40,7 @@ func (s *Settings) mayExpand(name []byte) bool {
 // queries hit the cache or join a flight. The caller holds flights.mu.
 func (r *Resolver) lookAheadLocked(settings *Settings, q *query, now time.Duration) {
 	s, step := settings.Search, q.target
-	if s == nil || !s.Lookahead || !slices.Contains(s.Types, step.Type) || step.Subnet != nil || q.CacheOnly || q.uncounted {
+	if s == nil || !s.Lookahead || !isAddress(step.Type) || step.Subnet != nil || q.CacheOnly || q.uncounted {
 		return
 	}
 	absent := func(name []byte) bool {
@@ -111,7 +112,7 @@ func (q *query) expand(s *Settings, o *outcome, now time.Duration) (more bool) {
 // newExpansion returns nil unless the outcome for the name as given calls for an expansion.
 func newExpansion(s *Settings, q *query, o *outcome, now time.Duration) *expansion {
 	// A validating client (DO) would reject the unsigned CNAME.
-	if !s.mayExpand(q.target.Name) || o.entry.Rcode() != dnswire.RcodeNXDomain || q.target.DO || !slices.Contains(s.Search.Types, q.target.Type) {
+	if !s.mayExpand(q.target.Name) || o.entry.Rcode() != dnswire.RcodeNXDomain || q.target.DO || !isAddress(q.target.Type) {
 		return nil
 	}
 	names := s.Search.Clients[q.Client].Expansions(q.target.Name)

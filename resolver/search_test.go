@@ -48,7 +48,7 @@ var testClient = netip.MustParseAddr("10.0.0.1")
 
 // withSearch configures search lists, with the node domain node.example.
 func withSearch(t testing.TB, change ...func(*Search)) func(*Settings) {
-	s := &Search{Policy: searchPolicy(t), Types: []uint16{dns.TypeA, dns.TypeAAAA}}
+	s := &Search{Policy: searchPolicy(t)}
 	s.Namespaces = search.Namespaces{"shop": {}, "cache": {}, "prod": {}, "dev": {}, "other": {}}
 	for _, c := range change {
 		c(s)

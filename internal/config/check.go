@@ -23,7 +23,6 @@ func (r *reader) check(c *Config) {
 	r.require(cluster || !c.Guard.Enabled,
 		"is true, which needs kubernetes.source api or file", "guard.enabled", "kubernetes.source")
 	r.require(len(c.Guard.Services) > 0, "is empty, allowed: at least one Service", "guard.services")
-	r.require(len(c.Search.Types) > 0, "is empty, allowed: at least one type", "search.types")
 
 	host, port, err := net.SplitHostPort(c.HTTP)
 	if err == nil {

@@ -148,11 +148,10 @@ type CacheZone struct {
 
 // Search configures look-ahead and expansion along pods' search lists.
 type Search struct {
-	Lookahead bool     `yaml:"lookahead" default:"true" doc:"Resolve up to five of a client's next search steps in advance. Answers do not change. A name is sent outside the cluster only after the cluster's steps were negative."`
-	Expand    bool     `yaml:"expand" default:"false" doc:"Search on behalf of clients that do not, such as nginx: a name with fewer dots than 'ndots' that does not exist is tried along the pod's search list and answered with a CNAME. The annotation 'dnsguard.io/expand' on a pod or namespace overrides this. Such names resolve only while dnsguard runs."`
+	Lookahead bool     `yaml:"lookahead" default:"true" doc:"Resolve up to five of a client's next search steps in advance, for A and AAAA queries. Answers do not change. A name is sent outside the cluster only after the cluster's steps were negative."`
+	Expand    bool     `yaml:"expand" default:"false" doc:"Search on behalf of clients that do not, such as nginx: an A or AAAA query for a name with fewer dots than 'ndots' that does not exist is tried along the pod's search list and answered with a CNAME. The annotation 'dnsguard.io/expand' on a pod or namespace overrides this. Such names resolve only while dnsguard runs."`
 	NDots     int      `yaml:"ndots" default:"5" allowed:"0 to 15" doc:"The 'ndots' value assumed for pods that do not set it."`
 	Domains   []string `yaml:"domains,flow" allowed:"domain name" doc:"The search domains that kubelet appends to the cluster's three. Defaults to those in '/etc/resolv.conf'."`
-	Types     []RRType `yaml:"types,flow" default:"A,AAAA" allowed:"A, AAAA, HTTPS, MX, NAPTR, SRV, SVCB, TXT" doc:"The query types that 'lookahead' and 'expand' apply to."`
 }
 
 // Guard configures the deletion of stale conntrack entries.

@@ -97,7 +97,6 @@ search:
   expand: true
   ndots: 2
   domains: [Example.Org.]
-  types: [a, HTTPS]
 aaaa: nodata
 guard:
   enabled: false
@@ -152,7 +151,7 @@ log: {level: debug, format: text}
 				"k8s.example":      {Positive: 30 * time.Second, Negative: time.Second, Stale: time.Hour},
 			},
 		},
-		Search: Search{Expand: true, NDots: 2, Domains: []string{"example.org"}, Types: []RRType{1, 65}},
+		Search: Search{Expand: true, NDots: 2, Domains: []string{"example.org"}},
 		Guard: Guard{
 			Services: []ServiceName{{"dns", "coredns"}, {"dns", "stub"}},
 			DryRun:   true, Resync: time.Minute,

@@ -145,32 +145,3 @@ func parseDomain(text string) (string, error) {
 	}
 	return name, nil
 }
-
-// An RRType is the number of a resource record type.
-type RRType uint16
-
-// rrTypes returns the types that clients resolve through search lists. PTR is absent
-// because reverse names are fully qualified.
-func rrTypes() map[string]RRType {
-	return map[string]RRType{"A": 1, "AAAA": 28, "HTTPS": 65, "MX": 15, "NAPTR": 35, "SRV": 33, "SVCB": 64, "TXT": 16}
-}
-
-// MarshalText returns the type's name.
-func (t RRType) MarshalText() ([]byte, error) {
-	for name, number := range rrTypes() {
-		if number == t {
-			return []byte(name), nil
-		}
-	}
-	return nil, fmt.Errorf("type %d has no name", t)
-}
-
-// UnmarshalText reads the type's name.
-func (t *RRType) UnmarshalText(text []byte) error {
-	number, ok := rrTypes()[strings.ToUpper(string(text))]
-	if !ok {
-		return errInvalid
-	}
-	*t = number
-	return nil
-}

@@ -95,9 +95,6 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 		},
 		StaleAfter: cfg.Timeouts.Stale, Timeout: cfg.Timeouts.Total, Prefetch: cfg.Cache.Prefetch,
 	}
-	for _, t := range cfg.Search.Types {
-		r.Search.Types = append(r.Search.Types, uint16(t))
-	}
 	if cfg.AAAA == config.AAAANoData {
 		if r.AAAAZone, err = dnswire.ParseName(cfg.ClusterDomain); err != nil {
 			return r, fmt.Errorf("clusterDomain: %w", err)
