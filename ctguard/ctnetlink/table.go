@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 
 	"github.com/mdlayher/netlink"
-	"github.com/ti-mo/netfilter"
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
@@ -79,22 +78,6 @@ func (k *Table) roundTrip(req netlink.Message, fn func(netlink.Header, []byte) e
 		}
 		return true, fn(h, data)
 	})
-}
-
-// Lookup returns the UDP flow with the given original tuple, in constant time. The
-// error wraps ENOENT if there is none.
-func (k *Table) Lookup(src, dst netip.AddrPort) (f ctguard.Flow, err error) {
-	req, err := request(ctGet, familyOf(dst.Addr()), 0, []netfilter.Attribute{tuple(ctaTupleOrig, endOf(src), endOf(dst), 0)})
-	if err == nil {
-		err = k.roundTrip(req, func(h netlink.Header, data []byte) (err error) {
-			f, err = decode(h, data)
-			return err
-		})
-	}
-	if err != nil {
-		return ctguard.Flow{}, fmt.Errorf("look up flow %v -> %v: %w", src, dst, err)
-	}
-	return f, nil
 }
 
 var (

@@ -126,23 +126,6 @@ func TestKernelFilter(t *testing.T) {
 	}
 }
 
-// One flow of a full table is found by its original tuple, of either family.
-func TestKernelLookup(t *testing.T) {
-	n := newNamespace(t)
-	k := n.kernel()
-	want := []ctguard.Flow{flow("10.244.1.1:1024", vip4, podA), flow("[fd00:10:244:1::1]:1024", vip6, pod6)}
-	n.fill(append(foreign(100), append(want, flow("10.244.1.1:1025", vip4, podB))...))
-	for _, f := range want {
-		got, err := k.Lookup(f.Orig.Src, f.Orig.Dst)
-		if diff := cmp.Diff(f, got, compareAddrs); err != nil || diff != "" {
-			t.Errorf("%v, %s", err, diff)
-		}
-	}
-	if f, err := k.Lookup(want[0].Orig.Src, netip.MustParseAddrPort(podB)); !errors.Is(err, unix.ENOENT) {
-		t.Errorf("got %v, %v, want no flow", f, err)
-	}
-}
-
 // TestKernelFilteredDumpPauses checks that dumps use small datagrams, between which the
 // kernel yields the CPU.
 func TestKernelFilteredDumpPauses(t *testing.T) {

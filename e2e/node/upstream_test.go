@@ -19,7 +19,7 @@ func (n *node) misses(server netip.AddrPort, zone string, rate, queries int) *st
 	}}
 }
 
-// One of two DNS pods returns SERVFAIL for everything. No lookup fails, and that pod is reported.
+// One of two DNS pods returns SERVFAIL for everything. No lookup fails, and the status names that pod.
 func TestUpstreamFailingPod(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -31,12 +31,9 @@ func TestUpstreamFailingPod(t *testing.T) {
 	})(); failed > 0 {
 		t.Errorf("%d lookups failed", failed)
 	}
-	const warning = "kube-system/dns-a returns SERVFAIL for queries that other pods answer"
-	d.awaitLog(warning)
-	if body := d.get("/readyz"); !strings.Contains(body, warning) || strings.Contains(body, "dns-b") {
-		t.Errorf("/readyz should name only dns-a: %s", body)
+	if _, out := n.command("status", "--control", d.control); !strings.Contains(out, "DNS pod dns-a returned SERVFAIL") || strings.Contains(out, "DNS pod dns-b") {
+		t.Errorf("the status should blame only dns-a:\n%s", out)
 	}
-	await(t, "the metric", func() bool { return d.metric("dnsguard_upstream_endpoint_unhealthy", "kube-system/dns-a") == 1 })
 }
 
 // One of two CoreDNS pods hangs but is still an endpoint, while a neighbour exhausts its own retry

@@ -38,7 +38,7 @@ func (srv *Server) flows(w http.ResponseWriter, r *http.Request) {
 			Service: f.Frontend.Service, Verdict: f.Verdict.String(), Reason: f.Reason.String(),
 			Expires: int(f.Flow.Remaining.Seconds()), Assured: f.Flow.Assured, Zone: f.Flow.OriginalZone(),
 		}
-		if name := srv.EndpointName(endpoint); name != flow.Endpoint {
+		if name := srv.endpointName(endpoint); name != flow.Endpoint {
 			flow.EndpointPod = name
 		}
 		if selected(client.Addr(), flow.Pod) {

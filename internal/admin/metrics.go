@@ -86,7 +86,6 @@ var (
 	descUpUp        = desc("upstream_up", "0 if the server failed its health check over the transport and has not responded since.", "upstream", "transport")
 	descUpMismatch  = desc("upstream_mismatched_responses_total", "Responses that were malformed or had the wrong ID or question.", "upstream")
 	descUpRTT       = desc("upstream_rtt_seconds", "Smoothed round-trip time; 0 before the first response.", "upstream", "transport", "class")
-	descUpEndpoint  = desc("upstream_endpoint_unhealthy", "1 for a DNS pod that, in the last minute, failed queries that another pod answered.", "endpoint")
 	descUpRescued   = desc("upstream_successful_retries_total", "Queries that were answered by a hedge or retry.")
 
 	descInterceptState = desc("intercept_state_info", "The state of interception; always 1.", "state")
@@ -132,9 +131,6 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	collectResolver(ch, now.Resolver.Stats(), sockets, &kernel)
 	collectCache(ch, now.Cache.Stats())
 	collectUpstream(ch, now.Forwarder.Stats())
-	for name := range now.Unhealthy {
-		gauge(ch, descUpEndpoint, 1, name)
-	}
 	if now.Guard != nil {
 		collectGuard(ch, now)
 		if u, err := now.Conntrack.Usage(); err == nil {

@@ -48,7 +48,7 @@ type Server struct {
 	opts    Options
 	started time.Time
 	state   atomic.Pointer[State]
-	dnsPods *lru.Cache[netip.AddrPort, string] // see EndpointName
+	dnsPods *lru.Cache[netip.AddrPort, string] // see endpointName
 
 	traffic     *traffic.Recorder
 	queries     queryLog
@@ -87,9 +87,9 @@ func (srv *Server) Publish(s *State) {
 	}
 }
 
-// EndpointName returns namespace/name of the pod behind an endpoint of a guarded Service, or
+// endpointName returns namespace/name of the pod behind an endpoint of a guarded Service, or
 // else the address. Removed endpoints are remembered, because flows may still point to them.
-func (srv *Server) EndpointName(addr netip.AddrPort) string {
+func (srv *Server) endpointName(addr netip.AddrPort) string {
 	if pod, ok := srv.dnsPods.Get(addr); ok {
 		return pod
 	}

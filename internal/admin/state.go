@@ -43,9 +43,8 @@ type State struct {
 	NodeNameMismatch bool
 	NodeAddrs        []netip.Addr
 
-	Service    []netip.Addr      // ClusterIPs of the DNS Service, if known
-	NoUpstream error             // why queries cannot be forwarded yet
-	Unhealthy  map[string]string // by DNS pod, the rcode it returns for queries that others answer
+	Service    []netip.Addr // ClusterIPs of the DNS Service, if known
+	NoUpstream error        // why queries cannot be forwarded yet
 }
 
 // Reloads is the outcome of configuration reloads.

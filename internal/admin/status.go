@@ -63,8 +63,8 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
 	clusterIP := s.Service[0]
 	out.Service = &status.DNSPod{Name: s.Config.Kubernetes.DNSService.String(), Address: netip.AddrPortFrom(clusterIP, dnsPort).String()}
 	for _, e := range service.Endpoints {
-		if name := cmp.Or(e.Pod, e.Addr.String()); e.Serving && e.Addr.Addr().Is4() == clusterIP.Is4() {
-			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: name, Address: e.Addr.String(), Unhealthy: s.Unhealthy[name]})
+		if e.Serving && e.Addr.Addr().Is4() == clusterIP.Is4() {
+			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: cmp.Or(e.Pod, e.Addr.String()), Address: e.Addr.String()})
 		}
 	}
 	var prober probe.Prober
@@ -186,7 +186,7 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 		s.AddFact("warning", "%v", err)
 	}
 	for _, f := range flows {
-		client, endpoint := f.Flow.Orig.Src.Addr(), srv.EndpointName(f.Flow.Reply.Src)
+		client, endpoint := f.Flow.Orig.Src.Addr(), srv.endpointName(f.Flow.Reply.Src)
 		fromPod := !slices.Contains(now.NodeAddrs, client) // the node's flows are mostly our own single queries
 		if p := pods[endpoint]; p != nil {
 			p.Flows++
@@ -201,7 +201,7 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 	}
 	for _, f := range srv.Purges.recent() {
 		if !slices.Contains(now.NodeAddrs, f.client) && time.Since(f.at) < purgeRetention {
-			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.client), Endpoint: srv.EndpointName(f.endpoint), Purged: f.at})
+			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.client), Endpoint: srv.endpointName(f.endpoint), Purged: f.at})
 		}
 	}
 	state, message := now.guardState(stats.State)

@@ -65,8 +65,8 @@ func TestEndpointNamesAreBounded(t *testing.T) {
 		snapshot := &ctguard.Snapshot{Services: []ctguard.Service{{Ports: []ctguard.Port{port}}}}
 		srv.Publish(&State{Config: new(config.Config), Cluster: &kube.State{Guard: snapshot}})
 	}
-	removed := srv.EndpointName(netip.AddrPortFrom(addr.Prev(), 53))
-	if n, oldest := srv.dnsPods.Len(), srv.EndpointName(stable.Addr); n > keptEndpoints || oldest != stable.Pod || removed != "kube-system/new" {
+	removed := srv.endpointName(netip.AddrPortFrom(addr.Prev(), 53))
+	if n, oldest := srv.dnsPods.Len(), srv.endpointName(stable.Addr); n > keptEndpoints || oldest != stable.Pod || removed != "kube-system/new" {
 		t.Errorf("%d names; the oldest endpoint is %s, the last removed one %s", n, oldest, removed)
 	}
 }

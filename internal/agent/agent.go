@@ -75,7 +75,6 @@ type agent struct {
 	forwarder        *upstream.Forwarder // replaced when the upstream settings change
 	upstreamCheck    upstreamCheck
 	serviceWasDown   bool // the last result of serviceDown
-	endpointErrors   endpointErrors
 	listening        []netip.AddrPort
 	nodeNameMismatch bool
 	reloads          admin.Reloads
@@ -116,7 +115,7 @@ func Run(ctx context.Context, o Options) error {
 
 func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a := &agent{
-		options: o, upstreamCheck: newUpstreamCheck(), endpointErrors: newEndpointErrors(),
+		options: o, upstreamCheck: newUpstreamCheck(),
 		clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)
@@ -191,12 +190,8 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 			a.startUpstreamCheck(ctx)
 		case r := <-a.upstreamCheck.results:
 			a.handleCheckResult(r)
-		case event := <-a.endpointErrors.events:
-			a.recordEndpointError(event)
-			continue // frequent, and published at the next poll
 		case <-poll:
 			a.pollHost()
-			a.warnUnhealthyEndpoints()
 		}
 		if err := a.reconcile(ctx); err != nil {
 			return err
@@ -252,7 +247,6 @@ func (a *agent) publish() {
 
 		Service:    a.settings.Service,
 		NoUpstream: a.settings.NoUpstream,
-		Unhealthy:  a.endpointErrors.unhealthy(),
 	})
 }
 

@@ -40,12 +40,6 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 			a.log.Info("upstream has recovered", "server", h.Server, "transport", h.Transport.String())
 		}
 	}
-	u.OnEndpointError = func(event upstream.EndpointError) {
-		select {
-		case a.endpointErrors.events <- event:
-		default: // a sample is enough
-		}
-	}
 	f, err := upstream.New(u)
 	if err != nil {
 		return nil, fmt.Errorf("upstreams: %w", err)

@@ -161,8 +161,6 @@ func (f *findings) dnsPods(s *Status) {
 			f.add(Notice, "DNS pod %s has never answered this node: check the pod, and whether a policy blocks the node", short(p.Name))
 		case p.Errors > 0 && (anyGood || p.Rcode == "SERVFAIL"):
 			f.add(Degraded, "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, restart(p.Name))
-		case p.Unhealthy != "":
-			f.add(Degraded, "DNS pod %s returns %s for queries that other pods answer: %s", short(p.Name), p.Unhealthy, restart(p.Name))
 		case p.Latency >= slowPod && p.Latency >= slowFactor*fastest:
 			f.add(Degraded, "DNS pod %s is slow: it takes %s and another %s; check its CPU limit and its node", short(p.Name), duration(p.Latency), duration(fastest))
 		}

@@ -50,10 +50,8 @@ type DNSPod struct {
 	Rcode    string  `json:"rcode,omitempty"` // of the last error
 	Latency  float64 `json:"latencySeconds"`  // of the fastest probe
 	Answered bool    `json:"answeredBefore"`  // so no policy blocks the node's probes
-	// Unhealthy is the rcode that it recently returned for queries that other pods answered.
-	Unhealthy string `json:"unhealthy,omitempty"`
-	Flows     int    `json:"flows"`        // conntrack entries
-	Waiting   int    `json:"waitingFlows"` // pods' entries that have seen no reply
+	Flows    int     `json:"flows"`           // conntrack entries
+	Waiting  int     `json:"waitingFlows"`    // pods' entries that have seen no reply
 }
 
 // Pinned is a client with a conntrack entry that points to a removed endpoint.

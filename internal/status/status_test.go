@@ -95,7 +95,6 @@ func TestDiagnose(t *testing.T) {
 	}{
 		{"search-list NXDOMAINs", []change{}, Fine, "is fine"},
 		{"pod fails", []change{rcode(0, "SERVFAIL")}, Degraded, "2xkqp returned SERVFAIL for 5 of 5 probes: restart it"},
-		{"pod fails only clients", []change{func(s *Status) { s.DNSPods[1].Unhealthy = "REFUSED" }}, Degraded, "m8w4t returns REFUSED for queries"},
 		{"wrong cluster domain", []change{rcode(0, "REFUSED"), rcode(1, "REFUSED")}, Fine, "is fine"},
 		{"slow pod", []change{latency(1, 0.3)}, Degraded, "m8w4t is slow: it takes 300ms and another 380µs"},
 		{"pod in another region", []change{latency(1, 0.03)}, Fine, "is fine"},

@@ -26,16 +26,6 @@ func TestOneBrokenEndpoint(t *testing.T) {
 					if failed > 0 || len(queries) > 1600 {
 						t.Error("want no failure and at most 1,600 transmissions for 500 queries")
 					}
-					if (len(n.reported) > 0) != (name == "SERVFAIL") {
-						t.Errorf("%d endpoint errors reported", len(n.reported))
-					}
-					n.locked(func() {
-						for _, e := range n.reported {
-							if n.flows[e.Local.Port()].endpoint != 0 {
-								t.Errorf("the healthy endpoint was reported: %+v", e)
-							}
-						}
-					})
 				})
 			}
 		}

@@ -22,16 +22,8 @@ type Config struct {
 	Control func(network, address string, c syscall.RawConn) error
 	// OnHealth is called when the health of a path has changed.
 	OnHealth func(HealthChange)
-	// OnEndpointError is called when one endpoint of the Service failed a query that another answered.
-	OnEndpointError func(EndpointError)
 
 	dial func(ctx context.Context, network, address string) (net.Conn, error) // replaced by tests
-}
-
-// EndpointError identifies the UDP flow that returned an error. Its conntrack entry names the endpoint.
-type EndpointError struct {
-	Local, Server netip.AddrPort
-	Rcode         int
 }
 
 // Route sends the queries for some zones to a list of servers.

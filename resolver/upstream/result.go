@@ -1,7 +1,5 @@
 package upstream
 
-import "net"
-
 // finish releases the exchange's sockets and returns its result.
 func (x *exchange) finish() (Response, error) {
 	x.closeAttempts()
@@ -44,8 +42,7 @@ func (x *exchange) closeAttempts() {
 	}
 }
 
-// creditSuccess refills the budgets that paid for the answer, and reports the endpoints of the
-// Service that failed the same query.
+// creditSuccess refills the budgets that paid for the answer.
 func (x *exchange) creditSuccess() {
 	if x.answer.spent != [numKinds]int{} {
 		x.f.rescued.Add(1)
@@ -53,15 +50,6 @@ func (x *exchange) creditSuccess() {
 	for k, paid := range x.answer.spent {
 		if paid > 0 {
 			x.client.budget[k].add(successTokens)
-		}
-	}
-	if !x.answer.target.isService || x.f.config.OnEndpointError == nil {
-		return
-	}
-	for _, a := range x.attempts {
-		if a.target.isService && a.udp != nil && a.result.outcome == errorResponse {
-			local, _ := a.udp.LocalAddr().(*net.UDPAddr)
-			x.f.config.OnEndpointError(EndpointError{Local: local.AddrPort(), Server: a.path.addr, Rcode: a.result.response.Rcode})
 		}
 	}
 }
