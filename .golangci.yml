@@ -101,12 +101,13 @@ linters:
           deny: *layered
         intercept:
           list-mode: lax
-          files: ["**/internal/intercept/**", "!$test"]
+          files: ["**/internal/intercept/**", "**/internal/steering/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/datapath
             - github.com/dnsguard/dnsguard/internal/dnswire
             - github.com/dnsguard/dnsguard/internal/exitorder
             - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/internal/steering
             - github.com/dnsguard/dnsguard/iptables
             - github.com/dnsguard/dnsguard/resolver
           deny: *layered
@@ -175,12 +176,12 @@ linters:
               desc: use package ctguard/ctnetlink
         only-interception-configures-the-network:
           list-mode: lax
-          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/intercept/device.go", "!**/e2e/testbed/**", "!**/bench/**", "!$test"]
+          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/steering/device.go", "!**/e2e/testbed/**", "!**/bench/**", "!$test"]
           deny:
             - pkg: github.com/google/nftables
               desc: use package iptables
             - pkg: github.com/vishvananda/netlink
-              desc: interfaces and routes belong in datapath, iptables and internal/intercept/device.go
+              desc: interfaces and routes belong in datapath, iptables and internal/steering/device.go
         only-kube-uses-client-go:
           list-mode: lax
           files: ["!**/internal/kube/**", "!**/e2e/**"]

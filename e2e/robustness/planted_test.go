@@ -49,7 +49,7 @@ var plantedBugs = []plantedBug{
 	},
 	{
 		"never-returns-after-pause",
-		"internal/intercept/watchdog.go", "(w *watchdog) signal", "if w.backoff > 0 { return }",
+		"internal/intercept/watchdog.go", "(w *watchdog) Signal", "if w.backoff > 0 { return }",
 		"0+2:hang", check.SurvivesOutage,
 	},
 }

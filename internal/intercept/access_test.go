@@ -13,6 +13,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 // equal compares a value of the fake, which is read under its lock, or any other.
@@ -54,7 +55,7 @@ func TestActiveClientNeverWaits(t *testing.T) {
 		start := time.Now()
 		for range 100 {
 			equal(f, "kernel hits", new(f.hitFor(podA, time.Second)), time.Second)
-			equal(f, "TCP query", new(f.interceptor.admit(podB)), serve)
+			equal(f, "TCP query", new(f.interceptor.admit(podB)), server.Allow)
 		}
 		equal(f, "elapsed time", new(time.Since(start)), 100*time.Second)
 		equal(f, "probes at 0, 4, 31, 58 and 85 s", &f.probes, map[netip.Addr]int{podA.Client: 5, podB.Client: 5})
@@ -71,7 +72,7 @@ func TestRevocation(t *testing.T) {
 				f.Errorf("a client aged %v was served for %v after its denial, want at most %v", age, took, limit)
 			}
 			f.expect(podA, passed, 0)
-			equal(f, "TCP query", new(f.interceptor.admit(podA)), bypass)
+			equal(f, "TCP query", new(f.interceptor.admit(podA)), server.Deny)
 			equal(f, "closed clients", &f.closed, []netip.Addr{podA.Client})
 		})
 	}

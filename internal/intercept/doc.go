@@ -12,9 +12,8 @@
 // access.go the leases, probes.go the probes, and controls.go what lost probes are compared with.
 // docs/design/0005-interception.md gives the reasons.
 //
-// Host-network clients and pods' TCP connections reach the resolver through the listener. paths.go
-// lists the ways there and checks them, steering.go enables those that work, listener.go admits the
-// clients, and device.go manages dnsguard0. See docs/design/0014-listener.md.
+// Host-network clients and pods' TCP connections reach the resolver through the listener of package
+// steering.
 //
 // watchdog.go writes the heartbeat of the datapath and the rules, and pauses both while the daemon
 // is slow.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/steering"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -108,7 +109,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{
 			T: t, network: healthy,
-			settings: Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, ClusterIP: true, CheckAccess: true, Lease: testLease},
+			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, ClusterIP: true, CheckAccess: true}, Lease: testLease},
 			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{}, lastHit: map[datapath.Key]time.Time{},
 			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[string]string{},
 		}

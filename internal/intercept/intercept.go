@@ -13,6 +13,7 @@ import (
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 const (
@@ -190,7 +191,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 // ensureDatapath loads or unloads the datapath as s requires. It returns nil if none is loaded.
 func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	h := i.handler.Load()
-	if !s.needsDatapath() {
+	if !s.NeedsDatapath() {
 		i.loadErr = nil
 		if h != nil {
 			i.loadErr = i.teardown()
@@ -226,7 +227,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	i.stopped, i.attached = stopped, false
 	go func() { stopped <- d.Serve(h) }()
 	i.watchdog.add(d)
-	i.watchdog.signal()
+	i.watchdog.Signal()
 	return h
 }
 
@@ -250,12 +251,20 @@ func (i *Interceptor) teardown() error {
 	return errors.Join(err, i.node.unload())
 }
 
-// admit returns the action for a query on a pod's TCP connection. It may block for probeWindow.
-func (i *Interceptor) admit(key datapath.Key) action {
-	if h := i.handler.Load(); h != nil {
-		return h.access.admit(key)
+// admit decides about a query on a pod's TCP connection. It may block for probeWindow.
+func (i *Interceptor) admit(key datapath.Key) server.Access {
+	h := i.handler.Load()
+	if h == nil {
+		return server.Deny
 	}
-	return bypass
+	switch h.access.admit(key) {
+	case serve:
+		return server.Allow
+	case serveCached:
+		return server.CacheOnly
+	default:
+		return server.Deny
+	}
 }
 
 // control reports whether kube-dns answers the node over the address family of server.

@@ -7,6 +7,9 @@ import (
 	"io"
 	"net"
 	"syscall"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/steering"
 )
 
 // ErrLocked reports that another process holds the node lock.
@@ -24,3 +27,6 @@ func Lock() (io.Closer, error) {
 	}
 	return l, nil
 }
+
+// Cleanup removes everything that can outlive the daemon. The caller must hold the [Lock].
+func Cleanup() error { return errors.Join(datapath.Cleanup(), steering.Cleanup()) }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/steering"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -63,9 +64,9 @@ type packetPath interface {
 // linuxNode is the real node.
 type linuxNode struct {
 	config   Config
-	admit    func(datapath.Key) action
+	admit    func(datapath.Key) server.Access
 	watchdog *watchdog
-	steering atomic.Pointer[steering] // nil while stopped
+	steering atomic.Pointer[steering.Steering] // nil while stopped
 	current  atomic.Pointer[datapath.Datapath]
 }
 
@@ -92,30 +93,38 @@ func (*linuxNode) control(ctx context.Context, zone []byte, server netip.Addr) (
 }
 
 func (n *linuxNode) steer(s *Settings, active bool) {
-	want := steeringState{Settings: s, Datapath: n.loaded(), Active: active}
-	if running := n.steering.Load(); running != nil {
-		running.reconcile(want)
-	} else {
-		n.steering.Store(startSteering(n.config, n.admit, n.watchdog, want))
+	running := n.steering.Load()
+	if running == nil {
+		running = steering.New(steering.Config{Resolver: n.config.Resolver, Admit: n.admit, Watchdog: n.watchdog, Warn: n.config.Conditions.WarnIf})
+		n.watchdog.add(running)
+		n.steering.Store(running)
 	}
+	want := steering.State{Settings: &s.Settings, Active: active}
+	if d := n.loaded(); d != nil {
+		want.Datapath = d
+	}
+	running.Reconcile(want)
 }
 
 func (n *linuxNode) stopSteering() error {
-	if s := n.steering.Swap(nil); s != nil {
-		return s.close()
+	s := n.steering.Swap(nil)
+	if s == nil {
+		return nil
 	}
-	return nil
+	s.Drain()
+	n.watchdog.remove(s)
+	return s.Close()
 }
 
 func (n *linuxNode) listenerStats() server.Stats {
 	if s := n.steering.Load(); s != nil {
-		return s.listener.Stats()
+		return s.Stats()
 	}
 	return server.Stats{}
 }
 
 func (n *linuxNode) clientBypassed(pod netip.Addr) {
 	if s := n.steering.Load(); s != nil {
-		s.listener.CloseClient(pod)
+		s.CloseClient(pod)
 	}
 }

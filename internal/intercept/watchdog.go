@@ -79,8 +79,11 @@ func (w *watchdog) each(f func(intake)) {
 	}
 }
 
-// signal passes the current decision on to the kernel.
-func (w *watchdog) signal() {
+// Slow reports whether the daemon is not keeping up.
+func (w *watchdog) Slow() bool { return w.slow.Load() }
+
+// Signal passes the current decision on to the kernel.
+func (w *watchdog) Signal() {
 	w.each(func(in intake) {
 		if w.paused.Load() {
 			in.Pause()
@@ -110,7 +113,7 @@ func (w *watchdog) run(ctx context.Context) {
 		paused := slow && (!w.outage.Load() || queued >= w.timeout)
 		w.slow.Store(slow)
 		changed := w.paused.Swap(paused) != paused
-		w.signal()
+		w.Signal()
 		if changed {
 			w.changed()
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/internal/steering"
 	"github.com/dnsguard/dnsguard/iptables"
 )
 
@@ -21,15 +22,17 @@ func interceptSettings(s *Settings) intercept.Settings {
 		dns = new(kube.DNSService)
 	}
 	out := intercept.Settings{
-		// The environment has the ClusterIP of one family only, so existing rules may know more.
-		Rules:           iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
-		ClusterIP:       cfg.Intercept.Mode == config.InterceptClusterIP,
-		Exclude:         slices.Clone(cfg.Intercept.Exclude),
+		Settings: steering.Settings{
+			// The environment has the ClusterIP of one family only, so existing rules may know more.
+			Rules:       iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
+			RulesOnly:   s.Host.Dataplane != NoDataplane,
+			ClusterIP:   cfg.Intercept.Mode == config.InterceptClusterIP,
+			CheckAccess: cfg.Intercept.Access.Check,
+			Exclude:     slices.Clone(cfg.Intercept.Exclude),
+			Pods:        map[netip.Addr]bool{},
+		},
 		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
-		RulesOnly:       s.Host.Dataplane != NoDataplane,
-		CheckAccess:     cfg.Intercept.Access.Check,
 		Lease:           cfg.Intercept.Access.Lease,
-		Pods:            map[netip.Addr]bool{},
 		NoEndpoints:     dns.EndpointsCurrent && !slices.ContainsFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Serving }),
 	}
 	listener := cfg.Intercept.Listener

@@ -1,4 +1,4 @@
-package intercept
+package steering
 
 import (
 	"context"
@@ -22,7 +22,7 @@ import (
 const peerInterface = "dnsguard1"
 
 // ensureDevice creates the listener's veth pair if it is missing, and sets it up.
-func ensureDevice() (d datapath.Device, err error) {
+func (*linux) ensureDevice() (d datapath.Device, err error) {
 	// udev replaces a random MAC address shortly after creation, but keeps an assigned one.
 	d.MAC = [6]byte{0x02, 0, 0, 0, 0, 0x53}
 	if _, err := netlink.LinkByName(iptables.Interface); err != nil {
@@ -53,7 +53,7 @@ func setUp(name string) (index int, err error) {
 }
 
 // removeDevice deletes the veth pair, with its routes and programs, if it exists.
-func removeDevice() error {
+func (*linux) removeDevice() error {
 	link, err := netlink.LinkByName(iptables.Interface)
 	if err == nil {
 		err = netlink.LinkDel(link)
@@ -66,7 +66,7 @@ func removeDevice() error {
 
 // watchDevice calls changed for each netlink event that may mean damage to the device or its
 // routes, until ctx ends. It also does so once it has subscribed, and when events were lost.
-func watchDevice(ctx context.Context, current func() datapath.Device, changed func()) error {
+func (*linux) watchDevice(ctx context.Context, current func() datapath.Device, changed func()) error {
 	conn, err := mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: unix.RTMGRP_LINK | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE})
 	if err != nil {
 		return fmt.Errorf("subscribe to the events of %s: %w", iptables.Interface, err)
@@ -102,6 +102,14 @@ func affects(m mdnetlink.Message, d datapath.Device) bool {
 	default:
 		return false
 	}
+}
+
+// addRoutes adds the routes that a path needs, unless they exist.
+func (*linux) addRoutes(d datapath.Device, p listenerPath) error {
+	if err := makeLocal(d, iptables.ListenerAddr(p.socket.Addr())); err != nil || p.kind == hostPath {
+		return err
+	}
+	return routeAliases(d, p.aliases)
 }
 
 // makeLocal delivers packets for a to this node. Unlike an interface address, a local route

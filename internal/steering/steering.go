@@ -1,4 +1,4 @@
-package intercept
+package steering
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"reflect"
 	"slices"
 	"strings"
@@ -15,6 +16,8 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/iptables"
+	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 const (
@@ -29,36 +32,61 @@ const (
 	drainTimeout = 3 * time.Second
 )
 
-// steeringState is the desired state of steering.
-type steeringState struct {
+// Config is fixed for the life of a [Steering].
+type Config struct {
+	Resolver *resolver.Resolver
+	// Admit decides about a query on a pod's TCP connection. It may block.
+	Admit    func(datapath.Key) server.Access
+	Watchdog Watchdog
+	// Warn sets or clears a warning for the operator. It is called concurrently.
+	Warn func(set bool, key, text string)
+}
+
+// Watchdog is the caller of [Steering.Beat] and [Steering.Pause].
+type Watchdog interface {
+	// Signal calls one of the two now, instead of at the next heartbeat.
+	Signal()
+	// Slow reports whether the daemon is not keeping up.
+	Slow() bool
+}
+
+// Datapath is the part of [datapath.Datapath] that steers pods' TCP connections.
+type Datapath interface {
+	Steer(device datapath.Device, l datapath.Listener) error
+	SetBusy(pods map[netip.Addr]bool)
+	ClientOf(alias netip.Addr) (datapath.Key, bool)
+	PodOf(key datapath.Key) netip.Addr
+	IsPod(addr netip.Addr) bool
+}
+
+// State is the desired state of a [Steering].
+type State struct {
 	*Settings
-	Datapath *datapath.Datapath // nil if not loaded
-	Active   bool               // false: every query goes to kube-dns
+	Datapath Datapath // nil if not loaded
+	Active   bool     // false: every query goes to kube-dns
 }
 
 // equivalent reports whether two states need the same kernel state. Most changes to the settings,
 // such as a new pod, do not affect it.
-func (a *steeringState) equivalent(b *steeringState) bool {
+func (a *State) equivalent(b *State) bool {
 	return a.Datapath == b.Datapath && a.Active == b.Active && slices.Equal(a.Upstreams, b.Upstreams) &&
 		reflect.DeepEqual(a.healthyRules(), b.healthyRules())
 }
 
-// steering owns the listener, its interface and the netfilter rules. It enables a path only
-// while the path is set up and has passed its latest check. The caller holds the node lock.
-type steering struct {
+// Steering keeps the listener, its interface and the rules in the desired state. A node must have
+// only one. Reconcile, Drain and Close are called from one goroutine, and the rest from any.
+type Steering struct {
+	kernel   kernel
 	config   Config
-	want     atomic.Pointer[steeringState]
+	want     atomic.Pointer[State]
 	listener *listener
-	ctx      context.Context //nolint:containedctx // ends when close begins
+	ctx      context.Context //nolint:containedctx // ends when Drain begins
 	cancel   context.CancelFunc
 	damaged  chan struct{} // capacity 1
 	tasks    sync.WaitGroup
 
-	watchdog  *watchdog
-	heartbeat iptables.Heartbeat
-
 	mu        sync.Mutex
-	rules     iptables.Manager
+	sockets   map[netip.AddrPort]func() // the functions close them
 	status    iptables.Status
 	device    datapath.Device
 	paths     []listenerPath
@@ -66,28 +94,46 @@ type steering struct {
 	checked   map[listenerPath]error // the result of each path's latest check
 }
 
-func startSteering(c Config, admit func(datapath.Key) action, w *watchdog, want steeringState) *steering {
-	s := &steering{config: c, watchdog: w, damaged: make(chan struct{}, 1), checked: map[listenerPath]error{}}
+// New returns a Steering that does nothing until the first call of Reconcile. After that the caller
+// must call Drain and Close.
+func New(c Config) *Steering { return newSteering(c, new(linux)) }
+
+func newSteering(c Config, k kernel) *Steering {
+	s := &Steering{
+		kernel: k, config: c, damaged: make(chan struct{}, 1),
+		sockets: map[netip.AddrPort]func(){}, checked: map[listenerPath]error{},
+	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.listener = newListener(c.Resolver, &s.want, admit, s.reportBusy)
-	_ = removeDevice() // left by a crash, with that process's routes; otherwise it is reused
-	w.add(s)
-	s.reconcile(want)
-	s.tasks.Go(s.maintain)
-	s.tasks.Go(s.watch)
-	s.tasks.Go(s.checkFallback)
+	s.listener = newListener(c, k, &s.want, s.reportBusy)
 	return s
 }
 
-// reconcile applies a new state. It checks new paths before it returns, so that a ready daemon
-// serves all its clients.
-func (s *steering) reconcile(want steeringState) {
+// Reconcile applies a new state. It checks new paths before it returns, so that a ready daemon
+// serves all its clients. Failures become warnings and are retried.
+func (s *Steering) Reconcile(want State) {
+	first := s.want.Load() == nil
+	if first {
+		_ = s.kernel.removeDevice() // left by a crash, with that process's routes; otherwise it is reused
+	}
+	if s.apply(&want) {
+		s.config.Watchdog.Signal()
+		s.check(false)
+	}
+	if first {
+		s.tasks.Go(s.maintain)
+		s.tasks.Go(s.watch)
+		s.tasks.Go(s.checkFallback)
+	}
+}
+
+// apply reports whether want needed changes in the kernel.
+func (s *Steering) apply(want *State) (changed bool) {
 	s.mu.Lock()
-	old := s.want.Swap(&want)
+	defer s.mu.Unlock()
+	old := s.want.Swap(want)
 	s.listener.SetLimits(want.Limits)
-	if old != nil && old.equivalent(&want) {
-		s.mu.Unlock()
-		return
+	if old != nil && old.equivalent(want) {
+		return false
 	}
 	if want.Active {
 		s.listener.bypassedAt.Store(nil)
@@ -97,13 +143,11 @@ func (s *steering) reconcile(want steeringState) {
 	if !want.Active {
 		s.listener.bypassedAt.CompareAndSwap(nil, new(time.Now()))
 	}
-	s.mu.Unlock()
-	s.watchdog.signal()
-	s.check(false)
+	return true
 }
 
-// maintain repairs and checks the paths until close begins.
-func (s *steering) maintain() {
+// maintain repairs and checks the paths until Drain begins.
+func (s *Steering) maintain() {
 	for lastCheck := time.Now(); s.sleep(repairInterval); {
 		s.mu.Lock()
 		next := checkInterval - time.Since(lastCheck)
@@ -135,23 +179,23 @@ func (s *steering) maintain() {
 
 // watch makes maintain repair the device as soon as it changes. Until then, the queries that the
 // kernel sends there are lost.
-func (s *steering) watch() {
+func (s *Steering) watch() {
 	device := func() datapath.Device {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return s.device
 	}
-	err := watchDevice(s.ctx, device, func() {
+	err := s.kernel.watchDevice(s.ctx, device, func() {
 		select {
 		case s.damaged <- struct{}{}:
 		default:
 		}
 	})
-	s.config.Conditions.WarnIf(err != nil, "intercept events", fmt.Sprintf("%v; repairs take up to %v", err, checkInterval))
+	s.config.Warn(err != nil, "intercept events", fmt.Sprintf("%v; repairs take up to %v", err, checkInterval))
 }
 
-// sleep returns false once close has begun.
-func (s *steering) sleep(d time.Duration) bool {
+// sleep returns false once Drain has begun.
+func (s *Steering) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true
@@ -161,14 +205,14 @@ func (s *steering) sleep(d time.Duration) bool {
 }
 
 // setUp creates the interface, routes and sockets that are missing.
-func (s *steering) setUp() {
+func (s *Steering) setUp() {
 	want := s.want.Load()
 	s.paths, s.setupErrs = want.paths(want.Datapath != nil), map[listenerPath]error{}
-	s.listener.closeUnused(s.paths)
+	s.closeSockets(s.paths)
 	if len(s.paths) == 0 {
 		return
 	}
-	device, deviceErr := ensureDevice()
+	device, deviceErr := s.kernel.ensureDevice()
 	if deviceErr == nil { // otherwise open connections may still be using the previous one
 		s.device = device
 	}
@@ -179,33 +223,44 @@ func (s *steering) setUp() {
 	}
 }
 
-func (s *steering) setUpPath(p listenerPath, want *Settings) error {
-	if err := makeLocal(s.device, iptables.ListenerAddr(p.socket.Addr())); err != nil {
+func (s *Steering) setUpPath(p listenerPath, want *Settings) error {
+	if err := s.kernel.addRoutes(s.device, p); err != nil {
 		return err
 	}
-	if err := s.listener.bind(s.ctx, p.socket); err != nil {
-		return err
-	}
-	if p.kind != hostPath {
-		return routeAliases(s.device, p.aliases)
+	if s.sockets[p.socket] == nil {
+		closeSockets, err := s.kernel.listen(s.ctx, s.listener.Server, p.socket)
+		if err != nil {
+			return err
+		}
+		s.sockets[p.socket] = closeSockets
 	}
 	for _, a := range want.Upstreams {
-		if _, local := iptables.LocalInterface(a); local && !slices.Contains(want.Rules.ClusterIPs, a) {
+		if p.kind == hostPath && !slices.Contains(want.Rules.ClusterIPs, a) && s.kernel.isLocal(a) {
 			return fmt.Errorf("upstream %v runs on this node, so its own queries could loop; use its servers as upstreams instead", a)
 		}
 	}
 	return nil
 }
 
+// closeSockets closes the sockets that none of the paths leads to.
+func (s *Steering) closeSockets(keep []listenerPath) {
+	for addr, closeSockets := range s.sockets {
+		if !slices.ContainsFunc(keep, func(p listenerPath) bool { return p.socket == addr }) {
+			closeSockets()
+			delete(s.sockets, addr)
+		}
+	}
+}
+
 // program enables the usable paths in the kernel, disables the others, and updates the warnings.
-func (s *steering) program() {
+func (s *Steering) program() {
 	want := s.want.Load()
 	enabled := func(p listenerPath) bool {
 		err, checked := s.checked[p]
 		return want.Active && s.ctx.Err() == nil && s.setupErrs[p] == nil && checked && err == nil
 	}
 	rules := want.rules(s.paths, enabled)
-	s.status = s.rules.Sync(rules)
+	s.status = s.kernel.syncRules(rules)
 	s.listener.hasTable.Store(len(s.paths) > 0 && s.status.ListenerErr == nil)
 	for _, p := range s.paths {
 		s.setupErrs[p] = cmp.Or(s.setupErrs[p], s.status.ListenerErr)
@@ -218,7 +273,7 @@ func (s *steering) program() {
 }
 
 // check tests all paths, or only the new ones. A blocked path takes 1.5 s, so it does not hold mu.
-func (s *steering) check(all bool) {
+func (s *Steering) check(all bool) {
 	s.mu.Lock()
 	device := s.device
 	paths := slices.DeleteFunc(slices.Clone(s.paths), func(p listenerPath) bool {
@@ -234,7 +289,7 @@ func (s *steering) check(all bool) {
 	results := make([]error, len(paths))
 	var checks sync.WaitGroup
 	for i, p := range paths {
-		checks.Go(func() { results[i] = p.check(s.ctx, device) })
+		checks.Go(func() { results[i] = s.kernel.checkPath(s.ctx, device, p) })
 	}
 	checks.Wait()
 
@@ -242,7 +297,7 @@ func (s *steering) check(all bool) {
 	defer s.mu.Unlock()
 	before := maps.Clone(s.checked)
 	for i, p := range paths {
-		if results[i] == nil || conclusive() && !s.watchdog.slow.Load() {
+		if results[i] == nil || conclusive() && !s.config.Watchdog.Slow() {
 			s.checked[p] = results[i]
 		}
 	}
@@ -252,49 +307,57 @@ func (s *steering) check(all bool) {
 }
 
 // checkable reports whether a path is set up and has its rules.
-func (s *steering) checkable(p listenerPath) bool {
+func (s *Steering) checkable(p listenerPath) bool {
 	yielded := slices.ContainsFunc(s.status.Holders, func(h iptables.Holder) bool { return h.Listening && h.Addr == p.server })
 	return s.setupErrs[p] == nil && !(p.kind == hostPath && s.status.HostUnsupported) && !(p.kind == directPath && yielded)
 }
 
 // checkFallback warns while a link-local address does not lead to kube-dns. That depends on the
 // network plugin, so one success is final.
-func (s *steering) checkFallback() {
+func (s *Steering) checkFallback() {
 	for again := true; again; again = s.sleep(2 * checkInterval) {
-		err := s.want.Load().Rules.CheckFallback(s.ctx)
-		s.config.Conditions.WarnIf(errors.Is(err, iptables.ErrNoPath) && s.ctx.Err() == nil, "intercept link-local", fmt.Sprint(err))
+		err := s.kernel.checkFallback(s.ctx, s.want.Load().Rules)
+		s.config.Warn(errors.Is(err, iptables.ErrNoPath) && s.ctx.Err() == nil, "intercept link-local", fmt.Sprint(err))
 		if err == nil {
 			return
 		}
 	}
 }
 
-// Delay, Beat and Pause implement intake. They do not take mu, because a transaction can wait for
-// kube-proxy's for seconds.
-func (s *steering) Delay() time.Duration { return s.listener.Delay() }
+// Delay returns how long the oldest query has been waiting at the listener.
+func (s *Steering) Delay() time.Duration { return s.listener.Delay() }
 
-func (s *steering) Beat() {
+// Beat keeps the rules redirecting for one heartbeat timeout. Like Pause it does not take mu,
+// because a transaction can wait for kube-proxy's for seconds.
+func (s *Steering) Beat() {
 	s.reportBusy()
-	s.send(s.heartbeat.Beat)
+	s.send(s.kernel.Beat)
 }
 
-func (s *steering) Pause() { s.send(s.heartbeat.Pause) }
+// Pause leaves new queries to kube-dns until the next Beat.
+func (s *Steering) Pause() { s.send(s.kernel.Pause) }
 
-func (s *steering) reportBusy() {
+func (s *Steering) reportBusy() {
 	if s.listener.hostBusy() {
-		s.send(s.heartbeat.Busy)
+		s.send(s.kernel.Busy)
 	}
 }
 
-func (s *steering) send(signal func()) {
+func (s *Steering) send(signal func()) {
 	if s.listener.hasTable.Load() { // otherwise no rule would drop the datagram
 		signal()
 	}
 }
 
-// close sends new queries to kube-dns, answers those in flight, and then removes everything except
-// the fallback table.
-func (s *steering) close() error {
+// Stats returns the counters of the listener's sockets.
+func (s *Steering) Stats() server.Stats { return s.listener.Stats() }
+
+// CloseClient closes a pod's TCP connections.
+func (s *Steering) CloseClient(pod netip.Addr) { s.listener.CloseClient(pod) }
+
+// Drain sends new queries to kube-dns, and waits up to 3 s for the answers to pending ones. Those
+// still need the heartbeat.
+func (s *Steering) Drain() {
 	s.cancel()
 	s.mu.Lock()
 	s.program()
@@ -302,14 +365,17 @@ func (s *steering) close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
 	_ = s.listener.Shutdown(ctx) // queries still pending then get a stale answer or SERVFAIL
-	s.watchdog.remove(s)
-	s.tasks.Wait()
-	s.listener.closeUnused(nil)
-	return errors.Join(s.heartbeat.Close(), s.rules.Close(), removeDevice())
 }
 
-func (s *steering) report() {
-	warn := s.config.Conditions.WarnIf
+// Close removes everything except the fallback table. Call it after Drain and the last heartbeat.
+func (s *Steering) Close() error {
+	s.tasks.Wait()
+	s.closeSockets(nil)
+	return errors.Join(s.kernel.closeRules(), s.kernel.removeDevice())
+}
+
+func (s *Steering) report() {
+	warn := s.config.Warn
 	affected := map[string][]string{} // by cause
 	for _, p := range s.paths {
 		if err := cmp.Or(s.setupErrs[p], s.checked[p]); err != nil {
@@ -333,6 +399,3 @@ func (s *steering) report() {
 	warn(len(stale) > 0, "intercept left-over", "a removed NodeLocal DNSCache has left "+strings.Join(stale, ", ")+": the address still works")
 	warn(s.status.FallbackErr != nil, "intercept fallback", fmt.Sprint(s.status.FallbackErr))
 }
-
-// Cleanup removes everything that can outlive the daemon. The caller must hold the [Lock].
-func Cleanup() error { return errors.Join(datapath.Cleanup(), iptables.Remove(), removeDevice()) }

@@ -1,17 +1,10 @@
-package intercept
+package steering
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"net"
 	"net/netip"
-	"os"
 	"slices"
-	"syscall"
 
-	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/probe"
 	"github.com/dnsguard/dnsguard/iptables"
 )
 
@@ -33,23 +26,13 @@ type listenerPath struct {
 	aliases netip.Prefix   // unset for hostPath
 }
 
-// direct reports whether the rules bring pods' queries to the listener, without eBPF. They cannot
-// check access, and policies would block a ClusterIP that is delivered to the node.
-func (s *Settings) direct() bool {
-	isClusterIP := func(a netip.Addr) bool { return slices.Contains(s.Rules.ClusterIPs, a) }
-	return !s.CheckAccess && !slices.ContainsFunc(s.Servers(), isClusterIP)
-}
-
 // paths returns the paths that the settings call for.
 func (s *Settings) paths(hasDatapath bool) (paths []listenerPath) {
 	if s.RulesOnly {
 		return nil
 	}
 	for _, server := range s.Servers() {
-		socket, aliases := s.Rules.Socket(server), s.Aliases4
-		if server.Is6() {
-			aliases = s.Aliases6
-		}
+		socket, aliases := s.Rules.Socket(server), s.aliases(server)
 		paths = append(paths, listenerPath{kind: hostPath, server: server, socket: socket})
 		tcp := listenerPath{kind: podTCPPath, socket: netip.AddrPortFrom(iptables.ListenerAddr(server), socket.Port()), aliases: aliases}
 		switch {
@@ -109,45 +92,4 @@ func (p listenerPath) String() string {
 		return "pods' TCP queries over IPv4"
 	}
 	return "pods' TCP queries over IPv6"
-}
-
-// check sends a message along the path and waits for the listener's reply. The error names the
-// firewall rules that the path needs.
-func (p listenerPath) check(ctx context.Context, device datapath.Device) error {
-	private := iptables.ListenerAddr(p.socket.Addr())
-	var err error
-	var input, output string
-	switch p.kind {
-	case hostPath:
-		err = iptables.CheckRedirect(ctx, p.server)
-		if errors.Is(err, syscall.ENETUNREACH) {
-			return nil // without a route, no host client uses the address
-		}
-		input, output = "-i lo", "-m addrtype --dst-type LOCAL"
-	case podTCPPath:
-		d := &net.Dialer{LocalAddr: &net.TCPAddr{IP: private.AsSlice()}, Control: transparent}
-		err = probe.Ping(ctx, d, "tcp", netip.AddrPortFrom(datapath.Reflector(p.aliases), p.socket.Port()))
-		input, output = "-i "+iptables.Interface, "-o "+iptables.Interface
-	case directPath:
-		err = device.Ping(datapath.Reflector(p.aliases), netip.AddrPortFrom(private, 53))
-		input, output = "-d "+p.server.String(), "-s "+p.server.String()
-	}
-	if err == nil {
-		return nil
-	}
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		err = os.ErrDeadlineExceeded // without addresses, so that paths share one warning
-	}
-	program := "iptables"
-	if private.Is6() {
-		program = "ip6tables"
-	}
-	return fmt.Errorf("the listener is unreachable (%w); allow it in the host firewall: `%s -I INPUT %s -j ACCEPT; %[2]s -I OUTPUT %[4]s -j ACCEPT`",
-		err, program, input, output)
-}
-
-func transparent(_, _ string, c syscall.RawConn) error {
-	var err error
-	controlErr := c.Control(func(fd uintptr) { err = iptables.Transparent(int(fd)) })
-	return errors.Join(controlErr, err)
 }

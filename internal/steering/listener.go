@@ -1,0 +1,89 @@
+package steering
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/server"
+)
+
+// bypassGrace is how long open connections are still served after steering has stopped. Those
+// steered at the last moment have yet to send their query, and glibc does not retry after EOF.
+const bypassGrace = time.Second
+
+// listener connects the socket server to the lease table and reports its capacity to the kernel.
+type listener struct {
+	*server.Server
+	want     *atomic.Pointer[State]
+	admitPod func(datapath.Key) server.Access
+	beat     func() // passes hostBusy on to the rules
+
+	hasTable   atomic.Bool               // the listener table is installed
+	bypassedAt atomic.Pointer[time.Time] // when steering stopped; nil while it is active
+
+	mu   sync.Mutex
+	busy map[netip.Addr]bool // clients without capacity; the zero address stands for all
+}
+
+func newListener(c Config, k kernel, want *atomic.Pointer[State], beat func()) *listener {
+	const receiveBuffer = 2 << 20 // bytes per address, for about 2,500 queries
+	l := &listener{want: want, admitPod: c.Admit, beat: beat, busy: map[netip.Addr]bool{}}
+	l.Server = server.New(c.Resolver, server.Config{
+		ReceiveBuffer: receiveBuffer, Control: k.prepareSocket, Admit: l.admit, OnCapacity: l.capacityChanged,
+	})
+	return l
+}
+
+// admit checks the lease of a pod behind an alias. Any other peer was admitted by the rules.
+func (l *listener) admit(peer netip.AddrPort, t resolver.Transport) (netip.Addr, server.Access) {
+	want, addr := l.want.Load(), peer.Addr()
+	aliases := want.aliases(addr)
+	switch bypassedAt := l.bypassedAt.Load(); {
+	case !l.hasTable.Load(): // any pod or neighbouring host can address the sockets
+		return addr, server.Deny
+	case addr == datapath.Reflector(aliases):
+		return addr, server.Allow
+	case t == resolver.TCP && bypassedAt != nil && time.Since(*bypassedAt) > bypassGrace:
+		return addr, server.Deny // the client reconnects, to kube-dns
+	case t != resolver.TCP || want.Datapath == nil || !aliases.Contains(addr):
+		return addr, server.Allow
+	}
+	key, ok := want.Datapath.ClientOf(addr)
+	if !ok {
+		return addr, server.Deny
+	}
+	return want.Datapath.PodOf(key), l.admitPod(key)
+}
+
+func (l *listener) capacityChanged(client netip.Addr) {
+	defer l.beat()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	// A client's capacity includes the total, so others may have regained theirs.
+	for _, c := range append(slices.Collect(maps.Keys(l.busy)), client) {
+		if l.busy[c] = !l.HasCapacity(c); !l.busy[c] {
+			delete(l.busy, c)
+		}
+	}
+	if d := l.want.Load().Datapath; d != nil {
+		d.SetBusy(l.busy)
+	}
+}
+
+// hostBusy reports whether the listener lacks capacity for a host-network client.
+func (l *listener) hostBusy() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for client := range l.busy {
+		if want := l.want.Load(); !want.Pods[client] && (want.Datapath == nil || !want.Datapath.IsPod(client)) {
+			return true
+		}
+	}
+	return false
+}

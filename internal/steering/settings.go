@@ -1,0 +1,63 @@
+package steering
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/dnsguard/dnsguard/iptables"
+	"github.com/dnsguard/dnsguard/resolver/server"
+)
+
+// Settings select the queries that are intercepted.
+type Settings struct {
+	// Rules holds the link-local addresses and the ClusterIPs of the DNS Service.
+	Rules iptables.Config
+	// RulesOnly installs nothing but the fallback table.
+	RulesOnly bool
+	// ClusterIP also intercepts queries to the ClusterIPs.
+	ClusterIP bool
+	// CheckAccess serves pods only after an access probe, which needs the datapath.
+	CheckAccess bool
+	// Exclude lists clients that are always bypassed.
+	Exclude []netip.Prefix
+	// DNSOnHost bypasses host-network clients, because a pod of the DNS Service is among them. Its
+	// queries can have any of the node's addresses.
+	DNSOnHost bool
+	// Pods is the set of pod addresses outside the host network.
+	Pods map[netip.Addr]bool
+	// Aliases4 and Aliases6 are the source addresses of pods' TCP connections at the listener.
+	Aliases4, Aliases6 netip.Prefix
+	// Limits bound the listener's connections.
+	Limits server.Limits
+	// Upstreams are the servers that the resolver forwards to.
+	Upstreams []netip.Addr
+}
+
+// Servers returns the addresses whose port 53 is intercepted.
+func (s *Settings) Servers() []netip.Addr {
+	servers := slices.Clone(s.Rules.Addresses)
+	for _, addr := range s.Rules.ClusterIPs {
+		if s.ClusterIP && !slices.Contains(servers, addr) {
+			servers = append(servers, addr)
+		}
+	}
+	return servers
+}
+
+// NeedsDatapath reports whether the eBPF programs have to be loaded.
+func (s *Settings) NeedsDatapath() bool { return !s.RulesOnly && !s.direct() }
+
+// direct reports whether the rules bring pods' queries to the listener, without eBPF. They cannot
+// check access, and policies would block a ClusterIP that is delivered to the node.
+func (s *Settings) direct() bool {
+	isClusterIP := func(a netip.Addr) bool { return slices.Contains(s.Rules.ClusterIPs, a) }
+	return !s.CheckAccess && !slices.ContainsFunc(s.Servers(), isClusterIP)
+}
+
+// aliases returns the alias range in the family of addr.
+func (s *Settings) aliases(addr netip.Addr) netip.Prefix {
+	if addr.Is6() {
+		return s.Aliases6
+	}
+	return s.Aliases4
+}

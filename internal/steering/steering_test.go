@@ -1,0 +1,154 @@
+package steering
+
+import (
+	"errors"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/iptables"
+)
+
+var errBlocked = errors.New("blocked by the firewall")
+
+func TestLifecycle(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectSteered(everything)
+		f.expectWarning("listener", "")
+		if f.read(&f.device) == 99 || f.read(&f.beats) == 0 {
+			f.Error("want a new device and a heartbeat")
+		}
+
+		f.update(func(s *State) { s.Active = false })
+		f.expectSteered(nothing)
+		f.update(func(s *State) { s.Active, s.Datapath, s.ClusterIP, s.CheckAccess = true, nil, false, false })
+		f.expectSteered("host [169.254.20.10], pods [169.254.20.10], pods' TCP false")
+		if len(f.sockets) != 1 {
+			f.Errorf("sockets: %v, want only those of the link-local address", f.sockets)
+		}
+
+		f.steering.Drain()
+		f.expectSteered(nothing)
+		f.stop()
+		if f.device != 0 || len(f.sockets) > 0 || f.rules.Port != 0 {
+			f.Errorf("left behind: device %d, sockets %v, rules %+v", f.device, f.sockets, f.rules)
+		}
+	}, func(f *fake) { f.device = 99 }) // from a crash
+}
+
+func TestNewPodNeedsNoTransaction(t *testing.T) {
+	run(t, func(f *fake) {
+		before := f.read(&f.syncs)
+		f.update(func(s *State) {
+			s.Pods, s.Exclude = map[netip.Addr]bool{podKey.Client: true}, []netip.Prefix{netip.PrefixFrom(podKey.Client, 32)}
+		})
+		if n := f.read(&f.syncs) - before; n != 0 {
+			f.Errorf("the rules were synced %d times", n)
+		}
+	})
+}
+
+// A fault disables only the paths that it affects, and only while it lasts.
+func TestFaults(t *testing.T) {
+	for name, tt := range map[string]struct {
+		fault            func(*fake)
+		steered, warning string
+	}{
+		"firewall blocks lo": {
+			func(f *fake) { f.blocked = func(p listenerPath) bool { return p.kind == hostPath } },
+			"host [], pods [], pods' TCP true", "host-network queries to 169.254.20.10, host-network queries to 10.96.0.10 bypass the cache: blocked",
+		},
+		"firewall blocks dnsguard0": {
+			func(f *fake) { f.blocked = func(p listenerPath) bool { return p.kind == podTCPPath } },
+			"host [169.254.20.10 10.96.0.10], pods [], pods' TCP false", "pods' TCP queries over IPv4 bypass the cache: blocked",
+		},
+		"port in use": {func(f *fake) { f.listenErr = errors.New("in use") }, nothing, "in use"},
+		"no veth":     {func(f *fake) { f.deviceErr = errors.New("no veth module") }, nothing, "no veth module"},
+		"no table":    {func(f *fake) { f.status.ListenerErr = errors.New("no nftables") }, nothing, "no nftables"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fake) {
+				for range 3 {
+					f.expectSteered(tt.steered)
+					f.expectWarning("listener", tt.warning)
+					sleep(checkInterval)
+				}
+				f.locked(func() { f.blocked, f.listenErr, f.deviceErr, f.status = nil, nil, nil, iptables.Status{} })
+				sleep(checkInterval)
+				f.expectSteered(everything)
+				f.expectWarning("listener", "")
+			}, tt.fault)
+		})
+	}
+}
+
+func TestSlowDaemonDoesNotBlameTheFirewall(t *testing.T) {
+	run(t, func(f *fake) {
+		f.locked(func() { f.slow, f.blocked = true, func(listenerPath) bool { return true } })
+		sleep(time.Minute)
+		f.expectSteered(everything)
+		f.expectWarning("listener", "")
+
+		f.locked(func() { f.slow = false })
+		sleep(checkInterval)
+		f.expectSteered(nothing)
+	})
+}
+
+func TestUpstreamOnTheNode(t *testing.T) {
+	run(t, func(f *fake) {
+		f.update(func(s *State) { s.Upstreams = []netip.Addr{clusterIP, nodeIP} })
+		f.expectSteered("host [], pods [], pods' TCP true")
+		f.expectWarning("listener", "upstream 192.0.2.1 runs on this node")
+	})
+}
+
+func TestRepairsAreImmediateAndRateLimited(t *testing.T) {
+	run(t, func(f *fake) {
+		sleep(time.Second)
+		damage := func() {
+			f.locked(func() { f.device = 0; f.notify() })
+			sleep(time.Millisecond)
+		}
+		if damage(); f.read(&f.device) == 0 {
+			f.Error("the device was not restored on the event")
+		}
+		before := f.read(&f.devices)
+		for range 1000 {
+			damage()
+		}
+		if n := f.read(&f.devices) - before; n != int(time.Second/repairInterval) {
+			f.Errorf("%d repairs in a second, want %d", n, time.Second/repairInterval)
+		}
+	})
+}
+
+func TestNodeLocalIsPolled(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectWarning("NodeLocal", "169.254.20.10 on nodelocaldns")
+		f.locked(func() { f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns"}} })
+		sleep(holderInterval)
+		f.expectWarning("NodeLocal", "")
+		f.expectWarning("left-over", "ip link del nodelocaldns")
+	}, func(f *fake) {
+		f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns", Listening: true}}
+	})
+}
+
+// Without the table, the heartbeat's datagram would reach a DNS server on the node.
+func TestNoHeartbeatWithoutTheTable(t *testing.T) {
+	run(t, func(f *fake) {
+		if f.steering.Beat(); f.read(&f.beats) > 0 {
+			f.Error("a heartbeat was sent")
+		}
+	}, func(f *fake) { f.status.ListenerErr = errors.New("no nftables") })
+}
+
+func TestFallbackWarning(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectWarning("link-local", iptables.ErrNoPath.Error())
+		f.locked(func() { f.fallbackErr = nil })
+		sleep(2 * checkInterval)
+		f.expectWarning("link-local", "")
+	}, func(f *fake) { f.fallbackErr = iptables.ErrNoPath })
+}
