@@ -99,13 +99,31 @@ linters:
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
           deny: *layered
+        health:
+          list-mode: lax
+          files: ["**/internal/health/**", "!$test"]
+          allow:
+            - github.com/dnsguard/dnsguard/internal/dnswire
+            - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/resolver/upstream
+          deny: *layered
+        access:
+          list-mode: lax
+          files: ["**/internal/access/**", "!$test"]
+          allow:
+            - github.com/dnsguard/dnsguard/datapath
+            - github.com/dnsguard/dnsguard/internal/dnswire
+            - github.com/dnsguard/dnsguard/internal/health
+            - github.com/dnsguard/dnsguard/internal/probe
+          deny: *layered
         intercept:
           list-mode: lax
           files: ["**/internal/intercept/**", "**/internal/steering/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/datapath
-            - github.com/dnsguard/dnsguard/internal/dnswire
+            - github.com/dnsguard/dnsguard/internal/access
             - github.com/dnsguard/dnsguard/internal/exitorder
+            - github.com/dnsguard/dnsguard/internal/health
             - github.com/dnsguard/dnsguard/internal/probe
             - github.com/dnsguard/dnsguard/internal/steering
             - github.com/dnsguard/dnsguard/iptables

@@ -13,7 +13,8 @@
 //
 // Invariants:
 //   - A query ends in exactly one way: one reply, or one request to reinject it.
-//   - A failure affects only the name and type that failed.
+//   - A failure affects only the name, type and transport that failed.
+//   - A client's retransmission reaches the upstream, unless it gets a cached answer.
 //   - Flights and waiters are bounded, and charged to the client that caused them.
 //   - A throttled client shares its flights and failures only with other throttled clients.
 //   - An answer that depends on the client (search-list expansion, client subnet) enters neither

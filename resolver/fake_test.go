@@ -21,7 +21,8 @@ import (
 type fakeForwarder struct {
 	answer func(ctx context.Context, m *dns.Msg) error // fills in the response
 	down   atomic.Bool
-	limit  int // if not 0, a client with this many queries in flight is throttled
+	marks  upstream.Response // has the flags of every response
+	limit  int               // if not 0, a client with this many queries in flight is throttled
 
 	mu      sync.Mutex
 	queries map[string]int // by "name type"
@@ -52,7 +53,9 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstrea
 	}
 	m.Compress = true
 	wire, _ := m.Pack() // nil is an invalid response
-	return upstream.Response{Rcode: m.Rcode, Wire: wire, Server: netip.MustParseAddrPort("192.0.2.53:53")}, nil
+	resp := f.marks
+	resp.Rcode, resp.Wire, resp.Server, resp.Truncated = m.Rcode, wire, netip.MustParseAddrPort("192.0.2.53:53"), m.Truncated
+	return resp, nil
 }
 
 func (f *fakeForwarder) count(question string) int {
@@ -86,6 +89,11 @@ func addressOf(t testing.TB, ttl int) func(context.Context, *dns.Msg) error {
 		m.Answer = []dns.RR{rr(t, "%s %d IN A 192.0.2.1", m.Question[0].Name, ttl)}
 		return nil
 	}
+}
+
+func servfail(_ context.Context, m *dns.Msg) error {
+	m.Rcode = dns.RcodeServerFailure
+	return nil
 }
 
 func hang(ctx context.Context, _ *dns.Msg) error {
@@ -124,7 +132,6 @@ func testSettings() Settings {
 		CachePolicy: cache.Fixed(cache.TTLPolicy{Positive: time.Hour, Negative: 5 * time.Minute, Stale: time.Hour}),
 		Limits:      Limits{InFlight: 5000, InFlightPerClient: 500},
 		StaleAfter:  1200 * time.Millisecond,
-		Timeout:     5 * time.Second,
 		Prefetch:    true,
 	}
 }
@@ -147,7 +154,7 @@ func newTestResolver(t testing.TB, f Forwarder, change ...func(*Settings)) *Reso
 	}
 	t.Cleanup(func() {
 		_ = r.Shutdown(t.Context()) // already cancelled
-		if s := r.Stats(); s.InFlight != 0 || s.Waiters != 0 || len(r.flights.charged) != 0 || len(r.flights.byKey) != 0 {
+		if s := r.Stats(); s.InFlight != 0 || s.Waiters != 0 || len(r.flights.charged) != 0 || len(r.flights.joinable) != 0 {
 			t.Errorf("leaked %d flights, %d waiters, charges %v", s.InFlight, s.Waiters, r.flights.charged)
 		}
 	})

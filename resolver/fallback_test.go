@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/netip"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -44,28 +42,20 @@ func TestQueryEndsInOneWay(t *testing.T) {
 			}
 		}
 	}
-	// stall makes kube-dns unusable from 1 s after the query until d.
-	stall := func(d time.Duration) fault {
-		return func(f *fakeForwarder, c *client) {
-			f.answer = func(context.Context, *dns.Msg) error {
-				time.Sleep(time.Second)
-				f.down.Store(true)
-				f.answer = addressOf(c.t, 60)
-				return &upstream.Error{Reason: upstream.Unusable}
-			}
-			time.AfterFunc(d, func() { f.down.Store(false) })
-		}
-	}
 	timeout := &upstream.Error{Reason: upstream.Timeout}
 	faults := map[string]fault{
-		"SERVFAIL":     rcode(dns.RcodeServerFailure),
-		"REFUSED":      rcode(dns.RcodeRefused),
-		"slow":         after(900*time.Millisecond, nil, false),
-		"very slow":    after(4*time.Second, nil, false),
-		"timeout":      after(5*time.Second, timeout, false),
-		"no socket":    after(0, &upstream.Error{Reason: upstream.Local}, false),
-		"short stall":  stall(1950 * time.Millisecond),
-		"long stall":   stall(10 * time.Second),
+		"SERVFAIL":  rcode(dns.RcodeServerFailure),
+		"REFUSED":   rcode(dns.RcodeRefused),
+		"slow":      after(900*time.Millisecond, nil, false),
+		"very slow": after(4*time.Second, nil, false),
+		"timeout":   after(5*time.Second, timeout, false),
+		"no socket": after(0, &upstream.Error{Reason: upstream.Local}, false),
+		"rejected":  after(0, &upstream.Error{Reason: upstream.Network}, false),
+		"cut off": func(f *fakeForwarder, c *client) {
+			after(4*time.Second, nil, false)(f, c)
+			time.AfterFunc(time.Second, c.r.ReinjectPending)
+		},
+		"failed open":  func(f *fakeForwarder, _ *client) { f.marks.FailedOpen = true; rcode(dns.RcodeNameError)(f, nil) },
 		"becomes down": after(time.Second, timeout, true),
 		"down":         func(f *fakeForwarder, c *client) { after(time.Second, timeout, true)(f, c); f.down.Store(true) },
 		"cache only":   func(_ *fakeForwarder, c *client) { c.CacheOnly = true },
@@ -97,16 +87,20 @@ func TestQueryEndsInOneWay(t *testing.T) {
 		{"very slow", uncached, packet, "NOERROR 4s", 1},
 		{"timeout", uncached, packet, "SERVFAIL 5s", 1},
 		{"timeout", expired, packet, "stale NOERROR 1.2s", 1},
-		{"short stall", uncached, socket, "NOERROR 2s", 2},
-		{"short stall", expired, socket, "stale NOERROR 1s", 1},
-		{"short stall", uncached, packet, "reinject upstream_unusable 1s", 1},
-		{"long stall", uncached, socket, "SERVFAIL 2.5s", 1},
+		{"rejected", uncached, packet, "reinject upstream_unusable 0s", 1},
+		{"rejected", uncached, socket, "SERVFAIL 0s", 1},
+		{"cut off", uncached, packet, "reinject upstream_unusable 1s", 1},
+		{"cut off", uncached, socket, "NOERROR 4s", 1},
+		{"cut off", stub, packet, "NOERROR 4s", 1},
+		{"failed open", stub, socket, "NXDOMAIN 0s", 1},
+		{"failed open", expired, socket, "stale NOERROR 0s", 1},
 		{"becomes down", uncached, packet, "reinject upstream_unusable 1s", 1},
 		{"down", expired, packet, "stale NOERROR 0s", 0},
 		{"down", absent, socket, "stale NXDOMAIN 0s", 0},
 		{"down", uncached, packet, "reinject upstream_unusable 0s", 0},
 		{"down", uncached, socket, "SERVFAIL 1s", 1},
-		{"down", stub, packet, "SERVFAIL 1s", 1},
+		{"down", stub, packet, "reinject upstream_unusable 0s", 0},
+		{"down", stub, socket, "SERVFAIL 1s", 1},
 		{"cache only", expired, packet, "stale NOERROR 0s", 0},
 		{"cache only", uncached, packet, "reinject cache_only 0s", 0},
 		{"cache only", uncached, socket, "SERVFAIL 0s", 0},
@@ -150,7 +144,6 @@ func TestQueryEndsInOneWay(t *testing.T) {
 // A throttled client queries a name first. Its upstream query hangs or fails because of its limits.
 func TestThrottledClientIsIsolated(t *testing.T) {
 	type answer = func(context.Context, *dns.Msg) error
-	servfail := func(_ context.Context, m *dns.Msg) error { m.Rcode = dns.RcodeServerFailure; return nil }
 	for name, tt := range map[string]struct {
 		first, second answer
 		want          string
@@ -222,19 +215,84 @@ func TestCacheOnlyDoesNotPrefetch(t *testing.T) {
 	})
 }
 
-func TestOnSlow(t *testing.T) {
+// The upstream loses the first query, and its client repeats it.
+func TestRetransmissionIsNotAbsorbed(t *testing.T) {
+	for client, timeout := range map[string]time.Duration{"glibc with timeout:1": time.Second, "musl": 2500 * time.Millisecond, "glibc": 4999 * time.Millisecond} {
+		t.Run(client, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeForwarder{answer: hang}
+				c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+				c.query(newQuery("a.example.", dns.TypeA))
+				time.Sleep(timeout)
+				for range 10 {
+					c.query(newQuery("a.example.", dns.TypeA))
+				}
+				if synctest.Wait(); f.total() != 2 {
+					t.Errorf("%d upstream queries, want 2", f.total())
+				}
+			})
+		})
+	}
+}
+
+// A failure that chance may have caused must not answer the client's second attempt.
+func TestUnconfirmedFailureIsCachedWhenItRecurs(t *testing.T) {
+	for name, f := range map[string]*fakeForwarder{
+		"timeout":  {answer: func(context.Context, *dns.Msg) error { return &upstream.Error{Reason: upstream.Timeout} }},
+		"SERVFAIL": {answer: servfail, marks: upstream.Response{Unconfirmed: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+				for round := 1; round <= 2; round++ {
+					for range 10 {
+						c.lookup("a.example.")
+					}
+					if f.total() != 2*round {
+						t.Errorf("%d upstream queries, want %d", f.total(), 2*round)
+					}
+					time.Sleep(time.Minute)
+				}
+			})
+		})
+	}
+}
+
+func TestTransportsShareOnlyAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newTestResolver(t, &fakeForwarder{answer: hang})
-		var got []string
-		start := time.Now()
-		r.OnSlow(func(client netip.Addr) { got = append(got, fmt.Sprint(client, time.Since(start))) })
-		for _, q := range [][2]string{{"10.0.0.1", "a."}, {"10.0.0.1", "a."}, {"10.0.0.2", "a."}, {"10.0.0.3", "a.stub.example."}} {
-			newClient(t, r, q[0], UDP).query(newQuery(q[1], dns.TypeA))
-		}
-		time.Sleep(time.Minute)
-		synctest.Wait()
-		if want := []string{"10.0.0.1 700ms", "10.0.0.2 700ms"}; !slices.Equal(got, want) {
-			t.Errorf("got %q, want %q", got, want)
+		f := new(fakeForwarder)
+		r := newTestResolver(t, f)
+		udp, tcp := newClient(t, r, "10.0.0.1", UDP), newClient(t, r, "10.0.0.2", TCP)
+		for _, tt := range []struct {
+			name   string
+			answer func(context.Context, *dns.Msg) error
+			want   int
+		}{{"answered.", addressOf(t, 60), 1}, {"failing.", servfail, 2}, {"pending.", hang, 2}} {
+			f.answer = tt.answer
+			for _, c := range []*client{udp, tcp, udp, tcp} {
+				c.query(newQuery(tt.name, dns.TypeA))
+				synctest.Wait()
+			}
+			if got := f.count(tt.name + " A"); got != tt.want || f.last.TCP != (tt.want == 2) {
+				t.Errorf("%s: %d upstream queries, want %d; the last was %+v", tt.name, got, tt.want, f.last)
+			}
 		}
 	})
+}
+
+func TestResponsesThatAreNotCached(t *testing.T) {
+	for _, truncated := range []bool{true, false} {
+		f := &fakeForwarder{marks: upstream.Response{FailedOpen: !truncated}, answer: func(ctx context.Context, m *dns.Msg) error {
+			m.Truncated = truncated
+			return addressOf(t, 7200)(ctx, m) // above the cache's limit
+		}}
+		r := newTestResolver(t, f)
+		kernel, c := newFakeKernel(r), newClient(t, r, "10.0.0.1", UDP)
+		if m := c.lookup("a.example."); m.Truncated != truncated || len(m.Answer) != 1 || m.Answer[0].Header().Ttl < 7199 {
+			t.Errorf("the response was changed: %v", m)
+		}
+		if c.lookup("a.example."); f.total() != 2 || kernel.has("a.example. A") {
+			t.Errorf("truncated %v: the response was cached", truncated)
+		}
+	}
 }

@@ -2,9 +2,8 @@ package resolver
 
 import (
 	"bytes"
-	"context"
 	"errors"
-	"net/netip"
+	"math"
 	"time"
 
 	"github.com/miekg/dns"
@@ -13,14 +12,6 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
-
-// slowAfter leaves the receiver of OnSlow time to probe kube-dns and reinject the query well
-// before musl's first retransmission at 2.5 s.
-const slowAfter = 700 * time.Millisecond
-
-// OnSlow sets a function that is called for each client that is waiting when a query to kube-dns
-// has been unanswered for 700 ms. It must not be nil or block.
-func (r *Resolver) OnSlow(f func(client netip.Addr)) { r.onSlow.Store(&f) }
 
 // forward performs a flight's upstream query and stores the result.
 func (r *Resolver) forward(f *flight) outcome {
@@ -38,26 +29,27 @@ func (r *Resolver) forward(f *flight) outcome {
 		// A prefetch has no waiters until the current entry expires.
 		defer time.AfterFunc(max(s.StaleAfter, current.TTL(now)), func() { r.serveStale(f) }).Stop()
 	}
-	if report := r.onSlow.Load(); report != nil && s.Forwarder.ViaService(f.query.Name) {
-		defer time.AfterFunc(slowAfter, func() {
-			for _, client := range r.flights.clients(f) {
-				(*report)(client)
-			}
-		}).Stop()
-	}
 
-	resp, err := r.exchange(f)
+	resp, err := s.Forwarder.Exchange(r.ctx, f.query)
 	switch {
 	case err != nil && r.ctx.Err() != nil:
 		return declined(ReasonShutdown, textShutdown)
 	case err != nil:
 		return r.exchangeFailed(f, err)
 	case resp.Rcode != dns.RcodeSuccess && resp.Rcode != dns.RcodeNameError:
-		return r.storeFailure(f, rcodeFailure(resp, s.Forwarder.ViaService(f.query.Name)))
+		return r.storeFailure(f, rcodeFailure(resp, resp.FailedOpen || s.Forwarder.ViaService(f.query.Name)))
+	case resp.FailedOpen:
+		if o, ok := r.anyCached(f.key, r.cache.Now()); ok {
+			return o
+		}
 	}
 	var o outcome
 	if err := resp.Decode(func(m *dns.Msg) {
-		o = r.store(f, m)
+		if resp.Truncated || resp.FailedOpen {
+			o = r.passOn(f, m)
+		} else {
+			o = r.store(f, m)
+		}
 		o.subnet = subnetOption(f.query.Subnet, m)
 	}); err != nil {
 		o.failure = servFail(dnswire.EDEInvalidData, err.Error())
@@ -66,36 +58,6 @@ func (r *Resolver) forward(f *flight) outcome {
 		return r.storeFailure(f, o.failure)
 	}
 	return o
-}
-
-// recoveryPoll is short compared with the interval of the forwarder's health checks.
-const recoveryPoll = 100 * time.Millisecond
-
-// exchange calls the Forwarder, which fails at once while kube-dns is unusable. A stall of a second
-// or two is enough for that, and after an immediate SERVFAIL libc would use up its retries within
-// a millisecond. So the flight waits for a recovery as long as it has clients without a fallback.
-func (r *Resolver) exchange(f *flight) (upstream.Response, error) {
-	s, start := f.settings, time.Now()
-	resp, err := s.Forwarder.Exchange(r.ctx, f.query)
-	e, ok := errors.AsType[*upstream.Error](err)
-	if !ok || e.Reason != upstream.Unusable {
-		return resp, err
-	}
-	ctx, cancel := context.WithDeadline(r.ctx, start.Add(s.Timeout))
-	defer cancel()
-	for time.Since(start) < s.Timeout/2 && ctx.Err() == nil {
-		if !s.Forwarder.Down(f.query.Name) {
-			return s.Forwarder.Exchange(ctx, f.query)
-		}
-		_, cached := r.anyCached(f.key, r.cache.Now())
-		taken, remaining := r.flights.takeIf(f, func(q *query) bool { return cached || q.reinjectable(s) })
-		r.complete(taken, r.exchangeFailed(f, err))
-		if remaining == 0 {
-			break
-		}
-		time.Sleep(recoveryPoll)
-	}
-	return resp, err
 }
 
 // serveStale answers a flight's waiters from the expired entry while the flight continues.
@@ -127,6 +89,17 @@ func (r *Resolver) store(f *flight, m *dns.Msg) outcome {
 	return entryOutcome(e, SourceUpstream)
 }
 
+// passOn packs a response for the flight's waiters alone, with the upstream's TTLs and order.
+func (r *Resolver) passOn(f *flight, m *dns.Msg) outcome {
+	unchanged := cache.Fixed(cache.TTLPolicy{Positive: math.MaxInt64, Negative: math.MaxInt64})
+	unchanged.Rotate = func([]byte) bool { return false }
+	truncated := m.Truncated
+	m.Truncated = false // or the cache would reject it
+	o := entryOutcome(cache.Pack(f.key, m, r.cache.Now(), unchanged), SourceUpstream)
+	o.truncated = truncated
+	return o
+}
+
 // entryOutcome returns the outcome for a new entry. A zero entry means that the cache
 // rejected the response.
 func entryOutcome(e cache.Entry, source Source) outcome {
@@ -143,7 +116,7 @@ func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
 	r.storeMu.RLock()
 	defer r.storeMu.RUnlock()
 	if f.query.Subnet == nil && !f.invalidated(string(f.query.Name)) && !f.settings.Forwarder.Down(f.query.Name) {
-		failure.Throttled = f.throttled
+		failure.Throttled, failure.TCP = f.throttled, f.query.TCP
 		r.cache.PutFailure(f.key, failure, r.cache.Now())
 	}
 	return outcome{source: SourceUpstream, failure: failure}
@@ -160,10 +133,12 @@ func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
 		return r.storeFailure(f, servFail(dnswire.EDENetworkError, err.Error()))
 	case e.Reason == upstream.Local: // the query was never sent, so the name has not failed
 		return outcome{source: SourceLocal, reason: ReasonOverload, failure: servFail(e.EDE())}
-	case e.Reason == upstream.Unusable:
+	case e.Reason == upstream.Network: // the client's own path may work
 		return outcome{source: SourceUpstream, reason: ReasonUnusable, failure: servFail(e.EDE())}
 	default:
-		return r.storeFailure(f, servFail(e.EDE()))
+		failure := servFail(e.EDE())
+		failure.Unconfirmed = e.Reason == upstream.Timeout
+		return r.storeFailure(f, failure)
 	}
 }
 
@@ -173,6 +148,7 @@ func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
 func rcodeFailure(resp upstream.Response, viaService bool) cache.Failure {
 	rcode := resp.Rcode
 	f := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[rcode])
+	f.Unconfirmed = resp.Unconfirmed
 	if rcode < dns.RcodeBadVers && (rcode != dns.RcodeRefused || viaService) {
 		f.Rcode = uint16(rcode) //nolint:gosec // 4 bits
 	}

@@ -17,7 +17,8 @@ type flight struct {
 	settings  *Settings
 	prefetch  bool          // refreshes an entry that is still fresh
 	since     *invalidation // the latest invalidation when the flight started
-	throttled bool          // its Client was throttled when it started
+	started   time.Time
+	throttled bool // its Client was throttled when it started
 
 	// Guarded by flightTable.mu.
 	waiters []*query
@@ -29,8 +30,22 @@ func newFlight(s *Settings, key []byte, q upstream.Query) *flight {
 	key = bytes.Clone(key)
 	q.Name = key[:len(q.Name):len(q.Name)]
 	q.External = s.IsExternalName != nil && s.IsExternalName(q.Name)
-	return &flight{key: key, query: q, settings: s}
+	return &flight{key: key, query: q, settings: s, started: time.Now()}
 }
+
+// flightKey identifies the queries that may share a flight. Those over TCP and UDP do not, because
+// only one of the two may work behind CoreDNS.
+type flightKey struct {
+	key string
+	tcp bool
+}
+
+func (f *flight) id() flightKey { return flightKey{string(f.key), f.query.TCP} }
+
+// joinTime is how long a flight can be joined. A later query may be a retransmission, which would
+// have reached kube-dns without dnsguard, so it starts a flight of its own. The shortest timeout of
+// glibc is 1 s.
+const joinTime = 900 * time.Millisecond
 
 // invalidation is a call to Invalidate, in a list from older to newer. A flight checks its result
 // against the calls made since it started, because CNAME targets are not known any earlier.
@@ -53,13 +68,13 @@ func (f *flight) invalidated(name string) bool {
 
 // flightTable tracks flights and enforces Limits.
 type flightTable struct {
-	mu      sync.Mutex
-	all     map[*flight]struct{}
-	byKey   map[string]*flight // the flights that may be joined
-	charged map[netip.Addr]int // slots in use by client: flights started plus flights joined
-	waiters int
-	latest  *invalidation
-	closed  bool
+	mu       sync.Mutex
+	all      map[*flight]struct{}
+	joinable map[flightKey]*flight
+	charged  map[netip.Addr]int // slots in use by client: flights started plus flights joined
+	waiters  int
+	latest   *invalidation
+	closed   bool
 }
 
 // waitersPerFlight bounds all waiters at this multiple of Limits.InFlight. A waiter costs no
@@ -116,18 +131,12 @@ func (t *flightTable) takeLocked(f *flight, match func(*query) bool) (taken []*q
 	return taken
 }
 
-func (t *flightTable) takeIf(f *flight, match func(*query) bool) (taken []*query, remaining int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	taken = t.takeLocked(f, match)
-	return taken, len(f.waiters)
-}
-
-func (t *flightTable) takeAll() (waiters []*query) {
+// takeAll is takeLocked for all flights.
+func (t *flightTable) takeAll(match func(*query) bool) (waiters []*query) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for f := range t.all {
-		waiters = append(waiters, t.takeLocked(f, nil)...)
+		waiters = append(waiters, t.takeLocked(f, match)...)
 	}
 	return waiters
 }
@@ -145,23 +154,11 @@ func (t *flightTable) finish(f *flight) []*query {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.all, f)
-	if t.byKey[string(f.key)] == f {
-		delete(t.byKey, string(f.key))
+	if t.joinable[f.id()] == f {
+		delete(t.joinable, f.id())
 	}
 	t.releaseLocked(f.query.Client)
 	return t.takeLocked(f, nil)
-}
-
-// clients returns the distinct clients that wait for a flight.
-func (t *flightTable) clients(f *flight) (clients []netip.Addr) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, q := range f.waiters {
-		if !q.uncounted && !slices.Contains(clients, q.Client) {
-			clients = append(clients, q.Client)
-		}
-	}
-	return clients
 }
 
 // invalidate keeps new queries from joining the flights for matching names. The caller holds
@@ -171,9 +168,9 @@ func (t *flightTable) invalidate(match func(name string) bool) {
 	defer t.mu.Unlock()
 	t.latest.next = &invalidation{match: match}
 	t.latest = t.latest.next
-	for key, f := range t.byKey {
-		if match(key[:len(f.query.Name)]) {
-			delete(t.byKey, key)
+	for id, f := range t.joinable {
+		if match(id.key[:len(f.query.Name)]) {
+			delete(t.joinable, id)
 		}
 	}
 }
@@ -192,7 +189,7 @@ func (r *Resolver) startFlightLocked(f *flight) {
 	t.charged[f.query.Client]++
 	f.since = t.latest
 	if f.query.Subnet == nil {
-		t.byKey[string(f.key)] = f
+		t.joinable[f.id()] = f
 	}
 	r.running.Go(func() {
 		o := r.forward(f)
@@ -212,15 +209,18 @@ func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (d
 	}
 	var f *flight
 	if q.target.Subnet == nil {
-		f = t.byKey[string(q.key)]
+		f = t.joinable[flightKey{string(q.key), q.target.TCP}]
 	}
 	if f != nil && f.throttled && !t.throttledLocked(s, q.Client) {
 		f = nil // otherwise a pod could impose its limits on others by querying their names first
 	}
-	if f != nil && f.overdue {
-		if e, ok := r.cache.Stale(q.key, now); ok {
+	if f != nil && (f.overdue || time.Since(f.started) >= joinTime) {
+		switch e, stale := r.cache.Stale(q.key, now); {
+		case stale && f.overdue:
 			*o = outcome{entry: e, source: SourceStale}
 			return true
+		case !stale: // otherwise the stale timer is about to answer
+			f = nil
 		}
 	}
 	if shed, ok := t.admitLocked(s.Limits, q.Client, f == nil); !ok {
@@ -244,19 +244,19 @@ func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (d
 
 // maySpeculateLocked reports whether a prefetch or look-ahead may start. Speculative flights stay
 // within their client's share, and leave the last quarter of the table to clients' own queries.
-func (t *flightTable) maySpeculateLocked(l Limits, key []byte, client netip.Addr) bool {
-	return !t.closed && t.byKey[string(key)] == nil && len(t.all) < l.InFlight*3/4 && t.charged[client] < l.InFlightPerClient
+func (t *flightTable) maySpeculateLocked(l Limits, key []byte, q upstream.Query) bool {
+	return !t.closed && t.joinable[flightKey{string(key), q.TCP}] == nil && len(t.all) < l.InFlight*3/4 && t.charged[q.Client] < l.InFlightPerClient
 }
 
 // prefetch refreshes an entry that is about to expire, unless its upstream is failing.
 func (r *Resolver) prefetch(key []byte, q upstream.Query, now time.Duration) {
 	s := r.settings.Load()
-	if _, failing := r.cache.Failure(key, now); failing || !s.Prefetch || s.Forwarder.Down(q.Name) {
+	if _, failing := r.cache.Failure(key, q.TCP, now); failing || !s.Prefetch || s.Forwarder.Down(q.Name) {
 		return
 	}
 	r.flights.mu.Lock()
 	defer r.flights.mu.Unlock()
-	if r.flights.maySpeculateLocked(s.Limits, key, q.Client) {
+	if r.flights.maySpeculateLocked(s.Limits, key, q) {
 		f := newFlight(s, key, q)
 		f.prefetch = true
 		r.startFlightLocked(f)

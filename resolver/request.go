@@ -36,7 +36,7 @@ type Request struct {
 }
 
 // ReinjectPolicy selects the failures that end with the action Reinject. Names that are not
-// forwarded to kube-dns are never reinjected: it might answer them with a false NXDOMAIN.
+// forwarded to kube-dns are reinjected only while their own servers are down.
 type ReinjectPolicy uint8
 
 // The policies. Each includes the previous one.
@@ -104,7 +104,7 @@ type Reason uint8
 const (
 	ReasonNone      Reason = iota
 	ReasonOverload         // no in-flight slot for this client, or no socket
-	ReasonUnusable         // kube-dns does not answer the node, and nothing is cached
+	ReasonUnusable         // the upstream does not answer the node, and nothing is cached
 	ReasonCacheOnly        // Request.CacheOnly, and nothing is cached
 	ReasonShutdown
 	ReasonRefused

@@ -41,12 +41,13 @@ func (q *query) suspend() {
 
 // outcome is the result of a lookup: an entry or a failure.
 type outcome struct {
-	entry   cache.Entry
-	source  Source
-	aliased bool   // entry is for the name that an expansion has found
-	subnet  []byte // the upstream's client subnet option
-	failure cache.Failure
-	reason  Reason // why the failure qualifies for reinjection
+	entry     cache.Entry
+	source    Source
+	truncated bool   // entry is incomplete
+	aliased   bool   // entry is for the name that an expansion has found
+	subnet    []byte // the upstream's client subnet option
+	failure   cache.Failure
+	reason    Reason // why the failure qualifies for reinjection
 }
 
 func (o *outcome) failed() bool { return o.entry.Kind() == cache.Miss }
@@ -57,7 +58,10 @@ func declined(reason Reason, text string) outcome {
 	return outcome{source: SourceLocal, reason: reason, failure: servFail(dnswire.EDEOther, text)}
 }
 
-const textShutdown = "dnsguard: shutting down"
+const (
+	textShutdown = "dnsguard: shutting down"
+	textUnusable = "dnsguard: upstream is unusable"
+)
 
 // Resolve handles one query and never waits for the network. An immediate reply is written to
 // buf, which may be nil, grows as needed and must not overlap req.Msg.
@@ -93,7 +97,7 @@ func (r *Resolver) resolve(q *query, buf []byte) Result {
 
 	o := outcome{source: SourceLocal, failure: cache.Failure{Rcode: rejectionRcode(verdict, h)}}
 	if o.failure.Rcode == dnswire.RcodeNoError {
-		q.target = upstream.Query{Class: h.Class, DO: h.DO, CD: h.CD(), Client: q.Client, Subnet: bytes.Clone(h.Subnet(q.Msg))}
+		q.target = upstream.Query{Class: h.Class, DO: h.DO, CD: h.CD(), Client: q.Client, TCP: q.Transport == TCP, Subnet: bytes.Clone(h.Subnet(q.Msg))}
 		q.setTarget(h.Name(q.Msg), h.Type)
 		if !r.lookup(q, &o, q.arrived) || !r.advance(q, &o, q.arrived) {
 			return Result{Action: Pending}
@@ -141,9 +145,9 @@ func (r *Resolver) lookup(q *query, o *outcome, now time.Duration) (done bool) {
 		*o = declined(ReasonCacheOnly, "dnsguard: client's access to kube-dns is unconfirmed")
 		return true
 	case s.Forwarder.Down(q.target.Name):
-		// The forwarder's health checks detect recovery. Forward only as a last resort.
+		// Health checks detect recovery. Forward only as a last resort.
 		if _, cached := r.anyCached(q.key, now); cached || q.reinjectable(s) {
-			*o = declined(ReasonUnusable, "dnsguard: upstream is unusable")
+			*o = declined(ReasonUnusable, textUnusable)
 			return true
 		}
 	}
@@ -156,7 +160,7 @@ func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found b
 	case cache.Miss:
 		return false
 	case cache.Failed, cache.Stale:
-		failure, active := r.cache.Failure(q.key, now)
+		failure, active := r.cache.Failure(q.key, q.target.TCP, now)
 		*o = outcome{entry: e, source: SourceStale}
 		if kind == cache.Failed {
 			*o = outcome{source: SourceUpstream, failure: failure}
@@ -191,8 +195,10 @@ func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) 
 	}
 }
 
+// reinjectable reports whether q may go to kube-dns. A name with servers of its own does so only
+// while they are down, because kube-dns may not know it.
 func (q *query) reinjectable(s *Settings) bool {
-	return q.Reinject != ReinjectNever && s.Forwarder.ViaService(q.target.Name)
+	return q.Reinject != ReinjectNever && (s.Forwarder.ViaService(q.target.Name) || s.Forwarder.Down(q.target.Name))
 }
 
 // fallback decides what becomes of a failed lookup. Afterwards o is a cached answer, has a reason
@@ -262,7 +268,11 @@ func (q *query) encode(buf []byte, o *outcome, now time.Duration) Result {
 		opts.Alias, opts.AliasTTL = true, q.expansion.ttl
 	}
 	if !o.failed() {
-		return Result{Action: Reply, Source: o.source, Rcode: o.entry.Rcode(), Msg: o.entry.AppendReply(buf, q.Msg, &q.header, opts)}
+		msg := o.entry.AppendReply(buf, q.Msg, &q.header, opts)
+		if o.truncated {
+			dnswire.SetFlags(msg, dnswire.Flags(msg)|dnswire.FlagTC)
+		}
+		return Result{Action: Reply, Source: o.source, Rcode: o.entry.Rcode(), Msg: msg}
 	}
 	f := &o.failure
 	return Result{Action: Reply, Source: o.source, Rcode: f.Rcode, Msg: dnswire.AppendError(buf, q.Msg, &q.header, f.Rcode, dnswire.OPT{

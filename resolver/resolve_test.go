@@ -300,18 +300,22 @@ func TestFailures(t *testing.T) {
 				f := &fakeForwarder{answer: tt.answer}
 				r := newTestResolver(t, f)
 				c := newClient(t, r, "10.0.0.1", UDP)
-				for range 2 {
+				for range 3 {
 					if m := c.lookup("example.com."); m.Rcode != tt.rcode || ede(m) != int(tt.ede) {
 						t.Errorf("got %v, want rcode %s, EDE %d", m, dns.RcodeToString[tt.rcode], tt.ede)
 					}
 				}
-				if n := f.total(); n != 1 {
-					t.Errorf("forwarded %d times within a second, want once (RFC 9520 section 3.2)", n)
+				want := 1
+				if name == "no answer" {
+					want = 2 // a timeout has to recur
+				}
+				if n := f.total(); n != want {
+					t.Errorf("forwarded %d times within a second, want %d (RFC 9520 section 3.2)", n, want)
 				}
 				time.Sleep(6 * time.Second)
 				c.lookup("example.com.")
-				if n := f.total(); n != 2 {
-					t.Errorf("forwarded %d times after the failure expired, want 2", n)
+				if n := f.total(); n != want+1 {
+					t.Errorf("forwarded %d times after the failure expired, want %d", n, want+1)
 				}
 			})
 		})

@@ -19,7 +19,7 @@ type Forwarder interface {
 	// Exchange returns the response to q, whatever its rcode, or an error. It applies its own
 	// timeout and retries.
 	Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error)
-	// Down reports whether all servers for name are known to be unusable.
+	// Down reports whether all servers for name are known to be down.
 	Down(name []byte) bool
 	// ViaService reports whether name is forwarded to the cluster's DNS Service.
 	ViaService(name []byte) bool
@@ -46,11 +46,8 @@ type Settings struct {
 	// StaleAfter is how long an upstream query may stay unanswered before its clients get a
 	// stale answer, if there is one: the client response timer of RFC 8767.
 	StaleAfter time.Duration
-	// Timeout is the Forwarder's timeout. While kube-dns is unusable, a query with no fallback waits
-	// up to half of it for a recovery. Zero fails such a query at once.
-	Timeout  time.Duration
-	Prefetch bool    // refresh popular entries before they expire
-	Search   *Search // nil disables look-ahead, expansion and Explain
+	Prefetch   bool    // refresh popular entries before they expire
+	Search     *Search // nil disables look-ahead, expansion and Explain
 	// AAAAZone, if not nil, is the only zone (lowercased, wire form) whose AAAA queries are
 	// forwarded. All others get NODATA.
 	AAAAZone []byte
@@ -77,7 +74,6 @@ type Resolver struct {
 	cache    *cache.Cache
 	settings atomic.Pointer[Settings]
 	observer atomic.Pointer[func(Event)]
-	onSlow   atomic.Pointer[func(netip.Addr)]
 	counters counters
 	flights  flightTable
 	queries  sync.Pool // of *query
@@ -97,7 +93,7 @@ func New(c *cache.Cache, s Settings) (*Resolver, error) {
 	r := &Resolver{
 		cache: c,
 		flights: flightTable{
-			all: map[*flight]struct{}{}, byKey: map[string]*flight{}, charged: map[netip.Addr]int{},
+			all: map[*flight]struct{}{}, joinable: map[flightKey]*flight{}, charged: map[netip.Addr]int{},
 			latest: new(invalidation),
 		},
 		queries: sync.Pool{New: func() any { return new(query) }},
@@ -141,7 +137,14 @@ func (r *Resolver) Invalidate(match func(name string) bool) int {
 // FailPending completes all pending queries without waiting for the upstream. Each is reinjected
 // with ReasonShutdown, or gets a stale answer or SERVFAIL. The Resolver remains usable.
 func (r *Resolver) FailPending() {
-	r.complete(r.flights.takeAll(), declined(ReasonShutdown, textShutdown))
+	r.complete(r.flights.takeAll(nil), declined(ReasonShutdown, textShutdown))
+}
+
+// ReinjectPending completes the pending queries that can be reinjected, with ReasonUnusable. It is
+// for when kube-dns answers clients but not the Forwarder.
+func (r *Resolver) ReinjectPending() {
+	s := r.settings.Load()
+	r.complete(r.flights.takeAll(func(q *query) bool { return q.reinjectable(s) }), declined(ReasonUnusable, textUnusable))
 }
 
 // Shutdown stops forwarding and waits for the upstream queries in flight. If ctx ends first, it

@@ -51,7 +51,7 @@ func (r *Resolver) lookAheadLocked(settings *Settings, q *query, now time.Durati
 	for _, name := range s.Policy.Ahead(s.Clients[q.Client], q.target.Name, s.Namespaces, absent) {
 		step.Name = name
 		key := keyOf(step)
-		if _, kind := r.cache.Peek(key, now); kind == cache.Miss && r.flights.maySpeculateLocked(settings.Limits, key, q.Client) {
+		if _, kind := r.cache.Peek(key, now); kind == cache.Miss && r.flights.maySpeculateLocked(settings.Limits, key, step) {
 			r.startFlightLocked(newFlight(settings, key, step))
 			r.counters.ahead.Add(1)
 		}
@@ -104,7 +104,7 @@ func (q *query) expand(s *Settings, o *outcome, now time.Duration) (more bool) {
 		q.setTarget(x.names[x.step], q.header.Type)
 		return true
 	default:
-		*o = outcome{entry: o.entry, source: o.source, aliased: true}
+		*o = outcome{entry: o.entry, source: o.source, truncated: o.truncated, aliased: true}
 	}
 	return false
 }

@@ -9,10 +9,10 @@ test)
 	# gcc, libc6-dev: the race detector and the C clients.
 	# nftables, iptables, conntrack, iproute2: independent checks of our netlink code.
 	# musl-tools, libc-ares-dev, busybox-static, dnsutils: real stub resolvers.
-	# unbound: a real recursive resolver. clang, llvm, libbpf-dev: datapath/bpf.
+	# unbound, dnsmasq-base: a recursive resolver, and kube-dns on GKE. clang, llvm, libbpf-dev: datapath/bpf.
 	# qemu-system-x86, ovn-*: other kernels. containerd, runc, CNI plugins, ipset: e2e/cluster.
 	packages=(make git ca-certificates gcc libc6-dev nftables iptables conntrack
-		iproute2 musl-tools libc-ares-dev busybox-static dnsutils unbound procps
+		iproute2 musl-tools libc-ares-dev busybox-static dnsutils unbound dnsmasq-base procps
 		debian-archive-keyring clang clang-19 llvm libbpf-dev qemu-system-x86 containernetworking-plugins ipset
 		openvswitch-switch ovn-central ovn-host)
 	# Do not replace the containerd that Docker installs.

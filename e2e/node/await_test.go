@@ -192,7 +192,7 @@ func TestNodeAwaitsServiceReloads(t *testing.T) {
 		t.Helper()
 		d.rewrite(append(guardOnly(), more...)...)
 	}
-	rewrite("budget: {retry: 5}")
+	rewrite("timeouts: {total: 4s}")
 	await(t, "a reload while waiting", func() bool {
 		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.get("/readyz"), "upstream: waiting: ")
 	})

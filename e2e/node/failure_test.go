@@ -95,8 +95,7 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 	}
 }
 
-// A firewall blocks one transport to the DNS pods. Every answer that fits the other
-// still arrives.
+// A firewall blocks one transport to the DNS pods. Every answer still arrives.
 func TestNodeUpstreamTransports(t *testing.T) {
 	t.Parallel()
 	for blocked, faults := range map[string]testbed.Faults{"udp": {BlockUDP: true}, "tcp": {BlockTCP: true}} {
@@ -111,23 +110,16 @@ func TestNodeUpstreamTransports(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if blocked == "tcp" {
-				if m := n.reply("tcp", listen4, "text.example.com.", dns.TypeTXT); m.Rcode != dns.RcodeServerFailure {
-					t.Errorf("want SERVFAIL for an answer that needs TCP, got %v", m)
-				}
-			}
 			for i := range 30 {
 				m := n.reply("udp", listen4, fmt.Sprintf("n%d.uncached.example.com.", i), dns.TypeA)
 				if len(m.Answer) == 0 {
 					t.Errorf("query %d: %v", i, m)
 				}
 			}
-			if blocked == "udp" {
-				d.awaitLog("upstream is unhealthy", "transport=udp")
-				if m := n.reply("tcp", listen4, "text.example.com.", dns.TypeTXT); len(m.Answer) == 0 {
-					t.Errorf("no records in the large answer: %v", m)
-				}
+			if m := n.reply("tcp", listen4, "text.example.com.", dns.TypeTXT); len(m.Answer) == 0 {
+				t.Errorf("no records in the large answer: %v", m)
 			}
+			d.awaitLog("this node gets no response from", "10.96.0.10:53/"+blocked)
 			if got := d.metric("dnsguard_upstream_failures_total"); got == 0 {
 				t.Error("failures are not counted")
 			}
@@ -136,12 +128,7 @@ func TestNodeUpstreamTransports(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			await(t, "large answers again", func() bool {
-				ctx, cancel := context.WithTimeout(t.Context(), answerTime)
-				defer cancel()
-				m, err := testbed.Query(ctx, n.pod.Namespace, "tcp", listen4, "text.example.com.", dns.TypeTXT)
-				return err == nil && len(m.Answer) > 0
-			})
+			await(t, "the warning to clear", func() bool { return !strings.Contains(d.get("/readyz"), "no response from") })
 		})
 	}
 }
@@ -221,7 +208,7 @@ func TestNodeServiceMoves(t *testing.T) {
 var conntrackFullFor = flag.Duration("node.conntrackfull", 12*time.Second, "how long TestNodeConntrackFull keeps the table full")
 
 // With the conntrack table full, running pods still resolve: intercepted queries need no entry, and
-// misses use the existing upstream connections.
+// misses use the existing upstream connection.
 func TestNodeConntrackFull(t *testing.T) {
 	testenv.RequireSpeed(t)
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)

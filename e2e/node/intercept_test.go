@@ -122,7 +122,7 @@ func TestNodeStubZone(t *testing.T) {
 			t.Errorf("glibc: got %s, want %s", got, addr)
 		}
 		must(t, stub.Crash())
-		check("stub server is down", "SERVFAIL")
+		check("stub server is down", "NXDOMAIN") // fails open
 	})
 }
 

@@ -77,9 +77,7 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 			fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", pods),
 			fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: ['%v']}]", upstream.IP4),
 			"search: {domains: [node.example]}",
-			// Disable retries so that counts do not depend on the host's load.
-			"timeouts: {hedge: 2s, retry: 3s, stale: 4s, total: 4500ms}",
-			"budget: {hedge: 0, retry: 0}",
+			"timeouts: {stale: 4s, total: 4500ms}",
 			"cache: {prefetch: false, zones: {cluster.local: {negative: 1m}}}",
 		)
 		t.Cleanup(d.stop)

@@ -36,7 +36,7 @@ type libcCase struct {
 const (
 	far     = "far-"
 	farAll  = 10
-	farAway = time.Second
+	farAway = 800 * time.Millisecond // before dnsguard retransmits
 )
 
 // farRound is a set of queries whose responses are released together.

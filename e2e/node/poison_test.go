@@ -20,7 +20,7 @@ import (
 // TestCachePoisoning has a pod answer dnsguard's upstream query from a DNS pod's address. The test
 // gives it the source port and ID, and holds the real response back, so that luck plays no part.
 // A right first guess must poison the cache, and any later one must not. Cluster names are exposed
-// only while their TCP connections stall, so the test grants the attacker that too.
+// only while their TCP connection stalls, so the test grants the attacker that too.
 func TestCachePoisoning(t *testing.T) {
 	t.Parallel()
 	const external, cluster = "v4only.example.com.", "web.prod.svc.cluster.local."
@@ -44,8 +44,8 @@ func TestCachePoisoning(t *testing.T) {
 					nft(t, endpoint.Namespace, "table ip v6only { chain input { type filter hook input priority 0; policy drop; }; }")
 				}
 				server, settings := f.clusterIP, intercepting(n)
-				// The health check must not end the query while the response is held back.
-				d := n.start("a", append(settings, "timeouts: {retry: 3s, stale: 4s}")...)
+				n.corefile = testbed.KubeadmCorefile // for the pipelined connection
+				d := n.start("a", settings...)
 				defer d.stop()
 				await(t, "a first answer", func() bool { return n.query(n.pod.Namespace, "udp", server, "api.example.com.") == nil })
 				spoofer := bindForeign(t, attacker, netip.AddrPortFrom(f.addr(endpoint.Pod), 53))

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -80,9 +81,9 @@ func TestUpstreamSlowResolver(t *testing.T) {
 	}
 }
 
-// Cluster names reach CoreDNS over persistent TCP connections, which leave a removed endpoint.
-// Names that CoreDNS forwards use UDP.
-func TestUpstreamPool(t *testing.T) {
+// Cluster names reach CoreDNS over one persistent TCP connection, which moves on when its endpoint
+// terminates. Names that CoreDNS forwards use the client's transport.
+func TestUpstreamConnection(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.update(func(c *cluster) { c.services["pay/alias"] = testbed.ServiceSpec{ExternalName: "api.example.com"} })
@@ -90,8 +91,8 @@ func TestUpstreamPool(t *testing.T) {
 	d := n.start("a", "search: {lookahead: false}")
 	defer d.stop()
 	// received queries a name and returns the first query for it that reached the pod.
-	received := func(pod *testbed.DNSPod, name string) (testbed.CapturedQuery, bool) {
-		n.reply("udp", listen4, name, dns.TypeA)
+	received := func(pod *testbed.DNSPod, network, name string) (testbed.CapturedQuery, bool) {
+		n.reply(network, listen4, name, dns.TypeA)
 		queries, err := pod.CoreDNS.Queries()
 		must(t, err)
 		for _, q := range queries {
@@ -101,24 +102,37 @@ func TestUpstreamPool(t *testing.T) {
 		}
 		return testbed.CapturedQuery{}, false
 	}
-	for _, name := range []string{"alias.pay.svc.cluster.local.", "v4only.example.com."} {
-		if q, ok := received(n.dns[0], name); !ok || q.TCP {
-			t.Errorf("%s did not arrive over UDP", name)
+	for name, network := range map[string]string{"alias.pay.svc.cluster.local.": "udp", "v4only.example.com.": "udp", "a.uncached.example.com.": "tcp"} {
+		if q, ok := received(n.dns[0], network, name); !ok || q.TCP != (network == "tcp") {
+			t.Errorf("%s did not arrive over %s", name, network)
 		}
 	}
-	for _, pod := range n.dns {
-		n.setEndpoints(pod)
-		await(t, "20 consecutive queries to reach "+pod.Name+" on four connections", func() bool {
+	for i, pod := range n.dns {
+		if n.setEndpoints(pod); i > 0 {
+			must(t, n.dns[0].CoreDNS.Signal(syscall.SIGTERM))
+		}
+		await(t, "20 consecutive queries to reach "+pod.Name+" on one connection", func() bool {
 			conns := map[netip.AddrPort]bool{}
 			for range 20 {
-				q, _ := received(pod, fmt.Sprintf("n%d.pay.svc.cluster.local.", time.Now().UnixNano()))
+				q, _ := received(pod, "udp", fmt.Sprintf("n%d.pay.svc.cluster.local.", time.Now().UnixNano()))
 				if conns[q.Client] = true; !q.TCP {
 					return false
 				}
 			}
-			return len(conns) <= 4
+			return len(conns) == 1
 		})
+		if held := connectionsAt(t, pod.Pod); held != 1 {
+			t.Errorf("%s has %d connections, want 1", pod.Name, held)
+		}
 	}
+}
+
+// connectionsAt returns the number of established TCP connections to port 53 of a pod.
+func connectionsAt(t *testing.T, pod *testbed.Pod) int {
+	t.Helper()
+	out, err := pod.Run(t.Context(), "", "ss", "-Htn", "state", "established", "sport", "=", ":53")
+	must(t, err)
+	return strings.Count(out, "\n")
 }
 
 // A stub zone that CoreDNS lacks would break during fail-open, so it causes a warning.

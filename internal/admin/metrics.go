@@ -14,6 +14,8 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/histogram"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/traffic"
@@ -75,12 +77,11 @@ var (
 	descEvictions  = desc("cache_evictions_total", "Entries evicted because the cache was full.")
 	descAhead      = desc("search_lookahead_total", "Search-list steps forwarded before the client queried them.")
 
-	descUpQueries   = desc("upstream_queries_total", "Queries sent upstream, including hedges, retries and probes.", "upstream", "transport")
+	descUpQueries   = desc("upstream_queries_total", "Queries sent upstream, including retries, flow probes and keepalives, but not health checks.", "upstream", "transport")
 	descUpFailures  = desc("upstream_failures_total", "Forwarded queries that failed, counted per transmission.", "upstream", "reason")
 	descUpDuration  = desc("upstream_duration_seconds", "Round-trip time of forwarded queries, with any rcode.", "upstream")
-	descUpHedges    = desc("upstream_hedges_total", "Queries repeated because an endpoint of the DNS Service did not respond.")
+	descUpHedges    = desc("upstream_hedges_total", "Queries repeated because an endpoint or a path did not respond.")
 	descUpRetries   = desc("upstream_retries_total", "Queries repeated after an error response or the retransmission timeout.")
-	descUpResends   = desc("upstream_resends_total", "Queries resent after a network error.")
 	descUpFallbacks = desc("upstream_tcp_fallbacks_total", "Queries moved to TCP by a truncated or mismatched response.")
 	descUpBudget    = desc("upstream_budget_exhausted_total", "Queries that were denied a hedge or retry by their client's budget.", "kind")
 	descUpUp        = desc("upstream_up", "0 if the server failed its health check over the transport and has not responded since.", "upstream", "transport")
@@ -91,8 +92,8 @@ var (
 	descInterceptState = desc("intercept_state_info", "The state of interception; always 1.", "state")
 	descActive         = desc("intercept_active", "1 if pods' queries to the address are intercepted.", "address")
 	descClients        = desc("intercept_clients", "Pairs of client and server address, by the result of their access probes.", "verdict")
-	descProbes         = desc("intercept_probes_total", "Access probes sent for clients, and controls sent from the node.", "kind")
-	descProbesAnswered = desc("intercept_probes_answered_total", "Access probes and controls that were answered.", "kind")
+	descProbes         = desc("intercept_probes_total", "Probes of the DNS Service, sent as a client or, as controls and health checks, from the node.", "kind")
+	descProbesAnswered = desc("intercept_probes_answered_total", "Probes of the DNS Service that were answered.", "kind")
 	descBypassed       = desc("intercept_bypassed_total", "UDP queries bypassed or reinjected into the kube-proxy path.", "reason")
 	descPacketsDropped = desc("intercept_dropped_total", "Packets from pods that the datapath dropped.", "reason")
 
@@ -123,14 +124,14 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	if d := now.datapath(); d != nil {
 		kernel = d.Stats()
 	}
-	sockets := now.Server.Stats()
+	sockets, paths := now.Server.Stats(), now.Health.Status().Paths
 	if now.Interceptor != nil {
 		sockets = now.Interceptor.ListenerStats()
-		collectInterception(ch, now.Interceptor.Status(), &kernel)
+		collectInterception(ch, now.Interceptor.Status(), paths, &kernel)
 	}
 	collectResolver(ch, now.Resolver.Stats(), sockets, &kernel)
 	collectCache(ch, now.Cache.Stats())
-	collectUpstream(ch, now.Forwarder.Stats())
+	collectUpstream(ch, now.Forwarder.Stats(), paths)
 	if now.Guard != nil {
 		collectGuard(ch, now)
 		if u, err := now.Conntrack.Usage(); err == nil {
@@ -185,22 +186,28 @@ func collectTraffic(ch chan<- prometheus.Metric, t *traffic.Totals) {
 	}
 }
 
-func collectInterception(ch chan<- prometheus.Metric, s intercept.Status, kernel *datapath.Stats) {
+func collectInterception(ch chan<- prometheus.Metric, s intercept.Status, paths []health.PathStatus, kernel *datapath.Stats) {
 	gauge(ch, descInterceptState, 1, s.State.String())
 	for _, addr := range s.Servers {
 		gauge(ch, descActive, boolean(s.State.Active() && s.DatapathErr == nil), netip.AddrPortFrom(addr, dnsPort).String())
 	}
-	clients := map[intercept.Verdict]float64{intercept.Unknown: 0, intercept.Allowed: 0, intercept.Denied: 0}
+	clients := map[access.Verdict]float64{access.Unknown: 0, access.Allowed: 0, access.Denied: 0}
 	for _, c := range s.Clients {
 		clients[c.Verdict]++
 	}
 	for verdict, n := range clients {
 		gauge(ch, descClients, n, verdict.String())
 	}
-	counter(ch, descProbes, s.Probes.Probes, "client")
-	counter(ch, descProbes, s.Probes.Controls, "control")
-	counter(ch, descProbesAnswered, s.Probes.ProbesAnswered, "client")
-	counter(ch, descProbesAnswered, s.Probes.ControlsAnswered, "control")
+	var node health.Counts
+	for _, p := range paths {
+		if p.Service {
+			node.Sent, node.Answered = node.Sent+p.Probes.Sent, node.Answered+p.Probes.Answered
+		}
+	}
+	for kind, probes := range map[string]health.Counts{"client": s.Probes, "control": node} {
+		counter(ch, descProbes, probes.Sent, kind)
+		counter(ch, descProbesAnswered, probes.Answered, kind)
+	}
 	for r := range datapath.NumReasons {
 		counter(ch, descBypassed, kernel.BypassedBy[r], r.String())
 	}
@@ -242,12 +249,14 @@ func collectCache(ch chan<- prometheus.Metric, s cache.Stats) {
 	counter(ch, descEvictions, s.Evictions())
 }
 
-func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats) {
+func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats, paths []health.PathStatus) {
+	for _, p := range paths {
+		gauge(ch, descUpUp, boolean(!p.State.Down()), p.Addr.String(), p.Transport.String())
+	}
 	servers := map[string]upstream.PathStats{} // both transports together
 	for _, p := range s.Paths {
-		name, transport := p.Server.String(), p.Transport.String()
+		name, transport := p.Addr.String(), p.Transport.String()
 		counter(ch, descUpQueries, p.Queries, name, transport)
-		gauge(ch, descUpUp, boolean(p.Up), name, transport)
 		gauge(ch, descUpRTT, p.RTT.Seconds(), name, transport, "cluster")
 		gauge(ch, descUpRTT, p.ExternalRTT.Seconds(), name, transport, "external")
 		sum := servers[name]
@@ -265,14 +274,12 @@ func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats) {
 		counter(ch, descUpMismatch, sum.Mismatched, name)
 		durations(ch, descUpDuration, sum.Latency, name)
 	}
-	counter(ch, descUpHedges, s.Hedges)
-	counter(ch, descUpRetries, s.Retries)
+	counter(ch, descUpHedges, s.Retries[upstream.EndpointLost])
+	counter(ch, descUpRetries, s.Retries[upstream.NoResponse]+s.Retries[upstream.ErrorResponse])
 	counter(ch, descUpRescued, s.Rescued)
-	counter(ch, descUpResends, s.Resends)
 	counter(ch, descUpFallbacks, s.Fallbacks)
-	for k, n := range s.Denied {
-		counter(ch, descUpBudget, n, upstream.Kind(k).String()) //nolint:gosec // an index
-	}
+	counter(ch, descUpBudget, s.Denied[upstream.EndpointLost], "hedge")
+	counter(ch, descUpBudget, s.Denied[upstream.NoResponse]+s.Denied[upstream.ErrorResponse], "retry")
 }
 
 func collectGuard(ch chan<- prometheus.Metric, now *State) {

@@ -10,6 +10,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -28,6 +29,7 @@ type State struct {
 	Server    *server.Server
 	Cache     *cache.Cache
 	Forwarder *upstream.Forwarder
+	Health    *health.Monitor
 	Listening []netip.AddrPort
 
 	Interceptor   *intercept.Interceptor // nil with intercept.mode none

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -15,11 +14,13 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/probe"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
 	"github.com/dnsguard/dnsguard/iptables"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 const (
@@ -128,25 +129,23 @@ func (srv *Server) addTraffic(s *status.Status, now *State) {
 }
 
 func (s *State) addUpstreams(out *status.Status) {
-	stats := s.Forwarder.Stats()
+	stats, queries := s.Forwarder.Stats(), map[upstream.Path]uint64{}
 	out.Saved.Retries = stats.Rescued
 	for i := range stats.Paths {
-		p := &stats.Paths[i]
-		state := "responding"
+		queries[stats.Paths[i].Path] = stats.Paths[i].Queries
+	}
+	for _, p := range s.Health.Status().Paths {
+		state := "no response yet"
 		switch {
-		case p.Queries == 0:
-			continue
-		case !p.Up:
+		case p.State == health.Healthy:
+			state, out.AnyUp = "responding", true
+		case p.State.Down():
 			state = "not responding"
-			if out.Service == nil || !slices.Contains(s.Service, p.Server.Addr()) { // the Service has been probed
-				out.Down = append(out.Down, fmt.Sprintf("%v/%v", p.Server, p.Transport))
+			if out.Service == nil || !p.Service { // the Service's pods have been probed
+				out.Down = append(out.Down, p.String())
 			}
-		case p.RTT == 0 && p.ExternalRTT == 0:
-			state = "no response yet"
-		default:
-			out.AnyUp = true
 		}
-		out.AddFact("upstream", "%v/%v: %d queries, %s", p.Server, p.Transport, p.Queries, state)
+		out.AddFact("upstream", "%v: %d queries, %s", p.Path, queries[p.Path], state)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
@@ -79,9 +80,11 @@ func TestStatusTCPOnly(t *testing.T) {
 	}
 	defer l.Close()
 	go dns.ActivateAndServe(l, nil, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetReply(q)) }))
-	f, err := upstream.New(upstream.Config{Routes: []upstream.Route{{
-		Zones: []string{"."}, Servers: []upstream.Server{{Addr: netip.MustParseAddrPort(l.Addr().String())}},
-	}}})
+	c := upstream.Config{Routes: []upstream.Route{{Zones: []string{"."}, Servers: []netip.AddrPort{netip.MustParseAddrPort(l.Addr().String())}}}}
+	monitor := health.New(health.Dialing(nil))
+	defer monitor.Close()
+	monitor.Watch(c)
+	f, err := upstream.New(c, monitor)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,9 +94,8 @@ func TestStatusTCPOnly(t *testing.T) {
 		if time.Now().After(deadline) {
 			t.Fatalf("severity %d: %s", s.Severity, s.Diagnosis)
 		}
-		_, _ = f.Exchange(t.Context(), upstream.Query{Name: []byte{0}, Type: dns.TypeNS, Class: dns.ClassINET})
 		s = status.Status{}
-		(&State{Forwarder: f}).addUpstreams(&s)
+		(&State{Forwarder: f, Health: monitor}).addUpstreams(&s)
 		s.Diagnose()
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -109,7 +109,7 @@ func (srv *Server) workloads() []status.Workload {
 	now, denied := srv.state.Load(), map[traffic.Workload]bool{}
 	if now.Interceptor != nil {
 		for _, c := range now.Interceptor.Status().Clients {
-			if pod := now.Cluster.Clients[c.Pod]; c.Verdict == intercept.Denied {
+			if pod := now.Cluster.Clients[c.Pod]; c.Verdict == access.Denied {
 				denied[traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Pod.String())}] = true
 			}
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/freshness"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/settings"
@@ -48,6 +49,7 @@ type Options struct {
 type components struct {
 	conditions  *admin.Conditions
 	admin       *admin.Server
+	health      *health.Monitor
 	cache       *cache.Cache
 	resolver    *resolver.Resolver
 	server      *server.Server         // listens only with intercept.mode none
@@ -67,17 +69,16 @@ type agent struct {
 	tasks   sync.WaitGroup
 
 	clusterUpdates chan *kube.State
-	wakeup         trigger    // the health of a watch or an upstream changed
+	wakeup         trigger    // the health of a watch changed
 	interceptDone  chan error // the result of interceptor.Run
 
 	// Only the loop accesses these.
-	settings         *settings.Settings
-	forwarder        *upstream.Forwarder // replaced when the upstream settings change
-	upstreamCheck    upstreamCheck
-	serviceWasDown   bool // the last result of serviceDown
-	listening        []netip.AddrPort
-	nodeNameMismatch bool
-	reloads          admin.Reloads
+	settings           *settings.Settings
+	forwarder          *upstream.Forwarder // replaced when the upstream settings change
+	upstreamsResponded bool                // every route has, at some time
+	listening          []netip.AddrPort
+	nodeNameMismatch   bool
+	reloads            admin.Reloads
 }
 
 // trigger is a channel of capacity 1 that coalesces notifications.
@@ -115,10 +116,10 @@ func Run(ctx context.Context, o Options) error {
 
 func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a := &agent{
-		options: o, upstreamCheck: newUpstreamCheck(),
-		clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
+		options: o, clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)
+	a.health = health.New(health.Dialing(upstreamDialer(cfg).DialContext))
 	a.conditions = admin.NewConditions(a.log)
 	a.admin = admin.NewServer(admin.Options{Version: o.Version, Log: a.log, Conditions: a.conditions, Shutdown: shutdown})
 	return a
@@ -137,6 +138,7 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if a.forwarder, err = a.newForwarder(s); err != nil {
 		return err
 	}
+	a.health.Watch(s.Upstream)
 	if err := a.openCluster(ctx, cfg); err != nil {
 		return err
 	}
@@ -153,7 +155,9 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 		a.tasks.Go(func() { a.freshness.Run(ctx, a.resolver.Invalidate) })
 	}
 	if cfg.Intercept.Mode != config.InterceptNone {
-		a.interceptor = intercept.New(intercept.Config{Resolver: a.resolver, Conditions: a.conditions, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout})
+		a.interceptor = intercept.New(intercept.Config{
+			Resolver: a.resolver, Health: a.health, Conditions: a.conditions, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout,
+		})
 		a.interceptDone = make(chan error, 1)
 		go func() { a.interceptDone <- a.interceptor.Run(ctx) }()
 	}
@@ -174,6 +178,10 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 	}
 	poll := time.Tick(pollInterval)
 	for {
+		healthChanged := a.health.Changed()
+		if err := a.reconcile(ctx); err != nil {
+			return err
+		}
 		select {
 		case <-ctx.Done():
 			return nil
@@ -186,15 +194,9 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 				return err
 			}
 		case <-a.wakeup:
-		case <-a.upstreamCheck.timer.C:
-			a.startUpstreamCheck(ctx)
-		case r := <-a.upstreamCheck.results:
-			a.handleCheckResult(r)
+		case <-healthChanged:
 		case <-poll:
 			a.pollHost()
-		}
-		if err := a.reconcile(ctx); err != nil {
-			return err
 		}
 	}
 }
@@ -209,12 +211,7 @@ func (a *agent) reconcile(ctx context.Context) error {
 	a.updateInterceptor()
 	a.publish()
 	// Readiness comes last, so that it implies everything above.
-	if a.settings.NoUpstream != nil {
-		a.upstreamCheck.notReady = "waiting: " + a.settings.NoUpstream.Error()
-	}
-	if a.conditions.NotReady("upstream", a.upstreamCheck.notReady) && a.settings.NoUpstream != nil {
-		a.log.Info("waiting", "reason", a.settings.NoUpstream)
-	}
+	a.reportHealth()
 	a.reportWatches()
 	return nil
 }
@@ -230,6 +227,7 @@ func (a *agent) publish() {
 		Server:    a.server,
 		Cache:     a.cache,
 		Forwarder: a.forwarder,
+		Health:    a.health,
 		Listening: a.listening,
 
 		Interceptor:   a.interceptor,
@@ -272,6 +270,7 @@ func (a *agent) close() error {
 	if a.forwarder != nil {
 		a.forwarder.Close()
 	}
+	a.health.Close()
 	a.admin.Purges.Flush()
 	a.log.Info("stopped")
 	return errors.Join(errs...)

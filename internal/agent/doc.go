@@ -2,8 +2,8 @@
 // the configuration, the cluster and the host. It is not on the query path.
 //
 //	reload, cluster update, host change
-//	    └─► settings.Build ──► apply ──► resolver, forwarder
-//	any event
+//	    └─► settings.Build ──► apply ──► resolver, forwarder, health monitor
+//	any event, or a change of health
 //	    └─► reconcile ──► interceptor or sockets, admin server, readiness
 //
 // Start with agent.go, which has startup, the event loop and shutdown. Package config parses the
@@ -15,5 +15,5 @@
 //   - Only the event loop modifies the agent, and it never waits for the network. HTTP handlers
 //     read a snapshot.
 //   - New settings are applied completely or not at all.
-//   - Nothing is intercepted before an upstream has responded.
+//   - Nothing is intercepted before kube-dns has responded.
 package agent

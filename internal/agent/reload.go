@@ -102,12 +102,9 @@ func (a *agent) apply(next *settings.Settings) error {
 		a.resolver.Invalidate(settings.ExternalNames(next.Config.ClusterDomain))
 	}
 	if forwarder == oldForwarder {
-		if settings.EndpointRemoved(old.Cluster.DNS, next.Cluster.DNS) {
-			forwarder.EndpointRemoved()
-		}
 		return nil
 	}
-	a.upstreamCheck.timer.Reset(0)
+	a.health.Watch(next.Upstream)
 	oldForwarder.Close()
 	a.resolver.Invalidate(settings.MovedNames(old.Upstream, next.Upstream))
 	return nil

@@ -13,7 +13,6 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/resolver"
-	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 // A reload during an outage must not make the DNS Service look healthy.
@@ -21,18 +20,14 @@ func TestReloadWhileDown(t *testing.T) {
 	t.Setenv("KUBE_DNS_SERVICE_HOST", "127.99.99.99")
 	const text = "kubernetes: {source: file, file: /none}\nintercept: {mode: none}\nguard: {enabled: false}\n"
 	a := started(t, text)
-	eventually(t, "the Service to be down", func() bool {
-		_, _ = a.forwarder.Exchange(t.Context(), upstream.Query{Name: []byte{0}, Type: 2, Class: 1})
-		a.serviceWasDown = a.serviceDown()
-		return a.serviceWasDown
-	})
+	eventually(t, "the Service to be down", func() bool { return a.forwarder.Down([]byte{0}) })
 	next := parse(t, text+"timeouts: {total: 1600ms}\n")
 	next.Listen = nil
 	before := a.forwarder
 	if err := a.applyConfig(next); err != nil || a.forwarder == before {
 		t.Fatalf("no new forwarder: %v", err)
 	}
-	if !a.serviceDown() {
+	if !a.forwarder.Down([]byte{0}) {
 		t.Error("the Service is considered healthy")
 	}
 }

@@ -11,23 +11,19 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// updateInterceptor passes on the settings together with the state of the upstream and the watches.
+// updateInterceptor passes on the settings together with the state of the watches.
 func (a *agent) updateInterceptor() {
 	if a.interceptor == nil {
 		return
 	}
 	s := a.settings.Intercept
-	a.serviceWasDown = a.serviceDown()
-	s.UpstreamUnusable = a.serviceWasDown
 	switch {
 	case len(a.settings.Service) == 0:
 		s.Waiting = fmt.Errorf("waiting: %w", a.settings.NoService)
-	case a.upstreamCheck.notReady != "":
-		s.Waiting = errors.New("waiting for the first upstream response")
 	case a.watcher != nil && !a.settings.Cluster.Listed:
 		s.Waiting = errors.New("waiting for the API server to list the DNS Service, its endpoints, Pods and Namespaces")
 	}
-	a.interceptor.Update(s, a.forwarder.CheckService)
+	a.interceptor.Update(s)
 }
 
 // listen opens the sockets of intercept.mode none, once an upstream is known. Until

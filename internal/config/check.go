@@ -57,9 +57,7 @@ func (r *reader) check(c *Config) {
 	}
 
 	t := c.Timeouts
-	r.require(t.Hedge < t.Retry && t.Retry < t.Stale && t.Stale < t.Total,
-		fmt.Sprintf("is out of order, allowed: hedge < retry < stale < total (now %v, %v, %v, %v)", t.Hedge, t.Retry, t.Stale, t.Total),
-		"timeouts.hedge", "timeouts.retry", "timeouts.stale", "timeouts.total")
+	r.require(t.Stale < t.Total, fmt.Sprintf("is out of order, allowed: stale < total (now %v, %v)", t.Stale, t.Total), "timeouts.stale", "timeouts.total")
 
 	for i, domain := range c.Search.Domains {
 		r.require(domain != c.ClusterDomain && domain != "svc."+c.ClusterDomain,

@@ -29,8 +29,7 @@ type Config struct {
 	Kubernetes    Kubernetes       `yaml:"kubernetes" doc:"The source of Kubernetes objects."`
 	Intercept     Intercept        `yaml:"intercept" doc:"Transparent interception of queries from pods and the host network."`
 	Upstreams     []Upstream       `yaml:"upstreams,flow" allowed:"entries of zones and servers" doc:"Where cache misses are forwarded. The longest matching zone applies. The zone '.' defaults to 'service', or to '/etc/resolv.conf' with 'kubernetes.source: none'. 'clusterDomain', 'in-addr.arpa' and 'ip6.arpa' stay with 'service' unless an entry names them."`
-	Timeouts      Timeouts         `yaml:"timeouts" doc:"Timers of a forwarded query. They must satisfy hedge < retry < stale < total."`
-	Budget        Budget           `yaml:"budget" doc:"Limits on unsuccessful hedges and retries, as a percentage of each client's forwarded queries. Each client also has a burst of 50 of each."`
+	Timeouts      Timeouts         `yaml:"timeouts" doc:"Timers of a forwarded query. 'stale' must be less than 'total'."`
 	Cache         Cache            `yaml:"cache" doc:"Cache size and TTL limits."`
 	Search        Search           `yaml:"search" doc:"Look-ahead and expansion along pods' search lists."`
 	Guard         Guard            `yaml:"guard" doc:"Deletion of UDP conntrack entries that point to removed endpoints."`
@@ -104,7 +103,7 @@ const (
 type Upstream struct {
 	Zones    []string `yaml:"zones,flow" default:"." allowed:"domain name" doc:"The zones that are forwarded to these servers. '.' matches every name."`
 	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"The servers, in order of preference. 'service': the ClusterIPs of 'kubernetes.dnsService'. A path: the nameservers in that resolv.conf file, which is reloaded when it changes."`
-	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': pooled TCP connections for cluster names and UDP for other names, each falling back to the other."`
+	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': one pipelined TCP connection for cluster names, and the client's transport for other names. Each transport falls back to the other."`
 }
 
 // A Protocol selects the transport to an upstream.
@@ -120,16 +119,8 @@ const (
 // Timeouts are the timers of a forwarded query. None may exceed 5 s, the default
 // timeout of glibc and musl.
 type Timeouts struct {
-	Hedge time.Duration `yaml:"hedge" default:"0s" allowed:"0s to 4500ms" doc:"Wait before trying another endpoint of the DNS Service. 0s: follow the round-trip time, between 50 and 250 ms."`
-	Retry time.Duration `yaml:"retry" default:"700ms" allowed:"10ms to 4500ms" doc:"Wait before checking the health of the server and trying the next server."`
 	Stale time.Duration `yaml:"stale" default:"1200ms" allowed:"10ms to 4500ms" doc:"Wait before serving a stale answer, if there is one (RFC 8767)."`
 	Total time.Duration `yaml:"total" default:"5s" allowed:"10ms to 5s" doc:"Wait before the client gets SERVFAIL."`
-}
-
-// Budget limits hedges and retries.
-type Budget struct {
-	Hedge int `yaml:"hedge" default:"5" allowed:"0 to 100" doc:"Queries repeated because an endpoint of the DNS Service does not respond."`
-	Retry int `yaml:"retry" default:"10" allowed:"0 to 100" doc:"Queries repeated after an error response, or after at least 1 s without a response."`
 }
 
 // Cache configures the size of the cache and how long it keeps answers.

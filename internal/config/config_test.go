@@ -82,8 +82,7 @@ upstreams:
     servers: [10.1.2.3, "10.1.2.4:5300", "[fd00::1]:53", fd00::2]
     protocol: tcp
   - servers: [service, /run/resolv.conf]
-timeouts: {hedge: 100ms, retry: 500ms, stale: 1s, total: 2s}
-budget: {hedge: 0, retry: 20}
+timeouts: {stale: 1s, total: 2s}
 cache:
   size: 1Gi
   zones:
@@ -140,8 +139,7 @@ log: {level: debug, format: text}
 			{Zones: []string{"."}, Servers: []Server{{Service: true}, {File: "/run/resolv.conf"}}, Protocol: ProtocolAuto},
 			{Zones: []string{"k8s.example", "in-addr.arpa", "ip6.arpa"}, Servers: []Server{{Service: true}}, Protocol: ProtocolAuto},
 		},
-		Timeouts: Timeouts{Hedge: 100 * time.Millisecond, Retry: 500 * time.Millisecond, Stale: time.Second, Total: 2 * time.Second},
-		Budget:   Budget{Hedge: 0, Retry: 20},
+		Timeouts: Timeouts{Stale: time.Second, Total: 2 * time.Second},
 		Cache: Cache{
 			Size: Gi,
 			Zones: map[string]CacheZone{

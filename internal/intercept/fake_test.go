@@ -9,12 +9,16 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/steering"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 const (
@@ -26,7 +30,6 @@ var (
 	clusterIP = netip.MustParseAddr("10.96.0.10")
 	nodeIP    = netip.MustParseAddr("192.0.2.1")
 	podA      = pod(1)
-	podB      = pod(2)
 )
 
 func pod(n byte) datapath.Key {
@@ -70,6 +73,7 @@ type fake struct {
 	*testing.T
 
 	interceptor *Interceptor
+	monitor     *health.Monitor
 	settings    Settings
 	stop        func()
 
@@ -90,17 +94,14 @@ type fake struct {
 	beating          bool
 	programmed       datapath.Settings
 	leases, bypasses map[datapath.Key]time.Time // expiry
-	lastHit          map[datapath.Key]time.Time
 	pending          map[*datapath.Packet]chan fate
 	// Records.
-	calls       []string           // to the node, without repetitions
-	probes      map[netip.Addr]int // by source
-	closed      []netip.Addr       // by clientBypassed
-	checks      int                // of the upstream
-	conditions  map[string]string
-	kernelCache resolver.KernelCache
-	policy      resolver.ReinjectPolicy
-	slow        func(netip.Addr)
+	calls        []string           // to the node, without repetitions
+	probes       map[netip.Addr]int // by source
+	conditions   map[string]string
+	kernelCache  resolver.KernelCache
+	policy       resolver.ReinjectPolicy
+	reinjections int // of all pending queries
 }
 
 // run runs test in virtual time against a started Interceptor. setup runs before the start.
@@ -110,13 +111,21 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 		f := &fake{
 			T: t, network: healthy,
 			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, ClusterIP: true, CheckAccess: true}, Lease: testLease},
-			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{}, lastHit: map[datapath.Key]time.Time{},
+			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{},
 			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[string]string{},
 		}
 		for _, s := range setup {
 			s(f)
 		}
-		f.interceptor = newInterceptor(f, f, f, time.Second)
+		f.monitor = health.New(f.probeAsNode)
+		defer f.monitor.Close()
+		service := []netip.AddrPort{netip.AddrPortFrom(clusterIP, 53)}
+		f.monitor.Watch(upstream.Config{
+			Routes:  []upstream.Route{{Zones: []string{"."}, Servers: service, Protocol: upstream.UDPOnly}},
+			Service: upstream.Service{Addrs: service, Zone: "cluster.local"},
+		})
+		sleep(2 * rtt)
+		f.interceptor = newInterceptor(f, f, f.monitor, f, time.Second)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- f.interceptor.Run(ctx) }()
@@ -142,8 +151,30 @@ func (f *fake) setNetwork(n network) { f.locked(func() { f.network = n }) }
 
 func (f *fake) update(change func(*Settings)) {
 	change(&f.settings)
-	f.interceptor.Update(f.settings, func() { f.locked(func() { f.checks++ }) })
+	f.interceptor.Update(f.settings)
 	synctest.Wait()
+}
+
+// setHealth changes the network, and waits until the health monitor has noticed.
+func (f *fake) setHealth(n network, want health.State) {
+	f.Helper()
+	f.setNetwork(n)
+	f.monitor.SuspectService()
+	for start := time.Now(); f.monitor.State() != want; sleep(10 * time.Millisecond) {
+		if time.Since(start) > 4*time.Second {
+			f.Fatalf("health = %v, want %v", f.monitor.State(), want)
+		}
+	}
+}
+
+// equal compares a value of the fake, which is read under its lock, or any other.
+func equal[T any](f *fake, what string, got *T, want T) {
+	f.Helper()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if diff := cmp.Diff(want, *got); diff != "" {
+		f.Errorf("%s (-want +got):\n%s", what, diff)
+	}
 }
 
 func sleep(d time.Duration) {
@@ -166,23 +197,10 @@ func (f *fake) send(key datapath.Key, syn bool) <-chan fate {
 	return result
 }
 
-// hit sends a query for a name in the kernel cache, and reports whether the kernel answered.
+// hit reports whether the kernel would answer a query for a name in its cache.
 func (f *fake) hit(key datapath.Key) (ok bool) {
-	f.locked(func() {
-		if ok = time.Now().Before(f.leases[key]); ok {
-			f.lastHit[key] = time.Now()
-		}
-	})
+	f.locked(func() { ok = time.Now().Before(f.leases[key]) })
 	return ok
-}
-
-// hitFor sends kernel hits until one fails or limit has passed, and returns the time taken.
-func (f *fake) hitFor(key datapath.Key, limit time.Duration) time.Duration {
-	start := time.Now()
-	for time.Since(start) < limit && f.hit(key) {
-		sleep(100 * time.Millisecond)
-	}
-	return time.Since(start)
 }
 
 // expect sends a query, and checks how and when it ends.
@@ -193,15 +211,6 @@ func (f *fake) expect(key datapath.Key, want fate, after time.Duration) {
 		f.Fatalf("query from %v: %s after %v, want %s after %v", key.Client, got, time.Since(start), want, after)
 	}
 	synctest.Wait()
-}
-
-func (f *fake) verdict(key datapath.Key) Verdict {
-	for _, c := range f.interceptor.Status().Clients {
-		if c.Key == key {
-			return c.Verdict
-		}
-	}
-	return Unknown
 }
 
 func (f *fake) end(p *datapath.Packet, how fate) bool {
@@ -255,7 +264,7 @@ func (f *fake) unload() error {
 	return nil
 }
 
-func (f *fake) control(ctx context.Context, _ []byte, _ netip.Addr) (uint16, error) {
+func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte) (uint16, error) {
 	rcode, delay := f.transmit(nodeIP)
 	if delay == 0 {
 		delay = time.Hour
@@ -274,10 +283,10 @@ func (f *fake) steer(_ *Settings, active bool) {
 
 func (f *fake) stopSteering() error { f.record("stop steering"); return nil }
 
-func (f *fake) hasSpareCPU() (ok bool)        { f.locked(func() { ok = !f.starved }); return ok }
-func (*fake) listenerStats() server.Stats     { return server.Stats{} }
-func (*fake) loaded() *datapath.Datapath      { return nil }
-func (f *fake) clientBypassed(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) }
+func (f *fake) hasSpareCPU() (ok bool)    { f.locked(func() { ok = !f.starved }); return ok }
+func (*fake) listenerStats() server.Stats { return server.Stats{} }
+func (*fake) loaded() *datapath.Datapath  { return nil }
+func (*fake) clientBypassed(netip.Addr)   {}
 
 // The datapath.
 
@@ -318,7 +327,6 @@ func (f *fake) Probe(o datapath.Origin, query []byte) error {
 func (f *fake) setEntry(k datapath.Key, lease, bypass time.Duration) error {
 	f.locked(func() {
 		f.leases[k], f.bypasses[k] = time.Now().Add(lease), time.Now().Add(bypass)
-		delete(f.lastHit, k)
 	})
 	return nil
 }
@@ -329,10 +337,7 @@ func (f *fake) DeleteLease(k datapath.Key) error                  { return f.set
 
 func (*fake) PodOf(k datapath.Key) netip.Addr { return k.Client }
 
-func (f *fake) LastUsed(k datapath.Key) (t time.Time) {
-	f.locked(func() { t = f.lastHit[k] })
-	return t
-}
+func (*fake) LastUsed(datapath.Key) time.Time { return time.Time{} }
 
 // The resolver.
 
@@ -353,7 +358,7 @@ func (f *fake) Resolve(req *resolver.Request, _ []byte) resolver.Result {
 
 func (*fake) Touch([]byte, uint16)                    {}
 func (f *fake) SetKernelCache(k resolver.KernelCache) { f.locked(func() { f.kernelCache = k }) }
-func (f *fake) OnSlow(slow func(netip.Addr))          { f.slow = slow }
+func (f *fake) ReinjectPending()                      { f.locked(func() { f.reinjections++ }) }
 
 // The conditions.
 

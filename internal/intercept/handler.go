@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
@@ -14,7 +14,7 @@ import (
 type handler struct {
 	datapath packetPath
 	resolver queryResolver
-	access   *access
+	access   *access.Table
 	settings *atomic.Pointer[Settings]
 	buffers  sync.Pool // of *replyBuffer
 
@@ -34,31 +34,27 @@ const (
 type replyBuffer [1232]byte
 
 func (h *handler) HandlePacket(p *datapath.Packet) {
-	if act, ok := h.access.leased(p.Key); ok {
+	if act, ok := h.access.Leased(p.Key); ok {
 		h.dispatch(p, act)
 		return
 	}
-	h.access.check(p.Origin, func(act action) { h.dispatch(p, act) })
+	h.access.Check(p.Origin, func(act access.Action) { h.dispatch(p, act) })
 }
 
-func (h *handler) ProbeReply(key datapath.Key, msg []byte) {
-	if dnswire.Rcode(msg) != dnswire.RcodeRefused {
-		h.access.probeAnswered(key)
-	}
-}
+func (h *handler) ProbeReply(key datapath.Key, msg []byte) { h.access.ProbeReply(key, msg) }
 
-func (h *handler) LinkRemoved(ifindex int) { h.access.removeVeth(ifindex) }
+func (h *handler) LinkRemoved(ifindex int) { h.access.RemoveVeth(ifindex) }
 
 func (h *handler) AnswerUsed(name []byte, qtype uint16) { h.resolver.Touch(name, qtype) }
 
-func (h *handler) dispatch(p *datapath.Packet, act action) {
+func (h *handler) dispatch(p *datapath.Packet, act access.Action) {
 	switch {
-	case act == bypass:
-		h.datapath.Reinject(p, h.access.bypassReason(p.Key))
+	case act == access.Bypass:
+		h.datapath.Reinject(p, h.access.BypassReason(p.Key))
 	case p.SYN:
 		h.datapath.Replay(p) // finds the lease this time, and is steered to the listener
 	default:
-		h.resolve(p, act == serveCached)
+		h.resolve(p, act == access.ServeCached)
 	}
 }
 

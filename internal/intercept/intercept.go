@@ -6,12 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"sync/atomic"
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
@@ -27,8 +27,9 @@ const (
 )
 
 var (
-	errStarting = errors.New("starting")
-	errSlow     = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
+	errStarting   = errors.New("starting")
+	errNoResponse = errors.New("waiting for the first response from kube-dns")
+	errSlow       = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
 	errCutOff = errors.New("kube-dns answers pods but not this node, so all queries bypass the cache: " +
 		"allow the node's addresses in the NetworkPolicies, firewalls and acl rules that protect CoreDNS")
@@ -37,6 +38,7 @@ var (
 // Config is fixed for the life of an [Interceptor].
 type Config struct {
 	Resolver         *resolver.Resolver
+	Health           *health.Monitor
 	Conditions       Conditions
 	HeartbeatTimeout time.Duration
 }
@@ -54,21 +56,21 @@ type queryResolver interface {
 	Resolve(req *resolver.Request, dst []byte) resolver.Result
 	Touch(name []byte, qtype uint16)
 	SetKernelCache(k resolver.KernelCache)
-	OnSlow(f func(client netip.Addr))
+	ReinjectPending()
 }
 
 // Interceptor reconciles a node's interception with its [Settings]. It is safe for concurrent use.
 type Interceptor struct {
 	node       node
 	resolver   queryResolver
+	health     *health.Monitor
 	conditions Conditions
 	watchdog   *watchdog
 
-	changed       chan struct{} // capacity 1
-	settings      atomic.Pointer[Settings]
-	checkUpstream atomic.Pointer[func()]
-	status        atomic.Pointer[Status]
-	handler       atomic.Pointer[handler] // nil unless the datapath is loaded
+	changed  chan struct{} // capacity 1
+	settings atomic.Pointer[Settings]
+	status   atomic.Pointer[Status]
+	handler  atomic.Pointer[handler] // nil unless the datapath is loaded
 
 	// Owned by Run.
 	lock     io.Closer
@@ -81,28 +83,22 @@ type Interceptor struct {
 // New returns an Interceptor that does nothing until it runs and has settings.
 func New(c Config) *Interceptor {
 	n := &linuxNode{config: c}
-	i := newInterceptor(n, c.Resolver, c.Conditions, c.HeartbeatTimeout)
+	i := newInterceptor(n, c.Resolver, c.Health, c.Conditions, c.HeartbeatTimeout)
 	n.admit, n.watchdog = i.admit, i.watchdog
 	return i
 }
 
-func newInterceptor(n node, r queryResolver, c Conditions, heartbeatTimeout time.Duration) *Interceptor {
-	i := &Interceptor{node: n, resolver: r, conditions: c, changed: make(chan struct{}, 1)}
+func newInterceptor(n node, r queryResolver, m *health.Monitor, c Conditions, heartbeatTimeout time.Duration) *Interceptor {
+	i := &Interceptor{node: n, resolver: r, health: m, conditions: c, changed: make(chan struct{}, 1)}
 	i.watchdog = &watchdog{timeout: heartbeatTimeout, hasCPU: n.hasSpareCPU, changed: i.wake}
 	i.settings.Store(&Settings{Waiting: errStarting})
 	i.publish(Status{Reason: errStarting})
-	r.OnSlow(func(client netip.Addr) {
-		if h := i.handler.Load(); h != nil {
-			h.access.reprobe(client)
-		}
-	})
 	return i
 }
 
 // Update replaces the settings, whose maps and slices must not be modified afterwards. It does not
-// wait for them to take effect. checkUpstream requests a health check of kube-dns without blocking.
-func (i *Interceptor) Update(s Settings, checkUpstream func()) {
-	i.checkUpstream.Store(&checkUpstream)
+// wait for them to take effect.
+func (i *Interceptor) Update(s Settings) {
 	i.settings.Store(&s)
 	i.wake()
 }
@@ -122,6 +118,7 @@ func (i *Interceptor) Run(ctx context.Context) error {
 	defer drained()
 	go i.watchdog.run(draining)
 	for {
+		healthChanged := i.health.Changed()
 		status := i.reconcile(i.settings.Load())
 		i.publish(status)
 		interval := resyncInterval
@@ -130,6 +127,7 @@ func (i *Interceptor) Run(ctx context.Context) error {
 		}
 		select {
 		case <-i.changed:
+		case <-healthChanged:
 		case <-time.After(interval):
 		case err := <-i.stopped:
 			i.fail(err)
@@ -158,16 +156,15 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 
 	i.conditions.WarnIf(s.DNSOnHost, "intercept host", "host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
 	h := i.ensureDatapath(s)
-	if h != nil {
-		h.access.update(s)
-	}
-	switch {
+	switch upstream := i.health.State(); {
 	case s.Off != nil:
 		status.State, status.Reason = Off, s.Off
 	case s.Waiting != nil:
-	case h != nil && h.access.isCutOff():
+	case upstream == health.Starting:
+		status.Reason = errNoResponse
+	case upstream == health.CutOff:
 		status.State, status.Reason = CutOff, errCutOff
-	case s.outage():
+	case upstream == health.Outage:
 		status.State = Outage
 	default:
 		status.State = Serving
@@ -179,10 +176,13 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 			i.fail(err)
 		}
 	}
+	if status.State == CutOff {
+		i.resolver.ReinjectPending()
+	}
 	i.node.steer(s, status.State.Active())
 	if status.State.Active() && i.watchdog.paused.Load() {
 		status.State, status.Reason = Slow, errSlow
-		(*i.checkUpstream.Load())() // without queries, nothing else would reveal an outage
+		i.health.SuspectService() // without queries, nothing else would reveal an outage
 	}
 	status.DatapathErr = i.checkDatapath(s)
 	return status
@@ -214,13 +214,12 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 		i.nextLoad = time.Now().Add(loadRetry)
 		return nil
 	}
-	hooks := accessHooks{
-		control:      i.control,
-		controlsLost: func() { (*i.checkUpstream.Load())() },
-		bypassed:     i.node.clientBypassed,
-		changed:      i.wake,
-	}
-	h = &handler{datapath: d, resolver: i.resolver, access: newAccess(d, s, hooks), settings: &i.settings}
+	leases := access.New(access.Config{
+		Datapath: d, Health: i.health, Revoked: i.node.clientBypassed,
+		Check: s.CheckAccess, Lease: s.Lease, ClusterDomain: s.ClusterDomain,
+	})
+	i.health.SetPods(leases)
+	h = &handler{datapath: d, resolver: i.resolver, access: leases, settings: &i.settings}
 	i.handler.Store(h)
 	i.resolver.SetKernelCache(d)
 	stopped := make(chan error, 1)
@@ -246,37 +245,26 @@ func (i *Interceptor) teardown() error {
 	}
 	i.stopped = nil
 	i.watchdog.remove(h.datapath)
-	h.access.close()
+	i.health.SetPods(nil)
+	h.access.Close()
 	defer i.resolver.SetKernelCache(nil)
 	return errors.Join(err, i.node.unload())
 }
 
-// admit decides about a query on a pod's TCP connection. It may block for probeWindow.
+// admit decides about a query on a pod's TCP connection. It may block for one series of probes.
 func (i *Interceptor) admit(key datapath.Key) server.Access {
 	h := i.handler.Load()
 	if h == nil {
 		return server.Deny
 	}
-	switch h.access.admit(key) {
-	case serve:
+	switch h.access.Admit(key) {
+	case access.Serve:
 		return server.Allow
-	case serveCached:
+	case access.ServeCached:
 		return server.CacheOnly
 	default:
 		return server.Deny
 	}
-}
-
-// control reports whether kube-dns answers the node over the address family of server.
-func (i *Interceptor) control(ctx context.Context, server netip.Addr) bool {
-	s := i.settings.Load()
-	for _, addr := range s.Rules.ClusterIPs {
-		if addr.Is4() == server.Is4() {
-			rcode, err := i.node.control(ctx, s.ClusterDomain, addr)
-			return err == nil && rcode != dnswire.RcodeRefused
-		}
-	}
-	return false
 }
 
 func (i *Interceptor) publish(s Status) {

@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 // expectCondition checks that a condition contains want, or is clear if want is empty.
@@ -76,7 +78,7 @@ func TestReadyOnceAttached(t *testing.T) {
 		f.expectCondition("intercept", "starting")
 		sleep(time.Until(f.attachedAt))
 		f.expectState(Serving, "")
-	}, func(f *fake) { f.attachedAt = time.Now().Add(7 * time.Second) })
+	}, func(f *fake) { f.attachedAt = time.Now().Add(7*time.Second + 2*rtt) })
 }
 
 func TestDatapathFailures(t *testing.T) {
@@ -101,6 +103,29 @@ func TestDatapathFailures(t *testing.T) {
 	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
 }
 
+func TestStateFollowsHealth(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectState(Waiting, "first response from kube-dns")
+		f.expect(podA, passed, 0)
+		f.setHealth(healthy, health.Healthy)
+		f.expect(podA, forwarded, rtt)
+
+		f.setHealth(dropFrom(nodeIP), health.CutOff)
+		equal(f, "pending queries were reinjected", new(f.reinjections > 0), true)
+		for range 60 {
+			f.expectState(CutOff, "allow the node's addresses")
+			f.expect(podA, passed, 0)
+			sleep(time.Second)
+		}
+
+		f.setHealth(down, health.Outage)
+		f.expectState(Outage, "")
+		f.expect(podA, forwarded, 0)
+		f.setHealth(healthy, health.Healthy)
+		f.expectState(Serving, "")
+	}, func(f *fake) { f.network = down })
+}
+
 func TestRulesOnlyUnloads(t *testing.T) {
 	run(t, func(f *fake) {
 		f.locked(func() { f.calls = nil })
@@ -112,7 +137,11 @@ func TestRulesOnlyUnloads(t *testing.T) {
 
 func TestResolverResults(t *testing.T) {
 	run(t, func(f *fake) {
+		syn := f.send(podA, true)
 		f.expect(podA, forwarded, rtt)
+		equal(f, "SYN", new(<-syn), replayed)
+		equal(f, "TCP query", new(f.interceptor.admit(podA)), server.Allow)
+		equal(f, "unknown TCP client", new(f.interceptor.admit(pod(2))), server.Deny)
 		for want, result := range map[fate]resolver.Result{
 			"REFUSED":  {Action: resolver.Reply, Msg: []byte("REFUSED")},
 			reinjected: {Action: resolver.Reinject, Reason: resolver.ReasonOverload},

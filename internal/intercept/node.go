@@ -1,17 +1,13 @@
 package intercept
 
 import (
-	"context"
 	"io"
-	"net"
 	"net/netip"
 	"sync/atomic"
-	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/steering"
-	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
@@ -24,8 +20,6 @@ type node interface {
 	load() (packetPath, error)
 	unload() error
 	loaded() *datapath.Datapath
-	// control queries server for the SOA record of zone, from the node and on a new UDP flow.
-	control(ctx context.Context, zone []byte, server netip.Addr) (rcode uint16, err error)
 
 	// steer reconciles the listener and the rules. If active is false, they lead every query to
 	// kube-dns. stopSteering drains the listener and leaves only the persistent rules; steer
@@ -40,6 +34,7 @@ type node interface {
 // packetPath is the part of [datapath.Datapath] that this package drives.
 type packetPath interface {
 	resolver.KernelCache
+	access.Datapath
 	intake
 
 	Serve(h datapath.Handler) error
@@ -47,18 +42,11 @@ type packetPath interface {
 	Synced() bool
 	Warning() error
 	Links() []datapath.Link
-	PodOf(key datapath.Key) netip.Addr
 
 	Reply(p *datapath.Packet, msg []byte) bool
 	Reinject(p *datapath.Packet, reason datapath.Reason)
 	Replay(p *datapath.Packet)
 	Discard(p *datapath.Packet)
-
-	Probe(origin datapath.Origin, query []byte) error
-	SetLease(key datapath.Key, ttl time.Duration) error
-	SetBypass(key datapath.Key, ttl time.Duration) error
-	DeleteLease(key datapath.Key) error
-	LastUsed(key datapath.Key) time.Time
 }
 
 // linuxNode is the real node.
@@ -86,11 +74,6 @@ func (n *linuxNode) unload() error { return n.current.Swap(nil).Close() }
 func (n *linuxNode) loaded() *datapath.Datapath { return n.current.Load() }
 
 func (*linuxNode) hasSpareCPU() bool { return hasSpareCPU() }
-
-func (*linuxNode) control(ctx context.Context, zone []byte, server netip.Addr) (uint16, error) {
-	dialer := net.Dialer{Control: iptables.Exempt}
-	return probe.Prober{Zone: zone, Dial: dialer.DialContext}.Probe(ctx, "udp", netip.AddrPortFrom(server, 53))
-}
 
 func (n *linuxNode) steer(s *Settings, active bool) {
 	running := n.steering.Load()

@@ -21,21 +21,12 @@ type Settings struct {
 	// Off, if not nil, bypasses all queries and is reported as a warning.
 	Off error
 
+	// These and CheckAccess take effect when the datapath is loaded.
 	Lease         time.Duration // how long an answered probe is valid
 	ClusterDomain []byte        // in wire format; probes query its SOA record
 
 	// BandwidthLimited lists the pods with bandwidth annotations.
 	BandwidthLimited []netip.Addr
-
-	// NoEndpoints is set while a current watch shows no serving endpoint of the DNS Service.
-	NoEndpoints bool
-	// UpstreamUnusable is set while kube-dns answers the node over neither UDP nor TCP.
-	UpstreamUnusable bool
-}
-
-// outage reports whether kube-dns is known not to answer the node.
-func (s *Settings) outage() bool {
-	return s.UpstreamUnusable || s.NoEndpoints
 }
 
 func (s *Settings) forDatapath(state State) datapath.Settings {

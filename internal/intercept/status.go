@@ -4,6 +4,8 @@ import (
 	"net/netip"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
@@ -35,16 +37,9 @@ type Status struct {
 	// DatapathErr says why pods are not served although State may be active: the datapath did not
 	// load, or is not attached yet.
 	DatapathErr error
-	Servers     []netip.Addr // intercepted while State is active
-	Clients     []Client     // in no particular order
-	Probes      ProbeStats
-}
-
-// Client is a source address on a veth that has queried one server address.
-type Client struct {
-	datapath.Key
-	Pod     netip.Addr // see [datapath.Datapath.PodOf]
-	Verdict Verdict
+	Servers     []netip.Addr    // intercepted while State is active
+	Clients     []access.Client // in no particular order
+	Probes      health.Counts   // sent as pods
 }
 
 // Status returns the state as of the last reconciliation, with the current clients. It has no
@@ -52,7 +47,7 @@ type Client struct {
 func (i *Interceptor) Status() Status {
 	s := *i.status.Load()
 	if h := i.handler.Load(); h != nil {
-		s.Clients, s.Probes = h.access.snapshot()
+		s.Clients, s.Probes = h.access.Snapshot()
 	}
 	return s
 }
@@ -62,18 +57,3 @@ func (i *Interceptor) Datapath() *datapath.Datapath { return i.node.loaded() }
 
 // ListenerStats returns the counters of the listener's sockets.
 func (i *Interceptor) ListenerStats() server.Stats { return i.node.listenerStats() }
-
-func (a *access) snapshot() (clients []Client, stats ProbeStats) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for c := range a.clients {
-		clients = append(clients, Client{Key: c.Key, Pod: a.datapath.PodOf(c.Key), Verdict: c.verdict})
-	}
-	return clients, a.stats
-}
-
-func (a *access) isCutOff() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.cutOff
-}

@@ -3,6 +3,8 @@ package intercept
 import (
 	"testing"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/health"
 )
 
 const beat = time.Second / beatsPerTimeout
@@ -86,14 +88,14 @@ func TestSlowDaemonServesDuringOutage(t *testing.T) {
 		f.expect(podA, forwarded, rtt)
 		f.locked(func() { f.delay = 300 * time.Millisecond })
 		sleep(10 * resyncInterval)
-		equal(f, "health checks", &f.checks, 10)
+		f.expectState(Slow, "CPU request")
 
-		f.beginOutage()
-		sleep(beat)
+		f.setNetwork(down) // no query reveals it
+		sleep(resyncInterval + time.Second)
 		f.expectState(Outage, "")
 		f.expect(podA, forwarded, 0)
 
-		f.update(func(s *Settings) { s.UpstreamUnusable = false })
+		f.setHealth(healthy, health.Healthy)
 		sleep(beat)
 		f.expect(podA, passed, 0)
 	})
@@ -103,7 +105,9 @@ func TestSlowDaemonServesDuringOutage(t *testing.T) {
 func TestHungResolverPausesEveryIntake(t *testing.T) {
 	for _, outage := range []bool{false, true} {
 		run(t, func(f *fake) {
-			f.update(func(s *Settings) { s.NoEndpoints = outage })
+			if outage {
+				f.setHealth(down, health.Outage)
+			}
 			listener := &fake{T: f.T}
 			f.interceptor.watchdog.add(listener)
 			for _, c := range []struct{ hung, idle *fake }{{f, listener}, {listener, f}} {

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 
@@ -18,6 +19,13 @@ import (
 // ErrNotSent reports that a probe did not leave the host, for example because no file descriptor
 // was free or a local firewall rule dropped it.
 var ErrNotSent = errors.New("not sent")
+
+// IsLocal reports whether err is a shortage of file descriptors, memory or ports. EPERM is none: it is
+// how a full conntrack table and kube-proxy's rule for a Service without endpoints appear to the sender.
+func IsLocal(err error) bool {
+	errno, _ := errors.AsType[syscall.Errno](err)
+	return slices.Contains([]syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EAGAIN}, errno)
+}
 
 // Query is a probe in wire format.
 type Query []byte

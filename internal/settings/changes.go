@@ -6,14 +6,13 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 // RestartKeys returns the changed keys that cannot be reloaded.
 func RestartKeys(old, next *config.Config) []string {
 	like := *old
-	like.Upstreams, like.Timeouts, like.Budget = next.Upstreams, next.Timeouts, next.Budget
+	like.Upstreams, like.Timeouts = next.Upstreams, next.Timeouts
 	like.Cache.Zones, like.Cache.Prefetch = next.Cache.Zones, next.Cache.Prefetch
 	like.Search, like.AAAA, like.Limits = next.Search, next.AAAA, next.Limits
 	like.Intercept.Exclude, like.Log.Level = next.Intercept.Exclude, next.Log.Level
@@ -31,13 +30,13 @@ func MovedNames(old, next upstream.Config) func(name string) bool {
 }
 
 // serversByZone counts the DNS Service as one server, whatever its addresses are.
-func serversByZone(c upstream.Config) dnswire.Zones[[]upstream.Server] {
-	zones := dnswire.Zones[[]upstream.Server]{}
+func serversByZone(c upstream.Config) dnswire.Zones[[]netip.AddrPort] {
+	zones := dnswire.Zones[[]netip.AddrPort]{}
 	for _, r := range c.Routes {
 		servers := slices.Clone(r.Servers)
 		for i, s := range servers {
-			if s.Service {
-				servers[i].Addr = netip.AddrPort{}
+			if slices.Contains(c.Service.Addrs, s) {
+				servers[i] = netip.AddrPort{}
 			}
 		}
 		servers = slices.Compact(servers)
@@ -52,14 +51,4 @@ func serversByZone(c upstream.Config) dnswire.Zones[[]upstream.Server] {
 func ExternalNames(clusterDomain string) func(name string) bool {
 	zone, _ := dnswire.ParseName(clusterDomain) // already validated
 	return func(name string) bool { return !dnswire.IsSubdomain([]byte(name), zone) }
-}
-
-// EndpointRemoved reports whether an endpoint that received new flows in old no longer does in next.
-func EndpointRemoved(old, next *kube.DNSService) bool {
-	if old == nil || next == nil {
-		return false
-	}
-	return slices.ContainsFunc(old.Endpoints, func(e kube.Endpoint) bool {
-		return e.Serving && !e.Terminating && !slices.Contains(next.Endpoints, e)
-	})
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -24,7 +23,6 @@ func TestRestartKeys(t *testing.T) {
 			`
 upstreams: [{servers: [192.0.2.1]}]
 timeouts: {total: 1600ms}
-budget: {retry: 5}
 cache: {prefetch: false, zones: {".": {positive: 1s}}}
 search: {lookahead: false}
 aaaa: nodata
@@ -52,27 +50,6 @@ log: {format: json}
 				t.Error(diff)
 			}
 		})
-	}
-}
-
-func TestEndpointRemoved(t *testing.T) {
-	a, b := kube.Endpoint{Pod: "a", Serving: true}, kube.Endpoint{Pod: "b", Serving: true}
-	terminating := kube.Endpoint{Pod: "b", Serving: true, Terminating: true}
-	with := func(endpoints ...kube.Endpoint) *kube.DNSService { return &kube.DNSService{Endpoints: endpoints} }
-	for name, tt := range map[string]struct {
-		old, next *kube.DNSService
-		want      bool
-	}{
-		"first list":  {nil, with(a), false},
-		"added":       {with(a), with(a, b), false},
-		"deleted":     {with(a, b), with(a), true},
-		"not ready":   {with(a, b), with(a, kube.Endpoint{Pod: "b"}), true},
-		"terminating": {with(a, b), with(a, terminating), true},
-		"terminated":  {with(a, terminating), with(a), false},
-	} {
-		if got := EndpointRemoved(tt.old, tt.next); got != tt.want {
-			t.Errorf("%s: got %v, want %v", name, got, tt.want)
-		}
 	}
 }
 

@@ -57,7 +57,7 @@ func TestNameserversOfFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := fmt.Sprint(u.Routes[0].Servers[0].Addr); got != step.want || len(u.Routes[0].Servers) != 1 {
+		if got := fmt.Sprint(u.Routes[0].Servers[0]); got != step.want || len(u.Routes[0].Servers) != 1 {
 			t.Errorf("%q: %v, want %s", step.text, u.Routes[0].Servers, step.want)
 		}
 	}

@@ -33,14 +33,13 @@ func interceptSettings(s *Settings) intercept.Settings {
 		},
 		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
 		Lease:           cfg.Intercept.Access.Lease,
-		NoEndpoints:     dns.EndpointsCurrent && !slices.ContainsFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Serving }),
 	}
 	listener := cfg.Intercept.Listener
 	out.Rules.Listener = iptables.Listener{Port: listener.Port, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout}
 	out.Aliases4, out.Aliases6, out.Limits = listener.AliasesIPv4, listener.AliasesIPv6, s.Server.Limits
 	for _, route := range s.Upstream.Routes {
 		for _, server := range route.Servers {
-			out.Upstreams = append(out.Upstreams, server.Addr.Addr())
+			out.Upstreams = append(out.Upstreams, server.Addr())
 		}
 	}
 	out.ClusterDomain, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config

@@ -32,7 +32,7 @@ type Settings struct {
 
 	Resolver  resolver.Settings // without Forwarder
 	Server    server.Config
-	Upstream  upstream.Config    // without callbacks, so that it can be compared
+	Upstream  upstream.Config    // without Control, so that it can be compared
 	Intercept intercept.Settings // zero with intercept.mode none
 }
 
@@ -52,7 +52,7 @@ func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
 	}
 	if len(s.Service) == 0 {
 		s.NoService = serviceUnknown(cfg.Kubernetes.DNSService, cluster)
-		if UsesService(cfg) {
+		if usesService(cfg) {
 			s.NoUpstream = s.NoService
 		}
 	}
@@ -93,7 +93,7 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 		Limits: resolver.Limits{
 			InFlight: cfg.Limits.InFlight, InFlightPerClient: cfg.Limits.InFlightPerClient,
 		},
-		StaleAfter: cfg.Timeouts.Stale, Timeout: cfg.Timeouts.Total, Prefetch: cfg.Cache.Prefetch,
+		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch,
 	}
 	if cfg.AAAA == config.AAAANoData {
 		if r.AAAAZone, err = dnswire.ParseName(cfg.ClusterDomain); err != nil {
@@ -118,9 +118,11 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 // addresses are known.
 func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.Config, error) {
 	u := upstream.Config{
-		ClusterDomain: cfg.ClusterDomain,
-		Timeouts:      upstream.Timeouts{Hedge: cfg.Timeouts.Hedge, Retry: cfg.Timeouts.Retry, Total: cfg.Timeouts.Total},
-		Budget:        upstream.Budget{Hedge: cfg.Budget.Hedge, Retry: cfg.Budget.Retry},
+		Service: upstream.Service{Zone: cfg.ClusterDomain, CoreDNS: h.HasCorefile(), FailOpen: cfg.Intercept.Mode != config.InterceptNone},
+		Timeout: cfg.Timeouts.Total,
+	}
+	for _, addr := range service {
+		u.Service.Addrs = append(u.Service.Addrs, netip.AddrPortFrom(addr, dnsPort))
 	}
 	for _, up := range cfg.Upstreams {
 		r := upstream.Route{Zones: up.Zones}
@@ -133,19 +135,15 @@ func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.
 		for _, s := range up.Servers {
 			switch {
 			case s.Service:
-				for _, addr := range service {
-					r.Servers = append(r.Servers, upstream.Server{Addr: netip.AddrPortFrom(addr, dnsPort), Service: true})
-				}
+				r.Servers = append(r.Servers, u.Service.Addrs...)
 			case s.File == "" && h.isSelf(cfg.Listen, s.Addr):
 				return u, fmt.Errorf("%v is one of dnsguard's listen addresses: forwarding to it would loop", s.Addr)
 			case s.File == "":
-				r.Servers = append(r.Servers, upstream.Server{Addr: s.Addr})
+				r.Servers = append(r.Servers, s.Addr)
 			case len(h.nameservers[s.File]) == 0:
 				return u, fmt.Errorf("no nameservers in %s other than dnsguard itself", s.File)
 			}
-			for _, addr := range h.nameservers[s.File] {
-				r.Servers = append(r.Servers, upstream.Server{Addr: addr})
-			}
+			r.Servers = append(r.Servers, h.nameservers[s.File]...)
 		}
 		if len(r.Servers) > 0 {
 			u.Routes = append(u.Routes, r)
@@ -154,8 +152,8 @@ func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.
 	return u, nil
 }
 
-// UsesService reports whether the cluster's DNS Service is an upstream.
-func UsesService(cfg *config.Config) bool {
+// usesService reports whether the cluster's DNS Service is an upstream.
+func usesService(cfg *config.Config) bool {
 	return slices.ContainsFunc(cfg.Upstreams, func(u config.Upstream) bool {
 		return slices.ContainsFunc(u.Servers, func(s config.Server) bool { return s.Service })
 	})

@@ -110,7 +110,7 @@ func summary(s *Settings) (lines []string) {
 	}
 	for _, r := range s.Upstream.Routes {
 		for _, server := range r.Servers {
-			add("upstream", server.Addr)
+			add("upstream", server)
 		}
 	}
 	for _, addr := range s.Intercept.Servers() {
@@ -176,7 +176,7 @@ func TestClusterZonesStayWithTheService(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		f, err := upstream.New(c)
+		f, err := upstream.New(c, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

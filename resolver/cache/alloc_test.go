@@ -35,7 +35,7 @@ func TestNoAllocations(t *testing.T) {
 			}
 			switch kind {
 			case Failed:
-				f, _ := c.Failure(key, now)
+				f, _ := c.Failure(key, false, now)
 				buf = dnswire.AppendError(buf[:0], m, &q, f.Rcode, dnswire.OPT{Size: dnswire.UDPSize, HasEDE: true, EDE: f.EDE, EDEText: f.Text})
 			case Miss:
 				c.Stale(key, now)

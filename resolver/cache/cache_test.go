@@ -75,11 +75,11 @@ func TestFailure(t *testing.T) {
 	long.Text += "more"
 	c.PutFailure(key, long, time.Minute)
 	for _, now := range []time.Duration{time.Minute, time.Minute + firstBackoff - 1} {
-		if got, ok := c.Failure(key, now); !ok || got != want {
+		if got, ok := c.Failure(key, false, now); !ok || got != want {
 			t.Errorf("at %v: %+v, %v", now, got, ok)
 		}
 	}
-	if _, ok := c.Failure(key, time.Minute+firstBackoff); ok {
+	if _, ok := c.Failure(key, false, time.Minute+firstBackoff); ok {
 		t.Error("the failure did not expire")
 	}
 }

@@ -10,12 +10,29 @@ type Failure struct {
 	Rcode uint16 // usually SERVFAIL
 	EDE   uint16 // extended error code (RFC 8914)
 	Text  string // extended error text, truncated to 64 bytes
+	// TCP is the client's transport. A failure applies only to the transports on which it occurred.
+	TCP bool
 	// Throttled marks a failure that the limits of the querying client may have caused.
 	Throttled bool
+	// Unconfirmed marks a failure that chance may have caused, such as a timeout.
+	Unconfirmed bool
 }
 
-// flagThrottled is stored above a failure's rcode, which has at most 12 bits.
-const flagThrottled = 1 << 15
+// These flags are stored above a failure's rcode, which has at most 12 bits.
+const (
+	flagUDP = 1 << (13 + iota)
+	flagTCP
+	flagThrottled
+
+	rcodeBits = 1<<12 - 1
+)
+
+func transportFlag(tcp bool) uint16 {
+	if tcp {
+		return flagTCP
+	}
+	return flagUDP
+}
 
 const (
 	// RFC 9520 section 3.2 allows 1 s to 5 min. Most libcs retry after 5 s, and that retry
@@ -27,21 +44,29 @@ const (
 	maxText      = 64 // the most that dnswire sends
 )
 
-// PutFailure caches a failure for 1 s, doubling up to 5 s while it recurs. It has no effect while
-// an earlier failure is active, unless only that one is Throttled. It never changes the key's answer.
+// PutFailure caches a failure for 1 s, doubling up to 5 s while it recurs. One that is Unconfirmed
+// takes effect only if it recurs. An active failure is not extended, unless only it is Throttled.
+// PutFailure never changes the key's answer.
 func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	h := header{stored: now, ttl: firstBackoff, flags: f.Rcode, kind: Failed}
+	transport := transportFlag(f.TCP)
+	h := header{stored: now, flags: f.Rcode | transport, kind: Failed}
+	if !f.Unconfirmed {
+		h.ttl = firstBackoff
+	}
 	if f.Throttled {
 		h.flags |= flagThrottled
 	}
 	if old := c.segments.failure(key); old != nil {
-		switch e := old.entry(); {
-		case now < e.expires() && (f.Throttled || e.flags()&flagThrottled == 0):
+		e := old.entry()
+		switch active := now < e.expires(); {
+		case active && e.flags()&transport == 0: // both transports fail
+			h.ttl, h.flags = e.expires()-now, h.flags|e.flags()&^rcodeBits
+		case active && (f.Throttled || e.flags()&flagThrottled == 0):
 			return
-		case now < e.expires()+backoffReset:
-			h.ttl = min(2*e.ttl(), maxBackoff)
+		case now < e.expires()+backoffReset && e.flags()&transport != 0:
+			h.ttl = min(max(2*e.ttl(), firstBackoff), maxBackoff)
 		}
 		c.segments.remove(old)
 	}
@@ -49,17 +74,17 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	c.segments.add(newItem(newEntry(&h, key, nil, body, nil)))
 }
 
-// Failure returns the key's active failure, whether or not the key also has an answer.
-func (c *Cache) Failure(key []byte, now time.Duration) (Failure, bool) {
+// Failure returns the key's active failure on one transport, whether or not the key also has an answer.
+func (c *Cache) Failure(key []byte, tcp bool, now time.Duration) (Failure, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	it := c.activeFailure(key, now)
-	if it == nil {
+	if it == nil || it.entry().flags()&transportFlag(tcp) == 0 {
 		return Failure{}, false
 	}
 	e := it.entry()
 	return Failure{
-		Rcode: e.flags() &^ flagThrottled, Throttled: e.flags()&flagThrottled != 0,
+		Rcode: e.flags() & rcodeBits, TCP: tcp, Throttled: e.flags()&flagThrottled != 0,
 		EDE: be16(e.body(), 0), Text: e.body()[2:],
 	}, true
 }

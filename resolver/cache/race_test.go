@@ -48,7 +48,7 @@ func TestConcurrentUse(t *testing.T) {
 					c.Stats()
 					kind = Miss
 				case op < 99:
-					if f, ok := c.Failure(key, now); ok && f.Text != "no answer" {
+					if f, ok := c.Failure(key, false, now); ok && f.Text != "no answer" {
 						t.Errorf("failure is %+v", f)
 					}
 					kind = Miss

@@ -189,7 +189,7 @@ func (s *script) query(verb string, args []string) {
 	s.facts["kind"] = kind.String()
 	switch kind {
 	case Failed:
-		f, ok := s.cache.Failure(key, now)
+		f, ok := s.cache.Failure(key, false, now)
 		if !ok {
 			s.fatalf("Lookup returned Failed, but Failure found none")
 		}

@@ -17,14 +17,14 @@ const (
 	pending       outcome = iota // nothing yet
 	positive                     // NOERROR with data
 	negative                     // NXDOMAIN or NODATA
+	truncated                    // either, with TC set
 	errorResponse                // SERVFAIL, REFUSED, ...
 	ednsRejected                 // an error that the OPT record may have caused
 	referral                     // the server does not recurse
-	truncated                    // TC is set
 	mismatched                   // malformed, or with the wrong ID or question
-	networkError                 // ICMP error, reset or local failure
-	poolBusy                     // not sent: no pooled connection became idle
-	endpointAlive                // the flow probe was answered
+	notSent                      // no descriptor, no route, or dropped by the node's netfilter
+	networkError                 // ICMP error, reset or closed connection
+	endpointAlive                // the flow probe, or a response that waits for decoding, has arrived
 )
 
 type event struct {
@@ -36,28 +36,42 @@ type event struct {
 
 // attempt is one transmission of a query. A goroutine waits for the response and reports it.
 type attempt struct {
-	x      *exchange
-	target *target
-	path   *path
-	query  []byte
-	udp    net.Conn // nil over TCP
-	probe  atomic.Pointer[flowProbe]
+	x         *exchange
+	target    *target
+	path      *path
+	query     []byte
+	sent      time.Time
+	charged   bool // the exchange had spent tokens on the target
+	pipelined bool
+	udp       net.Conn // nil over TCP
+	probe     atomic.Pointer[flowProbe]
 
 	// Owned by the exchange's goroutine.
-	result event
-	spent  [numKinds]int // the tokens spent on the target up to this attempt
+	result   event
+	endpoint liveness
 }
 
-// flowProbe is an SOA query on the socket of an unanswered attempt. It shares the attempt's conntrack
-// entry and reaches the same endpoint, so it distinguishes a slow name from a dead endpoint.
+// liveness is what is known about the endpoint behind an unanswered attempt.
+type liveness uint8
+
+const (
+	unknown liveness = iota
+	alive
+	presumedDead // so the attempt has been hedged
+)
+
+// flowProbe is an SOA query on the socket of an attempt. It shares the attempt's conntrack entry and
+// reaches the same endpoint, so it distinguishes a slow name from a dead endpoint.
 type flowProbe struct {
 	query probe.Query
 	sent  time.Time
 }
 
-// maxDatagram is above the EDNS size that we advertise. A longer response fails to parse and is
-// fetched over TCP.
+// maxDatagram is above the EDNS size that we normally advertise. A longer response fails to parse
+// and is fetched over TCP.
 const maxDatagram = 1500
+
+func (a *attempt) pending() bool { return a.result.outcome == pending }
 
 func (a *attempt) report(e event) {
 	e.attempt = a
@@ -67,139 +81,141 @@ func (a *attempt) report(e event) {
 	}
 }
 
+// needsProbe reports whether the name could be slow, and no flow probe has been sent yet.
+func (a *attempt) needsProbe() bool {
+	return a.target.class == externalName && a.udp != nil && a.probe.Load() == nil
+}
+
+func (a *attempt) newProbe() probe.Query {
+	a.path.countQuery()
+	p := &flowProbe{query: probe.NewQuery(a.target.Zone), sent: time.Now()}
+	a.probe.Store(p)
+	return p.query
+}
+
+func (a *attempt) sendProbe() {
+	_, _ = a.udp.Write(a.newProbe()) // an error is handled like a lost probe
+}
+
 // sendUDP sends the query from a new socket, which the exchange closes when it ends. Until then no
 // other attempt can get the same port.
 func (a *attempt) sendUDP() {
-	sent := a.path.countQuery()
+	a.path.countQuery()
 	conn, err := a.path.dial(a.x.ctx)
 	if err == nil {
 		a.udp = conn
 		_, err = conn.Write(a.query)
 	}
 	if err != nil {
-		go a.report(event{outcome: networkError, err: err})
+		go a.report(event{outcome: notSent, err: err})
 		return
 	}
-	go func() { a.report(a.receiveUDP(sent)) }()
+	buf := make([]byte, max(maxDatagram, a.x.udpSize))
+	go a.receive(func() ([]byte, error) {
+		n, err := conn.Read(buf)
+		return buf[:n], err
+	})
 }
 
-func (a *attempt) receiveUDP(sent time.Time) event {
-	buf := make([]byte, maxDatagram)
-	for {
-		n, err := a.udp.Read(buf)
+// sendTCP sends the query on a new connection, which is closed when the exchange ends. CoreDNS
+// handles the queries of a connection sequentially, so a flow probe has to go first.
+func (a *attempt) sendTCP() {
+	a.path.countQuery()
+	var frames []byte
+	if a.target.Service && a.target.class == externalName {
+		frames = appendFrame(frames, a.newProbe())
+	}
+	go func() {
+		conn, err := a.path.dial(a.x.ctx)
+		if err == nil {
+			context.AfterFunc(a.x.ctx, func() { _ = conn.Close() })
+			_, err = conn.Write(appendFrame(frames, a.query))
+		}
 		if err != nil {
-			return event{outcome: networkError, err: err}
-		}
-		p := a.probe.Load()
-		if p == nil || !dnswire.IsResponseTo(buf[:n], p.query) {
-			return a.received(buf[:n], sent)
-		}
-		a.path.observe(clusterName, dnswire.Rcode(buf), p.sent)
-		a.report(event{outcome: endpointAlive})
-	}
-}
-
-func (a *attempt) sendFlowProbe() {
-	p := &flowProbe{query: probe.NewQuery(a.path.server.zone), sent: a.path.countQuery()}
-	a.probe.Store(p)
-	_, _ = a.udp.Write(p.query) // handled like a lost probe
-}
-
-// sendTCP sends the query on a pooled connection. If none becomes idle within poolWait, it reports
-// poolBusy or, if UDP is not an option, opens a connection for this query alone.
-func (a *attempt) sendTCP(udpAllowed bool) {
-	ctx, cancel := context.WithCancel(a.x.ctx)
-	defer cancel()
-	var pool chan<- job
-	var wait time.Duration
-	if a.path.pool != nil {
-		pool, wait = a.path.pool.jobs[a.target.class], poolWait
-	}
-	// Keep offering the job to the pool while dialing: the dial hangs if the conntrack table is full.
-	dedicated := make(chan job)
-	dialFailed := make(chan error, 1)
-	timeout := time.After(wait)
-	for {
-		select {
-		case pool <- a.roundTrip:
-		case dedicated <- a.roundTrip:
-		case err := <-dialFailed:
 			a.report(event{outcome: networkError, err: err})
-		case <-timeout:
-			if !udpAllowed {
-				go a.serveDedicated(ctx, dedicated, dialFailed)
-				continue
-			}
-			a.report(event{outcome: poolBusy})
-		case <-ctx.Done():
+			return
+		}
+		a.receive(func() ([]byte, error) { return readFrame(conn) })
+	}()
+}
+
+// sendPipelined sends the query on the server's pipelined connection, if that accepts it.
+func (a *attempt) sendPipelined(mayQueue bool) bool {
+	c := a.target.connection.send(a.query, mayQueue)
+	if c == nil {
+		return false
+	}
+	a.path, a.pipelined = c.path, true
+	go a.receive(func() ([]byte, error) { return c.wait(a.x.ctx) })
+	return true
+}
+
+// receive reports the response, and before it that to the flow probe.
+func (a *attempt) receive(read func() ([]byte, error)) {
+	for {
+		wire, err := read()
+		p := a.probe.Load()
+		switch {
+		case err != nil:
+			a.report(event{outcome: networkError, err: err})
+		case p != nil && dnswire.IsResponseTo(wire, p.query):
+			a.observe(clusterName, wire, time.Since(p.sent))
+			a.report(event{outcome: endpointAlive})
+			continue
+		default:
+			a.report(a.received(wire))
 		}
 		return
 	}
 }
 
-// serveDedicated opens a connection and runs at most one job on it.
-func (a *attempt) serveDedicated(ctx context.Context, jobs <-chan job, failed chan<- error) {
-	a.x.tcpSlot.Do(func() { a.x.client.admitTCP(a.x.ctx) })
-	if ctx.Err() != nil {
-		return
-	}
-	conn, err := a.path.dial(ctx)
-	if err != nil {
-		a.path.countQuery()
-		failed <- err
-		return
-	}
-	context.AfterFunc(a.x.ctx, func() { _ = conn.Close() })
-	select {
-	case run := <-jobs:
-		_ = run(conn) // the job reports its own error
-	case <-ctx.Done():
+// observe passes on what a response shows about its server. REFUSED from the Service is no sign of
+// health: a CoreDNS acl may refuse every query of the node. Nor is an established connection.
+func (a *attempt) observe(c class, wire []byte, rtt time.Duration) {
+	a.path.observe(c, rtt)
+	if a.target.Service && dnswire.Rcode(wire) == dnswire.RcodeRefused {
+		a.suspect()
+	} else if !a.pipelined {
+		a.x.f.health.Responded(a.path.Path)
 	}
 }
 
-// roundTrip is the attempt's job. On a pooled connection it outlives the exchange, so that a late
-// response does not cost the connection.
-func (a *attempt) roundTrip(conn net.Conn) error {
-	sent := a.path.countQuery()
-	wire, err := roundTripTCP(conn, a.query, a.x.f.config.Timeouts.Total)
-	e := event{outcome: networkError, err: err}
-	if err == nil {
-		e = a.received(wire, sent)
+// suspect reports that a new flow may have failed.
+func (a *attempt) suspect() {
+	if !a.pipelined {
+		a.x.f.health.Suspect(a.path.Path)
 	}
-	a.report(e)
-	return e.err
 }
 
-// received parses a message and updates the path's health and statistics.
-func (a *attempt) received(wire []byte, sent time.Time) event {
-	resp := Response{Server: a.path.addr, Transport: a.path.transport}
+// received parses a message.
+func (a *attempt) received(wire []byte) event {
+	resp, rtt := Response{Server: a.path.Addr, Transport: a.path.Transport, from: a.target.server}, time.Since(a.sent)
 	size := expandedLen(wire)
 	if size > maxExpanded || !dnswire.IsResponseTo(wire, a.query) { // a wrong guess must end UDP at once
 		return a.mismatch()
 	}
+	a.observe(a.target.class, wire, rtt)
 	if size > largeResponse {
-		arrived := time.Now()
+		a.report(event{outcome: endpointAlive})
 		resp.decoding = a.x.f.decoding
 		release, ok := a.x.client.admitDecoding(a.x.ctx, resp.decoding)
 		if !ok {
-			return event{outcome: pending} // the exchange times out
+			return event{outcome: pending} // the exchange has ended
 		}
 		defer release()
-		sent = sent.Add(time.Since(arrived)) // the wait is not the server's latency
 	}
 	outcome, msg := parse(wire, a.query)
-	if outcome == mismatched {
+	switch {
+	case outcome == mismatched, outcome == truncated && a.path.Transport == TCP:
 		return a.mismatch()
-	}
-	if outcome == referral && a.target.isService {
+	case outcome == referral && a.target.Service:
 		outcome = negative // a delegation in one of its zones, which clients also get during fail-open
+	case outcome == truncated:
+		wire, _ = msg.Pack() // without an incomplete last record; nil counts as an invalid response
 	}
-	a.path.count(func(s *PathStats) { s.Latency.Observe(time.Since(sent)) })
-	a.path.observe(a.target.class, dnswire.Rcode(wire), sent)
-	if msg != nil {
-		resp.Rcode = msg.Rcode
-	}
-	if outcome == positive || outcome == negative {
+	a.path.count(func(s *PathStats) { s.Latency.Observe(rtt) })
+	resp.Rcode, resp.Truncated = msg.Rcode, outcome == truncated
+	if outcome == positive || outcome == negative || outcome == truncated {
 		resp.Wire = wire
 		if resp.decoding == nil {
 			resp.msg = msg

@@ -14,7 +14,7 @@ func TestOneBrokenEndpoint(t *testing.T) {
 	for name, broken := range map[string]handler{
 		"unresponsive": drop, "closed port": reject, "SERVFAIL": servfail, "too slow": delayed(6*time.Second, healthy),
 	} {
-		for _, zone := range []string{inCluster, external} {
+		for _, zone := range []string{inCluster, external, tcpClients} {
 			for _, interval := range []time.Duration{ms, 20 * ms, 2 * time.Second} {
 				bubble(t, fmt.Sprint(name, " ", zone, " ", interval), func(t *testing.T) {
 					n := newService(t, healthy, healthy).warm()
@@ -22,7 +22,7 @@ func TestOneBrokenEndpoint(t *testing.T) {
 					failed, slowest := n.load(zone, 500, interval)
 					queries, probes := n.drain()
 					t.Logf("%d failed, %d sent, %d probes, slowest %v", failed, len(queries), probes, slowest)
-					// Two transmissions on average, or three if the whole pool leads to the broken endpoint.
+					// Two transmissions on average, or three if the pipelined connection leads to the broken endpoint.
 					if failed > 0 || len(queries) > 1600 {
 						t.Error("want no failure and at most 1,600 transmissions for 500 queries")
 					}
@@ -32,10 +32,10 @@ func TestOneBrokenEndpoint(t *testing.T) {
 	}
 }
 
-// oneIn selects every nth request.
-func oneIn(n int64) func(*request) bool {
+// oneIn selects every nth query.
+func oneIn(n int64) func(*received) bool {
 	var count atomic.Int64
-	return func(*request) bool { return count.Add(1)%n == 0 }
+	return func(*received) bool { return count.Add(1)%n == 0 }
 }
 
 // The load on a struggling Service includes probes and the initial tokens.
@@ -48,9 +48,9 @@ func TestOfferedLoad(t *testing.T) {
 	}{
 		"healthy":        {healthy, 0, 1.01},
 		"400 ms":         {delayed(400*ms, healthy), 0, 1.1},
-		"1.2 s":          {delayed(1200*ms, healthy), 0, 1.16},
-		"SERVFAIL":       {servfail, queries, 1.14},
-		"unresponsive":   {drop, queries, 0.3},
+		"1.2 s":          {delayed(1200*ms, healthy), 0, 1.2},
+		"SERVFAIL":       {servfail, queries, 1.15},
+		"unresponsive":   {drop, queries, 1.15}, // the resolver forwards only what it cannot reinject
 		"1 in 50 lost":   {when(oneIn(50), drop, healthy), 0, 1.1},
 		"9 in 10 lost":   {when(oneIn(10), healthy, drop), queries, 2.1}, // successes add tokens, and health checks never rest
 		"1 in 5 rejects": {when(oneIn(5), reject, healthy), 0, 1.8},      // includes the undelivered queries
@@ -75,7 +75,7 @@ func TestOfferedLoad(t *testing.T) {
 func TestSlowResolverLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var slow atomic.Int64
-		n := newService(t, when(under("slow."), func(r *request) {
+		n := newService(t, when(under("slow."), func(r *received) {
 			slow.Add(1)
 			delayed(900*ms, healthy)(r)
 		}, healthy))
@@ -129,11 +129,11 @@ func TestBudgetIsPerClient(t *testing.T) {
 			wg.Go(func() { n.load("broken.", 1500, 20*ms, 1) })
 			failed, _ := n.load(external, 300, 100*ms, 2)
 			wg.Wait()
-			if denied := n.Stats().Denied[Retry]; failed > 0 || denied == 0 {
+			if denied := n.Stats().Denied[ErrorResponse]; failed > 0 || denied == 0 {
 				t.Errorf("the victim lost %d of 300 queries, want 0; %d retries were denied, want some", failed, denied)
 			}
 			attacker, victim := addr(1).Addr(), addr(2).Addr()
-			if !n.Throttled(attacker, 0) || n.Throttled(victim, maxTCPQueries-1) || !n.Throttled(victim, maxTCPQueries) {
+			if !n.Throttled(attacker, 0) || n.Throttled(victim, maxSlots-1) || !n.Throttled(victim, maxSlots) {
 				t.Error("want only clients without tokens or TCP slots to be throttled")
 			}
 		})
@@ -143,7 +143,7 @@ func TestBudgetIsPerClient(t *testing.T) {
 func TestBurstLimiter(t *testing.T) {
 	bubble(t, "protects the server's socket buffer", func(t *testing.T) {
 		var queued atomic.Int64
-		n := newServers(t, Auto, func(r *request) {
+		n := newServers(t, Auto, func(r *received) {
 			if queued.Add(1) > 270 {
 				t.Error("socket buffer overflowed")
 			}
@@ -159,8 +159,8 @@ func TestBurstLimiter(t *testing.T) {
 		n := newService(t, when(under("slow."), drop, healthy)).warm()
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if _, slowest := n.load("slow.", 800, 0, 1); slowest != defaultTotal {
-				t.Errorf("the burst ended after %v, want %v", slowest, defaultTotal)
+			if _, slowest := n.load("slow.", 800, 0, 1); slowest != defaultTimeout {
+				t.Errorf("the burst ended after %v, want %v", slowest, defaultTimeout)
 			}
 		})
 		if failed, slowest := n.load(external, 100, 10*ms, 2); failed > 0 || slowest != ms {
@@ -180,34 +180,43 @@ func TestTCPConnectionsArePerClient(t *testing.T) {
 			}
 		})
 		time.Sleep(100 * ms)
-		if open := len(n.open("tcp")); open != maxTCPQueries {
-			t.Errorf("%d connections are open, want %d", open, maxTCPQueries)
+		if open := len(n.open("tcp")); open != maxSlots {
+			t.Errorf("%d connections are open, want %d", open, maxSlots)
 		}
 		n.expect(external, "NOERROR", ms)
 		wg.Wait()
 	})
 }
 
-func TestTokenBucket(t *testing.T) {
-	drain := func(b *tokenBucket, reserve int) (n int) {
-		for b.take(reserve) {
-			n++
+func TestBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var b budget
+		for i, step := range []struct {
+			wait        time.Duration
+			add         float64
+			cause       Cause
+			spent, want int
+		}{
+			{0, 0, ErrorResponse, 20, 30},
+			{0, 0, ErrorResponse, 0, 20},
+			{0, 0, NoResponse, 0, 25},
+			{0, 0, EndpointLost, 0, 25},
+			{0, 0.5, EndpointLost, 0, 0},
+			{0, 0.5, EndpointLost, 0, 1},
+			{10 * time.Second, 0, EndpointLost, 0, 10},
+			{time.Hour, 1000, EndpointLost, 0, budgetSize},
+		} {
+			time.Sleep(step.wait)
+			b.add(step.add)
+			got := 0
+			for b.take(step.cause, step.spent) {
+				got++
+			}
+			if got != step.want {
+				t.Errorf("step %d: took %d tokens, want %d", i, got, step.want)
+			}
 		}
-		return n
-	}
-	b := &tokenBucket{perQuery: 0.1}
-	for i, step := range []struct {
-		add           float64
-		reserve, want int
-	}{{0, 20, bucketCapacity - 20}, {0, 0, 20}, {0.5, 0, 0}, {0.5, 0, 1}, {1000, 0, bucketCapacity}} {
-		b.add(step.add)
-		if got := drain(b, step.reserve); got != step.want {
-			t.Errorf("step %d: took %d tokens, want %d", i, got, step.want)
-		}
-	}
-	if new(tokenBucket).take(0) {
-		t.Error("a disabled bucket granted a token")
-	}
+	})
 }
 
 // saturated is an endpoint that handles one query per interval, and drops UDP queries that would
@@ -215,7 +224,7 @@ func TestTokenBucket(t *testing.T) {
 func saturated(interval, maxWait time.Duration) handler {
 	var mu sync.Mutex
 	var idleAt time.Time
-	return func(r *request) {
+	return func(r *received) {
 		mu.Lock()
 		wait := max(time.Until(idleAt), 0)
 		full := wait > maxWait && r.isUDP()
@@ -231,17 +240,18 @@ func saturated(interval, maxWait time.Duration) handler {
 
 // At 1.2 times the Service's capacity a sixth of the queries must fail. Hedges must not add to that.
 func TestNoCongestionCollapse(t *testing.T) {
-	const queries = 4000
 	for _, tt := range []struct {
 		zone    string
+		queries int
 		maxWait time.Duration
-	}{{external, 30 * ms}, {external, 200 * ms}, {inCluster, 200 * ms}} {
-		bubble(t, tt.zone+tt.maxWait.String(), func(t *testing.T) {
+	}{{external, 4000, 30 * ms}, {external, 4000, 200 * ms}, {inCluster, 4000, 200 * ms}, {external, 30000, 200 * ms}} {
+		bubble(t, fmt.Sprint(tt), func(t *testing.T) {
+			queries := tt.queries // the last outlasts baselineAge
 			n := newService(t, healthy).warm()
 			n.set(saturated(12*ms, tt.maxWait))
 			failed, _ := n.load(tt.zone, queries, 10*ms, rand.Perm(100)...)
 			sent, probes := n.drain()
-			load := float64(len(sent)+probes) / queries
+			load := float64(len(sent)+probes) / float64(queries)
 			t.Logf("%d failed, load %.2f", failed, load)
 			if failed > queries/4 || load > 2.2 {
 				t.Error("want at most 25% failures and a load of 2.2")

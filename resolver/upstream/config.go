@@ -4,43 +4,45 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"syscall"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// Config configures a [Forwarder]. The callbacks may be nil. They are called concurrently and must
-// not block.
+// Config configures a [Forwarder].
 type Config struct {
-	Routes []Route // the longest matching zone wins
-	// ClusterDomain is the zone that the DNS Service answers from memory. It is required if a
-	// server is marked as the Service.
-	ClusterDomain string
-	Timeouts      Timeouts
-	Budget        Budget
-
-	// Control is called for each socket before it is connected, as in [net.Dialer].
+	Routes  []Route // the longest matching zone wins
+	Service Service
+	// Timeout limits [Forwarder.Exchange]. Zero means 5 s, the timeout of glibc and musl.
+	Timeout time.Duration
+	// Control, if not nil, is called for each socket before it is connected, as in [net.Dialer].
 	Control func(network, address string, c syscall.RawConn) error
-	// OnHealth is called when the health of a path has changed.
-	OnHealth func(HealthChange)
 
 	dial func(ctx context.Context, network, address string) (net.Conn, error) // replaced by tests
 }
+
+const defaultTimeout = 5 * time.Second
 
 // Route sends the queries for some zones to a list of servers.
 type Route struct {
 	Zones []string // as text; "." matches every name
 	// Servers are tried in order, as in resolv.conf(5), so an internal resolver may be followed by a
-	// public one.
-	Servers  []Server
+	// public one. Any of Service.Addrs stands for the Service.
+	Servers  []netip.AddrPort
 	Protocol Protocol
 }
 
-// Server is the address of a DNS server.
-type Server struct {
-	Addr netip.AddrPort
-	// Service marks a ClusterIP of the DNS Service, where each new flow may reach another endpoint.
-	// The ClusterIPs of a dual-stack Service count as one server.
-	Service bool
+// Service describes the cluster's DNS Service, where each new flow may reach another endpoint. The
+// zero value means that there is none.
+type Service struct {
+	Addrs []netip.AddrPort // the ClusterIPs
+	Zone  string           // the cluster domain, which it answers from memory
+	// CoreDNS permits a persistent TCP connection. dnsmasq accepts only 20 from the whole cluster.
+	CoreDNS bool
+	// FailOpen sends the queries of a route to the Service while all its servers are down.
+	FailOpen bool
 }
 
 // Protocol restricts the transports of a route.
@@ -48,8 +50,8 @@ type Protocol uint8
 
 // The protocols.
 const (
-	Auto    Protocol = iota // TCP for cluster names, UDP for others; each falls back to the other
-	UDPOnly                 // a truncated response is an error
+	Auto Protocol = iota // see [Query.TCP]; each transport falls back to the other
+	UDPOnly
 	TCPOnly
 )
 
@@ -69,24 +71,65 @@ func (t Transport) String() string { return [...]string{"udp", "tcp"}[t] }
 
 func (t Transport) other() Transport { return TCP - t }
 
-// Timeouts control an unanswered query. Zero selects the default.
-type Timeouts struct {
-	// Hedge is the wait before trying another endpoint of the Service. By default it follows the
-	// round-trip time, between 50 and 250 ms.
-	Hedge time.Duration
-	// Retry is the wait before checking the server's health and trying the next one. Default: 700 ms.
-	Retry time.Duration
-	// Total limits the exchange. Default: 5 s, the timeout of glibc and musl.
-	Total time.Duration
+// Path is one address of a server over one transport.
+type Path struct {
+	Addr      netip.AddrPort
+	Transport Transport
 }
 
-const (
-	defaultRetry = 700 * time.Millisecond
-	defaultTotal = 5 * time.Second
-)
+// String returns text such as "10.96.0.10:53/udp".
+func (p Path) String() string { return p.Addr.String() + "/" + p.Transport.String() }
 
-// Budget limits unsuccessful hedges and retries, in percent of each client's queries. Zero disables them.
-type Budget struct {
-	Hedge int
-	Retry int
+// Health knows which paths accept new flows. Its methods are called concurrently and must not block.
+type Health interface {
+	// Down reports whether p has failed a health check and not responded since.
+	Down(p Path) bool
+	// Responded reports a response on a new flow.
+	Responded(p Path)
+	// Suspect reports a failed or overdue attempt, which a health check may confirm.
+	Suspect(p Path)
+	// Changed returns a channel that is closed at the next change of any path.
+	Changed() <-chan struct{}
+}
+
+// Server is the DNS Service with all its ClusterIPs, or any other single address.
+type Server struct {
+	Paths   []Path // those that some route allows, UDP first
+	Zone    []byte // in wire format; a zone that it serves
+	Service bool
+}
+
+// Servers returns the servers that a Forwarder with this configuration may query.
+func (c Config) Servers() (servers []Server) {
+	add := func(addrs []netip.AddrPort, zone string, service bool) {
+		s := Server{Service: service}
+		s.Zone, _ = dnswire.ParseName(zone) // New reports an invalid one
+		routes := slices.DeleteFunc(slices.Clone(c.Routes), func(r Route) bool {
+			return !slices.ContainsFunc(r.Servers, func(a netip.AddrPort) bool { return slices.Contains(addrs, a) })
+		})
+		if len(routes) == 0 && c.Service.FailOpen {
+			routes = []Route{{Protocol: Auto}}
+		}
+		for _, t := range []Transport{UDP, TCP} {
+			for _, addr := range addrs {
+				if slices.ContainsFunc(routes, func(r Route) bool { return r.Protocol.allows(t) }) {
+					s.Paths = append(s.Paths, Path{addr, t})
+				}
+			}
+		}
+		if len(s.Paths) > 0 {
+			servers = append(servers, s)
+		}
+	}
+	add(c.Service.Addrs, c.Service.Zone, true)
+	seen := slices.Clone(c.Service.Addrs)
+	for _, r := range c.Routes {
+		for _, addr := range r.Servers {
+			if !slices.Contains(seen, addr) && len(r.Zones) > 0 {
+				seen = append(seen, addr)
+				add([]netip.AddrPort{addr}, r.Zones[0], false)
+			}
+		}
+	}
+	return servers
 }

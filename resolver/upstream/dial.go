@@ -2,12 +2,11 @@ package upstream
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"io"
 	"net"
 	"syscall"
-	"time"
-
-	"github.com/miekg/dns"
 )
 
 // tcpReceiveBuffer limits the kernel memory of a connection, which is charged to our cgroup.
@@ -15,7 +14,7 @@ import (
 const tcpReceiveBuffer = 8 << 10
 
 func (p *path) dial(ctx context.Context) (net.Conn, error) {
-	return p.f.config.dial(ctx, p.transport.String(), p.addr.String())
+	return p.server.f.config.dial(ctx, p.Transport.String(), p.Addr.String())
 }
 
 // dial opens a connected socket. Linux gives each UDP socket a random ephemeral port.
@@ -42,14 +41,17 @@ func (f *Forwarder) controlTCP(network, address string, c syscall.RawConn) error
 	return f.config.Control(network, address, c)
 }
 
-// roundTripTCP sends a query and returns the next message on the connection.
-func roundTripTCP(conn net.Conn, query []byte, timeout time.Duration) ([]byte, error) {
-	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
+// appendFrame appends a message with its length, as it is sent over TCP (RFC 1035 section 4.2.2).
+func appendFrame(dst, msg []byte) []byte {
+	return append(binary.BigEndian.AppendUint16(dst, uint16(len(msg))), msg...) //nolint:gosec // a query
+}
+
+func readFrame(r io.Reader) ([]byte, error) {
+	var length [2]byte
+	if _, err := io.ReadFull(r, length[:]); err != nil {
 		return nil, err
 	}
-	framed := dns.Conn{Conn: conn}
-	if _, err := framed.Write(query); err != nil {
-		return nil, err
-	}
-	return framed.ReadMsgHeader(nil)
+	msg := make([]byte, binary.BigEndian.Uint16(length[:]))
+	_, err := io.ReadFull(r, msg)
+	return msg, err
 }

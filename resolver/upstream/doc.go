@@ -1,30 +1,29 @@
 // Package upstream forwards DNS queries to the cluster's DNS Service and to other servers.
 //
-//	Exchange ─► route ─► server ─► path ─┬─ UDP: a new socket for each attempt
-//	                                     └─ TCP: a pooled connection, or a new one
+//	Exchange ─► route ─► exchange ─► attempt ─► path ─┬─ a new UDP socket
+//	            (resolve.go)                          ├─ a new TCP connection
+//	                                                  └─ the pipelined connection to CoreDNS
 //
-// A route lists the servers for some zones, in order of preference. A path is one address of a
-// server over one transport, with its health and latency. An exchange resolves one query by making
-// attempts on paths; the table in exchange.go lists every event and its action.
+// A route lists the servers for some zones. A path is one address of a server over one transport.
+// An exchange has one algorithm: make an attempt, and retry on a new flow when it fails or is
+// overdue. Read exchange.go first. resolve.go adds a second exchange when the first ends with a
+// truncated or mismatched response, or finds every server down.
 //
-// Cluster names go to the Service over persistent TCP connections, which cannot be spoofed off-path
-// and keep working when the conntrack table is full. Other names go over UDP, because CoreDNS
-// forwards on the transport that it was queried on and many resolvers handle TCP badly.
+// Retries are limited by a budget per client (budget.go), and by the Service's congestion
+// (congestion.go). Whether a path is down is not decided here; see [Health].
 //
 // # Invariants
 //
 //   - A response is accepted only if it is well formed and matches the socket, ID and question of
 //     its query. After one mismatch the query accepts no more UDP responses, unless TCP is disabled.
 //   - A UDP socket is never reused for another attempt.
-//   - Truncated responses are never returned, and referrals only from the Service.
-//   - An exchange ends within Timeouts.Total.
-//   - Hedges, retries and the decoding of large responses are charged to the client that caused them.
-//   - No large response is held in decoded form while waiting for the network.
-//   - Only a failed health check marks a path unhealthy. Slow or failing names do not, and neither
-//     does a local shortage of file descriptors, memory or ports.
+//   - The first attempt on a new flow to each server needs no budget: the client would have made it.
 //   - A negative response is not accepted while a preferred server might still know the name.
+//   - Referrals are returned only from the Service.
+//   - No large response is held in decoded form while waiting for the network.
+//   - Budgets refill and estimates expire, so a past fault does not affect the next one.
 //   - The configuration is immutable. To change it, create another Forwarder.
 //
-// See docs/design/0013-upstreams.md for the reasoning, and RFC 5452 (spoofing), RFC 6298
-// (retransmission), RFC 6891 (EDNS), RFC 7766 (TCP) and RFC 7871 (client subnet).
+// See docs/design/0013-upstreams.md for the reasoning, and RFC 5452 (spoofing), RFC 6891 (EDNS),
+// RFC 7766 (TCP), RFC 7871 (client subnet) and RFC 9520 (retries).
 package upstream

@@ -6,14 +6,17 @@ import (
 	"net/netip"
 	"os"
 	"strings"
-	"syscall"
 
 	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/probe"
 )
 
 var (
-	errMismatched         = errors.New("malformed or mismatched response")
-	errTransportUnhealthy = errors.New("the required transport fails its health check")
+	errMismatched     = errors.New("malformed or mismatched response")
+	errSpoofed        = errors.New("mismatched UDP response")
+	errConnectionLost = errors.New("the pipelined connection was lost")
+	errDown           = errors.New("fails its health check")
 )
 
 // Reason classifies a failure.
@@ -22,31 +25,27 @@ type Reason uint8
 // The reasons.
 const (
 	Timeout   Reason = iota // no response in time
-	Network                 // ICMP error, failed or closed connection, or invalid response
+	Network                 // ICMP error, failed connection or health check, or invalid response
 	NoServers               // no route matches the name
-	Truncated               // the response is truncated and TCP is disabled or truncated too
+	Truncated               // a TCP client's response is available only in truncated form
 	Canceled                // the caller's context was canceled
 	Local                   // not sent for lack of a file descriptor, memory or a port
 	Rcode                   // an error response; only in PathStats, since Exchange returns the response
 	Referral                // the server does not recurse
-	Unusable                // the DNS Service fails its health check
 
 	numReasons
 )
 
 // String returns the reason as a metric label.
 func (r Reason) String() string {
-	return [numReasons]string{"timeout", "network", "no_servers", "truncated", "canceled", "local", "rcode", "referral", "unusable"}[r]
+	return [numReasons]string{"timeout", "network", "no_servers", "truncated", "canceled", "local", "rcode", "referral"}[r]
 }
 
-// reasonOf classifies a socket or context error. EPERM is not Local: it is how a full conntrack
-// table and kube-proxy's rule for a Service without endpoints appear to the sender.
+// reasonOf classifies a socket or context error.
 func reasonOf(err error) Reason {
-	switch errno, _ := errors.AsType[syscall.Errno](err); errno {
-	case syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EAGAIN: // EAGAIN: no free port
-		return Local
-	}
 	switch {
+	case probe.IsLocal(err):
+		return Local
 	case errors.Is(err, context.Canceled):
 		return Canceled
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
@@ -79,7 +78,7 @@ func (e *Error) Unwrap() error { return e.Err }
 func (e *Error) EDE() (code uint16, text string) {
 	code, text = dns.ExtendedErrorCodeNetworkError, strings.ReplaceAll(e.Reason.String(), "_", " ")
 	switch e.Reason {
-	case Timeout, NoServers, Unusable:
+	case Timeout, NoServers:
 		code = dns.ExtendedErrorCodeNoReachableAuthority
 	case Referral:
 		code, text = dns.ExtendedErrorCodeNoReachableAuthority, "does not recurse"

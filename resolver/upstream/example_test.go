@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/netip"
 
 	"github.com/miekg/dns"
 
@@ -26,10 +27,12 @@ func Example() {
 	go func() { _ = server.ActivateAndServe() }()
 	defer func() { _ = conn.Close() }()
 
-	f, err := upstream.New(upstream.Config{
-		Routes: []upstream.Route{{Zones: []string{"."}, Servers: []upstream.Server{{Addr: conn.LocalAddr().(*net.UDPAddr).AddrPort()}}}},
-		Budget: upstream.Budget{Hedge: 5, Retry: 10},
-	})
+	config := upstream.Config{
+		Routes: []upstream.Route{{Zones: []string{"."}, Servers: []netip.AddrPort{conn.LocalAddr().(*net.UDPAddr).AddrPort()}}},
+	}
+	monitor, stop := newMonitor(config, nil) // a health.Monitor that watches config
+	defer stop()
+	f, err := upstream.New(config, monitor)
 	if err != nil {
 		panic(err)
 	}

@@ -15,7 +15,8 @@ import (
 
 func TestExchangeWithServers(t *testing.T) {
 	type servers = []handler
-	noEDNS := func(code int, h handler) handler { return when((*request).hasEDNS, rcode(code), h) }
+	noEDNS := func(code int, h handler) handler { return when((*received).hasEDNS, rcode(code), h) }
+	needsLargeUDP := when((*received).isLarge, healthy, truncate)
 	refer := modified(asReferral)
 	bare := modified(func(m *dns.Msg) { m.Rcode, m.Question, m.Answer = dns.RcodeRefused, nil, nil })
 	for _, tt := range []struct {
@@ -31,13 +32,16 @@ func TestExchangeWithServers(t *testing.T) {
 		{"one packet lost", Auto, servers{script(drop, healthy)}, "NOERROR 1.001s udp0 udp0"},
 		{"name times out", Auto, servers{script(drop)}, "timeout 5s udp0 udp0 udp0"},
 		{"UDP blocked", Auto, servers{byTransport(drop, healthy)}, "NOERROR 2.201s udp0 udp0 tcp0"},
-		{"first server dead", Auto, servers{drop, healthy}, "NOERROR 701ms udp0 udp1"},
+		{"first server dead", Auto, servers{drop, healthy}, "NOERROR 1.001s udp0 udp1"},
 
 		{"truncated", Auto, servers{byTransport(truncate, healthy)}, "NOERROR 2ms udp0 tcp0"},
-		{"truncated, UDP only", UDPOnly, servers{truncate}, "truncated 1ms udp0"},
-		{"truncated over TCP", Auto, servers{truncate, healthy}, "NOERROR 3ms udp0 tcp0 tcp1"},
-		{"truncated, TCP closed", Auto, servers{byTransport(truncate, reject)}, "network 1ms udp0 tcp0 tcp0 tcp0"},
-		{"truncated, TCP dropped", Auto, servers{byTransport(truncate, drop), healthy}, "NOERROR 701ms udp0 tcp0 tcp1"},
+		{"truncated by the second server", Auto, servers{refused, byTransport(truncate, healthy)}, "NOERROR 3ms udp0 udp1 tcp1"},
+		{"truncated, UDP only", UDPOnly, servers{needsLargeUDP}, "NOERROR 2ms udp0 udp0"},
+		{"truncated, TCP closed", Auto, servers{byTransport(needsLargeUDP, reject)}, "NOERROR 2ms udp0 tcp0 tcp0 tcp0 udp0"},
+		{"truncated, TCP dropped", Auto, servers{byTransport(needsLargeUDP, drop)}, "NOERROR 202ms udp0 tcp0 udp0"},
+		{"truncated, TCP fails", Auto, servers{byTransport(needsLargeUDP, servfail)}, "NOERROR 4ms udp0 tcp0 tcp0 udp0"},
+		{"truncated, fragments dropped", Auto, servers{byTransport(when((*received).isLarge, drop, truncate), drop)}, "NOERROR+TC 401ms udp0 tcp0 udp0"},
+		{"always truncated", Auto, servers{truncate}, "NOERROR+TC 5ms udp0 tcp0 tcp0 tcp0 udp0"},
 
 		{"mismatch", Auto, servers{byTransport(wrongID, healthy)}, "NOERROR 2ms udp0 tcp0"},
 		{"mismatch, UDP only", UDPOnly, servers{script(wrongID, healthy)}, "NOERROR 2ms udp0 udp0"},
@@ -60,13 +64,13 @@ func TestExchangeWithServers(t *testing.T) {
 		{"FORMERR either way", Auto, servers{rcode(dns.RcodeFormatError)}, "FORMERR 2ms udp0 udp0"},
 
 		// An internal resolver, followed by a public one that does not know the name.
-		{"internal is slow", Auto, servers{delayed(900*ms, healthy), nxdomain}, "NOERROR 901ms udp0 udp1"},
-		{"internal is slow without EDNS", Auto, servers{noEDNS(dns.RcodeFormatError, delayed(900*ms, healthy)), nxdomain}, "NOERROR 902ms udp0 udp0 udp1"},
+		{"internal is slow", Auto, servers{delayed(1100*ms, healthy), nxdomain}, "NOERROR 1.101s udp0 udp1"},
+		{"internal is slow without EDNS", Auto, servers{noEDNS(dns.RcodeFormatError, delayed(1100*ms, healthy)), nxdomain}, "NOERROR 1.102s udp0 udp0 udp1"},
 		{"internal fails", Auto, servers{servfail, nxdomain}, "SERVFAIL 2ms udp0 udp1"},
 		{"internal drops the name", Auto, servers{script(drop), nxdomain}, "timeout 5s udp0 udp1 udp0 udp0"},
-		{"internal lacks TCP", Auto, servers{byTransport(truncate, reject), nxdomain}, "network 2ms udp0 tcp0 tcp0 tcp0 tcp1"},
+		{"internal lacks TCP", Auto, servers{byTransport(truncate, reject), nxdomain}, "NOERROR+TC 2ms udp0 tcp0 tcp0 tcp0 udp0"},
 		{"internal refuses", Auto, servers{refused, nxdomain}, "NXDOMAIN 2ms udp0 udp1"},
-		{"internal is dead", Auto, servers{drop, nxdomain}, "NXDOMAIN 3.1s udp0 udp1 udp0 tcp0 tcp0"},
+		{"internal is dead", Auto, servers{drop, nxdomain}, "NXDOMAIN 2.6s udp0 udp1 udp0 tcp0"},
 	} {
 		bubble(t, tt.name, func(t *testing.T) {
 			if got := newServers(t, tt.protocol, tt.servers...).trace(query(external)); got != tt.want {
@@ -89,19 +93,25 @@ func TestExchangeWithService(t *testing.T) {
 		{"external name", query(external), healthy, "NOERROR 1ms udp0"},
 		{"ExternalName Service", alias, healthy, "NOERROR 1ms udp0"},
 		{"reverse zone", query("1.0.96.10.in-addr.arpa"), healthy, "NOERROR 1ms udp0"},
-		{"hedge on another connection", query(inCluster), script(drop, healthy), "NOERROR 51ms tcp0 tcp0"},
-		{"second hedge over UDP", query(inCluster), script(drop, drop, healthy), "NOERROR 101ms tcp0 tcp0 udp0"},
-		{"connection closed", query(inCluster), script(reject, healthy), "NOERROR 1ms tcp0 tcp0"},
+		{"connection stalls", query(inCluster), script(drop, healthy), "NOERROR 51ms tcp0 udp0"},
+		{"second endpoint is dead too", query(inCluster), script(drop, drop, healthy), "NOERROR 101ms tcp0 udp0 udp0"},
+		{"connection closed", query(inCluster), script(reject, healthy), "NOERROR 1ms tcp0 udp0"},
 		{"slow name is not hedged", query(external), script(delayed(900*ms, healthy)), "NOERROR 901ms udp0"},
 		{"slow name gets 5 s", query(external), script(delayed(4900*ms, healthy)), "NOERROR 4.901s udp0 udp0 udp0"},
 		{"SERVFAIL", query(inCluster), script(servfail, servfail, healthy), "NOERROR 3ms tcp0 udp0 udp0"},
 		{"slow SERVFAIL", query(external), script(delayed(2600*ms, servfail)), "SERVFAIL 2.601s udp0 udp0"},
-		{"retry is unanswered", query(external), script(servfail, drop), "SERVFAIL 2.8s udp0 udp0 udp0"},
+		{"retry is unanswered", query(external), script(servfail, drop), "SERVFAIL 3.001s udp0 udp0 udp0"},
 		{"NXDOMAIN after SERVFAIL", query(external), script(servfail, nxdomain), "NXDOMAIN 2ms udp0 udp0"},
 		{"REFUSED", query(external), script(refused), "REFUSED 2ms udp0 udp0"},
 		{"retransmission is refused", query(external), script(delayed(1500*ms, healthy), refused), "NOERROR 1.501s udp0 udp0"},
 		{"delegation", query(external), script(modified(asReferral)), "NOERROR 1ms udp0"},
-		{"truncated", query(external), script(truncate, healthy), "NOERROR 2ms udp0 tcp0"},
+		{"truncated", query(external), script(truncate, healthy), "NOERROR 3ms udp0 tcp0"},
+		{"SERVFAIL after 100 ms", query(external), script(delayed(100*ms, servfail)), "SERVFAIL 404ms udp0 udp0 udp0 udp0"},
+		{"SERVFAIL, then a slow answer", query(external), script(servfail, delayed(900*ms, healthy)), "NOERROR 902ms udp0 udp0"},
+
+		{"TCP client", query(tcpClients), healthy, "NOERROR 2ms tcp0"},
+		{"TCP client, slow name", query(tcpClients), script(delayed(900*ms, healthy)), "NOERROR 902ms tcp0"},
+		{"TCP client, only TCP works", query(tcpClients), script(byTransport(drop, healthy)), "NOERROR 2ms tcp0"},
 	} {
 		bubble(t, tt.name, func(t *testing.T) {
 			n := newService(t, healthy).warm()
@@ -116,7 +126,7 @@ func TestExchangeWithService(t *testing.T) {
 	}
 }
 
-// warm opens the pool and samples the round-trip times.
+// warm opens the pipelined connection and samples the round-trip times.
 func (n *fakeNet) warm() *fakeNet {
 	n.expect(external, "NOERROR", ms)
 	time.Sleep(time.Second)
@@ -143,7 +153,7 @@ func (n *fakeNet) trace(q Query) string {
 func TestMismatchEndsUDP(t *testing.T) {
 	spoof := modified(func(m *dns.Msg) { m.Answer[0].(*dns.A).A = net.IP{198, 51, 100, 66} })
 	for name, udp := range map[string]handler{
-		"same socket":    func(r *request) { wrongID(r); spoof(r) },
+		"same socket":    func(r *received) { wrongID(r); spoof(r) },
 		"earlier socket": script(delayed(1010*ms, spoof), wrongID),
 	} {
 		bubble(t, name, func(t *testing.T) {
@@ -189,7 +199,7 @@ func TestExchangeSurvivesClose(t *testing.T) {
 		n.set(delayed(20*ms, healthy))
 		time.AfterFunc(10*ms, n.Close)
 		n.expect(inCluster, "NOERROR", 21*ms)
-		n.expect(inCluster, "NOERROR", 21*ms+poolWait)
+		n.expect(inCluster, "NOERROR", 21*ms)
 	})
 }
 
@@ -200,7 +210,7 @@ func FuzzExchange(f *testing.F) {
 	f.Add([]byte{0x46, 0x18, 9, 0x77, 2, 10}, false)
 	fates := []handler{
 		healthy, drop, reject, servfail, refused, nxdomain, truncate, wrongID, rcode(dns.RcodeFormatError), modified(asReferral),
-		func(r *request) { _, _ = r.flow.peer.Write([]byte{0, 100, 1}) }, // an incomplete frame
+		func(r *received) { _, _ = r.flow.peer.Write([]byte{0, 100, 1}) }, // an incomplete frame
 	}
 	f.Fuzz(func(t *testing.T, plan []byte, service bool) {
 		synctest.Test(t, func(t *testing.T) {
@@ -214,7 +224,7 @@ func FuzzExchange(f *testing.F) {
 				n = newService(t, h, drop)
 			}
 			for _, name := range []string{external, inCluster} {
-				if _, took := n.resolve(query(name)); took > defaultTotal {
+				if _, took := n.resolve(query(name)); took > defaultTimeout {
 					t.Errorf("took %v", took)
 				}
 			}

@@ -2,23 +2,25 @@ package upstream
 
 import (
 	"errors"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
 )
 
 func TestNewRejectsInvalidRoutes(t *testing.T) {
-	servers := []Server{{Addr: addr(0)}}
-	for want, r := range map[string]Route{
-		"one server":        {Zones: []string{"."}},
-		"not a domain name": {Zones: []string{"a..b"}, Servers: servers},
-		"listed twice":      {Zones: []string{"a", "A."}, Servers: servers},
-		"cluster domain":    {Zones: []string{"."}, Servers: []Server{{addr(0), true}}},
+	servers := []netip.AddrPort{addr(0)}
+	for want, c := range map[string]Config{
+		"one server":        {Routes: everything(Auto)},
+		"not a domain name": {Routes: []Route{{Zones: []string{"a..b"}, Servers: servers}}},
+		"listed twice":      {Routes: []Route{{Zones: []string{"a", "A."}, Servers: servers}}},
+		"cluster domain":    {Routes: everything(Auto, addr(0)), Service: Service{Addrs: servers}},
 	} {
-		if _, err := New(Config{Routes: []Route{r}}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := New(c, nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error with %q", err, want)
 		}
 	}
@@ -26,9 +28,9 @@ func TestNewRejectsInvalidRoutes(t *testing.T) {
 
 func TestRouting(t *testing.T) {
 	service, stub := listen(t, respond), listen(t, respond)
-	f := mustNew(t, Config{ClusterDomain: "cluster.local", Routes: []Route{
-		{Zones: []string{"example"}, Servers: []Server{{service, true}}},
-		{Zones: []string{"corp.example"}, Servers: []Server{{Addr: stub}}},
+	f := mustNew(t, Config{Service: Service{Addrs: []netip.AddrPort{service}, Zone: "cluster.local"}, Routes: []Route{
+		{Zones: []string{"example"}, Servers: []netip.AddrPort{service}},
+		{Zones: []string{"corp.example"}, Servers: []netip.AddrPort{stub}},
 	}})
 	for name, viaService := range map[string]bool{"notcorp.example": true, "corp.example": false, "db.corp.example": false} {
 		resp, err := f.Exchange(t.Context(), query(name))
@@ -43,21 +45,48 @@ func TestRouting(t *testing.T) {
 
 func TestStats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newServers(t, Auto, script(reject, servfail, truncate, healthy))
+		n := newServers(t, Auto, script(servfail, reject, truncate, healthy))
 		n.expect(external, "NOERROR", 3*ms)
-		_, probes := n.drain()
-		got := n.Stats()
-		want := Stats{Retries: 1, Resends: 1, Rescued: 1, Fallbacks: 1, Paths: []PathStats{
-			{Server: addr(0), Transport: UDP, Up: true, RTT: ms, ExternalRTT: ms, Queries: 3 + uint64(probes), Failures: [numReasons]uint64{Network: 1, Rcode: 1}},
-			{Server: addr(0), Transport: TCP, Up: true, ExternalRTT: ms, Queries: 1},
+		want := Stats{Retries: [numCauses]uint64{EndpointLost: 1, ErrorResponse: 1}, Rescued: 1, Fallbacks: 1, Paths: []PathStats{
+			{Path: Path{addr(0), UDP}, ExternalRTT: ms, Queries: 3, Failures: [numReasons]uint64{Network: 1, Rcode: 1}},
+			{Path: Path{addr(0), TCP}, ExternalRTT: ms, Queries: 1},
 		}}
 		for _, transport := range []Transport{UDP, UDP, TCP} {
 			want.Paths[transport].Latency.Observe(ms)
 		}
-		if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b PathStats) bool { return a == b })); diff != "" {
+		if diff := cmp.Diff(want, n.Stats(), cmp.Comparer(func(a, b PathStats) bool { return a == b })); diff != "" {
 			t.Error(diff)
 		}
 	})
+}
+
+// kube-dns stands in for a route only while all of its servers are down.
+func TestFailOpen(t *testing.T) {
+	const service = 2
+	for name, tt := range map[string]struct {
+		first, second handler
+		want, later   string
+	}{
+		"one answers":  {drop, healthy, "NOERROR 1.001s udp0 udp1", "NOERROR 1ms udp1"},
+		"both fail":    {servfail, servfail, "SERVFAIL 3ms udp0 udp1 udp1", "SERVFAIL 3ms udp0 udp1 udp1"},
+		"name is slow": {script(drop), script(drop), "timeout 5s udp0 udp1 udp0 udp1", "timeout 5s udp0 udp1 udp0 udp1"},
+		"closed ports": {reject, reject, "NXDOMAIN+failed-open 1ms udp0 udp0 tcp0 udp1 udp1 tcp1 udp2", "NXDOMAIN+failed-open 1ms udp2"},
+		"both dead":    {drop, drop, "NXDOMAIN+failed-open 3.601s udp0 udp1 udp0 udp1 tcp1 udp2", "NXDOMAIN+failed-open 1ms udp2"},
+	} {
+		bubble(t, name, func(t *testing.T) {
+			n := newFakeNet(t, Config{
+				Routes:  everything(Auto, addr(0), addr(1)),
+				Service: Service{Addrs: []netip.AddrPort{addr(service)}, Zone: "cluster.local", FailOpen: true},
+			}, []handler{tt.first, tt.second, nxdomain})
+			if got := n.trace(query(external)); got != tt.want {
+				t.Errorf("got %q, want %q", got, tt.want)
+			}
+			time.Sleep(3 * time.Second)
+			if got := n.trace(query(external)); got != tt.later {
+				t.Errorf("later: got %q, want %q", got, tt.later)
+			}
+		})
+	}
 }
 
 func TestEDEOmitsTheSourcePort(t *testing.T) {

@@ -2,42 +2,14 @@ package upstream
 
 import (
 	"context"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-func TestServiceHealth(t *testing.T) {
-	primary := func(r *request) bool { return r.flow.server == addr(0) }
-	for name, tt := range map[string]struct {
-		endpoints []handler
-		want      Health
-	}{
-		"healthy":              {[]handler{healthy}, Healthy},
-		"unresponsive":         {[]handler{drop}, Unhealthy},
-		"no endpoints":         {[]handler{reject}, Unhealthy},
-		"acl refuses the node": {[]handler{refused}, Unhealthy},
-		"SERVFAIL":             {[]handler{servfail}, Healthy},
-		"one of two dead":      {[]handler{drop, healthy}, Healthy},
-		"UDP blocked":          {[]handler{byTransport(drop, healthy)}, Healthy},
-		"TCP blocked":          {[]handler{byTransport(healthy, drop)}, Healthy},
-		"one family blocked":   {[]handler{when(primary, drop, healthy)}, Healthy},
-	} {
-		bubble(t, name, func(t *testing.T) {
-			n := newService(t, tt.endpoints...)
-			if got := n.ServiceHealth(); got != HealthUnknown {
-				t.Errorf("got %v before the check, want unknown", got)
-			}
-			n.CheckService()
-			time.Sleep(601 * ms)
-			if got, down := n.ServiceHealth(), n.Down(query(external).Name); got != tt.want || down != (tt.want == Unhealthy) {
-				t.Errorf("got %v (Down: %v), want %v", got, down, tt.want)
-			}
-		})
-	}
-}
-
+// During an outage a query causes no more than the one transmission that its client would have made.
 func TestOutage(t *testing.T) {
 	for name, broken := range map[string]handler{"unresponsive": drop, "no endpoints": reject} {
 		for _, zone := range []string{inCluster, external} {
@@ -45,16 +17,24 @@ func TestOutage(t *testing.T) {
 				n := newService(t, healthy, healthy).warm()
 				for range 2 { // a recent recovery must not delay detection
 					n.set(broken, broken)
-					n.expect(zone, "unusable", 1300*ms)
-					n.expect(zone, "unusable", 0)
+					var wg sync.WaitGroup
+					wg.Go(func() { n.load(zone, 20, 100*ms) })
+					if time.Sleep(1300 * ms); n.service.acceptsFlows(Auto) {
+						t.Error("the outage was not detected within 1.3 s")
+					}
+					if time.Sleep(time.Second); !n.Down(query(zone).Name) {
+						t.Error("Down is false after 2.3 s")
+					}
+					wg.Wait()
+					time.Sleep(10 * time.Second)
 					n.drain()
 					n.load(zone, 600, 100*ms)
-					if queries, probes := n.drain(); len(queries) > 0 || probes > 600 {
-						t.Errorf("a minute of outage caused %d queries and %d probes, want 0 and at most 600", len(queries), probes)
+					if queries, probes := n.drain(); len(queries) > 600 || probes > 100 {
+						t.Errorf("600 queries in a minute of outage were sent %d times, with %d probes; want 600 and at most 100", len(queries), probes)
 					}
 					n.set(healthy, healthy)
-					time.Sleep(time.Second)
-					n.expect(zone, "NOERROR", 200*ms)
+					n.expect(zone, "NOERROR", ms)
+					time.Sleep(100 * ms)
 				}
 			})
 		}
@@ -67,7 +47,7 @@ func TestDeadForwarderIsNotAnOutage(t *testing.T) {
 			n := newService(t, when(under(external), forwarder, healthy))
 			n.load(external, 1000, 20*ms)
 			n.expect(inCluster, "NOERROR", ms)
-			if queries, _ := n.drain(); n.everUnhealthy() || len(queries) > 1101+bucketCapacity {
+			if queries, _ := n.drain(); n.everUnhealthy() || len(queries) > 1101+budgetSize {
 				t.Errorf("sent %d queries for 1,001; marked unhealthy: %v", len(queries), n.everUnhealthy())
 			}
 		})
@@ -124,7 +104,7 @@ func TestDeadFirstServer(t *testing.T) {
 func TestUnhealthyServerIsLastResort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newServers(t, Auto, drop)
-		n.expect(external, "timeout", defaultTotal)
+		n.expect(external, "timeout", defaultTimeout)
 		if !n.Down(query(external).Name) {
 			t.Error("Down is false")
 		}
@@ -137,24 +117,11 @@ func TestLocalErrorsDoNotAffectHealth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newService(t, healthy)
 		n.failDials(func(context.Context, string) error { return syscall.EMFILE })
-		n.expect(external, "local", poolWait)
+		n.expect(external, "local", 0)
 		if time.Sleep(time.Minute); n.everUnhealthy() {
 			t.Error("a path was marked unhealthy")
 		}
 		n.failDials(nil)
 		n.expect(external, "NOERROR", ms)
-	})
-}
-
-func TestChecksAreRateLimited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		n := newService(t, healthy)
-		for range 1000 {
-			n.CheckService()
-			time.Sleep(10 * ms)
-		}
-		if _, probes := n.drain(); probes == 0 || probes > 4*20 {
-			t.Errorf("sent %d probes on four paths in 10 s, want 1 to 80", probes)
-		}
 	})
 }

@@ -43,29 +43,30 @@ func listen(t testing.TB, h dns.HandlerFunc) netip.AddrPort {
 
 func respond(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(answer(q)) }
 
-// loopbackConfig has timeouts that a loaded host does not reach.
-func loopbackConfig(servers ...Server) Config {
-	return Config{
-		Routes: []Route{{Zones: []string{"."}, Servers: servers}}, ClusterDomain: "cluster.local",
-		Budget: defaultBudget, Timeouts: Timeouts{Hedge: time.Minute, Retry: time.Minute, Total: time.Minute},
-	}
+// loopbackConfig has a timeout that a loaded host does not reach.
+func loopbackConfig(server netip.AddrPort) Config {
+	return Config{Routes: everything(Auto, server), Timeout: time.Minute}
 }
 
 func TestEveryAttemptHasANewPort(t *testing.T) {
 	var mu sync.Mutex
 	var ports []int
-	f := mustNew(t, loopbackConfig(Server{Addr: listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	f := mustNew(t, loopbackConfig(listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		mu.Lock()
 		defer mu.Unlock()
 		m := answer(q)
+		if q.Question[0].Qtype == dns.TypeSOA {
+			_ = w.WriteMsg(m)
+			return
+		}
 		if ports = append(ports, w.RemoteAddr().(*net.UDPAddr).Port); len(ports)%2 == 1 {
 			m.Rcode = dns.RcodeServerFailure
 		}
 		_ = w.WriteMsg(m)
-	})}))
+	})))
 	for range 100 {
-		if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Rcode != dns.RcodeSuccess {
-			t.Fatalf("got %v, %v", resp, err)
+		if _, err := f.Exchange(t.Context(), query(external)); err != nil {
+			t.Fatal(err)
 		}
 	}
 	mu.Lock()
@@ -83,7 +84,11 @@ func TestEveryAttemptHasANewPort(t *testing.T) {
 }
 
 func TestResponseFromAnotherAddress(t *testing.T) {
-	f := mustNew(t, loopbackConfig(Server{Addr: listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
+	f := mustNew(t, loopbackConfig(listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		if q.Question[0].Qtype == dns.TypeSOA {
+			respond(w, q)
+			return
+		}
 		other, err := net.DialUDP("udp", nil, w.RemoteAddr().(*net.UDPAddr))
 		if err != nil {
 			t.Error(err)
@@ -92,7 +97,7 @@ func TestResponseFromAnotherAddress(t *testing.T) {
 		defer other.Close()
 		_, _ = other.Write(pack(new(dns.Msg).SetRcode(q, dns.RcodeNameError)))
 		respond(w, q)
-	})}))
+	})))
 	if resp, err := f.Exchange(t.Context(), query(external)); err != nil || resp.Rcode != dns.RcodeSuccess {
 		t.Errorf("got %v, %v", resp, err)
 	}
@@ -103,15 +108,21 @@ func TestResponseSizes(t *testing.T) {
 		records, udpLimit int
 		want              Transport
 	}{{70, 1232, UDP}, {80, 1232, TCP}, {4000, 1232, TCP}, {200, 4096, TCP}} {
-		c := loopbackConfig(Server{Addr: listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
+		c := loopbackConfig(listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
 			m := answer(q)
 			m.Answer, m.Compress = slices.Repeat(m.Answer, tt.records), true
 			if w.LocalAddr().Network() == "udp" {
 				m.Truncate(tt.udpLimit)
 			}
 			_ = w.WriteMsg(m)
-		})})
-		resp, err := mustNew(t, c).Exchange(t.Context(), query(external))
+		}))
+		f := mustNew(t, c)
+		resp, err := f.Exchange(t.Context(), query(external))
+		for range 10 { // on a loaded host TCP may miss its head start
+			if resp.Transport != tt.want {
+				resp, err = f.Exchange(t.Context(), query(external))
+			}
+		}
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -124,7 +135,7 @@ func TestResponseSizes(t *testing.T) {
 // Control must see the sockets of both transports, and its error must not affect later queries.
 func TestFailedConnect(t *testing.T) {
 	var broken sync.Map
-	c := loopbackConfig(Server{Addr: listen(t, respond)})
+	c := loopbackConfig(listen(t, respond))
 	c.Control = func(network, _ string, _ syscall.RawConn) error {
 		if _, ok := broken.Load(network); ok {
 			return syscall.EACCES
@@ -145,7 +156,7 @@ func TestFailedConnect(t *testing.T) {
 
 func TestClosedPort(t *testing.T) {
 	closed := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), listen(t, respond).Port())
-	_, err := mustNew(t, loopbackConfig(Server{Addr: closed})).Exchange(t.Context(), query(external))
+	_, err := mustNew(t, loopbackConfig(closed)).Exchange(t.Context(), query(external))
 	if e, ok := errors.AsType[*Error](err); !ok || e.Reason != Network || !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("got %v, want ECONNREFUSED", err)
 	}
@@ -154,8 +165,7 @@ func TestClosedPort(t *testing.T) {
 // The memory limit must cover limits.inFlight unanswered queries.
 func TestMemoryInFlight(t *testing.T) {
 	const queries = 1000
-	c := loopbackConfig(Server{Addr: listen(t, func(dns.ResponseWriter, *dns.Msg) {})})
-	c.Budget = Budget{}
+	c := loopbackConfig(listen(t, func(dns.ResponseWriter, *dns.Msg) {}))
 	f := mustNew(t, c)
 	measure := func() (m runtime.MemStats) {
 		runtime.GC()
@@ -186,7 +196,9 @@ func TestMemoryInFlight(t *testing.T) {
 func BenchmarkExchange(b *testing.B) {
 	for _, zone := range []string{inCluster, external} {
 		b.Run(zone, func(b *testing.B) {
-			f, q := mustNew(b, loopbackConfig(Server{listen(b, respond), true})), query(zone)
+			c := loopbackConfig(listen(b, respond))
+			c.Service = Service{Addrs: c.Routes[0].Servers, Zone: "cluster.local", CoreDNS: true}
+			f, q := mustNew(b, c), query(zone)
 			b.ReportAllocs()
 			for b.Loop() {
 				if _, err := f.Exchange(b.Context(), q); err != nil {

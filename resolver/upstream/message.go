@@ -10,14 +10,14 @@ import (
 
 // pack returns q in wire format with an ID from crypto/rand. It sets AD, so that a validating
 // server reports its result even without DO (RFC 6840 section 5.7).
-func (q *Query) pack(edns bool) []byte {
+func (q *Query) pack(edns bool, udpSize uint16) []byte {
 	flags := dnswire.FlagRD | dnswire.FlagAD
 	if q.CD {
 		flags |= dnswire.FlagCD
 	}
 	var opt *dnswire.OPT
 	if edns {
-		opt = &dnswire.OPT{Size: dnswire.UDPSize, DO: q.DO}
+		opt = &dnswire.OPT{Size: udpSize, DO: q.DO}
 		if len(q.Subnet) > 0 {
 			opt.Options = dnswire.AppendOption(nil, dns.EDNS0SUBNET, q.Subnet)
 		}
@@ -26,17 +26,23 @@ func (q *Query) pack(edns bool) []byte {
 }
 
 // parse validates and classifies a message received for query. The returned message is nil for
-// mismatched and truncated. A large one must not be retained; see [Response.Decode].
+// mismatched. A large one must not be retained; see [Response.Decode].
 func parse(wire, query []byte) (outcome, *dns.Msg) {
 	if !dnswire.IsResponseTo(wire, query) {
 		return mismatched, nil
 	}
-	if dnswire.Flags(wire)&dnswire.FlagTC != 0 {
-		return truncated, nil // it may end in the middle of a record (RFC 2181 section 9)
-	}
 	m := new(dns.Msg)
-	if m.Unpack(wire) != nil || !complete(m, wire) {
-		return mismatched, nil
+	if err := m.Unpack(wire); err != nil || !complete(m, wire) {
+		if !m.Truncated {
+			return mismatched, nil
+		}
+		if err != nil { // it may end in the middle of a record (RFC 2181 section 9)
+			m.Answer, m.Ns, m.Extra = nil, nil, nil
+		}
+	}
+	if m.Truncated && (m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError) {
+		m.Compress = true
+		return truncated, m
 	}
 	switch m.Rcode {
 	case dns.RcodeSuccess:

@@ -13,7 +13,7 @@ func TestPack(t *testing.T) {
 	ids, m := map[uint16]bool{}, new(dns.Msg)
 	for range 100 {
 		previous := m.Id
-		if err := m.Unpack(q.pack(true)); err != nil {
+		if err := m.Unpack(q.pack(true, 1232)); err != nil {
 			t.Fatal(err)
 		}
 		ids[m.Id-previous] = true

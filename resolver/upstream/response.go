@@ -13,11 +13,21 @@ import (
 type Response struct {
 	Rcode int // including the extended bits
 	// Wire is the message as received, or nil unless Rcode is NOERROR or NXDOMAIN. It has the question
-	// of the query, possibly in another case, and is never truncated.
+	// of the query, possibly in another case.
 	Wire      []byte
 	Server    netip.AddrPort
 	Transport Transport
 
+	// Truncated says that the whole response could not be obtained. It must not be cached.
+	Truncated bool
+	// FailedOpen says that the Service responded in place of a route that is down. It may not know
+	// the route's zones, so the response must not be cached.
+	FailedOpen bool
+	// Unconfirmed marks an error response that no second attempt has confirmed. It may be the fault of
+	// one endpoint.
+	Unconfirmed bool
+
+	from     *server
 	decoding turn     // nil unless Wire is a largeResponse
 	msg      *dns.Msg // of any other, so that it is unpacked only once
 }

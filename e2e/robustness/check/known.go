@@ -17,22 +17,6 @@ type knownFault struct {
 func (h *History) knownFaults() []knownFault {
 	return []knownFault{
 		{
-			"If only the node's new flows to kube-dns fail, just after a CoreDNS rollout, dnsguard can fail open late.",
-			[]Rule{NeverWorse},
-			func(l Lookup) bool {
-				return h.about("node-cut-off-new-flows").any([]State{Fault}, func(w Window) bool {
-					return w.From <= l.At && l.At <= w.To && h.about("dns-rollout").overlaps(w.From-resumption, l.due(), Fault)
-				})
-			},
-		},
-		{
-			"While TCP to CoreDNS is blocked, answers over 1,232 bytes are late or lost for UDP clients too.",
-			[]Rule{NeverWorse},
-			func(l Lookup) bool {
-				return l.Name.Large && h.about("tcp-blocked").overlaps(l.At-recovery, l.due(), Fault)
-			},
-		},
-		{
 			"An ExternalName Service loses its cached addresses when the resolver behind CoreDNS fails.",
 			[]Rule{SurvivesOutage, NeverWorse},
 			func(l Lookup) bool {

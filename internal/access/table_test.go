@@ -1,4 +1,4 @@
-package intercept
+package access
 
 import (
 	"math/rand/v2"
@@ -13,7 +13,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/resolver/server"
+	"github.com/dnsguard/dnsguard/internal/health"
 )
 
 // equal compares a value of the fake, which is read under its lock, or any other.
@@ -31,19 +31,30 @@ func (f *fake) expectVerdict(key datapath.Key, want Verdict) {
 	equal(f, "verdict of "+key.Client.String(), new(f.verdict(key)), want)
 }
 
+// beginOutage returns once the health monitor has confirmed it.
 func (f *fake) beginOutage() {
 	f.setNetwork(down)
-	f.update(func(s *Settings) { s.UpstreamUnusable = true })
+	f.monitor.SuspectService()
+	f.await(health.Outage)
+}
+
+func (f *fake) await(want health.State) {
+	f.Helper()
+	for start := time.Now(); f.monitor.State() != want; sleepFor(10 * time.Millisecond) {
+		if time.Since(start) > 4*time.Second {
+			f.Fatalf("state = %v, want %v", f.monitor.State(), want)
+		}
+	}
 }
 
 func TestIdleClientCostsOneProbe(t *testing.T) {
 	run(t, func(f *fake) {
-		syn := f.send(podA, true)
+		first := f.send(podA)
 		f.expect(podA, forwarded, rtt)
-		equal(f, "SYN", new(<-syn), replayed)
+		equal(f, "first query", new(<-first), forwarded)
 		f.expect(podA, forwarded, 0)
-		sleep(time.Hour)
-		equal(f, "probes", &f.probes, map[netip.Addr]int{podA.Client: 1})
+		sleepFor(time.Hour)
+		equal(f, "probes", f.podProbes(), map[netip.Addr]int{podA.Client: 1})
 		f.expect(podA, forwarded, rtt)
 	})
 }
@@ -55,10 +66,10 @@ func TestActiveClientNeverWaits(t *testing.T) {
 		start := time.Now()
 		for range 100 {
 			equal(f, "kernel hits", new(f.hitFor(podA, time.Second)), time.Second)
-			equal(f, "TCP query", new(f.interceptor.admit(podB)), server.Allow)
+			equal(f, "TCP query", new(f.table.Admit(podB)), Serve)
 		}
 		equal(f, "elapsed time", new(time.Since(start)), 100*time.Second)
-		equal(f, "probes at 0, 4, 31, 58 and 85 s", &f.probes, map[netip.Addr]int{podA.Client: 5, podB.Client: 5})
+		equal(f, "probes at 0, 4, 31, 58 and 85 s", f.podProbes(), map[netip.Addr]int{podA.Client: 5, podB.Client: 5})
 	})
 }
 
@@ -72,7 +83,7 @@ func TestRevocation(t *testing.T) {
 				f.Errorf("a client aged %v was served for %v after its denial, want at most %v", age, took, limit)
 			}
 			f.expect(podA, passed, 0)
-			equal(f, "TCP query", new(f.interceptor.admit(podA)), server.Deny)
+			equal(f, "TCP query", new(f.table.Admit(podA)), Bypass)
 			equal(f, "closed clients", &f.closed, []netip.Addr{podA.Client})
 		})
 	}
@@ -90,23 +101,23 @@ func TestDeniedClient(t *testing.T) {
 			run(t, func(f *fake) {
 				f.expect(podA, forwarded, rtt)
 				f.setNetwork(policy)
-				sleep(90 * time.Second)
-				f.expect(podA, reinjected, probeWindow)
-				sleep(probeInterval)
+				sleepFor(90 * time.Second)
+				f.expect(podA, reinjected, seriesTime)
+				sleepFor(health.ProbeInterval)
 				f.expectVerdict(podA, Denied)
 
 				f.locked(func() { clear(f.probes) })
 				for range 10 {
 					f.expect(podA, passed, 0)
-					sleep(reprobeInterval)
+					sleepFor(reprobeInterval)
 					f.expect(podA, reinjected, 0)
 				}
-				sleep(time.Hour)
-				equal(f, "probes", &f.probes, map[netip.Addr]int{podA.Client: 10 * fewProbes})
+				sleepFor(time.Hour)
+				equal(f, "probes", f.podProbes(), map[netip.Addr]int{podA.Client: 10 * fewProbes})
 
 				f.setNetwork(healthy)
 				f.expect(podA, reinjected, 0)
-				sleep(rtt)
+				sleepFor(rtt)
 				f.expect(podA, forwarded, 0)
 			})
 		})
@@ -116,8 +127,8 @@ func TestDeniedClient(t *testing.T) {
 func TestLateServfailGrantsLease(t *testing.T) {
 	run(t, func(f *fake) {
 		f.setNetwork(func(netip.Addr) (uint16, time.Duration) { return dnswire.RcodeServFail, 4 * time.Second })
-		f.expect(podA, reinjected, probeWindow)
-		sleep(4 * time.Second)
+		f.expect(podA, reinjected, seriesTime)
+		sleepFor(4 * time.Second)
 		f.expect(podA, forwarded, 0)
 	})
 }
@@ -128,11 +139,11 @@ func TestHalfOfProbesLost(t *testing.T) {
 		random := rand.New(rand.NewPCG(1, 2))
 		for n := range byte(50) {
 			f.setNetwork(dropIf(func(netip.Addr) bool { return random.IntN(2) == 0 }))
-			equal(f, "first query", new(<-f.send(pod(n), false)), forwarded)
-			sleep(time.Minute)
+			equal(f, "first query", new(<-f.send(pod(n))), forwarded)
+			sleepFor(time.Minute)
 			f.setNetwork(dropIf(func(from netip.Addr) bool { return from != nodeIP || random.IntN(2) == 0 }))
-			f.expect(pod(n), reinjected, probeWindow)
-			sleep(time.Minute)
+			f.expect(pod(n), reinjected, seriesTime)
+			sleepFor(time.Minute)
 		}
 	})
 }
@@ -140,10 +151,10 @@ func TestHalfOfProbesLost(t *testing.T) {
 // Whenever an outage begins or ends relative to a series of probes, it must not cause a denial.
 func TestOutageIsNeverADenial(t *testing.T) {
 	for _, begins := range []bool{true, false} {
-		for offset := 10 * time.Millisecond; offset < probeWindow; offset += probeInterval {
+		for offset := 10 * time.Millisecond; offset < seriesTime; offset += health.ProbeInterval {
 			run(t, func(f *fake) {
 				f.expect(podA, forwarded, rtt)
-				sleep(time.Minute)
+				sleepFor(time.Minute)
 				start := time.Now()
 				f.setNetwork(dropIf(func(from netip.Addr) bool {
 					at := time.Since(start)
@@ -151,10 +162,10 @@ func TestOutageIsNeverADenial(t *testing.T) {
 						return at > offset || from != nodeIP
 					}
 					// It ends after the early controls, and the pod is unlucky for the rest of the series.
-					return at < offset+fewProbes*probeInterval || from != nodeIP && at < probeWindow
+					return at < offset+fewProbes*health.ProbeInterval || from != nodeIP && at < seriesTime
 				}))
-				<-f.send(podA, false)
-				sleep(time.Minute)
+				<-f.send(podA)
+				sleepFor(time.Minute)
 				f.expectVerdict(podA, Allowed)
 				equal(f, "closed clients", &f.closed, nil)
 			})
@@ -162,16 +173,16 @@ func TestOutageIsNeverADenial(t *testing.T) {
 	}
 }
 
-// A policy that admits the node only over TCP leaves the upstream usable but drops its controls.
-func TestOtherPodsCountAsControls(t *testing.T) {
+// Without controls there is no denial, but a pod that gets no replies is not served either.
+func TestRevocationWhileCutOff(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expect(podA, forwarded, rtt)
-		sleep(time.Minute)
-		f.setNetwork(dropIf(func(from netip.Addr) bool { return from != podB.Client }))
 		f.expect(podB, forwarded, rtt)
-		f.expect(podA, reinjected, probeWindow)
-		sleep(probeWindow)
-		f.expectVerdict(podA, Denied)
+		sleepFor(time.Minute)
+		f.setNetwork(dropIf(func(from netip.Addr) bool { return from != podB.Client }))
+		f.monitor.SuspectService()
+		f.await(health.CutOff)
+		f.expect(podA, reinjected, seriesTime)
 	})
 }
 
@@ -188,12 +199,12 @@ func TestHeavyLossIsAnOutage(t *testing.T) {
 					for range 280 {
 						time.Sleep(rand.N(2 * time.Second))
 						sent.Add(1)
-						if got := <-f.send(pod(n), false); got == forwarded || got == cachedOnly {
+						if got := <-f.send(pod(n)); got == forwarded || got == cachedOnly {
 							served.Add(1)
 						}
 					}
 				})
-				sleep(testLease / 100)
+				sleepFor(testLease / 100)
 			}
 			f.setNetwork(dropIf(func(netip.Addr) bool { return rand.IntN(100) < percent }))
 			pods.Wait()
@@ -208,11 +219,10 @@ func TestHeavyLossIsAnOutage(t *testing.T) {
 
 func TestOutageKeepsVerdicts(t *testing.T) {
 	for name, detect := range map[string]func(*fake){
-		"upstream unusable": (*fake).beginOutage,
-		"no endpoints":      func(f *fake) { f.update(func(s *Settings) { s.NoEndpoints = true }) },
-		"controls lost": func(f *fake) {
-			f.expect(pod(3), reinjected, probeWindow)
-			equal(f, "health checks", &f.checks, 1)
+		"by the forwarder": (*fake).beginOutage,
+		"by the controls": func(f *fake) {
+			f.expect(pod(3), reinjected, seriesTime)
+			f.await(health.Outage)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -220,14 +230,14 @@ func TestOutageKeepsVerdicts(t *testing.T) {
 				f.setNetwork(dropFrom(podB.Client))
 				f.expect(podA, forwarded, rtt)
 				lastReply := time.Now()
-				f.expect(podB, reinjected, probeWindow)
-				sleep(time.Minute)
+				f.expect(podB, reinjected, seriesTime)
+				sleepFor(time.Minute)
 				f.setNetwork(down)
 				detect(f)
 				f.expect(podB, reinjected, 0)
 				f.expect(pod(4), reinjected, 0)
 
-				for ; time.Since(lastReply) < forwardLimit-shortLease; sleep(time.Second) {
+				for ; time.Since(lastReply) < forwardLimit-shortLease; sleepFor(time.Second) {
 					f.expect(podA, forwarded, 0)
 				}
 				f.hitFor(podA, forwardLimit-time.Since(lastReply))
@@ -235,6 +245,8 @@ func TestOutageKeepsVerdicts(t *testing.T) {
 				f.expectVerdict(podB, Denied)
 
 				f.setNetwork(healthy)
+				f.hitFor(podA, 2*time.Second)
+				f.await(health.Healthy)
 				f.hitFor(podA, shortLease)
 				f.expect(podA, forwarded, 0)
 			})
@@ -245,63 +257,50 @@ func TestOutageKeepsVerdicts(t *testing.T) {
 func TestRecoveryEndsUnprobedLeases(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expect(podA, forwarded, rtt)
-		sleep(time.Minute)
+		sleepFor(time.Minute)
 		f.beginOutage()
 		f.expect(podB, reinjected, 0)
-		sleep(time.Second)
+		sleepFor(time.Second)
 		f.setNetwork(dropFrom(podA.Client))
-		f.update(func(s *Settings) { s.UpstreamUnusable = false })
-		f.expect(podA, reinjected, probeWindow)
+		f.await(health.Healthy)
+		f.expect(podA, reinjected, seriesTime)
 	})
 }
 
-func TestNodeCutOff(t *testing.T) {
+func TestPodsShareProbesDuringOutage(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expect(podA, forwarded, rtt)
-		f.setNetwork(dropFrom(nodeIP))
-		f.update(func(s *Settings) { s.UpstreamUnusable = true })
-		sleep(probeWindow)
-		for range 60 {
-			f.expectState(CutOff, "allow the node's addresses")
-			f.expect(podA, passed, 0)
-			sleep(time.Second)
+		for n := range byte(100) {
+			f.expect(pod(n), forwarded, rtt)
 		}
+		f.beginOutage()
+		for i := range 70 {
+			if i == 10 {
+				f.locked(func() { clear(f.probes) })
+			}
+			for n := range byte(100) {
+				f.expect(pod(n), forwarded, 0)
+				f.expect(pod(100+n), reinjected, 0)
+			}
+			sleepFor(time.Second)
+		}
+		total := 0
+		for _, n := range *f.podProbes() {
+			total += n
+		}
+		if total < 50 || total > 70 {
+			f.Errorf("%d probes in a minute, want about 60", total)
+		}
+	})
+}
 
+func TestCloseReleasesQueries(t *testing.T) {
+	run(t, func(f *fake) {
 		f.setNetwork(down)
-		sleep(cutOffInterval + 2*probeWindow)
-		f.expectState(Outage, "")
-		f.expect(podA, forwarded, 0)
-
-		// Neither heavy loss nor a recovery that the forwarder has yet to notice is a cut-off.
-		sent := 0
-		lossy := dropIf(func(from netip.Addr) bool {
-			if from != nodeIP {
-				sent++
-			}
-			return from == nodeIP || sent%5 != 0
-		})
-		for _, n := range []network{lossy, healthy} {
-			f.setNetwork(n)
-			for range 100 {
-				sleep(100 * time.Millisecond)
-				f.expectState(Outage, "")
-			}
-		}
-		f.update(func(s *Settings) { s.UpstreamUnusable = false })
-		f.expectState(Serving, "")
-	})
-}
-
-func TestSlowQueryTriggersProbe(t *testing.T) {
-	run(t, func(f *fake) {
-		f.expect(podA, forwarded, rtt)
-		f.hitFor(podA, 10*time.Second)
-		f.locked(func() { clear(f.probes) })
-		for range 100 {
-			f.slow(podA.Client)
-			sleep(100 * time.Millisecond)
-		}
-		equal(f, "probes in 10 s", &f.probes, map[netip.Addr]int{podA.Client: 2})
+		held := f.send(podA)
+		f.table.Close()
+		equal(f, "held query", new(<-held), reinjected)
+		f.expect(podB, reinjected, 0)
+		equal(f, "reason", new(f.table.BypassReason(podB)), datapath.ReasonShutdown)
 	})
 }
 
@@ -309,13 +308,13 @@ func TestLeaseEndsWithVeth(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expect(podA, forwarded, rtt)
 		f.setNetwork(down)
-		held := f.send(podB, false)
-		f.handler.LinkRemoved(podA.Ifindex)
-		f.handler.LinkRemoved(podB.Ifindex)
+		held := f.send(podB)
+		f.table.RemoveVeth(podA.Ifindex)
+		f.table.RemoveVeth(podB.Ifindex)
 		equal(f, "held query", new(<-held), reinjected)
 		equal(f, "kernel hit", new(f.hit(podA)), false)
 		equal(f, "closed clients", &f.closed, []netip.Addr{podA.Client})
-		f.expect(podA, reinjected, probeWindow)
+		f.expect(podA, reinjected, seriesTime)
 	})
 }
 
@@ -326,14 +325,14 @@ func TestSpoofingPodIsContained(t *testing.T) {
 		for n := range 10000 {
 			key := podA
 			key.Client = netip.AddrFrom4([4]byte{10, 9, 0, byte(n)})
-			if len(f.send(key, false)) == 0 {
+			if len(f.send(key)) == 0 {
 				held++
 			}
 		}
 		equal(f, "held queries", &held, maxHeldPerVeth)
-		equal(f, "clients", new(len(f.interceptor.Status().Clients)), maxClientsPerVeth)
+		equal(f, "clients", new(len(f.clients())), maxClientsPerVeth)
 		f.expect(podB, forwarded, rtt)
-		sleep(time.Minute)
+		sleepFor(time.Minute)
 		equal(f, "addresses whose connections were closed", &f.closed, nil)
 	})
 }
@@ -344,7 +343,7 @@ func TestIdleAddressesAreEvicted(t *testing.T) {
 			key := pod(n)
 			key.Ifindex = 1
 			f.expect(key, forwarded, rtt)
-			sleep(time.Second)
+			sleepFor(time.Second)
 		}
 	})
 }
@@ -353,12 +352,12 @@ func TestDenialsAreNotEvicted(t *testing.T) {
 	run(t, func(f *fake) {
 		f.setNetwork(dropIf(func(from netip.Addr) bool { return from != nodeIP }))
 		for n := range byte(2 * maxClientsPerVeth) {
-			key, wait := pod(n), probeWindow
+			key, wait := pod(n), seriesTime
 			if key.Ifindex = podA.Ifindex; n >= maxClientsPerVeth {
 				wait = 0 // the veth is full, so this address is not probed
 			}
 			f.expect(key, reinjected, wait)
-			sleep(2 * reprobeInterval)
+			sleepFor(2 * reprobeInterval)
 		}
 		f.expectVerdict(podA, Denied)
 	})
@@ -366,12 +365,11 @@ func TestDenialsAreNotEvicted(t *testing.T) {
 
 func TestAccessCheckOff(t *testing.T) {
 	run(t, func(f *fake) {
-		f.update(func(s *Settings) { s.CheckAccess = false })
 		f.beginOutage()
 		for range 20 {
 			f.expect(podA, forwarded, 0)
 			equal(f, "kernel hits", new(f.hitFor(podA, time.Hour)), testLease)
 		}
-		equal(f, "probes", &f.probes, nil)
-	})
+		equal(f, "probes", f.podProbes(), nil)
+	}, func(c *Config) { c.Check = false })
 }

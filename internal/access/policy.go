@@ -1,4 +1,4 @@
-package intercept
+package access
 
 import "time"
 
@@ -24,14 +24,15 @@ const (
 	lost // unanswered or REFUSED
 )
 
-// action is what happens to a client's queries.
-type action uint8
+// Action is what happens to a client's queries.
+type Action uint8
 
+// The actions.
 const (
-	hold        action = iota // wait for the probes
-	serve                     // answer, and forward misses
-	serveCached               // answer from the cache, but forward nothing
-	bypass                    // leave them to the kube-proxy path
+	hold        Action = iota // wait for the probes; never returned to a caller
+	Serve                     // answer, and forward misses
+	ServeCached               // answer from the cache, but forward nothing
+	Bypass                    // leave them to the kube-proxy path
 )
 
 // forwardLimit is how long after its last answered probe a client may cause upstream queries.
@@ -41,36 +42,33 @@ const forwardLimit = 5 * time.Minute
 // observation is everything that an access decision depends on.
 type observation struct {
 	probes   outcome // sent as the client
-	controls outcome // sent by the node or as other pods; lost also if no endpoint is serving
-	cutOff   bool    // kube-dns answers pods but not the node
+	controls outcome // sent by the node; lost throughout an outage
 
 	last       Verdict       // the client's previous verdict
 	sinceReply time.Duration // since the client's last answered probe
 }
 
 // decide is the access policy. See docs/design/0005-interception.md.
-func decide(o observation) (Verdict, action) {
+func decide(o observation) (Verdict, Action) {
 	switch {
-	case o.probes == answered && o.cutOff:
-		return Allowed, bypass
 	case o.probes == answered:
-		return Allowed, serve
+		return Allowed, Serve
 	case o.probes == lost && o.controls == answered:
-		return Denied, bypass
-	case o.last == Denied || o.cutOff:
-		return o.last, bypass
+		return Denied, Bypass
+	case o.last == Denied:
+		return o.last, Bypass
 
 	// During an outage probes say nothing about policy, so no query waits for them.
 	case o.controls == lost && o.last == Unknown:
-		return Unknown, bypass
+		return Unknown, Bypass
 	case o.controls == lost && o.sinceReply > forwardLimit:
-		return Allowed, serveCached
+		return Allowed, ServeCached
 	case o.controls == lost:
-		return Allowed, serve
+		return Allowed, Serve
 
 	case o.probes == undecided:
 		return o.last, hold
 	default: // the probes are lost, and the controls do not yet show why
-		return o.last, bypass
+		return o.last, Bypass
 	}
 }

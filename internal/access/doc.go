@@ -1,0 +1,19 @@
+// Package access decides which pods dnsguard may serve.
+//
+// The datapath answers before any policy engine sees a packet, so a pod is served only while it holds
+// a lease. A lease is granted when kube-dns answers a probe that was sent with the pod's address.
+//
+//	query without a lease ─► held ─► probes as the pod ─ answered ─► lease ─► renewed while in use
+//	                                      │ lost
+//	                                      └─► compared with the node's probes ─► denied, or an outage
+//
+// policy.go has the decision as a pure function, table.go the leases, and probes.go the probes.
+// Whether kube-dns is down is decided by package health. See docs/design/0005-interception.md.
+//
+// # Invariants
+//
+//   - Only a pod's own probes grant or revoke its lease. The responses to its queries never do.
+//   - A query is held for at most one series of probes, and not at all during an outage.
+//   - State is bounded per veth, whatever source addresses a pod uses.
+//   - Callbacks run without the table's lock.
+package access

@@ -1,0 +1,40 @@
+package access
+
+import (
+	"testing"
+	"time"
+)
+
+func TestDecide(t *testing.T) {
+	type o = observation
+	for _, tt := range []struct {
+		name    string
+		in      observation
+		verdict Verdict
+		action  Action
+	}{
+		{"new client waits", o{}, Unknown, hold},
+		{"expired lease waits", o{last: Allowed}, Allowed, hold},
+		{"denied client does not wait", o{last: Denied}, Denied, Bypass},
+
+		{"normal", o{probes: answered}, Allowed, Serve},
+		{"policy removed", o{probes: answered, last: Denied}, Allowed, Serve},
+		{"reply ends the forward limit", o{probes: answered, controls: lost, last: Allowed, sinceReply: time.Hour}, Allowed, Serve},
+
+		{"policy", o{probes: lost, controls: answered}, Denied, Bypass},
+		{"revocation", o{probes: lost, controls: answered, last: Allowed}, Denied, Bypass},
+		{"inconclusive, new client", o{probes: lost}, Unknown, Bypass},
+		{"inconclusive, allowed client", o{probes: lost, last: Allowed}, Allowed, Bypass},
+
+		{"outage, allowed client", o{probes: lost, controls: lost, last: Allowed}, Allowed, Serve},
+		{"outage, allowed client does not wait", o{controls: lost, last: Allowed}, Allowed, Serve},
+		{"outage, denied client", o{probes: lost, controls: lost, last: Denied}, Denied, Bypass},
+		{"outage, new pod", o{controls: lost}, Unknown, Bypass},
+		{"outage, at the forward limit", o{controls: lost, last: Allowed, sinceReply: 5 * time.Minute}, Allowed, Serve},
+		{"outage, past the forward limit", o{controls: lost, last: Allowed, sinceReply: 5*time.Minute + 1}, Allowed, ServeCached},
+	} {
+		if verdict, action := decide(tt.in); verdict != tt.verdict || action != tt.action {
+			t.Errorf("%s: decide(%+v) = %v, action %d; want %v, action %d", tt.name, tt.in, verdict, action, tt.verdict, tt.action)
+		}
+	}
+}

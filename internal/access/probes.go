@@ -1,0 +1,170 @@
+package access
+
+import (
+	"context"
+	"net/netip"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/health"
+	"github.com/dnsguard/dnsguard/internal/probe"
+)
+
+const (
+	// seriesTime is the longest that a query is held.
+	seriesTime = health.SeriesLength * health.ProbeInterval
+	// fewProbes are sent for a denied client, for which no reply is expected. It is also the number
+	// of controls at each end of a series that can support a denial.
+	fewProbes = 3
+	// maxSeries bounds how often an inconclusive series is repeated without a new query.
+	maxSeries = 3
+)
+
+// round is the probing of one client, from the first probe to a decision.
+type round struct{ cancel context.CancelFunc }
+
+// ProbeReply handles the reply to a probe, which may arrive after its round has ended. Any rcode but
+// REFUSED grants a lease.
+func (t *Table) ProbeReply(key datapath.Key, msg []byte) {
+	if dnswire.Rcode(msg) == dnswire.RcodeRefused {
+		return
+	}
+	t.mu.Lock()
+	c := t.find(key)
+	if c != nil {
+		t.probes.Answered++
+		if c.lastReply = time.Now(); c.firstReply.IsZero() {
+			c.firstReply = c.lastReply
+		}
+		c.endRound()
+	}
+	t.mu.Unlock()
+	if c != nil {
+		t.config.Health.PodAnswered(key.Server)
+		t.conclude(t.ctx, c, observation{probes: answered})
+	}
+}
+
+// ProbeAny implements [health.Pods]. Clients take turns, because a new policy may deny some. One
+// that was never allowed is the last resort.
+func (t *Table) ProbeAny(server netip.Addr) {
+	var best *client
+	t.mu.Lock()
+	for c := range t.clients {
+		switch {
+		case !t.config.Check, c.Server.Is4() != server.Is4(), c.verdict == Denied:
+		case best == nil, c.verdict == Allowed && best.verdict != Allowed, c.verdict == best.verdict && c.lastProbe.Before(best.lastProbe):
+			best = c
+		}
+	}
+	t.mu.Unlock()
+	if best != nil {
+		t.sendProbe(best)
+	}
+}
+
+// startRound starts probing c, unless that is in progress. It requires t.mu.
+func (t *Table) startRound(c *client) {
+	if c.round != nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(t.ctx)
+	r := &round{cancel}
+	c.round, c.lastRound = r, time.Now()
+	if c.verdict == Denied {
+		t.tasks.Go(func() { t.reprobe(ctx, c); t.finishRound(c, r) })
+		return
+	}
+	t.tasks.Go(func() {
+		for i := 0; i < maxSeries && ctx.Err() == nil && !t.probeSeries(ctx, c); i++ {
+		}
+		t.finishRound(c, r)
+	})
+}
+
+// endRound requires Table.mu.
+func (c *client) endRound() {
+	if c.round != nil {
+		c.round.cancel()
+		c.round = nil
+	}
+}
+
+// finishRound ends r. A query that arrived after its last decision starts another round.
+func (t *Table) finishRound(c *client, r *round) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c.round == r {
+		if c.endRound(); len(c.held) > 0 {
+			t.startRound(c)
+		}
+	}
+}
+
+// reprobe finds out whether a denial has been lifted.
+func (t *Table) reprobe(ctx context.Context, c *client) {
+	for range fewProbes {
+		if t.sendProbe(c); !sleep(ctx, health.ProbeInterval) {
+			return
+		}
+	}
+}
+
+// probeSeries sends one series of probes, which a reply cancels through ctx. Otherwise it applies
+// what the node's probes, the controls, show. It returns false if they were inconclusive.
+func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
+	monitor, began := t.config.Health, time.Now()
+	var early time.Time // a control sent until then counts as "at the first probe"
+	for i := range health.SeriesLength {
+		if t.sendProbe(c); i > 0 { // a healthy first probe needs no control
+			monitor.Control(c.Server)
+		}
+		if i == fewProbes {
+			early = time.Now()
+		}
+		if !sleep(ctx, health.ProbeInterval) {
+			return false
+		}
+	}
+	ended := time.Now()
+	if monitor.Controls(c.Server, began, ended) == 0 && monitor.StateFor(c.Server) != health.CutOff {
+		t.conclude(ctx, c, observation{probes: lost, controls: lost})
+		return true
+	}
+	t.conclude(ctx, c, observation{probes: lost}) // held queries have waited long enough
+
+	// Without a control at each end, an outage may have ended or begun during the series.
+	for i := 0; i < health.SeriesLength && monitor.Controls(c.Server, began, early) > 0; i++ {
+		if i < fewProbes {
+			monitor.Control(c.Server)
+		}
+		if !sleep(ctx, health.ProbeInterval) {
+			return false
+		}
+		if monitor.Controls(c.Server, ended, time.Now()) > 0 && monitor.Controls(c.Server, began, ended) >= health.Significant {
+			t.conclude(ctx, c, observation{probes: lost, controls: answered})
+			return true
+		}
+	}
+	t.conclude(ctx, c, observation{probes: lost})
+	return false
+}
+
+func (t *Table) sendProbe(c *client) {
+	t.mu.Lock()
+	t.probes.Sent++
+	c.lastProbe = time.Now()
+	origin := c.Origin
+	t.mu.Unlock()
+	_ = t.config.Datapath.Probe(origin, probe.NewQuery(t.config.ClusterDomain)) // unsent counts as lost
+}
+
+// sleep waits for d, and reports false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,381 @@
+package access
+
+import (
+	"context"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/health"
+)
+
+const (
+	// shortLease is the length of a client's first lease, because some policy engines program a
+	// new pod's rules a few seconds after it starts. Leases granted during an outage are as short.
+	shortLease = 5 * time.Second
+	// reprobeInterval rate-limits the probes that no query is waiting for.
+	reprobeInterval = 5 * time.Second
+
+	// A pod can send from any source address, so state is bounded per veth. A dual-stack pod that
+	// uses the ClusterIPs and the link-local addresses counts as four clients.
+	maxClientsPerVeth = 32
+	maxHeldPerVeth    = 512
+)
+
+// Config is fixed for the life of a [Table].
+type Config struct {
+	Datapath Datapath
+	Health   Health
+	// Check false grants leases without probing.
+	Check bool
+	// Lease is how long an answered probe is valid.
+	Lease time.Duration
+	// ClusterDomain is in wire format. Probes query its SOA record.
+	ClusterDomain []byte
+	// Revoked is called with the pod of an allowed client that was denied or removed.
+	Revoked func(pod netip.Addr)
+}
+
+// Datapath is the part of [datapath.Datapath] that sends probes and enforces leases.
+type Datapath interface {
+	Probe(origin datapath.Origin, query []byte) error
+	SetLease(key datapath.Key, ttl time.Duration) error
+	SetBypass(key datapath.Key, ttl time.Duration) error
+	DeleteLease(key datapath.Key) error
+	LastUsed(key datapath.Key) time.Time
+	PodOf(key datapath.Key) netip.Addr
+}
+
+// Health is the part of [health.Monitor] that tells a policy from an outage.
+type Health interface {
+	StateFor(server netip.Addr) health.State
+	Control(server netip.Addr)
+	Controls(server netip.Addr, from, to time.Time) (answered int)
+	PodAnswered(server netip.Addr)
+}
+
+// Table holds the leases of one datapath. It is safe for concurrent use.
+type Table struct {
+	config Config
+	ctx    context.Context //nolint:containedctx // bounds the goroutines that packets and timers start
+	cancel context.CancelFunc
+	tasks  sync.WaitGroup
+
+	mu     sync.Mutex
+	veths  map[int]*veth
+	probes health.Counts
+}
+
+type veth struct {
+	clients map[datapath.Key]*client
+	held    int // queries waiting for a probe
+}
+
+// client is one source address on a veth, querying one server address.
+type client struct {
+	datapath.Origin
+	veth *veth
+
+	verdict Verdict
+	lease   Action // Serve or ServeCached, until expires
+	expires time.Time
+	renewal *time.Timer
+	used    time.Time // last query seen by the daemon; the datapath tracks kernel hits
+
+	firstReply time.Time // since the last denial
+	lastReply  time.Time
+	lastProbe  time.Time
+
+	round     *round // nil unless probes are in flight
+	lastRound time.Time
+	held      []func(Action)
+}
+
+// New returns an empty Table. The caller must call Close.
+func New(c Config) *Table {
+	t := &Table{config: c, veths: map[int]*veth{}}
+	t.ctx, t.cancel = context.WithCancel(context.Background())
+	return t
+}
+
+// Close stops all probes and releases held queries with the action Bypass. Leases stay valid.
+func (t *Table) Close() {
+	var held []func(Action)
+	t.mu.Lock()
+	t.cancel()
+	for c := range t.clients {
+		c.stopRenewal()
+		held = append(held, c.takeHeld()...)
+	}
+	t.mu.Unlock()
+	release(held, Bypass)
+	t.tasks.Wait()
+}
+
+// Leased returns the action of the client's lease, if it has one. It is the fast path of Check.
+func (t *Table) Leased(key datapath.Key) (Action, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.find(key).useLease()
+}
+
+// Check calls done once with the action for a query. It does not block. If the query has to wait for
+// a probe, done is called from another goroutine within 600 ms.
+func (t *Table) Check(origin datapath.Origin, done func(Action)) {
+	t.mu.Lock()
+	act := t.decideQuery(t.findOrAdd(origin), done)
+	t.mu.Unlock()
+	if act != hold {
+		done(act)
+	}
+}
+
+// Admit is Check for a query on an established TCP connection. It blocks.
+func (t *Table) Admit(key datapath.Key) Action {
+	result := make(chan Action, 1)
+	t.mu.Lock()
+	act := t.decideQuery(t.find(key), func(act Action) { result <- act })
+	t.mu.Unlock()
+	if act == hold {
+		return <-result
+	}
+	return act
+}
+
+// BypassReason returns the reason under which a bypassed query of the client is counted.
+func (t *Table) BypassReason(key datapath.Key) datapath.Reason {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch c := t.find(key); {
+	case t.ctx.Err() != nil:
+		return datapath.ReasonShutdown
+	case c == nil || c.veth.held >= maxHeldPerVeth:
+		return datapath.ReasonOverload
+	case c.verdict != Denied && t.outage(c):
+		return datapath.ReasonUpstream
+	default:
+		return datapath.ReasonDenied
+	}
+}
+
+// RemoveVeth deletes the clients of a veth, so that a pod that reuses the ifindex starts unknown.
+func (t *Table) RemoveVeth(ifindex int) {
+	var held []func(Action)
+	var revoked []netip.Addr
+	t.mu.Lock()
+	if v := t.veths[ifindex]; v != nil {
+		for _, c := range v.clients {
+			if held = append(held, c.takeHeld()...); c.verdict == Allowed {
+				revoked = append(revoked, t.config.Datapath.PodOf(c.Key))
+			}
+			t.remove(c)
+		}
+		delete(t.veths, ifindex)
+	}
+	t.mu.Unlock()
+	for _, pod := range revoked {
+		t.config.Revoked(pod)
+	}
+	release(held, Bypass)
+}
+
+// Client is a source address on a veth that has queried one server address.
+type Client struct {
+	datapath.Key
+	Pod     netip.Addr // see [datapath.Datapath.PodOf]
+	Verdict Verdict
+}
+
+// Snapshot returns the clients in no particular order, and the number of their probes.
+func (t *Table) Snapshot() (clients []Client, probes health.Counts) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for c := range t.clients {
+		clients = append(clients, Client{Key: c.Key, Pod: t.config.Datapath.PodOf(c.Key), Verdict: c.verdict})
+	}
+	return clients, t.probes
+}
+
+// conclude applies the result of probes to c and its held queries, unless ctx has ended.
+func (t *Table) conclude(ctx context.Context, c *client, o observation) {
+	t.mu.Lock()
+	if ctx.Err() != nil || t.find(c.Key) != c {
+		t.mu.Unlock()
+		return
+	}
+	wasAllowed, key := c.verdict == Allowed, c.Key
+	act := t.apply(c, o)
+	revoked, held := wasAllowed && c.verdict == Denied, c.takeHeld()
+	t.mu.Unlock()
+	if revoked {
+		t.config.Revoked(t.config.Datapath.PodOf(key))
+	}
+	release(held, act)
+}
+
+func release(held []func(Action), act Action) {
+	for _, done := range held {
+		done(act)
+	}
+}
+
+// renew extends a lease that is in use. A client that is idle now waits one round trip on its next
+// query instead.
+func (t *Table) renew(c *client, expires time.Time, length time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	idle := min(time.Since(c.used), time.Since(t.config.Datapath.LastUsed(c.Key)))
+	switch {
+	case t.ctx.Err() != nil, !c.expires.Equal(expires), idle >= length/3, !t.config.Check:
+	case t.outage(c):
+		t.apply(c, observation{controls: lost})
+	default:
+		t.startRound(c)
+	}
+}
+
+// The methods below require t.mu.
+
+// clients iterates over all clients in random order.
+func (t *Table) clients(yield func(*client) bool) {
+	for _, v := range t.veths {
+		for _, c := range v.clients {
+			if !yield(c) {
+				return
+			}
+		}
+	}
+}
+
+func (t *Table) find(key datapath.Key) *client {
+	if v := t.veths[key.Ifindex]; v != nil {
+		return v.clients[key]
+	}
+	return nil
+}
+
+// findOrAdd returns nil if the veth has too many active clients.
+func (t *Table) findOrAdd(origin datapath.Origin) *client {
+	v := t.veths[origin.Ifindex]
+	if v == nil {
+		v = &veth{clients: map[datapath.Key]*client{}}
+		t.veths[origin.Ifindex] = v
+	}
+	c := v.clients[origin.Key]
+	if c == nil {
+		if len(v.clients) >= maxClientsPerVeth && !t.evict(v) {
+			return nil
+		}
+		c = &client{Origin: origin, veth: v}
+		v.clients[origin.Key] = c
+	}
+	c.ClientMAC, c.NodeMAC = origin.ClientMAC, origin.NodeMAC
+	return c
+}
+
+// evict removes one idle client. It keeps denials. Otherwise a denied pod could cycle through source
+// addresses to hide its verdict, and cause a full series of probes and controls for each.
+func (t *Table) evict(v *veth) bool {
+	for _, c := range v.clients {
+		if c.verdict != Denied && time.Now().After(c.expires) && time.Since(c.lastRound) >= reprobeInterval && len(c.held) == 0 {
+			t.remove(c)
+			return true
+		}
+	}
+	return false
+}
+
+func (t *Table) remove(c *client) {
+	c.endRound()
+	c.endLease()
+	_ = t.config.Datapath.DeleteLease(c.Key) // already gone if the veth is
+	delete(c.veth.clients, c.Key)
+}
+
+func (t *Table) outage(c *client) bool { return t.config.Health.StateFor(c.Server) == health.Outage }
+
+// decideQuery returns the action for one query of c, which may be nil. If that is hold, done will be
+// called later.
+func (t *Table) decideQuery(c *client, done func(Action)) Action {
+	switch act, leased := c.useLease(); {
+	case leased, c == nil, c.veth.held >= maxHeldPerVeth, t.ctx.Err() != nil:
+		return act
+	case !t.config.Check:
+		return t.apply(c, observation{probes: answered})
+	case t.outage(c): // the health monitor probes for all clients
+		return t.apply(c, observation{controls: lost})
+	}
+	act := t.apply(c, observation{})
+	if act == hold {
+		c.held = append(c.held, done)
+		c.veth.held++
+	}
+	if act == hold || time.Since(c.lastRound) >= reprobeInterval {
+		t.startRound(c)
+	}
+	return act
+}
+
+// apply completes o with the client's state, and records the decision in c and in the datapath.
+func (t *Table) apply(c *client, o observation) Action {
+	// A lease granted now must respect forwardLimit until it expires.
+	o.last, o.sinceReply = c.verdict, time.Now().Add(shortLease).Sub(c.lastReply)
+	verdict, act := decide(o)
+	switch {
+	case verdict == Denied:
+		c.endLease()
+		// When the entry expires, the next query reaches the daemon and triggers a probe.
+		_ = t.config.Datapath.SetBypass(c.Key, reprobeInterval) // on failure the daemon reinjects each query
+	case act == hold, act == Bypass:
+	case o.probes == answered && time.Since(c.firstReply) >= renewAfter(shortLease):
+		t.grant(c, act, t.config.Lease)
+	default:
+		t.grant(c, act, min(shortLease, t.config.Lease))
+	}
+	c.verdict = verdict
+	return act
+}
+
+// renewAfter returns the age at which a lease is renewed: early enough for a round of probes.
+func renewAfter(lease time.Duration) time.Duration { return lease - max(lease/10, time.Second) }
+
+// grant extends the client's lease to d from now.
+func (t *Table) grant(c *client, act Action, d time.Duration) {
+	c.lease = act
+	expires := time.Now().Add(d)
+	if !expires.After(c.expires) {
+		return
+	}
+	c.expires = expires
+	_ = t.config.Datapath.SetLease(c.Key, d) // on failure the daemon answers each query
+	c.stopRenewal()
+	c.renewal = time.AfterFunc(renewAfter(d), func() { t.renew(c, expires, d) })
+}
+
+// useLease accepts a nil client.
+func (c *client) useLease() (Action, bool) {
+	now := time.Now()
+	if c == nil || !now.Before(c.expires) {
+		return Bypass, false
+	}
+	c.used = now
+	return c.lease, true
+}
+
+func (c *client) stopRenewal() {
+	if c.renewal != nil {
+		c.renewal.Stop()
+	}
+}
+
+func (c *client) endLease() {
+	c.stopRenewal()
+	c.expires, c.firstReply = time.Time{}, time.Time{}
+}
+
+func (c *client) takeHeld() (held []func(Action)) {
+	c.veth.held -= len(c.held)
+	held, c.held = c.held, nil
+	return held
+}

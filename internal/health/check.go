@@ -1,0 +1,235 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/probe"
+)
+
+// A series of probes to the DNS Service, from the node or as a pod. Each has a new source port, so
+// kube-proxy picks an endpoint again. With one of two endpoints dead, one series in 4,096 is lost.
+const (
+	SeriesLength  = 12
+	ProbeInterval = 50 * time.Millisecond
+	// Significant is how many probes of one series must be answered to show that the loss of another
+	// was not chance. Fewer get through an overloaded CoreDNS or a full conntrack table.
+	Significant = 4
+)
+
+const (
+	// Other servers may be far away, or may have to resolve the probe recursively.
+	serverProbes, serverInterval = 3, 400 * time.Millisecond
+	// probeTimeout outlasts a check, so that a late response still makes the path healthy.
+	probeTimeout = 5 * time.Second
+	// minSilence is the time without a response before a path is checked. It rate-limits checks.
+	minSilence = 500 * time.Millisecond
+
+	// A path that is down or slow is probed with backoff. Only one path of a server is probed every
+	// leadRecheck, since the others are checked when it recovers.
+	minRecheck, leadRecheck, otherRecheck = 100 * time.Millisecond, time.Second, 10 * time.Second
+
+	// keptAnswers covers 3 s of controls.
+	keptAnswers = int(3 * time.Second / ProbeInterval)
+)
+
+var errRefused = errors.New("REFUSED; a CoreDNS acl may admit only pods")
+
+// run checks p when it is suspected, and keeps probing it while it is down or slow.
+func (m *Monitor) run(ctx context.Context, p *path) {
+	for backoff := minRecheck; ctx.Err() == nil; {
+		m.check(ctx, p)
+		var due <-chan time.Time
+		if limit := m.recheckInterval(p); limit > 0 {
+			backoff = min(2*backoff, limit)
+			due = time.After(backoff*3/4 + rand.N(backoff/2)) // so that nodes do not probe in step
+		} else {
+			backoff = minRecheck
+		}
+		select {
+		case <-p.wake:
+		case <-due:
+			m.recheck(p)
+		case <-ctx.Done():
+		}
+	}
+}
+
+// check sends a series of probes if p is suspected, and marks it as down unless it responds to one of
+// them or to a query. Pods' probes run alongside, to tell an outage from a node that is cut off.
+func (m *Monitor) check(ctx context.Context, p *path) {
+	m.mu.Lock()
+	suspected, last := p.suspected, p.responded
+	probes, interval := p.series()
+	interval = min(max(interval, 2*p.rtt/time.Duration(probes)), probeTimeout/time.Duration(probes))
+	m.mu.Unlock()
+	if !suspected || !m.staysSilent(ctx, p, last, time.Until(last.Add(minSilence))) {
+		return
+	}
+
+	began := time.Now()
+	podReplies := 0 // at most one per interval, because many arrive at once when an outage ends
+	for i := range probes {
+		sent := time.Now()
+		m.mu.Lock()
+		m.probe(p)
+		if i == max(probes/4, 1) && !p.state.Down() { // paths tend to fail together
+			for other := range m.siblings(p) {
+				if !other.state.Down() {
+					other.suspect()
+				}
+			}
+		}
+		m.mu.Unlock()
+		if i > 0 {
+			m.probeAsPod(p)
+		}
+		if !m.staysSilent(ctx, p, last, interval) {
+			return
+		}
+		if m.podAnsweredSince(p, sent) {
+			podReplies++
+		}
+	}
+	// If this process was short of CPU, the probes were late too.
+	if !m.staysSilent(ctx, p, last, time.Since(began)-time.Duration(probes)*interval) {
+		return
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch p.suspected = false; {
+	case !p.responded.Equal(last), !p.notSent.Before(began):
+	case podReplies >= Significant, podReplies > 0 && p.state == CutOff:
+		m.setState(p, CutOff)
+	default:
+		m.setState(p, Outage)
+	}
+}
+
+// series returns the length and the usual pace of a check. It requires Monitor.mu.
+func (p *path) series() (probes int, interval time.Duration) {
+	if p.server.Service {
+		return SeriesLength, ProbeInterval
+	}
+	return serverProbes, serverInterval
+}
+
+// slow reports whether a check would take longer than usual. It requires Monitor.mu.
+func (p *path) slow() bool {
+	probes, interval := p.series()
+	return 2*p.rtt > time.Duration(probes)*interval
+}
+
+// staysSilent waits for d, and reports whether last is still the time of p's last response.
+func (m *Monitor) staysSilent(ctx context.Context, p *path, last time.Time, d time.Duration) bool {
+	if !sleep(ctx, d) {
+		return false
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return p.responded.Equal(last)
+}
+
+func (m *Monitor) podAnsweredSince(p *path, t time.Time) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return !p.podReply.Before(t)
+}
+
+// recheckInterval returns the limit of the backoff between probes of p, or 0 if it needs none. A slow
+// path is probed so that its round-trip time cannot outlast the slowness and delay a later check.
+func (m *Monitor) recheckInterval(p *path) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if p.state == Healthy && !p.slow() {
+		return 0
+	}
+	lead := p.primary() // the one that responded last, or else the first
+	for other := range m.siblings(p) {
+		if other.primary() && (other.responded.After(p.responded) || other.responded.Equal(p.responded) && other.Path == p.server.Paths[0]) {
+			lead = false
+		}
+	}
+	if lead {
+		return leadRecheck
+	}
+	return otherRecheck
+}
+
+// recheck sends one probe from the node and, if p is down, one as a pod. If the pods' results
+// contradict the state, a full check follows; see also PodAnswered.
+func (m *Monitor) recheck(p *path) {
+	m.mu.Lock()
+	state := p.state
+	if state == CutOff && p.podReply.Before(p.probed) {
+		p.suspect()
+	}
+	if state != Healthy || p.slow() {
+		m.probe(p)
+	}
+	m.mu.Unlock()
+	if state.Down() {
+		m.probeAsPod(p)
+	}
+}
+
+func (m *Monitor) probeAsPod(p *path) {
+	m.mu.Lock()
+	pods, wanted := m.pods, p.toService()
+	m.mu.Unlock()
+	if pods != nil && wanted {
+		pods.ProbeAny(p.Addr.Addr())
+	}
+}
+
+// probe sends one probe in the background. It requires m.mu.
+func (m *Monitor) probe(p *path) {
+	if m.ctx.Err() != nil {
+		return
+	}
+	sent, server := time.Now(), p.server
+	p.probed = sent
+	p.counts.Sent++
+	m.tasks.Go(func() {
+		ctx, cancel := context.WithTimeout(m.ctx, probeTimeout)
+		defer cancel()
+		rcode, err := m.prober(ctx, p.Path, server.Zone)
+		if err == nil && rcode == dnswire.RcodeRefused && server.Service {
+			err = errRefused
+		}
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if p.err = err; err == nil {
+			m.probeAnswered(p, sent)
+		} else if probe.IsLocal(err) {
+			p.notSent = sent
+		}
+	})
+}
+
+// probeAnswered requires m.mu.
+func (m *Monitor) probeAnswered(p *path, sent time.Time) {
+	wasSlow := p.slow()
+	p.counts.Answered++
+	if latest := len(p.answered) - 1; latest < 0 || !sent.Before(p.answered[latest]) {
+		p.rtt = time.Since(sent)
+	}
+	p.answered = append(p.answered[max(len(p.answered)-keptAnswers, 0):], sent)
+	m.markHealthy(p)
+	if p.slow() && !wasSlow {
+		p.suspect() // starts the rechecks
+	}
+}
+
+// sleep waits for d, and reports false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

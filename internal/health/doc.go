@@ -1,0 +1,26 @@
+// Package health decides whether the node can reach kube-dns and its other upstreams. The forwarder,
+// the access policy, readiness and the status all read it from here.
+//
+//	forwarder ── Responded, Suspect ──►┐                  ┌─► Down: which paths to avoid
+//	access ───── Control, PodAnswered ─┴─► Monitor ───────┼─► State, Controls: policy or outage
+//	                                         │ probes     └─► Status: readiness and warnings
+//	                                         ▼
+//	                               as the node, and as a pod
+//
+// A probe is an SOA query on a new flow. Each path (an address over UDP or TCP) has a [State]:
+//
+//	             any response                 a check fails
+//	Starting ──────────────────► Healthy ─────────────────────► Outage, or CutOff if pods are answered
+//	                                ▲───────── any response ───────┘
+//
+// A healthy path is checked only under suspicion, so a healthy node sends no probes. check.go has the
+// checks and their schedule, and zones.go compares the configured zones with those of kube-dns. See
+// docs/design/0025-health.md.
+//
+// # Invariants
+//
+//   - Only a failed check marks a path as down. Slow or failing names do not, and neither does a
+//     local shortage of file descriptors, memory or ports.
+//   - Only a response on a new flow marks it as healthy. An established connection does not.
+//   - The state of a path outlives a change of the configuration.
+package health

@@ -1,0 +1,40 @@
+package health
+
+import (
+	"slices"
+
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// Status is a snapshot of a [Monitor].
+type Status struct {
+	Paths []PathStatus // in the order of [upstream.Config.Servers]
+	// Silent lists the routes none of whose servers has ever responded.
+	Silent       []upstream.Route
+	UnknownZones []UnknownZone
+}
+
+// PathStatus describes one path.
+type PathStatus struct {
+	upstream.Path
+	Service bool
+	State   State
+	Err     error // of the last probe that has ended; nil if it was answered
+	Probes  Counts
+}
+
+// Status returns the current state of all paths and routes.
+func (m *Monitor) Status() Status {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := Status{UnknownZones: m.zones}
+	for _, p := range m.paths {
+		s.Paths = append(s.Paths, PathStatus{Path: p.Path, Service: p.server.Service, State: p.state, Err: p.err, Probes: p.counts})
+	}
+	for _, r := range m.config.Routes {
+		if !slices.ContainsFunc(m.paths, func(p *path) bool { return !p.responded.IsZero() && slices.Contains(r.Servers, p.Addr) }) {
+			s.Silent = append(s.Silent, r)
+		}
+	}
+	return s
+}
