@@ -17,7 +17,10 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-var engine = flag.String("engine", "", "policy engine for TestPolicies (default kube-router)")
+var (
+	engine = flag.String("engine", "", "policy engine for TestPolicies (default kube-router)")
+	trials = flag.Int("trials", 2, "rollouts in TestPolicies/cut-off-after-rollout")
+)
 
 // policies are common NetworkPolicies, and whether each leaves the client pods their DNS.
 var policies = []struct {
@@ -71,6 +74,49 @@ func TestPolicies(t *testing.T) {
 				}
 			}
 		})
+	}
+	t.Run("cut-off-after-rollout", func(t *testing.T) {
+		w := *w
+		w.t = t
+		for range *trials {
+			w.cutOffAfterRollout()
+		}
+	})
+}
+
+// cutOffAfterRollout denies the node access to new CoreDNS pods, while its established connection
+// still answers. Pods must be bypassed within 2 s.
+func (w *fixture) cutOffAfterRollout() {
+	const bound, rate = 2 * time.Second, 10
+	p := policies[len(policies)-1]
+	w.rollCoreDNS()
+	w.await("dnsguard to serve again", func(context.Context) error { return w.compareNodes(true) })
+	w.kubectl("-n", "kube-system", "wait", "--for=condition=Ready", "pod", "-l", guardLabel)
+
+	results := map[*node]*testbed.LoadResult{w.with: nil, w.without: nil}
+	var clients sync.WaitGroup
+	var mu sync.Mutex
+	for _, n := range []*node{w.with, w.without} {
+		load := testbed.Load{Server: kubelab.DNS4, Rate: rate, Queries: 10 * rate, Names: []string{n.Name + "." + uncached}, Unique: true}
+		clients.Go(func() {
+			r, err := load.Run(w.t.Context(), n.pod)
+			if err != nil {
+				w.t.Error(err)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			results[n] = r
+		})
+	}
+	// kube-router always admits a pod's own node, so only a remote pod can be cut off.
+	w.apply(fmt.Sprintf("{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: %s, namespace: %s}, spec: %s}", p.name, p.namespace, p.spec))
+	defer w.kubectl("-n", p.namespace, "delete", "networkpolicy", p.name)
+	w.awaitRules(p.name)
+	clients.Wait()
+	_, outage := results[w.with].LongestOutage()
+	w.t.Logf("with dnsguard %v, for at most %v; without %v", results[w.with], outage, results[w.without])
+	if failed := results[w.with].Failed(); failed > int(bound.Seconds()*rate) || outage > bound {
+		w.t.Errorf("%d queries failed, want at most those of %v", failed, bound)
 	}
 }
 
