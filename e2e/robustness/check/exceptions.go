@@ -28,6 +28,7 @@ func exceptions() []exception {
 	listener := scope{"TCP, host network", func(l Lookup) bool { return l.Client.Host || l.Client.TCP || l.Name.Large && l.Client.Kind == "glibc" }}
 	netfilter := scope{"TCP, host network, link-local address", func(l Lookup) bool { return listener.includes(l) || l.Client.LinkLocal }}
 	linkLocal := scope{"link-local address", func(l Lookup) bool { return l.Client.LinkLocal }}
+	hostConnection := scope{"a host client's open TCP connection", func(l Lookup) bool { return l.Client.Host && l.Client.TCP && l.Client.Pinned }}
 	return []exception{
 		{"dnsguard hangs or is killed", time.Second, began, []State{Hung, Killed}, all},
 		{"dnsguard runs short of CPU", 2 * time.Second, began, []State{Starved}, all},
@@ -35,6 +36,7 @@ func exceptions() []exception {
 		{"a host firewall blocks the listener or flushes dnsguard's rules", repair, began, []State{Firewalled, RulesFlushed}, netfilter},
 		{"the rules are flushed while dnsguard is down or hung; the time counts from its return", repair, (*History).flushedDuring, []State{Down, Hung}, linkLocal},
 		{"kube-dns stops answering the node, but not its pods", 2 * time.Second, began, []State{CutOff}, all},
+		{"only new connections from the node to kube-dns fail; the time counts from the repair", recovery, (*History).overlaps, []State{CutOff}, hostConnection},
 		{"kube-dns answers again after a failure", recovery, ended, []State{Outage, Lossy, CutOff}, all},
 	}
 }
