@@ -26,7 +26,7 @@ const connectionTimeout = time.Minute
 //
 //	output               port 53: jump to host
 //	host                 not a heartbeat, and for this server: jump to service_ip_host
-//	service_ip_host      not from dnsguard's own sockets: jump to service_ip_admit
+//	service_ip_host      host clients are served, and it is not dnsguard's own: jump to service_ip_admit
 //	service_ip_admit     not excluded or paused, and the daemon is alive: jump to service_ip_redirect
 //	service_ip_redirect  untracked, so kube-proxy's DNAT ignores it; new destination 169.254.20.53:9553
 //	rerouted, undo       the new route leads to lo, so there is nothing to undo
@@ -35,9 +35,9 @@ const connectionTimeout = time.Minute
 // The reply passes "replies", which leaves it untracked and restores the source 10.96.0.10:53. If a
 // condition fails, the chains return and the query continues unchanged to kube-proxy's rules.
 //
-// A query to the link-local address keeps port 53 until "restore_address" has put that address back
-// and the policies have run. "deliver" then sets the listener's port. Pods' queries, if the rules
-// serve them at all, enter through "prerouting" and "pods" instead of "output" and "host".
+// A query to the link-local address is redirected to 169.254.20.53:53, and "deliver" sets the
+// listener's address and port. Pods' queries, if the rules serve them, enter through "prerouting" and
+// "pods", and "restore_address" restores their destination before network policies run.
 func (c Config) listenerTable(n node) table {
 	l := c.Listener
 	t := table{name: listenerTableName, owned: !n.noOwner, sets: []set{portSet(aliveSet), portSet(pausedSet), portSet(busySet)}}

@@ -39,8 +39,8 @@ func (d *daemon) footprint() (f footprint) {
 	return f
 }
 
-// Growth within these limits is not a leak: upstream connections and buffers are
-// pooled.
+// Growth within these limits is not a leak: the upstream connection stays open, and buffers
+// are pooled.
 const (
 	moreGoroutines  = 40
 	moreDescriptors = 128 + 20

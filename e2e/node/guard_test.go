@@ -230,7 +230,7 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	defer d.stop()
 	load := &stream{name: "own sockets", ns: n.Node.Namespace, load: testbed.Load{
 		Server: loopback53, Rate: 300, Queries: 900, Sockets: 4,
-		// Cluster names use the TCP pool. External names create the UDP flows that the guard deletes.
+		// Cluster names use the pipelined connection. External names create the UDP flows that the guard deletes.
 		Names: []string{"uncached.svc.cluster.local.", "uncached.example.com."}, Unique: true, Timeout: 2 * time.Second,
 	}}
 	start := time.Now()

@@ -12,7 +12,8 @@
 //
 // # Invariants
 //
-//   - Only a pod's own probes grant or revoke its lease. The responses to its queries never do.
+//   - Only a pod's own probes change its verdict. The responses to its queries never do. During an
+//     outage an allowed pod gets short leases without probes.
 //   - A query is held for at most one series of probes, and not at all during an outage.
 //   - State is bounded per veth, whatever source addresses a pod uses.
 //   - Callbacks run without the table's lock.

@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	rtt       = time.Millisecond
-	testLease = 30 * time.Second
+	rtt        = time.Millisecond
+	testLease  = 30 * time.Second
+	seriesTime = health.SeriesLength * health.ProbeInterval
 )
 
 var (
@@ -89,7 +90,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(*Config)) {
 			Service: upstream.Service{Addrs: service, Zone: "cluster.local"},
 		})
 		c := Config{
-			Datapath: f, Health: f.monitor, Check: true, Lease: testLease,
+			Datapath: f, Health: f.monitor, Probe: true, Lease: testLease,
 			Revoked: func(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) },
 		}
 		for _, s := range setup {

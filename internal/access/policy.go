@@ -1,6 +1,10 @@
 package access
 
-import "time"
+import (
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/health"
+)
 
 // Verdict says whether a client may use kube-dns.
 type Verdict uint8
@@ -23,6 +27,25 @@ const (
 	answered
 	lost // unanswered or REFUSED
 )
+
+// controls counts the node's answered probes around a series of lost probes.
+type controls struct {
+	atStart, during, after int
+	cutOff                 bool // the node's probes are lost although pods' are answered
+}
+
+// outcome is answered only with a control at each end: otherwise an outage may have ended or begun
+// during the series.
+func (c controls) outcome() outcome {
+	switch {
+	case c.during == 0 && !c.cutOff:
+		return lost
+	case c.atStart > 0 && c.during >= health.Significant && c.after > 0:
+		return answered
+	default:
+		return undecided
+	}
+}
 
 // Action is what happens to a client's queries.
 type Action uint8

@@ -12,16 +12,15 @@ import (
 )
 
 const (
-	// seriesTime is the longest that a query is held.
-	seriesTime = health.SeriesLength * health.ProbeInterval
-	// fewProbes are sent for a denied client, for which no reply is expected. It is also the number
-	// of controls at each end of a series that can support a denial.
-	fewProbes = 3
+	// deniedProbes are sent for a denied client, for which no reply is expected.
+	deniedProbes = 3
+	// edgeControls is how many controls count as the start of a series, and how many follow its end.
+	edgeControls = 3
 	// maxSeries bounds how often an inconclusive series is repeated without a new query.
 	maxSeries = 3
 )
 
-// round is the probing of one client, from the first probe to a decision.
+// round is the probing of one client, from the first probe to a decision: up to maxSeries series.
 type round struct{ cancel context.CancelFunc }
 
 // ProbeReply handles the reply to a probe, which may arrive after its round has ended. Any rcode but
@@ -53,7 +52,7 @@ func (t *Table) ProbeAny(server netip.Addr) {
 	t.mu.Lock()
 	for c := range t.clients {
 		switch {
-		case !t.config.Check, c.Server.Is4() != server.Is4(), c.verdict == Denied:
+		case !t.config.Probe, c.Server.Is4() != server.Is4(), c.verdict == Denied:
 		case best == nil, c.verdict == Allowed && best.verdict != Allowed, c.verdict == best.verdict && c.lastProbe.Before(best.lastProbe):
 			best = c
 		}
@@ -77,7 +76,10 @@ func (t *Table) startRound(c *client) {
 		return
 	}
 	t.tasks.Go(func() {
-		for i := 0; i < maxSeries && ctx.Err() == nil && !t.probeSeries(ctx, c); i++ {
+		for range maxSeries {
+			if ctx.Err() != nil || t.probeSeries(ctx, c) {
+				break
+			}
 		}
 		t.finishRound(c, r)
 	})
@@ -104,7 +106,7 @@ func (t *Table) finishRound(c *client, r *round) {
 
 // reprobe finds out whether a denial has been lifted.
 func (t *Table) reprobe(ctx context.Context, c *client) {
-	for range fewProbes {
+	for range deniedProbes {
 		if t.sendProbe(c); !sleep(ctx, health.ProbeInterval) {
 			return
 		}
@@ -115,40 +117,40 @@ func (t *Table) reprobe(ctx context.Context, c *client) {
 // what the node's probes, the controls, show. It returns false if they were inconclusive.
 func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
 	monitor, began := t.config.Health, time.Now()
-	var early time.Time // a control sent until then counts as "at the first probe"
+	var early time.Time
 	for i := range health.SeriesLength {
 		if t.sendProbe(c); i > 0 { // a healthy first probe needs no control
-			monitor.Control(c.Server)
+			monitor.SendControl(c.Server)
 		}
-		if i == fewProbes {
+		if i == edgeControls {
 			early = time.Now()
 		}
 		if !sleep(ctx, health.ProbeInterval) {
 			return false
 		}
 	}
-	ended := time.Now()
-	if monitor.Controls(c.Server, began, ended) == 0 && monitor.StateFor(c.Server) != health.CutOff {
-		t.conclude(ctx, c, observation{probes: lost, controls: lost})
-		return true
-	}
-	t.conclude(ctx, c, observation{probes: lost}) // held queries have waited long enough
 
-	// Without a control at each end, an outage may have ended or begun during the series.
-	for i := 0; i < health.SeriesLength && monitor.Controls(c.Server, began, early) > 0; i++ {
-		if i < fewProbes {
-			monitor.Control(c.Server)
+	// The first decision releases the held queries. A denial has to wait for a control after the end.
+	ended := time.Now()
+	for i := 0; ; i++ {
+		seen := controls{
+			atStart: monitor.AnsweredControls(c.Server, began, early),
+			during:  monitor.AnsweredControls(c.Server, began, ended),
+			after:   monitor.AnsweredControls(c.Server, ended, time.Now()),
+			cutOff:  monitor.StateFor(c.Server) == health.CutOff,
+		}
+		result := seen.outcome()
+		t.conclude(ctx, c, observation{probes: lost, controls: result})
+		if result != undecided || seen.atStart == 0 || i == health.SeriesLength {
+			return result != undecided
+		}
+		if i < edgeControls {
+			monitor.SendControl(c.Server)
 		}
 		if !sleep(ctx, health.ProbeInterval) {
 			return false
 		}
-		if monitor.Controls(c.Server, ended, time.Now()) > 0 && monitor.Controls(c.Server, began, ended) >= health.Significant {
-			t.conclude(ctx, c, observation{probes: lost, controls: answered})
-			return true
-		}
 	}
-	t.conclude(ctx, c, observation{probes: lost})
-	return false
 }
 
 func (t *Table) sendProbe(c *client) {

@@ -27,8 +27,8 @@ const (
 type Config struct {
 	Datapath Datapath
 	Health   Health
-	// Check false grants leases without probing.
-	Check bool
+	// Probe enables access probes. Without them every client gets a lease.
+	Probe bool
 	// Lease is how long an answered probe is valid.
 	Lease time.Duration
 	// ClusterDomain is in wire format. Probes query its SOA record.
@@ -50,8 +50,8 @@ type Datapath interface {
 // Health is the part of [health.Monitor] that tells a policy from an outage.
 type Health interface {
 	StateFor(server netip.Addr) health.State
-	Control(server netip.Addr)
-	Controls(server netip.Addr, from, to time.Time) (answered int)
+	SendControl(server netip.Addr)
+	AnsweredControls(server netip.Addr, from, to time.Time) (answered int)
 	PodAnswered(server netip.Addr)
 }
 
@@ -227,7 +227,7 @@ func (t *Table) renew(c *client, expires time.Time, length time.Duration) {
 	defer t.mu.Unlock()
 	idle := min(time.Since(c.used), time.Since(t.config.Datapath.LastUsed(c.Key)))
 	switch {
-	case t.ctx.Err() != nil, !c.expires.Equal(expires), idle >= length/3, !t.config.Check:
+	case t.ctx.Err() != nil, !c.expires.Equal(expires), idle >= length/3, !t.config.Probe:
 	case t.outage(c):
 		t.apply(c, observation{controls: lost})
 	default:
@@ -301,7 +301,7 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 	switch act, leased := c.useLease(); {
 	case leased, c == nil, c.veth.held >= maxHeldPerVeth, t.ctx.Err() != nil:
 		return act
-	case !t.config.Check:
+	case !t.config.Probe:
 		return t.apply(c, observation{probes: answered})
 	case t.outage(c): // the health monitor probes for all clients
 		return t.apply(c, observation{controls: lost})

@@ -113,7 +113,7 @@ func TestDeniedClient(t *testing.T) {
 					f.expect(podA, reinjected, 0)
 				}
 				sleepFor(time.Hour)
-				equal(f, "probes", f.podProbes(), map[netip.Addr]int{podA.Client: 10 * fewProbes})
+				equal(f, "probes", f.podProbes(), map[netip.Addr]int{podA.Client: 10 * deniedProbes})
 
 				f.setNetwork(healthy)
 				f.expect(podA, reinjected, 0)
@@ -162,7 +162,7 @@ func TestOutageIsNeverADenial(t *testing.T) {
 						return at > offset || from != nodeIP
 					}
 					// It ends after the early controls, and the pod is unlucky for the rest of the series.
-					return at < offset+fewProbes*health.ProbeInterval || from != nodeIP && at < seriesTime
+					return at < offset+edgeControls*health.ProbeInterval || from != nodeIP && at < seriesTime
 				}))
 				<-f.send(podA)
 				sleepFor(time.Minute)
@@ -371,5 +371,5 @@ func TestAccessCheckOff(t *testing.T) {
 			equal(f, "kernel hits", new(f.hitFor(podA, time.Hour)), testLease)
 		}
 		equal(f, "probes", f.podProbes(), nil)
-	}, func(c *Config) { c.Check = false })
+	}, func(c *Config) { c.Probe = false })
 }

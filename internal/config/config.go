@@ -103,7 +103,7 @@ const (
 type Upstream struct {
 	Zones    []string `yaml:"zones,flow" default:"." allowed:"domain name" doc:"The zones that are forwarded to these servers. '.' matches every name."`
 	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"The servers, in order of preference. 'service': the ClusterIPs of 'kubernetes.dnsService'. A path: the nameservers in that resolv.conf file, which is reloaded when it changes."`
-	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': one pipelined TCP connection for cluster names, and the client's transport for other names. Each transport falls back to the other."`
+	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': one pipelined TCP connection for cluster names if the Corefile is mounted, and the client's transport for other names. Each transport falls back to the other."`
 }
 
 // A Protocol selects the transport to an upstream.

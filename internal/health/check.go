@@ -64,6 +64,7 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 	m.mu.Lock()
 	suspected, last := p.suspected, p.responded
 	probes, interval := p.series()
+	// Stretch the series to two round trips, up to probeTimeout.
 	interval = min(max(interval, 2*p.rtt/time.Duration(probes)), probeTimeout/time.Duration(probes))
 	m.mu.Unlock()
 	if !suspected || !m.staysSilent(ctx, p, last, time.Until(last.Add(minSilence))) {
@@ -102,7 +103,7 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch p.suspected = false; {
-	case !p.responded.Equal(last), !p.notSent.Before(began):
+	case !p.responded.Equal(last), !p.notSent.Before(began): // answered after all, or inconclusive
 	case podReplies >= Significant, podReplies > 0 && p.state == CutOff:
 		m.setState(p, CutOff)
 	default:
@@ -141,23 +142,28 @@ func (m *Monitor) podAnsweredSince(p *path, t time.Time) bool {
 }
 
 // recheckInterval returns the limit of the backoff between probes of p, or 0 if it needs none. A slow
-// path is probed so that its round-trip time cannot outlast the slowness and delay a later check.
+// path is probed so that a stale round-trip time does not delay later checks.
 func (m *Monitor) recheckInterval(p *path) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if p.state == Healthy && !p.slow() {
 		return 0
 	}
-	lead := p.primary() // the one that responded last, or else the first
-	for other := range m.siblings(p) {
-		if other.primary() && (other.responded.After(p.responded) || other.responded.Equal(p.responded) && other.Path == p.server.Paths[0]) {
-			lead = false
-		}
-	}
-	if lead {
+	if m.isLead(p) {
 		return leadRecheck
 	}
 	return otherRecheck
+}
+
+// isLead reports whether p is the primary path of its server that responded last, or else the first.
+// It requires m.mu.
+func (m *Monitor) isLead(p *path) bool {
+	for other := range m.siblings(p) {
+		if other.primary() && (other.responded.After(p.responded) || other.responded.Equal(p.responded) && other.Path == p.server.Paths[0]) {
+			return false
+		}
+	}
+	return p.primary()
 }
 
 // recheck sends one probe from the node and, if p is down, one as a pod. If the pods' results

@@ -1,20 +1,20 @@
 // Package health decides whether the node can reach kube-dns and its other upstreams. The forwarder,
 // the access policy, readiness and the status all read it from here.
 //
-//	forwarder ── Responded, Suspect ──►┐                  ┌─► Down: which paths to avoid
-//	access ───── Control, PodAnswered ─┴─► Monitor ───────┼─► State, Controls: policy or outage
-//	                                         │ probes     └─► Status: readiness and warnings
-//	                                         ▼
-//	                               as the node, and as a pod
+//	forwarder ── Responded, Suspect ──────►┐                  ┌─► Down: which paths to avoid
+//	access ───── SendControl, PodAnswered ─┴─► Monitor ───────┼─► State: policy or outage
+//	                                             │ probes     └─► Status: readiness and warnings
+//	                                             ▼
+//	                                   as the node, and as a pod
 //
-// A probe is an SOA query on a new flow. Each path (an address over UDP or TCP) has a [State]:
+// A probe is an SOA query on a new flow. A control is one that the node sends for comparison with a
+// pod's. Each path (an address over UDP or TCP) has a [State], which changes on two events:
 //
-//	             any response                 a check fails
-//	Starting ──────────────────► Healthy ─────────────────────► Outage, or CutOff if pods are answered
-//	                                ▲───────── any response ───────┘
+//	a response, except REFUSED from the Service  ─►  Healthy
+//	a failed check                               ─►  CutOff if pods were answered, otherwise Outage
 //
-// A healthy path is checked only under suspicion, so a healthy node sends no probes. check.go has the
-// checks and their schedule, and zones.go compares the configured zones with those of kube-dns. See
+// A healthy, fast path is checked only after a failed or overdue query. check.go has the checks and
+// their schedule, and zones.go compares the configured zones with those of kube-dns. See
 // docs/design/0025-health.md.
 //
 // # Invariants

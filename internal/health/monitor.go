@@ -18,7 +18,7 @@ type State uint8
 
 // The states, from worst to best.
 const (
-	Starting State = iota // it has neither responded nor failed a check
+	Starting State = iota // it has neither responded nor failed a check; see also [Monitor.State]
 	Outage                // it does not respond
 	CutOff                // it responds to pods, but not to the node
 	Healthy
@@ -87,7 +87,7 @@ type path struct {
 	counts   Counts
 }
 
-// Counts counts the node's probes.
+// Counts counts probes.
 type Counts struct{ Sent, Answered uint64 }
 
 // primary reports whether the path decides the state of its server. That is UDP, as for most clients,
@@ -224,9 +224,9 @@ func (m *Monitor) SuspectService() {
 	}
 }
 
-// Control probes the DNS Service from the node in the IP family of server, because a pod's probe is
+// SendControl probes the DNS Service from the node in the IP family of server, because a pod's probe is
 // unanswered. Callers share one probe per [ProbeInterval]. None is sent while the path is down.
-func (m *Monitor) Control(server netip.Addr) {
+func (m *Monitor) SendControl(server netip.Addr) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if p := m.servicePath(server); p != nil && !p.state.Down() && time.Since(p.probed) >= ProbeInterval {
@@ -235,9 +235,9 @@ func (m *Monitor) Control(server netip.Addr) {
 	}
 }
 
-// Controls returns how many of the node's probes in the IP family of server were sent in [from, to]
+// AnsweredControls returns how many of the node's probes in the IP family of server were sent in [from, to]
 // and have been answered. It remembers at least the last 3 s.
-func (m *Monitor) Controls(server netip.Addr, from, to time.Time) (answered int) {
+func (m *Monitor) AnsweredControls(server netip.Addr, from, to time.Time) (answered int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if p := m.servicePath(server); p != nil {

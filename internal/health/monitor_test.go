@@ -251,7 +251,7 @@ func TestProbesBackOff(t *testing.T) {
 			wait(10 * time.Second)
 			for range 100 {
 				f.SuspectService()
-				f.Control(service4.Addr())
+				f.SendControl(service4.Addr())
 				if n := f.probesIn(10 * time.Second); n < 16 || n > 30 {
 					f.Fatalf("%d probes in 10 s, want 16 to 30", n)
 				}

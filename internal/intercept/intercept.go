@@ -216,7 +216,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	}
 	leases := access.New(access.Config{
 		Datapath: d, Health: i.health, Revoked: i.node.clientBypassed,
-		Check: s.CheckAccess, Lease: s.Lease, ClusterDomain: s.ClusterDomain,
+		Probe: s.CheckAccess, Lease: s.Lease, ClusterDomain: s.ClusterDomain,
 	})
 	i.health.SetPods(leases)
 	h = &handler{datapath: d, resolver: i.resolver, access: leases, settings: &i.settings}

@@ -109,7 +109,7 @@ func (w *watchdog) run(ctx context.Context) {
 		slow := w.observe(max(queued, now.Sub(due)), now)
 		due = now.Add(interval)
 
-		// A hung resolver may also keep the forwarder from noticing that an outage has ended.
+		// A hung resolver has no answers to give, even during an outage.
 		paused := slow && (!w.outage.Load() || queued >= w.timeout)
 		w.slow.Store(slow)
 		changed := w.paused.Swap(paused) != paused

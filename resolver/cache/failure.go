@@ -61,9 +61,9 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	if old := c.segments.failure(key); old != nil {
 		e := old.entry()
 		switch active := now < e.expires(); {
-		case active && e.flags()&transport == 0: // both transports fail
+		case active && e.flags()&transport == 0 && !f.Unconfirmed: // both transports fail
 			h.ttl, h.flags = e.expires()-now, h.flags|e.flags()&^rcodeBits
-		case active && (f.Throttled || e.flags()&flagThrottled == 0):
+		case active && (f.Throttled || e.flags()&flagThrottled == 0 || e.flags()&transport == 0):
 			return
 		case now < e.expires()+backoffReset && e.flags()&transport != 0:
 			h.ttl = min(max(2*e.ttl(), firstBackoff), maxBackoff)

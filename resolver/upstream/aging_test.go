@@ -104,3 +104,18 @@ func TestOutageIsForgotten(t *testing.T) {
 		})
 	}
 }
+
+// The responses of a more distant endpoint must not be taken for a queue.
+func TestNearestEndpointDies(t *testing.T) {
+	for _, zone := range []string{inCluster, external} {
+		bubble(t, zone, func(t *testing.T) {
+			far := delayed(15*ms, healthy)
+			n := newService(t, healthy, far)
+			n.load(zone, 300, time.Second)
+			n.set(drop, when(under(external), when(oneIn(20), delayed(200*ms, healthy), far), far))
+			if failed, slowest := n.load(zone, 1000, 100*ms); failed > 0 {
+				t.Errorf("%d of 1,000 queries failed; the slowest took %v", failed, slowest)
+			}
+		})
+	}
+}

@@ -41,7 +41,7 @@ type attempt struct {
 	path      *path
 	query     []byte
 	sent      time.Time
-	charged   bool // the exchange had spent tokens on the target
+	charged   bool // a retry on this target has been charged to the budget
 	pipelined bool
 	udp       net.Conn // nil over TCP
 	probe     atomic.Pointer[flowProbe]
@@ -49,6 +49,7 @@ type attempt struct {
 	// Owned by the exchange's goroutine.
 	result   event
 	endpoint liveness
+	hedged   bool
 }
 
 // liveness is what is known about the endpoint behind an unanswered attempt.

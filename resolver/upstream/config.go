@@ -41,7 +41,7 @@ type Service struct {
 	Zone  string           // the cluster domain, which it answers from memory
 	// CoreDNS permits a persistent TCP connection. dnsmasq accepts only 20 from the whole cluster.
 	CoreDNS bool
-	// FailOpen sends the queries of a route to the Service while all its servers are down.
+	// FailOpen sends the queries of a route to the Service if all its servers are down or unreachable.
 	FailOpen bool
 }
 

@@ -26,7 +26,8 @@ const (
 
 // congestion holds back all clients' retries while the Service is overloaded. Their budgets cannot,
 // because retries succeed against an endpoint that drops queries, at the expense of other queries.
-// Queueing delay tells the cases apart: beside a dead endpoint, the others are as fast as usual.
+// An overload shows as queueing delay together with losses on live endpoints. A dead endpoint causes
+// neither, or only the first if the others are further away.
 type congestion struct {
 	mu sync.Mutex
 
@@ -34,6 +35,7 @@ type congestion struct {
 	baseline   time.Duration // the minimum round-trip time
 	baselineAt time.Time
 	delayed    int // consecutive responses that exceeded it by maxQueueDelay
+	overloadAt time.Time
 
 	latest  time.Duration // the round-trip time of the last response
 	hedges  int           // since the last prompt response
@@ -52,7 +54,8 @@ func (c *congestion) observe(class class, rtt time.Duration) {
 	if rtt-c.baseline < maxQueueDelay { // a fast response of either class shows that there is no queue
 		c.delayed = 0
 	}
-	if c.latest, c.updated = rtt, time.Now(); rtt < maxHedgeDelay && c.delayed < queueSamples {
+	c.latest, c.updated = rtt, time.Now()
+	if queued := c.delayed >= queueSamples && time.Since(c.overloadAt) < maxPause; rtt < maxHedgeDelay && !queued {
 		c.hedges = 0
 	}
 }
@@ -77,13 +80,13 @@ func (c *congestion) pausedLocked() bool {
 	return c.hedges >= maxHedges
 }
 
-// lost records that a query was answered only after a retry. While queries are both delayed and
-// lost, the baseline does not age, or a long overload would become the baseline.
-func (c *congestion) lost() {
+// overloaded records that a live endpoint has delayed or dropped a query. Together with a standing
+// queue that is an overload, during which the baseline must not age.
+func (c *congestion) overloaded() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pausedLocked() {
-		c.baselineAt = time.Now()
+	if c.delayed >= queueSamples {
+		c.overloadAt, c.baselineAt = time.Now(), time.Now()
 	}
 }
 

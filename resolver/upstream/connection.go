@@ -68,7 +68,7 @@ func (c *connection) pipeline() *pipeline {
 	return c.current.Load()
 }
 
-// maintain replaces the pipeline when it is closed or old. The old one serves until the new one has
+// maintain replaces the pipeline when it is closed, stalled or old. The old one serves until the new one has
 // answered, because none can be opened while the conntrack table is full.
 func (c *connection) maintain() {
 	defer c.running.Store(false)
@@ -81,6 +81,7 @@ func (c *connection) maintain() {
 		c.replace(p)
 		select {
 		case <-p.closed:
+		case <-p.stalled.C:
 		case <-time.After(jitter(maxConnAge)):
 		case <-c.ctx.Done():
 		}

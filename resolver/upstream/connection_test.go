@@ -99,7 +99,7 @@ func TestResponsesOutOfOrder(t *testing.T) {
 func TestConntrackFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newService(t, healthy).warm()
-		n.set(when(under(external), delayed(30*ms, healthy), healthy))
+		n.set(when(under("stuck."), delayed(8*time.Second, healthy), when(under(external), delayed(30*ms, healthy), healthy)))
 		n.failDials(func(ctx context.Context, network string) error {
 			if network == "udp" {
 				return syscall.EPERM
@@ -111,6 +111,7 @@ func TestConntrackFull(t *testing.T) {
 			if failed, _ := n.load(zone, 1200, 50*ms); failed > 0 {
 				t.Errorf("%s: %d of 1,200 queries failed", zone, failed)
 			}
+			n.expect("stuck.", "timeout", defaultTimeout) // must not cost the connection
 			time.Sleep(30 * time.Second)
 		}
 	})
@@ -122,8 +123,8 @@ func TestLargeAnswersDoNotBlockTheConnection(t *testing.T) {
 		n.set(when(under(external), byTransport(truncate, delayed(3*time.Second, healthy)), healthy))
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if failed, _ := n.load(external, 20, 0); failed != 20 {
-				t.Errorf("%d of 20 slow queries got the truncated response, want all", failed)
+			if failed, _ := n.load(external, 20, 0); failed > 0 {
+				t.Errorf("%d of 20 slow queries failed", failed)
 			}
 		})
 		time.Sleep(100 * ms)

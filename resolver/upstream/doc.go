@@ -4,13 +4,18 @@
 //	            (resolve.go)                          ├─ a new TCP connection
 //	                                                  └─ the pipelined connection to CoreDNS
 //
-// A route lists the servers for some zones. A path is one address of a server over one transport.
-// An exchange has one algorithm: make an attempt, and retry on a new flow when it fails or is
-// overdue. Read exchange.go first. resolve.go adds a second exchange when the first ends with a
-// truncated or mismatched response, or finds every server down.
+// A route lists the servers for some zones. A path is one address of a server over one transport. A
+// flow is a new socket, for which kube-proxy chooses an endpoint of the Service again.
+//
+// An exchange has one algorithm: make an attempt, and retry on a new flow when it fails or is overdue.
+// A hedge is an early retry, in case the endpoint is dead. A flow probe is an SOA query on the
+// attempt's own socket, which shows whether it is. Read exchange.go first. transport.go chooses the
+// path, and resolve.go adds a second exchange after a truncated or mismatched response, or if every
+// server is down.
 //
 // Retries are limited by a budget per client (budget.go), and by the Service's congestion
-// (congestion.go). Whether a path is down is not decided here; see [Health].
+// (congestion.go). client.go has the other per-client limits. Whether a path is down is not decided
+// here; see [Health].
 //
 // # Invariants
 //

@@ -106,6 +106,7 @@ func TestExchangeWithService(t *testing.T) {
 		{"retransmission is refused", query(external), script(delayed(1500*ms, healthy), refused), "NOERROR 1.501s udp0 udp0"},
 		{"delegation", query(external), script(modified(asReferral)), "NOERROR 1ms udp0"},
 		{"truncated", query(external), script(truncate, healthy), "NOERROR 3ms udp0 tcp0"},
+		{"truncated, then slow", query(external), script(truncate, byTransport(drop, delayed(900*ms, healthy))), "NOERROR 903ms udp0 tcp0 udp0"},
 		{"SERVFAIL after 100 ms", query(external), script(delayed(100*ms, servfail)), "SERVFAIL 404ms udp0 udp0 udp0 udp0"},
 		{"SERVFAIL, then a slow answer", query(external), script(servfail, delayed(900*ms, healthy)), "NOERROR 902ms udp0 udp0"},
 
@@ -229,5 +230,48 @@ func FuzzExchange(f *testing.F) {
 				}
 			}
 		})
+	})
+}
+
+// After a short pause CoreDNS admits the first attempt, and its max_concurrent refuses the hedge.
+func TestRefusedHedge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newService(t, healthy).warm()
+		resumes := time.Now().Add(110 * ms)
+		paused := func(h handler) handler { return func(r *received) { delayed(time.Until(resumes), h)(r) } }
+		n.set(when((*received).isProbe, paused(healthy), script(paused(delayed(200*ms, healthy)), paused(refused))))
+		n.expect(external, "NOERROR", 311*ms)
+	})
+}
+
+func TestErrorBesideADeadEndpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newService(t, healthy, healthy).warm()
+		n.set(drop, script(servfail))
+		for range 50 {
+			n.expect(external, "SERVFAIL", 1500*ms)
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+// The caller can reinject the query, whereas TCP would time out.
+func TestMismatchWithoutTCP(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newService(t, byTransport(script(wrongID), drop))
+		for _, p := range n.service.Paths {
+			n.health.Suspect(p)
+		}
+		time.Sleep(2 * time.Second)
+		n.expect(external, "network", ms)
+	})
+}
+
+func TestManyTCPQueriesKeepTheirTransport(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newService(t, script(byTransport(drop, delayed(100*ms, healthy))))
+		if failed, slowest := n.load(tcpClients, 120, 0); failed > 0 || slowest > 500*ms {
+			t.Errorf("%d of 120 queries failed, and the slowest took %v", failed, slowest)
+		}
 	})
 }

@@ -26,10 +26,11 @@ const (
 // pipeline is a TCP connection with several outstanding queries (RFC 7766 section 6.2.1.1). CoreDNS
 // handles them sequentially, which takes microseconds for cluster names.
 type pipeline struct {
-	path   *path
-	conn   net.Conn
-	unsent chan []byte
-	closed chan struct{}
+	path    *path
+	conn    net.Conn
+	unsent  chan []byte
+	closed  chan struct{}
+	stalled *time.Timer // fires when the oldest query times out
 
 	mu        sync.Mutex
 	calls     []*call   // unanswered, oldest first
@@ -46,7 +47,7 @@ type call struct {
 }
 
 func newPipeline(to *path, conn net.Conn) *pipeline {
-	p := &pipeline{path: to, conn: conn, unsent: make(chan []byte, maxPipelined), closed: make(chan struct{})}
+	p := &pipeline{path: to, conn: conn, unsent: make(chan []byte, maxPipelined), closed: make(chan struct{}), stalled: time.NewTimer(defaultTimeout)}
 	go p.write()
 	go p.read()
 	return p
@@ -66,7 +67,7 @@ func (p *pipeline) send(query []byte, mayQueue bool) *call {
 	}
 	binary.BigEndian.PutUint16(query, c.id)
 	if p.calls = append(p.calls, c); len(p.calls) == 1 {
-		p.setDeadlineLocked()
+		p.watchLocked()
 	}
 	p.path.countQuery()
 	p.unsent <- query
@@ -107,16 +108,17 @@ func (p *pipeline) indexLocked(id uint16) int {
 	return slices.IndexFunc(p.calls, func(c *call) bool { return c.id == id })
 }
 
-// setDeadlineLocked makes the reader end when the oldest query times out, or when a retired pipeline
-// has none left.
-func (p *pipeline) setDeadlineLocked() {
-	var deadline time.Time
-	if len(p.calls) > 0 {
-		deadline = p.calls[0].sent.Add(defaultTimeout)
-	} else if p.retired {
-		deadline = time.Now()
+// watchLocked sets the timeout of the oldest query. That closes only a retired pipeline: while conntrack
+// is full, a stalled one may recover but cannot be replaced.
+func (p *pipeline) watchLocked() {
+	var remaining time.Duration
+	if p.stalled.Stop(); len(p.calls) > 0 {
+		remaining = defaultTimeout - p.delayLocked()
+		p.stalled.Reset(remaining)
 	}
-	_ = p.conn.SetReadDeadline(deadline) // fails only if the connection is closed
+	if p.retired {
+		_ = p.conn.SetReadDeadline(time.Now().Add(remaining)) // fails only if the connection is closed
+	}
 }
 
 // retire closes the connection once its queries have been answered.
@@ -124,7 +126,7 @@ func (p *pipeline) retire() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.retired = true
-	p.setDeadlineLocked()
+	p.watchLocked()
 }
 
 func (p *pipeline) write() {
@@ -176,7 +178,7 @@ func (p *pipeline) deliver(wire []byte) bool {
 	if time.Since(c.sent) > maxHeadOfLine || dnswire.Rcode(wire) == dnswire.RcodeServFail {
 		p.troubleAt = time.Now()
 	}
-	p.setDeadlineLocked()
+	p.watchLocked()
 	c.response <- wire
 	return true
 }

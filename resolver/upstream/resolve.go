@@ -3,6 +3,7 @@ package upstream
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
@@ -11,17 +12,20 @@ import (
 // request is one call of [Forwarder.Exchange].
 type request struct {
 	Query
-	f       *Forwarder
-	client  *client
-	hasSlot bool // one of client.slots
+	f          *Forwarder
+	client     *client
+	hasSlot    bool // one of client.slots
+	mismatched bool // a UDP response may have been spoofed
+
+	acceptedOverTCP atomic.Bool // a live endpoint is resolving the name
 }
 
 // resolve runs an exchange with the route's servers, and another where its result calls for one.
 func (r *request) resolve(ctx context.Context, to *route) (Response, error) {
 	failOpen := r.f.service != nil && r.f.config.Service.FailOpen && !r.f.ViaService(r.Name)
 	resp, err := r.resolveWith(ctx, plan{route: *to, failFast: failOpen})
-	if e, ok := errors.AsType[*Error](err); ok && e.Reason == Network && failOpen {
-		resp, err = r.resolveWith(ctx, plan{route: route{servers: []*server{r.f.service}}})
+	if e, ok := errors.AsType[*Error](err); ok && e.Reason == Network && failOpen && !r.mismatched {
+		resp, err = r.resolveWith(ctx, plan{route: route{r.f.service.protocol(), []*server{r.f.service}}})
 		resp.FailedOpen = true
 	}
 	return resp, err
@@ -29,13 +33,13 @@ func (r *request) resolve(ctx context.Context, to *route) (Response, error) {
 
 func (r *request) resolveWith(ctx context.Context, p plan) (Response, error) {
 	p.udpSize = dnswire.UDPSize
-	resp, err := r.exchange(ctx, p)
+	resp, err := r.runExchange(ctx, p)
 	if errors.Is(err, errSpoofed) {
-		if p.protocol == Auto {
+		if r.mismatched = true; p.protocol == Auto {
 			r.f.fallbacks.Add(1)
-			p.protocol = TCPOnly
+			p.protocol, p.failFast = TCPOnly, true
 		}
-		resp, err = r.exchange(ctx, p)
+		resp, err = r.runExchange(ctx, p)
 	}
 	if err == nil && resp.Truncated {
 		r.f.fallbacks.Add(1)
@@ -49,7 +53,7 @@ const (
 	// allows for a few dead endpoints.
 	tcpHeadStart = 200 * time.Millisecond
 	// completionTime is how long a UDP client waits for more than the truncated response, which it
-	// would have had at once without dnsguard.
+	// would have had at once without dnsguard. It waits longer if TCP works and the name is slow.
 	completionTime = 2 * tcpHeadStart
 )
 
@@ -57,13 +61,13 @@ const (
 // over UDP with the largest EDNS size, as a client could. If both fail, a UDP client gets the
 // truncated response.
 func (r *request) complete(ctx context.Context, protocol Protocol, truncated Response) (Response, error) {
-	var cancel context.CancelFunc
-	if r.TCP {
-		ctx, cancel = context.WithCancel(ctx)
-	} else {
-		ctx, cancel = context.WithTimeout(ctx, completionTime)
-	}
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer time.AfterFunc(completionTime, func() {
+		if !r.TCP && !r.acceptedOverTCP.Load() {
+			cancel()
+		}
+	}).Stop()
 
 	var remaining []Protocol
 	if protocol.allows(TCP) && truncated.from.reachable(TCPOnly) {
@@ -77,7 +81,7 @@ func (r *request) complete(ctx context.Context, protocol Protocol, truncated Res
 			p := plan{route: route{remaining[0], []*server{truncated.from}}, udpSize: dnswire.MaxUDPSize}
 			remaining, running, headStart = remaining[1:], running+1, time.After(tcpHeadStart)
 			go func() {
-				resp, _ := r.exchange(ctx, p) // the truncated response takes the place of any error
+				resp, _ := r.runExchange(ctx, p) // the truncated response takes the place of any error
 				results <- resp
 			}()
 		}

@@ -12,7 +12,7 @@ import (
 // Response is a server's response. The caller owns it.
 type Response struct {
 	Rcode int // including the extended bits
-	// Wire is the message as received, or nil unless Rcode is NOERROR or NXDOMAIN. It has the question
+	// Wire is the message, or nil unless Rcode is NOERROR or NXDOMAIN. It has the question
 	// of the query, possibly in another case.
 	Wire      []byte
 	Server    netip.AddrPort

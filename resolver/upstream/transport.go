@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"context"
 	"slices"
 	"time"
 )
@@ -11,7 +12,7 @@ import (
 //  2. the pipelined connection, for any name, if new flows fail;
 //  3. a new flow on the best path.
 //
-// It starts none if the exchange ends while it waits for one of the client's slots.
+// A TCP attempt needs one of the client's slots. It waits for one only if no other attempt is pending.
 func (x *exchange) send(t *target) {
 	if x.ctx.Err() != nil {
 		return
@@ -25,7 +26,7 @@ func (x *exchange) send(t *target) {
 	default:
 		if a.path = x.bestPath(t); a.path.Transport == UDP {
 			a.sendUDP()
-		} else if x.waitForSlot(x.ctx) {
+		} else if x.takeSlot() || x.current() == nil && x.waitForSlot(x.ctx) {
 			a.sent = time.Now()
 			a.sendTCP()
 		} else {
@@ -34,21 +35,30 @@ func (x *exchange) send(t *target) {
 		t.flows++
 	}
 	x.attempts = append(x.attempts, a)
-	x.schedule(false)
+	x.schedule()
 }
 
-// bestPath returns the path for a new flow. Paths that are down are the last resort. Two network
-// errors move on to the next path, because one may be due to a single endpoint.
+// errorsPerPath network errors move an exchange on to the next path. One may be due to a single endpoint.
+const errorsPerPath = 2
+
+// bestPath returns the path for a new flow. Paths that are down are the last resort.
 func (x *exchange) bestPath(t *target) *path {
 	preferred := UDP
-	if x.TCP && t.class == externalName && x.protocol == Auto && x.takeSlot() {
-		preferred = TCP
+	if x.TCP && t.class == externalName && x.protocol == Auto {
+		if !x.takeSlot() && len(x.attempts) == 0 { // UDP is better than a long wait
+			ctx, cancel := context.WithTimeout(x.ctx, maxBurstDelay)
+			defer cancel()
+			x.waitForSlot(ctx)
+		}
+		if x.hasSlot {
+			preferred = TCP
+		}
 	}
 	paths := t.pathsFor(x.protocol, preferred)
 	if up := slices.DeleteFunc(slices.Clone(paths), (*path).down); len(up) > 0 {
 		paths = up
 	}
-	return paths[t.networkErrors/2%len(paths)]
+	return paths[t.networkErrors/errorsPerPath%len(paths)]
 }
 
 // available reports whether an attempt on t can be expected to get a response.
