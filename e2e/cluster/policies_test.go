@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -78,6 +79,16 @@ func TestPolicies(t *testing.T) {
 	t.Run("cut-off-after-rollout", func(t *testing.T) {
 		w := *w
 		w.t = t
+		// kube-router always admits a pod's own node, so CoreDNS has to run elsewhere.
+		w.kubectl("cordon", w.with.Name)
+		defer w.kubectl("uncordon", w.with.Name)
+		// Deny the node IPv6 from the start, or dnsguard may just move to that family.
+		nft := func(script string) {
+			_, err := kubelab.Output(w.timeout(), w.without.Namespace, "nft", script)
+			w.must(err)
+		}
+		nft("table ip6 pods { chain forward { type filter hook forward priority 0; ip6 saddr != fd00:10:244::/48 th dport 53 ct state new drop; }; }")
+		defer nft("delete table ip6 pods")
 		for range *trials {
 			w.cutOffAfterRollout()
 		}
@@ -85,38 +96,57 @@ func TestPolicies(t *testing.T) {
 }
 
 // cutOffAfterRollout denies the node access to new CoreDNS pods, while its established connection
-// still answers. Pods must be bypassed within 2 s.
+// still answers. Pods must lose at most 2 s of queries.
 func (w *fixture) cutOffAfterRollout() {
 	const bound, rate = 2 * time.Second, 10
 	p := policies[len(policies)-1]
 	w.rollCoreDNS()
-	w.await("dnsguard to serve again", func(context.Context) error { return w.compareNodes(true) })
-	w.kubectl("-n", "kube-system", "wait", "--for=condition=Ready", "pod", "-l", guardLabel)
-
-	results := map[*node]*testbed.LoadResult{w.with: nil, w.without: nil}
-	var clients sync.WaitGroup
-	var mu sync.Mutex
-	for _, n := range []*node{w.with, w.without} {
-		load := testbed.Load{Server: kubelab.DNS4, Rate: rate, Queries: 10 * rate, Names: []string{n.Name + "." + uncached}, Unique: true}
-		clients.Go(func() {
-			r, err := load.Run(w.t.Context(), n.pod)
-			if err != nil {
-				w.t.Error(err)
+	coreDNS := netip.AddrPortFrom(netip.MustParseAddr(w.podOn(w.without, dnsLabel).Status.PodIP), 53)
+	awaitAccess := func(want bool) {
+		w.await(fmt.Sprint("the node's access to CoreDNS to be ", want), func(ctx context.Context) error {
+			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			if _, err := testbed.Query(ctx, w.with.Namespace, "udp", coreDNS, "cluster.local.", dns.TypeSOA); (err == nil) != want {
+				return cmp.Or(err, errors.New("answered"))
 			}
-			mu.Lock()
-			defer mu.Unlock()
-			results[n] = r
+			return nil
 		})
 	}
-	// kube-router always admits a pod's own node, so only a remote pod can be cut off.
+	awaitAccess(true)
+	ready := func() bool { return w.metric(w.metricsPath(), "dnsguard_ready") == 1 }
+	w.await("dnsguard to serve again", func(context.Context) error {
+		if !ready() {
+			return errors.New("not ready")
+		}
+		return nil
+	})
+
+	ctx, stop := context.WithCancel(w.t.Context())
+	defer stop()
+	var results [2]*testbed.LoadResult
+	var clients sync.WaitGroup
+	for i, n := range []*node{w.with, w.without} {
+		load := testbed.Load{Server: kubelab.DNS4, Rate: rate, Queries: 120 * rate, Names: []string{n.Name + "." + uncached}, Unique: true}
+		clients.Go(func() {
+			var err error
+			if results[i], err = load.Run(ctx, n.pod); ctx.Err() == nil {
+				w.t.Errorf("the load ended early: %v", err)
+			}
+		})
+	}
 	w.apply(fmt.Sprintf("{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: %s, namespace: %s}, spec: %s}", p.name, p.namespace, p.spec))
 	defer w.kubectl("-n", p.namespace, "delete", "networkpolicy", p.name)
-	w.awaitRules(p.name)
+	awaitAccess(false)
+	time.Sleep(2 * bound)
+	stop()
 	clients.Wait()
-	_, outage := results[w.with].LongestOutage()
-	w.t.Logf("with dnsguard %v, for at most %v; without %v", results[w.with], outage, results[w.without])
-	if failed := results[w.with].Failed(); failed > int(bound.Seconds()*rate) || outage > bound {
-		w.t.Errorf("%d queries failed, want at most those of %v", failed, bound)
+	with := results[0]
+	w.t.Logf("with dnsguard %v; without %v", with, results[1])
+	if ready() {
+		w.t.Error("dnsguard is still ready")
+	}
+	if missing := with.Sent - with.Answered; missing > int(bound.Seconds()*rate) {
+		w.t.Errorf("%d queries were not answered, want at most those of %v", missing, bound)
 	}
 }
 
