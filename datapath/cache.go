@@ -106,7 +106,9 @@ func packAnswer(v cache.View) *programAnswer {
 	for i, n := range v.Counts {
 		a.Counts[i] = bits.ReverseBytes16(n)
 	}
-	copy(a.Ttls[:], v.TTLs)
+	if copy(a.Ttls[:], v.TTLs); v.Fixed {
+		a.Records = 0 // it only counts the TTLs to age
+	}
 	copy(a.Body[copy(a.Body[:], v.Records):], optRecord)
 	if v.Rotating > 1 { // the cache only rotates records of equal length
 		const rdlength, rdata = 4, 6 // offsets from the TTL

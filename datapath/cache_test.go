@@ -309,3 +309,21 @@ func TestAmbiguousChecksum(t *testing.T) {
 		}
 	}
 }
+
+// An entry can outlive its TTL, which must not wrap around.
+func TestKernelKeepsFixedTTLs(t *testing.T) {
+	r, policy := newRunner(t), cache.Fixed(cache.TTLPolicy{Positive: time.Hour})
+	policy.Lifetime = func([][]byte, *dns.Msg, time.Duration) (time.Duration, bool) { return 2 * testTTL, true }
+	name := wireName(t, testName)
+	r.Put(name, dns.TypeA, cache.Pack(cache.AppendKey(nil, name, dns.TypeA, dns.ClassINET, false, false), addresses(t, 2), 0, policy), testTTL+time.Minute)
+	verdict, got := r.run(r.objects.DnsguardIngress, ipv4.key().query(pack(t, newQuery())))
+	var m dns.Msg
+	if err := m.Unpack(got[got.l4()+8:]); err != nil || verdict != answered || len(m.Answer) != 2 {
+		t.Fatalf("verdict %v, error %v, response %v", verdict, err, m)
+	}
+	for _, rr := range m.Answer {
+		if rr.Header().Ttl != uint32(testTTL.Seconds()) {
+			t.Errorf("got %v, want a TTL of %v", rr, testTTL)
+		}
+	}
+}

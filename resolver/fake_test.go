@@ -55,6 +55,9 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstrea
 	wire, _ := m.Pack() // nil is an invalid response
 	resp := f.marks
 	resp.Rcode, resp.Wire, resp.Server, resp.Truncated = m.Rcode, wire, netip.MustParseAddrPort("192.0.2.53:53"), m.Truncated
+	if m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
+		resp.Wire = nil
+	}
 	return resp, nil
 }
 

@@ -296,3 +296,25 @@ func TestResponsesThatAreNotCached(t *testing.T) {
 		}
 	}
 }
+
+// A block is an answer, so it ends the stale one. A bare REFUSED may be an overload.
+func TestBlockRemovesTheAnswer(t *testing.T) {
+	for block, want := range map[uint16][2]string{0: {"stale NOERROR", "stale NOERROR"}, dns.ExtendedErrorCodeBlocked: {"REFUSED", "SERVFAIL"}} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fakeForwarder{answer: addressOf(t, 60)}
+			c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+			c.lookup("bad.example.")
+			var got [2]string
+			for i, rcode := range []int{dns.RcodeRefused, dns.RcodeServerFailure} {
+				time.Sleep(time.Minute)
+				f.answer = func(_ context.Context, m *dns.Msg) error { m.Rcode = rcode; return nil }
+				f.marks.Block = [2]uint16{block}[i]
+				c.query(newQuery("bad.example.", dns.TypeA))
+				got[i] = c.result()
+			}
+			if got != want {
+				t.Errorf("extended error %d: got %q, want %q", block, got, want)
+			}
+		})
+	}
+}

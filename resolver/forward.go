@@ -36,8 +36,12 @@ func (r *Resolver) forward(f *flight) outcome {
 		return declined(ReasonShutdown, textShutdown)
 	case err != nil:
 		return r.exchangeFailed(f, err)
+	case resp.Block != 0:
+		return r.storeBlock(f, resp)
 	case resp.Rcode != dns.RcodeSuccess && resp.Rcode != dns.RcodeNameError:
 		return r.storeFailure(f, rcodeFailure(resp, resp.FailedOpen || s.Forwarder.ViaService(f.query.Name)))
+	case r.hidesFailure(f, resp):
+		return r.storeFailure(f, servFail(dnswire.EDEOther, "upstream could not resolve the external name"))
 	case resp.FailedOpen:
 		if o, ok := r.anyCached(f.key, r.cache.Now()); ok {
 			return o
@@ -120,6 +124,17 @@ func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
 		r.cache.PutFailure(f.key, failure, r.cache.Now())
 	}
 	return outcome{source: SourceUpstream, failure: failure}
+}
+
+// storeBlock removes the answer for a name that the upstream now blocks, so that it is not served stale.
+// The kernel's copy is about to expire, if it has not.
+func (r *Resolver) storeBlock(f *flight, resp upstream.Response) outcome {
+	if f.query.Subnet == nil && !resp.FailedOpen {
+		r.cache.Remove(f.key)
+	}
+	failure := rcodeFailure(resp, true)
+	failure.EDE = resp.Block
+	return r.storeFailure(f, failure)
 }
 
 func servFail(ede uint16, text string) cache.Failure {

@@ -29,7 +29,7 @@ type flight struct {
 func newFlight(s *Settings, key []byte, q upstream.Query) *flight {
 	key = bytes.Clone(key)
 	q.Name = key[:len(q.Name):len(q.Name)]
-	q.External = s.IsExternalName != nil && s.IsExternalName(q.Name)
+	q.External = s.isExternal(q.Name)
 	return &flight{key: key, query: q, settings: s, started: time.Now()}
 }
 

@@ -209,7 +209,7 @@ func (r *Resolver) fallback(s *Settings, q *query, o *outcome, now time.Duration
 		return // kube-dns has not failed, and its answer is better than a stale one
 	}
 	switch cached, ok := r.anyCached(q.key, now); {
-	case ok:
+	case ok && !dnswire.IsBlock(o.failure.EDE):
 		*o = cached
 	case !reinject:
 		o.reason = ReasonNone

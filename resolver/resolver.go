@@ -28,6 +28,15 @@ type Forwarder interface {
 	Throttled(client netip.Addr, inFlight int) bool
 }
 
+// Cluster describes the names that CoreDNS serves from the cluster's Services. Names are lowercased and
+// in wire form.
+type Cluster interface {
+	// Contains reports whether name is in one of the cluster's zones.
+	Contains(name []byte) bool
+	// ExternalName returns the target of the ExternalName Service that name belongs to, or nil.
+	ExternalName(name []byte) []byte
+}
+
 // Limits bound the work in progress.
 type Limits struct {
 	// InFlight is the maximum number of upstream queries.
@@ -51,8 +60,8 @@ type Settings struct {
 	// AAAAZone, if not nil, is the only zone (lowercased, wire form) whose AAAA queries are
 	// forwarded. All others get NODATA.
 	AAAAZone []byte
-	// IsExternalName, if not nil, provides [upstream.Query.External].
-	IsExternalName func(name []byte) bool
+	// Cluster may be nil.
+	Cluster Cluster
 
 	expanding bool // at least one client has opted in to expansion
 }

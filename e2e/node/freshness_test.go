@@ -49,12 +49,18 @@ func (n *node) coreDNSReturns(name, want string) bool {
 	})
 }
 
-// awaitServiceWatch waits until dnsguard caches a Service's name for more than 2 s.
+// staysCached reports whether a name is served for more than 2 s without an upstream query.
+func (n *node) staysCached(name string) bool {
+	n.resolveA(clusterIP4, name)
+	before := n.count(name, dns.TypeA)
+	time.Sleep(2100 * time.Millisecond)
+	n.resolveA(clusterIP4, name)
+	return n.count(name, dns.TypeA) == before
+}
+
+// awaitServiceWatch waits until dnsguard trusts its watch.
 func (n *node) awaitServiceWatch() {
-	await(n.t, "the Service watch", func() bool {
-		_, ttl := n.resolveA(clusterIP4, serviceName("kubernetes"))
-		return ttl > 2
-	})
+	awaitWithin(n.t, time.Minute, "the Service watch", func() bool { return n.staysCached(serviceName("kubernetes")) })
 }
 
 // TestFreshness changes Services whose names are cached in the daemon and the kernel. The control
@@ -163,13 +169,10 @@ func TestServiceWatchForbidden(t *testing.T) {
 	n.API.Forbid("/api/v1/services")
 	d := n.start("dnsguard", append(intercepting(n), n.apiSource())...)
 	t.Log(d.awaitLog("WARN", "cannot watch Services", "grant list and watch on services"))
-	for _, name := range []string{"cart", "missing"} {
-		if got, ttl := n.resolveA(clusterIP4, serviceName(name)); ttl != 2 {
-			t.Errorf("%s = %s with TTL %d, want TTL 2", name, got, ttl)
+	for name, want := range map[string]bool{serviceName("cart"): false, serviceName("missing"): false, cachedName: true} {
+		if got := n.staysCached(name); got != want {
+			t.Errorf("%s stays cached: %v", name, got)
 		}
-	}
-	if _, ttl := n.resolveA(clusterIP4, cachedName); ttl <= 2 {
-		t.Errorf("an external name has TTL %d", ttl)
 	}
 
 	n.API.Forbid()

@@ -86,7 +86,7 @@ func verify(t *testing.T, name string, s schedule) {
 		}
 		report := judge(t, built(t), s)
 		for _, f := range report.Findings {
-			if f.Verdict == check.Violation {
+			if f.Exception == "" {
 				t.Fail()
 			}
 		}

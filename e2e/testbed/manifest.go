@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -44,12 +45,13 @@ type ServiceSpec struct {
 	ClusterIPs   []string
 	Hosts        map[string]string // of a headless Service: address by pod hostname
 	ExternalName string
+	Port         int // 0 means 80
 }
 
 // Manifest returns the Service, and a headless Service's EndpointSlices, as YAML
 // documents. CoreDNS serves it only if its Namespace object exists too.
 func (s ServiceSpec) Manifest(namespace, name string) []byte {
-	const ports = "ports: [{name: http, protocol: TCP, port: 80}]"
+	ports := fmt.Sprintf("ports: [{name: http, protocol: TCP, port: %d}]", cmp.Or(s.Port, 80))
 	b := fmt.Appendf(nil, "---\napiVersion: v1\nkind: Service\nmetadata: {name: %s, namespace: %s}\n", name, namespace)
 	switch {
 	case s.ExternalName != "":

@@ -34,7 +34,6 @@ type State struct {
 
 	Interceptor   *intercept.Interceptor // nil with intercept.mode none
 	EBPFDataplane string                 // see status.Status
-	CorefileFound bool
 
 	Guard     *ctguard.Guard   // nil if disabled
 	Conntrack *ctnetlink.Table // nil if the guard is disabled

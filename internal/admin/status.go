@@ -163,9 +163,6 @@ func (s *State) addInterception(out *status.Status) {
 		attached = len(slices.DeleteFunc(slices.Clone(d.Links()), func(l datapath.Link) bool { return l.State != datapath.LinkAttached }))
 	}
 	out.AddFact("interception", "%v: %v, attached to %d pod interfaces", i.State, i.Servers, attached)
-	if i.State.Active() && !s.CorefileFound {
-		out.AddFact("Corefile", "not mounted; assuming that all clients get the same answers")
-	}
 }
 
 // addGuard adds what the guard and the conntrack table show about DNS pods and their clients.

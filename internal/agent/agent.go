@@ -212,6 +212,7 @@ func (a *agent) reconcile(ctx context.Context) error {
 	a.publish()
 	// Readiness comes last, so that it implies everything above.
 	a.reportHealth()
+	a.conditions.Warn("Corefile", a.settings.CorefileWarning())
 	a.reportWatches()
 	return nil
 }
@@ -232,7 +233,6 @@ func (a *agent) publish() {
 
 		Interceptor:   a.interceptor,
 		EBPFDataplane: string(a.settings.Host.Dataplane),
-		CorefileFound: a.settings.Host.HasCorefile(),
 
 		Guard:     a.guard,
 		Conntrack: a.conntrack,

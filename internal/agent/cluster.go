@@ -47,9 +47,8 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 		c.Source = api
 	}
 	a.watcher = kube.New(c)
-	var err error
-	a.freshness, err = freshness.New(cfg.ClusterDomain, a.watcher)
-	return err
+	a.freshness = freshness.New(a.watcher, a.settings.ClusterZones)
+	return nil
 }
 
 // handleCluster processes a cluster update. An error is fatal, and is returned only
@@ -169,7 +168,7 @@ func serviceWatchWarning(err error) string {
 	if err == nil {
 		return ""
 	}
-	text := fmt.Sprintf("cannot watch Services, so their names are cached for only %v: %v", freshness.ShortTTL, err)
+	text := fmt.Sprintf("cannot watch Services, so their names are cached for only %v: %v", freshness.ShortLifetime, err)
 	if kube.IsForbidden(err) {
 		text += "; grant list and watch on services in dnsguard's ClusterRole"
 	}

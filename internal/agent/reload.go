@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
 	"strings"
 
@@ -101,6 +102,10 @@ func (a *agent) apply(next *settings.Settings) error {
 	if old.Config.AAAA != next.Config.AAAA {
 		a.resolver.Invalidate(settings.ExternalNames(next.Config.ClusterDomain))
 	}
+	if a.freshness != nil && !maps.Equal(old.ClusterZones, next.ClusterZones) {
+		a.freshness.SetZones(next.ClusterZones)
+		a.resolver.Invalidate(settings.RezonedNames(old.ClusterZones, next.ClusterZones))
+	}
 	if forwarder == oldForwarder {
 		return nil
 	}
@@ -116,7 +121,7 @@ func (a *agent) resolverSettings(s *settings.Settings, f *upstream.Forwarder) re
 	r.Forwarder = f
 	if tracker, configured := a.freshness, r.CachePolicy.TTL; tracker != nil {
 		r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy { return tracker.Limit(name, configured(name)) }
-		r.IsExternalName = tracker.IsExternalName
+		r.CachePolicy.Lifetime, r.Cluster = tracker.Lifetime, tracker
 	}
 	return r
 }

@@ -24,9 +24,9 @@ func (c Corefile) CheckCacheable() error {
 // That includes metadata and geoip: the plugins that use their values are checked instead.
 func Transparent(plugin string) bool {
 	switch plugin {
-	case "bind", "bufsize", "cache", "cancel", "debug", "dnstap", "errors", "geoip", "health",
-		"loadbalance", "log", "loop", "metadata", "minimal", "multisocket", "nsid", "pprof",
-		"prometheus", "ready", "reload", "root", "timeouts", "tls", "trace":
+	case "bind", "bufsize", "cache", "cancel", "debug", "dnstap", "errors", "geoip", "grpc_server", "health",
+		"https", "https3", "k8s_event", "kubeapi", "loadbalance", "log", "loop", "metadata", "minimal", "multisocket",
+		"nsid", "pprof", "prometheus", "quic", "ready", "reload", "root", "timeouts", "tls", "trace":
 		return true
 	}
 	return false
@@ -35,7 +35,7 @@ func Transparent(plugin string) bool {
 func checkPlugin(p Directive) error {
 	switch p.Name() {
 	case "any", "auto", "azure", "chaos", "clouddns", "dnssec", "etcd", "file", "forward", "grpc", "header",
-		"hosts", "k8s_external", "kubernetes", "local", "route53", "secondary", "sign":
+		"hosts", "k8s_external", "kubernetes", "local", "multicluster", "nomad", "route53", "secondary", "sign":
 		return nil
 	case "acl":
 		return checkLines(p, matchesSource, "matches the client's address")

@@ -2,6 +2,7 @@ package corefile
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -136,3 +137,55 @@ func (c Corefile) Rotation() map[string]bool {
 	}
 	return zones
 }
+
+// ClusterZones maps zones to the forward zone under which the kubernetes plugin serves this cluster's
+// Services there. The value is empty where another server block takes over. For a name, the longest
+// matching key applies. The root is never a cluster zone.
+//
+// A plugin with its own API endpoint may serve another cluster, so only domain counts for it.
+func (c Corefile) ClusterZones(domain string) map[string]string {
+	blocks, zones := c.Blocks(), map[string]string{}
+	for key, block := range blocks {
+		zones[key] = ""
+		for _, zone := range block.kubernetesZones(domain) {
+			if contains(zone, key) {
+				zones[key] = zone
+			}
+		}
+	}
+	for key, block := range blocks {
+		for _, zone := range block.kubernetesZones(domain) {
+			taken := slices.ContainsFunc(slices.Collect(maps.Keys(blocks)), func(other string) bool {
+				return other != key && contains(key, other) && contains(other, zone)
+			})
+			if contains(key, zone) && !taken {
+				zones[zone] = zone
+			}
+		}
+	}
+	return zones
+}
+
+// kubernetesZones returns the zones in which a server block's kubernetes plugin serves Services.
+func (d Directive) kubernetesZones(domain string) []string {
+	plugin, ok := d.Find("kubernetes")
+	if !ok {
+		return nil
+	}
+	zones := Zones(plugin.Args()...)
+	if zones == nil {
+		for _, a := range d.Addresses() {
+			zones = append(zones, a.Zones...)
+		}
+	}
+	imports, _ := plugin.Find("multicluster") // ServiceImports, not Services
+	_, endpoint := plugin.Find("endpoint")
+	_, kubeconfig := plugin.Find("kubeconfig")
+	return slices.DeleteFunc(zones, func(zone string) bool {
+		return zone == "." || contains("in-addr.arpa", zone) || contains("ip6.arpa", zone) ||
+			slices.Contains(Zones(imports.Args()...), zone) || (endpoint || kubeconfig) && zone != domain
+	})
+}
+
+// contains reports whether name is zone or below it. Both are as returned by [Zones].
+func contains(zone, name string) bool { return dns.IsSubDomain(dns.Fqdn(zone), dns.Fqdn(name)) }

@@ -39,6 +39,7 @@ func TestCheckCacheable(t *testing.T) {
 		{"metadata\nfirewall query {\nallow true\n}", "Corefile:3: plugin firewall"},
 		{"autopath @kubernetes", "Corefile:2: plugin autopath"},
 		{"view blue {\nexpr incidr(client_ip(), '10.0.0.0/8')\n}", "Corefile:2: plugin view"},
+		{"kubeapi\nk8s_event\nmulticluster clusterset.local\nnomad\nhttps\nhttps3\nquic\ngrpc_server", ""},
 		{"# view blue", ""},
 		{"log . a,\nwhoami", "Corefile:3: plugin whoami"},
 		{"{$EXTRA}", "Corefile:2: plugin {$EXTRA}"},
@@ -73,6 +74,7 @@ func TestParse(t *testing.T) {
 		{"imported plugins", ". {\nimport custom/*.override\n}", "a.override:2: plugin whoami"},
 		{"imported server block", "import /etc/coredns/custom/*.server", "a.override:2: plugin whoami"},
 		{"empty glob", "import custom/*.conf", ""},
+		{"empty glob elsewhere", ". {\nimport /etc/acl/*.conf\n}", "Corefile:2: import /etc/acl/*.conf matches no available file"},
 		{"missing file", ". {\nimport extra\n}", "Corefile:2: imported file extra is not available"},
 		{"cycle", "import loop", "loop:1: import cycle"},
 		{"open block", "\n. {\nerrors\n", "Corefile:2: block is not closed"},
@@ -117,6 +119,33 @@ weighted.example {
 	}
 }
 
+func TestClusterZones(t *testing.T) {
+	type zones = map[string]string
+	const domain = "cluster.local"
+	for text, want := range map[string]zones{
+		". {\nkubernetes cluster.local in-addr.arpa ip6.arpa 10.96.0.0/12\n}": {".": "", domain: domain},
+		". {\nkubernetes Cluster.Local. prod.example\n}":                      {".": "", domain: domain, "prod.example": "prod.example"},
+		"cluster.local:53 {\nkubernetes\n}":                                   {domain: domain},
+		". {\nkubernetes\n}":                                                  {".": ""},
+		". {\nforward . 192.0.2.1\n}":                                         {".": ""},
+		"example {\nkubernetes cluster.local\n}":                              {"example": ""},
+		"svc.cluster.local {\nkubernetes cluster.local\n}":                    {"svc.cluster.local": domain},
+
+		". {\nkubernetes cluster.local\n}\nprod.svc.cluster.local {\nforward . 192.0.2.1\n}":    {".": "", domain: domain, "prod.svc.cluster.local": ""},
+		". {\nkubernetes cluster.local\n}\nlocal {\nforward . 192.0.2.1\n}":                     {".": "", "local": ""},
+		". {\nkubernetes cluster.local clusterset.local {\nmulticluster clusterset.local\n}\n}": {".": "", domain: domain},
+		". {\nkubernetes cluster.local remote.local {\nkubeconfig /etc/kubeconfig\n}\n}":        {".": "", domain: domain},
+	} {
+		c, err := Parse("Corefile", Files{"Corefile": text})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if diff := cmp.Diff(want, c.ClusterZones(domain)); diff != "" {
+			t.Errorf("%q (-want +got):\n%s", text, diff)
+		}
+	}
+}
+
 // TestReadDir uses the layout that kubelet gives a ConfigMap volume.
 func TestReadDir(t *testing.T) {
 	dir := t.TempDir()
@@ -144,6 +173,7 @@ func FuzzParse(f *testing.F) {
 		c, err := Parse("Corefile", Files{"Corefile": text})
 		if err == nil {
 			c.Rotation()
+			c.ClusterZones("cluster.local")
 			err = c.CheckCacheable()
 		}
 		if err != nil && !strings.HasPrefix(err.Error(), "Corefile:") {

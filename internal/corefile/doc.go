@@ -1,7 +1,7 @@
 // Package corefile reads CoreDNS configuration files and decides whether their answers
 // can be shared between clients.
 //
-//	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation
+//	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation, ClusterZones
 //
 // A shared cache is correct only if CoreDNS gives every client the same answer.
 // [Corefile.CheckCacheable] uses an allowlist for this, so an unknown plugin or an

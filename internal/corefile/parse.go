@@ -40,8 +40,8 @@ func ReadDir(dir string) (Files, error) {
 	return files, nil
 }
 
-// Parse parses files[name] and expands imports of snippets and of other files. As in
-// CoreDNS, a glob may match nothing, but a missing file is an error. Errors start with
+// Parse parses files[name] and expands imports of snippets and of other files. An import that
+// matches no file is an error, except for a glob in a directory named "custom". Errors start with
 // "file:line:".
 func Parse(name string, files Files) (Corefile, error) {
 	e := expander{files: files, snippets: map[string][]Directive{}}
@@ -58,6 +58,10 @@ func Parse(name string, files Files) (Corefile, error) {
 	}
 	return lines, nil
 }
+
+// optionalDir is where k3s and AKS mount the ConfigMap coredns-custom, which need not exist. The manifest
+// mounts it too.
+const optionalDir = "custom"
 
 // expander replaces imports with the directives that they refer to.
 type expander struct {
@@ -137,8 +141,12 @@ func (e *expander) targets(d Directive, root string) ([]string, error) {
 			names = append(names, name)
 		}
 	}
-	if len(names) == 0 && !strings.ContainsAny(pattern, "*?[") {
+	switch {
+	case len(names) > 0:
+	case !strings.ContainsAny(pattern, "*?["):
 		return nil, fmt.Errorf("%s: imported file %s is not available", d.Pos, pattern)
+	case path.Base(path.Dir(pattern)) != optionalDir:
+		return nil, fmt.Errorf("%s: import %s matches no available file, so its ConfigMap may not be mounted", d.Pos, pattern)
 	}
 	return names, nil
 }

@@ -11,6 +11,8 @@ const (
 	EDEOther        uint16 = 0
 	EDEStale        uint16 = 3
 	EDENotReady     uint16 = 14
+	EDEBlocked      uint16 = 15
+	EDEFiltered     uint16 = 17
 	EDENoReachable  uint16 = 22
 	EDENetworkError uint16 = 23
 	EDEInvalidData  uint16 = 24
@@ -138,3 +140,7 @@ func AgeTTL(msg []byte, off int, age uint32) {
 	ttl := binary.BigEndian.Uint32(msg[off:])
 	SetTTL(msg, off, ttl-min(ttl, age))
 }
+
+// IsBlock reports whether an extended error is Blocked, Censored or Filtered (RFC 8914 sections 4.16
+// to 4.18): the server has withheld the answer on purpose.
+func IsBlock(ede uint16) bool { return ede >= EDEBlocked && ede <= EDEFiltered }

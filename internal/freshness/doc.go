@@ -1,13 +1,13 @@
-// Package freshness keeps cached names under a Service at most 2 s behind CoreDNS.
+// Package freshness keeps cached names under a Service at most 2 s behind CoreDNS, with as few
+// upstream queries as possible.
 //
 //	Service watch ─► Tracker.Changed ─► Tracker.Run ─► invalidation, in the daemon and the kernel
-//	cache.Put ─────► Tracker.Limit
+//	cache.Put ─────► Tracker.Lifetime
 //
-// A name is cached for its full TTL only if the watch would report a change to it. That holds for
-// the name of a ClusterIP Service, the records of an ExternalName Service, and names under a Service
-// that does not exist, such as most search-list steps. All others under a Service are cached for 2 s.
-// docs/design/0004-freshness.md has the rationale.
+// The watch is evidence. A response that it confirms stays true until it reports a change, and is
+// kept for 30 s whatever its TTL. One that it contradicts or cannot judge is refreshed after 2 s.
+// evidence.go has these rules, and docs/design/0004-freshness.md the rationale.
 //
-// Names follow the Kubernetes DNS specification: [prefix.]service.namespace.svc.<cluster domain>.
-// They are passed in lowercased wire format.
+// Names follow the Kubernetes DNS specification: [prefix.]service.namespace.svc.<zone>. They are
+// passed in lowercased wire format.
 package freshness

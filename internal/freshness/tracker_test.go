@@ -2,11 +2,14 @@ package freshness
 
 import (
 	"fmt"
+	"net/netip"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
@@ -22,23 +25,19 @@ const (
 	unsynced fakeWatch = "unsynced"
 )
 
-func (w fakeWatch) Service(name kube.Name) (kube.ServiceType, bool) {
-	typ, ok := map[string]kube.ServiceType{
-		"shop/cart": kube.ServiceClusterIP, "shop/db": kube.ServiceHeadless, "shop/ext": kube.ServiceExternalName,
+func (w fakeWatch) Service(name kube.Name) (kube.Service, bool) {
+	s, ok := map[string]kube.Service{
+		"shop/cart": {Type: kube.ServiceClusterIP, ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.7.5")}},
+		"shop/db":   {Type: kube.ServiceHeadless},
+		"shop/ext":  {Type: kube.ServiceExternalName, ExternalName: "api.example"},
 	}[name.String()]
 	if w == unsynced {
-		typ = kube.ServiceUnknown
+		s = kube.Service{}
 	} else if !ok {
-		typ = kube.ServiceAbsent
+		s.Type = kube.ServiceAbsent
 	}
-	return typ, w == current
+	return s, w == current
 }
-
-var (
-	full     = cache.TTLPolicy{Positive: 30 * time.Second, Negative: 30 * time.Second, Stale: time.Hour}
-	short    = cache.TTLPolicy{Positive: 2 * time.Second, Negative: 2 * time.Second, Stale: time.Hour}
-	headless = cache.TTLPolicy{Positive: 2 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute}
-)
 
 func must[T any](v T, err error) T {
 	if err != nil {
@@ -47,49 +46,121 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func clusterName(prefix string) []byte { return must(dnswire.ParseName(prefix + ".cluster.local")) }
+func wire(name string) []byte { return must(dnswire.ParseName(name)) }
 
-func TestLimit(t *testing.T) {
+func clusterName(prefix string) []byte { return wire(prefix + ".cluster.local") }
+
+// zones has a second zone, and a namespace that another server block takes.
+var zones = Zones{
+	string(wire("cluster.local")): string(wire("cluster.local")), string(wire("prod.example")): string(wire("prod.example")),
+	string(wire("remote.svc.cluster.local")): "",
+}
+
+func TestLifetime(t *testing.T) {
+	const (
+		ttl, short, held = 5, 2, 30
+		a, aaaa          = dns.TypeA, dns.TypeAAAA
+		cart, ext        = "cart.shop.svc.cluster.local.", "ext.shop.svc.cluster.local."
+	)
+	for _, tt := range []struct {
+		watch    fakeWatch
+		name     string // under cluster.local, unless it ends in a dot
+		qtype    uint16
+		response string // NXDOMAIN, or records without TTL, where @ is the name
+		want     time.Duration
+	}{
+		{current, "cart.shop.svc", a, "@ A 10.96.7.5", held},
+		{current, "cart.shop.svc", aaaa, "", held},
+		{current, "cart.shop.svc.prod.example.", a, "@ A 10.96.7.5", held},
+		{current, "missing.shop.svc", a, "NXDOMAIN", held},
+		{current, "api.example.com.shop.svc", aaaa, "NXDOMAIN", held},
+		{current, "api.example.com", a, "NXDOMAIN", held},
+		{current, "db.shop.x\x03svc", a, "NXDOMAIN", held}, // not under svc
+
+		// Contradictions.
+		{current, "cart.shop.svc", a, "@ A 10.96.7.4", short},
+		{current, "cart.shop.svc", a, "@ A 10.96.7.5; @ A 10.96.7.4", short},
+		{current, "cart.shop.svc", a, "", short},
+		{current, "cart.shop.svc", aaaa, "@ AAAA fd00::1", short},
+		{current, "cart.shop.svc", aaaa, "NXDOMAIN", short},
+		{current, "cart.shop.svc", a, "@ CNAME api.example.; api.example. A 10.96.7.5", short},
+		{current, "missing.shop.svc", a, "@ A 10.96.7.4", short},
+		{current, "missing.shop.svc", aaaa, "", short},
+		{current, "ext.shop.svc", a, "@ CNAME old.example.; old.example. A 192.0.2.1", short},
+		{current, "ext.shop.svc", a, "NXDOMAIN", short},
+		{current, "www.example.", a, "@ CNAME " + cart + "; " + cart + " A 10.96.7.4", short},
+
+		// What the watch cannot confirm.
+		{current, "db.shop.svc", a, "@ A 10.244.0.7", short},
+		{current, "db.shop.svc", a, "NXDOMAIN", short},
+		{current, "db-0.db.shop.svc", a, "@ A 10.244.0.7", short},
+		{current, "db-0.db.shop.svc.prod.example.", a, "@ A 10.244.0.7", short},
+		{current, "10-244-0-7.cart.shop.svc", a, "NXDOMAIN", short},
+		{current, "cart.shop.svc", dns.TypeSRV, "@ SRV 0 0 80 " + cart, short},
+		{current, "ext.shop.svc", aaaa, "@ CNAME api.example.", short},
+		{failing, "cart.shop.svc", a, "@ A 10.96.7.5", short},
+		{failing, "missing.shop.svc", a, "NXDOMAIN", short},
+		{unsynced, "cart.shop.svc", a, "@ A 10.96.7.5", short},
+
+		// The TTL applies.
+		{current, "ext.shop.svc", a, "@ CNAME api.example.; api.example. A 192.0.2.1", ttl},
+		{current, "www.example.", a, "@ CNAME " + cart + "; " + cart + " A 10.96.7.5", ttl},
+		{current, "cart.shop.svc", dns.TypeTXT, "", ttl},
+		{current, "10-244-0-7.shop.pod", a, "NXDOMAIN", ttl},
+		{current, "shop.svc", a, "NXDOMAIN", ttl},
+		{current, "static", a, "@ A 192.0.2.1", ttl},
+		{current, "missing.remote.svc", a, "NXDOMAIN", ttl},
+		{current, "missing.shop.svc.other.example.", a, "NXDOMAIN", ttl},
+		{failing, "api.example.com", a, "NXDOMAIN", ttl},
+	} {
+		name := tt.name
+		if !dns.IsFqdn(name) {
+			name += ".cluster.local."
+		}
+		m, chain := new(dns.Msg).SetQuestion(name, tt.qtype), [][]byte{wire(name)}
+		for record := range strings.SplitSeq(strings.ReplaceAll(tt.response, "@", name), "; ") {
+			switch record {
+			case "":
+			case "NXDOMAIN":
+				m.Rcode = dns.RcodeNameError
+			default:
+				m.Answer = append(m.Answer, must(dns.NewRR(record)))
+				if cname, ok := m.Answer[len(m.Answer)-1].(*dns.CNAME); ok {
+					chain = append(chain, wire(cname.Target))
+				}
+			}
+		}
+		if got, replaced := New(tt.watch, zones).Lifetime(chain, m, ttl*time.Second); got != tt.want*time.Second || replaced != (tt.want != ttl) {
+			t.Errorf("%q %s: %q, watch %s: got %v, %v; want %d s", tt.name, dns.TypeToString[tt.qtype], tt.response, tt.watch, got, replaced, tt.want)
+		}
+	}
+	if got := New(current, zones).ExternalName(wire(ext)); string(got) != string(wire("api.example")) {
+		t.Errorf("ExternalName = %q", got)
+	}
+}
+
+func TestStaleLimit(t *testing.T) {
 	for _, tt := range []struct {
 		watch fakeWatch
 		name  string
-		want  cache.TTLPolicy
+		want  time.Duration
 	}{
-		{current, "cart.shop.svc", full},
-		{current, "ext.shop.svc", cache.TTLPolicy{Positive: full.Positive, Negative: short.Negative, Stale: full.Stale}},
-		{current, "missing.shop.svc", full},
-		{current, "db.other.svc", full},
-		{current, "api.example.com.shop.svc", full},
-		{current, "db.shop.svc.cluster.local.svc", full},
-		{current, "_http._tcp.cart.shop.svc", short},
-		{current, "10-244-0-7.cart.shop.svc", short},
-		{current, "db.shop.svc", headless},
-		{current, "db-0.db.shop.svc", headless},
-		{failing, "cart.shop.svc", short},
-		{failing, "missing.shop.svc", short},
-		{failing, "db.shop.svc", headless},
-		{unsynced, "cart.shop.svc", headless},
-		{unsynced, "shop.svc", full},
-		{unsynced, "svc", full},
-		{unsynced, "10-244-0-7.shop.pod", full},
-		{unsynced, "db.shop.x\x03svc", full}, // the suffix matches inside a label
+		{current, "cart.shop.svc", time.Hour},
+		{current, "missing.shop.svc", time.Hour},
+		{current, "db.shop.svc", headlessStale},
+		{failing, "db-0.db.shop.svc", headlessStale},
+		{unsynced, "cart.shop.svc", headlessStale},
+		{unsynced, "shop.svc", time.Hour},
 	} {
-		tracker, name := must(New("cluster.local", tt.watch)), clusterName(tt.name)
-		if got := tracker.Limit(name, full); got != tt.want {
-			t.Errorf("%q, watch %s: got %v, want %v", tt.name, tt.watch, got, tt.want)
-		}
-		if got := tracker.Limit(name, cache.TTLPolicy{}); got != (cache.TTLPolicy{}) {
-			t.Errorf("%q: limits of 0 were raised to %v", tt.name, got)
-		}
-		if got := tracker.IsExternalName(name); got != (tt.name == "ext.shop.svc") {
-			t.Errorf("IsExternalName(%q) = %v", tt.name, got)
+		if got := New(tt.watch, zones).Limit(clusterName(tt.name), cache.TTLPolicy{Stale: time.Hour}); got != (cache.TTLPolicy{Stale: tt.want}) {
+			t.Errorf("%q, watch %s: got %v, want stale for %v", tt.name, tt.watch, got, tt.want)
 		}
 	}
 }
 
 func TestChanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tracker, start := must(New("cluster.local", current)), time.Now()
+		tracker, start := New(current, zones), time.Now()
 		var calls []string
 		go tracker.Run(t.Context(), func(match func(string) bool) int {
 			call := time.Since(start).String()
@@ -107,22 +178,12 @@ func TestChanged(t *testing.T) {
 			tracker.Changed(kube.Name{Namespace: "shop", Name: fmt.Sprint("s", i)})
 		}
 
-		time.Sleep(9 * time.Second)
-		for _, want := range []cache.TTLPolicy{short, full} {
-			if got := tracker.Limit(clusterName("cart.shop.svc"), full); got != want {
-				t.Errorf("%v after the change: got %v, want %v", time.Since(start), got, want)
-			}
-			time.Sleep(time.Second)
-		}
-
+		time.Sleep(11 * time.Second)
 		tracker.Changed(kube.Name{Namespace: "other", Name: "cart"})
 		synctest.Wait()
 		want := []string{"0s cart.shop _http._tcp.cart.shop", "1s s0.shop s999.shop", "11s cart.other"}
 		if diff := cmp.Diff(want, calls); diff != "" {
 			t.Errorf("invalidations (-want +got):\n%s", diff)
-		}
-		if len(tracker.changed) != 1 {
-			t.Errorf("%d changes are retained, want 1", len(tracker.changed))
 		}
 	})
 }

@@ -1,8 +1,7 @@
 package kube
 
 import (
-	"fmt"
-	"hash/fnv"
+	"net/netip"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -20,45 +19,41 @@ const (
 	ServiceExternalName
 )
 
-// serviceSummary is what is kept of every Service in the cluster.
-type serviceSummary struct {
-	Type ServiceType
-	Hash uint64 // of the fields that its DNS records depend on
+// Service is what is kept of every Service in the cluster: the fields that determine its addresses
+// in DNS. It must not be modified.
+type Service struct {
+	Type         ServiceType
+	ClusterIPs   []netip.Addr
+	ExternalName string
 }
 
 func summarizeService(o runtime.Object) any {
 	s := o.(*corev1.Service)
-	ips, h := clusterIPs(s), fnv.New64a()
-	fields := fmt.Appendln(nil, ips, s.Spec.ExternalName)
-	for _, p := range s.Spec.Ports {
-		fields = fmt.Appendln(fields, p.Name, p.Protocol, p.Port)
-	}
-	_, _ = h.Write(fields) // never fails
-	switch {
+	switch ips := clusterIPs(s); {
 	case s.Spec.Type == corev1.ServiceTypeExternalName:
-		return serviceSummary{ServiceExternalName, h.Sum64()}
+		return Service{Type: ServiceExternalName, ExternalName: s.Spec.ExternalName}
 	case len(ips) == 0:
-		return serviceSummary{ServiceHeadless, h.Sum64()}
+		return Service{Type: ServiceHeadless}
 	default:
-		return serviceSummary{ServiceClusterIP, h.Sum64()}
+		return Service{Type: ServiceClusterIP, ClusterIPs: ips}
 	}
 }
 
-// Service returns the last known type of any Service in the cluster. current is false before the
+// Service returns the last known state of any Service in the cluster. current is false before the
 // first list, while the watch is failing or reconnecting, and if [Config.OnServiceChange] is nil.
-func (w *Watcher) Service(name Name) (t ServiceType, current bool) {
+func (w *Watcher) Service(name Name) (s Service, current bool) {
 	index := w.index
 	if index == nil {
-		return ServiceUnknown, false
+		return Service{}, false
 	}
 	index.mu.Lock()
 	defer index.mu.Unlock()
 	if index.objects == nil {
-		return ServiceUnknown, false
+		return Service{}, false
 	}
 	current = index.err == nil && !index.interrupted.Load()
 	if s, ok := index.objects[name]; ok {
-		return s.(serviceSummary).Type, current
+		return s.(Service), current
 	}
-	return ServiceAbsent, current
+	return Service{Type: ServiceAbsent}, current
 }

@@ -44,7 +44,7 @@ func TestServiceIndex(t *testing.T) {
 			{"before the first list", func() {}, nil, ServiceUnknown, false},
 			{"first list", down(false), nil, ServiceClusterIP, true},
 			{"selector", edit(func(s *spec) { s.Selector = map[string]string{"app": "cart"} }), nil, ServiceClusterIP, true},
-			{"port", edit(func(s *spec) { s.Ports[0].Port++ }), []string{"cart"}, ServiceClusterIP, true},
+			{"port", edit(func(s *spec) { s.Ports[0].Port++ }), nil, ServiceClusterIP, true},
 			{"dual stack", edit(func(s *spec) { s.ClusterIPs = append(s.ClusterIPs, "fd00::1") }), []string{"cart"}, ServiceClusterIP, true},
 			{"ExternalName", edit(func(s *spec) { *s = spec{Type: "ExternalName", ExternalName: "a.example"} }), []string{"cart"}, ServiceExternalName, true},
 			{"other target", edit(func(s *spec) { s.ExternalName = "b.example" }), []string{"cart"}, ServiceExternalName, true},
@@ -66,8 +66,8 @@ func TestServiceIndex(t *testing.T) {
 			}
 			slices.Sort(changed)
 			got, current := r.watcher.Service(Name{"shop", "cart"})
-			if !slices.Equal(changed, step.changed) || got != step.cart || current != step.current {
-				t.Errorf("%s: changed %v, type %d, current %v; want %v, %d, %v", step.name, changed, got, current, step.changed, step.cart, step.current)
+			if !slices.Equal(changed, step.changed) || got.Type != step.cart || current != step.current {
+				t.Errorf("%s: changed %v, type %d, current %v; want %v, %d, %v", step.name, changed, got.Type, current, step.changed, step.cart, step.current)
 			}
 		}
 	})

@@ -34,7 +34,7 @@ type Config struct {
 	OnProblem func(Problem)
 
 	// OnServiceChange, if set, enables the watch on all Services. It is called when one is created
-	// or deleted, or its ClusterIPs, ports or external name change, but not for the initial list.
+	// or deleted, or its ClusterIPs or external name change, but not for the initial list.
 	// It runs on the source's goroutine and must not block.
 	OnServiceChange func(Name)
 }

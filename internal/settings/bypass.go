@@ -2,11 +2,14 @@ package settings
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/corefile"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
@@ -17,11 +20,12 @@ const corefileDir = "/etc/coredns"
 // Corefile to read.
 type coreDNS struct {
 	found       bool
-	uncacheable string          // why answers cannot be shared, with file and line
-	rotation    map[string]bool // see [corefile.Corefile.Rotation]
+	uncacheable string            // why answers cannot be shared, with file and line
+	rotation    map[string]bool   // see [corefile.Corefile.Rotation]
+	zones       map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
 }
 
-func readCoreDNS(dir string) coreDNS {
+func readCoreDNS(dir, clusterDomain string) coreDNS {
 	files, err := corefile.ReadDir(dir)
 	if _, ok := files["Corefile"]; !ok && err == nil {
 		return coreDNS{}
@@ -33,7 +37,7 @@ func readCoreDNS(dir string) coreDNS {
 	if err != nil {
 		return coreDNS{found: true, uncacheable: "cannot read the CoreDNS configuration: " + err.Error()}
 	}
-	result := coreDNS{found: true, rotation: c.Rotation()}
+	result := coreDNS{found: true, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
 	if err := c.CheckCacheable(); err != nil {
 		result.uncacheable = err.Error()
 	}
@@ -51,6 +55,38 @@ func (c coreDNS) rotates() func(name []byte) bool {
 		shuffled, _ := zones.Match(name)
 		return shuffled || !c.found
 	}
+}
+
+// clusterZones returns the zones of the cluster's Services: the Corefile's, or else clusterDomain.
+func (c coreDNS) clusterZones(clusterDomain string) freshness.Zones {
+	known, zones := c.zones, freshness.Zones{}
+	if known == nil {
+		known = map[string]string{clusterDomain: clusterDomain}
+	}
+	for key, zone := range known {
+		var apex []byte
+		if zone != "" {
+			apex, _ = dnswire.ParseName(zone)
+		}
+		_ = zones.Add(key, string(apex)) // an invalid zone matches no query
+	}
+	return zones
+}
+
+// CorefileWarning describes what keeps the Corefile from confirming the configuration, or returns "".
+func (s *Settings) CorefileWarning() string {
+	cfg, c := s.Config, s.Host.coreDNS
+	services, _ := dnswire.ParseName("svc." + cfg.ClusterDomain) // validated by package config
+	domain, _ := dnswire.ParseName(cfg.ClusterDomain)
+	switch zone, _ := s.ClusterZones.Match(services); {
+	case !c.found && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Intercept.ReinjectRefused:
+		return fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: mount CoreDNS's ConfigMap (the chart value corefile), "+
+			`or confirm that there are none by annotating the Service %v with dnsguard.io/intercept: "true"`, corefileDir, cfg.Kubernetes.DNSService)
+	case zone != string(domain):
+		served := slices.DeleteFunc(slices.Compact(slices.Sorted(maps.Values(c.zones))), func(zone string) bool { return zone == "" })
+		return fmt.Sprintf("the kubernetes plugin serves %v, but clusterDomain is %s: set it to the domain in pods' search lists, and have the plugin serve that", served, cfg.ClusterDomain)
+	}
+	return ""
 }
 
 // notIntercepted returns why all queries must bypass dnsguard, or "" if they need not.

@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -29,17 +30,45 @@ func TestBypassReason(t *testing.T) {
 		"Cilium overridden":   {node: Host{Dataplane: Cilium}, annotation: "true", want: "is ignored"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
-			if tt.corefile != "" {
-				if err := os.WriteFile(filepath.Join(dir, "Corefile"), []byte(tt.corefile), 0o600); err != nil {
-					t.Fatal(err)
-				}
-			}
-			tt.node.coreDNS = readCoreDNS(dir)
+			tt.node.coreDNS = withCorefile(t, tt.corefile)
 			got := notIntercepted(config.Default(), &kube.State{DNS: &kube.DNSService{Intercept: tt.annotation}}, tt.node)
 			if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 				t.Errorf("got %q, want %q", got, tt.want)
 			}
 		})
 	}
+}
+
+func TestCorefileWarning(t *testing.T) {
+	for name, tt := range map[string]struct{ corefile, annotation, want string }{
+		"matching":           {corefile: ". {\nkubernetes other.example cluster.local\n}"},
+		"missing":            {want: "Corefile is not mounted"},
+		"missing, confirmed": {annotation: "true"},
+		"another domain":     {corefile: ". {\nkubernetes other.example\n}", want: "serves [other.example], but clusterDomain is cluster.local"},
+		"shadowed":           {corefile: ". {\nkubernetes cluster.local\n}\nsvc.cluster.local {\nhosts\n}", want: "but clusterDomain is"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := config.Default()
+			cfg.Intercept.Mode = config.InterceptClusterIP
+			dns := &kube.DNSService{ClusterIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Intercept: tt.annotation}
+			s, err := Build(cfg, &kube.State{DNS: dns}, Host{coreDNS: withCorefile(t, tt.corefile)})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := s.CorefileWarning(); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+				t.Errorf("got %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
+// withCorefile reads a directory with the given Corefile, or without one if it is empty.
+func withCorefile(t *testing.T, text string) coreDNS {
+	dir := t.TempDir()
+	if text != "" {
+		if err := os.WriteFile(filepath.Join(dir, "Corefile"), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return readCoreDNS(dir, "cluster.local")
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -51,4 +52,13 @@ func serversByZone(c upstream.Config) dnswire.Zones[[]netip.AddrPort] {
 func ExternalNames(clusterDomain string) func(name string) bool {
 	zone, _ := dnswire.ParseName(clusterDomain) // already validated
 	return func(name string) bool { return !dnswire.IsSubdomain([]byte(name), zone) }
+}
+
+// RezonedNames matches the names whose cluster zone differs between two settings.
+func RezonedNames(old, next freshness.Zones) func(name string) bool {
+	return func(name string) bool {
+		a, _ := old.Match([]byte(name))
+		b, _ := next.Match([]byte(name))
+		return a != b
+	}
 }

@@ -60,7 +60,7 @@ func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
 	h.searches, _ = readResolvConf(nodeResolvConf)
 	h.Dataplane = readDataplane(before.Dataplane)
 	h.antrea = hasInterface("antrea-gw0", before.antrea)
-	h.coreDNS = readCoreDNS(corefileDir)
+	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain)
 	for _, u := range cfg.Upstreams {
 		for _, s := range u.Servers {
 			if s.File == "" {

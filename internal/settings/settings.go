@@ -10,6 +10,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -30,6 +31,8 @@ type Settings struct {
 	NoService  error        // why Service is empty
 	NoUpstream error        // NoService, if the Service is an upstream
 
+	ClusterZones freshness.Zones
+
 	Resolver  resolver.Settings // without Forwarder
 	Server    server.Config
 	Upstream  upstream.Config    // without Control, so that it can be compared
@@ -43,7 +46,7 @@ const dnsPort = 53
 // this cluster and host. An unknown DNS Service is not an error; see
 // Settings.NoService.
 func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
-	s := &Settings{Config: cfg, Cluster: cluster, Host: h, Server: serverConfig(cfg)}
+	s := &Settings{Config: cfg, Cluster: cluster, Host: h, Server: serverConfig(cfg), ClusterZones: h.coreDNS.clusterZones(cfg.ClusterDomain)}
 	if cluster.DNS != nil {
 		s.Service = cluster.DNS.ClusterIPs
 	}

@@ -98,6 +98,15 @@ func (c *Cache) Stale(key []byte, now time.Duration) (Entry, bool) {
 	return it.entry(), true
 }
 
+// Remove removes the key's answer, whether it is fresh or stale.
+func (c *Cache) Remove(key []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if it := c.segments.answer(key); it != nil {
+		c.segments.remove(it)
+	}
+}
+
 // Invalidate removes the answers and failures for which [Entry.Matches] is true, and returns their
 // number. It scans the whole cache. Entries stored during the call may remain.
 func (c *Cache) Invalidate(match func(name string) bool) (removed int) {

@@ -60,7 +60,7 @@ func TestClassify(t *testing.T) {
 	}
 	negative := func(ttl time.Duration) result { return result{classNegative, ttl} }
 	positive := func(ttl time.Duration) result { return result{classPositive, ttl} }
-	noSOA, invalid, unusable := result{class: classNoSOA}, result{class: classInvalid}, result{class: classUnusable}
+	noSOA, invalid, unusable := result{classNoSOA, 5}, result{class: classInvalid}, result{class: classUnusable}
 
 	tests := []struct {
 		name string

@@ -18,7 +18,8 @@
 // # Expiry
 //
 // An entry expires with its smallest TTL, which for a negative response includes the SOA MINIMUM
-// (RFC 2308 section 5). A [Policy] caps the TTLs; there is no lower bound. Times are monotonic
+// (RFC 2308 section 5). A [Policy] caps the TTLs; there is no lower bound, but it may set
+// an entry's lifetime independently of them. Times are monotonic
 // offsets from [Cache.Now], so changes of the wall clock have no effect.
 //
 // An expired entry can be served stale when the upstream fails (RFC 8767). That includes NXDOMAIN

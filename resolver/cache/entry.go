@@ -39,7 +39,7 @@ const (
 	blobStored  = 0  // int64: nanoseconds on the cache's clock
 	blobTTL     = 8  // uint32: milliseconds from then to expiry
 	blobStale   = 12 // uint32: milliseconds from expiry to the end of the stale window
-	blobFlags   = 16 // uint16: storedFlags
+	blobFlags   = 16 // uint16: storedFlags and flagFixedTTLs
 	blobCounts  = 18 // 3 uint16: records per section
 	blobNameLen = 24 // uint8: length of the qname in bytes
 	blobKind    = 25 // uint8
@@ -60,6 +60,8 @@ const (
 	rcodeMask uint16 = 0xf // RFC 1035 section 4.1.1
 	// storedFlags are the header bits that replies copy from the upstream's response.
 	storedFlags = dnswire.FlagAA | dnswire.FlagAD | rcodeMask
+	// flagFixedTTLs takes the place of the Z bit; see Policy.Lifetime.
+	flagFixedTTLs uint16 = 1 << 6
 )
 
 // header is the unpacked form of a blob's header.

@@ -13,6 +13,11 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
+// noSOATTL applies to a negative response without an SOA record, which has no TTL of its own. RFC 2308
+// section 5 advises against caching those, lest two caches refresh each other forever. But CoreDNS's
+// template and hosts plugins send them for every AAAA query, and our clients are stub resolvers.
+const noSOATTL = 5 * time.Second
+
 // Pack converts a response to the question in key into an Entry, without storing it. It modifies
 // the TTLs and the case of owner names in msg.
 //
@@ -34,13 +39,13 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 	}
 	qname := key[:len(key)-keySuffixLen]
 	limits := p.TTL(qname).Min(TTLPolicy{maxPeriod, maxPeriod, maxPeriod})
-	var targets []byte
+	names, targets := [][]byte{qname}, []byte(nil)
 	for _, target := range chain[1:] {
 		name, err := wireName(target)
 		if err != nil {
 			return Entry{}, 0
 		}
-		limits = limits.Min(p.TTL(name))
+		names, limits = append(names, name), limits.Min(p.TTL(name))
 		targets = append(append(targets, byte(len(name))), name...) //nolint:gosec // at most 255
 	}
 
@@ -49,7 +54,23 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 	if class == classPositive {
 		h.kind = Positive
 	}
-	h.ttl, h.stale = lifetime(class, capTTLs(&sets, h.kind, limits), limits)
+	ttl, limit := capTTLs(&sets, h.kind, limits), limits.Negative
+	switch class {
+	case classPositive:
+		limit = limits.Positive
+	case classNoSOA:
+		ttl = min(ttl, noSOATTL)
+	case classInvalid:
+		ttl = 0
+	}
+	if replaced := false; ttl > 0 && p.Lifetime != nil {
+		if ttl, replaced = p.Lifetime(names, msg, ttl); replaced {
+			h.flags = flagFixedTTLs
+		}
+	}
+	if h.ttl = min(ttl, limit); h.ttl > 0 {
+		h.stale = limits.Stale
+	}
 
 	out := dns.Msg{
 		MsgHdr: msg.MsgHdr, Compress: true, Question: msg.Question,
@@ -59,7 +80,7 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 	if err != nil || len(wire) > dnswire.MaxMsgLen || !hasQuestion(wire, key) {
 		return Entry{}, 0
 	}
-	h.flags = dnswire.Flags(wire) & storedFlags
+	h.flags |= dnswire.Flags(wire) & storedFlags
 	_, h.counts[answer], h.counts[authority], h.counts[additional] = dnswire.Counts(wire)
 	start := recordsStart(len(qname))
 	offsets, lengths := scanRecords(wire, start)
@@ -74,24 +95,6 @@ func wireName(text string) ([]byte, error) {
 	var buf [dnswire.MaxNameLen]byte
 	n, err := dns.PackDomainName(dns.Fqdn(text), buf[:], 0, nil, false)
 	return dnswire.AppendLower(nil, buf[:n]), err
-}
-
-// lifetime returns how long a response with the given TTL is fresh, and then stale.
-func lifetime(class class, ttl time.Duration, limits TTLPolicy) (fresh, stale time.Duration) {
-	limit := limits.Negative
-	if class == classPositive {
-		limit = limits.Positive
-	}
-	switch fresh = min(ttl, limit); {
-	case fresh == 0, class == classInvalid:
-		return 0, 0
-	case class == classNoSOA:
-		// Never fresh (RFC 2308 section 5), but needed in an outage: this is how CoreDNS answers
-		// AAAA queries for IPv4-only hosts entries, ExternalName targets and aliases in zone files.
-		return 0, limits.Stale
-	default:
-		return fresh, limits.Stale
-	}
 }
 
 // rrset is the records of a section that share owner name, type and class.

@@ -1,6 +1,10 @@
 package cache
 
-import "time"
+import (
+	"time"
+
+	"github.com/miekg/dns"
+)
 
 // maxPeriod caps every duration of a TTLPolicy (RFC 8767 section 4).
 const maxPeriod = 7 * 24 * time.Hour
@@ -22,6 +26,11 @@ func (p TTLPolicy) Min(o TTLPolicy) TTLPolicy {
 type Policy struct {
 	// TTL is called for the qname and every CNAME target. The smallest limits apply.
 	TTL func(name []byte) TTLPolicy
+
+	// Lifetime, if not nil, may replace the time for which a response is fresh, within the limits. The
+	// TTLs in replies are then not aged, as if each came from the upstream. chain holds the qname and
+	// the CNAME targets, and ttl is the response's own lifetime, which is not 0. m is read-only.
+	Lifetime func(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifetime time.Duration, replaced bool)
 
 	// Rotate reports whether the address records for a qname are rotated in each reply.
 	// Otherwise they keep the upstream's order. If it is nil, they are always rotated.

@@ -33,7 +33,7 @@ type ReplyOptions struct {
 // must hold at least the header and the question.
 //
 // The ID, question, RD and CD come from the query; AA, AD and the rcode from the entry.
-// TTLs are aged to o.Now, and the reply has an OPT record if the query does. A reply
+// TTLs are aged to o.Now unless they are fixed, and the reply has an OPT record if the query does. A reply
 // longer than o.Limit is truncated, with TC if required records are missing.
 //
 // Unless o.Alias is set, the query must have the entry's question. If the names differ in
@@ -55,7 +55,7 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 
 	base := len(dst)
 	dst = append(dst, query[:q.QuestionEnd()]...)
-	flags := dnswire.FlagQR | dnswire.FlagRA | q.Flags&(dnswire.FlagRD|dnswire.FlagCD) | e.flags()
+	flags := dnswire.FlagQR | dnswire.FlagRA | q.Flags&(dnswire.FlagRD|dnswire.FlagCD) | e.flags()&storedFlags
 	var n int
 	var aliases uint16
 	var tc bool
@@ -117,7 +117,7 @@ func (e Entry) age(msg []byte, n int, o *ReplyOptions) {
 	}
 	// The caller may have read the clock before a concurrent Put.
 	age := seconds(max(0, o.Now-e.Stored()))
-	if age == 0 {
+	if age == 0 || e.flags()&flagFixedTTLs != 0 {
 		return
 	}
 	for i := range n {

@@ -8,6 +8,7 @@ type View struct {
 	Flags   uint16    // AA, AD and the rcode
 	Counts  [3]uint16 // answer, authority and additional records
 	TTLs    []uint16  // offset of each record's TTL in Records
+	Fixed   bool      // the TTLs are not aged
 	Records string    // wire format; names may point into the question
 	// First and Rotating are the index and number of the address records that rotate.
 	First, Rotating int
@@ -15,7 +16,7 @@ type View struct {
 
 // View returns the entry's contents. The Entry must not be zero.
 func (e Entry) View() View {
-	v := View{Stored: e.Stored(), Flags: e.flags(), Records: e.body(), TTLs: make([]uint16, e.records())}
+	v := View{Stored: e.Stored(), Flags: e.flags() & storedFlags, Fixed: e.flags()&flagFixedTTLs != 0, Records: e.body(), TTLs: make([]uint16, e.records())}
 	for section := range v.Counts {
 		v.Counts[section] = e.count(section)
 	}

@@ -18,6 +18,7 @@ const (
 	positive                     // NOERROR with data
 	negative                     // NXDOMAIN or NODATA
 	truncated                    // either, with TC set
+	blocked                      // an error response that says that the name is blocked
 	errorResponse                // SERVFAIL, REFUSED, ...
 	ednsRejected                 // an error that the OPT record may have caused
 	referral                     // the server does not recurse
@@ -216,6 +217,9 @@ func (a *attempt) received(wire []byte) event {
 	}
 	a.path.count(func(s *PathStats) { s.Latency.Observe(rtt) })
 	resp.Rcode, resp.Truncated = msg.Rcode, outcome == truncated
+	if outcome == blocked {
+		resp.Block = blockReason(msg)
+	}
 	if outcome == positive || outcome == negative || outcome == truncated {
 		resp.Wire = wire
 		if resp.decoding == nil {

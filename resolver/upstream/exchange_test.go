@@ -103,6 +103,7 @@ func TestExchangeWithService(t *testing.T) {
 		{"retry is unanswered", query(external), script(servfail, drop), "SERVFAIL 3.001s udp0 udp0 udp0"},
 		{"NXDOMAIN after SERVFAIL", query(external), script(servfail, nxdomain), "NXDOMAIN 2ms udp0 udp0"},
 		{"REFUSED", query(external), script(refused), "REFUSED 2ms udp0 udp0"},
+		{"blocked", query(external), script(blocks), "REFUSED 1ms udp0"},
 		{"retransmission is refused", query(external), script(delayed(1500*ms, healthy), refused), "NOERROR 1.501s udp0 udp0"},
 		{"delegation", query(external), script(modified(asReferral)), "NOERROR 1ms udp0"},
 		{"truncated", query(external), script(truncate, healthy), "NOERROR 3ms udp0 tcp0"},

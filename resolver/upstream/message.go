@@ -54,7 +54,22 @@ func parse(wire, query []byte) (outcome, *dns.Msg) {
 			return ednsRejected, m // RFC 6891 section 7
 		}
 	}
+	if blockReason(m) != 0 {
+		return blocked, m
+	}
 	return errorResponse, m
+}
+
+// blockReason returns the extended error with which m blocks its name, or 0.
+func blockReason(m *dns.Msg) uint16 {
+	if opt := m.IsEdns0(); opt != nil {
+		for _, option := range opt.Option {
+			if ede, ok := option.(*dns.EDNS0_EDE); ok && dnswire.IsBlock(ede.InfoCode) {
+				return ede.InfoCode
+			}
+		}
+	}
+	return 0
 }
 
 // complete rejects two defects that miekg/dns tolerates: fewer records than the header counts, and

@@ -18,6 +18,8 @@ type Response struct {
 	Server    netip.AddrPort
 	Transport Transport
 
+	// Block is the extended error of an error response that blocks the name on purpose, or 0.
+	Block uint16
 	// Truncated says that the whole response could not be obtained. It must not be cached.
 	Truncated bool
 	// FailedOpen says that the Service responded in place of a route that is down. It may not know
@@ -34,7 +36,7 @@ type Response struct {
 
 // Decode unpacks Wire and passes it to use, which must not retain the message or wait for the
 // network. Name compression lets 64 KiB expand to megabytes, so a Forwarder has only one large
-// response decoded at a time. Call it at most once.
+// response decoded at a time. Changes to the message may affect later calls.
 func (r Response) Decode(use func(*dns.Msg)) error {
 	if r.msg != nil {
 		use(r.msg)

@@ -22,21 +22,10 @@ type Report struct {
 
 // Finding holds the lookups that break a rule for the same reason.
 type Finding struct {
-	Rule    Rule
-	Verdict Verdict
-	Reason  string // the exception or the known fault
-	Lookups []Lookup
+	Rule      Rule
+	Exception string // that excuses them; empty for a violation, which fails the test
+	Lookups   []Lookup
 }
-
-// Verdict says whether a finding fails the test.
-type Verdict string
-
-// The verdicts.
-const (
-	Violation Verdict = "VIOLATION"
-	Excused   Verdict = "exception"
-	Known     Verdict = "known fault"
-)
 
 // Check applies all rules to a history.
 func Check(h *History) Report {
@@ -69,33 +58,31 @@ func Check(h *History) Report {
 // add files lookups that break a rule.
 func (r *Report) add(h *History, rule Rule, lookups ...Lookup) {
 	for _, l := range lookups {
-		verdict, reason := Violation, ""
-		if event := h.exception(l); event != "" && rule == NeverWorse {
-			verdict, reason = Excused, event
-		} else if behavior := h.knownFault(rule, l); behavior != "" {
-			verdict, reason = Known, behavior
+		var exception string
+		if rule == NeverWorse {
+			exception = h.exception(l)
 		}
-		i := slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Rule == rule && f.Reason == reason })
+		i := slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Rule == rule && f.Exception == exception })
 		if i < 0 {
-			i, r.Findings = len(r.Findings), append(r.Findings, Finding{Rule: rule, Verdict: verdict, Reason: reason})
+			i, r.Findings = len(r.Findings), append(r.Findings, Finding{Rule: rule, Exception: exception})
 		}
 		r.Findings[i].Lookups = append(r.Findings[i].Lookups, l)
 	}
 }
 
-// Violates reports whether the rule was broken without an exception or a known fault.
+// Violates reports whether the rule was broken without an exception.
 func (r Report) Violates(rule Rule) bool {
-	return slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Rule == rule && f.Verdict == Violation })
+	return slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Rule == rule && f.Exception == "" })
 }
 
 // String summarizes the finding in a line. A violation also shows who was affected.
 func (f Finding) String() string {
 	first, last := f.Lookups[0], f.Lookups[len(f.Lookups)-1]
 	extent := fmt.Sprintf("%d lookups from %.1f to %.1f s", len(f.Lookups), first.At.Seconds(), last.At.Seconds())
-	if f.Verdict != Violation {
-		return fmt.Sprintf("%s (%s): %s", f.Verdict, f.Reason, extent)
+	if f.Exception != "" {
+		return fmt.Sprintf("exception (%s): %s", f.Exception, extent)
 	}
-	return fmt.Sprintf("%s of %q: %s\n  clients: %s\n  names: %s\n  first: %v\n  last: %v", f.Verdict, f.Rule, extent,
+	return fmt.Sprintf("VIOLATION of %q: %s\n  clients: %s\n  names: %s\n  first: %v\n  last: %v", f.Rule, extent,
 		f.tally(func(l Lookup) string { return l.Client.Kind }), f.tally(func(l Lookup) string { return l.Name.Kind }), first, last)
 }
 

@@ -58,7 +58,7 @@ func history(w windows, l lookups) *History {
 }
 
 func TestCheck(t *testing.T) {
-	const excused, known = Rule(Excused), Rule(Known)
+	const excused = Rule("excused")
 	hung, outage := window(Hung, 10, 40), window(Outage, 10, 40)
 	resolved := lookup(5, old, old)
 	for _, tt := range []struct {
@@ -129,17 +129,14 @@ func TestCheck(t *testing.T) {
 		{"changed since", windows{window(Outage, 90, 200)}, lookups{resolved, lookup(150, timeout, timeout)}, ""},
 		{"never resumed", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old, old), lookup(61, timeout, timeout)}, SurvivesOutage},
 		{"connected to kube-dns", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old.dialed(11), old, connection), lookup(61, timeout.dialed(11), timeout, connection)}, ""},
-
-		{"known fault", windows{outage, window(Fault, 12, 12).of("ports-change")}, lookups{resolved, lookup(15, timeout, timeout)}, known},
-		{"before a known fault", windows{outage, window(Fault, 20, 20).of("ports-change")}, lookups{resolved, lookup(15, timeout, timeout)}, SurvivesOutage},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var got Rule
 			for _, f := range Check(history(tt.windows, tt.lookups)).Findings {
-				if f.Verdict == Violation {
+				if f.Exception == "" {
 					got += f.Rule
 				} else {
-					got += Rule(f.Verdict)
+					got += excused
 				}
 			}
 			if got != tt.want {
@@ -189,13 +186,10 @@ func TestDocumented(t *testing.T) {
 	}
 	// No client of the test is bound to an interface, so the checker has nothing to excuse.
 	want = append(want, "| a host socket is bound to an interface that has no default gateway | that socket's | until its address is in `intercept.exclude` |")
-	for _, k := range new(History).knownFaults() {
-		want = append(want, "* "+k.behavior)
-	}
 	got := slices.DeleteFunc(strings.Split(section, "\n"), func(line string) bool {
 		return !strings.HasPrefix(line, "|") && !strings.HasPrefix(line, "* ")
 	})
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("exceptions and known faults (-checker +FAILURES.md):\n%s", diff)
+		t.Errorf("exceptions (-checker +FAILURES.md):\n%s", diff)
 	}
 }

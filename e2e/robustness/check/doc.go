@@ -1,12 +1,12 @@
 // Package check judges a run of the differential test in e2e/robustness.
 //
-//	History ─► rules ─► exceptions ─► known faults ─► Report
+//	History ─► rules ─► exceptions ─► Report
 //
 // A [History] holds every lookup with its result on both nodes, the true values of the
 // names, and the windows during which something was wrong. [Check] is a pure function of
 // it: it reads no clock and nothing that dnsguard reports about its own behavior.
 //
 // rules.go states the guarantees. exceptions.go lists the bounded cases in which dnsguard
-// may be worse than the control, and mirrors the first table of docs/FAILURES.md. known.go
-// lists defects that are not fixed yet. Any other finding fails the test.
+// may be worse than the control, and mirrors the first table of docs/FAILURES.md. Any other
+// finding fails the test.
 package check

@@ -21,7 +21,7 @@ type scope struct {
 const repair = 6500 * time.Millisecond
 
 // exceptions returns the rows of the first table in docs/FAILURES.md. They are limits of
-// the design. A defect belongs in known.go.
+// the design, not defects.
 func exceptions() []exception {
 	began, ended := (*History).began, (*History).ended
 	all := scope{"all", func(Lookup) bool { return true }}

@@ -1,0 +1,141 @@
+package freshness
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+)
+
+const (
+	// ShortLifetime applies to responses that can change without an event on the Service watch.
+	ShortLifetime = 2 * time.Second
+	// confirmedLifetime is the limit for changes that the watch does not report, such as a rewrite
+	// rule's. It is the TTL of kubeadm's Corefile.
+	confirmedLifetime = 30 * time.Second
+	// headlessStale limits stale answers that hold pod addresses, which other pods soon reuse.
+	headlessStale = 5 * time.Minute
+)
+
+// evidence is what the watch says about the part of a response that concerns one name.
+type evidence uint8
+
+const (
+	none      evidence = iota // the TTL applies
+	confirmed                 // the watch would report a change
+	volatile                  // it would not, or CoreDNS has yet to see one
+)
+
+// Lifetime implements [cache.Policy.Lifetime].
+func (t *Tracker) Lifetime(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifetime time.Duration, replaced bool) {
+	var last evidence
+	for i, name := range chain {
+		var target []byte
+		if i+1 < len(chain) {
+			target = chain[i+1]
+		}
+		if last = t.judge(name, target, m); last == volatile {
+			return min(ttl, ShortLifetime), ttl > ShortLifetime
+		}
+	}
+	if last == confirmed && len(chain) == 1 {
+		return max(ttl, confirmedLifetime), true
+	}
+	return ttl, false
+}
+
+// judge compares the watch with what m says about name: a CNAME to target or, if that is nil, its
+// rcode and addresses.
+func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
+	nxdomain := target == nil && m.Rcode == dns.RcodeNameError
+	n := t.parse(name)
+	if n.kind != serviceName && n.kind != belowService {
+		if _, current := t.services.Service(kube.Name{}); n.kind == lastSearchStep && nxdomain && current {
+			return confirmed
+		}
+		return none
+	}
+
+	qtype := m.Question[0].Qtype
+	s, current := t.services.Service(n.service)
+	switch {
+	case !current:
+	case s.Type == kube.ServiceAbsent && nxdomain:
+		return confirmed
+	case n.kind == belowService, nxdomain: // EndpointSlices are not watched: they cost far more than Services
+	case s.Type == kube.ServiceExternalName:
+		// A response without data may hide a failure, or depend on a target that it does not name.
+		if slices.Equal(target, wireName(s.ExternalName)) && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == qtype }) {
+			return none
+		}
+	case s.Type != kube.ServiceClusterIP, target != nil:
+	case qtype != dns.TypeA && qtype != dns.TypeAAAA:
+		if len(m.Answer) == 0 { // SRV records depend on the ports
+			return none
+		}
+	case slices.Equal(addresses(m, name), inFamily(s.ClusterIPs, qtype == dns.TypeA)):
+		return confirmed
+	}
+	return volatile
+}
+
+// addresses returns the addresses of name in the answer section.
+func addresses(m *dns.Msg, name []byte) (addrs []netip.Addr) {
+	for _, rr := range m.Answer {
+		var addr netip.Addr
+		switch rr := rr.(type) {
+		case *dns.A:
+			addr, _ = netip.AddrFromSlice(rr.A.To4())
+		case *dns.AAAA:
+			addr, _ = netip.AddrFromSlice(rr.AAAA)
+		}
+		if strings.EqualFold(rr.Header().Name, dnswire.NameString(name)) {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
+}
+
+func inFamily(addrs []netip.Addr, ipv4 bool) []netip.Addr {
+	return slices.DeleteFunc(slices.Clone(addrs), func(a netip.Addr) bool { return a.Is4() != ipv4 })
+}
+
+// wireName returns nil for an invalid name.
+func wireName(text string) []byte {
+	name, _ := dnswire.ParseName(text)
+	return name
+}
+
+// Limit lowers the configured limits for a name as far as its Service requires.
+func (t *Tracker) Limit(name []byte, p cache.TTLPolicy) cache.TTLPolicy {
+	if s, ok := t.serviceOf(name); ok && (s.Type == kube.ServiceHeadless || s.Type == kube.ServiceUnknown) {
+		p.Stale = min(p.Stale, headlessStale)
+	}
+	return p
+}
+
+// Contains reports whether name is in one of the cluster's zones.
+func (t *Tracker) Contains(name []byte) bool { return t.parse(name).kind != foreign }
+
+// ExternalName returns the target of the ExternalName Service that name belongs to, or nil.
+func (t *Tracker) ExternalName(name []byte) []byte {
+	if s, _ := t.serviceOf(name); s.Type == kube.ServiceExternalName {
+		return wireName(s.ExternalName)
+	}
+	return nil
+}
+
+// serviceOf returns the last known state of the Service that name would belong to.
+func (t *Tracker) serviceOf(name []byte) (s kube.Service, ok bool) {
+	if n := t.parse(name); n.kind == serviceName || n.kind == belowService {
+		s, _ = t.services.Service(n.service)
+		return s, true
+	}
+	return s, false
+}

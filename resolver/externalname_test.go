@@ -1,0 +1,65 @@
+package resolver
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// aliases is a Cluster with these ExternalName Services.
+type aliases map[string]string
+
+func (a aliases) Contains(name []byte) bool { return a.ExternalName(name) != nil }
+
+func (a aliases) ExternalName(name []byte) []byte {
+	target, ok := a[dnswire.NameString(name)]
+	if !ok {
+		return nil
+	}
+	wire, _ := dnswire.ParseName(target)
+	return wire
+}
+
+func TestExternalNameLosesItsAddresses(t *testing.T) {
+	type answer = func(context.Context, *dns.Msg) error
+	noData := func(context.Context, *dns.Msg) error { return nil }
+	nxdomain := func(_ context.Context, m *dns.Msg) error { m.Rcode = dns.RcodeNameError; return nil }
+	cluster := aliases{"db.svc.": "db.example.", "alias.svc.": "db.svc.", "loop.svc.": "loop.svc."}
+	for name, tt := range map[string]struct {
+		service string
+		target  answer
+		want    string
+	}{
+		"target fails":         {"db.svc.", servfail, "stale NOERROR"},
+		"target has recovered": {"db.svc.", addressOf(t, 60), "stale NOERROR"},
+		"last target fails":    {"alias.svc.", servfail, "stale NOERROR"},
+		"target is deleted":    {"db.svc.", nxdomain, "NOERROR"},
+		"target has no data":   {"db.svc.", noData, "NOERROR"},
+		"loop":                 {"loop.svc.", servfail, "NOERROR"},
+		"another Service":      {"other.svc.", servfail, "NOERROR"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeForwarder{answer: addressOf(t, 60)}
+				c := newClient(t, newTestResolver(t, f, func(s *Settings) { s.Cluster = cluster }), "10.0.0.1", UDP)
+				c.lookup(tt.service)
+				time.Sleep(time.Minute)
+				f.answer = func(ctx context.Context, m *dns.Msg) error {
+					if m.Question[0].Name == "db.example." {
+						return tt.target(ctx, m)
+					}
+					return nil
+				}
+				c.query(newQuery(tt.service, dns.TypeA))
+				if got := c.result(); got != tt.want {
+					t.Errorf("got %s, want %s", got, tt.want)
+				}
+			})
+		})
+	}
+}
