@@ -3,6 +3,7 @@ package upstream
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -83,7 +84,7 @@ func TestSlowResolverLoad(t *testing.T) {
 		wg.Go(func() { n.load(external, 2000, 50*ms) })
 		failed, _ := n.load("slow.", 100, time.Second, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
 		wg.Wait()
-		if failed > 0 || slow.Load() != 100 {
+		if failed > 0 || slow.Load() > 110 { // by early retransmissions
 			t.Errorf("100 slow queries were sent %d times, and %d failed", slow.Load(), failed)
 		}
 	})
@@ -270,4 +271,33 @@ func TestJitterDoesNotPauseHedging(t *testing.T) {
 			t.Errorf("%d queries failed", failed)
 		}
 	})
+}
+
+func TestEarlyRetransmission(t *testing.T) {
+	bubble(t, "repairs losses", func(t *testing.T) {
+		n := newService(t, healthy).warm()
+		n.set(loseFirst(external, healthy))
+		if failed, slowest := n.load(external, 200, 300*ms); failed > 0 || slowest != 201*ms {
+			t.Errorf("%d queries failed and the slowest took %v, want 0 and 201ms", failed, slowest)
+		}
+	})
+	slow := delayed(900*ms, healthy)
+	for name, tt := range map[string]struct {
+		resolver handler
+		interval time.Duration
+	}{
+		"slow resolver, burst":      {slow, 0},
+		"slow resolver, in turn":    {slow, 950 * ms},
+		"fast and slow names mixed": {when(func(r *received) bool { return strings.Contains(r.Question[0].Name, "7") }, slow, healthy), 100 * ms},
+	} {
+		bubble(t, name, func(t *testing.T) {
+			const queries = 600
+			n := newService(t, healthy).warm()
+			n.set(script(tt.resolver))
+			n.load(external, queries, tt.interval, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+			if sent, _ := n.drain(); len(sent) > queries*11/10 {
+				t.Errorf("%d transmissions of %d queries, want at most 10%% more", len(sent), queries)
+			}
+		})
+	}
 }

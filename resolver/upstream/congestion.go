@@ -22,6 +22,10 @@ const (
 	queueSamples = 16
 	// baselineAge is how long the minimum round-trip time is remembered.
 	baselineAge = time.Minute
+
+	// Early retransmissions that turn out to be in vain are limited to earlyBurst, and then to one
+	// per earlyInterval.
+	earlyBurst, earlyInterval = 3, 15 * time.Second
 )
 
 // congestion holds back all clients' retries while the Service is overloaded. Their budgets cannot,
@@ -40,6 +44,8 @@ type congestion struct {
 	latest  time.Duration // the round-trip time of the last response
 	hedges  int           // since the last prompt response
 	updated time.Time     // by a hedge or a response
+
+	earlyPaid time.Time // when the early retransmissions so far will have been paid for
 }
 
 func (c *congestion) observe(class class, rtt time.Duration) {
@@ -98,6 +104,29 @@ func (c *congestion) hedgeDelay() time.Duration {
 		return minHedgeDelay
 	}
 	return min(max(2*c.baseline, minHedgeDelay), maxHedgeDelay)
+}
+
+// earlyDelay returns when a query to a live endpoint may be retransmitted early. It is normally 200 ms,
+// Linux's minimum for TCP.
+func (c *congestion) earlyDelay() time.Duration { return 4 * c.hedgeDelay() }
+
+// takeEarly reports whether an early retransmission is allowed, and charges for it.
+func (c *congestion) takeEarly() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	debt := max(time.Until(c.earlyPaid), 0) + earlyInterval
+	if debt > earlyBurst*earlyInterval || c.delayed >= queueSamples {
+		return false
+	}
+	c.earlyPaid = time.Now().Add(debt)
+	return true
+}
+
+// refundEarly records that an early retransmission has replaced a lost query.
+func (c *congestion) refundEarly() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.earlyPaid = c.earlyPaid.Add(-earlyInterval)
 }
 
 // timeout extends the usual retransmission timeout while the server is overloaded.
