@@ -85,7 +85,7 @@ func (c Config) dropExternal(n node) (rules []rule) {
 	return rules
 }
 
-// onQueries returns rules that jump to a chain for packets to port 53.
+// onQueries returns the last rules of a base chain. They jump to a chain for packets to port 53.
 func onQueries(target string) []rule {
-	return []rule{join(dport.is(udp, dnsPort), jump(target)), join(dport.is(tcp, dnsPort), jump(target))}
+	return []rule{join(dport.isNot(dnsPort), accept()), join(dport.is(udp, dnsPort), jump(target)), join(dport.is(tcp, dnsPort), jump(target))}
 }

@@ -65,6 +65,11 @@ func (c Config) listenerTable(n node) table {
 		restoreAddr.add(dnatTo(private), drop())
 		deliver.add(dnatTo(private), drop())
 	}
+	// These chains see every packet of the node. No later rule applies to other ports.
+	prerouting.add(dport.isNot(dnsPort), dport.isNot(l.Port), accept())
+	replies.add(sport.isNot(l.Port), accept())
+	restoreAddr.add(dport.isNot(dnsPort), accept())
+	deliver.add(dport.isNot(dnsPort), accept())
 
 	for _, server := range l.Servers {
 		private, socket := ListenerAddr(server), c.Socket(server).Addr()

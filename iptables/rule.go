@@ -136,6 +136,11 @@ func (f portField) is(p protocol, port uint16) rule {
 	return rule{text: fmt.Sprintf("%v %s %d", p, f, port), protocol: p}.then(f.load(reg), equal(be16(port)))
 }
 
+// isNot also matches other protocols than UDP and TCP, by whatever they have in that place.
+func (f portField) isNot(port uint16) rule {
+	return part(fmt.Sprintf("th %s != %d", f, port), f.load(reg), notEqual(be16(port)))
+}
+
 func (f portField) set(p protocol, port uint16) rule {
 	return rule{text: fmt.Sprintf("%v %s set %d", p, f, port), protocol: p}.write(f.load(reg), be16(port), 0)
 }
