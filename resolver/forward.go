@@ -36,7 +36,7 @@ func (r *Resolver) forward(f *flight) outcome {
 		return declined(ReasonShutdown, textShutdown)
 	case err != nil:
 		return r.exchangeFailed(f, err)
-	case resp.Block != 0:
+	case resp.Block != 0 && !resp.FailedOpen:
 		return r.storeBlock(f, resp)
 	case resp.Rcode != dns.RcodeSuccess && resp.Rcode != dns.RcodeNameError:
 		return r.storeFailure(f, rcodeFailure(resp, resp.FailedOpen || s.Forwarder.ViaService(f.query.Name)))
@@ -129,7 +129,7 @@ func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
 // storeBlock removes the answer for a name that the upstream now blocks, so that it is not served stale.
 // The kernel's copy is about to expire, if it has not.
 func (r *Resolver) storeBlock(f *flight, resp upstream.Response) outcome {
-	if f.query.Subnet == nil && !resp.FailedOpen {
+	if f.query.Subnet == nil {
 		r.cache.Remove(f.key)
 	}
 	failure := rcodeFailure(resp, true)

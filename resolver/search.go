@@ -92,7 +92,7 @@ func (q *query) expand(s *Settings, o *outcome, now time.Duration) (more bool) {
 		}
 	}
 	x := q.expansion
-	x.ttl = min(x.ttl, o.entry.TTL(now))
+	x.ttl = min(x.ttl, o.entry.ClientTTL(now))
 	switch found := q.target.Type != dnswire.TypeA || exists(o.entry); {
 	case !found && x.step+1 < len(x.names):
 		x.step++
@@ -119,7 +119,7 @@ func newExpansion(s *Settings, q *query, o *outcome, now time.Duration) *expansi
 	if len(names) == 0 || exists(o.entry) {
 		return nil
 	}
-	return &expansion{original: *o, names: slices.Insert(names, 0, slices.Clone(q.target.Name)), ttl: o.entry.TTL(now)}
+	return &expansion{original: *o, names: slices.Insert(names, 0, slices.Clone(q.target.Name)), ttl: o.entry.ClientTTL(now)}
 }
 
 // exists reports whether an entry's name exists. After a CNAME, NXDOMAIN refers to the target

@@ -140,11 +140,12 @@ func (c Corefile) Rotation() map[string]bool {
 
 // ClusterZones maps zones to the forward zone under which the kubernetes plugin serves this cluster's
 // Services there. The value is empty where another server block takes over. For a name, the longest
-// matching key applies. The root is never a cluster zone.
+// matching key applies. Only the port of the first kubernetes plugin counts.
 //
-// A plugin with its own API endpoint may serve another cluster, so only domain counts for it.
+// domain stands in for the root and for an environment variable. It is also the only zone that counts
+// for a plugin with its own API endpoint, which may serve another cluster.
 func (c Corefile) ClusterZones(domain string) map[string]string {
-	blocks, zones := c.Blocks(), map[string]string{}
+	blocks, zones := c.onKubernetesPort().Blocks(), map[string]string{}
 	for key, block := range blocks {
 		zones[key] = ""
 		for _, zone := range block.kubernetesZones(domain) {
@@ -166,6 +167,24 @@ func (c Corefile) ClusterZones(domain string) map[string]string {
 	return zones
 }
 
+// onKubernetesPort returns the server blocks that share a port with the first kubernetes plugin.
+func (c Corefile) onKubernetesPort() Corefile {
+	ports := func(block Directive) (ports []string) {
+		for _, a := range block.Addresses() {
+			if a.Transport == "dns" {
+				ports = append(ports, cmp.Or(a.Port, "53"))
+			}
+		}
+		return ports
+	}
+	for _, block := range c {
+		if _, ok := block.Find("kubernetes"); ok && ports(block) != nil {
+			return slices.DeleteFunc(slices.Clone(c), func(other Directive) bool { return !slices.Contains(ports(other), ports(block)[0]) })
+		}
+	}
+	return c
+}
+
 // kubernetesZones returns the zones in which a server block's kubernetes plugin serves Services.
 func (d Directive) kubernetesZones(domain string) []string {
 	plugin, ok := d.Find("kubernetes")
@@ -178,11 +197,16 @@ func (d Directive) kubernetesZones(domain string) []string {
 			zones = append(zones, a.Zones...)
 		}
 	}
+	for i, zone := range zones {
+		if zone == "." || strings.Contains(zone, "{$") {
+			zones[i] = domain
+		}
+	}
 	imports, _ := plugin.Find("multicluster") // ServiceImports, not Services
 	_, endpoint := plugin.Find("endpoint")
 	_, kubeconfig := plugin.Find("kubeconfig")
 	return slices.DeleteFunc(zones, func(zone string) bool {
-		return zone == "." || contains("in-addr.arpa", zone) || contains("ip6.arpa", zone) ||
+		return contains("in-addr.arpa", zone) || contains("ip6.arpa", zone) ||
 			slices.Contains(Zones(imports.Args()...), zone) || (endpoint || kubeconfig) && zone != domain
 	})
 }

@@ -123,13 +123,15 @@ func TestClusterZones(t *testing.T) {
 	type zones = map[string]string
 	const domain = "cluster.local"
 	for text, want := range map[string]zones{
-		". {\nkubernetes cluster.local in-addr.arpa ip6.arpa 10.96.0.0/12\n}": {".": "", domain: domain},
-		". {\nkubernetes Cluster.Local. prod.example\n}":                      {".": "", domain: domain, "prod.example": "prod.example"},
-		"cluster.local:53 {\nkubernetes\n}":                                   {domain: domain},
-		". {\nkubernetes\n}":                                                  {".": ""},
-		". {\nforward . 192.0.2.1\n}":                                         {".": ""},
-		"example {\nkubernetes cluster.local\n}":                              {"example": ""},
-		"svc.cluster.local {\nkubernetes cluster.local\n}":                    {"svc.cluster.local": domain},
+		". {\nkubernetes cluster.local in-addr.arpa ip6.arpa 10.96.0.0/12\n}":                     {".": "", domain: domain},
+		". {\nkubernetes Cluster.Local. prod.example\n}":                                          {".": "", domain: domain, "prod.example": "prod.example"},
+		"cluster.local:53 {\nkubernetes\n}":                                                       {domain: domain},
+		". {\nkubernetes\n}":                                                                      {".": "", domain: domain},
+		". {\nkubernetes {$DOMAIN}\n}":                                                            {".": "", domain: domain},
+		".:5353 {\nhosts\n}\ncluster.local:5353 {\nhosts\n}\n.:53 {\nkubernetes cluster.local\n}": {".": "", domain: domain},
+		". {\nforward . 192.0.2.1\n}":                                                             {".": ""},
+		"example {\nkubernetes cluster.local\n}":                                                  {"example": ""},
+		"svc.cluster.local {\nkubernetes cluster.local\n}":                                        {"svc.cluster.local": domain},
 
 		". {\nkubernetes cluster.local\n}\nprod.svc.cluster.local {\nforward . 192.0.2.1\n}":    {".": "", domain: domain, "prod.svc.cluster.local": ""},
 		". {\nkubernetes cluster.local\n}\nlocal {\nforward . 192.0.2.1\n}":                     {".": "", "local": ""},

@@ -19,6 +19,9 @@ const (
 	// confirmedLifetime is the limit for changes that the watch does not report, such as a rewrite
 	// rule's. It is the TTL of kubeadm's Corefile.
 	confirmedLifetime = 30 * time.Second
+	// maxExtension gives that lifetime to CoreDNS's default TTL of 5 s. A TTL that its cache has nearly
+	// used up makes clients query more often, and so must not be repeated for as long.
+	maxExtension = 6
 	// headlessStale limits stale answers that hold pod addresses, which other pods soon reuse.
 	headlessStale = 5 * time.Minute
 )
@@ -45,7 +48,7 @@ func (t *Tracker) Lifetime(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifet
 		}
 	}
 	if last == confirmed && len(chain) == 1 {
-		return max(ttl, confirmedLifetime), true
+		return max(ttl, min(maxExtension*ttl, confirmedLifetime)), true
 	}
 	return ttl, false
 }

@@ -187,3 +187,12 @@ func TestChanged(t *testing.T) {
 		}
 	})
 }
+
+func TestLifetimeFollowsShortTTLs(t *testing.T) {
+	m := new(dns.Msg).SetRcode(new(dns.Msg).SetQuestion("missing.cluster.local.", dns.TypeA), dns.RcodeNameError)
+	for ttl, want := range map[time.Duration]time.Duration{1: 6, 5: 30, 20: 30, 60: 60} {
+		if got, _ := New(current, zones).Lifetime([][]byte{wireName(m.Question[0].Name)}, m, ttl*time.Second); got != want*time.Second {
+			t.Errorf("TTL %d: got %v, want %d s", ttl, got, want)
+		}
+	}
+}

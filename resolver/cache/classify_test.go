@@ -3,6 +3,7 @@ package cache
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"slices"
 	"testing"
 	"time"
@@ -199,4 +200,19 @@ func reversed(s []string) []string {
 	s = slices.Clone(s)
 	slices.Reverse(s)
 	return s
+}
+
+func TestClientTTL(t *testing.T) {
+	m := new(dns.Msg).SetQuestion("db.example.", dns.TypeA)
+	m.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: "db.example.", Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 5}, A: net.IP{192, 0, 2, 1}}}
+	key := AppendKey(nil, []byte("\x02db\x07example\x00"), dns.TypeA, dns.ClassINET, false, false)
+	for lifetime, want := range map[time.Duration]time.Duration{0: 4 * time.Second, 2 * time.Second: 5 * time.Second, time.Minute: 5 * time.Second} {
+		p := Fixed(TTLPolicy{Positive: time.Hour})
+		p.Lifetime = func(_ [][]byte, _ *dns.Msg, ttl time.Duration) (time.Duration, bool) {
+			return cmp.Or(lifetime, ttl), lifetime > 0
+		}
+		if got := Pack(key, m.Copy(), 0, p).ClientTTL(time.Second); got != want {
+			t.Errorf("lifetime %v: got %v, want %v", lifetime, got, want)
+		}
+	}
 }

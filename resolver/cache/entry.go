@@ -2,6 +2,7 @@ package cache
 
 import (
 	"encoding/binary"
+	"math"
 	"strings"
 	"time"
 
@@ -209,6 +210,20 @@ func (e Entry) TTL(now time.Duration) time.Duration {
 		return 0
 	}
 	return e.expires() - now
+}
+
+// ClientTTL returns for how long a client may keep a reply. It differs from [Entry.TTL] only for a fresh
+// entry whose lifetime was set by [Policy.Lifetime].
+func (e Entry) ClientTTL(now time.Duration) time.Duration {
+	left := e.TTL(now)
+	if left <= 0 || e.flags()&flagFixedTTLs == 0 || e.records() == 0 {
+		return left
+	}
+	v, smallest := e.View(), uint32(math.MaxUint32)
+	for _, offset := range v.TTLs {
+		smallest = min(smallest, be32(v.Records, int(offset)))
+	}
+	return time.Duration(smallest) * time.Second
 }
 
 // minPrefetch is the shortest TTL that is prefetched. Below it the prefetch window is

@@ -122,7 +122,7 @@ func (c *congestion) takeEarly() bool {
 	return true
 }
 
-// refundEarly records that an early retransmission has replaced a lost query.
+// refundEarly records that an early retransmission has replaced a lost query, or was not sent.
 func (c *congestion) refundEarly() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
