@@ -125,7 +125,7 @@ func measure(g *generator, duration time.Duration, n uint64, pids []int) (*resul
 	if err != nil {
 		return nil, err
 	}
-	var after, own proc.Times
+	var after, own time.Duration
 	r := g.run(duration, n, func() {
 		if after, err = proc.CPU(pids...); err == nil {
 			own, err = proc.CPU(os.Getpid())
@@ -140,12 +140,7 @@ func measure(g *generator, duration time.Duration, n uint64, pids []int) (*resul
 	if g.rate > 0 {
 		r.Loop = "rate " + strconv.FormatFloat(g.rate, 'f', -1, 64)
 	}
-	var server *proc.Times
-	if len(pids) > 0 {
-		spent := after.Sub(before)
-		server = &spent
-	}
-	r.finish(server, own.Sub(ownBefore))
+	r.finish(after-before, own-ownBefore)
 	return r, nil
 }
 

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dnsguard/dnsguard/bench/internal/proc"
 	"github.com/miekg/dns"
 )
 
@@ -31,7 +30,8 @@ type result struct {
 
 	QPS     float64 `json:"qps"`
 	Latency latency `json:"latency_us"`
-	CPU     *cpu    `json:"server_cpu,omitempty"`
+	// CPU is the server's CPU time in microseconds per answered query.
+	CPU float64 `json:"server_cpu_us_per_query,omitempty"`
 	// Together is the CPU time of server and generator, in microseconds per answered
 	// query. Kernel hits are charged to the generator, because the datapath runs in its
 	// system calls.
@@ -56,13 +56,6 @@ type latency struct {
 	Max  float64 `json:"max"`
 }
 
-// cpu is the server's CPU time in microseconds per answered query.
-type cpu struct {
-	User float64 `json:"user_us_per_query"`
-	Sys  float64 `json:"sys_us_per_query"`
-	Both float64 `json:"us_per_query"`
-}
-
 // answer counts one good answer.
 func (r *result) answer(msg []byte, took time.Duration) {
 	r.Answered++
@@ -74,8 +67,8 @@ func (r *result) answer(msg []byte, took time.Duration) {
 }
 
 // finish computes the reported values from the counters. server and own are the CPU
-// times of the run; server is nil if it was not measured.
-func (r *result) finish(server *proc.Times, own proc.Times) {
+// times of the run; server is 0 if it was not measured.
+func (r *result) finish(server, own time.Duration) {
 	r.Seconds = r.elapsed.Seconds()
 	r.QPS = float64(r.answeredInTime) / r.Seconds
 	for code, n := range r.rcodes {
@@ -92,12 +85,11 @@ func (r *result) finish(server *proc.Times, own proc.Times) {
 		P999: us(r.latencies.quantile(0.999)),
 		Max:  us(r.latencies.max),
 	}
-	if server != nil && r.answeredInTime > 0 {
+	if server > 0 && r.answeredInTime > 0 {
 		per := func(d time.Duration) float64 { return us(d) / float64(r.answeredInTime) }
-		r.CPU = &cpu{User: per(server.User), Sys: per(server.System), Both: per(server.Total())}
-		r.Together = per(server.Total() + own.Total())
+		r.CPU, r.Together = per(server), per(server+own)
 	}
-	r.Busy = own.Total().Seconds() / r.Seconds
+	r.Busy = own.Seconds() / r.Seconds
 }
 
 func (r *result) writeJSON(w io.Writer) error {
@@ -116,8 +108,8 @@ func (r *result) writeText(w io.Writer) error {
 	l := r.Latency
 	fmt.Fprintf(&b, "\nlatency  us: mean %.1f, p50 %.1f, p90 %.1f, p99 %.1f, p99.9 %.1f, max %.1f\n",
 		l.Mean, l.P50, l.P90, l.P99, l.P999, l.Max)
-	if r.CPU != nil {
-		fmt.Fprintf(&b, "cpu      server %.2f us/query (%.2f user + %.2f system), with the generator %.2f\n", r.CPU.Both, r.CPU.User, r.CPU.Sys, r.Together)
+	if r.CPU > 0 {
+		fmt.Fprintf(&b, "cpu      server %.2f us/query, with the generator %.2f\n", r.CPU, r.Together)
 	}
 	fmt.Fprintf(&b, "         generator busy %.0f %% of the time\n", 100*r.Busy)
 	_, err := io.WriteString(w, b.String())

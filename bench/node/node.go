@@ -327,7 +327,7 @@ func (n *node) counts(ctx context.Context) (counts [numCounters]int, err error) 
 		if err != nil {
 			return counts, err
 		}
-		counts[cpuMicroseconds] = int(cpu.Total().Microseconds())
+		counts[cpuMicroseconds] = int(cpu.Microseconds())
 	}
 	out, err := n.nft(ctx, "list counter inet bench entries")
 	if err != nil {

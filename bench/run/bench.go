@@ -14,9 +14,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/bench/internal/proc"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/miekg/dns"
 )
 
 // The server and the client are pinned to separate CPUs with taskset.
@@ -65,9 +66,7 @@ type load struct {
 		P99  float64 `json:"p99"`
 		P999 float64 `json:"p999"`
 	} `json:"latency_us"`
-	CPU struct {
-		Both float64 `json:"us_per_query"`
-	} `json:"server_cpu"`
+	CPU      float64 `json:"server_cpu_us_per_query"`
 	Together float64 `json:"cpu_us_per_query"`
 }
 
@@ -115,11 +114,10 @@ func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sa
 	if err != nil {
 		return err
 	}
-	// CPU time comes in steps of 10 ms.
-	if used := after.Sub(before).Total(); used > max(b.duration/50, 50*time.Millisecond) {
+	if used := after - before; used > max(b.duration/50, 50*time.Millisecond) {
 		return fmt.Errorf("hits at saturation: unexpected misses: the upstream used %v of CPU", used)
 	}
-	m[hitQPS], m[hitCPU], m[hitTogether] = saturated.QPS, saturated.CPU.Both, saturated.Together
+	m[hitQPS], m[hitCPU], m[hitTogether] = saturated.QPS, saturated.CPU, saturated.Together
 	m[lost] = float64(saturated.Lost + saturated.Mismatched)
 
 	for _, at := range []struct {
@@ -133,7 +131,7 @@ func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sa
 		if err != nil {
 			return fmt.Errorf("hits at %s/s: %w", at.rate, err)
 		}
-		m[at.cpu], m[at.p50], m[at.p99], m[at.p999] = l.CPU.Both, l.Latency.P50, l.Latency.P99, l.Latency.P999
+		m[at.cpu], m[at.p50], m[at.p99], m[at.p999] = l.CPU, l.Latency.P50, l.Latency.P99, l.Latency.P999
 		m[lost] += float64(l.Lost + l.Mismatched)
 	}
 	// Real clients block while they wait for the response.
@@ -155,7 +153,7 @@ func (b *bench) rates(ctx context.Context, s installed, p *testbed.Process, m sa
 	if err != nil {
 		return fmt.Errorf("misses: %w", err)
 	}
-	m[missQPS], m[missCPU], m[missTogether] = misses.QPS, misses.CPU.Both, misses.Together
+	m[missQPS], m[missCPU], m[missTogether] = misses.QPS, misses.CPU, misses.Together
 	m[missLost] = float64(misses.Lost + misses.Mismatched)
 	few, err := b.load(ctx, "-n", "0", "-first", strconv.Itoa(fewMisses), "-rate", "1000", "-pid", strconv.Itoa(p.Pid()))
 	if err != nil {

@@ -1,3 +1,3 @@
-// Package proc reads the CPU time and memory of a process from /proc. See
-// proc_pid_stat(5) and proc_pid_status(5).
+// Package proc reads the CPU time and memory of a process. See clock_getcpuclockid(3) and
+// proc_pid_status(5).
 package proc
