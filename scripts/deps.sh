@@ -22,7 +22,7 @@ lint)
 	packages=(make git ca-certificates gcc libc6-dev shellcheck)
 	;;
 bench-node)
-	packages=(gcc libc6-dev nftables)
+	packages=(gcc libc6-dev nftables unbound)
 	;;
 bench)
 	# The servers that bench/run compares.

@@ -4,18 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net/netip"
 	"os"
 	"os/exec"
-	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/bench/internal/proc"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
@@ -25,11 +21,14 @@ type variant int
 const (
 	noCache variant = iota
 	nodeLocal
+	unbound
 	dnsguard
 	numVariants
 )
 
-func (v variant) String() string { return [...]string{"no cache", "NodeLocal", "dnsguard"}[v] }
+func (v variant) String() string {
+	return [...]string{"no cache", "NodeLocal", "unbound", "dnsguard"}[v]
+}
 
 // nodeLocalCorefile has the settings of NodeLocal DNSCache's default manifest, without
 // the reverse zones, which this workload does not query. 10.96.0.11 is its
@@ -57,6 +56,26 @@ const nodeLocalCorefile = `cluster.local:53 {
     forward . /etc/resolv.conf
     prometheus :9253
 }
+`
+
+// unboundConf puts unbound in the same place, with its defaults except for the same TTL limit.
+const unboundConf = `server:
+  directory: /run
+  username: ""
+  chroot: ""
+  use-syslog: no
+  logfile: /dev/null
+  interface: 169.254.20.10
+  interface: 10.96.0.10
+  access-control: 0.0.0.0/0 allow
+  module-config: iterator
+  cache-max-ttl: 30
+forward-zone:
+  name: cluster.local
+  forward-addr: 10.96.0.11
+forward-zone:
+  name: .
+  forward-addr: %v
 `
 
 // nodeLocalRules are equivalent to its NOTRACK rules for port 53.
@@ -88,23 +107,34 @@ const counterRules = `table inet bench {
 }
 `
 
+// lossRules drop a percentage of the packets that arrive at a server's pod from the node or its
+// clients, and of those that it sends back. The CoreDNS pods and the external resolver are listed.
+const lossRules = `table ip loss {
+    set servers { type ipv4_addr; elements = { %v, %v, %v }; }
+    chain lose { numgen random mod 100 < %d drop; }
+    chain prerouting { type filter hook prerouting priority 0; ip saddr != @servers jump lose; }
+    chain output { type filter hook output priority 0; ip daddr != @servers jump lose; }
+}
+`
+
 // node is a testbed with CoreDNS, an external resolver, the clients and a cache.
 type node struct {
 	*testbed.Testbed
+	scenario
 	variant  variant
-	ttl      int
+	pods     []*testbed.Pod
 	coredns  []*testbed.DNSPod
 	external *testbed.Capture
 	stubs    []*testbed.Stub  // by client
 	cache    *testbed.Process // nil for noCache
 }
 
-func newNode(ctx context.Context, o options, v variant, ttl int) (*node, error) {
+func newNode(ctx context.Context, o options, s scenario, v variant) (*node, error) {
 	tb, err := testbed.New()
 	if err != nil {
 		return nil, err
 	}
-	n := &node{Testbed: tb, variant: v, ttl: ttl}
+	n := &node{Testbed: tb, scenario: s, variant: v}
 	if err := n.setUp(ctx, o); err != nil {
 		n.close()
 		return nil, err
@@ -131,7 +161,7 @@ func (n *node) setUp(ctx context.Context, o options) error {
 	if n.external, err = testbed.NewCapture(external.Pod); err != nil {
 		return err
 	}
-	if err := errors.Join(external.Server.SetFaults(testbed.Faults{Delay: externalDelay}), n.API.SetObjects(services)); err != nil {
+	if err := errors.Join(external.Server.SetFaults(testbed.Faults{Delay: n.delay}), n.API.SetObjects(services)); err != nil {
 		return err
 	}
 	corefile := strings.Replace(testbed.KubeadmCorefile, "ttl 30", fmt.Sprint("ttl ", n.ttl), 1)
@@ -146,14 +176,35 @@ func (n *node) setUp(ctx context.Context, o options) error {
 	if err != nil {
 		return err
 	}
-	_, err = n.nft(ctx, fmt.Sprintf(counterRules, n.coredns[0].IP4, n.coredns[1].IP4))
+	_, err = nft(ctx, n.Node.Namespace, fmt.Sprintf(counterRules, n.coredns[0].IP4, n.coredns[1].IP4))
 	err = errors.Join(err, n.DNS.SetEndpoints(testbed.Endpoints(n.coredns...)...), n.API.SetObjects(services, pods, n.DNS.Manifest()))
 	if err != nil {
 		return err
 	}
+	if err := n.startCache(ctx, o, external.IP4); err != nil || n.lossPercent == 0 {
+		return err
+	}
+	rules := fmt.Sprintf(lossRules, n.coredns[0].IP4, n.coredns[1].IP4, external.IP4, n.lossPercent)
+	for _, server := range append(n.coredns, external) {
+		if _, err := nft(ctx, server.Namespace, rules); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (n *node) startCache(ctx context.Context, o options, external netip.Addr) error {
 	switch n.variant {
 	case nodeLocal:
-		return n.startNodeLocal(ctx, o, external.IP4)
+		return n.startPeer(ctx, testbed.Command{
+			Path: o.coredns, Args: []string{"-quiet", "-conf", "/run/Corefile"}, Stderr: os.Stderr,
+			Files: map[string][]byte{"Corefile": []byte(nodeLocalCorefile), "etc/resolv.conf": fmt.Appendln(nil, "nameserver", external)},
+		})
+	case unbound:
+		return n.startPeer(ctx, testbed.Command{
+			Path: "unbound", Args: []string{"-d", "-p", "-c", "/run/unbound.conf"}, Stderr: os.Stderr,
+			Files: map[string][]byte{"unbound.conf": fmt.Appendf(nil, unboundConf, external)},
+		})
 	case dnsguard:
 		d, err := n.StartDaemon(ctx, o.dnsguard, testbed.Intercepting)
 		if err != nil {
@@ -166,17 +217,20 @@ func (n *node) setUp(ctx context.Context, o options) error {
 
 // addClients starts the clients and returns the API objects of their pods.
 func (n *node) addClients(o options) (pods []byte, err error) {
-	for c := range client(numPods + numHosts) {
+	for c := range client(n.clients()) {
 		ns := n.Node.Namespace
-		if !c.onHost() {
+		if n.sidecars || !c.onHost() {
 			pod, err := n.AddPod(fmt.Sprint("client-", c))
 			if err != nil {
 				return nil, err
 			}
 			ns, pods = pod.Namespace, append(pods, pod.Manifest(c.namespace(), "")...)
+			n.pods = append(n.pods, pod)
 		}
 		var resolvOptions []string
-		if c.usesTCP() {
+		if n.sidecars {
+			resolvOptions = []string{"no-aaaa"}
+		} else if c.usesTCP() {
 			resolvOptions = []string{"use-vc"}
 		}
 		stub, err := testbed.StartStub(ns, testbed.Command{Path: o.glibc}, testbed.ResolvConf(n.DNS.Addr(true).Addr(), c.namespace(), resolvOptions...))
@@ -188,22 +242,19 @@ func (n *node) addClients(o options) (pods []byte, err error) {
 	return pods, nil
 }
 
-func (n *node) startNodeLocal(ctx context.Context, o options, external netip.Addr) error {
+// startPeer runs a cache with NodeLocal DNSCache's addresses and rules.
+func (n *node) startPeer(ctx context.Context, cache testbed.Command) error {
 	upstream, err := n.Node.Proxy.AddService("kube-dns-upstream", netip.MustParseAddrPort("10.96.0.11:53"))
 	if err != nil {
 		return err
 	}
-	_, err = n.nft(ctx, nodeLocalRules)
+	_, err = nft(ctx, n.Node.Namespace, nodeLocalRules)
 	err = errors.Join(err, upstream.SetEndpoints(n.DNS.Endpoints()...),
 		n.Node.AddAddress(netip.MustParseAddr("169.254.20.10")), n.Node.AddAddress(n.DNS.Addr(true).Addr()))
 	if err != nil {
 		return err
 	}
-	n.cache, err = n.Node.Start(testbed.Command{
-		Path: o.coredns, Args: []string{"-quiet", "-conf", "/run/Corefile"}, Stderr: os.Stderr,
-		Files: map[string][]byte{"Corefile": []byte(nodeLocalCorefile), "etc/resolv.conf": fmt.Appendln(nil, "nameserver", external)},
-	})
-	if err != nil {
+	if n.cache, err = n.Node.Start(cache); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -214,128 +265,13 @@ func (n *node) startNodeLocal(ctx context.Context, o options, external netip.Add
 	})
 }
 
-// nft runs an nft script on the node and returns its output.
-func (n *node) nft(ctx context.Context, script string) (string, error) {
+// nft runs an nft script and returns its output.
+func nft(ctx context.Context, ns *testbed.Namespace, script string) (string, error) {
 	cmd := exec.CommandContext(ctx, "nft", "-f", "-")
 	cmd.Stdin = strings.NewReader(script)
 	var out []byte
-	if err := n.Node.Do(func() (err error) { out, err = cmd.CombinedOutput(); return err }); err != nil {
+	if err := ns.Do(func() (err error) { out, err = cmd.CombinedOutput(); return err }); err != nil {
 		return "", fmt.Errorf("nft: %w: %s", err, out)
 	}
 	return string(out), nil
-}
-
-// counter names something that is counted on a node.
-type counter int
-
-const (
-	clusterQueries  counter = iota // at CoreDNS, for names under cluster.local
-	externalQueries                // for other names, at CoreDNS or sent directly to the external resolver
-	probeQueries                   // SOA and NS queries, which no client sends
-	conntrackEntries
-	cpuMicroseconds // of the cache process
-	numCounters
-)
-
-// result is the measurement of one node.
-type result struct {
-	ttl       int
-	counts    [numCounters]int
-	latencies []time.Duration // of all lookups, sorted
-	failed    int             // lookups that did not return the target's address
-}
-
-func (n *node) measure(ctx context.Context, o options) (result, error) {
-	random := rand.New(rand.NewPCG(o.seed, 0))
-	if _, err := n.replay(ctx, schedule(random, o.warmup)); err != nil {
-		return result{}, err
-	}
-	before, err := n.counts(ctx)
-	if err != nil {
-		return result{}, err
-	}
-	r, err := n.replay(ctx, schedule(random, o.duration))
-	if err != nil {
-		return r, err
-	}
-	if r.counts, err = n.counts(ctx); err != nil {
-		return r, err
-	}
-	for c := range numCounters {
-		r.counts[c] -= before[c]
-	}
-	return r, nil
-}
-
-// replay runs the lookups. A client that is still waiting delays its next lookup.
-func (n *node) replay(ctx context.Context, lookups map[client][]lookup) (result, error) {
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
-	r, start := result{ttl: n.ttl}, time.Now()
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for c := range lookups {
-		wg.Go(func() {
-			for _, l := range lookups[c] {
-				select {
-				case <-time.After(l.at - time.Since(start)):
-				case <-ctx.Done():
-					return
-				}
-				sent := time.Now()
-				out, err := n.stubs[c].Lookup(l.target.nameFor(c))
-				latency := time.Since(sent)
-				if err != nil {
-					fail(err)
-					return
-				}
-				mu.Lock()
-				r.latencies = append(r.latencies, latency)
-				if !strings.HasPrefix(out, l.target.address()+"\n") {
-					r.failed++
-				}
-				mu.Unlock()
-			}
-		})
-	}
-	wg.Wait()
-	slices.Sort(r.latencies)
-	return r, context.Cause(ctx)
-}
-
-// counts returns the totals since the node was created.
-func (n *node) counts(ctx context.Context) (counts [numCounters]int, err error) {
-	for _, capture := range []*testbed.Capture{n.coredns[0].CoreDNS.Capture, n.coredns[1].CoreDNS.Capture, n.external} {
-		queries, err := capture.Queries()
-		if err != nil {
-			return counts, err
-		}
-		for _, q := range queries {
-			switch from := q.Client.Addr(); {
-			case from == n.coredns[0].IP4 || from == n.coredns[1].IP4: // already counted at CoreDNS
-			case q.Type == dns.TypeSOA || q.Type == dns.TypeNS:
-				counts[probeQueries]++
-			case dns.IsSubDomain("cluster.local.", q.Name):
-				counts[clusterQueries]++
-			default:
-				counts[externalQueries]++
-			}
-		}
-	}
-	if n.cache != nil {
-		cpu, err := proc.CPU(n.cache.Pid())
-		if err != nil {
-			return counts, err
-		}
-		counts[cpuMicroseconds] = int(cpu.Microseconds())
-	}
-	out, err := n.nft(ctx, "list counter inet bench entries")
-	if err != nil {
-		return counts, err
-	}
-	_, packets, _ := strings.Cut(out, "packets")
-	if _, err := fmt.Sscan(packets, &counts[conntrackEntries]); err != nil {
-		return counts, fmt.Errorf("parse nft counter %q: %w", out, err)
-	}
-	return counts, nil
 }

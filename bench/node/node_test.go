@@ -23,19 +23,20 @@ func TestCounters(t *testing.T) {
 		t.Fatal(err)
 	}
 	random := rand.New(rand.NewPCG(o.seed, 0))
-	schedule(random, o.warmup)
+	s := scenarios()[0]
+	s.workload(random, s.clients(), o.warmup)
 	steps, external := 0, 0
-	for c, lookups := range schedule(random, o.duration) {
+	for _, lookups := range s.workload(random, s.clients(), o.duration) {
 		for _, l := range lookups {
 			stepsByDots := map[int]int{0: 1, 1: 2, 2: 4, 4: 4}
-			steps += stepsByDots[strings.Count(l.target.nameFor(c), ".")]
-			if l.target.external() {
+			steps += stepsByDots[strings.Count(l.name, ".")]
+			if strings.HasSuffix(l.name, ".example.com") {
 				external++
 			}
 		}
 	}
 	measure := func(v variant) [numCounters]int {
-		n, err := newNode(t.Context(), o, v, 30)
+		n, err := newNode(t.Context(), o, s, v)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -56,7 +57,20 @@ func TestCounters(t *testing.T) {
 		t.Errorf("no cache: %d conntrack entries, want %d", entries, steps)
 	}
 	peer := measure(nodeLocal)
-	if peer[clusterQueries] >= got[clusterQueries] || peer[externalQueries] == 0 || peer[conntrackEntries] > steps/2 {
+	if peer[clusterQueries] >= got[clusterQueries] || peer[externalQueries] == 0 || peer[conntrackEntries] > steps/2 || peer[cacheNanoseconds] == 0 {
 		t.Errorf("NodeLocal: counts %v, without a cache %v", peer, got)
+	}
+}
+
+func TestMeshWorkload(t *testing.T) {
+	external := 0
+	lookups := refresh(rand.New(rand.NewPCG(1, 0)), 1, 5*time.Second)[0]
+	for _, l := range lookups {
+		if strings.HasSuffix(l.name, ".example.com") {
+			external++
+		}
+	}
+	if len(lookups) != 50 || external != 40 {
+		t.Errorf("%d lookups in 5 s, %d of them external; want 50 and 40", len(lookups), external)
 	}
 }

@@ -10,18 +10,14 @@ import (
 )
 
 const (
-	lookupRate    = 20 // per second, on the whole node
-	numPods       = 30
-	numHosts      = 2 // host-network clients
 	numNames      = 150
 	numNamespaces = 5
-	externalDelay = 30 * time.Millisecond
 )
 
 // client is a glibc process. Clients are numbered by decreasing activity.
 type client int
 
-// The host and TCP clients have middle ranks: each kind makes about 5% of the lookups.
+// The host and TCP clients have middle ranks: each kind makes about 5% of a typical node's lookups.
 func (c client) onHost() bool  { return c == 6 || c == 16 }
 func (c client) usesTCP() bool { return c == 7 || c == 15 }
 
@@ -60,19 +56,57 @@ func (t target) nameFor(c client) string {
 
 // lookup is one scheduled call of getaddrinfo.
 type lookup struct {
-	at     time.Duration
-	target target
+	at            time.Duration
+	name, address string
 }
 
-// schedule returns each client's lookups: Poisson arrivals, with clients and
-// targets drawn independently from Zipf distributions.
-func schedule(r *rand.Rand, length time.Duration) map[client][]lookup {
+// A workload returns each client's lookups for a period.
+type workload func(r *rand.Rand, clients int, length time.Duration) map[client][]lookup
+
+// A sampler draws a lookup and the client that makes it.
+type sampler func(r *rand.Rand, clients int) (client, lookup)
+
+// poisson makes the given number of lookups per second, on the whole node.
+func poisson(rate float64, draw sampler) workload {
+	return func(r *rand.Rand, clients int, length time.Duration) map[client][]lookup {
+		lookups := map[client][]lookup{}
+		for at := r.ExpFloat64() / rate; at < length.Seconds(); at += r.ExpFloat64() / rate {
+			c, l := draw(r, clients)
+			l.at = time.Duration(at * float64(time.Second))
+			lookups[c] = append(lookups[c], l)
+		}
+		return lookups
+	}
+}
+
+// popular draws clients and targets independently from Zipf distributions.
+func popular(r *rand.Rand, clients int) (client, lookup) {
 	const exponent = 1.1
-	clients, targets := rand.NewZipf(r, exponent, 1, numPods+numHosts-1), rand.NewZipf(r, exponent, 1, numNames-1)
+	c := client(rand.NewZipf(r, exponent, 1, uint64(clients-1)).Uint64())
+	t := target(rand.NewZipf(r, exponent, 1, numNames-1).Uint64())
+	return c, lookup{name: t.nameFor(c), address: t.address()}
+}
+
+// uniqueAddress is the address of every name under new.example.com.
+const uniqueAddress = "192.0.2.254"
+
+// unique draws a fully qualified external name that no cache has seen.
+func unique(r *rand.Rand, clients int) (client, lookup) {
+	return client(r.IntN(clients)), lookup{name: fmt.Sprintf("n%x.new.example.com.", r.Uint64()), address: uniqueAddress}
+}
+
+// refresh makes each client resolve 40 external and 10 headless names every 5 s, as Envoy does.
+func refresh(r *rand.Rand, clients int, length time.Duration) map[client][]lookup {
+	const period, lastExternal = 5 * time.Second, 119
 	lookups := map[client][]lookup{}
-	for at := time.Duration(0); at < length; at += time.Duration(r.ExpFloat64() * float64(time.Second) / lookupRate) {
-		c := client(clients.Uint64())
-		lookups[c] = append(lookups[c], lookup{at, target(targets.Uint64())})
+	for c := range client(clients) {
+		for at := time.Duration(r.Int64N(int64(period))); at < length; at += period {
+			for t := range target(numNames) {
+				if t.headless() || t.external() && t <= lastExternal {
+					lookups[c] = append(lookups[c], lookup{at, t.nameFor(c), t.address()})
+				}
+			}
+		}
 	}
 	return lookups
 }
@@ -82,7 +116,7 @@ func records() (objects []byte, external *testbed.Zone, err error) {
 	for i := range numNamespaces {
 		objects = append(objects, testbed.NamespaceManifest(namespace(i))...)
 	}
-	zone := []string{"$TTL 60", "@ SOA ns hostmaster 1 7200 1800 86400 60"}
+	zone := []string{"$TTL 60", "@ SOA ns hostmaster 1 7200 1800 86400 60", "*.new A " + uniqueAddress}
 	for t := range target(numNames) {
 		if t.external() {
 			zone = append(zone, t.label()+" A "+t.address())

@@ -109,6 +109,9 @@ func (s *Stub) Lookup(name string) (string, error) {
 	return "", errors.Join(fmt.Errorf("look up %s: incomplete output %q", name, lines), s.lines.Err(), s.process.Err())
 }
 
+// Pid returns the process ID of the program.
+func (s *Stub) Pid() int { return s.process.Pid() }
+
 // Close closes the program's input and waits for it to exit.
 func (s *Stub) Close() error {
 	err := s.in.Close()
