@@ -101,7 +101,7 @@ func TestExchangeWithService(t *testing.T) {
 		{"slow name gets 5 s", query(external), script(delayed(4900*ms, healthy)), "NOERROR 4.901s udp0 udp0 udp0 udp0"},
 		{"SERVFAIL", query(inCluster), script(servfail, servfail, healthy), "NOERROR 3ms tcp0 udp0 udp0"},
 		{"slow SERVFAIL", query(external), script(delayed(2600*ms, servfail)), "SERVFAIL 2.601s udp0 udp0 udp0"},
-		{"retry is unanswered", query(external), script(servfail, drop), "SERVFAIL 3.201s udp0 udp0 udp0 udp0"},
+		{"retry is unanswered", query(external), script(servfail, drop), "SERVFAIL 3.001s udp0 udp0 udp0 udp0"},
 		{"NXDOMAIN after SERVFAIL", query(external), script(servfail, nxdomain), "NXDOMAIN 2ms udp0 udp0"},
 		{"REFUSED", query(external), script(refused), "REFUSED 2ms udp0 udp0"},
 		{"blocked", query(external), script(blocks), "REFUSED 1ms udp0"},
@@ -109,6 +109,7 @@ func TestExchangeWithService(t *testing.T) {
 		{"delegation", query(external), script(modified(asReferral)), "NOERROR 1ms udp0"},
 		{"truncated", query(external), script(truncate, healthy), "NOERROR 3ms udp0 tcp0"},
 		{"truncated, then slow", query(external), script(truncate, byTransport(drop, delayed(900*ms, healthy))), "NOERROR 903ms udp0 tcp0 udp0 udp0"},
+		{"lost twice", query(external), script(drop, drop, healthy), "NOERROR 1.001s udp0 udp0 udp0"},
 		{"SERVFAIL after 100 ms", query(external), script(delayed(100*ms, servfail)), "SERVFAIL 404ms udp0 udp0 udp0 udp0"},
 		{"SERVFAIL, then a slow answer", query(external), script(servfail, delayed(900*ms, healthy)), "NOERROR 902ms udp0 udp0 udp0"},
 
