@@ -286,6 +286,7 @@ func TestNodeStatus(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
+			n.corefile = testbed.KubeadmCorefile // a missing one is a warning
 			if tt.settings == nil {
 				tt.settings = intercepting(n)
 			}
