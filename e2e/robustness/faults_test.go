@@ -89,7 +89,7 @@ var faults = []*fault{
 	dnsFault("dns-reinstall",
 		sequence(scaleToZero, update(func(o *objects) { o.dnsDeleted = true })),
 		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)), check.Outage),
-	{name: "dns-rollout", target: dnsPods, start: rollOut},
+	{name: "dns-rollout", target: dnsPods, states: states{check.CoreDNSLags}, start: rollOut}, // terminating pods stop watching
 
 	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}),
 	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}),

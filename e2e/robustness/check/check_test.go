@@ -82,6 +82,7 @@ func TestCheck(t *testing.T) {
 		{"never allowed, in a stall", windows{window(Stall, 5, 6), {Denied, "web", -Forever, Forever}}, lookups{lookup(5, old, timeout)}, Policies},
 		{"lost before a stall", windows{window(Stall, 7, 8)}, lookups{lookup(5, timeout, old)}, NeverWorse},
 		{"lost in a transition", windows{window(Transition, 5.01, 5.02)}, lookups{lookup(5, timeout, old)}, ""},
+		{"control is repaired first", windows{window(Transition, 5.9, 6.1)}, lookups{lookup(5, servfail, old.after(1))}, ""},
 		{"lost before a transition", windows{window(Transition, 6, 7)}, lookups{lookup(5, timeout, old)}, NeverWorse},
 
 		{"in flight at a hang", windows{hung}, lookups{lookup(9.99, timeout, old)}, excused},
@@ -93,6 +94,8 @@ func TestCheck(t *testing.T) {
 		{"nobody restores the rules", windows{hung, window(RulesFlushed, 12, 12)}, lookups{lookup(30, timeout, old, linkLocal)}, excused},
 		{"the rules had been restored", windows{hung, window(RulesFlushed, 1, 1)}, lookups{lookup(30, timeout, old, linkLocal)}, NeverWorse},
 		{"control waits for a recovery", windows{outage}, lookups{lookup(38, servfail, old.after(2))}, excused},
+		{"SERVFAIL cached twice", windows{window(ResolverDown, 10, 40)}, lookups{lookup(48, servfail, old, external)}, excused},
+		{"SERVFAIL cached for longer", windows{window(ResolverDown, 10, 40)}, lookups{lookup(51, servfail, old, external)}, NeverWorse},
 		{"long after a recovery", windows{outage}, lookups{lookup(43, servfail, old)}, NeverWorse},
 
 		{"unlucky", windows{window(Lossy, 10, 40)}, rates(30, 20), ""},
@@ -128,6 +131,7 @@ func TestCheck(t *testing.T) {
 		{"restarted since", windows{outage, window(Down, 6, 7)}, lookups{resolved, lookup(15, timeout, timeout)}, ""},
 		{"changed since", windows{window(Outage, 90, 200)}, lookups{resolved, lookup(150, timeout, timeout)}, ""},
 		{"never resumed", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old, old), lookup(61, timeout, timeout)}, SurvivesOutage},
+		{"resolved past dnsguard", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old.dialed(11), old, connection), lookup(61, timeout.dialed(61), timeout, connection)}, ""},
 		{"connected to kube-dns", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old.dialed(11), old, connection), lookup(61, timeout.dialed(11), timeout, connection)}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

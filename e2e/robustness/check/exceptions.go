@@ -28,6 +28,7 @@ func exceptions() []exception {
 	listener := scope{"TCP, host network", func(l Lookup) bool { return l.Client.Host || l.Client.TCP || l.Name.Large && l.Client.Kind == "glibc" }}
 	netfilter := scope{"TCP, host network, link-local address", func(l Lookup) bool { return listener.includes(l) || l.Client.LinkLocal }}
 	linkLocal := scope{"link-local address", func(l Lookup) bool { return l.Client.LinkLocal }}
+	external := scope{"external names", func(l Lookup) bool { return l.Name.External }}
 	hostConnection := scope{"a host client's open TCP connection", func(l Lookup) bool { return l.Client.Host && l.Client.TCP && l.Client.Pinned }}
 	return []exception{
 		{"dnsguard hangs or is killed", time.Second, began, []State{Hung, Killed}, all},
@@ -38,6 +39,7 @@ func exceptions() []exception {
 		{"kube-dns stops answering the node, but not its pods", 2 * time.Second, began, []State{CutOff}, all},
 		{"only new connections from the node to kube-dns fail; the time counts from the repair", recovery, (*History).overlaps, []State{CutOff}, hostConnection},
 		{"kube-dns answers again after a failure", recovery, ended, []State{Outage, Lossy, CutOff}, all},
+		{"CoreDNS's resolver answers again, and both caches keep its SERVFAIL in turn", 2 * coreDNSFailureTTL, ended, []State{ResolverDown}, external},
 	}
 }
 

@@ -73,7 +73,9 @@ func (h *History) disturbed(l Lookup) bool {
 	if h.succeeded(l, l.Guarded) && h.worse(l, l.Guarded, l.Control) && h.machineBusy(l) {
 		return true // late, but not lost
 	}
-	return h.overlaps(l.At-Precision, l.due(), Stall) || h.overlaps(l.At, min(l.end(), l.At+l.Control.Took+Precision), Transition)
+	controlEnd := l.At + l.Control.Took
+	return h.overlaps(l.At-Precision, l.due(), Stall) || h.overlaps(l.At, min(l.end(), controlEnd+Precision), Transition) ||
+		h.succeeded(l, l.Control) && h.overlaps(controlEnd, controlEnd, Transition)
 }
 
 // timeless reports whether no delay could explain that l breaks the rule.
@@ -96,8 +98,8 @@ func (h *History) comparable(l Lookup) bool { return h.succeeded(l, l.Control) &
 // random reports whether identical nodes could get different results: from a lost packet,
 // kube-proxy's choice of endpoint, or what that endpoint has cached.
 func (h *History) random(l Lookup) bool {
-	if h.connectedToKubeDNS(l) && h.overlaps(l.At-TCPUserTimeout, l.At, Lossy, Outage) {
-		return true // both connections are in exponential backoff
+	if h.connectedToKubeDNS(l) && h.overlaps(l.At-TCPUserTimeout, l.At, Lossy, Outage, ResolverDown) {
+		return true // both connections are in exponential backoff, or queue behind slow names
 	}
 	return h.overlaps(l.At, l.At+l.Control.Took, Lossy) ||
 		l.Name.External && h.overlaps(l.At-coreDNSFailureTTL, l.At+l.Control.Took, ResolverDown)
@@ -161,11 +163,11 @@ func (h *History) cachedDuringOutage(l Lookup) bool {
 	return ok && !h.mayBypass(l, resolved, l.end()) && !h.connectedToKubeDNS(l)
 }
 
-// lastResolved returns when the same client last got the name's current answer while
-// kube-dns was working.
+// lastResolved returns when the same client last got the name's current answer from dnsguard
+// while kube-dns was working.
 func (h *History) lastResolved(l Lookup) (at time.Duration, ok bool) {
 	for _, e := range slices.Backward(h.Lookups) {
-		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.Pod != l.Pod || e.end() >= l.At {
+		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.Pod != l.Pod || e.end() >= l.At || h.connectedToKubeDNS(e) {
 			continue
 		}
 		if until, ok := h.validUntil(e, e.Guarded); ok && until > l.end() && !h.overlaps(e.At, e.end(), Outage, Lossy) {
@@ -238,7 +240,9 @@ func (h *History) excessResets() (excess []Lookup) {
 			continue
 		}
 		now := l.Guarded.Dialed
-		if ok && !h.began(last, now, Fault) && !h.ended(last, now, Fault) && !h.overlaps(last, now, Outage, Lossy, Stall) {
+		explained := h.began(last, now, Fault) || h.ended(last, now, Fault) || h.overlaps(last, now, Outage, Lossy, Stall) ||
+			h.began(now-recovery, now, CutOff) // noticing that takes long enough for another fault to come first
+		if ok && !explained {
 			excess = append(excess, l)
 		}
 		dialed[l.Client] = now
