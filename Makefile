@@ -45,7 +45,7 @@ lint: $(TOOLS) ## static checks
 fmt: $(TOOLS)
 	.cache/bin/gofumpt -w $$(git ls-files '*.go')
 bench: bench-node bench-servers ## both benchmarks; need an idle host (root)
-bench-node: build ## a typical node: no cache, NodeLocal DNSCache's configuration, dnsguard
+bench-node: build ## whole nodes: no cache, NodeLocal DNSCache's configuration, unbound, dnsguard
 	scripts/deps.sh bench-node
 	go run ./bench/node $(NODEFLAGS)
 bench-servers: build ## cost per query, compared with other DNS caches
