@@ -186,7 +186,9 @@ func (h *History) mayBypass(l Lookup, from, to time.Duration) bool {
 // connectedToKubeDNS reports whether the client's connection may have been bypassed when it
 // was opened. It then stays with kube-dns.
 func (h *History) connectedToKubeDNS(l Lookup) bool {
-	return l.Client.Pinned && l.Client.TCP && h.mayBypass(l, l.Guarded.Dialed, l.Guarded.Dialed)
+	at := l.Guarded.Dialed
+	leaseless := h.ended(at-recovery, at+Precision, Outage) // a pod cannot get a lease during an outage
+	return l.Client.Pinned && l.Client.TCP && (h.mayBypass(l, at, at) || leaseless)
 }
 
 // Resumed returns when dnsguard must serve its clients again after the faults that began
@@ -241,7 +243,7 @@ func (h *History) excessResets() (excess []Lookup) {
 		}
 		now := l.Guarded.Dialed
 		explained := h.began(last, now, Fault) || h.ended(last, now, Fault) || h.overlaps(last, now, Outage, Lossy, Stall) ||
-			h.began(now-recovery, now, CutOff) // noticing that takes long enough for another fault to come first
+			h.began(l.At-recovery, now, CutOff) // noticing that takes long enough for another fault to come first
 		if ok && !explained {
 			excess = append(excess, l)
 		}
