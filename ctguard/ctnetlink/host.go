@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/vishvananda/netlink"
-
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
@@ -19,7 +17,7 @@ func (k *Table) Settings() (t ctguard.Timeouts, ipvs bool, err error) {
 	t.Unreplied, err1 = readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout")
 	t.Stream, err2 = readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout_stream")
 	// In IPVS mode kube-proxy assigns all Service addresses to this interface.
-	_, absent := netlink.LinkByName("kube-ipvs0")
+	_, absent := os.Stat("/proc/sys/net/ipv4/conf/kube-ipvs0")
 	return t, absent == nil, errors.Join(err1, err2)
 }
 
