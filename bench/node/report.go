@@ -37,6 +37,7 @@ type row struct {
 	value  func(r, base result) float64
 }
 
+//nolint:gochecknoglobals // constant
 var (
 	upstream         = row{"**Upstream queries per 1,000 lookups**", 0, perLookup(1000, clusterQueries, externalQueries, probeQueries)}
 	upstreamCluster  = row{"Cluster queries per 1,000 lookups", 0, perLookup(1000, clusterQueries)}

@@ -50,7 +50,7 @@ func scenarios() []scenario {
 		{
 			name: "mesh", title: "A mesh node",
 			numPods: 100, workload: refresh, ttl: 30, delay: externalDelay, sidecars: true, heavy: true,
-			rows: []row{upstream, heldEntries, p50, p99, failed, cacheLoad, totalLoad, memory},
+			rows: []row{heldEntries, p50, p99, failed, cacheLoad, totalLoad, memory},
 		},
 		{
 			name: "misses", title: "New external names",
