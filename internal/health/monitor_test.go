@@ -252,8 +252,8 @@ func TestProbesBackOff(t *testing.T) {
 			for range 100 {
 				f.SuspectService()
 				f.SendControl(service4.Addr())
-				if n := f.probesIn(10 * time.Second); n < 16 || n > 30 {
-					f.Fatalf("%d probes in 10 s, want 16 to 30", n)
+				if n := f.probesIn(20 * time.Second); n < 32 || n > 60 {
+					f.Fatalf("%d probes in 20 s, want 32 to 60", n)
 				}
 			}
 		})
