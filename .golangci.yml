@@ -56,8 +56,8 @@ linters:
           allow: [$gostd, go.yaml.in/yaml/v3, github.com/dnsguard/dnsguard/internal/filewatch]
         status:
           list-mode: strict
-          files: ["**/internal/status/**", "!$test"]
-          allow: [$gostd, github.com/dnsguard/dnsguard/internal/histogram]
+          files: ["**/internal/status/**", "**/internal/finding/**", "!$test"]
+          allow: [$gostd, github.com/dnsguard/dnsguard/internal/finding, github.com/dnsguard/dnsguard/internal/histogram]
         filewatch:
           list-mode: strict
           files: ["**/internal/filewatch/**", "!$test"]
@@ -123,6 +123,7 @@ linters:
             - github.com/dnsguard/dnsguard/datapath
             - github.com/dnsguard/dnsguard/internal/access
             - github.com/dnsguard/dnsguard/internal/exitorder
+            - github.com/dnsguard/dnsguard/internal/finding
             - github.com/dnsguard/dnsguard/internal/health
             - github.com/dnsguard/dnsguard/internal/probe
             - github.com/dnsguard/dnsguard/internal/steering
@@ -265,6 +266,9 @@ linters:
       - path: ^internal/admin/metrics\.go$
         linters: [gochecknoglobals]
         text: "^desc"
+      # So are the kinds of findings.
+      - path: ^internal/finding/kinds\.go$
+        linters: [gochecknoglobals]
 
 formatters:
   enable: [gofumpt]

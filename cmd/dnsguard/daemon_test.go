@@ -239,7 +239,7 @@ func TestRun(t *testing.T) {
 		if err != nil || !strings.Contains(text, r.listen.String()) || !strings.Contains(text, first.String()) {
 			t.Errorf("%v:\n%s", err, text)
 		}
-		for accept, want := range map[string]string{"application/json": `"severity": 0,`, "text/html,*/*": "<h1>DNS on this node is fine.</h1>", "*/*": "\nlisten "} {
+		for accept, want := range map[string]string{"application/json": `"severity": "fine",`, "text/html,*/*": "<h1>DNS on this node is fine.</h1>", "*/*": "\nlisten "} {
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+r.http+"/statusz", nil)
 			if err != nil {
 				t.Fatal(err)
@@ -275,7 +275,7 @@ func TestRun(t *testing.T) {
 		refused := func(key string) func() bool {
 			return func() bool {
 				body, err := r.get("/readyz")
-				return err == nil && strings.HasPrefix(body, "ok\nwarning: config: the latest configuration was rejected") && strings.Contains(body, key)
+				return err == nil && strings.HasPrefix(body, "ok\nwarning: config-rejected: the latest configuration was rejected") && strings.Contains(body, key)
 			}
 		}
 		r.rewrite(r.configuration(r.listen, second, "cache: {size: none}\n"))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
 
@@ -40,7 +41,7 @@ Exits 1 if DNS is degraded or down, and 3 if a daemon could not be queried.`,
 		if err := output.print(cmd, s, s.WriteText); err != nil {
 			return err
 		}
-		if s.Severity >= status.Degraded {
+		if s.Severity >= finding.Degraded {
 			return exitError(exitFailure)
 		}
 		return nil
@@ -58,11 +59,11 @@ func statusAll(ctx context.Context, cmd *cobra.Command, kubeconfig string, outpu
 		s := &nodes[i]
 		if err := json.Unmarshal(o.Stdout, s); err != nil { // o.Err alone may just be exit code 1
 			text := fmt.Sprintf("dnsguard did not respond (%v): see kubectl -n %s logs %s", cmp.Or(o.Err, err), o.Pod.Namespace, o.Pod.Name)
-			*s = status.Status{Severity: status.Notice, Diagnosis: text}
+			*s = status.Status{Severity: finding.Notice, Diagnosis: text}
 			unreachable++
 		}
 		s.Node = o.Node
-		if s.Severity >= status.Degraded {
+		if s.Severity >= finding.Degraded {
 			failing++
 		}
 	}

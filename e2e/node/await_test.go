@@ -83,10 +83,7 @@ func TestNodeAwaitsService(t *testing.T) {
 						t.Error(err)
 					}
 				}
-				d.checkLoggedOnce("waiting")
-				if line := d.logged("msg=waiting", "ClusterIP of the Service"); line != "" {
-					t.Errorf("duplicate log line: %s", line)
-				}
+				d.checkLoggedOnce(`"not ready"`)
 				if line := d.logged("level=ERROR"); line != "" {
 					t.Error(line)
 				}
@@ -194,7 +191,7 @@ func TestNodeAwaitsServiceReloads(t *testing.T) {
 	}
 	rewrite("timeouts: {total: 4s}")
 	await(t, "a reload while waiting", func() bool {
-		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.get("/readyz"), "upstream: waiting: ")
+		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.get("/readyz"), "service-unknown: ")
 	})
 	d.checkLoggedOnce("waiting")
 	rewrite(fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: [%v]}]", n.dns[0].IP4))
@@ -215,11 +212,11 @@ func TestNodeAwaitsServiceReloads(t *testing.T) {
 // the Service.
 func (d *daemon) checkWaiting(why string) {
 	d.t.Helper()
-	reason := "upstream: waiting: the address of the Service kube-system/kube-dns is not known: " + why
+	reason := "the address of the Service kube-system/kube-dns is not known: " + why
 	last := ""
 	await(d.t, "waiting for the Service, "+why, func() bool {
 		last = d.get("/readyz")
-		return strings.Contains(last, reason)
+		return strings.Contains(last, "service-unknown: "+reason)
 	})
 	if body := d.get("/healthz"); body != "ok" {
 		d.t.Errorf("/healthz: %s", body)

@@ -22,10 +22,10 @@ func TestNodeWatchFailure(t *testing.T) {
 	c := n.pinnedClients()
 	check := func(what string) {
 		t.Helper()
-		d.awaitLog("msg=warning about=kubernetes", what)
+		d.awaitLog("msg=warning code=watch-failing", what)
 		await(t, "a warning", func() bool {
 			body := d.get("/readyz")
-			return strings.HasPrefix(body, "ok\nwarning: kubernetes: out of date: ") && strings.Contains(body, what)
+			return strings.HasPrefix(body, "ok\nwarning: watch-failing: a watch is out of date: ") && strings.Contains(body, what)
 		})
 		if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
 			t.Errorf("%s: %v", what, err)
@@ -46,7 +46,7 @@ func TestNodeWatchFailure(t *testing.T) {
 	wantUndisturbed(t, d, c.clients)
 
 	n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
-	d.awaitLog("warning cleared", "about=kubernetes")
+	d.awaitLog("warning cleared", "code=watch-failing")
 	await(t, "the guard to purge flows", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
 }
 
@@ -71,7 +71,7 @@ func clusterBehind(t *testing.T, broken bool) {
 		if err := os.WriteFile(n.clusterFile(), []byte("kind: Service\napiVersion: v1\nmetadata: {name: kube-dns\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		d.awaitLog("msg=warning about=kubernetes", "rejected")
+		d.awaitLog("msg=warning code=watch-failing", "rejected")
 	} else {
 		await(t, "the guard to sync", func() bool {
 			return d.metric("dnsguard_guard_state_info") == 1 && d.metric("dnsguard_guard_state_info", `state="waiting"`) == 0
@@ -95,7 +95,7 @@ func clusterBehind(t *testing.T, broken bool) {
 	// dnsguard catches up.
 	n.update(func(c *cluster) { c.setEndpoint(added, "") })
 	if broken {
-		d.awaitLog("warning cleared", "about=kubernetes")
+		d.awaitLog("warning cleared", "code=watch-failing")
 	}
 	await(t, "its flows to be classified as live", func() bool { return d.metric("dnsguard_guard_flows", `verdict="live"`) > 0 })
 	if line := d.logged("deleted=true", "client="+n.pod.IP4.String()); line != "" {

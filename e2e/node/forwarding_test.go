@@ -262,7 +262,7 @@ func TestMistypedUpstream(t *testing.T) {
 			}
 			await(t, "the status to name the server", func() bool {
 				_, out := n.command("status", "--control", d.control)
-				return strings.Contains(out, "Upstream "+typo.IP4.String())
+				return strings.Contains(out, "no response from "+typo.IP4.String())
 			})
 
 			d.reconfigure(append(intercepting(n), fmt.Sprintf("upstreams: [{servers: [%v]}]", n.external.IP4))...)

@@ -361,7 +361,7 @@ func TestNodeGuardServices(t *testing.T) {
 	defer d.stop()
 	c := n.pinnedClients()
 	await(t, "a warning", func() bool {
-		return d.get("/readyz") == "ok\nwarning: kubernetes services: no such Service: kube-system/other"
+		return d.get("/readyz") == "ok\nwarning: service-missing: no such Service: kube-system/other"
 	})
 	d.awaitLog("msg=warning", "no such Service: kube-system/other")
 	if code, out := n.command("flows", "--config", d.config); code != exitOK || strings.Contains(out, clusterIP4.String()) {
@@ -370,7 +370,7 @@ func TestNodeGuardServices(t *testing.T) {
 	await(t, "nothing to guard", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_service"`) == 1 })
 	n.update(func(c *cluster) { c.other = "10.96.0.20" })
 	await(t, "the Service", func() bool { return d.get("/readyz") == "ok" })
-	d.awaitLog("warning cleared", "kubernetes services")
+	d.awaitLog("warning cleared", "code=service-missing")
 	await(t, "the guard to start", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_flows"`) == 1 })
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "the guard has seen no flow") {
 		t.Errorf("the status does not report an idle guard: %s", s)

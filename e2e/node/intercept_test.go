@@ -230,7 +230,7 @@ func TestNodeExclude(t *testing.T) {
 
 	// On the DNS Service, the annotation turns interception off for all clients.
 	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
-	await(t, "the warning", func() bool { return strings.Contains(d.get("/readyz"), "no query is intercepted") })
+	await(t, "the warning", func() bool { return strings.Contains(d.get("/readyz"), "warning: intercept-off: ") })
 	for _, p := range n.clientPaths() {
 		await(t, p.String()+" to be bypassed", func() bool {
 			before := n.upstreamQueries()

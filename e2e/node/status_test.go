@@ -46,16 +46,16 @@ func (d *daemon) status() (s status.Status) {
 	return s
 }
 
-// awaitDiagnosis waits until dnsguard status exits with code and its output starts with want. It
-// returns the findings.
+// awaitDiagnosis waits until dnsguard status exits with code and the text of its first finding
+// starts with want. It returns the findings.
 func (d *daemon) awaitDiagnosis(code int, want string) (findings string) {
 	d.t.Helper()
-	got := 0
+	got, first := 0, regexp.MustCompile(`^(\w+: )?`+regexp.QuoteMeta(want))
 	defer func() { d.t.Logf("status (exit %d): %s", got, findings) }()
 	await(d.t, want, func() bool {
 		got, findings = d.n.command("status", "--config", d.config)
 		findings, _, _ = strings.Cut(findings, "\n\n")
-		return got == code && strings.HasPrefix(findings, want)
+		return got == code && first.MatchString(findings)
 	})
 	return findings
 }
@@ -125,16 +125,16 @@ func TestNodeIncidentReports(t *testing.T) {
 		{
 			"NXDOMAIN flood", nil,
 			testbed.Load{Rate: 500, Queries: 1500, Sockets: 8, Names: missing},
-			"upstream", exitFailure, "shop/cart is flooding DNS",
+			"upstream", exitOK, "shop/cart looks up many names that do not exist",
 		},
-		{"one DNS pod hangs", faults{func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.dns[0].Hang()) }}, mixed, "upstream", exitFailure, "DNS pod dns-a is not responding"},
+		{"one DNS pod hangs", faults{func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.dns[0].Hang()) }}, mixed, "upstream", exitFailure, "This node cannot reach DNS pod dns-a"},
 		{
 			"outage",
 			faults{hangAll},
 			testbed.Load{Rate: 50, Queries: 150, Names: []string{cartService, "soon.example.com.", "a.uncached.example.com."}},
-			"stale", exitFailure, "No DNS pod is responding",
+			"stale", exitFailure, "This node cannot reach any DNS pod",
 		},
-		{"outage, new pod", faults{hangAll}, mixed, "", exitFailure, "No DNS pod is responding"},
+		{"outage, new pod", faults{hangAll}, mixed, "", exitFailure, "This node cannot reach any DNS pod"},
 		{"node cut off", faults{func(d *daemon, _ *testbed.Pod) {
 			nft(d.t, d.n.Node.Namespace, "table inet cut { chain in { type filter hook input priority 0; th sport 53 drop; }; }")
 		}}, mixed, "bypass", exitOK, "kube-dns answers pods but not this node"},
@@ -249,7 +249,7 @@ func TestNodeMisspeltService(t *testing.T) {
 	lookups(map[string]string{"api.example.com": "192.0.2.2", "db.pay": "10.96.7.6", "db.pay.svc.cluster.local": "10.96.7.6"})
 	d.awaitDiagnosis(exitOK, statusFine)
 	lookups(map[string]string{"bd.pay": "EAI_NONAME"})
-	d.awaitDiagnosis(exitFailure, "shop/cart keeps looking up bd.pay.svc.cluster.local and gets NXDOMAIN")
+	d.awaitDiagnosis(exitOK, "shop/cart keeps looking up bd.pay.svc.cluster.local and gets NXDOMAIN")
 
 	sent := regexp.MustCompile(`packets (\d+)`).FindStringSubmatch(nft(t, pod.Namespace, "", "list", "ruleset"))[1]
 	w := d.topWorkload()
@@ -292,6 +292,7 @@ func TestNodeStatus(t *testing.T) {
 			}
 			d := n.start("a", tt.settings...)
 			defer d.stop()
+			must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
 			d.awaitDiagnosis(exitOK, statusFine)
 			tt.inject(n)
 			d.awaitDiagnosis(tt.code, tt.want)

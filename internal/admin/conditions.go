@@ -1,83 +1,78 @@
 package admin
 
 import (
+	"cmp"
 	"log/slog"
-	"maps"
 	"slices"
 	"sync"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
-// Conditions holds what /readyz reports: the reasons why the daemon is not ready, and
-// warnings, which do not affect readiness. Each is keyed by the component it concerns.
-// Changes are logged. It is safe for concurrent use.
+// Conditions holds the findings that components report for as long as they apply, at most one of
+// each kind. They decide readiness, and changes are logged. It is safe for concurrent use.
 type Conditions struct {
 	log *slog.Logger
 
-	mu                sync.Mutex
-	reasons, warnings map[string]string
+	mu    sync.Mutex
+	texts map[finding.Kind]string
 }
 
-// NewConditions returns conditions without reasons or warnings.
+// NewConditions returns an empty set.
 func NewConditions(log *slog.Logger) *Conditions {
-	return &Conditions{log: log, reasons: map[string]string{}, warnings: map[string]string{}}
+	return &Conditions{log: log, texts: map[finding.Kind]string{}}
 }
 
-// NotReady sets a reason, or clears it if text is empty.
-func (c *Conditions) NotReady(key, text string) (changed bool) {
+// Set replaces the finding of a kind, or clears it if text is empty.
+func (c *Conditions) Set(k finding.Kind, text string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	before := len(c.reasons)
-	changed = set(c.reasons, key, text)
-	switch after := len(c.reasons); {
-	case before > 0 && after == 0:
-		c.log.Info("ready")
-	case before == 0 && after > 0:
-		c.log.Warn("not ready", "reasons", lines(c.reasons))
+	if c.texts[k] == text {
+		return
 	}
-	return changed
-}
-
-// Warn sets a warning, or clears it if text is empty.
-func (c *Conditions) Warn(key, text string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	if text != "" {
+		c.texts[k] = text
+	} else {
+		delete(c.texts, k)
+	}
 	switch {
-	case !set(c.warnings, key, text):
-	case text == "":
-		c.log.Info("warning cleared", "about", key)
-	default:
-		c.log.Warn("warning", "about", key, "problem", text)
+	case text != "" && k.NotReady:
+		c.log.Info("not ready", "code", k.Code, "reason", text)
+	case text != "":
+		c.log.Warn("warning", "code", k.Code, "problem", text)
+	case k.NotReady && c.ready():
+		c.log.Info("ready")
+	case !k.NotReady:
+		c.log.Info("warning cleared", "code", k.Code)
 	}
 }
 
-// WarnIf sets a warning if active is true, and clears it otherwise.
-func (c *Conditions) WarnIf(active bool, key, text string) {
+// SetIf is [Conditions.Set] if active is true, and otherwise clears the finding.
+func (c *Conditions) SetIf(active bool, k finding.Kind, text string) {
 	if !active {
 		text = ""
 	}
-	c.Warn(key, text)
+	c.Set(k, text)
 }
 
-// Get returns all reasons and warnings as "key: text", sorted by key.
-func (c *Conditions) Get() (reasons, warnings []string) {
+// Get returns the findings by code, those that affect readiness first.
+func (c *Conditions) Get() (all []finding.Finding, ready bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return lines(c.reasons), lines(c.warnings)
+	for k, text := range c.texts {
+		all = append(all, finding.Finding{Kind: k, Text: text})
+	}
+	slices.SortFunc(all, func(a, b finding.Finding) int {
+		return cmp.Or(cmp.Compare(boolean(b.NotReady), boolean(a.NotReady)), cmp.Compare(a.Code, b.Code))
+	})
+	return all, c.ready()
 }
 
-func set(m map[string]string, key, text string) (changed bool) {
-	changed = m[key] != text
-	m[key] = text
-	if text == "" {
-		delete(m, key)
+func (c *Conditions) ready() bool {
+	for k := range c.texts {
+		if k.NotReady {
+			return false
+		}
 	}
-	return changed
-}
-
-func lines(m map[string]string) []string {
-	out := make([]string, 0, len(m))
-	for _, k := range slices.Sorted(maps.Keys(m)) {
-		out = append(out, k+": "+m[k])
-	}
-	return out
+	return true
 }

@@ -72,15 +72,17 @@ func (srv *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 // readyz responds with 200, or with 503 and one reason per line. Warnings follow in
 // both cases.
 func (srv *Server) readyz(w http.ResponseWriter, _ *http.Request) {
-	reasons, warnings := srv.opts.Conditions.Get()
-	if len(reasons) > 0 {
-		w.WriteHeader(http.StatusServiceUnavailable)
-		fmt.Fprintln(w, strings.Join(reasons, "\n"))
-	} else {
+	findings, ready := srv.opts.Conditions.Get()
+	if ready {
 		fmt.Fprintln(w, "ok")
+	} else {
+		w.WriteHeader(http.StatusServiceUnavailable)
 	}
-	for _, text := range warnings {
-		fmt.Fprintln(w, "warning:", text)
+	for _, f := range findings {
+		if !f.NotReady {
+			fmt.Fprint(w, "warning: ")
+		}
+		fmt.Fprintln(w, f)
 	}
 }
 

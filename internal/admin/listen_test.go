@@ -17,6 +17,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 // The warning names the socket once, and gives the remedy.
@@ -28,9 +30,9 @@ func TestControlSocketUnavailable(t *testing.T) {
 	ctx, end := context.WithCancel(t.Context())
 	end()
 	srv := newTestServer()
-	srv.serve(ctx, "control", http.NotFoundHandler(), func() (net.Listener, error) { return listenControl(ctx, filepath.Join(file, "control.sock")) })
-	_, warnings := srv.opts.Conditions.Get()
-	if len(warnings) != 1 || strings.Count(warnings[0], "control: ") != 1 || !strings.HasPrefix(warnings[0], "control: mkdir ") || !strings.Contains(warnings[0], "--control=PATH") {
+	srv.serve(ctx, finding.ControlUnavailable, http.NotFoundHandler(), func() (net.Listener, error) { return listenControl(ctx, filepath.Join(file, "control.sock")) })
+	warnings, ready := srv.opts.Conditions.Get()
+	if !ready || len(warnings) != 1 || !warnings[0].Is(finding.ControlUnavailable) || !strings.HasPrefix(warnings[0].Detail(), "mkdir ") || !strings.Contains(warnings[0].Text, "--control=PATH") {
 		t.Errorf("warnings %q", warnings)
 	}
 }
@@ -78,7 +80,7 @@ func TestIdleConnectionsDoNotBlockScrapes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	go newTestServer().serve(t.Context(), "http", http.NotFoundHandler(), func() (net.Listener, error) { return l, nil })
+	go newTestServer().serve(t.Context(), finding.HTTPUnavailable, http.NotFoundHandler(), func() (net.Listener, error) { return l, nil })
 	dial := func(from string) net.Conn {
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 		c, err := d.DialContext(t.Context(), "tcp", l.Addr().String())
@@ -132,7 +134,7 @@ func TestRequestFlood(t *testing.T) {
 			var served atomic.Int64
 			ctx, stop := context.WithCancel(t.Context())
 			start, h := time.Now(), serialized(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { served.Add(1) }))
-			go newTestServer().serve(ctx, "http", h, func() (net.Listener, error) { return l, nil })
+			go newTestServer().serve(ctx, finding.HTTPUnavailable, h, func() (net.Listener, error) { return l, nil })
 			exchange := func(from, text string) string {
 				c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}).DialContext(ctx, "tcp", l.Addr().String())
 				if err != nil {

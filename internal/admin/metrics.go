@@ -144,9 +144,9 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (c collector) collectProcess(ch chan<- prometheus.Metric, now *State) {
-	reasons, _ := c.srv.opts.Conditions.Get()
+	_, ready := c.srv.opts.Conditions.Get()
 	gauge(ch, descBuildInfo, 1, c.srv.opts.Version, runtime.Version())
-	gauge(ch, descReady, boolean(len(reasons) == 0))
+	gauge(ch, descReady, boolean(ready))
 	gauge(ch, descConfigHash, 1, now.Config.Hash())
 	counter(ch, descReloads, now.Reloads.Succeeded, "success")
 	counter(ch, descReloads, now.Reloads.Failed, "failure")

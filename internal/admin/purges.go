@@ -28,6 +28,7 @@ type PurgeLog struct {
 	mu     sync.Mutex
 	counts map[purgeKind]int // since the last Flush
 	last   []purgedFlow      // oldest first
+	fresh  []purgedFlow      // the last new flow to each removed endpoint, also in a dry run
 }
 
 // purgedFlow is a deleted flow that pointed to a removed endpoint.
@@ -45,6 +46,13 @@ func (l *PurgeLog) recent() []purgedFlow {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.last)
+}
+
+// recreated returns the last flow that was created to each of the endpoints after its removal.
+func (l *PurgeLog) recreated() []purgedFlow {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.fresh)
 }
 
 type purgeKind struct {
@@ -69,8 +77,16 @@ func (l *PurgeLog) Record(p ctguard.Purge) {
 		time.AfterFunc(purgeLogDelay, l.Flush)
 	}
 	l.counts[purgeKind{p.Frontend.Service, p.Flow.Reply.Src, p.Reason, p.DryRun}]++
-	if !p.DryRun && p.Reason.Gone() {
-		l.last = appendLast(l.last, purgedFlow{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()}, keptPurges)
+	if !p.Reason.Gone() {
+		return
+	}
+	flow := purgedFlow{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()}
+	if !p.DryRun {
+		l.last = appendLast(l.last, flow, keptPurges)
+	}
+	if p.Event {
+		l.fresh = slices.DeleteFunc(l.fresh, func(old purgedFlow) bool { return old.endpoint == flow.endpoint })
+		l.fresh = appendLast(l.fresh, flow, keptPurges)
 	}
 }
 

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
 )
@@ -48,7 +50,7 @@ type Server struct {
 	opts    Options
 	started time.Time
 	state   atomic.Pointer[State]
-	dnsPods *lru.Cache[netip.AddrPort, string] // see endpointName
+	dnsPods *lru.Cache[netip.AddrPort, endpoint] // current and removed
 
 	traffic     *traffic.Recorder
 	queries     queryLog
@@ -59,29 +61,45 @@ type Server struct {
 	eventsLost uint64
 }
 
+// endpoint describes an endpoint of a guarded Service.
+type endpoint struct {
+	pod      string    // namespace/name, if known
+	servedAt time.Time // for a removed endpoint, when it stopped serving
+}
+
 // NewServer returns a server that does not listen yet.
 func NewServer(o Options) *Server {
 	srv := &Server{Purges: &PurgeLog{log: o.Log}, opts: o, started: time.Now(), traffic: traffic.NewRecorder()}
-	srv.dnsPods, _ = lru.New[netip.AddrPort, string](keptEndpoints) // the size is positive
+	srv.dnsPods, _ = lru.New[netip.AddrPort, endpoint](keptEndpoints) // the size is positive
 	srv.hour.Store(new([]status.Minute))
 	return srv
 }
 
 // Publish replaces the state that handlers report.
 func (srv *Server) Publish(s *State) {
-	if old := srv.state.Swap(s); old != nil && old.Cluster == s.Cluster && old.Search == s.Search {
+	old := srv.state.Swap(s)
+	if old != nil && old.Cluster == s.Cluster && old.Search == s.Search {
 		return
 	}
 	srv.traffic.SetCluster(s.trafficCluster())
-	if s.Cluster.Guard == nil {
+	if old != nil {
+		srv.noteEndpoints(old.Cluster.Guard) // they have served until now
+	}
+	srv.noteEndpoints(s.Cluster.Guard)
+}
+
+func (srv *Server) noteEndpoints(s *ctguard.Snapshot) {
+	if s == nil {
 		return
 	}
-	for _, service := range s.Cluster.Guard.Services {
+	for _, service := range s.Services {
 		for _, p := range service.Ports {
 			for _, e := range p.Endpoints {
-				if e.Pod != "" {
-					srv.dnsPods.Add(e.Addr, e.Pod)
+				known, _ := srv.dnsPods.Peek(e.Addr)
+				if known.pod = e.Pod; e.Serving {
+					known.servedAt = time.Now()
 				}
+				srv.dnsPods.Add(e.Addr, known)
 			}
 		}
 	}
@@ -90,10 +108,8 @@ func (srv *Server) Publish(s *State) {
 // endpointName returns namespace/name of the pod behind an endpoint of a guarded Service, or
 // else the address. Removed endpoints are remembered, because flows may still point to them.
 func (srv *Server) endpointName(addr netip.AddrPort) string {
-	if pod, ok := srv.dnsPods.Get(addr); ok {
-		return pod
-	}
-	return addr.String()
+	e, _ := srv.dnsPods.Get(addr)
+	return cmp.Or(e.pod, addr.String())
 }
 
 // LogGuardState logs a change of the guard's state. A [State] must have been published.
@@ -110,12 +126,12 @@ func (srv *Server) Start() (stop func()) {
 	var running sync.WaitGroup
 	if cfg.HTTP != "" {
 		running.Go(func() {
-			srv.serve(ctx, "http", srv.handler(metrics, false), func() (net.Listener, error) { return listenHTTP(ctx, cfg.HTTP) })
+			srv.serve(ctx, finding.HTTPUnavailable, srv.handler(metrics, false), func() (net.Listener, error) { return listenHTTP(ctx, cfg.HTTP) })
 		})
 	}
 	if cfg.Control != "" {
 		running.Go(func() {
-			srv.serve(ctx, "control", srv.handler(metrics, true), func() (net.Listener, error) { return listenControl(ctx, cfg.Control) })
+			srv.serve(ctx, finding.ControlUnavailable, srv.handler(metrics, true), func() (net.Listener, error) { return listenControl(ctx, cfg.Control) })
 		})
 	}
 	running.Go(func() { srv.trackTraffic(ctx) })
@@ -125,15 +141,15 @@ func (srv *Server) Start() (stop func()) {
 	}
 }
 
-func (srv *Server) serve(ctx context.Context, name string, h http.Handler, listen func() (net.Listener, error)) {
+func (srv *Server) serve(ctx context.Context, unavailable finding.Kind, h http.Handler, listen func() (net.Listener, error)) {
 	l, err := listen()
 	for ; err != nil; l, err = listen() {
-		srv.opts.Conditions.Warn(name, err.Error())
+		srv.opts.Conditions.Set(unavailable, "dnsguard cannot open a socket for operators: "+err.Error())
 		if !sleep(ctx, listenRetry) {
 			return
 		}
 	}
-	srv.opts.Conditions.Warn(name, "")
+	srv.opts.Conditions.Set(unavailable, "")
 	s := &http.Server{
 		Handler: h, ReadTimeout: httpTimeout, IdleTimeout: httpTimeout, MaxHeaderBytes: 16 << 10,
 		ErrorLog: slog.NewLogLogger(srv.opts.Log.Handler(), slog.LevelDebug), // any peer can cause these

@@ -60,6 +60,16 @@ func (s *State) clientName(addr netip.Addr) string {
 	return cmp.Or(s.Cluster.Clients[addr].Pod(), addr.String())
 }
 
+// countPods returns the number of the node's pods outside the host network.
+func (s *State) countPods() int {
+	pods := map[string]bool{}
+	for _, c := range s.Cluster.Clients {
+		pods[c.Pod()] = true
+	}
+	delete(pods, "")
+	return len(pods)
+}
+
 // parseClient resolves an address, or a pod's namespace/name, to a client on this node.
 // Empty text yields the zero address.
 func (s *State) parseClient(text string) (netip.Addr, error) {

@@ -12,10 +12,12 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
-	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/probe"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
@@ -30,6 +32,9 @@ const (
 	probeTimeout  = 700 * time.Millisecond
 	// purgeRetention is how long the status mentions a purged flow.
 	purgeRetention = 10 * time.Minute
+	// normalProxyLag is how long kube-proxy may keep a removed endpoint. Its minSyncPeriod is 1 s,
+	// and a sync of a large cluster takes a few more.
+	normalProxyLag = 5 * time.Second
 )
 
 // status gathers and diagnoses the node's status. It probes every DNS pod and dumps the conntrack
@@ -37,8 +42,12 @@ const (
 func (srv *Server) status() *status.Status {
 	shared, _, _ := srv.statusCalls.Do("", func() (any, error) {
 		ctx, now := context.Background(), srv.state.Load()
-		s := &status.Status{Node: now.NodeName, EBPFDataplane: now.EBPFDataplane, DryRun: now.Config.Guard.DryRun}
+		s := &status.Status{
+			Node: now.NodeName, Version: srv.opts.Version, State: string(config.InterceptNone),
+			EBPFDataplane: now.EBPFDataplane, DryRun: now.Config.Guard.DryRun,
+		}
 		now.addDNSPods(ctx, s)
+		s.Conditions, _ = srv.opts.Conditions.Get()
 		srv.addTraffic(s, now)
 		now.addUpstreams(s)
 		if now.Interceptor != nil {
@@ -134,16 +143,16 @@ func (s *State) addUpstreams(out *status.Status) {
 	for i := range stats.Paths {
 		queries[stats.Paths[i].Path] = stats.Paths[i].Queries
 	}
-	for _, p := range s.Health.Status().Paths {
+	paths := s.Health.Status().Paths
+	out.AllDown = !slices.ContainsFunc(paths, func(p health.PathStatus) bool { return p.State == health.Healthy }) &&
+		slices.ContainsFunc(paths, func(p health.PathStatus) bool { return p.State.Down() })
+	for _, p := range paths {
 		state := "no response yet"
 		switch {
 		case p.State == health.Healthy:
-			state, out.AnyUp = "responding", true
+			state = "responding"
 		case p.State.Down():
 			state = "not responding"
-			if out.Service == nil || !p.Service { // the Service's pods have been probed
-				out.Down = append(out.Down, p.String())
-			}
 		}
 		out.AddFact("upstream", "%v: %d queries, %s", p.Path, queries[p.Path], state)
 	}
@@ -151,18 +160,16 @@ func (s *State) addUpstreams(out *status.Status) {
 
 func (s *State) addInterception(out *status.Status) {
 	i := s.Interceptor.Status()
-	switch i.State {
-	case intercept.Off:
-		out.NotIntercepting = i.Reason.Error()
-	case intercept.CutOff:
-		out.NodeCutOff = true
-	default: // a readiness reason, if anything
-	}
+	out.State = i.State.String()
 	attached := 0
 	if d := s.datapath(); d != nil {
 		attached = len(slices.DeleteFunc(slices.Clone(d.Links()), func(l datapath.Link) bool { return l.State != datapath.LinkAttached }))
 	}
 	out.AddFact("interception", "%v: %v, attached to %d pod interfaces", i.State, i.Servers, attached)
+	fromPods := slices.ContainsFunc(out.Workloads, func(w status.Workload) bool { return w.ID() != traffic.Host })
+	if i.State.Active() && !fromPods {
+		out.SilentPods = max(attached, s.countPods())
+	}
 }
 
 // addGuard adds what the guard and the conntrack table show about DNS pods and their clients.
@@ -179,7 +186,7 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 	}
 	flows, err := now.Guard.Flows(ctx)
 	if err != nil {
-		s.AddFact("warning", "%v", err)
+		s.Conditions = append(s.Conditions, finding.ConntrackUnreadable.Newf("the conntrack table cannot be read: %v", err))
 	}
 	for _, f := range flows {
 		client, endpoint := f.Flow.Orig.Src.Addr(), srv.endpointName(f.Flow.Reply.Src)
@@ -200,11 +207,36 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.client), Endpoint: srv.endpointName(f.endpoint), Purged: f.at})
 		}
 	}
+	s.Misrouted = srv.misrouted(flows)
 	state, message := now.guardState(stats.State)
 	s.AddFact("guard", "%s: %s", state, message)
 	if len(stats.Unresponsive) > 0 {
 		s.AddFact("guard", "unresponsive endpoints: %v", stats.Unresponsive)
 	}
+}
+
+// misrouted returns the removed endpoints to which the node's Service rules still send new flows.
+func (srv *Server) misrouted(flows []ctguard.Decision) (endpoints []string) {
+	for _, f := range srv.Purges.recreated() {
+		// An endpoint that is not in the cache was removed before dnsguard started.
+		if e, _ := srv.dnsPods.Get(f.endpoint); time.Since(f.at) < traffic.Window && f.at.Sub(e.servedAt) > normalProxyLag {
+			endpoints = append(endpoints, srv.endpointName(f.endpoint))
+		}
+	}
+	// The guard defers flows to an endpoint that it has forgotten until it has probed it. On a quiet
+	// node, the status's own probes may be the first of them.
+	replied := map[netip.AddrPort]bool{}
+	for _, f := range flows {
+		if endpoint := f.Flow.Reply.Src; f.Reason == ctguard.EndpointUnknown {
+			replied[endpoint] = replied[endpoint] || f.Flow.SeenReply
+		}
+	}
+	for endpoint, replied := range replied {
+		if !replied {
+			endpoints = append(endpoints, srv.endpointName(endpoint))
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(endpoints)))
 }
 
 func (srv *Server) addProcess(s *status.Status, now *State) {
@@ -219,8 +251,4 @@ func (srv *Server) addProcess(s *status.Status, now *State) {
 	}
 	s.AddFact("configuration", "%s", now.Config.Hash())
 	s.AddFact("version", "%s, up for %v", srv.opts.Version, time.Since(srv.started).Round(time.Second))
-	s.Reasons, s.Warnings = srv.opts.Conditions.Get()
-	for _, text := range s.Warnings {
-		s.AddFact("warning", "%s", text)
-	}
 }

@@ -2,7 +2,9 @@ package admin
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -89,13 +91,52 @@ func TestStatusTCPOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	var s status.Status
-	for deadline := time.Now().Add(20 * time.Second); s.Severity != status.Notice; time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("severity %d: %s", s.Severity, s.Diagnosis)
+	down := func(p health.PathStatus) bool { return p.State.Down() }
+	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(20 * time.Millisecond) {
+		var s status.Status
+		failed := slices.ContainsFunc(monitor.Status().Paths, down)
+		if (&State{Forwarder: f, Health: monitor}).addUpstreams(&s); failed && !s.AllDown {
+			return
 		}
-		s = status.Status{}
-		(&State{Forwarder: f, Health: monitor}).addUpstreams(&s)
-		s.Diagnose()
+		if time.Now().After(deadline) {
+			t.Fatalf("all upstreams down: %v; %v", s.AllDown, s.Facts)
+		}
 	}
+}
+
+// New flows to a removed endpoint are normal for a moment in every rollout.
+func TestMisrouted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		old := ctguard.Endpoint{Addr: netip.MustParseAddrPort("10.244.0.2:53"), Pod: "kube-system/old", Serving: true}
+		srv := newTestServer()
+		publish := func(endpoints ...ctguard.Endpoint) {
+			snapshot := &ctguard.Snapshot{Services: []ctguard.Service{{Ports: []ctguard.Port{{Endpoints: endpoints}}}}}
+			srv.Publish(&State{Config: new(config.Config), Cluster: &kube.State{Guard: snapshot}})
+		}
+		flow := func(reason ctguard.Reason, replied bool) ctguard.Decision {
+			return ctguard.Decision{Reason: reason, Flow: ctguard.Flow{Reply: ctguard.Tuple{Src: old.Addr}, SeenReply: replied}}
+		}
+		expect := func(when string, want []string, table ...ctguard.Decision) {
+			t.Helper()
+			if diff := cmp.Diff(want, srv.misrouted(table)); diff != "" {
+				t.Errorf("%s:\n%s", when, diff)
+			}
+		}
+		publish(old)
+		time.Sleep(time.Hour)
+		publish()
+		time.Sleep(time.Second)
+		srv.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, false), Event: true})
+		time.Sleep(10 * time.Second)
+		srv.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, true)})
+		expect("after a rollout", nil)
+
+		srv.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, false), Event: true, DryRun: true})
+		expect("kube-proxy is stopped", []string{old.Pod})
+		time.Sleep(time.Minute)
+		expect("a minute later", nil)
+
+		expect("the guard has forgotten the endpoint", []string{old.Pod}, flow(ctguard.EndpointUnknown, false))
+		expect("the watch is behind kube-proxy's", nil, flow(ctguard.EndpointUnknown, true), flow(ctguard.EndpointUnknown, false))
+	})
 }

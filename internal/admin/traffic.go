@@ -123,7 +123,7 @@ func (srv *Server) workloads() []status.Workload {
 			Queries: a.Queries, Hits: a.Hits(), Stale: a.Sources[traffic.Stale], Bypassed: a.Sources[traffic.Bypass],
 			NXDomain: a.Rcodes[dns.RcodeNameError], Unexplained: a.Unexplained,
 			Errors: a.Errors(), Unanswered: a.Unanswered, Latency: a.Latency,
-			FailedNames: a.FailedNames, MissingServices: a.MissingServices, MissingNames: a.MissingNames,
+			FailedNames: a.FailedNames, SlowNames: a.SlowNames, MissingServices: a.MissingServices, MissingNames: a.MissingNames,
 		}
 	}
 	return status.Rank(rows)

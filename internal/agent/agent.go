@@ -17,6 +17,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/intercept"
@@ -212,7 +213,9 @@ func (a *agent) reconcile(ctx context.Context) error {
 	a.publish()
 	// Readiness comes last, so that it implies everything above.
 	a.reportHealth()
-	a.conditions.Warn("Corefile", a.settings.CorefileWarning())
+	missing, otherDomain := a.settings.CorefileWarnings()
+	a.conditions.Set(finding.CorefileMissing, missing)
+	a.conditions.Set(finding.CorefileDomain, otherDomain)
 	a.reportWatches()
 	return nil
 }
@@ -251,7 +254,7 @@ func (a *agent) publish() {
 // close drains and stops the components. It also cleans up after a failed start.
 func (a *agent) close() error {
 	a.log.Info("shutting down")
-	a.conditions.NotReady("shutdown", "draining")
+	a.conditions.Set(finding.ShuttingDown, "dnsguard is draining its queries")
 	var errs []error
 	if a.interceptor != nil { // first: it needs the resolver to drain
 		errs = append(errs, <-a.interceptDone)

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/settings"
@@ -67,11 +68,11 @@ func (a *agent) handleCluster(state *kube.State) error {
 	for i, name := range state.Missing {
 		missing[i] = name.String()
 	}
-	a.conditions.WarnIf(len(missing) > 0, "kubernetes services", "no such Service: "+strings.Join(missing, ", "))
+	a.conditions.SetIf(len(missing) > 0, finding.ServiceMissing, "no such Service: "+strings.Join(missing, ", "))
 	// A file source need not list pods.
 	if name := a.nodeName(); a.settings.Config.Kubernetes.Source == config.SourceAPI && (name == "" || state.Clients != nil) {
 		problem := nodeProblem(name, state.Clients, a.settings.Host.Addrs)
-		a.conditions.Warn("kubernetes node", problem)
+		a.conditions.Set(finding.NodeName, problem)
 		a.nodeNameMismatch = problem != ""
 	}
 	return nil
@@ -87,23 +88,21 @@ func (a *agent) reportWatches() {
 		return
 	}
 	stats := a.watcher.Stats()
-	a.conditions.Warn("freshness", serviceWatchWarning(stats.Services.Err))
+	a.conditions.Set(finding.ServiceWatchFailing, serviceWatchWarning(stats.Services.Err))
 	if stats.Synced && a.settings.Cluster.DNS == nil {
 		return // the first state has not been applied yet
 	}
 	unsynced, outdated := "", ""
 	if !stats.Synced {
-		unsynced = "not synced: " + strings.Join(unsyncedWatches(stats), "; ")
+		unsynced = "watches have not synced: " + strings.Join(unsyncedWatches(stats), "; ")
 	}
 	for _, w := range stats.Watches {
 		if w.Synced && w.Err != nil {
-			outdated = "out of date: " + w.Name + ": " + w.Err.Error()
+			outdated = "a watch is out of date: " + w.Name + ": " + w.Err.Error()
 		}
 	}
-	if a.conditions.NotReady("kubernetes", unsynced) && unsynced != "" {
-		a.log.Info("waiting", "reason", "kubernetes: "+unsynced)
-	}
-	a.conditions.Warn("kubernetes", outdated)
+	a.conditions.Set(finding.WatchUnsynced, unsynced)
+	a.conditions.Set(finding.WatchFailing, outdated)
 }
 
 // applyCluster rebuilds the settings for a new cluster state. If the DNS Service was

@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
@@ -43,11 +44,11 @@ func TestMissingPermission(t *testing.T) {
 	}))
 	defer api.Close()
 	a := startedWithAPI(t, api.URL)
-	reason := regexp.MustCompile(`^kubernetes: not synced: (services|pods|namespaces)\b.* cannot (list|watch) resource "(services|pods|namespaces)"`)
+	reason := regexp.MustCompile(`^watch-unsynced: watches have not synced: (services|pods|namespaces)\b.* cannot (list|watch) resource "(services|pods|namespaces)"`)
 	eventually(t, "the reason", func() bool {
 		a.reportWatches()
 		reasons, _ := a.conditions.Get()
-		return slices.ContainsFunc(reasons, reason.MatchString)
+		return slices.ContainsFunc(reasons, func(f finding.Finding) bool { return reason.MatchString(f.String()) })
 	})
 }
 

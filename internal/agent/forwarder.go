@@ -9,6 +9,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/settings"
 	"github.com/dnsguard/dnsguard/iptables"
@@ -36,18 +37,14 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 // reportHealth turns the health of the upstreams into conditions. A silent route affects readiness
 // only until all have responded once: a reloaded one reaches all nodes together; see reload.
 func (a *agent) reportHealth() {
-	status, notReady := a.health.Status(), ""
-	switch {
-	case a.settings.NoUpstream != nil:
-		notReady = "waiting: " + a.settings.NoUpstream.Error()
-	case !a.upstreamsResponded:
-		notReady = silentRoutes(status)
-		a.upstreamsResponded = notReady == ""
+	status, silent := a.health.Status(), ""
+	if a.settings.NoUpstream == nil && !a.upstreamsResponded {
+		silent = silentRoutes(status)
+		a.upstreamsResponded = silent == ""
 	}
-	if a.conditions.NotReady("upstream", notReady) && a.settings.NoUpstream != nil {
-		a.log.Info("waiting", "reason", a.settings.NoUpstream)
-	}
-	a.conditions.Warn("upstream", downPaths(status))
+	a.conditions.Set(finding.UpstreamSilent, silent) // first, so that the daemon is not ready in between
+	a.conditions.SetIf(a.settings.NoUpstream != nil, finding.ServiceUnknown, fmt.Sprint(a.settings.NoUpstream))
+	a.conditions.Set(finding.PathDown, downPaths(status))
 
 	var domain string
 	var stubs []string
@@ -59,8 +56,8 @@ func (a *agent) reportHealth() {
 		domain = fmt.Sprintf("the DNS Service returns %s for the SOA of %s: set clusterDomain to the zone of CoreDNS's kubernetes plugin",
 			dns.RcodeToString[int(z.Rcode)], z.Zone)
 	}
-	a.conditions.Warn("clusterDomain", domain)
-	a.conditions.WarnIf(len(stubs) > 0, "upstreams", "CoreDNS does not know "+strings.Join(stubs, ", ")+
+	a.conditions.Set(finding.ClusterDomain, domain)
+	a.conditions.SetIf(len(stubs) > 0, finding.StubZone, "CoreDNS does not know "+strings.Join(stubs, ", ")+
 		": lookups there fail whenever dnsguard is down or bypassed; add a server block with forward to the Corefile")
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/settings"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/cache"
@@ -30,19 +31,15 @@ func (a *agent) reload() {
 			err = a.applyConfig(cfg)
 		}
 	}
-	warning := ""
-	switch {
-	case err != nil:
-		warning = "the latest configuration was rejected, the previous one is still in use: " + strings.ReplaceAll(err.Error(), "\n", "; ")
-		if a.reloads.Err == nil || a.reloads.Err.Error() != err.Error() { // pollHost retries; count each error once
-			a.reloads.Failed++
-			a.log.Error("configuration rejected, keeping the previous one", "error", strings.Split(err.Error(), "\n"))
-		}
-	case len(keys) > 0:
-		warning = "the latest configuration is not applied yet: these keys change only with a restart: " + strings.Join(keys, ", ")
+	if err != nil && (a.reloads.Err == nil || a.reloads.Err.Error() != err.Error()) { // pollHost retries; count each error once
+		a.reloads.Failed++
+		a.log.Error("configuration rejected, keeping the previous one", "error", strings.Split(err.Error(), "\n"))
 	}
 	a.reloads.Err, a.reloads.RestartKeys = err, keys
-	a.conditions.Warn("config", warning)
+	a.conditions.SetIf(err != nil, finding.ConfigRejected,
+		"the latest configuration was rejected, the previous one is still in use: "+strings.ReplaceAll(fmt.Sprint(err), "\n", "; "))
+	a.conditions.SetIf(len(keys) > 0, finding.RestartRequired,
+		"the latest configuration is not applied yet: these keys change only with a restart: "+strings.Join(keys, ", "))
 }
 
 // applyConfig rebuilds the settings for a new configuration.
@@ -67,7 +64,7 @@ func (a *agent) pollHost() {
 		a.reload()
 	}
 	if !a.settings.Host.Changed(a.settings.Config) {
-		a.conditions.Warn("host", "")
+		a.conditions.Set(finding.HostChangeRejected, "")
 		return
 	}
 	host := settings.ReadHost(a.settings.Config, a.settings.Host)
@@ -75,7 +72,7 @@ func (a *agent) pollHost() {
 	if err == nil {
 		err = a.apply(next)
 	}
-	a.conditions.WarnIf(err != nil, "host", fmt.Sprint("cannot apply a change on this node: ", err))
+	a.conditions.SetIf(err != nil, finding.HostChangeRejected, fmt.Sprint("cannot apply a change on this node: ", err))
 	if err == nil {
 		a.log.Info("applied a change to resolv.conf, the Corefile or the CNI")
 	}

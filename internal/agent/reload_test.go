@@ -82,7 +82,7 @@ func TestReloadRejected(t *testing.T) {
 		return parse(t, "intercept: {mode: cluster-ip}\nlisten: [169.254.20.10, 169.254.20.11]\n"), nil
 	}
 	a.reload()
-	if _, warnings := a.conditions.Get(); !strings.Contains(strings.Join(warnings, "\n"), "rejected, the previous one is still in use: listen: 169.254.20.10 and 169.254.20.11") {
+	if warnings, _ := a.conditions.Get(); !strings.Contains(fmt.Sprint(warnings), "rejected, the previous one is still in use: listen: 169.254.20.10 and 169.254.20.11") {
 		t.Errorf("warnings %q", warnings)
 	}
 }
@@ -99,14 +99,14 @@ func TestReloadRetries(t *testing.T) {
 	}
 	a.reload()
 	a.pollHost()
-	if _, warnings := a.conditions.Get(); a.reloads.Failed != 1 || !strings.Contains(strings.Join(warnings, "\n"), "no nameservers in "+file) {
+	if warnings, _ := a.conditions.Get(); a.reloads.Failed != 1 || !strings.Contains(fmt.Sprint(warnings), "no nameservers in "+file) {
 		t.Errorf("%d refusals, warnings %q", a.reloads.Failed, warnings)
 	}
 	if err := os.WriteFile(file, []byte("nameserver 192.0.2.1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	a.pollHost()
-	if _, warnings := a.conditions.Get(); a.reloads.Succeeded != 1 || strings.Contains(strings.Join(warnings, "\n"), "config") {
+	if warnings, _ := a.conditions.Get(); a.reloads.Succeeded != 1 || strings.Contains(fmt.Sprint(warnings), "config") {
 		t.Errorf("%d reloads, warnings %q", a.reloads.Succeeded, warnings)
 	}
 }

@@ -15,6 +15,10 @@ var bounds = [...]time.Duration{ //nolint:gochecknoglobals // a constant table
 	25 * ms, 50 * ms, 100 * ms, 250 * ms, 500 * ms, 1000 * ms, 2500 * ms, 5000 * ms,
 }
 
+// Slow is the latency above which a client's query counts as slow. It is a bucket's bound, and
+// above a round trip to another continent plus one retransmission.
+const Slow = 500 * ms
+
 func bucket(d time.Duration) int {
 	i, _ := slices.BinarySearch(bounds[:], d)
 	return i
@@ -43,6 +47,14 @@ func (h *Histogram) Merge(other Histogram) {
 // Count returns the number of observations.
 func (h Histogram) Count() (total uint64) {
 	for _, n := range h.Counts {
+		total += n
+	}
+	return total
+}
+
+// Above returns the number of observations in the buckets above that of d.
+func (h Histogram) Above(d time.Duration) (total uint64) {
+	for _, n := range h.Counts[bucket(d)+1:] {
 		total += n
 	}
 	return total

@@ -13,6 +13,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/steering"
 	"github.com/dnsguard/dnsguard/iptables"
@@ -98,7 +99,7 @@ type fake struct {
 	// Records.
 	calls        []string           // to the node, without repetitions
 	probes       map[netip.Addr]int // by source
-	conditions   map[string]string
+	conditions   map[finding.Kind]string
 	kernelCache  resolver.KernelCache
 	policy       resolver.ReinjectPolicy
 	reinjections int // of all pending queries
@@ -112,7 +113,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 			T: t, network: healthy,
 			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, ClusterIP: true, CheckAccess: true}, Lease: testLease},
 			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{},
-			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[string]string{},
+			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[finding.Kind]string{},
 		}
 		for _, s := range setup {
 			s(f)
@@ -362,11 +363,10 @@ func (f *fake) ReinjectPending()                      { f.locked(func() { f.rein
 
 // The conditions.
 
-func (f *fake) NotReady(key, text string) bool { f.WarnIf(true, key, text); return false }
-
-func (f *fake) WarnIf(set bool, key, text string) {
-	if !set {
-		text = ""
+func (f *fake) SetIf(active bool, kind finding.Kind, text string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.conditions[kind] = text; !active {
+		delete(f.conditions, kind)
 	}
-	f.locked(func() { f.conditions[key] = text })
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -27,7 +28,7 @@ const (
 )
 
 var (
-	errStarting   = errors.New("starting")
+	errStarting   = errors.New("interception is starting")
 	errNoResponse = errors.New("waiting for the first response from kube-dns")
 	errSlow       = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
@@ -43,12 +44,10 @@ type Config struct {
 	HeartbeatTimeout time.Duration
 }
 
-// Conditions receives problems for the operator, by key. It must be safe for concurrent use.
+// Conditions receives findings for the operator. It must be safe for concurrent use.
 type Conditions interface {
-	// NotReady sets a reason for not being ready. Empty text clears it.
-	NotReady(key, text string) (changed bool)
-	// WarnIf sets or clears a warning.
-	WarnIf(set bool, key, text string)
+	// SetIf sets or clears the finding of a kind.
+	SetIf(active bool, kind finding.Kind, text string)
 }
 
 // queryResolver is the part of [resolver.Resolver] that serves the datapath.
@@ -74,8 +73,9 @@ type Interceptor struct {
 
 	// Owned by Run.
 	lock     io.Closer
-	stopped  chan error // the result of the datapath's Serve
-	attached bool       // the datapath has been attached to all veths once
+	stopped  chan error   // the result of the datapath's Serve
+	reported finding.Kind // why queries are not intercepted
+	attached bool         // the datapath has been attached to all veths once
 	loadErr  error
 	nextLoad time.Time
 }
@@ -154,7 +154,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		i.lock = lock
 	}
 
-	i.conditions.WarnIf(s.DNSOnHost, "intercept host", "host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
+	i.conditions.SetIf(s.DNSOnHost, finding.HostBypassed, "host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
 	h := i.ensureDatapath(s)
 	switch upstream := i.health.State(); {
 	case s.Off != nil:
@@ -269,18 +269,20 @@ func (i *Interceptor) admit(key datapath.Key) server.Access {
 
 func (i *Interceptor) publish(s Status) {
 	i.status.Store(&s)
-	notReady := ""
-	if err := cmp.Or(s.Reason, s.DatapathErr); err != nil && s.State != Off {
-		notReady = err.Error()
+	kind, why := s.finding()
+	if why != nil {
+		i.conditions.SetIf(true, kind, why.Error())
 	}
-	i.conditions.WarnIf(s.State == Off, "intercept off", fmt.Sprint("no query is intercepted: ", s.Reason))
-	i.conditions.NotReady("intercept", notReady)
+	if kind != i.reported { // second, so that the daemon is not ready in between
+		i.conditions.SetIf(false, i.reported, "")
+	}
+	i.reported = kind
 }
 
 // checkDatapath sets the datapath's warnings. It returns an error if pods are not being served.
 func (i *Interceptor) checkDatapath(s *Settings) error {
 	var warning error
-	defer func() { i.conditions.WarnIf(warning != nil, "intercept datapath", fmt.Sprint(warning)) }()
+	defer func() { i.conditions.SetIf(warning != nil, finding.VethBypassed, fmt.Sprint(warning)) }()
 	h := i.handler.Load()
 	if h == nil {
 		return i.loadErr

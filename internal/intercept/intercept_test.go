@@ -7,33 +7,45 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 // expectCondition checks that a condition contains want, or is clear if want is empty.
-func (f *fake) expectCondition(key, want string) {
+func (f *fake) expectCondition(kind finding.Kind, want string) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if got := f.conditions[key]; !strings.Contains(got, want) || want == "" && got != "" {
-		f.Errorf("condition %q = %q, want %q", key, got, want)
+	if got := f.conditions[kind]; !strings.Contains(got, want) || want == "" && got != "" {
+		f.Errorf("condition %q = %q, want %q", kind.Code, got, want)
 	}
 }
 
+// expectState checks the state, and that the only reason for not being ready contains notReady.
 func (f *fake) expectState(want State, notReady string) {
 	f.Helper()
 	if got := f.interceptor.Status().State; got != want {
 		f.Fatalf("state = %v, want %v", got, want)
 	}
-	f.expectCondition("intercept", notReady)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var reasons []string
+	for kind, text := range f.conditions {
+		if kind.NotReady {
+			reasons = append(reasons, finding.Finding{Kind: kind, Text: text}.String())
+		}
+	}
+	if len(reasons) != min(1, len(notReady)) || notReady != "" && !strings.Contains(reasons[0], notReady) {
+		f.Errorf("not ready because %q, want %q", reasons, notReady)
+	}
 }
 
 func TestLifecycle(t *testing.T) {
 	run(t, func(f *fake) {
 		sleep(time.Minute)
-		f.expectState(Waiting, "another dnsguard")
+		f.expectState(Waiting, "node-locked: another dnsguard")
 		equal(f, "calls without the lock", &f.calls, []string{"lock"})
 
 		f.locked(func() { f.lockErr = nil })
@@ -60,7 +72,7 @@ func TestUpdateDoesNotWaitForTheKernel(t *testing.T) {
 		equal(f, "time blocked", new(time.Since(start)), 0)
 		sleep(f.loadTime)
 		f.expectState(Off, "")
-		f.expectCondition("intercept off", "by annotation")
+		f.expectCondition(finding.InterceptOff, "by annotation")
 		f.expect(podA, passed, 0)
 	}, func(f *fake) { f.loadTime = 10 * time.Second })
 }
@@ -75,7 +87,7 @@ func TestRulesComeBeforeTheVerifier(t *testing.T) {
 
 func TestReadyOnceAttached(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expectCondition("intercept", "starting")
+		f.expectCondition(finding.InterceptWaiting, "starting")
 		sleep(time.Until(f.attachedAt))
 		f.expectState(Serving, "")
 	}, func(f *fake) { f.attachedAt = time.Now().Add(7*time.Second + 2*rtt) })
@@ -83,7 +95,7 @@ func TestReadyOnceAttached(t *testing.T) {
 
 func TestDatapathFailures(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expectCondition("intercept", "no eBPF")
+		f.expectCondition(finding.DatapathFailed, "no eBPF")
 		equal(f, "calls", &f.calls, []string{"lock", "rules", "load", "steer"})
 		f.locked(func() { f.loadErr = nil })
 		sleep(loadRetry)
@@ -91,7 +103,7 @@ func TestDatapathFailures(t *testing.T) {
 
 		f.serveResult <- errors.New("ring buffer")
 		sleep(resyncInterval)
-		f.expectCondition("intercept", "ring buffer")
+		f.expectCondition(finding.DatapathFailed, "ring buffer")
 		sleep(loadRetry)
 		f.expect(podA, forwarded, rtt)
 
@@ -99,7 +111,7 @@ func TestDatapathFailures(t *testing.T) {
 			f.links = []datapath.Link{{Err: errors.New("attach to veth1")}}
 		})
 		sleep(resyncInterval)
-		f.expectCondition("intercept datapath", "attach to veth1")
+		f.expectCondition(finding.VethBypassed, "attach to veth1")
 	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
 }
 

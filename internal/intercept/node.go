@@ -78,7 +78,7 @@ func (*linuxNode) hasSpareCPU() bool { return hasSpareCPU() }
 func (n *linuxNode) steer(s *Settings, active bool) {
 	running := n.steering.Load()
 	if running == nil {
-		running = steering.New(steering.Config{Resolver: n.config.Resolver, Admit: n.admit, Watchdog: n.watchdog, Warn: n.config.Conditions.WarnIf})
+		running = steering.New(steering.Config{Resolver: n.config.Resolver, Admit: n.admit, Watchdog: n.watchdog, Warn: n.config.Conditions.SetIf})
 		n.watchdog.add(running)
 		n.steering.Store(running)
 	}

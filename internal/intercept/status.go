@@ -1,10 +1,14 @@
 package intercept
 
 import (
+	"cmp"
+	"errors"
+	"fmt"
 	"net/netip"
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
@@ -40,6 +44,26 @@ type Status struct {
 	Servers     []netip.Addr    // intercepted while State is active
 	Clients     []access.Client // in no particular order
 	Probes      health.Counts   // sent as pods
+}
+
+// finding returns why queries are not intercepted, or the zero kind and nil.
+func (s *Status) finding() (finding.Kind, error) {
+	switch why := cmp.Or(s.Reason, s.DatapathErr); {
+	case why == nil:
+		return finding.Kind{}, nil
+	case s.State == Off:
+		return finding.InterceptOff, fmt.Errorf("dnsguard is not intercepting queries on this node: %w", why)
+	case s.State == CutOff:
+		return finding.NodeCutOff, why
+	case s.State == Slow:
+		return finding.DaemonSlow, why
+	case errors.Is(why, ErrLocked):
+		return finding.NodeLocked, why
+	case s.Reason == nil && !errors.Is(why, errStarting):
+		return finding.DatapathFailed, why
+	default:
+		return finding.InterceptWaiting, why
+	}
 }
 
 // Status returns the state as of the last reconciliation, with the current clients. It has no

@@ -73,20 +73,21 @@ func (c coreDNS) clusterZones(clusterDomain string) freshness.Zones {
 	return zones
 }
 
-// CorefileWarning describes what keeps the Corefile from confirming the configuration, or returns "".
-func (s *Settings) CorefileWarning() string {
+// CorefileWarnings describes what keeps the Corefile from confirming the configuration: it is missing,
+// or serves another cluster domain. Each is "" if it does not apply.
+func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 	cfg, c := s.Config, s.Host.coreDNS
 	services, _ := dnswire.ParseName("svc." + cfg.ClusterDomain) // validated by package config
 	domain, _ := dnswire.ParseName(cfg.ClusterDomain)
 	switch zone, _ := s.ClusterZones.Match(services); {
 	case !c.found && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Intercept.ReinjectRefused:
-		return fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: mount CoreDNS's ConfigMap (the chart value corefile), "+
+		missing = fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: mount CoreDNS's ConfigMap (the chart value corefile), "+
 			`or confirm that there are none by annotating the Service %v with dnsguard.io/intercept: "true"`, corefileDir, cfg.Kubernetes.DNSService)
 	case zone != string(domain):
 		served := slices.DeleteFunc(slices.Compact(slices.Sorted(maps.Values(c.zones))), func(zone string) bool { return zone == "" })
-		return fmt.Sprintf("the kubernetes plugin serves %v, but clusterDomain is %s: set it to the domain in pods' search lists, and have the plugin serve that", served, cfg.ClusterDomain)
+		otherDomain = fmt.Sprintf("the kubernetes plugin serves %v, but clusterDomain is %s: set it to the domain in pods' search lists, and have the plugin serve that", served, cfg.ClusterDomain)
 	}
-	return ""
+	return missing, otherDomain
 }
 
 // notIntercepted returns why all queries must bypass dnsguard, or "" if they need not.

@@ -55,7 +55,8 @@ func TestCorefileWarning(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := s.CorefileWarning(); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+			missing, otherDomain := s.CorefileWarnings()
+			if got := missing + otherDomain; !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 				t.Errorf("got %q, want %q", got, tt.want)
 			}
 		})

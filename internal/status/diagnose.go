@@ -7,36 +7,10 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
+	"github.com/dnsguard/dnsguard/internal/histogram"
 )
-
-// Severity ranks a finding.
-type Severity int
-
-// The severities. dnsguard status exits 1 from Degraded on.
-const (
-	Fine     Severity = iota
-	Notice            // worth knowing, but no significant impact was observed
-	Degraded          // some queries or clients are affected
-	Outage            // the upstream is unavailable
-)
-
-// Finding is one sentence: a summary, a colon, and evidence or a remedy.
-type Finding struct {
-	Severity Severity `json:"severity"`
-	Text     string   `json:"text"`
-}
-
-// Summary returns the text before the colon.
-func (f Finding) Summary() string {
-	summary, _, _ := strings.Cut(f.Text, ": ")
-	return summary
-}
-
-// Detail returns the text after the colon.
-func (f Finding) Detail() string {
-	_, detail, _ := strings.Cut(f.Text, ": ")
-	return detail
-}
 
 const (
 	// A DNS pod is slow if it needs slowPod seconds and slowFactor times as long as the fastest.
@@ -46,86 +20,81 @@ const (
 	slowAll    = 0.2
 	// minWaiting unreplied conntrack entries confirm that a pod ignores clients as well as probes.
 	minWaiting = 2
-	// A workload's failures are reported from minFailures a minute, which is more than one lookup
-	// (A and AAAA). It is degraded if they reach degradedPercent of its queries.
+	// A workload's failures and slow responses are reported from minFailures a minute, which is more
+	// than one lookup (A and AAAA). It is degraded if they reach degradedPercent of its queries.
 	minFailures     = 3
 	degradedPercent = 1
 	// Failures in manyDomains unrelated domains point to the forwarder rather than the domains.
 	manyDomains = 3
-	// floodSize unexplained NXDOMAIN responses a minute are far more than a retry loop with a
+	// manyNXDomain unexplained NXDOMAIN responses a minute are far more than a retry loop with a
 	// pause produces: one failed search a second gives about 600.
-	floodSize = 2000
-	// maxFindings keeps the cause on the screen when every workload is affected.
-	maxFindings = 8
+	manyNXDomain = 2000
 )
 
-type findings []Finding
+type findings []finding.Finding
 
-func (f *findings) add(s Severity, format string, args ...any) {
-	*f = append(*f, Finding{s, fmt.Sprintf(format, args...)})
+func (f *findings) add(k finding.Kind, format string, args ...any) {
+	*f = append(*f, k.Newf(format, args...))
+}
+
+func asNotice(k finding.Kind) finding.Kind {
+	k.Severity = finding.Notice
+	return k
 }
 
 // Diagnose sets Findings, Diagnosis and Severity from the other fields. There is always at least
 // one finding.
 func (s *Status) Diagnose() {
 	var f findings
+	f.staleFlows(s)
 	f.upstreams(s)
-	f.pinned(s)
-	f.floods(s)
-	causeKnown := slices.ContainsFunc(f, func(f Finding) bool { return f.Severity >= Degraded })
-	if s.NotIntercepting != "" {
-		f.add(Notice, "dnsguard is not intercepting queries on this node: %s", s.NotIntercepting)
-	}
-	if len(s.Reasons) > 0 {
-		f.add(Notice, "dnsguard is not ready: %s", strings.Join(s.Reasons, "; "))
+	// What fails for a workload says something about its names only if the path to CoreDNS works.
+	pathWorks := len(f) == 0 && s.Service != nil && s.Service.Answers == s.Service.Probes
+	f = append(f, s.Conditions...)
+	if s.SilentPods > 0 {
+		f.add(finding.NoQueries, "No query from this node's pods was seen in the last minute: its %d pods are idle, or use another nameserver", s.SilentPods)
 	}
 	for i := range s.Workloads {
-		f.failures(&s.Workloads[i], !causeKnown && s.Service != nil)
+		f.failures(&s.Workloads[i], pathWorks)
 		f.missingNames(&s.Workloads[i])
 	}
-	if len(f) == 0 && len(s.Warnings) > 0 { // status --all shows only the diagnosis
-		f.add(Notice, "DNS on this node is fine, but dnsguard needs attention: %s", strings.Join(s.Warnings, "; "))
-	}
 	if len(f) == 0 {
-		f.add(Fine, "DNS on this node is fine%s", purged(s))
+		f.add(finding.None, "DNS on this node is fine%s", purged(s))
 	}
-	slices.SortStableFunc(f, func(a, b Finding) int { return cmp.Compare(b.Severity, a.Severity) })
-	if more := len(f) - maxFindings; more > 1 {
-		f = f[:maxFindings]
-		f.add(Notice, "There are %d more findings: dnsguard top lists all workloads", more)
-	}
+	slices.SortStableFunc(f, func(a, b finding.Finding) int { return cmp.Compare(b.Severity, a.Severity) })
 	s.Findings, s.Diagnosis, s.Severity = f, f[0].Text, f[0].Severity
 }
 
+func (s *Status) has(k finding.Kind) bool {
+	return slices.ContainsFunc(s.Conditions, func(f finding.Finding) bool { return f.Is(k) })
+}
+
+// compareNodes is the advice for a fault that may be at either end of the path.
+const compareNodes = "kubectl dnsguard status --all shows whether other nodes can"
+
 // upstreams diagnoses the path to the DNS servers.
 func (f *findings) upstreams(s *Status) {
-	if len(s.Down) > 0 {
-		severity := Notice
-		if s.Service == nil && !s.AnyUp {
-			severity = Outage
-		}
-		f.add(severity, "Upstream %s is not responding: check the server, and upstreams in the configuration", some(s.Down))
-	}
 	responding := 0
 	for _, p := range s.DNSPods {
 		responding += min(1, p.Answers)
 	}
 	switch {
 	case s.ConntrackFull: // probes are dropped too, so they prove nothing
-		f.add(Degraded, "The conntrack table is full, so the node drops new flows: find what fills it, or raise kube-proxy's conntrack.maxPerCore")
+		f.add(finding.ConntrackFull, "The conntrack table is full, so the node drops new flows: find what fills it, or raise kube-proxy's conntrack.maxPerCore")
+	case s.Service == nil && s.AllDown:
+		f.add(finding.UpstreamDown, "No upstream is responding: check the servers, and upstreams in the configuration")
 	case s.Service == nil:
 	case len(s.DNSPods) == 0:
-		f.add(Outage, "The DNS Service %s has no ready pod: see kubectl -n %s", s.Service.Name, strings.Replace(s.Service.Name, "/", " describe service ", 1))
-	case s.NodeCutOff:
-		f.add(Notice, "kube-dns answers pods but not this node, so nothing is cached: check the node's firewall, and policies or acl rules of the DNS pods")
+		f.add(finding.NoEndpoints, "The DNS Service %s has no ready pod: see kubectl -n %s", s.Service.Name, strings.Replace(s.Service.Name, "/", " describe service ", 1))
+	case s.has(finding.NodeCutOff): // which explains the lost probes
 	case s.Service.Answers > 0 || responding > 0 && responding < len(s.DNSPods):
 		f.dnsPods(s)
 	case s.Service.Probes == 0 || s.podsMayBeServed():
-		f.add(Notice, "The DNS Service %s cannot be reached from the host network: pods may be unaffected, so try a lookup from one", s.Service.Name)
+		f.add(finding.ServiceUnreachable, "The DNS Service %s cannot be reached from the host network: pods may be unaffected, so try a lookup from one", s.Service.Name)
 	case responding > 0:
-		f.add(Outage, "The DNS pods respond, but their Service %s (%s) does not: check kube-proxy on this node", s.Service.Name, s.Service.Address)
+		f.add(finding.ServiceNotForwarded, "The DNS pods respond, but their Service %s (%s) does not: check kube-proxy on this node", s.Service.Name, s.Service.Address)
 	default:
-		f.add(Outage, "No DNS pod is responding (%s): check their logs, and this node's network", names(s.DNSPods))
+		f.add(finding.DNSPodsUnreachable, "This node cannot reach any DNS pod (%s): %s", names(s.DNSPods), compareNodes)
 	}
 }
 
@@ -138,7 +107,7 @@ func (s *Status) podsMayBeServed() bool {
 	for i := range s.Workloads {
 		all.add(&s.Workloads[i])
 	}
-	return s.NotIntercepting != "" && all.Bypassed > 0 && all.Unanswered == 0
+	return s.has(finding.InterceptOff) && all.Bypassed > 0 && all.Unanswered == 0
 }
 
 // dnsPods compares the endpoints of the DNS Service with each other.
@@ -156,53 +125,50 @@ func (f *findings) dnsPods(s *Status) {
 		shouldRespond := p.Answered || p.Waiting >= minWaiting && s.EBPFDataplane == ""
 		switch {
 		case p.Probes > 0 && p.Answers == 0 && anyResponds && shouldRespond:
-			f.add(Degraded, "DNS pod %s is not responding: %s", short(p.Name), restart(p.Name))
+			f.add(finding.DNSPodUnreachable, "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
 		case p.Probes > 0 && p.Answers == 0 && s.Service.Answers < s.Service.Probes:
-			f.add(Notice, "DNS pod %s has never answered this node: check the pod, and whether a policy blocks the node", short(p.Name))
+			f.add(asNotice(finding.DNSPodUnreachable), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
 		case p.Errors > 0 && (anyGood || p.Rcode == "SERVFAIL"):
-			f.add(Degraded, "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, restart(p.Name))
+			f.add(finding.DNSPodErrors, "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, seeLog(p.Name))
 		case p.Latency >= slowPod && p.Latency >= slowFactor*fastest:
-			f.add(Degraded, "DNS pod %s is slow: it takes %s and another %s; check its CPU limit and its node", short(p.Name), duration(p.Latency), duration(fastest))
+			f.add(finding.DNSPodSlow, "DNS pod %s is slow from this node: it takes %s and another %s", short(p.Name), duration(p.Latency), duration(fastest))
 		}
 	}
 	if anyResponds && fastest >= slowAll {
-		f.add(Degraded, "All DNS pods are slow: the fastest takes %s; check their CPU limits, and this node's load", duration(fastest))
+		f.add(finding.DNSPodSlow, "All DNS pods are slow from this node: the fastest takes %s", duration(fastest))
 	}
 }
 
-// pinned reports stale conntrack entries that still exist.
-func (f *findings) pinned(s *Status) {
+// staleFlows reports flows to removed endpoints: new ones, and entries that still exist.
+func (f *findings) staleFlows(s *Status) {
+	if len(s.Misrouted) > 0 {
+		f.add(finding.StaleRules, "New flows go to a removed endpoint (%s): this node's Service rules are out of date, so check its kube-proxy", pods(s.Misrouted))
+		return
+	}
 	var clients, endpoints []string
 	for _, p := range s.Pinned {
 		if p.Purged.IsZero() {
-			clients, endpoints = append(clients, p.Client), append(endpoints, short(p.Endpoint))
+			clients, endpoints = append(clients, p.Client), append(endpoints, p.Endpoint)
 		}
 	}
 	if len(clients) == 0 {
 		return
 	}
-	remedy := "check kube-proxy on this node, which still routes to it"
+	detail := "the guard has not deleted their conntrack entries yet"
 	if s.DryRun {
-		remedy = "set guard.dryRun to false, or restart the clients"
+		detail = "the guard would delete their conntrack entries, but this is a dry run"
 	}
-	f.add(Degraded, "Queries from %s go to a removed DNS pod (%s): %s", some(clients), some(endpoints), remedy)
+	f.add(finding.StaleFlows, "Queries from %s go to a removed DNS pod (%s): %s", some(clients), pods(endpoints), detail)
 }
 
-// floods reports workloads with masses of NXDOMAIN responses that their search list does not explain.
-func (f *findings) floods(s *Status) {
-	for i := range s.Workloads {
-		if w := &s.Workloads[i]; w.Unexplained >= floodSize {
-			f.add(Degraded, "%s is flooding DNS with names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
-		}
-	}
-}
-
-// failures reports a workload's errors and timeouts. If suggest is set, it adds a likely cause
-// in the cluster.
+// failures reports a workload's timeouts, errors and slow responses. If suggest is set, it adds
+// where to look in the cluster.
 func (f *findings) failures(w *Workload, suggest bool) {
-	severity := Notice
-	if 100*w.Failures() >= degradedPercent*w.Queries {
-		severity = Degraded
+	rated := func(k finding.Kind, affected uint64) finding.Kind {
+		if 100*affected < degradedPercent*w.Queries {
+			return asNotice(k)
+		}
+		return k
 	}
 	hint := func(text string) string {
 		if !suggest {
@@ -213,22 +179,28 @@ func (f *findings) failures(w *Workload, suggest bool) {
 	switch {
 	case w.Unanswered < minFailures:
 	case w.Denied:
-		f.add(severity, "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
+		f.add(rated(finding.WorkloadDenied, w.Failures()), "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
 			hint("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
 	default:
-		f.add(severity, "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
+		f.add(rated(finding.WorkloadTimeouts, w.Failures()), "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
 	}
 	if w.Errors >= minFailures {
-		subject, remedy := failedSubject(w.FailedNames)
-		f.add(severity, "%s cannot resolve %s: %s of %s queries failed in the last minute%s", w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), hint(remedy))
+		subject, remedy := summarize(w.FailedNames)
+		f.add(rated(finding.WorkloadErrors, w.Failures()), "%s cannot resolve %s: %s of %s queries failed in the last minute%s",
+			w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), hint(remedy))
+	}
+	if slow := w.Slow(); slow >= minFailures {
+		subject, remedy := summarize(w.SlowNames)
+		f.add(rated(finding.WorkloadSlow, slow), "%s gets slow responses for %s: %s of %s queries took over %v in the last minute%s",
+			w.ID(), subject, group(slow), group(max(slow, w.Queries)), histogram.Slow, hint(remedy))
 	}
 	if w.Stale >= minFailures {
-		f.add(Notice, "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))
+		f.add(finding.StaleAnswers, "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))
 	}
 }
 
-// failedSubject summarizes failed names by their last two labels.
-func failedSubject(failed []string) (subject, remedy string) {
+// summarize describes failed or slow names by their last two labels.
+func summarize(failed []string) (subject, remedy string) {
 	domains := make([]string, len(failed))
 	for i, name := range failed {
 		labels := strings.Split(name, ".")
@@ -237,7 +209,7 @@ func failedSubject(failed []string) (subject, remedy string) {
 	const checkDomain = "check CoreDNS's log, and the servers for that domain"
 	switch {
 	case len(failed) == 0:
-		return "some names", "see dnsguard log --failed"
+		return "some names", "dnsguard log shows which"
 	case len(failed) == 1:
 		return failed[0], checkDomain
 	case len(unique(domains)) >= manyDomains:
@@ -246,13 +218,17 @@ func failedSubject(failed []string) (subject, remedy string) {
 	return "names under " + some(domains), checkDomain
 }
 
-// missingNames reports names that a workload repeatedly fails to find.
+// missingNames reports NXDOMAIN responses that a workload's search list does not explain. They are
+// correct answers, and often expected: a blocklist, or a Service that is about to be created.
 func (f *findings) missingNames(w *Workload) {
 	if len(w.MissingServices) > 0 {
-		f.add(Degraded, "%s keeps looking up %s and gets NXDOMAIN: check the spelling, and that the Service exists and, if headless, has ready pods", w.ID(), some(w.MissingServices))
+		f.add(finding.MissingName, "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
 	}
-	if len(w.MissingNames) > 0 { // often deliberate, as when an SDK probes for a cloud's metadata server
-		f.add(Notice, "%s keeps looking up %s and gets NXDOMAIN: check the spelling", w.ID(), some(w.MissingNames))
+	if len(w.MissingNames) > 0 {
+		f.add(finding.MissingName, "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))
+	}
+	if w.Unexplained >= manyNXDomain {
+		f.add(finding.ManyNXDomain, "%s looks up many names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
 	}
 }
 
@@ -261,7 +237,7 @@ func purged(s *Status) string {
 	var clients, endpoints []string
 	var last time.Time
 	for _, p := range s.Pinned {
-		clients, endpoints = append(clients, p.Client), append(endpoints, short(p.Endpoint))
+		clients, endpoints = append(clients, p.Client), append(endpoints, p.Endpoint)
 		if p.Purged.After(last) {
 			last = p.Purged
 		}
@@ -269,7 +245,7 @@ func purged(s *Status) string {
 	if len(clients) == 0 {
 		return ""
 	}
-	return fmt.Sprintf(": dnsguard purged conntrack entries from %s to a removed DNS pod (%s) %v ago", some(clients), some(endpoints), s.Time.Sub(last).Round(time.Second))
+	return fmt.Sprintf(": dnsguard purged conntrack entries from %s to a removed DNS pod (%s) %v ago", some(clients), pods(endpoints), s.Time.Sub(last).Round(time.Second))
 }
 
 // some lists up to three distinct names.
@@ -281,21 +257,30 @@ func some(all []string) string {
 	return strings.Join(all, ", ")
 }
 
-func names(pods []DNSPod) string {
-	all := make([]string, 0, len(pods))
-	for _, p := range pods {
-		all = append(all, short(p.Name))
+// pods is [some] for pods, whose namespace it omits.
+func pods(all []string) string {
+	names := make([]string, len(all))
+	for i, pod := range all {
+		names[i] = short(pod)
 	}
-	return some(all)
+	return some(names)
+}
+
+func names(all []DNSPod) string {
+	names := make([]string, len(all))
+	for i, p := range all {
+		names[i] = p.Name
+	}
+	return pods(names)
 }
 
 // short returns a pod's name without its namespace.
 func short(pod string) string { return pod[strings.LastIndexByte(pod, '/')+1:] }
 
-// restart returns the advice to replace a pod.
-func restart(pod string) string {
+// seeLog returns the advice to read a pod's log.
+func seeLog(pod string) string {
 	if namespace, name, ok := strings.Cut(pod, "/"); ok {
-		return fmt.Sprintf("restart it (kubectl -n %s delete pod %s)", namespace, name)
+		return fmt.Sprintf("see kubectl -n %s logs %s", namespace, name)
 	}
-	return "restart it"
+	return "see its log"
 }

@@ -7,7 +7,10 @@
 // # Invariants
 //
 //   - A finding states what was observed. A cause that was not observed, such as a
-//     NetworkPolicy, is only suggested as something to check.
-//   - A lost probe alone does not blame a DNS pod: a policy may admit pods but not the node.
+//     NetworkPolicy, is only suggested as something to check. No finding advises deleting or
+//     restarting anything.
+//   - A lost probe alone does not blame a DNS pod: the fault may be on this node, and a policy
+//     may admit pods but not the node.
+//   - A correct NXDOMAIN is at most a notice.
 //   - Causes are listed before the symptoms of the same severity.
 package status

@@ -16,5 +16,5 @@ func ExampleStatus_Diagnose() {
 	}
 	s.Diagnose()
 	fmt.Println(s.Diagnosis)
-	// Output: DNS pod coredns-7d4 returned SERVFAIL for 2 of 5 probes: restart it (kubectl -n kube-system delete pod coredns-7d4)
+	// Output: DNS pod coredns-7d4 returned SERVFAIL for 2 of 5 probes: see kubectl -n kube-system logs coredns-7d4
 }

@@ -4,33 +4,37 @@ import (
 	"cmp"
 	"fmt"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 // Status is what dnsguard status and /statusz show for a node.
 type Status struct {
 	// Findings are sorted worst first. Diagnosis and Severity repeat the first.
-	Diagnosis string    `json:"diagnosis"`
-	Severity  Severity  `json:"severity"`
-	Findings  []Finding `json:"findings"`
+	Diagnosis string            `json:"diagnosis"`
+	Severity  finding.Severity  `json:"severity"`
+	Findings  []finding.Finding `json:"findings"`
+	// Conditions are the findings that the daemon's components report. Diagnose includes them.
+	Conditions []finding.Finding `json:"-"`
 
-	Node     string    `json:"node"`
-	Time     time.Time `json:"time"`
-	Reasons  []string  `json:"reasons"`  // why dnsguard is not ready
-	Warnings []string  `json:"warnings"` // as in /readyz
-	// NotIntercepting is why interception is configured but disabled.
-	NotIntercepting string `json:"notIntercepting,omitempty"`
-	// NodeCutOff means that kube-dns answers pods but not the node.
-	NodeCutOff bool `json:"nodeCutOff"`
+	Node    string    `json:"node"`
+	Version string    `json:"version"`
+	Time    time.Time `json:"time"`
+	// State is that of interception, as in dnsguard_intercept_state_info, or "none" in that mode.
+	State string `json:"state"`
 	// EBPFDataplane names the network plugin if it forwards in eBPF, as Cilium does. Conntrack and
 	// probes from the node then say little about pods' traffic.
-	EBPFDataplane string   `json:"ebpfDataplane,omitempty"`
-	ConntrackFull bool     `json:"conntrackFull"`
-	DryRun        bool     `json:"guardDryRun"`
-	Down          []string `json:"downUpstreams"` // unresponsive servers other than the DNS Service
-	AnyUp         bool     `json:"anyUpstreamUp"`
+	EBPFDataplane string `json:"ebpfDataplane,omitempty"`
+	ConntrackFull bool   `json:"conntrackFull"`
+	DryRun        bool   `json:"guardDryRun"`
+	// AllDown means that every upstream fails its health check.
+	AllDown bool `json:"allUpstreamsDown"`
+	// SilentPods is the number of pods whose queries should be seen, if none was in the last minute.
+	SilentPods int `json:"silentPods,omitempty"`
 
 	Service   *DNSPod    `json:"dnsService,omitempty"` // the ClusterIP; nil if the endpoints are unknown
 	DNSPods   []DNSPod   `json:"dnsPods"`
+	Misrouted []string   `json:"misroutedTo,omitempty"` // removed endpoints that still get new flows
 	Pinned    []Pinned   `json:"pinnedClients"`
 	Workloads []Workload `json:"workloads"`     // sorted by [Rank]
 	Failures  []Lookup   `json:"failedLookups"` // latest first

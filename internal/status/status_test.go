@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 var update = flag.Bool("update", false, "write golden files")
@@ -55,6 +57,7 @@ func degraded() *Status {
 	s := healthy()
 	s.DNSPods[1].Errors, s.DNSPods[1].Rcode = 3, "SERVFAIL"
 	s.Workloads = append(s.Workloads, Workload{Namespace: "batch", Name: "import", Queries: 120, Unanswered: 120, Denied: true})
+	s.Conditions = []finding.Finding{finding.RestartRequired.Newf("the latest configuration is not applied yet: these keys change only with a restart: cache.size")}
 	return s
 }
 
@@ -71,14 +74,19 @@ func TestDiagnose(t *testing.T) {
 		serviceHangs = func(s *Status) { s.Service.Answers = 0 }
 		neverReached = func(s *Status) { s.DNSPods[0].Answered = false }
 		unreplied    = func(s *Status) { s.DNSPods[0].Waiting = 3 }
-		off          = func(s *Status) { s.NotIntercepting = "annotated" }
-		bypassed     = func(s *Status) { s.Workloads[0].Bypassed = 100 }
-		cilium       = func(s *Status) { s.EBPFDataplane, s.NotIntercepting = "Cilium", "Cilium" }
-		timeouts     = func(s *Status) { s.Workloads[0].Unanswered = 120 }
-		denied       = func(s *Status) { s.Workloads[0].Denied = true }
-		standalone   = func(s *Status) { s.Service, s.DNSPods = nil, nil }
-		serverDown   = func(s *Status) { s.Down = []string{"192.0.2.1:53"} }
-		pinned       = func(s *Status) { s.Pinned = []Pinned{{Client: "shop/envoy", Endpoint: "kube-system/old"}} }
+		off          = func(s *Status) {
+			s.Conditions = append(s.Conditions, finding.InterceptOff.Newf("not intercepting queries on this node: annotated"))
+		}
+		bypassed   = func(s *Status) { s.Workloads[0].Bypassed = 100 }
+		cilium     = func(s *Status) { off(s); s.EBPFDataplane = "Cilium" }
+		timeouts   = func(s *Status) { s.Workloads[0].Unanswered = 120 }
+		denied     = func(s *Status) { s.Workloads[0].Denied = true }
+		standalone = func(s *Status) { s.Service, s.DNSPods = nil, nil }
+		serverDown = func(s *Status) {
+			s.Conditions = append(s.Conditions, finding.PathDown.Newf("no response from 192.0.2.1:53"))
+		}
+		misrouted = func(s *Status) { s.Misrouted = []string{"kube-system/old"} }
+		pinned    = func(s *Status) { s.Pinned = []Pinned{{Client: "shop/envoy", Endpoint: "kube-system/old"}} }
 	)
 	rcode := func(pod int, name string) change {
 		return func(s *Status) { s.DNSPods[pod].Errors, s.DNSPods[pod].Rcode = 5, name }
@@ -87,56 +95,69 @@ func TestDiagnose(t *testing.T) {
 	fail := func(n uint64, names ...string) change {
 		return func(s *Status) { s.Workloads[0].Errors, s.Workloads[0].FailedNames = n, names }
 	}
+	slow := func(n int, names ...string) change {
+		return func(s *Status) {
+			for range n {
+				s.Workloads[0].Latency.Observe(time.Second)
+			}
+			s.Workloads[0].SlowNames = names
+		}
+	}
 	for _, tt := range []struct {
 		name     string
 		changes  []change
-		severity Severity
+		severity finding.Severity
 		want     string // part of the diagnosis
 	}{
-		{"search-list NXDOMAINs", []change{}, Fine, "is fine"},
-		{"pod fails", []change{rcode(0, "SERVFAIL")}, Degraded, "2xkqp returned SERVFAIL for 5 of 5 probes: restart it"},
-		{"wrong cluster domain", []change{rcode(0, "REFUSED"), rcode(1, "REFUSED")}, Fine, "is fine"},
-		{"slow pod", []change{latency(1, 0.3)}, Degraded, "m8w4t is slow: it takes 300ms and another 380µs"},
-		{"pod in another region", []change{latency(1, 0.03)}, Fine, "is fine"},
-		{"all pods slow", []change{latency(0, 0.3), latency(1, 0.4)}, Degraded, "All DNS pods are slow"},
-		{"pod hangs", []change{podHangs}, Degraded, "2xkqp is not responding"},
-		{"pod hangs and gets all Service probes", []change{podHangs, serviceHangs}, Degraded, "2xkqp is not responding"},
-		{"new pod ignores clients", []change{podHangs, neverReached, unreplied}, Degraded, "2xkqp is not responding"},
-		{"new pod ignores the node", []change{podHangs, neverReached, serviceHangs}, Notice, "2xkqp has never answered"},
-		{"policy blocks direct probes to one pod", []change{podHangs, neverReached}, Fine, "is fine"},
-		{"policy blocks all direct probes", []change{allHang}, Fine, "is fine"},
-		{"outage", []change{allHang, serviceHangs, timeouts, denied}, Outage, "No DNS pod is responding"},
-		{"no endpoints", []change{func(s *Status) { s.DNSPods = nil }}, Outage, "has no ready pod: see kubectl -n kube-system describe service kube-dns"},
-		{"kube-proxy", []change{serviceHangs}, Outage, "check kube-proxy"},
-		{"node cut off", []change{allHang, serviceHangs, func(s *Status) { s.NodeCutOff = true }}, Notice, "answers pods but not this node"},
-		{"conntrack full", []change{allHang, serviceHangs, func(s *Status) { s.ConntrackFull = true }}, Degraded, "conntrack table is full"},
-		{"switched off", []change{off}, Notice, "not intercepting queries on this node: annotated"},
-		{"switched off, node blocked", []change{off, bypassed, allHang, serviceHangs}, Notice, "pods may be unaffected"},
-		{"switched off, outage", []change{off, bypassed, allHang, serviceHangs, timeouts}, Outage, "No DNS pod"},
-		{"Cilium, replies bypass conntrack", []change{cilium, podHangs, neverReached, unreplied}, Notice, "not intercepting"},
-		{"Cilium, node blocked", []change{cilium, allHang, serviceHangs, neverReached}, Notice, "pods may be unaffected"},
-		{"Cilium, no Services for the host", []change{cilium, serviceHangs}, Notice, "pods may be unaffected"},
-		{"Cilium, outage", []change{cilium, allHang, serviceHangs}, Outage, "No DNS pod"},
-		{"denied", []change{timeouts, denied}, Degraded, "shop/cart cannot reach kube-dns: 120 queries timed out in the last minute; kube-dns answers the node"},
-		{"denied by affinity to a hung pod", []change{timeouts, denied, podHangs}, Degraded, "2xkqp is not responding"},
-		{"timeouts", []change{timeouts}, Degraded, "shop/cart is losing queries: 120 timed out"},
-		{"pinned", []change{pinned}, Degraded, "from shop/envoy go to a removed DNS pod (old): check kube-proxy"},
-		{"pinned in a dry run", []change{pinned, func(s *Status) { s.DryRun = true }}, Degraded, "set guard.dryRun to false"},
-		{"purged", []change{pinned, func(s *Status) { s.Pinned[0].Purged = noon.Add(-time.Second) }}, Fine, "from shop/envoy to a removed DNS pod (old) 1s ago"},
-		{"dead forwarder", []change{fail(562, "a.com", "x.b.org", "c.net", "d.io")}, Degraded, "a.com, b.org and 2 more: 562 of 2,120 queries failed in the last minute; check the servers that CoreDNS forwards to"},
-		{"dead domain", []change{fail(50, "a.b.org", "c.b.org")}, Degraded, "shop/cart cannot resolve names under b.org: 50 of"},
-		{"rare errors", []change{fail(4, "a.b.org")}, Notice, "shop/cart cannot resolve a.b.org: 4 of"},
-		{"one failed lookup", []change{fail(2, "a.b.org")}, Fine, "is fine"},
-		{"stale", []change{func(s *Status) { s.Workloads[0].Stale = 9 }}, Notice, "shop/cart is being served stale answers: 9"},
-		{"flood", []change{timeouts, func(s *Status) { s.Workloads[0].Unexplained = 60000 }}, Degraded, "shop/cart is flooding"},
-		{"misspelt Service", []change{func(s *Status) { s.Workloads[0].MissingServices = []string{"crat"} }}, Degraded, "shop/cart keeps looking up crat"},
-		{"missing external name", []change{func(s *Status) { s.Workloads[0].MissingNames = []string{"a.org"} }}, Notice, "shop/cart keeps looking up a.org"},
-		{"not ready", []change{func(s *Status) { s.Reasons = []string{"upstream"} }}, Notice, "not ready: upstream"},
-		{"warning", []change{func(s *Status) { s.Warnings = []string{"config: rejected"} }}, Notice, "needs attention: config: rejected"},
-		{"standalone", []change{standalone}, Fine, "is fine"},
-		{"only server down", []change{standalone, serverDown}, Outage, "192.0.2.1:53 is not responding"},
-		{"stub server down", []change{serverDown}, Notice, "192.0.2.1:53 is not responding"},
-		{"worst first", []change{serverDown, fail(50)}, Degraded, "cannot resolve some names"},
+		{"search-list NXDOMAINs", []change{}, finding.Fine, "is fine"},
+		{"pod fails", []change{rcode(0, "SERVFAIL")}, finding.Degraded, "2xkqp returned SERVFAIL for 5 of 5 probes: see kubectl -n kube-system logs"},
+		{"wrong cluster domain", []change{rcode(0, "REFUSED"), rcode(1, "REFUSED")}, finding.Fine, "is fine"},
+		{"slow pod", []change{latency(1, 0.3)}, finding.Degraded, "m8w4t is slow from this node: it takes 300ms and another 380µs"},
+		{"pod in another region", []change{latency(1, 0.03)}, finding.Fine, "is fine"},
+		{"all pods slow", []change{latency(0, 0.3), latency(1, 0.4)}, finding.Degraded, "All DNS pods are slow"},
+		{"pod hangs", []change{podHangs}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
+		{"pod hangs and gets all Service probes", []change{podHangs, serviceHangs}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
+		{"new pod ignores clients", []change{podHangs, neverReached, unreplied}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
+		{"new pod ignores the node", []change{podHangs, neverReached, serviceHangs}, finding.Notice, "has never reached DNS pod coredns-7d4b9c5f6-2xkqp"},
+		{"policy blocks direct probes to one pod", []change{podHangs, neverReached}, finding.Fine, "is fine"},
+		{"policy blocks all direct probes", []change{allHang}, finding.Fine, "is fine"},
+		{"outage", []change{allHang, serviceHangs, timeouts, denied}, finding.Outage, "cannot reach any DNS pod"},
+		{"no endpoints", []change{func(s *Status) { s.DNSPods = nil }}, finding.Outage, "has no ready pod: see kubectl -n kube-system describe service kube-dns"},
+		{"kube-proxy", []change{serviceHangs}, finding.Outage, "check kube-proxy"},
+		{"node cut off", []change{allHang, serviceHangs, func(s *Status) {
+			s.Conditions = []finding.Finding{finding.NodeCutOff.Newf("kube-dns answers pods but not this node")}
+		}}, finding.Notice, "answers pods but not this node"},
+		{"conntrack full", []change{allHang, serviceHangs, func(s *Status) { s.ConntrackFull = true }}, finding.Degraded, "conntrack table is full"},
+		{"switched off", []change{off}, finding.Notice, "not intercepting queries on this node: annotated"},
+		{"switched off, node blocked", []change{off, bypassed, allHang, serviceHangs}, finding.Notice, "pods may be unaffected"},
+		{"switched off, outage", []change{off, bypassed, allHang, serviceHangs, timeouts}, finding.Outage, "cannot reach any DNS pod"},
+		{"Cilium, replies bypass conntrack", []change{cilium, podHangs, neverReached, unreplied}, finding.Notice, "not intercepting"},
+		{"Cilium, node blocked", []change{cilium, allHang, serviceHangs, neverReached}, finding.Notice, "pods may be unaffected"},
+		{"Cilium, no Services for the host", []change{cilium, serviceHangs}, finding.Notice, "pods may be unaffected"},
+		{"Cilium, outage", []change{cilium, allHang, serviceHangs}, finding.Outage, "cannot reach any DNS pod"},
+		{"denied", []change{timeouts, denied}, finding.Degraded, "shop/cart cannot reach kube-dns: 120 queries timed out in the last minute; kube-dns answers the node"},
+		{"denied by affinity to a hung pod", []change{timeouts, denied, podHangs}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
+		{"timeouts", []change{timeouts}, finding.Degraded, "shop/cart is losing queries: 120 timed out"},
+		{"pinned", []change{pinned}, finding.Degraded, "from shop/envoy go to a removed DNS pod (old): the guard has not deleted"},
+		{"pinned in a dry run", []change{pinned, func(s *Status) { s.DryRun = true }}, finding.Degraded, "this is a dry run"},
+		{"kube-proxy stopped", []change{misrouted, pinned, fail(50, "a.b.org")}, finding.Degraded, "New flows go to a removed endpoint (old)"},
+		{"slow forwarder", []change{slow(40, "a.com", "x.b.org", "c.net")}, finding.Degraded, "shop/cart gets slow responses for names under a.com, b.org, c.net: 40 of 2,120 queries took over 500ms in the last minute; check the servers that CoreDNS forwards to"},
+		{"rarely slow", []change{slow(4, "a.com")}, finding.Notice, "shop/cart gets slow responses for a.com: 4 of"},
+		{"one slow lookup", []change{slow(2, "a.com")}, finding.Fine, "is fine"},
+		{"no queries", []change{func(s *Status) { s.SilentPods = 12 }}, finding.Notice, "its 12 pods are idle, or use another nameserver"},
+		{"purged", []change{pinned, func(s *Status) { s.Pinned[0].Purged = noon.Add(-time.Second) }}, finding.Fine, "from shop/envoy to a removed DNS pod (old) 1s ago"},
+		{"dead forwarder", []change{fail(562, "a.com", "x.b.org", "c.net", "d.io")}, finding.Degraded, "a.com, b.org and 2 more: 562 of 2,120 queries failed in the last minute; check the servers that CoreDNS forwards to"},
+		{"dead domain", []change{fail(50, "a.b.org", "c.b.org")}, finding.Degraded, "shop/cart cannot resolve names under b.org: 50 of"},
+		{"rare errors", []change{fail(4, "a.b.org")}, finding.Notice, "shop/cart cannot resolve a.b.org: 4 of"},
+		{"one failed lookup", []change{fail(2, "a.b.org")}, finding.Fine, "is fine"},
+		{"stale", []change{func(s *Status) { s.Workloads[0].Stale = 9 }}, finding.Notice, "shop/cart is being served stale answers: 9"},
+		{"blocklist", []change{func(s *Status) { s.Workloads[0].Unexplained = 60000 }}, finding.Notice, "shop/cart looks up many names that do not exist"},
+		{"misspelt Service", []change{func(s *Status) { s.Workloads[0].MissingServices = []string{"crat"} }}, finding.Notice, "shop/cart keeps looking up crat"},
+		{"missing external name", []change{func(s *Status) { s.Workloads[0].MissingNames = []string{"a.org"} }}, finding.Notice, "shop/cart keeps looking up a.org"},
+		{"standalone", []change{standalone}, finding.Fine, "is fine"},
+		{"only server down", []change{standalone, serverDown, func(s *Status) { s.AllDown = true }}, finding.Outage, "No upstream is responding"},
+		{"stub server down", []change{serverDown}, finding.Notice, "no response from 192.0.2.1:53"},
+		{"worst first", []change{serverDown, fail(50)}, finding.Degraded, "cannot resolve some names"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := healthy()
@@ -144,10 +165,17 @@ func TestDiagnose(t *testing.T) {
 				apply(s)
 			}
 			if s.Diagnose(); !strings.Contains(s.Diagnosis, tt.want) || s.Severity != tt.severity {
-				t.Errorf("got severity %d, %q; want %d, %q", s.Severity, s.Diagnosis, tt.severity, tt.want)
+				t.Errorf("got %v, %q; want %v, %q", s.Severity, s.Diagnosis, tt.severity, tt.want)
 			}
-			if all := fmt.Sprint(s.Findings); strings.Contains(all, "network policy") != (tt.name == "denied") {
+			all := fmt.Sprint(s.Findings)
+			if strings.Contains(all, "network policy") != (tt.name == "denied") {
 				t.Errorf("a network policy must be suggested only for a denied client without another cause: %s", all)
+			}
+			if len(s.Misrouted) > 0 && strings.Contains(all, "for that domain") {
+				t.Errorf("a domain is blamed although the path to CoreDNS is broken: %s", all)
+			}
+			if strings.Contains(all, "restart") || strings.Contains(all, "delete pod") {
+				t.Errorf("destructive advice: %s", all)
 			}
 		})
 	}
@@ -155,8 +183,8 @@ func TestDiagnose(t *testing.T) {
 
 func TestStandaloneDoesNotBlameCoreDNS(t *testing.T) {
 	s := diagnosed(&Status{Workloads: []Workload{{Name: "(host)", Queries: 5, Errors: 3, FailedNames: []string{"a.org"}}}})
-	if s.Severity != Degraded || strings.Contains(s.Diagnosis, "CoreDNS") {
-		t.Errorf("severity %d: %s", s.Severity, s.Diagnosis)
+	if s.Severity != finding.Degraded || strings.Contains(s.Diagnosis, "CoreDNS") {
+		t.Errorf("%v: %s", s.Severity, s.Diagnosis)
 	}
 }
 
@@ -202,12 +230,15 @@ func TestHTML(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(t.ArtifactDir(), name+".html"), page.Bytes(), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		for _, outside := range []string{"<script", "://", "url(", "@import", "ZgotmplZ"} {
+		for _, outside := range []string{"<script", "<link", "src=", "url(", "@import", "ZgotmplZ"} {
 			if strings.Contains(page.String(), outside) {
 				t.Errorf("%s: the page has %q", name, outside)
 			}
 		}
-		want := []string{"<h1>" + s.Findings[0].Summary() + ".</h1>", s.Findings[0].Detail()}
+		want := []string{s.Findings[0].Summary() + ".</h1>"}
+		for _, f := range s.Findings {
+			want = append(want, ">"+f.Severity.String()+"<", f.Summary(), f.Detail())
+		}
 		for _, p := range s.Endpoints() {
 			want = append(want, short(p.Name), p.Address)
 		}

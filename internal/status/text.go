@@ -8,16 +8,19 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
-// maxWorkloadRows is how many workloads the status shows. dnsguard top shows all.
-const maxWorkloadRows = 10
+// These limits keep the cause on the screen when every workload is affected. The JSON has everything.
+const (
+	maxFindings     = 12
+	maxWorkloadRows = 10
+)
 
 // WriteText prints the findings, one per line, followed by the observations.
 func (s *Status) WriteText(out io.Writer) {
-	for _, f := range s.Findings {
-		fmt.Fprintf(out, "%s.\n", f.Text)
-	}
+	s.writeFindings(out)
 	if len(s.Workloads) > 0 {
 		fmt.Fprintln(out)
 		WriteWorkloads(out, s.TopWorkloads())
@@ -32,6 +35,28 @@ func (s *Status) WriteText(out io.Writer) {
 		group(s.Saved.Hits), group(s.Saved.Stale), group(s.Saved.Retries), group(s.Saved.Purged))}
 	table(out, "", append([]Fact{saved}, s.Facts...), func(f *Fact) []string { return []string{f.Name, f.Text} })
 }
+
+func (s *Status) writeFindings(out io.Writer) {
+	if s.Severity == finding.Fine {
+		fmt.Fprintf(out, "%s.\n", s.Diagnosis)
+		return
+	}
+	for _, f := range s.TopFindings() {
+		fmt.Fprintf(out, "%s: %s. [%s]\n", f.Severity, f.Text, f.Code)
+	}
+	if more := s.MoreFindings(); more > 0 {
+		fmt.Fprintf(out, "%d more findings are in the JSON output.\n", more)
+	}
+	fmt.Fprintln(out, "Runbook:", s.Findings[0].Runbook())
+}
+
+// TopFindings returns the findings that the status shows.
+func (s *Status) TopFindings() []finding.Finding {
+	return s.Findings[:min(len(s.Findings), maxFindings)]
+}
+
+// MoreFindings returns the number of the others.
+func (s *Status) MoreFindings() int { return max(0, len(s.Findings)-maxFindings) }
 
 // WriteWorkloads prints the table of dnsguard top.
 func WriteWorkloads(out io.Writer, rows []Workload) {

@@ -28,6 +28,7 @@ type Workload struct {
 	// Denied means that a pod's access probes were lost while the node's were answered.
 	Denied          bool     `json:"denied"`
 	FailedNames     []string `json:"failedNames,omitempty"`
+	SlowNames       []string `json:"slowNames,omitempty"`
 	MissingServices []string `json:"missingServices,omitempty"`
 	MissingNames    []string `json:"missingNames,omitempty"`
 }
@@ -37,6 +38,9 @@ func (w *Workload) ID() string { return strings.TrimPrefix(w.Namespace+"/"+w.Nam
 
 // Failures returns the queries that got an error or no response.
 func (w *Workload) Failures() uint64 { return w.Errors + w.Unanswered }
+
+// Slow returns the responses that took longer than [histogram.Slow].
+func (w *Workload) Slow() uint64 { return w.Latency.Above(histogram.Slow) }
 
 // Rank merges the rows that different nodes report for a workload, and sorts the result by
 // failures, then queries.
@@ -69,6 +73,7 @@ func (w *Workload) add(other *Workload) {
 	w.P99 = w.Latency.Quantile(0.99).Seconds()
 	w.Denied = w.Denied || other.Denied
 	w.FailedNames = unique(w.FailedNames, other.FailedNames)
+	w.SlowNames = unique(w.SlowNames, other.SlowNames)
 	w.MissingServices = unique(w.MissingServices, other.MissingServices)
 	w.MissingNames = unique(w.MissingNames, other.MissingNames)
 }

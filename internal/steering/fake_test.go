@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
@@ -109,12 +110,12 @@ func (f *fake) expectSteered(want string) {
 }
 
 // expectWarning checks that a warning contains want, or is clear if want is empty.
-func (f *fake) expectWarning(key, want string) {
+func (f *fake) expectWarning(kind finding.Kind, want string) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if got := f.warnings["intercept "+key]; !strings.Contains(got, want) || want == "" && got != "" {
-		f.Errorf("warning %q = %q, want %q", key, got, want)
+	if got := f.warnings[kind.Code]; !strings.Contains(got, want) || want == "" && got != "" {
+		f.Errorf("warning %q = %q, want %q", kind.Code, got, want)
 	}
 }
 
@@ -122,11 +123,11 @@ func (f *fake) read(counter *int) (n int) { f.locked(func() { n = *counter }); r
 
 func (f *fake) admit(datapath.Key) server.Access { return f.podAccess }
 
-func (f *fake) warn(set bool, key, text string) {
+func (f *fake) warn(set bool, kind finding.Kind, text string) {
 	if !set {
 		text = ""
 	}
-	f.locked(func() { f.warnings[key] = text })
+	f.locked(func() { f.warnings[kind.Code] = text })
 }
 
 // The kernel.

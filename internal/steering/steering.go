@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -39,7 +40,7 @@ type Config struct {
 	Admit    func(datapath.Key) server.Access
 	Watchdog Watchdog
 	// Warn sets or clears a warning for the operator. It is called concurrently.
-	Warn func(set bool, key, text string)
+	Warn func(set bool, kind finding.Kind, text string)
 }
 
 // Watchdog is the caller of [Steering.Beat] and [Steering.Pause].
@@ -191,7 +192,7 @@ func (s *Steering) watch() {
 		default:
 		}
 	})
-	s.config.Warn(err != nil, "intercept events", fmt.Sprintf("%v; repairs take up to %v", err, checkInterval))
+	s.config.Warn(err != nil, finding.DeviceUnwatched, fmt.Sprintf("repairs of %s take up to %v: %v", iptables.Interface, checkInterval, err))
 }
 
 // sleep returns false once Drain has begun.
@@ -317,7 +318,7 @@ func (s *Steering) checkable(p listenerPath) bool {
 func (s *Steering) checkFallback() {
 	for again := true; again; again = s.sleep(2 * checkInterval) {
 		err := s.kernel.checkFallback(s.ctx, s.want.Load().Rules)
-		s.config.Warn(errors.Is(err, iptables.ErrNoPath) && s.ctx.Err() == nil, "intercept link-local", fmt.Sprint(err))
+		s.config.Warn(errors.Is(err, iptables.ErrNoPath) && s.ctx.Err() == nil, finding.FallbackUnreachable, fmt.Sprint(err))
 		if err == nil {
 			return
 		}
@@ -386,7 +387,7 @@ func (s *Steering) report() {
 	for _, cause := range slices.Sorted(maps.Keys(affected)) {
 		problems = append(problems, strings.Join(affected[cause], ", ")+" bypass the cache: "+cause)
 	}
-	warn(len(problems) > 0, "intercept listener", strings.Join(problems, ". Also, "))
+	warn(len(problems) > 0, finding.ListenerUnavailable, strings.Join(problems, ". Also, "))
 
 	for _, h := range s.status.Holders {
 		if h.Listening {
@@ -395,7 +396,7 @@ func (s *Steering) report() {
 			stale = append(stale, fmt.Sprintf("%v on %s (ip link del %[2]s)", h.Addr, h.Interface))
 		}
 	}
-	warn(len(listening) > 0, "intercept NodeLocal", "another process, such as NodeLocal DNSCache, serves "+strings.Join(listening, ", ")+": it receives the queries that dnsguard bypasses")
-	warn(len(stale) > 0, "intercept left-over", "a removed NodeLocal DNSCache has left "+strings.Join(stale, ", ")+": the address still works")
-	warn(s.status.FallbackErr != nil, "intercept fallback", fmt.Sprint(s.status.FallbackErr))
+	warn(len(listening) > 0, finding.AddressInUse, "another process, such as NodeLocal DNSCache, serves "+strings.Join(listening, ", ")+": it receives the queries that dnsguard bypasses")
+	warn(len(stale) > 0, finding.NodeLocalLeftover, "a removed NodeLocal DNSCache has left "+strings.Join(stale, ", ")+": the address still works")
+	warn(s.status.FallbackErr != nil, finding.FallbackFailed, fmt.Sprint("the link-local address may not fail open: ", s.status.FallbackErr))
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/iptables"
 )
 
@@ -14,7 +15,7 @@ var errBlocked = errors.New("blocked by the firewall")
 func TestLifecycle(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expectSteered(everything)
-		f.expectWarning("listener", "")
+		f.expectWarning(finding.ListenerUnavailable, "")
 		if f.read(&f.device) == 99 || f.read(&f.beats) == 0 {
 			f.Error("want a new device and a heartbeat")
 		}
@@ -70,13 +71,13 @@ func TestFaults(t *testing.T) {
 			run(t, func(f *fake) {
 				for range 3 {
 					f.expectSteered(tt.steered)
-					f.expectWarning("listener", tt.warning)
+					f.expectWarning(finding.ListenerUnavailable, tt.warning)
 					sleep(checkInterval)
 				}
 				f.locked(func() { f.blocked, f.listenErr, f.deviceErr, f.status = nil, nil, nil, iptables.Status{} })
 				sleep(checkInterval)
 				f.expectSteered(everything)
-				f.expectWarning("listener", "")
+				f.expectWarning(finding.ListenerUnavailable, "")
 			}, tt.fault)
 		})
 	}
@@ -87,7 +88,7 @@ func TestSlowDaemonDoesNotBlameTheFirewall(t *testing.T) {
 		f.locked(func() { f.slow, f.blocked = true, func(listenerPath) bool { return true } })
 		sleep(time.Minute)
 		f.expectSteered(everything)
-		f.expectWarning("listener", "")
+		f.expectWarning(finding.ListenerUnavailable, "")
 
 		f.locked(func() { f.slow = false })
 		sleep(checkInterval)
@@ -99,7 +100,7 @@ func TestUpstreamOnTheNode(t *testing.T) {
 	run(t, func(f *fake) {
 		f.update(func(s *State) { s.Upstreams = []netip.Addr{clusterIP, nodeIP} })
 		f.expectSteered("host [], pods [], pods' TCP true")
-		f.expectWarning("listener", "upstream 192.0.2.1 runs on this node")
+		f.expectWarning(finding.ListenerUnavailable, "upstream 192.0.2.1 runs on this node")
 	})
 }
 
@@ -125,11 +126,11 @@ func TestRepairsAreImmediateAndRateLimited(t *testing.T) {
 
 func TestNodeLocalIsPolled(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expectWarning("NodeLocal", "169.254.20.10 on nodelocaldns")
+		f.expectWarning(finding.AddressInUse, "169.254.20.10 on nodelocaldns")
 		f.locked(func() { f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns"}} })
 		sleep(holderInterval)
-		f.expectWarning("NodeLocal", "")
-		f.expectWarning("left-over", "ip link del nodelocaldns")
+		f.expectWarning(finding.AddressInUse, "")
+		f.expectWarning(finding.NodeLocalLeftover, "ip link del nodelocaldns")
 	}, func(f *fake) {
 		f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns", Listening: true}}
 	})
@@ -146,9 +147,9 @@ func TestNoHeartbeatWithoutTheTable(t *testing.T) {
 
 func TestFallbackWarning(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expectWarning("link-local", iptables.ErrNoPath.Error())
+		f.expectWarning(finding.FallbackUnreachable, iptables.ErrNoPath.Error())
 		f.locked(func() { f.fallbackErr = nil })
 		sleep(2 * checkInterval)
-		f.expectWarning("link-local", "")
+		f.expectWarning(finding.FallbackUnreachable, "")
 	}, func(f *fake) { f.fallbackErr = iptables.ErrNoPath })
 }

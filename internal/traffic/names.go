@@ -11,10 +11,11 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/histogram"
 )
 
 const (
-	// maxNames limits the failed and the missing names kept per workload.
+	// maxNames limits the failed, the slow and the missing names kept per workload.
 	maxNames = 16
 	// A name is reported as missing after minRepeats NXDOMAIN responses spread over minSpan.
 	// A single burst may be concurrent searches that are about to succeed.
@@ -24,9 +25,9 @@ const (
 	assumedSearchDomains = 6
 )
 
-// names tracks the names that a workload could not resolve.
+// names tracks the names that a workload could not resolve, or only slowly.
 type names struct {
-	failed nameTable
+	failed, slow nameTable
 	// missing is keyed by the name that the application presumably looked up: the query name
 	// without its search domain and root label. So all steps of a search share one entry.
 	missing nameTable
@@ -44,13 +45,17 @@ type nameEntry struct {
 
 // observe notes a response. It reports whether that is an NXDOMAIN that probably ends a lookup.
 func (n *names) observe(r *Response, search [][]byte, c *Cluster) (notFound bool) {
-	if len(r.Name) == 0 || r.Rcode == dns.RcodeSuccess && len(n.missing) == 0 {
+	slow := r.Latency > histogram.Slow
+	if len(r.Name) == 0 || r.Rcode == dns.RcodeSuccess && !slow && len(n.missing) == 0 {
 		return false
 	}
 	var buf [255]byte
 	name := dnswire.AppendLower(buf[:0], r.Name)
 	if r.Failed() {
 		n.failed.add(name, name)
+	}
+	if slow {
+		n.slow.add(name, name)
 	}
 	// NXDOMAIN is routine for other types: reverse lookups, and gRPC's SRV and TXT queries.
 	if search == nil || r.Type != dns.TypeA && r.Type != dns.TypeAAAA {
@@ -123,7 +128,7 @@ func (t *nameTable) resolve(key []byte) {
 }
 
 func (n *names) expire() {
-	for _, t := range []nameTable{n.failed, n.missing} {
+	for _, t := range []nameTable{n.failed, n.slow, n.missing} {
 		maps.DeleteFunc(t, func(_ string, e *nameEntry) bool { return time.Since(e.last) > Window })
 	}
 }
@@ -131,6 +136,9 @@ func (n *names) expire() {
 func (n *names) report(a *Activity) {
 	for _, e := range n.failed {
 		a.FailedNames = append(a.FailedNames, e.text())
+	}
+	for _, e := range n.slow {
+		a.SlowNames = append(a.SlowNames, e.text())
 	}
 	for _, e := range n.missing {
 		switch {

@@ -238,9 +238,10 @@ type Activity struct {
 	// Unexplained estimates the NXDOMAIN responses that were not steps of a
 	// successful search.
 	Unexplained uint64
-	// FailedNames are the last names that got an error. MissingServices and MissingNames were
-	// looked up repeatedly and do not exist. All are lowercase, without the final dot.
-	FailedNames, MissingServices, MissingNames []string
+	// FailedNames and SlowNames are the last names that got an error or a slow response.
+	// MissingServices and MissingNames were looked up repeatedly and do not exist. All are
+	// lowercase, without the final dot.
+	FailedNames, SlowNames, MissingServices, MissingNames []string
 }
 
 // Recent returns the workloads that were active during the last [Window], in no particular order.

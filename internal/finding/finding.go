@@ -1,0 +1,78 @@
+package finding
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Severity ranks findings. In JSON it is a string.
+type Severity uint8
+
+// The severities. dnsguard status exits 1 from Degraded on.
+const (
+	Fine     Severity = iota
+	Notice            // worth knowing, but no significant impact on clients was observed
+	Degraded          // some queries or clients are affected
+	Outage            // the node's clients cannot use the upstream
+)
+
+func severityNames() []string { return []string{"fine", "notice", "degraded", "outage"} }
+
+// String returns the name in lowercase.
+func (s Severity) String() string { return severityNames()[s] }
+
+// MarshalText returns the name.
+func (s Severity) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
+
+// UnmarshalText accepts the results of MarshalText.
+func (s *Severity) UnmarshalText(text []byte) error {
+	i := slices.Index(severityNames(), string(text))
+	if i < 0 {
+		return fmt.Errorf("unknown severity %q", text)
+	}
+	*s = Severity(i)
+	return nil
+}
+
+// Kind is what the findings with one code have in common. kinds.go defines them all.
+type Kind struct {
+	Code     string   `json:"code"`
+	Severity Severity `json:"severity"`           // a finding about few queries may have a lower one
+	NotReady bool     `json:"notReady,omitempty"` // it makes /readyz fail
+}
+
+// Newf returns a finding of this kind.
+func (k Kind) Newf(format string, args ...any) Finding {
+	return Finding{k, fmt.Sprintf(format, args...)}
+}
+
+// Runbook returns the URL of the kind's section in the runbook.
+func (k Kind) Runbook() string {
+	return "https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#" + k.Code
+}
+
+// Finding is one observation.
+type Finding struct {
+	Kind
+	// Text is one sentence without its period: a summary, a colon, and evidence or a remedy.
+	Text string `json:"text"`
+}
+
+// Is reports whether the finding is of the kind k.
+func (f Finding) Is(k Kind) bool { return f.Code == k.Code }
+
+// String returns "code: text".
+func (f Finding) String() string { return f.Code + ": " + f.Text }
+
+// Summary returns the text before the colon.
+func (f Finding) Summary() string {
+	summary, _, _ := strings.Cut(f.Text, ": ")
+	return summary
+}
+
+// Detail returns the text after the colon.
+func (f Finding) Detail() string {
+	_, detail, _ := strings.Cut(f.Text, ": ")
+	return detail
+}

@@ -1,0 +1,88 @@
+package finding
+
+// None is the only finding of a node on which nothing was found.
+var None = define("fine", Fine)
+
+// The path to the DNS servers.
+var (
+	NoEndpoints         = define("no-endpoints", Outage)
+	DNSPodsUnreachable  = define("dns-pods-unreachable", Outage)
+	ServiceNotForwarded = define("service-not-forwarded", Outage)
+	ServiceUnreachable  = define("service-unreachable", Notice)
+	DNSPodUnreachable   = define("dns-pod-unreachable", Degraded)
+	DNSPodErrors        = define("dns-pod-errors", Degraded)
+	DNSPodSlow          = define("dns-pod-slow", Degraded)
+	UpstreamDown        = define("upstream-down", Outage)
+	ConntrackFull       = define("conntrack-full", Degraded)
+	StaleRules          = define("stale-rules", Degraded)
+	StaleFlows          = define("stale-flows", Degraded)
+)
+
+// What workloads experience.
+var (
+	WorkloadDenied   = define("workload-denied", Degraded)
+	WorkloadTimeouts = define("workload-timeouts", Degraded)
+	WorkloadErrors   = define("workload-errors", Degraded)
+	WorkloadSlow     = define("workload-slow", Degraded)
+	StaleAnswers     = define("stale-answers", Notice)
+	MissingName      = define("missing-name", Notice)
+	ManyNXDomain     = define("many-nxdomain", Notice)
+	NoQueries        = define("no-queries", Notice)
+)
+
+// Why dnsguard is not ready.
+var (
+	ServiceUnknown   = defineNotReady("service-unknown")
+	UpstreamSilent   = defineNotReady("upstream-silent")
+	WatchUnsynced    = defineNotReady("watch-unsynced")
+	InterceptWaiting = defineNotReady("intercept-waiting")
+	NodeLocked       = defineNotReady("node-locked")
+	DatapathFailed   = defineNotReady("datapath-failed")
+	DaemonSlow       = defineNotReady("daemon-slow")
+	NodeCutOff       = defineNotReady("node-cut-off")
+	ShuttingDown     = defineNotReady("shutting-down")
+)
+
+// Queries that bypass the cache, and the link-local address.
+var (
+	InterceptOff        = define("intercept-off", Notice)
+	VethBypassed        = define("veth-bypassed", Notice)
+	HostBypassed        = define("host-bypassed", Notice)
+	ListenerUnavailable = define("listener-unavailable", Notice)
+	DeviceUnwatched     = define("device-unwatched", Notice)
+	FallbackFailed      = define("fallback-failed", Notice)
+	FallbackUnreachable = define("fallback-unreachable", Notice)
+	AddressInUse        = define("address-in-use", Notice)
+	NodeLocalLeftover   = define("nodelocal-leftover", Notice)
+)
+
+// The configuration, the cluster and the host.
+var (
+	ConfigRejected      = define("config-rejected", Notice)
+	RestartRequired     = define("restart-required", Notice)
+	HostChangeRejected  = define("host-change-rejected", Notice)
+	CorefileMissing     = define("corefile-missing", Notice)
+	CorefileDomain      = define("corefile-domain", Notice)
+	ClusterDomain       = define("cluster-domain", Notice)
+	StubZone            = define("stub-zone", Notice)
+	PathDown            = define("path-down", Notice)
+	ServiceMissing      = define("service-missing", Notice)
+	NodeName            = define("node-name", Notice)
+	WatchFailing        = define("watch-failing", Notice)
+	ServiceWatchFailing = define("service-watch-failing", Notice)
+	ConntrackUnreadable = define("conntrack-unreadable", Notice)
+	HTTPUnavailable     = define("http-unavailable", Notice)
+	ControlUnavailable  = define("control-unavailable", Notice)
+)
+
+// kinds holds all of the above. It is complete once the package is initialized.
+var kinds []Kind
+
+func define(code string, s Severity) Kind { return register(Kind{Code: code, Severity: s}) }
+
+func defineNotReady(code string) Kind { return register(Kind{code, Notice, true}) }
+
+func register(k Kind) Kind {
+	kinds = append(kinds, k)
+	return k
+}
