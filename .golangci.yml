@@ -90,6 +90,7 @@ linters:
           list-mode: lax
           files: ["**/datapath/**", "!$test"]
           allow:
+            - github.com/dnsguard/dnsguard/internal/histogram
             - github.com/dnsguard/dnsguard/resolver/cache
             - github.com/dnsguard/dnsguard/datapath
           deny: *layered

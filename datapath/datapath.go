@@ -15,6 +15,8 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/internal/histogram"
 )
 
 // Config holds the parameters that are fixed when the programs are loaded.
@@ -99,6 +101,9 @@ func (d *Datapath) load() error {
 		return err
 	}
 	if err := spec.Variables[programVarHeartbeatTimeout].Set(int64(d.conf.HeartbeatTimeout)); err != nil {
+		return err
+	}
+	if err := spec.Variables[programVarLatencyBounds].Set(histogram.Bounds()); err != nil {
 		return err
 	}
 	if err := spec.LoadAndAssign(&d.objects, nil); err != nil {

@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
 	"github.com/vishvananda/netlink"
 )
 
 // TestLeaseLifecycle follows a client from its first query to a denial.
 func TestLeaseLifecycle(t *testing.T) {
+	ignoreLatency := cmpopts.IgnoreFields(Counters{}, "BypassLatency")
 	onNode(t, []layout{routed, bridged, withoutTCX}, func(t *testing.T, n *node) {
 		n.start()
 		n.Put(wireName(t, testName), dns.TypeA, newEntry(t, addresses(t, 1), 0), 0)
@@ -46,7 +48,7 @@ func TestLeaseLifecycle(t *testing.T) {
 			n.client.query(f)(fromDNSPod)
 
 			want := Counters{Positive: 1, Bypassed: 2, BypassResponses: [16]uint64{fromDNSPod: 2}}
-			if diff := cmp.Diff(want, n.Counters()[p.Key]); diff != "" {
+			if diff := cmp.Diff(want, n.Counters()[p.Key], ignoreLatency); diff != "" {
 				t.Errorf("%s counters (-want +got):\n%s", f.name, diff)
 			}
 		}
@@ -55,8 +57,11 @@ func TestLeaseLifecycle(t *testing.T) {
 			Delivered:  4,
 			BypassedBy: [NumReasons]uint64{ReasonUpstream: 2, ReasonDenied: 2},
 		}
-		if diff := cmp.Diff(want, n.Stats()); diff != "" {
+		if diff := cmp.Diff(want, n.Stats(), ignoreLatency); diff != "" {
 			t.Errorf("stats (-want +got):\n%s", diff)
+		}
+		if timed := n.Stats().BypassLatency.Count(); timed != want.Bypassed {
+			t.Errorf("%d queries were timed, want %d", timed, want.Bypassed)
 		}
 	})
 }

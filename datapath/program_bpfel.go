@@ -69,16 +69,20 @@ type programControl struct {
 type programCounter uint32
 
 const (
-	programCounterHIT_POSITIVE     programCounter = 0
-	programCounterHIT_NODATA       programCounter = 1
-	programCounterHIT_NXDOMAIN     programCounter = 2
-	programCounterBYPASSED         programCounter = 3
-	programCounterBYPASS_RESPONSES programCounter = 4
-	programCounterCOUNTERS         programCounter = 20
+	programCounterHIT_POSITIVE       programCounter = 0
+	programCounterHIT_NODATA         programCounter = 1
+	programCounterHIT_NXDOMAIN       programCounter = 2
+	programCounterBYPASSED           programCounter = 3
+	programCounterBYPASS_RESPONSES   programCounter = 4
+	programCounterBYPASS_LATENCY     programCounter = 20
+	programCounterBYPASS_LATENCY_SUM programCounter = 37
+	programCounterCOUNTERS           programCounter = 38
 )
 
 type programEvent struct {
 	_        structs.HostLayout
+	Time     uint64
+	Latency  uint64
 	Client   programClient
 	Bypassed uint16
 	Length   uint16
@@ -204,7 +208,7 @@ type programReturnPath struct {
 type programTotals struct {
 	_        structs.HostLayout
 	Outcomes [15]uint64
-	Counters [20]uint64
+	Counters [38]uint64
 }
 
 type programUsage struct {
@@ -212,13 +216,14 @@ type programUsage struct {
 	Window      uint32
 	Events      uint32
 	Outstanding int64
-	Counters    [20]uint64
+	Counters    [38]uint64
 }
 
 type programVeth struct {
 	_        structs.HostLayout
 	Clients  uint64
 	SynClock uint64
+	Timers   [128]uint64
 }
 
 // Names of all BPF objects in the ELF.
@@ -256,6 +261,7 @@ const (
 	programVarExportQuota       = "export_quota"
 	programVarExportRecord      = "export_record"
 	programVarHeartbeatTimeout  = "heartbeat_timeout"
+	programVarLatencyBounds     = "latency_bounds"
 )
 
 // loadProgram returns the embedded CollectionSpec for program.
@@ -343,6 +349,7 @@ type programVariableSpecs struct {
 	ExportQuota      *ebpf.VariableSpec `ebpf:"export_quota"`
 	ExportRecord     *ebpf.VariableSpec `ebpf:"export_record"`
 	HeartbeatTimeout *ebpf.VariableSpec `ebpf:"heartbeat_timeout"`
+	LatencyBounds    *ebpf.VariableSpec `ebpf:"latency_bounds"`
 }
 
 // programObjects contains all objects after they have been loaded into the kernel.
@@ -422,6 +429,7 @@ type programVariables struct {
 	ExportQuota      *ebpf.Variable `ebpf:"export_quota"`
 	ExportRecord     *ebpf.Variable `ebpf:"export_record"`
 	HeartbeatTimeout *ebpf.Variable `ebpf:"heartbeat_timeout"`
+	LatencyBounds    *ebpf.Variable `ebpf:"latency_bounds"`
 }
 
 // programPrograms contains all programs after they have been loaded into the kernel.

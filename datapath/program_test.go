@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/internal/histogram"
 )
 
 // loopback is the interface that BPF_PROG_TEST_RUN attributes packets to. Its MAC is zero.
@@ -141,6 +142,9 @@ func TestAdmission(t *testing.T) {
 		r.expectBypass("excluded", query, ReasonExcluded)
 		must(t, r.Update(Settings{Servers: serviceIPs, BypassAll: true}))
 		r.expectBypass("BypassAll", query, ReasonDisabled)
+		r.Pause()
+		r.expectBypass("BypassAll while paused", query, ReasonDisabled)
+		r.Beat()
 		must(t, r.Update(Settings{Servers: serviceIPs}))
 		r.control.Heartbeat = r.now() - nanos(2*time.Hour)
 		r.expectBypass("old heartbeat", query, ReasonDaemonDown)
@@ -313,7 +317,7 @@ func TestEvents(t *testing.T) {
 		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA, Answers: 1},
 		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA, Rcode: dns.RcodeServerFailure, Bypassed: true},
 	}
-	if diff := cmp.Diff(want, after(0), cmpopts.EquateComparable(netip.Addr{})); diff != "" {
+	if diff := cmp.Diff(want, after(0), cmpopts.EquateComparable(netip.Addr{}), cmpopts.IgnoreFields(Event{}, "Time", "Latency")); diff != "" {
 		t.Errorf("events (-want +got):\n%s", diff)
 	}
 
@@ -321,9 +325,65 @@ func TestEvents(t *testing.T) {
 	if got, limit := len(after(500)), int(programQuotaEVENTS_PER_WINDOW)*int(2+time.Since(start)/time.Second); got > limit {
 		t.Errorf("%d sampled events, want at most %d", got, limit)
 	}
-	r.SetTrace(true)
+	r.SetTrace(TraceFailures)
+	must(t, r.SetBypass(ipv6.key(), time.Hour))
+	for range 100 {
+		r.expect("bypassed query", query, passed)
+		r.run(r.objects.DnsguardEgress, ipv6.key().response(pack(t, new(dns.Msg).SetRcode(newQuery(), dns.RcodeRefused))))
+	}
+	must(t, r.SetLease(ipv6.key(), time.Hour))
+	if got := len(after(500)); got < 100 || got >= 600 {
+		t.Errorf("tracing 100 failures among 500 hits: %d events", got)
+	}
+	r.SetTrace(TraceAll)
 	if got, lost := len(after(4000)), int(r.Stats().EventsLost); got+lost != 4000 || got < 3000 || lost == 0 {
 		t.Errorf("tracing 4000 hits: %d events and %d lost", got, lost)
+	}
+}
+
+func TestBypassedQueriesAreTimed(t *testing.T) {
+	r := newRunner(t)
+	must(t, r.Update(Settings{Servers: serviceIPs, BypassAll: true}))
+	r.SetTrace(TraceAll)
+	k := ipv4.key()
+	message := func(id uint16, response bool) []byte {
+		m := newQuery()
+		m.Id, m.Response = id, response
+		return pack(t, m)
+	}
+	send := func(id uint16) { r.expect("query", k.query(message(id, false)), passed) }
+	answer := func(id uint16) (e Event) {
+		r.run(r.objects.DnsguardEgress, k.response(message(id, true)))
+		r.ReadEvents(func(got Event) { e = got })
+		return e
+	}
+
+	// Neither a retransmission nor a flood may restart the timer of a slow query.
+	const wait, flood = 30 * time.Millisecond, 1000
+	start := time.Now()
+	send(0)
+	time.Sleep(wait)
+	send(0)
+	var want histogram.Histogram
+	for id := range uint16(flood) {
+		send(1 + id)
+		if e := answer(1 + id); e.Latency > 0 {
+			want.Observe(e.Latency)
+		}
+	}
+	e := answer(0)
+	if slack := time.Millisecond; e.Latency < wait || e.Latency > time.Since(start)+slack || e.Time.Before(start.Add(e.Latency-slack)) {
+		t.Errorf("latency %v at %v, after waiting %v of %v", e.Latency, e.Time.Sub(start), wait, time.Since(start))
+	}
+	want.Observe(e.Latency)
+	if again := answer(0); again.Latency != 0 {
+		t.Errorf("the second response took %v", again.Latency)
+	}
+	if n := want.Count(); n < flood*9/10 || n > flood {
+		t.Errorf("%d of %d queries were timed; only those that share the slow query's timer should not be", n, flood+1)
+	}
+	if diff := cmp.Diff(want, r.Counters()[k].BypassLatency); diff != "" {
+		t.Errorf("histogram (-events +counters):\n%s", diff)
 	}
 }
 

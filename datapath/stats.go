@@ -2,9 +2,13 @@ package datapath
 
 import (
 	"encoding/binary"
+	"math"
 	"net/netip"
 	"sync/atomic"
+	"time"
 	"unsafe"
+
+	"github.com/dnsguard/dnsguard/internal/histogram"
 )
 
 // Reason is why a UDP query was left to the kube-proxy path.
@@ -60,6 +64,9 @@ type Counters struct {
 	Positive, NoData, NXDomain uint64     // kernel cache hits
 	Bypassed                   uint64     // queries bypassed or reinjected
 	BypassResponses            [16]uint64 // responses from the kube-proxy path, by rcode
+	// BypassLatency is the time from a bypassed query to its response. It omits some of the queries
+	// of a pod that has many in flight: about n in 128, with n in flight.
+	BypassLatency histogram.Histogram
 }
 
 func (c *Counters) add(kernel *[programCounterCOUNTERS]uint64) {
@@ -67,9 +74,13 @@ func (c *Counters) add(kernel *[programCounterCOUNTERS]uint64) {
 	c.NoData += kernel[programCounterHIT_NODATA]
 	c.NXDomain += kernel[programCounterHIT_NXDOMAIN]
 	c.Bypassed += kernel[programCounterBYPASSED]
-	for rcode, n := range kernel[programCounterBYPASS_RESPONSES:] {
+	for rcode, n := range kernel[programCounterBYPASS_RESPONSES:programCounterBYPASS_LATENCY] {
 		c.BypassResponses[rcode] += n
 	}
+	for bucket, n := range kernel[programCounterBYPASS_LATENCY:programCounterBYPASS_LATENCY_SUM] {
+		c.BypassLatency.Counts[bucket] += n
+	}
+	c.BypassLatency.Sum += time.Duration(kernel[programCounterBYPASS_LATENCY_SUM])
 }
 
 // Stats holds the node's totals since New.
@@ -117,19 +128,31 @@ func (d *Datapath) Counters() map[Key]Counters {
 
 // Event describes a UDP response that the Handler did not send.
 type Event struct {
+	Time        time.Time
 	Client      netip.Addr // see Datapath.PodOf
 	Name        []byte     // wire format, in the client's case; valid only during the callback
 	Type, Rcode uint16
-	Answers     int  // records in the answer section
-	Bypassed    bool // it came from the kube-proxy path rather than the kernel cache
+	Answers     int           // records in the answer section
+	Bypassed    bool          // it came from the kube-proxy path rather than the kernel cache
+	Latency     time.Duration // 0 for a cache hit, or if the query was not timed
 }
 
-// SetTrace selects whether every response causes an Event, or only each client's first 16 per
-// second. It does not change how queries are answered.
-func (d *Datapath) SetTrace(on bool) { atomic.StoreUint32(&d.control.Trace, kernelBool(on)) }
+// Trace selects the responses that all cause an Event. Of the others, only each client's first 16
+// per second do.
+type Trace uint32
+
+// The values are sets of rcodes.
+const (
+	TraceNone     Trace = 0
+	TraceAll      Trace = math.MaxUint16
+	TraceFailures       = TraceAll &^ (1<<0 | 1<<3) // neither NOERROR nor NXDOMAIN
+)
+
+// SetTrace applies t. It does not change how queries are answered.
+func (d *Datapath) SetTrace(t Trace) { atomic.StoreUint32(&d.control.Trace, uint32(t)) }
 
 // ReadEvents calls f for the buffered events, oldest first, without waiting for more. The buffer
-// holds about 3,200.
+// holds about 3,000.
 func (d *Datapath) ReadEvents(f func(Event)) {
 	var raw programEvent
 	// At most one buffer's worth, so that a flood cannot keep the caller here.
@@ -138,7 +161,7 @@ func (d *Datapath) ReadEvents(f func(Event)) {
 			return
 		}
 		if e, ok := raw.parse(); ok {
-			e.Client = d.PodOf(raw.Client.key())
+			e.Time, e.Client = time.Now().Add(-d.since(raw.Time)), d.PodOf(raw.Client.key())
 			f(e)
 		}
 	}
@@ -161,6 +184,7 @@ func (e *programEvent) parse() (Event, bool) {
 		Rcode:    uint16(msg[3] & 15),
 		Answers:  int(binary.BigEndian.Uint16(msg[6:])),
 		Bypassed: e.Bypassed != 0,
+		Latency:  time.Duration(e.Latency),
 	}, true
 }
 

@@ -20,7 +20,8 @@ func topCommand() *cobra.Command {
 		Use:   "top",
 		Short: "List workloads by failures and queries",
 		Long: `List the last minute's DNS traffic by workload, those with the most failures first.
-NXDOMAIN includes the normal steps of search lists. ERRORS are rcodes such as SERVFAIL.`,
+WASTED is the share of queries that got NXDOMAIN for a name in a search domain.
+ERRORS are rcodes such as SERVFAIL. P50 and P99 are upper bounds of the latency.`,
 		Example: "  dnsguard top --all",
 		Args:    cobra.NoArgs,
 	}

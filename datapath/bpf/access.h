@@ -46,12 +46,12 @@ struct {
  * otherwise the reason to bypass it. */
 static __always_inline enum outcome admit(struct control *c, struct client *client, __u64 now)
 {
+	if (c->bypass_all) /* first: the daemon's health does not matter then */
+		return BYPASS_DISABLED;
 	if (c->paused)
 		return BYPASS_DAEMON_SLOW;
 	if (!daemon_alive(c, now))
 		return BYPASS_DAEMON_DOWN;
-	if (c->bypass_all)
-		return BYPASS_DISABLED;
 	struct prefix source = {.bits = 128, .address = client->address};
 	if (bpf_map_lookup_elem(&excluded, &source))
 		return BYPASS_EXCLUDED;

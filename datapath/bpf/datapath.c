@@ -1,6 +1,7 @@
 /* The tc programs on the node's end of each pod's veth. See ../doc.go for the data flow. */
 #include "access.h"
 #include "cache.h"
+#include "latency.h"
 #include "tcp.h"
 
 char LICENSE[] SEC("license") = "Dual MIT/GPL";
@@ -27,14 +28,13 @@ static __always_inline int drop(enum outcome why)
 }
 
 /* bypass leaves a UDP query to the kube-proxy path. */
-static __always_inline int bypass(struct client *client)
+static __always_inline int bypass(struct __sk_buff *skb, struct packet *p, struct client *client, __u64 now)
 {
-	count_node(BYPASSED);
 	struct usage *u = get_usage(client, 1);
-	if (u) {
-		count_client(u, BYPASSED);
+	count_client(u, BYPASSED, 1);
+	if (u)
 		__sync_fetch_and_add(&u->outstanding, 1);
-	}
+	start_timer(skb, p, now);
 	return NEXT;
 }
 
@@ -42,12 +42,10 @@ static __always_inline int bypass(struct client *client)
 static __always_inline int send_hit(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client,
 				    enum counter hit, __u64 now)
 {
-	count_node(hit);
 	struct usage *u = get_usage(client, 1);
-	if (u) {
-		count_client(u, hit);
-		report_response(skb, c, u, client, p->l4, 0, now);
-	}
+	count_client(u, hit, 1);
+	if (u) /* NXDOMAIN is traced like NOERROR */
+		report_response(skb, c, u, client, (struct response){.now = now, .l4 = p->l4});
 	/* A query to a bridge's MAC is PACKET_OTHERHOST. Before Linux 6.15 bpf_redirect_peer keeps
 	 * that type, and the pod would discard the response. */
 	bpf_skb_change_type(skb, PACKET_HOST);
@@ -56,9 +54,9 @@ static __always_inline int send_hit(struct __sk_buff *skb, struct packet *p, str
 
 static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client)
 {
-	if (p->reinjected) /* the daemon counts the reason */
-		return bypass(client);
 	__u64 now = bpf_ktime_get_ns();
+	if (p->reinjected) /* the daemon counts the reason */
+		return bypass(skb, p, client, now);
 	enum outcome outcome = is_plain_datagram(skb, p) ? admit(c, client, now) : BYPASS_UNSUPPORTED;
 	if (outcome == LEASED) {
 		int hit = answer_query(skb, p->l4, pseudo_header(p), now);
@@ -70,7 +68,7 @@ static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p,
 	if (outcome == LEASED || outcome == UNKNOWN)
 		outcome = deliver(skb, c, p, now);
 	count(outcome);
-	return outcome == DELIVERED ? DROP : bypass(client);
+	return outcome == DELIVERED ? DROP : bypass(skb, p, client, now);
 }
 
 /* dnsguard_ingress sees what the pod sends. */
@@ -133,9 +131,10 @@ int dnsguard_egress(struct __sk_buff *skb)
 	struct usage *u = bpf_map_lookup_elem(&servers, &p.src) ? get_usage(&client, 0) : NULL;
 	if (u && u->outstanding > 0) {
 		__sync_fetch_and_add(&u->outstanding, -1);
-		count_node(BYPASS_RESPONSES + DNS_RCODE(h.flags));
-		count_client(u, BYPASS_RESPONSES + DNS_RCODE(h.flags));
-		report_response(skb, c, u, &client, p.l4, 1, now);
+		struct response r = {.now = now, .l4 = p.l4, .rcode = DNS_RCODE(h.flags), .bypassed = 1};
+		count_client(u, BYPASS_RESPONSES + r.rcode, 1);
+		r.latency = stop_timer(u, skb->ifindex, query_tag(p.dport, h.id), now);
+		report_response(skb, c, u, &client, r);
 	}
 	return NEXT;
 }

@@ -15,8 +15,18 @@ enum outcome {
 };
 EXPORT(enum, outcome);
 
-/* What a client saw. BYPASS_RESPONSES is the first of 16 counters, one per rcode. */
-enum counter { HIT_POSITIVE, HIT_NODATA, HIT_NXDOMAIN, BYPASSED, BYPASS_RESPONSES, COUNTERS = BYPASS_RESPONSES + 16 };
+/* The upper bounds of the latency histogram, in ns. Set by the daemon before loading. */
+#define LATENCY_BOUNDS 16
+const volatile __u64 latency_bounds[LATENCY_BOUNDS];
+
+/* What a client saw. */
+enum counter {
+	HIT_POSITIVE, HIT_NODATA, HIT_NXDOMAIN, BYPASSED,
+	BYPASS_RESPONSES,                                 /* one per rcode */
+	BYPASS_LATENCY = BYPASS_RESPONSES + 16,           /* one per bucket */
+	BYPASS_LATENCY_SUM = BYPASS_LATENCY + LATENCY_BOUNDS + 1, /* in ns */
+	COUNTERS,
+};
 EXPORT(enum, counter);
 
 struct totals { __u64 outcomes[OUTCOMES], counters[COUNTERS]; };
@@ -40,10 +50,13 @@ struct {
 	__type(value, struct usage);
 } client_usage SEC(".maps");
 
+#define TIMER_BITS 7
+
 /* The quotas of each veth, which a pod cannot multiply by changing its source address. */
 struct veth {
 	__u64 clients;   /* its client_usage entries; further clients share one with zero addresses */
 	__u64 syn_clock; /* see within_syn_rate */
+	__u64 timers[1 << TIMER_BITS]; /* see latency.h */
 };
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
@@ -58,6 +71,7 @@ EXPORT(enum, quota);
 
 /* A response that the daemon did not send. */
 struct event {
+	__u64 time, latency; /* the latency is 0 unless a bypassed query was timed */
 	struct client client;
 	__u16 bypassed, length;
 	__u8 message[sizeof(struct dnshdr) + 256 + 4]; /* enough for the header and any question */
@@ -102,28 +116,28 @@ static __always_inline struct usage *get_usage(struct client *client, const int 
 	return bpf_map_lookup_elem(&client_usage, &key);
 }
 
-static __always_inline void count_node(enum counter what)
+/* count_client adds n to a counter of the node and, unless u is NULL, of the client. */
+static __always_inline void count_client(struct usage *u, enum counter what, __u64 n)
 {
 	struct totals *t = get_totals();
 	__u64 i = BOUND(what, 255);
-	if (t && i < COUNTERS)
-		t->counters[i]++;
+	if (!t || i >= COUNTERS)
+		return;
+	t->counters[i] += n;
+	if (u)
+		__sync_fetch_and_add(&u->counters[i], n);
 }
 
-static __always_inline void count_client(struct usage *u, enum counter what)
-{
-	__u64 i = BOUND(what, 255);
-	if (i < COUNTERS)
-		__sync_fetch_and_add(&u->counters[i], 1);
-}
+/* What the caller knows about a response. */
+struct response { __u64 now, latency; __u32 l4, rcode, bypassed; };
 
 /* report_response sends an event for the response in skb, unless it is sampled out. The daemon
  * polls the ring: waking it would cost more than the cache hit itself. */
 static __always_inline void report_response(struct __sk_buff *skb, struct control *c, struct usage *u,
-					    struct client *client, __u32 l4, const int bypassed, __u64 now)
+					    struct client *client, struct response r)
 {
-	if (!c->trace) {
-		__u32 window = now >> 30; /* 1.07 s */
+	if (!(c->trace >> r.rcode & 1)) {
+		__u32 window = r.now >> 30; /* 1.07 s */
 		if (u->window != window) {
 			u->window = window;
 			u->events = 0;
@@ -137,13 +151,15 @@ static __always_inline void report_response(struct __sk_buff *skb, struct contro
 		count(EVENT_LOST);
 		return;
 	}
-	__u32 offset = l4 + sizeof(struct udphdr);
+	__u32 offset = r.l4 + sizeof(struct udphdr);
 	__u64 length = SIZE(skb->len - offset, 0xffff);
 	asm volatile("" : "+r"(length)); /* compare the register that is passed to the helper */
 	if (length > sizeof e->message)
 		length = sizeof e->message;
 	e->client = *client;
-	e->bypassed = bypassed;
+	e->time = r.now;
+	e->latency = r.latency;
+	e->bypassed = r.bypassed;
 	e->length = bpf_skb_load_bytes(skb, offset, e->message, length) ? 0 : length;
 	bpf_ringbuf_submit(e, BPF_RB_NO_WAKEUP);
 }

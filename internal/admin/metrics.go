@@ -43,7 +43,7 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 var (
 	descResponses          = desc("responses_total", "Responses that clients received.", "rcode", "source")
 	descUnanswered         = desc("unanswered_queries_total", "Bypassed UDP queries that got no response within about 6 s.")
-	descDuration           = desc("query_duration_seconds", "Time that a query waited for the upstream. Cache hits count as 0; bypassed queries are not measured.")
+	descDuration           = desc("query_duration_seconds", "Time that a query waited for the upstream, or for its response if it was bypassed. Cache hits count as 0.")
 	descWorkloadQueries    = desc("workload_queries_total", "Queries of a workload, answered or bypassed.", "namespace", "workload")
 	descWorkloadResponses  = desc("workload_responses_total", "Responses to a workload: NOERROR, NXDOMAIN, SERVFAIL, REFUSED or other.", "namespace", "workload", "rcode")
 	descWorkloadUnanswered = desc("workload_unanswered_queries_total", "Bypassed UDP queries of a workload that got no response.", "namespace", "workload")

@@ -38,9 +38,13 @@ func (srv *Server) readEvents() {
 	}
 	srv.kernelMu.Lock()
 	defer srv.kernelMu.Unlock()
-	d.SetTrace(srv.queries.active.Load())
+	trace := datapath.TraceNone
+	if srv.queries.active.Load() {
+		trace = datapath.TraceAll
+	}
+	d.SetTrace(trace)
 	d.ReadEvents(func(e datapath.Event) {
-		r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: traffic.Kernel}
+		r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: traffic.Kernel, Latency: e.Latency}
 		if e.Bypassed {
 			r.Source = traffic.Bypass
 		}
@@ -72,7 +76,7 @@ func (srv *Server) trackTraffic(ctx context.Context) {
 			continue
 		}
 		now := srv.traffic.Totals().Node
-		misses := func(c *traffic.Counts) uint64 { return c.Sources[traffic.Upstream] + c.Sources[traffic.Stale] }
+		misses := func(c *traffic.Counts) uint64 { return c.Latency.Count() - c.Hits() }
 		srv.hour.Store(new(appendLast(*srv.hour.Load(), status.Minute{
 			Queries:  now.Queries - before.Queries,
 			Hits:     now.Hits() - before.Hits(),
@@ -121,7 +125,7 @@ func (srv *Server) workloads() []status.Workload {
 		rows[i] = status.Workload{
 			Namespace: a.Namespace, Name: a.Name, Denied: denied[a.Workload],
 			Queries: a.Queries, Hits: a.Hits(), Stale: a.Sources[traffic.Stale], Bypassed: a.Sources[traffic.Bypass],
-			NXDomain: a.Rcodes[dns.RcodeNameError], Unexplained: a.Unexplained,
+			NXDomain: a.Rcodes[dns.RcodeNameError], Unexplained: a.Unexplained, SearchSteps: a.SearchSteps(),
 			Errors: a.Errors(), Unanswered: a.Unanswered, Latency: a.Latency,
 			FailedNames: a.FailedNames, SlowNames: a.SlowNames, MissingServices: a.MissingServices, MissingNames: a.MissingNames,
 		}

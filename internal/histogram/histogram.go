@@ -19,6 +19,9 @@ var bounds = [...]time.Duration{ //nolint:gochecknoglobals // a constant table
 // above a round trip to another continent plus one retransmission.
 const Slow = 500 * ms
 
+// Bounds returns the upper bounds of all buckets but the last.
+func Bounds() [len(bounds)]time.Duration { return bounds }
+
 func bucket(d time.Duration) int {
 	i, _ := slices.BinarySearch(bounds[:], d)
 	return i

@@ -164,8 +164,8 @@ func (f *findings) staleFlows(s *Status) {
 // failures reports a workload's timeouts, errors and slow responses. If suggest is set, it adds
 // where to look in the cluster.
 func (f *findings) failures(w *Workload, suggest bool) {
-	rated := func(k finding.Kind, affected uint64) finding.Kind {
-		if 100*affected < degradedPercent*w.Queries {
+	rated := func(k finding.Kind, affected, all uint64) finding.Kind {
+		if 100*affected < degradedPercent*all {
 			return asNotice(k)
 		}
 		return k
@@ -179,20 +179,20 @@ func (f *findings) failures(w *Workload, suggest bool) {
 	switch {
 	case w.Unanswered < minFailures:
 	case w.Denied:
-		f.add(rated(finding.WorkloadDenied, w.Failures()), "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
+		f.add(rated(finding.WorkloadDenied, w.Failures(), w.Queries), "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
 			hint("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
 	default:
-		f.add(rated(finding.WorkloadTimeouts, w.Failures()), "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
+		f.add(rated(finding.WorkloadTimeouts, w.Failures(), w.Queries), "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
 	}
 	if w.Errors >= minFailures {
 		subject, remedy := summarize(w.FailedNames)
-		f.add(rated(finding.WorkloadErrors, w.Failures()), "%s cannot resolve %s: %s of %s queries failed in the last minute%s",
+		f.add(rated(finding.WorkloadErrors, w.Failures(), w.Queries), "%s cannot resolve %s: %s of %s queries failed in the last minute%s",
 			w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), hint(remedy))
 	}
-	if slow := w.Slow(); slow >= minFailures {
+	if slow, timed := w.Slow(), w.Latency.Count(); slow >= minFailures {
 		subject, remedy := summarize(w.SlowNames)
-		f.add(rated(finding.WorkloadSlow, slow), "%s gets slow responses for %s: %s of %s queries took over %v in the last minute%s",
-			w.ID(), subject, group(slow), group(max(slow, w.Queries)), histogram.Slow, hint(remedy))
+		f.add(rated(finding.WorkloadSlow, slow, timed), "%s gets slow responses for %s: %s of %s took over %v in the last minute%s",
+			w.ID(), subject, group(slow), group(timed), histogram.Slow, hint(remedy))
 	}
 	if w.Stale >= minFailures {
 		f.add(finding.StaleAnswers, "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))

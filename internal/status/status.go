@@ -74,7 +74,7 @@ type Lookup struct {
 	Type   string    `json:"type"`
 	Rcode  string    `json:"rcode"`
 	Source string    `json:"source"`  // as in dnsguard_responses_total
-	Took   float64   `json:"seconds"` // 0 for cache hits and bypassed queries
+	Took   float64   `json:"seconds"` // 0 for cache hits, and if not measured
 	Error  string    `json:"error,omitempty"`
 	Missed uint64    `json:"missed,omitempty"` // lookups dropped from the log before this one
 }

@@ -33,8 +33,8 @@ func healthy() *Status {
 			{Time: noon.Add(-41 * time.Minute), Client: "10.244.0.23", Name: "api.payments.example.com.", Type: "AAAA", Rcode: "SERVFAIL", Source: "upstream", Took: 1.5, Error: "upstream timeout"},
 		},
 		Workloads: []Workload{
-			{Namespace: "shop", Name: "cart", Queries: 2120, Hits: 2050, NXDomain: 1500, P99: 0.0025},
-			{Name: "(host)", Queries: 44, Hits: 30, P99: 0.05},
+			{Namespace: "shop", Name: "cart", Queries: 2120, Hits: 2050, NXDomain: 1500, SearchSteps: 1490, P50: 0.00005, P99: 0.0025},
+			{Name: "(host)", Queries: 44, Hits: 30, P50: 0.00005, P99: 0.05},
 		},
 		Saved: Saved{Hits: 1234656, Stale: 12, Retries: 85, Purged: 7},
 		Facts: []Fact{
@@ -97,6 +97,7 @@ func TestDiagnose(t *testing.T) {
 	}
 	slow := func(n int, names ...string) change {
 		return func(s *Status) {
+			s.Workloads[0].Latency.Counts[0] = s.Workloads[0].Queries - uint64(n)
 			for range n {
 				s.Workloads[0].Latency.Observe(time.Second)
 			}
@@ -141,7 +142,7 @@ func TestDiagnose(t *testing.T) {
 		{"pinned", []change{pinned}, finding.Degraded, "from shop/envoy go to a removed DNS pod (old): the guard has not deleted"},
 		{"pinned in a dry run", []change{pinned, func(s *Status) { s.DryRun = true }}, finding.Degraded, "this is a dry run"},
 		{"kube-proxy stopped", []change{misrouted, pinned, fail(50, "a.b.org")}, finding.Degraded, "New flows go to a removed endpoint (old)"},
-		{"slow forwarder", []change{slow(40, "a.com", "x.b.org", "c.net")}, finding.Degraded, "shop/cart gets slow responses for names under a.com, b.org, c.net: 40 of 2,120 queries took over 500ms in the last minute; check the servers that CoreDNS forwards to"},
+		{"slow forwarder", []change{slow(40, "a.com", "x.b.org", "c.net")}, finding.Degraded, "shop/cart gets slow responses for names under a.com, b.org, c.net: 40 of 2,120 took over 500ms in the last minute; check the servers that CoreDNS forwards to"},
 		{"rarely slow", []change{slow(4, "a.com")}, finding.Notice, "shop/cart gets slow responses for a.com: 4 of"},
 		{"one slow lookup", []change{slow(2, "a.com")}, finding.Fine, "is fine"},
 		{"no queries", []change{func(s *Status) { s.SilentPods = 12 }}, finding.Notice, "its 12 pods are idle, or use another nameserver"},

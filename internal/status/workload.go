@@ -19,10 +19,13 @@ type Workload struct {
 	Bypassed    uint64 `json:"bypassed"` // answered through kube-proxy
 	NXDomain    uint64 `json:"nxdomain"`
 	Unexplained uint64 `json:"unexplainedNxdomain"` // not steps of a successful search
+	SearchSteps uint64 `json:"searchListNxdomain"`  // for names in a search domain
 	Errors      uint64 `json:"errors"`              // responses other than NOERROR and NXDOMAIN
 	Unanswered  uint64 `json:"unanswered"`
 
-	P99     float64             `json:"p99Seconds"` // an upper bound, set by [Rank]; 0 if not measured
+	// P50 and P99 are upper bounds, set by [Rank]. They are 0 if nothing was measured.
+	P50     float64             `json:"p50Seconds"`
+	P99     float64             `json:"p99Seconds"`
 	Latency histogram.Histogram `json:"latencyHistogram"`
 
 	// Denied means that a pod's access probes were lost while the node's were answered.
@@ -67,10 +70,11 @@ func (w *Workload) add(other *Workload) {
 	w.Bypassed += other.Bypassed
 	w.NXDomain += other.NXDomain
 	w.Unexplained += other.Unexplained
+	w.SearchSteps += other.SearchSteps
 	w.Errors += other.Errors
 	w.Unanswered += other.Unanswered
 	w.Latency.Merge(other.Latency)
-	w.P99 = w.Latency.Quantile(0.99).Seconds()
+	w.P50, w.P99 = w.Latency.Quantile(0.5).Seconds(), w.Latency.Quantile(0.99).Seconds()
 	w.Denied = w.Denied || other.Denied
 	w.FailedNames = unique(w.FailedNames, other.FailedNames)
 	w.SlowNames = unique(w.SlowNames, other.SlowNames)

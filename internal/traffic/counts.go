@@ -2,6 +2,7 @@ package traffic
 
 import (
 	"cmp"
+	"math"
 	"net/netip"
 	"strconv"
 	"time"
@@ -62,7 +63,11 @@ type Counts struct {
 	NotFound   uint64 // NXDOMAIN responses of the daemon that probably ended a lookup
 	Rcodes     [NumRcodes]uint64
 	Sources    [NumSources]uint64
-	Latency    histogram.Histogram // not measured for bypassed queries
+	Latency    histogram.Histogram // see datapath.Counters for bypassed queries
+
+	// named counts the NXDOMAIN responses whose name was seen, and steps those among them whose
+	// name ends in one of the client's search domains.
+	named, steps uint64
 }
 
 // Responses returns the number of responses.
@@ -81,7 +86,15 @@ func (c *Counts) Errors() uint64 {
 // Hits returns the number of responses from a fresh cache entry.
 func (c *Counts) Hits() uint64 { return c.Sources[Kernel] + c.Sources[Cache] }
 
+// SearchSteps returns the queries that were wasted on search lists: NXDOMAIN responses for a name in
+// a search domain. It is extrapolated where the datapath samples names.
+func (c *Counts) SearchSteps() uint64 {
+	return uint64(math.Round(float64(c.Rcodes[dns.RcodeNameError]) * float64(c.steps) / float64(max(1, c.named))))
+}
+
 func (c *Counts) add(other *Counts) {
+	c.named += other.named
+	c.steps += other.steps
 	c.Queries += other.Queries
 	c.Unanswered += other.Unanswered
 	c.NotFound += other.NotFound

@@ -40,6 +40,10 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, podOf fun
 		noerror, nxdomain := now.Positive+now.NoData-k.last.Positive-k.last.NoData, now.NXDomain-k.last.NXDomain
 		a.pending.Queries += noerror + nxdomain + now.Bypassed - k.last.Bypassed
 		a.pending.Latency.Counts[0] += noerror + nxdomain // a kernel hit takes microseconds
+		for bucket, n := range now.BypassLatency.Counts {
+			a.pending.Latency.Counts[bucket] += n - k.last.BypassLatency.Counts[bucket]
+		}
+		a.pending.Latency.Sum += now.BypassLatency.Sum - k.last.BypassLatency.Sum
 		r.count(a, Kernel, dns.RcodeSuccess, noerror)
 		r.count(a, Kernel, dns.RcodeNameError, nxdomain)
 		for rcode, n := range now.BypassResponses {
@@ -50,7 +54,7 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, podOf fun
 }
 
 // countUnanswered counts the queries that have been outstanding at every recent tick. The datapath
-// does not match responses to queries, so a client that always has n slow queries in flight is
+// only counts responses against queries, so a client that always has n slow queries in flight is
 // overcounted by n, once.
 func (r *Recorder) countUnanswered() {
 	for key, k := range r.kernel {
@@ -78,6 +82,11 @@ func outstanding(c *datapath.Counters) uint64 {
 func wasReset(old, now *datapath.Counters) bool {
 	for rcode, n := range now.BypassResponses {
 		if n < old.BypassResponses[rcode] {
+			return true
+		}
+	}
+	for bucket, n := range now.BypassLatency.Counts {
+		if n < old.BypassLatency.Counts[bucket] {
 			return true
 		}
 	}

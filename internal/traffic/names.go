@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"maps"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -84,6 +85,18 @@ func (n *names) observe(r *Response, search [][]byte, c *Cluster) (notFound bool
 		e.name, e.service = string(name), true
 	}
 	return time.Since(e.resolved) > Window
+}
+
+// inSearchDomain reports whether name is below one of the search domains or, if those are unknown,
+// below the cluster domain.
+func (c *Cluster) inSearchDomain(name []byte, search [][]byte) bool {
+	var buf [255]byte
+	name = dnswire.AppendLower(buf[:0], name)
+	below := func(domain []byte) bool { return len(name) > len(domain) && dnswire.IsSubdomain(name, domain) }
+	if search == nil && c.Services != nil {
+		return below(c.Services[len("\x03svc"):])
+	}
+	return slices.ContainsFunc(search, below)
 }
 
 // isService reports whether name is <service>.<namespace>.svc.<cluster domain> for an existing namespace.

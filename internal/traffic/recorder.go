@@ -116,7 +116,7 @@ func (r *Recorder) Record(resp *Response) {
 	a.pending.Queries++
 	a.pending.Latency.Observe(resp.Latency)
 	r.count(a, resp.Source, min(int(resp.Rcode), NumRcodes-1), 1)
-	if a.names.observe(resp, search, &r.cluster) {
+	if a.observe(resp, search, &r.cluster) {
 		a.pending.NotFound++
 	}
 }
@@ -126,7 +126,18 @@ func (r *Recorder) Sample(resp *Response) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a, search := r.accountOf(resp.Client)
-	a.names.observe(resp, search, &r.cluster)
+	a.observe(resp, search, &r.cluster)
+}
+
+// observe notes the name of a response. It returns the result of [names.observe].
+func (a *account) observe(resp *Response, search [][]byte, c *Cluster) (notFound bool) {
+	if resp.Rcode == dns.RcodeNameError {
+		a.pending.named++
+		if c.inSearchDomain(resp.Name, search) {
+			a.pending.steps++
+		}
+	}
+	return a.names.observe(resp, search, c)
 }
 
 func (r *Recorder) count(a *account, source Source, rcode int, n uint64) {

@@ -213,3 +213,26 @@ func BenchmarkRecord(b *testing.B) {
 		}
 	})
 }
+
+// The share of search steps among the sampled names is applied to the exact count.
+func TestSearchSteps(t *testing.T) {
+	for name, client := range map[string]netip.Addr{"known search list": cartAddr, "unknown pod": cartAddr.Next()} {
+		t.Run(name, func(t *testing.T) {
+			withRecorder(t, func(t *testing.T, r *Recorder) {
+				counters := datapath.Counters{Bypassed: 1000, BypassResponses: [16]uint64{dns.RcodeSuccess: 200, dns.RcodeNameError: 800}}
+				counters.BypassLatency.Observe(time.Second)
+				for range 2 {
+					r.Update(map[datapath.Key]datapath.Counters{{Ifindex: 7, Client: client}: counters}, func(k datapath.Key) netip.Addr { return k.Client })
+				}
+				for _, name := range []string{"a.org.shop.svc.cluster.local", "a.org.SVC.cluster.local", "a.org.cluster.local", "2.0.0.127.blocklist.example"} {
+					r.Sample(&Response{Client: client, Name: wire(name), Type: dns.TypeA, Rcode: dns.RcodeNameError, Source: Bypass})
+				}
+				r.Sample(&Response{Client: client, Name: wire("a.org"), Type: dns.TypeA, Source: Bypass, Latency: time.Second})
+				got := r.Recent()[0]
+				if got.SearchSteps() != 600 || got.Latency != counters.BypassLatency || !slices.Equal(got.SlowNames, []string{"a.org"}) {
+					t.Errorf("%d search steps, latency %v, slow names %q", got.SearchSteps(), got.Latency, got.SlowNames)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,56 @@
+/* Timing of bypassed queries. Nothing here affects how a packet is handled.
+ *
+ * Each veth has a fixed set of timers, so a pod can use up only its own. A query's source port and
+ * ID select one. If that is running, the query is not timed: taking it over would discard mostly
+ * slow queries. A retransmission finds its own timer running, so its latency is the client's.
+ *
+ * A timer holds the port and ID in its upper half and the start in its lower, or is 0. */
+#pragma once
+
+#include "stats.h"
+
+#define TICK_SHIFT 10 /* about 1 us, so 32 bits wrap after 73 minutes */
+/* After this long a query counts as lost. glibc retransmits after 5 s. */
+#define TIMER_TICKS (6 * SECOND >> TICK_SHIFT)
+
+static __always_inline __u32 query_tag(__be16 port, __be16 id)
+{
+	return (__u32)port << 16 | id;
+}
+
+static __always_inline __u64 *get_timer(__u32 ifindex, __u32 tag)
+{
+	const __u32 golden_ratio = 0x9e3779b1; /* Fibonacci hashing */
+	struct veth *v = bpf_map_lookup_elem(&veths, &ifindex);
+	return v ? &v->timers[BOUND(tag * golden_ratio >> (32 - TIMER_BITS), (1 << TIMER_BITS) - 1)] : NULL;
+}
+
+static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p, __u64 now)
+{
+	__be16 id = 0;
+	if (bpf_skb_load_bytes(skb, p->l4 + sizeof(struct udphdr), &id, sizeof id))
+		return;
+	__u32 tag = query_tag(p->sport, id), tick = now >> TICK_SHIFT;
+	__u64 *timer = get_timer(skb->ifindex, tag);
+	if (timer && (!*timer || tick - (__u32)*timer > TIMER_TICKS))
+		*timer = (__u64)tag << 32 | tick;
+}
+
+/* stop_timer counts the latency of the query that a response answers, and returns it in ns. It
+ * returns 0 if the query was not timed. */
+static __always_inline __u64 stop_timer(struct usage *u, __u32 ifindex, __u32 tag, __u64 now)
+{
+	__u64 *timer = get_timer(ifindex, tag);
+	__u64 started = timer ? *timer : 0;
+	if (!started || started >> 32 != tag)
+		return 0;
+	*timer = 0;
+	__u32 ticks = (__u32)(now >> TICK_SHIFT) - (__u32)started;
+	__u64 latency = ((__u64)ticks + 1) << TICK_SHIFT, bucket = 0;
+	/* The sign bit instead of a comparison, which would double the verifier's paths each time. */
+	UNROLL for (int i = 0; i < LATENCY_BOUNDS; i++)
+		bucket += (latency_bounds[i] - latency) >> 63;
+	count_client(u, BYPASS_LATENCY + bucket, 1);
+	count_client(u, BYPASS_LATENCY_SUM, latency);
+	return latency;
+}
