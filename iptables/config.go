@@ -110,8 +110,18 @@ func inFamily(addrs []netip.Addr, a netip.Addr) (netip.Addr, bool) {
 	return netip.Addr{}, false
 }
 
-// Rules returns both tables in nft syntax, without the rules that depend on the
+// Rules returns the tables in nft syntax, without the rules that depend on the
 // node's interfaces.
 func (c Config) Rules() string {
+	switch {
+	case c.empty():
+		return ""
+	case c.Listener.Port == 0:
+		return c.fallbackTable(node{}).String()
+	}
 	return c.fallbackTable(node{}).String() + c.listenerTable(node{}).String()
 }
+
+// empty reports whether c needs no table. A fallback table that an earlier process left then stays,
+// as it does when dnsguard is stopped: pods may still use its address.
+func (c Config) empty() bool { return len(c.Addresses) == 0 && c.Listener.Port == 0 }

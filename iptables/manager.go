@@ -35,6 +35,9 @@ type Manager struct {
 // Sync makes the kernel's tables match c and the node's interfaces. It writes only a
 // table that differs. Call it after each change to c, and periodically.
 func (m *Manager) Sync(c Config) Status {
+	if c.empty() {
+		return Status{ListenerErr: m.removeListener()}
+	}
 	m.node.holders, m.node.uplinks = findHolders(c.servers()), findUplinks()
 	s := Status{Holders: m.node.holders}
 	s.FallbackErr = tryWithout(&m.node.noFib, func() error { return m.fallback.install(c.fallbackTable(m.node), c.Provisional) })

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -235,7 +234,7 @@ func TestNodeMisspeltService(t *testing.T) {
 	pod := n.addDeploymentPod(cartPod)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	nft(t, pod.Namespace, "table inet count { chain out { type filter hook output priority 0; udp dport 53 counter; }; }")
+	sent := countUDP(t, pod.Namespace, "output", "udp dport 53")
 	lookups := func(want map[string]string) {
 		for _, libc := range slices.Repeat([]testbed.Libc{testbed.Glibc, testbed.Musl}, 3) {
 			for name, result := range want {
@@ -251,10 +250,9 @@ func TestNodeMisspeltService(t *testing.T) {
 	lookups(map[string]string{"bd.pay": "EAI_NONAME"})
 	d.awaitDiagnosis(exitOK, "shop/cart keeps looking up bd.pay.svc.cluster.local and gets NXDOMAIN")
 
-	sent := regexp.MustCompile(`packets (\d+)`).FindStringSubmatch(nft(t, pod.Namespace, "", "list", "ruleset"))[1]
 	w := d.topWorkload()
-	t.Logf("the client sent %s queries; dnsguard counted %d, with %d NXDOMAIN", sent, w.Queries, w.NXDomain)
-	if sent != strconv.FormatUint(w.Queries, 10) || w.Failures() != 0 {
+	t.Logf("the client sent %d queries; dnsguard counted %d, with %d NXDOMAIN", sent(), w.Queries, w.NXDomain)
+	if sent() != w.Queries || w.Failures() != 0 {
 		t.Errorf("top: %+v", w)
 	}
 }

@@ -30,12 +30,15 @@ func (c *Conditions) Set(k finding.Kind, text string) {
 	if c.texts[k] == text {
 		return
 	}
+	wasReady := c.ready()
 	if text != "" {
 		c.texts[k] = text
 	} else {
 		delete(c.texts, k)
 	}
 	switch {
+	case text != "" && k.NotReady && wasReady:
+		c.log.Warn("not ready", "code", k.Code, "reason", text)
 	case text != "" && k.NotReady:
 		c.log.Info("not ready", "code", k.Code, "reason", text)
 	case text != "":

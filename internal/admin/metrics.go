@@ -189,7 +189,9 @@ func collectTraffic(ch chan<- prometheus.Metric, t *traffic.Totals) {
 func collectInterception(ch chan<- prometheus.Metric, s intercept.Status, paths []health.PathStatus, kernel *datapath.Stats) {
 	gauge(ch, descInterceptState, 1, s.State.String())
 	for _, addr := range s.Servers {
-		gauge(ch, descActive, boolean(s.State.Active() && s.DatapathErr == nil), netip.AddrPortFrom(addr, dnsPort).String())
+		if s.State != intercept.Observing { // a 0 means that the configured mode is not in effect
+			gauge(ch, descActive, boolean(s.State.Active() && s.DatapathErr == nil), netip.AddrPortFrom(addr, dnsPort).String())
+		}
 	}
 	clients := map[access.Verdict]float64{access.Unknown: 0, access.Allowed: 0, access.Denied: 0}
 	for _, c := range s.Clients {

@@ -18,6 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
+	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/probe"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
@@ -167,7 +168,7 @@ func (s *State) addInterception(out *status.Status) {
 	}
 	out.AddFact("interception", "%v: %v, attached to %d pod interfaces", i.State, i.Servers, attached)
 	fromPods := slices.ContainsFunc(out.Workloads, func(w status.Workload) bool { return w.ID() != traffic.Host })
-	if i.State.Active() && !fromPods {
+	if (i.State.Active() || i.State == intercept.Observing) && !fromPods {
 		out.SilentPods = max(attached, s.countPods())
 	}
 }

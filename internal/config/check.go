@@ -18,8 +18,8 @@ func (r *reader) check(c *Config) {
 		"requires kubernetes.source file", "kubernetes.file", "kubernetes.source")
 	r.require(k.Source == SourceAPI || k.Kubeconfig == "",
 		"requires kubernetes.source api", "kubernetes.kubeconfig", "kubernetes.source")
-	r.require(cluster || mode != InterceptClusterIP,
-		"is cluster-ip, which needs kubernetes.source api or file", "intercept.mode", "kubernetes.source")
+	r.require(cluster || !mode.CoversClusterIP(),
+		fmt.Sprintf("is %s, which needs kubernetes.source api or file", mode), "intercept.mode", "kubernetes.source")
 	r.require(cluster || !c.Guard.Enabled,
 		"is true, which needs kubernetes.source api or file", "guard.enabled", "kubernetes.source")
 	r.require(len(c.Guard.Services) > 0, "is empty, allowed: at least one Service", "guard.services")
@@ -29,8 +29,8 @@ func (r *reader) check(c *Config) {
 		_, err = netip.ParseAddrPort(net.JoinHostPort(cmp.Or(host, "::"), port))
 	}
 	r.require(err == nil || c.HTTP == "", fmt.Sprintf("is %q, allowed: [IP]:port, or empty", c.HTTP), "http")
-	r.require(len(c.Listen) > 0 || mode == InterceptClusterIP,
-		"is empty, allowed: at least one address, or intercept.mode cluster-ip", "listen", "intercept.mode")
+	r.require(len(c.Listen) > 0 || mode.CoversClusterIP(),
+		"is empty, allowed: at least one address, or intercept.mode cluster-ip or observe", "listen", "intercept.mode")
 	for i, a := range c.Listen {
 		r.require(mode == InterceptNone || a.Port() == dnsPort && !a.Addr().IsUnspecified(),
 			fmt.Sprintf("is %v, allowed: a specific address with port 53, or intercept.mode none", a), fmt.Sprintf("listen[%d]", i), "intercept.mode")

@@ -21,7 +21,7 @@ import (
 //
 // reader.complete sets the defaults that depend on other keys.
 type Config struct {
-	Listen        []netip.AddrPort `yaml:"listen,flow" default:"169.254.20.10" allowed:"IP[:port]" doc:"The addresses to serve, over UDP and TCP. The port defaults to 53. With 'intercept.mode: none' they must be local addresses. With 'cluster-ip' the list may be empty."`
+	Listen        []netip.AddrPort `yaml:"listen,flow" default:"169.254.20.10" allowed:"IP[:port]" doc:"The addresses to serve, over UDP and TCP. The port defaults to 53. With 'intercept.mode: none' they must be local addresses. With 'observe' and 'cluster-ip' the list may be empty."`
 	Control       string           `yaml:"control" default:"/run/dnsguard/control.sock" allowed:"a path" doc:"The Unix socket that the CLI uses to reach the daemon."`
 	HTTP          string           `yaml:"http" default:":9453" allowed:"[IP]:port, or empty" doc:"The address for '/metrics', '/healthz', '/readyz' and '/statusz'. An empty value disables it."`
 	ClusterDomain string           `yaml:"clusterDomain" default:"cluster.local" allowed:"domain name" doc:"The cluster's DNS domain."`
@@ -67,7 +67,7 @@ const (
 
 // Intercept configures which queries are intercepted, and how.
 type Intercept struct {
-	Mode             InterceptMode  `yaml:"mode" default:"none" allowed:"none, link-local, cluster-ip" doc:"'none': bind ordinary sockets to the addresses in 'listen'. 'link-local': intercept queries to those addresses. 'cluster-ip': also intercept queries to the ClusterIPs of 'kubernetes.dnsService'."`
+	Mode             InterceptMode  `yaml:"mode" default:"none" allowed:"none, observe, link-local, cluster-ip" doc:"'none': bind ordinary sockets to the addresses in 'listen'. 'observe': count and time pods' UDP queries, but answer none; queries to the addresses in 'listen' go to kube-dns. 'link-local': intercept queries to those addresses. 'cluster-ip': also intercept queries to the ClusterIPs of 'kubernetes.dnsService'."`
 	Zone             uint16         `yaml:"zone" default:"5353" allowed:"1 to 65534" doc:"The first of two consecutive conntrack zones for link-local queries that fail open to kube-dns."`
 	HeartbeatTimeout time.Duration  `yaml:"heartbeatTimeout" default:"1s" allowed:"500ms to 30s" doc:"If the daemon writes no heartbeat for this long, the kernel fails open: all queries go to kube-dns. The daemon also fails open when queries wait a twentieth of this time on average."`
 	Exclude          []netip.Prefix `yaml:"exclude,flow" allowed:"IP or CIDR" doc:"Clients that bypass dnsguard. The annotation 'dnsguard.io/intercept: \"false\"' excludes a pod or a namespace or, on 'kubernetes.dnsService', all clients."`
@@ -94,9 +94,15 @@ type InterceptMode string
 // The values of intercept.mode.
 const (
 	InterceptNone      InterceptMode = "none"
+	InterceptObserve   InterceptMode = "observe"
 	InterceptLinkLocal InterceptMode = "link-local"
 	InterceptClusterIP InterceptMode = "cluster-ip"
 )
+
+// CoversClusterIP reports whether the mode applies to queries for the DNS Service's own addresses.
+func (m InterceptMode) CoversClusterIP() bool {
+	return m == InterceptClusterIP || m == InterceptObserve
+}
 
 // An Upstream maps zones to servers. In a valid Config each zone, including ".",
 // belongs to exactly one Upstream.
@@ -149,7 +155,7 @@ type Search struct {
 type Guard struct {
 	Enabled  bool          `yaml:"enabled" default:"true" doc:"Enables the guard. Defaults to false with 'kubernetes.source: none'."`
 	Services []ServiceName `yaml:"services,flow" allowed:"namespace/name" doc:"The Services whose conntrack entries are guarded. Defaults to 'kubernetes.dnsService'."`
-	DryRun   bool          `yaml:"dryRun" default:"false" doc:"Count and log stale entries without deleting them."`
+	DryRun   bool          `yaml:"dryRun" default:"false" doc:"Count and log stale entries without deleting them. Always true with 'intercept.mode: observe'."`
 	Resync   time.Duration `yaml:"resync" default:"30s" allowed:"1s to 10m" doc:"Interval between periodic scans of the conntrack table."`
 }
 

@@ -29,6 +29,7 @@ const (
 
 var (
 	errStarting   = errors.New("interception is starting")
+	errAttaching  = errors.New("attaching to pods' interfaces")
 	errNoResponse = errors.New("waiting for the first response from kube-dns")
 	errSlow       = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
@@ -122,7 +123,7 @@ func (i *Interceptor) Run(ctx context.Context) error {
 		status := i.reconcile(i.settings.Load())
 		i.publish(status)
 		interval := resyncInterval
-		if errors.Is(status.Reason, ErrLocked) || errors.Is(status.DatapathErr, errStarting) {
+		if errors.Is(status.Reason, ErrLocked) || errors.Is(status.DatapathErr, errAttaching) {
 			interval = startupInterval
 		}
 		select {
@@ -154,10 +155,12 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		i.lock = lock
 	}
 
-	i.conditions.SetIf(s.DNSOnHost, finding.HostBypassed, "host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
+	i.conditions.SetIf(s.DNSOnHost && !s.RulesOnly, finding.HostBypassed, "host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
 	h := i.ensureDatapath(s)
 	switch upstream := i.health.State(); {
-	case s.Off != nil:
+	case s.Observe && s.Waiting == nil:
+		status.State, status.Reason = Observing, s.Off
+	case s.Off != nil && !s.Observe:
 		status.State, status.Reason = Off, s.Off
 	case s.Waiting != nil:
 	case upstream == health.Starting:
@@ -191,7 +194,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 // ensureDatapath loads or unloads the datapath as s requires. It returns nil if none is loaded.
 func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	h := i.handler.Load()
-	if !s.NeedsDatapath() {
+	if !s.Observe && !s.NeedsDatapath() {
 		i.loadErr = nil
 		if h != nil {
 			i.loadErr = i.teardown()
@@ -288,7 +291,7 @@ func (i *Interceptor) checkDatapath(s *Settings) error {
 		return i.loadErr
 	}
 	if !i.attached && !h.datapath.Synced() {
-		return errStarting
+		return errAttaching
 	}
 	i.attached = true
 	warning = cmp.Or(h.datapath.Warning(), vethProblem(h.datapath.Links(), len(s.Pods) > 0))

@@ -77,6 +77,20 @@ func TestUpdateDoesNotWaitForTheKernel(t *testing.T) {
 	}, func(f *fake) { f.loadTime = 10 * time.Second })
 }
 
+func TestObserve(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectState(Observing, "datapath-failed: no eBPF")
+		f.locked(func() { f.loadErr = nil })
+		sleep(loadRetry)
+		f.expectState(Observing, "")
+		f.expectCondition(finding.InterceptOff, "could not cache on this node: autopath")
+		f.expect(podA, passed, 0)
+		equal(f, "probes as the pod", new(f.probes[podA.Client]), 0)
+	}, func(f *fake) {
+		f.settings.Observe, f.settings.RulesOnly, f.settings.Off, f.loadErr = true, true, errors.New("autopath"), errors.New("no eBPF")
+	})
+}
+
 func TestRulesComeBeforeTheVerifier(t *testing.T) {
 	run(t, func(f *fake) {
 		equal(f, "calls", &f.calls, []string{"lock", "rules"})
@@ -87,7 +101,7 @@ func TestRulesComeBeforeTheVerifier(t *testing.T) {
 
 func TestReadyOnceAttached(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expectCondition(finding.InterceptWaiting, "starting")
+		f.expectCondition(finding.InterceptWaiting, "attaching")
 		sleep(time.Until(f.attachedAt))
 		f.expectState(Serving, "")
 	}, func(f *fake) { f.attachedAt = time.Now().Add(7*time.Second + 2*rtt) })

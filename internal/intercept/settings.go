@@ -10,8 +10,11 @@ import (
 
 // Settings are the desired state of interception.
 type Settings struct {
-	// Nothing is set up until the ClusterIPs in Rules are known. With RulesOnly, Off must say why.
+	// Nothing is set up until the ClusterIPs in Rules are known. With RulesOnly, Observe or Off must be set.
 	steering.Settings
+
+	// Observe loads the datapath only to count and time queries. It requires RulesOnly.
+	Observe bool
 
 	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the node.
 	ReinjectRefused bool

@@ -18,17 +18,18 @@ type State uint8
 
 // The states. All queries go to kube-dns unless the state is [State.Active].
 const (
-	Waiting State = iota // for the node lock, the cluster's objects or a first upstream response
-	Off                  // by annotation, or because caching would change answers
-	CutOff               // kube-dns answers pods but not the node
-	Slow                 // the daemon does not keep up, or is hung
+	Waiting   State = iota // for the node lock, the cluster's objects or a first upstream response
+	Off                    // by annotation, or because caching would change answers
+	Observing              // queries are only counted and timed
+	CutOff                 // kube-dns answers pods but not the node
+	Slow                   // the daemon does not keep up, or is hung
 	Serving
 	Outage // kube-dns does not answer; clients keep their verdicts and get cached answers
 )
 
 // String returns the state as a metric label.
 func (s State) String() string {
-	return [...]string{"waiting", "off", "node_cut_off", "slow", "serving", "outage"}[s]
+	return [...]string{"waiting", "off", "observing", "node_cut_off", "slow", "serving", "outage"}[s]
 }
 
 // Active reports whether queries are intercepted.
@@ -37,7 +38,7 @@ func (s State) Active() bool { return s == Serving || s == Outage }
 // Status is a snapshot of an [Interceptor].
 type Status struct {
 	State  State
-	Reason error // why State is not active
+	Reason error // why State is not active or, while Observing, why it would not be
 	// DatapathErr says why pods are not served although State may be active: the datapath did not
 	// load, or is not attached yet.
 	DatapathErr error
@@ -48,9 +49,15 @@ type Status struct {
 
 // finding returns why queries are not intercepted, or the zero kind and nil.
 func (s *Status) finding() (finding.Kind, error) {
-	switch why := cmp.Or(s.Reason, s.DatapathErr); {
+	why := cmp.Or(s.Reason, s.DatapathErr)
+	if s.State == Observing {
+		why = cmp.Or(s.DatapathErr, s.Reason)
+	}
+	switch {
 	case why == nil:
 		return finding.Kind{}, nil
+	case s.State == Observing && s.DatapathErr == nil:
+		return finding.InterceptOff, fmt.Errorf("dnsguard is observing, but could not cache on this node: %w", why)
 	case s.State == Off:
 		return finding.InterceptOff, fmt.Errorf("dnsguard is not intercepting queries on this node: %w", why)
 	case s.State == CutOff:
@@ -59,7 +66,7 @@ func (s *Status) finding() (finding.Kind, error) {
 		return finding.DaemonSlow, why
 	case errors.Is(why, ErrLocked):
 		return finding.NodeLocked, why
-	case s.Reason == nil && !errors.Is(why, errStarting):
+	case errors.Is(why, s.DatapathErr) && !errors.Is(why, errAttaching):
 		return finding.DatapathFailed, why
 	default:
 		return finding.InterceptWaiting, why

@@ -21,16 +21,18 @@ func interceptSettings(s *Settings) intercept.Settings {
 	if dns == nil {
 		dns = new(kube.DNSService)
 	}
+	observe, supported := cfg.Intercept.Mode == config.InterceptObserve, s.Host.Dataplane == NoDataplane
 	out := intercept.Settings{
 		Settings: steering.Settings{
 			// The environment has the ClusterIP of one family only, so existing rules may know more.
 			Rules:       iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
-			RulesOnly:   s.Host.Dataplane != NoDataplane,
-			ClusterIP:   cfg.Intercept.Mode == config.InterceptClusterIP,
+			RulesOnly:   observe || !supported,
+			ClusterIP:   cfg.Intercept.Mode.CoversClusterIP(),
 			CheckAccess: cfg.Intercept.Access.Check,
 			Exclude:     slices.Clone(cfg.Intercept.Exclude),
 			Pods:        map[netip.Addr]bool{},
 		},
+		Observe:         observe && supported,
 		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
 		Lease:           cfg.Intercept.Access.Lease,
 	}
@@ -107,6 +109,9 @@ func Rules(cfg *config.Config) (string, error) {
 	}
 	if len(s.Service) == 0 {
 		return "", fmt.Errorf("the address of the Service %v is not known; run: %s=ADDRESS dnsguard rules", cfg.Kubernetes.DNSService, serviceVariable(cfg.Kubernetes.DNSService))
+	}
+	if s.Intercept.RulesOnly {
+		return "# dnsguard intercepts nothing. Any table sends link-local queries to kube-dns.\n" + s.Intercept.Ruleset(), nil
 	}
 	return fmt.Sprintf(`# dnsguard intercepts port 53 of %v.
 # The first table outlives the process and sends link-local queries to kube-dns.

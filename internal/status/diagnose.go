@@ -31,6 +31,9 @@ const (
 	manyNXDomain = 2000
 )
 
+// observing is Status.State in observe mode.
+const observing = "observing"
+
 type findings []finding.Finding
 
 func (f *findings) add(k finding.Kind, format string, args ...any) {
@@ -58,7 +61,11 @@ func (s *Status) Diagnose() {
 		f.failures(&s.Workloads[i], pathWorks)
 		f.missingNames(&s.Workloads[i])
 	}
-	if len(f) == 0 {
+	switch {
+	case len(f) > 0:
+	case s.State == observing:
+		f.add(finding.None, "DNS on this node is fine: dnsguard is only observing")
+	default:
 		f.add(finding.None, "DNS on this node is fine%s", purged(s))
 	}
 	slices.SortStableFunc(f, func(a, b finding.Finding) int { return cmp.Compare(b.Severity, a.Severity) })
@@ -107,7 +114,7 @@ func (s *Status) podsMayBeServed() bool {
 	for i := range s.Workloads {
 		all.add(&s.Workloads[i])
 	}
-	return s.has(finding.InterceptOff) && all.Bypassed > 0 && all.Unanswered == 0
+	return (s.State == observing || s.has(finding.InterceptOff)) && all.Bypassed > 0 && all.Unanswered == 0
 }
 
 // dnsPods compares the endpoints of the DNS Service with each other.

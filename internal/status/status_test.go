@@ -77,6 +77,7 @@ func TestDiagnose(t *testing.T) {
 		off          = func(s *Status) {
 			s.Conditions = append(s.Conditions, finding.InterceptOff.Newf("not intercepting queries on this node: annotated"))
 		}
+		observe    = func(s *Status) { s.State = observing }
 		bypassed   = func(s *Status) { s.Workloads[0].Bypassed = 100 }
 		cilium     = func(s *Status) { off(s); s.EBPFDataplane = "Cilium" }
 		timeouts   = func(s *Status) { s.Workloads[0].Unanswered = 120 }
@@ -145,6 +146,8 @@ func TestDiagnose(t *testing.T) {
 		{"slow forwarder", []change{slow(40, "a.com", "x.b.org", "c.net")}, finding.Degraded, "shop/cart gets slow responses for names under a.com, b.org, c.net: 40 of 2,120 took over 500ms in the last minute; check the servers that CoreDNS forwards to"},
 		{"rarely slow", []change{slow(4, "a.com")}, finding.Notice, "shop/cart gets slow responses for a.com: 4 of"},
 		{"one slow lookup", []change{slow(2, "a.com")}, finding.Fine, "is fine"},
+		{"observing", []change{observe}, finding.Fine, "is fine: dnsguard is only observing"},
+		{"observing, node blocked", []change{observe, bypassed, allHang, serviceHangs}, finding.Notice, "pods may be unaffected"},
 		{"no queries", []change{func(s *Status) { s.SilentPods = 12 }}, finding.Notice, "its 12 pods are idle, or use another nameserver"},
 		{"purged", []change{pinned, func(s *Status) { s.Pinned[0].Purged = noon.Add(-time.Second) }}, finding.Fine, "from shop/envoy to a removed DNS pod (old) 1s ago"},
 		{"dead forwarder", []change{fail(562, "a.com", "x.b.org", "c.net", "d.io")}, finding.Degraded, "a.com, b.org and 2 more: 562 of 2,120 queries failed in the last minute; check the servers that CoreDNS forwards to"},
