@@ -17,7 +17,7 @@ the configuration. Every configuration key is also a flag, which overrides the f
 	}
 	load, path := configFlags(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return agent.Run(cmd.Context(), agent.Options{Load: load, Path: *path, Log: cmd.ErrOrStderr(), Version: version})
+		return agent.Run(cmd.Context(), agent.Options{Load: load, Path: *path, Log: cmd.ErrOrStderr(), QueryLog: cmd.OutOrStdout(), Version: version})
 	}
 	return cmd
 }

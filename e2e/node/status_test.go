@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net/netip"
 	"path/filepath"
@@ -376,5 +377,49 @@ func TestNodeLog(t *testing.T) {
 	}
 	if strings.Contains(failures.String(), cachedName) || strings.Contains(all.String(), "invalid") {
 		t.Errorf("the filters were not applied:\n%s%s", all, failures)
+	}
+}
+
+// log.queries records the responses of every source with their pod, and can be reloaded.
+func TestQueryLog(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, "broken.test:53 {\n    forward . 127.0.0.1:9\n}\n"+testbed.KubeadmCorefile)
+	excluded := n.addPod("shop/excluded", `annotations: {dnsguard.io/intercept: "false"}`)
+	d := n.start("a", append(intercepting(n), "log: {format: json, queries: failures}")...)
+	defer d.stop()
+	// More than the datapath would sample.
+	const queries = 20
+	send := func(name string) {
+		for _, pod := range slices.Repeat([]*testbed.Pod{n.pod, excluded}, queries) {
+			_ = n.query(pod.Namespace, "udp", clusterIP4, name)
+		}
+	}
+	expect := func(name string, want map[string]int) {
+		t.Helper()
+		var got map[string]int
+		defer func() { t.Logf("records for %s: %v", name, got) }()
+		await(t, "the records", func() bool {
+			got = map[string]int{}
+			for line := range strings.Lines(d.log.String()) {
+				if l := new(status.Lookup); json.Unmarshal([]byte(line), l) == nil && l.Name == name {
+					got[fmt.Sprint(l.Pod, " ", l.Rcode, " ", l.Source)]++
+				}
+			}
+			return maps.Equal(got, want)
+		})
+	}
+	d.get("/top") // passes the setting to the datapath without waiting for the next poll
+	send(cachedName)
+	send("a.broken.test.")
+	expect("a.broken.test.", map[string]int{"default/client SERVFAIL upstream": queries, "shop/excluded SERVFAIL bypass": queries})
+	expect(cachedName, map[string]int{})
+
+	d.reconfigure(append(intercepting(n), "log: {format: json, queries: all}")...)
+	d.get("/top")
+	send(cachedName)
+	expect(cachedName, map[string]int{"default/client NOERROR kernel": queries, "shop/excluded NOERROR bypass": queries})
+	t.Log(d.logged(`"source":"bypass"`))
+	if d.logged(`"source":"bypass"`, `"seconds":0.`) == "" || d.metric("dnsguard_query_log_dropped_total") != 0 {
+		t.Error("bypassed queries have no latency, or records were dropped")
 	}
 }

@@ -59,6 +59,8 @@ var (
 	descNodeMismatch   = desc("node_name_mismatch", "1 if the node name is missing or belongs to another node, so that local pods are unknown.")
 	descSnapshotAge    = desc("snapshot_age_seconds", "Time since the least recently active watch heard from the API server; normally below 60.")
 
+	descLogDropped = desc("query_log_dropped_total", "Records of log.queries that were not written.")
+
 	descQueries  = desc("queries_total", "Queries that reached the kernel cache or the resolver.", "transport")
 	descDropped  = desc("dropped_total", "Messages dropped because they were not DNS queries.")
 	descDrops    = desc("socket_drops_total", "Datagrams dropped because the listener's receive buffer was full.", "address")
@@ -150,6 +152,7 @@ func (c collector) collectProcess(ch chan<- prometheus.Metric, now *State) {
 	gauge(ch, descConfigHash, 1, now.Config.Hash())
 	counter(ch, descReloads, now.Reloads.Succeeded, "success")
 	counter(ch, descReloads, now.Reloads.Failed, "failure")
+	counter(ch, descLogDropped, c.srv.records.dropped.Load())
 	gauge(ch, descReloadOK, boolean(now.Reloads.Err == nil))
 	gauge(ch, descRestart, boolean(len(now.Reloads.RestartKeys) > 0))
 	if now.Watcher != nil {

@@ -27,6 +27,8 @@ const (
 	// listenRetry is the interval between attempts to bind a socket that is in use: by a
 	// terminating dnsguard, or by NodeLocal DNSCache, which has the same metrics port.
 	listenRetry = time.Second
+	// flushTimeout is how long a shutdown waits for the query log's output.
+	flushTimeout = time.Second
 	// keptEndpoints bounds the names of current and removed endpoints. The DNS autoscaler runs
 	// 625 replicas on 10,000 small nodes.
 	keptEndpoints = 8192
@@ -38,6 +40,7 @@ const (
 type Options struct {
 	Version    string
 	Log        *slog.Logger
+	QueryLog   slog.Handler // receives the records of log.queries
 	Conditions *Conditions
 	Shutdown   func() // starts a graceful shutdown of the daemon
 }
@@ -52,10 +55,12 @@ type Server struct {
 	state   atomic.Pointer[State]
 	dnsPods *lru.Cache[netip.AddrPort, endpoint] // current and removed
 
-	traffic     *traffic.Recorder
-	queries     queryLog
-	hour        atomic.Pointer[[]status.Minute]
-	statusCalls singleflight.Group
+	traffic      *traffic.Recorder
+	queries      queryLog
+	records      *subscriber  // log.queries
+	recordTicker *time.Ticker // stopped while that is none
+	hour         atomic.Pointer[[]status.Minute]
+	statusCalls  singleflight.Group
 
 	kernelMu   sync.Mutex // serializes reads of the datapath's counters and events
 	eventsLost uint64
@@ -72,12 +77,16 @@ func NewServer(o Options) *Server {
 	srv := &Server{Purges: &PurgeLog{log: o.Log}, opts: o, started: time.Now(), traffic: traffic.NewRecorder()}
 	srv.dnsPods, _ = lru.New[netip.AddrPort, endpoint](keptEndpoints) // the size is positive
 	srv.hour.Store(new([]status.Minute))
+	srv.records, srv.recordTicker = newSubscriber(new(quota)), time.NewTicker(recordPoll)
 	return srv
 }
 
 // Publish replaces the state that handlers report.
 func (srv *Server) Publish(s *State) {
 	old := srv.state.Swap(s)
+	if old == nil || old.Config.Log.Queries != s.Config.Log.Queries {
+		srv.subscribeRecords(s.Config.Log.Queries)
+	}
 	if old != nil && old.Cluster == s.Cluster && old.Search == s.Search {
 		return
 	}
@@ -135,9 +144,18 @@ func (srv *Server) Start() (stop func()) {
 		})
 	}
 	running.Go(func() { srv.trackTraffic(ctx) })
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		srv.writeRecords(ctx)
+	}()
 	return func() {
 		cancel()
 		running.Wait()
+		select {
+		case <-written:
+		case <-time.After(flushTimeout):
+		}
 	}
 }
 

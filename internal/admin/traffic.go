@@ -27,7 +27,7 @@ func (srv *Server) Observe(e resolver.Event) {
 	}[e.Source]
 	r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: source, Latency: e.Latency, Error: e.Error}
 	srv.traffic.Record(&r)
-	srv.queries.add(&r)
+	srv.queries.add(&r, time.Time{})
 }
 
 // readEvents passes the datapath's buffered events to the recorder and the query log.
@@ -38,21 +38,17 @@ func (srv *Server) readEvents() {
 	}
 	srv.kernelMu.Lock()
 	defer srv.kernelMu.Unlock()
-	trace := datapath.TraceNone
-	if srv.queries.active.Load() {
-		trace = datapath.TraceAll
-	}
-	d.SetTrace(trace)
+	d.SetTrace(datapath.Trace(srv.queries.trace.Load()))
 	d.ReadEvents(func(e datapath.Event) {
 		r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: traffic.Kernel, Latency: e.Latency}
 		if e.Bypassed {
 			r.Source = traffic.Bypass
 		}
 		srv.traffic.Sample(&r)
-		srv.queries.add(&r)
+		srv.queries.add(&r, e.Time)
 	})
 	lost := d.Stats().EventsLost
-	srv.queries.addMissed(lost - min(lost, srv.eventsLost))
+	srv.queries.addDropped(lost - min(lost, srv.eventsLost))
 	srv.eventsLost = lost
 }
 

@@ -41,9 +41,12 @@ type Options struct {
 	// Load reads the configuration, at startup and on every reload.
 	Load func() (*config.Config, error)
 	// Path is the file that Load reads, if any. It is watched for changes.
-	Path    string
-	Log     io.Writer
-	Version string
+	Path string
+	Log  io.Writer
+	// QueryLog receives the records of log.queries. If it is not the same file as Log, a slow
+	// reader cannot block the daemon's other messages.
+	QueryLog io.Writer
+	Version  string
 }
 
 // components are created at startup and are safe for concurrent use.
@@ -122,7 +125,9 @@ func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a.log, a.level = newLogger(o.Log, cfg.Log)
 	a.health = health.New(health.Dialing(upstreamDialer(cfg).DialContext))
 	a.conditions = admin.NewConditions(a.log)
-	a.admin = admin.NewServer(admin.Options{Version: o.Version, Log: a.log, Conditions: a.conditions, Shutdown: shutdown})
+	a.admin = admin.NewServer(admin.Options{
+		Version: o.Version, Log: a.log, QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil), Conditions: a.conditions, Shutdown: shutdown,
+	})
 	return a
 }
 

@@ -14,11 +14,15 @@ import (
 func newLogger(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
 	level.Set(c.Level)
+	return slog.New(newHandler(w, c.Format, level)), level
+}
+
+func newHandler(w io.Writer, format config.LogFormat, level slog.Leveler) slog.Handler {
 	opts := &slog.HandlerOptions{Level: level}
-	if c.Format == config.LogText || c.Format == config.LogAuto && isTerminal(w) {
-		return slog.New(slog.NewTextHandler(w, opts)), level
+	if format == config.LogText || format == config.LogAuto && isTerminal(w) {
+		return slog.NewTextHandler(w, opts)
 	}
-	return slog.New(slog.NewJSONHandler(w, opts)), level
+	return slog.NewJSONHandler(w, opts)
 }
 
 func isTerminal(w io.Writer) bool {

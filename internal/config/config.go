@@ -34,7 +34,7 @@ type Config struct {
 	Search        Search           `yaml:"search" doc:"Look-ahead and expansion along pods' search lists."`
 	Guard         Guard            `yaml:"guard" doc:"Deletion of UDP conntrack entries that point to removed endpoints."`
 	Limits        Limits           `yaml:"limits" doc:"Concurrency limits, in total and per client."`
-	Log           Log              `yaml:"log" doc:"Logging, to standard error."`
+	Log           Log              `yaml:"log" doc:"Logging. Everything but queries goes to standard error."`
 }
 
 // An AAAAPolicy selects how AAAA queries are answered.
@@ -169,9 +169,20 @@ type Limits struct {
 
 // Log configures logging.
 type Log struct {
-	Level  slog.Level `yaml:"level" default:"info" allowed:"debug, info, warn, error" doc:"Minimum severity of log records."`
-	Format LogFormat  `yaml:"format" default:"auto" allowed:"auto, json, text" doc:"'auto': 'text' on a terminal, 'json' elsewhere."`
+	Level   slog.Level `yaml:"level" default:"info" allowed:"debug, info, warn, error" doc:"Minimum severity of log records."`
+	Format  LogFormat  `yaml:"format" default:"auto" allowed:"auto, json, text" doc:"'auto': 'text' on a terminal, 'json' elsewhere."`
+	Queries QueryLog   `yaml:"queries" default:"none" allowed:"none, failures, all" doc:"Which responses are logged, to standard output. 'failures': rcodes other than NOERROR and NXDOMAIN. At most 500 records a second are written."`
 }
+
+// A QueryLog selects the responses that are logged.
+type QueryLog string
+
+// The values of log.queries.
+const (
+	QueriesNone     QueryLog = "none"
+	QueriesFailures QueryLog = "failures"
+	QueriesAll      QueryLog = "all"
+)
 
 // A LogFormat selects the encoding of log records.
 type LogFormat string

@@ -103,7 +103,7 @@ guard:
   dryRun: true
   resync: 1m
 limits: {inFlight: 10, inFlightPerClient: 9, tcpConnections: 8, tcpConnectionsPerClient: 7}
-log: {level: debug, format: text}
+log: {level: debug, format: text, queries: failures}
 `)
 	want := &Config{
 		Listen: []netip.AddrPort{
@@ -155,7 +155,7 @@ log: {level: debug, format: text}
 			DryRun:   true, Resync: time.Minute,
 		},
 		Limits: Limits{InFlight: 10, InFlightPerClient: 9, TCPConnections: 8, TCPConnectionsPerClient: 7},
-		Log:    Log{Level: -4, Format: LogText},
+		Log:    Log{Level: -4, Format: LogText, Queries: QueriesFailures},
 	}
 	equal(t, want, got)
 	equal(t, want, parse(t, got.String()))

@@ -16,7 +16,7 @@ func RestartKeys(old, next *config.Config) []string {
 	like.Upstreams, like.Timeouts = next.Upstreams, next.Timeouts
 	like.Cache.Zones, like.Cache.Prefetch = next.Cache.Zones, next.Cache.Prefetch
 	like.Search, like.AAAA, like.Limits = next.Search, next.AAAA, next.Limits
-	like.Intercept.Exclude, like.Log.Level = next.Intercept.Exclude, next.Log.Level
+	like.Intercept.Exclude, like.Log.Level, like.Log.Queries = next.Intercept.Exclude, next.Log.Level, next.Log.Queries
 	return like.Differences(next)
 }
 
