@@ -11,9 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
-	"github.com/dnsguard/dnsguard/resolver"
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 // explainTimeout exceeds the daemon's own timeout for an explanation.
@@ -34,16 +35,28 @@ func explainCommand() *cobra.Command {
 		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 		defer cancel()
 		q := url.Values{"name": args, "type": {*qtype}, "client": {*client}, "namespace": {*namespace}}
-		x := new(resolver.Explanation)
+		x := new(admin.Explanation)
 		if err := admin.GetJSON(ctx, cfg.Control, "/explain?"+q.Encode(), x); err != nil {
 			return err
 		}
-		return output.print(cmd, x, func(w io.Writer) { writeExplanation(w, x) })
+		err := output.print(cmd, x, func(w io.Writer) { writeExplanation(w, x) })
+		if err == nil && x.Access == access.Denied.String() {
+			return exitError(exitFailure)
+		}
+		return err
 	})
 }
 
-func writeExplanation(out io.Writer, x *resolver.Explanation) {
+func writeExplanation(out io.Writer, x *admin.Explanation) {
 	fmt.Fprintf(out, "%s %s\n", x.Name, x.Type)
+	switch x.Access {
+	case access.Denied.String():
+		fmt.Fprintln(out, "access: denied, so the pod gets no answer. kube-dns answers the node, but not probes from the pod's address.")
+		fmt.Fprintln(out, "Check whether a network policy or firewall rule blocks the pod:", finding.WorkloadDenied.Runbook())
+		return
+	case access.Unknown.String():
+		fmt.Fprintln(out, "access: not known, because the pod is not intercepted or its probes were inconclusive. This is the result if it reaches kube-dns.")
+	}
 	switch x.Source {
 	case "none":
 		fmt.Fprintln(out, "search list: unknown, so the name is looked up as given; select one with --pod, --client or --namespace")

@@ -28,6 +28,7 @@ import (
 const (
 	cartPod     = "shop/cart-7d4b9-x2x9k"
 	cartService = "cart.default.svc.cluster.local."
+	deadDomain  = "broken.test:53 {\n    forward . 127.0.0.1:9\n}\n" // a server block
 	statusFine  = "DNS on this node is fine."
 )
 
@@ -88,7 +89,6 @@ func (d *daemon) outcomes(prefix string, labels ...string) (o outcomes) {
 // the client's own counts, and the first line of dnsguard status must name the problem.
 func TestNodeIncidentReports(t *testing.T) {
 	t.Parallel()
-	const deadDomain = "broken.test:53 {\n    forward . 127.0.0.1:9\n}\n"
 	mixed := testbed.Load{Rate: 100, Queries: 150, Names: []string{cartService, "a.uncached.example.com.", cartService}}
 	external := testbed.Load{Rate: 100, Queries: 200, Names: []string{cartService, "api.example.com.", "example.org.", "example.net."}}
 	missing := make([]string, 100)
@@ -383,7 +383,7 @@ func TestNodeLog(t *testing.T) {
 // log.queries records the responses of every source with their pod, and can be reloaded.
 func TestQueryLog(t *testing.T) {
 	t.Parallel()
-	n := newCoreDNSNode(t, "broken.test:53 {\n    forward . 127.0.0.1:9\n}\n"+testbed.KubeadmCorefile)
+	n := newCoreDNSNode(t, deadDomain+testbed.KubeadmCorefile)
 	excluded := n.addPod("shop/excluded", `annotations: {dnsguard.io/intercept: "false"}`)
 	d := n.start("a", append(intercepting(n), "log: {format: json, queries: failures}")...)
 	defer d.stop()

@@ -21,7 +21,10 @@ const (
 )
 
 // round is the probing of one client, from the first probe to a decision: up to maxSeries series.
-type round struct{ cancel context.CancelFunc }
+type round struct {
+	cancel context.CancelFunc
+	done   <-chan struct{}
+}
 
 // ProbeReply handles the reply to a probe, which may arrive after its round has ended. Any rcode but
 // REFUSED grants a lease.
@@ -63,13 +66,43 @@ func (t *Table) ProbeAny(server netip.Addr) {
 	}
 }
 
+// Verify probes the clients of the selected pods now, and waits for the result. That is Allowed if
+// any is answered, since one working nameserver suffices. It is Unknown if there are no such
+// clients, or if the probes are inconclusive or disabled.
+func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
+	began, rounds := time.Now(), map[*client]*round{}
+	t.mu.Lock()
+	for c := range t.clients {
+		if t.config.Probe && t.ctx.Err() == nil && selected(t.config.Datapath.PodOf(c.Key)) {
+			t.startRound(c)
+			rounds[c] = c.round
+		}
+	}
+	t.mu.Unlock()
+	for _, r := range rounds {
+		<-r.done
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	verdict := Unknown
+	for c := range rounds {
+		if !c.lastReply.Before(began) {
+			return Allowed
+		}
+		if c.verdict == Denied {
+			verdict = Denied
+		}
+	}
+	return verdict
+}
+
 // startRound starts probing c, unless that is in progress. It requires t.mu.
 func (t *Table) startRound(c *client) {
 	if c.round != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(t.ctx)
-	r := &round{cancel}
+	r := &round{cancel, ctx.Done()}
 	c.round, c.lastRound = r, time.Now()
 	if c.verdict == Denied {
 		t.tasks.Go(func() { t.reprobe(ctx, c); t.finishRound(c, r) })

@@ -1,21 +1,13 @@
 package admin
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/pprof"
 	"net/netip"
 	"strings"
-	"time"
-
-	"github.com/dnsguard/dnsguard/resolver"
 )
-
-// explainTimeout bounds /explain, which may walk a long search list against an unresponsive upstream.
-const explainTimeout = 30 * time.Second
 
 // handler returns the routes of the HTTP port or, if private is set, those of the
 // control socket, which is protected by its file permissions.
@@ -106,38 +98,6 @@ func (srv *Server) statusz(w http.ResponseWriter, r *http.Request) {
 func (srv *Server) hasPod(w http.ResponseWriter, r *http.Request) {
 	if _, err := srv.state.Load().parseClient(r.PathValue("pod")); err != nil {
 		http.NotFound(w, r)
-	}
-}
-
-// explain responds with a [resolver.Explanation]. Its parameters are name, type, and
-// either client or namespace.
-func (srv *Server) explain(w http.ResponseWriter, r *http.Request) {
-	q := r.URL.Query()
-	if q.Get("client") != "" && q.Get("namespace") != "" {
-		http.Error(w, "client and namespace are mutually exclusive", http.StatusBadRequest)
-		return
-	}
-	client, err := srv.state.Load().parseClient(q.Get("client"))
-	if err != nil {
-		http.Error(w, err.Error(), http.StatusBadRequest)
-		return
-	}
-	if waiting := srv.state.Load().NoUpstream; waiting != nil {
-		// The failure would be cached.
-		http.Error(w, "no upstream is known yet: "+waiting.Error(), http.StatusServiceUnavailable)
-		return
-	}
-	ctx, cancel := context.WithTimeout(r.Context(), explainTimeout)
-	defer cancel()
-	x, err := srv.state.Load().Resolver.Explain(ctx, q.Get("name"), q.Get("type"), client, q.Get("namespace"))
-	var invalid *resolver.ArgumentError
-	switch {
-	case errors.As(err, &invalid):
-		http.Error(w, err.Error(), http.StatusBadRequest)
-	case err != nil:
-		http.Error(w, err.Error(), http.StatusInternalServerError)
-	default:
-		writeJSON(w, x)
 	}
 }
 

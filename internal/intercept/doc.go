@@ -18,5 +18,5 @@
 //   - Every intercepted query is either answered or reinjected, never both.
 //   - Nothing is answered or forwarded for a client without a lease.
 //   - Interfaces, ports and rules are touched only while the node lock is held.
-//   - No exported method except Run waits for the kernel or the network.
+//   - No exported method except Run and CheckAccess waits for the kernel or the network.
 package intercept

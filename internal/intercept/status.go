@@ -88,3 +88,13 @@ func (i *Interceptor) Datapath() *datapath.Datapath { return i.node.loaded() }
 
 // ListenerStats returns the counters of the listener's sockets.
 func (i *Interceptor) ListenerStats() server.Stats { return i.node.listenerStats() }
+
+// CheckAccess probes whether the selected pod may reach kube-dns; see [access.Table.Verify]. It can
+// block for a few seconds. Nothing is sent unless queries are being intercepted.
+func (i *Interceptor) CheckAccess(selected func(pod netip.Addr) bool) access.Verdict {
+	h := i.handler.Load()
+	if h == nil || !i.status.Load().State.Active() {
+		return access.Unknown
+	}
+	return h.access.Verify(selected)
+}

@@ -131,7 +131,7 @@ func (f *findings) dnsPods(s *Status) {
 		// Under an eBPF dataplane replies can bypass conntrack, so an unreplied entry means nothing.
 		shouldRespond := p.Answered || p.Waiting >= minWaiting && s.EBPFDataplane == ""
 		switch {
-		case p.Probes > 0 && p.Answers == 0 && anyResponds && shouldRespond:
+		case p.Answers == 0 && anyResponds && shouldRespond: // also if a rule or route rejects the probes
 			f.add(finding.DNSPodUnreachable, "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
 		case p.Probes > 0 && p.Answers == 0 && s.Service.Answers < s.Service.Probes:
 			f.add(asNotice(finding.DNSPodUnreachable), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)

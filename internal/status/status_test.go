@@ -119,6 +119,7 @@ func TestDiagnose(t *testing.T) {
 		{"all pods slow", []change{latency(0, 0.3), latency(1, 0.4)}, finding.Degraded, "All DNS pods are slow"},
 		{"pod hangs", []change{podHangs}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
 		{"pod hangs and gets all Service probes", []change{podHangs, serviceHangs}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
+		{"no route to a pod", []change{podHangs, func(s *Status) { s.DNSPods[0].Probes = 0 }}, finding.Degraded, "cannot reach DNS pod"},
 		{"new pod ignores clients", []change{podHangs, neverReached, unreplied}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
 		{"new pod ignores the node", []change{podHangs, neverReached, serviceHangs}, finding.Notice, "has never reached DNS pod coredns-7d4b9c5f6-2xkqp"},
 		{"policy blocks direct probes to one pod", []change{podHangs, neverReached}, finding.Fine, "is fine"},
