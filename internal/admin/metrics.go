@@ -57,7 +57,7 @@ var (
 	descRestart        = desc("config_restart_required", "1 if the latest configuration takes effect only after a restart.")
 	descServiceUnknown = desc("dns_service_unknown", "1 if the ClusterIP of the DNS Service is needed but not known.")
 	descNodeMismatch   = desc("node_name_mismatch", "1 if the node name is missing or belongs to another node, so that local pods are unknown.")
-	descSnapshotAge    = desc("snapshot_age_seconds", "Time since the least recently active watch heard from the API server; normally below 60.")
+	descSnapshotAge    = desc("snapshot_age_seconds", "Longest time for which a watch has been failing or reconnecting; 0 while all are established.")
 
 	descLogDropped = desc("query_log_dropped_total", "Records of log.queries that were not written.")
 

@@ -140,6 +140,7 @@ func listWatch(client *rest.RESTClient, w *watch) *cache.ListWatch {
 	}
 	watch := func(ctx context.Context, o metav1.ListOptions) (apiwatch.Interface, error) {
 		o.Watch = true
+		w.setInterrupted(true) // also after a list: this request may hang
 		events, err := request(o).Watch(ctx)
 		if _, ok := events.(*apiwatch.StreamWatcher); !ok && err == nil {
 			// client-go returns an empty watch and no error if the connection breaks or times
@@ -151,7 +152,7 @@ func listWatch(client *rest.RESTClient, w *watch) *cache.ListWatch {
 		if err != nil {
 			return nil, err
 		}
-		w.interrupted.Store(o.SendInitialEvents != nil) // until the streaming list is complete
+		w.setInterrupted(o.SendInitialEvents != nil) // until the streaming list is complete
 		return stream{events, w}, nil
 	}
 	return &cache.ListWatch{ListWithContextFunc: list, WatchFuncWithContext: watch}
@@ -166,7 +167,7 @@ type stream struct {
 
 // Stop implements [apiwatch.Interface].
 func (s stream) Stop() {
-	s.watch.interrupted.Store(true)
+	s.watch.setInterrupted(true)
 	s.Interface.Stop()
 }
 

@@ -2,8 +2,10 @@ package kube
 
 import (
 	"context"
+	"crypto/tls"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"slices"
 	"strings"
@@ -198,13 +200,6 @@ func TestAPIDownAtStart(t *testing.T) {
 func TestAPIOutage(t *testing.T) {
 	withWatcher(t, onlyDNS, withDNS, func(t *testing.T, r *fixture) {
 		r.after(10 * time.Minute)
-		// The age of a healthy watch is that of its last bookmark.
-		for range 30 {
-			r.after(10 * time.Second)
-			if age := r.watcher.Stats().Age; age > bookmarkInterval {
-				t.Fatalf("age %v", age)
-			}
-		}
 		// client-go relists if a watch ends within its first second. Start new ones and let
 		// them age.
 		r.disconnect()
@@ -232,8 +227,64 @@ func TestAPIOutage(t *testing.T) {
 			}
 		}
 		wantProblems(t, r, dnsServiceWatch+": recovered", dnsSliceWatch+": recovered")
-		if age := r.watcher.Stats().Age; age > time.Minute {
+		if age := r.watcher.Stats().Age; age != 0 {
 			t.Errorf("age %v", age)
+		}
+	})
+}
+
+// A watch is current for as long as its connection is alive, with or without bookmarks.
+func TestAPISilent(t *testing.T) {
+	https := httptest.NewTLSServer(nil) // for its certificate
+	https.Close()
+	c := onlyDNS
+	c.OnServiceChange = func(Name) {}
+	withWatcher(t, c, func(a *apiServer) {
+		withDNS(a)
+		a.noBookmarks = true
+		a.tls = &tls.Config{Certificates: https.TLS.Certificates, NextProtos: []string{"h2"}}
+	}, func(t *testing.T, r *fixture) {
+		check := func(when string, want bool, minAge, maxAge time.Duration) {
+			t.Helper()
+			_, current := r.watcher.Service(kubeDNS)
+			age, endpoints := r.watcher.Stats().Age, r.state().DNS.EndpointsCurrent
+			if current != want || endpoints != want || age < minAge || age > maxAge {
+				t.Fatalf("%s: Services current %v, endpoints current %v, age %v; want %v and %v to %v",
+					when, current, endpoints, age, want, minAge, maxAge)
+			}
+		}
+		for range 30 {
+			r.after(time.Minute)
+			check("healthy", true, 0, 0)
+		}
+		const detection = 45 * time.Second // client-go's idle time before a ping, and its timeout
+		r.blackHole.Store(true)
+		r.after(2 * time.Minute)
+		check("black hole", false, 2*time.Minute-detection, 2*time.Minute)
+		r.after(28 * time.Minute)
+		check("lasting black hole", false, 30*time.Minute-detection, 30*time.Minute)
+		r.blackHole.Store(false)
+		r.after(2 * time.Minute)
+		check("recovered", true, 0, 0)
+	})
+}
+
+// A list alone does not keep a watch current.
+func TestAPIWatchHangs(t *testing.T) {
+	withWatcher(t, onlyDNS, func(a *apiServer) {
+		withDNS(a)
+		a.noWatchList = true
+		a.hang = func(r *http.Request) <-chan struct{} {
+			done := make(chan struct{})
+			if q := r.URL.Query(); !q.Has("watch") || q.Has("sendInitialEvents") {
+				close(done)
+			}
+			return done
+		}
+	}, func(t *testing.T, r *fixture) {
+		r.after(5 * time.Minute)
+		if s := r.watcher.Stats(); !s.Synced || s.Age != 5*time.Minute {
+			t.Errorf("synced %v, age %v; want true and 5m", s.Synced, s.Age)
 		}
 	})
 }

@@ -2,6 +2,7 @@ package kube
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -48,6 +50,9 @@ type apiServer struct {
 	hang        func(*http.Request) <-chan struct{} // delays the response until the channel closes
 	noWatchList bool                                // rejects streaming lists
 	noBookmarks bool
+
+	tls       *tls.Config // if set before the first request, clients use HTTPS
+	blackHole atomic.Bool // discards all traffic, and closes no connection
 
 	version  int64
 	oldest   int64 // older resource versions are compacted
@@ -105,7 +110,11 @@ func startAPI(t *testing.T) *apiServer {
 
 // config returns a client configuration for the server.
 func (a *apiServer) config() *rest.Config {
-	return &rest.Config{Host: "http://api.test", Dial: a.dial, UserAgent: "dnsguard/test"}
+	c := &rest.Config{Host: "http://api.test", Dial: a.dial, UserAgent: "dnsguard/test"}
+	if a.tls != nil {
+		c.Host, c.Insecure = "https://api.test", true
+	}
+	return c
 }
 
 func (a *apiServer) dial(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -120,12 +129,36 @@ func (a *apiServer) dial(ctx context.Context, network, _ string) (net.Conn, erro
 		}
 	}
 	client, server := net.Pipe()
+	if a.tls != nil {
+		server = tls.Server(server, a.tls)
+	}
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case a.conns <- server:
 	}
-	return client, nil
+	return lossyConn{client, &a.blackHole}, nil
+}
+
+// lossyConn discards the data in both directions while drop is set.
+type lossyConn struct {
+	net.Conn
+	drop *atomic.Bool
+}
+
+func (c lossyConn) Read(b []byte) (int, error) {
+	for {
+		if n, err := c.Conn.Read(b); err != nil || !c.drop.Load() {
+			return n, err
+		}
+	}
+}
+
+func (c lossyConn) Write(b []byte) (int, error) {
+	if c.drop.Load() {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
 }
 
 // Accept implements [net.Listener].

@@ -51,7 +51,7 @@ func (w *Watcher) Service(name Name) (s Service, current bool) {
 	if index.objects == nil {
 		return Service{}, false
 	}
-	current = index.err == nil && !index.interrupted.Load()
+	current = index.current()
 	if s, ok := index.objects[name]; ok {
 		return s.(Service), current
 	}

@@ -10,10 +10,7 @@ import (
 // store lets a reflector write to a watch.
 type store struct{ watch *watch }
 
-var _ interface {
-	cache.TransformingStore
-	cache.ResourceVersionUpdater
-} = store{}
+var _ cache.TransformingStore = store{}
 
 // Add implements [cache.ReflectorStore].
 func (s store) Add(o any) error { return s.Update(o) }
@@ -43,9 +40,6 @@ func (store) Resync() error { return nil }
 func (s store) Transformer() cache.TransformFunc {
 	return func(o any) (any, error) { return s.watch.record(o), nil }
 }
-
-// UpdateResourceVersion is called for every event, including bookmarks.
-func (s store) UpdateResourceVersion(string) { s.watch.report(nil) }
 
 // record is the immutable summary of an object. Its methods let a reflector treat it as the object.
 type record struct {

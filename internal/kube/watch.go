@@ -6,7 +6,6 @@ import (
 	"reflect"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -27,12 +26,27 @@ type watch struct {
 	onChange  func(Name)               // if set, receives the changes instead of the Watcher
 	changed   chan<- struct{}          // wakes the Watcher
 
-	interrupted atomic.Bool // between one event stream and the next
-
 	mu          sync.Mutex
 	objects     map[Name]any // nil until the first list
-	lastContact time.Time    // with the source; initially the creation time
 	err         error        // why the watch is failing, or nil
+	interrupted bool         // between one event stream and the next
+	lastCurrent time.Time    // when the watch stopped being current; initially the creation time
+}
+
+// current reports whether changes reach the watch as they happen. The caller holds w.mu.
+//
+// Silence is no sign of failure: bookmarks are optional, and the API server sends none without its
+// watch cache. client-go closes a dead connection within 45 s, by HTTP/2 pings, which ends the stream.
+func (w *watch) current() bool { return w.objects != nil && w.err == nil && !w.interrupted }
+
+// setInterrupted records the end or the start of an event stream.
+func (w *watch) setInterrupted(interrupted bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.current() {
+		w.lastCurrent = time.Now()
+	}
+	w.interrupted = interrupted
 }
 
 // record summarizes an object, unless it is a record already.
@@ -68,9 +82,8 @@ func (w *watch) replace(objects []any) {
 	}
 	w.mu.Lock()
 	old := w.objects
-	w.objects, w.lastContact, w.err = next, time.Now(), nil
+	w.objects, w.err, w.interrupted = next, nil, false
 	w.mu.Unlock()
-	w.interrupted.Store(false)
 	w.wake()
 	if old == nil {
 		return
@@ -98,8 +111,8 @@ func (w *watch) notify(name Name, before, after any) {
 func (w *watch) report(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err == nil {
-		w.lastContact = time.Now()
+	if w.current() {
+		w.lastCurrent = time.Now()
 	}
 	if err != nil || w.err != nil {
 		w.err = err
@@ -117,7 +130,11 @@ func (w *watch) wake() {
 func (w *watch) stats() WatchStats {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return WatchStats{Name: w.name, Synced: w.objects != nil, Age: time.Since(w.lastContact), Err: w.err}
+	s := WatchStats{Name: w.name, Synced: w.objects != nil, Err: w.err}
+	if !w.current() {
+		s.Age = time.Since(w.lastCurrent)
+	}
+	return s
 }
 
 // read returns a watch's objects or summaries, sorted by name, and whether it has synced.

@@ -95,7 +95,7 @@ func New(c Config) *Watcher {
 }
 
 func (w *Watcher) add(added *watch) *watch {
-	added.changed, added.lastContact = w.changed, time.Now()
+	added.changed, added.lastCurrent = w.changed, time.Now()
 	w.watches = append(w.watches, added)
 	return added
 }
@@ -135,8 +135,7 @@ type Stats struct {
 	// Synced is true once all Watches have completed their first list.
 	Synced bool
 
-	// Age is the largest age of the Watches. The API server sends a bookmark every minute, so a
-	// much larger value indicates a problem.
+	// Age is the largest age of the Watches.
 	Age time.Duration
 
 	// Watches are the watches that a State is built from.
@@ -150,7 +149,7 @@ type Stats struct {
 type WatchStats struct {
 	Name   string // the resource and selection, for messages
 	Synced bool
-	Age    time.Duration // since the last contact with the source, or since the start
+	Age    time.Duration // for how long it has been unsynced, failing or reconnecting; otherwise 0
 	Err    error         // why the watch is failing, or nil
 }
 
