@@ -1,33 +1,23 @@
 package deploy
 
 import (
-	"context"
 	"encoding/json"
-	"errors"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/common/model"
-	"github.com/prometheus/prometheus/model/histogram"
-	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/model/rulefmt"
-	"github.com/prometheus/prometheus/promql"
 	promparser "github.com/prometheus/prometheus/promql/parser"
-	"github.com/prometheus/prometheus/storage"
-	"github.com/prometheus/prometheus/tsdb/chunkenc"
-	"github.com/prometheus/prometheus/tsdb/chunks"
-	"github.com/prometheus/prometheus/util/annotations"
 	"sigs.k8s.io/yaml"
 )
 
@@ -178,16 +168,24 @@ func checkExpr(t *testing.T, known map[string]metric, text string) {
 	})
 }
 
-// rules returns the alerts of rules.yaml.
-func rules(t *testing.T) []rulefmt.Rule {
+// rule is an alert or a recording rule.
+type rule struct {
+	Alert, Record, Expr string
+	Labels, Annotations map[string]string
+}
+
+// rules returns the rules of rules.yaml.
+func rules(t *testing.T) (all []rule) {
 	t.Helper()
-	// It parses the templates of the annotations as well.
-	groups, errs := rulefmt.ParseFile(filepath.Join("monitoring", "rules.yaml"), false, model.UTF8Validation, promparser.NewParser(promparser.Options{}), slog.New(slog.DiscardHandler))
-	for _, err := range errs {
-		t.Error(err)
+	data, err := os.ReadFile(filepath.Join("monitoring", "rules.yaml"))
+	if err != nil {
+		t.Fatal(err)
 	}
-	var all []rulefmt.Rule
-	for _, g := range groups.Groups {
+	var file struct{ Groups []struct{ Rules []rule } }
+	if err := yaml.Unmarshal(data, &file); err != nil {
+		t.Fatal(err)
+	}
+	for _, g := range file.Groups {
 		all = append(all, g.Rules...)
 	}
 	return all
@@ -196,8 +194,8 @@ func rules(t *testing.T) []rulefmt.Rule {
 // runbooks is the public URL of docs/runbook.md.
 const runbooks = "https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md"
 
-// Every alert has a valid expression, a summary, and a runbook section that starts with
-// a command.
+// Every alert has a valid expression, a summary that names the node, and a runbook section
+// that starts with a command.
 func TestRules(t *testing.T) {
 	known := documented(t)
 	guide, err := os.ReadFile(filepath.Join("..", "docs", "runbook.md"))
@@ -207,8 +205,15 @@ func TestRules(t *testing.T) {
 	headings := anchors(string(guide))
 	var names []string
 	for _, r := range rules(t) {
-		names = append(names, r.Alert)
 		checkExpr(t, known, r.Expr)
+		if r.Record != "" {
+			known[r.Record] = metric{kind: "gauge"}
+			continue
+		}
+		names = append(names, r.Alert)
+		if r.Alert != "DNSGuardAbsent" && !strings.Contains(r.Annotations["summary"], "{{ $labels.node }}") {
+			t.Errorf("%s: the summary does not name the node", r.Alert)
+		}
 		if !slices.Contains([]string{"critical", "warning", "info"}, r.Labels["severity"]) {
 			t.Errorf("%s: severity %q", r.Alert, r.Labels["severity"])
 		}
@@ -296,6 +301,7 @@ func TestDashboard(t *testing.T) {
 	}
 	known := documented(t)
 	ids := map[int]bool{}
+	excesses := map[string][]string{} // expressions that must have no result
 	for i, p := range d.Panels {
 		if ids[p.ID] || p.Title == "" {
 			t.Errorf("panel %d, %q", p.ID, p.Title)
@@ -316,315 +322,113 @@ func TestDashboard(t *testing.T) {
 			}
 			expr := strings.NewReplacer("$__rate_interval", "5m", "$__range", "1h", "$instance", ".*").Replace(target.Expr)
 			checkExpr(t, known, expr)
-			if p.FieldConfig.Defaults.Unit != "percentunit" {
-				continue
+			if strings.Contains(target.LegendFormat, "instance") {
+				t.Errorf("%q shows addresses instead of node names", p.Title)
 			}
-			for incident := range incidents {
-				if out := firing(t, rulefmt.Rule{Expr: "(" + expr + ") > 1.001"}, recording(t, incident)); len(out) > 0 {
-					t.Errorf("%q exceeds 100%% in the recording %s", p.Title, incident)
-				}
+			if p.FieldConfig.Defaults.Unit == "percentunit" {
+				excesses["max_over_time(("+expr+")[1h:1m]) > 1.001"] = nil
 			}
 		}
 	}
 	for _, v := range d.Templating.List {
-		if name := regexp.MustCompile(`^label_values\((\w+), instance\)$`).FindStringSubmatch(v.Definition); v.Name == "instance" && (name == nil || known[name[1]].kind == "") {
-			t.Errorf("variable %s: %s", v.Name, v.Definition)
+		if v.Name == "instance" {
+			checkExpr(t, known, strings.TrimPrefix(v.Definition, "query_result"))
 		}
+	}
+	for incident := range incidents {
+		replay(t, incident, excesses)
 	}
 }
 
-// series is a time series in promtool's notation, with one sample per minute.
-type series string
-
-// TestAlerts evaluates each alert on input that must fire it and on input that must
-// not.
-func TestAlerts(t *testing.T) {
-	const steady = "0+600x60" // 10 a second
-	workload := func(rcode, responses, unanswered series) []series {
-		const cart = `{instance="a",namespace="shop",workload="cart"`
-		return []series{
-			"dnsguard_workload_queries_total" + cart + "} " + steady,
-			"dnsguard_workload_responses_total" + cart + `,rcode="other"} 0x60`,
-			"dnsguard_workload_responses_total" + cart + `,rcode="` + rcode + `"} ` + responses,
-			"dnsguard_workload_unanswered_queries_total" + cart + "} " + unanswered,
+// promtool runs a file of Prometheus's rule tests.
+func promtool(t *testing.T, file string) {
+	t.Helper()
+	if _, err := exec.LookPath("promtool"); err != nil {
+		const missing = "promtool is missing: run scripts/deps.sh test"
+		if os.Getenv("DNSGUARD_REQUIRE_KERNEL") == "1" {
+			t.Fatal(missing)
 		}
+		t.Skip(missing)
 	}
-	cases := map[string]struct {
-		fires    []series
-		labels   string // of the alert that fires
-		inactive []series
-	}{
-		"DNSGuardClientFailures": {
-			fires: workload("SERVFAIL", "0+9x60", "0+9x60"), labels: `{instance="a",namespace="shop",workload="cart"}`,
-			inactive: workload("NXDOMAIN", "0+500x60", "0+9x60"),
-		},
-		"DNSGuardServingStale": {
-			fires: []series{`dnsguard_responses_total{instance="a",source="stale"} ` + steady}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_responses_total{instance="a",source="stale"} 0x20 500x40`},
-		},
-		"DNSGuardAbsent": {
-			fires: []series{`up{instance="a"} 1x60`}, labels: `{}`,
-			inactive: []series{`dnsguard_build_info{instance="a"} 1x60`},
-		},
-		"DNSGuardDown": {
-			fires: []series{`up{instance="a"} 1x5 0x60`, `dnsguard_build_info{instance="a"} 1x5`}, labels: `{instance="a"}`,
-			// Another program's target, and a process that was replaced.
-			inactive: []series{`up{instance="b"} 0x60`, `up{instance="a"} 1x20 0x3 1x40`, `dnsguard_build_info{instance="a"} 1x60`},
-		},
-		"DNSGuardNotReady": {
-			fires: []series{`dnsguard_ready{instance="a"} 1x10 0x60`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_ready{instance="a"} 1x20 0x3 1x40`},
-		},
-		"DNSGuardConfigRefused": {
-			fires: []series{`dnsguard_config_last_reload_successful{instance="a"} 1x10 0x60`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_config_last_reload_successful{instance="a"} 1x10 0x3 1x60`},
-		},
-		"DNSGuardRestartRequired": {
-			fires: []series{`dnsguard_config_restart_required{instance="a"} 0x5 1x100`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_config_restart_required{instance="a"} 0x5 1x30 0x100`},
-		},
-		"DNSGuardWatchStale": {
-			fires: []series{`dnsguard_snapshot_age_seconds{instance="a"} 0+60x60`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_snapshot_age_seconds{instance="a"} 60x60`},
-		},
-		"DNSGuardOverload": {
-			fires: []series{`dnsguard_shed_total{instance="a",reason="in_flight"} 0+6x60`, `dnsguard_shed_total{instance="a",reason="client"} 0x60`}, labels: `{instance="a",reason="in_flight"}`,
-			inactive: []series{`dnsguard_shed_total{instance="a",reason="in_flight"} 7x60`},
-		},
-		"DNSGuardSocketDrops": {
-			fires: []series{`dnsguard_socket_drops_total{instance="a",address="10.96.0.10:53"} 0+6x60`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_socket_drops_total{instance="a",address="10.96.0.10:53"} 7x60`},
-		},
-		"DNSGuardCacheSmall": {
-			fires: []series{`dnsguard_cache_bytes{instance="a"} 99x60`, `dnsguard_cache_limit_bytes{instance="a"} 100x60`, `dnsguard_cache_evictions_total{instance="a"} ` + steady}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_cache_bytes{instance="a"} 99x60`, `dnsguard_cache_limit_bytes{instance="a"} 100x60`, `dnsguard_cache_evictions_total{instance="a"} 0+6x60`},
-		},
-		"DNSGuardUpstreamFailing": {
-			fires: []series{`dnsguard_upstream_failures_total{instance="a",upstream="u",reason="timeout"} 0+60x60`, `dnsguard_upstream_queries_total{instance="a",upstream="u",transport="udp"} ` + steady}, labels: `{instance="a",upstream="u"}`,
-			inactive: []series{`dnsguard_upstream_failures_total{instance="a",upstream="u",reason="timeout"} 0+6x60`, `dnsguard_upstream_queries_total{instance="a",upstream="u",transport="udp"} ` + steady},
-		},
-		"DNSGuardUpstreamDown": {
-			fires: []series{`dnsguard_upstream_up{instance="a",upstream="u",transport="udp"} 0x60`}, labels: `{instance="a",upstream="u",transport="udp"}`,
-			inactive: []series{`dnsguard_upstream_up{instance="a",upstream="u",transport="udp"} 1x20 0x3 1x40`},
-		},
-		"DNSGuardWrongAnswers": {
-			fires: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 0+6x60`}, labels: `{instance="a",upstream="u"}`,
-			inactive: []series{`dnsguard_upstream_mismatched_responses_total{instance="a",upstream="u"} 5x60`},
-		},
-		"DNSGuardNotIntercepting": {
-			fires: []series{`dnsguard_intercept_active{instance="a",address="10.96.0.10"} 0x60`}, labels: `{instance="a",address="10.96.0.10"}`,
-			inactive: []series{`dnsguard_intercept_active{instance="a",address="10.96.0.10"} 1x20 0x5 1x40`},
-		},
-		"DNSGuardHighReinjectRate": {
-			fires: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="overload"} 0+6x60`, `dnsguard_intercept_bypassed_total{instance="a",reason="upstream_unusable"} 0+90x60`, `dnsguard_cache_misses_total{instance="a"} 0+6x60`}, labels: `{instance="a"}`,
-			// A small share of the misses.
-			inactive: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="overload"} 0+60x60`, `dnsguard_cache_misses_total{instance="a"} ` + steady},
-		},
-		"DNSGuardTooSlow": {
-			fires: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="daemon_slow"} 0x50 200x10`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_intercept_bypassed_total{instance="a",reason="denied"} 0x50 200x10`},
-		},
-		"DNSGuardKubeProxyLags": {
-			fires: []series{`dnsguard_guard_recreated_total{instance="a"} 0+2x60`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_guard_recreated_total{instance="a"} 0x50 500x10`},
-		},
-		"DNSGuardGuardErrors": {
-			fires: []series{`dnsguard_guard_errors_total{instance="a",op="delete"} 0+1x60`}, labels: `{instance="a",op="delete"}`,
-			inactive: []series{`dnsguard_guard_errors_total{instance="a",op="delete"} 0x40 1x20`},
-		},
-		"DNSGuardConntrackFull": {
-			fires: []series{`dnsguard_conntrack_entries{instance="a"} 95x60`, `dnsguard_conntrack_limit{instance="a"} 100x60`}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_conntrack_entries{instance="a"} 95x60`, `dnsguard_conntrack_limit{instance="a"} 0x60`},
-		},
-		"DNSGuardInsertFailed": {
-			fires: []series{`dnsguard_conntrack_insert_failed_total{instance="a"} ` + steady}, labels: `{instance="a"}`,
-			inactive: []series{`dnsguard_conntrack_insert_failed_total{instance="a"} 0+6x60`},
-		},
+	if out, err := exec.CommandContext(t.Context(), "promtool", "test", "rules", file).CombinedOutput(); err != nil {
+		t.Errorf("promtool: %v\n%s", err, out)
+	}
+}
+
+// TestAlerts runs rules_test.yaml, in which each alert must fire.
+func TestAlerts(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join("monitoring", "rules_test.yaml")
+	tests, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
 	}
 	for _, r := range rules(t) {
-		t.Run(r.Alert, func(t *testing.T) {
-			c, ok := cases[r.Alert]
-			if !ok {
-				t.Fatal("has no test case")
-			}
-			delete(cases, r.Alert)
-			want, err := promparser.NewParser(promparser.Options{}).ParseMetric(c.labels)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got := firing(t, r, c.fires); !slices.Equal(got, []string{want.String()}) {
-				t.Errorf("fires for %v, want %s", got, want)
-			}
-			if got := firing(t, r, c.inactive); len(got) > 0 {
-				t.Errorf("fires unexpectedly for %v", got)
-			}
-			// During a rollout, a node has series from two pods.
-			if got := firing(t, r, twoPods(t, c.inactive)); len(got) > 0 {
-				t.Errorf("with two pods: fires unexpectedly for %v", got)
-			}
-			if got := firing(t, r, twoPods(t, c.fires)); len(got) == 0 {
-				t.Error("with two pods: does not fire")
-			}
-		})
+		if r.Alert != "" && !strings.Contains(string(tests), fmt.Sprintf("alertname=%q", r.Alert)) {
+			t.Errorf("%s has no test in which it fires", r.Alert)
+		}
 	}
-	for name := range cases {
-		t.Errorf("there is no alert %s", name)
-	}
+	promtool(t, file)
 }
 
 // incidents maps recordings of real nodes to the alerts that must fire. They are written by
 // "go test ./e2e/cluster -run TestRecord -record"; each recorded second is replayed as a minute.
 var incidents = map[string][]string{
 	"healthy":             nil,
-	"coredns-outage":      {"DNSGuardClientFailures", "DNSGuardServingStale", "DNSGuardUpstreamDown", "DNSGuardHighReinjectRate"},
+	"coredns-outage":      {"DNSGuardNodeFailures", "DNSGuardClientFailures", "DNSGuardServingStale", "DNSGuardUpstreamDown", "DNSGuardHighReinjectRate"},
 	"firewall-drops-ipv4": {"DNSGuardUpstreamDown"}, // IPv6 still works
 }
 
-func recording(t *testing.T, incident string) (input []series) {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join("monitoring", "testdata", incident+".txt"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for line := range strings.Lines(string(text)) {
-		input = append(input, series(line))
-	}
-	return input
-}
-
 func TestIncidents(t *testing.T) {
-	for incident, want := range incidents {
-		input := recording(t, incident)
-		var got []string
-		for _, r := range rules(t) {
-			if len(firing(t, r, input)) > 0 {
-				got = append(got, r.Alert)
+	t.Parallel()
+	for incident, alerts := range incidents {
+		t.Run(incident, func(t *testing.T) {
+			var want []string
+			for _, name := range alerts {
+				want = append(want, fmt.Sprintf("{alertname=%q}", name))
 			}
-		}
-		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("%s (-want +fires)\n%s", incident, diff)
-		}
+			replay(t, incident, map[string][]string{`group by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))`: want})
+		})
 	}
 }
 
-// twoPods duplicates each series with two pod labels.
-func twoPods(t *testing.T, input []series) []series {
+// replay evaluates the rules on a recording. At its end, each expression must have the value 1
+// for exactly the given label sets.
+func replay(t *testing.T, incident string, want map[string][]string) {
 	t.Helper()
-	var out []series
-	for _, s := range input {
-		name, rest, ok := strings.Cut(string(s), "{")
-		if !ok {
-			t.Fatalf("no labels: %s", s)
-		}
-		out = append(out, series(name+`{pod="old",`+rest), series(name+`{pod="new",`+rest))
+	type object = map[string]any
+	recording, err := os.ReadFile(filepath.Join("monitoring", "testdata", incident+".txt"))
+	if err != nil {
+		t.Fatal(err)
 	}
-	return out
-}
-
-// firing evaluates a rule once a minute, and returns the label sets for which it ever
-// fires.
-func firing(t *testing.T, r rulefmt.Rule, input []series) []string {
-	t.Helper()
-	parse := promparser.NewParser(promparser.Options{})
-	var data []storage.Series
-	end := time.Unix(0, 0)
-	for _, text := range input {
-		l, values, err := parse.ParseSeriesDesc(string(text))
-		if err != nil {
-			t.Fatalf("%s: %v", text, err)
-		}
-		var samples []chunks.Sample
-		for i, v := range values {
-			if v.Omitted {
-				continue
-			}
-			at := time.Unix(int64(i)*60, 0)
-			samples = append(samples, sample{at.UnixMilli(), v.Value})
-			if at.After(end) {
-				end = at
-			}
-		}
-		data = append(data, storage.NewListSeries(l, samples))
+	var input, queries []object
+	minutes := 0
+	for line := range strings.Lines(string(recording)) {
+		series, values, _ := strings.Cut(strings.TrimSpace(line), "} ")
+		input = append(input, object{"series": series + "}", "values": values})
+		minutes = max(minutes, strings.Count(values, " "))
 	}
-	engine := promql.NewEngine(promql.EngineOpts{
-		Logger: slog.New(slog.DiscardHandler), MaxSamples: 1e6, Timeout: time.Minute, Parser: parse,
+	for expr, labelSets := range want {
+		var samples []object
+		for _, labels := range labelSets {
+			samples = append(samples, object{"labels": labels, "value": 1})
+		}
+		queries = append(queries, object{"expr": expr, "eval_time": fmt.Sprintf("%dm", minutes), "exp_samples": samples})
+	}
+	ruleFile, err := filepath.Abs(filepath.Join("monitoring", "rules.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := yaml.Marshal(object{
+		"rule_files": []string{ruleFile}, "group_eval_order": []string{"dnsguard-nodes"},
+		"tests": []object{{"name": incident, "interval": "1m", "input_series": input, "promql_expr_test": queries}},
 	})
-	q, err := engine.NewRangeQuery(t.Context(), queryable(data), nil, r.Expr, time.Unix(0, 0), end, time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer q.Close()
-	matrix, err := q.Exec(t.Context()).Matrix()
-	if err != nil {
+	file := filepath.Join(t.TempDir(), "test.yaml")
+	if err := os.WriteFile(file, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	var out []string
-	for _, s := range matrix {
-		held, last := time.Duration(0), int64(-1)
-		for _, p := range s.Floats {
-			if last < 0 || p.T-last > time.Minute.Milliseconds() {
-				held = 0
-			} else {
-				held += time.Duration(p.T-last) * time.Millisecond
-			}
-			last = p.T
-			if held >= time.Duration(r.For) {
-				out = append(out, s.Metric.DropReserved(func(n string) bool { return n == model.MetricNameLabel }).String())
-				break
-			}
-		}
-	}
-	slices.Sort(out)
-	return out
+	promtool(t, file)
 }
-
-// sample is a value at a time, in milliseconds.
-type sample struct {
-	t int64
-	f float64
-}
-
-func (s sample) T() int64                      { return s.t }
-func (s sample) ST() int64                     { return 0 }
-func (s sample) F() float64                    { return s.f }
-func (s sample) H() *histogram.Histogram       { return nil }
-func (s sample) FH() *histogram.FloatHistogram { return nil }
-func (s sample) Type() chunkenc.ValueType      { return chunkenc.ValFloat }
-func (s sample) Copy() chunks.Sample           { return s }
-
-// queryable is an in-memory storage.Queryable.
-type queryable []storage.Series
-
-func (q queryable) Querier(_, _ int64) (storage.Querier, error) { return querier{q}, nil }
-
-type querier struct{ all []storage.Series }
-
-func (q querier) Select(_ context.Context, _ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
-	set := &seriesSet{next: -1}
-	for _, s := range q.all {
-		if !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(s.Labels().Get(m.Name)) }) {
-			set.all = append(set.all, s)
-		}
-	}
-	return set
-}
-
-func (q querier) LabelValues(context.Context, string, *storage.LabelHints, ...*labels.Matcher) ([]string, annotations.Annotations, error) {
-	return nil, nil, errors.ErrUnsupported
-}
-
-func (q querier) LabelNames(context.Context, *storage.LabelHints, ...*labels.Matcher) ([]string, annotations.Annotations, error) {
-	return nil, nil, errors.ErrUnsupported
-}
-
-func (q querier) Close() error { return nil }
-
-type seriesSet struct {
-	all  []storage.Series
-	next int
-}
-
-func (s *seriesSet) Next() bool                        { s.next++; return s.next < len(s.all) }
-func (s *seriesSet) At() storage.Series                { return s.all[s.next] }
-func (s *seriesSet) Err() error                        { return nil }
-func (s *seriesSet) Warnings() annotations.Annotations { return nil }

@@ -15,6 +15,8 @@ test)
 		iproute2 musl-tools libc-ares-dev busybox-static dnsutils unbound dnsmasq-base procps
 		debian-archive-keyring clang clang-19 llvm libbpf-dev qemu-system-x86 containernetworking-plugins ipset
 		openvswitch-switch ovn-central ovn-host)
+	# promtool tests the alerts. Debian 12 has no separate package for it.
+	command -v promtool >/dev/null || packages+=(prometheus)
 	# Do not replace the containerd that Docker installs.
 	command -v containerd >/dev/null || packages+=(containerd runc)
 	;;
@@ -54,7 +56,7 @@ if [ "$(id -u)" -ne 0 ]; then
 	exit 0
 fi
 
-# Debian would start the DNS servers on the host's port 53. policy-rc.d prevents that
+# Debian would start the servers, some on the host's port 53. policy-rc.d prevents that
 # during the installation.
 policy=/usr/sbin/policy-rc.d
 if [ ! -e "$policy" ]; then
@@ -79,7 +81,7 @@ rm -f "$log"
 if [ -d /run/systemd/system ]; then
 	for p in "${missing[@]}"; do
 		case "$p" in
-		unbound | dnsdist | pdns-recursor | openvswitch-switch | ovn-*) systemctl disable --quiet "$p" || true ;;
+		unbound | dnsdist | pdns-recursor | openvswitch-switch | ovn-* | prometheus) systemctl disable --quiet "$p" || true ;;
 		knot-resolver) systemctl disable --quiet kresd@1 kres-cache-gc || true ;;
 		esac
 	done

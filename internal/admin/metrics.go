@@ -49,7 +49,7 @@ var (
 	descWorkloadUnanswered = desc("workload_unanswered_queries_total", "Bypassed UDP queries of a workload that got no response.", "namespace", "workload")
 	descWorkloadDuration   = desc("workload_query_duration_seconds", "Time that a workload's queries waited for the upstream.", "namespace", "workload")
 
-	descBuildInfo      = desc("build_info", "The version; always 1.", "version", "goversion")
+	descBuildInfo      = desc("build_info", "The version, and the name of the node; always 1.", "version", "goversion", "node")
 	descReady          = desc("ready", "1 if /readyz reports ready.")
 	descConfigHash     = desc("config_hash_info", "The hash of the active configuration; always 1.", "hash")
 	descReloads        = desc("config_reloads_total", "Changed configurations that were applied or rejected.", "result")
@@ -147,7 +147,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 
 func (c collector) collectProcess(ch chan<- prometheus.Metric, now *State) {
 	_, ready := c.srv.opts.Conditions.Get()
-	gauge(ch, descBuildInfo, 1, c.srv.opts.Version, runtime.Version())
+	gauge(ch, descBuildInfo, 1, c.srv.opts.Version, runtime.Version(), now.NodeName)
 	gauge(ch, descReady, boolean(ready))
 	gauge(ch, descConfigHash, 1, now.Config.Hash())
 	counter(ch, descReloads, now.Reloads.Succeeded, "success")
@@ -183,8 +183,8 @@ func collectTraffic(ch chan<- prometheus.Metric, t *traffic.Totals) {
 			other -= c.Rcodes[rcode]
 		}
 		counter(ch, descWorkloadResponses, other, w.Namespace, w.Name, "other")
-		buckets := c.Latency.Cumulative() // one per decade is enough, and each costs a series per workload
-		maps.DeleteFunc(buckets, func(le float64, _ uint64) bool { return !slices.Contains([]float64{0.001, 0.01, 0.1, 1}, le) })
+		buckets := c.Latency.Cumulative() // each costs a series per workload: keep the decades and the alert's threshold
+		maps.DeleteFunc(buckets, func(le float64, _ uint64) bool { return !slices.Contains([]float64{0.001, 0.01, 0.1, 0.5, 1}, le) })
 		ch <- prometheus.MustNewConstHistogram(descWorkloadDuration, c.Latency.Count(), c.Latency.Sum.Seconds(), buckets, w.Namespace, w.Name)
 	}
 }
