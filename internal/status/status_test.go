@@ -240,7 +240,7 @@ func TestHTML(t *testing.T) {
 				t.Errorf("%s: the page has %q", name, outside)
 			}
 		}
-		want := []string{s.Findings[0].Summary() + ".</h1>"}
+		want := []string{"<h1>" + s.Findings[0].Summary()}
 		for _, f := range s.Findings {
 			want = append(want, ">"+f.Severity.String()+"<", f.Summary(), f.Detail())
 		}
