@@ -260,7 +260,7 @@ linters:
       - path: _test\.go$
         linters: [gochecknoglobals, errcheck]
       # A failed write to stdout or to an HTTP client cannot be reported.
-      - path: ^(cmd|internal/admin|internal/status)/
+      - path: ^(cmd|internal/admin|internal/cli|internal/status)/
         linters: [errcheck]
         text: "`fmt.Fprint"
       # Metric descriptors are immutable, but cannot be constants.

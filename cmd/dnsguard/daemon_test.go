@@ -23,6 +23,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
@@ -206,7 +207,7 @@ func TestRun(t *testing.T) {
 
 	t.Run("health", func(t *testing.T) {
 		for _, args := range [][]string{{"health"}, {"health", "--ready"}} {
-			if code, out, err := runCLI(t, append(args, "--control", r.control)...); code != exitOK || out != "ok\n" {
+			if code, out, err := runCLI(t, append(args, "--control", r.control)...); code != cli.ExitOK || out != "ok\n" {
 				t.Errorf("%v: code %d, %q, %q", args, code, out, err)
 			}
 		}
@@ -214,22 +215,22 @@ func TestRun(t *testing.T) {
 
 	t.Run("explain", func(t *testing.T) {
 		code, out, err := runCLI(t, "explain", "www.example.com", "--namespace", "shop", "--control", r.control)
-		if code != exitOK || !strings.Contains(out, "www.example.com.shop.svc.cluster.local.") || !strings.Contains(out, "192.0.2.1") {
+		if code != cli.ExitOK || !strings.Contains(out, "www.example.com.shop.svc.cluster.local.") || !strings.Contains(out, "192.0.2.1") {
 			t.Errorf("code %d: %s\n%s", code, err, out)
 		}
 		code, out, err = runCLI(t, "explain", "www.example.com.", "-o", "json", "--control", r.control)
 		var x resolver.Explanation
-		if jerr := json.Unmarshal([]byte(out), &x); code != exitOK || jerr != nil || len(x.Steps) != 1 || !x.Steps[0].States[0].Cached {
+		if jerr := json.Unmarshal([]byte(out), &x); code != cli.ExitOK || jerr != nil || len(x.Steps) != 1 || !x.Steps[0].States[0].Cached {
 			t.Errorf("code %d: %s, %v\n%s", code, err, jerr, out)
 		}
-		if code, _, err := runCLI(t, "explain", "a..b", "--control", r.control); code != exitUsage || !strings.Contains(err, "a..b") {
+		if code, _, err := runCLI(t, "explain", "a..b", "--control", r.control); code != cli.ExitUsage || !strings.Contains(err, "a..b") {
 			t.Errorf("code %d: %s", code, err)
 		}
 	})
 
 	t.Run("top", func(t *testing.T) {
 		code, out, err := runCLI(t, "top", "--control", r.control)
-		if code != exitOK || !regexp.MustCompile(`\n\(host\) +2 +50% `).MatchString(out) {
+		if code != cli.ExitOK || !regexp.MustCompile(`\n\(host\) +2 +50% `).MatchString(out) {
 			t.Errorf("code %d: %s\n%s", code, err, out)
 		}
 	})
@@ -332,7 +333,7 @@ func TestRun(t *testing.T) {
 		}
 	})
 
-	if code := r.exited(); code != exitOK {
+	if code := r.exited(); code != cli.ExitOK {
 		t.Errorf("exit code %d:\n%s", code, r.log)
 	}
 	if _, err := os.Stat(r.control); !os.IsNotExist(err) {
@@ -372,7 +373,7 @@ func TestStartErrors(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
 			code := execute(ctx, io.Discard, &log, append(args, tt.args...))
-			if code != exitFailure {
+			if code != cli.ExitFailure {
 				t.Fatalf("code %d:\n%s", code, log.String())
 			}
 			for _, w := range tt.want {

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"k8s.io/streaming/pkg/httpstream/wsstream"
+
+	"github.com/dnsguard/dnsguard/internal/cli"
 )
 
 // fakeDaemon returns a control socket that gives the same response to every request.
@@ -35,12 +37,12 @@ func TestDaemonCommands(t *testing.T) {
 		code    int
 		err     string
 	}{
-		"two names":                {missing, []string{"explain", "a.example", "b.example"}, exitUsage, `accepts 1 arg`},
-		"bad request":              {fakeDaemon(t, http.StatusBadRequest, "invalid name"), []string{"explain", "a.example"}, exitUsage, "invalid name"},
-		"daemon error":             {fakeDaemon(t, http.StatusInternalServerError, "internal error"), []string{"explain", "a.example"}, exitFailure, "internal error"},
-		"explain without a daemon": {missing, []string{"explain", "a.example"}, exitNoDaemon, "kubectl -n kube-system exec POD -- dnsguard"},
-		"flows without a daemon":   {missing, []string{"flows"}, exitNoDaemon, "kubectl -n kube-system exec POD -- dnsguard"},
-		"flows without a guard":    {fakeDaemon(t, http.StatusConflict, "the guard is off"), []string{"flows"}, exitFailure, "the guard is off"},
+		"two names":                {missing, []string{"explain", "a.example", "b.example"}, cli.ExitUsage, `accepts 1 arg`},
+		"bad request":              {fakeDaemon(t, http.StatusBadRequest, "invalid name"), []string{"explain", "a.example"}, cli.ExitUsage, "invalid name"},
+		"daemon error":             {fakeDaemon(t, http.StatusInternalServerError, "internal error"), []string{"explain", "a.example"}, cli.ExitFailure, "internal error"},
+		"explain without a daemon": {missing, []string{"explain", "a.example"}, cli.ExitNoDaemon, "kubectl -n kube-system exec POD -- dnsguard"},
+		"flows without a daemon":   {missing, []string{"flows"}, cli.ExitNoDaemon, "kubectl -n kube-system exec POD -- dnsguard"},
+		"flows without a guard":    {fakeDaemon(t, http.StatusConflict, "the guard is off"), []string{"flows"}, cli.ExitFailure, "the guard is off"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			code, out, err := runCLI(t, append(tt.args, "--control", tt.control)...)
@@ -63,7 +65,7 @@ func TestStatusAll(t *testing.T) {
 	}))
 	defer api.Close()
 	code, out, err := runCLI(t, "status", "--all", "--kubeconfig", writeKubeconfig(t, api))
-	if code != exitNoDaemon || !strings.HasPrefix(out, "DNS has problems on 0 of 1 nodes. 1 did not respond.\n") {
+	if code != cli.ExitNoDaemon || !strings.HasPrefix(out, "DNS has problems on 0 of 1 nodes. 1 did not respond.\n") {
 		t.Errorf("code %d: %s%s", code, out, err)
 	}
 }
@@ -72,12 +74,12 @@ func TestStatusAll(t *testing.T) {
 func TestRules(t *testing.T) {
 	args := []string{"rules", "--kubernetes.source=api", "--intercept.mode=cluster-ip", "--listen=169.254.20.10"}
 	t.Setenv("KUBE_DNS_SERVICE_HOST", "")
-	if code, _, err := runCLI(t, args...); code != exitFailure || !strings.Contains(err, "KUBE_DNS_SERVICE_HOST=ADDRESS") {
+	if code, _, err := runCLI(t, args...); code != cli.ExitFailure || !strings.Contains(err, "KUBE_DNS_SERVICE_HOST=ADDRESS") {
 		t.Errorf("code %d: %s", code, err)
 	}
 	t.Setenv("KUBE_DNS_SERVICE_HOST", "10.96.0.10")
 	code, out, err := runCLI(t, args...)
-	if code != exitOK || !strings.Contains(out, "port 53 of [169.254.20.10 10.96.0.10]") || !strings.Contains(out, "table inet dnsguard-fallback") {
+	if code != cli.ExitOK || !strings.Contains(out, "port 53 of [169.254.20.10 10.96.0.10]") || !strings.Contains(out, "table inet dnsguard-fallback") {
 		t.Errorf("code %d: %s\n%s", code, err, out)
 	}
 }
@@ -127,9 +129,9 @@ func TestPodFlag(t *testing.T) {
 		{"status --pod shop/cart -o json", 7, "dnsguard status --output=json --"},
 		{"explain db --pod shop/cart", 7, "dnsguard explain --client=shop/cart -- db"},
 		{"log --failed --pod shop/proxy", 7, "dnsguard log --failed=true --client=192.0.2.2 --"},
-		{"flows --pod shop/elsewhere", exitNoDaemon, "node n3 has no running pod"},
-		{"flows --pod shop/pending", exitNoDaemon, "shop/pending is not scheduled"},
-		{"flows --pod shop/missing", exitNoDaemon, "get pod shop/missing"},
+		{"flows --pod shop/elsewhere", cli.ExitNoDaemon, "node n3 has no running pod"},
+		{"flows --pod shop/pending", cli.ExitNoDaemon, "shop/pending is not scheduled"},
+		{"flows --pod shop/missing", cli.ExitNoDaemon, "get pod shop/missing"},
 	} {
 		code, out, err := runCLI(t, append(strings.Fields(tt.args), "--kubeconfig", writeKubeconfig(t, api))...)
 		if code != tt.code || !strings.Contains(out+err, tt.want) {

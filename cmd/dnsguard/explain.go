@@ -13,6 +13,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
 )
@@ -30,7 +31,7 @@ func explainCommand() *cobra.Command {
 	qtype := cmd.Flags().String("type", "A", "record type")
 	client := cmd.Flags().String("client", "", "use the search list of this local pod: an address or NAMESPACE/NAME")
 	namespace := cmd.Flags().String("namespace", "", "use the search list of a ClusterFirst pod in this namespace")
-	output := outputFlag(cmd)
+	output := cli.OutputFlag(cmd)
 	return withPod(cmd, kubeconfigFlag(cmd), func(ctx context.Context, cfg *config.Config, args []string) error {
 		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 		defer cancel()
@@ -39,9 +40,9 @@ func explainCommand() *cobra.Command {
 		if err := admin.GetJSON(ctx, cfg.Control, "/explain?"+q.Encode(), x); err != nil {
 			return err
 		}
-		err := output.print(cmd, x, func(w io.Writer) { writeExplanation(w, x) })
+		err := output.Print(cmd, x, func(w io.Writer) { writeExplanation(w, x) })
 		if err == nil && x.Access == access.Denied.String() {
-			return exitError(exitFailure)
+			return cli.ExitError(cli.ExitFailure)
 		}
 		return err
 	})

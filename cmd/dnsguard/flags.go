@@ -2,10 +2,7 @@ package main
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"flag"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -47,42 +44,4 @@ func withConfig(cmd *cobra.Command, run action) *cobra.Command {
 		return run(cmd.Context(), cfg, args)
 	}
 	return cmd
-}
-
-// format is the value of --output.
-type format string
-
-const (
-	formatText format = "text"
-	formatJSON format = "json"
-)
-
-func outputFlag(cmd *cobra.Command) *format {
-	f := new(formatText)
-	cmd.Flags().VarP(f, "output", "o", "output format: text or json")
-	formats := cobra.FixedCompletions([]string{string(formatText), string(formatJSON)}, cobra.ShellCompDirectiveNoFileComp)
-	_ = cmd.RegisterFlagCompletionFunc("output", formats) // fails only for an undefined flag
-	return f
-}
-
-func (f *format) String() string { return string(*f) }
-
-func (*format) Type() string { return "format" }
-
-func (f *format) Set(s string) error {
-	if *f = format(s); *f != formatText && *f != formatJSON {
-		return errors.New("must be text or json")
-	}
-	return nil
-}
-
-// print writes v as JSON, or calls text.
-func (f *format) print(cmd *cobra.Command, v any, text func(io.Writer)) error {
-	if *f == formatText {
-		text(cmd.OutOrStdout())
-		return nil
-	}
-	e := json.NewEncoder(cmd.OutOrStdout())
-	e.SetIndent("", "  ")
-	return e.Encode(v)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
@@ -28,7 +29,7 @@ func flowsCommand() *cobra.Command {
 	}
 	stale := cmd.Flags().Bool("stale", false, "only entries that the guard would delete")
 	client := cmd.Flags().String("client", "", "only entries of this local pod: an address or NAMESPACE/NAME")
-	output := outputFlag(cmd)
+	output := cli.OutputFlag(cmd)
 	return withPod(cmd, kubeconfigFlag(cmd), func(ctx context.Context, cfg *config.Config, _ []string) error {
 		ctx, cancel := context.WithTimeout(ctx, flowsTimeout)
 		defer cancel()
@@ -39,7 +40,7 @@ func flowsCommand() *cobra.Command {
 		if *stale {
 			flows = slices.DeleteFunc(flows, func(f admin.Flow) bool { return f.Verdict != "stale" })
 		}
-		return output.print(cmd, flows, func(w io.Writer) { writeFlows(w, flows) })
+		return output.Print(cmd, flows, func(w io.Writer) { writeFlows(w, flows) })
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
@@ -68,7 +69,7 @@ func flushAll(ctx context.Context, cmd *cobra.Command, kubeconfig, name string) 
 	}
 	fmt.Fprintf(cmd.OutOrStdout(), "flushed %q on %d of %d nodes\n", name, flushed, len(outputs))
 	if flushed < len(outputs) {
-		return exitError(exitNoDaemon)
+		return cli.ExitError(cli.ExitNoDaemon)
 	}
 	return nil
 }

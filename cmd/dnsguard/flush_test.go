@@ -9,11 +9,13 @@ import (
 	"testing"
 
 	"k8s.io/streaming/pkg/httpstream/wsstream"
+
+	"github.com/dnsguard/dnsguard/internal/cli"
 )
 
 func TestFlushInvalidName(t *testing.T) {
 	for _, name := range []string{"", "a..b"} {
-		if code, _, stderr := runCLI(t, "flush", name); code != exitUsage || !strings.Contains(stderr, "not a domain name") {
+		if code, _, stderr := runCLI(t, "flush", name); code != cli.ExitUsage || !strings.Contains(stderr, "not a domain name") {
 			t.Errorf("flush %q: code %d: %s", name, code, stderr)
 		}
 	}
@@ -43,7 +45,7 @@ func TestFlushAll(t *testing.T) {
 	api := httptest.NewServer(mux)
 	defer api.Close()
 	code, stdout, stderr := runCLI(t, "flush", "example.com", "--all", "--kubeconfig", writeKubeconfig(t, api))
-	if code != exitNoDaemon || !strings.Contains(stdout, "on 1 of 2 nodes") || !strings.Contains(stderr, "node n2") {
+	if code != cli.ExitNoDaemon || !strings.Contains(stdout, "on 1 of 2 nodes") || !strings.Contains(stderr, "node n2") {
 		t.Errorf("code %d, stdout %q, stderr %q", code, stdout, stderr)
 	}
 }

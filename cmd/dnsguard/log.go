@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
@@ -30,7 +31,7 @@ func logCommand() *cobra.Command {
 	client := cmd.Flags().String("client", "", "only this client: an address, or part of a pod's NAMESPACE/NAME")
 	name := cmd.Flags().String("name", "", "only names that contain this text")
 	failed := cmd.Flags().Bool("failed", false, "only responses other than NOERROR and NXDOMAIN")
-	output := outputFlag(cmd)
+	output := cli.OutputFlag(cmd)
 	return withPod(cmd, kubeconfigFlag(cmd), func(ctx context.Context, cfg *config.Config, _ []string) error {
 		ctx, cancel := context.WithTimeout(ctx, logTimeout)
 		defer cancel()
@@ -44,7 +45,7 @@ func logCommand() *cobra.Command {
 	})
 }
 
-func copyLog(ctx context.Context, cmd *cobra.Command, in *json.Decoder, output format) error {
+func copyLog(ctx context.Context, cmd *cobra.Command, in *json.Decoder, output cli.Format) error {
 	for {
 		var l status.Lookup
 		err := in.Decode(&l)
@@ -58,7 +59,7 @@ func copyLog(ctx context.Context, cmd *cobra.Command, in *json.Decoder, output f
 		case l.Missed > 0:
 			cmd.PrintErrf("%d responses skipped: the query rate is too high\n", l.Missed)
 		}
-		if output == formatText {
+		if output == cli.Text {
 			fmt.Fprintln(cmd.OutOrStdout(), l)
 		} else if err := json.NewEncoder(cmd.OutOrStdout()).Encode(l); err != nil {
 			return err

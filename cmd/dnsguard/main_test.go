@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+
+	"github.com/dnsguard/dnsguard/internal/cli"
 )
 
 // runCLI runs a command line and returns what it printed.
@@ -22,26 +24,26 @@ func TestCommandLine(t *testing.T) {
 		out  string // contained
 		err  string
 	}{
-		"nothing":                        {nil, exitUsage, "", "Commands:"},
-		"help":                           {[]string{"--help"}, exitOK, "Commands:", ""},
-		"no such command":                {[]string{"serve"}, exitUsage, "", `unknown command "serve"`},
-		"no such flag":                   {[]string{"run", "--lisen=x"}, exitUsage, "", "lisen"},
-		"an operand":                     {[]string{"check", "file"}, exitUsage, "", `"file"`},
-		"version":                        {[]string{"version"}, exitOK, "dnsguard unknown", ""},
-		"--version":                      {[]string{"--version"}, exitOK, "dnsguard unknown", ""},
-		"unknown output format":          {[]string{"version", "-o", "xml"}, exitUsage, "", "xml"},
-		"check by flags":                 {[]string{"check", "--listen=127.0.0.1"}, exitOK, "", ""},
-		"check a wrong value":            {[]string{"check", "--cache.size=much"}, exitFailure, "", "--cache.size"},
-		"check without a file":           {[]string{"check", "--config=/nonexistent"}, exitFailure, "", "/nonexistent"},
-		"check rejects what run rejects": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, exitFailure, "", "in the same IP family: keep one"},
-		"the effective values":           {[]string{"check", "--print", "--cache.size=8Mi"}, exitOK, "size: 8Mi", ""},
-		"guard defaults":                 {[]string{"check", "--print", "--kubernetes.dnsService=dns/coredns"}, exitOK, "services: [dns/coredns]", ""},
-		"health without daemon":          {[]string{"health", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},
-		"status without daemon":          {[]string{"status", "--control=/nonexistent/control.sock"}, exitNoDaemon, "", "cannot reach dnsguard"},
-		"malformed pod":                  {[]string{"log", "--pod=cart"}, exitUsage, "", "NAMESPACE/NAME"},
-		"pod and all":                    {[]string{"status", "--pod=shop/cart", "--all"}, exitUsage, "", "[all pod]"},
-		"boolean key":                    {[]string{"check", "--print", "--guard.dryRun"}, exitOK, "dryRun: true", ""},
-		"completion":                     {[]string{"completion", "bash"}, exitOK, "__start_dnsguard", ""},
+		"nothing":                        {nil, cli.ExitUsage, "", "Commands:"},
+		"help":                           {[]string{"--help"}, cli.ExitOK, "Commands:", ""},
+		"no such command":                {[]string{"serve"}, cli.ExitUsage, "", `unknown command "serve"`},
+		"no such flag":                   {[]string{"run", "--lisen=x"}, cli.ExitUsage, "", "lisen"},
+		"an operand":                     {[]string{"check", "file"}, cli.ExitUsage, "", `"file"`},
+		"version":                        {[]string{"version"}, cli.ExitOK, "dnsguard unknown", ""},
+		"--version":                      {[]string{"--version"}, cli.ExitOK, "dnsguard unknown", ""},
+		"unknown output format":          {[]string{"version", "-o", "xml"}, cli.ExitUsage, "", "xml"},
+		"check by flags":                 {[]string{"check", "--listen=127.0.0.1"}, cli.ExitOK, "", ""},
+		"check a wrong value":            {[]string{"check", "--cache.size=much"}, cli.ExitFailure, "", "--cache.size"},
+		"check without a file":           {[]string{"check", "--config=/nonexistent"}, cli.ExitFailure, "", "/nonexistent"},
+		"check rejects what run rejects": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, cli.ExitFailure, "", "in the same IP family: keep one"},
+		"the effective values":           {[]string{"check", "--print", "--cache.size=8Mi"}, cli.ExitOK, "size: 8Mi", ""},
+		"guard defaults":                 {[]string{"check", "--print", "--kubernetes.dnsService=dns/coredns"}, cli.ExitOK, "services: [dns/coredns]", ""},
+		"health without daemon":          {[]string{"health", "--control=/nonexistent/control.sock"}, cli.ExitNoDaemon, "", "cannot reach dnsguard"},
+		"status without daemon":          {[]string{"status", "--control=/nonexistent/control.sock"}, cli.ExitNoDaemon, "", "cannot reach dnsguard"},
+		"malformed pod":                  {[]string{"log", "--pod=cart"}, cli.ExitUsage, "", "NAMESPACE/NAME"},
+		"pod and all":                    {[]string{"status", "--pod=shop/cart", "--all"}, cli.ExitUsage, "", "[all pod]"},
+		"boolean key":                    {[]string{"check", "--print", "--guard.dryRun"}, cli.ExitOK, "dryRun: true", ""},
+		"completion":                     {[]string{"completion", "bash"}, cli.ExitOK, "__start_dnsguard", ""},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -49,7 +51,7 @@ func TestCommandLine(t *testing.T) {
 			if code != tt.code || !strings.Contains(out, tt.out) || !strings.Contains(err, tt.err) {
 				t.Errorf("code %d, output %q, errors %q; want code %d, %q, %q", code, out, err, tt.code, tt.out, tt.err)
 			}
-			if code == exitOK && err != "" || code != exitOK && out != "" {
+			if code == cli.ExitOK && err != "" || code != cli.ExitOK && out != "" {
 				t.Errorf("results and errors are mixed: output %q, errors %q", out, err)
 			}
 		})
@@ -65,7 +67,7 @@ func TestHelp(t *testing.T) {
 				t.Fatalf("%s has the example %q", cmd.Name(), example)
 			}
 			code, out, err := runCLI(t, append(words[1:], "--help")...)
-			if code != exitOK || strings.Contains(out, "--cache.size") != (cmd.Name() == "run") {
+			if code != cli.ExitOK || strings.Contains(out, "--cache.size") != (cmd.Name() == "run") {
 				t.Errorf("%s --help: code %d: %s%s", example, code, out, err)
 			}
 		}
@@ -85,7 +87,7 @@ func TestCheckReportsAllErrors(t *testing.T) {
 	file := writeFile(t, "config.yaml", "listn: [x]\ncache: {size: 1}\nlimits: {inFlight: 0}\n")
 	code, _, err := runCLI(t, "check", "--config", file)
 	lines := strings.Split(strings.TrimSpace(err), "\n")
-	if code != exitFailure || len(lines) != 3 {
+	if code != cli.ExitFailure || len(lines) != 3 {
 		t.Fatalf("code %d:\n%s", code, err)
 	}
 	for i, want := range []string{"config.yaml:1: listn:", "config.yaml:2: cache.size:", "config.yaml:3: limits.inFlight:"} {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/migrate"
 )
@@ -51,7 +52,7 @@ code is 1 if migrating could change an answer, or if something could not be chec
 			fmt.Fprintln(cmd.ErrOrStderr(), "\nproblem:", problem)
 		}
 		if len(plan.Problems) > 0 {
-			return exitError(exitFailure)
+			return cli.ExitError(cli.ExitFailure)
 		}
 		return nil
 	}

@@ -5,6 +5,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/dnsguard/dnsguard/internal/cli"
 )
 
 // dump is abridged output of kubectl get -A -o yaml.
@@ -62,15 +64,15 @@ func TestMigrateExitCodes(t *testing.T) {
 		code           int
 		stdout, stderr string
 	}{
-		"kubeadm":        {kubeadm, "", exitOK, "listen: [169.254.25.10]", "pods match k8s-app=node-local-dns"},
-		"direct":         {kubeadm, "--direct", exitOK, "upstreams:", "kept in sync"},
-		"ClusterIP only": {strings.Replace(kubeadm, "169.254.25.10", "10.43.0.10", 1), "", exitOK, "listen: []", ""},
-		"Kubespray":      {cluster("kubespray", "coredns", "coredns"), "", exitOK, "dnsService: kube-system/coredns", ""},
-		"RKE2":           {cluster("rke2", rke2, rke2), "", exitOK, "dnsService: kube-system/" + rke2, "corefile={" + rke2 + "}"},
-		"k3s":            {cluster("k3s", "coredns", "kube-dns"), "", exitFailure, "listen:", "hosts plugin will apply"},
-		"no NodeLocal":   {"kind: List", "", exitFailure, "", "found no Corefile"},
-		"malformed":      {"kind: [", "", exitFailure, "", "dump.yaml: document 1"},
-		"argument":       {kubeadm, "now", exitUsage, "", "--help"},
+		"kubeadm":        {kubeadm, "", cli.ExitOK, "listen: [169.254.25.10]", "pods match k8s-app=node-local-dns"},
+		"direct":         {kubeadm, "--direct", cli.ExitOK, "upstreams:", "kept in sync"},
+		"ClusterIP only": {strings.Replace(kubeadm, "169.254.25.10", "10.43.0.10", 1), "", cli.ExitOK, "listen: []", ""},
+		"Kubespray":      {cluster("kubespray", "coredns", "coredns"), "", cli.ExitOK, "dnsService: kube-system/coredns", ""},
+		"RKE2":           {cluster("rke2", rke2, rke2), "", cli.ExitOK, "dnsService: kube-system/" + rke2, "corefile={" + rke2 + "}"},
+		"k3s":            {cluster("k3s", "coredns", "kube-dns"), "", cli.ExitFailure, "listen:", "hosts plugin will apply"},
+		"no NodeLocal":   {"kind: List", "", cli.ExitFailure, "", "found no Corefile"},
+		"malformed":      {"kind: [", "", cli.ExitFailure, "", "dump.yaml: document 1"},
+		"argument":       {kubeadm, "now", cli.ExitUsage, "", "--help"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			code, out, errs := runCLI(t, append(strings.Fields("migrate "+tt.args), "--from", writeFile(t, "dump.yaml", tt.input))...)
@@ -80,7 +82,7 @@ func TestMigrateExitCodes(t *testing.T) {
 			if out == "" {
 				return
 			}
-			if code, _, errs := runCLI(t, "check", "--config", writeFile(t, "config.yaml", out)); code != exitOK {
+			if code, _, errs := runCLI(t, "check", "--config", writeFile(t, "config.yaml", out)); code != cli.ExitOK {
 				t.Errorf("the configuration is invalid: %s\n%s", errs, out)
 			}
 		})

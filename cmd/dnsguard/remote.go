@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
@@ -68,7 +69,7 @@ func withPod(cmd *cobra.Command, kubeconfig *string, run action) *cobra.Command 
 			return remoteArgs(cmd, args)
 		})
 		if exit, ok := errors.AsType[kube.ExitError](err); ok {
-			return exitError(exit.Code)
+			return cli.ExitError(exit.Code)
 		}
 		if err == nil || errors.Is(err, context.Canceled) {
 			return nil

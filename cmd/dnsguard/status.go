@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/status"
@@ -27,7 +28,7 @@ Exits 1 if DNS is degraded or down, and 3 if a daemon could not be queried.`,
 		Args:    cobra.NoArgs,
 	}
 	all := cmd.Flags().Bool("all", false, "every node of the cluster, worst first")
-	output, kubeconfig := outputFlag(cmd), kubeconfigFlag(cmd)
+	output, kubeconfig := cli.OutputFlag(cmd), kubeconfigFlag(cmd)
 	return withPod(cmd, kubeconfig, func(ctx context.Context, cfg *config.Config, _ []string) error {
 		if *all {
 			return statusAll(ctx, cmd, *kubeconfig, output)
@@ -38,18 +39,18 @@ Exits 1 if DNS is degraded or down, and 3 if a daemon could not be queried.`,
 		if err := admin.GetJSON(ctx, cfg.Control, "/statusz", s); err != nil {
 			return err
 		}
-		if err := output.print(cmd, s, s.WriteText); err != nil {
+		if err := output.Print(cmd, s, s.WriteText); err != nil {
 			return err
 		}
 		if s.Severity >= finding.Degraded {
-			return exitError(exitFailure)
+			return cli.ExitError(cli.ExitFailure)
 		}
 		return nil
 	})
 }
 
 // statusAll prints the diagnosis of every node, worst first.
-func statusAll(ctx context.Context, cmd *cobra.Command, kubeconfig string, output *format) error {
+func statusAll(ctx context.Context, cmd *cobra.Command, kubeconfig string, output *cli.Format) error {
 	outputs, err := execAll(ctx, kubeconfig, "status", "-o", "json")
 	if err != nil {
 		return err
@@ -70,7 +71,7 @@ func statusAll(ctx context.Context, cmd *cobra.Command, kubeconfig string, outpu
 	slices.SortFunc(nodes, func(a, b status.Status) int {
 		return cmp.Or(cmp.Compare(b.Severity, a.Severity), cmp.Compare(a.Node, b.Node))
 	})
-	err = output.print(cmd, nodes, func(out io.Writer) {
+	err = output.Print(cmd, nodes, func(out io.Writer) {
 		fmt.Fprintf(out, "DNS has problems on %d of %d nodes.", failing, len(nodes))
 		if unreachable > 0 {
 			fmt.Fprintf(out, " %d did not respond.", unreachable)
@@ -84,9 +85,9 @@ func statusAll(ctx context.Context, cmd *cobra.Command, kubeconfig string, outpu
 	})
 	switch {
 	case failing > 0:
-		return exitError(exitFailure)
+		return cli.ExitError(cli.ExitFailure)
 	case unreachable > 0:
-		return exitError(exitNoDaemon)
+		return cli.ExitError(cli.ExitNoDaemon)
 	}
 	return err
 }

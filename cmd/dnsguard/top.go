@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
@@ -26,7 +27,7 @@ ERRORS are rcodes such as SERVFAIL. P50 and P99 are upper bounds of the latency.
 		Args:    cobra.NoArgs,
 	}
 	all := cmd.Flags().Bool("all", false, "sum over every node of the cluster")
-	output, kubeconfig := outputFlag(cmd), kubeconfigFlag(cmd)
+	output, kubeconfig := cli.OutputFlag(cmd), kubeconfigFlag(cmd)
 	return withConfig(cmd, func(ctx context.Context, cfg *config.Config, _ []string) (err error) {
 		var rows []status.Workload
 		if *all {
@@ -39,7 +40,7 @@ ERRORS are rcodes such as SERVFAIL. P50 and P99 are upper bounds of the latency.
 		if err != nil && len(rows) == 0 {
 			return err
 		}
-		return errors.Join(err, output.print(cmd, rows, func(w io.Writer) {
+		return errors.Join(err, output.Print(cmd, rows, func(w io.Writer) {
 			if len(rows) == 0 {
 				fmt.Fprintln(w, "No queries were observed in the last minute.")
 			}
