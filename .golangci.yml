@@ -204,10 +204,10 @@ linters:
               desc: interfaces and routes belong in datapath, iptables and internal/steering/device.go
         only-kube-uses-client-go:
           list-mode: lax
-          files: ["!**/internal/kube/**", "!**/e2e/**"]
+          files: ["!**/internal/kube/**", "!**/internal/remote/**", "!**/e2e/**"]
           deny:
             - pkg: k8s.io/client-go
-              desc: use package internal/kube
+              desc: use package internal/kube, or internal/remote in the plugin
         only-the-config-package-parses-yaml:
           list-mode: lax
           files: ["!**/internal/config/**", "!**/internal/kube/**", "!**/internal/migrate/**", "!**/cmd/**", "!**/e2e/**", "!$test"]

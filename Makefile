@@ -9,8 +9,8 @@ export GOFLAGS     += -trimpath
 .PHONY: build dist release test test-race test-kernel test-kernels test-node test-robustness test-regressions test-all test-deps
 .PHONY: fuzz lint fmt tools demo bench bench-node bench-servers losses clean
 .NOTPARALLEL:
-build: ## bin/dnsguard, one static binary
-	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/dnsguard ./cmd/dnsguard
+build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
+	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/ ./cmd/...
 dist: ## bin/dnsguard-linux-amd64 and -arm64
 	scripts/dist.sh
 release: ## dist/: binaries, images, module lists, install.yaml, chart, checksums

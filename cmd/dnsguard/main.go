@@ -37,7 +37,6 @@ func rootCommand() *cobra.Command {
 		flowsCommand(),
 		rulesCommand(),
 		cleanupCommand(),
-		migrateCommand(),
 	)
 	return root
 }

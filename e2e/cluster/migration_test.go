@@ -4,7 +4,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -58,7 +57,7 @@ func TestMigration(t *testing.T) {
 		for _, command := range guide(t, "migrate.md") {
 			begin := time.Now()
 			out, err := w.Shell(w.timeout(), "../..", strings.NewReplacer(
-				"$NODE", w.with.Name, "make build", "true", "bin/dnsguard", "bin/dnsguard-linux-"+runtime.GOARCH, ">config.yaml", ">/dev/null", "dist/", kubelab.ReleaseDir+"/",
+				"$NODE", w.with.Name, "make build", "true", "bin/kubectl-dnsguard", "kubectl dnsguard", ">config.yaml", ">/dev/null", "dist/", kubelab.ReleaseDir+"/",
 			).Replace(command))
 			t.Logf("%v:\n%s\n%s", time.Since(begin).Round(100*time.Millisecond), command, out)
 			w.must(err)

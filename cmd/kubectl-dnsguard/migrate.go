@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -8,11 +9,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/cli"
-	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/migrate"
+	"github.com/dnsguard/dnsguard/internal/remote"
 )
 
-func migrateCommand() *cobra.Command {
+func migrateCommand(cluster *remote.Flags) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "migrate",
 		Short: "Plan the replacement of NodeLocal DNSCache",
@@ -20,19 +21,18 @@ func migrateCommand() *cobra.Command {
 
 The configuration goes to standard output, problems and notes to standard error. The exit
 code is 1 if migrating could change an answer, or if something could not be checked.`,
-		Example: "  dnsguard migrate > config.yaml",
+		Example: "  kubectl dnsguard migrate > config.yaml",
 		Args:    cobra.NoArgs,
 	}
 	var opts migrate.Options
 	cmd.Flags().BoolVar(&opts.Direct, "direct", false, "keep forwarding past CoreDNS where NodeLocal does; this saves load on CoreDNS,\nbut does not apply while dnsguard fails open")
 	from := cmd.Flags().String("from", "", "read Kubernetes objects or a Corefile from this `file` instead of the cluster;\n- is standard input")
-	kubeconfig := kubeconfigFlag(cmd)
 	cmd.RunE = func(*cobra.Command, []string) (err error) {
 		var objects migrate.Objects
 		if *from != "" {
 			err = addFile(&objects, *from, cmd.InOrStdin())
-		} else if err = kube.List(cmd.Context(), *kubeconfig, migrate.Paths(), objects.Add); err == nil {
-			err = kube.List(cmd.Context(), *kubeconfig, objects.PluginPaths(), objects.Add)
+		} else {
+			err = addCluster(cmd.Context(), &objects, cluster)
 		}
 		if err != nil {
 			return err
@@ -57,6 +57,17 @@ code is 1 if migrating could change an answer, or if something could not be chec
 		return nil
 	}
 	return cmd
+}
+
+func addCluster(ctx context.Context, objects *migrate.Objects, cluster *remote.Flags) error {
+	client, err := cluster.Connect()
+	if err != nil {
+		return err
+	}
+	if err := client.List(ctx, migrate.Paths(), objects.Add); err != nil {
+		return err
+	}
+	return client.List(ctx, objects.PluginPaths(), objects.Add)
 }
 
 func addFile(objects *migrate.Objects, name string, stdin io.Reader) (err error) {

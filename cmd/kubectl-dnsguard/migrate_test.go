@@ -1,3 +1,5 @@
+//go:build linux
+
 package main
 
 import (
@@ -7,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/dnsguard/dnsguard/internal/cli"
+	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/settings"
 )
 
 // dump is abridged output of kubectl get -A -o yaml.
@@ -82,8 +86,12 @@ func TestMigrateExitCodes(t *testing.T) {
 			if out == "" {
 				return
 			}
-			if code, _, errs := runCLI(t, "check", "--config", writeFile(t, "config.yaml", out)); code != cli.ExitOK {
-				t.Errorf("the configuration is invalid: %s\n%s", errs, out)
+			cfg, err := config.Load(writeFile(t, "config.yaml", out), nil)
+			if err == nil {
+				err = settings.Check(cfg)
+			}
+			if err != nil {
+				t.Errorf("the configuration is invalid: %v\n%s", err, out)
 			}
 		})
 	}

@@ -1,0 +1,131 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"time"
+
+	"github.com/spf13/pflag"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/runtime/serializer"
+	"k8s.io/cli-runtime/pkg/genericclioptions"
+	_ "k8s.io/client-go/plugin/pkg/client/auth/oidc" // as in kubectl
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/clientcmd"
+)
+
+const (
+	// pageSize is kubectl's default --chunk-size.
+	pageSize = "500"
+	// apiTimeout is the API server's own limit for a request.
+	apiTimeout = time.Minute
+)
+
+// Flags are kubectl's connection flags.
+type Flags struct {
+	config    *genericclioptions.ConfigFlags
+	userAgent string
+}
+
+// AddFlags defines --kubeconfig, --context, --namespace and kubectl's other global flags.
+func AddFlags(set *pflag.FlagSet, userAgent string) *Flags {
+	config := genericclioptions.NewConfigFlags(true)
+	config.CacheDir = nil // discovery is not used
+	// A context's namespace often belongs to a tenant, whose pods can carry any label.
+	config.Namespace = new(metav1.NamespaceSystem)
+	config.AddFlags(set)
+	set.Lookup("namespace").Usage = "The namespace that dnsguard is installed in; the context's is never used"
+	return &Flags{config, userAgent}
+}
+
+// Client is a connection to a cluster. It is safe for concurrent use.
+type Client struct {
+	config    *rest.Config
+	api       *rest.RESTClient
+	namespace string // of the daemons
+}
+
+// Connect loads the kubeconfig as kubectl does. It does not contact the server.
+func (f *Flags) Connect() (*Client, error) {
+	cfg, err := f.config.ToRESTConfig()
+	if clientcmd.IsEmptyConfig(err) || err == nil && f.isDefault(cfg) {
+		return nil, errors.New("no kubeconfig with a current context was found: set --kubeconfig, $KUBECONFIG or --context")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read kubeconfig: %w; check --kubeconfig, $KUBECONFIG and --context", err)
+	}
+	scheme := runtime.NewScheme()
+	metav1.AddToGroupVersion(scheme, schema.GroupVersion{Version: "v1"}) // to decode errors
+	cfg.GroupVersion, cfg.NegotiatedSerializer = &schema.GroupVersion{Version: "v1"}, serializer.NewCodecFactory(scheme).WithoutConversion()
+	cfg.UserAgent, cfg.WarningHandler = f.userAgent, rest.NoWarnings{}
+	cfg.QPS = -1 // pages are requested one at a time
+	api, err := rest.UnversionedRESTClientFor(cfg)
+	if err != nil {
+		return nil, fmt.Errorf("use kubeconfig: %w; check that kubectl works with it", err)
+	}
+	return &Client{cfg, api, cmp.Or(*f.config.Namespace, metav1.NamespaceSystem)}, nil
+}
+
+// isDefault reports whether cfg is client-go's fallback, http://localhost:8080.
+func (f *Flags) isDefault(cfg *rest.Config) bool {
+	raw, err := f.config.ToRawKubeConfigLoader().RawConfig()
+	return err == nil && cfg.Host == clientcmd.ClusterDefaults.Server &&
+		cmp.Or(*f.config.APIServer, *f.config.ClusterName, *f.config.Context, raw.CurrentContext) == ""
+}
+
+// List fetches all objects at each API path, such as /api/v1/pods. It passes them to add as JSON
+// lists of up to 500 objects, and returns the first error.
+func (c *Client) List(ctx context.Context, paths []string, add func(list []byte) error) error {
+	for _, path := range paths {
+		if err := c.pages(ctx, func() *rest.Request { return c.api.Get().AbsPath(path) }, add); err != nil {
+			return fmt.Errorf("list %s: %w", path, err)
+		}
+	}
+	return nil
+}
+
+// pages calls add with each page of a list.
+func (c *Client) pages(ctx context.Context, request func() *rest.Request, add func(list []byte) error) error {
+	for next, more := "", true; more; more = next != "" {
+		data, err := c.do(ctx, request().Param("limit", pageSize).Param("continue", next))
+		if err != nil {
+			return err
+		}
+		var list struct{ Metadata metav1.ListMeta }
+		if err := json.Unmarshal(data, &list); err != nil {
+			return fmt.Errorf("%s is not a Kubernetes API server (%w): check --context and --server", c.config.Host, err)
+		}
+		if err := add(data); err != nil {
+			return err
+		}
+		next = list.Metadata.Continue
+	}
+	return nil
+}
+
+// do returns the response to a request. Its error says what to do.
+func (c *Client) do(ctx context.Context, request *rest.Request) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.config.Timeout, apiTimeout))
+	defer cancel()
+	result := request.Do(ctx)
+	err := result.Error() // unlike Raw's, it has the server's message
+	if u, ok := errors.AsType[*url.Error](err); ok {
+		return nil, fmt.Errorf("cannot reach the API server %s: %w; check --context, and that kubectl works", c.config.Host, u.Err)
+	}
+	switch {
+	case apierrors.IsUnauthorized(err):
+		return nil, fmt.Errorf("%w: log in to the cluster again", err)
+	case apierrors.IsForbidden(err):
+		return nil, fmt.Errorf("%w; ask a cluster administrator for that permission", err)
+	case err != nil:
+		return nil, err
+	}
+	return result.Raw()
+}
