@@ -173,7 +173,7 @@ linters:
               desc: only internal/admin has metrics
         other-libraries:
           list-mode: lax
-          files: ["**/internal/freshness/**", "**/internal/migrate/**", "**/internal/settings/**", "**/internal/traffic/**", "!$test"]
+          files: ["**/internal/fleet/**", "**/internal/freshness/**", "**/internal/migrate/**", "**/internal/remote/**", "**/internal/settings/**", "**/internal/traffic/**", "!$test"]
           deny: *library
 
         only-tests-use-the-testbed:
@@ -208,6 +208,15 @@ linters:
           deny:
             - pkg: k8s.io/client-go
               desc: use package internal/kube, or internal/remote in the plugin
+        only-the-plugin-acts-for-a-user:
+          list-mode: lax
+          files: ["!**/cmd/kubectl-dnsguard/**", "!**/internal/remote/**", "!**/e2e/**", "!$test"]
+          deny:
+            - pkg: github.com/dnsguard/dnsguard/internal/remote
+              desc: &plugin the privileged binary must not link the plugin's code
+            - {pkg: github.com/dnsguard/dnsguard/internal/migrate, desc: *plugin}
+            - {pkg: k8s.io/cli-runtime, desc: *plugin}
+            - {pkg: k8s.io/client-go/tools/remotecommand, desc: *plugin}
         only-the-config-package-parses-yaml:
           list-mode: lax
           files: ["!**/internal/config/**", "!**/internal/kube/**", "!**/internal/migrate/**", "!**/cmd/**", "!**/e2e/**", "!$test"]
@@ -260,7 +269,7 @@ linters:
       - path: _test\.go$
         linters: [gochecknoglobals, errcheck]
       # A failed write to stdout or to an HTTP client cannot be reported.
-      - path: ^(cmd|internal/admin|internal/cli|internal/status)/
+      - path: ^(cmd|internal/admin|internal/cli|internal/fleet|internal/status)/
         linters: [errcheck]
         text: "`fmt.Fprint"
       # Metric descriptors are immutable, but cannot be constants.

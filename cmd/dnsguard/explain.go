@@ -22,20 +22,14 @@ import (
 const explainTimeout = 40 * time.Second
 
 func explainCommand() *cobra.Command {
-	cmd := &cobra.Command{
-		Use:     "explain NAME",
-		Short:   "Trace a lookup through a client's search list",
-		Example: "  dnsguard explain api.example.com --pod shop/cart-0\n  dnsguard explain api.example.com --namespace shop",
-		Args:    cobra.ExactArgs(1),
-	}
-	qtype := cmd.Flags().String("type", "A", "record type")
-	client := cmd.Flags().String("client", "", "use the search list of this local pod: an address or NAMESPACE/NAME")
+	cmd, flags := cli.ExplainCommand()
+	cmd.Example = "  dnsguard explain api.example.com --pod shop/cart-0\n  dnsguard explain api.example.com --namespace shop"
 	namespace := cmd.Flags().String("namespace", "", "use the search list of a ClusterFirst pod in this namespace")
 	output := cli.OutputFlag(cmd)
-	return withPod(cmd, kubeconfigFlag(cmd), func(ctx context.Context, cfg *config.Config, args []string) error {
+	withPod(cmd, func(ctx context.Context, cfg *config.Config, args []string) error {
 		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 		defer cancel()
-		q := url.Values{"name": args, "type": {*qtype}, "client": {*client}, "namespace": {*namespace}}
+		q := url.Values{"name": args, "type": {flags.Type}, "client": {flags.Client}, "namespace": {*namespace}}
 		x := new(admin.Explanation)
 		if err := admin.GetJSON(ctx, cfg.Control, "/explain?"+q.Encode(), x); err != nil {
 			return err
@@ -46,6 +40,8 @@ func explainCommand() *cobra.Command {
 		}
 		return err
 	})
+	cmd.MarkFlagsMutuallyExclusive("pod", "namespace")
+	return cmd
 }
 
 func writeExplanation(out io.Writer, x *admin.Explanation) {
@@ -60,7 +56,7 @@ func writeExplanation(out io.Writer, x *admin.Explanation) {
 	}
 	switch x.Source {
 	case "none":
-		fmt.Fprintln(out, "search list: unknown, so the name is looked up as given; select one with --pod, --client or --namespace")
+		fmt.Fprintln(out, "search list: unknown, so the name is looked up as given; select one with --pod or --client")
 	default:
 		from := map[string]string{"pod": "of the pod " + x.Client, "namespace": "of a ClusterFirst pod of the namespace"}[x.Source]
 		fmt.Fprintf(out, "search list: %s (ndots %d), %s\n", strings.Join(x.List, " "), x.NDots, from)

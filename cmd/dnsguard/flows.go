@@ -21,23 +21,17 @@ import (
 const flowsTimeout = 15 * time.Second
 
 func flowsCommand() *cobra.Command {
-	cmd := &cobra.Command{
-		Use:     "flows",
-		Short:   "List DNS conntrack entries with the guard's verdict",
-		Example: "  dnsguard flows --stale\n  dnsguard flows --pod shop/cart-0",
-		Args:    cobra.NoArgs,
-	}
-	stale := cmd.Flags().Bool("stale", false, "only entries that the guard would delete")
-	client := cmd.Flags().String("client", "", "only entries of this local pod: an address or NAMESPACE/NAME")
+	cmd, flags := cli.FlowsCommand()
+	cmd.Example = "  dnsguard flows --stale\n  dnsguard flows --pod shop/cart-0"
 	output := cli.OutputFlag(cmd)
-	return withPod(cmd, kubeconfigFlag(cmd), func(ctx context.Context, cfg *config.Config, _ []string) error {
+	return withPod(cmd, func(ctx context.Context, cfg *config.Config, _ []string) error {
 		ctx, cancel := context.WithTimeout(ctx, flowsTimeout)
 		defer cancel()
 		var flows []admin.Flow
-		if err := admin.GetJSON(ctx, cfg.Control, "/flows?client="+url.QueryEscape(*client), &flows); err != nil {
+		if err := admin.GetJSON(ctx, cfg.Control, "/flows?client="+url.QueryEscape(flags.Client), &flows); err != nil {
 			return err
 		}
-		if *stale {
+		if flags.Stale {
 			flows = slices.DeleteFunc(flows, func(f admin.Flow) bool { return f.Verdict != "stale" })
 		}
 		return output.Print(cmd, flows, func(w io.Writer) { writeFlows(w, flows) })

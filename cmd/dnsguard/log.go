@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -22,20 +23,22 @@ import (
 const logTimeout = 15 * time.Minute
 
 func logCommand() *cobra.Command {
-	cmd := &cobra.Command{
-		Use:     "log",
-		Short:   "Stream the node's DNS responses",
-		Example: "  dnsguard log --client shop/cart --failed\n  dnsguard log --pod shop/cart-0",
-		Args:    cobra.NoArgs,
-	}
-	client := cmd.Flags().String("client", "", "only this client: an address, or part of a pod's NAMESPACE/NAME")
-	name := cmd.Flags().String("name", "", "only names that contain this text")
-	failed := cmd.Flags().Bool("failed", false, "only responses other than NOERROR and NXDOMAIN")
+	cmd, flags := cli.LogCommand()
+	cmd.Example = "  dnsguard log --client shop/cart --failed\n  dnsguard log --pod shop/cart-0"
+	// Container runtimes do not signal an exec'd process when its client disconnects.
+	watchStdin := cmd.Flags().Bool("watch-stdin", false, "exit when standard input is closed")
+	cmd.Flag("watch-stdin").Hidden = true // for the plugin
 	output := cli.OutputFlag(cmd)
-	return withPod(cmd, kubeconfigFlag(cmd), func(ctx context.Context, cfg *config.Config, _ []string) error {
+	return withPod(cmd, func(ctx context.Context, cfg *config.Config, _ []string) error {
 		ctx, cancel := context.WithTimeout(ctx, logTimeout)
 		defer cancel()
-		q := url.Values{"client": {*client}, "name": {*name}, "failed": {strconv.FormatBool(*failed)}}
+		if *watchStdin {
+			go func() {
+				_, _ = io.Copy(io.Discard, cmd.InOrStdin()) // an error also means that the client is gone
+				cancel()
+			}()
+		}
+		q := url.Values{"client": {flags.Client}, "name": {flags.Name}, "failed": {strconv.FormatBool(flags.Failed)}}
 		stream, err := admin.Open(ctx, http.MethodGet, cfg.Control, "/log?"+q.Encode())
 		if err != nil {
 			return err
@@ -57,7 +60,7 @@ func copyLog(ctx context.Context, cmd *cobra.Command, in *json.Decoder, output c
 		case err != nil:
 			return fmt.Errorf("lost the connection to the daemon: %w", err)
 		case l.Missed > 0:
-			cmd.PrintErrf("%d responses skipped: the query rate is too high\n", l.Missed)
+			cmd.PrintErrln(cli.Skipped(l.Missed))
 		}
 		if output == cli.Text {
 			fmt.Fprintln(cmd.OutOrStdout(), l)

@@ -21,8 +21,9 @@ func main() { cli.Main(execute) }
 
 func rootCommand() *cobra.Command {
 	root := &cobra.Command{
-		Use:  "dnsguard",
-		Long: "dnsguard is a node-local DNS cache and conntrack guard for Kubernetes.\n\n" + cli.ExitCodes,
+		Use: "dnsguard",
+		Long: "dnsguard is a node-local DNS cache and conntrack guard for Kubernetes.\n" +
+			"These commands act on this node. For other nodes and for migrate, use kubectl dnsguard.\n\n" + cli.ExitCodes,
 	}
 	cli.AddVersion(root, version)
 	root.AddCommand(

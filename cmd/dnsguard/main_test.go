@@ -41,7 +41,7 @@ func TestCommandLine(t *testing.T) {
 		"health without daemon":          {[]string{"health", "--control=/nonexistent/control.sock"}, cli.ExitNoDaemon, "", "cannot reach dnsguard"},
 		"status without daemon":          {[]string{"status", "--control=/nonexistent/control.sock"}, cli.ExitNoDaemon, "", "cannot reach dnsguard"},
 		"malformed pod":                  {[]string{"log", "--pod=cart"}, cli.ExitUsage, "", "NAMESPACE/NAME"},
-		"pod and all":                    {[]string{"status", "--pod=shop/cart", "--all"}, cli.ExitUsage, "", "[all pod]"},
+		"pod and client":                 {[]string{"log", "--pod=shop/cart", "--client=x"}, cli.ExitUsage, "", "[client pod]"},
 		"boolean key":                    {[]string{"check", "--print", "--guard.dryRun"}, cli.ExitOK, "dryRun: true", ""},
 		"completion":                     {[]string{"completion", "bash"}, cli.ExitOK, "__start_dnsguard", ""},
 	}

@@ -15,7 +15,7 @@ import (
 // ErrNoDaemon means that the daemon is not running, not responding, or not accessible.
 var ErrNoDaemon = errors.New("cannot reach dnsguard")
 
-const podHint = "in a cluster, run this in the node's pod: kubectl -n kube-system exec POD -- dnsguard"
+const podHint = "from a workstation, use kubectl dnsguard"
 
 // StatusError is an HTTP response other than 200. Its message is the response body.
 type StatusError struct {

@@ -86,7 +86,7 @@ func (s *State) parseClient(text string) (netip.Addr, error) {
 			return addr, nil
 		}
 	}
-	return client, fmt.Errorf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use --pod", text)
+	return client, fmt.Errorf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use kubectl dnsguard with --pod", text)
 }
 
 // clientFilter returns a predicate for --client. The full name of a local pod selects only that pod,

@@ -1,3 +1,6 @@
 // Package cli holds what dnsguard and kubectl-dnsguard have in common: exit codes, the reporting
-// of errors, --output and the version command. It must compile on every operating system.
+// of errors, and the help, arguments and flags of the commands that both have. The plugin forwards
+// those flags to dnsguard on a node, so they are defined once.
+//
+// The package must compile on every operating system.
 package cli

@@ -1,5 +1,5 @@
-// Package kube watches the Kubernetes objects that dnsguard depends on. It is the only package that
-// imports client-go.
+// Package kube watches the Kubernetes objects that dnsguard depends on. It is the only package of
+// the daemon that imports client-go.
 //
 //	API  ── reflectors ──┐            ┌─► State ─► OnChange
 //	                     ├─► watches ─┤
