@@ -1,0 +1,6 @@
+// Package fleet combines the status of all nodes, for kubectl dnsguard status --all.
+//
+// [Summarize] is a pure function. It adds what no single node can observe: whether a DNS pod that
+// does not respond to one node responds to others. The length of the text does not depend on the
+// size of the cluster; the JSON is complete.
+package fleet

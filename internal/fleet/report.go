@@ -1,0 +1,146 @@
+package fleet
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
+	"github.com/dnsguard/dnsguard/internal/status"
+)
+
+// States of a node, besides those that its daemon reports.
+const (
+	StateUnknown = "unknown" // the daemon could not be queried
+	StateAbsent  = "absent"  // there is no dnsguard pod
+)
+
+// Node is the part of a node's status that a [Report] keeps.
+type Node struct {
+	Name    string `json:"node"`
+	State   string `json:"state"`
+	Version string `json:"version,omitempty"`
+	// Severity is nil if no daemon responded, so that the node does not count as fine.
+	Severity  *finding.Severity `json:"severity,omitempty"`
+	Diagnosis string            `json:"diagnosis"`
+	Findings  []finding.Finding `json:"findings,omitempty"`
+
+	reaches map[string]bool // for each DNS pod that the node probed, whether it responded
+}
+
+// Responding describes a node whose daemon returned s. The name comes from the API server, so that a
+// node cannot report for another.
+func Responding(name string, s *status.Status) Node {
+	n := Node{
+		Name: name, State: s.State, Version: s.Version,
+		Severity: new(s.Severity), Diagnosis: s.Diagnosis, Findings: s.Findings, reaches: map[string]bool{},
+	}
+	for _, p := range s.DNSPods {
+		if p.Probes > 0 { // a dual-stack pod appears twice
+			n.reaches[p.Name] = n.reaches[p.Name] || p.Answers > 0
+		}
+	}
+	return n
+}
+
+// Unresponsive describes a node whose daemon could not be queried.
+func Unresponsive(name string, err error) Node {
+	return Node{Name: name, State: StateUnknown, Diagnosis: err.Error()}
+}
+
+// WithoutDaemon describes a node that has no dnsguard pod. The reason may be empty.
+func WithoutDaemon(name, reason string) Node {
+	return Node{Name: name, State: StateAbsent, Diagnosis: strings.TrimSuffix("no dnsguard pod: "+reason, ": ")}
+}
+
+// class orders nodes by how much attention they need.
+type class int
+
+const (
+	outage class = iota
+	degraded
+	unknown
+	notice
+	absent
+	fine
+)
+
+func (n *Node) class() class {
+	switch {
+	case n.Severity == nil && n.State == StateAbsent:
+		return absent
+	case n.Severity == nil:
+		return unknown
+	case *n.Severity >= finding.Outage:
+		return outage
+	case *n.Severity >= finding.Degraded:
+		return degraded
+	case *n.Severity >= finding.Notice:
+		return notice
+	}
+	return fine
+}
+
+// Report is the state of a cluster.
+type Report struct {
+	Failing int `json:"failingNodes"` // DNS is degraded or down
+	Unknown int `json:"unknownNodes"`
+	Absent  int `json:"absentNodes"`
+
+	Unreachable []Unreachable `json:"unreachableDNSPods"`
+	Nodes       []Node        `json:"nodes"` // worst first
+}
+
+// Unreachable is a set of DNS pods that answered no probe of the same nodes.
+type Unreachable struct {
+	Pods []string `json:"pods"`
+	From []string `json:"from"`
+	// ReachedBy is the number of other nodes that each of the pods did respond to.
+	ReachedBy int `json:"reachedBy"`
+}
+
+// Summarize combines nodes into a report.
+func Summarize(nodes []Node) *Report {
+	r := &Report{Nodes: slices.Clone(nodes), Unreachable: unreachable(nodes)}
+	slices.SortFunc(r.Nodes, func(a, b Node) int {
+		return cmp.Or(cmp.Compare(a.class(), b.class()), cmp.Compare(a.State, b.State), cmp.Compare(a.Name, b.Name))
+	})
+	for i := range nodes {
+		switch nodes[i].class() {
+		case outage, degraded:
+			r.Failing++
+		case unknown:
+			r.Unknown++
+		case absent:
+			r.Absent++
+		}
+	}
+	return r
+}
+
+// unreachable compares the nodes' probes. Pods with the same result are grouped, since a node that
+// is cut off reaches none of them. Those that the most nodes cannot reach come first.
+func unreachable(nodes []Node) []Unreachable {
+	from, reachedBy := map[string][]string{}, map[string]int{}
+	for i := range nodes {
+		for pod, responded := range nodes[i].reaches {
+			if responded {
+				reachedBy[pod]++
+			} else {
+				from[pod] = append(from[pod], nodes[i].Name)
+			}
+		}
+	}
+	groups := []Unreachable{}
+	for _, pod := range slices.Sorted(maps.Keys(from)) {
+		slices.Sort(from[pod])
+		i := slices.IndexFunc(groups, func(u Unreachable) bool { return u.ReachedBy == reachedBy[pod] && slices.Equal(u.From, from[pod]) })
+		if i < 0 {
+			i, groups = len(groups), append(groups, Unreachable{From: from[pod], ReachedBy: reachedBy[pod]})
+		}
+		groups[i].Pods = append(groups[i].Pods, pod)
+	}
+	slices.SortStableFunc(groups, func(a, b Unreachable) int { return cmp.Compare(len(b.From), len(a.From)) })
+	return groups
+}
