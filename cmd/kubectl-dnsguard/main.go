@@ -24,6 +24,12 @@ func rootCommand() *cobra.Command {
 	cli.AddVersion(root, version)
 	cluster := remote.AddFlags(root.PersistentFlags(), root.Name()+"/"+version)
 	root.AddCommand(
+		statusCommand(cluster),
+		topCommand(cluster),
+		logCommand(cluster),
+		explainCommand(cluster),
+		flowsCommand(cluster),
+		flushCommand(cluster),
 		migrateCommand(cluster),
 	)
 	return root
@@ -31,5 +37,5 @@ func rootCommand() *cobra.Command {
 
 // execute runs a command line, prints its error, and returns the exit code.
 func execute(ctx context.Context, stdout, stderr io.Writer, args []string) int {
-	return cli.Execute(ctx, rootCommand(), stdout, stderr, args, func(err error) error { return err })
+	return cli.Execute(ctx, rootCommand(), printable{stdout}, printable{stderr}, args, func(err error) error { return err })
 }

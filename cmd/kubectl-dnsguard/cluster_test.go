@@ -1,0 +1,243 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/streaming/pkg/httpstream"
+	"k8s.io/streaming/pkg/httpstream/spdy"
+	"k8s.io/streaming/pkg/httpstream/wsstream"
+)
+
+// cluster is a fake API server. Its fields may be set until the first command runs.
+type cluster struct {
+	t     *testing.T
+	pods  []*corev1.Pod
+	nodes []metav1.PartialObjectMetadata
+	// programs stand in for dnsguard, by the pod's name. They return the exit code.
+	programs map[string]program
+	// forbidden is a resource that the user may not access.
+	forbidden string
+	// protocol is the only one that exec supports: a WebSocket subprotocol, or "spdy".
+	protocol string
+
+	server *httptest.Server
+	mu     sync.Mutex
+	ran    []string // "NAMESPACE/POD: COMMAND", except for version
+}
+
+type process struct {
+	args           []string
+	stdin          io.Reader
+	stdout, stderr io.Writer
+}
+
+type program func(p process) int
+
+// disconnect, as an exit code, closes the connection without one.
+const disconnect = -1
+
+func prints(code int, stdout, stderr string) program {
+	return func(p process) int {
+		io.WriteString(p.stdout, stdout)
+		io.WriteString(p.stderr, stderr)
+		return code
+	}
+}
+
+func newCluster(t *testing.T) *cluster {
+	c := &cluster{t: t, programs: map[string]program{}, protocol: "v5.channel.k8s.io"}
+	mux := http.NewServeMux()
+	handle := func(pattern, resource string, h http.HandlerFunc) {
+		mux.HandleFunc("/api/v1/"+pattern, func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.Header.Get("Authorization") != "Bearer secret":
+				fail(w, apierrors.NewUnauthorized("Unauthorized"))
+			case resource == c.forbidden:
+				verb := map[string]string{http.MethodGet: "get", http.MethodPost: "create"}[r.Method]
+				fail(w, apierrors.NewForbidden(corev1.Resource("pods"), r.PathValue("name"), fmt.Errorf("User %q cannot %s resource %q", "u", verb, resource)))
+			default:
+				h(w, r)
+			}
+		})
+	}
+	handle("nodes", "nodes", func(w http.ResponseWriter, r *http.Request) { page(w, r, c.nodes) })
+	handle("pods", "pods", c.listPods)
+	handle("namespaces/{namespace}/pods", "pods", c.listPods)
+	handle("namespaces/{namespace}/pods/{name}", "pods", func(w http.ResponseWriter, r *http.Request) {
+		if p := c.find(r); p != nil {
+			json.NewEncoder(w).Encode(p)
+			return
+		}
+		fail(w, apierrors.NewNotFound(corev1.Resource("pods"), r.PathValue("name")))
+	})
+	handle("namespaces/{namespace}/pods/{name}/exec", "pods/exec", c.exec)
+	c.server = httptest.NewUnstartedServer(mux)
+	c.server.EnableHTTP2 = true
+	c.server.StartTLS()
+	t.Cleanup(c.server.Close)
+	return c
+}
+
+// run runs a command line with a kubeconfig whose context has the namespace "tenant".
+func (c *cluster) run(line string) (code int, out, err string) {
+	c.t.Helper()
+	return runCLI(c.t, c.args(line)...)
+}
+
+func (c *cluster) args(line string) []string {
+	return append([]string{"--kubeconfig", writeFile(c.t, "kubeconfig", fmt.Sprintf(`{current-context: c,
+contexts: [{name: c, context: {cluster: c, user: u, namespace: tenant}}], users: [{name: u, user: {token: secret}}],
+clusters: [{name: c, cluster: {server: %q, insecure-skip-tls-verify: true}}]}`, c.server.URL))}, strings.Fields(line)...)
+}
+
+func (c *cluster) commands() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Sorted(slices.Values(c.ran))
+}
+
+func (c *cluster) addNode(name string, labels map[string]string) {
+	c.nodes = append(c.nodes, metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: labels}})
+}
+
+func (c *cluster) addPod(namespace, name, node string) *corev1.Pod {
+	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: corev1.PodSpec{NodeName: node}}
+	c.pods = append(c.pods, p)
+	return p
+}
+
+// addDaemon adds a node with a ready daemon, dnsguard-NODE. Its image is its version.
+func (c *cluster) addDaemon(node string, run program) *corev1.Pod {
+	c.addNode(node, nil)
+	return c.addLookalike("kube-system", "dnsguard-"+node, node, run)
+}
+
+func (c *cluster) addLookalike(namespace, name, node string, run program) *corev1.Pod {
+	p := c.addPod(namespace, name, node)
+	p.Labels = map[string]string{"app.kubernetes.io/name": "dnsguard"}
+	p.Spec.HostNetwork, p.Spec.Containers = true, []corev1.Container{{Name: "sidecar"}, {Name: "dnsguard"}}
+	p.Status = corev1.PodStatus{
+		Phase:             corev1.PodRunning,
+		Conditions:        []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}},
+		ContainerStatuses: []corev1.ContainerStatus{{Name: "dnsguard", ImageID: version}},
+	}
+	c.programs[name] = run
+	return p
+}
+
+func (c *cluster) find(r *http.Request) *corev1.Pod {
+	for _, p := range c.pods {
+		if p.Namespace == r.PathValue("namespace") && p.Name == r.PathValue("name") {
+			return p
+		}
+	}
+	return nil
+}
+
+func (c *cluster) listPods(w http.ResponseWriter, r *http.Request) {
+	byLabel, _ := labels.Parse(r.FormValue("labelSelector"))
+	byField := fields.ParseSelectorOrDie(r.FormValue("fieldSelector"))
+	page(w, r, slices.DeleteFunc(slices.Clone(c.pods), func(p *corev1.Pod) bool {
+		return p.Namespace != cmp.Or(r.PathValue("namespace"), p.Namespace) ||
+			!byLabel.Matches(labels.Set(p.Labels)) || !byField.Matches(fields.Set{"spec.nodeName": p.Spec.NodeName})
+	}))
+}
+
+// page returns two items at a time; a server may return fewer than the limit.
+func page[T any](w http.ResponseWriter, r *http.Request, items []T) {
+	if r.FormValue("limit") == "" {
+		fail(w, apierrors.NewBadRequest("the list is not paginated"))
+		return
+	}
+	from, _ := strconv.Atoi(r.FormValue("continue"))
+	to, meta := min(from+2, len(items)), metav1.ListMeta{}
+	if to < len(items) {
+		meta.Continue = strconv.Itoa(to)
+	}
+	json.NewEncoder(w).Encode(map[string]any{"metadata": meta, "items": items[from:to]})
+}
+
+func fail(w http.ResponseWriter, err *apierrors.StatusError) {
+	s := err.Status()
+	s.APIVersion, s.Kind = "v1", "Status"
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(int(s.Code))
+	json.NewEncoder(w).Encode(s)
+}
+
+func (c *cluster) exec(w http.ResponseWriter, r *http.Request) {
+	pod, q := c.find(r), r.URL.Query()
+	run := c.programs[pod.Name]
+	switch {
+	case q.Get("container") != "dnsguard":
+		fail(w, apierrors.NewBadRequest("a container name must be specified"))
+		return
+	case run == nil:
+		fail(w, apierrors.NewServiceUnavailable("error dialing backend: no route to host"))
+		return
+	case wsstream.IsWebSocketRequest(r) == (c.protocol == "spdy"):
+		http.Error(w, "the proxy does not support this upgrade", http.StatusBadRequest)
+		return
+	}
+	streams, conn := c.upgrade(w, r)
+	if conn == nil {
+		return
+	}
+	defer conn.Close()
+	if q["command"][1] == "version" {
+		run = prints(0, fmt.Sprintf(`{"version": %q}`, pod.Status.ContainerStatuses[0].ImageID), "")
+	} else {
+		c.mu.Lock()
+		c.ran = append(c.ran, pod.Namespace+"/"+pod.Name+": "+strings.Join(q["command"], " "))
+		c.mu.Unlock()
+	}
+	switch code := run(process{q["command"][1:], streams["stdin"], streams["stdout"], streams["stderr"]}); code {
+	case disconnect:
+	case 0:
+		fmt.Fprint(streams["error"], `{"status": "Success"}`)
+	default:
+		fmt.Fprintf(streams["error"], `{"status": "Failure", "reason": "NonZeroExitCode", "details": {"causes": [{"reason": "ExitCode", "message": "%d"}]}}`, code)
+	}
+}
+
+// upgrade returns the streams of an exec request by their type. The connection is nil on failure.
+func (c *cluster) upgrade(w http.ResponseWriter, r *http.Request) (map[string]io.ReadWriter, io.Closer) {
+	if c.protocol != "spdy" {
+		channels := []wsstream.ChannelType{wsstream.ReadChannel, wsstream.WriteChannel, wsstream.WriteChannel, wsstream.WriteChannel}
+		conn := wsstream.NewConn(map[string]wsstream.ChannelProtocolConfig{c.protocol: {Binary: true, Channels: channels}})
+		_, s, err := conn.Open(w, r)
+		if err != nil {
+			return nil, nil
+		}
+		return map[string]io.ReadWriter{"stdin": s[0], "stdout": s[1], "stderr": s[2], "error": s[3]}, conn
+	}
+	if _, err := httpstream.Handshake(r, w, []string{"v4.channel.k8s.io"}); err != nil {
+		return nil, nil
+	}
+	opened := make(chan httpstream.Stream, 3)
+	conn := spdy.NewResponseUpgrader().UpgradeResponse(w, r, func(s httpstream.Stream, replied <-chan struct{}) error {
+		go func() { <-replied; opened <- s }()
+		return nil
+	})
+	streams := map[string]io.ReadWriter{}
+	for range cap(opened) {
+		s := <-opened
+		streams[s.Headers().Get(corev1.StreamType)] = s
+	}
+	return streams, conn
+}

@@ -1,0 +1,32 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/dnsguard/dnsguard/internal/cli"
+	"github.com/dnsguard/dnsguard/internal/remote"
+)
+
+func flushCommand(cluster *remote.Flags) *cobra.Command {
+	cmd := cli.FlushCommand()
+	cmd.Example = "  kubectl dnsguard flush example.com --all\n  kubectl dnsguard flush --node worker-1"
+	return targetFlags(cmd, cluster).withAll("every node").run(func(ctx context.Context, s *session, args []string) error {
+		zone := cli.FlushZone(args)
+		if !s.all {
+			return s.forward(ctx, "--", zone)
+		}
+		errs, err := s.queryAll(func(_ int, d remote.Daemon) error {
+			_, err := s.client.Output(ctx, d, nodeTimeout, s.args("--", zone)...)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		flushed, err := s.report(errs)
+		fmt.Fprintf(cmd.OutOrStdout(), "flushed %q on %d of %d nodes\n", zone, flushed, len(errs))
+		return err
+	})
+}

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/dnsguard/dnsguard/internal/cli"
+	"github.com/dnsguard/dnsguard/internal/remote"
+)
+
+// target is the flags that select nodes.
+type target struct {
+	cmd     *cobra.Command
+	cluster *remote.Flags
+	shared  []*pflag.Flag // the flags that dnsguard has too
+
+	pod  *cli.Pod
+	node string
+	all  bool
+}
+
+// targetFlags defines --pod and --node. The flags that cmd has by then are forwarded to dnsguard.
+func targetFlags(cmd *cobra.Command, cluster *remote.Flags) *target {
+	t := &target{cmd: cmd, cluster: cluster}
+	cmd.Flags().String("control", "", "the `path` of the daemon's control socket, if its configuration changes it")
+	cmd.Flags().VisitAll(func(f *pflag.Flag) { t.shared = append(t.shared, f) })
+	usage := "the node of the pod `NAMESPACE/NAME`"
+	if cmd.Flag("client") != nil {
+		usage = "the pod `NAMESPACE/NAME`, on its node"
+	}
+	t.pod = cli.PodFlag(cmd, usage)
+	cmd.Flags().StringVar(&t.node, "node", "", "the node `NAME`")
+	cmd.MarkFlagsMutuallyExclusive("pod", "node")
+	return t
+}
+
+// withAll also defines --all.
+func (t *target) withAll(usage string) *target {
+	t.cmd.Flags().BoolVar(&t.all, "all", false, usage)
+	t.cmd.MarkFlagsMutuallyExclusive("pod", "node", "all")
+	return t
+}
+
+// run makes body the command's body. It is called with the selected daemons.
+func (t *target) run(body func(ctx context.Context, s *session, args []string) error) *cobra.Command {
+	t.cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if t.pod.Name == "" && t.node == "" && !t.all {
+			choices := "--pod NAMESPACE/NAME or --node NAME"
+			if cmd.Flag("all") != nil {
+				choices = "--all, " + choices
+			}
+			return cli.WithCode(cli.ExitUsage, errors.New("select where to run this, with "+choices))
+		}
+		s, err := t.connect(cmd.Context())
+		if err != nil {
+			return cli.WithCode(cli.ExitNoDaemon, err)
+		}
+		s.checkVersions(cmd.Context())
+		return body(cmd.Context(), s, args)
+	}
+	return t.cmd
+}
+
+func (t *target) connect(ctx context.Context) (*session, error) {
+	client, err := t.cluster.Connect()
+	if err != nil {
+		return nil, err
+	}
+	node := t.node
+	if t.pod.Name != "" {
+		var name string
+		if node, name, err = client.Locate(ctx, t.pod.Namespace, t.pod.Name); err != nil {
+			return nil, err
+		}
+		_ = t.cmd.Flags().Set("client", name) // not every command has the flag
+	}
+	s := &session{cmd: t.cmd, client: client, all: t.all, command: []string{t.cmd.Name()}}
+	// Defaults are left out, since a daemon of another version may not know the flag.
+	for _, f := range t.shared {
+		if f.Changed {
+			s.command = append(s.command, fmt.Sprintf("--%s=%s", f.Name, f.Value))
+		}
+	}
+	s.daemons, err = client.Daemons(ctx, node)
+	return s, err
+}

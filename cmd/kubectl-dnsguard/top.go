@@ -1,0 +1,61 @@
+package main
+
+import (
+	"context"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"github.com/dnsguard/dnsguard/internal/cli"
+	"github.com/dnsguard/dnsguard/internal/remote"
+	"github.com/dnsguard/dnsguard/internal/status"
+)
+
+func topCommand(cluster *remote.Flags) *cobra.Command {
+	cmd := cli.TopCommand()
+	cmd.Example = "  kubectl dnsguard top --all\n  kubectl dnsguard top --node worker-1"
+	target := targetFlags(cmd, cluster).withAll("sum over every node")
+	output := cli.OutputFlag(cmd)
+	return target.run(func(ctx context.Context, s *session, _ []string) error {
+		if !s.all {
+			return s.forward(ctx, "--output="+output.String())
+		}
+		var sum workloads
+		errs, err := s.queryAll(func(_ int, d remote.Daemon) error {
+			var rows []status.Workload
+			if err := s.query(ctx, d, &rows); err != nil {
+				return err
+			}
+			sum.add(rows)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		succeeded, err := s.report(errs)
+		if succeeded > 0 {
+			if err := output.PrintWorkloads(cmd, status.Rank(sum.rows)); err != nil {
+				return err
+			}
+		}
+		return err
+	})
+}
+
+// workloads collects the rows of many nodes.
+type workloads struct {
+	mu     sync.Mutex
+	rows   []status.Workload
+	merged int // len(rows) after the last merge
+}
+
+// add merges whenever the rows have doubled, so memory depends on the number of workloads and not
+// on the number of nodes.
+func (w *workloads) add(rows []status.Workload) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.rows = append(w.rows, rows...); len(w.rows) > 2*w.merged {
+		w.rows = status.Rank(w.rows)
+		w.merged = len(w.rows)
+	}
+}

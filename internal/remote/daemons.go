@@ -1,0 +1,176 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
+	"k8s.io/client-go/rest"
+)
+
+// These match deploy/daemonset.yaml and the Helm chart.
+const (
+	daemonSelector = "app.kubernetes.io/name=dnsguard"
+	container      = "dnsguard"
+	offLabel       = "dnsguard.io/off"
+)
+
+// Daemon is the dnsguard pod of a node.
+type Daemon struct {
+	Node, Pod string
+	// Image identifies the running image. Daemons with the same image have the same version.
+	Image string
+	Phase Phase
+
+	reason  string // why it is not running
+	created metav1.Time
+}
+
+// Phase is how likely a pod is to serve its node, from most to least.
+type Phase int
+
+// The phases.
+const (
+	Ready Phase = iota
+	Unready
+	Terminating
+	NotRunning
+)
+
+// Daemons returns the daemon of a node or, if node is empty, of all nodes, sorted by node. Finding
+// none is an error.
+func (c *Client) Daemons(ctx context.Context, node string) ([]Daemon, error) {
+	request := func() *rest.Request {
+		r := c.pods(c.namespace).Param("labelSelector", daemonSelector)
+		if node != "" {
+			r.Param("fieldSelector", fields.OneTermEqualSelector("spec.nodeName", node).String())
+		}
+		return r
+	}
+	var daemons []Daemon
+	err := c.pages(ctx, request, func(data []byte) error {
+		var list corev1.PodList
+		err := json.Unmarshal(data, &list)
+		for i := range list.Items {
+			if p := &list.Items[i]; isDaemon(p) {
+				daemons = append(daemons, newDaemon(p))
+			}
+		}
+		return err
+	})
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("list dnsguard's pods: %w", err)
+	case len(daemons) == 0 && node != "":
+		return nil, fmt.Errorf("node %s has no dnsguard pod in namespace %s: kubectl dnsguard status --all lists the nodes; use -n if dnsguard is installed in another namespace", node, c.namespace)
+	case len(daemons) == 0:
+		return nil, fmt.Errorf("namespace %s has no dnsguard pod: install dnsguard, or use -n to name the namespace that it is installed in", c.namespace)
+	}
+	// A node can have two pods during a rollout. The older one holds the node's lock until it exits.
+	slices.SortFunc(daemons, func(a, b Daemon) int {
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Phase, b.Phase), a.created.Compare(b.created.Time), cmp.Compare(a.Pod, b.Pod))
+	})
+	return slices.CompactFunc(daemons, func(a, b Daemon) bool { return a.Node == b.Node }), nil
+}
+
+// isDaemon rejects other pods with dnsguard's label, such as a test client.
+func isDaemon(p *corev1.Pod) bool {
+	return p.Spec.NodeName != "" && p.Spec.HostNetwork &&
+		slices.ContainsFunc(p.Spec.Containers, func(c corev1.Container) bool { return c.Name == container })
+}
+
+func newDaemon(p *corev1.Pod) Daemon {
+	d := Daemon{Node: p.Spec.NodeName, Pod: p.Name, Phase: NotRunning, reason: cmp.Or(p.Status.Reason, string(p.Status.Phase)), created: p.CreationTimestamp}
+	i := slices.IndexFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.Name == container })
+	if i < 0 {
+		return d
+	}
+	s := &p.Status.ContainerStatuses[i]
+	d.Image = cmp.Or(s.ImageID, s.Image)
+	// Unlike the container's status, the pod's condition changes when its node becomes unreachable.
+	ready := slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
+		return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
+	})
+	switch {
+	case s.State.Waiting != nil:
+		d.reason = s.State.Waiting.Reason
+	case s.State.Terminated != nil:
+		d.reason = s.State.Terminated.Reason
+	case p.DeletionTimestamp != nil:
+		d.Phase = Terminating
+	case ready:
+		d.Phase = Ready
+	default:
+		d.Phase = Unready
+	}
+	return d
+}
+
+// Locate returns the node of a pod, and the name under which that node knows the pod as a DNS
+// client: namespace/name, or its address if it uses the host network.
+func (c *Client) Locate(ctx context.Context, namespace, name string) (node, client string, err error) {
+	client = namespace + "/" + name
+	var p corev1.Pod
+	data, err := c.do(ctx, c.pods(namespace).Name(name))
+	if err == nil {
+		err = json.Unmarshal(data, &p)
+	}
+	switch {
+	case apierrors.IsNotFound(err):
+		return "", "", fmt.Errorf("pod %s does not exist: see kubectl -n %s get pods", client, namespace)
+	case err != nil:
+		return "", "", fmt.Errorf("get pod %s: %w", client, err)
+	case p.Spec.NodeName == "":
+		return "", "", fmt.Errorf("pod %s is not scheduled: see kubectl -n %s describe pod %s", client, namespace, name)
+	case p.Spec.HostNetwork:
+		client = cmp.Or(p.Status.PodIP, client)
+	}
+	return p.Spec.NodeName, client, nil
+}
+
+// Node is a node of the cluster.
+type Node struct {
+	Name string
+	// Excluded says why the DaemonSet skips the node. It is empty if no reason is known.
+	Excluded string
+}
+
+// Nodes returns all nodes.
+func (c *Client) Nodes(ctx context.Context) ([]Node, error) {
+	// A Node's status is many times larger than its metadata.
+	const accept = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
+	request := func() *rest.Request { return c.api.Get().AbsPath("/api/v1/nodes").SetHeader("Accept", accept) }
+	var nodes []Node
+	err := c.pages(ctx, request, func(data []byte) error {
+		var list metav1.PartialObjectMetadataList
+		err := json.Unmarshal(data, &list)
+		for i := range list.Items {
+			nodes = append(nodes, Node{list.Items[i].Name, excluded(list.Items[i].Labels)})
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list nodes: %w", err)
+	}
+	return nodes, nil
+}
+
+func excluded(labels map[string]string) string {
+	if _, off := labels[offLabel]; off {
+		return "the node has the label " + offLabel
+	}
+	if os := labels[corev1.LabelOSStable]; os != "" && os != "linux" {
+		return "the node runs " + os
+	}
+	return ""
+}
+
+func (c *Client) pods(namespace string) *rest.Request {
+	return c.api.Get().AbsPath("/api/v1").Namespace(namespace).Resource("pods")
+}

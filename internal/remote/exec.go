@@ -1,0 +1,141 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	protocol "k8s.io/apimachinery/pkg/util/remotecommand"
+	"k8s.io/client-go/tools/remotecommand"
+	"k8s.io/client-go/util/exec"
+	"k8s.io/klog/v2"
+	"k8s.io/streaming/pkg/httpstream"
+
+	"github.com/dnsguard/dnsguard/internal/cli"
+)
+
+const (
+	// maxOutput is the limit that dnsguard applies to the daemon's responses.
+	maxOutput = 16 << 20
+	// maxMessage is how much of standard error is kept.
+	maxMessage = 1024
+)
+
+// ErrForbidden means that the user may not run commands in dnsguard's pods.
+var ErrForbidden = errors.New("no permission to exec into dnsguard's pods")
+
+// CommandError means that dnsguard ran, and exited with [cli.ExitFailure] or [cli.ExitUsage].
+type CommandError struct {
+	Code int
+	// Message is empty if the command only reports a problem that it found, as status does.
+	Message string
+}
+
+func (e *CommandError) Error() string { return cmp.Or(e.Message, "exit code "+strconv.Itoa(e.Code)) }
+
+// Output runs dnsguard with args in the daemon's pod and returns its standard output, also with a
+// [*CommandError]. --request-timeout overrides timeout.
+func (c *Client) Output(ctx context.Context, d Daemon, timeout time.Duration, args ...string) ([]byte, error) {
+	timeout = cmp.Or(c.config.Timeout, timeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("no response within %v: check the node and its kubelet, or raise --request-timeout", timeout))
+	defer cancel()
+	out, err := io.ReadAll(io.LimitReader(c.start(ctx, d, false, args), maxOutput+1))
+	switch {
+	case len(out) > maxOutput:
+		return nil, fmt.Errorf("the output of pod %s exceeds %d MiB: select less, for example with --pod", d.Pod, maxOutput>>20)
+	case len(out) == 0 && err == nil: // client-go reports a broken connection as success
+		return nil, errors.New("the connection closed before a response: try again")
+	}
+	return out, err
+}
+
+// Stream is [Client.Output] for a command that runs until ctx ends, which the caller must ensure.
+// Its standard input is open until then. Read returns the command's error.
+func (c *Client) Stream(ctx context.Context, d Daemon, args ...string) io.Reader {
+	return c.start(ctx, d, true, args)
+}
+
+// start decouples the caller from client-go, which ignores ctx during parts of the handshake and
+// may write output after it has returned.
+func (c *Client) start(ctx context.Context, d Daemon, holdStdin bool, args []string) io.Reader {
+	r, w := io.Pipe()
+	context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
+	go func() {
+		if err := c.run(ctx, d, holdStdin, args, w); ctx.Err() == nil {
+			w.CloseWithError(err)
+		}
+	}()
+	return r
+}
+
+func (c *Client) run(ctx context.Context, d Daemon, holdStdin bool, args []string, stdout io.Writer) error {
+	kubectl := "kubectl -n " + c.namespace
+	if d.Phase == NotRunning {
+		return fmt.Errorf("dnsguard is not running (%s): see %s describe pod %s", d.reason, kubectl, d.Pod)
+	}
+	stderr := new(head)
+	streams := remotecommand.StreamOptions{Stdout: stdout, Stderr: stderr}
+	request := c.pods(c.namespace).Name(d.Pod).SubResource("exec").Timeout(0).
+		Param("container", container).Param("stdout", "true").Param("stderr", "true").Param("command", "dnsguard")
+	for _, arg := range args {
+		request.Param("command", arg)
+	}
+	if holdStdin {
+		r, w := io.Pipe()
+		defer func() { _ = w.Close() }()
+		streams.Stdin = r
+		request.Param("stdin", "true")
+	}
+	executor, err := c.executor(request.URL())
+	if err == nil {
+		err = executor.StreamWithContext(klog.NewContext(ctx, klog.Logger{}), streams) // it would log what it returns
+	}
+	exit, exited := errors.AsType[exec.CodeExitError](err)
+	switch {
+	case err == nil:
+		return nil
+	case exited && (exit.Code == cli.ExitFailure || exit.Code == cli.ExitUsage):
+		line, _, _ := strings.Cut(string(*stderr), "\n")
+		return &CommandError{exit.Code, strings.TrimPrefix(line, "dnsguard "+args[0]+": ")}
+	case exited && exit.Code == cli.ExitNoDaemon:
+		return fmt.Errorf("the daemon does not respond on its control socket: see %s logs %s, and pass --control if the path is not the default", kubectl, d.Pod)
+	case exited:
+		return fmt.Errorf("%w: see %s describe pod %s", err, kubectl, d.Pod)
+	case apierrors.IsForbidden(err), strings.Contains(err.Error(), `cannot create resource "pods/exec"`): // SPDY's errors can lack a type
+		return fmt.Errorf("%w: ask a cluster administrator for get and create on pods/exec in namespace %s", ErrForbidden, c.namespace)
+	}
+	return fmt.Errorf("exec in pod %s: %w; check the node and its kubelet", d.Pod, err)
+}
+
+// executor tries WebSocket and then SPDY, as kubectl does: some proxies pass only one of them.
+// Unlike kubectl it also offers version 4, so that WebSocket works before Kubernetes 1.30.
+// Version 5 only adds closing standard input separately.
+func (c *Client) executor(u *url.URL) (remotecommand.Executor, error) {
+	websocket, err := remotecommand.NewWebSocketExecutorForProtocols(c.config, http.MethodGet, u.String(), protocol.StreamProtocolV5Name, protocol.StreamProtocolV4Name)
+	if err != nil {
+		return nil, err
+	}
+	spdy, err := remotecommand.NewSPDYExecutor(c.config, http.MethodPost, u)
+	if err != nil {
+		return nil, err
+	}
+	return remotecommand.NewFallbackExecutor(websocket, spdy, func(err error) bool {
+		return httpstream.IsUpgradeFailure(err) || httpstream.IsHTTPSProxyError(err)
+	})
+}
+
+// head keeps the first maxMessage bytes that are written to it.
+type head []byte
+
+func (h *head) Write(p []byte) (int, error) {
+	*h = append(*h, p[:min(len(p), maxMessage-len(*h))]...)
+	return len(p), nil
+}
