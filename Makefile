@@ -1,5 +1,6 @@
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 IMAGE   ?= ghcr.io/dnsguard/dnsguard
+PLUGINS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64
 TOOLS   := .cache/bin/.built
 
 # All targets use the same flags, so that they share the build cache.
@@ -11,11 +12,11 @@ export GOFLAGS     += -trimpath
 .NOTPARALLEL:
 build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
 	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/ ./cmd/...
-dist: ## bin/dnsguard-linux-amd64 and -arm64
+dist: ## bin/dnsguard-linux-amd64 and -arm64, and the plugin for this host
 	scripts/dist.sh
-release: ## dist/: binaries, images, module lists, install.yaml, chart, checksums
-	VERSION=$(VERSION) scripts/dist.sh --verify
-	go run -C deploy ./release -version $(VERSION) -image $(IMAGE) $(RELEASEFLAGS) ../bin ../dist
+release: ## dist/: binaries, images, module lists, install.yaml, chart, plugin archives, krew manifest, checksums
+	VERSION=$(VERSION) PLUGINS='$(PLUGINS)' scripts/dist.sh --verify
+	go run -C deploy ./release -version $(VERSION) -image $(IMAGE) -plugins '$(PLUGINS)' $(RELEASEFLAGS) ../bin ../dist
 demo: build ## DNS incidents with and without dnsguard; SCENARIO=kill, hang or upgrade (root)
 	go build -buildvcs=false -o bin/demo ./e2e/demo
 	bin/demo $(if $(SCENARIO),-scenario $(SCENARIO))

@@ -1,20 +1,26 @@
 #!/usr/bin/env bash
-# Builds the static release binaries, bin/dnsguard-linux-ARCH, and prints their sizes and
-# digests. The build is reproducible; --verify builds twice in different directories and
-# compares the results.
+# Builds the static release binaries, bin/dnsguard-linux-ARCH and bin/kubectl-dnsguard-OS-ARCH,
+# and prints their sizes and digests. The build is reproducible; --verify builds twice in
+# different directories and compares the results.
 #
 #   VERSION=v0.1.0          the version that the binary reports
-#   ARCHES="amd64 arm64"    the target architectures
+#   ARCHES="amd64 arm64"    the daemon's architectures
+#   PLUGINS="darwin/arm64"  the plugin's platforms; by default only this host's, because each
+#                           compiles client-go again
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-arches=${ARCHES:-amd64 arm64}
+targets=() # COMMAND/OS/ARCH
+for arch in ${ARCHES:-amd64 arm64}; do targets+=("dnsguard/linux/$arch"); done
+for platform in ${PLUGINS:-$(go env GOHOSTOS)/$(go env GOHOSTARCH)}; do targets+=("kubectl-dnsguard/$platform"); done
 version=${VERSION:-$(git describe --tags --always --dirty 2>/dev/null || echo unknown)}
 
-# build DIRECTORY ARCH FILE
+# build DIRECTORY TARGET FILE
 build() {
-	(cd "$1" && CGO_ENABLED=0 GOOS=linux GOARCH=$2 GOAMD64=v1 GOARM64=v8.0 GOFLAGS='' GOWORK=off \
-		go build -trimpath -buildvcs=false -ldflags "-s -w -X main.version=$version" -o "$3" ./cmd/dnsguard)
+	local command os arch
+	IFS=/ read -r command os arch <<<"$2"
+	(cd "$1" && CGO_ENABLED=0 GOOS=$os GOARCH=$arch GOAMD64=v1 GOARM64=v8.0 GOFLAGS='' GOWORK=off \
+		go build -trimpath -buildvcs=false -ldflags "-s -w -X main.version=$version" -o "$3" "./cmd/$command")
 }
 
 source=$PWD
@@ -29,17 +35,17 @@ if [ "${1:-}" = --verify ]; then
 fi
 
 mkdir -p bin
-for arch in $arches; do
-	build "$source" "$arch" "$PWD/bin/dnsguard-linux-$arch"
+for target in "${targets[@]}"; do
+	build "$source" "$target" "$PWD/bin/${target//\//-}"
 done
-(cd bin && stat -c '%n %s bytes' dnsguard-linux-* && sha256sum dnsguard-linux-*)
+(cd bin && stat -c '%n %s bytes' "${targets[@]//\//-}" && sha256sum "${targets[@]//\//-}")
 
 if [ "${1:-}" = --verify ]; then
-	for arch in $arches; do
-		file=bin/dnsguard-linux-$arch
-		build "$copies/other" "$arch" "$copies/$arch"
-		if ! cmp "$file" "$copies/$arch"; then
-			echo "dist: two builds for $arch differ" >&2
+	for target in "${targets[@]}"; do
+		file=bin/${target//\//-}
+		build "$copies/other" "$target" "$copies/${file#bin/}"
+		if ! cmp "$file" "$copies/${file#bin/}"; then
+			echo "dist: two builds of $file differ" >&2
 			exit 1
 		fi
 		# The binary must embed its module list and be statically linked.

@@ -1,5 +1,5 @@
-# Publishes a tag such as v0.1.0: binaries, a multi-arch image and the chart, with keyless
-# signatures and build provenance.
+# Publishes a tag such as v0.1.0: binaries, a multi-arch image, the chart and the kubectl plugin,
+# with keyless signatures and build provenance.
 name: release
 on:
   push: {tags: ["v*"]}
@@ -32,7 +32,7 @@ jobs:
           ACTOR: ${{ github.actor }}
         run: |
           docker login ghcr.io --username "$ACTOR" --password-stdin <<<"$TOKEN"
-          make release RELEASEFLAGS=-push | tee log
+          make release RELEASEFLAGS="-push -repository $GITHUB_SERVER_URL/$GITHUB_REPOSITORY" | tee log
           digest=$(tail -n 1 log)
           echo "digest=$digest" >>"$GITHUB_OUTPUT"
           cosign sign --yes "$IMAGE@$digest"

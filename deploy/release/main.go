@@ -3,9 +3,9 @@
 // except for the timestamps in the chart archive.
 //
 // For each architecture it writes the binary, an OCI image archive and a CycloneDX
-// SBOM. It also writes install.yaml, remove.yaml, the chart and SHA256SUMS. With -push
-// it pushes a multi-architecture image, using the docker or podman login, and prints
-// its digest.
+// SBOM, and for each platform of the kubectl plugin an archive and an SBOM. It also writes
+// install.yaml, remove.yaml, the chart, krew.yaml and SHA256SUMS. With -push it pushes a
+// multi-architecture image, using the docker or podman login, and prints its digest.
 package main
 
 import (
@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
 
 	"github.com/google/go-containerregistry/pkg/authn"
@@ -36,9 +37,11 @@ func main() {
 	version := flag.String("version", "dev", "the release's version, such as v0.1.0")
 	image := flag.String("image", "localhost/dnsguard", "the image's name, without a tag")
 	arches := flag.String("arch", "amd64,arm64", "the architectures, separated by commas")
+	plugins := flag.String("plugins", runtime.GOOS+"/"+runtime.GOARCH, "the plugin's platforms, separated by spaces")
+	repository := flag.String("repository", "https://github.com/dnsguard/dnsguard", "the `URL` of the GitHub repository that publishes the release")
 	push := flag.Bool("push", false, "push the image")
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: release [-version VERSION] [-image NAME] [-arch ARCHES] [-push] BINARIES DIRECTORY")
+		fmt.Fprintln(os.Stderr, "usage: release [FLAGS] BINARIES DIRECTORY")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
@@ -46,7 +49,10 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
-	r := release{version: *version, image: *image, arches: strings.Split(*arches, ","), bin: flag.Arg(0), out: flag.Arg(1)}
+	r := release{
+		version: *version, image: *image, repository: *repository, bin: flag.Arg(0), out: flag.Arg(1),
+		arches: strings.Split(*arches, ","), plugins: strings.Fields(*plugins),
+	}
 	err := r.write()
 	if err == nil && *push {
 		err = r.push()
@@ -59,7 +65,9 @@ func main() {
 
 type release struct {
 	version, image, bin, out string
+	repository               string
 	arches                   []string
+	plugins                  []string               // OS/ARCH
 	images                   []mutate.IndexAddendum // one per architecture
 }
 
@@ -85,6 +93,9 @@ func (r *release) write() error {
 	}
 	if err := r.chart(); err != nil {
 		return fmt.Errorf("chart: %w", err)
+	}
+	if err := r.plugin(); err != nil {
+		return fmt.Errorf("plugin: %w", err)
 	}
 	return r.sums()
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"archive/tar"
 	"bytes"
+	"compress/gzip"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -21,6 +22,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"helm.sh/helm/v3/pkg/chart/loader"
+	"sigs.k8s.io/yaml"
 
 	"github.com/dnsguard/dnsguard/deploy"
 )
@@ -47,7 +49,15 @@ func TestRelease(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r := release{version: "v1.2.3", image: host + "/dnsguard", arches: []string{"amd64", "arm64"}, bin: bin, out: out}
+	for _, platform := range []string{"darwin-arm64", "windows-amd64"} {
+		if err := os.WriteFile(filepath.Join(bin, "kubectl-dnsguard-"+platform), slices.Concat(program, []byte(platform)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r := release{
+		version: "v1.2.3", image: host + "/dnsguard", repository: "https://example.com/r", bin: bin, out: out,
+		arches: []string{"amd64", "arm64"}, plugins: []string{"darwin/arm64", "windows/amd64"},
+	}
 	if err := r.write(); err != nil {
 		t.Fatal(err)
 	}
@@ -67,11 +77,14 @@ func TestRelease(t *testing.T) {
 	for _, file := range []string{
 		"dnsguard-linux-amd64", "dnsguard-linux-arm64", "dnsguard-linux-amd64.cdx.json", "dnsguard-linux-arm64.cdx.json",
 		"dnsguard-image-amd64.tar", "dnsguard-image-arm64.tar", "dnsguard-1.2.3.tgz", "install.yaml", "remove.yaml",
+		"krew.yaml", "kubectl-dnsguard-darwin-arm64.tar.gz", "kubectl-dnsguard-windows-amd64.cdx.json",
 	} {
 		if line := fmt.Sprintf("%x  %s\n", sha256.Sum256(read(file)), file); !strings.Contains(sums, line) {
 			t.Errorf("SHA256SUMS lacks %s", line)
 		}
 	}
+
+	checkPlugin(t, read, program)
 
 	image := "image: " + host + "/dnsguard:v1.2.3\n"
 	for _, file := range []string{"install.yaml", "remove.yaml"} {
@@ -121,6 +134,47 @@ func TestRelease(t *testing.T) {
 		}
 		if !bytes.Equal(got, slices.Concat(program, []byte(arch))) {
 			t.Errorf("%s: the image holds another program", arch)
+		}
+	}
+}
+
+// checkPlugin follows the krew manifest as krew does: to an archive with the right checksum, and to
+// the platform's executable in it.
+func checkPlugin(t *testing.T, read func(file string) []byte, program []byte) {
+	t.Helper()
+	var manifest struct {
+		Spec struct {
+			Version   string
+			Platforms []struct {
+				Selector         struct{ MatchLabels struct{ OS, Arch string } }
+				URI, SHA256, Bin string
+			}
+		}
+	}
+	if err := yaml.Unmarshal(read("krew.yaml"), &manifest); err != nil || manifest.Spec.Version != "v1.2.3" || len(manifest.Spec.Platforms) != 2 {
+		t.Fatalf("krew.yaml: %+v, %v", manifest, err)
+	}
+	for _, p := range manifest.Spec.Platforms {
+		on := p.Selector.MatchLabels
+		archive := read(strings.TrimPrefix(p.URI, "https://example.com/r/releases/download/v1.2.3/"))
+		if p.SHA256 != fmt.Sprintf("%x", sha256.Sum256(archive)) || strings.HasSuffix(p.Bin, ".exe") != (on.OS == "windows") {
+			t.Errorf("wrong checksum or name: %+v", p)
+		}
+		content, err := gzip.NewReader(bytes.NewReader(archive))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var names []string
+		files := tar.NewReader(content)
+		for h, err := files.Next(); err == nil; h, err = files.Next() {
+			names = append(names, h.Name)
+			data, _ := io.ReadAll(files)
+			if h.Name == p.Bin && (h.Mode&0o111 == 0 || !bytes.Equal(data, slices.Concat(program, []byte(on.OS+"-"+on.Arch)))) {
+				t.Errorf("%s holds another program, or it is not executable", p.URI)
+			}
+		}
+		if !slices.Equal(names, []string{p.Bin, "LICENSE"}) {
+			t.Errorf("%s holds %q", p.URI, names)
 		}
 	}
 }
