@@ -14,7 +14,7 @@
 //	TestLosses     queries lost while components fail or restart; see "make losses"
 //	TestPolicies   NetworkPolicies have the same effect on both nodes
 //	TestMigration  docs/guide/migrate.md and its rollback, under load
-//	TestStatus     dnsguard status --all names an unresponsive CoreDNS pod
+//	TestStatus     kubectl dnsguard status --all names an unresponsive CoreDNS pod
 //	TestRBAC       the manifest's permissions suffice, and missing ones are reported
 //	TestChart      the API server accepts the chart with each preset
 //	TestSwitch     an annotation or a client-dependent Corefile turns interception off

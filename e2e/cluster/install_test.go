@@ -3,8 +3,8 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"regexp"
-	"runtime"
 	"strings"
 	"testing"
 
@@ -25,7 +25,7 @@ func TestInstall(t *testing.T) {
 	w.kubectl("delete", "--cascade=foreground", "-f", dist+"install.yaml")
 	w.kubectl("label", "node", "--all", "dnsguard.io/off-")
 
-	expand := strings.NewReplacer("dist/", dist, "$CLI", dist+"dnsguard-linux-"+runtime.GOARCH,
+	expand := strings.NewReplacer("dist/", dist,
 		"$POD", "default/"+w.podOn(w.with, "app=client").Metadata.Name,
 		"$EXCLUDED", "default/"+w.podOn(w.with, "app=excluded").Metadata.Name).Replace
 	run := func(command, want string) {
@@ -53,19 +53,34 @@ func TestInstall(t *testing.T) {
 		t.Error("the container uses more memory than it requests")
 	}
 
-	run("$CLI top --all", `(?m)^default/client +4,000 `)
-	run("$CLI status --all", `DNS has problems on 0 of 2 nodes\.\n`)
-	run("$CLI status --pod $POD", `(?m)^default/client `)
-	run("$CLI flush cluster.local --all", "on 2 of 2 nodes")
-	run("$CLI explain kubernetes --pod $POD", `(?s)of the pod .* \(forwarded, .*NOERROR`)
-	run("$CLI explain kubernetes --pod $POD", `\(cached, `)
+	run("kubectl dnsguard top --all", `(?m)^default/client +4,000 `)
+	run("kubectl dnsguard status --all", `DNS has problems on 0 of 2 nodes\.\n`)
+	run("kubectl dnsguard status --pod $POD", `(?m)^default/client `)
+	run("kubectl dnsguard flush cluster.local --all", "on 2 of 2 nodes")
+	run("kubectl dnsguard explain kubernetes --pod $POD", `(?s)of the pod .* \(forwarded, .*NOERROR`)
+	run("kubectl dnsguard explain kubernetes --pod $POD", `\(cached, `)
 
 	w.answer(&node{w.with.Node, w.netns(w.with, "app=excluded")}, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA)
-	run("$CLI flows --pod $EXCLUDED", `EXPIRES\n($EXCLUDED .* kube-system/coredns-.*\n)+$`)
+	run("kubectl dnsguard flows --pod $EXCLUDED", `EXPIRES\n($EXCLUDED .* kube-system/coredns-.*\n)+$`)
 
 	defer w.startClients(kubelab.DNS4)()
 	w.await("a kernel hit in the log", func(ctx context.Context) error {
-		_, err := w.Shell(ctx, ".", expand("timeout 3 $CLI log --pod $POD | grep '$POD .* kernel'"))
+		_, err := w.Shell(ctx, ".", expand("timeout 3 kubectl dnsguard log --pod $POD | grep '$POD .* kernel'"))
+		return err
+	})
+	w.await("both nodes in the merged log", func(ctx context.Context) error {
+		const both = `timeout 3 kubectl dnsguard log --all | awk '/^n1 /{a=1} /^n2 /{b=1} END{exit !(a&&b)}'`
+		_, err := w.Shell(ctx, ".", both)
+		return err
+	})
+	// A container runtime does not stop a command when its client disconnects. This one writes
+	// nothing, so it gets no SIGPIPE either.
+	run("timeout 2 kubectl dnsguard log --pod $POD --name nothing || echo $?", "^124\n$")
+	w.await("the logs on the node to end", func(context.Context) error {
+		left, err := filepath.Glob(fmt.Sprintf("/proc/%d/root/proc/[0-9]*", w.process(w.with, guardLabel)))
+		if err == nil && len(left) != 1 {
+			err = fmt.Errorf("the container has the processes %q, want only the daemon", left)
+		}
 		return err
 	})
 }

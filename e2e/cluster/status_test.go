@@ -3,30 +3,41 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
-	"runtime"
-	"strings"
+	"regexp"
 	"syscall"
 	"testing"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
-// TestStatus runs dnsguard status --all as a kubectl plugin. It must name a CoreDNS pod
-// that hangs.
+// impostor is a tenant's pod that looks like dnsguard's, on the node that has none.
+const impostor = `
+apiVersion: v1
+kind: Pod
+metadata: {name: impostor, labels: {app.kubernetes.io/name: dnsguard}}
+spec:
+  nodeName: n2
+  hostNetwork: true
+  terminationGracePeriodSeconds: 0
+  containers: [{name: dnsguard, image: localhost/pause, imagePullPolicy: Never}]
+`
+
+// TestStatus runs kubectl dnsguard status --all. It must ignore a tenant's pod, and name the node
+// without dnsguard and a CoreDNS pod that hangs.
 func TestStatus(t *testing.T) {
 	w := sharedFixture(t)
-	program, err := filepath.Abs("../../bin/dnsguard-linux-" + runtime.GOARCH) // the binary in the image
-	w.must(err)
-	plugins := t.TempDir()
-	w.must(os.Symlink(program, filepath.Join(plugins, "kubectl-dnsguard")))
-	t.Setenv("PATH", plugins+":"+os.Getenv("PATH"))
+	w.apply(impostor)
+	t.Cleanup(func() { w.kubectl("delete", "pod", "impostor") })
+	w.kubectl("wait", "--for=condition=Ready", "pod/impostor")
 	output := ""
-	prints := func(texts ...string) func(context.Context) error {
+	prints := func(patterns ...string) func(context.Context) error {
 		return func(ctx context.Context) error {
 			var err error
 			output, err = w.Kubectl(ctx, "dnsguard", "status", "--all") // exits 1 if DNS is unhealthy
-			for _, text := range texts {
-				if !strings.Contains(output, text) {
+			for _, pattern := range patterns {
+				if !regexp.MustCompile(pattern).MatchString(output) {
 					return fmt.Errorf("output %q, %w", output, err)
 				}
 			}
@@ -34,11 +45,15 @@ func TestStatus(t *testing.T) {
 		}
 	}
 	// Failures that earlier tests caused are reported for a minute.
-	w.await("a healthy cluster", prints("DNS has problems on 0 of 1 nodes.", w.with.Name+"    DNS on this node is fine"))
+	healthy := prints("DNS has problems on 0 of 1 nodes.", `\nn1 +serving +`+kubelab.ReleaseVersion+` +fine `, `\nn2 +absent .*dnsguard.io/off`)
+	w.await("a healthy cluster", func(ctx context.Context) error {
+		w.answer(w.with, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA) // idle pods are a notice
+		return healthy(ctx)
+	})
 
 	name, process := w.podOn(w.with, dnsLabel).Metadata.Name, w.process(w.with, dnsLabel)
 	w.must(syscall.Kill(process, syscall.SIGSTOP))
 	t.Cleanup(func() { _ = syscall.Kill(process, syscall.SIGCONT) }) // kubelet may have replaced it
-	w.await("the pod that hangs to be named", prints("DNS has problems on 1 of 1 nodes.", "DNS pod "+name+" is not responding: restart it"))
+	w.await("the pod that hangs to be named", prints("DNS has problems on 1 of 1 nodes.", "No node gets a response from DNS pod kube-system/"+name, `\nn1 .* dns-pod-unreachable .*`+name))
 	t.Log(output)
 }

@@ -28,8 +28,9 @@ const (
 
 // Programs holds the binaries and container images of a cluster.
 type Programs struct {
-	Dir    string   // contains the binaries
-	Images []string // archives: localhost/pause, localhost/coredns and dnsguard
+	Dir     string   // contains the binaries
+	Plugins string   // contains kubectl-dnsguard
+	Images  []string // archives: localhost/pause, localhost/coredns and dnsguard
 }
 
 func (p *Programs) path(name string) string { return filepath.Join(p.Dir, name) }
@@ -55,9 +56,10 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 	for _, args := range [][]string{
 		{filepath.Join(root, "scripts", "dist.sh")},
 		{"go", "run", "-C", filepath.Join(root, "deploy"), "./release", "-version", ReleaseVersion, "-arch", runtime.GOARCH, "../bin", release},
+		{"tar", "-C", release, "-xzf", filepath.Join(release, "kubectl-dnsguard-linux-"+runtime.GOARCH+".tar.gz"), "kubectl-dnsguard"},
 	} {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "ARCHES="+runtime.GOARCH, "VERSION="+ReleaseVersion)
+		cmd.Env = append(os.Environ(), "ARCHES="+runtime.GOARCH, "PLUGINS=", "VERSION="+ReleaseVersion)
 		if text, err := cmd.CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%q: %w\n%s", args, err, text)
 		}
@@ -67,7 +69,7 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 	if err != nil {
 		return nil, err
 	}
-	p := &Programs{Dir: filepath.Join(cache, key)}
+	p := &Programs{Dir: filepath.Join(cache, key), Plugins: release}
 	p.Images = []string{p.path("pause.tar"), p.path("coredns.tar"), filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar")}
 	if _, err := os.Stat(p.Dir); !errors.Is(err, fs.ErrNotExist) {
 		return p, err

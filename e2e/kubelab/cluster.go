@@ -225,8 +225,8 @@ func (c *Cluster) kubectl(ctx context.Context, in []byte, args ...string) (strin
 	return c.run(exec.CommandContext(ctx, c.programs.path("kubectl"), args...), in)
 }
 
-// Shell runs a script in dir, with kubectl and the administrator's kubeconfig, and
-// returns its output.
+// Shell runs a script in dir, with kubectl, its dnsguard plugin and the administrator's
+// kubeconfig, and returns its output.
 func (c *Cluster) Shell(ctx context.Context, dir, script string) (string, error) {
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-ec", script)
 	cmd.Dir = dir
@@ -236,7 +236,7 @@ func (c *Cluster) Shell(ctx context.Context, dir, script string) (string, error)
 func (c *Cluster) run(cmd *exec.Cmd, in []byte) (string, error) {
 	var out, problem bytes.Buffer
 	err := c.control.Do(func() error {
-		cmd.Env = append(os.Environ(), "KUBECONFIG="+filepath.Join(c.dir, "config"), "HOME="+c.dir, "PATH="+c.programs.Dir+":"+os.Getenv("PATH"))
+		cmd.Env = append(os.Environ(), "KUBECONFIG="+filepath.Join(c.dir, "config"), "HOME="+c.dir, "PATH="+c.programs.Dir+":"+c.programs.Plugins+":"+os.Getenv("PATH"))
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(in), &out, &problem
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		return cmd.Run()
