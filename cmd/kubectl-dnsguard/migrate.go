@@ -13,14 +13,24 @@ import (
 	"github.com/dnsguard/dnsguard/internal/remote"
 )
 
+const commandsFormat = `Follow docs/guide/migrate.md, with these commands for this cluster's NodeLocal DNSCache.
+Step 2, only after labeling the nodes, since it removes NodeLocal from all others:
+    %s
+Step 4:
+    %s
+To roll back before step 4:
+    %s
+`
+
 func migrateCommand(cluster *remote.Flags) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "migrate",
 		Short: "Plan the replacement of NodeLocal DNSCache",
 		Long: `Plan the replacement of NodeLocal DNSCache. Nothing in the cluster is changed.
 
-The configuration goes to standard output, problems and notes to standard error. The exit
-code is 1 if migrating could change an answer, or if something could not be checked.`,
+The configuration goes to standard output. Standard error has the commands that remove
+NodeLocal, the host-network pods to restart, and any problems. The exit code is 1 if
+migrating could change an answer, or if something could not be checked.`,
 		Example: "  kubectl dnsguard migrate > config.yaml",
 		Args:    cobra.NoArgs,
 	}
@@ -45,8 +55,11 @@ code is 1 if migrating could change an answer, or if something could not be chec
 			plan.Notes = append(plan.Notes, "Only the network policies in the input were checked.")
 		}
 		fmt.Fprint(cmd.OutOrStdout(), plan.Config.YAML())
+		if c := plan.Commands; c != (migrate.Commands{}) {
+			fmt.Fprintf(cmd.ErrOrStderr(), commandsFormat, c.Restrict, c.Delete, c.Restore)
+		}
 		for _, note := range plan.Notes {
-			fmt.Fprintln(cmd.ErrOrStderr(), "note:", note)
+			fmt.Fprintln(cmd.ErrOrStderr(), "\nnote:", note)
 		}
 		for _, problem := range plan.Problems {
 			fmt.Fprintln(cmd.ErrOrStderr(), "\nproblem:", problem)

@@ -68,7 +68,7 @@ func TestMigrateExitCodes(t *testing.T) {
 		code           int
 		stdout, stderr string
 	}{
-		"kubeadm":        {kubeadm, "", cli.ExitOK, "listen: [169.254.25.10]", "pods match k8s-app=node-local-dns"},
+		"kubeadm":        {kubeadm, "", cli.ExitOK, "listen: [169.254.25.10]", "Step 4:\n    kubectl -n kube-system delete ds/nodelocaldns\n"},
 		"direct":         {kubeadm, "--direct", cli.ExitOK, "upstreams:", "kept in sync"},
 		"ClusterIP only": {strings.Replace(kubeadm, "169.254.25.10", "10.43.0.10", 1), "", cli.ExitOK, "listen: []", ""},
 		"Kubespray":      {cluster("kubespray", "coredns", "coredns"), "", cli.ExitOK, "dnsService: kube-system/coredns", ""},

@@ -1,9 +1,12 @@
 package cluster
 
 import (
+	"context"
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,8 +16,9 @@ import (
 )
 
 // TestMigration runs the commands of docs/guide/migrate.md on a cluster with NodeLocal
-// DNSCache, and then rolls back. Pods query both addresses throughout and must lose no
-// UDP query.
+// DNSCache, and rolls back after the first node and at the end. Pods query both addresses
+// meanwhile and must lose no UDP query. NodeLocal's selector also matches CoreDNS's pods,
+// which must survive.
 func TestMigration(t *testing.T) {
 	testenv.RequireSpeed(t)
 	w := sharedFixture(t)
@@ -25,14 +29,16 @@ func TestMigration(t *testing.T) {
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/node-local-dns")
 	}
 	t.Cleanup(func() {
-		w.kubectl("delete", "--ignore-not-found", "-f", "testdata/nodelocal.yaml")
-		w.kubectl("-n", "kube-system", "delete", "pod", "-l", "k8s-app=node-local-dns")
+		w.kubectl("delete", "--ignore-not-found", "--cascade=foreground", "-f", "testdata/nodelocal.yaml")
+		w.kubectl("-n", "kube-system", "label", "pods", "-l", dnsLabel, "role-")
+		w.kubectl("label", "node", "--all", "dnsguard.io/off-", "dnsguard.io/nodelocal-")
 		w.apply(manifest(t))
 		w.disableOn(w.without)
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 	})
 	w.kubectl("delete", "-f", dist+"install.yaml")
 	w.kubectl("label", "node", "--all", "dnsguard.io/off-")
+	w.kubectl("-n", "kube-system", "label", "pods", "-l", dnsLabel, "role=dns")
 	installNodeLocal()
 
 	during := func(what string, do func()) {
@@ -53,19 +59,101 @@ func TestMigration(t *testing.T) {
 			t.Errorf("%s: pods lost %v over UDP", what, pods)
 		}
 	}
-	during("the migration", func() {
-		for _, command := range guide(t, "migrate.md") {
+	run := func(commands ...string) {
+		t.Helper()
+		expand := strings.NewReplacer("$NODE", w.with.Name, ">config.yaml", ">/dev/null", "dist/", kubelab.ReleaseDir+"/").Replace
+		for _, command := range commands {
 			begin := time.Now()
-			out, err := w.Shell(w.timeout(), "../..", strings.NewReplacer(
-				"$NODE", w.with.Name, "make build", "true", "bin/kubectl-dnsguard", "kubectl dnsguard", ">config.yaml", ">/dev/null", "dist/", kubelab.ReleaseDir+"/",
-			).Replace(command))
+			out, err := w.Shell(w.timeout(), "../..", "exec 2>&1\n"+expand(command))
 			t.Logf("%v:\n%s\n%s", time.Since(begin).Round(100*time.Millisecond), command, out)
 			w.must(err)
 		}
+	}
+	step := func(heading string) []string { return guideSection(t, "migrate.md", heading) }
+	canary, rollback := step("2. Migrate one node"), step("Roll back")
+
+	coreDNS := w.unchanged("pods", "-l", dnsLabel, "-o", podIdentity)
+	otherNodeLocal := w.unchanged("pods", "-l", nodeLocalLabel, "--field-selector=spec.nodeName="+w.without.Name, "-o", podIdentity)
+	affinity := w.unchanged("ds/node-local-dns", "-o", "jsonpath={..affinity} {..nodeSelector.kubernetes\\.io/os}")
+	spec := w.unchanged("ds/node-local-dns", "-o", "jsonpath={.spec}")
+
+	during("the first node", func() {
+		run(step("1. Plan")...)
+		run(canary...)
+	})
+	w.awaitNodes(guardLabel, w.with.Name)
+	w.awaitNodes(nodeLocalLabel, w.without.Name)
+	otherNodeLocal("the first node")
+	affinity("the first node")
+	// A pod without a controller would fail this.
+	w.kubectl("drain", w.without.Name, "--ignore-daemonsets", "--dry-run=server")
+
+	t.Run("a node joins", func(t *testing.T) {
+		const name = "joined"
+		w := *w
+		w.t = t
+		nodes, err := w.AddNodes(w.timeout(), name)
+		w.must(err)
+		t.Cleanup(func() {
+			w.must(nodes[0].PowerOff())
+			w.kubectl("delete", "node", name)
+			w.kubectl("delete", "pods", "-A", "--field-selector=spec.nodeName="+name, "--force", "--grace-period=0")
+		})
+		w.awaitNodes(guardLabel, name, w.with.Name)
+		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
+		w.awaitNodes(nodeLocalLabel, w.without.Name)
+	})
+
+	during("the rollback of the first node", func() { run(rollback...) })
+	w.awaitNodes(guardLabel)
+	w.awaitNodes(nodeLocalLabel, w.with.Name, w.without.Name)
+	otherNodeLocal("the rollback")
+	spec("the rollback")
+
+	during("the migration", func() {
+		run(canary[:len(canary)-1]...) // without waiting for the lease again
+		run(step("3. Migrate the other nodes")...)
+		w.awaitNodes(nodeLocalLabel)
+		run(step("4. Delete NodeLocal")...)
 	})
 	during("the rollback", func() {
 		installNodeLocal()
-		w.kubectl("delete", "-f", dist+"install.yaml")
+		run(rollback[1:]...)
+	})
+	coreDNS("the migration and its rollback")
+}
+
+const (
+	nodeLocalLabel = "k8s-app=node-local-dns"
+	// podIdentity is an output format that changes if a pod is deleted or its container restarts.
+	podIdentity = "jsonpath={..metadata.uid} {..deletionTimestamp} {..containerID}"
+)
+
+// unchanged runs kubectl get in kube-system, and returns a check that its output is still the same.
+func (w *fixture) unchanged(args ...string) (check func(after string)) {
+	w.t.Helper()
+	args = append([]string{"-n", "kube-system", "get"}, args...)
+	before := w.kubectl(args...)
+	if strings.TrimSpace(before) == "" {
+		w.t.Fatalf("kubectl %v printed nothing", args)
+	}
+	return func(after string) {
+		w.t.Helper()
+		if now := w.kubectl(args...); now != before {
+			w.t.Errorf("kubectl %v changed after %s:\n%s\nwas:\n%s", args, after, now, before)
+		}
+	}
+}
+
+// awaitNodes waits until the pods with the label are on exactly these nodes, given in sorted order.
+func (w *fixture) awaitNodes(label string, want ...string) {
+	w.t.Helper()
+	w.await(fmt.Sprintf("%s on the nodes %v", label, want), func(context.Context) error {
+		got := strings.Fields(w.kubectl("-n", "kube-system", "get", "pods", "-l", label, "-o", `jsonpath={range .items[*]}{.spec.nodeName}{" "}{end}`))
+		if slices.Sort(got); !slices.Equal(got, want) {
+			return fmt.Errorf("on %v", got)
+		}
+		return nil
 	})
 }
 
@@ -73,19 +161,29 @@ func TestMigration(t *testing.T) {
 var nodeLocalDNS = netip.MustParseAddrPort("169.254.20.10:53")
 
 // guide returns the indented code blocks of a guide.
-func guide(t *testing.T, path string) (commands []string) {
+func guide(t *testing.T, path string) []string {
+	t.Helper()
+	return guideSection(t, path, "")
+}
+
+// guideSection returns the indented code blocks under a second-level heading, or all if heading is empty.
+func guideSection(t *testing.T, path, heading string) (commands []string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("../..", "docs", "guide", path))
 	if err != nil {
 		t.Fatal(err)
 	}
+	current := ""
 	for paragraph := range strings.SplitSeq(string(text), "\n\n") {
-		if strings.HasPrefix(paragraph, "    ") {
+		if title, ok := strings.CutPrefix(paragraph, "## "); ok {
+			current = title
+		}
+		if strings.HasPrefix(paragraph, "    ") && (heading == "" || heading == current) {
 			commands = append(commands, paragraph)
 		}
 	}
 	if len(commands) == 0 {
-		t.Fatalf("%s has no commands", path)
+		t.Fatalf("%s has no commands under %q", path, heading)
 	}
 	return commands
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	gocmp "github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 )
@@ -42,7 +43,9 @@ metadata: {name: nodelocaldns, namespace: kube-system}
 spec:
   selector: {matchLabels: {app: cache}}
   template:
+    metadata: {labels: {app: cache}}
     spec:
+      hostNetwork: true
       containers: [{args: [%s]}]
       volumes:
         - configMap: {name: node-local-dns}
@@ -60,11 +63,16 @@ func readFile(t *testing.T, name string) string {
 	return string(data)
 }
 
-func (c cluster) plan(t *testing.T) *Plan {
+func (c cluster) objects(t *testing.T) string {
 	t.Helper()
 	text := fmt.Sprintf(manifest, readFile(t, "testdata/nodelocal.corefile")+c.nodeLocal,
 		readFile(t, "../corefile/testdata/kubeadm")+c.coreDNS, cmp.Or(c.args, `-localip, "169.254.20.10,10.96.0.10"`))
-	p, err := planOf(strings.NewReplacer(c.replace...).Replace(text+c.more), c.options)
+	return strings.NewReplacer(c.replace...).Replace(text + c.more)
+}
+
+func (c cluster) plan(t *testing.T) *Plan {
+	t.Helper()
+	p, err := planOf(c.objects(t), c.options)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,12 +98,12 @@ func wantProblems(t *testing.T, p *Plan, want []string) {
 }
 
 func TestPublishedManifest(t *testing.T) {
-	want := &Plan{Notes: []string{"NodeLocal's DaemonSet is kube-system/nodelocaldns, and its pods match app=cache."}}
+	want := new(Plan)
 	want.Config.Listen, want.Config.Intercept.Mode = []string{"169.254.20.10"}, "cluster-ip"
 	want.Config.Cache.Zones = map[string]TTLs{
 		"cluster.local": {"30s", "5s", ""}, ".": {"30s", "30s", ""}, "in-addr.arpa": {"30s", "30s", ""}, "ip6.arpa": {"30s", "30s", ""},
 	}
-	if diff := gocmp.Diff(want, cluster{}.plan(t)); diff != "" {
+	if diff := gocmp.Diff(want, cluster{}.plan(t), cmpopts.IgnoreTypes(Commands{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
@@ -256,7 +264,10 @@ func TestCorefileOnly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantProblems(t, p, []string{"Found 0 Corefiles", "DaemonSet was not found", "Service was not found", "zone corp.example"})
+	wantProblems(t, p, []string{"DaemonSet was not found", "Found 0 Corefiles", "Service was not found", "zone corp.example"})
+	if p.Commands != (Commands{}) {
+		t.Errorf("commands for an unknown DaemonSet: %+v", p.Commands)
+	}
 }
 
 func TestErrors(t *testing.T) {

@@ -37,8 +37,8 @@ type Objects struct {
 type daemonSet struct {
 	metav1.ObjectMeta `json:"metadata"`
 	Spec              struct {
-		Selector *metav1.LabelSelector
-		Template corev1.PodTemplateSpec
+		UpdateStrategy struct{ Type string }
+		Template       corev1.PodTemplateSpec
 	}
 }
 

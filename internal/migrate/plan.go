@@ -13,7 +13,6 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/dnsguard/dnsguard/internal/corefile"
 )
@@ -36,6 +35,8 @@ type Plan struct {
 	Problems []string
 	// Notes are informational.
 	Notes []string
+	// Commands is zero if NodeLocal's DaemonSet was not found.
+	Commands Commands
 }
 
 type planner struct {
@@ -56,9 +57,16 @@ type planner struct {
 func (o *Objects) Plan(opts Options) (*Plan, error) {
 	p := &planner{Objects: o, dns: o.dnsService()}
 	p.Config.Intercept.Mode, p.Config.Cache.Zones = "cluster-ip", map[string]TTLs{}
+	nodeLocal, err := p.findNodeLocal()
+	if err != nil {
+		return nil, err
+	}
 	p.findDNSPods()
+	if err := p.checkSharedLabels(); err != nil {
+		return nil, err
+	}
 	p.readCoreDNS()
-	if err := p.readNodeLocal(); err != nil {
+	if err := p.readNodeLocal(nodeLocal); err != nil {
 		return nil, err
 	}
 	p.readServices()
@@ -84,6 +92,7 @@ func (o *Objects) Plan(opts Options) (*Plan, error) {
 	p.checkIngress()
 	p.checkCilium()
 	p.checkCalico()
+	p.listRestarts()
 	return &p.Plan, nil
 }
 
@@ -165,14 +174,15 @@ func (p *planner) findNodeLocal() (m corev1.ConfigMap, err error) {
 	})
 	var names []string
 	for _, d := range p.daemonSets {
-		if i := slices.IndexFunc(found, mountedBy(d.pod())); i >= 0 {
+		// Other DaemonSets may run CoreDNS too, and must not be named in a command.
+		nodeLocal := d.Spec.Template.Spec.HostNetwork || d.flag("localip") != ""
+		if i := slices.IndexFunc(found, mountedBy(d.pod())); i >= 0 && nodeLocal {
 			m, p.daemonSet, names = found[i], d, append(names, d.Name)
 		}
 	}
 	switch {
 	case len(names) == 1:
-		p.note("NodeLocal's DaemonSet is %s/%s, and its pods match %s.",
-			p.daemonSet.Namespace, p.daemonSet.Name, metav1.FormatLabelSelector(p.daemonSet.Spec.Selector))
+		p.Commands = p.daemonSet.commands()
 		return m, nil
 	case len(names) > 1:
 		return m, fmt.Errorf("several DaemonSets run a DNS cache (%s): pass only one of them with --from", strings.Join(names, ", "))
@@ -185,13 +195,9 @@ func (p *planner) findNodeLocal() (m corev1.ConfigMap, err error) {
 	return m, errors.New("found no Corefile of NodeLocal DNSCache: if it runs outside kube-system, pass its objects with --from")
 }
 
-// readNodeLocal builds the effective Corefile as node-cache does, from the template and
+// readNodeLocal builds the effective Corefile as node-cache does, from the template in m and
 // the ConfigMap kube-dns, if it is mounted.
-func (p *planner) readNodeLocal() error {
-	m, err := p.findNodeLocal()
-	if err != nil {
-		return err
-	}
+func (p *planner) readNodeLocal(m corev1.ConfigMap) error {
 	pod, clusterDNS := p.daemonSet.pod(), service
 	for _, s := range p.services {
 		if ips := clusterIPs(s); len(ips) > 0 && s.Namespace == pod.Namespace && s.Name == p.daemonSet.flag("upstreamsvc") {

@@ -82,10 +82,11 @@ func (p *planner) dnsSelector() map[string]string {
 }
 
 // findDNSPods finds the kube-dns pods that have an address, or else derives one from the selector.
+// NodeLocal's pods may have the same labels.
 func (p *planner) findDNSPods() {
 	selector := labels.SelectorFromSet(p.dnsSelector())
 	for _, pod := range p.pods {
-		if pod.Namespace == metav1.NamespaceSystem && pod.Status.PodIP != "" && selector.Matches(labels.Set(pod.Labels)) {
+		if pod.Namespace == metav1.NamespaceSystem && pod.Status.PodIP != "" && selector.Matches(labels.Set(pod.Labels)) && !p.daemonSet.owns(&pod) {
 			p.dnsPods = append(p.dnsPods, pod)
 		}
 	}

@@ -50,11 +50,16 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: node-local-dns, namespace: kube-system}
 spec:
-  selector: {matchLabels: {k8s-app: node-local-dns}}
+  selector: {matchLabels: {role: dns}} # TestMigration gives CoreDNS's pods this label too
   updateStrategy: {rollingUpdate: {maxUnavailable: 10%}}
   template:
-    metadata: {labels: {k8s-app: node-local-dns}}
+    metadata: {labels: {k8s-app: node-local-dns, role: dns}}
     spec:
+      nodeSelector: {kubernetes.io/os: linux}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms: [matchExpressions: [{key: type, operator: NotIn, values: [virtual-kubelet]}]]
       hostNetwork: true
       dnsPolicy: Default
       priorityClassName: system-node-critical

@@ -1,0 +1,126 @@
+package migrate
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+)
+
+// keepLabel marks the nodes that keep NodeLocal. A node that joins has no labels of ours, so
+// it runs dnsguard and not NodeLocal.
+const keepLabel = "dnsguard.io/nodelocal"
+
+// Commands are the shell commands of docs/guide/migrate.md that change NodeLocal's DaemonSet.
+//
+// They name the DaemonSet and leave the deletion of pods to Kubernetes, which follows owner
+// references. A label selector is not safe: some manifests give NodeLocal CoreDNS's labels.
+type Commands struct {
+	// Restrict limits NodeLocal to the labeled nodes without restarting its pods there.
+	Restrict string
+	// Restore undoes Restrict.
+	Restore string
+	// Delete deletes the DaemonSet.
+	Delete string
+}
+
+// commands uses nodeSelector because a merge patch adds to it, and it applies in addition to
+// any node affinity. Affinity terms are a list, which a patch would replace.
+func (d *daemonSet) commands() Commands {
+	kubectl := "kubectl -n " + cmp.Or(d.Namespace, metav1.NamespaceSystem)
+	patch := func(strategy, value string) string {
+		return fmt.Sprintf(`%s patch ds/%s --type merge -p '{"spec":{"updateStrategy":{"type":%q},"template":{"spec":{"nodeSelector":{%q:%s}}}}}'`,
+			kubectl, d.Name, strategy, keepLabel, value)
+	}
+	original := "RollingUpdate"
+	// Once Restrict has run, OnDelete says nothing about the original strategy.
+	if d.Spec.UpdateStrategy.Type == "OnDelete" && d.Spec.Template.Spec.NodeSelector[keepLabel] == "" {
+		original = "OnDelete"
+	}
+	return Commands{Restrict: patch("OnDelete", `"true"`), Restore: patch(original, "null"), Delete: kubectl + " delete ds/" + d.Name}
+}
+
+// owns reports whether a pod belongs to the DaemonSet.
+func (d *daemonSet) owns(pod *corev1.Pod) bool {
+	owner := metav1.GetControllerOf(pod)
+	return owner != nil && owner.Kind == "DaemonSet" && owner.Name == d.Name && pod.Namespace == d.Namespace
+}
+
+// checkSharedLabels reports if the DNS Service selects NodeLocal's pods. It fails if the Service
+// has no others, because removing the DaemonSet might then remove the cluster's DNS.
+func (p *planner) checkSharedLabels() error {
+	d, selector := &p.daemonSet, labels.SelectorFromSet(p.dnsSelector())
+	if d.Namespace != metav1.NamespaceSystem || !selector.Matches(labels.Set(d.Spec.Template.Labels)) {
+		return nil
+	}
+	if p.dnsPods[0].Status.PodIP == "" {
+		return fmt.Errorf("only the pods of the DaemonSet %s/%s match %s, so it may be the cluster's DNS server: "+
+			"if it is NodeLocal DNSCache, include CoreDNS's pods in the input", d.Namespace, d.Name, selector)
+	}
+	p.problem("NodeLocal's pods match the DNS Service's selector %s, so queries for kube-dns are also sent to them and may fail or loop. "+
+		"Give CoreDNS's pod template a label of its own. After the rollout, add that label to the selectors of the DNS Services "+
+		"and of CoreDNS's PodDisruptionBudget. Never delete pods by NodeLocal's labels: CoreDNS's pods would be deleted too.", selector)
+	return nil
+}
+
+// listRestarts notes the host-network workloads that may query NodeLocal. The source address of
+// a socket that is connected to a local address is that same address, so the socket cannot send
+// once NodeLocal has removed it. Other pods' sockets have the pod's address.
+func (p *planner) listRestarts() {
+	served := append(clusterIPs(p.dns), addresses(p.Config.Listen)...)
+	isServed := func(server string) bool { return slices.Contains(served, address(server)) }
+	dnsPods := labels.SelectorFromSet(p.dnsSelector())
+	direct, viaNode := map[string]int{}, map[string]int{}
+	for i := range p.pods {
+		switch pod := &p.pods[i]; {
+		case !pod.Spec.HostNetwork, pod.Status.Phase == corev1.PodSucceeded, pod.Status.Phase == corev1.PodFailed:
+		case p.daemonSet.owns(pod), pod.Labels["app.kubernetes.io/name"] == "dnsguard",
+			pod.Namespace == metav1.NamespaceSystem && dnsPods.Matches(labels.Set(pod.Labels)):
+			// DNS servers replace their upstream sockets.
+		case pod.Spec.DNSPolicy == corev1.DNSClusterFirstWithHostNet, slices.ContainsFunc(nameservers(pod), isServed):
+			direct[workload(pod)]++
+		case pod.Spec.DNSPolicy != corev1.DNSNone: // on the host network, ClusterFirst means Default
+			viaNode[workload(pod)]++
+		}
+	}
+	if len(direct) > 0 {
+		p.note("Restart these host-network pods after NodeLocal has left their node. Those that keep one socket have no DNS until then.%s", countLines(direct))
+	}
+	if len(viaNode) > 0 {
+		p.note("These host-network pods use the node's resolv.conf. If it lists NodeLocal's address, as on Kubespray, "+
+			"restart them after NodeLocal has left their node.%s", countLines(viaNode))
+	}
+}
+
+// workload returns "NAMESPACE KIND/NAME" of what created a pod, so that a list does not grow
+// with the number of nodes.
+func workload(pod *corev1.Pod) string {
+	kind, name := "pod", pod.Name
+	switch owner, hash := metav1.GetControllerOf(pod), pod.Labels["pod-template-hash"]; {
+	case owner == nil:
+	case owner.Kind == "Node":
+		kind, name = "static pod", strings.TrimSuffix(pod.Name, "-"+owner.Name)
+	case owner.Kind == "ReplicaSet" && hash != "":
+		kind, name = "deployment", strings.TrimSuffix(owner.Name, "-"+hash)
+	default:
+		kind, name = strings.ToLower(owner.Kind), owner.Name
+	}
+	return pod.Namespace + " " + kind + "/" + name
+}
+
+// countLines formats the number of pods per workload. Each line starts with a newline.
+func countLines(pods map[string]int) string {
+	var b strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(pods)) {
+		b.WriteString("\n    " + name)
+		if n := pods[name]; n > 1 {
+			fmt.Fprintf(&b, " (%d pods)", n)
+		}
+	}
+	return b.String()
+}
