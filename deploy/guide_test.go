@@ -94,6 +94,27 @@ func TestGuide(t *testing.T) {
 	}
 }
 
+// TestNoDeletionBySelector checks that documented commands name what they delete. Labels may be
+// shared: some manifests of NodeLocal DNSCache use CoreDNS's. Orphaned pods block kubectl drain.
+func TestNoDeletionBySelector(t *testing.T) {
+	unsafe := regexp.MustCompile("kubectl [^`\n]*\\bdelete\\b[^`\n]* (-l|--selector|--field-selector|--all|--cascade=orphan).*")
+	for _, pattern := range []string{"../*.md", "../docs/*.md", "../docs/guide/*.md", "*.yaml", "helm/dnsguard/templates/NOTES.txt"} {
+		files, err := filepath.Glob(pattern)
+		if err != nil || len(files) == 0 {
+			t.Fatalf("no file matches %s: %v", pattern, err)
+		}
+		for _, file := range files {
+			data, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, command := range unsafe.FindAll(data, -1) {
+				t.Errorf("%s: %s", file, command)
+			}
+		}
+	}
+}
+
 // anchors returns the link anchors that GitHub derives from a page's headings.
 func anchors(page string) map[string]bool {
 	all := map[string]bool{}
