@@ -58,7 +58,7 @@ func (srv *Server) status() *status.Status {
 			srv.addGuard(ctx, s, now)
 		}
 		srv.addProcess(s, now)
-		s.Time = time.Now()
+		s.Time, s.Uptime = time.Now(), int(time.Since(srv.started).Seconds())
 		s.Diagnose()
 		return s, nil
 	})

@@ -37,7 +37,7 @@ func Responding(name string, s *status.Status) Node {
 		Severity: new(s.Severity), Diagnosis: s.Diagnosis, Findings: s.Findings, reaches: map[string]bool{},
 	}
 	for _, p := range s.DNSPods {
-		if p.Probes > 0 { // a dual-stack pod appears twice
+		if p.Probes > 0 || p.Answered { // a rule or route can prevent the probes; a dual-stack pod appears twice
 			n.reaches[p.Name] = n.reaches[p.Name] || p.Answers > 0
 		}
 	}

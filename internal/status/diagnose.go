@@ -55,7 +55,7 @@ func (s *Status) Diagnose() {
 	pathWorks := len(f) == 0 && s.Service != nil && s.Service.Answers == s.Service.Probes
 	f = append(f, s.Conditions...)
 	if s.SilentPods > 0 {
-		f.add(finding.NoQueries, "No query from this node's pods was seen in the last minute: its %d pods are idle, or use another nameserver", s.SilentPods)
+		f.add(finding.NoQueries, "No query from this node's pods was seen in the last %d s: its %d pods are idle, or use another nameserver", min(s.Uptime, 60), s.SilentPods)
 	}
 	for i := range s.Workloads {
 		f.failures(&s.Workloads[i], pathWorks)

@@ -19,6 +19,7 @@ type Status struct {
 
 	Node    string    `json:"node"`
 	Version string    `json:"version"`
+	Uptime  int       `json:"uptimeSeconds"`
 	Time    time.Time `json:"time"`
 	// State is that of interception, as in dnsguard_intercept_state_info, or "none" in that mode.
 	State string `json:"state"`
