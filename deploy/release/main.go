@@ -4,7 +4,7 @@
 //
 // For each architecture it writes the binary, an OCI image archive and a CycloneDX
 // SBOM, and for each platform of the kubectl plugin an archive and an SBOM. It also writes
-// install.yaml, remove.yaml, the chart, krew.yaml and SHA256SUMS. With -push it pushes a
+// install.yaml, observe.yaml, remove.yaml, the chart, krew.yaml and SHA256SUMS. With -push it pushes a
 // multi-architecture image, using the docker or podman login, and prints its digest.
 package main
 
@@ -86,7 +86,7 @@ func (r *release) write() error {
 			return fmt.Errorf("%s: %w", arch, err)
 		}
 	}
-	for from, to := range map[string]string{"daemonset.yaml": "install.yaml", "remove.yaml": "remove.yaml"} {
+	for to, from := range map[string]string{"install.yaml": "daemonset.yaml", "observe.yaml": "daemonset.yaml", "remove.yaml": "remove.yaml"} {
 		if err := r.manifest(from, to); err != nil {
 			return fmt.Errorf("%s: %w", from, err)
 		}
@@ -154,6 +154,10 @@ func (r *release) manifest(from, to string) error {
 		return fmt.Errorf("it does not name %s", devImage)
 	}
 	text = image.ReplaceAllLiteral(text, []byte("image: "+r.image+":"+r.version))
+	if to == "observe.yaml" { // flags instead of the ConfigMap, so that applying install.yaml later rolls the pods
+		const args = "--config=/etc/dnsguard/config.yaml"
+		text = bytes.Replace(text, []byte(args+"]"), []byte(args+`, --intercept.mode=observe, --listen=]`), 1)
+	}
 	return os.WriteFile(filepath.Join(r.out, to), text, 0o644) //nolint:gosec // a public artifact
 }
 

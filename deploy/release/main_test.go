@@ -87,10 +87,13 @@ func TestRelease(t *testing.T) {
 	checkPlugin(t, read, program)
 
 	image := "image: " + host + "/dnsguard:v1.2.3\n"
-	for _, file := range []string{"install.yaml", "remove.yaml"} {
+	for _, file := range []string{"install.yaml", "observe.yaml", "remove.yaml"} {
 		if text := string(read(file)); !strings.Contains(text, image) || strings.Contains(text, devImage) {
 			t.Errorf("%s lacks %s", file, image)
 		}
+	}
+	if !bytes.Contains(read("observe.yaml"), []byte("--intercept.mode=observe")) {
+		t.Error("observe.yaml turns the cache on")
 	}
 	chart, err := loader.LoadFile(filepath.Join(out, "dnsguard-1.2.3.tgz"))
 	if err != nil {

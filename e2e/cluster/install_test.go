@@ -14,7 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
-// TestInstall runs the quick start of docs/guide/install.md with the release's artifacts, and
+// TestInstall runs both steps of docs/guide/install.md with the release's artifacts, and
 // then the runbook's commands from outside the cluster.
 func TestInstall(t *testing.T) {
 	w := sharedFixture(t)
@@ -36,8 +36,14 @@ func TestInstall(t *testing.T) {
 			t.Errorf("%s: the output does not match %q: %v", command, want, err)
 		}
 	}
-	quickStart := guide(t, "install.md")[1]
-	run(quickStart, `(?s)DNS on this node is fine\..*`+kubelab.ReleaseVersion)
+	steps := append(guideSection(t, "install.md", "1. Observe"), guideSection(t, "install.md", "2. Turn the cache on")...)
+	run(steps[0], "successfully rolled out")
+	for range 3 {
+		w.answer(w.with, "pod", "udp", kubelab.DNS4, "api.example.com.default.svc.cluster.local.", dns.TypeA)
+	}
+	w.answer(w.with, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA)
+	run(steps[1], `(?s)\ndefault/client +4 +0% +0 +3 +75% +0 +0 +\d.*\nn1 +observing .* fine `)
+	run(steps[2], `\nn1 +serving +`+kubelab.ReleaseVersion)
 
 	// The second query for a name puts it in the kernel cache too.
 	const names = 1000

@@ -1,0 +1,4 @@
+# Count and time pods' queries without answering any, and without installing a rule.
+config:
+  listen: []
+  intercept: {mode: observe}
