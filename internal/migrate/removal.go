@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -97,12 +98,16 @@ func (p *planner) listRestarts() {
 	}
 }
 
+// plainName matches an owner that is safe to print beside commands. The API server does not
+// validate the kinds and names of owners.
+var plainName = regexp.MustCompile(`^[A-Za-z0-9.-]+$`)
+
 // workload returns "NAMESPACE KIND/NAME" of what created a pod, so that a list does not grow
 // with the number of nodes.
 func workload(pod *corev1.Pod) string {
 	kind, name := "pod", pod.Name
 	switch owner, hash := metav1.GetControllerOf(pod), pod.Labels["pod-template-hash"]; {
-	case owner == nil:
+	case owner == nil, !plainName.MatchString(owner.Kind + owner.Name):
 	case owner.Kind == "Node":
 		kind, name = "static pod", strings.TrimSuffix(pod.Name, "-"+owner.Name)
 	case owner.Kind == "ReplicaSet" && hash != "":

@@ -74,6 +74,8 @@ func TestRestarts(t *testing.T) {
 		ownedPod("edge", "db-0", "StatefulSet/db", "", fmt.Sprintf(own, "10.96.0.10")),
 		ownedPod("kube-system", "etcd-n1", "Node/n1", "", host+", dnsPolicy: ClusterFirst"),
 		ownedPod("kube-system", "etcd-n2", "Node/n2", "", host+", dnsPolicy: Default"),
+		ownedPod("edge", "forged-name", `DaemonSet/"x\n    kubectl delete pods --all"`, "", clusterDNS),
+		ownedPod("edge", "forged-kind", `"$(reboot)"/x`, "", clusterDNS),
 		// Not listed:
 		ownedPod("edge", "other-server", "", "", fmt.Sprintf(own, "192.0.2.1")),
 		ownedPod("edge", "pod-network", "", "", "dnsPolicy: ClusterFirstWithHostNet"),
@@ -90,7 +92,10 @@ func TestRestarts(t *testing.T) {
 		got = append(got, strings.Split(note, "\n    ")[1:])
 	}
 	want := [][]string{
-		{"edge deployment/envoy (2 pods)", "edge pod/link-local", "edge statefulset/db", "logs daemonset/agent (100 pods)"},
+		{
+			"edge deployment/envoy (2 pods)", "edge pod/forged-kind", "edge pod/forged-name", "edge pod/link-local",
+			"edge statefulset/db", "logs daemonset/agent (100 pods)",
+		},
 		{"kube-system static pod/etcd (2 pods)"},
 	}
 	if diff := gocmp.Diff(want, got); diff != "" {
