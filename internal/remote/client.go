@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -117,7 +118,8 @@ func (c *Client) do(ctx context.Context, request *rest.Request) ([]byte, error) 
 	result := request.Do(ctx)
 	err := result.Error() // unlike Raw's, it has the server's message
 	if u, ok := errors.AsType[*url.Error](err); ok {
-		return nil, fmt.Errorf("cannot reach the API server %s: %w; check --context, and that kubectl works", c.config.Host, u.Err)
+		cause, _, _ := strings.Cut(u.Err.Error(), "\n") // paragraphs of help follow if a credential plugin is missing
+		return nil, fmt.Errorf("cannot reach the API server %s: %s; check --context, and that kubectl works", c.config.Host, cause)
 	}
 	switch {
 	case apierrors.IsUnauthorized(err):
