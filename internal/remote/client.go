@@ -43,6 +43,7 @@ func AddFlags(set *pflag.FlagSet, userAgent string) *Flags {
 	config.Namespace = new(metav1.NamespaceSystem)
 	config.AddFlags(set)
 	set.Lookup("namespace").Usage = "The namespace that dnsguard is installed in; the context's is never used"
+	set.Lookup("request-timeout").Usage = "How long to wait for the API server or for a node, such as 2m; 0 selects the command's own limit"
 	return &Flags{config, userAgent}
 }
 
