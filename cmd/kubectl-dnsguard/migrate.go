@@ -14,6 +14,7 @@ import (
 )
 
 const commandsFormat = `Follow docs/guide/migrate.md, with these commands for this cluster's NodeLocal DNSCache.
+Resolve any problems below first. Pods can lose DNS on a node that has neither NodeLocal nor dnsguard.
 Step 2, only after labeling the nodes, since it removes NodeLocal from all others:
     %s
 Step 4:
