@@ -193,7 +193,7 @@ func TestNodeAwaitsServiceReloads(t *testing.T) {
 	await(t, "a reload while waiting", func() bool {
 		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.get("/readyz"), "service-unknown: ")
 	})
-	d.checkLoggedOnce("waiting")
+	d.checkLoggedOnce(`"not ready"`)
 	rewrite(fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: [%v]}]", n.dns[0].IP4))
 	d.awaitReady()
 	if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {

@@ -317,7 +317,7 @@ func TestListenerSwitchedOff(t *testing.T) {
 		open = append(open, clientPath{from, "tcp"}.dial(t, clusterIP4))
 	}
 	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
-	d.awaitWarning("no query is intercepted")
+	d.awaitWarning("intercept-off: ")
 	n.expectServed("switched off", noPath)
 	for _, c := range open {
 		var err error
