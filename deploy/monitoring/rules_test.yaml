@@ -168,6 +168,26 @@ tests:
           - {labels: '{alertname="DNSGuardClientFailures",severity="warning",node="worker",namespace="shop",workload="cart"}', value: 1}
           - {labels: '{alertname="DNSGuardUpstreamDown",severity="warning",node="worker",upstream="10.96.0.10:53",transport="udp"}', value: 1}
 
+  # dnsguard sends no probes for pods in this mode, so it never reaches the state node_cut_off.
+  - name: the same in observe mode
+    interval: 1m
+    input_series:
+      - *worker
+      - {series: 'dnsguard_workload_queries_total{instance="a",namespace="shop",workload="cart"}', values: 0+96x60}
+      - {series: 'dnsguard_workload_responses_total{instance="a",namespace="shop",workload="cart",rcode="SERVFAIL"}', values: 0+24x60}
+      - {series: 'dnsguard_workload_unanswered_queries_total{instance="a",namespace="shop",workload="cart"}', values: 0+0x60}
+      - {series: 'dnsguard_responses_total{instance="a",rcode="SERVFAIL",source="bypass"}', values: 0+24x60}
+      - {series: 'dnsguard_responses_total{instance="a",rcode="NXDOMAIN",source="bypass"}', values: 0+72x60}
+      - {series: 'dnsguard_unanswered_queries_total{instance="a"}', values: 0+0x60}
+      - {series: 'dnsguard_intercept_state_info{instance="a",state="observing"}', values: 1x60}
+      - {series: 'dnsguard_upstream_up{instance="a",upstream="10.96.0.10:53",transport="udp"}', values: 0x60}
+    promql_expr_test:
+      - expr: *fired
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="DNSGuardClientFailures",severity="warning",node="worker",namespace="shop",workload="cart"}', value: 1}
+          - {labels: '{alertname="DNSGuardUpstreamDown",severity="warning",node="worker",upstream="10.96.0.10:53",transport="udp"}', value: 1}
+
   - name: a sidecar polls a missing Service, and a mail filter queries a blocklist
     interval: 1m
     input_series:

@@ -21,7 +21,7 @@ groups:
               + sum by (instance, namespace, workload) (rate(dnsguard_workload_unanswered_queries_total[5m]))
           ) / (sum by (instance, namespace, workload) (rate(dnsguard_workload_queries_total[5m])) > 0)
       # The only alert that pages. Clients see failures, and there is evidence that the cause is not one
-      # workload's own: most workloads fail (at least two), or kube-dns fails its health checks.
+      # workload's own: most workloads fail (at least two), or kube-dns answers neither the node nor pods.
       - alert: DNSGuardNodeFailures
         expr: |-
           (
@@ -34,6 +34,7 @@ groups:
               or (
                 max by (instance) (dnsguard_upstream_up) == 0
                 unless on (instance) dnsguard_intercept_state_info{state="node_cut_off"}
+                unless on (instance) rate(dnsguard_responses_total{source="bypass",rcode=~"NOERROR|NXDOMAIN"}[2m]) > 0
               )
             )
           ) * on (instance) group_left (node) instance:dnsguard_node:info
