@@ -101,6 +101,7 @@ func Run(ctx context.Context, o Options) error {
 	hangup := make(chan os.Signal, 1) // first, because an unhandled SIGHUP kills the process
 	signal.Notify(hangup, unix.SIGHUP)
 	defer signal.Stop(hangup)
+	signal.Ignore(unix.SIGPIPE) // Go would exit when the reader of a log does
 	cfg, err := o.Load()
 	if err != nil {
 		return err

@@ -1,0 +1,47 @@
+package main
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/miekg/dns"
+)
+
+// Go ends a process that writes to a broken standard output, so this daemon needs its own.
+func TestQueryLogReaderExits(t *testing.T) {
+	const variable = "DNSGUARD_TEST_CONFIG"
+	if file := os.Getenv(variable); file != "" {
+		os.Exit(execute(context.Background(), os.Stdout, os.Stderr, []string{"run", "--config", file, "--log.queries=all"}))
+	}
+	r := &running{t: t, log: new(lines), listen: freeAddr(), http: freeAddr().String(), control: filepath.Join(t.TempDir(), "control.sock"), code: make(chan int, 1)}
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), variable+"="+writeFile(t, "config.yaml", r.configuration(r.listen, startUpstream(t, "192.0.2.1"), "")))
+	cmd.Stderr = r.log
+	reader, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	_ = reader.Close()
+	r.end = func() {} // the test's context kills it
+	go func() {
+		_ = cmd.Wait()
+		r.code <- cmd.ProcessState.ExitCode()
+	}()
+	t.Cleanup(func() { r.exited() })
+
+	r.eventually("ready", func() bool { body, err := r.get("/readyz"); return err == nil && body == "ok" })
+	if _, err := dns.Exchange(new(dns.Msg).SetQuestion("example.org.", dns.TypeA), r.listen.String()); err != nil {
+		t.Fatal(err)
+	}
+	r.eventually("the record is counted as dropped", func() bool {
+		body, _ := r.get("/metrics")
+		return strings.Contains(body, "dnsguard_query_log_dropped_total 1")
+	})
+}
