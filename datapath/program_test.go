@@ -336,8 +336,25 @@ func TestEvents(t *testing.T) {
 		t.Errorf("tracing 100 failures among 500 hits: %d events", got)
 	}
 	r.SetTrace(TraceAll)
-	if got, lost := len(after(4000)), int(r.Stats().EventsLost); got+lost != 4000 || got < 3000 || lost == 0 {
+	if got, lost := len(after(4000)), int(r.Stats().EventsLost); got+lost != 4000 || got < 2300 || lost == 0 {
 		t.Errorf("tracing 4000 hits: %d events and %d lost", got, lost)
+	}
+}
+
+func TestFloodDoesNotHideEvents(t *testing.T) {
+	r := newRunner(t)
+	flood, quiet := r.cached(ipv6), r.cached(ipv4)
+	r.SetTrace(TraceAll)
+	for range 4000 {
+		r.expect("flood", flood, answered)
+	}
+	for range 10 {
+		r.expect("query", quiet, answered)
+	}
+	events := map[netip.Addr]int{}
+	r.ReadEvents(func(e Event) { events[e.Client]++ })
+	if got := events[ipv4.host(2)]; got != 10 {
+		t.Errorf("%d of the quiet client's 10 responses were reported: %v", got, events)
 	}
 }
 

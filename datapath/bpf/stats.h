@@ -77,9 +77,10 @@ struct event {
 	__u8 message[sizeof(struct dnshdr) + 256 + 4]; /* enough for the header and any question */
 };
 EXPORT(struct, event);
+#define EVENTS_SIZE (1 << 20)
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);
-	__uint(max_entries, 1 << 20);
+	__uint(max_entries, EVENTS_SIZE);
 } events SEC(".maps");
 
 static __always_inline struct totals *get_totals(void)
@@ -136,14 +137,19 @@ struct response { __u64 now, latency; __u32 l4, rcode, bypassed; };
 static __always_inline void report_response(struct __sk_buff *skb, struct control *c, struct usage *u,
 					    struct client *client, struct response r)
 {
-	if (!(c->trace >> r.rcode & 1)) {
+	/* The last quarter of the ring is for samples, so that a flood cannot hide other clients. */
+	int traced = c->trace >> r.rcode & 1;
+	if (!traced || bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA) > EVENTS_SIZE / 4 * 3) {
 		__u32 window = r.now >> 30; /* 1.07 s */
 		if (u->window != window) {
 			u->window = window;
 			u->events = 0;
 		}
-		if (u->events >= EVENTS_PER_WINDOW)
+		if (u->events >= EVENTS_PER_WINDOW) {
+			if (traced)
+				count(EVENT_LOST);
 			return;
+		}
 		u->events++;
 	}
 	struct event *e = bpf_ringbuf_reserve(&events, sizeof *e, 0);

@@ -28,7 +28,7 @@ const (
 	// logBacklog is how far a subscriber may fall behind before lookups are dropped for it.
 	logBacklog = 4096
 	// streamPoll is how often /log reads the datapath's events. log.queries runs for good, so it
-	// trades wake-ups for a limit of 12,000 events a second.
+	// trades wake-ups for a limit of 9,000 events a second.
 	streamPoll, recordPoll = 50 * time.Millisecond, 250 * time.Millisecond
 	// log.queries writes maxRecords a second, about 100 kB. Once half are used, a client gets no
 	// more than clientRecords.
