@@ -86,7 +86,7 @@ func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duratio
 	q := question{string(name), qtype}
 	a.version++
 	value.Version, value.Check = a.version, a.version
-	value.Question, value.NameLength, value.Slot = *q.kernel(), uint16(len(name)), uint32(i) //nolint:gosec // both are small
+	value.Question, value.NameLength, value.Slot = *q.kernel(), uint16(len(name)), uint32(i)
 	value.Stored, value.Expires = kernelNow-nanos(now-e.Stored()), kernelNow+nanos(e.TTL(now))
 	a.slots[i], a.index[q] = slot{q, e, value.Expires, a.slots[i].referenced}, i
 	if err := a.kernel.Put(&value.Question, value); err != nil {
@@ -102,7 +102,7 @@ func packAnswer(v cache.View) *programAnswer {
 	if len(v.Records) > int(programLimitMAX_BODY) || len(v.TTLs) > int(programLimitMAX_RECORDS) {
 		return nil
 	}
-	a := &programAnswer{Flags: bits.ReverseBytes16(v.Flags), Records: uint16(len(v.TTLs)), Length: uint16(len(v.Records))} //nolint:gosec // checked above
+	a := &programAnswer{Flags: bits.ReverseBytes16(v.Flags), Records: uint16(len(v.TTLs)), Length: uint16(len(v.Records))}
 	for i, n := range v.Counts {
 		a.Counts[i] = bits.ReverseBytes16(n)
 	}
@@ -113,7 +113,7 @@ func packAnswer(v cache.View) *programAnswer {
 	if v.Rotating > 1 { // the cache only rotates records of equal length
 		const rdlength, rdata = 4, 6 // offsets from the TTL
 		ttl := v.TTLs[v.First]
-		a.First, a.Step, a.Rotating = ttl+rdata, v.TTLs[v.First+1]-ttl, uint16(v.Rotating) //nolint:gosec // at most len(v.TTLs)
+		a.First, a.Step, a.Rotating = ttl+rdata, v.TTLs[v.First+1]-ttl, uint16(v.Rotating)
 		if a.Size = binary.BigEndian.Uint16(a.Body[ttl+rdlength:]); a.Size != 4 && a.Size != 16 {
 			return nil
 		}

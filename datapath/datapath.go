@@ -187,10 +187,10 @@ func (d *Datapath) calibrateClock() error {
 func (d *Datapath) now() uint64 { return d.epoch + nanos(time.Since(d.started)) }
 
 // since returns the time elapsed since a reading of the kernel's clock.
-func (d *Datapath) since(t uint64) time.Duration { return time.Duration(d.now() - t) } //nolint:gosec // wraps to the signed difference
+func (d *Datapath) since(t uint64) time.Duration { return time.Duration(d.now() - t) } // wraps to the signed difference
 
 // nanos converts a duration for the kernel's clock. Negative durations become 0.
-func nanos(d time.Duration) uint64 { return uint64(max(d, 0)) } //nolint:gosec // not negative
+func nanos(d time.Duration) uint64 { return uint64(max(d, 0)) }
 
 // Serve keeps the programs attached to all pods' veths and delivers packets to h. It returns nil
 // after Close. It may be called once, and Close must be called even if it fails.

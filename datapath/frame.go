@@ -39,7 +39,7 @@ func (f frame) is4() bool { return f.get16(12) == unix.ETH_P_IP }
 
 func (f frame) get16(offset int) int { return int(binary.BigEndian.Uint16(f[offset:])) }
 
-func (f frame) put16(offset, v int) { binary.BigEndian.PutUint16(f[offset:], uint16(v)) } //nolint:gosec // bounded by maxPayload
+func (f frame) put16(offset, v int) { binary.BigEndian.PutUint16(f[offset:], uint16(v)) }
 
 // l4 returns the offset of the transport header.
 func (f frame) l4() int {

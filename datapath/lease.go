@@ -87,7 +87,7 @@ func (d *Datapath) Probe(o Origin, query []byte) error {
 	if len(query) < dnsHeaderLen {
 		return fmt.Errorf("probe for %v: the query has only %d bytes", o.Client, len(query))
 	}
-	port := firstProbePort + rand.N[uint16](probePorts) //nolint:gosec // ChaCha8, seeded by the OS
+	port := firstProbePort + rand.N[uint16](probePorts) // ChaCha8, seeded by the OS
 	err := d.objects.Probes.Put(
 		programProbeKey{Address: kernelAddr(o.Client), Port: uint32(port)},
 		programProbe{Expires: d.now() + nanos(probeTimeout), Client: o.kernel(), Id: uint32(binary.BigEndian.Uint16(query))},

@@ -9,7 +9,7 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-func kernelIndex(ifindex int) uint32 { return uint32(ifindex) } //nolint:gosec // a positive int32
+func kernelIndex(ifindex int) uint32 { return uint32(ifindex) }
 
 func kernelAddr(addr netip.Addr) (a programAddress) {
 	b := addr.As16()
@@ -29,7 +29,7 @@ func (a programAddress) addr() netip.Addr {
 
 func kernelPrefix(p netip.Prefix) programPrefix {
 	bits := p.Bits() + 128 - p.Addr().BitLen()
-	return programPrefix{Bits: uint32(bits), Address: kernelAddr(p.Masked().Addr())} //nolint:gosec // at most 128
+	return programPrefix{Bits: uint32(bits), Address: kernelAddr(p.Masked().Addr())}
 }
 
 func kernelBool(b bool) uint32 {

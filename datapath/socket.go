@@ -54,7 +54,7 @@ func newSocket(mark programMark) (*socket, error) {
 func (s *socket) send(ifindex int, f frame) error {
 	var sendErr error
 	err := s.raw.Control(func(fd uintptr) {
-		to := unix.RawSockaddrLinklayer{Family: unix.AF_PACKET, Protocol: binary.NativeEndian.Uint16(f[12:]), Ifindex: int32(ifindex)} //nolint:gosec // an int32 in the kernel
+		to := unix.RawSockaddrLinklayer{Family: unix.AF_PACKET, Protocol: binary.NativeEndian.Uint16(f[12:]), Ifindex: int32(ifindex)}
 		if _, _, errno := unix.RawSyscall6(unix.SYS_SENDTO, fd, uintptr(unsafe.Pointer(unsafe.SliceData(f))), uintptr(len(f)),
 			unix.MSG_DONTWAIT, uintptr(unsafe.Pointer(&to)), unix.SizeofSockaddrLinklayer); errno != 0 {
 			sendErr = errno
@@ -78,7 +78,7 @@ func (s *socket) sendUDP(ifindex int, src, dst endpoint, payload []byte) error {
 	if err := s.send(ifindex, f); !errors.Is(err, unix.EMSGSIZE) && !errors.Is(err, unix.ENOBUFS) {
 		return err
 	}
-	for _, fragment := range f.fragments(rand.Uint32()) { //nolint:gosec // ChaCha8, seeded by the OS
+	for _, fragment := range f.fragments(rand.Uint32()) { // ChaCha8, seeded by the OS
 		if err := s.send(ifindex, fragment); err != nil {
 			return err
 		}

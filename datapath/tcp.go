@@ -126,7 +126,7 @@ func (d *Datapath) assignAlias(k Key) error {
 	if _, ok := s.aliases.Get(k); ok {
 		return nil
 	}
-	alias := programAliasALIAS_FIRST + programAlias(s.aliases.Len()) //nolint:gosec // at most usableAliases
+	alias := programAliasALIAS_FIRST + programAlias(s.aliases.Len())
 	if s.aliases.Len() == usableAliases {
 		var oldest Key
 		oldest, alias, _ = s.aliases.GetOldest()

@@ -165,7 +165,7 @@ func rcodeFailure(resp upstream.Response, viaService bool) cache.Failure {
 	f := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[rcode])
 	f.Unconfirmed = resp.Unconfirmed
 	if rcode < dns.RcodeBadVers && (rcode != dns.RcodeRefused || viaService) {
-		f.Rcode = uint16(rcode) //nolint:gosec // 4 bits
+		f.Rcode = uint16(rcode)
 	}
 	return f
 }

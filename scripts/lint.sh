@@ -4,6 +4,14 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=$PWD/.cache/bin
 
+# nolintlint ignores directives for linters that do not run.
+echo "== nolint"
+enabled=$(sed -n '/^  enable:$/,/^$/s/^    - //p' .golangci.yml | paste -sd '|')
+if git grep --untracked -nP "//nolint:(\w+,)*(?!($enabled)\b)\w" -- '*.go'; then
+	echo "lint: these directives name a linter that .golangci.yml does not enable; remove them" >&2
+	exit 1
+fi
+
 echo "== golangci-lint"
 "$bin/golangci-lint" run ./...
 (cd deploy && "$bin/golangci-lint" run --config ../.golangci.yml ./...)

@@ -106,14 +106,14 @@ func (r *release) architecture(arch string) error {
 		return fmt.Errorf("%w: run make dist first", err)
 	}
 	file := filepath.Join(r.out, "dnsguard-linux-"+arch)
-	if err := os.WriteFile(file, binary, 0o755); err != nil { //nolint:gosec // a program
+	if err := os.WriteFile(file, binary, 0o755); err != nil {
 		return err
 	}
 	bom, err := modules(binary, r.version)
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(file+".cdx.json", bom, 0o644); err != nil { //nolint:gosec // a public artifact
+	if err := os.WriteFile(file+".cdx.json", bom, 0o644); err != nil {
 		return err
 	}
 	img, err := newImage(arch, binary)
@@ -158,7 +158,7 @@ func (r *release) manifest(from, to string) error {
 		const args = "--config=/etc/dnsguard/config.yaml"
 		text = bytes.Replace(text, []byte(args+"]"), []byte(args+`, --intercept.mode=observe, --listen=]`), 1)
 	}
-	return os.WriteFile(filepath.Join(r.out, to), text, 0o644) //nolint:gosec // a public artifact
+	return os.WriteFile(filepath.Join(r.out, to), text, 0o644)
 }
 
 // chart packages the chart with the release's version, minus the "v" prefix.
@@ -195,5 +195,5 @@ func (r *release) sums() error {
 		}
 		fmt.Fprintf(&out, "%x  %s\n", sha256.Sum256(data), f.Name())
 	}
-	return os.WriteFile(filepath.Join(r.out, "SHA256SUMS"), out.Bytes(), 0o644) //nolint:gosec // a public artifact
+	return os.WriteFile(filepath.Join(r.out, "SHA256SUMS"), out.Bytes(), 0o644)
 }

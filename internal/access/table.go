@@ -58,7 +58,7 @@ type Health interface {
 // Table holds the leases of one datapath. It is safe for concurrent use.
 type Table struct {
 	config Config
-	ctx    context.Context //nolint:containedctx // bounds the goroutines that packets and timers start
+	ctx    context.Context // bounds the goroutines that packets and timers start
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 

@@ -121,7 +121,7 @@ func listenHTTP(ctx context.Context, addr string) (net.Listener, error) {
 
 // listenControl opens the control socket, replacing one left behind by a dead process.
 func listenControl(ctx context.Context, path string) (net.Listener, error) {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // the socket itself is private
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { // the socket itself is private
 		return nil, fmt.Errorf("%w; choose another path with control (--control=PATH, for all commands)", err)
 	}
 	if fi, err := os.Lstat(path); err == nil {

@@ -230,7 +230,7 @@ func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats, sockets serv
 	counter(ch, descShed, sockets.RejectedTotal, "tcp_connections")
 	counter(ch, descShed, sockets.RejectedClient, "tcp_client")
 	for reason, n := range s.Shed {
-		counter(ch, descShed, n, resolver.Shed(reason).String()) //nolint:gosec // an index
+		counter(ch, descShed, n, resolver.Shed(reason).String())
 	}
 	gauge(ch, descInFlight, float64(s.InFlight))
 	gauge(ch, descWaiters, float64(s.Waiters))
@@ -240,7 +240,7 @@ func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats, sockets serv
 	}
 	counter(ch, descSendErrs, sockets.SendErrors)
 	for kind, n := range s.Hits {
-		counter(ch, descHits, n, resolver.Hit(kind).String()) //nolint:gosec // an index
+		counter(ch, descHits, n, resolver.Hit(kind).String())
 	}
 	counter(ch, descMisses, s.Misses)
 	counter(ch, descPrefetches, s.Prefetches)
@@ -274,7 +274,7 @@ func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats, paths []heal
 	}
 	for name, sum := range servers {
 		for r, n := range sum.Failures {
-			counter(ch, descUpFailures, n, name, upstream.Reason(r).String()) //nolint:gosec // an index
+			counter(ch, descUpFailures, n, name, upstream.Reason(r).String())
 		}
 		counter(ch, descUpMismatch, sum.Mismatched, name)
 		durations(ch, descUpDuration, sum.Latency, name)

@@ -72,12 +72,12 @@ func AppendOPT(dst []byte, o *OPT) []byte {
 	}
 	dst = append(dst, byte(o.Rcode>>4), 0)
 	dst = binary.BigEndian.AppendUint16(dst, flags)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(o.Len()-optHeaderLen)) //nolint:gosec // a few short options
+	dst = binary.BigEndian.AppendUint16(dst, uint16(o.Len()-optHeaderLen))
 	dst = append(dst, o.Options...)
 	if o.HasEDE {
 		text := o.text()
 		dst = binary.BigEndian.AppendUint16(dst, optEDE)
-		dst = binary.BigEndian.AppendUint16(dst, uint16(2+len(text))) //nolint:gosec // at most 66
+		dst = binary.BigEndian.AppendUint16(dst, uint16(2+len(text)))
 		dst = binary.BigEndian.AppendUint16(dst, o.EDE)
 		dst = append(dst, text...)
 	}

@@ -46,7 +46,7 @@ func ParseName(text string) ([]byte, error) {
 	if text = strings.TrimSuffix(text, "."); text != "" {
 		for label := range strings.SplitSeq(text, ".") {
 			bad = bad || label == "" || len(label) > maxLabel
-			name = append(append(name, byte(len(label))), label...) //nolint:gosec // see maxLabel
+			name = append(append(name, byte(len(label))), label...)
 		}
 	}
 	if name = append(name, 0); bad || len(name) > MaxNameLen {

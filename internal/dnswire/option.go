@@ -16,7 +16,7 @@ const ClientCookieLen = 8
 // AppendOption appends an EDNS option (RFC 6891 section 6.1.2) whose value is below 64 KiB.
 func AppendOption(dst []byte, code uint16, value []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, code)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(len(value))) //nolint:gosec // see above
+	dst = binary.BigEndian.AppendUint16(dst, uint16(len(value)))
 	return append(dst, value...)
 }
 

@@ -17,7 +17,7 @@ func First(fd int) (release func()) {
 	)
 	var limit unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
-		if high, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, int(min(limit.Cur, ceiling))-reserved); err == nil { //nolint:gosec // small numbers
+		if high, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, int(min(limit.Cur, ceiling))-reserved); err == nil {
 			return func() { _ = unix.Close(high) }
 		}
 	}

@@ -53,7 +53,7 @@ type Pods interface {
 // concurrent use.
 type Monitor struct {
 	prober Prober
-	ctx    context.Context //nolint:containedctx // bounds the probes, which outlive the calls that start them
+	ctx    context.Context // bounds the probes, which outlive the calls that start them
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 

@@ -97,7 +97,7 @@ type Atomic struct {
 // Add records n observations of duration d.
 func (a *Atomic) Add(d time.Duration, n uint64) {
 	a.counts[bucket(d)].Add(n)
-	a.sum.Add(int64(max(d, 0)) * int64(n)) //nolint:gosec // n is a batch size
+	a.sum.Add(int64(max(d, 0)) * int64(n))
 }
 
 // Load returns a snapshot. A concurrent Add may appear in only one of Counts and Sum.

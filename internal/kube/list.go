@@ -84,7 +84,7 @@ func readFields(r *bufio.Reader, visit func(field uint64, value io.Reader) error
 		if err != nil {
 			return err
 		}
-		value := &io.LimitedReader{R: r, N: int64(length)} //nolint:gosec // Discard rejects a negative count
+		value := &io.LimitedReader{R: r, N: int64(length)} // Discard rejects a negative count
 		if err := visit(tag>>3, value); err != nil {
 			return err
 		}

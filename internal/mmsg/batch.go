@@ -99,7 +99,7 @@ func (b *Batch) Peer(i int) *unix.RawSockaddrInet6 { return &b.peers[i] }
 // Control returns the control messages of datagram i.
 func (b *Batch) Control(i int) []byte {
 	h := &b.Headers[i]
-	return unsafe.Slice(h.Control, min(int(h.Controllen), b.control)) //nolint:gosec // not negative
+	return unsafe.Slice(h.Control, min(int(h.Controllen), b.control))
 }
 
 // Reply returns a header that sends the first n bytes of buffer i to the source of datagram i, with

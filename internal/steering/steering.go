@@ -81,7 +81,7 @@ type Steering struct {
 	config   Config
 	want     atomic.Pointer[State]
 	listener *listener
-	ctx      context.Context //nolint:containedctx // ends when Drain begins
+	ctx      context.Context // ends when Drain begins
 	cancel   context.CancelFunc
 	damaged  chan struct{} // capacity 1
 	tasks    sync.WaitGroup

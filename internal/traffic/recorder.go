@@ -270,7 +270,7 @@ func (r *Recorder) Recent() (all []Activity) {
 		}
 		// Every other response can end a search, and so explains one NXDOMAIN per search domain.
 		nx := act.Rcodes[dns.RcodeNameError]
-		act.Unexplained = max(act.NotFound, nx-min(nx, uint64(a.search)*(act.Responses()-nx))) //nolint:gosec // a length
+		act.Unexplained = max(act.NotFound, nx-min(nx, uint64(a.search)*(act.Responses()-nx)))
 		a.names.report(&act)
 		all = append(all, act)
 	}

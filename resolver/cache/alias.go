@@ -78,7 +78,7 @@ func relocate(b []byte, n, from, shift int) bool {
 			if to += shift; to > maxPointer {
 				return false
 			}
-			binary.BigEndian.PutUint16(b[off:], dnswire.Pointer<<8|uint16(to)) //nolint:gosec // checked above
+			binary.BigEndian.PutUint16(b[off:], dnswire.Pointer<<8|uint16(to))
 			off, n = off+2, n-1
 		}
 	}

@@ -76,8 +76,6 @@ type header struct {
 }
 
 // newEntry assembles a blob. size is the length of its allocation.
-//
-//nolint:gosec // the conversions are bounded by the length of a name or a message
 func newEntry(h *header, key, offsets, body, targets []byte) (e Entry, size int) {
 	var p [blobHeader]byte
 	binary.BigEndian.PutUint64(p[blobStored:], uint64(h.stored))
@@ -105,7 +103,7 @@ func newEntry(h *header, key, offsets, body, targets []byte) (e Entry, size int)
 func recordsStart(nameLen int) int { return dnswire.HeaderLen + nameLen + 4 }
 
 // millis returns d, which is at most maxPeriod, in whole milliseconds.
-func millis(d time.Duration) uint32 { return uint32(d / time.Millisecond) } //nolint:gosec // see above
+func millis(d time.Duration) uint32 { return uint32(d / time.Millisecond) }
 
 // These are encoding/binary's functions for strings. Each compiles to a single load.
 
@@ -127,7 +125,7 @@ func be64(s string, i int) uint64 {
 
 // Stored returns when the response was received, on the cache's clock. The Entry must not be zero.
 func (e Entry) Stored() time.Duration {
-	return time.Duration(be64(e.blob, blobStored)) //nolint:gosec // written by newEntry
+	return time.Duration(be64(e.blob, blobStored))
 }
 
 func (e Entry) ttl() time.Duration {

@@ -46,7 +46,7 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 			return Entry{}, 0
 		}
 		names, limits = append(names, name), limits.Min(p.TTL(name))
-		targets = append(append(targets, byte(len(name))), name...) //nolint:gosec // at most 255
+		targets = append(append(targets, byte(len(name))), name...)
 	}
 
 	sets := [numSections][]rrset{group(msg.Answer, chain), group(msg.Ns, chain), group(msg.Extra, chain)}
@@ -166,7 +166,7 @@ func ttlDuration(ttl uint32) time.Duration {
 	return time.Duration(ttl) * time.Second
 }
 
-func seconds(d time.Duration) uint32 { return uint32(d / time.Second) } //nolint:gosec // overflows after 136 years
+func seconds(d time.Duration) uint32 { return uint32(d / time.Second) } // overflows after 136 years
 
 // hasQuestion reports whether a packed message has the question in key.
 func hasQuestion(wire, key []byte) bool {
@@ -187,7 +187,7 @@ func scanRecords(wire []byte, off int) (offsets []byte, lengths []int) {
 		}
 		ttl := off + 1 + 4 // after the name's last byte, the type and the class
 		off = ttl + 6 + int(binary.BigEndian.Uint16(wire[ttl+4:]))
-		offsets = binary.BigEndian.AppendUint16(offsets, uint16(ttl)) //nolint:gosec // within a message
+		offsets = binary.BigEndian.AppendUint16(offsets, uint16(ttl))
 		lengths = append(lengths, off-start)
 	}
 	return offsets, lengths

@@ -71,7 +71,7 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 	if !q.AD() && !q.DO { // RFC 6840 section 5.8
 		flags &^= dnswire.FlagAD
 	}
-	an, ns, ar := kept(e.count(answer), e.count(authority), e.count(additional), uint16(n)) //nolint:gosec // at most the entry's record count
+	an, ns, ar := kept(e.count(answer), e.count(authority), e.count(additional), uint16(n))
 	dnswire.SetFlags(dst[base:], flags)
 	dnswire.SetCounts(dst[base:], 1, aliases+an, ns, ar+optCount)
 	if q.EDNS {

@@ -10,7 +10,7 @@ import (
 // plugin, this spreads clients that use the first address. It depends only on the query ID, so the
 // datapath computes the same order. Fibonacci hashing also spreads sequential IDs evenly.
 func rotation(id uint16, n int) int {
-	return int(uint64(uint32(id)*0x9e3779b1) * uint64(n) >> 32) //nolint:gosec // below n
+	return int(uint64(uint32(id)*0x9e3779b1) * uint64(n) >> 32)
 }
 
 // addressSet returns the index and size of the first A or AAAA RRset, given the length of each

@@ -41,7 +41,7 @@ type item struct {
 }
 
 func newItem(e Entry, size int) *item {
-	return &item{blob: e.blob, bytes: int32(size + itemOverhead)} //nolint:gosec // a blob is below 100 KiB
+	return &item{blob: e.blob, bytes: int32(size + itemOverhead)} // a blob is below 100 KiB
 }
 
 func (it *item) entry() Entry { return Entry{blob: it.blob, hit: it.hit} }
@@ -101,7 +101,7 @@ func (s *segments) failure(key []byte) *item { return s[failures].find(key) }
 
 func (s *segment) find(key []byte) *item {
 	// string(key) would allocate on every query.
-	it, _ := s.lru.Peek(unsafe.String(unsafe.SliceData(key), len(key))) //nolint:gosec // Peek does not retain the key
+	it, _ := s.lru.Peek(unsafe.String(unsafe.SliceData(key), len(key))) // Peek does not retain the key
 	return it
 }
 

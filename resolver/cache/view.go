@@ -23,7 +23,7 @@ func (e Entry) View() View {
 	v.First, v.Rotating = e.addresses()
 	start := recordsStart(int(e.blob[blobNameLen]))
 	for i := range v.TTLs {
-		v.TTLs[i] = uint16(e.ttlOff(i) - start) //nolint:gosec // within a message
+		v.TTLs[i] = uint16(e.ttlOff(i) - start)
 	}
 	return v
 }

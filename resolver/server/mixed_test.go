@@ -84,7 +84,7 @@ func mixedQuery(t testing.TB, rng *rand.Rand, id uint16) (wire []byte, answered 
 		m.Question[0].Qclass = dns.ClassHESIOD
 	}
 	if rng.IntN(2) == 0 {
-		m.SetEdns0(uint16(rng.IntN(5000)), rng.IntN(2) == 0) //nolint:gosec // below 65,536
+		m.SetEdns0(uint16(rng.IntN(5000)), rng.IntN(2) == 0)
 		o := m.IsEdns0()
 		switch rng.IntN(5) {
 		case 0:
@@ -186,7 +186,7 @@ func TestMixedBatches(t *testing.T) {
 			for i := range clients {
 				c := dial(t, "udp", addr)
 				wg.Go(func() {
-					rng := rand.New(rand.NewPCG(uint64(i), 7)) //nolint:gosec // a test
+					rng := rand.New(rand.NewPCG(uint64(i), 7))
 					var id uint16
 					buf := make([]byte, 65535)
 					for range rounds {

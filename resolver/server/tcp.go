@@ -291,7 +291,7 @@ func (c *conn) write(msg []byte) {
 	defer c.server.addBacklog(c, -len(msg)-writerStack)
 	c.writing <- struct{}{}
 	defer func() { <-c.writing }()
-	frame := net.Buffers{binary.BigEndian.AppendUint16(nil, uint16(len(msg))), msg} //nolint:gosec // at most MaxMsgLen
+	frame := net.Buffers{binary.BigEndian.AppendUint16(nil, uint16(len(msg))), msg}
 	_ = c.socket.SetWriteDeadline(time.Now().Add(idleTimeout))
 	if _, err := frame.WriteTo(c.socket); err != nil {
 		c.server.sendErrors.Add(1)

@@ -92,7 +92,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 			var wg sync.WaitGroup
 			for k := range tt.clients {
 				c := newEagerClient(t, ep.addr, "hit.example.com.", spins)
-				rng := rand.New(rand.NewPCG(uint64(i), uint64(k))) //nolint:gosec // non-negative test seeds
+				rng := rand.New(rand.NewPCG(uint64(i), uint64(k)))
 				wg.Go(func() {
 					for start := time.Now(); time.Since(start) < each; {
 						n := 1 + rng.IntN(3)

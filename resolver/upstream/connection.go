@@ -22,7 +22,7 @@ const (
 // connection keeps one pipeline to CoreDNS open while the node forwards queries. It cannot be
 // spoofed off-path, and it needs no new conntrack entry. A nil connection accepts no query.
 type connection struct {
-	ctx     context.Context //nolint:containedctx // bounds the goroutine that the first query starts
+	ctx     context.Context // bounds the goroutine that the first query starts
 	server  *server
 	current atomic.Pointer[pipeline]
 

@@ -29,7 +29,7 @@ func (f *Forwarder) dial(ctx context.Context, network, address string) (net.Conn
 func (f *Forwarder) controlTCP(network, address string, c syscall.RawConn) error {
 	var optErr error
 	err := c.Control(func(fd uintptr) {
-		s := int(fd) //nolint:gosec // a file descriptor
+		s := int(fd)
 		optErr = errors.Join(
 			syscall.SetsockoptInt(s, syscall.SOL_SOCKET, syscall.SO_RCVBUF, tcpReceiveBuffer),
 			// Close with a reset. TIME_WAIT would hold the port for 60 s and the conntrack entry for 120 s.
@@ -43,7 +43,7 @@ func (f *Forwarder) controlTCP(network, address string, c syscall.RawConn) error
 
 // appendFrame appends a message with its length, as it is sent over TCP (RFC 1035 section 4.2.2).
 func appendFrame(dst, msg []byte) []byte {
-	return append(binary.BigEndian.AppendUint16(dst, uint16(len(msg))), msg...) //nolint:gosec // a query
+	return append(binary.BigEndian.AppendUint16(dst, uint16(len(msg))), msg...)
 }
 
 func readFrame(r io.Reader) ([]byte, error) {
