@@ -33,8 +33,9 @@ func TestQueryLogReaderExits(t *testing.T) {
 	go func() {
 		_ = cmd.Wait()
 		r.code <- cmd.ProcessState.ExitCode()
+		close(r.code)
 	}()
-	t.Cleanup(func() { r.exited() })
+	t.Cleanup(func() { <-r.code })
 
 	r.eventually("ready", func() bool { body, err := r.get("/readyz"); return err == nil && body == "ok" })
 	if _, err := dns.Exchange(new(dns.Msg).SetQuestion("example.org.", dns.TypeA), r.listen.String()); err != nil {
