@@ -96,7 +96,7 @@ linters:
           deny: *layered
         shared:
           list-mode: lax
-          files: ["**/internal/corefile/**", "**/internal/exitorder/**", "**/internal/histogram/**", "**/internal/probe/**", "!$test"]
+          files: ["**/internal/capability/**", "**/internal/corefile/**", "**/internal/exitorder/**", "**/internal/histogram/**", "**/internal/probe/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
           deny: *layered
@@ -123,6 +123,7 @@ linters:
           allow:
             - github.com/dnsguard/dnsguard/datapath
             - github.com/dnsguard/dnsguard/internal/access
+            - github.com/dnsguard/dnsguard/internal/capability
             - github.com/dnsguard/dnsguard/internal/exitorder
             - github.com/dnsguard/dnsguard/internal/finding
             - github.com/dnsguard/dnsguard/internal/health

@@ -169,6 +169,17 @@ func explainLoadError(err error) error {
 	return fmt.Errorf("load the eBPF datapath: %w", err)
 }
 
+// CheckPermissions returns an error if the calling thread may not make the calls to bpf(2) that a
+// loaded Datapath depends on. It changes nothing.
+func (d *Datapath) CheckPermissions() error {
+	var totals []programTotals
+	err := errors.Join(d.objects.NodeTotals.Lookup(uint32(0), &totals), d.objects.Veths.Put(uint32(0), programVeth{}), d.objects.Veths.Delete(uint32(0)))
+	if attachErr := attachNowhere(d.objects.DnsguardEgress); !d.links.clsact && !errors.Is(attachErr, unix.ENODEV) {
+		err = errors.Join(err, attachErr)
+	}
+	return err
+}
+
 // calibrateClock relates Go's monotonic clock to CLOCK_MONOTONIC, which saves now a system call.
 // It keeps the best of several samples because the thread may be preempted between two readings.
 func (d *Datapath) calibrateClock() error {

@@ -44,10 +44,14 @@ func (l *links) attachProgram(program *ebpf.Program, ifindex int, ingress bool) 
 // tcx is a hook on Linux 6.6 and later. The kernel detaches it when the process exits.
 type tcx struct{ link.Link }
 
-// hasTCX tries to attach to an interface that does not exist.
 func hasTCX(program *ebpf.Program) bool {
+	return !errors.Is(attachNowhere(program), ebpf.ErrNotSupported)
+}
+
+// attachNowhere attaches with tcx to an interface that does not exist. ENODEV shows that it would work.
+func attachNowhere(program *ebpf.Program) error {
 	_, err := link.AttachTCX(link.TCXOptions{Program: program, Interface: math.MaxInt32, Attach: ebpf.AttachTCXIngress})
-	return !errors.Is(err, ebpf.ErrNotSupported)
+	return err
 }
 
 func (t tcx) check() error {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"runtime/debug"
 
 	"github.com/spf13/cobra"
 
@@ -17,7 +18,10 @@ import (
 // version is set when the binary is linked.
 var version = "unknown"
 
-func main() { cli.Main(execute) }
+func main() {
+	debug.SetTraceback("single") // the default, which Go turns off for a binary with file capabilities
+	cli.Main(execute)
+}
 
 func rootCommand() *cobra.Command {
 	root := &cobra.Command{

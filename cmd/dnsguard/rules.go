@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/capability"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/settings"
@@ -63,6 +64,9 @@ func cleanup(ctx context.Context, control string) error {
 		_, err = admin.Get(ctx, control, "/healthz")
 	}
 	if !errors.Is(err, admin.ErrNoDaemon) || errors.Is(err, os.ErrPermission) {
+		return err
+	}
+	if err := capability.Raise(); err != nil {
 		return err
 	}
 	lock, err := intercept.Lock() // keeps a new daemon from starting meanwhile

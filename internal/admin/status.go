@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/capability"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/finding"
@@ -250,6 +252,7 @@ func (srv *Server) addProcess(s *status.Status, now *State) {
 	for _, addr := range now.Listening {
 		s.AddFact("listen", "%v", addr)
 	}
+	s.AddFact("privileges", "user %d, capabilities %v", os.Geteuid(), capability.Permitted())
 	s.AddFact("configuration", "%s", now.Config.Hash())
 	s.AddFact("version", "%s, up for %v", srv.opts.Version, time.Since(srv.started).Round(time.Second))
 }

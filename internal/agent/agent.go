@@ -16,6 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/capability"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/freshness"
@@ -67,10 +68,11 @@ type components struct {
 type agent struct {
 	components
 
-	options Options
-	log     *slog.Logger
-	level   *slog.LevelVar
-	tasks   sync.WaitGroup
+	options  Options
+	shutdown func()
+	log      *slog.Logger
+	level    *slog.LevelVar
+	tasks    sync.WaitGroup
 
 	clusterUpdates chan *kube.State
 	wakeup         trigger    // the health of a watch changed
@@ -96,12 +98,15 @@ func (t trigger) fire() {
 }
 
 // Run runs the daemon until ctx is canceled or a shutdown is requested, then drains it. It returns
-// an error if the daemon cannot start.
+// an error if the daemon cannot start, or has to be restarted.
 func Run(ctx context.Context, o Options) error {
 	hangup := make(chan os.Signal, 1) // first, because an unhandled SIGHUP kills the process
 	signal.Notify(hangup, unix.SIGHUP)
 	defer signal.Stop(hangup)
 	signal.Ignore(unix.SIGPIPE) // Go would exit when the reader of a log does
+	if err := capability.Raise(); err != nil {
+		return err
+	}
 	cfg, err := o.Load()
 	if err != nil {
 		return err
@@ -121,7 +126,7 @@ func Run(ctx context.Context, o Options) error {
 
 func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a := &agent{
-		options: o, clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
+		options: o, shutdown: shutdown, clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)
 	a.health = health.New(health.Dialing(upstreamDialer(cfg).DialContext))
@@ -161,12 +166,18 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 		a.tasks.Go(func() { a.watcher.Run(ctx) })
 		a.tasks.Go(func() { a.freshness.Run(ctx, a.resolver.Invalidate) })
 	}
-	if cfg.Intercept.Mode != config.InterceptNone {
+	if cfg.Intercept.Mode == config.InterceptNone {
+		a.dropCapabilities(cfg, 0)
+	} else {
 		a.interceptor = intercept.New(intercept.Config{
 			Resolver: a.resolver, Health: a.health, Conditions: a.conditions, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout,
+			DropCapabilities: func(keep capability.Set) { a.dropCapabilities(cfg, keep) },
 		})
 		a.interceptDone = make(chan error, 1)
-		go func() { a.interceptDone <- a.interceptor.Run(ctx) }()
+		go func() {
+			a.interceptDone <- a.interceptor.Run(ctx)
+			a.shutdown()
+		}()
 	}
 	if err := a.reconcile(ctx); err != nil {
 		return err

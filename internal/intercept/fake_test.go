@@ -2,6 +2,7 @@ package intercept
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/netip"
 	"sync"
@@ -77,6 +78,7 @@ type fake struct {
 	monitor     *health.Monitor
 	settings    Settings
 	stop        func()
+	wantErr     error // from Run
 
 	mu sync.Mutex
 	// Inputs.
@@ -132,7 +134,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 		go func() { done <- f.interceptor.Run(ctx) }()
 		f.stop = sync.OnceFunc(func() {
 			cancel()
-			if err := <-done; err != nil {
+			if err := <-done; !errors.Is(err, f.wantErr) {
 				t.Errorf("Run: %v", err)
 			}
 		})
@@ -370,3 +372,5 @@ func (f *fake) SetIf(active bool, kind finding.Kind, text string) {
 		delete(f.conditions, kind)
 	}
 }
+
+func (f *fake) dropCapabilities(*Settings) { f.record("drop") }

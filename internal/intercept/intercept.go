@@ -11,6 +11,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/capability"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -23,13 +24,15 @@ const (
 	resyncInterval = 2 * time.Second
 	// startupInterval replaces it while waiting for the lock or for the first attachments.
 	startupInterval = 100 * time.Millisecond
-	// loadRetry is long because every attempt runs the verifier over the whole program.
+	// loadRetry is long because every attempt runs the verifier over the whole program. It also delays
+	// the restart after a failure, so that the guard keeps running if that recurs.
 	loadRetry = time.Minute
 )
 
 var (
 	errStarting   = errors.New("interception is starting")
 	errAttaching  = errors.New("attaching to pods' interfaces")
+	errRestart    = errors.New("exiting to load the eBPF datapath, which needs capabilities that were dropped")
 	errNoResponse = errors.New("waiting for the first response from kube-dns")
 	errSlow       = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
@@ -43,6 +46,8 @@ type Config struct {
 	Health           *health.Monitor
 	Conditions       Conditions
 	HeartbeatTimeout time.Duration
+	// DropCapabilities is called once, when the datapath has been loaded or turns out not to be needed.
+	DropCapabilities func(keep capability.Set)
 }
 
 // Conditions receives findings for the operator. It must be safe for concurrent use.
@@ -77,6 +82,7 @@ type Interceptor struct {
 	stopped  chan error   // the result of the datapath's Serve
 	reported finding.Kind // why queries are not intercepted
 	attached bool         // the datapath has been attached to all veths once
+	confined bool         // the capabilities for loading have been dropped
 	loadErr  error
 	nextLoad time.Time
 }
@@ -112,8 +118,9 @@ func (i *Interceptor) wake() {
 }
 
 // Run reconciles until ctx ends. It then drains the intercepted queries, for which the resolver
-// must still be running, and removes everything except the persistent rules. It returns only errors
-// of that shutdown; other failures are reported as conditions and retried.
+// must still be running, and removes everything except the persistent rules. It does the same, and
+// returns an error, if the datapath would have to be loaded after the capabilities were dropped; the
+// process must then be restarted. Other failures are reported as conditions and retried.
 func (i *Interceptor) Run(ctx context.Context) error {
 	draining, drained := context.WithCancel(context.WithoutCancel(ctx))
 	defer drained()
@@ -122,6 +129,9 @@ func (i *Interceptor) Run(ctx context.Context) error {
 		healthChanged := i.health.Changed()
 		status := i.reconcile(i.settings.Load())
 		i.publish(status)
+		if errors.Is(i.loadErr, errRestart) {
+			return errors.Join(i.loadErr, i.teardown(), i.lock.Close())
+		}
 		interval := resyncInterval
 		if errors.Is(status.Reason, ErrLocked) || errors.Is(status.DatapathErr, errAttaching) {
 			interval = startupInterval
@@ -199,6 +209,9 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 		if h != nil {
 			i.loadErr = i.teardown()
 		}
+		if s.Waiting == nil { // a ClusterIP that is not known yet may need the datapath
+			i.confine(s)
+		}
 		return nil
 	}
 	if h != nil || time.Now().Before(i.nextLoad) {
@@ -209,6 +222,10 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	if s.Rules.Provisional && s.Waiting != nil {
 		return nil
 	}
+	if i.confined {
+		i.loadErr = errors.Join(errRestart, i.loadErr)
+		return nil
+	}
 	if i.loadErr == nil {
 		i.node.steer(s, false)
 	}
@@ -217,6 +234,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 		i.nextLoad = time.Now().Add(loadRetry)
 		return nil
 	}
+	i.confine(s)
 	leases := access.New(access.Config{
 		Datapath: d, Health: i.health, Revoked: i.node.clientBypassed,
 		Probe: s.CheckAccess, Lease: s.Lease, ClusterDomain: s.ClusterDomain,
@@ -233,7 +251,14 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	return h
 }
 
-// fail unloads a broken datapath, so that pods fail open until it is loaded again.
+func (i *Interceptor) confine(s *Settings) {
+	if !i.confined {
+		i.node.dropCapabilities(s)
+		i.confined = true
+	}
+}
+
+// fail unloads a broken datapath, so that pods fail open until the restart.
 func (i *Interceptor) fail(err error) {
 	i.loadErr, i.nextLoad = errors.Join(err, i.teardown()), time.Now().Add(loadRetry)
 }

@@ -57,7 +57,7 @@ func TestLifecycle(t *testing.T) {
 		held := f.send(podA, false)
 		f.stop()
 		equal(f, "held query", new(<-held), reinjected)
-		equal(f, "calls", &f.calls, []string{"lock", "rules", "load", "steer", "stop steering", "unload", "unlock"})
+		equal(f, "calls", &f.calls, []string{"lock", "rules", "load", "drop", "steer", "stop steering", "unload", "unlock"})
 		equal(f, "kernel cache is set", new(f.kernelCache != nil), false)
 	}, func(f *fake) { f.lockErr = ErrLocked })
 }
@@ -115,17 +115,18 @@ func TestDatapathFailures(t *testing.T) {
 		sleep(loadRetry)
 		f.expectState(Serving, "")
 
-		f.serveResult <- errors.New("ring buffer")
-		sleep(resyncInterval)
-		f.expectCondition(finding.DatapathFailed, "ring buffer")
-		sleep(loadRetry)
-		f.expect(podA, forwarded, rtt)
-
 		f.locked(func() {
 			f.links = []datapath.Link{{Err: errors.New("attach to veth1")}}
 		})
 		sleep(resyncInterval)
 		f.expectCondition(finding.VethBypassed, "attach to veth1")
+
+		f.serveResult <- errors.New("ring buffer")
+		sleep(resyncInterval)
+		f.expectCondition(finding.DatapathFailed, "ring buffer")
+		f.locked(func() { f.calls, f.wantErr = nil, errRestart })
+		sleep(loadRetry)
+		equal(f, "calls until the exit", &f.calls, []string{"steer", "stop steering", "unlock"})
 	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
 }
 

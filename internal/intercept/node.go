@@ -7,6 +7,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/capability"
 	"github.com/dnsguard/dnsguard/internal/steering"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -20,6 +21,8 @@ type node interface {
 	load() (packetPath, error)
 	unload() error
 	loaded() *datapath.Datapath
+	// dropCapabilities keeps only those that s and a loaded datapath need from now on.
+	dropCapabilities(s *Settings)
 
 	// steer reconciles the listener and the rules. If active is false, they lead every query to
 	// kube-dns. stopSteering drains the listener and leaves only the persistent rules; steer
@@ -72,6 +75,21 @@ func (n *linuxNode) load() (packetPath, error) {
 func (n *linuxNode) unload() error { return n.current.Swap(nil).Close() }
 
 func (n *linuxNode) loaded() *datapath.Datapath { return n.current.Load() }
+
+func (n *linuxNode) dropCapabilities(s *Settings) {
+	keep := capability.NetAdmin
+	if s.OpensPacketSockets() {
+		keep |= capability.NetRaw
+	}
+	// Whether bpf(2) needs a capability for open maps and programs depends on the kernel's version,
+	// its backports and kernel.unprivileged_bpf_disabled, so it is tried.
+	for _, more := range []capability.Set{capability.BPF, capability.SysAdmin} {
+		if d := n.loaded(); d != nil && capability.Try(keep, d.CheckPermissions) != nil {
+			keep |= more
+		}
+	}
+	n.config.DropCapabilities(keep)
+}
 
 func (*linuxNode) hasSpareCPU() bool { return hasSpareCPU() }
 

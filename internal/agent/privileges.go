@@ -1,0 +1,38 @@
+package agent
+
+import (
+	"net"
+	"strconv"
+
+	"github.com/dnsguard/dnsguard/internal/capability"
+	"github.com/dnsguard/dnsguard/internal/config"
+)
+
+// firstUnprivilegedPort is the default of net.ipv4.ip_unprivileged_port_start.
+const firstUnprivilegedPort = 1024
+
+// dropCapabilities keeps those that the caller needs, and those for the guard and the sockets, which
+// may be bound later. A failure is only logged: the daemon works as well with more.
+func (a *agent) dropCapabilities(cfg *config.Config, keep capability.Set) {
+	keep |= capability.NetAdmin // also for large socket buffers
+	if cfg.Intercept.Mode == config.InterceptNone {
+		for _, addr := range cfg.Listen {
+			if addr.Port() < firstUnprivilegedPort {
+				keep |= capability.NetBindService
+			}
+		}
+	}
+	_, port, _ := net.SplitHostPort(cfg.HTTP)
+	if n, err := strconv.Atoi(port); err == nil && n < firstUnprivilegedPort {
+		keep |= capability.NetBindService
+	}
+	before := capability.Permitted()
+	if before&^keep == 0 {
+		return
+	}
+	if err := capability.Limit(keep); err != nil {
+		a.log.Warn("capabilities not dropped", "kept", before.String(), "error", err)
+		return
+	}
+	a.log.Info("capabilities dropped", "kept", capability.Permitted().String())
+}
