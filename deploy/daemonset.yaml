@@ -36,6 +36,7 @@ subjects:
 ---
 # Pods and Namespaces provide search lists and annotations. RBAC cannot restrict Pods to one node,
 # but dnsguard requests only its own. Services are watched to invalidate their cached names.
+# With kubernetes: {watchPods: false} in the configuration, only services is needed.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

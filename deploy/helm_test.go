@@ -158,6 +158,13 @@ func TestChartValues(t *testing.T) {
 				t.Errorf("no role in dns: %v", all.keys())
 			}
 		}},
+		"without pods": {values: `config: {kubernetes: {watchPods: false}}`, test: func(t *testing.T, all objects) {
+			for _, g := range grants(all) {
+				if g.resource == "pods" || g.resource == "namespaces" {
+					t.Errorf("%s allows %s", g.role, g)
+				}
+			}
+		}},
 		"large": {values: `{config: {cache: {size: 256Mi}, limits: {inFlight: 1000000}}, resources: {requests: {cpu: 1, memory: 800Mi}, limits: {memory: 1000Mi}}}`},
 		"another registry": {values: `{image: {repository: registry.example/dnsguard, tag: v1}, imagePullSecrets: [{name: pull}], podLabels: {team: dns}, podAnnotations: {example.com/a: b}}`, test: func(t *testing.T, all objects) {
 			p := only[*appsv1.DaemonSet](t, all).Spec.Template

@@ -222,12 +222,15 @@ func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats
 	// The same configuration as in internal/agent.
 	c := kube.Config{
 		Source: api, DNSService: kube.Name(cfg.Kubernetes.DNSService),
-		NodeName: "node-1", OnChange: func(*kube.State) {}, OnServiceChange: func(kube.Name) {},
+		OnChange: func(*kube.State) {}, OnServiceChange: func(kube.Name) {},
 		OnProblem: func(p kube.Problem) {
 			mu.Lock()
 			defer mu.Unlock()
 			problems = append(problems, p)
 		},
+	}
+	if cfg.Kubernetes.WatchPods {
+		c.NodeName = "node-1"
 	}
 	if cfg.Guard.Enabled {
 		for _, name := range cfg.Guard.Services {

@@ -15,7 +15,9 @@ import (
 	"testing"
 
 	"github.com/cilium/ebpf/features"
+	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/capability"
 )
 
@@ -141,5 +143,50 @@ func TestExitsToLoadAgain(t *testing.T) {
 	defer n.start("a", intercepting(n)...).stop()
 	if !n.intercepted(n.pod, clusterIP4) {
 		t.Error("the next process does not intercept")
+	}
+}
+
+// Without permission to read Pods, dnsguard works only if it is told so: it would ignore opt-outs.
+func TestWithoutPods(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	optedOut := n.addPod("shop/cart", `annotations: {dnsguard.io/intercept: "false"}`)
+	n.API.Forbid("/api/v1/pods", "/api/v1/namespaces")
+	source := n.apiSource()
+	d := n.launch("a", append(intercepting(n), source)...)
+	d.awaitWarning("forbidden")
+	if ready := d.get("/readyz"); !strings.Contains(ready, "watch-unsynced: ") || n.intercepted(n.pod, clusterIP4) {
+		t.Errorf("without the key, the daemon must neither be ready nor intercept: %s", ready)
+	}
+	d.stop()
+
+	d = n.start("a", append(intercepting(n), strings.Replace(source, "{", "{watchPods: false, ", 1))...)
+	defer d.stop()
+	for range 3 {
+		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "db.pay"); got != "10.96.7.6" {
+			t.Errorf("db.pay = %q", got)
+		}
+	}
+	if sent, w := n.count("db.pay.svc.cluster.local", dns.TypeA), d.topWorkload(); sent != 1 || w.ID() != n.pod.IP4.String() || w.SearchSteps != w.Queries/2 {
+		t.Errorf("%d queries reached CoreDNS; top: %+v", sent, w)
+	}
+	d.awaitDiagnosis(exitOK, statusFine)
+	if !n.intercepted(optedOut, clusterIP4) || n.intercepted(n.dns[0].Pod, clusterIP4) {
+		t.Error("want the annotation to be ignored, as documented, and DNS pods to be bypassed")
+	}
+	for _, command := range [][]string{{"log"}, {"flows"}, {"explain", "db"}} {
+		if code, out := n.command(append(command, "--pod", "shop/cart", "--config", d.config)...); code == exitOK || !strings.Contains(out, "watchPods is false") {
+			t.Errorf("%s --pod: exit code %d: %s", command[0], code, out)
+		}
+	}
+
+	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
+	await(t, "interception to stop", func() bool { return !n.intercepted(n.pod, clusterIP4) })
+	n.pinnedClients()
+	must(t, n.dns[0].Kill())
+	n.setEndpoints(n.dns[1])
+	await(t, "a purge", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
+	if line := d.logged("forbidden"); line != "" {
+		t.Error(line)
 	}
 }

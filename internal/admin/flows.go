@@ -24,6 +24,10 @@ func (srv *Server) flows(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "the guard is off: guard.enabled is false, or kubernetes.source is none; conntrack -L -p udp --dport 53 lists the flows", http.StatusConflict)
 		return
 	}
+	if err := now.checkClient(r.FormValue("client")); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
 	found, err := now.Guard.Flows(r.Context())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)

@@ -94,9 +94,12 @@ func (srv *Server) statusz(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// hasPod responds with 200 if the pod is on this node, and with 404 otherwise.
+// hasPod responds with 200 if the pod is on this node, and with 404 if it is not.
 func (srv *Server) hasPod(w http.ResponseWriter, r *http.Request) {
-	if _, err := srv.state.Load().parseClient(r.PathValue("pod")); err != nil {
+	now, pod := srv.state.Load(), r.PathValue("pod")
+	if err := now.checkClient(pod); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+	} else if _, err := now.parseClient(pod); err != nil {
 		http.NotFound(w, r)
 	}
 }

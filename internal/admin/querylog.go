@@ -160,6 +160,10 @@ func (s *State) lookup(e logEntry) status.Lookup {
 
 // streamLog writes one [status.Lookup] per line until the client disconnects.
 func (srv *Server) streamLog(w http.ResponseWriter, r *http.Request) {
+	if err := srv.state.Load().checkClient(r.FormValue("client")); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
 	selected, name := srv.state.Load().clientFilter(r.FormValue("client")), strings.ToLower(r.FormValue("name"))
 	sub, wants := newSubscriber(nil), datapath.TraceAll
 	if r.FormValue("failed") == "true" {

@@ -81,12 +81,23 @@ func (s *State) parseClient(text string) (netip.Addr, error) {
 	if s.Cluster.Clients == nil && err == nil {
 		return client, nil
 	}
+	if err := s.checkClient(text); err != nil {
+		return client, err
+	}
 	for addr, c := range s.Cluster.Clients {
 		if addr == client || c.Pod() == text {
 			return addr, nil
 		}
 	}
 	return client, fmt.Errorf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use kubectl dnsguard with --pod", text)
+}
+
+// checkClient returns an error if text names a pod although pods are not watched.
+func (s *State) checkClient(text string) error {
+	if _, err := netip.ParseAddr(text); err == nil || text == "" || s.Config.Kubernetes.WatchPods {
+		return nil
+	}
+	return fmt.Errorf("client: %q is not known, because kubernetes.watchPods is false: give the pod's address with --client, and to the plugin its --node", text)
 }
 
 // clientFilter returns a predicate for --client. The full name of a local pod selects only that pod,

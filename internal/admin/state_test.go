@@ -4,13 +4,15 @@ import (
 	"net/netip"
 	"testing"
 
+	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
 func TestParseClient(t *testing.T) {
 	at := netip.MustParseAddr("10.244.0.7")
-	pods := &State{Cluster: &kube.State{Clients: map[netip.Addr]kube.Client{at: {Namespace: "shop", Name: "cart"}}}}
-	none := &State{Cluster: &kube.State{}}
+	watched := &config.Config{Kubernetes: config.Kubernetes{WatchPods: true}}
+	pods := &State{Config: watched, Cluster: &kube.State{Clients: map[netip.Addr]kube.Client{at: {Namespace: "shop", Name: "cart"}}}}
+	none := &State{Config: new(config.Config), Cluster: &kube.State{}}
 	for _, tt := range []struct {
 		from *State
 		text string

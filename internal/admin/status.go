@@ -253,6 +253,9 @@ func (srv *Server) addProcess(s *status.Status, now *State) {
 		s.AddFact("listen", "%v", addr)
 	}
 	s.AddFact("privileges", "user %d, capabilities %v", os.Geteuid(), capability.Permitted())
+	if !now.Config.Kubernetes.WatchPods {
+		s.AddFact("pods", "not watched, so annotations on pods and namespaces are ignored")
+	}
 	s.AddFact("configuration", "%s", now.Config.Hash())
 	s.AddFact("version", "%s, up for %v", srv.opts.Version, time.Since(srv.started).Round(time.Second))
 }

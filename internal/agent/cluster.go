@@ -23,7 +23,6 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 	}
 	c := kube.Config{
 		DNSService: kube.Name(cfg.Kubernetes.DNSService),
-		NodeName:   a.nodeName(),
 		OnChange: func(s *kube.State) {
 			select {
 			case a.clusterUpdates <- s:
@@ -32,6 +31,9 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 		},
 		OnProblem:       func(kube.Problem) { a.wakeup.fire() },
 		OnServiceChange: func(name kube.Name) { a.freshness.Changed(name) },
+	}
+	if cfg.Kubernetes.WatchPods {
+		c.NodeName = a.nodeName()
 	}
 	if cfg.Guard.Enabled {
 		for _, name := range cfg.Guard.Services {
@@ -70,7 +72,7 @@ func (a *agent) handleCluster(state *kube.State) error {
 	}
 	a.conditions.SetIf(len(missing) > 0, finding.ServiceMissing, "no such Service: "+strings.Join(missing, ", "))
 	// A file source need not list pods.
-	if name := a.nodeName(); a.settings.Config.Kubernetes.Source == config.SourceAPI && (name == "" || state.Clients != nil) {
+	if k, name := a.settings.Config.Kubernetes, a.nodeName(); k.WatchPods && k.Source == config.SourceAPI && (name == "" || state.Clients != nil) {
 		problem := nodeProblem(name, state.Clients, a.settings.Host.Addrs)
 		a.conditions.Set(finding.NodeName, problem)
 		a.nodeNameMismatch = problem != ""

@@ -21,7 +21,7 @@ func (a *agent) updateInterceptor() {
 	case len(a.settings.Service) == 0:
 		s.Waiting = fmt.Errorf("waiting: %w", a.settings.NoService)
 	case a.watcher != nil && !a.settings.Cluster.Listed:
-		s.Waiting = errors.New("waiting for the API server to list the DNS Service, its endpoints, Pods and Namespaces")
+		s.Waiting = errors.New("waiting for the API server to list the watched objects")
 	}
 	a.interceptor.Update(s)
 }

@@ -20,6 +20,8 @@ func (r *reader) check(c *Config) {
 		"requires kubernetes.source api", "kubernetes.kubeconfig", "kubernetes.source")
 	r.require(cluster || !mode.CoversClusterIP(),
 		fmt.Sprintf("is %s, which needs kubernetes.source api or file", mode), "intercept.mode", "kubernetes.source")
+	r.require(k.WatchPods || !c.Search.Expand,
+		"is true, which needs kubernetes.watchPods for pods' search lists", "search.expand", "kubernetes.watchPods")
 	r.require(cluster || !c.Guard.Enabled,
 		"is true, which needs kubernetes.source api or file", "guard.enabled", "kubernetes.source")
 	r.require(len(c.Guard.Services) > 0, "is empty, allowed: at least one Service", "guard.services")

@@ -52,6 +52,7 @@ type Kubernetes struct {
 	File       string           `yaml:"file" allowed:"a path" doc:"With 'source: file': a YAML file of Services, EndpointSlices, Pods and Namespaces. It is reloaded when it changes."`
 	Kubeconfig string           `yaml:"kubeconfig" allowed:"a path" doc:"With 'source: api': the kubeconfig file. Empty: use the pod's service account."`
 	NodeName   string           `yaml:"nodeName" allowed:"a name" doc:"The node whose Pods are watched. Defaults to the environment variable 'NODE_NAME'."`
+	WatchPods  bool             `yaml:"watchPods" default:"true" doc:"'false': run without permission to read Pods and Namespaces. Annotations on them are then ignored, and clients are known only by address."`
 	DNSService ServiceName      `yaml:"dnsService" default:"kube-system/kube-dns" allowed:"namespace/name" doc:"The cluster's DNS Service, which 'upstreams' refers to as 'service'."`
 }
 

@@ -115,7 +115,7 @@ log: {level: debug, format: text, queries: failures}
 		ClusterDomain: "k8s.example",
 		AAAA:          AAAANoData,
 		Kubernetes: Kubernetes{
-			Source: SourceFile, File: "objects.yaml", NodeName: "17",
+			Source: SourceFile, File: "objects.yaml", NodeName: "17", WatchPods: true,
 			DNSService: ServiceName{"dns", "coredns"},
 		},
 		Intercept: Intercept{

@@ -13,13 +13,14 @@ image:
 imagePullSecrets: []
 
 # dnsguard's configuration file; see docs/configuration.md. RBAC rules and probes are derived
-# from it, and a change rolls the pods.
+# from it, and a change rolls the pods. With kubernetes: {watchPods: false}, dnsguard gets no
+# permission to read Pods and Namespaces; docs/reference.md says what is lost.
 config:
   listen: [169.254.20.10]
   intercept: {mode: cluster-ip}
 
 # Additional flags, such as --log.level=debug. Keys that the chart depends on (cache.size,
-# control, http, intercept.mode and the Services) must be set in config.
+# control, http, intercept.mode, kubernetes.watchPods and the Services) must be set in config.
 extraArgs: []
 
 # The request covers normal use, and the limit a full cache during a flood. GOMEMLIMIT is derived

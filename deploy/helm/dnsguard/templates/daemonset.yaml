@@ -4,7 +4,7 @@
 {{- fail "podAnnotations: prometheus.io/port is derived from config.http" }}
 {{- end }}
 {{- range .Values.extraArgs }}
-{{- if regexMatch "^--?(config|cache[.]size|control|http|kubernetes[.](source|dnsService)|intercept[.]mode|guard[.](enabled|services))(=|$)" . }}
+{{- if regexMatch "^--?(config|cache[.]size|control|http|kubernetes[.](source|dnsService|watchPods)|intercept[.]mode|guard[.](enabled|services))(=|$)" . }}
 {{- fail (printf "extraArgs: %s belongs in config, where the chart can see it" .) }}
 {{- end }}
 {{- end }}

@@ -45,7 +45,7 @@ metadata:
   labels: {app.kubernetes.io/name: dnsguard}
 rules:
   - apiGroups: [""]
-    resources: [pods, namespaces, services]
+    resources: [{{ if dig "kubernetes" "watchPods" true $config }}pods, namespaces, {{ end }}services]
     verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
