@@ -162,7 +162,7 @@ func explainLoadError(err error) error {
 		err = fmt.Errorf("%w: the verifier rejected the program; it needs Linux 5.10, and before 6.12 the capability PERFMON: %w", ErrNotSupported, err)
 	case errors.Is(err, fs.ErrPermission):
 		err = fmt.Errorf("%w: give the container the capabilities BPF, NET_ADMIN and NET_RAW (before Linux 6.12 also PERFMON, "+
-			"before 5.11 also SYS_RESOURCE), and a seccomp profile, SCC and SELinux type (spc_t) that allow bpf(2): %w", ErrPermission, err)
+			"before 5.11 also SYS_RESOURCE), and a seccomp profile, SCC and SELinux type (spc_t) that allow bpf(2); a user other than root also needs the binary's file capabilities: %w", ErrPermission, err)
 	case errors.Is(err, ebpf.ErrNotSupported), errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENOSYS):
 		err = fmt.Errorf("%w: it needs Linux 5.10 or later with eBPF enabled: %w", ErrNotSupported, err)
 	}

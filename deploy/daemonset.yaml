@@ -127,7 +127,9 @@ spec:
             requests: {cpu: 100m, memory: 64Mi}
             limits: {memory: 192Mi} # no CPU limit: throttling delays queries
           securityContext:
-            runAsUser: 0          # added capabilities take effect only for root
+            runAsNonRoot: true    # the binary has file capabilities
+            runAsUser: 65532
+            runAsGroup: 65532
             privileged: false
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -135,7 +137,8 @@ spec:
             seLinuxOptions: {type: spc_t} # container_t may not use eBPF
             capabilities:
               drop: [ALL]
-              add: [BPF, NET_ADMIN, NET_RAW, PERFMON] # PERFMON: before Linux 6.12
+              # The daemon drops all but NET_ADMIN after loading. PERFMON is needed before Linux 6.12.
+              add: [BPF, NET_ADMIN, NET_RAW, PERFMON]
           # Loopback avoids host firewalls. The initial delay avoids a Warning event on every start.
           livenessProbe:
             httpGet: {path: /healthz, port: 9453, host: 127.0.0.1}

@@ -33,7 +33,8 @@ spec:
           image: localhost/dnsguard:dev
           command: [dnsguard, cleanup]
           securityContext:
-            runAsUser: 0
+            runAsNonRoot: true
+            runAsUser: 65532
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             seccompProfile: {type: RuntimeDefault}
@@ -43,7 +44,8 @@ spec:
           image: localhost/dnsguard:dev
           command: [dnsguard, run, "--listen=127.0.0.1:10053", --http=]
           securityContext:
-            runAsUser: 0
+            runAsNonRoot: true
+            runAsUser: 65532
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             seccompProfile: {type: RuntimeDefault}

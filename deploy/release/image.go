@@ -3,8 +3,11 @@ package main
 import (
 	"archive/tar"
 	"bytes"
+	"encoding/binary"
+	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -15,20 +18,41 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// newImage returns an image that contains only the binary and runs it as root.
-func newImage(arch string, binary []byte) (v1.Image, error) {
+// user is the conventional ID of "nonroot" in distroless images.
+const user = 65532
+
+// fileCapabilities returns the attribute security.capability for the binary: struct vfs_cap_data,
+// revision 2, without the effective bit. See docs/design/0026-privileges.md.
+func fileCapabilities() string {
+	const revision2 = 0x02000000
+	const netBindService, netAdmin, netRaw, sysResource, perfmon, bpf = 10, 12, 13, 24, 38, 39
+	const permitted = 1<<netBindService | 1<<netAdmin | 1<<netRaw | 1<<sysResource | 1<<perfmon | 1<<bpf
+	var data []byte
+	for _, word := range []uint32{revision2, permitted & math.MaxUint32, 0, permitted >> 32, 0} {
+		data = binary.LittleEndian.AppendUint32(data, word)
+	}
+	return string(data)
+}
+
+// newImage returns an image that contains only the binary and the directory of its socket.
+func newImage(arch string, program []byte) (v1.Image, error) {
 	var files bytes.Buffer
 	w := tar.NewWriter(&files)
 	for _, h := range []tar.Header{
+		{Name: "run/", Typeflag: tar.TypeDir, Mode: 0o755},
+		{Name: "run/dnsguard/", Typeflag: tar.TypeDir, Mode: 0o755, Uid: user, Gid: user},
 		{Name: "usr/", Typeflag: tar.TypeDir, Mode: 0o755},
 		{Name: "usr/bin/", Typeflag: tar.TypeDir, Mode: 0o755},
-		{Name: "usr/bin/dnsguard", Typeflag: tar.TypeReg, Mode: 0o755, Size: int64(len(binary))},
+		{
+			Name: "usr/bin/dnsguard", Typeflag: tar.TypeReg, Mode: 0o755, Size: int64(len(program)),
+			PAXRecords: map[string]string{"SCHILY.xattr.security.capability": fileCapabilities()},
+		},
 	} {
 		if err := w.WriteHeader(&h); err != nil {
 			return nil, err
 		}
 	}
-	if _, err := w.Write(binary); err != nil {
+	if _, err := w.Write(program); err != nil {
 		return nil, err
 	}
 	if err := w.Close(); err != nil {
@@ -51,7 +75,7 @@ func newImage(arch string, binary []byte) (v1.Image, error) {
 	}
 	config = config.DeepCopy()
 	config.OS, config.Architecture = "linux", arch
-	config.Config = v1.Config{Entrypoint: []string{"dnsguard"}, Env: []string{"PATH=/usr/bin"}, User: "0"}
+	config.Config = v1.Config{Entrypoint: []string{"dnsguard"}, Env: []string{"PATH=/usr/bin"}, User: fmt.Sprintf("%d:%[1]d", user)}
 	return mutate.ConfigFile(img, config)
 }
 

@@ -16,7 +16,7 @@ func (a *agent) openGuard(cfg *config.Config) (err error) {
 		return nil
 	}
 	if a.conntrack, err = ctnetlink.Open(0); err != nil {
-		return fmt.Errorf("guard: %w; it needs NET_ADMIN and nf_conntrack; to run without them, set guard.enabled to false", err)
+		return fmt.Errorf("guard: %w; it needs nf_conntrack and NET_ADMIN, which a user other than root gets through the binary's file capabilities; to run without them, set guard.enabled to false", err)
 	}
 	zone, err := dnswire.ParseName(cfg.ClusterDomain)
 	if err != nil {

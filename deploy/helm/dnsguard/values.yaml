@@ -48,7 +48,10 @@ affinity:
             - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
 priorityClassName: system-node-critical
 
+# The daemon drops all but NET_ADMIN after loading its eBPF programs.
 capabilities: [BPF, NET_ADMIN, NET_RAW, PERFMON]
+# Also the group. Use 0 if your registry or runtime loses the binary's file capabilities.
+runAsUser: 65532
 
 # The ConfigMaps with CoreDNS's Corefile and its imports. dnsguard intercepts queries only if
 # these show that CoreDNS gives every client the same answer.

@@ -58,7 +58,9 @@ spec:
             {{- end }}
           resources: {{ .Values.resources | toJson }}
           securityContext:
-            runAsUser: 0
+            runAsNonRoot: {{ ne (int .Values.runAsUser) 0 }}
+            runAsUser: {{ int .Values.runAsUser }}
+            runAsGroup: {{ int .Values.runAsUser }}
             privileged: false
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
