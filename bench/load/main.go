@@ -32,7 +32,7 @@ func main() {
 }
 
 func run() error {
-	server := flag.String("server", "127.0.0.1:5353", "`address:port` to query")
+	server := flag.String("server", "127.0.0.1:1053", "`address:port` to query")
 	local := flag.String("local", "", "source `address`; empty lets the kernel choose")
 	ports := flag.Int("ports", 4, "source ports")
 	window := flag.Int("window", 100, "closed loop: queries in flight")

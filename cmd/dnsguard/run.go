@@ -12,7 +12,7 @@ func runCommand() *cobra.Command {
 		Short: "Run the daemon",
 		Long: `Run the daemon in the foreground. SIGTERM drains it; SIGHUP or a change to the file reloads
 the configuration. Every configuration key is also a flag, which overrides the file.`,
-		Example: "  dnsguard run --listen 127.0.0.1:5353",
+		Example: "  dnsguard run --listen 127.0.0.1:1053",
 		Args:    cobra.NoArgs,
 	}
 	load, path := configFlags(cmd)
