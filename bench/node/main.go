@@ -1,4 +1,4 @@
-// Command node measures what a node costs the cluster's DNS: without a cache, with
+// Command node measures a node's DNS in incidents, and what it costs: without a cache, with
 // NodeLocal DNSCache's configuration, with unbound in its place, and with dnsguard.
 //
 // In each scenario, each variant gets its own testbed with two real CoreDNS pods, and
@@ -7,7 +7,9 @@
 // but times need an idle one. Run it as root from the top of the repository:
 //
 //	make bench-node
-//	make bench-node NODEFLAGS='-run ttl5,mesh -warmup 15s -duration 30s -out /tmp/node.md'
+//	make bench-node NODEFLAGS='-run ttl5,mesh -warmup 15s -duration 30s'
+//
+// A run of all scenarios rewrites the report, the chart and the README's figures.
 package main
 
 import (
@@ -24,6 +26,13 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+// The files that a run of all scenarios writes.
+const (
+	reportPath = "bench/results/node.md"
+	chartPath  = "bench/results/incidents.svg"
+	readmePath = "README.md"
 )
 
 // options are the parameters of a run.
@@ -49,8 +58,7 @@ func run(ctx context.Context) error {
 	flag.DurationVar(&o.warmup, "warmup", 30*time.Second, "how long to run before measuring")
 	flag.DurationVar(&o.duration, "duration", time.Minute, "how long to measure")
 	flag.Uint64Var(&o.seed, "seed", 1, "seed of the schedule")
-	names := flag.String("run", "", "comma-separated `scenarios` (default all)")
-	out := flag.String("out", "bench/results/node.md", "`file` for the report")
+	names := flag.String("run", "", "comma-separated `scenarios` to print (default: run all and write the files)")
 	flag.Parse()
 	if flag.NArg() > 0 || o.warmup < 0 || o.duration < time.Second {
 		return errors.New("want no arguments, a -warmup of at least 0 and a -duration of at least 1s")
@@ -62,7 +70,7 @@ func run(ctx context.Context) error {
 	if err := testbed.Available(); err != nil {
 		return err
 	}
-	report, err := describe(ctx, o)
+	report, source, err := describe(ctx, o)
 	if err != nil {
 		return err
 	}
@@ -77,16 +85,38 @@ func run(ctx context.Context) error {
 	if o.glibc, err = testbed.Glibc.Compile(ctx, dir); err != nil {
 		return err
 	}
-	for _, s := range selected {
-		results, err := compare(ctx, o, s)
-		if err != nil {
-			return fmt.Errorf("scenario %s: %w", s.name, err)
+	results := runResults{}
+	for _, group := range rounds(selected) {
+		if err := compare(ctx, o, group, results); err != nil {
+			return err
 		}
-		text := table(s, results)
-		fmt.Print(text)
-		report += text
+		for _, s := range group {
+			fmt.Print(table(s, results[s.name]))
+		}
 	}
-	return os.WriteFile(*out, []byte(report), 0o644)
+	if *names != "" {
+		return nil
+	}
+	for _, s := range selected {
+		report += table(s, results[s.name])
+	}
+	return write(report, results, source)
+}
+
+func write(report string, results runResults, source string) error {
+	err := errors.Join(os.WriteFile(reportPath, []byte(report), 0o644), os.WriteFile(chartPath, []byte(chart(results)), 0o644))
+	if err != nil {
+		return err
+	}
+	old, err := os.ReadFile(readmePath)
+	if err != nil {
+		return err
+	}
+	readme, err := updateReadme(string(old), results, source)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(readmePath, []byte(readme), 0o644)
 }
 
 func selectScenarios(names string) (selected []scenario, err error) {
@@ -99,50 +129,84 @@ func selectScenarios(names string) (selected []scenario, err error) {
 		if i < 0 {
 			return nil, fmt.Errorf("-run: unknown scenario %q; bench/README.md lists them", name)
 		}
-		selected = append(selected, all[i])
+		if !slices.ContainsFunc(selected, func(s scenario) bool { return s.name == name }) {
+			selected = append(selected, all[i])
+		}
 	}
 	return selected, nil
 }
 
-// compare measures every variant in a scenario.
-func compare(ctx context.Context, o options, s scenario) (results []result, err error) {
-	variants, together := []variant{noCache, nodeLocal, unbound, dnsguard}, int(numVariants)
-	if s.heavy {
-		o.warmup, o.duration, together = o.warmup/3, o.duration/3, 1
-	}
-	for group := range slices.Chunk(variants, together) {
-		r, err := measureTogether(ctx, o, s, group)
-		if err != nil {
-			return nil, err
+// rounds groups the scenarios that run at the same time.
+func rounds(selected []scenario) (groups [][]scenario) {
+	for _, s := range selected {
+		if i := slices.IndexFunc(groups, func(g []scenario) bool { return g[0].round == s.round }); i >= 0 && s.round != alone {
+			groups[i] = append(groups[i], s)
+		} else {
+			groups = append(groups, []scenario{s})
 		}
-		results = append(results, r...)
 	}
-	return results, nil
+	return groups
 }
 
-func measureTogether(ctx context.Context, o options, s scenario, variants []variant) ([]result, error) {
-	var nodes []*node
-	for _, v := range variants {
-		n, err := newNode(ctx, o, s, v)
-		if err != nil {
-			return nil, fmt.Errorf("set up %v: %w", v, err)
-		}
-		defer n.close()
-		nodes = append(nodes, n)
+// compare measures every variant in the scenarios of one round, and adds them to results.
+func compare(ctx context.Context, o options, group []scenario, results runResults) error {
+	variants, together := []variant{noCache, nodeLocal, unbound, dnsguard}, int(numVariants)
+	if group[0].round == alone {
+		together = 1
 	}
-	results, errs := make([]result, len(nodes)), make([]error, len(nodes))
+	for chunk := range slices.Chunk(variants, together) {
+		if err := measureTogether(ctx, group[0].round.scale(o), group, chunk, results); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func measureTogether(ctx context.Context, o options, group []scenario, variants []variant, results runResults) error {
+	var nodes []*node
+	defer func() {
+		var wg sync.WaitGroup
+		for _, n := range nodes {
+			wg.Go(n.close)
+		}
+		wg.Wait()
+	}()
+	for _, s := range group {
+		for _, v := range variants {
+			n, err := newNode(ctx, o, s, v)
+			if err != nil {
+				return fmt.Errorf("scenario %s: set up %v: %w", s.name, v, err)
+			}
+			nodes = append(nodes, n)
+		}
+	}
+	measured, errs := make([]result, len(nodes)), make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
 		wg.Go(func() {
 			// Without an offset, all nodes would compete for the CPU at every lookup.
 			time.Sleep(time.Duration(i) * 170 * time.Millisecond)
-			results[i], errs[i] = n.measure(ctx, o)
+			if measured[i], errs[i] = n.measure(ctx, o); errs[i] != nil {
+				errs[i] = fmt.Errorf("scenario %s: measure %v: %w", n.name, n.variant, errs[i])
+			}
 		})
 	}
 	wg.Wait()
-	costs, err := measurePackets(nodes)
-	for i := range costs {
-		results[i].packets = costs[i]
+	if err := errors.Join(errs...); err != nil {
+		return err
 	}
-	return results, errors.Join(err, errors.Join(errs...))
+	for i, s := range group {
+		from, to := i*len(variants), (i+1)*len(variants)
+		if s.timePackets {
+			costs, err := measurePackets(nodes[from:to])
+			if err != nil {
+				return fmt.Errorf("scenario %s: %w", s.name, err)
+			}
+			for j, c := range costs {
+				measured[from+j].packets = c
+			}
+		}
+		results[s.name] = append(results[s.name], measured[from:to]...)
+	}
+	return nil
 }

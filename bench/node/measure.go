@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -35,22 +36,55 @@ type result struct {
 	counts    [numCounters]int
 	latencies []time.Duration // of all lookups, sorted
 	failed    int             // lookups that did not return the target's address
-	entries   int             // in the conntrack table at the end
-	memory    int64           // resident bytes of the cache process at the end
+	bad       int             // lookups that failed or took slowLookup
+	novel     int             // lookups whose question was not asked in the warm-up
+	badNovel  int             // lookups that are both
+	asked     map[question]bool
+	entries   int   // in the conntrack table at the end
+	memory    int64 // resident bytes of the cache process at the end
 	packets   packetCosts
+}
+
+// question identifies the queries of a lookup: the namespace determines the search list.
+type question struct{ namespace, name string }
+
+// record adds a lookup. known holds the questions of the warm-up.
+func (r *result) record(q question, ok bool, latency time.Duration, known map[question]bool) {
+	r.asked[q] = true
+	r.latencies = append(r.latencies, latency)
+	if !ok {
+		r.failed++
+	}
+	bad := !ok || latency >= slowLookup
+	if bad {
+		r.bad++
+	}
+	if !known[q] {
+		r.novel++
+		if bad {
+			r.badNovel++
+		}
+	}
 }
 
 func (n *node) measure(ctx context.Context, o options) (result, error) {
 	random := rand.New(rand.NewPCG(o.seed, 0))
-	if _, err := n.replay(ctx, o.warmup, random); err != nil {
+	warmup, err := n.replay(ctx, o.warmup, random, nil)
+	if err != nil {
 		return result{}, err
 	}
 	before, err := n.counts(ctx)
 	if err != nil {
 		return result{}, err
 	}
-	r, err := n.replay(ctx, o.duration, random)
-	if err != nil {
+	injected := make(chan error, 1)
+	if n.fault == nil {
+		injected <- nil
+	} else {
+		go func() { injected <- n.fault(ctx, n) }()
+	}
+	r, err := n.replay(ctx, o.duration, random, warmup.asked)
+	if err := errors.Join(err, <-injected); err != nil {
 		return r, err
 	}
 	if r.counts, err = n.counts(ctx); err != nil {
@@ -73,14 +107,25 @@ func (n *node) isCoreDNS(addr netip.Addr) bool {
 	return addr == n.coredns[0].IP4 || addr == n.coredns[1].IP4
 }
 
-// replay runs the workload. A client that is still waiting delays its next lookup.
-func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Rand) (result, error) {
+// replay runs the workload. A client that is still waiting delays its next lookup, except in a scenario
+// with a fault: there every lookup starts on time, so that all variants meet the fault with the same ones.
+func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Rand, known map[question]bool) (result, error) {
 	lookups := n.workload(random, n.clients(), length)
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	r, start := result{}, time.Now()
+	r, start := result{asked: map[question]bool{}}, time.Now()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
+	resolve := func(c client, l lookup) {
+		ok, latency, err := n.stubs[c].resolve(l)
+		if err != nil {
+			fail(err)
+			return
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		r.record(question{c.namespace(), l.name}, ok, latency, known)
+	}
 	for c := range lookups {
 		wg.Go(func() {
 			for _, l := range lookups[c] {
@@ -89,19 +134,11 @@ func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Ra
 				case <-ctx.Done():
 					return
 				}
-				sent := time.Now()
-				out, err := n.stubs[c].Lookup(l.name)
-				latency := time.Since(sent)
-				if err != nil {
-					fail(err)
-					return
+				if n.fault == nil {
+					resolve(c, l)
+				} else {
+					wg.Go(func() { resolve(c, l) })
 				}
-				mu.Lock()
-				r.latencies = append(r.latencies, latency)
-				if !strings.HasPrefix(out, l.address+"\n") {
-					r.failed++
-				}
-				mu.Unlock()
 			}
 		})
 	}
@@ -141,8 +178,8 @@ func (n *node) counts(ctx context.Context) (counts [numCounters]int, err error) 
 		}
 		counts[cacheNanoseconds] = int(cpu)
 	}
-	for _, s := range n.stubs {
-		cpu, err := proc.CPU(s.Pid())
+	for _, p := range n.stubs {
+		cpu, err := p.cpu()
 		if err != nil {
 			return counts, err
 		}

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"time"
 
@@ -107,16 +108,6 @@ const counterRules = `table inet bench {
 }
 `
 
-// lossRules drop a percentage of the packets that arrive at a server's pod from the node or its
-// clients, and of those that it sends back. The CoreDNS pods and the external resolver are listed.
-const lossRules = `table ip loss {
-    set servers { type ipv4_addr; elements = { %v, %v, %v }; }
-    chain lose { numgen random mod 100 < %d drop; }
-    chain prerouting { type filter hook prerouting priority 0; ip saddr != @servers jump lose; }
-    chain output { type filter hook output priority 0; ip daddr != @servers jump lose; }
-}
-`
-
 // node is a testbed with CoreDNS, an external resolver, the clients and a cache.
 type node struct {
 	*testbed.Testbed
@@ -124,8 +115,11 @@ type node struct {
 	variant  variant
 	pods     []*testbed.Pod
 	coredns  []*testbed.DNSPod
+	resolver *testbed.DNSPod // the external one
 	external *testbed.Capture
-	stubs    []*testbed.Stub  // by client
+	upstream *testbed.Service // kube-dns-upstream; nil without a peer
+	objects  []byte           // in the API server, except kube-dns
+	stubs    []*stubPool      // by client
 	cache    *testbed.Process // nil for noCache
 }
 
@@ -143,9 +137,9 @@ func newNode(ctx context.Context, o options, s scenario, v variant) (*node, erro
 }
 
 func (n *node) close() {
-	_ = n.Close() // kills the clients, so their exit status means nothing
-	for _, s := range n.stubs {
-		_ = s.Close()
+	_ = n.Close()
+	for _, p := range n.stubs {
+		p.close()
 	}
 }
 
@@ -158,6 +152,7 @@ func (n *node) setUp(ctx context.Context, o options) error {
 	if err != nil {
 		return err
 	}
+	n.resolver = external
 	if n.external, err = testbed.NewCapture(external.Pod); err != nil {
 		return err
 	}
@@ -176,21 +171,13 @@ func (n *node) setUp(ctx context.Context, o options) error {
 	if err != nil {
 		return err
 	}
+	n.objects = slices.Concat(services, pods)
 	_, err = nft(ctx, n.Node.Namespace, fmt.Sprintf(counterRules, n.coredns[0].IP4, n.coredns[1].IP4))
-	err = errors.Join(err, n.DNS.SetEndpoints(testbed.Endpoints(n.coredns...)...), n.API.SetObjects(services, pods, n.DNS.Manifest()))
+	err = errors.Join(err, n.DNS.SetEndpoints(testbed.Endpoints(n.coredns...)...), n.API.SetObjects(n.objects, n.DNS.Manifest()))
 	if err != nil {
 		return err
 	}
-	if err := n.startCache(ctx, o, external.IP4); err != nil || n.lossPercent == 0 {
-		return err
-	}
-	rules := fmt.Sprintf(lossRules, n.coredns[0].IP4, n.coredns[1].IP4, external.IP4, n.lossPercent)
-	for _, server := range append(n.coredns, external) {
-		if _, err := nft(ctx, server.Namespace, rules); err != nil {
-			return err
-		}
-	}
-	return nil
+	return n.startCache(ctx, o, external.IP4)
 }
 
 func (n *node) startCache(ctx context.Context, o options, external netip.Addr) error {
@@ -233,11 +220,19 @@ func (n *node) addClients(o options) (pods []byte, err error) {
 		} else if c.usesTCP() {
 			resolvOptions = []string{"use-vc"}
 		}
-		stub, err := testbed.StartStub(ns, testbed.Command{Path: o.glibc}, testbed.ResolvConf(n.DNS.Addr(true).Addr(), c.namespace(), resolvOptions...))
+		pool := &stubPool{start: func() (*testbed.Stub, error) {
+			stub, err := testbed.StartStub(ns, testbed.Command{Path: o.glibc}, testbed.ResolvConf(n.DNS.Addr(true).Addr(), c.namespace(), resolvOptions...))
+			if err == nil && n.fault != nil {
+				stub.Timeout = abandonAfter
+			}
+			return stub, err
+		}}
+		stub, err := pool.start()
 		if err != nil {
 			return nil, err
 		}
-		n.stubs = append(n.stubs, stub)
+		pool.put(stub)
+		n.stubs = append(n.stubs, pool)
 	}
 	return pods, nil
 }
@@ -248,6 +243,7 @@ func (n *node) startPeer(ctx context.Context, cache testbed.Command) error {
 	if err != nil {
 		return err
 	}
+	n.upstream = upstream
 	_, err = nft(ctx, n.Node.Namespace, nodeLocalRules)
 	err = errors.Join(err, upstream.SetEndpoints(n.DNS.Endpoints()...),
 		n.Node.AddAddress(netip.MustParseAddr("169.254.20.10")), n.Node.AddAddress(n.DNS.Addr(true).Addr()))

@@ -23,7 +23,11 @@ func TestCounters(t *testing.T) {
 		t.Fatal(err)
 	}
 	random := rand.New(rand.NewPCG(o.seed, 0))
-	s := scenarios()[0]
+	selected, err := selectScenarios("ttl30")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := selected[0]
 	s.workload(random, s.clients(), o.warmup)
 	steps, external := 0, 0
 	for _, lookups := range s.workload(random, s.clients(), o.duration) {

@@ -1,0 +1,82 @@
+package main
+
+import (
+	"fmt"
+	"html"
+	"strings"
+)
+
+const chartTitle = "Lookups that fail or take 5 s"
+
+// Dimensions of the chart, in pixels. It is narrow so that its text stays legible on a phone.
+const (
+	chartWidth = 420
+	margin     = 14
+	barLeft    = 96
+	barWidth   = 220 // of 100%
+	barHeight  = 16
+	lineHeight = 22
+)
+
+// The chart has its own background, because a page's theme can differ from the one that the browser reports.
+const chartStyle = `<style>
+text { font: 14px system-ui, sans-serif; fill: #1f2328 }
+.title { font-size: 17px } .title, .heading, text.dnsguard { font-weight: 600 }
+.card { fill: #fff; stroke: #d1d9e0 } .track { fill: #eff2f5 } rect.peer { fill: #818b98 } rect.dnsguard { fill: #0969da }
+@media (prefers-color-scheme: dark) {
+  text { fill: #f0f6fc } .card { fill: #0d1117; stroke: #3d444d } .track { fill: #212830 } rect.dnsguard { fill: #4493f8 }
+}
+</style>
+`
+
+func chartVariants() []variant { return []variant{noCache, nodeLocal, dnsguard} }
+
+func (r result) score() string { return fmt.Sprintf("%d of %d", r.bad, len(r.latencies)) }
+
+// chart draws the share of bad lookups in each incident as SVG.
+func chart(results runResults) string {
+	var b strings.Builder
+	y := margin + barHeight
+	text := func(class string, x int, s string) {
+		fmt.Fprintf(&b, "<text class=%q x=\"%d\" y=\"%d\">%s</text>\n", class, x, y, html.EscapeString(s))
+	}
+	bar := func(class string, share float64) {
+		fmt.Fprintf(&b, "<rect class=%q x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"%d\"/>\n", class, barLeft, y-barHeight+3, share*barWidth, barHeight)
+	}
+	text("title", margin, chartTitle)
+	for _, s := range incidents() {
+		y += lineHeight * 3 / 2
+		text("heading", margin, s.title)
+		for _, v := range chartVariants() {
+			r, class := results[s.name][v], "peer"
+			if v == dnsguard {
+				class = "dnsguard"
+			}
+			y += lineHeight
+			text(class, margin, v.String())
+			bar("track", 1)
+			bar(class, float64(r.bad)/float64(max(len(r.latencies), 1)))
+			text(class, barLeft+barWidth+8, r.score())
+		}
+	}
+	height := y + margin
+	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" role="img" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d">
+<title>%s</title>
+%s<rect class="card" x="0.5" y="0.5" width="%d" height="%d" rx="6"/>
+%s</svg>
+`, chartWidth, height, html.EscapeString(chartSummary(results)), chartStyle, chartWidth-1, height-1, &b)
+}
+
+// chartSummary describes the chart for screen readers.
+func chartSummary(results runResults) string {
+	sentences := []string{chartTitle + "."}
+	for _, s := range incidents() {
+		var scores []string
+		for _, v := range chartVariants() {
+			r := results[s.name][v]
+			scores = append(scores, fmt.Sprintf("%v %.0f%%", v, badShare.value(r, r)))
+		}
+		sentences = append(sentences, fmt.Sprintf("%s: %s.", s.title, strings.Join(scores, ", ")))
+	}
+	return strings.Join(sentences, " ")
+}

@@ -1,0 +1,68 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+// A fault starts with the measurement and lasts until its end.
+type fault func(ctx context.Context, n *node) error
+
+const (
+	// slowLookup is glibc's timeout: a lookup that takes this long has waited for a lost response.
+	slowLookup = 5 * time.Second
+	// abandonAfter ends a lookup during a fault. Over TCP, glibc would wait for minutes.
+	abandonAfter = 15 * time.Second
+	// endpointDelay is how long kubelet, the EndpointSlice controller and kube-proxy take to react to a crash.
+	endpointDelay = 2 * time.Second
+)
+
+// lossRules drop a percentage of the packets that arrive at a server's pod from the node or its
+// clients, and of those that it sends back. The CoreDNS pods and the external resolver are listed.
+const lossRules = `table ip loss {
+    set servers { type ipv4_addr; elements = { %v, %v, %v }; }
+    chain lose { numgen random mod 100 < %d drop; }
+    chain prerouting { type filter hook prerouting priority 0; ip saddr != @servers jump lose; }
+    chain output { type filter hook output priority 0; ip daddr != @servers jump lose; }
+}
+`
+
+// losePackets drops a percentage of the DNS packets to and from the node, in each direction.
+func losePackets(percent int) fault {
+	return func(ctx context.Context, n *node) error {
+		rules := fmt.Sprintf(lossRules, n.coredns[0].IP4, n.coredns[1].IP4, n.resolver.IP4, percent)
+		for _, server := range []*testbed.DNSPod{n.coredns[0], n.coredns[1], n.resolver} {
+			if _, err := nft(ctx, server.Namespace, rules); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+// killPod cuts the power of one CoreDNS pod's node. The pod remains an endpoint, as it does for
+// the node-monitor-grace-period: 40 s, or 50 s since Kubernetes 1.32.
+func killPod(_ context.Context, n *node) error { return n.coredns[0].Kill() }
+
+// crashPods crashes both CoreDNS pods. Queries are refused rather than dropped, so glibc can go on
+// through its search list to an external name, which the peers resolve without CoreDNS.
+func crashPods(ctx context.Context, n *node) error {
+	if err := errors.Join(n.coredns[0].Crash(), n.coredns[1].Crash()); err != nil {
+		return err
+	}
+	select {
+	case <-time.After(endpointDelay):
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if n.upstream != nil {
+		if err := n.upstream.SetEndpoints(); err != nil {
+			return err
+		}
+	}
+	return errors.Join(n.DNS.SetEndpoints(), n.API.SetObjects(n.objects, n.DNS.Manifest()))
+}

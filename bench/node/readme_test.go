@@ -1,0 +1,81 @@
+package main
+
+import (
+	"encoding/xml"
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+// sampleResults gives each variant its own values: 10 lookups, of which 4, 3, 2 and 1 are bad.
+func sampleResults() runResults {
+	results := runResults{}
+	for _, s := range scenarios() {
+		for v := range numVariants {
+			rank := int(numVariants - v)
+			results[s.name] = append(results[s.name], result{
+				elapsed: time.Second, latencies: make([]time.Duration, 10), bad: rank, entries: 600 * rank, memory: int64(v) << 20,
+			})
+		}
+	}
+	return results
+}
+
+// TestUpdateReadme uses the real README, so that a damaged marker is found before a long run.
+func TestUpdateReadme(t *testing.T) {
+	old, err := os.ReadFile("../../" + readmePath)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, err := updateReadme(string(old), sampleResults(), "SOURCE")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{
+		"SOURCE\n<!-- /bench -->\n",
+		"| Conntrack entries held | 2,400 | 1,800 | 1,200 | **600** |\n",
+		"| Memory (MiB) | | **1** | 2 | 3 |\n",
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the README lacks %q", want)
+		}
+	}
+	if a, b := strings.Count(string(old), "\n"), strings.Count(got, "\n"); a != b {
+		t.Errorf("the README has %d lines, but %d when regenerated; run make bench-node", a, b)
+	}
+	for _, marker := range []string{"<!-- bench:mesh -->", "<!-- /bench -->"} {
+		if _, err := updateReadme(strings.Replace(got, marker, "", 1), sampleResults(), ""); err == nil {
+			t.Errorf("no error without %s", marker)
+		}
+	}
+}
+
+func TestChart(t *testing.T) {
+	svg := chart(sampleResults())
+	if err := xml.Unmarshal([]byte(svg), new(struct{})); err != nil {
+		t.Error(err)
+	}
+	if want := "5% packet loss: no cache 40%, NodeLocal 30%, dnsguard 10%."; !strings.Contains(svg, want) {
+		t.Errorf("the chart's title lacks %q", want)
+	}
+	for _, want := range []string{`width="88.0"`, ">4 of 10<", `width="22.0"`, ">1 of 10<"} {
+		if got := strings.Count(svg, want); got != len(incidents()) {
+			t.Errorf("%s occurs %d times, want once for each incident", want, got)
+		}
+	}
+}
+
+func TestRecord(t *testing.T) {
+	seen, unseen := question{"a", "app"}, question{"b", "app"}
+	known := map[question]bool{seen: true}
+	r := result{asked: map[question]bool{}}
+	r.record(seen, true, slowLookup-1, known)
+	r.record(seen, true, slowLookup, known)
+	r.record(seen, false, slowLookup, known)
+	r.record(unseen, false, 0, known)
+	r.record(unseen, true, 0, known)
+	if got, want := [...]int{r.failed, r.bad, r.novel, r.badNovel}, [...]int{2, 3, 2, 1}; got != want {
+		t.Errorf("failed, bad, novel and both: %v, want %v", got, want)
+	}
+}
