@@ -7,7 +7,7 @@ TOOLS   := .cache/bin/.built
 export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
-.PHONY: build dist release test test-race test-kernel test-kernels test-node test-robustness test-regressions test-all test-deps
+.PHONY: build dist release test test-race test-kernel test-kernels test-node test-node-race test-robustness test-regressions test-deploy test-all test-deps
 .PHONY: fuzz lint fmt tools demo bench bench-node bench-servers losses clean
 .NOTPARALLEL:
 build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
@@ -30,11 +30,15 @@ test-kernels: test-deps ## kernel tests on Linux 5.10, 6.1 and the latest, in qe
 	scripts/test.sh kernels
 test-node: .cache/gotestsum test-deps ## system tests with real CoreDNS, libc and Istio (root)
 	scripts/test.sh node
+test-node-race: .cache/gotestsum test-deps ## the same with a daemon under the race detector, without the load tests (root)
+	scripts/test.sh node-race
 test-robustness: .cache/gotestsum test-deps ## compare with a node without dnsguard under faults; SEEDS=1-8 adds random ones (root)
 	scripts/test.sh robustness $(if $(SEEDS),random)
 test-regressions: .cache/gotestsum test-deps ## only the regression schedules of test-robustness (root)
 	scripts/test.sh regressions
-test-all: .cache/gotestsum test-deps ## all of the above, the deployment files and a real cluster (root)
+test-deploy: .cache/gotestsum test-deps ## binaries, image, manifests, chart and alerts
+	scripts/test.sh deploy
+test-all: .cache/gotestsum test-deps ## all of the above except test-node-race, and a real cluster (root)
 	scripts/test.sh short race kernel node robustness deploy cluster kernels
 test-deps:
 	scripts/deps.sh test

@@ -6,6 +6,7 @@
 #   race         the unit tests under the race detector
 #   kernel       the package tests that short skipped, such as the datapath's; run short first
 #   node         system tests on simulated nodes, the testbed, the demo and the benchmarks' tests
+#   node-race    the system tests with a daemon under the race detector, except those of load and memory
 #   robustness   the differential test: single faults, regression schedules and planted bugs
 #   regressions  only its regression schedules
 #   random       its random schedules for SEEDS, such as 1-8
@@ -13,8 +14,8 @@
 #   cluster      end-to-end tests on a real Kubernetes cluster
 #   kernels      kernel tests on other Linux versions, in qemu
 #
-# Only node, robustness, regressions and cluster retry a failed test, once: they count lost
-# queries, which a stalled host can cause. Retried tests are listed at the end.
+# Only node, node-race, robustness, regressions and cluster retry a failed test, once: they
+# count lost queries, which a stalled host can cause. Retried tests are listed at the end.
 # Logs are in .cache/test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -28,7 +29,7 @@ tests() {
 	local stage=$1 log=$logs/$1 module=$2 packages=$3 retry=() rc=0
 	shift 3
 	case $stage in
-	node | cluster) retry=(--rerun-fails=1 --rerun-fails-run-root-test --rerun-fails-report "$log.retried") ;;
+	node | node-race | cluster) retry=(--rerun-fails=1 --rerun-fails-run-root-test --rerun-fails-report "$log.retried") ;;
 	robustness | regressions) retry=(--rerun-fails=1 --rerun-fails-report "$log.retried") ;;
 	esac
 	(cd "$module" && "$gotestsum" --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log.json" \
@@ -59,6 +60,22 @@ stage_kernel() {
 stage_node() {
 	go run ./e2e/build node # compiling during the tests would disturb them
 	tests node . "./e2e/testbed/... ./e2e/node ./e2e/demo ./bench/..." -vet=off -count=1 -p 1 -timeout 20m
+}
+
+# Every process writes its race reports to a file, so that they also count if the daemon is
+# killed or the test passes when retried. By default each process would sleep for 1 s at exit.
+stage_node-race() {
+	local reports=$logs/races rc=0
+	rm -rf "$reports"
+	mkdir "$reports"
+	go run ./e2e/build node
+	CGO_ENABLED=1 GORACE="log_path='$reports/pid' atexit_sleep_ms=0" \
+		tests node-race . ./e2e/node -vet=off -count=1 -race -timeout 20m || rc=$?
+	if grep -rh '' "$reports"; then
+		echo "$0: the race detector reported the above; see $reports" >&2
+		return 1
+	fi
+	return $rc
 }
 
 stage_robustness() { tests robustness . ./e2e/robustness -vet=off -count=1 -timeout 25m; }

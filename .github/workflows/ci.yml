@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, lint, test-race, test-kernel, test-kernels, test-regressions]
+        target: [test, lint, test-race, test-kernel, test-kernels, test-node-race, test-regressions, test-deploy]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:

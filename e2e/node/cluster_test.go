@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // While the source of API objects is broken, the resolver and the guard use the last
@@ -135,6 +136,9 @@ func TestNodeGuardRestart(t *testing.T) {
 
 // TestNodeMemory checks the idle daemon's resident memory.
 func TestNodeMemory(t *testing.T) {
+	if testenv.Race {
+		t.Skip("the race detector's shadow memory would count as resident")
+	}
 	t.Parallel()
 	for name, kubernetes := range map[string]func(*node) string{
 		"a file": func(n *node) string {

@@ -51,13 +51,16 @@ func buildOnce(t *testing.T, name string, build func(context.Context) (string, e
 	return exe
 }
 
-// built returns the path of the dnsguard binary.
+// built returns the path of the dnsguard binary, which has the race detector if the tests do.
 func built(t *testing.T) string {
 	t.Helper()
 	if exe := os.Getenv(testenv.BinaryEnv); exe != "" {
 		return exe
 	}
 	return buildOnce(t, "dnsguard", func(ctx context.Context) (string, error) {
+		if testenv.Race {
+			return testbed.BuildDaemon(ctx, root, buildDir, "-race")
+		}
 		return testbed.BuildDaemon(ctx, root, buildDir)
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -28,11 +29,17 @@ func BuildTool(ctx context.Context, root, dir string) (string, error) {
 }
 
 // BuildDaemon builds dnsguard from the repository at root into dir, with additional flags
-// for "go build", and returns the binary's path.
+// for "go build", and returns the binary's path. As in a release, cgo is off unless -race needs it.
 func BuildDaemon(ctx context.Context, root, dir string, flags ...string) (string, error) {
 	exe := filepath.Join(dir, "dnsguard")
 	args := append([]string{"build", "-buildvcs=false", "-ldflags=-s -w", "-o", exe}, flags...)
-	if out, err := exec.CommandContext(ctx, "go", append(args, root+"/cmd/dnsguard")...).CombinedOutput(); err != nil {
+	cgo := "CGO_ENABLED=0"
+	if slices.Contains(flags, "-race") {
+		cgo = "CGO_ENABLED=1"
+	}
+	cmd := exec.CommandContext(ctx, "go", append(args, root+"/cmd/dnsguard")...)
+	cmd.Env = append(os.Environ(), cgo)
+	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build dnsguard: %w\n%s", err, out)
 	}
 	return exe, nil

@@ -2,4 +2,5 @@
 
 package testenv
 
-const race = false
+// Race reports whether the test was built with the race detector.
+const Race = false

@@ -2,4 +2,5 @@
 
 package testenv
 
-const race = true
+// Race reports whether the test was built with the race detector.
+const Race = true

@@ -90,7 +90,7 @@ func HasKernel(t testing.TB, major, minor int) bool {
 // itself cause lost queries.
 func RequireSpeed(t testing.TB) {
 	t.Helper()
-	if race {
+	if Race {
 		t.Skip("load tests do not run under the race detector")
 	}
 }
