@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"bytes"
+	"fmt"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -404,39 +405,58 @@ func TestBypassedQueriesAreTimed(t *testing.T) {
 	}
 }
 
-// TestObject compiles the source with each installed clang. The result must load and answer, and
-// with the compiler that go generate uses it must equal the committed object.
+// output runs a program of the eBPF toolchain.
+func output(t *testing.T, name string, args ...string) string {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), name, args...).CombinedOutput()
+	if err != nil {
+		testenv.Must(t, fmt.Errorf("%s: %w\n%s", name, err, out))
+	}
+	return string(out)
+}
+
+// compile compiles the source as go generate does, and returns the path of the unstripped object.
+func compile(t *testing.T, clang string) string {
+	t.Helper()
+	directive, err := os.ReadFile("generate.go")
+	must(t, err)
+	flags := strings.Fields(string(regexp.MustCompile(`-cflags "(.*)"`).FindSubmatch(directive)[1]))
+	object := filepath.Join(t.TempDir(), "object")
+	output(t, clang, append(flags, "-target", "bpfel", "-c", "bpf/datapath.c", "-o", object, "-fno-ident", "-fdebug-compilation-dir", ".", "-g")...)
+	return object
+}
+
+// TestObject checks that the committed object is what its source compiles to. The object's BTF
+// includes types from the system's headers, so the distribution matters as well as the version.
 func TestObject(t *testing.T) {
+	testenv.Long(t)
+	const reference = "Debian clang version 14.0.6"
+	if version, _, _ := strings.Cut(output(t, "clang-14", "--version"), "\n"); !strings.HasPrefix(version, reference) {
+		testenv.Missing(t, fmt.Errorf("clang-14 from Debian 12 (found %s); see CONTRIBUTING.md", version))
+	}
+	object := compile(t, "clang-14")
+	output(t, "llvm-strip-14", "-g", object)
+	compiled, err := os.ReadFile(object)
+	must(t, err)
+	if !bytes.Equal(compiled, _ProgramBytes) {
+		t.Error("program_bpfel.o is out of date: run go generate ./datapath")
+	}
+}
+
+// TestCompilers compiles the source with each installed clang. The result must load and answer.
+func TestCompilers(t *testing.T) {
 	testenv.Require(t)
 	compilers, _ := filepath.Glob("/usr/bin/clang-[0-9]*")
 	if len(compilers) == 0 {
 		testenv.Missing(t, &exec.Error{Name: "clang", Err: exec.ErrNotFound})
 	}
-	directive, err := os.ReadFile("generate.go")
-	must(t, err)
-	flags := strings.Fields(string(regexp.MustCompile(`-cflags "(.*)"`).FindSubmatch(directive)[1]))
 	committed := _ProgramBytes
 	defer func() { _ProgramBytes = committed }()
 	for _, clang := range compilers {
 		t.Run(filepath.Base(clang), func(t *testing.T) {
-			run := func(name string, args ...string) string {
-				out, err := exec.CommandContext(t.Context(), name, args...).CombinedOutput()
-				if err != nil {
-					t.Fatalf("%s: %v\n%s", name, err, out)
-				}
-				return string(out)
-			}
-			object := filepath.Join(t.TempDir(), "object")
-			run(clang, append(flags, "-target", "bpfel", "-c", "bpf/datapath.c", "-o", object, "-fno-ident", "-fdebug-compilation-dir", ".", "-g")...)
-			reference := strings.Contains(run(clang, "--version"), "version 14.0.6")
-			if reference {
-				run("llvm-strip-14", "-g", object)
-			}
-			_ProgramBytes, err = os.ReadFile(object)
+			var err error
+			_ProgramBytes, err = os.ReadFile(compile(t, clang))
 			must(t, err)
-			if reference && !bytes.Equal(_ProgramBytes, committed) {
-				t.Error("program_bpfel.o is out of date: run go generate ./datapath")
-			}
 			r := newRunner(t)
 			r.expect("query", r.cached(ipv4), answered)
 		})

@@ -24,6 +24,8 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with: {go-version: "1.26", check-latest: true}
+      - if: matrix.target == 'test-kernel'
+        uses: ./.github/actions/bpf-toolchain
       # The tests need root to create network namespaces.
       - run: sudo env "PATH=$PATH" DNSGUARD_REQUIRE_KERNEL=1 make ${{ matrix.target }}
 
@@ -37,4 +39,5 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with: {go-version: "1.26", check-latest: true}
+      - uses: ./.github/actions/bpf-toolchain
       - run: sudo env "PATH=$PATH" CI=true .ci/run
