@@ -28,11 +28,11 @@ func TestFailures(t *testing.T) {
 			continue
 		}
 		name := strings.TrimSpace(cells[0])
-		if len(cells) != 4 {
+		if len(cells) != 3 {
 			t.Errorf("%s: %d columns", name, len(cells))
 			continue
 		}
-		for i, what := range []string{"failure", "expectation", "test", "result"} {
+		for i, what := range []string{"failure", "expectation", "test"} {
 			if strings.TrimSpace(cells[i]) == "" {
 				t.Errorf("%s: no %s", name, what)
 			}
