@@ -4,6 +4,7 @@ on:
   pull_request:
   schedule: [{cron: "17 3 * * *"}]
   workflow_dispatch:
+  workflow_call: # from release.yml
 permissions: {contents: read}
 concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}-${{ github.event_name }}
@@ -29,9 +30,9 @@ jobs:
       # The tests need root to create network namespaces.
       - run: sudo env "PATH=$PATH" DNSGUARD_REQUIRE_KERNEL=1 make ${{ matrix.target }}
 
-  # The full suite, including the system tests and a real cluster: nightly and on demand.
+  # The full suite, including the system tests and a real cluster: nightly, on demand and for a release.
   all:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:

@@ -1,12 +1,16 @@
 # Publishes a tag such as v0.1.0: binaries, a multi-arch image, the chart and the kubectl plugin,
-# with keyless signatures and build provenance.
+# with keyless signatures and build provenance. Nothing is published unless all tests pass.
 name: release
 on:
   push: {tags: ["v*"]}
 permissions: {contents: read}
 
 jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
+
   release:
+    needs: test
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
