@@ -96,7 +96,7 @@ linters:
           deny: *layered
         shared:
           list-mode: lax
-          files: ["**/internal/capability/**", "**/internal/corefile/**", "**/internal/exitorder/**", "**/internal/histogram/**", "**/internal/probe/**", "!$test"]
+          files: ["**/internal/capability/**", "**/internal/corefile/**", "**/internal/ctxtime/**", "**/internal/exitorder/**", "**/internal/histogram/**", "**/internal/probe/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
           deny: *layered
@@ -104,6 +104,7 @@ linters:
           list-mode: lax
           files: ["**/internal/health/**", "!$test"]
           allow:
+            - github.com/dnsguard/dnsguard/internal/ctxtime
             - github.com/dnsguard/dnsguard/internal/dnswire
             - github.com/dnsguard/dnsguard/internal/probe
             - github.com/dnsguard/dnsguard/resolver/upstream
@@ -113,6 +114,7 @@ linters:
           files: ["**/internal/access/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/datapath
+            - github.com/dnsguard/dnsguard/internal/ctxtime
             - github.com/dnsguard/dnsguard/internal/dnswire
             - github.com/dnsguard/dnsguard/internal/health
             - github.com/dnsguard/dnsguard/internal/probe
@@ -124,6 +126,7 @@ linters:
             - github.com/dnsguard/dnsguard/datapath
             - github.com/dnsguard/dnsguard/internal/access
             - github.com/dnsguard/dnsguard/internal/capability
+            - github.com/dnsguard/dnsguard/internal/ctxtime
             - github.com/dnsguard/dnsguard/internal/exitorder
             - github.com/dnsguard/dnsguard/internal/finding
             - github.com/dnsguard/dnsguard/internal/health
@@ -137,6 +140,7 @@ linters:
           files: ["**/ctguard/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/ctguard
+            - github.com/dnsguard/dnsguard/internal/ctxtime
             - github.com/dnsguard/dnsguard/internal/histogram
             - github.com/dnsguard/dnsguard/internal/probe
           deny: *layered

@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 )
 
 // endpointRecord is the state of one endpoint. It is protected by Guard.mu.
@@ -108,12 +110,7 @@ func (g *Guard) startProbers(ctx context.Context) {
 
 // probeEndpoint probes e until the result is no longer needed or ctx is canceled.
 func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time.Duration) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(pause):
-		}
+	for ctxtime.Sleep(ctx, pause) {
 		g.mu.Lock()
 		if !e.shouldProbe() {
 			e.probing = false

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
@@ -196,7 +197,7 @@ func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte) (uint
 	if delay == 0 {
 		delay = time.Hour
 	}
-	sleep(ctx, delay)
+	ctxtime.Sleep(ctx, delay)
 	return rcode, ctx.Err()
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/probe"
@@ -140,7 +141,7 @@ func (t *Table) finishRound(c *client, r *round) {
 // reprobe finds out whether a denial has been lifted.
 func (t *Table) reprobe(ctx context.Context, c *client) {
 	for range deniedProbes {
-		if t.sendProbe(c); !sleep(ctx, health.ProbeInterval) {
+		if t.sendProbe(c); !ctxtime.Sleep(ctx, health.ProbeInterval) {
 			return
 		}
 	}
@@ -158,7 +159,7 @@ func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
 		if i == edgeControls {
 			early = time.Now()
 		}
-		if !sleep(ctx, health.ProbeInterval) {
+		if !ctxtime.Sleep(ctx, health.ProbeInterval) {
 			return false
 		}
 	}
@@ -180,7 +181,7 @@ func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
 		if i < edgeControls {
 			monitor.SendControl(c.Server)
 		}
-		if !sleep(ctx, health.ProbeInterval) {
+		if !ctxtime.Sleep(ctx, health.ProbeInterval) {
 			return false
 		}
 	}
@@ -193,13 +194,4 @@ func (t *Table) sendProbe(c *client) {
 	origin := c.Origin
 	t.mu.Unlock()
 	_ = t.config.Datapath.Probe(origin, probe.NewQuery(t.config.ClusterDomain)) // unsent counts as lost
-}
-
-// sleep waits for d, and reports false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
@@ -163,7 +164,7 @@ func (srv *Server) serve(ctx context.Context, unavailable finding.Kind, h http.H
 	l, err := listen()
 	for ; err != nil; l, err = listen() {
 		srv.opts.Conditions.Set(unavailable, "dnsguard cannot open a socket for operators: "+err.Error())
-		if !sleep(ctx, listenRetry) {
+		if !ctxtime.Sleep(ctx, listenRetry) {
 			return
 		}
 	}
@@ -180,15 +181,5 @@ func (srv *Server) serve(ctx context.Context, unavailable finding.Kind, h http.H
 	defer stop()
 	if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		srv.opts.Log.Error("HTTP server failed", "address", l.Addr().String(), "error", err)
-	}
-}
-
-// sleep waits for d, and returns false if ctx is canceled first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
@@ -66,7 +67,7 @@ func (srv *Server) currentTraffic() *traffic.Recorder {
 // trackTraffic drives the recorder, and samples it every minute for the status page's charts.
 func (srv *Server) trackTraffic(ctx context.Context) {
 	var before traffic.Counts
-	for tick := 1; sleep(ctx, traffic.TickInterval); tick++ {
+	for tick := 1; ctxtime.Sleep(ctx, traffic.TickInterval); tick++ {
 		srv.currentTraffic().Tick()
 		if tick%int(time.Minute/traffic.TickInterval) != 0 {
 			continue

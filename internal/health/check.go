@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/probe"
 )
@@ -127,7 +128,7 @@ func (p *path) slow() bool {
 
 // staysSilent waits for d, and reports whether last is still the time of p's last response.
 func (m *Monitor) staysSilent(ctx context.Context, p *path, last time.Time, d time.Duration) bool {
-	if !sleep(ctx, d) {
+	if !ctxtime.Sleep(ctx, d) {
 		return false
 	}
 	m.mu.Lock()
@@ -229,13 +230,4 @@ func (m *Monitor) probeAnswered(p *path, sent time.Time) {
 	if p.slow() && !wasSlow {
 		p.suspect() // starts the rechecks
 	}
-}
-
-// sleep waits for d, and reports false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
@@ -107,7 +108,7 @@ func (f *fake) probeAsNode(ctx context.Context, p upstream.Path, zone []byte) (u
 	if r == (reply{}) {
 		r.after = time.Hour
 	}
-	if !sleep(ctx, r.after) {
+	if !ctxtime.Sleep(ctx, r.after) {
 		return 0, ctx.Err()
 	}
 	return r.rcode, r.err

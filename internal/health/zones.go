@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
@@ -40,9 +41,9 @@ func (m *Monitor) compareZones(ctx context.Context, c upstream.Config) {
 		}
 		m.mu.Unlock()
 		if complete && len(unknown) == 0 {
-			sleep(ctx, zoneInterval)
+			ctxtime.Sleep(ctx, zoneInterval)
 		} else {
-			sleep(ctx, zoneRetry)
+			ctxtime.Sleep(ctx, zoneRetry)
 		}
 	}
 }

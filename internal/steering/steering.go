@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -149,7 +150,7 @@ func (s *Steering) apply(want *State) (changed bool) {
 
 // maintain repairs and checks the paths until Drain begins.
 func (s *Steering) maintain() {
-	for lastCheck := time.Now(); s.sleep(repairInterval); {
+	for lastCheck := time.Now(); ctxtime.Sleep(s.ctx, repairInterval); {
 		s.mu.Lock()
 		next := checkInterval - time.Since(lastCheck)
 		if len(s.status.Holders) > 0 {
@@ -193,16 +194,6 @@ func (s *Steering) watch() {
 		}
 	})
 	s.config.Warn(err != nil, finding.DeviceUnwatched, fmt.Sprintf("repairs of %s take up to %v: %v", iptables.Interface, checkInterval, err))
-}
-
-// sleep returns false once Drain has begun.
-func (s *Steering) sleep(d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-s.ctx.Done():
-		return false
-	}
 }
 
 // setUp creates the interface, routes and sockets that are missing.
@@ -316,7 +307,7 @@ func (s *Steering) checkable(p listenerPath) bool {
 // checkFallback warns while a link-local address does not lead to kube-dns. That depends on the
 // network plugin, so one success is final.
 func (s *Steering) checkFallback() {
-	for again := true; again; again = s.sleep(2 * checkInterval) {
+	for again := true; again; again = ctxtime.Sleep(s.ctx, 2*checkInterval) {
 		err := s.kernel.checkFallback(s.ctx, s.want.Load().Rules)
 		s.config.Warn(errors.Is(err, iptables.ErrNoPath) && s.ctx.Err() == nil, finding.FallbackUnreachable, fmt.Sprint(err))
 		if err == nil {
