@@ -51,15 +51,18 @@ func answerReported(w dns.ResponseWriter, q *dns.Msg) {
 // fqdnProxy is a fake FQDN policy proxy. It allows an address once it has seen it in
 // the response to a query for that exact name.
 type fqdnProxy struct {
-	pod    *testbed.Pod
-	server netip.Addr
+	pod *testbed.Pod
 
 	mu      sync.Mutex
+	server  netip.Addr
 	allowed map[string][]string // addresses by query name
 }
 
 func (e *fqdnProxy) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
-	conn, err := e.pod.Dial(context.Background(), "udp", netip.AddrPortFrom(e.server, 53).String())
+	e.mu.Lock()
+	server := netip.AddrPortFrom(e.server, 53)
+	e.mu.Unlock()
+	conn, err := e.pod.Dial(context.Background(), "udp", server.String())
 	if err != nil {
 		return
 	}
@@ -137,9 +140,11 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 			got := run(mode, tt.command)
 			if strings.HasSuffix(tt.want, " allowed") {
 				verdict := " refused"
+				engine.mu.Lock()
 				if slices.Contains(engine.allowed["www.example.com."], "203.0.113.3") {
 					verdict = " allowed"
 				}
+				engine.mu.Unlock()
 				got += verdict
 			}
 			t.Logf("%-16s $ %s\n%s", mode, tt.command, got)

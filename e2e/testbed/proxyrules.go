@@ -56,6 +56,7 @@ func writeTable(conn *nftables.Conn, family nftables.TableFamily, services []*Se
 type tableWriter struct {
 	conn  *nftables.Conn
 	table *nftables.Table
+	sets  uint32 // the last set ID
 	err   error
 }
 
@@ -103,7 +104,10 @@ func (w *tableWriter) service(dispatch, rejects *nftables.Chain, s *Service) {
 
 // balancer adds the chain that gives each new flow to a random endpoint.
 func (w *tableWriter) balancer(name string, endpoints []netip.AddrPort) *nftables.Chain {
+	// Without an ID, AddSet takes one from a global counter, which parallel tests would race on.
+	w.sets++
 	choice := &nftables.Set{
+		ID: w.sets, Name: "__map%d", // the kernel fills in the number
 		Table: w.table, Anonymous: true, Constant: true, IsMap: true,
 		KeyType: nftables.TypeInteger, DataType: nftables.TypeVerdict,
 	}
