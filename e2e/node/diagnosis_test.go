@@ -53,6 +53,7 @@ func TestDiagnosis(t *testing.T) {
 			},
 			code: exitFailure, text: "shop/cart gets slow responses for names under example.com, example.net, example.org",
 			findings: []string{"degraded workload-slow"},
+			optional: []string{"missing-name"}, // example.org does not exist; the notice depends on timing
 		},
 		{
 			name: "node cannot reach a healthy DNS pod",

@@ -16,6 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/admin"
 )
 
@@ -252,7 +253,7 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	if lost := wait(); lost > 0 {
 		t.Errorf("%d queries failed", lost)
 	}
-	if worst := load.result.Percentile(100); worst >= 1300*time.Millisecond {
+	if worst := load.result.Percentile(100); worst >= 1300*time.Millisecond && !testenv.Race {
 		t.Errorf("a query waited for %v", worst)
 	}
 	t.Logf("the longest wait %v; %v flows deleted, %v recreated; %v hedges, %v retries", load.result.Percentile(100),
