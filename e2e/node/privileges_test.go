@@ -5,7 +5,6 @@ import (
 	"debug/buildinfo"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime/debug"
@@ -30,13 +29,7 @@ func (n *node) useReleaseBuild() {
 		return
 	}
 	n.exe = buildOnce(n.t, "release", func(ctx context.Context) (string, error) {
-		exe := filepath.Join(buildDir, "release")
-		cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-o", exe, root+"/cmd/dnsguard")
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return "", fmt.Errorf("build dnsguard: %w\n%s", err, out)
-		}
-		return exe, nil
+		return testbed.BuildDaemon(ctx, root, filepath.Join(buildDir, "release"))
 	})
 }
 
