@@ -12,11 +12,10 @@ export GOFLAGS     += -trimpath
 .NOTPARALLEL:
 build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
 	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/ ./cmd/...
-dist: ## bin/dnsguard-linux-amd64 and -arm64, and the plugin for this host
-	scripts/dist.sh
+dist: ## dist/ for this host's architecture: image, manifests, chart and plugin
+	go run -C deploy ./release
 release: ## dist/: binaries, images, module lists, install.yaml, chart, plugin archives, krew manifest, checksums
-	VERSION=$(VERSION) PLUGINS='$(PLUGINS)' scripts/dist.sh --verify
-	go run -C deploy ./release -version $(VERSION) -image $(IMAGE) -plugins '$(PLUGINS)' $(RELEASEFLAGS) ../bin ../dist
+	go run -C deploy ./release -verify -version $(VERSION) -image $(IMAGE) -arch amd64,arm64 -plugins '$(PLUGINS)' $(RELEASEFLAGS)
 demo: build ## DNS incidents with and without dnsguard; SCENARIO=kill, hang or upgrade (root)
 	go build -buildvcs=false -o bin/demo ./e2e/demo
 	bin/demo $(if $(SCENARIO),-scenario $(SCENARIO))

@@ -1,5 +1,14 @@
 # Runs dnsguard on every node, in front of kube-system/kube-dns. Pods and kubelet need no changes.
-# See docs/guide/install.md for the image, a canary node, other distributions and rollback.
+#
+# No image is published yet: applied on its own, this file ends in ErrImagePull. From the
+# repository's root, either push an image and apply the copy of this file that names it:
+#
+#     go run -C deploy ./release -arch amd64 -image REGISTRY/dnsguard -push
+#     kubectl apply -f dist/install.yaml
+#
+# or run "go run -C deploy ./release" and load dist/dnsguard-image-ARCH.tar on every node.
+#
+# See docs/guide/install.md for observe mode, a canary node, other distributions and rollback.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -113,7 +122,7 @@ spec:
       terminationGracePeriodSeconds: 30 # draining takes up to 8 s, and detaching from 250 veths 7 s
       containers:
         - name: dnsguard
-          image: localhost/dnsguard:dev # see docs/guide/install.md
+          image: localhost/dnsguard:dev # build it first: see the top of this file
           imagePullPolicy: IfNotPresent
           command: [dnsguard]
           args: [run, --config=/etc/dnsguard/config.yaml]

@@ -87,7 +87,7 @@ stage_random() {
 }
 
 stage_deploy() {
-	scripts/dist.sh
+	go run -C deploy ./release -arch amd64,arm64 -out "$logs/dist"
 	tests deploy deploy ./... -vet=all
 }
 

@@ -1,16 +1,22 @@
-// Command release builds the release artifacts from the binaries of scripts/dist.sh;
-// "make release" runs it. It needs no container engine, and its output is reproducible
-// except for the timestamps in the chart archive.
+// Command release builds dnsguard and everything that installs it into dist/. It needs only
+// Go, on any operating system:
 //
-// For each architecture it writes the binary, an OCI image archive and a CycloneDX
-// SBOM, and for each platform of the kubectl plugin an archive and an SBOM. It also writes
-// install.yaml, observe.yaml, remove.yaml, the chart, krew.yaml and SHA256SUMS. With -push it pushes a
-// multi-architecture image, using the docker or podman login, and prints its digest.
+//	go run -C deploy ./release
+//
+// For each architecture it writes the binary, an OCI image archive and a CycloneDX SBOM. It
+// also writes install.yaml, observe.yaml, remove.yaml, the chart, this host's kubectl plugin
+// and SHA256SUMS. With -plugins, as in "make release", it writes an archive and an SBOM for
+// each platform of the plugin instead, and krew.yaml. With -push it pushes one image for all
+// architectures, using the docker or podman login, and prints its digest.
+//
+// The output is reproducible, except for the timestamps in the chart archive.
 package main
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -34,30 +40,35 @@ import (
 const devImage = "localhost/dnsguard:dev"
 
 func main() {
-	version := flag.String("version", "dev", "the release's version, such as v0.1.0")
-	image := flag.String("image", "localhost/dnsguard", "the image's name, without a tag")
-	arches := flag.String("arch", "amd64,arm64", "the architectures, separated by commas")
-	plugins := flag.String("plugins", runtime.GOOS+"/"+runtime.GOARCH, "the plugin's platforms, separated by spaces")
-	repository := flag.String("repository", "https://github.com/dnsguard/dnsguard", "the `URL` of the GitHub repository that publishes the release")
+	var r release
+	flag.StringVar(&r.version, "version", "dev", "the image's tag and the version that the binaries report, such as v0.1.0")
+	flag.StringVar(&r.image, "image", "localhost/dnsguard", "the image's name, without a tag")
+	flag.StringVar(&r.out, "out", filepath.Join("..", "dist"), "the `directory` to replace with the release, relative to deploy/")
+	flag.StringVar(&r.repository, "repository", "https://github.com/dnsguard/dnsguard", "the `URL` of the GitHub repository that publishes the release")
+	flag.Func("plugins", "package the plugin for these `platforms`, such as \"linux/amd64 darwin/arm64\"", func(list string) error {
+		for platform := range strings.FieldsSeq(list) {
+			system, arch, ok := strings.Cut(platform, "/")
+			if !ok {
+				return fmt.Errorf("%q is not OS/ARCH", platform)
+			}
+			r.plugins = append(r.plugins, target{"kubectl-dnsguard", system, arch})
+		}
+		return nil
+	})
+	arches := flag.String("arch", runtime.GOARCH, "the nodes' architectures: amd64, arm64 or amd64,arm64")
+	verify := flag.Bool("verify", false, "build twice, and check that the binaries are the same")
 	push := flag.Bool("push", false, "push the image")
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: release [FLAGS] BINARIES DIRECTORY")
+		fmt.Fprintln(os.Stderr, "usage: go run -C deploy ./release [FLAGS]")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
-	if flag.NArg() != 2 {
+	if flag.NArg() != 0 {
 		flag.Usage()
 		os.Exit(2)
 	}
-	r := release{
-		version: *version, image: *image, repository: *repository, bin: flag.Arg(0), out: flag.Arg(1),
-		arches: strings.Split(*arches, ","), plugins: strings.Fields(*plugins),
-	}
-	err := r.write()
-	if err == nil && *push {
-		err = r.push()
-	}
-	if err != nil {
+	r.arches = strings.Split(*arches, ",")
+	if err := r.run(context.Background(), *verify, *push); err != nil {
 		fmt.Fprintln(os.Stderr, "release:", err)
 		os.Exit(1)
 	}
@@ -67,14 +78,69 @@ type release struct {
 	version, image, bin, out string
 	repository               string
 	arches                   []string
-	plugins                  []string               // OS/ARCH
+	plugins                  []target               // none: only this host's, unpackaged
 	images                   []mutate.IndexAddendum // one per architecture
 }
 
-func (r *release) write() error {
+func (r *release) run(ctx context.Context, verify, push bool) error {
+	if err := r.check(push); err != nil {
+		return err
+	}
+	scratch, err := os.MkdirTemp("", "dnsguard-release")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(scratch) }()
+	r.bin = filepath.Join(scratch, "bin")
+	if err := r.build(ctx, "..", r.bin); err != nil {
+		return err
+	}
+	if verify {
+		if err := r.verify(ctx, "..", filepath.Join(scratch, "copy")); err != nil {
+			return fmt.Errorf("-verify: %w", err)
+		}
+	}
+	if err := r.write(); err != nil {
+		return err
+	}
+	out, err := filepath.Abs(r.out)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(os.Stderr, "wrote %s, for the image %s:%s (%s)\n", out, r.image, r.version, strings.Join(r.arches, ", "))
+	if push {
+		if err := r.push(); err != nil {
+			return fmt.Errorf("push %s: %w", r.image, err)
+		}
+	}
+	return nil
+}
+
+// check rejects bad flags before the build, which takes minutes the first time.
+func (r *release) check(push bool) error {
+	if _, err := os.Stat("daemonset.yaml"); err != nil {
+		return errors.New(`not in deploy/: run "go run -C deploy ./release" from the repository's root`)
+	}
 	if _, err := name.NewTag(r.image + ":" + r.version); err != nil {
 		return fmt.Errorf("-image, -version: %w", err)
 	}
+	if push && r.image+":dev" == devImage {
+		return errors.New("-push needs -image REGISTRY/dnsguard")
+	}
+	for _, arch := range r.arches {
+		if arch != "amd64" && arch != "arm64" {
+			return fmt.Errorf("-arch: %q is not supported: use amd64, arm64 or amd64,arm64", arch)
+		}
+	}
+	if files, _ := os.ReadDir(r.out); len(files) > 0 {
+		if _, err := os.Stat(filepath.Join(r.out, "SHA256SUMS")); err != nil {
+			return fmt.Errorf("-out: %s is not an earlier release: empty it, or choose another directory", r.out)
+		}
+	}
+	return nil
+}
+
+func (r *release) write() error {
 	if err := os.RemoveAll(r.out); err != nil {
 		return err
 	}
@@ -103,7 +169,7 @@ func (r *release) write() error {
 func (r *release) architecture(arch string) error {
 	binary, err := os.ReadFile(filepath.Join(r.bin, "dnsguard-linux-"+arch))
 	if err != nil {
-		return fmt.Errorf("%w: run make dist first", err)
+		return err
 	}
 	file := filepath.Join(r.out, "dnsguard-linux-"+arch)
 	if err := os.WriteFile(file, binary, 0o755); err != nil {
@@ -154,6 +220,7 @@ func (r *release) manifest(from, to string) error {
 		return fmt.Errorf("it does not name %s", devImage)
 	}
 	text = image.ReplaceAllLiteral(text, []byte("image: "+r.image+":"+r.version))
+	text = regexp.MustCompile(`(?s)# No image is published.*?#\n(# See )`).ReplaceAll(text, []byte("$1"))
 	if to == "observe.yaml" { // flags instead of the ConfigMap, so that applying install.yaml later rolls the pods
 		const args = "--config=/etc/dnsguard/config.yaml"
 		text = bytes.Replace(text, []byte(args+"]"), []byte(args+`, --intercept.mode=observe, --listen=]`), 1)

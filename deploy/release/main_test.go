@@ -56,7 +56,7 @@ func TestRelease(t *testing.T) {
 	}
 	r := release{
 		version: "v1.2.3", image: host + "/dnsguard", repository: "https://example.com/r", bin: bin, out: out,
-		arches: []string{"amd64", "arm64"}, plugins: []string{"darwin/arm64", "windows/amd64"},
+		arches: []string{"amd64", "arm64"}, plugins: []target{{"kubectl-dnsguard", "darwin", "arm64"}, {"kubectl-dnsguard", "windows", "amd64"}},
 	}
 	if err := r.write(); err != nil {
 		t.Fatal(err)
@@ -91,6 +91,9 @@ func TestRelease(t *testing.T) {
 		if text := string(read(file)); !strings.Contains(text, image) || strings.Contains(text, devImage) {
 			t.Errorf("%s lacks %s", file, image)
 		}
+	}
+	if bytes.Contains(read("install.yaml"), []byte("ErrImagePull")) {
+		t.Error("install.yaml says that its image is missing")
 	}
 	if !bytes.Contains(read("observe.yaml"), []byte("--intercept.mode=observe")) {
 		t.Error("observe.yaml turns the cache on")
@@ -137,6 +140,24 @@ func TestRelease(t *testing.T) {
 		}
 		if !bytes.Equal(got, slices.Concat(program, []byte(arch))) {
 			t.Errorf("%s: the image holds another program", arch)
+		}
+	}
+}
+
+func TestCheck(t *testing.T) {
+	t.Chdir("..")
+	for _, c := range []struct {
+		image, arch, out, want string
+	}{
+		{"example.com/dnsguard", "arm64", t.TempDir(), "<nil>"},
+		{"localhost/dnsguard", "arm64", t.TempDir(), "-push needs -image"},
+		{"example.com/DNS guard", "arm64", t.TempDir(), "-image, -version: "},
+		{"example.com/dnsguard", "x86_64", t.TempDir(), `-arch: "x86_64" is not supported`},
+		{"example.com/dnsguard", "arm64", "helm", "-out: helm is not an earlier release"},
+	} {
+		r := release{version: "dev", image: c.image, arches: []string{c.arch}, out: c.out}
+		if got := fmt.Sprint(r.check(true)); !strings.HasPrefix(got, c.want) {
+			t.Errorf("%+v: got %s", c, got)
 		}
 	}
 }

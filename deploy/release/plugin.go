@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 )
 
 // The krew manifest: https://krew.sigs.k8s.io/docs/developer-guide/plugin-manifest/
@@ -39,24 +38,25 @@ spec:
 )
 
 // plugin writes an archive and an SBOM for each platform, and the krew manifest that lists them.
+// Without platforms it writes this host's executable.
 func (r *release) plugin() error {
+	if len(r.plugins) == 0 {
+		binary, err := os.ReadFile(filepath.Join(r.bin, hostPlugin().String()))
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(filepath.Join(r.out, hostPlugin().executable()), binary, 0o755)
+	}
 	license, err := os.ReadFile(filepath.Join("..", "LICENSE"))
 	if err != nil {
 		return err
 	}
 	manifest := fmt.Appendf(nil, krewHeader, r.version, r.repository)
 	for _, platform := range r.plugins {
-		system, arch, ok := strings.Cut(platform, "/")
-		if !ok {
-			return fmt.Errorf("-plugins: %q is not OS/ARCH", platform)
-		}
-		name, program := "kubectl-dnsguard-"+system+"-"+arch, "kubectl-dnsguard"
-		if system == "windows" {
-			program += ".exe"
-		}
+		name, program := platform.String(), platform.executable()
 		binary, err := os.ReadFile(filepath.Join(r.bin, name))
 		if err != nil {
-			return fmt.Errorf("%w: run PLUGINS=%s scripts/dist.sh first", err, platform)
+			return err
 		}
 		bom, err := modules(binary, r.version)
 		if err != nil {
@@ -70,7 +70,7 @@ func (r *release) plugin() error {
 			return err
 		}
 		uri := r.repository + "/releases/download/" + r.version + "/" + name + ".tar.gz"
-		manifest = fmt.Appendf(manifest, krewPlatform, system, arch, uri, sha256.Sum256(archive), program)
+		manifest = fmt.Appendf(manifest, krewPlatform, platform.system, platform.arch, uri, sha256.Sum256(archive), program)
 	}
 	return r.writeFile("krew.yaml", manifest)
 }

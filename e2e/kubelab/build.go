@@ -54,12 +54,9 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 	defer unlock()
 	release := filepath.Join(root, ReleaseDir)
 	for _, args := range [][]string{
-		{filepath.Join(root, "scripts", "dist.sh")},
-		{"go", "run", "-C", filepath.Join(root, "deploy"), "./release", "-version", ReleaseVersion, "-arch", runtime.GOARCH, "../bin", release},
-		{"tar", "-C", release, "-xzf", filepath.Join(release, "kubectl-dnsguard-linux-"+runtime.GOARCH+".tar.gz"), "kubectl-dnsguard"},
+		{"go", "run", "-C", filepath.Join(root, "deploy"), "./release", "-version", ReleaseVersion, "-out", release},
 	} {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "ARCHES="+runtime.GOARCH, "PLUGINS=", "VERSION="+ReleaseVersion)
 		if text, err := cmd.CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("%q: %w\n%s", args, err, text)
 		}
