@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -56,11 +57,11 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// sharedFixture returns the cluster that tests share, whose kube-proxy is in nftables mode.
+// sharedFixture returns the cluster that tests share.
 func sharedFixture(t *testing.T) *fixture {
 	t.Helper()
 	testenv.Require(t)
-	shared.once.Do(func() { shared.fixture = newFixture(t, "nftables") })
+	shared.once.Do(func() { shared.fixture = newFixture(t, "") })
 	if shared.fixture == nil {
 		t.Fatal("the cluster did not start")
 	}
@@ -120,7 +121,8 @@ spec:
       containers: [{name: pause, image: localhost/pause, imagePullPolicy: Never}]
 `
 
-// newFixture starts a cluster and installs dnsguard as its users do.
+// newFixture starts a cluster and installs dnsguard as its users do. An empty proxyMode is
+// nftables, or iptables on an old Kubernetes.
 func newFixture(t *testing.T, proxyMode string) *fixture {
 	t.Helper()
 	testenv.Require(t)
@@ -131,12 +133,12 @@ func newFixture(t *testing.T, proxyMode string) *fixture {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("programs and image: %v", time.Since(begin).Round(time.Second))
+	t.Logf("Kubernetes 1.%d, programs and image: %v", programs.Minor, time.Since(begin).Round(time.Second))
 	begin = time.Now()
 	ctx, cancel = context.WithTimeout(t.Context(), eventually)
 	defer cancel()
 	w := &fixture{t: t}
-	if w.Cluster, err = kubelab.Start(ctx, programs, proxyMode); err != nil {
+	if w.Cluster, err = kubelab.Start(ctx, programs, cmp.Or(proxyMode, programs.ProxyMode())); err != nil {
 		t.Fatal(err)
 	}
 	complete := false
@@ -192,7 +194,7 @@ func (w *fixture) dumpLogs(t *testing.T) {
 	t.Logf("logs of the cluster's components:\n%s", w.Logs(15))
 }
 
-// dist is the release under test, laid out as by make release.
+// dist is the release under test, laid out as dist/.
 const dist = "../../" + kubelab.ReleaseDir + "/"
 
 // manifest returns the release's install.yaml.

@@ -24,7 +24,7 @@ func TestManyServices(t *testing.T) {
 		t.Skip("only with -record")
 	}
 	testenv.Require(t)
-	w := newFixture(t, "nftables")
+	w := newFixture(t, "")
 	t.Cleanup(func() { w.must(w.Close()) })
 	peakAfterRestart := func() (mib float64) {
 		w.rollGuard()

@@ -26,22 +26,61 @@ const (
 	ReleaseDir     = ".cache/release"
 )
 
-// Programs holds the binaries and container images of a cluster.
-type Programs struct {
-	Dir     string   // contains the binaries
-	Plugins string   // contains kubectl-dnsguard
-	Images  []string // archives: localhost/pause, localhost/coredns and dnsguard
+// kubernetesPrograms are the programs that KUBE_BIN provides.
+func kubernetesPrograms() []string {
+	return []string{"etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy", "kubectl"}
 }
 
-func (p *Programs) path(name string) string { return filepath.Join(p.Dir, name) }
+// Programs holds the binaries and container images of a cluster.
+type Programs struct {
+	Images []string // archives: localhost/pause, localhost/coredns and dnsguard
+	Minor  int      // of the Kubernetes version
 
-// Build builds dnsguard's release image from the repository at root and returns it with
-// the programs pinned in e2e/tools. Those are cached in .cache/e2e under a digest of
-// that module. Building them takes minutes and is announced on progress.
+	dirs []string // searched in order
+}
+
+// path returns the file of a program, or only its name if there is none.
+func (p *Programs) path(name string) string {
+	names := []string{name}
+	if name == "etcd" {
+		names = append(names, "server") // go build names it after its package
+	}
+	for _, dir := range p.dirs {
+		for _, name := range names {
+			if file, err := exec.LookPath(filepath.Join(dir, name)); err == nil {
+				return file
+			}
+		}
+	}
+	return name
+}
+
+// searchPath returns the value of PATH that finds the programs.
+func (p *Programs) searchPath() string { return strings.Join(p.dirs, ":") }
+
+// ProxyMode returns the newest mode that kube-proxy has without a feature gate.
+func (p *Programs) ProxyMode() string {
+	if p.Minor < 31 {
+		return "iptables"
+	}
+	return "nftables"
+}
+
+// Build builds dnsguard's release and Helm from the repository at root, and returns them with
+// the programs pinned in e2e/tools. Building those takes minutes and is announced on progress.
+// If the environment variable KUBE_BIN names a directory, Kubernetes and etcd come from there.
 func Build(ctx context.Context, root string, progress io.Writer) (*Programs, error) {
 	root, err := filepath.Abs(root)
 	if err != nil {
 		return nil, err
+	}
+	p := &Programs{}
+	prebuilt := os.Getenv("KUBE_BIN")
+	if prebuilt != "" {
+		if err := checkPrebuilt(prebuilt); err != nil {
+			return nil, err
+		}
+		p.dirs = append(p.dirs, prebuilt)
 	}
 	cache := filepath.Join(root, ".cache", "e2e")
 	if err := os.MkdirAll(cache, 0o755); err != nil {
@@ -52,44 +91,93 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 		return nil, err
 	}
 	defer unlock()
-	release := filepath.Join(root, ReleaseDir)
+	release, helpers := filepath.Join(root, ReleaseDir), filepath.Join(root, ".cache", "e2e-deploy")
+	deploy := filepath.Join(root, "deploy")
 	for _, args := range [][]string{
-		{"go", "run", "-C", filepath.Join(root, "deploy"), "./release", "-version", ReleaseVersion, "-out", release},
+		{"run", "-C", deploy, "./release", "-version", ReleaseVersion, "-out", release},
+		{"build", "-C", deploy, "-buildvcs=false", "-ldflags", "-s -w", "-o", helpers + "/", "helm.sh/helm/v3/cmd/helm", "./testregistry"},
 	} {
-		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-		if text, err := cmd.CombinedOutput(); err != nil {
-			return nil, fmt.Errorf("%q: %w\n%s", args, err, text)
+		if text, err := exec.CommandContext(ctx, "go", args...).CombinedOutput(); err != nil {
+			return nil, fmt.Errorf("go %s: %w\n%s", strings.Join(args, " "), err, text)
 		}
 	}
-	tools := filepath.Join(root, "e2e", "tools")
-	key, err := digest(tools)
+	tools, err := cachedTools(ctx, root, prebuilt == "", progress)
 	if err != nil {
 		return nil, err
 	}
-	p := &Programs{Dir: filepath.Join(cache, key), Plugins: release}
-	p.Images = []string{p.path("pause.tar"), p.path("coredns.tar"), filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar")}
-	if _, err := os.Stat(p.Dir); !errors.Is(err, fs.ErrNotExist) {
-		return p, err
+	p.dirs = append(p.dirs, tools, helpers, release)
+	p.Images = []string{
+		filepath.Join(tools, "pause.tar"), filepath.Join(tools, "coredns.tar"),
+		filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar"),
 	}
-	if _, err := fmt.Fprintf(progress, "building the cluster's programs into %s; this takes about ten minutes, once\n", p.Dir); err != nil {
-		return nil, err
+	version, err := exec.CommandContext(ctx, p.path("kubelet"), "--version").Output()
+	if err == nil {
+		_, err = fmt.Sscanf(string(version), "Kubernetes v1.%d", &p.Minor)
 	}
-	if err := clean(cache); err != nil {
-		return nil, err
+	if err != nil {
+		return nil, fmt.Errorf("%s --version printed %q: %w", p.path("kubelet"), version, err)
 	}
-	building := p.Dir + ".building"
+	return p, nil
+}
+
+// checkPrebuilt checks the value of KUBE_BIN.
+func checkPrebuilt(dir string) error {
+	if !filepath.IsAbs(dir) { // go test changes the working directory
+		return fmt.Errorf("KUBE_BIN=%s: use an absolute path", dir)
+	}
+	var missing []string
+	for _, name := range kubernetesPrograms() {
+		if _, err := exec.LookPath(filepath.Join(dir, name)); err != nil {
+			missing = append(missing, name)
+		}
+	}
+	if len(missing) > 0 {
+		return fmt.Errorf("KUBE_BIN=%s lacks %s: install them as in CONTRIBUTING.md, or unset it", dir, strings.Join(missing, ", "))
+	}
+	return nil
+}
+
+// cachedTools returns the directory with the programs of e2e/tools, which is named after a
+// digest of that module. A build without Kubernetes has a cache of its own, so that it never
+// evicts a complete one.
+func cachedTools(ctx context.Context, root string, kubernetes bool, progress io.Writer) (string, error) {
+	tools := filepath.Join(root, "e2e", "tools")
+	key, err := digest(tools)
+	if err != nil {
+		return "", err
+	}
+	dir := filepath.Join(root, ".cache", "e2e", key)
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return dir, err
+	}
+	packages, takes := []string{"./coredns", "./kube-router", "./pause"}, "a few minutes"
+	if kubernetes {
+		packages, takes = append(packages, "tool"), "about 14 minutes"
+	} else {
+		dir = filepath.Join(root, ".cache", "e2e-small", key)
+		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+			return dir, err
+		}
+	}
+	if _, err := fmt.Fprintf(progress, "building the cluster's programs into %s; this takes %s, once\n", dir, takes); err != nil {
+		return "", err
+	}
+	if err := clean(filepath.Dir(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+	building := dir + ".building"
 	if err := os.MkdirAll(building, 0o755); err != nil {
-		return nil, err
+		return "", err
 	}
-	if err := buildTools(ctx, tools, building); err != nil {
-		return nil, err
+	if err := buildTools(ctx, tools, building, packages); err != nil {
+		return "", err
 	}
 	for _, name := range []string{"pause", "coredns"} {
 		if err := writeImage(filepath.Join(building, name)); err != nil {
-			return nil, err
+			return "", err
 		}
 	}
-	return p, os.Rename(building, p.Dir)
+	return dir, os.Rename(building, dir)
 }
 
 // compilerFlags disables DWARF, which saves a seventh of the compile time. The standard
@@ -97,13 +185,13 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 func compilerFlags() []string { return []string{"-gcflags=all=-dwarf=false", "-gcflags=std="} }
 
 // buildTools builds the programs of the tools module as static binaries.
-func buildTools(ctx context.Context, tools, out string) error {
+func buildTools(ctx context.Context, tools, out string, packages []string) error {
 	// Without these flags Kubernetes reports v0.0.0.
 	const version = "k8s.io/component-base/version."
 	minor := strings.Split(kubernetesVersion, ".")[1]
 	args := append([]string{"build", "-C", tools, "-mod=readonly", "-trimpath", "-buildvcs=false", "-o", out + "/"}, compilerFlags()...)
 	args = append(args, "-ldflags", fmt.Sprintf("-s -w -X %[1]sgitVersion=%[2]s -X %[1]sgitMajor=1 -X %[1]sgitMinor=%[3]s", version, kubernetesVersion, minor))
-	cmd := exec.CommandContext(ctx, "go", append(args, "tool", "./coredns", "./kube-router", "./pause")...)
+	cmd := exec.CommandContext(ctx, "go", append(args, packages...)...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off", "GOFLAGS=")
 	if text, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the cluster's programs: %w\n%s", err, text)

@@ -11,6 +11,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -27,6 +28,9 @@ const (
 	podCIDRs     = "10.244.0.0/16,fd00:10:244::/48"
 	masters      = "system:masters"
 )
+
+// Registry is the address of [Cluster.StartRegistry]. Nodes pull from it over plain HTTP.
+const Registry = "172.30.0.2:5000"
 
 // Addresses of kube-dns and of the external resolver.
 var (
@@ -54,7 +58,7 @@ type Cluster struct {
 	apiFiles  map[string][]byte
 	etcd      *Program
 	api       *Program
-	others    []*Program // controllers and scheduler
+	others    []*Program // such as the controllers and the scheduler
 	nodes     []*Node
 }
 
@@ -77,7 +81,7 @@ func Start(ctx context.Context, programs *Programs, proxyMode string) (c *Cluste
 	if err = c.credentials(); err != nil {
 		return c, err
 	}
-	if c.etcd, err = start(c.control, "etcd", programs.path("server"), []string{
+	if c.etcd, err = start(c.control, "etcd", programs.path("etcd"), []string{
 		"--data-dir=/run/etcd", "--unsafe-no-fsync", "--log-level=warn",
 		"--listen-client-urls=http://127.0.0.1:2379", "--advertise-client-urls=http://127.0.0.1:2379",
 		"--listen-peer-urls=http://127.0.0.1:2380",
@@ -192,6 +196,28 @@ func (c *Cluster) StartAPI(ctx context.Context) (err error) {
 	})
 }
 
+// StartRegistry starts an image registry at [Registry], unless it is running.
+func (c *Cluster) StartRegistry(ctx context.Context) error {
+	listening := func(ctx context.Context) error {
+		return c.control.Do(func() error {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", Registry)
+			if err != nil {
+				return err
+			}
+			return conn.Close()
+		})
+	}
+	if listening(ctx) == nil {
+		return nil
+	}
+	p, err := start(c.control, "registry", c.programs.path("testregistry"), []string{Registry}, nil)
+	if err != nil {
+		return err
+	}
+	c.others = append(c.others, p)
+	return Await(ctx, "the registry listens", listening)
+}
+
 // KillAPI kills the API server. etcd keeps its data.
 func (c *Cluster) KillAPI() { c.api.Kill() }
 
@@ -225,7 +251,7 @@ func (c *Cluster) kubectl(ctx context.Context, in []byte, args ...string) (strin
 	return c.run(exec.CommandContext(ctx, c.programs.path("kubectl"), args...), in)
 }
 
-// Shell runs a script in dir, with kubectl, its dnsguard plugin and the administrator's
+// Shell runs a script in dir, with helm, kubectl, its dnsguard plugin and the administrator's
 // kubeconfig, and returns its output.
 func (c *Cluster) Shell(ctx context.Context, dir, script string) (string, error) {
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-ec", script)
@@ -236,7 +262,7 @@ func (c *Cluster) Shell(ctx context.Context, dir, script string) (string, error)
 func (c *Cluster) run(cmd *exec.Cmd, in []byte) (string, error) {
 	var out, problem bytes.Buffer
 	err := c.control.Do(func() error {
-		cmd.Env = append(os.Environ(), "KUBECONFIG="+filepath.Join(c.dir, "config"), "HOME="+c.dir, "PATH="+c.programs.Dir+":"+c.programs.Plugins+":"+os.Getenv("PATH"))
+		cmd.Env = append(os.Environ(), "KUBECONFIG="+filepath.Join(c.dir, "config"), "HOME="+c.dir, "PATH="+c.programs.searchPath()+":"+os.Getenv("PATH"))
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(in), &out, &problem
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		return cmd.Run()

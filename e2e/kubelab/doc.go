@@ -1,7 +1,8 @@
 // Package kubelab runs a real Kubernetes cluster on one host, without Docker or VMs:
 // etcd, the control plane, nodes with containerd, kubelet, kube-proxy and the ptp CNI
-// plugin, and CoreDNS as kubeadm installs it. The Go programs are built from e2e/tools.
-// The others come from Debian (scripts/deps.sh).
+// plugin, and CoreDNS as kubeadm installs it. The Go programs are built from e2e/tools,
+// except that KUBE_BIN may name a directory with Kubernetes and etcd. Helm is pinned in
+// deploy/go.mod. The others come from Debian (scripts/deps.sh).
 //
 //	control 172.30.0.2         the control plane
 //	   |

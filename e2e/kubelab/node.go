@@ -115,9 +115,9 @@ func (n *Node) start(number int) error {
 			"node.sh": nodeScript, "kubelet.conf": kubelet, "proxy.conf": proxy, "ca.crt": c.authority.pem,
 			"resolv.conf": fmt.Appendf(nil, "nameserver %v\n", worldDNS.Addr()),
 		},
-		"PATH="+c.programs.Dir+":/usr/sbin:/usr/bin:/sbin:/bin", "NAME="+n.Name, "CGROUP="+n.group, "CGROUPS="+strings.Join(roots, " "),
+		"PATH="+c.programs.searchPath()+":/usr/sbin:/usr/bin:/sbin:/bin", "NAME="+n.Name, "CGROUP="+n.group, "CGROUPS="+strings.Join(roots, " "),
 		fmt.Sprintf("NODE_IPS=%v,%v", n.IP4, n.IP6), "POD_NETS="+string(podNets), "POD_CIDRS="+podCIDRs,
-		"IMAGES="+strings.Join(c.programs.Images, " "), "PROXY_MODE="+c.proxyMode)
+		"IMAGES="+strings.Join(c.programs.Images, " "), "PROXY_MODE="+c.proxyMode, "REGISTRY="+Registry)
 	return err
 }
 

@@ -26,7 +26,7 @@ cat >/run/cni/net.d/pods.conflist <<X
 {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {
   "type": "host-local", "dataDir": "/run/cni", "ranges": $POD_NETS, "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}]}}]}
 X
-cat >/run/containerd.toml <<'X'
+cat >/run/containerd.toml <<X
 version = 2
 root = "/run/images" # the snapshotter cannot use /var, which is an overlay
 [plugins."io.containerd.grpc.v1.cri"]
@@ -35,6 +35,8 @@ root = "/run/images" # the snapshotter cannot use /var, which is an overlay
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
     conf_dir = "/run/cni/net.d"
+  [plugins."io.containerd.grpc.v1.cri".registry.mirrors."$REGISTRY"]
+    endpoint = ["http://$REGISTRY"]
 [plugins."io.containerd.internal.v1.opt"]
   path = "/run/opt"
 X
@@ -44,7 +46,6 @@ kind: KubeletConfiguration
 failCgroupV1: false
 cgroupDriver: cgroupfs
 cgroupRoot: /$CGROUP
-containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
 authentication: {anonymous: {enabled: false}, webhook: {enabled: false}, x509: {clientCAFile: /run/ca.crt}}
 authorization: {mode: AlwaysAllow}
 clusterDNS: [10.96.0.10]
@@ -75,7 +76,9 @@ for i in $IMAGES; do
 done
 # shellcheck disable=SC2086 # a list
 wait $imports
-serve kubelet --config /run/kubelet.yaml --kubeconfig /run/kubelet.conf --hostname-override "$NAME" --node-ip "$NODE_IPS"
+# Before Kubernetes 1.27 the endpoint cannot be set in the file.
+serve kubelet --container-runtime-endpoint unix:///run/containerd/containerd.sock \
+	--config /run/kubelet.yaml --kubeconfig /run/kubelet.conf --hostname-override "$NAME" --node-ip "$NODE_IPS"
 # nf_conntrack_max is read-only in a namespace.
 serve kube-proxy --kubeconfig /run/proxy.conf --hostname-override "$NAME" --proxy-mode "$PROXY_MODE" \
 	--cluster-cidr "$POD_CIDRS" --conntrack-max-per-core 0 --conntrack-min 0
