@@ -4,7 +4,8 @@
 //	go test ./e2e/cluster -v -timeout 40m
 //	go test ./e2e/cluster -v -timeout 40m -run TestIncident
 //
-// The first run builds Kubernetes into .cache/e2e, which takes about ten minutes.
+// The first run builds Kubernetes into .cache/e2e, which takes about 14 minutes.
+// CONTRIBUTING.md explains how to use prebuilt binaries instead.
 //
 // The tests share a cluster of two nodes. dnsguard runs on the first, and the second
 // is the control.
@@ -18,7 +19,7 @@
 //	TestRBAC       the manifest's permissions suffice, and missing ones are reported
 //	TestChart      the API server accepts the chart with each preset
 //	TestSwitch     an annotation or a client-dependent Corefile turns interception off
-//	TestRemove     uninstalling leaves nothing on the node
+//	TestHelm       install, upgrade, rollback and removal under load, which leaves nothing
 //
 // These take measurements and run only with -record:
 //

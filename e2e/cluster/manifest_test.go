@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -63,10 +61,6 @@ spec:
 // preset.
 func TestChart(t *testing.T) {
 	w := sharedFixture(t)
-	rendered := t.TempDir()
-	if out, err := exec.CommandContext(t.Context(), "go", "run", "-C", filepath.Join("../..", "deploy"), "./render", rendered).CombinedOutput(); err != nil {
-		t.Fatalf("render: %v\n%s", err, out)
-	}
 	for _, d := range [][4]string{
 		{"podmonitors", "monitoring.coreos.com", "PodMonitor", "v1"},
 		{"prometheusrules", "monitoring.coreos.com", "PrometheusRule", "v1"},
@@ -74,14 +68,15 @@ func TestChart(t *testing.T) {
 		w.apply(fmt.Sprintf(definition, d[0], d[1], d[2], d[3]))
 		w.kubectl("wait", "--for=condition=Established", "crd/"+d[0]+"."+d[1])
 	}
-	w.apply("{apiVersion: v1, kind: Namespace, metadata: {name: openshift-dns}}")
-	files, err := filepath.Glob(filepath.Join(rendered, "*.yaml"))
-	w.must(err)
-	if len(files) == 0 {
-		t.Fatalf("rendered: %v", files)
-	}
-	for _, file := range files {
-		w.kubectl("apply", "--dry-run=server", "-f", file)
+	w.apply("apiVersion: v1\nkind: Namespace\nmetadata: {name: openshift-dns}")
+	for _, flags := range []string{
+		"-n kube-system --set podMonitor.enabled=true,prometheusRule.enabled=true",
+		"-n kube-system -f presets/rke2.yaml",
+		"-n openshift-dns -f presets/openshift.yaml",
+	} {
+		// kubectl fails on empty input, so an error of Helm's fails the pipeline.
+		_, err := w.Shell(w.timeout(), "../../deploy/helm/dnsguard", "helm template dnsguard . --kube-version 1.25.0 "+flags+" | kubectl apply --dry-run=server -f -")
+		w.must(err)
 	}
 }
 
@@ -119,30 +114,4 @@ func TestSwitch(t *testing.T) {
 	intercepting(false)
 	patch(corefile, "null")
 	intercepting(true)
-}
-
-// TestRemove checks that NodeLocal DNSCache's address is served, and that the
-// documented uninstallation leaves nothing on the node.
-func TestRemove(t *testing.T) {
-	w := sharedFixture(t)
-	for _, network := range []string{"udp", "tcp"} {
-		for _, place := range []string{"pod", "node"} {
-			w.answer(w.with, place, network, netip.MustParseAddrPort("169.254.20.10:53"), apiName, dns.TypeA)
-		}
-	}
-	t.Cleanup(func() {
-		w.apply(manifest(t))
-		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
-	})
-	const remove = dist + "remove.yaml"
-	w.kubectl("delete", "-f", dist+"install.yaml")
-	w.kubectl("apply", "-f", remove)
-	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard-remove")
-	w.kubectl("delete", "-f", remove)
-	rules, err := kubelab.Output(w.timeout(), w.with.Namespace, "sh", "-c", "nft list ruleset && ip link && ip route show table all")
-	w.must(err)
-	if strings.Contains(rules, "dnsguard") {
-		t.Errorf("left on the node:\n%s", rules)
-	}
-	w.answer(w.with, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA)
 }

@@ -160,13 +160,7 @@ func (w *fixture) awaitNodes(label string, want ...string) {
 // nodeLocalDNS is NodeLocal DNSCache's own address.
 var nodeLocalDNS = netip.MustParseAddrPort("169.254.20.10:53")
 
-// guide returns the indented code blocks of a guide.
-func guide(t *testing.T, path string) []string {
-	t.Helper()
-	return guideSection(t, path, "")
-}
-
-// guideSection returns the indented code blocks under a second-level heading, or all if heading is empty.
+// guideSection returns the indented code blocks under a second-level heading.
 func guideSection(t *testing.T, path, heading string) (commands []string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("../..", "docs", "guide", path))
@@ -178,7 +172,7 @@ func guideSection(t *testing.T, path, heading string) (commands []string) {
 		if title, ok := strings.CutPrefix(paragraph, "## "); ok {
 			current = title
 		}
-		if strings.HasPrefix(paragraph, "    ") && (heading == "" || heading == current) {
+		if strings.HasPrefix(paragraph, "    ") && heading == current {
 			commands = append(commands, paragraph)
 		}
 	}
