@@ -201,7 +201,8 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 				p.Waiting++
 			}
 		}
-		if fromPod && f.Reason.Gone() {
+		// In a dry run, the entries of finished lookups remain too. Only a reused one becomes assured.
+		if fromPod && f.Reason.Gone() && (f.Flow.Assured || !f.Flow.SeenReply) {
 			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(client), Endpoint: endpoint})
 		}
 	}

@@ -21,7 +21,7 @@ import (
 )
 
 // Only a flow to a removed endpoint counts as pinned, not an idle one to a terminating pod, which
-// the guard deletes in every rollout.
+// the guard deletes in every rollout, nor that of a finished lookup.
 func TestStatusFlows(t *testing.T) {
 	vip, client := netip.MustParseAddrPort("10.96.0.10:53"), netip.MustParseAddrPort("10.244.1.1:4000")
 	terminating, gone, next := netip.MustParseAddrPort("10.244.0.2:53"), netip.MustParseAddrPort("10.244.0.3:53"), netip.MustParseAddrPort("10.244.0.4:53")
@@ -48,6 +48,8 @@ func TestStatusFlows(t *testing.T) {
 	for _, f := range flows {
 		srv.Purges.Record(ctguard.Purge{Decision: f})
 	}
+	finished := netip.AddrPortFrom(client.Addr(), client.Port()+1)
+	table.Set(ctguard.Flow{Proto: unix.IPPROTO_UDP, Orig: ctguard.Tuple{Src: finished, Dst: vip}, Reply: ctguard.Tuple{Src: gone, Dst: finished}, SeenReply: true})
 	s := new(status.Status)
 	srv.addGuard(t.Context(), s, now)
 	for i := range s.Pinned {
