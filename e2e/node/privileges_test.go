@@ -112,8 +112,11 @@ func TestCapabilitiesWithoutEBPF(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
 			n.useReleaseBuild()
+			n.run("ip", "link", "add", "cilium_host", "type", "veth", "peer", "name", "cilium_net") // at first, no path needs checking
 			d := n.start("a", tt.settings...)
 			defer d.stop()
+			n.run("ip", "link", "del", "cilium_host")
+			await(t, "Cilium to be gone", func() bool { return !strings.Contains(d.get("/readyz"), "Cilium") })
 			if got, ready := d.capabilities(), d.get("/readyz"); got != tt.want || strings.Contains(ready, "not permitted") {
 				t.Errorf("the daemon has kept %v, want %v; /readyz: %s", got, tt.want, ready)
 			}
@@ -164,8 +167,12 @@ func TestWithoutPods(t *testing.T) {
 		t.Errorf("%d queries reached CoreDNS; top: %+v", sent, w)
 	}
 	d.awaitDiagnosis(exitOK, statusFine)
-	if !n.intercepted(optedOut, clusterIP4) || n.intercepted(n.dns[0].Pod, clusterIP4) {
-		t.Error("want the annotation to be ignored, as documented, and DNS pods to be bypassed")
+	if !n.intercepted(optedOut, clusterIP4) {
+		t.Error("the annotation was not ignored, although the documentation says so")
+	}
+	_ = n.query(n.dns[0].Namespace, "udp", clusterIP4, cachedName) // lost if it is sent back to the same pod
+	if got := d.metric("dnsguard_intercept_bypassed_total", `reason="excluded"`); got != 1 {
+		t.Errorf("%v queries of the DNS pod were bypassed, want 1", got)
 	}
 	for _, command := range [][]string{{"log"}, {"flows"}, {"explain", "db"}} {
 		if code, out := n.command(append(command, "--pod", "shop/cart", "--config", d.config)...); code == exitOK || !strings.Contains(out, "watchPods is false") {

@@ -47,8 +47,9 @@ func (s *Settings) Servers() []netip.Addr {
 // NeedsDatapath reports whether the eBPF programs have to be loaded.
 func (s *Settings) NeedsDatapath() bool { return !s.RulesOnly && !s.direct() }
 
-// OpensPacketSockets reports whether checking the paths needs the capability NET_RAW.
-func (s *Settings) OpensPacketSockets() bool { return !s.RulesOnly && s.direct() }
+// OpensPacketSockets reports whether checking the paths needs the capability NET_RAW. It ignores
+// RulesOnly, which can end while the daemon runs.
+func (s *Settings) OpensPacketSockets() bool { return s.direct() }
 
 // direct reports whether the rules bring pods' queries to the listener, without eBPF. They cannot
 // check access, and policies would block a ClusterIP that is delivered to the node.
