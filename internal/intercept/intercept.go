@@ -24,8 +24,7 @@ const (
 	resyncInterval = 2 * time.Second
 	// startupInterval replaces it while waiting for the lock or for the first attachments.
 	startupInterval = 100 * time.Millisecond
-	// loadRetry is long because every attempt runs the verifier over the whole program. It also delays
-	// the restart after a failure, so that the guard keeps running if that recurs.
+	// loadRetry is long because every attempt runs the verifier over the whole program.
 	loadRetry = time.Minute
 )
 
@@ -258,9 +257,9 @@ func (i *Interceptor) confine(s *Settings) {
 	}
 }
 
-// fail unloads a broken datapath, so that pods fail open until the restart.
+// fail unloads a broken datapath, so that pods fail open. The next reconciliation ends Run.
 func (i *Interceptor) fail(err error) {
-	i.loadErr, i.nextLoad = errors.Join(err, i.teardown()), time.Now().Add(loadRetry)
+	i.loadErr = errors.Join(err, i.teardown())
 }
 
 // teardown stops steering first, because pods' TCP connections drain through the datapath. The

@@ -121,12 +121,11 @@ func TestDatapathFailures(t *testing.T) {
 		sleep(resyncInterval)
 		f.expectCondition(finding.VethBypassed, "attach to veth1")
 
+		f.locked(func() { f.calls, f.wantErr = nil, errRestart })
 		f.serveResult <- errors.New("ring buffer")
 		sleep(resyncInterval)
 		f.expectCondition(finding.DatapathFailed, "ring buffer")
-		f.locked(func() { f.calls, f.wantErr = nil, errRestart })
-		sleep(loadRetry)
-		equal(f, "calls until the exit", &f.calls, []string{"steer", "stop steering", "unlock"})
+		equal(f, "calls until the exit", &f.calls, []string{"stop steering", "unload", "steer", "stop steering", "unlock"})
 	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
 }
 
