@@ -1,8 +1,9 @@
 # The defaults render deploy/daemonset.yaml. Install into the namespace of the DNS Service,
 # because kubelet passes its address only to pods there:
 #
-#     helm install dnsguard deploy/helm/dnsguard -n kube-system
+#     helm install dnsguard dist/dnsguard-0.1.0.tgz -n kube-system
 #
+# No image is published yet. docs/guide/install.md builds one, and that archive of the chart.
 # For RKE2 and OpenShift, add -f presets/NAME.yaml.
 
 image:
@@ -48,7 +49,7 @@ affinity:
             - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
 priorityClassName: system-node-critical
 
-# The daemon drops all but NET_ADMIN after loading its eBPF programs.
+# The daemon drops all but NET_ADMIN after loading its eBPF programs, where the kernel allows.
 capabilities: [BPF, NET_ADMIN, NET_RAW, PERFMON]
 # Also the group. Use 0 if your registry or runtime loses the binary's file capabilities.
 runAsUser: 65532
