@@ -16,7 +16,6 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/admin"
 )
 
@@ -223,7 +222,8 @@ func TestNodeGuardTerminating(t *testing.T) {
 }
 
 // TestNodeGuardOwnSockets kills a DNS pod that dnsguard forwards to while kube-proxy
-// lags. Every query must be retried successfully.
+// lags. Every query must be answered within its timeout of 2 s: its last attempt during the lag
+// may still go to the dead pod, and the next follows 1 s later.
 func TestNodeGuardOwnSockets(t *testing.T) {
 	n := newNode(t)
 	dead, alive := n.dns[0], n.dns[1]
@@ -252,9 +252,6 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	}
 	if lost := wait(); lost > 0 {
 		t.Errorf("%d queries failed", lost)
-	}
-	if worst := load.result.Percentile(100); worst >= 1300*time.Millisecond && !testenv.Race {
-		t.Errorf("a query waited for %v", worst)
 	}
 	t.Logf("the longest wait %v; %v flows deleted, %v recreated; %v hedges, %v retries", load.result.Percentile(100),
 		d.metric("dnsguard_guard_deleted_total"), d.metric("dnsguard_guard_recreated_total"), d.metric("dnsguard_upstream_hedges_total"), d.metric("dnsguard_upstream_retries_total"))
