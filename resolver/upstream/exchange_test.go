@@ -48,6 +48,7 @@ func TestExchangeWithServers(t *testing.T) {
 		{"only mismatches", Auto, servers{wrongID}, "network 4ms udp0 tcp0 tcp0 tcp0"},
 
 		{"rejected once", Auto, servers{script(reject, healthy)}, "NOERROR 1ms udp0 udp0"},
+		{"rejected after the last retry", Auto, servers{script(delayed(3100*ms, reject), drop, delayed(300*ms, healthy))}, "NOERROR 3.301s udp0 udp0 udp0"},
 		{"closed port", Auto, servers{reject}, "network 0s udp0 udp0 tcp0"},
 		{"closed port, next server", Auto, servers{reject, nxdomain}, "NXDOMAIN 1ms udp0 udp0 tcp0 udp1"},
 
@@ -96,6 +97,7 @@ func TestExchangeWithService(t *testing.T) {
 		{"connection stalls", query(inCluster), script(drop, healthy), "NOERROR 51ms tcp0 udp0"},
 		{"second endpoint is dead too", query(inCluster), script(drop, drop, healthy), "NOERROR 101ms tcp0 udp0 udp0"},
 		{"connection closed", query(inCluster), script(reject, healthy), "NOERROR 1ms tcp0 udp0"},
+		{"rejected after a retry", query(external), script(delayed(300*ms, reject), delayed(150*ms, healthy)), "NOERROR 351ms udp0 udp0"},
 		{"slow name is not hedged", query(external), script(delayed(190*ms, healthy)), "NOERROR 191ms udp0"},
 		{"slow name is retransmitted early", query(external), script(delayed(900*ms, healthy)), "NOERROR 901ms udp0 udp0"},
 		{"slow name gets 5 s", query(external), script(delayed(4900*ms, healthy)), "NOERROR 4.901s udp0 udp0 udp0 udp0"},
