@@ -30,9 +30,8 @@ const (
 	// streamPoll is how often /log reads the datapath's events. log.queries runs for good, so it
 	// trades wake-ups for a limit of 9,000 events a second.
 	streamPoll, recordPoll = 50 * time.Millisecond, 250 * time.Millisecond
-	// log.queries writes maxRecords a second, about 100 kB. Once half are used, a client gets no
-	// more than clientRecords.
-	maxRecords, clientRecords = 500, 50
+	// log.queries writes at most maxRecords a second, about 100 kB.
+	maxRecords = 500
 )
 
 // queryLog fans responses out to subscribers, and keeps the latest failures.
@@ -59,7 +58,8 @@ func newSubscriber(q *quota) *subscriber {
 	return &subscriber{entries: make(chan logEntry, logBacklog), quota: q}
 }
 
-// quota limits the records of each second, so that one client's flood cannot displace the others'.
+// quota limits the records of each second. A client gets no more than remain unused, so n concurrent
+// floods leave 1/(n+1) of the records to other clients (the dynamic threshold of Choudhury and Hahne).
 type quota struct {
 	start   time.Time
 	total   int
@@ -70,7 +70,7 @@ func (q *quota) take(client netip.Addr) bool {
 	if now := time.Now(); now.Sub(q.start) >= time.Second {
 		*q = quota{start: now, clients: map[netip.Addr]int{}}
 	}
-	if q.total >= maxRecords || q.total >= maxRecords/2 && q.clients[client] >= clientRecords {
+	if q.clients[client] >= maxRecords-q.total {
 		return false
 	}
 	q.total++

@@ -38,6 +38,27 @@ func TestQueryLogOverflow(t *testing.T) {
 	}
 }
 
+func TestQuotaWithManyFloods(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const floods = 30
+		var q quota
+		for i := range floods * maxRecords {
+			q.take(netip.AddrFrom4([4]byte{10, 244, 1, byte(i % floods)}))
+		}
+		for i := range 5 {
+			if !q.take(netip.MustParseAddr("10.244.0.8")) {
+				t.Fatalf("a quiet client got only %d records", i)
+			}
+		}
+		for i := range maxRecords {
+			q.take(netip.AddrFrom4([4]byte{10, 245, byte(i >> 8), byte(i)}))
+		}
+		if q.total != maxRecords {
+			t.Errorf("%d records were allowed, want %d", q.total, maxRecords)
+		}
+	})
+}
+
 func TestRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		flood, quiet := netip.MustParseAddr("10.244.0.7"), netip.MustParseAddr("10.244.0.8")
@@ -89,9 +110,9 @@ func TestRecords(t *testing.T) {
 		}
 
 		// Nobody reads any more. That must block neither queries nor the shutdown.
-		for range 2 * logBacklog / clientRecords {
+		for range 2 * logBacklog / 50 {
 			time.Sleep(time.Second)
-			respond(quiet, dns.RcodeSuccess, clientRecords)
+			respond(quiet, dns.RcodeSuccess, 50)
 		}
 		if srv.records.dropped.Load() == missed {
 			t.Error("nothing was dropped while the output was blocked")
