@@ -51,6 +51,17 @@ func (d *daemon) capabilities() (all capability.Set) {
 	return all
 }
 
+// provokePurge stops interception, kills a DNS pod that clients are pinned to, and waits for the guard.
+func (n *node) provokePurge(d *daemon) {
+	n.t.Helper()
+	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
+	await(n.t, "interception to stop", func() bool { return !n.intercepted(n.pod, clusterIP4) })
+	n.pinnedClients()
+	must(n.t, n.dns[0].Kill())
+	n.setEndpoints(n.dns[1])
+	await(n.t, "a purge", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
+}
+
 // TestCapabilities does everything that needs privileges after the daemon has dropped them.
 func TestCapabilities(t *testing.T) {
 	t.Parallel()
@@ -88,12 +99,7 @@ func TestCapabilities(t *testing.T) {
 		return err == nil && n.upstreamQueries() == before && slices.Contains(n.leftovers(), "table inet dnsguard-fallback")
 	})
 
-	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
-	await(t, "interception to stop", func() bool { return !n.intercepted(n.pod, clusterIP4) })
-	n.pinnedClients()
-	must(t, n.dns[0].Kill())
-	n.setEndpoints(n.dns[1])
-	await(t, "a purge", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
+	n.provokePurge(d)
 	if line := d.logged("not permitted"); line != "" {
 		t.Error(line)
 	}
@@ -180,12 +186,7 @@ func TestWithoutPods(t *testing.T) {
 		}
 	}
 
-	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
-	await(t, "interception to stop", func() bool { return !n.intercepted(n.pod, clusterIP4) })
-	n.pinnedClients()
-	must(t, n.dns[0].Kill())
-	n.setEndpoints(n.dns[1])
-	await(t, "a purge", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
+	n.provokePurge(d)
 	if line := d.logged("forbidden"); line != "" {
 		t.Error(line)
 	}
