@@ -25,6 +25,7 @@ import (
 	"runtime"
 	"strings"
 
+	"github.com/Masterminds/semver/v3"
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/name"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -38,6 +39,9 @@ import (
 
 // devImage is the image of the manifest and the chart in the tree.
 const devImage = "localhost/dnsguard:dev"
+
+// releaseFile matches the names of the files in a release, and of their signatures.
+var releaseFile = regexp.MustCompile(`^(dnsguard-.*|kubectl-dnsguard.*|(install|observe|remove|krew)\.yaml|SHA256SUMS)(\.sigstore\.json)?$`)
 
 func main() {
 	var r release
@@ -132,9 +136,15 @@ func (r *release) check(push bool) error {
 			return fmt.Errorf("-arch: %q is not supported: use amd64, arm64 or amd64,arm64", arch)
 		}
 	}
-	if files, _ := os.ReadDir(r.out); len(files) > 0 {
-		if _, err := os.Stat(filepath.Join(r.out, "SHA256SUMS")); err != nil {
-			return fmt.Errorf("-out: %s is not an earlier release: empty it, or choose another directory", r.out)
+	if v, ok := strings.CutPrefix(r.version, "v"); ok {
+		if _, err := semver.NewVersion(v); err != nil {
+			return fmt.Errorf("-version: %s cannot be the chart's version: use one such as v0.1.0, or no leading v", r.version)
+		}
+	}
+	files, _ := os.ReadDir(r.out) // write reports a directory that cannot be used
+	for _, f := range files {
+		if f.IsDir() || !releaseFile.MatchString(f.Name()) {
+			return fmt.Errorf("-out: %s would be replaced, but %s is not part of a release: move it, or choose another directory", r.out, f.Name())
 		}
 	}
 	return nil

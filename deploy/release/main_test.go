@@ -61,6 +61,9 @@ func TestRelease(t *testing.T) {
 	if err := r.write(); err != nil {
 		t.Fatal(err)
 	}
+	if err := r.check(true); err != nil {
+		t.Errorf("the release cannot be replaced: %v", err)
+	}
 	if err := r.push(); err != nil {
 		t.Fatal(err)
 	}
@@ -146,16 +149,28 @@ func TestRelease(t *testing.T) {
 
 func TestCheck(t *testing.T) {
 	t.Chdir("..")
+	holding := func(files ...string) string {
+		dir := t.TempDir()
+		for _, file := range files {
+			if err := os.WriteFile(filepath.Join(dir, file), nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return dir
+	}
 	for _, c := range []struct {
-		image, arch, out, want string
+		version, image, arch, out, want string
 	}{
-		{"example.com/dnsguard", "arm64", t.TempDir(), "<nil>"},
-		{"localhost/dnsguard", "arm64", t.TempDir(), "-push needs -image"},
-		{"example.com/DNS guard", "arm64", t.TempDir(), "-image, -version: "},
-		{"example.com/dnsguard", "x86_64", t.TempDir(), `-arch: "x86_64" is not supported`},
-		{"example.com/dnsguard", "arm64", "helm", "-out: helm is not an earlier release"},
+		{"dev", "example.com/dnsguard", "arm64", holding(), "<nil>"},
+		{"v0.1.0", "example.com/dnsguard", "arm64", holding("dnsguard-linux-arm64"), "<nil>"}, // an interrupted run
+		{"dev", "localhost/dnsguard", "arm64", holding(), "-push needs -image"},
+		{"dev", "example.com/DNS guard", "arm64", holding(), "-image, -version: "},
+		{"vtest", "example.com/dnsguard", "arm64", holding(), "-version: vtest cannot be the chart's version"},
+		{"dev", "example.com/dnsguard", "x86_64", holding(), `-arch: "x86_64" is not supported`},
+		{"dev", "example.com/dnsguard", "arm64", "helm", "-out: helm would be replaced, but dnsguard is not part"},
+		{"dev", "example.com/dnsguard", "arm64", holding("SHA256SUMS", "debian.iso"), "-out: "},
 	} {
-		r := release{version: "dev", image: c.image, arches: []string{c.arch}, out: c.out}
+		r := release{version: c.version, image: c.image, arches: []string{c.arch}, out: c.out}
 		if got := fmt.Sprint(r.check(true)); !strings.HasPrefix(got, c.want) {
 			t.Errorf("%+v: got %s", c, got)
 		}
