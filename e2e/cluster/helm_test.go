@@ -83,6 +83,9 @@ func TestHelm(t *testing.T) {
 	run(guideCommand(t, "upgrade.md", "Roll back", "helm rollback"))
 	expect("serving", kubelab.ReleaseVersion)
 
+	if w.attachedPrograms(w.with) == 0 {
+		t.Error("no eBPF program is attached while dnsguard serves")
+	}
 	run(guideCommand(t, "upgrade.md", "Remove", "helm uninstall"))
 	if !strings.Contains(w.networkState(w.with), "dnsguard") {
 		t.Error("the fallback table did not outlive the chart")
@@ -98,8 +101,11 @@ func TestHelm(t *testing.T) {
 	}
 
 	for _, n := range []*node{w.with, w.without} {
-		if state := w.networkState(n); strings.Contains(state, "dnsguard") || strings.Contains(state, "169.254.20.10") || strings.Contains(state, "bpf") {
+		if state := w.networkState(n); strings.Contains(state, "dnsguard") || strings.Contains(state, "169.254.20.10") {
 			t.Errorf("left on %s:\n%s", n.Name, state)
+		}
+		if left := w.attachedPrograms(n); left > 0 {
+			t.Errorf("%d eBPF programs are left on %s", left, n.Name)
 		}
 	}
 	w.await("dnsguard's objects to be deleted", func(ctx context.Context) error {
@@ -111,15 +117,19 @@ func TestHelm(t *testing.T) {
 	})
 }
 
-// networkState lists a node's netfilter rules, interfaces, addresses, routes and tc filters.
+// networkState lists a node's netfilter rules, interfaces, addresses and routes.
 func (w *fixture) networkState(n *node) string {
 	w.t.Helper()
-	out, err := kubelab.Output(w.timeout(), n.Namespace, "sh", "-ec", `nft list ruleset; ip address; ip rule; ip route show table all
-		for link in $(ip -brief link | sed 's/[@ ].*//'); do
-			tc filter show dev "$link" ingress || true # a pod's veth may be gone by now
-		done`)
+	out, err := kubelab.Output(w.timeout(), n.Namespace, "sh", "-ec", "nft list ruleset; ip address; ip rule; ip route show table all")
 	w.must(err)
 	return out
+}
+
+func (w *fixture) attachedPrograms(n *node) int {
+	w.t.Helper()
+	count, err := n.AttachedPrograms()
+	w.must(err)
+	return count
 }
 
 // guideCommand returns the block of commands that contains text, in a section of a guide.

@@ -6,10 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/link"
 	"github.com/miekg/dns"
-	"github.com/vishvananda/netlink"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
@@ -100,21 +97,10 @@ func TestRecordOrder(t *testing.T) {
 	})
 }
 
-// attachedPrograms counts the ingress programs on the node's interfaces.
-func (n *node) attachedPrograms() (count int) {
+func (n *node) attachedPrograms() int {
 	n.t.Helper()
-	must(n.t, n.Node.Do(func() error {
-		links, err := netlink.LinkList()
-		for _, l := range links {
-			// The queries fail without TCX (before Linux 6.6), or if the interface is gone.
-			if tcx, err := link.QueryPrograms(link.QueryOptions{Target: l.Attrs().Index, Attach: ebpf.AttachTCXIngress}); err == nil {
-				count += len(tcx.Programs)
-			}
-			filters, _ := netlink.FilterList(l, netlink.HANDLE_MIN_INGRESS)
-			count += len(filters)
-		}
-		return err
-	}))
+	count, err := n.Node.AttachedPrograms()
+	must(n.t, err)
 	return count
 }
 

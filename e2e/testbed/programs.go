@@ -1,0 +1,31 @@
+package testbed
+
+import (
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/link"
+	"github.com/vishvananda/netlink"
+)
+
+// AttachedPrograms counts the tcx programs and tc filters on the namespace's interfaces, in both
+// directions.
+func (n *Namespace) AttachedPrograms() (count int, err error) {
+	hooks := map[ebpf.AttachType]uint32{
+		ebpf.AttachTCXIngress: netlink.HANDLE_MIN_INGRESS,
+		ebpf.AttachTCXEgress:  netlink.HANDLE_MIN_EGRESS,
+	}
+	err = n.Do(func() error {
+		links, err := netlink.LinkList()
+		for _, l := range links {
+			for attach, parent := range hooks {
+				// The queries fail without tcx (before Linux 6.6), or if the interface is gone.
+				if tcx, err := link.QueryPrograms(link.QueryOptions{Target: l.Attrs().Index, Attach: attach}); err == nil {
+					count += len(tcx.Programs)
+				}
+				filters, _ := netlink.FilterList(l, parent)
+				count += len(filters)
+			}
+		}
+		return err
+	})
+	return count, err
+}
