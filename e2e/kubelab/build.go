@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 )
@@ -80,7 +81,6 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 		if err := checkPrebuilt(prebuilt); err != nil {
 			return nil, err
 		}
-		p.dirs = append(p.dirs, prebuilt)
 	}
 	cache := filepath.Join(root, ".cache", "e2e")
 	if err := os.MkdirAll(cache, 0o755); err != nil {
@@ -105,7 +105,8 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 	if err != nil {
 		return nil, err
 	}
-	p.dirs = append(p.dirs, tools, helpers, release)
+	// KUBE_BIN may also hold another Helm or plugin, and the cached tools another Kubernetes.
+	p.dirs = slices.DeleteFunc([]string{release, helpers, prebuilt, tools}, func(dir string) bool { return dir == "" })
 	p.Images = []string{
 		filepath.Join(tools, "pause.tar"), filepath.Join(tools, "coredns.tar"),
 		filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar"),
