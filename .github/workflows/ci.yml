@@ -42,3 +42,6 @@ jobs:
         with: {go-version: "1.26", check-latest: true}
       - uses: ./.github/actions/bpf-toolchain
       - run: sudo env "PATH=$PATH" CI=true .ci/run
+      # Nothing else compiles the plugin for macOS and Windows, or checks that builds are reproducible.
+      - if: github.ref_type != 'tag'
+        run: sudo env "PATH=$PATH" make release VERSION=v0.0.0-nightly
