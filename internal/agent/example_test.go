@@ -17,7 +17,7 @@ func ExampleRun() {
 	err := agent.Run(ctx, agent.Options{
 		Load: func() (*config.Config, error) {
 			return config.Parse("", []byte(`
-listen: ['127.83.20.10:5353']
+listen: ['127.83.20.10:1053']
 http: ""
 control: ""
 kubernetes: {source: none}
