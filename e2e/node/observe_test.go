@@ -78,6 +78,7 @@ func TestObserve(t *testing.T) {
 			time.Sleep(500 * time.Millisecond)
 			return d.topWorkload().Unanswered == 2
 		})
+		await(t, "the outage in the metrics", func() bool { return d.metric("dnsguard_upstream_up", `transport="udp"`) == 0 })
 		if w := d.topWorkload(); w.Queries != sent() || arrived() != sent() {
 			t.Errorf("the pod sent %d queries, the node received %d from its address, top shows %d", sent(), arrived(), w.Queries)
 		}
@@ -87,6 +88,20 @@ func TestObserve(t *testing.T) {
 			t.Errorf("metrics:\n%s", metrics)
 		}
 	})
+}
+
+// Observing does not depend on the node's own access to kube-dns, so that must not stop a rollout.
+func TestObserveOnBlockedNode(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.admitOnlyPods()
+	d := n.start("a", observeMode, "listen: []")
+	defer d.stop()
+	d.awaitWarning("this node gets no response from")
+	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
+	if w := d.topWorkload(); w.Bypassed != 1 {
+		t.Errorf("top: %+v", w)
+	}
 }
 
 // Pods that use the link-local address keep DNS, also if the address is dropped from listen.

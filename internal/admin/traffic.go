@@ -68,7 +68,9 @@ func (srv *Server) currentTraffic() *traffic.Recorder {
 func (srv *Server) trackTraffic(ctx context.Context) {
 	var before traffic.Counts
 	for tick := 1; ctxtime.Sleep(ctx, traffic.TickInterval); tick++ {
-		srv.currentTraffic().Tick()
+		if srv.currentTraffic().Tick() {
+			srv.state.Load().Health.SuspectService() // while all queries are bypassed, nothing else reveals an outage
+		}
 		if tick%int(time.Minute/traffic.TickInterval) != 0 {
 			continue
 		}

@@ -36,9 +36,11 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 
 // reportHealth turns the health of the upstreams into conditions. A silent route affects readiness
 // only until all have responded once: a reloaded one reaches all nodes together; see reload.
+// Observe mode forwards nothing, so it is ready without any.
 func (a *agent) reportHealth() {
 	status, silent := a.health.Status(), ""
-	if a.settings.NoUpstream == nil && !a.upstreamsResponded {
+	observing := a.settings.Config.Intercept.Mode == config.InterceptObserve
+	if a.settings.NoUpstream == nil && !a.upstreamsResponded && !observing {
 		silent = silentRoutes(status)
 		a.upstreamsResponded = silent == ""
 	}

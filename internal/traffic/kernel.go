@@ -56,19 +56,20 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, podOf fun
 // countUnanswered counts the queries that have been outstanding at every recent tick. The datapath
 // only counts responses against queries, so a client that always has n slow queries in flight is
 // overcounted by n, once.
-func (r *Recorder) countUnanswered() {
+func (r *Recorder) countUnanswered() (found bool) {
 	for key, k := range r.kernel {
 		k.outstanding[r.ticks%len(k.outstanding)] = outstanding(&k.last)
 		if n := slices.Min(k.outstanding[:]); n > k.unanswered {
 			a, _ := r.accountOf(k.pod)
 			a.pending.Unanswered += n - k.unanswered
-			k.unanswered = n
+			k.unanswered, found = n, true
 		}
 		// Not at once: a client that one read of the map has skipped would be counted twice.
 		if r.ticks-k.seen > len(k.outstanding) {
 			delete(r.kernel, key)
 		}
 	}
+	return found
 }
 
 func outstanding(c *datapath.Counters) uint64 {

@@ -194,11 +194,11 @@ func (r *Recorder) flush() {
 	}
 }
 
-// Tick detects unanswered queries, advances the window, and expires accounts.
-func (r *Recorder) Tick() {
+// Tick advances the window, expires accounts, and reports whether more queries have gone unanswered.
+func (r *Recorder) Tick() (unanswered bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.countUnanswered()
+	unanswered = r.countUnanswered()
 	r.flush()
 	for _, a := range r.addresses {
 		if time.Since(a.created) > podDelay { // addresses never become label values
@@ -206,9 +206,14 @@ func (r *Recorder) Tick() {
 			a.total = Counts{}
 		}
 	}
-	if r.ticks++; r.ticks%int(Window/slots/TickInterval) != 0 {
-		return
+	if r.ticks++; r.ticks%int(Window/slots/TickInterval) == 0 {
+		r.nextSlot()
 	}
+	return unanswered
+}
+
+// nextSlot moves the window by one slot, and expires names and accounts.
+func (r *Recorder) nextSlot() {
 	r.slot = (r.slot + 1) % slots
 	for _, a := range r.accounts {
 		a.recent[r.slot] = Counts{}
