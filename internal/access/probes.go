@@ -68,14 +68,17 @@ func (t *Table) ProbeAny(server netip.Addr) {
 }
 
 // Verify probes the clients of the selected pods now, and waits for the result. That is Allowed if
-// any is answered, since one working nameserver suffices. It is Unknown if there are no such
-// clients, or if the probes are inconclusive or disabled.
+// any is answered, since one working nameserver suffices, and Denied only if the node was answered
+// meanwhile. It is Unknown if there are no such clients, or if the probes are inconclusive or disabled.
 func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 	began, rounds := time.Now(), map[*client]*round{}
 	t.mu.Lock()
 	for c := range t.clients {
 		if t.config.Probe && t.ctx.Err() == nil && selected(t.config.Datapath.PodOf(c.Key)) {
-			t.startRound(c)
+			if c.verdict == Denied { // its usual rounds are too short to confirm the denial
+				c.endRound()
+			}
+			t.startRoundOf(c, t.investigate)
 			rounds[c] = c.round
 		}
 	}
@@ -90,7 +93,7 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 		if !c.lastReply.Before(began) {
 			return Allowed
 		}
-		if c.verdict == Denied {
+		if c.verdict == Denied && t.config.Health.AnsweredControls(c.Server, began, time.Now()) >= health.Significant {
 			verdict = Denied
 		}
 	}
@@ -99,22 +102,22 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 
 // startRound starts probing c, unless that is in progress. It requires t.mu.
 func (t *Table) startRound(c *client) {
+	if c.verdict == Denied {
+		t.startRoundOf(c, t.reprobe)
+	} else {
+		t.startRoundOf(c, t.investigate)
+	}
+}
+
+func (t *Table) startRoundOf(c *client, probes func(context.Context, *client)) {
 	if c.round != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(t.ctx)
 	r := &round{cancel, ctx.Done()}
 	c.round, c.lastRound = r, time.Now()
-	if c.verdict == Denied {
-		t.tasks.Go(func() { t.reprobe(ctx, c); t.finishRound(c, r) })
-		return
-	}
 	t.tasks.Go(func() {
-		for range maxSeries {
-			if ctx.Err() != nil || t.probeSeries(ctx, c) {
-				break
-			}
-		}
+		probes(ctx, c)
 		t.finishRound(c, r)
 	})
 }
@@ -134,6 +137,15 @@ func (t *Table) finishRound(c *client, r *round) {
 	if c.round == r {
 		if c.endRound(); len(c.held) > 0 {
 			t.startRound(c)
+		}
+	}
+}
+
+// investigate sends series of probes until one is conclusive.
+func (t *Table) investigate(ctx context.Context, c *client) {
+	for range maxSeries {
+		if ctx.Err() != nil || t.probeSeries(ctx, c) {
+			return
 		}
 	}
 }

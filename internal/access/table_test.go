@@ -47,6 +47,30 @@ func (f *fake) await(want health.State) {
 	}
 }
 
+// Verify must not repeat an earlier denial without new evidence.
+func TestVerifyDeniedClient(t *testing.T) {
+	distant := func(netip.Addr) (uint16, time.Duration) { return dnswire.RcodeNoError, 200 * time.Millisecond }
+	for name, tt := range map[string]struct {
+		network network
+		want    Verdict
+	}{
+		"still denied":          {dropFrom(podA.Client), Denied},
+		"allowed, slow replies": {distant, Allowed},
+		"outage":                {down, Unknown},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fake) {
+				f.setNetwork(dropFrom(podA.Client))
+				<-f.send(podA)
+				sleepFor(time.Second)
+				f.expectVerdict(podA, Denied)
+				f.setNetwork(tt.network)
+				equal(f, "result", new(f.table.Verify(func(netip.Addr) bool { return true })), tt.want)
+			})
+		})
+	}
+}
+
 func TestIdleClientCostsOneProbe(t *testing.T) {
 	run(t, func(f *fake) {
 		first := f.send(podA)
