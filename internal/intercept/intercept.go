@@ -166,6 +166,10 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 
 	i.conditions.SetIf(s.DNSOnHost && !s.RulesOnly, finding.HostBypassed, "host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
 	h := i.ensureDatapath(s)
+	if errors.Is(i.loadErr, errRestart) {
+		status.DatapathErr = i.loadErr
+		return status
+	}
 	switch upstream := i.health.State(); {
 	case s.Observe && s.Waiting == nil:
 		status.State, status.Reason = Observing, s.Off

@@ -125,7 +125,7 @@ func TestDatapathFailures(t *testing.T) {
 		f.serveResult <- errors.New("ring buffer")
 		sleep(resyncInterval)
 		f.expectCondition(finding.DatapathFailed, "ring buffer")
-		equal(f, "calls until the exit", &f.calls, []string{"stop steering", "unload", "steer", "stop steering", "unlock"})
+		equal(f, "calls until the exit", &f.calls, []string{"stop steering", "unload", "stop steering", "unlock"})
 	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
 }
 
