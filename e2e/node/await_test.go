@@ -153,14 +153,8 @@ func TestNodeAwaitsServiceFatalErrors(t *testing.T) {
 				d.checkWaiting("the cluster has no such Service")
 				c.later(n)
 			}
-			select {
-			case <-d.proc.Done():
-			case <-time.After(eventually):
-				d.kill()
-				t.Fatal("the daemon did not exit")
-			}
 			var exit interface{ ExitCode() int }
-			if err := d.proc.Err(); !errors.As(err, &exit) || exit.ExitCode() != exitFailure {
+			if err := d.wait(); !errors.As(err, &exit) || exit.ExitCode() != exitFailure {
 				t.Errorf("exit status: %v", err)
 			}
 			if d.logged(append([]string{"dnsguard run: "}, c.want...)...) == "" {

@@ -481,14 +481,8 @@ func TestNodeBrokenConfiguration(t *testing.T) {
 	n := newNode(t)
 	const broken = "cache: {size: many}"
 	d := n.launch("a", broken)
-	select {
-	case <-d.proc.Done():
-		if d.proc.Err() == nil {
-			t.Error("exited with status 0")
-		}
-	case <-time.After(eventually):
-		d.kill()
-		t.Error("did not exit")
+	if d.wait() == nil {
+		t.Error("exited with status 0")
 	}
 	if d.logged("cache.size", "many") == "" {
 		t.Errorf("the log does not name the key and value:\n%s", d.log)

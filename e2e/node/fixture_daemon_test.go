@@ -200,16 +200,23 @@ func (d *daemon) kill() {
 	<-d.proc.Done()
 }
 
-// exited waits for the process to exit and expects status 0.
-func (d *daemon) exited() {
+// wait waits for the process to exit and returns its error.
+func (d *daemon) wait() error {
 	d.t.Helper()
 	select {
 	case <-d.proc.Done():
-		if err := d.proc.Err(); err != nil {
-			d.t.Errorf("dnsguard exited: %v", err)
-		}
 	case <-time.After(eventually):
+		d.kill()
 		d.t.Fatal("dnsguard did not exit")
+	}
+	return d.proc.Err()
+}
+
+// exited waits for the process to exit and expects status 0.
+func (d *daemon) exited() {
+	d.t.Helper()
+	if err := d.wait(); err != nil {
+		d.t.Errorf("dnsguard exited: %v", err)
 	}
 }
 

@@ -138,7 +138,7 @@ func TestExitsToLoadAgain(t *testing.T) {
 	d := n.start("a", intercepting(n)...)
 	n.run("ip", "link", "del", "cilium_host")
 	d.awaitLog("dnsguard run: exiting to load the eBPF datapath")
-	if <-d.proc.Done(); d.proc.Err() == nil {
+	if d.wait() == nil {
 		t.Error("the exit code is 0")
 	}
 	must(t, n.query(n.pod.Namespace, "udp", linkLocal4, cachedName))
