@@ -112,7 +112,11 @@ func TestMigration(t *testing.T) {
 
 	during("the migration", func() {
 		run(canary[:len(canary)-1]...) // without waiting for the lease again
-		run(step("3. Migrate the other nodes")...)
+		others := step("3. Migrate the other nodes")
+		run(others[0])
+		w.awaitNodes(guardLabel, w.with.Name, w.without.Name) // the guide's condition for continuing
+		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
+		run(others[1:]...)
 		w.awaitNodes(nodeLocalLabel)
 		run(step("4. Delete NodeLocal")...)
 	})
