@@ -81,9 +81,12 @@ func TestInstall(t *testing.T) {
 	})
 	// A container runtime does not stop a command when its client disconnects. This one writes
 	// nothing, so it gets no SIGPIPE either.
-	run("timeout 2 kubectl dnsguard log --pod $POD --name nothing || echo $?", "^124\n$")
+	processes := fmt.Sprintf("/proc/%d/root/proc/[0-9]*", w.process(w.with, guardLabel))
+	run(`kubectl dnsguard log --pod $POD --name nothing &
+		until grep -qs nothing `+processes+`/cmdline; do sleep 0.1; done
+		kill -KILL $! && echo killed`, "^killed\n")
 	w.await("the logs on the node to end", func(context.Context) error {
-		left, err := filepath.Glob(fmt.Sprintf("/proc/%d/root/proc/[0-9]*", w.process(w.with, guardLabel)))
+		left, err := filepath.Glob(processes)
 		if err == nil && len(left) != 1 {
 			err = fmt.Errorf("the container has the processes %q, want only the daemon", left)
 		}
