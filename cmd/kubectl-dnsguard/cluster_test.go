@@ -32,6 +32,7 @@ type cluster struct {
 	programs map[string]program
 	// forbidden is a resource that the user may not access.
 	forbidden string
+	stalled   string // a pod for which exec gets no response
 	// protocol is the only one that exec supports: a WebSocket subprotocol, or "spdy".
 	protocol string
 
@@ -186,6 +187,9 @@ func (c *cluster) exec(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case q.Get("container") != "dnsguard":
 		fail(w, apierrors.NewBadRequest("a container name must be specified"))
+		return
+	case pod.Name == c.stalled:
+		<-c.t.Context().Done()
 		return
 	case run == nil:
 		fail(w, apierrors.NewServiceUnavailable("error dialing backend: no route to host"))

@@ -67,8 +67,14 @@ func TestForwarding(t *testing.T) {
 			c.addPod("shop", "cart", "n2")
 			proxy := c.addPod("shop", "proxy", "n2")
 			proxy.Spec.HostNetwork, proxy.Status.PodIP = true, "192.0.2.2"
-			if code, out, errs := c.run(line); code != cli.ExitFailure || out != "a problem\n" || errs != "" {
+			code, out, errs := c.run(line)
+			if code != cli.ExitFailure || out != "a problem\n" {
 				t.Errorf("code %d, output %q, errors %q", code, out, errs)
+			}
+			if strings.Contains(line, "shop/proxy") {
+				contains(t, errs, "pod shop/proxy uses the host network: this covers every client at 192.0.2.2")
+			} else if errs != "" {
+				t.Errorf("errors %q", errs)
 			}
 			if diff := cmp.Diff([]string{"kube-system/dnsguard-n2: dnsguard " + want}, c.commands()); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
@@ -323,6 +329,15 @@ func TestLogAll(t *testing.T) {
 	contains(t, lines[2], "node n1: 7 responses skipped")
 	contains(t, lines[4], "node n3: exec in pod dnsguard-n3")
 	contains(t, c.commands()[0], "dnsguard log --failed=true --output=json --watch-stdin")
+}
+
+// An empty log must not hide that its node does not respond.
+func TestLogOfStalledNode(t *testing.T) {
+	c := newCluster(t)
+	c.stalled = c.addDaemon("n1", hangs(t)).Name
+	code, _, errs := c.run("log --node n1 --failed --request-timeout=2s")
+	wantCode(t, code, cli.ExitNoDaemon, errs)
+	contains(t, errs, "node n1: no response within 2s")
 }
 
 func TestControlCharacters(t *testing.T) {

@@ -78,7 +78,11 @@ func (l *mergedLog) run(ctx context.Context) error {
 func (l *mergedLog) follow(ctx context.Context, d remote.Daemon) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	lines := bufio.NewScanner(l.client.Stream(ctx, d, l.args("--output=json", "--watch-stdin")...)) // limits a line to 64 KiB
+	stream, err := l.client.Stream(ctx, d, nodeTimeout, l.args("--output=json", "--watch-stdin")...)
+	if err != nil {
+		return err
+	}
+	lines := bufio.NewScanner(stream) // limits a line to 64 KiB
 	for lines.Scan() {
 		var lookup status.Lookup
 		if err := decode(lines.Bytes(), &lookup); err != nil {

@@ -50,6 +50,8 @@ func (s *session) warn(format string, args ...any) {
 // checkVersions warns if a daemon's version is not the plugin's. That is normal during an upgrade,
 // so the command still runs. It asks one daemon of each image.
 func (s *session) checkVersions(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, versionTimeout) // whatever --request-timeout says
+	defer cancel()
 	var samples []remote.Daemon
 	for _, d := range s.daemons {
 		if i := slices.IndexFunc(samples, func(other remote.Daemon) bool { return other.Image == d.Image }); i < 0 {

@@ -70,6 +70,7 @@ func (t *target) connect(ctx context.Context) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
+	s := &session{cmd: t.cmd, client: client, all: t.all, command: []string{t.cmd.Name()}}
 	node := t.node
 	if t.pod.Name != "" {
 		var name string
@@ -77,8 +78,10 @@ func (t *target) connect(ctx context.Context) (*session, error) {
 			return nil, err
 		}
 		_ = t.cmd.Flags().Set("client", name) // not every command has the flag
+		if t.cmd.Flag("client") != nil && name != t.pod.String() {
+			s.warn("warning: pod %s uses the host network: this covers every client at %s, and its search list is unknown; for that, use explain --node with --client-namespace", t.pod, name)
+		}
 	}
-	s := &session{cmd: t.cmd, client: client, all: t.all, command: []string{t.cmd.Name()}}
 	// Defaults are left out, since a daemon of another version may not know the flag.
 	for _, f := range t.shared {
 		if f.Changed {

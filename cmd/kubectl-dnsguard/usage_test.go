@@ -12,15 +12,18 @@ import (
 
 func TestUsageErrors(t *testing.T) {
 	for line, want := range map[string]string{
-		"status":                   "with --all, --pod NAMESPACE/NAME or --node NAME",
-		"flush --node=":            "with --all, --pod",
-		"explain db":               "with --pod NAMESPACE/NAME or --node NAME",
-		"flows --all":              "unknown flag: --all",
-		"top --all --node n1":      "[all node]",
-		"log --pod cart":           "must be NAMESPACE/NAME",
-		"log --pod a/b/exec":       "must be NAMESPACE/NAME",
-		"log --pod a/b --client c": "[client pod]",
-		"flush a..b --all":         "not a domain name",
+		"status":                                   "with --all, --pod NAMESPACE/NAME or --node NAME",
+		"flush --node=":                            "with --all, --pod",
+		"explain db":                               "with --pod NAMESPACE/NAME or --node NAME",
+		"flows --all":                              "unknown flag: --all",
+		"top --all --node n1":                      "[all node]",
+		"log --pod cart":                           "must be NAMESPACE/NAME",
+		"log --pod a/b/exec":                       "must be NAMESPACE/NAME",
+		"log --pod a/b --client c":                 "[client pod]",
+		"top --all --request-timeout=soon":         "must be a duration",
+		"top --all --request-timeout=-1s":          "must be a duration",
+		"migrate -n dns":                           "--namespace does not apply",
+		"flush a..b --all":                         "not a domain name",
 		"explain a --pod a/b --client-namespace c": "[client-namespace pod]",
 	} {
 		if code, out, errs := runCLI(t, strings.Fields(line)...); code != cli.ExitUsage || out != "" || !strings.Contains(errs, want) {
@@ -29,12 +32,15 @@ func TestUsageErrors(t *testing.T) {
 	}
 }
 
-// Every example in the help must parse.
+// Every example in the help must work, or get as far as connecting.
 func TestExamples(t *testing.T) {
+	t.Setenv("KUBECONFIG", writeFile(t, "empty", ""))
+	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	for _, cmd := range rootCommand().Commands() {
 		for example := range strings.SplitSeq(cmd.Example, "\n") {
 			line, ok := strings.CutPrefix(example, "  kubectl dnsguard ")
-			if code, _, errs := runCLI(t, append(strings.Fields(line), "--help")...); !ok || code != cli.ExitOK {
+			line, _, _ = strings.Cut(line, " > ")
+			if code, _, errs := runCLI(t, strings.Fields(line)...); !ok || code != cli.ExitOK && !strings.Contains(errs, "no kubeconfig") {
 				t.Errorf("%s has the example %q: %s", cmd.Name(), example, errs)
 			}
 		}

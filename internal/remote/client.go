@@ -41,9 +41,18 @@ func AddFlags(set *pflag.FlagSet, userAgent string) *Flags {
 	config.CacheDir = nil // discovery is not used
 	// A context's namespace often belongs to a tenant, whose pods can carry any label.
 	config.Namespace = new(metav1.NamespaceSystem)
+	timeout := config.Timeout
+	config.Timeout = nil // defined below, so that a bad value is a usage error
 	config.AddFlags(set)
+	config.Timeout = timeout
 	set.Lookup("namespace").Usage = "The namespace that dnsguard is installed in; the context's is never used"
-	set.Lookup("request-timeout").Usage = "How long to wait for the API server or for a node, such as 2m; 0 selects the command's own limit"
+	set.Func("request-timeout", "How long to wait for the API server or for a node: a `duration` such as 2m, or 0 for the command's own limit", func(s string) error {
+		if d, err := clientcmd.ParseTimeout(s); err != nil || d < 0 {
+			return errors.New("must be a duration such as 30s or 2m")
+		}
+		*timeout = s
+		return nil
+	})
 	return &Flags{config, userAgent}
 }
 

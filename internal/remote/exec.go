@@ -42,7 +42,8 @@ type CommandError struct {
 func (e *CommandError) Error() string { return cmp.Or(e.Message, "exit code "+strconv.Itoa(e.Code)) }
 
 // Output runs dnsguard with args in the daemon's pod and returns its standard output, also with a
-// [*CommandError]. --request-timeout overrides timeout.
+// [*CommandError]. --request-timeout overrides timeout. If the connection breaks after some output,
+// client-go reports success, and the exit code is lost.
 func (c *Client) Output(ctx context.Context, d Daemon, timeout time.Duration, args ...string) ([]byte, error) {
 	timeout = cmp.Or(c.config.Timeout, timeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("no response within %v: check the node and its kubelet, or raise --request-timeout", timeout))
@@ -58,9 +59,13 @@ func (c *Client) Output(ctx context.Context, d Daemon, timeout time.Duration, ar
 }
 
 // Stream is [Client.Output] for a command that runs until ctx ends, which the caller must ensure.
-// Its standard input is open until then. Read returns the command's error.
-func (c *Client) Stream(ctx context.Context, d Daemon, args ...string) io.Reader {
-	return c.start(ctx, d, true, args)
+// Its standard input is open until then. Read returns the command's error. Stream fails if the node
+// does not respond within timeout, which a silent command would not reveal.
+func (c *Client) Stream(ctx context.Context, d Daemon, timeout time.Duration, args ...string) (io.Reader, error) {
+	if _, err := c.Output(ctx, d, timeout, "version"); err != nil {
+		return nil, err
+	}
+	return c.start(ctx, d, true, args), nil
 }
 
 // start decouples the caller from client-go, which ignores ctx during parts of the handshake and
