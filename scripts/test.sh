@@ -47,7 +47,9 @@ stage_short() { tests short . ./... -short -vet=all; }
 
 stage_smoke() { tests smoke . ./e2e/node -vet=off -count=1 -run '^TestSmoke$'; }
 
-stage_race() { CGO_ENABLED=1 tests race . "$(go list ./... | product | paste -sd ' ')" -short -vet=off -race; }
+# With more than one CPU, Go 1.26's race detector can crash on two timers that expire together in a
+# synctest bubble (https://go.dev/issue/78156). Finding races does not need parallel execution.
+stage_race() { CGO_ENABLED=1 tests race . "$(go list ./... | product | paste -sd ' ')" -short -vet=off -race -cpu 1; }
 
 stage_kernel() {
 	local skipped packages names
