@@ -1,6 +1,7 @@
 package access
 
 import (
+	"math"
 	"math/rand/v2"
 	"net/netip"
 	"sync"
@@ -157,17 +158,30 @@ func TestLateServfailGrantsLease(t *testing.T) {
 	})
 }
 
-// With one of two endpoints dead, allowed pods are served and revoked ones are not.
+// With one of two endpoints dead, allowed pods are served and revoked ones are not, whichever probe
+// of the series is the first to reach the other endpoint.
 func TestHalfOfProbesLost(t *testing.T) {
 	run(t, func(f *fake) {
-		random := rand.New(rand.NewPCG(1, 2))
-		for n := range byte(50) {
-			f.setNetwork(dropIf(func(netip.Addr) bool { return random.IntN(2) == 0 }))
-			equal(f, "first query", new(<-f.send(pod(n))), forwarded)
+		controls := 0
+		losing := func(podProbes int) network { // and every second control
+			return dropIf(func(from netip.Addr) bool {
+				if from == nodeIP {
+					controls++
+					return controls%2 == 0
+				}
+				podProbes--
+				return podProbes >= 0
+			})
+		}
+		for n := range health.SeriesLength {
+			key := pod(byte(n))
+			f.setNetwork(losing(n))
+			equal(f, "first query", new(<-f.send(key)), forwarded)
 			sleepFor(time.Minute)
-			f.setNetwork(dropIf(func(from netip.Addr) bool { return from != nodeIP || random.IntN(2) == 0 }))
-			f.expect(pod(n), reinjected, seriesTime)
+			f.setNetwork(losing(math.MaxInt))
+			f.expect(key, reinjected, seriesTime)
 			sleepFor(time.Minute)
+			f.expectVerdict(key, Denied)
 		}
 	})
 }

@@ -3,7 +3,6 @@ package health
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"net/netip"
 	"sync"
 	"syscall"
@@ -172,7 +171,9 @@ func (f *fake) downPaths() (down []string) {
 }
 
 func TestCheck(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 2))
+	// With one of two endpoints dead, only the last probe of a series may reach the other.
+	probes := map[sent]int{}
+	unlucky := dropIf(func(s sent) bool { probes[s]++; return probes[s]%SeriesLength != 0 })
 	for name, tt := range map[string]struct {
 		network network
 		want    State
@@ -180,7 +181,7 @@ func TestCheck(t *testing.T) {
 	}{
 		"healthy":              {healthy, Healthy, 0},
 		"SERVFAIL":             {always(reply{after: ms, rcode: dnswire.RcodeServFail}), Healthy, 0},
-		"one of two dead":      {dropIf(func(sent) bool { return random.IntN(2) == 0 }), Healthy, 0},
+		"one of two dead":      {unlucky, Healthy, 0},
 		"no file descriptors":  {always(reply{err: syscall.EMFILE}), Healthy, 0},
 		"IPv4 blocked":         {dropIf(func(s sent) bool { return s.Addr == service4 }), Healthy, 2},
 		"unresponsive":         {silent, Outage, 4},
