@@ -249,13 +249,24 @@ func TestRefusedHedge(t *testing.T) {
 	})
 }
 
+// About one query in 100 uses up its flows on the dead endpoint, and then waits for a retransmission.
 func TestErrorBesideADeadEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newService(t, healthy, healthy).warm()
 		n.set(drop, script(servfail))
+		slow := 0
 		for range 50 {
-			n.expect(external, "SERVFAIL", 1500*ms)
+			got, took := n.resolve(query(external))
+			if got != "SERVFAIL" || took >= defaultTimeout {
+				t.Errorf("got %s after %v, want SERVFAIL before the timeout", got, took)
+			}
+			if took > 1500*ms {
+				slow++
+			}
 			time.Sleep(time.Minute)
+		}
+		if slow > 5 {
+			t.Errorf("%d of 50 queries took over 1.5 s", slow)
 		}
 	})
 }

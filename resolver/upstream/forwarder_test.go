@@ -72,7 +72,7 @@ func TestFailOpen(t *testing.T) {
 		"both fail":    {servfail, servfail, "SERVFAIL 3ms udp0 udp1 udp1", "SERVFAIL 3ms udp0 udp1 udp1"},
 		"name is slow": {script(drop), script(drop), "timeout 5s udp0 udp1 udp0 udp1", "timeout 5s udp0 udp1 udp0 udp1"},
 		"closed ports": {reject, reject, "NXDOMAIN+failed-open 1ms udp0 udp0 tcp0 udp1 udp1 tcp1 udp2", "NXDOMAIN+failed-open 1ms udp2"},
-		"both dead":    {drop, drop, "NXDOMAIN+failed-open 2.601s udp0 udp1 udp0 *udp2", "NXDOMAIN+failed-open 1ms udp2"},
+		"both dead":    {drop, drop, "NXDOMAIN+failed-open 2.601s udp0 udp1 udp0 *udp2*", "NXDOMAIN+failed-open 1ms udp2"},
 	} {
 		bubble(t, name, func(t *testing.T) {
 			n := newFakeNet(t, Config{
