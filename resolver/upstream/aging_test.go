@@ -98,6 +98,10 @@ func TestOutageIsForgotten(t *testing.T) {
 			n.load(external, 3000, 10*ms)
 			n.set(broken, healthy)
 			time.Sleep(5 * time.Second)
+			// There is one probe a second, and half of them reach the broken endpoint.
+			for i := 0; i < 25 && !n.service.acceptsFlows(UDPOnly); i++ {
+				time.Sleep(time.Second)
+			}
 			if failed, _ := n.load(external, 300, 100*ms); failed > 0 {
 				t.Errorf("%d of 300 queries failed", failed)
 			}

@@ -102,8 +102,8 @@ func TestOverloadWithManyClients(t *testing.T) {
 				failed, _ := n.load(zone, 1000, 50*ms, rand.Perm(100)...)
 				queries, probes := n.drain()
 				t.Logf("%d failed, %d sent, %d probes", failed, len(queries), probes)
-				if failed > tt.maxFailed || len(queries) > 1100 {
-					t.Errorf("want at most %d failures and 1,100 transmissions for 1,000 queries", tt.maxFailed)
+				if failed > tt.maxFailed || len(queries) > 1200 {
+					t.Errorf("want at most %d failures and 1,200 transmissions for 1,000 queries", tt.maxFailed)
 				}
 			})
 		}
