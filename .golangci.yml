@@ -189,7 +189,7 @@ linters:
               desc: the privileged binary must not link test code
         only-datapath-uses-ebpf:
           list-mode: lax
-          files: ["!**/datapath/**", "!$test"]
+          files: ["!**/datapath/**", "!**/e2e/testbed/**", "!$test"]
           deny:
             - pkg: github.com/cilium/ebpf
               desc: use package datapath
