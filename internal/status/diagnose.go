@@ -114,7 +114,7 @@ func (s *Status) podsMayBeServed() bool {
 	for i := range s.Workloads {
 		all.add(&s.Workloads[i])
 	}
-	return (s.State == observing || s.has(finding.InterceptOff)) && all.Bypassed > all.Unanswered
+	return (s.State == observing || s.has(finding.InterceptOff)) && all.Bypassed > 0 && all.Unanswered < minFailures
 }
 
 // dnsPods compares the endpoints of the DNS Service with each other.

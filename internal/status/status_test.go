@@ -152,6 +152,9 @@ func TestDiagnose(t *testing.T) {
 		{"observing, node blocked, one query lost", []change{observe, bypassed, allHang, serviceHangs, func(s *Status) {
 			s.Workloads[0].Unanswered = 1
 		}}, finding.Notice, "pods may be unaffected"},
+		{"observing, an outage has just begun", []change{observe, bypassed, allHang, serviceHangs, func(s *Status) {
+			s.Workloads[0].Unanswered = 4
+		}}, finding.Outage, "cannot reach any DNS pod"},
 		{"no queries", []change{func(s *Status) { s.SilentPods, s.Uptime = 12, 9 }}, finding.Notice, "in the last 9 s: its 12 pods are idle, or use another nameserver"},
 		{"purged", []change{pinned, func(s *Status) { s.Pinned[0].Purged = noon.Add(-time.Second) }}, finding.Fine, "from shop/envoy to a removed DNS pod (old) 1s ago"},
 		{"dead forwarder", []change{fail(562, "a.com", "x.b.org", "c.net", "d.io")}, finding.Degraded, "a.com, b.org and 2 more: 562 of 2,120 queries failed in the last minute; check the servers that CoreDNS forwards to"},
