@@ -25,6 +25,8 @@ const (
 type round struct {
 	cancel context.CancelFunc
 	done   <-chan struct{}
+	began  time.Time
+	brief  bool // only deniedProbes, which can lift a denial but not confirm it
 }
 
 // ProbeReply handles the reply to a probe, which may arrive after its round has ended. Any rcode but
@@ -75,10 +77,10 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 	t.mu.Lock()
 	for c := range t.clients {
 		if t.config.Probe && t.ctx.Err() == nil && selected(t.config.Datapath.PodOf(c.Key)) {
-			if c.verdict == Denied { // its usual rounds are too short to confirm the denial
+			if c.round != nil && c.round.brief {
 				c.endRound()
 			}
-			t.startRoundOf(c, t.investigate)
+			t.ensureRound(c, false)
 			rounds[c] = c.round
 		}
 	}
@@ -89,11 +91,11 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	verdict := Unknown
-	for c := range rounds {
+	for c, r := range rounds {
 		if !c.lastReply.Before(began) {
 			return Allowed
 		}
-		if c.verdict == Denied && t.config.Health.AnsweredControls(c.Server, began, time.Now()) >= health.Significant {
+		if c.verdict == Denied && t.config.Health.AnsweredControls(c.Server, r.began, time.Now()) >= health.Significant {
 			verdict = Denied
 		}
 	}
@@ -101,23 +103,21 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 }
 
 // startRound starts probing c, unless that is in progress. It requires t.mu.
-func (t *Table) startRound(c *client) {
-	if c.verdict == Denied {
-		t.startRoundOf(c, t.reprobe)
-	} else {
-		t.startRoundOf(c, t.investigate)
-	}
-}
+func (t *Table) startRound(c *client) { t.ensureRound(c, c.verdict == Denied) }
 
-func (t *Table) startRoundOf(c *client, probes func(context.Context, *client)) {
+func (t *Table) ensureRound(c *client, brief bool) {
 	if c.round != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(t.ctx)
-	r := &round{cancel, ctx.Done()}
-	c.round, c.lastRound = r, time.Now()
+	r := &round{cancel: cancel, done: ctx.Done(), began: time.Now(), brief: brief}
+	c.round, c.lastRound = r, r.began
 	t.tasks.Go(func() {
-		probes(ctx, c)
+		if brief {
+			t.reprobe(ctx, c)
+		} else {
+			t.investigate(ctx, c)
+		}
 		t.finishRound(c, r)
 	})
 }

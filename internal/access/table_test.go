@@ -72,6 +72,20 @@ func TestVerifyDeniedClient(t *testing.T) {
 	}
 }
 
+// A call shares the round that is in progress, however late it joins.
+func TestVerifyJoinsARound(t *testing.T) {
+	run(t, func(f *fake) {
+		f.setNetwork(dropFrom(podA.Client))
+		f.send(podA)
+		var calls sync.WaitGroup
+		for range 40 {
+			time.Sleep(health.ProbeInterval + time.Millisecond)
+			calls.Go(func() { equal(f, "result", new(f.table.Verify(func(netip.Addr) bool { return true })), Denied) })
+		}
+		calls.Wait()
+	})
+}
+
 func TestIdleClientCostsOneProbe(t *testing.T) {
 	run(t, func(f *fake) {
 		first := f.send(podA)
