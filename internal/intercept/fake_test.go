@@ -82,15 +82,15 @@ type fake struct {
 
 	mu sync.Mutex
 	// Inputs.
-	network          network
-	lockErr, loadErr error
-	delay            time.Duration
-	preemption       time.Duration // of the next call to Delay
-	starved          bool
-	attachedAt       time.Time
-	loadTime         time.Duration
-	links            []datapath.Link
-	result           *resolver.Result // if set, the resolver completes queries with it later
+	network                     network
+	lockErr, loadErr, updateErr error
+	delay                       time.Duration
+	preemption                  time.Duration // of the next call to Delay
+	starved                     bool
+	attachedAt                  time.Time
+	loadTime                    time.Duration
+	links                       []datapath.Link
+	result                      *resolver.Result // if set, the resolver completes queries with it later
 	// State of the kernel.
 	handler          datapath.Handler
 	serveResult      chan error
@@ -299,12 +299,16 @@ func (f *fake) Serve(h datapath.Handler) error {
 	return <-result
 }
 
-func (f *fake) Update(s datapath.Settings) error { f.locked(func() { f.programmed = s }); return nil }
-func (f *fake) Synced() bool                     { return !time.Now().Before(f.attachedAt) }
-func (*fake) Warning() error                     { return nil }
-func (f *fake) Beat()                            { f.locked(func() { f.beating = true }) }
-func (f *fake) Pause()                           { f.locked(func() { f.beating = false }) }
-func (f *fake) Links() (l []datapath.Link)       { f.locked(func() { l = f.links }); return l }
+func (f *fake) Update(s datapath.Settings) (err error) {
+	f.locked(func() { f.programmed, err = s, f.updateErr })
+	return err
+}
+
+func (f *fake) Synced() bool               { return !time.Now().Before(f.attachedAt) }
+func (*fake) Warning() error               { return nil }
+func (f *fake) Beat()                      { f.locked(func() { f.beating = true }) }
+func (f *fake) Pause()                     { f.locked(func() { f.beating = false }) }
+func (f *fake) Links() (l []datapath.Link) { f.locked(func() { l = f.links }); return l }
 
 func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }
 func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) { f.end(p, reinjected) }

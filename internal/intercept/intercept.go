@@ -29,11 +29,12 @@ const (
 )
 
 var (
-	errStarting   = errors.New("interception is starting")
-	errAttaching  = errors.New("attaching to pods' interfaces")
-	errRestart    = errors.New("exiting to load the eBPF datapath, which needs capabilities that were dropped")
-	errNoResponse = errors.New("waiting for the first response from kube-dns")
-	errSlow       = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
+	errStarting    = errors.New("interception is starting")
+	errAttaching   = errors.New("attaching to pods' interfaces")
+	errRestart     = errors.New("exiting to load the eBPF datapath, which needs capabilities that were dropped")
+	errNoResponse  = errors.New("waiting for the first response from kube-dns")
+	errUnreachable = errors.New("kube-dns has never responded to it")
+	errSlow        = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
 	errCutOff = errors.New("kube-dns answers pods but not this node, so all queries bypass the cache: " +
 		"allow the node's addresses in the NetworkPolicies, firewalls and acl rules that protect CoreDNS")
@@ -173,6 +174,9 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 	switch upstream := i.health.State(); {
 	case s.Observe && s.Waiting == nil:
 		status.State, status.Reason = Observing, s.Off
+		if s.Off == nil && upstream == health.Starting && i.health.StateFor(s.Rules.ClusterIPs[0]).Down() {
+			status.Reason = errUnreachable
+		}
 	case s.Off != nil && !s.Observe:
 		status.State, status.Reason = Off, s.Off
 	case s.Waiting != nil:
@@ -190,6 +194,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 	if h != nil {
 		if err := h.datapath.Update(s.forDatapath(status.State)); err != nil {
 			i.fail(err)
+			return i.reconcile(s) // now without a datapath
 		}
 	}
 	if status.State == CutOff {

@@ -91,6 +91,18 @@ func TestObserve(t *testing.T) {
 	})
 }
 
+// In another mode the daemon would not become ready on such a node.
+func TestObserveWithoutResponse(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectCondition(finding.InterceptOff, "") // the first check is still running
+		sleep(time.Second)
+		f.expectState(Observing, "")
+		f.expectCondition(finding.InterceptOff, "could not cache on this node: kube-dns has never responded")
+		f.setHealth(healthy, health.Healthy)
+		f.expectCondition(finding.InterceptOff, "")
+	}, func(f *fake) { f.settings.Observe, f.settings.RulesOnly, f.network = true, true, down })
+}
+
 func TestRulesComeBeforeTheVerifier(t *testing.T) {
 	run(t, func(f *fake) {
 		equal(f, "calls", &f.calls, []string{"lock", "rules"})
@@ -127,6 +139,15 @@ func TestDatapathFailures(t *testing.T) {
 		f.expectCondition(finding.DatapathFailed, "ring buffer")
 		equal(f, "calls until the exit", &f.calls, []string{"stop steering", "unload", "stop steering", "unlock"})
 	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
+}
+
+func TestFailedUpdateExits(t *testing.T) {
+	run(t, func(f *fake) {
+		f.locked(func() { f.calls, f.updateErr, f.wantErr = nil, errors.New("update a map"), errRestart })
+		f.update(func(*Settings) {})
+		f.expectCondition(finding.DatapathFailed, "update a map")
+		equal(f, "calls until the exit", &f.calls, []string{"stop steering", "unload", "stop steering", "unlock"})
+	})
 }
 
 func TestStateFollowsHealth(t *testing.T) {
