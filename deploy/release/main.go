@@ -40,8 +40,9 @@ import (
 // devImage is the image of the manifest and the chart in the tree.
 const devImage = "localhost/dnsguard:dev"
 
-// releaseFile matches the names of the files in a release, and of their signatures.
-var releaseFile = regexp.MustCompile(`^(dnsguard-.*|kubectl-dnsguard.*|(install|observe|remove|krew)\.yaml|SHA256SUMS)(\.sigstore\.json)?$`)
+// releaseFile matches the names of the files in a release, their signatures, and the file that
+// macOS adds to a directory.
+var releaseFile = regexp.MustCompile(`^(dnsguard-(linux-.*|image-.*|\d.*\.tgz)|kubectl-dnsguard.*|(install|observe|remove|krew)\.yaml|SHA256SUMS|\.DS_Store)(\.sigstore\.json)?$`)
 
 func main() {
 	var r release

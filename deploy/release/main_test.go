@@ -169,6 +169,7 @@ func TestCheck(t *testing.T) {
 		{"dev", "example.com/dnsguard", "x86_64", holding(), `-arch: "x86_64" is not supported`},
 		{"dev", "example.com/dnsguard", "arm64", "helm", "-out: helm would be replaced, but dnsguard is not part"},
 		{"dev", "example.com/dnsguard", "arm64", holding("SHA256SUMS", "debian.iso"), "-out: "},
+		{"dev", "example.com/dnsguard", "arm64", holding("dnsguard-values.yaml"), "-out: "},
 	} {
 		r := release{version: c.version, image: c.image, arches: []string{c.arch}, out: c.out}
 		if got := fmt.Sprint(r.check(true)); !strings.HasPrefix(got, c.want) {
