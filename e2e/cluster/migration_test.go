@@ -113,9 +113,11 @@ func TestMigration(t *testing.T) {
 	during("the migration", func() {
 		run(canary[:len(canary)-1]...) // without waiting for the lease again
 		others := step("3. Migrate the other nodes")
-		run(others[0])
+		rollout, check, _ := strings.Cut(others[0], "kubectl dnsguard")
+		run(rollout)
 		w.awaitNodes(guardLabel, w.with.Name, w.without.Name) // the guide's condition for continuing
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
+		run("kubectl dnsguard" + check)
 		run(others[1:]...)
 		w.awaitNodes(nodeLocalLabel)
 		run(step("4. Delete NodeLocal")...)
