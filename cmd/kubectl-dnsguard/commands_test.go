@@ -72,7 +72,7 @@ func TestForwarding(t *testing.T) {
 				t.Errorf("code %d, output %q, errors %q", code, out, errs)
 			}
 			if strings.Contains(line, "shop/proxy") {
-				contains(t, errs, "pod shop/proxy uses the host network: this covers every client at 192.0.2.2")
+				contains(t, errs, "pod shop/proxy uses the host network, so dnsguard cannot tell it from the other clients at 192.0.2.2")
 			} else if errs != "" {
 				t.Errorf("errors %q", errs)
 			}

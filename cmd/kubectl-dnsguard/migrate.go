@@ -41,7 +41,7 @@ migrating could change an answer, or if something could not be checked.`,
 	cmd.Flags().BoolVar(&opts.Direct, "direct", false, "keep forwarding past CoreDNS where NodeLocal does; this saves load on CoreDNS,\nbut does not apply while dnsguard fails open")
 	from := cmd.Flags().String("from", "", "read Kubernetes objects or a Corefile from this `file` instead of the cluster;\n- is standard input")
 	cmd.RunE = func(*cobra.Command, []string) (err error) {
-		if cmd.Flag("namespace").Value.String() != metav1.NamespaceSystem {
+		if *from == "" && cmd.Flag("namespace").Value.String() != metav1.NamespaceSystem {
 			return cli.WithCode(cli.ExitUsage, errors.New("--namespace does not apply: NodeLocal is read from kube-system; for another namespace, pass its objects with --from"))
 		}
 		var objects migrate.Objects

@@ -79,7 +79,7 @@ func (t *target) connect(ctx context.Context) (*session, error) {
 		}
 		_ = t.cmd.Flags().Set("client", name) // not every command has the flag
 		if t.cmd.Flag("client") != nil && name != t.pod.String() {
-			s.warn("warning: pod %s uses the host network: this covers every client at %s, and its search list is unknown; for that, use explain --node with --client-namespace", t.pod, name)
+			s.warn("warning: pod %s uses the host network, so dnsguard cannot tell it from the other clients at %s", t.pod, name)
 		}
 	}
 	// Defaults are left out, since a daemon of another version may not know the flag.
