@@ -74,7 +74,9 @@ func (c *Client) start(ctx context.Context, d Daemon, holdStdin bool, args []str
 	r, w := io.Pipe()
 	context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
 	go func() {
-		if err := c.run(ctx, d, holdStdin, args, w); ctx.Err() == nil {
+		err := c.run(ctx, d, holdStdin, args, w)
+		// The handshake's socket has the deadline of ctx, and may report it first.
+		if deadline, ok := ctx.Deadline(); ctx.Err() == nil && (!ok || time.Now().Before(deadline)) {
 			w.CloseWithError(err)
 		}
 	}()
