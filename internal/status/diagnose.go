@@ -231,11 +231,11 @@ func (f *findings) missingNames(w *Workload) {
 	if len(w.MissingServices) > 0 {
 		f.add(finding.MissingName, "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
 	}
-	if len(w.MissingNames) > 0 {
-		f.add(finding.MissingName, "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))
-	}
 	if w.Unexplained >= manyNXDomain {
 		f.add(finding.ManyNXDomain, "%s looks up many names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
+	}
+	if len(w.MissingNames) > 0 { // last, since among many names these are an arbitrary sample
+		f.add(finding.MissingName, "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))
 	}
 }
 
