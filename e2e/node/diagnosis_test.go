@@ -100,7 +100,9 @@ func TestDiagnosis(t *testing.T) {
 			name: "StatefulSet starts",
 			run: func(n *node, pod *testbed.Pod) {
 				n.update(func(c *cluster) { c.services["shop/zk"] = testbed.ServiceSpec{Hosts: map[string]string{}} })
-				lookups(n, pod, "zk", "zk-1.zk.shop.svc.cluster.local", "zk-2.zk.shop.svc.cluster.local")
+				for range 3 { // the names of kernel hits are only sampled
+					lookups(n, pod, "zk", "zk-1.zk.shop.svc.cluster.local", "zk-2.zk.shop.svc.cluster.local")
+				}
 			},
 			code: exitOK, text: "shop/cart keeps looking up zk", findings: []string{"notice missing-name"},
 		},
