@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"net"
@@ -86,6 +87,31 @@ func TestLeaseIdlePodDenied(t *testing.T) {
 
 		allow()
 		await(t, "the pod to be served again", func() bool { return n.intercepted(n.pod, f.clusterIP) })
+	})
+}
+
+// TestLeaseNotInherited checks that a denied pod gets no answer on the ifindex and the address of an
+// allowed one, whose lease has not expired.
+func TestLeaseNotInherited(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newNode(t)
+		d := n.start("a", intercepting(n)...)
+		defer d.stop()
+		if !n.intercepted(n.pod, f.clusterIP) {
+			t.Fatal("the pod is not intercepted")
+		}
+		n.denyEgress(f.addr(n.pod))
+		denied, err := n.ReplacePodOnIfindex(n.pod, "denied")
+		must(t, err)
+		await(t, "dnsguard to deny the new pod", func() bool {
+			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+			defer cancel()
+			if r, err := testbed.Query(ctx, denied.Namespace, "udp", f.clusterIP, cachedName, dns.TypeA); err == nil {
+				t.Fatalf("the denied pod got %v", r.Answer)
+			}
+			return d.metric("dnsguard_intercept_bypassed_total", `reason="denied"`) > 0
+		})
 	})
 }
 

@@ -65,14 +65,14 @@ func ipNet(p netip.Prefix) *net.IPNet {
 func single(addr netip.Addr) *net.IPNet { return ipNet(netip.PrefixFrom(addr, addr.BitLen())) }
 
 // addVeth creates a veth pair between two namespaces.
-func addVeth(a *Namespace, nameA string, b *Namespace, nameB string) error {
+func addVeth(a *Namespace, nameA string, indexA int, b *Namespace, nameB string) error {
 	fd, err := b.fd()
 	if err != nil {
 		return err
 	}
 	return a.Do(func() error {
 		attrs := netlink.NewLinkAttrs()
-		attrs.Name = nameA
+		attrs.Name, attrs.Index = nameA, indexA // the kernel chooses if it is 0
 		veth := &netlink.Veth{LinkAttrs: attrs, PeerName: nameB, PeerNamespace: netlink.NsFd(fd)}
 		if err := netlink.LinkAdd(veth); err != nil {
 			return fmt.Errorf("add veth %s in %s to %s in %s: %w", nameA, a, nameB, b, err)

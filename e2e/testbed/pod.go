@@ -32,6 +32,7 @@ type podPort struct {
 	node       *Namespace // the gateway, for a remote pod
 	net4, net6 string
 	number     byte
+	ifindex    int // of the node's end of the veth; 0 for a new one
 }
 
 func newPod(tb *Testbed, name string, port podPort) (p *Pod, err error) {
@@ -50,7 +51,7 @@ func newPod(tb *Testbed, name string, port podPort) (p *Pod, err error) {
 func (p *Pod) connect() error {
 	node, number := p.port.node, p.port.number
 	nets := p.tb.networks(p.port.net4, p.port.net6)
-	if err := addVeth(node, p.veth, p.Namespace, podLink); err != nil {
+	if err := addVeth(node, p.veth, p.port.ifindex, p.Namespace, podLink); err != nil {
 		return err
 	}
 	err := node.configure(p.veth, func(link netlink.Link) error {

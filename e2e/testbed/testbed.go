@@ -98,7 +98,7 @@ func (tb *Testbed) addresses(v4, v6 string, number byte) (ip4, ip6 netip.Addr) {
 // packets without an ICMP error: forwarding is off, which suffices for IPv4, and IPv6
 // needs a blackhole route. Queries to a removed pod therefore time out.
 func (tb *Testbed) connectGateway() error {
-	if err := addVeth(tb.Node.Namespace, uplink, tb.Gateway, downlink); err != nil {
+	if err := addVeth(tb.Node.Namespace, uplink, 0, tb.Gateway, downlink); err != nil {
 		return err
 	}
 	nets := tb.networks(nodeNet4, nodeNet6)
@@ -177,7 +177,7 @@ func (tb *Testbed) addPod(name string, node *Namespace, net4, net6 string) (*Pod
 	if number > lastPod {
 		return nil, fmt.Errorf("add pod %s: the pod network is full", name)
 	}
-	p, err := newPod(tb, name, podPort{node, net4, net6, byte(number)})
+	p, err := newPod(tb, name, podPort{node: node, net4: net4, net6: net6, number: byte(number)})
 	if err != nil {
 		return nil, fmt.Errorf("add pod %s: %w", name, err)
 	}
@@ -196,6 +196,18 @@ func (tb *Testbed) ReplacePod(old *Pod, name string) (*Pod, error) {
 	}
 	tb.pods[old.port.number-firstPod] = p
 	return p, nil
+}
+
+// ReplacePodOnIfindex is like [Testbed.ReplacePod], but the new veth also gets the old one's index.
+func (tb *Testbed) ReplacePodOnIfindex(old *Pod, name string) (*Pod, error) {
+	err := old.port.node.configure(old.veth, func(link netlink.Link) error {
+		old.port.ifindex = link.Attrs().Index
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return tb.ReplacePod(old, name)
 }
 
 // AddDNS adds a pod with a fake DNS server for the zones. The pod receives Service
