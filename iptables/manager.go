@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/mdlayher/netlink"
-	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/internal/exitorder"
 )
@@ -61,14 +60,16 @@ func (m *Manager) Sync(c Config) Status {
 // tryWithout calls install and, if the kernel rejects the table, calls it again with
 // an optional feature marked as missing. The mark stays only if that helped.
 func tryWithout(missing *bool, install func() error) error {
-	err := install()
-	// A rejected feature fails the rest of the batch, and so many errors can overflow
-	// the receive buffer.
-	if (errors.Is(err, ErrNotSupported) || errors.Is(err, unix.ENOBUFS)) && !*missing {
-		*missing = true
-		err = install()
-		*missing = err == nil
+	// An update of a table that another process has just deleted fails like a missing
+	// feature. The second attempt replaces the table, so only its failure is evidence.
+	for range 2 {
+		if err := install(); !errors.Is(err, ErrNotSupported) || *missing {
+			return err
+		}
 	}
+	*missing = true
+	err := install()
+	*missing = err == nil
 	return err
 }
 

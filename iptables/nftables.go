@@ -129,6 +129,11 @@ func dial() (*netlink.Conn, error) {
 		return nil, classify(err)
 	}
 	_ = c.SetWriteBuffer(maxBatchSize) // the default is enough without a long list of exclusions
+	// A rejected feature fails the rest of the batch, and so many errors overflow the
+	// receive buffer. ENOBUFS would then hide the first one, which names the cause.
+	if err := c.SetOption(netlink.NoENOBUFS, true); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
 	return c, nil
 }
 
