@@ -34,6 +34,7 @@ type fake struct {
 	mu sync.Mutex
 	// Inputs.
 	deviceErr, listenErr, fallbackErr error
+	watchErr                          error                   // of the next subscription
 	blocked                           func(listenerPath) bool // by a firewall
 	status                            iptables.Status
 	slow                              bool
@@ -144,8 +145,12 @@ func (f *fake) ensureDevice() (datapath.Device, error) {
 
 func (f *fake) removeDevice() error { f.locked(func() { f.device = 0 }); return nil }
 
-func (f *fake) watchDevice(ctx context.Context, _ func() datapath.Device, changed func()) error {
-	f.locked(func() { f.notify = changed })
+func (f *fake) watchDevice(ctx context.Context, _ func() datapath.Device, changed func()) (err error) {
+	f.locked(func() { f.notify, err, f.watchErr = changed, f.watchErr, nil })
+	if err != nil {
+		return err
+	}
+	changed()
 	<-ctx.Done()
 	return nil
 }

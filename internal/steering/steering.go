@@ -187,13 +187,17 @@ func (s *Steering) watch() {
 		defer s.mu.Unlock()
 		return s.device
 	}
-	err := s.kernel.watchDevice(s.ctx, device, func() {
+	changed := func() {
+		s.config.Warn(false, finding.DeviceUnwatched, "")
 		select {
 		case s.damaged <- struct{}{}:
 		default:
 		}
-	})
-	s.config.Warn(err != nil, finding.DeviceUnwatched, fmt.Sprintf("repairs of %s take up to %v: %v", iptables.Interface, checkInterval, err))
+	}
+	for again := true; again; again = ctxtime.Sleep(s.ctx, checkInterval) {
+		err := s.kernel.watchDevice(s.ctx, device, changed)
+		s.config.Warn(err != nil, finding.DeviceUnwatched, fmt.Sprintf("repairs of %s take up to %v: %v", iptables.Interface, checkInterval, err))
+	}
 }
 
 // setUp creates the interface, routes and sockets that are missing.

@@ -3,6 +3,7 @@ package steering
 import (
 	"errors"
 	"net/netip"
+	"syscall"
 	"testing"
 	"time"
 
@@ -108,7 +109,9 @@ func TestRepairsAreImmediateAndRateLimited(t *testing.T) {
 	run(t, func(f *fake) {
 		sleep(time.Second)
 		damage := func() {
-			f.locked(func() { f.device = 0; f.notify() })
+			var notify func()
+			f.locked(func() { f.device, notify = 0, f.notify })
+			notify()
 			sleep(time.Millisecond)
 		}
 		if damage(); f.read(&f.device) == 0 {
@@ -122,6 +125,14 @@ func TestRepairsAreImmediateAndRateLimited(t *testing.T) {
 			f.Errorf("%d repairs in a second, want %d", n, time.Second/repairInterval)
 		}
 	})
+}
+
+func TestWatchResubscribes(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectWarning(finding.DeviceUnwatched, "no buffer space")
+		sleep(checkInterval)
+		f.expectWarning(finding.DeviceUnwatched, "")
+	}, func(f *fake) { f.watchErr = syscall.ENOBUFS })
 }
 
 func TestNodeLocalIsPolled(t *testing.T) {
