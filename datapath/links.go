@@ -38,7 +38,7 @@ const (
 	// bandwidth plugin fails the pod's sandbox if it cannot add its ingress qdisc, and can be
 	// configured to add one to every pod.
 	cniGrace = 10 * time.Second
-	// attachRetry is the interval between attempts to attach to a veth.
+	// attachRetry is the interval between attempts to attach to a veth, or to reconcile at all.
 	attachRetry = 10 * time.Second
 	// debounce coalesces the dozen netlink events of a new pod.
 	debounce = 5 * time.Millisecond
@@ -133,6 +133,9 @@ func (l *links) run(stop <-chan struct{}, removed func(ifindex int)) {
 	for resync := resyncAfterEvent; ; {
 		status := &linksStatus{settings: l.settings.Load()}
 		status.warning = l.reconcile(status.settings, stop, removed)
+		if status.warning != nil {
+			resync = min(resync, attachRetry)
+		}
 		for _, ifindex := range slices.Sorted(maps.Keys(l.veths)) {
 			v := l.veths[ifindex]
 			status.links = append(status.links, v.Link)
