@@ -52,7 +52,7 @@ const nodeResolvConf = "/etc/resolv.conf"
 // ReadHost inspects the host. An upstream file without nameservers keeps those of the
 // previous reading, because it may be in the middle of a rewrite.
 func ReadHost(cfg *config.Config, before Host) Host {
-	return readHost(cfg, before, interfaceAddrs())
+	return readHost(cfg, before, interfaceAddrs(before.Addrs))
 }
 
 func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
@@ -110,11 +110,11 @@ func (h *Host) isSelf(listen []netip.AddrPort, server netip.AddrPort) bool {
 	})
 }
 
-// interfaceAddrs returns the host's addresses, except loopback.
-func interfaceAddrs() []netip.Addr {
+// interfaceAddrs returns the host's addresses, except loopback, or fallback if it cannot list them.
+func interfaceAddrs(fallback []netip.Addr) []netip.Addr {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
-		return nil
+		return fallback
 	}
 	var out []netip.Addr
 	for _, a := range addrs {
