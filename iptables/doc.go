@@ -18,10 +18,11 @@
 // to the ClusterIP.
 //
 // NodeLocal DNSCache assigns both addresses to an interface and exempts them from
-// tracking. While it runs, the table does not touch its queries. If it is killed, its
-// interface and rules remain and would blackhole DNS. The table then turns tracking
-// back on by assigning a zone, and masquerades host clients, which pick the stale
-// address as their source.
+// tracking. The table does not touch queries for a local address, unless the interface
+// is NodeLocal's and the address has refused a probe. NodeLocal was then killed, and its
+// interface and rules would blackhole DNS. The table turns tracking back on by assigning
+// a zone, and masquerades host clients, which pick the stale address as their source.
+// Pods' queries return to NodeLocal as soon as it has a socket, even without a daemon.
 //
 // # The listener table
 //
@@ -40,7 +41,7 @@
 //     (Linux 5.13), and it redirects nothing once the [Heartbeat] stops.
 //   - A TCP connection keeps the path that was chosen for its SYN, or is reset.
 //   - dnsguard never makes a nameserver address local. A local address therefore
-//     means NodeLocal DNSCache, and the fallback table detects it without a daemon.
+//     belongs to another server, and the fallback table detects it without a daemon.
 //   - The listener is reachable only through these rules and through [Interface].
 //   - In the steady state there are no nftables transactions. Each one would force
 //     concurrent users, such as kube-proxy, to reread the ruleset.

@@ -1,26 +1,46 @@
 package iptables
 
 import (
+	"iter"
 	"net/netip"
 
 	"golang.org/x/sys/unix"
 )
 
-const fallbackTableName = "dnsguard-fallback"
+const (
+	fallbackTableName = "dnsguard-fallback"
+	// sourceChain has a rule for each abandoned address, and so records the takeover.
+	sourceChain = "source"
+)
 
 // fallbackTable builds the persistent table. It must stay correct without a daemon,
 // since the process can be killed at any time.
 func (c Config) fallbackTable(n node) table {
-	query := chain{name: "query", rules: c.dropExternal(n)}
+	query := chain{name: "query"}
+	query.add(priority(priorityLocal), notrack(), accept()) // or kube-proxy would translate a ClusterIP
+	add := func(server netip.Addr, match, action rule) {
+		switch h, _ := n.holder(server); {
+		case !h.Abandoned && !n.noFib: // follows an interface as it comes and goes
+			query.add(match, notLocal(), action)
+		case !n.yields(server):
+			query.add(match, action)
+		}
+	}
+	for a, match := range c.fromOtherHosts(n) {
+		add(a, match, drop())
+	}
 	for _, server := range c.servers() {
 		match, action := c.toKubeDNS(server)
-		switch h, held := n.holder(server); {
-		case held && !h.Listening: // NodeLocal DNSCache was killed
-			query.add(match, action)
-		case !n.noFib: // follows its interface as it comes and goes
-			query.add(match, notLocal(), action)
-		case !held:
-			query.add(match, action)
+		add(server, match, action)
+	}
+	source := chain{sourceChain, "nat", unix.NF_INET_POST_ROUTING, beforeSourceNAT, nil}
+	var returned []rule // NodeLocal DNSCache can return while no daemon is running
+	for _, h := range n.holders {
+		if h.Abandoned {
+			source.add(saddr.is(h.Addr), oifname.isNot("lo"), masquerade())
+		}
+		if h.Abandoned && !n.noSocket {
+			returned = append(returned, join(daddr.is(h.Addr), hasSocket(), accept()))
 		}
 	}
 	reply := chain{name: "reply"}
@@ -34,18 +54,11 @@ func (c Config) fallbackTable(n node) table {
 	replies := []rule{join(sport.is(anyProtocol, dnsPort), replyInZone(c.Zone), jump(reply.name))}
 	t := table{name: fallbackTableName, chains: []chain{
 		query, reply,
-		{"prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRedirect, queries},
+		{"prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRedirect, append(returned, queries...)},
 		{"output", "route", unix.NF_INET_LOCAL_OUT, afterRedirect, queries},
 		{"input", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, replies},
 		{"postrouting", "filter", unix.NF_INET_POST_ROUTING, afterSourceNAT, replies},
 	}}
-
-	source := chain{"source", "nat", unix.NF_INET_POST_ROUTING, beforeSourceNAT, nil}
-	for _, h := range n.holders {
-		if !h.Listening {
-			source.add(saddr.is(h.Addr), oifname.isNot("lo"), masquerade())
-		}
-	}
 	if len(source.rules) > 0 {
 		t.chains = append(t.chains, source)
 	}
@@ -73,16 +86,18 @@ func (c Config) toKubeDNS(server netip.Addr) (match, action rule) {
 	return daddr.is(server), join(setZone(c.Zone), daddr.set(ip))
 }
 
-// dropExternal keeps other hosts from querying a link-local address through this node.
-func (c Config) dropExternal(n node) (rules []rule) {
-	for _, u := range n.uplinks {
-		for _, a := range c.Addresses {
-			if ip, _ := inFamily(c.ClusterIPs, a); ip != a && !u.bridge {
-				rules = append(rules, join(iifname.is(u.name), daddr.is(a), drop()))
+// fromOtherHosts yields each link-local address with a match for each uplink. Other hosts must
+// not query the address through this node's rules.
+func (c Config) fromOtherHosts(n node) iter.Seq2[netip.Addr, rule] {
+	return func(yield func(netip.Addr, rule) bool) {
+		for _, u := range n.uplinks {
+			for _, a := range c.Addresses {
+				if ip, _ := inFamily(c.ClusterIPs, a); ip != a && !u.bridge && !yield(a, join(iifname.is(u.name), daddr.is(a))) {
+					return
+				}
 			}
 		}
 	}
-	return rules
 }
 
 // onQueries returns the last rules of a base chain. They jump to a chain for packets to port 53.

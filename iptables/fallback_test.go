@@ -1,6 +1,7 @@
 package iptables
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -28,8 +29,8 @@ func TestRules(t *testing.T) {
 	for name, table := range map[string]table{
 		"fallback":         testConfig().fallbackTable(node{uplinks: uplinks}),
 		"other-zone":       otherZone.fallbackTable(node{}),
-		"nodelocal-killed": testConfig().fallbackTable(node{holders: []Holder{{Addr: link4}, {Addr: vip4}}}),
-		"without-fib":      testConfig().fallbackTable(node{noFib: true, holders: []Holder{{Addr: link4, Listening: true}}}),
+		"nodelocal-killed": testConfig().fallbackTable(node{holders: []Holder{{Addr: link4, Abandoned: true}, {Addr: vip4, Abandoned: true}}}),
+		"without-fib":      testConfig().fallbackTable(node{noFib: true, holders: []Holder{{Addr: link4}}}),
 		"listener":         redirecting.listenerTable(node{uplinks: uplinks}),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -97,7 +98,7 @@ func TestPaths(t *testing.T) {
 			var want []Holder
 			for _, a := range all {
 				if tc.stale {
-					want = append(want, Holder{Addr: a, Interface: "nodelocaldns"})
+					want = append(want, Holder{Addr: a, Interface: "nodelocaldns", Abandoned: true})
 				}
 			}
 			if got := f.sync(t, testConfig()).Holders; !slices.Equal(got, want) {
@@ -198,6 +199,68 @@ func TestNodeLocal(t *testing.T) {
 		}
 	}
 	exit()
+}
+
+// TestTakeover checks the evidence that is needed before queries for a local address are diverted.
+func TestTakeover(t *testing.T) {
+	observing := testConfig()
+	observing.Listener = Listener{}
+	for name, tc := range map[string]struct {
+		prepare string
+		silent  string   // the network of a socket on port 53 that never responds
+		configs []Config // of successive processes
+		want    bool
+	}{
+		"killed":                     {configs: []Config{testConfig()}, want: true},
+		"killed, observing":          {configs: []Config{observing}},
+		"observing after a takeover": {configs: []Config{testConfig(), observing}, want: true},
+		"unknown interface":          {prepare: "ip link set nodelocaldns name other0", configs: []Config{testConfig()}},
+		"hung":                       {silent: "udp4", configs: []Config{testConfig()}},
+		"a socket for IPv6 only":     {silent: "udp6", configs: []Config{testConfig()}, want: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			shell(t, f.Node.Namespace, nodeLocal("iptables-nft", link4)+tc.prepare)
+			if tc.silent != "" {
+				var conn net.PacketConn
+				noError(t, f.Node.Do(func() (err error) {
+					conn, err = new(net.ListenConfig).ListenPacket(t.Context(), tc.silent, ":53")
+					return err
+				}))
+				defer conn.Close()
+			}
+			var holders []Holder
+			for _, c := range tc.configs {
+				f.kill()
+				f.manager = Manager{}
+				holders = f.sync(t, c).Holders
+			}
+			if len(holders) != 1 || holders[0].Abandoned != tc.want {
+				t.Errorf("Holders = %v, want one with Abandoned = %v", holders, tc.want)
+			}
+			timeout := map[bool]time.Duration{true: replyTimeoutUnderLoad, false: noReplyTimeout}[tc.want]
+			if failures := f.query(t, timeout, link4); tc.want && failures != nil || !tc.want && f.coreDNS() > 0 {
+				t.Errorf("kube-dns received %d queries; failures: %q", f.coreDNS(), failures)
+			}
+		})
+	}
+}
+
+// Queries that reach NodeLocal DNSCache through the uplink are dropped only if they would be diverted.
+func TestNodeLocalThroughUplink(t *testing.T) {
+	f := newFixture(t)
+	shell(t, f.Gateway, fmt.Sprintf("ip route replace %v via %v", link4, f.Node.IP4))
+	shell(t, f.Node.Namespace, nodeLocal("iptables-nft", link4))
+	socket := netip.AddrPortFrom(link4, 53)
+	server, err := testbed.NewDNSServer(t.Context(), f.Node.Namespace, []*testbed.Zone{testbed.ExternalZone()}, socket)
+	noError(t, err)
+	defer server.Close()
+	f.sync(t, testConfig())
+	ctx, cancel := context.WithTimeout(t.Context(), replyTimeoutUnderLoad)
+	defer cancel()
+	_, err = testbed.Query(ctx, f.Gateway, "udp", socket, "www.example.com", dns.TypeA)
+	noError(t, err)
 }
 
 func TestCheckFallback(t *testing.T) {

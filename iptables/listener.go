@@ -54,7 +54,12 @@ func (c Config) listenerTable(n node) table {
 	host.add(priority(priorityAlive), portSet(pausedSet).remove())
 	host.add(priority(priorityAlive), portSet(aliveSet).update(l.HeartbeatTimeout), drop())
 	host.add(priority(priorityPaused), portSet(pausedSet).update(l.HeartbeatTimeout), drop())
-	pods.rules = c.dropExternal(n)
+	host.add(priority(priorityLocal), accept())
+	for a, match := range c.fromOtherHosts(n) {
+		if !n.yields(a) {
+			pods.add(match, drop())
+		}
+	}
 	prerouting.add(iifname.is("lo"), accept())
 	prerouting.add(iifname.is(Interface), notrack(), accept())
 	replies.add(oifname.is(Interface), notrack(), accept())
@@ -70,13 +75,13 @@ func (c Config) listenerTable(n node) table {
 	replies.add(sport.isNot(l.Port), accept())
 	restoreAddr.add(dport.isNot(dnsPort), accept())
 	deliver.add(dport.isNot(dnsPort), accept())
+	deliver.add(priority(priorityLocal), accept())
 
 	for _, server := range l.Servers {
 		private, socket := ListenerAddr(server), c.Socket(server).Addr()
-		h, _ := n.holder(server)
 		// Without an owner, a crash would cost host clients a full heartbeat timeout.
-		forHost := slices.Contains(l.Host, server) && !h.Listening && t.owned
-		forPods := slices.Contains(l.Pods, server) && !h.Listening
+		forHost := slices.Contains(l.Host, server) && !n.yields(server) && t.owned
+		forPods := slices.Contains(l.Pods, server) && !n.yields(server)
 		fromHost, fromPods := c.addRedirect(&t, n, server, forHost, forPods)
 		host.add(daddr.is(server), jump(fromHost))
 		if socket == private {
@@ -90,7 +95,7 @@ func (c Config) listenerTable(n node) table {
 			replies.add(saddr.is(socket), sport.is(p, l.Port), notrack(), sport.set(p, dnsPort))
 			prerouting.add(daddr.is(socket), dport.is(p, l.Port), drop())
 			deliver.add(daddr.is(private), dport.is(p, dnsPort), daddr.set(socket), dport.set(p, l.Port))
-			if !h.Listening {
+			if !n.yields(server) {
 				deliver.add(daddr.is(server), dport.is(p, dnsPort), portSet(aliveSet).contains(), dport.set(p, l.Port))
 			}
 		}
@@ -100,7 +105,7 @@ func (c Config) listenerTable(n node) table {
 	}
 
 	// The fallback table yields to NodeLocal DNSCache as soon as its interface exists,
-	// which is before it listens. While the daemon runs, it yields to the socket instead.
+	// which is before it listens. While the daemon runs, it yields after a probe instead.
 	for _, server := range c.servers() {
 		if _, held := n.holder(server); !held {
 			match, action := c.toKubeDNS(server)

@@ -3,7 +3,9 @@ package iptables
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/mdlayher/netlink"
 
@@ -37,9 +39,12 @@ func (m *Manager) Sync(c Config) Status {
 	if c.empty() {
 		return Status{ListenerErr: m.removeListener()}
 	}
-	m.node.holders, m.node.uplinks = findHolders(c.servers()), findUplinks()
-	s := Status{Holders: m.node.holders}
-	s.FallbackErr = tryWithout(&m.node.noFib, func() error { return m.fallback.install(c.fallbackTable(m.node), c.Provisional) })
+	err := m.inspect(c)
+	if err == nil {
+		install := func() error { return m.fallback.install(c.fallbackTable(m.node), c.Provisional) }
+		err = tryWithout(&m.node.noFib, func() error { return tryWithout(&m.node.noSocket, install) })
+	}
+	s := Status{Holders: m.node.holders, FallbackErr: err}
 	if s.FallbackErr != nil {
 		s.FallbackErr = fmt.Errorf("%w; give pods with a link-local nameserver the ClusterIP as a second one", s.FallbackErr)
 	}
@@ -55,6 +60,41 @@ func (m *Manager) Sync(c Config) Status {
 	s.ListenerErr = tryWithout(&m.node.noOwner, func() error { return m.listener.install(c.listenerTable(m.node), false) })
 	s.HostUnsupported = m.node.noOwner
 	return s
+}
+
+// inspect reads the node's holders and uplinks. After an error the previous ones remain.
+func (m *Manager) inspect(c Config) error {
+	var holders []Holder
+	for _, a := range c.servers() {
+		name, err := LocalInterface(a)
+		h := Holder{Addr: a, Interface: name}
+		if name == nodeLocalInterface {
+			// A process without a listener only observes. It begins no takeover, but it
+			// continues an earlier process's, on which pods depend.
+			if h.Abandoned, err = m.tookOver(a); h.Abandoned || c.Listener.Port != 0 {
+				h.Abandoned = abandoned(a, h.Abandoned)
+			}
+		}
+		if err != nil {
+			return err
+		}
+		if name != "" {
+			holders = append(holders, h)
+		}
+	}
+	uplinks, err := findUplinks()
+	if err == nil {
+		m.node.holders, m.node.uplinks = holders, uplinks
+	}
+	return err
+}
+
+// tookOver reports whether the kernel's fallback table treats a as abandoned.
+func (m *Manager) tookOver(a netip.Addr) (bool, error) {
+	rules, err := m.fallback.read(fallbackTableName)
+	return slices.ContainsFunc(rules, func(r string) bool {
+		return strings.HasPrefix(r, sourceChain+"\x00") && strings.Contains(r, string(a.AsSlice()))
+	}), err
 }
 
 // tryWithout calls install and, if the kernel rejects the table, calls it again with
@@ -113,6 +153,21 @@ type installer struct {
 	release func()        // closes a duplicate of the owner
 	text    string        // the table last written
 	rules   []string      // its dump at that time
+}
+
+// read returns the [dump] of a table that has no owner.
+func (i *installer) read(name string) (rules []string, err error) {
+	if i.conn == nil {
+		i.conn, err = dial()
+	}
+	if err == nil {
+		rules, err = dump(i.conn, name)
+	}
+	if err != nil {
+		i.close()
+		return nil, fmt.Errorf("read nftables table %s: %w", name, err)
+	}
+	return rules, nil
 }
 
 // install writes t unless the kernel has it. With adopt, it keeps a table that an

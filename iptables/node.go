@@ -1,33 +1,48 @@
 package iptables
 
 import (
-	"encoding/binary"
+	"context"
+	"errors"
 	"fmt"
+	"net"
 	"net/netip"
-	"os"
 	"slices"
-	"strings"
+	"syscall"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/internal/probe"
 )
+
+const (
+	// nodeLocalInterface is the default of NodeLocal DNSCache's flag -interfacename.
+	nodeLocalInterface = "nodelocaldns"
+	// probeTimeout bounds the wait for a hung NodeLocal DNSCache. The kernel refuses at once.
+	probeTimeout = 250 * time.Millisecond
+)
+
+// proxyInterfaces are those to which a service proxy assigns every ClusterIP. IPVS
+// forwards the packets, so the addresses behave as if they were not local.
+var proxyInterfaces = []string{"kube-ipvs0"}
 
 // node is what the rules depend on besides the Config.
 type node struct {
-	holders []Holder
-	uplinks []uplink
-	noFib   bool // the kernel lacks CONFIG_NFT_FIB_INET
-	noOwner bool // the kernel lacks NFT_TABLE_F_OWNER
+	holders  []Holder
+	uplinks  []uplink
+	noFib    bool // the kernel lacks CONFIG_NFT_FIB_INET
+	noSocket bool // the kernel lacks CONFIG_NFT_SOCKET
+	noOwner  bool // the kernel lacks NFT_TABLE_F_OWNER
 }
 
-// Holder is an interface that has a nameserver address. NodeLocal DNSCache creates
-// one, and leaves it behind if it is killed.
+// Holder is an interface that has a nameserver address, such as that of NodeLocal DNSCache.
 type Holder struct {
 	Addr      netip.Addr
 	Interface string
-	// Listening means that a process has bound port 53 of Addr. The rules then leave
-	// queries for Addr to that process.
-	Listening bool
+	// Abandoned means that the interface is NodeLocal DNSCache's and that Addr refuses
+	// queries, as after it was killed. Otherwise the rules leave queries for Addr alone.
+	Abandoned bool
 }
 
 func (n node) holder(a netip.Addr) (Holder, bool) {
@@ -39,62 +54,61 @@ func (n node) holder(a netip.Addr) (Holder, bool) {
 	return Holder{}, false
 }
 
+// yields reports whether queries for a are left to another server on this node.
+func (n node) yields(a netip.Addr) bool {
+	h, held := n.holder(a)
+	return held && !h.Abandoned
+}
+
 // uplink is an interface with a default route.
 type uplink struct {
 	name   string
 	bridge bool // pods may be attached to it as well
 }
 
-// LocalInterface returns the interface that has address a, if any. It ignores
-// kube-ipvs0: kube-proxy assigns every ClusterIP to it, but IPVS forwards the packets.
-func LocalInterface(a netip.Addr) (name string, ok bool) {
+// LocalInterface returns the interface that has address a, or "". It ignores those of
+// service proxies. An error is transient.
+func LocalInterface(a netip.Addr) (name string, err error) {
+	link, err := routedTo(a, unix.RTN_LOCAL)
+	if link == nil || slices.Contains(proxyInterfaces, link.Attrs().Name) {
+		return "", err
+	}
+	return link.Attrs().Name, nil
+}
+
+// routedTo returns the interface of the route to a, or nil unless the route is of that kind.
+func routedTo(a netip.Addr, kind int) (link netlink.Link, err error) {
 	// Without FIBMatch, the interface of a local route is always lo.
-	routes, err := netlink.RouteGetWithOptions(a.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true})
-	if err != nil || len(routes) == 0 || routes[0].Type != unix.RTN_LOCAL {
-		return "", false
+	routes, err := netlink.RouteGetWithOptions(a.AsSlice(), &netlink.RouteGetOptions{FIBMatch: kind == unix.RTN_LOCAL})
+	if err == nil && len(routes) > 0 && routes[0].Type == kind {
+		link, err = netlink.LinkByIndex(routes[0].LinkIndex)
 	}
-	link, err := netlink.LinkByIndex(routes[0].LinkIndex)
-	if err != nil || link.Attrs().Name == "kube-ipvs0" {
-		return "", false
+	if probe.IsLocal(err) {
+		return nil, fmt.Errorf("look up the route to %v: %w", a, err)
 	}
-	return link.Attrs().Name, true
+	return link, nil // other errors mean that there is no route or interface
 }
 
-func findHolders(addrs []netip.Addr) (holders []Holder) {
-	for _, a := range addrs {
-		if name, ok := LocalInterface(a); ok {
-			holders = append(holders, Holder{Addr: a, Interface: name, Listening: listening(a)})
-		}
-	}
-	return holders
-}
-
-// listening reports whether a UDP socket is bound to port 53 of exactly this address.
-func listening(a netip.Addr) bool {
-	file, local := "/proc/thread-self/net/udp", ""
-	if a.Is6() {
-		file += "6"
-	}
-	for word := range slices.Chunk(a.AsSlice(), 4) {
-		local += fmt.Sprintf("%08X", binary.NativeEndian.Uint32(word))
-	}
-	sockets, err := os.ReadFile(file)
-	// The local address follows the row number and its colon.
-	return err == nil && strings.Contains(string(sockets), ": "+local+":0035 ")
+// abandoned probes port 53 of a local address. Only a response or a refusal is evidence,
+// so it returns before in any other case.
+func abandoned(a netip.Addr, before bool) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	defer cancel()
+	d := &net.Dialer{Control: func(_, _ string, c syscall.RawConn) error { return setPriority(c, priorityLocal) }}
+	err := probe.Ping(ctx, d, "udp", netip.AddrPortFrom(a, dnsPort))
+	return errors.Is(err, unix.ECONNREFUSED) || err != nil && before
 }
 
 // findUplinks looks up the routes to two documentation addresses (RFC 5737, RFC 3849).
-func findUplinks() (uplinks []uplink) {
+func findUplinks() (uplinks []uplink, err error) {
 	for _, to := range []string{"192.0.2.1", "2001:db8::1"} {
-		routes, err := netlink.RouteGet(netip.MustParseAddr(to).AsSlice())
-		if err != nil || len(routes) == 0 || routes[0].Type != unix.RTN_UNICAST {
-			continue
-		}
-		link, err := netlink.LinkByIndex(routes[0].LinkIndex)
+		link, err := routedTo(netip.MustParseAddr(to), unix.RTN_UNICAST)
 		if err != nil {
-			continue
+			return nil, err
 		}
-		uplinks = append(uplinks, uplink{link.Attrs().Name, link.Type() == "bridge" || link.Type() == "openvswitch"})
+		if link != nil {
+			uplinks = append(uplinks, uplink{link.Attrs().Name, link.Type() == "bridge" || link.Type() == "openvswitch"})
+		}
 	}
-	return slices.Compact(uplinks)
+	return slices.Compact(uplinks), nil
 }

@@ -196,6 +196,13 @@ func notLocal() rule {
 	return part("fib daddr type != local", &expr.Fib{Register: reg, ResultADDRTYPE: true, FlagDADDR: true}, notEqual(host32(unix.RTN_LOCAL)))
 }
 
+// hasSocket matches received packets for which the node has a socket that is not the listener's.
+// It is encoded here because package expr always adds an attribute that nft omits.
+func hasSocket() rule {
+	return part("socket transparent 0").
+		appendRaw("socket", number(expr.NFTA_SOCKET_KEY, expr.NFT_SOCKET_TRANSPARENT), number(expr.NFTA_SOCKET_DREG, reg)).then(equal([]byte{0}))
+}
+
 // routedAway matches packets to a whose route leads to a gateway.
 func routedAway(a netip.Addr) rule {
 	key := expr.RtNexthop4

@@ -19,6 +19,7 @@ const (
 	priorityAlive  = 0x53350020 // refreshes aliveSet
 	priorityBusy   = 0x53350030 // refreshes busySet
 	priorityPaused = 0x53350040 // refreshes pausedSet
+	priorityLocal  = 0x53350050 // delivered to the node's own socket, past all redirects
 )
 
 // Exempt is a [net.Dialer] Control function that keeps a socket's queries from being

@@ -55,8 +55,8 @@ func (*linux) checkFallback(ctx context.Context, c iptables.Config) error {
 }
 
 func (*linux) isLocal(addr netip.Addr) bool {
-	_, local := iptables.LocalInterface(addr)
-	return local
+	name, _ := iptables.LocalInterface(addr) // asked again at the next check
+	return name != ""
 }
 
 func (k *linux) listen(ctx context.Context, srv *server.Server, addr netip.AddrPort) (closeSockets func(), err error) {

@@ -304,7 +304,7 @@ func (s *Steering) check(all bool) {
 
 // checkable reports whether a path is set up and has its rules.
 func (s *Steering) checkable(p listenerPath) bool {
-	yielded := slices.ContainsFunc(s.status.Holders, func(h iptables.Holder) bool { return h.Listening && h.Addr == p.server })
+	yielded := slices.ContainsFunc(s.status.Holders, func(h iptables.Holder) bool { return !h.Abandoned && h.Addr == p.server })
 	return s.setupErrs[p] == nil && !(p.kind == hostPath && s.status.HostUnsupported) && !(p.kind == directPath && yielded)
 }
 
@@ -378,20 +378,23 @@ func (s *Steering) report() {
 			affected[err.Error()] = append(affected[err.Error()], p.String())
 		}
 	}
-	var problems, listening, stale []string
+	var problems, inUse, abandoned []string
 	for _, cause := range slices.Sorted(maps.Keys(affected)) {
 		problems = append(problems, strings.Join(affected[cause], ", ")+" bypass the cache: "+cause)
 	}
 	warn(len(problems) > 0, finding.ListenerUnavailable, strings.Join(problems, ". Also, "))
 
+	var leftover string // the interface
 	for _, h := range s.status.Holders {
-		if h.Listening {
-			listening = append(listening, fmt.Sprintf("%v on %s", h.Addr, h.Interface))
+		if text := fmt.Sprintf("%v on %s", h.Addr, h.Interface); h.Abandoned {
+			abandoned, leftover = append(abandoned, text), h.Interface
 		} else {
-			stale = append(stale, fmt.Sprintf("%v on %s (ip link del %[2]s)", h.Addr, h.Interface))
+			inUse = append(inUse, text)
 		}
 	}
-	warn(len(listening) > 0, finding.AddressInUse, "another process, such as NodeLocal DNSCache, serves "+strings.Join(listening, ", ")+": it receives the queries that dnsguard bypasses")
-	warn(len(stale) > 0, finding.NodeLocalLeftover, "a removed NodeLocal DNSCache has left "+strings.Join(stale, ", ")+": the address still works")
+	warn(len(inUse) > 0, finding.AddressInUse, "another program, such as NodeLocal DNSCache, has "+strings.Join(inUse, ", ")+": it receives the queries that dnsguard bypasses")
+	// While one of its addresses is served, the interface is not a leftover.
+	warn(len(abandoned) > 0 && len(inUse) == 0, finding.NodeLocalLeftover,
+		"a removed NodeLocal DNSCache has left "+strings.Join(abandoned, ", ")+": the addresses still work; to clean up, run `ip link del "+leftover+"`")
 	warn(s.status.FallbackErr != nil, finding.FallbackFailed, fmt.Sprint("the link-local address may not fail open: ", s.status.FallbackErr))
 }

@@ -138,12 +138,20 @@ func TestWatchResubscribes(t *testing.T) {
 func TestNodeLocalIsPolled(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expectWarning(finding.AddressInUse, "169.254.20.10 on nodelocaldns")
-		f.locked(func() { f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns"}} })
+		f.locked(func() {
+			f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns", Abandoned: true}}
+		})
 		sleep(holderInterval)
 		f.expectWarning(finding.AddressInUse, "")
 		f.expectWarning(finding.NodeLocalLeftover, "ip link del nodelocaldns")
+
+		f.locked(func() {
+			f.status.Holders = append(f.status.Holders, iptables.Holder{Addr: clusterIP, Interface: "nodelocaldns"})
+		})
+		sleep(holderInterval)
+		f.expectWarning(finding.NodeLocalLeftover, "") // the interface is still needed
 	}, func(f *fake) {
-		f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns", Listening: true}}
+		f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns"}}
 	})
 }
 
