@@ -23,9 +23,9 @@ const (
 	probeTimeout = 250 * time.Millisecond
 )
 
-// proxyInterfaces are those to which a service proxy assigns every ClusterIP. IPVS
+// proxyInterfaces are those to which kube-proxy and kube-router assign every ClusterIP. IPVS
 // forwards the packets, so the addresses behave as if they were not local.
-var proxyInterfaces = []string{"kube-ipvs0"}
+var proxyInterfaces = []string{"kube-ipvs0", "kube-dummy-if"}
 
 // node is what the rules depend on besides the Config.
 type node struct {

@@ -103,3 +103,23 @@ func TestNodeLocalReturnsWithoutDaemon(t *testing.T) {
 	start()
 	n.expectNodeLocal("returned", pod)
 }
+
+// kube-router's service proxy assigns every ClusterIP to kube-dummy-if, and no socket is bound to
+// them. The node's DNAT rules stand in for IPVS.
+func TestKubeRouterServiceProxy(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.run("ip", "link", "add", "kube-dummy-if", "up", "type", "bridge")
+	n.run("ip", "address", "add", clusterIP4.Addr().String(), "dev", "kube-dummy-if")
+	n.run("ip", "route", "replace", "local", clusterIP4.Addr().String(), "dev", "kube-dummy-if", "table", "local", "src", n.Node.IP4.String())
+	for _, p := range n.clientPaths() { // the control
+		p.expect(t, clusterIP4, cachedName, "192.0.2.1")
+	}
+	d := n.start("a", intercepting(n)...)
+	n.expectServed("running", everyPath)
+	if line := d.logged("kube-dummy-if"); line != "" {
+		t.Errorf("want no warning: %s", line)
+	}
+	d.stop()
+	n.expectServed("stopped", noPath)
+}
