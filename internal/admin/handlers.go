@@ -7,6 +7,7 @@ import (
 	"net/http/pprof"
 	"net/netip"
 	"strings"
+	"time"
 )
 
 // handler returns the routes of the HTTP port or, if private is set, those of the
@@ -51,14 +52,34 @@ func loopbackOnly(h http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// healthz acquires the locks on the query path. After a deadlock it hangs, and kubelet
-// restarts the daemon.
 func (srv *Server) healthz(w http.ResponseWriter, _ *http.Request) {
+	if err := srv.Live(); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	fmt.Fprintln(w, "ok")
+}
+
+// Live detects deadlocks, so that kubelet restarts the daemon. It returns an error if a loop has
+// stopped making progress, and blocks if a component's lock is never released.
+func (srv *Server) Live() error {
 	now := srv.state.Load()
+	if d := time.Since(*srv.published.Load()); d > stallTimeout {
+		return fmt.Errorf("the event loop has made no progress for %v", d.Round(time.Second))
+	}
+	if now.Interceptor != nil {
+		if d := now.Interceptor.Stalled(); d > stallTimeout {
+			return fmt.Errorf("the interceptor has made no progress for %v", d.Round(time.Second))
+		}
+	}
+	if now.Guard != nil {
+		now.Guard.Stats()
+	}
+	now.Health.State()
 	now.Resolver.Stats()
 	now.Cache.Stats()
 	now.Forwarder.Stats()
-	fmt.Fprintln(w, "ok")
+	return nil
 }
 
 // readyz responds with 200, or with 503 and one reason per line. Warnings follow in

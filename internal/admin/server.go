@@ -30,6 +30,9 @@ const (
 	listenRetry = time.Second
 	// flushTimeout is how long a shutdown waits for the query log's output.
 	flushTimeout = time.Second
+	// stallTimeout is how long a loop may make no progress. Each runs every 2 s. The longest step is
+	// a shutdown, for which Kubernetes allows 30 s by default.
+	stallTimeout = time.Minute
 	// keptEndpoints bounds the names of current and removed endpoints. The DNS autoscaler runs
 	// 625 replicas on 10,000 small nodes.
 	keptEndpoints = 8192
@@ -51,10 +54,11 @@ type Server struct {
 	// Purges receives the guard's callbacks.
 	Purges *PurgeLog
 
-	opts    Options
-	started time.Time
-	state   atomic.Pointer[State]
-	dnsPods *lru.Cache[netip.AddrPort, endpoint] // current and removed
+	opts      Options
+	started   time.Time
+	published atomic.Pointer[time.Time]
+	state     atomic.Pointer[State]
+	dnsPods   *lru.Cache[netip.AddrPort, endpoint] // current and removed
 
 	traffic      *traffic.Recorder
 	queries      queryLog
@@ -82,8 +86,9 @@ func NewServer(o Options) *Server {
 	return srv
 }
 
-// Publish replaces the state that handlers report.
+// Publish replaces the state that handlers report. It must be called every few seconds; see [Server.Live].
 func (srv *Server) Publish(s *State) {
+	srv.published.Store(new(time.Now()))
 	old := srv.state.Swap(s)
 	if old == nil || old.Config.Log.Queries != s.Config.Log.Queries {
 		srv.subscribeRecords(s.Config.Log.Queries)

@@ -33,7 +33,8 @@ import (
 const (
 	// drainTimeout is how long a shutdown waits for queries in flight.
 	drainTimeout = 3 * time.Second
-	// pollInterval is how often the host is checked for changes that raise no event.
+	// pollInterval is how often the host is checked for changes that raise no event. It also
+	// keeps the loop publishing, which liveness depends on.
 	pollInterval = 2 * time.Second
 )
 

@@ -3,9 +3,12 @@ package agent
 import (
 	"context"
 	"io"
+	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
@@ -57,6 +60,30 @@ func TestMetricsLint(t *testing.T) {
 	if problems, err := promlint.New(strings.NewReader(metrics + "\n")).Lint(); err != nil || len(problems) > 0 {
 		t.Errorf("Lint() = %v, %v", problems, err)
 	}
+}
+
+// A reload that never returns stands for a deadlock in the loop.
+func TestBlockedLoopIsNotLive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, hangup, release := started(t, standalone), make(chan os.Signal), make(chan struct{})
+		a.options.Load = func() (*config.Config, error) { <-release; return nil, io.EOF }
+		go func() { _ = a.loop(t.Context(), hangup) }()
+		for _, step := range []struct {
+			name string
+			do   func()
+			live bool
+		}{
+			{"idle", func() {}, true},
+			{"blocked", func() { hangup <- syscall.SIGHUP }, false},
+			{"resumed", func() { close(release) }, true},
+		} {
+			step.do()
+			time.Sleep(70 * time.Second)
+			if err := a.admin.Live(); (err == nil) != step.live {
+				t.Errorf("%s: Live() = %v", step.name, err)
+			}
+		}
+	})
 }
 
 // eventually polls until a condition holds.

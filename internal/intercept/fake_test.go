@@ -88,7 +88,7 @@ type fake struct {
 	preemption                  time.Duration // of the next call to Delay
 	starved                     bool
 	attachedAt                  time.Time
-	loadTime                    time.Duration
+	loadTime, steerTime         time.Duration
 	links                       []datapath.Link
 	result                      *resolver.Result // if set, the resolver completes queries with it later
 	// State of the kernel.
@@ -282,6 +282,9 @@ func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte) (uint
 
 func (f *fake) steer(_ *Settings, active bool) {
 	f.record(map[bool]string{false: "rules", true: "steer"}[active])
+	var wait time.Duration
+	f.locked(func() { wait = f.steerTime })
+	time.Sleep(wait)
 }
 
 func (f *fake) stopSteering() error { f.record("stop steering"); return nil }

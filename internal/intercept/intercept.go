@@ -76,6 +76,8 @@ type Interceptor struct {
 	settings atomic.Pointer[Settings]
 	status   atomic.Pointer[Status]
 	handler  atomic.Pointer[handler] // nil unless the datapath is loaded
+	// progress is when Run last completed a step. It is nil while the datapath is being loaded.
+	progress atomic.Pointer[time.Time]
 
 	// Owned by Run.
 	lock     io.Closer
@@ -237,7 +239,9 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	if i.loadErr == nil {
 		i.node.steer(s, false)
 	}
+	i.progress.Store(nil) // the verifier takes no lock of ours, and any time with a small CPU share
 	d, err := i.node.load()
+	i.progress.Store(new(time.Now()))
 	if i.loadErr = err; err != nil {
 		i.nextLoad = time.Now().Add(loadRetry)
 		return nil
@@ -305,6 +309,7 @@ func (i *Interceptor) admit(key datapath.Key) server.Access {
 
 func (i *Interceptor) publish(s Status) {
 	i.status.Store(&s)
+	i.progress.Store(new(time.Now()))
 	kind, why := s.finding()
 	if why != nil {
 		i.conditions.SetIf(true, kind, why.Error())

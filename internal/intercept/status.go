@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/access"
@@ -81,6 +82,17 @@ func (i *Interceptor) Status() Status {
 		s.Clients, s.Probes = h.access.Snapshot()
 	}
 	return s
+}
+
+// Stalled returns for how long Run has made no progress. It reconciles every 2 s, and loading the
+// datapath does not count. Stalled blocks if the lease table or the watchdog is deadlocked.
+func (i *Interceptor) Stalled() time.Duration {
+	i.Status()
+	i.watchdog.each(func(intake) {})
+	if last := i.progress.Load(); last != nil {
+		return time.Since(*last)
+	}
+	return 0
 }
 
 // Datapath returns the loaded datapath for reading its counters, or nil.
