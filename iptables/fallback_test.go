@@ -247,6 +247,20 @@ func TestTakeover(t *testing.T) {
 	}
 }
 
+func TestObserverEndsTakeover(t *testing.T) {
+	f, c := newFixture(t), testConfig()
+	shell(t, f.Node.Namespace, nodeLocal("iptables-nft", link4))
+	f.sync(t, c)
+	server, err := testbed.NewDNSServer(t.Context(), f.Node.Namespace, []*testbed.Zone{testbed.ExternalZone()}, netip.MustParseAddrPort("0.0.0.0:53"))
+	noError(t, err)
+	defer server.Close()
+	c.Listener = Listener{}
+	f.sync(t, c)
+	if failures := f.query(t, replyTimeoutUnderLoad, link4); failures != nil || f.coreDNS() > 0 {
+		t.Errorf("kube-dns received %d queries; failures: %q", f.coreDNS(), failures)
+	}
+}
+
 // Queries that reach NodeLocal DNSCache through the uplink are dropped only if they would be diverted.
 func TestNodeLocalThroughUplink(t *testing.T) {
 	f := newFixture(t)
