@@ -23,10 +23,6 @@ const (
 	probeTimeout = 250 * time.Millisecond
 )
 
-// proxyInterfaces are those to which kube-proxy and kube-router assign every ClusterIP. IPVS
-// forwards the packets, so the addresses behave as if they were not local.
-var proxyInterfaces = []string{"kube-ipvs0", "kube-dummy-if"}
-
 // node is what the rules depend on besides the Config.
 type node struct {
 	holders  []Holder
@@ -70,7 +66,8 @@ type uplink struct {
 // service proxies. An error is transient.
 func LocalInterface(a netip.Addr) (name string, err error) {
 	link, err := routedTo(a, unix.RTN_LOCAL)
-	if link == nil || slices.Contains(proxyInterfaces, link.Attrs().Name) {
+	// kube-proxy and kube-router assign every ClusterIP to these, but IPVS forwards the packets.
+	if link == nil || slices.Contains([]string{"kube-ipvs0", "kube-dummy-if"}, link.Attrs().Name) {
 		return "", err
 	}
 	return link.Attrs().Name, nil
