@@ -85,6 +85,33 @@ func TestInvalidateInFlight(t *testing.T) {
 	})
 }
 
+func TestExpire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: func(ctx context.Context, m *dns.Msg) error {
+			time.Sleep(time.Second)
+			return addressOf(t, 60)(ctx, m)
+		}}
+		r := newTestResolver(t, f)
+		k, c := newFakeKernel(r), newClient(t, r, "10.0.0.1", UDP)
+		c.lookup("other.")
+		c.lookup("target.")
+		r.Expire(isTarget)
+		if k.has("target. A") || !k.has("other. A") {
+			t.Errorf("the kernel has target: %v, other: %v", k.has("target. A"), k.has("other. A"))
+		}
+
+		if pending := c.query(newQuery("target.", dns.TypeA)); !pending {
+			t.Error("the expired entry was served")
+		}
+		r.Expire(isTarget) // the response in flight may be outdated too
+		<-c.answers
+		f.down.Store(true)
+		if m := c.lookup("target."); len(m.Answer) != 1 || ede(m) != int(dns.ExtendedErrorCodeStaleAnswer) || k.has("target. A") {
+			t.Errorf("in the kernel: %v; want only a stale answer during an outage, got %v", k.has("target. A"), m)
+		}
+	})
+}
+
 func TestClientSubnetIsNotShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		subnet := func(scope uint8) []dns.EDNS0 {

@@ -136,11 +136,24 @@ func (r *Resolver) Use(s Settings) error {
 func (r *Resolver) Invalidate(match func(name string) bool) int {
 	r.storeMu.Lock()
 	defer r.storeMu.Unlock()
+	r.invalidateCopiesLocked(match)
+	return r.cache.Invalidate(match)
+}
+
+// Expire is like Invalidate, but the cache keeps the answers as stale ones.
+func (r *Resolver) Expire(match func(name string) bool) {
+	r.storeMu.Lock()
+	defer r.storeMu.Unlock()
+	r.invalidateCopiesLocked(match)
+	r.cache.Expire(match, r.cache.Now())
+}
+
+// invalidateCopiesLocked covers the answers outside the cache: in flight, and in the kernel.
+func (r *Resolver) invalidateCopiesLocked(match func(name string) bool) {
 	r.flights.invalidate(match)
 	if r.kernel != nil {
 		r.kernel.Invalidate(match)
 	}
-	return r.cache.Invalidate(match)
 }
 
 // FailPending completes all pending queries without waiting for the upstream. Each is reinjected

@@ -110,19 +110,36 @@ func (c *Cache) Remove(key []byte) {
 // Invalidate removes the answers and failures for which [Entry.Matches] is true, and returns their
 // number. It scans the whole cache. Entries stored during the call may remain.
 func (c *Cache) Invalidate(match func(name string) bool) (removed int) {
+	c.scan(match, func(it *item) {
+		if c.segments.remove(it) {
+			removed++
+		}
+	})
+	return removed
+}
+
+// Expire is like Invalidate, but keeps the answers: those that are still fresh expire now, which
+// starts their stale window. It does not change failures.
+func (c *Cache) Expire(match func(name string) bool, now time.Duration) {
+	c.scan(match, func(it *item) {
+		if e := it.entry(); e.Kind() != Failed && now < e.expires() && c.segments.remove(it) {
+			c.segments.add(&item{blob: e.expiredAt(now).blob, bytes: it.bytes, uses: it.uses})
+		}
+	})
+}
+
+// scan calls f, with the lock held, for each item that matches. The item may no longer be stored.
+func (c *Cache) scan(match func(name string) bool, f func(*item)) {
 	c.mu.Lock()
 	items := c.segments.all()
 	c.mu.Unlock()
 	for _, it := range items {
 		if (Entry{blob: it.blob}).Matches(match) {
 			c.mu.Lock()
-			if c.segments.remove(it) {
-				removed++
-			}
+			f(it)
 			c.mu.Unlock()
 		}
 	}
-	return removed
 }
 
 func (c *Cache) lookup(key []byte, now time.Duration) (*item, Kind) {

@@ -134,6 +134,13 @@ func (e Entry) ttl() time.Duration {
 
 func (e Entry) expires() time.Duration { return e.Stored() + e.ttl() }
 
+// expiredAt returns a copy of e that expires at t.
+func (e Entry) expiredAt(t time.Duration) Entry {
+	blob := []byte(e.blob)
+	binary.BigEndian.PutUint32(blob[blobTTL:], millis(max(0, t-e.Stored())))
+	return Entry{blob: string(blob)}
+}
+
 func (e Entry) staleUntil() time.Duration {
 	return e.expires() + time.Duration(be32(e.blob, blobStale))*time.Millisecond
 }

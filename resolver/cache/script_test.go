@@ -42,6 +42,7 @@ func TestScripts(t *testing.T) {
 //	FLOOD n positive|negative|failure [ttl=N] [from=N]    stores <i>.flood.example
 //	TOUCH n [from=N]               looks up the same names
 //	INVALIDATE zone
+//	EXPIRE zone
 //	TIME +D
 //	ZONE ...                       changes the policy
 //	CHECK what=value ...           checks Stats and the last result; also <= and >=
@@ -178,6 +179,9 @@ func (s *script) do(verb string, args []string) {
 	case "INVALIDATE":
 		zone := s.name(args[0])
 		s.facts["removed"] = strconv.Itoa(s.cache.Invalidate(func(name string) bool { return dnswire.IsSubdomain([]byte(name), zone) }))
+	case "EXPIRE":
+		zone := s.name(args[0])
+		s.cache.Expire(func(name string) bool { return dnswire.IsSubdomain([]byte(name), zone) }, s.cache.Now())
 	case "TIME":
 		time.Sleep(s.duration(args[0]))
 	case "CHECK":
