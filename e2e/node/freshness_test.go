@@ -180,6 +180,54 @@ func TestServiceWatchForbidden(t *testing.T) {
 	await(t, "the warning to clear", func() bool { return !strings.Contains(d.get("/readyz"), "cannot watch Services") })
 }
 
+// TestServiceWatchLost changes Services after the API server has disconnected dnsguard, but not
+// CoreDNS, which is the control. An outage follows.
+func TestServiceWatchLost(t *testing.T) {
+	t.Parallel()
+	type spec = testbed.ServiceSpec
+	cases := []struct{ name, before, after string }{
+		{"new", "NXDOMAIN", "10.96.8.2"}, {"cart", "10.96.7.5", "10.96.8.3"}, {"ext", "192.0.2.2", "192.0.2.3"},
+	}
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	n.update(func(c *cluster) { c.services["default/ext"] = spec{ExternalName: "api.example.com"} })
+	await(t, "CoreDNS to load the Service", func() bool { return n.coreDNSReturns(serviceName("ext"), "192.0.2.2") })
+	d := n.startIf(true, n.apiSource())
+	n.awaitServiceWatch()
+	for _, c := range cases {
+		d.awaitKernelHit(func() {
+			if got, _ := n.resolveA(clusterIP4, serviceName(c.name)); got != c.before {
+				t.Fatalf("%s = %q, want %q", c.name, got, c.before)
+			}
+		})
+	}
+	unchanged := func() string { return n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "db.pay") }
+	unchanged()
+
+	n.API.Disconnect(n.Node.Namespace)
+	n.update(func(c *cluster) {
+		c.services["default/new"] = spec{ClusterIPs: []string{"10.96.8.2"}}
+		c.services["default/cart"] = spec{ClusterIPs: []string{"10.96.8.3"}}
+		c.services["default/ext"] = spec{ExternalName: "v4only.example.com"}
+	})
+	for _, c := range cases {
+		await(t, "CoreDNS to update "+c.name, func() bool { return n.coreDNSReturns(serviceName(c.name), c.after) })
+	}
+	var total time.Duration
+	for _, c := range cases {
+		total += n.lag(serviceName(c.name), c.after)
+	}
+	if t.Logf("%v behind CoreDNS", total); total > maxLag {
+		t.Errorf("want at most %v", maxLag)
+	}
+
+	for _, pod := range n.dns {
+		must(t, pod.Hang())
+	}
+	if got := unchanged(); got != "10.96.7.6" {
+		t.Errorf("a name that was cached before the disconnect, during an outage: %s", got)
+	}
+}
+
 // TestFlush changes external records that have a TTL of an hour. CoreDNS only forwards, so dnsguard
 // is the only cache.
 func TestFlush(t *testing.T) {

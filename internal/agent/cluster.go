@@ -31,6 +31,9 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 		},
 		OnProblem:       func(kube.Problem) { a.wakeup.fire() },
 		OnServiceChange: func(name kube.Name) { a.freshness.Changed(name) },
+		OnServicesLost: func() {
+			a.resolver.Expire(func(name string) bool { return a.freshness.Contains([]byte(name)) })
+		},
 	}
 	if cfg.Kubernetes.WatchPods {
 		c.NodeName = a.nodeName()

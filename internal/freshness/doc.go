@@ -6,6 +6,7 @@
 //
 // The watch is evidence. A response that it confirms stays true until it reports a change, and is
 // kept for 30 s even if its TTL is 5 s. One that it contradicts or cannot judge is refreshed after 2 s.
+// When the watch is lost, the caller must expire the names for which [Tracker.Contains] is true.
 // evidence.go has these rules, and docs/design/0004-freshness.md the rationale.
 //
 // Names follow the Kubernetes DNS specification: [prefix.]service.namespace.svc.<zone>. They are

@@ -3,7 +3,7 @@
 //
 //	API  ── reflectors ──┐            ┌─► State ─► OnChange
 //	                     ├─► watches ─┤
-//	File ── decoder ─────┘            └─► OnServiceChange, Watcher.Service
+//	File ── decoder ─────┘            └─► OnServiceChange, OnServicesLost, Watcher.Service
 //
 // There are two watches for the DNS Service and for each guarded Service (the Service and its
 // EndpointSlices), one for this node's Pods, and one for the Namespaces. After a change, [Watcher]

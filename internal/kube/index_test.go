@@ -2,6 +2,7 @@ package kube
 
 import (
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -91,5 +92,38 @@ func TestServiceIndexExpired(t *testing.T) {
 		r.disconnect()
 		check("before the relist", 100*time.Millisecond, false)
 		check("after the relist", time.Minute, true)
+	})
+}
+
+func TestServicesLost(t *testing.T) {
+	var lost atomic.Int32
+	c := onlyDNS
+	c.OnServiceChange, c.OnServicesLost = func(Name) {}, func() { lost.Add(1) }
+	withWatcher(t, c, func(a *apiServer) {
+		withDNS(a)
+		a.down = true
+	}, func(t *testing.T, r *fixture) {
+		expect := func(when string, wait time.Duration, want int32) {
+			t.Helper()
+			r.after(wait)
+			if got := lost.Swap(0); got != want {
+				t.Errorf("%s: reported %d times, want %d", when, got, want)
+			}
+		}
+		setDown := func(down bool) {
+			r.configure(func() { r.down = down })
+			r.disconnect()
+		}
+		expect("before the first list", time.Minute, 0)
+		for range 3 {
+			setDown(false)
+			expect("routine reconnects", time.Hour, 0) // the reflector's watches last 5 to 10 minutes
+			r.disconnect()
+			expect("a closed connection", time.Minute, 0)
+			setDown(true)
+			expect("the start of an outage", maxInterruption-time.Millisecond, 0)
+			expect("an outage", time.Millisecond, 1)
+			expect("the rest of the outage", time.Hour, 0)
+		}
 	})
 }

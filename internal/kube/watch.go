@@ -14,6 +14,10 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
+// maxInterruption is how long a watch may be interrupted before it counts as lost. A routine
+// reconnect takes one round trip; after an error, client-go backs off for at least 0.8 s.
+const maxInterruption = time.Second
+
 // watch holds a selection of objects of one kind. A single goroutine writes the objects.
 type watch struct {
 	name      string     // for messages
@@ -24,6 +28,7 @@ type watch struct {
 	labels    labels.Set
 	summarize func(runtime.Object) any // returns what to keep of an object; nil keeps all of it
 	onChange  func(Name)               // if set, receives the changes instead of the Watcher
+	onLost    func()                   // if set, is called when an interruption reaches maxInterruption
 	changed   chan<- struct{}          // wakes the Watcher
 
 	mu          sync.Mutex
@@ -31,6 +36,7 @@ type watch struct {
 	err         error        // why the watch is failing, or nil
 	interrupted bool         // between one event stream and the next
 	lastCurrent time.Time    // when the watch stopped being current; initially the creation time
+	lost        *time.Timer  // calls onLost for the latest interruption; may be nil
 }
 
 // current reports whether changes reach the watch as they happen. The caller holds w.mu.
@@ -39,14 +45,26 @@ type watch struct {
 // watch cache. client-go closes a dead connection within 45 s, by HTTP/2 pings, which ends the stream.
 func (w *watch) current() bool { return w.objects != nil && w.err == nil && !w.interrupted }
 
+// setState applies a change that may affect current. The caller holds w.mu.
+func (w *watch) setState(change func()) {
+	was := w.current()
+	change()
+	switch is := w.current(); {
+	case was && !is:
+		w.lastCurrent = time.Now()
+		if w.onLost != nil {
+			w.lost = time.AfterFunc(maxInterruption, w.onLost)
+		}
+	case is && w.lost != nil:
+		w.lost.Stop()
+	}
+}
+
 // setInterrupted records the end or the start of an event stream.
 func (w *watch) setInterrupted(interrupted bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.current() {
-		w.lastCurrent = time.Now()
-	}
-	w.interrupted = interrupted
+	w.setState(func() { w.interrupted = interrupted })
 }
 
 // record summarizes an object, unless it is a record already.
@@ -82,7 +100,7 @@ func (w *watch) replace(objects []any) {
 	}
 	w.mu.Lock()
 	old := w.objects
-	w.objects, w.err, w.interrupted = next, nil, false
+	w.setState(func() { w.objects, w.err, w.interrupted = next, nil, false })
 	w.mu.Unlock()
 	w.wake()
 	if old == nil {
@@ -111,11 +129,8 @@ func (w *watch) notify(name Name, before, after any) {
 func (w *watch) report(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.current() {
-		w.lastCurrent = time.Now()
-	}
 	if err != nil || w.err != nil {
-		w.err = err
+		w.setState(func() { w.err = err })
 		w.wake()
 	}
 }

@@ -37,6 +37,10 @@ type Config struct {
 	// or deleted, or its ClusterIPs or external name change, but not for the initial list.
 	// It runs on the source's goroutine and must not block.
 	OnServiceChange func(Name)
+
+	// OnServicesLost, if set, is called when that watch has not been current for 1 s, so that changes
+	// may be going unreported. It is called once for each such interruption, on its own goroutine.
+	OnServicesLost func()
 }
 
 // Problem reports a failing watch, or its recovery if Err is nil.
@@ -88,7 +92,7 @@ func New(c Config) *Watcher {
 	if c.OnServiceChange != nil {
 		w.index = w.add(&watch{
 			name: "services", kind: new(corev1.Service), resource: "services",
-			summarize: summarizeService, onChange: c.OnServiceChange,
+			summarize: summarizeService, onChange: c.OnServiceChange, onLost: c.OnServicesLost,
 		})
 	}
 	return w
