@@ -79,18 +79,28 @@ func (c busyCore) starve(d *daemon) (relieve func()) {
 	}
 }
 
-// TestNodeBusyCore checks that a daemon which gets too little CPU for its load fails open once,
-// stays paused while the core is busy unless kube-dns is down, and returns afterwards.
+// TestNodeBusyCore checks that a daemon which gets too little CPU for its load fails open, does so
+// again after a short pause, serves while kube-dns is down, and returns afterwards.
 func TestNodeBusyCore(t *testing.T) {
 	testenv.RequireSpeed(t)
-	const seconds, rate, detection = 8, 1000, 2 // detection is in seconds
+	// The load comes from several pods, because a single one would be throttled instead.
+	const pods, rate = 8, 1000
+	const detection, firstPause = 2, 5 // in seconds
 	for name, settings := range map[string][]string{"datapath": nil, "listener": {linkLocalOnly}} {
 		t.Run(name, func(t *testing.T) {
 			core, n := newBusyCore(t), newNode(t)
+			busy := n.clientPaths()[:1:1]
+			for len(busy) < pods {
+				busy = append(busy, clientPath{n.addPod(fmt.Sprint("default/busy", len(busy))).Namespace, "udp"})
+			}
 			misses := func(server netip.AddrPort, seconds int) {
-				load := uncachedLoad(server, rate, seconds*rate)
-				load.Sockets = 16
-				streams := append(streamsOver(n.clientPaths()[:1], load), streamsOver(n.clientPaths()[1:], uncachedLoad(server, 10, seconds*10))...)
+				load := uncachedLoad(server, rate/pods, seconds*rate/pods)
+				load.Sockets = 2
+				streams := streamsOver(n.clientPaths()[1:], uncachedLoad(server, 10, seconds*10))
+				for i, p := range busy {
+					load.Names = []string{fmt.Sprintf("%d.uncached.example.com.", i)}
+					streams = append(streamsOver([]clientPath{p}, load), streams...)
+				}
 				drive(t, streams)()
 				t.Logf("p90 %v", streams[0].result.Percentile(90))
 				for _, s := range streams {
@@ -102,14 +112,18 @@ func TestNodeBusyCore(t *testing.T) {
 			misses(clusterIP4, detection+1) // the control
 			d := n.start("a", append(intercepting(n), settings...)...)
 			defer d.stop()
-			must(t, n.query(n.pod.Namespace, "udp", linkLocal4, cachedName))
+			for _, p := range busy {
+				must(t, n.query(p.ns, "udp", linkLocal4, cachedName))
+			}
 
 			relieve := core.starve(d)
-			misses(linkLocal4, seconds)
-			d.awaitLog("did not keep up")
-			if pauses := strings.Count(d.log.String(), "did not keep up"); pauses != 1 {
-				t.Errorf("%d pauses, want 1", pauses)
+			misses(linkLocal4, firstPause)
+			d.awaitLog("warning cleared", "daemon-slow")
+			misses(linkLocal4, detection+1)
+			if pauses := d.pauses(); pauses != 2 {
+				t.Errorf("%d pauses, want 2", pauses)
 			}
+			d.expectReady()
 			if line := d.logged("firewall"); line != "" {
 				t.Errorf("the firewall is blamed: %s", line)
 			}
@@ -124,10 +138,11 @@ func TestNodeBusyCore(t *testing.T) {
 			}
 			d.awaitWarning("did not keep up")
 			relieve()
-			await(t, "interception to resume", func() bool { return n.intercepted(n.pod, linkLocal4) })
+			t.Parallel() // the rest only waits
+			awaitWithin(t, maxPause, "interception to resume", func() bool { return n.intercepted(n.pod, linkLocal4) })
 			taken := d.metric("dnsguard_cache_misses_total")
-			if t.Logf("the daemon took %v misses", taken); taken == 0 || taken > detection*rate {
-				t.Errorf("want at most those of %d s", detection)
+			if t.Logf("the daemon took %v misses", taken); taken == 0 || taken > 2*detection*rate {
+				t.Errorf("want at most those of %d s before each pause", detection)
 			}
 		})
 	}

@@ -38,7 +38,6 @@ var (
 	InterceptWaiting = defineNotReady("intercept-waiting")
 	NodeLocked       = defineNotReady("node-locked")
 	DatapathFailed   = defineNotReady("datapath-failed")
-	DaemonSlow       = defineNotReady("daemon-slow")
 	NodeCutOff       = defineNotReady("node-cut-off")
 	ShuttingDown     = defineNotReady("shutting-down")
 )
@@ -46,6 +45,7 @@ var (
 // Queries that bypass the cache, and the link-local address.
 var (
 	InterceptOff        = define("intercept-off", Notice)
+	DaemonSlow          = define("daemon-slow", Notice)
 	VethBypassed        = define("veth-bypassed", Notice)
 	HostBypassed        = define("host-bypassed", Notice)
 	ListenerUnavailable = define("listener-unavailable", Notice)

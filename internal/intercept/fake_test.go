@@ -86,7 +86,6 @@ type fake struct {
 	lockErr, loadErr, updateErr error
 	delay                       time.Duration
 	preemption                  time.Duration // of the next call to Delay
-	starved                     bool
 	attachedAt                  time.Time
 	loadTime, steerTime         time.Duration
 	links                       []datapath.Link
@@ -289,7 +288,6 @@ func (f *fake) steer(_ *Settings, active bool) {
 
 func (f *fake) stopSteering() error { f.record("stop steering"); return nil }
 
-func (f *fake) hasSpareCPU() (ok bool)    { f.locked(func() { ok = !f.starved }); return ok }
 func (*fake) listenerStats() server.Stats { return server.Stats{} }
 func (*fake) loaded() *datapath.Datapath  { return nil }
 func (*fake) clientBypassed(netip.Addr)   {}

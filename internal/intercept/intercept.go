@@ -99,7 +99,7 @@ func New(c Config) *Interceptor {
 
 func newInterceptor(n node, r queryResolver, m *health.Monitor, c Conditions, heartbeatTimeout time.Duration) *Interceptor {
 	i := &Interceptor{node: n, resolver: r, health: m, conditions: c, changed: make(chan struct{}, 1)}
-	i.watchdog = &watchdog{timeout: heartbeatTimeout, hasCPU: n.hasSpareCPU, changed: i.wake}
+	i.watchdog = &watchdog{timeout: heartbeatTimeout, changed: i.wake}
 	i.settings.Store(&Settings{Waiting: errStarting})
 	i.publish(Status{Reason: errStarting})
 	return i

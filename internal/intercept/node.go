@@ -15,7 +15,6 @@ import (
 
 // node is everything that needs privileges or the network. Tests use a fake.
 type node interface {
-	hasSpareCPU() bool
 	lock() (io.Closer, error)
 	// load loads the datapath, and unload drains and closes it.
 	load() (packetPath, error)
@@ -90,8 +89,6 @@ func (n *linuxNode) dropCapabilities(s *Settings) {
 	}
 	n.config.DropCapabilities(keep)
 }
-
-func (*linuxNode) hasSpareCPU() bool { return hasSpareCPU() }
 
 func (n *linuxNode) steer(s *Settings, active bool) {
 	running := n.steering.Load()

@@ -51,7 +51,7 @@ type Status struct {
 // finding returns why queries are not intercepted, or the zero kind and nil.
 func (s *Status) finding() (finding.Kind, error) {
 	why := cmp.Or(s.Reason, s.DatapathErr)
-	if s.State == Observing {
+	if s.State == Observing || s.State == Slow { // a warning must not hide a reason for not being ready
 		why = cmp.Or(s.DatapathErr, s.Reason)
 	}
 	switch {
@@ -63,7 +63,7 @@ func (s *Status) finding() (finding.Kind, error) {
 		return finding.InterceptOff, fmt.Errorf("dnsguard is not intercepting queries on this node: %w", why)
 	case s.State == CutOff:
 		return finding.NodeCutOff, why
-	case s.State == Slow:
+	case s.State == Slow && s.DatapathErr == nil:
 		return finding.DaemonSlow, why
 	case errors.Is(why, ErrLocked):
 		return finding.NodeLocked, why

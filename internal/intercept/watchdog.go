@@ -2,13 +2,10 @@ package intercept
 
 import (
 	"context"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -19,10 +16,9 @@ const (
 	// moving average, that takes one stall of 400 ms or six delays of 100 ms.
 	delayWeight = 8
 
-	// A pause lasts minPause, or pauseFactor times as long as the previous one if that ended less
-	// than pauseMemory ago. Each return that fails delays about a second's misses.
-	minPause, maxPause = 5 * time.Second, 5 * time.Minute
-	pauseFactor        = 4
+	// A pause lasts minPause, or maxPause if the previous one ended less than pauseMemory ago. Each
+	// return that fails delays about a second's misses.
+	minPause, maxPause = 5 * time.Second, 20 * time.Second
 	pauseMemory        = 15 * time.Second
 )
 
@@ -41,7 +37,6 @@ type intake interface {
 // while it does not. See docs/design/0023-slow-counts-as-down.md.
 type watchdog struct {
 	timeout time.Duration // of the heartbeat
-	hasCPU  func() bool   // hasSpareCPU, except in tests
 	changed func()        // called when paused has changed
 
 	outage atomic.Bool // kube-dns is down, so a late answer is better than none
@@ -50,9 +45,7 @@ type watchdog struct {
 
 	// Owned by run.
 	average time.Duration // of the delay
-	backoff time.Duration
-	// The latest slow period. It is reconsidered at its end.
-	start, end time.Time
+	end     time.Time     // of the latest pause, unless the delay is still high then
 
 	mu      sync.Mutex
 	intakes []intake
@@ -124,37 +117,12 @@ func (w *watchdog) run(ctx context.Context) {
 func (w *watchdog) observe(delay time.Duration, now time.Time) (slow bool) {
 	w.average += (min(delay, w.timeout) - w.average) / delayWeight
 	late := w.average > w.timeout/beatsPerTimeout/2
-	switch wasSlow := w.slow.Load(); {
-	case !wasSlow && late:
-		if now.Sub(w.end) > pauseMemory {
-			w.backoff = 0
+	if late && !w.slow.Load() {
+		pause := minPause
+		if now.Sub(w.end) <= pauseMemory {
+			pause = maxPause
 		}
-		w.backoff = min(max(w.backoff*pauseFactor, minPause), maxPause)
-		w.start, w.end = now, now.Add(w.backoff)
-	case !wasSlow || now.Before(w.end):
-	// Without queries the delay is low even on a busy core. After maxPause the CPU is not
-	// consulted, because the load may have fallen to what little there is.
-	case late || now.Sub(w.start) < maxPause && !w.hasCPU():
-		w.end = now.Add(minPause)
+		w.end = now.Add(pause)
 	}
-	return now.Before(w.end)
-}
-
-// hasSpareCPU reports whether the process can get a quarter of a core, by spinning for at most
-// 200 ms. That spans two periods of a CPU limit, and many time slices.
-func hasSpareCPU() bool {
-	const window = 200 * time.Millisecond
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	used := func() time.Duration {
-		var ts unix.Timespec
-		_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts) // cannot fail for this clock
-		return time.Duration(ts.Nano())
-	}
-	for start, before := time.Now(), used(); time.Since(start) < window; {
-		if used()-before >= window/4 {
-			return true
-		}
-	}
-	return false
+	return late || now.Before(w.end)
 }

@@ -1,9 +1,11 @@
 package intercept
 
 import (
+	"errors"
 	"testing"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 )
 
@@ -60,9 +62,9 @@ func TestLateWatchdogPauses(t *testing.T) {
 func TestPauseBacksOff(t *testing.T) {
 	run(t, func(f *fake) {
 		for range 2 {
-			for _, seconds := range []time.Duration{5, 20, 80, 300, 300} {
+			for _, seconds := range []time.Duration{5, 20, 20} {
 				f.stall(time.Hour, 1)
-				f.expectState(Slow, "CPU request")
+				f.expectState(Slow, "")
 				f.expectPause(seconds * time.Second)
 			}
 			sleep(pauseMemory)
@@ -70,17 +72,30 @@ func TestPauseBacksOff(t *testing.T) {
 	})
 }
 
-func TestPauseWaitsForCPU(t *testing.T) {
+func TestPauseIsAWarning(t *testing.T) {
 	run(t, func(f *fake) {
 		f.stall(time.Second, 1)
-		f.expectPause(maxPause)
-		sleep(pauseMemory)
-
-		f.stall(time.Second, 1)
-		sleep(time.Minute)
-		f.locked(func() { f.starved = false })
+		f.expectState(Slow, "")
+		f.expectCondition(finding.DaemonSlow, "CPU request")
 		f.expectPause(minPause)
-	}, func(f *fake) { f.starved = true })
+		f.expectCondition(finding.DaemonSlow, "")
+	})
+}
+
+func TestPauseDoesNotHideAFailedDatapath(t *testing.T) {
+	run(t, func(f *fake) {
+		f.interceptor.watchdog.add(&fake{T: f.T, delay: time.Second}) // the listener
+		sleep(time.Second)
+		f.expectState(Slow, "datapath-failed: no eBPF")
+	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
+}
+
+// Only a delay that persists without new queries, as in a hang, extends a pause.
+func TestPauseEndsAfterAHang(t *testing.T) {
+	run(t, func(f *fake) {
+		f.stall(time.Minute, int(time.Minute/beat))
+		f.expectPause(23 * beat) // the average falls from 1 s to 50 ms
+	})
 }
 
 func TestSlowDaemonServesDuringOutage(t *testing.T) {
@@ -88,7 +103,7 @@ func TestSlowDaemonServesDuringOutage(t *testing.T) {
 		f.expect(podA, forwarded, rtt)
 		f.locked(func() { f.delay = 300 * time.Millisecond })
 		sleep(10 * resyncInterval)
-		f.expectState(Slow, "CPU request")
+		f.expectState(Slow, "")
 
 		f.setNetwork(down) // no query reveals it
 		sleep(resyncInterval + time.Second)
