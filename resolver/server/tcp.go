@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"runtime"
 	"sync"
 	"time"
 
@@ -61,7 +62,19 @@ type conn struct {
 }
 
 // usage is the sum over a client's connections.
-type usage struct{ conns, backlog int }
+type usage struct {
+	conns, backlog int
+	yielding       sync.Mutex
+}
+
+// yield lets other goroutines run, and parks the client's other connections meanwhile. The
+// scheduler would otherwise give 10 ms to each connection that has pipelined queries, so that one
+// client could delay all others by a second.
+func (u *usage) yield() {
+	u.yielding.Lock()
+	defer u.yielding.Unlock()
+	runtime.Gosched()
+}
 
 func (s *Server) accept(l *net.TCPListener) {
 	defer func() { _ = l.Close() }()
@@ -244,6 +257,7 @@ func (c *conn) serve() {
 		if res.Action != resolver.Pending {
 			<-c.slots
 		}
+		c.usage.yield()
 	}
 	for range maxPipelined - 1 { // the last call to next took one
 		c.takeSlot()
