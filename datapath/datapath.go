@@ -67,6 +67,7 @@ type Datapath struct {
 	replySocket, reinjectSocket, replaySocket, probeSocket *socket
 
 	inFlight inFlight
+	share    readerShare
 	handling atomic.Uint64                         // when the record in the current call to the Handler arrived, or 0
 	outcomes [programOutcomeOUTCOMES]atomic.Uint64 // those decided in user space
 
@@ -82,7 +83,7 @@ type Datapath struct {
 // ErrPermission or ErrNotSupported.
 func New(conf Config) (*Datapath, error) {
 	conf.HeartbeatTimeout = max(cmp.Or(conf.HeartbeatTimeout, time.Second), 500*time.Millisecond)
-	d := &Datapath{conf: conf, stop: make(chan struct{})}
+	d := &Datapath{conf: conf, share: newReaderShare(), stop: make(chan struct{})}
 	if err := d.load(); err != nil {
 		_ = d.release()
 		return nil, explainLoadError(err)

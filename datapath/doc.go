@@ -19,6 +19,7 @@
 //   - The caller writes the heartbeat, while [Datapath.Delay] is low. Without it no query is
 //     intercepted, so the clsact filters that a killed process leaves behind before Linux 6.6
 //     are harmless.
+//   - A veth that keeps the Handler from catching up with the ring is reinjected for a second.
 //   - A pod is its veth: [Datapath.PodOf] gives all of its source addresses one identity.
 //   - Traffic never creates or extends a lease. Leases end with their veth.
 //   - The kernel's responses equal those of resolver/cache byte for byte, and expire with them.

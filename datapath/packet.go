@@ -57,13 +57,14 @@ func (r record) packet() *Packet {
 // dispatch passes the records in the ring to h.
 func (d *Datapath) dispatch(h Handler) {
 	defer d.handling.Store(0)
+	defer d.share.caughtUp()
 	for r, ok := d.nextRecord(); ok; r, ok = d.nextRecord() {
 		d.handling.Store(r.received)
 		if r.isProbeReply() {
 			server, client := r.frame.endpoints()
 			h.ProbeReply(Key{r.ifindex, client.addr, server.addr}, r.frame.payload())
-		} else if p := r.packet(); d.inFlight.add(p) {
-			h.HandlePacket(p)
+		} else if p := r.packet(); d.share.allows(p.Ifindex) && d.inFlight.add(p) {
+			d.handle(h, p)
 		} else {
 			d.reinject(p, ReasonOverload)
 		}

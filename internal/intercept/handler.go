@@ -1,7 +1,6 @@
 package intercept
 
 import (
-	"bytes"
 	"sync"
 	"sync/atomic"
 
@@ -18,17 +17,12 @@ type handler struct {
 	settings *atomic.Pointer[Settings]
 	buffers  sync.Pool // of *replyBuffer
 
-	largeReplies atomic.Int32 // being sent, or waiting for sendingLarge
-	sendingLarge sync.Mutex
+	sendingLarge sync.Map // the set of ifindexes to which a large reply is being sent
 }
 
-const (
-	// largeReply is the highest EDNS size in common use, in bytes. A reply of 64 KiB takes 119
-	// fragments, each with a system call.
-	largeReply = 4096
-	// maxLargeReplies bounds the memory of those that wait at 4 MiB.
-	maxLargeReplies = 64
-)
+// largeReply is the highest EDNS size in common use, in bytes. A reply of 64 KiB takes 119
+// fragments, each with a system call.
+const largeReply = 4096
 
 // replyBuffer fits any response without EDNS and most with it. Longer ones are allocated.
 type replyBuffer [1232]byte
@@ -82,7 +76,7 @@ func (h *handler) finish(p *datapath.Packet, res resolver.Result) (sent bool) {
 	switch res.Action {
 	case resolver.Reply:
 		if len(res.Msg) > largeReply {
-			return h.replyLater(p, res.Msg)
+			return h.replyLarge(p, res.Msg)
 		}
 		return h.datapath.Reply(p, res.Msg)
 	case resolver.Reinject:
@@ -94,20 +88,15 @@ func (h *handler) finish(p *datapath.Packet, res resolver.Result) (sent bool) {
 	return false
 }
 
-// replyLater sends a large reply without delaying the goroutine that reads all pods' queries.
-func (h *handler) replyLater(p *datapath.Packet, msg []byte) (queued bool) {
-	if h.largeReplies.Add(1) > maxLargeReplies {
-		h.largeReplies.Add(-1)
+// replyLarge sends one large reply at a time to each pod. Otherwise a pod with many pending queries
+// could occupy every CPU when their responses arrive.
+func (h *handler) replyLarge(p *datapath.Packet, msg []byte) (sent bool) {
+	if _, busy := h.sendingLarge.LoadOrStore(p.Ifindex, nil); busy {
 		h.datapath.Reinject(p, datapath.ReasonOverload)
 		return false
 	}
-	go func(msg []byte) {
-		defer h.largeReplies.Add(-1)
-		h.sendingLarge.Lock()
-		defer h.sendingLarge.Unlock()
-		h.datapath.Reply(p, msg)
-	}(bytes.Clone(msg))
-	return true
+	defer h.sendingLarge.Delete(p.Ifindex)
+	return h.datapath.Reply(p, msg)
 }
 
 func reinjectReason(r resolver.Reason) datapath.Reason {

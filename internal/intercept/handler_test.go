@@ -1,9 +1,10 @@
 package intercept
 
 import (
-	"sync"
 	"testing"
 	"testing/synctest"
+
+	"github.com/google/go-cmp/cmp"
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -13,30 +14,36 @@ import (
 type slowReplies struct {
 	packetPath
 	resume     chan struct{}
-	sent       sync.WaitGroup
-	reinjected int
+	reinjected []int // ifindexes
 }
 
-func (s *slowReplies) Reinject(*datapath.Packet, datapath.Reason) { s.reinjected++ }
+func (s *slowReplies) Reinject(p *datapath.Packet, _ datapath.Reason) {
+	s.reinjected = append(s.reinjected, p.Ifindex)
+}
 
 func (s *slowReplies) Reply(*datapath.Packet, []byte) bool {
 	<-s.resume
-	s.sent.Done()
 	return true
 }
 
-func TestLargeRepliesDoNotBlock(t *testing.T) {
+func TestOneLargeReplyPerPod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &slowReplies{resume: make(chan struct{})}
-		d.sent.Add(maxLargeReplies)
 		h := &handler{datapath: d}
-		for range maxLargeReplies + 3 {
-			h.finish(new(datapath.Packet), resolver.Result{Action: resolver.Reply, Msg: make([]byte, largeReply+1)})
+		reply := func(ifindex, size int) {
+			p := &datapath.Packet{Origin: datapath.Origin{Key: datapath.Key{Ifindex: ifindex}}}
+			go h.finish(p, resolver.Result{Action: resolver.Reply, Msg: make([]byte, size)})
+			synctest.Wait()
 		}
+		reply(1, largeReply+1)
+		reply(1, largeReply+1) // reinjected
+		reply(1, largeReply)
+		reply(2, largeReply+1)
 		close(d.resume)
-		d.sent.Wait()
-		if d.reinjected != 3 {
-			t.Errorf("%d queries were reinjected, want 3", d.reinjected)
+		synctest.Wait()
+		reply(1, largeReply+1)
+		if diff := cmp.Diff([]int{1}, d.reinjected); diff != "" {
+			t.Errorf("veths of the reinjected queries (-want +got):\n%s", diff)
 		}
 	})
 }

@@ -1,0 +1,55 @@
+package datapath
+
+import (
+	"maps"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// turnsPerMaxWait makes a veth's turn 20 ms by default, well below the delay at which the
+	// caller pauses all pods.
+	turnsPerMaxWait = 5
+	// throttleTime keeps a flood's turns to 2 % of the time.
+	throttleTime = time.Second
+)
+
+// readerShare keeps one veth from delaying the packets of the others in the ring. A veth that uses
+// up its turn before the ring runs empty is throttled: its packets are reinjected. Nothing is
+// limited while the reader keeps up. Only the reader's goroutine may use it.
+type readerShare struct {
+	used      map[int]time.Duration // by ifindex, since the ring was last empty
+	throttled map[int]time.Time     // until when, by ifindex
+}
+
+func newReaderShare() readerShare {
+	return readerShare{used: map[int]time.Duration{}, throttled: map[int]time.Time{}}
+}
+
+func (s *readerShare) allows(ifindex int) bool { return !time.Now().Before(s.throttled[ifindex]) }
+
+// charge records how long one of a veth's packets waited in the ring, and how long it took to handle.
+func (s *readerShare) charge(ifindex int, waited, took, turn time.Duration) {
+	cost := min(took, turn/2) // one long call is no evidence: the daemon may have been preempted
+	if waited > turn {
+		cost = max(cost, turn/vethShare) // a miss does most of its work on other goroutines
+	}
+	if s.used[ifindex] += cost; s.used[ifindex] >= turn {
+		s.throttled[ifindex] = time.Now().Add(throttleTime)
+		delete(s.used, ifindex)
+	}
+}
+
+// caughtUp records that the ring is empty.
+func (s *readerShare) caughtUp() {
+	clear(s.used)
+	maps.DeleteFunc(s.throttled, func(_ int, until time.Time) bool { return time.Until(until) <= 0 })
+}
+
+// handle passes p to h, and charges its veth.
+func (d *Datapath) handle(h Handler, p *Packet) {
+	waited := d.since(p.received)
+	h.HandlePacket(p)
+	turn := time.Duration(atomic.LoadInt64(&d.control.MaxWait)) / turnsPerMaxWait
+	d.share.charge(p.Ifindex, waited, d.since(p.received)-waited, turn)
+}
