@@ -86,14 +86,14 @@ func routedTo(a netip.Addr, kind int) (link netlink.Link, err error) {
 	return link, nil // other errors mean that there is no route or interface
 }
 
-// abandoned probes port 53 of a local address. Only a response or a refusal is evidence,
-// so it returns before in any other case.
-func abandoned(a netip.Addr, before bool) bool {
+// abandoned probes port 53 of a local address. It returns true after a refusal, false
+// after a response, and otherwise the previous result.
+func abandoned(a netip.Addr, previous bool) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
 	d := &net.Dialer{Control: func(_, _ string, c syscall.RawConn) error { return setPriority(c, priorityLocal) }}
 	err := probe.Ping(ctx, d, "udp", netip.AddrPortFrom(a, dnsPort))
-	return errors.Is(err, unix.ECONNREFUSED) || err != nil && before
+	return errors.Is(err, unix.ECONNREFUSED) || err != nil && previous
 }
 
 // findUplinks looks up the routes to two documentation addresses (RFC 5737, RFC 3849).

@@ -239,7 +239,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	if i.loadErr == nil {
 		i.node.steer(s, false)
 	}
-	i.progress.Store(nil) // the verifier takes no lock of ours, and any time with a small CPU share
+	i.progress.Store(nil) // with a small CPU share, the verifier can take minutes
 	d, err := i.node.load()
 	i.progress.Store(new(time.Now()))
 	if i.loadErr = err; err != nil {
