@@ -15,7 +15,7 @@ import (
 )
 
 // TestNodeLargeAnswerBursts has a pod request a cached 60 KB answer faster than the daemon can send
-// it with half of a core. That must not pause the node.
+// it on a busy core. That must not pause the node.
 func TestNodeLargeAnswerBursts(t *testing.T) {
 	testenv.RequireSpeed(t)
 	const name, rate, period = "huge.example.", 5000, 1500 * time.Millisecond // of bursts of 1 s
@@ -32,13 +32,14 @@ func TestNodeLargeAnswerBursts(t *testing.T) {
 		network                   string
 		message                   []byte
 		sockets, messages, bursts int // messages are per burst
+		request                   int // of CPU in millicores, beside a workload with 2000
 	}{
-		{"udp", query, 1, rate, 4},
-		{"tcp", bytes.Repeat(testbed.Frame(query), 100), 90, 3 * 90, 2},
+		{"udp", query, 1, rate, 4, 500},
+		{"tcp", bytes.Repeat(testbed.Frame(query), 100), 90, 3 * 90, 2, 2000},
 	} {
 		t.Run(tt.network, func(t *testing.T) {
 			core, n := newBusyCore(t), newCoreDNSNode(t, testbed.KubeadmCorefile)
-			must(t, core.daemon.Request(2000)) // as much as the workload
+			must(t, core.daemon.Request(tt.request))
 			n.external.Server.SetZones(zone, testbed.ExternalZone(), testbed.RootZone())
 			attacker := n.addPod("evil/attacker")
 			n.spareKubeDNS(attacker, "\x04huge")
