@@ -108,7 +108,7 @@ func TestNodeLocalReturnsWithoutDaemon(t *testing.T) {
 // them. The node's DNAT rules stand in for IPVS.
 func TestKubeRouterServiceProxy(t *testing.T) {
 	t.Parallel()
-	n := newNode(t)
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.run("ip", "link", "add", "kube-dummy-if", "up", "type", "bridge")
 	n.run("ip", "address", "add", clusterIP4.Addr().String(), "dev", "kube-dummy-if")
 	n.run("ip", "route", "replace", "local", clusterIP4.Addr().String(), "dev", "kube-dummy-if", "table", "local", "src", n.Node.IP4.String())
