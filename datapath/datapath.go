@@ -68,6 +68,7 @@ type Datapath struct {
 
 	inFlight inFlight
 	share    readerShare
+	outage   atomic.Bool                           // see Settings
 	handling atomic.Uint64                         // when the record in the current call to the Handler arrived, or 0
 	outcomes [programOutcomeOUTCOMES]atomic.Uint64 // those decided in user space
 

@@ -39,6 +39,7 @@ func (d *Datapath) Update(s Settings) error {
 	if s.Outage {
 		maxWait = d.conf.HeartbeatTimeout
 	}
+	d.outage.Store(s.Outage)
 	atomic.StoreInt64(&d.control.MaxWait, int64(maxWait))
 	// BypassAll is set first and cleared last, so that no intermediate state intercepts too much.
 	atomic.OrUint32(&d.control.BypassAll, kernelBool(s.BypassAll))

@@ -51,5 +51,9 @@ func (d *Datapath) handle(h Handler, p *Packet) {
 	waited := d.since(p.received)
 	h.HandlePacket(p)
 	turn := time.Duration(atomic.LoadInt64(&d.control.MaxWait)) / turnsPerMaxWait
-	d.share.charge(p.Ifindex, waited, d.since(p.received)-waited, turn)
+	took := d.since(p.received) - waited
+	if d.outage.Load() {
+		waited = 0 // the backlog may be the daemon's fault, and reinjection would lose the stale answers
+	}
+	d.share.charge(p.Ifindex, waited, took, turn)
 }
