@@ -31,14 +31,14 @@ const (
 // controls counts the node's answered probes around a series of lost probes.
 type controls struct {
 	atStart, during, after int
-	cutOff                 bool // the node's probes are lost although pods' are answered
+	up                     bool // kube-dns answers other pods, or the node in another IP family
 }
 
 // outcome is answered only with a control at each end: otherwise an outage may have ended or begun
 // during the series.
 func (c controls) outcome() outcome {
 	switch {
-	case c.during == 0 && !c.cutOff:
+	case c.during == 0 && !c.up:
 		return lost
 	case c.atStart > 0 && c.during >= health.Significant && c.after > 0:
 		return answered

@@ -43,30 +43,55 @@ func (t *Table) ProbeReply(key datapath.Key, msg []byte) {
 			c.firstReply = c.lastReply
 		}
 		c.endRound()
+		c.unanswered = 0
+		if answered, ok := c.awaited[dnswire.ID(msg)]; ok {
+			answered()
+		}
 	}
 	t.mu.Unlock()
 	if c != nil {
-		t.config.Health.PodAnswered(key.Server)
+		t.config.Health.PodAnswered()
 		t.conclude(t.ctx, c, observation{probes: answered})
 	}
 }
 
-// ProbeAny implements [health.Pods]. Clients take turns, because a new policy may deny some. One
-// that was never allowed is the last resort.
-func (t *Table) ProbeAny(server netip.Addr) {
-	var best *client
+// Probe implements [health.Pods].
+func (t *Table) Probe(ctx context.Context) (answered bool) {
+	query := probe.NewQuery(t.config.ClusterDomain)
+	replied, reply := context.WithCancel(context.Background())
+	defer reply()
 	t.mu.Lock()
+	c := t.representative()
+	if c == nil {
+		t.mu.Unlock()
+		return false
+	}
+	c.awaited[dnswire.ID(query)] = reply
+	t.mu.Unlock()
+
+	t.send(c, query)
+	select {
+	case <-replied.Done():
+		answered = true
+	case <-ctx.Done():
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(c.awaited, dnswire.ID(query))
+	return answered
+}
+
+// representative returns the client whose probe is most likely to be answered, or nil. Clients take
+// turns while probes are lost, because a new policy may deny some. It requires t.mu.
+func (t *Table) representative() (best *client) {
 	for c := range t.clients {
 		switch {
-		case !t.config.Probe, c.Server.Is4() != server.Is4(), c.verdict == Denied:
-		case best == nil, c.verdict == Allowed && best.verdict != Allowed, c.verdict == best.verdict && c.lastProbe.Before(best.lastProbe):
+		case !t.config.Probe, c.verdict == Denied:
+		case best == nil, c.verdict == Allowed && best.verdict != Allowed, c.verdict == best.verdict && c.unanswered < best.unanswered:
 			best = c
 		}
 	}
-	t.mu.Unlock()
-	if best != nil {
-		t.sendProbe(best)
-	}
+	return best
 }
 
 // Verify probes the clients of the selected pods now, and waits for the result. That is Allowed if
@@ -183,7 +208,7 @@ func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
 			atStart: monitor.AnsweredControls(c.Server, began, early),
 			during:  monitor.AnsweredControls(c.Server, began, ended),
 			after:   monitor.AnsweredControls(c.Server, ended, time.Now()),
-			cutOff:  monitor.StateFor(c.Server) == health.CutOff,
+			up:      monitor.State() == health.CutOff || monitor.OtherFamilyResponded(c.Server, early),
 		}
 		result := seen.outcome()
 		t.conclude(ctx, c, observation{probes: lost, controls: result})
@@ -199,11 +224,13 @@ func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
 	}
 }
 
-func (t *Table) sendProbe(c *client) {
+func (t *Table) sendProbe(c *client) { t.send(c, probe.NewQuery(t.config.ClusterDomain)) }
+
+func (t *Table) send(c *client, query probe.Query) {
 	t.mu.Lock()
 	t.probes.Sent++
-	c.lastProbe = time.Now()
+	c.unanswered++
 	origin := c.Origin
 	t.mu.Unlock()
-	_ = t.config.Datapath.Probe(origin, probe.NewQuery(t.config.ClusterDomain)) // unsent counts as lost
+	_ = t.config.Datapath.Probe(origin, query) // unsent counts as lost
 }

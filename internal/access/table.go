@@ -49,10 +49,12 @@ type Datapath interface {
 
 // Health is the part of [health.Monitor] that tells a policy from an outage.
 type Health interface {
+	State() health.State
 	StateFor(server netip.Addr) health.State
 	SendControl(server netip.Addr)
 	AnsweredControls(server netip.Addr, from, to time.Time) (answered int)
-	PodAnswered(server netip.Addr)
+	OtherFamilyResponded(server netip.Addr, since time.Time) bool
+	PodAnswered()
 }
 
 // Table holds the leases of one datapath. It is safe for concurrent use.
@@ -85,7 +87,8 @@ type client struct {
 
 	firstReply time.Time // since the last denial
 	lastReply  time.Time
-	lastProbe  time.Time
+	unanswered int                           // probes since then
+	awaited    map[uint16]context.CancelFunc // by ID: called with the reply to a probe of [Table.Probe]
 
 	round     *round // nil unless probes are in flight
 	lastRound time.Time
@@ -267,7 +270,7 @@ func (t *Table) findOrAdd(origin datapath.Origin) *client {
 		if len(v.clients) >= maxClientsPerVeth && !t.evict(v) {
 			return nil
 		}
-		c = &client{Origin: origin, veth: v}
+		c = &client{Origin: origin, veth: v, awaited: map[uint16]context.CancelFunc{}}
 		v.clients[origin.Key] = c
 	}
 	c.ClientMAC, c.NodeMAC = origin.ClientMAC, origin.NodeMAC

@@ -9,6 +9,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 // A series of probes to the DNS Service, from the node or as a pod. Each has a new source port, so
@@ -65,19 +66,29 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 	m.mu.Lock()
 	suspected, last := p.suspected, p.responded
 	probes, interval := p.series()
-	// Stretch the series to two round trips, up to probeTimeout.
-	interval = min(max(interval, 2*p.rtt/time.Duration(probes)), probeTimeout/time.Duration(probes))
+	// Stretch the series to two round trips. Once p is down there is time to wait for slow pods too.
+	length := 2 * p.rtt
+	if p.state.Down() && p.toService() {
+		length = max(length, 3*m.podRTT)
+	}
+	interval = max(interval, min(length, probeTimeout)/time.Duration(probes))
+	delay := time.Until(last.Add(minSilence))
+	if p.slow() { // the queries whose responses can cancel the check are still in flight
+		delay = max(delay, time.Until(p.doubted.Add(2*p.rtt)))
+	}
 	m.mu.Unlock()
-	if !suspected || !m.staysSilent(ctx, p, last, time.Until(last.Add(minSilence))) {
+	if !suspected || !m.staysSilent(ctx, p, last, delay) {
 		return
 	}
 
 	began := time.Now()
-	podReplies := 0 // at most one per interval, because many arrive at once when an outage ends
+	var pods tally
 	for i := range probes {
-		sent := time.Now()
 		m.mu.Lock()
 		m.probe(p)
+		if i > 0 {
+			m.probeAsPod(p, &pods)
+		}
 		if i == max(probes/4, 1) && !p.state.Down() { // paths tend to fail together
 			for other := range m.siblings(p) {
 				if !other.state.Down() {
@@ -86,15 +97,10 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 			}
 		}
 		m.mu.Unlock()
-		if i > 0 {
-			m.probeAsPod(p)
-		}
 		if !m.staysSilent(ctx, p, last, interval) {
 			return
 		}
-		if m.podAnsweredSince(p, sent) {
-			podReplies++
-		}
+		pods.next()
 	}
 	// If this process was short of CPU, the probes were late too.
 	if !m.staysSilent(ctx, p, last, time.Since(began)-time.Duration(probes)*interval) {
@@ -103,12 +109,21 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	switch p.suspected = false; {
-	case !p.responded.Equal(last), !p.notSent.Before(began): // answered after all, or inconclusive
-	case podReplies >= Significant, podReplies > 0 && p.state == CutOff:
+	if p.suspected = false; !p.responded.Equal(last) || !p.notSent.Before(began) {
+		return // answered after all, or inconclusive
+	}
+	if !p.state.Down() {
+		p.doubted = began
+	}
+	if pods.counted >= probes/2 || pods.counted > 0 && m.serviceState() == CutOff {
 		m.setState(p, CutOff)
-	default:
-		m.setState(p, Outage)
+		return
+	}
+	m.setState(p, Outage)
+	for other := range m.siblings(p) {
+		if p.toService() && other.state == CutOff { // pods are no longer answered
+			m.setState(other, Outage)
+		}
 	}
 }
 
@@ -134,12 +149,6 @@ func (m *Monitor) staysSilent(ctx context.Context, p *path, last time.Time, d ti
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return p.responded.Equal(last)
-}
-
-func (m *Monitor) podAnsweredSince(p *path, t time.Time) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return !p.podReply.Before(t)
 }
 
 // recheckInterval returns the limit of the backoff between probes of p, or 0 if it needs none. A slow
@@ -171,25 +180,31 @@ func (m *Monitor) isLead(p *path) bool {
 // contradict the state, a full check follows; see also PodAnswered.
 func (m *Monitor) recheck(p *path) {
 	m.mu.Lock()
-	state := p.state
-	if state == CutOff && p.podReply.Before(p.probed) {
+	defer m.mu.Unlock()
+	if p.state == CutOff && m.podReply.Before(p.probed) {
 		p.suspect()
 	}
-	if state != Healthy || p.slow() {
+	if p.state != Healthy || p.slow() {
 		m.probe(p)
 	}
-	m.mu.Unlock()
-	if state.Down() {
-		m.probeAsPod(p)
+	if p.state.Down() {
+		m.probeAsPod(p, new(tally))
 	}
 }
 
-func (m *Monitor) probeAsPod(p *path) {
-	m.mu.Lock()
-	pods, wanted := m.pods, p.toService()
-	m.mu.Unlock()
-	if pods != nil && wanted {
-		pods.ProbeAny(p.Addr.Addr())
+// probeAsPod sends one probe as a pod in the background, if p leads to the Service. It requires m.mu.
+func (m *Monitor) probeAsPod(p *path, t *tally) {
+	if pods := m.pods; pods != nil && p.toService() && m.ctx.Err() == nil {
+		m.tasks.Go(func() {
+			ctx, cancel := context.WithTimeout(m.ctx, probeTimeout)
+			defer cancel()
+			if sent := time.Now(); pods.Probe(ctx) {
+				t.record(true)
+				m.mu.Lock()
+				defer m.mu.Unlock()
+				m.podRTT = time.Since(sent)
+			}
+		})
 	}
 }
 
@@ -200,14 +215,10 @@ func (m *Monitor) probe(p *path) {
 	}
 	sent, server := time.Now(), p.server
 	p.probed = sent
-	p.counts.Sent++
 	m.tasks.Go(func() {
 		ctx, cancel := context.WithTimeout(m.ctx, probeTimeout)
 		defer cancel()
-		rcode, err := m.prober(ctx, p.Path, server.Zone)
-		if err == nil && rcode == dnswire.RcodeRefused && server.Service {
-			err = errRefused
-		}
+		err := m.send(ctx, p, server)
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if p.err = err; err == nil {
@@ -218,15 +229,27 @@ func (m *Monitor) probe(p *path) {
 	})
 }
 
+// send sends one probe, and returns nil if it is answered before ctx ends.
+func (m *Monitor) send(ctx context.Context, p *path, server upstream.Server) error {
+	p.sent.Add(1)
+	rcode, err := m.prober(ctx, p.Path, server.Zone)
+	if err == nil && rcode == dnswire.RcodeRefused && server.Service {
+		return errRefused
+	}
+	if err == nil {
+		p.received.Add(1)
+	}
+	return err
+}
+
 // probeAnswered requires m.mu.
 func (m *Monitor) probeAnswered(p *path, sent time.Time) {
 	wasSlow := p.slow()
-	p.counts.Answered++
 	if latest := len(p.answered) - 1; latest < 0 || !sent.Before(p.answered[latest]) {
 		p.rtt = time.Since(sent)
 	}
 	p.answered = append(p.answered[max(len(p.answered)-keptAnswers, 0):], sent)
-	m.markHealthy(p)
+	m.answered(p, sent)
 	if p.slow() && !wasSlow {
 		p.suspect() // starts the rechecks
 	}

@@ -8,19 +8,21 @@
 //	                                   as the node, and as a pod
 //
 // A probe is an SOA query on a new flow. A control is one that the node sends for comparison with a
-// pod's. Each path (an address over UDP or TCP) has a [State], which changes on two events:
+// pod's. Each path (an address over UDP or TCP) has a [State], which changes on three events:
 //
-//	a response, except REFUSED from the Service  ─►  Healthy
+//	a response, except REFUSED from the Service  ─►  Healthy, unless it is CutOff
 //	a failed check                               ─►  CutOff if pods were answered, otherwise Outage
+//	a comparison of the node with its pods       ─►  CutOff or Healthy
 //
-// A healthy, fast path is checked only after a failed or overdue query. check.go has the checks and
-// their schedule, and zones.go compares the configured zones with those of kube-dns. See
-// docs/design/0025-health.md.
+// A healthy, fast path is probed only after a failed or overdue query. check.go has the checks and
+// their schedule, and compare.go the comparisons. zones.go compares the configured zones with those
+// of kube-dns. See docs/design/0025-health.md.
 //
 // # Invariants
 //
-//   - Only a failed check marks a path as down. Slow or failing names do not, and neither does a
+//   - Only lost probes mark a path as down. Slow or failing names do not, and neither does a
 //     local shortage of file descriptors, memory or ports.
-//   - Only a response on a new flow marks it as healthy. An established connection does not.
+//   - Only a response on a new flow marks it as healthy. An established connection does not, nor
+//     does the late response to a query from before the trouble.
 //   - The state of a path outlives a change of the configuration.
 package health

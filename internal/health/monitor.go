@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/probe"
@@ -20,7 +21,7 @@ type State uint8
 const (
 	Starting State = iota // it has neither responded nor failed a check; see also [Monitor.State]
 	Outage                // it does not respond
-	CutOff                // it responds to pods, but not to the node
+	CutOff                // it responds to pods, but to the node clearly less often or never
 	Healthy
 )
 
@@ -44,9 +45,9 @@ func Dialing(dial func(ctx context.Context, network, address string) (net.Conn, 
 
 // Pods sends probes from the addresses of the node's pods.
 type Pods interface {
-	// ProbeAny sends one probe to the DNS Service in the IP family of server, as any suitable pod. It
-	// must not block. A reply is reported to [Monitor.PodAnswered].
-	ProbeAny(server netip.Addr)
+	// Probe sends one probe to the DNS Service as any suitable pod, and reports whether it is
+	// answered before ctx ends. The reply is also reported to [Monitor.PodAnswered].
+	Probe(ctx context.Context) (answered bool)
 }
 
 // Monitor holds the health of all upstream paths. It implements [upstream.Health], and is safe for
@@ -60,31 +61,36 @@ type Monitor struct {
 	mu        sync.Mutex
 	config    upstream.Config
 	paths     []*path
-	pods      Pods // may be nil
-	started   bool // the Service has been healthy
+	pods      Pods          // may be nil
+	podReply  time.Time     // the last one
+	podRTT    time.Duration // of the last answered probe of a check
+	started   bool          // the Service has been healthy
 	changed   chan struct{}
 	zones     []UnknownZone
 	stopZones context.CancelFunc
 }
 
-// path is the state of an [upstream.Path]. Its fields are guarded by Monitor.mu.
+// path is the state of an [upstream.Path]. Its mutable fields are atomic, or guarded by Monitor.mu.
 type path struct {
 	upstream.Path
-	wake chan struct{} // capacity 1
-	stop context.CancelFunc
+	wake           chan struct{} // capacity 1
+	stop           context.CancelFunc
+	sent, received atomic.Uint64 // probes and their responses
 
 	server    upstream.Server
 	state     State
 	suspected bool
+	doubted   time.Time // when its latest trouble began
 	responded time.Time // zero if it never has
-	podReply  time.Time // the last one in the path's IP family
+
+	comparing      bool
+	nextComparison time.Time
 
 	probed   time.Time
 	notSent  time.Time     // the last probe that failed for a local reason
 	answered []time.Time   // when the last answered probes were sent
 	rtt      time.Duration // of the latest of them
 	err      error         // of the last probe that ended
-	counts   Counts
 }
 
 // Counts counts probes.
@@ -161,30 +167,31 @@ func (m *Monitor) Changed() <-chan struct{} {
 func (m *Monitor) State() State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.started {
-		return Starting
-	}
-	best := Starting
-	for _, p := range m.paths {
-		if p.toService() {
-			best = max(best, p.state)
-		}
-	}
-	if best == Starting { // the ClusterIPs have just changed
-		return Healthy
-	}
-	return best
+	return m.serviceState()
 }
 
-// StateFor returns the state of the DNS Service in the IP family of server. It is Outage if the
-// Service has no such ClusterIP.
+// StateFor returns the state of the DNS Service in the IP family of server, which is down if the
+// Service has no such ClusterIP. It is never Outage while another family responds: kube-dns is up
+// then, so lost probes must not extend a lease.
 func (m *Monitor) StateFor(server netip.Addr) State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if p := m.servicePath(server); p != nil {
+	p := m.servicePath(server)
+	switch {
+	case p != nil && p.state != Outage:
 		return p.state
+	case p == nil && m.otherFamilyResponded(p, time.Time{}), p != nil && m.otherFamilyResponded(p, p.doubted):
+		return CutOff
 	}
 	return Outage
+}
+
+// OtherFamilyResponded reports whether the DNS Service is healthy in an IP family other than that of
+// server, and has responded there since the given time.
+func (m *Monitor) OtherFamilyResponded(server netip.Addr, since time.Time) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.otherFamilyResponded(m.servicePath(server), since)
 }
 
 // Down implements [upstream.Health].
@@ -196,11 +203,11 @@ func (m *Monitor) Down(id upstream.Path) bool {
 }
 
 // Responded implements [upstream.Health].
-func (m *Monitor) Responded(id upstream.Path) {
+func (m *Monitor) Responded(id upstream.Path, sent time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if p := m.find(id); p != nil {
-		m.markHealthy(p)
+		m.answered(p, sent)
 	}
 }
 
@@ -209,7 +216,8 @@ func (m *Monitor) Suspect(id upstream.Path) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if p := m.find(id); p != nil && !p.state.Down() {
-		p.suspect()
+		p.doubt()
+		m.startComparison(p)
 	}
 }
 
@@ -219,19 +227,23 @@ func (m *Monitor) SuspectService() {
 	defer m.mu.Unlock()
 	for _, p := range m.paths {
 		if p.toService() && !p.state.Down() {
-			p.suspect()
+			p.doubt()
 		}
 	}
 }
 
 // SendControl probes the DNS Service from the node in the IP family of server, because a pod's probe is
-// unanswered. Callers share one probe per [ProbeInterval]. None is sent while the path is down.
+// unanswered. If that family is down, it probes the other. Callers share one probe per [ProbeInterval].
 func (m *Monitor) SendControl(server netip.Addr) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if p := m.servicePath(server); p != nil && !p.state.Down() && time.Since(p.probed) >= ProbeInterval {
-		m.probe(p)
-		p.suspect()
+	own := m.servicePath(server)
+	for _, p := range m.paths {
+		wanted := p == own || p.toService() && (own == nil || own.state.Down())
+		if wanted && !p.state.Down() && time.Since(p.probed) >= ProbeInterval {
+			m.probe(p)
+			p.doubt()
+		}
 	}
 }
 
@@ -250,18 +262,35 @@ func (m *Monitor) AnsweredControls(server netip.Addr, from, to time.Time) (answe
 	return answered
 }
 
-// PodAnswered reports that the DNS Service has answered a pod's probe to server.
-func (m *Monitor) PodAnswered(server netip.Addr) {
+// PodAnswered reports that the DNS Service has answered a pod's probe.
+func (m *Monitor) PodAnswered() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if p := m.servicePath(server); p != nil {
-		if p.podReply = time.Now(); p.state == Outage {
+	m.podReply = time.Now()
+	for _, p := range m.paths {
+		if p.toService() && p.state == Outage {
 			p.suspect()
 		}
 	}
 }
 
 // The methods below require m.mu.
+
+func (m *Monitor) serviceState() State {
+	if !m.started {
+		return Starting
+	}
+	best := Starting
+	for _, p := range m.paths {
+		if p.toService() {
+			best = max(best, p.state)
+		}
+	}
+	if best == Starting { // the ClusterIPs have just changed
+		return Healthy
+	}
+	return best
+}
 
 func (m *Monitor) find(id upstream.Path) *path {
 	if i := slices.IndexFunc(m.paths, func(p *path) bool { return p.Path == id }); i >= 0 {
@@ -279,6 +308,10 @@ func (m *Monitor) servicePath(family netip.Addr) *path {
 	return nil
 }
 
+func (m *Monitor) otherFamilyResponded(own *path, since time.Time) bool {
+	return slices.ContainsFunc(m.paths, func(p *path) bool { return p != own && p.toService() && p.state == Healthy && p.responded.After(since) })
+}
+
 // siblings iterates over the other paths of p's server.
 func (m *Monitor) siblings(p *path) iter.Seq[*path] {
 	return func(yield func(*path) bool) {
@@ -290,24 +323,34 @@ func (m *Monitor) siblings(p *path) iter.Seq[*path] {
 	}
 }
 
-func (m *Monitor) markHealthy(p *path) {
-	if p.state.Down() { // paths tend to recover together
+// answered records the response to a query or a probe. One that was sent before the trouble began
+// says nothing about the path now.
+func (m *Monitor) answered(p *path, sent time.Time) {
+	if sent.Before(p.doubted) {
+		return
+	}
+	p.responded, p.suspected = time.Now(), false
+	if p.state == CutOff && p.toService() {
+		m.startComparison(p) // one response does not show that the node gets its share
+	} else {
+		m.setState(p, Healthy)
+	}
+}
+
+func (m *Monitor) setState(p *path, s State) {
+	if p.state == s {
+		return
+	}
+	if s == Healthy && p.state.Down() { // paths tend to recover together
 		for other := range m.siblings(p) {
 			if other.state.Down() {
 				other.suspect()
 			}
 		}
 	}
-	p.responded, p.suspected = time.Now(), false
-	m.started = m.started || p.toService()
-	m.setState(p, Healthy)
-}
-
-func (m *Monitor) setState(p *path, s State) {
-	if p.state != s {
-		p.state = s
-		m.notify()
-	}
+	p.state, p.nextComparison = s, time.Time{}
+	m.started = m.started || s == Healthy && p.toService()
+	m.notify()
 }
 
 func (m *Monitor) notify() {
@@ -315,7 +358,15 @@ func (m *Monitor) notify() {
 	m.changed = make(chan struct{})
 }
 
-// suspect requests a check, which any response cancels.
+// doubt requests a check because of trouble on p. Only the response to a later query cancels it.
+func (p *path) doubt() {
+	if !p.doubted.After(p.responded) {
+		p.doubted = time.Now()
+	}
+	p.suspect()
+}
+
+// suspect requests a check, which a response cancels.
 func (p *path) suspect() {
 	p.suspected = true
 	select {

@@ -17,7 +17,11 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-const ms = time.Millisecond
+const (
+	ms = time.Millisecond
+	// recoveryTime is how long a comparison takes to end a cut-off.
+	recoveryTime = -recoveryScore * ProbeInterval
+)
 
 var (
 	service4 = netip.MustParseAddrPort("10.96.0.10:53")
@@ -113,10 +117,13 @@ func (f *fake) probeAsNode(ctx context.Context, p upstream.Path, zone []byte) (u
 	return r.rcode, r.err
 }
 
-func (f *fake) ProbeAny(server netip.Addr) {
-	if r := f.transmit(sent{Path: upstream.Path{Addr: netip.AddrPortFrom(server, 53)}, pod: true}); r.after > 0 && r.rcode != dnswire.RcodeRefused {
-		time.AfterFunc(r.after, func() { f.PodAnswered(server) })
+func (f *fake) Probe(ctx context.Context) bool {
+	r := f.transmit(sent{Path: udp4, pod: true})
+	if r.after == 0 || r.rcode == dnswire.RcodeRefused || !ctxtime.Sleep(ctx, r.after) {
+		return false
 	}
+	f.PodAnswered()
+	return true
 }
 
 func (f *fake) set(n network) {
@@ -131,16 +138,17 @@ func (f *fake) fault(n network) {
 	f.Suspect(udp4)
 }
 
+func (f *fake) probesSent() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.probes
+}
+
 // probesIn returns the number of probes in the next d.
 func (f *fake) probesIn(d time.Duration) int {
-	count := func() int {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.probes
-	}
-	before := count()
+	before := f.probesSent()
 	wait(d)
-	return count() - before
+	return f.probesSent() - before
 }
 
 func (f *fake) expectWithin(d time.Duration, want State) {
@@ -202,7 +210,7 @@ func TestCheck(t *testing.T) {
 						f.Errorf("down: %v, want %d paths", down, tt.down)
 					}
 					f.set(healthy)
-					f.expectWithin(leadRecheck*5/4, Healthy)
+					f.expectWithin(leadRecheck*5/4+map[State]time.Duration{CutOff: recoveryTime}[tt.want], Healthy)
 					if wait(otherRecheck * 5 / 4); len(f.downPaths()) > 0 {
 						f.Errorf("still down: %v", f.downPaths())
 					}
@@ -236,8 +244,9 @@ func TestChecksAreRateLimited(t *testing.T) {
 func TestResponsesReplaceProbes(t *testing.T) {
 	run(t, healthy, func(f *fake) {
 		f.set(silent)
+		f.SetPods(nil) // see TestComparisonsAreRateLimited
 		for range 1000 {
-			f.Responded(udp4)
+			f.Responded(udp4, time.Now())
 			f.Suspect(udp4)
 			if n := f.probesIn(100 * ms); n > 0 {
 				f.Fatalf("%d probes while queries are answered", n)
@@ -298,7 +307,7 @@ func TestRecoveryIsNoCutOff(t *testing.T) {
 		f.fault(silent)
 		wait(590 * ms)
 		for range 100 {
-			f.PodAnswered(service4.Addr())
+			f.PodAnswered()
 		}
 		if wait(20 * ms); f.StateFor(service4.Addr()) != Outage {
 			f.Errorf("got %v, want an outage", f.StateFor(service4.Addr()))

@@ -36,8 +36,9 @@ var (
 	errUnreachable = errors.New("kube-dns has never responded to it")
 	errSlow        = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
-	errCutOff = errors.New("kube-dns answers pods but not this node, so all queries bypass the cache: " +
-		"allow the node's addresses in the NetworkPolicies, firewalls and acl rules that protect CoreDNS")
+	errCutOff = errors.New("kube-dns answers pods but not this node, or less often, so all queries bypass the cache: " +
+		"allow the node's addresses in the NetworkPolicies, firewalls and acl rules that protect CoreDNS, " +
+		"and check that the node reaches DNS pods on other nodes")
 )
 
 // Config is fixed for the life of an [Interceptor].

@@ -22,7 +22,7 @@ const (
 	Waiting   State = iota // for the node lock, the cluster's objects or a first upstream response
 	Off                    // by annotation, or because caching would change answers
 	Observing              // queries are only counted and timed
-	CutOff                 // kube-dns answers pods but not the node
+	CutOff                 // kube-dns answers the node clearly less often than its pods
 	Slow                   // the daemon does not keep up, or is hung
 	Serving
 	Outage // kube-dns does not answer; clients keep their verdicts and get cached answers

@@ -178,7 +178,7 @@ func (a *attempt) observe(c class, wire []byte, rtt time.Duration) {
 	if a.target.Service && dnswire.Rcode(wire) == dnswire.RcodeRefused {
 		a.suspect()
 	} else if !a.pipelined {
-		a.x.f.health.Responded(a.path.Path)
+		a.x.f.health.Responded(a.path.Path, a.sent)
 	}
 }
 

@@ -84,8 +84,8 @@ func (p Path) String() string { return p.Addr.String() + "/" + p.Transport.Strin
 type Health interface {
 	// Down reports whether p has failed a health check and not responded since.
 	Down(p Path) bool
-	// Responded reports a response on a new flow.
-	Responded(p Path)
+	// Responded reports the response to a query that was sent on a new flow at the given time.
+	Responded(p Path, sent time.Time)
 	// Suspect reports a failed or overdue attempt, which a health check may confirm.
 	Suspect(p Path)
 	// Changed returns a channel that is closed at the next change of any path.

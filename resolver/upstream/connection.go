@@ -101,8 +101,9 @@ func (c *connection) connect() *pipeline {
 		changed := health.Changed()
 		var retry <-chan time.Time
 		if paths := slices.DeleteFunc(c.server.pathsFor(TCPOnly, TCP), (*path).down); len(paths) > 0 {
+			dialed := time.Now()
 			if p := c.open(paths[0]); p != nil {
-				health.Responded(p.path.Path)
+				health.Responded(p.path.Path, dialed)
 				return p
 			}
 			health.Suspect(paths[0].Path)
