@@ -64,7 +64,7 @@ type Datapath struct {
 	links    links
 	steering steering
 
-	replySocket, reinjectSocket, replaySocket, probeSocket *socket
+	replySocket, reinjectSocket, replaySocket, countOnlySocket, uncountedSocket *socket
 
 	inFlight inFlight
 	share    readerShare
@@ -137,10 +137,11 @@ func (d *Datapath) load() error {
 
 func (d *Datapath) sockets() map[programMark]**socket {
 	return map[programMark]**socket{
-		0:                        &d.replySocket,
-		programMarkMARK_REINJECT: &d.reinjectSocket,
-		programMarkMARK_REPLAY:   &d.replaySocket,
-		programMarkMARK_PROBE:    &d.probeSocket,
+		0:                          &d.replySocket,
+		programMarkMARK_REINJECT:   &d.reinjectSocket,
+		programMarkMARK_REPLAY:     &d.replaySocket,
+		programMarkMARK_COUNT_ONLY: &d.countOnlySocket,
+		programMarkMARK_UNCOUNTED:  &d.uncountedSocket,
 	}
 }
 

@@ -14,12 +14,13 @@
 //
 // # Invariants
 //
-//   - A delivered packet ends exactly once. [Datapath.Pause] and [Datapath.Close] reinject those
-//     that the Handler still holds.
+//   - A delivered packet ends exactly once, and is reinjected at most once. [Datapath.Pause] and
+//     [Datapath.Close] reinject those that the Handler still holds.
+//   - A query that both kube-dns and the Handler answer is counted once, with its first response.
 //   - The caller writes the heartbeat, while [Datapath.Delay] is low. Without it no query is
 //     intercepted, so the clsact filters that a killed process leaves behind before Linux 6.6
 //     are harmless.
-//   - A veth that keeps the Handler from catching up with the ring is reinjected for a second.
+//   - If one veth keeps the Handler from catching up with the ring, its packets are reinjected for 1 s.
 //   - A pod is its veth: [Datapath.PodOf] gives all of its source addresses one identity.
 //   - Traffic never creates or extends a lease. Leases end with their veth.
 //   - The kernel's responses equal those of resolver/cache byte for byte, and expire with them.

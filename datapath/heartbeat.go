@@ -103,9 +103,7 @@ func (d *Datapath) reinjectAll(why Reason) {
 		}
 	}
 	for _, p := range d.inFlight.list() {
-		if !p.ended.Swap(true) {
-			d.reinject(p, why)
-		}
+		d.reinject(p, why)
 	}
 }
 

@@ -94,7 +94,7 @@ func (d *Datapath) Probe(o Origin, query []byte) error {
 	)
 	if err == nil {
 		client, server := o.endpoints(port)
-		err = d.probeSocket.sendUDP(o.Ifindex, client, server, query)
+		err = d.uncountedSocket.sendUDP(o.Ifindex, client, server, query)
 	}
 	if err != nil {
 		return fmt.Errorf("probe for %v: %w", o.Client, err)

@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"bytes"
+	"sync"
 	"sync/atomic"
 	"unsafe"
 )
@@ -15,7 +16,25 @@ type Packet struct {
 
 	frame    frame
 	received uint64
-	ended    atomic.Bool
+
+	mu    sync.Mutex
+	state packetState
+}
+
+type packetState uint8
+
+const (
+	packetHeld       packetState = iota
+	packetReinjected             // by ReinjectEarly; Reply is still possible
+	packetEnded
+)
+
+// end ends p and returns its previous state.
+func (p *Packet) end() (was packetState) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	was, p.state = p.state, packetEnded
+	return was
 }
 
 // record is a struct record, copied out of the packet ring.
@@ -72,34 +91,34 @@ func (d *Datapath) dispatch(h Handler) {
 }
 
 // Reply sends msg as the response to a UDP query, in IP fragments if it exceeds the veth's MTU.
-// It returns false if p had already ended, or if sending failed and p was reinjected instead.
-// It does not retain msg.
-func (d *Datapath) Reply(p *Packet, msg []byte) bool {
+// If sending fails, p is reinjected instead. Reply reports whether msg is the client's first
+// response, and so has to be counted by the caller. It does not retain msg.
+func (d *Datapath) Reply(p *Packet, msg []byte) (first bool) {
 	defer d.inFlight.remove(p)
-	if p.ended.Swap(true) {
+	was := p.end()
+	if was == packetEnded {
 		return false
 	}
+	first = was == packetHeld || d.claimAnswer(p)
 	client, server := p.endpoints(p.Port)
 	if err := d.replySocket.sendUDP(p.Ifindex, server, client, msg); err != nil {
-		d.reinject(p, ReasonOverload)
+		d.reinjectFrom(was, p, ReasonOverload)
 		return false
 	}
-	return true
+	return first
 }
 
 // Reinject sends p along the kube-proxy path as if the pod had just sent it. Like Replay and
 // Discard, it does nothing if p has already ended.
 func (d *Datapath) Reinject(p *Packet, why Reason) {
 	defer d.inFlight.remove(p)
-	if !p.ended.Swap(true) {
-		d.reinject(p, why)
-	}
+	d.reinject(p, why)
 }
 
 // Replay passes a SYN through the programs again, after its client has been given a lease.
 func (d *Datapath) Replay(p *Packet) {
 	defer d.inFlight.remove(p)
-	if !p.ended.Swap(true) {
+	if p.end() != packetEnded {
 		d.inject(d.replaySocket, p)
 	}
 }
@@ -107,13 +126,19 @@ func (d *Datapath) Replay(p *Packet) {
 // Discard ends a packet that must not be answered, such as a response sent to port 53.
 func (d *Datapath) Discard(p *Packet) {
 	defer d.inFlight.remove(p)
-	if !p.ended.Swap(true) {
+	if p.end() != packetEnded {
 		d.outcomes[programOutcomeDROPPED_DISCARDED].Add(1)
 	}
 }
 
-func (d *Datapath) reinject(p *Packet, why Reason) {
-	if d.inject(d.reinjectSocket, p) && !p.SYN {
+func (d *Datapath) reinject(p *Packet, why Reason) { d.reinjectFrom(p.end(), p, why) }
+
+// reinjectFrom reinjects a packet that the caller has ended, unless that was done before.
+func (d *Datapath) reinjectFrom(was packetState, p *Packet, why Reason) {
+	switch {
+	case was == packetReinjected:
+		d.abandon(p)
+	case was == packetHeld && d.inject(d.reinjectSocket, p) && !p.SYN:
 		d.outcomes[why].Add(1)
 	}
 }

@@ -79,6 +79,19 @@ const (
 	programCounterCOUNTERS           programCounter = 38
 )
 
+type programEarlyKey struct {
+	_      structs.HostLayout
+	Client programClient
+	Port   uint16
+	Id     uint16
+}
+
+type programEarlyQuery struct {
+	_        structs.HostLayout
+	Received uint64
+	Answered uint64
+}
+
 type programEvent struct {
 	_        structs.HostLayout
 	Time     uint64
@@ -129,9 +142,10 @@ type programMac struct {
 type programMark uint32
 
 const (
-	programMarkMARK_REINJECT programMark = 1145510739
-	programMarkMARK_REPLAY   programMark = 1145510740
-	programMarkMARK_PROBE    programMark = 1145510741
+	programMarkMARK_REINJECT   programMark = 1145510739
+	programMarkMARK_REPLAY     programMark = 1145510740
+	programMarkMARK_COUNT_ONLY programMark = 1145510741
+	programMarkMARK_UNCOUNTED  programMark = 1145510742
 )
 
 type programOutcome uint32
@@ -147,14 +161,15 @@ const (
 	programOutcomeBYPASS_UPSTREAM        programOutcome = 7
 	programOutcomeBYPASS_OVERLOAD        programOutcome = 8
 	programOutcomeBYPASS_SHUTDOWN        programOutcome = 9
-	programOutcomeDROPPED_REWRITE_FAILED programOutcome = 10
-	programOutcomeDROPPED_SEND_FAILED    programOutcome = 11
-	programOutcomeDROPPED_DISCARDED      programOutcome = 12
-	programOutcomeDELIVERED              programOutcome = 13
-	programOutcomeEVENT_LOST             programOutcome = 14
-	programOutcomeOUTCOMES               programOutcome = 15
-	programOutcomeLEASED                 programOutcome = 16
-	programOutcomeUNKNOWN                programOutcome = 17
+	programOutcomeBYPASS_EARLY           programOutcome = 10
+	programOutcomeDROPPED_REWRITE_FAILED programOutcome = 11
+	programOutcomeDROPPED_SEND_FAILED    programOutcome = 12
+	programOutcomeDROPPED_DISCARDED      programOutcome = 13
+	programOutcomeDELIVERED              programOutcome = 14
+	programOutcomeEVENT_LOST             programOutcome = 15
+	programOutcomeOUTCOMES               programOutcome = 16
+	programOutcomeLEASED                 programOutcome = 17
+	programOutcomeUNKNOWN                programOutcome = 18
 )
 
 type programPrefix struct {
@@ -207,7 +222,7 @@ type programReturnPath struct {
 
 type programTotals struct {
 	_        structs.HostLayout
-	Outcomes [15]uint64
+	Outcomes [16]uint64
 	Counters [38]uint64
 }
 
@@ -236,6 +251,7 @@ const (
 	programMapBusyClients       = "busy_clients"
 	programMapClientUsage       = "client_usage"
 	programMapControls          = "controls"
+	programMapEarlyQueries      = "early_queries"
 	programMapEvents            = "events"
 	programMapExcluded          = "excluded"
 	programMapLeases            = "leases"
@@ -315,24 +331,25 @@ type programProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programMapSpecs struct {
-	Aliases     *ebpf.MapSpec `ebpf:"aliases"`
-	AnswerUsed  *ebpf.MapSpec `ebpf:"answer_used"`
-	Answers     *ebpf.MapSpec `ebpf:"answers"`
-	BusyClients *ebpf.MapSpec `ebpf:"busy_clients"`
-	ClientUsage *ebpf.MapSpec `ebpf:"client_usage"`
-	Controls    *ebpf.MapSpec `ebpf:"controls"`
-	Events      *ebpf.MapSpec `ebpf:"events"`
-	Excluded    *ebpf.MapSpec `ebpf:"excluded"`
-	Leases      *ebpf.MapSpec `ebpf:"leases"`
-	Listeners   *ebpf.MapSpec `ebpf:"listeners"`
-	NodeMacs    *ebpf.MapSpec `ebpf:"node_macs"`
-	NodeTotals  *ebpf.MapSpec `ebpf:"node_totals"`
-	OvsPorts    *ebpf.MapSpec `ebpf:"ovs_ports"`
-	Packets     *ebpf.MapSpec `ebpf:"packets"`
-	Probes      *ebpf.MapSpec `ebpf:"probes"`
-	ReturnPaths *ebpf.MapSpec `ebpf:"return_paths"`
-	Servers     *ebpf.MapSpec `ebpf:"servers"`
-	Veths       *ebpf.MapSpec `ebpf:"veths"`
+	Aliases      *ebpf.MapSpec `ebpf:"aliases"`
+	AnswerUsed   *ebpf.MapSpec `ebpf:"answer_used"`
+	Answers      *ebpf.MapSpec `ebpf:"answers"`
+	BusyClients  *ebpf.MapSpec `ebpf:"busy_clients"`
+	ClientUsage  *ebpf.MapSpec `ebpf:"client_usage"`
+	Controls     *ebpf.MapSpec `ebpf:"controls"`
+	EarlyQueries *ebpf.MapSpec `ebpf:"early_queries"`
+	Events       *ebpf.MapSpec `ebpf:"events"`
+	Excluded     *ebpf.MapSpec `ebpf:"excluded"`
+	Leases       *ebpf.MapSpec `ebpf:"leases"`
+	Listeners    *ebpf.MapSpec `ebpf:"listeners"`
+	NodeMacs     *ebpf.MapSpec `ebpf:"node_macs"`
+	NodeTotals   *ebpf.MapSpec `ebpf:"node_totals"`
+	OvsPorts     *ebpf.MapSpec `ebpf:"ovs_ports"`
+	Packets      *ebpf.MapSpec `ebpf:"packets"`
+	Probes       *ebpf.MapSpec `ebpf:"probes"`
+	ReturnPaths  *ebpf.MapSpec `ebpf:"return_paths"`
+	Servers      *ebpf.MapSpec `ebpf:"servers"`
+	Veths        *ebpf.MapSpec `ebpf:"veths"`
 }
 
 // programVariableSpecs contains global variables before they are loaded into the kernel.
@@ -372,24 +389,25 @@ func (o *programObjects) Close() error {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programMaps struct {
-	Aliases     *ebpf.Map `ebpf:"aliases"`
-	AnswerUsed  *ebpf.Map `ebpf:"answer_used"`
-	Answers     *ebpf.Map `ebpf:"answers"`
-	BusyClients *ebpf.Map `ebpf:"busy_clients"`
-	ClientUsage *ebpf.Map `ebpf:"client_usage"`
-	Controls    *ebpf.Map `ebpf:"controls"`
-	Events      *ebpf.Map `ebpf:"events"`
-	Excluded    *ebpf.Map `ebpf:"excluded"`
-	Leases      *ebpf.Map `ebpf:"leases"`
-	Listeners   *ebpf.Map `ebpf:"listeners"`
-	NodeMacs    *ebpf.Map `ebpf:"node_macs"`
-	NodeTotals  *ebpf.Map `ebpf:"node_totals"`
-	OvsPorts    *ebpf.Map `ebpf:"ovs_ports"`
-	Packets     *ebpf.Map `ebpf:"packets"`
-	Probes      *ebpf.Map `ebpf:"probes"`
-	ReturnPaths *ebpf.Map `ebpf:"return_paths"`
-	Servers     *ebpf.Map `ebpf:"servers"`
-	Veths       *ebpf.Map `ebpf:"veths"`
+	Aliases      *ebpf.Map `ebpf:"aliases"`
+	AnswerUsed   *ebpf.Map `ebpf:"answer_used"`
+	Answers      *ebpf.Map `ebpf:"answers"`
+	BusyClients  *ebpf.Map `ebpf:"busy_clients"`
+	ClientUsage  *ebpf.Map `ebpf:"client_usage"`
+	Controls     *ebpf.Map `ebpf:"controls"`
+	EarlyQueries *ebpf.Map `ebpf:"early_queries"`
+	Events       *ebpf.Map `ebpf:"events"`
+	Excluded     *ebpf.Map `ebpf:"excluded"`
+	Leases       *ebpf.Map `ebpf:"leases"`
+	Listeners    *ebpf.Map `ebpf:"listeners"`
+	NodeMacs     *ebpf.Map `ebpf:"node_macs"`
+	NodeTotals   *ebpf.Map `ebpf:"node_totals"`
+	OvsPorts     *ebpf.Map `ebpf:"ovs_ports"`
+	Packets      *ebpf.Map `ebpf:"packets"`
+	Probes       *ebpf.Map `ebpf:"probes"`
+	ReturnPaths  *ebpf.Map `ebpf:"return_paths"`
+	Servers      *ebpf.Map `ebpf:"servers"`
+	Veths        *ebpf.Map `ebpf:"veths"`
 }
 
 func (m *programMaps) Close() error {
@@ -400,6 +418,7 @@ func (m *programMaps) Close() error {
 		m.BusyClients,
 		m.ClientUsage,
 		m.Controls,
+		m.EarlyQueries,
 		m.Events,
 		m.Excluded,
 		m.Leases,

@@ -26,6 +26,7 @@ const (
 	ReasonUpstream    = Reason(programOutcomeBYPASS_UPSTREAM)    // the node cannot use kube-dns
 	ReasonOverload    = Reason(programOutcomeBYPASS_OVERLOAD)
 	ReasonShutdown    = Reason(programOutcomeBYPASS_SHUTDOWN)
+	ReasonEarly       = Reason(programOutcomeBYPASS_EARLY) // Datapath.ReinjectEarly
 	NumReasons        = Reason(firstDrop)
 )
 
@@ -35,7 +36,7 @@ func (r Reason) String() string {
 		ReasonDenied: "denied", ReasonExcluded: "excluded", ReasonDisabled: "disabled",
 		ReasonDaemonDown: "daemon_down", ReasonDaemonSlow: "daemon_slow", ReasonRingFull: "ring_full",
 		ReasonUnsupported: "unsupported_packet", ReasonUpstream: "upstream_unusable",
-		ReasonOverload: "overload", ReasonShutdown: "shutdown",
+		ReasonOverload: "overload", ReasonShutdown: "shutdown", ReasonEarly: "early",
 	}[r]
 }
 
@@ -59,7 +60,7 @@ func (r DropReason) String() string {
 	}[r]
 }
 
-// Counters counts the UDP queries that the Handler did not answer. Probes are not included.
+// Counters counts the UDP queries that the Handler did not answer first. Probes are not included.
 type Counters struct {
 	Positive, NoData, NXDomain uint64     // kernel cache hits
 	Bypassed                   uint64     // queries bypassed or reinjected

@@ -1,7 +1,7 @@
 /* The tc programs on the node's end of each pod's veth. See ../doc.go for the data flow. */
 #include "access.h"
 #include "cache.h"
-#include "latency.h"
+#include "early.h"
 #include "tcp.h"
 
 char LICENSE[] SEC("license") = "Dual MIT/GPL";
@@ -12,13 +12,14 @@ char LICENSE[] SEC("license") = "Dual MIT/GPL";
 enum mark {
 	MARK_REINJECT = 0x44471b53, /* a client's packet, for the kube-proxy path */
 	MARK_REPLAY,                /* a client's SYN, to be handled again now that it has a lease */
-	MARK_PROBE,                 /* an access probe */
+	MARK_COUNT_ONLY,            /* a client's query that was reinjected early: counted as bypassed, and dropped */
+	MARK_UNCOUNTED,             /* an access probe, or a query that is reinjected early */
 };
 EXPORT(enum, mark);
 
 static __always_inline int is_injected(__u32 mark)
 {
-	return mark >= MARK_REINJECT && mark <= MARK_PROBE;
+	return mark >= MARK_REINJECT && mark <= MARK_UNCOUNTED;
 }
 
 static __always_inline int drop(enum outcome why)
@@ -71,6 +72,21 @@ static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p,
 	return outcome == DELIVERED ? DROP : bypass(skb, p, client, now);
 }
 
+static __always_inline int from_pod(struct __sk_buff *skb, __u32 mark)
+{
+	struct packet p = {};
+	if (!parse(skb, ETH_HLEN, &p) || p.dport != DNS_PORT)
+		return NEXT;
+	struct control *c = get_control();
+	if (!c || !bpf_map_lookup_elem(&servers, &p.dst) || !to_gateway(skb))
+		return NEXT;
+
+	p.reinjected = mark == MARK_REINJECT || mark == MARK_COUNT_ONLY;
+	p.replayed = mark == MARK_REPLAY;
+	struct client client = {skb->ifindex, p.src, p.dst};
+	return p.protocol == IPPROTO_TCP ? tcp_from_pod(skb, &p, c, &client) : udp_from_pod(skb, &p, c, &client);
+}
+
 /* dnsguard_ingress sees what the pod sends. */
 SEC("tc")
 int dnsguard_ingress(struct __sk_buff *skb)
@@ -78,17 +94,8 @@ int dnsguard_ingress(struct __sk_buff *skb)
 	__u32 mark = skb->mark;
 	if (is_injected(mark))
 		skb->mark = 0; /* kube-proxy and policy engines assign meanings to its bits */
-	struct packet p = {};
-	if (mark == MARK_PROBE || !parse(skb, ETH_HLEN, &p) || p.dport != DNS_PORT)
-		return NEXT;
-	struct control *c = get_control();
-	if (!c || !bpf_map_lookup_elem(&servers, &p.dst) || !to_gateway(skb))
-		return NEXT;
-
-	p.reinjected = mark == MARK_REINJECT;
-	p.replayed = mark == MARK_REPLAY;
-	struct client client = {skb->ifindex, p.src, p.dst};
-	return p.protocol == IPPROTO_TCP ? tcp_from_pod(skb, &p, c, &client) : udp_from_pod(skb, &p, c, &client);
+	int verdict = mark == MARK_UNCOUNTED ? NEXT : from_pod(skb, mark);
+	return mark == MARK_COUNT_ONLY ? DROP : verdict;
 }
 
 /* inject passes a frame from the daemon to the veth's ingress. It sends a clone, which is not
@@ -99,6 +106,30 @@ static __always_inline int inject(struct __sk_buff *skb)
 	if (bpf_clone_redirect(skb, skb->ifindex, BPF_F_INGRESS))
 		count(DROPPED_SEND_FAILED);
 	return DROP;
+}
+
+/* count_response counts a response from the kube-proxy path, if the client is waiting for one. An
+ * unsolicited response is from another network's DNS, or answers a spoofed query. */
+static __always_inline void count_response(struct __sk_buff *skb, struct control *c, struct client *client,
+					   struct packet *p, struct dnshdr *h, __u64 now)
+{
+	__s64 latency = claim_early(client, p->dport, h->id, now);
+	struct usage *u = get_usage(client, latency > 0);
+	if (!u || latency == SECOND_RESPONSE)
+		return;
+	if (latency != NOT_EARLY) {
+		count_client(u, BYPASSED, 1);
+	} else if (u->outstanding > 0) {
+		__sync_fetch_and_add(&u->outstanding, -1);
+		latency = stop_timer(skb->ifindex, query_tag(p->dport, h->id), now);
+	} else {
+		return;
+	}
+	struct response r = {.now = now, .latency = latency, .l4 = p->l4, .rcode = DNS_RCODE(h->flags), .bypassed = 1};
+	count_client(u, BYPASS_RESPONSES + r.rcode, 1);
+	if (latency)
+		count_latency(u, latency);
+	report_response(skb, c, u, client, r);
 }
 
 /* dnsguard_egress sees what the pod receives, except for dnsguard's own responses: both
@@ -127,14 +158,7 @@ int dnsguard_egress(struct __sk_buff *skb)
 		submit(skb, c, RECORD_PROBE_REPLY, now);
 		return DROP;
 	}
-	/* An unsolicited response is from another network's DNS, or answers a spoofed query. */
-	struct usage *u = bpf_map_lookup_elem(&servers, &p.src) ? get_usage(&client, 0) : NULL;
-	if (u && u->outstanding > 0) {
-		__sync_fetch_and_add(&u->outstanding, -1);
-		struct response r = {.now = now, .l4 = p.l4, .rcode = DNS_RCODE(h.flags), .bypassed = 1};
-		count_client(u, BYPASS_RESPONSES + r.rcode, 1);
-		r.latency = stop_timer(u, skb->ifindex, query_tag(p.dport, h.id), now);
-		report_response(skb, c, u, &client, r);
-	}
+	if (bpf_map_lookup_elem(&servers, &p.src))
+		count_response(skb, c, &client, &p, &h, now);
 	return NEXT;
 }

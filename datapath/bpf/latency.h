@@ -11,7 +11,8 @@
 
 #define TICK_SHIFT 10 /* about 1 us, so 32 bits wrap after 73 minutes */
 /* After this long a query counts as lost. glibc retransmits after 5 s. */
-#define TIMER_TICKS (6 * SECOND >> TICK_SHIFT)
+#define LOST_AFTER (6 * SECOND)
+#define TIMER_TICKS (LOST_AFTER >> TICK_SHIFT)
 
 static __always_inline __u32 query_tag(__be16 port, __be16 id)
 {
@@ -36,9 +37,9 @@ static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p,
 		*timer = (__u64)tag << 32 | tick;
 }
 
-/* stop_timer counts the latency of the query that a response answers, and returns it in ns. It
- * returns 0 if the query was not timed. */
-static __always_inline __u64 stop_timer(struct usage *u, __u32 ifindex, __u32 tag, __u64 now)
+/* stop_timer returns the latency of the query that a response answers in ns, or 0 if the query
+ * was not timed. */
+static __always_inline __u64 stop_timer(__u32 ifindex, __u32 tag, __u64 now)
 {
 	__u64 *timer = get_timer(ifindex, tag);
 	__u64 started = timer ? *timer : 0;
@@ -46,11 +47,15 @@ static __always_inline __u64 stop_timer(struct usage *u, __u32 ifindex, __u32 ta
 		return 0;
 	*timer = 0;
 	__u32 ticks = (__u32)(now >> TICK_SHIFT) - (__u32)started;
-	__u64 latency = ((__u64)ticks + 1) << TICK_SHIFT, bucket = 0;
+	return ((__u64)ticks + 1) << TICK_SHIFT;
+}
+
+static __always_inline void count_latency(struct usage *u, __u64 latency)
+{
+	__u64 bucket = 0;
 	/* The sign bit instead of a comparison, which would double the verifier's paths each time. */
 	UNROLL for (int i = 0; i < LATENCY_BOUNDS; i++)
 		bucket += (latency_bounds[i] - latency) >> 63;
 	count_client(u, BYPASS_LATENCY + bucket, 1);
 	count_client(u, BYPASS_LATENCY_SUM, latency);
-	return latency;
 }

@@ -1,0 +1,41 @@
+package datapath
+
+import (
+	"encoding/binary"
+
+	"github.com/cilium/ebpf"
+)
+
+// ReinjectEarly sends a UDP query along the kube-proxy path without ending it. A later Reply is
+// sent as well, and the client takes the first response. A later Reinject sends nothing.
+// ReinjectEarly does nothing if p has ended or has been reinjected.
+func (d *Datapath) ReinjectEarly(p *Packet) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.state != packetHeld {
+		return
+	}
+	_ = d.objects.EarlyQueries.Put(p.earlyKey(), programEarlyQuery{Received: p.received}) // only for the counters
+	if d.inject(d.uncountedSocket, p) {
+		d.outcomes[ReasonEarly].Add(1)
+		p.state = packetReinjected
+	}
+}
+
+// claimAnswer reports whether kube-dns has yet to answer a query that was reinjected early. Its
+// response is then not counted.
+func (d *Datapath) claimAnswer(p *Packet) bool {
+	return d.objects.EarlyQueries.Update(p.earlyKey(), programEarlyQuery{Received: p.received, Answered: d.now()}, ebpf.UpdateExist) == nil
+}
+
+// abandon counts a query that was reinjected early like any bypassed one, unless kube-dns has
+// answered it.
+func (d *Datapath) abandon(p *Packet) {
+	if d.objects.EarlyQueries.Delete(p.earlyKey()) == nil {
+		d.inject(d.countOnlySocket, p)
+	}
+}
+
+func (p *Packet) earlyKey() programEarlyKey {
+	return programEarlyKey{Client: p.kernel(), Port: p.Port, Id: binary.BigEndian.Uint16(p.Message)}
+}
