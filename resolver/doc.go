@@ -10,9 +10,11 @@
 // upstream query) for its cache key, or starts one. Each flight has a goroutine that completes
 // all its waiters. Start reading at [Resolver.Resolve]; fallback decides between a stale answer,
 // an error and reinjection, in which the caller sends the original packet on to kube-dns.
+// early.go reinjects a query that is still pending after [ReinjectAfter].
 //
 // Invariants:
 //   - A query ends in exactly one way: one reply, or one request to reinject it.
+//   - A reinjectable query gets no SERVFAIL for lack of a response.
 //   - A failure affects only the name, type and transport that failed.
 //   - A client's retransmission reaches the upstream, unless it gets a cached answer.
 //   - Flights and waiters are bounded, and charged to the client that caused them.

@@ -171,10 +171,11 @@ type client struct {
 	r          *Resolver
 	answers    chan *dns.Msg
 	reinjected chan Reason
+	early      chan time.Time
 }
 
 func newClient(t testing.TB, r *Resolver, addr string, transport Transport) *client {
-	c := &client{t: t, r: r, answers: make(chan *dns.Msg, 2000), reinjected: make(chan Reason, 2000)}
+	c := &client{t: t, r: r, answers: make(chan *dns.Msg, 2000), reinjected: make(chan Reason, 2000), early: make(chan time.Time, 2000)}
 	c.Request = Request{
 		Client: netip.MustParseAddr(addr), Transport: transport, Keepalive: 10 * time.Second,
 		Defer: func() Responder { return c },
@@ -186,6 +187,8 @@ func (c *client) Respond(res Result) bool {
 	switch res.Action {
 	case Reinject:
 		c.reinjected <- res.Reason
+	case ReinjectEarly:
+		c.early <- time.Now()
 	case Reply:
 		m := new(dns.Msg)
 		if err := m.Unpack(res.Msg); err != nil || m.Rcode != int(res.Rcode) {

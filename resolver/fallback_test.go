@@ -51,6 +51,16 @@ func TestQueryEndsInOneWay(t *testing.T) {
 		"timeout":   after(5*time.Second, timeout, false),
 		"no socket": after(0, &upstream.Error{Reason: upstream.Local}, false),
 		"rejected":  after(0, &upstream.Error{Reason: upstream.Network}, false),
+		"invalid":   after(0, &upstream.Error{Reason: upstream.Truncated}, false),
+		"truncated": func(f *fakeForwarder, c *client) {
+			f.answer = func(ctx context.Context, m *dns.Msg) error { m.Truncated = true; return addressOf(c.t, 60)(ctx, m) }
+		},
+		"cached timeout": func(f *fakeForwarder, c *client) {
+			after(0, timeout, false)(f, c)
+			for range 2 {
+				newClient(c.t, c.r, "10.0.0.2", UDP).lookup("new.example.")
+			}
+		},
 		"cut off": func(f *fakeForwarder, c *client) {
 			after(4*time.Second, nil, false)(f, c)
 			time.AfterFunc(time.Second, c.r.ReinjectPending)
@@ -85,7 +95,15 @@ func TestQueryEndsInOneWay(t *testing.T) {
 		{"REFUSED", stub, acl, "SERVFAIL 0s", 1},
 		{"slow", absent, packet, "NOERROR 900ms", 1},
 		{"very slow", uncached, packet, "NOERROR 4s", 1},
-		{"timeout", uncached, packet, "SERVFAIL 5s", 1},
+		{"timeout", uncached, packet, "reinject upstream_unusable 5s", 1},
+		{"timeout", uncached, socket, "SERVFAIL 5s", 1},
+		{"timeout", stub, packet, "SERVFAIL 5s", 1},
+		{"invalid", uncached, packet, "reinject upstream_unusable 0s", 1},
+		{"truncated", expired, packet, "reinject upstream_unusable 0s", 1},
+		{"truncated", stub, packet, "NOERROR 0s", 1},
+		{"truncated", uncached, socket, "NOERROR 0s", 1},
+		{"cached timeout", uncached, packet, "reinject upstream_unusable 0s", 0},
+		{"cached timeout", uncached, socket, "SERVFAIL 0s", 0},
 		{"timeout", expired, packet, "stale NOERROR 1.2s", 1},
 		{"rejected", uncached, packet, "reinject upstream_unusable 0s", 1},
 		{"rejected", uncached, socket, "SERVFAIL 0s", 1},

@@ -68,6 +68,8 @@ func (r *Resolver) forward(f *flight) outcome {
 func (r *Resolver) serveStale(f *flight) {
 	if e, ok := r.cache.Stale(f.key, r.cache.Now()); ok {
 		r.complete(r.flights.takeOverdue(f), outcome{entry: e, source: SourceStale})
+	} else {
+		r.flights.retryEarly(f) // the entry has been removed since its waiters' timers found it
 	}
 }
 
@@ -148,8 +150,8 @@ func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
 		return r.storeFailure(f, servFail(dnswire.EDENetworkError, err.Error()))
 	case e.Reason == upstream.Local: // the query was never sent, so the name has not failed
 		return outcome{source: SourceLocal, reason: ReasonOverload, failure: servFail(e.EDE())}
-	case e.Reason == upstream.Network: // the client's own path may work
-		return outcome{source: SourceUpstream, reason: ReasonUnusable, failure: servFail(e.EDE())}
+	case e.Reason == upstream.Network: // the path has failed, not the name
+		return outcome{source: SourceUpstream, failure: servFail(e.EDE())}
 	default:
 		failure := servFail(e.EDE())
 		failure.Unconfirmed = e.Reason == upstream.Timeout

@@ -237,6 +237,7 @@ func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (d
 	} else {
 		t.charged[q.Client]++
 	}
+	r.scheduleEarly(s, q, f)
 	f.waiters = append(f.waiters, q)
 	t.waiters++
 	return false

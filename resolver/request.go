@@ -30,10 +30,17 @@ type Request struct {
 	CacheOnly bool
 	// Reinject says when the caller prefers sending the query on to kube-dns to an error.
 	Reinject ReinjectPolicy
+	// Held is how long the caller has already held the query. It counts against [ReinjectAfter].
+	Held time.Duration
 	// Defer is called once, before Resolve returns, if and only if the result is Pending.
 	// This lets callers copy their buffers for misses only. It must not call the Resolver.
 	Defer func() Responder
 }
+
+// ReinjectAfter is how long a reinjectable query may be pending before it is also sent to kube-dns. It
+// is above the latency of most external names, and leaves a margin to the 0.5 s by which a lookup may
+// be later than without dnsguard. See docs/design/0027-early-reinjection.md.
+const ReinjectAfter = 300 * time.Millisecond
 
 // ReinjectPolicy selects the failures that end with the action Reinject. Names that are not
 // forwarded to kube-dns are reinjected only while their own servers are down.
@@ -48,10 +55,11 @@ const (
 
 // Responder completes a Pending query, at the latest 2 s after the Forwarder's timeout.
 type Responder interface {
-	// Respond is called exactly once, from another goroutine and possibly before Resolve has
-	// returned, with the action Reply or Reinject. It must not block or retain res.Msg. It
-	// reports whether it sent the reply; one that was not sent is not observed.
-	Respond(res Result) (sent bool)
+	// Respond is called exactly once with the action Reply or Reinject, from another goroutine and
+	// possibly before Resolve has returned. Calls with ReinjectEarly may precede or race with that
+	// one. It must not block or retain res.Msg. It reports whether the reply was the first response
+	// that the client was sent; any other is not observed.
+	Respond(res Result) (first bool)
 }
 
 // ResponderFunc adapts a function to a Responder.
@@ -74,10 +82,11 @@ type Action uint8
 
 // The actions.
 const (
-	Drop     Action = iota // not a DNS query: send nothing
-	Reply                  // send Result.Msg
-	Pending                // the Responder will be called
-	Reinject               // send the query on to kube-dns
+	Drop          Action = iota // not a DNS query: send nothing
+	Reply                       // send Result.Msg
+	Pending                     // the Responder will be called
+	Reinject                    // send the query on to kube-dns
+	ReinjectEarly               // the same, but it remains pending
 )
 
 // Source is where a response came from.
@@ -104,7 +113,7 @@ type Reason uint8
 const (
 	ReasonNone      Reason = iota
 	ReasonOverload         // no in-flight slot for this client, or no socket
-	ReasonUnusable         // the upstream does not answer the node, and nothing is cached
+	ReasonUnusable         // no usable response from the upstream, and nothing is cached
 	ReasonCacheOnly        // Request.CacheOnly, and nothing is cached
 	ReasonShutdown
 	ReasonRefused

@@ -15,9 +15,10 @@ type query struct {
 	Request
 	header    dnswire.Query
 	arrived   time.Duration
-	options   []byte    // EDNS options of the response
-	responder Responder // set once the query is pending
-	uncounted bool      // made by Explain or a health check
+	options   []byte      // EDNS options of the response
+	responder Responder   // set once the query is pending
+	early     *time.Timer // of its early reinjection, while it waits for a flight
+	uncounted bool        // made by Explain or a health check
 
 	// target is what is being looked up: the client's question, or a step of its expansion.
 	// Its Name is a slice of key.
@@ -184,6 +185,9 @@ func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) 
 	for {
 		if o.failed() {
 			r.fallback(s, q, o, now)
+		} else if o.truncated && q.transparent(s) {
+			o.reason = ReasonUnusable // the client's own query may get the whole answer
+			return true
 		}
 		expanding := s.expanding || q.expansion != nil // a walk in progress outlives a reload
 		if !expanding || !q.expand(s, o, now) {
@@ -213,11 +217,17 @@ func (r *Resolver) fallback(s *Settings, q *query, o *outcome, now time.Duration
 		*o = cached
 	case !reinject:
 		o.reason = ReasonNone
-	case s.Forwarder.Down(q.target.Name):
+	case s.Forwarder.Down(q.target.Name), o.reason == ReasonNone && noResponse(o.failure):
 		o.reason = ReasonUnusable
 	case o.failure.Rcode == dnswire.RcodeRefused && q.Reinject == ReinjectRefused:
 		o.reason = ReasonRefused
 	}
+}
+
+// noResponse reports whether a failure is not the upstream's own response. The client's path may
+// work where the node's does not.
+func noResponse(f cache.Failure) bool {
+	return f.EDE == dnswire.EDENoReachable || f.EDE == dnswire.EDENetworkError || f.EDE == dnswire.EDEInvalidData
 }
 
 // anyCached returns a stale or a fresh answer. A failed query can have a fresh one if it bypassed the
@@ -236,6 +246,7 @@ func isFresh(kind cache.Kind) bool { return kind == cache.Positive || kind == ca
 func (r *Resolver) complete(waiters []*query, result outcome) {
 	var buf []byte
 	for _, q := range waiters {
+		q.stopEarly()
 		o, now := result, r.cache.Now()
 		if !r.advance(q, &o, now) {
 			continue

@@ -64,7 +64,8 @@ func TestUpstreamUnresponsivePod(t *testing.T) {
 	})
 }
 
-// A resolver behind CoreDNS takes 0.9 s. dnsguard must not add more than 10 % to its load.
+// A resolver behind CoreDNS takes 0.9 s. It gets each client's query, which is reinjected early, and
+// dnsguard's with at most 10 % of retries.
 func TestUpstreamSlowResolver(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -76,8 +77,8 @@ func TestUpstreamSlowResolver(t *testing.T) {
 	failed := drive(t, []*stream{n.misses(clusterIP4, "uncached.example.com.", 10, lookups)})()
 	udp, tcp := n.external.Server.Total()
 	t.Logf("the resolver received %d UDP and %d TCP queries for %d lookups", udp-before, tcp, lookups)
-	if failed > 0 || udp-before+tcp > lookups*11/10 {
-		t.Errorf("%d lookups failed; want none, and at most %d queries", failed, lookups*11/10)
+	if failed > 0 || udp-before+tcp > lookups+lookups*11/10 {
+		t.Errorf("%d lookups failed; want none, and at most %d queries", failed, lookups+lookups*11/10)
 	}
 }
 

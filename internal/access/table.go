@@ -146,6 +146,16 @@ func (t *Table) Admit(key datapath.Key) Action {
 	return act
 }
 
+// Verdict returns the client's latest verdict, whether or not it has a lease.
+func (t *Table) Verdict(key datapath.Key) Verdict {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c := t.find(key); c != nil {
+		return c.verdict
+	}
+	return Unknown
+}
+
 // BypassReason returns the reason under which a bypassed query of the client is counted.
 func (t *Table) BypassReason(key datapath.Key) datapath.Reason {
 	t.mu.Lock()

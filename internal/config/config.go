@@ -127,7 +127,7 @@ const (
 // timeout of glibc and musl.
 type Timeouts struct {
 	Stale time.Duration `yaml:"stale" default:"1200ms" allowed:"10ms to 4500ms" doc:"Wait before serving a stale answer, if there is one (RFC 8767)."`
-	Total time.Duration `yaml:"total" default:"5s" allowed:"10ms to 5s" doc:"Wait before the client gets SERVFAIL."`
+	Total time.Duration `yaml:"total" default:"5s" allowed:"10ms to 5s" doc:"Wait for the upstream. The client then gets SERVFAIL, unless the query can go to kube-dns."`
 }
 
 // Cache configures the size of the cache and how long it keeps answers.

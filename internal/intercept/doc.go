@@ -15,7 +15,8 @@
 //
 // # Invariants
 //
-//   - Every intercepted query is either answered or reinjected, never both.
+//   - Every intercepted query is answered or reinjected. One that takes longer than
+//     [resolver.ReinjectAfter] can be both.
 //   - Nothing is answered or forwarded for a client without a lease.
 //   - Interfaces, ports and rules are touched only while the node lock is held.
 //   - No exported method except Run and CheckAccess waits for the kernel or the network.

@@ -86,6 +86,7 @@ type fake struct {
 	lockErr, loadErr, updateErr error
 	delay                       time.Duration
 	preemption                  time.Duration // of the next call to Delay
+	stubZone                    bool          // all names have servers of their own
 	attachedAt                  time.Time
 	loadTime, steerTime         time.Duration
 	links                       []datapath.Link
@@ -103,7 +104,9 @@ type fake struct {
 	conditions   map[finding.Kind]string
 	kernelCache  resolver.KernelCache
 	policy       resolver.ReinjectPolicy
-	reinjections int // of all pending queries
+	early        int           // calls to ReinjectEarly
+	held         time.Duration // of the last request
+	reinjections int           // of all pending queries
 }
 
 // run runs test in virtual time against a started Interceptor. setup runs before the start.
@@ -313,6 +316,7 @@ func (f *fake) Links() (l []datapath.Link) { f.locked(func() { l = f.links }); r
 
 func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }
 func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) { f.end(p, reinjected) }
+func (f *fake) ReinjectEarly(*datapath.Packet)                 { f.locked(func() { f.early++ }) }
 func (f *fake) Replay(p *datapath.Packet)                      { f.end(p, replayed) }
 func (f *fake) Discard(p *datapath.Packet)                     { f.end(p, discarded) }
 
@@ -352,7 +356,7 @@ func (*fake) LastUsed(datapath.Key) time.Time { return time.Time{} }
 func (f *fake) Resolve(req *resolver.Request, _ []byte) resolver.Result {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.policy = req.Reinject
+	f.policy, f.held = req.Reinject, req.Held
 	switch {
 	case f.result != nil:
 		responder, res := req.Defer(), *f.result
@@ -364,6 +368,7 @@ func (f *fake) Resolve(req *resolver.Request, _ []byte) resolver.Result {
 	return resolver.Result{Action: resolver.Reply, Msg: []byte(forwarded)}
 }
 
+func (f *fake) Transparent([]byte) bool               { return !f.stubZone }
 func (*fake) Touch([]byte, uint16)                    {}
 func (f *fake) SetKernelCache(k resolver.KernelCache) { f.locked(func() { f.kernelCache = k }) }
 func (f *fake) ReinjectPending()                      { f.locked(func() { f.reinjections++ }) }

@@ -3,6 +3,7 @@ package intercept
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/access"
@@ -29,10 +30,25 @@ type replyBuffer [1232]byte
 
 func (h *handler) HandlePacket(p *datapath.Packet) {
 	if act, ok := h.access.Leased(p.Key); ok {
-		h.dispatch(p, act)
-		return
+		h.dispatch(p, act, 0)
+	} else {
+		h.awaitLease(p)
 	}
-	h.access.Check(p.Origin, func(act access.Action) { h.dispatch(p, act) })
+}
+
+// awaitLease holds a packet for the access probe. A pod that was allowed before may be about to
+// get a stale answer, so only other pods' queries are reinjected early.
+func (h *handler) awaitLease(p *datapath.Packet) {
+	arrived := time.Now()
+	early := time.AfterFunc(resolver.ReinjectAfter, func() {
+		if !p.SYN && h.access.Verdict(p.Key) != access.Allowed && h.resolver.Transparent(p.Message) {
+			h.datapath.ReinjectEarly(p)
+		}
+	})
+	h.access.Check(p.Origin, func(act access.Action) {
+		early.Stop()
+		h.dispatch(p, act, time.Since(arrived))
+	})
 }
 
 func (h *handler) ProbeReply(key datapath.Key, msg []byte) { h.access.ProbeReply(key, msg) }
@@ -41,21 +57,21 @@ func (h *handler) LinkRemoved(ifindex int) { h.access.RemoveVeth(ifindex) }
 
 func (h *handler) AnswerUsed(name []byte, qtype uint16) { h.resolver.Touch(name, qtype) }
 
-func (h *handler) dispatch(p *datapath.Packet, act access.Action) {
+func (h *handler) dispatch(p *datapath.Packet, act access.Action, held time.Duration) {
 	switch {
 	case act == access.Bypass:
 		h.datapath.Reinject(p, h.access.BypassReason(p.Key))
 	case p.SYN:
 		h.datapath.Replay(p) // finds the lease this time, and is steered to the listener
 	default:
-		h.resolve(p, act == access.ServeCached)
+		h.resolve(p, act == access.ServeCached, held)
 	}
 }
 
-func (h *handler) resolve(p *datapath.Packet, cacheOnly bool) {
+func (h *handler) resolve(p *datapath.Packet, cacheOnly bool, held time.Duration) {
 	req := resolver.Request{
 		Msg: p.Message, Client: h.datapath.PodOf(p.Key), Transport: resolver.UDP,
-		CacheOnly: cacheOnly, Reinject: resolver.ReinjectUnavailable,
+		CacheOnly: cacheOnly, Reinject: resolver.ReinjectUnavailable, Held: held,
 		Defer: func() resolver.Responder {
 			return resolver.ResponderFunc(func(res resolver.Result) bool { return h.finish(p, res) })
 		},
@@ -71,8 +87,8 @@ func (h *handler) resolve(p *datapath.Packet, cacheOnly bool) {
 	h.finish(p, h.resolver.Resolve(&req, buf[:0]))
 }
 
-// finish carries out the resolver's result, and reports whether a reply was sent.
-func (h *handler) finish(p *datapath.Packet, res resolver.Result) (sent bool) {
+// finish carries out the resolver's result, and reports whether it sent the client's first response.
+func (h *handler) finish(p *datapath.Packet, res resolver.Result) (first bool) {
 	switch res.Action {
 	case resolver.Reply:
 		if len(res.Msg) > largeReply {
@@ -81,6 +97,8 @@ func (h *handler) finish(p *datapath.Packet, res resolver.Result) (sent bool) {
 		return h.datapath.Reply(p, res.Msg)
 	case resolver.Reinject:
 		h.datapath.Reinject(p, reinjectReason(res.Reason))
+	case resolver.ReinjectEarly:
+		h.datapath.ReinjectEarly(p)
 	case resolver.Drop:
 		h.datapath.Discard(p)
 	case resolver.Pending:
@@ -90,7 +108,7 @@ func (h *handler) finish(p *datapath.Packet, res resolver.Result) (sent bool) {
 
 // replyLarge sends one large reply at a time to each pod. Otherwise a pod with many pending queries
 // could occupy every CPU when their responses arrive.
-func (h *handler) replyLarge(p *datapath.Packet, msg []byte) (sent bool) {
+func (h *handler) replyLarge(p *datapath.Packet, msg []byte) (first bool) {
 	if _, busy := h.sendingLarge.LoadOrStore(p.Ifindex, nil); busy {
 		h.datapath.Reinject(p, datapath.ReasonOverload)
 		return false

@@ -1,0 +1,60 @@
+package resolver
+
+import (
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// Transparent reports whether kube-dns would answer a query as the Resolver does, apart from
+// search-list expansion. It is false for a malformed one.
+func (r *Resolver) Transparent(msg []byte) bool {
+	var h dnswire.Query
+	if dnswire.ParseQuery(msg, &h) != dnswire.Accept {
+		return false
+	}
+	return r.settings.Load().transparent(upstream.Query{Name: dnswire.AppendLower(nil, h.Name(msg)), Type: h.Type, Class: h.Class, DO: h.DO})
+}
+
+func (s *Settings) transparent(q upstream.Query) bool {
+	return s.Forwarder.ViaService(q.Name) && !s.suppressesAAAA(q)
+}
+
+// transparent reports whether q can be reinjected without changing its answer.
+func (q *query) transparent(s *Settings) bool {
+	return q.Reinject != ReinjectNever && q.expansion == nil && s.transparent(q.target)
+}
+
+// scheduleEarly starts the timer for the early reinjection of a query that joins a flight. One with a
+// stale answer waits for that instead: at the start of an outage, an ICMP error from a dead endpoint
+// would reach the client first.
+func (r *Resolver) scheduleEarly(s *Settings, q *query, f *flight) {
+	if !q.transparent(s) {
+		return
+	}
+	responder := q.responder
+	q.early = time.AfterFunc(ReinjectAfter-q.Held, func() {
+		if _, stale := r.cache.Stale(f.key, r.cache.Now()); !stale {
+			responder.Respond(Result{Action: ReinjectEarly})
+		}
+	})
+}
+
+func (q *query) stopEarly() {
+	if q.early != nil {
+		q.early.Stop()
+		q.early = nil
+	}
+}
+
+// retryEarly fires the timers of a flight's waiters again.
+func (t *flightTable) retryEarly(f *flight) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, q := range f.waiters {
+		if q.early != nil {
+			q.early.Reset(0)
+		}
+	}
+}

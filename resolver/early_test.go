@@ -1,0 +1,90 @@
+package resolver
+
+import (
+	"cmp"
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/miekg/dns"
+)
+
+func TestEarlyReinjection(t *testing.T) {
+	const never, slow = -1, 900 * time.Millisecond
+	invalidateAfter := func(d time.Duration) func(*client) {
+		return func(c *client) { time.AfterFunc(d, func() { c.r.Invalidate(func(string) bool { return true }) }) }
+	}
+	for name, tt := range map[string]struct {
+		qname   string
+		latency time.Duration // of qname, or of the step that it expands to
+		prepare func(*client)
+		want    time.Duration
+	}{
+		"prompt":                     {latency: ReinjectAfter - time.Millisecond, want: never},
+		"slow":                       {latency: slow, want: ReinjectAfter},
+		"held before":                {latency: slow, prepare: func(c *client) { c.Held = 100 * time.Millisecond }, want: 200 * time.Millisecond},
+		"socket":                     {latency: slow, prepare: func(c *client) { c.Reinject = ReinjectNever }, want: never},
+		"stale answer":               {qname: "expired.example.", latency: slow, want: never},
+		"stale answer, removed":      {qname: "expired.example.", latency: slow, prepare: invalidateAfter(ReinjectAfter / 2), want: ReinjectAfter},
+		"stale answer, removed late": {qname: "expired.example.", latency: 2 * slow, prepare: invalidateAfter(slow), want: testSettings().StaleAfter},
+		"stub zone":                  {qname: "a.stub.example.", latency: slow, want: never},
+		"expansion step":             {qname: "db.", latency: slow, want: never},
+		"joins a flight": {latency: slow, want: ReinjectAfter, prepare: func(c *client) {
+			newClient(c.t, c.r, "10.0.0.2", UDP).query(newQuery("new.example.", dns.TypeA))
+			time.Sleep(200 * time.Millisecond)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeForwarder{answer: addressOf(t, 60)}
+				c := newClient(t, newTestResolver(t, f, withSearch(t, expanding)), "10.0.0.1", UDP)
+				c.Reinject = ReinjectUnavailable
+				c.lookup("expired.example.")
+				time.Sleep(time.Minute)
+				f.answer = func(ctx context.Context, m *dns.Msg) error {
+					if m.Question[0].Name == "db." {
+						return zone{}.answer(t)(ctx, m)
+					}
+					time.Sleep(tt.latency)
+					return addressOf(t, 60)(ctx, m)
+				}
+				if tt.prepare != nil {
+					tt.prepare(c)
+				}
+
+				start := time.Now()
+				if m := c.lookup(cmp.Or(tt.qname, "new.example.")); len(m.Answer) == 0 {
+					t.Errorf("the query was not resolved: %v", m)
+				}
+				time.Sleep(time.Minute)
+				got := time.Duration(never)
+				if len(c.early) > 0 {
+					got = (<-c.early).Sub(start)
+				}
+				if got != tt.want || len(c.early) > 0 {
+					t.Errorf("reinjected after %v and %d more times, want after %v", got, len(c.early), tt.want)
+				}
+			})
+		})
+	}
+}
+
+func TestTransparent(t *testing.T) {
+	r := newTestResolver(t, new(fakeForwarder), func(s *Settings) { s.AAAAZone = []byte("\x07cluster\x05local\x00") })
+	for _, tt := range []struct {
+		query *dns.Msg
+		want  bool
+	}{
+		{newQuery("a.example.", dns.TypeA), true},
+		{newQuery("a.example.", dns.TypeAAAA), false},
+		{newQuery("a.Cluster.Local.", dns.TypeAAAA), true},
+		{newQuery("a.Stub.Example.", dns.TypeA), false},
+		{new(dns.Msg), false},
+	} {
+		msg, err := tt.query.Pack()
+		if got := r.Transparent(msg); got != tt.want || err != nil {
+			t.Errorf("%v: got %v, %v", tt.query.Question, got, err)
+		}
+	}
+}
