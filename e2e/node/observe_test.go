@@ -20,9 +20,9 @@ const observeMode = "intercept: {mode: observe}"
 
 // countUDP counts the UDP packets that match in a hook of ns. The result returns their number.
 func countUDP(t *testing.T, ns *testbed.Namespace, hook, match string) func() uint64 {
-	nft(t, ns, fmt.Sprintf("table inet count { chain c { type filter hook %s priority -400; meta l4proto udp %s counter; }; }", hook, match))
+	nft(t, ns, fmt.Sprintf("table inet count_%s { chain c { type filter hook %[1]s priority -400; meta l4proto udp %s counter; }; }", hook, match))
 	return func() uint64 {
-		n, err := strconv.ParseUint(regexp.MustCompile(`packets (\d+)`).FindStringSubmatch(nft(t, ns, "", "list", "table", "inet", "count"))[1], 10, 64)
+		n, err := strconv.ParseUint(regexp.MustCompile(`packets (\d+)`).FindStringSubmatch(nft(t, ns, "", "list", "table", "inet", "count_"+hook))[1], 10, 64)
 		must(t, err)
 		return n
 	}

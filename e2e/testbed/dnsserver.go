@@ -23,6 +23,7 @@ const ednsSize = 1232
 // Faults configures the failures of a DNSServer. The zero value is a healthy server.
 type Faults struct {
 	Delay        time.Duration // before each answer
+	DelayAAAA    time.Duration // in addition, for that type
 	Unresponsive bool          // queries are counted, never answered
 	Truncate     bool          // UDP answers carry TC and no records
 	Rcode        int           // if not 0, the rcode of every response
@@ -190,8 +191,12 @@ func (s *DNSServer) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	if faults.Unresponsive {
 		return
 	}
-	if faults.Delay > 0 {
-		wait := time.NewTimer(faults.Delay)
+	delay := faults.Delay
+	if query.Question[0].Qtype == dns.TypeAAAA {
+		delay += faults.DelayAAAA
+	}
+	if delay > 0 {
+		wait := time.NewTimer(delay)
 		defer wait.Stop()
 		select {
 		case <-wait.C:
