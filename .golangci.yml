@@ -281,8 +281,8 @@ linters:
       - path: ^internal/admin/metrics\.go$
         linters: [gochecknoglobals]
         text: "^desc"
-      # So are the kinds of findings.
-      - path: ^internal/finding/kinds\.go$
+      # So are the kinds of findings, and the exceptions to "never worse".
+      - path: ^(internal/finding/kinds|e2e/robustness/check/exceptions)\.go$
         linters: [gochecknoglobals]
 
 formatters:

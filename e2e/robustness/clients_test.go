@@ -16,6 +16,7 @@ type client struct {
 	check.Client
 	libc   testbed.Libc // if empty, the client sends each query once and has no search list
 	ipv6   bool
+	noEDNS bool // so a large answer is truncated
 	rhythm rhythm
 	denied bool // by a policy that is older than the pod
 }
@@ -35,15 +36,15 @@ const (
 )
 
 var clients = []*client{
-	{Client: check.Client{Kind: "glibc"}, libc: testbed.Glibc},
-	{Client: check.Client{Kind: "musl6"}, libc: testbed.Musl, ipv6: true},
+	{Client: check.Client{Kind: "glibc", Search: true, Fallback: true}, libc: testbed.Glibc},
+	{Client: check.Client{Kind: "musl6", Search: true}, libc: testbed.Musl, ipv6: true},
 	{Client: check.Client{Kind: "udp"}},
 	{Client: check.Client{Kind: "udp6-pinned", Pinned: true}, ipv6: true},
 	{Client: check.Client{Kind: "tcp6", TCP: true}, ipv6: true},
 	{Client: check.Client{Kind: "tcp-pinned", TCP: true, Pinned: true}},
-	{Client: check.Client{Kind: "link-local", LinkLocal: true}},
+	{Client: check.Client{Kind: "link-local", LinkLocal: true}, noEDNS: true},
 	{Client: check.Client{Kind: "link-local-pinned", LinkLocal: true, Pinned: true}},
-	{Client: check.Client{Kind: "host-udp6", Host: true}, ipv6: true},
+	{Client: check.Client{Kind: "host-udp6", Host: true}, ipv6: true, noEDNS: true},
 	{Client: check.Client{Kind: "host-udp-pinned", Host: true, Pinned: true}},
 	{Client: check.Client{Kind: "host-tcp-pinned", Host: true, TCP: true, Pinned: true}},
 	{Client: check.Client{Kind: "host-link-local", Host: true, LinkLocal: true}},

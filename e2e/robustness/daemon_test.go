@@ -2,6 +2,7 @@ package robustness
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -29,7 +30,7 @@ type daemon struct {
 	reloads         int
 }
 
-// launch starts a process under the memory limit.
+// launch starts a process with the memory limit and a CPU share of its own, as in a pod.
 func (d *daemon) launch() error {
 	n := d.node
 	p, err := n.LaunchDaemon(n.programs.dnsguard, testbed.Intercepting, goMemoryLimit, "KUBE_DNS_SERVICE_HOST="+n.DNS.Addr(true).Addr().String())
@@ -37,7 +38,7 @@ func (d *daemon) launch() error {
 		return err
 	}
 	d.Daemon, d.logs = p, append(d.logs, p.Log)
-	return d.memory.Add(p.Pid())
+	return errors.Join(d.memory.Add(p.Pid()), d.cpu.Add(p.Pid()))
 }
 
 // restart launches a process without waiting for it, since another fault may keep it from

@@ -50,7 +50,13 @@ const (
 // disruptsControl reports whether the exact moment of the fault decides the fate of a
 // lookup on the control too.
 func (f *fault) disruptsControl() bool {
-	return slices.Contains([]target{upstream, network, netfilter, policies}, f.target) || f.target == dnsPods && f.states != nil
+	return slices.Contains([]target{upstream, network, netfilter, policies}, f.target) ||
+		slices.Contains(f.states, check.Outage) || slices.Contains(f.states, check.Lossy)
+}
+
+func (f *fault) lasting(d time.Duration) *fault {
+	f.usualLength = d
+	return f
 }
 
 func faultNamed(name string) *fault {
@@ -88,26 +94,30 @@ var faults = []*fault{
 	dnsFault("dns-scale-to-zero", scaleToZero, replace(replicas), check.Outage),
 	dnsFault("dns-reinstall",
 		sequence(scaleToZero, update(func(o *objects) { o.dnsDeleted = true })),
-		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)), check.Outage),
+		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)), check.Outage, check.ServiceDeleted),
 	{name: "dns-rollout", target: dnsPods, states: states{check.CoreDNSLags}, start: rollOut}, // terminating pods stop watching
 
-	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}),
-	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}),
-	resolverFault("resolver-slow", testbed.Faults{Delay: 900 * time.Millisecond}),
+	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}, check.ResolverDown),
+	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure, Delay: check.ResolverLatency}, check.ResolverDown),
+	resolverFault("resolver-slow", testbed.Faults{Delay: 900 * time.Millisecond}, check.ResolverSlow),
+	resolverFault("resolver-slower", testbed.Faults{Delay: 1600 * time.Millisecond}, check.ResolverSlow, check.BeyondStaleTimer),
 
 	networkFault("loss-5", "numgen random mod 100 < 5 drop", check.Lossy),
 	networkFault("loss-50", "numgen random mod 100 < 50 drop", check.Lossy),
 	networkFault("partition", "drop", check.Outage),
 	networkFault("node-cut-off", "meta mark 1 drop", check.CutOff),
 	networkFault("node-cut-off-new-flows", "tcp flags & syn == 0 accept; meta mark 1 drop", check.CutOff),
+	// As if it reached one of four CoreDNS pods. That may take 10 s to notice.
+	networkFault("node-partly-cut-off", "meta mark 1 jhash th sport mod 4 != 0 drop", check.PartlyCutOff).lasting(usual + roundTime),
 	networkFault("tcp-blocked", "meta l4proto tcp drop"),
 
-	tableFault("firewall", check.Firewalled, `chain input {
+	tableFault("firewall", states{check.Firewalled}, `chain input {
 		type filter hook input priority 0; policy drop
 		ct state established,related accept; iif lo accept; meta l4proto { icmp, icmpv6 } accept
 	}`),
 	// The real limit is shared by all network namespaces.
-	tableFault("conntrack-full", check.Lossy, `
+	// A new socket gets through if its port still has an entry, which is a matter of chance.
+	tableFault("conntrack-full", states{check.ConntrackFull, check.Lossy}, `
 		chain prerouting { type filter hook prerouting priority -199; ct state new ct status ! confirmed drop; }
 		chain output { type filter hook output priority -199; ct state new ct status ! confirmed drop; }`),
 	{
@@ -119,10 +129,10 @@ var faults = []*fault{
 	{name: "flush-conntrack", target: netfilter, start: command("conntrack -F")},
 
 	{
-		name: "api-down", target: apiServer, usualLength: usual, states: states{check.WatchLags},
+		name: "api-down", target: apiServer, usualLength: usual, states: states{check.WatchFailed},
 		start: func(n *node) error { n.API.Disconnect(n.Node.Namespace); return nil }, end: serveAPI,
 	},
-	lagFault("api-lags", testbed.DaemonUser, check.WatchLags),
+	lagFault("api-lags", testbed.DaemonUser, check.WatchStalled),
 	lagFault("dns-lags", testbed.CoreDNSUser, check.CoreDNSLags),
 	{name: "records-change", target: services, start: changeRecords},
 	{name: "ports-change", target: services, start: update(func(o *objects) { o.port++ })},
@@ -141,9 +151,11 @@ func dnsFault(name string, start, end action, s ...check.State) *fault {
 	return &fault{name: name, target: dnsPods, usualLength: usual, states: s, start: start, end: end}
 }
 
-func resolverFault(name string, f testbed.Faults) *fault {
+var healthyResolver = testbed.Faults{Delay: check.ResolverLatency}
+
+func resolverFault(name string, f testbed.Faults, s ...check.State) *fault {
 	set := func(f testbed.Faults) action { return func(n *node) error { return n.resolver.SetFaults(f) } }
-	return &fault{name: name, target: upstream, usualLength: usual, states: states{check.ResolverDown}, start: set(f), end: set(testbed.Faults{})}
+	return &fault{name: name, target: upstream, usualLength: usual, states: s, start: set(f), end: set(healthyResolver)}
 }
 
 // networkFault filters queries on their way from the node to CoreDNS. Those from the
@@ -163,9 +175,9 @@ func networkFault(name, rules string, s ...check.State) *fault {
 }
 
 // tableFault adds chains to the node's rules.
-func tableFault(name string, s check.State, chains string) *fault {
+func tableFault(name string, s states, chains string) *fault {
 	return &fault{
-		name: name, target: netfilter, usualLength: usual, states: states{s},
+		name: name, target: netfilter, usualLength: usual, states: s,
 		start: func(n *node) error { return n.nft("table inet fault {\n" + chains + "\n}") },
 		end:   command("nft delete table inet fault"),
 	}
@@ -206,9 +218,7 @@ func signal(s syscall.Signal) func(*daemon) error {
 }
 
 // throttle leaves the daemon enough CPU for its heartbeat, but not for its clients.
-func throttle(d *daemon) error {
-	return errors.Join(d.cpu.Add(d.Pid()), d.cpu.Throttle(time.Millisecond, 200*time.Millisecond))
-}
+func throttle(d *daemon) error { return d.cpu.Throttle(time.Millisecond, 200*time.Millisecond) }
 
 func deleteDevice(d *daemon) error {
 	err := command("ip link delete dnsguard0")(d.node)

@@ -14,7 +14,6 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/dnsguard/dnsguard/e2e/robustness/check"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
@@ -36,7 +35,7 @@ var hugeDomain = strings.Repeat(strings.Repeat("x", 50)+".", 4) + "compressed.ho
 
 // floodFault runs a flood from a new pod.
 func floodFault(name string, flood func(context.Context, *node, *testbed.Pod) error) *fault {
-	return &fault{name: name, target: neighbor, usualLength: quietTime, states: states{check.Flooded}, sustain: func(ctx context.Context, n *node) error {
+	return &fault{name: name, target: neighbor, usualLength: quietTime, sustain: func(ctx context.Context, n *node) error {
 		p, err := n.addNeighbor(name)
 		if err != nil {
 			return err

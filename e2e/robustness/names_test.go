@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
@@ -17,6 +19,7 @@ const externalTTL = 5 * time.Second
 // name is a name with its true answer, and the data that gives it that answer.
 type name struct {
 	check.Name
+	qtype    uint16 // for a client that does not use libc
 	answer   string
 	manifest []byte // for the API server
 	records  string // for the zone example.com
@@ -30,57 +33,94 @@ func (n name) short() string {
 // names returns one name of each kind. All but the first belong to this client alone: a
 // miss of another client could otherwise repair a wrong entry in the kernel's cache.
 //
-// version counts the changes to the records. The new names differ for each serial. Every
-// answer is in a /24 of its own, so one that belongs to another name or version shows.
-func (c *client) names(version, serial int) []name {
+// version counts the changes to the records. The new names differ for each serial, and the
+// recent one for each number of faults. Every answer is in a subnet of its own, so one that
+// belongs to another name or version shows.
+func (c *client) names(version, serial, faults int) []name {
 	id := slices.Index(clients, c)
 	addr := func(kind, version int) string { return fmt.Sprintf("%d.%d.%d.1", kind, id, byte(version)) }
+	addr6 := func(kind, version int) string { return fmt.Sprintf("2001:db8:%d:%d:%d::1", kind, id+1, version+1) }
 	clusterIP := func(ip string) testbed.ServiceSpec { return testbed.ServiceSpec{ClusterIPs: []string{ip}} }
 	service := func(kind, namespace, answer string, spec testbed.ServiceSpec) name {
-		return name{Name: check.Name{Kind: kind, FQDN: kind + "." + namespace + ".svc.cluster.local."}, answer: answer, manifest: spec.Manifest(namespace, kind)}
+		fqdn := kind + "." + namespace + ".svc.cluster.local."
+		return name{Name: check.Name{Kind: kind, FQDN: fqdn}, qtype: dns.TypeA, answer: answer, manifest: spec.Manifest(namespace, kind)}
 	}
-	external := func(kind, label, answer string) name {
+	external := func(kind, label string, qtype uint16, answer string) name {
 		fqdn := label + "." + c.Kind + ".example.com."
-		return name{Name: check.Name{Kind: kind, FQDN: fqdn, External: true, TTL: externalTTL}, answer: answer, records: fqdn + " A " + answer + "\n"}
+		return name{
+			Name:  check.Name{Kind: kind, FQDN: fqdn, External: true, TTL: externalTTL},
+			qtype: qtype, answer: answer, records: fmt.Sprintln(fqdn, dns.Type(qtype), answer),
+		}
+	}
+
+	// No name has both families: getaddrinfo could combine two versions, or lose one of them.
+	changing := service("service", c.Kind, addr(12, version), clusterIP(addr(12, version)))
+	if c.ipv6 {
+		changing = service("service", c.Kind, addr6(12, version), clusterIP(addr6(12, version)))
+		changing.qtype = dns.TypeAAAA
 	}
 
 	// A Service that is created and deleted in turn.
 	transient := service("transient", c.Kind, addr(14, version), clusterIP(addr(14, version)))
-	transient.External = c.libc != "" // the search for a missing name ends outside the cluster
+	transient.External = c.Search // the search for a missing name ends outside the cluster
 	if version%2 == 0 {
 		transient.answer, transient.manifest = check.NXDomain, nil
 	}
 
-	target := external("", "target", addr(15, 0))
+	target := external("", "target", dns.TypeA, addr(15, 0))
 	alias := service("alias", c.Kind, target.answer, testbed.ServiceSpec{ExternalName: target.short()})
-	alias.External, alias.records = true, target.records
+	alias.External, alias.Alias, alias.records = true, true, target.records
+	if !c.Search {
+		alias.answer = target.FQDN + " " + target.answer
+	}
 
-	large := external("large", "large", addr(16, 0))
-	large.Large, large.records = true, fmt.Sprintf("$GENERATE 1-100 %s %d A 16.%d.0.$\n", large.FQDN, externalTTL/time.Second, id)
+	large := external("large", "large", dns.TypeA, fmt.Sprintf("%s-%d", addr(16, 0), largeCount))
+	large.Large, large.records = true, fmt.Sprintf("$GENERATE 1-%d %s %d A 16.%d.0.$\n", largeCount, large.FQDN, externalTTL/time.Second, id)
+	if c.noEDNS {
+		large.answer = truncated
+	}
 
-	newExternal := external("new-external", fmt.Sprint(serial, ".new"), addr(17, 0))
-	newExternal.records = external("", "*.new", newExternal.answer).records
+	newExternal := external("new-external", fmt.Sprint(serial, ".new"), dns.TypeA, addr(17, 0))
+	newExternal.records = external("", "*.new", dns.TypeA, newExternal.answer).records
+
+	// It has no stale answer during a fault, and is resolved again afterwards.
+	recent := external("recent", fmt.Sprint("recent", faults, ".new"), dns.TypeA, newExternal.answer)
+	recent.records = ""
 
 	// CoreDNS's "pods insecure" returns the address that such a name contains.
 	podIP := addr(20+serial>>8, serial)
-	newCluster := name{Name: check.Name{Kind: "new-cluster", FQDN: strings.ReplaceAll(podIP, ".", "-") + ".default.pod.cluster.local."}, answer: podIP}
+	newCluster := name{Name: check.Name{Kind: "new-cluster", FQDN: strings.ReplaceAll(podIP, ".", "-") + ".default.pod.cluster.local."}, qtype: dns.TypeA, answer: podIP}
 
 	return []name{
 		service("shared", "default", "11.0.0.1", clusterIP("11.0.0.1")),
-		service("service", c.Kind, addr(12, version), clusterIP(addr(12, version))),
 		service("headless", c.Kind, addr(13, version), testbed.ServiceSpec{Hosts: map[string]string{"a": addr(13, version)}}),
-		external("external", "www", addr(18, version)),
-		transient, alias, large, newExternal, newCluster,
+		external("external", "www", dns.TypeA, addr(18, version)),
+		external("ipv6", "www6", dns.TypeAAAA, addr6(19, version)),
+		changing, transient, alias, large, newExternal, recent, newCluster,
 	}
 }
 
-// canonicalAnswer reduces addresses to the first of each /24. musl sees only a random part
-// of a large answer.
-func canonicalAnswer(addrs []netip.Addr) string {
-	var firsts []string
-	for _, a := range addrs {
-		firsts = append(firsts, netip.PrefixFrom(a, 24).Masked().Addr().Next().String())
+const (
+	// largeCount addresses take 1,600 bytes.
+	largeCount = 100
+	// truncated is the answer of a response with TC, whatever records it has.
+	truncated = "truncated"
+)
+
+// formatAddresses sorts addresses, and abbreviates consecutive ones as in 10.0.0.1-100.
+func formatAddresses(addrs []netip.Addr) string {
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	var runs []string
+	for len(addrs) > 0 {
+		n := 1
+		for n < len(addrs) && addrs[n] == addrs[n-1].Next() {
+			n++
+		}
+		run := addrs[0].String()
+		if n > 1 {
+			run += fmt.Sprint("-", addrs[n-1].As16()[15])
+		}
+		runs, addrs = append(runs, run), addrs[n:]
 	}
-	slices.Sort(firsts)
-	return strings.Join(slices.Compact(firsts), " ")
+	return strings.Join(runs, " ")
 }

@@ -67,7 +67,7 @@ func (n *node) populate() error {
 	}
 	n.t.Cleanup(func() { n.resolver.Close() })
 	n.resolverIP = p.IP4
-	if err := errors.Join(n.update(func(o *objects) { o.port = 80 }), n.setZones(0)); err != nil {
+	if err := errors.Join(n.update(func(o *objects) { o.port = 80 }), n.setZones(0), n.resolver.SetFaults(healthyResolver)); err != nil {
 		return err
 	}
 	return n.scaleUp()
@@ -109,7 +109,7 @@ func (n *node) update(change func(*objects)) error {
 		if !c.Host {
 			b = append(b, n.pod(c.Kind).Manifest("default", "")...)
 		}
-		for _, name := range c.names(o.version, 0) {
+		for _, name := range c.names(o.version, 0, 0) {
 			b = append(b, bytes.ReplaceAll(name.manifest, []byte("port: 80"), fmt.Append(nil, "port: ", o.port))...)
 		}
 	}
@@ -129,7 +129,7 @@ func (n *node) publish() error { return n.update(func(*objects) {}) }
 func (n *node) setZones(version int) error {
 	text := fmt.Appendf(nil, "$TTL %d\n@ SOA ns hostmaster 1 7200 1800 86400 %[1]d\n", externalTTL/time.Second)
 	for _, c := range clients {
-		for _, name := range c.names(version, 0) {
+		for _, name := range c.names(version, 0, 0) {
 			text = append(text, name.records...)
 		}
 	}

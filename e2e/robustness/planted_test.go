@@ -49,8 +49,33 @@ var plantedBugs = []plantedBug{
 	},
 	{
 		"never-returns-after-pause",
-		"internal/intercept/watchdog.go", "(w *watchdog) Signal", "if w.backoff > 0 { return }",
+		"internal/intercept/watchdog.go", "(w *watchdog) Signal", "if !w.end.IsZero() { return }",
 		"0+2:hang", check.SurvivesOutage,
+	},
+	{
+		"tc-never-set",
+		"internal/dnswire/header.go", "SetFlags", "flags &^= FlagTC",
+		"", check.TrueAnswers,
+	},
+	{
+		"aaaa-always-empty",
+		"resolver/aaaa.go", "(s *Settings) suppressesAAAA", "return q.Type == dnswire.TypeAAAA",
+		"", check.NeverWorse,
+	},
+	{
+		"servfail-becomes-nxdomain",
+		"resolver/forward.go", "rcodeFailure", "resp.Rcode = dns.RcodeNameError",
+		"0+3:resolver-servfail", check.TrueAnswers,
+	},
+	{
+		"failures-cached-for-60s",
+		"resolver/cache/failure.go", "(c *Cache) PutFailure", "now += time.Minute",
+		"0+4:resolver-servfail", check.NeverWorse,
+	},
+	{
+		"failed-watch-counts-as-current",
+		"internal/kube/watch.go", "(w *watch) current", "return w.objects != nil",
+		"0+8:api-down 2+0:records-change", check.NeverWorse,
 	},
 }
 
@@ -89,7 +114,7 @@ func (b plantedBug) overlay(t *testing.T) string {
 	if !ok {
 		t.Fatalf("%s has no func %s: update the planted bug %s", b.file, b.function, b.name)
 	}
-	source = []byte(before + declaration + strings.Replace(after, "{\n", "{\n"+b.statement+"\n", 1))
+	source = []byte(before + declaration + strings.Replace(after, " {", " {\n"+b.statement+"\n", 1))
 
 	dir := t.TempDir()
 	planted, overlay := filepath.Join(dir, "planted.go"), filepath.Join(dir, "overlay.json")

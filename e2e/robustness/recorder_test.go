@@ -44,10 +44,10 @@ func (r *recorder) holds(states ...check.State) bool {
 	return slices.ContainsFunc(r.history.Windows, func(w check.Window) bool { return w.To == check.Forever && slices.Contains(states, w.State) })
 }
 
-func (r *recorder) resumed() time.Duration {
+func (r *recorder) settled() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.history.Resumed(r.now())
+	return r.history.Settled(r.now())
 }
 
 // setAnswer records the true answer for a name from now on.

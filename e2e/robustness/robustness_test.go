@@ -117,11 +117,12 @@ func judge(t *testing.T, p programs, s schedule) check.Report {
 	testenv.Must(t, err)
 	testenv.Must(t, json.Unmarshal(data, &h))
 	report := check.Check(&h)
-	t.Logf("-schedule '%s': %d lookups, %d of them disturbed; see %s.{json,log}", h.Schedule, len(h.Lookups), report.Disturbed, base)
+	t.Logf("-schedule '%s': see %s.{json,log}", h.Schedule, base)
+	t.Log(report.Totals)
 	for _, f := range report.Findings {
 		t.Log(f)
 	}
-	if report.Disturbed > len(h.Lookups)/2 {
+	if report.Disturbed > report.Comparable/2 {
 		t.Error("inconclusive: most lookups were disturbed; is the machine overloaded?")
 	}
 	t.Cleanup(func() {

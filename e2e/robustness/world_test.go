@@ -20,7 +20,7 @@ const (
 const (
 	// warmUp lets every client resolve all its names before the first fault.
 	warmUp = roundTime + time.Second
-	// aftermath exceeds the bounds that count from the end of a fault.
+	// aftermath exceeds the short bounds that count from the end of a fault.
 	aftermath = 6 * time.Second
 	// finalOutage outlasts queryTimeout, so that a bypassed client's lookups fail.
 	finalOutage = queryTimeout + 2*time.Second
@@ -36,6 +36,7 @@ type world struct {
 
 	namesMu sync.Mutex
 	version int // of the names
+	faults  int // that have begun
 }
 
 // settingUp staggers parallel runs: building one takes more CPU than playing it.
@@ -112,7 +113,7 @@ func (w *world) settle() {
 	time.Sleep(aftermath)
 	w.onBoth(onDaemon(func(d *daemon) error { return awaitReady(w.t.Context(), d.Daemon) }))
 	w.restarts.Wait()
-	time.Sleep(max(0, w.resumed()-w.now()) + roundTime)
+	time.Sleep(max(0, w.settled()-w.now()) + roundTime)
 }
 
 // play injects the faults and waits until all have ended.
@@ -152,6 +153,9 @@ func (w *world) inject(e event) {
 	if e.start != nil {
 		step(e.start)
 	}
+	w.namesMu.Lock()
+	w.faults++
+	w.namesMu.Unlock()
 	ctx, cancel := context.WithTimeout(w.t.Context(), e.length)
 	defer cancel()
 	if e.sustain != nil {
@@ -167,7 +171,7 @@ func (w *world) inject(e event) {
 func (w *world) declareNames(c *client, serial int) []name {
 	w.namesMu.Lock()
 	defer w.namesMu.Unlock()
-	names := c.names(w.version, serial)
+	names := c.names(w.version, serial, w.faults)
 	for _, n := range names {
 		w.setAnswer(n.FQDN, n.answer)
 	}

@@ -1,5 +1,5 @@
 // Package freshness keeps cached names under a Service at most 2 s behind CoreDNS, with as few
-// upstream queries as possible.
+// upstream queries as possible. If the watch stalls without an error, that can be 30 s.
 //
 //	Service watch ─► Tracker.Changed ─► Tracker.Run ─► invalidation, in the daemon and the kernel
 //	cache.Put ─────► Tracker.Lifetime

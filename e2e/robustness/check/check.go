@@ -12,12 +12,20 @@ import (
 // Report is the result of [Check].
 type Report struct {
 	Findings []Finding
-	// Judged counts the lookups to which each rule applied. Without any, the run says
+	// Judged counts the lookups that satisfied or violated each rule. Without any, the run says
 	// nothing about that rule.
 	Judged map[Rule]int
-	// Disturbed counts the lookups whose timing proves nothing, because of a Transition or a
-	// busy machine.
-	Disturbed int
+	Totals
+}
+
+// Totals counts lookups.
+type Totals struct {
+	Lookups int
+	// Comparable lookups succeeded on the control. The loss of a Strict one would be a violation, and
+	// that of a Disturbed one would prove nothing.
+	Comparable, Strict, Disturbed int
+	// These differ between the nodes, whether or not an exception covers them.
+	FailedGuarded, FailedControl, LateGuarded int
 }
 
 // Finding holds the lookups that break a rule for the same reason.
@@ -32,42 +40,67 @@ func Check(h *History) Report {
 	r := Report{Judged: map[Rule]int{}}
 	var random []Lookup
 	for _, l := range h.Lookups {
-		disturbed := h.disturbed(l)
-		if disturbed {
-			r.Disturbed++
-		} else if h.random(l) {
+		r.count(h, l)
+		if e := h.excuse(NeverWorse, l); e != nil && e.kind == chance {
 			r.Judged[SameRate]++
 			random = append(random, l)
 		}
 		for _, rule := range h.lookupRules() {
-			switch {
-			case !rule.applies(l):
-			case rule.holds(l):
+			if !rule.applies(l) {
+				continue
+			}
+			if rule.holds(l) {
 				r.Judged[rule.name]++
-			case !disturbed || h.timeless(rule.name, l):
+			} else if e := h.excuse(rule.name, l); e != nil {
+				r.add(rule.name, e.event, l)
+			} else {
 				r.Judged[rule.name]++
-				r.add(h, rule.name, l)
+				r.add(rule.name, "", l)
 			}
 		}
 	}
-	r.add(h, SameRate, h.excessLosses(random)...)
-	r.add(h, ResetOnce, h.excessResets()...)
+	for _, l := range h.excessLosses(random) {
+		r.add(SameRate, "", l)
+	}
 	return r
 }
 
-// add files lookups that break a rule.
-func (r *Report) add(h *History, rule Rule, lookups ...Lookup) {
-	for _, l := range lookups {
-		var exception string
-		if rule == NeverWorse {
-			exception = h.exception(l)
+func (t *Totals) count(h *History, l Lookup) {
+	t.Lookups++
+	guarded := h.succeeded(l, l.Guarded)
+	if !h.succeeded(l, l.Control) {
+		if guarded {
+			t.FailedControl++
 		}
-		i := slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Rule == rule && f.Exception == exception })
-		if i < 0 {
-			i, r.Findings = len(r.Findings), append(r.Findings, Finding{Rule: rule, Exception: exception})
-		}
-		r.Findings[i].Lookups = append(r.Findings[i].Lookups, l)
+		return
 	}
+	t.Comparable++
+	if !guarded {
+		t.FailedGuarded++
+	} else if h.worse(l, l.Guarded, l.Control) {
+		t.LateGuarded++
+	}
+	l.Guarded = Result{Failure: "lost", Took: l.Control.Took + noticeable, Dialed: l.Guarded.Dialed}
+	if e := h.excuse(NeverWorse, l); e == nil {
+		t.Strict++
+	} else if e.kind == noise {
+		t.Disturbed++
+	}
+}
+
+// String summarizes the totals in a line.
+func (t Totals) String() string {
+	return fmt.Sprintf("%d lookups: %d failed only with dnsguard, %d only on the control, and %d were late; %d succeeded on the control, of which %d%% were judged strictly",
+		t.Lookups, t.FailedGuarded, t.FailedControl, t.LateGuarded, t.Comparable, 100*t.Strict/max(t.Comparable, 1))
+}
+
+// add files a lookup that breaks a rule.
+func (r *Report) add(rule Rule, exception string, l Lookup) {
+	i := slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Rule == rule && f.Exception == exception })
+	if i < 0 {
+		i, r.Findings = len(r.Findings), append(r.Findings, Finding{Rule: rule, Exception: exception})
+	}
+	r.Findings[i].Lookups = append(r.Findings[i].Lookups, l)
 }
 
 // Violates reports whether the rule was broken without an exception.
@@ -80,7 +113,7 @@ func (f Finding) String() string {
 	first, last := f.Lookups[0], f.Lookups[len(f.Lookups)-1]
 	extent := fmt.Sprintf("%d lookups from %.1f to %.1f s", len(f.Lookups), first.At.Seconds(), last.At.Seconds())
 	if f.Exception != "" {
-		return fmt.Sprintf("exception (%s): %s", f.Exception, extent)
+		return fmt.Sprintf("exception to %q (%s): %s", f.Rule, f.Exception, extent)
 	}
 	return fmt.Sprintf("VIOLATION of %q: %s\n  clients: %s\n  names: %s\n  first: %v\n  last: %v", f.Rule, extent,
 		f.tally(func(l Lookup) string { return l.Client.Kind }), f.tally(func(l Lookup) string { return l.Name.Kind }), first, last)

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"slices"
@@ -19,11 +20,12 @@ func window(s State, from, to float64) Window {
 
 func (w Window) of(subject string) Window { w.Subject = subject; return w }
 
-// The name in these tests has the address old until 100 s, and then current.
+// At 100 s one name changes from old to current, and another is created.
 var (
 	old      = Result{Answer: "10.0.0.1"}
 	current  = Result{Answer: "10.0.1.1"}
 	timeout  = Result{Failure: "timeout", Took: 3 * time.Second}
+	nxdomain = Result{Answer: NXDomain}
 	servfail = Result{Failure: "SERVFAIL"}
 )
 
@@ -38,10 +40,13 @@ func lookup(at float64, guarded, control Result, options ...func(*Lookup)) Looku
 	return l
 }
 
-func host(l *Lookup)       { l.Client.Host = true }
-func linkLocal(l *Lookup)  { l.Client.LinkLocal = true }
-func connection(l *Lookup) { l.Client.TCP, l.Client.Pinned = true, true }
-func external(l *Lookup)   { l.Name.External, l.Name.TTL = true, 5*time.Second }
+func onHost(l *Lookup)       { l.Client.Host = true }
+func viaLinkLocal(l *Lookup) { l.Client.LinkLocal = true }
+func connected(l *Lookup)    { l.Client.TCP, l.Client.Pinned = true, true }
+func keepsSocket(l *Lookup)  { l.Client.Pinned = true }
+func searches(l *Lookup)     { l.Client.Search = true }
+func created(l *Lookup)      { l.Name.FQDN = "new.svc." }
+func outside(l *Lookup)      { l.Name.External, l.Name.TTL = true, 5*time.Second }
 
 // rates returns lookups of which dnsguard loses some and the control others.
 func rates(lost, won int) []Lookup {
@@ -54,13 +59,13 @@ type (
 )
 
 func history(w windows, l lookups) *History {
-	return &History{Windows: w, Lookups: l, Versions: map[string][]Version{"db.svc.": {{0, old.Answer}, {seconds(100), current.Answer}}}}
+	return &History{Windows: w, Lookups: l, Versions: map[string][]Version{"db.svc.": {{0, old.Answer}, {seconds(100), current.Answer}}, "new.svc.": {{0, NXDomain}, {seconds(100), current.Answer}}}}
 }
 
 func TestCheck(t *testing.T) {
 	const excused = Rule("excused")
-	hung, outage := window(Hung, 10, 40), window(Outage, 10, 40)
-	resolved := lookup(5, old, old)
+	hung, outage, cutOff := window(Hung, 10, 40), window(Outage, 10, 40), window(CutOff, 10, 40)
+	resolved, failed := lookup(5, old, old), lookup(39, servfail, servfail, outside)
 	for _, tt := range []struct {
 		name    string
 		windows windows
@@ -70,76 +75,99 @@ func TestCheck(t *testing.T) {
 		{"same result", nil, lookups{resolved}, ""},
 		{"both fail", nil, lookups{lookup(5, timeout, timeout)}, ""},
 		{"lost", nil, lookups{lookup(5, timeout, old)}, NeverWorse},
-		{"false NXDOMAIN", nil, lookups{lookup(5, Result{Answer: NXDomain}, old)}, NeverWorse},
+		{"false NXDOMAIN", nil, lookups{lookup(5, nxdomain, old)}, NeverWorse + TrueAnswers},
+		{"NXDOMAIN for SERVFAIL", windows{window(ResolverDown, 1, 9)}, lookups{lookup(5, nxdomain, servfail, outside)}, TrueAnswers},
+		{"libc hides a failure", windows{window(ResolverDown, 1, 9)}, lookups{lookup(5, nxdomain, servfail, outside, searches)}, excused},
+		{"just created", nil, lookups{lookup(102, nxdomain, current, created)}, ""},
+		{"denied after its creation", windows{window(WatchFailed, 90, 200)}, lookups{lookup(103, nxdomain, current, created)}, NeverWorse + Fresh},
+		{"created during a stall", windows{window(WatchStalled, 90, 200)}, lookups{lookup(103, nxdomain, current, created)}, excused},
 		{"a little later", nil, lookups{lookup(5, old.after(0.54), old.after(0.05))}, ""},
 		{"noticeably later", nil, lookups{lookup(5, old.after(0.56), old.after(0.05))}, NeverWorse},
-		{"both slow on a busy machine", nil, lookups{lookup(5, old.after(0.8), old.after(0.2))}, ""},
+		{"both slow on a busy machine", nil, lookups{lookup(5, old.after(0.8), old.after(0.2))}, excused},
 		{"lost on a busy machine", nil, lookups{lookup(5, timeout, old.after(0.2))}, NeverWorse},
 		{"lost during an upgrade", windows{window(Down, 5, 9)}, lookups{lookup(5, timeout, old)}, NeverWorse},
 
-		{"lost in a stall", windows{window(Stall, 5.1, 6)}, lookups{lookup(5, timeout, old)}, ""},
-		{"wrong in a stall", windows{window(Stall, 5, 6)}, lookups{lookup(5, current, old)}, TrueAnswers},
+		{"lost in a stall", windows{window(Stall, 5.1, 6)}, lookups{lookup(5, timeout, old)}, excused},
+		{"wrong in a stall", windows{window(Stall, 5, 6)}, lookups{lookup(5, current, old)}, excused + TrueAnswers},
 		{"never allowed, in a stall", windows{window(Stall, 5, 6), {Denied, "web", -Forever, Forever}}, lookups{lookup(5, old, timeout)}, Policies},
 		{"lost before a stall", windows{window(Stall, 7, 8)}, lookups{lookup(5, timeout, old)}, NeverWorse},
-		{"lost in a transition", windows{window(Transition, 5.01, 5.02)}, lookups{lookup(5, timeout, old)}, ""},
-		{"control is repaired first", windows{window(Transition, 5.9, 6.1)}, lookups{lookup(5, servfail, old.after(1))}, ""},
+		{"lost in a transition", windows{window(Transition, 5.01, 5.02)}, lookups{lookup(5, timeout, old)}, excused},
+		{"control is repaired first", windows{window(Transition, 5.9, 6.1)}, lookups{lookup(5, servfail, old.after(1))}, excused},
 		{"lost before a transition", windows{window(Transition, 6, 7)}, lookups{lookup(5, timeout, old)}, NeverWorse},
 
 		{"in flight at a hang", windows{hung}, lookups{lookup(9.99, timeout, old)}, excused},
 		{"within the bound", windows{hung}, lookups{lookup(11, timeout, old)}, excused},
 		{"beyond the bound", windows{hung}, lookups{lookup(11.3, timeout, old)}, NeverWorse},
 		{"lost before a hang", windows{hung}, lookups{lookup(9, timeout, old)}, NeverWorse},
-		{"the host needs the device", windows{window(DeviceDeleted, 5, 5)}, lookups{lookup(5.5, timeout, old, host)}, excused},
+		{"the host needs the device", windows{window(DeviceDeleted, 5, 5)}, lookups{lookup(5.5, timeout, old, onHost)}, excused},
 		{"a pod's UDP does not", windows{window(DeviceDeleted, 5, 5)}, lookups{lookup(5.5, timeout, old)}, NeverWorse},
-		{"nobody restores the rules", windows{hung, window(RulesFlushed, 12, 12)}, lookups{lookup(30, timeout, old, linkLocal)}, excused},
-		{"the rules had been restored", windows{hung, window(RulesFlushed, 1, 1)}, lookups{lookup(30, timeout, old, linkLocal)}, NeverWorse},
-		{"control waits for a recovery", windows{outage}, lookups{lookup(38, servfail, old.after(2))}, excused},
-		{"SERVFAIL cached twice", windows{window(ResolverDown, 10, 40)}, lookups{lookup(48, servfail, old, external)}, excused},
-		{"SERVFAIL cached for longer", windows{window(ResolverDown, 10, 40)}, lookups{lookup(51, servfail, old, external)}, NeverWorse},
+		{"nobody restores the rules", windows{hung, window(RulesFlushed, 12, 12)}, lookups{lookup(30, timeout, old, viaLinkLocal)}, excused},
+		{"the rules had been restored", windows{hung, window(RulesFlushed, 1, 1)}, lookups{lookup(30, timeout, old, viaLinkLocal)}, NeverWorse},
+		{"control waits for a recovery", windows{outage}, lookups{lookup(38, servfail, old.after(2), onHost)}, excused},
+		{"a pod's UDP is reinjected", windows{outage}, lookups{lookup(38, servfail, old.after(2))}, NeverWorse},
+		{"cut off, TCP", windows{cutOff}, lookups{lookup(11, timeout, old, connected)}, excused},
+		{"cut off, UDP", windows{cutOff}, lookups{lookup(11, timeout, old)}, NeverWorse},
+		{"cut off, new name", windows{cutOff}, lookups{lookup(11, old.after(1), old)}, NeverWorse},
+		{"cut off, stale answer", windows{cutOff}, lookups{resolved, lookup(11, old.after(1.2), old)}, excused},
+		{"cut off, beyond the stale timer", windows{cutOff}, lookups{resolved, lookup(11, old.after(2), old)}, NeverWorse},
+		{"cut off, search list", windows{cutOff}, lookups{lookup(11, old.after(1.2), old, searches)}, excused},
+		{"partly cut off", windows{window(PartlyCutOff, 10, 40)}, lookups{lookup(19, timeout, old, connected)}, excused},
+		{"partly cut off for longer", windows{window(PartlyCutOff, 10, 40)}, lookups{lookup(21, timeout, old, connected)}, NeverWorse},
+		{"no conntrack entry", windows{window(ConntrackFull, 10, 40)}, lookups{lookup(30, timeout, old, keepsSocket)}, excused},
+		{"SERVFAIL cached twice", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(48, servfail, old, outside)}, excused},
+		{"SERVFAIL for a new name", windows{window(ResolverDown, 10, 40)}, lookups{lookup(48, servfail, old, outside)}, NeverWorse},
+		{"SERVFAIL cached for longer", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(51, servfail, old, outside)}, NeverWorse},
 		{"long after a recovery", windows{outage}, lookups{lookup(43, servfail, old)}, NeverWorse},
 
-		{"unlucky", windows{window(Lossy, 10, 40)}, rates(30, 20), ""},
-		{"higher loss rate", windows{window(Lossy, 10, 40)}, rates(60, 20), SameRate},
+		{"unlucky", windows{window(Lossy, 10, 40)}, rates(30, 20), excused},
+		{"higher loss rate", windows{window(Lossy, 10, 40)}, rates(60, 20), excused + SameRate},
 		{"only external names are random", windows{window(ResolverDown, 10, 40)}, rates(1, 1), NeverWorse},
 
-		{"reset once", windows{window(Fault, 10, 40)}, lookups{lookup(5, old, old, connection), lookup(12, old.dialed(11), old, connection)}, ""},
-		{"reset twice", windows{window(Fault, 10, 40)}, lookups{lookup(12, old.dialed(11), old, connection), lookup(14, old.dialed(13), old, connection)}, ResetOnce},
+		{"reset once", windows{hung}, lookups{lookup(5, old, old, connected), lookup(12, old.dialed(11), old, connected)}, excused},
+		{"reset by a harmless fault", windows{window(Fault, 10, 40)}, lookups{lookup(5, old, old, connected), lookup(12, old.dialed(11), old, connected)}, ResetOnce},
+		{"reset on both nodes", nil, lookups{lookup(5, old, old, connected), lookup(12, old.dialed(11), old.dialed(11), connected)}, ""},
+		{"reset twice", windows{hung}, lookups{lookup(12, old.dialed(11), old, connected), lookup(14, old.dialed(13), old, connected)}, ResetOnce},
 
 		{"another name's address", windows{hung}, lookups{lookup(10, Result{Answer: "10.9.9.1"}, timeout)}, TrueAnswers},
 		{"a future address", nil, lookups{lookup(5, current, timeout)}, TrueAnswers},
 
 		{"just changed", nil, lookups{lookup(102, old, current)}, ""},
 		{"outdated", nil, lookups{lookup(103, old, current)}, Fresh},
-		{"within an external TTL", nil, lookups{lookup(106, old, current, external)}, ""},
-		{"stale in an outage", windows{window(Outage, 90, 200)}, lookups{lookup(150, old, timeout)}, ""},
+		{"within an external TTL", nil, lookups{lookup(106, old, current, outside)}, ""},
+		{"stale in an outage", windows{window(Outage, 90, 200)}, lookups{lookup(150, old, timeout)}, excused},
 		{"stale after an outage", windows{window(Outage, 90, 140)}, lookups{lookup(150, old, current)}, Fresh},
-		{"unreported change", windows{window(WatchLags, 90, 200)}, lookups{lookup(129, old, current)}, ""},
-		{"unreported change, expired", windows{window(WatchLags, 90, 200)}, lookups{lookup(131, old, current)}, Fresh},
+		{"unreported change", windows{window(WatchStalled, 90, 200)}, lookups{lookup(129, old, current)}, excused},
+		{"outdated after the stall", windows{window(WatchStalled, 90, 110)}, lookups{lookup(113, old, current)}, Fresh},
+		{"unreported change, expired", windows{window(WatchStalled, 90, 200)}, lookups{lookup(131, old, current)}, Fresh},
 
 		{"never allowed", windows{outage, {Denied, "web", -Forever, Forever}}, lookups{lookup(15, old, timeout)}, Policies},
 		{"another pod is denied", windows{{Denied, "db", -Forever, Forever}}, lookups{resolved}, ""},
 		{"within a lease", windows{window(Denied, 10, 90).of("web")}, lookups{lookup(39, old, timeout)}, ""},
 		{"after a lease", windows{window(Denied, 10, 90).of("web")}, lookups{lookup(41, old, timeout)}, Policies},
-		{"no revocation in an outage", windows{outage, window(Denied, 10, 90).of("web")}, lookups{lookup(41, old, timeout)}, ""},
+		{"no revocation in an outage", windows{outage, window(Denied, 10, 90).of("web")}, lookups{lookup(41, old, timeout)}, excused},
 
-		{"off", windows{outage, window(SwitchedOff, 6, 90)}, lookups{resolved, lookup(15, timeout, timeout)}, ""},
+		{"off", windows{outage, window(SwitchedOff, 6, 90)}, lookups{resolved, lookup(15, timeout, timeout)}, excused},
+		{"switch not seen", windows{outage, window(WatchStalled, 5, 14), window(SwitchedOff, 6, 90)}, lookups{lookup(15, old, timeout)}, excused},
+		{"switch seen by now", windows{outage, window(WatchStalled, 5, 12), window(SwitchedOff, 6, 90)}, lookups{lookup(15, old, timeout)}, StaysOff},
 		{"answers while off", windows{outage, window(SwitchedOff, 6, 90)}, lookups{lookup(15, old, timeout)}, StaysOff},
 
 		{"served in an outage", windows{outage}, lookups{resolved, lookup(15, old, timeout)}, ""},
 		{"lost in an outage", windows{outage}, lookups{resolved, lookup(15, timeout, timeout)}, SurvivesOutage},
-		{"resolved by another client", windows{outage}, lookups{resolved, lookup(15, timeout, timeout, host)}, ""},
-		{"restarted since", windows{outage, window(Down, 6, 7)}, lookups{resolved, lookup(15, timeout, timeout)}, ""},
+		{"resolved by another client", windows{outage}, lookups{resolved, lookup(15, timeout, timeout, onHost)}, ""},
+		{"restarted since", windows{outage, window(Down, 6, 7)}, lookups{resolved, lookup(15, timeout, timeout)}, excused},
 		{"changed since", windows{window(Outage, 90, 200)}, lookups{resolved, lookup(150, timeout, timeout)}, ""},
+		{"change reported late", windows{window(WatchStalled, 90, 120), window(Outage, 130, 140)}, lookups{lookup(110, current, current), lookup(135, timeout, timeout)}, excused},
+		{"resolved after the report", windows{window(WatchStalled, 90, 120), window(Outage, 130, 140)}, lookups{lookup(125, current, current), lookup(135, timeout, timeout)}, SurvivesOutage},
 		{"never resumed", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old, old), lookup(61, timeout, timeout)}, SurvivesOutage},
-		{"resolved past dnsguard", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old.dialed(11), old, connection), lookup(61, timeout.dialed(61), timeout, connection)}, ""},
-		{"connected to kube-dns", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old.dialed(11), old, connection), lookup(61, timeout.dialed(11), timeout, connection)}, ""},
+		{"resolved past dnsguard", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old.dialed(11), old, connected), lookup(61, timeout.dialed(61), timeout, connected)}, ""},
+		{"connected to kube-dns", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old.dialed(11), old, connected), lookup(61, timeout.dialed(11), timeout, connected)}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var got Rule
 			for _, f := range Check(history(tt.windows, tt.lookups)).Findings {
 				if f.Exception == "" {
 					got += f.Rule
-				} else {
+				} else if got != excused {
 					got += excused
 				}
 			}
@@ -166,7 +194,7 @@ func ExampleCheck() {
 		fmt.Println(f)
 	}
 	// Output:
-	// exception (dnsguard hangs or is killed): 2 lookups from 10.2 to 10.8 s
+	// exception to "never worse" (dnsguard hangs or is killed): 2 lookups from 10.2 to 10.8 s
 	// VIOLATION of "never worse": 2 lookups from 12.0 to 39.0 s
 	//   clients: udp 2
 	//   names: service 2
@@ -174,26 +202,56 @@ func ExampleCheck() {
 	//   last: udp: db.svc. 10.0.0.1 in 1s; control: 10.0.0.1 in 0s
 }
 
-// TestDocumented keeps the checker and the first section of FAILURES.md in step.
-func TestDocumented(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/FAILURES.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	section := strings.Split(string(text), "\n## ")[1]
-	if want := fmt.Sprintf("at most %g s later", noticeable.Seconds()); !strings.Contains(section, want) {
-		t.Errorf("FAILURES.md does not say %q", want)
-	}
-	want := []string{"| exception | lookups affected | for at most |", "|---|---|---|"}
-	for _, e := range exceptions() {
-		want = append(want, fmt.Sprintf("| %s | %s | %g s |", e.event, e.scope.name, e.bound.Seconds()))
-	}
-	// No client of the test is bound to an interface, so the checker has nothing to excuse.
-	want = append(want, "| a host socket is bound to an interface that has no default gateway | that socket's | until its address is in `intercept.exclude` |")
-	got := slices.DeleteFunc(strings.Split(section, "\n"), func(line string) bool {
-		return !strings.HasPrefix(line, "|") && !strings.HasPrefix(line, "* ")
-	})
+func TestTotals(t *testing.T) {
+	w := windows{window(Hung, 10, 12), window(Stall, 20, 21)}
+	got := Check(history(w, lookups{
+		lookup(5, old, old), lookup(6, old, timeout), lookup(7, timeout, timeout), lookup(8, old.after(1), old),
+		lookup(10, timeout, old), lookup(20, timeout, old), lookup(30, timeout, old),
+	})).Totals
+	want := Totals{Lookups: 7, Comparable: 5, Strict: 3, Disturbed: 1, FailedGuarded: 3, FailedControl: 1, LateGuarded: 1}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("exceptions (-checker +FAILURES.md):\n%s", diff)
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+var update = flag.Bool("update", false, "rewrite the tables of exceptions in docs")
+
+// TestDocumented checks that the documents have the current tables.
+func TestDocumented(t *testing.T) {
+	const failures, note = "../../../docs/FAILURES.md", "../../../docs/design/0024-differential-test.md"
+	affectsAnswers := func(e exception) bool {
+		return slices.Contains(e.effect.rules, NeverWorse) || slices.Contains(e.effect.rules, Fresh)
+	}
+	for _, table := range []struct {
+		file, name string
+		has        func(exception) bool
+	}{
+		{failures, "worse", func(e exception) bool { return e.kind == limit && affectsAnswers(e) }},
+		{failures, "other", func(e exception) bool { return e.kind == limit && !affectsAnswers(e) }},
+		{note, "chance", func(e exception) bool { return e.kind == chance }},
+		{note, "noise", func(e exception) bool { return e.kind == noise }},
+	} {
+		want := "| event | lookups | effect | for how long |\n|---|---|---|---|\n"
+		for _, e := range exceptions {
+			if table.has(e) {
+				want += fmt.Sprintf("| %s | %s | %s | %s |\n", e.event, e.scope.text, e.effect.text, e.period.text)
+			}
+		}
+		text, err := os.ReadFile(table.file)
+		begin, end := "<!-- exceptions:"+table.name+" -->\n", "<!-- /exceptions -->"
+		before, rest, _ := strings.Cut(string(text), begin)
+		got, after, found := strings.Cut(rest, end)
+		switch {
+		case !found:
+			t.Errorf("%s lacks %q or the %q after it: %v", table.file, begin, end, err)
+		case table.file == failures && !strings.Contains(before, "at most "+inSeconds(noticeable)+" later"):
+			t.Errorf("%s does not give the bound of %v", table.file, noticeable)
+		case *update:
+			if err := os.WriteFile(table.file, []byte(before+begin+want+end+after), 0o644); err != nil {
+				t.Error(err)
+			}
+		case got != want:
+			t.Errorf("%s: run go test ./e2e/robustness/check -update (-checker +document):\n%s", table.file, cmp.Diff(want, got))
+		}
 	}
 }

@@ -6,7 +6,7 @@
 // names, and the windows during which something was wrong. [Check] is a pure function of
 // it: it reads no clock and nothing that dnsguard reports about its own behavior.
 //
-// rules.go states the guarantees. exceptions.go lists the bounded cases in which dnsguard
-// may be worse than the control, and mirrors the first table of docs/FAILURES.md. Any other
-// finding fails the test.
+// rules.go states the guarantees. exceptions.go has the one table of everything that excuses a
+// lookup, each with a bound; docs/FAILURES.md is generated from it. Any other finding fails
+// the test.
 package check

@@ -29,6 +29,24 @@ func (l Lookup) end() time.Duration { return l.At + l.Guarded.Took }
 // due returns when it was decided whether dnsguard did worse. A later event is no excuse.
 func (l Lookup) due() time.Duration { return l.At + l.Control.Took + min(l.Guarded.Took, noticeable) }
 
+// usesListener reports whether a query of the lookup reaches dnsguard through a socket, and so
+// cannot be reinjected.
+func (l Lookup) usesListener() bool {
+	return l.Client.Host || l.Client.TCP || l.Name.Large && l.Client.Fallback
+}
+
+func (l Lookup) usesRules() bool { return l.usesListener() || l.Client.LinkLocal }
+
+func (l Lookup) keepsConnection() bool { return l.Client.Pinned && l.Client.TCP }
+
+// steps returns how many queries the lookup can send one after another.
+func (l Lookup) steps() time.Duration {
+	if l.Client.Search {
+		return searchSteps
+	}
+	return 1
+}
+
 // Client describes a kind of client.
 type Client struct {
 	Kind      string
@@ -36,19 +54,22 @@ type Client struct {
 	TCP       bool `json:",omitzero"`
 	Pinned    bool `json:",omitzero"` // one socket for all queries
 	LinkLocal bool `json:",omitzero"` // the control's twin uses the ClusterIP instead
+	Fallback  bool `json:",omitzero"` // it repeats a truncated query over TCP
+	Search    bool `json:",omitzero"` // libc, with a pod's search list
 }
 
 // Name describes a name.
 type Name struct {
 	Kind, FQDN string
 	External   bool          `json:",omitzero"` // CoreDNS needs its upstream resolver to answer
-	Large      bool          `json:",omitzero"` // over 1,232 bytes; glibc repeats the query over TCP
+	Alias      bool          `json:",omitzero"` // an ExternalName Service
+	Large      bool          `json:",omitzero"` // over 1,232 bytes
 	TTL        time.Duration `json:",omitzero"` // how long CoreDNS itself may return an old value
 }
 
 // Result is the outcome of a lookup on one node. Either Answer or Failure is set.
 type Result struct {
-	Answer  string `json:",omitzero"` // an address, NXDomain or NoData
+	Answer  string `json:",omitzero"` // all records, NXDomain or NoData
 	Failure string `json:",omitzero"` // a timeout, SERVFAIL and the like
 	Took    time.Duration
 	Dialed  time.Duration `json:",omitzero"` // when a pinned client opened its socket
@@ -59,6 +80,8 @@ const (
 	NXDomain = "NXDOMAIN"
 	NoData   = "NODATA"
 )
+
+func (r Result) negative() bool { return r.Answer == NXDomain || r.Answer == NoData }
 
 // Version is the true answer for a name from a time on.
 type Version struct {
@@ -81,14 +104,19 @@ type State string
 
 // States of both nodes.
 const (
-	Outage       State = "outage"        // kube-dns answers nobody
-	Lossy        State = "lossy"         // kube-dns answers some queries, by chance
-	ResolverDown State = "resolver down" // CoreDNS cannot forward some or all queries
-	CutOff       State = "cut off"       // kube-dns answers pods but not the node
-	CoreDNSLags  State = "CoreDNS lags"  // it does not see changes to Services
-	Denied       State = "denied"        // a policy denies DNS to the pod Subject
-	Firewalled   State = "firewalled"    // the host's rules block the listener
-	RulesFlushed State = "rules flushed" // another program deleted all nftables rules
+	Outage           State = "outage"             // kube-dns answers nobody
+	Lossy            State = "lossy"              // kube-dns answers some queries, by chance
+	ResolverDown     State = "resolver down"      // CoreDNS cannot forward some or all queries
+	ResolverSlow     State = "resolver slow"      // CoreDNS's cache decides the latency of external names
+	BeyondStaleTimer State = "beyond stale timer" // the resolver takes longer than timeouts.stale
+	CutOff           State = "cut off"            // kube-dns answers pods but not the node
+	PartlyCutOff     State = "partly cut off"     // it answers pods, and some of the node's flows
+	ConntrackFull    State = "conntrack full"     // new flows are dropped
+	ServiceDeleted   State = "Service deleted"    // the DNS Service, with its annotations
+	CoreDNSLags      State = "CoreDNS lags"       // it does not see changes to Services
+	Denied           State = "denied"             // a policy denies DNS to the pod Subject
+	Firewalled       State = "firewalled"         // the host's rules block the listener
+	RulesFlushed     State = "rules flushed"      // another program deleted all nftables rules
 )
 
 // States of dnsguard.
@@ -97,10 +125,10 @@ const (
 	Down          State = "down" // not running, or not ready yet
 	Hung          State = "hung"
 	Starved       State = "starved"
-	Flooded       State = "flooded" // it may bypass the node, but must not lose a lookup
 	DeviceDeleted State = "device deleted"
 	SwitchedOff   State = "switched off"
-	WatchLags     State = "watch lags" // it does not see changes to API objects
+	WatchStalled  State = "watch stalled" // it does not see changes to API objects
+	WatchFailed   State = "watch failed"  // the same, and it gets an error
 )
 
 // States of the test.
@@ -152,8 +180,8 @@ func (h *History) validUntil(l Lookup, r Result) (until time.Duration, ok bool) 
 	return 0, false
 }
 
-// succeeded reports whether r is an answer that is or was true.
-func (h *History) succeeded(l Lookup, r Result) bool {
+// wasTrue reports whether r is an answer that is or was true.
+func (h *History) wasTrue(l Lookup, r Result) bool {
 	_, ok := h.validUntil(l, r)
 	return ok
 }
