@@ -13,8 +13,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
-// bypassGrace is how long open connections are still served after steering has stopped. Those
-// steered at the last moment have yet to send their query, and glibc does not retry after EOF.
+// bypassGrace is the age up to which a connection is still served after steering has stopped. One that
+// was steered at the last moment has yet to send its query, and glibc does not retry after EOF.
 const bypassGrace = time.Second
 
 // listener connects the socket server to the lease table and reports its capacity to the kernel.
@@ -24,8 +24,7 @@ type listener struct {
 	admitPod func(datapath.Key) server.Access
 	beat     func() // passes hostBusy on to the rules
 
-	hasTable   atomic.Bool               // the listener table is installed
-	bypassedAt atomic.Pointer[time.Time] // when steering stopped; nil while it is active
+	hasTable atomic.Bool // the listener table is installed
 
 	mu   sync.Mutex
 	busy map[netip.Addr]bool // clients without capacity; the zero address stands for all
@@ -41,15 +40,15 @@ func newListener(c Config, k kernel, want *atomic.Pointer[State], beat func()) *
 }
 
 // admit checks the lease of a pod behind an alias. Any other peer was admitted by the rules.
-func (l *listener) admit(peer netip.AddrPort, t resolver.Transport) (netip.Addr, server.Access) {
+func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Duration) (netip.Addr, server.Access) {
 	want, addr := l.want.Load(), peer.Addr()
 	aliases := want.aliases(addr)
-	switch bypassedAt := l.bypassedAt.Load(); {
+	switch {
 	case !l.hasTable.Load(): // any pod or neighbouring host can address the sockets
 		return addr, server.Deny
 	case addr == datapath.Reflector(aliases):
 		return addr, server.Allow
-	case t == resolver.TCP && bypassedAt != nil && time.Since(*bypassedAt) > bypassGrace:
+	case !want.Active && age > bypassGrace:
 		return addr, server.Deny // the client reconnects, to kube-dns
 	case t != resolver.TCP || want.Datapath == nil || !aliases.Contains(addr):
 		return addr, server.Allow

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/netip"
 	"testing"
+	"time"
 
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -12,7 +13,7 @@ import (
 // expectAdmitted checks the access of a TCP peer, and which client it stands for.
 func (f *fake) expectAdmitted(peer, client netip.Addr, want server.Access) {
 	f.Helper()
-	if as, got := f.steering.listener.admit(netip.AddrPortFrom(peer, 40000), resolver.TCP); as != client || got != want {
+	if as, got := f.steering.listener.admit(netip.AddrPortFrom(peer, 40000), resolver.TCP, 0); as != client || got != want {
 		f.Errorf("%v has access %d as %v, want %d as %v", peer, got, as, want, client)
 	}
 }
@@ -23,13 +24,27 @@ func TestListenerAdmitsHostClients(t *testing.T) {
 		f.locked(func() { f.status.ListenerErr = nil })
 		sleep(checkInterval)
 		f.expectAdmitted(nodeIP, nodeIP, server.Allow)
-
-		f.update(func(s *State) { s.Active = false })
-		sleep(bypassGrace / 2)
-		f.expectAdmitted(nodeIP, nodeIP, server.Allow)
-		sleep(bypassGrace)
-		f.expectAdmitted(nodeIP, nodeIP, server.Deny)
 	}, func(f *fake) { f.status.ListenerErr = errors.New("no nftables") })
+}
+
+// A node that is cut off cannot answer, so clients with an open connection must not wait for it.
+func TestBypassEndsOldConnections(t *testing.T) {
+	run(t, func(f *fake) {
+		for _, tt := range []struct {
+			active bool
+			age    time.Duration
+			want   server.Access
+		}{
+			{true, time.Hour, server.Allow},
+			{false, 2 * bypassGrace, server.Deny},
+			{false, bypassGrace / 2, server.Allow},
+		} {
+			f.update(func(s *State) { s.Active = tt.active })
+			if _, got := f.steering.listener.admit(netip.AddrPortFrom(nodeIP, 40000), resolver.TCP, tt.age); got != tt.want {
+				f.Errorf("%+v: got access %d", tt, got)
+			}
+		}
+	})
 }
 
 func TestListenerChecksLeases(t *testing.T) {

@@ -137,14 +137,8 @@ func (s *Steering) apply(want *State) (changed bool) {
 	if old != nil && old.equivalent(want) {
 		return false
 	}
-	if want.Active {
-		s.listener.bypassedAt.Store(nil)
-	}
 	s.setUp()
 	s.program()
-	if !want.Active {
-		s.listener.bypassedAt.CompareAndSwap(nil, new(time.Now()))
-	}
 	return true
 }
 

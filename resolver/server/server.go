@@ -44,9 +44,9 @@ type Config struct {
 	// Control is called for each socket before it is bound.
 	Control func(fd int) error
 	// Admit maps a peer to the client that it stands for and decides its access. It is called
-	// for each connection and each query, and may block only for TCP. By default every peer is
-	// its own client and is allowed.
-	Admit func(peer netip.AddrPort, t resolver.Transport) (client netip.Addr, a Access)
+	// for each connection and each query, and may block only for TCP. age is that of the connection,
+	// or 0 for UDP. By default every peer is its own client and is allowed.
+	Admit func(peer netip.AddrPort, t resolver.Transport, age time.Duration) (client netip.Addr, a Access)
 	// OnCapacity is called when a client, or with the zero address the total, crosses the threshold
 	// of HasCapacity in either direction.
 	OnCapacity func(client netip.Addr)
@@ -75,7 +75,9 @@ type Server struct {
 // New returns a Server without any address.
 func New(r *resolver.Resolver, c Config) *Server {
 	if c.Admit == nil {
-		c.Admit = func(peer netip.AddrPort, _ resolver.Transport) (netip.Addr, Access) { return peer.Addr(), Allow }
+		c.Admit = func(peer netip.AddrPort, _ resolver.Transport, _ time.Duration) (netip.Addr, Access) {
+			return peer.Addr(), Allow
+		}
 	}
 	if c.OnCapacity == nil {
 		c.OnCapacity = func(netip.Addr) {}

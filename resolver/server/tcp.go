@@ -49,6 +49,7 @@ type conn struct {
 	server  *Server
 	socket  net.Conn
 	peer    netip.AddrPort
+	opened  time.Time
 	slots   chan struct{} // one element per query being resolved or written
 	writing chan struct{} // held during a write
 	closed  chan struct{}
@@ -96,7 +97,7 @@ func (s *Server) accept(l *net.TCPListener) {
 // connection's goroutine.
 func (s *Server) startConn(socket net.Conn, peer netip.AddrPort) {
 	c := &conn{
-		server: s, socket: socket, peer: peer,
+		server: s, socket: socket, peer: peer, opened: time.Now(),
 		slots: make(chan struct{}, maxPipelined), writing: make(chan struct{}, 1), closed: make(chan struct{}),
 	}
 	s.admitting <- struct{}{}
@@ -116,7 +117,7 @@ func (s *Server) startConn(socket net.Conn, peer netip.AddrPort) {
 // admit charges a new connection to its client, unless Config.Admit denies it.
 func (s *Server) admit(c *conn) bool {
 	defer func() { <-s.admitting }()
-	client, access := s.config.Admit(c.peer, resolver.TCP)
+	client, access := s.config.Admit(c.peer, resolver.TCP, 0)
 	if access == Deny {
 		return false
 	}
@@ -277,7 +278,7 @@ func (c *conn) next(in io.Reader, req *resolver.Request) bool {
 	if req.Msg, err = readFrame(in, req.Msg); err != nil {
 		return false
 	}
-	client, access := c.server.config.Admit(c.peer, resolver.TCP)
+	client, access := c.server.config.Admit(c.peer, resolver.TCP, time.Since(c.opened))
 	if access == Deny || client != c.client {
 		c.close()
 	}

@@ -261,7 +261,9 @@ func TestAdmit(t *testing.T) {
 			srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
 			var access atomic.Value
 			access.Store(Allow)
-			srv.config.Admit = func(netip.AddrPort, resolver.Transport) (netip.Addr, Access) { return pod, access.Load().(Access) }
+			srv.config.Admit = func(netip.AddrPort, resolver.Transport, time.Duration) (netip.Addr, Access) {
+				return pod, access.Load().(Access)
+			}
 			seen := make(chan netip.Addr, 10)
 			srv.resolver.Observe(func(e resolver.Event) { seen <- e.Client })
 			conn := &dns.Conn{Conn: dial(t, network, serve(t, srv, "127.0.0.1:0", 1).addr)}
@@ -289,6 +291,28 @@ func TestAdmit(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAdmitGetsConnectionAge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+		var ages []time.Duration
+		srv.config.Admit = func(peer netip.AddrPort, _ resolver.Transport, age time.Duration) (netip.Addr, Access) {
+			ages = append(ages, age)
+			return peer.Addr(), Allow
+		}
+		conn := pipeConn(t, srv)
+		for range 2 {
+			time.Sleep(time.Second)
+			conn.Write(frame(t, query("a.", dns.TypeA)))
+			if _, err := readMsg(conn); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if want := []time.Duration{0, time.Second, 2 * time.Second}; !slices.Equal(ages, want) {
+			t.Errorf("ages %v, want %v", ages, want)
+		}
+	})
 }
 
 func TestCapacityAndCloseClient(t *testing.T) {

@@ -139,7 +139,7 @@ func (u *udpReader) serve() {
 	}
 	for i := range u.received {
 		peer := sockaddr(u.in.Peer(i))
-		client, access := u.server.config.Admit(peer, resolver.UDP)
+		client, access := u.server.config.Admit(peer, resolver.UDP, 0)
 		if access == Deny || peer.Port() == 0 { // nothing can be sent to port 0
 			continue
 		}
