@@ -38,7 +38,8 @@ tests() {
 	sed -n 's/.*"Output":"[^"]*: missing: \(.*\)\\n"}$/\1/p' "$log.json" | sort | uniq -c |
 		sed 's/^ *\([0-9]*\)/skipped \1: missing:/'
 	# Show the differential test's totals, which are otherwise printed only for a failed run.
-	sed -nE 's/.*"Test":"(Test(Faults|Schedules)[^"]*)","Output":"[^:]*:[0-9]+: ([0-9]+ lookups: .*|exception to .*)\\n"}$/\1: \3/p' "$log.json" | tr -d '\\'
+	sed -nE 's/.*"Test":"(Test(Faults|Schedules)[^"]*)","Output":"[^:]*:[0-9]+: ([0-9]+ lookups: .*|exception to .*)\\n"}$/\1: \3/p' "$log.json" |
+		sed 's/\\//g'
 	return $rc
 }
 
