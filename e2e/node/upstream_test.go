@@ -158,11 +158,11 @@ func TestUpstreamWrongClusterDomain(t *testing.T) {
 	d := n.start("a", "clusterDomain: wrong.internal")
 	defer d.stop()
 	const warning = "the DNS Service returns NXDOMAIN for the SOA of wrong.internal"
+	d.awaitLog(warning) // it can follow readiness
 	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok\n") || !strings.Contains(body, warning) {
 		t.Errorf("/readyz: %s", body)
 	}
 	must(t, n.query(n.pod.Namespace, "udp", listen4, cachedName))
-	d.awaitLog(warning)
 	if got := strings.Count(d.log.String(), warning); got != 1 {
 		t.Errorf("the warning was logged %d times, want once", got)
 	}
