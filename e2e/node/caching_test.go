@@ -38,6 +38,25 @@ func (n *node) lag(name, want string) (lag time.Duration) {
 	return lag
 }
 
+// serviceChange is what a Service in the namespace "default" resolves to before and after a change.
+type serviceChange struct{ name, before, after string }
+
+// expectFresh waits for CoreDNS to show the changes, and checks that dnsguard follows within maxLag.
+func (n *node) expectFresh(changes []serviceChange) {
+	t := n.t
+	t.Helper()
+	for _, c := range changes {
+		await(t, "CoreDNS to update "+c.name, func() bool { return n.coreDNSReturns(serviceName(c.name), c.after) })
+	}
+	var total time.Duration
+	for _, c := range changes {
+		total += n.lag(serviceName(c.name), c.after)
+	}
+	if t.Logf("%v behind CoreDNS", total); total > maxLag {
+		t.Errorf("want at most %v", maxLag)
+	}
+}
+
 // CoreDNS returns NOERROR without addresses if it cannot resolve an ExternalName's target.
 func TestExternalNameWithFailingResolver(t *testing.T) {
 	t.Parallel()
@@ -135,7 +154,7 @@ func TestCoreDNSWatchLags(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.startIf(true, n.apiSource())
-	cases := []struct{ name, before, after string }{
+	cases := []serviceChange{
 		{"cart", "10.96.7.5", "10.96.8.3"}, {"echo", "10.96.7.1", "NXDOMAIN"}, {"new", "NXDOMAIN", "10.96.8.2"},
 	}
 	n.API.Hold(testbed.CoreDNSUser)
@@ -152,16 +171,7 @@ func TestCoreDNSWatchLags(t *testing.T) {
 		}
 	}
 	n.API.Release(testbed.CoreDNSUser)
-	for _, c := range cases {
-		await(t, "CoreDNS to update "+c.name, func() bool { return n.coreDNSReturns(serviceName(c.name), c.after) })
-	}
-	var total time.Duration
-	for _, c := range cases {
-		total += n.lag(serviceName(c.name), c.after)
-	}
-	if t.Logf("%v behind CoreDNS", total); total > maxLag {
-		t.Errorf("want at most %v", maxLag)
-	}
+	n.expectFresh(cases)
 }
 
 func TestPortChangeDuringOutage(t *testing.T) {

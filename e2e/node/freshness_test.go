@@ -185,7 +185,7 @@ func TestServiceWatchForbidden(t *testing.T) {
 func TestServiceWatchLost(t *testing.T) {
 	t.Parallel()
 	type spec = testbed.ServiceSpec
-	cases := []struct{ name, before, after string }{
+	cases := []serviceChange{
 		{"new", "NXDOMAIN", "10.96.8.2"}, {"cart", "10.96.7.5", "10.96.8.3"}, {"ext", "192.0.2.2", "192.0.2.3"},
 	}
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -209,16 +209,7 @@ func TestServiceWatchLost(t *testing.T) {
 		c.services["default/cart"] = spec{ClusterIPs: []string{"10.96.8.3"}}
 		c.services["default/ext"] = spec{ExternalName: "v4only.example.com"}
 	})
-	for _, c := range cases {
-		await(t, "CoreDNS to update "+c.name, func() bool { return n.coreDNSReturns(serviceName(c.name), c.after) })
-	}
-	var total time.Duration
-	for _, c := range cases {
-		total += n.lag(serviceName(c.name), c.after)
-	}
-	if t.Logf("%v behind CoreDNS", total); total > maxLag {
-		t.Errorf("want at most %v", maxLag)
-	}
+	n.expectFresh(cases)
 
 	for _, pod := range n.dns {
 		must(t, pod.Hang())
