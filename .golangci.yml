@@ -201,7 +201,7 @@ linters:
               desc: use package ctguard/ctnetlink
         only-interception-configures-the-network:
           list-mode: lax
-          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/steering/device.go", "!**/e2e/testbed/**", "!**/bench/**", "!$test"]
+          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/steering/device.go", "!**/e2e/testbed/**", "!$test"]
           deny:
             - pkg: github.com/google/nftables
               desc: use package iptables

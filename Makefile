@@ -8,7 +8,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .PHONY: build dist release test test-race test-kernel test-kernels test-node test-node-race test-robustness test-regressions test-deploy test-all test-deps
-.PHONY: fuzz lint fmt tools demo bench bench-node bench-servers losses clean
+.PHONY: fuzz lint fmt tools demo bench-node losses clean
 .NOTPARALLEL:
 build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
 	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/ ./cmd/...
@@ -48,15 +48,9 @@ lint: $(TOOLS) ## static checks
 	scripts/lint.sh
 fmt: $(TOOLS)
 	.cache/bin/gofumpt -w $$(git ls-files '*.go')
-bench: bench-node bench-servers ## both benchmarks; need an idle host (root)
-bench-node: build ## whole nodes: no cache, NodeLocal DNSCache's configuration, unbound, dnsguard
+bench-node: build ## compare with NodeLocal DNSCache and unbound, and regenerate the results; needs an idle host (root)
 	scripts/deps.sh bench-node
 	go run ./bench/node $(NODEFLAGS)
-bench-servers: build ## cost per query, compared with other DNS caches
-	scripts/deps.sh bench
-	go build -C bench/peers -buildvcs=false -ldflags '-s -w' -o ../../.cache/bench/ ./coredns
-	go build -o .cache/bench/ ./bench/load ./bench/echo ./bench/run
-	.cache/bench/run $(BENCHFLAGS)
 losses: test-deps ## regenerate docs/LOSSES.md on a real cluster (root)
 	go test -C e2e/cluster -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/docs/LOSSES.md
 clean:

@@ -17,7 +17,7 @@ updates:
   # Linters, and the programs that tests and benchmarks run. None is released. Update
   # k8s.io/kubernetes by hand, together with the replace directives in e2e/tools/go.mod.
   - package-ecosystem: gomod
-    directories: [/tools, /e2e/tools, /e2e/sidecar, /bench/peers]
+    directories: [/tools, /e2e/tools, /e2e/sidecar]
     schedule: {interval: monthly}
     cooldown: {default-days: 7}
     commit-message: {prefix: deps}

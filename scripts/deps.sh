@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing Debian packages for a make target. If it cannot, it lists them and
 # exits 0; the tests that need them then report what is missing.
-# Usage: scripts/deps.sh test|lint|bench|bench-node
+# Usage: scripts/deps.sh test|lint|bench-node
 set -euo pipefail
 
 case "${1:-}" in
@@ -26,13 +26,8 @@ lint)
 bench-node)
 	packages=(gcc libc6-dev nftables unbound)
 	;;
-bench)
-	# The servers that bench/run compares.
-	packages=(make git gcc libc6-dev iproute2 unbound dnsdist knot-resolver
-		pdns-recursor dnsmasq-base)
-	;;
 *)
-	echo "usage: $0 test|lint|bench|bench-node" >&2
+	echo "usage: $0 test|lint|bench-node" >&2
 	exit 2
 	;;
 esac
@@ -81,8 +76,7 @@ rm -f "$log"
 if [ -d /run/systemd/system ]; then
 	for p in "${missing[@]}"; do
 		case "$p" in
-		unbound | dnsdist | pdns-recursor | openvswitch-switch | ovn-* | prometheus) systemctl disable --quiet "$p" || true ;;
-		knot-resolver) systemctl disable --quiet kresd@1 kres-cache-gc || true ;;
+		unbound | openvswitch-switch | ovn-* | prometheus) systemctl disable --quiet "$p" || true ;;
 		esac
 	done
 fi

@@ -31,7 +31,7 @@ func TestThisProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	for spent := time.Duration(0); spent < time.Millisecond; {
-		after, err := CPU(os.Getpid(), os.Getpid()) // which costs time itself
+		after, err := CPU(os.Getpid()) // which costs time itself
 		if err != nil {
 			t.Fatal(err)
 		}
