@@ -41,7 +41,7 @@ type result struct {
 	badNovel  int             // lookups that are both
 	asked     map[question]bool
 	entries   int   // in the conntrack table at the end
-	memory    int64 // resident bytes of the cache process at the end
+	memory    int64 // unreclaimable bytes of the cache process at the end
 	packets   packetCosts
 }
 
@@ -94,7 +94,7 @@ func (n *node) measure(ctx context.Context, o options) (result, error) {
 		r.counts[c] -= before[c]
 	}
 	if n.cache != nil {
-		if r.memory, err = proc.RSS(n.cache.Pid()); err != nil {
+		if r.memory, err = proc.Unreclaimable(n.cache.Pid()); err != nil {
 			return r, err
 		}
 	}

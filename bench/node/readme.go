@@ -32,7 +32,7 @@ func updateReadme(text string, results runResults, source string) (string, error
 			{"Upstream queries per 1,000 lookups, TTL 30 s", "ttl30", upstream, 0, false},
 			{"The same, TTL 5 s", "ttl5", upstream, 0, false},
 			{"Conntrack entries held", "ttl30", heldEntries, 0, false},
-			{"Memory (MiB)", "ttl30", memory, 0, true},
+			{"Unreclaimable memory (MiB)", "ttl30", memory, 0, true},
 			{"CPU per external miss (µs)", "misses", cacheCPU, 0, true},
 			{"Idle CPU, 245 pods (% of a core)", "idle", cacheLoad, 2, true},
 			{"p99 of new external names at 2% loss (ms)", "loss", p99, 0, false},

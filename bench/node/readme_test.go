@@ -35,7 +35,7 @@ func TestUpdateReadme(t *testing.T) {
 	for _, want := range []string{
 		"SOURCE\n<!-- /bench -->\n",
 		"| Conntrack entries held | 2,400 | 1,800 | 1,200 | **600** |\n",
-		"| Memory (MiB) | | **1** | 2 | 3 |\n",
+		"| Unreclaimable memory (MiB) | | **1** | 2 | 3 |\n",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("the README lacks %q", want)

@@ -57,7 +57,7 @@ var (
 	totalCPU         = row{"CPU of cache and clients per lookup (µs)", 0, perLookup(1e-3, cacheNanoseconds, clientNanoseconds)}
 	cacheLoad        = row{"CPU of the cache (% of a core)", 2, percentOfCore(cacheNanoseconds)}
 	totalLoad        = row{"CPU of cache and clients (% of a core)", 1, percentOfCore(cacheNanoseconds, clientNanoseconds)}
-	memory           = row{"Resident memory of the cache (MiB)", 0, func(r, _ result) float64 { return float64(r.memory) / (1 << 20) }}
+	memory           = row{"Unreclaimable memory of the cache (MiB)", 1, func(r, _ result) float64 { return float64(r.memory) / (1 << 20) }}
 	podPacket        = row{"Added to a non-DNS packet between pods (ns)", 0, func(r, base result) float64 { return float64(r.packets.pod - base.packets.pod) }}
 	loopbackPacket   = row{"Added to a non-DNS packet on loopback (ns)", 0, func(r, base result) float64 { return float64(r.packets.loopback - base.packets.loopback) }}
 )

@@ -1,3 +1,3 @@
-// Package proc reads the CPU time and memory of a process. See clock_getcpuclockid(3) and
-// proc_pid_status(5).
+// Package proc reads the CPU time and memory of a process. See clock_getcpuclockid(3),
+// proc_pid_status(5) and proc_pid_fdinfo(5).
 package proc

@@ -2,30 +2,17 @@ package proc
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-func TestParseStatus(t *testing.T) {
-	for _, tt := range []struct {
-		name, status string
-		want         int64
-		fails        bool
-	}{
-		{name: "plain", status: "Name:\tx\nVmHWM:\t  9000 kB\nVmRSS:\t    6416 kB\n", want: 6416 << 10},
-		{name: "kernel thread", status: "Name:\tkthreadd\n", fails: true},
-		{name: "no number", status: "VmRSS:\t kB\n", fails: true},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			got, err := parseStatus(tt.status)
-			if got != tt.want || (err != nil) != tt.fails {
-				t.Errorf("got %v, %v; want %v, error %v", got, err, tt.want, tt.fails)
-			}
-		})
-	}
-}
-
-func TestThisProcess(t *testing.T) {
+func TestCPU(t *testing.T) {
 	before, err := CPU(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
@@ -37,7 +24,63 @@ func TestThisProcess(t *testing.T) {
 		}
 		spent = after - before
 	}
-	if got, err := RSS(os.Getpid()); err != nil || got < 1<<20 {
-		t.Errorf("RSS = %d, %v", got, err)
+}
+
+func TestUnreclaimable(t *testing.T) {
+	const size = 32 << 20
+	touch := func(t *testing.T, fd, flags int) {
+		pages, err := unix.Mmap(fd, 0, size, unix.PROT_READ|unix.PROT_WRITE, flags|unix.MAP_POPULATE)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { unix.Munmap(pages) })
+	}
+	for _, tt := range []struct {
+		name     string
+		allocate func(t *testing.T)
+		want     int64
+	}{
+		{"anonymous pages", func(t *testing.T) { touch(t, -1, unix.MAP_PRIVATE|unix.MAP_ANON) }, size},
+		{"pages of a file", func(t *testing.T) {
+			var fs unix.Statfs_t
+			dir := t.TempDir()
+			if err := unix.Statfs(dir, &fs); err != nil || fs.Type == unix.TMPFS_MAGIC {
+				t.Skipf("%s is not on a disk (error %v)", dir, err)
+			}
+			f, err := os.Create(filepath.Join(dir, "file"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer f.Close()
+			if err := f.Truncate(size); err != nil {
+				t.Fatal(err)
+			}
+			touch(t, int(f.Fd()), unix.MAP_SHARED)
+		}, 0},
+		{"an eBPF map with two descriptors", func(t *testing.T) {
+			testenv.Require(t)
+			m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 1 << 10, MaxEntries: size >> 10})
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { m.Close() })
+			clone, err := m.Clone()
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { clone.Close() })
+		}, size},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			before, err := Unreclaimable(os.Getpid())
+			if err != nil {
+				t.Fatal(err)
+			}
+			tt.allocate(t)
+			after, err := Unreclaimable(os.Getpid())
+			if got := after - before; err != nil || got < tt.want-size/4 || got > tt.want+size/4 {
+				t.Errorf("grew by %d bytes, error %v; want about %d", got, err, tt.want)
+			}
+		})
 	}
 }
