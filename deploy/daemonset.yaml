@@ -129,6 +129,9 @@ spec:
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            # The default, one per core of the node, only adds wake-ups and memory.
+            - name: GOMAXPROCS
+              value: "2"
             # Keep it 48 MiB below the memory limit, which also covers eBPF maps and socket buffers.
             - name: GOMEMLIMIT
               value: 144MiB

@@ -95,6 +95,7 @@ func check(t *testing.T, all objects) {
 	checkUpdate(t, ds)
 	checkMetrics(t, cfg, all, ds)
 	checkMemory(t, c)
+	checkMaxProcs(t, c)
 	checkRequests(t, cfg, all)
 }
 
@@ -342,6 +343,14 @@ func checkUpdate(t *testing.T, ds *appsv1.DaemonSet) {
 	if u := ds.Spec.UpdateStrategy; u.Type == appsv1.OnDeleteDaemonSetStrategyType ||
 		u.RollingUpdate != nil && u.RollingUpdate.MaxSurge != nil && u.RollingUpdate.MaxSurge.String() != "0" {
 		t.Errorf("%+v", u)
+	}
+}
+
+// checkMaxProcs checks that the runtime does not scale with the node's cores.
+func checkMaxProcs(t *testing.T, c corev1.Container) {
+	t.Helper()
+	if want := (corev1.EnvVar{Name: "GOMAXPROCS", Value: "2"}); !slices.Contains(c.Env, want) {
+		t.Errorf("the environment %v lacks %s=%s", c.Env, want.Name, want.Value)
 	}
 }
 

@@ -2,7 +2,9 @@ package testbed_test
 
 import (
 	"context"
+	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -37,5 +39,14 @@ func TestStartDaemonErrors(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestMaxProcsIsTheManifests(t *testing.T) {
+	manifest, err := os.ReadFile("../../deploy/daemonset.yaml")
+	testenv.Must(t, err)
+	name, value, _ := strings.Cut(testbed.MaxProcs, "=")
+	if want := fmt.Sprintf(`name: %s\s+value: %q`, name, value); !regexp.MustCompile(want).Match(manifest) {
+		t.Errorf("deploy/daemonset.yaml does not set %s", testbed.MaxProcs)
 	}
 }

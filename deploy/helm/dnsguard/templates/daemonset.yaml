@@ -52,6 +52,8 @@ spec:
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: GOMAXPROCS
+              value: "2"
             {{- if dig "limits" "memory" "" .Values.resources }}
             - name: GOMEMLIMIT
               value: {{ include "dnsguard.heapLimit" . }}MiB
