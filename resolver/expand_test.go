@@ -106,6 +106,8 @@ func TestExpandIsPerClient(t *testing.T) {
 func TestOptInInvalidatesKernel(t *testing.T) {
 	r := newTestResolver(t, &fakeForwarder{answer: zone{}.answer(t)}, withSearch(t))
 	k, c := newFakeKernel(r), newClient(t, r, "10.0.0.1", UDP)
+	c.Reinject = ReinjectUnavailable
+	c.lookup("db.")
 	if c.lookup("db."); !k.has("db. A") {
 		t.Fatal("NXDOMAIN is not in the kernel although no client expands")
 	}

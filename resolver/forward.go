@@ -73,8 +73,8 @@ func (r *Resolver) serveStale(f *flight) {
 	}
 }
 
-// store packs a response and puts it in the cache and the kernel, unless it is for one client's
-// subnet or has been invalidated.
+// store packs a response and puts it in the cache, unless it is for one client's subnet or has been
+// invalidated. The kernel gets a copy only if the question is not new: see [KernelCache].
 func (r *Resolver) store(f *flight, m *dns.Msg) outcome {
 	r.storeMu.RLock()
 	defer r.storeMu.RUnlock()
@@ -88,8 +88,9 @@ func (r *Resolver) store(f *flight, m *dns.Msg) outcome {
 			return o
 		}
 	}
+	_, replaces := r.anyCached(f.key, now)
 	e, stored := r.cache.Put(f.key, m, now, policy)
-	if stored {
+	if stored && replaces {
 		r.putKernelLocked(f.query, e, now)
 	}
 	return entryOutcome(e, SourceUpstream)

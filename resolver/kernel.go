@@ -10,10 +10,13 @@ import (
 
 // KernelCache is a cache in front of the Resolver that answers class IN queries without DO or CD.
 // Names are lowercased and in wire form. Its methods must not call the Resolver.
+//
+// It is offered an answer only once the question has recurred. Many names are queried just once, and
+// a copy in the kernel takes several times the memory of the Resolver's own.
 type KernelCache interface {
 	// Put offers a fresh entry that must not be served for longer than e.TTL(now). It is called
-	// concurrently: when an answer is stored, and again when a reinjectable query hits it in
-	// the Resolver. It must not retain name.
+	// concurrently: when a reinjectable query hits an answer in the Resolver, and when an answer
+	// replaces a fresh or stale one. It must not retain name.
 	Put(name []byte, qtype uint16, e cache.Entry, now time.Duration)
 	// Invalidate removes the matching names. It never runs concurrently with Put.
 	Invalidate(match func(name string) bool)
@@ -41,9 +44,9 @@ func keyOf(q upstream.Query) []byte {
 	return cache.AppendKey(nil, q.Name, q.Type, q.Class, q.DO, q.CD)
 }
 
-// refillKernel offers the current entry again. A hit must not wait for an invalidation to
+// fillKernel offers the current entry. A hit must not wait for an invalidation to
 // finish; the next one will retry.
-func (r *Resolver) refillKernel(key []byte, q upstream.Query, now time.Duration) {
+func (r *Resolver) fillKernel(key []byte, q upstream.Query, now time.Duration) {
 	if !r.storeMu.TryRLock() {
 		return
 	}

@@ -17,8 +17,12 @@ func TestKernelCache(t *testing.T) {
 	k, c := newFakeKernel(r), newClient(t, r, "10.0.0.1", UDP)
 	c.Reinject = ReinjectUnavailable
 	c.lookup("other.")
+	c.lookup("other.")
+	if c.lookup("Target."); k.has("target. A") {
+		t.Error("an answer is in the kernel before its first hit")
+	}
 	if c.lookup("Target."); !k.has("target. A") {
-		t.Error("the first answer is not in the kernel")
+		t.Error("the first hit did not put the answer in the kernel")
 	}
 	k.Invalidate(isTarget)
 	if c.lookup("target."); !k.has("target. A") {
@@ -27,8 +31,37 @@ func TestKernelCache(t *testing.T) {
 	if n := r.Invalidate(isTarget); n != 1 || k.has("target. A") || !k.has("other. A") {
 		t.Errorf("Invalidate removed %d entries; the kernel has target: %v, other: %v", n, k.has("target. A"), k.has("other. A"))
 	}
-	if c.exchange(new(dns.Msg).SetQuestion("target.", dns.TypeA).SetEdns0(1232, true)); k.has("target. A") {
-		t.Error("a DNSSEC answer is in the kernel")
+	for range 2 {
+		if c.exchange(new(dns.Msg).SetQuestion("target.", dns.TypeA).SetEdns0(1232, true)); k.has("target. A") {
+			t.Error("a DNSSEC answer is in the kernel")
+		}
+	}
+}
+
+// A name that is in use does not cost the Resolver a hit after each refresh.
+func TestRefreshGoesToKernel(t *testing.T) {
+	for name, tt := range map[string]struct {
+		after   time.Duration
+		refresh func(*Resolver, *client)
+	}{
+		"prefetch": {95 * time.Second, func(r *Resolver, _ *client) { r.Touch([]byte("\x06target\x00"), dns.TypeA) }},
+		"expired":  {101 * time.Second, func(_ *Resolver, c *client) { c.lookup("target.") }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newTestResolver(t, &fakeForwarder{answer: addressOf(t, 100)})
+				c := newClient(t, r, "10.0.0.1", UDP)
+				c.lookup("target.")
+				c.lookup("target.")
+				time.Sleep(tt.after)
+				k := newFakeKernel(r)
+				tt.refresh(r, c)
+				synctest.Wait()
+				if !k.has("target. A") {
+					t.Error("the new answer is not in the kernel")
+				}
+			})
+		})
 	}
 }
 
@@ -61,6 +94,7 @@ func TestInvalidateInFlight(t *testing.T) {
 		}}
 		r := newTestResolver(t, f)
 		k, c := newFakeKernel(r), newClient(t, r, "10.0.0.1", UDP)
+		c.Reinject = ReinjectUnavailable
 		cached := map[string]bool{"target.": false, "alias.": false, "other.": true}
 		for name := range cached {
 			c.query(newQuery(name, dns.TypeA))
@@ -79,6 +113,7 @@ func TestInvalidateInFlight(t *testing.T) {
 			}
 		}
 		time.Sleep(600 * time.Millisecond)
+		c.query(newQuery("target.", dns.TypeA))
 		if n := f.count("target. A"); n != 2 || !k.has("target. A") {
 			t.Errorf("%d upstream queries, want a second one whose answer is cached", n)
 		}
@@ -93,8 +128,12 @@ func TestExpire(t *testing.T) {
 		}}
 		r := newTestResolver(t, f)
 		k, c := newFakeKernel(r), newClient(t, r, "10.0.0.1", UDP)
-		c.lookup("other.")
-		c.lookup("target.")
+		c.Reinject = ReinjectUnavailable
+		for range 2 {
+			c.lookup("other.")
+			c.lookup("target.")
+		}
+		c.Reinject = ReinjectNever
 		r.Expire(isTarget)
 		if k.has("target. A") || !k.has("other. A") {
 			t.Errorf("the kernel has target: %v, other: %v", k.has("target. A"), k.has("other. A"))

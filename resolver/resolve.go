@@ -173,7 +173,7 @@ func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found b
 		r.prefetch(q.key, q.target, now)
 	}
 	if q.Reinject != ReinjectNever { // the query passed the kernel cache, and missed
-		r.refillKernel(q.key, q.target, now)
+		r.fillKernel(q.key, q.target, now)
 	}
 	return true
 }

@@ -84,6 +84,7 @@ func TestEDNSOptions(t *testing.T) {
 				for zone, p := range clients {
 					name := fmt.Sprintf("%s%d.%s.test.", phase.name, i, zone)
 					if i%2 == 0 {
+						check(name, "192.0.2.1 []")
 						check(name, "192.0.2.1 []") // puts the answer in the kernel
 					}
 					if got, err := p.lookup(name); err != nil || strings.TrimSpace(got) != "192.0.2.1" {

@@ -56,7 +56,7 @@ func TestSpoofedNeighbour(t *testing.T) {
 			}
 			d := n.start("a", intercepting(n)...)
 			defer d.stop()
-			for range 2 { // the kernel hit creates counters, which the responses to the spoofer must not change
+			for range 3 { // the kernel hit creates counters, which the responses to the spoofer must not change
 				must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
 			}
 
@@ -70,7 +70,7 @@ func TestSpoofedNeighbour(t *testing.T) {
 				return slices.ContainsFunc(s.Workloads, func(w status.Workload) bool { return w.Unanswered == queries })
 			})
 			for _, w := range s.Workloads {
-				if w.Name == "client" && (w.Queries != 2 || w.Errors > 0 || w.Denied) || w.Unanswered > 0 && w.Name != want {
+				if w.Name == "client" && (w.Queries != 3 || w.Errors > 0 || w.Denied) || w.Unanswered > 0 && w.Name != want {
 					t.Errorf("%s has %d queries, %d errors, %d unanswered, denied: %v", w.Name, w.Queries, w.Errors, w.Unanswered, w.Denied)
 				}
 			}

@@ -161,7 +161,7 @@ func TestNodeRefusedName(t *testing.T) {
 	})
 }
 
-// TestNodeKernelCache checks that the kernel answers the second query for a name, and stops when
+// TestNodeKernelCache checks that the kernel answers the third query for a name, and stops when
 // the entry expires or is invalidated.
 func TestNodeKernelCache(t *testing.T) {
 	t.Parallel()
@@ -180,7 +180,7 @@ func TestNodeKernelCache(t *testing.T) {
 		d := n.start("a", settings...)
 		defer d.stop()
 		p := clientPath{n.pod.Namespace, "udp"}
-		for range 2 {
+		for range 3 {
 			p.expect(t, f.clusterIP, "a.short.test.", oldAddr)
 			p.expect(t, f.clusterIP, "a.long.test.", oldAddr)
 		}

@@ -228,7 +228,7 @@ func (d *daemon) topWorkload() *status.Workload {
 }
 
 // The NXDOMAIN responses of successful searches are normal. Those for a misspelt Service are
-// reported, although the kernel answers all but the first.
+// reported, although the kernel answers all but the first two.
 func TestNodeMisspeltService(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
@@ -366,8 +366,8 @@ func TestNodeLog(t *testing.T) {
 	}
 	observing.Wait()
 	await(t, "every response in the log", func() bool { return strings.Count(all.String(), name) == queries })
-	if hits := d.metric("dnsguard_responses_total", `source="kernel"`) - before; hits != queries-1 {
-		t.Errorf("%v kernel hits while observed, want %d", hits, queries-1)
+	if hits := d.metric("dnsguard_responses_total", `source="kernel"`) - before; hits != queries-2 {
+		t.Errorf("%v kernel hits while observed, want %d", hits, queries-2)
 	}
 
 	for _, p := range logs {
