@@ -51,6 +51,23 @@ func readMap[K comparable, V any](m *ebpf.Map) (map[K]V, error) {
 	return all, entries.Err()
 }
 
+// scanHash calls f for the entries of a hash map, or as many as it could read. The value is valid
+// only during the call. It needs one system call for a batch, where readMap needs two for an entry.
+func scanHash[K, V any](m *ebpf.Map, f func(K, *V)) {
+	const batch = 64 // must exceed the length of any hash bucket
+	keys, values := make([]K, batch), make([]V, batch)
+	var cursor ebpf.MapBatchCursor
+	for {
+		n, err := m.BatchLookup(&cursor, keys, values, nil)
+		for i := range n {
+			f(keys[i], &values[i])
+		}
+		if err != nil { // ErrKeyNotExist comes with the last batch
+			return
+		}
+	}
+}
+
 // syncMap makes the contents of m equal to want. It adds before it deletes, and does not touch
 // unchanged entries.
 func syncMap[K, V comparable](m *ebpf.Map, want map[K]V) error {

@@ -294,6 +294,22 @@ func TestCountersPerVethAreBounded(t *testing.T) {
 	}
 }
 
+// Counters reads the map in batches, of which the last is partial.
+func TestCountersOfManyClients(t *testing.T) {
+	r := newRunner(t)
+	want := map[Key]Counters{}
+	for i := range 500 {
+		k := Key{1000 + i, ipv4.host(2), ipv4.service}
+		var u programUsage
+		u.Counters[programCounterHIT_POSITIVE] = uint64(i)
+		must(t, r.objects.ClientUsage.Put(k.kernel(), u))
+		want[k] = Counters{Positive: uint64(i)}
+	}
+	if diff := cmp.Diff(want, r.Counters()); diff != "" {
+		t.Errorf("(-want +got)\n%s", diff)
+	}
+}
+
 func TestEvents(t *testing.T) {
 	r := newRunner(t)
 	query := r.cached(ipv6)

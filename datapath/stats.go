@@ -117,13 +117,12 @@ func (d *Datapath) Stats() (s Stats) {
 // for 5 s after the veth is removed. A veth has at most 32 keys; further clients share one with
 // unspecified addresses.
 func (d *Datapath) Counters() map[Key]Counters {
-	usage, _ := readMap[programClient, programUsage](d.objects.ClientUsage) // incomplete at worst
-	all := make(map[Key]Counters, len(usage))
-	for client, u := range usage {
+	all := map[Key]Counters{}
+	scanHash(d.objects.ClientUsage, func(client programClient, u *programUsage) {
 		var c Counters
 		c.add(&u.Counters)
 		all[client.key()] = c
-	}
+	})
 	return all
 }
 
