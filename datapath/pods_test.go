@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 )
 
 func parseAddrs(list string) (addrs []netip.Addr) {
@@ -109,6 +110,21 @@ func TestPodAddresses(t *testing.T) {
 		}
 		if n.IsPod(elsewhere) {
 			t.Error("an address on a pod's loopback interface counts as its own")
+		}
+	})
+}
+
+func TestDirectRoute(t *testing.T) {
+	onNode(t, []layout{routed}, func(t *testing.T, n *node) {
+		for _, f := range families {
+			pod, own, remote, dropped := f.host(n.client.host), f.host(1), f.host(8), f.host(9)
+			must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: n.client.ifindex, Dst: hostNet(remote), Gw: pod.AsSlice()}),
+				netlink.RouteAdd(&netlink.Route{Dst: hostNet(dropped), Type: unix.RTN_BLACKHOLE}))
+			for addr, want := range map[netip.Addr]int{pod: n.client.ifindex, own: 0, remote: 0, dropped: 0} {
+				if got := directRoute(addr); got != want {
+					t.Errorf("directRoute(%v) = %d, want %d", addr, got, want)
+				}
+			}
 		}
 	})
 }

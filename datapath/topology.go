@@ -43,8 +43,8 @@ func readTopology() (*topology, error) {
 		return nil, err
 	}
 	// Documentation addresses (RFC 5737, RFC 3849) select the default routes.
-	uplink4, _ := nextHop(netip.MustParseAddr("192.0.2.1"))
-	uplink6, _ := nextHop(netip.MustParseAddr("2001:db8::1"))
+	uplink4 := nextHop(netip.MustParseAddr("192.0.2.1"))
+	uplink6 := nextHop(netip.MustParseAddr("2001:db8::1"))
 	return newTopology(all, uplink4, uplink6), nil
 }
 
@@ -74,18 +74,23 @@ func newTopology(all []netlink.Link, uplinks ...int) *topology {
 }
 
 // nextHop returns the interface through which the node routes addr, or 0 if there is no route.
-func nextHop(addr netip.Addr) (ifindex int, viaGateway bool) {
+func nextHop(addr netip.Addr) (ifindex int) {
 	routes, err := netlink.RouteGet(addr.AsSlice())
 	if err != nil || len(routes) == 0 {
-		return 0, false
+		return 0
 	}
-	return routes[0].LinkIndex, routes[0].Gw != nil || routes[0].Via != nil
+	return routes[0].LinkIndex
 }
 
 // directRoute returns the interface on which addr is a neighbour of the node, or 0.
 func directRoute(addr netip.Addr) int {
-	if ifindex, viaGateway := nextHop(addr); !viaGateway {
-		return ifindex
+	// Without FIBMatch the kernel also selects a source address, for which IPv6 visits every veth.
+	routes, err := netlink.RouteGetWithOptions(addr.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true})
+	if err != nil || len(routes) == 0 {
+		return 0
+	}
+	if r := routes[0]; r.Type == unix.RTN_UNICAST && r.Gw == nil && r.Via == nil {
+		return r.LinkIndex
 	}
 	return 0
 }
