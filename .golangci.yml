@@ -61,7 +61,7 @@ linters:
         filewatch:
           list-mode: strict
           files: ["**/internal/filewatch/**", "!$test"]
-          allow: [$gostd, github.com/fsnotify/fsnotify]
+          allow: [$gostd, github.com/fsnotify/fsnotify, github.com/dnsguard/dnsguard/internal/ctxtime]
         resolver-parts:
           list-mode: lax
           files: ["**/resolver/cache/**", "**/resolver/search/**", "**/resolver/upstream/**", "!$test"]
@@ -90,6 +90,7 @@ linters:
           list-mode: lax
           files: ["**/datapath/**", "!$test"]
           allow:
+            - github.com/dnsguard/dnsguard/internal/ctxtime
             - github.com/dnsguard/dnsguard/internal/histogram
             - github.com/dnsguard/dnsguard/resolver/cache
             - github.com/dnsguard/dnsguard/datapath

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
@@ -164,11 +165,9 @@ func (d *Datapath) Invalidate(match func(name string) bool) {
 
 // runSweeper reports kernel hits to h, so that it can refresh popular answers before they expire.
 func (d *Datapath) runSweeper(h Handler) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
 	for {
 		select {
-		case <-tick.C:
+		case <-time.After(ctxtime.UntilTick(time.Second)):
 			for _, q := range d.answers.sweep(d.now()) {
 				h.AnswerUsed([]byte(q.name), q.qtype)
 			}

@@ -67,7 +67,7 @@ func (srv *Server) currentTraffic() *traffic.Recorder {
 // trackTraffic drives the recorder, and samples it every minute for the status page's charts.
 func (srv *Server) trackTraffic(ctx context.Context) {
 	var before traffic.Counts
-	for tick := 1; ctxtime.Sleep(ctx, traffic.TickInterval); tick++ {
+	for tick := 1; ctxtime.Sleep(ctx, ctxtime.UntilTick(traffic.TickInterval)); tick++ {
 		if srv.currentTraffic().Tick() {
 			srv.state.Load().Health.SuspectService() // while all queries are bypassed, nothing else reveals an outage
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/capability"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/health"
@@ -195,7 +196,7 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 	if a.options.Path != "" {
 		a.tasks.Go(func() { config.Watch(ctx, a.options.Path, func(error) { fileChanged.fire() }) })
 	}
-	poll := time.Tick(pollInterval)
+	poll := time.After(ctxtime.UntilTick(pollInterval))
 	for {
 		healthChanged := a.health.Changed()
 		if err := a.reconcile(ctx); err != nil {
@@ -215,6 +216,7 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 		case <-a.wakeup:
 		case <-healthChanged:
 		case <-poll:
+			poll = time.After(ctxtime.UntilTick(pollInterval))
 			a.pollHost()
 		}
 	}

@@ -29,3 +29,23 @@ func TestSleep(t *testing.T) {
 		})
 	}
 }
+
+func TestUntilTick(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(UntilTick(10 * time.Second))
+		start := time.Now()
+		for _, tt := range []struct{ at, period, want time.Duration }{
+			{0, time.Second, time.Second},
+			{300 * time.Millisecond, time.Second, 700 * time.Millisecond},
+			{1300 * time.Millisecond, 2 * time.Second, 700 * time.Millisecond},
+			{1300 * time.Millisecond, 5 * time.Second, 3700 * time.Millisecond},
+			{5*time.Second - 1, 5 * time.Second, 1},
+			{100 * 365 * 24 * time.Hour, 2 * time.Second, 2 * time.Second}, // after origin, as outside a bubble
+		} {
+			time.Sleep(tt.at - time.Since(start))
+			if got := UntilTick(tt.period); got != tt.want {
+				t.Errorf("UntilTick(%v) = %v at %v after a tick, want %v", tt.period, got, tt.at, tt.want)
+			}
+		}
+	})
+}

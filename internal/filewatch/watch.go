@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/fsnotify/fsnotify"
+
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 )
 
 const (
@@ -23,8 +25,6 @@ const (
 // Watch calls changed immediately, after each change of the file at path, and at least
 // once a minute, until ctx is canceled. The file need not exist.
 func Watch(ctx context.Context, path string, changed func()) {
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
 	var events <-chan fsnotify.Event
 	var lost <-chan error
 	notify, err := fsnotify.NewWatcher()
@@ -45,7 +45,7 @@ func Watch(ctx context.Context, path string, changed func()) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-ticker.C:
+		case <-time.After(ctxtime.UntilTick(interval)):
 		case <-lost: //nolint:errcheck // any error means that events were lost
 		case <-events:
 			time.Sleep(settle)
