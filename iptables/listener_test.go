@@ -159,6 +159,18 @@ func TestReusedPort(t *testing.T) {
 	}
 }
 
+// A beat that no rule drops causes an ICMP error, which must not cost the next one.
+func TestHeartbeatAfterMissingTable(t *testing.T) {
+	f := newListenerFixture(t)
+	var h Heartbeat
+	defer h.Close()
+	beat := func() error { h.Beat(); return nil }
+	noError(t, f.Node.Do(beat))
+	f.sync(t, redirectConfig())
+	noError(t, f.Node.Do(beat))
+	expect(t, "after one beat", f.clients(t, "udp"), byListener)
+}
+
 func TestHeartbeatExpires(t *testing.T) {
 	f, c := newListenerFixture(t), redirectConfig()
 	f.sync(t, c)

@@ -56,9 +56,10 @@ func Transparent(fd int) error {
 // The zero value is ready to use. Its methods do not block, and are safe for concurrent use.
 // Each signal lasts for Listener.HeartbeatTimeout.
 type Heartbeat struct {
-	mu   sync.Mutex
-	fd   int
-	open bool
+	mu       sync.Mutex
+	fd       int
+	open     bool
+	priority int // of the open socket
 }
 
 // Beat enables redirection, and ends a pause.
@@ -79,11 +80,29 @@ func (h *Heartbeat) send(priority int) {
 		if err != nil {
 			return
 		}
+		if unix.Connect(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}, Port: dnsPort}) != nil {
+			_ = unix.Close(fd)
+			return
+		}
 		h.fd, h.open = fd, true
 	}
-	if unix.SetsockoptInt(h.fd, unix.SOL_SOCKET, unix.SO_PRIORITY, priority) == nil {
-		_ = unix.Sendto(h.fd, nil, 0, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}, Port: dnsPort})
+	if priority != h.priority {
+		if unix.SetsockoptInt(h.fd, unix.SOL_SOCKET, unix.SO_PRIORITY, priority) != nil {
+			return
+		}
+		h.priority = priority
 	}
+	// EPERM means that a rule has dropped the datagram. Any other error may be the ICMP error for an earlier one.
+	if errno := sendEmpty(h.fd); errno != 0 && errno != unix.EPERM {
+		_ = sendEmpty(h.fd)
+	}
+}
+
+// sendEmpty sends an empty datagram on a connected, non-blocking socket. A raw system call does not
+// wake the runtime's monitor thread, which would add a tenth to an idle daemon's CPU time.
+func sendEmpty(fd int) unix.Errno {
+	_, _, errno := unix.RawSyscall6(unix.SYS_SENDTO, uintptr(fd), 0, 0, 0, 0, 0)
+	return errno
 }
 
 // Close closes the socket.
@@ -93,6 +112,6 @@ func (h *Heartbeat) Close() error {
 	if !h.open {
 		return nil
 	}
-	h.open = false
+	h.open, h.priority = false, 0
 	return unix.Close(h.fd)
 }
