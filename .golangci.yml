@@ -225,7 +225,7 @@ linters:
             - {pkg: k8s.io/client-go/tools/remotecommand, desc: *plugin}
         only-the-config-package-parses-yaml:
           list-mode: lax
-          files: ["!**/internal/config/**", "!**/internal/kube/**", "!**/internal/migrate/**", "!**/cmd/**", "!**/e2e/**", "!$test"]
+          files: ["!**/bench/**", "!**/internal/config/**", "!**/internal/kube/**", "!**/internal/migrate/**", "!**/cmd/**", "!**/e2e/**", "!$test"]
           deny:
             - pkg: go.yaml.in/yaml
               desc: internal/config reads the configuration; others get plain Config structs

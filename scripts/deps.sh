@@ -24,7 +24,7 @@ lint)
 	packages=(make git ca-certificates gcc libc6-dev shellcheck)
 	;;
 bench-node)
-	packages=(gcc libc6-dev nftables unbound)
+	packages=(gcc libc6-dev nftables iptables unbound)
 	;;
 *)
 	echo "usage: $0 test|lint|bench-node" >&2

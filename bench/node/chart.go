@@ -12,8 +12,8 @@ const chartTitle = "Lookups that fail or take 5 s"
 const (
 	chartWidth = 420
 	margin     = 14
-	barLeft    = 96
-	barWidth   = 220 // of 100%
+	barLeft    = 196
+	barWidth   = 150 // of 100%
 	barHeight  = 16
 	lineHeight = 22
 )
@@ -29,9 +29,7 @@ text { font: 14px system-ui, sans-serif; fill: #1f2328 }
 </style>
 `
 
-func chartVariants() []variant { return []variant{noCache, nodeLocal, dnsguard} }
-
-func (r result) score() string { return fmt.Sprintf("%d of %d", r.bad, len(r.latencies)) }
+func chartVariants() []variant { return []variant{noCache, nodeLocal, staleNodeLocal, dnsguard} }
 
 // chart draws the share of bad lookups in each incident as SVG.
 func chart(results runResults) string {
@@ -48,15 +46,15 @@ func chart(results runResults) string {
 		y += lineHeight * 3 / 2
 		text("heading", margin, s.title)
 		for _, v := range chartVariants() {
-			r, class := results[s.name][v], "peer"
+			percent, class := results[s.name].median(badShare, v), "peer"
 			if v == dnsguard {
 				class = "dnsguard"
 			}
 			y += lineHeight
 			text(class, margin, v.String())
 			bar("track", 1)
-			bar(class, float64(r.bad)/float64(max(len(r.latencies), 1)))
-			text(class, barLeft+barWidth+8, r.score())
+			bar(class, percent/100)
+			text(class, barLeft+barWidth+8, fmt.Sprintf("%.1f%%", percent))
 		}
 	}
 	height := y + margin
@@ -73,8 +71,7 @@ func chartSummary(results runResults) string {
 	for _, s := range incidents() {
 		var scores []string
 		for _, v := range chartVariants() {
-			r := results[s.name][v]
-			scores = append(scores, fmt.Sprintf("%v %.0f%%", v, badShare.value(r, r)))
+			scores = append(scores, fmt.Sprintf("%v %.1f%%", v, results[s.name].median(badShare, v)))
 		}
 		sentences = append(sentences, fmt.Sprintf("%s: %s.", s.title, strings.Join(scores, ", ")))
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// A fault starts with the measurement and lasts until its end.
+// A fault starts with the measurement and ends with it at the latest.
 type fault func(ctx context.Context, n *node) error
 
 const (
@@ -54,10 +54,8 @@ func crashPods(ctx context.Context, n *node) error {
 	if err := errors.Join(n.coredns[0].Crash(), n.coredns[1].Crash()); err != nil {
 		return err
 	}
-	select {
-	case <-time.After(endpointDelay):
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := sleep(ctx, endpointDelay); err != nil {
+		return err
 	}
 	if n.upstream != nil {
 		if err := n.upstream.SetEndpoints(); err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,8 +26,10 @@ const (
 	externalQueries                // for other names, at CoreDNS or sent directly to the external resolver
 	probeQueries                   // SOA and NS queries, which no client sends
 	conntrackEntries
-	cacheNanoseconds  // CPU time of the cache process
+	cacheNanoseconds  // CPU time of the cache process and its children
 	clientNanoseconds // and of the clients, which includes the kernel's hits
+	responses         // that dnsguard counted
+	kernelResponses
 	numCounters
 )
 
@@ -42,7 +45,7 @@ type result struct {
 	asked     map[question]bool
 	entries   int   // in the conntrack table at the end
 	memory    int64 // unreclaimable bytes of the cache process at the end
-	packets   packetCosts
+	paired    pairedResult
 }
 
 // question identifies the queries of a lookup: the namespace determines the search list.
@@ -67,14 +70,36 @@ func (r *result) record(q question, ok bool, latency time.Duration, known map[qu
 	}
 }
 
-func (n *node) measure(ctx context.Context, o options) (result, error) {
-	random := rand.New(rand.NewPCG(o.seed, 0))
-	warmup, err := n.replay(ctx, o.warmup, random, nil)
-	if err != nil {
+// measure runs the warm-up and the measurement.
+func (n *node) measure(ctx context.Context) (result, error) {
+	if err := n.awaitInterception(ctx); err != nil {
 		return result{}, err
 	}
-	before, err := n.counts(ctx)
+	random := rand.New(rand.NewPCG(n.seed, 0))
+	warmup, err := n.replay(ctx, n.warmup, random, nil)
+	if err := cmp.Or(err, n.checkInterception(ctx)); err != nil {
+		return result{}, err
+	}
+	r, err := n.replayAndCount(ctx, random, warmup.asked)
+	err = cmp.Or(n.checkInterception(ctx), err)
 	if err != nil {
+		return r, err
+	}
+	children, err := n.ruleCheckCPU(ctx, r.elapsed)
+	if err != nil {
+		return r, err
+	}
+	r.counts[cacheNanoseconds] += int(children)
+	flows, err := n.Node.Flows()
+	r.entries = len(slices.DeleteFunc(flows, func(f testbed.Flow) bool { return n.isCoreDNS(f.Client.Addr()) }))
+	return r, err
+}
+
+// replayAndCount runs the workload and the fault. It scrapes dnsguard outside the period whose CPU time counts.
+func (n *node) replayAndCount(ctx context.Context, random *rand.Rand, known map[question]bool) (result, error) {
+	first, err1 := n.scrape(ctx)
+	before, err2 := n.counts(ctx)
+	if err := errors.Join(err1, err2); err != nil {
 		return result{}, err
 	}
 	injected := make(chan error, 1)
@@ -83,7 +108,7 @@ func (n *node) measure(ctx context.Context, o options) (result, error) {
 	} else {
 		go func() { injected <- n.fault(ctx, n) }()
 	}
-	r, err := n.replay(ctx, o.duration, random, warmup.asked)
+	r, err := n.replay(ctx, n.duration, random, known)
 	if err := errors.Join(err, <-injected); err != nil {
 		return r, err
 	}
@@ -98,9 +123,15 @@ func (n *node) measure(ctx context.Context, o options) (result, error) {
 			return r, err
 		}
 	}
-	flows, err := n.Node.Flows()
-	r.entries = len(slices.DeleteFunc(flows, func(f testbed.Flow) bool { return n.isCoreDNS(f.Client.Addr()) }))
+	last, err := n.scrape(ctx)
+	r.countResponses(first, last)
 	return r, err
+}
+
+func (r *result) countResponses(first, last metrics) {
+	const name, kernel = "dnsguard_responses_total", `source="kernel"`
+	r.counts[responses] = last.sum(name, "") - first.sum(name, "")
+	r.counts[kernelResponses] = last.sum(name, kernel) - first.sum(name, kernel)
 }
 
 func (n *node) isCoreDNS(addr netip.Addr) bool {
@@ -110,7 +141,10 @@ func (n *node) isCoreDNS(addr netip.Addr) bool {
 // replay runs the workload. A client that is still waiting delays its next lookup, except in a scenario
 // with a fault: there every lookup starts on time, so that all variants meet the fault with the same ones.
 func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Rand, known map[question]bool) (result, error) {
-	lookups := n.workload(random, n.clients(), length)
+	var lookups map[client][]lookup
+	if n.workload != nil {
+		lookups = n.workload(random, n.clients(), length)
+	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	r, start := result{asked: map[question]bool{}}, time.Now()
@@ -129,9 +163,7 @@ func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Ra
 	for c := range lookups {
 		wg.Go(func() {
 			for _, l := range lookups[c] {
-				select {
-				case <-time.After(l.at - time.Since(start)):
-				case <-ctx.Done():
+				if sleep(ctx, l.at-time.Since(start)) != nil {
 					return
 				}
 				if n.fault == nil {
@@ -143,10 +175,7 @@ func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Ra
 		})
 	}
 	wg.Wait()
-	select {
-	case <-time.After(length - time.Since(start)):
-	case <-ctx.Done():
-	}
+	_ = sleep(ctx, length-time.Since(start)) // the cause is returned below
 	r.elapsed = time.Since(start)
 	slices.Sort(r.latencies)
 	return r, context.Cause(ctx)
@@ -194,4 +223,14 @@ func (n *node) counts(ctx context.Context) (counts [numCounters]int, err error) 
 		return counts, fmt.Errorf("parse nft counter %q: %w", out, err)
 	}
 	return counts, nil
+}
+
+// sleep waits for d, or returns ctx's error.
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

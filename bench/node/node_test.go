@@ -1,8 +1,12 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"math/rand/v2"
+	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -10,24 +14,60 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestCounters checks the measurement against what glibc is known to send. Without
-// a cache, each step of the search list is one conntrack entry and two queries.
-func TestCounters(t *testing.T) {
+// shortOptions builds the programs and returns options for a measurement of two seconds.
+func shortOptions(t *testing.T) options {
+	t.Helper()
 	testenv.Require(t)
-	o := options{warmup: time.Second, duration: 2 * time.Second, seed: 1}
+	o := options{warmup: time.Second, duration: 2 * time.Second, seed: 1, seeds: 1}
 	var err error
+	if _, err = exec.LookPath("iptables"); err != nil {
+		testenv.Missing(t, err)
+	}
 	if o.glibc, err = testbed.Glibc.Compile(t.Context(), t.TempDir()); err != nil {
 		testenv.Missing(t, err)
 	}
 	if o.coredns, err = testbed.BuildTool(t.Context(), "../..", "e2e/tools/coredns"); err != nil {
 		t.Fatal(err)
 	}
-	random := rand.New(rand.NewPCG(o.seed, 0))
-	selected, err := selectScenarios("ttl30")
+	return o
+}
+
+func withDaemon(t *testing.T, o options) options {
+	t.Helper()
+	var err error
+	if o.daemonSet, err = readDaemonSet("../../" + manifestPath); err != nil {
+		t.Fatal(err)
+	}
+	if o.dnsguard, err = testbed.BuildDaemon(t.Context(), "../..", t.TempDir()); err != nil {
+		t.Fatal(err)
+	}
+	return o
+}
+
+func scenarioNamed(t *testing.T, name string) scenario {
+	t.Helper()
+	selected, err := selectScenarios(name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := selected[0]
+	return selected[0]
+}
+
+func startNode(t *testing.T, o options, s scenario, v variant) *node {
+	t.Helper()
+	n, err := newNode(t.Context(), o, s, v, o.seed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(n.close)
+	return n
+}
+
+// TestCounters checks the measurement against what glibc is known to send. Without
+// a cache, each step of the search list is one conntrack entry and two queries.
+func TestCounters(t *testing.T) {
+	o, s := shortOptions(t), scenarioNamed(t, "ttl30")
+	random := rand.New(rand.NewPCG(o.seed, 0))
 	s.workload(random, s.clients(), o.warmup)
 	steps, external := 0, 0
 	for _, lookups := range s.workload(random, s.clients(), o.duration) {
@@ -40,12 +80,7 @@ func TestCounters(t *testing.T) {
 		}
 	}
 	measure := func(v variant) [numCounters]int {
-		n, err := newNode(t.Context(), o, s, v)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer n.close()
-		r, err := n.measure(t.Context(), o)
+		r, err := startNode(t, o, s, v).measure(t.Context())
 		if err != nil || r.failed > 0 {
 			t.Fatalf("%v: %d lookups failed, error %v", v, r.failed, err)
 		}
@@ -63,6 +98,46 @@ func TestCounters(t *testing.T) {
 	peer := measure(nodeLocal)
 	if peer[clusterQueries] >= got[clusterQueries] || peer[externalQueries] == 0 || peer[conntrackEntries] > steps/2 || peer[cacheNanoseconds] == 0 {
 		t.Errorf("NodeLocal: counts %v, without a cache %v", peer, got)
+	}
+}
+
+// TestRuleChecks checks that NodeLocal is charged more than the CPU time of its own process.
+func TestRuleChecks(t *testing.T) {
+	s := scenarioNamed(t, "idle")
+	s.numPods = 1
+	n := startNode(t, shortOptions(t), s, nodeLocal)
+	rules, err := n.Node.Run(t.Context(), "", "iptables-save")
+	if got := strings.Count(rules, "\n-A "); err != nil || got != 24 {
+		t.Errorf("%d rules, error %v; want 24", got, err)
+	}
+	// A suspended process uses no CPU time, which leaves only that of the checks.
+	if err := n.cache.Suspend(); err != nil {
+		t.Fatal(err)
+	}
+	if r, err := n.measure(t.Context()); err != nil || r.counts[cacheNanoseconds] == 0 {
+		t.Errorf("charged %d ns, error %v", r.counts[cacheNanoseconds], err)
+	}
+}
+
+// TestInterruptedRun hangs dnsguard in a scenario that does not expect it, beside one that completes.
+func TestInterruptedRun(t *testing.T) {
+	o, good, bad := withDaemon(t, shortOptions(t)), scenarioNamed(t, "hits"), scenarioNamed(t, "ttl30")
+	if _, err := exec.LookPath("unbound"); err != nil {
+		testenv.Missing(t, err)
+	}
+	bad.numPods = 3
+	bad.fault = func(ctx context.Context, n *node) error {
+		if n.variant != dnsguard {
+			return nil
+		}
+		return errors.Join(n.cache.Suspend(), sleep(ctx, n.duration), n.cache.Signal(syscall.SIGCONT))
+	}
+	results := runResults{}
+	if err := runRound(t.Context(), o, []scenario{bad, good}, results); !errors.Is(err, errNotIntercepting) || results[bad.name] != nil {
+		t.Errorf("error %v and figures %v, want only %v", err, results[bad.name], errNotIntercepting)
+	}
+	if f := results[good.name]; f == nil || f.median(inKernel, dnsguard) == 0 {
+		t.Errorf("the other scenario has the figures %v, want hits in the kernel", f)
 	}
 }
 

@@ -8,34 +8,33 @@ import (
 	"strings"
 )
 
-// runResults holds the results of a run, by scenario name and variant.
-type runResults map[string][]result
-
-// figure is a line of a table in the README. Lower values are better.
+// figure is a line of a table in the README.
 type figure struct {
 	label, scenario string
 	row             row
 	digits          int
-	cachesOnly      bool // has no value without a cache
+	first           variant // the first column that has a value
+	best            func([]float64) float64
 }
 
 // updateReadme replaces the text between each pair of markers, such as
 // <!-- bench:mesh --> and <!-- /bench -->. source says which run the figures come from.
 func updateReadme(text string, results runResults, source string) (string, error) {
+	lowest := slices.Min[[]float64]
 	sections := map[string]string{
 		"chart": fmt.Sprintf("![%s](%s)\n\n%s", chartTitle, chartPath, source),
-		"mesh": figures(results, "100 sidecars, 1,000 lookups a second", []figure{
-			{"CPU of cache and clients (% of a core)", "mesh", totalLoad, 0, false},
-			{"Median lookup (ms)", "mesh", p50, 2, false},
+		"mesh": readmeTable(results, "100 sidecars, 1,000 lookups a second", []figure{
+			{"CPU of cache and clients (% of a core)", "mesh", totalLoad, 0, noCache, lowest},
+			{"Median lookup (ms)", "mesh", p50, 2, noCache, lowest},
 		}),
-		"costs": figures(results, "Other nodes", []figure{
-			{"Upstream queries per 1,000 lookups, TTL 30 s", "ttl30", upstream, 0, false},
-			{"The same, TTL 5 s", "ttl5", upstream, 0, false},
-			{"Conntrack entries held", "ttl30", heldEntries, 0, false},
-			{"Unreclaimable memory (MiB)", "ttl30", memory, 0, true},
-			{"CPU per external miss (µs)", "misses", cacheCPU, 0, true},
-			{"Idle CPU, 245 pods (% of a core)", "idle", cacheLoad, 2, true},
-			{"p99 of new external names at 2% loss (ms)", "loss", p99, 0, false},
+		"costs": readmeTable(results, "Other nodes", []figure{
+			{"Upstream queries per 1,000 lookups, TTL 30 s", "ttl30", upstream, 0, noCache, lowest},
+			{"The same, TTL 5 s", "ttl5", upstream, 0, noCache, lowest},
+			{"Conntrack entries held", "ttl30", heldEntries, 0, noCache, lowest},
+			{"Unreclaimable memory (MiB)", "ttl30", memory, 0, nodeLocal, lowest},
+			{"CPU per external miss (µs)", "misses", cacheCPU, 0, nodeLocal, lowest},
+			{"Idle CPU, 245 pods (% of a core)", "idle", cacheLoad, 2, nodeLocal, lowest},
+			{"p99 of new external names at 2% loss (ms)", "loss", p99, 0, noCache, lowest},
 		}),
 	}
 	for name, content := range sections {
@@ -50,25 +49,20 @@ func updateReadme(text string, results runResults, source string) (string, error
 	return text, nil
 }
 
-// figures renders a Markdown table with the best value of each line in bold.
-func figures(results runResults, title string, lines []figure) string {
+// readmeTable renders a Markdown table with the best value of each line in bold.
+func readmeTable(results runResults, title string, lines []figure) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "| %s | %v | %v | %v | %v |\n|---|---:|---:|---:|---:|", title, noCache, nodeLocal, unbound, dnsguard)
 	for _, f := range lines {
-		fmt.Fprintf(&b, "\n| %s |", f.label)
-		shown := results[f.scenario]
-		if f.cachesOnly {
-			b.WriteString(" |")
-			shown = shown[nodeLocal:]
-		}
+		fmt.Fprintf(&b, "\n| %s |%s", f.label, strings.Repeat(" |", int(f.first)))
 		var values []float64
-		for _, r := range shown {
+		for v := f.first; v <= dnsguard; v++ {
 			scale := math.Pow10(f.digits) // values that print alike are a tie
-			values = append(values, math.Round(scale*f.row.value(r, results[f.scenario][noCache]))/scale)
+			values = append(values, math.Round(scale*results[f.scenario].median(f.row, v))/scale)
 		}
 		for _, v := range values {
 			cell := withCommas(v, f.digits)
-			if v == slices.Min(values) {
+			if v == f.best(values) {
 				cell = "**" + cell + "**"
 			}
 			fmt.Fprintf(&b, " %s |", cell)

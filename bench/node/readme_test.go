@@ -8,16 +8,18 @@ import (
 	"time"
 )
 
-// sampleResults gives each variant its own values: 10 lookups, of which 4, 3, 2 and 1 are bad.
+// sampleResults gives each variant its own values: 10 lookups, of which 5, 4, 3, 2 and 1 are bad.
 func sampleResults() runResults {
 	results := runResults{}
 	for _, s := range scenarios() {
-		for v := range numVariants {
+		var byVariant []result
+		for _, v := range s.variants() {
 			rank := int(numVariants - v)
-			results[s.name] = append(results[s.name], result{
-				elapsed: time.Second, latencies: make([]time.Duration, 10), bad: rank, entries: 600 * rank, memory: int64(v) << 20,
+			byVariant = append(byVariant, result{
+				elapsed: time.Second, latencies: make([]time.Duration, 10), bad: rank, entries: 400 * rank, memory: int64(v) << 20,
 			})
 		}
+		results[s.name] = evaluate(s, [][]result{byVariant})
 	}
 	return results
 }
@@ -34,7 +36,7 @@ func TestUpdateReadme(t *testing.T) {
 	}
 	for _, want := range []string{
 		"SOURCE\n<!-- /bench -->\n",
-		"| Conntrack entries held | 2,400 | 1,800 | 1,200 | **600** |\n",
+		"| Conntrack entries held | 2,000 | 1,600 | 1,200 | **800** |\n",
 		"| Unreclaimable memory (MiB) | | **1** | 2 | 3 |\n",
 	} {
 		if !strings.Contains(got, want) {
@@ -56,10 +58,10 @@ func TestChart(t *testing.T) {
 	if err := xml.Unmarshal([]byte(svg), new(struct{})); err != nil {
 		t.Error(err)
 	}
-	if want := "5% packet loss: no cache 40%, NodeLocal 30%, dnsguard 10%."; !strings.Contains(svg, want) {
+	if want := "5% packet loss: no cache 50.0%, NodeLocal 40.0%, NodeLocal + serve_stale 10.0%, dnsguard 20.0%."; !strings.Contains(svg, want) {
 		t.Errorf("the chart's title lacks %q", want)
 	}
-	for _, want := range []string{`width="88.0"`, ">4 of 10<", `width="22.0"`, ">1 of 10<"} {
+	for _, want := range []string{`width="75.0"`, ">50.0%<", `width="30.0"`, ">20.0%<"} {
 		if got := strings.Count(svg, want); got != len(incidents()) {
 			t.Errorf("%s occurs %d times, want once for each incident", want, got)
 		}

@@ -9,37 +9,52 @@ import (
 type scenario struct {
 	name, title string
 	numPods     int
-	workload    workload
-	ttl         int           // of cluster names, in seconds
-	delay       time.Duration // of the external resolver
-	fault       fault         // nil for none
-	sidecars    bool          // clients are pods that query only A records, over UDP
-	timePackets bool          // measure the cost of non-DNS packets
+	workload    workload          // nil for no lookups
+	ttl         int               // of cluster names, in seconds
+	delay       time.Duration     // of the external resolver
+	fault       fault             // nil for none
+	sidecars    bool              // clients are pods that query only A records, over UDP
+	serveStale  bool              // also measure staleNodeLocal
+	paired      pairedMeasurement // nil for none
+	pace        pace
 	round       round
 	rows        []row
 }
 
-// round names the scenarios that run at the same time, which keeps a whole run short.
+// pace scales the warm-up and the duration.
+type pace int
+
+const (
+	usual    pace = iota // 30 s and 60 s by default, which span two TTLs
+	incident             // 90 s, so that idle pods have made lookups, and 40 s
+	busy                 // 5 s and 20 s: 25,000 lookups at 1,000 a second
+	periodic             // 5 s and 10 s: whole periods of the mesh workload
+	instant              // there is only a paired measurement
+)
+
+func (p pace) scale(o options) (warmup, duration time.Duration) {
+	switch p {
+	case incident:
+		return o.warmup * 3, o.duration * 2 / 3
+	case busy:
+		return o.warmup / 6, o.duration / 3
+	case periodic:
+		return o.warmup / 6, o.duration / 6
+	case instant:
+		return 0, 0
+	}
+	return o.warmup, o.duration
+}
+
+// round says what runs at the same time, which keeps a whole run short.
 type round int
 
 const (
-	alone    round = iota // one variant at a time, for a third of the usual warm-up and duration
-	incident              // three times the warm-up, so that idle pods have made lookups, and two thirds of the duration
-	typicalLoad
-	nearlyIdle
-	waiting // for the network rather than the CPU
+	alone      round = iota // one node at a time
+	separate                // all variants and seeds of one scenario
+	nearlyIdle              // those of several scenarios; on a busier host, wake-ups would cost less
+	waiting                 // several scenarios that depend on timeouts rather than the CPU, one seed at a time
 )
-
-// scale returns the options for the round.
-func (r round) scale(o options) options {
-	switch r {
-	case alone:
-		o.warmup, o.duration = o.warmup/3, o.duration/3
-	case incident:
-		o.warmup, o.duration = o.warmup*3, o.duration*2/3
-	}
-	return o
-}
 
 const (
 	usualPods     = 30
@@ -54,11 +69,19 @@ func (s scenario) clients() int {
 	return s.numPods + numHosts
 }
 
+func (s scenario) variants() []variant {
+	variants := []variant{noCache, nodeLocal, unbound, dnsguard}
+	if s.serveStale {
+		variants = append(variants, staleNodeLocal)
+	}
+	return variants
+}
+
 // incidents returns the scenarios of the README's chart.
 func incidents() []scenario {
 	with := func(name, title string, f fault) scenario {
 		return scenario{
-			name: name, title: title, fault: f, round: incident,
+			name: name, title: title, fault: f, serveStale: true, pace: incident, round: waiting,
 			numPods: usualPods, workload: poisson(10, popular), ttl: 30, delay: externalDelay,
 			rows: []row{bad, badShare, failed, novel, badNovel, p50, p99},
 		}
@@ -74,8 +97,8 @@ func scenarios() []scenario {
 	typical := func(ttl int) scenario {
 		return scenario{
 			name: fmt.Sprint("ttl", ttl), title: fmt.Sprintf("A typical node, cluster names with a TTL of %d s", ttl),
-			numPods: usualPods, workload: poisson(20, popular), ttl: ttl, delay: externalDelay, round: typicalLoad,
-			rows: []row{upstream, upstreamCluster, upstreamExternal, upstreamProbes, newEntries, heldEntries, p50, p90, p99, failed, cacheCPU, totalCPU, memory},
+			numPods: usualPods, workload: poisson(20, popular), ttl: ttl, delay: externalDelay, round: separate,
+			rows: []row{upstream, upstreamCluster, upstreamExternal, upstreamProbes, newEntries, heldEntries, p50, p90, p99, failed, inKernel, cacheCPU, totalCPU, memory},
 		}
 	}
 	return append(incidents(), []scenario{
@@ -87,13 +110,13 @@ func scenarios() []scenario {
 		},
 		{
 			name: "mesh", title: "A mesh node",
-			numPods: 100, workload: refresh, ttl: 30, delay: externalDelay, sidecars: true, round: alone,
-			rows: []row{heldEntries, p50, p99, failed, cacheLoad, totalLoad, memory},
+			numPods: 100, workload: refresh, ttl: 30, delay: externalDelay, sidecars: true, pace: periodic, round: alone,
+			rows: []row{heldEntries, p50, p99, failed, inKernel, cacheLoad, totalLoad, memory},
 		},
 		{
 			name: "misses", title: "New external names",
-			numPods: usualPods, workload: poisson(1000, unique), ttl: 30, sidecars: true, round: alone,
-			rows: []row{upstream, heldEntries, p50, failed, cacheCPU, memory},
+			numPods: usualPods, workload: poisson(1000, unique), ttl: 30, sidecars: true, pace: busy, round: alone,
+			rows: []row{upstream, newEntries, heldEntries, p50, failed, cacheCPU, memory},
 		},
 		{
 			name: "loss", title: "New external names with 2% packet loss",
@@ -107,8 +130,13 @@ func scenarios() []scenario {
 		},
 		{
 			name: "idle", title: "An idle node with 245 pods",
-			numPods: 245, workload: poisson(0, nil), ttl: 30, sidecars: true, round: nearlyIdle, timePackets: true,
-			rows: []row{cacheLoad, memory, podPacket, loopbackPacket},
+			numPods: 245, ttl: 30, sidecars: true, paired: measurePackets, round: nearlyIdle,
+			rows: []row{cacheLoad, memory, podPacket, loopbackPacket, throughput, smallThroughput},
+		},
+		{
+			name: "hits", title: "Cache hits at saturation",
+			numPods: 1, ttl: 30, sidecars: true, paired: measureHits, pace: instant, round: separate,
+			rows: []row{hitRate, hitCPU, inKernel},
 		},
 	}...)
 }

@@ -1,0 +1,38 @@
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestMedianOfSeeds(t *testing.T) {
+	s := scenarioNamed(t, "misses")
+	var bySeed [][]result
+	for _, mib := range [][2]int64{{10, 90}, {20, 30}, {40, 20}} {
+		bySeed = append(bySeed, []result{nodeLocal: {memory: mib[0] << 20}, dnsguard: {memory: mib[1] << 20}})
+	}
+	f := evaluate(s, bySeed)
+	got := table(s, f) + summary(runResults{s.name: f})
+	for _, want := range []string{
+		"| Unreclaimable memory of the cache (MiB) | 0.0 | 20.0 | 0.0 | 30.0 | 1.50 |\n",
+		"(MiB) | 30.0 | NodeLocal | 20.0 | 1.50 | 9.00, 1.50, 0.50 |\n",
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the report lacks %q:\n%s", want, got)
+		}
+	}
+}
+
+func TestSummary(t *testing.T) {
+	if got, want := strings.Count(summary(sampleResults()), "\n| "), 1+6; got != want {
+		t.Errorf("%d lines, want %d", got, want)
+	}
+}
+
+// TestPairedMedian has a host whose speed drifts by more than the variants differ, and one disturbed round.
+func TestPairedMedian(t *testing.T) {
+	costs := [][]cost{{{cpu: 100}, {cpu: 500}, {cpu: 300}}, {{cpu: 900}, {cpu: 510}, {cpu: 310}}}
+	if got := pairedMedian(costs, 1, func(c, base cost) float64 { return c.cpu - base.cpu }); got != 10 {
+		t.Errorf("got %v, want 10", got)
+	}
+}

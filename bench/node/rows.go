@@ -1,0 +1,100 @@
+package main
+
+import (
+	"fmt"
+	"math"
+	"slices"
+)
+
+// row is a line of a table. Scripts rely on the labels.
+type row struct {
+	label  string
+	digits int
+	value  func(r result) float64
+}
+
+//nolint:gochecknoglobals // constant
+var (
+	numLookups       = row{"Lookups", 0, func(r result) float64 { return float64(len(r.latencies)) }}
+	upstream         = row{"**Upstream queries per 1,000 lookups**", 0, perLookup(1000, clusterQueries, externalQueries, probeQueries)}
+	upstreamCluster  = row{"Cluster queries per 1,000 lookups", 0, perLookup(1000, clusterQueries)}
+	upstreamExternal = row{"External queries per 1,000 lookups", 0, perLookup(1000, externalQueries)}
+	upstreamProbes   = row{"Probes per 1,000 lookups", 0, perLookup(1000, probeQueries)}
+	newEntries       = row{"New conntrack entries per 1,000 lookups", 0, perLookup(1000, conntrackEntries)}
+	heldEntries      = row{"Conntrack entries held", 0, func(r result) float64 { return float64(r.entries) }}
+	p50, p90, p99    = percentile(50), percentile(90), percentile(99)
+	failed           = row{"Failed lookups", 0, func(r result) float64 { return float64(r.failed) }}
+	bad              = row{"**Lookups that failed or took 5 s**", 0, func(r result) float64 { return float64(r.bad) }}
+	badShare         = row{"The same, in %", 1, func(r result) float64 { return 100 * float64(r.bad) / float64(len(r.latencies)) }}
+	novel            = row{"Lookups not seen in the warm-up", 0, func(r result) float64 { return float64(r.novel) }}
+	badNovel         = row{"Of these, failed or took 5 s", 0, func(r result) float64 { return float64(r.badNovel) }}
+	cacheCPU         = row{"CPU of the cache per lookup (µs)", 0, perLookup(1e-3, cacheNanoseconds)}
+	totalCPU         = row{"CPU of cache and clients per lookup (µs)", 0, perLookup(1e-3, cacheNanoseconds, clientNanoseconds)}
+	cacheLoad        = row{"CPU of the cache (% of a core)", 3, percentOfCore(cacheNanoseconds)}
+	totalLoad        = row{"CPU of cache and clients (% of a core)", 1, percentOfCore(cacheNanoseconds, clientNanoseconds)}
+	memory           = row{"Unreclaimable memory of the cache (MiB)", 1, func(r result) float64 { return float64(r.memory) / (1 << 20) }}
+	podPacket        = row{"Added to a non-DNS packet between pods (ns)", 0, func(r result) float64 { return r.paired.podPacket }}
+	loopbackPacket   = row{"Added to a non-DNS packet on loopback (ns)", 0, func(r result) float64 { return r.paired.loopbackPacket }}
+	throughput       = row{"TCP throughput between pods, relative to no cache", 2, func(r result) float64 { return r.paired.throughput }}
+	smallThroughput  = row{"The same, in writes of 1,400 bytes", 2, func(r result) float64 { return r.paired.smallThroughput }}
+	hitRate          = row{"Hits per second, one client", 0, func(r result) float64 { return r.paired.hitRate }}
+	hitCPU           = row{"CPU of cache and client per hit (µs)", 1, func(r result) float64 { return r.paired.hitCPU / 1000 }}
+	inKernel         = row{"Queries answered in the kernel (%)", 1, kernelShare}
+)
+
+func (r result) sum(counters []counter) (sum float64) {
+	for _, c := range counters {
+		sum += float64(r.counts[c])
+	}
+	return sum
+}
+
+func perLookup(scale float64, counters ...counter) func(r result) float64 {
+	return func(r result) float64 { return scale * r.sum(counters) / float64(len(r.latencies)) }
+}
+
+func percentOfCore(counters ...counter) func(r result) float64 {
+	return func(r result) float64 { return 100 * r.sum(counters) / float64(r.elapsed) }
+}
+
+func kernelShare(r result) float64 {
+	return 100 * float64(r.counts[kernelResponses]) / float64(max(r.counts[responses], 1))
+}
+
+func percentile(p int) row {
+	return row{fmt.Sprintf("Lookup latency, p%d (ms)", p), 2, func(r result) float64 {
+		if len(r.latencies) == 0 {
+			return math.NaN()
+		}
+		return 1000 * r.latencies[len(r.latencies)*p/100].Seconds()
+	}}
+}
+
+// figures holds a scenario's values by row label, variant and seed.
+type figures map[string][][]float64
+
+// runResults holds the figures of a run by scenario name.
+type runResults map[string]figures
+
+// evaluate computes a scenario's rows from its results, which are indexed by seed and variant.
+func evaluate(s scenario, bySeed [][]result) figures {
+	f := figures{}
+	for _, row := range append([]row{numLookups}, s.rows...) {
+		values := make([][]float64, len(s.variants()))
+		for _, results := range bySeed {
+			for v, r := range results {
+				values[v] = append(values[v], row.value(r))
+			}
+		}
+		f[row.label] = values
+	}
+	return f
+}
+
+// median returns the published value: the median over the seeds.
+func (f figures) median(r row, v variant) float64 { return median(f[r.label][v]) }
+
+func median(values []float64) float64 {
+	sorted := slices.Sorted(slices.Values(values))
+	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
+}
