@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"syscall"
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
@@ -63,4 +64,27 @@ func crashPods(ctx context.Context, n *node) error {
 		}
 	}
 	return errors.Join(n.DNS.SetEndpoints(), n.API.SetObjects(n.objects, n.DNS.Manifest()))
+}
+
+// killCache gives every cache the same four quarters: dead after SIGKILL, as after an OOM kill; started
+// again; hung by SIGSTOP; and resumed. Neither signal lets it clean up. The node without a cache is the control.
+func killCache(ctx context.Context, n *node) error {
+	if n.variant == noCache {
+		return nil
+	}
+	start := time.Now()
+	for quarter, step := range []func() error{
+		func() error { n.cache.Kill(); return nil },
+		func() error { return n.startCache(ctx) },
+		func() error { return n.cache.Suspend() },
+		func() error { return n.cache.Signal(syscall.SIGCONT) },
+	} {
+		if err := sleep(ctx, time.Duration(quarter)*n.duration/4-time.Since(start)); err != nil {
+			return err
+		}
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
 }

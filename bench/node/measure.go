@@ -81,7 +81,9 @@ func (n *node) measure(ctx context.Context) (result, error) {
 		return result{}, err
 	}
 	r, err := n.replayAndCount(ctx, random, warmup.asked)
-	err = cmp.Or(n.checkInterception(ctx), err)
+	if !n.stopsCache {
+		err = cmp.Or(n.checkInterception(ctx), err)
+	}
 	if err != nil {
 		return r, err
 	}

@@ -119,6 +119,18 @@ func TestRuleChecks(t *testing.T) {
 	}
 }
 
+// TestKilled checks that the incident interrupts a cache, and that it is not reported as a failure of the run.
+func TestKilled(t *testing.T) {
+	o, s := withDaemon(t, shortOptions(t)), scenarioNamed(t, "killed")
+	o.warmup, o.duration, s.numPods = 0, 6*time.Second, 3
+	if r, err := startNode(t, o, s, staleNodeLocal).measure(t.Context()); err != nil || r.failed == 0 || r.failed == len(r.latencies) {
+		t.Errorf("NodeLocal: %d of %d lookups failed, error %v; want some", r.failed, len(r.latencies), err)
+	}
+	if _, err := startNode(t, o, s, dnsguard).measure(t.Context()); err != nil {
+		t.Errorf("dnsguard: %v", err)
+	}
+}
+
 // TestInterruptedRun hangs dnsguard in a scenario that does not expect it, beside one that completes.
 func TestInterruptedRun(t *testing.T) {
 	o, good, bad := withDaemon(t, shortOptions(t)), scenarioNamed(t, "hits"), scenarioNamed(t, "ttl30")

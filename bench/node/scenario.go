@@ -13,6 +13,7 @@ type scenario struct {
 	ttl         int               // of cluster names, in seconds
 	delay       time.Duration     // of the external resolver
 	fault       fault             // nil for none
+	stopsCache  bool              // the fault interrupts interception
 	sidecars    bool              // clients are pods that query only A records, over UDP
 	serveStale  bool              // also measure staleNodeLocal
 	paired      pairedMeasurement // nil for none
@@ -86,10 +87,13 @@ func incidents() []scenario {
 			rows: []row{bad, badShare, failed, novel, badNovel, p50, p99},
 		}
 	}
+	killed := with("killed", "The cache is killed, then hangs", killCache)
+	killed.stopsCache = true
 	return []scenario{
 		with("lossy", "5% packet loss", losePackets(5)),
 		with("dead", "One of two CoreDNS pods is dead", killPod),
 		with("outage", "All CoreDNS pods are down", crashPods),
+		killed,
 	}
 }
 
