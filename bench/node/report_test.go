@@ -3,6 +3,8 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestMedianOfSeeds(t *testing.T) {
@@ -34,5 +36,31 @@ func TestPairedMedian(t *testing.T) {
 	costs := [][]cost{{{cpu: 100}, {cpu: 500}, {cpu: 300}}, {{cpu: 900}, {cpu: 510}, {cpu: 310}}}
 	if got := pairedMedian(costs, 1, func(c, base cost) float64 { return c.cpu - base.cpu }); got != 10 {
 		t.Errorf("got %v, want 10", got)
+	}
+}
+
+func TestCheckpoint(t *testing.T) {
+	dir, s := t.TempDir(), scenarioNamed(t, "hits")
+	open := func(o options) checkpoint {
+		c, err := openCheckpoint(dir, o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c
+	}
+	o := options{dnsguard: "main.go", coredns: "main.go", seeds: 3}
+	want := runResults{s.name: {hitRate.label: {{1, 2, 3}}}}
+	if err := open(o).store(s, want[s.name]); err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(want, open(o).load(scenarios())); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+	otherBinary, otherFlags := o, o
+	otherBinary.dnsguard, otherFlags.seeds = "node.go", 1
+	for _, o := range []options{otherBinary, otherFlags} {
+		if got := open(o).load(scenarios()); len(got) > 0 {
+			t.Errorf("a run with %+v resumed %v", o, got)
+		}
 	}
 }
