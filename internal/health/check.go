@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/ctxtime"
@@ -89,12 +90,8 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 		if i > 0 {
 			m.probeAsPod(p, &pods)
 		}
-		if i == max(probes/4, 1) && !p.state.Down() { // paths tend to fail together
-			for other := range m.siblings(p) {
-				if !other.state.Down() {
-					other.suspect()
-				}
-			}
+		if i == max(probes/4, 1) && !p.state.Down() {
+			m.suspectSiblings(p, began)
 		}
 		m.mu.Unlock()
 		if !m.staysSilent(ctx, p, last, interval) {
@@ -123,6 +120,18 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 	for other := range m.siblings(p) {
 		if p.toService() && other.state == CutOff { // pods are no longer answered
 			m.setState(other, Outage)
+		}
+	}
+}
+
+// suspectSiblings starts checks of the other paths of p's server, since they tend to fail together,
+// unless one has responded since the given time. Under heavy loss the checks would otherwise keep
+// starting each other. It requires m.mu.
+func (m *Monitor) suspectSiblings(p *path, since time.Time) {
+	up := slices.DeleteFunc(slices.Collect(m.siblings(p)), func(other *path) bool { return other.state.Down() })
+	if !slices.ContainsFunc(up, func(other *path) bool { return other.responded.After(since) }) {
+		for _, other := range up {
+			other.suspect()
 		}
 	}
 }

@@ -58,6 +58,23 @@ func TestUniformLossIsNoCutOff(t *testing.T) {
 	}
 }
 
+// A failing check spreads to the server's other paths only if none of them is responding.
+func TestCheckDoesNotSpreadWhileQueriesAreAnswered(t *testing.T) {
+	run(t, healthy, func(f *fake) {
+		f.set(dropIf(func(s sent) bool {
+			if s.Addr == service6 {
+				f.Errorf("%v was probed", s.Path)
+			}
+			return s.Transport == upstream.TCP
+		}))
+		tcp4 := upstream.Path{Addr: service4, Transport: upstream.TCP}
+		f.Suspect(tcp4)
+		if f.forward(2*time.Second, func() {}); !f.Down(tcp4) {
+			f.Errorf("%v is not down", tcp4)
+		}
+	})
+}
+
 // TestJudge checks the error rates that the constants claim.
 func TestJudge(t *testing.T) {
 	const runs = 200_000
