@@ -92,10 +92,11 @@ func (m *Monitor) compare(p *path, from State) State {
 				cancel() // inconclusive
 			}
 		})
-		if podProber != nil {
+		// A rate limiter would favour whichever of two simultaneous probes arrives first.
+		if ctxtime.Sleep(ctx, ProbeInterval/2) && podProber != nil {
 			probes.Go(func() { pods.record(podProber.Probe(ctx)) })
 		}
-		if !ctxtime.Sleep(ctx, ProbeInterval) {
+		if !ctxtime.Sleep(ctx, ProbeInterval/2) {
 			break
 		}
 		if next, decided := judge(from, pods.next(), node.next()); decided {

@@ -58,6 +58,25 @@ func TestUniformLossIsNoCutOff(t *testing.T) {
 	}
 }
 
+// Of two probes that are sent together, a rate limiter passes only the first.
+func TestRateLimitIsNoCutOff(t *testing.T) {
+	run(t, healthy, func(f *fake) {
+		var admitted time.Time
+		f.set(dropIf(func(sent) bool {
+			if time.Since(admitted) < 10*ms {
+				return true
+			}
+			admitted = time.Now()
+			return false
+		}))
+		f.forward(time.Minute, func() {
+			if got := f.StateFor(service4.Addr()); got != Healthy {
+				f.Fatal(got)
+			}
+		})
+	})
+}
+
 // A failing check spreads to the server's other paths only if none of them is responding.
 func TestCheckDoesNotSpreadWhileQueriesAreAnswered(t *testing.T) {
 	run(t, healthy, func(f *fake) {
