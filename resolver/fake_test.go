@@ -31,6 +31,8 @@ type fakeForwarder struct {
 
 func (f *fakeForwarder) Down([]byte) bool { return f.down.Load() }
 
+func (f *fakeForwarder) HasFallback([]byte) bool { return f.marks.Fallback }
+
 func (f *fakeForwarder) Throttled(_ netip.Addr, n int) bool { return f.limit > 0 && n >= f.limit }
 
 func (*fakeForwarder) ViaService(name []byte) bool {

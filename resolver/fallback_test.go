@@ -65,7 +65,7 @@ func TestQueryEndsInOneWay(t *testing.T) {
 			after(4*time.Second, nil, false)(f, c)
 			time.AfterFunc(time.Second, c.r.ReinjectPending)
 		},
-		"failed open":  func(f *fakeForwarder, _ *client) { f.marks.FailedOpen = true; rcode(dns.RcodeNameError)(f, nil) },
+		"failed open":  func(f *fakeForwarder, _ *client) { f.marks.Fallback = true; rcode(dns.RcodeNameError)(f, nil) },
 		"becomes down": after(time.Second, timeout, true),
 		"down":         func(f *fakeForwarder, c *client) { after(time.Second, timeout, true)(f, c); f.down.Store(true) },
 		"cache only":   func(_ *fakeForwarder, c *client) { c.CacheOnly = true },
@@ -300,7 +300,7 @@ func TestTransportsShareOnlyAnswers(t *testing.T) {
 
 func TestResponsesThatAreNotCached(t *testing.T) {
 	for _, truncated := range []bool{true, false} {
-		f := &fakeForwarder{marks: upstream.Response{FailedOpen: !truncated}, answer: func(ctx context.Context, m *dns.Msg) error {
+		f := &fakeForwarder{marks: upstream.Response{Fallback: !truncated}, answer: func(ctx context.Context, m *dns.Msg) error {
 			m.Truncated = truncated
 			return addressOf(t, 7200)(ctx, m) // above the cache's limit
 		}}

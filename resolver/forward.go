@@ -36,20 +36,20 @@ func (r *Resolver) forward(f *flight) outcome {
 		return declined(ReasonShutdown, textShutdown)
 	case err != nil:
 		return r.exchangeFailed(f, err)
-	case resp.Block != 0 && !resp.FailedOpen:
+	case resp.Block != 0 && !resp.Fallback:
 		return r.storeBlock(f, resp)
 	case resp.Rcode != dns.RcodeSuccess && resp.Rcode != dns.RcodeNameError:
-		return r.storeFailure(f, rcodeFailure(resp, resp.FailedOpen || s.Forwarder.ViaService(f.query.Name)))
+		return r.storeFailure(f, rcodeFailure(resp, resp.Fallback || s.Forwarder.ViaService(f.query.Name)))
 	case r.hidesFailure(f, resp):
 		return r.storeFailure(f, servFail(dnswire.EDEOther, "upstream could not resolve the external name"))
-	case resp.FailedOpen:
+	case resp.Fallback:
 		if o, ok := r.anyCached(f.key, r.cache.Now()); ok {
 			return o
 		}
 	}
 	var o outcome
 	if err := resp.Decode(func(m *dns.Msg) {
-		if resp.Truncated || resp.FailedOpen {
+		if resp.Truncated || resp.Fallback {
 			o = r.passOn(f, m)
 		} else {
 			o = r.store(f, m)

@@ -147,7 +147,7 @@ func (r *Resolver) lookup(q *query, o *outcome, now time.Duration) (done bool) {
 		return true
 	case s.Forwarder.Down(q.target.Name):
 		// Health checks detect recovery. Forward only as a last resort.
-		if _, cached := r.anyCached(q.key, now); cached || q.reinjectable(s) {
+		if _, cached := r.anyCached(q.key, now); cached || q.reinjectable(s) && !s.Forwarder.HasFallback(q.target.Name) {
 			*o = declined(ReasonUnusable, textUnusable)
 			return true
 		}

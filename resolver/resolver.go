@@ -19,8 +19,10 @@ type Forwarder interface {
 	// Exchange returns the response to q, whatever its rcode, or an error. It applies its own
 	// timeout and retries.
 	Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error)
-	// Down reports whether all servers for name are known to be down.
+	// Down reports whether all servers for name, apart from fallbacks, are known to be down.
 	Down(name []byte) bool
+	// HasFallback reports whether a server other than the DNS Service can stand in for them.
+	HasFallback(name []byte) bool
 	// ViaService reports whether name is forwarded to the cluster's DNS Service.
 	ViaService(name []byte) bool
 	// Throttled reports whether per-client limits may delay or fail the next query of a client that

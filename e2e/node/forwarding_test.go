@@ -174,7 +174,9 @@ func TestLargeAnswerWithoutTCP(t *testing.T) {
 					nft(t, pod.Namespace, "table inet no_tcp { chain input { type filter hook input priority 0; tcp dport 53 drop; }; }")
 				}
 
-				if got := strings.Fields(n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "large.test")); len(got) < 25 {
+				start := time.Now()
+				got := strings.Fields(n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "large.test"))
+				if t.Logf("musl: %d addresses after %v", len(got), time.Since(start)); len(got) < 25 {
 					t.Errorf("musl got %q, want the addresses that fit 512 bytes", got)
 				}
 				wire, err := new(dns.Msg).SetQuestion("large.test.", dns.TypeA).SetEdns0(4096, false).Pack()

@@ -231,7 +231,6 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	defer d.stop()
 	load := &stream{name: "own sockets", ns: n.Node.Namespace, load: testbed.Load{
 		Server: loopback53, Rate: 300, Queries: 900, Sockets: 4,
-		// Cluster names use the pipelined connection. External names create the UDP flows that the guard deletes.
 		Names: []string{"uncached.svc.cluster.local.", "uncached.example.com."}, Unique: true, Timeout: 2 * time.Second,
 	}}
 	start := time.Now()
@@ -253,8 +252,8 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	if lost := wait(); lost > 0 {
 		t.Errorf("%d queries failed", lost)
 	}
-	t.Logf("the longest wait %v; %v flows deleted, %v recreated; %v hedges, %v retries", load.result.Percentile(100),
-		d.metric("dnsguard_guard_deleted_total"), d.metric("dnsguard_guard_recreated_total"), d.metric("dnsguard_upstream_hedges_total"), d.metric("dnsguard_upstream_retries_total"))
+	t.Logf("the longest wait %v; %v flows deleted, %v recreated; %v retries", load.result.Percentile(100),
+		d.metric("dnsguard_guard_deleted_total"), d.metric("dnsguard_guard_recreated_total"), d.metric("dnsguard_upstream_retries_total"))
 }
 
 // TestNodeFlows checks the verdicts of "dnsguard flows", and that a dry run deletes

@@ -36,12 +36,12 @@ type libcCase struct {
 const (
 	far     = "far-"
 	farAll  = 10
-	farAway = 800 * time.Millisecond // before dnsguard retransmits
+	farAway = 800 * time.Millisecond
 )
 
 // farRound is a set of queries whose responses are released together.
 type farRound struct {
-	received int
+	received map[testbed.Question]bool
 	answered chan struct{}
 	once     sync.Once
 }
@@ -361,7 +361,7 @@ func (w *libcWorld) ServeDNS(to dns.ResponseWriter, query *dns.Msg) {
 	w.received[q]++
 	var round *farRound
 	if label, _, _ := strings.Cut(q.Name, "."); strings.HasPrefix(label, far) {
-		round = w.join(label)
+		round = w.join(label, q)
 	}
 	w.mu.Unlock()
 	if round != nil {
@@ -374,21 +374,24 @@ func (w *libcWorld) ServeDNS(to dns.ResponseWriter, query *dns.Msg) {
 	w.zones.ServeDNS(to, query)
 }
 
-// join adds a query to the label's open round, or starts a new round. The caller holds
-// mu.
-func (w *libcWorld) join(label string) *farRound {
+// join adds a query to the label's open round, or starts a new round. A retransmission stays in the
+// round of its question. The caller holds mu.
+func (w *libcWorld) join(label string, q testbed.Question) *farRound {
 	rounds := w.far[label]
+	if i := slices.IndexFunc(rounds, func(r *farRound) bool { return r.received[q] }); i >= 0 {
+		return rounds[i]
+	}
 	if n := len(rounds); n > 0 {
 		select {
 		case <-rounds[n-1].answered:
 		default:
-			if rounds[n-1].received++; rounds[n-1].received == farAll {
+			if rounds[n-1].received[q] = true; len(rounds[n-1].received) == farAll {
 				rounds[n-1].answer()
 			}
 			return rounds[n-1]
 		}
 	}
-	r := &farRound{received: 1, answered: make(chan struct{})}
+	r := &farRound{received: map[testbed.Question]bool{q: true}, answered: make(chan struct{})}
 	time.AfterFunc(farAway, r.answer)
 	w.far[label] = append(rounds, r)
 	return r

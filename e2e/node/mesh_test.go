@@ -159,7 +159,7 @@ func testIstio(t *testing.T, server netip.AddrPort, captureDNS bool) {
 		for range 20 {
 			must(t, n.query(n.pod.Namespace, network, server, repeated))
 		}
-		if got := n.count(repeated, dns.TypeA) - before; got > 1 { // allows for a late hedge
+		if got := n.count(repeated, dns.TypeA) - before; got > 1 { // allows for a late retransmission
 			t.Errorf("%d of 20 %s queries for a cached name reached CoreDNS", got, network)
 		}
 	}

@@ -19,8 +19,7 @@ import (
 
 // TestCachePoisoning has a pod answer dnsguard's upstream query from a DNS pod's address. The test
 // gives it the source port and ID, and holds the real response back, so that luck plays no part.
-// A right first guess must poison the cache, and any later one must not. Cluster names are exposed
-// only while their TCP connection stalls, so the test grants the attacker that too.
+// A right first guess must poison the cache, and any later one must not.
 func TestCachePoisoning(t *testing.T) {
 	t.Parallel()
 	const external, cluster = "v4only.example.com.", "web.prod.svc.cluster.local."
@@ -44,19 +43,18 @@ func TestCachePoisoning(t *testing.T) {
 					nft(t, endpoint.Namespace, "table ip v6only { chain input { type filter hook input priority 0; policy drop; }; }")
 				}
 				server, settings := f.clusterIP, intercepting(n)
-				n.corefile = testbed.KubeadmCorefile // for the pipelined connection
 				d := n.start("a", settings...)
 				defer d.stop()
 				await(t, "a first answer", func() bool { return n.query(n.pod.Namespace, "udp", server, "api.example.com.") == nil })
 				spoofer := bindForeign(t, attacker, netip.AddrPortFrom(f.addr(endpoint.Pod), 53))
 				nextQuery := sniffQueries(t, endpoint.Pod, f.addr(endpoint.Pod))
 
-				must(t, endpoint.Server.SetFaults(testbed.Faults{Unresponsive: true, BlockTCP: name == cluster}))
+				must(t, endpoint.Server.SetFaults(testbed.Faults{Unresponsive: true}))
 				var lookup sync.WaitGroup
 				defer lookup.Wait()
 				lookup.Go(func() { _ = n.query(n.pod.Namespace, "udp", server, name) })
 				query, from := nextQuery(name)
-				hedge, hedgeFrom := nextQuery(name)
+				retry, retryFrom := nextQuery(name)
 				evil := net.IP{198, 51, 100, 66}
 				guess := func(id uint16, to net.Addr) {
 					m := new(dns.Msg).SetReply(query)
@@ -70,7 +68,7 @@ func TestCachePoisoning(t *testing.T) {
 				if tt.wrongGuesses > 0 { // the query's other ports give no further guess either
 					guess(query.Id, from)
 					await(t, "the mismatch", func() bool { return d.metric("dnsguard_upstream_mismatched_responses_total") > 0 })
-					guess(hedge.Id, hedgeFrom)
+					guess(retry.Id, retryFrom)
 				}
 				must(t, endpoint.Server.SetFaults(testbed.Faults{}))
 				lookup.Wait()

@@ -95,7 +95,7 @@ var faults = []*fault{
 	dnsFault("dns-reinstall",
 		sequence(scaleToZero, update(func(o *objects) { o.dnsDeleted = true })),
 		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)), check.Outage, check.ServiceDeleted),
-	{name: "dns-rollout", target: dnsPods, states: states{check.CoreDNSLags}, start: rollOut}, // terminating pods stop watching
+	{name: "dns-rollout", target: dnsPods, start: rollOut},
 
 	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}, check.ResolverDown),
 	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure, Delay: check.ResolverLatency}, check.ResolverDown),

@@ -109,8 +109,8 @@ func (m InterceptMode) CoversClusterIP() bool {
 // belongs to exactly one Upstream.
 type Upstream struct {
 	Zones    []string `yaml:"zones,flow" default:"." allowed:"domain name" doc:"The zones that are forwarded to these servers. '.' matches every name."`
-	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"The servers, in order of preference. 'service': the ClusterIPs of 'kubernetes.dnsService'. A path: the nameservers in that resolv.conf file, which is reloaded when it changes."`
-	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': one pipelined TCP connection for cluster names if the Corefile is mounted, and the client's transport for other names. Each transport falls back to the other."`
+	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"The servers, in order of preference. 'service': the ClusterIPs of 'kubernetes.dnsService'. Servers after it are used only while it is down. A path: the nameservers in that resolv.conf file, which is reloaded when it changes."`
+	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': UDP for cluster names, and the client's transport for other names. Each transport falls back to the other."`
 }
 
 // A Protocol selects the transport to an upstream.

@@ -24,8 +24,9 @@ const (
 )
 
 const (
-	// Other servers may be far away, or may have to resolve the probe recursively.
-	serverProbes, serverInterval = 3, 400 * time.Millisecond
+	// Other servers may be far away, or may have to resolve the probe recursively. Both transports
+	// are down after 2 s, which is also the timeout of CoreDNS's forward plugin.
+	serverProbes, serverInterval = 3, 500 * time.Millisecond
 	// probeTimeout outlasts a check, so that a late response still makes the path healthy.
 	probeTimeout = 5 * time.Second
 	// minSilence is the time without a response before a path is checked. It rate-limits checks.

@@ -87,7 +87,7 @@ func (l Lookup) ClientName() string { return cmp.Or(l.Pod, l.Client) }
 type Saved struct {
 	Hits    uint64 `json:"cacheHits"`
 	Stale   uint64 `json:"staleAnswers"`
-	Retries uint64 `json:"successfulRetries"` // including hedges
+	Retries uint64 `json:"successfulRetries"`
 	Purged  uint64 `json:"purgedFlows"`
 }
 

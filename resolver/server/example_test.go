@@ -27,6 +27,7 @@ func (static) Exchange(_ context.Context, q upstream.Query) (a upstream.Response
 }
 
 func (static) Down([]byte) bool               { return false }
+func (static) HasFallback([]byte) bool        { return false }
 func (static) ViaService([]byte) bool         { return false }
 func (static) Throttled(netip.Addr, int) bool { return false }
 

@@ -20,6 +20,7 @@ type fakeForwarder struct {
 }
 
 func (*fakeForwarder) Down([]byte) bool               { return false }
+func (*fakeForwarder) HasFallback([]byte) bool        { return false }
 func (*fakeForwarder) ViaService([]byte) bool         { return false }
 func (*fakeForwarder) Throttled(netip.Addr, int) bool { return false }
 

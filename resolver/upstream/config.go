@@ -29,7 +29,8 @@ const defaultTimeout = 5 * time.Second
 type Route struct {
 	Zones []string // as text; "." matches every name
 	// Servers are tried in order, as in resolv.conf(5), so an internal resolver may be followed by a
-	// public one. Any of Service.Addrs stands for the Service.
+	// public one. Any of Service.Addrs stands for the Service. The servers after it are fallbacks: they
+	// skip CoreDNS's rules, so they are used only while the others are down.
 	Servers  []netip.AddrPort
 	Protocol Protocol
 }
@@ -39,9 +40,9 @@ type Route struct {
 type Service struct {
 	Addrs []netip.AddrPort // the ClusterIPs
 	Zone  string           // the cluster domain, which it answers from memory
-	// CoreDNS permits a persistent TCP connection. dnsmasq accepts only 20 from the whole cluster.
+	// CoreDNS permits a spare TCP connection. dnsmasq accepts only 20 from the whole cluster.
 	CoreDNS bool
-	// FailOpen sends the queries of a route to the Service if all its servers are down or unreachable.
+	// FailOpen makes the Service the fallback of the routes that do not list it.
 	FailOpen bool
 }
 
@@ -56,6 +57,8 @@ const (
 )
 
 func (p Protocol) allows(t Transport) bool { return p == Auto || (p == TCPOnly) == (t == TCP) }
+
+func only(t Transport) Protocol { return [...]Protocol{UDP: UDPOnly, TCP: TCPOnly}[t] }
 
 // Transport is UDP or TCP.
 type Transport uint8
@@ -84,8 +87,8 @@ func (p Path) String() string { return p.Addr.String() + "/" + p.Transport.Strin
 type Health interface {
 	// Down reports whether p has failed a health check and not responded since.
 	Down(p Path) bool
-	// Responded reports the response to a query that was sent on a new flow at the given time.
-	Responded(p Path, sent time.Time)
+	// Responded reports a response on a flow that was opened at the given time.
+	Responded(p Path, opened time.Time)
 	// Suspect reports a failed or overdue attempt, which a health check may confirm.
 	Suspect(p Path)
 	// Changed returns a channel that is closed at the next change of any path.

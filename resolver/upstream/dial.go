@@ -41,9 +41,10 @@ func (f *Forwarder) controlTCP(network, address string, c syscall.RawConn) error
 	return f.config.Control(network, address, c)
 }
 
-// appendFrame appends a message with its length, as it is sent over TCP (RFC 1035 section 4.2.2).
-func appendFrame(dst, msg []byte) []byte {
-	return append(binary.BigEndian.AppendUint16(dst, uint16(len(msg))), msg...)
+// writeFrame writes a message with its length, as it is sent over TCP (RFC 1035 section 4.2.2).
+func writeFrame(w io.Writer, msg []byte) error {
+	_, err := w.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(msg))), msg...))
+	return err
 }
 
 func readFrame(r io.Reader) ([]byte, error) {

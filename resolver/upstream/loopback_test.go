@@ -48,7 +48,7 @@ func loopbackConfig(server netip.AddrPort) Config {
 	return Config{Routes: everything(Auto, server), Timeout: time.Minute}
 }
 
-func TestEveryAttemptHasANewPort(t *testing.T) {
+func TestRetransmissionsHaveRandomPorts(t *testing.T) {
 	var mu sync.Mutex
 	var ports []int
 	f := mustNew(t, loopbackConfig(listen(t, func(w dns.ResponseWriter, q *dns.Msg) {

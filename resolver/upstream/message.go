@@ -32,7 +32,7 @@ func parse(wire, query []byte) (outcome, *dns.Msg) {
 		return mismatched, nil
 	}
 	m := new(dns.Msg)
-	if err := m.Unpack(wire); err != nil || !complete(m, wire) {
+	if err := m.Unpack(wire); err != nil || !hasAllRecords(m, wire) {
 		if !m.Truncated {
 			return mismatched, nil
 		}
@@ -72,9 +72,9 @@ func blockReason(m *dns.Msg) uint16 {
 	return 0
 }
 
-// complete rejects two defects that miekg/dns tolerates: fewer records than the header counts, and
+// hasAllRecords rejects two defects that miekg/dns tolerates: fewer records than the header counts, and
 // the empty RDATA of dynamic updates.
-func complete(m *dns.Msg, wire []byte) bool {
+func hasAllRecords(m *dns.Msg, wire []byte) bool {
 	records := slices.Concat(m.Answer, m.Ns, m.Extra)
 	for _, rr := range records {
 		switch rr.(type) {

@@ -79,10 +79,12 @@ var exceptions = []exception{
 	{limit, "kube-dns recovers, and dnsguard has yet to notice", listener, fail, after(detection, Outage, Lossy, CutOff, PartlyCutOff)},
 	{limit, "CoreDNS's resolver recovers, and CoreDNS and then dnsguard still cache its SERVFAIL", cachedFailure, fail, after(2*failureTTL, ResolverDown)},
 	{limit, "kube-dns is slow, and an idle pod waits for a new lease", untested("that pod's"), effect{"are up to 0.6 s late", []Rule{NeverWorse}}, period{text: "while it lasts"}},
+	{limit, "CoreDNS gets 1.2 times its packet limit for over a minute", untested("uncached names"), effect{"fail more often, by up to 1% of all", []Rule{NeverWorse}}, period{text: "while it lasts"}},
+	{limit, "CoreDNS's resolver gets 1.2 times its packet limit", untested("uncached external names"), effect{"fail more often, by up to 12% of all", []Rule{NeverWorse}}, period{text: "while it lasts"}},
 	{limit, "a host socket is bound to an interface that has no default gateway", untested("that socket's"), fail, period{text: "until its address is in `intercept.exclude`"}},
 	{limit, "CoreDNS's resolver fails, or is slower than `timeouts.stale`", external, stale, untilExpired(freshness+failureTTL, ResolverDown, BeyondStaleTimer)},
 	{limit, "kube-dns fails or loses queries", all, stale, untilExpired(freshness, Outage, Lossy)},
-	{limit, "a CoreDNS pod does not follow the cluster, as during its `lameduck` period of up to 75 s", clusterNames, stale, during(freshness, CoreDNSLags)},
+	{limit, "an endpoint of kube-dns lags behind the API server", clusterNames, stale, during(freshness, CoreDNSLags)},
 	{limit, "the Service watch is stalled without an error", clusterNames, stale, unreportedChange},
 
 	{limit, "a policy denies a pod while kube-dns fails or loses queries", onceAllowed, effect{"are still answered", []Rule{Policies}}, during(lease, Outage, Lossy)},

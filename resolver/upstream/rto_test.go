@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -37,7 +38,7 @@ func TestStallIsForgotten(t *testing.T) {
 			n := newService(t, healthy).warm()
 			stall(n, pause)
 			n.set(loseFirst("lost.", healthy))
-			n.expect("a.lost.", "NOERROR", 1100*ms)
+			n.expect("a.lost.", "NOERROR", 5*minRTO)
 		})
 		bubble(t, fmt.Sprint("outage after ", pause), func(t *testing.T) {
 			n := newService(t, healthy).warm()
@@ -46,7 +47,7 @@ func TestStallIsForgotten(t *testing.T) {
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			wg.Go(func() { n.load(inCluster, 1, 0) })
-			if time.Sleep(1400 * ms); !n.Down(query(inCluster).Name) {
+			if time.Sleep(1400 * ms); n.service.acceptsFlows(Auto) {
 				t.Error("the outage was not detected within 1.4 s")
 			}
 		})
@@ -72,21 +73,40 @@ func TestFailingNameKeepsRetransmission(t *testing.T) {
 	}
 }
 
-// Hedging must avoid a dead pod even if CoreDNS was once 15 ms closer than it is now.
-func TestMinRTTAges(t *testing.T) {
-	far := delayed(15*ms, healthy)
-	for name, before := range map[string]handler{"control": far, "was closer": healthy} {
-		bubble(t, name, func(t *testing.T) {
-			n := newService(t, before, before)
-			n.load(inCluster, 1, time.Second)
-			n.set(far, far)
-			n.load(inCluster, 360, 10*time.Second)
-			n.set(drop, far)
-			if failed, slowest := n.load(external, 300, 100*ms); failed > 0 {
-				t.Errorf("%d of 300 queries failed; the slowest took %v", failed, slowest)
+// A neighbour's slow or unresolvable names must not delay the repair of a lost packet.
+func TestNeighbourDoesNotRaiseTheTimeout(t *testing.T) {
+	for name, fate := range map[string]handler{"slow": delayed(900*ms, healthy), "unresolvable": drop} {
+		for _, latency := range []time.Duration{0, 45 * ms} {
+			for _, interval := range []time.Duration{0, time.Second} {
+				bubble(t, fmt.Sprint(name, " ", latency, " ", interval), func(t *testing.T) {
+					n := newService(t, healthy).warm()
+					n.set(loseFirst("lost.", when(under("theirs."), fate, delayed(latency, healthy))))
+					n.load(external, 5, time.Second, 2)
+					n.load("theirs.", 4, interval, 1)
+					want := max(minRTO, 3*(latency+ms)) + latency + ms
+					if failed, slowest := n.load("lost.", 3, time.Second, 2); failed > 0 || slowest > want {
+						t.Errorf("%d queries failed and the slowest took %v, want 0 and %v", failed, slowest, want)
+					}
+				})
 			}
-		})
+		}
 	}
+}
+
+// Nor must they cost others the retransmissions that avoid a dead endpoint.
+func TestSlowNeighbourBesideADeadEndpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, roll := newService(t, healthy, healthy).warm(), dice()
+		n.set(drop, when(under("theirs."), delayed(2*time.Second, healthy), func(r *received) {
+			delayed(time.Duration(5+75*roll())*ms, healthy)(r)
+		}))
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() { n.load("theirs.", 500, 200*ms, 1) })
+		if failed, _ := n.load(external, 100, time.Second, 2); failed > 0 {
+			t.Errorf("%d of 100 queries failed", failed)
+		}
+	})
 }
 
 // After an outage the endpoints return one at a time.
@@ -104,21 +124,6 @@ func TestOutageIsForgotten(t *testing.T) {
 			}
 			if failed, _ := n.load(external, 300, 100*ms); failed > 0 {
 				t.Errorf("%d of 300 queries failed", failed)
-			}
-		})
-	}
-}
-
-// The responses of a more distant endpoint must not be taken for a queue.
-func TestNearestEndpointDies(t *testing.T) {
-	for _, zone := range []string{inCluster, external} {
-		bubble(t, zone, func(t *testing.T) {
-			far := delayed(15*ms, healthy)
-			n := newService(t, healthy, far)
-			n.load(zone, 300, time.Second)
-			n.set(drop, when(under(external), when(oneIn(20), delayed(200*ms, healthy), far), far))
-			if failed, slowest := n.load(zone, 1000, 100*ms); failed > 0 {
-				t.Errorf("%d of 1,000 queries failed; the slowest took %v", failed, slowest)
 			}
 		})
 	}
