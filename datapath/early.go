@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"encoding/binary"
+	"errors"
 
 	"github.com/cilium/ebpf"
 )
@@ -15,11 +16,19 @@ func (d *Datapath) ReinjectEarly(p *Packet) {
 	if p.state != packetHeld {
 		return
 	}
-	_ = d.objects.EarlyQueries.Put(p.earlyKey(), programEarlyQuery{Received: p.received}) // only for the counters
+	_ = d.objects.EarlyQueries.Put(p.earlyKey(), programEarlyQuery{Received: p.received}) // only for the counters and Answered
 	if d.inject(d.uncountedSocket, p) {
 		d.outcomes[ReasonEarly].Add(1)
 		p.state = packetReinjected
 	}
+}
+
+// Answered reports whether kube-dns has responded to a query that was reinjected early and has not
+// ended. It is also true if the entry was evicted from the map, which holds 8,192.
+func (d *Datapath) Answered(p *Packet) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.state == packetReinjected && errors.Is(d.objects.EarlyQueries.Lookup(p.earlyKey(), new(programEarlyQuery)), ebpf.ErrKeyNotExist)
 }
 
 // claimAnswer reports whether kube-dns has yet to answer a query that was reinjected early. Its

@@ -67,8 +67,11 @@ func TestReinjectEarly(t *testing.T) {
 			expect(fromDNSPod)
 
 			p, respond = begin()
+			before := n.Answered(p)
 			respond()
-			expect(fromDNSPod)
+			if expect(fromDNSPod); before || !n.Answered(p) {
+				t.Errorf("%s: Answered = %v before kube-dns's response, and %v after it", f.name, before, n.Answered(p))
+			}
 			reply(p, false)
 
 			p, respond = begin()

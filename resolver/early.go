@@ -1,6 +1,7 @@
 package resolver
 
 import (
+	"slices"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
@@ -57,4 +58,16 @@ func (t *flightTable) retryEarly(f *flight) {
 			q.early.Reset(0)
 		}
 	}
+}
+
+// answeredElsewhere provides [upstream.Query.Unneeded]. A flight without waiters refreshes the cache,
+// and is always needed.
+func (t *flightTable) answeredElsewhere(f *flight) bool {
+	var checks []func() bool // they make system calls, so they run without the lock
+	t.mu.Lock()
+	for _, q := range f.waiters {
+		checks = append(checks, q.Answered)
+	}
+	t.mu.Unlock()
+	return len(checks) > 0 && !slices.ContainsFunc(checks, func(answered func() bool) bool { return answered == nil || !answered() })
 }

@@ -3,11 +3,14 @@ package resolver
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 func TestEarlyReinjection(t *testing.T) {
@@ -68,6 +71,41 @@ func TestEarlyReinjection(t *testing.T) {
 			})
 		})
 	}
+}
+
+// An upstream query is retransmitted until kube-dns has answered all of its clients.
+func TestAnsweredElsewhere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: hang}
+		r := newTestResolver(t, f)
+		var answered [2]bool
+		for i := range answered {
+			c := newClient(t, r, fmt.Sprint("10.0.0.", i+1), UDP)
+			c.Answered = func() bool { return answered[i] }
+			c.query(newQuery("new.example.", dns.TypeA))
+		}
+		synctest.Wait()
+		for _, answered = range [][2]bool{{false, false}, {true, false}, {false, true}, {true, true}} {
+			if got, want := f.last.Unneeded(), answered[0] && answered[1]; got != want {
+				t.Errorf("clients answered %v: Unneeded = %v", answered, got)
+			}
+		}
+	})
+}
+
+// Such a query times out for lack of retransmissions, which is not the name's failure.
+func TestAnsweredElsewhereIsNoFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: func(context.Context, *dns.Msg) error { return &upstream.Error{Reason: upstream.Timeout} }}
+		c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+		c.Answered = func() bool { return true }
+		for range 3 {
+			c.lookup("new.example.")
+		}
+		if f.total() != 3 {
+			t.Errorf("%d of 3 queries were forwarded", f.total())
+		}
+	})
 }
 
 func TestTransparent(t *testing.T) {

@@ -30,7 +30,9 @@ func (r *Resolver) forward(f *flight) outcome {
 		defer time.AfterFunc(max(s.StaleAfter, current.TTL(now)), func() { r.serveStale(f) }).Stop()
 	}
 
-	resp, err := s.Forwarder.Exchange(r.ctx, f.query)
+	q := f.query
+	q.Unneeded = func() bool { return r.flights.answeredElsewhere(f) }
+	resp, err := s.Forwarder.Exchange(r.ctx, q)
 	switch {
 	case err != nil && r.ctx.Err() != nil:
 		return declined(ReasonShutdown, textShutdown)
@@ -151,7 +153,7 @@ func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
 		return r.storeFailure(f, servFail(dnswire.EDENetworkError, err.Error()))
 	case e.Reason == upstream.Local: // the query was never sent, so the name has not failed
 		return outcome{source: SourceLocal, reason: ReasonOverload, failure: servFail(e.EDE())}
-	case e.Reason == upstream.Network: // the path has failed, not the name
+	case e.Reason == upstream.Network, r.flights.answeredElsewhere(f): // the path has failed, not the name
 		return outcome{source: SourceUpstream, failure: servFail(e.EDE())}
 	default:
 		failure := servFail(e.EDE())

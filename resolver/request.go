@@ -32,6 +32,9 @@ type Request struct {
 	Reinject ReinjectPolicy
 	// Held is how long the caller has already held the query. It counts against [ReinjectAfter].
 	Held time.Duration
+	// Answered, if not nil, reports whether kube-dns has responded to the query since it was reinjected
+	// early. It must not block, and may be called after the query has ended.
+	Answered func() bool
 	// Defer is called once, before Resolve returns, if and only if the result is Pending.
 	// This lets callers copy their buffers for misses only. It must not call the Resolver.
 	Defer func() Responder

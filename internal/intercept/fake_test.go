@@ -317,6 +317,7 @@ func (f *fake) Links() (l []datapath.Link) { f.locked(func() { l = f.links }); r
 func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }
 func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) { f.end(p, reinjected) }
 func (f *fake) ReinjectEarly(*datapath.Packet)                 { f.locked(func() { f.early++ }) }
+func (*fake) Answered(*datapath.Packet) bool                   { return false }
 func (f *fake) Replay(p *datapath.Packet)                      { f.end(p, replayed) }
 func (f *fake) Discard(p *datapath.Packet)                     { f.end(p, discarded) }
 

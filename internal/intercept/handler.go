@@ -72,6 +72,7 @@ func (h *handler) resolve(p *datapath.Packet, cacheOnly bool, held time.Duration
 	req := resolver.Request{
 		Msg: p.Message, Client: h.datapath.PodOf(p.Key), Transport: resolver.UDP,
 		CacheOnly: cacheOnly, Reinject: resolver.ReinjectUnavailable, Held: held,
+		Answered: func() bool { return h.datapath.Answered(p) },
 		Defer: func() resolver.Responder {
 			return resolver.ResponderFunc(func(res resolver.Result) bool { return h.finish(p, res) })
 		},

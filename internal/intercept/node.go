@@ -48,6 +48,7 @@ type packetPath interface {
 	Reply(p *datapath.Packet, msg []byte) bool
 	Reinject(p *datapath.Packet, reason datapath.Reason)
 	ReinjectEarly(p *datapath.Packet)
+	Answered(p *datapath.Packet) bool
 	Replay(p *datapath.Packet)
 	Discard(p *datapath.Packet)
 }
