@@ -104,6 +104,7 @@ type fake struct {
 	conditions   map[finding.Kind]string
 	kernelCache  resolver.KernelCache
 	policy       resolver.ReinjectPolicy
+	samples      int           // calls to Delay
 	early        int           // calls to ReinjectEarly
 	held         time.Duration // of the last request
 	reinjections int           // of all pending queries
@@ -323,7 +324,7 @@ func (f *fake) Discard(p *datapath.Packet)                     { f.end(p, discar
 
 func (f *fake) Delay() (d time.Duration) {
 	var wait time.Duration
-	f.locked(func() { d, wait, f.preemption = f.delay, f.preemption, 0 })
+	f.locked(func() { d, wait, f.preemption, f.samples = f.delay, f.preemption, 0, f.samples+1 })
 	time.Sleep(wait)
 	return d
 }

@@ -16,6 +16,7 @@ type handler struct {
 	resolver queryResolver
 	access   *access.Table
 	settings *atomic.Pointer[Settings]
+	watchdog *watchdog
 	buffers  sync.Pool // of *replyBuffer
 
 	sendingLarge sync.Map // the set of ifindexes to which a large reply is being sent
@@ -29,6 +30,7 @@ const largeReply = 4096
 type replyBuffer [1232]byte
 
 func (h *handler) HandlePacket(p *datapath.Packet) {
+	h.watchdog.QueryArrived()
 	if act, ok := h.access.Leased(p.Key); ok {
 		h.dispatch(p, act, 0)
 	} else {

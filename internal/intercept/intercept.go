@@ -101,7 +101,7 @@ func New(c Config) *Interceptor {
 
 func newInterceptor(n node, r queryResolver, m *health.Monitor, c Conditions, heartbeatTimeout time.Duration) *Interceptor {
 	i := &Interceptor{node: n, resolver: r, health: m, conditions: c, changed: make(chan struct{}, 1)}
-	i.watchdog = &watchdog{timeout: heartbeatTimeout, changed: i.wake}
+	i.watchdog = &watchdog{timeout: heartbeatTimeout, changed: i.wake, arrived: make(chan struct{}, 1)}
 	i.settings.Store(&Settings{Waiting: errStarting})
 	i.publish(Status{Reason: errStarting})
 	return i
@@ -254,7 +254,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 		Probe: s.CheckAccess, Lease: s.Lease, ClusterDomain: s.ClusterDomain,
 	})
 	i.health.SetPods(leases)
-	h = &handler{datapath: d, resolver: i.resolver, access: leases, settings: &i.settings}
+	h = &handler{datapath: d, resolver: i.resolver, access: leases, settings: &i.settings, watchdog: i.watchdog}
 	i.handler.Store(h)
 	i.resolver.SetKernelCache(d)
 	stopped := make(chan error, 1)

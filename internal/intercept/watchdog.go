@@ -6,12 +6,17 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 )
 
 const (
 	// beatsPerTimeout is how often the watchdog runs in one heartbeat timeout. The figures below
 	// are for the default timeout of 1 s.
 	beatsPerTimeout = 10
+	// idleBeatsPerTimeout applies until a query arrives. At the full rate, the watchdog's wake-ups
+	// would be half of an idle daemon's CPU time.
+	idleBeatsPerTimeout = 2
 	// The daemon is slow once its delay averages half a beat, 50 ms. With this weight of the
 	// moving average, that takes one stall of 400 ms or six delays of 100 ms.
 	delayWeight = 8
@@ -38,6 +43,7 @@ type intake interface {
 type watchdog struct {
 	timeout time.Duration // of the heartbeat
 	changed func()        // called when paused has changed
+	arrived chan struct{} // capacity 1; see QueryArrived
 
 	outage atomic.Bool // kube-dns is down, so a late answer is better than none
 	slow   atomic.Bool
@@ -86,13 +92,40 @@ func (w *watchdog) Signal() {
 	})
 }
 
+// QueryArrived schedules a sample within one beat. The intakes call it before they handle a query.
+func (w *watchdog) QueryArrived() {
+	select {
+	case w.arrived <- struct{}{}:
+	default:
+	}
+}
+
+// waitIdle waits until the next idle beat, or until a query arrives. It returns when the next sample is due.
+func (w *watchdog) waitIdle(ctx context.Context) (due time.Time, arrived bool) {
+	due = time.Now().Add(ctxtime.UntilTick(w.timeout / idleBeatsPerTimeout))
+	select {
+	case <-w.arrived:
+		return time.Now().Add(min(w.timeout/beatsPerTimeout, time.Until(due))), true
+	case <-time.After(time.Until(due)):
+	case <-ctx.Done():
+	}
+	return due, false
+}
+
 func (w *watchdog) run(ctx context.Context) {
 	interval := w.timeout / beatsPerTimeout
-	for due := time.Now().Add(interval); ; {
-		select {
-		case <-time.After(time.Until(due)):
-		case <-ctx.Done():
+	for due, idle := time.Now().Add(interval), false; ; {
+		arrived := false
+		if idle {
+			due, arrived = w.waitIdle(ctx)
+		}
+		if !ctxtime.Sleep(ctx, time.Until(due)) {
 			return
+		}
+		select {
+		case <-w.arrived:
+			arrived = true
+		default:
 		}
 		var queued time.Duration
 		w.each(func(in intake) { queued = max(queued, in.Delay()) })
@@ -100,7 +133,7 @@ func (w *watchdog) run(ctx context.Context) {
 		// ends this interval and starts the next, so that a stall anywhere in the loop is counted.
 		now := time.Now()
 		slow := w.observe(max(queued, now.Sub(due)), now)
-		due = now.Add(interval)
+		due, idle = now.Add(interval), !arrived && !slow && queued == 0 && w.average < interval/20
 
 		// A hung resolver has no answers to give, even during an outage.
 		paused := slow && (!w.outage.Load() || queued >= w.timeout)

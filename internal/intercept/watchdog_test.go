@@ -13,6 +13,7 @@ const beat = time.Second / beatsPerTimeout
 
 // stall gives the datapath a delay for the given number of beats.
 func (f *fake) stall(delay time.Duration, beats int) {
+	f.interceptor.watchdog.QueryArrived()
 	f.locked(func() { f.delay = delay })
 	sleep(time.Duration(beats) * beat)
 	f.locked(func() { f.delay = 0 })
@@ -49,6 +50,37 @@ func TestSlowCountsAsDown(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestIdleWatchdog(t *testing.T) {
+	const idleBeat = time.Second / idleBeatsPerTimeout
+	t.Run("samples less often", func(t *testing.T) {
+		run(t, func(f *fake) {
+			sleep(time.Second)
+			f.locked(func() { f.samples = 0 })
+			sleep(time.Minute)
+			equal(f, "samples in a minute", &f.samples, int(time.Minute/idleBeat))
+		})
+	})
+	for phase := time.Duration(0); phase < idleBeat; phase += beat {
+		t.Run("notices a query's delay within one beat", func(t *testing.T) {
+			run(t, func(f *fake) {
+				sleep(time.Minute + phase)
+				f.expect(podA, forwarded, rtt)
+				f.locked(func() { f.delay = time.Second })
+				sleep(beat)
+				f.expectState(Slow, "")
+			})
+		})
+	}
+	t.Run("notices a delay without one", func(t *testing.T) {
+		run(t, func(f *fake) {
+			sleep(time.Minute)
+			f.locked(func() { f.delay = time.Second })
+			sleep(idleBeat)
+			f.expectState(Slow, "")
+		})
+	})
 }
 
 func TestLateWatchdogPauses(t *testing.T) {
@@ -123,7 +155,7 @@ func TestHungResolverPausesEveryIntake(t *testing.T) {
 			if outage {
 				f.setHealth(down, health.Outage)
 			}
-			listener := &fake{T: f.T}
+			listener := &fake{T: f.T, interceptor: f.interceptor}
 			f.interceptor.watchdog.add(listener)
 			for _, c := range []struct{ hung, idle *fake }{{f, listener}, {listener, f}} {
 				sleep(maxPause)

@@ -215,4 +215,5 @@ func (*fake) SetBusy(map[netip.Addr]bool)                    {}
 // The watchdog.
 
 func (f *fake) Signal()           { f.steering.Beat() }
+func (*fake) QueryArrived()       {}
 func (f *fake) Slow() (slow bool) { f.locked(func() { slow = f.slow }); return slow }

@@ -22,6 +22,7 @@ type listener struct {
 	*server.Server
 	want     *atomic.Pointer[State]
 	admitPod func(datapath.Key) server.Access
+	watchdog Watchdog
 	beat     func() // passes hostBusy on to the rules
 
 	hasTable atomic.Bool // the listener table is installed
@@ -32,7 +33,7 @@ type listener struct {
 
 func newListener(c Config, k kernel, want *atomic.Pointer[State], beat func()) *listener {
 	const receiveBuffer = 2 << 20 // bytes per address, for about 2,500 queries
-	l := &listener{want: want, admitPod: c.Admit, beat: beat, busy: map[netip.Addr]bool{}}
+	l := &listener{want: want, admitPod: c.Admit, watchdog: c.Watchdog, beat: beat, busy: map[netip.Addr]bool{}}
 	l.Server = server.New(c.Resolver, server.Config{
 		ReceiveBuffer: receiveBuffer, Control: k.prepareSocket, Admit: l.admit, OnCapacity: l.capacityChanged,
 	})
@@ -41,6 +42,7 @@ func newListener(c Config, k kernel, want *atomic.Pointer[State], beat func()) *
 
 // admit checks the lease of a pod behind an alias. Any other peer was admitted by the rules.
 func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Duration) (netip.Addr, server.Access) {
+	l.watchdog.QueryArrived()
 	want, addr := l.want.Load(), peer.Addr()
 	aliases := want.aliases(addr)
 	switch {

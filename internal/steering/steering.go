@@ -48,6 +48,8 @@ type Config struct {
 type Watchdog interface {
 	// Signal calls one of the two now, instead of at the next heartbeat.
 	Signal()
+	// QueryArrived is called before each query is handled. It must not block.
+	QueryArrived()
 	// Slow reports whether the daemon is not keeping up.
 	Slow() bool
 }
