@@ -11,6 +11,7 @@ import (
 
 	"github.com/cilium/ebpf"
 	mdnetlink "github.com/mdlayher/netlink"
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -161,6 +162,11 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	if err != nil {
 		return err
 	}
+	routes, err := netlink.NewHandle(unix.NETLINK_ROUTE) // one socket for hundreds of lookups
+	if err != nil {
+		return fmt.Errorf("open a netlink socket: %w", err)
+	}
+	defer routes.Close()
 	var notBefore time.Time
 	if l.clsact && l.active {
 		notBefore = time.Now().Add(l.grace)
@@ -185,7 +191,7 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 		l.veths[ifindex].Name = pod.name
 	}
 	l.reported = s.Pods
-	assignAddrs(l.veths, s.Pods, directRoute, t.peerAddrs)
+	assignAddrs(l.veths, s.Pods, func(a netip.Addr) int { return directRoute(routes, a) }, t.peerAddrs)
 	l.pods.update(l.veths)
 
 	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), syncMap(l.objects.OvsPorts, l.primaryPorts(t.ovsPorts)))

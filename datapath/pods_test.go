@@ -121,7 +121,7 @@ func TestDirectRoute(t *testing.T) {
 			must(t, netlink.RouteAdd(&netlink.Route{LinkIndex: n.client.ifindex, Dst: hostNet(remote), Gw: pod.AsSlice()}),
 				netlink.RouteAdd(&netlink.Route{Dst: hostNet(dropped), Type: unix.RTN_BLACKHOLE}))
 			for addr, want := range map[netip.Addr]int{pod: n.client.ifindex, own: 0, remote: 0, dropped: 0} {
-				if got := directRoute(addr); got != want {
+				if got := directRoute(new(netlink.Handle), addr); got != want {
 					t.Errorf("directRoute(%v) = %d, want %d", addr, got, want)
 				}
 			}

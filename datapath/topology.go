@@ -83,9 +83,9 @@ func nextHop(addr netip.Addr) (ifindex int) {
 }
 
 // directRoute returns the interface on which addr is a neighbour of the node, or 0.
-func directRoute(addr netip.Addr) int {
+func directRoute(h *netlink.Handle, addr netip.Addr) int {
 	// Without FIBMatch the kernel also selects a source address, for which IPv6 visits every veth.
-	routes, err := netlink.RouteGetWithOptions(addr.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true})
+	routes, err := h.RouteGetWithOptions(addr.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true})
 	if err != nil || len(routes) == 0 {
 		return 0
 	}
