@@ -132,6 +132,9 @@ spec:
             # The default, one per core of the node, only adds wake-ups and memory.
             - name: GOMAXPROCS
               value: "2"
+            # Most of the heap is the cache, which the default of 100 would double.
+            - name: GOGC
+              value: "50"
             # Keep it 48 MiB below the memory limit, which also covers eBPF maps and socket buffers.
             - name: GOMEMLIMIT
               value: 144MiB

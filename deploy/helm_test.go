@@ -196,7 +196,7 @@ func TestChartValues(t *testing.T) {
 
 func TestChartWithoutMemoryLimit(t *testing.T) {
 	ds := only[*appsv1.DaemonSet](t, renderChart(t, `resources: {limits: null}`))
-	checkMaxProcs(t, ds.Spec.Template.Spec.Containers[0])
+	checkRuntime(t, ds.Spec.Template.Spec.Containers[0])
 }
 
 // TestChartAlerts checks that the chart's alerts equal those in monitoring/, apart from

@@ -95,7 +95,7 @@ func check(t *testing.T, all objects) {
 	checkUpdate(t, ds)
 	checkMetrics(t, cfg, all, ds)
 	checkMemory(t, c)
-	checkMaxProcs(t, c)
+	checkRuntime(t, c)
 	checkRequests(t, cfg, all)
 }
 
@@ -346,11 +346,13 @@ func checkUpdate(t *testing.T, ds *appsv1.DaemonSet) {
 	}
 }
 
-// checkMaxProcs checks that the runtime does not scale with the node's cores.
-func checkMaxProcs(t *testing.T, c corev1.Container) {
+// checkRuntime checks the settings of the Go runtime that design note 0010 explains.
+func checkRuntime(t *testing.T, c corev1.Container) {
 	t.Helper()
-	if want := (corev1.EnvVar{Name: "GOMAXPROCS", Value: "2"}); !slices.Contains(c.Env, want) {
-		t.Errorf("the environment %v lacks %s=%s", c.Env, want.Name, want.Value)
+	for _, want := range []corev1.EnvVar{{Name: "GOMAXPROCS", Value: "2"}, {Name: "GOGC", Value: "50"}} {
+		if !slices.Contains(c.Env, want) {
+			t.Errorf("the environment %v lacks %s=%s", c.Env, want.Name, want.Value)
+		}
 	}
 }
 

@@ -149,7 +149,6 @@ func TestNodeMemory(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
-			n.env = []string{"GOGC=100"} // the default, whatever the test runs with
 			d := n.start("a", append(intercepting(n), kubernetes(n), "log: {level: info, format: json}")...)
 			defer d.stop()
 			for range 100 {

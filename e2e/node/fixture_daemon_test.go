@@ -82,7 +82,7 @@ func (n *node) start(name string, more ...string) *daemon {
 // program starts dnsguard on the node.
 func (n *node) program(out *logBuffer, args ...string) *testbed.Process {
 	n.t.Helper()
-	env := slices.Concat(os.Environ(), []string{testbed.MaxProcs}, n.env)
+	env := slices.Concat(os.Environ(), testbed.RuntimeEnv(), n.env)
 	if !n.noServiceEnv {
 		env = append(env, "KUBE_DNS_SERVICE_HOST="+clusterIP4.Addr().String())
 	}

@@ -42,11 +42,13 @@ func TestStartDaemonErrors(t *testing.T) {
 	}
 }
 
-func TestMaxProcsIsTheManifests(t *testing.T) {
+func TestRuntimeEnvIsTheManifests(t *testing.T) {
 	manifest, err := os.ReadFile("../../deploy/daemonset.yaml")
 	testenv.Must(t, err)
-	name, value, _ := strings.Cut(testbed.MaxProcs, "=")
-	if want := fmt.Sprintf(`name: %s\s+value: %q`, name, value); !regexp.MustCompile(want).Match(manifest) {
-		t.Errorf("deploy/daemonset.yaml does not set %s", testbed.MaxProcs)
+	for _, setting := range testbed.RuntimeEnv() {
+		name, value, _ := strings.Cut(setting, "=")
+		if want := fmt.Sprintf(`name: %s\s+value: %q`, name, value); !regexp.MustCompile(want).Match(manifest) {
+			t.Errorf("deploy/daemonset.yaml does not set %s", setting)
+		}
 	}
 }

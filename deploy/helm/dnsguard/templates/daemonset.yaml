@@ -54,6 +54,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: GOMAXPROCS
               value: "2"
+            - name: GOGC
+              value: "50"
             {{- if dig "limits" "memory" "" .Values.resources }}
             - name: GOMEMLIMIT
               value: {{ include "dnsguard.heapLimit" . }}MiB
