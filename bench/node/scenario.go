@@ -29,7 +29,7 @@ const (
 	usual    pace = iota // 30 s and 60 s by default, which span two TTLs
 	incident             // 90 s, so that idle pods have made lookups, and 40 s
 	busy                 // 5 s and 20 s: 25,000 lookups at 1,000 a second
-	periodic             // 5 s and 10 s: whole periods of the mesh workload
+	periodic             // 5 s and 30 s: whole periods of the mesh workload, and one TTL
 	instant              // there is only a paired measurement
 )
 
@@ -40,7 +40,7 @@ func (p pace) scale(o options) (warmup, duration time.Duration) {
 	case busy:
 		return o.warmup / 6, o.duration / 3
 	case periodic:
-		return o.warmup / 6, o.duration / 6
+		return o.warmup / 6, o.duration / 2
 	case instant:
 		return 0, 0
 	}
