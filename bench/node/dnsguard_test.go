@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -43,6 +44,27 @@ dnsguard_intercept_bypassed_total{reason="early"} %d
 	} {
 		if err := tt.now.checkInterception(page("serving", 3, 0)); (err == nil) != tt.valid {
 			t.Errorf("%s: error %v, want valid = %v", tt.name, err, tt.valid)
+		}
+	}
+}
+
+func TestCheckOverload(t *testing.T) {
+	page := func(ringFull, overload int) metrics {
+		return metrics(fmt.Sprintf(`dnsguard_intercept_bypassed_total{reason="ring_full"} %d
+dnsguard_intercept_bypassed_total{reason="overload"} %d
+`, ringFull, overload))
+	}
+	for _, tt := range []struct {
+		name string
+		now  metrics
+		want error
+	}{
+		{"only in the warm-up", page(10, 10), nil},
+		{"at the limit", page(11, 11), nil},
+		{"above it in total", page(12, 11), errNotIntercepting},
+	} {
+		if err := tt.now.checkOverload(page(10, 10), 2000); !errors.Is(err, tt.want) {
+			t.Errorf("%s: error %v, want %v", tt.name, err, tt.want)
 		}
 	}
 }

@@ -83,6 +83,8 @@ func (n *node) measure(ctx context.Context) (result, error) {
 	r, err := n.replayAndCount(ctx, random, warmup.asked)
 	if !n.stopsCache {
 		err = cmp.Or(n.checkInterception(ctx), err)
+	} else if err == nil {
+		err = n.awaitInterception(ctx)
 	}
 	if err != nil {
 		return r, err
@@ -127,6 +129,9 @@ func (n *node) replayAndCount(ctx context.Context, random *rand.Rand, known map[
 	}
 	last, err := n.scrape(ctx)
 	r.countResponses(first, last)
+	if err == nil && n.fault == nil {
+		err = last.checkOverload(first, len(r.latencies))
+	}
 	return r, err
 }
 

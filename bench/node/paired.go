@@ -222,7 +222,8 @@ func measureHits(ctx context.Context, nodes []*node, results []result) error {
 	if err != nil {
 		return err
 	}
-	costs, err := takeTurns(ctx, nodes, 24, 50, sendHits)
+	const rounds, repeats = 24, 50
+	costs, err := takeTurns(ctx, nodes, rounds, repeats, sendHits)
 	if err != nil {
 		return err
 	}
@@ -234,7 +235,7 @@ func measureHits(ctx context.Context, nodes []*node, results []result) error {
 	}
 	last, err := nodes[dnsguard].scrape(ctx)
 	results[dnsguard].countResponses(first, last)
-	return err
+	return cmp.Or(err, last.checkOverload(first, rounds*repeats*hitsInFlight))
 }
 
 // sendHits prepares to query hitsInFlight external names from one socket. Only the first round has misses.
