@@ -55,7 +55,25 @@ func table(s scenario, f figures) string {
 		}
 		fmt.Fprintf(&b, " %s |\n", ratio(f.median(row, dnsguard), f.median(row, nodeLocal)))
 	}
+	if s.pace == incident {
+		b.WriteString(seedsLine(s.rows[0], f))
+	}
 	return b.String()
+}
+
+// seedsLine renders a row with the value of each seed. An incident's outcome can depend on chance, such as
+// which CoreDNS pod a cache is connected to, and the median hides that.
+func seedsLine(r row, f figures) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "| %s, by seed |", strings.Trim(r.label, "*"))
+	for _, values := range f[r.label] {
+		var cells []string
+		for _, value := range values {
+			cells = append(cells, fmt.Sprintf("%.*f", r.digits, value))
+		}
+		fmt.Fprintf(&b, " %s |", strings.Join(cells, ", "))
+	}
+	return b.String() + " |\n"
 }
 
 func ratio(value, peer float64) string {

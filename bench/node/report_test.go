@@ -25,6 +25,18 @@ func TestMedianOfSeeds(t *testing.T) {
 	}
 }
 
+func TestIncidentBySeed(t *testing.T) {
+	s := scenarioNamed(t, "dead")
+	var bySeed [][]result
+	for _, lookups := range []int{90, 0, 70} {
+		bySeed = append(bySeed, []result{nodeLocal: {bad: lookups}, staleNodeLocal: {bad: 1}})
+	}
+	want := "| Lookups that failed or took 5 s, by seed | 0, 0, 0 | 90, 0, 70 | 0, 0, 0 | 0, 0, 0 | 1, 1, 1 | |\n"
+	if got := table(s, evaluate(s, bySeed)); !strings.HasSuffix(got, want) {
+		t.Errorf("the table does not end with %q:\n%s", want, got)
+	}
+}
+
 func TestSummary(t *testing.T) {
 	if got, want := strings.Count(summary(sampleResults()), "\n| "), 1+6; got != want {
 		t.Errorf("%d lines, want %d", got, want)
