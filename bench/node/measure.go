@@ -27,7 +27,8 @@ const (
 	probeQueries                   // SOA and NS queries, which no client sends
 	conntrackEntries
 	cacheNanoseconds  // CPU time of the cache process and its children
-	clientNanoseconds // and of the clients, which includes the kernel's hits
+	checkNanoseconds  // the part of it that NodeLocal's iptables checks take
+	clientNanoseconds // CPU time of the clients, which includes the kernel's hits
 	responses         // that dnsguard counted
 	kernelResponses
 	numCounters
@@ -89,11 +90,12 @@ func (n *node) measure(ctx context.Context) (result, error) {
 	if err != nil {
 		return r, err
 	}
-	children, err := n.ruleCheckCPU(ctx, r.elapsed)
+	checks, err := n.ruleCheckCPU(ctx, r.elapsed)
 	if err != nil {
 		return r, err
 	}
-	r.counts[cacheNanoseconds] += int(children)
+	r.counts[checkNanoseconds] = int(checks)
+	r.counts[cacheNanoseconds] += int(checks)
 	flows, err := n.Node.Flows()
 	r.entries = len(slices.DeleteFunc(flows, func(f testbed.Flow) bool { return n.isCoreDNS(f.Client.Addr()) }))
 	return r, err

@@ -114,8 +114,8 @@ func TestRuleChecks(t *testing.T) {
 	if err := n.cache.Suspend(); err != nil {
 		t.Fatal(err)
 	}
-	if r, err := n.measure(t.Context()); err != nil || r.counts[cacheNanoseconds] == 0 {
-		t.Errorf("charged %d ns, error %v", r.counts[cacheNanoseconds], err)
+	if r, err := n.measure(t.Context()); err != nil || r.counts[checkNanoseconds] == 0 || r.counts[cacheNanoseconds] < r.counts[checkNanoseconds] {
+		t.Errorf("charged %d ns, of which %d for checks, error %v", r.counts[cacheNanoseconds], r.counts[checkNanoseconds], err)
 	}
 }
 

@@ -31,6 +31,7 @@ var (
 	cacheCPU         = row{"CPU of the cache per lookup (µs)", 0, perLookup(1e-3, cacheNanoseconds)}
 	totalCPU         = row{"CPU of cache and clients per lookup (µs)", 0, perLookup(1e-3, cacheNanoseconds, clientNanoseconds)}
 	cacheLoad        = row{"CPU of the cache (% of a core)", 3, percentOfCore(cacheNanoseconds)}
+	checkLoad        = row{"Of which iptables checks", 3, percentOfCore(checkNanoseconds)}
 	totalLoad        = row{"CPU of cache and clients (% of a core)", 1, percentOfCore(cacheNanoseconds, clientNanoseconds)}
 	memory           = row{"Unreclaimable memory of the cache (MiB)", 1, func(r result) float64 { return float64(r.memory) / (1 << 20) }}
 	podPacket        = row{"Added to a non-DNS packet between pods (ns)", 0, func(r result) float64 { return r.paired.podPacket }}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -70,6 +71,13 @@ func (s scenario) clients() int {
 	return s.numPods + numHosts
 }
 
+// reports returns whether the scenario's table has any of the rows.
+func (s scenario) reports(rows ...row) bool {
+	return slices.ContainsFunc(rows, func(want row) bool {
+		return slices.ContainsFunc(s.rows, func(r row) bool { return r.label == want.label })
+	})
+}
+
 func (s scenario) variants() []variant {
 	variants := []variant{noCache, nodeLocal, unbound, dnsguard}
 	if s.serveStale {
@@ -110,7 +118,7 @@ func scenarios() []scenario {
 		{
 			name: "quiet", title: "A quiet node",
 			numPods: usualPods, workload: poisson(2, popular), ttl: 30, delay: externalDelay, round: nearlyIdle,
-			rows: []row{upstream, upstreamProbes, p50, failed, cacheLoad, memory},
+			rows: []row{upstream, upstreamProbes, p50, failed, cacheLoad, checkLoad, memory},
 		},
 		{
 			name: "mesh", title: "A mesh node",
@@ -135,7 +143,7 @@ func scenarios() []scenario {
 		{
 			name: "idle", title: "An idle node with 245 pods",
 			numPods: 245, ttl: 30, sidecars: true, paired: measurePackets, round: nearlyIdle,
-			rows: []row{cacheLoad, memory, podPacket, loopbackPacket, throughput, smallThroughput},
+			rows: []row{cacheLoad, checkLoad, memory, podPacket, loopbackPacket, throughput, smallThroughput},
 		},
 		{
 			name: "hits", title: "Cache hits at saturation",
