@@ -12,7 +12,8 @@ import (
 const checkpointDir = ".cache/bench"
 
 // checkpoint is a directory with the figures of completed scenarios, so that one failure does not
-// cost a whole run. Its name is a hash of everything that the figures depend on.
+// cost a whole run. Its name is a hash of the durations, seeds and DaemonSet settings, and of the
+// benchmark, dnsguard and CoreDNS binaries. It does not cover the host: its kernel, load, glibc or unbound.
 type checkpoint string
 
 func openCheckpoint(parent string, o options) (checkpoint, error) {
