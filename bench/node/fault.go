@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 )
 
 // A fault starts with the measurement and ends with it at the latest.
@@ -55,8 +56,8 @@ func crashPods(ctx context.Context, n *node) error {
 	if err := errors.Join(n.coredns[0].Crash(), n.coredns[1].Crash()); err != nil {
 		return err
 	}
-	if err := sleep(ctx, endpointDelay); err != nil {
-		return err
+	if !ctxtime.Sleep(ctx, endpointDelay) {
+		return ctx.Err()
 	}
 	if n.upstream != nil {
 		if err := n.upstream.SetEndpoints(); err != nil {
@@ -79,8 +80,8 @@ func killCache(ctx context.Context, n *node) error {
 		func() error { return n.cache.Suspend() },
 		func() error { return n.cache.Signal(syscall.SIGCONT) },
 	} {
-		if err := sleep(ctx, time.Duration(quarter)*n.duration/4-time.Since(start)); err != nil {
-			return err
+		if !ctxtime.Sleep(ctx, time.Duration(quarter)*n.duration/4-time.Since(start)) {
+			return ctx.Err()
 		}
 		if err := step(); err != nil {
 			return err

@@ -16,6 +16,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/bench/internal/proc"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 )
 
 // counter names something that is counted on a node.
@@ -172,7 +173,7 @@ func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Ra
 	for c := range lookups {
 		wg.Go(func() {
 			for _, l := range lookups[c] {
-				if sleep(ctx, l.at-time.Since(start)) != nil {
+				if !ctxtime.Sleep(ctx, l.at-time.Since(start)) {
 					return
 				}
 				if n.fault == nil {
@@ -184,7 +185,7 @@ func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Ra
 		})
 	}
 	wg.Wait()
-	_ = sleep(ctx, length-time.Since(start)) // the cause is returned below
+	ctxtime.Sleep(ctx, length-time.Since(start)) // the cause is returned below
 	r.elapsed = time.Since(start)
 	slices.Sort(r.latencies)
 	return r, context.Cause(ctx)
@@ -232,14 +233,4 @@ func (n *node) counts(ctx context.Context) (counts [numCounters]int, err error) 
 		return counts, fmt.Errorf("parse nft counter %q: %w", out, err)
 	}
 	return counts, nil
-}
-
-// sleep waits for d, or returns ctx's error.
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

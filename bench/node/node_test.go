@@ -12,6 +12,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 )
 
 // shortOptions builds the programs and returns options for a measurement of two seconds.
@@ -142,7 +143,9 @@ func TestInterruptedRun(t *testing.T) {
 		if n.variant != dnsguard {
 			return nil
 		}
-		return errors.Join(n.cache.Suspend(), sleep(ctx, n.duration), n.cache.Signal(syscall.SIGCONT))
+		err := n.cache.Suspend()
+		ctxtime.Sleep(ctx, n.duration)
+		return errors.Join(err, n.cache.Signal(syscall.SIGCONT))
 	}
 	results := runResults{}
 	if err := runRound(t.Context(), o, []scenario{bad, good}, results); !errors.Is(err, errNotIntercepting) || results[bad.name] != nil {

@@ -16,7 +16,6 @@ type scenario struct {
 	fault       fault             // nil for none
 	stopsCache  bool              // the fault interrupts interception
 	sidecars    bool              // clients are pods that query only A records, over UDP
-	serveStale  bool              // also measure staleNodeLocal
 	paired      pairedMeasurement // nil for none
 	pace        pace
 	round       round
@@ -80,7 +79,7 @@ func (s scenario) reports(rows ...row) bool {
 
 func (s scenario) variants() []variant {
 	variants := []variant{noCache, nodeLocal, unbound, dnsguard}
-	if s.serveStale {
+	if s.pace == incident {
 		variants = append(variants, staleNodeLocal)
 	}
 	return variants
@@ -90,7 +89,7 @@ func (s scenario) variants() []variant {
 func incidents() []scenario {
 	with := func(name, title string, f fault) scenario {
 		return scenario{
-			name: name, title: title, fault: f, serveStale: true, pace: incident, round: waiting,
+			name: name, title: title, fault: f, pace: incident, round: waiting,
 			numPods: usualPods, workload: poisson(10, popular), ttl: 30, delay: externalDelay,
 			rows: []row{bad, badShare, failed, novel, badNovel, p50, p99},
 		}
