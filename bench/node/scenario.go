@@ -145,7 +145,7 @@ func scenarios() []scenario {
 			rows: []row{cacheLoad, checkLoad, memory, podPacket, loopbackPacket, throughput, smallThroughput},
 		},
 		{
-			name: "hits", title: "Cache hits at saturation",
+			name: "hits", title: "Cache hits from one client",
 			numPods: 1, ttl: 30, sidecars: true, paired: measureHits, pace: instant, round: separate,
 			rows: []row{hitRate, hitCPU, inKernel},
 		},
