@@ -20,7 +20,7 @@ type figure struct {
 // updateReadme replaces the text between each pair of markers, such as
 // <!-- bench:mesh --> and <!-- /bench -->. source says which run the figures come from.
 func updateReadme(text string, results runResults, source string) (string, error) {
-	lowest := slices.Min[[]float64]
+	lowest, highest := slices.Min[[]float64], slices.Max[[]float64]
 	sections := map[string]string{
 		"chart": fmt.Sprintf("![%s](%s)\n\n%s", chartTitle, chartPath, source),
 		"mesh": readmeTable(results, "100 sidecars, 1,000 lookups a second", []figure{
@@ -35,6 +35,8 @@ func updateReadme(text string, results runResults, source string) (string, error
 			{"CPU per external miss (µs)", "misses", cacheCPU, 0, nodeLocal, lowest},
 			{"Idle CPU, 245 pods (% of a core)", "idle", cacheLoad, 2, nodeLocal, lowest},
 			{"p99 of new external names at 2% loss (ms)", "loss", p99, 0, noCache, lowest},
+			{"Cache hits per second, one client", "hits", hitRate, 0, nodeLocal, highest},
+			{"TCP throughput between pods, relative to no cache", "idle", throughput, 2, nodeLocal, highest},
 		}),
 	}
 	for name, content := range sections {

@@ -17,6 +17,7 @@ func sampleResults() runResults {
 			rank := int(numVariants - v)
 			byVariant = append(byVariant, result{
 				elapsed: time.Second, latencies: make([]time.Duration, 10), bad: rank, entries: 400 * rank, memory: int64(v) << 20,
+				paired: pairedResult{hitRate: 1000 * float64(v)},
 			})
 		}
 		results[s.name] = evaluate(s, [][]result{byVariant})
@@ -37,6 +38,7 @@ func TestUpdateReadme(t *testing.T) {
 	for _, want := range []string{
 		"SOURCE\n<!-- /bench -->\n",
 		"| Conntrack entries held | 2,000 | 1,600 | 1,200 | **800** |\n",
+		"| Cache hits per second, one client | | 1,000 | 2,000 | **3,000** |\n",
 		"| Unreclaimable memory (MiB) | | **1** | 2 | 3 |\n",
 	} {
 		if !strings.Contains(got, want) {
