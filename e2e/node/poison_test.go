@@ -69,6 +69,8 @@ func TestCachePoisoning(t *testing.T) {
 					guess(query.Id, from)
 					await(t, "the mismatch", func() bool { return d.metric("dnsguard_upstream_mismatched_responses_total") > 0 })
 					guess(retry.Id, retryFrom)
+				} else {
+					lookup.Wait() // or a retransmission could get the real response first
 				}
 				must(t, endpoint.Server.SetFaults(testbed.Faults{}))
 				lookup.Wait()
