@@ -233,8 +233,8 @@ func TestNamesThatAlwaysFail(t *testing.T) {
 			slowest, most = max(slowest, time.Since(start)), max(most, n.count(name, dns.TypeA))
 		}
 		t.Logf("the slowest lookup took %v, and a name was sent up to %d times", slowest.Round(time.Millisecond), most)
-		if most > 5 {
-			t.Error("want at most 5 queries, of 100 ms each")
+		if most > 9 {
+			t.Error("want at most one query every 50 ms for 350 ms, and the client's own")
 		}
 	})
 }
