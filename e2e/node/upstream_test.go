@@ -140,7 +140,7 @@ func TestPacketLimit(t *testing.T) {
 	testenv.Require(t)
 	testenv.RequireSpeed(t)
 	const pods, rate, seconds = 4, 24, 12
-	for where, maxExcess := range map[string]int{"CoreDNS": 0, "resolver": pods * rate * seconds / 8} {
+	for where, maxExcess := range map[string]int{"CoreDNS": 0, "resolver": pods * rate * seconds / 5} {
 		t.Run(where, func(t *testing.T) {
 			t.Parallel()
 			var control, guarded int

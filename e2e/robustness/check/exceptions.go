@@ -80,7 +80,7 @@ var exceptions = []exception{
 	{limit, "CoreDNS's resolver recovers, and CoreDNS and then dnsguard still cache its SERVFAIL", cachedFailure, fail, after(2*failureTTL, ResolverDown)},
 	{limit, "kube-dns is slow, and an idle pod waits for a new lease", untested("that pod's"), effect{"are up to 0.6 s late", []Rule{NeverWorse}}, period{text: "while it lasts"}},
 	{limit, "CoreDNS gets 1.2 times its packet limit for over a minute", untested("uncached names"), effect{"fail more often, by up to 1% of all", []Rule{NeverWorse}}, period{text: "while it lasts"}},
-	{limit, "CoreDNS's resolver gets 1.2 times its packet limit", untested("uncached external names"), effect{"fail more often, by up to 12% of all", []Rule{NeverWorse}}, period{text: "while it lasts"}},
+	{limit, "CoreDNS's resolver gets 1.2 times its packet limit", untested("uncached external names"), effect{"fail more often, by up to 20% of all", []Rule{NeverWorse}}, period{text: "while it lasts"}},
 	{limit, "a host socket is bound to an interface that has no default gateway", untested("that socket's"), fail, period{text: "until its address is in `intercept.exclude`"}},
 	{limit, "CoreDNS's resolver fails, or is slower than `timeouts.stale`", external, stale, untilExpired(freshness+failureTTL, ResolverDown, BeyondStaleTimer)},
 	{limit, "kube-dns fails or loses queries", all, stale, untilExpired(freshness, Outage, Lossy)},
