@@ -18,7 +18,6 @@ import (
 
 // expanding opts in 10.0.0.1 (namespace shop) and 10.0.0.2 (dev), but not 10.0.0.3 (shop).
 func expanding(s *Search) {
-	s.Lookahead = true
 	s.Clients = map[netip.Addr]*search.List{
 		testClient:                      s.Policy.ListOf(search.Pod{Namespace: "shop", Expand: true}),
 		netip.MustParseAddr("10.0.0.2"): s.Policy.ListOf(search.Pod{Namespace: "dev", Expand: true}),

@@ -233,7 +233,6 @@ func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (d
 		f = newFlight(s, q.key, q.target)
 		f.starter = q
 		r.startFlightLocked(f)
-		r.lookAheadLocked(s, q, now)
 	} else {
 		t.charged[q.Client]++
 	}
@@ -243,9 +242,9 @@ func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (d
 	return false
 }
 
-// maySpeculateLocked reports whether a prefetch or look-ahead may start. Speculative flights stay
-// within their client's share, and leave the last quarter of the table to clients' own queries.
-func (t *flightTable) maySpeculateLocked(l Limits, key []byte, q upstream.Query) bool {
+// mayPrefetchLocked reports whether a prefetch may start. Prefetches stay within their client's
+// share, and leave the last quarter of the table to clients' own queries.
+func (t *flightTable) mayPrefetchLocked(l Limits, key []byte, q upstream.Query) bool {
 	return !t.closed && t.joinable[flightKey{string(key), q.TCP}] == nil && len(t.all) < l.InFlight*3/4 && t.charged[q.Client] < l.InFlightPerClient
 }
 
@@ -257,7 +256,7 @@ func (r *Resolver) prefetch(key []byte, q upstream.Query, now time.Duration) {
 	}
 	r.flights.mu.Lock()
 	defer r.flights.mu.Unlock()
-	if r.flights.maySpeculateLocked(s.Limits, key, q) {
+	if r.flights.mayPrefetchLocked(s.Limits, key, q) {
 		f := newFlight(s, key, q)
 		f.prefetch = true
 		r.startFlightLocked(f)

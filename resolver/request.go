@@ -25,8 +25,8 @@ type Request struct {
 	Transport Transport
 	// Keepalive is the idle timeout reported to TCP clients that request it (RFC 7828).
 	Keepalive time.Duration
-	// CacheOnly forbids upstream queries on the client's behalf, including prefetch and
-	// look-ahead. Fresh and stale answers are still served.
+	// CacheOnly forbids upstream queries on the client's behalf, including prefetch.
+	// Fresh and stale answers are still served.
 	CacheOnly bool
 	// Reinject says when the caller prefers sending the query on to kube-dns to an error.
 	Reinject ReinjectPolicy

@@ -58,7 +58,7 @@ type Settings struct {
 	// stale answer, if there is one: the client response timer of RFC 8767.
 	StaleAfter time.Duration
 	Prefetch   bool    // refresh popular entries before they expire
-	Search     *Search // nil disables look-ahead, expansion and Explain
+	Search     *Search // nil disables expansion and Explain
 	// AAAAZone, if not nil, is the only zone (lowercased, wire form) whose AAAA queries are
 	// forwarded. All others get NODATA.
 	AAAAZone []byte

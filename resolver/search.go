@@ -10,12 +10,10 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// Search configures look-ahead and expansion. Both apply only to A and AAAA queries.
+// Search holds the clients' search lists, for expansion and Explain.
 type Search struct {
-	Policy     *search.Policy
-	Lookahead  bool                        // resolve a client's next search steps in advance
-	Clients    map[netip.Addr]*search.List // missing or nil if a client's list is unknown
-	Namespaces search.Namespaces
+	Policy  *search.Policy
+	Clients map[netip.Addr]*search.List // missing or nil if a client's list is unknown
 }
 
 func isAddress(qtype uint16) bool { return qtype == dnswire.TypeA || qtype == dnswire.TypeAAAA }
@@ -34,28 +32,6 @@ func (s *Search) anyExpands() bool {
 // mayExpand reports whether NXDOMAIN for name might be expanded for some client.
 func (s *Settings) mayExpand(name []byte) bool {
 	return s.expanding && !s.Search.Policy.InCluster(name)
-}
-
-// lookAheadLocked starts flights for the names that q's client will try next, so that those
-// queries hit the cache or join a flight. The caller holds flights.mu.
-func (r *Resolver) lookAheadLocked(settings *Settings, q *query, now time.Duration) {
-	s, step := settings.Search, q.target
-	if s == nil || !s.Lookahead || !isAddress(step.Type) || step.Subnet != nil || q.CacheOnly || q.uncounted {
-		return
-	}
-	absent := func(name []byte) bool {
-		step.Name = name
-		e, _ := r.cache.Peek(keyOf(step), now)
-		return e.Rcode() == dnswire.RcodeNXDomain
-	}
-	for _, name := range s.Policy.Ahead(s.Clients[q.Client], q.target.Name, s.Namespaces, absent) {
-		step.Name = name
-		key := keyOf(step)
-		if _, kind := r.cache.Peek(key, now); kind == cache.Miss && r.flights.maySpeculateLocked(settings.Limits, key, step) {
-			r.startFlightLocked(newFlight(settings, key, step))
-			r.counters.ahead.Add(1)
-		}
-	}
 }
 
 // expansionTimeout is how long after its arrival a query may start to wait for another step.

@@ -49,7 +49,6 @@ var testClient = netip.MustParseAddr("10.0.0.1")
 // withSearch configures search lists, with the node domain node.example.
 func withSearch(t testing.TB, change ...func(*Search)) func(*Settings) {
 	s := &Search{Policy: searchPolicy(t)}
-	s.Namespaces = search.Namespaces{"shop": {}, "cache": {}, "prod": {}, "dev": {}, "other": {}}
 	for _, c := range change {
 		c(s)
 	}
@@ -75,4 +74,38 @@ func short(m *dns.Msg) string {
 		out = append(out, f[0]+" "+f[3]+" "+f[4])
 	}
 	return strings.Join(out, " | ")
+}
+
+// newNegativeHit returns a function that resolves a cached search step, the most common query.
+func newNegativeHit(t testing.TB) (once func()) {
+	r := newTestResolver(t, &fakeForwarder{answer: zone{}.answer(t)}, withSearch(t))
+	c := newClient(t, r, "10.0.0.1", UDP)
+	const name = "api.example.com.shop.svc.cluster.local."
+	c.lookup(name)
+	packed, err := newQuery(name, dns.TypeA).Pack()
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Observe(func(Event) {})
+	c.Msg, c.Reinject = packed, ReinjectUnavailable
+	buf := make([]byte, 0, 1500)
+	return func() {
+		if res := r.Resolve(&c.Request, buf); res.Rcode != dns.RcodeNameError {
+			t.Fatal("no hit")
+		}
+	}
+}
+
+func TestNegativeHitAllocatesNothing(t *testing.T) {
+	if n := testing.AllocsPerRun(100, newNegativeHit(t)); n != 0 && !raceEnabled {
+		t.Errorf("%v allocations per hit, want 0", n)
+	}
+}
+
+func BenchmarkNegativeHit(b *testing.B) {
+	once := newNegativeHit(b)
+	b.ReportAllocs()
+	for b.Loop() {
+		once()
+	}
 }

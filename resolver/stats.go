@@ -51,17 +51,16 @@ type Stats struct {
 	Hits       [NumHits]uint64
 	Misses     uint64
 	Prefetches uint64
-	Ahead      uint64 // upstream queries started by look-ahead
 	Shed       [NumShed]uint64
 	InFlight   int // upstream queries
 	Waiters    int // client queries that wait for them
 }
 
 type counters struct {
-	queries                            [numTransports]atomic.Uint64
-	hits                               [NumHits]atomic.Uint64
-	shed                               [NumShed]atomic.Uint64
-	dropped, misses, prefetches, ahead atomic.Uint64
+	queries                     [numTransports]atomic.Uint64
+	hits                        [NumHits]atomic.Uint64
+	shed                        [NumShed]atomic.Uint64
+	dropped, misses, prefetches atomic.Uint64
 }
 
 func (r *Resolver) countLookup(q *query, o *outcome) {
@@ -84,7 +83,7 @@ func (r *Resolver) countLookup(q *query, o *outcome) {
 func (r *Resolver) Stats() Stats {
 	c := &r.counters
 	s := Stats{
-		Dropped: c.dropped.Load(), Misses: c.misses.Load(), Prefetches: c.prefetches.Load(), Ahead: c.ahead.Load(),
+		Dropped: c.dropped.Load(), Misses: c.misses.Load(), Prefetches: c.prefetches.Load(),
 	}
 	load(s.Hits[:], c.hits[:])
 	load(s.Shed[:], c.shed[:])

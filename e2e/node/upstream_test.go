@@ -27,7 +27,7 @@ func TestUpstreamFailingPod(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	must(t, n.dns[0].Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}))
-	d := n.start("a", "search: {lookahead: false}")
+	d := n.start("a")
 	defer d.stop()
 	if failed := drive(t, []*stream{
 		n.misses(listen4, "uncached.svc.cluster.local.", 50, 200), n.misses(listen4, "uncached.example.com.", 50, 200),
@@ -91,7 +91,7 @@ func TestUpstreamTransports(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.update(func(c *cluster) { c.services["pay/alias"] = testbed.ServiceSpec{ExternalName: "api.example.com"} })
 	n.setEndpoints(n.dns[0])
-	d := n.start("a", "search: {lookahead: false}")
+	d := n.start("a")
 	defer d.stop()
 	for _, tt := range []struct {
 		name, network string

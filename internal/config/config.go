@@ -31,7 +31,7 @@ type Config struct {
 	Upstreams     []Upstream       `yaml:"upstreams,flow" allowed:"entries of zones and servers" doc:"Where cache misses are forwarded. The longest matching zone applies. The zone '.' defaults to 'service', or to '/etc/resolv.conf' with 'kubernetes.source: none'. 'clusterDomain', 'in-addr.arpa' and 'ip6.arpa' stay with 'service' unless an entry names them."`
 	Timeouts      Timeouts         `yaml:"timeouts" doc:"Timers of a forwarded query. 'stale' must be less than 'total'."`
 	Cache         Cache            `yaml:"cache" doc:"Cache size and TTL limits."`
-	Search        Search           `yaml:"search" doc:"Look-ahead and expansion along pods' search lists."`
+	Search        Search           `yaml:"search" doc:"How pods' search lists are handled."`
 	Guard         Guard            `yaml:"guard" doc:"Deletion of UDP conntrack entries that point to removed endpoints."`
 	Limits        Limits           `yaml:"limits" doc:"Concurrency limits, in total and per client."`
 	Log           Log              `yaml:"log" doc:"Logging. Everything but queries goes to standard error."`
@@ -144,12 +144,11 @@ type CacheZone struct {
 	Stale    time.Duration `yaml:"stale" allowed:"0s to 72h" doc:"How long after expiry an answer is served if the upstream fails; at most 5m under headless Services. 0s disables stale answers."`
 }
 
-// Search configures look-ahead and expansion along pods' search lists.
+// Search configures the handling of pods' search lists.
 type Search struct {
-	Lookahead bool     `yaml:"lookahead" default:"true" doc:"Resolve up to five of a client's next search steps in advance, for A and AAAA queries. Answers do not change. A name is sent outside the cluster only after the cluster's steps were negative."`
-	Expand    bool     `yaml:"expand" default:"false" doc:"Search on behalf of clients that do not, such as nginx: an A or AAAA query for a name with fewer dots than 'ndots' that does not exist is tried along the pod's search list and answered with a CNAME. The annotation 'dnsguard.io/expand' on a pod or namespace overrides this. Such names resolve only while dnsguard runs."`
-	NDots     int      `yaml:"ndots" default:"5" allowed:"0 to 15" doc:"The 'ndots' value assumed for pods that do not set it."`
-	Domains   []string `yaml:"domains,flow" allowed:"domain name" doc:"The search domains that kubelet appends to the cluster's three. Defaults to those in '/etc/resolv.conf'."`
+	Expand  bool     `yaml:"expand" default:"false" doc:"Search on behalf of clients that do not, such as nginx: an A or AAAA query for a name with fewer dots than 'ndots' that does not exist is tried along the pod's search list and answered with a CNAME. The annotation 'dnsguard.io/expand' on a pod or namespace overrides this. Such names resolve only while dnsguard runs."`
+	NDots   int      `yaml:"ndots" default:"5" allowed:"0 to 15" doc:"The 'ndots' value assumed for pods that do not set it."`
+	Domains []string `yaml:"domains,flow" allowed:"domain name" doc:"The search domains that kubelet appends to the cluster's three. Defaults to those in '/etc/resolv.conf'."`
 }
 
 // Guard configures the deletion of stale conntrack entries.
@@ -163,7 +162,7 @@ type Guard struct {
 // Limits bounds the work in progress.
 type Limits struct {
 	InFlight                int `yaml:"inFlight" default:"5000" allowed:"1 to 1000000" doc:"Upstream queries in flight."`
-	InFlightPerClient       int `yaml:"inFlightPerClient" default:"500" allowed:"1 to 1000000" doc:"One pod's share, including its look-ahead. A client may exceed it while half of 'inFlight' is free."`
+	InFlightPerClient       int `yaml:"inFlightPerClient" default:"500" allowed:"1 to 1000000" doc:"One pod's share. A client may exceed it while half of 'inFlight' is free."`
 	TCPConnections          int `yaml:"tcpConnections" default:"250" allowed:"1 to 1000000" doc:"Open TCP connections of clients at which new ones go to kube-dns. Up to 256 more are served if they arrive anyway. Each may use up to 100 KiB."`
 	TCPConnectionsPerClient int `yaml:"tcpConnectionsPerClient" default:"100" allowed:"1 to 1000000" doc:"One pod's share of 'tcpConnections'."`
 }

@@ -92,7 +92,6 @@ cache:
     k8s.example: {negative: 1s}
   prefetch: false
 search:
-  lookahead: false
   expand: true
   ndots: 2
   domains: [Example.Org.]

@@ -24,7 +24,7 @@ func TestRestartKeys(t *testing.T) {
 upstreams: [{servers: [192.0.2.1]}]
 timeouts: {total: 1600ms}
 cache: {prefetch: false, zones: {".": {positive: 1s}}}
-search: {lookahead: false}
+search: {expand: true}
 aaaa: nodata
 limits: {inFlight: 4000}
 intercept: {exclude: [10.0.0.0/8]}

@@ -89,10 +89,7 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 		})
 	}
 	r = resolver.Settings{
-		Search: &resolver.Search{
-			Policy: policy, Lookahead: cfg.Search.Lookahead,
-			Clients: lists, Namespaces: cluster.Namespaces,
-		},
+		Search: &resolver.Search{Policy: policy, Clients: lists},
 		Limits: resolver.Limits{
 			InFlight: cfg.Limits.InFlight, InFlightPerClient: cfg.Limits.InFlightPerClient,
 		},

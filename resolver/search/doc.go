@@ -9,12 +9,10 @@
 //	api.example.com.example.net
 //	api.example.com
 //
-// [Policy.ListOf] derives a pod's list, [Policy.Ahead] predicts a client's next steps, and
-// [List.Expansions] gives the steps for a client that does not search. The package does no I/O.
-// Names of type []byte are lowercased and in wire form.
+// [Policy.ListOf] derives a pod's list, and [List.Expansions] gives the steps for a client that does
+// not search. The package does no I/O. Names of type []byte are lowercased and in wire form.
 //
 // Invariants:
-//   - Ahead yields a name outside the cluster only after all steps inside it were NXDOMAIN.
 //   - A list matches what kubelet writes, including its limits. A pod has no list if C libraries
 //     would disagree about its resolv.conf.
 //

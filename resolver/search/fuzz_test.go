@@ -9,8 +9,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-// FuzzSearch checks that all derived names are valid, and that look-ahead stays in the
-// cluster.
+// FuzzSearch checks that all derived names are valid.
 func FuzzSearch(f *testing.F) {
 	f.Add("db.prod.default.svc.cluster.local", "corp.example a.b", "default", 5)
 	f.Add("www.example.com.prod.svc.cluster.local", "", "prod", 5)
@@ -28,19 +27,13 @@ func FuzzSearch(f *testing.F) {
 			t.Skip("invalid name")
 		}
 		pod := Pod{Namespace: namespace, DNSPolicy: ClusterFirst, Searches: strings.Fields(searches), NDots: &ndots}
-		list, namespaces := policy.ListOf(pod), Namespaces{"prod": {}}
+		list := policy.ListOf(pod)
 		if list != nil && (list.NDots < 0 || list.NDots > maxNDots) {
 			t.Errorf("ndots %d", list.NDots)
 		}
 		isName := func(what string, got []byte) {
 			if _, end, err := dns.UnpackDomainName(got, 0); err != nil || end != len(got) || end > dnswire.MaxNameLen {
 				t.Errorf("%s of %q: invalid name: %x", what, qname, got)
-			}
-		}
-		for _, next := range policy.Ahead(list, name, namespaces, func([]byte) bool { return true }) {
-			isName("ahead", next)
-			if policy.InCluster(name) && !policy.InCluster(next) {
-				t.Errorf("%q leaks %q", qname, next)
 			}
 		}
 		if list != nil {

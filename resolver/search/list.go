@@ -46,8 +46,8 @@ func (l *List) Names(name []byte) [][]byte {
 	base := name[:len(name)-1]
 	var names [][]byte
 	for _, d := range l.Domains {
-		if n, ok := join(base, d); ok {
-			names = append(names, n)
+		if len(base)+len(d) <= dnswire.MaxNameLen {
+			names = append(names, slices.Concat(base, d))
 		}
 	}
 	if dnswire.LabelCount(base)-1 >= l.NDots {
@@ -126,10 +126,9 @@ type Config struct {
 	NDots         int      // for pods that do not set it; kubelet uses 5
 }
 
-// Policy derives search lists and predicts search steps. It is immutable.
+// Policy derives search lists. It is immutable.
 type Policy struct {
 	cluster []byte // the cluster domain
-	svc     []byte // svc.<cluster>
 	ndots   int
 	// As kubelet writes them, without final dots:
 	domain string   // the cluster's
@@ -142,7 +141,7 @@ func New(c Config) (*Policy, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster domain: %w", err)
 	}
-	p := &Policy{cluster: cluster, svc: append([]byte(svc), cluster...), ndots: c.NDots}
+	p := &Policy{cluster: cluster, ndots: c.NDots}
 	p.domain = strings.TrimSuffix(c.ClusterDomain, ".")
 	if c.NDots < 0 || c.NDots > maxNDots {
 		return nil, fmt.Errorf("ndots %d: must be from 0 to %d", c.NDots, maxNDots)
@@ -196,16 +195,6 @@ func (p *Policy) ListOf(pod Pod) *List {
 
 // InCluster reports whether name is at or below the cluster domain.
 func (p *Policy) InCluster(name []byte) bool { return dnswire.IsSubdomain(name, p.cluster) }
-
-// namespaceLabel returns the offset of the label before svc.<cluster domain>.
-func (p *Policy) namespaceLabel(qname []byte) (int, bool) {
-	for off := 0; off < len(qname) && qname[off] != 0; off += 1 + int(qname[off]) {
-		if len(qname)-off-1-int(qname[off]) == len(p.svc) {
-			return off, bytes.Equal(qname[len(qname)-len(p.svc):], p.svc)
-		}
-	}
-	return 0, false
-}
 
 // clusterDomains returns the domains of a ClusterFirst pod: the cluster's
 // three, then the node's own.
