@@ -1,0 +1,75 @@
+package corefile
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// Names is a set of domain names. The zero value is empty. Two sets that are derived from equivalent
+// configurations are equal under [reflect.DeepEqual]. A set is safe for concurrent use.
+type Names struct {
+	// All, if not empty, means that the set holds every name, and says why:
+	// "Corefile:7: template applies to the whole zone".
+	All string
+
+	exact    map[string]bool // lowercase wire format
+	zones    map[string]bool // likewise; each with the names below it
+	patterns []pattern       // sorted
+}
+
+// A pattern holds the names in a zone that match a regular expression. As in CoreDNS, the expression sees
+// the name in lowercase with a final dot.
+type pattern struct {
+	zone []byte
+	expr *regexp.Regexp
+}
+
+// Contains reports whether the set holds name, which must be valid, lowercase and in wire format.
+func (n Names) Contains(name []byte) bool {
+	if n.All != "" || n.exact[string(name)] {
+		return true
+	}
+	for off := 0; off < len(name); off += 1 + int(name[off]) {
+		if n.zones[string(name[off:])] {
+			return true
+		}
+	}
+	if len(n.patterns) == 0 {
+		return false
+	}
+	text := dnswire.NameString(name)
+	return slices.ContainsFunc(n.patterns, func(p pattern) bool {
+		return dnswire.IsSubdomain(name, p.zone) && p.expr.MatchString(text)
+	})
+}
+
+// insert adds a name to set, which may be nil. An invalid name is left out, since no query can carry it.
+func insert(set map[string]bool, name string) map[string]bool {
+	wire, err := dnswire.ParseName(name)
+	if err != nil {
+		return set
+	}
+	if set == nil {
+		set = map[string]bool{}
+	}
+	set[string(wire)] = true
+	return set
+}
+
+// addPattern adds the names in zone that match expr.
+func (n *Names) addPattern(zone string, expr *regexp.Regexp) {
+	wire, err := dnswire.ParseName(zone)
+	if err != nil {
+		return
+	}
+	p := pattern{wire, expr}
+	i, found := slices.BinarySearchFunc(n.patterns, p, func(a, b pattern) int {
+		return strings.Compare(string(a.zone)+a.expr.String(), string(b.zone)+b.expr.String())
+	})
+	if !found {
+		n.patterns = slices.Insert(n.patterns, i, p)
+	}
+}
