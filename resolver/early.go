@@ -34,8 +34,8 @@ func (r *Resolver) scheduleEarly(s *Settings, q *query, f *flight) {
 	if !q.transparent(s) {
 		return
 	}
-	responder := q.responder
-	q.early = time.AfterFunc(ReinjectAfter-q.Held, func() {
+	responder, waited := q.responder, q.Held+r.cache.Now()-q.arrived
+	q.early = time.AfterFunc(ReinjectAfter-waited, func() {
 		if _, stale := r.cache.Stale(f.key, r.cache.Now()); !stale {
 			responder.Respond(Result{Action: ReinjectEarly})
 		}

@@ -41,6 +41,7 @@ type Explanation struct {
 // ExplainedStep is one name of a search.
 type ExplainedStep struct {
 	Name   string           `json:"name"`
+	Cut    string           `json:"cut,omitempty"` // the ancestor whose NXDOMAIN stands for that of Name (RFC 8020)
 	States []ExplainedState `json:"states"`
 	Step   string           `json:"step"` // how the search continues
 }
@@ -163,6 +164,12 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 		}
 		q := upstream.Query{Name: name, Type: t, Class: dnswire.ClassIN, Client: client}
 		_, kind := r.cache.Peek(keyOf(q), r.cache.Now())
+		cut := r.settings.Load().cut(q)
+		if cut != nil && kind == cache.Miss {
+			if e, cutKind := r.cache.Peek(cutKey(cut, q), r.cache.Now()); !exists(e) {
+				kind = cutKind
+			}
+		}
 		m, err := r.explainQuery(ctx, q)
 		if err != nil {
 			return x, nil, err
@@ -176,6 +183,9 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 			state.State, x.Step = "data", stepFound
 		case m.Rcode == dns.RcodeNameError:
 			state.State = "NXDOMAIN"
+			if e, _ := r.anyCached(keyOf(q), now); cut != nil && !e.failed() && e.entry.Matches(func(name string) bool { return name == string(cut) }) {
+				x.Cut = dnswire.NameString(cut)
+			}
 		default:
 			if m.Rcode != dns.RcodeSuccess {
 				state.State = "failure: " + extendedError(m)

@@ -16,6 +16,8 @@ type aliases map[string]string
 
 func (a aliases) Contains(name []byte) bool { return a.ExternalName(name) != nil }
 
+func (aliases) Cut([]byte) []byte { return nil }
+
 func (a aliases) ExternalName(name []byte) []byte {
 	target, ok := a[dnswire.NameString(name)]
 	if !ok {

@@ -20,11 +20,14 @@ type query struct {
 	early     *time.Timer // of its early reinjection, while it waits for a flight
 	uncounted bool        // made by Explain or a health check
 
-	// target is what is being looked up: the client's question, or a step of its expansion.
-	// Its Name is a slice of key.
+	// target is what is being looked up: the client's question, a step of its expansion, or the
+	// NXDOMAIN cut of either. Its Name is a slice of key.
 	target    upstream.Query
 	key       []byte
 	expansion *expansion
+	// below and belowKey hold the target while its cut is looked up. belowKey is nil otherwise.
+	below    upstream.Query
+	belowKey []byte
 }
 
 func (q *query) setTarget(name []byte, qtype uint16) {
@@ -136,11 +139,19 @@ func (r *Resolver) lookup(q *query, o *outcome, now time.Duration) (done bool) {
 		return true
 	}
 	s := r.settings.Load()
+	return r.lookupCut(s, q, o, now) || r.miss(s, q, o, now)
+}
+
+// miss is lookup for a target that is not cached.
+func (r *Resolver) miss(s *Settings, q *query, o *outcome, now time.Duration) (done bool) {
 	switch {
 	case s.suppressesAAAA(q.target):
 		// The flight synthesizes NODATA, so the checks below do not apply.
-	case now-q.arrived > expansionTimeout:
+	case now-q.arrived > stepTimeout && q.expansion != nil:
 		*o = declined(ReasonNone, "dnsguard: search-list expansion timed out")
+		return true
+	case now-q.arrived > stepTimeout: // it has waited for its cut
+		*o = declined(ReasonUnusable, textUnusable)
 		return true
 	case q.CacheOnly:
 		*o = declined(ReasonCacheOnly, "dnsguard: client's access to kube-dns is unconfirmed")
@@ -178,11 +189,14 @@ func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found b
 	return true
 }
 
-// advance turns the outcome of a lookup into the query's final outcome. Expansion may need further
-// lookups, so it can return false as lookup does.
+// advance turns the outcome of a lookup into the query's final outcome. A cut or an expansion may need
+// further lookups, so it can return false as lookup does.
 func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) {
 	s := r.settings.Load()
 	for {
+		if q.belowKey != nil && !r.leaveCut(s, q, o, now) && !r.miss(s, q, o, now) {
+			return false
+		}
 		if o.failed() {
 			r.fallback(s, q, o, now)
 		} else if o.truncated && q.transparent(s) {

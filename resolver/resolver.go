@@ -37,6 +37,8 @@ type Cluster interface {
 	Contains(name []byte) bool
 	// ExternalName returns the target of the ExternalName Service that name belongs to, or nil.
 	ExternalName(name []byte) []byte
+	// Cut returns a suffix of name whose NXDOMAIN for type A implies that name has no address, or nil.
+	Cut(name []byte) []byte
 }
 
 // Limits bound the work in progress.
@@ -64,6 +66,8 @@ type Settings struct {
 	AAAAZone []byte
 	// Cluster may be nil.
 	Cluster Cluster
+	// Cuts lets address queries share the NXDOMAIN for [Cluster.Cut].
+	Cuts bool
 
 	expanding bool // at least one client has opted in to expansion
 }

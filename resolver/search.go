@@ -34,9 +34,9 @@ func (s *Settings) mayExpand(name []byte) bool {
 	return s.expanding && !s.Search.Policy.InCluster(name)
 }
 
-// expansionTimeout is how long after its arrival a query may start to wait for another step.
+// stepTimeout is how long after its arrival a query may start to wait for another flight.
 // Without it, a pod with 32 slow search domains could keep a packet pending for minutes.
-const expansionTimeout = 2 * time.Second
+const stepTimeout = 2 * time.Second
 
 // expansion is a walk along the search list on behalf of a client that does not search itself.
 // Its steps are ordinary shared lookups. Only the CNAME is the client's own, and it is built for

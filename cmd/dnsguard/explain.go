@@ -72,7 +72,11 @@ func writeExplanation(out io.Writer, x *admin.Explanation) {
 			}
 			fmt.Fprintf(w, "%s %s (%s, %d s)\t", state.Type, state.State, cached, state.TTL)
 		}
-		fmt.Fprintf(w, "%s\n", s.Step)
+		fmt.Fprint(w, s.Step)
+		if s.Cut != "" {
+			fmt.Fprint(w, ": below the NXDOMAIN cut ", s.Cut)
+		}
+		fmt.Fprintln(w)
 	}
 	_ = w.Flush()
 	fmt.Fprintf(out, "\nresult for %s: %s\n", x.FinalName, x.Rcode)

@@ -17,7 +17,11 @@ func TestExplanationText(t *testing.T) {
 		"a pod":       {resolver.Explanation{Source: "pod", Client: "10.0.0.1", List: list, NDots: 5}, []string{"search list: shop.svc.cluster.local. (ndots 5), of the pod 10.0.0.1"}},
 		"a namespace": {resolver.Explanation{Source: "namespace", List: list}, []string{"of a ClusterFirst pod of the namespace"}},
 		"no client":   {resolver.Explanation{Source: "none"}, []string{"search list: unknown"}},
-		"an error":    {resolver.Explanation{Source: "none", Error: "22 why"}, []string{"extended error 22 why"}},
+		"a cut": {
+			resolver.Explanation{Source: "none", Steps: []resolver.ExplainedStep{{Step: "not found", Cut: "com.cluster.local."}}},
+			[]string{"not found: below the NXDOMAIN cut com.cluster.local.\n"},
+		},
+		"an error": {resolver.Explanation{Source: "none", Error: "22 why"}, []string{"extended error 22 why"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder

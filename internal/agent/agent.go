@@ -261,6 +261,7 @@ func (a *agent) publish() {
 		Conntrack: a.conntrack,
 
 		Watcher:          a.watcher,
+		AllExcepted:      a.settings.Freshness.Excepted.All,
 		Cluster:          a.settings.Cluster,
 		NodeName:         a.nodeName(),
 		NodeNameMismatch: a.nodeNameMismatch,

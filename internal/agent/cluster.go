@@ -31,9 +31,7 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 		},
 		OnProblem:       func(kube.Problem) { a.wakeup.fire() },
 		OnServiceChange: func(name kube.Name) { a.freshness.Changed(name) },
-		OnServicesLost: func() {
-			a.resolver.Expire(func(name string) bool { return a.freshness.Contains([]byte(name)) })
-		},
+		OnServicesLost:  a.expireClusterNames,
 	}
 	if cfg.Kubernetes.WatchPods {
 		c.NodeName = a.nodeName()
@@ -53,8 +51,13 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 		c.Source = api
 	}
 	a.watcher = kube.New(c)
-	a.freshness = freshness.New(a.watcher, a.settings.ClusterZones)
+	a.freshness = freshness.New(a.watcher, a.settings.Freshness)
 	return nil
+}
+
+// expireClusterNames makes the answers for the cluster's zones stale.
+func (a *agent) expireClusterNames() {
+	a.resolver.Expire(func(name string) bool { return a.freshness.Contains([]byte(name)) })
 }
 
 // handleCluster processes a cluster update. An error is fatal, and is returned only

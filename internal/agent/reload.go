@@ -2,7 +2,6 @@ package agent
 
 import (
 	"fmt"
-	"maps"
 	"reflect"
 	"strings"
 
@@ -99,9 +98,10 @@ func (a *agent) apply(next *settings.Settings) error {
 	if old.Config.AAAA != next.Config.AAAA {
 		a.resolver.Invalidate(settings.ExternalNames(next.Config.ClusterDomain))
 	}
-	if a.freshness != nil && !maps.Equal(old.ClusterZones, next.ClusterZones) {
-		a.freshness.SetZones(next.ClusterZones)
-		a.resolver.Invalidate(settings.RezonedNames(old.ClusterZones, next.ClusterZones))
+	if a.freshness != nil && (!reflect.DeepEqual(old.Freshness, next.Freshness) || old.Resolver.Cuts != next.Resolver.Cuts) {
+		a.freshness.SetRules(next.Freshness)
+		a.resolver.Invalidate(settings.RezonedNames(old.Freshness.Zones, next.Freshness.Zones))
+		a.expireClusterNames()
 	}
 	if forwarder == oldForwarder {
 		return nil

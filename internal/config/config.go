@@ -146,6 +146,7 @@ type CacheZone struct {
 
 // Search configures the handling of pods' search lists.
 type Search struct {
+	Cuts    bool     `yaml:"cuts" default:"true" doc:"Let the search steps below an absent name, such as 'com.cluster.local', share CoreDNS's NXDOMAIN for it (RFC 8020). 'false' forwards every step. Use that if CoreDNS serves such names by a configuration that dnsguard cannot read."`
 	Expand  bool     `yaml:"expand" default:"false" doc:"Search on behalf of clients that do not, such as nginx: an A or AAAA query for a name with fewer dots than 'ndots' that does not exist is tried along the pod's search list and answered with a CNAME. The annotation 'dnsguard.io/expand' on a pod or namespace overrides this. Such names resolve only while dnsguard runs."`
 	NDots   int      `yaml:"ndots" default:"5" allowed:"0 to 15" doc:"The 'ndots' value assumed for pods that do not set it."`
 	Domains []string `yaml:"domains,flow" allowed:"domain name" doc:"The search domains that kubelet appends to the cluster's three. Defaults to those in '/etc/resolv.conf'."`

@@ -92,6 +92,7 @@ cache:
     k8s.example: {negative: 1s}
   prefetch: false
 search:
+  cuts: false
   expand: true
   ndots: 2
   domains: [Example.Org.]

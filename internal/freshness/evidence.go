@@ -11,6 +11,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
 const (
@@ -56,22 +57,20 @@ func (t *Tracker) Lifetime(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifet
 // judge compares the watch with what m says about name: a CNAME to target or, if that is nil, its
 // rcode and addresses.
 func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
-	nxdomain := target == nil && m.Rcode == dns.RcodeNameError
-	n := t.parse(name)
-	if n.kind != serviceName && n.kind != belowService {
-		if _, current := t.services.Service(kube.Name{}); n.kind == lastSearchStep && nxdomain && current {
-			return confirmed
-		}
-		return none
-	}
-
-	qtype := m.Question[0].Qtype
-	s, current := t.services.Service(n.service)
+	rules, qtype, nxdomain := t.rules.Load(), m.Question[0].Qtype, target == nil && m.Rcode == dns.RcodeNameError
+	n := rules.parse(name)
+	s, current := t.serviceOf(n)
 	switch {
-	case !current:
-	case s.Type == kube.ServiceAbsent && nxdomain:
+	case current && nxdomain && (n.Place == search.LastStep || s.Type == kube.ServiceAbsent):
+		if rules.excepts(name) { // it may come from another server
+			return none
+		}
 		return confirmed
-	case n.kind == belowService, nxdomain: // EndpointSlices are not watched: they cost far more than Services
+	case n.Place == search.PodName && rules.Dependencies.Pods:
+	case n.Service == "":
+		return none
+	case !current, rules.Dependencies.Services:
+	case n.Place == search.BelowService, nxdomain: // EndpointSlices are not watched: they cost far more than Services
 	case s.Type == kube.ServiceExternalName:
 		// A response without data may hide a failure, or depend on a target that it does not name.
 		if slices.Equal(target, wireName(s.ExternalName)) && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == qtype }) {
@@ -117,28 +116,20 @@ func wireName(text string) []byte {
 
 // Limit lowers the configured limits for a name as far as its Service requires.
 func (t *Tracker) Limit(name []byte, p cache.TTLPolicy) cache.TTLPolicy {
-	if s, ok := t.serviceOf(name); ok && (s.Type == kube.ServiceHeadless || s.Type == kube.ServiceUnknown) {
+	n := t.parse(name)
+	if s, _ := t.serviceOf(n); n.Service != "" && (s.Type == kube.ServiceHeadless || s.Type == kube.ServiceUnknown) {
 		p.Stale = min(p.Stale, headlessStale)
 	}
 	return p
 }
 
 // Contains reports whether name is in one of the cluster's zones.
-func (t *Tracker) Contains(name []byte) bool { return t.parse(name).kind != foreign }
+func (t *Tracker) Contains(name []byte) bool { return t.parse(name).Place != search.Outside }
 
 // ExternalName returns the target of the ExternalName Service that name belongs to, or nil.
 func (t *Tracker) ExternalName(name []byte) []byte {
-	if s, _ := t.serviceOf(name); s.Type == kube.ServiceExternalName {
+	if s, _ := t.serviceOf(t.parse(name)); s.Type == kube.ServiceExternalName {
 		return wireName(s.ExternalName)
 	}
 	return nil
-}
-
-// serviceOf returns the last known state of the Service that name would belong to.
-func (t *Tracker) serviceOf(name []byte) (s kube.Service, ok bool) {
-	if n := t.parse(name); n.kind == serviceName || n.kind == belowService {
-		s, _ = t.services.Service(n.service)
-		return s, true
-	}
-	return s, false
 }

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
 // batchInterval is the minimum time between invalidations, each of which scans the cache. It must be
@@ -19,29 +19,25 @@ type Services interface {
 	Service(name kube.Name) (s kube.Service, current bool)
 }
 
-// Zones maps a name to the zone under which CoreDNS serves the cluster's Services, in wire format.
-// The value is empty for a part of such a zone that is served otherwise.
-type Zones = dnswire.Zones[string]
-
 // Tracker applies the state of the Services to the cache. It is safe for concurrent use.
 type Tracker struct {
 	services Services
-	zones    atomic.Pointer[Zones]
+	rules    atomic.Pointer[Rules]
 	wake     chan struct{}
 
 	mu      sync.Mutex
 	pending map[kube.Name]bool // not yet invalidated
 }
 
-// New returns a Tracker for the given zones.
-func New(services Services, zones Zones) *Tracker {
+// New returns a Tracker with the given rules.
+func New(services Services, rules Rules) *Tracker {
 	t := &Tracker{services: services, wake: make(chan struct{}, 1), pending: map[kube.Name]bool{}}
-	t.SetZones(zones)
+	t.SetRules(rules)
 	return t
 }
 
-// SetZones replaces the zones, which must not be modified afterwards. It invalidates nothing.
-func (t *Tracker) SetZones(zones Zones) { t.zones.Store(&zones) }
+// SetRules replaces the rules, which must not be modified afterwards. It invalidates nothing.
+func (t *Tracker) SetRules(rules Rules) { t.rules.Store(&rules) }
 
 // Changed records that a Service was created, modified or deleted. It does not block.
 func (t *Tracker) Changed(service kube.Name) {
@@ -62,7 +58,7 @@ func (t *Tracker) Run(ctx context.Context, invalidate func(match func(name strin
 		t.pending = map[kube.Name]bool{}
 		t.mu.Unlock()
 
-		invalidate(func(name string) bool { return batch[t.parse([]byte(name)).service] })
+		invalidate(func(name string) bool { return batch[serviceName(t.parse([]byte(name)))] })
 		wait(ctx, time.After(batchInterval))
 	}
 }
@@ -77,42 +73,21 @@ func wait[T any](ctx context.Context, c <-chan T) bool {
 	}
 }
 
-// parsedName is the place of a name in the cluster's zones.
-type parsedName struct {
-	kind    nameKind
-	service kube.Name // for serviceName and belowService
+func (t *Tracker) parse(name []byte) search.ClusterName { return t.rules.Load().parse(name) }
+
+// serviceName returns the zero Name unless n belongs to a Service.
+func serviceName(n search.ClusterName) kube.Name {
+	return kube.Name{Namespace: n.Namespace, Name: n.Service}
 }
 
-type nameKind uint8
-
-const (
-	foreign        nameKind = iota
-	otherName               // a zone itself, a namespace, or a name under pod.<zone>
-	lastSearchStep          // anything else directly under the zone, which does not exist
-	serviceName
-	belowService
-)
-
-func (t *Tracker) parse(name []byte) parsedName {
-	zone, _ := t.zones.Load().Match(name)
-	if zone == "" {
-		return parsedName{}
+// serviceOf returns the last known state of the Service that n would belong to, or the zero Service. It
+// also reports whether the watch is current.
+func (t *Tracker) serviceOf(n search.ClusterName) (s kube.Service, current bool) {
+	if n.Place == search.Outside {
+		return s, false
 	}
-	var service, namespace, subdomain []byte // the last three labels before the zone
-	labels := 0
-	for ; len(name) > len(zone); labels++ {
-		end := 1 + int(name[0])
-		service, namespace, subdomain, name = namespace, subdomain, name[1:end], name[end:]
+	if s, current = t.services.Service(serviceName(n)); n.Service == "" {
+		s = kube.Service{}
 	}
-	switch {
-	case labels > 0 && string(subdomain) != "svc" && string(subdomain) != "pod":
-		return parsedName{kind: lastSearchStep}
-	case labels < 3 || string(subdomain) == "pod":
-		return parsedName{kind: otherName}
-	}
-	n := parsedName{serviceName, kube.Name{Namespace: string(namespace), Name: string(service)}}
-	if labels > 3 {
-		n.kind = belowService
-	}
-	return n
+	return s, current
 }

@@ -56,6 +56,8 @@ var zones = Zones{
 	string(wire("remote.svc.cluster.local")): "",
 }
 
+var rules = Rules{Zones: zones}
+
 func TestLifetime(t *testing.T) {
 	const (
 		ttl, short, held = 5, 2, 30
@@ -130,11 +132,11 @@ func TestLifetime(t *testing.T) {
 				}
 			}
 		}
-		if got, replaced := New(tt.watch, zones).Lifetime(chain, m, ttl*time.Second); got != tt.want*time.Second || replaced != (tt.want != ttl) {
+		if got, replaced := New(tt.watch, rules).Lifetime(chain, m, ttl*time.Second); got != tt.want*time.Second || replaced != (tt.want != ttl) {
 			t.Errorf("%q %s: %q, watch %s: got %v, %v; want %d s", tt.name, dns.TypeToString[tt.qtype], tt.response, tt.watch, got, replaced, tt.want)
 		}
 	}
-	if got := New(current, zones).ExternalName(wire(ext)); string(got) != string(wire("api.example")) {
+	if got := New(current, rules).ExternalName(wire(ext)); string(got) != string(wire("api.example")) {
 		t.Errorf("ExternalName = %q", got)
 	}
 }
@@ -152,7 +154,7 @@ func TestStaleLimit(t *testing.T) {
 		{unsynced, "cart.shop.svc", headlessStale},
 		{unsynced, "shop.svc", time.Hour},
 	} {
-		if got := New(tt.watch, zones).Limit(clusterName(tt.name), cache.TTLPolicy{Stale: time.Hour}); got != (cache.TTLPolicy{Stale: tt.want}) {
+		if got := New(tt.watch, rules).Limit(clusterName(tt.name), cache.TTLPolicy{Stale: time.Hour}); got != (cache.TTLPolicy{Stale: tt.want}) {
 			t.Errorf("%q, watch %s: got %v, want stale for %v", tt.name, tt.watch, got, tt.want)
 		}
 	}
@@ -160,7 +162,7 @@ func TestStaleLimit(t *testing.T) {
 
 func TestChanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tracker, start := New(current, zones), time.Now()
+		tracker, start := New(current, rules), time.Now()
 		var calls []string
 		go tracker.Run(t.Context(), func(match func(string) bool) int {
 			call := time.Since(start).String()
@@ -191,7 +193,7 @@ func TestChanged(t *testing.T) {
 func TestLifetimeFollowsShortTTLs(t *testing.T) {
 	m := new(dns.Msg).SetRcode(new(dns.Msg).SetQuestion("missing.cluster.local.", dns.TypeA), dns.RcodeNameError)
 	for ttl, want := range map[time.Duration]time.Duration{1: 6, 5: 30, 20: 30, 60: 60} {
-		if got, _ := New(current, zones).Lifetime([][]byte{wireName(m.Question[0].Name)}, m, ttl*time.Second); got != want*time.Second {
+		if got, _ := New(current, rules).Lifetime([][]byte{wireName(m.Question[0].Name)}, m, ttl*time.Second); got != want*time.Second {
 			t.Errorf("TTL %d: got %v, want %d s", ttl, got, want)
 		}
 	}

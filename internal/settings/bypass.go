@@ -19,10 +19,12 @@ const corefileDir = "/etc/coredns"
 // coreDNS is what the Corefile implies for a cache. The zero value means that there is no
 // Corefile to read.
 type coreDNS struct {
-	found       bool
-	uncacheable string            // why answers cannot be shared, with file and line
-	rotation    map[string]bool   // see [corefile.Corefile.Rotation]
-	zones       map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
+	found        bool
+	uncacheable  string            // why answers cannot be shared, with file and line
+	rotation     map[string]bool   // see [corefile.Corefile.Rotation]
+	zones        map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
+	excepted     corefile.Names
+	dependencies corefile.Dependencies
 }
 
 func readCoreDNS(dir, clusterDomain string) coreDNS {
@@ -35,9 +37,10 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 		c, err = corefile.Parse("Corefile", files)
 	}
 	if err != nil {
-		return coreDNS{found: true, uncacheable: "cannot read the CoreDNS configuration: " + err.Error()}
+		return coreDNS{found: true, uncacheable: "cannot read the CoreDNS configuration: " + err.Error(), excepted: corefile.Names{All: err.Error()}}
 	}
 	result := coreDNS{found: true, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
+	result.excepted, result.dependencies = c.Exceptions(files, clusterDomain), c.Dependencies(clusterDomain)
 	if err := c.CheckCacheable(); err != nil {
 		result.uncacheable = err.Error()
 	}
@@ -55,6 +58,20 @@ func (c coreDNS) rotates() func(name []byte) bool {
 		shuffled, _ := zones.Match(name)
 		return shuffled || !c.found
 	}
+}
+
+// freshnessRules returns which answers follow from the Services.
+func (c coreDNS) freshnessRules(cfg *config.Config) freshness.Rules {
+	r := freshness.Rules{Zones: c.clusterZones(cfg.ClusterDomain), Excepted: c.excepted, Dependencies: c.dependencies, Rerouted: dnswire.Zones[bool]{}}
+	if !c.found {
+		r.Excepted.All = corefileDir + "/Corefile is not mounted"
+	}
+	for _, u := range cfg.Upstreams {
+		for _, zone := range u.Zones {
+			_ = r.Rerouted.Add(zone, !u.Servers[0].Service) // validated by package config
+		}
+	}
+	return r
 }
 
 // clusterZones returns the zones of the cluster's Services: the Corefile's, or else clusterDomain.
@@ -79,7 +96,7 @@ func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 	cfg, c := s.Config, s.Host.coreDNS
 	services, _ := dnswire.ParseName("svc." + cfg.ClusterDomain) // validated by package config
 	domain, _ := dnswire.ParseName(cfg.ClusterDomain)
-	switch zone, _ := s.ClusterZones.Match(services); {
+	switch zone, _ := s.Freshness.Zones.Match(services); {
 	case !c.found && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Intercept.ReinjectRefused:
 		missing = fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: mount CoreDNS's ConfigMap (the chart value corefile), "+
 			`or confirm that there are none by annotating the Service %v with dnsguard.io/intercept: "true"`, corefileDir, cfg.Kubernetes.DNSService)

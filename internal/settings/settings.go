@@ -31,8 +31,7 @@ type Settings struct {
 	NoService  error        // why Service is empty
 	NoUpstream error        // NoService, if the Service is an upstream
 
-	ClusterZones freshness.Zones
-
+	Freshness freshness.Rules
 	Resolver  resolver.Settings // without Forwarder
 	Server    server.Config
 	Upstream  upstream.Config    // without Control, so that it can be compared
@@ -46,7 +45,7 @@ const dnsPort = 53
 // this cluster and host. An unknown DNS Service is not an error; see
 // Settings.NoService.
 func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
-	s := &Settings{Config: cfg, Cluster: cluster, Host: h, Server: serverConfig(cfg), ClusterZones: h.coreDNS.clusterZones(cfg.ClusterDomain)}
+	s := &Settings{Config: cfg, Cluster: cluster, Host: h, Server: serverConfig(cfg), Freshness: h.coreDNS.freshnessRules(cfg)}
 	if cluster.DNS != nil {
 		s.Service = cluster.DNS.ClusterIPs
 	}
@@ -93,7 +92,7 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 		Limits: resolver.Limits{
 			InFlight: cfg.Limits.InFlight, InFlightPerClient: cfg.Limits.InFlightPerClient,
 		},
-		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch,
+		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch, Cuts: cfg.Search.Cuts,
 	}
 	if cfg.AAAA == config.AAAANoData {
 		if r.AAAAZone, err = dnswire.ParseName(cfg.ClusterDomain); err != nil {

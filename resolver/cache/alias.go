@@ -35,16 +35,22 @@ func (e Entry) appendAliased(dst []byte, q *dnswire.Query, o *ReplyOptions, limi
 	dst, n, tc = e.appendRecords(dst, q, o, limit-shift)
 	msg := dst[base:] // the records are at their offsets in the entry
 	for i, start := 0, from; i < n; i++ {
-		rdata := e.ttlOff(i) + 6
-		end := rdata + int(binary.BigEndian.Uint16(msg[rdata-2:]))
-		skip, names := compressedNames(binary.BigEndian.Uint16(msg[rdata-10:]))
-		if !relocate(msg[start:end], 1, from, shift) || !relocate(msg[min(rdata+skip, end):end], names, from, shift) {
+		end, ok := e.relocateRecord(msg, i, start, from, shift)
+		if !ok {
 			n, end, tc = e.fit(from, start, q.DO)
 			return dst[:base+end], 1, n, tc
 		}
 		start = end
 	}
 	return dst, 1, n, tc
+}
+
+// relocateRecord applies relocate to the i-th record, which begins at msg[start], and returns its end.
+func (e Entry) relocateRecord(msg []byte, i, start, from, shift int) (end int, ok bool) {
+	rdata := e.ttlOff(i) + 6
+	end = rdata + int(binary.BigEndian.Uint16(msg[rdata-2:]))
+	skip, names := compressedNames(binary.BigEndian.Uint16(msg[rdata-10:]))
+	return end, relocate(msg[start:end], 1, from, shift) && relocate(msg[min(rdata+skip, end):end], names, from, shift)
 }
 
 // compressedNames returns the offset and number of the names that may be compressed in the RDATA of

@@ -43,16 +43,21 @@ func (c *Cache) Put(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e En
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return e, c.putLocked(key, newItem(e, size), now)
+}
+
+// putLocked replaces the key's answer and failure, and reports whether the item is stored and fresh.
+func (c *Cache) putLocked(key []byte, it *item, now time.Duration) bool {
 	if failure := c.segments.failure(key); failure != nil {
 		c.segments.remove(failure)
 	}
-	it := newItem(e, size)
 	if old := c.segments.answer(key); old != nil {
 		c.segments.remove(old)
 		// A refresh counts as a use. Otherwise names with short TTLs would rarely be protected.
 		it.uses = min(old.uses+1, protectAfter)
 	}
-	return e, now < e.staleUntil() && c.segments.add(it) && now < e.expires()
+	e := it.entry()
+	return now < e.staleUntil() && c.segments.add(it) && now < e.expires()
 }
 
 // Lookup returns what to answer a query with, and counts a use of the entry. In order of priority:

@@ -34,8 +34,8 @@ type Entry struct {
 }
 
 // A blob consists of this header, the key, the message offset of each record's TTL (uint16), the
-// body, and the CNAME targets, each with a length byte. The body holds the records or, for a
-// failure, the EDE code and text.
+// body, and the other names for Matches, each with a length byte. The body holds the records or, for
+// a failure, the EDE code and text.
 const (
 	blobStored  = 0  // int64: nanoseconds on the cache's clock
 	blobTTL     = 8  // uint32: milliseconds from then to expiry
@@ -45,7 +45,7 @@ const (
 	blobNameLen = 24 // uint8: length of the qname in bytes
 	blobKind    = 25 // uint8
 	blobAddrs   = 26 // 2 uint16: index and number of the address records that rotate
-	blobTargets = 30 // uint16: length of the CNAME targets in bytes
+	blobTargets = 30 // uint16: length of the other names in bytes
 	blobHeader  = 32
 )
 
@@ -170,8 +170,8 @@ func (e Entry) body() string { return e.blob[e.keyEnd()+2*e.records() : e.bodyEn
 
 func (e Entry) bodyEnd() int { return len(e.blob) - int(be16(e.blob, blobTargets)) }
 
-// Matches reports whether match is true for the qname or a target in its CNAME chain. Names are
-// passed in lowercased wire format. The Entry must not be zero.
+// Matches reports whether match is true for the qname, a target in its CNAME chain or the ancestor
+// that it was derived from. Names are passed in lowercased wire format. The Entry must not be zero.
 func (e Entry) Matches(match func(name string) bool) bool {
 	for rest := e.blob[e.bodyEnd():]; rest != ""; rest = rest[1+int(rest[0]):] {
 		if match(rest[1:][:rest[0]]) {

@@ -1,0 +1,35 @@
+package freshness
+
+import (
+	"github.com/dnsguard/dnsguard/internal/corefile"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/search"
+)
+
+// Zones maps a name to the zone under which CoreDNS serves the cluster's Services, in wire format.
+// The value is empty for a part of such a zone that is served otherwise.
+type Zones = dnswire.Zones[string]
+
+// Rules say which answers follow from the Services. They can be compared with [reflect.DeepEqual].
+type Rules struct {
+	Zones Zones
+	// Excepted holds the names that something other than the kubernetes plugin may answer.
+	Excepted corefile.Names
+	// Rerouted is true for the names that dnsguard sends to another server before kube-dns.
+	Rerouted dnswire.Zones[bool]
+	// Dependencies says which of the plugin's answers depend on more than the Services.
+	Dependencies corefile.Dependencies
+}
+
+func (r *Rules) parse(name []byte) search.ClusterName {
+	zone, _ := r.Zones.Match(name)
+	if zone == "" {
+		return search.ClusterName{}
+	}
+	return search.ParseClusterName(name, name[len(name)-len(zone):])
+}
+
+func (r *Rules) excepts(name []byte) bool {
+	rerouted, _ := r.Rerouted.Match(name)
+	return rerouted || r.Excepted.Contains(name)
+}

@@ -1,0 +1,58 @@
+package cache
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// Below derives the entry for key from e, which is NXDOMAIN for an ancestor of key's name and has no
+// answer records (RFC 8020). It has e's records and flags, and expires with e or as limits require. It
+// [Entry.Matches] the ancestor too, so that it is invalidated with it.
+//
+// Below returns the zero Entry if the records cannot be encoded for the longer name.
+func (e Entry) Below(key []byte, limits TTLPolicy) Entry {
+	e, _ = e.below(key, limits)
+	return e
+}
+
+// PutBelow is like [Entry.Below], and also stores the result while ancestor is a fresh entry of the
+// cache. It reports whether Lookup will find the result fresh.
+func (c *Cache) PutBelow(key []byte, ancestor Entry, limits TTLPolicy, now time.Duration) (e Entry, cached bool) {
+	e, size := ancestor.below(key, limits)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if it := c.segments.answer([]byte(ancestor.key())); it == nil || it.blob != ancestor.blob || ancestor.TTL(now) <= 0 || e.Kind() == Miss {
+		return e, false
+	}
+	return e, c.putLocked(key, newItem(e, size), now)
+}
+
+// below also returns the entry's size on the heap. The ancestor is a suffix of the new qname, so every
+// compression pointer moves by the same distance.
+func (e Entry) below(key []byte, limits TTLPolicy) (_ Entry, size int) {
+	ancestor := e.blob[blobHeader:][:e.blob[blobNameLen]]
+	from, shift := recordsStart(len(ancestor)), len(key)-keySuffixLen-len(ancestor)
+	if e.Len()+shift > dnswire.MaxMsgLen {
+		return Entry{}, 0
+	}
+	msg := append(make([]byte, from, e.Len()), e.body()...)
+	var offsets []byte
+	for i, start := 0, from; i < e.records(); i++ {
+		var ok bool
+		if start, ok = e.relocateRecord(msg, i, start, 0, shift); !ok {
+			return Entry{}, 0
+		}
+		offsets = binary.BigEndian.AppendUint16(offsets, uint16(e.ttlOff(i)+shift))
+	}
+	h := header{
+		stored: e.Stored(), ttl: min(e.ttl(), limits.Negative), stale: min(e.staleUntil()-e.expires(), limits.Stale),
+		flags: e.flags(), kind: Negative,
+	}
+	for section := range h.counts {
+		h.counts[section] = e.count(section)
+	}
+	return newEntry(&h, key, offsets, msg[from:], slices.Concat([]byte{byte(len(ancestor))}, []byte(ancestor)))
+}

@@ -1,0 +1,84 @@
+package resolver
+
+import (
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// derivable reports whether the response to q may follow from another, or from the Services. Neither
+// would have signatures or a client subnet.
+func (s *Settings) derivable(q upstream.Query) bool {
+	return s.Cluster != nil && isAddress(q.Type) && q.Class == dnswire.ClassIN && !q.DO && q.Subnet == nil && !s.suppressesAAAA(q)
+}
+
+// Cut returns the NXDOMAIN cut (RFC 8020) that decides the address queries for a name, or nil. Both are
+// lowercased and in wire form.
+func (r *Resolver) Cut(name []byte) []byte {
+	return r.settings.Load().cut(upstream.Query{Name: name, Type: dnswire.TypeA, Class: dnswire.ClassIN})
+}
+
+func (s *Settings) cut(q upstream.Query) []byte {
+	if !s.Cuts || !s.derivable(q) {
+		return nil
+	}
+	return s.Cluster.Cut(q.Name)
+}
+
+func cutKey(cut []byte, q upstream.Query) []byte {
+	return cache.AppendKey(nil, cut, dnswire.TypeA, q.Class, q.DO, q.CD)
+}
+
+// lookupCut answers a miss from the cached NXDOMAIN for its cut. Most search steps share a few cuts,
+// such as com.cluster.local. If the cut is not cached, it becomes q's target until leaveCut.
+func (r *Resolver) lookupCut(s *Settings, q *query, o *outcome, now time.Duration) (found bool) {
+	cut := s.cut(q.target)
+	if cut == nil {
+		return false
+	}
+	if last, ok := r.cache.Stale(q.key, now); ok && exists(last) {
+		return false // CoreDNS does not, or not yet, run the Corefile that we have read
+	}
+	key := cutKey(cut, q.target)
+	switch e, kind := r.cache.Lookup(key, now); {
+	case kind == cache.Miss:
+		q.below, q.belowKey = q.target, q.key
+		q.key, q.target.Name, q.target.Type = key, key[:len(cut)], dnswire.TypeA
+	case isFresh(kind) && !exists(e):
+		*o = outcome{entry: r.storeBelow(s, q, e, now), source: SourceCache}
+		return !o.failed()
+	}
+	return false
+}
+
+// leaveCut restores q's target, and turns the outcome for the cut into that for the target. It returns
+// false if the target has to be forwarded itself, because the cut got a response other than NXDOMAIN.
+func (r *Resolver) leaveCut(s *Settings, q *query, o *outcome, now time.Duration) (done bool) {
+	q.target, q.key, q.belowKey = q.below, q.belowKey, nil
+	switch {
+	case o.failed():
+		return o.reason != ReasonNone || noResponse(o.failure)
+	case exists(o.entry), o.truncated:
+		return false
+	}
+	o.entry = r.storeBelow(s, q, o.entry, now)
+	return !o.failed()
+}
+
+// storeBelow returns the entry for q's target that follows from the NXDOMAIN for its cut. It is cached
+// like a response, unless the cut has expired or is being invalidated.
+func (r *Resolver) storeBelow(s *Settings, q *query, cut cache.Entry, now time.Duration) cache.Entry {
+	limits := s.CachePolicy.TTL(q.target.Name)
+	if !r.storeMu.TryRLock() {
+		return cut.Below(q.key, limits)
+	}
+	defer r.storeMu.RUnlock()
+	_, replaces := r.anyCached(q.key, now)
+	e, stored := r.cache.PutBelow(q.key, cut, limits, now)
+	if stored && replaces {
+		r.putKernelLocked(q.target, e, now)
+	}
+	return e
+}

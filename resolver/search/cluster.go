@@ -1,0 +1,138 @@
+package search
+
+import (
+	"bytes"
+	"net/netip"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// Place is where a name lies in a zone of the Kubernetes DNS specification.
+type Place uint8
+
+// The places.
+const (
+	Outside      Place = iota // not in a cluster zone
+	Structure                 // the zone, svc.<zone> or <namespace>.svc.<zone>
+	PodName                   // at or below pod.<zone>
+	LastStep                  // at or below any other label, as in the search step example.com.<zone>
+	ServiceName               // <service>.<namespace>.svc.<zone>
+	BelowService              // an endpoint, a port, or the search step api.example.com.<namespace>.svc.<zone>
+)
+
+// ClusterName is a name and its place in a cluster zone. The zero value is Outside.
+type ClusterName struct {
+	Place              Place
+	Namespace, Service string // for ServiceName and BelowService
+
+	name, zone []byte
+	top        []byte // the Service's name, or the child of the zone for a LastStep
+}
+
+// ParseClusterName locates name, which must be at or below zone. The result refers to both.
+func ParseClusterName(name, zone []byte) ClusterName {
+	var service, namespace, subdomain []byte // the suffixes that start at the last three labels before the zone
+	for rest := name; len(rest) > len(zone); rest = rest[1+int(rest[0]):] {
+		service, namespace, subdomain = namespace, subdomain, rest
+	}
+	n := ClusterName{name: name, zone: zone}
+	switch {
+	case subdomain == nil:
+		n.Place = Structure
+	case string(firstLabel(subdomain)) == "pod":
+		n.Place = PodName
+	case string(firstLabel(subdomain)) != "svc":
+		n.Place, n.top = LastStep, subdomain
+	case service == nil:
+		n.Place = Structure
+	default:
+		n.Place, n.top = ServiceName, service
+		if len(name) > len(service) {
+			n.Place = BelowService
+		}
+		n.Namespace, n.Service = string(firstLabel(namespace)), string(firstLabel(service))
+	}
+	return n
+}
+
+func firstLabel(name []byte) []byte { return name[1 : 1+int(name[0])] }
+
+// Service is what is known about the Service that a name belongs to. The zero value, as for a headless
+// or ExternalName Service, determines no response.
+type Service struct {
+	Absent     bool
+	ClusterIPs []netip.Addr
+}
+
+// absent reports whether the kubernetes plugin has no address at or below n.top.
+func (n ClusterName) absent(s Service) bool {
+	return n.Place == LastStep || n.top != nil && s.Absent
+}
+
+// Cut returns the ancestor whose NXDOMAIN for type A implies that the name has no address (RFC 8020), or
+// nil. It is a suffix of the name:
+//
+//	api.example.com.shop.svc.cluster.local   com.shop.svc.cluster.local, if that Service is absent
+//	api.example.com.cluster.local            com.cluster.local
+//
+// No other ancestor qualifies. CoreDNS returns NXDOMAIN for _tcp.web.shop.svc.cluster.local, for
+// example, although there are names below it.
+func (n ClusterName) Cut(s Service) []byte {
+	if !n.absent(s) || len(n.top) == len(n.name) || n.special() {
+		return nil
+	}
+	return n.top
+}
+
+// responseTTL is the kubernetes plugin's default, in seconds.
+const responseTTL = 5
+
+// Response returns the kubernetes plugin's response to a query of type A or AAAA, or nil if it depends
+// on more than s.
+func (n ClusterName) Response(qtype uint16, s Service) *dns.Msg {
+	absent := n.absent(s)
+	if !absent && (n.Place != ServiceName || s.ClusterIPs == nil) || n.special() {
+		return nil
+	}
+	name, zone := dnswire.NameString(n.name), dnswire.NameString(n.zone)
+	m := &dns.Msg{
+		MsgHdr:   dns.MsgHdr{Response: true, Authoritative: true},
+		Question: []dns.Question{{Name: name, Qtype: qtype, Qclass: dns.ClassINET}},
+	}
+	if absent {
+		m.Rcode = dns.RcodeNameError
+	}
+	header := dns.RR_Header{Name: name, Rrtype: qtype, Class: dns.ClassINET, Ttl: responseTTL}
+	for _, addr := range s.ClusterIPs {
+		switch {
+		case addr.Is4() && qtype == dns.TypeA:
+			m.Answer = append(m.Answer, &dns.A{Hdr: header, A: addr.AsSlice()})
+		case addr.Is6() && qtype == dns.TypeAAAA:
+			m.Answer = append(m.Answer, &dns.AAAA{Hdr: header, AAAA: addr.AsSlice()})
+		}
+	}
+	if m.Answer == nil {
+		header.Name, header.Rrtype = zone, dns.TypeSOA
+		m.Ns = []dns.RR{&dns.SOA{
+			Hdr: header, Ns: "ns.dns." + zone, Mbox: "hostmaster." + zone,
+			Serial: 1, Refresh: 7200, Retry: 1800, Expire: 86400, Minttl: responseTTL,
+		}}
+	}
+	return m
+}
+
+// special reports whether the kubernetes plugin has rules of its own for the name: its name server
+// ns.dns, the label "any", which is a wildcard before CoreDNS 1.9, and labels that are not host names,
+// such as "*" and those of SRV records.
+func (n ClusterName) special() bool {
+	for rest := n.name; len(rest) > len(n.zone); rest = rest[1+int(rest[0]):] {
+		if label := firstLabel(rest); string(label) == "any" || bytes.ContainsFunc(label, notInHostName) {
+			return true
+		}
+	}
+	return bytes.HasPrefix(n.name, []byte("\x02ns\x03dns"))
+}
+
+func notInHostName(c rune) bool { return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' }
