@@ -28,15 +28,18 @@ func (q *query) transparent(s *Settings) bool {
 }
 
 // scheduleEarly starts the timer for the early reinjection of a query that joins a flight. One with a
-// stale answer waits for that instead: at the start of an outage, an ICMP error from a dead endpoint
-// would reach the client first.
+// stale answer or an earlier error waits for the stale timer instead: at the start of an outage, an ICMP
+// error from a dead endpoint would reach the client first.
 func (r *Resolver) scheduleEarly(s *Settings, q *query, f *flight) {
 	if !q.transparent(s) {
 		return
 	}
 	responder, waited := q.responder, q.Held+r.cache.Now()-q.arrived
 	q.early = time.AfterFunc(ReinjectAfter-waited, func() {
-		if _, stale := r.cache.Stale(f.key, r.cache.Now()); !stale {
+		now := r.cache.Now()
+		_, hasAnswer := r.stale(s, f.key, f.query, now)
+		_, hasError := r.lastError(f.key, now)
+		if !hasAnswer && !hasError {
 			responder.Respond(Result{Action: ReinjectEarly})
 		}
 	})
@@ -49,15 +52,22 @@ func (q *query) stopEarly() {
 	}
 }
 
-// retryEarly fires the timers of a flight's waiters again.
-func (t *flightTable) retryEarly(f *flight) {
+// reinjectOverdue reinjects those waiters of a flight that have a timer for it, whatever is cached. It
+// reports whether the flight is still running.
+func (t *flightTable) reinjectOverdue(f *flight) (running bool) {
+	var responders []Responder // they make system calls, so they run without the lock
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	for _, q := range f.waiters {
 		if q.early != nil {
-			q.early.Reset(0)
+			responders = append(responders, q.responder)
 		}
 	}
+	_, running = t.all[f]
+	t.mu.Unlock()
+	for _, responder := range responders {
+		responder.Respond(Result{Action: ReinjectEarly})
+	}
+	return running
 }
 
 // answeredElsewhere provides [upstream.Query.Unneeded]. A flight without waiters refreshes the cache,

@@ -18,6 +18,8 @@ func (a aliases) Contains(name []byte) bool { return a.ExternalName(name) != nil
 
 func (aliases) Cut([]byte) []byte { return nil }
 
+func (aliases) StaleResponse([]byte, uint16, time.Duration, bool) *dns.Msg { return nil }
+
 func (a aliases) ExternalName(name []byte) []byte {
 	target, ok := a[dnswire.NameString(name)]
 	if !ok {

@@ -25,10 +25,8 @@ func (r *Resolver) forward(f *flight) outcome {
 	if s.suppressesAAAA(f.query) {
 		return r.store(f, noData(f.query))
 	}
-	if _, stale := r.cache.Stale(f.key, now); stale || f.prefetch {
-		// A prefetch has no waiters until the current entry expires.
-		defer time.AfterFunc(max(s.StaleAfter, current.TTL(now)), func() { r.serveStale(f) }).Stop()
-	}
+	// A prefetch has no waiters until the current entry expires.
+	defer time.AfterFunc(max(s.StaleAfter, current.TTL(now)), func() { r.serveStale(f) }).Stop()
 
 	q := f.query
 	q.Unneeded = func() bool { return r.flights.answeredElsewhere(f) }
@@ -41,7 +39,7 @@ func (r *Resolver) forward(f *flight) outcome {
 	case resp.Block != 0 && !resp.Fallback:
 		return r.storeBlock(f, resp)
 	case resp.Rcode != dns.RcodeSuccess && resp.Rcode != dns.RcodeNameError:
-		return r.storeFailure(f, rcodeFailure(resp, resp.Fallback || s.Forwarder.ViaService(f.query.Name)))
+		return r.storeFailure(f, f.rcodeFailure(resp))
 	case r.hidesFailure(f, resp):
 		return r.storeFailure(f, servFail(dnswire.EDEOther, "upstream could not resolve the external name"))
 	case resp.Fallback:
@@ -64,15 +62,6 @@ func (r *Resolver) forward(f *flight) outcome {
 		return r.storeFailure(f, o.failure)
 	}
 	return o
-}
-
-// serveStale answers a flight's waiters from the expired entry while the flight continues.
-func (r *Resolver) serveStale(f *flight) {
-	if e, ok := r.cache.Stale(f.key, r.cache.Now()); ok {
-		r.complete(r.flights.takeOverdue(f), outcome{entry: e, source: SourceStale})
-	} else {
-		r.flights.retryEarly(f) // the entry has been removed since its waiters' timers found it
-	}
 }
 
 // store packs a response and puts it in the cache, unless it is for one client's subnet or has been
@@ -137,7 +126,7 @@ func (r *Resolver) storeBlock(f *flight, resp upstream.Response) outcome {
 	if f.query.Subnet == nil {
 		r.cache.Remove(f.key)
 	}
-	failure := rcodeFailure(resp, true)
+	failure := f.rcodeFailure(resp)
 	failure.EDE = resp.Block
 	return r.storeFailure(f, failure)
 }
@@ -164,15 +153,18 @@ func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
 
 // rcodeFailure passes an error response on as the client would have received it from kube-dns.
 // Two cases concern only our own hop and become SERVFAIL: extended rcodes such as BADCOOKIE, and
-// REFUSED from any other server.
-func rcodeFailure(resp upstream.Response, viaService bool) cache.Failure {
-	rcode := resp.Rcode
-	f := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[rcode])
-	f.Unconfirmed = resp.Unconfirmed
-	if rcode < dns.RcodeBadVers && (rcode != dns.RcodeRefused || viaService) {
-		f.Rcode = uint16(rcode)
+// a bare REFUSED from any other server.
+func (f *flight) rcodeFailure(resp upstream.Response) cache.Failure {
+	rcode, viaService := resp.Rcode, f.settings.Forwarder.ViaService(f.query.Name)
+	failure := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[rcode])
+	failure.Unconfirmed = resp.Unconfirmed
+	if rcode < dns.RcodeBadVers && (rcode != dns.RcodeRefused || viaService || resp.Fallback || resp.Block != 0) {
+		failure.Rcode = uint16(rcode)
 	}
-	return f
+	if viaService {
+		failure.Stale = f.settings.CachePolicy.TTL(f.query.Name).Stale
+	}
+	return failure
 }
 
 // subnetOption returns the client's subnet option with the scope that the upstream reported

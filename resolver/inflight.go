@@ -215,7 +215,7 @@ func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (d
 		f = nil // otherwise a pod could impose its limits on others by querying their names first
 	}
 	if f != nil && (f.overdue || time.Since(f.started) >= joinTime) {
-		switch e, stale := r.cache.Stale(q.key, now); {
+		switch e, stale := r.stale(s, q.key, q.target, now); {
 		case stale && f.overdue:
 			*o = outcome{entry: e, source: SourceStale}
 			return true

@@ -158,7 +158,9 @@ func (r *Resolver) miss(s *Settings, q *query, o *outcome, now time.Duration) (d
 		return true
 	case s.Forwarder.Down(q.target.Name):
 		// Health checks detect recovery. Forward only as a last resort.
-		if _, cached := r.anyCached(q.key, now); cached || q.reinjectable(s) && !s.Forwarder.HasFallback(q.target.Name) {
+		_, hasAnswer := r.substitute(s, q, cache.Failure{}, now)
+		_, hasError := r.lastError(q.key, now)
+		if hasAnswer || (hasError || q.reinjectable(s)) && !s.Forwarder.HasFallback(q.target.Name) {
 			*o = declined(ReasonUnusable, textUnusable)
 			return true
 		}
@@ -219,19 +221,24 @@ func (q *query) reinjectable(s *Settings) bool {
 	return q.Reinject != ReinjectNever && (s.Forwarder.ViaService(q.target.Name) || s.Forwarder.Down(q.target.Name))
 }
 
-// fallback decides what becomes of a failed lookup. Afterwards o is a cached answer, has a reason
+// fallback decides what becomes of a failed lookup. Afterwards o is a stale answer, has a reason
 // for reinjection, or is the failure to return.
 func (r *Resolver) fallback(s *Settings, q *query, o *outcome, now time.Duration) {
 	reinject := q.reinjectable(s)
 	if reinject && (o.reason == ReasonOverload || o.reason == ReasonShutdown) {
 		return // kube-dns has not failed, and its answer is better than a stale one
 	}
-	switch cached, ok := r.anyCached(q.key, now); {
-	case ok && !dnswire.IsBlock(o.failure.EDE):
-		*o = cached
+	if answer, ok := r.substitute(s, q, o.failure, now); ok {
+		*o = answer
+		return
+	}
+	down := s.Forwarder.Down(q.target.Name)
+	switch last, ok := r.lastError(q.key, now); {
+	case ok && (down || o.failure.EDE == dnswire.EDENetworkError):
+		*o = last
 	case !reinject:
 		o.reason = ReasonNone
-	case s.Forwarder.Down(q.target.Name), o.reason == ReasonNone && noResponse(o.failure):
+	case down, o.reason == ReasonNone && noResponse(o.failure):
 		o.reason = ReasonUnusable
 	case o.failure.Rcode == dnswire.RcodeRefused && q.Reinject == ReinjectRefused:
 		o.reason = ReasonRefused
@@ -242,16 +249,6 @@ func (r *Resolver) fallback(s *Settings, q *query, o *outcome, now time.Duration
 // work where the node's does not.
 func noResponse(f cache.Failure) bool {
 	return f.EDE == dnswire.EDENoReachable || f.EDE == dnswire.EDENetworkError || f.EDE == dnswire.EDEInvalidData
-}
-
-// anyCached returns a stale or a fresh answer. A failed query can have a fresh one if it bypassed the
-// cache because of its client subnet.
-func (r *Resolver) anyCached(key []byte, now time.Duration) (outcome, bool) {
-	if e, ok := r.cache.Stale(key, now); ok {
-		return outcome{entry: e, source: SourceStale}, true
-	}
-	e, kind := r.cache.Peek(key, now)
-	return outcome{entry: e, source: SourceCache}, isFresh(kind)
 }
 
 func isFresh(kind cache.Kind) bool { return kind == cache.Positive || kind == cache.Negative }

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
@@ -39,6 +41,9 @@ type Cluster interface {
 	ExternalName(name []byte) []byte
 	// Cut returns a suffix of name whose NXDOMAIN for type A implies that name has no address, or nil.
 	Cut(name []byte) []byte
+	// StaleResponse returns the response to an address query that follows from the last known Services,
+	// or nil. They may be up to maxAge out of date. outage says that kube-dns is known to be down.
+	StaleResponse(name []byte, qtype uint16, maxAge time.Duration, outage bool) *dns.Msg
 }
 
 // Limits bound the work in progress.

@@ -10,6 +10,7 @@ import (
 const (
 	EDEOther        uint16 = 0
 	EDEStale        uint16 = 3
+	EDECachedError  uint16 = 13
 	EDENotReady     uint16 = 14
 	EDEBlocked      uint16 = 15
 	EDEFiltered     uint16 = 17

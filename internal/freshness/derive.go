@@ -1,6 +1,10 @@
 package freshness
 
 import (
+	"time"
+
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
@@ -16,6 +20,25 @@ func (t *Tracker) Cut(name []byte) []byte {
 		return nil
 	}
 	return cut
+}
+
+// StaleResponse returns CoreDNS's response to an A or AAAA query according to the last known Services.
+// It returns nil if they do not determine it, or if the watch has been failing for longer than maxAge.
+//
+// A failing watch lacks new Services, so it denies a name only in an outage, when the lookup would fail
+// anyway.
+func (t *Tracker) StaleResponse(name []byte, qtype uint16, maxAge time.Duration, outage bool) *dns.Msg {
+	rules := t.rules.Load()
+	n := rules.parse(name)
+	s, current := t.serviceOf(n)
+	m := n.Response(qtype, summarize(s))
+	switch {
+	case m == nil, rules.excepts(name), t.services.ServicesAge() > maxAge:
+		return nil
+	case m.Rcode == dns.RcodeNameError && !current && !outage:
+		return nil
+	}
+	return m
 }
 
 func summarize(s kube.Service) search.Service {

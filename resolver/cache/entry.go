@@ -35,7 +35,7 @@ type Entry struct {
 
 // A blob consists of this header, the key, the message offset of each record's TTL (uint16), the
 // body, and the other names for Matches, each with a length byte. The body holds the records or, for
-// a failure, the EDE code and text.
+// a failure, the EDE code, the rcode for LastError and the EDE text.
 const (
 	blobStored  = 0  // int64: nanoseconds on the cache's clock
 	blobTTL     = 8  // uint32: milliseconds from then to expiry

@@ -16,6 +16,8 @@ type Failure struct {
 	Throttled bool
 	// Unconfirmed marks a failure that chance may have caused, such as a timeout.
 	Unconfirmed bool
+	// Stale, if not 0, marks the upstream's own error response, and is how long [Cache.LastError] returns it.
+	Stale time.Duration
 }
 
 // These flags are stored above a failure's rcode, which has at most 12 bits.
@@ -58,8 +60,12 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	if f.Throttled {
 		h.flags |= flagThrottled
 	}
+	lastRcode, lastUntil := f.Rcode, now+min(f.Stale, maxPeriod)
 	if old := c.segments.failure(key); old != nil {
 		e := old.entry()
+		if f.Stale == 0 {
+			lastRcode, lastUntil = e.lastError()
+		}
 		switch active := now < e.expires(); {
 		case active && e.flags()&transport == 0 && !f.Unconfirmed: // both transports fail
 			h.ttl, h.flags = e.expires()-now, h.flags|e.flags()&^rcodeBits
@@ -70,7 +76,9 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 		}
 		c.segments.remove(old)
 	}
-	body := append(binary.BigEndian.AppendUint16(nil, f.EDE), f.Text[:min(len(f.Text), maxText)]...)
+	h.stale = max(0, lastUntil-now-h.ttl)
+	body := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, f.EDE), lastRcode)
+	body = append(body, f.Text[:min(len(f.Text), maxText)]...)
 	c.segments.add(newItem(newEntry(&h, key, nil, body, nil)))
 }
 
@@ -85,8 +93,33 @@ func (c *Cache) Failure(key []byte, tcp bool, now time.Duration) (Failure, bool)
 	e := it.entry()
 	return Failure{
 		Rcode: e.flags() & rcodeBits, TCP: tcp, Throttled: e.flags()&flagThrottled != 0,
-		EDE: be16(e.body(), 0), Text: e.body()[2:],
+		EDE: be16(e.body(), 0), Text: e.body()[4:],
 	}, true
+}
+
+// LastError returns the rcode of the key's last response, if that was an error whose [Failure.Stale] has
+// not passed. Later failures without a response do not replace it.
+func (c *Cache) LastError(key []byte, now time.Duration) (rcode uint16, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	it := c.segments.failure(key)
+	if it == nil {
+		return 0, false
+	}
+	rcode, until := it.entry().lastError()
+	if now >= until {
+		return 0, false
+	}
+	c.segments.touch(it)
+	return rcode, true
+}
+
+// lastError returns what a failure holds for [Cache.LastError]. until is 0 if that is nothing.
+func (e Entry) lastError() (rcode uint16, until time.Duration) {
+	if e.staleUntil() == e.expires() {
+		return 0, 0
+	}
+	return be16(e.body(), 2), e.staleUntil()
 }
 
 func (c *Cache) activeFailure(key []byte, now time.Duration) *item {
