@@ -3,6 +3,7 @@
 //
 //	Resolve ─► parse ─► lookup ──── hit ────────────────────────────► expand ─► encode
 //	                      │ miss                                        ▲
+//	                     cut ────── NXDOMAIN ───────────────────────────┤
 //	                      └─► join ──► flight ─► Forwarder ─► store ────┤
 //	                            └──────── failure ──┴─► fallback ───────┘
 //
@@ -12,9 +13,14 @@
 // an error and reinjection, in which the caller sends the original packet on to kube-dns.
 // early.go reinjects a query that is still pending after [ReinjectAfter].
 //
+// A name with an NXDOMAIN cut waits for that instead, and is forwarded only if the cut gets another
+// response (cut.go). stale.go has what stands in for an upstream that fails.
+//
 // Invariants:
 //   - A query ends in exactly one way: one reply, or one request to reinject it.
 //   - A reinjectable query gets no SERVFAIL for lack of a response.
+//   - A response that follows from the Services only replaces a failure or a late response, and is
+//     never stored.
 //   - A failure affects only the name, type and transport that failed.
 //   - A client's retransmission reaches the upstream, unless it gets a cached answer.
 //   - Flights and waiters are bounded, and charged to the client that caused them.
@@ -25,5 +31,6 @@
 //   - The package knows neither Kubernetes nor configuration files, and does not log.
 //
 // Sources: RFC 1035, RFC 2308 (negative caching), RFC 7871 (client subnet), RFC 7873 (cookies),
-// RFC 8767 (stale answers), RFC 8914 (extended errors), RFC 9520 (failure caching).
+// RFC 8020 (NXDOMAIN cuts), RFC 8767 (stale answers), RFC 8914 (extended errors),
+// RFC 9520 (failure caching).
 package resolver

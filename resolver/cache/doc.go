@@ -13,7 +13,8 @@
 // case. OPT records are never stored (RFC 6891 section 6.2.1).
 //
 // A key has at most one answer: the newest, positive or negative. Failures (RFC 9520) are stored
-// separately, so they never hide or replace an answer.
+// separately, so they never hide or replace an answer. [Entry.Below] derives a name's NXDOMAIN from
+// that of an ancestor.
 //
 // # Expiry
 //

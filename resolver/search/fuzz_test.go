@@ -36,6 +36,12 @@ func FuzzSearch(f *testing.F) {
 				t.Errorf("%s of %q: invalid name: %x", what, qname, got)
 			}
 		}
+		if zone := []byte(clusterZone); dnswire.IsSubdomain(name, zone) {
+			n := ParseClusterName(name, zone)
+			if cut := n.Cut(absent); cut != nil && (len(cut) >= len(name) || len(cut) <= len(zone) || !dnswire.IsSubdomain(name, cut)) {
+				t.Errorf("%q has the cut %q", qname, cut)
+			}
+		}
 		if list != nil {
 			for _, next := range list.Names(name) {
 				isName("search", next)

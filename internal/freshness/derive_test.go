@@ -1,0 +1,113 @@
+package freshness
+
+import (
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/corefile"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+)
+
+// withCorefile returns the rules for a server block with these lines.
+func withCorefile(lines string) Rules {
+	c := must(corefile.Parse("Corefile", corefile.Files{"Corefile": ". {\n" + lines + "\n}"}))
+	return Rules{Zones: zones, Excepted: c.Exceptions(nil, "cluster.local"), Dependencies: c.Dependencies("cluster.local")}
+}
+
+// exceptions has hosts entries and a route of dnsguard's own.
+var exceptions = func() Rules {
+	r := withCorefile("kubernetes cluster.local\nhosts {\n192.0.2.1 db.com.cluster.local org.cluster.local cart.shop.svc.cluster.local\nfallthrough\n}")
+	r.Rerouted = dnswire.Zones[bool]{string(clusterName("example.net")): true}
+	return r
+}()
+
+func TestCut(t *testing.T) {
+	for _, tt := range []struct {
+		watch      fakeWatch
+		name, want string
+	}{
+		{current, "api.example.com.shop.svc", "com.shop.svc"},
+		{current, "api.example.com", "com"},
+		{failing, "api.example.com.shop.svc", "com.shop.svc"},
+		{unsynced, "api.example.com", "com"},
+
+		{unsynced, "api.example.com.shop.svc", ""},
+		{current, "db-0.db.shop.svc", ""},
+		{current, "a.missing.remote.svc", ""},
+		{current, "db.com", ""},
+		{current, "example.org", ""},
+		{current, "api.example.net", ""},
+	} {
+		var want []byte
+		if tt.want != "" {
+			want = clusterName(tt.want)
+		}
+		if got := New(tt.watch, exceptions).Cut(clusterName(tt.name)); string(got) != string(want) {
+			t.Errorf("%q, watch %s: got %q, want %q", tt.name, tt.watch, got, want)
+		}
+	}
+}
+
+func TestLifetimeDependsOnTheCorefile(t *testing.T) {
+	const ttl, short, held = 5, 2, 30
+	for _, tt := range []struct {
+		option, name string
+		want         time.Duration
+	}{
+		{"pods insecure", "cart.shop.svc", held},
+		{"pods insecure", "10-244-0-7.shop.pod", ttl},
+		{"pods verified", "10-244-0-7.shop.pod", short},
+		{"pods verified", "cart.shop.svc", held},
+		{"ignore empty_service", "cart.shop.svc", short},
+		{"labels exposed=true", "cart.shop.svc", short},
+		{"fallthrough", "cart.shop.svc", held},
+		{"fallthrough", "missing.shop.svc", ttl},
+		{"fallthrough", "example.com", ttl},
+	} {
+		name := clusterName(tt.name)
+		m := new(dns.Msg).SetQuestion(dnswire.NameString(name), dns.TypeA)
+		if m.Rcode = dns.RcodeNameError; tt.name == "cart.shop.svc" {
+			m.Rcode, m.Answer = dns.RcodeSuccess, []dns.RR{must(dns.NewRR(m.Question[0].Name + " A 10.96.7.5"))}
+		}
+		tracker := New(current, withCorefile("kubernetes cluster.local {\n"+tt.option+"\n}"))
+		if got, _ := tracker.Lifetime([][]byte{name}, m, ttl*time.Second); got != tt.want*time.Second {
+			t.Errorf("%s, %q: got %v, want %d s", tt.option, tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestStaleResponse(t *testing.T) {
+	const none, recent, old = -1, 2 * failingFor, failingFor / 2
+	for _, tt := range []struct {
+		watch  fakeWatch
+		rules  Rules
+		name   string
+		maxAge time.Duration
+		outage bool
+		want   int
+	}{
+		{current, rules, "cart.shop.svc", recent, false, dns.RcodeSuccess},
+		{current, rules, "missing.shop.svc", recent, false, dns.RcodeNameError},
+		{current, rules, "example.com", recent, false, dns.RcodeNameError},
+		{current, rules, "db.shop.svc", recent, true, none},
+		{current, rules, "ext.shop.svc", recent, true, none},
+		{current, rules, "missing.remote.svc", recent, true, none},
+		{current, exceptions, "cart.shop.svc", recent, true, none},
+		{current, exceptions, "api.example.net", recent, true, none},
+		{failing, rules, "cart.shop.svc", recent, false, dns.RcodeSuccess},
+		{failing, rules, "cart.shop.svc", old, true, none},
+		{failing, rules, "missing.shop.svc", recent, false, none},
+		{failing, rules, "missing.shop.svc", recent, true, dns.RcodeNameError},
+		{unsynced, rules, "cart.shop.svc", recent, true, none},
+	} {
+		got := none
+		if m := New(tt.watch, tt.rules).StaleResponse(clusterName(tt.name), dns.TypeA, tt.maxAge, tt.outage); m != nil {
+			got = m.Rcode
+		}
+		if got != tt.want {
+			t.Errorf("%q, watch %s, at most %v old, outage %v: got rcode %d, want %d", tt.name, tt.watch, tt.maxAge, tt.outage, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,149 @@
+package resolver
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+type answerFunc = func(context.Context, *dns.Msg) error
+
+func unreachable(context.Context, *dns.Msg) error { return &upstream.Error{Reason: upstream.Network} }
+
+func timeout(context.Context, *dns.Msg) error {
+	time.Sleep(5 * time.Second)
+	return &upstream.Error{Reason: upstream.Timeout}
+}
+
+func refused(_ context.Context, m *dns.Msg) error {
+	m.Rcode = dns.RcodeRefused
+	return nil
+}
+
+// timedLookup describes the end of a reinjectable query, and when it came.
+func (c *client) timedLookup(name string) string {
+	c.Reinject = ReinjectUnavailable
+	start := time.Now()
+	c.query(newQuery(name, dns.TypeA))
+	select {
+	case m := <-c.answers:
+		return fmt.Sprint(short(m), ", EDE ", ede(m), " after ", time.Since(start))
+	case <-c.reinjected:
+		return fmt.Sprint("reinjected after ", time.Since(start))
+	case <-c.early:
+		return fmt.Sprint("reinjected early after ", time.Since(start))
+	}
+}
+
+func TestServicesAsStaleAnswers(t *testing.T) {
+	const cart, address = "cart.shop.svc.cluster.local.", "NOERROR | cart.shop.svc.cluster.local. A 10.96.7.5, EDE 3"
+	for name, tt := range map[string]struct {
+		answer   answerFunc
+		down     bool
+		settings func(*Settings)
+		qname    string
+		want     string
+	}{
+		"kube-dns answers":    {answer: zone{}.answer(t), qname: cart, want: "NXDOMAIN, EDE -1 after 10ms"},
+		"outage":              {down: true, qname: cart, want: address + " after 0s"},
+		"unreachable":         {answer: unreachable, qname: cart, want: address + " after 0s"},
+		"SERVFAIL":            {answer: servfail, qname: cart, want: address + " after 0s"},
+		"hung":                {answer: timeout, qname: cart, want: address + " after 1.2s"},
+		"a step, outage":      {down: true, qname: step, want: "NXDOMAIN, EDE 3 after 0s"},
+		"a step, unreachable": {answer: unreachable, qname: step, want: "NXDOMAIN, EDE 3 after 0s"},
+		"a step, hung":        {answer: timeout, qname: step, want: "NXDOMAIN, EDE 3 after 1.2s"},
+		"REFUSED":             {answer: refused, qname: cart, want: "REFUSED, EDE 0 after 0s"},
+		"a step, REFUSED":     {answer: refused, qname: step, want: "REFUSED, EDE 0 after 0s"},
+		"an endpoint":         {down: true, qname: "a." + cart, want: "reinjected after 0s"},
+		"no stale answers":    {down: true, settings: withoutStale, qname: cart, want: "reinjected after 0s"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeForwarder{answer: tt.answer}
+				f.down.Store(tt.down)
+				r := newTestResolver(t, f, withCuts, func(s *Settings) {
+					if tt.settings != nil {
+						tt.settings(s)
+					}
+				})
+				c := newClient(t, r, "10.0.0.1", UDP)
+				if got := c.timedLookup(tt.qname); got != tt.want {
+					t.Errorf("got %s, want %s", got, tt.want)
+				}
+
+				// The response from the Services is not stored.
+				time.Sleep(10 * time.Second)
+				name, _ := dnswire.ParseName(tt.qname)
+				_, cached := r.anyCached(keyOf(upstream.Query{Name: name, Type: dns.TypeA, Class: dns.ClassINET}), r.cache.Now())
+				if want := tt.want == "NXDOMAIN, EDE -1 after 10ms"; cached != want {
+					t.Errorf("cached is %v", cached)
+				}
+			})
+		})
+	}
+}
+
+func TestLastErrorInAnOutage(t *testing.T) {
+	const name, cart, repeated = "api.example.com.node.example.", "cart.shop.svc.cluster.local.", "SERVFAIL, EDE 13"
+	const never = time.Hour
+	for title, tt := range map[string]struct {
+		qname     string
+		before    []answerFunc // a minute apart
+		idle      time.Duration
+		now       answerFunc
+		downAfter time.Duration
+		want      string
+	}{
+		"outage":               {name, []answerFunc{servfail}, 0, nil, 0, repeated + " after 0s"},
+		"unreachable":          {name, []answerFunc{servfail}, 0, unreachable, never, repeated + " after 0s"},
+		"hung":                 {name, []answerFunc{servfail}, 0, timeout, time.Second, repeated + " after 1.2s"},
+		"after timeouts":       {name, []answerFunc{servfail, timeout, timeout}, 0, nil, 0, repeated + " after 0s"},
+		"a refused Service":    {cart, []answerFunc{refused}, 0, nil, 0, "REFUSED, EDE 13 after 0s"},
+		"kube-dns is slow":     {name, []answerFunc{servfail}, 0, timeout, never, "reinjected early after 1.2s"},
+		"only timeouts":        {name, []answerFunc{timeout, timeout}, 0, nil, 0, "reinjected after 0s"},
+		"answered since":       {name, []answerFunc{servfail, zone{}.answer(t)}, 0, nil, 0, "NXDOMAIN, EDE 3 after 0s"},
+		"past the stale limit": {name, []answerFunc{servfail}, time.Hour, nil, 0, "reinjected after 0s"},
+		"a stub zone":          {"a.stub.example.", []answerFunc{servfail}, 0, nil, 0, "reinjected after 0s"},
+	} {
+		t.Run(title, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := new(fakeForwarder)
+				c := newClient(t, newTestResolver(t, f, withCuts), "10.0.0.1", UDP)
+				for _, f.answer = range tt.before {
+					c.lookup(tt.qname)
+					time.Sleep(time.Minute)
+				}
+				time.Sleep(tt.idle)
+				f.answer = tt.now
+				defer time.AfterFunc(tt.downAfter, func() { f.down.Store(true) }).Stop()
+				synctest.Wait()
+				if got := c.timedLookup(tt.qname); got != tt.want {
+					t.Errorf("got %s, want %s", got, tt.want)
+				}
+			})
+		})
+	}
+}
+
+// The health check ends only after the stale timer.
+func TestLastErrorAfterALateHealthCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: servfail}
+		c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+		c.lookup("a.example.")
+		time.Sleep(time.Minute)
+		f.answer = timeout
+		time.AfterFunc(1300*time.Millisecond, func() { f.down.Store(true) })
+		start := time.Now()
+		if m := c.lookup("a.example."); ede(m) != int(dnswire.EDECachedError) || time.Since(start) != 1500*time.Millisecond {
+			t.Errorf("%s with EDE %d after %v", short(m), ede(m), time.Since(start))
+		}
+	})
+}
