@@ -43,7 +43,7 @@ func (c *client) names(version, serial, faults int) []name {
 	clusterIP := func(ip string) testbed.ServiceSpec { return testbed.ServiceSpec{ClusterIPs: []string{ip}} }
 	service := func(kind, namespace, answer string, spec testbed.ServiceSpec) name {
 		fqdn := kind + "." + namespace + ".svc.cluster.local."
-		return name{Name: check.Name{Kind: kind, FQDN: fqdn}, qtype: dns.TypeA, answer: answer, manifest: spec.Manifest(namespace, kind)}
+		return name{Name: check.Name{Kind: kind, FQDN: fqdn, ClusterIP: spec.ClusterIPs != nil}, qtype: dns.TypeA, answer: answer, manifest: spec.Manifest(namespace, kind)}
 	}
 	external := func(kind, label string, qtype uint16, answer string) name {
 		fqdn := label + "." + c.Kind + ".example.com."
@@ -62,7 +62,8 @@ func (c *client) names(version, serial, faults int) []name {
 
 	// A Service that is created and deleted in turn.
 	transient := service("transient", c.Kind, addr(14, version), clusterIP(addr(14, version)))
-	transient.External = c.Search // the search for a missing name ends outside the cluster
+	// The search for a missing name ends outside the cluster.
+	transient.External, transient.ClusterIP = c.Search, !c.Search
 	if version%2 == 0 {
 		transient.answer, transient.manifest = check.NXDomain, nil
 	}

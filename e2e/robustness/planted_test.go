@@ -64,7 +64,7 @@ var plantedBugs = []plantedBug{
 	},
 	{
 		"servfail-becomes-nxdomain",
-		"resolver/forward.go", "rcodeFailure", "resp.Rcode = dns.RcodeNameError",
+		"resolver/forward.go", "(f *flight) rcodeFailure", "resp.Rcode = dns.RcodeNameError",
 		"0+3:resolver-servfail", check.TrueAnswers,
 	},
 	{

@@ -46,6 +46,7 @@ func connected(l *Lookup)    { l.Client.TCP, l.Client.Pinned = true, true }
 func keepsSocket(l *Lookup)  { l.Client.Pinned = true }
 func searches(l *Lookup)     { l.Client.Search = true }
 func created(l *Lookup)      { l.Name.FQDN = "new.svc." }
+func clusterIP(l *Lookup)    { l.Name.ClusterIP = true }
 func outside(l *Lookup)      { l.Name.External, l.Name.TTL = true, 5*time.Second }
 
 // rates returns lookups of which dnsguard loses some and the control others.
@@ -108,6 +109,7 @@ func TestCheck(t *testing.T) {
 		{"cut off, TCP", windows{cutOff}, lookups{lookup(11, timeout, old, connected)}, excused},
 		{"cut off, UDP", windows{cutOff}, lookups{lookup(11, timeout, old)}, NeverWorse},
 		{"cut off, new name", windows{cutOff}, lookups{lookup(11, old.after(1), old)}, NeverWorse},
+		{"cut off, new ClusterIP", windows{cutOff}, lookups{lookup(11, old.after(1.2), old, clusterIP)}, excused},
 		{"cut off, stale answer", windows{cutOff}, lookups{resolved, lookup(11, old.after(1.2), old)}, excused},
 		{"cut off, beyond the stale timer", windows{cutOff}, lookups{resolved, lookup(11, old.after(2), old)}, NeverWorse},
 		{"cut off, search list", windows{cutOff}, lookups{lookup(11, old.after(1.2), old, searches)}, excused},
@@ -153,6 +155,8 @@ func TestCheck(t *testing.T) {
 
 		{"served in an outage", windows{outage}, lookups{resolved, lookup(15, old, timeout)}, ""},
 		{"lost in an outage", windows{outage}, lookups{resolved, lookup(15, timeout, timeout)}, SurvivesOutage},
+		{"changed in an outage", windows{window(Outage, 90, 200)}, lookups{resolved, lookup(150, timeout, timeout)}, ""},
+		{"a ClusterIP has changed", windows{window(Outage, 90, 200)}, lookups{resolved, lookup(150, timeout, timeout, clusterIP)}, SurvivesOutage},
 		{"resolved by another client", windows{outage}, lookups{resolved, lookup(15, timeout, timeout, onHost)}, ""},
 		{"restarted since", windows{outage, window(Down, 6, 7)}, lookups{resolved, lookup(15, timeout, timeout)}, excused},
 		{"changed since", windows{window(Outage, 90, 200)}, lookups{resolved, lookup(150, timeout, timeout)}, ""},

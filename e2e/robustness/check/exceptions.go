@@ -72,7 +72,8 @@ var exceptions = []exception{
 	{limit, "the rules are flushed while dnsguard is down or hung", linkLocal, fail, flushedMeanwhile},
 	{limit, "the conntrack table is full", pinned, fail, during(detection, ConntrackFull)},
 	{limit, "the node is cut off: kube-dns answers its pods, but not the node", listener, failOrOutdated, untilCutOff},
-	{limit, "the node is cut off, and has a stale answer", repeated, waitForStale, untilCutOff},
+	{limit, "the node is cut off, and has a stale answer from its cache or the Service watch", hasStale, waitForStale, untilCutOff},
+	{limit, "the node is cut off or kube-dns recovers, and the name's last response was an error", untested("pods' UDP"), effect{"get that error again", []Rule{NeverWorse}}, period{text: "the first " + inSeconds(detection)}},
 	{limit, "the node is cut off, and the client has a search list", searching, waitPerStep, untilCutOff},
 	{limit, "the node is cut off, but its established flows still work", hostConnection, failOrOutdated, during(reconnection, CutOff, PartlyCutOff)},
 	{limit, "the node is cut off, and the name depends on `search.expand`", untested("pods' UDP"), fail, untilCutOff},
@@ -86,11 +87,13 @@ var exceptions = []exception{
 	{limit, "kube-dns fails or loses queries", all, stale, untilExpired(freshness, Outage, Lossy)},
 	{limit, "an endpoint of kube-dns lags behind the API server", clusterNames, stale, during(freshness, CoreDNSLags)},
 	{limit, "the Service watch is stalled without an error", clusterNames, stale, unreportedChange},
+	{limit, "the Service watch is stalled without an error, and a new Service was cached as an NXDOMAIN cut", untested("names below it"), denied, unreportedChange},
+	{limit, "CoreDNS serves a name below an NXDOMAIN cut by a configuration that dnsguard has not read", untested("that name"), denied, period{text: "until kubelet updates the mounted Corefile, or `search.cuts` is turned off"}},
 
 	{limit, "a policy denies a pod while kube-dns fails or loses queries", onceAllowed, effect{"are still answered", []Rule{Policies}}, during(lease, Outage, Lossy)},
 	{limit, "the annotation that switches interception off is set while dnsguard cannot see the DNS Service", all, effect{"are still answered", []Rule{StaysOff}}, unseenSwitch},
 	{limit, "dnsguard has restarted or bypassed the client since it resolved the name", all, unprotected, bypassedSince},
-	{limit, "the Service watch reports a change late, which removes the new answer too", clusterNames, unprotected, invalidatedSince},
+	{limit, "the Service watch reports a change late, which removes the new answer too", notWatched, unprotected, invalidatedSince},
 	{limit, "a pod floods dnsguard", untested("that pod's"), unprotected, period{text: lasting(time.Second)}},
 	{limit, "the client connected while it was bypassed", connection, unprotected, period{"until it reconnects", (*History).connectedToKubeDNS}},
 	{limit, "dnsguard exits, pauses or bypasses the client", connection, reset, once(Killed, Down, Hung, Starved, Stall, DeviceDeleted, Firewalled, RulesFlushed, SwitchedOff, Denied)},
@@ -131,6 +134,7 @@ var (
 	waitForStale    = effect{"are outdated, or up to " + inSeconds(staleTimer) + " late for each search step", []Rule{NeverWorse, Fresh}}
 	waitPerStep     = effect{"are " + inSeconds(earlyReinjection) + " late for each search step", []Rule{NeverWorse}}
 	stale           = effect{"get the previous answer, even NXDOMAIN", []Rule{Fresh}}
+	denied          = effect{"get NXDOMAIN", []Rule{NeverWorse}}
 	reset           = effect{"need a new connection", []Rule{ResetOnce}}
 	falselyNegative = effect{"are falsely negative", []Rule{TrueAnswers}}
 	unprotected     = effect{"fail in an outage, as on the control", []Rule{SurvivesOutage}}
@@ -149,6 +153,7 @@ var (
 	hostConnection = where("a host client's open TCP connection", func(l Lookup) bool { return l.Client.Host && l.keepsConnection() })
 	external       = where("external names", func(l Lookup) bool { return l.Name.External })
 	clusterNames   = where("names of Services", func(l Lookup) bool { return l.Name.TTL == 0 })
+	notWatched     = where("names of headless and ExternalName Services", func(l Lookup) bool { return l.Name.TTL == 0 && !l.Name.ClusterIP })
 	maskedExternal = where("ExternalName Services, and external names with a search list", func(l Lookup) bool {
 		return l.Name.Alias && l.Guarded.Answer == NoData || l.Name.External && l.Client.Search && l.Guarded.negative()
 	})
@@ -161,8 +166,11 @@ var (
 			h.before(l, func(e Lookup) bool { return !h.succeeded(e, e.Guarded) })
 	}}
 	late     = scope{"all", func(h *History, l Lookup) bool { return h.lateBy(l, Forever) }}
-	repeated = scope{"pods' UDP", func(h *History, l Lookup) bool {
-		return (h.lateBy(l, l.steps()*staleTimer) || h.outdated(l)) && h.before(l, func(e Lookup) bool { return e.Guarded.Answer != "" })
+	hasStale = scope{"pods' UDP", func(h *History, l Lookup) bool {
+		if h.before(l, func(e Lookup) bool { return e.Guarded.Answer != "" }) {
+			return h.lateBy(l, l.steps()*staleTimer) || h.outdated(l)
+		}
+		return (l.Client.Search || l.Name.ClusterIP) && h.lateBy(l, l.steps()*staleTimer)
 	}}
 	searching = scope{"pods' UDP", func(h *History, l Lookup) bool { return h.lateBy(l, l.steps()*earlyReinjection) }}
 	// No delay explains an answer to a pod that was never allowed.

@@ -65,6 +65,7 @@ type Name struct {
 	Alias      bool          `json:",omitzero"` // an ExternalName Service
 	Large      bool          `json:",omitzero"` // over 1,232 bytes
 	TTL        time.Duration `json:",omitzero"` // how long CoreDNS itself may return an old value
+	ClusterIP  bool          `json:",omitzero"` // of a Service, which dnsguard can answer from its watch
 }
 
 // Result is the outcome of a lookup on one node. Either Answer or Failure is set.

@@ -101,7 +101,7 @@ func (h *History) offDuringOutage(l Lookup) bool {
 }
 
 // cachedDuringOutage reports whether the upstream is down, but the client has resolved the
-// name's current value.
+// name's current value, or it is a ClusterIP.
 func (h *History) cachedDuringOutage(l Lookup) bool {
 	if !h.overlaps(l.At, l.At, Outage) && !(l.Name.External && h.overlaps(l.At, l.At, ResolverDown)) {
 		return false
@@ -111,13 +111,13 @@ func (h *History) cachedDuringOutage(l Lookup) bool {
 }
 
 // lastResolved returns when the same client last got the name's current answer from dnsguard
-// while kube-dns was working.
+// while kube-dns was working. For a ClusterIP any answer counts, since the watch has the current one.
 func (h *History) lastResolved(l Lookup) (at time.Duration, ok bool) {
 	for _, e := range slices.Backward(h.Lookups) {
 		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.Pod != l.Pod || e.end() >= l.At || h.connectedToKubeDNS(e) {
 			continue
 		}
-		if until, ok := h.validUntil(e, e.Guarded); ok && until > l.end() && !h.overlaps(e.At, e.end(), Outage, Lossy) {
+		if until, ok := h.validUntil(e, e.Guarded); ok && (until > l.end() || l.Name.ClusterIP) && !h.overlaps(e.At, e.end(), Outage, Lossy) {
 			return e.At, true
 		}
 	}
