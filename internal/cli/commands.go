@@ -100,7 +100,9 @@ func FlushCommand() *cobra.Command {
 		Short: "Remove names from the cache",
 		Long: `Remove NAME, all names under it and their aliases from the cache, in the daemon
 and in the kernel. NAME must be fully qualified. Without it, the whole cache is flushed.
-Flushed names can no longer be served stale, so avoid this during a CoreDNS outage.`,
+Flushed names can no longer be served stale, so avoid this during a CoreDNS outage.
+A name that was removed from CoreDNS's hosts plugin gets SERVFAIL there, and so keeps
+resolving as a stale answer until it is flushed.`,
 		Args: cobra.MatchAll(cobra.MaximumNArgs(1), func(_ *cobra.Command, args []string) error {
 			// An unset shell variable must not flush everything.
 			name := FlushZone(args)
