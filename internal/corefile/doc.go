@@ -1,11 +1,15 @@
 // Package corefile reads CoreDNS configuration files and decides whether their answers
 // can be shared between clients.
 //
-//	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation, ClusterZones
+//	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation, ClusterZones,
+//	                                                            Exceptions, Dependencies, Reserved
 //
 // A shared cache is correct only if CoreDNS gives every client the same answer.
 // [Corefile.CheckCacheable] uses an allowlist for this, so an unknown plugin or an
 // unreadable import disables caching instead of leaking an answer to another tenant.
+//
+// [Corefile.Exceptions] and [Corefile.Reserved] find the names that only CoreDNS can answer. They
+// share walk.go, which follows the plugins of CoreDNS 1.15 and includes a name when in doubt.
 //
 // Tokens come from CoreDNS's own lexer. Its parser is not used, because it resolves
 // imports and environment variables in the calling process and discards the nesting of

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
@@ -46,9 +48,19 @@ func (n Names) Contains(name []byte) bool {
 	})
 }
 
+// wireName converts a lowercase name, which may have escapes, to wire format.
+func wireName(name string) ([]byte, error) {
+	var buf [dnswire.MaxNameLen]byte
+	n, err := dns.PackDomainName(dns.Fqdn(name), buf[:], 0, nil, false)
+	if err != nil {
+		return nil, err
+	}
+	return slices.Clone(buf[:n]), nil
+}
+
 // insert adds a name to set, which may be nil. An invalid name is left out, since no query can carry it.
 func insert(set map[string]bool, name string) map[string]bool {
-	wire, err := dnswire.ParseName(name)
+	wire, err := wireName(name)
 	if err != nil {
 		return set
 	}
@@ -61,7 +73,7 @@ func insert(set map[string]bool, name string) map[string]bool {
 
 // addPattern adds the names in zone that match expr.
 func (n *Names) addPattern(zone string, expr *regexp.Regexp) {
-	wire, err := dnswire.ParseName(zone)
+	wire, err := wireName(zone)
 	if err != nil {
 		return
 	}

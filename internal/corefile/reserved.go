@@ -1,0 +1,65 @@
+package corefile
+
+import "slices"
+
+// Reserved returns the names that CoreDNS may serve in another way than by passing them to its default
+// "forward .", so that no other resolver can stand in for it. It errs towards including a name, and
+// therefore counts the server blocks of all ports. files supplies hosts files.
+func (c Corefile) Reserved(files Files) Names {
+	w := walker{files: files, whole: []string{"."}, scope: "."}
+	if _, ok := c.Blocks()["."]; !ok {
+		return Names{All: "the Corefile has no server block for the root zone"}
+	}
+	for _, block := range c {
+		for _, zone := range block.plainZones() {
+			switch {
+			case zone == ".":
+				w.rootBlock(block)
+			case hasVariable(zone):
+				w.addScope(block, "is a server block for an unknown zone")
+			default:
+				w.addZones(block, zone)
+			}
+		}
+	}
+	return w.result()
+}
+
+func (w *walker) rootBlock(block Directive) {
+	for _, p := range block.Body {
+		switch args := p.Args(); p.Name() {
+		case "auto", "etcd", "kubernetes", "secondary":
+			w.addZones(p, args...)
+		case "chaos":
+			w.addZones(p, "bind", "server")
+		case "file": // the first argument is the file
+			w.addZones(p, args[min(1, len(args)):]...)
+		case "forward", "grpc":
+			if forwardsByDefault(p) {
+				w.defaultForward(p)
+			} else {
+				w.addZones(p, args[:min(1, len(args))]...)
+			}
+		default:
+			w.plugin(p)
+		}
+	}
+	if !slices.ContainsFunc(block.Body, forwardsByDefault) {
+		w.addScope(block, `is a server block without "forward ."`)
+	}
+}
+
+func forwardsByDefault(p Directive) bool {
+	return p.Name() == "forward" && len(p.Args()) > 0 && slices.Equal(zoneArgs(p.Args()[:1]), []string{"."})
+}
+
+func (w *walker) defaultForward(p Directive) {
+	for _, option := range p.Body {
+		switch option.Name() {
+		case "except":
+			w.addZones(option, option.Args()...)
+		case "next", "next_on_nodata":
+			w.addScope(option, "may take the answer for any name from another server")
+		}
+	}
+}
