@@ -236,6 +236,7 @@ func (a *agent) reconcile(ctx context.Context) error {
 	missing, otherDomain := a.settings.CorefileWarnings()
 	a.conditions.Set(finding.CorefileMissing, missing)
 	a.conditions.Set(finding.CorefileDomain, otherDomain)
+	a.conditions.Set(finding.UpstreamUnused, a.settings.FallbackWarning())
 	a.reportWatches()
 	return nil
 }

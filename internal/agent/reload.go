@@ -93,6 +93,7 @@ func (a *agent) apply(next *settings.Settings) error {
 	if err := a.resolver.Use(a.resolverSettings(next, forwarder)); err != nil {
 		return err
 	}
+	forwarder.AllowFallback(next.FallbackAllowed())
 	a.server.SetLimits(next.Server.Limits)
 	a.settings, a.forwarder = next, forwarder
 	if old.Config.AAAA != next.Config.AAAA {

@@ -109,7 +109,7 @@ func (m InterceptMode) CoversClusterIP() bool {
 // belongs to exactly one Upstream.
 type Upstream struct {
 	Zones    []string `yaml:"zones,flow" default:"." allowed:"domain name" doc:"The zones that are forwarded to these servers. '.' matches every name."`
-	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"The servers, in order of preference. 'service': the ClusterIPs of 'kubernetes.dnsService'. Servers after it are used only while it is down. A path: the nameservers in that resolv.conf file, which is reloaded when it changes."`
+	Servers  []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]" doc:"The servers, in order of preference. 'service': the ClusterIPs of 'kubernetes.dnsService'. Servers after it are used only while it is down, and only for names that the Corefile forwards by default. A path: the nameservers in that resolv.conf file, which is reloaded when it changes."`
 	Protocol Protocol `yaml:"protocol" default:"auto" allowed:"auto, udp, tcp" doc:"'auto': UDP for cluster names, and the client's transport for other names. Each transport falls back to the other."`
 }
 

@@ -65,6 +65,7 @@ var (
 	CorefileDomain      = define("corefile-domain", Notice)
 	ClusterDomain       = define("cluster-domain", Notice)
 	StubZone            = define("stub-zone", Notice)
+	UpstreamUnused      = define("upstream-unused", Notice)
 	PathDown            = define("path-down", Notice)
 	ServiceMissing      = define("service-missing", Notice)
 	NodeName            = define("node-name", Notice)

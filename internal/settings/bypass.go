@@ -25,6 +25,7 @@ type coreDNS struct {
 	zones        map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
 	excepted     corefile.Names
 	dependencies corefile.Dependencies
+	reserved     *corefile.Names // see [corefile.Corefile.Reserved]; nil if unknown
 }
 
 func readCoreDNS(dir, clusterDomain string) coreDNS {
@@ -41,6 +42,7 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 	}
 	result := coreDNS{found: true, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
 	result.excepted, result.dependencies = c.Exceptions(files, clusterDomain), c.Dependencies(clusterDomain)
+	result.reserved = new(c.Reserved(files))
 	if err := c.CheckCacheable(); err != nil {
 		result.uncacheable = err.Error()
 	}

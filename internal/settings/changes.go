@@ -30,15 +30,14 @@ func MovedNames(old, next upstream.Config) func(name string) bool {
 	}
 }
 
-// serversByZone counts the DNS Service as one server, whatever its addresses are.
+// serversByZone counts the DNS Service as one server, whatever its addresses are. It omits the
+// fallbacks after it, whose answers are not cached.
 func serversByZone(c upstream.Config) dnswire.Zones[[]netip.AddrPort] {
 	zones := dnswire.Zones[[]netip.AddrPort]{}
 	for _, r := range c.Routes {
 		servers := slices.Clone(r.Servers)
-		for i, s := range servers {
-			if slices.Contains(c.Service.Addrs, s) {
-				servers[i] = netip.AddrPort{}
-			}
+		if i := slices.IndexFunc(servers, func(s netip.AddrPort) bool { return slices.Contains(c.Service.Addrs, s) }); i >= 0 {
+			servers = append(servers[:i], netip.AddrPort{})
 		}
 		servers = slices.Compact(servers)
 		for _, zone := range r.Zones {

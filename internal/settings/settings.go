@@ -131,15 +131,18 @@ func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.
 		case config.ProtocolTCP:
 			r.Protocol = upstream.TCPOnly
 		}
-		for _, s := range up.Servers {
+		for i, s := range up.Servers {
+			isFallback := i >= fallbackIndex(up)
 			switch {
 			case s.Service:
 				r.Servers = append(r.Servers, u.Service.Addrs...)
 			case s.File == "" && h.isSelf(cfg.Listen, s.Addr):
 				return u, fmt.Errorf("%v is one of dnsguard's listen addresses: forwarding to it would loop", s.Addr)
+			case isFallback && len(service) == 0: // it would take the Service's place
+				continue
 			case s.File == "":
 				r.Servers = append(r.Servers, s.Addr)
-			case len(h.nameservers[s.File]) == 0:
+			case len(h.nameservers[s.File]) == 0 && !isFallback: // see FallbackWarning
 				return u, fmt.Errorf("no nameservers in %s other than dnsguard itself", s.File)
 			}
 			r.Servers = append(r.Servers, h.nameservers[s.File]...)

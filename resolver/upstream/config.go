@@ -30,7 +30,8 @@ type Route struct {
 	Zones []string // as text; "." matches every name
 	// Servers are tried in order, as in resolv.conf(5), so an internal resolver may be followed by a
 	// public one. Any of Service.Addrs stands for the Service. The servers after it are fallbacks: they
-	// skip CoreDNS's rules, so they are used only while the others are down.
+	// skip CoreDNS's rules, so they are used only while the others are down, and only for the names
+	// that [Forwarder.AllowFallback] selects.
 	Servers  []netip.AddrPort
 	Protocol Protocol
 }
