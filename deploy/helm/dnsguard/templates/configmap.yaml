@@ -6,4 +6,4 @@ metadata:
   labels: {app.kubernetes.io/name: dnsguard}
 data:
   config.yaml: |
-    {{- toYaml .Values.config | nindent 4 }}
+    {{- include "dnsguard.config" . | nindent 4 }}
