@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// sampleResults gives each variant its own values: 10 lookups, of which 5, 4, 3, 2 and 1 are bad.
+// sampleResults gives each variant its own values: 10 lookups, of which 5, 4, 3, 2, 1 and 0 are bad.
 func sampleResults() runResults {
 	results := runResults{}
 	for _, s := range scenarios() {
 		var byVariant []result
 		for _, v := range s.variants() {
-			rank := int(numVariants - v)
+			rank := int(numVariants - 1 - v)
 			byVariant = append(byVariant, result{
 				elapsed: time.Second, latencies: make([]time.Duration, 10), bad: rank, entries: 400 * rank, memory: int64(v) << 20,
 				paired: pairedResult{hitRate: 1000 * float64(v)},

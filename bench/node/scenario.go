@@ -15,6 +15,7 @@ type scenario struct {
 	delay       time.Duration     // of the external resolver
 	fault       fault             // nil for none
 	stopsCache  bool              // the fault interrupts interception
+	outage      bool              // the fault takes down all of CoreDNS
 	sidecars    bool              // clients are pods that query only A records, over UDP
 	paired      pairedMeasurement // nil for none
 	pace        pace
@@ -82,6 +83,9 @@ func (s scenario) variants() []variant {
 	if s.pace == incident {
 		variants = append(variants, staleNodeLocal)
 	}
+	if s.outage {
+		variants = append(variants, fallbackDNSGuard)
+	}
 	return variants
 }
 
@@ -94,12 +98,14 @@ func incidents() []scenario {
 			rows: []row{bad, badShare, failed, novel, badNovel, p50, p99},
 		}
 	}
+	outage := with("outage", "All CoreDNS pods are down", crashPods)
+	outage.outage = true
 	killed := with("killed", "The cache is killed, then hangs", killCache)
 	killed.stopsCache = true
 	return []scenario{
 		with("lossy", "5% packet loss", losePackets(5)),
 		with("dead", "One of two CoreDNS pods is dead", killPod),
-		with("outage", "All CoreDNS pods are down", crashPods),
+		outage,
 		killed,
 	}
 }
