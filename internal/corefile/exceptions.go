@@ -16,6 +16,13 @@ func (c Corefile) Exceptions(files Files, domain string) Names {
 	if len(w.whole) == 0 {
 		return Names{All: "no kubernetes plugin is known to serve the cluster's zone"}
 	}
+	// The DNS Service may lead to another port, whose block passes only some names on to the plugin.
+	served := c.onKubernetesPort()
+	for _, block := range c {
+		if !slices.ContainsFunc(served, func(other Directive) bool { return other.Pos == block.Pos }) {
+			w.otherPort(block)
+		}
+	}
 	for _, part := range c.clusterParts(domain) {
 		if w.scope = part.zone; !part.kubernetes {
 			w.addScope(part.block, "is another server block that may serve the zone")
@@ -32,6 +39,17 @@ func (c Corefile) Exceptions(files Files, domain string) Names {
 		}
 	}
 	return w.result()
+}
+
+// otherPort adds the cluster's names that a server block on another port covers.
+func (w *walker) otherPort(block Directive) {
+	for _, w.scope = range w.whole {
+		for _, key := range block.plainZones() {
+			for _, zone := range w.inScope([]string{key}) {
+				w.addZone(block, zone, "is a server block on another port that may serve the zone")
+			}
+		}
+	}
 }
 
 // kubernetes adds the names for which the plugin's options change the answer.

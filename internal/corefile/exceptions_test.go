@@ -115,7 +115,9 @@ func TestExceptions(t *testing.T) {
 
 		{blocks: "pay.svc.@ example.org {\nforward . 192.0.2.1\n}", in: "web.pay.svc.@", out: "web.shop.svc.@"},
 		{blocks: "pay.svc.@ {\nkubernetes @\nwhoami\n}", in: "web.pay.svc.@", out: "web.shop.svc.@"},
-		{blocks: "example.org {\nwhoami\n}\n@:5353 {\nwhoami\n}\ntls://@ {\nwhoami\n}", out: "a.@"},
+		{blocks: "example.org {\nwhoami\n}\nexample.net:5353 {\nwhoami\n}\ntls://@ {\nwhoami\n}", out: "a.@"},
+		{blocks: ".:5353 {\nwhoami\n}", all: "Corefile:5: .:5353 is a server block on another port"},
+		{blocks: "corp.@:5353 {\nwhoami\n}", in: "db.corp.@", out: "a.@"},
 		{plugins: "whoami", blocks: "@ {\nkubernetes\n}", out: "a.@"},
 		{blocks: "{$STUB} {\nwhoami\n}", all: "Corefile:5: {$STUB} is another server block"},
 		{blocks: ". {\nview blue\n}", all: "Corefile:5: . is another server block"},
