@@ -10,13 +10,14 @@ import (
 )
 
 // Cut returns the NXDOMAIN cut of a name (see [search.ClusterName.Cut]), or nil if it has none or either
-// is excepted. The watch need not be current: it only suggests what to query.
+// is excepted. A failing watch yields no cut at a Service: that may have been created since, while
+// CoreDNS still has NXDOMAIN for it in its cache.
 func (t *Tracker) Cut(name []byte) []byte {
 	rules := t.rules.Load()
 	n := rules.parse(name)
-	s, _ := t.serviceOf(n)
+	s, current := t.serviceOf(n)
 	cut := n.Cut(summarize(s))
-	if cut == nil || rules.excepts(name) || rules.excepts(cut) {
+	if cut == nil || n.Service != "" && !current || rules.excepts(name) || rules.excepts(cut) {
 		return nil
 	}
 	return cut

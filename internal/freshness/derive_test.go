@@ -30,10 +30,10 @@ func TestCut(t *testing.T) {
 	}{
 		{current, "api.example.com.shop.svc", "com.shop.svc"},
 		{current, "api.example.com", "com"},
-		{failing, "api.example.com.shop.svc", "com.shop.svc"},
 		{unsynced, "api.example.com", "com"},
 
 		{unsynced, "api.example.com.shop.svc", ""},
+		{failing, "api.example.com.shop.svc", ""},
 		{current, "db-0.db.shop.svc", ""},
 		{current, "a.missing.remote.svc", ""},
 		{current, "db.com", ""},

@@ -87,7 +87,7 @@ var exceptions = []exception{
 	{limit, "kube-dns fails or loses queries", all, stale, untilExpired(freshness, Outage, Lossy)},
 	{limit, "an endpoint of kube-dns lags behind the API server", clusterNames, stale, during(freshness, CoreDNSLags)},
 	{limit, "the Service watch is stalled without an error", clusterNames, stale, unreportedChange},
-	{limit, "the Service watch is stalled without an error, and a new Service was cached as an NXDOMAIN cut", untested("names below it"), denied, unreportedChange},
+	{limit, "the Service watch is stalled without an error, and a new Service was cached as an NXDOMAIN cut", untested("names below it"), denied, period{text: inSeconds(maxTTL) + " from the change, plus the time for which CoreDNS caches NXDOMAIN"}},
 	{limit, "CoreDNS serves a name below an NXDOMAIN cut by a configuration that dnsguard has not read", untested("that name"), denied, period{text: "until kubelet updates the mounted Corefile, or `search.cuts` is turned off"}},
 
 	{limit, "a policy denies a pod while kube-dns fails or loses queries", onceAllowed, effect{"are still answered", []Rule{Policies}}, during(lease, Outage, Lossy)},
