@@ -38,14 +38,18 @@ func (r *Resolver) lookupCut(s *Settings, q *query, o *outcome, now time.Duratio
 	if cut == nil {
 		return false
 	}
-	if last, ok := r.cache.Stale(q.key, now); ok && exists(last) {
+	last, hasStale := r.cache.Stale(q.key, now)
+	if hasStale && exists(last) {
 		return false // CoreDNS does not, or not yet, run the Corefile that we have read
 	}
-	key := cutKey(cut, q.target)
+	key, target := cutKey(cut, q.target), q.target
+	target.Name, target.Type = key[:len(cut)], dnswire.TypeA
 	switch e, kind := r.cache.Lookup(key, now); {
 	case kind == cache.Miss:
-		q.below, q.belowKey = q.target, q.key
-		q.key, q.target.Name, q.target.Type = key, key[:len(cut)], dnswire.TypeA
+		// The stale timer of the cut's flight knows only the cut's stale answer.
+		if _, covered := r.stale(s, key, target, now); covered || !hasStale {
+			q.below, q.belowKey, q.target, q.key = q.target, q.key, target, key
+		}
 	case isFresh(kind) && !exists(e):
 		*o = outcome{entry: r.storeBelow(s, q, e, now), source: SourceCache}
 		return !o.failed()

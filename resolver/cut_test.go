@@ -51,6 +51,8 @@ func (c oneService) StaleResponse(name []byte, qtype uint16, _ time.Duration, _ 
 
 func withCuts(s *Settings) { s.Cluster, s.Cuts = oneService{}, true }
 
+func withoutCuts(s *Settings) { s.Cuts = false }
+
 const (
 	cut       = "com.cluster.local."
 	step      = "api.example." + cut
@@ -69,7 +71,7 @@ func TestCuts(t *testing.T) {
 		"absent":         {want: "NXDOMAIN", forwarded: []string{cut + " A"}},
 		"the cut exists": {zone: zone{cut: "nothing", step: "A"}, want: "NOERROR | " + step + " A 192.0.2.1", forwarded: append(both, cut+" A")},
 		"the cut fails":  {zone: zone{cut: "fails", step: "A"}, want: "NOERROR | " + step + " A 192.0.2.1", forwarded: append(both, cut+" A")},
-		"turned off":     {settings: func(s *Settings) { s.Cuts = false }, want: "NXDOMAIN", forwarded: both},
+		"turned off":     {settings: withoutCuts, want: "NXDOMAIN", forwarded: both},
 		"DO":             {query: func(m *dns.Msg) { m.IsEdns0().SetDo() }, want: "NXDOMAIN", forwarded: both},
 		"client subnet": {want: "NXDOMAIN", forwarded: both, query: func(m *dns.Msg) {
 			m.IsEdns0().Option = []dns.EDNS0{&dns.EDNS0_SUBNET{Code: dns.EDNS0SUBNET, Family: 1, SourceNetmask: 24, Address: []byte{192, 0, 2, 0}}}

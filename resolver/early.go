@@ -28,8 +28,8 @@ func (q *query) transparent(s *Settings) bool {
 }
 
 // scheduleEarly starts the timer for the early reinjection of a query that joins a flight. One with a
-// stale answer or an earlier error waits for the stale timer instead: at the start of an outage, an ICMP
-// error from a dead endpoint would reach the client first.
+// stale answer, an earlier error or a fallback server waits for the stale timer instead: in an outage, an
+// ICMP error from a dead endpoint would reach the client first.
 func (r *Resolver) scheduleEarly(s *Settings, q *query, f *flight) {
 	if !q.transparent(s) {
 		return
@@ -39,7 +39,8 @@ func (r *Resolver) scheduleEarly(s *Settings, q *query, f *flight) {
 		now := r.cache.Now()
 		_, hasAnswer := r.stale(s, f.key, f.query, now)
 		_, hasError := r.lastError(f.key, now)
-		if !hasAnswer && !hasError {
+		atFallback := s.Forwarder.Down(f.query.Name) && s.Forwarder.HasFallback(f.query.Name)
+		if !hasAnswer && !hasError && !atFallback {
 			responder.Respond(Result{Action: ReinjectEarly})
 		}
 	})

@@ -26,7 +26,7 @@ type Request struct {
 	// Keepalive is the idle timeout reported to TCP clients that request it (RFC 7828).
 	Keepalive time.Duration
 	// CacheOnly forbids upstream queries on the client's behalf, including prefetch.
-	// Fresh and stale answers are still served.
+	// Fresh and stale answers, including those that follow from the Services, are still served.
 	CacheOnly bool
 	// Reinject says when the caller prefers sending the query on to kube-dns to an error.
 	Reinject ReinjectPolicy

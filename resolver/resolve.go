@@ -160,7 +160,7 @@ func (r *Resolver) miss(s *Settings, q *query, o *outcome, now time.Duration) (d
 		// Health checks detect recovery. Forward only as a last resort.
 		_, hasAnswer := r.substitute(s, q, cache.Failure{}, now)
 		_, hasError := r.lastError(q.key, now)
-		if hasAnswer || (hasError || q.reinjectable(s)) && !s.Forwarder.HasFallback(q.target.Name) {
+		if hasAnswer || hasError || q.reinjectable(s) && !s.Forwarder.HasFallback(q.target.Name) {
 			*o = declined(ReasonUnusable, textUnusable)
 			return true
 		}

@@ -3,23 +3,40 @@ package resolver
 import (
 	"time"
 
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// stale returns the stale answer to q: its expired entry or, if there is no entry, the response that
-// follows from the last known Services. That one is never stored, and does not override a refusal.
+// stale returns the stale answer to q: its expired entry, or else the response that follows from the last
+// known Services. A Service also overrides an expired NXDOMAIN, which a lagging CoreDNS may have sent.
 func (r *Resolver) stale(s *Settings, key []byte, q upstream.Query, now time.Duration) (cache.Entry, bool) {
-	if e, ok := r.cache.Stale(key, now); ok || !s.derivable(q) || !s.Cluster.Contains(q.Name) {
-		return e, ok
+	last, ok := r.cache.Stale(key, now)
+	if !ok || !exists(last) {
+		if e, derived := r.fromServices(s, key, q, now); derived && (!ok || exists(e)) {
+			return e, true
+		}
 	}
-	limits := s.CachePolicy.TTL(q.Name)
-	if _, kind := r.cache.Peek(key, now); isFresh(kind) || limits.Stale == 0 {
+	return last, ok
+}
+
+// fromServices returns the response that follows from the last known Services. It is never stored, and
+// overrides neither a fresh entry nor a refusal.
+func (r *Resolver) fromServices(s *Settings, key []byte, q upstream.Query, now time.Duration) (cache.Entry, bool) {
+	if !s.derivable(q) || !s.Cluster.Contains(q.Name) {
 		return cache.Entry{}, false
 	}
-	m := s.Cluster.StaleResponse(q.Name, q.Type, limits.Stale, s.Forwarder.Down(q.Name))
-	if rcode, _ := r.cache.LastError(key, now); m == nil || rcode == dnswire.RcodeRefused {
+	limits, outage := s.CachePolicy.TTL(q.Name), s.Forwarder.Down(q.Name)
+	_, kind := r.cache.Peek(key, now)
+	rcode, _ := r.cache.LastError(key, now)
+	if limits.Stale == 0 || isFresh(kind) || rcode == dnswire.RcodeRefused {
+		return cache.Entry{}, false
+	}
+	m := s.Cluster.StaleResponse(q.Name, q.Type, limits.Stale, outage)
+	// Cuts are turned off where CoreDNS has names that the Services do not explain.
+	if m == nil || m.Rcode == dns.RcodeNameError && !s.Cuts && !outage {
 		return cache.Entry{}, false
 	}
 	return cache.Pack(key, m, now, cache.Fixed(limits)), true
@@ -40,11 +57,10 @@ func (r *Resolver) substitute(s *Settings, q *query, failure cache.Failure, now 
 	if dnswire.IsBlock(failure.EDE) {
 		return outcome{}, false
 	}
-	if o, ok := r.anyCached(q.key, now); ok || failure.Rcode == dnswire.RcodeRefused {
-		return o, ok
+	if e, ok := r.stale(s, q.key, q.target, now); ok && failure.Rcode != dnswire.RcodeRefused {
+		return outcome{entry: e, source: SourceStale}, true
 	}
-	e, ok := r.stale(s, q.key, q.target, now)
-	return outcome{entry: e, source: SourceStale}, ok
+	return r.anyCached(q.key, now)
 }
 
 // lastError returns the error that kube-dns last gave for a key, to be repeated while it is unreachable.
@@ -64,7 +80,7 @@ func (r *Resolver) serveStale(f *flight) {
 		return
 	}
 	_, hasError := r.lastError(f.key, now)
-	if hasError && s.Forwarder.Down(f.query.Name) && !s.Forwarder.HasFallback(f.query.Name) {
+	if hasError && s.Forwarder.Down(f.query.Name) {
 		r.complete(r.flights.takeOverdue(f), declined(ReasonUnusable, textUnusable))
 		return
 	}

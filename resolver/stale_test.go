@@ -62,6 +62,8 @@ func TestServicesAsStaleAnswers(t *testing.T) {
 		"REFUSED":             {answer: refused, qname: cart, want: "REFUSED, EDE 0 after 0s"},
 		"a step, REFUSED":     {answer: refused, qname: step, want: "REFUSED, EDE 0 after 0s"},
 		"an endpoint":         {down: true, qname: "a." + cart, want: "reinjected after 0s"},
+		"cuts off, SERVFAIL":  {answer: servfail, settings: withoutCuts, qname: step, want: "SERVFAIL, EDE 0 after 0s"},
+		"cuts off, outage":    {down: true, settings: withoutCuts, qname: step, want: "NXDOMAIN, EDE 3 after 0s"},
 		"no stale answers":    {down: true, settings: withoutStale, qname: cart, want: "reinjected after 0s"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -88,6 +90,65 @@ func TestServicesAsStaleAnswers(t *testing.T) {
 			})
 		})
 	}
+}
+
+// CoreDNS lagged behind the watch when the name was last resolved.
+func TestServiceOverridesStaleNXDOMAIN(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: zone{}.answer(t)}
+		c := newClient(t, newTestResolver(t, f, withCuts), "10.0.0.1", UDP)
+		c.lookup("cart.shop.svc.cluster.local.")
+		time.Sleep(time.Minute)
+		f.down.Store(true)
+		if m := c.lookup("cart.shop.svc.cluster.local."); len(m.Answer) != 1 {
+			t.Error(short(m))
+		}
+	})
+}
+
+// Neither the cut nor the Services have a stale answer, but the name has.
+func TestStaleAnswerWithoutItsCut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: zone{}.answer(t)}
+		r := newTestResolver(t, f, withCuts, func(s *Settings) { s.Cluster = outdated{} })
+		c := newClient(t, r, "10.0.0.1", UDP)
+		c.lookup(step)
+		time.Sleep(time.Minute)
+		name, _ := dnswire.ParseName(cut)
+		r.cache.Remove(cutKey(name, upstream.Query{Class: dns.ClassINET}))
+		f.answer = timeout
+		if got, want := c.timedLookup(step), "NXDOMAIN, EDE 3 after 1.2s"; got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	})
+}
+
+// outdated is a Cluster that is too old to supply stale answers.
+type outdated struct{ oneService }
+
+func (outdated) StaleResponse([]byte, uint16, time.Duration, bool) *dns.Msg { return nil }
+
+func TestFallbackServerInAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: servfail}
+		c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+		c.lookup("failed.example.")
+		time.Sleep(time.Minute)
+		f.down.Store(true)
+		f.marks.Fallback = true
+		f.answer = func(ctx context.Context, m *dns.Msg) error {
+			time.Sleep(2 * ReinjectAfter)
+			return addressOf(t, 30)(ctx, m)
+		}
+		for name, want := range map[string]string{
+			"failed.example.": "SERVFAIL, EDE 13 after 0s",
+			"new.example.":    "NOERROR | new.example. A 192.0.2.1, EDE -1 after 600ms",
+		} {
+			if got := c.timedLookup(name); got != want {
+				t.Errorf("%s: got %s, want %s", name, got, want)
+			}
+		}
+	})
 }
 
 func TestLastErrorInAnOutage(t *testing.T) {
