@@ -218,10 +218,10 @@ func TestRotation(t *testing.T) {
 	const rounds = 200
 	r := newTestResolver(t, &fakeForwarder{answer: func(_ context.Context, m *dns.Msg) error {
 		n := int(m.Question[0].Name[0] - '0')
+		m.Answer = append(m.Answer, rr(t, "%s 60 IN CNAME pods.example.com.", m.Question[0].Name))
 		for i := range n {
 			m.Answer = append(m.Answer, rr(t, "pods.example.com. 60 IN A 192.0.2.%d", i))
 		}
-		m.Answer = append(m.Answer, rr(t, "%s 60 IN CNAME pods.example.com.", m.Question[0].Name))
 		return nil
 	}})
 	c := newClient(t, r, "10.0.0.1", UDP)

@@ -10,7 +10,8 @@
 // [Pack] turns a parsed response into one immutable string. A reply is then a copy of the query's
 // question and the entry's records, with the TTLs aged and the addresses rotated in place. Owner
 // names equal to the qname are compression pointers to the question, so they keep the client's
-// case. OPT records are never stored (RFC 6891 section 6.2.1).
+// case. Records otherwise keep the upstream's order. OPT records are never stored (RFC 6891 section
+// 6.2.1).
 //
 // A key has at most one answer: the newest, positive or negative. Failures (RFC 9520) are stored
 // separately, so they never hide or replace an answer. [Entry.Below] derives a name's NXDOMAIN from

@@ -23,13 +23,10 @@ func wantReply(answer, query *dns.Msg, kind Kind, limits TTLPolicy, age uint32) 
 	opt := query.IsEdns0()
 	m.AuthenticatedData = answer.AuthenticatedData && (query.AuthenticatedData || opt != nil && opt.Do())
 	for i, section := range []*[]dns.RR{&m.Answer, &m.Ns, &m.Extra} {
-		var out []dns.RR
-		for len(*section) > 0 {
-			set, rest := splitSet(*section)
-			*section = rest
-			if set[0].Header().Rrtype == dns.TypeOPT {
-				continue
-			}
+		*section = slices.DeleteFunc(*section, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })
+		for rest := *section; len(rest) > 0; {
+			var set []dns.RR
+			set, rest = splitSet(rest)
 			limit := seconds(limits.Positive)
 			_, soa := set[0].(*dns.SOA)
 			if soa = soa && kind == Negative && i == 1; soa {
@@ -51,20 +48,9 @@ func wantReply(answer, query *dns.Msg, kind Kind, limits TTLPolicy, age uint32) 
 					rr.Header().Name = query.Question[0].Name
 				}
 			}
-			out = append(out, set...)
 		}
-		slices.SortStableFunc(out, func(a, b dns.RR) int { return order(a) - order(b) })
-		*section = out
 	}
 	return m
-}
-
-// order puts CNAME records first.
-func order(rr dns.RR) int {
-	if rr.Header().Rrtype == dns.TypeCNAME {
-		return 0
-	}
-	return 1
 }
 
 // rotate rotates the answer's addresses.

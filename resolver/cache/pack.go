@@ -74,7 +74,7 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 
 	out := dns.Msg{
 		MsgHdr: msg.MsgHdr, Compress: true, Question: msg.Question,
-		Answer: slices.Concat(sets[answer]...), Ns: slices.Concat(sets[authority]...), Extra: slices.Concat(sets[additional]...),
+		Answer: withoutOPT(msg.Answer), Ns: withoutOPT(msg.Ns), Extra: withoutOPT(msg.Extra),
 	}
 	wire, err := out.Pack()
 	if err != nil || len(wire) > dnswire.MaxMsgLen || !hasQuestion(wire, key) {
@@ -85,7 +85,7 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 	start := recordsStart(len(qname))
 	offsets, lengths := scanRecords(wire, start)
 	if p.Rotate == nil || p.Rotate(qname) {
-		h.firstAddr, h.addrs = addressSet(sets[answer], lengths)
+		h.firstAddr, h.addrs = addressSet(out.Answer, sets[answer], lengths)
 	}
 	return newEntry(&h, key, offsets, wire[start:], targets)
 }
@@ -97,42 +97,43 @@ func wireName(text string) ([]byte, error) {
 	return dnswire.AppendLower(nil, buf[:n]), err
 }
 
+// withoutOPT returns a copy of a section without its OPT records.
+func withoutOPT(section []dns.RR) []dns.RR {
+	return slices.DeleteFunc(slices.Clone(section), func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })
+}
+
 // rrset is the records of a section that share owner name, type and class.
 type rrset []dns.RR
 
-// group splits a section into RRsets, in order of first appearance, and drops OPT records. CNAMEs
-// come first, because glibc reads a response in one pass. Owner names get the case that they have
-// in the chain, because miekg/dns compresses case-sensitively.
-func group(section []dns.RR, chain []string) []rrset {
+// group returns the RRsets of a section, in order of first appearance and without OPT records. Owner
+// names get the case that they have in the chain, because miekg/dns compresses case-sensitively.
+func group(section []dns.RR, chain []string) (sets []rrset) {
 	type id struct {
 		name                   string
 		rrtype, class, covered uint16
 	}
 	index := make(map[id]int)
-	var cnames, others []rrset
 	for _, rr := range section {
-		h, sets := rr.Header(), &others
+		h := rr.Header()
 		k := id{name: dns.CanonicalName(h.Name), rrtype: h.Rrtype, class: h.Class}
 		switch rr := rr.(type) {
 		case *dns.OPT:
 			continue
-		case *dns.CNAME:
-			sets = &cnames
 		case *dns.RRSIG:
 			k.covered = rr.TypeCovered // RFC 4034 section 3
 		}
 		if i, ok := index[k]; ok {
-			h.Name = (*sets)[i][0].Header().Name
-			(*sets)[i] = append((*sets)[i], rr)
+			h.Name = sets[i][0].Header().Name
+			sets[i] = append(sets[i], rr)
 			continue
 		}
 		if i := slices.IndexFunc(chain, func(name string) bool { return strings.EqualFold(name, h.Name) }); i >= 0 {
 			h.Name = chain[i]
 		}
-		index[k] = len(*sets)
-		*sets = append(*sets, rrset{rr})
+		index[k] = len(sets)
+		sets = append(sets, rrset{rr})
 	}
-	return append(cnames, others...)
+	return sets
 }
 
 // capTTLs gives each RRset a single TTL (RFC 2181 section 5.2) within the limits. The SOA record of

@@ -94,7 +94,21 @@ func TestManySets(t *testing.T) {
 	m.Answer = append(m.Answer, dns.Copy(m.Answer[0]))
 	e, query, q := packResponse(t, m, nil)
 	got := unpack(t, e.AppendReply(nil, query, q, ReplyOptions{}))
-	if len(got.Answer) != len(m.Answer) || got.Answer[0].Header().Name != got.Answer[1].Header().Name {
-		t.Errorf("%d records, the first two of %s and %s", len(got.Answer), got.Answer[0].Header().Name, got.Answer[1].Header().Name)
+	if len(got.Answer) != len(m.Answer) {
+		t.Fatalf("%d records, want %d", len(got.Answer), len(m.Answer))
+	}
+	for i, rr := range got.Answer {
+		if rr.String() != m.Answer[i].String() {
+			t.Errorf("record %d is %v, want %v", i, rr, m.Answer[i])
+		}
+	}
+}
+
+// Rotating addresses in place would overwrite a record between them, here and in the kernel.
+func TestInterleavedAddressesAreNotRotated(t *testing.T) {
+	m := responseA([]byte("\x03www\x07example\x03com\x00"), 300, 3)
+	m.Answer[1].Header().Name = "example.com." // a pointer too, so all records have the same length
+	if e, _, _ := packResponse(t, m, nil); e.View().Rotating != 0 {
+		t.Errorf("%d records rotate", e.View().Rotating)
 	}
 }

@@ -13,19 +13,22 @@ func rotation(id uint16, n int) int {
 	return int(uint64(uint32(id)*0x9e3779b1) * uint64(n) >> 32)
 }
 
-// addressSet returns the index and size of the first A or AAAA RRset, given the length of each
-// packed record. Records of different lengths cannot be rotated in place, so n is then 0.
-func addressSet(sets []rrset, lengths []int) (first, n int) {
-	for _, set := range sets {
-		if t := set[0].Header().Rrtype; t == dns.TypeA || t == dns.TypeAAAA {
-			if l := lengths[first:][:len(set)]; slices.Min(l) != slices.Max(l) {
-				break
-			}
-			return first, len(set)
-		}
-		first += len(set)
+// addressSet returns the index and size of the first A or AAAA RRset of a section, given its RRsets
+// and the length of each packed record. Only adjacent records of equal length can be rotated in place,
+// so n is 0 for others.
+func addressSet(section []dns.RR, sets []rrset, lengths []int) (first, n int) {
+	i := slices.IndexFunc(sets, func(set rrset) bool {
+		t := set[0].Header().Rrtype
+		return t == dns.TypeA || t == dns.TypeAAAA
+	})
+	if i < 0 {
+		return 0, 0
 	}
-	return 0, 0
+	first, n = slices.Index(section, sets[i][0]), len(sets[i])
+	if l := lengths[first:][:n]; !slices.Equal(section[first:][:n], sets[i]) || slices.Min(l) != slices.Max(l) {
+		return 0, 0
+	}
+	return first, n
 }
 
 // rotate rewrites the address records of a reply. Its records start at from, and it holds kept
