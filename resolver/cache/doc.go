@@ -25,7 +25,8 @@
 // offsets from [Cache.Now], so changes of the wall clock have no effect.
 //
 // An expired entry can be served stale when the upstream fails (RFC 8767). That includes NXDOMAIN
-// and NODATA: getaddrinfo needs a response for every search-list step and both address types.
+// and NODATA: getaddrinfo needs a response for every search-list step and both address types. It
+// also includes a response with TTL 0, unless the Policy's cap is 0.
 //
 // # Eviction
 //

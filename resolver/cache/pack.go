@@ -61,14 +61,16 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 	case classNoSOA:
 		ttl = min(ttl, noSOATTL)
 	case classInvalid:
-		ttl = 0
+		limit = 0
 	}
-	if replaced := false; ttl > 0 && p.Lifetime != nil {
+	if replaced := false; min(ttl, limit) > 0 && p.Lifetime != nil {
 		if ttl, replaced = p.Lifetime(names, msg, ttl); replaced {
 			h.flags = flagFixedTTLs
 		}
 	}
-	if h.ttl = min(ttl, limit); h.ttl > 0 {
+	// A response with TTL 0 is never fresh, but is kept as a stale answer. CoreDNS's serve_stale sends
+	// one for every name that is queried less often than it expires.
+	if h.ttl = min(ttl, limit); limit > 0 {
 		h.stale = limits.Stale
 	}
 
