@@ -1,7 +1,7 @@
 package resolver
 
 import (
-	"slices"
+	"bytes"
 
 	"github.com/miekg/dns"
 
@@ -17,30 +17,38 @@ func (s *Settings) isExternal(name []byte) bool {
 	return s.Cluster != nil && (!s.Cluster.Contains(name) || s.Cluster.ExternalName(name) != nil)
 }
 
-// hidesFailure reports whether an ExternalName Service has lost its records only because CoreDNS could
-// not resolve its target. CoreDNS returns NOERROR then, so the target has to confirm the loss.
+// hidesFailure reports whether an alias has lost its cached records only because CoreDNS could not
+// resolve its target. CoreDNS returns NOERROR then, so the target has to confirm the loss.
 func (r *Resolver) hidesFailure(f *flight, resp upstream.Response) bool {
+	if resp.Rcode != dns.RcodeSuccess || resp.Positive || resp.Truncated {
+		return false
+	}
+	if old, ok := r.anyCached(f.key, r.cache.Now()); !ok || old.entry.Kind() != cache.Positive {
+		return false
+	}
 	s, target := f.settings, f.query
-	if s.Cluster == nil || resp.Rcode != dns.RcodeSuccess || s.Cluster.ExternalName(target.Name) == nil {
+	if target.Name = s.unresolvedTarget(f.query.Name, resp); bytes.Equal(target.Name, f.query.Name) {
 		return false
-	}
-	if old, ok := r.anyCached(f.key, r.cache.Now()); !ok || old.entry.Kind() != cache.Positive || hasData(resp) {
-		return false
-	}
-	for range maxAliases {
-		if next := s.Cluster.ExternalName(target.Name); next != nil {
-			target.Name = next
-		}
 	}
 	target.External = s.isExternal(target.Name)
 	confirmation, err := s.Forwarder.Exchange(r.ctx, target)
-	return err != nil || confirmation.Wire == nil && confirmation.Block == 0 || hasData(confirmation)
+	denied := confirmation.Wire != nil && !confirmation.Positive && !confirmation.Truncated
+	return err != nil || !denied && confirmation.Block == 0
 }
 
-// hasData reports whether a response has records of the type in its question.
-func hasData(resp upstream.Response) (found bool) {
-	_ = resp.Decode(func(m *dns.Msg) { // an error response has none
-		found = slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == m.Question[0].Qtype })
+// unresolvedTarget returns the last known name of an alias whose response has no data, or name itself
+// if nothing is left to resolve. The file and template plugins return the CNAME records that they have.
+// The kubernetes plugin omits that of an ExternalName Service, so the watch supplies it.
+func (s *Settings) unresolvedTarget(name []byte, resp upstream.Response) []byte {
+	_ = resp.Decode(func(m *dns.Msg) { // forward reports an invalid response
+		if end := cache.DanglingTarget(m); end != nil {
+			name = end
+		}
 	})
-	return found
+	for i := 0; i < maxAliases && s.Cluster != nil; i++ {
+		if next := s.Cluster.ExternalName(name); next != nil {
+			name = next
+		}
+	}
+	return name
 }

@@ -67,3 +67,44 @@ func TestExternalNameLosesItsAddresses(t *testing.T) {
 		})
 	}
 }
+
+func TestChainLosesItsAddresses(t *testing.T) {
+	type answer = func(context.Context, *dns.Msg) error
+	noData := func(context.Context, *dns.Msg) error { return nil }
+	for name, tt := range map[string]struct {
+		end, soa string // of the chain, and the owner of the SOA record if there is one
+		target   answer // for db.example.
+		want     string
+		queries  int // for db.example.
+	}{
+		"target fails":              {"DB.example.", "", servfail, "stale NOERROR", 1},
+		"target has recovered":      {"db.example.", "", addressOf(t, 60), "stale NOERROR", 1},
+		"target has no data":        {"db.example.", "", noData, "NOERROR", 1},
+		"SOA of the alias's zone":   {"db.example.", "corp.", servfail, "stale NOERROR", 1},
+		"SOA of the target's zone":  {"db.example.", "example.", servfail, "NOERROR", 0},
+		"target is an ExternalName": {"db.svc.", "", servfail, "stale NOERROR", 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeForwarder{answer: addressOf(t, 60)}
+				c := newClient(t, newTestResolver(t, f, func(s *Settings) { s.Cluster = aliases{"db.svc.": "db.example."} }), "10.0.0.1", UDP)
+				c.lookup("db.corp.")
+				time.Sleep(time.Minute)
+				f.answer = func(ctx context.Context, m *dns.Msg) error {
+					if m.Question[0].Name == "db.example." {
+						return tt.target(ctx, m)
+					}
+					m.Answer = []dns.RR{rr(t, "db.corp. 60 CNAME %s", tt.end)}
+					if tt.soa != "" {
+						m.Ns = []dns.RR{rr(t, "%s 60 SOA ns. root. 1 1 1 1 60", tt.soa)}
+					}
+					return nil
+				}
+				c.query(newQuery("db.corp.", dns.TypeA))
+				if got, queries := c.result(), f.count("db.example. A"); got != tt.want || queries != tt.queries {
+					t.Errorf("got %s after %d queries for the target, want %s after %d", got, queries, tt.want, tt.queries)
+				}
+			})
+		})
+	}
+}

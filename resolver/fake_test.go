@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -60,6 +61,7 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstrea
 	if m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
 		resp.Wire = nil
 	}
+	resp.Positive = m.Rcode == dns.RcodeSuccess && !m.Truncated && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == q.Type })
 	return resp, nil
 }
 

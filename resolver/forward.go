@@ -41,7 +41,7 @@ func (r *Resolver) forward(f *flight) outcome {
 	case resp.Rcode != dns.RcodeSuccess && resp.Rcode != dns.RcodeNameError:
 		return r.storeFailure(f, f.rcodeFailure(resp))
 	case r.hidesFailure(f, resp):
-		return r.storeFailure(f, servFail(dnswire.EDEOther, "upstream could not resolve the external name"))
+		return r.storeFailure(f, servFail(dnswire.EDEOther, "upstream could not resolve the target of the alias"))
 	case resp.Fallback:
 		if o, ok := r.anyCached(f.key, r.cache.Now()); ok {
 			return o

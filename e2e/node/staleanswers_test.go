@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
@@ -39,4 +41,29 @@ func TestOutageAfterServeStale(t *testing.T) {
 	n.crashDNS()
 	lookUp("in the outage", testbed.Glibc)
 	lookUp("in the outage", testbed.Musl)
+}
+
+// The template plugin returns NOERROR and a bare CNAME record if it cannot resolve the target.
+func TestAliasWithFailingResolver(t *testing.T) {
+	t.Parallel()
+	const template = `template IN ANY corp {
+		answer "{{ .Name }} 1 IN CNAME db.test."
+	}
+	errors`
+	withControl(t, func(t *testing.T, guarded bool) {
+		const aliases, addr = 2, "192.0.2.7"
+		n := newCoreDNSNode(t, strings.NewReplacer("errors", template, "cache 30", "cache 1").Replace(testbed.KubeadmCorefile))
+		n.publish("db A " + addr)
+		n.startIf(guarded)
+		if failed := n.lookUpAll("db%d.corp", aliases, addr); failed > 0 {
+			t.Fatalf("%d lookups failed before the fault", failed)
+		}
+
+		must(t, n.external.Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}))
+		time.Sleep(2 * time.Second) // for CoreDNS's cache, and then dnsguard's
+		want := map[bool]int{false: aliases, true: 0}[guarded]
+		if failed := n.lookUpAll("db%d.corp", aliases, addr); failed != want {
+			t.Errorf("%d of %d lookups failed, want %d", failed, aliases, want)
+		}
+	})
 }

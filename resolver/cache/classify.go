@@ -45,6 +45,23 @@ func classify(m *dns.Msg) (class, []string) {
 	}
 }
 
+// DanglingTarget returns the end of a response's CNAME chain, lowercased and in wire format, if the
+// response has neither data nor an SOA record for that name. Otherwise it returns nil.
+func DanglingTarget(m *dns.Msg) []byte {
+	if len(m.Question) != 1 {
+		return nil
+	}
+	class, chain := classify(m)
+	if class != classNoSOA || len(chain) == 1 {
+		return nil
+	}
+	name, err := wireName(chain[len(chain)-1])
+	if err != nil {
+		return nil
+	}
+	return name
+}
+
 // cnameChain follows the CNAME records from the qname, for at most maxChain+1 steps.
 func cnameChain(m *dns.Msg) []string {
 	q := m.Question[0]

@@ -135,7 +135,7 @@ func (a *attempt) evaluate(wire []byte) event {
 		wire, _ = msg.Pack() // without an incomplete last record; nil counts as an invalid response
 	}
 	a.path.count(func(s *PathStats) { s.Latency.Observe(rtt) })
-	resp.Rcode, resp.Truncated, resp.positive = msg.Rcode, outcome == truncated, outcome == positive
+	resp.Rcode, resp.Truncated, resp.Positive = msg.Rcode, outcome == truncated, outcome == positive
 	if outcome == blocked {
 		resp.Block = blockReason(msg)
 	}
