@@ -20,6 +20,7 @@ type cluster struct {
 	namespaces  map[string]string              // annotations by name; a namespace in use needs no entry
 	extra       string                         // additional YAML documents
 	noService   bool
+	ipv6Only    bool   // the DNS Service has no IPv4 address
 	annotations string // of the DNS Service
 	other       string // the address of a Service kube-system/other
 }
@@ -67,17 +68,21 @@ func (c *cluster) removeEndpoint(d *testbed.DNSPod) {
 func (c *cluster) manifest() []byte {
 	var b bytes.Buffer
 	if !c.noService {
+		clusterIPs := []string{clusterIP4.Addr().String(), clusterIP6.Addr().String()}
+		if c.ipv6Only {
+			clusterIPs = clusterIPs[1:]
+		}
 		fmt.Fprintf(&b, `---
 apiVersion: v1
 kind: Service
 metadata: {name: kube-dns, namespace: kube-system, annotations: {%[3]s}}
 spec:
-  clusterIP: %[1]s
-  clusterIPs: ["%[1]s", "%[2]s"]
+  clusterIP: %[1]q
+  clusterIPs: ["%[2]s"]
   ports:
   - {name: dns, protocol: UDP, port: 53, targetPort: 53}
   - {name: dns-tcp, protocol: TCP, port: 53, targetPort: 53}
-`, clusterIP4.Addr(), clusterIP6.Addr(), c.annotations)
+`, clusterIPs[0], strings.Join(clusterIPs, `", "`), c.annotations)
 	}
 	if c.other != "" {
 		fmt.Fprintf(&b, `---
@@ -91,6 +96,9 @@ spec:
 `, c.other)
 	}
 	for kind, endpoints := range c.endpoints {
+		if c.ipv6Only && kind == "IPv4" {
+			continue
+		}
 		fmt.Fprintf(&b, `---
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice

@@ -8,12 +8,25 @@ import (
 )
 
 // CheckCacheable returns nil if every plugin is known to give all clients the same
-// answer. Otherwise the error names the first line that may not.
+// answer within one IP family. Otherwise the error names the first line that may not.
 func (c Corefile) CheckCacheable() error {
 	for _, block := range c {
 		for _, plugin := range block.Body {
 			if err := checkPlugin(plugin); err != nil {
 				return err
+			}
+		}
+	}
+	return nil
+}
+
+// CheckDualStack returns an error that names the first line whose answers depend on the IP family of
+// the query. That matters only if the DNS Service has a ClusterIP in both.
+func (c Corefile) CheckDualStack() error {
+	for _, block := range c {
+		for _, plugin := range block.Body {
+			if _, both := plugin.Find("allow_ipv4"); plugin.Name() == "dns64" && !both {
+				return fmt.Errorf("%s: dns64 without allow_ipv4 depends on the client's address family, and the DNS Service has two", plugin.Pos)
 			}
 		}
 	}
@@ -34,7 +47,7 @@ func Transparent(plugin string) bool {
 
 func checkPlugin(p Directive) error {
 	switch p.Name() {
-	case "any", "auto", "azure", "chaos", "clouddns", "dnssec", "etcd", "file", "forward", "grpc", "header",
+	case "any", "auto", "azure", "chaos", "clouddns", "dns64", "dnssec", "etcd", "file", "forward", "grpc", "header",
 		"hosts", "k8s_external", "kubernetes", "local", "multicluster", "nomad", "route53", "secondary", "sign":
 		return nil
 	case "acl":
@@ -43,11 +56,6 @@ func checkPlugin(p Directive) error {
 		return checkLines(p, rewritesEDNS, "sets EDNS options, which can identify the client")
 	case "template":
 		return checkLines(p, templateUsesClient, "may use the client's address, metadata or EDNS options")
-	case "dns64":
-		if _, ok := p.Find("allow_ipv4"); !ok {
-			return fmt.Errorf("%s: dns64 without allow_ipv4 depends on the client's address family", p.Pos)
-		}
-		return nil
 	}
 	if !Transparent(p.Name()) {
 		return fmt.Errorf("%s: plugin %s is not known to give every client the same answer", p.Pos, p.Name())

@@ -1,6 +1,7 @@
 package corefile
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,7 +14,7 @@ import (
 func check(files Files) string {
 	c, err := Parse("Corefile", files)
 	if err == nil {
-		err = c.CheckCacheable()
+		err = errors.Join(c.CheckCacheable(), c.CheckDualStack())
 	}
 	if err != nil {
 		return err.Error()

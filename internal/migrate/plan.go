@@ -150,7 +150,10 @@ func (p *planner) readCoreDNS() {
 		p.problem("%v. dnsguard intercepts nothing until it can read this Corefile.", err)
 		return
 	}
-	if err := c.CheckCacheable(); err != nil {
+	if err = c.CheckCacheable(); err == nil && len(p.dns.Spec.ClusterIPs) > 1 {
+		err = c.CheckDualStack()
+	}
+	if err != nil {
 		p.problem("%v. dnsguard will not cache, and CoreDNS will see pods' addresses instead of the node's. Review that line.", err)
 	}
 	p.coreDNS, p.coreDNSFiles = c.Blocks(), files

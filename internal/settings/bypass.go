@@ -21,6 +21,7 @@ const corefileDir = "/etc/coredns"
 type coreDNS struct {
 	found        bool
 	uncacheable  string            // why answers cannot be shared, with file and line
+	perFamily    string            // the same, only if the DNS Service has both IP families
 	rotation     map[string]bool   // see [corefile.Corefile.Rotation]
 	zones        map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
 	excepted     corefile.Names
@@ -45,6 +46,9 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 	result.reserved = new(c.Reserved(files))
 	if err := c.CheckCacheable(); err != nil {
 		result.uncacheable = err.Error()
+	}
+	if err := c.CheckDualStack(); err != nil {
+		result.perFamily = err.Error()
 	}
 	return result
 }
@@ -111,9 +115,9 @@ func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 
 // notIntercepted returns why all queries must bypass dnsguard, or "" if they need not.
 func notIntercepted(cfg *config.Config, cluster *kube.State, h Host) string {
-	service, annotation := cfg.Kubernetes.DNSService, ""
+	service, annotation, dualStack := cfg.Kubernetes.DNSService, "", false
 	if cluster.DNS != nil {
-		annotation = cluster.DNS.Intercept
+		annotation, dualStack = cluster.DNS.Intercept, len(cluster.DNS.ClusterIPs) > 1
 	}
 	reason, unsupported := map[Dataplane]string{
 		Cilium:     "dnsguard does not cache under Cilium, because it would bypass DNS policies",
@@ -135,6 +139,9 @@ func notIntercepted(cfg *config.Config, cluster *kube.State, h Host) string {
 	}
 	if h.coreDNS.uncacheable != "" {
 		reasons = append(reasons, h.coreDNS.uncacheable)
+	}
+	if h.coreDNS.perFamily != "" && dualStack {
+		reasons = append(reasons, h.coreDNS.perFamily)
 	}
 	if len(reasons) == 0 {
 		return ""

@@ -39,6 +39,17 @@ func TestBypassReason(t *testing.T) {
 	}
 }
 
+func TestDNS64(t *testing.T) {
+	v4, v6 := netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::a")
+	host := Host{coreDNS: withCorefile(t, ". {\ndns64\n}")}
+	for _, clusterIPs := range [][]netip.Addr{{v4}, {v6}, {v6, v4}} {
+		got := notIntercepted(config.Default(), &kube.State{DNS: &kube.DNSService{ClusterIPs: clusterIPs}}, host)
+		if bypassed := strings.HasPrefix(got, "Corefile:2: dns64"); bypassed != (len(clusterIPs) == 2) {
+			t.Errorf("%v: got %q", clusterIPs, got)
+		}
+	}
+}
+
 func TestCorefileWarning(t *testing.T) {
 	for name, tt := range map[string]struct{ corefile, annotation, want string }{
 		"matching":           {corefile: ". {\nkubernetes other.example cluster.local\n}"},

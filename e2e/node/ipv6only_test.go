@@ -1,0 +1,48 @@
+package node
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// newIPv6OnlyNode is like newCoreDNSNode, but the DNS Service has only its IPv6 address.
+func newIPv6OnlyNode(t *testing.T, corefile string) *node {
+	t.Helper()
+	n := newCoreDNSNode(t, corefile)
+	if !n.IPv6 {
+		testenv.Missing(t, errors.New("the kernel has no IPv6"))
+	}
+	n.update(func(c *cluster) { c.ipv6Only = true })
+	n.noServiceEnv, n.env = true, []string{"KUBE_DNS_SERVICE_HOST=" + clusterIP6.Addr().String()}
+	return n
+}
+
+// kops adds dns64 to the Corefile of IPv6 clusters. It synthesizes addresses only for queries over IPv6.
+func TestDNS64(t *testing.T) {
+	t.Parallel()
+	n := newIPv6OnlyNode(t, strings.Replace(testbed.KubeadmCorefile, "errors", "errors\ndns64", 1))
+	lookUp := func(when string) {
+		for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
+			if got, want := n.getaddrinfo(libc, n.pod.Namespace, clusterIP6, "v4only.example.com"), "192.0.2.3 64:ff9b::c000:203"; got != want {
+				t.Errorf("%s: %s got %s, want %s", when, libc, got, want)
+			}
+		}
+	}
+	lookUp("without dnsguard")
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	lookUp("with dnsguard")
+	if !n.intercepted(n.pod, clusterIP6) {
+		t.Errorf("queries are not intercepted: %s", d.get("/readyz"))
+	}
+
+	n.update(func(c *cluster) { c.ipv6Only = false })
+	d.awaitWarning("Corefile:3: dns64")
+	if got, want := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "v4only.example.com"), "192.0.2.3"; got != want {
+		t.Errorf("over IPv4 in a dual-stack cluster: got %s, want %s", got, want)
+	}
+}
