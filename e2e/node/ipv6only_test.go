@@ -46,3 +46,21 @@ func TestDNS64(t *testing.T) {
 		t.Errorf("over IPv4 in a dual-stack cluster: got %s, want %s", got, want)
 	}
 }
+
+// The manifests' default for listen is an IPv4 address.
+func TestIPv6OnlyWithDefaultListen(t *testing.T) {
+	t.Parallel()
+	n := newIPv6OnlyNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", "intercept: {mode: cluster-ip}", "listen: [169.254.20.10]")
+	defer d.stop()
+	for _, from := range []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace} {
+		for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
+			if got, want := n.getaddrinfo(libc, from, clusterIP6, "echo"), "10.96.7.1 fd00:10:96::7:1"; got != want {
+				t.Errorf("%s in %v: got %s, want %s", libc, from, got, want)
+			}
+		}
+	}
+	if ready := d.get("/readyz"); ready != "ok" || !n.intercepted(n.pod, clusterIP6) {
+		t.Errorf("want interception without a warning; /readyz: %s", ready)
+	}
+}

@@ -48,9 +48,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 	if reason := notIntercepted(cfg, s.Cluster, s.Host); reason != "" {
 		out.Off = errors.New(reason)
 	}
-	for _, addr := range cfg.Listen {
-		out.Rules.Addresses = append(out.Rules.Addresses, addr.Addr())
-	}
+	out.Rules.Addresses = linkLocalAddrs(cfg, dns.ClusterIPs)
 	dnsPods, onHost := localDNSPods(s, dns.Endpoints)
 	out.DNSOnHost = onHost
 	for _, addr := range dnsPods {
@@ -71,6 +69,20 @@ func interceptSettings(s *Settings) intercept.Settings {
 		}
 	}
 	return out
+}
+
+// linkLocalAddrs returns the addresses in listen. The default is for pods that were configured for
+// NodeLocal DNSCache over IPv4, which an IPv6-only cluster cannot have, so it is omitted there. In
+// link-local mode that would leave nothing to intercept, which deserves the warning.
+func linkLocalAddrs(cfg *config.Config, clusterIPs []netip.Addr) (addrs []netip.Addr) {
+	ipv6Only := len(clusterIPs) == 1 && clusterIPs[0].Is6()
+	if ipv6Only && cfg.Intercept.Mode != config.InterceptLinkLocal && slices.Equal(cfg.Listen, config.Default().Listen) {
+		return nil
+	}
+	for _, addr := range cfg.Listen {
+		addrs = append(addrs, addr.Addr())
+	}
+	return addrs
 }
 
 // localDNSPods returns all addresses of the DNS Service's pods on this node, ready or not, and whether
