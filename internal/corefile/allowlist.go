@@ -1,23 +1,31 @@
 package corefile
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 )
 
-// CheckCacheable returns nil if every plugin is known to give all clients the same
-// answer within one IP family. Otherwise the error names the first line that may not.
-func (c Corefile) CheckCacheable() error {
+// ErrUnknownPlugin is wrapped by the error for a plugin of which nothing is known. It may be misspelled.
+var ErrUnknownPlugin = errors.New("not known to give every client the same answer")
+
+// CheckCacheable returns nil if every plugin is known to give all clients the same answer within one IP
+// family. Otherwise the error names the first line that is known to depend on the client or, if there
+// is none, the first unknown plugin.
+func (c Corefile) CheckCacheable() (unknown error) {
 	for _, block := range c {
 		for _, plugin := range block.Body {
-			if err := checkPlugin(plugin); err != nil {
+			err := checkPlugin(plugin)
+			if err != nil && !errors.Is(err, ErrUnknownPlugin) {
 				return err
 			}
+			unknown = cmp.Or(unknown, err)
 		}
 	}
-	return nil
+	return unknown
 }
 
 // CheckDualStack returns an error that names the first line whose answers depend on the IP family of
@@ -50,6 +58,8 @@ func checkPlugin(p Directive) error {
 	case "any", "auto", "azure", "chaos", "clouddns", "dns64", "dnssec", "etcd", "file", "forward", "grpc", "header",
 		"hosts", "k8s_external", "kubernetes", "local", "multicluster", "nomad", "route53", "secondary", "sign":
 		return nil
+	case "autopath", "firewall", "tsig", "view", "whoami":
+		return fmt.Errorf("%s: plugin %s depends on the client", p.Pos, p.Name())
 	case "acl":
 		return checkLines(p, matchesSource, "matches the client's address")
 	case "rewrite":
@@ -58,7 +68,7 @@ func checkPlugin(p Directive) error {
 		return checkLines(p, templateUsesClient, "may use the client's address, metadata or EDNS options")
 	}
 	if !Transparent(p.Name()) {
-		return fmt.Errorf("%s: plugin %s is not known to give every client the same answer", p.Pos, p.Name())
+		return fmt.Errorf("%s: plugin %s is %w", p.Pos, p.Name(), ErrUnknownPlugin)
 	}
 	return nil
 }

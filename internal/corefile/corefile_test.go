@@ -43,6 +43,8 @@ func TestCheckCacheable(t *testing.T) {
 		{"kubeapi\nk8s_event\nmulticluster clusterset.local\nnomad\nhttps\nhttps3\nquic\ngrpc_server", ""},
 		{"# view blue", ""},
 		{"log . a,\nwhoami", "Corefile:3: plugin whoami"},
+		{"erors\nlgo", "Corefile:2: plugin erors is not known"},
+		{"erors\n}\nexample {\nautopath", "Corefile:5: plugin autopath depends on the client"},
 		{"{$EXTRA}", "Corefile:2: plugin {$EXTRA}"},
 		{"acl {\nblock type ANY\nfilter net * type AAAA\n}", ""},
 		{"acl {\nblock type ANY\nDROP type A NET 10.0.0.0/8\n}", "Corefile:4: acl"},

@@ -7,6 +7,7 @@
 // A shared cache is correct only if CoreDNS gives every client the same answer.
 // [Corefile.CheckCacheable] uses an allowlist for this, so an unknown plugin or an
 // unreadable import disables caching instead of leaking an answer to another tenant.
+// [ErrUnknownPlugin] tells a possible misspelling from a line that is known to depend on the client.
 //
 // [Corefile.Exceptions] and [Corefile.Reserved] find the names that only CoreDNS can answer. They
 // share walk.go, which follows the plugins of CoreDNS 1.15 and includes a name when in doubt.

@@ -174,7 +174,7 @@ items:
 		"stub zone above the cluster domain": {cluster{nodeLocal: "local {\nforward . 10.1.2.3\n}"}, "First add cluster.local:53 to"},
 		"plugin only in NodeLocal":           {cluster{nodeLocal: "old {\nrewrite name a.old b.new\nforward . 10.96.0.10\n}"}, "dnsguard has no rewrite plugin"},
 		"plugin only in CoreDNS":             {cluster{replace: []string{"loadbalance", "hosts"}}, "CoreDNS's hosts plugin will apply"},
-		"client-dependent CoreDNS":           {cluster{coreDNS: "x.cluster.local {\nwhoami\n}"}, "plugin whoami is not known"},
+		"client-dependent CoreDNS":           {cluster{coreDNS: "x.cluster.local {\nwhoami\n}"}, "plugin whoami depends on the client"},
 		"TLS listener":                       {cluster{nodeLocal: "tls://.:853 {\n}"}, "only plain DNS"},
 		"placeholder address":                {cluster{args: "-localip=__PILLAR__LOCAL__DNS__"}, "Set listen"},
 		"two IPv4 addresses":                 {cluster{args: `"-localip=169.254.20.10,169.254.20.11"`}, "one address per IP family"},
