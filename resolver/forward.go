@@ -64,13 +64,13 @@ func (r *Resolver) forward(f *flight) outcome {
 	return o
 }
 
-// store packs a response and puts it in the cache, unless it is for one client's subnet or has been
-// invalidated. The kernel gets a copy only if the question is not new: see [KernelCache].
+// store packs a response and puts it in the cache, unless it is for one client's subnet, has been
+// invalidated, or StaleOnly is set. The kernel gets a copy only if the question is not new: see [KernelCache].
 func (r *Resolver) store(f *flight, m *dns.Msg) outcome {
 	r.storeMu.RLock()
 	defer r.storeMu.RUnlock()
 	now, policy := r.cache.Now(), f.settings.CachePolicy
-	if f.query.Subnet != nil {
+	if f.query.Subnet != nil || r.settings.Load().StaleOnly {
 		return entryOutcome(cache.Pack(f.key, m, now, policy), SourceUpstream)
 	}
 	if f.since.next != nil {

@@ -73,6 +73,9 @@ type Settings struct {
 	Cluster Cluster
 	// Cuts lets address queries share the NXDOMAIN for [Cluster.Cut].
 	Cuts bool
+	// StaleOnly stops storing responses. The answers in the cache expire when it is set, so they are
+	// served only if the upstream fails.
+	StaleOnly bool
 
 	expanding bool // at least one client has opted in to expansion
 }
@@ -134,8 +137,14 @@ func (r *Resolver) Use(s Settings) error {
 	s.expanding = s.Search.anyExpands()
 	r.storeMu.Lock()
 	defer r.storeMu.Unlock()
-	if old := r.settings.Swap(&s); r.kernel != nil && s.expanding && !old.expanding {
+	old := r.settings.Swap(&s)
+	if r.kernel != nil && s.expanding && !old.expanding {
 		r.kernel.Invalidate(func(name string) bool { return s.mayExpand([]byte(name)) })
+	}
+	if s.StaleOnly && old != nil && !old.StaleOnly {
+		all := func(string) bool { return true }
+		r.invalidateCopiesLocked(all)
+		r.cache.Expire(all, r.cache.Now())
 	}
 	return nil
 }
