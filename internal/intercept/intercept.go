@@ -20,7 +20,7 @@ import (
 
 const (
 	// resyncInterval is how often the conditions for the veths are updated. While the daemon is
-	// slow, kube-dns is checked at the same interval.
+	// slow or on standby, kube-dns is checked at the same interval.
 	resyncInterval = 2 * time.Second
 	// startupInterval replaces it while waiting for the lock or for the first attachments.
 	startupInterval = 100 * time.Millisecond
@@ -183,13 +183,18 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		}
 	case s.Off != nil && !s.Observe:
 		status.State, status.Reason = Off, s.Off
+	case s.Standby != nil && (upstream != health.Outage || s.Waiting != nil):
+		status.State, status.Reason = Off, s.Standby
+		// Without queries, nothing else would reveal an outage. Every Update leads here, so a change
+		// of the DNS Service's endpoints is checked at once.
+		i.health.SuspectService()
 	case s.Waiting != nil:
 	case upstream == health.Starting:
 		status.Reason = errNoResponse
 	case upstream == health.CutOff:
 		status.State, status.Reason = CutOff, errCutOff
 	case upstream == health.Outage:
-		status.State = Outage
+		status.State, status.Reason = Outage, s.Standby
 	default:
 		status.State = Serving
 	}

@@ -23,6 +23,8 @@ type Settings struct {
 	Waiting error
 	// Off, if not nil, bypasses all queries and is reported as a warning.
 	Off error
+	// Standby is like Off, except that queries are intercepted during an outage.
+	Standby error
 
 	// These and CheckAccess take effect when the datapath is loaded.
 	Lease         time.Duration // how long an answered probe is valid

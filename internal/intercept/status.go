@@ -39,7 +39,7 @@ func (s State) Active() bool { return s == Serving || s == Outage }
 // Status is a snapshot of an [Interceptor].
 type Status struct {
 	State  State
-	Reason error // why State is not active or, while Observing, why it would not be
+	Reason error // why State is not active or, while Observing or in an Outage, why it otherwise would not be
 	// DatapathErr says why pods are not served although State may be active: the datapath did not
 	// load, or is not attached yet.
 	DatapathErr error
@@ -51,7 +51,7 @@ type Status struct {
 // finding returns why queries are not intercepted, or the zero kind and nil.
 func (s *Status) finding() (finding.Kind, error) {
 	why := cmp.Or(s.Reason, s.DatapathErr)
-	if s.State == Observing || s.State == Slow { // a warning must not hide a reason for not being ready
+	if s.State == Observing || s.State == Slow || s.State == Outage { // a warning must not hide a reason for not being ready
 		why = cmp.Or(s.DatapathErr, s.Reason)
 	}
 	switch {
@@ -61,6 +61,8 @@ func (s *Status) finding() (finding.Kind, error) {
 		return finding.InterceptOff, fmt.Errorf("dnsguard is observing, but could not cache on this node: %w", why)
 	case s.State == Off:
 		return finding.InterceptOff, fmt.Errorf("dnsguard is not intercepting queries on this node: %w", why)
+	case s.State == Outage && s.DatapathErr == nil:
+		return finding.InterceptOff, fmt.Errorf("kube-dns is down, and dnsguard serves only what it cached before the Corefile changed: %w", why)
 	case s.State == CutOff:
 		return finding.NodeCutOff, why
 	case s.State == Slow && s.DatapathErr == nil:
