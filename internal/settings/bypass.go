@@ -1,6 +1,8 @@
 package settings
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,17 +18,28 @@ import (
 // corefileDir is where the manifest mounts CoreDNS's ConfigMaps.
 const corefileDir = "/etc/coredns"
 
+// corefileState is the result of the Corefile check.
+type corefileState uint8
+
+const (
+	corefileMissing corefileState = iota
+	corefileCacheable
+	corefileBroken          // it cannot be parsed, or has an unknown plugin
+	corefileClientDependent // a line is known to depend on the client
+)
+
 // coreDNS is what the Corefile implies for a cache. The zero value means that there is no
 // Corefile to read.
 type coreDNS struct {
-	found        bool
+	state        corefileState
+	lastGood     *coreDNS          // the cacheable Corefile that a broken one replaced, or nil
 	uncacheable  string            // why answers cannot be shared, with file and line
 	perFamily    string            // the same, only if the DNS Service has both IP families
 	rotation     map[string]bool   // see [corefile.Corefile.Rotation]
 	zones        map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
+	reserved     *corefile.Names   // see [corefile.Corefile.Reserved]; nil if unknown
 	excepted     corefile.Names
 	dependencies corefile.Dependencies
-	reserved     *corefile.Names // see [corefile.Corefile.Reserved]; nil if unknown
 }
 
 func readCoreDNS(dir, clusterDomain string) coreDNS {
@@ -39,18 +52,43 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 		c, err = corefile.Parse("Corefile", files)
 	}
 	if err != nil {
-		return coreDNS{found: true, uncacheable: "cannot read the CoreDNS configuration: " + err.Error(), excepted: corefile.Names{All: err.Error()}}
+		return coreDNS{state: corefileBroken, uncacheable: "cannot read the CoreDNS configuration: " + err.Error(), excepted: corefile.Names{All: err.Error()}}
 	}
-	result := coreDNS{found: true, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
+	result := coreDNS{state: corefileCacheable, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
 	result.excepted, result.dependencies = c.Exceptions(files, clusterDomain), c.Dependencies(clusterDomain)
 	result.reserved = new(c.Reserved(files))
 	if err := c.CheckCacheable(); err != nil {
-		result.uncacheable = err.Error()
+		result.state, result.uncacheable = corefileClientDependent, err.Error()
+		if errors.Is(err, corefile.ErrUnknownPlugin) {
+			result.state = corefileBroken
+		}
 	}
 	if err := c.CheckDualStack(); err != nil {
 		result.perFamily = err.Error()
 	}
 	return result
+}
+
+// following completes a reading of the Corefile with what the previous one knew.
+func (c coreDNS) following(previous coreDNS) coreDNS {
+	if previous.lastGood != nil {
+		previous = *previous.lastGood
+	}
+	if c.state == corefileBroken && previous.state == corefileCacheable {
+		previous.perFamily = cmp.Or(previous.perFamily, c.perFamily)
+		c.lastGood = &previous
+	}
+	return c
+}
+
+// standingBy reports whether only a broken Corefile keeps dnsguard from intercepting. What was cached
+// under the last good one is then served in an outage, which the broken one is likely to cause.
+func standingBy(cfg *config.Config, cluster *kube.State, h Host) bool {
+	if h.coreDNS.lastGood == nil || cfg.Intercept.Mode == config.InterceptNone || notIntercepted(cfg, cluster, h) == "" {
+		return false
+	}
+	h.coreDNS = *h.coreDNS.lastGood
+	return notIntercepted(cfg, cluster, h) == ""
 }
 
 // rotates returns whether the cache may reorder a name's address records: where CoreDNS
@@ -62,14 +100,14 @@ func (c coreDNS) rotates() func(name []byte) bool {
 	}
 	return func(name []byte) bool {
 		shuffled, _ := zones.Match(name)
-		return shuffled || !c.found
+		return shuffled || c.state == corefileMissing
 	}
 }
 
 // freshnessRules returns which answers follow from the Services.
 func (c coreDNS) freshnessRules(cfg *config.Config) freshness.Rules {
 	r := freshness.Rules{Zones: c.clusterZones(cfg.ClusterDomain), Excepted: c.excepted, Dependencies: c.dependencies, Rerouted: dnswire.Zones[bool]{}}
-	if !c.found {
+	if c.state == corefileMissing {
 		r.Excepted.All = corefileDir + "/Corefile is not mounted"
 	}
 	for _, u := range cfg.Upstreams {
@@ -100,10 +138,13 @@ func (c coreDNS) clusterZones(clusterDomain string) freshness.Zones {
 // or serves another cluster domain. Each is "" if it does not apply.
 func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 	cfg, c := s.Config, s.Host.coreDNS
+	if s.Resolver.StaleOnly {
+		c = *c.lastGood // the source of the zones
+	}
 	services, _ := dnswire.ParseName("svc." + cfg.ClusterDomain) // validated by package config
 	domain, _ := dnswire.ParseName(cfg.ClusterDomain)
 	switch zone, _ := s.Freshness.Zones.Match(services); {
-	case !c.found && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Intercept.ReinjectRefused:
+	case c.state == corefileMissing && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Intercept.ReinjectRefused:
 		missing = fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: mount CoreDNS's ConfigMap (the chart value corefile), "+
 			`or confirm that there are none by annotating the Service %v with dnsguard.io/intercept: "true"`, corefileDir, cfg.Kubernetes.DNSService)
 	case zone != string(domain):

@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"cmp"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -34,6 +35,63 @@ func TestBypassReason(t *testing.T) {
 			got := notIntercepted(config.Default(), &kube.State{DNS: &kube.DNSService{Intercept: tt.annotation}}, tt.node)
 			if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 				t.Errorf("got %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
+func TestBrokenCorefile(t *testing.T) {
+	const (
+		good     = ". {\nkubernetes cluster.local other.example\n}"
+		typo     = ". {\nkubernets cluster.local other.example\n}"
+		unclosed = ". {"
+		autopath = ". {\nkubernets\nautopath @kubernetes\n}"
+		dns64    = ". {\ndns64\n}"
+	)
+	for name, tt := range map[string]struct {
+		history    []string
+		annotation string
+		mode       config.InterceptMode
+		want       string
+	}{
+		"unknown plugin":         {history: []string{good, typo}, want: "standby"},
+		"syntax error":           {history: []string{good, unclosed}, want: "standby"},
+		"broken repeatedly":      {history: []string{good, typo, unclosed, unclosed}, want: "standby"},
+		"repaired":               {history: []string{good, typo, good}, want: "on"},
+		"broken from the start":  {history: []string{typo}, want: "off"},
+		"missing before":         {history: []string{good, "", typo}, want: "off"},
+		"also client-dependent":  {history: []string{good, autopath}, want: "off"},
+		"client-dependent first": {history: []string{good, autopath, typo}, want: "off"},
+		"dns64 first":            {history: []string{good, dns64, typo}, want: "off"},
+		"dns64 while broken":     {history: []string{good, typo + "\n" + dns64, unclosed}, want: "off"},
+		"switched off":           {history: []string{good, typo}, annotation: "false", want: "off"},
+		"overridden":             {history: []string{good, typo}, annotation: "true", want: "on"},
+		"without interception":   {history: []string{good, typo}, mode: config.InterceptNone, want: "on"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var h Host
+			for _, text := range tt.history {
+				h.coreDNS = withCorefile(t, text).following(h.coreDNS)
+			}
+			cfg := config.Default()
+			cfg.Intercept.Mode = cmp.Or(tt.mode, config.InterceptClusterIP)
+			clusterIPs := []netip.Addr{netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::a")}
+			s, err := Build(cfg, &kube.State{DNS: &kube.DNSService{ClusterIPs: clusterIPs, Intercept: tt.annotation}}, h)
+			if err != nil {
+				t.Fatal(err)
+			}
+			got := "on"
+			switch {
+			case s.Intercept.Off != nil:
+				got = "off"
+			case s.Intercept.Standby != nil:
+				got = "standby"
+			}
+			if got != tt.want || s.Resolver.StaleOnly != (tt.want == "standby") {
+				t.Errorf("%s with StaleOnly %v, want %s", got, s.Resolver.StaleOnly, tt.want)
+			}
+			if zone, _ := s.Freshness.Zones.Match([]byte("\x05other\x07example\x00")); tt.want == "standby" && zone == "" {
+				t.Error("the previous cluster zones are gone")
 			}
 		})
 	}

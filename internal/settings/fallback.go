@@ -32,7 +32,7 @@ func (s *Settings) FallbackWarning() string {
 	const unused = "the servers after service in upstreams will not be used during an outage: "
 	switch c := s.Host.coreDNS; {
 	case !configured:
-	case !c.found:
+	case c.state == corefileMissing:
 		return fmt.Sprintf(unused+"%s/Corefile is not mounted, so any name may be subject to CoreDNS's rules", corefileDir)
 	case c.reserved == nil:
 		return unused + "the Corefile cannot be read, so any name may be subject to CoreDNS's rules"

@@ -37,7 +37,7 @@ type Host struct {
 }
 
 // HasCorefile reports whether CoreDNS's configuration is mounted.
-func (h *Host) HasCorefile() bool { return h.coreDNS.found }
+func (h *Host) HasCorefile() bool { return h.coreDNS.state != corefileMissing }
 
 // Changed reports whether the host differs from this reading. It does not list the addresses again:
 // that is expensive on a full node, and they change with every pod and, under IPVS, every Service.
@@ -50,7 +50,8 @@ func (h *Host) Changed(cfg *config.Config) bool {
 const nodeResolvConf = "/etc/resolv.conf"
 
 // ReadHost inspects the host. An upstream file without nameservers keeps those of the
-// previous reading, because it may be in the middle of a rewrite.
+// previous reading, because it may be in the middle of a rewrite. A broken Corefile is recorded
+// together with the last good one.
 func ReadHost(cfg *config.Config, before Host) Host {
 	return readHost(cfg, before, interfaceAddrs(before.Addrs))
 }
@@ -60,7 +61,7 @@ func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
 	h.searches, _ = readResolvConf(nodeResolvConf)
 	h.Dataplane = readDataplane(before.Dataplane)
 	h.antrea = hasInterface("antrea-gw0", before.antrea)
-	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain)
+	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain).following(before.coreDNS)
 	for _, u := range cfg.Upstreams {
 		for _, s := range u.Servers {
 			if s.File == "" {

@@ -45,7 +45,10 @@ func interceptSettings(s *Settings) intercept.Settings {
 		}
 	}
 	out.ClusterDomain, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config
-	if reason := notIntercepted(cfg, s.Cluster, s.Host); reason != "" {
+	switch reason := notIntercepted(cfg, s.Cluster, s.Host); {
+	case s.Resolver.StaleOnly && !observe:
+		out.Standby = errors.New(reason)
+	case reason != "":
 		out.Off = errors.New(reason)
 	}
 	out.Rules.Addresses = linkLocalAddrs(cfg, dns.ClusterIPs)

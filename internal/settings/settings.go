@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/corefile"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/internal/intercept"
@@ -45,7 +46,15 @@ const dnsPort = 53
 // this cluster and host. An unknown DNS Service is not an error; see
 // Settings.NoService.
 func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
-	s := &Settings{Config: cfg, Cluster: cluster, Host: h, Server: serverConfig(cfg), Freshness: h.coreDNS.freshnessRules(cfg)}
+	s := &Settings{Config: cfg, Cluster: cluster, Host: h, Server: serverConfig(cfg)}
+	standby := standingBy(cfg, cluster, h)
+	if standby {
+		// The last good Corefile describes what is cached. Nothing is derived, since the new one may hide Services.
+		broken := h.coreDNS.uncacheable
+		h.coreDNS = *h.coreDNS.lastGood
+		h.coreDNS.excepted = corefile.Names{All: broken}
+	}
+	s.Freshness = h.coreDNS.freshnessRules(cfg)
 	if cluster.DNS != nil {
 		s.Service = cluster.DNS.ClusterIPs
 	}
@@ -63,6 +72,7 @@ func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
 	if s.Resolver, err = resolverSettings(cfg, cluster, h); err != nil {
 		return nil, err
 	}
+	s.Resolver.StaleOnly = standby
 	if s.Upstream, err = upstreamConfig(cfg, s.Service, h); err != nil {
 		return nil, fmt.Errorf("upstreams: %w", err)
 	}
