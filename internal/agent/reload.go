@@ -77,7 +77,7 @@ func (a *agent) pollHost() {
 	}
 }
 
-// apply switches to new settings and invalidates the cache entries that they affect. On
+// apply switches to new settings and expires the cache entries that they affect. On
 // error nothing changes. Queries in flight finish on the old forwarder.
 func (a *agent) apply(next *settings.Settings) error {
 	if next.NoUpstream != nil && a.settings.NoUpstream == nil {
@@ -97,19 +97,18 @@ func (a *agent) apply(next *settings.Settings) error {
 	a.server.SetLimits(next.Server.Limits)
 	a.settings, a.forwarder = next, forwarder
 	if old.Config.AAAA != next.Config.AAAA {
-		a.resolver.Invalidate(settings.ExternalNames(next.Config.ClusterDomain))
+		a.resolver.Expire(settings.ExternalNames(next.Config.ClusterDomain))
 	}
 	if a.freshness != nil && (!reflect.DeepEqual(old.Freshness, next.Freshness) || old.Resolver.Cuts != next.Resolver.Cuts) {
 		a.freshness.SetRules(next.Freshness)
-		a.resolver.Invalidate(settings.RezonedNames(old.Freshness.Zones, next.Freshness.Zones))
-		a.expireClusterNames()
+		a.resolver.Expire(settings.ClusterNames(old.Freshness.Zones, next.Freshness.Zones))
 	}
 	if forwarder == oldForwarder {
 		return nil
 	}
 	a.health.Watch(next.Upstream)
 	oldForwarder.Close()
-	a.resolver.Invalidate(settings.MovedNames(old.Upstream, next.Upstream))
+	a.resolver.Expire(settings.MovedNames(old.Upstream, next.Upstream))
 	return nil
 }
 

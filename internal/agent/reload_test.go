@@ -32,8 +32,9 @@ func TestReloadWhileDown(t *testing.T) {
 	}
 }
 
-// Changing aaaa invalidates external names and keeps cluster names cached.
-func TestReloadAAAA(t *testing.T) {
+// serveAAAA starts a server that gives every name an IPv6 address, and returns a configuration that uses it.
+func serveAAAA(t *testing.T) string {
+	t.Helper()
 	conn, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -52,7 +53,33 @@ func TestReloadAAAA(t *testing.T) {
 		_ = server.Shutdown()
 		<-ended
 	})
-	text := fmt.Sprintf("upstreams: [{servers: ['%v']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n", conn.LocalAddr())
+	return fmt.Sprintf("upstreams: [{servers: ['%v']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n", conn.LocalAddr())
+}
+
+// Answers from the previous upstream are not fresh after a reload, but still stand in if the new one fails.
+func TestReloadKeepsStaleAnswers(t *testing.T) {
+	a := started(t, serveAAAA(t))
+	explain := func() resolver.ExplainedState {
+		x, err := a.resolver.Explain(t.Context(), "www.example.com.", "AAAA", netip.Addr{}, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return x.Steps[0].States[0]
+	}
+	explain()
+	next := parse(t, standalone) // its upstream is a closed port
+	next.Listen = nil
+	if err := a.applyConfig(next); err != nil {
+		t.Fatal(err)
+	}
+	if got := explain(); got.State != "data" || got.Cached {
+		t.Errorf("got %+v, want a stale answer", got)
+	}
+}
+
+// Changing aaaa expires external names and keeps cluster names fresh.
+func TestReloadAAAA(t *testing.T) {
+	text := serveAAAA(t)
 	a := started(t, text)
 	for i, tt := range []struct{ aaaa, outside string }{{"pass", "data"}, {"nodata", "NODATA"}, {"pass", "data"}} {
 		next := parse(t, text+"aaaa: "+tt.aaaa+"\n")

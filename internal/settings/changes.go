@@ -53,11 +53,11 @@ func ExternalNames(clusterDomain string) func(name string) bool {
 	return func(name string) bool { return !dnswire.IsSubdomain([]byte(name), zone) }
 }
 
-// RezonedNames matches the names whose cluster zone differs between two settings.
-func RezonedNames(old, next freshness.Zones) func(name string) bool {
+// ClusterNames matches the names that are in a cluster zone under either of two settings.
+func ClusterNames(old, next freshness.Zones) func(name string) bool {
 	return func(name string) bool {
 		a, _ := old.Match([]byte(name))
 		b, _ := next.Match([]byte(name))
-		return a != b
+		return a != "" || b != ""
 	}
 }

@@ -6,7 +6,7 @@
 //
 // Decisions belong here rather than in the agent, so that they can be tested in tables: which
 // servers a zone goes to, which clients are excluded, when interception is off (bypass.go), and what
-// a change invalidates (changes.go).
+// a change expires (changes.go).
 //
 // # Invariants
 //
