@@ -2,6 +2,7 @@ package upstream
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
@@ -46,6 +47,8 @@ type attempt struct {
 	// Owned by the exchange's goroutine.
 	socket *socket // nil over TCP
 	result event
+
+	connecting atomic.Bool // its SYN is unanswered
 }
 
 // sendUDP sends the query from a socket that the exchange releases when it ends. Until then no other
@@ -68,8 +71,10 @@ func (a *attempt) sendTCP() {
 	a.path.countQuery()
 	a.sent = time.Now() // after the wait for a slot
 	a.opened = a.sent
+	a.connecting.Store(true)
 	go func() {
 		conn, err := a.path.dial(a.x.ctx)
+		a.connecting.Store(false)
 		if probe.IsLocal(err) {
 			a.report(event{outcome: notSent, err: err})
 			return

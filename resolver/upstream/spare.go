@@ -54,7 +54,7 @@ func (s *server) keepSpare(ctx context.Context) {
 func (s *server) replaceSpare(ctx context.Context) {
 	for _, to := range slices.DeleteFunc(s.pathsFor(TCPOnly, TCP), (*path).down) {
 		if c := openSpare(ctx, to); c != nil {
-			s.spare.Swap(c).close()
+			time.AfterFunc(s.f.config.Timeout, s.spare.Swap(c).close) // once its queries have ended
 			return
 		}
 	}

@@ -90,8 +90,7 @@ func TestConntrackNearlyFull(t *testing.T) {
 				}
 				return conntrackFull(ctx, network)
 			})
-			// A dropped SYN is noticed only by a health check, which one lucky flow passes.
-			if failed, _ := n.load(zone, 1000, 100*ms); failed > 5 || failed > 0 && zone != tcpClients {
+			if failed, _ := n.load(zone, 1000, 100*ms); failed > 0 {
 				t.Errorf("%d of 1,000 queries failed", failed)
 			}
 		})
