@@ -69,8 +69,9 @@ func newNode(t *testing.T) *node {
 }
 
 // newCoreDNSNode returns a node whose DNS pods run CoreDNS with the given Corefile.
-// They serve n.cluster, and their /etc/resolv.conf points to n.external.
-func newCoreDNSNode(t *testing.T, corefile string) *node {
+// They serve n.cluster, and their /etc/resolv.conf points to n.external. The changes
+// are made before they start, so there is no need to wait for them.
+func newCoreDNSNode(t *testing.T, corefile string, changes ...func(*cluster)) *node {
 	t.Helper()
 	n := newEmptyNode(t)
 	n.corefile = corefile
@@ -80,6 +81,9 @@ func newCoreDNSNode(t *testing.T, corefile string) *node {
 		"default/cart":       {ClusterIPs: []string{"10.96.7.5"}},
 		"pay/db":             {ClusterIPs: []string{"10.96.7.6"}},
 	}
+	for _, change := range changes {
+		change(&n.cluster)
+	}
 	n.pod = n.addPod("default/client")
 	var err error
 	n.external, err = n.AddDNS(t.Context(), "external", testbed.ExternalZone(), testbed.RootZone())
@@ -87,6 +91,17 @@ func newCoreDNSNode(t *testing.T, corefile string) *node {
 	n.dns = []*testbed.DNSPod{n.addCoreDNS("dns-a"), n.addCoreDNS("dns-b")}
 	n.setEndpoints(n.dns...)
 	return n
+}
+
+// withPlugin returns kubeadm's Corefile with a plugin added, from line 3.
+func withPlugin(plugin string) string {
+	return strings.Replace(testbed.KubeadmCorefile, "errors", "errors\n"+plugin, 1)
+}
+
+// withOption returns kubeadm's Corefile with other options of the kubernetes plugin in place of
+// "pods insecure".
+func withOption(options string) string {
+	return strings.Replace(testbed.KubeadmCorefile, "pods insecure", options, 1)
 }
 
 func newEmptyNode(t *testing.T) *node {
@@ -265,6 +280,20 @@ func (n *node) query(from *testbed.Namespace, network string, server netip.AddrP
 	}
 	return nil
 }
+
+// tryQuery returns the response to one query, or nil if there is none. Calls may run concurrently.
+func (n *node) tryQuery(from *testbed.Pod, network string, server netip.AddrPort, name string, qtype uint16, timeout time.Duration) *dns.Msg {
+	ctx, cancel := context.WithTimeout(n.t.Context(), timeout)
+	defer cancel()
+	m, err := testbed.Query(ctx, from.Namespace, network, server, name, qtype)
+	if err != nil {
+		return nil
+	}
+	return m
+}
+
+// isFailure reports whether a result of tryQuery says nothing about the name.
+func isFailure(m *dns.Msg) bool { return m == nil || m.Rcode == dns.RcodeServerFailure }
 
 // servers returns the ClusterIP and the link-local address of each family.
 func (n *node) servers() []netip.AddrPort {

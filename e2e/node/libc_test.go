@@ -16,7 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// A pod queries its server either directly or through dnsguard with look-ahead.
+// A pod queries its server either directly or through dnsguard.
 const (
 	libcDirect = iota
 	libcGuarded
@@ -38,6 +38,7 @@ type libcFixture struct {
 func newLibcFixture(t *testing.T) *libcFixture {
 	t.Helper()
 	l := &libcFixture{node: newNode(t), clients: libcClients(t)}
+	l.corefile, l.noServiceEnv = libcCorefile, true
 	var manifest strings.Builder
 	for _, namespace := range []string{"shop", "other"} {
 		fmt.Fprintf(&manifest, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s}\n", namespace)
@@ -56,9 +57,6 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 		}
 	}
 	pods := filepath.Join(l.dir, "pods.yaml")
-	if err := os.WriteFile(pods, []byte(manifest.String()), 0o600); err != nil {
-		t.Fatal(err)
-	}
 	for mode, name := range libcModes {
 		upstream := testenv.AddPod(t, l.Testbed, "world-"+name)
 		l.world[mode] = newLibcWorld(t, upstream, l.clients)
@@ -66,6 +64,14 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 			l.server[mode] = upstream.IP4
 			continue
 		}
+		// Cuts apply only to names that go to the DNS Service.
+		fmt.Fprintf(&manifest, `---
+apiVersion: v1
+kind: Service
+metadata: {name: kube-dns, namespace: kube-system}
+spec: {clusterIP: %[1]q, clusterIPs: [%[1]q], ports: [{name: dns, protocol: UDP, port: 53}]}
+`, upstream.IP4)
+		must(t, os.WriteFile(pods, []byte(manifest.String()), 0o600))
 		l.server[mode] = netip.AddrFrom4([4]byte{169, 254, 20, byte(10 + mode)})
 		if err := l.Node.AddAddress(l.server[mode]); err != nil {
 			t.Fatal(err)
@@ -75,7 +81,6 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 			"intercept: {mode: none}",
 			"guard: {enabled: false}",
 			fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", pods),
-			fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: ['%v']}]", upstream.IP4),
 			"search: {domains: [node.example]}",
 			"timeouts: {stale: 4s, total: 4500ms}",
 			"cache: {prefetch: false, zones: {cluster.local: {negative: 1m}}}",
@@ -93,7 +98,6 @@ type libcMeasure struct {
 	details   string                   // canonical name, aliases and order of families, if reported
 	datagrams int                      // sent by the pod
 	forwarded map[testbed.Question]int // received by the upstream
-	waits     int                      // sequential upstream round trips
 }
 
 func (m *libcMeasure) upstreamQueries() (n int) {
@@ -145,7 +149,6 @@ func (l *libcFixture) measure(mode int, pod *testbed.Pod, p *libcProcess, c libc
 		return m, err
 	}
 	m.found, m.details, _ = strings.Cut(m.found, "\n")
-	m.waits = l.world[mode].waits(c.mark(p.client.name))
 	after, err := datagramsSent(pod)
 	m.datagrams = after - before
 	m.forwarded = l.world[mode].count(c.mark(p.client.name))
@@ -245,16 +248,17 @@ func checkLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
 	if c.names == 0 || client == "busybox" {
 		return
 	}
-	if got := [2]int{r[libcDirect].cold.waits, r[libcGuarded].cold.waits}; strings.HasPrefix(c.lookup, far) && got != [2]int{c.names, 2} {
-		t.Errorf("%d upstream round trips without and with dnsguard, want %d and 2", got, c.names)
+	got := [2]int{len(r[libcDirect].cold.forwarded), len(r[libcGuarded].cold.forwarded)}
+	if want := [2]int{2 * c.names, 2 * (c.names - c.belowCuts)}; c.belowCuts > 0 && got != want {
+		t.Errorf("%d questions reached the upstream without and with dnsguard, want %d", got, want)
 	}
 	for mode, name := range libcModes {
 		want := 2 * c.names // each for A and AAAA
 		if got := [2]int{r[mode].cold.datagrams, r[mode].warm.datagrams}; got != [2]int{want, want} {
 			t.Errorf("%s: %d datagrams cold and warm, want %d", name, got, want)
 		}
-		for q := range r[mode].warm.forwarded { // unused look-ahead may arrive late, but only once
-			if mode != libcDirect && r[mode].cold.forwarded[q] > 0 && !strings.Contains(c.what, "TTL 0") {
+		for q := range r[mode].warm.forwarded {
+			if mode != libcDirect && !strings.Contains(c.what, "TTL 0") {
 				t.Errorf("%s: %v was forwarded although it is cached", name, q)
 			}
 		}

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 
@@ -25,28 +24,12 @@ type libcCase struct {
 	// names is the number of search steps, or 0 if the case is not a plain walk of the
 	// search list.
 	names int
+	// belowCuts is how many of those steps lie below an NXDOMAIN cut.
+	belowCuts int
 	// settled marks a name with a negative response for one family and SERVFAIL for the
 	// other. The result in c-ares depends on which arrives last.
 	settled bool
 }
-
-// far is the prefix of names whose responses are held until all queries of a search
-// have arrived (five names, A and AAAA), or for farAway. This counts round trips
-// without measuring time.
-const (
-	far     = "far-"
-	farAll  = 10
-	farAway = 800 * time.Millisecond
-)
-
-// farRound is a set of queries whose responses are released together.
-type farRound struct {
-	received map[testbed.Question]bool
-	answered chan struct{}
-	once     sync.Once
-}
-
-func (r *farRound) answer() { r.once.Do(func() { close(r.answered) }) }
 
 // libcCases returns the cases. The search list has four domains, so the literal name is
 // the fifth step.
@@ -71,8 +54,8 @@ func libcCases() []libcCase {
 			records: []string{"both-%.example.com. A 192.0.2.1", "both-%.example.com. AAAA 2001:db8::1"},
 		},
 		{
-			what: "external, far away", lookup: far + "%.example.com", found: "192.0.2.21 2001:db8::21", names: 5,
-			records: []string{far + "%.example.com. A 192.0.2.21", far + "%.example.com. AAAA 2001:db8::21"},
+			what: "external, below cuts", lookup: "cut-%.example.org", found: "192.0.2.21 2001:db8::21", names: 5, belowCuts: 3,
+			records: []string{"cut-%.example.org. A 192.0.2.21", "cut-%.example.org. AAAA 2001:db8::21"},
 		},
 		{
 			what: "external, A only", lookup: "four-%.example.com", found: "192.0.2.2", names: 5,
@@ -261,6 +244,9 @@ func (c libcCase) mark(client string) string {
 	panic("case " + c.what + " has no name of its own")
 }
 
+// libcCorefile tells dnsguard which of the world's cluster names do not follow from Services.
+var libcCorefile = withPlugin("template ANY ANY example.com.shop.svc.cluster.local example.com.svc.cluster.local {\nfallthrough\n}")
+
 // libcWorld is the upstream for all zones. It counts queries.
 type libcWorld struct {
 	zones *testbed.DNSServer
@@ -268,7 +254,6 @@ type libcWorld struct {
 
 	mu       sync.Mutex
 	received map[testbed.Question]int
-	far      map[string][]*farRound // by first label
 }
 
 // newLibcWorld serves the cases' names in the pod.
@@ -280,7 +265,7 @@ func newLibcWorld(t *testing.T, pod *testbed.Pod, clients []libcClient) *libcWor
 			cases = append(cases, c.forClient(client.name))
 		}
 	}
-	w := &libcWorld{fails: map[testbed.Question]bool{}, received: map[testbed.Question]int{}, far: map[string][]*farRound{}}
+	w := &libcWorld{fails: map[testbed.Question]bool{}, received: map[testbed.Question]int{}}
 	origins := []string{"cluster.local.", "node.example.", "."} // the first matching zone answers, so the root comes last
 	texts := map[string]*strings.Builder{}
 	for _, origin := range origins {
@@ -359,51 +344,12 @@ func (w *libcWorld) ServeDNS(to dns.ResponseWriter, query *dns.Msg) {
 	q := testbed.Question{Name: dns.CanonicalName(query.Question[0].Name), Type: query.Question[0].Qtype}
 	w.mu.Lock()
 	w.received[q]++
-	var round *farRound
-	if label, _, _ := strings.Cut(q.Name, "."); strings.HasPrefix(label, far) {
-		round = w.join(label, q)
-	}
 	w.mu.Unlock()
-	if round != nil {
-		<-round.answered
-	}
 	if w.fails[q] {
 		_ = to.WriteMsg(new(dns.Msg).SetRcode(query, dns.RcodeServerFailure))
 		return
 	}
 	w.zones.ServeDNS(to, query)
-}
-
-// join adds a query to the label's open round, or starts a new round. A retransmission stays in the
-// round of its question. The caller holds mu.
-func (w *libcWorld) join(label string, q testbed.Question) *farRound {
-	rounds := w.far[label]
-	if i := slices.IndexFunc(rounds, func(r *farRound) bool { return r.received[q] }); i >= 0 {
-		return rounds[i]
-	}
-	if n := len(rounds); n > 0 {
-		select {
-		case <-rounds[n-1].answered:
-		default:
-			if rounds[n-1].received[q] = true; len(rounds[n-1].received) == farAll {
-				rounds[n-1].answer()
-			}
-			return rounds[n-1]
-		}
-	}
-	r := &farRound{received: map[testbed.Question]bool{q: true}, answered: make(chan struct{})}
-	time.AfterFunc(farAway, r.answer)
-	w.far[label] = append(rounds, r)
-	return r
-}
-
-// waits returns and resets the number of sequential round trips for names with the
-// label.
-func (w *libcWorld) waits(label string) int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	defer delete(w.far, label)
-	return len(w.far[label])
 }
 
 // count returns and resets the query counts for names with the label.
