@@ -177,6 +177,7 @@ func TestCoreDNSWatchLags(t *testing.T) {
 func TestPortChangeDuringOutage(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	n.corefile = "" // or the watch would supply the answer, whether or not it was still cached
 	n.startIf(true, n.apiSource())
 	lookup := func(name string) string { return n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name) }
 	before := lookup("echo")

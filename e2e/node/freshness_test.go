@@ -188,9 +188,10 @@ func TestServiceWatchLost(t *testing.T) {
 	cases := []serviceChange{
 		{"new", "NXDOMAIN", "10.96.8.2"}, {"cart", "10.96.7.5", "10.96.8.3"}, {"ext", "192.0.2.2", "192.0.2.3"},
 	}
-	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	n.update(func(c *cluster) { c.services["default/ext"] = spec{ExternalName: "api.example.com"} })
-	await(t, "CoreDNS to load the Service", func() bool { return n.coreDNSReturns(serviceName("ext"), "192.0.2.2") })
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile, func(c *cluster) {
+		c.services["default/ext"] = spec{ExternalName: "api.example.com"}
+		c.services["pay/alias"] = spec{ExternalName: "api.example.com"}
+	})
 	d := n.startIf(true, n.apiSource())
 	n.awaitServiceWatch()
 	for _, c := range cases {
@@ -200,8 +201,16 @@ func TestServiceWatchLost(t *testing.T) {
 			}
 		})
 	}
-	unchanged := func() string { return n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "db.pay") }
-	unchanged()
+	// Only the cache has an ExternalName's addresses. The last known Services would supply a ClusterIP.
+	unchanged := map[string]string{"db.pay": "10.96.7.6", "alias.pay": "192.0.2.2"}
+	checkUnchanged := func(when string) {
+		for name, want := range unchanged {
+			if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name); got != want {
+				t.Errorf("%s: %s = %s, want %s", when, name, got, want)
+			}
+		}
+	}
+	checkUnchanged("before the disconnect")
 
 	n.API.Disconnect(n.Node.Namespace)
 	n.update(func(c *cluster) {
@@ -214,9 +223,7 @@ func TestServiceWatchLost(t *testing.T) {
 	for _, pod := range n.dns {
 		must(t, pod.Hang())
 	}
-	if got := unchanged(); got != "10.96.7.6" {
-		t.Errorf("a name that was cached before the disconnect, during an outage: %s", got)
-	}
+	checkUnchanged("during an outage after the disconnect")
 }
 
 // TestFlush changes external records that have a TTL of an hour. CoreDNS only forwards, so dnsguard

@@ -178,14 +178,22 @@ func TestNodeOneCoreDNSHangs(t *testing.T) {
 // after all TTLs and leases have expired. That takes stale NXDOMAINs for the search list.
 func TestNodeCoreDNSOutage(t *testing.T) {
 	t.Parallel()
-	for name, outage := range map[string]func(*node){
-		"unresponsive": func(n *node) { must(n.t, n.dns[0].Hang()); must(n.t, n.dns[1].Hang()) },
-		"no endpoints": func(n *node) { n.setEndpoints(); must(n.t, n.dns[0].Kill()); must(n.t, n.dns[1].Kill()) },
+	hang := func(n *node) { must(n.t, n.dns[0].Hang()); must(n.t, n.dns[1].Hang()) }
+	for name, tt := range map[string]struct {
+		outage    func(*node)
+		unmounted bool // without a Corefile every answer must come from the cache, and none from the watch
+	}{
+		"unresponsive":              {hang, false},
+		"unresponsive, no Corefile": {hang, true},
+		"no endpoints":              {func(n *node) { n.setEndpoints(); must(n.t, n.dns[0].Kill()); must(n.t, n.dns[1].Kill()) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			forEachFamily(t, func(t *testing.T, f family) {
 				n := newCoreDNSNode(t, strings.NewReplacer("ttl 30", "ttl 2", "cache 30", "cache 2").Replace(testbed.KubeadmCorefile))
+				if tt.unmounted {
+					n.corefile = ""
+				}
 				idle := n.addPod("default/idle").Namespace
 				// An answer that waited for CoreDNS or for the stale timer would exceed this timeout.
 				noDelay := []string{"timeout:1", "attempts:1"}
@@ -193,7 +201,7 @@ func TestNodeCoreDNSOutage(t *testing.T) {
 				n.resolveAll("before the outage", f, []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace, idle})
 				time.Sleep(idleTime)
 
-				outage(n)
+				tt.outage(n)
 				start := time.Now()
 				n.resolveAll("at its start", f, []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace})
 				after(start, 3*time.Second)

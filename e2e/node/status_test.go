@@ -91,6 +91,8 @@ func TestNodeIncidentReports(t *testing.T) {
 	t.Parallel()
 	mixed := testbed.Load{Rate: 100, Queries: 150, Names: []string{cartService, "a.uncached.example.com.", cartService}}
 	external := testbed.Load{Rate: 100, Queries: 200, Names: []string{cartService, "api.example.com.", "example.org.", "example.net."}}
+	// The watch has a stale answer for a Service, so in a cut-off its queries would be slow until dnsguard notices.
+	withoutStale := testbed.Load{Rate: 100, Queries: 150, Names: []string{"api.example.com.", "a.uncached.example.com."}}
 	missing := make([]string, 100)
 	for i := range missing {
 		missing[i] = fmt.Sprintf("host%d.example.org.", i)
@@ -137,7 +139,7 @@ func TestNodeIncidentReports(t *testing.T) {
 		{"outage, new pod", faults{hangAll}, mixed, "", exitFailure, "This node cannot reach any DNS pod"},
 		{"node cut off", faults{func(d *daemon, _ *testbed.Pod) {
 			nft(d.t, d.n.Node.Namespace, "table inet cut { chain in { type filter hook input priority 0; th sport 53 drop; }; }")
-		}}, mixed, "bypass", exitOK, "kube-dns answers pods but not this node"},
+		}}, withoutStale, "bypass", exitOK, "kube-dns answers pods but not this node"},
 		{"policy", faults{func(d *daemon, pod *testbed.Pod) {
 			nft(d.t, d.n.Node.Namespace, fmt.Sprintf(`table inet np { chain forward { type filter hook forward priority 0; ip saddr %v drop; meta nfproto ipv6 udp dport 53 drop; }; }`, pod.IP4))
 		}}, mixed, "", exitFailure, "shop/cart cannot reach kube-dns: "},
