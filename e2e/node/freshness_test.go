@@ -151,6 +151,50 @@ func TestFreshness(t *testing.T) {
 	})
 }
 
+// With these options of the kubernetes plugin, a name appears and disappears although the addresses of
+// no Service change. The control is CoreDNS, queried directly.
+func TestFreshnessBeyondServices(t *testing.T) {
+	t.Parallel()
+	const addr = "10.96.8.2"
+	service := string(testbed.ServiceSpec{ClusterIPs: []string{addr}}.Manifest("default", "web"))
+	for option, tt := range map[string]struct {
+		name            string
+		absent, present string // the API objects with which the name does not exist, and does
+	}{
+		"ignore empty_service": {serviceName("web"), service, service + `---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: web, namespace: default, labels: {kubernetes.io/service-name: web}}
+addressType: IPv4
+ports: [{name: http, protocol: TCP, port: 80}]
+endpoints: [{addresses: [10.244.9.1], conditions: {ready: true}}]
+`},
+		"labels exposed=true": {serviceName("web"), service, strings.Replace(service, "metadata: {", `metadata: {labels: {exposed: "true"}, `, 1)},
+		"pods verified": {"10-96-8-2.default.pod.cluster.local.", "", `
+apiVersion: v1
+kind: Pod
+metadata: {name: web, namespace: default}
+spec: {nodeName: node2, containers: [{name: app, image: app}]}
+status: {phase: Running, podIP: 10.96.8.2, podIPs: [{ip: 10.96.8.2}]}
+`},
+	} {
+		t.Run(option, func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, withOption(option), func(c *cluster) { c.extra = tt.absent })
+			d := n.startIf(true, n.apiSource())
+			d.cacheDenial(tt.name)
+			for _, step := range []struct{ objects, want string }{{tt.present, addr}, {tt.absent, "NXDOMAIN"}} {
+				n.update(func(c *cluster) { c.extra = step.objects })
+				await(t, "CoreDNS to return "+step.want, func() bool { return n.coreDNSReturns(tt.name, step.want) })
+				if lag := n.lag(tt.name, step.want); lag > maxLag {
+					t.Errorf("%s came %v after CoreDNS's, want at most %v", step.want, lag, maxLag)
+				}
+				d.awaitKernelHit(func() { n.resolveA(clusterIP4, tt.name) })
+			}
+		})
+	}
+}
+
 // awaitKernelHit repeats a query until the kernel answers it.
 func (d *daemon) awaitKernelHit(query func()) {
 	d.t.Helper()
