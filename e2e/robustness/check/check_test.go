@@ -119,6 +119,8 @@ func TestCheck(t *testing.T) {
 		{"SERVFAIL cached twice", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(48, servfail, old, outside)}, excused},
 		{"SERVFAIL for a new name", windows{window(ResolverDown, 10, 40)}, lookups{lookup(48, servfail, old, outside)}, NeverWorse},
 		{"SERVFAIL cached for longer", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(51, servfail, old, outside)}, NeverWorse},
+		{"the control outlasts an outage", windows{outage}, lookups{lookup(35, timeout, old.after(8), searches)}, excused},
+		{"it ended during both lookups", windows{outage}, lookups{lookup(38, timeout, old.after(8), searches)}, NeverWorse},
 		{"long after a recovery", windows{outage}, lookups{lookup(43, servfail, old)}, NeverWorse},
 
 		{"unlucky", windows{window(Lossy, 10, 40)}, rates(30, 20), excused},

@@ -79,6 +79,7 @@ var exceptions = []exception{
 	{limit, "the node is cut off, and the name depends on `search.expand`", untested("pods' UDP"), fail, untilCutOff},
 	{limit, "kube-dns recovers, and dnsguard has yet to notice", listener, fail, after(detection, Outage, Lossy, CutOff, PartlyCutOff)},
 	{limit, "CoreDNS's resolver recovers, and CoreDNS and then dnsguard still cache its SERVFAIL", cachedFailure, fail, after(2*failureTTL, ResolverDown)},
+	{limit, "kube-dns is down for a whole lookup, which dnsguard shortens by answering its search steps", searchClients, failSooner, outlasted},
 	{limit, "kube-dns is slow, and an idle pod waits for a new lease", untested("that pod's"), effect{"are up to 0.6 s late", []Rule{NeverWorse}}, period{text: "while it lasts"}},
 	{limit, "CoreDNS gets 1.2 times its packet limit for over a minute", untested("uncached names"), effect{"fail more often, by up to 1% of all", []Rule{NeverWorse}}, period{text: "while it lasts"}},
 	{limit, "CoreDNS's resolver gets 1.2 times its packet limit", untested("uncached external names"), effect{"fail more often, by up to 20% of all", []Rule{NeverWorse}}, period{text: "while it lasts"}},
@@ -130,6 +131,7 @@ func (h *History) excuse(rule Rule, l Lookup) *exception {
 // The effects.
 var (
 	fail            = effect{"fail or are late", []Rule{NeverWorse}}
+	failSooner      = effect{"fail, although a slower search would have outlasted the outage", []Rule{NeverWorse}}
 	failOrOutdated  = effect{"fail, are late or are outdated", []Rule{NeverWorse, Fresh}}
 	waitForStale    = effect{"are outdated, or up to " + inSeconds(staleTimer) + " late for each search step", []Rule{NeverWorse, Fresh}}
 	waitPerStep     = effect{"are " + inSeconds(earlyReinjection) + " late for each search step", []Rule{NeverWorse}}
@@ -153,6 +155,7 @@ var (
 	hostConnection = where("a host client's open TCP connection", func(l Lookup) bool { return l.Client.Host && l.keepsConnection() })
 	external       = where("external names", func(l Lookup) bool { return l.Name.External })
 	clusterNames   = where("names of Services", func(l Lookup) bool { return l.Name.TTL == 0 })
+	searchClients  = where("clients with a search list", func(l Lookup) bool { return l.Client.Search })
 	notWatched     = where("names of headless and ExternalName Services", func(l Lookup) bool { return l.Name.TTL == 0 && !l.Name.ClusterIP })
 	maskedExternal = where("ExternalName Services, and external names with a search list", func(l Lookup) bool {
 		return l.Name.Alias && l.Guarded.Answer == NoData || l.Name.External && l.Client.Search && l.Guarded.negative()
@@ -221,6 +224,9 @@ var (
 			return first(detection, CutOff).covers(h, l) || first(comparison, PartlyCutOff).covers(h, l) && during(0, PartlyCutOff).covers(h, l)
 		},
 	}
+	outlasted = period{"while it lasts", func(h *History, l Lookup) bool {
+		return l.Control.Took > l.Guarded.Took && h.covers(l.At, l.end(), Outage)
+	}}
 	flushedMeanwhile = period{"until " + inSeconds(repair) + " after its return", func(h *History, l Lookup) bool {
 		return h.any([]State{Down, Hung}, func(w Window) bool {
 			return w.From <= l.due() && l.At-repair-Precision <= w.To && h.began(w.From-repair, min(l.due(), w.To), RulesFlushed)
