@@ -25,7 +25,7 @@ func (r *Resolver) stale(s *Settings, key []byte, q upstream.Query, now time.Dur
 // fromServices returns the response that follows from the last known Services. It is never stored, and
 // overrides neither a fresh entry nor a refusal.
 func (r *Resolver) fromServices(s *Settings, key []byte, q upstream.Query, now time.Duration) (cache.Entry, bool) {
-	if !s.derivable(q) || !s.Cluster.Contains(q.Name) {
+	if !s.derivable(q) {
 		return cache.Entry{}, false
 	}
 	limits, outage := s.CachePolicy.TTL(q.Name), s.Forwarder.Down(q.Name)

@@ -128,6 +128,43 @@ func isFromWatch(m *dns.Msg) bool {
 	return len(records) == 1 && records[0].Header().Ttl == 5 && extendedError(m) == int(dns.ExtendedErrorCodeStaleAnswer)
 }
 
+// lookUpWithNodeDomain resolves name in one attempt, with node.example at the end of the search list.
+func (n *node) lookUpWithNodeDomain(libc testbed.Libc, name, timeout string) string {
+	n.t.Helper()
+	resolvConf := strings.Replace(testbed.ResolvConf(clusterIP4.Addr(), "default", timeout, "attempts:1"), "\n", " node.example\n", 1)
+	stub, err := testbed.StartStub(n.pod.Namespace, testbed.Command{Path: libcProgram(n.t, libc)}, resolvConf)
+	must(n.t, err)
+	stub.Timeout = eventually
+	out, err := stub.Lookup(name)
+	must(n.t, err)
+	must(n.t, stub.Close())
+	result, _, _ := strings.Cut(out, "\n")
+	return result
+}
+
+// A Service's full name has only four dots, so it is first tried in the node's domain, as on EKS.
+func TestFullServiceNameDuringOutage(t *testing.T) {
+	t.Parallel()
+	forEachOutage(t, func(t *testing.T, fail func(*node)) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		d := n.startIf(true, n.apiSource())
+		n.awaitCut(serviceName("org"))
+		fail(n)
+		await(t, "the outage", func() bool {
+			n.tryQuery(n.pod, "udp", clusterIP4, "new.example.com.", dns.TypeA, 200*time.Millisecond)
+			return strings.Contains(d.get("/readyz"), "10.96.0.10:53/tcp")
+		})
+		for libc, tt := range map[testbed.Libc]struct{ name, want string }{
+			testbed.Glibc: {"db.pay.svc.cluster.local", "10.96.7.6"},
+			testbed.Musl:  {"cart.default.svc.cluster.local", "10.96.7.5"},
+		} {
+			if got := n.lookUpWithNodeDomain(libc, tt.name, "timeout:30"); got != tt.want {
+				t.Errorf("%s: %s = %s, want %s", libc, tt.name, got, tt.want)
+			}
+		}
+	})
+}
+
 // glibc skips a search domain that returns SERVFAIL, but not one that times out or is refused. That
 // step must get the same error during an outage.
 func TestFailingSearchDomainDuringOutage(t *testing.T) {
@@ -139,15 +176,7 @@ func TestFailingSearchDomainDuringOutage(t *testing.T) {
 		d := n.start("a", intercepting(n)...)
 		lookUp := func(timeout string) string {
 			t.Helper()
-			resolvConf := strings.Replace(testbed.ResolvConf(clusterIP4.Addr(), "default", timeout, "attempts:1"), "\n", " node.example\n", 1)
-			stub, err := testbed.StartStub(n.pod.Namespace, testbed.Command{Path: libcProgram(t, testbed.Glibc)}, resolvConf)
-			must(t, err)
-			stub.Timeout = eventually
-			out, err := stub.Lookup(name)
-			must(t, err)
-			must(t, stub.Close())
-			result, _, _ := strings.Cut(out, "\n")
-			return result
+			return n.lookUpWithNodeDomain(testbed.Glibc, name, timeout)
 		}
 		check := func(when string) {
 			t.Helper()

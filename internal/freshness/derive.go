@@ -5,6 +5,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
@@ -31,6 +32,9 @@ func (t *Tracker) Cut(name []byte) []byte {
 func (t *Tracker) StaleResponse(name []byte, qtype uint16, maxAge time.Duration, outage bool) *dns.Msg {
 	rules := t.rules.Load()
 	n := rules.parse(name)
+	if n.Place == search.Outside && outage {
+		return t.skipDomain(rules, name, qtype, maxAge)
+	}
 	s, current := t.serviceOf(n)
 	m := n.Response(qtype, summarize(s))
 	switch {
@@ -40,6 +44,24 @@ func (t *Tracker) StaleResponse(name []byte, qtype uint16, maxAge time.Duration,
 		return nil
 	}
 	return m
+}
+
+// skipDomain returns NXDOMAIN for a search step that is the full name of a ClusterIP Service in another
+// domain, so that the client goes on to the name itself. It returns nil for any other name.
+func (t *Tracker) skipDomain(rules *Rules, step []byte, qtype uint16, maxAge time.Duration) *dns.Msg {
+	for _, zone := range rules.Zones {
+		if zone == "" {
+			continue
+		}
+		name := search.TrimDomain(step, []byte(zone))
+		if name == nil {
+			continue
+		}
+		if m := t.StaleResponse(name, qtype, maxAge, false); m != nil && m.Rcode == dns.RcodeSuccess {
+			return new(dns.Msg).SetRcode(new(dns.Msg).SetQuestion(dnswire.NameString(step), qtype), dns.RcodeNameError)
+		}
+	}
+	return nil
 }
 
 func summarize(s kube.Service) search.Service {

@@ -111,3 +111,22 @@ func TestStaleResponse(t *testing.T) {
 		}
 	}
 }
+
+func TestServiceInTheNodesDomain(t *testing.T) {
+	for _, tt := range []struct {
+		rules        Rules
+		service      string
+		outage, want bool
+	}{
+		{rules, "cart", true, true},
+		{rules, "cart", false, false},
+		{rules, "missing", true, false},
+		{rules, "db", true, false},
+		{exceptions, "cart", true, false},
+	} {
+		m := New(current, tt.rules).StaleResponse(wire(tt.service+".shop.svc.cluster.local.ec2.internal"), dns.TypeAAAA, time.Hour, tt.outage)
+		if denied := m != nil; denied != tt.want || denied && m.Rcode != dns.RcodeNameError {
+			t.Errorf("%s, outage %v: got %v", tt.service, tt.outage, m)
+		}
+	}
+}

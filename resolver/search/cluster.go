@@ -3,6 +3,7 @@ package search
 import (
 	"bytes"
 	"net/netip"
+	"slices"
 
 	"github.com/miekg/dns"
 
@@ -58,6 +59,27 @@ func ParseClusterName(name, zone []byte) ClusterName {
 }
 
 func firstLabel(name []byte) []byte { return name[1 : 1+int(name[0])] }
+
+// TrimDomain returns the Service name in zone that a search step starts with, or nil. With ndots 5, even
+// a Service's full name is first tried in each search domain, as in db.pay.svc.cluster.local.ec2.internal.
+func TrimDomain(step, zone []byte) []byte {
+	rest := step
+	for range 3 {
+		if rest[0] == 0 {
+			return nil
+		}
+		rest = rest[1+int(rest[0]):]
+	}
+	labels := zone[:len(zone)-1]
+	if len(rest) <= len(zone) || !bytes.HasPrefix(rest, labels) {
+		return nil
+	}
+	name := slices.Concat(step[:len(step)-len(rest)], zone)
+	if ParseClusterName(name, zone).Place != ServiceName {
+		return nil
+	}
+	return name
+}
 
 // Service is what is known about the Service that a name belongs to. The zero value, as for a headless
 // or ExternalName Service, determines no response.

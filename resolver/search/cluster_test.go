@@ -49,6 +49,27 @@ func TestParseClusterName(t *testing.T) {
 	}
 }
 
+func TestTrimDomain(t *testing.T) {
+	for step, want := range map[string]string{
+		"db.pay.svc.cluster.local.ec2.internal": "db.pay.svc.cluster.local.",
+		"db.pay.svc.cluster.local.lan":          "db.pay.svc.cluster.local.",
+		"db.pay.svc.cluster.local":              "",
+		"db.pay.svc.cluster.localhost":          "",
+		"db.pay.pod.cluster.local.lan":          "",
+		"a.db.pay.svc.cluster.local.lan":        "",
+		"example.com":                           "",
+	} {
+		name, _ := dnswire.ParseName(step)
+		got := ""
+		if trimmed := TrimDomain(name, []byte(clusterZone)); trimmed != nil {
+			got = dnswire.NameString(trimmed)
+		}
+		if got != want {
+			t.Errorf("%s: got %q, want %q", step, got, want)
+		}
+	}
+}
+
 func TestCut(t *testing.T) {
 	for _, tt := range []struct {
 		prefix  string

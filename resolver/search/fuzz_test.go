@@ -36,6 +36,9 @@ func FuzzSearch(f *testing.F) {
 				t.Errorf("%s of %q: invalid name: %x", what, qname, got)
 			}
 		}
+		if trimmed := TrimDomain(name, []byte(clusterZone)); trimmed != nil {
+			isName("trimmed", trimmed)
+		}
 		if zone := []byte(clusterZone); dnswire.IsSubdomain(name, zone) {
 			n := ParseClusterName(name, zone)
 			if cut := n.Cut(absent); cut != nil && (len(cut) >= len(name) || len(cut) <= len(zone) || !dnswire.IsSubdomain(name, cut)) {
