@@ -72,7 +72,7 @@ func (r *Resolver) leaveCut(s *Settings, q *query, o *outcome, now time.Duration
 }
 
 // storeBelow returns the entry for q's target that follows from the NXDOMAIN for its cut. It is cached
-// like a response, unless the cut has expired or is being invalidated.
+// like a response, unless the cut is not cached or is being invalidated.
 func (r *Resolver) storeBelow(s *Settings, q *query, cut cache.Entry, now time.Duration) cache.Entry {
 	limits := s.CachePolicy.TTL(q.target.Name)
 	if !r.storeMu.TryRLock() {

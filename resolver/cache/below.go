@@ -18,13 +18,13 @@ func (e Entry) Below(key []byte, limits TTLPolicy) Entry {
 	return e
 }
 
-// PutBelow is like [Entry.Below], and also stores the result while ancestor is a fresh entry of the
-// cache. It reports whether Lookup will find the result fresh.
+// PutBelow is like [Entry.Below], and also stores the result while ancestor is in the cache,
+// if only as a stale answer. It reports whether Lookup will find the result fresh.
 func (c *Cache) PutBelow(key []byte, ancestor Entry, limits TTLPolicy, now time.Duration) (e Entry, cached bool) {
 	e, size := ancestor.below(key, limits)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if it := c.segments.answer([]byte(ancestor.key())); it == nil || it.blob != ancestor.blob || ancestor.TTL(now) <= 0 || e.Kind() == Miss {
+	if it := c.segments.answer([]byte(ancestor.key())); it == nil || it.blob != ancestor.blob || e.Kind() == Miss {
 		return e, false
 	}
 	return e, c.putLocked(key, newItem(e, size), now)

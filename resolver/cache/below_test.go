@@ -65,7 +65,7 @@ func TestPutBelow(t *testing.T) {
 		want          Kind
 	}{
 		"fresh":              {want: Negative},
-		"expired":            {now: time.Minute, want: Miss},
+		"expired":            {now: time.Minute, want: Stale},
 		"expired early":      {before: func(c *Cache) { c.Expire(isCut, 0) }, want: Miss},
 		"invalidated before": {before: func(c *Cache) { c.Invalidate(isCut) }, want: Miss},
 		"invalidated after":  {after: func(c *Cache) { c.Invalidate(isCut) }, want: Miss},
@@ -82,9 +82,12 @@ func TestPutBelow(t *testing.T) {
 			if tt.after != nil {
 				tt.after(c)
 			}
-			_, stale := c.Stale(key, tt.now)
-			if _, kind := c.Peek(key, tt.now); kind != tt.want || stale {
-				t.Errorf("got %v, stale %v; want %v", kind, stale, tt.want)
+			_, kind := c.Peek(key, tt.now)
+			if _, stale := c.Stale(key, tt.now); stale {
+				kind = Stale
+			}
+			if kind != tt.want {
+				t.Errorf("got %v, want %v", kind, tt.want)
 			}
 		})
 	}
