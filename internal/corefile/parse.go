@@ -14,6 +14,10 @@ import (
 	"github.com/coredns/caddy/caddyfile"
 )
 
+// ErrUnmounted is wrapped by the error for a glob import without files. CoreDNS accepts that, so it may be
+// running a configuration that is valid, but unknown here.
+var ErrUnmounted = errors.New("matches no available file, so its ConfigMap may not be mounted")
+
 // Files maps file names to their contents, like the data of a ConfigMap. Imports are
 // matched by base name, because the directories that CoreDNS mounts them in are unknown.
 type Files map[string]string
@@ -146,7 +150,7 @@ func (e *expander) targets(d Directive, root string) ([]string, error) {
 	case !strings.ContainsAny(pattern, "*?["):
 		return nil, fmt.Errorf("%s: imported file %s is not available", d.Pos, pattern)
 	case path.Base(path.Dir(pattern)) != optionalDir:
-		return nil, fmt.Errorf("%s: import %s matches no available file, so its ConfigMap may not be mounted", d.Pos, pattern)
+		return nil, fmt.Errorf("%s: import %s %w", d.Pos, pattern, ErrUnmounted)
 	}
 	return names, nil
 }

@@ -25,7 +25,7 @@ const (
 	corefileMissing corefileState = iota
 	corefileCacheable
 	corefileBroken          // it cannot be parsed, or has an unknown plugin
-	corefileClientDependent // a line is known to depend on the client
+	corefileClientDependent // a line is known to depend on the client, or a valid import is not mounted
 )
 
 // coreDNS is what the Corefile implies for a cache. The zero value means that there is no
@@ -52,7 +52,11 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 		c, err = corefile.Parse("Corefile", files)
 	}
 	if err != nil {
-		return coreDNS{state: corefileBroken, uncacheable: "cannot read the CoreDNS configuration: " + err.Error(), excepted: corefile.Names{All: err.Error()}}
+		result := coreDNS{state: corefileBroken, uncacheable: "cannot read the CoreDNS configuration: " + err.Error(), excepted: corefile.Names{All: err.Error()}}
+		if errors.Is(err, corefile.ErrUnmounted) {
+			result.state = corefileClientDependent
+		}
+		return result
 	}
 	result := coreDNS{state: corefileCacheable, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
 	result.excepted, result.dependencies = c.Exceptions(files, clusterDomain), c.Dependencies(clusterDomain)

@@ -64,6 +64,7 @@ func TestBrokenCorefile(t *testing.T) {
 		"client-dependent first": {history: []string{good, autopath, typo}, want: "off"},
 		"dns64 first":            {history: []string{good, dns64, typo}, want: "off"},
 		"dns64 while broken":     {history: []string{good, typo + "\n" + dns64, unclosed}, want: "off"},
+		"unmounted import":       {history: []string{good, good + "\nimport tenants/*.server"}, want: "off"},
 		"switched off":           {history: []string{good, typo}, annotation: "false", want: "off"},
 		"overridden":             {history: []string{good, typo}, annotation: "true", want: "on"},
 		"without interception":   {history: []string{good, typo}, mode: config.InterceptNone, want: "on"},

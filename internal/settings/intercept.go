@@ -47,7 +47,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 	out.ClusterDomain, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config
 	switch reason := notIntercepted(cfg, s.Cluster, s.Host); {
 	case s.Resolver.StaleOnly && !observe:
-		out.Standby = errors.New(reason)
+		out.Standby = fmt.Errorf("%s; if the line is a mistake, fix it before CoreDNS restarts, because the answers that were cached before it expire", reason)
 	case reason != "":
 		out.Off = errors.New(reason)
 	}
