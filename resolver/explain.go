@@ -51,6 +51,7 @@ type ExplainedState struct {
 	Type   string `json:"type"`
 	State  string `json:"state"`
 	Cached bool   `json:"cached"`
+	Stale  bool   `json:"stale,omitempty"` // from an expired entry or the Services
 	TTL    int    `json:"ttlSeconds"`
 }
 
@@ -170,7 +171,7 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 				kind = cutKind
 			}
 		}
-		m, err := r.explainQuery(ctx, q)
+		m, source, err := r.explainQuery(ctx, q)
 		if err != nil {
 			return x, nil, err
 		}
@@ -178,6 +179,7 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 		now := r.cache.Now()
 		entry, _ := r.cache.Peek(keyOf(q), now)
 		state := ExplainedState{Type: dns.TypeToString[t], State: "NODATA", Cached: kind != cache.Miss, TTL: int(max(0, entry.TTL(now)).Seconds())}
+		state.Stale = source == SourceStale
 		switch {
 		case slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == t }):
 			state.State, x.Step = "data", stepFound
@@ -200,29 +202,29 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 }
 
 // explainQuery resolves q as the client would, without counting it.
-func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg, error) {
-	replies := make(chan []byte, 1)
+func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg, Source, error) {
+	results := make(chan Result, 1)
 	respond := ResponderFunc(func(res Result) bool {
-		replies <- bytes.Clone(res.Msg)
+		res.Msg = bytes.Clone(res.Msg)
+		results <- res
 		return true
 	})
 	res := r.resolve(&query{uncounted: true, Request: Request{
 		Msg:    dnswire.AppendQuery(nil, 0, dnswire.FlagRD, q.Name, q.Type, q.Class, &dnswire.OPT{Size: dnswire.UDPSize}),
 		Client: q.Client, Transport: TCP, Defer: func() Responder { return respond },
 	}}, nil)
-	reply := res.Msg
 	if res.Action == Pending {
 		select {
-		case reply = <-replies:
+		case res = <-results:
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return nil, 0, ctx.Err()
 		}
 	}
 	m := new(dns.Msg)
-	if err := m.Unpack(reply); err != nil {
-		return nil, fmt.Errorf("unpack response: %w", err)
+	if err := m.Unpack(res.Msg); err != nil {
+		return nil, 0, fmt.Errorf("unpack response: %w", err)
 	}
-	return m, nil
+	return m, res.Source, nil
 }
 
 // extendedError formats the extended error of m, if any. Missing text is replaced by

@@ -208,3 +208,12 @@ func TestLastErrorAfterALateHealthCheck(t *testing.T) {
 		}
 	})
 }
+
+func TestExplainMarksStaleAnswers(t *testing.T) {
+	f := new(fakeForwarder)
+	f.down.Store(true)
+	x, err := newTestResolver(t, f, withSearch(t), withCuts).Explain(t.Context(), "cart", "A", testClient, "")
+	if err != nil || !x.Steps[0].States[0].Stale {
+		t.Errorf("got %+v, %v", x, err)
+	}
+}

@@ -66,11 +66,13 @@ func writeExplanation(out io.Writer, x *admin.Explanation) {
 	for _, s := range x.Steps {
 		fmt.Fprintf(w, "%s\t", s.Name)
 		for _, state := range s.States {
-			cached := "forwarded"
-			if state.Cached {
-				cached = "cached"
+			source := "forwarded"
+			if state.Stale {
+				source = "stale"
+			} else if state.Cached {
+				source = "cached"
 			}
-			fmt.Fprintf(w, "%s %s (%s, %d s)\t", state.Type, state.State, cached, state.TTL)
+			fmt.Fprintf(w, "%s %s (%s, %d s)\t", state.Type, state.State, source, state.TTL)
 		}
 		fmt.Fprint(w, s.Step)
 		if s.Cut != "" {
