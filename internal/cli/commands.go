@@ -101,8 +101,8 @@ func FlushCommand() *cobra.Command {
 		Long: `Remove NAME, all names under it and their aliases from the cache, in the daemon
 and in the kernel. NAME must be fully qualified. Without it, the whole cache is flushed.
 Flushed names can no longer be served stale, so avoid this during a CoreDNS outage.
-A name that was removed from CoreDNS's hosts plugin gets SERVFAIL there, and so keeps
-resolving as a stale answer until it is flushed.`,
+Without fallthrough, CoreDNS returns SERVFAIL for a name that was removed from its hosts
+plugin, so the name resolves as a stale answer until it is flushed.`,
 		Args: cobra.MatchAll(cobra.MaximumNArgs(1), func(_ *cobra.Command, args []string) error {
 			// An unset shell variable must not flush everything.
 			name := FlushZone(args)
