@@ -97,11 +97,12 @@ func TestNodeStubZone(t *testing.T) {
 		must(t, err)
 		paths := n.clientPaths()
 		paths[1].ns = n.addPod("default/tcp").Namespace // its SYN has to wait for a probe, too
+		name := "wiki.corp.test."
 		check := func(when, want string) {
 			t.Helper()
 			correct := 0
 			for _, p := range paths {
-				if got := p.resolve(f.clusterIP, "wiki.corp.test."); got == want {
+				if got := p.resolve(f.clusterIP, name); got == want {
 					correct++
 				} else {
 					t.Errorf("%s, %v: got %s, want %s", when, p, got, want)
@@ -122,7 +123,9 @@ func TestNodeStubZone(t *testing.T) {
 			t.Errorf("glibc: got %s, want %s", got, addr)
 		}
 		must(t, stub.Crash())
-		check("stub server is down", "NXDOMAIN") // fails open
+		check("stub server is down", addr) // stale
+		name = "new.corp.test."
+		check("stub server is down, new name", "NXDOMAIN") // fails open
 	})
 }
 
