@@ -77,6 +77,21 @@ func TestConntrackFull(t *testing.T) {
 	})
 }
 
+// The health check passes, as it may for some time after the path was slow.
+func TestUnansweredSYNsMoveToUDP(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newService(t, healthy).warm()
+		queryDeadline := time.Now().Add(defaultTimeout)
+		n.failDials(func(ctx context.Context, network string) error {
+			if deadline, _ := ctx.Deadline(); network == "tcp" && deadline.Equal(queryDeadline) {
+				return conntrackFull(ctx, network)
+			}
+			return nil
+		})
+		n.expect(tcpClients, "NOERROR", 2*time.Second)
+	})
+}
+
 // Entries expire, so some new flows succeed while the table is full, and the paths' health changes.
 func TestConntrackNearlyFull(t *testing.T) {
 	for _, zone := range []string{external, inCluster, tcpClients} {
