@@ -126,3 +126,23 @@ func TestTransparent(t *testing.T) {
 		}
 	}
 }
+
+func TestSlowSecondFetch(t *testing.T) {
+	const refetch = time.Second
+	for size, want := range map[uint16]time.Duration{512: ReinjectAfter, 1232: ReinjectAfter, 4096: refetch} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fakeForwarder{answer: addressOf(t, 30), refetch: refetch}
+			c := newClient(t, newTestResolver(t, f), "10.0.0.1", UDP)
+			q := newQuery("large.example.", dns.TypeA)
+			q.IsEdns0().SetUDPSize(size)
+			start := time.Now()
+			if m := c.exchange(q); time.Since(start) != want || m.Truncated != (want < refetch) {
+				t.Errorf("size %d: TC is %v after %v, want a response after %v", size, m.Truncated, time.Since(start), want)
+			}
+			time.Sleep(2 * refetch)
+			if m := c.exchange(q); m.Truncated || f.total() != 1 {
+				t.Errorf("size %d: the whole response was not cached", size)
+			}
+		})
+	}
+}

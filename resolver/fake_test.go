@@ -20,10 +20,11 @@ import (
 
 // fakeForwarder is a Forwarder that counts queries. It treats stub.example as a stub zone.
 type fakeForwarder struct {
-	answer func(ctx context.Context, m *dns.Msg) error // fills in the response
-	down   atomic.Bool
-	marks  upstream.Response // has the flags of every response
-	limit  int               // if not 0, a client with this many queries in flight is throttled
+	answer  func(ctx context.Context, m *dns.Msg) error // fills in the response
+	down    atomic.Bool
+	marks   upstream.Response // has the flags of every response
+	refetch time.Duration     // if not 0, the response is first truncated, and complete after this time
+	limit   int               // if not 0, a client with this many queries in flight is throttled
 
 	mu      sync.Mutex
 	queries map[string]int // by "name type"
@@ -62,6 +63,12 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstrea
 		resp.Wire = nil
 	}
 	resp.Positive = m.Rcode == dns.RcodeSuccess && !m.Truncated && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == q.Type })
+	if f.refetch > 0 {
+		m.Truncated = true
+		partial, _ := m.Pack()
+		q.Refetching(upstream.Response{Wire: partial, Truncated: true})
+		time.Sleep(f.refetch)
+	}
 	return resp, nil
 }
 

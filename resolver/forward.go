@@ -30,6 +30,7 @@ func (r *Resolver) forward(f *flight) outcome {
 
 	q := f.query
 	q.Unneeded = func() bool { return r.flights.answeredElsewhere(f) }
+	q.Refetching = func(truncated upstream.Response) { r.offerTruncated(f, truncated) }
 	resp, err := s.Forwarder.Exchange(r.ctx, q)
 	switch {
 	case err != nil && r.ctx.Err() != nil:
@@ -62,6 +63,22 @@ func (r *Resolver) forward(f *flight) outcome {
 		return r.storeFailure(f, o.failure)
 	}
 	return o
+}
+
+// offerTruncated limits the wait for a second fetch, for the clients whose buffers could not hold its
+// result anyway. They get the truncated response instead, as they would have from kube-dns.
+func (r *Resolver) offerTruncated(f *flight, resp upstream.Response) {
+	var o outcome
+	_ = resp.Decode(func(m *dns.Msg) { // an invalid one leaves o failed
+		o = r.passOn(f, m.Copy())
+		o.subnet = subnetOption(f.query.Subnet, m)
+	})
+	if o.failed() {
+		return
+	}
+	time.AfterFunc(ReinjectAfter, func() {
+		r.complete(r.flights.take(f, func(q *query) bool { return q.Transport == UDP && q.header.UDPSize <= dnswire.UDPSize }), o)
+	})
 }
 
 // store packs a response and puts it in the cache, unless it is for one client's subnet, has been

@@ -131,6 +131,12 @@ func (t *flightTable) takeLocked(f *flight, match func(*query) bool) (taken []*q
 	return taken
 }
 
+func (t *flightTable) take(f *flight, match func(*query) bool) []*query {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.takeLocked(f, match)
+}
+
 // takeAll is takeLocked for all flights.
 func (t *flightTable) takeAll(match func(*query) bool) (waiters []*query) {
 	t.mu.Lock()

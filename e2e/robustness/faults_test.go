@@ -100,7 +100,7 @@ var faults = []*fault{
 	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}, check.ResolverDown),
 	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure, Delay: check.ResolverLatency}, check.ResolverDown),
 	resolverFault("resolver-slow", testbed.Faults{Delay: 900 * time.Millisecond}, check.ResolverSlow),
-	resolverFault("resolver-slower", testbed.Faults{Delay: 1600 * time.Millisecond}, check.ResolverSlow, check.BeyondStaleTimer),
+	resolverFault("resolver-slower", testbed.Faults{Delay: check.SlowestResolver}, check.ResolverSlow, check.BeyondStaleTimer),
 
 	networkFault("loss-5", "numgen random mod 100 < 5 drop", check.Lossy),
 	networkFault("loss-50", "numgen random mod 100 < 50 drop", check.Lossy),
@@ -109,7 +109,7 @@ var faults = []*fault{
 	networkFault("node-cut-off-new-flows", "tcp flags & syn == 0 accept; meta mark 1 drop", check.CutOff),
 	// As if it reached one of four CoreDNS pods. That may take 10 s to notice.
 	networkFault("node-partly-cut-off", "meta mark 1 jhash th sport mod 4 != 0 drop", check.PartlyCutOff).lasting(usual + roundTime),
-	networkFault("tcp-blocked", "meta l4proto tcp drop"),
+	networkFault("tcp-blocked", "meta l4proto tcp drop", check.TCPBlocked),
 
 	tableFault("firewall", states{check.Firewalled}, `chain input {
 		type filter hook input priority 0; policy drop

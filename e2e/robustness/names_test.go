@@ -78,7 +78,7 @@ func (c *client) names(version, serial, faults int) []name {
 	large := external("large", "large", dns.TypeA, fmt.Sprintf("%s-%d", addr(16, 0), largeCount))
 	large.Large, large.records = true, fmt.Sprintf("$GENERATE 1-%d %s %d A 16.%d.0.$\n", largeCount, large.FQDN, externalTTL/time.Second, id)
 	if c.noEDNS {
-		large.answer = truncated
+		large.answer = check.Truncated
 	}
 
 	newExternal := external("new-external", fmt.Sprint(serial, ".new"), dns.TypeA, addr(17, 0))
@@ -101,12 +101,8 @@ func (c *client) names(version, serial, faults int) []name {
 	}
 }
 
-const (
-	// largeCount addresses take 1,600 bytes.
-	largeCount = 100
-	// truncated is the answer of a response with TC, whatever records it has.
-	truncated = "truncated"
-)
+// largeCount addresses take 1,600 bytes.
+const largeCount = 100
 
 // formatAddresses sorts addresses, and abbreviates consecutive ones as in 10.0.0.1-100.
 func formatAddresses(addrs []netip.Addr) string {

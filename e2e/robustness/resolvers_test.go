@@ -244,10 +244,10 @@ func resultOf(n name, reply []byte, err error) check.Result {
 	switch {
 	case err != nil:
 		return check.Result{Failure: err.Error()}
-	case m.Truncated && m.Rcode == dns.RcodeSuccess && n.answer == truncated:
-		return check.Result{Answer: truncated}
+	case m.Truncated && m.Rcode == dns.RcodeSuccess && n.answer == check.Truncated:
+		return check.Result{Answer: check.Truncated}
 	case m.Truncated:
-		return check.Result{Failure: truncated}
+		return check.Result{Failure: check.Truncated}
 	case m.Rcode == dns.RcodeNameError:
 		return check.Result{Answer: check.NXDomain}
 	case m.Rcode != dns.RcodeSuccess:

@@ -47,6 +47,7 @@ func keepsSocket(l *Lookup)  { l.Client.Pinned = true }
 func searches(l *Lookup)     { l.Client.Search = true }
 func created(l *Lookup)      { l.Name.FQDN = "new.svc." }
 func clusterIP(l *Lookup)    { l.Name.ClusterIP = true }
+func large(l *Lookup)        { l.Name.Large = true }
 func outside(l *Lookup)      { l.Name.External, l.Name.TTL = true, 5*time.Second }
 
 // rates returns lookups of which dnsguard loses some and the control others.
@@ -121,6 +122,8 @@ func TestCheck(t *testing.T) {
 		{"SERVFAIL cached for longer", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(51, servfail, old, outside)}, NeverWorse},
 		{"the control outlasts an outage", windows{outage}, lookups{lookup(35, timeout, old.after(8), searches)}, excused},
 		{"it ended during both lookups", windows{outage}, lookups{lookup(38, timeout, old.after(8), searches)}, NeverWorse},
+		{"fetched twice", windows{window(TCPBlocked, 10, 40)}, lookups{lookup(20, old.after(0.9), old, onHost, large)}, excused},
+		{"fetched too slowly", windows{window(TCPBlocked, 10, 40)}, lookups{lookup(20, old.after(1.5), old, onHost, large)}, NeverWorse},
 		{"long after a recovery", windows{outage}, lookups{lookup(43, servfail, old)}, NeverWorse},
 
 		{"unlucky", windows{window(Lossy, 10, 40)}, rates(30, 20), excused},

@@ -79,6 +79,7 @@ var exceptions = []exception{
 	{limit, "the node is cut off, and the name depends on `search.expand`", untested("pods' UDP"), fail, untilCutOff},
 	{limit, "kube-dns recovers, and dnsguard has yet to notice", listener, fail, after(detection, Outage, Lossy, CutOff, PartlyCutOff)},
 	{limit, "CoreDNS's resolver recovers, and CoreDNS and then dnsguard still cache its SERVFAIL", cachedFailure, fail, after(2*failureTTL, ResolverDown)},
+	{limit, "an answer over 1,232 bytes is fetched a second time, while TCP is blocked or the resolver is slow", largeBuffer, effect{"are up to 1 s late, plus twice the resolver's time", []Rule{NeverWorse}}, during(0, TCPBlocked, ResolverSlow)},
 	{limit, "kube-dns is down for a whole lookup, which dnsguard shortens by answering its search steps", searchClients, failSooner, outlasted},
 	{limit, "kube-dns is slow, and an idle pod waits for a new lease", untested("that pod's"), effect{"are up to 0.6 s late", []Rule{NeverWorse}}, period{text: "while it lasts"}},
 	{limit, "CoreDNS gets 1.2 times its packet limit for over a minute", untested("uncached names"), effect{"fail more often, by up to 1% of all", []Rule{NeverWorse}}, period{text: "while it lasts"}},
@@ -162,6 +163,14 @@ var (
 	})
 	maskedLoss = where("clients with a search list", func(l Lookup) bool { return l.Client.Search && l.Guarded.negative() })
 
+	largeBuffer = scope{"host-network UDP with a larger buffer", func(h *History, l Lookup) bool {
+		resolver := ResolverLatency
+		if h.overlaps(l.At, l.end(), ResolverSlow) {
+			resolver = SlowestResolver
+		}
+		return l.Client.Host && !l.Client.TCP && l.Name.Large && l.Control.Answer != Truncated &&
+			l.Guarded.Took >= l.Control.Took && l.Guarded.Took <= l.Control.Took+time.Second+2*resolver
+	}}
 	lateExternal = scope{"external names", func(h *History, l Lookup) bool { return l.Name.External && h.succeeded(l, l.Guarded) }}
 	// libc and CoreDNS report the SERVFAIL in their own ways.
 	cachedFailure = scope{"external names that have failed", func(h *History, l Lookup) bool {

@@ -68,6 +68,12 @@ type Name struct {
 	ClusterIP  bool          `json:",omitzero"` // of a Service, which dnsguard can answer from its watch
 }
 
+// SlowestResolver is the longest that the resolver behind CoreDNS takes while it is [ResolverSlow].
+const SlowestResolver = 1600 * time.Millisecond
+
+// Truncated is the answer of a response with TC, whatever records it has.
+const Truncated = "truncated"
+
 // Result is the outcome of a lookup on one node. Either Answer or Failure is set.
 type Result struct {
 	Answer  string `json:",omitzero"` // all records, NXDomain or NoData
@@ -112,6 +118,7 @@ const (
 	BeyondStaleTimer State = "beyond stale timer" // the resolver takes longer than timeouts.stale
 	CutOff           State = "cut off"            // kube-dns answers pods but not the node
 	PartlyCutOff     State = "partly cut off"     // it answers pods, and some of the node's flows
+	TCPBlocked       State = "TCP blocked"        // kube-dns answers only over UDP
 	ConntrackFull    State = "conntrack full"     // new flows are dropped
 	ServiceDeleted   State = "Service deleted"    // the DNS Service, with its annotations
 	CoreDNSLags      State = "CoreDNS lags"       // it does not see changes to Services
