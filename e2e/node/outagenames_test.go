@@ -147,13 +147,9 @@ func TestFullServiceNameDuringOutage(t *testing.T) {
 	t.Parallel()
 	forEachOutage(t, func(t *testing.T, fail func(*node)) {
 		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		d := n.startIf(true, n.apiSource())
+		n.startIf(true, n.apiSource())
 		n.awaitCut(serviceName("org"))
 		fail(n)
-		await(t, "the outage", func() bool {
-			n.tryQuery(n.pod, "udp", clusterIP4, "new.example.com.", dns.TypeA, 200*time.Millisecond)
-			return strings.Contains(d.get("/readyz"), "10.96.0.10:53/tcp")
-		})
 		for libc, tt := range map[testbed.Libc]struct{ name, want string }{
 			testbed.Glibc: {"db.pay.svc.cluster.local", "10.96.7.6"},
 			testbed.Musl:  {"cart.default.svc.cluster.local", "10.96.7.5"},

@@ -32,7 +32,7 @@ func (t *Tracker) Cut(name []byte) []byte {
 func (t *Tracker) StaleResponse(name []byte, qtype uint16, maxAge time.Duration, outage bool) *dns.Msg {
 	rules := t.rules.Load()
 	n := rules.parse(name)
-	if n.Place == search.Outside && outage {
+	if n.Place == search.Outside {
 		return t.skipDomain(rules, name, qtype, maxAge)
 	}
 	s, current := t.serviceOf(n)

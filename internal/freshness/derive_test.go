@@ -114,19 +114,18 @@ func TestStaleResponse(t *testing.T) {
 
 func TestServiceInTheNodesDomain(t *testing.T) {
 	for _, tt := range []struct {
-		rules        Rules
-		service      string
-		outage, want bool
+		rules   Rules
+		service string
+		want    bool
 	}{
-		{rules, "cart", true, true},
-		{rules, "cart", false, false},
-		{rules, "missing", true, false},
-		{rules, "db", true, false},
-		{exceptions, "cart", true, false},
+		{rules, "cart", true},
+		{rules, "missing", false},
+		{rules, "db", false},
+		{exceptions, "cart", false},
 	} {
-		m := New(current, tt.rules).StaleResponse(wire(tt.service+".shop.svc.cluster.local.ec2.internal"), dns.TypeAAAA, time.Hour, tt.outage)
+		m := New(current, tt.rules).StaleResponse(wire(tt.service+".shop.svc.cluster.local.ec2.internal"), dns.TypeAAAA, time.Hour, false)
 		if denied := m != nil; denied != tt.want || denied && m.Rcode != dns.RcodeNameError {
-			t.Errorf("%s, outage %v: got %v", tt.service, tt.outage, m)
+			t.Errorf("%s: got %v", tt.service, m)
 		}
 	}
 }
