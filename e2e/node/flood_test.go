@@ -47,6 +47,9 @@ func TestNodeLargeAnswerBursts(t *testing.T) {
 
 			d := n.startIf(true)
 			must(t, n.query(attacker.Namespace, "tcp", clusterIP4, name))
+			for range 2 { // for expectUnpaused: a miss could wait behind the backlog until it is reinjected early
+				must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
+			}
 			sockets := make([]net.Conn, tt.sockets)
 			for i := range sockets {
 				sockets[i] = clientPath{attacker.Namespace, tt.network}.dial(t, clusterIP4).Conn
