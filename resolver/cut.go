@@ -46,10 +46,12 @@ func (r *Resolver) lookupCut(s *Settings, q *query, o *outcome, now time.Duratio
 	target.Name, target.Type = key[:len(cut)], dnswire.TypeA
 	switch e, kind := r.cache.Lookup(key, now); {
 	case kind == cache.Miss:
-		// The stale timer of the cut's flight knows only the cut's stale answer.
-		if _, covered := r.stale(s, key, target, now); covered || !hasStale {
-			q.below, q.belowKey, q.target, q.key = q.target, q.key, target, key
+		if hasStale { // the stale timer of the cut's flight knows only the cut's stale answer
+			if _, covered := r.stale(s, key, target, now); !covered {
+				return false
+			}
 		}
+		q.below, q.belowKey, q.target, q.key = q.target, q.key, target, key
 	case isFresh(kind) && !exists(e):
 		*o = outcome{entry: r.storeBelow(s, q, e, now), source: SourceCache}
 		return !o.failed()
