@@ -12,7 +12,7 @@
 // evidence.go has these rules, and docs/design/0004-freshness.md the rationale.
 //
 // The watch also suggests NXDOMAIN cuts, and supplies stale answers (derive.go), except for the names
-// that the [Rules] except. It supplies no answer while CoreDNS responds, since it may be stalled.
+// that the [Rules] except. Since it may be stalled, its answers only replace a failure or a late response.
 //
 // Names follow the Kubernetes DNS specification: [prefix.]service.namespace.svc.<zone>. They are
 // passed in lowercased wire format.
