@@ -63,6 +63,10 @@ func (tb *Testbed) AddCoreDNS(ctx context.Context, name, exe, corefile string, r
 	if err != nil {
 		return nil, err
 	}
+	return tb.serveCoreDNS(ctx, p, exe, corefile, resolver)
+}
+
+func (tb *Testbed) serveCoreDNS(ctx context.Context, p *Pod, exe, corefile string, resolver netip.Addr) (*DNSPod, error) {
 	c, err := p.StartCoreDNS(ctx, exe, corefile, resolver)
 	if err != nil {
 		return nil, err

@@ -20,6 +20,8 @@
 // Queries come from [Query], a [PinnedClient], an open-loop [Load], or a real
 // libc in a [Stub]. Tests create a testbed through package testenv.
 //
+// [Testbed.StartDataplane] replaces the fake kube-proxy with a model of an eBPF dataplane.
+//
 // A [Namespace] is only a file descriptor. [Namespace.Do] enters it on a dedicated
 // thread. A socket created there stays in the namespace and may be used from any
 // goroutine, so one process can run the servers and clients of many pods.
@@ -28,6 +30,7 @@
 //
 //   - Nothing outlives the process, even after SIGKILL. The kernel releases
 //     namespaces, interfaces, rules, children and their files without any cleanup code.
+//     The exception is the empty cgroup of a killed process that ran a [Dataplane].
 //   - The host's rules, routes and sysctls are never changed, and no packet leaves
 //     the testbed.
 //   - The main thread never enters a namespace.

@@ -225,6 +225,17 @@ func (n *Namespace) fd() (int, error) {
 	return int(n.handle), nil
 }
 
+// pids returns the IDs of the processes that Start has started and that still run.
+func (n *Namespace) pids() []int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	var pids []int
+	for p := range n.processes {
+		pids = append(pids, p.Pid())
+	}
+	return pids
+}
+
 // Close kills the namespace's processes, waits for them and closes its descriptor. The
 // kernel removes the namespace once its last socket is closed. Close is idempotent.
 func (n *Namespace) Close() error {

@@ -95,6 +95,15 @@ func (n *Namespace) configure(name string, f func(netlink.Link) error) error {
 	})
 }
 
+// linkAttrs returns the attributes of the named interface.
+func (n *Namespace) linkAttrs(name string) (attrs *netlink.LinkAttrs, err error) {
+	err = n.configure(name, func(link netlink.Link) error {
+		attrs = link.Attrs()
+		return nil
+	})
+	return attrs, err
+}
+
 // addAddress adds an address to an interface, without duplicate address detection.
 func addAddress(link netlink.Link, p *net.IPNet) error {
 	a := &netlink.Addr{IPNet: p}

@@ -121,6 +121,11 @@ filter add dev %[2]s ingress protocol ip u32 match u32 0 0 action mirred egress 
 	return err
 }
 
+// addresses returns the pod's address in every family that it has.
+func (p *Pod) addresses() []netip.Addr {
+	return hosts(p.tb.networks(p.port.net4, p.port.net6), p.port.number)
+}
+
 // Endpoints returns the pod's port 53 in every family that it has.
 func (p *Pod) Endpoints() []netip.AddrPort {
 	eps := []netip.AddrPort{netip.AddrPortFrom(p.IP4, dnsPort)}

@@ -22,6 +22,8 @@ type Proxy struct {
 	mu       sync.Mutex
 	services []*Service
 	held     bool
+	// replacement, if set, programs each frontend instead of the rules.
+	replacement func(frontend netip.AddrPort, endpoints []netip.AddrPort) error
 }
 
 // Service is one Service of a Proxy.
@@ -85,11 +87,38 @@ func (p *Proxy) Release() error {
 	return p.sync()
 }
 
+// replaceWith hands all Services to another implementation and removes their rules. The empty chains
+// stay, so that conntrack still translates existing flows.
+func (p *Proxy) replaceWith(program func(frontend netip.AddrPort, endpoints []netip.AddrPort) error) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.replacement = program
+	if err := p.sync(); err != nil {
+		return err
+	}
+	return p.writeRules(nil)
+}
+
 // sync programs the wanted state, unless held.
 func (p *Proxy) sync() error {
 	if p.held {
 		return nil
 	}
+	if p.replacement == nil {
+		return p.writeRules(p.services)
+	}
+	for _, s := range p.services {
+		for _, frontend := range s.frontends {
+			if err := p.replacement(frontend, ofFamily(s.endpoints, frontend.Addr().Is4())); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// writeRules replaces the rules with those of the given Services.
+func (p *Proxy) writeRules(services []*Service) error {
 	families := []nftables.TableFamily{nftables.TableFamilyIPv4}
 	if hasIPv6() {
 		families = append(families, nftables.TableFamilyIPv6)
@@ -100,7 +129,7 @@ func (p *Proxy) sync() error {
 			if err != nil {
 				return fmt.Errorf("connect to nftables: %w", err)
 			}
-			if err := writeTable(conn, family, p.services); err != nil {
+			if err := writeTable(conn, family, services); err != nil {
 				return err
 			}
 			if err := conn.Flush(); err != nil {

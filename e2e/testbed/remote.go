@@ -1,7 +1,9 @@
 package testbed
 
 import (
+	"context"
 	"fmt"
+	"net/netip"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -10,13 +12,38 @@ import (
 // AddRemotePod adds a pod of another node. It is connected to the gateway, so the node
 // reaches it through its uplink.
 func (tb *Testbed) AddRemotePod(name string) (*Pod, error) {
-	if !tb.routing {
-		if err := tb.Gateway.configure(downlink, tb.routeToNode); err != nil {
-			return nil, fmt.Errorf("add pod %s: %w", name, err)
-		}
-		tb.routing = true
+	if err := tb.enableRouting(); err != nil {
+		return nil, fmt.Errorf("add pod %s: %w", name, err)
 	}
 	return tb.addPod(name, tb.Gateway, remoteNet4, remoteNet6)
+}
+
+// AddRemoteDNS is like [Testbed.AddDNS] for a pod of another node.
+func (tb *Testbed) AddRemoteDNS(ctx context.Context, name string, zones ...*Zone) (*DNSPod, error) {
+	p, err := tb.AddRemotePod(name)
+	if err != nil {
+		return nil, err
+	}
+	return tb.serveDNS(ctx, p, zones)
+}
+
+// AddRemoteCoreDNS is like [Testbed.AddCoreDNS] for a pod of another node.
+func (tb *Testbed) AddRemoteCoreDNS(ctx context.Context, name, exe, corefile string, resolver netip.Addr) (*DNSPod, error) {
+	p, err := tb.AddRemotePod(name)
+	if err != nil {
+		return nil, err
+	}
+	return tb.serveCoreDNS(ctx, p, exe, corefile, resolver)
+}
+
+// enableRouting makes the gateway a second node, unless it is one.
+func (tb *Testbed) enableRouting() error {
+	if tb.routing {
+		return nil
+	}
+	err := tb.Gateway.configure(downlink, tb.routeToNode)
+	tb.routing = err == nil
+	return err
 }
 
 // routeToNode makes the gateway forward packets to the node's pods.

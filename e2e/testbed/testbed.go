@@ -23,10 +23,11 @@ type Testbed struct {
 	// API is the fake API server. It starts without objects.
 	API *APIServer
 
-	routing  bool // the gateway routes between the node and remote pods
-	pods     []*Pod
-	dns      []*DNSPod
-	captures []*Capture
+	routing   bool // the gateway routes between the node and remote pods
+	pods      []*Pod
+	dns       []*DNSPod
+	captures  []*Capture
+	dataplane *Dataplane // nil unless one has been started
 }
 
 // Node is the namespace of a Kubernetes node: it routes between its pods, and
@@ -182,6 +183,16 @@ func (tb *Testbed) addPod(name string, node *Namespace, net4, net6 string) (*Pod
 		return nil, fmt.Errorf("add pod %s: %w", name, err)
 	}
 	tb.pods = append(tb.pods, p)
+	return tb.joinDataplane(p)
+}
+
+// joinDataplane connects a new pod to the dataplane, if there is one.
+func (tb *Testbed) joinDataplane(p *Pod) (*Pod, error) {
+	if tb.dataplane != nil {
+		if err := tb.dataplane.addPod(p); err != nil {
+			return nil, err
+		}
+	}
 	return p, nil
 }
 
@@ -195,7 +206,7 @@ func (tb *Testbed) ReplacePod(old *Pod, name string) (*Pod, error) {
 		return nil, fmt.Errorf("add pod %s: %w", name, err)
 	}
 	tb.pods[old.port.number-firstPod] = p
-	return p, nil
+	return tb.joinDataplane(p)
 }
 
 // ReplacePodOnIfindex is like [Testbed.ReplacePod], but the new veth also gets the old one's index.
@@ -217,9 +228,13 @@ func (tb *Testbed) AddDNS(ctx context.Context, name string, zones ...*Zone) (*DN
 	if err != nil {
 		return nil, err
 	}
+	return tb.serveDNS(ctx, p, zones)
+}
+
+func (tb *Testbed) serveDNS(ctx context.Context, p *Pod, zones []*Zone) (*DNSPod, error) {
 	s, err := NewDNSServer(ctx, p.Namespace, zones, p.Endpoints()...)
 	if err != nil {
-		return nil, fmt.Errorf("serve in pod %s: %w", name, err)
+		return nil, fmt.Errorf("serve in pod %s: %w", p.Name, err)
 	}
 	d := &DNSPod{Pod: p, Server: s}
 	tb.dns = append(tb.dns, d)
@@ -230,6 +245,10 @@ func (tb *Testbed) AddDNS(ctx context.Context, name string, zones ...*Zone) (*DN
 // the sockets that they opened themselves.
 func (tb *Testbed) Close() error {
 	var errs []error
+	if tb.dataplane != nil {
+		errs = append(errs, tb.dataplane.close())
+		tb.dataplane = nil
+	}
 	for _, d := range tb.dns {
 		errs = append(errs, d.Crash())
 	}

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
 // cgroup is a control group, v1 or v2.
@@ -88,6 +90,11 @@ func newCgroup(t testing.TB, controller string, configure func(cgroup) error) cg
 			time.Sleep(time.Millisecond) // exited processes leave the cgroup asynchronously
 		}
 	})
+	if g.v2 {
+		unregister, err := testbed.RegisterCgroup(g.dir)
+		t.Cleanup(func() { Must(t, unregister()) })
+		Must(t, err)
+	}
 	return g
 }
 

@@ -127,6 +127,17 @@ func NewNamespace(t testing.TB, label string) *testbed.Namespace {
 	return n
 }
 
+// StartDataplane starts the model of an eBPF dataplane, which ends with the testbed.
+func StartDataplane(t testing.TB, tb *testbed.Testbed, c testbed.DataplaneConfig) *testbed.Dataplane {
+	t.Helper()
+	d, err := tb.StartDataplane(c)
+	if errors.Is(err, testbed.ErrNoDataplane) {
+		Missing(t, err)
+	}
+	Must(t, err)
+	return d
+}
+
 // AddPod adds a client pod.
 func AddPod(t testing.TB, tb *testbed.Testbed, name string) *testbed.Pod {
 	t.Helper()
