@@ -44,7 +44,7 @@ func TestLeaseLifecycle(t *testing.T) {
 			n.Reinject(receive(t, n.delivered), ReasonUpstream)
 			wait(fromDNSPod)
 
-			must(t, n.SetBypass(p.Key, time.Hour))
+			must(t, n.SetBypass(p.Key, ReasonDenied, time.Hour))
 			n.client.query(f)(fromDNSPod)
 
 			want := Counters{Positive: 1, Bypassed: 2, BypassResponses: [16]uint64{fromDNSPod: 2}}

@@ -12,6 +12,9 @@
 // it has a lease, which the caller grants once [Datapath.Probe] has shown that the client can
 // reach kube-dns on its own.
 //
+// Beside a network plugin that forwards in eBPF, the Service's endpoints are intercepted too, and
+// dnsguard_entry consumes the probes' replies where they enter the node. See [Dataplane].
+//
 // # Invariants
 //
 //   - A delivered packet ends exactly once, and is reinjected at most once. [Datapath.Pause] and

@@ -97,6 +97,7 @@ type node struct {
 
 	delivered chan *Packet
 	probed    chan Key
+	indirect  chan Key
 	removed   chan int
 	removing  atomic.Bool // LinkRemoved has been called
 	blocked   atomic.Bool // HandlePacket does not return
@@ -109,6 +110,7 @@ func (n *node) HandlePacket(p *Packet) {
 	}
 }
 func (n *node) ProbeReply(k Key, _ []byte) { n.probed <- k }
+func (n *node) IndirectReply(k Key)        { n.indirect <- k }
 func (n *node) LinkRemoved(ifindex int)    { n.removing.Store(true); n.removed <- ifindex }
 func (n *node) AnswerUsed([]byte, uint16)  {}
 
@@ -143,7 +145,7 @@ func onNode(t *testing.T, layouts []layout, test func(t *testing.T, n *node)) {
 func newNode(t *testing.T, l layout) *node {
 	ns, err := testbed.NamespaceOf("node", os.Getpid())
 	must(t, err)
-	n := &node{t: t, layout: l, ns: ns, delivered: make(chan *Packet, 100), probed: make(chan Key, 100), removed: make(chan int, 1000)}
+	n := &node{t: t, layout: l, ns: ns, delivered: make(chan *Packet, 100), probed: make(chan Key, 100), indirect: make(chan Key, 100), removed: make(chan int, 1000)}
 	must(t, netlink.LinkSetUp(device(loopback)),
 		ns.Sysctl("net.ipv4.ip_forward", "1"), ns.Sysctl("net.ipv6.conf.all.forwarding", "1"), ns.Sysctl("net.ipv6.conf.default.accept_dad", "0"),
 		ns.Sysctl("net.ipv4.conf.all.rp_filter", "0"), ns.Sysctl("net.ipv4.conf.default.rp_filter", "0"))
@@ -276,8 +278,10 @@ func (p *pod) awaitDNS() {
 }
 
 // query sends a query for testName. The returned function waits for the response.
-func (p *pod) query(f family) func(wantRcode int) *dns.Msg {
-	conn, err := p.Dial(p.t.Context(), "udp", port53(f.service).String())
+func (p *pod) query(f family) func(wantRcode int) *dns.Msg { return p.queryAt(f.service) }
+
+func (p *pod) queryAt(server netip.Addr) func(wantRcode int) *dns.Msg {
+	conn, err := p.Dial(p.t.Context(), "udp", port53(server).String())
 	must(p.t, err)
 	c := &dns.Conn{Conn: conn, UDPSize: dns.MaxMsgSize}
 	must(p.t, c.SetDeadline(time.Now().Add(timeout)), c.WriteMsg(newQuery()))
@@ -286,7 +290,7 @@ func (p *pod) query(f family) func(wantRcode int) *dns.Msg {
 		defer c.Close()
 		m, err := c.ReadMsg()
 		if err != nil || m.Rcode != wantRcode {
-			p.t.Fatalf("%s: got %v, %v; want rcode %d", f.name, m, err, wantRcode)
+			p.t.Fatalf("%v: got %v, %v; want rcode %d", server, m, err, wantRcode)
 		}
 		return m
 	}

@@ -98,7 +98,7 @@ func (d *Datapath) Delay() (delay time.Duration) {
 
 func (d *Datapath) reinjectAll(why Reason) {
 	for r, ok := d.nextRecord(); ok; r, ok = d.nextRecord() {
-		if !r.isProbeReply() {
+		if r.isPacket() {
 			d.reinject(r.packet(), why)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // Key identifies a client of one DNS address. It includes the veth because a pod can spoof its
-// source address.
+// source address. For a query to one of Dataplane.Endpoints, Server is the ClusterIP.
 type Key struct {
 	Ifindex        int
 	Client, Server netip.Addr
@@ -30,24 +30,21 @@ type Origin struct {
 	ClientMAC, NodeMAC [6]byte
 }
 
-func (o Origin) endpoints(clientPort uint16) (client, server endpoint) {
-	return endpoint{o.ClientMAC, o.Client, clientPort}, endpoint{o.NodeMAC, o.Server, dnsPort}
-}
-
 // SetLease lets the kernel serve a client for ttl. After that its packets all go to the
 // Handler. The entry takes up one of 16,384 until DeleteLease or the removal of the veth;
 // SetLease fails if none is free.
 func (d *Datapath) SetLease(k Key, ttl time.Duration) error {
-	return errors.Join(d.assignAlias(k), d.putLease(k, &programLease{Expires: d.now() + nanos(ttl)}))
+	return errors.Join(d.assignAlias(k), d.putLease(k, programOutcomeLEASED, ttl))
 }
 
-// SetBypass is like SetLease, but leaves the client's packets to the kube-proxy path.
-func (d *Datapath) SetBypass(k Key, ttl time.Duration) error {
-	return d.putLease(k, &programLease{Expires: d.now() + nanos(ttl), Denied: 1})
+// SetBypass is like SetLease, but leaves the client's packets to the kube-proxy path and counts them
+// under why.
+func (d *Datapath) SetBypass(k Key, why Reason, ttl time.Duration) error {
+	return d.putLease(k, programOutcome(why), ttl)
 }
 
-func (d *Datapath) putLease(k Key, l *programLease) error {
-	if err := d.objects.Leases.Put(k.kernel(), l); err != nil {
+func (d *Datapath) putLease(k Key, outcome programOutcome, ttl time.Duration) error {
+	if err := d.objects.Leases.Put(k.kernel(), programLease{Expires: d.now() + nanos(ttl), Outcome: uint64(outcome)}); err != nil {
 		return fmt.Errorf("write the lease of %v: %w", k.Client, err)
 	}
 	return nil
@@ -81,20 +78,22 @@ const (
 
 // Probe injects a DNS query at the client's veth, from its address and a random port, so that it
 // passes the same policies and DNAT as the client's own. The query's ID must be random. A reply
-// within 5 s goes to Handler.ProbeReply. The pod sees neither the query, nor that reply, nor an
-// ICMP error.
+// within 5 s goes to Handler.ProbeReply or Handler.IndirectReply. The pod sees neither the query
+// nor, unless they skip the programs, that reply or an ICMP error.
 func (d *Datapath) Probe(o Origin, query []byte) error {
 	if len(query) < dnsHeaderLen {
 		return fmt.Errorf("probe for %v: the query has only %d bytes", o.Client, len(query))
 	}
 	port := firstProbePort + rand.N[uint16](probePorts) // ChaCha8, seeded by the OS
-	err := d.objects.Probes.Put(
-		programProbeKey{Address: kernelAddr(o.Client), Port: uint32(port)},
-		programProbe{Expires: d.now() + nanos(probeTimeout), Client: o.kernel(), Id: uint32(binary.BigEndian.Uint16(query))},
-	)
+	destination, watch, err := d.links.probeTarget(o.Key)
 	if err == nil {
-		client, server := o.endpoints(port)
-		err = d.uncountedSocket.sendUDP(o.Ifindex, client, server, query)
+		err = d.objects.Probes.Put(programProbeKey{Address: kernelAddr(o.Client), Port: uint32(port)}, programProbe{
+			Expires: d.now() + nanos(probeTimeout), Client: o.kernel(),
+			Destination: kernelAddr(destination), Id: binary.BigEndian.Uint16(query), Watch: uint16(watch),
+		})
+	}
+	if err == nil {
+		err = d.uncountedSocket.sendUDP(o.Ifindex, endpoint{o.ClientMAC, o.Client, port}, endpoint{o.NodeMAC, destination, dnsPort}, query)
 	}
 	if err != nil {
 		return fmt.Errorf("probe for %v: %w", o.Client, err)

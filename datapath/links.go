@@ -24,6 +24,8 @@ const (
 	LinkAttached
 	LinkBandwidthLimited // see Settings.BandwidthLimited
 	LinkFailed           // see Link.Err
+	LinkNetkit           // see Link.Err
+	LinkEntry            // a DNS pod's; see Dataplane.Local
 )
 
 // Link is the node's end of a pod's veth.
@@ -61,11 +63,13 @@ type links struct {
 	wake    chan struct{}
 
 	settings atomic.Pointer[Settings]
+	watched  atomic.Pointer[map[netip.Addr]bool] // the endpoints as of the last watchEntries
 	pods     podTable
 	status   atomic.Pointer[linksStatus]
 
 	// Owned by run.
 	veths    map[int]*veth
+	entries  map[int]hook
 	active   bool                // the previous reconciliation had servers to intercept
 	reported map[netip.Addr]bool // its Settings.Pods
 }
@@ -95,8 +99,9 @@ func (d *Datapath) Warning() error { return d.links.status.Load().warning }
 
 func (l *links) init(objects *programObjects) (err error) {
 	l.objects, l.clsact, l.grace = objects, !hasTCX(objects.DnsguardEgress), cniGrace
-	l.wake, l.veths = make(chan struct{}, 1), map[int]*veth{}
+	l.wake, l.veths, l.entries = make(chan struct{}, 1), map[int]*veth{}, map[int]hook{}
 	l.settings.Store(&Settings{})
+	l.watched.Store(new(map[netip.Addr]bool))
 	l.status.Store(&linksStatus{})
 	l.events, err = mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: unix.RTMGRP_LINK | unix.RTMGRP_TC})
 	if err != nil {
@@ -171,8 +176,9 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	if l.clsact && l.active {
 		notBefore = time.Now().Add(l.grace)
 	}
-	if l.active = len(s.Servers) > 0; !l.active {
+	if l.active = len(s.Servers) > 0 && (s.Dataplane == nil || !l.clsact); !l.active {
 		clear(t.pods)
+		clear(t.entries)
 	}
 	reset := func(v *veth) {
 		removed(v.Index) // first, so that the Handler writes no lease after they are deleted
@@ -195,21 +201,39 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	l.pods.update(l.veths)
 
 	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), syncMap(l.objects.OvsPorts, l.primaryPorts(t.ovsPorts)))
+	entries := s.Dataplane.entries(t, l.pods.owner)
 	for _, v := range l.veths {
-		limited := l.clsact && slices.ContainsFunc(v.addrs, func(a netip.Addr) bool { return slices.Contains(s.BandwidthLimited, a) })
-		switch {
-		case limited && v.State != LinkBandwidthLimited:
+		switch state, why := l.exemption(v, s, t, entries); {
+		case state != LinkWaiting && v.State != state:
 			reset(v)
-			v.State, v.Err, err = LinkBandwidthLimited, nil, errors.Join(err, removeLeftovers(v.Index))
-		case !limited && v.State == LinkBandwidthLimited:
-			v.State, v.notBefore = LinkWaiting, notBefore
+			v.State, v.Err, err = state, why, errors.Join(err, removeLeftovers(v.Index))
+		case state == LinkWaiting && !v.pending() && v.State != LinkAttached:
+			v.State, v.Err, v.notBefore = LinkWaiting, nil, notBefore
 		}
+	}
+	err = errors.Join(err, l.watchEntries(s.Dataplane, entries))
+	for _, v := range l.veths {
 		due := time.Now().After(v.notBefore) || v.State == LinkWaiting && v.reportedIn(s.Pods)
 		if v.pending() && due && !isClosed(stop) {
 			l.attach(v)
 		}
 	}
 	return err
+}
+
+// exemption returns the state of a veth that must not be intercepted, with its Link.Err, and
+// LinkWaiting for any other.
+func (l *links) exemption(v *veth, s *Settings, t *topology, entries map[int]entry) (LinkState, error) {
+	_, isEntry := entries[v.Index]
+	switch {
+	case t.pods[v.Index].netkit: // the plugin's programs run before tc's, so a probe would skip the policies
+		return LinkNetkit, fmt.Errorf("%s is a netkit device, which dnsguard does not support", v.Name)
+	case isEntry:
+		return LinkEntry, nil
+	case l.clsact && slices.ContainsFunc(v.addrs, func(a netip.Addr) bool { return slices.Contains(s.BandwidthLimited, a) }):
+		return LinkBandwidthLimited, nil
+	}
+	return LinkWaiting, nil
 }
 
 // primaryPorts returns those ports of Open vSwitch that have a Pod's address. The others are on
@@ -281,7 +305,7 @@ func (v *veth) detach() (err error) {
 	return nil
 }
 
-// close detaches from all veths. run must have returned.
+// close detaches from all interfaces. run must have returned.
 func (l *links) close() (err error) {
 	if l.events != nil {
 		err = l.events.Close()
@@ -289,5 +313,5 @@ func (l *links) close() (err error) {
 	for _, v := range l.veths {
 		err = errors.Join(err, v.detach())
 	}
-	return err
+	return errors.Join(err, l.watchEntries(nil, nil))
 }

@@ -3,8 +3,11 @@ package datapath
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
+	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,6 +17,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // tc returns a veth's ingress or clsact qdisc, followed by its ingress filters in order.
@@ -216,7 +222,7 @@ func TestAttachWhenReported(t *testing.T) {
 
 func TestTopology(t *testing.T) {
 	iface := func(kind string, index, master, netns int) netlink.Link {
-		return &netlink.GenericLink{LinkType: kind, LinkAttrs: netlink.LinkAttrs{Index: index, MasterIndex: master, NetNsID: netns}}
+		return &netlink.GenericLink{LinkType: kind, LinkAttrs: netlink.LinkAttrs{Index: index, MasterIndex: master, NetNsID: netns, Flags: net.FlagUp}}
 	}
 	got := newTopology([]netlink.Link{
 		iface("veth", 2, 0, 0),  // the uplink
@@ -225,15 +231,47 @@ func TestTopology(t *testing.T) {
 		iface("bridge", 5, 0, -1), iface("veth", 6, 5, 2),
 		iface("openvswitch", 7, 0, -1), iface("openvswitch", 8, 0, -1), iface("veth", 9, 8, 3),
 		iface("bridge", 10, 0, -1), // without pods
+		iface("netkit", 11, 0, 4),
+		iface("wireguard", 12, 0, -1), iface("tuntap", 13, 0, -1),
+		&netlink.Vxlan{LinkAttrs: netlink.LinkAttrs{Index: 14, Flags: net.FlagUp, EncapType: "ether"}},
+		&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 15, Flags: net.FlagUp | net.FlagLoopback}},
+		&netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 16}}, // down
 	}, 2)
 	want := &topology{
-		pods:     map[int]podVeth{4: {netns: 1}, 6: {master: 5, netns: 2}, 9: {master: 8, netns: 3}},
+		pods:     map[int]podVeth{4: {netns: 1}, 6: {master: 5, netns: 2}, 9: {master: 8, netns: 3}, 11: {netns: 4, netkit: true}},
+		entries:  map[int]entry{2: {}, 12: {}, 14: {ethernet: true}},
 		macs:     map[programMac]uint8{},
 		ovsPorts: map[uint32]uint8{9: 1},
 	}
-	if diff := cmp.Diff(want, got, cmp.AllowUnexported(topology{}, podVeth{})); diff != "" {
+	if diff := cmp.Diff(want, got, cmp.AllowUnexported(topology{}, podVeth{}, entry{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
+}
+
+func TestNetkitIsNotIntercepted(t *testing.T) {
+	testenv.Require(t)
+	addNetkit := func(peer *testbed.Namespace) error {
+		var file *os.File
+		must(t, peer.Do(func() (err error) { file, err = os.Open("/proc/thread-self/ns/net"); return err }))
+		defer file.Close()
+		netkit := &netlink.Netkit{LinkAttrs: netlink.NewLinkAttrs()}
+		netkit.Name, netkit.Index = "lxc0", 200
+		netkit.SetPeerAttrs(&netlink.LinkAttrs{Name: "eth0", Namespace: netlink.NsFd(file.Fd())})
+		return netlink.LinkAdd(netkit)
+	}
+	trial := testenv.NewNamespace(t, "peer")
+	if err := testenv.NewNamespace(t, "trial").Do(func() error { return addNetkit(trial) }); errors.Is(err, unix.EOPNOTSUPP) {
+		t.Skipf("this kernel has no netkit; scripts/kernels.sh runs the test on others: %v", err)
+	}
+	onNode(t, []layout{routed}, func(t *testing.T, n *node) {
+		must(t, addNetkit(testenv.NewNamespace(t, "pod")))
+		n.start()
+		n.awaitState(&pod{ifindex: 200}, LinkNetkit)
+		n.expectAttached(4) // two for each veth
+		if !slices.ContainsFunc(n.Links(), func(l Link) bool { return strings.Contains(fmt.Sprint(l.Err), "lxc0 is a netkit device") }) {
+			t.Errorf("no link has the reason: %v", n.Links())
+		}
+	})
 }
 
 // A network plugin's tcx program may end the chain. Behind it, the egress program would not see

@@ -40,9 +40,9 @@ func (p *Packet) end() (was packetState) {
 // record is a struct record, copied out of the packet ring.
 type record struct {
 	received uint64
-	ifindex  int
-	flags    programFlag
-	frame    frame
+	key      Key
+	kind     programKind
+	data     []byte
 }
 
 // nextRecord consumes one record. Reading no further ahead lets Pause reinject the rest
@@ -50,25 +50,28 @@ type record struct {
 func (d *Datapath) nextRecord() (r record, ok bool) {
 	ok = d.packets.next(func(b []byte) {
 		raw := (*programRecord)(unsafe.Pointer(&b[0]))
-		r = record{raw.Received, int(raw.Ifindex), programFlag(raw.Flags), bytes.Clone(raw.Frame[:raw.Length])}
+		r = record{raw.Received, raw.Client.key(), programKind(raw.Kind), bytes.Clone(raw.Data[:raw.Length])}
 		atomic.StoreUint64(&d.control.OldestRecord, r.received)
 	})
 	return r, ok
 }
 
-func (r record) isProbeReply() bool { return r.flags&programFlagRECORD_PROBE_REPLY != 0 }
+// isPacket reports whether r holds an intercepted frame rather than the reply to a probe.
+func (r *record) isPacket() bool {
+	return r.kind == programKindRECORD_QUERY || r.kind == programKindRECORD_SYN
+}
 
-func (r record) packet() *Packet {
-	src, dst := r.frame.endpoints()
+func (r *record) packet() *Packet {
+	src, dst := frame(r.data).endpoints()
 	p := &Packet{
-		Origin:   Origin{Key{r.ifindex, src.addr, dst.addr}, src.mac, dst.mac},
+		Origin:   Origin{r.key, src.mac, dst.mac},
 		Port:     src.port,
-		SYN:      r.flags&programFlagRECORD_SYN != 0,
-		frame:    r.frame,
+		SYN:      r.kind == programKindRECORD_SYN,
+		frame:    r.data,
 		received: r.received,
 	}
 	if !p.SYN {
-		p.Message = r.frame.payload()
+		p.Message = p.frame.payload()
 	}
 	return p
 }
@@ -79,13 +82,17 @@ func (d *Datapath) dispatch(h Handler) {
 	defer d.share.caughtUp()
 	for r, ok := d.nextRecord(); ok; r, ok = d.nextRecord() {
 		d.handling.Store(r.received)
-		if r.isProbeReply() {
-			server, client := r.frame.endpoints()
-			h.ProbeReply(Key{r.ifindex, client.addr, server.addr}, r.frame.payload())
-		} else if p := r.packet(); d.share.allows(p.Ifindex) && d.inFlight.add(p) {
-			d.handle(h, p)
-		} else {
-			d.reinject(p, ReasonOverload)
+		switch r.kind {
+		case programKindRECORD_PROBE_REPLY:
+			h.ProbeReply(r.key, r.data)
+		case programKindRECORD_INDIRECT_REPLY:
+			h.IndirectReply(r.key)
+		default:
+			if p := r.packet(); d.share.allows(p.Ifindex) && d.inFlight.add(p) {
+				d.handle(h, p)
+			} else {
+				d.reinject(p, ReasonOverload)
+			}
 		}
 	}
 }
@@ -100,7 +107,7 @@ func (d *Datapath) Reply(p *Packet, msg []byte) (first bool) {
 		return false
 	}
 	first = was == packetHeld || d.claimAnswer(p)
-	client, server := p.endpoints(p.Port)
+	client, server := p.frame.endpoints() // p.Server is not the address that was asked if that is an endpoint
 	if err := d.replySocket.sendUDP(p.Ifindex, server, client, msg); err != nil {
 		d.reinjectFrom(was, p, ReasonOverload)
 		return false

@@ -58,6 +58,16 @@ func (p *podTable) owner(addr netip.Addr) int {
 	return p.owners[addr]
 }
 
+// isForeign reports whether addr is known not to belong to the pod behind a veth.
+func (p *podTable) isForeign(ifindex int, addr netip.Addr) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if owner := p.owners[addr]; owner != 0 {
+		return owner != ifindex
+	}
+	return len(sameFamily(p.addrs[ifindex], addr)) > 0
+}
+
 // update replaces the veths and their addresses. It keeps the identities that they do not contradict.
 func (p *podTable) update(veths map[int]*veth) {
 	p.mu.Lock()

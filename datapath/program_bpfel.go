@@ -102,18 +102,20 @@ type programEvent struct {
 	Message  [272]uint8
 }
 
-type programFlag uint32
+type programKind uint32
 
 const (
-	programFlagRECORD_SYN         programFlag = 1
-	programFlagRECORD_PROBE_REPLY programFlag = 2
+	programKindRECORD_QUERY          programKind = 0
+	programKindRECORD_SYN            programKind = 1
+	programKindRECORD_PROBE_REPLY    programKind = 2
+	programKindRECORD_INDIRECT_REPLY programKind = 3
 )
 
 type programLease struct {
 	_        structs.HostLayout
 	Expires  uint64
 	LastUsed uint64
-	Denied   uint64
+	Outcome  uint64
 }
 
 type programLimit uint32
@@ -152,24 +154,25 @@ type programOutcome uint32
 
 const (
 	programOutcomeBYPASS_DENIED          programOutcome = 0
-	programOutcomeBYPASS_EXCLUDED        programOutcome = 1
-	programOutcomeBYPASS_DISABLED        programOutcome = 2
-	programOutcomeBYPASS_DAEMON_DOWN     programOutcome = 3
-	programOutcomeBYPASS_DAEMON_SLOW     programOutcome = 4
-	programOutcomeBYPASS_RING_FULL       programOutcome = 5
-	programOutcomeBYPASS_UNSUPPORTED     programOutcome = 6
-	programOutcomeBYPASS_UPSTREAM        programOutcome = 7
-	programOutcomeBYPASS_OVERLOAD        programOutcome = 8
-	programOutcomeBYPASS_SHUTDOWN        programOutcome = 9
-	programOutcomeBYPASS_EARLY           programOutcome = 10
-	programOutcomeDROPPED_REWRITE_FAILED programOutcome = 11
-	programOutcomeDROPPED_SEND_FAILED    programOutcome = 12
-	programOutcomeDROPPED_DISCARDED      programOutcome = 13
-	programOutcomeDELIVERED              programOutcome = 14
-	programOutcomeEVENT_LOST             programOutcome = 15
-	programOutcomeOUTCOMES               programOutcome = 16
-	programOutcomeLEASED                 programOutcome = 17
-	programOutcomeUNKNOWN                programOutcome = 18
+	programOutcomeBYPASS_UNVERIFIED      programOutcome = 1
+	programOutcomeBYPASS_EXCLUDED        programOutcome = 2
+	programOutcomeBYPASS_DISABLED        programOutcome = 3
+	programOutcomeBYPASS_DAEMON_DOWN     programOutcome = 4
+	programOutcomeBYPASS_DAEMON_SLOW     programOutcome = 5
+	programOutcomeBYPASS_RING_FULL       programOutcome = 6
+	programOutcomeBYPASS_UNSUPPORTED     programOutcome = 7
+	programOutcomeBYPASS_UPSTREAM        programOutcome = 8
+	programOutcomeBYPASS_OVERLOAD        programOutcome = 9
+	programOutcomeBYPASS_SHUTDOWN        programOutcome = 10
+	programOutcomeBYPASS_EARLY           programOutcome = 11
+	programOutcomeDROPPED_REWRITE_FAILED programOutcome = 12
+	programOutcomeDROPPED_SEND_FAILED    programOutcome = 13
+	programOutcomeDROPPED_DISCARDED      programOutcome = 14
+	programOutcomeDELIVERED              programOutcome = 15
+	programOutcomeEVENT_LOST             programOutcome = 16
+	programOutcomeOUTCOMES               programOutcome = 17
+	programOutcomeLEASED                 programOutcome = 18
+	programOutcomeUNKNOWN                programOutcome = 19
 )
 
 type programPrefix struct {
@@ -179,10 +182,12 @@ type programPrefix struct {
 }
 
 type programProbe struct {
-	_       structs.HostLayout
-	Expires uint64
-	Client  programClient
-	Id      uint32
+	_           structs.HostLayout
+	Expires     uint64
+	Client      programClient
+	Destination programAddress
+	Id          uint16
+	Watch       uint16
 }
 
 type programProbeKey struct {
@@ -207,11 +212,10 @@ const (
 type programRecord struct {
 	_        structs.HostLayout
 	Received uint64
-	Ifindex  uint32
-	Length   uint32
-	Flags    uint32
-	Frame    [512]uint8
-	_        [4]byte
+	Client   programClient
+	Length   uint16
+	Kind     uint16
+	Data     [512]uint8
 }
 
 type programReturnPath struct {
@@ -222,7 +226,7 @@ type programReturnPath struct {
 
 type programTotals struct {
 	_        structs.HostLayout
-	Outcomes [16]uint64
+	Outcomes [17]uint64
 	Counters [38]uint64
 }
 
@@ -240,6 +244,14 @@ type programVeth struct {
 	SynClock uint64
 	Timers   [128]uint64
 }
+
+type programWatch uint32
+
+const (
+	programWatchWATCH_VETH    programWatch = 0
+	programWatchWATCH_ENTRY   programWatch = 1
+	programWatchWATCH_NOWHERE programWatch = 2
+)
 
 // Names of all BPF objects in the ELF.
 //
@@ -265,17 +277,20 @@ const (
 	programMapServers           = "servers"
 	programMapVeths             = "veths"
 	programProgDnsguardEgress   = "dnsguard_egress"
+	programProgDnsguardEntry    = "dnsguard_entry"
+	programProgDnsguardEntryL3  = "dnsguard_entry_l3"
 	programProgDnsguardIngress  = "dnsguard_ingress"
 	programProgDnsguardListener = "dnsguard_listener"
 	programVarExportAlias       = "export_alias"
 	programVarExportCounter     = "export_counter"
 	programVarExportEvent       = "export_event"
-	programVarExportFlag        = "export_flag"
+	programVarExportKind        = "export_kind"
 	programVarExportLimit       = "export_limit"
 	programVarExportMark        = "export_mark"
 	programVarExportOutcome     = "export_outcome"
 	programVarExportQuota       = "export_quota"
 	programVarExportRecord      = "export_record"
+	programVarExportWatch       = "export_watch"
 	programVarHeartbeatTimeout  = "heartbeat_timeout"
 	programVarLatencyBounds     = "latency_bounds"
 )
@@ -323,6 +338,8 @@ type programSpecs struct {
 // It can be passed ebpf.CollectionSpec.Assign.
 type programProgramSpecs struct {
 	DnsguardEgress   *ebpf.ProgramSpec `ebpf:"dnsguard_egress"`
+	DnsguardEntry    *ebpf.ProgramSpec `ebpf:"dnsguard_entry"`
+	DnsguardEntryL3  *ebpf.ProgramSpec `ebpf:"dnsguard_entry_l3"`
 	DnsguardIngress  *ebpf.ProgramSpec `ebpf:"dnsguard_ingress"`
 	DnsguardListener *ebpf.ProgramSpec `ebpf:"dnsguard_listener"`
 }
@@ -359,12 +376,13 @@ type programVariableSpecs struct {
 	ExportAlias      *ebpf.VariableSpec `ebpf:"export_alias"`
 	ExportCounter    *ebpf.VariableSpec `ebpf:"export_counter"`
 	ExportEvent      *ebpf.VariableSpec `ebpf:"export_event"`
-	ExportFlag       *ebpf.VariableSpec `ebpf:"export_flag"`
+	ExportKind       *ebpf.VariableSpec `ebpf:"export_kind"`
 	ExportLimit      *ebpf.VariableSpec `ebpf:"export_limit"`
 	ExportMark       *ebpf.VariableSpec `ebpf:"export_mark"`
 	ExportOutcome    *ebpf.VariableSpec `ebpf:"export_outcome"`
 	ExportQuota      *ebpf.VariableSpec `ebpf:"export_quota"`
 	ExportRecord     *ebpf.VariableSpec `ebpf:"export_record"`
+	ExportWatch      *ebpf.VariableSpec `ebpf:"export_watch"`
 	HeartbeatTimeout *ebpf.VariableSpec `ebpf:"heartbeat_timeout"`
 	LatencyBounds    *ebpf.VariableSpec `ebpf:"latency_bounds"`
 }
@@ -441,12 +459,13 @@ type programVariables struct {
 	ExportAlias      *ebpf.Variable `ebpf:"export_alias"`
 	ExportCounter    *ebpf.Variable `ebpf:"export_counter"`
 	ExportEvent      *ebpf.Variable `ebpf:"export_event"`
-	ExportFlag       *ebpf.Variable `ebpf:"export_flag"`
+	ExportKind       *ebpf.Variable `ebpf:"export_kind"`
 	ExportLimit      *ebpf.Variable `ebpf:"export_limit"`
 	ExportMark       *ebpf.Variable `ebpf:"export_mark"`
 	ExportOutcome    *ebpf.Variable `ebpf:"export_outcome"`
 	ExportQuota      *ebpf.Variable `ebpf:"export_quota"`
 	ExportRecord     *ebpf.Variable `ebpf:"export_record"`
+	ExportWatch      *ebpf.Variable `ebpf:"export_watch"`
 	HeartbeatTimeout *ebpf.Variable `ebpf:"heartbeat_timeout"`
 	LatencyBounds    *ebpf.Variable `ebpf:"latency_bounds"`
 }
@@ -456,6 +475,8 @@ type programVariables struct {
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programPrograms struct {
 	DnsguardEgress   *ebpf.Program `ebpf:"dnsguard_egress"`
+	DnsguardEntry    *ebpf.Program `ebpf:"dnsguard_entry"`
+	DnsguardEntryL3  *ebpf.Program `ebpf:"dnsguard_entry_l3"`
 	DnsguardIngress  *ebpf.Program `ebpf:"dnsguard_ingress"`
 	DnsguardListener *ebpf.Program `ebpf:"dnsguard_listener"`
 }
@@ -463,6 +484,8 @@ type programPrograms struct {
 func (p *programPrograms) Close() error {
 	return _ProgramClose(
 		p.DnsguardEgress,
+		p.DnsguardEntry,
+		p.DnsguardEntryL3,
 		p.DnsguardIngress,
 		p.DnsguardListener,
 	)

@@ -51,8 +51,7 @@ const clientPort = 40000
 func (f family) key() Key { return Key{loopback, f.host(2), f.service} }
 
 func (k Key) query(msg []byte) frame {
-	client, server := Origin{Key: k, ClientMAC: [6]byte{2, 3, 4, 5, 6, 7}}.endpoints(clientPort)
-	return udpFrame(nil, client, server, msg)
+	return udpFrame(nil, endpoint{[6]byte{2, 3, 4, 5, 6, 7}, k.Client, clientPort}, endpoint{addr: k.Server, port: dnsPort}, msg)
 }
 
 func (k Key) response(msg []byte) frame {
@@ -74,6 +73,7 @@ const (
 	answered verdict = "answered"
 	missed   verdict = "delivered as a query"
 	consumed verdict = "delivered as a probe reply"
+	reported verdict = "delivered as an indirect reply"
 )
 
 const tcActUnspec, tcActShot, tcActRedirect = 1<<32 - 1, 2, 7
@@ -91,8 +91,12 @@ func (r runner) run(program *ebpf.Program, f frame) (verdict, frame) {
 		return passed, nil
 	case action == tcActShot && !delivered:
 		return dropped, nil
-	case action == tcActShot && bytes.Equal(f, rec.frame):
-		return map[programFlag]verdict{0: missed, programFlagRECORD_PROBE_REPLY: consumed}[rec.flags], nil
+	case action == tcActShot && rec.kind == programKindRECORD_QUERY && bytes.Equal(f, rec.data):
+		return missed, nil
+	case action == tcActShot && rec.kind == programKindRECORD_PROBE_REPLY && bytes.Equal(f.payload(), rec.data):
+		return consumed, nil
+	case action == tcActShot && rec.kind == programKindRECORD_INDIRECT_REPLY:
+		return reported, nil
 	}
 	r.t.Fatalf("frame %x: action %d, result %x, record %x", f, action, opts.DataOut, rec)
 	return "", nil
@@ -160,9 +164,11 @@ func TestAdmission(t *testing.T) {
 		r.expect("after a response from kube-dns", query, missed)
 		must(t, r.SetLease(k, 0))
 		r.expect("expired lease", query, missed)
-		must(t, r.SetBypass(k, time.Hour))
+		must(t, r.SetBypass(k, ReasonUnverified, time.Hour))
+		r.expectBypass("unverified", query, ReasonUnverified)
+		must(t, r.SetBypass(k, ReasonDenied, time.Hour))
 		r.expectBypass("denied", query, ReasonDenied)
-		must(t, r.SetBypass(k, 0))
+		must(t, r.SetBypass(k, ReasonDenied, 0))
 		r.expect("expired denial", query, missed)
 	}
 	mapped := Key{loopback, ipv6.host(2), netip.AddrFrom16(ipv4.service.As16())}
@@ -172,7 +178,7 @@ func TestAdmission(t *testing.T) {
 // expectProbe registers a probe without sending it.
 func (r runner) expectProbe(k Key, id uint16, ttl time.Duration) {
 	must(r.t, r.objects.Probes.Put(programProbeKey{Address: kernelAddr(k.Client), Port: clientPort},
-		programProbe{Expires: r.now() + nanos(ttl), Client: k.kernel(), Id: uint32(id)}))
+		programProbe{Expires: r.now() + nanos(ttl), Client: k.kernel(), Id: id}))
 }
 
 func TestProbeReplies(t *testing.T) {
@@ -214,6 +220,37 @@ func TestProbeReplyMustRetraceThePath(t *testing.T) {
 	}
 }
 
+// portUnreachable returns the ICMP error with which a pod rejects a datagram.
+func portUnreachable(rejected frame) frame {
+	src, dst := rejected.endpoints()
+	f := udpFrame(nil, dst, src, rejected[ethLen:]) // ICMP's header is as long as UDP's
+	copy(f[:6], make([]byte, 6))
+	if f.is4() {
+		f[ethLen+9] = unix.IPPROTO_ICMP
+		copy(f[f.l4():], []byte{3, 3, 0, 0, 0, 0, 0, 0})
+	} else {
+		f[ethLen+6] = unix.IPPROTO_ICMPV6
+		copy(f[f.l4():], []byte{1, 4, 0, 0, 0, 0, 0, 0})
+	}
+	return f
+}
+
+func TestProbeReplyRejectedByThePod(t *testing.T) {
+	r, reply := newRunner(t), addresses(t, 1)
+	for _, f := range families {
+		k := f.key()
+		rejection := portUnreachable(k.response(pack(t, reply)))
+		r.expect("no probe", rejection, passed)
+		r.expectProbe(Key{loopback + 1, k.Client, k.Server}, reply.Id, time.Hour)
+		r.expect("another pod's probe", rejection, passed)
+		r.expectProbe(k, reply.Id+1, time.Hour)
+		r.expect("another ID", rejection, passed)
+		r.expectProbe(k, reply.Id, time.Hour)
+		r.expect("the pod's probe", rejection, reported)
+		r.expect("again", rejection, passed)
+	}
+}
+
 func TestProbeRepliesSurviveAPause(t *testing.T) {
 	r, reply := newRunner(t), addresses(t, 1)
 	r.Pause()
@@ -221,7 +258,7 @@ func TestProbeRepliesSurviveAPause(t *testing.T) {
 	_, err := r.objects.DnsguardEgress.Run(&ebpf.RunOptions{Data: ipv4.key().response(pack(t, reply))})
 	must(t, err)
 	r.Pause()
-	if rec, ok := r.nextRecord(); !ok || !rec.isProbeReply() {
+	if rec, ok := r.nextRecord(); !ok || rec.kind != programKindRECORD_PROBE_REPLY {
 		t.Error("the reply was discarded")
 	}
 }
@@ -248,7 +285,7 @@ func TestFullRingFailsOpen(t *testing.T) {
 
 	var queries, probeReplies uint64
 	for rec, ok := r.nextRecord(); ok; rec, ok = r.nextRecord() {
-		if rec.isProbeReply() {
+		if rec.kind == programKindRECORD_PROBE_REPLY {
 			probeReplies++
 		} else {
 			queries++
@@ -273,7 +310,7 @@ func TestMalformedFrames(t *testing.T) {
 				cut, want := slices.Clone(whole[:udp+size]), passed
 				if length >= udpLen+dnsHeaderLen && length <= size {
 					want = missed
-					record{frame: cut}.packet().frame.setChecksum()
+					(&record{data: cut}).packet().frame.setChecksum()
 				}
 				r.expect("truncated frame", cut, want)
 			}
@@ -324,7 +361,7 @@ func TestEvents(t *testing.T) {
 		return events
 	}
 	r.expect("query", query, answered)
-	must(t, r.SetBypass(ipv6.key(), time.Hour))
+	must(t, r.SetBypass(ipv6.key(), ReasonDenied, time.Hour))
 	r.expect("bypassed query", query, passed)
 	must(t, r.SetLease(ipv6.key(), time.Hour))
 	for range 2 { // the second response is unsolicited
@@ -343,7 +380,7 @@ func TestEvents(t *testing.T) {
 		t.Errorf("%d sampled events, want at most %d", got, limit)
 	}
 	r.SetTrace(TraceFailures)
-	must(t, r.SetBypass(ipv6.key(), time.Hour))
+	must(t, r.SetBypass(ipv6.key(), ReasonDenied, time.Hour))
 	for range 100 {
 		r.expect("bypassed query", query, passed)
 		r.run(r.objects.DnsguardEgress, ipv6.key().response(pack(t, new(dns.Msg).SetRcode(newQuery(), dns.RcodeRefused))))

@@ -12,6 +12,8 @@ type Settings struct {
 	// Servers are the addresses whose port 53 is intercepted, at most 32. Without any, the
 	// programs are not attached to pods' veths at all.
 	Servers []netip.Addr
+	// Dataplane is nil unless the network plugin forwards in eBPF. Servers must then be the ClusterIPs.
+	Dataplane *Dataplane
 	// BypassAll leaves every query to the kube-proxy path. Counters and probes keep working.
 	BypassAll bool
 	// Outage says that kube-dns is down. Misses then wait for a slow Handler instead of failing open.
@@ -50,9 +52,11 @@ func (d *Datapath) Update(s Settings) error {
 	if err := syncMap(d.objects.Excluded, excluded); err != nil {
 		return fmt.Errorf("set the excluded clients: %w", err)
 	}
-	servers := map[programAddress]uint8{}
-	for _, a := range s.Servers {
-		servers[kernelAddr(a)] = 1
+	servers := map[programAddress]programAddress{}
+	for _, server := range s.Servers {
+		for _, a := range append(s.Dataplane.endpointsOf(server), server) {
+			servers[kernelAddr(a)] = kernelAddr(server)
+		}
 	}
 	if err := syncMap(d.objects.Servers, servers); err != nil {
 		return fmt.Errorf("set the intercepted addresses: %w", err)

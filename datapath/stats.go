@@ -17,6 +17,7 @@ type Reason uint8
 // The reasons for bypassing or reinjecting a query.
 const (
 	ReasonDenied      = Reason(programOutcomeBYPASS_DENIED)      // the client's access probes failed
+	ReasonUnverified  = Reason(programOutcomeBYPASS_UNVERIFIED)  // its probes were answered indirectly, or not yet
 	ReasonExcluded    = Reason(programOutcomeBYPASS_EXCLUDED)    // Settings.Exclude
 	ReasonDisabled    = Reason(programOutcomeBYPASS_DISABLED)    // Settings.BypassAll
 	ReasonDaemonDown  = Reason(programOutcomeBYPASS_DAEMON_DOWN) // no heartbeat
@@ -33,7 +34,7 @@ const (
 // String returns the reason as a metric label value.
 func (r Reason) String() string {
 	return [NumReasons]string{
-		ReasonDenied: "denied", ReasonExcluded: "excluded", ReasonDisabled: "disabled",
+		ReasonDenied: "denied", ReasonUnverified: "unverified", ReasonExcluded: "excluded", ReasonDisabled: "disabled",
 		ReasonDaemonDown: "daemon_down", ReasonDaemonSlow: "daemon_slow", ReasonRingFull: "ring_full",
 		ReasonUnsupported: "unsupported_packet", ReasonUpstream: "upstream_unusable",
 		ReasonOverload: "overload", ReasonShutdown: "shutdown", ReasonEarly: "early",

@@ -17,12 +17,14 @@ type topology struct {
 	pods     map[int]podVeth // by ifindex
 	macs     map[programMac]uint8
 	ovsPorts map[uint32]uint8 // the pods' veths that are ports of Open vSwitch
+	entries  map[int]entry    // by ifindex, without the DNS pods' veths
 }
 
 type podVeth struct {
 	name        string
 	master      int
-	netns, peer int // the ID of the peer's namespace, and its index there
+	netns, peer int  // the ID of the peer's namespace, and its index there
+	netkit      bool // instead of a veth
 }
 
 func listInterfaces() (all []netlink.Link, err error) {
@@ -51,15 +53,17 @@ func readTopology() (*topology, error) {
 // newTopology takes every veth with a peer in another network namespace for a pod's, except for
 // the uplinks of a node that is itself a container.
 func newTopology(all []netlink.Link, uplinks ...int) *topology {
-	t := &topology{pods: map[int]podVeth{}, macs: map[programMac]uint8{}, ovsPorts: map[uint32]uint8{}}
+	t := &topology{pods: map[int]podVeth{}, macs: map[programMac]uint8{}, ovsPorts: map[uint32]uint8{}, entries: map[int]entry{}}
 	var ovs []int
 	for _, iface := range all {
 		a := iface.Attrs()
 		switch {
-		case iface.Type() == "veth" && a.NetNsID >= 0 && !slices.Contains(uplinks, a.Index):
-			t.pods[a.Index] = podVeth{a.Name, a.MasterIndex, a.NetNsID, a.ParentIndex}
+		case (iface.Type() == "veth" || iface.Type() == "netkit") && a.NetNsID >= 0 && !slices.Contains(uplinks, a.Index):
+			t.pods[a.Index] = podVeth{a.Name, a.MasterIndex, a.NetNsID, a.ParentIndex, iface.Type() == "netkit"}
 		case iface.Type() == "openvswitch":
 			ovs = append(ovs, a.Index)
+		case isEntry(iface, uplinks):
+			t.entries[a.Index] = entry{a.Name, a.EncapType == "ether"}
 		}
 		if len(a.HardwareAddr) == 6 {
 			t.macs[programMac{Bytes: [6]byte(a.HardwareAddr)}] = 1

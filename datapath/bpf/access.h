@@ -3,12 +3,14 @@
 
 #include "ring.h"
 
-/* The addresses whose port 53 is intercepted. */
+/* The addresses whose port 53 is intercepted. The value is the server in struct client: the same
+ * address, or the ClusterIP for an endpoint (see dataplane.h). */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 64);
+	__uint(max_entries, 4096);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, struct address);
-	__type(value, __u8);
+	__type(value, struct address);
 } servers SEC(".maps");
 
 /* Clients that are never intercepted. */
@@ -22,7 +24,7 @@ struct {
 } excluded SEC(".maps");
 
 /* The daemon's verdicts. Not an LRU map: with many CPUs, those evict long before they are full. */
-struct lease { __u64 expires, last_used, denied; };
+struct lease { __u64 expires, last_used, outcome; /* LEASED, or the reason to bypass */ };
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 16384);
@@ -31,10 +33,14 @@ struct {
 	__type(value, struct lease);
 } leases SEC(".maps");
 
+/* Where the reply to a probe proves access. A reply anywhere else is indirect. */
+enum watch { WATCH_VETH, WATCH_ENTRY /* see dataplane.h */, WATCH_NOWHERE };
+EXPORT(enum, watch);
+
 /* Access probes in flight, by their source. The destination is no part of the key because rules
  * rewrite it, and not always back. Unanswered probes are left to LRU eviction. */
 struct probe_key { struct address address; __u32 port; };
-struct probe { __u64 expires; struct client client; __u32 id; };
+struct probe { __u64 expires; struct client client; struct address destination; __u16 id, watch; };
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 8192);
@@ -61,7 +67,7 @@ static __always_inline enum outcome admit(struct control *c, struct client *clie
 	/* Write rarely: the CPUs that a busy client runs on share this cache line. */
 	if (since(l->last_used, now) > SECOND / 100)
 		l->last_used = now;
-	return l->denied ? BYPASS_DENIED : LEASED;
+	return l->outcome;
 }
 
 static __always_inline int same_client(struct client *a, struct client *b)
@@ -69,29 +75,64 @@ static __always_inline int same_client(struct client *a, struct client *b)
 	return a->ifindex == b->ifindex && same_address(&a->address, &b->address) && same_address(&a->server, &b->server);
 }
 
-/* is_probe_reply reports whether a response answers a probe. Any other response to the same
- * port cancels the probe, which limits a spoofer to one guess. */
-static __always_inline int is_probe_reply(struct client *client, __be16 port, __be16 id, __u64 now)
+/* find_probe returns the probe in flight that has the given source, or NULL. */
+static __always_inline struct probe *find_probe(struct address *address, __be16 port, __u64 now)
 {
-	struct probe_key key = {client->address, bpf_ntohs(port)};
-	struct probe *probe = bpf_map_lookup_elem(&probes, &key);
-	if (!probe)
-		return 0;
-	int matches = same_client(&probe->client, client) && probe->id == bpf_ntohs(id) && probe->expires > now;
-	bpf_map_delete_elem(&probes, &key);
-	return matches;
+	struct probe *probe = bpf_map_lookup_elem(&probes, &(struct probe_key){*address, bpf_ntohs(port)});
+	return probe && probe->expires > now ? probe : NULL;
 }
 
-/* is_probe_error reports whether an ICMP message quotes a probe, as that of a REJECT rule does.
- * No pod may see it: the probe's port and ID are all it takes to spoof the reply. The quoted ID
- * is not compared, or a pod could test its guesses with forged errors. */
-static __always_inline int is_probe_error(struct __sk_buff *skb, struct packet *icmp)
+/* end_probe deletes the probe that a response is addressed to. */
+static __always_inline void end_probe(struct packet *response)
 {
-	const __u32 icmp_header = 8;
+	bpf_map_delete_elem(&probes, &(struct probe_key){response->dst, bpf_ntohs(response->dport)});
+}
+
+/* consume_reply passes the reply to a probe to the daemon instead of the pod. */
+static __always_inline int consume_reply(struct __sk_buff *skb, struct packet *reply, struct probe *probe, enum kind kind, __u64 now)
+{
+	struct control *c = get_control();
+	if (c)
+		submit(skb, udp_payload(reply), c, &probe->client, kind, now);
+	end_probe(reply);
+	return DROP;
+}
+
+/* reply_at_veth returns the verdict for a response on its way into a pod. One that has a probe's
+ * port but does not answer it cancels the probe, which limits a spoofer to one guess. */
+static __always_inline int reply_at_veth(struct __sk_buff *skb, struct packet *p, struct client *client, __be16 id, __u64 now)
+{
+	struct probe *probe = find_probe(&p->dst, p->dport, now);
+	if (!probe)
+		return NEXT;
+	if (same_client(&probe->client, client) && probe->id == bpf_ntohs(id))
+		return consume_reply(skb, p, probe, probe->watch == WATCH_VETH ? RECORD_PROBE_REPLY : RECORD_INDIRECT_REPLY, now);
+	end_probe(p);
+	return NEXT;
+}
+
+/* icmp_to_pod drops an ICMP message that quotes a probe, as that of a REJECT rule does. No pod may
+ * see it: the probe's port and ID are all it takes to spoof the reply. The quoted ID is not
+ * compared, or a pod could test its guesses with forged errors. */
+static __always_inline int icmp_to_pod(struct __sk_buff *skb, struct packet *icmp)
+{
 	struct packet quoted = {};
-	if (!icmp->l4 || !parse(skb, icmp->l4 + icmp_header, &quoted) || quoted.protocol != IPPROTO_UDP)
-		return 0;
-	struct probe_key key = {quoted.src, bpf_ntohs(quoted.sport)};
-	struct probe *probe = bpf_map_lookup_elem(&probes, &key);
-	return probe && probe->expires > bpf_ktime_get_ns();
+	return parse_quoted(skb, icmp, &quoted) && find_probe(&quoted.src, quoted.sport, bpf_ktime_get_ns()) ? DROP : NEXT;
+}
+
+/* icmp_from_pod recognizes the reply to a probe that has reached the pod past all programs: the pod
+ * has no socket for it, and quotes it in a port unreachable error. That tells a network plugin that
+ * skips the egress hook from a policy that drops the probe. A pod that forges the error only
+ * bypasses the cache. */
+static __noinline int icmp_from_pod(struct __sk_buff *skb, struct packet *icmp)
+{
+	struct packet quoted = {};
+	__be16 id = 0;
+	if (!parse_quoted(skb, icmp, &quoted) || quoted.sport != DNS_PORT || bpf_skb_load_bytes(skb, udp_payload(&quoted), &id, sizeof id))
+		return NEXT;
+	__u64 now = bpf_ktime_get_ns();
+	struct probe *probe = find_probe(&quoted.dst, quoted.dport, now);
+	if (!probe || probe->client.ifindex != skb->ifindex || probe->id != bpf_ntohs(id))
+		return NEXT;
+	return consume_reply(skb, &quoted, probe, RECORD_INDIRECT_REPLY, now);
 }

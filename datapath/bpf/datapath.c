@@ -1,6 +1,7 @@
 /* The tc programs on the node's end of each pod's veth. See ../doc.go for the data flow. */
 #include "access.h"
 #include "cache.h"
+#include "dataplane.h"
 #include "early.h"
 #include "tcp.h"
 
@@ -67,7 +68,7 @@ static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p,
 			return send_hit(skb, p, c, client, hit, now);
 	}
 	if (outcome == LEASED || outcome == UNKNOWN)
-		outcome = deliver(skb, c, p, now);
+		outcome = deliver(skb, p, c, client, now);
 	count(outcome);
 	return outcome == DELIVERED ? DROP : bypass(skb, p, client, now);
 }
@@ -75,15 +76,18 @@ static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p,
 static __always_inline int from_pod(struct __sk_buff *skb, __u32 mark)
 {
 	struct packet p = {};
-	if (!parse(skb, ETH_HLEN, &p) || p.dport != DNS_PORT)
+	if (!parse(skb, ETH_HLEN, &p))
 		return NEXT;
+	if (p.dport != DNS_PORT)
+		return is_icmp(&p) ? icmp_from_pod(skb, &p) : NEXT;
 	struct control *c = get_control();
-	if (!c || !bpf_map_lookup_elem(&servers, &p.dst) || !to_gateway(skb))
+	struct address *server = bpf_map_lookup_elem(&servers, &p.dst);
+	if (!c || !server || !to_gateway(skb))
 		return NEXT;
 
 	p.reinjected = mark == MARK_REINJECT || mark == MARK_COUNT_ONLY;
 	p.replayed = mark == MARK_REPLAY;
-	struct client client = {skb->ifindex, p.src, p.dst};
+	struct client client = {skb->ifindex, p.src, *server};
 	return p.protocol == IPPROTO_TCP ? tcp_from_pod(skb, &p, c, &client) : udp_from_pod(skb, &p, c, &client);
 }
 
@@ -143,22 +147,21 @@ int dnsguard_egress(struct __sk_buff *skb)
 	struct packet p = {};
 	if (!parse(skb, ETH_HLEN, &p))
 		return NEXT;
-	if (p.protocol == IPPROTO_ICMP || p.protocol == IPPROTO_ICMPV6)
-		return is_probe_error(skb, &p) ? DROP : NEXT;
+	if (is_icmp(&p))
+		return icmp_to_pod(skb, &p);
 	if (p.protocol != IPPROTO_UDP || p.sport != DNS_PORT)
 		return NEXT;
 
 	struct dnshdr h = {};
 	struct control *c = get_control();
-	if (!c || bpf_skb_load_bytes(skb, p.l4 + sizeof(struct udphdr), &h, sizeof h) || !(h.flags & DNS_QR))
+	if (!c || bpf_skb_load_bytes(skb, udp_payload(&p), &h, sizeof h) || !(h.flags & DNS_QR))
 		return NEXT;
 	__u64 now = bpf_ktime_get_ns();
-	struct client client = {skb->ifindex, p.dst, p.src};
-	if (is_plain_datagram(skb, &p) && is_probe_reply(&client, p.dport, h.id, now)) {
-		submit(skb, c, RECORD_PROBE_REPLY, now);
+	struct address *server = bpf_map_lookup_elem(&servers, &p.src);
+	struct client client = {skb->ifindex, p.dst, server ? *server : p.src};
+	if (is_plain_datagram(skb, &p) && reply_at_veth(skb, &p, &client, h.id, now) == DROP)
 		return DROP;
-	}
-	if (bpf_map_lookup_elem(&servers, &p.src))
+	if (server)
 		count_response(skb, c, &client, &p, &h, now);
 	return NEXT;
 }

@@ -29,7 +29,7 @@ static __always_inline __u64 *get_timer(__u32 ifindex, __u32 tag)
 static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p, __u64 now)
 {
 	__be16 id = 0;
-	if (bpf_skb_load_bytes(skb, p->l4 + sizeof(struct udphdr), &id, sizeof id))
+	if (bpf_skb_load_bytes(skb, udp_payload(p), &id, sizeof id))
 		return;
 	__u32 tag = query_tag(p->sport, id), tick = now >> TICK_SHIFT;
 	__u64 *timer = get_timer(skb->ifindex, tag);

@@ -32,6 +32,9 @@ struct packet {
 	__u8 reinjected, replayed; /* see enum mark */
 };
 
+/* The layout is that of bpf_sock_tuple.ipv6. */
+struct tuple { struct address src, dst; __be16 sport, dport; };
+
 /* The MAC addresses of the node's interfaces. */
 struct mac { __u8 bytes[ETH_ALEN]; };
 struct {
@@ -140,6 +143,24 @@ static __always_inline int parse(struct __sk_buff *skb, const __u32 l3, struct p
 		p->l4 = 0;
 	}
 	return 1;
+}
+
+static __always_inline int is_icmp(struct packet *p)
+{
+	return p->protocol == IPPROTO_ICMP || p->protocol == IPPROTO_ICMPV6;
+}
+
+/* parse_quoted is parse for the packet that an ICMP error quotes. It returns 0 unless that is UDP. */
+static __always_inline int parse_quoted(struct __sk_buff *skb, struct packet *icmp, struct packet *quoted)
+{
+	const __u32 icmp_header = 8;
+	return icmp->l4 && parse(skb, icmp->l4 + icmp_header, quoted) && quoted->protocol == IPPROTO_UDP;
+}
+
+/* udp_payload returns the offset of the DNS message in a UDP packet. */
+static __always_inline __u32 udp_payload(struct packet *p)
+{
+	return p->l4 + sizeof(struct udphdr);
 }
 
 /* is_plain_datagram reports whether a UDP packet is exactly one complete datagram, long

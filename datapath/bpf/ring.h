@@ -6,18 +6,24 @@
 #define FRAME_MAX 512 /* fits a query with the longest name, a cookie and a client subnet */
 #define RING_SIZE (1 << 20)
 
-enum flag { RECORD_SYN = 1, RECORD_PROBE_REPLY = 2 };
-EXPORT(enum, flag);
+/* What a record holds. */
+enum kind {
+	RECORD_QUERY, RECORD_SYN, /* the frame */
+	RECORD_PROBE_REPLY,       /* the DNS message */
+	RECORD_INDIRECT_REPLY,    /* the DNS message, or as much as an ICMP error quotes */
+};
+EXPORT(enum, kind);
 
-struct record { __u64 received; __u32 ifindex, length, flags; __u8 frame[FRAME_MAX]; };
+struct record { __u64 received; struct client client; __u16 length, kind; __u8 data[FRAME_MAX]; };
 EXPORT(struct, record);
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);
 	__uint(max_entries, RING_SIZE);
 } packets SEC(".maps");
 
-/* submit copies up to FRAME_MAX bytes of the frame into the ring. */
-static __always_inline enum outcome submit(struct __sk_buff *skb, struct control *c, __u32 flags, __u64 now)
+/* submit copies up to FRAME_MAX bytes of the frame, from offset on, into the ring. */
+static __always_inline enum outcome submit(struct __sk_buff *skb, __u32 offset, struct control *c, struct client *client,
+					   enum kind kind, __u64 now)
 {
 	if (!bpf_ringbuf_query(&packets, BPF_RB_AVAIL_DATA))
 		c->oldest_record = now;
@@ -25,10 +31,10 @@ static __always_inline enum outcome submit(struct __sk_buff *skb, struct control
 	if (!r)
 		return BYPASS_RING_FULL;
 	r->received = now;
-	r->ifindex = skb->ifindex;
-	r->length = skb->len < FRAME_MAX ? skb->len : FRAME_MAX;
-	r->flags = flags;
-	if (bpf_skb_load_bytes(skb, 0, r->frame, SIZE(r->length, FRAME_MAX - 1))) {
+	r->client = *client;
+	r->length = skb->len - offset < FRAME_MAX ? skb->len - offset : FRAME_MAX;
+	r->kind = kind;
+	if (bpf_skb_load_bytes(skb, offset, r->data, SIZE(r->length, FRAME_MAX - 1))) {
 		bpf_ringbuf_discard(r, 0);
 		return BYPASS_UNSUPPORTED;
 	}
@@ -38,7 +44,7 @@ static __always_inline enum outcome submit(struct __sk_buff *skb, struct control
 
 /* deliver passes a UDP query or a TCP SYN to the daemon. On DELIVERED the caller must drop the
  * packet; any other result is the reason to bypass it. */
-static __always_inline enum outcome deliver(struct __sk_buff *skb, struct control *c, struct packet *p, __u64 now)
+static __always_inline enum outcome deliver(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client, __u64 now)
 {
 	if (skb->len > FRAME_MAX || p->irregular)
 		return BYPASS_UNSUPPORTED;
@@ -49,5 +55,5 @@ static __always_inline enum outcome deliver(struct __sk_buff *skb, struct contro
 	/* The rest is reserved for probe replies, so that a flood cannot end other pods' leases. */
 	if (unread > RING_SIZE / 8 * 7)
 		return BYPASS_RING_FULL;
-	return submit(skb, c, p->protocol == IPPROTO_TCP ? RECORD_SYN : 0, now);
+	return submit(skb, 0, c, client, p->protocol == IPPROTO_TCP ? RECORD_SYN : RECORD_QUERY, now);
 }

@@ -62,9 +62,6 @@ struct {
 	__type(value, __u8);
 } busy_clients SEC(".maps");
 
-/* The layout is that of bpf_sock_tuple.ipv6. */
-struct tuple { struct address src, dst; __be16 sport, dport; };
-
 static __always_inline struct listener *get_listener(__u32 ipv6)
 {
 	return bpf_map_lookup_elem(&listeners, &ipv6);
@@ -181,7 +178,7 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 
 	enum outcome outcome = admit(c, client, now);
 	if (outcome == UNKNOWN && !p->replayed)
-		return deliver(skb, c, p, now) == DELIVERED ? DROP : NEXT;
+		return deliver(skb, p, c, client, now) == DELIVERED ? DROP : NEXT;
 	struct mac macs[2] = {};
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
 	if (outcome != LEASED || !alias || !back || !within_syn_rate(client, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))

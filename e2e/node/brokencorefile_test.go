@@ -46,7 +46,7 @@ func TestBrokenCorefile(t *testing.T) {
 	n.crashDNS()
 	await(t, "a stale answer", func() bool { return answered(n.pod, 100*time.Millisecond) })
 	t.Logf("queries failed for the first %v of the outage", time.Since(start).Round(10*time.Millisecond))
-	d.awaitWarning("cached before the Corefile changed: Corefile:7: plugin kubernets")
+	d.awaitWarning("only because kube-dns is down: Corefile:7: plugin kubernets")
 	n.resolveAll("in the outage", ipv4, clients, "timeout:1", "attempts:1")
 	for _, pod := range []*testbed.Pod{denied, late} {
 		if answered(pod, 500*time.Millisecond) {

@@ -4,8 +4,8 @@
 // a lease. A lease is granted when kube-dns answers a probe that was sent with the pod's address.
 //
 //	query without a lease ─► held ─► probes as the pod ─ answered ─► lease ─► renewed while in use
-//	                                      │ lost
-//	                                      └─► compared with the node's probes ─► denied, or an outage
+//	                                      ├─ lost ─► compared with the node's probes ─► denied, or an outage
+//	                                      └─ answered by a DNS proxy, or past the datapath ─► indirect
 //
 // policy.go has the decision as a pure function, table.go the leases, and probes.go the probes.
 // Whether kube-dns is down is decided by package health. See docs/design/0005-interception.md.

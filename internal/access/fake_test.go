@@ -56,6 +56,19 @@ func dropIf(drop func(from netip.Addr) bool) network {
 
 func dropFrom(addr netip.Addr) network { return dropIf(func(a netip.Addr) bool { return a == addr }) }
 
+// viaProxy in place of an rcode makes the reply indirect.
+const viaProxy = 0xffff
+
+// proxying answers one pod's probes indirectly, and the others like n.
+func proxying(pod datapath.Key, n network) network {
+	return func(from netip.Addr) (uint16, time.Duration) {
+		if from == pod.Client {
+			return viaProxy, rtt
+		}
+		return n(from)
+	}
+}
+
 var (
 	healthy = dropIf(func(netip.Addr) bool { return false })
 	down    = dropIf(func(netip.Addr) bool { return true })
@@ -91,13 +104,13 @@ func run(t *testing.T, test func(f *fake), setup ...func(*Config)) {
 			Service: upstream.Service{Addrs: service, Zone: "cluster.local"},
 		})
 		c := Config{
-			Datapath: f, Health: f.monitor, Probe: true, Lease: testLease,
+			Datapath: f, Health: f.monitor, Probe: true,
 			Revoked: func(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) },
 		}
 		for _, s := range setup {
 			s(&c)
 		}
-		f.table = New(c)
+		f.table = New(c, Settings{Lease: testLease})
 		defer f.table.Close()
 		f.monitor.SetPods(f.table)
 		sleepFor(time.Second)
@@ -204,7 +217,9 @@ func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte) (uint
 // The datapath.
 
 func (f *fake) Probe(o datapath.Origin, query []byte) error {
-	if rcode, delay := f.transmit(o.Client); delay > 0 {
+	if rcode, delay := f.transmit(o.Client); rcode == viaProxy {
+		time.AfterFunc(delay, func() { f.table.IndirectReply(o.Key) })
+	} else if delay > 0 {
 		query[2], query[3] = 0x80, byte(rcode)
 		time.AfterFunc(delay, func() { f.table.ProbeReply(o.Key, query) })
 	}
@@ -219,9 +234,11 @@ func (f *fake) setEntry(k datapath.Key, lease, bypass time.Duration) error {
 	return nil
 }
 
-func (f *fake) SetLease(k datapath.Key, ttl time.Duration) error  { return f.setEntry(k, ttl, 0) }
-func (f *fake) SetBypass(k datapath.Key, ttl time.Duration) error { return f.setEntry(k, 0, ttl) }
-func (f *fake) DeleteLease(k datapath.Key) error                  { return f.setEntry(k, 0, 0) }
+func (f *fake) SetLease(k datapath.Key, ttl time.Duration) error { return f.setEntry(k, ttl, 0) }
+func (f *fake) SetBypass(k datapath.Key, _ datapath.Reason, ttl time.Duration) error {
+	return f.setEntry(k, 0, ttl)
+}
+func (f *fake) DeleteLease(k datapath.Key) error { return f.setEntry(k, 0, 0) }
 
 func (*fake) PodOf(k datapath.Key) netip.Addr { return k.Client }
 

@@ -11,13 +11,17 @@ type Verdict uint8
 
 // The verdicts.
 const (
-	Unknown Verdict = iota // no probe has been conclusive
-	Allowed                // a probe was answered
-	Denied                 // the probes were lost while the controls were answered
+	Unknown  Verdict = iota // no probe has been conclusive
+	Allowed                 // a probe was answered
+	Denied                  // the probes were lost while the controls were answered
+	Indirect                // a probe was answered by a DNS proxy, or by a path that the datapath does not watch
 )
 
 // String returns the verdict as a metric label.
-func (v Verdict) String() string { return [...]string{"unknown", "allowed", "denied"}[v] }
+func (v Verdict) String() string { return [...]string{"unknown", "allowed", "denied", "indirect"}[v] }
+
+// bypassed reports whether the client is bypassed until a probe is answered directly.
+func (v Verdict) bypassed() bool { return v == Denied || v == Indirect }
 
 // outcome is the result of a series of probes or controls.
 type outcome uint8
@@ -25,7 +29,8 @@ type outcome uint8
 const (
 	undecided outcome = iota // still in flight, or answered too rarely to prove anything
 	answered
-	lost // unanswered or REFUSED
+	lost     // unanswered or REFUSED
+	indirect // see [datapath.Handler]
 )
 
 // controls counts the node's answered probes around a series of lost probes.
@@ -69,6 +74,8 @@ type observation struct {
 
 	last       Verdict       // the client's previous verdict
 	sinceReply time.Duration // since the client's last answered probe
+
+	bypassUnknown bool // see Settings
 }
 
 // decide is the access policy. See docs/design/0005-interception.md.
@@ -76,9 +83,11 @@ func decide(o observation) (Verdict, Action) {
 	switch {
 	case o.probes == answered:
 		return Allowed, Serve
+	case o.probes == indirect:
+		return Indirect, Bypass
 	case o.probes == lost && o.controls == answered:
 		return Denied, Bypass
-	case o.last == Denied:
+	case o.last.bypassed(), o.last == Unknown && o.bypassUnknown:
 		return o.last, Bypass
 
 	// During an outage probes say nothing about policy, so no query waits for them.

@@ -21,6 +21,13 @@ func TestDecide(t *testing.T) {
 		{"policy removed", o{probes: answered, last: Denied}, Allowed, Serve},
 		{"reply ends the forward limit", o{probes: answered, controls: lost, last: Allowed, sinceReply: time.Hour}, Allowed, Serve},
 
+		{"new client beside an eBPF dataplane", o{bypassUnknown: true}, Unknown, Bypass},
+		{"expired lease beside an eBPF dataplane", o{last: Allowed, bypassUnknown: true}, Allowed, hold},
+		{"DNS policy added", o{probes: indirect, last: Allowed}, Indirect, Bypass},
+		{"DNS policy removed", o{probes: answered, last: Indirect}, Allowed, Serve},
+		{"indirect client does not wait", o{last: Indirect}, Indirect, Bypass},
+		{"outage, indirect client", o{controls: lost, last: Indirect}, Indirect, Bypass},
+
 		{"policy", o{probes: lost, controls: answered}, Denied, Bypass},
 		{"revocation", o{probes: lost, controls: answered, last: Allowed}, Denied, Bypass},
 		{"inconclusive, new client", o{probes: lost}, Unknown, Bypass},

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// deniedProbes are sent for a denied client, for which no reply is expected.
+	// deniedProbes are sent for a denied or indirect client, for which no direct reply is expected.
 	deniedProbes = 3
 	// edgeControls is how many controls count as the start of a series, and how many follow its end.
 	edgeControls = 3
@@ -55,6 +55,21 @@ func (t *Table) ProbeReply(key datapath.Key, msg []byte) {
 	}
 }
 
+// IndirectReply handles a reply that does not prove direct access. The client is bypassed, because a
+// DNS proxy has to see all of its queries. The reply says nothing about the health of kube-dns.
+func (t *Table) IndirectReply(key datapath.Key) {
+	t.mu.Lock()
+	c := t.find(key)
+	t.mu.Unlock()
+	if c == nil {
+		return
+	}
+	t.conclude(t.ctx, c, observation{probes: indirect}) // first, so that Verify finds the verdict
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c.endRound()
+}
+
 // Probe implements [health.Pods].
 func (t *Table) Probe(ctx context.Context) (answered bool) {
 	query := probe.NewQuery(t.config.ClusterDomain)
@@ -86,7 +101,7 @@ func (t *Table) Probe(ctx context.Context) (answered bool) {
 func (t *Table) representative() (best *client) {
 	for c := range t.clients {
 		switch {
-		case !t.config.Probe, c.verdict == Denied:
+		case !t.config.Probe, c.verdict.bypassed():
 		case best == nil, c.verdict == Allowed && best.verdict != Allowed, c.verdict == best.verdict && c.unanswered < best.unanswered:
 			best = c
 		}
@@ -94,9 +109,10 @@ func (t *Table) representative() (best *client) {
 	return best
 }
 
-// Verify probes the clients of the selected pods now, and waits for the result. That is Allowed if
-// any is answered, since one working nameserver suffices, and Denied only if the node was answered
-// meanwhile. It is Unknown if there are no such clients, or if the probes are inconclusive or disabled.
+// Verify probes the clients of the selected pods now, and waits for the result. That is Allowed or
+// Indirect if any is answered, since one working nameserver suffices, and Denied only if the node was
+// answered meanwhile. It is Unknown if there are no such clients, or if the probes are inconclusive or
+// disabled.
 func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 	began, rounds := time.Now(), map[*client]*round{}
 	t.mu.Lock()
@@ -120,7 +136,9 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 		if !c.lastReply.Before(began) {
 			return Allowed
 		}
-		if c.verdict == Denied && t.config.Health.AnsweredControls(c.Server, r.began, time.Now()) >= health.Significant {
+		if c.verdict == Indirect {
+			verdict = Indirect
+		} else if verdict == Unknown && c.verdict == Denied && t.config.Health.AnsweredControls(c.Server, r.began, time.Now()) >= health.Significant {
 			verdict = Denied
 		}
 	}
@@ -128,7 +146,7 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 }
 
 // startRound starts probing c, unless that is in progress. It requires t.mu.
-func (t *Table) startRound(c *client) { t.ensureRound(c, c.verdict == Denied) }
+func (t *Table) startRound(c *client) { t.ensureRound(c, c.verdict.bypassed()) }
 
 func (t *Table) ensureRound(c *client, brief bool) {
 	if c.round != nil {

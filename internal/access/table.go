@@ -2,7 +2,9 @@ package access
 
 import (
 	"context"
+	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,6 +18,9 @@ const (
 	shortLease = 5 * time.Second
 	// reprobeInterval rate-limits the probes that no query is waiting for.
 	reprobeInterval = 5 * time.Second
+	// indirectInterval replaces it after an indirect reply. A DNS proxy may log every probe as a
+	// violation of the pod's policy.
+	indirectInterval = 5 * time.Minute
 
 	// A pod can send from any source address, so state is bounded per veth. A dual-stack pod that
 	// uses the ClusterIPs and the link-local addresses counts as four clients.
@@ -29,19 +34,26 @@ type Config struct {
 	Health   Health
 	// Probe enables access probes. Without them every client gets a lease.
 	Probe bool
-	// Lease is how long an answered probe is valid.
-	Lease time.Duration
 	// ClusterDomain is in wire format. Probes query its SOA record.
 	ClusterDomain []byte
-	// Revoked is called with the pod of an allowed client that was denied or removed.
+	// Revoked is called with the pod of an allowed client that lost its access or was removed.
 	Revoked func(pod netip.Addr)
+}
+
+// Settings can change while a [Table] is in use.
+type Settings struct {
+	// Lease is how long an answered probe is valid.
+	Lease time.Duration
+	// BypassUnknown never holds the queries of a client that has not been allowed yet. They are
+	// bypassed while it is probed.
+	BypassUnknown bool
 }
 
 // Datapath is the part of [datapath.Datapath] that sends probes and enforces leases.
 type Datapath interface {
 	Probe(origin datapath.Origin, query []byte) error
 	SetLease(key datapath.Key, ttl time.Duration) error
-	SetBypass(key datapath.Key, ttl time.Duration) error
+	SetBypass(key datapath.Key, why datapath.Reason, ttl time.Duration) error
 	DeleteLease(key datapath.Key) error
 	LastUsed(key datapath.Key) time.Time
 	PodOf(key datapath.Key) netip.Addr
@@ -64,9 +76,10 @@ type Table struct {
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 
-	mu     sync.Mutex
-	veths  map[int]*veth
-	probes health.Counts
+	mu       sync.Mutex
+	settings Settings
+	veths    map[int]*veth
+	probes   health.Counts
 }
 
 type veth struct {
@@ -96,8 +109,8 @@ type client struct {
 }
 
 // New returns an empty Table. The caller must call Close.
-func New(c Config) *Table {
-	t := &Table{config: c, veths: map[int]*veth{}}
+func New(c Config, s Settings) *Table {
+	t := &Table{config: c, settings: s, veths: map[int]*veth{}}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	return t
 }
@@ -114,6 +127,20 @@ func (t *Table) Close() {
 	t.mu.Unlock()
 	release(held, Bypass)
 	t.tasks.Wait()
+}
+
+// Update applies s. If that is a change, all verdicts and leases end, since they were reached under
+// other rules.
+func (t *Table) Update(s Settings) {
+	var outdated []int
+	t.mu.Lock()
+	if s != t.settings {
+		t.settings, outdated = s, slices.Collect(maps.Keys(t.veths))
+	}
+	t.mu.Unlock()
+	for _, ifindex := range outdated {
+		t.RemoveVeth(ifindex)
+	}
 }
 
 // Leased returns the action of the client's lease, if it has one. It is the fast path of Check.
@@ -165,10 +192,12 @@ func (t *Table) BypassReason(key datapath.Key) datapath.Reason {
 		return datapath.ReasonShutdown
 	case c == nil || c.veth.held >= maxHeldPerVeth:
 		return datapath.ReasonOverload
-	case c.verdict != Denied && t.outage(c):
+	case c.verdict == Denied:
+		return datapath.ReasonDenied
+	case c.verdict != Indirect && t.outage(c):
 		return datapath.ReasonUpstream
 	default:
-		return datapath.ReasonDenied
+		return datapath.ReasonUnverified
 	}
 }
 
@@ -219,7 +248,7 @@ func (t *Table) conclude(ctx context.Context, c *client, o observation) {
 	}
 	wasAllowed, key := c.verdict == Allowed, c.Key
 	act := t.apply(c, o)
-	revoked, held := wasAllowed && c.verdict == Denied, c.takeHeld()
+	revoked, held := wasAllowed && c.verdict.bypassed(), c.takeHeld()
 	t.mu.Unlock()
 	if revoked {
 		t.config.Revoked(t.config.Datapath.PodOf(key))
@@ -291,7 +320,7 @@ func (t *Table) findOrAdd(origin datapath.Origin) *client {
 // addresses to hide its verdict, and cause a full series of probes and controls for each.
 func (t *Table) evict(v *veth) bool {
 	for _, c := range v.clients {
-		if c.verdict != Denied && time.Now().After(c.expires) && time.Since(c.lastRound) >= reprobeInterval && len(c.held) == 0 {
+		if !c.verdict.bypassed() && time.Now().After(c.expires) && time.Since(c.lastRound) >= reprobeInterval && len(c.held) == 0 {
 			t.remove(c)
 			return true
 		}
@@ -334,17 +363,21 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 func (t *Table) apply(c *client, o observation) Action {
 	// A lease granted now must respect forwardLimit until it expires.
 	o.last, o.sinceReply = c.verdict, time.Now().Add(shortLease).Sub(c.lastReply)
+	o.bypassUnknown = t.settings.BypassUnknown
 	verdict, act := decide(o)
 	switch {
 	case verdict == Denied:
 		c.endLease()
 		// When the entry expires, the next query reaches the daemon and triggers a probe.
-		_ = t.config.Datapath.SetBypass(c.Key, reprobeInterval) // on failure the daemon reinjects each query
+		_ = t.config.Datapath.SetBypass(c.Key, datapath.ReasonDenied, reprobeInterval) // on failure the daemon reinjects each query
+	case verdict == Indirect:
+		c.endLease()
+		_ = t.config.Datapath.SetBypass(c.Key, datapath.ReasonUnverified, indirectInterval)
 	case act == hold, act == Bypass:
 	case o.probes == answered && time.Since(c.firstReply) >= renewAfter(shortLease):
-		t.grant(c, act, t.config.Lease)
+		t.grant(c, act, t.settings.Lease)
 	default:
-		t.grant(c, act, min(shortLease, t.config.Lease))
+		t.grant(c, act, min(shortLease, t.settings.Lease))
 	}
 	c.verdict = verdict
 	return act

@@ -425,3 +425,51 @@ func TestAccessCheckOff(t *testing.T) {
 		equal(f, "probes", f.podProbes(), nil)
 	}, func(c *Config) { c.Probe = false })
 }
+
+func TestIndirectClient(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		f.setNetwork(proxying(podA, healthy))
+		if took := f.hitFor(podA, time.Hour); took > shortLease {
+			f.Errorf("a pod behind a proxy was served for %v", took)
+		}
+		f.expectVerdict(podA, Indirect)
+		equal(f, "revoked pods", &f.closed, []netip.Addr{podA.Client})
+		equal(f, "reason", new(f.table.BypassReason(podA)), datapath.ReasonUnverified)
+		equal(f, "Verify", new(f.table.Verify(func(netip.Addr) bool { return true })), Indirect)
+
+		// The proxy's replies must not hide the outage, and the outage must not lift the bypass.
+		f.locked(func() { clear(f.probes) })
+		f.setNetwork(proxying(podA, down))
+		f.monitor.SuspectService()
+		f.await(health.Outage)
+		f.expect(podA, passed, 0)
+		f.setNetwork(healthy)
+		sleepFor(indirectInterval - 10*time.Second)
+		f.expect(podA, passed, 0)
+		equal(f, "probes", f.podProbes(), nil)
+
+		sleepFor(10 * time.Second)
+		f.expect(podA, reinjected, 0)
+		sleepFor(rtt)
+		f.expect(podA, forwarded, 0)
+	})
+}
+
+func TestUpdate(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		f.table.Update(Settings{Lease: testLease})
+		equal(f, "a hit after an update that changes nothing", new(f.hit(podA)), true)
+
+		f.table.Update(Settings{Lease: shortLease, BypassUnknown: true})
+		equal(f, "a hit under the previous lease", new(f.hit(podA)), false)
+		f.expect(podA, reinjected, 0)
+		sleepFor(rtt)
+		f.hitFor(podA, time.Minute)
+		f.setNetwork(dropFrom(podA.Client))
+		if took := f.hitFor(podA, time.Hour); took == 0 || took > shortLease {
+			f.Errorf("a denied pod was served for %v, want up to %v", took, shortLease)
+		}
+	})
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
@@ -92,6 +93,7 @@ type fake struct {
 	links                       []datapath.Link
 	result                      *resolver.Result // if set, the resolver completes queries with it later
 	// State of the kernel.
+	oldKernel        bool // set only before the start
 	handler          datapath.Handler
 	serveResult      chan error
 	beating          bool
@@ -116,7 +118,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{
 			T: t, network: healthy,
-			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, ClusterIP: true, CheckAccess: true}, Lease: testLease},
+			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, ClusterIP: true, CheckAccess: true}, Access: access.Settings{Lease: testLease}},
 			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{},
 			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[finding.Kind]string{},
 		}
@@ -310,6 +312,7 @@ func (f *fake) Update(s datapath.Settings) (err error) {
 }
 
 func (f *fake) Synced() bool               { return !time.Now().Before(f.attachedAt) }
+func (f *fake) SupportsDataplane() bool    { return !f.oldKernel }
 func (*fake) Warning() error               { return nil }
 func (f *fake) Beat()                      { f.locked(func() { f.beating = true }) }
 func (f *fake) Pause()                     { f.locked(func() { f.beating = false }) }
@@ -345,9 +348,11 @@ func (f *fake) setEntry(k datapath.Key, lease, bypass time.Duration) error {
 	return nil
 }
 
-func (f *fake) SetLease(k datapath.Key, ttl time.Duration) error  { return f.setEntry(k, ttl, 0) }
-func (f *fake) SetBypass(k datapath.Key, ttl time.Duration) error { return f.setEntry(k, 0, ttl) }
-func (f *fake) DeleteLease(k datapath.Key) error                  { return f.setEntry(k, 0, 0) }
+func (f *fake) SetLease(k datapath.Key, ttl time.Duration) error { return f.setEntry(k, ttl, 0) }
+func (f *fake) SetBypass(k datapath.Key, _ datapath.Reason, ttl time.Duration) error {
+	return f.setEntry(k, 0, ttl)
+}
+func (f *fake) DeleteLease(k datapath.Key) error { return f.setEntry(k, 0, 0) }
 
 func (*fake) PodOf(k datapath.Key) netip.Addr { return k.Client }
 

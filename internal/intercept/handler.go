@@ -29,6 +29,11 @@ const largeReply = 4096
 // replyBuffer fits any response without EDNS and most with it. Longer ones are allocated.
 type replyBuffer [1232]byte
 
+// kernelTooOld reports whether the datapath attaches nothing under s.
+func (h *handler) kernelTooOld(s *Settings) bool {
+	return s.Dataplane != nil && !h.datapath.SupportsDataplane()
+}
+
 func (h *handler) HandlePacket(p *datapath.Packet) {
 	h.watchdog.QueryArrived()
 	if act, ok := h.access.Leased(p.Key); ok {
@@ -54,6 +59,8 @@ func (h *handler) awaitLease(p *datapath.Packet) {
 }
 
 func (h *handler) ProbeReply(key datapath.Key, msg []byte) { h.access.ProbeReply(key, msg) }
+
+func (h *handler) IndirectReply(key datapath.Key) { h.access.IndirectReply(key) }
 
 func (h *handler) LinkRemoved(ifindex int) { h.access.RemoveVeth(ifindex) }
 

@@ -34,6 +34,7 @@ var (
 	errRestart     = errors.New("exiting to load the eBPF datapath, which needs capabilities that were dropped")
 	errNoResponse  = errors.New("waiting for the first response from kube-dns")
 	errUnreachable = errors.New("kube-dns has never responded to it")
+	errOldKernel   = errors.New("caching under an eBPF dataplane needs Linux 6.6")
 	errSlow        = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
 	errCutOff = errors.New("kube-dns answers pods but not this node, or less often, so all queries bypass the cache: " +
@@ -183,6 +184,8 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		}
 	case s.Off != nil && !s.Observe:
 		status.State, status.Reason = Off, s.Off
+	case h != nil && h.kernelTooOld(s):
+		status.State, status.Reason = Off, errOldKernel
 	case s.Standby != nil && (upstream != health.Outage || s.Waiting != nil):
 		status.State, status.Reason = Off, s.Standby
 		// Without queries, nothing else would reveal an outage. Every Update leads here, so a change
@@ -205,6 +208,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 			i.fail(err)
 			return i.reconcile(s) // now without a datapath
 		}
+		h.access.Update(s.Access) // second, so that new leases come from the new kind of probe
 	}
 	if status.State == CutOff {
 		i.resolver.ReinjectPending()
@@ -221,7 +225,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 // ensureDatapath loads or unloads the datapath as s requires. It returns nil if none is loaded.
 func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	h := i.handler.Load()
-	if !s.Observe && !s.NeedsDatapath() {
+	if !s.NeedsDatapath() {
 		i.loadErr = nil
 		if h != nil {
 			i.loadErr = i.teardown()
@@ -256,8 +260,8 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	i.confine(s)
 	leases := access.New(access.Config{
 		Datapath: d, Health: i.health, Revoked: i.node.clientBypassed,
-		Probe: s.CheckAccess, Lease: s.Lease, ClusterDomain: s.ClusterDomain,
-	})
+		Probe: s.CheckAccess, ClusterDomain: s.ClusterDomain,
+	}, s.Access)
 	i.health.SetPods(leases)
 	h = &handler{datapath: d, resolver: i.resolver, access: leases, settings: &i.settings, watchdog: i.watchdog}
 	i.handler.Store(h)
@@ -339,7 +343,7 @@ func (i *Interceptor) checkDatapath(s *Settings) error {
 		return errAttaching
 	}
 	i.attached = true
-	warning = cmp.Or(h.datapath.Warning(), vethProblem(h.datapath.Links(), len(s.Pods) > 0))
+	warning = cmp.Or(h.datapath.Warning(), vethProblem(h.datapath.Links(), len(s.Pods) > 0 && !h.kernelTooOld(s)))
 	return nil
 }
 

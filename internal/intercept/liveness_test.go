@@ -51,7 +51,7 @@ func (lockHolder) PodOf(k datapath.Key) netip.Addr              { return k.Clien
 func TestStalledAcquiresLocks(t *testing.T) {
 	for name, hold := range map[string]func(*Interceptor, lockHolder){
 		"lease table": func(i *Interceptor, l lockHolder) {
-			leases := access.New(access.Config{Datapath: l, Lease: testLease})
+			leases := access.New(access.Config{Datapath: l}, access.Settings{Lease: testLease})
 			defer leases.Close()
 			i.handler.Store(&handler{access: leases})
 			leases.Check(datapath.Origin{Key: podA}, func(access.Action) {})

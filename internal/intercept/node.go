@@ -41,6 +41,7 @@ type packetPath interface {
 
 	Serve(h datapath.Handler) error
 	Update(s datapath.Settings) error
+	SupportsDataplane() bool
 	Synced() bool
 	Warning() error
 	Links() []datapath.Link
@@ -60,6 +61,8 @@ type linuxNode struct {
 	watchdog *watchdog
 	steering atomic.Pointer[steering.Steering] // nil while stopped
 	current  atomic.Pointer[datapath.Datapath]
+
+	rulesOnly bool // as of the last call of steer
 }
 
 func (*linuxNode) lock() (io.Closer, error) { return Lock() }
@@ -93,6 +96,12 @@ func (n *linuxNode) dropCapabilities(s *Settings) {
 }
 
 func (n *linuxNode) steer(s *Settings, active bool) {
+	// A running Steering cannot switch to RulesOnly, as it must when an eBPF dataplane appears. Its
+	// replacement removes any leftovers.
+	if s.RulesOnly && !n.rulesOnly {
+		_ = n.stopSteering()
+	}
+	n.rulesOnly = s.RulesOnly
 	running := n.steering.Load()
 	if running == nil {
 		running = steering.New(steering.Config{Resolver: n.config.Resolver, Admit: n.admit, Watchdog: n.watchdog, Warn: n.config.Conditions.SetIf})

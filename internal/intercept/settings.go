@@ -2,19 +2,24 @@ package intercept
 
 import (
 	"net/netip"
-	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/steering"
 )
 
 // Settings are the desired state of interception.
 type Settings struct {
-	// Nothing is set up until the ClusterIPs in Rules are known. With RulesOnly, Observe or Off must be set.
+	// Nothing is set up until the ClusterIPs in Rules are known. With RulesOnly, one of Observe,
+	// Dataplane and Off must be set.
 	steering.Settings
 
 	// Observe loads the datapath only to count and time queries. It requires RulesOnly.
 	Observe bool
+
+	// Dataplane, if not nil, serves pods' UDP queries to the DNS Service beside a network plugin that
+	// forwards in eBPF. It requires RulesOnly.
+	Dataplane *datapath.Dataplane
 
 	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the node.
 	ReinjectRefused bool
@@ -26,14 +31,33 @@ type Settings struct {
 	// Standby is like Off, except that queries are intercepted during an outage.
 	Standby error
 
-	// These and CheckAccess take effect when the datapath is loaded.
-	Lease         time.Duration // how long an answered probe is valid
-	ClusterDomain []byte        // in wire format; probes query its SOA record
+	// Access must change whenever Dataplane becomes nil or ceases to be, which ends all leases.
+	Access access.Settings
+	// ClusterDomain is in wire format; probes query its SOA record. Like CheckAccess, it takes effect
+	// when the datapath is loaded.
+	ClusterDomain []byte
 
 	// BandwidthLimited lists the pods with bandwidth annotations.
 	BandwidthLimited []netip.Addr
 }
 
+// Servers returns the addresses whose port 53 is intercepted, apart from the endpoints of a Dataplane.
+// Without netfilter the link-local addresses could not fail open, so they are not among them.
+func (s *Settings) Servers() []netip.Addr {
+	if s.Dataplane != nil {
+		return s.Rules.ClusterIPs
+	}
+	return s.Settings.Servers()
+}
+
+// NeedsDatapath reports whether the eBPF programs have to be loaded.
+func (s *Settings) NeedsDatapath() bool {
+	return s.Observe || s.Dataplane != nil || s.Settings.NeedsDatapath()
+}
+
 func (s *Settings) forDatapath(state State) datapath.Settings {
-	return datapath.Settings{Servers: s.Servers(), BypassAll: !state.Active(), Outage: state == Outage, Exclude: s.Exclude, Pods: s.Pods, BandwidthLimited: s.BandwidthLimited}
+	return datapath.Settings{
+		Servers: s.Servers(), Dataplane: s.Dataplane, BypassAll: !state.Active(), Outage: state == Outage,
+		Exclude: s.Exclude, Pods: s.Pods, BandwidthLimited: s.BandwidthLimited,
+	}
 }

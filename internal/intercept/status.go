@@ -62,7 +62,7 @@ func (s *Status) finding() (finding.Kind, error) {
 	case s.State == Off:
 		return finding.InterceptOff, fmt.Errorf("dnsguard is not intercepting queries on this node: %w", why)
 	case s.State == Outage && s.DatapathErr == nil:
-		return finding.InterceptOff, fmt.Errorf("kube-dns is down, and dnsguard serves only what it cached before the Corefile changed: %w", why)
+		return finding.InterceptOff, fmt.Errorf("dnsguard serves cached answers only because kube-dns is down: %w", why)
 	case s.State == CutOff:
 		return finding.NodeCutOff, why
 	case s.State == Slow && s.DatapathErr == nil:
@@ -102,6 +102,13 @@ func (i *Interceptor) Datapath() *datapath.Datapath { return i.node.loaded() }
 
 // ListenerStats returns the counters of the listener's sockets.
 func (i *Interceptor) ListenerStats() server.Stats { return i.node.listenerStats() }
+
+// SeesResponses reports whether the datapath sees all responses from kube-dns to a client's bypassed
+// queries.
+func (i *Interceptor) SeesResponses(key datapath.Key) bool {
+	h := i.handler.Load()
+	return h != nil && i.settings.Load().Dataplane == nil && h.access.Verdict(key) != access.Indirect
+}
 
 // CheckAccess probes whether the selected pod may reach kube-dns; see [access.Table.Verify]. It can
 // block for a few seconds. Nothing is sent unless queries are being intercepted.

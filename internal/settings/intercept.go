@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/intercept"
@@ -34,7 +35,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 		},
 		Observe:         observe && supported,
 		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
-		Lease:           cfg.Intercept.Access.Lease,
+		Access:          access.Settings{Lease: cfg.Intercept.Access.Lease},
 	}
 	listener := cfg.Intercept.Listener
 	out.Rules.Listener = iptables.Listener{Port: listener.Port, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout}
