@@ -51,6 +51,8 @@ func writeExplanation(out io.Writer, x *admin.Explanation) {
 		fmt.Fprintln(out, "access: denied, so the pod gets no answer. kube-dns answers the node, but not probes from the pod's address.")
 		fmt.Fprintln(out, "Check whether a network policy or firewall rule blocks the pod:", finding.WorkloadDenied.Runbook())
 		return
+	case access.Indirect.String():
+		fmt.Fprintln(out, "access: through a DNS proxy, or by a path that dnsguard does not watch. The pod bypasses the cache. This is the result unless a DNS policy forbids the name.")
 	case access.Unknown.String():
 		fmt.Fprintln(out, "access: not known, because the pod is not intercepted or its probes were inconclusive. This is the result if it reaches kube-dns.")
 	}

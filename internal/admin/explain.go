@@ -65,5 +65,9 @@ func (s *State) access(client netip.Addr) string {
 		return ""
 	}
 	selected := s.clientFilter(client.String())
-	return s.Interceptor.CheckAccess(func(pod netip.Addr) bool { return selected(pod, s.Cluster.Clients[pod].Pod()) }).String()
+	verdict := s.Interceptor.CheckAccess(func(pod netip.Addr) bool { return selected(pod, s.Cluster.Clients[pod].Pod()) })
+	if verdict == access.Denied && s.EBPFDataplane != "" { // the replies may have been missed
+		verdict = access.Unknown
+	}
+	return verdict.String()
 }

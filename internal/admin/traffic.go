@@ -56,10 +56,11 @@ func (srv *Server) readEvents() {
 // currentTraffic returns the recorder, brought up to date with the datapath.
 func (srv *Server) currentTraffic() *traffic.Recorder {
 	srv.readEvents()
-	if d := srv.state.Load().datapath(); d != nil {
+	now := srv.state.Load()
+	if d := now.datapath(); d != nil {
 		srv.kernelMu.Lock()
 		defer srv.kernelMu.Unlock()
-		srv.traffic.Update(d.Counters(), d.PodOf)
+		srv.traffic.Update(d.Counters(), traffic.Clients{PodOf: d.PodOf, SeesResponses: now.Interceptor.SeesResponses})
 	}
 	return srv.traffic
 }
@@ -109,12 +110,15 @@ func (s *State) trafficCluster() traffic.Cluster {
 
 // workloads returns the ranked traffic of the last minute.
 func (srv *Server) workloads() []status.Workload {
-	now, denied := srv.state.Load(), map[traffic.Workload]bool{}
+	type verdictOf struct {
+		traffic.Workload
+		access.Verdict
+	}
+	now, found := srv.state.Load(), map[verdictOf]bool{}
 	if now.Interceptor != nil {
 		for _, c := range now.Interceptor.Status().Clients {
-			if pod := now.Cluster.Clients[c.Pod]; c.Verdict == access.Denied {
-				denied[traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Pod.String())}] = true
-			}
+			pod := now.Cluster.Clients[c.Pod]
+			found[verdictOf{traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Pod.String())}, c.Verdict}] = true
 		}
 	}
 	recent := srv.currentTraffic().Recent()
@@ -122,7 +126,8 @@ func (srv *Server) workloads() []status.Workload {
 	for i := range recent {
 		a := &recent[i]
 		rows[i] = status.Workload{
-			Namespace: a.Namespace, Name: a.Name, Denied: denied[a.Workload],
+			Namespace: a.Namespace, Name: a.Name,
+			Denied: found[verdictOf{a.Workload, access.Denied}], Indirect: found[verdictOf{a.Workload, access.Indirect}],
 			Queries: a.Queries, Hits: a.Hits(), Stale: a.Sources[traffic.Stale], Bypassed: a.Sources[traffic.Bypass],
 			NXDomain: a.Rcodes[dns.RcodeNameError], Unexplained: a.Unexplained, SearchSteps: a.SearchSteps(),
 			Errors: a.Errors(), Unanswered: a.Unanswered, Latency: a.Latency,

@@ -29,7 +29,11 @@ type Workload struct {
 	Latency histogram.Histogram `json:"latencyHistogram"`
 
 	// Denied means that a pod's access probes were lost while the node's were answered.
-	Denied          bool     `json:"denied"`
+	Denied bool `json:"denied"`
+	// Indirect means that the reply to a pod's access probe came from a DNS proxy, or by a path that
+	// dnsguard does not watch.
+	Indirect bool `json:"indirect"`
+
 	FailedNames     []string `json:"failedNames,omitempty"`
 	SlowNames       []string `json:"slowNames,omitempty"`
 	MissingServices []string `json:"missingServices,omitempty"`
@@ -75,7 +79,7 @@ func (w *Workload) add(other *Workload) {
 	w.Unanswered += other.Unanswered
 	w.Latency.Merge(other.Latency)
 	w.P50, w.P99 = w.Latency.Quantile(0.5).Seconds(), w.Latency.Quantile(0.99).Seconds()
-	w.Denied = w.Denied || other.Denied
+	w.Denied, w.Indirect = w.Denied || other.Denied, w.Indirect || other.Indirect
 	w.FailedNames = unique(w.FailedNames, other.FailedNames)
 	w.SlowNames = unique(w.SlowNames, other.SlowNames)
 	w.MissingServices = unique(w.MissingServices, other.MissingServices)

@@ -16,13 +16,23 @@ type kernelClient struct {
 	// outstanding holds bypassed queries minus their responses at the last four ticks. They span
 	// 6 s, just over the 5 s timeout of glibc and musl.
 	outstanding [4]uint64
-	unanswered  uint64 // already counted
+	unanswered  uint64 // already counted, or excused because their responses are not seen
 	seen        int    // the tick of the last Update that had this client
 }
 
+// Clients describes the clients of the datapath.
+type Clients struct {
+	// PodOf is [datapath.Datapath.PodOf].
+	PodOf func(datapath.Key) netip.Addr
+	// SeesResponses reports whether the datapath sees all responses to a client's bypassed queries.
+	// Otherwise only the queries are counted: a missing response is no loss, and an error may be a
+	// DNS proxy enforcing a policy.
+	SeesResponses func(datapath.Key) bool
+}
+
 // Update counts what the datapath's cumulative counters have gained since the last call. Calls
-// must be in the order in which the counters were read. podOf is [datapath.Datapath.PodOf].
-func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, podOf func(datapath.Key) netip.Addr) {
+// must be in the order in which the counters were read.
+func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients Clients) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for key, now := range counters {
@@ -35,21 +45,29 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, podOf fun
 		if now == k.last {
 			continue
 		}
-		k.pod = podOf(key)
+		k.pod = clients.PodOf(key)
 		a, _ := r.accountOf(k.pod)
 		noerror, nxdomain := now.Positive+now.NoData-k.last.Positive-k.last.NoData, now.NXDomain-k.last.NXDomain
 		a.pending.Queries += noerror + nxdomain + now.Bypassed - k.last.Bypassed
 		a.pending.Latency.Counts[0] += noerror + nxdomain // a kernel hit takes microseconds
-		for bucket, n := range now.BypassLatency.Counts {
-			a.pending.Latency.Counts[bucket] += n - k.last.BypassLatency.Counts[bucket]
-		}
-		a.pending.Latency.Sum += now.BypassLatency.Sum - k.last.BypassLatency.Sum
 		r.count(a, Kernel, dns.RcodeSuccess, noerror)
 		r.count(a, Kernel, dns.RcodeNameError, nxdomain)
-		for rcode, n := range now.BypassResponses {
-			r.count(a, Bypass, rcode, n-k.last.BypassResponses[rcode])
+		if clients.SeesResponses(key) {
+			r.countBypassResponses(a, &k.last, &now)
+		} else {
+			k.unanswered = outstanding(&now)
 		}
 		k.last = now
+	}
+}
+
+func (r *Recorder) countBypassResponses(a *account, last, now *datapath.Counters) {
+	for bucket, n := range now.BypassLatency.Counts {
+		a.pending.Latency.Counts[bucket] += n - last.BypassLatency.Counts[bucket]
+	}
+	a.pending.Latency.Sum += now.BypassLatency.Sum - last.BypassLatency.Sum
+	for rcode, n := range now.BypassResponses {
+		r.count(a, Bypass, rcode, n-last.BypassResponses[rcode])
 	}
 }
 

@@ -124,10 +124,15 @@ func TestKernelCounters(t *testing.T) {
 			{"slow responses", bypassed(10, 7), 4 * time.Second, [4]uint64{20, 10, 7, 3}},
 			{"counted once", bypassed(10, 7), 8 * time.Second, [4]uint64{20, 10, 7, 3}},
 			{"more in flight", bypassed(11, 7), 0, [4]uint64{21, 10, 7, 3}},
-			{"reset", datapath.Counters{Positive: 1}, 0, [4]uint64{22, 11, 7, 3}},
+			{"responses are not seen", bypassed(20, 9), 8 * time.Second, [4]uint64{30, 10, 7, 3}},
+			{"seen again", bypassed(22, 9), 8 * time.Second, [4]uint64{32, 10, 7, 5}},
+			{"reset", datapath.Counters{Positive: 1}, 0, [4]uint64{33, 11, 7, 5}},
 		} {
-			r.Update(map[datapath.Key]datapath.Counters{cartKey: step.counters}, func(datapath.Key) netip.Addr { return cartAddr })
-			r.Update(nil, nil) // an incomplete read
+			r.Update(map[datapath.Key]datapath.Counters{cartKey: step.counters}, Clients{
+				PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
+				SeesResponses: func(datapath.Key) bool { return step.name != "responses are not seen" },
+			})
+			r.Update(nil, Clients{}) // an incomplete read
 			r.Sample(&Response{Client: cartAddr, Name: wire("example.com")})
 			r.advance(step.wait)
 			totals := r.Totals()
@@ -222,7 +227,9 @@ func TestSearchSteps(t *testing.T) {
 				counters := datapath.Counters{Bypassed: 1000, BypassResponses: [16]uint64{dns.RcodeSuccess: 200, dns.RcodeNameError: 800}}
 				counters.BypassLatency.Observe(time.Second)
 				for range 2 {
-					r.Update(map[datapath.Key]datapath.Counters{{Ifindex: 7, Client: client}: counters}, func(k datapath.Key) netip.Addr { return k.Client })
+					r.Update(map[datapath.Key]datapath.Counters{{Ifindex: 7, Client: client}: counters}, Clients{
+						PodOf: func(k datapath.Key) netip.Addr { return k.Client }, SeesResponses: func(datapath.Key) bool { return true },
+					})
 				}
 				for _, name := range []string{"a.org.shop.svc.cluster.local", "a.org.SVC.cluster.local", "a.org.cluster.local", "2.0.0.127.blocklist.example"} {
 					r.Sample(&Response{Client: client, Name: wire(name), Type: dns.TypeA, Rcode: dns.RcodeNameError, Source: Bypass})
