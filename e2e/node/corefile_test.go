@@ -120,7 +120,7 @@ func TestNodeCilium(t *testing.T) {
 
 	d = n.start("a", intercepting(n)...)
 	defer d.stop()
-	await(t, "a warning about the annotation", func() bool { return strings.Contains(d.get("/readyz"), "is ignored") })
+	await(t, "a notice that names the key", func() bool { return strings.Contains(d.get("/readyz"), "intercept.ebpfDataplane") })
 	if got := n.attachedPrograms(); got != 0 {
 		t.Errorf("%d programs are attached", got)
 	}

@@ -73,6 +73,15 @@ func newNode(t *testing.T) *node {
 // are made before they start, so there is no need to wait for them.
 func newCoreDNSNode(t *testing.T, corefile string, changes ...func(*cluster)) *node {
 	t.Helper()
+	n := newCoreDNSNodeWithoutPods(t, corefile, changes...)
+	n.dns = []*testbed.DNSPod{n.addCoreDNS("dns-a"), n.addCoreDNS("dns-b")}
+	n.setEndpoints(n.dns...)
+	return n
+}
+
+// newCoreDNSNodeWithoutPods is newCoreDNSNode without the DNS pods.
+func newCoreDNSNodeWithoutPods(t *testing.T, corefile string, changes ...func(*cluster)) *node {
+	t.Helper()
 	n := newEmptyNode(t)
 	n.corefile = corefile
 	n.cluster.services = map[string]testbed.ServiceSpec{
@@ -88,8 +97,6 @@ func newCoreDNSNode(t *testing.T, corefile string, changes ...func(*cluster)) *n
 	var err error
 	n.external, err = n.AddDNS(t.Context(), "external", testbed.ExternalZone(), testbed.RootZone())
 	must(t, err)
-	n.dns = []*testbed.DNSPod{n.addCoreDNS("dns-a"), n.addCoreDNS("dns-b")}
-	n.setEndpoints(n.dns...)
 	return n
 }
 

@@ -316,7 +316,7 @@ func TestNodeStatusUnderCilium(t *testing.T) {
 	n.run("ip", "link", "add", "cilium_host", "type", "veth", "peer", "name", "cilium_net")
 	d := n.start("a", append(intercepting(n), "guard: {resync: 1s}")...)
 	defer d.stop()
-	d.awaitDiagnosis(exitOK, "dnsguard is not intercepting queries on this node: dnsguard does not cache under Cilium")
+	d.awaitDiagnosis(exitOK, "dnsguard is not intercepting queries on this node: caching under Cilium is experimental")
 	for _, text := range []string{d.awaitLog("host_only"), fmt.Sprint(d.status().Facts), d.get("/metrics")} {
 		if strings.Contains(text, "guarding") || !strings.Contains(text, "host_only") {
 			t.Errorf("want host_only instead of guarding in:\n%s", text)

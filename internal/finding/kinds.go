@@ -47,6 +47,7 @@ var (
 	InterceptOff        = define("intercept-off", Notice)
 	DaemonSlow          = define("daemon-slow", Notice)
 	VethBypassed        = define("veth-bypassed", Notice)
+	AccessUnverified    = define("access-unverified", Notice)
 	HostBypassed        = define("host-bypassed", Notice)
 	ListenerUnavailable = define("listener-unavailable", Notice)
 	DeviceUnwatched     = define("device-unwatched", Notice)

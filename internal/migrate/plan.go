@@ -293,19 +293,19 @@ func (p *planner) setListen() {
 	}
 }
 
-// checkCilium reports that dnsguard does not cache under Cilium. Its rules then send the
-// link-local address to the ClusterIP, which only kube-proxy's rules can translate.
+// checkCilium reports that dnsguard does not serve the link-local address under Cilium. Its rules
+// then send that address to the ClusterIP, which only kube-proxy's rules can translate.
 func (p *planner) checkCilium() {
 	config := p.files(func(m corev1.ConfigMap) bool { return m.Name == "cilium-config" })
 	// anetd is Cilium in GKE Dataplane V2.
 	if len(config) == 0 && !slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool { return d.Name == "cilium" || d.Name == "anetd" }) {
 		return
 	}
-	const consequence = "without NodeLocal %s would have no path to kube-dns, and dnsguard does not cache under Cilium. Keep NodeLocal."
+	const consequence = "without NodeLocal %s would have no path to kube-dns, and dnsguard does not serve that address under Cilium. Keep NodeLocal."
 	listen := cmp.Or(strings.Join(p.Config.Listen, " and "), "its link-local address")
 	switch config["kube-proxy-replacement"] {
 	case "false", "disabled":
-		p.problem("dnsguard does not cache under Cilium, so CoreDNS would receive every query. Keep NodeLocal.")
+		p.problem("dnsguard does not serve %s under Cilium, so CoreDNS would receive every query to it. Keep NodeLocal.", listen)
 	case "true", "strict":
 		p.problem("Cilium replaces kube-proxy: "+consequence, listen)
 	default:
@@ -317,7 +317,7 @@ func (p *planner) checkCilium() {
 func (p *planner) checkCalico() {
 	if slices.ContainsFunc(p.felix, func(f felixConfiguration) bool { return f.Spec.BPFEnabled }) ||
 		slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool { return strings.EqualFold(d.env("FELIX_BPFENABLED"), "true") }) {
-		p.problem("dnsguard does not cache under Calico's eBPF dataplane, and without kube-proxy the link-local address may have no path to kube-dns. Keep NodeLocal.")
+		p.problem("dnsguard does not serve the link-local address under Calico's eBPF dataplane, and without kube-proxy it may have no path to kube-dns. Keep NodeLocal.")
 	}
 }
 

@@ -164,16 +164,10 @@ func notIntercepted(cfg *config.Config, cluster *kube.State, h Host) string {
 	if cluster.DNS != nil {
 		annotation, dualStack = cluster.DNS.Intercept, len(cluster.DNS.ClusterIPs) > 1
 	}
-	reason, unsupported := map[Dataplane]string{
-		Cilium:     "dnsguard does not cache under Cilium, because it would bypass DNS policies",
-		CalicoEBPF: "dnsguard does not cache under Calico's eBPF dataplane, because it cannot check pods' access to kube-dns",
-	}[h.Dataplane]
-	switch {
+	switch reason := h.Dataplane.unsupported(cfg, cluster.DNS); {
 	case annotation == "false":
 		return fmt.Sprintf(`the Service %v has the annotation dnsguard.io/intercept: "false"`, service)
-	case unsupported && annotation == "true":
-		return fmt.Sprintf(`%s; the annotation dnsguard.io/intercept: "true" on the Service %v is ignored, remove it`, reason, service)
-	case unsupported:
+	case reason != "":
 		return reason
 	case annotation == "true":
 		return ""

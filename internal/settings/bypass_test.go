@@ -26,9 +26,7 @@ func TestBypassReason(t *testing.T) {
 		"malformed Corefile":  {corefile: "\n. {", want: "Corefile:2: block is not closed"},
 		"Antrea and autopath": {node: Host{antrea: true}, corefile: autopath, want: "DNS responses; Corefile:2"},
 		"Antrea overridden":   {node: Host{antrea: true}, annotation: "true"},
-		"Cilium":              {node: Host{Dataplane: Cilium}, want: "does not cache under Cilium"},
-		"Calico eBPF":         {node: Host{Dataplane: CalicoEBPF}, want: "does not cache under Calico's eBPF dataplane"},
-		"Cilium overridden":   {node: Host{Dataplane: Cilium}, annotation: "true", want: "is ignored"},
+		"Cilium":              {node: Host{Dataplane: Cilium}, annotation: "true", want: "caching under Cilium is experimental"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tt.node.coreDNS = withCorefile(t, tt.corefile)

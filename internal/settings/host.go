@@ -13,17 +13,6 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// Dataplane names a network plugin that forwards pods' traffic in eBPF, past conntrack and the
-// veths' egress hooks. Nothing is cached under one; see docs/design/0020-cilium.md.
-type Dataplane string
-
-// The dataplanes that are detected.
-const (
-	NoDataplane Dataplane = ""
-	Cilium      Dataplane = "Cilium"
-	CalicoEBPF  Dataplane = "Calico's eBPF dataplane"
-)
-
 // Host is what the settings depend on besides the configuration and the cluster.
 type Host struct {
 	Addrs     []netip.Addr // of all interfaces except loopback
@@ -59,7 +48,7 @@ func ReadHost(cfg *config.Config, before Host) Host {
 func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
 	h := Host{service: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, Addrs: addrs}
 	h.searches, _ = readResolvConf(nodeResolvConf)
-	h.Dataplane = readDataplane(before.Dataplane)
+	h.Dataplane = readDataplane(before.Dataplane, h.service)
 	h.antrea = hasInterface("antrea-gw0", before.antrea)
 	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain).following(before.coreDNS)
 	for _, u := range cfg.Upstreams {
@@ -76,17 +65,6 @@ func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
 		}
 	}
 	return h
-}
-
-func readDataplane(before Dataplane) Dataplane {
-	switch {
-	case hasInterface("cilium_host", before == Cilium):
-		return Cilium
-	case hasInterface("bpfin.cali", before == CalicoEBPF):
-		return CalicoEBPF
-	default:
-		return NoDataplane
-	}
 }
 
 // hasInterface reports whether an interface exists, or returns fallback if it cannot check.

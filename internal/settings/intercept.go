@@ -22,18 +22,18 @@ func interceptSettings(s *Settings) intercept.Settings {
 	if dns == nil {
 		dns = new(kube.DNSService)
 	}
-	observe, supported := cfg.Intercept.Mode == config.InterceptObserve, s.Host.Dataplane == NoDataplane
+	observe := cfg.Intercept.Mode == config.InterceptObserve
 	out := intercept.Settings{
 		Settings: steering.Settings{
 			// The environment has the ClusterIP of one family only, so existing rules may know more.
 			Rules:       iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
-			RulesOnly:   observe || !supported,
+			RulesOnly:   observe,
 			ClusterIP:   cfg.Intercept.Mode.CoversClusterIP(),
 			CheckAccess: cfg.Intercept.Access.Check,
 			Exclude:     slices.Clone(cfg.Intercept.Exclude),
 			Pods:        map[netip.Addr]bool{},
 		},
-		Observe:         observe && supported,
+		Observe:         observe,
 		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
 		Access:          access.Settings{Lease: cfg.Intercept.Access.Lease},
 	}
@@ -72,6 +72,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 			out.BandwidthLimited = append(out.BandwidthLimited, addr)
 		}
 	}
+	s.Host.Dataplane.adapt(&out, cfg, dns, s.Cluster.Listed, dnsPods)
 	return out
 }
 
@@ -127,7 +128,7 @@ func Rules(cfg *config.Config) (string, error) {
 		return "", fmt.Errorf("the address of the Service %v is not known; run: %s=ADDRESS dnsguard rules", cfg.Kubernetes.DNSService, serviceVariable(cfg.Kubernetes.DNSService))
 	}
 	if s.Intercept.RulesOnly {
-		return "# dnsguard intercepts nothing. Any table sends link-local queries to kube-dns.\n" + s.Intercept.Ruleset(), nil
+		return "# dnsguard redirects nothing with netfilter. Any table sends link-local queries to kube-dns.\n" + s.Intercept.Ruleset(), nil
 	}
 	return fmt.Sprintf(`# dnsguard intercepts port 53 of %v.
 # The first table outlives the process and sends link-local queries to kube-dns.

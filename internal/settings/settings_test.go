@@ -85,7 +85,7 @@ func TestBuild(t *testing.T) {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both[:1]}},
 			Host{Dataplane: Cilium},
-			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "not intercepted: dnsguard does not cache under Cilium"},
+			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "not intercepted: caching under Cilium is experimental"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -54,13 +54,14 @@ func (s *Status) Diagnose() {
 	// What fails for a workload says something about its names only if the path to CoreDNS works.
 	pathWorks := len(f) == 0 && s.Service != nil && s.Service.Answers == s.Service.Probes
 	f = append(f, s.Conditions...)
-	if s.SilentPods > 0 {
+	if s.SilentPods > 0 && !s.has(finding.VethBypassed) {
 		f.add(finding.NoQueries, "No query from this node's pods was seen in the last %d s: its %d pods are idle, or use another nameserver", min(s.Uptime, 60), s.SilentPods)
 	}
 	for i := range s.Workloads {
 		f.failures(&s.Workloads[i], pathWorks)
 		f.missingNames(&s.Workloads[i])
 	}
+	f.unverified(s)
 	switch {
 	case len(f) > 0:
 	case s.State == observing:
@@ -203,6 +204,25 @@ func (f *findings) failures(w *Workload, suggest bool) {
 	}
 	if w.Stale >= minFailures {
 		f.add(finding.StaleAnswers, "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))
+	}
+}
+
+// unverified reports the workloads that bypass the cache and whose losses, if any, cannot be seen.
+func (f *findings) unverified(s *Status) {
+	var indirect, unanswered []string
+	for i := range s.Workloads {
+		switch w := &s.Workloads[i]; {
+		case w.Indirect:
+			indirect = append(indirect, w.ID())
+		case w.Denied && s.EBPFDataplane != "":
+			unanswered = append(unanswered, w.ID())
+		}
+	}
+	if len(indirect) > 0 {
+		f.add(finding.AccessUnverified, "Queries from %s bypass the cache: their replies come from a DNS proxy, or by a path that dnsguard does not watch", some(indirect))
+	}
+	if len(unanswered) > 0 {
+		f.add(finding.AccessUnverified, "Queries from %s bypass the cache: no reply to their access probes was seen", some(unanswered))
 	}
 }
 

@@ -138,6 +138,8 @@ func TestDiagnose(t *testing.T) {
 		{"Cilium, node blocked", []change{cilium, allHang, serviceHangs, neverReached}, finding.Notice, "pods may be unaffected"},
 		{"Cilium, no Services for the host", []change{cilium, serviceHangs}, finding.Notice, "pods may be unaffected"},
 		{"Cilium, outage", []change{cilium, allHang, serviceHangs}, finding.Outage, "cannot reach any DNS pod"},
+		{"DNS proxy", []change{func(s *Status) { s.Workloads[0].Indirect = true }}, finding.Notice, "Queries from shop/cart bypass the cache: their replies come from a DNS proxy, or"},
+		{"Cilium, probes unanswered", []change{denied, func(s *Status) { s.EBPFDataplane = "Cilium" }}, finding.Notice, "Queries from shop/cart bypass the cache: no reply to their access probes was seen"},
 		{"denied", []change{timeouts, denied}, finding.Degraded, "shop/cart cannot reach kube-dns: 120 queries timed out in the last minute; kube-dns answers the node"},
 		{"denied by affinity to a hung pod", []change{timeouts, denied, podHangs}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
 		{"timeouts", []change{timeouts}, finding.Degraded, "shop/cart is losing queries: 120 timed out"},

@@ -14,6 +14,9 @@ type Settings struct {
 	Rules iptables.Config
 	// RulesOnly installs nothing but the fallback table.
 	RulesOnly bool
+	// FallbackOptional does not check that the fallback table leads to kube-dns, because pods are not
+	// meant to use the link-local addresses.
+	FallbackOptional bool
 	// ClusterIP also intercepts queries to the ClusterIPs.
 	ClusterIP bool
 	// CheckAccess serves pods only after an access probe, which needs the datapath.

@@ -308,7 +308,10 @@ func (s *Steering) checkable(p listenerPath) bool {
 // network plugin, so one success is final.
 func (s *Steering) checkFallback() {
 	for again := true; again; again = ctxtime.Sleep(s.ctx, 2*checkInterval) {
-		err := s.kernel.checkFallback(s.ctx, s.want.Load().Rules)
+		var err error
+		if want := s.want.Load(); !want.FallbackOptional {
+			err = s.kernel.checkFallback(s.ctx, want.Rules)
+		}
 		s.config.Warn(errors.Is(err, iptables.ErrNoPath) && s.ctx.Err() == nil, finding.FallbackUnreachable, fmt.Sprint(err))
 		if err == nil {
 			return

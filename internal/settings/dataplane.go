@@ -1,0 +1,130 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/intercept"
+	"github.com/dnsguard/dnsguard/internal/kube"
+)
+
+// Dataplane names a network plugin that forwards pods' traffic in eBPF, past netfilter and the
+// veths' egress hooks. See docs/design/0020-ebpf-dataplanes.md.
+type Dataplane string
+
+// The dataplanes that are detected.
+const (
+	NoDataplane Dataplane = ""
+	Cilium      Dataplane = "Cilium"
+	CalicoEBPF  Dataplane = "Calico's eBPF dataplane"
+	// OtherEBPF translates the ClusterIP at the socket and has no interface that we know. Calico has
+	// none if bpfHostNetworkedNATWithoutCTLB is Disabled.
+	OtherEBPF Dataplane = "an eBPF dataplane"
+)
+
+// ciliumLease bounds how late a new DNS policy applies to a running pod. Until then Cilium does not
+// see the pod's answers, and a toFQDNs rule drops its connections to them.
+const ciliumLease = 5 * time.Second
+
+// readDataplane returns before if it cannot tell. clusterIP is that of the DNS Service, or empty.
+func readDataplane(before Dataplane, clusterIP string) Dataplane {
+	switch {
+	case hasInterface("cilium_host", before == Cilium):
+		return Cilium
+	case hasInterface("bpfin.cali", before == CalicoEBPF):
+		return CalicoEBPF
+	case translatesSockets(clusterIP, before == OtherEBPF):
+		return OtherEBPF
+	default:
+		return NoDataplane
+	}
+}
+
+// translatesSockets reports whether a UDP socket that connects to the ClusterIP gets another peer,
+// or returns fallback if it cannot connect, as happens without endpoints. Nothing is sent. It misses
+// a plugin that also translates getpeername(2), as Cilium does.
+func translatesSockets(clusterIP string, fallback bool) bool {
+	addr, err := netip.ParseAddr(clusterIP)
+	if err != nil {
+		return false
+	}
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr, dnsPort)))
+	if err != nil {
+		return fallback
+	}
+	defer func() { _ = conn.Close() }()
+	return conn.RemoteAddr().(*net.UDPAddr).AddrPort().Addr().Unmap() != addr
+}
+
+// misconfigured returns why the configuration rules out caching under p, or "".
+func (p Dataplane) misconfigured(cfg *config.Config) string {
+	switch c := &cfg.Intercept; {
+	case c.Mode == config.InterceptObserve:
+		return fmt.Sprintf("observe mode cannot see responses under %s; caching there is experimental, and needs intercept.mode: cluster-ip and intercept.ebpfDataplane: true", p)
+	case !c.EBPFDataplane:
+		return fmt.Sprintf("caching under %s is experimental; to try it, set intercept.ebpfDataplane: true", p)
+	case c.Mode != config.InterceptClusterIP:
+		return fmt.Sprintf("the link-local address could not fail open under %s; set intercept.mode: cluster-ip", p)
+	case !c.Access.Check:
+		return fmt.Sprintf("only access probes show whose queries %s must see; set intercept.access.check: true", p)
+	case cfg.Kubernetes.Source == config.SourceNone:
+		return fmt.Sprintf("caching under %s needs the DNS Service's endpoints; set kubernetes.source: api", p)
+	}
+	return ""
+}
+
+// unsupported returns why nothing can be cached under p, or "". dns may be nil.
+func (p Dataplane) unsupported(cfg *config.Config, dns *kube.DNSService) string {
+	if p == NoDataplane {
+		return ""
+	}
+	if reason := p.misconfigured(cfg); reason != "" || dns == nil {
+		return reason
+	}
+	if i := slices.IndexFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Addr.Port() != dnsPort }); i >= 0 {
+		return fmt.Sprintf("under %s the DNS pods must listen on port 53, but one is at %v", p, dns.Endpoints[i].Addr)
+	}
+	if len(dns.Endpoints) > datapath.MaxEndpoints {
+		return fmt.Sprintf("under %s the DNS Service may have at most %d endpoints, but it has %d", p, datapath.MaxEndpoints, len(dns.Endpoints))
+	}
+	return ""
+}
+
+// adapt changes the settings of an ordinary node into those under p. listed is
+// [kube.State.Listed], and local are the addresses of the DNS pods on this node.
+func (p Dataplane) adapt(s *intercept.Settings, cfg *config.Config, dns *kube.DNSService, listed bool, local []netip.Addr) {
+	if p == NoDataplane {
+		return
+	}
+	s.RulesOnly, s.Observe = true, false
+	if p.misconfigured(cfg) != "" {
+		return
+	}
+	s.Dataplane = &datapath.Dataplane{Local: local} // also while s.Off is set, which can end without a restart
+	s.Access.BypassUnknown = true                   // the replies to its probes may never be seen
+	s.FallbackOptional = true
+	if p == Cilium {
+		s.Access.Lease = min(s.Access.Lease, ciliumLease)
+	}
+	if p.unsupported(cfg, dns) != "" {
+		return
+	}
+	for _, e := range dns.Endpoints {
+		s.Dataplane.Endpoints = append(s.Dataplane.Endpoints, e.Addr.Addr())
+		if e.Serving {
+			s.Dataplane.Serving = append(s.Dataplane.Serving, e.Addr.Addr())
+		}
+	}
+	// The address of a removed endpoint may go to another pod, whose replies would then grant leases.
+	if !dns.EndpointsCurrent && len(dns.ClusterIPs) > 0 && listed && s.Standby == nil {
+		s.Standby = errEndpointsOutdated
+	}
+}
+
+var errEndpointsOutdated = errors.New("the watch of the DNS Service's endpoints is failing, and caching under an eBPF dataplane depends on it")
