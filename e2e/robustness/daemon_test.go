@@ -33,12 +33,19 @@ type daemon struct {
 // launch starts a process with the memory limit and a CPU share of its own, as in a pod.
 func (d *daemon) launch() error {
 	n := d.node
-	p, err := n.LaunchDaemon(n.programs.dnsguard, testbed.Intercepting, goMemoryLimit, "KUBE_DNS_SERVICE_HOST="+n.DNS.Addr(true).Addr().String())
+	p, err := n.LaunchDaemon(n.programs.dnsguard, d.settings(), goMemoryLimit, "KUBE_DNS_SERVICE_HOST="+n.DNS.Addr(true).Addr().String())
 	if err != nil {
 		return err
 	}
 	d.Daemon, d.logs = p, append(d.logs, p.Log)
 	return errors.Join(d.memory.Add(p.Pid()), d.cpu.Add(p.Pid()))
+}
+
+func (d *daemon) settings() string {
+	if d.node.onDataplane {
+		return "intercept: {mode: cluster-ip, ebpfDataplane: true}\n"
+	}
+	return testbed.Intercepting
 }
 
 // restart launches a process without waiting for it, since another fault may keep it from
@@ -80,5 +87,5 @@ func (d *daemon) shutDown() error { return d.Shutdown(d.node.t.Context()) }
 // reload alternates a harmless setting, which replaces the forwarder.
 func (d *daemon) reload() error {
 	d.reloads++
-	return d.Reload(fmt.Sprintf("%stimeouts: {total: %dms}\n", testbed.Intercepting, 5000-d.reloads%2))
+	return d.Reload(fmt.Sprintf("%stimeouts: {total: %dms}\n", d.settings(), 5000-d.reloads%2))
 }

@@ -15,6 +15,8 @@
 //
 //	0+20:dns-hang 5+2:upgrade
 //
+// With the event 0+0:ebpf-dataplane, both nodes run a model of Cilium instead of kube-proxy.
+//
 // TestFaults plays each fault of faults_test.go alone. TestSchedules plays the regression
 // schedules of testdata/regressions.txt, or those that its flags select:
 //

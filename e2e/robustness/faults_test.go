@@ -45,6 +45,7 @@ const (
 	services   target = "Services"
 	policies   target = "policies"
 	neighbor   target = "neighbor"
+	plugin     target = "network plugin"
 )
 
 // disruptsControl reports whether the exact moment of the fault decides the fate of a
@@ -59,7 +60,14 @@ func (f *fault) lasting(d time.Duration) *fault {
 	return f
 }
 
+// ebpfDataplane is no fault, and is never drawn. If a schedule has it, both nodes run the model of
+// Cilium from the start, with translation at the socket and a tunnel.
+var ebpfDataplane = &fault{name: "ebpf-dataplane", target: plugin}
+
 func faultNamed(name string) *fault {
+	if name == ebpfDataplane.name {
+		return ebpfDataplane
+	}
 	if i := slices.IndexFunc(faults, func(f *fault) bool { return f.name == name }); i >= 0 {
 		return faults[i]
 	}

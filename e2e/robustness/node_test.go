@@ -20,6 +20,7 @@ type node struct {
 	*world
 	*testbed.Testbed
 	daemon     *daemon            // nil on the control
+	dataplane  *testbed.Dataplane // nil with kube-proxy
 	resolver   *testbed.DNSServer // behind CoreDNS
 	resolverIP netip.Addr
 	dns        []*testbed.DNSPod // owned by the faults of the target dnsPods
@@ -190,6 +191,9 @@ const policyTable = `table inet netpol {
 func (n *node) setDenied(kind string, denied bool) error {
 	n.mu.Lock() // against flushRuleset
 	defer n.mu.Unlock()
+	if n.dataplane != nil {
+		return n.dataplane.SetPolicy(n.pod(kind), testbed.Policy{Deny: denied})
+	}
 	element := fmt.Sprintf("element inet netpol denied { %s }\n", n.pod(kind).HostLink())
 	if denied {
 		return n.nft("add " + element)

@@ -37,7 +37,7 @@ type resolver interface {
 
 func newResolver(n *node, c *client) resolver {
 	server := n.DNS.Addr(!c.ipv6)
-	if c.LinkLocal && n.daemon != nil {
+	if c.LinkLocal && n.daemon != nil && n.dataplane == nil {
 		server = linkLocal
 	}
 	if c.libc != "" {

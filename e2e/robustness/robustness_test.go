@@ -103,7 +103,7 @@ func judge(t *testing.T, p programs, s schedule) check.Report {
 	base, err := filepath.Abs(filepath.Join(resultDir, t.Name()))
 	testenv.Must(t, err)
 	if !*recheckFlag {
-		w := newWorld(t, p)
+		w := newWorld(t, p, s.onDataplane())
 		history, err := json.Marshal(w.run(s))
 		log := fmt.Appendf(nil, "The schedule started at %s.\n", w.zero.Format(time.RFC3339Nano))
 		for _, l := range w.nodes[guarded].daemon.logs {

@@ -50,7 +50,20 @@ func parseSchedule(text string) (s schedule, err error) {
 		}
 		s = append(s, e)
 	}
+	for _, e := range s {
+		switch {
+		case !s.onDataplane():
+		case slices.Contains([]target{device, network, netfilter, neighbor}, e.target):
+			return nil, fmt.Errorf("%s needs netfilter or the listener, which %s bypasses", e.name, ebpfDataplane.name)
+		case e.target == dnsPods && !strings.HasPrefix(e.name, "dns-hang"):
+			return nil, fmt.Errorf("%s removes endpoints, and with %s the checker cannot tell which sockets stay on them", e.name, ebpfDataplane.name)
+		}
+	}
 	return s, nil
+}
+
+func (s schedule) onDataplane() bool {
+	return slices.ContainsFunc(s, func(e event) bool { return e.fault == ebpfDataplane })
 }
 
 // conflicts reports whether e overlaps an event with the same target.
@@ -105,11 +118,13 @@ func shrink(s schedule, fails func(schedule) bool) schedule {
 
 func TestParseScheduleErrors(t *testing.T) {
 	for text, want := range map[string]string{
-		"hang":              "is not START+LENGTH:FAULT",
-		"-1+2:hang":         "is not START+LENGTH:FAULT",
-		"1..5+2:hang":       "duration",
-		"0+1:meteor":        "unknown fault",
-		"0+5:hang 4+1:kill": "overlaps another fault of the daemon",
+		"hang":                               "is not START+LENGTH:FAULT",
+		"-1+2:hang":                          "is not START+LENGTH:FAULT",
+		"1..5+2:hang":                        "duration",
+		"0+0:ebpf-dataplane 0+1:loss-5":      "loss-5 needs netfilter",
+		"0+0:ebpf-dataplane 0+0:dns-rollout": "dns-rollout removes endpoints",
+		"0+1:meteor":                         "unknown fault",
+		"0+5:hang 4+1:kill":                  "overlaps another fault of the daemon",
 	} {
 		if _, err := parseSchedule(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("parseSchedule(%q) = %v, want an error with %q", text, err, want)

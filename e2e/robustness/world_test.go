@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -29,10 +30,11 @@ const (
 // world is the pair of nodes of one run.
 type world struct {
 	recorder
-	t        *testing.T
-	programs programs
-	nodes    [2]*node
-	restarts sync.WaitGroup // of the daemon, until it is ready
+	t           *testing.T
+	programs    programs
+	onDataplane bool // see ebpfDataplane
+	nodes       [2]*node
+	restarts    sync.WaitGroup // of the daemon, until it is ready
 
 	namesMu sync.Mutex
 	version int // of the names
@@ -43,13 +45,16 @@ type world struct {
 var settingUp sync.Mutex
 
 // newWorld returns a world whose daemon is ready.
-func newWorld(t *testing.T, p programs) *world {
+func newWorld(t *testing.T, p programs, onDataplane bool) *world {
 	settingUp.Lock()
 	defer settingUp.Unlock()
-	w := &world{t: t, programs: p}
+	w := &world{t: t, programs: p, onDataplane: onDataplane}
 	d := &daemon{memory: testenv.NewMemoryGroup(t, memoryLimit), cpu: testenv.NewCPUGroup(t)}
 	for i := range w.nodes {
-		w.nodes[i] = &node{world: w, Testbed: testenv.New(t)}
+		n := &node{world: w, Testbed: testenv.New(t)}
+		if w.nodes[i] = n; onDataplane {
+			n.dataplane = testenv.StartDataplane(t, n.Testbed, testbed.DataplaneConfig{Interface: "cilium_host", Translation: testbed.AtSocket, Transport: testbed.VXLAN})
+		}
 	}
 	n := w.nodes[guarded]
 	n.daemon, d.node = d, n
@@ -86,6 +91,9 @@ func (w *world) run(s schedule) *check.History {
 	w.zero = time.Now().Add(warmUp)
 	w.history = check.History{Schedule: s.String(), Versions: map[string][]check.Version{}}
 	w.declareVersion(0)
+	if w.onDataplane {
+		w.openAt(-check.Forever, check.EBPFDataplane, "")
+	}
 	stalls, stopWatching := context.WithCancel(w.t.Context())
 	var watching, running sync.WaitGroup
 	watching.Go(func() { w.watchStalls(stalls) })

@@ -125,6 +125,7 @@ const (
 	Denied           State = "denied"             // a policy denies DNS to the pod Subject
 	Firewalled       State = "firewalled"         // the host's rules block the listener
 	RulesFlushed     State = "rules flushed"      // another program deleted all nftables rules
+	EBPFDataplane    State = "eBPF dataplane"     // in place of kube-proxy, for the whole run
 )
 
 // States of dnsguard.

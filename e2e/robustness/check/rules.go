@@ -144,7 +144,8 @@ func (h *History) lastDialed(l Lookup) (guarded, control time.Duration) {
 // mayBypass reports whether dnsguard was entitled to leave the client to kube-dns at some
 // time in [from, to].
 func (h *History) mayBypass(l Lookup, from, to time.Duration) bool {
-	return from <= h.resumed(to, l.usesRules()) || h.about(l.Pod).overlaps(from-lease, to, Denied)
+	return from <= h.resumed(to, l.usesRules()) || l.usesListener() && h.overlaps(from, to, EBPFDataplane) ||
+		h.about(l.Pod).overlaps(from-lease, to, Denied)
 }
 
 // connectedToKubeDNS reports whether the client's connection may have been bypassed when it
