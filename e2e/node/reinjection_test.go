@@ -66,9 +66,8 @@ func TestPartialCutOff(t *testing.T) {
 			awaitWithin(t, 10*time.Second-time.Since(began), "the node to be bypassed", func() bool {
 				return d.metric("dnsguard_intercept_state_info", "node_cut_off") == 1
 			})
-			// An unlucky cut waits for the stale timer, so a finding about slow responses may come first.
-			if _, out := n.command("status", "--config", d.config); !strings.Contains(out, "kube-dns answers pods but not this node, or less often") {
-				t.Errorf("the status does not give the reason:\n%s", out)
+			if s := d.status(); !strings.HasPrefix(s.Diagnosis, "kube-dns answers pods but not this node, or less often") {
+				t.Errorf("the status does not begin with the reason: %v", s.Findings)
 			}
 			if n := strings.Count(d.log.String(), "code=node-cut-off"); n != 1 {
 				t.Errorf("the node was cut off %d times", n)

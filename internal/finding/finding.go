@@ -38,7 +38,7 @@ func (s *Severity) UnmarshalText(text []byte) error {
 // Kind is what the findings with one code have in common. kinds.go defines them all.
 type Kind struct {
 	Code     string   `json:"code"`
-	Severity Severity `json:"severity"`           // a finding about few queries may have a lower one
+	Severity Severity `json:"severity"`           // a finding's own depends on its impact
 	NotReady bool     `json:"notReady,omitempty"` // it makes /readyz fail
 }
 
@@ -59,8 +59,10 @@ type Finding struct {
 	Text string `json:"text"`
 }
 
-// Is reports whether the finding is of the kind k.
-func (f Finding) Is(k Kind) bool { return f.Code == k.Code }
+// Is reports whether the finding is of one of the kinds.
+func (f Finding) Is(kinds ...Kind) bool {
+	return slices.ContainsFunc(kinds, func(k Kind) bool { return k.Code == f.Code })
+}
 
 // String returns "code: text".
 func (f Finding) String() string { return f.Code + ": " + f.Text }

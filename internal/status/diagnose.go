@@ -53,7 +53,7 @@ func (s *Status) Diagnose() {
 	f.upstreams(s)
 	// What fails for a workload says something about its names only if the path to CoreDNS works.
 	pathWorks := len(f) == 0 && s.Service != nil && s.Service.Answers == s.Service.Probes
-	f = append(f, s.Conditions...)
+	f.conditions(s)
 	if s.SilentPods > 0 && !s.has(finding.VethBypassed) {
 		f.add(finding.NoQueries, "No query from this node's pods was seen in the last %d s: its %d pods are idle, or use another nameserver", min(s.Uptime, 60), s.SilentPods)
 	}
@@ -62,6 +62,7 @@ func (s *Status) Diagnose() {
 		f.missingNames(&s.Workloads[i])
 	}
 	f.unverified(s)
+	f.escalateCauses()
 	switch {
 	case len(f) > 0:
 	case s.State == observing:
@@ -73,8 +74,37 @@ func (s *Status) Diagnose() {
 	s.Findings, s.Diagnosis, s.Severity = f, f[0].Text, f[0].Severity
 }
 
-func (s *Status) has(k finding.Kind) bool {
-	return slices.ContainsFunc(s.Conditions, func(f finding.Finding) bool { return f.Is(k) })
+func (s *Status) has(kinds ...finding.Kind) bool {
+	return slices.ContainsFunc(s.Conditions, func(f finding.Finding) bool { return f.Is(kinds...) })
+}
+
+// conditions adds the components' findings, starting with those that cause others.
+func (f *findings) conditions(s *Status) {
+	var others findings
+	for _, c := range s.Conditions {
+		if c.Is(finding.WatchUnsynced, finding.ClusterDomain, finding.CorefileDomain) {
+			*f = append(*f, c)
+		} else {
+			others = append(others, c)
+		}
+	}
+	*f = append(*f, others...)
+}
+
+// escalateCauses gives the conditions that delay queries the severity of the delays that workloads
+// see, so that they are sorted before their symptoms.
+func (f *findings) escalateCauses() {
+	worst := finding.Fine
+	for _, symptom := range *f {
+		if symptom.Is(finding.WorkloadSlow, finding.WorkloadTimeouts) {
+			worst = max(worst, symptom.Severity)
+		}
+	}
+	for i, cause := range *f {
+		if cause.Is(finding.NodeCutOff, finding.DaemonSlow) {
+			(*f)[i].Severity = max(cause.Severity, worst)
+		}
+	}
 }
 
 // compareNodes is the advice for a fault that may be at either end of the path.

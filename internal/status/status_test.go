@@ -92,6 +92,9 @@ func TestDiagnose(t *testing.T) {
 	rcode := func(pod int, name string) change {
 		return func(s *Status) { s.DNSPods[pod].Errors, s.DNSPods[pod].Rcode = 5, name }
 	}
+	condition := func(k finding.Kind) change {
+		return func(s *Status) { s.Conditions = append(s.Conditions, k.Newf("condition %s", k.Code)) }
+	}
 	latency := func(pod int, seconds float64) change { return func(s *Status) { s.DNSPods[pod].Latency = seconds } }
 	fail := func(n uint64, names ...string) change {
 		return func(s *Status) { s.Workloads[0].Errors, s.Workloads[0].FailedNames = n, names }
@@ -130,6 +133,11 @@ func TestDiagnose(t *testing.T) {
 		{"node cut off", []change{allHang, serviceHangs, func(s *Status) {
 			s.Conditions = []finding.Finding{finding.NodeCutOff.Newf("kube-dns answers pods but not this node")}
 		}}, finding.Notice, "answers pods but not this node"},
+		{"cut off, with slow responses", []change{condition(finding.NodeCutOff), slow(40, "a.com")}, finding.Degraded, "condition node-cut-off"},
+		{"cut off, with a bad name", []change{condition(finding.NodeCutOff), fail(50, "a.com")}, finding.Degraded, "cannot resolve a.com"},
+		{"slow daemon, with timeouts", []change{condition(finding.DaemonSlow), timeouts}, finding.Degraded, "condition daemon-slow"},
+		{"waiting for a watch", []change{condition(finding.InterceptWaiting), condition(finding.WatchUnsynced)}, finding.Notice, "condition watch-unsynced"},
+		{"silent in another domain", []change{condition(finding.UpstreamSilent), condition(finding.CorefileDomain)}, finding.Notice, "condition corefile-domain"},
 		{"conntrack full", []change{allHang, serviceHangs, func(s *Status) { s.ConntrackFull = true }}, finding.Degraded, "conntrack table is full"},
 		{"switched off", []change{off}, finding.Notice, "not intercepting queries on this node: annotated"},
 		{"switched off, node blocked", []change{off, bypassed, allHang, serviceHangs}, finding.Notice, "pods may be unaffected"},
