@@ -20,7 +20,7 @@ func TestRBAC(t *testing.T) {
 	w := sharedFixture(t)
 	w.apply(strings.ReplaceAll(manifest(t), "verbs: [list, watch]", "verbs: [get]"))
 	w.kubectl("-n", "kube-system", "delete", "pod", "-l", guardLabel)
-	forbidden := regexp.MustCompile(`cannot (?:list|watch) resource "[a-z]+"`)
+	forbidden := regexp.MustCompile(`lacks an RBAC permission: grant its ServiceAccount list and watch on .* cannot (?:list|watch) resource "[a-z]+"`)
 	var output string
 	w.await("dnsguard to report a missing permission", func(ctx context.Context) error {
 		out, err := w.Kubectl(ctx, "-n", "kube-system", "exec", "ds/dnsguard", "--", "dnsguard", "health", "--ready")

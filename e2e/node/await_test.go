@@ -100,16 +100,17 @@ func TestNodeAwaitsLists(t *testing.T) {
 	daemons := map[string]*daemon{}
 	for _, missing := range []string{"everything", "services", "endpointslices", "pods", "namespaces"} {
 		n := newNode(t)
-		source := n.unreachableAPISource()
+		source, reason := n.unreachableAPISource(), "waiting for the API server"
 		if missing == "everything" {
 			n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
 		} else {
 			n.API.Forbid(missing)
 			n.apiSource()
+			reason = "waiting for an RBAC permission"
 		}
 		d := n.launch("a", append(intercepting(n), source)...)
 		defer d.stop()
-		d.awaitWarning("waiting for the API server")
+		d.awaitWarning(reason)
 		daemons[missing] = d
 	}
 	time.Sleep(13 * time.Second) // long enough to expose a timeout of 10 s

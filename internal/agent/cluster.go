@@ -103,10 +103,16 @@ func (a *agent) reportWatches() {
 	unsynced, outdated := "", ""
 	if !stats.Synced {
 		unsynced = "watches have not synced: " + strings.Join(unsyncedWatches(stats), "; ")
+		if advice := permissionAdvice(stats.Watches...); advice != "" {
+			unsynced = "dnsguard lacks an RBAC permission: " + advice + "; " + unsynced
+		}
 	}
 	for _, w := range stats.Watches {
 		if w.Synced && w.Err != nil {
 			outdated = "a watch is out of date: " + w.Name + ": " + w.Err.Error()
+			if advice := permissionAdvice(w); advice != "" {
+				outdated += "; " + advice
+			}
 		}
 	}
 	a.conditions.Set(finding.WatchUnsynced, unsynced)
@@ -148,6 +154,23 @@ func unsyncedWatches(s kube.Stats) (watches []string) {
 		}
 	}
 	return watches
+}
+
+// permissionAdvice says what to grant for the watches that the API server has forbidden. It returns
+// "" if there are none.
+func permissionAdvice(watches ...kube.WatchStats) string {
+	var resources []string
+	for _, w := range watches {
+		if kube.IsForbidden(w.Err) {
+			resource, _, _ := strings.Cut(w.Name, " ")
+			resources = append(resources, resource)
+		}
+	}
+	if len(resources) == 0 {
+		return ""
+	}
+	slices.Sort(resources)
+	return "grant its ServiceAccount list and watch on " + strings.Join(slices.Compact(resources), ", ")
 }
 
 // nodeProblem checks the node name against the pods listed for it. Our own pod uses the

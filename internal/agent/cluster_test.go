@@ -31,7 +31,7 @@ func startedWithAPI(t *testing.T, url string) *agent {
 	return started(t, fmt.Sprintf("upstreams: [{servers: ['127.0.0.1:9']}]\nintercept: {mode: none}\nkubernetes: {kubeconfig: %s, nodeName: nod-1}\nguard: {enabled: false}\n", kubeconfig))
 }
 
-// A missing RBAC permission is a readiness reason that names the verb and the resource.
+// A missing RBAC permission is a readiness reason that names the resources, the remedy and the server's message.
 func TestMissingPermission(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		verb, resource := "list", path.Base(r.URL.Path)
@@ -44,7 +44,7 @@ func TestMissingPermission(t *testing.T) {
 	}))
 	defer api.Close()
 	a := startedWithAPI(t, api.URL)
-	reason := regexp.MustCompile(`^watch-unsynced: watches have not synced: (services|pods|namespaces)\b.* cannot (list|watch) resource "(services|pods|namespaces)"`)
+	reason := regexp.MustCompile(`^watch-unsynced: dnsguard lacks an RBAC permission: grant its ServiceAccount list and watch on endpointslices, namespaces, pods, services; .* cannot (list|watch) resource "(services|pods|namespaces)"`)
 	eventually(t, "the reason", func() bool {
 		a.reportWatches()
 		reasons, _ := a.conditions.Get()

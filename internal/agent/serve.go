@@ -17,10 +17,13 @@ func (a *agent) updateInterceptor() {
 		return
 	}
 	s := a.settings.Intercept
+	unlisted := a.watcher != nil && !a.settings.Cluster.Listed
 	switch {
+	case unlisted && permissionAdvice(a.watcher.Stats().Watches...) != "":
+		s.Waiting = errors.New("waiting for an RBAC permission: see watch-unsynced")
 	case len(a.settings.Service) == 0:
 		s.Waiting = fmt.Errorf("waiting: %w", a.settings.NoService)
-	case a.watcher != nil && !a.settings.Cluster.Listed:
+	case unlisted:
 		s.Waiting = errors.New("waiting for the API server to list the watched objects")
 	}
 	a.interceptor.Update(s)
