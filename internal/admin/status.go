@@ -47,10 +47,10 @@ func (srv *Server) status() *status.Status {
 		ctx, now := context.Background(), srv.state.Load()
 		s := &status.Status{
 			Node: now.NodeName, Version: srv.opts.Version, State: string(config.InterceptNone),
-			EBPFDataplane: now.EBPFDataplane, DryRun: now.Config.Guard.DryRun,
+			ClusterDomain: now.Config.ClusterDomain, EBPFDataplane: now.EBPFDataplane, DryRun: now.Config.Guard.DryRun,
 		}
-		now.addDNSPods(ctx, s)
 		s.Conditions, _ = srv.opts.Conditions.Get()
+		now.addDNSPods(ctx, s)
 		srv.addTraffic(s, now)
 		now.addUpstreams(s)
 		if now.Interceptor != nil {
@@ -80,20 +80,37 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
 			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: cmp.Or(e.Pod, e.Addr.String()), Address: e.Addr.String()})
 		}
 	}
-	var prober probe.Prober
-	prober.Zone, _ = dnswire.ParseName(s.Config.ClusterDomain) // validated with the configuration
-	if s.Interceptor != nil {
-		prober.Dial = (&net.Dialer{Control: iptables.Exempt}).DialContext // or our own cache would answer
-	}
+	send := s.prober(out.Conditions)
 	var probing sync.WaitGroup
-	probing.Go(func() { probePod(ctx, prober, out.Service) })
+	probing.Go(func() { probePod(ctx, send, out.Service) })
 	for i := range out.DNSPods {
-		probing.Go(func() { probePod(ctx, prober, &out.DNSPods[i]) })
+		probing.Go(func() { probePod(ctx, send, &out.DNSPods[i]) })
 	}
 	probing.Wait()
 }
 
-func probePod(ctx context.Context, prober probe.Prober, p *status.DNSPod) {
+// prober sends one probe over UDP, and returns the rcode of the response.
+type prober func(ctx context.Context, server netip.AddrPort) (rcode uint16, err error)
+
+// prober returns a probe that CoreDNS answers by itself. That is the query for the cluster domain's
+// SOA record, unless CoreDNS has another domain: it would forward the query, and the rcode and the
+// latency would be those of its forwarders.
+func (s *State) prober(conditions []finding.Finding) prober {
+	dialer := new(net.Dialer)
+	if s.Interceptor != nil {
+		dialer.Control = iptables.Exempt // or our own cache would answer
+	}
+	if slices.ContainsFunc(conditions, func(f finding.Finding) bool { return f.Is(finding.ClusterDomain, finding.CorefileDomain) }) {
+		return func(ctx context.Context, server netip.AddrPort) (uint16, error) {
+			return dns.RcodeSuccess, probe.Ping(ctx, dialer, "udp", server)
+		}
+	}
+	soa := probe.Prober{Dial: dialer.DialContext}
+	soa.Zone, _ = dnswire.ParseName(s.Config.ClusterDomain) // validated with the configuration
+	return func(ctx context.Context, server netip.AddrPort) (uint16, error) { return soa.Probe(ctx, "udp", server) }
+}
+
+func probePod(ctx context.Context, send prober, p *status.DNSPod) {
 	type result struct {
 		rcode uint16
 		err   error
@@ -105,7 +122,7 @@ func probePod(ctx context.Context, prober probe.Prober, p *status.DNSPod) {
 			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
 			start := time.Now()
-			rcode, err := prober.Probe(ctx, "udp", netip.MustParseAddrPort(p.Address))
+			rcode, err := send(ctx, netip.MustParseAddrPort(p.Address))
 			results <- result{rcode, err, time.Since(start)}
 		})
 	}

@@ -166,7 +166,9 @@ func (f *findings) dnsPods(s *Status) {
 			f.add(finding.DNSPodUnreachable, "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
 		case p.Probes > 0 && p.Answers == 0 && s.Service.Answers < s.Service.Probes:
 			f.add(asNotice(finding.DNSPodUnreachable), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
-		case p.Errors > 0 && (anyGood || p.Rcode == "SERVFAIL"):
+		case p.Rcode == "SERVFAIL" && !anyGood: // a wrong domain that is forwarded looks the same
+			f.add(finding.DNSPodErrors, "DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: check that this is the cluster domain, then %s", short(p.Name), s.ClusterDomain, seeLog(p.Name))
+		case p.Errors > 0 && anyGood:
 			f.add(finding.DNSPodErrors, "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, seeLog(p.Name))
 		case p.Latency >= slowPod && p.Latency >= slowFactor*fastest:
 			f.add(finding.DNSPodSlow, "DNS pod %s is slow from this node: it takes %s and another %s", short(p.Name), duration(p.Latency), duration(fastest))

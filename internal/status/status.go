@@ -23,6 +23,8 @@ type Status struct {
 	Time    time.Time `json:"time"`
 	// State is that of interception, as in dnsguard_intercept_state_info, or "none" in that mode.
 	State string `json:"state"`
+	// ClusterDomain is the configured one, without a final dot.
+	ClusterDomain string `json:"clusterDomain"`
 	// EBPFDataplane names the network plugin if it forwards in eBPF, as Cilium does. Conntrack and
 	// probes from the node then say little about pods' traffic.
 	EBPFDataplane string `json:"ebpfDataplane,omitempty"`

@@ -22,7 +22,7 @@ var noon = time.Date(2026, 3, 4, 12, 0, 0, 0, time.UTC)
 
 func healthy() *Status {
 	s := &Status{
-		Node: "node-7", Time: noon,
+		Node: "node-7", Time: noon, ClusterDomain: "cluster.local",
 		Service: &DNSPod{Name: "kube-system/kube-dns", Address: "10.96.0.10:53", Probes: 5, Answers: 5, Latency: 0.00041, Flows: 31},
 		DNSPods: []DNSPod{
 			{Name: "kube-system/coredns-7d4b9c5f6-2xkqp", Address: "10.244.0.3:53", Probes: 5, Answers: 5, Latency: 0.00038, Answered: true, Flows: 14},
@@ -117,6 +117,7 @@ func TestDiagnose(t *testing.T) {
 		{"search-list NXDOMAINs", []change{}, finding.Fine, "is fine"},
 		{"pod fails", []change{rcode(0, "SERVFAIL")}, finding.Degraded, "2xkqp returned SERVFAIL for 5 of 5 probes: see kubectl -n kube-system logs"},
 		{"wrong cluster domain", []change{rcode(0, "REFUSED"), rcode(1, "REFUSED")}, finding.Fine, "is fine"},
+		{"wrong cluster domain, or all pods fail", []change{rcode(0, "SERVFAIL"), rcode(1, "SERVFAIL")}, finding.Degraded, "SOA of cluster.local, which no probed pod resolves: check that this is the cluster domain"},
 		{"slow pod", []change{latency(1, 0.3)}, finding.Degraded, "m8w4t is slow from this node: it takes 300ms and another 380µs"},
 		{"pod in another region", []change{latency(1, 0.03)}, finding.Fine, "is fine"},
 		{"all pods slow", []change{latency(0, 0.3), latency(1, 0.4)}, finding.Degraded, "All DNS pods are slow"},
