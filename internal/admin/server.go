@@ -65,6 +65,7 @@ type Server struct {
 	records      *subscriber  // log.queries
 	recordTicker *time.Ticker // stopped while that is none
 	hour         atomic.Pointer[[]status.Minute]
+	retries      retryWindow
 	statusCalls  singleflight.Group
 
 	kernelMu   sync.Mutex // serializes reads of the datapath's counters and events

@@ -148,6 +148,7 @@ func probePod(ctx context.Context, send prober, p *status.DNSPod) {
 
 func (srv *Server) addTraffic(s *status.Status, now *State) {
 	s.Workloads, s.Hour = srv.workloads(), *srv.hour.Load()
+	s.Forwarded = srv.retries.recent(forwardedBy(now.Forwarder))
 	total := srv.traffic.Totals().Node
 	s.Saved.Hits, s.Saved.Stale = total.Hits(), total.Sources[traffic.Stale]
 	for _, e := range slices.Backward(srv.queries.failures()) {

@@ -72,6 +72,7 @@ func (srv *Server) trackTraffic(ctx context.Context) {
 		if srv.currentTraffic().Tick() {
 			srv.state.Load().Health.SuspectService() // while all queries are bypassed, nothing else reveals an outage
 		}
+		srv.retries.tick(forwardedBy(srv.state.Load().Forwarder))
 		if tick%int(time.Minute/traffic.TickInterval) != 0 {
 			continue
 		}

@@ -51,14 +51,13 @@ func (s *Status) Diagnose() {
 	var f findings
 	f.staleFlows(s)
 	f.upstreams(s)
-	// What fails for a workload says something about its names only if the path to CoreDNS works.
-	pathWorks := len(f) == 0 && s.Service != nil && s.Service.Answers == s.Service.Probes
+	advise := s.advisor(len(f) > 0)
 	f.conditions(s)
 	if s.SilentPods > 0 && !s.has(finding.VethBypassed) {
 		f.add(finding.NoQueries, "No query from this node's pods was seen in the last %d s: its %d pods are idle, or use another nameserver", min(s.Uptime, 60), s.SilentPods)
 	}
 	for i := range s.Workloads {
-		f.failures(&s.Workloads[i], pathWorks)
+		f.failures(&s.Workloads[i], s.ClusterDomain, advise)
 		f.missingNames(&s.Workloads[i])
 	}
 	f.unverified(s)
@@ -201,38 +200,49 @@ func (f *findings) staleFlows(s *Status) {
 	f.add(finding.StaleFlows, "Queries from %s go to a removed DNS pod (%s): %s", some(clients), pods(endpoints), detail)
 }
 
-// failures reports a workload's timeouts, errors and slow responses. If suggest is set, it adds
-// where to look in the cluster.
-func (f *findings) failures(w *Workload, suggest bool) {
+// advisor returns the end of a workload's finding. Its argument is the advice for the case that the
+// path to CoreDNS works: only then do failures say something about a workload or its names.
+func (s *Status) advisor(pathBroken bool) func(advice string) string {
+	always := func(text string) func(string) string { return func(string) string { return text } }
+	losesQueries := func(w Workload) bool { return w.Unanswered >= minFailures && !w.Denied }
+	switch retried := s.Forwarded.Retried; {
+	case pathBroken || s.Service == nil || s.has(finding.NodeCutOff, finding.DaemonSlow): // another finding has the cause
+		return always("")
+	// A few probes cannot rule out loss: at 10%, all five are answered more often than not.
+	case retried >= minFailures && 100*retried >= degradedPercent*s.Forwarded.Responses:
+		return always(fmt.Sprintf("; %s of %s upstream responses came only after a retransmission, so check for packet loss first",
+			group(retried), group(max(retried, s.Forwarded.Responses))))
+	case s.Service.Answers < s.Service.Probes || slices.ContainsFunc(s.Workloads, losesQueries):
+		return always("")
+	}
+	return func(advice string) string { return "; " + advice }
+}
+
+// failures reports a workload's timeouts, errors and slow responses.
+func (f *findings) failures(w *Workload, clusterDomain string, advise func(string) string) {
 	rated := func(k finding.Kind, affected, all uint64) finding.Kind {
 		if 100*affected < degradedPercent*all {
 			return asNotice(k)
 		}
 		return k
 	}
-	hint := func(text string) string {
-		if !suggest {
-			return ""
-		}
-		return "; " + text
-	}
 	switch {
 	case w.Unanswered < minFailures:
 	case w.Denied:
 		f.add(rated(finding.WorkloadDenied, w.Failures(), w.Queries), "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
-			hint("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
+			advise("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
 	default:
 		f.add(rated(finding.WorkloadTimeouts, w.Failures(), w.Queries), "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
 	}
 	if w.Errors >= minFailures {
-		subject, remedy := summarize(w.FailedNames)
+		subject, remedy := summarize(w.FailedNames, clusterDomain)
 		f.add(rated(finding.WorkloadErrors, w.Failures(), w.Queries), "%s cannot resolve %s: %s of %s queries failed in the last minute%s",
-			w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), hint(remedy))
+			w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), advise(remedy))
 	}
 	if slow, timed := w.Slow(), w.Latency.Count(); slow >= minFailures {
-		subject, remedy := summarize(w.SlowNames)
+		subject, remedy := summarize(w.SlowNames, clusterDomain)
 		f.add(rated(finding.WorkloadSlow, slow, timed), "%s gets slow responses for %s: %s of %s took over %v in the last minute%s",
-			w.ID(), subject, group(slow), group(timed), histogram.Slow, hint(remedy))
+			w.ID(), subject, group(slow), group(timed), histogram.Slow, advise(remedy))
 	}
 	if w.Stale >= minFailures {
 		f.add(finding.StaleAnswers, "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))
@@ -259,22 +269,26 @@ func (f *findings) unverified(s *Status) {
 }
 
 // summarize describes failed or slow names by their last two labels.
-func summarize(failed []string) (subject, remedy string) {
-	domains := make([]string, len(failed))
+func summarize(failed []string, clusterDomain string) (subject, remedy string) {
+	if len(failed) == 0 {
+		return "some names", "dnsguard log shows which"
+	}
+	domains, inCluster := make([]string, len(failed)), false
 	for i, name := range failed {
 		labels := strings.Split(name, ".")
 		domains[i] = strings.Join(labels[max(0, len(labels)-2):], ".")
+		inCluster = inCluster || strings.HasSuffix(name, "."+clusterDomain)
 	}
-	const checkDomain = "check CoreDNS's log, and the servers for that domain"
+	if subject = "names under " + some(domains); len(failed) == 1 {
+		subject = failed[0]
+	}
 	switch {
-	case len(failed) == 0:
-		return "some names", "dnsguard log shows which"
-	case len(failed) == 1:
-		return failed[0], checkDomain
+	case inCluster: // CoreDNS is the server for these
+		return subject, "check CoreDNS's log"
 	case len(unique(domains)) >= manyDomains:
-		return "names under " + some(domains), "check the servers that CoreDNS forwards to"
+		return subject, "check the servers that CoreDNS forwards to"
 	}
-	return "names under " + some(domains), checkDomain
+	return subject, "check CoreDNS's log, and the servers for that domain"
 }
 
 // missingNames reports NXDOMAIN responses that a workload's search list does not explain. They are

@@ -41,6 +41,7 @@ type Status struct {
 	Pinned    []Pinned   `json:"pinnedClients"`
 	Workloads []Workload `json:"workloads"`     // sorted by [Rank]
 	Failures  []Lookup   `json:"failedLookups"` // latest first
+	Forwarded Forwarded  `json:"forwarded"`
 	Saved     Saved      `json:"saved"`
 	Hour      []Minute   `json:"hour"` // oldest first, at most 60
 
@@ -84,6 +85,12 @@ type Lookup struct {
 
 // ClientName returns the pod's name, or else the address.
 func (l Lookup) ClientName() string { return cmp.Or(l.Pod, l.Client) }
+
+// Forwarded counts the upstreams' responses to dnsguard during the last minute.
+type Forwarded struct {
+	Responses uint64 `json:"responses"`
+	Retried   uint64 `json:"successfulRetries"` // answers that only a retransmission got
+}
 
 // Saved counts what dnsguard has done for clients since it started.
 type Saved struct {

@@ -206,6 +206,31 @@ func TestDiagnose(t *testing.T) {
 	}
 }
 
+// A domain's servers are suggested only if nothing points to the path or to CoreDNS itself.
+func TestAdvice(t *testing.T) {
+	const domain = "; check CoreDNS's log, and the servers for that domain"
+	for name, tt := range map[string]struct {
+		change func(*Status)
+		want   string
+	}{
+		"no loss":          {func(*Status) {}, domain},
+		"rare retries":     {func(s *Status) { s.Forwarded = Forwarded{5000, 4} }, domain},
+		"frequent retries": {func(s *Status) { s.Forwarded = Forwarded{200, 40} }, "; 40 of 200 upstream responses came only after a retransmission, so check for packet loss first"},
+		"a lost probe":     {func(s *Status) { s.Service.Answers-- }, ""},
+		"others time out":  {func(s *Status) { s.Workloads[1].Unanswered = 5 }, ""},
+		"others denied":    {func(s *Status) { s.Workloads[1].Unanswered, s.Workloads[1].Denied = 5, true }, domain},
+		"slow daemon":      {func(s *Status) { s.Conditions = []finding.Finding{finding.DaemonSlow.Newf("slow")} }, ""},
+		"cluster name":     {func(s *Status) { s.Workloads[0].FailedNames = []string{"db.pay.svc.cluster.local"} }, "; check CoreDNS's log"},
+	} {
+		s := healthy()
+		s.Workloads[0].Errors, s.Workloads[0].FailedNames = 50, []string{"a.example.org"}
+		tt.change(s)
+		if _, got, ok := strings.Cut(diagnosed(s).Diagnosis, "queries failed in the last minute"); !ok || got != tt.want {
+			t.Errorf("%s: got %q, want it to end with %q", name, s.Diagnosis, tt.want)
+		}
+	}
+}
+
 func TestStandaloneDoesNotBlameCoreDNS(t *testing.T) {
 	s := diagnosed(&Status{Workloads: []Workload{{Name: "(host)", Queries: 5, Errors: 3, FailedNames: []string{"a.org"}}}})
 	if s.Severity != finding.Degraded || strings.Contains(s.Diagnosis, "CoreDNS") {
