@@ -21,6 +21,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/status"
 )
@@ -305,6 +306,31 @@ func TestNodeStatus(t *testing.T) {
 				t.Errorf("flows does not name the pods:\n%s", out)
 			}
 		})
+	}
+}
+
+// Of many DNS pods, status probes a sample. It always includes the one that ignores its clients.
+func TestStatusSamplesDNSPods(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	for i := range 18 {
+		n.dns = append(n.dns, testenv.AddDNS(t, n.Testbed, fmt.Sprint("dns-", i))...)
+	}
+	n.setEndpoints(n.dns...)
+	must(t, n.dns[0].Server.SetFaults(testbed.Faults{Unresponsive: true}))
+	d := n.start("a", guardOnly()...)
+	defer d.stop()
+	load := testbed.Load{Server: clusterIP4, Rate: 400, Queries: 400, Sockets: 400, Timeout: time.Second, Names: []string{cachedName}}
+	_, err := load.Run(t.Context(), n.pod.Namespace)
+	must(t, err)
+	for range 3 {
+		s := d.status()
+		if len(s.DNSPods) != 8 || s.Unprobed != 12 || !strings.Contains(fmt.Sprint(s.Facts), "a sample of 8 of the 20 DNS pods") {
+			t.Errorf("%d pods were probed, and %d were not: %v", len(s.DNSPods), s.Unprobed, s.Facts)
+		}
+		if !strings.HasPrefix(s.Diagnosis, "This node cannot reach DNS pod dns-a:") || s.Service.Flows < load.Queries*9/10 {
+			t.Errorf("%d flows; findings: %v", s.Service.Flows, s.Findings)
+		}
 	}
 }
 

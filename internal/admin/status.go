@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
@@ -29,10 +31,14 @@ import (
 )
 
 const (
-	// The DNS Service and each of its pods get probeCount probes, probeInterval apart.
+	// The DNS Service and each probed pod get probeCount probes, probeInterval apart.
 	probeCount    = 5
 	probeInterval = 20 * time.Millisecond
 	probeTimeout  = 700 * time.Millisecond
+	// maxProbedPods keeps the cost of status --all from growing with nodes times DNS pods. Of these,
+	// controlPods are the least suspect, which tell a few bad pods from a bad node.
+	maxProbedPods = 8
+	controlPods   = 2
 	// purgeRetention is how long the status mentions a purged flow.
 	purgeRetention = 10 * time.Minute
 	// normalProxyLag is how long kube-proxy may keep a removed endpoint. Its minSyncPeriod is 1 s,
@@ -40,7 +46,7 @@ const (
 	normalProxyLag = 5 * time.Second
 )
 
-// status gathers and diagnoses the node's status. It probes every DNS pod and dumps the conntrack
+// status gathers and diagnoses the node's status. It probes DNS pods and dumps the conntrack
 // table, so concurrent callers share one result.
 func (srv *Server) status() *status.Status {
 	shared, _, _ := srv.statusCalls.Do("", func() (any, error) {
@@ -67,7 +73,8 @@ func (srv *Server) status() *status.Status {
 	return shared.(*status.Status)
 }
 
-// addDNSPods probes the DNS Service and its serving endpoints, in the cluster's primary IP family.
+// addDNSPods probes the DNS Service and a sample of its serving endpoints, in the cluster's primary
+// IP family.
 func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
 	service := s.Cluster.DNS
 	if service == nil || len(s.Service) == 0 || len(service.Endpoints) == 0 && !service.EndpointsCurrent {
@@ -80,6 +87,10 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
 			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: cmp.Or(e.Pod, e.Addr.String()), Address: e.Addr.String()})
 		}
 	}
+	if all := len(out.DNSPods); all > maxProbedPods {
+		out.DNSPods, out.Unprobed = samplePods(out.DNSPods, s.suspicion(ctx)), all-maxProbedPods
+		out.AddFact("probes", "a sample of %d of the %d DNS pods, suspects first", maxProbedPods, all)
+	}
 	send := s.prober(out.Conditions)
 	var probing sync.WaitGroup
 	probing.Go(func() { probePod(ctx, send, out.Service) })
@@ -87,6 +98,37 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
 		probing.Go(func() { probePod(ctx, send, &out.DNSPods[i]) })
 	}
 	probing.Wait()
+}
+
+// suspicion scores the endpoints by address. Highest are those that fail the guard's probes, then
+// those with the most unreplied conntrack entries, then those that have never answered the guard.
+// Without the guard, all are equal.
+func (s *State) suspicion(ctx context.Context) map[string]int {
+	if s.Guard == nil {
+		return nil
+	}
+	stats, scores := s.Guard.Stats(), map[string]int{}
+	for _, addr := range stats.Answered {
+		scores[addr.String()] = -1
+	}
+	flows, _ := s.Guard.Flows(ctx) // addGuard reports the error
+	for _, f := range flows {
+		if !f.Flow.SeenReply {
+			scores[f.Flow.Reply.Src.String()] += 2
+		}
+	}
+	for _, addr := range stats.Unresponsive {
+		scores[addr.String()] = math.MaxInt
+	}
+	return scores
+}
+
+// samplePods reduces more than maxProbedPods to that number, the most suspect first. Ties are broken
+// at random, so that the nodes together cover all pods.
+func samplePods(pods []status.DNSPod, suspicion map[string]int) []status.DNSPod {
+	rand.Shuffle(len(pods), func(i, j int) { pods[i], pods[j] = pods[j], pods[i] })
+	slices.SortStableFunc(pods, func(a, b status.DNSPod) int { return cmp.Compare(suspicion[b.Address], suspicion[a.Address]) })
+	return slices.Concat(pods[:maxProbedPods-controlPods], pods[len(pods)-controlPods:])
 }
 
 // prober sends one probe over UDP, and returns the rcode of the response.
@@ -208,6 +250,14 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 		p.Answered = slices.Contains(stats.Answered, netip.MustParseAddrPort(p.Address))
 		pods[p.Name] = p
 	}
+	serving := map[string]bool{} // also the pods that were not probed
+	if s.Service != nil {
+		for _, e := range now.Cluster.DNS.Endpoints {
+			if e.Serving {
+				serving[cmp.Or(e.Pod, e.Addr.String())] = true
+			}
+		}
+	}
 	flows, err := now.Guard.Flows(ctx)
 	if err != nil {
 		s.Conditions = append(s.Conditions, finding.ConntrackUnreadable.Newf("the conntrack table cannot be read: %v", err))
@@ -215,9 +265,11 @@ func (srv *Server) addGuard(ctx context.Context, s *status.Status, now *State) {
 	for _, f := range flows {
 		client, endpoint := f.Flow.Orig.Src.Addr(), srv.endpointName(f.Flow.Reply.Src)
 		fromPod := !slices.Contains(now.NodeAddrs, client) // the node's flows are mostly our own single queries
+		if serving[endpoint] {
+			s.Service.Flows++
+		}
 		if p := pods[endpoint]; p != nil {
 			p.Flows++
-			s.Service.Flows++
 			if fromPod && !f.Flow.SeenReply {
 				p.Waiting++
 			}

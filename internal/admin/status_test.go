@@ -3,6 +3,7 @@ package admin
 import (
 	"net/netip"
 	"slices"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -141,4 +142,35 @@ func TestMisrouted(t *testing.T) {
 		expect("the guard has forgotten the endpoint", []string{old.Pod}, flow(ctguard.EndpointUnknown, false))
 		expect("the watch is behind kube-proxy's", nil, flow(ctguard.EndpointUnknown, true), flow(ctguard.EndpointUnknown, false))
 	})
+}
+
+// Suspects are always probed, but do not displace the controls. Repeated samples cover all pods.
+func TestSamplePods(t *testing.T) {
+	pods := make([]status.DNSPod, 313)
+	for i := range pods {
+		pods[i].Address = strconv.Itoa(i)
+	}
+	probed := func(nodes int, suspicion map[string]int) map[string]int {
+		counts := map[string]int{}
+		for range nodes {
+			sample := samplePods(slices.Clone(pods), suspicion)
+			if len(sample) != maxProbedPods {
+				t.Fatalf("%d pods are probed", len(sample))
+			}
+			for _, p := range sample {
+				counts[p.Address]++
+			}
+		}
+		return counts
+	}
+	if got := probed(2000, map[string]int{"7": 1, "300": 9}); len(got) != len(pods) || got["7"] != 2000 || got["300"] != 2000 {
+		t.Errorf("%d pods were covered, and the suspects %d and %d times", len(got), got["7"], got["300"])
+	}
+	suspicion := map[string]int{}
+	for _, p := range pods[2:] {
+		suspicion[p.Address] = 1
+	}
+	if got := probed(1, suspicion); got["0"] != 1 || got["1"] != 1 {
+		t.Errorf("the controls are missing from %v", got)
+	}
 }

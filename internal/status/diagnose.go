@@ -129,10 +129,20 @@ func (f *findings) upstreams(s *Status) {
 	case s.Service.Probes == 0 || s.podsMayBeServed():
 		f.add(finding.ServiceUnreachable, "The DNS Service %s cannot be reached from the host network: pods may be unaffected, so try a lookup from one", s.Service.Name)
 	case responding > 0:
-		f.add(finding.ServiceNotForwarded, "The DNS pods respond, but their Service %s (%s) does not: check kube-proxy on this node", s.Service.Name, s.Service.Address)
+		f.add(finding.ServiceNotForwarded, "The %s respond, but their Service %s (%s) does not: check kube-proxy on this node", s.probedPods(), s.Service.Name, s.Service.Address)
+	case s.Unprobed > 0:
+		f.add(finding.DNSPodsUnreachable, "This node cannot reach the DNS Service, nor the %s: %s", s.probedPods(), compareNodes)
 	default:
 		f.add(finding.DNSPodsUnreachable, "This node cannot reach any DNS pod (%s): %s", names(s.DNSPods), compareNodes)
 	}
+}
+
+// probedPods names the pods that a finding covers, so that a sample does not pass for all.
+func (s *Status) probedPods() string {
+	if s.Unprobed == 0 {
+		return "DNS pods"
+	}
+	return fmt.Sprintf("%d sampled DNS pods (of %d)", len(s.DNSPods), len(s.DNSPods)+s.Unprobed)
 }
 
 // podsMayBeServed reports whether lost probes to the Service are insufficient evidence of an outage.
@@ -174,7 +184,7 @@ func (f *findings) dnsPods(s *Status) {
 		}
 	}
 	if anyResponds && fastest >= slowAll {
-		f.add(finding.DNSPodSlow, "All DNS pods are slow from this node: the fastest takes %s", duration(fastest))
+		f.add(finding.DNSPodSlow, "All %s are slow from this node: the fastest takes %s", s.probedPods(), duration(fastest))
 	}
 }
 

@@ -11,6 +11,7 @@
 //     restarting anything.
 //   - A lost probe alone does not blame a DNS pod: the fault may be on this node, and a policy
 //     may admit pods but not the node.
+//   - A finding about a sample of the DNS pods says so. Nothing is inferred about the others.
 //   - A correct NXDOMAIN is at most a notice.
 //   - Causes are listed before the symptoms of the same severity.
 package status

@@ -35,9 +35,10 @@ type Status struct {
 	// SilentPods is the number of pods whose queries should be seen, if none was in the last minute.
 	SilentPods int `json:"silentPods,omitempty"`
 
-	Service   *DNSPod    `json:"dnsService,omitempty"` // the ClusterIP; nil if the endpoints are unknown
-	DNSPods   []DNSPod   `json:"dnsPods"`
-	Misrouted []string   `json:"misroutedTo,omitempty"` // removed endpoints that still get new flows
+	Service   *DNSPod    `json:"dnsService,omitempty"`      // the ClusterIP; nil if the endpoints are unknown
+	DNSPods   []DNSPod   `json:"dnsPods"`                   // those that were probed
+	Unprobed  int        `json:"unprobedDNSPods,omitempty"` // the number of the others
+	Misrouted []string   `json:"misroutedTo,omitempty"`     // removed endpoints that still get new flows
 	Pinned    []Pinned   `json:"pinnedClients"`
 	Workloads []Workload `json:"workloads"`     // sorted by [Rank]
 	Failures  []Lookup   `json:"failedLookups"` // latest first

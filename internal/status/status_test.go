@@ -86,6 +86,7 @@ func TestDiagnose(t *testing.T) {
 		serverDown = func(s *Status) {
 			s.Conditions = append(s.Conditions, finding.PathDown.Newf("no response from 192.0.2.1:53"))
 		}
+		sampled   = func(s *Status) { s.Unprobed = 311 }
 		misrouted = func(s *Status) { s.Misrouted = []string{"kube-system/old"} }
 		pinned    = func(s *Status) { s.Pinned = []Pinned{{Client: "shop/envoy", Endpoint: "kube-system/old"}} }
 	)
@@ -129,6 +130,10 @@ func TestDiagnose(t *testing.T) {
 		{"policy blocks direct probes to one pod", []change{podHangs, neverReached}, finding.Fine, "is fine"},
 		{"policy blocks all direct probes", []change{allHang}, finding.Fine, "is fine"},
 		{"outage", []change{allHang, serviceHangs, timeouts, denied}, finding.Outage, "cannot reach any DNS pod"},
+		{"sample", []change{sampled}, finding.Fine, "is fine"},
+		{"sample is slow", []change{sampled, latency(0, 0.3), latency(1, 0.4)}, finding.Degraded, "All 2 sampled DNS pods (of 313) are slow"},
+		{"sample and Service hang", []change{sampled, allHang, serviceHangs}, finding.Outage, "cannot reach the DNS Service, nor the 2 sampled DNS pods (of 313)"},
+		{"sample responds, Service hangs", []change{sampled, serviceHangs}, finding.Outage, "The 2 sampled DNS pods (of 313) respond, but"},
 		{"no endpoints", []change{func(s *Status) { s.DNSPods = nil }}, finding.Outage, "has no ready pod: see kubectl -n kube-system describe service kube-dns"},
 		{"kube-proxy", []change{serviceHangs}, finding.Outage, "check kube-proxy"},
 		{"node cut off", []change{allHang, serviceHangs, func(s *Status) {
