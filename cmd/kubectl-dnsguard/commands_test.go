@@ -197,11 +197,12 @@ func TestStatusAll(t *testing.T) {
 	code, out, errs := c.run("status --all")
 	wantCode(t, code, cli.ExitNoDaemon, errs)
 	contains(t, out, "DNS has problems on 0 of 5 nodes. 4 could not be queried. dnsguard is absent from 2 other nodes.\n",
-		"\nfine serving v1 - all is well\n",
-		"\nunreachable unknown - - exec in pod dnsguard-unreachable: ",
-		"\ncrashing unknown - - dnsguard is not running (CrashLoopBackOff): see kubectl -n kube-system describe pod dnsguard-crashing\n",
-		"\ngarbled unknown - - cannot read", "\nempty unknown - - dnsguard's output has no diagnosis",
-		"\noff absent - - no dnsguard pod: the node has the label dnsguard.io/off\n", "\nwin absent - - no dnsguard pod: the node runs windows\n")
+		"\nfine fine 1 fine: all is well\n",
+		"\nunknown - 4 crashing, empty, garbled, unreachable\nabsent - 2 off, win\nserving v1 1 fine\n",
+		"\nnode unreachable: exec in pod dnsguard-unreachable: ",
+		"\nnode crashing: dnsguard is not running (CrashLoopBackOff): see kubectl -n kube-system describe pod dnsguard-crashing\n",
+		"\nnode garbled: cannot read", "\nnode empty: dnsguard's output has no diagnosis",
+		"\nnode off: no dnsguard pod: the node has the label dnsguard.io/off\n", "\nnode win: no dnsguard pod: the node runs windows\n")
 }
 
 func TestStatusAllJSON(t *testing.T) {

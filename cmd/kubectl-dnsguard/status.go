@@ -15,7 +15,7 @@ import (
 func statusCommand(cluster *remote.Flags) *cobra.Command {
 	cmd := cli.StatusCommand()
 	cmd.Example = "  kubectl dnsguard status --all\n  kubectl dnsguard status --pod shop/cart-0"
-	target := targetFlags(cmd, cluster).withAll("every node, worst first")
+	target := targetFlags(cmd, cluster).withAll("every node: one row per finding, worst first")
 	output := cli.OutputFlag(cmd)
 	return target.run(func(ctx context.Context, s *session, _ []string) error {
 		if !s.all {

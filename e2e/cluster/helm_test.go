@@ -45,10 +45,10 @@ func TestHelm(t *testing.T) {
 	expect := func(state, version string) {
 		t.Helper()
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
-		want := regexp.MustCompile(fmt.Sprintf(`(?m)^n[12] +%s +%s `, state, regexp.QuoteMeta(version)))
+		want := regexp.MustCompile(fmt.Sprintf(`(?m)^%s +%s +2 +n1, n2$`, state, regexp.QuoteMeta(version)))
 		w.await("both nodes to be "+state+" with "+version, func(ctx context.Context) error {
 			out, err := w.Kubectl(ctx, "dnsguard", "status", "--all") // exits 1 for findings that earlier tests caused
-			if len(want.FindAllString(out, -1)) != 2 {
+			if !want.MatchString(out) {
 				return fmt.Errorf("output %q, %w", out, err)
 			}
 			return nil

@@ -64,6 +64,10 @@ func (f Finding) Is(kinds ...Kind) bool {
 	return slices.ContainsFunc(kinds, func(k Kind) bool { return k.Code == f.Code })
 }
 
+// IsSymptom reports whether the finding describes what workloads experience, rather than a fault of
+// the node or the cluster.
+func (f Finding) IsSymptom() bool { return f.Is(symptoms...) }
+
 // String returns "code: text".
 func (f Finding) String() string { return f.Code + ": " + f.Text }
 

@@ -20,14 +20,14 @@ var (
 
 // What workloads experience.
 var (
-	WorkloadDenied   = define("workload-denied", Degraded)
-	WorkloadTimeouts = define("workload-timeouts", Degraded)
-	WorkloadErrors   = define("workload-errors", Degraded)
-	WorkloadSlow     = define("workload-slow", Degraded)
-	StaleAnswers     = define("stale-answers", Notice)
-	MissingName      = define("missing-name", Notice)
-	ManyNXDomain     = define("many-nxdomain", Notice)
-	NoQueries        = define("no-queries", Notice)
+	WorkloadDenied   = defineSymptom("workload-denied", Degraded)
+	WorkloadTimeouts = defineSymptom("workload-timeouts", Degraded)
+	WorkloadErrors   = defineSymptom("workload-errors", Degraded)
+	WorkloadSlow     = defineSymptom("workload-slow", Degraded)
+	StaleAnswers     = defineSymptom("stale-answers", Notice)
+	MissingName      = defineSymptom("missing-name", Notice)
+	ManyNXDomain     = defineSymptom("many-nxdomain", Notice)
+	NoQueries        = defineSymptom("no-queries", Notice)
 )
 
 // Why dnsguard is not ready.
@@ -77,10 +77,19 @@ var (
 	ControlUnavailable  = define("control-unavailable", Notice)
 )
 
-// kinds holds all of the above. It is complete once the package is initialized.
-var kinds []Kind
+// These are complete once the package is initialized.
+var (
+	kinds    []Kind // all of the above
+	symptoms []Kind // what workloads experience
+)
 
 func define(code string, s Severity) Kind { return register(Kind{Code: code, Severity: s}) }
+
+func defineSymptom(code string, s Severity) Kind {
+	k := define(code, s)
+	symptoms = append(symptoms, k)
+	return k
+}
 
 func defineNotReady(code string) Kind { return register(Kind{code, Notice, true}) }
 

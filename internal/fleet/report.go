@@ -2,6 +2,7 @@ package fleet
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -35,6 +36,9 @@ func Responding(name string, s *status.Status) Node {
 	n := Node{
 		Name: name, State: s.State, Version: s.Version,
 		Severity: new(s.Severity), Diagnosis: s.Diagnosis, Findings: s.Findings, reaches: map[string]bool{},
+	}
+	if len(n.Findings) == 0 { // it must still appear in a row
+		n.Findings = []finding.Finding{{Kind: finding.Kind{Code: s.Severity.String(), Severity: s.Severity}, Text: s.Diagnosis}}
 	}
 	for _, p := range s.DNSPods {
 		if p.Probes > 0 || p.Answered { // a rule or route can prevent the probes; a dual-stack pod appears twice
@@ -88,23 +92,34 @@ type Report struct {
 	Unknown int `json:"unknownNodes"`
 	Absent  int `json:"absentNodes"`
 
+	Findings    []Finding     `json:"findings"` // worst first
+	States      []State       `json:"states"`   // most nodes first
 	Unreachable []Unreachable `json:"unreachableDNSPods"`
 	Nodes       []Node        `json:"nodes"` // worst first
+}
+
+// State is the nodes that have the same state and version.
+type State struct {
+	State   string   `json:"state"`
+	Version string   `json:"version,omitempty"`
+	Nodes   []string `json:"nodes"`
 }
 
 // Unreachable is a set of DNS pods that answered no probe of the same nodes.
 type Unreachable struct {
 	Pods []string `json:"pods"`
 	From []string `json:"from"`
-	// ReachedBy is the number of other nodes that each of the pods did respond to.
+	// ReachedBy is the least number of other nodes that each of the pods did respond to. Nodes that
+	// did not probe a pod count on neither side.
 	ReachedBy int `json:"reachedBy"`
 }
 
 // Summarize combines nodes into a report.
 func Summarize(nodes []Node) *Report {
-	r := &Report{Nodes: slices.Clone(nodes), Unreachable: unreachable(nodes)}
-	slices.SortFunc(r.Nodes, func(a, b Node) int {
-		return cmp.Or(cmp.Compare(a.class(), b.class()), cmp.Compare(a.State, b.State), cmp.Compare(a.Name, b.Name))
+	nodes = slices.SortedFunc(slices.Values(nodes), func(a, b Node) int { return cmp.Compare(a.Name, b.Name) })
+	r := &Report{Findings: findings(nodes), States: states(nodes), Unreachable: unreachable(nodes), Nodes: nodes}
+	slices.SortStableFunc(r.Nodes, func(a, b Node) int {
+		return cmp.Or(cmp.Compare(a.class(), b.class()), cmp.Compare(a.State, b.State))
 	})
 	for i := range nodes {
 		switch nodes[i].class() {
@@ -117,6 +132,22 @@ func Summarize(nodes []Node) *Report {
 		}
 	}
 	return r
+}
+
+// states counts the nodes by state and version.
+func states(nodes []Node) []State {
+	all, index := []State{}, map[[2]string]int{}
+	for i := range nodes {
+		n := &nodes[i]
+		key := [2]string{n.State, n.Version}
+		if _, ok := index[key]; !ok {
+			index[key], all = len(all), append(all, State{State: n.State, Version: n.Version})
+		}
+		s := &all[index[key]]
+		s.Nodes = append(s.Nodes, n.Name)
+	}
+	slices.SortStableFunc(all, func(a, b State) int { return cmp.Compare(len(b.Nodes), len(a.Nodes)) })
+	return all
 }
 
 // unreachable compares the nodes' probes. Pods with the same result are grouped, since a node that
@@ -132,14 +163,14 @@ func unreachable(nodes []Node) []Unreachable {
 			}
 		}
 	}
-	groups := []Unreachable{}
+	groups, index := []Unreachable{}, map[string]int{}
 	for _, pod := range slices.Sorted(maps.Keys(from)) {
-		slices.Sort(from[pod])
-		i := slices.IndexFunc(groups, func(u Unreachable) bool { return u.ReachedBy == reachedBy[pod] && slices.Equal(u.From, from[pod]) })
-		if i < 0 {
-			i, groups = len(groups), append(groups, Unreachable{From: from[pod], ReachedBy: reachedBy[pod]})
+		key := fmt.Sprint(reachedBy[pod] > 0, from[pod])
+		if _, ok := index[key]; !ok {
+			index[key], groups = len(groups), append(groups, Unreachable{From: from[pod], ReachedBy: reachedBy[pod]})
 		}
-		groups[i].Pods = append(groups[i].Pods, pod)
+		g := &groups[index[key]]
+		g.Pods, g.ReachedBy = append(g.Pods, pod), min(g.ReachedBy, reachedBy[pod])
 	}
 	slices.SortStableFunc(groups, func(a, b Unreachable) int { return cmp.Compare(len(b.From), len(a.From)) })
 	return groups

@@ -53,6 +53,10 @@ func TestUnreachable(t *testing.T) {
 			[]Node{probed("n1", "a 0 5", "b 0 5"), probed("n2", "a 5 5")},
 			[]Unreachable{{names{"a"}, names{"n1"}, 1}, {names{"b"}, names{"n1"}, 0}},
 		},
+		"samples of different size": {
+			[]Node{probed("n1", "a 0 5", "b 0 5"), probed("n2", "a 5 5", "b 5 5"), probed("n3", "a 5 5", "c 5 5")},
+			[]Unreachable{{names{"a", "b"}, names{"n1"}, 1}},
+		},
 		"other nodes are no evidence": {
 			[]Node{probed("n1", "a 0 5"), Unresponsive("n2", errors.New("timeout")), WithoutDaemon("n3", "")},
 			[]Unreachable{{names{"a"}, names{"n1"}, 0}},
@@ -84,21 +88,65 @@ func TestWriteText(t *testing.T) {
 		Responding("n8", &status.Status{Node: "n1", State: StateAbsent, Version: "v2", Severity: finding.Outage, Diagnosis: "down", Findings: []finding.Finding{finding.NoEndpoints.Newf("down")}}),
 	)
 	const want = `DNS has problems on 2 of 6 nodes. 1 could not be queried. dnsguard is absent from 2 other nodes.
-No node gets a response from DNS pod ns/b (probed from n1, n2): check the pod's log, and policies that block nodes.
+
+SEVERITY  FINDING       NODES  EXAMPLES
+outage    no-endpoints  1      n8: down
+degraded  degraded      1      n7: slow n1 forged
+notice    notice        1      n5: a notice
+fine      fine          2      n1: fine (also n2)
+
+No probe of DNS pod ns/b got a response (sent from n1, n2): check the pod's log, and policies that block nodes.
 On node n2, probes of DNS pod ns/a get no response, but they do on 1 other node: check the network path between them.
 
-NODE  STATE      VERSION  FINDING       DIAGNOSIS
-n8    absent     v2       no-endpoints  down
-n7    serving    v1       -             slow n1 forged
-n6    unknown    -        -             timeout
-n5    observing  v1       -             a notice
-n3    absent     -        -             no dnsguard pod: the node runs windows
-n4    absent     -        -             no dnsguard pod
-n1    serving    -        -             fine
-n2    serving    -        -             fine
+STATE      VERSION  NODES  EXAMPLES
+serving    -        2      n1, n2
+absent     -        2      n3, n4
+observing  v1       1      n5
+unknown    -        1      n6
+serving    v1       1      n7
+absent     v2       1      n8
+
+node n6: timeout
+node n3: no dnsguard pod: the node runs windows
+node n4: no dnsguard pod
 `
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func reporting(name string, findings ...finding.Finding) Node {
+	return Responding(name, &status.Status{State: "serving", Severity: findings[0].Severity, Diagnosis: findings[0].Text, Findings: findings})
+}
+
+// Every finding of a node counts, once per code. Causes come first, however few nodes have them.
+func TestFindings(t *testing.T) {
+	rare := finding.WorkloadErrors.Newf("rare")
+	rare.Severity = finding.Notice
+	got := Summarize([]Node{
+		reporting("n1", rare),
+		reporting("n3", finding.WorkloadErrors.Newf("c"), finding.WorkloadSlow.Newf("d"), finding.ConfigRejected.Newf("e")),
+		reporting("n2", finding.StaleRules.Newf("stale"), finding.WorkloadErrors.Newf("a"), finding.WorkloadErrors.Newf("b")),
+	}).Findings
+	want := []Finding{
+		{finding.StaleRules.Newf("stale"), []string{"n2"}},
+		{finding.WorkloadErrors.Newf("a"), []string{"n2", "n3", "n1"}},
+		{finding.WorkloadSlow.Newf("d"), []string{"n3"}},
+		{finding.ConfigRejected.Newf("e"), []string{"n3"}},
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func TestNodeCannotDisplaceOthers(t *testing.T) {
+	var invented []finding.Finding
+	for i := range 1000 {
+		invented = append(invented, finding.Kind{Code: fmt.Sprint("x\n", i), Severity: finding.Outage}.Newf("x"))
+	}
+	got := text(reporting("n1", invented...), reporting("n2", finding.StaleRules.Newf("stale")))
+	if !strings.Contains(got, "n2: stale") || strings.Contains(got, "x\n0") {
+		t.Error(got)
 	}
 }
 
@@ -109,12 +157,12 @@ func TestLargeCluster(t *testing.T) {
 		nodes = append(nodes, probed(fmt.Sprintf("n%04d", i), "dead 0 5", fmt.Sprintf("p%d 0 5", i%100)))
 	}
 	nodes[9998].State = "observing"
-	nodes[9999].Severity, nodes[9999].Diagnosis = new(finding.Outage), strings.Repeat("long ", 1<<20)
+	nodes[9999] = reporting("n9999", finding.NoEndpoints.Newf("%s", strings.Repeat("long ", 1<<20)))
 	got := text(nodes...)
 	if lines := strings.Count(got, "\n"); lines > 50 || len(got) > 8<<10 {
 		t.Fatalf("%d lines, %d bytes", lines, len(got))
 	}
-	for _, want := range []string{"1 of 10000 nodes", "dead (probed from n0000, n0001, n0002, n0003, n0004 and 9995 more)", "81 more groups", "\nn9998 ", "\nn9999 ", "(9978 more)"} {
+	for _, want := range []string{"1 of 10000 nodes", "dead got a response (sent from n0000, n0001, n0002, n0003, n0004 and 9994 more)", "(91 more ", " n9998\n", " n9999: long", "(also n0001, n0002 and 9996 more)"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in:\n%s", want, got)
 		}

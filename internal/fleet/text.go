@@ -10,12 +10,14 @@ import (
 
 // Limits of the text.
 const (
-	maxNames = 5    // in a list
-	maxRows  = 20   // of one kind
-	maxLine  = 1000 // characters that a node can put on a line
+	maxNames    = 5    // in a list
+	maxExamples = 3    // nodes in a finding's row
+	maxFindings = 60   // more than there are codes
+	maxRows     = 10   // of the other sections
+	maxLine     = 1000 // characters that a node can put on a line
 )
 
-// WriteText prints a summary, and a table of the nodes.
+// WriteText prints a summary, one row per finding, and the states of the nodes.
 func (r *Report) WriteText(out io.Writer) {
 	fmt.Fprintf(out, "DNS has problems on %d of %d nodes.", r.Failing, len(r.Nodes)-r.Absent)
 	if r.Unknown > 0 {
@@ -25,33 +27,54 @@ func (r *Report) WriteText(out io.Writer) {
 		fmt.Fprintf(out, " dnsguard is absent from %s.", count(r.Absent, "other node"))
 	}
 	fmt.Fprintln(out)
-	for _, u := range r.Unreachable[:min(len(r.Unreachable), maxRows)] {
-		fmt.Fprintln(out, OneLine(u.String()))
-	}
-	if more := len(r.Unreachable) - maxRows; more > 0 {
-		fmt.Fprintf(out, "-o json lists %s of DNS pods that some nodes do not reach.\n", count(more, "more group"))
-	}
+	section(out, "\nSEVERITY\tFINDING\tNODES\tEXAMPLES\n", r.Findings, maxFindings, Finding.row)
+	section(out, "\n", r.Unreachable, maxRows, func(u Unreachable) string { return OneLine(u.String()) })
+	section(out, "\nSTATE\tVERSION\tNODES\tEXAMPLES\n", r.States, maxRows, func(s State) string {
+		return fmt.Sprintf("%s\t%s\t%d\t%s", cell(s.State), cell(s.Version), len(s.Nodes), List(s.Nodes))
+	})
+	section(out, "\n", r.reasons(), maxRows, OneLine)
+}
 
+// section prints the header and up to limit rows in aligned columns, or nothing if there are no rows.
+func section[T any](out io.Writer, header string, rows []T, limit int, format func(T) string) {
+	if len(rows) == 0 {
+		return
+	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "\nNODE\tSTATE\tVERSION\tFINDING\tDIAGNOSIS")
-	for rest := r.Nodes; len(rest) > 0; {
-		first, alike := &rest[0], 1
-		for alike < len(rest) && rest[alike].class() == first.class() && rest[alike].State == first.State {
-			alike++
-		}
-		for _, n := range rest[:min(alike, maxRows)] {
-			code := ""
-			if len(n.Findings) > 0 {
-				code = n.Findings[0].Code
-			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", n.Name, cell(n.State), cell(n.Version), cell(code), OneLine(n.Diagnosis))
-		}
-		if alike > maxRows {
-			fmt.Fprintf(w, "(%d more)\t%s\t\t\tof the same severity; -o json lists them\n", alike-maxRows, cell(first.State))
-		}
-		rest = rest[alike:]
+	fmt.Fprint(w, header)
+	for _, row := range rows[:min(len(rows), limit)] {
+		fmt.Fprintln(w, format(row))
+	}
+	if len(rows) > limit {
+		fmt.Fprintf(w, "(%d more are in the output of -o json)\n", len(rows)-limit)
 	}
 	_ = w.Flush()
+}
+
+func (f Finding) row() string {
+	examples := f.Nodes[0] + ": " + OneLine(f.Text)
+	if others := f.Nodes[1:]; len(others) > 0 {
+		examples += " (also " + list(others, maxExamples-1) + ")"
+	}
+	return fmt.Sprintf("%s\t%s\t%d\t%s", f.Severity, cell(f.Code), len(f.Nodes), examples)
+}
+
+// reasons says why nodes have no status, in one line for those with the same reason.
+func (r *Report) reasons() []string {
+	var lines []string
+	nodes := map[string][]string{}
+	for i := range r.Nodes {
+		if n := &r.Nodes[i]; n.Severity == nil {
+			if nodes[n.Diagnosis] == nil {
+				lines = append(lines, n.Diagnosis)
+			}
+			nodes[n.Diagnosis] = append(nodes[n.Diagnosis], n.Name)
+		}
+	}
+	for i, reason := range lines {
+		lines[i] = Named("node", nodes[reason]) + ": " + reason
+	}
+	return lines
 }
 
 // cell formats a value that a node reports. A long one would widen every row.
@@ -61,7 +84,7 @@ func cell(s string) string { return fmt.Sprintf("%.40s", cmp.Or(OneLine(s), "-")
 func (u Unreachable) String() string {
 	pods := Named("DNS pod", u.Pods)
 	if u.ReachedBy == 0 {
-		return fmt.Sprintf("No node gets a response from %s (probed from %s): check the pod's log, and policies that block nodes.", pods, List(u.From))
+		return fmt.Sprintf("No probe of %s got a response (sent from %s): check the pod's log, and policies that block nodes.", pods, List(u.From))
 	}
 	return fmt.Sprintf("On %s, probes of %s get no response, but they do on %s: check the network path between them.",
 		Named("node", u.From), pods, count(u.ReachedBy, "other node"))
@@ -76,9 +99,11 @@ func Named(noun string, names []string) string {
 }
 
 // List joins the first few names, and counts the others.
-func List(names []string) string {
-	if len(names) > maxNames {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
+func List(names []string) string { return list(names, maxNames) }
+
+func list(names []string, limit int) string {
+	if len(names) > limit {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 	}
 	return strings.Join(names, ", ")
 }
