@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"time"
@@ -37,6 +38,8 @@ type session struct {
 	daemons []remote.Daemon // exactly one, unless all is set
 	all     bool
 	command []string // dnsguard's subcommand and the forwarded flags
+
+	terminal io.Writer // standard error if it is a terminal, or else nil
 }
 
 // args returns dnsguard's arguments.
@@ -131,10 +134,16 @@ func decode(data []byte, v any) error {
 // queryAll calls do for every daemon, and returns the errors by index. The second result is set
 // instead if the user lacks the permission, which is not the nodes' problem.
 func (s *session) queryAll(do func(i int, d remote.Daemon) error) ([]error, error) {
-	if len(s.daemons) > 10*maxExecs {
-		s.warn("querying %d nodes, %d at a time; interrupt to see the results so far", len(s.daemons), maxExecs)
+	p := &progress{terminal: io.Discard, total: len(s.daemons)}
+	if s.terminal != nil && len(s.daemons) > maxExecs {
+		p.terminal = s.terminal
 	}
-	errs := forEach(s.daemons, maxExecs, do)
+	p.add(0)
+	defer p.erase()
+	errs := forEach(s.daemons, maxExecs, func(i int, d remote.Daemon) error {
+		defer p.add(1)
+		return do(i, d)
+	})
 	return errs, forbidden(errs)
 }
 

@@ -70,7 +70,7 @@ func (t *target) connect(ctx context.Context) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &session{cmd: t.cmd, client: client, all: t.all, command: []string{t.cmd.Name()}}
+	s := &session{cmd: t.cmd, client: client, terminal: terminalOf(t.cmd.ErrOrStderr()), all: t.all, command: []string{t.cmd.Name()}}
 	node := t.node
 	if t.pod.Name != "" {
 		var name string

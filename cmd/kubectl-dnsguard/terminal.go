@@ -3,7 +3,10 @@ package main
 import (
 	"bytes"
 	"io"
+	"os"
 	"unicode"
+
+	"golang.org/x/term"
 )
 
 // printable replaces characters that could control a terminal, and invalid UTF-8. A Write must not
@@ -21,4 +24,13 @@ func (w printable) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	return len(p), nil
+}
+
+// terminalOf returns the unfiltered terminal behind a command's output, or nil if it is none.
+func terminalOf(w io.Writer) io.Writer {
+	filter, _ := w.(printable)
+	if f, ok := filter.Writer.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		return f
+	}
+	return nil
 }
