@@ -233,6 +233,9 @@ func TestRun(t *testing.T) {
 		if code != cli.ExitOK || !regexp.MustCompile(`\n\(host\) +2 +50% `).MatchString(out) {
 			t.Errorf("code %d: %s\n%s", code, err, out)
 		}
+		if _, out, _ := runCLI(t, "top", "--control", r.control, "--client-namespace", "shop"); !strings.HasPrefix(out, "No queries from namespace shop ") {
+			t.Errorf("for another namespace: %s", out)
+		}
 	})
 
 	t.Run("statusz", func(t *testing.T) {

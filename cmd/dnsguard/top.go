@@ -13,8 +13,8 @@ import (
 
 func topCommand() *cobra.Command {
 	cmd := cli.TopCommand()
-	cmd.Example = "  dnsguard top"
-	output := cli.OutputFlag(cmd)
+	cmd.Example = "  dnsguard top\n  dnsguard top --client-namespace shop --limit 5"
+	output, selection := cli.OutputFlag(cmd), cli.SelectionFlags(cmd)
 	return withConfig(cmd, func(ctx context.Context, cfg *config.Config, _ []string) error {
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
@@ -22,6 +22,6 @@ func topCommand() *cobra.Command {
 		if err := admin.GetJSON(ctx, cfg.Control, "/top", &rows); err != nil {
 			return err
 		}
-		return output.PrintWorkloads(cmd, rows)
+		return selection.Print(cmd, output, rows)
 	})
 }

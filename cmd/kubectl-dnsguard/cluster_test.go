@@ -60,6 +60,15 @@ func prints(code int, stdout, stderr string) program {
 	}
 }
 
+func printsJSON(t *testing.T, v any) program {
+	t.Helper()
+	data, err := json.Marshal(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return prints(0, string(data), "")
+}
+
 func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t, programs: map[string]program{}, protocol: "v5.channel.k8s.io"}
 	mux := http.NewServeMux()

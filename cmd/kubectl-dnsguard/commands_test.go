@@ -54,6 +54,7 @@ func TestForwarding(t *testing.T) {
 	for line, want := range map[string]string{
 		"status --pod shop/cart -o json":                   "status --output=json",
 		"top --node n2 --control /x --request-timeout=1m":  "top --control=/x --output=text",
+		"top --node n2 --limit 3 --client-namespace shop":  "top --limit=3 --client-namespace=shop --output=text",
 		"explain db --pod shop/cart --type AAAA":           "explain --client=shop/cart --type=AAAA -- db",
 		"explain --node n2 --client-namespace shop -- -db": "explain --namespace=shop -- -db",
 		"explain db --node n2 -n kube-system -o json":      "explain --output=json -- db",
@@ -167,6 +168,9 @@ clusters: [{name: c, cluster: {server: "https://127.0.0.1:1"}}]}`)
 		"daemon's error":      {line: "flows --node n1", daemon: prints(1, "", "dnsguard flows: the guard is off\nmore\n"), code: 1, want: "kubectl dnsguard flows: node n1: the guard is off\n"},
 		"endless output":      {line: "flows --node n1", daemon: prints(0, strings.Repeat("x", 17<<20), ""), code: 3, want: "exceeds 16 MiB"},
 		"unreadable log":      {line: "log --node n1", daemon: prints(0, "text\n", ""), code: 3, want: "use the plugin of the same release"},
+		"limit of 0":          {line: "top --all --limit 0", code: 2, want: "must be a number of rows, 1 or more"},
+		"invalid namespace":   {line: "top --all --client-namespace shop/cart", code: 2, want: "must be the name of one namespace"},
+		"empty namespace":     {line: "top --all --client-namespace=", code: 2, want: "must be the name of one namespace"},
 		"too many logs":       {line: "log --all --max-log-requests=1", code: 1, want: "pass --max-log-requests=2"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -273,6 +277,40 @@ func TestTopAll(t *testing.T) {
 	}
 	if peak.Load() > 0 {
 		t.Errorf("%d commands ran at once", peak.Load())
+	}
+}
+
+// Rows are selected from the sum: shop/cart leads it, although it is last on each node.
+func TestTopSelection(t *testing.T) {
+	c := newCluster(t)
+	for _, node := range []string{"a", "b"} {
+		var rows []status.Workload
+		for i := range 15 {
+			rows = append(rows, status.Workload{Namespace: node, Name: fmt.Sprint("w", i), Queries: 3})
+		}
+		c.addDaemon(node, printsJSON(t, append(rows, status.Workload{Namespace: "shop", Name: "cart", Queries: 2})))
+	}
+	for flags, want := range map[string]struct {
+		rows int
+		text string
+	}{
+		"":                                {20, "\n(11 more; --limit 31 shows all)\n"},
+		"--limit 1":                       {1, "\nshop/cart 4 "},
+		"--client-namespace b --limit 14": {14, "\n(1 more; --limit 15 shows all)\n"},
+		"--client-namespace c":            {0, "No queries from namespace c were observed"},
+		"--client-namespace c -o json":    {0, "[]\n"},
+		"-o json":                         {31, `"cart"`},
+		"-o json --limit 1":               {1, `"cart"`},
+	} {
+		code, out, errs := c.run("top --all " + flags)
+		wantCode(t, code, cli.ExitOK, errs)
+		contains(t, out, want.text)
+		if rows := strings.Count(out, "/") + strings.Count(out, `"workload"`); rows != want.rows {
+			t.Errorf("%q: %d rows, want %d", flags, rows, want.rows)
+		}
+	}
+	if ran := slices.Compact(c.commands()); len(ran) != 2 || !strings.HasSuffix(ran[0], "dnsguard top --output=json") {
+		t.Errorf("the nodes were asked to select: %q", ran)
 	}
 }
 

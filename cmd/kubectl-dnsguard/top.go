@@ -13,12 +13,13 @@ import (
 
 func topCommand(cluster *remote.Flags) *cobra.Command {
 	cmd := cli.TopCommand()
-	cmd.Example = "  kubectl dnsguard top --all\n  kubectl dnsguard top --node worker-1"
+	cmd.Example = "  kubectl dnsguard top --all\n  kubectl dnsguard top --all --client-namespace shop --limit 5\n  kubectl dnsguard top --node worker-1"
 	target := targetFlags(cmd, cluster).withAll("sum over every node")
-	output := cli.OutputFlag(cmd)
+	// With --all the nodes must send every row: a workload's rank depends on the sum.
+	output, selection := cli.OutputFlag(cmd), cli.SelectionFlags(cmd)
 	return target.run(func(ctx context.Context, s *session, _ []string) error {
 		if !s.all {
-			return s.forward(ctx, "--output="+output.String())
+			return s.forward(ctx, append(selection.Args(), "--output="+output.String())...)
 		}
 		var sum workloads
 		errs, err := s.queryAll(func(_ int, d remote.Daemon) error {
@@ -34,7 +35,7 @@ func topCommand(cluster *remote.Flags) *cobra.Command {
 		}
 		succeeded, err := s.report(errs)
 		if succeeded > 0 {
-			if err := output.PrintWorkloads(cmd, status.Rank(sum.rows)); err != nil {
+			if err := selection.Print(cmd, output, status.Rank(sum.rows)); err != nil {
 				return err
 			}
 		}

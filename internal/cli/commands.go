@@ -41,18 +41,6 @@ Exits 1 if DNS is degraded or down, and 3 if a daemon could not be queried.`,
 	}
 }
 
-// TopCommand returns the top command, without a body.
-func TopCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "top",
-		Short: "List workloads by failures and queries",
-		Long: `List the last minute's DNS traffic by workload, those with the most failures first.
-WASTED is the share of queries that got NXDOMAIN for a name in a search domain.
-ERRORS are rcodes such as SERVFAIL. P50 and P99 are upper bounds of the latency.`,
-		Args: cobra.NoArgs,
-	}
-}
-
 // LogFlags are the filters of the log command.
 type LogFlags struct {
 	Client, Name string

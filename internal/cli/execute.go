@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 // Exit codes.
@@ -83,7 +84,8 @@ func Execute(ctx context.Context, root *cobra.Command, stdout, stderr io.Writer,
 	if !ok {
 		return ExitFailure
 	}
-	if coded.code == ExitUsage {
+	// The error for a flag's value already says what is valid.
+	if _, badValue := errors.AsType[*pflag.InvalidValueError](err); coded.code == ExitUsage && !badValue {
 		fmt.Fprintf(stderr, "Run '%s --help' for usage.\n", cmd.CommandPath())
 	}
 	return coded.code

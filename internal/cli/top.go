@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/dnsguard/dnsguard/internal/status"
+)
+
+// textLimit rows, the header and the note about the others fit a terminal of 24 lines.
+const textLimit = 20
+
+// namespaceName matches an RFC 1123 label.
+var namespaceName = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`)
+
+// TopCommand returns the top command, without a body.
+func TopCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "top",
+		Short: "List workloads by failures and queries",
+		Long: `List the last minute's DNS traffic by workload, those with the most failures first.
+WASTED is the share of queries that got NXDOMAIN for a name in a search domain.
+ERRORS are rcodes such as SERVFAIL. P50 and P99 are upper bounds of the latency.`,
+		Args: cobra.NoArgs,
+	}
+}
+
+// Selection chooses the rows of the top command. Its fields are zero if the flags are not given.
+type Selection struct {
+	limit     int
+	namespace string
+}
+
+// SelectionFlags defines --limit and --client-namespace.
+func SelectionFlags(cmd *cobra.Command) *Selection {
+	s := new(Selection)
+	cmd.Flags().Func("limit", fmt.Sprintf("show at most `N` workloads (default %d, or all in JSON)", textLimit), func(text string) (err error) {
+		if s.limit, err = strconv.Atoi(text); err != nil || s.limit < 1 {
+			return errors.New("must be a number of rows, 1 or more; without the flag, -o json has all of them")
+		}
+		return nil
+	})
+	cmd.Flags().Func("client-namespace", "show only the workloads in this `NAMESPACE`", func(text string) error {
+		if s.namespace = text; !namespaceName.MatchString(text) {
+			return errors.New("must be the name of one namespace, as in kubectl get namespaces")
+		}
+		return nil
+	})
+	return s
+}
+
+// Args returns the flags that were given, for another top command.
+func (s *Selection) Args() (args []string) {
+	if s.limit > 0 {
+		args = append(args, "--limit="+strconv.Itoa(s.limit))
+	}
+	if s.namespace != "" {
+		args = append(args, "--client-namespace="+s.namespace)
+	}
+	return args
+}
+
+// Print prints the selected ones of the ranked rows, which it may modify. JSON is limited only on
+// request, so that no script gets a partial result unawares.
+func (s *Selection) Print(cmd *cobra.Command, f *Format, rows []status.Workload) error {
+	from := ""
+	if s.namespace != "" {
+		from = " from namespace " + s.namespace
+		rows = slices.DeleteFunc(rows, func(w status.Workload) bool { return w.Namespace != s.namespace })
+	}
+	all, limit := len(rows), textLimit
+	if *f == JSON {
+		limit = all
+	}
+	rows = rows[:min(all, cmp.Or(s.limit, limit))]
+	return f.Print(cmd, rows, func(w io.Writer) {
+		if all == 0 {
+			fmt.Fprintf(w, "No queries%s were observed in the last minute.\n", from)
+		}
+		status.WriteWorkloads(w, rows)
+		if len(rows) < all {
+			fmt.Fprintf(w, "(%d more; --limit %d shows all)\n", all-len(rows), all)
+		}
+	})
+}
