@@ -35,7 +35,10 @@ type cluster struct {
 	stalled   string // a pod for which exec gets no response
 	// protocol is the only one that exec supports: a WebSocket subprotocol, or "spdy".
 	protocol string
+	// pageSize is the most items of a list's page; a server may return fewer than the limit.
+	pageSize int
 
+	byName map[string]*corev1.Pod // by namespace/name
 	server *httptest.Server
 	mu     sync.Mutex
 	ran    []string // "NAMESPACE/POD: COMMAND", except for version
@@ -70,12 +73,12 @@ func printsJSON(t *testing.T, v any) program {
 }
 
 func newCluster(t *testing.T) *cluster {
-	c := &cluster{t: t, programs: map[string]program{}, protocol: "v5.channel.k8s.io"}
+	c := &cluster{t: t, byName: map[string]*corev1.Pod{}, programs: map[string]program{}, protocol: "v5.channel.k8s.io", pageSize: 2}
 	mux := http.NewServeMux()
 	handle := func(pattern, resource string, h http.HandlerFunc) {
 		mux.HandleFunc("/api/v1/"+pattern, func(w http.ResponseWriter, r *http.Request) {
 			switch {
-			case r.Header.Get("Authorization") != "Bearer secret":
+			case r.TLS != nil && r.Header.Get("Authorization") != "Bearer secret":
 				fail(w, apierrors.NewUnauthorized("Unauthorized"))
 			case resource == c.forbidden:
 				verb := map[string]string{http.MethodGet: "get", http.MethodPost: "create"}[r.Method]
@@ -85,7 +88,7 @@ func newCluster(t *testing.T) *cluster {
 			}
 		})
 	}
-	handle("nodes", "nodes", func(w http.ResponseWriter, r *http.Request) { page(w, r, c.nodes) })
+	handle("nodes", "nodes", func(w http.ResponseWriter, r *http.Request) { page(w, r, c.pageSize, c.nodes) })
 	handle("pods", "pods", c.listPods)
 	handle("namespaces/{namespace}/pods", "pods", c.listPods)
 	handle("namespaces/{namespace}/pods/{name}", "pods", func(w http.ResponseWriter, r *http.Request) {
@@ -101,6 +104,13 @@ func newCluster(t *testing.T) *cluster {
 	c.server.StartTLS()
 	t.Cleanup(c.server.Close)
 	return c
+}
+
+// withoutTLS saves the handshake of every exec, which would dominate a test with thousands of nodes.
+// client-go then sends no credentials.
+func (c *cluster) withoutTLS() {
+	c.server = httptest.NewServer(c.server.Config.Handler)
+	c.t.Cleanup(c.server.Close)
 }
 
 // run runs a command line with a kubeconfig whose context has the namespace "tenant".
@@ -127,7 +137,7 @@ func (c *cluster) addNode(name string, labels map[string]string) {
 
 func (c *cluster) addPod(namespace, name, node string) *corev1.Pod {
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: corev1.PodSpec{NodeName: node}}
-	c.pods = append(c.pods, p)
+	c.pods, c.byName[namespace+"/"+name] = append(c.pods, p), p
 	return p
 }
 
@@ -151,31 +161,26 @@ func (c *cluster) addLookalike(namespace, name, node string, run program) *corev
 }
 
 func (c *cluster) find(r *http.Request) *corev1.Pod {
-	for _, p := range c.pods {
-		if p.Namespace == r.PathValue("namespace") && p.Name == r.PathValue("name") {
-			return p
-		}
-	}
-	return nil
+	return c.byName[r.PathValue("namespace")+"/"+r.PathValue("name")]
 }
 
 func (c *cluster) listPods(w http.ResponseWriter, r *http.Request) {
 	byLabel, _ := labels.Parse(r.FormValue("labelSelector"))
 	byField := fields.ParseSelectorOrDie(r.FormValue("fieldSelector"))
-	page(w, r, slices.DeleteFunc(slices.Clone(c.pods), func(p *corev1.Pod) bool {
+	page(w, r, c.pageSize, slices.DeleteFunc(slices.Clone(c.pods), func(p *corev1.Pod) bool {
 		return p.Namespace != cmp.Or(r.PathValue("namespace"), p.Namespace) ||
 			!byLabel.Matches(labels.Set(p.Labels)) || !byField.Matches(fields.Set{"spec.nodeName": p.Spec.NodeName})
 	}))
 }
 
-// page returns two items at a time; a server may return fewer than the limit.
-func page[T any](w http.ResponseWriter, r *http.Request, items []T) {
+// page responds with the next size items.
+func page[T any](w http.ResponseWriter, r *http.Request, size int, items []T) {
 	if r.FormValue("limit") == "" {
 		fail(w, apierrors.NewBadRequest("the list is not paginated"))
 		return
 	}
 	from, _ := strconv.Atoi(r.FormValue("continue"))
-	to, meta := min(from+2, len(items)), metav1.ListMeta{}
+	to, meta := min(from+size, len(items)), metav1.ListMeta{}
 	if to < len(items) {
 		meta.Continue = strconv.Itoa(to)
 	}

@@ -209,6 +209,46 @@ func TestStatusAll(t *testing.T) {
 		"\nnode off: no dnsguard pod: the node has the label dnsguard.io/off\n", "\nnode win: no dnsguard pod: the node runs windows\n")
 }
 
+// Among 5,000 nodes and 313 DNS pods, one broken node leads the output, which fits a screen.
+func TestStatusOfLargeCluster(t *testing.T) {
+	c := newCluster(t)
+	c.pageSize = 500
+	c.withoutTLS()
+	for i := range 5000 {
+		s := &status.Status{State: "observing", Version: "v1", Service: &status.DNSPod{Probes: 5, Answers: 5}, Unprobed: 305}
+		for j := range 8 {
+			s.DNSPods = append(s.DNSPods, status.DNSPod{Name: fmt.Sprint("dns-", (8*i+j)%313), Probes: 5, Answers: 5, Answered: true})
+		}
+		if i%10 == 0 {
+			s.State = "serving"
+		}
+		if i%200 == 0 {
+			s.Workloads = []status.Workload{{Namespace: "shop", Name: "cart", Queries: 90, Errors: 9, FailedNames: []string{"typo.example"}}}
+		}
+		switch i {
+		case 4800:
+			s.Misrouted = []string{"kube-system/dns-old"}
+		case 4999:
+			s.DNSPods[0].Answers = 0
+		}
+		s.Diagnose()
+		c.addDaemon(fmt.Sprintf("n%04d", i), printsJSON(t, s))
+	}
+	c.programs["dnsguard-n0007"] = nil
+	code, out, errs := c.run("status --all --request-timeout=1m")
+	t.Log(out)
+	wantCode(t, code, cli.ExitFailure, errs)
+	contains(t, out, "DNS has problems on 26 of 5000 nodes. 1 could not be queried.\n",
+		"EXAMPLES\ndegraded dns-pod-unreachable 1 n4999: ",
+		"\ndegraded stale-rules 1 n4800: New flows go to a removed endpoint (dns-old)",
+		"kube-proxy\ndegraded workload-errors 25 n0000: shop/cart cannot resolve typo.example", "(also n0200, n0400 and 22 more)\n",
+		"On node n4999, probes of DNS pod dns-241 get no response, but they do on 127 other nodes",
+		"\nobserving v1 4499 ", "\nserving v1 500 ", "\nnode n0007: ")
+	if lines := strings.Count(out, "\n"); lines > 24 || errs != "" {
+		t.Errorf("%d lines; errors %q", lines, errs)
+	}
+}
+
 func TestStatusAllJSON(t *testing.T) {
 	c := newCluster(t)
 	c.forbidden = "nodes"

@@ -2,10 +2,18 @@ package main
 
 import (
 	"bytes"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
+
+	"k8s.io/klog/v2"
 )
+
+func TestMain(m *testing.M) {
+	klog.SetSlogLogger(slog.New(slog.DiscardHandler)) // the fake API server logs each connection that it closes
+	m.Run()
+}
 
 // runCLI runs a command line and returns what it printed.
 func runCLI(t *testing.T, args ...string) (code int, out, err string) {
