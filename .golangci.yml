@@ -163,11 +163,12 @@ linters:
           files: ["**/internal/kube/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/kube
+            - github.com/dnsguard/dnsguard/internal/ctxtime
             - github.com/dnsguard/dnsguard/internal/filewatch
             - github.com/dnsguard/dnsguard/ctguard
           deny:
             - pkg: github.com/dnsguard/dnsguard
-              desc: internal/kube may import only ctguard and internal/filewatch
+              desc: internal/kube may import only ctguard, internal/ctxtime and internal/filewatch
 
         cmd:
           list-mode: lax

@@ -20,6 +20,8 @@ import (
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/klog/v2"
+
+	"github.com/dnsguard/dnsguard/internal/ctxtime"
 )
 
 // APIConfig configures the connection to the API server.
@@ -109,8 +111,7 @@ func newScheme() *runtime.Scheme {
 	return s
 }
 
-// start runs a reflector for each watch. One that is backing off can outlive ctx by a
-// minute.
+// start runs a reflector for each watch. One that is backing off can outlive ctx by 30 s.
 func (a *API) start(ctx context.Context, watches []*watch) {
 	ctx = klog.NewContext(ctx, klog.Logger{}) // errors are reported through the watches
 	for _, w := range watches {
@@ -118,7 +119,8 @@ func (a *API) start(ctx context.Context, watches []*watch) {
 		if w.resource == "endpointslices" {
 			client = a.discovery
 		}
-		go cache.NewReflectorWithOptions(listWatch(client, w), w.kind, store{w}, cache.ReflectorOptions{Name: w.name}).RunWithContext(ctx)
+		options := cache.ReflectorOptions{Name: w.name, Backoff: backoff()}
+		go cache.NewReflectorWithOptions(listWatch(client, w), w.kind, store{w}, options).RunWithContext(ctx)
 	}
 }
 
@@ -141,6 +143,10 @@ func listWatch(client *rest.RESTClient, w *watch) *cache.ListWatch {
 	watch := func(ctx context.Context, o metav1.ListOptions) (apiwatch.Interface, error) {
 		o.Watch = true
 		w.setInterrupted(true) // also after a list: this request may hang
+		// Every list begins here: the reflector sends a plain one only after a streaming one has failed.
+		if o.SendInitialEvents != nil && !ctxtime.Sleep(ctx, time.Until(w.relistTime())) {
+			return nil, ctx.Err()
+		}
 		events, err := request(o).Watch(ctx)
 		if _, ok := events.(*apiwatch.StreamWatcher); !ok && err == nil {
 			// client-go returns an empty watch and no error if the connection breaks or times
@@ -158,7 +164,7 @@ func listWatch(client *rest.RESTClient, w *watch) *cache.ListWatch {
 	return &cache.ListWatch{ListWithContextFunc: list, WatchFuncWithContext: watch}
 }
 
-// stream notices when a reflector stops receiving events. After 410 Gone it can back off for a
+// stream notices when a reflector stops receiving events. After 410 Gone it can wait for a
 // minute without any request having failed.
 type stream struct {
 	apiwatch.Interface

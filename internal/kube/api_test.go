@@ -181,7 +181,7 @@ func TestAPIDownAtStart(t *testing.T) {
 			t.Errorf("synced %v, age %v; want false and an hour", s.Synced, s.Age)
 		}
 		r.configure(func() {
-			// Each of the two watches retries about every 18 s.
+			// Each of the two watches retries about every 14 s.
 			if n := len(r.dials); n < 2*100 || n > 2*300 {
 				t.Errorf("tried %d times in an hour", n)
 			}
@@ -191,7 +191,7 @@ func TestAPIDownAtStart(t *testing.T) {
 			}
 			r.down = false
 		})
-		r.after(time.Minute) // the maximum backoff
+		r.after(maxRecovery / 2) // the maximum backoff
 		r.wantEndpoints(t, "10.244.0.2:53, 10.244.0.3:53")
 		wantProblems(t, r, dnsServiceWatch+": recovered", dnsSliceWatch+": recovered")
 	})
@@ -340,7 +340,7 @@ func TestAPIForbidden(t *testing.T) {
 		}
 		r.takeRequests()
 		r.after(time.Hour)
-		if n := len(r.takeRequests()); n > 4*60*2+20 {
+		if n := len(r.takeRequests()); n > 5*60*2 {
 			t.Errorf("%d requests in an hour", n) // each attempt: stream, then list
 		}
 		r.configure(func() { r.refuse = nil })

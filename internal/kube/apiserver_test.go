@@ -380,7 +380,7 @@ func (a *apiServer) watch(ctx context.Context, out *output, q url.Values, resour
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds)*time.Second)
 	defer cancel()
 	a.mu.Lock()
-	tooOld := version != 0 && version < a.oldest
+	tooOld := version != 0 && version < a.oldest && !q.Has("sendInitialEvents") // a list may be newer
 	a.mu.Unlock()
 	if tooOld {
 		out.event(apiwatch.Error, &apierrors.NewResourceExpired("too old resource version").ErrStatus)

@@ -14,6 +14,8 @@
 //
 //   - A part of a State is nil until its watches have synced. It keeps its last value while the
 //     source is unavailable; [Stats] reports its age.
+//   - A watch resumes or relists within 60 s of the API server's return. Nodes spread their relists of
+//     all Services and Namespaces over that time; no other request is delayed beyond its backoff.
 //   - Objects that tenants control are decoded one at a time, also in lists, and reduced to a
 //     summary of bounded size.
 //   - Services and endpoints are interpreted as kube-proxy does (pkg/proxy/serviceport.go and

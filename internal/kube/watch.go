@@ -31,11 +31,16 @@ type watch struct {
 	onLost    func()                   // if set, is called when an interruption reaches maxInterruption
 	changed   chan<- struct{}          // wakes the Watcher
 
+	// relistPhase, in [0, 1), is this node's place in the period over which nodes relist. It is 0 for
+	// the small watches, which the conntrack guard and the off switch depend on.
+	relistPhase float64
+
 	mu          sync.Mutex
 	objects     map[Name]any // nil until the first list
 	err         error        // why the watch is failing, or nil
 	interrupted bool         // between one event stream and the next
 	lastCurrent time.Time    // when the watch stopped being current; initially the creation time
+	lastFailure time.Time    // when an error was last reported
 	lost        *time.Timer  // calls onLost for the latest interruption; may be nil
 }
 
@@ -129,6 +134,9 @@ func (w *watch) notify(name Name, before, after any) {
 func (w *watch) report(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if err != nil {
+		w.lastFailure = time.Now()
+	}
 	if err != nil || w.err != nil {
 		w.setState(func() { w.err = err })
 		w.wake()

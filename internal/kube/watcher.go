@@ -2,6 +2,7 @@ package kube
 
 import (
 	"context"
+	"math/rand/v2"
 	"reflect"
 	"slices"
 	"time"
@@ -87,12 +88,15 @@ func New(c Config) *Watcher {
 			name: "pods of node " + c.NodeName, kind: new(corev1.Pod), resource: "pods",
 			fields: fields.Set{"spec.nodeName": c.NodeName}, summarize: summarizePod,
 		})
-		w.namespaces = w.add(&watch{name: "namespaces", kind: new(corev1.Namespace), resource: "namespaces", summarize: summarizeNamespace})
+		w.namespaces = w.add(&watch{
+			name: "namespaces", kind: new(corev1.Namespace), resource: "namespaces",
+			summarize: summarizeNamespace, relistPhase: rand.Float64(),
+		})
 	}
 	if c.OnServiceChange != nil {
 		w.index = w.add(&watch{
 			name: "services", kind: new(corev1.Service), resource: "services",
-			summarize: summarizeService, onChange: c.OnServiceChange, onLost: c.OnServicesLost,
+			summarize: summarizeService, onChange: c.OnServiceChange, onLost: c.OnServicesLost, relistPhase: rand.Float64(),
 		})
 	}
 	return w
@@ -145,7 +149,8 @@ type Stats struct {
 	// Watches are the watches that a State is built from.
 	Watches []WatchStats
 
-	// Services is the watch on all Services, without which dnsguard still works.
+	// Services is the watch on all Services, without which dnsguard still works. It is zero if that
+	// watch is not enabled.
 	Services WatchStats
 }
 
