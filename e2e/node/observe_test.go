@@ -104,6 +104,23 @@ func TestObserveOnBlockedNode(t *testing.T) {
 	}
 }
 
+// Observe mode does not watch all Services, and its commands work without that watch.
+func TestObserveWithoutServiceWatch(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	n.API.Forbid("/api/v1/services") // a request would raise a warning
+	d := n.start("a", observeMode, "listen: []", n.apiSource())
+	defer d.stop()
+	for name, want := range map[string]string{serviceName("cart"): "NOERROR", serviceName("missing"): "NXDOMAIN"} {
+		if _, out := n.command("explain", "--config", d.config, name); !strings.Contains(out, want) {
+			t.Errorf("explain %s lacks %s:\n%s", name, want, out)
+		}
+	}
+	if code, out := n.command("status", "--config", d.config); code != exitOK || strings.Contains(out, "cannot watch Services") {
+		t.Errorf("status (exit %d): %s", code, out)
+	}
+}
+
 // Pods that use the link-local address keep DNS, also if the address is dropped from listen.
 func TestObserveKeepsLinkLocal(t *testing.T) {
 	t.Parallel()

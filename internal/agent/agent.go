@@ -64,7 +64,7 @@ type components struct {
 	guard       *ctguard.Guard         // nil if disabled
 	conntrack   *ctnetlink.Table       // nil without the guard
 	watcher     *kube.Watcher          // nil with kubernetes.source none
-	freshness   *freshness.Tracker     // nil without the watcher
+	freshness   *freshness.Tracker     // nil without the watch on all Services
 }
 
 type agent struct {
@@ -166,6 +166,8 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	}
 	if a.watcher != nil {
 		a.tasks.Go(func() { a.watcher.Run(ctx) })
+	}
+	if a.freshness != nil {
 		a.tasks.Go(func() { a.freshness.Run(ctx, a.resolver.Invalidate) })
 	}
 	if cfg.Intercept.Mode == config.InterceptNone {

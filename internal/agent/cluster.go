@@ -16,7 +16,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/settings"
 )
 
-// openCluster creates the watcher and the freshness tracker without starting them.
+// openCluster creates the watcher and, except in observe mode, the freshness tracker, without
+// starting them.
 func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 	if cfg.Kubernetes.Source == config.SourceNone {
 		return nil
@@ -29,9 +30,13 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 			case <-ctx.Done():
 			}
 		},
-		OnProblem:       func(kube.Problem) { a.wakeup.fire() },
-		OnServiceChange: func(name kube.Name) { a.freshness.Changed(name) },
-		OnServicesLost:  a.expireClusterNames,
+		OnProblem: func(kube.Problem) { a.wakeup.fire() },
+	}
+	// The watch on all Services is most of a node's load on the API server, and only the cache uses it.
+	caching := cfg.Intercept.Mode != config.InterceptObserve
+	if caching {
+		c.OnServiceChange = func(name kube.Name) { a.freshness.Changed(name) }
+		c.OnServicesLost = a.expireClusterNames
 	}
 	if cfg.Kubernetes.WatchPods {
 		c.NodeName = a.nodeName()
@@ -51,7 +56,9 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 		c.Source = api
 	}
 	a.watcher = kube.New(c)
-	a.freshness = freshness.New(a.watcher, a.settings.Freshness)
+	if caching {
+		a.freshness = freshness.New(a.watcher, a.settings.Freshness)
+	}
 	return nil
 }
 
