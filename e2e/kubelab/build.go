@@ -68,25 +68,17 @@ func (p *Programs) ProxyMode() string {
 }
 
 // Build builds dnsguard's release and Helm from the repository at root, and returns them with
-// the programs pinned in e2e/tools. Building those takes minutes and is announced on progress.
-// If the environment variable KUBE_BIN names a directory, Kubernetes and etcd come from there.
+// the programs of [BuildKubernetes].
 func Build(ctx context.Context, root string, progress io.Writer) (*Programs, error) {
 	root, err := filepath.Abs(root)
 	if err != nil {
 		return nil, err
 	}
-	p := &Programs{}
-	prebuilt := os.Getenv("KUBE_BIN")
-	if prebuilt != "" {
-		if err := checkPrebuilt(prebuilt); err != nil {
-			return nil, err
-		}
-	}
-	cache := filepath.Join(root, ".cache", "e2e")
-	if err := os.MkdirAll(cache, 0o755); err != nil {
+	p, err := BuildKubernetes(ctx, root, progress)
+	if err != nil {
 		return nil, err
 	}
-	unlock, err := lock(filepath.Join(cache, "lock"))
+	unlock, err := lockCache(root)
 	if err != nil {
 		return nil, err
 	}
@@ -101,16 +93,39 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 			return nil, fmt.Errorf("go %s: %w\n%s", strings.Join(args, " "), err, text)
 		}
 	}
+	// KUBE_BIN may also hold another Helm or plugin.
+	p.dirs = append([]string{release, helpers}, p.dirs...)
+	p.Images = append(p.Images, filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar"))
+	return p, nil
+}
+
+// BuildKubernetes returns the programs pinned in e2e/tools of the repository at root. Building them
+// takes minutes and is announced on progress. If the environment variable KUBE_BIN names a directory,
+// Kubernetes and etcd come from there.
+func BuildKubernetes(ctx context.Context, root string, progress io.Writer) (*Programs, error) {
+	root, err := filepath.Abs(root)
+	if err != nil {
+		return nil, err
+	}
+	p := &Programs{}
+	prebuilt := os.Getenv("KUBE_BIN")
+	if prebuilt != "" {
+		if err := checkPrebuilt(prebuilt); err != nil {
+			return nil, err
+		}
+	}
+	unlock, err := lockCache(root)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
 	tools, err := cachedTools(ctx, root, prebuilt == "", progress)
 	if err != nil {
 		return nil, err
 	}
-	// KUBE_BIN may also hold another Helm or plugin, and the cached tools another Kubernetes.
-	p.dirs = slices.DeleteFunc([]string{release, helpers, prebuilt, tools}, func(dir string) bool { return dir == "" })
-	p.Images = []string{
-		filepath.Join(tools, "pause.tar"), filepath.Join(tools, "coredns.tar"),
-		filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar"),
-	}
+	// The cached tools may hold another Kubernetes than KUBE_BIN.
+	p.dirs = slices.DeleteFunc([]string{prebuilt, tools}, func(dir string) bool { return dir == "" })
+	p.Images = []string{filepath.Join(tools, "pause.tar"), filepath.Join(tools, "coredns.tar")}
 	version, err := exec.CommandContext(ctx, p.path("kubelet"), "--version").Output()
 	if err == nil {
 		_, err = fmt.Sscanf(string(version), "Kubernetes v1.%d", &p.Minor)
@@ -234,8 +249,12 @@ func clean(cache string) error {
 	return nil
 }
 
-// lock keeps other processes from building at the same time.
-func lock(path string) (unlock func(), err error) {
+// lockCache keeps other processes from building at the same time.
+func lockCache(root string) (unlock func(), err error) {
+	path := filepath.Join(root, ".cache", "e2e", "lock")
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return nil, err
+	}
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return nil, err

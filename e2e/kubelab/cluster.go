@@ -64,8 +64,22 @@ type Cluster struct {
 
 // Start starts a control plane. proxyMode is the kube-proxy mode of its nodes,
 // "iptables" or "nftables". The caller must close the cluster.
-func Start(ctx context.Context, programs *Programs, proxyMode string) (c *Cluster, err error) {
-	c = &Cluster{programs: programs, proxyMode: proxyMode}
+func Start(ctx context.Context, programs *Programs, proxyMode string) (*Cluster, error) {
+	c, err := StartAPIOnly(ctx, programs)
+	if err != nil {
+		return nil, err
+	}
+	c.proxyMode = proxyMode
+	if err := c.startControllers(); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return c, nil
+}
+
+// StartAPIOnly starts etcd and the API server, without controllers or a scheduler. The caller must
+// close the cluster.
+func StartAPIOnly(ctx context.Context, programs *Programs) (c *Cluster, err error) {
+	c = &Cluster{programs: programs}
 	defer func() {
 		if err != nil {
 			err = errors.Join(fmt.Errorf("start the control plane: %w\n%s", err, c.Logs(20)), c.Close())
@@ -88,10 +102,7 @@ func Start(ctx context.Context, programs *Programs, proxyMode string) (c *Cluste
 	}, nil); err != nil {
 		return c, err
 	}
-	if err = c.StartAPI(ctx); err != nil {
-		return c, err
-	}
-	return c, c.startControllers()
+	return c, c.StartAPI(ctx)
 }
 
 // AddCoreDNS installs CoreDNS. Its two pods are spread over the nodes that are ready.
@@ -220,6 +231,19 @@ func (c *Cluster) StartRegistry(ctx context.Context) error {
 
 // KillAPI kills the API server. etcd keeps its data.
 func (c *Cluster) KillAPI() { c.api.Kill() }
+
+// APIPid returns the process ID of the running API server.
+func (c *Cluster) APIPid() int { return c.api.Pid() }
+
+// DialAPI opens a TCP connection to the API server, from any network namespace.
+func (c *Cluster) DialAPI(ctx context.Context) (net.Conn, error) {
+	return c.control.Dial(ctx, "tcp", apiServer)
+}
+
+// Kubeconfig returns the administrator's kubeconfig for a relay to the API server at 127.0.0.1:port.
+func (c *Cluster) Kubeconfig(port int) []byte {
+	return bytes.Replace(c.apiFiles["admin.conf"], []byte(apiServer), fmt.Append(nil, "127.0.0.1:", port), 1)
+}
 
 func (c *Cluster) startControllers() error {
 	common := []string{"--kubeconfig=/run/admin.conf", "--leader-elect=false", "--authentication-skip-lookup=true", "--bind-address=127.0.0.1"}
