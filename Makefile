@@ -8,7 +8,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .PHONY: build dist release test test-race test-kernel test-kernels test-node test-node-race test-robustness test-regressions test-deploy test-all test-deps
-.PHONY: fuzz lint fmt tools demo bench-node losses clean
+.PHONY: fuzz lint fmt tools demo bench-node bench-api losses clean
 .NOTPARALLEL:
 build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
 	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/ ./cmd/...
@@ -51,6 +51,8 @@ fmt: $(TOOLS)
 bench-node: build ## compare with NodeLocal DNSCache and unbound, and regenerate the results; needs an idle host (root)
 	scripts/deps.sh bench-node
 	go run ./bench/node $(NODEFLAGS)
+bench-api: build ## measure the load on a real API server, and regenerate docs/sizing.md; needs an idle host (root)
+	go run ./bench/api
 losses: test-deps ## regenerate docs/LOSSES.md on a real cluster (root)
 	go test -C e2e/cluster -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/docs/LOSSES.md
 clean:

@@ -23,10 +23,8 @@
 //
 // These take measurements and run only with -record:
 //
-//	TestManyServices  the memory that 10,000 Services cost a node
-//	TestCapacity      the load of one node on the API server and on CoreDNS
-//	TestBusy          a crash and a rollout at thousands of queries per second
-//	TestRecord        metrics during incidents, as input for the alert tests
+//	TestBusy    a crash and a rollout at thousands of queries per second
+//	TestRecord  metrics during incidents, as input for the alert tests
 //
 // TestPolicies uses kube-router. To use kind's engine, which needs nft_queue:
 //

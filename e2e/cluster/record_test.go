@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-var record = flag.Bool("record", false, "run the measurements: TestBusy, TestCapacity and TestRecord")
+var record = flag.Bool("record", false, "run the measurements: TestBusy and TestRecord")
 
 // TestRecord scrapes dnsguard every second during incidents and writes the series to
 // deploy/monitoring/testdata. The alert tests replay each second as a minute.
@@ -96,4 +97,15 @@ func (w *fixture) recording(seconds int) string {
 		fmt.Fprintln(&out, name, strings.Join(values, " "))
 	}
 	return out.String()
+}
+
+// metric returns the sum of a metric's series at an API server path.
+func (w *fixture) metric(path, name string) (sum float64) {
+	w.t.Helper()
+	for _, m := range regexp.MustCompile(`(?m)^`+name+`(?:\{.*\})? (\S+)$`).FindAllStringSubmatch(w.kubectl("get", "--raw", path), -1) {
+		value, err := strconv.ParseFloat(m[1], 64)
+		w.must(err)
+		sum += value
+	}
+	return sum
 }

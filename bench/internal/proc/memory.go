@@ -30,6 +30,15 @@ func Unreclaimable(pid int) (int64, error) {
 	return (status["RssAnon"]+status["RssShmem"]+status["VmPTE"])<<10 + status["Threads"]*kernelStack + bpf, nil
 }
 
+// PeakResident returns the largest resident set that a process has had, in bytes.
+func PeakResident(pid int) (int64, error) {
+	status, err := readFields(fmt.Sprint("/proc/", pid, "/status"))
+	if err != nil {
+		return 0, fmt.Errorf("read memory of process %d: %w", pid, err)
+	}
+	return status["VmHWM"] << 10, nil
+}
+
 // bpfMemory adds up the eBPF objects in an fdinfo directory. Several descriptors can refer to one object.
 func bpfMemory(dir string) (total int64, err error) {
 	entries, err := os.ReadDir(dir)
