@@ -1,278 +1,259 @@
 # Alerts on the metrics in docs/metrics.md. docs/runbook.md has a section for each.
-# prometheusrule.yaml and the chart's copy are generated from this file; rules_test.yaml tests it.
+# prometheusrule.yaml and the chart's copy are generated from this file; ../alerts_test.go tests it.
 #
-# Alerts aggregate by instance. It is the node's address, so they survive the replacement of a pod.
+# Rules aggregate by instance. It is the node's address, so they survive the replacement of a pod,
+# also by one of another Helm release.
+#
+# Conditions use irate, which covers only the last scrape interval: rate would stay true for its whole
+# window after a failure has ended. The range of 150s holds two samples at intervals of up to 60 s.
 groups:
-  - name: dnsguard-nodes
+  - name: dnsguard-failures
+    interval: 30s
     rules:
-      # The node's name, for the alerts to join with. There is exactly one series per instance, also
-      # while two pods overlap, while none is scraped, and when a new node reuses an address.
+      # The node's name. There is exactly one series per instance, also while two pods overlap and when
+      # a new node reuses an address. A target that is down keeps its last name.
       - record: instance:dnsguard_node:info
         expr: |-
           topk by (instance) (1, group by (instance, node) (dnsguard_build_info))
-          or on (instance) topk by (instance) (1, group by (instance, node) (last_over_time(dnsguard_build_info[20m])))
-  - name: dnsguard-clients
-    rules:
-      # The share of failed queries of each workload that sent any.
-      - record: workload:dnsguard_failures:ratio_rate5m
+          or on (instance) (
+            topk by (instance) (1, group by (instance, node) (last_over_time(instance:dnsguard_node:info[15m])))
+            and on (instance) up
+          )
+      # Queries per second that get an error or no response. "and" drops a pod as soon as it is gone.
+      - record: instance:dnsguard_failures:irate
+        expr: |-
+          max by (instance) (
+            sum without (rcode, source) (irate(dnsguard_responses_total{rcode!~"NOERROR|NXDOMAIN"}[150s]))
+              + irate(dnsguard_unanswered_queries_total[150s])
+            and dnsguard_unanswered_queries_total
+          ) > 0
+      # The same for each workload, if that is over 1% of its queries. The ratio is low because search-list
+      # steps make up most queries even when every lookup fails. A workload may be idle for a scrape
+      # interval, so this uses rate, and is always combined with the previous rule.
+      - record: workload:dnsguard_failures:rate
+        expr: |-
+          sum by (instance, namespace, workload) (
+            rate(dnsguard_workload_responses_total{rcode!~"NOERROR|NXDOMAIN"}[150s]) > 0
+            or rate(dnsguard_workload_unanswered_queries_total[150s]) > 0
+          ) > 0.01 * sum by (instance, namespace, workload) (rate(dnsguard_workload_queries_total[150s]))
+      # Nodes whose clients see failures, with evidence that the cause is not one workload or name:
+      # most workloads fail (at least three), or kube-dns answers neither the node nor its pods.
+      - record: instance:dnsguard_failing:irate
         expr: |-
           (
-            sum by (instance, namespace, workload) (rate(dnsguard_workload_responses_total{rcode!~"NOERROR|NXDOMAIN"}[5m]))
-              + sum by (instance, namespace, workload) (rate(dnsguard_workload_unanswered_queries_total[5m]))
-          ) / (sum by (instance, namespace, workload) (rate(dnsguard_workload_queries_total[5m])) > 0)
-      # The only alert that pages. Clients see failures, and there is evidence that the cause is not one
-      # workload's own: most workloads fail (at least two), or kube-dns answers neither the node nor pods.
-      - alert: DNSGuardNodeFailures
-        expr: |-
-          (
-            sum by (instance) (rate(dnsguard_responses_total{rcode!~"NOERROR|NXDOMAIN"}[5m]))
-              + sum by (instance) (rate(dnsguard_unanswered_queries_total[5m])) > 0.1
+            instance:dnsguard_failures:irate > 1
+            and on (instance) (count by (instance) (workload:dnsguard_failures:rate) >= 3)
+              > 0.5 * count by (instance) (rate(dnsguard_workload_queries_total[150s]) > 0)
+            or instance:dnsguard_failures:irate > 0.1
             and on (instance) (
-              (count by (instance) (workload:dnsguard_failures:ratio_rate5m > 0.02) > 1)
-                / count by (instance) (workload:dnsguard_failures:ratio_rate5m) > 0.5
-              or dnsguard_intercept_state_info{state="outage"}
+              dnsguard_intercept_state_info{state="outage"}
               or (
                 max by (instance) (dnsguard_upstream_up) == 0
                 unless on (instance) dnsguard_intercept_state_info{state="node_cut_off"}
-                unless on (instance) rate(dnsguard_responses_total{source="bypass",rcode=~"NOERROR|NXDOMAIN"}[2m]) > 0
+                unless sum by (instance) (irate(dnsguard_responses_total{source="bypass",rcode=~"NOERROR|NXDOMAIN"}[150s]))
+                  > instance:dnsguard_failures:irate
               )
             )
           ) * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
+      - record: cluster:dnsguard_failing_nodes:count
+        expr: count(instance:dnsguard_failing:irate)
+      # An incident that has reached two nodes stays the cluster's until its last node recovers. Otherwise
+      # a second node that fails now and then would keep resetting both alerts.
+      #
+      # A failure of 2 minutes shows in up to three scrapes at 60 s, so "for" must not be shorter.
+      - alert: DNSGuardClusterFailures
+        expr: |-
+          cluster:dnsguard_failing_nodes:count
+          and on () (
+            max_over_time(cluster:dnsguard_failing_nodes:count[4m]) > 1
+            or ALERTS{alertname="DNSGuardClusterFailures",alertstate="firing"}
+          )
+        for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "DNS is failing on {{ $labels.node }}: {{ $value | humanize }} queries per second get an error or no response."
+          summary: 'DNS is failing on {{ printf "%.0f" $value }} node{{ if gt $value 1.0 }}s{{ end }}.'
+          description: >-
+            Most failures:
+            {{- range $i, $s := query "topk(3, instance:dnsguard_failing:irate)" | sortByLabel "node" }}{{ if $i }},{{ end }}
+            {{ or $s.Labels.node $s.Labels.instance }}{{ end }}.
+          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardclusterfailures
+      - alert: DNSGuardNodeFailures
+        expr: |-
+          instance:dnsguard_failing:irate
+          unless on () ALERTS{alertname="DNSGuardClusterFailures"}
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "DNS is failing on {{ or $labels.node $labels.instance }}."
+          description: '{{ printf "%.1f" $value }} queries per second get an error or no response.'
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardnodefailures
-      # Per node, so that healthy replicas elsewhere do not hide a broken one. The ratio is low
-      # because search-list steps make up most queries even when every lookup fails.
+  # Each warning is one alert for the cluster. Its causes are recorded per node, and must last on the
+  # same node: in a large cluster, some node is always starting or briefly overloaded.
+  - name: dnsguard-warnings
+    interval: 1m
+    rules:
+      - record: instance:dnsguard_problem:present
+        labels: {problem: workload, cause: failed queries}
+        expr: workload:dnsguard_failures:rate > 0.1 and on (instance) instance:dnsguard_failures:irate
+      - record: instance:dnsguard_problem:present
+        labels: {problem: upstream, cause: failed health checks}
+        expr: min by (instance) (dnsguard_upstream_up) == 0 unless on (instance) dnsguard_ready == 0
+      # An error response is the server's fault only if a retry succeeds. Otherwise it is the name's.
+      - record: instance:dnsguard_problem:present
+        labels: {problem: upstream, cause: failed queries}
+        expr: |-
+          sum by (instance, upstream) (
+            irate(dnsguard_upstream_failures_total{reason!="rcode"}[150s])
+            or irate(dnsguard_upstream_failures_total{reason="rcode"}[150s])
+              and on (instance) irate(dnsguard_upstream_successful_retries_total[150s]) > 0.05
+          ) / (sum by (instance, upstream) (irate(dnsguard_upstream_queries_total[150s])) > 1) > 0.05
+      # At least 3 a minute and 1%, as in `dnsguard status`.
+      - record: instance:dnsguard_problem:present
+        labels: {problem: upstream, cause: slow responses}
+        expr: |-
+          (sum by (instance) (irate(dnsguard_query_duration_seconds_count[150s]))
+            - sum by (instance) (irate(dnsguard_query_duration_seconds_bucket{le="0.5"}[150s])) >= 0.05)
+          / sum by (instance) (irate(dnsguard_query_duration_seconds_count[150s])) >= 0.01
+      - record: instance:dnsguard_problem:present
+        labels: {problem: upstream, cause: stale answers}
+        expr: sum by (instance) (irate(dnsguard_responses_total{source="stale"}[150s])) > 0.1
+      - record: instance:dnsguard_problem:present
+        labels: {problem: upstream, cause: mismatched responses}
+        expr: sum by (instance) (irate(dnsguard_upstream_mismatched_responses_total[150s])) > 0
+      - record: instance:dnsguard_problem:present
+        labels: {problem: upstream, cause: reinjected queries}
+        expr: |-
+          (sum by (instance) (irate(dnsguard_intercept_bypassed_total{reason="upstream_unusable"}[150s])) > 0.1)
+          > 0.5 * sum by (instance) (irate(dnsguard_cache_misses_total[150s]))
+      - record: instance:dnsguard_problem:present
+        labels: {problem: overload, cause: limit reached}
+        expr: sum by (instance) (irate(dnsguard_shed_total[150s])) > 0
+      - record: instance:dnsguard_problem:present
+        labels: {problem: overload, cause: receive buffer full}
+        expr: sum by (instance) (irate(dnsguard_socket_drops_total[150s])) > 0
+      - record: instance:dnsguard_problem:present
+        labels: {problem: overload, cause: daemon too slow}
+        expr: sum by (instance) (irate(dnsguard_intercept_bypassed_total{reason=~"daemon_down|daemon_slow|ring_full|overload"}[150s])) > 0.1
+      - record: instance:dnsguard_problem:present
+        labels: {problem: down, cause: unreachable}
+        expr: instance:dnsguard_node:info and on (instance) max by (instance) (up) == 0
+      - record: instance:dnsguard_problem:present
+        labels: {problem: down, cause: not ready}
+        expr: max by (instance) (dnsguard_ready) == 0
+      - record: instance:dnsguard_problem:present
+        labels: {problem: interception, cause: inactive}
+        expr: |-
+          min by (instance) (dnsguard_intercept_active) == 0
+          unless on (instance) (dnsguard_ready == 0 or dnsguard_intercept_state_info{state="slow"})
+      - record: instance:dnsguard_problem:present
+        labels: {problem: config, cause: rejected}
+        expr: min by (instance) (dnsguard_config_last_reload_successful) == 0
+      - record: instance:dnsguard_problem:present
+        labels: {problem: config, cause: restart required}
+        expr: max by (instance) (dnsguard_config_restart_required) == 1
+      - record: instance:dnsguard_problem:present
+        labels: {problem: watch, cause: watch failing}
+        expr: min by (instance) (dnsguard_snapshot_age_seconds) > 60
+      - record: instance:dnsguard_problem:present
+        labels: {problem: kube-proxy, cause: stale rules}
+        expr: sum by (instance) (irate(dnsguard_guard_recreated_total[150s])) > 0
+      - record: instance:dnsguard_problem:present
+        labels: {problem: conntrack, cause: table almost full}
+        expr: max by (instance) (dnsguard_conntrack_entries / (dnsguard_conntrack_limit > 0)) > 0.9
+      - record: instance:dnsguard_problem:present
+        labels: {problem: conntrack, cause: guard errors}
+        expr: sum by (instance) (irate(dnsguard_guard_errors_total[150s])) > 0
+      # Problems that were present in five of the last ten minutes, unless a page covers them. The count
+      # grows only while a problem is present, and also catches one that comes and goes.
+      - record: instance:dnsguard_problem:lasting
+        expr: |-
+          group by (instance, problem, cause, namespace, workload) (
+            count_over_time(instance:dnsguard_problem:present[10m:1m]) >= 5
+            unless on (instance) last_over_time(ALERTS{alertname="DNSGuardNodeFailures",alertstate="firing"}[10m])
+            unless on () last_over_time(ALERTS{alertname="DNSGuardClusterFailures",alertstate="firing"}[10m])
+          ) * on (instance) group_left (node) instance:dnsguard_node:info
+      - record: problem:dnsguard_nodes:count
+        expr: count by (problem) (group by (problem, instance) (instance:dnsguard_problem:lasting))
+      - record: workload:dnsguard_nodes:count
+        expr: count by (problem, namespace, workload) (instance:dnsguard_problem:lasting{problem="workload"})
+      # One alert per workload, so that it can be routed or silenced. More than five share a cause, and an alert.
       - alert: DNSGuardClientFailures
         expr: |-
-          (
-            workload:dnsguard_failures:ratio_rate5m > 0.02
-            and workload:dnsguard_failures:ratio_rate5m
-              * sum by (instance, namespace, workload) (rate(dnsguard_workload_queries_total[5m])) > 0.1
-          ) * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
+          workload:dnsguard_nodes:count and on () count(workload:dnsguard_nodes:count) <= 5
+          or problem:dnsguard_nodes:count{problem="workload"} and on () count(workload:dnsguard_nodes:count) > 5
+        for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the DNS queries of {{ $labels.namespace }}/{{ $labels.workload }} on {{ $labels.node }} fail."
+          summary: "DNS queries of {{ with $labels.workload }}{{ $labels.namespace }}/{{ . }}{{ else }}many workloads{{ end }} fail."
+          description: &nodes >-
+            On {{ printf "%.0f" $value }} node{{ if gt $value 1.0 }}s, including{{ else }}:{{ end }}
+            {{- $selector := printf "problem=%q" $labels.problem }}
+            {{- with $labels.workload }}{{ $selector = printf "namespace=%q,workload=%q" $labels.namespace . }}{{ end }}
+            {{- range $i, $s := printf "topk(3, group by (instance, node, cause) (instance:dnsguard_problem:lasting{%s}))" $selector | query | sortByLabel "node" }}
+            {{- if $i }},{{ end }} {{ or $s.Labels.node $s.Labels.instance }} ({{ $s.Labels.cause }}){{ end }}.
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardclientfailures
-      # At least 3 responses a minute and 1%, as in `dnsguard status`. Cache hits and search-list
-      # steps are fast even when every external lookup is slow.
-      - alert: DNSGuardClientLatency
-        expr: |-
-          (
-            (
-              sum by (instance, namespace, workload) (increase(dnsguard_workload_query_duration_seconds_count[5m]))
-                - sum by (instance, namespace, workload) (increase(dnsguard_workload_query_duration_seconds_bucket{le="0.5"}[5m]))
-                >= 15
-            ) / sum by (instance, namespace, workload) (increase(dnsguard_workload_query_duration_seconds_count[5m])) >= 0.01
-          ) * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $value | humanizePercentage }} of the DNS responses to {{ $labels.namespace }}/{{ $labels.workload }} on {{ $labels.node }} take over 0.5 s."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardclientlatency
-      - alert: DNSGuardServingStale
-        expr: |-
-          (sum by (instance) (rate(dnsguard_responses_total{source="stale"}[5m])) > 0.1)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "dnsguard on {{ $labels.node }} is serving expired answers."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardservingstale
-  - name: dnsguard-process
-    rules:
-      - alert: DNSGuardAbsent
-        expr: absent(dnsguard_build_info)
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "No dnsguard instance is being scraped."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardabsent
-      # A target that is down has only `up`, so its earlier series identify it and its node.
-      - alert: DNSGuardDown
-        expr: |-
-          group by (instance, node) (last_over_time(dnsguard_build_info[1d]))
-          and on (instance) max by (instance) (up) == 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "dnsguard on {{ $labels.node }} has been unreachable for ten minutes."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguarddown
-      - alert: DNSGuardNotReady
-        expr: |-
-          (max by (instance) (dnsguard_ready) == 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "dnsguard on {{ $labels.node }} has not been ready for five minutes."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardnotready
-      - alert: DNSGuardConfigRefused
-        expr: |-
-          (min by (instance) (dnsguard_config_last_reload_successful) == 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "dnsguard on {{ $labels.node }} rejected its new configuration."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardconfigrefused
-      - alert: DNSGuardRestartRequired
-        expr: |-
-          (max by (instance) (dnsguard_config_restart_required) == 1)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 1h
-        labels: {severity: info}
-        annotations:
-          summary: "dnsguard on {{ $labels.node }} needs a restart to apply its configuration."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardrestartrequired
-      - alert: DNSGuardWatchStale
-        expr: |-
-          (min by (instance) (dnsguard_snapshot_age_seconds) > 180)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "dnsguard on {{ $labels.node }} has been unable to watch the API server for {{ $value | humanizeDuration }}."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardwatchstale
-  - name: dnsguard-queries
-    rules:
-      - alert: DNSGuardOverload
-        expr: |-
-          (sum by (instance, reason) (rate(dnsguard_shed_total[5m])) > 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "dnsguard on {{ $labels.node }} is shedding load: {{ $labels.reason }}."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardoverload
-      - alert: DNSGuardSocketDrops
-        expr: |-
-          (sum by (instance) (rate(dnsguard_socket_drops_total[5m])) > 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The listener on {{ $labels.node }} is dropping queries because its receive buffer is full."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardsocketdrops
-      - alert: DNSGuardCacheSmall
-        expr: |-
-          (
-            sum by (instance) (rate(dnsguard_cache_evictions_total[15m])) > 1
-            and max by (instance) (dnsguard_cache_bytes / dnsguard_cache_limit_bytes) > 0.95
-          ) * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 30m
-        labels: {severity: info}
-        annotations:
-          summary: "The cache on {{ $labels.node }} is full and evicts {{ $value | humanize }} entries per second."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardcachesmall
-  - name: dnsguard-upstream
-    rules:
-      # An error response is the server's fault only if a retry succeeds. Otherwise it is the name's.
       - alert: DNSGuardUpstreamFailing
-        expr: |-
-          (
-            sum by (instance, upstream) (
-              rate(dnsguard_upstream_failures_total{reason!="rcode"}[5m])
-              or rate(dnsguard_upstream_failures_total{reason="rcode"}[5m])
-                and on (instance) rate(dnsguard_upstream_successful_retries_total[5m]) > 0.05
-            ) / sum by (instance, upstream) (rate(dnsguard_upstream_queries_total[5m])) > 0.05
-            and sum by (instance, upstream) (rate(dnsguard_upstream_queries_total[5m])) > 1
-          ) * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 10m
+        expr: problem:dnsguard_nodes:count{problem="upstream"}
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the queries from {{ $labels.node }} to {{ $labels.upstream }} fail."
+          summary: Upstream DNS servers fail or are slow.
+          description: *nodes
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardupstreamfailing
-      - alert: DNSGuardUpstreamDown
-        expr: |-
-          (max by (instance, upstream, transport) (dnsguard_upstream_up) == 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
+      - alert: DNSGuardOverload
+        expr: problem:dnsguard_nodes:count{problem="overload"}
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.upstream }} does not respond to {{ $labels.node }} over {{ $labels.transport }}."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardupstreamdown
-      - alert: DNSGuardWrongAnswers
-        expr: |-
-          (sum by (instance, upstream) (rate(dnsguard_upstream_mismatched_responses_total[5m])) > 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
+          summary: dnsguard is overloaded.
+          description: *nodes
+          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardoverload
+      - alert: DNSGuardDown
+        expr: problem:dnsguard_nodes:count{problem="down"}
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} receives mismatched responses from {{ $labels.upstream }}."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardwronganswers
-  - name: dnsguard-interception
-    rules:
-      # More than half of the cache misses are reinjected.
-      - alert: DNSGuardHighReinjectRate
-        expr: |-
-          (
-            (sum by (instance) (rate(dnsguard_intercept_bypassed_total{reason=~"upstream_unusable|overload"}[5m]))
-              > 0.5 * sum by (instance) (rate(dnsguard_cache_misses_total[5m]))) > 0.1
-          ) * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "dnsguard on {{ $labels.node }} is reinjecting {{ $value | humanize }} queries per second."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardhighreinjectrate
+          summary: dnsguard is down or not ready.
+          description: *nodes
+          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguarddown
       - alert: DNSGuardNotIntercepting
-        expr: |-
-          (max by (instance, address) (dnsguard_intercept_active) == 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 10m
+        expr: problem:dnsguard_nodes:count{problem="interception"}
         labels: {severity: warning}
         annotations:
-          summary: "Queries to {{ $labels.address }} on {{ $labels.node }} are not intercepted."
+          summary: dnsguard is configured to cache, but does not intercept queries.
+          description: *nodes
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardnotintercepting
-      - alert: DNSGuardTooSlow
-        expr: |-
-          (sum by (instance) (increase(dnsguard_intercept_bypassed_total{reason=~"daemon_down|daemon_slow|ring_full"}[15m])) > 100)
-          * on (instance) group_left (node) instance:dnsguard_node:info
+      - alert: DNSGuardConfigNotApplied
+        expr: problem:dnsguard_nodes:count{problem="config"}
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} queries on {{ $labels.node }} bypassed dnsguard because it did not keep up."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardtooslow
-  - name: dnsguard-guard
-    rules:
+          summary: dnsguard has not applied its new configuration.
+          description: *nodes
+          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardconfignotapplied
+      - alert: DNSGuardWatchStale
+        expr: problem:dnsguard_nodes:count{problem="watch"}
+        labels: {severity: warning}
+        annotations:
+          summary: dnsguard cannot watch the API server.
+          description: *nodes
+          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardwatchstale
       - alert: DNSGuardKubeProxyLags
-        # A burst is normal: kube-proxy takes up to a second to apply an endpoint change.
-        expr: |-
-          (sum by (instance) (rate(dnsguard_guard_recreated_total[2m])) > 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 5m
+        expr: problem:dnsguard_nodes:count{problem="kube-proxy"}
         labels: {severity: warning}
         annotations:
-          summary: "kube-proxy on {{ $labels.node }} still routes new flows to removed DNS pods."
+          summary: kube-proxy still routes new flows to removed DNS pods.
+          description: *nodes
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardkubeproxylags
-      - alert: DNSGuardGuardErrors
-        expr: |-
-          (sum by (instance, op) (rate(dnsguard_guard_errors_total[5m])) > 0)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 10m
+      - alert: DNSGuardConntrack
+        expr: problem:dnsguard_nodes:count{problem="conntrack"}
         labels: {severity: warning}
         annotations:
-          summary: "The guard's {{ $labels.op }} operation is failing on {{ $labels.node }}."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardguarderrors
-  - name: dnsguard-conntrack
-    rules:
-      - alert: DNSGuardConntrackFull
-        expr: |-
-          (max by (instance) (dnsguard_conntrack_entries / (dnsguard_conntrack_limit > 0)) > 0.9)
-          * on (instance) group_left (node) instance:dnsguard_node:info
+          summary: The conntrack table is almost full, or the guard cannot use it.
+          description: *nodes
+          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardconntrack
+      # Targets that were scraped before and still exist raise DNSGuardDown instead.
+      - alert: DNSGuardAbsent
+        expr: absent(instance:dnsguard_node:info)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The conntrack table on {{ $labels.node }} is {{ $value | humanizePercentage }} full."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardconntrackfull
-      - alert: DNSGuardInsertFailed
-        expr: |-
-          (max by (instance) (rate(dnsguard_conntrack_insert_failed_total[5m])) > 1)
-          * on (instance) group_left (node) instance:dnsguard_node:info
-        for: 15m
-        labels: {severity: info}
-        annotations:
-          summary: "{{ $labels.node }} is dropping packets in conntrack insertion races."
-          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardinsertfailed
+          summary: No dnsguard instance is being scraped.
+          description: The other alerts cannot fire.
+          runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardabsent

@@ -1,0 +1,390 @@
+package deploy
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// signals are a node's series, without the prefix dnsguard_ and the target's labels. The value of a
+// counter is its rate per second.
+type signals map[string]float64
+
+func (s signals) with(others ...signals) signals {
+	all := maps.Clone(s)
+	for _, other := range others {
+		maps.Copy(all, other)
+	}
+	return all
+}
+
+const (
+	servfails  = `responses_total{source="upstream",rcode="SERVFAIL"}`
+	bypassed   = `responses_total{source="bypass",rcode="NOERROR"}`
+	unanswered = `unanswered_queries_total{}`
+	upstreamUp = `upstream_up{upstream="10.96.0.10:53",transport="udp"}`
+	fast       = `query_duration_seconds_bucket{le="0.5"}`
+)
+
+func state(name string) string { return fmt.Sprintf(`intercept_state_info{state=%q}`, name) }
+
+// workloads returns n workloads of 40 queries per second, of which the first few get errors at a rate.
+func workloads(n, failing int, rate float64) signals {
+	s := signals{servfails: float64(failing) * rate}
+	for i := range n {
+		labels := fmt.Sprintf(`namespace="shop",workload="app%d"`, i)
+		s["workload_queries_total{"+labels+"}"] = 40
+		if i < failing {
+			s[`workload_responses_total{rcode="SERVFAIL",`+labels+"}"] = rate
+		}
+	}
+	return s
+}
+
+// healthy is a node with some failures, all below the thresholds.
+var healthy = workloads(4, 4, 0.05).with(signals{
+	"up{}": 1, "ready{}": 1, "intercept_active{}": 1, upstreamUp: 1, unanswered: 0,
+	"config_last_reload_successful{}": 1, "snapshot_age_seconds{}": 5,
+	"query_duration_seconds_count{}": 160, fast: 159, "cache_misses_total{}": 10,
+	`upstream_queries_total{upstream="a"}`: 10, `upstream_failures_total{upstream="a",reason="timeout"}`: 0.2,
+	"conntrack_entries{}": 80, "conntrack_limit{}": 100,
+})
+
+// A fault replaces some of a healthy node's signals while it lasts.
+type fault struct {
+	name  string
+	alert string // on one node
+	cause string // of a warning
+	signals
+}
+
+const nodeFailures, clusterFailures = "DNSGuardNodeFailures", "DNSGuardClusterFailures"
+
+var faults = []fault{
+	{"CoreDNS is down", nodeFailures, "", workloads(1, 1, 30).with(signals{
+		state("outage"): 1, upstreamUp: 0, `responses_total{source="stale",rcode="NOERROR"}`: 50,
+		`intercept_bypassed_total{reason="upstream_unusable"}`: 10,
+	})},
+	{"CoreDNS is down in observe mode", nodeFailures, "", signals{state("observing"): 1, upstreamUp: 0, unanswered: 30.2, servfails: 0}},
+	{"the forwarder is dead", nodeFailures, "", workloads(4, 3, 20).with(signals{fast: 100})},
+
+	{"one name fails", "DNSGuardClientFailures", "failed queries", workloads(4, 1, 2).with(signals{`upstream_failures_total{upstream="a",reason="rcode"}`: 8})},
+	{"a health check fails", "DNSGuardUpstreamFailing", "failed health checks", signals{upstreamUp: 0, bypassed: 100}},
+	{"upstream queries time out", "DNSGuardUpstreamFailing", "failed queries", signals{`upstream_failures_total{upstream="a",reason="timeout"}`: 5}},
+	{"one DNS pod returns errors", "DNSGuardUpstreamFailing", "failed queries", signals{`upstream_failures_total{upstream="a",reason="rcode"}`: 5, "upstream_successful_retries_total{}": 5}},
+	{"responses are slow", "DNSGuardUpstreamFailing", "slow responses", signals{fast: 100}},
+	{"answers are stale", "DNSGuardUpstreamFailing", "stale answers", signals{`responses_total{source="stale",rcode="NOERROR"}`: 10}},
+	{"responses are spoofed", "DNSGuardUpstreamFailing", "mismatched responses", signals{"upstream_mismatched_responses_total{}": 1}},
+	{"misses are reinjected", "DNSGuardUpstreamFailing", "reinjected queries", signals{`intercept_bypassed_total{reason="upstream_unusable"}`: 9}},
+	{"load is shed", "DNSGuardOverload", "limit reached", signals{"shed_total{}": 1}},
+	{"the listener is flooded", "DNSGuardOverload", "receive buffer full", signals{"socket_drops_total{}": 1}},
+	{"the daemon is slow", "DNSGuardOverload", "daemon too slow", signals{`intercept_bypassed_total{reason="daemon_slow"}`: 50, state("slow"): 1, "intercept_active{}": 0}},
+	{"scrapes fail", "DNSGuardDown", "unreachable", signals{"up{}": 0}},
+	{"not ready", "DNSGuardDown", "not ready", signals{"ready{}": 0, "intercept_active{}": 0}},
+	{"interception is off", "DNSGuardNotIntercepting", "inactive", signals{"intercept_active{}": 0}},
+	{"the configuration is invalid", "DNSGuardConfigNotApplied", "rejected", signals{"config_last_reload_successful{}": 0}},
+	{"a key needs a restart", "DNSGuardConfigNotApplied", "restart required", signals{"config_restart_required{}": 1}},
+	{"the API server is down", "DNSGuardWatchStale", "watch failing", signals{"snapshot_age_seconds{}": 100}},
+	{"kube-proxy is stopped", "DNSGuardKubeProxyLags", "stale rules", signals{"guard_recreated_total{}": 1}},
+	{"conntrack is full", "DNSGuardConntrack", "table almost full", signals{"conntrack_entries{}": 95}},
+	{"the guard fails", "DNSGuardConntrack", "guard errors", signals{"guard_errors_total{}": 1}},
+}
+
+const (
+	// step is the resolution of scrape phases.
+	step = 5 * time.Second
+	// onset is 1 s after a scrape with the phase step, which is in turn just after an evaluation.
+	onset = 3*time.Minute + step + time.Second
+	// lasting is long enough for every alert to fire.
+	lasting = 10 * time.Minute
+	// aftermath is how long alerts are watched after a fault has ended.
+	aftermath = 6 * time.Minute
+
+	everFired = `group without (alertstate, severity, problem, instance) (last_over_time(ALERTS{alertstate="firing"}[1h]))`
+)
+
+// phases are offsets of scrapes: the latest and the earliest after onset, and one in between.
+var phases = []time.Duration{step, 2 * step, 8 * step}
+
+// A scrapedPod is scraped at phase and then every interval. It has a fault from onset for length.
+type scrapedPod struct {
+	node, pod               string
+	interval, phase, length time.Duration
+	fault                   signals
+	from, until             time.Duration // the pod's lifetime; until is unlimited if 0
+	period                  time.Duration // if set, the fault is active only in the first half of each period
+}
+
+// faultTime returns for how long the fault has been active up to a time.
+func (g scrapedPod) faultTime(at time.Duration) time.Duration {
+	since := min(max(at-onset, 0), g.length)
+	if g.period == 0 {
+		return since
+	}
+	return (since-since%g.period)/2 + min(since%g.period, g.period/2)
+}
+
+// series returns promtool's input up to end, at the resolution step.
+func (g scrapedPod) series(end time.Duration) (input []object) {
+	sick := healthy.with(g.fault, signals{fmt.Sprintf("build_info{node=%q}", g.node): 1})
+	for key, during := range sick {
+		name, labels, _ := strings.Cut(key, "{")
+		usual, always := healthy[key]
+		if name == "build_info" {
+			usual, always = 1, true
+		}
+		counter := strings.HasSuffix(name, "_total") || strings.HasPrefix(name, "query_duration")
+		values := slices.Repeat([]string{"_"}, int(end/step)+1)
+		for at := g.from + g.phase%g.interval; at <= end; at += g.interval {
+			faulty, value := g.faultTime(at+1) > g.faultTime(at), "stale"
+			switch {
+			case g.until > 0 && at >= g.until, faulty && sick["up{}"] == 0 && name != "up":
+			case counter:
+				value = fmt.Sprint(usual*at.Seconds() + (during-usual)*g.faultTime(at).Seconds())
+			case faulty:
+				value = fmt.Sprint(during)
+			case always:
+				value = fmt.Sprint(usual)
+			}
+			values[at/step] = value
+		}
+		if name != "up" {
+			name = "dnsguard_" + name
+		}
+		input = append(input, object{
+			"series": fmt.Sprintf(`%s{instance="%s:9453",pod=%q,%s`, name, g.node, cmp.Or(g.pod, g.node), labels),
+			"values": strings.Join(values, " "),
+		})
+	}
+	return input
+}
+
+// fleet returns a node for each phase.
+func fleet(s signals, interval, length time.Duration) (all []scrapedPod) {
+	for i, phase := range phases {
+		all = append(all, scrapedPod{node: fmt.Sprint("n", i), interval: interval, phase: phase, length: length, fault: s})
+	}
+	return all
+}
+
+// scenario returns a promtool test in which exactly the given alerts fire: within deadline after
+// onset, and no others until well after the fault.
+func scenario(name string, targets []scrapedPod, deadline time.Duration, alerts ...string) object {
+	var input []object
+	end := onset + targets[0].length + aftermath
+	if len(alerts) > 0 {
+		end += aftermath // until a page no longer suppresses warnings
+	}
+	for _, g := range targets {
+		input = append(input, g.series(end)...)
+	}
+	return object{
+		"name": name, "interval": step.String(), "input_series": input,
+		"promql_expr_test": []object{expect(everFired, onset+deadline, alerts), expect(everFired, end, alerts)},
+	}
+}
+
+// withText adds to a scenario the annotations of its only alert, a minute before a lasting fault ends.
+// An empty summary stands for the rule's own, which then must be free of templates.
+func withText(test object, r rule, labels map[string]string, summary, description string) object {
+	labels["severity"] = r.Labels["severity"]
+	test["alert_rule_test"] = []object{{
+		"alertname": r.Alert, "eval_time": (onset + lasting - time.Minute).String(),
+		"exp_alerts": []object{{"exp_labels": labels, "exp_annotations": object{
+			"summary": cmp.Or(summary, r.Annotations["summary"]), "description": description, "runbook_url": r.Annotations["runbook_url"],
+		}}},
+	}}
+	return test
+}
+
+func alertRule(t *testing.T, name string) rule {
+	t.Helper()
+	all := rules(t)
+	i := slices.IndexFunc(all, func(r rule) bool { return r.Alert == name })
+	if i < 0 {
+		t.Fatalf("there is no alert %s", name)
+	}
+	return all[i]
+}
+
+func named(alert string) string { return fmt.Sprintf("{alertname=%q}", alert) }
+
+func onNode(node string) string { return fmt.Sprintf("{alertname=%q,node=%q}", nodeFailures, node) }
+
+// Every alert, and every cause of a warning, must have a fault that raises it.
+func TestFaultsCoverRules(t *testing.T) {
+	alerts := 0
+	for _, r := range rules(t) {
+		covered := true
+		switch {
+		case r.Alert == clusterFailures, r.Alert == "DNSGuardAbsent": // see TestPages and TestAbsent
+			alerts++
+		case r.Alert != "":
+			alerts++
+			covered = slices.ContainsFunc(faults, func(f fault) bool { return f.alert == r.Alert })
+		case r.Labels["cause"] != "":
+			covered = slices.ContainsFunc(faults, func(f fault) bool {
+				return f.cause == r.Labels["cause"] && alertRule(t, f.alert).problem() == r.Labels["problem"]
+			})
+		}
+		if !covered {
+			t.Errorf("no fault raises %s %v", r.Alert, r.Labels)
+		}
+	}
+	if alerts > 12 {
+		t.Errorf("%d alerts, want at most 12: merge some", alerts)
+	}
+}
+
+// problem returns the problem that a warning reports.
+func (r rule) problem() string {
+	_, rest, _ := strings.Cut(r.Expr, `{problem="`)
+	name, _, _ := strings.Cut(rest, `"`)
+	return name
+}
+
+// A failure that lasts is one page in time, and a burst is none.
+func TestPages(t *testing.T) {
+	t.Parallel()
+	// At 60 s, only the fourth scrape tells a lasting failure from one of 2 minutes. It can come
+	// 4 minutes after the onset, and the next evaluation 30 s later.
+	deadlines := map[time.Duration]time.Duration{30 * time.Second: 4 * time.Minute, time.Minute: 4*time.Minute + 30*time.Second}
+	for _, f := range faults {
+		if f.alert != nodeFailures {
+			continue
+		}
+		t.Run(f.name, func(t *testing.T) {
+			t.Parallel()
+			var tests []object
+			for interval, deadline := range deadlines {
+				for _, length := range []time.Duration{32 * time.Second, 75 * time.Second, 2 * time.Minute, lasting} {
+					name, nodes := fmt.Sprintf("for %v, scraped every %v", length, interval), fleet(f.signals, interval, length)
+					cluster := scenario(name+", all nodes", nodes, deadline)
+					if length == lasting {
+						cluster = withText(scenario(name+", all nodes", nodes, deadline, named(clusterFailures)),
+							alertRule(t, clusterFailures), map[string]string{}, "DNS is failing on 3 nodes.", "Most failures: n0, n1, n2.")
+					}
+					tests = append(tests, cluster)
+					for _, g := range nodes {
+						var want []string
+						if length == lasting {
+							want = []string{onNode(g.node)}
+						}
+						tests = append(tests, scenario(name+", only "+g.node, []scrapedPod{g}, deadline, want...))
+					}
+				}
+			}
+			promtool(t, tests...)
+		})
+	}
+}
+
+// A problem that lasts is one warning that names its nodes, and a burst is none.
+func TestWarnings(t *testing.T) {
+	t.Parallel()
+	const deadline = 9 * time.Minute
+	for _, f := range faults {
+		if f.alert == nodeFailures {
+			continue
+		}
+		t.Run(f.name, func(t *testing.T) {
+			t.Parallel()
+			r := alertRule(t, f.alert)
+			want, labels, summary := named(f.alert), map[string]string{"problem": r.problem()}, ""
+			if f.alert == "DNSGuardClientFailures" {
+				want, summary = `{alertname="DNSGuardClientFailures",namespace="shop",workload="app0"}`, "DNS queries of shop/app0 fail."
+				labels["namespace"], labels["workload"] = "shop", "app0"
+			}
+			// Warnings persist per node, so one run checks all bursts.
+			var bursts []scrapedPod
+			for _, interval := range []time.Duration{30 * time.Second, time.Minute} {
+				for _, length := range []time.Duration{2 * time.Minute, 32 * time.Second} {
+					for _, g := range fleet(f.signals, interval, length) {
+						g.node = fmt.Sprint("n", len(bursts))
+						bursts = append(bursts, g)
+					}
+				}
+			}
+			promtool(t,
+				scenario("bursts", bursts, 0),
+				withText(scenario("one node", fleet(f.signals, 30*time.Second, lasting)[:1], deadline, want),
+					r, labels, summary, fmt.Sprintf("On 1 node: n0 (%s).", f.cause)),
+				withText(scenario("all nodes", fleet(f.signals, time.Minute, lasting), deadline, want),
+					r, labels, summary, fmt.Sprintf("On 3 nodes, including n0 (%[1]s), n1 (%[1]s), n2 (%[1]s).", f.cause)),
+			)
+		})
+	}
+}
+
+func TestAbsent(t *testing.T) {
+	t.Parallel()
+	down := signals{"up{}": 0}
+	without := func(test object) object { // as if the targets had been removed
+		test["input_series"] = slices.DeleteFunc(test["input_series"].([]object), func(o object) bool { return strings.HasPrefix(o["series"].(string), "up{") })
+		return test
+	}
+	for _, interval := range []time.Duration{30 * time.Second, time.Minute} {
+		promtool(t,
+			without(scenario("burst", fleet(down, interval, 2*time.Minute), 0)),
+			without(scenario("lasting", fleet(down, interval, lasting), 7*time.Minute, named("DNSGuardAbsent"))),
+		)
+	}
+}
+
+func TestAlertScenarios(t *testing.T) {
+	t.Parallel()
+	const interval, page, warning = 30 * time.Second, 4 * time.Minute, 9 * time.Minute
+	outage := faults[0].signals
+	node := func(name string, s signals, length time.Duration) scrapedPod {
+		return scrapedPod{node: name, interval: interval, phase: step, length: length, fault: s}
+	}
+	one := func(s signals) []scrapedPod { return []scrapedPod{node("a", s, lasting)} }
+	client := func(i int) string {
+		return fmt.Sprintf(`{alertname="DNSGuardClientFailures",namespace="shop",workload="app%d"}`, i)
+	}
+	// moved replaces the pod at a time, and both pods are scraped for overlap.
+	moved := func(g scrapedPod, at, overlap time.Duration) []scrapedPod {
+		next := g
+		g.until, next.pod, next.from = at+overlap, "canary", at
+		return []scrapedPod{g, next}
+	}
+	idle := signals{}
+	for key := range healthy {
+		if strings.Contains(key, "app2") || strings.Contains(key, "app3") {
+			idle[key] = 0
+		}
+	}
+	crashLoop := node("a", faults[1].signals, 2*lasting)
+	crashLoop.period = 3 * time.Minute
+	oneName := workloads(1, 1, 2).with(signals{upstreamUp: 0})
+	promtool(t,
+		withText(scenario("one broken node among healthy ones", append(one(outage), node("b", nil, 0), node("c", nil, 0)), page, onNode("a")),
+			alertRule(t, nodeFailures), map[string]string{"node": "a", "instance": "a:9453"},
+			"DNS is failing on a.", "30.0 queries per second get an error or no response."),
+		scenario("one node recovers last", append(one(outage), node("b", outage, 4*time.Minute)), page, named(clusterFailures)),
+		scenario("a quiet node sees only failed health checks in an outage",
+			append(fleet(outage, interval, lasting), node("quiet", signals{upstreamUp: 0, servfails: 0}, lasting)), page, named(clusterFailures)),
+		scenario("one name fails for both workloads of a quiet node", one(workloads(2, 2, 2).with(idle)), warning, client(0), client(1)),
+		scenario("half of the workloads fail", one(workloads(6, 3, 2)), warning, client(0), client(1), client(2)),
+		withText(scenario("many workloads fail", fleet(workloads(20, 6, 2), interval, lasting)[:1], warning, named("DNSGuardClientFailures")),
+			alertRule(t, "DNSGuardClientFailures"), map[string]string{"problem": "workload"},
+			"DNS queries of many workloads fail.", "On 1 node: n0 (failed queries)."),
+		scenario("one name fails on a node that is cut off", one(oneName.with(signals{state("node_cut_off"): 1, "ready{}": 0})),
+			warning, client(0), named("DNSGuardDown")),
+		scenario("the same in observe mode", one(oneName.with(signals{state("observing"): 1, bypassed: 100})),
+			warning, client(0), named("DNSGuardUpstreamFailing")),
+		scenario("CoreDNS is down half of the time", []scrapedPod{crashLoop}, 12*time.Minute, named("DNSGuardUpstreamFailing")),
+		scenario("NXDOMAIN is not a failure", one(signals{
+			`responses_total{source="upstream",rcode="NXDOMAIN"}`:                         30,
+			`workload_responses_total{rcode="NXDOMAIN",namespace="shop",workload="app0"}`: 30,
+		}), warning),
+		scenario("a failing node moves to another release", moved(node("a", outage, lasting), 4*time.Minute, time.Minute), page, onNode("a")),
+		scenario("a pod is replaced at the end of a burst", moved(node("a", faults[2].signals, 2*time.Minute), 5*time.Minute+interval, 0), page),
+		scenario("the next pod does not start either", moved(node("a", signals{"up{}": 0}, 30*time.Minute), 4*time.Minute, 0),
+			warning, named("DNSGuardDown")),
+	)
+}
