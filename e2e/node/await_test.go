@@ -72,8 +72,8 @@ func TestNodeAwaitsService(t *testing.T) {
 				start := time.Now()
 				d.awaitReady()
 				t.Logf("ready %v after the Service appeared", time.Since(start))
-				if got := d.metric("dnsguard_dns_service_unknown"); got != 0 {
-					t.Errorf("dns_service_unknown is %v", got)
+				if got := d.get("/readyz"); strings.Contains(got, "service-unknown") {
+					t.Errorf("/readyz: %s", got)
 				}
 				if intercepts && !n.intercepted(n.pod, linkLocal4) {
 					t.Error("queries are not intercepted")
@@ -219,8 +219,8 @@ func (d *daemon) checkWaiting(why string) {
 	if body := d.get("/statusz"); !strings.Contains(body, reason) {
 		d.t.Errorf("/statusz lacks the reason:\n%s", body)
 	}
-	if awaited, ready := d.metric("dnsguard_dns_service_unknown"), d.metric("dnsguard_ready"); awaited != 1 || ready != 0 {
-		d.t.Errorf("dns_service_unknown is %v, ready %v", awaited, ready)
+	if ready := d.metric("dnsguard_ready"); ready != 0 {
+		d.t.Errorf("dnsguard_ready is %v", ready)
 	}
 	if code, out := d.n.command("health", "--control", d.control); code != exitOK {
 		d.t.Errorf("health: code %d: %s", code, out)

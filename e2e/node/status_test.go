@@ -153,7 +153,7 @@ func TestNodeIncidentReports(t *testing.T) {
 			t.Run(tt.name, func(t *testing.T) {
 				n := newCoreDNSNode(t, deadDomain+testbed.KubeadmCorefile)
 				pod := n.addDeploymentPod(cartPod)
-				d := n.start("a", intercepting(n)...)
+				d := n.start("a", append(intercepting(n), "metrics: {detailed: true}")...)
 				defer d.stop()
 				d.awaitProbed()
 				var client outcomes

@@ -35,6 +35,12 @@ type Config struct {
 	Guard         Guard            `yaml:"guard" doc:"Deletion of UDP conntrack entries that point to removed endpoints."`
 	Limits        Limits           `yaml:"limits" doc:"Concurrency limits, in total and per client."`
 	Log           Log              `yaml:"log" doc:"Logging. Everything but queries goes to standard error."`
+	Metrics       Metrics          `yaml:"metrics" doc:"What '/metrics' exports."`
+}
+
+// Metrics selects optional metrics.
+type Metrics struct {
+	Detailed bool `yaml:"detailed" default:"false" doc:"Also export each workload's latency and successful responses, and all metrics of the Go runtime. That adds 10 series per workload and about 40 per node."`
 }
 
 // An AAAAPolicy selects how AAAA queries are answered.

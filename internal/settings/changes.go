@@ -15,7 +15,7 @@ func RestartKeys(old, next *config.Config) []string {
 	like := *old
 	like.Upstreams, like.Timeouts = next.Upstreams, next.Timeouts
 	like.Cache.Zones, like.Cache.Prefetch = next.Cache.Zones, next.Cache.Prefetch
-	like.Search, like.AAAA, like.Limits = next.Search, next.AAAA, next.Limits
+	like.Search, like.AAAA, like.Limits, like.Metrics = next.Search, next.AAAA, next.Limits, next.Metrics
 	like.Intercept.Exclude, like.Log.Level, like.Log.Queries = next.Intercept.Exclude, next.Log.Level, next.Log.Queries
 	return like.Differences(next)
 }
