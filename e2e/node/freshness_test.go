@@ -218,9 +218,12 @@ func TestServiceWatchForbidden(t *testing.T) {
 			t.Errorf("%s stays cached: %v", name, got)
 		}
 	}
+	age := func() float64 { return d.metric("dnsguard_snapshot_age_seconds") }
+	await(t, "the watch's age in the metrics", func() bool { return age() > 2 })
 
 	n.API.Forbid()
 	n.awaitServiceWatch()
+	await(t, "the age to reset", func() bool { return age() == 0 })
 	await(t, "the warning to clear", func() bool { return !strings.Contains(d.get("/readyz"), "cannot watch Services") })
 }
 
