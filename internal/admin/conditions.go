@@ -71,6 +71,12 @@ func (c *Conditions) Get() (all []finding.Finding, ready bool) {
 	return all, c.ready()
 }
 
+func (c *Conditions) has(k finding.Kind) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.texts[k] != ""
+}
+
 func (c *Conditions) ready() bool {
 	for k := range c.texts {
 		if k.NotReady {

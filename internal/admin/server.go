@@ -43,6 +43,7 @@ const (
 // Options configure a [Server].
 type Options struct {
 	Version    string
+	Release    string // the Helm release or manifest that the daemon belongs to, if any
 	Log        *slog.Logger
 	QueryLog   slog.Handler // receives the records of log.queries
 	Conditions *Conditions
@@ -142,7 +143,7 @@ func (srv *Server) Start() (stop func()) {
 	var running sync.WaitGroup
 	if cfg.HTTP != "" {
 		running.Go(func() {
-			srv.serve(ctx, finding.HTTPUnavailable, srv.handler(metrics, false), func() (net.Listener, error) { return listenHTTP(ctx, cfg.HTTP) })
+			srv.servePort(ctx, srv.handler(metrics, false), func() (net.Listener, error) { return listenHTTP(ctx, cfg.HTTP) })
 		})
 	}
 	if cfg.Control != "" {
@@ -168,11 +169,14 @@ func (srv *Server) Start() (stop func()) {
 
 func (srv *Server) serve(ctx context.Context, unavailable finding.Kind, h http.Handler, listen func() (net.Listener, error)) {
 	l, err := listen()
-	for ; err != nil; l, err = listen() {
-		srv.opts.Conditions.Set(unavailable, "dnsguard cannot open a socket for operators: "+err.Error())
+	for first := true; err != nil; first = false {
+		// The holder of the node lock is expected to have the port too. At first the lock has not been tried.
+		expected := unavailable == finding.HTTPUnavailable && (first || srv.opts.Conditions.has(finding.NodeLocked))
+		srv.opts.Conditions.SetIf(!expected, unavailable, "dnsguard cannot open a socket for operators: "+err.Error())
 		if !ctxtime.Sleep(ctx, listenRetry) {
 			return
 		}
+		l, err = listen()
 	}
 	srv.opts.Conditions.Set(unavailable, "")
 	s := &http.Server{

@@ -134,7 +134,8 @@ func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a.health = health.New(health.Dialing(upstreamDialer(cfg).DialContext))
 	a.conditions = admin.NewConditions(a.log)
 	a.admin = admin.NewServer(admin.Options{
-		Version: o.Version, Log: a.log, QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil), Conditions: a.conditions, Shutdown: shutdown,
+		Version: o.Version, Release: os.Getenv("RELEASE_NAME"),
+		Log: a.log, QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil), Conditions: a.conditions, Shutdown: shutdown,
 	})
 	return a
 }

@@ -42,6 +42,9 @@ var (
 	ShuttingDown     = defineNotReady("shutting-down")
 )
 
+// OverlapRemedy says what to do about [NodeLocked] if two releases select the same node.
+const OverlapRemedy = "uninstall one, or set canary=true in exactly one"
+
 // Queries that bypass the cache, and the link-local address.
 var (
 	InterceptOff        = define("intercept-off", Notice)

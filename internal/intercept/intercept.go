@@ -164,7 +164,9 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 	if i.lock == nil {
 		lock, err := i.node.lock()
 		if err != nil {
-			status.Reason = fmt.Errorf("%w; waiting for the node lock: run only one dnsguard per node", err)
+			if status.Reason = err; errors.Is(err, ErrLocked) {
+				status.Reason = fmt.Errorf("%w: unless it is terminating, two releases select this node; %s", err, finding.OverlapRemedy)
+			}
 			return status
 		}
 		i.lock = lock
