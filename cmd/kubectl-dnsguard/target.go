@@ -59,6 +59,7 @@ func (t *target) run(body func(ctx context.Context, s *session, args []string) e
 		if err != nil {
 			return cli.WithCode(cli.ExitNoDaemon, err)
 		}
+		s.checkReleases()
 		s.checkVersions(cmd.Context())
 		return body(cmd.Context(), s, args)
 	}

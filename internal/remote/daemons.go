@@ -18,7 +18,9 @@ import (
 const (
 	daemonSelector = "app.kubernetes.io/name=dnsguard"
 	container      = "dnsguard"
+	releaseLabel   = "app.kubernetes.io/instance"
 	offLabel       = "dnsguard.io/off"
+	canaryLabel    = "dnsguard.io/canary"
 )
 
 // Daemon is the dnsguard pod of a node.
@@ -27,6 +29,9 @@ type Daemon struct {
 	// Image identifies the running image. Daemons with the same image have the same version.
 	Image string
 	Phase Phase
+	// Releases are those that have a pod on the node that is not being deleted, sorted. More than one
+	// is a misconfiguration.
+	Releases []string
 
 	reason  string // why it is not running
 	created metav1.Time
@@ -43,8 +48,8 @@ const (
 	NotRunning
 )
 
-// Daemons returns the daemon of a node or, if node is empty, of all nodes, sorted by node. Finding
-// none is an error.
+// Daemons returns the daemon of a node or, if node is empty, of all nodes, sorted by node and
+// whatever their release. Finding none is an error.
 func (c *Client) Daemons(ctx context.Context, node string) ([]Daemon, error) {
 	request := func() *rest.Request {
 		r := c.pods(c.namespace).Param("labelSelector", daemonSelector)
@@ -76,7 +81,20 @@ func (c *Client) Daemons(ctx context.Context, node string) ([]Daemon, error) {
 	slices.SortFunc(daemons, func(a, b Daemon) int {
 		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Phase, b.Phase), a.created.Compare(b.created.Time), cmp.Compare(a.Pod, b.Pod))
 	})
-	return slices.CompactFunc(daemons, func(a, b Daemon) bool { return a.Node == b.Node }), nil
+	return onePerNode(daemons), nil
+}
+
+// onePerNode keeps the first of each node's consecutive daemons, with the releases of all.
+func onePerNode(daemons []Daemon) (kept []Daemon) {
+	for _, d := range daemons {
+		if len(kept) == 0 || kept[len(kept)-1].Node != d.Node {
+			kept = append(kept, d)
+			continue
+		}
+		first := &kept[len(kept)-1]
+		first.Releases = slices.Compact(slices.Sorted(slices.Values(append(first.Releases, d.Releases...))))
+	}
+	return kept
 }
 
 // isDaemon rejects other pods with dnsguard's label, such as a test client.
@@ -87,6 +105,9 @@ func isDaemon(p *corev1.Pod) bool {
 
 func newDaemon(p *corev1.Pod) Daemon {
 	d := Daemon{Node: p.Spec.NodeName, Pod: p.Name, Phase: NotRunning, reason: cmp.Or(p.Status.Reason, string(p.Status.Phase)), created: p.CreationTimestamp}
+	if release := p.Labels[releaseLabel]; release != "" && p.DeletionTimestamp == nil {
+		d.Releases = []string{release}
+	}
 	i := slices.IndexFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.Name == container })
 	if i < 0 {
 		return d
@@ -167,6 +188,9 @@ func excluded(labels map[string]string) string {
 	}
 	if os := labels[corev1.LabelOSStable]; os != "" && os != "linux" {
 		return "the node runs " + os
+	}
+	if _, canary := labels[canaryLabel]; canary {
+		return "the node has the label " + canaryLabel + ": remove it, or install a release with canary=true"
 	}
 	return ""
 }
