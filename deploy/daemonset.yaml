@@ -8,13 +8,13 @@
 #
 # or run "go run -C deploy ./release" and load dist/dnsguard-image-ARCH.tar on every node.
 #
-# See docs/guide/install.md for observe mode, a canary node, other distributions and rollback.
+# See docs/guide/install.md for observe mode, a staged rollout, other distributions and rollback.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: dnsguard
   namespace: kube-system
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 ---
 # The DNS Service and its endpoints. Update this Role if you change kubernetes.dnsService or
 # guard.services.
@@ -23,7 +23,7 @@ kind: Role
 metadata:
   name: dnsguard
   namespace: kube-system
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 rules:
   - apiGroups: [""]
     resources: [services]
@@ -38,7 +38,7 @@ kind: RoleBinding
 metadata:
   name: dnsguard
   namespace: kube-system
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: dnsguard}
 subjects:
   - {kind: ServiceAccount, name: dnsguard, namespace: kube-system}
@@ -50,7 +50,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: dnsguard
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 rules:
   - apiGroups: [""]
     resources: [pods, namespaces, services]
@@ -60,7 +60,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: dnsguard
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: dnsguard}
 subjects:
   - {kind: ServiceAccount, name: dnsguard, namespace: kube-system}
@@ -73,7 +73,7 @@ kind: ConfigMap
 metadata:
   name: dnsguard
   namespace: kube-system
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 data:
   config.yaml: |
     listen: [169.254.20.10]       # for pods configured for NodeLocal DNSCache
@@ -84,10 +84,10 @@ kind: DaemonSet
 metadata:
   name: dnsguard
   namespace: kube-system
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 spec:
   selector:
-    matchLabels: {app.kubernetes.io/name: dnsguard}
+    matchLabels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
   # No surge: queries fail open to kube-dns between the two pods, and a second pod could
   # cause evictions on a full node.
   updateStrategy:
@@ -96,7 +96,7 @@ spec:
   minReadySeconds: 5
   template:
     metadata:
-      labels: {app.kubernetes.io/name: dnsguard}
+      labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9453"
@@ -114,6 +114,7 @@ spec:
                   - {key: dnsguard.io/off, operator: DoesNotExist}
                   - {key: type, operator: NotIn, values: [virtual-kubelet]}
                   - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  - {key: dnsguard.io/canary, operator: DoesNotExist} # left to a canary release
       tolerations:
         - operator: Exists
       hostNetwork: true           # for pods' veths and the node's conntrack table
@@ -129,6 +130,9 @@ spec:
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            # Probes name it too, because another release's daemon may have the port.
+            - name: RELEASE_NAME
+              value: dnsguard
             # The default, one per core of the node, only adds wake-ups and memory.
             - name: GOMAXPROCS
               value: "2"
@@ -156,14 +160,14 @@ spec:
               add: [BPF, NET_ADMIN, NET_RAW, PERFMON]
           # Loopback avoids host firewalls. The initial delay avoids a Warning event on every start.
           livenessProbe:
-            httpGet: {path: /healthz, port: 9453, host: 127.0.0.1}
+            httpGet: {path: /healthz, port: 9453, host: 127.0.0.1, httpHeaders: [{name: Dnsguard-Release, value: dnsguard}]}
             initialDelaySeconds: 3
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 30 # a hang fails open, and a full conntrack table fails probes
           # Readiness only gates rollouts. Failing open does not depend on it.
           readinessProbe:
-            httpGet: {path: /readyz, port: 9453, host: 127.0.0.1}
+            httpGet: {path: /readyz, port: 9453, host: 127.0.0.1, httpHeaders: [{name: Dnsguard-Release, value: dnsguard}]}
             initialDelaySeconds: 3
             periodSeconds: 5
             timeoutSeconds: 5

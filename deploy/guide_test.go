@@ -50,10 +50,10 @@ func TestGuide(t *testing.T) {
 	}
 
 	// Each Helm command must render objects that pass the common checks.
-	helm := regexp.MustCompile(`helm (?:install|upgrade) dnsguard dist/dnsguard-0.1.0.tgz -n (\S+)([^\n]*)`).FindAllStringSubmatch(guide, -1)
+	helm := regexp.MustCompile(`helm (?:install|upgrade) (\S+) dist/dnsguard-0.1.0.tgz -n (\S+)([^\n]*)`).FindAllStringSubmatch(guide, -1)
 	for _, m := range helm {
 		var presets []string
-		for _, file := range regexp.MustCompile(`-f deploy/helm/dnsguard/presets/(\w+)`).FindAllStringSubmatch(m[2], -1) {
+		for _, file := range regexp.MustCompile(`-f deploy/helm/dnsguard/presets/(\w+)`).FindAllStringSubmatch(m[3], -1) {
 			presets = append(presets, file[1])
 		}
 		text, err := Presets(presets...)
@@ -64,7 +64,7 @@ func TestGuide(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, set := range regexp.MustCompile(`--set '?([^' ]+)`).FindAllStringSubmatch(m[2], -1) {
+		for _, set := range regexp.MustCompile(`--set '?([^' ]+)`).FindAllStringSubmatch(m[3], -1) {
 			if err := strvals.ParseInto(set[1], values); err != nil {
 				t.Errorf("%s: %v", m[0], err)
 			}
@@ -72,7 +72,7 @@ func TestGuide(t *testing.T) {
 		if text, err = values.YAML(); err != nil {
 			t.Fatal(err)
 		}
-		rendered, err := template(t, m[1], string(text))
+		rendered, err := templateRelease(t, m[1], m[2], string(text))
 		if err != nil {
 			t.Errorf("%s: %v", m[0], err)
 			continue

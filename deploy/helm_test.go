@@ -42,10 +42,15 @@ func loadChart(t *testing.T) *chart.Chart {
 // strict mode gives the same output, so the templates use no undefined value.
 func template(t *testing.T, namespace, values string) (string, error) {
 	t.Helper()
+	return templateRelease(t, "dnsguard", namespace, values)
+}
+
+func templateRelease(t *testing.T, release, namespace, values string) (string, error) {
+	t.Helper()
 	c := loadChart(t)
-	out, err := Chart(c, namespace, values)
+	out, err := renderWith(engine.Engine{}, c, release, namespace, values)
 	if err == nil && !strings.Contains(values, "null") {
-		if strict, err := renderWith(engine.Engine{Strict: true}, c, namespace, values); err != nil || !bytes.Equal(strict, out) {
+		if strict, err := renderWith(engine.Engine{Strict: true}, c, release, namespace, values); err != nil || !bytes.Equal(strict, out) {
 			t.Errorf("strictly: %v\n%s", err, cmp.Diff(string(out), string(strict)))
 		}
 	}
@@ -54,13 +59,30 @@ func template(t *testing.T, namespace, values string) (string, error) {
 
 func renderChart(t *testing.T, values string) objects {
 	t.Helper()
-	text, err := template(t, "kube-system", values)
+	return renderRelease(t, "dnsguard", values)
+}
+
+func renderRelease(t *testing.T, release, values string) objects {
+	t.Helper()
+	text, err := templateRelease(t, release, "kube-system", values)
 	if err != nil {
 		t.Fatal(err)
 	}
 	all, err := decode([]byte(text))
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
+	}
+	return all
+}
+
+// withoutHelmLabels removes the labels that only the chart sets, and any others given.
+func withoutHelmLabels(all objects, others ...string) objects {
+	for _, o := range all {
+		labels := o.GetLabels()
+		for _, key := range append(others, "app.kubernetes.io/managed-by", "app.kubernetes.io/version", "helm.sh/chart") {
+			delete(labels, key)
+		}
+		o.SetLabels(labels)
 	}
 	return all
 }
@@ -90,7 +112,7 @@ func TestChart(t *testing.T) {
 	all := renderChart(t, "")
 	check(t, all)
 	delete(only[*appsv1.DaemonSet](t, all).Spec.Template.Annotations, "checksum/config")
-	equal(t, all, decodeFile(t, "daemonset.yaml"))
+	equal(t, withoutHelmLabels(all), decodeFile(t, "daemonset.yaml"))
 }
 
 func TestChartRollsOnConfigChange(t *testing.T) {
@@ -197,7 +219,7 @@ func TestChartValues(t *testing.T) {
 		}},
 		"monitored": {values: `podMonitor: {enabled: true}`, test: func(t *testing.T, all objects) {
 			want := decodeFile(t, filepath.Join("monitoring", "podmonitor.yaml"))
-			if diff := cmp.Diff(only[*unstructured.Unstructured](t, want), only[*unstructured.Unstructured](t, all)); diff != "" {
+			if diff := cmp.Diff(only[*unstructured.Unstructured](t, want), only[*unstructured.Unstructured](t, withoutHelmLabels(all))); diff != "" {
 				t.Errorf("(-monitoring/podmonitor.yaml +chart)\n%s", diff)
 			}
 		}},
@@ -235,7 +257,7 @@ func TestChartAlerts(t *testing.T) {
 		}
 		all := renderChart(t, values)
 		check(t, all)
-		if diff := cmp.Diff(only[*unstructured.Unstructured](t, want), only[*unstructured.Unstructured](t, all)); diff != "" {
+		if diff := cmp.Diff(only[*unstructured.Unstructured](t, want), only[*unstructured.Unstructured](t, withoutHelmLabels(all, instanceLabel))); diff != "" {
 			t.Errorf("%s (-monitoring/prometheusrule.yaml +chart)\n%s", values, diff)
 		}
 	}
@@ -261,6 +283,7 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 		"limit below the cache":     {`resources: {limits: {memory: 0.1G}}`, "at least 112Mi"},
 		"no cluster domain":         {`config: {clusterDomain: ""}`, "clusterDomain"},
 		"positional argument":       {`extraArgs: [cleanup]`, "extraArgs"},
+		"string for canary":         {`canary: "false"`, "canary"},
 		"pull policy":               {`image: {pullPolicy: Sometimes}`, "pullPolicy"},
 		"runbook with a fragment":   {`prometheusRule: {runbookURL: "https://a.example/b#c"}`, "runbookURL"},
 		"relative runbook URL":      {`prometheusRule: {runbookURL: docs/runbook.md}`, "runbookURL"},

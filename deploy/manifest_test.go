@@ -48,7 +48,7 @@ func TestRemove(t *testing.T) {
 			t.Errorf("%s %q: %v\n%s", c.Image, c.Command, err, out)
 		}
 	}
-	for label, want := range map[string]bool{"": true, "dnsguard.io/off=true": true, "type=virtual-kubelet": false} {
+	for label, want := range map[string]bool{"": true, "dnsguard.io/off=true": true, canaryNode: true, "type=virtual-kubelet": false} {
 		if got := runsOn(t, spec.Affinity, label); got != want {
 			t.Errorf("on a node with the label %q: %v", label, got)
 		}
@@ -91,7 +91,7 @@ func check(t *testing.T, all objects) {
 	checkIdentity(t, all, ds)
 	checkNode(t, cfg, ds, c)
 	checkPrivileges(t, cfg, spec, c)
-	checkProbes(t, cfg, spec, c)
+	checkProbes(t, cfg, spec, c, ds.Labels[instanceLabel])
 	checkUpdate(t, ds)
 	checkMetrics(t, cfg, all, ds)
 	checkMemory(t, c)
@@ -184,7 +184,7 @@ func checkIdentity(t *testing.T, all objects, ds *appsv1.DaemonSet) {
 			t.Errorf("the selector wants %s=%s, the pods have %q", key, value, ds.Spec.Template.Labels[key])
 		}
 	}
-	if len(ds.Spec.Selector.MatchLabels) != 1 {
+	if selector := ds.Spec.Selector.MatchLabels; len(selector) != 2 || selector[nameLabel] != "dnsguard" || selector[instanceLabel] == "" {
 		t.Errorf("the selector cannot be changed later: %v", ds.Spec.Selector.MatchLabels)
 	}
 }
@@ -212,11 +212,15 @@ func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.
 	if spec.NodeSelector["kubernetes.io/os"] != "linux" {
 		t.Errorf("nodeSelector %v", spec.NodeSelector)
 	}
+	var stage string
+	if runsOn(t, spec.Affinity, canaryNode) { // TestStagedRollout checks which releases do
+		stage = canaryNode
+	}
 	for label, want := range map[string]bool{
 		"": true, "dnsguard.io/off=": false, "dnsguard.io/off=true": false,
 		"type=virtual-kubelet": false, "eks.amazonaws.com/compute-type=fargate": false, "eks.amazonaws.com/compute-type=ec2": true,
 	} {
-		if got := runsOn(t, spec.Affinity, label); got != want {
+		if got := runsOn(t, spec.Affinity, stage, label); got != want {
 			t.Errorf("on a node with the label %q: %v", label, got)
 		}
 	}
@@ -240,15 +244,17 @@ func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.
 	}
 }
 
-// runsOn reports whether a pod may run on a node with a label (key=value).
-func runsOn(t *testing.T, affinity *corev1.Affinity, label string) bool {
+// runsOn reports whether a pod may run on a node with labels (key=value).
+func runsOn(t *testing.T, affinity *corev1.Affinity, nodeLabels ...string) bool {
 	t.Helper()
 	if affinity == nil || affinity.NodeAffinity == nil || affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
 		return true
 	}
 	node := labels.Set{}
-	if key, value, ok := strings.Cut(label, "="); ok {
-		node[key] = value
+	for _, label := range nodeLabels {
+		if key, value, ok := strings.Cut(label, "="); ok {
+			node[key] = value
+		}
 	}
 	operators := map[corev1.NodeSelectorOperator]selection.Operator{
 		corev1.NodeSelectorOpIn: selection.In, corev1.NodeSelectorOpNotIn: selection.NotIn,
@@ -305,9 +311,12 @@ func confined(t *testing.T, c corev1.Container, capabilities []corev1.Capability
 	}
 }
 
-// checkProbes checks that the probes match the configured HTTP address.
-func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1.Container) {
+// checkProbes checks that the probes match the configured HTTP address and the daemon's release.
+func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1.Container, release string) {
 	t.Helper()
+	if !slices.Contains(c.Env, corev1.EnvVar{Name: "RELEASE_NAME", Value: release}) {
+		t.Errorf("the environment %v lacks RELEASE_NAME=%s", c.Env, release)
+	}
 	if source := volumeAt(t, spec, c, path.Dir(cfg.Control)); source.EmptyDir == nil {
 		t.Errorf("%s is not on an emptyDir: %+v", cfg.Control, source)
 	}
@@ -330,6 +339,7 @@ func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1
 			failures = 3
 		}
 		if p == nil || p.HTTPGet == nil || p.HTTPGet.Path != path || p.HTTPGet.Port.String() != port || p.HTTPGet.Host != host ||
+			!slices.Equal(p.HTTPGet.HTTPHeaders, []corev1.HTTPHeader{{Name: "Dnsguard-Release", Value: release}}) ||
 			p.FailureThreshold != failures || p.InitialDelaySeconds < 3 {
 			t.Errorf("http %q: probe of %s: %+v", cfg.HTTP, path, p)
 		}

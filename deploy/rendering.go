@@ -26,17 +26,17 @@ func Presets(names ...string) (string, error) {
 	return chartutil.Values(all).YAML()
 }
 
-// Chart renders a chart with values in YAML, like helm template.
+// Chart renders a chart as the release dnsguard with values in YAML, like helm template.
 func Chart(c *chart.Chart, namespace, values string) ([]byte, error) {
-	return renderWith(engine.Engine{}, c, namespace, values)
+	return renderWith(engine.Engine{}, c, "dnsguard", namespace, values)
 }
 
-func renderWith(e engine.Engine, c *chart.Chart, namespace, values string) ([]byte, error) {
+func renderWith(e engine.Engine, c *chart.Chart, release, namespace, values string) ([]byte, error) {
 	v, err := chartutil.ReadValues([]byte(values))
 	if err != nil {
 		return nil, err
 	}
-	rendered, err := chartutil.ToRenderValues(c, v, chartutil.ReleaseOptions{Name: "dnsguard", Namespace: namespace, IsInstall: true}, nil)
+	rendered, err := chartutil.ToRenderValues(c, v, chartutil.ReleaseOptions{Name: release, Namespace: namespace, IsInstall: true}, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -5,10 +5,10 @@ kind: PodMonitor
 metadata:
   name: dnsguard
   namespace: kube-system
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 spec:
   selector:
-    matchLabels: {app.kubernetes.io/name: dnsguard}
+    matchLabels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
   podMetricsEndpoints:
     - path: /metrics
       interval: 30s

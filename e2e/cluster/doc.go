@@ -19,7 +19,7 @@
 //	TestRBAC       the manifest's permissions suffice, and missing ones are reported
 //	TestChart      the API server accepts the chart with each preset
 //	TestSwitch     an annotation or a client-dependent Corefile turns interception off
-//	TestHelm       install, upgrade, rollback and removal under load, which leaves nothing
+//	TestHelm       staged rollout, upgrade, rollback and removal under load, which leaves nothing
 //
 // These take measurements and run only with -record:
 //

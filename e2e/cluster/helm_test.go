@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os/exec"
@@ -17,21 +19,28 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestHelm installs, upgrades, rolls back and removes the chart with the commands of
-// docs/guide. The first image is loaded from its archive, and the second is pulled from a
-// registry. Clients must lose no query meanwhile, and nothing may remain on the nodes.
+// TestHelm installs the chart in stages, then upgrades, rolls back and removes it, with the commands
+// of docs/guide. The first image is loaded from its archive, and the second is pulled from a
+// registry. Clients of the ClusterIP and of the link-local address must lose no query meanwhile, and
+// nothing may remain on the nodes.
 func TestHelm(t *testing.T) {
 	testenv.RequireSpeed(t)
 	w := sharedFixture(t)
 	t.Cleanup(func() {
-		_, err := w.Shell(w.timeout(), ".", "helm uninstall dnsguard -n kube-system --ignore-not-found --wait")
+		_, err := w.Shell(w.timeout(), ".", "for r in other dnsguard-canary dnsguard; do helm uninstall $r -n kube-system --ignore-not-found --wait; done")
 		w.must(err)
+		w.kubectl("label", "node", "--all", "dnsguard.io/canary-")
 		w.apply(manifest(t))
 		w.disableOn(w.without)
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 	})
 	w.kubectl("delete", "--cascade=foreground", "-f", dist+"install.yaml")
 	w.kubectl("label", "node", "--all", "dnsguard.io/off-")
+	for _, n := range []*node{w.with, w.without} { // as on a new node
+		_, err := kubelab.Output(w.timeout(), n.Namespace, "nft", "add table inet dnsguard-fallback; delete table inet dnsguard-fallback")
+		w.must(err)
+	}
+	linkLocal := netip.MustParseAddrPort("169.254.20.10:53")
 
 	run := func(command string, replace ...string) {
 		t.Helper()
@@ -41,18 +50,26 @@ func TestHelm(t *testing.T) {
 		t.Logf("%v:\n%s\n%s", time.Since(begin).Round(100*time.Millisecond), command, out)
 		w.must(err)
 	}
-	// expect waits for the rollout, and checks what the plugin reports for both nodes.
-	expect := func(state, version string) {
+	// expect waits until a node's only dnsguard pod is a ready one of the release, and the plugin
+	// reports the state and the version.
+	expect := func(n *node, release, state, version string) {
 		t.Helper()
-		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
-		want := regexp.MustCompile(fmt.Sprintf(`(?m)^%s +%s +2 +n1, n2$`, state, regexp.QuoteMeta(version)))
-		w.await("both nodes to be "+state+" with "+version, func(ctx context.Context) error {
-			out, err := w.Kubectl(ctx, "dnsguard", "status", "--all") // exits 1 for findings that earlier tests caused
-			if !want.MatchString(out) {
-				return fmt.Errorf("output %q, %w", out, err)
+		w.await(fmt.Sprintf("%s to be %s with %s of %s", n.Name, state, version, release), func(ctx context.Context) error {
+			if got := w.releasesOn(n); got != release+"=True " {
+				return fmt.Errorf("the pods are %q", got)
+			}
+			var got struct{ State, Version string }
+			out, err := w.Shell(ctx, ".", "kubectl dnsguard status --output=json --node "+n.Name+" 2>/dev/null || true") // 1 for findings that earlier tests caused
+			if err := errors.Join(err, json.Unmarshal([]byte(out), &got)); err != nil || got.State != state || got.Version != version {
+				return fmt.Errorf("%+v, %w", got, err)
 			}
 			return nil
 		})
+	}
+	expectAll := func(state, version string) {
+		t.Helper()
+		expect(w.with, "dnsguard", state, version)
+		expect(w.without, "dnsguard", state, version)
 	}
 
 	// Shell has another home directory, where Go would not find its caches.
@@ -67,21 +84,40 @@ func TestHelm(t *testing.T) {
 
 	stop := w.startClients(kubelab.DNS4)
 	defer stop()
-	install, enable, _ := strings.Cut(guideCommand(t, "install.md", "With Helm", "observe.yaml"), "\n")
-	run(install, loaded...)
-	expect("observing", kubelab.ReleaseVersion)
-	run(enable, loaded...)
-	expect("serving", kubelab.ReleaseVersion)
+	staged := func(text string) {
+		t.Helper()
+		run(guideCommand(t, "install.md", "Staged rollout", text), append(loaded, "NODE", w.with.Name)...)
+	}
+	staged("helm install dnsguard-canary")
+	expectAll("observing", kubelab.ReleaseVersion)
+	stopLinkLocal := w.startClients(linkLocal)
+	defer stopLinkLocal()
+	staged("NODE dnsguard.io/canary=true")
+	expect(w.with, "dnsguard-canary", "serving", kubelab.ReleaseVersion)
+	expect(w.without, "dnsguard", "observing", kubelab.ReleaseVersion)
+	staged("NODE dnsguard.io/canary-")
+	expectAll("observing", kubelab.ReleaseVersion)
+
+	// A release that selects a node of the main release waits there, while the other node moves.
+	run(`helm install other dist/dnsguard-0.1.0.tgz -n kube-system --set 'nodeSelector.kubernetes\.io/hostname=`+w.without.Name+"'", loaded...)
+	staged("NODE dnsguard.io/canary=true")
+	expect(w.with, "dnsguard-canary", "serving", kubelab.ReleaseVersion)
+	w.expectWaiting(w.without)
+	run("helm uninstall other -n kube-system")
+
+	staged("rollout status")
+	staged("helm uninstall")
+	expectAll("serving", kubelab.ReleaseVersion)
 	for _, network := range []string{"udp", "tcp"} {
 		for _, place := range []string{"pod", "node"} {
-			w.answer(w.with, place, network, netip.MustParseAddrPort("169.254.20.10:53"), apiName, dns.TypeA)
+			w.answer(w.with, place, network, linkLocal, apiName, dns.TypeA)
 		}
 	}
 
 	run(guideCommand(t, "upgrade.md", "Upgrade", "helm upgrade"), "dist/", pushed+"/")
-	expect("serving", "dev")
+	expectAll("serving", "dev")
 	run(guideCommand(t, "upgrade.md", "Roll back", "helm rollback"))
-	expect("serving", kubelab.ReleaseVersion)
+	expectAll("serving", kubelab.ReleaseVersion)
 
 	if w.attachedPrograms(w.with) == 0 {
 		t.Error("no eBPF program is attached while dnsguard serves")
@@ -90,15 +126,9 @@ func TestHelm(t *testing.T) {
 	if !strings.Contains(w.networkState(w.with), "dnsguard") {
 		t.Error("the fallback table did not outlive the chart")
 	}
+	w.expectNoLoss(linkLocal, stopLinkLocal)
 	run(guideCommand(t, "upgrade.md", "Remove", "remove.yaml"), "dist/", pushed+"/")
-	<-time.After(queryTimeout + time.Second) // let the last queries time out
-	all := stop()
-	t.Logf("lost %v", sum(all, func(losses) bool { return true }))
-	for _, l := range all {
-		if l.lost > 0 || l.sent == 0 {
-			t.Errorf("%+v", l)
-		}
-	}
+	w.expectNoLoss(kubelab.DNS4, stop)
 
 	for _, n := range []*node{w.with, w.without} {
 		if state := w.networkState(n); strings.Contains(state, "dnsguard") || strings.Contains(state, "169.254.20.10") {
@@ -115,6 +145,51 @@ func TestHelm(t *testing.T) {
 		}
 		return err
 	})
+}
+
+// expectNoLoss stops the clients of a server, which must all have been answered.
+func (w *fixture) expectNoLoss(server netip.AddrPort, stop func() []losses) {
+	w.t.Helper()
+	<-time.After(queryTimeout + time.Second) // let the last queries time out
+	all := stop()
+	w.t.Logf("%v: lost %v", server, sum(all, func(losses) bool { return true }))
+	for _, l := range all {
+		if l.lost > 0 || l.sent == 0 {
+			w.t.Errorf("%v: %v", server, l)
+		}
+	}
+}
+
+// releasesOn returns "release=Ready " for each of a node's dnsguard pods, in the order of their names.
+func (w *fixture) releasesOn(n *node) string {
+	w.t.Helper()
+	return w.kubectl("-n", "kube-system", "get", "pods", "-l", guardLabel, "--field-selector=spec.nodeName="+n.Name, "-o",
+		`jsonpath={range .items[*]}{.metadata.labels.app\.kubernetes\.io/instance}={.status.conditions[?(@.type=="Ready")].status} {end}`)
+}
+
+// expectWaiting checks that the pod of the release "other" waits for the main release's, and that
+// the operator is told so once in its log and once by the plugin.
+func (w *fixture) expectWaiting(n *node) {
+	w.t.Helper()
+	waiting := w.podOn(n, "app.kubernetes.io/instance=other").Metadata.Name
+	w.await("the main release to reject a readiness probe", func(context.Context) error {
+		events := w.kubectl("-n", "kube-system", "get", "events", "--field-selector=involvedObject.name="+waiting)
+		if !regexp.MustCompile(`Readiness probe failed: .* 503`).MatchString(events) {
+			return errors.New(events)
+		}
+		return nil
+	})
+	if got := w.releasesOn(n); got != "dnsguard=True other=False " {
+		w.t.Errorf("the pods on %s are %q, want only the main release's to be ready", n.Name, got)
+	}
+	if log := w.kubectl("-n", "kube-system", "logs", waiting); strings.Count(log, "uninstall one") != 1 || strings.Contains(log, "http-unavailable") {
+		w.t.Errorf("want one line about the other release:\n%s", log)
+	}
+	want := strings.TrimSpace(guideCommand(w.t, "install.md", "Staged rollout", "warning:"))
+	out, err := w.Shell(w.timeout(), ".", "kubectl dnsguard status --all 2>&1 || true")
+	if err != nil || strings.Count(out, want) != 1 {
+		w.t.Errorf("the plugin does not print %q: %v\n%s", want, err, out)
+	}
 }
 
 // networkState lists a node's netfilter rules, interfaces, addresses and routes.

@@ -41,6 +41,11 @@ updateStrategy:
   rollingUpdate: {maxSurge: 0, maxUnavailable: 10%}
 minReadySeconds: 5
 
+# A canary release runs only on nodes with the label dnsguard.io/canary, and any other release only
+# on nodes without it, whatever the affinity. A canary installs neither the alerts nor the dashboard,
+# so it can share the main release's values. See docs/guide/install.md#staged-rollout.
+canary: false
+
 nodeSelector: {kubernetes.io/os: linux}
 tolerations:
   - operator: Exists
@@ -75,7 +80,7 @@ dashboard:
   namespace: "" # defaults to the release's
   labels: {grafana_dashboard: "1"}
 
-# For the Prometheus operator.
+# For the Prometheus operator. A PodMonitor selects only the pods of its own release.
 podMonitor:
   enabled: false
   labels: {}

@@ -2,6 +2,7 @@
 #
 #     oc adm policy add-scc-to-user privileged -z dnsguard -n openshift-dns
 #
+# Each release has its own ServiceAccount, so repeat that with -z dnsguard-canary for a canary.
 # Not tested on a real OpenShift cluster.
 config:
   kubernetes: {dnsService: openshift-dns/dns-default}

@@ -1,3 +1,39 @@
+{{- /* The name of the release's objects. Helm limits a release's name to 53 characters, so this has at most 62. */ -}}
+{{- define "dnsguard.fullname" -}}
+{{ contains "dnsguard" .Release.Name | ternary .Release.Name (printf "%s-dnsguard" .Release.Name) }}
+{{- end }}
+
+{{- /* The plugin finds the pods of all releases by app.kubernetes.io/name, so that is fixed. */ -}}
+{{- define "dnsguard.selectorLabels" -}}
+{{ dict "app.kubernetes.io/name" "dnsguard" "app.kubernetes.io/instance" .Release.Name | toJson }}
+{{- end }}
+
+{{- define "dnsguard.labels" -}}
+{{- $labels := include "dnsguard.selectorLabels" . | fromJson }}
+{{- $_ := set $labels "app.kubernetes.io/managed-by" .Release.Service }}
+{{- $_ = set $labels "app.kubernetes.io/version" (include "dnsguard.labelValue" .Chart.AppVersion) }}
+{{- $_ = set $labels "helm.sh/chart" (include "dnsguard.labelValue" (printf "%s-%s" .Chart.Name .Chart.Version)) }}
+{{- toJson $labels }}
+{{- end }}
+
+{{- define "dnsguard.labelValue" -}}
+{{ replace "+" "_" . | trunc 63 | trimAll "-_." }}
+{{- end }}
+
+{{- /* The affinity value, restricted to the nodes with the label dnsguard.io/canary in a canary release,
+and to those without it in any other. Terms are alternatives, so each gets the requirement. */ -}}
+{{- define "dnsguard.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) }}
+{{- $stage := dict "key" "dnsguard.io/canary" "operator" (ternary "Exists" "DoesNotExist" (.Values.canary | default false)) }}
+{{- $node := get $affinity "nodeAffinity" | default dict }}
+{{- $terms := dig "requiredDuringSchedulingIgnoredDuringExecution" "nodeSelectorTerms" list $node | default (list dict) }}
+{{- range $terms }}
+{{- $_ := set . "matchExpressions" (append (get . "matchExpressions" | default list) $stage) }}
+{{- end }}
+{{- $_ := set $node "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms) }}
+{{- set $affinity "nodeAffinity" $node | toJson }}
+{{- end }}
+
 {{- define "dnsguard.dnsService" -}}
 {{ get (get .Values.config "kubernetes" | default dict) "dnsService" | default "kube-system/kube-dns" }}
 {{- end }}
@@ -35,12 +71,14 @@
 {{- if not (regexMatch "^(127[.]|\\[::1\\])" $http) }}{{ regexFind "[0-9]+$" $http }}{{ end }}
 {{- end }}
 
-{{- /* A probe's httpGet: on loopback, unless HTTP is bound to one address. */ -}}
+{{- /* A probe's httpGet: on loopback, unless HTTP is bound to one address. It names the release,
+because another release's daemon may have the port. */ -}}
 {{- define "dnsguard.probe" -}}
 {{- $http := include "dnsguard.http" .root }}
 {{- $host := regexReplaceAll ":[0-9]+$" $http "" | trimAll "[]" }}
 {{- if has $host (list "" "0.0.0.0" "::") }}{{ $host = "127.0.0.1" }}{{ end }}
-{{- dict "host" $host "path" .path "port" (regexFind "[0-9]+$" $http | int) | toJson }}
+{{- $headers := list (dict "name" "Dnsguard-Release" "value" .root.Release.Name) }}
+{{- dict "host" $host "path" .path "port" (regexFind "[0-9]+$" $http | int) "httpHeaders" $headers | toJson }}
 {{- end }}
 
 {{- define "dnsguard.image" -}}

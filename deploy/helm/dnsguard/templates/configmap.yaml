@@ -1,9 +1,9 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: dnsguard
+  name: {{ include "dnsguard.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {{ include "dnsguard.labels" . }}
 data:
   config.yaml: |
     {{- include "dnsguard.config" . | nindent 4 }}

@@ -11,31 +11,29 @@
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: dnsguard
+  name: {{ include "dnsguard.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {{ include "dnsguard.labels" . }}
 spec:
   selector:
-    matchLabels: {app.kubernetes.io/name: dnsguard}
+    matchLabels: {{ include "dnsguard.selectorLabels" . }}
   updateStrategy:
     {{- toYaml .Values.updateStrategy | nindent 4 }}
   minReadySeconds: {{ .Values.minReadySeconds }}
   template:
     metadata:
       labels:
-        {{- merge (dict "app.kubernetes.io/name" "dnsguard") (.Values.podLabels | default dict) | toYaml | nindent 8 }}
+        {{- merge (include "dnsguard.selectorLabels" . | fromJson) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         {{- $checksum := dict "checksum/config" (include "dnsguard.config" . | sha256sum) }}
         {{- $scrape := ternary (dict "prometheus.io/scrape" "true" "prometheus.io/port" $port) dict (ne $port "") }}
         {{- merge (.Values.podAnnotations | default dict) $scrape $checksum | toYaml | nindent 8 }}
     spec:
-      serviceAccountName: dnsguard
+      serviceAccountName: {{ include "dnsguard.fullname" . }}
       priorityClassName: {{ .Values.priorityClassName }}
       nodeSelector: {{ .Values.nodeSelector | toJson }}
       tolerations: {{ .Values.tolerations | toJson }}
-      {{- with .Values.affinity }}
-      affinity: {{ toJson . }}
-      {{- end }}
+      affinity: {{ include "dnsguard.affinity" . }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{ toJson . }}
       {{- end }}
@@ -52,6 +50,8 @@ spec:
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: RELEASE_NAME
+              value: {{ quote .Release.Name }}
             - name: GOMAXPROCS
               value: "2"
             - name: GOGC
@@ -96,7 +96,7 @@ spec:
             {{- end }}
       volumes:
         - name: config
-          configMap: {name: dnsguard}
+          configMap: {name: {{ include "dnsguard.fullname" . }}}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: corefile

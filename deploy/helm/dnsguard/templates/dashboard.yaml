@@ -1,12 +1,12 @@
 {{- $dashboard := .Values.dashboard | default dict }}
-{{- if $dashboard.enabled }}
+{{- if and $dashboard.enabled (not .Values.canary) }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: dnsguard-dashboard
+  name: {{ include "dnsguard.fullname" . }}-dashboard
   namespace: {{ $dashboard.namespace | default .Release.Namespace }}
   labels:
-    {{- merge (dict "app.kubernetes.io/name" "dnsguard") ($dashboard.labels | default dict) | toYaml | nindent 4 }}
+    {{- merge (include "dnsguard.labels" . | fromJson) ($dashboard.labels | default dict) | toYaml | nindent 4 }}
 data:
   dnsguard.json: |
     {{- .Files.Get "dashboard.json" | trim | nindent 4 }}

@@ -6,13 +6,13 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: dnsguard
+  name: {{ include "dnsguard.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- merge (dict "app.kubernetes.io/name" "dnsguard") ($monitor.labels | default dict) | toYaml | nindent 4 }}
+    {{- merge (include "dnsguard.labels" . | fromJson) ($monitor.labels | default dict) | toYaml | nindent 4 }}
 spec:
   selector:
-    matchLabels: {app.kubernetes.io/name: dnsguard}
+    matchLabels: {{ include "dnsguard.selectorLabels" . }}
   podMetricsEndpoints:
     - path: /metrics
       interval: {{ $monitor.interval }}

@@ -1,5 +1,5 @@
 {{- $rule := .Values.prometheusRule | default dict }}
-{{- if $rule.enabled }}
+{{- if and $rule.enabled (not .Values.canary) }}
 {{- $groups := .Files.Get "rules.yaml" }}
 {{- with $rule.runbookURL }}
 {{- $groups = regexReplaceAll "(runbook_url: )[^#]*" $groups (printf "${1}%s" (replace "$" "$$" .)) }}
@@ -7,10 +7,10 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: dnsguard
+  name: {{ include "dnsguard.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- merge (dict "app.kubernetes.io/name" "dnsguard") ($rule.labels | default dict) | toYaml | nindent 4 }}
+    {{- merge (include "dnsguard.labels" . | fromJson) ($rule.labels | default dict) | toYaml | nindent 4 }}
 spec:
   {{- $groups | nindent 2 }}
 {{- end }}

@@ -1,4 +1,5 @@
 {{- /* A Role in each namespace that has a Service of the configuration. */ -}}
+{{- $fullname := include "dnsguard.fullname" . }}
 {{- $config := .Values.config }}
 {{- $dns := get (get $config "kubernetes" | default dict) "dnsService" | default "kube-system/kube-dns" }}
 {{- $guard := get $config "guard" | default dict }}
@@ -15,9 +16,9 @@
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: dnsguard
+  name: {{ $fullname }}
   namespace: {{ $namespace }}
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {{ include "dnsguard.labels" $ }}
 rules:
   - apiGroups: [""]
     resources: [services]
@@ -30,19 +31,19 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: dnsguard
+  name: {{ $fullname }}
   namespace: {{ $namespace }}
-  labels: {app.kubernetes.io/name: dnsguard}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: dnsguard}
+  labels: {{ include "dnsguard.labels" $ }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $fullname }}}
 subjects:
-  - {kind: ServiceAccount, name: dnsguard, namespace: {{ $.Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $fullname }}, namespace: {{ $.Release.Namespace }}}
 ---
 {{- end }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: dnsguard
-  labels: {app.kubernetes.io/name: dnsguard}
+  name: {{ $fullname }}
+  labels: {{ include "dnsguard.labels" $ }}
 rules:
   - apiGroups: [""]
     resources: [{{ if dig "kubernetes" "watchPods" true $config }}pods, namespaces, {{ end }}services]
@@ -51,8 +52,8 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: dnsguard
-  labels: {app.kubernetes.io/name: dnsguard}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: dnsguard}
+  name: {{ $fullname }}
+  labels: {{ include "dnsguard.labels" $ }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $fullname }}}
 subjects:
-  - {kind: ServiceAccount, name: dnsguard, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ $fullname }}, namespace: {{ .Release.Namespace }}}

@@ -5,6 +5,6 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: dnsguard
+  name: {{ include "dnsguard.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: dnsguard}
+  labels: {{ include "dnsguard.labels" . }}
