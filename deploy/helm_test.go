@@ -219,6 +219,10 @@ func TestChartValues(t *testing.T) {
 		}},
 		"monitored": {values: `podMonitor: {enabled: true}`, test: func(t *testing.T, all objects) {
 			want := decodeFile(t, filepath.Join("monitoring", "podmonitor.yaml"))
+			// The file selects every release, and the chart only its own.
+			if err := unstructured.SetNestedField(only[*unstructured.Unstructured](t, want).Object, "dnsguard", "spec", "selector", "matchLabels", instanceLabel); err != nil {
+				t.Fatal(err)
+			}
 			if diff := cmp.Diff(only[*unstructured.Unstructured](t, want), only[*unstructured.Unstructured](t, withoutHelmLabels(all))); diff != "" {
 				t.Errorf("(-monitoring/podmonitor.yaml +chart)\n%s", diff)
 			}

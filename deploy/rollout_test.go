@@ -89,3 +89,24 @@ func TestCanaryNodes(t *testing.T) {
 		}
 	}
 }
+
+// Prometheus may select monitors and rules by a label that the chart also sets.
+func TestMonitoringLabelsTakePrecedence(t *testing.T) {
+	const own = `{enabled: true, labels: {` + instanceLabel + `: prometheus}}`
+	all := renderChart(t, "{podMonitor: "+own+", prometheusRule: "+own+", dashboard: "+own+"}")
+	for _, key := range []string{"PodMonitor kube-system/dnsguard", "PrometheusRule kube-system/dnsguard", "ConfigMap kube-system/dnsguard-dashboard"} {
+		if got := all[key].GetLabels()[instanceLabel]; got != "prometheus" {
+			t.Errorf("%s has %s: %s", key, instanceLabel, got)
+		}
+	}
+}
+
+// A second pod of the same release would appear ready while it waits for the first.
+func TestSurgeIsRejected(t *testing.T) {
+	for _, surge := range []string{"1", "10%"} {
+		_, err := template(t, "kube-system", "updateStrategy: {rollingUpdate: {maxSurge: "+surge+", maxUnavailable: 0}}")
+		if err == nil || !strings.Contains(err.Error(), "maxSurge must be 0") {
+			t.Errorf("maxSurge %s: %v", surge, err)
+		}
+	}
+}

@@ -8,7 +8,7 @@ metadata:
   labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 spec:
   selector:
-    matchLabels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
+    matchLabels: {app.kubernetes.io/name: dnsguard} # every release, including a canary
   podMetricsEndpoints:
     - path: /metrics
       interval: 30s

@@ -190,7 +190,7 @@ func excluded(labels map[string]string) string {
 		return "the node runs " + os
 	}
 	if _, canary := labels[canaryLabel]; canary {
-		return "the node has the label " + canaryLabel + ": remove it, or install a release with canary=true"
+		return "the node has the label " + canaryLabel + ", but no canary release has a pod there: remove the label, or check that release"
 	}
 	return ""
 }

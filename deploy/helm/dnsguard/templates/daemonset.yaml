@@ -3,6 +3,9 @@
 {{- if hasKey (.Values.podAnnotations | default dict) "prometheus.io/port" }}
 {{- fail "podAnnotations: prometheus.io/port is derived from config.http" }}
 {{- end }}
+{{- if not (has (dig "rollingUpdate" "maxSurge" 0 (.Values.updateStrategy | default dict) | toString) (list "0" "0%" "<nil>")) }}
+{{- fail "updateStrategy.rollingUpdate.maxSurge must be 0, because the old pod would answer the new pod's probes: use maxUnavailable" }}
+{{- end }}
 {{- range .Values.extraArgs }}
 {{- if regexMatch "^--?(config|cache[.]size|control|http|kubernetes[.](source|dnsService|watchPods)|intercept[.]mode|guard[.](enabled|services))(=|$)" . }}
 {{- fail (printf "extraArgs: %s belongs in config, where the chart can see it" .) }}

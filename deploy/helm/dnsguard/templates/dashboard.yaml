@@ -6,7 +6,7 @@ metadata:
   name: {{ include "dnsguard.fullname" . }}-dashboard
   namespace: {{ $dashboard.namespace | default .Release.Namespace }}
   labels:
-    {{- merge (include "dnsguard.labels" . | fromJson) ($dashboard.labels | default dict) | toYaml | nindent 4 }}
+    {{- merge (deepCopy ($dashboard.labels | default dict)) (include "dnsguard.labels" . | fromJson) | toYaml | nindent 4 }}
 data:
   dnsguard.json: |
     {{- .Files.Get "dashboard.json" | trim | nindent 4 }}

@@ -9,7 +9,7 @@ metadata:
   name: {{ include "dnsguard.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- merge (include "dnsguard.labels" . | fromJson) ($monitor.labels | default dict) | toYaml | nindent 4 }}
+    {{- merge (deepCopy ($monitor.labels | default dict)) (include "dnsguard.labels" . | fromJson) | toYaml | nindent 4 }}
 spec:
   selector:
     matchLabels: {{ include "dnsguard.selectorLabels" . }}

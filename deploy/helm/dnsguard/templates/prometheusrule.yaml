@@ -10,7 +10,7 @@ metadata:
   name: {{ include "dnsguard.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- merge (include "dnsguard.labels" . | fromJson) ($rule.labels | default dict) | toYaml | nindent 4 }}
+    {{- merge (deepCopy ($rule.labels | default dict)) (include "dnsguard.labels" . | fromJson) | toYaml | nindent 4 }}
 spec:
   {{- $groups | nindent 2 }}
 {{- end }}
