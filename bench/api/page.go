@@ -76,7 +76,7 @@ func sections(r results, dns dnsLoad, source string) map[string]string {
 			row("Watches", func(m modeResult) float64 { return m.watches * fleet }) +
 			row("Requests per second, to renew them", func(m modeResult) float64 { return m.watches * fleet / watchLifetime.Seconds() }) +
 			row("After a restart: data sent (GB)", func(m modeResult) float64 { return m.restart.bytes * fleet / gb }) +
-			row("After a restart: cores, to serve all lists in 60 s", func(m modeResult) float64 { return m.restart.cpu.Seconds() * fleet / recovery.Seconds() }) +
+			row("After a restart: average cores, to serve all lists in 60 s", func(m modeResult) float64 { return m.restart.cpu.Seconds() * fleet / recovery.Seconds() }) +
 			fmt.Sprintf("\n\nA caching node's connection and idle watches take %s MiB of the API server's memory, or %s GiB for 5,000 nodes.",
 				figure(r.apiMemory/mib), figure(r.apiMemory*fleet/gib)),
 		"rollout": header("5,000 nodes, extrapolated") +
@@ -91,7 +91,7 @@ func sections(r results, dns dnsLoad, source string) map[string]string {
 			coreDNS("Without dnsguard, or switched off", dns.uncached) +
 			coreDNS("With dnsguard: misses and prefetches", dns.cached-dns.probes) +
 			coreDNS("With dnsguard: probes", dns.probes),
-		"prometheus": fmt.Sprintf("By default a node exports at most %d series, so 5,000 nodes export at most %s million.",
+		"prometheus": fmt.Sprintf("A node with 30 workloads exports at most %d series by default, so 5,000 such nodes export at most %s million.\nEach further workload adds 4.",
 			seriesPerNode, figure(seriesPerNode*fleet/1e6)),
 	}
 }
