@@ -110,22 +110,25 @@ const (
 // phases are offsets of scrapes: the latest and the earliest after onset, and one in between.
 var phases = []time.Duration{step, 2 * step, 8 * step}
 
-// A scrapedPod is scraped at phase and then every interval. It has a fault from onset for length.
+// A scrapedPod is scraped at phase and then every interval. It has a fault from onset+delay for length.
 type scrapedPod struct {
 	node, pod               string
 	interval, phase, length time.Duration
 	fault                   signals
 	from, until             time.Duration // the pod's lifetime; until is unlimited if 0
-	period                  time.Duration // if set, the fault is active only in the first half of each period
+	delay                   time.Duration
+	period, pause           time.Duration // if set, the fault is inactive for pause at the end of each period
+	missEvery               time.Duration // if set, the time between failed scrapes
 }
 
 // faultTime returns for how long the fault has been active up to a time.
 func (g scrapedPod) faultTime(at time.Duration) time.Duration {
-	since := min(max(at-onset, 0), g.length)
+	since := min(max(at-onset-g.delay, 0), g.length)
 	if g.period == 0 {
 		return since
 	}
-	return (since-since%g.period)/2 + min(since%g.period, g.period/2)
+	active, rest := g.period-g.pause, since%g.period
+	return since - rest - time.Duration(int(since/g.period))*g.pause + min(rest, active)
 }
 
 // series returns promtool's input up to end, at the resolution step.
@@ -141,10 +144,13 @@ func (g scrapedPod) series(end time.Duration) (input []object) {
 		values := slices.Repeat([]string{"_"}, int(end/step)+1)
 		for at := g.from + g.phase%g.interval; at <= end; at += g.interval {
 			faulty, value := g.faultTime(at+1) > g.faultTime(at), "stale"
+			missed := faulty && sick["up{}"] == 0 || g.missEvery > 0 && at%g.missEvery < g.interval
 			switch {
-			case g.until > 0 && at >= g.until, faulty && sick["up{}"] == 0 && name != "up":
-			case counter:
-				value = fmt.Sprint(usual*at.Seconds() + (during-usual)*g.faultTime(at).Seconds())
+			case g.until > 0 && at >= g.until, missed && name != "up":
+			case missed:
+				value = "0"
+			case counter: // Two growing terms, since a rounding error downwards would be a counter reset.
+				value = fmt.Sprint(usual*(at-g.faultTime(at)).Seconds() + during*g.faultTime(at).Seconds())
 			case faulty:
 				value = fmt.Sprint(during)
 			case always:
@@ -199,6 +205,14 @@ func withText(test object, r rule, labels map[string]string, summary, descriptio
 		}}},
 	}}
 	return test
+}
+
+// promtoolEach runs each scenario as a subtest, because promtool does not name the one that failed.
+func promtoolEach(t *testing.T, scenarios ...object) {
+	t.Helper()
+	for _, s := range scenarios {
+		t.Run(s["name"].(string), func(t *testing.T) { promtool(t, s) })
+	}
 }
 
 func alertRule(t *testing.T, name string) rule {
@@ -283,6 +297,49 @@ func TestPages(t *testing.T) {
 	}
 }
 
+// A page neither waits nor resolves because of a short event, on its own node or another.
+func TestPagesAreSteady(t *testing.T) {
+	t.Parallel()
+	const interval, page = 30 * time.Second, 4 * time.Minute
+	node := func(name string, delay, length time.Duration) scrapedPod {
+		return scrapedPod{node: name, interval: interval, phase: step, delay: delay, length: length, fault: faults[1].signals}
+	}
+	// steady expects one page, without a break from deadline to the end of the first target's fault.
+	steady := func(name string, deadline time.Duration, alert string, targets ...scrapedPod) object {
+		test := scenario(name, targets, deadline, alert)
+		checks := test["promql_expr_test"].([]object)
+		for at := deadline; at < targets[0].delay+targets[0].length; at += interval {
+			checks = append(checks, expect(`group by (alertname, node) (ALERTS{alertstate="firing"})`, onset+at, []string{alert}))
+		}
+		test["promql_expr_test"] = checks
+		return test
+	}
+	broken := node("a", 0, lasting)
+	missing, pausing := broken, broken
+	missing.missEvery = 3 * time.Minute
+	pausing.period, pausing.pause = 3*time.Minute, interval
+	missingToo := missing
+	missingToo.node = "b"
+	var inTurn []scrapedPod
+	for i := range 10 {
+		inTurn = append(inTurn, node(fmt.Sprint("n", i), time.Duration(i)*interval, time.Minute))
+	}
+	promtoolEach(t,
+		steady("another node fails briefly after the page", page, onNode("a"), broken, node("b", 5*time.Minute, interval)),
+		steady("another node fails for 2 minutes after the page", page, onNode("a"), broken, node("b", 5*time.Minute, 2*time.Minute)),
+		steady("another node fails briefly as the page is due", page, onNode("a"), broken, node("b", 3*time.Minute, interval)),
+		steady("two nodes fail briefly before one breaks", 150*time.Second+page, onNode("a"),
+			node("a", 150*time.Second, lasting), node("b", 0, interval), node("c", 0, interval)),
+		steady("an outage reaches the second node later", page, named(clusterFailures), broken, node("b", 90*time.Second, lasting)),
+		steady("a node misses scrapes", page+interval, onNode("a"), missing),
+		steady("all nodes miss scrapes", page+interval, named(clusterFailures), missing, missingToo),
+		steady("the failure pauses", page+interval, onNode("a"), pausing),
+		scenario("nodes fail briefly in turn", inTurn, page),
+		scenario("a second node breaks after the page", []scrapedPod{broken, node("b", 5*time.Minute, 5*time.Minute)},
+			5*time.Minute+page, onNode("a"), named(clusterFailures)),
+	)
+}
+
 // A problem that lasts is one warning that names its nodes, and a burst is none.
 func TestWarnings(t *testing.T) {
 	t.Parallel()
@@ -352,23 +409,29 @@ func TestAlertScenarios(t *testing.T) {
 		g.until, next.pod, next.from = at+overlap, "canary", at
 		return []scrapedPod{g, next}
 	}
-	idle := signals{}
-	for key := range healthy {
-		if strings.Contains(key, "app2") || strings.Contains(key, "app3") {
+	// idleExcept stops all but the first n workloads.
+	idleExcept := func(n int) signals {
+		idle := workloads(4, 4, 0)
+		for key := range idle {
 			idle[key] = 0
 		}
+		for key := range workloads(n, n, 0) {
+			delete(idle, key)
+		}
+		return idle
 	}
 	crashLoop := node("a", faults[1].signals, 2*lasting)
-	crashLoop.period = 3 * time.Minute
+	crashLoop.period, crashLoop.pause = 3*time.Minute, 90*time.Second
 	oneName := workloads(1, 1, 2).with(signals{upstreamUp: 0})
-	promtool(t,
+	promtoolEach(t,
 		withText(scenario("one broken node among healthy ones", append(one(outage), node("b", nil, 0), node("c", nil, 0)), page, onNode("a")),
 			alertRule(t, nodeFailures), map[string]string{"node": "a", "instance": "a:9453"},
 			"DNS is failing on a.", "30.0 queries per second get an error or no response."),
 		scenario("one node recovers last", append(one(outage), node("b", outage, 4*time.Minute)), page, named(clusterFailures)),
 		scenario("a quiet node sees only failed health checks in an outage",
 			append(fleet(outage, interval, lasting), node("quiet", signals{upstreamUp: 0, servfails: 0}, lasting)), page, named(clusterFailures)),
-		scenario("one name fails for both workloads of a quiet node", one(workloads(2, 2, 2).with(idle)), warning, client(0), client(1)),
+		scenario("one name fails for both workloads of a quiet node", one(workloads(2, 2, 2).with(idleExcept(2))), warning, client(0), client(1)),
+		scenario("the only client of a node retries one name in a loop", one(workloads(1, 1, 40).with(idleExcept(1))), warning, client(0)),
 		scenario("half of the workloads fail", one(workloads(6, 3, 2)), warning, client(0), client(1), client(2)),
 		withText(scenario("many workloads fail", fleet(workloads(20, 6, 2), interval, lasting)[:1], warning, named("DNSGuardClientFailures")),
 			alertRule(t, "DNSGuardClientFailures"), map[string]string{"problem": "workload"},

@@ -55,33 +55,37 @@ groups:
               )
             )
           ) * on (instance) group_left (node) instance:dnsguard_node:info
-      - record: cluster:dnsguard_failing_nodes:count
-        expr: count(instance:dnsguard_failing:irate)
-      # An incident that has reached two nodes stays the cluster's until its last node recovers. Otherwise
-      # a second node that fails now and then would keep resetting both alerts.
-      #
-      # A failure of 2 minutes shows in up to three scrapes at 60 s, so "for" must not be shorter.
+      # Nodes that fail now, and did in seven evaluations of the last 5 minutes: a failure of 2 minutes
+      # shows in up to six. Unlike "for", the count survives a missed scrape or a pause. A node stays
+      # until it has not failed for 2 minutes, after which one more failure cannot make seven.
+      - record: instance:dnsguard_failing:lasting
+        expr: |-
+          instance:dnsguard_failing:irate and count_over_time(instance:dnsguard_failing:irate[5m]) >= 7
+          or last_over_time(instance:dnsguard_failing:irate[2m]) and instance:dnsguard_failing:lasting
+      # An incident that has lasted on two nodes stays the cluster's until its last node recovers. Nodes
+      # are scraped at different times, so the first page also counts those that are up to 90 s behind.
       - alert: DNSGuardClusterFailures
         expr: |-
-          cluster:dnsguard_failing_nodes:count
+          count(last_over_time(instance:dnsguard_failing:irate[2m]))
+          and on () instance:dnsguard_failing:lasting
           and on () (
-            max_over_time(cluster:dnsguard_failing_nodes:count[4m]) > 1
-            or ALERTS{alertname="DNSGuardClusterFailures",alertstate="firing"}
+            count(instance:dnsguard_failing:lasting) > 1
+            or ALERTS{alertname="DNSGuardClusterFailures"}
+            or count(instance:dnsguard_failing:irate and count_over_time(instance:dnsguard_failing:irate[5m]) >= 4) > 1
+              unless on () ALERTS{alertname="DNSGuardNodeFailures"}
           )
-        for: 3m
         labels: {severity: critical}
         annotations:
           summary: 'DNS is failing on {{ printf "%.0f" $value }} node{{ if gt $value 1.0 }}s{{ end }}.'
           description: >-
             Most failures:
-            {{- range $i, $s := query "topk(3, instance:dnsguard_failing:irate)" | sortByLabel "node" }}{{ if $i }},{{ end }}
+            {{- range $i, $s := query "topk(3, last_over_time(instance:dnsguard_failing:irate[2m]))" | sortByLabel "node" }}{{ if $i }},{{ end }}
             {{ or $s.Labels.node $s.Labels.instance }}{{ end }}.
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardclusterfailures
       - alert: DNSGuardNodeFailures
         expr: |-
-          instance:dnsguard_failing:irate
+          instance:dnsguard_failing:lasting
           unless on () ALERTS{alertname="DNSGuardClusterFailures"}
-        for: 3m
         labels: {severity: critical}
         annotations:
           summary: "DNS is failing on {{ or $labels.node $labels.instance }}."
