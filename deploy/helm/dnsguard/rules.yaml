@@ -181,11 +181,12 @@ groups:
       - record: workload:dnsguard_nodes:count
         expr: count by (problem, namespace, workload) (instance:dnsguard_problem:lasting{problem="workload"})
       # One alert per workload, so that it can be routed or silenced. More than five share a cause, and an alert.
+      # A workload's alert begins only while it fails, or the last five to recover would each raise one.
       - alert: DNSGuardClientFailures
         expr: |-
           workload:dnsguard_nodes:count and on () count(workload:dnsguard_nodes:count) <= 5
+            and on (namespace, workload) (instance:dnsguard_problem:present or ALERTS{alertname="DNSGuardClientFailures"})
           or problem:dnsguard_nodes:count{problem="workload"} and on () count(workload:dnsguard_nodes:count) > 5
-        for: 2m
         labels: {severity: warning}
         annotations:
           summary: "DNS queries of {{ with $labels.workload }}{{ $labels.namespace }}/{{ . }}{{ else }}many workloads{{ end }} fail."
