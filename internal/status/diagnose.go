@@ -20,6 +20,9 @@ const (
 	slowAll    = 0.2
 	// minWaiting unreplied conntrack entries confirm that a pod ignores clients as well as probes.
 	minWaiting = 2
+	// If mostPodsPercent of the probed pods respond, silent pods do not explain a silent Service: they
+	// get all five of its probes less than once in 1,000 times. For one of two pods it is once in 32.
+	mostPodsPercent = 75
 	// A workload's failures and slow responses are reported from minFailures a minute, which is more
 	// than one lookup (A and AAAA). It is degraded if they reach degradedPercent of its queries.
 	minFailures     = 3
@@ -124,12 +127,27 @@ func (f *findings) upstreams(s *Status) {
 	case len(s.DNSPods) == 0:
 		f.add(finding.NoEndpoints, "The DNS Service %s has no ready pod: see kubectl -n %s", s.Service.Name, strings.Replace(s.Service.Name, "/", " describe service ", 1))
 	case s.has(finding.NodeCutOff): // which explains the lost probes
-	case s.Service.Answers > 0 || responding > 0 && responding < len(s.DNSPods):
+	case s.Service.Answers > 0 || responding > 0 && 100*responding < mostPodsPercent*len(s.DNSPods):
 		f.dnsPods(s)
+	default:
+		f.silentService(s, responding)
+		if responding > 0 && responding < len(s.DNSPods) {
+			f.dnsPods(s)
+		}
+	}
+}
+
+// silentService diagnoses a Service that answered no probe, although most of its pods did, or none.
+func (f *findings) silentService(s *Status, responding int) {
+	switch {
 	case s.Service.Probes == 0 || s.podsMayBeServed():
 		f.add(finding.ServiceUnreachable, "The DNS Service %s cannot be reached from the host network: pods may be unaffected, so try a lookup from one", s.Service.Name)
 	case responding > 0:
-		f.add(finding.ServiceNotForwarded, "The %s respond, but their Service %s (%s) does not: check kube-proxy on this node", s.probedPods(), s.Service.Name, s.Service.Address)
+		which := "The"
+		if responding < len(s.DNSPods) {
+			which = fmt.Sprintf("%d of the", responding)
+		}
+		f.add(finding.ServiceNotForwarded, "%s %s respond, but their Service %s (%s) does not: check kube-proxy on this node", which, s.probedPods(), s.Service.Name, s.Service.Address)
 	case s.Unprobed > 0:
 		f.add(finding.DNSPodsUnreachable, "This node cannot reach the DNS Service, nor the %s: %s", s.probedPods(), compareNodes)
 	default:

@@ -211,6 +211,34 @@ func TestDiagnose(t *testing.T) {
 	}
 }
 
+// A silent pod hides a silent Service only if it may have received all of the Service's probes.
+func TestSilentServiceAndPod(t *testing.T) {
+	for _, tt := range []struct {
+		pods      int
+		dataplane string
+		want      []string
+	}{
+		{2, "", []string{"dns-pod-unreachable"}},
+		{3, "", []string{"dns-pod-unreachable"}},
+		{4, "", []string{"service-not-forwarded", "dns-pod-unreachable"}},
+		{8, "", []string{"service-not-forwarded", "dns-pod-unreachable"}},
+		{8, "Cilium", []string{"dns-pod-unreachable", "service-unreachable"}},
+	} {
+		s := healthy()
+		for len(s.DNSPods) < tt.pods {
+			s.DNSPods = append(s.DNSPods, s.DNSPods[1])
+		}
+		s.Service.Answers, s.DNSPods[0].Answers, s.EBPFDataplane = 0, 0, tt.dataplane
+		var got []string
+		for _, f := range diagnosed(s).Findings {
+			got = append(got, f.Code)
+		}
+		if !cmp.Equal(tt.want, got) || strings.Contains(s.Diagnosis, "The DNS pods respond") {
+			t.Errorf("%d pods, dataplane %q: got %v, want %v", tt.pods, tt.dataplane, s.Findings, tt.want)
+		}
+	}
+}
+
 // A domain's servers are suggested only if nothing points to the path or to CoreDNS itself.
 func TestAdvice(t *testing.T) {
 	const domain = "; check CoreDNS's log, and the servers for that domain"
