@@ -44,7 +44,7 @@ func forwardedBy(f *upstream.Forwarder) status.Forwarded {
 		return status.Forwarded{}
 	}
 	stats := f.Stats()
-	total := status.Forwarded{Retried: stats.Rescued}
+	total := status.Forwarded{Retried: stats.RescuedTimeouts}
 	for i := range stats.Paths {
 		total.Responses += stats.Paths[i].Latency.Count()
 	}

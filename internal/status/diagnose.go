@@ -228,26 +228,39 @@ func (f *findings) staleFlows(s *Status) {
 	f.add(finding.StaleFlows, "Queries from %s go to a removed DNS pod (%s): %s", some(clients), pods(endpoints), detail)
 }
 
-// advisor returns the end of a workload's finding. Its argument is the advice for the case that the
-// path to CoreDNS works: only then do failures say something about a workload or its names.
-func (s *Status) advisor(pathBroken bool) func(advice string) string {
-	always := func(text string) func(string) string { return func(string) string { return text } }
-	losesQueries := func(w Workload) bool { return w.Unanswered >= minFailures && !w.Denied }
-	switch retried := s.Forwarded.Retried; {
-	case pathBroken || s.Service == nil || s.has(finding.NodeCutOff, finding.DaemonSlow): // another finding has the cause
-		return always("")
-	// A few probes cannot rule out loss: at 10%, all five are answered more often than not.
-	case retried >= minFailures && 100*retried >= degradedPercent*s.Forwarded.Responses:
-		return always(fmt.Sprintf("; %s of %s upstream responses came only after a retransmission, so check for packet loss first",
-			group(retried), group(max(retried, s.Forwarded.Responses))))
-	case s.Service.Answers < s.Service.Probes || slices.ContainsFunc(s.Workloads, losesQueries):
-		return always("")
-	}
-	return func(advice string) string { return "; " + advice }
+// advisor chooses the end of a workload's finding. The zero value gives no advice.
+type advisor struct {
+	pathWorks bool   // nothing is lost for good on the path to CoreDNS, so failures say something about a workload
+	loss      string // the advice to check for packet loss, if retransmissions suggest it
 }
 
+func (s *Status) advisor(pathBroken bool) (a advisor) {
+	if pathBroken || s.Service == nil || s.has(finding.NodeCutOff, finding.DaemonSlow) { // another finding has the cause
+		return a
+	}
+	losesQueries := func(w Workload) bool { return w.Unanswered >= minFailures && !w.Denied }
+	a.pathWorks = s.Service.Answers >= s.Service.Probes && !slices.ContainsFunc(s.Workloads, losesQueries)
+	// A few probes cannot rule out loss: at 10%, all five are answered more often than not.
+	if retried := s.Forwarded.Retried; retried >= minFailures && 100*retried >= degradedPercent*s.Forwarded.Responses {
+		a.loss = fmt.Sprintf("; %s of %s upstream responses came only after a retransmission, so check for packet loss first",
+			group(retried), group(max(retried, s.Forwarded.Responses)))
+	}
+	return a
+}
+
+// onAccess is for a workload that gets no response at all, which occasional loss does not explain.
+func (a advisor) onAccess(advice string) string {
+	if a.pathWorks {
+		return "; " + advice
+	}
+	return a.loss
+}
+
+// onNames is for failed or slow names, which loss does explain.
+func (a advisor) onNames(advice string) string { return cmp.Or(a.loss, a.onAccess(advice)) }
+
 // failures reports a workload's timeouts, errors and slow responses.
-func (f *findings) failures(w *Workload, clusterDomain string, advise func(string) string) {
+func (f *findings) failures(w *Workload, clusterDomain string, advise advisor) {
 	rated := func(k finding.Kind, affected, all uint64) finding.Kind {
 		if 100*affected < degradedPercent*all {
 			return asNotice(k)
@@ -258,19 +271,19 @@ func (f *findings) failures(w *Workload, clusterDomain string, advise func(strin
 	case w.Unanswered < minFailures:
 	case w.Denied:
 		f.add(rated(finding.WorkloadDenied, w.Failures(), w.Queries), "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
-			advise("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
+			advise.onAccess("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
 	default:
 		f.add(rated(finding.WorkloadTimeouts, w.Failures(), w.Queries), "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
 	}
 	if w.Errors >= minFailures {
 		subject, remedy := summarize(w.FailedNames, clusterDomain)
 		f.add(rated(finding.WorkloadErrors, w.Failures(), w.Queries), "%s cannot resolve %s: %s of %s queries failed in the last minute%s",
-			w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), advise(remedy))
+			w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), advise.onNames(remedy))
 	}
 	if slow, timed := w.Slow(), w.Latency.Count(); slow >= minFailures {
 		subject, remedy := summarize(w.SlowNames, clusterDomain)
 		f.add(rated(finding.WorkloadSlow, slow, timed), "%s gets slow responses for %s: %s of %s took over %v in the last minute%s",
-			w.ID(), subject, group(slow), group(timed), histogram.Slow, advise(remedy))
+			w.ID(), subject, group(slow), group(timed), histogram.Slow, advise.onNames(remedy))
 	}
 	if w.Stale >= minFailures {
 		f.add(finding.StaleAnswers, "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))

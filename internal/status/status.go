@@ -90,7 +90,7 @@ func (l Lookup) ClientName() string { return cmp.Or(l.Pod, l.Client) }
 // Forwarded counts the upstreams' responses to dnsguard during the last minute.
 type Forwarded struct {
 	Responses uint64 `json:"responses"`
-	Retried   uint64 `json:"successfulRetries"` // answers that only a retransmission got
+	Retried   uint64 `json:"retriedAfterTimeout"` // answers to a retransmission of a query that got no response
 }
 
 // Saved counts what dnsguard has done for clients since it started.

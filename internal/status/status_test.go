@@ -155,6 +155,7 @@ func TestDiagnose(t *testing.T) {
 		{"DNS proxy", []change{func(s *Status) { s.Workloads[0].Indirect = true }}, finding.Notice, "Queries from shop/cart bypass the cache: their replies come from a DNS proxy, or"},
 		{"Cilium, probes unanswered", []change{denied, func(s *Status) { s.EBPFDataplane = "Cilium" }}, finding.Notice, "Queries from shop/cart bypass the cache: no reply to their access probes was seen"},
 		{"denied", []change{timeouts, denied}, finding.Degraded, "shop/cart cannot reach kube-dns: 120 queries timed out in the last minute; kube-dns answers the node"},
+		{"denied, with retransmissions", []change{timeouts, denied, func(s *Status) { s.Forwarded = Forwarded{200, 40} }}, finding.Degraded, "check whether a network policy"},
 		{"denied by affinity to a hung pod", []change{timeouts, denied, podHangs}, finding.Degraded, "This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"},
 		{"timeouts", []change{timeouts}, finding.Degraded, "shop/cart is losing queries: 120 timed out"},
 		{"pinned", []change{pinned}, finding.Degraded, "from shop/envoy go to a removed DNS pod (old): the guard has not deleted"},
@@ -198,7 +199,7 @@ func TestDiagnose(t *testing.T) {
 				t.Errorf("got %v, %q; want %v, %q", s.Severity, s.Diagnosis, tt.severity, tt.want)
 			}
 			all := fmt.Sprint(s.Findings)
-			if strings.Contains(all, "network policy") != (tt.name == "denied") {
+			if strings.Contains(all, "network policy") != (tt.name == "denied" || tt.name == "denied, with retransmissions") {
 				t.Errorf("a network policy must be suggested only for a denied client without another cause: %s", all)
 			}
 			if len(s.Misrouted) > 0 && strings.Contains(all, "for that domain") {
