@@ -44,7 +44,7 @@ type Kind struct {
 
 // Newf returns a finding of this kind.
 func (k Kind) Newf(format string, args ...any) Finding {
-	return Finding{k, fmt.Sprintf(format, args...)}
+	return Finding{Kind: k, Text: fmt.Sprintf(format, args...)}
 }
 
 // Runbook returns the URL of the kind's section in the runbook.
@@ -55,6 +55,8 @@ func (k Kind) Runbook() string {
 // Finding is one observation.
 type Finding struct {
 	Kind
+	// Subject is the workload or DNS pod that the finding is about, if it is about a single one.
+	Subject string `json:"subject,omitempty"`
 	// Text is one sentence without its period: a summary, a colon, and evidence or a remedy.
 	Text string `json:"text"`
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/status"
@@ -119,7 +120,7 @@ func reporting(name string, findings ...finding.Finding) Node {
 	return Responding(name, &status.Status{State: "serving", Severity: findings[0].Severity, Diagnosis: findings[0].Text, Findings: findings})
 }
 
-// Every finding of a node counts, once per code. Causes come first, however few nodes have them.
+// Every finding of a node counts, once per code, severity and subject. Causes come first, however few nodes have them.
 func TestFindings(t *testing.T) {
 	rare := finding.WorkloadErrors.Newf("rare")
 	rare.Severity = finding.Notice
@@ -129,13 +130,40 @@ func TestFindings(t *testing.T) {
 		reporting("n2", finding.StaleRules.Newf("stale"), finding.WorkloadErrors.Newf("a"), finding.WorkloadErrors.Newf("b")),
 	}).Findings
 	want := []Finding{
-		{finding.StaleRules.Newf("stale"), []string{"n2"}},
-		{finding.WorkloadErrors.Newf("a"), []string{"n2", "n3", "n1"}},
-		{finding.WorkloadSlow.Newf("d"), []string{"n3"}},
-		{finding.ConfigRejected.Newf("e"), []string{"n3"}},
+		{Finding: finding.StaleRules.Newf("stale"), Nodes: []string{"n2"}},
+		{Finding: finding.WorkloadErrors.Newf("a"), Nodes: []string{"n2", "n3"}},
+		{Finding: finding.WorkloadSlow.Newf("d"), Nodes: []string{"n3"}},
+		{Finding: finding.ConfigRejected.Newf("e"), Nodes: []string{"n3"}},
+		{Finding: rare, Nodes: []string{"n1"}},
 	}
-	if diff := cmp.Diff(want, got); diff != "" {
+	if diff := cmp.Diff(want, got, cmpopts.IgnoreUnexported(Finding{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+// A common subject does not hide another, and ties keep the order of the node's own list.
+func TestSubjects(t *testing.T) {
+	failing := func(workload string) finding.Finding {
+		return finding.Finding{Kind: finding.WorkloadErrors, Subject: workload, Text: workload + " fails"}
+	}
+	nodes := []Node{
+		reporting("x", failing("pay"), failing("db"), failing("c"), failing("b")),
+		reporting("y", finding.WatchUnsynced.Newf("cause"), finding.InterceptWaiting.Newf("effect")),
+	}
+	for i := range 25 {
+		nodes = append(nodes, reporting(fmt.Sprintf("n%02d", i), failing("cart")))
+	}
+	const want = `
+SEVERITY  FINDING            NODES  EXAMPLES
+degraded  workload-errors    25     n00: cart fails (also n01, n02 and 22 more)
+degraded  workload-errors    1      x: pay fails
+degraded  workload-errors    1      x: db fails
+degraded  workload-errors    1      2 more: c, b
+notice    watch-unsynced     1      y: cause
+notice    intercept-waiting  1      y: effect
+`
+	if got := text(nodes...); !strings.Contains(got, want) {
+		t.Errorf("got:\n%s\nwant:%s", got, want)
 	}
 }
 

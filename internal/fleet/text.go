@@ -12,7 +12,8 @@ import (
 const (
 	maxNames    = 5    // in a list
 	maxExamples = 3    // nodes in a finding's row
-	maxFindings = 60   // more than there are codes
+	maxSubjects = 3    // rows with the same code and severity
+	maxFindings = 80   // more than there are pairs of code and severity
 	maxRows     = 10   // of the other sections
 	maxLine     = 1000 // characters that a node can put on a line
 )
@@ -27,7 +28,7 @@ func (r *Report) WriteText(out io.Writer) {
 		fmt.Fprintf(out, " dnsguard is absent from %s.", count(r.Absent, "other node"))
 	}
 	fmt.Fprintln(out)
-	section(out, "\nSEVERITY\tFINDING\tNODES\tEXAMPLES\n", r.Findings, maxFindings, Finding.row)
+	section(out, "\nSEVERITY\tFINDING\tNODES\tEXAMPLES\n", byKind(r.Findings), maxFindings, findingRows)
 	section(out, "\n", r.Unreachable, maxRows, func(u Unreachable) string { return OneLine(u.String()) })
 	section(out, "\nSTATE\tVERSION\tNODES\tEXAMPLES\n", r.States, maxRows, func(s State) string {
 		return fmt.Sprintf("%s\t%s\t%d\t%s", cell(s.State), cell(s.Version), len(s.Nodes), List(s.Nodes))
@@ -49,6 +50,26 @@ func section[T any](out io.Writer, header string, rows []T, limit int, format fu
 		fmt.Fprintf(w, "(%d more are in the output of -o json)\n", len(rows)-limit)
 	}
 	_ = w.Flush()
+}
+
+// findingRows formats findings of one kind: a row for each of the first subjects, and one for the rest.
+func findingRows(all []Finding) string {
+	var rows, subjects []string
+	nodes := map[string]bool{}
+	for i, f := range all {
+		if i < maxSubjects {
+			rows = append(rows, f.row())
+			continue
+		}
+		subjects = append(subjects, cmp.Or(f.Subject, "-"))
+		for _, name := range f.Nodes {
+			nodes[name] = true
+		}
+	}
+	if len(subjects) > 0 {
+		rows = append(rows, fmt.Sprintf("%s\t%s\t%d\t%d more: %s", all[0].Severity, cell(all[0].Code), len(nodes), len(subjects), OneLine(List(subjects))))
+	}
+	return strings.Join(rows, "\n")
 }
 
 func (f Finding) row() string {

@@ -265,6 +265,16 @@ func TestAdvice(t *testing.T) {
 	}
 }
 
+func TestSubjects(t *testing.T) {
+	var got []string
+	for _, f := range diagnosed(degraded()).Findings {
+		got = append(got, f.Subject)
+	}
+	if diff := cmp.Diff([]string{"kube-system/coredns-7d4b9c5f6-m8w4t", "batch/import", ""}, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
 func TestStandaloneDoesNotBlameCoreDNS(t *testing.T) {
 	s := diagnosed(&Status{Workloads: []Workload{{Name: "(host)", Queries: 5, Errors: 3, FailedNames: []string{"a.org"}}}})
 	if s.Severity != finding.Degraded || strings.Contains(s.Diagnosis, "CoreDNS") {
