@@ -60,7 +60,7 @@ func clusterStatus(ctx context.Context, s *session) ([]fleet.Node, error) {
 	hasDaemon := map[string]bool{}
 	for i, d := range s.daemons {
 		if hasDaemon[d.Node] = true; errs[i] != nil {
-			nodes[i] = fleet.Unresponsive(d.Node, errs[i])
+			nodes[i] = fleet.Unresponsive(d.Node, d.Pod, errs[i])
 		}
 	}
 	if listErr != nil {

@@ -28,6 +28,7 @@ type Node struct {
 	Findings  []finding.Finding `json:"findings,omitempty"`
 
 	reaches map[string]bool // for each DNS pod that the node probed, whether it responded
+	reason  string          // why there is no status, in words that do not depend on the node's pod
 }
 
 // Responding describes a node whose daemon returned s. The name comes from the API server, so that a
@@ -48,14 +49,14 @@ func Responding(name string, s *status.Status) Node {
 	return n
 }
 
-// Unresponsive describes a node whose daemon could not be queried.
-func Unresponsive(name string, err error) Node {
-	return Node{Name: name, State: StateUnknown, Diagnosis: err.Error()}
+// Unresponsive describes a node whose daemon, in the given pod, could not be queried.
+func Unresponsive(name, pod string, err error) Node {
+	return Node{Name: name, State: StateUnknown, Diagnosis: err.Error(), reason: strings.ReplaceAll(err.Error(), pod, "")}
 }
 
 // WithoutDaemon describes a node that has no dnsguard pod. The reason may be empty.
 func WithoutDaemon(name, reason string) Node {
-	return Node{Name: name, State: StateAbsent, Diagnosis: strings.TrimSuffix("no dnsguard pod: "+reason, ": ")}
+	return Node{Name: name, State: StateAbsent, Diagnosis: strings.TrimSuffix("no dnsguard pod: "+reason, ": "), reason: reason}
 }
 
 // class orders nodes by how much attention they need.

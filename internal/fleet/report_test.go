@@ -59,7 +59,7 @@ func TestUnreachable(t *testing.T) {
 			[]Unreachable{{names{"a", "b"}, names{"n1"}, 1}},
 		},
 		"other nodes are no evidence": {
-			[]Node{probed("n1", "a 0 5"), Unresponsive("n2", errors.New("timeout")), WithoutDaemon("n3", "")},
+			[]Node{probed("n1", "a 0 5"), Unresponsive("n2", "dnsguard-2", errors.New("timeout")), WithoutDaemon("n3", "")},
 			[]Unreachable{{names{"a"}, names{"n1"}, 0}},
 		},
 	} {
@@ -84,7 +84,7 @@ func TestWriteText(t *testing.T) {
 		WithoutDaemon("n3", "the node runs windows"),
 		WithoutDaemon("n4", ""),
 		Responding("n5", &status.Status{State: "observing", Version: "v1", Severity: finding.Notice, Diagnosis: "a notice"}),
-		Unresponsive("n6", errors.New("timeout")),
+		Unresponsive("n6", "dnsguard-6", errors.New("timeout")),
 		Responding("n7", &status.Status{State: "serving", Version: "v1", Severity: finding.Degraded, Diagnosis: "slow\nn1\tforged"}),
 		Responding("n8", &status.Status{Node: "n1", State: StateAbsent, Version: "v2", Severity: finding.Outage, Diagnosis: "down", Findings: []finding.Finding{finding.NoEndpoints.Newf("down")}}),
 	)
@@ -108,6 +108,7 @@ serving    v1       1      n7
 absent     v2       1      n8
 
 node n6: timeout
+
 node n3: no dnsguard pod: the node runs windows
 node n4: no dnsguard pod
 `
@@ -164,6 +165,22 @@ notice    intercept-waiting  1      y: effect
 `
 	if got := text(nodes...); !strings.Contains(got, want) {
 		t.Errorf("got:\n%s\nwant:%s", got, want)
+	}
+}
+
+func TestReasons(t *testing.T) {
+	nodes := []Node{WithoutDaemon("win", "the node runs windows")}
+	for i := range 30 {
+		pod := fmt.Sprintf("dnsguard-%02d", i)
+		nodes = append(nodes,
+			Unresponsive(fmt.Sprintf("a%02d", i), "dnsguard-a", fmt.Errorf("no route to 10.0.0.%d", i)),
+			Unresponsive(fmt.Sprintf("n%02d", i), pod, fmt.Errorf("ImagePullBackOff: describe pod %s", pod)))
+	}
+	got := text(nodes...)
+	for _, want := range []string{"n04 and 25 more: ImagePullBackOff: describe pod dnsguard-00\nnode a00: no route", "\n(21 more ", "\nnode win: "} {
+		if !strings.Contains(got, want) {
+			t.Errorf("no %q in:\n%s", want, got)
+		}
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 )
@@ -33,7 +34,8 @@ func (r *Report) WriteText(out io.Writer) {
 	section(out, "\nSTATE\tVERSION\tNODES\tEXAMPLES\n", r.States, maxRows, func(s State) string {
 		return fmt.Sprintf("%s\t%s\t%d\t%s", cell(s.State), cell(s.Version), len(s.Nodes), List(s.Nodes))
 	})
-	section(out, "\n", r.reasons(), maxRows, OneLine)
+	section(out, "\n", r.reasons(unknown), maxRows, OneLine)
+	section(out, "\n", r.reasons(absent), maxRows, OneLine)
 }
 
 // section prints the header and up to limit rows in aligned columns, or nothing if there are no rows.
@@ -80,20 +82,23 @@ func (f Finding) row() string {
 	return fmt.Sprintf("%s\t%s\t%d\t%s", f.Severity, cell(f.Code), len(f.Nodes), examples)
 }
 
-// reasons says why nodes have no status, in one line for those with the same reason.
-func (r *Report) reasons() []string {
-	var lines []string
+// reasons says why the nodes of a class have no status, the most common reason first. Nodes with the
+// same reason share a line, which has the text of the first, so that a command in it can be run.
+func (r *Report) reasons(c class) []string {
+	var first []*Node
 	nodes := map[string][]string{}
 	for i := range r.Nodes {
-		if n := &r.Nodes[i]; n.Severity == nil {
-			if nodes[n.Diagnosis] == nil {
-				lines = append(lines, n.Diagnosis)
+		if n := &r.Nodes[i]; n.class() == c {
+			if nodes[n.reason] == nil {
+				first = append(first, n)
 			}
-			nodes[n.Diagnosis] = append(nodes[n.Diagnosis], n.Name)
+			nodes[n.reason] = append(nodes[n.reason], n.Name)
 		}
 	}
-	for i, reason := range lines {
-		lines[i] = Named("node", nodes[reason]) + ": " + reason
+	slices.SortStableFunc(first, func(a, b *Node) int { return cmp.Compare(len(nodes[b.reason]), len(nodes[a.reason])) })
+	lines := make([]string, len(first))
+	for i, n := range first {
+		lines[i] = Named("node", nodes[n.reason]) + ": " + n.Diagnosis
 	}
 	return lines
 }
