@@ -28,6 +28,7 @@ type Node struct {
 	Findings  []finding.Finding `json:"findings,omitempty"`
 
 	reaches map[string]bool // for each DNS pod that the node probed, whether it responded
+	sampled bool            // there are other DNS pods
 	reason  string          // why there is no status, in words that do not depend on the node's pod
 }
 
@@ -36,7 +37,7 @@ type Node struct {
 func Responding(name string, s *status.Status) Node {
 	n := Node{
 		Name: name, State: s.State, Version: s.Version,
-		Severity: new(s.Severity), Diagnosis: s.Diagnosis, Findings: s.Findings, reaches: map[string]bool{},
+		Severity: new(s.Severity), Diagnosis: s.Diagnosis, Findings: s.Findings, reaches: map[string]bool{}, sampled: s.Unprobed > 0,
 	}
 	if len(n.Findings) == 0 { // it must still appear in a row
 		n.Findings = []finding.Finding{{Kind: finding.Kind{Code: s.Severity.String(), Severity: s.Severity}, Text: s.Diagnosis}}
@@ -57,6 +58,12 @@ func Unresponsive(name, pod string, err error) Node {
 // WithoutDaemon describes a node that has no dnsguard pod. The reason may be empty.
 func WithoutDaemon(name, reason string) Node {
 	return Node{Name: name, State: StateAbsent, Diagnosis: strings.TrimSuffix("no dnsguard pod: "+reason, ": "), reason: reason}
+}
+
+// reachedNone reports whether the node probed a sample of the DNS pods, and got no response. Such nodes
+// cannot be grouped by pod, since their samples differ.
+func (n *Node) reachedNone() bool {
+	return n.sampled && len(n.reaches) > 0 && !slices.Contains(slices.Collect(maps.Values(n.reaches)), true)
 }
 
 // class orders nodes by how much attention they need.
@@ -89,12 +96,14 @@ func (n *Node) class() class {
 
 // Report is the state of a cluster.
 type Report struct {
-	Failing int `json:"failingNodes"` // DNS is degraded or down
-	Unknown int `json:"unknownNodes"`
-	Absent  int `json:"absentNodes"`
+	Failing  int `json:"failingNodes"` // DNS is degraded or down
+	Unknown  int `json:"unknownNodes"`
+	Absent   int `json:"absentNodes"`
+	Sampling int `json:"samplingNodes"` // they probed only a sample of the DNS pods
 
-	Findings    []Finding     `json:"findings"` // worst first
-	States      []State       `json:"states"`   // most nodes first
+	Findings    []Finding     `json:"findings"`               // worst first
+	States      []State       `json:"states"`                 // most nodes first
+	ReachedNone []string      `json:"reachedNoSampledDNSPod"` // nodes, which Unreachable omits
 	Unreachable []Unreachable `json:"unreachableDNSPods"`
 	Nodes       []Node        `json:"nodes"` // worst first
 }
@@ -118,11 +127,14 @@ type Unreachable struct {
 // Summarize combines nodes into a report.
 func Summarize(nodes []Node) *Report {
 	nodes = slices.SortedFunc(slices.Values(nodes), func(a, b Node) int { return cmp.Compare(a.Name, b.Name) })
-	r := &Report{Findings: findings(nodes), States: states(nodes), Unreachable: unreachable(nodes), Nodes: nodes}
-	slices.SortStableFunc(r.Nodes, func(a, b Node) int {
-		return cmp.Or(cmp.Compare(a.class(), b.class()), cmp.Compare(a.State, b.State))
-	})
+	r := &Report{Findings: findings(nodes), States: states(nodes), ReachedNone: []string{}, Unreachable: unreachable(nodes), Nodes: nodes}
 	for i := range nodes {
+		if nodes[i].sampled {
+			r.Sampling++
+		}
+		if nodes[i].reachedNone() {
+			r.ReachedNone = append(r.ReachedNone, nodes[i].Name)
+		}
 		switch nodes[i].class() {
 		case outage, degraded:
 			r.Failing++
@@ -132,6 +144,9 @@ func Summarize(nodes []Node) *Report {
 			r.Absent++
 		}
 	}
+	slices.SortStableFunc(r.Nodes, func(a, b Node) int {
+		return cmp.Or(cmp.Compare(a.class(), b.class()), cmp.Compare(a.State, b.State))
+	})
 	return r
 }
 
@@ -156,6 +171,9 @@ func states(nodes []Node) []State {
 func unreachable(nodes []Node) []Unreachable {
 	from, reachedBy := map[string][]string{}, map[string]int{}
 	for i := range nodes {
+		if nodes[i].reachedNone() {
+			continue
+		}
 		for pod, responded := range nodes[i].reaches {
 			if responded {
 				reachedBy[pod]++

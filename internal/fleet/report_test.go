@@ -168,6 +168,28 @@ notice    intercept-waiting  1      y: effect
 	}
 }
 
+// Nodes that are cut off are one group although their samples differ, and do not hide a dead pod.
+func TestSamples(t *testing.T) {
+	var nodes []Node
+	for i := range 300 {
+		s := &status.Status{State: "serving", Diagnosis: "fine", Unprobed: 305, DNSPods: []status.DNSPod{{Name: "dead", Probes: 5}}}
+		for j := range 7 {
+			s.DNSPods = append(s.DNSPods, status.DNSPod{Name: fmt.Sprint("dns-", (7*i+j)%312), Probes: 5, Answers: min(i/100, 1)})
+		}
+		nodes = append(nodes, Responding(fmt.Sprintf("n%03d", i), s))
+	}
+	const want = `
+300 nodes probed only a sample of the DNS pods, so the counts of findings about DNS pods are lower bounds.
+On 100 of them (n000, n001, n002, n003, n004 and 95 more), no sampled pod responds: check their network path to the DNS pods, and policies that block nodes.
+
+No probe of DNS pod dead got a response (sent from n100, n101, n102, n103, n104 and 195 more): check the pod's log, and policies that block nodes.
+
+STATE`
+	if got := text(nodes...); !strings.Contains(got, want) {
+		t.Errorf("got:\n%s\nwant:%s", got, want)
+	}
+}
+
 func TestReasons(t *testing.T) {
 	nodes := []Node{WithoutDaemon("win", "the node runs windows")}
 	for i := range 30 {

@@ -30,6 +30,7 @@ func (r *Report) WriteText(out io.Writer) {
 	}
 	fmt.Fprintln(out)
 	section(out, "\nSEVERITY\tFINDING\tNODES\tEXAMPLES\n", byKind(r.Findings), maxFindings, findingRows)
+	section(out, "\n", r.samples(), maxRows, OneLine)
 	section(out, "\n", r.Unreachable, maxRows, func(u Unreachable) string { return OneLine(u.String()) })
 	section(out, "\nSTATE\tVERSION\tNODES\tEXAMPLES\n", r.States, maxRows, func(s State) string {
 		return fmt.Sprintf("%s\t%s\t%d\t%s", cell(s.State), cell(s.Version), len(s.Nodes), List(s.Nodes))
@@ -80,6 +81,18 @@ func (f Finding) row() string {
 		examples += " (also " + list(others, maxExamples-1) + ")"
 	}
 	return fmt.Sprintf("%s\t%s\t%d\t%s", f.Severity, cell(f.Code), len(f.Nodes), examples)
+}
+
+// samples says whether nodes probed only a sample of the DNS pods, and which reached none of theirs.
+func (r *Report) samples() (lines []string) {
+	if r.Sampling > 0 {
+		lines = append(lines, count(r.Sampling, "node")+" probed only a sample of the DNS pods, so the counts of findings about DNS pods are lower bounds.")
+	}
+	if len(r.ReachedNone) > 0 {
+		lines = append(lines, fmt.Sprintf("On %d of them (%s), no sampled pod responds: check their network path to the DNS pods, and policies that block nodes.",
+			len(r.ReachedNone), List(r.ReachedNone)))
+	}
+	return lines
 }
 
 // reasons says why the nodes of a class have no status, the most common reason first. Nodes with the
