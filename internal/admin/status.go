@@ -39,6 +39,9 @@ const (
 	// controlPods are the least suspect, which tell a few bad pods from a bad node.
 	maxProbedPods = 8
 	controlPods   = 2
+	// answeredCredit ranks a pod that has never answered above a healthy one with a few lookups in
+	// flight. A pod that hangs later exceeds it, since its unreplied entries remain for 30 s.
+	answeredCredit = 5
 	// purgeRetention is how long the status mentions a purged flow.
 	purgeRetention = 10 * time.Minute
 	// normalProxyLag is how long kube-proxy may keep a removed endpoint. Its minSyncPeriod is 1 s,
@@ -100,21 +103,27 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
 	probing.Wait()
 }
 
-// suspicion scores the endpoints by address. Highest are those that fail the guard's probes, then
-// those with the most unreplied conntrack entries, then those that have never answered the guard.
-// Without the guard, all are equal.
+// suspicion scores the endpoints by address. Without the guard, all are equal.
 func (s *State) suspicion(ctx context.Context) map[string]int {
 	if s.Guard == nil {
 		return nil
 	}
-	stats, scores := s.Guard.Stats(), map[string]int{}
-	for _, addr := range stats.Answered {
-		scores[addr.String()] = -1
-	}
+	stats := s.Guard.Stats()
 	flows, _ := s.Guard.Flows(ctx) // addGuard reports the error
+	return scoreEndpoints(&stats, flows)
+}
+
+// scoreEndpoints counts unreplied conntrack entries, less answeredCredit if the endpoint has ever
+// answered the guard. Those that the guard found unresponsive are highest, but it keeps probing only
+// terminating and unknown endpoints.
+func scoreEndpoints(stats *ctguard.Stats, flows []ctguard.Decision) map[string]int {
+	scores := map[string]int{}
+	for _, addr := range stats.Answered {
+		scores[addr.String()] = -answeredCredit
+	}
 	for _, f := range flows {
 		if !f.Flow.SeenReply {
-			scores[f.Flow.Reply.Src.String()] += 2
+			scores[f.Flow.Reply.Src.String()]++
 		}
 	}
 	for _, addr := range stats.Unresponsive {

@@ -144,6 +144,23 @@ func TestMisrouted(t *testing.T) {
 	})
 }
 
+func TestScoreEndpoints(t *testing.T) {
+	pod := func(i byte) netip.AddrPort { return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 244, 0, i}), 53) }
+	idle, busy, neverAnswered, hung, unresponsive := pod(1), pod(2), pod(3), pod(4), pod(5)
+	flows := func(n int, to netip.AddrPort, replied bool) []ctguard.Decision {
+		return slices.Repeat([]ctguard.Decision{{Flow: ctguard.Flow{Reply: ctguard.Tuple{Src: to}, SeenReply: replied}}}, n)
+	}
+	scores := scoreEndpoints(
+		&ctguard.Stats{Answered: []netip.AddrPort{idle, busy, hung, unresponsive}, Unresponsive: []netip.AddrPort{unresponsive}},
+		slices.Concat(flows(50, busy, true), flows(2, busy, false), flows(10, hung, false)))
+	ascending := []netip.AddrPort{idle, busy, neverAnswered, hung, unresponsive}
+	for i, next := range ascending[1:] {
+		if scores[ascending[i].String()] >= scores[next.String()] {
+			t.Errorf("%v does not rank below %v: %v", ascending[i], next, scores)
+		}
+	}
+}
+
 // Suspects are always probed, but do not displace the controls. Repeated samples cover all pods.
 func TestSamplePods(t *testing.T) {
 	pods := make([]status.DNSPod, 313)
