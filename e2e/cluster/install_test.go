@@ -42,8 +42,9 @@ func TestInstall(t *testing.T) {
 		w.answer(w.with, "pod", "udp", kubelab.DNS4, "api.example.com.default.svc.cluster.local.", dns.TypeA)
 	}
 	w.answer(w.with, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA)
-	run(steps[1], `(?s)\ndefault/client +4 +0% +0 +3 +75% +0 +0 +\d.*\nn1 +observing .* fine `)
-	run(steps[2], `\nn1 +serving +`+kubelab.ReleaseVersion)
+	// Rows list their nodes by name. n2 may have a row of its own, since idle pods are a notice.
+	run(steps[1], `(?s)\ndefault/client +4 +0% +0 +3 +75% +0 +0 +\d.*\nfine +fine +[12] +n1: .*\nobserving +`+kubelab.ReleaseVersion+` +[12] +n1\b`)
+	run(steps[2], `\nserving +`+kubelab.ReleaseVersion+` +[12] +n1\b`)
 
 	// The second query for a name puts it in the kernel cache too.
 	const names = 1000
