@@ -112,6 +112,10 @@ func TestFullNode(t *testing.T) {
 			t.Errorf("%d links, synced %v; want the previous snapshot", got, n.Synced())
 		}
 		receive(t, n.removed)
+		go func() { // a veth that is deleted during a reconciliation is reported again by the next
+			for range n.removed {
+			}
+		}()
 
 		eventually(t, "3 s pass without a reconciliation", func() bool {
 			status, before := n.links.status.Load(), cpuTime(t)
