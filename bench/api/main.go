@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dnsguard/dnsguard/bench/internal/page"
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
@@ -41,7 +42,7 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	page, pageErr := os.ReadFile(pagePath)
+	old, pageErr := os.ReadFile(pagePath)
 	nodeResults, resultsErr := os.ReadFile(nodeResultsPath)
 	if err := errors.Join(pageErr, resultsErr); err != nil {
 		return fmt.Errorf("run this from the top of the repository: %w", err)
@@ -66,7 +67,7 @@ func run(ctx context.Context) error {
 	}
 	source := fmt.Sprintf("Measured by `make bench-api` at commit %s, with Kubernetes 1.%d on %d CPUs.",
 		strings.TrimSpace(string(commit)), programs.Minor, runtime.NumCPU())
-	text, err := updatePage(string(page), sections(r, dns, source))
+	text, err := page.Update(pagePath, string(old), sections(r, dns, source))
 	if err != nil {
 		return err
 	}

@@ -105,17 +105,3 @@ func figure(v float64) string {
 	}
 	return s
 }
-
-// updatePage replaces the text between each pair of markers, such as <!-- bench:api --> and <!-- /bench -->.
-func updatePage(text string, sections map[string]string) (string, error) {
-	for name, content := range sections {
-		begin, end := "<!-- bench:"+name+" -->\n", "<!-- /bench -->"
-		before, rest, _ := strings.Cut(text, begin)
-		old, after, ok := strings.Cut(rest, end)
-		if !ok || strings.Contains(old, "<!-- bench:") {
-			return "", fmt.Errorf("%s: restore the lines %q and %q", pagePath, strings.TrimSpace(begin), end)
-		}
-		text = before + begin + content + "\n" + end + after
-	}
-	return text, nil
-}

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/dnsguard/dnsguard/bench/internal/page"
 )
 
 func readFile(t *testing.T, path string) string {
@@ -27,7 +29,7 @@ func TestPage(t *testing.T) {
 		observing: modeResult{start: cost{cpu: 100 * time.Millisecond}, restart: cost{1e6, 120 * time.Millisecond}, watches: 4},
 	}
 	generated := sections(r, dnsLoad{uncached: 104, cached: 10, probes: 1}, "source")
-	page, err := updatePage(readFile(t, pagePath), generated)
+	text, err := page.Update(pagePath, readFile(t, pagePath), generated)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,11 +42,11 @@ func TestPage(t *testing.T) {
 		"(minutes) | 21 | 2.2 |",
 		"switched off | 100 | 520,000 |",
 	} {
-		if !strings.Contains(page, want) {
+		if !strings.Contains(text, want) {
 			t.Errorf("the page lacks %q", want)
 		}
 	}
-	if _, err := updatePage(strings.Replace(page, "<!-- /bench -->", "", 1), generated); err == nil {
+	if _, err := page.Update(pagePath, strings.Replace(text, "<!-- /bench -->", "", 1), generated); err == nil {
 		t.Error("a page without an end marker was accepted")
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/dnsguard/dnsguard/bench/internal/page"
 )
 
 // figure is a line of a table in the README.
@@ -17,8 +19,7 @@ type figure struct {
 	best            func([]float64) float64
 }
 
-// updateReadme replaces the text between each pair of markers, such as
-// <!-- bench:mesh --> and <!-- /bench -->. source says which run the figures come from.
+// updateReadme regenerates the marked sections. source says which run the figures come from.
 func updateReadme(text string, results runResults, source string) (string, error) {
 	lowest, highest := slices.Min[[]float64], slices.Max[[]float64]
 	sections := map[string]string{
@@ -39,16 +40,7 @@ func updateReadme(text string, results runResults, source string) (string, error
 			{"TCP throughput between pods, relative to no cache", "idle", throughput, 2, nodeLocal, highest},
 		}),
 	}
-	for name, content := range sections {
-		begin, end := "<!-- bench:"+name+" -->\n", "<!-- /bench -->"
-		before, rest, _ := strings.Cut(text, begin)
-		old, after, ok := strings.Cut(rest, end)
-		if !ok || strings.Contains(old, "<!-- bench:") {
-			return "", fmt.Errorf("%s: restore the lines %q and %q", readmePath, strings.TrimSpace(begin), end)
-		}
-		text = before + begin + content + "\n" + end + after
-	}
-	return text, nil
+	return page.Update(readmePath, text, sections)
 }
 
 // readmeTable renders a Markdown table with the best value of each line in bold.
