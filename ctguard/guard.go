@@ -192,7 +192,6 @@ func (g *Guard) Stats() Stats {
 		}
 	}
 	slices.SortFunc(s.Unresponsive, netip.AddrPort.Compare)
-	s.Cached = len(g.cache)
 	return s
 }
 

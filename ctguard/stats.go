@@ -49,9 +49,6 @@ type Stats struct {
 	// Sweeps counts complete sweeps.
 	Sweeps uint64
 
-	// SweepDuration is the duration of complete sweeps.
-	SweepDuration histogram.Histogram
-
 	// PurgeLatency is the time from a change (a new snapshot or a failed probe) to the
 	// deletion of cached flows, and to that of flows found by the next sweep.
 	PurgeLatency histogram.Histogram
@@ -62,9 +59,6 @@ type Stats struct {
 	// Answered lists the endpoints that have answered at least one probe, so no
 	// NetworkPolicy blocks probes to them.
 	Answered []netip.AddrPort
-
-	// Cached is the number of flows kept between sweeps for immediate deletion.
-	Cached int
 }
 
 func (s *Stats) clone() Stats {

@@ -48,7 +48,6 @@ func (r *sweepResult) add(p *Policy, f Flow) {
 // sweep dumps the table and deletes stale flows. It reports whether a follow-up sweep
 // is needed.
 func (g *Guard) sweep(ctx context.Context) (followUp bool) {
-	began := time.Now()
 	result := &sweepResult{
 		flows: make(map[Verdict]int), translated: make(map[netip.AddrPort]bool), unknown: make(map[netip.AddrPort]Flow),
 	}
@@ -66,7 +65,7 @@ func (g *Guard) sweep(ctx context.Context) (followUp bool) {
 		}
 		return true
 	}
-	g.finishSweep(result, began, changedAt)
+	g.finishSweep(result, changedAt)
 	return result.followUp
 }
 
@@ -134,15 +133,13 @@ func (g *Guard) prepareSweep() (p *Policy, changedAt time.Time) {
 }
 
 // finishSweep updates the statistics and local state after a complete sweep.
-func (g *Guard) finishSweep(result *sweepResult, began, changedAt time.Time) {
-	took := time.Since(began)
+func (g *Guard) finishSweep(result *sweepResult, changedAt time.Time) {
 	g.mu.Lock()
 	s := &g.stats
 	// Drop flows that have not been seen since the previous sweep.
 	maps.DeleteFunc(g.reported, func(_ flowKey, sweep uint64) bool { return sweep < s.Sweeps })
 	s.Flows = result.flows
 	s.Sweeps++
-	s.SweepDuration.Observe(took)
 	if !result.deletedAt.IsZero() && !changedAt.IsZero() {
 		s.PurgeLatency.Observe(result.deletedAt.Sub(changedAt))
 	}

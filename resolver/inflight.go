@@ -266,6 +266,5 @@ func (r *Resolver) prefetch(key []byte, q upstream.Query, now time.Duration) {
 		f := newFlight(s, key, q)
 		f.prefetch = true
 		r.startFlightLocked(f)
-		r.counters.prefetches.Add(1)
 	}
 }

@@ -46,21 +46,20 @@ func (h Hit) String() string { return [NumHits]string{"positive", "negative", "f
 // Stats holds the Resolver's counters and gauges. Kernel hits are not included. Each valid query
 // counts as either one hit or one miss, when it completes. For responses, see [Resolver.Observe].
 type Stats struct {
-	Queries    [numTransports]uint64
-	Dropped    uint64 // messages that were not queries
-	Hits       [NumHits]uint64
-	Misses     uint64
-	Prefetches uint64
-	Shed       [NumShed]uint64
-	InFlight   int // upstream queries
-	Waiters    int // client queries that wait for them
+	Queries  [numTransports]uint64
+	Dropped  uint64 // messages that were not queries
+	Hits     [NumHits]uint64
+	Misses   uint64
+	Shed     [NumShed]uint64
+	InFlight int // upstream queries
+	Waiters  int // client queries that wait for them
 }
 
 type counters struct {
-	queries                     [numTransports]atomic.Uint64
-	hits                        [NumHits]atomic.Uint64
-	shed                        [NumShed]atomic.Uint64
-	dropped, misses, prefetches atomic.Uint64
+	queries         [numTransports]atomic.Uint64
+	hits            [NumHits]atomic.Uint64
+	shed            [NumShed]atomic.Uint64
+	dropped, misses atomic.Uint64
 }
 
 func (r *Resolver) countLookup(q *query, o *outcome) {
@@ -82,9 +81,7 @@ func (r *Resolver) countLookup(q *query, o *outcome) {
 // Stats returns the current values. They are not read atomically as a whole.
 func (r *Resolver) Stats() Stats {
 	c := &r.counters
-	s := Stats{
-		Dropped: c.dropped.Load(), Misses: c.misses.Load(), Prefetches: c.prefetches.Load(),
-	}
+	s := Stats{Dropped: c.dropped.Load(), Misses: c.misses.Load()}
 	load(s.Hits[:], c.hits[:])
 	load(s.Shed[:], c.shed[:])
 	load(s.Queries[:], c.queries[:]) // last, so that hits and misses never exceed queries

@@ -38,7 +38,6 @@ func (t *Table) ProbeReply(key datapath.Key, msg []byte) {
 	t.mu.Lock()
 	c := t.find(key)
 	if c != nil {
-		t.probes.Answered++
 		if c.lastReply = time.Now(); c.firstReply.IsZero() {
 			c.firstReply = c.lastReply
 		}
@@ -246,7 +245,7 @@ func (t *Table) sendProbe(c *client) { t.send(c, probe.NewQuery(t.config.Cluster
 
 func (t *Table) send(c *client, query probe.Query) {
 	t.mu.Lock()
-	t.probes.Sent++
+	t.probes++
 	c.unanswered++
 	origin := c.Origin
 	t.mu.Unlock()

@@ -79,7 +79,7 @@ type Table struct {
 	mu       sync.Mutex
 	settings Settings
 	veths    map[int]*veth
-	probes   health.Counts
+	probes   uint64 // sent
 }
 
 type veth struct {
@@ -230,7 +230,7 @@ type Client struct {
 }
 
 // Snapshot returns the clients in no particular order, and the number of their probes.
-func (t *Table) Snapshot() (clients []Client, probes health.Counts) {
+func (t *Table) Snapshot() (clients []Client, probes uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for c := range t.clients {

@@ -246,9 +246,6 @@ func (m *Monitor) send(ctx context.Context, p *path, server upstream.Server) err
 	if err == nil && rcode == dnswire.RcodeRefused && server.Service {
 		return errRefused
 	}
-	if err == nil {
-		p.received.Add(1)
-	}
 	return err
 }
 

@@ -73,9 +73,9 @@ type Monitor struct {
 // path is the state of an [upstream.Path]. Its mutable fields are atomic, or guarded by Monitor.mu.
 type path struct {
 	upstream.Path
-	wake           chan struct{} // capacity 1
-	stop           context.CancelFunc
-	sent, received atomic.Uint64 // probes and their responses
+	wake chan struct{} // capacity 1
+	stop context.CancelFunc
+	sent atomic.Uint64 // probes
 
 	server    upstream.Server
 	state     State
@@ -92,9 +92,6 @@ type path struct {
 	rtt      time.Duration // of the latest of them
 	err      error         // of the last probe that ended
 }
-
-// Counts counts probes.
-type Counts struct{ Sent, Answered uint64 }
 
 // primary reports whether the path decides the state of its server. That is UDP, as for most clients,
 // unless the configuration forbids it.

@@ -19,8 +19,8 @@ type PathStatus struct {
 	upstream.Path
 	Service bool
 	State   State
-	Err     error // of the last probe that has ended; nil if it was answered
-	Probes  Counts
+	Err     error  // of the last probe that has ended; nil if it was answered
+	Probes  uint64 // sent
 }
 
 // Status returns the current state of all paths and routes.
@@ -29,7 +29,7 @@ func (m *Monitor) Status() Status {
 	defer m.mu.Unlock()
 	s := Status{UnknownZones: m.zones}
 	for _, p := range m.paths {
-		s.Paths = append(s.Paths, PathStatus{Path: p.Path, Service: p.server.Service, State: p.state, Err: p.err, Probes: Counts{p.sent.Load(), p.received.Load()}})
+		s.Paths = append(s.Paths, PathStatus{Path: p.Path, Service: p.server.Service, State: p.state, Err: p.err, Probes: p.sent.Load()})
 	}
 	for _, r := range m.config.Routes {
 		if !slices.ContainsFunc(m.paths, func(p *path) bool { return !p.responded.IsZero() && slices.Contains(r.Servers, p.Addr) }) {

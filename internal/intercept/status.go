@@ -10,7 +10,6 @@ import (
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/finding"
-	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
@@ -45,7 +44,7 @@ type Status struct {
 	DatapathErr error
 	Servers     []netip.Addr    // intercepted while State is active
 	Clients     []access.Client // in no particular order
-	Probes      health.Counts   // sent as pods
+	Probes      uint64          // sent as pods
 }
 
 // finding returns why queries are not intercepted, or the zero kind and nil.
