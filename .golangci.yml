@@ -48,27 +48,27 @@ linters:
             - github.com/dnsguard/dnsguard/internal/dnswire
         mmsg:
           list-mode: strict
-          files: ["**/internal/mmsg/**"]
-          allow: [$gostd, golang.org/x/sys/unix, github.com/dnsguard/dnsguard/internal/mmsg]
+          files: ["**/internal/util/mmsg/**"]
+          allow: [$gostd, golang.org/x/sys/unix, github.com/dnsguard/dnsguard/internal/util/mmsg]
         config:
           list-mode: strict
           files: ["**/internal/config/**", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/dnsguard/dnsguard/internal/filewatch]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/dnsguard/dnsguard/internal/util/filewatch]
         status:
           list-mode: strict
           files: ["**/internal/status/**", "**/internal/finding/**", "!$test"]
-          allow: [$gostd, github.com/dnsguard/dnsguard/internal/finding, github.com/dnsguard/dnsguard/internal/histogram]
+          allow: [$gostd, github.com/dnsguard/dnsguard/internal/finding, github.com/dnsguard/dnsguard/internal/util/histogram]
         filewatch:
           list-mode: strict
-          files: ["**/internal/filewatch/**", "!$test"]
-          allow: [$gostd, github.com/fsnotify/fsnotify, github.com/dnsguard/dnsguard/internal/ctxtime]
+          files: ["**/internal/util/filewatch/**", "!$test"]
+          allow: [$gostd, github.com/fsnotify/fsnotify, github.com/dnsguard/dnsguard/internal/util/ctxtime]
         resolver-parts:
           list-mode: lax
           files: ["**/resolver/cache/**", "**/resolver/search/**", "**/resolver/upstream/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
-            - github.com/dnsguard/dnsguard/internal/histogram
-            - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/internal/util/histogram
+            - github.com/dnsguard/dnsguard/internal/util/probe
           deny: &layered
             - pkg: github.com/dnsguard/dnsguard
               desc: this import crosses a layer; see docs/ARCHITECTURE.md
@@ -83,21 +83,21 @@ linters:
           files: ["**/resolver/*.go", "**/resolver/server/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
-            - github.com/dnsguard/dnsguard/internal/mmsg
+            - github.com/dnsguard/dnsguard/internal/util/mmsg
             - github.com/dnsguard/dnsguard/resolver
           deny: *layered
         datapath:
           list-mode: lax
           files: ["**/datapath/**", "!$test"]
           allow:
-            - github.com/dnsguard/dnsguard/internal/ctxtime
-            - github.com/dnsguard/dnsguard/internal/histogram
+            - github.com/dnsguard/dnsguard/internal/util/ctxtime
+            - github.com/dnsguard/dnsguard/internal/util/histogram
             - github.com/dnsguard/dnsguard/resolver/cache
             - github.com/dnsguard/dnsguard/datapath
           deny: *layered
         shared:
           list-mode: lax
-          files: ["**/internal/capability/**", "**/internal/corefile/**", "**/internal/ctxtime/**", "**/internal/exitorder/**", "**/internal/histogram/**", "**/internal/probe/**", "!$test"]
+          files: ["**/internal/util/capability/**", "**/internal/corefile/**", "**/internal/util/ctxtime/**", "**/internal/util/exitorder/**", "**/internal/util/histogram/**", "**/internal/util/probe/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/dnswire
           deny: *layered
@@ -105,9 +105,9 @@ linters:
           list-mode: lax
           files: ["**/internal/health/**", "!$test"]
           allow:
-            - github.com/dnsguard/dnsguard/internal/ctxtime
+            - github.com/dnsguard/dnsguard/internal/util/ctxtime
             - github.com/dnsguard/dnsguard/internal/dnswire
-            - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/internal/util/probe
             - github.com/dnsguard/dnsguard/resolver/upstream
           deny: *layered
         access:
@@ -115,10 +115,10 @@ linters:
           files: ["**/internal/access/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/datapath
-            - github.com/dnsguard/dnsguard/internal/ctxtime
+            - github.com/dnsguard/dnsguard/internal/util/ctxtime
             - github.com/dnsguard/dnsguard/internal/dnswire
             - github.com/dnsguard/dnsguard/internal/health
-            - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/internal/util/probe
           deny: *layered
         intercept:
           list-mode: lax
@@ -126,12 +126,12 @@ linters:
           allow:
             - github.com/dnsguard/dnsguard/datapath
             - github.com/dnsguard/dnsguard/internal/access
-            - github.com/dnsguard/dnsguard/internal/capability
-            - github.com/dnsguard/dnsguard/internal/ctxtime
-            - github.com/dnsguard/dnsguard/internal/exitorder
+            - github.com/dnsguard/dnsguard/internal/util/capability
+            - github.com/dnsguard/dnsguard/internal/util/ctxtime
+            - github.com/dnsguard/dnsguard/internal/util/exitorder
             - github.com/dnsguard/dnsguard/internal/finding
             - github.com/dnsguard/dnsguard/internal/health
-            - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/internal/util/probe
             - github.com/dnsguard/dnsguard/internal/steering
             - github.com/dnsguard/dnsguard/iptables
             - github.com/dnsguard/dnsguard/resolver
@@ -141,16 +141,16 @@ linters:
           files: ["**/ctguard/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/ctguard
-            - github.com/dnsguard/dnsguard/internal/ctxtime
-            - github.com/dnsguard/dnsguard/internal/histogram
-            - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/internal/util/ctxtime
+            - github.com/dnsguard/dnsguard/internal/util/histogram
+            - github.com/dnsguard/dnsguard/internal/util/probe
           deny: *layered
         iptables:
           list-mode: lax
           files: ["**/iptables/**", "!$test"]
           allow:
-            - github.com/dnsguard/dnsguard/internal/exitorder
-            - github.com/dnsguard/dnsguard/internal/probe
+            - github.com/dnsguard/dnsguard/internal/util/exitorder
+            - github.com/dnsguard/dnsguard/internal/util/probe
           deny: *layered
         testbed:
           list-mode: lax
@@ -163,12 +163,12 @@ linters:
           files: ["**/internal/kube/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/internal/kube
-            - github.com/dnsguard/dnsguard/internal/ctxtime
-            - github.com/dnsguard/dnsguard/internal/filewatch
+            - github.com/dnsguard/dnsguard/internal/util/ctxtime
+            - github.com/dnsguard/dnsguard/internal/util/filewatch
             - github.com/dnsguard/dnsguard/ctguard
           deny:
             - pkg: github.com/dnsguard/dnsguard
-              desc: internal/kube may import only ctguard, internal/ctxtime and internal/filewatch
+              desc: internal/kube may import only ctguard, internal/util/ctxtime and internal/util/filewatch
 
         cmd:
           list-mode: lax

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
 // endpointRecord is the state of one endpoint. It is protected by Guard.mu.

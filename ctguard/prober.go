@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
 
 // Prober queries an endpoint directly, bypassing the Service.

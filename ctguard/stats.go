@@ -4,7 +4,7 @@ import (
 	"maps"
 	"net/netip"
 
-	"github.com/dnsguard/dnsguard/internal/histogram"
+	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
 // Op is an operation that can fail.

@@ -16,7 +16,7 @@ import (
 	"github.com/cilium/ebpf/rlimit"
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/histogram"
+	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
 // Config holds the parameters that are fixed when the programs are loaded.

@@ -8,7 +8,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/dnsguard/dnsguard/internal/histogram"
+	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
 // Reason is why a UDP query was left to the kube-proxy path.

@@ -8,7 +8,7 @@ import (
 	"net/netip"
 	"syscall"
 
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
 
 // ErrNoPath means that kube-dns responds at its ClusterIP but not through the

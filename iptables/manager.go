@@ -9,7 +9,7 @@ import (
 
 	"github.com/mdlayher/netlink"
 
-	"github.com/dnsguard/dnsguard/internal/exitorder"
+	"github.com/dnsguard/dnsguard/internal/util/exitorder"
 )
 
 // Status is the result of [Manager.Sync].

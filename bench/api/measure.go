@@ -10,7 +10,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/bench/internal/proc"
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/bench/internal/proc"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
 // counter names something that is counted on a node.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
 // shortOptions builds the programs and returns options for a measurement of two seconds.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/ctguard"
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
 
 // node simulates a node with two DNS pods and kube-proxy. Pods are loopback addresses;

@@ -17,7 +17,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/internal/capability"
+	"github.com/dnsguard/dnsguard/internal/util/capability"
 )
 
 // useReleaseBuild makes the node run a dnsguard without cgo, since no other can drop capabilities.

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/health"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 

@@ -6,8 +6,8 @@ import (
 	"net"
 	"net/http"
 
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/finding"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
 // ReleaseHeader names the release that a request is meant for. The daemons of all releases share the

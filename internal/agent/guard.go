@@ -7,7 +7,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
 
 // openGuard creates the conntrack guard if it is enabled.

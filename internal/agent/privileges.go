@@ -4,8 +4,8 @@ import (
 	"net"
 	"strconv"
 
-	"github.com/dnsguard/dnsguard/internal/capability"
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/util/capability"
 )
 
 // firstUnprivilegedPort is the default of net.ipv4.ip_unprivileged_port_start.

@@ -5,7 +5,7 @@ import (
 	"context"
 	"os"
 
-	"github.com/dnsguard/dnsguard/internal/filewatch"
+	"github.com/dnsguard/dnsguard/internal/util/filewatch"
 )
 
 // Watch calls changed immediately and whenever the content of the file at path changes.

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 

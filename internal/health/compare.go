@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
 
 // A comparison is a sequential test (Wald) of whether the node is answered less than two thirds as

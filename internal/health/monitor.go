@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
 const (

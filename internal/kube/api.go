@@ -21,7 +21,7 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/klog/v2"
 
-	"github.com/dnsguard/dnsguard/internal/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
 // APIConfig configures the connection to the API server.

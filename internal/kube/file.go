@@ -19,7 +19,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/serializer"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
 
-	"github.com/dnsguard/dnsguard/internal/filewatch"
+	"github.com/dnsguard/dnsguard/internal/util/filewatch"
 )
 
 // File is a [Source] that reads Services, EndpointSlices, Pods and Namespaces from a

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/finding"
-	"github.com/dnsguard/dnsguard/internal/histogram"
+	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dnsguard/dnsguard/internal/histogram"
+	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
 // Workload is the traffic of a workload during the last minute: one row of dnsguard top.

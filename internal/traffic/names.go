@@ -12,7 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/histogram"
+	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/mmsg"
+	"github.com/dnsguard/dnsguard/internal/util/mmsg"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/internal/probe"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
 
 // outcome is the state of an attempt. All but the first two are final.

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/dnsguard/dnsguard/internal/mmsg"
+	"github.com/dnsguard/dnsguard/internal/util/mmsg"
 )
 
 // This example echoes two datagrams with one system call in each direction.

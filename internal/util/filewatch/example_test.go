@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/dnsguard/dnsguard/internal/filewatch"
+	"github.com/dnsguard/dnsguard/internal/util/filewatch"
 )
 
 func ExampleWatch() {
