@@ -112,7 +112,7 @@ linters:
           deny: *layered
         access:
           list-mode: lax
-          files: ["**/internal/access/**", "!$test"]
+          files: ["**/internal/intercept/access/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/datapath
             - github.com/dnsguard/dnsguard/internal/util/ctxtime
@@ -122,17 +122,17 @@ linters:
           deny: *layered
         intercept:
           list-mode: lax
-          files: ["**/internal/intercept/**", "**/internal/steering/**", "!$test"]
+          files: ["**/internal/intercept/**", "**/internal/intercept/steering/**", "!$test"]
           allow:
             - github.com/dnsguard/dnsguard/datapath
-            - github.com/dnsguard/dnsguard/internal/access
+            - github.com/dnsguard/dnsguard/internal/intercept/access
             - github.com/dnsguard/dnsguard/internal/util/capability
             - github.com/dnsguard/dnsguard/internal/util/ctxtime
             - github.com/dnsguard/dnsguard/internal/util/exitorder
             - github.com/dnsguard/dnsguard/internal/finding
             - github.com/dnsguard/dnsguard/internal/health
             - github.com/dnsguard/dnsguard/internal/util/probe
-            - github.com/dnsguard/dnsguard/internal/steering
+            - github.com/dnsguard/dnsguard/internal/intercept/steering
             - github.com/dnsguard/dnsguard/iptables
             - github.com/dnsguard/dnsguard/resolver
           deny: *layered
@@ -203,12 +203,12 @@ linters:
               desc: use package ctguard/ctnetlink
         only-interception-configures-the-network:
           list-mode: lax
-          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/steering/device.go", "!**/e2e/testbed/**", "!$test"]
+          files: ["!**/iptables/**", "!**/datapath/**", "!**/internal/intercept/steering/device.go", "!**/e2e/testbed/**", "!$test"]
           deny:
             - pkg: github.com/google/nftables
               desc: use package iptables
             - pkg: github.com/vishvananda/netlink
-              desc: interfaces and routes belong in datapath, iptables and internal/steering/device.go
+              desc: interfaces and routes belong in datapath, iptables and internal/intercept/steering/device.go
         only-kube-uses-client-go:
           list-mode: lax
           files: ["!**/internal/kube/**", "!**/internal/remote/**", "!**/e2e/**"]

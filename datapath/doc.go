@@ -1,5 +1,5 @@
 // Package datapath intercepts pods' DNS traffic with eBPF programs on the node's end of each
-// veth. It provides mechanisms only; internal/access decides which clients are served.
+// veth. It provides mechanisms only; internal/intercept/access decides which clients are served.
 //
 //	pod ─► dnsguard_ingress ─┬─ UDP hit, client has a lease ─► answered in the kernel
 //	                         ├─ UDP miss, or unknown client ─► Handler ─► Reply or Reinject

@@ -11,11 +11,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
 )
 
 // explainTimeout exceeds the daemon's own timeout for an explanation.

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 

@@ -10,8 +10,8 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
 	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/internal/traffic"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
 	"github.com/dnsguard/dnsguard/internal/util/capability"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/access"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
 )
 
 // Waiting for the node lock and loading the datapath can take any time. A blocked loop is a stall.

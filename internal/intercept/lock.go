@@ -9,7 +9,7 @@ import (
 	"syscall"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/steering"
+	"github.com/dnsguard/dnsguard/internal/intercept/steering"
 )
 
 // ErrLocked reports that another process holds the node lock.

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/access"
-	"github.com/dnsguard/dnsguard/internal/steering"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
+	"github.com/dnsguard/dnsguard/internal/intercept/steering"
 	"github.com/dnsguard/dnsguard/internal/util/capability"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"

@@ -4,8 +4,8 @@ import (
 	"net/netip"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/access"
-	"github.com/dnsguard/dnsguard/internal/steering"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
+	"github.com/dnsguard/dnsguard/internal/intercept/steering"
 )
 
 // Settings are the desired state of interception.

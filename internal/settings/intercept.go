@@ -7,12 +7,12 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/dnsguard/dnsguard/internal/access"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/intercept"
+	"github.com/dnsguard/dnsguard/internal/intercept/access"
+	"github.com/dnsguard/dnsguard/internal/intercept/steering"
 	"github.com/dnsguard/dnsguard/internal/kube"
-	"github.com/dnsguard/dnsguard/internal/steering"
 	"github.com/dnsguard/dnsguard/iptables"
 )
 
