@@ -56,7 +56,7 @@ linters:
           allow: [$gostd, go.yaml.in/yaml/v3, github.com/dnsguard/dnsguard/internal/util/filewatch]
         status:
           list-mode: strict
-          files: ["**/internal/status/**", "**/internal/finding/**", "!$test"]
+          files: ["**/internal/admin/status/**", "**/internal/finding/**", "!$test"]
           allow: [$gostd, github.com/dnsguard/dnsguard/internal/finding, github.com/dnsguard/dnsguard/internal/util/histogram]
         filewatch:
           list-mode: strict
@@ -180,7 +180,7 @@ linters:
               desc: only internal/admin has metrics
         other-libraries:
           list-mode: lax
-          files: ["**/internal/fleet/**", "**/internal/freshness/**", "**/internal/migrate/**", "**/internal/remote/**", "**/internal/settings/**", "**/internal/traffic/**", "!$test"]
+          files: ["**/internal/fleet/**", "**/internal/freshness/**", "**/internal/migrate/**", "**/internal/remote/**", "**/internal/settings/**", "**/internal/admin/traffic/**", "!$test"]
           deny: *library
 
         only-tests-use-the-testbed:
@@ -276,7 +276,7 @@ linters:
       - path: _test\.go$
         linters: [gochecknoglobals, errcheck]
       # A failed write to stdout or to an HTTP client cannot be reported.
-      - path: ^(cmd|internal/admin|internal/cli|internal/fleet|internal/status)/
+      - path: ^(cmd|internal/admin|internal/cli|internal/fleet|internal/admin/status)/
         linters: [errcheck]
         text: "`fmt.Fprint"
       # Metric descriptors are immutable, but cannot be constants.

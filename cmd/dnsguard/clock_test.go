@@ -22,7 +22,7 @@ var wallClock = []string{
 // A step of the system clock must not affect TTLs or timeouts. The clock cannot be set
 // for a single process, so this test checks the source instead.
 func TestNoWallClock(t *testing.T) {
-	for _, dir := range []string{"../../resolver", "../../ctguard", "../../iptables", "../../datapath", "../../internal/dnswire", "../../internal/kube", "../../internal/config", "../../internal/agent", "../../internal/intercept", "../../internal/traffic"} {
+	for _, dir := range []string{"../../resolver", "../../ctguard", "../../iptables", "../../datapath", "../../internal/dnswire", "../../internal/kube", "../../internal/config", "../../internal/agent", "../../internal/intercept", "../../internal/admin/traffic"} {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 				return err

@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
-	"github.com/dnsguard/dnsguard/internal/status"
 )
 
 // logTimeout ends a forgotten log: a process started by kubectl exec can outlive kubectl.

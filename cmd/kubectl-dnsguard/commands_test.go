@@ -17,8 +17,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/cli"
-	"github.com/dnsguard/dnsguard/internal/status"
 )
 
 const (

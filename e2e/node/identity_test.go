@@ -16,7 +16,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
-	"github.com/dnsguard/dnsguard/internal/status"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 )
 
 // sendFrom sends a UDP query from any IPv4 address, without waiting for the response.

@@ -23,7 +23,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 	"github.com/dnsguard/dnsguard/internal/admin"
-	"github.com/dnsguard/dnsguard/internal/status"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 )
 
 const (

@@ -14,10 +14,10 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
+	"github.com/dnsguard/dnsguard/internal/admin/traffic"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/kube"
-	"github.com/dnsguard/dnsguard/internal/status"
-	"github.com/dnsguard/dnsguard/internal/traffic"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 

@@ -3,8 +3,8 @@ package admin
 import (
 	"sync"
 
-	"github.com/dnsguard/dnsguard/internal/status"
-	"github.com/dnsguard/dnsguard/internal/traffic"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
+	"github.com/dnsguard/dnsguard/internal/admin/traffic"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 

@@ -3,8 +3,8 @@ package admin
 import (
 	"testing"
 
-	"github.com/dnsguard/dnsguard/internal/status"
-	"github.com/dnsguard/dnsguard/internal/traffic"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
+	"github.com/dnsguard/dnsguard/internal/admin/traffic"
 )
 
 func TestRetryWindow(t *testing.T) {

@@ -16,9 +16,9 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
+	"github.com/dnsguard/dnsguard/internal/admin/traffic"
 	"github.com/dnsguard/dnsguard/internal/finding"
-	"github.com/dnsguard/dnsguard/internal/status"
-	"github.com/dnsguard/dnsguard/internal/traffic"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 

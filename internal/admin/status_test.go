@@ -14,10 +14,10 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/kube"
-	"github.com/dnsguard/dnsguard/internal/status"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 

@@ -10,10 +10,10 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
+	"github.com/dnsguard/dnsguard/internal/admin/traffic"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
-	"github.com/dnsguard/dnsguard/internal/status"
-	"github.com/dnsguard/dnsguard/internal/traffic"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 	"github.com/dnsguard/dnsguard/resolver"
 )

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/dnsguard/dnsguard/internal/status"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 )
 
 // textLimit rows, the header and the note about the others fit a terminal of 24 lines.

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/finding"
-	"github.com/dnsguard/dnsguard/internal/status"
 )
 
 // States of a node, besides those that its daemon reports.

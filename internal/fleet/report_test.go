@@ -9,8 +9,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/finding"
-	"github.com/dnsguard/dnsguard/internal/status"
 )
 
 // probed returns a node that probed DNS pods, each given as "NAME ANSWERS PROBES".

@@ -3,7 +3,7 @@ package status_test
 import (
 	"fmt"
 
-	"github.com/dnsguard/dnsguard/internal/status"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
 )
 
 func ExampleStatus_Diagnose() {
