@@ -73,7 +73,7 @@ linters:
             - pkg: github.com/dnsguard/dnsguard
               desc: this import crosses a layer; see docs/ARCHITECTURE.md
             - pkg: k8s.io
-              desc: Kubernetes types belong in internal/kube and internal/migrate
+              desc: Kubernetes types belong in internal/kube and cmd/kubectl-dnsguard/internal/migrate
             - pkg: log
               desc: libraries return errors and never log
             - pkg: github.com/prometheus
@@ -180,7 +180,7 @@ linters:
               desc: only internal/admin has metrics
         other-libraries:
           list-mode: lax
-          files: ["**/internal/fleet/**", "**/internal/freshness/**", "**/internal/migrate/**", "**/internal/remote/**", "**/internal/settings/**", "**/internal/admin/traffic/**", "!$test"]
+          files: ["**/cmd/kubectl-dnsguard/internal/fleet/**", "**/internal/freshness/**", "**/cmd/kubectl-dnsguard/internal/migrate/**", "**/cmd/kubectl-dnsguard/internal/remote/**", "**/internal/settings/**", "**/internal/admin/traffic/**", "!$test"]
           deny: *library
 
         only-tests-use-the-testbed:
@@ -211,22 +211,22 @@ linters:
               desc: interfaces and routes belong in datapath, iptables and internal/intercept/steering/device.go
         only-kube-uses-client-go:
           list-mode: lax
-          files: ["!**/internal/kube/**", "!**/internal/remote/**", "!**/e2e/**"]
+          files: ["!**/internal/kube/**", "!**/cmd/kubectl-dnsguard/internal/remote/**", "!**/e2e/**"]
           deny:
             - pkg: k8s.io/client-go
-              desc: use package internal/kube, or internal/remote in the plugin
+              desc: use package internal/kube, or cmd/kubectl-dnsguard/internal/remote in the plugin
         only-the-plugin-acts-for-a-user:
           list-mode: lax
-          files: ["!**/cmd/kubectl-dnsguard/**", "!**/internal/remote/**", "!**/e2e/**", "!$test"]
+          files: ["!**/cmd/kubectl-dnsguard/**", "!**/cmd/kubectl-dnsguard/internal/remote/**", "!**/e2e/**", "!$test"]
           deny:
-            - pkg: github.com/dnsguard/dnsguard/internal/remote
+            - pkg: github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote
               desc: &plugin the privileged binary must not link the plugin's code
-            - {pkg: github.com/dnsguard/dnsguard/internal/migrate, desc: *plugin}
+            - {pkg: github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/migrate, desc: *plugin}
             - {pkg: k8s.io/cli-runtime, desc: *plugin}
             - {pkg: k8s.io/client-go/tools/remotecommand, desc: *plugin}
         only-the-config-package-parses-yaml:
           list-mode: lax
-          files: ["!**/bench/**", "!**/internal/config/**", "!**/internal/kube/**", "!**/internal/migrate/**", "!**/cmd/**", "!**/e2e/**", "!$test"]
+          files: ["!**/bench/**", "!**/internal/config/**", "!**/internal/kube/**", "!**/cmd/kubectl-dnsguard/internal/migrate/**", "!**/cmd/**", "!**/e2e/**", "!$test"]
           deny:
             - pkg: go.yaml.in/yaml
               desc: internal/config reads the configuration; others get plain Config structs
@@ -276,7 +276,7 @@ linters:
       - path: _test\.go$
         linters: [gochecknoglobals, errcheck]
       # A failed write to stdout or to an HTTP client cannot be reported.
-      - path: ^(cmd|internal/admin|internal/cli|internal/fleet|internal/admin/status)/
+      - path: ^(cmd|internal/admin|internal/cli|cmd/kubectl-dnsguard/internal/fleet|internal/admin/status)/
         linters: [errcheck]
         text: "`fmt.Fprint"
       # Metric descriptors are immutable, but cannot be constants.

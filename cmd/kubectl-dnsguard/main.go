@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote"
 	"github.com/dnsguard/dnsguard/internal/cli"
-	"github.com/dnsguard/dnsguard/internal/remote"
 )
 
 // version is set when the binary is linked.

@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/migrate"
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote"
 	"github.com/dnsguard/dnsguard/internal/cli"
-	"github.com/dnsguard/dnsguard/internal/migrate"
-	"github.com/dnsguard/dnsguard/internal/remote"
 )
 
 const commandsFormat = `Follow docs/guide/migrate.md, with these commands for this cluster's NodeLocal DNSCache.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dnsguard/dnsguard/internal/remote"
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote"
 )
 
 func TestProgress(t *testing.T) {

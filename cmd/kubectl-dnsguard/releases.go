@@ -3,8 +3,8 @@ package main
 import (
 	"slices"
 
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/fleet"
 	"github.com/dnsguard/dnsguard/internal/finding"
-	"github.com/dnsguard/dnsguard/internal/fleet"
 )
 
 // checkReleases warns if several releases select a node. The command runs on the daemon that serves

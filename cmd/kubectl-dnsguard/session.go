@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/fleet"
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote"
 	"github.com/dnsguard/dnsguard/internal/cli"
-	"github.com/dnsguard/dnsguard/internal/fleet"
-	"github.com/dnsguard/dnsguard/internal/remote"
 )
 
 const (

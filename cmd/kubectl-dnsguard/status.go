@@ -6,10 +6,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/fleet"
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/cli"
-	"github.com/dnsguard/dnsguard/internal/fleet"
-	"github.com/dnsguard/dnsguard/internal/remote"
 )
 
 func statusCommand(cluster *remote.Flags) *cobra.Command {

@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote"
 	"github.com/dnsguard/dnsguard/internal/cli"
-	"github.com/dnsguard/dnsguard/internal/remote"
 )
 
 // target is the flags that select nodes.

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/cli"
-	"github.com/dnsguard/dnsguard/internal/remote"
 )
 
 func topCommand(cluster *remote.Flags) *cobra.Command {

@@ -56,7 +56,7 @@ func TestPortable(t *testing.T) {
 		list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", format, ".")
 		list.Env, list.Stderr = append(os.Environ(), "GOOS="+system), &stderr
 		out, err := list.Output()
-		if err != nil || !bytes.Contains(out, []byte("internal/remote [")) {
+		if err != nil || !bytes.Contains(out, []byte("cmd/kubectl-dnsguard/internal/remote [")) {
 			t.Fatalf("%s: %v: %s%s", system, err, out, &stderr)
 		}
 		for line := range strings.Lines(string(out)) {

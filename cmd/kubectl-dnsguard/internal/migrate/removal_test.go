@@ -10,7 +10,7 @@ import (
 
 // TestGuideHasCommands ties the commands to the guide, which the cluster test runs.
 func TestGuideHasCommands(t *testing.T) {
-	guide := readFile(t, "../../docs/guide/migrate.md")
+	guide := readFile(t, "../../../../docs/guide/migrate.md")
 	c := cluster{replace: []string{"nodelocaldns", "node-local-dns"}}.plan(t).Commands
 	for _, command := range []string{c.Restrict, c.Restore, c.Delete} {
 		if !strings.Contains(guide, "\n    "+command+"\n") {
