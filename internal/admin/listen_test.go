@@ -70,7 +70,7 @@ func TestControlSocketInUse(t *testing.T) {
 
 func newTestServer() *Server {
 	log := slog.New(slog.DiscardHandler)
-	return NewServer(Options{Log: log, Conditions: NewConditions(log)})
+	return NewServer(Options{Log: log, Conditions: finding.NewConditions(log)})
 }
 
 // A peer that opens idle connections must evict only its own: neither a scraper's kept-alive

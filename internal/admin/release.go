@@ -34,7 +34,7 @@ func (srv *Server) ownRelease(h http.Handler, yield func()) http.Handler {
 			h.ServeHTTP(w, r)
 			return
 		}
-		if srv.opts.Conditions.has(finding.NodeLocked) {
+		if srv.opts.Conditions.Has(finding.NodeLocked) {
 			yield()
 		}
 		if r.URL.Path == "/healthz" {

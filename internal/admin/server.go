@@ -46,7 +46,7 @@ type Options struct {
 	Release    string // the Helm release or manifest that the daemon belongs to, if any
 	Log        *slog.Logger
 	QueryLog   slog.Handler // receives the records of log.queries
-	Conditions *Conditions
+	Conditions *finding.Conditions
 	Shutdown   func() // starts a graceful shutdown of the daemon
 }
 
@@ -171,7 +171,7 @@ func (srv *Server) serve(ctx context.Context, unavailable finding.Kind, h http.H
 	l, err := listen()
 	for first := true; err != nil; first = false {
 		// The holder of the node lock is expected to have the port too. At first the lock has not been tried.
-		expected := unavailable == finding.HTTPUnavailable && (first || srv.opts.Conditions.has(finding.NodeLocked))
+		expected := unavailable == finding.HTTPUnavailable && (first || srv.opts.Conditions.Has(finding.NodeLocked))
 		srv.opts.Conditions.SetIf(!expected, unavailable, "dnsguard cannot open a socket for operators: "+err.Error())
 		if !ctxtime.Sleep(ctx, listenRetry) {
 			return

@@ -54,7 +54,7 @@ type Options struct {
 
 // components are created at startup and are safe for concurrent use.
 type components struct {
-	conditions  *admin.Conditions
+	conditions  *finding.Conditions
 	admin       *admin.Server
 	health      *health.Monitor
 	cache       *cache.Cache
@@ -132,7 +132,7 @@ func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	}
 	a.log, a.level = newLogger(o.Log, cfg.Log)
 	a.health = health.New(health.Dialing(upstreamDialer(cfg).DialContext))
-	a.conditions = admin.NewConditions(a.log)
+	a.conditions = finding.NewConditions(a.log)
 	a.admin = admin.NewServer(admin.Options{
 		Version: o.Version, Release: os.Getenv("RELEASE_NAME"),
 		Log: a.log, QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil), Conditions: a.conditions, Shutdown: shutdown,

@@ -1,8 +1,9 @@
 // Package finding defines everything that dnsguard reports to an operator: why it is not ready,
 // what it warns about, and what its diagnosis of the node has found.
 //
-//	components ── Kind, text ──► admin.Conditions ──► /readyz, the log
-//	                                    │
+//	components ── Kind, text ──► Conditions ──► /readyz, the log
+//	                                 │
+//	                                 ▼
 //	probes, traffic, conntrack ──► status.Diagnose ──► dnsguard status, /statusz
 //
 // # Invariants

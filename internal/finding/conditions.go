@@ -1,12 +1,10 @@
-package admin
+package finding
 
 import (
 	"cmp"
 	"log/slog"
 	"slices"
 	"sync"
-
-	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 // Conditions holds the findings that components report for as long as they apply, at most one of
@@ -15,16 +13,16 @@ type Conditions struct {
 	log *slog.Logger
 
 	mu    sync.Mutex
-	texts map[finding.Kind]string
+	texts map[Kind]string
 }
 
 // NewConditions returns an empty set.
 func NewConditions(log *slog.Logger) *Conditions {
-	return &Conditions{log: log, texts: map[finding.Kind]string{}}
+	return &Conditions{log: log, texts: map[Kind]string{}}
 }
 
 // Set replaces the finding of a kind, or clears it if text is empty.
-func (c *Conditions) Set(k finding.Kind, text string) {
+func (c *Conditions) Set(k Kind, text string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.texts[k] == text {
@@ -51,7 +49,7 @@ func (c *Conditions) Set(k finding.Kind, text string) {
 }
 
 // SetIf is [Conditions.Set] if active is true, and otherwise clears the finding.
-func (c *Conditions) SetIf(active bool, k finding.Kind, text string) {
+func (c *Conditions) SetIf(active bool, k Kind, text string) {
 	if !active {
 		text = ""
 	}
@@ -59,19 +57,26 @@ func (c *Conditions) SetIf(active bool, k finding.Kind, text string) {
 }
 
 // Get returns the findings by code, those that affect readiness first.
-func (c *Conditions) Get() (all []finding.Finding, ready bool) {
+func (c *Conditions) Get() (all []Finding, ready bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for k, text := range c.texts {
-		all = append(all, finding.Finding{Kind: k, Text: text})
+		all = append(all, Finding{Kind: k, Text: text})
 	}
-	slices.SortFunc(all, func(a, b finding.Finding) int {
-		return cmp.Or(cmp.Compare(boolean(b.NotReady), boolean(a.NotReady)), cmp.Compare(a.Code, b.Code))
+	slices.SortFunc(all, func(a, b Finding) int {
+		switch {
+		case a.NotReady == b.NotReady:
+			return cmp.Compare(a.Code, b.Code)
+		case a.NotReady:
+			return -1
+		}
+		return 1
 	})
 	return all, c.ready()
 }
 
-func (c *Conditions) has(k finding.Kind) bool {
+// Has reports whether a finding of the kind applies.
+func (c *Conditions) Has(k Kind) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.texts[k] != ""
