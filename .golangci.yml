@@ -280,7 +280,7 @@ linters:
         linters: [errcheck]
         text: "`fmt.Fprint"
       # Metric descriptors are immutable, but cannot be constants.
-      - path: ^internal/admin/metrics\.go$
+      - path: ^internal/admin/metrics/metrics\.go$
         linters: [gochecknoglobals]
         text: "^desc"
       # So are the kinds of findings, and the exceptions to "never worse".

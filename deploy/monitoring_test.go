@@ -30,7 +30,7 @@ type metric struct {
 // registered returns the metrics that are declared in the daemon's source.
 func registered(t *testing.T) map[string][]string {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join("..", "internal", "admin", "*.go"))
+	files, err := filepath.Glob(filepath.Join("..", "internal", "admin", "metrics", "*.go"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no source: %v", err)
 	}

@@ -14,12 +14,7 @@ func (s *Settings) derivable(q upstream.Query) bool {
 	return s.Cluster != nil && isAddress(q.Type) && q.Class == dnswire.ClassIN && !q.DO && q.Subnet == nil && !s.suppressesAAAA(q)
 }
 
-// Cut returns the NXDOMAIN cut (RFC 8020) that decides the address queries for a name, or nil. Both are
-// lowercased and in wire form.
-func (r *Resolver) Cut(name []byte) []byte {
-	return r.settings.Load().cut(upstream.Query{Name: name, Type: dnswire.TypeA, Class: dnswire.ClassIN})
-}
-
+// cut returns the NXDOMAIN cut (RFC 8020) that decides q, lowercased and in wire form, or nil.
 func (s *Settings) cut(q upstream.Query) []byte {
 	if !s.Cuts || !s.derivable(q) {
 		return nil

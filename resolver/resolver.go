@@ -11,6 +11,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
@@ -158,6 +159,13 @@ func (r *Resolver) Invalidate(match func(name string) bool) int {
 	defer r.storeMu.Unlock()
 	r.invalidateCopiesLocked(match)
 	return r.cache.Invalidate(match)
+}
+
+// Flush invalidates a zone (lowercased, wire form) and the names below it. That includes its NXDOMAIN
+// cut, which would otherwise deny the zone again without a query.
+func (r *Resolver) Flush(zone []byte) (removed int) {
+	cut := string(r.settings.Load().cut(upstream.Query{Name: zone, Type: dnswire.TypeA, Class: dnswire.ClassIN}))
+	return r.Invalidate(func(name string) bool { return name == cut || dnswire.IsSubdomain([]byte(name), zone) })
 }
 
 // Expire is like Invalidate, but the cache keeps the answers as stale ones.

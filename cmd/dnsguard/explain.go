@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
@@ -30,7 +31,7 @@ func explainCommand() *cobra.Command {
 		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 		defer cancel()
 		q := url.Values{"name": args, "type": {flags.Type}, "client": {flags.Client}, "namespace": {*namespace}}
-		x := new(admin.Explanation)
+		x := new(inspect.Explanation)
 		if err := admin.GetJSON(ctx, cfg.Control, "/explain?"+q.Encode(), x); err != nil {
 			return err
 		}
@@ -44,7 +45,7 @@ func explainCommand() *cobra.Command {
 	return cmd
 }
 
-func writeExplanation(out io.Writer, x *admin.Explanation) {
+func writeExplanation(out io.Writer, x *inspect.Explanation) {
 	fmt.Fprintf(out, "%s %s\n", x.Name, x.Type)
 	switch x.Access {
 	case access.Denied.String():

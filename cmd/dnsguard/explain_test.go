@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
@@ -25,7 +25,7 @@ func TestExplanationText(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder
-			writeExplanation(&out, &admin.Explanation{Explanation: tt.x})
+			writeExplanation(&out, &inspect.Explanation{Explanation: tt.x})
 			for _, want := range tt.want {
 				if !strings.Contains(out.String(), want) {
 					t.Errorf("output lacks %q:\n%s", want, out.String())

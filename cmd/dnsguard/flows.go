@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 	"github.com/dnsguard/dnsguard/internal/cli"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
@@ -27,18 +28,18 @@ func flowsCommand() *cobra.Command {
 	return withPod(cmd, func(ctx context.Context, cfg *config.Config, _ []string) error {
 		ctx, cancel := context.WithTimeout(ctx, flowsTimeout)
 		defer cancel()
-		var flows []admin.Flow
+		var flows []inspect.Flow
 		if err := admin.GetJSON(ctx, cfg.Control, "/flows?client="+url.QueryEscape(flags.Client), &flows); err != nil {
 			return err
 		}
 		if flags.Stale {
-			flows = slices.DeleteFunc(flows, func(f admin.Flow) bool { return f.Verdict != "stale" })
+			flows = slices.DeleteFunc(flows, func(f inspect.Flow) bool { return f.Verdict != "stale" })
 		}
 		return output.Print(cmd, flows, func(w io.Writer) { writeFlows(w, flows) })
 	})
 }
 
-func writeFlows(out io.Writer, flows []admin.Flow) {
+func writeFlows(out io.Writer, flows []inspect.Flow) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "POD\tCLIENT\tFRONTEND\tENDPOINT\tDNS POD\tSERVICE\tVERDICT\tREASON\tEXPIRES")
 	for _, f := range flows {

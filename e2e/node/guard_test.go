@@ -16,7 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 )
 
 // guardOnly returns the settings that run the guard without interception.
@@ -276,7 +276,7 @@ func TestNodeFlows(t *testing.T) {
 			}
 		}
 		code, out := n.command("flows", "--config", d.config, "-o", "json")
-		var flows []admin.Flow
+		var flows []inspect.Flow
 		if err := json.Unmarshal([]byte(out), &flows); code != exitOK || err != nil {
 			t.Fatalf("code %d, %v: %s", code, err, out)
 		}

@@ -1,8 +1,14 @@
-// Package admin is the daemon's interface for operators: probes, metrics, the status page
-// and the control socket, and a client for that socket.
+// Package admin serves the daemon's HTTP endpoints, and has a client for the control socket. It only
+// listens, limits, routes and encodes. Its subpackages produce the content:
 //
-// The agent publishes an immutable [State] whenever something changes. Handlers read the
-// latest one, and the Stats of the components that it points to.
+//	inspect    gathers observations from the running components
+//	status     diagnoses the node from them, and renders the result
+//	traffic    counts queries by workload
+//	querylog   delivers single lookups
+//	purgelog   is the guard's audit log
+//	metrics    exports all of it to Prometheus
+//
+// What a peer may request depends on where it is:
 //
 //	any peer         /healthz /readyz /metrics
 //	loopback         /statusz /debug/pprof/
@@ -10,8 +16,6 @@
 //
 // # Invariants
 //
-//   - Reading metrics, the status or the query log changes neither readiness nor how
-//     queries are answered.
 //   - Query names are never served on the network: every pod can reach the HTTP port.
 //   - No peer can lock another out of the HTTP port. Remote peers share 20 requests a second.
 package admin

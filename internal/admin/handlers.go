@@ -2,36 +2,43 @@ package admin
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/pprof"
 	"net/netip"
 	"strings"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/admin/inspect"
+	"github.com/dnsguard/dnsguard/internal/admin/querylog"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver"
 )
 
-// handler returns the routes of the HTTP port or, if private is set, those of the
-// control socket, which is protected by its file permissions.
-func (srv *Server) handler(metrics http.Handler, private bool) http.Handler {
+// portRoutes returns the routes of the HTTP port, which every pod can reach.
+func (srv *Server) portRoutes() http.Handler { return srv.commonRoutes(loopbackOnly) }
+
+// controlRoutes returns the routes of the control socket, which is protected by its file permissions.
+func (srv *Server) controlRoutes() http.Handler {
+	mux := srv.commonRoutes(func(h http.HandlerFunc) http.HandlerFunc { return h })
+	mux.HandleFunc("GET /explain", srv.explain)
+	mux.HandleFunc("GET /flows", srv.flows)
+	mux.HandleFunc("GET /log", srv.log)
+	mux.HandleFunc("GET /pods/{pod...}", srv.hasPod)
+	mux.HandleFunc("GET /top", srv.top)
+	mux.HandleFunc("POST /flush", srv.flush)
+	mux.HandleFunc("POST /shutdown", srv.shutdown)
+	return mux
+}
+
+// commonRoutes applies restrict to the routes that reveal query names or are expensive.
+func (srv *Server) commonRoutes(restrict func(http.HandlerFunc) http.HandlerFunc) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", srv.healthz)
 	mux.HandleFunc("GET /readyz", srv.readyz)
-	mux.Handle("GET /metrics", metrics)
-	restrict := loopbackOnly
-	if private {
-		restrict = func(h http.HandlerFunc) http.HandlerFunc { return h }
-		mux.HandleFunc("GET /explain", srv.explain)
-		mux.HandleFunc("POST /flush", srv.flush)
-		mux.HandleFunc("GET /flows", srv.flows)
-		mux.HandleFunc("GET /pods/{pod...}", srv.hasPod)
-		mux.HandleFunc("GET /log", srv.streamLog)
-		mux.HandleFunc("GET /top", func(w http.ResponseWriter, _ *http.Request) { writeJSON(w, srv.workloads()) })
-		mux.HandleFunc("POST /shutdown", func(w http.ResponseWriter, _ *http.Request) {
-			srv.opts.Log.Info("shutdown requested on the control socket")
-			fmt.Fprintln(w, "shutting down")
-			srv.opts.Shutdown()
-		})
-	}
+	mux.Handle("GET /metrics", srv.opts.Metrics)
 	mux.HandleFunc("GET /statusz", restrict(srv.statusz))
 	mux.HandleFunc("GET /debug/pprof/", restrict(pprof.Index))
 	mux.HandleFunc("GET /debug/pprof/cmdline", restrict(pprof.Cmdline))
@@ -53,33 +60,11 @@ func loopbackOnly(h http.HandlerFunc) http.HandlerFunc {
 }
 
 func (srv *Server) healthz(w http.ResponseWriter, _ *http.Request) {
-	if err := srv.Live(); err != nil {
+	if err := srv.opts.Inspector.Live(); err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
 	fmt.Fprintln(w, "ok")
-}
-
-// Live detects deadlocks, so that kubelet restarts the daemon. It returns an error if a loop has
-// stopped making progress, and blocks if a component's lock is never released.
-func (srv *Server) Live() error {
-	now := srv.state.Load()
-	if d := time.Since(*srv.published.Load()); d > stallTimeout {
-		return fmt.Errorf("the event loop has made no progress for %v", d.Round(time.Second))
-	}
-	if now.Interceptor != nil {
-		if d := now.Interceptor.Stalled(); d > stallTimeout {
-			return fmt.Errorf("the interceptor has made no progress for %v", d.Round(time.Second))
-		}
-	}
-	if now.Guard != nil {
-		now.Guard.Stats()
-	}
-	now.Health.State()
-	now.Resolver.Stats()
-	now.Cache.Stats()
-	now.Forwarder.Stats()
-	return nil
 }
 
 // readyz responds with 200, or with 503 and one reason per line. Warnings follow in
@@ -102,10 +87,10 @@ func (srv *Server) readyz(w http.ResponseWriter, _ *http.Request) {
 // statusz responds with the status as JSON, HTML or text, depending on the Accept
 // header.
 func (srv *Server) statusz(w http.ResponseWriter, r *http.Request) {
-	s := srv.status()
+	s := srv.opts.Inspector.Status()
 	switch accept := r.Header.Get("Accept"); {
 	case strings.Contains(accept, "application/json"):
-		writeJSON(w, s)
+		respond(w, s, nil)
 	case strings.Contains(accept, "text/html"):
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		_ = s.WriteHTML(w) // the client disconnected
@@ -115,20 +100,87 @@ func (srv *Server) statusz(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// top responds with a list of [status.Workload].
+func (srv *Server) top(w http.ResponseWriter, _ *http.Request) {
+	respond(w, srv.opts.Inspector.Workloads(), nil)
+}
+
+// explain responds with an [inspect.Explanation].
+func (srv *Server) explain(w http.ResponseWriter, r *http.Request) {
+	q := r.URL.Query()
+	x, err := srv.opts.Inspector.State().Explain(r.Context(), q.Get("name"), q.Get("type"), q.Get("client"), q.Get("namespace"))
+	respond(w, x, err)
+}
+
+// flows responds with a list of [inspect.Flow].
+func (srv *Server) flows(w http.ResponseWriter, r *http.Request) {
+	flows, err := srv.opts.Inspector.Flows(r.Context(), r.FormValue("client"))
+	respond(w, flows, err)
+}
+
+// log writes one [status.Lookup] per line until the client disconnects.
+func (srv *Server) log(w http.ResponseWriter, r *http.Request) {
+	clients, err := srv.opts.Inspector.State().SelectClients(r.FormValue("client"))
+	if err != nil {
+		respond(w, nil, err)
+		return
+	}
+	conn, out := http.NewResponseController(w), json.NewEncoder(w)
+	srv.opts.Inspector.Queries.Follow(r.Context(),
+		querylog.Filter{Client: clients, Name: r.FormValue("name"), Failed: r.FormValue("failed") == "true"},
+		func(l status.Lookup) error { return out.Encode(l) },
+		func() error { return errors.Join(conn.SetWriteDeadline(time.Now().Add(httpTimeout)), conn.Flush()) })
+}
+
 // hasPod responds with 200 if the pod is on this node, and with 404 if it is not.
 func (srv *Server) hasPod(w http.ResponseWriter, r *http.Request) {
-	now, pod := srv.state.Load(), r.PathValue("pod")
-	if err := now.checkClient(pod); err != nil {
-		http.Error(w, err.Error(), http.StatusBadRequest)
-	} else if _, err := now.parseClient(pod); err != nil {
+	_, err := srv.opts.Inspector.State().ParseClient(r.PathValue("pod"))
+	if unknown, ok := errors.AsType[*inspect.ClientError](err); ok && unknown.PodsWatched {
 		http.NotFound(w, r)
+	} else if err != nil {
+		respond(w, nil, err)
 	}
 }
 
-// writeJSON responds with v as indented JSON.
-func writeJSON(w http.ResponseWriter, v any) {
+func (srv *Server) flush(w http.ResponseWriter, r *http.Request) {
+	zone, err := dnswire.ParseName(r.URL.Query().Get("name"))
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	removed := srv.opts.Inspector.State().Resolver.Flush(zone)
+	srv.opts.Log.Info("cache flushed", "zone", dnswire.NameString(zone), "entries", removed)
+	fmt.Fprintln(w, "cache entries removed:", removed)
+}
+
+func (srv *Server) shutdown(w http.ResponseWriter, _ *http.Request) {
+	srv.opts.Log.Info("shutdown requested on the control socket")
+	fmt.Fprintln(w, "shutting down")
+	srv.opts.Shutdown()
+}
+
+// respond writes v as indented JSON, or else err as text.
+func respond(w http.ResponseWriter, v any, err error) {
+	if err != nil {
+		http.Error(w, err.Error(), statusOf(err))
+		return
+	}
 	w.Header().Set("Content-Type", "application/json")
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
 	_ = e.Encode(v) // the client disconnected
+}
+
+func statusOf(err error) int {
+	_, badClient := errors.AsType[*inspect.ClientError](err)
+	_, badQuestion := errors.AsType[*resolver.ArgumentError](err)
+	switch {
+	case badClient, badQuestion:
+		return http.StatusBadRequest
+	case errors.Is(err, inspect.ErrGuardOff):
+		return http.StatusConflict
+	case errors.Is(err, inspect.ErrNoUpstream):
+		return http.StatusServiceUnavailable
+	}
+	return http.StatusInternalServerError
 }

@@ -16,6 +16,9 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctnetlink"
 	"github.com/dnsguard/dnsguard/internal/admin"
+	"github.com/dnsguard/dnsguard/internal/admin/inspect"
+	"github.com/dnsguard/dnsguard/internal/admin/metrics"
+	"github.com/dnsguard/dnsguard/internal/admin/purgelog"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/freshness"
@@ -55,6 +58,8 @@ type Options struct {
 // components are created at startup and are safe for concurrent use.
 type components struct {
 	conditions  *finding.Conditions
+	purges      *purgelog.Log
+	inspector   *inspect.Inspector
 	admin       *admin.Server
 	health      *health.Monitor
 	cache       *cache.Cache
@@ -86,7 +91,7 @@ type agent struct {
 	upstreamsResponded bool                // every route has, at some time
 	listening          []netip.AddrPort
 	nodeNameMismatch   bool
-	reloads            admin.Reloads
+	reloads            inspect.Reloads
 }
 
 // trigger is a channel of capacity 1 that coalesces notifications.
@@ -118,8 +123,10 @@ func Run(ctx context.Context, o Options) error {
 	a.log.Info("starting", "version", o.Version, "config", o.Path, "hash", cfg.Hash())
 	err = a.start(ctx, cfg)
 	if err == nil {
-		stopAdmin := a.admin.Start()
-		defer stopAdmin() // last, so that probes and scrapes work while draining
+		stopInspector := a.inspector.Start()
+		defer stopInspector()
+		stopAdmin := a.admin.Start(cfg.HTTP, cfg.Control)
+		defer stopAdmin() // after close, so that probes and scrapes work while draining
 		err = a.loop(ctx, hangup)
 	}
 	shutdown()
@@ -133,9 +140,14 @@ func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a.log, a.level = newLogger(o.Log, cfg.Log)
 	a.health = health.New(health.Dialing(upstreamDialer(cfg).DialContext))
 	a.conditions = finding.NewConditions(a.log)
+	a.purges = purgelog.New(a.log)
+	a.inspector = inspect.New(inspect.Options{
+		Version: o.Version, Conditions: a.conditions, Purges: a.purges, QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil),
+		OnUnanswered: a.health.SuspectService, // while all queries are bypassed, nothing else reveals an outage
+	})
 	a.admin = admin.NewServer(admin.Options{
-		Version: o.Version, Release: os.Getenv("RELEASE_NAME"),
-		Log: a.log, QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil), Conditions: a.conditions, Shutdown: shutdown,
+		Release: os.Getenv("RELEASE_NAME"), Log: a.log, Conditions: a.conditions,
+		Inspector: a.inspector, Metrics: metrics.Handler(a.inspector, a.conditions, o.Version), Shutdown: shutdown,
 	})
 	return a
 }
@@ -160,7 +172,7 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if a.resolver, err = resolver.New(a.cache, a.resolverSettings(s, a.forwarder)); err != nil {
 		return err
 	}
-	a.resolver.Observe(a.admin.Observe)
+	a.resolver.Observe(a.inspector.Observe)
 	a.server = server.New(a.resolver, s.Server)
 	if err := a.openGuard(cfg); err != nil {
 		return err
@@ -244,9 +256,9 @@ func (a *agent) reconcile(ctx context.Context) error {
 	return nil
 }
 
-// publish gives the admin server a snapshot of the agent.
+// publish gives the inspector a snapshot of the agent.
 func (a *agent) publish() {
-	a.admin.Publish(&admin.State{
+	a.inspector.Publish(&inspect.State{
 		Config:  a.settings.Config,
 		Reloads: a.reloads,
 
@@ -299,7 +311,7 @@ func (a *agent) close() error {
 		a.forwarder.Close()
 	}
 	a.health.Close()
-	a.admin.Purges.Flush()
+	a.purges.Flush()
 	a.log.Info("stopped")
 	return errors.Join(errs...)
 }

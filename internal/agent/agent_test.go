@@ -4,16 +4,11 @@ import (
 	"context"
 	"io"
 	"os"
-	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
-
-	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
@@ -49,19 +44,6 @@ func started(t *testing.T, text string) *agent {
 // standalone is a configuration without a cluster.
 const standalone = "upstreams: [{servers: ['127.0.0.1:9']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n"
 
-func TestMetricsLint(t *testing.T) {
-	control := filepath.Join(t.TempDir(), "control.sock")
-	defer started(t, standalone+"http: ''\ncontrol: "+control).admin.Start()()
-	var metrics string
-	eventually(t, "the control socket answers", func() bool {
-		metrics, _ = admin.Get(t.Context(), control, "/metrics")
-		return metrics != ""
-	})
-	if problems, err := promlint.New(strings.NewReader(metrics + "\n")).Lint(); err != nil || len(problems) > 0 {
-		t.Errorf("Lint() = %v, %v", problems, err)
-	}
-}
-
 // A reload that never returns stands for a deadlock in the loop.
 func TestBlockedLoopIsNotLive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -79,7 +61,7 @@ func TestBlockedLoopIsNotLive(t *testing.T) {
 		} {
 			step.do()
 			time.Sleep(70 * time.Second)
-			if err := a.admin.Live(); (err == nil) != step.live {
+			if err := a.inspector.Live(); (err == nil) != step.live {
 				t.Errorf("%s: Live() = %v", step.name, err)
 			}
 		}

@@ -4,7 +4,7 @@
 //	reload, cluster update, host change
 //	    └─► settings.Build ──► apply ──► resolver, forwarder, health monitor
 //	any event, or a change of health
-//	    └─► reconcile ──► interceptor or sockets, admin server, readiness
+//	    └─► reconcile ──► interceptor or sockets, inspector, readiness
 //
 // Start with agent.go, which has startup, the event loop and shutdown. Package config parses the
 // user's file, settings combines it with cluster and host state into each component's parameters,

@@ -25,8 +25,11 @@ func (a *agent) openGuard(cfg *config.Config) (err error) {
 	c := ctguard.Config{
 		Table: a.conntrack, Events: a.conntrack, Host: a.conntrack, Prober: probe.Prober{Zone: zone},
 		Resync: cfg.Guard.Resync, DryRun: cfg.Guard.DryRun,
-		OnPurge: a.admin.Purges.Record, OnError: a.admin.Purges.RecordError,
-		OnState: a.admin.LogGuardState,
+		OnPurge: a.purges.Record, OnError: a.purges.RecordError,
+		OnState: func(s ctguard.State) {
+			state, message := a.inspector.State().GuardState(s)
+			a.log.Info("guard", "state", state, "message", message)
+		},
 	}
 	if cfg.Intercept.Mode != config.InterceptNone {
 		c.Zones = []uint16{cfg.Intercept.Zone, cfg.Intercept.Zone + 1} // flows of the link-local fallback rules

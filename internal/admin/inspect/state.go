@@ -1,4 +1,4 @@
-package admin
+package inspect
 
 import (
 	"cmp"
@@ -19,7 +19,7 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// State is a snapshot of the daemon. It must not be modified after [Server.Publish].
+// State is a snapshot of the daemon. It must not be modified after [Inspector.Publish].
 type State struct {
 	Config  *config.Config
 	Reloads Reloads
@@ -71,61 +71,69 @@ func (s *State) countPods() int {
 	return len(pods)
 }
 
-// parseClient resolves an address, or a pod's namespace/name, to a client on this node.
-// Empty text yields the zero address.
-func (s *State) parseClient(text string) (netip.Addr, error) {
-	if text == "" {
-		return netip.Addr{}, nil
+// ClientError means that text from an operator names no client on this node.
+type ClientError struct {
+	Client      string
+	PodsWatched bool // if false, the pod may be on this node nevertheless
+}
+
+func (e *ClientError) Error() string {
+	if !e.PodsWatched {
+		return fmt.Sprintf("client: %q is not known, because kubernetes.watchPods is false: give the pod's address with --client, and to the plugin its --node", e.Client)
 	}
+	return fmt.Sprintf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use kubectl dnsguard with --pod", e.Client)
+}
+
+// ParseClient resolves an address, or a pod's namespace/name, to a client on this node. Empty text
+// yields the zero address. The error is a [*ClientError].
+func (s *State) ParseClient(text string) (netip.Addr, error) {
 	client, err := netip.ParseAddr(text)
 	client = client.Unmap()
-	if s.Cluster.Clients == nil && err == nil {
+	if text == "" || s.Cluster.Clients == nil && err == nil {
 		return client, nil
-	}
-	if err := s.checkClient(text); err != nil {
-		return client, err
 	}
 	for addr, c := range s.Cluster.Clients {
 		if addr == client || c.Pod() == text {
 			return addr, nil
 		}
 	}
-	return client, fmt.Errorf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use kubectl dnsguard with --pod", text)
+	return client, &ClientError{text, s.Config.Kubernetes.WatchPods}
 }
 
-// checkClient returns an error if text names a pod although pods are not watched.
-func (s *State) checkClient(text string) error {
-	if _, err := netip.ParseAddr(text); err == nil || text == "" || s.Config.Kubernetes.WatchPods {
-		return nil
-	}
-	return fmt.Errorf("client: %q is not known, because kubernetes.watchPods is false: give the pod's address with --client, and to the plugin its --node", text)
-}
-
-// clientFilter returns a predicate for --client. The full name of a local pod selects only that pod,
-// so that db-1 does not include db-10. Other text is an address, or part of a pod's name.
-func (s *State) clientFilter(text string) func(client netip.Addr, pod string) bool {
+// SelectClients returns a predicate for --client. The full name of a local pod selects only that pod,
+// so that db-1 does not include db-10. Other text is an address, or part of a pod's name. The error is
+// a [*ClientError], if text is a name although pods are not watched.
+func (s *State) SelectClients(text string) (func(client netip.Addr, pod string) bool, error) {
 	if addr, err := netip.ParseAddr(text); err == nil {
-		// A dual-stack pod's queries are all recorded under one of its addresses.
-		owner := s.Cluster.Clients[addr].Pod()
-		return func(client netip.Addr, pod string) bool { return client == addr || pod != "" && pod == owner }
+		return func(client netip.Addr, _ string) bool { return s.sameClient(client, addr) }, nil
 	}
-	if addr, _ := s.parseClient(text); addr.IsValid() {
-		return func(_ netip.Addr, pod string) bool { return pod == text }
+	switch addr, err := s.ParseClient(text); {
+	case err != nil && !s.Config.Kubernetes.WatchPods:
+		return nil, err
+	case addr.IsValid():
+		return func(_ netip.Addr, pod string) bool { return pod == text }, nil
 	}
-	return func(_ netip.Addr, pod string) bool { return strings.Contains(pod, text) }
+	return func(_ netip.Addr, pod string) bool { return strings.Contains(pod, text) }, nil
 }
 
-// datapath returns the loaded datapath, or nil.
-func (s *State) datapath() *datapath.Datapath {
+// sameClient reports whether two addresses are equal or belong to one pod. A dual-stack pod's queries
+// are all recorded under one of its addresses.
+func (s *State) sameClient(a, b netip.Addr) bool {
+	pod := s.Cluster.Clients[a].Pod()
+	return a == b || pod != "" && pod == s.Cluster.Clients[b].Pod()
+}
+
+// Datapath returns the loaded datapath, or nil.
+func (s *State) Datapath() *datapath.Datapath {
 	if s.Interceptor == nil {
 		return nil
 	}
 	return s.Interceptor.Datapath()
 }
 
-// guardState returns the guard's state and its explanation, for the status, the metric and the log.
+// GuardState returns the guard's state and its explanation, for the status, the metric and the log.
 // The guard itself cannot distinguish the node's flows from pods'.
-func (s *State) guardState(state ctguard.State) (name, message string) {
+func (s *State) GuardState(state ctguard.State) (name, message string) {
 	if s.EBPFDataplane != "" && state == ctguard.Guarding {
 		return "host_only", "the guard covers host-network clients, but not pods whose Services are translated by " + s.EBPFDataplane
 	}

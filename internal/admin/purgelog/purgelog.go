@@ -1,4 +1,4 @@
-package admin
+package purgelog
 
 import (
 	"context"
@@ -13,49 +13,52 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/internal/util/tail"
 )
 
-// purgeLogDelay is how long deletions are aggregated. It covers those at the endpoint
+// delay is how long deletions are aggregated. It covers those at the endpoint
 // update and those of the follow-up sweep.
-const purgeLogDelay = 2 * time.Second
+const delay = 2 * time.Second
 
-// PurgeLog is the guard's audit log: one line per endpoint and reason, and one per flow
-// at debug level. It is safe for concurrent use.
-type PurgeLog struct {
+// Log receives the callbacks of a [ctguard.Guard]. It is safe for concurrent use.
+type Log struct {
 	log    *slog.Logger
 	errors sync.Map // causes already logged
 
 	mu     sync.Mutex
-	counts map[purgeKind]int // since the last Flush
-	last   []purgedFlow      // oldest first
-	fresh  []purgedFlow      // the last new flow to each removed endpoint, also in a dry run
+	counts map[kind]int // since the last Flush
+	last   []Flow       // oldest first
+	fresh  []Flow       // the last new flow to each removed endpoint, also in a dry run
 }
 
-// purgedFlow is a deleted flow that pointed to a removed endpoint.
-type purgedFlow struct {
-	client   netip.Addr
-	endpoint netip.AddrPort
-	at       time.Time
+// Flow is a deleted flow that pointed to a removed endpoint.
+type Flow struct {
+	Client   netip.Addr
+	Endpoint netip.AddrPort
+	Time     time.Time // of the deletion
 }
 
-// keptPurges is how many deleted flows are kept for the status.
-const keptPurges = 20
+// keptFlows is how many deleted flows are kept for the status.
+const keptFlows = 20
 
-// recent returns the most recently deleted flows.
-func (l *PurgeLog) recent() []purgedFlow {
+// New returns a Log that writes to log.
+func New(log *slog.Logger) *Log { return &Log{log: log} }
+
+// Recent returns the most recently deleted flows, oldest first.
+func (l *Log) Recent() []Flow {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.last)
 }
 
-// recreated returns the last flow that was created to each of the endpoints after its removal.
-func (l *PurgeLog) recreated() []purgedFlow {
+// Recreated returns the last flow that was created to each of the endpoints after its removal.
+func (l *Log) Recreated() []Flow {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.fresh)
 }
 
-type purgeKind struct {
+type kind struct {
 	service  string
 	endpoint netip.AddrPort
 	reason   ctguard.Reason
@@ -63,7 +66,7 @@ type purgeKind struct {
 }
 
 // Record logs a flow that was deleted, or would have been in a dry run.
-func (l *PurgeLog) Record(p ctguard.Purge) {
+func (l *Log) Record(p ctguard.Purge) {
 	if l.log.Enabled(context.Background(), slog.LevelDebug) {
 		age, _ := p.Flow.Age(time.Now())
 		l.log.Debug("flow", "deleted", !p.DryRun,
@@ -73,26 +76,26 @@ func (l *PurgeLog) Record(p ctguard.Purge) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.counts) == 0 {
-		l.counts = map[purgeKind]int{}
-		time.AfterFunc(purgeLogDelay, l.Flush)
+		l.counts = map[kind]int{}
+		time.AfterFunc(delay, l.Flush)
 	}
-	l.counts[purgeKind{p.Frontend.Service, p.Flow.Reply.Src, p.Reason, p.DryRun}]++
+	l.counts[kind{p.Frontend.Service, p.Flow.Reply.Src, p.Reason, p.DryRun}]++
 	if !p.Reason.Gone() {
 		return
 	}
-	flow := purgedFlow{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()}
+	flow := Flow{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()}
 	if !p.DryRun {
-		l.last = appendLast(l.last, flow, keptPurges)
+		l.last = tail.Append(l.last, flow, keptFlows)
 	}
 	if p.Event {
-		l.fresh = slices.DeleteFunc(l.fresh, func(old purgedFlow) bool { return old.endpoint == flow.endpoint })
-		l.fresh = appendLast(l.fresh, flow, keptPurges)
+		l.fresh = slices.DeleteFunc(l.fresh, func(old Flow) bool { return old.Endpoint == flow.Endpoint })
+		l.fresh = tail.Append(l.fresh, flow, keptFlows)
 	}
 }
 
 // RecordError logs an error of the guard once per cause, because it recurs in every
 // sweep.
-func (l *PurgeLog) RecordError(op ctguard.Op, err error) {
+func (l *Log) RecordError(op ctguard.Op, err error) {
 	cause := err.Error()
 	if errno := unix.Errno(0); errors.As(err, &errno) {
 		cause = errno.Error()
@@ -104,7 +107,7 @@ func (l *PurgeLog) RecordError(op ctguard.Op, err error) {
 }
 
 // Flush logs the aggregated deletions.
-func (l *PurgeLog) Flush() {
+func (l *Log) Flush() {
 	l.mu.Lock()
 	counts := l.counts
 	l.counts = nil

@@ -1,10 +1,11 @@
-package admin
+package inspect
 
 import (
 	"sync"
 
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/admin/traffic"
+	"github.com/dnsguard/dnsguard/internal/util/tail"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -20,7 +21,7 @@ func (w *retryWindow) tick(total status.Forwarded) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.detectReset(total)
-	w.totals = appendLast(w.totals, total, int(traffic.Window/traffic.TickInterval)+1)
+	w.totals = tail.Append(w.totals, total, int(traffic.Window/traffic.TickInterval)+1)
 }
 
 // recent returns by how much the counters have grown during the window.

@@ -1,4 +1,4 @@
-package admin
+package purgelog
 
 import (
 	"bytes"
@@ -20,7 +20,7 @@ import (
 func TestGuardErrors(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
-	l := PurgeLog{log: log}
+	l := New(log)
 	for i := range 3 {
 		refused := fmt.Errorf("delete %d: %w", i, unix.EPERM)
 		l.RecordError(ctguard.OpDelete, errors.Join(refused, refused))
@@ -42,14 +42,14 @@ func TestPurgeLog(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var out bytes.Buffer
 				log := slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: tt.level}))
-				l := PurgeLog{log: log}
+				l := New(log)
 				for i := range 5000 {
 					p := ctguard.Purge{}
 					p.Frontend.Service, p.Reason = "kube-system/kube-dns", ctguard.StaleReasons()[0]
 					p.Flow.Reply.Src = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 244, 0, byte(2 + i%2)}), 53)
 					l.Record(p)
 				}
-				time.Sleep(purgeLogDelay)
+				time.Sleep(delay)
 				synctest.Wait()
 				if n := strings.Count(out.String(), "\n"); n != tt.all {
 					t.Errorf("%d lines, want %d", n, tt.all)

@@ -1,4 +1,4 @@
-package admin
+package inspect
 
 import (
 	"net/netip"
@@ -28,7 +28,7 @@ func TestParseClient(t *testing.T) {
 		{none, "10.244.0.7", at, true},
 		{none, "shop/cart", netip.Addr{}, false},
 	} {
-		if got, err := tt.from.parseClient(tt.text); (err == nil) != tt.ok || tt.ok && got != tt.want {
+		if got, err := tt.from.ParseClient(tt.text); (err == nil) != tt.ok || tt.ok && got != tt.want {
 			t.Errorf("%q: %v, %v", tt.text, got, err)
 		}
 	}

@@ -1,4 +1,4 @@
-package admin
+package metrics
 
 import (
 	"maps"
@@ -16,7 +16,9 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 	"github.com/dnsguard/dnsguard/internal/admin/traffic"
+	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
@@ -27,17 +29,21 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-func (srv *Server) metricsHandler() http.Handler {
+const dnsPort = 53
+
+// Handler serves the metrics of the daemon that in describes. Concurrent requests each take a few
+// milliseconds of CPU, so the caller should limit them.
+func Handler(in *inspect.Inspector, conditions *finding.Conditions, version string) http.Handler {
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), collector{srv})
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), collector{in, conditions, version})
 	gather := func() ([]*dto.MetricFamily, error) {
 		families, err := registry.Gather()
-		if !srv.state.Load().Config.Metrics.Detailed {
+		if !in.State().Config.Metrics.Detailed {
 			families = slices.DeleteFunc(families, func(f *dto.MetricFamily) bool { return !exportedByDefault(f.GetName()) })
 		}
 		return families, err
 	}
-	return serialized(promhttp.HandlerFor(prometheus.GathererFunc(gather), promhttp.HandlerOpts{}))
+	return promhttp.HandlerFor(prometheus.GathererFunc(gather), promhttp.HandlerOpts{})
 }
 
 // exportedByDefault selects, of the runtime's metrics, those that show load, leaks and restarts.
@@ -49,9 +55,12 @@ func exportedByDefault(name string) bool {
 	return strings.HasPrefix(name, "dnsguard_")
 }
 
-// collector converts the components' Stats to metrics at each scrape, which keeps the Prometheus
-// client out of the libraries and off the query path.
-type collector struct{ srv *Server }
+// collector converts the components' Stats to metrics.
+type collector struct {
+	inspector  *inspect.Inspector
+	conditions *finding.Conditions
+	version    string
+}
 
 // desc describes a metric. A test in deploy/ compares these calls with docs/metrics.md.
 func desc(name, help string, labels ...string) *prometheus.Desc {
@@ -126,11 +135,11 @@ func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements [prometheus.Collector].
 func (c collector) Collect(ch chan<- prometheus.Metric) {
-	now := c.srv.state.Load()
+	now := c.inspector.State()
 	c.collectProcess(ch, now)
-	collectTraffic(ch, new(c.srv.currentTraffic().Totals()), now.Config.Metrics.Detailed)
+	collectTraffic(ch, new(c.inspector.Totals()), now.Config.Metrics.Detailed)
 	var kernel datapath.Stats
-	if d := now.datapath(); d != nil {
+	if d := now.Datapath(); d != nil {
 		kernel = d.Stats()
 	}
 	sockets, paths := now.Server.Stats(), now.Health.Status().Paths
@@ -143,6 +152,8 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	collectUpstream(ch, now.Forwarder.Stats(), paths)
 	if now.Guard != nil {
 		collectGuard(ch, now)
+	}
+	if now.Conntrack != nil {
 		if u, err := now.Conntrack.Usage(); err == nil {
 			gauge(ch, descCtEntries, float64(u.Entries))
 			gauge(ch, descCtLimit, float64(u.Limit))
@@ -152,14 +163,14 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func (c collector) collectProcess(ch chan<- prometheus.Metric, now *State) {
-	_, ready := c.srv.opts.Conditions.Get()
-	gauge(ch, descBuildInfo, 1, c.srv.opts.Version, runtime.Version(), now.NodeName)
+func (c collector) collectProcess(ch chan<- prometheus.Metric, now *inspect.State) {
+	_, ready := c.conditions.Get()
+	gauge(ch, descBuildInfo, 1, c.version, runtime.Version(), now.NodeName)
 	gauge(ch, descReady, boolean(ready))
 	gauge(ch, descConfigHash, 1, now.Config.Hash())
 	counter(ch, descReloads, now.Reloads.Succeeded, "success")
 	counter(ch, descReloads, now.Reloads.Failed, "failure")
-	counter(ch, descLogDropped, c.srv.records.dropped.Load())
+	counter(ch, descLogDropped, c.inspector.Queries.DroppedRecords())
 	gauge(ch, descReloadOK, boolean(now.Reloads.Err == nil))
 	gauge(ch, descRestart, boolean(len(now.Reloads.RestartKeys) > 0))
 	if now.Watcher != nil {
@@ -294,7 +305,7 @@ func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats, paths []heal
 	counter(ch, descUpBudget, s.Denied)
 }
 
-func collectGuard(ch chan<- prometheus.Metric, now *State) {
+func collectGuard(ch chan<- prometheus.Metric, now *inspect.State) {
 	s := now.Guard.Stats()
 	for _, v := range ctguard.Verdicts() {
 		gauge(ch, descFlows, float64(s.Flows[v]), v.String())
@@ -308,7 +319,7 @@ func collectGuard(ch chan<- prometheus.Metric, now *State) {
 	for _, op := range ctguard.Ops() {
 		counter(ch, descGuardErrors, s.Errors[op], string(op))
 	}
-	state, _ := now.guardState(s.State)
+	state, _ := now.GuardState(s.State)
 	gauge(ch, descGuardState, 1, state)
 }
 

@@ -1,6 +1,7 @@
-package admin
+package inspect
 
 import (
+	"net"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -33,7 +34,7 @@ func TestStatusFlows(t *testing.T) {
 			Remaining: 50 * time.Second, Assured: true,
 		})
 	}
-	srv, now := newTestServer(), &State{Cluster: new(kube.State)}
+	in, now := newInspector(), &State{Cluster: new(kube.State)}
 	var err error
 	if now.Guard, err = ctguard.New(ctguard.Config{Table: table}); err != nil {
 		t.Fatal(err)
@@ -47,12 +48,12 @@ func TestStatusFlows(t *testing.T) {
 		t.Fatal(flows, err)
 	}
 	for _, f := range flows {
-		srv.Purges.Record(ctguard.Purge{Decision: f})
+		in.opts.Purges.Record(ctguard.Purge{Decision: f})
 	}
 	finished := netip.AddrPortFrom(client.Addr(), client.Port()+1)
 	table.Set(ctguard.Flow{Proto: unix.IPPROTO_UDP, Orig: ctguard.Tuple{Src: finished, Dst: vip}, Reply: ctguard.Tuple{Src: gone, Dst: finished}, SeenReply: true})
 	s := new(status.Status)
-	srv.addGuard(t.Context(), s, now)
+	in.addGuard(t.Context(), s, now)
 	for i := range s.Pinned {
 		s.Pinned[i].Purged = time.Time{}
 	}
@@ -63,23 +64,23 @@ func TestStatusFlows(t *testing.T) {
 }
 
 func TestEndpointNamesAreBounded(t *testing.T) {
-	srv, stable := newTestServer(), ctguard.Endpoint{Addr: netip.MustParseAddrPort("[fd00::1]:53"), Pod: "kube-system/stable"}
+	in, stable := newInspector(), ctguard.Endpoint{Addr: netip.MustParseAddrPort("[fd00::1]:53"), Pod: "kube-system/stable"}
 	addr := stable.Addr.Addr()
 	for range 2 * keptEndpoints {
 		addr = addr.Next()
 		port := ctguard.Port{Endpoints: []ctguard.Endpoint{stable, {Addr: netip.AddrPortFrom(addr, 53), Pod: "kube-system/new"}}}
 		snapshot := &ctguard.Snapshot{Services: []ctguard.Service{{Ports: []ctguard.Port{port}}}}
-		srv.Publish(&State{Config: new(config.Config), Cluster: &kube.State{Guard: snapshot}})
+		in.Publish(&State{Config: new(config.Config), Cluster: &kube.State{Guard: snapshot}})
 	}
-	removed := srv.endpointName(netip.AddrPortFrom(addr.Prev(), 53))
-	if n, oldest := srv.dnsPods.Len(), srv.endpointName(stable.Addr); n > keptEndpoints || oldest != stable.Pod || removed != "kube-system/new" {
+	removed := in.endpointName(netip.AddrPortFrom(addr.Prev(), 53))
+	if n, oldest := in.dnsPods.Len(), in.endpointName(stable.Addr); n > keptEndpoints || oldest != stable.Pod || removed != "kube-system/new" {
 		t.Errorf("%d names; the oldest endpoint is %s, the last removed one %s", n, oldest, removed)
 	}
 }
 
 // An upstream that answers only over TCP is worth a notice, but is not an outage.
 func TestStatusTCPOnly(t *testing.T) {
-	l, err := listenHTTP(t.Context(), "127.0.0.1:0")
+	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,17 +112,17 @@ func TestStatusTCPOnly(t *testing.T) {
 func TestMisrouted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old := ctguard.Endpoint{Addr: netip.MustParseAddrPort("10.244.0.2:53"), Pod: "kube-system/old", Serving: true}
-		srv := newTestServer()
+		in := newInspector()
 		publish := func(endpoints ...ctguard.Endpoint) {
 			snapshot := &ctguard.Snapshot{Services: []ctguard.Service{{Ports: []ctguard.Port{{Endpoints: endpoints}}}}}
-			srv.Publish(&State{Config: new(config.Config), Cluster: &kube.State{Guard: snapshot}})
+			in.Publish(&State{Config: new(config.Config), Cluster: &kube.State{Guard: snapshot}})
 		}
 		flow := func(reason ctguard.Reason, replied bool) ctguard.Decision {
 			return ctguard.Decision{Reason: reason, Flow: ctguard.Flow{Reply: ctguard.Tuple{Src: old.Addr}, SeenReply: replied}}
 		}
 		expect := func(when string, want []string, table ...ctguard.Decision) {
 			t.Helper()
-			if diff := cmp.Diff(want, srv.misrouted(table)); diff != "" {
+			if diff := cmp.Diff(want, in.misrouted(table)); diff != "" {
 				t.Errorf("%s:\n%s", when, diff)
 			}
 		}
@@ -129,12 +130,12 @@ func TestMisrouted(t *testing.T) {
 		time.Sleep(time.Hour)
 		publish()
 		time.Sleep(time.Second)
-		srv.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, false), Event: true})
+		in.opts.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, false), Event: true})
 		time.Sleep(10 * time.Second)
-		srv.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, true)})
+		in.opts.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, true)})
 		expect("after a rollout", nil)
 
-		srv.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, false), Event: true, DryRun: true})
+		in.opts.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, false), Event: true, DryRun: true})
 		expect("kube-proxy is stopped", []string{old.Pod})
 		time.Sleep(time.Minute)
 		expect("a minute later", nil)

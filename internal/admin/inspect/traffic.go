@@ -1,4 +1,4 @@
-package admin
+package inspect
 
 import (
 	"cmp"
@@ -15,11 +15,12 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/tail"
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
 // Observe records a response of the resolver. It is called on the query path.
-func (srv *Server) Observe(e resolver.Event) {
+func (in *Inspector) Observe(e resolver.Event) {
 	source := [resolver.NumSources]traffic.Source{
 		resolver.SourceCache:    traffic.Cache,
 		resolver.SourceStale:    traffic.Stale,
@@ -27,58 +28,61 @@ func (srv *Server) Observe(e resolver.Event) {
 		resolver.SourceLocal:    traffic.Local,
 	}[e.Source]
 	r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: source, Latency: e.Latency, Error: e.Error}
-	srv.traffic.Record(&r)
-	srv.queries.add(&r, time.Time{})
+	in.traffic.Record(&r)
+	in.Queries.Add(&r, time.Time{})
 }
 
 // readEvents passes the datapath's buffered events to the recorder and the query log.
-func (srv *Server) readEvents() {
-	d := srv.state.Load().datapath()
+func (in *Inspector) readEvents() {
+	d := in.State().Datapath()
 	if d == nil {
 		return
 	}
-	srv.kernelMu.Lock()
-	defer srv.kernelMu.Unlock()
-	d.SetTrace(datapath.Trace(srv.queries.trace.Load()))
+	in.kernelMu.Lock()
+	defer in.kernelMu.Unlock()
+	d.SetTrace(in.Queries.Trace())
 	d.ReadEvents(func(e datapath.Event) {
 		r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: traffic.Kernel, Latency: e.Latency}
 		if e.Bypassed {
 			r.Source = traffic.Bypass
 		}
-		srv.traffic.Sample(&r)
-		srv.queries.add(&r, e.Time)
+		in.traffic.Sample(&r)
+		in.Queries.Add(&r, e.Time)
 	})
 	lost := d.Stats().EventsLost
-	srv.queries.addDropped(lost - min(lost, srv.eventsLost))
-	srv.eventsLost = lost
+	in.Queries.AddDropped(lost - min(lost, in.eventsLost))
+	in.eventsLost = lost
 }
 
 // currentTraffic returns the recorder, brought up to date with the datapath.
-func (srv *Server) currentTraffic() *traffic.Recorder {
-	srv.readEvents()
-	now := srv.state.Load()
-	if d := now.datapath(); d != nil {
-		srv.kernelMu.Lock()
-		defer srv.kernelMu.Unlock()
-		srv.traffic.Update(d.Counters(), traffic.Clients{PodOf: d.PodOf, SeesResponses: now.Interceptor.SeesResponses})
+func (in *Inspector) currentTraffic() *traffic.Recorder {
+	in.readEvents()
+	now := in.State()
+	if d := now.Datapath(); d != nil {
+		in.kernelMu.Lock()
+		defer in.kernelMu.Unlock()
+		in.traffic.Update(d.Counters(), traffic.Clients{PodOf: d.PodOf, SeesResponses: now.Interceptor.SeesResponses})
 	}
-	return srv.traffic
+	return in.traffic
 }
 
+// Totals returns the traffic since the start.
+func (in *Inspector) Totals() traffic.Totals { return in.currentTraffic().Totals() }
+
 // trackTraffic drives the recorder, and samples it every minute for the status page's charts.
-func (srv *Server) trackTraffic(ctx context.Context) {
+func (in *Inspector) trackTraffic(ctx context.Context) {
 	var before traffic.Counts
 	for tick := 1; ctxtime.Sleep(ctx, ctxtime.UntilTick(traffic.TickInterval)); tick++ {
-		if srv.currentTraffic().Tick() {
-			srv.state.Load().Health.SuspectService() // while all queries are bypassed, nothing else reveals an outage
+		if in.currentTraffic().Tick() {
+			in.opts.OnUnanswered()
 		}
-		srv.retries.tick(forwardedBy(srv.state.Load().Forwarder))
+		in.retries.tick(forwardedBy(in.State().Forwarder))
 		if tick%int(time.Minute/traffic.TickInterval) != 0 {
 			continue
 		}
-		now := srv.traffic.Totals().Node
+		now := in.traffic.Totals().Node
 		misses := func(c *traffic.Counts) uint64 { return c.Latency.Count() - c.Hits() }
-		srv.hour.Store(new(appendLast(*srv.hour.Load(), status.Minute{
+		in.hour.Store(new(tail.Append(*in.hour.Load(), status.Minute{
 			Queries:  now.Queries - before.Queries,
 			Hits:     now.Hits() - before.Hits(),
 			Failures: now.Errors() + now.Unanswered - before.Errors() - before.Unanswered,
@@ -109,20 +113,20 @@ func (s *State) trafficCluster() traffic.Cluster {
 	return c
 }
 
-// workloads returns the ranked traffic of the last minute.
-func (srv *Server) workloads() []status.Workload {
+// Workloads returns the ranked traffic of the last minute.
+func (in *Inspector) Workloads() []status.Workload {
 	type verdictOf struct {
 		traffic.Workload
 		access.Verdict
 	}
-	now, found := srv.state.Load(), map[verdictOf]bool{}
+	now, found := in.State(), map[verdictOf]bool{}
 	if now.Interceptor != nil {
 		for _, c := range now.Interceptor.Status().Clients {
 			pod := now.Cluster.Clients[c.Pod]
 			found[verdictOf{traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Pod.String())}, c.Verdict}] = true
 		}
 	}
-	recent := srv.currentTraffic().Recent()
+	recent := in.currentTraffic().Recent()
 	rows := make([]status.Workload, len(recent))
 	for i := range recent {
 		a := &recent[i]

@@ -1,0 +1,153 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
+	"github.com/dnsguard/dnsguard/internal/admin/traffic"
+	"github.com/dnsguard/dnsguard/internal/finding"
+)
+
+const (
+	// purgeRetention is how long the status mentions a purged flow.
+	purgeRetention = 10 * time.Minute
+	// normalProxyLag is how long kube-proxy may keep a removed endpoint. Its minSyncPeriod is 1 s,
+	// and a sync of a large cluster takes a few more.
+	normalProxyLag = 5 * time.Second
+)
+
+// Flow is a DNS conntrack entry with the guard's verdict.
+type Flow struct {
+	Client      string `json:"client"`
+	Pod         string `json:"pod,omitempty"` // namespace/name
+	Frontend    string `json:"frontend"`
+	Endpoint    string `json:"endpoint"`
+	EndpointPod string `json:"endpointPod,omitempty"` // namespace/name
+	Service     string `json:"service"`
+	Verdict     string `json:"verdict"`
+	Reason      string `json:"reason"`
+	Expires     int    `json:"expiresSeconds"`
+	Assured     bool   `json:"assured"`
+	Zone        uint16 `json:"zone"`
+}
+
+// ErrGuardOff means that there are no flows to list.
+var ErrGuardOff = errors.New("the guard is off: guard.enabled is false, or kubernetes.source is none; conntrack -L -p udp --dport 53 lists the flows")
+
+// Flows lists the conntrack entries of the guarded Services, for the clients that [State.SelectClients]
+// matches. The error is [ErrGuardOff], a [*ClientError] or that of the table's dump.
+func (in *Inspector) Flows(ctx context.Context, clients string) ([]Flow, error) {
+	now := in.State()
+	if now.Guard == nil {
+		return nil, ErrGuardOff
+	}
+	selected, err := now.SelectClients(clients)
+	if err != nil {
+		return nil, err
+	}
+	found, err := now.Guard.Flows(ctx)
+	if err != nil {
+		return nil, err
+	}
+	flows := []Flow{}
+	for _, f := range found {
+		client, endpoint := f.Flow.Orig.Src, f.Flow.Reply.Src
+		flow := Flow{
+			Client: client.String(), Pod: now.Cluster.Clients[client.Addr()].Pod(),
+			Frontend: f.Flow.Orig.Dst.String(), Endpoint: endpoint.String(),
+			Service: f.Frontend.Service, Verdict: f.Verdict.String(), Reason: f.Reason.String(),
+			Expires: int(f.Flow.Remaining.Seconds()), Assured: f.Flow.Assured, Zone: f.Flow.OriginalZone(),
+		}
+		if name := in.endpointName(endpoint); name != flow.Endpoint {
+			flow.EndpointPod = name
+		}
+		if selected(client.Addr(), flow.Pod) {
+			flows = append(flows, flow)
+		}
+	}
+	return flows, nil
+}
+
+// addGuard adds what the guard and the conntrack table show about DNS pods and their clients.
+func (in *Inspector) addGuard(ctx context.Context, s *status.Status, now *State) {
+	stats := now.Guard.Stats()
+	for _, n := range stats.Deleted {
+		s.Saved.Purged += n
+	}
+	pods := map[string]*status.DNSPod{}
+	for i := range s.DNSPods {
+		p := &s.DNSPods[i]
+		p.Answered = slices.Contains(stats.Answered, netip.MustParseAddrPort(p.Address))
+		pods[p.Name] = p
+	}
+	serving := map[string]bool{} // also the pods that were not probed
+	if s.Service != nil {
+		for _, e := range now.Cluster.DNS.Endpoints {
+			if e.Serving {
+				serving[cmp.Or(e.Pod, e.Addr.String())] = true
+			}
+		}
+	}
+	flows, err := now.Guard.Flows(ctx)
+	if err != nil {
+		s.Conditions = append(s.Conditions, finding.ConntrackUnreadable.Newf("the conntrack table cannot be read: %v", err))
+	}
+	for _, f := range flows {
+		client, endpoint := f.Flow.Orig.Src.Addr(), in.endpointName(f.Flow.Reply.Src)
+		fromPod := !slices.Contains(now.NodeAddrs, client) // the node's flows are mostly our own single queries
+		if serving[endpoint] {
+			s.Service.Flows++
+		}
+		if p := pods[endpoint]; p != nil {
+			p.Flows++
+			if fromPod && !f.Flow.SeenReply {
+				p.Waiting++
+			}
+		}
+		// In a dry run, the entries of finished lookups remain too. Only a reused one becomes assured.
+		if fromPod && f.Reason.Gone() && (f.Flow.Assured || !f.Flow.SeenReply) {
+			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(client), Endpoint: endpoint})
+		}
+	}
+	for _, f := range in.opts.Purges.Recent() {
+		if !slices.Contains(now.NodeAddrs, f.Client) && time.Since(f.Time) < purgeRetention {
+			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.Client), Endpoint: in.endpointName(f.Endpoint), Purged: f.Time})
+		}
+	}
+	s.Misrouted = in.misrouted(flows)
+	state, message := now.GuardState(stats.State)
+	s.AddFact("guard", "%s: %s", state, message)
+	if len(stats.Unresponsive) > 0 {
+		s.AddFact("guard", "unresponsive endpoints: %v", stats.Unresponsive)
+	}
+}
+
+// misrouted returns the removed endpoints to which the node's Service rules still send new flows.
+func (in *Inspector) misrouted(flows []ctguard.Decision) (endpoints []string) {
+	for _, f := range in.opts.Purges.Recreated() {
+		// An endpoint that is not in the cache was removed before dnsguard started.
+		if e, _ := in.dnsPods.Get(f.Endpoint); time.Since(f.Time) < traffic.Window && f.Time.Sub(e.servedAt) > normalProxyLag {
+			endpoints = append(endpoints, in.endpointName(f.Endpoint))
+		}
+	}
+	// The guard defers flows to an endpoint that it has forgotten until it has probed it. On a quiet
+	// node, the status's own probes may be the first of them.
+	replied := map[netip.AddrPort]bool{}
+	for _, f := range flows {
+		if endpoint := f.Flow.Reply.Src; f.Reason == ctguard.EndpointUnknown {
+			replied[endpoint] = replied[endpoint] || f.Flow.SeenReply
+		}
+	}
+	for endpoint, replied := range replied {
+		if !replied {
+			endpoints = append(endpoints, in.endpointName(endpoint))
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(endpoints)))
+}

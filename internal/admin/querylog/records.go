@@ -1,0 +1,78 @@
+package querylog
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+	"github.com/dnsguard/dnsguard/internal/admin/status"
+	"github.com/dnsguard/dnsguard/internal/config"
+)
+
+// SetRecords selects the responses that [Log.WriteRecords] writes. At first there are none.
+func (l *Log) SetRecords(queries config.QueryLog) {
+	wants := map[config.QueryLog]datapath.Trace{config.QueriesFailures: datapath.TraceFailures, config.QueriesAll: datapath.TraceAll}[queries]
+	l.subscribe(l.records, wants)
+	if wants == datapath.TraceNone {
+		l.recordTicker.Stop()
+	} else {
+		l.recordTicker.Reset(recordPoll)
+	}
+}
+
+// DroppedRecords returns how many selected responses have not been written since the start.
+func (l *Log) DroppedRecords() uint64 { return l.records.dropped.Load() }
+
+// WriteRecords writes to Config.Output until ctx ends and no record is left. It may block for as long
+// as the output does.
+func (l *Log) WriteRecords(ctx context.Context) {
+	for reported := uint64(0); ctx.Err() == nil || len(l.records.entries) > 0; {
+		select {
+		case <-ctx.Done():
+		case <-l.recordTicker.C:
+			l.config.Poll()
+		case e := <-l.records.entries:
+			dropped := l.DroppedRecords() - reported
+			if l.config.Output.Handle(ctx, record(l.lookup(e), dropped)) != nil {
+				l.records.dropped.Add(1)
+				continue
+			}
+			reported += dropped
+		}
+	}
+}
+
+// record returns l with the keys of its JSON encoding.
+func record(l status.Lookup, dropped uint64) slog.Record {
+	r := slog.NewRecord(l.Time, slog.LevelInfo, "query", 0)
+	r.Add("client", l.Client, "pod", l.Pod, "name", l.Name, "type", l.Type, "rcode", l.Rcode, "source", l.Source, "seconds", l.Took)
+	if l.Error != "" {
+		r.Add("error", l.Error)
+	}
+	if dropped > 0 {
+		r.Add("missed", dropped)
+	}
+	return r
+}
+
+// quota limits the records of each second. A client gets no more than remain unused, so n concurrent
+// floods leave 1/(n+1) of the records to other clients (the dynamic threshold of Choudhury and Hahne).
+type quota struct {
+	start   time.Time
+	total   int
+	clients map[netip.Addr]int
+}
+
+func (q *quota) take(client netip.Addr) bool {
+	if now := time.Now(); now.Sub(q.start) >= time.Second {
+		*q = quota{start: now, clients: map[netip.Addr]int{}}
+	}
+	if q.clients[client] >= maxRecords-q.total {
+		return false
+	}
+	q.total++
+	q.clients[client]++
+	return true
+}
