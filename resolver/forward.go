@@ -125,13 +125,35 @@ func entryOutcome(e cache.Entry, source Source) outcome {
 	return o
 }
 
+// The classes of query for which a name can fail separately.
+const (
+	udpClients cache.Scope = 1 << iota
+	udpThrottled
+	tcpClients
+	tcpThrottled
+)
+
+// failureScope returns the queries that would fail if such a query does. Only one transport may work
+// behind CoreDNS, and a throttled client's failure may be due to its own limits.
+func failureScope(tcp, throttled bool) cache.Scope {
+	switch {
+	case tcp && throttled:
+		return tcpThrottled
+	case tcp:
+		return tcpClients | tcpThrottled
+	case throttled:
+		return udpThrottled
+	}
+	return udpClients | udpThrottled
+}
+
 // storeFailure caches a name's failure for a few seconds (RFC 9520). An outage of the whole
 // upstream is not cached, so that it ends as soon as the upstream recovers.
 func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
 	r.storeMu.RLock()
 	defer r.storeMu.RUnlock()
 	if f.query.Subnet == nil && !f.invalidated(string(f.query.Name)) && !f.settings.Forwarder.Down(f.query.Name) {
-		failure.Throttled, failure.TCP = f.throttled, f.query.TCP
+		failure.Scope = failureScope(f.query.TCP, f.throttled)
 		r.cache.PutFailure(f.key, failure, r.cache.Now())
 	}
 	return outcome{source: SourceUpstream, failure: failure}

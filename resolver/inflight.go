@@ -257,7 +257,7 @@ func (t *flightTable) mayPrefetchLocked(l Limits, key []byte, q upstream.Query) 
 // prefetch refreshes an entry that is about to expire, unless its upstream is failing.
 func (r *Resolver) prefetch(key []byte, q upstream.Query, now time.Duration) {
 	s := r.settings.Load()
-	if _, failing := r.cache.Failure(key, q.TCP, now); failing || !s.Prefetch || s.Forwarder.Down(q.Name) {
+	if _, failing := r.cache.Failure(key, failureScope(q.TCP, true), now); failing || !s.Prefetch || s.Forwarder.Down(q.Name) {
 		return
 	}
 	r.flights.mu.Lock()

@@ -174,12 +174,13 @@ func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found b
 	case cache.Miss:
 		return false
 	case cache.Failed, cache.Stale:
-		failure, active := r.cache.Failure(q.key, q.target.TCP, now)
+		scope := failureScope(q.target.TCP, r.flights.throttled(r.settings.Load(), q.Client))
+		failure, active := r.cache.Failure(q.key, scope, now)
 		*o = outcome{entry: e, source: SourceStale}
 		if kind == cache.Failed {
 			*o = outcome{source: SourceUpstream, failure: failure}
 		}
-		return active && (!failure.Throttled || r.flights.throttled(r.settings.Load(), q.Client))
+		return active
 	}
 	*o = outcome{entry: e, source: SourceCache}
 	if !q.CacheOnly && e.PrefetchDue(now) {

@@ -35,7 +35,7 @@ func TestNoAllocations(t *testing.T) {
 			}
 			switch kind {
 			case Failed:
-				f, _ := c.Failure(key, false, now)
+				f, _ := c.Failure(key, everyone, now)
 				buf = dnswire.AppendError(buf[:0], m, &q, f.Rcode, dnswire.OPT{Size: dnswire.UDPSize, HasEDE: true, EDE: f.EDE, EDEText: f.Text})
 			case Miss:
 				c.Stale(key, now)
@@ -67,10 +67,10 @@ func TestNoAllocations(t *testing.T) {
 	check("truncated hit", Positive, same(query(names+1, nil)), now, ReplyOptions{Limit: 512})
 
 	c.PutFailure(keyA(numbered(names+2)),
-		Failure{Rcode: dnswire.RcodeServFail, EDE: dnswire.EDENoReachable, Text: "no upstream answers"}, now)
+		Failure{Scope: everyone, Rcode: dnswire.RcodeServFail, EDE: dnswire.EDENoReachable, Text: "no upstream answers"}, now)
 	check("failure", Failed, same(query(names+2, nil)), now, ReplyOptions{})
 
-	c.PutFailure(keyA(numbered(2)), Failure{}, now+300*time.Second)
+	c.PutFailure(keyA(numbered(2)), Failure{Scope: everyone}, now+300*time.Second)
 	check("stale", Stale, same(query(2, &dnswire.OPT{Size: 1232})), now+300*time.Second, ReplyOptions{Limit: 1232, Stale: true})
 	check("expired", Miss, same(query(3, nil)), now+300*time.Second, ReplyOptions{})
 }

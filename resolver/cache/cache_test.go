@@ -67,19 +67,47 @@ func TestEntryOfAnotherQuestion(t *testing.T) {
 	}
 }
 
+// everyone is the Scope of all queries.
+const everyone Scope = 0b1111
+
+func TestFailureScope(t *testing.T) {
+	const a, b, c Scope = 1, 2, 8
+	for name, tt := range map[string]struct {
+		first, second Failure // half a second apart
+		want          Scope
+	}{
+		"narrower":                {Failure{Scope: a | b}, Failure{Scope: a}, a | b},
+		"wider":                   {Failure{Scope: a}, Failure{Scope: a | b}, a | b},
+		"other":                   {Failure{Scope: a | b}, Failure{Scope: c}, a | b | c},
+		"other, unconfirmed":      {Failure{Scope: a}, Failure{Scope: c, Unconfirmed: true}, a},
+		"wider, unconfirmed":      {Failure{Scope: a}, Failure{Scope: a | b, Unconfirmed: true}, a | b},
+		"both unconfirmed":        {Failure{Scope: a, Unconfirmed: true}, Failure{Scope: a, Unconfirmed: true}, a},
+		"other, both unconfirmed": {Failure{Scope: a, Unconfirmed: true}, Failure{Scope: c, Unconfirmed: true}, 0},
+	} {
+		cache, key := newCache(t, MinSize), keyA(numbered(1))
+		cache.PutFailure(key, tt.first, time.Minute)
+		cache.PutFailure(key, tt.second, time.Minute+firstBackoff/2)
+		for scope := Scope(1); scope <= everyone; scope++ {
+			if _, got := cache.Failure(key, scope, time.Minute+firstBackoff/2); got != (scope&^tt.want == 0) {
+				t.Errorf("%s: for scope %04b got %v, want a failure for %04b", name, scope, got, tt.want)
+			}
+		}
+	}
+}
+
 func TestFailure(t *testing.T) {
 	c := newCache(t, MinSize)
 	key := keyA(numbered(1))
-	want := Failure{Rcode: dnswire.RcodeNotImp, EDE: dnswire.EDENotReady, Text: strings.Repeat("t", maxText)}
+	want := Failure{Scope: everyone, Rcode: dnswire.RcodeNotImp, EDE: dnswire.EDENotReady, Text: strings.Repeat("t", maxText)}
 	long := want
 	long.Text += "more"
 	c.PutFailure(key, long, time.Minute)
 	for _, now := range []time.Duration{time.Minute, time.Minute + firstBackoff - 1} {
-		if got, ok := c.Failure(key, false, now); !ok || got != want {
+		if got, ok := c.Failure(key, everyone, now); !ok || got != want {
 			t.Errorf("at %v: %+v, %v", now, got, ok)
 		}
 	}
-	if _, ok := c.Failure(key, false, time.Minute+firstBackoff); ok {
+	if _, ok := c.Failure(key, everyone, time.Minute+firstBackoff); ok {
 		t.Error("the failure did not expire")
 	}
 }

@@ -10,31 +10,23 @@ type Failure struct {
 	Rcode uint16 // usually SERVFAIL
 	EDE   uint16 // extended error code (RFC 8914)
 	Text  string // extended error text, truncated to 64 bytes
-	// TCP is the client's transport. A failure applies only to the transports on which it occurred.
-	TCP bool
-	// Throttled marks a failure that the limits of the querying client may have caused.
-	Throttled bool
+	Scope Scope  // the queries that it applies to
 	// Unconfirmed marks a failure that chance may have caused, such as a timeout.
 	Unconfirmed bool
 	// Stale, if not 0, marks the upstream's own error response, and is how long [Cache.LastError] returns it.
 	Stale time.Duration
 }
 
-// These flags are stored above a failure's rcode, which has at most 12 bits.
-const (
-	flagUDP = 1 << (13 + iota)
-	flagTCP
-	flagThrottled
+// Scope is a non-empty set of up to four classes of query, one per low bit. The caller defines the
+// classes: a name may fail for some queries and not for others.
+type Scope uint8
 
-	rcodeBits = 1<<12 - 1
-)
+func (s Scope) contains(other Scope) bool { return s&other == other }
 
-func transportFlag(tcp bool) uint16 {
-	if tcp {
-		return flagTCP
-	}
-	return flagUDP
-}
+// An rcode has at most 12 bits. A failure's scope is stored above it.
+const rcodeWidth = 12
+
+func (e Entry) scope() Scope { return Scope(e.flags() >> rcodeWidth) }
 
 const (
 	// RFC 9520 section 3.2 allows 1 s to 5 min. Most libcs retry after 5 s, and that retry
@@ -47,18 +39,14 @@ const (
 )
 
 // PutFailure caches a failure for 1 s, doubling up to 5 s while it recurs. One that is Unconfirmed
-// takes effect only if it recurs. An active failure is not extended, unless only it is Throttled.
+// takes effect only if it recurs. An active failure can gain scope, but is not otherwise extended.
 // PutFailure never changes the key's answer.
 func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	transport := transportFlag(f.TCP)
-	h := header{stored: now, flags: f.Rcode | transport, kind: Failed}
+	h := header{stored: now, kind: Failed}
 	if !f.Unconfirmed {
 		h.ttl = firstBackoff
-	}
-	if f.Throttled {
-		h.flags |= flagThrottled
 	}
 	lastRcode, lastUntil := f.Rcode, now+min(f.Stale, maxPeriod)
 	if old := c.segments.failure(key); old != nil {
@@ -66,35 +54,34 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 		if f.Stale == 0 {
 			lastRcode, lastUntil = e.lastError()
 		}
-		switch active := now < e.expires(); {
-		case active && e.flags()&transport == 0 && !f.Unconfirmed: // both transports fail
-			h.ttl, h.flags = e.expires()-now, h.flags|e.flags()&^rcodeBits
-		case active && (f.Throttled || e.flags()&flagThrottled == 0 || e.flags()&transport == 0):
+		switch active, recurs := now < e.expires(), e.scope()&f.Scope != 0; {
+		case active && (e.scope().contains(f.Scope) || !recurs && f.Unconfirmed):
 			return
-		case now < e.expires()+backoffReset && e.flags()&transport != 0:
+		case active:
+			h.ttl, f.Scope = e.expires()-now, f.Scope|e.scope()
+		case recurs && now < e.expires()+backoffReset:
 			h.ttl = min(max(2*e.ttl(), firstBackoff), maxBackoff)
 		}
 		c.segments.remove(old)
 	}
+	h.flags = f.Rcode | uint16(f.Scope)<<rcodeWidth
 	h.stale = max(0, lastUntil-now-h.ttl)
 	body := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, f.EDE), lastRcode)
 	body = append(body, f.Text[:min(len(f.Text), maxText)]...)
 	c.segments.add(newItem(newEntry(&h, key, nil, body, nil)))
 }
 
-// Failure returns the key's active failure on one transport, whether or not the key also has an answer.
-func (c *Cache) Failure(key []byte, tcp bool, now time.Duration) (Failure, bool) {
+// Failure returns the key's active failure if it applies to all of scope, whether or not the key also
+// has an answer.
+func (c *Cache) Failure(key []byte, scope Scope, now time.Duration) (Failure, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	it := c.activeFailure(key, now)
-	if it == nil || it.entry().flags()&transportFlag(tcp) == 0 {
+	if it == nil || !it.entry().scope().contains(scope) {
 		return Failure{}, false
 	}
 	e := it.entry()
-	return Failure{
-		Rcode: e.flags() & rcodeBits, TCP: tcp, Throttled: e.flags()&flagThrottled != 0,
-		EDE: be16(e.body(), 0), Text: e.body()[4:],
-	}, true
+	return Failure{Rcode: e.flags() & (1<<rcodeWidth - 1), Scope: e.scope(), EDE: be16(e.body(), 0), Text: e.body()[4:]}, true
 }
 
 // LastError returns the rcode of the key's last response, if that was an error whose [Failure.Stale] has

@@ -38,7 +38,7 @@ func TestConcurrentUse(t *testing.T) {
 					msg := responseA(name, uint32(rnd.IntN(40)), 1+i%3) // the count identifies the name
 					e, _ = c.Put(key, msg, now, Fixed(TTLPolicy{Positive: time.Duration(1+rnd.IntN(60)) * time.Second, Stale: time.Minute}))
 				case op < 90:
-					c.PutFailure(key, Failure{Rcode: dnswire.RcodeServFail, Text: "no answer"}, now)
+					c.PutFailure(key, Failure{Scope: everyone, Rcode: dnswire.RcodeServFail, Text: "no answer"}, now)
 					kind = Miss
 				case op < 93:
 					e, _ = c.Stale(key, now)
@@ -48,7 +48,7 @@ func TestConcurrentUse(t *testing.T) {
 					c.Stats()
 					kind = Miss
 				case op < 99:
-					if f, ok := c.Failure(key, false, now); ok && f.Text != "no answer" {
+					if f, ok := c.Failure(key, everyone, now); ok && f.Text != "no answer" {
 						t.Errorf("failure is %+v", f)
 					}
 					kind = Miss

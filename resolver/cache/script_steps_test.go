@@ -189,7 +189,7 @@ func (s *script) query(verb string, args []string) {
 	s.facts["kind"] = kind.String()
 	switch kind {
 	case Failed:
-		f, ok := s.cache.Failure(key, false, now)
+		f, ok := s.cache.Failure(key, everyone, now)
 		if !ok {
 			s.fatalf("Lookup returned Failed, but Failure found none")
 		}
@@ -288,7 +288,7 @@ func (s *script) options(opt *dns.OPT) {
 }
 
 func (s *script) fail(args []string) {
-	f := Failure{Rcode: dnswire.RcodeServFail}
+	f := Failure{Scope: everyone, Rcode: dnswire.RcodeServFail}
 	for _, arg := range args[2:] {
 		switch name, value, _ := strings.Cut(arg, "="); name {
 		case "ede":
@@ -324,7 +324,7 @@ func (s *script) flood(verb string, args []string) {
 			continue
 		}
 		if kind == "failure" {
-			s.cache.PutFailure(key, Failure{Rcode: dnswire.RcodeServFail, Text: "no answer"}, now)
+			s.cache.PutFailure(key, Failure{Scope: everyone, Rcode: dnswire.RcodeServFail, Text: "no answer"}, now)
 			continue
 		}
 		m := new(dns.Msg)
