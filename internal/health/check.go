@@ -9,7 +9,6 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
-	"github.com/dnsguard/dnsguard/internal/util/probe"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -35,9 +34,6 @@ const (
 	// A path that is down or slow is probed with backoff. Only one path of a server is probed every
 	// leadRecheck, since the others are checked when it recovers.
 	minRecheck, leadRecheck, otherRecheck = 100 * time.Millisecond, time.Second, 10 * time.Second
-
-	// keptAnswers covers 3 s of controls.
-	keptAnswers = int(3 * time.Second / ProbeInterval)
 )
 
 var errRefused = errors.New("REFUSED; a CoreDNS acl may admit only pods")
@@ -66,24 +62,26 @@ func (m *Monitor) run(ctx context.Context, p *path) {
 // them or to a query. Pods' probes run alongside, to tell an outage from a node that is cut off.
 func (m *Monitor) check(ctx context.Context, p *path) {
 	m.mu.Lock()
-	suspected, last := p.suspected, p.responded
+	suspected, last := p.suspected, p.responses.last
 	probes, interval := p.series()
 	// Stretch the series to two round trips. Once p is down there is time to wait for slow pods too.
-	length := 2 * p.rtt
+	length := 2 * p.probes.rtt
 	if p.state.Down() && p.toService() {
 		length = max(length, 3*m.podRTT)
 	}
 	interval = max(interval, min(length, probeTimeout)/time.Duration(probes))
 	delay := time.Until(last.Add(minSilence))
 	if p.slow() { // the queries whose responses can cancel the check are still in flight
-		delay = max(delay, time.Until(p.doubted.Add(2*p.rtt)))
+		delay = max(delay, time.Until(p.responses.trouble.Add(2*p.probes.rtt)))
 	}
 	m.mu.Unlock()
 	if !suspected || !m.staysSilent(ctx, p, last, delay) {
 		return
 	}
 
-	began := time.Now()
+	m.mu.Lock()
+	began, notSent := time.Now(), p.probes.notSent
+	m.mu.Unlock()
 	var pods tally
 	for i := range probes {
 		m.mu.Lock()
@@ -107,11 +105,11 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if p.suspected = false; !p.responded.Equal(last) || !p.notSent.Before(began) {
+	if p.suspected = false; p.responses.since(last) || p.probes.notSent > notSent {
 		return // answered after all, or inconclusive
 	}
 	if !p.state.Down() {
-		p.doubted = began
+		p.responses.trouble = began // late responses must not end the outage
 	}
 	if pods.counted >= probes/2 || pods.counted > 0 && m.serviceState() == CutOff {
 		m.setState(p, CutOff)
@@ -130,7 +128,7 @@ func (m *Monitor) check(ctx context.Context, p *path) {
 // starting each other. It requires m.mu.
 func (m *Monitor) suspectSiblings(p *path, since time.Time) {
 	up := slices.DeleteFunc(slices.Collect(m.siblings(p)), func(other *path) bool { return other.state.Down() })
-	if !slices.ContainsFunc(up, func(other *path) bool { return other.responded.After(since) }) {
+	if !slices.ContainsFunc(up, func(other *path) bool { return other.responses.since(since) }) {
 		for _, other := range up {
 			other.suspect()
 		}
@@ -148,7 +146,7 @@ func (p *path) series() (probes int, interval time.Duration) {
 // slow reports whether a check would take longer than usual. It requires Monitor.mu.
 func (p *path) slow() bool {
 	probes, interval := p.series()
-	return 2*p.rtt > time.Duration(probes)*interval
+	return 2*p.probes.rtt > time.Duration(probes)*interval
 }
 
 // staysSilent waits for d, and reports whether last is still the time of p's last response.
@@ -158,7 +156,7 @@ func (m *Monitor) staysSilent(ctx context.Context, p *path, last time.Time, d ti
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return p.responded.Equal(last)
+	return !p.responses.since(last)
 }
 
 // recheckInterval returns the limit of the backoff between probes of p, or 0 if it needs none. A slow
@@ -179,7 +177,8 @@ func (m *Monitor) recheckInterval(p *path) time.Duration {
 // It requires m.mu.
 func (m *Monitor) isLead(p *path) bool {
 	for other := range m.siblings(p) {
-		if other.primary() && (other.responded.After(p.responded) || other.responded.Equal(p.responded) && other.Path == p.server.Paths[0]) {
+		order := other.responses.last.Compare(p.responses.last)
+		if other.primary() && (order > 0 || order == 0 && other.Path == p.server.Paths[0]) {
 			return false
 		}
 	}
@@ -191,7 +190,7 @@ func (m *Monitor) isLead(p *path) bool {
 func (m *Monitor) recheck(p *path) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if p.state == CutOff && m.podReply.Before(p.probed) {
+	if p.state == CutOff && p.podsSilent {
 		p.suspect()
 	}
 	if p.state != Healthy || p.slow() {
@@ -224,17 +223,19 @@ func (m *Monitor) probe(p *path) {
 		return
 	}
 	sent, server := time.Now(), p.server
-	p.probed = sent
+	p.probes.last, p.podsSilent = sent, true
 	m.tasks.Go(func() {
 		ctx, cancel := context.WithTimeout(m.ctx, probeTimeout)
 		defer cancel()
 		err := m.send(ctx, p, server)
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if p.err = err; err == nil {
-			m.probeAnswered(p, sent)
-		} else if probe.IsLocal(err) {
-			p.notSent = sent
+		wasSlow := p.slow()
+		if p.probes.add(sent, err); err == nil {
+			m.answered(p, sent)
+		}
+		if p.slow() && !wasSlow {
+			p.suspect() // starts the rechecks
 		}
 	})
 }
@@ -247,17 +248,4 @@ func (m *Monitor) send(ctx context.Context, p *path, server upstream.Server) err
 		return errRefused
 	}
 	return err
-}
-
-// probeAnswered requires m.mu.
-func (m *Monitor) probeAnswered(p *path, sent time.Time) {
-	wasSlow := p.slow()
-	if latest := len(p.answered) - 1; latest < 0 || !sent.Before(p.answered[latest]) {
-		p.rtt = time.Since(sent)
-	}
-	p.answered = append(p.answered[max(len(p.answered)-keptAnswers, 0):], sent)
-	m.answered(p, sent)
-	if p.slow() && !wasSlow {
-		p.suspect() // starts the rechecks
-	}
 }

@@ -41,23 +41,41 @@ func judge(current State, pods, node int) (next State, decided bool) {
 	return current, false
 }
 
+// pacer allows one comparison of a path at a time, and none during a pause.
+type pacer struct {
+	running bool
+	resume  time.Time
+}
+
+// start reports whether a comparison may start. If so, the caller must call end.
+func (p *pacer) start() bool {
+	if p.running || time.Now().Before(p.resume) {
+		return false
+	}
+	p.running = true
+	return true
+}
+
+func (p *pacer) end()                  { p.running = false }
+func (p *pacer) pause(d time.Duration) { p.resume = time.Now().Add(d) }
+func (p *pacer) endPause()             { p.resume = time.Time{} }
+
 // startComparison compares p with the pods in the background, if it is due. It requires m.mu.
 func (m *Monitor) startComparison(p *path) {
 	useful := p.toService() && (p.state == CutOff || p.state == Healthy && m.pods != nil)
-	if !useful || p.comparing || time.Now().Before(p.nextComparison) || m.ctx.Err() != nil {
+	if !useful || m.ctx.Err() != nil || !p.comparisons.start() {
 		return
 	}
-	p.comparing = true
 	from, began := p.state, time.Now()
 	m.tasks.Go(func() {
 		next := m.compare(p, from)
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if p.comparing = false; p.state != from {
+		if p.comparisons.end(); p.state != from {
 			return
 		}
 		if next == from {
-			p.nextComparison = time.Now().Add(compareBackoff * time.Since(began))
+			p.comparisons.pause(compareBackoff * time.Since(began))
 			return
 		}
 		m.setState(p, next)

@@ -14,9 +14,9 @@
 //	a failed check                               ─►  CutOff if pods were answered, otherwise Outage
 //	a comparison of the node with its pods       ─►  CutOff or Healthy
 //
-// A healthy, fast path is probed only after a failed or overdue query. check.go has the checks and
-// their schedule, and compare.go the comparisons. zones.go compares the configured zones with those
-// of kube-dns. See docs/design/0025-health.md.
+// A healthy, fast path is probed only after a failed or overdue query. history.go decides which
+// responses count, check.go has the checks and their schedule, and compare.go the comparisons. zones.go
+// compares the configured zones with those of kube-dns. See docs/design/0025-health.md.
 //
 // # Invariants
 //

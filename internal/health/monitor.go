@@ -62,7 +62,6 @@ type Monitor struct {
 	config    upstream.Config
 	paths     []*path
 	pods      Pods          // may be nil
-	podReply  time.Time     // the last one
 	podRTT    time.Duration // of the last answered probe of a check
 	started   bool          // the Service has been healthy
 	changed   chan struct{}
@@ -79,18 +78,12 @@ type path struct {
 
 	server    upstream.Server
 	state     State
-	suspected bool
-	doubted   time.Time // when its latest trouble began
-	responded time.Time // zero if it never has
-
-	comparing      bool
-	nextComparison time.Time
-
-	probed   time.Time
-	notSent  time.Time     // the last probe that failed for a local reason
-	answered []time.Time   // when the last answered probes were sent
-	rtt      time.Duration // of the latest of them
-	err      error         // of the last probe that ended
+	suspected bool // a check is due
+	responses responses
+	probes    probeLog
+	// podsSilent means that no pod has been answered since the node's last probe.
+	podsSilent  bool
+	comparisons pacer
 }
 
 // primary reports whether the path decides the state of its server. That is UDP, as for most clients,
@@ -177,7 +170,7 @@ func (m *Monitor) StateFor(server netip.Addr) State {
 	switch {
 	case p != nil && p.state != Outage:
 		return p.state
-	case p == nil && m.otherFamilyResponded(p, time.Time{}), p != nil && m.otherFamilyResponded(p, p.doubted):
+	case p == nil && m.otherFamilyResponded(p, time.Time{}), p != nil && m.otherFamilyResponded(p, p.responses.trouble):
 		return CutOff
 	}
 	return Outage
@@ -237,7 +230,7 @@ func (m *Monitor) SendControl(server netip.Addr) {
 	own := m.servicePath(server)
 	for _, p := range m.paths {
 		wanted := p == own || p.toService() && (own == nil || own.state.Down())
-		if wanted && !p.state.Down() && time.Since(p.probed) >= ProbeInterval {
+		if wanted && !p.state.Down() && time.Since(p.probes.last) >= ProbeInterval {
 			m.probe(p)
 			p.doubt()
 		}
@@ -246,25 +239,21 @@ func (m *Monitor) SendControl(server netip.Addr) {
 
 // AnsweredControls returns how many of the node's probes in the IP family of server were sent in [from, to]
 // and have been answered. It remembers at least the last 3 s.
-func (m *Monitor) AnsweredControls(server netip.Addr, from, to time.Time) (answered int) {
+func (m *Monitor) AnsweredControls(server netip.Addr, from, to time.Time) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if p := m.servicePath(server); p != nil {
-		for _, sent := range p.answered {
-			if !sent.Before(from) && !sent.After(to) {
-				answered++
-			}
-		}
+		return p.probes.countAnswered(from, to)
 	}
-	return answered
+	return 0
 }
 
 // PodAnswered reports that the DNS Service has answered a pod's probe.
 func (m *Monitor) PodAnswered() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.podReply = time.Now()
 	for _, p := range m.paths {
+		p.podsSilent = false
 		if p.toService() && p.state == Outage {
 			p.suspect()
 		}
@@ -306,7 +295,7 @@ func (m *Monitor) servicePath(family netip.Addr) *path {
 }
 
 func (m *Monitor) otherFamilyResponded(own *path, since time.Time) bool {
-	return slices.ContainsFunc(m.paths, func(p *path) bool { return p != own && p.toService() && p.state == Healthy && p.responded.After(since) })
+	return slices.ContainsFunc(m.paths, func(p *path) bool { return p != own && p.toService() && p.state == Healthy && p.responses.since(since) })
 }
 
 // siblings iterates over the other paths of p's server.
@@ -320,13 +309,12 @@ func (m *Monitor) siblings(p *path) iter.Seq[*path] {
 	}
 }
 
-// answered records the response to a query or a probe. One that was sent before the trouble began
-// says nothing about the path now.
+// answered handles the response to a query or a probe.
 func (m *Monitor) answered(p *path, sent time.Time) {
-	if sent.Before(p.doubted) {
+	if !p.responses.add(sent) {
 		return
 	}
-	p.responded, p.suspected = time.Now(), false
+	p.suspected = false
 	if p.state == CutOff && p.toService() {
 		m.startComparison(p) // one response does not show that the node gets its share
 	} else {
@@ -345,7 +333,8 @@ func (m *Monitor) setState(p *path, s State) {
 			}
 		}
 	}
-	p.state, p.nextComparison = s, time.Time{}
+	p.state = s
+	p.comparisons.endPause()
 	m.started = m.started || s == Healthy && p.toService()
 	m.notify()
 }
@@ -357,9 +346,7 @@ func (m *Monitor) notify() {
 
 // doubt requests a check because of trouble on p. Only the response to a later query cancels it.
 func (p *path) doubt() {
-	if !p.doubted.After(p.responded) {
-		p.doubted = time.Now()
-	}
+	p.responses.noteTrouble()
 	p.suspect()
 }
 
