@@ -53,8 +53,8 @@ bench-node: build ## compare with NodeLocal DNSCache and unbound, and regenerate
 	go run ./bench/node $(NODEFLAGS)
 bench-api: build ## measure the load on a real API server, and regenerate docs/sizing.md; needs an idle host (root)
 	go run ./bench/api
-losses: test-deps ## regenerate docs/LOSSES.md on a real cluster (root)
-	go test -C e2e/cluster -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/docs/LOSSES.md
+losses: test-deps ## regenerate e2e/LOSSES.md on a real cluster (root)
+	go test -C e2e/cluster -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/e2e/LOSSES.md
 clean:
 	rm -rf bin dist .cache
 tools: $(TOOLS)

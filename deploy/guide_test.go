@@ -16,14 +16,18 @@ import (
 )
 
 // TestGuide checks that the configuration snippets, Helm commands and paths in the
-// guides are valid.
+// guides and the reference are valid.
 func TestGuide(t *testing.T) {
-	pages, err := filepath.Glob(filepath.Join("..", "docs", "guide", "*.md"))
-	if err != nil || len(pages) == 0 {
-		t.Fatal("no guide", err)
+	var pages []string
+	for _, pattern := range []string{"guide/*.md", "reference/*.md", "limits.md", "runbook.md"} {
+		files, err := filepath.Glob(filepath.Join("..", "docs", pattern))
+		if err != nil || len(files) == 0 {
+			t.Fatalf("no file matches %s: %v", pattern, err)
+		}
+		pages = append(pages, files...)
 	}
 	guide := ""
-	for _, page := range append(pages, filepath.Join("..", "docs", "reference.md"), filepath.Join("..", "docs", "runbook.md")) {
+	for _, page := range pages {
 		data, err := os.ReadFile(page)
 		if err != nil {
 			t.Fatal(err)
@@ -98,7 +102,7 @@ func TestGuide(t *testing.T) {
 // shared: some manifests of NodeLocal DNSCache use CoreDNS's. Orphaned pods block kubectl drain.
 func TestNoDeletionBySelector(t *testing.T) {
 	unsafe := regexp.MustCompile("kubectl [^`\n]*\\bdelete\\b[^`\n]* (-l|--selector|--field-selector|--all|--cascade=orphan).*")
-	for _, pattern := range []string{"../*.md", "../docs/*.md", "../docs/guide/*.md", "*.yaml", "helm/dnsguard/templates/NOTES.txt"} {
+	for _, pattern := range []string{"../*.md", "../docs/*.md", "../docs/*/*.md", "*.yaml", "helm/dnsguard/templates/NOTES.txt"} {
 		files, err := filepath.Glob(pattern)
 		if err != nil || len(files) == 0 {
 			t.Fatalf("no file matches %s: %v", pattern, err)

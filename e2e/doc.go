@@ -12,6 +12,8 @@
 //	sidecar     a separate module with Istio's DNS proxy and capture rules
 //	build       builds tools and sidecar ahead of time; the tests do so on demand
 //
+// FAILURES.md lists the failure modes with their tests, and LOSSES.md the queries lost in them.
+//
 // # Where a test belongs
 //
 // Logic belongs in the unit tests of its package. Behavior that an application can

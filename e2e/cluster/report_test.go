@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// report is docs/LOSSES.md.
+// report is e2e/LOSSES.md.
 type report struct {
 	commit string
 	text   strings.Builder

@@ -159,7 +159,7 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 	}
 }
 
-// With the limits and settings in docs/reference.md, a flood causes no OOM kill, and
+// With the limits and settings in docs/reference/requirements.md, a flood causes no OOM kill, and
 // the daemon still answers afterwards.
 func TestNodeMemoryLimit(t *testing.T) {
 	testenv.RequireSpeed(t)

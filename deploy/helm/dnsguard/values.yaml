@@ -15,14 +15,14 @@ imagePullSecrets: []
 
 # dnsguard's configuration file; see docs/configuration.md. RBAC rules and probes are derived
 # from it, and a change rolls the pods. With kubernetes: {watchPods: false}, dnsguard gets no
-# permission to read Pods and Namespaces; docs/reference.md says what is lost.
+# permission to read Pods and Namespaces; docs/reference/requirements.md says what is lost.
 config:
   listen: [169.254.20.10]
   intercept: {mode: cluster-ip}
 
 # While kube-dns is down, send external names without a stale answer to the nameservers in the
 # node's resolv.conf. They then skip CoreDNS's log. Names that the Corefile serves in another way
-# are never sent; see docs/reference.md#outage-fallback.
+# are never sent; see docs/reference/upstreams.md#outage-fallback.
 outageFallback:
   enabled: false
 

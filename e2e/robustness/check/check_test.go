@@ -227,7 +227,7 @@ var update = flag.Bool("update", false, "rewrite the tables of exceptions in doc
 
 // TestDocumented checks that the documents have the current tables.
 func TestDocumented(t *testing.T) {
-	const failures, note = "../../../docs/FAILURES.md", "../../../docs/design/0024-differential-test.md"
+	const limits, note = "../../../docs/limits.md", "../../../docs/design/0024-differential-test.md"
 	affectsAnswers := func(e exception) bool {
 		return slices.Contains(e.effect.rules, NeverWorse) || slices.Contains(e.effect.rules, Fresh)
 	}
@@ -235,8 +235,8 @@ func TestDocumented(t *testing.T) {
 		file, name string
 		has        func(exception) bool
 	}{
-		{failures, "worse", func(e exception) bool { return e.kind == limit && affectsAnswers(e) }},
-		{failures, "other", func(e exception) bool { return e.kind == limit && !affectsAnswers(e) }},
+		{limits, "worse", func(e exception) bool { return e.kind == limit && affectsAnswers(e) }},
+		{limits, "other", func(e exception) bool { return e.kind == limit && !affectsAnswers(e) }},
 		{note, "chance", func(e exception) bool { return e.kind == chance }},
 		{note, "noise", func(e exception) bool { return e.kind == noise }},
 	} {
@@ -253,7 +253,7 @@ func TestDocumented(t *testing.T) {
 		switch {
 		case !found:
 			t.Errorf("%s lacks %q or the %q after it: %v", table.file, begin, end, err)
-		case table.file == failures && !strings.Contains(before, "at most "+inSeconds(noticeable)+" later"):
+		case table.file == limits && !strings.Contains(before, "at most "+inSeconds(noticeable)+" later"):
 			t.Errorf("%s does not give the bound of %v", table.file, noticeable)
 		case *update:
 			if err := os.WriteFile(table.file, []byte(before+begin+want+end+after), 0o644); err != nil {

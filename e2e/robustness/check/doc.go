@@ -7,6 +7,6 @@
 // it: it reads no clock and nothing that dnsguard reports about its own behavior.
 //
 // rules.go states the guarantees. exceptions.go has the one table of everything that excuses a
-// lookup, each with a bound; docs/FAILURES.md is generated from it. Any other finding fails
+// lookup, each with a bound; docs/limits.md is generated from it. Any other finding fails
 // the test.
 package check

@@ -61,7 +61,7 @@ const (
 	staleTimer = 1200 * time.Millisecond
 )
 
-// exceptions is the only source of excuses, and of the tables in docs/FAILURES.md and
+// exceptions is the only source of excuses, and of the tables in docs/limits.md and
 // design note 0024. The first
 // row that matches applies.
 var exceptions = []exception{

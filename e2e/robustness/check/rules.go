@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The limits of the guarantees, from README.md and docs/FAILURES.md.
+// The limits of the guarantees, from README.md and docs/limits.md.
 const (
 	noticeable = 500 * time.Millisecond // a lookup that is later than its twin by more is worse
 	freshness  = 2 * time.Second        // behind CoreDNS

@@ -1,5 +1,4 @@
-// Package docs checks the documentation against the source tree.
-package docs
+package e2e
 
 import (
 	"go/ast"
@@ -20,9 +19,7 @@ func TestFailures(t *testing.T) {
 		t.Fatal(err)
 	}
 	tests := map[string]map[string]string{}
-	// The exceptions before this heading are checked by package e2e/robustness/check.
-	_, modes, _ := strings.Cut(string(text), "\n## The process\n")
-	for line := range strings.Lines(modes) {
+	for line := range strings.Lines(string(text)) {
 		cells := strings.Split(strings.Trim(strings.TrimSpace(line), "|"), "|")
 		if !strings.HasPrefix(line, "|") || strings.HasPrefix(line, "|--") || strings.TrimSpace(cells[0]) == "failure" {
 			continue
