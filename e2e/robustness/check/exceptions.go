@@ -62,8 +62,7 @@ const (
 )
 
 // exceptions is the only source of excuses, and of the tables in docs/limits.md and
-// design note 0024. The first
-// row that matches applies.
+// design note 0024. The first row that matches applies.
 var exceptions = []exception{
 	{limit, "dnsguard hangs or is killed", all, fail, first(heartbeat, Hung, Killed)},
 	{limit, "dnsguard runs short of CPU, or resumes after a pause while that lasts", all, fail, first(detection, Starved)},
@@ -71,7 +70,7 @@ var exceptions = []exception{
 	{limit, "a host firewall blocks the listener or flushes dnsguard's rules", netfilter, fail, first(repair, Firewalled, RulesFlushed)},
 	{limit, "the rules are flushed while dnsguard is down or hung", linkLocal, fail, flushedMeanwhile},
 	{limit, "the conntrack table is full", pinned, fail, during(detection, ConntrackFull)},
-	{limit, "the node is cut off: kube-dns answers its pods, but not the node", listener, failOrOutdated, untilCutOff},
+	{limit, "the node is cut off", listener, failOrOutdated, untilCutOff},
 	{limit, "the node is cut off, and has a stale answer from its cache or the Service watch", hasStale, waitForStale, untilCutOff},
 	{limit, "the node is cut off or kube-dns recovers, and the name's last response was an error", untested("pods' UDP"), effect{"get that error again", []Rule{NeverWorse}}, period{text: "the first " + inSeconds(detection)}},
 	{limit, "the node is cut off or kube-dns recovers, and the name has such an error or goes to a server after `service`", untested("pods' UDP"), effect{"are up to " + inSeconds(staleTimer) + " late for each search step", []Rule{NeverWorse}}, period{text: "the first " + inSeconds(detection)}},
