@@ -8,7 +8,7 @@ import (
 )
 
 // Conditions holds the findings that components report for as long as they apply, at most one of
-// each kind. They decide readiness, and changes are logged. It is safe for concurrent use.
+// each code and subject. They decide readiness, and changes are logged. It is safe for concurrent use.
 type Conditions struct {
 	log *slog.Logger
 
@@ -34,17 +34,21 @@ func (c *Conditions) Set(k Kind, text string) {
 	} else {
 		delete(c.texts, k)
 	}
+	log := c.log.With("code", k.Code)
+	if k.Subject != "" {
+		log = log.With("subject", k.Subject)
+	}
 	switch {
 	case text != "" && k.NotReady && wasReady:
-		c.log.Warn("not ready", "code", k.Code, "reason", text)
+		log.Warn("not ready", "reason", text)
 	case text != "" && k.NotReady:
-		c.log.Info("not ready", "code", k.Code, "reason", text)
+		log.Info("not ready", "reason", text)
 	case text != "":
-		c.log.Warn("warning", "code", k.Code, "problem", text)
+		log.Warn("warning", "problem", text)
 	case k.NotReady && c.ready():
 		c.log.Info("ready")
 	case !k.NotReady:
-		c.log.Info("warning cleared", "code", k.Code)
+		log.Info("warning cleared")
 	}
 }
 
@@ -66,7 +70,7 @@ func (c *Conditions) Get() (all []Finding, ready bool) {
 	slices.SortFunc(all, func(a, b Finding) int {
 		switch {
 		case a.NotReady == b.NotReady:
-			return cmp.Compare(a.Code, b.Code)
+			return cmp.Or(cmp.Compare(a.Code, b.Code), cmp.Compare(a.Subject, b.Subject))
 		case a.NotReady:
 			return -1
 		}

@@ -35,11 +35,26 @@ func (s *Severity) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Kind is what the findings with one code have in common. kinds.go defines them all.
+// Kind is a finding without its text. kinds.go defines one for each code.
 type Kind struct {
 	Code     string   `json:"code"`
 	Severity Severity `json:"severity"`           // a finding's own depends on its impact
 	NotReady bool     `json:"notReady,omitempty"` // it makes /readyz fail
+	// Subject is the workload, DNS pod or part of dnsguard that the finding is about, if it is about a
+	// single one. Findings with different subjects are set, cleared and listed independently.
+	Subject string `json:"subject,omitempty"`
+}
+
+// About returns the kind with a subject.
+func (k Kind) About(subject string) Kind {
+	k.Subject = subject
+	return k
+}
+
+// As returns the kind with another severity.
+func (k Kind) As(s Severity) Kind {
+	k.Severity = s
+	return k
 }
 
 // Newf returns a finding of this kind.
@@ -55,15 +70,13 @@ func (k Kind) Runbook() string {
 // Finding is one observation.
 type Finding struct {
 	Kind
-	// Subject is the workload or DNS pod that the finding is about, if it is about a single one.
-	Subject string `json:"subject,omitempty"`
 	// Text is one sentence without its period: a summary, a colon, and evidence or a remedy.
 	Text string `json:"text"`
 }
 
-// Is reports whether the finding is of one of the kinds.
+// Is reports whether the finding is of one of the kinds. A kind without a subject matches any.
 func (f Finding) Is(kinds ...Kind) bool {
-	return slices.ContainsFunc(kinds, func(k Kind) bool { return k.Code == f.Code })
+	return slices.ContainsFunc(kinds, func(k Kind) bool { return k.Code == f.Code && (k.Subject == "" || k.Subject == f.Subject) })
 }
 
 // IsSymptom reports whether the finding describes what workloads experience, rather than a fault of

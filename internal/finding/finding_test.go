@@ -54,3 +54,23 @@ func TestJSON(t *testing.T) {
 		t.Error("an unknown severity was accepted")
 	}
 }
+
+func TestIs(t *testing.T) {
+	code := WorkloadSlow
+	cart, pay := code.About("shop/cart"), code.About("shop/pay")
+	for _, tt := range []struct {
+		finding, kind Kind
+		want          bool
+	}{
+		{cart, code, true},
+		{cart, cart, true},
+		{cart.As(Notice), cart, true},
+		{cart, pay, false},
+		{code, cart, false},
+		{cart, WorkloadErrors, false},
+	} {
+		if got := tt.finding.Newf("text").Is(tt.kind); got != tt.want {
+			t.Errorf("%+v is %+v: got %v", tt.finding, tt.kind, got)
+		}
+	}
+}

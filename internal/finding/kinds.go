@@ -94,7 +94,9 @@ func defineSymptom(code string, s Severity) Kind {
 	return k
 }
 
-func defineNotReady(code string) Kind { return register(Kind{code, Notice, true}) }
+func defineNotReady(code string) Kind {
+	return register(Kind{Code: code, Severity: Notice, NotReady: true})
+}
 
 func register(k Kind) Kind {
 	kinds = append(kinds, k)

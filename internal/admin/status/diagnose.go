@@ -43,15 +43,6 @@ func (f *findings) add(k finding.Kind, format string, args ...any) {
 	*f = append(*f, k.Newf(format, args...))
 }
 
-func (f *findings) addAbout(subject string, k finding.Kind, format string, args ...any) {
-	*f = append(*f, finding.Finding{Kind: k, Subject: subject, Text: fmt.Sprintf(format, args...)})
-}
-
-func asNotice(k finding.Kind) finding.Kind {
-	k.Severity = finding.Notice
-	return k
-}
-
 // Diagnose sets Findings, Diagnosis and Severity from the other fields. There is always at least
 // one finding.
 func (s *Status) Diagnose() {
@@ -194,15 +185,15 @@ func (f *findings) dnsPods(s *Status) {
 		shouldRespond := p.Answered || p.Waiting >= minWaiting && s.EBPFDataplane == ""
 		switch {
 		case p.Answers == 0 && anyResponds && shouldRespond: // also if a rule or route rejects the probes
-			f.addAbout(p.Name, finding.DNSPodUnreachable, "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
+			f.add(finding.DNSPodUnreachable.About(p.Name), "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
 		case p.Probes > 0 && p.Answers == 0 && s.Service.Answers < s.Service.Probes:
-			f.addAbout(p.Name, asNotice(finding.DNSPodUnreachable), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
+			f.add(finding.DNSPodUnreachable.As(finding.Notice).About(p.Name), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
 		case p.Rcode == "SERVFAIL" && !anyGood: // a wrong domain that is forwarded looks the same
-			f.addAbout(p.Name, finding.DNSPodErrors, "DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: check that this is the cluster domain, then %s", short(p.Name), s.ClusterDomain, seeLog(p.Name))
+			f.add(finding.DNSPodErrors.About(p.Name), "DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: check that this is the cluster domain, then %s", short(p.Name), s.ClusterDomain, seeLog(p.Name))
 		case p.Errors > 0 && anyGood:
-			f.addAbout(p.Name, finding.DNSPodErrors, "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, seeLog(p.Name))
+			f.add(finding.DNSPodErrors.About(p.Name), "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, seeLog(p.Name))
 		case p.Latency >= slowPod && p.Latency >= slowFactor*fastest:
-			f.addAbout(p.Name, finding.DNSPodSlow, "DNS pod %s is slow from this node: it takes %s and another %s", short(p.Name), duration(p.Latency), duration(fastest))
+			f.add(finding.DNSPodSlow.About(p.Name), "DNS pod %s is slow from this node: it takes %s and another %s", short(p.Name), duration(p.Latency), duration(fastest))
 		}
 	}
 	if anyResponds && fastest >= slowAll {
@@ -267,30 +258,30 @@ func (a advisor) onNames(advice string) string { return cmp.Or(a.loss, a.onAcces
 func (f *findings) failures(w *Workload, clusterDomain string, advise advisor) {
 	rated := func(k finding.Kind, affected, all uint64) finding.Kind {
 		if 100*affected < degradedPercent*all {
-			return asNotice(k)
+			return k.As(finding.Notice)
 		}
 		return k
 	}
 	switch {
 	case w.Unanswered < minFailures:
 	case w.Denied:
-		f.addAbout(w.ID(), rated(finding.WorkloadDenied, w.Failures(), w.Queries), "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
+		f.add(rated(finding.WorkloadDenied, w.Failures(), w.Queries).About(w.ID()), "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
 			advise.onAccess("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
 	default:
-		f.addAbout(w.ID(), rated(finding.WorkloadTimeouts, w.Failures(), w.Queries), "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
+		f.add(rated(finding.WorkloadTimeouts, w.Failures(), w.Queries).About(w.ID()), "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
 	}
 	if w.Errors >= minFailures {
 		subject, remedy := summarize(w.FailedNames, clusterDomain)
-		f.addAbout(w.ID(), rated(finding.WorkloadErrors, w.Failures(), w.Queries), "%s cannot resolve %s: %s of %s queries failed in the last minute%s",
+		f.add(rated(finding.WorkloadErrors, w.Failures(), w.Queries).About(w.ID()), "%s cannot resolve %s: %s of %s queries failed in the last minute%s",
 			w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), advise.onNames(remedy))
 	}
 	if slow, timed := w.Slow(), w.Latency.Count(); slow >= minFailures {
 		subject, remedy := summarize(w.SlowNames, clusterDomain)
-		f.addAbout(w.ID(), rated(finding.WorkloadSlow, slow, timed), "%s gets slow responses for %s: %s of %s took over %v in the last minute%s",
+		f.add(rated(finding.WorkloadSlow, slow, timed).About(w.ID()), "%s gets slow responses for %s: %s of %s took over %v in the last minute%s",
 			w.ID(), subject, group(slow), group(timed), histogram.Slow, advise.onNames(remedy))
 	}
 	if w.Stale >= minFailures {
-		f.addAbout(w.ID(), finding.StaleAnswers, "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))
+		f.add(finding.StaleAnswers.About(w.ID()), "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))
 	}
 }
 
@@ -340,13 +331,13 @@ func summarize(failed []string, clusterDomain string) (subject, remedy string) {
 // correct answers, and often expected: a blocklist, or a Service that is about to be created.
 func (f *findings) missingNames(w *Workload) {
 	if len(w.MissingServices) > 0 {
-		f.addAbout(w.ID(), finding.MissingName, "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
+		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
 	}
 	if w.Unexplained >= manyNXDomain {
-		f.addAbout(w.ID(), finding.ManyNXDomain, "%s looks up many names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
+		f.add(finding.ManyNXDomain.About(w.ID()), "%s looks up many names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
 	}
 	if len(w.MissingNames) > 0 { // last, since among many names these are an arbitrary sample
-		f.addAbout(w.ID(), finding.MissingName, "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))
+		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))
 	}
 }
 

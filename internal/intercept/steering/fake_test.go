@@ -47,14 +47,14 @@ type fake struct {
 	notify    func()
 	// Records.
 	devices, syncs, beats int
-	warnings              map[string]string
+	warnings              map[finding.Kind]string
 }
 
 // run runs test in virtual time against an active Steering. setup runs before the start.
 func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := &fake{T: t, sockets: map[netip.AddrPort]bool{}, warnings: map[string]string{}}
+		f := &fake{T: t, sockets: map[netip.AddrPort]bool{}, warnings: map[finding.Kind]string{}}
 		f.want = State{Datapath: f, Active: true, Settings: &Settings{
 			Rules:     iptables.Config{Addresses: []netip.Addr{linkLocal}, ClusterIPs: []netip.Addr{clusterIP}, Listener: iptables.Listener{Port: 9553}},
 			Limits:    server.Limits{Conns: 10, ConnsPerClient: 10},
@@ -115,7 +115,7 @@ func (f *fake) expectWarning(kind finding.Kind, want string) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if got := f.warnings[kind.Code]; !strings.Contains(got, want) || want == "" && got != "" {
+	if got := f.warnings[kind]; !strings.Contains(got, want) || want == "" && got != "" {
 		f.Errorf("warning %q = %q, want %q", kind.Code, got, want)
 	}
 }
@@ -128,7 +128,7 @@ func (f *fake) warn(set bool, kind finding.Kind, text string) {
 	if !set {
 		text = ""
 	}
-	f.locked(func() { f.warnings[kind.Code] = text })
+	f.locked(func() { f.warnings[kind] = text })
 }
 
 // The kernel.

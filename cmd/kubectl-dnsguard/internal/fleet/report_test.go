@@ -145,7 +145,7 @@ func TestFindings(t *testing.T) {
 // A common subject does not hide another, and ties keep the order of the node's own list.
 func TestSubjects(t *testing.T) {
 	failing := func(workload string) finding.Finding {
-		return finding.Finding{Kind: finding.WorkloadErrors, Subject: workload, Text: workload + " fails"}
+		return finding.WorkloadErrors.About(workload).Newf("%s fails", workload)
 	}
 	nodes := []Node{
 		reporting("x", failing("pay"), failing("db"), failing("c"), failing("b")),
