@@ -182,7 +182,7 @@ func (w *fixture) expectWaiting(n *node) {
 	if got := w.releasesOn(n); got != "dnsguard=True other=False " {
 		w.t.Errorf("the pods on %s are %q, want only the main release's to be ready", n.Name, got)
 	}
-	if log := w.kubectl("-n", "kube-system", "logs", waiting); strings.Count(log, "uninstall one") != 1 || strings.Contains(log, "http-unavailable") {
+	if log := w.kubectl("-n", "kube-system", "logs", waiting); strings.Count(log, "uninstall one") != 1 || strings.Contains(log, "socket-unavailable") {
 		w.t.Errorf("want one line about the other release:\n%s", log)
 	}
 	want := strings.TrimSpace(guideCommand(w.t, "install.md", "Staged rollout", "warning:"))

@@ -23,7 +23,7 @@ func TestNodeWatchFailure(t *testing.T) {
 	c := n.pinnedClients()
 	check := func(what string) {
 		t.Helper()
-		d.awaitLog("msg=warning code=watch-failing", what)
+		d.awaitLog("msg=warning code=watch-failing problem=", what)
 		await(t, "a warning", func() bool {
 			body := d.get("/readyz")
 			return strings.HasPrefix(body, "ok\nwarning: watch-failing: a watch is out of date: ") && strings.Contains(body, what)
@@ -47,7 +47,7 @@ func TestNodeWatchFailure(t *testing.T) {
 	wantUndisturbed(t, d, c.clients)
 
 	n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
-	d.awaitLog("warning cleared", "code=watch-failing")
+	d.awaitLog("warning cleared", "code=watch-failing\n")
 	await(t, "the guard to purge flows", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
 }
 
@@ -72,7 +72,7 @@ func clusterBehind(t *testing.T, broken bool) {
 		if err := os.WriteFile(n.clusterFile(), []byte("kind: Service\napiVersion: v1\nmetadata: {name: kube-dns\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		d.awaitLog("msg=warning code=watch-failing", "rejected")
+		d.awaitLog("msg=warning code=watch-failing problem=", "rejected")
 	} else {
 		await(t, "the guard to sync", func() bool {
 			return d.metric("dnsguard_guard_state_info") == 1 && d.metric("dnsguard_guard_state_info", `state="waiting"`) == 0
@@ -96,7 +96,7 @@ func clusterBehind(t *testing.T, broken bool) {
 	// dnsguard catches up.
 	n.update(func(c *cluster) { c.setEndpoint(added, "") })
 	if broken {
-		d.awaitLog("warning cleared", "code=watch-failing")
+		d.awaitLog("warning cleared", "code=watch-failing\n")
 	}
 	await(t, "its flows to be classified as live", func() bool { return d.metric("dnsguard_guard_flows", `verdict="live"`) > 0 })
 	if line := d.logged("deleted=true", "client="+n.pod.IP4.String()); line != "" {

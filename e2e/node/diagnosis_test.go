@@ -44,6 +44,7 @@ func TestDiagnosis(t *testing.T) {
 		text     string   // how the first finding starts
 		findings []string // all of them, but for those in optional
 		optional []string
+		without  []string // texts of other causes with the same code
 	}{
 		{
 			name: "slow forwarder",
@@ -62,7 +63,8 @@ func TestDiagnosis(t *testing.T) {
 				lookups(n, pod, "db.pay")
 			},
 			code: exitFailure, text: "This node cannot reach DNS pod dns-a: kubectl dnsguard status --all",
-			findings: []string{"degraded dns-pod-unreachable"}, optional: []string{"workload-timeouts", "workload-slow"},
+			findings: []string{"degraded dns-pod-unhealthy"}, optional: []string{"workload-timeouts", "workload-slow"},
+			without: []string{"slow from this node", " returned "},
 		},
 		{
 			name: "kube-proxy stopped",
@@ -95,6 +97,7 @@ func TestDiagnosis(t *testing.T) {
 			name: "sidecar polls a missing Service",
 			run:  func(n *node, pod *testbed.Pod) { lookups(n, pod, "zipkin.pay") },
 			code: exitOK, text: "shop/cart keeps looking up zipkin.pay.svc.cluster.local", findings: []string{"notice missing-name"},
+			without: []string{"looks up many names"},
 		},
 		{
 			name: "StatefulSet starts",
@@ -105,6 +108,7 @@ func TestDiagnosis(t *testing.T) {
 				}
 			},
 			code: exitOK, text: "shop/cart keeps looking up zk", findings: []string{"notice missing-name"},
+			without: []string{"looks up many names"},
 		},
 		{
 			name: "blocklist lookups",
@@ -116,7 +120,8 @@ func TestDiagnosis(t *testing.T) {
 				_, err := load.Run(n.t.Context(), pod.Namespace)
 				must(n.t, err)
 			},
-			code: exitOK, text: "shop/cart looks up many names that do not exist", findings: []string{"notice many-nxdomain"},
+			code: exitOK, text: "shop/cart looks up many names that do not exist", findings: []string{"notice missing-name"},
+			without: []string{"keeps looking up"},
 		},
 		{
 			name: "one third-party name fails",
@@ -149,6 +154,11 @@ func TestDiagnosis(t *testing.T) {
 			}
 			if diff := cmp.Diff(tt.findings, slices.Compact(got)); diff != "" {
 				t.Errorf("findings (-want +got):\n%s", diff)
+			}
+			for _, other := range tt.without {
+				if strings.Contains(text, other) {
+					t.Errorf("status also reports %q", other)
+				}
 			}
 			if len(tt.optional) > 0 && strings.Contains(text, "check CoreDNS") || strings.Contains(text, "delete") {
 				t.Error("the advice is a guess")

@@ -60,7 +60,7 @@ func TestAdviceWithOtherClusterDomain(t *testing.T) {
 				return strings.Contains(d.get("/statusz"), "kube-system/dns-b")
 			})
 			s := d.status()
-			if first := s.Findings[0]; !first.Is(finding.ClusterDomain) && !first.Is(finding.CorefileDomain) {
+			if first := s.Findings[0]; !first.Is(finding.ClusterDomain) {
 				t.Errorf("the cluster domain is not reported first: %v", s.Findings)
 			}
 			for _, p := range s.Endpoints() {

@@ -83,7 +83,7 @@ func TestWaitingReleaseYieldsPort(t *testing.T) {
 	holder := n.launchRelease("holder", httpPort)
 	defer holder.stop()
 	holder.awaitReady()
-	holder.awaitLog("http-unavailable")
+	holder.awaitLog("code=socket-unavailable subject=http")
 	holder.signal(syscall.SIGSTOP)
 	squatter.stop()
 	waiter := n.launchRelease("waiter", httpPort)

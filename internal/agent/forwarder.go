@@ -47,7 +47,7 @@ func (a *agent) reportHealth() {
 	}
 	a.conditions.Set(finding.UpstreamSilent, silent) // first, so that the daemon is not ready in between
 	a.conditions.SetIf(a.settings.NoUpstream != nil, finding.ServiceUnknown, fmt.Sprint(a.settings.NoUpstream))
-	a.conditions.Set(finding.PathDown, downPaths(status))
+	a.conditions.Set(finding.UpstreamDown, downPaths(status))
 
 	var domain string
 	var stubs []string

@@ -43,3 +43,26 @@ func TestConditions(t *testing.T) {
 		}
 	}
 }
+
+// Conditions with one code and different subjects neither replace nor clear each other.
+func TestConditionSubjects(t *testing.T) {
+	var log strings.Builder
+	c := NewConditions(slog.New(slog.NewTextHandler(&log, nil)))
+	expect := func(want ...Finding) {
+		t.Helper()
+		got, _ := c.Get()
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("conditions (-want +got):\n%s", diff)
+		}
+	}
+	port, socket := HTTPUnavailable.Newf("address in use"), ControlUnavailable.Newf("read-only file system")
+	c.Set(port.Kind, port.Text)
+	c.Set(socket.Kind, socket.Text)
+	expect(socket, port)
+
+	c.Set(port.Kind, "")
+	expect(socket)
+	if want := `msg="warning cleared" code=` + port.Code + " subject=http\n"; !strings.HasSuffix(log.String(), want) {
+		t.Errorf("the log does not end with %q:\n%s", want, &log)
+	}
+}

@@ -10,6 +10,7 @@
 //
 //   - Codes are a public interface. Each has a section in docs/runbook.md, which a test checks.
 //     Texts are for people, and may change.
+//   - There is one code for each remedy. The text says what was observed.
 //   - The severity says what clients experience, not how broken dnsguard is. Since dnsguard fails
 //     open, its own problems are notices.
 package finding

@@ -5,17 +5,13 @@ var None = define("fine", Fine)
 
 // The path to the DNS servers.
 var (
-	NoEndpoints         = define("no-endpoints", Outage)
-	DNSPodsUnreachable  = define("dns-pods-unreachable", Outage)
-	ServiceNotForwarded = define("service-not-forwarded", Outage)
-	ServiceUnreachable  = define("service-unreachable", Notice)
-	DNSPodUnreachable   = define("dns-pod-unreachable", Degraded)
-	DNSPodErrors        = define("dns-pod-errors", Degraded)
-	DNSPodSlow          = define("dns-pod-slow", Degraded)
-	UpstreamDown        = define("upstream-down", Outage)
-	ConntrackFull       = define("conntrack-full", Degraded)
-	StaleRules          = define("stale-rules", Degraded)
-	StaleFlows          = define("stale-flows", Degraded)
+	NoEndpoints        = define("no-endpoints", Outage)
+	DNSPodsUnreachable = define("dns-pods-unreachable", Outage)
+	DNSPodUnhealthy    = define("dns-pod-unhealthy", Degraded)
+	UpstreamDown       = define("upstream-down", Notice)
+	ConntrackFull      = define("conntrack-full", Degraded)
+	StaleRules         = define("stale-rules", Degraded)
+	StaleFlows         = define("stale-flows", Degraded)
 )
 
 // What workloads experience.
@@ -26,7 +22,6 @@ var (
 	WorkloadSlow     = defineSymptom("workload-slow", Degraded)
 	StaleAnswers     = defineSymptom("stale-answers", Notice)
 	MissingName      = defineSymptom("missing-name", Notice)
-	ManyNXDomain     = defineSymptom("many-nxdomain", Notice)
 	NoQueries        = defineSymptom("no-queries", Notice)
 )
 
@@ -49,40 +44,46 @@ const OverlapRemedy = "uninstall one, or set canary=true in exactly one"
 var (
 	InterceptOff        = define("intercept-off", Notice)
 	DaemonSlow          = define("daemon-slow", Notice)
-	VethBypassed        = define("veth-bypassed", Notice)
-	AccessUnverified    = define("access-unverified", Notice)
-	HostBypassed        = define("host-bypassed", Notice)
+	CacheBypassed       = define("cache-bypassed", Notice)
 	ListenerUnavailable = define("listener-unavailable", Notice)
-	DeviceUnwatched     = define("device-unwatched", Notice)
 	FallbackFailed      = define("fallback-failed", Notice)
-	FallbackUnreachable = define("fallback-unreachable", Notice)
 	AddressInUse        = define("address-in-use", Notice)
-	NodeLocalLeftover   = define("nodelocal-leftover", Notice)
 )
 
 // The configuration, the cluster and the host.
 var (
-	ConfigRejected      = define("config-rejected", Notice)
-	RestartRequired     = define("restart-required", Notice)
-	HostChangeRejected  = define("host-change-rejected", Notice)
-	CorefileMissing     = define("corefile-missing", Notice)
-	CorefileDomain      = define("corefile-domain", Notice)
-	ClusterDomain       = define("cluster-domain", Notice)
-	StubZone            = define("stub-zone", Notice)
-	UpstreamUnused      = define("upstream-unused", Notice)
-	PathDown            = define("path-down", Notice)
-	ServiceMissing      = define("service-missing", Notice)
-	NodeName            = define("node-name", Notice)
-	WatchFailing        = define("watch-failing", Notice)
-	ServiceWatchFailing = define("service-watch-failing", Notice)
-	ConntrackUnreadable = define("conntrack-unreadable", Notice)
-	HTTPUnavailable     = define("http-unavailable", Notice)
-	ControlUnavailable  = define("control-unavailable", Notice)
+	ConfigRejected    = define("config-rejected", Notice)
+	RestartRequired   = define("restart-required", Notice)
+	CorefileMismatch  = define("corefile-mismatch", Notice)
+	ClusterDomain     = define("cluster-domain", Notice)
+	ServiceMissing    = define("service-missing", Notice)
+	NodeName          = define("node-name", Notice)
+	WatchFailing      = define("watch-failing", Notice)
+	NetlinkFailed     = define("netlink-failed", Notice)
+	SocketUnavailable = define("socket-unavailable", Notice)
+)
+
+// Conditions that share a code, but come and go independently. Without a subject of its own, each
+// would replace or clear the others.
+var (
+	VethBypassed        = CacheBypassed.About("veths")
+	HostBypassed        = CacheBypassed.About("host network")
+	FallbackUnreachable = FallbackFailed.About("probe")
+	HostChangeRejected  = ConfigRejected.About("node")
+	CorefileMissing     = CorefileMismatch.About("mount")
+	StubZone            = CorefileMismatch.About("stub zones")
+	UpstreamUnused      = CorefileMismatch.About("outage fallback")
+	CorefileDomain      = ClusterDomain.About("Corefile")
+	ServiceWatchFailing = WatchFailing.About("all Services")
+	DeviceUnwatched     = NetlinkFailed.About("interface")
+	ConntrackUnreadable = NetlinkFailed.About("conntrack")
+	HTTPUnavailable     = SocketUnavailable.About("http")
+	ControlUnavailable  = SocketUnavailable.About("control")
 )
 
 // These are complete once the package is initialized.
 var (
-	kinds    []Kind // all of the above
+	kinds    []Kind // one for each code
 	symptoms []Kind // what workloads experience
 )
 

@@ -38,7 +38,7 @@ func TestStatus(t *testing.T) {
 	if len(s.Failures) != 1 || s.Failures[0].Pod != inspecttest.Client {
 		t.Errorf("failed lookups: got %+v, want one of %s", s.Failures, inspecttest.Client)
 	}
-	for _, kind := range []finding.Kind{finding.ServiceNotForwarded, finding.ConfigRejected} {
+	for _, kind := range []finding.Kind{finding.StaleRules, finding.ConfigRejected} {
 		if !slices.ContainsFunc(s.Findings, func(f finding.Finding) bool { return f.Is(kind) }) {
 			t.Errorf("%s is not among %v", kind.Code, s.Findings)
 		}

@@ -112,7 +112,7 @@ func (s *State) prober(conditions []finding.Finding) prober {
 	if s.Interceptor != nil {
 		dialer.Control = iptables.Exempt // or our own cache would answer
 	}
-	if slices.ContainsFunc(conditions, func(f finding.Finding) bool { return f.Is(finding.ClusterDomain, finding.CorefileDomain) }) {
+	if slices.ContainsFunc(conditions, func(f finding.Finding) bool { return f.Is(finding.ClusterDomain) }) {
 		return func(ctx context.Context, server netip.AddrPort) (uint16, error) {
 			return dns.RcodeSuccess, probe.Ping(ctx, dialer, "udp", server)
 		}

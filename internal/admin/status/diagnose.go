@@ -79,7 +79,7 @@ func (s *Status) has(kinds ...finding.Kind) bool {
 func (f *findings) conditions(s *Status) {
 	var others findings
 	for _, c := range s.Conditions {
-		if c.Is(finding.WatchUnsynced, finding.ClusterDomain, finding.CorefileDomain) {
+		if c.Is(finding.WatchUnsynced, finding.ClusterDomain) {
 			*f = append(*f, c)
 		} else {
 			others = append(others, c)
@@ -117,7 +117,7 @@ func (f *findings) upstreams(s *Status) {
 	case s.ConntrackFull: // probes are dropped too, so they prove nothing
 		f.add(finding.ConntrackFull, "The conntrack table is full, so the node drops new flows: find what fills it, or raise kube-proxy's conntrack.maxPerCore")
 	case s.Service == nil && s.AllDown:
-		f.add(finding.UpstreamDown, "No upstream is responding: check the servers, and upstreams in the configuration")
+		f.add(finding.UpstreamDown.As(finding.Outage), "No upstream is responding: check the servers, and upstreams in the configuration")
 	case s.Service == nil:
 	case len(s.DNSPods) == 0:
 		f.add(finding.NoEndpoints, "The DNS Service %s has no ready pod: see kubectl -n %s", s.Service.Name, strings.Replace(s.Service.Name, "/", " describe service ", 1))
@@ -136,13 +136,13 @@ func (f *findings) upstreams(s *Status) {
 func (f *findings) silentService(s *Status, responding int) {
 	switch {
 	case s.Service.Probes == 0 || s.podsMayBeServed():
-		f.add(finding.ServiceUnreachable, "The DNS Service %s cannot be reached from the host network: pods may be unaffected, so try a lookup from one", s.Service.Name)
+		f.add(finding.DNSPodsUnreachable.As(finding.Notice), "The DNS Service %s cannot be reached from the host network: pods may be unaffected, so try a lookup from one", s.Service.Name)
 	case responding > 0:
 		which := "The"
 		if responding < len(s.DNSPods) {
 			which = fmt.Sprintf("%d of the", responding)
 		}
-		f.add(finding.ServiceNotForwarded, "%s %s respond, but their Service %s (%s) does not: check kube-proxy on this node", which, s.probedPods(), s.Service.Name, s.Service.Address)
+		f.add(finding.StaleRules.As(finding.Outage), "%s %s respond, but their Service %s (%s) does not: check kube-proxy on this node", which, s.probedPods(), s.Service.Name, s.Service.Address)
 	case s.Unprobed > 0:
 		f.add(finding.DNSPodsUnreachable, "This node cannot reach the DNS Service, nor the %s: %s", s.probedPods(), compareNodes)
 	default:
@@ -185,19 +185,19 @@ func (f *findings) dnsPods(s *Status) {
 		shouldRespond := p.Answered || p.Waiting >= minWaiting && s.EBPFDataplane == ""
 		switch {
 		case p.Answers == 0 && anyResponds && shouldRespond: // also if a rule or route rejects the probes
-			f.add(finding.DNSPodUnreachable.About(p.Name), "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
+			f.add(finding.DNSPodUnhealthy.About(p.Name), "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
 		case p.Probes > 0 && p.Answers == 0 && s.Service.Answers < s.Service.Probes:
-			f.add(finding.DNSPodUnreachable.As(finding.Notice).About(p.Name), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
+			f.add(finding.DNSPodUnhealthy.As(finding.Notice).About(p.Name), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
 		case p.Rcode == "SERVFAIL" && !anyGood: // a wrong domain that is forwarded looks the same
-			f.add(finding.DNSPodErrors.About(p.Name), "DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: check that this is the cluster domain, then %s", short(p.Name), s.ClusterDomain, seeLog(p.Name))
+			f.add(finding.DNSPodUnhealthy.About(p.Name), "DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: check that this is the cluster domain, then %s", short(p.Name), s.ClusterDomain, seeLog(p.Name))
 		case p.Errors > 0 && anyGood:
-			f.add(finding.DNSPodErrors.About(p.Name), "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, seeLog(p.Name))
+			f.add(finding.DNSPodUnhealthy.About(p.Name), "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, seeLog(p.Name))
 		case p.Latency >= slowPod && p.Latency >= slowFactor*fastest:
-			f.add(finding.DNSPodSlow.About(p.Name), "DNS pod %s is slow from this node: it takes %s and another %s", short(p.Name), duration(p.Latency), duration(fastest))
+			f.add(finding.DNSPodUnhealthy.About(p.Name), "DNS pod %s is slow from this node: it takes %s and another %s", short(p.Name), duration(p.Latency), duration(fastest))
 		}
 	}
 	if anyResponds && fastest >= slowAll {
-		f.add(finding.DNSPodSlow, "All %s are slow from this node: the fastest takes %s", s.probedPods(), duration(fastest))
+		f.add(finding.DNSPodUnhealthy, "All %s are slow from this node: the fastest takes %s", s.probedPods(), duration(fastest))
 	}
 }
 
@@ -297,10 +297,10 @@ func (f *findings) unverified(s *Status) {
 		}
 	}
 	if len(indirect) > 0 {
-		f.add(finding.AccessUnverified, "Queries from %s bypass the cache: their replies come from a DNS proxy, or by a path that dnsguard does not watch", some(indirect))
+		f.add(finding.CacheBypassed, "Queries from %s bypass the cache: their replies come from a DNS proxy, or by a path that dnsguard does not watch", some(indirect))
 	}
 	if len(unanswered) > 0 {
-		f.add(finding.AccessUnverified, "Queries from %s bypass the cache: no reply to their access probes was seen", some(unanswered))
+		f.add(finding.CacheBypassed, "Queries from %s bypass the cache: no reply to their access probes was seen", some(unanswered))
 	}
 }
 
@@ -334,7 +334,7 @@ func (f *findings) missingNames(w *Workload) {
 		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
 	}
 	if w.Unexplained >= manyNXDomain {
-		f.add(finding.ManyNXDomain.About(w.ID()), "%s looks up many names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
+		f.add(finding.MissingName.About(w.ID()), "%s looks up many names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
 	}
 	if len(w.MissingNames) > 0 { // last, since among many names these are an arbitrary sample
 		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))

@@ -84,7 +84,7 @@ func TestDiagnose(t *testing.T) {
 		denied     = func(s *Status) { s.Workloads[0].Denied = true }
 		standalone = func(s *Status) { s.Service, s.DNSPods = nil, nil }
 		serverDown = func(s *Status) {
-			s.Conditions = append(s.Conditions, finding.PathDown.Newf("no response from 192.0.2.1:53"))
+			s.Conditions = append(s.Conditions, finding.UpstreamDown.Newf("no response from 192.0.2.1:53"))
 		}
 		sampled   = func(s *Status) { s.Unprobed = 311 }
 		misrouted = func(s *Status) { s.Misrouted = []string{"kube-system/old"} }
@@ -143,7 +143,7 @@ func TestDiagnose(t *testing.T) {
 		{"cut off, with a bad name", []change{condition(finding.NodeCutOff), fail(50, "a.com")}, finding.Degraded, "cannot resolve a.com"},
 		{"slow daemon, with timeouts", []change{condition(finding.DaemonSlow), timeouts}, finding.Degraded, "condition daemon-slow"},
 		{"waiting for a watch", []change{condition(finding.InterceptWaiting), condition(finding.WatchUnsynced)}, finding.Notice, "condition watch-unsynced"},
-		{"silent in another domain", []change{condition(finding.UpstreamSilent), condition(finding.CorefileDomain)}, finding.Notice, "condition corefile-domain"},
+		{"silent in another domain", []change{condition(finding.UpstreamSilent), condition(finding.CorefileDomain)}, finding.Notice, "condition cluster-domain"},
 		{"conntrack full", []change{allHang, serviceHangs, func(s *Status) { s.ConntrackFull = true }}, finding.Degraded, "conntrack table is full"},
 		{"switched off", []change{off}, finding.Notice, "not intercepting queries on this node: annotated"},
 		{"switched off, node blocked", []change{off, bypassed, allHang, serviceHangs}, finding.Notice, "pods may be unaffected"},
@@ -214,16 +214,17 @@ func TestDiagnose(t *testing.T) {
 
 // A silent pod hides a silent Service only if it may have received all of the Service's probes.
 func TestSilentServiceAndPod(t *testing.T) {
+	const pod = "degraded dns-pod-unhealthy: This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"
 	for _, tt := range []struct {
 		pods      int
 		dataplane string
 		want      []string
 	}{
-		{2, "", []string{"dns-pod-unreachable"}},
-		{3, "", []string{"dns-pod-unreachable"}},
-		{4, "", []string{"service-not-forwarded", "dns-pod-unreachable"}},
-		{8, "", []string{"service-not-forwarded", "dns-pod-unreachable"}},
-		{8, "Cilium", []string{"dns-pod-unreachable", "service-unreachable"}},
+		{2, "", []string{pod}},
+		{3, "", []string{pod}},
+		{4, "", []string{"outage stale-rules: 3 of the DNS pods respond, but their Service kube-system/kube-dns (10.96.0.10:53) does not", pod}},
+		{8, "", []string{"outage stale-rules: 7 of the DNS pods respond, but their Service kube-system/kube-dns (10.96.0.10:53) does not", pod}},
+		{8, "Cilium", []string{pod, "notice dns-pods-unreachable: The DNS Service kube-system/kube-dns cannot be reached from the host network"}},
 	} {
 		s := healthy()
 		for len(s.DNSPods) < tt.pods {
@@ -232,7 +233,7 @@ func TestSilentServiceAndPod(t *testing.T) {
 		s.Service.Answers, s.DNSPods[0].Answers, s.EBPFDataplane = 0, 0, tt.dataplane
 		var got []string
 		for _, f := range diagnosed(s).Findings {
-			got = append(got, f.Code)
+			got = append(got, fmt.Sprintf("%v %s: %s", f.Severity, f.Code, f.Summary()))
 		}
 		if !cmp.Equal(tt.want, got) || strings.Contains(s.Diagnosis, "The DNS pods respond") {
 			t.Errorf("%d pods, dataplane %q: got %v, want %v", tt.pods, tt.dataplane, s.Findings, tt.want)
