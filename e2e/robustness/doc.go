@@ -7,7 +7,7 @@
 // dnsguard. Every fault is injected into both, and every lookup is made on both at the
 // same moment. In each run every kind of client (clients_test.go) resolves every kind of
 // name (names_test.go). A run ends with a short CoreDNS outage, which shows from the
-// outside that dnsguard serves its clients again. See docs/design/0024-differential-test.md.
+// outside that dnsguard serves its clients again. README.md explains the design.
 //
 // # Schedules
 //

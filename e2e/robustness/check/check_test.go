@@ -227,7 +227,7 @@ var update = flag.Bool("update", false, "rewrite the tables of exceptions in doc
 
 // TestDocumented checks that the documents have the current tables.
 func TestDocumented(t *testing.T) {
-	const limits, note = "../../../docs/limits.md", "../../../docs/design/0024-differential-test.md"
+	const limits, readme = "../../../docs/limits.md", "../README.md"
 	affectsAnswers := func(e exception) bool {
 		return slices.Contains(e.effect.rules, NeverWorse) || slices.Contains(e.effect.rules, Fresh)
 	}
@@ -237,8 +237,8 @@ func TestDocumented(t *testing.T) {
 	}{
 		{limits, "worse", func(e exception) bool { return e.kind == limit && affectsAnswers(e) }},
 		{limits, "other", func(e exception) bool { return e.kind == limit && !affectsAnswers(e) }},
-		{note, "chance", func(e exception) bool { return e.kind == chance }},
-		{note, "noise", func(e exception) bool { return e.kind == noise }},
+		{readme, "chance", func(e exception) bool { return e.kind == chance }},
+		{readme, "noise", func(e exception) bool { return e.kind == noise }},
 	} {
 		want := "| event | lookups | effect | for how long |\n|---|---|---|---|\n"
 		for _, e := range exceptions {

@@ -62,7 +62,7 @@ const (
 )
 
 // exceptions is the only source of excuses, and of the tables in docs/limits.md and
-// design note 0024. The first row that matches applies.
+// e2e/robustness/README.md. The first row that matches applies.
 var exceptions = []exception{
 	{limit, "dnsguard hangs or is killed", all, fail, first(heartbeat, Hung, Killed)},
 	{limit, "dnsguard runs short of CPU, or resumes after a pause while that lasts", all, fail, first(detection, Starved)},
