@@ -22,7 +22,7 @@ import (
 const user = 65532
 
 // fileCapabilities returns the attribute security.capability for the binary: struct vfs_cap_data,
-// revision 2, without the effective bit. See docs/design/0026-privileges.md.
+// revision 2, without the effective bit. See docs/design/0010-deployment.md.
 func fileCapabilities() string {
 	const revision2 = 0x02000000
 	const netBindService, netAdmin, netRaw, sysResource, perfmon, bpf = 10, 12, 13, 24, 38, 39

@@ -14,7 +14,7 @@ const (
 	lease      = 30 * time.Second       // for a new policy to apply
 	switchOff  = 2 * time.Second        // for the annotation to apply
 	// resumption is the time to serve all clients again after a fault. A repeated pause takes
-	// maxResumption (design note 0023).
+	// maxResumption (design note 0027).
 	resumption, maxResumption = 6 * time.Second, 21 * time.Second
 )
 
