@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"strconv"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -19,7 +20,7 @@ func topCommand(cluster *remote.Flags) *cobra.Command {
 	output, selection := cli.OutputFlag(cmd), cli.SelectionFlags(cmd)
 	return target.run(func(ctx context.Context, s *session, _ []string) error {
 		if !s.all {
-			return s.forward(ctx, append(selection.Args(), "--output="+output.String())...)
+			return s.forward(ctx, append(selectionArgs(selection), "--output="+output.String())...)
 		}
 		var sum workloads
 		errs, err := s.queryAll(func(_ int, d remote.Daemon) error {
@@ -41,6 +42,17 @@ func topCommand(cluster *remote.Flags) *cobra.Command {
 		}
 		return err
 	})
+}
+
+// selectionArgs returns the flags that were given, for the top command on a node.
+func selectionArgs(s *cli.Selection) (args []string) {
+	if s.Limit > 0 {
+		args = append(args, "--limit="+strconv.Itoa(s.Limit))
+	}
+	if s.Namespace != "" {
+		args = append(args, "--client-namespace="+s.Namespace)
+	}
+	return args
 }
 
 // workloads collects the rows of many nodes.

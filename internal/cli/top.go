@@ -34,21 +34,21 @@ ERRORS are rcodes such as SERVFAIL. P50 and P99 are upper bounds of the latency.
 
 // Selection chooses the rows of the top command. Its fields are zero if the flags are not given.
 type Selection struct {
-	limit     int
-	namespace string
+	Limit     int
+	Namespace string
 }
 
 // SelectionFlags defines --limit and --client-namespace.
 func SelectionFlags(cmd *cobra.Command) *Selection {
 	s := new(Selection)
 	cmd.Flags().Func("limit", fmt.Sprintf("show at most `N` workloads (default %d, or all in JSON)", textLimit), func(text string) (err error) {
-		if s.limit, err = strconv.Atoi(text); err != nil || s.limit < 1 {
+		if s.Limit, err = strconv.Atoi(text); err != nil || s.Limit < 1 {
 			return errors.New("must be a number of rows, 1 or more; without the flag, -o json has all of them")
 		}
 		return nil
 	})
 	cmd.Flags().Func("client-namespace", "show only the workloads in this `NAMESPACE`", func(text string) error {
-		if s.namespace = text; !namespaceName.MatchString(text) {
+		if s.Namespace = text; !namespaceName.MatchString(text) {
 			return errors.New("must be the name of one namespace, as in kubectl get namespaces")
 		}
 		return nil
@@ -56,30 +56,19 @@ func SelectionFlags(cmd *cobra.Command) *Selection {
 	return s
 }
 
-// Args returns the flags that were given, for another top command.
-func (s *Selection) Args() (args []string) {
-	if s.limit > 0 {
-		args = append(args, "--limit="+strconv.Itoa(s.limit))
-	}
-	if s.namespace != "" {
-		args = append(args, "--client-namespace="+s.namespace)
-	}
-	return args
-}
-
 // Print prints the selected ones of the ranked rows, which it may modify. JSON is limited only on
 // request, so that no script gets a partial result unawares.
 func (s *Selection) Print(cmd *cobra.Command, f *Format, rows []status.Workload) error {
 	from := ""
-	if s.namespace != "" {
-		from = " from namespace " + s.namespace
-		rows = slices.DeleteFunc(rows, func(w status.Workload) bool { return w.Namespace != s.namespace })
+	if s.Namespace != "" {
+		from = " from namespace " + s.Namespace
+		rows = slices.DeleteFunc(rows, func(w status.Workload) bool { return w.Namespace != s.Namespace })
 	}
 	all, limit := len(rows), textLimit
 	if *f == JSON {
 		limit = all
 	}
-	rows = rows[:min(all, cmp.Or(s.limit, limit))]
+	rows = rows[:min(all, cmp.Or(s.Limit, limit))]
 	return f.Print(cmd, rows, func(w io.Writer) {
 		if all == 0 {
 			fmt.Fprintf(w, "No queries%s were observed in the last minute.\n", from)

@@ -35,25 +35,6 @@ func (d Directive) Find(name string) (Directive, bool) {
 	return d.Body[i], true
 }
 
-// String formats d in Corefile syntax, without a final newline.
-func (d Directive) String() string {
-	words := slices.Clone(d.Words)
-	for i, w := range words {
-		if w == "" || strings.ContainsAny(w, " \t\n") {
-			words[i] = `"` + strings.ReplaceAll(w, `"`, `\"`) + `"`
-		}
-	}
-	head := strings.Join(words, " ")
-	if len(d.Body) == 0 {
-		return head
-	}
-	lines := []string{head + " {"}
-	for _, o := range d.Body {
-		lines = append(lines, strings.Split(o.String(), "\n")...)
-	}
-	return strings.Join(lines, "\n    ") + "\n}"
-}
-
 // An Address is one key of a server block, such as dns://corp.example:53.
 type Address struct {
 	Transport string   // "dns", "tls", ...

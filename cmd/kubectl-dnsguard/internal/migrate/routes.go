@@ -85,7 +85,7 @@ func forwards(plugin corefile.Directive, zone string) bool {
 // pluginsMissingFrom returns the plugins of r that other does not have verbatim.
 func (r route) pluginsMissingFrom(other route) []corefile.Directive {
 	return slices.DeleteFunc(slices.Clone(r.plugins), func(p corefile.Directive) bool {
-		return slices.ContainsFunc(other.plugins, func(o corefile.Directive) bool { return o.String() == p.String() })
+		return slices.ContainsFunc(other.plugins, func(o corefile.Directive) bool { return formatDirective(o) == formatDirective(p) })
 	})
 }
 
@@ -107,7 +107,26 @@ func (r route) stubBlock(zone string) string {
 	if r.servers != nil {
 		block.Body = append(block.Body, r.forward)
 	}
-	return block.String()
+	return formatDirective(block)
+}
+
+// formatDirective returns d in Corefile syntax, without a final newline.
+func formatDirective(d corefile.Directive) string {
+	words := slices.Clone(d.Words)
+	for i, w := range words {
+		if w == "" || strings.ContainsAny(w, " \t\n") {
+			words[i] = `"` + strings.ReplaceAll(w, `"`, `\"`) + `"`
+		}
+	}
+	head := strings.Join(words, " ")
+	if len(d.Body) == 0 {
+		return head
+	}
+	lines := []string{head + " {"}
+	for _, o := range d.Body {
+		lines = append(lines, strings.Split(formatDirective(o), "\n")...)
+	}
+	return strings.Join(lines, "\n    ") + "\n}"
 }
 
 // isKubeDNS reports whether a route forwards only to kube-dns.
@@ -134,8 +153,8 @@ func (p *planner) compareRoutes(zone string) {
 		}
 	}
 	for _, plugin := range before.pluginsMissingFrom(after) {
-		p.problem("%s: dnsguard has no %s plugin. Move it to CoreDNS's Corefile, limited to the names that NodeLocal's block %q serves:\n\n%v",
-			plugin.Pos, plugin.Name(), before.block.Name(), plugin)
+		p.problem("%s: dnsguard has no %s plugin. Move it to CoreDNS's Corefile, limited to the names that NodeLocal's block %q serves:\n\n%s",
+			plugin.Pos, plugin.Name(), before.block.Name(), formatDirective(plugin))
 	}
 	for _, plugin := range before.plugins {
 		for _, arg := range plugin.Args() {
