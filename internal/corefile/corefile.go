@@ -60,6 +60,16 @@ func (d Directive) Addresses() []Address {
 	return all
 }
 
+// plainZones returns the zones that a server block serves over plain DNS.
+func (d Directive) plainZones() (zones []string) {
+	for _, a := range d.Addresses() {
+		if a.Transport == "dns" {
+			zones = append(zones, a.Zones...)
+		}
+	}
+	return zones
+}
+
 // Zones normalizes zone arguments to lowercase without a trailing dot; the root is ".".
 // As in CoreDNS, a CIDR stands for the reverse zones that cover it.
 func Zones(words ...string) (zones []string) {
@@ -95,13 +105,8 @@ func reverseZones(network netip.Prefix) []string {
 func (c Corefile) Blocks() map[string]Directive {
 	blocks := map[string]Directive{}
 	for _, block := range slices.Backward(c) {
-		for _, a := range block.Addresses() {
-			if a.Transport != "dns" {
-				continue
-			}
-			for _, zone := range a.Zones {
-				blocks[zone] = block
-			}
+		for _, zone := range block.plainZones() {
+			blocks[zone] = block
 		}
 	}
 	return blocks
@@ -127,6 +132,7 @@ func (c Corefile) Rotation() map[string]bool {
 // for a plugin with its own API endpoint, which may serve another cluster.
 func (c Corefile) ClusterZones(domain string) map[string]string {
 	blocks, zones := c.onKubernetesPort().Blocks(), map[string]string{}
+	// A block's own key may lie within a zone of its plugin, as svc.cluster.local does.
 	for key, block := range blocks {
 		zones[key] = ""
 		for _, zone := range block.kubernetesZones(domain) {
@@ -135,6 +141,7 @@ func (c Corefile) ClusterZones(domain string) map[string]string {
 			}
 		}
 	}
+	// More often the zone lies within the key, such as ".", and counts unless another block has a longer one.
 	for key, block := range blocks {
 		for _, zone := range block.kubernetesZones(domain) {
 			taken := slices.ContainsFunc(slices.Collect(maps.Keys(blocks)), func(other string) bool {
@@ -174,9 +181,7 @@ func (d Directive) kubernetesZones(domain string) []string {
 	}
 	zones := Zones(plugin.Args()...)
 	if zones == nil {
-		for _, a := range d.Addresses() {
-			zones = append(zones, a.Zones...)
-		}
+		zones = zoneArgs(d.Words)
 	}
 	for i, zone := range zones {
 		if zone == "." || strings.Contains(zone, "{$") {

@@ -1,5 +1,5 @@
-// Package corefile reads CoreDNS configuration files and decides whether their answers
-// can be shared between clients.
+// Package corefile reads CoreDNS configuration files. It decides whether their answers can be shared
+// between clients, and which of them follow from the cluster's Services alone.
 //
 //	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation, ClusterZones,
 //	                                                            Exceptions, Dependencies, Reserved

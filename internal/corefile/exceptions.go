@@ -12,8 +12,8 @@ import (
 // files supplies hosts files, and domain is as for [Corefile.ClusterZones]. Zones, hosts entries and
 // rewritten names that lie outside the cluster's zones do not affect the result.
 func (c Corefile) Exceptions(files Files, domain string) Names {
-	w := walker{files: files, whole: c.serviceZones(domain)}
-	if len(w.whole) == 0 {
+	w := walker{files: files, topZones: c.serviceZones(domain)}
+	if len(w.topZones) == 0 {
 		return Names{All: "no kubernetes plugin is known to serve the cluster's zone"}
 	}
 	// The DNS Service may lead to another port, whose block passes only some names on to the plugin.
@@ -43,7 +43,7 @@ func (c Corefile) Exceptions(files Files, domain string) Names {
 
 // otherPort adds the cluster's names that a server block on another port covers.
 func (w *walker) otherPort(block Directive) {
-	for _, w.scope = range w.whole {
+	for _, w.scope = range w.topZones {
 		for _, key := range block.plainZones() {
 			for _, zone := range w.inScope([]string{key}) {
 				w.addZone(block, zone, "is a server block on another port that may serve the zone")
@@ -124,6 +124,9 @@ type clusterPart struct {
 	kubernetes bool // the block's kubernetes plugin serves Services there
 }
 
+// clusterParts pairs each cluster zone with the server block that CoreDNS would choose for it, which is
+// the one with the longest matching key, and with the blocks that take over its subdomains. A key that
+// is an environment variable may match any zone.
 func (c Corefile) clusterParts(domain string) (parts []clusterPart) {
 	blocks, zones := c.onKubernetesPort(), c.serviceZones(domain)
 	keys := slices.Collect(maps.Keys(blocks.Blocks()))
@@ -131,14 +134,14 @@ func (c Corefile) clusterParts(domain string) (parts []clusterPart) {
 		for _, key := range block.plainZones() {
 			for _, zone := range zones {
 				part := clusterPart{zone: zone, block: block}
-				closer := func(other string) bool { return !contains(other, key) && contains(other, zone) }
+				longerMatch := func(other string) bool { return !contains(other, key) && contains(other, zone) }
 				switch {
 				case hasVariable(key):
 					parts = append(parts, part)
 					continue
 				case contains(zone, key):
 					part.zone = key
-				case !contains(key, zone) || slices.ContainsFunc(keys, closer):
+				case !contains(key, zone) || slices.ContainsFunc(keys, longerMatch):
 					continue
 				}
 				part.kubernetes = containedIn(block.kubernetesZones(domain), part.zone)
@@ -147,14 +150,4 @@ func (c Corefile) clusterParts(domain string) (parts []clusterPart) {
 		}
 	}
 	return parts
-}
-
-// plainZones returns the zones that a server block serves over plain DNS.
-func (d Directive) plainZones() (zones []string) {
-	for _, a := range d.Addresses() {
-		if a.Transport == "dns" {
-			zones = append(zones, a.Zones...)
-		}
-	}
-	return zones
 }

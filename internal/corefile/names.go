@@ -17,9 +17,9 @@ type Names struct {
 	// "Corefile:7: template applies to the whole zone".
 	All string
 
-	exact    map[string]bool // lowercase wire format
-	zones    map[string]bool // likewise; each with the names below it
-	patterns []pattern       // sorted
+	exact    map[string]bool     // lowercase wire format
+	zones    dnswire.Zones[bool] // likewise; each with the names below it
+	patterns []pattern           // sorted
 }
 
 // A pattern holds the names in a zone that match a regular expression. As in CoreDNS, the expression sees
@@ -34,10 +34,8 @@ func (n Names) Contains(name []byte) bool {
 	if n.All != "" || n.exact[string(name)] {
 		return true
 	}
-	for off := 0; off < len(name); off += 1 + int(name[off]) {
-		if n.zones[string(name[off:])] {
-			return true
-		}
+	if _, ok := n.zones.Match(name); ok {
+		return true
 	}
 	if len(n.patterns) == 0 {
 		return false

@@ -6,7 +6,7 @@ import "slices"
 // "forward .", so that no other resolver can stand in for it. It errs towards including a name, and
 // therefore counts the server blocks of all ports. files supplies hosts files.
 func (c Corefile) Reserved(files Files) Names {
-	w := walker{files: files, whole: []string{"."}, scope: "."}
+	w := walker{files: files, topZones: []string{"."}, scope: "."}
 	if _, ok := c.Blocks()["."]; !ok {
 		return Names{All: "the Corefile has no server block for the root zone"}
 	}

@@ -15,12 +15,13 @@ import (
 // A walker collects the names that plugins may answer or alter. It ignores types and classes, and takes
 // a line that it does not understand to apply to every name in scope.
 type walker struct {
-	files Files
-	whole []string // a line that applies to all of one of these zones sets Names.All
-	scope string   // the part of the current server block that is of interest
-	names Names
+	files    Files
+	topZones []string // the zones being examined; a line that covers one of them entirely sets Names.All
+	scope    string   // the zone, within topZones, that the current server block serves
+	names    Names
 }
 
+// result drops the individual names if All is set, so that equivalent sets compare equal.
 func (w *walker) result() Names {
 	if w.names.All != "" {
 		return Names{All: w.names.All}
@@ -180,7 +181,7 @@ func (w *walker) addZones(line Directive, args ...string) {
 
 // addZone adds a zone that is in scope.
 func (w *walker) addZone(line Directive, zone, why string) {
-	if slices.Contains(w.whole, zone) {
+	if slices.Contains(w.topZones, zone) {
 		w.names.All = cmp.Or(w.names.All, fmt.Sprintf("%s: %s %s", line.Pos, line.Name(), why))
 	}
 	w.names.zones = insert(w.names.zones, zone)
