@@ -56,6 +56,11 @@ func LogCommand() (*cobra.Command, *LogFlags) {
 	return cmd, f
 }
 
+// Skipped describes a gap of n responses in the output of the log command.
+func Skipped(n uint64) string {
+	return fmt.Sprintf("%d responses skipped: the query rate is too high", n)
+}
+
 // ExplainFlags are the flags of the explain command.
 type ExplainFlags struct{ Type, Client string }
 
