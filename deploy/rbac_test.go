@@ -203,7 +203,7 @@ func versionOf(group string) string {
 
 // watch runs a kube.Watcher against s until the condition holds, and returns the
 // problems that it reported.
-func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats, []kube.Problem) bool) []kube.Problem {
+func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats, []kube.WatchStats) bool) []kube.WatchStats {
 	t.Helper()
 	s.used = map[grant]bool{}
 	server := httptest.NewServer(s)
@@ -218,12 +218,12 @@ func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats
 		t.Fatal(err)
 	}
 	var mu sync.Mutex
-	var problems []kube.Problem
+	var problems []kube.WatchStats
 	// The same configuration as in internal/agent.
 	c := kube.Config{
 		Source: api, DNSService: kube.Name(cfg.Kubernetes.DNSService),
 		OnChange: func(*kube.State) {}, OnServiceChange: func(kube.Name) {},
-		OnProblem: func(p kube.Problem) {
+		OnProblem: func(p kube.WatchStats) {
 			mu.Lock()
 			defer mu.Unlock()
 			problems = append(problems, p)
@@ -243,7 +243,7 @@ func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats
 	running.Go(func() { w.Run(ctx) })
 	defer running.Wait()
 	defer stop()
-	seen := func() []kube.Problem {
+	seen := func() []kube.WatchStats {
 		mu.Lock()
 		defer mu.Unlock()
 		return slices.Clone(problems)
@@ -268,7 +268,7 @@ func checkRequests(t *testing.T, cfg *config.Config, all objects) {
 	for _, streams := range []bool{true, false} {
 		s := &apiServer{streams: streams, grants: grants(all)}
 		// Wait for the watch that follows each list.
-		watch(t, cfg, s, func(stats kube.Stats, problems []kube.Problem) bool {
+		watch(t, cfg, s, func(stats kube.Stats, problems []kube.WatchStats) bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			watched := 0
@@ -310,11 +310,11 @@ func TestMissingPermission(t *testing.T) {
 				s := &apiServer{streams: verb == "watch", grants: slices.DeleteFunc(slices.Clone(have), func(g grant) bool {
 					return g.resource == resource && g.verb == verb
 				})}
-				problems := watch(t, cfg, s, func(_ kube.Stats, p []kube.Problem) bool { return len(p) > 0 })
+				problems := watch(t, cfg, s, func(_ kube.Stats, p []kube.WatchStats) bool { return len(p) > 0 })
 				if len(problems) == 0 || problems[0].Err == nil {
 					t.Fatalf("%v", problems)
 				}
-				text := problems[0].Watch + ": " + problems[0].Err.Error()
+				text := problems[0].Name + ": " + problems[0].Err.Error()
 				if want := fmt.Sprintf("cannot %s resource %q", verb, resource); !strings.HasPrefix(text, resource) || !strings.Contains(text, want) {
 					t.Errorf("no %q in %q", want, text)
 				}

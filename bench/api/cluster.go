@@ -106,7 +106,7 @@ func watchAsNode(ctx context.Context, c *kubelab.Cluster, dir, name string) (*ku
 	}
 	w := kube.New(kube.Config{
 		Source: api, DNSService: kube.Name{Namespace: "kube-system", Name: "kube-dns"}, NodeName: name,
-		OnChange: func(*kube.State) {}, OnProblem: func(kube.Problem) {}, OnServiceChange: func(kube.Name) {},
+		OnChange: func(*kube.State) {}, OnProblem: func(kube.WatchStats) {}, OnServiceChange: func(kube.Name) {},
 	})
 	go w.Run(ctx)
 	return w, nil

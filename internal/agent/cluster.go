@@ -30,7 +30,7 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 			case <-ctx.Done():
 			}
 		},
-		OnProblem: func(kube.Problem) { a.wakeup.fire() },
+		OnProblem: func(kube.WatchStats) { a.wakeup.fire() },
 	}
 	// The watch on all Services is most of a node's load on the API server, and only the cache uses it.
 	caching := cfg.Intercept.Mode != config.InterceptObserve

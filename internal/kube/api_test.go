@@ -452,7 +452,7 @@ func TestCoalescing(t *testing.T) {
 			snapshots = append(snapshots, s.Guard)
 			time.Sleep(time.Second)
 		}
-		c.OnProblem = func(Problem) {}
+		c.OnProblem = func(WatchStats) {}
 		w := New(c)
 		ctx, cancel := context.WithCancel(t.Context())
 		var running sync.WaitGroup

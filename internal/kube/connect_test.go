@@ -42,7 +42,7 @@ current-context: x
 	states := make(chan *State, 100)
 	c := onlyDNS
 	c.Source, c.OnChange = api, func(s *State) { states <- s }
-	c.OnProblem = func(Problem) {}
+	c.OnProblem = func(WatchStats) {}
 	w := New(c)
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup

@@ -21,7 +21,7 @@ func Example() {
 				stop()
 			}
 		},
-		OnProblem: func(p kube.Problem) { fmt.Println(p.Watch, p.Err) },
+		OnProblem: func(p kube.WatchStats) { fmt.Println(p.Name, p.Err) },
 	}).Run(ctx)
 	// Output: [10.96.0.10 fd00:10:96::a] 10.244.0.2:53
 }

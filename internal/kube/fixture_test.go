@@ -18,7 +18,7 @@ type fixture struct {
 	reportMu sync.Mutex
 	last     *State
 	states   []*State
-	problems []Problem
+	problems []WatchStats
 }
 
 // withWatcher runs test in a synctest bubble, which also detects leaked goroutines.
@@ -37,7 +37,7 @@ func withWatcher(t *testing.T, c Config, prepare func(*apiServer), test func(t *
 			defer r.reportMu.Unlock()
 			r.last, r.states = s, append(r.states, s)
 		}
-		c.OnProblem = func(p Problem) {
+		c.OnProblem = func(p WatchStats) {
 			r.reportMu.Lock()
 			defer r.reportMu.Unlock()
 			r.problems = append(r.problems, p)
@@ -108,9 +108,9 @@ func (r *fixture) takeReports() (states int, problems []string) {
 	defer r.reportMu.Unlock()
 	states = len(r.states)
 	for _, p := range r.problems {
-		text := p.Watch + ": recovered"
+		text := p.Name + ": recovered"
 		if p.Err != nil {
-			text = p.Watch + ": " + p.Err.Error()
+			text = p.Name + ": " + p.Err.Error()
 		}
 		problems = append(problems, text)
 	}

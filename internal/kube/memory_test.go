@@ -80,7 +80,7 @@ func printMemory(t *testing.T, host string) {
 	must(t, err)
 	w := New(Config{
 		Source: api, DNSService: kubeDNS, NodeName: thisNode,
-		OnChange: func(*State) {}, OnProblem: func(Problem) {}, OnServiceChange: func(Name) {},
+		OnChange: func(*State) {}, OnProblem: func(WatchStats) {}, OnServiceChange: func(Name) {},
 	})
 	peakBefore, heapBefore := usage()
 	go w.Run(t.Context())

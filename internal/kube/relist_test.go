@@ -31,7 +31,7 @@ func withFleet(t *testing.T, nodes, objects int, prepare func(*apiServer), test 
 			must(t, err)
 			w := New(Config{
 				Source: api, DNSService: kubeDNS, NodeName: thisNode,
-				OnChange: func(*State) {}, OnProblem: func(Problem) {}, OnServiceChange: func(Name) {},
+				OnChange: func(*State) {}, OnProblem: func(WatchStats) {}, OnServiceChange: func(Name) {},
 			})
 			f.watchers = append(f.watchers, w)
 			api.start(ctx, w.watches)

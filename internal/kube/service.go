@@ -53,11 +53,7 @@ func guarded(s *corev1.Service, of []*discoveryv1.EndpointSlice) ctguard.Service
 	}
 	for _, p := range s.Spec.Ports {
 		if p.Protocol == corev1.ProtocolUDP {
-			port := ctguard.Port{Name: p.Name, Port: uint16(p.Port)}
-			for _, e := range endpoints(of, p.Name) {
-				port.Endpoints = append(port.Endpoints, ctguard.Endpoint{Addr: e.Addr, Pod: e.Pod, Serving: e.Serving, Terminating: e.Terminating})
-			}
-			g.Ports = append(g.Ports, port)
+			g.Ports = append(g.Ports, ctguard.Port{Name: p.Name, Port: uint16(p.Port), Endpoints: endpoints(of, p.Name)})
 		}
 	}
 	return g
@@ -86,7 +82,6 @@ func newEndpoint(addr netip.AddrPort, o *discoveryv1.Endpoint) Endpoint {
 	c := o.Conditions // each may be absent
 	e := Endpoint{
 		Addr: addr,
-		Node: ptr.Deref(o.NodeName, ""),
 		// With publishNotReadyAddresses, kube-proxy sends new flows to endpoints that do not
 		// serve.
 		Serving:     ptr.Deref(c.Serving, true) || ptr.Deref(c.Ready, false),

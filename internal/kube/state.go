@@ -62,13 +62,7 @@ type DNSService struct {
 }
 
 // Endpoint is a backend of a Service's port.
-type Endpoint struct {
-	Addr        netip.AddrPort
-	Pod         string // namespace/name, or empty
-	Node        string // may be empty
-	Serving     bool
-	Terminating bool
-}
+type Endpoint = ctguard.Endpoint
 
 func (w *Watcher) state() *State {
 	// Checked first, because a watch may sync while the objects are being read.

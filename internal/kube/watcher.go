@@ -31,8 +31,8 @@ type Config struct {
 	// coalesced into the next one.
 	OnChange func(*State)
 
-	// OnProblem is called on Run's goroutine when a watch fails or recovers.
-	OnProblem func(Problem)
+	// OnProblem is called on Run's goroutine when a watch fails, or recovers with a nil Err.
+	OnProblem func(WatchStats)
 
 	// OnServiceChange, if set, enables the watch on all Services. It is called when one is created
 	// or deleted, or its ClusterIPs or external name change, but not for the initial list.
@@ -42,12 +42,6 @@ type Config struct {
 	// OnServicesLost, if set, is called when that watch has not been current for 1 s, so that changes
 	// may be going unreported. It is called once for each such interruption, on its own goroutine.
 	OnServicesLost func()
-}
-
-// Problem reports a failing watch, or its recovery if Err is nil.
-type Problem struct {
-	Watch string // as in [WatchStats]
-	Err   error
 }
 
 // Source provides the objects.
@@ -132,7 +126,7 @@ func (w *Watcher) Run(ctx context.Context) {
 			}
 			if text != reported[s.Name] {
 				reported[s.Name] = text
-				w.cfg.OnProblem(Problem{Watch: s.Name, Err: s.Err})
+				w.cfg.OnProblem(s)
 			}
 		}
 	}

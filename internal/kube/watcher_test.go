@@ -44,7 +44,7 @@ func TestDNSServiceWithoutGuard(t *testing.T) {
 			}))
 		want := &State{Listed: true, DNS: &DNSService{
 			ClusterIPs: addrs("10.96.0.11"),
-			Endpoints:  []Endpoint{{Addr: addrPort("10.244.0.2:53"), Pod: "kube-system/coredns-a", Node: thisNode, Serving: true}},
+			Endpoints:  []Endpoint{{Addr: addrPort("10.244.0.2:53"), Pod: "kube-system/coredns-a", Serving: true}},
 		}}
 		for _, up := range []bool{true, false, true} {
 			synctest.Wait()
