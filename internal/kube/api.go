@@ -195,10 +195,10 @@ func IsForbidden(err error) bool { return apierrors.IsForbidden(err) }
 // stableError strips the URL and the source port from err, so that repeated failures
 // compare equal.
 func stableError(err error) error {
-	if u := (*url.Error)(nil); errors.As(err, &u) {
+	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err
 	}
-	if op := (*net.OpError)(nil); errors.As(err, &op) {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return &net.OpError{Op: op.Op, Net: op.Net, Addr: op.Addr, Err: op.Err}
 	}
 	return err

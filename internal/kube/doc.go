@@ -5,6 +5,9 @@
 //	                     ├─► watches ─┤
 //	File ── decoder ─────┘            └─► OnServiceChange, OnServicesLost, Watcher.Service
 //
+// Start with watcher.go. A watch (watch.go) is the local copy of one selection of objects. It is synced
+// once it has been listed, and current while changes reach it as they happen.
+//
 // There are two watches for the DNS Service and for each guarded Service (the Service and its
 // EndpointSlices), one for this node's Pods, and one for the Namespaces. After a change, [Watcher]
 // builds an immutable [State] from them. A further watch indexes all Services. It is not part of

@@ -43,17 +43,17 @@ func summarizeService(o runtime.Object) any {
 // Service returns the last known state of any Service in the cluster. current is false before the
 // first list, while the watch is failing or reconnecting, and if [Config.OnServiceChange] is nil.
 func (w *Watcher) Service(name Name) (s Service, current bool) {
-	index := w.index
-	if index == nil {
+	all := w.allServices
+	if all == nil {
 		return Service{}, false
 	}
-	index.mu.Lock()
-	defer index.mu.Unlock()
-	if index.objects == nil {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.objects == nil {
 		return Service{}, false
 	}
-	current = index.current()
-	if s, ok := index.objects[name]; ok {
+	current = all.current()
+	if s, ok := all.objects[name]; ok {
 		return s.(Service), current
 	}
 	return Service{Type: ServiceAbsent}, current
@@ -61,4 +61,4 @@ func (w *Watcher) Service(name Name) (s Service, current bool) {
 
 // ServicesAge returns for how long [Watcher.Service] has not been current, or 0 if it is. It requires
 // [Config.OnServiceChange].
-func (w *Watcher) ServicesAge() time.Duration { return w.index.stats().Age }
+func (w *Watcher) ServicesAge() time.Duration { return w.allServices.stats().Age }

@@ -88,7 +88,7 @@ func printMemory(t *testing.T, host string) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	peak, heap := usage()
-	fmt.Println(len(w.index.objects)+len(w.state().Clients), peak-peakBefore, heap-heapBefore)
+	fmt.Println(len(w.allServices.objects)+len(w.state().Clients), peak-peakBefore, heap-heapBefore)
 }
 
 // typicalService has about 2 KB of metadata, like one created with kubectl apply.

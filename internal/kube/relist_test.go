@@ -44,7 +44,7 @@ func withFleet(t *testing.T, nodes, objects int, prepare func(*apiServer), test 
 			all[Name{Name: fmt.Sprint(i)}] = nil
 		}
 		for _, w := range f.watchers {
-			for _, large := range []*watch{w.index, w.namespaces} {
+			for _, large := range []*watch{w.allServices, w.namespaces} {
 				large.mu.Lock()
 				large.objects = maps.Clone(all)
 				large.mu.Unlock()

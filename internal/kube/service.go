@@ -39,7 +39,7 @@ func clusterIPs(s *corev1.Service) []netip.Addr {
 
 // guarded converts a Service for the guard, with all addresses that kube-proxy
 // translates (pkg/proxy/serviceport.go) except node ports.
-func guarded(s *corev1.Service, of []*discoveryv1.EndpointSlice) ctguard.Service {
+func guarded(s *corev1.Service, endpointSlices []*discoveryv1.EndpointSlice) ctguard.Service {
 	g := ctguard.Service{Name: nameOf(s).String(), Addrs: clusterIPs(s)}
 	if len(g.Addrs) == 0 {
 		return g
@@ -53,7 +53,7 @@ func guarded(s *corev1.Service, of []*discoveryv1.EndpointSlice) ctguard.Service
 	}
 	for _, p := range s.Spec.Ports {
 		if p.Protocol == corev1.ProtocolUDP {
-			g.Ports = append(g.Ports, ctguard.Port{Name: p.Name, Port: uint16(p.Port), Endpoints: endpoints(of, p.Name)})
+			g.Ports = append(g.Ports, ctguard.Port{Name: p.Name, Port: uint16(p.Port), Endpoints: endpoints(endpointSlices, p.Name)})
 		}
 	}
 	return g
@@ -61,8 +61,8 @@ func guarded(s *corev1.Service, of []*discoveryv1.EndpointSlice) ctguard.Service
 
 // endpoints returns the UDP endpoints that the slices have for a port
 // (EndpointSliceCache.addEndpoints of kube-proxy). Only the first address of each counts.
-func endpoints(of []*discoveryv1.EndpointSlice, port string) (all []Endpoint) {
-	for _, s := range of {
+func endpoints(endpointSlices []*discoveryv1.EndpointSlice, port string) (all []Endpoint) {
+	for _, s := range endpointSlices {
 		for _, p := range s.Ports {
 			if ptr.Deref(p.Name, "") != port || ptr.Deref(p.Protocol, "") != corev1.ProtocolUDP || p.Port == nil {
 				continue

@@ -68,21 +68,7 @@ func (w *Watcher) state() *State {
 	// Checked first, because a watch may sync while the objects are being read.
 	needed := []*watch{w.services[w.cfg.DNSService], w.slices[w.cfg.DNSService], w.pods, w.namespaces}
 	listed := !slices.ContainsFunc(needed, func(w *watch) bool { return w != nil && !w.stats().Synced })
-	s := &State{Listed: listed, Guard: w.snapshot()}
-	if services, synced := read[*corev1.Service](w.services[w.cfg.DNSService]); synced {
-		s.DNS = new(DNSService)
-		for _, o := range services {
-			s.DNS = &DNSService{ClusterIPs: clusterIPs(o), Intercept: o.Annotations[interceptAnnotation]}
-			stats := w.slices[w.cfg.DNSService].stats()
-			s.DNS.EndpointsCurrent = stats.Synced && stats.Err == nil
-			of, _ := read[*discoveryv1.EndpointSlice](w.slices[w.cfg.DNSService])
-			for _, p := range o.Spec.Ports {
-				if p.Protocol == corev1.ProtocolUDP && p.Port == 53 {
-					s.DNS.Endpoints = endpoints(of, p.Name)
-				}
-			}
-		}
-	}
+	s := &State{Listed: listed, Guard: w.guardSnapshot(), DNS: w.dnsService()}
 	namespaces, synced := read[namespaceSummary](w.namespaces)
 	if synced {
 		s.Namespaces = make(map[string]struct{}, len(namespaces))
@@ -102,21 +88,45 @@ func (w *Watcher) state() *State {
 	return s
 }
 
-// snapshot returns the guard's view, or nil until all its watches have synced. A
+// dnsService returns nil until the Service's watch has synced.
+func (w *Watcher) dnsService() *DNSService {
+	services, synced := read[*corev1.Service](w.services[w.cfg.DNSService])
+	if !synced {
+		return nil
+	}
+	if len(services) == 0 {
+		return new(DNSService)
+	}
+	service, sliceWatch := services[0], w.slices[w.cfg.DNSService] // the watch selects one name
+	stats := sliceWatch.stats()
+	dns := &DNSService{
+		ClusterIPs: clusterIPs(service), Intercept: service.Annotations[interceptAnnotation],
+		EndpointsCurrent: stats.Synced && stats.Err == nil,
+	}
+	endpointSlices, _ := read[*discoveryv1.EndpointSlice](sliceWatch)
+	for _, p := range service.Spec.Ports {
+		if p.Protocol == corev1.ProtocolUDP && p.Port == 53 {
+			dns.Endpoints = endpoints(endpointSlices, p.Name)
+		}
+	}
+	return dns
+}
+
+// guardSnapshot returns the guard's view, or nil until all its watches have synced. A
 // partial view would make the guard purge the flows of live endpoints.
-func (w *Watcher) snapshot() *ctguard.Snapshot {
+func (w *Watcher) guardSnapshot() *ctguard.Snapshot {
 	if len(w.cfg.Services) == 0 {
 		return nil
 	}
 	g := new(ctguard.Snapshot)
 	for _, n := range w.cfg.Services {
 		services, known := read[*corev1.Service](w.services[n])
-		endpoints, synced := read[*discoveryv1.EndpointSlice](w.slices[n])
+		endpointSlices, synced := read[*discoveryv1.EndpointSlice](w.slices[n])
 		if !known || !synced {
 			return nil
 		}
 		for _, s := range services {
-			g.Services = append(g.Services, guarded(s, endpoints))
+			g.Services = append(g.Services, guarded(s, endpointSlices))
 		}
 	}
 	return g

@@ -52,14 +52,14 @@ type Source interface {
 
 // Watcher turns a source's objects into states. Stats and Service are safe for concurrent use.
 type Watcher struct {
-	cfg        Config
-	services   map[Name]*watch // one object each
-	slices     map[Name]*watch // by Service
-	pods       *watch          // may be nil
-	namespaces *watch          // may be nil
-	index      *watch          // all Services; may be nil
-	watches    []*watch        // all of the above
-	changed    chan struct{}   // capacity 1
+	cfg         Config
+	services    map[Name]*watch // the DNS Service and the guarded ones; one object each
+	slices      map[Name]*watch // by Service
+	pods        *watch          // may be nil
+	namespaces  *watch          // may be nil
+	allServices *watch          // may be nil
+	watches     []*watch        // all of the above
+	changed     chan struct{}   // capacity 1
 }
 
 // New returns a Watcher. It does not contact the source before [Watcher.Run].
@@ -88,7 +88,7 @@ func New(c Config) *Watcher {
 		})
 	}
 	if c.OnServiceChange != nil {
-		w.index = w.add(&watch{
+		w.allServices = w.add(&watch{
 			name: "services", kind: new(corev1.Service), resource: "services",
 			summarize: summarizeService, onChange: c.OnServiceChange, onLost: c.OnServicesLost, relistPhase: rand.Float64(),
 		})
@@ -161,7 +161,7 @@ func (w *Watcher) Stats() Stats {
 	s := Stats{Synced: true}
 	for _, watch := range w.watches {
 		one := watch.stats()
-		if watch == w.index {
+		if watch == w.allServices {
 			s.Services = one
 			continue
 		}
