@@ -209,7 +209,7 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 	fileChanged := make(trigger, 1)
 	if a.options.Path != "" {
-		a.tasks.Go(func() { config.Watch(ctx, a.options.Path, func(error) { fileChanged.fire() }) })
+		a.tasks.Go(func() { config.Watch(ctx, a.options.Path, fileChanged.fire) })
 	}
 	poll := time.After(ctxtime.UntilTick(pollInterval))
 	for {

@@ -11,18 +11,18 @@ import (
 
 // check validates the constraints between keys.
 func (r *reader) check(c *Config) {
-	k, cluster, mode := c.Kubernetes, c.Kubernetes.Source != SourceNone, c.Intercept.Mode
+	k, hasCluster, mode := c.Kubernetes, c.Kubernetes.Source != SourceNone, c.Intercept.Mode
 	r.require(k.Source != SourceFile || k.File != "",
 		"is file, but kubernetes.file is empty", "kubernetes.source", "kubernetes.file")
 	r.require(k.Source == SourceFile || k.File == "",
 		"requires kubernetes.source file", "kubernetes.file", "kubernetes.source")
 	r.require(k.Source == SourceAPI || k.Kubeconfig == "",
 		"requires kubernetes.source api", "kubernetes.kubeconfig", "kubernetes.source")
-	r.require(cluster || !mode.CoversClusterIP(),
+	r.require(hasCluster || !mode.CoversClusterIP(),
 		fmt.Sprintf("is %s, which needs kubernetes.source api or file", mode), "intercept.mode", "kubernetes.source")
 	r.require(k.WatchPods || !c.Search.Expand,
 		"is true, which needs kubernetes.watchPods for pods' search lists", "search.expand", "kubernetes.watchPods")
-	r.require(cluster || !c.Guard.Enabled,
+	r.require(hasCluster || !c.Guard.Enabled,
 		"is true, which needs kubernetes.source api or file", "guard.enabled", "kubernetes.source")
 	r.require(len(c.Guard.Services) > 0, "is empty, allowed: at least one Service", "guard.services")
 
@@ -54,7 +54,7 @@ func (r *reader) check(c *Config) {
 			r.require(!slices.Contains(c.Listen, s.Addr),
 				fmt.Sprintf("has the server %v, which is also in listen and would cause a loop", s.Addr), path, "listen")
 		}
-		r.require(cluster || !slices.ContainsFunc(u.Servers, func(s Server) bool { return s.Service }),
+		r.require(hasCluster || !slices.ContainsFunc(u.Servers, func(s Server) bool { return s.Service }),
 			"has the server service, which needs kubernetes.source api or file", path, "kubernetes.source")
 	}
 
@@ -67,17 +67,20 @@ func (r *reader) check(c *Config) {
 	}
 }
 
-// require reports a problem unless ok, at the first of the keys that was set. It is
-// suppressed if one of the keys already has a problem.
+// require reports a problem unless ok. keys are the keys that the constraint involves, and the problem
+// is reported at the first one that the user has set. It is suppressed if one of them is already
+// invalid, because ok was then computed from a value that the user did not intend.
 func (r *reader) require(ok bool, problem string, keys ...string) {
-	for _, key := range keys {
-		ok = ok || slices.ContainsFunc(r.invalid, func(invalid string) bool {
-			return strings.HasPrefix(invalid, key) || strings.HasPrefix(key, invalid)
-		})
-	}
-	if ok {
+	if ok || slices.ContainsFunc(keys, r.isInvalid) {
 		return
 	}
 	given := slices.IndexFunc(keys, func(key string) bool { return r.given[key] != "" })
 	r.problem(keys[max(given, 0)], "%s", problem)
+}
+
+// isInvalid reports whether a key, its section or one of its entries has a problem.
+func (r *reader) isInvalid(key string) bool {
+	return slices.ContainsFunc(r.invalid, func(invalid string) bool {
+		return strings.HasPrefix(invalid, key) || strings.HasPrefix(key, invalid)
+	})
 }

@@ -13,7 +13,6 @@
 //   - A *Config from [Load] or [Parse] has passed every check. If anything is wrong, there is
 //     no *Config, and [Problems] lists every error.
 //   - Parse reads what [Config.String] writes, and returns an equal Config.
-//   - The package reads only the configuration file, not the environment or the
-//     network. If kubernetes.nodeName or search.domains is empty, the caller supplies the
-//     value.
+//   - The package reads only the configuration file, not the environment or the network. If
+//     kubernetes.nodeName or search.domains is empty, the caller supplies the value.
 package config

@@ -39,7 +39,7 @@ func Parse(file string, data []byte, flags *Flags) (*Config, error) {
 		r.read(root, v, "", "")
 	}
 	if flags != nil {
-		r.flags = true
+		r.inFlags = true
 		for _, n := range flags.given {
 			r.readSection(n, v, "")
 		}
@@ -80,16 +80,16 @@ func (r *reader) complete(c *Config) {
 	if zones := c.shadowedClusterZones(); len(zones) > 0 && c.Kubernetes.Source != SourceNone {
 		c.Upstreams = append(c.Upstreams, Upstream{Zones: zones, Servers: []Server{{Service: true}}, Protocol: ProtocolAuto})
 	}
-	zones := map[string]CacheZone{".": r.caps(c, "."), c.ClusterDomain: r.caps(c, c.ClusterDomain)}
+	zones := map[string]CacheZone{".": r.zoneCaps(c, "."), c.ClusterDomain: r.zoneCaps(c, c.ClusterDomain)}
 	for name := range c.Cache.Zones {
-		zones[name] = r.caps(c, name)
+		zones[name] = r.zoneCaps(c, name)
 	}
 	c.Cache.Zones = zones
 }
 
-// caps returns a zone's TTL caps. Omitted values come from the zone's defaults or from
+// zoneCaps returns a zone's TTL caps. Omitted values come from the zone's defaults or from
 // its parent.
-func (r *reader) caps(c *Config, zone string) CacheZone {
+func (r *reader) zoneCaps(c *Config, zone string) CacheZone {
 	var caps CacheZone
 	switch _, parent, _ := strings.Cut(zone, "."); {
 	case c.Kubernetes.Source != SourceNone && (zone == "." || zone == c.ClusterDomain):
@@ -100,7 +100,7 @@ func (r *reader) caps(c *Config, zone string) CacheZone {
 	case zone == c.ClusterDomain: // no Service watch reports new names
 		caps = CacheZone{Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute}
 	default:
-		caps = r.caps(c, cmp.Or(parent, "."))
+		caps = r.zoneCaps(c, cmp.Or(parent, "."))
 	}
 	given := c.Cache.Zones[zone]
 	if r.given[zonePath(zone)+".positive"] != "" {

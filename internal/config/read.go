@@ -30,7 +30,7 @@ func (p Problems) Error() string { return strings.Join(p, "\n") }
 // A reader sets the fields of a Config from a file and from flags.
 type reader struct {
 	file     string // for error messages
-	flags    bool   // flags are being read, not the file
+	inFlags  bool   // flags are being read, not the file
 	problems Problems
 	invalid  []string          // the paths of the keys that have problems
 	given    map[string]string // by path: where the key was set, as a prefix for error messages
@@ -39,7 +39,7 @@ type reader struct {
 // place records where the key at path was set.
 func (r *reader) place(path string, line int) {
 	switch {
-	case r.flags:
+	case r.inFlags:
 		r.given[path] = "--" + path
 	case path == "":
 		r.given[path] = fmt.Sprintf("%s:%d", r.file, line)

@@ -9,8 +9,8 @@ import (
 )
 
 // Watch calls changed immediately and whenever the content of the file at path changes.
-// A read error is passed to it once. Watch returns when ctx is canceled.
-func Watch(ctx context.Context, path string, changed func(error)) {
+// Becoming unreadable, or readable again, counts as a change. Watch returns when ctx is canceled.
+func Watch(ctx context.Context, path string, changed func()) {
 	var last []byte
 	var lastErr error
 	called := false
@@ -20,6 +20,6 @@ func Watch(ctx context.Context, path string, changed func(error)) {
 			return
 		}
 		called, last, lastErr = true, data, err
-		changed(err)
+		changed()
 	})
 }

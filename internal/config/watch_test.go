@@ -30,8 +30,8 @@ func TestWatch(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	reports := make(chan string)
-	go Watch(ctx, path, func(err error) {
-		data, _ := os.ReadFile(path)
+	go Watch(ctx, path, func() {
+		data, err := os.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
 			data = []byte("(not there)")
 		}
