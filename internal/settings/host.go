@@ -25,9 +25,6 @@ type Host struct {
 	coreDNS     coreDNS
 }
 
-// HasCorefile reports whether CoreDNS's configuration is mounted.
-func (h *Host) HasCorefile() bool { return h.coreDNS.state != corefileMissing }
-
 // Changed reports whether the host differs from this reading. It does not list the addresses again:
 // that is expensive on a full node, and they change with every pod and, under IPVS, every Service.
 func (h *Host) Changed(cfg *config.Config) bool {

@@ -105,15 +105,11 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch, Cuts: cfg.Search.Cuts,
 	}
 	if cfg.AAAA == config.AAAANoData {
-		if r.AAAAZone, err = dnswire.ParseName(cfg.ClusterDomain); err != nil {
-			return r, fmt.Errorf("clusterDomain: %w", err)
-		}
+		r.AAAAZone, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config
 	}
 	zones := dnswire.Zones[cache.TTLPolicy]{}
 	for name, z := range cfg.Cache.Zones {
-		if err := zones.Add(name, cache.TTLPolicy(z)); err != nil {
-			return r, fmt.Errorf("cache.zones: %w", err)
-		}
+		_ = zones.Add(name, cache.TTLPolicy(z)) // validated by package config
 	}
 	r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy {
 		limits, _ := zones.Match(name)
@@ -127,7 +123,7 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 // addresses are known.
 func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.Config, error) {
 	u := upstream.Config{
-		Service: upstream.Service{Zone: cfg.ClusterDomain, CoreDNS: h.HasCorefile(), FailOpen: cfg.Intercept.Mode != config.InterceptNone},
+		Service: upstream.Service{Zone: cfg.ClusterDomain, CoreDNS: h.coreDNS.state != corefileMissing, FailOpen: cfg.Intercept.Mode != config.InterceptNone},
 		Timeout: cfg.Timeouts.Total,
 	}
 	for _, addr := range service {
