@@ -73,12 +73,13 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 	return result
 }
 
-// following completes a reading of the Corefile with what the previous one knew.
-func (c coreDNS) following(previous coreDNS) coreDNS {
+// withLastGood sets lastGood if c is broken and the last reading that was not broken was cacheable.
+func (c coreDNS) withLastGood(previous coreDNS) coreDNS {
 	if previous.lastGood != nil {
 		previous = *previous.lastGood
 	}
 	if c.state == corefileBroken && previous.state == corefileCacheable {
+		// A line that depends on the client counts even in a broken Corefile.
 		previous.perFamily = cmp.Or(previous.perFamily, c.perFamily)
 		c.lastGood = &previous
 	}

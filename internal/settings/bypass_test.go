@@ -70,7 +70,7 @@ func TestBrokenCorefile(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var h Host
 			for _, text := range tt.history {
-				h.coreDNS = withCorefile(t, text).following(h.coreDNS)
+				h.coreDNS = withCorefile(t, text).withLastGood(h.coreDNS)
 			}
 			cfg := config.Default()
 			cfg.Intercept.Mode = cmp.Or(tt.mode, config.InterceptClusterIP)

@@ -12,12 +12,12 @@ import (
 
 // RestartKeys returns the changed keys that cannot be reloaded.
 func RestartKeys(old, next *config.Config) []string {
-	like := *old
-	like.Upstreams, like.Timeouts = next.Upstreams, next.Timeouts
-	like.Cache.Zones, like.Cache.Prefetch = next.Cache.Zones, next.Cache.Prefetch
-	like.Search, like.AAAA, like.Limits, like.Metrics = next.Search, next.AAAA, next.Limits, next.Metrics
-	like.Intercept.Exclude, like.Log.Level, like.Log.Queries = next.Intercept.Exclude, next.Log.Level, next.Log.Queries
-	return like.Differences(next)
+	reloaded := *old // old with every key that a reload applies
+	reloaded.Upstreams, reloaded.Timeouts = next.Upstreams, next.Timeouts
+	reloaded.Cache.Zones, reloaded.Cache.Prefetch = next.Cache.Zones, next.Cache.Prefetch
+	reloaded.Search, reloaded.AAAA, reloaded.Limits, reloaded.Metrics = next.Search, next.AAAA, next.Limits, next.Metrics
+	reloaded.Intercept.Exclude, reloaded.Log.Level, reloaded.Log.Queries = next.Intercept.Exclude, next.Log.Level, next.Log.Queries
+	return reloaded.Differences(next)
 }
 
 // MovedNames matches the names that two configurations forward to different servers.

@@ -62,57 +62,57 @@ func translatesSockets(clusterIP string, fallback bool) bool {
 	return conn.RemoteAddr().(*net.UDPAddr).AddrPort().Addr().Unmap() != addr
 }
 
-// misconfigured returns why the configuration rules out caching under p, or "".
-func (p Dataplane) misconfigured(cfg *config.Config) string {
+// misconfigured returns why the configuration rules out caching under d, or "".
+func (d Dataplane) misconfigured(cfg *config.Config) string {
 	switch c := &cfg.Intercept; {
 	case c.Mode == config.InterceptObserve:
-		return fmt.Sprintf("observe mode cannot see responses under %s; caching there is experimental, and needs intercept.mode: cluster-ip and intercept.ebpfDataplane: true", p)
+		return fmt.Sprintf("observe mode cannot see responses under %s; caching there is experimental, and needs intercept.mode: cluster-ip and intercept.ebpfDataplane: true", d)
 	case !c.EBPFDataplane:
-		return fmt.Sprintf("caching under %s is experimental; to try it, set intercept.ebpfDataplane: true", p)
+		return fmt.Sprintf("caching under %s is experimental; to try it, set intercept.ebpfDataplane: true", d)
 	case c.Mode != config.InterceptClusterIP:
-		return fmt.Sprintf("the link-local address could not fail open under %s; set intercept.mode: cluster-ip", p)
+		return fmt.Sprintf("the link-local address could not fail open under %s; set intercept.mode: cluster-ip", d)
 	case !c.Access.Check:
-		return fmt.Sprintf("only access probes show whose queries %s must see; set intercept.access.check: true", p)
+		return fmt.Sprintf("only access probes show whose queries %s must see; set intercept.access.check: true", d)
 	case cfg.Kubernetes.Source == config.SourceNone:
-		return fmt.Sprintf("caching under %s needs the DNS Service's endpoints; set kubernetes.source: api", p)
+		return fmt.Sprintf("caching under %s needs the DNS Service's endpoints; set kubernetes.source: api", d)
 	}
 	return ""
 }
 
-// unsupported returns why nothing can be cached under p, or "". dns may be nil.
-func (p Dataplane) unsupported(cfg *config.Config, dns *kube.DNSService) string {
-	if p == NoDataplane {
+// unsupported returns why nothing can be cached under d, or "". dns may be nil.
+func (d Dataplane) unsupported(cfg *config.Config, dns *kube.DNSService) string {
+	if d == NoDataplane {
 		return ""
 	}
-	if reason := p.misconfigured(cfg); reason != "" || dns == nil {
+	if reason := d.misconfigured(cfg); reason != "" || dns == nil {
 		return reason
 	}
 	if i := slices.IndexFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Addr.Port() != dnsPort }); i >= 0 {
-		return fmt.Sprintf("under %s the DNS pods must listen on port 53, but one is at %v", p, dns.Endpoints[i].Addr)
+		return fmt.Sprintf("under %s the DNS pods must listen on port 53, but one is at %v", d, dns.Endpoints[i].Addr)
 	}
 	if len(dns.Endpoints) > datapath.MaxEndpoints {
-		return fmt.Sprintf("under %s the DNS Service may have at most %d endpoints, but it has %d", p, datapath.MaxEndpoints, len(dns.Endpoints))
+		return fmt.Sprintf("under %s the DNS Service may have at most %d endpoints, but it has %d", d, datapath.MaxEndpoints, len(dns.Endpoints))
 	}
 	return ""
 }
 
-// adapt changes the settings of an ordinary node into those under p. listed is
+// adapt changes the settings of an ordinary node into those under d. listed is
 // [kube.State.Listed], and local are the addresses of the DNS pods on this node.
-func (p Dataplane) adapt(s *intercept.Settings, cfg *config.Config, dns *kube.DNSService, listed bool, local []netip.Addr) {
-	if p == NoDataplane {
+func (d Dataplane) adapt(s *intercept.Settings, cfg *config.Config, dns *kube.DNSService, listed bool, local []netip.Addr) {
+	if d == NoDataplane {
 		return
 	}
 	s.RulesOnly, s.Observe = true, false
-	if p.misconfigured(cfg) != "" {
+	if d.misconfigured(cfg) != "" {
 		return
 	}
 	s.Dataplane = &datapath.Dataplane{Local: local} // also while s.Off is set, which can end without a restart
 	s.Access.BypassUnknown = true                   // the replies to its probes may never be seen
 	s.FallbackOptional = true
-	if p == Cilium {
+	if d == Cilium {
 		s.Access.Lease = min(s.Access.Lease, ciliumLease)
 	}
-	if p.unsupported(cfg, dns) != "" {
+	if d.unsupported(cfg, dns) != "" {
 		return
 	}
 	for _, e := range dns.Endpoints {

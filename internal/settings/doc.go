@@ -4,12 +4,17 @@
 //	API server ──────────► kube.State ────┼─► Build ──► Settings
 //	files, interfaces ───► ReadHost ──────┘
 //
-// Decisions belong here rather than in the agent, so that they can be tested in tables: which
-// servers a zone goes to, which clients are excluded, when interception is off (bypass.go), and what
-// a change expires (changes.go).
+// Decisions belong here rather than in the agent, so that they can be tested in tables:
+//
+//   - settings.go: [Build], and which servers a zone goes to
+//   - intercept.go: which addresses are intercepted, and which clients are excluded
+//   - bypass.go: what the Corefile implies, and when interception is off
+//   - dataplane.go: what changes under Cilium or Calico's eBPF dataplane
+//   - fallback.go: the servers that are used only while kube-dns is down
+//   - changes.go: which changes need a restart, and which cache entries they expire
 //
 // # Invariants
 //
-//   - [Build] does no I/O; all of that is in [ReadHost].
+//   - [Build] does no I/O; all of that is in [ReadHost] (host.go).
 //   - Settings are never modified. A change to any input builds new ones.
 package settings

@@ -16,7 +16,7 @@ func withFallback(t *testing.T, service, corefile, resolvConf string) *Settings 
 	t.Helper()
 	cfg := parse(t, "listen: [169.254.20.10]\nintercept: {mode: cluster-ip}\nupstreams: [{servers: [service, "+writeFile(t, resolvConf)+"]}]\n")
 	h := ReadHost(cfg, Host{})
-	h.service, h.coreDNS = service, withCorefile(t, corefile)
+	h.envClusterIP, h.coreDNS = service, withCorefile(t, corefile)
 	s, err := Build(cfg, new(kube.State), h)
 	if err != nil {
 		t.Fatal(err)

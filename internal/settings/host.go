@@ -18,11 +18,11 @@ type Host struct {
 	Addrs     []netip.Addr // of all interfaces except loopback
 	Dataplane Dataplane
 
-	antrea      bool
-	service     string                      // the DNS Service's ClusterIP from the environment
-	searches    []string                    // the search domains of resolv.conf
-	nameservers map[string][]netip.AddrPort // for each file listed in upstreams
-	coreDNS     coreDNS
+	antrea       bool
+	envClusterIP string                      // the DNS Service's ClusterIP from the environment
+	searches     []string                    // the search domains of resolv.conf
+	nameservers  map[string][]netip.AddrPort // for each file listed in upstreams
+	coreDNS      coreDNS
 }
 
 // Changed reports whether the host differs from this reading. It does not list the addresses again:
@@ -43,11 +43,11 @@ func ReadHost(cfg *config.Config, before Host) Host {
 }
 
 func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
-	h := Host{service: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, Addrs: addrs}
+	h := Host{envClusterIP: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, Addrs: addrs}
 	h.searches, _ = readResolvConf(nodeResolvConf)
-	h.Dataplane = readDataplane(before.Dataplane, h.service)
+	h.Dataplane = readDataplane(before.Dataplane, h.envClusterIP)
 	h.antrea = hasInterface("antrea-gw0", before.antrea)
-	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain).following(before.coreDNS)
+	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain).withLastGood(before.coreDNS)
 	for _, u := range cfg.Upstreams {
 		for _, s := range u.Servers {
 			if s.File == "" {

@@ -58,7 +58,7 @@ func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
 	if cluster.DNS != nil {
 		s.Service = cluster.DNS.ClusterIPs
 	}
-	if addr, err := netip.ParseAddr(h.service); err == nil && len(s.Service) == 0 {
+	if addr, err := netip.ParseAddr(h.envClusterIP); err == nil && len(s.Service) == 0 {
 		s.Service = []netip.Addr{addr}
 	}
 	if len(s.Service) == 0 {
@@ -144,14 +144,14 @@ func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.
 				r.Servers = append(r.Servers, u.Service.Addrs...)
 			case s.File == "" && h.isSelf(cfg.Listen, s.Addr):
 				return u, fmt.Errorf("%v is one of dnsguard's listen addresses: forwarding to it would loop", s.Addr)
-			case isFallback && len(service) == 0: // it would take the Service's place
-				continue
+			case isFallback && len(service) == 0: // omitted, or it would take the Service's place
 			case s.File == "":
 				r.Servers = append(r.Servers, s.Addr)
 			case len(h.nameservers[s.File]) == 0 && !isFallback: // see FallbackWarning
 				return u, fmt.Errorf("no nameservers in %s other than dnsguard itself", s.File)
+			default:
+				r.Servers = append(r.Servers, h.nameservers[s.File]...)
 			}
-			r.Servers = append(r.Servers, h.nameservers[s.File]...)
 		}
 		if len(r.Servers) > 0 {
 			u.Routes = append(u.Routes, r)

@@ -48,13 +48,13 @@ func TestBuild(t *testing.T) {
 		"the environment alone": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{},
-			Host{service: "10.96.0.10"},
+			Host{envClusterIP: "10.96.0.10"},
 			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "intercepted: 10.96.0.10", "rules: provisional"},
 		},
 		"the cluster wins": {
 			fmt.Sprintf(mode, "cluster-ip"),
 			kube.State{DNS: &kube.DNSService{ClusterIPs: both}, Clients: map[netip.Addr]kube.Client{pod: {Excluded: true}, other: {}}},
-			Host{service: "192.0.2.1"},
+			Host{envClusterIP: "192.0.2.1"},
 			[]string{"upstream: 10.96.0.10:53", "upstream: [fd00:10:96::a]:53", "intercepted: 169.254.20.10", "intercepted: 10.96.0.10", "intercepted: fd00:10:96::a", "excluded: 10.244.0.2/32"},
 		},
 		"the ClusterIP is among the addresses": {
@@ -66,13 +66,13 @@ func TestBuild(t *testing.T) {
 		"the link-local address alone": {
 			fmt.Sprintf(mode, "link-local"),
 			kube.State{},
-			Host{service: "10.96.0.10"},
+			Host{envClusterIP: "10.96.0.10"},
 			[]string{"upstream: 10.96.0.10:53", "intercepted: 169.254.20.10", "rules: provisional"},
 		},
 		"sockets": {
 			"listen: [127.0.0.1]\nintercept: {mode: none}\nupstreams: [{servers: [192.0.2.1]}]\n",
 			kube.State{},
-			Host{service: "10.96.0.10"},
+			Host{envClusterIP: "10.96.0.10"},
 			[]string{"upstream: 192.0.2.1:53", "upstream: 10.96.0.10:53"},
 		},
 		"switched off": {
