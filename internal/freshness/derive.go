@@ -17,7 +17,7 @@ func (t *Tracker) Cut(name []byte) []byte {
 	rules := t.rules.Load()
 	n := rules.parse(name)
 	s, current := t.serviceOf(n)
-	cut := n.Cut(summarize(s))
+	cut := n.Cut(searchService(s))
 	if cut == nil || n.Service != "" && !current || rules.excepts(name) || rules.excepts(cut) {
 		return nil
 	}
@@ -36,7 +36,7 @@ func (t *Tracker) StaleResponse(name []byte, qtype uint16, maxAge time.Duration,
 		return t.skipDomain(rules, name, qtype, maxAge)
 	}
 	s, current := t.serviceOf(n)
-	m := n.Response(qtype, summarize(s))
+	m := n.Response(qtype, searchService(s))
 	switch {
 	case m == nil, rules.excepts(name), t.services.ServicesAge() > maxAge:
 		return nil
@@ -64,6 +64,6 @@ func (t *Tracker) skipDomain(rules *Rules, step []byte, qtype uint16, maxAge tim
 	return nil
 }
 
-func summarize(s kube.Service) search.Service {
+func searchService(s kube.Service) search.Service {
 	return search.Service{Absent: s.Type == kube.ServiceAbsent, ClusterIPs: s.ClusterIPs}
 }

@@ -6,13 +6,14 @@
 //	a miss ────────► Tracker.Cut
 //	a failure ─────► Tracker.StaleResponse
 //
-// The watch is evidence. A response that it confirms stays true until it reports a change, and is
-// kept for 30 s even if its TTL is 5 s. One that it contradicts or cannot judge is refreshed after 2 s.
-// When the watch is lost, the caller must expire the names for which [Tracker.Contains] is true.
-// evidence.go has these rules, and docs/design/0004-freshness.md the rationale.
+// Each response is compared with the watch. One that matches stays valid until the watch reports a change,
+// and is kept for 30 s even if its TTL is 5 s. One that differs, or depends on objects that are not
+// watched, is refreshed after 2 s. evidence.go has these rules, and docs/design/0004-freshness.md the
+// rationale. When the watch is lost, the caller must expire the names for which [Tracker.Contains] is true.
 //
-// The watch also suggests NXDOMAIN cuts, and supplies stale answers (derive.go), except for the names
-// that the [Rules] except. Since it may be stalled, its answers only replace a failure or a late response.
+// The watch also suggests NXDOMAIN cuts, and supplies stale answers (derive.go), but not for the names
+// that the [Rules] list as exceptions. Since it may be stalled, its answers only replace a failure or a
+// late response.
 //
 // Names follow the Kubernetes DNS specification: [prefix.]service.namespace.svc.<zone>. They are
 // passed in lowercased wire format.

@@ -67,16 +67,21 @@ func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
 		}
 		return confirmed
 	case n.Place == search.PodName && rules.Dependencies.Pods:
+		return volatile
 	case n.Service == "":
 		return none
 	case !current, rules.Dependencies.Services:
+		return volatile
 	case n.Place == search.BelowService, nxdomain: // EndpointSlices are not watched: they cost far more than Services
+		return volatile
 	case s.Type == kube.ServiceExternalName:
 		// A response without data may hide a failure, or depend on a target that it does not name.
-		if slices.Equal(target, wireName(s.ExternalName)) && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == qtype }) {
+		hasData := slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == qtype })
+		if hasData && slices.Equal(target, wireName(s.ExternalName)) {
 			return none
 		}
 	case s.Type != kube.ServiceClusterIP, target != nil:
+		return volatile
 	case qtype != dns.TypeA && qtype != dns.TypeAAAA:
 		if len(m.Answer) == 0 { // SRV records depend on the ports
 			return none

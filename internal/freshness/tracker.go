@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
@@ -45,7 +46,7 @@ func (t *Tracker) Changed(service kube.Name) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.pending) == 0 {
-		t.wake <- struct{}{} // empty: Run receives before it takes the pending Services
+		t.wake <- struct{}{} // cannot block: Run drains wake before it empties pending
 	}
 	t.pending[service] = true
 }
@@ -53,24 +54,19 @@ func (t *Tracker) Changed(service kube.Name) {
 // Run calls invalidate for the names of changed Services until ctx is canceled: immediately, but at
 // most once a second. match may be retained and called concurrently.
 func (t *Tracker) Run(ctx context.Context, invalidate func(match func(name string) bool) int) {
-	for wait(ctx, t.wake) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.wake:
+		}
 		t.mu.Lock()
 		batch := t.pending
 		t.pending = map[kube.Name]bool{}
 		t.mu.Unlock()
 
 		invalidate(func(name string) bool { return batch[serviceName(t.parse([]byte(name)))] })
-		wait(ctx, time.After(batchInterval))
-	}
-}
-
-// wait receives from c. It returns false if ctx is canceled first.
-func wait[T any](ctx context.Context, c <-chan T) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-c:
-		return true
+		ctxtime.Sleep(ctx, batchInterval)
 	}
 }
 
