@@ -7,7 +7,10 @@
 //	datapath ── packet ──► access ── lease ──► resolver ──► reply
 //	                           └──── no lease ────────────► reinject
 //
-// intercept.go reconciles, and handler.go connects the datapath to packages access and resolver.
+// intercept.go reconciles: nextState chooses the [State], and ensureDatapath loads the eBPF programs.
+// handler.go connects the datapath to packages access and resolver. To reinject a query is to send it
+// on to kube-dns, as if dnsguard had not seen it.
+//
 // Host-network clients and pods' TCP connections reach the resolver through package steering.
 //
 // watchdog.go writes the heartbeat of the datapath and the rules, and pauses both while the daemon

@@ -83,13 +83,13 @@ type Interceptor struct {
 	progress atomic.Pointer[time.Time]
 
 	// Owned by Run.
-	lock     io.Closer
-	stopped  chan error   // the result of the datapath's Serve
-	reported finding.Kind // why queries are not intercepted
-	attached bool         // the datapath has been attached to all veths once
-	confined bool         // the capabilities for loading have been dropped
-	loadErr  error
-	nextLoad time.Time
+	lock        io.Closer    // the node lock; nil until it is acquired
+	stopped     chan error   // the result of the datapath's Serve
+	reported    finding.Kind // why queries are not intercepted
+	attached    bool         // the datapath has been attached to all veths once
+	capsDropped bool         // the datapath can no longer be loaded
+	loadErr     error        // why no datapath is loaded; errRestart ends Run
+	nextLoad    time.Time    // the earliest retry after a failed load
 }
 
 // New returns an Interceptor that does nothing until it runs and has settings.
@@ -178,32 +178,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		status.DatapathErr = i.loadErr
 		return status
 	}
-	switch upstream := i.health.State(); {
-	case s.Observe && s.Waiting == nil:
-		status.State, status.Reason = Observing, s.Off
-		if s.Off == nil && upstream == health.Starting && i.health.StateFor(s.Rules.ClusterIPs[0]).Down() {
-			status.Reason = errUnreachable
-		}
-	case s.Off != nil && !s.Observe:
-		status.State, status.Reason = Off, s.Off
-	case h != nil && h.kernelTooOld(s):
-		status.State, status.Reason = Off, errOldKernel
-	case s.Standby != nil && (upstream != health.Outage || s.Waiting != nil):
-		status.State, status.Reason = Off, s.Standby
-		// Without queries, nothing else would reveal an outage. Every Update leads here, so a change
-		// of the DNS Service's endpoints is checked at once.
-		i.health.SuspectService()
-	case s.Waiting != nil:
-	case upstream == health.Starting:
-		status.Reason = errNoResponse
-	case upstream == health.CutOff:
-		status.State, status.Reason = CutOff, errCutOff
-	case upstream == health.Outage:
-		status.State, status.Reason = Outage, s.Standby
-	default:
-		status.State = Serving
-	}
-
+	status.State, status.Reason = i.nextState(s, h)
 	i.watchdog.outage.Store(status.State == Outage)
 	if h != nil {
 		if err := h.datapath.Update(s.forDatapath(status.State)); err != nil {
@@ -224,6 +199,37 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 	return status
 }
 
+// nextState returns what should happen to the node's queries, and the [Status.Reason] for it. The first
+// case that applies decides. h is nil without a datapath.
+func (i *Interceptor) nextState(s *Settings, h *handler) (State, error) {
+	switch upstream := i.health.State(); {
+	case s.Observe && s.Waiting == nil:
+		if s.Off == nil && upstream == health.Starting && i.health.StateFor(s.Rules.ClusterIPs[0]).Down() {
+			return Observing, errUnreachable
+		}
+		return Observing, s.Off
+	case s.Off != nil && !s.Observe:
+		return Off, s.Off
+	case h != nil && h.kernelTooOld(s):
+		return Off, errOldKernel
+	case s.Standby != nil && (upstream != health.Outage || s.Waiting != nil):
+		// Without queries, nothing else would reveal an outage. Every Update leads here, so a change
+		// of the DNS Service's endpoints is checked at once.
+		i.health.SuspectService()
+		return Off, s.Standby
+	case s.Waiting != nil:
+		return Waiting, s.Waiting
+	case upstream == health.Starting:
+		return Waiting, errNoResponse
+	case upstream == health.CutOff:
+		return CutOff, errCutOff
+	case upstream == health.Outage:
+		return Outage, s.Standby
+	default:
+		return Serving, nil
+	}
+}
+
 // ensureDatapath loads or unloads the datapath as s requires. It returns nil if none is loaded.
 func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	h := i.handler.Load()
@@ -233,7 +239,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 			i.loadErr = i.teardown()
 		}
 		if s.Waiting == nil { // a ClusterIP that is not known yet may need the datapath
-			i.confine(s)
+			i.dropCapabilitiesOnce(s)
 		}
 		return nil
 	}
@@ -245,7 +251,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	if s.Rules.Provisional && s.Waiting != nil {
 		return nil
 	}
-	if i.confined {
+	if i.capsDropped {
 		i.loadErr = errors.Join(errRestart, i.loadErr)
 		return nil
 	}
@@ -259,7 +265,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 		i.nextLoad = time.Now().Add(loadRetry)
 		return nil
 	}
-	i.confine(s)
+	i.dropCapabilitiesOnce(s)
 	leases := access.New(access.Config{
 		Datapath: d, Health: i.health, Revoked: i.node.clientBypassed,
 		Probe: s.CheckAccess, ClusterDomain: s.ClusterDomain,
@@ -276,10 +282,10 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	return h
 }
 
-func (i *Interceptor) confine(s *Settings) {
-	if !i.confined {
+func (i *Interceptor) dropCapabilitiesOnce(s *Settings) {
+	if !i.capsDropped {
 		i.node.dropCapabilities(s)
-		i.confined = true
+		i.capsDropped = true
 	}
 }
 

@@ -88,8 +88,8 @@ func (i *Interceptor) Status() Status {
 // Stalled returns for how long Run has made no progress. It reconciles every 2 s, and loading the
 // datapath does not count. Stalled blocks if the lease table or the watchdog is deadlocked.
 func (i *Interceptor) Stalled() time.Duration {
-	i.Status()
-	i.watchdog.each(func(intake) {})
+	i.Status()                       // takes the lease table's lock
+	i.watchdog.each(func(intake) {}) // takes the watchdog's
 	if last := i.progress.Load(); last != nil {
 		return time.Since(*last)
 	}
