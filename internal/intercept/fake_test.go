@@ -118,7 +118,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{
 			T: t, network: healthy,
-			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, ClusterIP: true, CheckAccess: true}, Access: access.Settings{Lease: testLease}},
+			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, InterceptClusterIPs: true, CheckAccess: true}, Access: access.Settings{Lease: testLease}},
 			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{},
 			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[finding.Kind]string{},
 		}

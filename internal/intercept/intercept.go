@@ -268,7 +268,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 	i.dropCapabilitiesOnce(s)
 	leases := access.New(access.Config{
 		Datapath: d, Health: i.health, Revoked: i.node.clientBypassed,
-		Probe: s.CheckAccess, ClusterDomain: s.ClusterDomain,
+		CheckAccess: s.CheckAccess, ClusterDomain: s.ClusterDomain,
 	}, s.Access)
 	i.health.SetPods(leases)
 	h = &handler{datapath: d, resolver: i.resolver, access: leases, settings: &i.settings, watchdog: i.watchdog}

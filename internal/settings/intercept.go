@@ -26,12 +26,12 @@ func interceptSettings(s *Settings) intercept.Settings {
 	out := intercept.Settings{
 		Settings: steering.Settings{
 			// The environment has the ClusterIP of one family only, so existing rules may know more.
-			Rules:       iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
-			RulesOnly:   observe,
-			ClusterIP:   cfg.Intercept.Mode.CoversClusterIP(),
-			CheckAccess: cfg.Intercept.Access.Check,
-			Exclude:     slices.Clone(cfg.Intercept.Exclude),
-			Pods:        map[netip.Addr]bool{},
+			Rules:               iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
+			RulesOnly:           observe,
+			InterceptClusterIPs: cfg.Intercept.Mode.CoversClusterIP(),
+			CheckAccess:         cfg.Intercept.Access.Check,
+			Exclude:             slices.Clone(cfg.Intercept.Exclude),
+			Pods:                map[netip.Addr]bool{},
 		},
 		Observe:         observe,
 		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read

@@ -7,6 +7,11 @@
 //	                                      ├─ lost ─► compared with the node's probes ─► denied, or an outage
 //	                                      └─ answered by a DNS proxy, or past the datapath ─► indirect
 //
+// A client is a source address on a veth together with the server address that it queries. Its probes
+// are sent in a series. Lost probes alone cannot tell a network policy from an outage, so the node sends
+// the same query from its own address at the same time; these are the controls. A round repeats the
+// series until the result is conclusive.
+//
 // policy.go has the decision as a pure function, table.go the leases, and probes.go the probes.
 // Whether kube-dns is down is decided by package health. See docs/design/0005-interception.md.
 //

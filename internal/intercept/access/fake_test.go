@@ -104,7 +104,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(*Config)) {
 			Service: upstream.Service{Addrs: service, Zone: "cluster.local"},
 		})
 		c := Config{
-			Datapath: f, Health: f.monitor, Probe: true,
+			Datapath: f, Health: f.monitor, CheckAccess: true,
 			Revoked: func(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) },
 		}
 		for _, s := range setup {

@@ -100,7 +100,7 @@ func (t *Table) Probe(ctx context.Context) (answered bool) {
 func (t *Table) representative() (best *client) {
 	for c := range t.clients {
 		switch {
-		case !t.config.Probe, c.verdict.bypassed():
+		case !t.config.CheckAccess, c.verdict.bypassed():
 		case best == nil, c.verdict == Allowed && best.verdict != Allowed, c.verdict == best.verdict && c.unanswered < best.unanswered:
 			best = c
 		}
@@ -116,11 +116,11 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 	began, rounds := time.Now(), map[*client]*round{}
 	t.mu.Lock()
 	for c := range t.clients {
-		if t.config.Probe && t.ctx.Err() == nil && selected(t.config.Datapath.PodOf(c.Key)) {
-			if c.round != nil && c.round.brief {
+		if t.config.CheckAccess && t.ctx.Err() == nil && selected(t.config.Datapath.PodOf(c.Key)) {
+			if c.round == nil || c.round.brief {
 				c.endRound()
+				t.startRound(c, false)
 			}
-			t.ensureRound(c, false)
 			rounds[c] = c.round
 		}
 	}
@@ -144,13 +144,14 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 	return verdict
 }
 
-// startRound starts probing c, unless that is in progress. It requires t.mu.
-func (t *Table) startRound(c *client) { t.ensureRound(c, c.verdict.bypassed()) }
-
-func (t *Table) ensureRound(c *client, brief bool) {
-	if c.round != nil {
-		return
+// ensureRound starts probing c, unless that is in progress. It requires t.mu.
+func (t *Table) ensureRound(c *client) {
+	if c.round == nil {
+		t.startRound(c, c.verdict.bypassed())
 	}
+}
+
+func (t *Table) startRound(c *client, brief bool) {
 	ctx, cancel := context.WithCancel(t.ctx)
 	r := &round{cancel: cancel, done: ctx.Done(), began: time.Now(), brief: brief}
 	c.round, c.lastRound = r, r.began
@@ -158,7 +159,7 @@ func (t *Table) ensureRound(c *client, brief bool) {
 		if brief {
 			t.reprobe(ctx, c)
 		} else {
-			t.investigate(ctx, c)
+			t.probeUntilConclusive(ctx, c)
 		}
 		t.finishRound(c, r)
 	})
@@ -178,13 +179,13 @@ func (t *Table) finishRound(c *client, r *round) {
 	defer t.mu.Unlock()
 	if c.round == r {
 		if c.endRound(); len(c.held) > 0 {
-			t.startRound(c)
+			t.ensureRound(c)
 		}
 	}
 }
 
-// investigate sends series of probes until one is conclusive.
-func (t *Table) investigate(ctx context.Context, c *client) {
+// probeUntilConclusive sends up to maxSeries series of probes.
+func (t *Table) probeUntilConclusive(ctx context.Context, c *client) {
 	for range maxSeries {
 		if ctx.Err() != nil || t.probeSeries(ctx, c) {
 			return

@@ -32,8 +32,8 @@ const (
 type Config struct {
 	Datapath Datapath
 	Health   Health
-	// Probe enables access probes. Without them every client gets a lease.
-	Probe bool
+	// CheckAccess enables access probes. Without them every client gets a lease.
+	CheckAccess bool
 	// ClusterDomain is in wire format. Probes query its SOA record.
 	ClusterDomain []byte
 	// Revoked is called with the pod of an allowed client that lost its access or was removed.
@@ -92,11 +92,11 @@ type client struct {
 	datapath.Origin
 	veth *veth
 
-	verdict Verdict
-	lease   Action // Serve or ServeCached, until expires
-	expires time.Time
-	renewal *time.Timer
-	used    time.Time // last query seen by the daemon; the datapath tracks kernel hits
+	verdict     Verdict
+	leaseAction Action // Serve or ServeCached, until expires
+	expires     time.Time
+	renewal     *time.Timer
+	used        time.Time // last query seen by the daemon; the datapath tracks kernel hits
 
 	firstReply time.Time // since the last denial
 	lastReply  time.Time
@@ -269,11 +269,11 @@ func (t *Table) renew(c *client, expires time.Time, length time.Duration) {
 	defer t.mu.Unlock()
 	idle := min(time.Since(c.used), time.Since(t.config.Datapath.LastUsed(c.Key)))
 	switch {
-	case t.ctx.Err() != nil, !c.expires.Equal(expires), idle >= length/3, !t.config.Probe:
+	case t.ctx.Err() != nil, !c.expires.Equal(expires), idle >= length/3, !t.config.CheckAccess:
 	case t.outage(c):
 		t.apply(c, observation{controls: lost})
 	default:
-		t.startRound(c)
+		t.ensureRound(c)
 	}
 }
 
@@ -343,7 +343,7 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 	switch act, leased := c.useLease(); {
 	case leased, c == nil, c.veth.held >= maxHeldPerVeth, t.ctx.Err() != nil:
 		return act
-	case !t.config.Probe:
+	case !t.config.CheckAccess:
 		return t.apply(c, observation{probes: answered})
 	case t.outage(c): // the health monitor probes for all clients
 		return t.apply(c, observation{controls: lost})
@@ -354,7 +354,7 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 		c.veth.held++
 	}
 	if act == hold || time.Since(c.lastRound) >= reprobeInterval {
-		t.startRound(c)
+		t.ensureRound(c)
 	}
 	return act
 }
@@ -388,7 +388,7 @@ func renewAfter(lease time.Duration) time.Duration { return lease - max(lease/10
 
 // grant extends the client's lease to d from now.
 func (t *Table) grant(c *client, act Action, d time.Duration) {
-	c.lease = act
+	c.leaseAction = act
 	expires := time.Now().Add(d)
 	if !expires.After(c.expires) {
 		return
@@ -406,7 +406,7 @@ func (c *client) useLease() (Action, bool) {
 		return Bypass, false
 	}
 	c.used = now
-	return c.lease, true
+	return c.leaseAction, true
 }
 
 func (c *client) stopRenewal() {

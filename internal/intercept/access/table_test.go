@@ -423,7 +423,7 @@ func TestAccessCheckOff(t *testing.T) {
 			equal(f, "kernel hits", new(f.hitFor(podA, time.Hour)), testLease)
 		}
 		equal(f, "probes", f.podProbes(), nil)
-	}, func(c *Config) { c.Probe = false })
+	}, func(c *Config) { c.CheckAccess = false })
 }
 
 func TestIndirectClient(t *testing.T) {

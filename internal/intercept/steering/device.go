@@ -35,13 +35,13 @@ func (*linux) ensureDevice() (d datapath.Device, err error) {
 		}
 	}
 	// The end that is set up last can transmit at once.
-	if d.PeerIndex, err = setUp(peerInterface); err == nil {
-		d.Index, err = setUp(iptables.Interface)
+	if d.PeerIndex, err = setLinkUp(peerInterface); err == nil {
+		d.Index, err = setLinkUp(iptables.Interface)
 	}
 	return d, err
 }
 
-func setUp(name string) (index int, err error) {
+func setLinkUp(name string) (index int, err error) {
 	link, err := netlink.LinkByName(name)
 	if err == nil && link.Attrs().Flags&net.FlagUp == 0 {
 		err = errors.Join(netlink.LinkSetARPOff(link), netlink.LinkSetUp(link))

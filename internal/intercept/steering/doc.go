@@ -7,6 +7,9 @@
 //
 // A path is one way to the listener, such as "host-network queries to 10.96.0.10". paths.go derives
 // them from the settings, steering.go enables those that work, and listener.go admits their clients.
+// A pod's TCP connection arrives from an alias, a source address that the datapath substitutes for the
+// pod's and that identifies its lease.
+//
 // Everything that needs privileges is behind the interface in kernel.go. See
 // docs/design/0014-listener.md.
 //

@@ -20,20 +20,20 @@ const bypassGrace = time.Second
 // listener connects the socket server to the lease table and reports its capacity to the kernel.
 type listener struct {
 	*server.Server
-	want     *atomic.Pointer[State]
-	admitPod func(datapath.Key) server.Access
-	watchdog Watchdog
-	beat     func() // passes hostBusy on to the rules
+	want       *atomic.Pointer[State]
+	admitPod   func(datapath.Key) server.Access
+	watchdog   Watchdog
+	reportBusy func() // passes hostBusy on to the rules
 
-	hasTable atomic.Bool // the listener table is installed
+	rulesInstalled atomic.Bool // the netfilter table that protects the sockets
 
 	mu   sync.Mutex
 	busy map[netip.Addr]bool // clients without capacity; the zero address stands for all
 }
 
-func newListener(c Config, k kernel, want *atomic.Pointer[State], beat func()) *listener {
+func newListener(c Config, k kernel, want *atomic.Pointer[State], reportBusy func()) *listener {
 	const receiveBuffer = 2 << 20 // bytes per address, for about 2,500 queries
-	l := &listener{want: want, admitPod: c.Admit, watchdog: c.Watchdog, beat: beat, busy: map[netip.Addr]bool{}}
+	l := &listener{want: want, admitPod: c.Admit, watchdog: c.Watchdog, reportBusy: reportBusy, busy: map[netip.Addr]bool{}}
 	l.Server = server.New(c.Resolver, server.Config{
 		ReceiveBuffer: receiveBuffer, Control: k.prepareSocket, Admit: l.admit, OnCapacity: l.capacityChanged,
 	})
@@ -46,7 +46,7 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Dur
 	want, addr := l.want.Load(), peer.Addr()
 	aliases := want.aliases(addr)
 	switch {
-	case !l.hasTable.Load(): // any pod or neighbouring host can address the sockets
+	case !l.rulesInstalled.Load(): // any pod or neighbouring host can address the sockets
 		return addr, server.Deny
 	case addr == datapath.Reflector(aliases):
 		return addr, server.Allow
@@ -63,7 +63,7 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Dur
 }
 
 func (l *listener) capacityChanged(client netip.Addr) {
-	defer l.beat()
+	defer l.reportBusy()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// A client's capacity includes the total, so others may have regained theirs.

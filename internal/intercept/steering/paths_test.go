@@ -16,7 +16,7 @@ func TestListenerPaths(t *testing.T) {
 		paths, exclude string
 	}{
 		"cluster-ip": {
-			Settings{ClusterIP: true},
+			Settings{InterceptClusterIPs: true},
 			true,
 			"[host-network queries to 169.254.20.10 pods' TCP queries over IPv4 host-network queries to 10.96.0.10 " +
 				"host-network queries to fd00::a pods' TCP queries over IPv6]", "[172.30.0.2/32]",
@@ -34,7 +34,7 @@ func TestListenerPaths(t *testing.T) {
 			false,
 			"[host-network queries to 169.254.20.10 pods' queries to 169.254.20.10]", "[10.244.0.4/32 172.30.0.2/32]",
 		},
-		"rules only": {Settings{ClusterIP: true, RulesOnly: true}, false, "[]", "[172.30.0.2/32]"},
+		"rules only": {Settings{InterceptClusterIPs: true, RulesOnly: true}, false, "[]", "[172.30.0.2/32]"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := tt.settings

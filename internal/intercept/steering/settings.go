@@ -17,8 +17,8 @@ type Settings struct {
 	// FallbackOptional does not check that the fallback table leads to kube-dns, because pods are not
 	// meant to use the link-local addresses.
 	FallbackOptional bool
-	// ClusterIP also intercepts queries to the ClusterIPs.
-	ClusterIP bool
+	// InterceptClusterIPs also intercepts queries to the ClusterIPs in Rules.
+	InterceptClusterIPs bool
 	// CheckAccess serves pods only after an access probe, which needs the datapath.
 	CheckAccess bool
 	// Exclude lists clients that are always bypassed.
@@ -40,7 +40,7 @@ type Settings struct {
 func (s *Settings) Servers() []netip.Addr {
 	servers := slices.Clone(s.Rules.Addresses)
 	for _, addr := range s.Rules.ClusterIPs {
-		if s.ClusterIP && !slices.Contains(servers, addr) {
+		if s.InterceptClusterIPs && !slices.Contains(servers, addr) {
 			servers = append(servers, addr)
 		}
 	}

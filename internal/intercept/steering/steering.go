@@ -253,7 +253,7 @@ func (s *Steering) program() {
 	}
 	rules := want.rules(s.paths, enabled)
 	s.status = s.kernel.syncRules(rules)
-	s.listener.hasTable.Store(len(s.paths) > 0 && s.status.ListenerErr == nil)
+	s.listener.rulesInstalled.Store(len(s.paths) > 0 && s.status.ListenerErr == nil)
 	for _, p := range s.paths {
 		s.setupErrs[p] = cmp.Or(s.setupErrs[p], s.status.ListenerErr)
 		if p.kind == podTCPPath {
@@ -326,20 +326,20 @@ func (s *Steering) Delay() time.Duration { return s.listener.Delay() }
 // because a transaction can wait for kube-proxy's for seconds.
 func (s *Steering) Beat() {
 	s.reportBusy()
-	s.send(s.kernel.Beat)
+	s.signalRules(s.kernel.Beat)
 }
 
 // Pause leaves new queries to kube-dns until the next Beat.
-func (s *Steering) Pause() { s.send(s.kernel.Pause) }
+func (s *Steering) Pause() { s.signalRules(s.kernel.Pause) }
 
 func (s *Steering) reportBusy() {
 	if s.listener.hostBusy() {
-		s.send(s.kernel.Busy)
+		s.signalRules(s.kernel.Busy)
 	}
 }
 
-func (s *Steering) send(signal func()) {
-	if s.listener.hasTable.Load() { // otherwise no rule would drop the datagram
+func (s *Steering) signalRules(signal func()) {
+	if s.listener.rulesInstalled.Load() { // otherwise no rule would drop the datagram
 		signal()
 	}
 }

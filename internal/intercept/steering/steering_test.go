@@ -23,7 +23,7 @@ func TestLifecycle(t *testing.T) {
 
 		f.update(func(s *State) { s.Active = false })
 		f.expectSteered(nothing)
-		f.update(func(s *State) { s.Active, s.Datapath, s.ClusterIP, s.CheckAccess = true, nil, false, false })
+		f.update(func(s *State) { s.Active, s.Datapath, s.InterceptClusterIPs, s.CheckAccess = true, nil, false, false })
 		f.expectSteered("host [169.254.20.10], pods [169.254.20.10], pods' TCP false")
 		if len(f.sockets) != 1 {
 			f.Errorf("sockets: %v, want only those of the link-local address", f.sockets)
