@@ -17,7 +17,7 @@ func explainCommand(cluster *remote.Flags) *cobra.Command {
 	// dnsguard calls this --namespace, which here is kubectl's flag.
 	namespace := cmd.Flags().String("client-namespace", "", "use the search list of a ClusterFirst pod in this namespace")
 	cmd.MarkFlagsMutuallyExclusive("pod", "client", "client-namespace")
-	return target.run(func(ctx context.Context, s *session, args []string) error {
+	return target.withBody(func(ctx context.Context, s *session, args []string) error {
 		if *namespace != "" {
 			return s.forward(ctx, "--namespace="+*namespace, "--", args[0])
 		}

@@ -13,5 +13,5 @@ func flowsCommand(cluster *remote.Flags) *cobra.Command {
 	cmd, _ := cli.FlowsCommand()
 	cmd.Example = "  kubectl dnsguard flows --pod shop/cart-0\n  kubectl dnsguard flows --node worker-1 --stale"
 	cli.OutputFlag(cmd)
-	return targetFlags(cmd, cluster).run(func(ctx context.Context, s *session, _ []string) error { return s.forward(ctx) })
+	return targetFlags(cmd, cluster).withBody(func(ctx context.Context, s *session, _ []string) error { return s.forward(ctx) })
 }

@@ -13,7 +13,7 @@ import (
 func flushCommand(cluster *remote.Flags) *cobra.Command {
 	cmd := cli.FlushCommand()
 	cmd.Example = "  kubectl dnsguard flush example.com --all\n  kubectl dnsguard flush --node worker-1"
-	return targetFlags(cmd, cluster).withAll("every node").run(func(ctx context.Context, s *session, args []string) error {
+	return targetFlags(cmd, cluster).withAll("every node").withBody(func(ctx context.Context, s *session, args []string) error {
 		zone := cli.FlushZone(args)
 		if !s.all {
 			return s.forward(ctx, "--", zone)
@@ -25,7 +25,7 @@ func flushCommand(cluster *remote.Flags) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		flushed, err := s.report(errs)
+		flushed, err := s.reportErrors(errs)
 		fmt.Fprintf(cmd.OutOrStdout(), "flushed %q on %d of %d nodes\n", zone, flushed, len(errs))
 		return err
 	})

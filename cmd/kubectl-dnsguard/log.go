@@ -23,7 +23,7 @@ func logCommand(cluster *remote.Flags) *cobra.Command {
 	target := targetFlags(cmd, cluster).withAll("every node, merged in the order of arrival")
 	limit := cmd.Flags().Uint("max-log-requests", 50, "the most nodes that --all may follow; each takes a connection to the API server")
 	output := cli.OutputFlag(cmd)
-	return target.run(func(ctx context.Context, s *session, _ []string) error {
+	return target.withBody(func(ctx context.Context, s *session, _ []string) error {
 		if n := uint(len(s.daemons)); s.all && n > *limit {
 			return fmt.Errorf("%d nodes run dnsguard, more than --max-log-requests: use --node or --pod, or pass --max-log-requests=%[1]d", n)
 		}

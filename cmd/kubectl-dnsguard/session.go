@@ -16,6 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/fleet"
 	"github.com/dnsguard/dnsguard/cmd/kubectl-dnsguard/internal/remote"
 	"github.com/dnsguard/dnsguard/internal/cli"
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 const (
@@ -48,6 +49,22 @@ func (s *session) args(more ...string) []string { return slices.Concat(s.command
 // warn prints one line to standard error.
 func (s *session) warn(format string, args ...any) {
 	s.cmd.PrintErrln(fleet.OneLine(fmt.Sprintf(format, args...)))
+}
+
+// checkReleases warns if several releases select a node. The command runs on the daemon that serves
+// the node, which does not know that another is waiting.
+func (s *session) checkReleases() {
+	var releases, nodes []string
+	for _, d := range s.daemons {
+		if len(d.Releases) > 1 {
+			releases, nodes = append(releases, d.Releases...), append(nodes, d.Node)
+		}
+	}
+	if len(nodes) > 0 {
+		slices.Sort(releases)
+		s.warn("warning: %s select the same %s, where only one can run: %s",
+			fleet.Named("release", slices.Compact(releases)), fleet.Named("node", nodes), finding.OverlapRemedy)
+	}
 }
 
 // checkVersions warns if a daemon's version is not the plugin's. That is normal during an upgrade,
@@ -111,8 +128,8 @@ func nodeError(d remote.Daemon, err error) error {
 	return cli.WithCode(code, fmt.Errorf("node %s: %w", d.Node, err))
 }
 
-// query runs the command on one of many daemons, and decodes its JSON into v.
-func (s *session) query(ctx context.Context, d remote.Daemon, v any) error {
+// queryJSON runs the command on one of many daemons, and decodes its JSON into v.
+func (s *session) queryJSON(ctx context.Context, d remote.Daemon, v any) error {
 	out, err := s.client.Output(ctx, d, nodeTimeout, s.args("--output=json")...)
 	if failed, ok := errors.AsType[*remote.CommandError](err); ok && failed.Message == "" && len(out) > 0 {
 		err = nil // the output describes the problem
@@ -171,9 +188,9 @@ func forEach(daemons []remote.Daemon, limit int, do func(i int, d remote.Daemon)
 	return errs
 }
 
-// report prints the errors of [session.queryAll], one line for equal ones. It returns the number of
-// nodes that succeeded, and the command's error.
-func (s *session) report(errs []error) (succeeded int, err error) {
+// reportErrors prints the errors of [session.queryAll], one line for equal ones. It returns the number
+// of nodes that succeeded, and the command's error.
+func (s *session) reportErrors(errs []error) (succeeded int, err error) {
 	nodes := map[string][]string{}
 	for i, err := range errs {
 		if err == nil {

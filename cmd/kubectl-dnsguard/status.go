@@ -17,7 +17,7 @@ func statusCommand(cluster *remote.Flags) *cobra.Command {
 	cmd.Example = "  kubectl dnsguard status --all\n  kubectl dnsguard status --pod shop/cart-0"
 	target := targetFlags(cmd, cluster).withAll("every node: one row per finding, worst first")
 	output := cli.OutputFlag(cmd)
-	return target.run(func(ctx context.Context, s *session, _ []string) error {
+	return target.withBody(func(ctx context.Context, s *session, _ []string) error {
 		if !s.all {
 			return s.forward(ctx, "--output="+output.String())
 		}
@@ -45,7 +45,7 @@ func clusterStatus(ctx context.Context, s *session) ([]fleet.Node, error) {
 	nodes := make([]fleet.Node, len(s.daemons))
 	errs, err := s.queryAll(func(i int, d remote.Daemon) error {
 		var result status.Status
-		if err := s.query(ctx, d, &result); err != nil {
+		if err := s.queryJSON(ctx, d, &result); err != nil {
 			return err
 		}
 		if result.Diagnosis == "" { // other JSON must not count as fine

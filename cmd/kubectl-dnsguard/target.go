@@ -45,8 +45,8 @@ func (t *target) withAll(usage string) *target {
 	return t
 }
 
-// run makes body the command's body. It is called with the selected daemons.
-func (t *target) run(body func(ctx context.Context, s *session, args []string) error) *cobra.Command {
+// withBody returns the command, which will call body with the selected daemons.
+func (t *target) withBody(body func(ctx context.Context, s *session, args []string) error) *cobra.Command {
 	t.cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if t.pod.Name == "" && t.node == "" && !t.all {
 			choices := "--pod NAMESPACE/NAME or --node NAME"

@@ -18,14 +18,14 @@ func topCommand(cluster *remote.Flags) *cobra.Command {
 	target := targetFlags(cmd, cluster).withAll("sum over every node")
 	// With --all the nodes must send every row: a workload's rank depends on the sum.
 	output, selection := cli.OutputFlag(cmd), cli.SelectionFlags(cmd)
-	return target.run(func(ctx context.Context, s *session, _ []string) error {
+	return target.withBody(func(ctx context.Context, s *session, _ []string) error {
 		if !s.all {
 			return s.forward(ctx, append(selectionArgs(selection), "--output="+output.String())...)
 		}
 		var sum workloads
 		errs, err := s.queryAll(func(_ int, d remote.Daemon) error {
 			var rows []status.Workload
-			if err := s.query(ctx, d, &rows); err != nil {
+			if err := s.queryJSON(ctx, d, &rows); err != nil {
 				return err
 			}
 			sum.add(rows)
@@ -34,7 +34,7 @@ func topCommand(cluster *remote.Flags) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		succeeded, err := s.report(errs)
+		succeeded, err := s.reportErrors(errs)
 		if succeeded > 0 {
 			if err := selection.Print(cmd, output, status.Rank(sum.rows)); err != nil {
 				return err

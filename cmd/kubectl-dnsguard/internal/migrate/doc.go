@@ -12,5 +12,5 @@
 //   - Anything that could change an answer is a problem, and so is anything that could
 //     not be checked. Missing input is never replaced by a guess.
 //   - No command selects pods by label, so none can delete a pod that is not NodeLocal's.
-//   - The package does no I/O. cmd/dnsguard supplies the objects.
+//   - The package does no I/O. The migrate command supplies the objects.
 package migrate

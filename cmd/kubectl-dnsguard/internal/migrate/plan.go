@@ -39,12 +39,14 @@ type Plan struct {
 	Commands Commands
 }
 
+// planner fills in a Plan from the Objects. Its steps run in the order of [Objects.Plan], and later ones
+// use what earlier ones have found.
 type planner struct {
 	Plan
 	*Objects
 	daemonSet daemonSet      // NodeLocal's; zero if unknown
-	dns       corev1.Service // zero if unknown
-	dnsPods   []corev1.Pod   // never empty
+	dns       corev1.Service // the DNS Service; zero if unknown
+	dnsPods   []corev1.Pod   // never empty; a placeholder without an address if none was found
 	kubeDNS   []netip.Addr   // every ClusterIP that leads to the DNS pods
 	nodeLocal server
 	coreDNS   server // nil if unknown

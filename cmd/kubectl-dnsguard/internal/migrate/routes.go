@@ -16,7 +16,7 @@ import (
 // service stands for kube-dns in a list of servers, as in dnsguard's configuration.
 const service = "service"
 
-// A server is a Corefile indexed by zone.
+// A server is NodeLocal or CoreDNS, as the server blocks of its Corefile by zone.
 type server map[string]corefile.Directive
 
 // A route describes how a server resolves the names of one zone.
