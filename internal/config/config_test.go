@@ -216,3 +216,14 @@ func TestLoadUnreadable(t *testing.T) {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
+
+func TestSizeWithTwoUnits(t *testing.T) {
+	for _, text := range []string{"2048KiMi", "2048MiKi", "2GiMi", "2MiGi"} {
+		for range 100 { // the units are tried in map order
+			var size ByteSize
+			if err := size.UnmarshalText([]byte(text)); err == nil {
+				t.Fatalf("%s was accepted as %d bytes", text, size)
+			}
+		}
+	}
+}

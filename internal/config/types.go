@@ -44,6 +44,7 @@ func (s *ByteSize) UnmarshalText(text []byte) error {
 	for suffix, bytes := range map[string]ByteSize{"Ki": Ki, "Mi": Mi, "Gi": Gi} {
 		if rest, ok := strings.CutSuffix(number, suffix); ok {
 			number, unit = rest, bytes
+			break
 		}
 	}
 	n, err := strconv.ParseInt(number, 10, 64)
