@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"net"
 	"net/netip"
@@ -53,7 +54,6 @@ type udpReader struct {
 	receiveFunc func(fd uintptr)
 	sendFunc    func(fd uintptr)
 	received    int
-	wildcard    bool
 	errno       syscall.Errno
 }
 
@@ -64,13 +64,11 @@ func newUDPReader(s *Server, conn *net.UDPConn) (*udpReader, error) {
 	}
 	u := &udpReader{server: s, conn: conn, raw: raw, started: time.Now(), out: make([]mmsg.Header, 0, batchLen)}
 	u.req = resolver.Request{Transport: resolver.UDP, Defer: u.deferCurrent}
-	local := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
-	u.wildcard = local.IsUnspecified()
-	batch := mmsg.Config{Len: batchLen, Size: datagramLen, Peers: true}
-	if u.wildcard {
-		batch.Control = controlLen
+	controlSize := 0
+	if conn.LocalAddr().(*net.UDPAddr).IP.IsUnspecified() { // only such a socket gets PKTINFO; see setUDP
+		controlSize = controlLen
 	}
-	u.in = mmsg.NewBatch(batch)
+	u.in = mmsg.NewBatch(batchLen, datagramLen, controlSize)
 	u.readFunc, u.receiveFunc, u.sendFunc = u.read, u.receive, u.sendAll
 	return u, nil
 }
@@ -92,7 +90,7 @@ func (u *udpReader) read(fd uintptr) bool {
 	return u.errno != unix.EAGAIN
 }
 
-func (u *udpReader) receive(fd uintptr) { u.received, u.errno = u.in.Recv(fd, unix.MSG_DONTWAIT) }
+func (u *udpReader) receive(fd uintptr) { u.received, u.errno = u.in.Recv(fd) }
 
 const (
 	// errorPause prevents a busy loop if every read fails, for example because of an LSM.
@@ -143,10 +141,8 @@ func (u *udpReader) serve() {
 		if access == Deny || peer.Port() == 0 { // nothing can be sent to port 0
 			continue
 		}
-		if u.wildcard {
-			unpinInterface(u.in.Control(i))
-		}
-		u.req.Msg, _ = u.in.Datagram(i)
+		unpinInterface(u.in.Control(i))
+		u.req.Msg = u.in.Datagram(i)
 		u.current, u.req.Client, u.req.CacheOnly = i, client, access == CacheOnly
 		res := u.server.resolver.Resolve(&u.req, u.buf)
 		if res.Action != resolver.Reply {
@@ -179,7 +175,7 @@ func (u *udpReader) flush() {
 // stall all clients.
 func (u *udpReader) sendAll(fd uintptr) {
 	for out := u.out; len(out) > 0; {
-		n, errno := mmsg.Send(fd, out, unix.MSG_DONTWAIT)
+		n, errno := mmsg.Send(fd, out)
 		switch {
 		case errno == unix.EAGAIN:
 			u.server.sendErrors.Add(uint64(len(out)))
@@ -199,13 +195,10 @@ type udpResponder struct {
 	local  []byte // the PKTINFO control message, on a wildcard socket
 }
 
+// deferCurrent provides [resolver.Request.Defer].
 func (u *udpReader) deferCurrent() resolver.Responder {
-	w := &udpResponder{reader: u, to: *u.in.Peer(u.current)}
-	if u.wildcard {
-		w.local = bytes.Clone(u.in.Control(u.current))
-	}
 	u.server.running.Add(1)
-	return w
+	return &udpResponder{reader: u, to: *u.in.Peer(u.current), local: bytes.Clone(u.in.Control(u.current))}
 }
 
 // Respond implements resolver.Responder. Like sendAll, it never waits for buffer space.
@@ -221,7 +214,7 @@ func (w *udpResponder) Respond(res resolver.Result) bool {
 		h.SetControllen(len(w.local))
 	}
 	errno := unix.EBADF // if the socket is closed
-	_ = u.raw.Control(func(fd uintptr) { _, errno = mmsg.Send(fd, []mmsg.Header{h}, unix.MSG_DONTWAIT) })
+	_ = u.raw.Control(func(fd uintptr) { _, errno = mmsg.Send(fd, []mmsg.Header{h}) })
 	if errno != 0 {
 		u.server.sendErrors.Add(1)
 	}
@@ -247,18 +240,12 @@ func unpinInterface(c []byte) {
 	}
 }
 
-// port returns the port of a raw socket address, whose offset is the same in both
-// families.
-func port(sa *unix.RawSockaddrInet6) uint16 {
-	b := (*[2]byte)(unsafe.Pointer(&sa.Port))
-	return uint16(b[0])<<8 | uint16(b[1])
-}
-
 // sockaddr converts a raw socket address. IPv4-mapped addresses become IPv4.
 func sockaddr(sa *unix.RawSockaddrInet6) netip.AddrPort {
+	port := binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(&sa.Port))[:]) // at the same offset in both families
 	if sa.Family == unix.AF_INET {
 		in := (*unix.RawSockaddrInet4)(unsafe.Pointer(sa))
-		return netip.AddrPortFrom(netip.AddrFrom4(in.Addr), port(sa))
+		return netip.AddrPortFrom(netip.AddrFrom4(in.Addr), port)
 	}
-	return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr).Unmap(), port(sa))
+	return netip.AddrPortFrom(netip.AddrFrom16(sa.Addr).Unmap(), port)
 }

@@ -2,7 +2,6 @@ package histogram
 
 import (
 	"slices"
-	"sync/atomic"
 	"time"
 )
 
@@ -27,7 +26,7 @@ func bucket(d time.Duration) int {
 	return i
 }
 
-// Histogram is a distribution of durations. It is not safe for concurrent use; see [Atomic].
+// Histogram is a distribution of durations. It is not safe for concurrent use.
 type Histogram struct {
 	Counts [len(bounds) + 1]uint64 // per bucket, not cumulative
 	Sum    time.Duration
@@ -86,25 +85,4 @@ func (h Histogram) Cumulative() map[float64]uint64 {
 		buckets[bound.Seconds()] = total
 	}
 	return buckets
-}
-
-// Atomic accumulates a [Histogram] from several goroutines without a lock.
-type Atomic struct {
-	counts [len(bounds) + 1]atomic.Uint64
-	sum    atomic.Int64
-}
-
-// Add records n observations of duration d.
-func (a *Atomic) Add(d time.Duration, n uint64) {
-	a.counts[bucket(d)].Add(n)
-	a.sum.Add(int64(max(d, 0)) * int64(n))
-}
-
-// Load returns a snapshot. A concurrent Add may appear in only one of Counts and Sum.
-func (a *Atomic) Load() Histogram {
-	h := Histogram{Sum: time.Duration(a.sum.Load())}
-	for i := range a.counts {
-		h.Counts[i] = a.counts[i].Load()
-	}
-	return h
 }

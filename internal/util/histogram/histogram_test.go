@@ -7,13 +7,14 @@ import (
 
 func TestHistogram(t *testing.T) {
 	var h Histogram
-	var a Atomic
+	var twice Histogram
 	if got := h.Quantile(0.5); got != 0 {
 		t.Errorf("empty: Quantile(0.5) = %v", got)
 	}
 	for _, d := range []time.Duration{-ms, ms, ms + 1, time.Minute} {
 		h.Observe(d)
-		a.Add(d, 2)
+		twice.Observe(d)
+		twice.Observe(d)
 	}
 	if h.Count() != 4 || h.Sum != time.Minute+2*ms+1 {
 		t.Errorf("got count %d and sum %v", h.Count(), h.Sum)
@@ -28,7 +29,7 @@ func TestHistogram(t *testing.T) {
 			t.Errorf("Quantile(%v) = %v, want %v", q, got, want)
 		}
 	}
-	if h.Merge(h); a.Load() != h {
-		t.Errorf("Atomic has %v, want %v", a.Load(), h)
+	if h.Merge(h); h != twice {
+		t.Errorf("merged with itself: %v, want %v", h, twice)
 	}
 }

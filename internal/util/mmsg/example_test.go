@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"net"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/dnsguard/dnsguard/internal/util/mmsg"
 )
 
@@ -22,16 +20,15 @@ func Example() {
 	_, _ = client.Write([]byte("one"))
 	_, _ = client.Write([]byte("two"))
 
-	batch := mmsg.NewBatch(mmsg.Config{Len: 8, Size: 512, Peers: true})
+	batch := mmsg.NewBatch(8, 512, 0)
 	raw, _ := server.SyscallConn()
 	_ = raw.Control(func(fd uintptr) {
-		n, _ := batch.Recv(fd, unix.MSG_DONTWAIT)
+		n, _ := batch.Recv(fd)
 		replies := make([]mmsg.Header, n)
 		for i := range replies {
-			msg, _ := batch.Datagram(i)
-			replies[i] = batch.Reply(i, len(msg))
+			replies[i] = batch.Reply(i, len(batch.Datagram(i)))
 		}
-		_, _ = mmsg.Send(fd, replies, unix.MSG_DONTWAIT)
+		_, _ = mmsg.Send(fd, replies)
 	})
 	buf := make([]byte, 512)
 	for range 2 {

@@ -51,20 +51,20 @@ func send(t *testing.T, fd uintptr, datagrams ...[]byte) {
 		headers[i].Iov = &iov
 		headers[i].SetIovlen(1)
 	}
-	if n, errno := Send(fd, headers, 0); n != len(headers) || errno != 0 {
+	if n, errno := Send(fd, headers); n != len(headers) || errno != 0 {
 		t.Fatalf("Send = %d, %v; want %d", n, errno, len(headers))
 	}
 }
 
 func recv(t *testing.T, b *Batch, fd uintptr, want ...string) {
 	t.Helper()
-	n, errno := b.Recv(fd, unix.MSG_DONTWAIT)
+	n, errno := b.Recv(fd)
 	if n != len(want) || errno != 0 {
 		t.Fatalf("Recv = %d, %v; want %d", n, errno, len(want))
 	}
 	for i, w := range want {
-		if msg, truncated := b.Datagram(i); string(msg) != w || truncated {
-			t.Errorf("datagram %d = %q, truncated %v; want %q", i, msg, truncated, w)
+		if msg := b.Datagram(i); string(msg) != w {
+			t.Errorf("datagram %d = %q, want %q", i, msg, w)
 		}
 	}
 }
@@ -75,8 +75,8 @@ func TestReplies(t *testing.T) {
 		for _, control := range []int{0, 64} {
 			t.Run(fmt.Sprintf("%s,control=%d", addr, control), func(t *testing.T) {
 				server, client := pair(t, netip.MustParseAddr(addr))
-				in := NewBatch(Config{Len: 4, Size: 8, Peers: true, Control: control})
-				back := NewBatch(Config{Len: 4, Size: 8})
+				in := NewBatch(4, 8, control)
+				back := NewBatch(4, 8, 0)
 				for round := range 3 {
 					send(t, client, []byte("q0"), []byte("q1"), []byte("question"))
 					recv(t, in, server, "q0", "q1", "question")
@@ -85,7 +85,7 @@ func TestReplies(t *testing.T) {
 						in.Buffer(i)[0] = 'a'
 						out = append(out, in.Reply(i, 2+round))
 					}
-					if n, errno := Send(server, out, 0); n != 2 || errno != 0 {
+					if n, errno := Send(server, out); n != 2 || errno != 0 {
 						t.Fatalf("Send = %d, %v; want 2", n, errno)
 					}
 					recv(t, back, client, "a0\x00\x00"[:2+round], "aues"[:2+round])
@@ -100,7 +100,7 @@ func TestLocalAddress(t *testing.T) {
 	if err := unix.SetsockoptInt(int(server), unix.IPPROTO_IP, unix.IP_PKTINFO, 1); err != nil {
 		t.Fatal(err)
 	}
-	in := NewBatch(Config{Len: 2, Size: 8, Control: 64})
+	in := NewBatch(2, 8, 64)
 	for range 2 {
 		send(t, client, []byte("q"))
 		recv(t, in, server, "q")
@@ -114,22 +114,15 @@ func TestLocalAddress(t *testing.T) {
 
 func TestTruncatedDatagram(t *testing.T) {
 	server, client := pair(t, netip.MustParseAddr("127.0.0.1"))
-	in := NewBatch(Config{Len: 2, Size: 4})
+	in := NewBatch(2, 4, 0)
 	send(t, client, []byte("12345"), []byte("1234"))
-	if n, errno := in.Recv(server, unix.MSG_DONTWAIT); n != 2 || errno != 0 {
-		t.Fatalf("Recv = %d, %v", n, errno)
-	}
-	for i, want := range []bool{true, false} {
-		if msg, truncated := in.Datagram(i); string(msg) != "1234" || truncated != want {
-			t.Errorf("datagram %d = %q, truncated %v; want truncated %v", i, msg, truncated, want)
-		}
-	}
+	recv(t, in, server, "1234", "1234")
 }
 
 func TestEmptyQueue(t *testing.T) {
 	server, _ := pair(t, netip.MustParseAddr("127.0.0.1"))
-	in := NewBatch(Config{Len: 2, Size: 16})
-	if n, errno := in.Recv(server, unix.MSG_DONTWAIT); n != 0 || errno != unix.EAGAIN {
+	in := NewBatch(2, 16, 0)
+	if n, errno := in.Recv(server); n != 0 || errno != unix.EAGAIN {
 		t.Errorf("Recv = %d, %v; want EAGAIN", n, errno)
 	}
 }
@@ -138,7 +131,7 @@ func TestEmptyQueue(t *testing.T) {
 func TestBuffersSpread(t *testing.T) {
 	const way = 4096 // bytes per cache way on most CPUs
 	for _, size := range []int{1232, 2048, 4096} {
-		b := NewBatch(Config{Len: way / cacheLine, Size: size})
+		b := NewBatch(way/cacheLine, size, 0)
 		sets := map[uintptr]bool{}
 		for i := range b.buffers {
 			sets[uintptr(unsafe.Pointer(&b.buffers[i][0]))%way/cacheLine] = true
@@ -151,15 +144,15 @@ func TestBuffersSpread(t *testing.T) {
 
 func TestReplyAllocatesNothing(t *testing.T) {
 	server, client := pair(t, netip.MustParseAddr("127.0.0.1"))
-	in, back := NewBatch(Config{Len: 2, Size: 8, Peers: true}), NewBatch(Config{Len: 2, Size: 8})
+	in, back := NewBatch(2, 8, 0), NewBatch(2, 8, 0)
 	out := make([]Header, 0, 2)
 	send(t, client, []byte("x"))
 	if n := testing.AllocsPerRun(100, func() {
-		_, errno := in.Recv(server, unix.MSG_DONTWAIT)
+		_, errno := in.Recv(server)
 		out = append(out[:0], in.Reply(0, 1))
-		_, errno2 := Send(server, out, 0)
-		_, errno3 := back.Recv(client, unix.MSG_DONTWAIT)
-		_, errno4 := Send(client, back.Headers[:1], 0)
+		_, errno2 := Send(server, out)
+		_, errno3 := back.Recv(client)
+		_, errno4 := Send(client, back.Headers[:1])
 		if errno != 0 || errno2 != 0 || errno3 != 0 || errno4 != 0 {
 			t.Fatal(errno, errno2, errno3, errno4)
 		}

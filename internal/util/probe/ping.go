@@ -2,12 +2,13 @@ package probe
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
 const (
@@ -26,10 +27,7 @@ func Ping(ctx context.Context, d *net.Dialer, network string, server netip.AddrP
 			return nil
 		}
 	}
-	if op, ok := errors.AsType[*net.OpError](err); ok {
-		err = op.Err // without the source port
-	}
-	if os.IsTimeout(err) {
+	if err = cause(err); os.IsTimeout(err) {
 		err = os.ErrDeadlineExceeded
 	}
 	return fmt.Errorf("%s %v: %w", network, server, err)
@@ -45,10 +43,9 @@ func pingOnce(ctx context.Context, d *net.Dialer, network string, server netip.A
 	defer func() { _ = c.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
 
-	const headerSize = 12 // RFC 1035, section 4.1.1
-	message := make([]byte, headerSize)
+	message := make([]byte, dnswire.HeaderLen)
 	if network == "tcp" {
-		message = append([]byte{0, headerSize}, message...)
+		message = append([]byte{0, dnswire.HeaderLen}, message...)
 	}
 	if _, err := c.Write(message); err != nil {
 		return err

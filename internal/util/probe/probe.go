@@ -20,8 +20,8 @@ import (
 // was free or a local firewall rule dropped it.
 var ErrNotSent = errors.New("not sent")
 
-// IsLocal reports whether err is a shortage of file descriptors, memory or ports. EPERM is none: it is
-// how a full conntrack table and kube-proxy's rule for a Service without endpoints appear to the sender.
+// IsLocal reports whether err is a shortage of file descriptors, memory or ports. EPERM does not count:
+// the sender gets it from a full conntrack table, and from kube-proxy's rule for a Service without endpoints.
 func IsLocal(err error) bool {
 	errno, _ := errors.AsType[syscall.Errno](err)
 	return slices.Contains([]syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EAGAIN}, errno)
