@@ -368,7 +368,7 @@ func TestEvents(t *testing.T) {
 		r.run(r.objects.DnsguardEgress, ipv6.key().response(pack(t, new(dns.Msg).SetRcode(newQuery(), dns.RcodeServerFailure))))
 	}
 	want := []Event{
-		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA, Answers: 1},
+		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA},
 		{Client: ipv6.host(2), Name: wireName(t, testName), Type: dns.TypeA, Rcode: dns.RcodeServerFailure, Bypassed: true},
 	}
 	if diff := cmp.Diff(want, after(0), cmpopts.EquateComparable(netip.Addr{}), cmpopts.IgnoreFields(Event{}, "Time", "Latency")); diff != "" {

@@ -8,6 +8,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
@@ -133,13 +134,12 @@ type Event struct {
 	Client      netip.Addr // see Datapath.PodOf
 	Name        []byte     // wire format, in the client's case; valid only during the callback
 	Type, Rcode uint16
-	Answers     int           // records in the answer section
 	Bypassed    bool          // it came from the kube-proxy path rather than the kernel cache
 	Latency     time.Duration // 0 for a cache hit, or if the query was not timed
 }
 
-// Trace selects the responses that all cause an Event. Of the others, only each client's first 16
-// per second do.
+// Trace selects the responses that always cause an Event. The others are sampled: only each client's
+// first 16 per second cause one.
 type Trace uint32
 
 // The values are sets of rcodes.
@@ -171,31 +171,16 @@ func (d *Datapath) ReadEvents(f func(Event)) {
 // parse returns false if the response has no well-formed question.
 func (e *programEvent) parse() (Event, bool) {
 	msg := e.Message[:e.Length]
-	if len(msg) < dnsHeaderLen || binary.BigEndian.Uint16(msg[4:]) != 1 {
+	n, err := dnswire.PlainNameLen(msg, dnsHeaderLen)
+	if err != nil || len(msg) < dnsHeaderLen+n+2 {
 		return Event{}, false
 	}
-	question := msg[dnsHeaderLen:]
-	n := nameLen(question)
-	if n == 0 || len(question) < n+2 {
-		return Event{}, false
-	}
+	questions, _, _, _ := dnswire.Counts(msg)
 	return Event{
-		Name:     question[:n],
-		Type:     binary.BigEndian.Uint16(question[n:]),
-		Rcode:    uint16(msg[3] & 15),
-		Answers:  int(binary.BigEndian.Uint16(msg[6:])),
+		Name:     msg[dnsHeaderLen:][:n],
+		Type:     binary.BigEndian.Uint16(msg[dnsHeaderLen+n:]),
+		Rcode:    dnswire.Rcode(msg),
 		Bypassed: e.Bypassed != 0,
 		Latency:  time.Duration(e.Latency),
-	}, true
-}
-
-// nameLen returns the length of the uncompressed name at the start of b, or 0 if it is malformed.
-func nameLen(b []byte) int {
-	const maxLabel, maxName = 63, 255 // RFC 1035, section 2.3.4
-	for i := 0; i < min(len(b), maxName) && b[i] <= maxLabel; i += int(b[i]) + 1 {
-		if b[i] == 0 {
-			return i + 1
-		}
-	}
-	return 0
+	}, questions == 1
 }

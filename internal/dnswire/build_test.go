@@ -252,11 +252,10 @@ func TestHeader(t *testing.T) {
 // TestConstants compares the protocol's numbers with miekg/dns.
 func TestConstants(t *testing.T) {
 	types := map[uint16]string{
-		TypeA: "A", TypeNS: "NS", TypeCNAME: "CNAME", TypeSOA: "SOA",
-		TypePTR: "PTR", TypeTXT: "TXT",
-		TypeAAAA: "AAAA", TypeSRV: "SRV", TypeOPT: "OPT",
+		TypeA: "A", TypeSOA: "SOA",
+		TypeAAAA: "AAAA", TypeOPT: "OPT",
 		TypeTKEY: "TKEY", TypeTSIG: "TSIG", TypeIXFR: "IXFR",
-		TypeAXFR: "AXFR", TypeMAILB: "MAILB", TypeMAILA: "MAILA", TypeANY: "ANY",
+		TypeAXFR: "AXFR", TypeMAILB: "MAILB", TypeMAILA: "MAILA",
 	}
 	for n, name := range types {
 		if got := dns.TypeToString[n]; got != name {

@@ -6,8 +6,8 @@
 //
 // # Invariants
 //
-//   - ParseQuery and IsResponseTo accept arbitrary bytes, and take time linear in their length.
-//     The other functions require well-formed input.
+//   - ParseQuery, IsResponseTo and PlainNameLen accept arbitrary bytes, and take time linear in
+//     their length. The other functions require well-formed input.
 //   - For every query that ParseQuery accepts, miekg/dns decodes the same values. This is fuzzed.
 //   - Names are passed between packages in wire format: lowercased, uncompressed, and including the
 //     root label (RFC 1035 section 3.1, RFC 4343).

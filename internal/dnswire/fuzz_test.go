@@ -243,8 +243,8 @@ func checkName(t *testing.T, msg []byte, off int) (name string, ok bool) {
 	t.Helper()
 	name, miekgEnd, miekgErr := dns.UnpackDomainName(msg, off)
 	end, err := nameEnd(msg, off)
-	if n, plainErr := plainNameLen(msg, off); plainErr == nil && (err != nil || end != off+n) {
-		t.Fatalf("plainNameLen at %d = %d, nameEnd = %d, %v", off, n, end, err)
+	if n, plainErr := PlainNameLen(msg, off); plainErr == nil && (err != nil || end != off+n) {
+		t.Fatalf("PlainNameLen at %d = %d, nameEnd = %d, %v", off, n, end, err)
 	}
 	if err != nil {
 		if miekgErr == nil && priorNames(msg, off) {

@@ -42,16 +42,11 @@ const (
 	RcodeBadVers  uint16 = 16
 )
 
-// Record types and classes.
+// The record types and classes that are handled in wire format. miekg/dns has the others.
 const (
 	TypeA     uint16 = 1
-	TypeNS    uint16 = 2
-	TypeCNAME uint16 = 5
 	TypeSOA   uint16 = 6
-	TypePTR   uint16 = 12
-	TypeTXT   uint16 = 16
 	TypeAAAA  uint16 = 28
-	TypeSRV   uint16 = 33
 	TypeOPT   uint16 = 41
 	TypeTKEY  uint16 = 249
 	TypeTSIG  uint16 = 250
@@ -59,7 +54,6 @@ const (
 	TypeAXFR  uint16 = 252
 	TypeMAILB uint16 = 253
 	TypeMAILA uint16 = 254
-	TypeANY   uint16 = 255
 
 	ClassIN uint16 = 1
 	ClassCH uint16 = 3
@@ -72,6 +66,9 @@ func ID(msg []byte) uint16 { return binary.BigEndian.Uint16(msg) }
 // Flags returns the header's flags word: QR, opcode, AA, TC, RD, RA, Z, AD,
 // CD and the low four bits of the rcode.
 func Flags(msg []byte) uint16 { return binary.BigEndian.Uint16(msg[2:]) }
+
+// Rcode returns the four-bit response code in the header of msg.
+func Rcode(msg []byte) uint16 { return Flags(msg) & rcodeMask }
 
 // SetFlags sets the header's flags word.
 func SetFlags(msg []byte, flags uint16) { binary.BigEndian.PutUint16(msg[2:], flags) }

@@ -1,8 +1,5 @@
 package dnswire
 
-// Rcode returns the four-bit response code in the header of msg.
-func Rcode(msg []byte) uint16 { return Flags(msg) & rcodeMask }
-
 // IsResponseTo reports whether msg is a response with the ID and question of query (RFC 5452
 // section 9.1). It does not read the records. msg may be any bytes; query must be well formed.
 //
@@ -15,7 +12,7 @@ func IsResponseTo(msg, query []byte) bool {
 	if questions == 0 || len(msg) == HeaderLen {
 		return Rcode(msg) != RcodeNoError && Rcode(msg) != RcodeNXDomain
 	}
-	n, err := plainNameLen(query, HeaderLen)
+	n, err := PlainNameLen(query, HeaderLen)
 	end := HeaderLen + n + 4
 	return err == nil && questions == 1 && len(msg) >= end && EqualFold(msg[HeaderLen:end], query[HeaderLen:end])
 }

@@ -104,9 +104,9 @@ func equalLetters(a, b []byte) bool {
 	return true
 }
 
-// plainNameLen returns the length of the uncompressed name at off, including the root
-// label.
-func plainNameLen(msg []byte, off int) (int, error) {
+// PlainNameLen returns the length of the uncompressed name at off, including the root
+// label, or an error if it is malformed.
+func PlainNameLen(msg []byte, off int) (int, error) {
 	for n := off; n < len(msg); {
 		c := int(msg[n])
 		if c == 0 {

@@ -110,9 +110,9 @@ func TestPlainNameLen(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			in := exact(append([]byte("prefix"), tt.in...))
-			got, err := plainNameLen(in, 6)
+			got, err := PlainNameLen(in, 6)
 			if got != tt.want || (err != nil) != (tt.want == 0) {
-				t.Errorf("plainNameLen(%q) = %d, %v, want %d", tt.in, got, err, tt.want)
+				t.Errorf("PlainNameLen(%q) = %d, %v, want %d", tt.in, got, err, tt.want)
 			}
 		})
 	}

@@ -20,6 +20,7 @@ func AppendOption(dst []byte, code uint16, value []byte) []byte {
 	return append(dst, value...)
 }
 
+// optionValue returns the value that starts at off, or nil if off is 0. Its length precedes it.
 func optionValue(msg []byte, off int) []byte {
 	if off == 0 {
 		return nil
@@ -37,16 +38,14 @@ func validSubnet(value []byte) bool {
 	return max(int(value[2]), int(value[3]), 8*len(value[4:])) <= addressBits[value[1]]
 }
 
-// cutOption reads the first EDNS option of an OPT record's RDATA (RFC 6891
-// section 6.1.2). It returns the option's code, the length of its value, and the rest of
-// data.
-func cutOption(data []byte) (code uint16, n int, rest []byte, ok bool) {
+// cutOption splits the first EDNS option off an OPT record's RDATA (RFC 6891 section 6.1.2).
+func cutOption(data []byte) (code uint16, value, rest []byte, ok bool) {
 	if len(data) < 4 {
-		return 0, 0, nil, false
+		return 0, nil, nil, false
 	}
-	code, n = binary.BigEndian.Uint16(data), int(binary.BigEndian.Uint16(data[2:]))
-	if len(data) < 4+n {
-		return 0, 0, nil, false
+	end := 4 + int(binary.BigEndian.Uint16(data[2:]))
+	if len(data) < end {
+		return 0, nil, nil, false
 	}
-	return code, n, data[4+n:], true
+	return binary.BigEndian.Uint16(data), data[4:end], data[end:], true
 }

@@ -90,7 +90,7 @@ func ParseQuery(msg []byte, q *Query) Verdict {
 	if qd != 1 { // RFC 9619 section 4
 		return FormErr
 	}
-	n, err := plainNameLen(msg, HeaderLen)
+	n, err := PlainNameLen(msg, HeaderLen)
 	if err != nil || HeaderLen+n+4 > len(msg) {
 		return FormErr
 	}
@@ -124,7 +124,7 @@ func ParseQuery(msg []byte, q *Query) Verdict {
 			q.Version = msg[end+5]
 			q.DO = msg[end+6]&0x80 != 0
 			// The options of a later version may look different.
-			if q.Version == 0 && !q.options(msg[data:next], next) {
+			if q.Version == 0 && !q.parseOptions(msg[data:next], next) {
 				return FormErr
 			}
 		}
@@ -139,29 +139,29 @@ func ParseQuery(msg []byte, q *Query) Verdict {
 	return Accept
 }
 
-// options parses the RDATA of an OPT record, which ends at offset end, and reports whether it is
+// parseOptions parses the RDATA of an OPT record, which ends at offset end, and reports whether it is
 // well formed.
-func (q *Query) options(data []byte, end int) bool {
+func (q *Query) parseOptions(data []byte, end int) bool {
 	for len(data) > 0 {
-		code, n, rest, ok := cutOption(data)
+		code, value, rest, ok := cutOption(data)
 		if !ok {
 			return false
 		}
 		switch code {
 		case OptionCookie:
-			if n != ClientCookieLen && (n < 16 || n > 40) {
+			if n := len(value); n != ClientCookieLen && (n < 16 || n > 40) { // RFC 7873 section 4
 				return false
 			}
-			q.CookieAt = end - len(rest) - n
+			q.CookieAt = end - len(rest) - len(value)
 		case OptionSubnet:
-			if !validSubnet(data[4 : 4+n]) {
+			if !validSubnet(value) {
 				return false
 			}
-			q.SubnetAt = end - len(rest) - n
+			q.SubnetAt = end - len(rest) - len(value)
 		case optKeepalive:
 			// Clients send no value (RFC 7828 section 3.2.1). A value is not an error here,
 			// because the option must be ignored over UDP (section 3.3.1).
-			q.Keepalive = q.Keepalive || n == 0
+			q.Keepalive = q.Keepalive || len(value) == 0
 		}
 		data = rest
 	}

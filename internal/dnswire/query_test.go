@@ -53,13 +53,13 @@ func TestParseQuery(t *testing.T) {
 	}
 	tests := []test{
 		{"plain", query(0, qA), Accept, base},
-		{"root", query(0, "\x00\x00\x02\x00\x01"), Accept, with(func(q *Query) { q.NameLen, q.Type = 1, TypeNS })},
+		{"root", query(0, "\x00\x00\x02\x00\x01"), Accept, with(func(q *Query) { q.NameLen, q.Type = 1, dns.TypeNS })},
 		{
 			"flags as sent",
 			append(header(FlagAA|FlagTC|FlagRD|FlagRA|1<<6|FlagAD|FlagCD|9, 1, 0, 0, 0), qA...), Accept,
 			with(func(q *Query) { q.Flags = FlagAA | FlagTC | FlagRD | FlagRA | 1<<6 | FlagAD | FlagCD | 9 }),
 		},
-		{"class CH", query(0, qWWW, TypeTXT, uint16(3)), Accept, with(func(q *Query) { q.Type, q.Class = TypeTXT, 3 })},
+		{"class CH", query(0, qWWW, dns.TypeTXT, uint16(3)), Accept, with(func(q *Query) { q.Type, q.Class = dns.TypeTXT, 3 })},
 		{"trailing bytes", query(0, qA, "trailing"), Accept, base},
 		{"trailing OPT that is not counted", query(0, qA, opt), Accept, base},
 

@@ -61,7 +61,7 @@ func TestTooLongWhenPacked(t *testing.T) {
 	}{{"fits", 1000, true}, {"too long", 2000, false}} {
 		t.Run(tt.name, func(t *testing.T) {
 			name := []byte("\x04_dns\x04_udp\x07example\x03com\x00")
-			wire := dnswire.AppendQuery(nil, 1, dnswire.FlagQR, name, dnswire.TypeSRV, dnswire.ClassIN, nil)
+			wire := dnswire.AppendQuery(nil, 1, dnswire.FlagQR, name, dns.TypeSRV, dnswire.ClassIN, nil)
 			dnswire.SetCounts(wire, 1, uint16(tt.records), 0, 0)
 			for i := range tt.records {
 				wire = append(wire, 0xc0, 12)
