@@ -72,7 +72,7 @@ func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duratio
 		return
 	}
 	var value *programAnswer
-	if e.Len() <= dnsHeaderLen+len(name)+4+int(programLimitMAX_BODY) { // View visits every record, on each hit in the daemon
+	if e.Len() <= dnsHeaderLen+len(name)+4+int(programLimitMAX_BODY) { // otherwise each hit on a large answer would pay for View
 		value = packAnswer(e.View())
 	}
 	if value == nil {
@@ -86,7 +86,7 @@ func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duratio
 	}
 	q := question{string(name), qtype}
 	a.version++
-	value.Version, value.Check = a.version, a.version
+	value.Version, value.Check = a.version, a.version // the kernel compares them to detect a torn read
 	value.Question, value.NameLength, value.Slot = *q.kernel(), uint16(len(name)), uint32(i)
 	value.Stored, value.Expires = kernelNow-nanos(now-e.Stored()), kernelNow+nanos(e.TTL(now))
 	a.slots[i], a.index[q] = slot{q, e, value.Expires, a.slots[i].referenced}, i
@@ -107,8 +107,9 @@ func packAnswer(v cache.View) *programAnswer {
 	for i, n := range v.Counts {
 		a.Counts[i] = bits.ReverseBytes16(n)
 	}
-	if copy(a.Ttls[:], v.TTLs); v.Fixed {
-		a.Records = 0 // it only counts the TTLs to age
+	copy(a.Ttls[:], v.TTLs)
+	if v.Fixed {
+		a.Records = 0 // the kernel ages that many TTLs
 	}
 	copy(a.Body[copy(a.Body[:], v.Records):], optRecord)
 	if v.Rotating > 1 { // the cache only rotates records of equal length

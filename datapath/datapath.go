@@ -46,12 +46,6 @@ type Handler interface {
 	AnswerUsed(name []byte, qtype uint16)
 }
 
-// Errors wrapped by New.
-var (
-	ErrPermission   = errors.New("not permitted")
-	ErrNotSupported = errors.New("not supported by this kernel")
-)
-
 // Datapath owns the eBPF programs and their maps. It is safe for concurrent use.
 type Datapath struct {
 	conf    Config
@@ -67,6 +61,8 @@ type Datapath struct {
 	links    links
 	steering steering
 
+	// Each socket has its own mark, which tells the programs what to do with its frames. See enum mark
+	// in bpf/datapath.c.
 	replySocket, reinjectSocket, replaySocket, countOnlySocket, uncountedSocket *socket
 
 	inFlight inFlight
@@ -83,8 +79,8 @@ type Datapath struct {
 	workers   sync.WaitGroup // the goroutines that Close waits for
 }
 
-// New loads the programs without attaching them. If the cause of an error is known, it wraps
-// ErrPermission or ErrNotSupported.
+// New loads the programs without attaching them. If the cause of an error is known, the error
+// names the remedy.
 func New(conf Config) (*Datapath, error) {
 	conf.HeartbeatTimeout = max(cmp.Or(conf.HeartbeatTimeout, time.Second), 500*time.Millisecond)
 	d := &Datapath{conf: conf, share: newReaderShare(), stop: make(chan struct{})}
@@ -165,12 +161,12 @@ func explainLoadError(err error) error {
 	var rejected *ebpf.VerifierError
 	switch {
 	case errors.As(err, &rejected):
-		err = fmt.Errorf("%w: the verifier rejected the program; it needs Linux 5.10, and before 6.12 the capability PERFMON: %w", ErrNotSupported, err)
+		err = fmt.Errorf("not supported by this kernel: the verifier rejected the program; it needs Linux 5.10, and before 6.12 the capability PERFMON: %w", err)
 	case errors.Is(err, fs.ErrPermission):
-		err = fmt.Errorf("%w: give the container the capabilities BPF, NET_ADMIN and NET_RAW (before Linux 6.12 also PERFMON, "+
-			"before 5.11 also SYS_RESOURCE), and a seccomp profile, SCC and SELinux type (spc_t) that allow bpf(2); a user other than root also needs the binary's file capabilities: %w", ErrPermission, err)
+		err = fmt.Errorf("not permitted: give the container the capabilities BPF, NET_ADMIN and NET_RAW (before Linux 6.12 also PERFMON, "+
+			"before 5.11 also SYS_RESOURCE), and a seccomp profile, SCC and SELinux type (spc_t) that allow bpf(2); a user other than root also needs the binary's file capabilities: %w", err)
 	case errors.Is(err, ebpf.ErrNotSupported), errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENOSYS):
-		err = fmt.Errorf("%w: it needs Linux 5.10 or later with eBPF enabled: %w", ErrNotSupported, err)
+		err = fmt.Errorf("not supported by this kernel: it needs Linux 5.10 or later with eBPF enabled: %w", err)
 	}
 	return fmt.Errorf("load the eBPF datapath: %w", err)
 }
@@ -186,7 +182,7 @@ func (d *Datapath) CheckPermissions() error {
 	return err
 }
 
-// calibrateClock relates Go's monotonic clock to CLOCK_MONOTONIC, which saves now a system call.
+// calibrateClock relates Go's monotonic clock to CLOCK_MONOTONIC, so that d.now needs no system call.
 // It keeps the best of several samples because the thread may be preempted between two readings.
 func (d *Datapath) calibrateClock() error {
 	d.started = time.Now()
@@ -222,6 +218,7 @@ func (d *Datapath) Serve(h Handler) error {
 	return fmt.Errorf("read the datapath's ring buffer: %w", err)
 }
 
+// start runs the background goroutines. It returns false after Close.
 func (d *Datapath) start(h Handler) bool {
 	d.lifecycle.Lock()
 	defer d.lifecycle.Unlock()

@@ -25,7 +25,7 @@ type Dataplane struct {
 	// Serving are those of Endpoints that probes are sent to. A probe to the ClusterIP would not be
 	// translated, since it comes from no socket.
 	Serving []netip.Addr
-	// Local are the addresses of the DNS pods on this node. Their veths are entries.
+	// Local are the addresses of the DNS pods on this node. Replies enter the node through their veths.
 	Local []netip.Addr
 }
 
@@ -46,13 +46,13 @@ func sameFamily(addrs []netip.Addr, as netip.Addr) []netip.Addr {
 	return slices.DeleteFunc(slices.Clone(addrs), func(a netip.Addr) bool { return a.Is4() != as.Is4() })
 }
 
-// An entry is an interface on which replies from kube-dns can enter the node.
-type entry struct {
+// An entryInterface is an interface on which replies from kube-dns can enter the node.
+type entryInterface struct {
 	name     string
 	ethernet bool // its packets have an Ethernet header
 }
 
-// isEntry reports whether an interface that is not a pod's is an entry.
+// isEntry reports whether an interface that is not a pod's is an entryInterface.
 func isEntry(iface netlink.Link, uplinks []int) bool {
 	// Bonds, VLANs and bridges receive their packets from these. No kind is listed that could carry
 	// the reply of a DNS proxy on the node, as the veth cilium_net does.
@@ -62,7 +62,7 @@ func isEntry(iface netlink.Link, uplinks []int) bool {
 }
 
 // entries returns the interfaces to watch, by index. A nil Dataplane has none.
-func (p *Dataplane) entries(t *topology, owner func(netip.Addr) (ifindex int)) map[int]entry {
+func (p *Dataplane) entries(t *topology, owner func(netip.Addr) (ifindex int)) map[int]entryInterface {
 	if p == nil {
 		return nil
 	}
@@ -70,7 +70,7 @@ func (p *Dataplane) entries(t *topology, owner func(netip.Addr) (ifindex int)) m
 	for _, addr := range p.Local {
 		ifindex := owner(addr)
 		if pod, ok := t.pods[ifindex]; ok && !pod.netkit {
-			entries[ifindex] = entry{pod.name, true}
+			entries[ifindex] = entryInterface{pod.name, true}
 		}
 	}
 	return entries
@@ -78,7 +78,7 @@ func (p *Dataplane) entries(t *topology, owner func(netip.Addr) (ifindex int)) m
 
 // watchEntries attaches the entry programs to exactly the given interfaces, and then lets probes
 // go to the endpoints of p.
-func (l *links) watchEntries(p *Dataplane, entries map[int]entry) (err error) {
+func (l *links) watchEntries(p *Dataplane, entries map[int]entryInterface) (err error) {
 	for ifindex, h := range l.entries {
 		if _, wanted := entries[ifindex]; !wanted || h.check() != nil {
 			err = errors.Join(err, h.Close())
@@ -120,11 +120,11 @@ func (l *links) probeTarget(k Key) (netip.Addr, programWatch, error) {
 	if p == nil {
 		return k.Server, programWatchWATCH_VETH, nil
 	}
-	// An entry cannot tell which veth the reply would have reached.
+	// The entry program cannot tell which veth the reply would have reached.
 	if l.pods.isForeign(k.Ifindex, k.Client) {
 		return netip.Addr{}, 0, errSpoofed
 	}
-	// The reply of a new endpoint would be indirect until its entry is watched.
+	// The reply of a new endpoint would be indirect until its entry interface is watched.
 	watched := *l.watched.Load()
 	targets := slices.DeleteFunc(sameFamily(p.Serving, k.Server), func(a netip.Addr) bool { return !watched[a] })
 	if len(targets) == 0 {

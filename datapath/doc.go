@@ -15,6 +15,10 @@
 // Beside a network plugin that forwards in eBPF, the Service's endpoints are intercepted too, and
 // dnsguard_entry consumes the probes' replies where they enter the node. See [Dataplane].
 //
+// Start with packet.go, the life of a delivered packet, and heartbeat.go, which fails open. links.go
+// attaches the programs, and cache.go fills the kernel's cache. The programs are in bpf/, and the
+// identifiers that start with "program" are generated from them.
+//
 // # Invariants
 //
 //   - A delivered packet ends exactly once, and is reinjected at most once. [Datapath.Pause] and

@@ -28,6 +28,11 @@ const (
 	LinkEntry            // a DNS pod's; see Dataplane.Local
 )
 
+// exempt reports whether a veth in this state is deliberately not intercepted.
+func (s LinkState) exempt() bool {
+	return s == LinkBandwidthLimited || s == LinkNetkit || s == LinkEntry
+}
+
 // Link is the node's end of a pod's veth.
 type Link struct {
 	Name  string
@@ -172,7 +177,7 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 		return fmt.Errorf("open a netlink socket: %w", err)
 	}
 	defer routes.Close()
-	var notBefore time.Time
+	var notBefore time.Time // only veths that appear while the programs are in use get cniGrace
 	if l.clsact && l.active {
 		notBefore = time.Now().Add(l.grace)
 	}
@@ -204,10 +209,10 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 	entries := s.Dataplane.entries(t, l.pods.owner)
 	for _, v := range l.veths {
 		switch state, why := l.exemption(v, s, t, entries); {
-		case state != LinkWaiting && v.State != state:
+		case state.exempt() && v.State != state:
 			reset(v)
 			v.State, v.Err, err = state, why, errors.Join(err, removeLeftovers(v.Index))
-		case state == LinkWaiting && !v.pending() && v.State != LinkAttached:
+		case !state.exempt() && v.State.exempt():
 			v.State, v.Err, v.notBefore = LinkWaiting, nil, notBefore
 		}
 	}
@@ -223,7 +228,7 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 
 // exemption returns the state of a veth that must not be intercepted, with its Link.Err, and
 // LinkWaiting for any other.
-func (l *links) exemption(v *veth, s *Settings, t *topology, entries map[int]entry) (LinkState, error) {
+func (l *links) exemption(v *veth, s *Settings, t *topology, entries map[int]entryInterface) (LinkState, error) {
 	_, isEntry := entries[v.Index]
 	switch {
 	case t.pods[v.Index].netkit: // the plugin's programs run before tc's, so a probe would skip the policies

@@ -243,11 +243,11 @@ func TestTopology(t *testing.T) {
 	}, 2)
 	want := &topology{
 		pods:     map[int]podVeth{4: {netns: 1}, 6: {master: 5, netns: 2}, 9: {master: 8, netns: 3}, 11: {netns: 4, netkit: true}},
-		entries:  map[int]entry{2: {}, 12: {}, 14: {ethernet: true}},
+		entries:  map[int]entryInterface{2: {}, 12: {}, 14: {ethernet: true}},
 		macs:     map[programMac]uint8{},
 		ovsPorts: map[uint32]uint8{9: 1},
 	}
-	if diff := cmp.Diff(want, got, cmp.AllowUnexported(topology{}, podVeth{}, entry{})); diff != "" {
+	if diff := cmp.Diff(want, got, cmp.AllowUnexported(topology{}, podVeth{}, entryInterface{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

@@ -138,9 +138,11 @@ func (d *Datapath) Discard(p *Packet) {
 	}
 }
 
+// reinject is like Reinject, but leaves p in inFlight until the Handler ends it too.
 func (d *Datapath) reinject(p *Packet, why Reason) { d.reinjectFrom(p.end(), p, why) }
 
-// reinjectFrom reinjects a packet that the caller has ended, unless that was done before.
+// reinjectFrom reinjects a packet that the caller has just ended. was is its previous state, which
+// keeps it from being sent twice.
 func (d *Datapath) reinjectFrom(was packetState, p *Packet, why Reason) {
 	switch {
 	case was == packetReinjected:

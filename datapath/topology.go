@@ -16,8 +16,8 @@ import (
 type topology struct {
 	pods     map[int]podVeth // by ifindex
 	macs     map[programMac]uint8
-	ovsPorts map[uint32]uint8 // the pods' veths that are ports of Open vSwitch
-	entries  map[int]entry    // by ifindex, without the DNS pods' veths
+	ovsPorts map[uint32]uint8       // the pods' veths that are ports of Open vSwitch
+	entries  map[int]entryInterface // by ifindex, without the DNS pods' veths
 }
 
 type podVeth struct {
@@ -53,7 +53,7 @@ func readTopology() (*topology, error) {
 // newTopology takes every veth with a peer in another network namespace for a pod's, except for
 // the uplinks of a node that is itself a container.
 func newTopology(all []netlink.Link, uplinks ...int) *topology {
-	t := &topology{pods: map[int]podVeth{}, macs: map[programMac]uint8{}, ovsPorts: map[uint32]uint8{}, entries: map[int]entry{}}
+	t := &topology{pods: map[int]podVeth{}, macs: map[programMac]uint8{}, ovsPorts: map[uint32]uint8{}, entries: map[int]entryInterface{}}
 	var ovs []int
 	for _, iface := range all {
 		a := iface.Attrs()
@@ -63,7 +63,7 @@ func newTopology(all []netlink.Link, uplinks ...int) *topology {
 		case iface.Type() == "openvswitch":
 			ovs = append(ovs, a.Index)
 		case isEntry(iface, uplinks):
-			t.entries[a.Index] = entry{a.Name, a.EncapType == "ether"}
+			t.entries[a.Index] = entryInterface{a.Name, a.EncapType == "ether"}
 		}
 		if len(a.HardwareAddr) == 6 {
 			t.macs[programMac{Bytes: [6]byte(a.HardwareAddr)}] = 1
