@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"syscall"
 
 	"github.com/dnsguard/dnsguard/internal/util/probe"
 )
@@ -41,9 +40,8 @@ func (c Config) CheckFallback(ctx context.Context) error {
 // over UDP and TCP. The server must be in Listener.Servers but need not be in
 // Listener.Host, so the path can be tested before clients depend on it.
 func CheckRedirect(ctx context.Context, server netip.Addr) error {
-	d := &net.Dialer{Control: func(_, _ string, c syscall.RawConn) error { return setPriority(c, priorityCheck) }}
 	for _, network := range []string{"udp", "tcp"} {
-		if err := probe.Ping(ctx, d, network, netip.AddrPortFrom(server, dnsPort)); err != nil {
+		if err := probe.Ping(ctx, dialerWith(priorityCheck), network, netip.AddrPortFrom(server, dnsPort)); err != nil {
 			return err
 		}
 	}

@@ -79,10 +79,10 @@ func (c Config) Validate() error {
 		}
 	}
 	// A reply from kube-dns does not show which of two addresses the client queried.
-	if a, b, found := sameFamily(c.Addresses); found {
+	if a, b, found := twoInOneFamily(c.Addresses); found {
 		return fmt.Errorf("listen: %v and %v are in the same IP family: keep one", a, b)
 	}
-	if a, b, found := sameFamily(c.ClusterIPs); found {
+	if a, b, found := twoInOneFamily(c.ClusterIPs); found {
 		return fmt.Errorf("kubernetes.dnsService: ClusterIPs %v and %v are in the same IP family: keep one", a, b)
 	}
 	if c.Zone == 0 || c.Zone == math.MaxUint16 {
@@ -91,7 +91,7 @@ func (c Config) Validate() error {
 	return nil
 }
 
-func sameFamily(addrs []netip.Addr) (a, b netip.Addr, found bool) {
+func twoInOneFamily(addrs []netip.Addr) (a, b netip.Addr, found bool) {
 	for i, a := range addrs {
 		if b, found := inFamily(addrs[i+1:], a); found {
 			return a, b, true

@@ -35,6 +35,9 @@
 //
 // A reply's source address thus identifies the address that the client queried.
 //
+// fallback.go and listener.go build the tables from the parts in rule.go. manager.go
+// decides when to write them, and nftables.go encodes the transactions.
+//
 // # Invariants
 //
 //   - The listener table fails open. The kernel deletes it when the process exits

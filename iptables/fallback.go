@@ -17,7 +17,7 @@ const (
 // since the process can be killed at any time.
 func (c Config) fallbackTable(n node) table {
 	query := chain{name: "query"}
-	query.add(priority(priorityLocal), notrack(), accept()) // or kube-proxy would translate a ClusterIP
+	query.add(socketPriority(priorityLocal), notrack(), accept()) // or kube-proxy would translate a ClusterIP
 	add := func(server netip.Addr, match, action rule) {
 		switch h, _ := n.holder(server); {
 		case !h.Abandoned && !n.noFib: // follows an interface as it comes and goes
@@ -29,7 +29,7 @@ func (c Config) fallbackTable(n node) table {
 	for a, match := range c.fromOtherHosts(n) {
 		add(a, match, drop())
 	}
-	for _, server := range c.servers() {
+	for _, server := range c.fallbackServers() {
 		match, action := c.toKubeDNS(server)
 		add(server, match, action)
 	}
@@ -65,9 +65,9 @@ func (c Config) fallbackTable(n node) table {
 	return t
 }
 
-// servers returns the addresses that can be sent to kube-dns: the link-local
-// addresses that have a ClusterIP in their family, then the ClusterIPs.
-func (c Config) servers() (servers []netip.Addr) {
+// fallbackServers returns the addresses whose queries can be sent to kube-dns: the
+// link-local addresses that have a ClusterIP in their family, then the ClusterIPs.
+func (c Config) fallbackServers() (servers []netip.Addr) {
 	for _, a := range c.Addresses {
 		if ip, ok := inFamily(c.ClusterIPs, a); ok && ip != a {
 			servers = append(servers, a)

@@ -50,11 +50,11 @@ func (c Config) listenerTable(n node) table {
 		restoreAddr = chain{"restore_address", "filter", unix.NF_INET_LOCAL_IN, afterRaw, nil}
 		deliver     = chain{"deliver", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, nil}
 	)
-	host.add(priority(priorityBusy), portSet(busySet).update(l.HeartbeatTimeout), drop())
-	host.add(priority(priorityAlive), portSet(pausedSet).remove())
-	host.add(priority(priorityAlive), portSet(aliveSet).update(l.HeartbeatTimeout), drop())
-	host.add(priority(priorityPaused), portSet(pausedSet).update(l.HeartbeatTimeout), drop())
-	host.add(priority(priorityLocal), accept())
+	host.add(socketPriority(priorityBusy), portSet(busySet).update(l.HeartbeatTimeout), drop())
+	host.add(socketPriority(priorityAlive), portSet(pausedSet).remove())
+	host.add(socketPriority(priorityAlive), portSet(aliveSet).update(l.HeartbeatTimeout), drop())
+	host.add(socketPriority(priorityPaused), portSet(pausedSet).update(l.HeartbeatTimeout), drop())
+	host.add(socketPriority(priorityLocal), accept())
 	for a, match := range c.fromOtherHosts(n) {
 		if !n.yields(a) {
 			pods.add(match, drop())
@@ -75,7 +75,7 @@ func (c Config) listenerTable(n node) table {
 	replies.add(sport.isNot(l.Port), accept())
 	restoreAddr.add(dport.isNot(dnsPort), accept())
 	deliver.add(dport.isNot(dnsPort), accept())
-	deliver.add(priority(priorityLocal), accept())
+	deliver.add(socketPriority(priorityLocal), accept())
 
 	for _, server := range l.Servers {
 		private, socket := ListenerAddr(server), c.Socket(server).Addr()
@@ -106,7 +106,7 @@ func (c Config) listenerTable(n node) table {
 
 	// The fallback table yields to NodeLocal DNSCache as soon as its interface exists,
 	// which is before it listens. While the daemon runs, it yields after a probe instead.
-	for _, server := range c.servers() {
+	for _, server := range c.fallbackServers() {
 		if _, held := n.holder(server); !held {
 			match, action := c.toKubeDNS(server)
 			host.add(match, portSet(aliveSet).contains(), action)
@@ -126,7 +126,7 @@ func (c Config) listenerTable(n node) table {
 // (SO_BINDTODEVICE), which no rule can recognize beforehand.
 func (c Config) addUndo(t *table) {
 	undo := chain{name: "undo"}
-	undo.add(priority(priorityCheck), ret()) // kube-dns must not answer a check
+	undo.add(socketPriority(priorityCheck), ret()) // kube-dns must not answer a check
 	for _, server := range c.Listener.Servers {
 		ip, ok := inFamily(c.ClusterIPs, server)
 		if !ok {
@@ -182,9 +182,9 @@ func (c Config) addRedirect(t *table, n node, server netip.Addr, forHost, forPod
 		connections.remove(),
 	}
 	host := chain{name: prefix + "_host"}
-	host.add(priority(priorityCheck), jump(redirect.name))
+	host.add(socketPriority(priorityCheck), jump(redirect.name))
 	host.rules = append(host.rules, established...)
-	host.add(priority(priorityExempt), ret())
+	host.add(socketPriority(priorityExempt), ret())
 	if forHost {
 		host.add(jump(admit.name))
 	}

@@ -19,7 +19,7 @@ import (
 // redirectConfig redirects everything that can be redirected.
 func redirectConfig() Config {
 	c := testConfig()
-	c.Listener.Servers, c.Listener.Host, c.Listener.Pods = c.servers(), c.servers(), c.Addresses
+	c.Listener.Servers, c.Listener.Host, c.Listener.Pods = c.fallbackServers(), c.fallbackServers(), c.Addresses
 	return c
 }
 
@@ -118,7 +118,7 @@ func TestRedirect(t *testing.T) {
 	expect(t, "existing connections", early, byKubeDNS)
 	samePort(t, f.Node.Namespace, link4, vip4)
 	for _, network := range []string{"udp", "tcp"} {
-		expect(t, "exempt", connect(t, f.Node.Namespace, net.Dialer{Control: Exempt}, network, c.servers()...), byKubeDNS)
+		expect(t, "exempt", connect(t, f.Node.Namespace, net.Dialer{Control: Exempt}, network, c.fallbackServers()...), byKubeDNS)
 		expect(t, "pod to ClusterIP", connect(t, f.pod.Namespace, net.Dialer{}, network, vip4, vip6), byKubeDNS)
 	}
 

@@ -65,14 +65,14 @@ func (m *Manager) Sync(c Config) Status {
 // inspect reads the node's holders and uplinks. After an error the previous ones remain.
 func (m *Manager) inspect(c Config) error {
 	var holders []Holder
-	for _, a := range c.servers() {
+	for _, a := range c.fallbackServers() {
 		name, err := LocalInterface(a)
 		h := Holder{Addr: a, Interface: name}
 		if name == nodeLocalInterface {
 			// A process without a listener only observes. It begins no takeover, but it
 			// continues an earlier process's, on which pods depend.
 			if h.Abandoned, err = m.tookOver(a); h.Abandoned || c.Listener.Port != 0 {
-				h.Abandoned = abandoned(a, h.Abandoned)
+				h.Abandoned = refusesQueries(a, h.Abandoned)
 			}
 		}
 		if err != nil {
@@ -151,7 +151,7 @@ func deleteTables(names ...string) error {
 type installer struct {
 	conn    *netlink.Conn // the table's owner, if it has one
 	release func()        // closes a duplicate of the owner
-	text    string        // the table last written
+	text    string        // the table last written; "" if the kernel's is not known to be ours
 	rules   []string      // its dump at that time
 }
 

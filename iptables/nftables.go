@@ -24,7 +24,8 @@ const (
 	headerSize = 4
 )
 
-// batch is an nftables transaction. The kernel applies it atomically.
+// batch is an nftables transaction. The kernel applies it atomically. google/nftables
+// (v0.3.0) encodes only the expressions, because it cannot create a table with an owner.
 type batch []netlink.Message
 
 func (b *batch) add(kind uint16, attrs ...netlink.Attribute) {

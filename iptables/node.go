@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -86,13 +84,12 @@ func routedTo(a netip.Addr, kind int) (link netlink.Link, err error) {
 	return link, nil // other errors mean that there is no route or interface
 }
 
-// abandoned probes port 53 of a local address. It returns true after a refusal, false
+// refusesQueries probes port 53 of a local address. It returns true after a refusal, false
 // after a response, and otherwise the previous result.
-func abandoned(a netip.Addr, previous bool) bool {
+func refusesQueries(a netip.Addr, previous bool) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
-	d := &net.Dialer{Control: func(_, _ string, c syscall.RawConn) error { return setPriority(c, priorityLocal) }}
-	err := probe.Ping(ctx, d, "udp", netip.AddrPortFrom(a, dnsPort))
+	err := probe.Ping(ctx, dialerWith(priorityLocal), "udp", netip.AddrPortFrom(a, dnsPort))
 	return errors.Is(err, unix.ECONNREFUSED) || err != nil && previous
 }
 

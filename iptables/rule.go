@@ -171,8 +171,8 @@ func (f interfaceField) compare(operator string, cmp func([]byte) *expr.Cmp, nam
 	return part(fmt.Sprintf("%s %s%q", keyword, operator, name), meta(expr.MetaKey(f)), cmp(padded))
 }
 
-// priority matches packets from a socket with that SO_PRIORITY.
-func priority(p uint32) rule {
+// socketPriority matches packets from a socket with that SO_PRIORITY.
+func socketPriority(p uint32) rule {
 	return part(fmt.Sprintf("meta priority %x:%x", p>>16, p&0xffff), meta(expr.MetaKeyPRIORITY), equal(host32(p)))
 }
 

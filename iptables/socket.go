@@ -3,6 +3,7 @@ package iptables
 import (
 	"errors"
 	"fmt"
+	"net"
 	"sync"
 	"syscall"
 
@@ -30,6 +31,10 @@ func Exempt(_, _ string, c syscall.RawConn) error {
 		return err
 	}
 	return nil // An unprivileged process cannot have installed the rules either.
+}
+
+func dialerWith(priority int) *net.Dialer {
+	return &net.Dialer{Control: func(_, _ string, c syscall.RawConn) error { return setPriority(c, priority) }}
 }
 
 func setPriority(c syscall.RawConn, priority int) error {
