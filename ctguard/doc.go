@@ -9,7 +9,8 @@
 // # Terms
 //
 // A flow is a conntrack entry. A frontend is a Service address and port. A sweep dumps
-// the flows to all frontends and deletes the stale ones.
+// the flows to all frontends and deletes the stale ones. A flow is translated if DNAT gave
+// it an endpoint.
 //
 // # Data flow
 //

@@ -29,7 +29,7 @@ func ExampleGuard() {
 	g.Update(&ctguard.Snapshot{Services: []ctguard.Service{{
 		Name:  "kube-system/kube-dns",
 		Addrs: []netip.Addr{netip.MustParseAddr("10.96.0.10")},
-		Ports: []ctguard.Port{{Name: "dns", Port: 53, Endpoints: []ctguard.Endpoint{
+		Ports: []ctguard.Port{{Port: 53, Endpoints: []ctguard.Endpoint{
 			{Addr: netip.MustParseAddrPort("10.244.0.4:53"), Serving: true},
 		}}},
 	}}})

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -182,7 +183,8 @@ func (g *Guard) recordError(op Op, err error) {
 func (g *Guard) Stats() Stats {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	s := g.stats.clone()
+	s := g.stats
+	s.Flows, s.Deleted, s.Errors = maps.Clone(s.Flows), maps.Clone(s.Deleted), maps.Clone(s.Errors)
 	for at, e := range g.local.endpoints {
 		if e.unresponsive {
 			s.Unresponsive = append(s.Unresponsive, at)
@@ -220,7 +222,7 @@ func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 	seen.facts.Translated = translated
 	var decisions []Decision
 	for _, f := range flows {
-		if d := seen.classify(f); d.Verdict != Foreign {
+		if d := seen.Decide(f); d.Verdict != Foreign {
 			decisions = append(decisions, d)
 		}
 	}

@@ -50,7 +50,7 @@ func kubeDNS(pods ...string) *ctguard.Snapshot {
 	return &ctguard.Snapshot{Services: []ctguard.Service{{
 		Name:  "kube-system/kube-dns",
 		Addrs: []netip.Addr{addr(vip).Addr()},
-		Ports: []ctguard.Port{{Name: "dns", Port: 53, Endpoints: es}},
+		Ports: []ctguard.Port{{Port: 53, Endpoints: es}},
 	}}}
 }
 

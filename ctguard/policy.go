@@ -114,13 +114,7 @@ func serving(e Endpoint) bool { return e.Serving }
 func ready(e Endpoint) bool   { return e.Serving && !e.Terminating }
 
 // Decide classifies a flow.
-func (p *Policy) Decide(f Flow) (Verdict, Reason) {
-	r := p.reason(f)
-	return r.Verdict(), r
-}
-
-// classify is like Decide but also identifies the frontend.
-func (p *Policy) classify(f Flow) Decision {
+func (p *Policy) Decide(f Flow) Decision {
 	r := p.reason(f)
 	d := Decision{Flow: f, Verdict: r.Verdict(), Reason: r}
 	if t := p.frontends[f.Orig.Dst]; t != nil {

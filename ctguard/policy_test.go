@@ -29,7 +29,7 @@ func kubeDNS(es ...Endpoint) Service {
 	return Service{
 		Name:  "kube-system/kube-dns",
 		Addrs: addrs("10.96.0.10", "fd00:10:96::a"),
-		Ports: []Port{{Name: "dns", Port: 53, Endpoints: es}},
+		Ports: []Port{{Port: 53, Endpoints: es}},
 	}
 }
 
@@ -66,7 +66,7 @@ func TestDecide(t *testing.T) {
 	untranslated := func(c, v string) Flow { return flow(c, v, v) }
 
 	twoPorts := kubeDNS()
-	twoPorts.Ports = []Port{{Name: "dns", Port: 53, Endpoints: []Endpoint{up("10.244.0.3:53")}}, {Name: "alt", Port: 5300, Endpoints: []Endpoint{up("10.244.0.3:5353")}}}
+	twoPorts.Ports = []Port{{Port: 53, Endpoints: []Endpoint{up("10.244.0.3:53")}}, {Port: 5300, Endpoints: []Endpoint{up("10.244.0.3:5353")}}}
 	exposed := kubeDNS(up(podA))
 	exposed.Addrs = append(exposed.Addrs, addrs("192.0.2.53")...)
 	exposedHost := kubeDNS(up("172.30.0.2:53"))
@@ -129,8 +129,8 @@ func TestDecide(t *testing.T) {
 		{"its address, no longer an endpoint", services(exposedHost), Facts{Translated: at("172.30.0.4:53")}, untranslated(client, "172.30.0.4:53"), Untranslated},
 		{
 			"two Services share a load balancer address", services(
-				Service{Name: "a", Addrs: addrs("192.0.2.53"), Ports: []Port{{Name: "dns", Port: 53, Endpoints: []Endpoint{up(podA)}}}},
-				Service{Name: "b", Addrs: addrs("192.0.2.53"), Ports: []Port{{Name: "dns", Port: 53, Endpoints: []Endpoint{up(podB)}}}},
+				Service{Name: "a", Addrs: addrs("192.0.2.53"), Ports: []Port{{Port: 53, Endpoints: []Endpoint{up(podA)}}}},
+				Service{Name: "b", Addrs: addrs("192.0.2.53"), Ports: []Port{{Port: 53, Endpoints: []Endpoint{up(podB)}}}},
 			),
 			Facts{},
 			flow(client, "192.0.2.53:53", podB), Serving,
@@ -177,8 +177,8 @@ func TestDecide(t *testing.T) {
 		{"Service without ports", services(Service{Name: "x", Addrs: addrs("10.96.0.10")}), Facts{}, flow(client, vip4, podA), NoFrontend},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			v, r := NewPolicy(tt.snapshot, tt.facts).Decide(tt.flow)
-			if r != tt.want || v != tt.want.Verdict() {
+			d := NewPolicy(tt.snapshot, tt.facts).Decide(tt.flow)
+			if v, r := d.Verdict, d.Reason; r != tt.want || v != tt.want.Verdict() {
 				t.Errorf("Decide(%v) = %v, %v; want %v, %v", tt.flow, v, r, tt.want.Verdict(), tt.want)
 			}
 		})
@@ -187,7 +187,7 @@ func TestDecide(t *testing.T) {
 
 func TestReasons(t *testing.T) {
 	for r := range numReasons {
-		if r.String() == "unknown" || r.String() == "" {
+		if r.String() == "" {
 			t.Errorf("reason %d has no name", r)
 		}
 	}
@@ -205,17 +205,14 @@ func TestReasons(t *testing.T) {
 		t.Errorf("reasons by verdict (-want +got):\n%s", diff)
 	}
 	for _, v := range append(Verdicts(), Foreign) {
-		if got[v] == 0 || v.String() == "unknown" {
+		if got[v] == 0 || v.String() == "" {
 			t.Errorf("verdict %d", v)
 		}
 	}
 	for s := Waiting; s <= Guarding; s++ {
-		if s.String() == "unknown" || s.Message() == "" {
+		if s.String() == "" || s.Message() == "" {
 			t.Errorf("state %d has no name", s)
 		}
-	}
-	if s := Guarding + 1; s.String() != "unknown" || numReasons.String() != "unknown" || Verdict(9).String() != "unknown" {
-		t.Error("an invalid value has a name")
 	}
 }
 
@@ -318,7 +315,7 @@ func FuzzDecide(f *testing.F) {
 		for range next(3) {
 			svc := Service{Name: "s", Addrs: []netip.Addr{addr(), addr()}}
 			for range next(3) {
-				p := Port{Name: "p", Port: port()}
+				p := Port{Port: port()}
 				for range next(5) {
 					p.Endpoints = append(p.Endpoints, Endpoint{Addr: at(), Serving: next(2) == 0, Terminating: next(2) == 0})
 				}
@@ -336,12 +333,13 @@ func FuzzDecide(f *testing.F) {
 		}
 
 		p := NewPolicy(s, facts)
-		v, r := p.Decide(fl)
+		d := p.Decide(fl)
+		v, r := d.Verdict, d.Reason
 		if v != r.Verdict() || r >= numReasons {
 			t.Fatalf("verdict %v for reason %v", v, r)
 		}
-		if v2, r2 := NewPolicy(s, facts).Decide(fl); v != v2 || r != r2 {
-			t.Fatalf("nondeterministic result: %v, %v", r, r2)
+		if again := NewPolicy(s, facts).Decide(fl); again != d {
+			t.Fatalf("nondeterministic result: %v, %v", d, again)
 		}
 		// A naive model: does the frontend have a serving endpoint, and one that is not
 		// terminating?
@@ -394,7 +392,7 @@ func BenchmarkDecide(b *testing.B) {
 	f := flow(client, vip4, podA)
 	b.ReportAllocs()
 	for b.Loop() {
-		if v, _ := p.Decide(f); v != Live {
+		if v := p.Decide(f).Verdict; v != Live {
 			b.Fatal(v)
 		}
 	}

@@ -79,7 +79,7 @@ func (g *Guard) processPending(ctx context.Context) {
 func (g *Guard) takeStale() (stale []Decision) {
 	p := g.policy.Load()
 	g.cache = slices.DeleteFunc(g.cache, func(f Flow) bool {
-		d := p.classify(f)
+		d := p.Decide(f)
 		if d.Reason.Gone() {
 			stale = append(stale, d)
 		}
@@ -127,7 +127,6 @@ func (g *Guard) readEvents(ctx context.Context, l *eventStream) {
 			// The kernel reports an overflow once but keeps dropping events until the queue
 			// is drained, so a second sweep must follow.
 			g.mu.Lock()
-			g.stats.EventsLost++
 			g.pending.sweep, g.pending.followUp = true, true
 			g.mu.Unlock()
 			g.wakeRun()
@@ -145,7 +144,7 @@ func (g *Guard) readEvents(ctx context.Context, l *eventStream) {
 func (g *Guard) handleNewFlow(ctx context.Context, f Flow) {
 	g.mu.Lock()
 	p := g.policy.Load()
-	d := p.classify(f)
+	d := p.Decide(f)
 	if d.Verdict == Foreign {
 		g.mu.Unlock()
 		return

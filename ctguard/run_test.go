@@ -146,9 +146,6 @@ func TestEventsLost(t *testing.T) {
 		if after.Subscribes != before.Subscribes || after.Dumps != before.Dumps+1 {
 			t.Errorf("requests before %+v, after %+v", before, after)
 		}
-		if n := l.guard.Stats().EventsLost; n != 1 {
-			t.Errorf("EventsLost %d", n)
-		}
 		// This event is dropped while the guard drains the queue.
 		l.table.Set(flow(3, vip, podA))
 		time.Sleep(2001 * time.Millisecond)

@@ -23,16 +23,11 @@ type Service struct {
 
 // Port is one UDP port of a Service.
 type Port struct {
-	// Name matches the port to those of the EndpointSlices, whose numbers may differ
-	// between pods.
-	Name string
-
 	// Port is the Service's own port, at each of its addresses.
 	Port uint16
 
-	// Endpoints are all endpoints of the EndpointSlice ports of this name,
-	// of both families, serving or not. The same address may occur in
-	// several slices.
+	// Endpoints are all endpoints of the EndpointSlice ports with this port's name, of
+	// both families, serving or not. The same address may occur in several slices.
 	Endpoints []Endpoint
 }
 

@@ -29,14 +29,10 @@ const (
 
 // String is the state's name in metrics, logs and JSON.
 func (s State) String() string {
-	names := [...]string{
+	return [...]string{
 		Waiting: "waiting", NoService: "no_service", NoFlows: "no_flows",
 		NoDNAT: "no_dnat", IPVS: "ipvs", Guarding: "guarding",
-	}
-	if int(s) < len(names) {
-		return names[s]
-	}
-	return "unknown"
+	}[s]
 }
 
 // Message explains the state to an operator.

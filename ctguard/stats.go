@@ -1,7 +1,6 @@
 package ctguard
 
 import (
-	"maps"
 	"net/netip"
 
 	"github.com/dnsguard/dnsguard/internal/util/histogram"
@@ -43,9 +42,6 @@ type Stats struct {
 	// Errors counts failed operations.
 	Errors map[Op]uint64
 
-	// EventsLost counts overflows of the event socket.
-	EventsLost uint64
-
 	// Sweeps counts complete sweeps.
 	Sweeps uint64
 
@@ -59,12 +55,4 @@ type Stats struct {
 	// Answered lists the endpoints that have answered at least one probe, so no
 	// NetworkPolicy blocks probes to them.
 	Answered []netip.AddrPort
-}
-
-func (s *Stats) clone() Stats {
-	c := *s
-	c.Flows = maps.Clone(s.Flows)
-	c.Deleted = maps.Clone(s.Deleted)
-	c.Errors = maps.Clone(s.Errors)
-	return c
 }

@@ -23,7 +23,7 @@ type sweepResult struct {
 
 // add classifies and records a flow.
 func (r *sweepResult) add(p *Policy, f Flow) {
-	d := p.classify(f)
+	d := p.Decide(f)
 	if d.Verdict == Foreign {
 		return
 	}
@@ -97,7 +97,7 @@ func (g *Guard) deleteFound(ctx context.Context, result *sweepResult) {
 	p := g.policy.Load()
 	var stale []Decision
 	for _, f := range result.stale {
-		if d := p.classify(f.Flow); d.Verdict == Stale {
+		if d := p.Decide(f.Flow); d.Verdict == Stale {
 			stale = append(stale, d)
 		}
 	}

@@ -23,11 +23,7 @@ func Verdicts() []Verdict { return []Verdict{Live, Deferred, Stale} }
 
 // String is the verdict's name in metrics, logs and JSON.
 func (v Verdict) String() string {
-	names := [...]string{Foreign: "foreign", Live: "live", Deferred: "deferred", Stale: "stale"}
-	if int(v) < len(names) {
-		return names[v]
-	}
-	return "unknown"
+	return [...]string{Foreign: "foreign", Live: "live", Deferred: "deferred", Stale: "stale"}[v]
 }
 
 // Reason explains a verdict. Each reason implies exactly one verdict.
@@ -112,7 +108,7 @@ func (r Reason) Gone() bool {
 
 // String is the reason's name in metrics, logs and JSON.
 func (r Reason) String() string {
-	names := [...]string{
+	return [...]string{
 		NotUDP: "not_udp", NoFrontend: "no_frontend", OtherZone: "other_zone",
 		Serving:         "serving",
 		TerminatingBusy: "terminating_busy", TerminatingLast: "terminating_last",
@@ -120,9 +116,5 @@ func (r Reason) String() string {
 		EndpointGone: "endpoint_gone", NotServing: "not_serving",
 		NoEndpoints: "no_endpoints", Untranslated: "untranslated",
 		TerminatingUnresponsive: "terminating_unresponsive", TerminatingIdle: "terminating_idle",
-	}
-	if int(r) < len(names) {
-		return names[r]
-	}
-	return "unknown"
+	}[r]
 }

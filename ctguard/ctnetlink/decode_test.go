@@ -152,7 +152,7 @@ func TestDecodeOffloaded(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, r := p.Decide(f); r != tt.want {
+			if r := p.Decide(f).Reason; r != tt.want {
 				t.Errorf("%+v: %v, want %v", f, r, tt.want)
 			}
 		})

@@ -112,7 +112,7 @@ func snapshotOf(es ...ctguard.Endpoint) *ctguard.Snapshot {
 	return &ctguard.Snapshot{Services: []ctguard.Service{{
 		Name:  "kube-system/kube-dns",
 		Addrs: []netip.Addr{netip.MustParseAddrPort(vip4).Addr(), netip.MustParseAddrPort(vip6).Addr()},
-		Ports: []ctguard.Port{{Name: "dns", Port: 53, Endpoints: es}},
+		Ports: []ctguard.Port{{Port: 53, Endpoints: es}},
 	}}}
 }
 

@@ -53,7 +53,7 @@ func guarded(s *corev1.Service, endpointSlices []*discoveryv1.EndpointSlice) ctg
 	}
 	for _, p := range s.Spec.Ports {
 		if p.Protocol == corev1.ProtocolUDP {
-			g.Ports = append(g.Ports, ctguard.Port{Name: p.Name, Port: uint16(p.Port), Endpoints: endpoints(endpointSlices, p.Name)})
+			g.Ports = append(g.Ports, ctguard.Port{Port: uint16(p.Port), Endpoints: endpoints(endpointSlices, p.Name)})
 		}
 	}
 	return g

@@ -16,7 +16,7 @@ import (
 var equateComparable = cmpopts.EquateComparable(addrPort("[::1]:53"), addrs("::1")[0])
 
 func TestServices(t *testing.T) {
-	dns := ctguard.Port{Name: "dns", Port: 53}
+	dns := ctguard.Port{Port: 53}
 	tests := []struct {
 		name   string
 		change func(*corev1.Service) // of kubeadm's
@@ -42,7 +42,7 @@ func TestServices(t *testing.T) {
 				s.Spec.Ports = append(s.Spec.Ports, corev1.ServicePort{Name: "alt", Protocol: corev1.ProtocolUDP, Port: 5353})
 			},
 			[]string{"10.96.0.10"},
-			[]ctguard.Port{dns, {Name: "alt", Port: 5353}},
+			[]ctguard.Port{dns, {Port: 5353}},
 		},
 		{
 			"LoadBalancer", func(s *corev1.Service) {
