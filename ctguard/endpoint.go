@@ -11,20 +11,24 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
+// phase is what the snapshots say about an endpoint.
+type phase uint8
+
+const (
+	// phaseUnknown: no snapshot has listed it as serving or terminating. It is either newer
+	// than the snapshot or was removed before the guard started, so its flows are deferred
+	// until a probe shows which.
+	phaseUnknown phase = iota
+	phaseReady
+	phaseTerminating // and still serving; kube-proxy keeps its existing flows
+	phaseStopped     // no longer serving, or no longer listed
+)
+
 // endpointRecord is the state of one endpoint. It is protected by Guard.mu.
 type endpointRecord struct {
-	addr netip.AddrPort
-
-	// known is set once a snapshot has listed the endpoint as serving or terminating. An
-	// unknown endpoint is either newer than the snapshot or was removed before the guard
-	// started, so its flows are deferred until a probe shows which.
-	known bool
-
-	// From the latest snapshot:
-
-	serving     bool
-	terminating bool      // and still serving; kube-proxy keeps its existing flows
-	servedAt    time.Time // when it was last listed as serving or terminating
+	addr     netip.AddrPort
+	phase    phase
+	servedAt time.Time // when it was last listed as serving or terminating
 
 	flowAt       time.Time      // when a flow to the unknown endpoint was last seen
 	frontend     netip.AddrPort // the original destination of that flow
@@ -34,29 +38,35 @@ type endpointRecord struct {
 	probing      bool           // probeEndpoint is running
 }
 
+func (e *endpointRecord) known() bool   { return e.phase != phaseUnknown }
+func (e *endpointRecord) serving() bool { return e.phase == phaseReady || e.phase == phaseTerminating }
+
 // update applies the endpoint's conditions from a new snapshot.
 func (e *endpointRecord) update(listed Endpoint, now time.Time) {
-	if e.serving || listed.Serving || listed.Terminating {
+	if e.serving() || listed.Serving || listed.Terminating {
 		e.servedAt = now
 	}
 	e.answered = e.answered && listed.Serving
-	known := e.known || listed.Serving || listed.Terminating
-	terminating := listed.Serving && listed.Terminating
-	if known && !terminating {
-		e.unresponsive = false // the snapshot takes precedence over earlier probes
+	// Ready and stopped take precedence over earlier probes.
+	switch {
+	case ready(listed):
+		e.phase, e.unresponsive = phaseReady, false
+	case listed.Serving:
+		e.phase = phaseTerminating
+	case listed.Terminating || e.known():
+		e.phase, e.unresponsive = phaseStopped, false
 	}
-	e.known, e.serving, e.terminating = known, listed.Serving, terminating
 }
 
 // isSuspect reports whether verdicts depend on probing the endpoint: it is terminating,
 // or it is unknown and had a flow recently.
 func (e *endpointRecord) isSuspect() bool {
-	return e.terminating || !e.known && time.Since(e.flowAt) < unknownTTL
+	return e.phase == phaseTerminating || !e.known() && time.Since(e.flowAt) < unknownTTL
 }
 
 // shouldProbe reports whether the endpoint should be probed. Ready endpoints are probed
 // until they answer once, which shows that no NetworkPolicy blocks the probes.
-func (e *endpointRecord) shouldProbe() bool { return e.isSuspect() || e.serving && !e.answered }
+func (e *endpointRecord) shouldProbe() bool { return e.isSuspect() || e.serving() && !e.answered }
 
 const (
 	// removedTTL is how long a removed endpoint stays known. By then its flows are
@@ -114,7 +124,7 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 		g.mu.Lock()
 		if !e.shouldProbe() {
 			e.probing = false
-			if !e.known {
+			if !e.known() {
 				delete(g.local.endpoints, e.addr)
 				g.policy.Store(g.local.policy())
 			}
@@ -145,7 +155,7 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 		switch {
 		case !e.shouldProbe():
 			pause = 0 // the next iteration returns
-		case e.terminating, e.isSuspect() && r != responsive:
+		case e.phase == phaseTerminating, e.isSuspect() && r != responsive:
 			pause = probeInterval*3/4 + rand.N(probeInterval/2) // jitter across nodes
 		case e.isSuspect() || pause < minProbeBackoff:
 			pause = minProbeBackoff

@@ -60,7 +60,7 @@ func (l *localState) expireRemoved(now time.Time) bool {
 		ttl = removedTTL
 	}
 	maps.DeleteFunc(l.endpoints, func(_ netip.AddrPort, e *endpointRecord) bool {
-		return e.known && !e.serving && now.Sub(e.servedAt) > ttl
+		return e.phase == phaseStopped && now.Sub(e.servedAt) > ttl
 	})
 	return len(l.endpoints) < before
 }
@@ -94,7 +94,7 @@ func (l *localState) policy() *Policy {
 		if e.unresponsive {
 			facts.Unresponsive[at] = true
 		}
-		if e.known && l.probes {
+		if e.known() && l.probes {
 			facts.Known[at] = true
 		}
 	}
