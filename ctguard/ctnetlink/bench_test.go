@@ -52,6 +52,7 @@ func cpuTime(who int) time.Duration {
 
 func benchSweep(b *testing.B, n *namespace, own, all int) {
 	k := n.kernel()
+	received := countBytes(k)
 	one := snapshotOf(up(podA), up(podB))
 	one.Services[0].Addrs = one.Services[0].Addrs[:1]
 	ways := []struct {
@@ -70,10 +71,10 @@ func benchSweep(b *testing.B, n *namespace, own, all int) {
 		for j := range ways {
 			w := ways[(i+j)%len(ways)] // rotate the order
 			n.fill(stale)
-			bytes, before := k.bytes.Load(), cpuTime(w.who)
+			bytes, before := received.Load(), cpuTime(w.who)
 			w.run()
 			cpu[w.name] = append(cpu[w.name], float64(cpuTime(w.who)-before)/1e6)
-			read[w.name] = float64(k.bytes.Load() - bytes)
+			read[w.name] = float64(received.Load() - bytes)
 			n.remove(k, stale)
 			if left := n.entries(k); left != own {
 				b.Fatalf("%d entries left of %d", left, own)

@@ -67,7 +67,7 @@ func TestKernelDecode(t *testing.T) {
 	}
 	defer s.Close()
 	entries, dated := 0, false
-	err = k.exchange(s, make([]byte, dumpSize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
+	err = exchange(s, make([]byte, dumpSize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
 		if h.Type == netlink.Done {
 			return true, errno(data)
 		}
@@ -125,8 +125,8 @@ func TestDecodeErrors(t *testing.T) {
 func TestDecodeOffloaded(t *testing.T) {
 	want := flow("10.244.1.1:1", vip4, podA)
 	tuples := []netfilter.Attribute{
-		tuple(ctaTupleOrig, endOf(want.Orig.Src), endOf(want.Orig.Dst), 0),
-		tuple(ctaTupleReply, endOf(want.Reply.Src), endOf(want.Reply.Dst), 0),
+		tuple(ctaTupleOrig, want.Orig.Src, want.Orig.Dst, 0),
+		tuple(ctaTupleReply, want.Reply.Src, want.Reply.Dst, 0),
 	}
 	status := func(bits uint32) netfilter.Attribute { return attr(ctaStatus, netfilter.Uint32Bytes(bits)) }
 	timer := attr(ctaTimeout, netfilter.Uint32Bytes(100))

@@ -12,13 +12,12 @@ import (
 )
 
 // Settings implements [ctguard.Host] for the calling thread's network namespace.
-func (k *Table) Settings() (t ctguard.Timeouts, ipvs bool, err error) {
-	var err1, err2 error
-	t.Unreplied, err1 = readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout")
-	t.Stream, err2 = readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout_stream")
+func (k *Table) Settings() (_ ctguard.Timeouts, ipvs bool, err error) {
+	unreplied, unrepliedErr := readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout")
+	stream, streamErr := readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout_stream")
 	// In IPVS mode kube-proxy assigns all Service addresses to this interface.
-	_, absent := os.Stat("/proc/sys/net/ipv4/conf/kube-ipvs0")
-	return t, absent == nil, errors.Join(err1, err2)
+	_, statErr := os.Stat("/proc/sys/net/ipv4/conf/kube-ipvs0")
+	return ctguard.Timeouts{Unreplied: unreplied, Stream: stream}, statErr == nil, errors.Join(unrepliedErr, streamErr)
 }
 
 func readSeconds(path string) (time.Duration, error) {

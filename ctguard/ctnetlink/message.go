@@ -62,35 +62,23 @@ func nest(typ uint16, children ...netfilter.Attribute) netfilter.Attribute {
 	return netfilter.Attribute{Type: typ, Nested: true, Children: children}
 }
 
-// side is one end of a tuple. Either field may be zero.
-type side struct {
-	addr netip.Addr
-	port uint16
-}
-
-func endOf(a netip.AddrPort) side { return side{a.Addr(), a.Port()} }
-
-// tuple encodes a UDP tuple and omits zero fields.
-func tuple(typ uint16, src, dst side, zone uint16) netfilter.Attribute {
+// tuple encodes a UDP tuple. It omits a zero address, port or zone.
+func tuple(typ uint16, src, dst netip.AddrPort, zone uint16) netfilter.Attribute {
 	var ips []netfilter.Attribute
 	proto := []netfilter.Attribute{attr(ctaProtoNum, []byte{unix.IPPROTO_UDP})}
-	for _, s := range []struct {
-		side
-		v4, v6, port uint16
-	}{
-		{src, ctaIPv4Src, ctaIPv6Src, ctaProtoSrcPort},
-		{dst, ctaIPv4Dst, ctaIPv6Dst, ctaProtoDstPort},
-	} {
-		switch {
-		case s.addr.Is4():
-			ips = append(ips, attr(s.v4, s.addr.AsSlice()))
-		case s.addr.IsValid():
-			ips = append(ips, attr(s.v6, s.addr.AsSlice()))
+	add := func(end netip.AddrPort, v4Type, v6Type, portType uint16) {
+		switch a := end.Addr(); {
+		case a.Is4():
+			ips = append(ips, attr(v4Type, a.AsSlice()))
+		case a.IsValid():
+			ips = append(ips, attr(v6Type, a.AsSlice()))
 		}
-		if s.side.port != 0 {
-			proto = append(proto, attr(s.port, netfilter.Uint16Bytes(s.side.port)))
+		if end.Port() != 0 {
+			proto = append(proto, attr(portType, netfilter.Uint16Bytes(end.Port())))
 		}
 	}
+	add(src, ctaIPv4Src, ctaIPv6Src, ctaProtoSrcPort)
+	add(dst, ctaIPv4Dst, ctaIPv6Dst, ctaProtoDstPort)
 	t := nest(typ)
 	if len(ips) > 0 {
 		t.Children = append(t.Children, nest(ctaTupleIP, ips...))
@@ -122,12 +110,12 @@ func request(typ netfilter.MessageType, family netfilter.ProtoFamily, flags netl
 // IPv6 addresses are omitted because the kernel inverts their comparison (observed on
 // Linux 6.18).
 func dumpRequest(frontend netip.AddrPort) (netlink.Message, error) {
-	dst, flags := side{port: frontend.Port()}, uint32(filterProtoNum|filterDstPort)
+	dst, flags := netip.AddrPortFrom(netip.Addr{}, frontend.Port()), uint32(filterProtoNum|filterDstPort)
 	if a := frontend.Addr(); a.Is4() && !a.IsUnspecified() {
-		dst.addr, flags = a, flags|filterIPDst
+		dst, flags = frontend, flags|filterIPDst
 	}
 	return request(ctGet, familyOf(frontend.Addr()), netlink.Dump, []netfilter.Attribute{
-		tuple(ctaTupleOrig, side{}, dst, 0),
+		tuple(ctaTupleOrig, netip.AddrPort{}, dst, 0),
 		// Unlike other netfilter attributes, the flags are in host byte order.
 		nest(ctaFilter, attr(ctaFilterOrigFlags, binary.NativeEndian.AppendUint32(nil, flags))),
 	})
@@ -135,7 +123,7 @@ func dumpRequest(frontend netip.AddrPort) (netlink.Message, error) {
 
 // deleteRequest builds a request to delete the entry with f's reply tuple.
 func deleteRequest(f ctguard.Flow) (netlink.Message, error) {
-	attrs := []netfilter.Attribute{tuple(ctaTupleReply, endOf(f.Reply.Src), endOf(f.Reply.Dst), f.Reply.Zone)}
+	attrs := []netfilter.Attribute{tuple(ctaTupleReply, f.Reply.Src, f.Reply.Dst, f.Reply.Zone)}
 	if f.Zone != 0 {
 		attrs = append(attrs, attr(ctaZone, netfilter.Uint16Bytes(f.Zone)))
 	}

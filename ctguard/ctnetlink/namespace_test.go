@@ -230,8 +230,8 @@ func (n *namespace) fill(flows []ctguard.Flow) {
 	}
 	defer s.Close()
 	buf := make([]byte, dumpSize)
-	for start := 0; start < len(flows); start += deleteBatch {
-		part := flows[start:min(start+deleteBatch, len(flows))]
+	for start := 0; start < len(flows); start += deletesPerBatch {
+		part := flows[start:min(start+deletesPerBatch, len(flows))]
 		msgs := make([]netlink.Message, len(part))
 		for i, f := range part {
 			if msgs[i], err = createRequest(f); err != nil {
@@ -269,8 +269,8 @@ func createRequest(f ctguard.Flow) (netlink.Message, error) {
 		status |= statusAssured
 	}
 	attrs := []netfilter.Attribute{
-		tuple(ctaTupleOrig, endOf(f.Orig.Src), endOf(f.Orig.Dst), f.Orig.Zone),
-		tuple(ctaTupleReply, endOf(f.Reply.Src), endOf(f.Reply.Dst), f.Reply.Zone),
+		tuple(ctaTupleOrig, f.Orig.Src, f.Orig.Dst, f.Orig.Zone),
+		tuple(ctaTupleReply, f.Reply.Src, f.Reply.Dst, f.Reply.Zone),
 		attr(ctaStatus, netfilter.Uint32Bytes(status)),
 		attr(ctaTimeout, netfilter.Uint32Bytes(uint32(f.Remaining/time.Second))),
 	}

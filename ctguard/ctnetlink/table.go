@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"net/netip"
-	"sync/atomic"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -17,10 +16,8 @@ import (
 // Table is the conntrack table of a network namespace. It requires CAP_NET_ADMIN and is
 // safe for concurrent use.
 type Table struct {
-	ns   int
+	ns   int // see Open
 	dial func() (transport, error)
-
-	bytes atomic.Uint64 // read from netlink, excluding events; tests use it to verify filtering
 }
 
 var (
@@ -42,7 +39,7 @@ func Open(ns int) (*Table, error) {
 
 // exchange sends requests and passes each reply to fn until fn returns true or an
 // error.
-func (k *Table) exchange(t transport, buf []byte, requests []netlink.Message, fn func(netlink.Header, []byte) (last bool, err error)) error {
+func exchange(t transport, buf []byte, requests []netlink.Message, fn func(netlink.Header, []byte) (last bool, err error)) error {
 	if err := t.send(requests); err != nil {
 		return err
 	}
@@ -51,7 +48,6 @@ func (k *Table) exchange(t transport, buf []byte, requests []netlink.Message, fn
 		if err != nil {
 			return err
 		}
-		k.bytes.Add(uint64(n))
 		err = messages(buf[:n], func(h netlink.Header, data []byte) (err error) {
 			if !last {
 				last, err = fn(h, data)
@@ -63,21 +59,6 @@ func (k *Table) exchange(t transport, buf []byte, requests []netlink.Message, fn
 		}
 	}
 	return nil
-}
-
-// roundTrip sends a request and passes its single reply to fn.
-func (k *Table) roundTrip(req netlink.Message, fn func(netlink.Header, []byte) error) error {
-	t, err := k.dial()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = t.Close() }()
-	return k.exchange(t, make([]byte, replySize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
-		if h.Type == netlink.Error {
-			return true, errno(data)
-		}
-		return true, fn(h, data)
-	})
 }
 
 var (
@@ -112,7 +93,7 @@ func (k *Table) dump(ctx context.Context, frontend netip.AddrPort, yield func(ct
 	// Closing the socket is the only way to abort a dump.
 	defer context.AfterFunc(ctx, func() { _ = t.Close() })()
 	interrupted := false
-	return k.exchange(t, make([]byte, dumpSize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
+	return exchange(t, make([]byte, dumpSize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
 		interrupted = interrupted || h.Flags&netlink.DumpInterrupted != 0 || h.Type == netlink.Overrun
 		switch h.Type {
 		case netlink.Done, netlink.Error:
@@ -132,9 +113,9 @@ func (k *Table) dump(ctx context.Context, frontend netip.AddrPort, yield func(ct
 	})
 }
 
-// deleteBatch is the number of deletes per datagram. Each can produce an error reply
+// deletesPerBatch is the number of deletes per datagram. Each can produce an error reply
 // that takes up to 1 KiB of the receive buffer, which is 208 KiB by default.
-const deleteBatch = 128
+const deletesPerBatch = 128
 
 // Delete implements [ctguard.Table]. Per-direction zones require Linux 4.3.
 func (k *Table) Delete(ctx context.Context, flows []ctguard.Flow) ([]bool, error) {
@@ -145,12 +126,12 @@ func (k *Table) Delete(ctx context.Context, flows []ctguard.Flow) ([]bool, error
 	}
 	defer func() { _ = t.Close() }()
 	var errs []error
-	for start := 0; start < len(flows); start += deleteBatch {
+	for start := 0; start < len(flows); start += deletesPerBatch {
 		if ctx.Err() != nil {
 			return removed, errors.Join(append(errs, context.Cause(ctx))...)
 		}
-		end := min(start+deleteBatch, len(flows))
-		es, err := k.deleteBatch(t, flows[start:end], removed[start:end])
+		end := min(start+deletesPerBatch, len(flows))
+		es, err := deleteBatch(t, flows[start:end], removed[start:end])
 		errs = append(errs, es...)
 		if err != nil {
 			clear(removed[start:end]) // the outcome is unknown
@@ -162,7 +143,7 @@ func (k *Table) Delete(ctx context.Context, flows []ctguard.Flow) ([]bool, error
 
 // deleteBatch deletes one batch. It returns per-flow errors separately from an error
 // that affects the whole batch.
-func (k *Table) deleteBatch(t transport, flows []ctguard.Flow, removed []bool) (each []error, err error) {
+func deleteBatch(t transport, flows []ctguard.Flow, removed []bool) (each []error, err error) {
 	requests := make([]netlink.Message, len(flows))
 	for i, f := range flows {
 		if requests[i], err = deleteRequest(f); err != nil {
@@ -175,7 +156,7 @@ func (k *Table) deleteBatch(t transport, flows []ctguard.Flow, removed []bool) (
 	// acknowledgment of the last request completes the batch.
 	last := uint32(len(requests))
 	requests[last-1].Header.Flags |= netlink.Acknowledge
-	err = k.exchange(t, make([]byte, replySize), requests, func(h netlink.Header, data []byte) (bool, error) {
+	err = exchange(t, make([]byte, replySize), requests, func(h netlink.Header, data []byte) (bool, error) {
 		if h.Type != netlink.Error || h.Sequence == 0 || h.Sequence > last {
 			return false, nil
 		}

@@ -97,6 +97,7 @@ func TestKernelFilter(t *testing.T) {
 	k := n.kernel()
 	flows := mixture(600)
 	n.fill(flows)
+	received := countBytes(k)
 	for _, tt := range []struct {
 		name, frontend string
 		others         int // extra flows that the kernel filter passes
@@ -114,12 +115,12 @@ func TestKernelFilter(t *testing.T) {
 					want = append(want, f)
 				}
 			}
-			before := k.bytes.Load()
+			before := received.Load()
 			if diff := cmp.Diff(sorted(want), collect(t, k, tt.frontend), compareAddrs); diff != "" {
 				t.Errorf("flows (-want +got):\n%s", diff)
 			}
 			const entry = 300 // bytes, at most
-			if read := k.bytes.Load() - before; read > uint64(entry*(1+len(want)+tt.others)) {
+			if read := received.Load() - before; read > uint64(entry*(1+len(want)+tt.others)) {
 				t.Errorf("%d bytes read for %d flows", read, len(want))
 			}
 		})
@@ -139,19 +140,20 @@ func TestKernelFilteredDumpPauses(t *testing.T) {
 		s, err := openSocket(k.ns)
 		return countedTransport{s, e}, err
 	}
+	received := countBytes(k)
 	if got := len(collect(t, k, vip4)); got != 1000 {
 		t.Fatalf("%d flows", got)
 	}
-	least := int64(k.bytes.Load() / dumpSize)
+	least := int64(received.Load() / dumpSize)
 	if got := e.read.Load(); least < 10 || got <= least {
-		t.Errorf("%d bytes in %d datagrams", k.bytes.Load(), got)
+		t.Errorf("%d bytes in %d datagrams", received.Load(), got)
 	}
 }
 
 func TestKernelDeleteManyBatches(t *testing.T) {
 	n := newNamespace(t)
 	k := n.kernel()
-	const many = 5*deleteBatch + 1
+	const many = 5*deletesPerBatch + 1
 	var stale, missing []ctguard.Flow
 	for i := range many {
 		stale = append(stale, flow(fmt.Sprintf("10.244.1.1:%d", 1024+i), vip4, podA))

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -209,4 +210,25 @@ func FuzzMessages(f *testing.F) {
 			t.Fatalf("read %d of %d bytes: %v", n, len(b), err)
 		}
 	})
+}
+
+// countBytes returns a counter of the bytes that k reads from netlink from now on, excluding events.
+func countBytes(k *Table) *atomic.Uint64 {
+	total, dial := new(atomic.Uint64), k.dial
+	k.dial = func() (transport, error) {
+		t, err := dial()
+		return byteCounter{t, total}, err
+	}
+	return total
+}
+
+type byteCounter struct {
+	transport
+	total *atomic.Uint64
+}
+
+func (c byteCounter) receive(buf []byte) (int, error) {
+	n, err := c.transport.receive(buf)
+	c.total.Add(uint64(n))
+	return n, err
 }

@@ -57,10 +57,18 @@ func (k *Table) tableSize() (u Usage, err error) {
 	if err != nil {
 		return u, err
 	}
-	err = k.roundTrip(req, func(h netlink.Header, data []byte) error {
+	t, err := k.dial()
+	if err != nil {
+		return u, err
+	}
+	defer func() { _ = t.Close() }()
+	err = exchange(t, make([]byte, replySize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
+		if h.Type == netlink.Error {
+			return true, errno(data)
+		}
 		_, ad, err := netfilter.DecodeNetlink(netlink.Message{Header: h, Data: data})
 		if err != nil {
-			return err
+			return true, err
 		}
 		for ad.Next() {
 			switch ad.Type() {
@@ -70,7 +78,7 @@ func (k *Table) tableSize() (u Usage, err error) {
 				u.Limit = uint64(ad.Uint32())
 			}
 		}
-		return ad.Err()
+		return true, ad.Err()
 	})
 	return u, err
 }
