@@ -168,7 +168,6 @@ func (a *attempt) observe(wire []byte, rtt time.Duration) {
 		return
 	}
 	x := a.x
-	a.path.observe(x.class, rtt)
 	x.server.rtos[x.class].observe(x.client, rtt)
 	if x.server.Service && dnswire.Rcode(wire) == dnswire.RcodeRefused {
 		a.suspect()
