@@ -117,7 +117,7 @@ func (a *attempt) report(e event) {
 func (a *attempt) evaluate(wire []byte) event {
 	resp, rtt := Response{Server: a.path.Addr, Transport: a.path.Transport}, time.Since(a.sent)
 	size := expandedLen(wire)
-	if size > maxExpanded || !dnswire.IsResponseTo(wire, a.query) { // a wrong guess must end UDP at once
+	if size > maxExpanded || !dnswire.IsResponseTo(wire, a.query) { // before any wait for decoding: a spoofer gets one guess
 		return a.mismatch()
 	}
 	a.observe(wire, rtt)
@@ -168,7 +168,7 @@ func (a *attempt) observe(wire []byte, rtt time.Duration) {
 		return
 	}
 	x := a.x
-	x.server.rtos[x.class].observe(x.client, rtt)
+	x.server.rtos[x.latency].observe(x.client, rtt)
 	if x.server.Service && dnswire.Rcode(wire) == dnswire.RcodeRefused {
 		a.suspect()
 	} else {

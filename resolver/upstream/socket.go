@@ -65,7 +65,7 @@ func (p *socketPool) get(a *attempt, reuse bool) (*socket, error) {
 }
 
 // read delivers datagrams until one is unexpected or the socket fails. The network may repeat the
-// response to an earlier query, which is no guess at the current one.
+// response to an earlier query, which does not count as an attempt to spoof the current one.
 func (s *socket) read(buf []byte) {
 	var answered [][]byte // queries
 	for {

@@ -37,7 +37,7 @@ func (s *server) keepSpare(ctx context.Context) {
 	defer func() { s.spare.Load().close() }()
 	for keepalive := time.Tick(keepaliveInterval); ctx.Err() == nil; {
 		old := s.spare.Load()
-		keep := old.ready() && rand.N(keepalivesPerConn) > 0 // the previous keepalive has had time enough
+		keep := old.ready() && rand.N(keepalivesPerConn) > 0 // ready is false if the previous keepalive is unanswered
 		if old != nil {
 			old.ping(ctx)
 		}
