@@ -16,8 +16,8 @@ const maxPointer = 1<<14 - 1
 // would take milliseconds, however little of it is sent.
 func (e Entry) appendAliased(dst []byte, q *dnswire.Query, o *ReplyOptions, limit int) (_ []byte, aliases uint16, n int, tc bool) {
 	const cnameHeader = 12 // a pointer to the qname, type, class, TTL and RDLENGTH
-	target := e.blob[blobHeader:][:e.blob[blobNameLen]]
-	from, shift := recordsStart(len(target)), q.NameLen+cnameHeader
+	target := e.name()
+	from, shift := e.firstRecord(), q.NameLen+cnameHeader
 	if from+shift > limit {
 		return dst, 0, 0, true
 	}
@@ -37,7 +37,7 @@ func (e Entry) appendAliased(dst []byte, q *dnswire.Query, o *ReplyOptions, limi
 	for i, start := 0, from; i < n; i++ {
 		end, ok := e.relocateRecord(msg, i, start, from, shift)
 		if !ok {
-			n, end, tc = e.fit(from, start, q.DO)
+			n, end, tc = e.fit(start, q.DO)
 			return dst[:base+end], 1, n, tc
 		}
 		start = end
@@ -45,11 +45,12 @@ func (e Entry) appendAliased(dst []byte, q *dnswire.Query, o *ReplyOptions, limi
 	return dst, 1, n, tc
 }
 
-// relocateRecord applies relocate to the i-th record, which begins at msg[start], and returns its end.
+// relocateRecord applies relocate to the owner name and the RDATA of the i-th record, which begins at
+// msg[start], and returns its end.
 func (e Entry) relocateRecord(msg []byte, i, start, from, shift int) (end int, ok bool) {
-	rdata := e.ttlOff(i) + 6
-	end = rdata + int(binary.BigEndian.Uint16(msg[rdata-2:]))
-	skip, names := compressedNames(binary.BigEndian.Uint16(msg[rdata-10:]))
+	ttl, end := e.ttlOff(i), e.recordEnd(i)
+	rrtype, rdata := binary.BigEndian.Uint16(msg[ttl-4:]), ttl+6 // RFC 1035 section 4.1.3
+	skip, names := compressedNames(rrtype)
 	return end, relocate(msg[start:end], 1, from, shift) && relocate(msg[min(rdata+skip, end):end], names, from, shift)
 }
 

@@ -33,8 +33,8 @@ func (c *Cache) PutBelow(key []byte, ancestor Entry, limits TTLPolicy, now time.
 // below also returns the entry's size on the heap. The ancestor is a suffix of the new qname, so every
 // compression pointer moves by the same distance.
 func (e Entry) below(key []byte, limits TTLPolicy) (_ Entry, size int) {
-	ancestor := e.blob[blobHeader:][:e.blob[blobNameLen]]
-	from, shift := recordsStart(len(ancestor)), len(key)-keySuffixLen-len(ancestor)
+	ancestor := e.name()
+	from, shift := e.firstRecord(), len(key)-keySuffixLen-len(ancestor)
 	if e.Len()+shift > dnswire.MaxMsgLen {
 		return Entry{}, 0
 	}

@@ -139,7 +139,7 @@ func (c *Cache) scan(match func(name string) bool, f func(*item)) {
 	items := c.segments.all()
 	c.mu.Unlock()
 	for _, it := range items {
-		if (Entry{blob: it.blob}).Matches(match) {
+		if (Entry{blob: it.blob}).Matches(match) { // it.entry would read it.hit without the lock
 			c.mu.Lock()
 			f(it)
 			c.mu.Unlock()

@@ -173,7 +173,7 @@ func TestLargeAnswerFlood(t *testing.T) {
 			}
 		}
 	}
-	if st := c.Stats(); st.Probation.Entries != others || st.Bytes > st.Size/10 {
+	if st := c.Stats(); c.segments[probation].lru.Len() != others || st.Bytes > st.Size/10 {
 		t.Errorf("want %d small answers and a mostly empty cache, got %+v", others, st)
 	}
 	audit(t, c)

@@ -21,7 +21,7 @@ const (
 	Failed        // the query failed recently; Cache.Failure has the cause
 )
 
-// String returns the kind's metric label.
+// String returns the kind's name.
 func (k Kind) String() string {
 	return [...]string{"miss", "positive", "negative", "stale", "failure"}[k]
 }
@@ -163,6 +163,18 @@ func (e Entry) keyEnd() int { return blobHeader + int(e.blob[blobNameLen]) + key
 
 func (e Entry) key() string { return e.blob[blobHeader:e.keyEnd()] }
 
+// name returns the lowercased qname.
+func (e Entry) name() string { return e.blob[blobHeader:][:e.blob[blobNameLen]] }
+
+// firstRecord returns the offset of the first record in a message.
+func (e Entry) firstRecord() int { return recordsStart(int(e.blob[blobNameLen])) }
+
+// recordEnd returns the offset in a message that follows the i-th record.
+func (e Entry) recordEnd(i int) int {
+	rdata := e.ttlOff(i) + 6 // after the TTL and RDLENGTH
+	return rdata + int(be16(e.body(), rdata-2-e.firstRecord()))
+}
+
 // ttlOff returns the offset of the i-th record's TTL in a message.
 func (e Entry) ttlOff(i int) int { return int(be16(e.blob, e.keyEnd()+2*i)) }
 
@@ -178,7 +190,7 @@ func (e Entry) Matches(match func(name string) bool) bool {
 			return true
 		}
 	}
-	return match(e.blob[blobHeader:][:e.blob[blobNameLen]])
+	return match(e.name())
 }
 
 // Kind returns Positive or Negative, even after expiry, or Miss for the zero Entry.
@@ -205,7 +217,7 @@ func (e Entry) Len() int {
 	if e.blob == "" {
 		return 0
 	}
-	return recordsStart(int(e.blob[blobNameLen])) + len(e.body())
+	return e.firstRecord() + len(e.body())
 }
 
 // TTL returns the time until expiry. It is not positive for an expired or uncacheable

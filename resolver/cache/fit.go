@@ -1,6 +1,6 @@
 package cache
 
-// fit truncates a reply whose records start at from to limit bytes. It returns how many
+// fit truncates a reply to limit bytes. It returns how many
 // records remain, where they end, and whether TC must be set.
 //
 // The additional section is dropped first, then the authority section. That needs no
@@ -8,19 +8,14 @@ package cache
 // answer section that is too long is sent in part, with TC (RFC 2181 section 9), as
 // BIND and CoreDNS do: clients without TCP (musl before 1.2.4, busybox) use what they
 // get. A client with DO gets no records, because a partial RRset fails validation.
-func (e Entry) fit(from, limit int, do bool) (n, end int, tc bool) {
-	body := e.body()
-	endOf := func(i int) int { // of the i-th record
-		ttl := e.ttlOff(i)
-		return ttl + 6 + int(be16(body, ttl+4-from))
-	}
+func (e Entry) fit(limit int, do bool) (n, end int, tc bool) {
 	answers := int(e.count(answer))
 	withAuthority := answers + int(e.count(authority))
 	needed := answers
 	if do || e.Kind() == Negative {
 		needed = withAuthority
 	}
-	for n < withAuthority && endOf(n) <= limit {
+	for n < withAuthority && e.recordEnd(n) <= limit {
 		n++
 	}
 	switch {
@@ -33,9 +28,9 @@ func (e Entry) fit(from, limit int, do bool) (n, end int, tc bool) {
 		n, tc = min(n, answers), true
 	}
 	if n == 0 {
-		return 0, from, tc
+		return 0, e.firstRecord(), tc
 	}
-	return n, endOf(n - 1), tc
+	return n, e.recordEnd(n - 1), tc
 }
 
 // kept returns the section counts of the first n records.

@@ -83,15 +83,15 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 // appendRecords appends the n records that fit into a reply of limit bytes to the entry's own
 // question. dst must end with at least as many bytes as precede them in that reply.
 func (e Entry) appendRecords(dst []byte, q *dnswire.Query, o *ReplyOptions, limit int) (_ []byte, n int, tc bool) {
-	from, body := recordsStart(int(e.blob[blobNameLen])), e.body()
+	from, body := e.firstRecord(), e.body()
 	n, end := e.records(), from+len(body)
 	if end > limit {
-		n, end, tc = e.fit(from, limit, q.DO)
+		n, end, tc = e.fit(limit, q.DO)
 	}
 	dst = append(dst, body[:end-from]...)
 	msg := dst[len(dst)-end:]
 	if first, addrs := e.addresses(); addrs > 1 && n > first {
-		e.rotate(msg, from, min(addrs, n-first), q.ID)
+		e.rotate(msg, min(addrs, n-first), q.ID)
 	}
 	e.age(msg, n, o)
 	return dst, n, tc

@@ -31,15 +31,14 @@ func addressSet(section []dns.RR, sets []rrset, lengths []int) (first, n int) {
 	return first, n
 }
 
-// rotate rewrites the address records of a reply. Its records start at from, and it holds kept
-// address records, which are fewer than the entry's if it is truncated.
-func (e Entry) rotate(msg []byte, from, kept int, id uint16) {
+// rotate rewrites the address records of a reply. It holds kept of them, which are fewer than the
+// entry's if it is truncated.
+func (e Entry) rotate(msg []byte, kept int, id uint16) {
 	first, n := e.addresses()
 	k := rotation(id, n)
-	ttl, body := e.ttlOff(first), e.body()
-	size := e.ttlOff(first+1) - ttl
-	start := ttl + 6 + int(be16(body, ttl+4-from)) - size
-	set := body[start-from:][:n*size]
+	size := e.ttlOff(first+1) - e.ttlOff(first)
+	start := e.recordEnd(first) - size
+	set := e.body()[start-e.firstRecord():][:n*size]
 	msg = msg[start:][:kept*size]
 	copy(msg[copy(msg, set[k*size:]):], set)
 }

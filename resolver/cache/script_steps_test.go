@@ -358,12 +358,11 @@ func (s *script) check(args []string) {
 		"entries": strconv.Itoa(st.Entries()), "evictions": strconv.FormatUint(st.Evictions(), 10),
 		"used": strconv.FormatInt(st.Bytes*100/st.Size, 10), // per cent
 	}
-	for name, seg := range map[string]SegmentStats{
-		"probation": st.Probation, "protected": st.Protected, "negative": st.Negative, "failures": st.Failures,
-	} {
-		facts[name] = strconv.Itoa(seg.Entries)
-		facts[name+".evictions"] = strconv.FormatUint(seg.Evictions, 10)
-		facts[name+".used"] = strconv.FormatInt(seg.Bytes*100/st.Size, 10)
+	for name, id := range map[string]segmentID{"probation": probation, "protected": protected, "negative": negative, "failures": failures} {
+		seg := &s.cache.segments[id]
+		facts[name] = strconv.Itoa(seg.lru.Len())
+		facts[name+".evictions"] = strconv.FormatUint(seg.evictions, 10)
+		facts[name+".used"] = strconv.FormatInt(seg.bytes*100/st.Size, 10)
 	}
 	maps.Copy(facts, s.facts)
 	for _, arg := range args {

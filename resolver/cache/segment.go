@@ -36,8 +36,8 @@ type item struct {
 	blob    string
 	bytes   int32
 	segment segmentID
-	uses    uint8
-	hit     bool
+	uses    uint8 // up to protectAfter; carried over to the answer that replaces it
+	hit     bool  // Lookup has returned this very answer; see Entry.PrefetchDue
 }
 
 func newItem(e Entry, size int) *item {

@@ -1,10 +1,7 @@
 package cache
 
-import "time"
-
 // View exposes an entry's contents, so that the datapath can encode the same replies.
 type View struct {
-	Stored  time.Duration
 	Flags   uint16    // AA, AD and the rcode
 	Counts  [3]uint16 // answer, authority and additional records
 	TTLs    []uint16  // offset of each record's TTL in Records
@@ -16,14 +13,13 @@ type View struct {
 
 // View returns the entry's contents. The Entry must not be zero.
 func (e Entry) View() View {
-	v := View{Stored: e.Stored(), Flags: e.flags() & storedFlags, Fixed: e.flags()&flagFixedTTLs != 0, Records: e.body(), TTLs: make([]uint16, e.records())}
+	v := View{Flags: e.flags() & storedFlags, Fixed: e.flags()&flagFixedTTLs != 0, Records: e.body(), TTLs: make([]uint16, e.records())}
 	for section := range v.Counts {
 		v.Counts[section] = e.count(section)
 	}
 	v.First, v.Rotating = e.addresses()
-	start := recordsStart(int(e.blob[blobNameLen]))
 	for i := range v.TTLs {
-		v.TTLs[i] = uint16(e.ttlOff(i) - start)
+		v.TTLs[i] = uint16(e.ttlOff(i) - e.firstRecord())
 	}
 	return v
 }
