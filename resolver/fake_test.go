@@ -168,11 +168,21 @@ func newTestResolver(t testing.TB, f Forwarder, change ...func(*Settings)) *Reso
 	}
 	t.Cleanup(func() {
 		_ = r.Shutdown(t.Context()) // already cancelled
-		if s := r.Stats(); s.InFlight != 0 || s.Waiters != 0 || len(r.flights.charged) != 0 || len(r.flights.joinable) != 0 {
-			t.Errorf("leaked %d flights, %d waiters, charges %v", s.InFlight, s.Waiters, r.flights.charged)
+		if flights, waiters := r.flights.size(); flights != 0 || waiters != 0 || len(r.flights.charged) != 0 || len(r.flights.joinable) != 0 {
+			t.Errorf("leaked %d flights, %d waiters, charges %v", flights, waiters, r.flights.charged)
 		}
 	})
 	return r
+}
+
+func (t *flightTable) size() (flights, waiters int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.all), t.waiters
+}
+
+func (r Reason) String() string {
+	return [...]string{"none", "overload", "upstream_unusable", "cache_only", "shutdown", "refused"}[r]
 }
 
 // client calls Resolve and collects the results.

@@ -7,8 +7,7 @@ import (
 
 // Event describes a response that was sent to a client.
 type Event struct {
-	Client    netip.Addr
-	Transport Transport
+	Client netip.Addr
 	// Name is in wire form, in the client's case, and empty if the query was malformed. It is
 	// valid only during the call to the observer.
 	Name    []byte
@@ -29,7 +28,7 @@ func (r *Resolver) observe(q *query, o *outcome, rcode uint16, latency time.Dura
 		return
 	}
 	(*observer)(Event{
-		Client: q.Client, Transport: q.Transport, Name: q.header.Name(q.Msg), Type: q.header.Type,
+		Client: q.Client, Name: q.header.Name(q.Msg), Type: q.header.Type,
 		Rcode: rcode, Source: o.source, Latency: latency, Error: o.failure.Text,
 	})
 }

@@ -15,7 +15,7 @@ const (
 	numTransports
 )
 
-// String returns the transport as a metric label.
+// String returns "udp" or "tcp".
 func (t Transport) String() string { return [numTransports]string{"udp", "tcp"}[t] }
 
 // Request is one client query. [Resolver.Resolve] retains neither it nor Msg.
@@ -104,7 +104,7 @@ const (
 	NumSources
 )
 
-// String returns the source as a metric label.
+// String returns the source's name.
 func (s Source) String() string {
 	return [NumSources]string{"cache", "stale", "upstream", "local"}[s]
 }
@@ -120,10 +120,4 @@ const (
 	ReasonCacheOnly        // Request.CacheOnly, and nothing is cached
 	ReasonShutdown
 	ReasonRefused
-	NumReasons
 )
-
-// String returns the reason as a metric label.
-func (r Reason) String() string {
-	return [NumReasons]string{"none", "overload", "upstream_unusable", "cache_only", "shutdown", "refused"}[r]
-}

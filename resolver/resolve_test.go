@@ -91,8 +91,8 @@ func TestCoalescing(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		if s := r.Stats(); s.InFlight != 1 || s.Waiters != 100 {
-			t.Errorf("%d in flight with %d waiters, want 1 with 100", s.InFlight, s.Waiters)
+		if flights, waiters := r.flights.size(); flights != 1 || waiters != 100 {
+			t.Errorf("%d in flight with %d waiters, want 1 with 100", flights, waiters)
 		}
 		close(release)
 		for range 100 {
@@ -108,8 +108,8 @@ func TestCoalescing(t *testing.T) {
 			t.Errorf("TTL 0 was cached: %d upstream queries, want 2", n)
 		}
 		synctest.Wait()
-		if s := r.Stats(); s.InFlight != 0 || s.Waiters != 0 {
-			t.Errorf("%d in flight with %d waiters left", s.InFlight, s.Waiters)
+		if flights, waiters := r.flights.size(); flights != 0 || waiters != 0 {
+			t.Errorf("%d in flight with %d waiters left", flights, waiters)
 		}
 	})
 }

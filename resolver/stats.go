@@ -43,16 +43,14 @@ const (
 // String returns the kind as a metric label.
 func (h Hit) String() string { return [NumHits]string{"positive", "negative", "failure", "stale"}[h] }
 
-// Stats holds the Resolver's counters and gauges. Kernel hits are not included. Each valid query
+// Stats holds the Resolver's counters. Kernel hits are not included. Each valid query
 // counts as either one hit or one miss, when it completes. For responses, see [Resolver.Observe].
 type Stats struct {
-	Queries  [numTransports]uint64
-	Dropped  uint64 // messages that were not queries
-	Hits     [NumHits]uint64
-	Misses   uint64
-	Shed     [NumShed]uint64
-	InFlight int // upstream queries
-	Waiters  int // client queries that wait for them
+	Queries [numTransports]uint64
+	Dropped uint64 // messages that were not queries
+	Hits    [NumHits]uint64
+	Misses  uint64
+	Shed    [NumShed]uint64
 }
 
 type counters struct {
@@ -85,9 +83,6 @@ func (r *Resolver) Stats() Stats {
 	load(s.Hits[:], c.hits[:])
 	load(s.Shed[:], c.shed[:])
 	load(s.Queries[:], c.queries[:]) // last, so that hits and misses never exceed queries
-	r.flights.mu.Lock()
-	defer r.flights.mu.Unlock()
-	s.InFlight, s.Waiters = len(r.flights.all), r.flights.waiters
 	return s
 }
 

@@ -241,8 +241,8 @@ func TestTCPBacklog(t *testing.T) {
 			go func() { _, _ = conn.Write(bytes.Repeat(one, 1000)) }()
 		}
 		synctest.Wait()
-		if n := srv.resolver.Stats().Waiters; n != conns*maxPipelined {
-			t.Errorf("%d queries are pending, want %d", n, conns*maxPipelined)
+		if n := srv.resolver.Stats().Queries[resolver.TCP]; n != conns*maxPipelined {
+			t.Errorf("%d queries were read before the first response, want %d", n, conns*maxPipelined)
 		}
 		good := pipeConn(t, srv)
 		mustWrite(t, good, one)

@@ -203,8 +203,8 @@ func TestShutdownAnswersEverything(t *testing.T) {
 	if err := <-down; err != nil {
 		t.Error(err)
 	}
-	if s := srv.resolver.Stats(); s.InFlight != 0 {
-		t.Errorf("after shutdown: %+v", s)
+	if s := srv.resolver.Stats(); s.Queries[resolver.UDP] != s.Misses+s.Hits[resolver.HitPositive] {
+		t.Errorf("queries are pending after shutdown: %+v", s)
 	}
 	if _, err := srv.Listen(t.Context(), ep.addr); err == nil {
 		t.Error("serves after shutdown")
@@ -213,7 +213,9 @@ func TestShutdownAnswersEverything(t *testing.T) {
 
 // An unresponsive upstream does not delay Shutdown beyond its deadline.
 func TestShutdownDeadline(t *testing.T) {
+	forwarded := make(chan struct{})
 	f := &fakeForwarder{answer: func(ctx context.Context, _ *dns.Msg) error {
+		close(forwarded)
 		<-ctx.Done()
 		return ctx.Err()
 	}}
@@ -223,9 +225,7 @@ func TestShutdownDeadline(t *testing.T) {
 	if err := conn.WriteMsg(query("example.com.", dns.TypeA)); err != nil {
 		t.Fatal(err)
 	}
-	for srv.resolver.Stats().InFlight == 0 {
-		runtime.Gosched()
-	}
+	<-forwarded
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := srv.Shutdown(ctx); err == nil {
