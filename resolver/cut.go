@@ -46,7 +46,7 @@ func (r *Resolver) lookupCut(s *Settings, q *query, o *outcome, now time.Duratio
 				return false
 			}
 		}
-		q.below, q.belowKey, q.target, q.key = q.target, q.key, target, key
+		q.savedTarget, q.savedKey, q.target, q.key = q.target, q.key, target, key
 	case isFresh(kind) && !exists(e):
 		*o = outcome{entry: r.storeBelow(s, q, e, now), source: SourceCache}
 		return !o.failed()
@@ -57,7 +57,7 @@ func (r *Resolver) lookupCut(s *Settings, q *query, o *outcome, now time.Duratio
 // leaveCut restores q's target, and turns the outcome for the cut into that for the target. It returns
 // false if the target has to be forwarded itself, because the cut got a response other than NXDOMAIN.
 func (r *Resolver) leaveCut(s *Settings, q *query, o *outcome, now time.Duration) (done bool) {
-	q.target, q.key, q.belowKey = q.below, q.belowKey, nil
+	q.target, q.key, q.savedKey = q.savedTarget, q.savedKey, nil
 	switch {
 	case o.failed():
 		return o.reason != ReasonNone || noResponse(o.failure)

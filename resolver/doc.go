@@ -5,16 +5,18 @@
 //	                      │ miss                                        ▲
 //	                     cut ────── NXDOMAIN ───────────────────────────┤
 //	                      └─► join ──► flight ─► Forwarder ─► store ────┤
-//	                            └──────── failure ──┴─► fallback ───────┘
+//	                            └──────── failure ──┴─► onFailure ──────┘
 //
 // A hit is answered on the caller's goroutine without allocating. A miss joins the flight (the
 // upstream query) for its cache key, or starts one. Each flight has a goroutine that completes
-// all its waiters. Start reading at [Resolver.Resolve]; fallback decides between a stale answer,
+// all its waiters. Start reading at [Resolver.Resolve]; onFailure decides between a stale answer,
 // an error and reinjection, in which the caller sends the original packet on to kube-dns.
 // early.go reinjects a query that is still pending after [ReinjectAfter].
 //
-// A name with an NXDOMAIN cut waits for that instead, and is forwarded only if the cut gets another
-// response (cut.go). stale.go has what stands in for an upstream that fails.
+// An NXDOMAIN cut is an ancestor, such as com.cluster.local, whose NXDOMAIN also denies the name. A name
+// that has one waits for that instead, and is forwarded only if the cut gets another response (cut.go).
+// search.go walks the search list for clients that opted in to expansion.
+// stale.go finds the answer that is served when the upstream fails.
 //
 // Invariants:
 //   - A query ends in exactly one way: one reply, or one request to reinject it.

@@ -144,25 +144,18 @@ const (
 	stepAmbiguous = "glibc continues, musl stops"
 )
 
-// sibling returns the other address type, or 0 if qtype is not one.
-func sibling(qtype uint16) uint16 {
-	switch qtype {
-	case dnswire.TypeA:
-		return dnswire.TypeAAAA
-	case dnswire.TypeAAAA:
-		return dnswire.TypeA
-	}
-	return 0
-}
-
-// explainStep queries name for type t and its sibling, and also returns the response
-// for t.
+// explainStep queries name for type t, and returns that response too. Like getaddrinfo, it
+// queries both address types if t is one.
 func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []byte, t uint16) (x ExplainedStep, answer *dns.Msg, err error) {
 	x = ExplainedStep{Name: dnswire.NameString(name), Step: stepNotFound}
-	for _, t := range []uint16{t, sibling(t)} {
-		if t == 0 {
-			continue
-		}
+	types := []uint16{t}
+	switch t {
+	case dnswire.TypeA:
+		types = append(types, dnswire.TypeAAAA)
+	case dnswire.TypeAAAA:
+		types = append(types, dnswire.TypeA)
+	}
+	for _, t := range types {
 		q := upstream.Query{Name: name, Type: t, Class: dnswire.ClassIN, Client: client}
 		_, kind := r.cache.Peek(keyOf(q), r.cache.Now())
 		cut := r.settings.Load().cut(q)

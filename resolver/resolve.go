@@ -25,9 +25,9 @@ type query struct {
 	target    upstream.Query
 	key       []byte
 	expansion *expansion
-	// below and belowKey hold the target while its cut is looked up. belowKey is nil otherwise.
-	below    upstream.Query
-	belowKey []byte
+	// savedTarget and savedKey hold the target while its cut is looked up. savedKey is nil otherwise.
+	savedTarget upstream.Query
+	savedKey    []byte
 }
 
 func (q *query) setTarget(name []byte, qtype uint16) {
@@ -197,11 +197,11 @@ func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found b
 func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) {
 	s := r.settings.Load()
 	for {
-		if q.belowKey != nil && !r.leaveCut(s, q, o, now) && !r.miss(s, q, o, now) {
+		if q.savedKey != nil && !r.leaveCut(s, q, o, now) && !r.miss(s, q, o, now) {
 			return false
 		}
 		if o.failed() {
-			r.fallback(s, q, o, now)
+			r.onFailure(s, q, o, now)
 		} else if o.truncated && q.transparent(s) {
 			o.reason = ReasonUnusable // the client's own query may get the whole answer
 			return true
@@ -222,9 +222,9 @@ func (q *query) reinjectable(s *Settings) bool {
 	return q.Reinject != ReinjectNever && (s.Forwarder.ViaService(q.target.Name) || s.Forwarder.Down(q.target.Name))
 }
 
-// fallback decides what becomes of a failed lookup. Afterwards o is a stale answer, has a reason
+// onFailure decides what becomes of a failed lookup. Afterwards o is a stale answer, has a reason
 // for reinjection, or is the failure to return.
-func (r *Resolver) fallback(s *Settings, q *query, o *outcome, now time.Duration) {
+func (r *Resolver) onFailure(s *Settings, q *query, o *outcome, now time.Duration) {
 	reinject := q.reinjectable(s)
 	if reinject && (o.reason == ReasonOverload || o.reason == ReasonShutdown) {
 		return // kube-dns has not failed, and its answer is better than a stale one

@@ -24,7 +24,7 @@ type Forwarder interface {
 	Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error)
 	// Down reports whether all servers for name, apart from fallbacks, are known to be down.
 	Down(name []byte) bool
-	// HasFallback reports whether a server other than the DNS Service can stand in for them.
+	// HasFallback reports whether a server other than the DNS Service can be asked while they are down.
 	HasFallback(name []byte) bool
 	// ViaService reports whether name is forwarded to the cluster's DNS Service.
 	ViaService(name []byte) bool

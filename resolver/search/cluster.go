@@ -29,7 +29,7 @@ type ClusterName struct {
 	Namespace, Service string // for ServiceName and BelowService
 
 	name, zone []byte
-	top        []byte // the Service's name, or the child of the zone for a LastStep
+	top        []byte // the only suffix that can be a cut: the Service's name, or for a LastStep the child of the zone
 }
 
 // ParseClusterName locates name, which must be at or below zone. The result refers to both.

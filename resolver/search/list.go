@@ -56,9 +56,9 @@ func (l *List) Names(name []byte) [][]byte {
 	return append(names, name)
 }
 
-// written applies kubelet's rules for the search line: it removes exact duplicates and
+// searchLine applies kubelet's rules for the search line: it removes exact duplicates and
 // enforces the limits above.
-func written(domains []string) []string {
+func searchLine(domains []string) []string {
 	var list []string
 	for _, d := range domains {
 		if !slices.Contains(list, d) {
@@ -181,7 +181,7 @@ func (p *Policy) ListOf(pod Pod) *List {
 		return nil
 	}
 	var ok bool
-	if l.Domains, ok = parseDomains(written(append(domains, pod.Searches...))); !ok || len(l.Domains) == 0 {
+	if l.Domains, ok = parseDomains(searchLine(append(domains, pod.Searches...))); !ok || len(l.Domains) == 0 {
 		return nil
 	}
 	if pod.NDots != nil {

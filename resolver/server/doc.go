@@ -12,7 +12,8 @@
 //     bound, the client that uses the most loses a connection.
 //   - An accepted connection is served at once, and counts until the kernel holds no data for it.
 //   - Shutdown answers the queries that the sockets have already received.
-//   - A socket cannot reinject a query: failures end in a stale answer or an error response.
+//   - A query from a socket cannot be passed on to kube-dns (reinjected), as one from the datapath
+//     can: failures end in a stale answer or an error response.
 //
 // Sources: RFC 1035 section 4.2, RFC 7766 (TCP), RFC 7828 (keepalive), recvmmsg(2), socket(7).
 package server

@@ -80,13 +80,13 @@ func newTestServer(t testing.TB, f resolver.Forwarder) *Server {
 	return srv
 }
 
-func serve(t testing.TB, srv *Server, addr string, readers int) *endpoint {
+func serve(t testing.TB, srv *Server, addr string, readers int) *binding {
 	t.Helper()
 	srv.config.Readers = readers
 	if _, err := srv.Listen(t.Context(), netip.MustParseAddrPort(addr)); err != nil {
 		t.Fatal(err)
 	}
-	return srv.endpoints[len(srv.endpoints)-1]
+	return srv.bindings[len(srv.bindings)-1]
 }
 
 // warm puts the A records of an uncached name into the cache.

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// endpoint is a served address and its sockets.
-type endpoint struct {
+// binding is a served address and its sockets.
+type binding struct {
 	addr netip.AddrPort
 	udp  []*net.UDPConn
 	tcp  *net.TCPListener
@@ -24,15 +24,15 @@ type endpoint struct {
 
 // listen opens the sockets for addr. With port 0 it retries if the port that the kernel chose for
 // UDP is taken for TCP.
-func listen(ctx context.Context, addr netip.AddrPort, c *Config) (*endpoint, error) {
-	ep, err := bind(ctx, addr, c)
+func listen(ctx context.Context, addr netip.AddrPort, c *Config) (*binding, error) {
+	b, err := bind(ctx, addr, c)
 	for try := 1; try < 10 && addr.Port() == 0 && errors.Is(err, unix.EADDRINUSE); try++ {
-		ep, err = bind(ctx, addr, c)
+		b, err = bind(ctx, addr, c)
 	}
-	return ep, err
+	return b, err
 }
 
-func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*endpoint, error) {
+func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*binding, error) {
 	// An explicit family keeps [::] from also binding 0.0.0.0.
 	family := "6"
 	if addr.Addr().Unmap().Is4() {
@@ -48,32 +48,32 @@ func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*endpoint, error
 	udp := net.ListenConfig{Control: control(func(fd int) error { return setUDP(fd, addr.Addr(), c.ReceiveBuffer) }, c.Control)}
 	tcp := net.ListenConfig{KeepAlive: -1, Control: control(setTCP, c.Control)}
 	tcp.SetMultipathTCP(false) // on by default since Go 1.24, and unused by DNS clients
-	ep := &endpoint{addr: addr}
+	b := &binding{addr: addr}
 	for range max(1, c.Readers) {
-		conn, err := udp.ListenPacket(ctx, "udp"+family, ep.addr.String())
+		conn, err := udp.ListenPacket(ctx, "udp"+family, b.addr.String())
 		if err != nil {
-			ep.close()
+			b.close()
 			return nil, listenError("udp", addr, err)
 		}
-		ep.udp = append(ep.udp, conn.(*net.UDPConn))
+		b.udp = append(b.udp, conn.(*net.UDPConn))
 		// For port 0, the remaining sockets use the port that the kernel chose.
-		ep.addr = netip.AddrPortFrom(addr.Addr(), conn.LocalAddr().(*net.UDPAddr).AddrPort().Port())
+		b.addr = netip.AddrPortFrom(addr.Addr(), conn.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 	}
-	l, err := tcp.Listen(ctx, "tcp"+family, ep.addr.String())
+	l, err := tcp.Listen(ctx, "tcp"+family, b.addr.String())
 	if err != nil {
-		ep.close()
-		return nil, listenError("tcp", ep.addr, err)
+		b.close()
+		return nil, listenError("tcp", b.addr, err)
 	}
-	ep.tcp = l.(*net.TCPListener)
-	return ep, nil
+	b.tcp = l.(*net.TCPListener)
+	return b, nil
 }
 
-func (ep *endpoint) close() {
-	for _, socket := range ep.udp {
+func (b *binding) close() {
+	for _, socket := range b.udp {
 		_ = socket.Close()
 	}
-	if ep.tcp != nil {
-		_ = ep.tcp.Close()
+	if b.tcp != nil {
+		_ = b.tcp.Close()
 	}
 }
 
@@ -166,11 +166,11 @@ func setTCP(fd int) error {
 		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds())))
 }
 
-// drops returns how many datagrams the kernel dropped at the endpoint's sockets because
+// drops returns how many datagrams the kernel dropped at the binding's sockets because
 // their receive buffers were full (SK_MEMINFO_DROPS, Linux 4.12).
-func (ep *endpoint) drops() SocketDrops {
-	d := SocketDrops{Address: ep.addr.String()}
-	for _, conn := range ep.udp {
+func (b *binding) drops() SocketDrops {
+	d := SocketDrops{Address: b.addr.String()}
+	for _, conn := range b.udp {
 		d.Drops += uint64(memInfo(conn)[unix.SK_MEMINFO_DROPS])
 	}
 	return d

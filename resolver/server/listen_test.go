@@ -26,16 +26,16 @@ func option(t *testing.T, c syscall.Conn, level, name int) int {
 func TestListenOptions(t *testing.T) {
 	for _, addr := range []string{"127.0.0.1:0", "[::1]:0"} {
 		t.Run(addr, func(t *testing.T) {
-			ep, err := listen(t.Context(), netip.MustParseAddrPort(addr), &Config{Readers: 2, ReceiveBuffer: 1 << 16})
+			bound, err := listen(t.Context(), netip.MustParseAddrPort(addr), &Config{Readers: 2, ReceiveBuffer: 1 << 16})
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer ep.close()
+			defer bound.close()
 			level, pmtu, omit := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_OMIT
-			if ep.addr.Addr().Is6() {
+			if bound.addr.Addr().Is6() {
 				level, pmtu, omit = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_OMIT
 			}
-			for _, c := range ep.udp {
+			for _, c := range bound.udp {
 				if got := option(t, c, level, pmtu); got != omit {
 					t.Errorf("UDP: path MTU discovery is %d, want OMIT (%d)", got, omit)
 				}
@@ -46,12 +46,12 @@ func TestListenOptions(t *testing.T) {
 					t.Error("UDP: the address is not shared")
 				}
 			}
-			l := ep.tcp
+			l := bound.tcp
 			// Multipath TCP is protocol 262.
 			if got := option(t, l, unix.SOL_SOCKET, unix.SO_PROTOCOL); got != unix.IPPROTO_TCP {
 				t.Errorf("TCP: protocol %d, want plain TCP (%d)", got, unix.IPPROTO_TCP)
 			}
-			dial(t, "tcp", ep.addr)
+			dial(t, "tcp", bound.addr)
 			c, err := l.AcceptTCP()
 			if err != nil {
 				t.Fatal(err)

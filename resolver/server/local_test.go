@@ -22,11 +22,11 @@ func TestWaiterKeepsItsLocalAddress(t *testing.T) {
 		}
 		return addressOf(t, 60)(ctx, m)
 	}})
-	ep := serve(t, srv, "0.0.0.0:0", 1)
+	bound := serve(t, srv, "0.0.0.0:0", 1)
 	var conns []*dns.Conn
 	for i := range 4 {
 		// A connected socket discards responses from the wrong source address.
-		addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, byte(i + 1)}), ep.addr.Port())
+		addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, byte(i + 1)}), bound.addr.Port())
 		conn := &dns.Conn{Conn: dial(t, "udp", addr)}
 		conns = append(conns, conn)
 		if err := conn.WriteMsg(query(fmt.Sprintf("miss%d.example.com.", i), dns.TypeA)); err != nil {

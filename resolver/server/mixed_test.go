@@ -178,8 +178,8 @@ func TestMixedBatches(t *testing.T) {
 	for listen, target := range map[string]string{"127.0.0.1:0": "127.0.0.1", "[::1]:0": "::1", "0.0.0.0:0": "127.0.0.2", "[::]:0": "::1"} {
 		t.Run(listen, func(t *testing.T) {
 			srv := newTestServer(t, mixedUpstream(t))
-			ep := serve(t, srv, listen, 1)
-			addr := netip.AddrPortFrom(netip.MustParseAddr(target), ep.addr.Port())
+			bound := serve(t, srv, listen, 1)
+			addr := netip.AddrPortFrom(netip.MustParseAddr(target), bound.addr.Port())
 			var wg sync.WaitGroup
 			var expected atomic.Uint64
 			const clients, rounds, burst = 4, 10, 48

@@ -65,7 +65,7 @@ type Server struct {
 
 	mu        sync.Mutex
 	limits    Limits
-	endpoints []*endpoint
+	bindings  []*binding
 	conns     map[*conn]struct{}
 	perClient map[netip.Addr]*usage
 	accepted  uint64 // connections so far
@@ -96,22 +96,22 @@ func (s *Server) Listen(ctx context.Context, addr netip.AddrPort) (netip.AddrPor
 	if s.drainUntil.Load() != nil {
 		return netip.AddrPort{}, fmt.Errorf("listen on %v: %w", addr, net.ErrClosed)
 	}
-	ep, err := listen(ctx, addr, &s.config)
+	b, err := listen(ctx, addr, &s.config)
 	if err != nil {
 		return netip.AddrPort{}, err
 	}
-	for _, socket := range ep.udp {
+	for _, socket := range b.udp {
 		u, err := newUDPReader(s, socket)
 		if err != nil {
-			ep.close()
+			b.close()
 			return netip.AddrPort{}, listenError("udp", addr, err)
 		}
-		ep.readers = append(ep.readers, u)
+		b.readers = append(b.readers, u)
 		s.running.Go(u.run)
 	}
-	s.running.Go(func() { s.accept(ep.tcp) })
-	s.endpoints = append(s.endpoints, ep)
-	return ep.addr, nil
+	s.running.Go(func() { s.accept(b.tcp) })
+	s.bindings = append(s.bindings, b)
+	return b.addr, nil
 }
 
 // Remove closes the sockets of an address that Listen returned. Established connections stay
@@ -119,9 +119,9 @@ func (s *Server) Listen(ctx context.Context, addr netip.AddrPort) (netip.AddrPor
 func (s *Server) Remove(addr netip.AddrPort) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if i := slices.IndexFunc(s.endpoints, func(ep *endpoint) bool { return ep.addr == addr }); i >= 0 {
-		s.endpoints[i].close()
-		s.endpoints = slices.Delete(s.endpoints, i, i+1)
+	if i := slices.IndexFunc(s.bindings, func(b *binding) bool { return b.addr == addr }); i >= 0 {
+		s.bindings[i].close()
+		s.bindings = slices.Delete(s.bindings, i, i+1)
 	}
 }
 
@@ -197,12 +197,12 @@ func (s *Server) Shutdown(ctx context.Context) (err error) {
 	until := time.Now().Add(drainGrace)
 	s.mu.Lock()
 	s.drainUntil.Store(&until)
-	endpoints := s.endpoints
-	s.endpoints = nil
+	bindings := s.bindings
+	s.bindings = nil
 	s.mu.Unlock()
-	for _, ep := range endpoints {
-		_ = ep.tcp.SetDeadline(until)
-		for _, socket := range ep.udp {
+	for _, b := range bindings {
+		_ = b.tcp.SetDeadline(until)
+		for _, socket := range b.udp {
 			_ = socket.SetReadDeadline(time.Now()) // the reader empties the queue and returns
 		}
 	}
@@ -219,8 +219,8 @@ func (s *Server) Shutdown(ctx context.Context) (err error) {
 		err = ctx.Err()
 		s.abort(done)
 	}
-	for _, ep := range endpoints {
-		ep.close()
+	for _, b := range bindings {
+		b.close()
 	}
 	return err
 }
@@ -244,8 +244,8 @@ func (s *Server) abort(done <-chan struct{}) {
 func (s *Server) Delay() (delay time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, ep := range s.endpoints {
-		for _, u := range ep.readers {
+	for _, b := range s.bindings {
+		for _, u := range b.readers {
 			if since := u.busySince.Load(); since != 0 {
 				delay = max(delay, time.Since(u.started)-time.Duration(since))
 			}
@@ -277,8 +277,8 @@ func (s *Server) Stats() Stats {
 		Conns: len(s.conns), RejectedTotal: s.rejectedTotal.Load(), RejectedClient: s.rejectedClient.Load(),
 		SendErrors: s.sendErrors.Load(),
 	}
-	for _, ep := range s.endpoints {
-		st.Drops = append(st.Drops, ep.drops())
+	for _, b := range s.bindings {
+		st.Drops = append(st.Drops, b.drops())
 	}
 	return st
 }

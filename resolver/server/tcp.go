@@ -260,7 +260,7 @@ func (c *conn) serve() {
 		}
 		c.usage.yield()
 	}
-	for range maxPipelined - 1 { // the last call to next took one
+	for range maxPipelined - 1 { // holding every slot means that none is pending; next has taken one
 		c.takeSlot()
 	}
 }

@@ -37,8 +37,8 @@ func TestSockets(t *testing.T) {
 	for listen, target := range map[string]string{"127.0.0.1:0": "127.0.0.1", "[::1]:0": "::1", "0.0.0.0:0": "127.0.0.2", "[::]:0": "::1"} {
 		t.Run(listen, func(t *testing.T) {
 			srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
-			ep := serve(t, srv, listen, 2)
-			addr := netip.AddrPortFrom(netip.MustParseAddr(target), ep.addr.Port())
+			bound := serve(t, srv, listen, 2)
+			addr := netip.AddrPortFrom(netip.MustParseAddr(target), bound.addr.Port())
 			for _, network := range []string{"udp", "tcp"} {
 				// A connected socket discards responses from the wrong source address.
 				conn := &dns.Conn{Conn: dial(t, network, addr)}
@@ -83,18 +83,18 @@ func BenchmarkHit(b *testing.B) {
 }
 
 // idleReader returns a reader on loopback whose goroutine is not running.
-func idleReader(t testing.TB, srv *Server) (*udpReader, *endpoint) {
+func idleReader(t testing.TB, srv *Server) (*udpReader, *binding) {
 	t.Helper()
-	ep, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"), &Config{Readers: 1})
+	bound, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"), &Config{Readers: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { ep.close() })
-	u, err := newUDPReader(srv, ep.udp[0])
+	t.Cleanup(func() { bound.close() })
+	u, err := newUDPReader(srv, bound.udp[0])
 	if err != nil {
 		t.Fatal(err)
 	}
-	return u, ep
+	return u, bound
 }
 
 // onlyOnce returns a callback for RawConn.Read that serves a single datagram.
@@ -123,7 +123,7 @@ func newHitLoop(t testing.TB, records int) *hitLoop {
 		}
 		return nil
 	}})
-	u, ep := idleReader(t, srv)
+	u, bound := idleReader(t, srv)
 	warm(t, srv, "www.example.com.")
 	h := &hitLoop{t: t, u: u, read: onlyOnce(u), records: records}
 	var err error
@@ -134,7 +134,7 @@ func newHitLoop(t testing.TB, records int) *hitLoop {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Close(h.fd) })
-	if err := unix.Connect(h.fd, &unix.SockaddrInet4{Port: int(ep.addr.Port()), Addr: [4]byte{127, 0, 0, 1}}); err != nil {
+	if err := unix.Connect(h.fd, &unix.SockaddrInet4{Port: int(bound.addr.Port()), Addr: [4]byte{127, 0, 0, 1}}); err != nil {
 		t.Fatal(err)
 	}
 	return h
@@ -166,12 +166,12 @@ func TestShutdownAnswersEverything(t *testing.T) {
 		return addressOf(t, 60)(ctx, m)
 	}}
 	srv := newTestServer(t, f)
-	ep := serve(t, srv, "127.0.0.1:0", 4)
+	bound := serve(t, srv, "127.0.0.1:0", 4)
 	warm(t, srv, "hit.example.com.")
 
 	var conns []*dns.Conn
 	for range 20 {
-		conns = append(conns, &dns.Conn{Conn: dial(t, "udp", ep.addr)})
+		conns = append(conns, &dns.Conn{Conn: dial(t, "udp", bound.addr)})
 	}
 	send := func(i int, name string) {
 		if err := conns[i%len(conns)].WriteMsg(query(name, dns.TypeA)); err != nil {
@@ -206,7 +206,7 @@ func TestShutdownAnswersEverything(t *testing.T) {
 	if s := srv.resolver.Stats(); s.Queries[resolver.UDP] != s.Misses+s.Hits[resolver.HitPositive] {
 		t.Errorf("queries are pending after shutdown: %+v", s)
 	}
-	if _, err := srv.Listen(t.Context(), ep.addr); err == nil {
+	if _, err := srv.Listen(t.Context(), bound.addr); err == nil {
 		t.Error("serves after shutdown")
 	}
 }
@@ -220,8 +220,8 @@ func TestShutdownDeadline(t *testing.T) {
 		return ctx.Err()
 	}}
 	srv := newTestServer(t, f)
-	ep := serve(t, srv, "127.0.0.1:0", 1)
-	conn := &dns.Conn{Conn: dial(t, "udp", ep.addr)}
+	bound := serve(t, srv, "127.0.0.1:0", 1)
+	conn := &dns.Conn{Conn: dial(t, "udp", bound.addr)}
 	if err := conn.WriteMsg(query("example.com.", dns.TypeA)); err != nil {
 		t.Fatal(err)
 	}
@@ -253,9 +253,9 @@ func TestListenErrors(t *testing.T) {
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			ep, err := listen(t.Context(), tt.addr, &Config{Readers: 2})
+			bound, err := listen(t.Context(), tt.addr, &Config{Readers: 2})
 			if err == nil {
-				ep.close()
+				bound.close()
 				t.Fatal("no error")
 			}
 			for _, w := range tt.want {
@@ -271,16 +271,16 @@ func TestListenErrors(t *testing.T) {
 }
 
 func TestSocketDrops(t *testing.T) {
-	ep, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"), &Config{Readers: 1, ReceiveBuffer: 8192})
+	bound, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"), &Config{Readers: 1, ReceiveBuffer: 8192})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer ep.close()
-	conn := dial(t, "udp", ep.addr)
+	defer bound.close()
+	conn := dial(t, "udp", bound.addr)
 	for range 1000 {
 		_, _ = conn.Write(make([]byte, 512))
 	}
-	if ep.drops().Drops == 0 {
+	if bound.drops().Drops == 0 {
 		t.Error("no drops counted after 1,000 unread datagrams")
 	}
 }
@@ -288,16 +288,16 @@ func TestSocketDrops(t *testing.T) {
 // A reader whose reads all fail neither spins nor blocks Shutdown.
 func TestEveryReadRefused(t *testing.T) {
 	srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
-	u, ep := idleReader(t, srv)
+	u, bound := idleReader(t, srv)
 	const most = 1000
 	reads := 0
 	u.receiveFunc = func(uintptr) {
 		if reads++; reads == most { // reached early only by a busy loop
-			go func() { ep.close() }()
+			go func() { bound.close() }()
 		}
 		u.errno = unix.EACCES
 	}
-	timer := time.AfterFunc(100*time.Millisecond, func() { _ = ep.udp[0].SetReadDeadline(time.Unix(1, 0)) })
+	timer := time.AfterFunc(100*time.Millisecond, func() { _ = bound.udp[0].SetReadDeadline(time.Unix(1, 0)) })
 	defer timer.Stop()
 	u.run() // and drains
 	if reads >= most {

@@ -84,14 +84,14 @@ func TestNoWakeUpIsLost(t *testing.T) {
 			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(tt.procs))
 			srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 3600)})
 			warm(t, srv, "hit.example.com.")
-			ep := serve(t, srv, fmt.Sprintf("127.83.5.%d:0", i+1), tt.readers)
+			bound := serve(t, srv, fmt.Sprintf("127.83.5.%d:0", i+1), tt.readers)
 			spins := 0
 			if tt.procs > 2 {
 				spins = 500
 			}
 			var wg sync.WaitGroup
 			for k := range tt.clients {
-				c := newEagerClient(t, ep.addr, "hit.example.com.", spins)
+				c := newEagerClient(t, bound.addr, "hit.example.com.", spins)
 				rng := rand.New(rand.NewPCG(uint64(i), uint64(k)))
 				wg.Go(func() {
 					for start := time.Now(); time.Since(start) < each; {
