@@ -101,11 +101,13 @@ func (s *State) ParseClient(text string) (netip.Addr, error) {
 }
 
 // SelectClients returns a predicate for --client. The full name of a local pod selects only that pod,
-// so that db-1 does not include db-10. Other text is an address, or part of a pod's name. The error is
-// a [*ClientError], if text is a name although pods are not watched.
+// so that db-1 does not include db-10. An address selects all addresses of its pod. Other text is part
+// of a pod's name. The error is a [*ClientError], if text is a name although pods are not watched.
 func (s *State) SelectClients(text string) (func(client netip.Addr, pod string) bool, error) {
 	if addr, err := netip.ParseAddr(text); err == nil {
-		return func(client netip.Addr, _ string) bool { return s.sameClient(client, addr) }, nil
+		// The predicate may outlive s, so it must not look up the client's pod there.
+		owner := s.Cluster.Clients[addr].Pod()
+		return func(client netip.Addr, pod string) bool { return client == addr || pod != "" && pod == owner }, nil
 	}
 	switch addr, err := s.ParseClient(text); {
 	case err != nil && !s.Config.Kubernetes.WatchPods:

@@ -33,3 +33,29 @@ func TestParseClient(t *testing.T) {
 		}
 	}
 }
+
+// dnsguard log keeps its predicate while pods come and go.
+func TestSelectClientsFollowsThePod(t *testing.T) {
+	v4, v6, later := netip.MustParseAddr("10.244.0.7"), netip.MustParseAddr("fd00::7"), netip.MustParseAddr("fd00::8")
+	cart := kube.Client{Namespace: "shop", Name: "cart"}
+	s := &State{Cluster: &kube.State{Clients: map[netip.Addr]kube.Client{v4: cart, v6: cart}}}
+	selected, err := s.SelectClients(v4.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, tt := range map[string]struct {
+		client netip.Addr
+		pod    string
+		want   bool
+	}{
+		"the address":                   {v4, "", true},
+		"the pod's other address":       {v6, "shop/cart", true},
+		"the pod has a new address":     {later, "shop/cart", true},
+		"the other address is reused":   {v6, "bank/ledger", false},
+		"a client that is not in a pod": {later, "", false},
+	} {
+		if got := selected(tt.client, tt.pod); got != tt.want {
+			t.Errorf("%s: selected = %v, want %v", name, got, tt.want)
+		}
+	}
+}
