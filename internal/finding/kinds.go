@@ -69,6 +69,7 @@ var (
 	VethBypassed        = CacheBypassed.About("veths")
 	HostBypassed        = CacheBypassed.About("host network")
 	FallbackUnreachable = FallbackFailed.About("probe")
+	NodeLocalLeftover   = AddressInUse.About("leftover")
 	HostChangeRejected  = ConfigRejected.About("node")
 	CorefileMissing     = CorefileMismatch.About("mount")
 	StubZone            = CorefileMismatch.About("stub zones")

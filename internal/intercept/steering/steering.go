@@ -391,11 +391,9 @@ func (s *Steering) report() {
 			inUse = append(inUse, text)
 		}
 	}
-	if len(inUse) > 0 { // while one of its addresses is served, the interface is not a leftover
-		warn(true, finding.AddressInUse, "another program, such as NodeLocal DNSCache, has "+strings.Join(inUse, ", ")+": it receives the queries that dnsguard bypasses")
-	} else {
-		warn(len(abandoned) > 0, finding.AddressInUse,
-			"a removed NodeLocal DNSCache has left "+strings.Join(abandoned, ", ")+": the addresses still work; to clean up, run `ip link del "+leftover+"`")
-	}
+	warn(len(inUse) > 0, finding.AddressInUse, "another program, such as NodeLocal DNSCache, has "+strings.Join(inUse, ", ")+": it receives the queries that dnsguard bypasses")
+	// While one of its addresses is served, the interface is not a leftover.
+	warn(len(abandoned) > 0 && len(inUse) == 0, finding.NodeLocalLeftover,
+		"a removed NodeLocal DNSCache has left "+strings.Join(abandoned, ", ")+": the addresses still work; to clean up, run `ip link del "+leftover+"`")
 	warn(s.status.FallbackErr != nil, finding.FallbackFailed, fmt.Sprint("the link-local address may not fail open: ", s.status.FallbackErr))
 }

@@ -142,13 +142,15 @@ func TestNodeLocalIsPolled(t *testing.T) {
 			f.status.Holders = []iptables.Holder{{Addr: linkLocal, Interface: "nodelocaldns", Abandoned: true}}
 		})
 		sleep(holderInterval)
-		f.expectWarning(finding.AddressInUse, "ip link del nodelocaldns")
+		f.expectWarning(finding.AddressInUse, "")
+		f.expectWarning(finding.NodeLocalLeftover, "ip link del nodelocaldns")
 
 		f.locked(func() {
 			f.status.Holders = append(f.status.Holders, iptables.Holder{Addr: clusterIP, Interface: "nodelocaldns"})
 		})
 		sleep(holderInterval)
-		f.expectWarning(finding.AddressInUse, "has "+clusterIP.String()+" on nodelocaldns: it receives") // the interface is still needed
+		f.expectWarning(finding.AddressInUse, "has "+clusterIP.String()+" on nodelocaldns: it receives")
+		f.expectWarning(finding.NodeLocalLeftover, "") // the interface is still needed
 
 		f.locked(func() { f.status.Holders = nil })
 		sleep(holderInterval)
