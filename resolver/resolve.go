@@ -174,13 +174,14 @@ func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found b
 	case cache.Miss:
 		return false
 	case cache.Failed, cache.Stale:
-		scope := failureScope(q.target.TCP, r.flights.throttled(r.settings.Load(), q.Client))
-		failure, active := r.cache.Failure(q.key, scope, now)
+		failure, active := r.cache.Failure(q.key, failureScope(q.target.TCP, true), now)
 		*o = outcome{entry: e, source: SourceStale}
 		if kind == cache.Failed {
 			*o = outcome{source: SourceUpstream, failure: failure}
 		}
-		return active
+		// Most failures apply to all clients, and then flights.mu is not needed.
+		everybody := failureScope(q.target.TCP, false)
+		return active && (failure.Scope&everybody == everybody || r.flights.throttled(r.settings.Load(), q.Client))
 	}
 	*o = outcome{entry: e, source: SourceCache}
 	if !q.CacheOnly && e.PrefetchDue(now) {
