@@ -8,7 +8,7 @@ import (
 )
 
 // Conditions holds the findings that components report for as long as they apply, at most one of
-// each code and subject. They decide readiness, and changes are logged. It is safe for concurrent use.
+// each [Kind]. They decide readiness, and changes are logged. It is safe for concurrent use.
 type Conditions struct {
 	log *slog.Logger
 
@@ -79,7 +79,8 @@ func (c *Conditions) Get() (all []Finding, ready bool) {
 	return all, c.ready()
 }
 
-// Has reports whether a finding of the kind applies.
+// Has reports whether a finding of exactly this kind applies. Unlike [Finding.Is], it compares the
+// severity, and an empty subject matches no other.
 func (c *Conditions) Has(k Kind) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

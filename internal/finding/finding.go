@@ -74,7 +74,8 @@ type Finding struct {
 	Text string `json:"text"`
 }
 
-// Is reports whether the finding is of one of the kinds. A kind without a subject matches any.
+// Is reports whether the finding is of one of the kinds, whatever its severity. A kind without a
+// subject matches all findings with its code.
 func (f Finding) Is(kinds ...Kind) bool {
 	return slices.ContainsFunc(kinds, func(k Kind) bool { return k.Code == f.Code && (k.Subject == "" || k.Subject == f.Subject) })
 }

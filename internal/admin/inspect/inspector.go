@@ -46,7 +46,7 @@ type Options struct {
 }
 
 // Inspector describes the running daemon. It is safe for concurrent use. A [State] must be published
-// before any method other than Observe is called.
+// first; only Observe may be called before [Inspector.Publish].
 type Inspector struct {
 	// Queries has the responses of the resolver and the datapath.
 	Queries *querylog.Log
@@ -104,7 +104,7 @@ func (in *Inspector) Start() (stop func()) {
 	}
 }
 
-// State returns the latest published state.
+// State returns the latest published state, or nil if there is none yet.
 func (in *Inspector) State() *State { return in.state.Load() }
 
 // Publish replaces the state that is reported. It must be called every few seconds; see [Inspector.Live].

@@ -3,7 +3,7 @@
 //
 // # Invariants
 //
-//   - A rollout logs one line per endpoint and reason, however many flows it affects. Single flows
-//     are logged only at debug level.
+//   - Deletions are logged at most every 2 s, in one line per Service, endpoint and reason. Single
+//     flows are logged only at debug level.
 //   - An error is logged once per operation and cause.
 package purgelog
