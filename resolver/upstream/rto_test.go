@@ -96,9 +96,9 @@ func TestNeighbourDoesNotRaiseTheTimeout(t *testing.T) {
 // Nor must they cost others the retransmissions that avoid a dead endpoint.
 func TestSlowNeighbourBesideADeadEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, roll := newService(t, healthy, healthy).warm(), dice()
+		n, roll := newService(t, healthy, healthy).warm(), dice("latency")
 		n.set(drop, when(under("theirs."), delayed(2*time.Second, healthy), func(r *received) {
-			delayed(time.Duration(5+75*roll())*ms, healthy)(r)
+			delayed(time.Duration(5+75*roll(r.key()))*ms, healthy)(r)
 		}))
 		var wg sync.WaitGroup
 		defer wg.Wait()

@@ -2,7 +2,6 @@ package upstream
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -119,8 +118,8 @@ func (s scenario) run(t *testing.T, resolve resolveFunc) (result score) {
 		n := newService(t, slices.Repeat([]handler{healthy}, len(s.endpoints()))...).warm()
 		n.set(s.endpoints()...)
 		var wg sync.WaitGroup
-		wg.Go(func() { n.send(s.other, resolve) })
-		failed, took := n.send(s.traffic, resolve)
+		wg.Go(func() { n.send(s.other, staggered(s.other, resolve)) })
+		failed, took := n.send(s.traffic, staggered(s.traffic, resolve))
 		wg.Wait()
 		sent, probes := n.drain()
 		sent = slices.DeleteFunc(sent, func(r *received) bool { return !under(s.zone)(r) })
@@ -129,39 +128,41 @@ func (s scenario) run(t *testing.T, resolve resolveFunc) (result score) {
 	return result
 }
 
-// chance returns a condition that holds with probability p.
-func chance(p float64) func(*received) bool {
-	roll := dice()
-	return func(*received) bool { return roll() < p }
+// staggered delays each query by a fixed, arbitrary part of the interval. Otherwise retransmissions
+// coincide with new queries, and the order of goroutines decides which of them a full queue drops.
+func staggered(load traffic, resolve resolveFunc) resolveFunc {
+	roll := dice("arrival")
+	return func(n *fakeNet, q Query) (string, time.Duration) {
+		time.Sleep(time.Duration(roll(string(q.Name)) * float64(max(load.interval, time.Microsecond))))
+		return resolve(n, q)
+	}
 }
 
-func dice() func() float64 {
-	var mu sync.Mutex
-	r := rand.New(rand.NewPCG(3, 7))
-	return func() float64 {
-		mu.Lock()
-		defer mu.Unlock()
-		return r.Float64()
-	}
+// chance returns a condition that holds with probability p.
+func chance(p float64) func(*received) bool {
+	roll := dice("chance")
+	return func(r *received) bool { return roll(r.key()) < p }
 }
 
 // behind passes external names to the resolver behind CoreDNS.
 func behind(resolver handler) handler { return when(under("cluster.local."), healthy, resolver) }
 
 // recursive is CoreDNS with a resolver for which 80% of the names take 2 ms, 15% take 20 to 150 ms and
-// 5% take 300 to 900 ms. A repeated query is answered together with the first.
+// 5% take 300 to 900 ms. A repeated query is answered just after the previous one: at the same
+// instant, the order of goroutines would decide which round-trip time is sampled.
 func recursive() handler {
-	roll := dice()
+	roll := dice("latency")
 	var ready sync.Map
 	return behind(func(r *received) {
 		var took time.Duration
-		switch p, within := roll(), roll(); {
+		switch p, within := roll(r.key()), roll(r.key()); {
 		case p > 0.95:
 			took = time.Duration(300+600*within) * ms
 		case p > 0.8:
 			took = time.Duration(20+130*within) * ms
 		}
 		at, _ := ready.LoadOrStore(r.Question[0].Name, time.Now().Add(took))
+		ready.Store(r.Question[0].Name, at.(time.Time).Add(time.Microsecond))
 		delayed(max(time.Until(at.(time.Time)), 2*ms), healthy)(r)
 	})
 }

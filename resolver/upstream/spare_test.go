@@ -99,9 +99,9 @@ func TestConntrackNearlyFull(t *testing.T) {
 		bubble(t, zone, func(t *testing.T) {
 			n := newService(t, behind(delayed(30*ms, healthy)))
 			n.load(external, 1, time.Second)
-			roll := dice()
+			roll := dice("conntrack")
 			n.failDials(func(ctx context.Context, network string) error {
-				if roll() < 0.03 {
+				if roll(network) < 0.03 {
 					return nil
 				}
 				return conntrackFull(ctx, network)
