@@ -1,6 +1,7 @@
 package access
 
 import (
+	"encoding/binary"
 	"math"
 	"math/rand/v2"
 	"net/netip"
@@ -238,6 +239,18 @@ func TestRevocationWhileCutOff(t *testing.T) {
 	})
 }
 
+// lossy drops a share of the probes. Each source has a fixed sequence of losses, because pods share
+// the controls: a lucky run of them denies several pods, which stay denied until the outage ends.
+func lossy(percent int) network {
+	losses := map[netip.Addr]*rand.Rand{}
+	return dropIf(func(from netip.Addr) bool {
+		if losses[from] == nil {
+			losses[from] = rand.New(rand.NewPCG(uint64(binary.BigEndian.Uint32(from.AsSlice())), 1))
+		}
+		return losses[from].IntN(100) < percent
+	})
+}
+
 // A full conntrack table or an overloaded CoreDNS lets a few controls through. If those counted,
 // allowed pods would be denied one by one, and stay denied, when they need the cache most.
 func TestHeavyLossIsAnOutage(t *testing.T) {
@@ -248,8 +261,9 @@ func TestHeavyLossIsAnOutage(t *testing.T) {
 			for n := range byte(100) {
 				f.expect(pod(n), forwarded, rtt)
 				pods.Go(func() {
+					pauses := rand.New(rand.NewPCG(uint64(n), 0))
 					for range 280 {
-						time.Sleep(rand.N(2 * time.Second))
+						time.Sleep(time.Duration(pauses.Int64N(int64(2 * time.Second))))
 						sent.Add(1)
 						if got := <-f.send(pod(n)); got == forwarded || got == cachedOnly {
 							served.Add(1)
@@ -258,7 +272,7 @@ func TestHeavyLossIsAnOutage(t *testing.T) {
 				})
 				sleepFor(testLease / 100)
 			}
-			f.setNetwork(dropIf(func(netip.Addr) bool { return rand.IntN(100) < percent }))
+			f.setNetwork(lossy(percent))
 			pods.Wait()
 			share := 100 * float64(served.Load()) / float64(sent.Load())
 			f.Logf("%d %% of probes and controls lost: %.1f %% of queries served", percent, share)
