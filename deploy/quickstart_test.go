@@ -1,0 +1,140 @@
+package deploy
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// fakeTool stands in for kind, kubectl and go. It records its command line, and then runs the
+// test's own case patterns before the default ones.
+const fakeTool = `#!/bin/sh
+echo "${0##*/} $*" >>calls
+case "${0##*/} $*" in
+PATTERNS
+"kind create"* | "kind export"*) : >.cache/quickstart.kubeconfig ;;
+"go run"*) mkdir dist && touch dist/dnsguard-image-arm64.tar dist/observe.yaml dist/install.yaml ;;
+*"get nodes"*) printf arm64 ;;
+*"logs deploy/frontend"*) echo ok ;;
+*"logs deploy/control"*) echo "failed: timeout" ;;
+esac
+`
+
+// quickStart runs a copy of scripts/quickstart.sh with fake tools, one of which may be missing.
+// It returns the output, the tools' command lines and whether the script succeeded.
+func quickStart(t *testing.T, patterns, missing string, steps ...string) (output string, calls []string, ok bool) {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	root, bin := t.TempDir(), t.TempDir()
+	must(os.CopyFS(filepath.Join(root, "scripts"), os.DirFS("../scripts")))
+	must(os.WriteFile(filepath.Join(root, "calls"), nil, 0o644))
+	for _, name := range []string{"bash", "cat", "dirname", "grep", "mkdir", "rm", "sort", "touch", "uniq"} {
+		path, err := exec.LookPath(name)
+		must(err)
+		must(os.Symlink(path, filepath.Join(bin, name)))
+	}
+	for _, name := range []string{"go", "kind", "kubectl", "sleep"} {
+		if name != missing {
+			must(os.WriteFile(filepath.Join(bin, name), []byte(strings.Replace(fakeTool, "PATTERNS", patterns, 1)), 0o755))
+		}
+	}
+	cmd := exec.CommandContext(t.Context(), filepath.Join(root, "scripts", "quickstart.sh"), steps...)
+	cmd.Env = []string{"PATH=" + bin}
+	out, runErr := cmd.CombinedOutput()
+	log, err := os.ReadFile(filepath.Join(root, "calls"))
+	must(err)
+	return string(out), strings.FieldsFunc(string(log), func(r rune) bool { return r == '\n' }), runErr == nil
+}
+
+// TestQuickStartCommands checks the steps that need kind, and that no command can reach the
+// user's own cluster. TestInstall in e2e/cluster runs the other steps on a real cluster.
+func TestQuickStartCommands(t *testing.T) {
+	const own = " --name dnsguard-quickstart --kubeconfig .cache/quickstart.kubeconfig"
+	for _, tt := range []struct {
+		name, patterns string
+		steps, want    []string
+	}{
+		{name: "all steps", want: []string{
+			"kind get clusters",
+			"kind create cluster" + own + " --wait 3m",
+			"go run -C deploy ./release -arch arm64",
+			"kind load image-archive dist/dnsguard-image-arm64.tar --name dnsguard-quickstart",
+		}},
+		{name: "existing cluster", patterns: `"kind get"*) echo dnsguard-quickstart ;;`, steps: []string{"cluster", "clean"}, want: []string{
+			"kind get clusters",
+			"kind export kubeconfig" + own,
+			"kind delete cluster" + own,
+		}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			out, calls, ok := quickStart(t, tt.patterns, "", tt.steps...)
+			if !ok {
+				t.Fatal(out)
+			}
+			others := slices.DeleteFunc(calls, func(call string) bool {
+				return strings.HasPrefix(call, "sleep ") || strings.HasPrefix(call, "kubectl ") &&
+					strings.HasSuffix(call, " --kubeconfig .cache/quickstart.kubeconfig --context kind-dnsguard-quickstart")
+			})
+			if diff := cmp.Diff(tt.want, others); diff != "" {
+				t.Errorf("commands other than kubectl for the script's cluster (-want +got):\n%s", diff)
+			}
+		})
+	}
+}
+
+// TestQuickStartPrerequisites checks that the script says what is missing before it runs anything.
+func TestQuickStartPrerequisites(t *testing.T) {
+	for _, tt := range []struct {
+		missing string
+		steps   []string
+		want    string
+	}{
+		{missing: "kind", want: "kind is not installed"},
+		{missing: "kubectl", want: "kubectl is not installed"},
+		{missing: "go", want: "go is not installed"},
+		{steps: []string{"cluster", "install"}, want: "unknown step 'install'"},
+		{steps: []string{"outage"}, want: "run 'scripts/quickstart.sh cluster' first"},
+	} {
+		out, calls, ok := quickStart(t, "", tt.missing, tt.steps...)
+		if ok || len(calls) > 0 || !strings.Contains(out, tt.want) {
+			t.Errorf("want only the error %q, got success %v, the commands %q and:\n%s", tt.want, ok, calls, out)
+		}
+	}
+}
+
+// TestQuickStartOutageFails checks that an outage step that goes wrong fails, and restores CoreDNS.
+func TestQuickStartOutageFails(t *testing.T) {
+	const restored, lookups, control = "restored CoreDNS", "frontend's lookups did not all succeed", "the control's lookups did not all fail"
+	for _, tt := range []struct{ name, patterns, want string }{
+		{"interrupted", `sleep*) kill -INT $PPID ;;`, restored},
+		{"interrupted twice", `sleep* | *replicas=2*) kill -INT $PPID ;;`, restored},
+		{"terminated while scaling down", `*replicas=0*) kill -TERM $PPID ;;`, restored},
+		{"kubectl fails", `*"logs deploy/frontend"*) exit 1 ;;`, restored},
+		{"a lookup fails", `*"logs deploy/frontend"*) echo ok; echo "failed: timeout" ;;`, lookups},
+		{"a lookup fails during the shutdown", `*"frontend --since=45s"*) echo ok ;; *"logs deploy/frontend"*) echo "failed: timeout" ;;`, lookups},
+		{"no lookups", `*"logs deploy/frontend"*) ;;`, lookups},
+		{"the control resolves", `*"logs deploy/control"*) echo ok; echo "failed: timeout" ;;`, control},
+		{"the control is idle", `*"logs deploy/control"*) ;;`, control},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			out, calls, ok := quickStart(t, tt.patterns, "", "cluster", "outage")
+			if ok || !strings.Contains(out, tt.want) {
+				t.Errorf("want the error %q, got success %v and:\n%s", tt.want, ok, out)
+			}
+			scaled := slices.DeleteFunc(calls, func(call string) bool { return !strings.Contains(call, " scale deploy/coredns ") })
+			if len(scaled) != 2 || !strings.Contains(scaled[1], "--replicas=2") {
+				t.Errorf("CoreDNS was not restored: %q", scaled)
+			}
+		})
+	}
+}
