@@ -34,7 +34,7 @@ func kubernetesPrograms() []string {
 
 // Programs holds the binaries and container images of a cluster.
 type Programs struct {
-	Images []string // archives: localhost/pause, localhost/coredns and dnsguard
+	Images []string // archives: localhost/pause, localhost/coredns, dnsguard and BusyBox
 	Minor  int      // of the Kubernetes version
 
 	dirs []string // searched in order
@@ -93,9 +93,13 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 			return nil, fmt.Errorf("go %s: %w\n%s", strings.Join(args, " "), err, text)
 		}
 	}
+	busyBox := filepath.Join(helpers, "busybox.tar")
+	if err := writeBusyBoxImage(busyBox); err != nil {
+		return nil, fmt.Errorf("build the sample workload's image: %w", err)
+	}
 	// KUBE_BIN may also hold another Helm or plugin.
 	p.dirs = append([]string{release, helpers}, p.dirs...)
-	p.Images = append(p.Images, filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar"))
+	p.Images = append(p.Images, filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar"), busyBox)
 	return p, nil
 }
 
@@ -189,7 +193,7 @@ func cachedTools(ctx context.Context, root string, kubernetes bool, progress io.
 		return "", err
 	}
 	for _, name := range []string{"pause", "coredns"} {
-		if err := writeImage(filepath.Join(building, name)); err != nil {
+		if err := writeProgramImage(filepath.Join(building, name)); err != nil {
 			return "", err
 		}
 	}

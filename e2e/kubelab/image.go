@@ -4,35 +4,60 @@ import (
 	"archive/tar"
 	"bytes"
 	"crypto/sha256"
+	"debug/elf"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"runtime"
 )
 
-// writeImage writes PROGRAM.tar, an image named localhost/PROGRAM that contains one
-// static binary, in the format of "docker save".
-func writeImage(program string) error {
+// busyBoxImage is the image of deploy/sample.yaml.
+const busyBoxImage = "docker.io/library/busybox:1.37.0-glibc"
+
+// writeProgramImage writes PROGRAM.tar, an image named localhost/PROGRAM that contains one
+// static binary.
+func writeProgramImage(program string) error {
 	data, err := os.ReadFile(program)
 	if err != nil {
 		return err
 	}
 	name := filepath.Base(program)
-	layer, err := archive(file{name, data})
+	return writeImage(program+".tar", "localhost/"+name+":latest", file{name, data})
+}
+
+// writeBusyBoxImage writes a substitute for busyBoxImage, which nodes cannot pull, from the
+// host's BusyBox. Debian's static build also uses glibc, and its shell finds applets without links.
+func writeBusyBoxImage(path string) error {
+	const hint = "install the Debian package busybox-static"
+	data, err := os.ReadFile("/bin/busybox")
+	if err != nil {
+		return fmt.Errorf("%w: %s", err, hint)
+	}
+	program, err := elf.NewFile(bytes.NewReader(data))
+	if err != nil || program.Section(".interp") != nil {
+		return errors.New("/bin/busybox is not a static binary: " + hint)
+	}
+	return writeImage(path, busyBoxImage, file{"bin/sh", data}, file{"bin/httpd", data})
+}
+
+// writeImage writes an image in the format of "docker save". The first file is its entrypoint.
+func writeImage(path, name string, files ...file) error {
+	layer, err := archive(files...)
 	if err != nil {
 		return err
 	}
 	config, err := json.Marshal(map[string]any{
 		"architecture": runtime.GOARCH, "os": "linux",
-		"config": map[string]any{"Entrypoint": []string{"/" + name}},
+		"config": map[string]any{"Entrypoint": []string{"/" + files[0].name}},
 		"rootfs": map[string]any{"type": "layers", "diff_ids": []string{fmt.Sprintf("sha256:%x", sha256.Sum256(layer))}},
 	})
 	if err != nil {
 		return err
 	}
 	manifest, err := json.Marshal([]map[string]any{{
-		"Config": "config.json", "RepoTags": []string{"localhost/" + name + ":latest"}, "Layers": []string{"layer.tar"},
+		"Config": "config.json", "RepoTags": []string{name}, "Layers": []string{"layer.tar"},
 	}})
 	if err != nil {
 		return err
@@ -41,7 +66,7 @@ func writeImage(program string) error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(program+".tar", image, 0o644)
+	return os.WriteFile(path, image, 0o644)
 }
 
 type file struct {
