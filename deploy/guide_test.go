@@ -91,6 +91,8 @@ func TestGuide(t *testing.T) {
 		t.Errorf("%d commands for Helm", len(helm))
 	}
 
+	// After these kubectl commands, deploy/NAME is a Deployment and not a path.
+	guide = regexp.MustCompile(`(kubectl -n \S+ (?:logs|scale|rollout status)) deploy/`).ReplaceAllString(guide, "$1 ")
 	for _, path := range regexp.MustCompile(`(?:deploy|scripts)/[a-zA-Z0-9_./-]+`).FindAllString(guide, -1) {
 		if _, err := os.Stat(filepath.Join("..", strings.TrimSuffix(path, "."))); err != nil {
 			t.Error(err)
