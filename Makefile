@@ -8,7 +8,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .PHONY: build dist release test test-race test-kernel test-kernels test-node test-node-race test-robustness test-regressions test-deploy test-all test-deps
-.PHONY: fuzz lint fmt tools demo bench-node bench-api losses clean
+.PHONY: fuzz lint fmt tools demo bench-node bench-api losses samples clean
 .NOTPARALLEL:
 build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
 	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/ ./cmd/...
@@ -55,6 +55,8 @@ bench-api: build ## measure the load on a real API server, and regenerate docs/s
 	go run ./bench/api
 losses: test-deps ## regenerate e2e/LOSSES.md on a real cluster (root)
 	go test -C e2e/cluster -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/e2e/LOSSES.md
+samples: test-deps ## regenerate the sample output in README.md and the quick start on a real cluster (root)
+	go test -C e2e/cluster -count=1 -v -timeout 40m -run TestInstall . -samples
 clean:
 	rm -rf bin dist .cache
 tools: $(TOOLS)

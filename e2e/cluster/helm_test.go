@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os/exec"
 	"regexp"
 	"runtime"
 	"strings"
@@ -72,13 +71,9 @@ func TestHelm(t *testing.T) {
 		expect(w.without, "dnsguard", state, version)
 	}
 
-	// Shell has another home directory, where Go would not find its caches.
-	goEnv, err := exec.CommandContext(t.Context(), "go", "env", "GOCACHE", "GOMODCACHE").Output()
-	w.must(err)
-	buildCache, moduleCache, _ := strings.Cut(strings.TrimSpace(string(goEnv)), "\n")
 	pushed := t.TempDir()
 	w.must(w.StartRegistry(w.timeout()))
-	run(fmt.Sprintf("export GOCACHE=%q GOMODCACHE=%q\n%s -out %q", buildCache, moduleCache, guideCommand(t, "install.md", "Build the image", "-push"), pushed),
+	run(fmt.Sprintf("%s\n%s -out %q", w.exportGoCaches(), guideCommand(t, "install.md", "Build the image", "-push"), pushed),
 		"REGISTRY", kubelab.Registry, "amd64", runtime.GOARCH)
 	loaded := []string{"dist/dnsguard-0.1.0", kubelab.ReleaseDir + "/dnsguard-" + strings.TrimPrefix(kubelab.ReleaseVersion, "v")}
 

@@ -14,15 +14,24 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
-// TestInstall runs both steps of docs/guide/install.md with the release's artifacts, and
-// then the runbook's commands from outside the cluster.
+// TestInstall runs scripts/quickstart.sh, both steps of docs/guide/install.md with the release's
+// artifacts, and the runbook's commands from outside the cluster. The script and the guide apply
+// the same manifests, so they share each rollout.
 func TestInstall(t *testing.T) {
+	const sample = "../../deploy/sample.yaml"
 	w := sharedFixture(t)
 	t.Cleanup(func() {
+		w.kubectl("delete", "--ignore-not-found", "--wait=false", "-f", sample)
+		w.kubectl("-n", "kube-system", "scale", "deploy/coredns", "--replicas=2") // in case the script was killed
 		w.apply(manifest(t))
 		w.disableOn(w.without)
+		w.spreadCoreDNS()
+		w.kubectl("delete", "--ignore-not-found", "-f", sample) // waits for the namespace
 	})
-	w.kubectl("delete", "--cascade=foreground", "-f", dist+"install.yaml")
+	w.kubectl("delete", "--cascade=foreground", "--wait=false", "-f", dist+"install.yaml")
+	quick := newQuickStart(w)
+	quick.build() // while the pods terminate
+	w.kubectl("delete", "--cascade=foreground", "--ignore-not-found", "-f", dist+"install.yaml")
 	w.kubectl("label", "node", "--all", "dnsguard.io/off-")
 
 	expand := strings.NewReplacer("dist/", dist,
@@ -37,14 +46,18 @@ func TestInstall(t *testing.T) {
 		}
 	}
 	steps := append(guideSection(t, "install.md", "1. Observe"), guideSection(t, "install.md", "2. Turn the cache on")...)
-	run(steps[0], "successfully rolled out")
+	// Two thirds are wasted, but top may see a part of a lookup.
+	quick.run("observe", `\nshop/frontend +\d+ +0% +0 +\d+ +6\d% +0 +0 `, `\nshop/worker +\d+ +0% +0 +0 +0% +0 +0 `)
+	const rolledOut = `(?s)daemonset.apps/dnsguard (configured|unchanged)\n.*successfully rolled out`
+	run(steps[0], rolledOut)
 	for range 3 {
 		w.answer(w.with, "pod", "udp", kubelab.DNS4, "api.example.com.default.svc.cluster.local.", dns.TypeA)
 	}
 	w.answer(w.with, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA)
 	// Rows list their nodes by name. n2 may have a row of its own, since idle pods are a notice.
 	run(steps[1], `(?s)\ndefault/client +4 +0% +0 +3 +75% +0 +0 +\d.*\nfine +fine +[12] +n1: .*\nobserving +`+kubelab.ReleaseVersion+` +[12] +n1\b`)
-	run(steps[2], `\nserving +`+kubelab.ReleaseVersion+` +[12] +n1\b`)
+	quick.run("cache", `\nshop/frontend +\d+ +[1-9]\d+% `, `\nshop/control +\d+ +0% `)
+	run(steps[2], rolledOut+`.*\nserving +`+kubelab.ReleaseVersion+` +[12] +n1\b`)
 
 	// The second query for a name puts it in the kernel cache too.
 	const names = 1000
@@ -70,7 +83,8 @@ func TestInstall(t *testing.T) {
 	w.answer(&node{w.with.Node, w.netns(w.with, "app=excluded")}, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA)
 	run("kubectl dnsguard flows --pod $EXCLUDED", `EXPIRES\n($EXCLUDED .* kube-system/coredns-.*\n)+$`)
 
-	defer w.startClients(kubelab.DNS4)()
+	stop := w.startClients(kubelab.DNS4)
+	defer stop()
 	w.await("a kernel hit in the log", func(ctx context.Context) error {
 		_, err := w.Shell(ctx, ".", expand("timeout 3 kubectl dnsguard log --pod $POD | grep '$POD .* kernel'"))
 		return err
@@ -93,4 +107,8 @@ func TestInstall(t *testing.T) {
 		}
 		return err
 	})
+	stop()
+
+	quick.run("outage", `deploy/frontend .*\n +\d+ ok\n\$`, `deploy/control .*\n( +\d+ failed: .*\n)+\$`)
+	quick.writeSamples()
 }

@@ -1,0 +1,122 @@
+package cluster
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/kubelab"
+)
+
+var samples = flag.Bool("samples", false, "make TestInstall rewrite the sample output in README.md and docs/guide/quickstart.md")
+
+// quickStart runs the steps of scripts/quickstart.sh that do not call kind.
+type quickStart struct {
+	w      *fixture
+	root   string            // a copy of the repository, so that the developer's dist/ and kubeconfig are kept
+	output map[string]string // by step
+}
+
+// newQuickStart replaces the step "cluster": it gives the script a kubeconfig for the shared cluster.
+func newQuickStart(w *fixture) *quickStart {
+	q := &quickStart{w: w, root: w.t.TempDir(), output: map[string]string{}}
+	for _, dir := range []string{"cmd", "ctguard", "datapath", "deploy", "internal", "iptables", "resolver", "scripts"} {
+		w.must(os.CopyFS(filepath.Join(q.root, dir), os.DirFS(filepath.Join("../..", dir))))
+	}
+	_, err := w.Shell(w.timeout(), "../..", fmt.Sprintf(`cp go.mod go.sum %[1]q
+		cd %[1]q
+		mkdir .cache
+		cp "$KUBECONFIG" .cache/quickstart.kubeconfig
+		export KUBECONFIG=.cache/quickstart.kubeconfig
+		kubectl config rename-context "$(kubectl config current-context)" kind-dnsguard-quickstart`, q.root))
+	w.must(err)
+	return q
+}
+
+// run runs a step, whose output must match the patterns.
+func (q *quickStart) run(step string, patterns ...string) {
+	t := q.w.t
+	t.Helper()
+	env := "KUBECONFIG=/dev/null VERSION=" + kubelab.ReleaseVersion
+	if !*samples {
+		env += " OUTAGE_SECONDS=5" // TestNodeCoreDNSOutage covers expired answers
+	}
+	begin := time.Now()
+	out, err := q.w.Shell(q.w.timeout(), q.root, fmt.Sprintf("%s\n%s scripts/quickstart.sh %s 2>&1", q.w.exportGoCaches(), env, step))
+	t.Logf("%v:\n%s", time.Since(begin).Round(100*time.Millisecond), out)
+	q.w.must(err)
+	for _, pattern := range patterns {
+		if !regexp.MustCompile(pattern).MatchString(out) {
+			t.Errorf("quickstart.sh %s: the output does not match %q", step, pattern)
+		}
+	}
+	q.output[step] = out
+}
+
+// build runs the step "build". Builds are reproducible, so the nodes already have the image that
+// "load" would give them.
+func (q *quickStart) build() {
+	q.w.t.Helper()
+	q.run("build")
+	const image = "dnsguard-image-" + runtime.GOARCH + ".tar"
+	built, err := os.ReadFile(filepath.Join(q.root, "dist", image))
+	q.w.must(err)
+	loaded, err := os.ReadFile(dist + image)
+	q.w.must(err)
+	if !bytes.Equal(built, loaded) {
+		q.w.t.Fatal("quickstart.sh built another image than the nodes have")
+	}
+}
+
+// writeSamples checks that the documents have a section for each sample. With -samples it
+// rewrites them.
+func (q *quickStart) writeSamples() {
+	q.w.t.Helper()
+	// Progress messages vary between runs, and would fill the page.
+	progress := regexp.MustCompile(`(?m)^(== .*|building .*|Waiting for .*|\S+ (created|configured|unchanged|scaled|condition met)|.* successfully rolled out|To (use|delete) the cluster.*|)\n`)
+	steps := map[string]string{}
+	for step, out := range q.output {
+		steps[step] = progress.ReplaceAllString(strings.ReplaceAll(out, q.root+"/", ""), "")
+	}
+	_, top, _ := strings.Cut(steps["observe"], "$ kubectl dnsguard top")
+	q.writeSections("docs/guide/quickstart.md", steps)
+	q.writeSections("README.md", map[string]string{"top": "$ kubectl dnsguard top" + top})
+}
+
+// writeSections replaces the text between <!-- sample:NAME --> and <!-- /sample -->.
+func (q *quickStart) writeSections(page string, sections map[string]string) {
+	q.w.t.Helper()
+	path := filepath.Join("../..", page)
+	data, err := os.ReadFile(path)
+	q.w.must(err)
+	text := string(data)
+	for name, content := range sections {
+		begin, end := "<!-- sample:"+name+" -->\n", "<!-- /sample -->"
+		before, rest, _ := strings.Cut(text, begin)
+		old, after, ok := strings.Cut(rest, end)
+		if !ok || strings.Contains(old, "<!-- sample:") {
+			q.w.t.Fatalf("%s: restore the lines %q and %q", page, strings.TrimSpace(begin), end)
+		}
+		text = before + begin + "```console\n" + content + "```\n" + end + after
+	}
+	if *samples && !q.w.t.Failed() {
+		q.w.must(os.WriteFile(path, []byte(text), 0o644))
+	}
+}
+
+// exportGoCaches returns a shell command that lets Go find its caches in Shell, which has
+// another home directory.
+func (w *fixture) exportGoCaches() string {
+	w.t.Helper()
+	out, err := exec.CommandContext(w.t.Context(), "go", "env", "GOCACHE", "GOMODCACHE").Output()
+	w.must(err)
+	buildCache, moduleCache, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
+	return fmt.Sprintf("export GOCACHE=%q GOMODCACHE=%q", buildCache, moduleCache)
+}
