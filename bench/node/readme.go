@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"math"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,7 +11,7 @@ import (
 	"github.com/dnsguard/dnsguard/bench/internal/page"
 )
 
-// figure is a line of a table in the README.
+// figure is a line of a table in bench/README.md.
 type figure struct {
 	label, scenario string
 	row             row
@@ -19,11 +20,19 @@ type figure struct {
 	best            func([]float64) float64
 }
 
-// updateReadme regenerates the marked sections. source says which run the figures come from.
-func updateReadme(text string, results runResults, source string) (string, error) {
+// frontSections returns the marked sections of README.md. source says which run the chart comes from.
+func frontSections(source string) map[string]string {
+	return map[string]string{
+		// Beside the introduction, the chart leaves room on the first screen.
+		"chart":  fmt.Sprintf(`<img align="right" src=%q alt=%q>`, chartPath, chartTitle),
+		"source": source,
+	}
+}
+
+// costSections returns the marked sections of bench/README.md.
+func costSections(results runResults) map[string]string {
 	lowest, highest := slices.Min[[]float64], slices.Max[[]float64]
-	sections := map[string]string{
-		"chart": fmt.Sprintf("![%s](%s)\n\n%s", chartTitle, chartPath, source),
+	return map[string]string{
 		"mesh": readmeTable(results, "100 sidecars, 1,000 lookups a second", []figure{
 			{"CPU of cache and clients (% of a core)", "mesh", totalLoad, 0, noCache, lowest},
 			{"Median lookup (ms)", "mesh", p50, 2, noCache, lowest},
@@ -40,7 +49,18 @@ func updateReadme(text string, results runResults, source string) (string, error
 			{"TCP throughput between pods, relative to no cache", "idle", throughput, 2, nodeLocal, highest},
 		}),
 	}
-	return page.Update(readmePath, text, sections)
+}
+
+func updateFile(path string, sections map[string]string) error {
+	old, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	text, err := page.Update(path, string(old), sections)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, []byte(text), 0o644)
 }
 
 // readmeTable renders a Markdown table with the best value of each line in bold.

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/dnsguard/dnsguard/bench/internal/page"
 )
 
 // sampleResults gives each variant its own values: 10 lookups, of which 5, 4, 3, 2, 1 and 0 are bad.
@@ -25,32 +27,39 @@ func sampleResults() runResults {
 	return results
 }
 
-// TestUpdateReadme uses the real README, so that a damaged marker is found before a long run.
+// TestUpdateReadme uses the real pages, so that a damaged marker is found before a long run.
 func TestUpdateReadme(t *testing.T) {
-	old, err := os.ReadFile("../../" + readmePath)
-	if err != nil {
-		t.Fatal(err)
-	}
-	got, err := updateReadme(string(old), sampleResults(), "SOURCE")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, want := range []string{
-		"SOURCE\n<!-- /bench -->\n",
-		"| Conntrack entries held | 2,000 | 1,600 | 1,200 | **800** |\n",
-		"| Cache hits per second, one client | | 1,000 | 2,000 | **3,000** |\n",
-		"| Unreclaimable memory (MiB) | | **1** | 2 | 3 |\n",
+	for path, tt := range map[string]struct {
+		sections map[string]string
+		want     []string
+	}{
+		frontPath: {frontSections("SOURCE"), []string{"SOURCE\n<!-- /bench -->\n", `src="` + chartPath + `"`}},
+		costsPath: {costSections(sampleResults()), []string{
+			"| Conntrack entries held | 2,000 | 1,600 | 1,200 | **800** |\n",
+			"| Cache hits per second, one client | | 1,000 | 2,000 | **3,000** |\n",
+			"| Unreclaimable memory (MiB) | | **1** | 2 | 3 |\n",
+		}},
 	} {
-		if !strings.Contains(got, want) {
-			t.Errorf("the README lacks %q", want)
+		old, err := os.ReadFile("../../" + path)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if a, b := strings.Count(string(old), "\n"), strings.Count(got, "\n"); a != b {
-		t.Errorf("the README has %d lines, but %d when regenerated; run make bench-node", a, b)
-	}
-	for _, marker := range []string{"<!-- bench:mesh -->", "<!-- /bench -->"} {
-		if _, err := updateReadme(strings.Replace(got, marker, "", 1), sampleResults(), ""); err == nil {
-			t.Errorf("no error without %s", marker)
+		got, err := page.Update(path, string(old), tt.sections)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range tt.want {
+			if !strings.Contains(got, want) {
+				t.Errorf("%s lacks %q", path, want)
+			}
+		}
+		if a, b := strings.Count(string(old), "\n"), strings.Count(got, "\n"); a != b {
+			t.Errorf("%s has %d lines, but %d when regenerated; run make bench-node", path, a, b)
+		}
+		for _, marker := range []string{"<!-- bench:", "<!-- /bench -->"} {
+			if _, err := page.Update(path, strings.Replace(got, marker, "", 1), tt.sections); err == nil {
+				t.Errorf("%s: no error without %s", path, marker)
+			}
 		}
 	}
 }
