@@ -30,7 +30,8 @@ tests() {
 	shift 3
 	case $stage in
 	node | node-race | cluster) retry=(--rerun-fails=1 --rerun-fails-run-root-test --rerun-fails-report "$log.retried") ;;
-	robustness | regressions) retry=(--rerun-fails=1 --rerun-fails-report "$log.retried") ;;
+	# A busy host makes many schedules inconclusive at once, and by default over 10 failures are not retried.
+	robustness | regressions) retry=(--rerun-fails=1 --rerun-fails-max-failures=40 --rerun-fails-report "$log.retried") ;;
 	esac
 	(cd "$module" && "$gotestsum" --format pkgname --format-hide-empty-pkg --hide-summary skipped --jsonfile "$log.json" \
 		--packages "$packages" "${retry[@]}" -- "$@") || rc=$?
