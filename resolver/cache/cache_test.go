@@ -178,3 +178,25 @@ func TestLargeAnswerFlood(t *testing.T) {
 	}
 	audit(t, c)
 }
+
+// A failure that gains scope shortly before it expires must not restart the backoff.
+func TestWiderFailureKeepsItsBackoff(t *testing.T) {
+	const narrow Scope = 1
+	c, key := newCache(t, MinSize), keyA(numbered(1))
+	for _, put := range []struct {
+		at    time.Duration
+		scope Scope
+	}{
+		{0, narrow},                         // for 1 s
+		{time.Second, narrow},               // for 2 s
+		{2900 * time.Millisecond, everyone}, // for the rest of them
+		{3 * time.Second, everyone},         // for 4 s
+	} {
+		c.PutFailure(key, Failure{Scope: put.scope}, time.Minute+put.at)
+	}
+	for at, want := range map[time.Duration]bool{7*time.Second - time.Millisecond: true, 7 * time.Second: false} {
+		if _, got := c.Failure(key, everyone, time.Minute+at); got != want {
+			t.Errorf("after %v the failure is active: %v, want %v", at, got, want)
+		}
+	}
+}

@@ -58,14 +58,14 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 		case active && (e.scope().contains(f.Scope) || !recurs && f.Unconfirmed):
 			return
 		case active:
-			h.ttl, f.Scope = e.expires()-now, f.Scope|e.scope()
+			h.stored, h.ttl, f.Scope = e.Stored(), e.ttl(), f.Scope|e.scope()
 		case recurs && now < e.expires()+backoffReset:
 			h.ttl = min(max(2*e.ttl(), firstBackoff), maxBackoff)
 		}
 		c.segments.remove(old)
 	}
 	h.flags = f.Rcode | uint16(f.Scope)<<rcodeWidth
-	h.stale = max(0, lastUntil-now-h.ttl)
+	h.stale = max(0, lastUntil-h.stored-h.ttl)
 	body := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, f.EDE), lastRcode)
 	body = append(body, f.Text[:min(len(f.Text), maxText)]...)
 	c.segments.add(newItem(newEntry(&h, key, nil, body, nil)))
