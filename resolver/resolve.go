@@ -180,8 +180,7 @@ func (r *Resolver) lookupCache(q *query, o *outcome, now time.Duration) (found b
 			*o = outcome{source: SourceUpstream, failure: failure}
 		}
 		// Most failures apply to all clients, and then flights.mu is not needed.
-		everybody := failureScope(q.target.TCP, false)
-		return active && (failure.Scope&everybody == everybody || r.flights.throttled(r.settings.Load(), q.Client))
+		return active && (failure.Scope.Contains(failureScope(q.target.TCP, false)) || r.flights.throttled(r.settings.Load(), q.Client))
 	}
 	*o = outcome{entry: e, source: SourceCache}
 	if !q.CacheOnly && e.PrefetchDue(now) {

@@ -21,7 +21,8 @@ type Failure struct {
 // classes: a name may fail for some queries and not for others.
 type Scope uint8
 
-func (s Scope) contains(other Scope) bool { return s&other == other }
+// Contains reports whether s has every class of other.
+func (s Scope) Contains(other Scope) bool { return s&other == other }
 
 // An rcode has at most 12 bits. A failure's scope is stored above it.
 const rcodeWidth = 12
@@ -55,7 +56,7 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 			lastRcode, lastUntil = e.lastError()
 		}
 		switch active, recurs := now < e.expires(), e.scope()&f.Scope != 0; {
-		case active && (e.scope().contains(f.Scope) || !recurs && f.Unconfirmed):
+		case active && (e.scope().Contains(f.Scope) || !recurs && f.Unconfirmed):
 			return
 		case active:
 			h.stored, h.ttl, f.Scope = e.Stored(), e.ttl(), f.Scope|e.scope()
@@ -77,7 +78,7 @@ func (c *Cache) Failure(key []byte, scope Scope, now time.Duration) (Failure, bo
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	it := c.activeFailure(key, now)
-	if it == nil || !it.entry().scope().contains(scope) {
+	if it == nil || !it.entry().scope().Contains(scope) {
 		return Failure{}, false
 	}
 	e := it.entry()

@@ -32,7 +32,7 @@ func TestMemoryAccounting(t *testing.T) {
 			heap := heapBytes() - before
 			st := c.Stats()
 			t.Logf("%d entries: heap %d, accounted %d (%+.1f %%), budget %d; %.0f bytes per entry",
-				st.Entries(), heap, st.Bytes, 100*float64(heap-st.Bytes)/float64(st.Bytes), st.Size, float64(heap)/float64(st.Entries()))
+				st.Entries, heap, st.Bytes, 100*float64(heap-st.Bytes)/float64(st.Bytes), st.Size, float64(heap)/float64(st.Entries))
 			within := func(what string, got, want int64) {
 				if got < want*85/100 || got > want*115/100 {
 					t.Errorf("heap %d bytes, %s %d: off by more than 15 %%", got, what, want)
@@ -42,11 +42,11 @@ func TestMemoryAccounting(t *testing.T) {
 			if tt.evicts {
 				within("configured", heap, st.Size)
 			}
-			if evicted := st.Evictions() > 0; evicted != tt.evicts {
-				t.Errorf("%d evictions", st.Evictions())
+			if evicted := st.Evictions > 0; evicted != tt.evicts {
+				t.Errorf("%d evictions", st.Evictions)
 			}
-			if tt.evicts != (st.Entries() < count) {
-				t.Errorf("%d entries", st.Entries())
+			if tt.evicts != (st.Entries < count) {
+				t.Errorf("%d entries", st.Entries)
 			}
 			runtime.KeepAlive(c)
 		})

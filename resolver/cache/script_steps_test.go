@@ -355,7 +355,7 @@ func (s *script) check(args []string) {
 	s.t.Helper()
 	st := s.cache.Stats()
 	facts := map[string]string{
-		"entries": strconv.Itoa(st.Entries()), "evictions": strconv.FormatUint(st.Evictions(), 10),
+		"entries": strconv.Itoa(st.Entries), "evictions": strconv.FormatUint(st.Evictions, 10),
 		"used": strconv.FormatInt(st.Bytes*100/st.Size, 10), // per cent
 	}
 	for name, id := range map[string]segmentID{"probation": probation, "protected": protected, "negative": negative, "failures": failures} {

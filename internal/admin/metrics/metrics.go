@@ -269,10 +269,10 @@ func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats, sockets serv
 }
 
 func collectCache(ch chan<- prometheus.Metric, s cache.Stats) {
-	gauge(ch, descEntries, float64(s.Entries()))
+	gauge(ch, descEntries, float64(s.Entries))
 	gauge(ch, descBytes, float64(s.Bytes))
 	gauge(ch, descLimit, float64(s.Size))
-	counter(ch, descEvictions, s.Evictions())
+	counter(ch, descEvictions, s.Evictions)
 }
 
 func collectUpstream(ch chan<- prometheus.Metric, s upstream.Stats, paths []health.PathStatus) {
