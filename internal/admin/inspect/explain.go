@@ -60,7 +60,8 @@ func (s *State) access(client netip.Addr) string {
 	if !client.IsValid() || s.Interceptor == nil || s.Cluster.Clients[client].HostNetwork {
 		return ""
 	}
-	verdict := s.Interceptor.CheckAccess(func(pod netip.Addr) bool { return s.sameClient(pod, client) })
+	selected := s.selectAddr(client)
+	verdict := s.Interceptor.CheckAccess(func(addr netip.Addr) bool { return selected(addr, s.Cluster.Clients[addr].Pod()) })
 	if verdict == access.Denied && s.EBPFDataplane != "" { // the replies may have been missed
 		verdict = access.Unknown
 	}

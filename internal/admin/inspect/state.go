@@ -105,9 +105,7 @@ func (s *State) ParseClient(text string) (netip.Addr, error) {
 // of a pod's name. The error is a [*ClientError], if text is a name although pods are not watched.
 func (s *State) SelectClients(text string) (func(client netip.Addr, pod string) bool, error) {
 	if addr, err := netip.ParseAddr(text); err == nil {
-		// The predicate may outlive s, so it must not look up the client's pod there.
-		owner := s.Cluster.Clients[addr].Pod()
-		return func(client netip.Addr, pod string) bool { return client == addr || pod != "" && pod == owner }, nil
+		return s.selectAddr(addr), nil
 	}
 	switch addr, err := s.ParseClient(text); {
 	case err != nil && !s.Config.Kubernetes.WatchPods:
@@ -118,11 +116,11 @@ func (s *State) SelectClients(text string) (func(client netip.Addr, pod string) 
 	return func(_ netip.Addr, pod string) bool { return strings.Contains(pod, text) }, nil
 }
 
-// sameClient reports whether two addresses are equal or belong to one pod. A dual-stack pod's queries
-// are all recorded under one of its addresses.
-func (s *State) sameClient(a, b netip.Addr) bool {
-	pod := s.Cluster.Clients[a].Pod()
-	return a == b || pod != "" && pod == s.Cluster.Clients[b].Pod()
+// selectAddr returns a predicate for an address and the other addresses of its pod. A dual-stack pod's
+// queries are all recorded under one of them. The predicate may outlive s, so it takes the client's pod.
+func (s *State) selectAddr(addr netip.Addr) func(client netip.Addr, pod string) bool {
+	owner := s.Cluster.Clients[addr].Pod()
+	return func(client netip.Addr, pod string) bool { return client == addr || pod != "" && pod == owner }
 }
 
 // Datapath returns the loaded datapath, or nil.
