@@ -10,8 +10,8 @@ import (
 // keptAnswers covers 3 s of controls.
 const keptAnswers = int(3*time.Second/ProbeInterval) + 1
 
-// responses decides which responses on a path, to queries or probes, show that it works. One to a query
-// from before the latest trouble does not.
+// responses tracks whether a path works, from the responses to its queries and probes. A response counts
+// only if its query was sent after the latest trouble began: an older one says nothing about the present.
 type responses struct {
 	last    time.Time // the latest that counted; zero if none has
 	trouble time.Time // when the latest trouble began
