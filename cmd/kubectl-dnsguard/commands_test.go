@@ -239,7 +239,7 @@ func TestStatusOfLargeCluster(t *testing.T) {
 	t.Log(out)
 	wantCode(t, code, cli.ExitFailure, errs)
 	contains(t, out, "DNS has problems on 26 of 5000 nodes. 1 could not be queried.\n",
-		"EXAMPLES\ndegraded dns-pod-unhealthy 1 n4999: This node cannot reach DNS pod",
+		"EXAMPLES\ndegraded dns-pods-unreachable 1 n4999: This node cannot reach DNS pod",
 		"\ndegraded stale-rules 1 n4800: New flows go to a removed endpoint (dns-old)",
 		"kube-proxy\ndegraded workload-errors 25 n0000: shop/cart cannot resolve typo.example", "(also n0200, n0400 and 22 more)\n",
 		"On node n4999, probes of DNS pod dns-241 get no response, but they do on 127 other nodes",

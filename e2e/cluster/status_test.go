@@ -54,6 +54,6 @@ func TestStatus(t *testing.T) {
 	name, process := w.podOn(w.with, dnsLabel).Metadata.Name, w.process(w.with, dnsLabel)
 	w.must(syscall.Kill(process, syscall.SIGSTOP))
 	t.Cleanup(func() { _ = syscall.Kill(process, syscall.SIGCONT) }) // kubelet may have replaced it
-	w.await("the pod that hangs to be named", prints("DNS has problems on 1 of 1 nodes.", "No probe of DNS pod kube-system/"+name, `\ndegraded +dns-pod-unhealthy +1 +n1: This node .*reach.*`+name))
+	w.await("the pod that hangs to be named", prints("DNS has problems on 1 of 1 nodes.", "No probe of DNS pod kube-system/"+name, `\ndegraded +dns-pods-unreachable +1 +n1: This node .*reach.*`+name))
 	t.Log(output)
 }

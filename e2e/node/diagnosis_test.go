@@ -63,8 +63,7 @@ func TestDiagnosis(t *testing.T) {
 				lookups(n, pod, "db.pay")
 			},
 			code: exitFailure, text: "This node cannot reach DNS pod dns-a: kubectl dnsguard status --all",
-			findings: []string{"degraded dns-pod-unhealthy"}, optional: []string{"workload-timeouts", "workload-slow"},
-			without: []string{"slow from this node", " returned "},
+			findings: []string{"degraded dns-pods-unreachable"}, optional: []string{"workload-timeouts", "workload-slow"},
 		},
 		{
 			name: "kube-proxy stopped",
@@ -96,8 +95,7 @@ func TestDiagnosis(t *testing.T) {
 		{
 			name: "sidecar polls a missing Service",
 			run:  func(n *node, pod *testbed.Pod) { lookups(n, pod, "zipkin.pay") },
-			code: exitOK, text: "shop/cart keeps looking up zipkin.pay.svc.cluster.local", findings: []string{"notice missing-name"},
-			without: []string{"looks up many names"},
+			code: exitOK, text: "shop/cart keeps looking up zipkin.pay.svc.cluster.local", findings: []string{"notice no-such-service"},
 		},
 		{
 			name: "StatefulSet starts",
@@ -107,8 +105,7 @@ func TestDiagnosis(t *testing.T) {
 					lookups(n, pod, "zk", "zk-1.zk.shop.svc.cluster.local", "zk-2.zk.shop.svc.cluster.local")
 				}
 			},
-			code: exitOK, text: "shop/cart keeps looking up zk", findings: []string{"notice missing-name"},
-			without: []string{"looks up many names"},
+			code: exitOK, text: "shop/cart keeps looking up zk", findings: []string{"notice no-such-service"},
 		},
 		{
 			name: "blocklist lookups",

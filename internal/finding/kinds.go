@@ -21,6 +21,7 @@ var (
 	WorkloadErrors   = defineSymptom("workload-errors", Degraded)
 	WorkloadSlow     = defineSymptom("workload-slow", Degraded)
 	StaleAnswers     = defineSymptom("stale-answers", Notice)
+	NoSuchService    = defineSymptom("no-such-service", Notice)
 	MissingName      = defineSymptom("missing-name", Notice)
 	NoQueries        = defineSymptom("no-queries", Notice)
 )
@@ -68,6 +69,8 @@ var (
 var (
 	VethBypassed        = CacheBypassed.About("veths")
 	HostBypassed        = CacheBypassed.About("host network")
+	IndirectReplies     = CacheBypassed.About("indirect replies")
+	ProbesUnanswered    = CacheBypassed.About("access probes")
 	FallbackUnreachable = FallbackFailed.About("probe")
 	NodeLocalLeftover   = AddressInUse.About("leftover")
 	HostChangeRejected  = ConfigRejected.About("node")

@@ -185,9 +185,9 @@ func (f *findings) dnsPods(s *Status) {
 		shouldRespond := p.Answered || p.Waiting >= minWaiting && s.EBPFDataplane == ""
 		switch {
 		case p.Answers == 0 && anyResponds && shouldRespond: // also if a rule or route rejects the probes
-			f.add(finding.DNSPodUnhealthy.About(p.Name), "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
+			f.add(finding.DNSPodsUnreachable.As(finding.Degraded).About(p.Name), "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
 		case p.Probes > 0 && p.Answers == 0 && s.Service.Answers < s.Service.Probes:
-			f.add(finding.DNSPodUnhealthy.As(finding.Notice).About(p.Name), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
+			f.add(finding.DNSPodsUnreachable.As(finding.Notice).About(p.Name), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
 		case p.Rcode == "SERVFAIL" && !anyGood: // a wrong domain that is forwarded looks the same
 			f.add(finding.DNSPodUnhealthy.About(p.Name), "DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: check that this is the cluster domain, then %s", short(p.Name), s.ClusterDomain, seeLog(p.Name))
 		case p.Errors > 0 && anyGood:
@@ -297,10 +297,10 @@ func (f *findings) unverified(s *Status) {
 		}
 	}
 	if len(indirect) > 0 {
-		f.add(finding.CacheBypassed, "Queries from %s bypass the cache: their replies come from a DNS proxy, or by a path that dnsguard does not watch", some(indirect))
+		f.add(finding.IndirectReplies, "Queries from %s bypass the cache: their replies come from a DNS proxy, or by a path that dnsguard does not watch", some(indirect))
 	}
 	if len(unanswered) > 0 {
-		f.add(finding.CacheBypassed, "Queries from %s bypass the cache: no reply to their access probes was seen", some(unanswered))
+		f.add(finding.ProbesUnanswered, "Queries from %s bypass the cache: no reply to their access probes was seen", some(unanswered))
 	}
 }
 
@@ -331,12 +331,12 @@ func summarize(failed []string, clusterDomain string) (subject, remedy string) {
 // correct answers, and often expected: a blocklist, or a Service that is about to be created.
 func (f *findings) missingNames(w *Workload) {
 	if len(w.MissingServices) > 0 {
-		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
+		f.add(finding.NoSuchService.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
 	}
-	if w.Unexplained >= manyNXDomain {
+	switch {
+	case w.Unexplained >= manyNXDomain: // MissingNames is then an arbitrary sample
 		f.add(finding.MissingName.About(w.ID()), "%s looks up many names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
-	}
-	if len(w.MissingNames) > 0 { // last, since among many names these are an arbitrary sample
+	case len(w.MissingNames) > 0:
 		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))
 	}
 }

@@ -214,7 +214,7 @@ func TestDiagnose(t *testing.T) {
 
 // A silent pod hides a silent Service only if it may have received all of the Service's probes.
 func TestSilentServiceAndPod(t *testing.T) {
-	const pod = "degraded dns-pod-unhealthy: This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"
+	const pod = "degraded dns-pods-unreachable: This node cannot reach DNS pod coredns-7d4b9c5f6-2xkqp"
 	for _, tt := range []struct {
 		pods      int
 		dataplane string
@@ -364,5 +364,27 @@ func TestJSON(t *testing.T) {
 	}
 	if diff := cmp.Diff(*s, back); diff != "" {
 		t.Error(diff)
+	}
+}
+
+// status --all shows one text for each code, severity and subject, so that must identify the fault.
+func TestDifferentFaultsDifferInKind(t *testing.T) {
+	faults := map[string]func(*Status){
+		"pod unreachable":   func(s *Status) { s.DNSPods[0].Answers = 0 },
+		"pod slow":          func(s *Status) { s.DNSPods[0].Latency = 0.1 },
+		"missing Service":   func(s *Status) { s.Workloads[0].MissingServices = []string{"crat"} },
+		"missing name":      func(s *Status) { s.Workloads[0].MissingNames = []string{"a.org"} },
+		"DNS proxy":         func(s *Status) { s.Workloads[0].Indirect = true },
+		"probes unanswered": func(s *Status) { s.Workloads[0].Denied, s.EBPFDataplane = true, "Cilium" },
+	}
+	seen := map[finding.Kind]string{}
+	for name, fault := range faults {
+		s := healthy()
+		fault(s)
+		kind := diagnosed(s).Findings[0].Kind
+		if other, ok := seen[kind]; ok || kind == finding.None {
+			t.Errorf("%q is reported as %+v, like %q", name, kind, other)
+		}
+		seen[kind] = name
 	}
 }
