@@ -117,7 +117,7 @@ func TestDiagnosis(t *testing.T) {
 				_, err := load.Run(n.t.Context(), pod.Namespace)
 				must(n.t, err)
 			},
-			code: exitOK, text: "shop/cart looks up many names that do not exist", findings: []string{"notice missing-name"},
+			code: exitOK, text: "shop/cart gets many NXDOMAIN responses", findings: []string{"notice missing-name"},
 			without: []string{"keeps looking up"},
 		},
 		{

@@ -128,7 +128,7 @@ func TestNodeIncidentReports(t *testing.T) {
 		{
 			"NXDOMAIN flood", nil,
 			testbed.Load{Rate: 500, Queries: 1500, Sockets: 8, Names: missing},
-			"upstream", exitOK, "shop/cart looks up many names that do not exist",
+			"upstream", exitOK, "shop/cart gets many NXDOMAIN responses",
 		},
 		{"one DNS pod hangs", faults{func(d *daemon, _ *testbed.Pod) { must(d.t, d.n.dns[0].Hang()) }}, mixed, "upstream", exitFailure, "This node cannot reach DNS pod dns-a"},
 		{

@@ -334,8 +334,12 @@ func (f *findings) missingNames(w *Workload) {
 		f.add(finding.NoSuchService.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
 	}
 	switch {
-	case w.Unexplained >= manyNXDomain: // MissingNames is then an arbitrary sample
-		f.add(finding.MissingName.About(w.ID()), "%s looks up many names that do not exist: %s NXDOMAIN responses in the last minute; dnsguard log shows the names", w.ID(), group(w.NXDomain))
+	case w.Unexplained >= manyNXDomain:
+		which := "dnsguard log shows the names"
+		if len(w.MissingNames) > 0 {
+			which = "it repeats " + some(w.MissingNames)
+		}
+		f.add(finding.MissingName.About(w.ID()), "%s gets many NXDOMAIN responses: %s in the last minute; %s", w.ID(), group(w.NXDomain), which)
 	case len(w.MissingNames) > 0:
 		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))
 	}

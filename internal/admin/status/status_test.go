@@ -179,10 +179,10 @@ func TestDiagnose(t *testing.T) {
 		{"rare errors", []change{fail(4, "a.b.org")}, finding.Notice, "shop/cart cannot resolve a.b.org: 4 of"},
 		{"one failed lookup", []change{fail(2, "a.b.org")}, finding.Fine, "is fine"},
 		{"stale", []change{func(s *Status) { s.Workloads[0].Stale = 9 }}, finding.Notice, "shop/cart is being served stale answers: 9"},
-		{"blocklist", []change{func(s *Status) { s.Workloads[0].Unexplained = 60000 }}, finding.Notice, "shop/cart looks up many names that do not exist"},
+		{"blocklist", []change{func(s *Status) { s.Workloads[0].Unexplained = 60000 }}, finding.Notice, "shop/cart gets many NXDOMAIN responses"},
 		{"many missing names, some repeated", []change{func(s *Status) {
 			s.Workloads[0].Unexplained, s.Workloads[0].MissingNames = 60000, []string{"a.org"}
-		}}, finding.Notice, "shop/cart looks up many names that do not exist"},
+		}}, finding.Notice, "shop/cart gets many NXDOMAIN responses: 1,500 in the last minute; it repeats a.org"},
 		{"misspelt Service", []change{func(s *Status) { s.Workloads[0].MissingServices = []string{"crat"} }}, finding.Notice, "shop/cart keeps looking up crat"},
 		{"missing external name", []change{func(s *Status) { s.Workloads[0].MissingNames = []string{"a.org"} }}, finding.Notice, "shop/cart keeps looking up a.org"},
 		{"standalone", []change{standalone}, finding.Fine, "is fine"},
