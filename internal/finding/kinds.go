@@ -85,6 +85,14 @@ var (
 	ControlUnavailable  = SocketUnavailable.About("control")
 )
 
+// Findings that share a code, but must not share a row in status --all. In a staged rollout, nodes in
+// different modes run side by side.
+var (
+	NoneObserved  = None.About("observing")
+	CouldNotCache = InterceptOff.About("observing")
+	OutageOnly    = InterceptOff.About("outage")
+)
+
 // These are complete once the package is initialized.
 var (
 	kinds    []Kind // one for each code

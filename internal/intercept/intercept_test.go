@@ -83,7 +83,7 @@ func TestObserve(t *testing.T) {
 		f.locked(func() { f.loadErr = nil })
 		sleep(loadRetry)
 		f.expectState(Observing, "")
-		f.expectCondition(finding.InterceptOff, "could not cache on this node: autopath")
+		f.expectCondition(finding.CouldNotCache, "could not cache on this node: autopath")
 		f.expect(podA, passed, 0)
 		equal(f, "probes as the pod", new(f.probes[podA.Client]), 0)
 	}, func(f *fake) {
@@ -94,12 +94,12 @@ func TestObserve(t *testing.T) {
 // In another mode the daemon would not become ready on such a node.
 func TestObserveWithoutResponse(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expectCondition(finding.InterceptOff, "") // the first check is still running
+		f.expectCondition(finding.CouldNotCache, "") // the first check is still running
 		sleep(time.Second)
 		f.expectState(Observing, "")
-		f.expectCondition(finding.InterceptOff, "could not cache on this node: kube-dns has never responded")
+		f.expectCondition(finding.CouldNotCache, "could not cache on this node: kube-dns has never responded")
 		f.setHealth(healthy, health.Healthy)
-		f.expectCondition(finding.InterceptOff, "")
+		f.expectCondition(finding.CouldNotCache, "")
 	}, func(f *fake) { f.settings.Observe, f.settings.RulesOnly, f.network = true, true, down })
 }
 

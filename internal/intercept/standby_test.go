@@ -25,7 +25,7 @@ func TestStandby(t *testing.T) {
 		f.setNetwork(down)
 		sleep(resyncInterval + checkTime)
 		f.expectState(Outage, "")
-		f.expectCondition(finding.InterceptOff, "only because kube-dns is down: a typo")
+		f.expectCondition(finding.OutageOnly, "only because kube-dns is down: a typo")
 		f.expect(podA, cachedOnly, 0)
 		f.expect(pod(2), reinjected, 0)
 

@@ -57,11 +57,11 @@ func (s *Status) finding() (finding.Kind, error) {
 	case why == nil:
 		return finding.Kind{}, nil
 	case s.State == Observing && s.DatapathErr == nil:
-		return finding.InterceptOff, fmt.Errorf("dnsguard is observing, but could not cache on this node: %w", why)
+		return finding.CouldNotCache, fmt.Errorf("dnsguard is observing, but could not cache on this node: %w", why)
 	case s.State == Off:
 		return finding.InterceptOff, fmt.Errorf("dnsguard is not intercepting queries on this node: %w", why)
 	case s.State == Outage && s.DatapathErr == nil:
-		return finding.InterceptOff, fmt.Errorf("dnsguard serves cached answers only because kube-dns is down: %w", why)
+		return finding.OutageOnly, fmt.Errorf("dnsguard serves cached answers only because kube-dns is down: %w", why)
 	case s.State == CutOff:
 		return finding.NodeCutOff, why
 	case s.State == Slow && s.DatapathErr == nil:

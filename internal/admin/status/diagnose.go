@@ -63,7 +63,7 @@ func (s *Status) Diagnose() {
 	switch {
 	case len(f) > 0:
 	case s.State == observing:
-		f.add(finding.None, "DNS on this node is fine: dnsguard is only observing")
+		f.add(finding.NoneObserved, "DNS on this node is fine: dnsguard is only observing")
 	default:
 		f.add(finding.None, "DNS on this node is fine%s", purged(s))
 	}

@@ -370,6 +370,8 @@ func TestJSON(t *testing.T) {
 // status --all shows one text for each code, severity and subject, so that must identify the fault.
 func TestDifferentFaultsDifferInKind(t *testing.T) {
 	faults := map[string]func(*Status){
+		"fine":              func(*Status) {},
+		"observing":         func(s *Status) { s.State = observing },
 		"pod unreachable":   func(s *Status) { s.DNSPods[0].Answers = 0 },
 		"pod slow":          func(s *Status) { s.DNSPods[0].Latency = 0.1 },
 		"missing Service":   func(s *Status) { s.Workloads[0].MissingServices = []string{"crat"} },
@@ -382,7 +384,7 @@ func TestDifferentFaultsDifferInKind(t *testing.T) {
 		s := healthy()
 		fault(s)
 		kind := diagnosed(s).Findings[0].Kind
-		if other, ok := seen[kind]; ok || kind == finding.None {
+		if other, ok := seen[kind]; ok {
 			t.Errorf("%q is reported as %+v, like %q", name, kind, other)
 		}
 		seen[kind] = name
