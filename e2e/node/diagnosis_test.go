@@ -118,7 +118,7 @@ func TestDiagnosis(t *testing.T) {
 				must(n.t, err)
 			},
 			code: exitOK, text: "shop/cart gets many NXDOMAIN responses", findings: []string{"notice missing-name"},
-			without: []string{"keeps looking up"},
+			without: []string{"keeps looking up", "it repeats"},
 		},
 		{
 			name: "one third-party name fails",

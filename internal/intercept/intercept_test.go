@@ -18,7 +18,13 @@ func (f *fake) expectCondition(kind finding.Kind, want string) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if got := f.conditions[kind]; !strings.Contains(got, want) || want == "" && got != "" {
+	var got string
+	for k, text := range f.conditions {
+		if (finding.Finding{Kind: k}).Is(kind) {
+			got += text
+		}
+	}
+	if !strings.Contains(got, want) || want == "" && got != "" {
 		f.Errorf("condition %q = %q, want %q", kind.Code, got, want)
 	}
 }
@@ -94,12 +100,12 @@ func TestObserve(t *testing.T) {
 // In another mode the daemon would not become ready on such a node.
 func TestObserveWithoutResponse(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expectCondition(finding.CouldNotCache, "") // the first check is still running
+		f.expectCondition(finding.InterceptOff, "") // the first check is still running
 		sleep(time.Second)
 		f.expectState(Observing, "")
 		f.expectCondition(finding.CouldNotCache, "could not cache on this node: kube-dns has never responded")
 		f.setHealth(healthy, health.Healthy)
-		f.expectCondition(finding.CouldNotCache, "")
+		f.expectCondition(finding.InterceptOff, "")
 	}, func(f *fake) { f.settings.Observe, f.settings.RulesOnly, f.network = true, true, down })
 }
 
