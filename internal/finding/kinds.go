@@ -69,8 +69,6 @@ var (
 var (
 	VethBypassed        = CacheBypassed.About("veths")
 	HostBypassed        = CacheBypassed.About("host network")
-	IndirectReplies     = CacheBypassed.About("indirect replies")
-	ProbesUnanswered    = CacheBypassed.About("access probes")
 	FallbackUnreachable = FallbackFailed.About("probe")
 	NodeLocalLeftover   = AddressInUse.About("leftover")
 	HostChangeRejected  = ConfigRejected.About("node")
@@ -85,12 +83,14 @@ var (
 	ControlUnavailable  = SocketUnavailable.About("control")
 )
 
-// Findings that share a code, but must not share a row in status --all. In a staged rollout, nodes in
-// different modes run side by side.
+// Findings that share a code, but describe different states. Without a subject of its own, status --all
+// would show one node's text for all of them.
 var (
-	NoneObserved  = None.About("observing")
-	CouldNotCache = InterceptOff.About("observing")
-	OutageOnly    = InterceptOff.About("outage")
+	IndirectReplies  = CacheBypassed.About("indirect replies")
+	ProbesUnanswered = CacheBypassed.About("access probes")
+	NoneObserved     = None.About("observing")
+	CouldNotCache    = InterceptOff.About("observing")
+	OutageOnly       = InterceptOff.About("outage")
 )
 
 // These are complete once the package is initialized.
