@@ -93,8 +93,8 @@ var faults = []*fault{
 		start: update(func(o *objects) { o.switchedOff = true }), end: update(func(o *objects) { o.switchedOff = false }),
 	},
 
-	dnsFault("dns-hang", onReplicas(replicas, (*testbed.DNSPod).Hang), onReplicas(replicas, (*testbed.DNSPod).Resume), check.Outage, check.CoreDNSLags),
-	dnsFault("dns-hang-one", onReplicas(1, (*testbed.DNSPod).Hang), onReplicas(1, (*testbed.DNSPod).Resume), check.Lossy, check.CoreDNSLags),
+	dnsFault("dns-hang", onReplicas(replicas, (*testbed.DNSPod).Hang), onReplicas(replicas, (*testbed.DNSPod).Resume), check.Outage, check.CoreDNSLags, check.CoreDNSHung),
+	dnsFault("dns-hang-one", onReplicas(1, (*testbed.DNSPod).Hang), onReplicas(1, (*testbed.DNSPod).Resume), check.Lossy, check.CoreDNSLags, check.CoreDNSHung),
 	dnsFault("dns-crash", onReplicas(replicas, (*testbed.DNSPod).Crash), replace(replicas), check.Outage),
 	dnsFault("dns-crash-one", onReplicas(1, (*testbed.DNSPod).Crash), replace(1), check.Lossy),
 	dnsFault("dns-power-loss", onReplicas(replicas, (*testbed.DNSPod).Kill), replace(replicas), check.Outage),

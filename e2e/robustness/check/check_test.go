@@ -68,6 +68,7 @@ func TestCheck(t *testing.T) {
 	const excused = Rule("excused")
 	hung, outage, cutOff := window(Hung, 10, 40), window(Outage, 10, 40), window(CutOff, 10, 40)
 	resolved, failed := lookup(5, old, old), lookup(39, servfail, servfail, outside)
+	dnsHung, inFlight := window(CoreDNSHung, 10, 40), lookup(9.99, timeout, timeout, outside)
 	for _, tt := range []struct {
 		name    string
 		windows windows
@@ -120,6 +121,11 @@ func TestCheck(t *testing.T) {
 		{"SERVFAIL cached twice", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(48, servfail, old, outside)}, excused},
 		{"SERVFAIL for a new name", windows{window(ResolverDown, 10, 40)}, lookups{lookup(48, servfail, old, outside)}, NeverWorse},
 		{"SERVFAIL cached for longer", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(51, servfail, old, outside)}, NeverWorse},
+		{"SERVFAIL after CoreDNS's hang", windows{dnsHung}, lookups{inFlight, lookup(44, servfail, old, outside)}, excused},
+		{"libc hides that SERVFAIL", windows{dnsHung}, lookups{inFlight, lookup(44, nxdomain, old, outside, searches)}, excused},
+		{"that SERVFAIL has expired", windows{dnsHung}, lookups{inFlight, lookup(46, servfail, old, outside)}, NeverWorse},
+		{"lost after CoreDNS's hang", windows{dnsHung}, lookups{inFlight, lookup(44, timeout, old, outside)}, NeverWorse},
+		{"not in flight at CoreDNS's hang", windows{dnsHung}, lookups{failed, lookup(44, servfail, old, outside)}, NeverWorse},
 		{"the control outlasts an outage", windows{outage}, lookups{lookup(35, timeout, old.after(8), searches)}, excused},
 		{"it ended during both lookups", windows{outage}, lookups{lookup(38, timeout, old.after(8), searches)}, NeverWorse},
 		{"fetched twice", windows{window(TCPBlocked, 10, 40)}, lookups{lookup(20, old.after(0.9), old, onHost, large)}, excused},

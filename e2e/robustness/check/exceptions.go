@@ -110,6 +110,7 @@ var exceptions = []exception{
 	{noise, "a fault has reached only one node", onceAllowed, anyEffect, inTransition},
 	{noise, "the control is slow without a cause", late, effect{"are late", []Rule{NeverWorse}}, period{"while the control's lookup lasts", (*History).machineBusy}},
 	{noise, "CoreDNS or libc reports a failure of the resolver as a negative answer", maskedExternal, falselyNegative, during(2*failureTTL, ResolverDown)},
+	{noise, "CoreDNS resumes after a hang, and by chance caches a timeout of its resolver", interrupted, effect{"fail or are falsely negative", []Rule{NeverWorse, TrueAnswers}}, after(failureTTL, CoreDNSHung)},
 	{noise, "libc reports a lost query as a negative answer", maskedLoss, falselyNegative, period{"while it lasts", func(h *History, l Lookup) bool { return h.overlaps(l.At, l.end(), Outage, Lossy) }}},
 	{noise, "both clients' TCP connections are with kube-dns, and back off or queue behind slow names", toKubeDNS, fail, during(TCPUserTimeout, Lossy, Outage, ResolverDown, ResolverSlow, PartlyCutOff)},
 	{noise, "one choice of endpoint decides all lookups of a bypassed client", pinnedByChance, fail, during(failureTTL, Lossy, ResolverDown, ResolverSlow, PartlyCutOff)},
@@ -180,6 +181,11 @@ var (
 	cachedFailure = scope{"external names that have failed", func(h *History, l Lookup) bool {
 		return l.Name.External && (l.Guarded.Failure == "SERVFAIL" || l.Client.Search || l.Name.Alias) &&
 			h.before(l, func(e Lookup) bool { return !h.succeeded(e, e.Guarded) })
+	}}
+	// When CoreDNS resumes, the resolver's response races with the deadline that passed meanwhile.
+	interrupted = scope{"external names that were in flight when the hang began", func(h *History, l Lookup) bool {
+		servfail := l.Guarded.Failure == "SERVFAIL" || l.Guarded.Failure == "EAI_AGAIN" || maskedExternal.includes(h, l)
+		return l.Name.External && servfail && h.before(l, func(e Lookup) bool { return h.began(e.At-Precision, e.end()+Precision, CoreDNSHung) })
 	}}
 	late     = scope{"all", func(h *History, l Lookup) bool { return h.lateBy(l, Forever) }}
 	hasStale = scope{"pods' UDP", func(h *History, l Lookup) bool {
