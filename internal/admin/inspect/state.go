@@ -3,7 +3,9 @@ package inspect
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/dnsguard/dnsguard/ctguard"
@@ -84,16 +86,16 @@ func (e *ClientError) Error() string {
 	return fmt.Sprintf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use kubectl dnsguard with --pod", e.Client)
 }
 
-// ParseClient resolves an address, or a pod's namespace/name, to a client on this node. Empty text
-// yields the zero address. The error is a [*ClientError].
+// ParseClient resolves an address, or a pod's namespace/name, to a client on this node. A dual-stack
+// pod's name yields its IPv4 address, and empty text the zero address. The error is a [*ClientError].
 func (s *State) ParseClient(text string) (netip.Addr, error) {
 	client, err := netip.ParseAddr(text)
 	client = client.Unmap()
 	if text == "" || s.Cluster.Clients == nil && err == nil {
 		return client, nil
 	}
-	for addr, c := range s.Cluster.Clients {
-		if addr == client || c.Pod() == text {
+	for _, addr := range slices.SortedFunc(maps.Keys(s.Cluster.Clients), netip.Addr.Compare) {
+		if addr == client || s.Cluster.Clients[addr].Pod() == text {
 			return addr, nil
 		}
 	}

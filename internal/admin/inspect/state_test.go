@@ -34,6 +34,18 @@ func TestParseClient(t *testing.T) {
 	}
 }
 
+// dnsguard explain prints the address, which must not vary between runs.
+func TestParseClientPrefersIPv4(t *testing.T) {
+	v4, v6 := netip.MustParseAddr("10.244.0.7"), netip.MustParseAddr("fd00::7")
+	cart := kube.Client{Namespace: "shop", Name: "cart"}
+	s := &State{Cluster: &kube.State{Clients: map[netip.Addr]kube.Client{v6: cart, v4: cart}}}
+	for range 100 { // the order of a map is random
+		if got, err := s.ParseClient("shop/cart"); err != nil || got != v4 {
+			t.Fatalf("got %v, %v; want %v", got, err, v4)
+		}
+	}
+}
+
 // dnsguard log keeps its predicate while pods come and go.
 func TestSelectClientsFollowsThePod(t *testing.T) {
 	v4, v6, later := netip.MustParseAddr("10.244.0.7"), netip.MustParseAddr("fd00::7"), netip.MustParseAddr("fd00::8")
