@@ -73,7 +73,7 @@ func TestHelm(t *testing.T) {
 
 	pushed := t.TempDir()
 	w.must(w.StartRegistry(w.timeout()))
-	run(fmt.Sprintf("%s\n%s -out %q", w.exportGoCaches(), guideCommand(t, "install.md", "Build the image", "-push"), pushed),
+	run(fmt.Sprintf("%s\n%s -version v0.2.0 -out %q", w.exportGoCaches(), guideCommand(t, "install.md", "Build the image", "-push"), pushed),
 		"REGISTRY", kubelab.Registry, "amd64", runtime.GOARCH)
 	loaded := []string{"dist/dnsguard-0.1.0", kubelab.ReleaseDir + "/dnsguard-" + strings.TrimPrefix(kubelab.ReleaseVersion, "v")}
 
@@ -110,7 +110,7 @@ func TestHelm(t *testing.T) {
 	}
 
 	run(guideCommand(t, "upgrade.md", "Upgrade", "helm upgrade"), "dist/", pushed+"/")
-	expectAll("serving", "dev")
+	expectAll("serving", "v0.2.0")
 	run(guideCommand(t, "upgrade.md", "Roll back", "helm rollback"))
 	expectAll("serving", kubelab.ReleaseVersion)
 
