@@ -123,6 +123,8 @@ func TestCheck(t *testing.T) {
 		{"SERVFAIL cached for longer", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(51, servfail, old, outside)}, NeverWorse},
 		{"SERVFAIL after CoreDNS's hang", windows{dnsHung}, lookups{inFlight, lookup(44, servfail, old, outside)}, excused},
 		{"libc hides that SERVFAIL", windows{dnsHung}, lookups{inFlight, lookup(44, nxdomain, old, outside, searches)}, excused},
+		{"libc fails after that SERVFAIL", windows{dnsHung}, lookups{inFlight, lookup(44, timeout, old, outside, searches)}, excused},
+		{"libc is late after that SERVFAIL", windows{dnsHung}, lookups{inFlight, lookup(44, old.after(2.5), old, outside, searches)}, excused},
 		{"that SERVFAIL has expired", windows{dnsHung}, lookups{inFlight, lookup(46, servfail, old, outside)}, NeverWorse},
 		{"lost after CoreDNS's hang", windows{dnsHung}, lookups{inFlight, lookup(44, timeout, old, outside)}, NeverWorse},
 		{"not in flight at CoreDNS's hang", windows{dnsHung}, lookups{failed, lookup(44, servfail, old, outside)}, NeverWorse},
