@@ -81,7 +81,7 @@ var exceptions = []exception{
 	{limit, "the node is cut off, and the name depends on `search.expand`", untested("pods' UDP"), fail, untilCutOff},
 	{limit, "kube-dns recovers, and dnsguard has yet to notice", listener, fail, after(detection, Outage, Lossy, CutOff, PartlyCutOff)},
 	{limit, "CoreDNS's resolver recovers, and CoreDNS and then dnsguard still cache its SERVFAIL", cachedFailure, fail, after(2*failureTTL, ResolverDown)},
-	{limit, "CoreDNS resumes after a hang, and it and then dnsguard cache SERVFAIL for a name that it was forwarding", untested("that name, if it has no stale answer"), fail, period{text: "the first " + inSeconds(2*failureTTL)}},
+	{limit, "CoreDNS resumes after a hang and caches SERVFAIL for a name that it was forwarding, and dnsguard caches that too", untested("that name, if it has no stale answer"), fail, period{text: "the first " + inSeconds(2*failureTTL)}},
 	{limit, "an answer over 1,232 bytes is fetched a second time, while TCP is blocked or the resolver is slow", largeBuffer, effect{"are up to 1 s late, plus twice the resolver's time", []Rule{NeverWorse}}, during(0, TCPBlocked, ResolverSlow)},
 	{limit, "kube-dns is down for a whole lookup, which dnsguard shortens by answering its search steps", searchClients, failSooner, outlasted},
 	{limit, "kube-dns is slow, and an idle pod waits for a new lease", untested("that pod's"), effect{"are up to 0.6 s late", []Rule{NeverWorse}}, period{text: "while it lasts"}},
@@ -113,7 +113,7 @@ var exceptions = []exception{
 	{noise, "a fault has reached only one node", onceAllowed, anyEffect, inTransition},
 	{noise, "the control is slow without a cause", late, effect{"are late", []Rule{NeverWorse}}, period{"while the control's lookup lasts", (*History).machineBusy}},
 	{noise, "CoreDNS or libc reports a failure of the resolver as a negative answer", maskedExternal, falselyNegative, during(2*failureTTL, ResolverDown)},
-	{noise, "CoreDNS resumes after a hang, and by chance caches a timeout of its resolver", exposed, effect{"fail, are late or are falsely negative", []Rule{NeverWorse, TrueAnswers}}, interrupted},
+	{noise, "CoreDNS resumes after a hang, and by chance caches a timeout of its resolver", noStale, effect{"fail, are late or are falsely negative", []Rule{NeverWorse, TrueAnswers}}, interrupted},
 	{noise, "libc reports a lost query as a negative answer", maskedLoss, falselyNegative, period{"while it lasts", func(h *History, l Lookup) bool { return h.overlaps(l.At, l.end(), Outage, Lossy) }}},
 	{noise, "both clients' TCP connections are with kube-dns, and back off or queue behind slow names", toKubeDNS, fail, during(TCPUserTimeout, Lossy, Outage, ResolverDown, ResolverSlow, PartlyCutOff)},
 	{noise, "one choice of endpoint decides all lookups of a bypassed client", pinnedByChance, fail, during(failureTTL, Lossy, ResolverDown, ResolverSlow, PartlyCutOff)},
@@ -185,8 +185,9 @@ var (
 		return l.Name.External && (l.Guarded.Failure == "SERVFAIL" || l.Client.Search || l.Name.Alias) &&
 			h.before(l, func(e Lookup) bool { return !h.succeeded(e, e.Guarded) })
 	}}
-	// libc can wait out its timeout after a SERVFAIL, so only the other clients tell it from a lost query.
-	exposed = scope{"external names for which dnsguard may have no stale answer", func(h *History, l Lookup) bool {
+	// getaddrinfo reports SERVFAIL and a timeout alike, and may retry either. For libc, any failure or
+	// delay therefore counts as SERVFAIL.
+	noStale = scope{"external names for which dnsguard may have no stale answer", func(h *History, l Lookup) bool {
 		servfail := l.Guarded.Failure == "SERVFAIL" || maskedExternal.includes(h, l) || l.Client.Search && (l.Guarded.Answer == "" || h.wasTrue(l, l.Guarded))
 		if !l.Name.External || !servfail {
 			return false
