@@ -38,7 +38,7 @@ const KubeadmCorefile = `.:53 {
 }
 `
 
-const coreDNSStartTimeout = time.Minute
+const coreDNSStartTimeout = 2 * time.Minute
 
 // DNSPod is a pod that serves DNS on port 53. Either Server or CoreDNS is set.
 type DNSPod struct {

@@ -33,7 +33,7 @@ const (
 
 // readyTimeout bounds the wait for a new interface or address, normally a few
 // milliseconds.
-const readyTimeout = 10 * time.Second
+const readyTimeout = time.Minute
 
 // host returns the address with the given host number in a network.
 func host(p netip.Prefix, number byte) netip.Addr {

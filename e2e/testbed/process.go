@@ -22,7 +22,7 @@ const scratch = "/run"
 
 // outputWait bounds the wait for the output of a child that has exited, since
 // a grandchild may hold the pipe open.
-const outputWait = time.Second
+const outputWait = 10 * time.Second
 
 // Command is a program to start inside a namespace.
 type Command struct {

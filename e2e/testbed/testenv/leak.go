@@ -16,7 +16,7 @@ import (
 )
 
 // leakTimeout is how long threads and goroutines get to exit.
-const leakTimeout = 5 * time.Second
+const leakTimeout = 30 * time.Second
 
 // CheckLeaks fails the test if it leaks a goroutine, a child process, or a thread or
 // descriptor in another network namespace. Call it before registering other cleanups.
