@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // recorder writes the history. It is safe for concurrent use.
@@ -66,16 +67,13 @@ func (r *recorder) addLookup(l check.Lookup) {
 	r.history.Lookups = slices.Insert(r.history.Lookups, i, l)
 }
 
-// watchStalls records when the machine is too busy to run the test on time.
-func (r *recorder) watchStalls(ctx context.Context) {
-	const interval = check.Precision / 10
-	for last := r.now(); sleep(ctx, interval); {
-		now := r.now()
-		if now-last > interval+check.Precision/2 {
-			r.openAt(last, check.Stall, "")()
-		}
-		last = now
-	}
+// watchStalls records when the test does not run on time. Delays from its own load count too, since
+// they also distort the latencies of lookups.
+func (r *recorder) watchStalls() (stop func()) {
+	return testenv.WatchDelays(check.Precision/2, func(d testenv.Delay) {
+		end := r.openAt(d.From.Sub(r.zero), check.Stall, "")
+		end()
+	})
 }
 
 // sleep returns false if ctx is done first.

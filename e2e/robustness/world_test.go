@@ -94,9 +94,8 @@ func (w *world) run(s schedule) *check.History {
 	if w.onDataplane {
 		w.openAt(-check.Forever, check.EBPFDataplane, "")
 	}
-	stalls, stopWatching := context.WithCancel(w.t.Context())
-	var watching, running sync.WaitGroup
-	watching.Go(func() { w.watchStalls(stalls) })
+	stopWatching := w.watchStalls()
+	var running sync.WaitGroup
 	traffic, stopTraffic := context.WithCancel(w.t.Context())
 	for _, c := range clients {
 		running.Go(func() { w.runClient(traffic, c) })
@@ -111,7 +110,6 @@ func (w *world) run(s schedule) *check.History {
 	running.Wait()
 	stopWatching()
 	w.onBoth(onDaemon((*daemon).shutDown))
-	watching.Wait()
 	return &w.history
 }
 
