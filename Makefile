@@ -8,7 +8,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .PHONY: build dist release test test-race test-kernel test-kernels test-node test-node-race test-robustness test-regressions test-deploy test-all test-deps
-.PHONY: fuzz lint fmt inventory tools demo bench-node bench-api losses samples clean
+.PHONY: fuzz lint fmt tools demo bench-node bench-api losses samples clean
 .NOTPARALLEL:
 build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
 	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/ ./cmd/...
@@ -48,8 +48,6 @@ lint: $(TOOLS) ## static checks
 	scripts/lint.sh
 fmt: $(TOOLS)
 	.cache/bin/gofumpt -w $$(git ls-files '*.go')
-inventory: ## regenerate docs/inventory.txt after a change to the product
-	go test ./docs -count=1 -run TestInventory -update
 bench-node: build ## compare with NodeLocal DNSCache and unbound, and regenerate the results; needs an idle host (root)
 	scripts/deps.sh bench-node
 	go run ./bench/node $(NODEFLAGS)
