@@ -27,7 +27,6 @@ type daemon struct {
 	memory          *testenv.MemoryGroup
 	cpu             *testenv.CPUGroup
 	logs            []*testbed.LogBuffer // of all processes
-	reloads         int
 }
 
 // launch starts a process with the memory limit and a CPU share of its own, as in a pod.
@@ -83,9 +82,3 @@ func (d *daemon) kill() error {
 }
 
 func (d *daemon) shutDown() error { return d.Shutdown(d.node.t.Context()) }
-
-// reload alternates a harmless setting, which replaces the forwarder.
-func (d *daemon) reload() error {
-	d.reloads++
-	return d.Reload(fmt.Sprintf("%stimeouts: {total: %dms}\n", d.settings(), 5000-d.reloads%2))
-}

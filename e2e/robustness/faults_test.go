@@ -86,7 +86,7 @@ var faults = []*fault{
 	daemonFault("hang", usual, signal(syscall.SIGSTOP), signal(syscall.SIGCONT), check.Hung),
 	daemonFault("kill", quietTime, (*daemon).kill, (*daemon).restart, check.Killed, check.Down),
 	daemonFault("upgrade", quietTime, (*daemon).shutDown, (*daemon).restart, check.Down),
-	{name: "reload", target: process, start: onDaemon((*daemon).reload)},
+	daemonFault("restart", 0, (*daemon).shutDown, (*daemon).restart, check.Down), // as for a new configuration
 	{name: "delete-dnsguard0", target: device, states: states{check.DeviceDeleted}, start: onDaemon(deleteDevice)},
 	{
 		name: "switch-off", target: annotation, usualLength: usual, states: states{check.SwitchedOff},
