@@ -17,12 +17,13 @@
 //
 // With the event 0+0:ebpf-dataplane, both nodes run a model of Cilium instead of kube-proxy.
 //
+// The tests that play schedules need root, an idle host and the build tag "long".
 // TestFaults plays each fault of faults_test.go alone. TestSchedules plays the regression
 // schedules of testdata/regressions.txt, or those that its flags select:
 //
-//	go test ./e2e/robustness -v -run TestFaults/dns-hang
-//	go test ./e2e/robustness -v -run TestSchedules -schedule '0+20:dns-hang 5+2:upgrade'
-//	go test ./e2e/robustness -v -run TestSchedules -seeds 1-8
+//	go test -tags long ./e2e/robustness -v -run TestFaults/dns-hang
+//	go test -tags long ./e2e/robustness -v -run TestSchedules -schedule '0+20:dns-hang 5+2:upgrade'
+//	go test -tags long ./e2e/robustness -v -run TestSchedules -seeds 1-8
 //
 // A seed fixes the schedule, but not the timing or kube-proxy's choices. TestPlantedBugs
 // builds defective daemons and requires that the checker reports each of them.
@@ -33,7 +34,7 @@
 // schedule to the events that the violation needs, fix the defect, and add the result to
 // the regression schedules:
 //
-//	go test ./e2e/robustness -v -timeout 1h -run TestSchedules -schedule '...' -shrink 'never worse'
+//	go test -tags long ./e2e/robustness -v -timeout 1h -run TestSchedules -schedule '...' -shrink 'never worse'
 //
 // After a change to the checker, -recheck judges the saved histories again without root.
 package robustness

@@ -1,3 +1,5 @@
+//go:build linux
+
 package robustness
 
 import (
@@ -9,9 +11,11 @@ import (
 	"testing"
 
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
-	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
+
+// root is the directory of the repository.
+const root = "../.."
 
 // plantedBug is a statement to insert at the start of a function of dnsguard.
 type plantedBug struct {
@@ -77,23 +81,6 @@ var plantedBugs = []plantedBug{
 		"internal/kube/watch.go", "(w *watch) current", "return w.objects != nil",
 		"0+8:api-down 2+0:records-change", check.NeverWorse,
 	},
-}
-
-// TestPlantedBugs shows that the checker can fail.
-func TestPlantedBugs(t *testing.T) {
-	testenv.Require(t)
-	for _, bug := range plantedBugs {
-		t.Run(bug.name, func(t *testing.T) {
-			p := built(t)
-			var err error
-			p.dnsguard, err = testbed.BuildDaemon(t.Context(), root, t.TempDir(), "-overlay", bug.overlay(t))
-			testenv.Must(t, err)
-			t.Parallel() // only now: compiling would disturb the other runs
-			if !judge(t, p, mustParse(t, bug.schedule)).Violates(bug.violates) {
-				t.Errorf("no violation of %q was found", bug.violates)
-			}
-		})
-	}
 }
 
 // TestBugsCanBePlanted notices a renamed function without root.

@@ -1,7 +1,10 @@
+//go:build linux
+
 package robustness
 
 import (
 	"cmp"
+	_ "embed"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -114,6 +117,42 @@ func shrink(s schedule, fails func(schedule) bool) schedule {
 		}
 	}
 	return s
+}
+
+//go:embed testdata/regressions.txt
+var regressionsFile string
+
+// regression is a line of testdata/regressions.txt.
+type regression struct {
+	name string
+	schedule
+}
+
+func regressions(t *testing.T) []regression {
+	t.Helper()
+	var all []regression
+	for line := range strings.Lines(regressionsFile) {
+		line = strings.TrimSpace(line)
+		if line == "" || strings.HasPrefix(line, "#") {
+			continue
+		}
+		name, text, _ := strings.Cut(line, " ")
+		all = append(all, regression{name, mustParse(t, text)})
+	}
+	return all
+}
+
+func TestRegressionsAreValid(t *testing.T) {
+	seen := map[string]bool{}
+	for _, r := range regressions(t) {
+		if len(r.schedule) == 0 {
+			t.Errorf("%s has no events", r.name)
+		}
+		if seen[r.name] {
+			t.Errorf("%s is the name of two schedules", r.name)
+		}
+		seen[r.name] = true
+	}
 }
 
 func TestParseScheduleErrors(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build linux
+
 package robustness
 
 import (
@@ -26,6 +28,12 @@ const (
 	// finalOutage outlasts queryTimeout, so that a bypassed client's lookups fail.
 	finalOutage = queryTimeout + 2*time.Second
 )
+
+// programs holds the paths of the executables of a run.
+type programs struct {
+	dnsguard, coreDNS string
+	libc              map[testbed.Libc]string
+}
 
 // world is the pair of nodes of one run.
 type world struct {

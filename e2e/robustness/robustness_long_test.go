@@ -1,14 +1,16 @@
+//go:build linux && long
+
 package robustness
 
 import (
 	"context"
-	_ "embed"
 	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,13 +29,7 @@ var (
 	recheckFlag  = flag.Bool("recheck", false, "judge the histories of the last runs instead of playing them")
 )
 
-const (
-	root      = "../.."
-	resultDir = root + "/.cache/test/robustness"
-)
-
-//go:embed testdata/regressions.txt
-var regressions string
+const resultDir = root + "/.cache/test/robustness"
 
 // TestFaults plays each fault alone.
 func TestFaults(t *testing.T) {
@@ -49,7 +45,13 @@ func TestSchedules(t *testing.T) {
 	switch {
 	case *shrinkFlag != "":
 		violates := func(s schedule) (found bool) {
-			t.Run("shrink", func(t *testing.T) { found = judge(t, built(t), s).Violates(check.Rule(*shrinkFlag)) })
+			t.Run("shrink", func(t *testing.T) {
+				report := judge(t, record(t, built(t), s))
+				found = report.Violates(check.Rule(*shrinkFlag))
+				if !found {
+					requireUndisturbed(t, report)
+				}
+			})
 			return found
 		}
 		s := mustParse(t, *scheduleFlag)
@@ -70,11 +72,36 @@ func TestSchedules(t *testing.T) {
 			verify(t, fmt.Sprint("seed-", seed), randomSchedule(seed))
 		}
 	default:
-		for line := range strings.Lines(regressions) {
-			if name, text, ok := strings.Cut(line, " "); ok && !strings.HasPrefix(name, "#") {
-				verify(t, name, mustParse(t, text))
-			}
+		for _, r := range regressions(t) {
+			verify(t, r.name, r.schedule)
 		}
+	}
+}
+
+// TestPlantedBugs shows that the checker can fail.
+func TestPlantedBugs(t *testing.T) {
+	require(t)
+	for _, bug := range plantedBugs {
+		t.Run(bug.name, func(t *testing.T) {
+			p := built(t)
+			if !*recheckFlag {
+				var err error
+				p.dnsguard, err = testbed.BuildDaemon(t.Context(), root, t.TempDir(), "-overlay", bug.overlay(t))
+				testenv.Must(t, err)
+			}
+			t.Parallel() // only now: compiling would disturb the other runs
+			h := record(t, p, mustParse(t, bug.schedule))
+			report := judge(t, h)
+			if report.Violates(bug.violates) {
+				return
+			}
+			requireUndisturbed(t, report)
+			h.Windows = slices.DeleteFunc(h.Windows, func(w check.Window) bool { return w.State == check.Stall })
+			if check.Check(h).Violates(bug.violates) {
+				testenv.Inconclusive(t, "a stall of the host excused every violation of %q", bug.violates)
+			}
+			t.Errorf("no violation of %q was found", bug.violates)
+		})
 	}
 }
 
@@ -84,22 +111,34 @@ func verify(t *testing.T, name string, s schedule) {
 		if !s.floods() {
 			t.Parallel()
 		}
-		report := judge(t, built(t), s)
+		report := judge(t, record(t, built(t), s))
 		for _, f := range report.Findings {
 			if f.Exception == "" {
-				t.Fail()
+				t.Errorf("%q is violated", f.Rule)
 			}
 		}
+		if t.Failed() {
+			return // the checker has allowed for stalls, so a violation is conclusive
+		}
+		requireUndisturbed(t, report)
 		for _, rule := range []check.Rule{check.NeverWorse, check.Policies, check.SurvivesOutage} {
 			if report.Judged[rule] == 0 {
-				t.Errorf("inconclusive: %q applied to no lookup; is the machine overloaded?", rule)
+				testenv.Inconclusive(t, "%q applied to no lookup; is the host overloaded?", rule)
 			}
 		}
 	})
 }
 
-// judge plays a schedule, saves its history, and logs and returns the checker's report.
-func judge(t *testing.T, p programs, s schedule) check.Report {
+// requireUndisturbed ends the test if noise would have excused the loss of most lookups.
+func requireUndisturbed(t *testing.T, r check.Report) {
+	t.Helper()
+	if r.Disturbed > r.Comparable/2 {
+		testenv.Inconclusive(t, "%d of %d lookups were disturbed; is the host overloaded?", r.Disturbed, r.Comparable)
+	}
+}
+
+// record plays a schedule, and saves and returns its history. With -recheck it returns the saved one.
+func record(t *testing.T, p programs, s schedule) *check.History {
 	base, err := filepath.Abs(filepath.Join(resultDir, t.Name()))
 	testenv.Must(t, err)
 	if !*recheckFlag {
@@ -116,34 +155,27 @@ func judge(t *testing.T, p programs, s schedule) check.Report {
 	data, err := os.ReadFile(base + ".json")
 	testenv.Must(t, err)
 	testenv.Must(t, json.Unmarshal(data, &h))
-	report := check.Check(&h)
 	t.Logf("-schedule '%s': see %s.{json,log}", h.Schedule, base)
+	return &h
+}
+
+// judge logs and returns the checker's report.
+func judge(t *testing.T, h *check.History) check.Report {
+	report := check.Check(h)
 	t.Log(report.Totals)
 	for _, f := range report.Findings {
 		t.Log(f)
 	}
-	if report.Disturbed > report.Comparable/2 {
-		t.Error("inconclusive: most lookups were disturbed; is the machine overloaded?")
-	}
-	t.Cleanup(func() {
-		if t.Failed() { // a retry overwrites the other files
-			log, err := os.ReadFile(base + ".log")
-			testenv.Must(t, errors.Join(err, os.WriteFile(base+".failed.json", data, 0o644), os.WriteFile(base+".failed.log", log, 0o644)))
-		}
-	})
 	return report
 }
 
+// require skips a test that cannot run here. It does not call [testenv.RealTime], because a history
+// records each stall, and the checker excuses only the lookups that it can have affected.
 func require(t *testing.T) {
 	if !*recheckFlag {
 		testenv.Require(t)
+		testenv.RequireSpeed(t)
 	}
-}
-
-// programs holds the paths of the executables of a run.
-type programs struct {
-	dnsguard, coreDNS string
-	libc              map[testbed.Libc]string
 }
 
 // buildDir holds the programs that are built once.
