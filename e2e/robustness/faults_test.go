@@ -263,11 +263,15 @@ func scaleToZero(n *node) error {
 func rollOut(n *node) error {
 	old := n.dns
 	err := replace(replicas)(n)
+	exited := n.open(check.Lameduck, "")
 	for _, d := range old {
 		err = errors.Join(err, d.CoreDNS.Signal(syscall.SIGTERM))
 	}
 	for _, d := range old {
 		<-d.CoreDNS.Done()
+	}
+	exited()
+	for _, d := range old {
 		err = errors.Join(err, d.Unplug())
 	}
 	return err

@@ -200,6 +200,35 @@ func TestCheck(t *testing.T) {
 	}
 }
 
+// A connection that was opened during a bypass ends with its CoreDNS pod, as the control's does. The
+// twins do not notice that in the same lookup if it falls between the exits of their pods.
+func TestResetInRollout(t *testing.T) {
+	const served, bypassed = 1, 11
+	w := windows{window(CutOff, 10, 12), window(Lameduck, 30, 35), window(Lameduck, 30.2, 35.2)}
+	for _, tt := range []struct {
+		name     string
+		windows  windows
+		dials    []float64
+		violates bool
+	}{
+		{"at the exit", w, []float64{bypassed, 35.1}, false},
+		{"before the exit", w, []float64{bypassed, 34}, true},
+		{"long after the exit", w, []float64{bypassed, 36}, true},
+		{"connected to dnsguard", w, []float64{served, 35.1}, true},
+		{"twice in a bypass", append(windows{window(Down, 10, 90)}, w[1:]...), []float64{bypassed, 35.1, 35.4}, true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			var l lookups
+			for _, at := range tt.dials {
+				l = append(l, lookup(at, old.dialed(at), old, connected))
+			}
+			if got := Check(history(tt.windows, l)).Violates(ResetOnce); got != tt.violates {
+				t.Errorf("Violates(%q) = %t, want %t", ResetOnce, got, tt.violates)
+			}
+		})
+	}
+}
+
 // TestJudged checks that a stall hides failures, but not successes.
 func TestJudged(t *testing.T) {
 	w := windows{window(Outage, 10, 40), window(Stall, 14, 16)}

@@ -61,6 +61,8 @@ const (
 	earlyReinjection, searchSteps = 300 * time.Millisecond, 4
 	// staleTimer is the default of timeouts.stale.
 	staleTimer = 1200 * time.Millisecond
+	// nextLookup is the time for a client to notice that its connection was closed.
+	nextLookup = 500 * time.Millisecond
 )
 
 // exceptions is the only source of excuses, and of the tables in docs/limits.md and
@@ -116,6 +118,7 @@ var exceptions = []exception{
 	{noise, "CoreDNS resumes after a hang, and by chance caches a timeout of its resolver", noStale, effect{"fail, are late or are falsely negative", []Rule{NeverWorse, TrueAnswers}}, interrupted},
 	{noise, "libc reports a lost query as a negative answer", maskedLoss, falselyNegative, period{"while it lasts", func(h *History, l Lookup) bool { return h.overlaps(l.At, l.end(), Outage, Lossy) }}},
 	{noise, "both clients' TCP connections are with kube-dns, and back off or queue behind slow names", toKubeDNS, fail, during(TCPUserTimeout, Lossy, Outage, ResolverDown, ResolverSlow, PartlyCutOff)},
+	{noise, "a CoreDNS pod exits, at a different moment on each node", wasToKubeDNS, reset, atExit},
 	{noise, "one choice of endpoint decides all lookups of a bypassed client", pinnedByChance, fail, during(failureTTL, Lossy, ResolverDown, ResolverSlow, PartlyCutOff)},
 
 	{chance, "kube-dns answers some queries", all, fail, atControl(0, Lossy)},
@@ -207,6 +210,10 @@ var (
 	onceAllowed = scope{"all, unless the pod was never allowed", func(h *History, l Lookup) bool {
 		return !h.about(l.Pod).covers(-Forever, Forever, Denied)
 	}}
+	wasToKubeDNS = scope{"a TCP connection that was opened during a bypass", func(h *History, l Lookup) bool {
+		l.Guarded.Dialed, _ = h.lastDialed(l)
+		return h.connectedToKubeDNS(l)
+	}}
 	toKubeDNS      = scope{"an open TCP connection", (*History).connectedToKubeDNS}
 	pinnedByChance = scope{"a socket that stays open", func(h *History, l Lookup) bool {
 		return l.Client.Pinned && h.mayBypass(l, l.At, l.end()) &&
@@ -292,6 +299,14 @@ var (
 		resolved, _ := h.lastResolved(l)
 		return slices.ContainsFunc(h.Versions[l.Name.FQDN], func(v Version) bool {
 			return h.covers(v.From, max(v.From, resolved-freshness), WatchStalled) || h.covers(v.From, max(v.From, resolved-watchBackoff), WatchFailed)
+		})
+	}}
+	// A connection that is opened during the lameduck period goes to another pod.
+	atExit = period{"once, within " + inSeconds(nextLookup), func(h *History, l Lookup) bool {
+		previous, _ := h.lastDialed(l)
+		return h.any([]State{Lameduck}, func(w Window) bool {
+			sinceExit := l.Guarded.Dialed - w.To
+			return previous <= w.From+Precision && -Precision <= sinceExit && sinceExit <= nextLookup+Precision
 		})
 	}}
 	inTransition = period{"while it lasts", func(h *History, l Lookup) bool {

@@ -123,6 +123,7 @@ const (
 	ServiceDeleted   State = "Service deleted"    // the DNS Service, with its annotations
 	CoreDNSLags      State = "CoreDNS lags"       // it does not see changes to Services
 	CoreDNSHung      State = "CoreDNS hung"       // some of its processes are stopped, and will resume
+	Lameduck         State = "lameduck"           // CoreDNS pods are no longer endpoints, and exit at its end
 	Denied           State = "denied"             // a policy denies DNS to the pod Subject
 	Firewalled       State = "firewalled"         // the host's rules block the listener
 	RulesFlushed     State = "rules flushed"      // another program deleted all nftables rules
