@@ -18,10 +18,11 @@
 // With the event 0+0:ebpf-dataplane, both nodes run a model of Cilium instead of kube-proxy.
 //
 // The tests that play schedules need root, an idle host and the build tag "long".
-// TestFaults plays each fault of faults_test.go alone. TestSchedules plays the regression
-// schedules of testdata/regressions.txt, or those that its flags select:
+// TestSchedules plays the regression schedules of testdata/regressions.txt, or those that
+// its flags select. TestFaults plays each fault of faults_test.go alone, unless a regression
+// schedule already does:
 //
-//	go test -tags long ./e2e/robustness -v -run TestFaults/dns-hang
+//	go test -tags long ./e2e/robustness -v -run TestFaults/kill
 //	go test -tags long ./e2e/robustness -v -run TestSchedules -schedule '0+20:dns-hang 5+2:upgrade'
 //	go test -tags long ./e2e/robustness -v -run TestSchedules -seeds 1-8
 //

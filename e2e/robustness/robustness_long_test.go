@@ -31,11 +31,14 @@ var (
 
 const resultDir = root + "/.cache/test/robustness"
 
-// TestFaults plays each fault alone.
+// TestFaults plays each fault alone, unless a regression schedule already does.
 func TestFaults(t *testing.T) {
 	require(t)
+	played := regressions(t)
 	for _, f := range faults {
-		verify(t, f.name, schedule{{length: f.usualLength, fault: f}})
+		if !slices.ContainsFunc(played, func(r regression) bool { return r.isolates(f) }) {
+			verify(t, f.name, schedule{{length: f.usualLength, fault: f}})
+		}
 	}
 }
 

@@ -79,6 +79,14 @@ func (s schedule) floods() bool {
 	return slices.ContainsFunc(s, func(e event) bool { return e.target == neighbor })
 }
 
+// isolates reports whether the schedule plays f for at least its usual length, and has no other fault
+// whose exceptions could hide a violation. A change to Services is no such fault.
+func (s schedule) isolates(f *fault) bool {
+	plays := slices.ContainsFunc(s, func(e event) bool { return e.fault == f && e.length >= f.usualLength })
+	others := slices.ContainsFunc(s, func(e event) bool { return e.fault != f && e.target != services })
+	return plays && !others
+}
+
 // randomSchedule draws bursts of overlapping events from a few faults. With all faults in
 // every run, the control would rarely be healthy enough for a comparison.
 func randomSchedule(seed uint64) (s schedule) {
@@ -175,6 +183,20 @@ func TestRandomScheduleCanBeReplayed(t *testing.T) {
 	for seed := range uint64(100) {
 		if got, want := mustParse(t, randomSchedule(seed).String()), randomSchedule(seed); len(got) == 0 || !slices.Equal(got, want) {
 			t.Errorf("seed %d: got %q, want %q", seed, got, want)
+		}
+	}
+}
+
+func TestIsolates(t *testing.T) {
+	for text, want := range map[string]bool{
+		"0+30:hang":                    true,
+		"0+10:hang 2+0:records-change": true,
+		"0+5:hang":                     false,
+		"0+30:hang 2+5:loss-50":        false,
+		"0+0:records-change":           false,
+	} {
+		if got := mustParse(t, text).isolates(faultNamed("hang")); got != want {
+			t.Errorf("%q isolates a hang: got %t, want %t", text, got, want)
 		}
 	}
 }
