@@ -141,7 +141,7 @@ func TestContractSubscribe(t *testing.T) {
 		}
 		want := []ctguard.Flow{flow4(2, vip4, podA), flow6(3, vip6, pod6), flow4(4, "10.96.0.10:5300", podB)}
 		add(want[0], flow4(9, "10.96.0.10:54", podA), want[1], flow6(9, "[fd00:10:96::a]:54", pod6), want[2])
-		late := time.AfterFunc(10*time.Second, func() { _ = s.Close() })
+		late := time.AfterFunc(replyTimeout, func() { _ = s.Close() })
 		defer late.Stop()
 		var got []ctguard.Flow
 		for range want {

@@ -99,7 +99,7 @@ func (n *namespace) send(to string) {
 // next reads an event, and fails the test if none comes.
 func next(t *testing.T, s ctguard.Subscription) (ctguard.Flow, error) {
 	t.Helper()
-	late := time.AfterFunc(10*time.Second, func() { _ = s.Close() })
+	late := time.AfterFunc(replyTimeout, func() { _ = s.Close() })
 	defer late.Stop()
 	f, err := s.Next()
 	if errors.Is(err, net.ErrClosed) {

@@ -23,6 +23,13 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
+const (
+	// replyTimeout bounds every wait for something that must happen.
+	replyTimeout = time.Minute
+	// noReplyTimeout is for queries that need not be answered.
+	noReplyTimeout = 50 * time.Millisecond
+)
+
 // namespace is a private network namespace that ends with its thread.
 type namespace struct {
 	t    testing.TB
