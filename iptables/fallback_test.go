@@ -56,6 +56,7 @@ func TestRules(t *testing.T) {
 // TestPaths checks that every address leads to kube-dns on various kinds of node,
 // before and after the daemon is killed.
 func TestPaths(t *testing.T) {
+	t.Parallel()
 	all := []netip.Addr{link4, link6, vip4, vip6}
 	for name, tc := range map[string]struct {
 		prepare   string
@@ -203,6 +204,7 @@ func TestNodeLocal(t *testing.T) {
 
 // TestTakeover checks the evidence that is needed before queries for a local address are diverted.
 func TestTakeover(t *testing.T) {
+	t.Parallel()
 	observing := testConfig()
 	observing.Listener = Listener{}
 	for name, tc := range map[string]struct {
@@ -278,6 +280,7 @@ func TestNodeLocalThroughUplink(t *testing.T) {
 }
 
 func TestCheckFallback(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	f.sync(t, testConfig())
 	check := func() error { return f.Node.Do(func() error { return testConfig().CheckFallback(t.Context()) }) }

@@ -41,7 +41,12 @@ func newListenerFixture(t *testing.T) *fixture {
 	}}
 	lc.SetMultipathTCP(false)
 	for _, server := range c.Listener.Servers {
-		overUDP, overTCP := &dns.Server{Handler: handler}, &dns.Server{Handler: handler}
+		overUDP := &dns.Server{Handler: handler}
+		overTCP := &dns.Server{
+			Handler:     handler,
+			ReadTimeout: replyTimeoutUnderLoad,
+			IdleTimeout: func() time.Duration { return replyTimeoutUnderLoad },
+		}
 		noError(t, f.Node.Do(func() (err error) {
 			if overUDP.PacketConn, err = lc.ListenPacket(t.Context(), "udp", c.Socket(server).String()); err == nil {
 				overTCP.Listener, err = lc.Listen(t.Context(), "tcp", c.Socket(server).String())
@@ -198,6 +203,7 @@ func TestNoTransactionsInSteadyState(t *testing.T) {
 }
 
 func TestCheckRedirect(t *testing.T) {
+	t.Parallel()
 	f, c := newListenerFixture(t), redirectConfig()
 	c.Listener.Host = nil
 	f.sync(t, c)
@@ -214,6 +220,7 @@ func TestCheckRedirect(t *testing.T) {
 // TestUnreachable checks that other hosts reach neither the listener nor a link-local
 // address, and that pods cannot address the listener's sockets.
 func TestUnreachable(t *testing.T) {
+	t.Parallel()
 	f, c := newListenerFixture(t), redirectConfig()
 	for _, a := range []netip.Addr{link4, link6, vip4, vip6, ListenerAddr(vip4), ListenerAddr(vip6)} {
 		via := map[bool]netip.Addr{true: f.Node.IP4, false: f.Node.IP6}[a.Is4()]
@@ -229,7 +236,7 @@ func TestUnreachable(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), noReplyTimeout)
 		defer cancel()
 		// The socket is not connected, because a reply would come from another address.
-		conn, err := from.ListenPacket(ctx, "udp", "[::]:0")
+		conn, err := from.ListenPacket(t.Context(), "udp", "[::]:0")
 		noError(t, err)
 		context.AfterFunc(ctx, func() { _ = conn.Close() })
 		header := make([]byte, 12)

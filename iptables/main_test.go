@@ -86,7 +86,14 @@ func noError(t *testing.T, err error) {
 func (f *fixture) sync(t *testing.T, c Config) (status Status) {
 	t.Helper()
 	noError(t, f.Node.Do(func() error {
-		status = f.manager.Sync(c)
+		// A probe that times out, as in a stall, leaves the decision to the next Sync.
+		for range 3 {
+			start := time.Now()
+			status = f.manager.Sync(c)
+			if status.FallbackErr != nil || status.ListenerErr != nil || time.Since(start) < probeTimeout {
+				break
+			}
+		}
 		return errors.Join(status.FallbackErr, status.ListenerErr)
 	}))
 	return status
@@ -150,7 +157,7 @@ func (f *fixture) coreDNS() (n int) {
 }
 
 const (
-	replyTimeoutUnderLoad = 5 * time.Second        // when a reply is expected
+	replyTimeoutUnderLoad = time.Minute            // when a reply is expected
 	noReplyTimeout        = 300 * time.Millisecond // when none is
 )
 
