@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	proxyTimeout = 10 * time.Second       // for the server's reply; Cilium's default
-	proxyDrain   = 250 * time.Millisecond // for the queries that a replaced listener has queued
+	proxyTimeout = 10 * time.Second // for the server's reply; Cilium's default
+	proxyDrain   = 10 * time.Second // for the queries that a replaced listener has queued
 )
 
 // DNSRule sends a pod's UDP packets for port 53 to a transparent DNS proxy on the node, like

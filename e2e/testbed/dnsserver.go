@@ -20,6 +20,10 @@ import (
 // ednsSize is the advertised UDP payload size, the same as CoreDNS's.
 const ednsSize = 1232
 
+// firstQueryTimeout is how long a new TCP connection may stay silent. A stalled host can exceed
+// the default of 2 s.
+const firstQueryTimeout = time.Minute
+
 // Faults configures the failures of a DNSServer. The zero value is a healthy server.
 type Faults struct {
 	Delay        time.Duration // before each answer
@@ -88,7 +92,8 @@ func (s *DNSServer) listen(ctx context.Context, addr string) error {
 		return err
 	}
 	// CoreDNS does not limit the queries of a connection either.
-	if err := s.serve(&dns.Server{Listener: l, MaxTCPQueries: -1, Handler: s}); err != nil {
+	overTCP := &dns.Server{Listener: l, MaxTCPQueries: -1, ReadTimeout: firstQueryTimeout, Handler: s}
+	if err := s.serve(overTCP); err != nil {
 		return errors.Join(err, l.Close())
 	}
 	return nil

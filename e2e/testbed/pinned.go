@@ -54,6 +54,9 @@ func (p *PinnedSocket) Exchange(ctx context.Context, query []byte) ([]byte, erro
 		if p.stream {
 			return nil, ErrBroken
 		}
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			p.refuse(result{err: err}) // this write has consumed the ICMP error for an earlier query
+		}
 		return nil, classify(err)
 	}
 	select {
