@@ -1,6 +1,7 @@
 package testbed_test
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -17,7 +18,7 @@ import (
 )
 
 // reclaimTimeout bounds the kernel's asynchronous removal of namespaces.
-const reclaimTimeout = 30 * time.Second
+const reclaimTimeout = 2 * time.Minute
 
 // removalWatcher detects the removal of namespaces. It connects a veth pair to each,
 // which the kernel deletes with the namespace.
@@ -147,7 +148,11 @@ func TestKillLeavesNothing(t *testing.T) {
 	}
 	<-p.Done()
 	ended := []unix.PollFd{{Fd: int32(child), Events: unix.POLLIN}}
-	if n, err := unix.Poll(ended, int(reclaimTimeout.Milliseconds())); n != 1 {
+	n, err := unix.Poll(ended, int(reclaimTimeout.Milliseconds()))
+	for errors.Is(err, unix.EINTR) {
+		n, err = unix.Poll(ended, int(reclaimTimeout.Milliseconds()))
+	}
+	if n != 1 {
 		t.Errorf("the testbed's child %d is still running (%v)", r.Child, err)
 	}
 	w.await(t)

@@ -24,7 +24,7 @@ func tryOn(conn net.Conn, timeout time.Duration) error {
 	if err != nil {
 		return err
 	}
-	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return err
 	}
 	if _, err := conn.Write(packed); err != nil {

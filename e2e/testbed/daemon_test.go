@@ -1,13 +1,12 @@
 package testbed_test
 
 import (
-	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
@@ -23,15 +22,19 @@ func TestStartDaemonErrors(t *testing.T) {
 		want            []string
 	}{
 		{"exits", self, "exit", []string{"exited before it was ready", "exiting on request"}},
-		{"never ready", self, "wait", []string{"not ready", "deadline exceeded", `"Namespace"`}},
+		{"never ready", self, "wait", []string{"not ready", "context canceled", `"Namespace"`}},
 		{"missing binary", "/nonexistent", "", []string{"/nonexistent", "no such file"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			testenv.CheckLeaks(t)
 			tb := testenv.New(t)
 			t.Setenv(roleEnv, tt.role)
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-			defer cancel()
+			reported := filepath.Join(t.TempDir(), "reported")
+			t.Setenv(reportedEnv, reported)
+			ctx := cancelWhen(t, func() bool {
+				_, err := os.Stat(reported)
+				return err == nil
+			})
 			_, err := tb.StartDaemon(ctx, tt.exe, testbed.Intercepting)
 			for _, want := range tt.want {
 				if err == nil || !strings.Contains(err.Error(), want) {

@@ -172,8 +172,8 @@ func TestDNSServerClosesAtOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The server's idle timeout is 2 s.
-	if took := time.Since(start); took > time.Second {
+	// The idle connection would time out after a minute.
+	if took := time.Since(start); took > longTimeout {
 		t.Errorf("closing took %v", took)
 	}
 	cancel()

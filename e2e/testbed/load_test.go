@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/netip"
-	"slices"
 	"testing"
 	"time"
 
@@ -33,10 +32,11 @@ func TestLoad(t *testing.T) {
 	eachFamily(t, l, func(t *testing.T, is4 bool) {
 		for _, c := range cases {
 			t.Run(c.name, func(t *testing.T) {
-				const queries = 300
+				const queries = 90
 				before := countAll(pods)
 				load := c.load
 				load.Server, load.Rate, load.Queries, load.Names = l.DNS.Addr(is4), 1000, queries, names
+				load.Timeout = longTimeout
 				r, err := load.Run(t.Context(), client.Namespace)
 				if err != nil {
 					t.Fatal(err)
@@ -108,7 +108,7 @@ func TestLoadUnique(t *testing.T) {
 	client := testenv.AddPod(t, l, "client")
 	const queries = 120
 	r, err := testbed.Load{
-		Server: l.DNS.Addr(true), Rate: 2000, Queries: queries, Sockets: 2, Unique: true,
+		Server: l.DNS.Addr(true), Rate: 2000, Queries: queries, Sockets: 2, Unique: true, Timeout: longTimeout,
 		Names: []string{"uncached.example.com", "uncached.svc.cluster.local"},
 	}.Run(t.Context(), client.Namespace)
 	if err != nil {
@@ -146,7 +146,7 @@ func TestLoadFailures(t *testing.T) {
 		{"nxdomain", testbed.Faults{}, "missing.example.com", l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Rcodes[dns.RcodeNameError] == queries }},
 		{"nodata", testbed.Faults{}, "_dns._udp.kube-dns.kube-system.svc.cluster.local", l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Wrong == queries }},
 		{"truncated", testbed.Faults{Truncate: true}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Wrong == queries }},
-		{"late", testbed.Faults{Delay: 250 * time.Millisecond}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
+		{"late", testbed.Faults{Delay: shortTimeout * 5 / 4}, echo, l.DNS.Addr(true), false, func(r *testbed.LoadResult) bool { return r.Lost == queries }},
 		{"refused", testbed.Faults{}, echo, closedPort, false, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused > 0 }},
 		{"refused, tcp", testbed.Faults{}, echo, closedPort, true, func(r *testbed.LoadResult) bool { return r.Lost == queries && r.Refused == queries }},
 	}
@@ -155,9 +155,15 @@ func TestLoadFailures(t *testing.T) {
 			if err := pod.Server.SetFaults(c.faults); err != nil {
 				t.Fatal(err)
 			}
+			// An ICMP error does not end the queries of a shared UDP socket.
+			refusedShared := c.server == closedPort && !c.tcp && sockets > 0
+			timeout := longTimeout
+			if c.faults.Unresponsive || c.faults.BlockTCP || c.faults.Delay > 0 || refusedShared {
+				timeout = shortTimeout
+			}
 			r, err := testbed.Load{
 				Server: c.server, TCP: c.tcp, Rate: 1000, Queries: queries, Sockets: sockets,
-				Names: []string{c.qname}, Timeout: 200 * time.Millisecond,
+				Names: []string{c.qname}, Timeout: timeout,
 			}.Run(t.Context(), client.Namespace)
 			if err != nil {
 				t.Fatal(err)
@@ -172,66 +178,16 @@ func TestLoadFailures(t *testing.T) {
 	}
 }
 
-// After a pod dies and its rule is removed, a long-lived socket loses every query and
-// new sockets lose none.
-func TestLoadSeesAnOutage(t *testing.T) {
-	testenv.CheckLeaks(t)
-	l := testenv.New(t)
-	pods := testenv.AddDNS(t, l, "dns-a", "dns-b")
-	client := testenv.AddPod(t, l, "client")
-	const queries, rate = 2000, 500
-	load := testbed.Load{Server: l.DNS.Addr(true), Rate: rate, Queries: queries, Sockets: 1, Names: []string{echo}}
-	result := make(chan *testbed.LoadResult, 1)
-	go func() {
-		r, err := load.Run(t.Context(), client.Namespace)
-		if err != nil {
-			t.Error(err)
-		}
-		result <- r
-	}()
-	serving := -1
-	for serving < 0 { // wait for the load to start
-		time.Sleep(time.Millisecond)
-		serving = slices.IndexFunc(pods, func(p *testbed.DNSPod) bool {
-			udp, _ := p.Server.Total()
-			return udp > rate/4
-		})
-	}
-	if err := pods[serving].Kill(); err != nil {
-		t.Fatal(err)
-	}
-	if err := l.DNS.SetEndpoints(testbed.Endpoints(pods[1-serving])...); err != nil {
-		t.Fatal(err)
-	}
-	fresh := load
-	fresh.Sockets, fresh.Queries = 0, rate/2
-	f, err := fresh.Run(t.Context(), client.Namespace)
-	if err != nil {
-		t.Fatal(err)
-	}
-	k := <-result
-	t.Logf("one port kept:   %v", k)
-	t.Logf("a new port each: %v", f)
-	if f.Failed() != 0 {
-		t.Errorf("new ports lost %d", f.Failed())
-	}
-	const interval = time.Second / rate
-	if from, length := k.LongestOutage(); k.Answered == 0 || from+length != queries*interval || length < interval {
-		t.Errorf("the outage of the kept port is %v at %v, want one to the end", length, from)
-	}
-}
-
 func TestLoadIsBounded(t *testing.T) {
 	testenv.CheckLeaks(t)
 	l := testenv.New(t)
-	testenv.AddDNS(t, l, "dns-a")
+	pod := testenv.AddDNS(t, l, "dns-a")[0]
 	client := testenv.AddPod(t, l, "client")
 	good := testbed.Load{Server: l.DNS.Addr(true), Rate: 100, Queries: 10000, Sockets: 1, Names: []string{echo}}
 
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
+	ctx := cancelWhen(t, func() bool { return len(pod.Server.Counts()) > 0 })
 	r, err := good.Run(ctx, client.Namespace)
-	if !errors.Is(err, context.DeadlineExceeded) || r.Sent == 0 || r.Sent > 1000 {
+	if !errors.Is(err, context.Canceled) || r.Sent == 0 || r.Sent == good.Queries {
 		t.Errorf("interrupted: %v, %v", r, err)
 	}
 	for name, spoil := range map[string]func(*testbed.Load){

@@ -19,6 +19,9 @@ import (
 // roleEnv makes the test binary act as a child process instead of running tests.
 const roleEnv = "DNSGUARD_TESTBED_ROLE"
 
+// reportedEnv optionally names a file that the child creates after it has printed its report.
+const reportedEnv = "DNSGUARD_TESTBED_REPORTED"
+
 func TestMain(m *testing.M) {
 	role := os.Getenv(roleEnv)
 	if role == "" {
@@ -65,6 +68,11 @@ func runRole(role string) error {
 	}
 	if err := json.NewEncoder(os.Stdout).Encode(r); err != nil {
 		return err
+	}
+	if file := os.Getenv(reportedEnv); file != "" {
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			return err
+		}
 	}
 	time.Sleep(time.Hour) // select{} would be a deadlock to the runtime
 	return nil

@@ -129,7 +129,7 @@ func TestSocketsStayInTheirNamespace(t *testing.T) {
 	}
 	for i, want := range []string{"one", "two"} {
 		buf := make([]byte, 16)
-		if err := conns[i].SetReadDeadline(time.Now().Add(time.Second)); err != nil {
+		if err := conns[i].SetReadDeadline(time.Now().Add(longTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		size, _, err := conns[i].ReadFrom(buf)

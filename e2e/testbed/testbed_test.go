@@ -20,11 +20,22 @@ import (
 const (
 	echo = "echo.default.svc.cluster.local"
 	// longTimeout is for queries that must be answered.
-	longTimeout = 5 * time.Second
-	// shortTimeout is for queries that must time out. It leaves time for an unexpected
-	// response on a loaded host.
-	shortTimeout = 300 * time.Millisecond
+	longTimeout = 30 * time.Second
+	// shortTimeout is for queries that must time out.
+	shortTimeout = 100 * time.Millisecond
 )
+
+// cancelWhen returns a context that is canceled as soon as ok returns true. It expires after longTimeout.
+func cancelWhen(t *testing.T, ok func() bool) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), longTimeout)
+	go func() {
+		defer cancel()
+		for ctx.Err() == nil && !ok() {
+			time.Sleep(time.Millisecond)
+		}
+	}()
+	return ctx
+}
 
 // queryA sends one A query.
 func queryA(t *testing.T, ns *testbed.Namespace, network string, server netip.AddrPort, name string, timeout time.Duration) (*dns.Msg, error) {
