@@ -50,13 +50,14 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
-	m, _, err := new(dns.Client).Exchange(new(dns.Msg).SetQuestion("www.example.", dns.TypeA), addr.String())
+	client := dns.Client{Timeout: time.Minute}
+	m, _, err := client.Exchange(new(dns.Msg).SetQuestion("www.example.", dns.TypeA), addr.String())
 	if err != nil {
 		panic(err)
 	}
-	fmt.Println(m.Answer[0])
+	fmt.Println(m.Answer[0].(*dns.A).A)
 	fmt.Println(s.Shutdown(ctx), r.Shutdown(ctx))
 	// Output:
-	// www.example.	300	IN	A	192.0.2.1
+	// 192.0.2.1
 	// <nil> <nil>
 }

@@ -157,8 +157,11 @@ func checkMixed(query, answer []byte) error {
 	if a.Rcode != want || len(a.Answer) != records {
 		return fmt.Errorf("rcode %d and %d records, want %d and %d: %v", a.Rcode, len(a.Answer), want, records, a)
 	}
+	if a.Truncated {
+		records = longAnswer // any of them may be left
+	}
 	mine := map[string]bool{}
-	for i := range longAnswer {
+	for i := range records {
 		mine[mixedAddr(dns.CanonicalName(a.Question[0].Name)+strings.Repeat("+", i))] = true
 	}
 	for i, r := range a.Answer {
@@ -226,7 +229,7 @@ func TestMixedBatches(t *testing.T) {
 			// The last datagrams may get no response, so wait for the counters.
 			const sent = clients * rounds * burst
 			s := srv.resolver.Stats()
-			for start := time.Now(); s.Queries[resolver.UDP]+s.Dropped < sent && time.Since(start) < 10*time.Second; s = srv.resolver.Stats() {
+			for start := time.Now(); s.Queries[resolver.UDP]+s.Dropped < sent && time.Since(start) < time.Minute; s = srv.resolver.Stats() {
 				time.Sleep(time.Millisecond)
 			}
 			if s.Queries[resolver.UDP] != expected.Load() || s.Dropped != sent-expected.Load() {

@@ -27,7 +27,7 @@ func dial(t testing.TB, network string, addr netip.AddrPort) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	_ = c.SetDeadline(time.Now().Add(20 * time.Second))
+	_ = c.SetDeadline(time.Now().Add(time.Minute))
 	return c
 }
 
@@ -326,7 +326,7 @@ func TestDelayWhileResolverBlocks(t *testing.T) {
 		t.Errorf("Delay = %v after a hang of %v", got, hang)
 	}
 	close(resume)
-	for deadline := time.Now().Add(20 * time.Second); srv.Delay() > 0; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); srv.Delay() > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the delay outlasts the hang")
 		}

@@ -46,6 +46,8 @@ func TestUnreachableClients(t *testing.T) {
 	if err := ns.Do(addVeth); err != nil {
 		t.Fatal(err)
 	}
+	// By default the kernel gives up on a neighbour after 3 s, which frees the buffer.
+	testenv.Must(t, ns.Sysctl("net.ipv4.neigh.here.retrans_time_ms", "60000"))
 	pc, err := ns.ListenPacket(t.Context(), "udp4", "10.9.0.1:53")
 	if err != nil {
 		t.Fatal(err)

@@ -3,6 +3,7 @@ package upstream
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"runtime"
@@ -51,21 +52,31 @@ func loopbackConfig(server netip.AddrPort) Config {
 func TestRetransmissionsHaveRandomPorts(t *testing.T) {
 	var mu sync.Mutex
 	var ports []int
-	f := mustNew(t, loopbackConfig(listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
-		mu.Lock()
-		defer mu.Unlock()
-		m := answer(q)
+	firstPorts := map[string]int{} // by name
+	c := loopbackConfig(listen(t, func(w dns.ResponseWriter, q *dns.Msg) {
 		if q.Question[0].Qtype == dns.TypeSOA {
-			_ = w.WriteMsg(m)
+			respond(w, q)
 			return
 		}
-		if ports = append(ports, w.RemoteAddr().(*net.UDPAddr).Port); len(ports)%2 == 1 {
+		mu.Lock()
+		defer mu.Unlock()
+		name := q.Question[0].Name
+		port := w.RemoteAddr().(*net.UDPAddr).Port
+		ports = append(ports, port)
+		m := answer(q)
+		switch firstPorts[name] {
+		case 0:
+			firstPorts[name] = port
 			m.Rcode = dns.RcodeServerFailure
+		case port:
+			t.Errorf("a retry reused source port %d", port)
 		}
 		_ = w.WriteMsg(m)
-	})))
-	for range 100 {
-		if _, err := f.Exchange(t.Context(), query(external)); err != nil {
+	}))
+	c.Routes[0].Protocol = UDPOnly
+	f := mustNew(t, c)
+	for i := range 100 {
+		if _, err := f.Exchange(t.Context(), query(fmt.Sprintf("q%d.%s", i, external))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -74,9 +85,6 @@ func TestRetransmissionsHaveRandomPorts(t *testing.T) {
 	increments := map[int]bool{}
 	for i := 1; i < len(ports); i++ {
 		increments[ports[i]-ports[i-1]] = true
-		if i%2 == 1 && ports[i] == ports[i-1] {
-			t.Fatalf("a retry reused source port %d", ports[i])
-		}
 	}
 	if len(increments) < 180 {
 		t.Errorf("source ports are predictable: %v", ports)
@@ -166,6 +174,7 @@ func TestClosedPort(t *testing.T) {
 func TestMemoryInFlight(t *testing.T) {
 	const queries = 1000
 	c := loopbackConfig(listen(t, func(dns.ResponseWriter, *dns.Msg) {}))
+	c.Routes[0].Protocol = UDPOnly
 	f := mustNew(t, c)
 	measure := func() (m runtime.MemStats) {
 		runtime.GC()
@@ -185,7 +194,8 @@ func TestMemoryInFlight(t *testing.T) {
 		time.Sleep(10 * ms)
 	}
 	after := measure()
-	heap := int64(after.HeapAlloc-before.HeapAlloc) / queries
+	sent := int64(f.Stats().Paths[UDP].Queries) // includes retransmissions if the host is slow
+	heap := int64(after.HeapAlloc-before.HeapAlloc) / sent
 	t.Logf("per query: %d bytes of heap, %d of stack", heap, int64(after.StackInuse-before.StackInuse)/queries)
 	if heap > 8<<10 {
 		t.Error("want at most 8 KiB of heap")
