@@ -90,8 +90,12 @@ func TestIdleConnectionsDoNotBlockScrapes(t *testing.T) {
 		t.Cleanup(func() { _ = c.Close() })
 		return c
 	}
+	request := func(conns ...net.Conn) {
+		for _, c := range conns {
+			fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: dnsguard\r\n\r\n")
+		}
+	}
 	served := func(c net.Conn) bool {
-		fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: dnsguard\r\n\r\n")
 		_, err := c.Read(make([]byte, 1))
 		return err == nil
 	}
@@ -100,9 +104,14 @@ func TestIdleConnectionsDoNotBlockScrapes(t *testing.T) {
 	for i := range idle {
 		idle[i] = dial("127.0.0.3")
 	}
-	if !served(dial("127.0.0.4")) {
+	newScraper := dial("127.0.0.4")
+	request(newScraper)
+	if !served(newScraper) {
 		t.Error("a new scraper was not served")
 	}
+	// One after another, the requests would use up much of httpTimeout.
+	request(scraper)
+	request(idle...)
 	if !served(scraper) {
 		t.Error("a connected scraper was evicted")
 	}
