@@ -249,6 +249,21 @@ func TestStatusOfLargeCluster(t *testing.T) {
 	}
 }
 
+// runWithHungNode runs a command line that meets exactly one hung node, and returns the --request-timeout
+// that it used. That limit also applies to the API server and the healthy nodes, so it is doubled
+// until this host is fast enough for them.
+func (c *cluster) runWithHungNode(line string) (timeout time.Duration, code int, out, errs string) {
+	c.t.Helper()
+	for timeout = 500 * time.Millisecond; ; timeout *= 2 {
+		code, out, errs = c.run(fmt.Sprint(line, " --request-timeout=", timeout))
+		oneNode := strings.Count(out+errs, "no response within") == 1
+		apiTimedOut := strings.Contains(errs, "deadline exceeded") || strings.Contains(errs, "Client.Timeout")
+		if (oneNode && !apiTimedOut) || timeout > 30*time.Second {
+			return timeout, code, out, errs
+		}
+	}
+}
+
 func TestStatusAllJSON(t *testing.T) {
 	c := newCluster(t)
 	c.forbidden = "nodes"
@@ -256,10 +271,10 @@ func TestStatusAllJSON(t *testing.T) {
 	c.addDaemon("n2", hangs(t))
 	c.addDaemon("n3", prints(1, degradedStatus, ""))
 	c.addNode("n4", nil)
-	code, out, errs := c.run("status --all -o json --request-timeout=4s")
+	timeout, code, out, errs := c.runWithHungNode("status --all -o json")
 	wantCode(t, code, cli.ExitFailure, errs)
 	contains(t, errs, "warning: nodes without dnsguard are not shown", `resource "nodes"`)
-	contains(t, out, "no response within 4s: check the node")
+	contains(t, out, fmt.Sprintf("no response within %v: check the node", timeout))
 	type row struct{ Node, State, Severity string }
 	var got struct{ Nodes []row }
 	if err := json.Unmarshal([]byte(out), &got); err != nil {
@@ -414,9 +429,9 @@ func TestLogAll(t *testing.T) {
 func TestLogOfStalledNode(t *testing.T) {
 	c := newCluster(t)
 	c.stalled = c.addDaemon("n1", hangs(t)).Name
-	code, _, errs := c.run("log --node n1 --failed --request-timeout=2s")
+	timeout, code, _, errs := c.runWithHungNode("log --node n1 --failed")
 	wantCode(t, code, cli.ExitNoDaemon, errs)
-	contains(t, errs, "node n1: no response within 2s")
+	contains(t, errs, fmt.Sprint("node n1: no response within ", timeout))
 }
 
 func TestControlCharacters(t *testing.T) {
