@@ -1,0 +1,66 @@
+//go:build linux && long
+
+package main
+
+import (
+	"context"
+	"errors"
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+)
+
+func withDaemon(t *testing.T, o options) options {
+	t.Helper()
+	var err error
+	if o.daemonSet, err = readDaemonSet("../../" + manifestPath); err != nil {
+		t.Fatal(err)
+	}
+	if o.dnsguard, err = testbed.BuildDaemon(t.Context(), "../..", t.TempDir()); err != nil {
+		t.Fatal(err)
+	}
+	return o
+}
+
+// TestKilled checks that the incident interrupts a cache, and that it is not reported as a failure of the run.
+func TestKilled(t *testing.T) {
+	o, s := withDaemon(t, shortOptions(t)), scenarioNamed(t, "killed")
+	testenv.RealTime(t)
+	o.warmup, o.duration, s.numPods = 0, 6*time.Second, 3
+	if r, err := startNode(t, o, s, staleNodeLocal).measure(t.Context()); err != nil || r.failed == 0 || r.failed == len(r.latencies) {
+		t.Errorf("NodeLocal: %d of %d lookups failed, error %v; want some", r.failed, len(r.latencies), err)
+	}
+	if _, err := startNode(t, o, s, dnsguard).measure(t.Context()); err != nil {
+		t.Errorf("dnsguard: %v", err)
+	}
+}
+
+// TestInterruptedRun hangs dnsguard in a scenario that does not expect it, beside one that completes.
+func TestInterruptedRun(t *testing.T) {
+	o, good, bad := withDaemon(t, shortOptions(t)), scenarioNamed(t, "hits"), scenarioNamed(t, "ttl30")
+	testenv.RealTime(t)
+	if _, err := exec.LookPath("unbound"); err != nil {
+		testenv.Missing(t, err)
+	}
+	bad.numPods = 3
+	bad.fault = func(ctx context.Context, n *node) error {
+		if n.variant != dnsguard {
+			return nil
+		}
+		err := n.cache.Suspend()
+		ctxtime.Sleep(ctx, n.duration)
+		return errors.Join(err, n.cache.Signal(syscall.SIGCONT))
+	}
+	results := runResults{}
+	if err := runRound(t.Context(), o, []scenario{bad, good}, results); !errors.Is(err, errNotIntercepting) || results[bad.name] != nil {
+		t.Errorf("error %v and figures %v, want only %v", err, results[bad.name], errNotIntercepting)
+	}
+	if f := results[good.name]; f == nil || f.median(inKernel, dnsguard) == 0 {
+		t.Errorf("the other scenario has the figures %v, want hits in the kernel", f)
+	}
+}
