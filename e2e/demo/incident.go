@@ -61,6 +61,8 @@ func serviceName(seq int) string {
 	return []string{"cart", "catalog", "checkout", "payment"}[seq%4] + ".shop.svc.cluster.local."
 }
 
+func uncachedName(seq int) string { return fmt.Sprintf("q%d.uncached.svc.cluster.local.", seq) }
+
 func runIncident(ctx context.Context, p *printer, exe string) (err error) {
 	p.line(plain, `Three Kubernetes nodes, simulated in network namespaces. Each has kube-proxy's rules, two
 fake CoreDNS pods behind 10.96.0.10, and a client that reuses one UDP socket, as Envoy does.
@@ -92,7 +94,7 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 	kill, err := phase{
 		heading:     "2. One CoreDNS pod is killed",
 		description: "Every query is for a new name, so no cache can help.",
-		name:        func(seq int) string { return fmt.Sprintf("q%d.uncached.svc.cluster.local.", seq) },
+		name:        uncachedName,
 		rate:        4, seconds: 9,
 		// After 2 s of traffic conntrack treats the flow as a stream, with a 120 s timeout.
 		faultAt: 3, fault: killServingPod,

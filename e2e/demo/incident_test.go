@@ -1,0 +1,183 @@
+//go:build linux && system
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+const (
+	// replyTimeout bounds every wait for something that must happen.
+	replyTimeout = time.Minute
+	// noReplyTimeout is for queries that need not be answered.
+	noReplyTimeout = 300 * time.Millisecond
+)
+
+// pinnedClient sends one query at a time from a single UDP socket on one of the demo's nodes.
+type pinnedClient struct {
+	result
+	t      *testing.T
+	socket *testbed.PinnedSocket
+	seq    int
+}
+
+// newPinnedClient creates a node, on which dnsguard runs unless settings is empty.
+func newPinnedClient(t *testing.T, exe, settings string) *pinnedClient {
+	t.Helper()
+	n, err := newNode(t.Context(), exe, settings)
+	testenv.Must(t, err)
+	t.Cleanup(func() {
+		if t.Failed() && n.daemon != nil {
+			t.Logf("dnsguard's log:\n%s", n.daemon.Log)
+		}
+		testenv.Must(t, n.Close())
+	})
+	if settings != "" {
+		testenv.Must(t, n.start(t.Context()))
+	}
+	conn, err := n.client.Dial(t.Context(), "udp", n.DNS.Addr(true).String())
+	testenv.Must(t, err)
+	socket := testbed.NewPinnedSocket(conn)
+	t.Cleanup(func() { testenv.Must(t, socket.Close()) })
+	local := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+	return &pinnedClient{result: result{node: n, client: local}, t: t, socket: socket}
+}
+
+// resolves queries the next name of a series, and reports whether an address arrived in time.
+func (c *pinnedClient) resolves(name func(seq int) string, timeout time.Duration) bool {
+	c.t.Helper()
+	c.seq++
+	query := new(dns.Msg).SetQuestion(name(c.seq), dns.TypeA)
+	query.Id = uint16(c.seq)
+	packed, err := query.Pack()
+	testenv.Must(c.t, err)
+	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
+	defer cancel()
+	packed, err = c.socket.Exchange(ctx, packed)
+	var reply dns.Msg
+	if err != nil || reply.Unpack(packed) != nil || len(reply.Answer) == 0 {
+		return false
+	}
+	c.observe(testbed.Outcome{Name: name(c.seq)})
+	return true
+}
+
+func (c *pinnedClient) mustResolve(name func(seq int) string) {
+	c.t.Helper()
+	if !c.resolves(name, replyTimeout) {
+		c.t.Fatalf("no address for %s", name(c.seq))
+	}
+}
+
+// cached looks up the four Services, and reports whether the DNS pods received no query meanwhile.
+func (c *pinnedClient) cached() bool {
+	c.t.Helper()
+	before := c.node.received()
+	for range 4 {
+		c.mustResolve(serviceName)
+	}
+	return c.node.received() == before
+}
+
+func (c *pinnedClient) loseServingPod() {
+	c.t.Helper()
+	c.mustResolve(uncachedName)
+	testenv.Must(c.t, killServingPod(c.t.Context(), &c.result))
+}
+
+func (c *pinnedClient) expectConntrack(want string) {
+	c.t.Helper()
+	if got := c.conntrack().text; got != want {
+		c.t.Errorf("the client's conntrack entry is %q, want %q", got, want)
+	}
+}
+
+func eventually(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(replyTimeout); !ok(); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+// TestIncident checks the claims of the main scenario with the demo's nodes, names and faults. Where
+// the demo follows a clock, the test waits for the state.
+func TestIncident(t *testing.T) {
+	exe := daemonBinary(t)
+	t.Run("without dnsguard", func(t *testing.T) {
+		c := newPinnedClient(t, exe, "")
+		c.loseServingPod()
+		if c.resolves(uncachedName, noReplyTimeout) {
+			t.Error("the client has left the dead pod")
+		}
+		c.expectConntrack("to the dead pod")
+	})
+	t.Run("guard only", func(t *testing.T) {
+		c := newPinnedClient(t, exe, testbed.GuardOnly)
+		c.loseServingPod()
+		eventually(t, "the client recovers", func() bool { return c.resolves(uncachedName, noReplyTimeout) })
+		c.expectConntrack("to the live pod")
+
+		c.mustResolve(serviceName)
+		testenv.Must(t, hangAllPods(t.Context(), &c.result))
+		if c.resolves(serviceName, noReplyTimeout) {
+			t.Error("a query was answered while all pods hang")
+		}
+	})
+	t.Run("dnsguard", func(t *testing.T) {
+		c := newPinnedClient(t, exe, "intercept: {mode: cluster-ip, heartbeatTimeout: 30s}\n")
+		eventually(t, "the cache answers", c.cached)
+		c.loseServingPod()
+		for range 4 {
+			c.mustResolve(uncachedName)
+		}
+
+		eventually(t, "the cache answers", c.cached)
+		testenv.Must(t, hangAllPods(t.Context(), &c.result))
+		const ttl = 5 * time.Second // of zone
+		expiry := time.Now().Add(ttl)
+		eventually(t, "a stale answer arrives", func() bool {
+			expired := time.Now().After(expiry)
+			return c.resolves(serviceName, queryTimeout) && expired
+		})
+	})
+}
+
+// cancelOn cancels a context when text is written to it.
+type cancelOn struct {
+	text   string
+	cancel context.CancelFunc
+}
+
+func (c cancelOn) Write(b []byte) (int, error) {
+	if bytes.Contains(b, []byte(c.text)) {
+		c.cancel()
+	}
+	return len(b), nil
+}
+
+// An interrupted scenario leaves nothing behind.
+func TestInterrupt(t *testing.T) {
+	exe := daemonBinary(t)
+	for scenario, text := range map[string]string{"incident": "  1 s", "hang": "longest gap"} {
+		t.Run(scenario, func(t *testing.T) {
+			testenv.CheckLeaks(t)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			if err := run(ctx, cancelOn{text, cancel}, exe, scenario); !errors.Is(err, context.Canceled) {
+				t.Errorf("got %v, want context.Canceled", err)
+			}
+		})
+	}
+}

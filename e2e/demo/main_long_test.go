@@ -1,0 +1,36 @@
+//go:build linux && long
+
+package main
+
+import (
+	"bytes"
+	"regexp"
+	"testing"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// TestScenarios runs the demo as a user does. A scenario returns an error unless its measurements
+// support its claims.
+func TestScenarios(t *testing.T) {
+	exe := daemonBinary(t)
+	testenv.CheckLeaks(t)
+	for _, tt := range []struct{ scenario, want string }{
+		{"incident", `conntrack entry +to the dead pod +to the live pod +none\n`},
+		{"kill", `dnsguard is down +\d+ of 2000 `},
+		{"hang", `dnsguard hangs +\d+ of 2000 `},
+		{"upgrade", `a new process +\d+ of 6000 `},
+	} {
+		t.Run(tt.scenario, func(t *testing.T) {
+			testenv.RealTime(t)
+			var out bytes.Buffer
+			if err := run(t.Context(), &out, exe, tt.scenario); err != nil {
+				t.Error(err)
+			}
+			t.Logf("output:\n%s", &out)
+			if !regexp.MustCompile(tt.want).Match(out.Bytes()) {
+				t.Errorf("output does not match %q", tt.want)
+			}
+		})
+	}
+}
