@@ -1,3 +1,5 @@
+//go:build linux
+
 // Command api measures what dnsguard costs a real kube-apiserver in a large cluster, and rewrites the
 // figures in docs/sizing.md. Run it as root from the top of the repository:
 //

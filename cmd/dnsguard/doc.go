@@ -1,3 +1,5 @@
+//go:build linux
+
 // Command dnsguard is a node-local DNS cache and conntrack guard for Kubernetes.
 //
 // This package only parses flags and formats output, with one file per subcommand.

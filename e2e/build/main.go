@@ -1,3 +1,5 @@
+//go:build linux
+
 // Command build compiles the third-party programs that the tests in e2e/node or
 // e2e/cluster would otherwise build on first use. Run it from the repository's root:
 //

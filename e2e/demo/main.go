@@ -1,3 +1,5 @@
+//go:build linux
+
 // Command demo shows dnsguard in a series of DNS incidents. It runs the real daemon
 // in network namespaces that it creates, so it needs root but leaves the host's
 // network untouched.

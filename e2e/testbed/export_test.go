@@ -1,3 +1,5 @@
+//go:build linux
+
 package testbed
 
 // CurrentCgroup returns the directory of this process's v2 cgroup.

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package testenv connects package testbed to package testing. It skips tests whose
 // prerequisites are missing, closes testbeds when a test ends, and checks for leaks.
 package testenv

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package inspecttest provides an [inspect.Inspector] over real components, for tests without root.
 // Its DNS pods listen on loopback, and its conntrack table is a fake.
 package inspecttest
