@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -207,8 +208,10 @@ func built(t *testing.T) programs {
 }
 
 func TestMain(m *testing.M) {
-	// A run mostly waits. The command line is parsed later and takes precedence.
-	err := flag.Set("test.parallel", "6")
+	// A run uses a fifth of a CPU on average, but all of one while it starts CoreDNS or the daemon.
+	// The command line is parsed later and takes precedence.
+	const runsPerCPU, maxRuns = 2, 8
+	err := flag.Set("test.parallel", strconv.Itoa(min(runsPerCPU*runtime.GOMAXPROCS(0), maxRuns)))
 	if err == nil {
 		buildDir, err = os.MkdirTemp("", "dnsguard-test")
 	}
