@@ -22,6 +22,7 @@
 // its flags select. TestFaults plays each fault of faults_test.go alone, unless a regression
 // schedule already does:
 //
+//	go test -tags long ./e2e/robustness -timeout 30m
 //	go test -tags long ./e2e/robustness -v -run TestFaults/kill
 //	go test -tags long ./e2e/robustness -v -run TestSchedules -schedule '0+20:dns-hang 5+2:upgrade'
 //	go test -tags long ./e2e/robustness -v -run TestSchedules -seeds 1-8
@@ -31,11 +32,11 @@
 //
 // # When a run fails
 //
-// Every run leaves its history and the daemon's log in .cache/test/robustness. Reduce the
-// schedule to the events that the violation needs, fix the defect, and add the result to
-// the regression schedules:
+// Every run leaves its history and the daemon's log in .cache/test/robustness, until the same
+// test runs again. Reduce the schedule to the events that the violation needs, and add the
+// result to the regression schedules. The fix also needs a test in the gate.
 //
 //	go test -tags long ./e2e/robustness -v -timeout 1h -run TestSchedules -schedule '...' -shrink 'never worse'
 //
-// After a change to the checker, -recheck judges the saved histories again without root.
+// After a change to the checker, -recheck judges those histories again without root.
 package robustness

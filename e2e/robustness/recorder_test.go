@@ -21,7 +21,8 @@ type recorder struct {
 	history check.History
 }
 
-func (r *recorder) now() time.Duration { return time.Since(r.zero) }
+// now returns the time in the schedule. More digits would only make a saved history larger.
+func (r *recorder) now() time.Duration { return time.Since(r.zero).Round(time.Millisecond) }
 
 // open starts a window now, and returns the function that ends it.
 func (r *recorder) open(state check.State, subject string) (end func()) {

@@ -265,7 +265,7 @@ func TestTotals(t *testing.T) {
 	}
 }
 
-var update = flag.Bool("update", false, "rewrite the tables of exceptions in docs")
+var update = flag.Bool("update", false, "rewrite the tables of exceptions in docs, and the reports in testdata")
 
 // TestDocumented checks that the documents have the current tables.
 func TestDocumented(t *testing.T) {
