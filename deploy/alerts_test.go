@@ -87,7 +87,7 @@ var faults = []fault{
 	{"not ready", "DNSGuardDown", "not ready", signals{"ready{}": 0, "intercept_active{}": 0}},
 	{"interception is off", "DNSGuardNotIntercepting", "inactive", signals{"intercept_active{}": 0}},
 	{"the configuration is invalid", "DNSGuardConfigNotApplied", "rejected", signals{"config_last_reload_successful{}": 0}},
-	{"a key needs a restart", "DNSGuardConfigNotApplied", "restart required", signals{"config_restart_required{}": 1}},
+	{"the configuration has changed", "DNSGuardConfigNotApplied", "restart required", signals{"config_restart_required{}": 1}},
 	{"the API server is down", "DNSGuardWatchStale", "watch failing", signals{"snapshot_age_seconds{}": 100}},
 	{"kube-proxy is stopped", "DNSGuardKubeProxyLags", "stale rules", signals{"guard_recreated_total{}": 1}},
 	{"conntrack is full", "DNSGuardConntrack", "table almost full", signals{"conntrack_entries{}": 95}},

@@ -65,9 +65,8 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: dnsguard
 subjects:
   - {kind: ServiceAccount, name: dnsguard, namespace: kube-system}
 ---
-# See docs/configuration.md. Most keys are reloaded without a restart (docs/reference/commands.md#reload).
-# An invalid file is rejected, and the previous configuration stays in use. To see the error:
-# kubectl -n kube-system exec ds/dnsguard -- dnsguard health --ready
+# See docs/configuration.md. Pods read this file at startup, so after a change run:
+# kubectl -n kube-system rollout restart ds/dnsguard
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -206,7 +206,7 @@ func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) 
 			o.reason = ReasonUnusable // the client's own query may get the whole answer
 			return true
 		}
-		expanding := s.expanding || q.expansion != nil // a walk in progress outlives a reload
+		expanding := s.expanding || q.expansion != nil // a walk in progress outlives its settings
 		if !expanding || !q.expand(s, o, now) {
 			return true
 		}

@@ -13,12 +13,10 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -141,18 +139,6 @@ func (r *running) rewrite(text string) {
 	}
 }
 
-// hangup sends SIGHUP, which reloads sooner than the file watcher would.
-func (r *running) hangup() {
-	r.t.Helper()
-	received := make(chan os.Signal, 1) // an unhandled SIGHUP would kill the test
-	signal.Notify(received, syscall.SIGHUP)
-	defer signal.Stop(received)
-	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
-		r.t.Fatal(err)
-	}
-	<-received
-}
-
 // exited stops the daemon and returns its exit code.
 func (r *running) exited() int {
 	r.end()
@@ -197,10 +183,10 @@ func (r *running) lookup(network string, server netip.AddrPort, name string) str
 	return m.Answer[0].(*dns.A).A.String()
 }
 
-// TestRun covers a daemon's lifecycle: queries, commands, reloads and shutdown.
+// TestRun covers a daemon's lifecycle: queries, commands and shutdown.
 func TestRun(t *testing.T) {
-	first, second := startUpstream(t, "192.0.2.1"), startUpstream(t, "192.0.2.2")
-	r := start(t, first)
+	upstream := startUpstream(t, "192.0.2.1")
+	r := start(t, upstream)
 	for _, network := range []string{"udp", "tcp"} {
 		if got := r.lookup(network, r.listen, "www.example.com."); got != "192.0.2.1" {
 			t.Errorf("%s: %s", network, got)
@@ -242,7 +228,7 @@ func TestRun(t *testing.T) {
 
 	t.Run("statusz", func(t *testing.T) {
 		text, err := r.get("/statusz")
-		if err != nil || !strings.Contains(text, r.listen.String()) || !strings.Contains(text, first.String()) {
+		if err != nil || !strings.Contains(text, r.listen.String()) || !strings.Contains(text, upstream.String()) {
 			t.Errorf("%v:\n%s", err, text)
 		}
 		for accept, want := range map[string]string{"application/json": `"severity": "fine",`, "text/html,*/*": "<h1>DNS on this node is fine.</h1>", "*/*": "\nlisten "} {
@@ -269,71 +255,9 @@ func TestRun(t *testing.T) {
 			t.Fatal(err)
 		}
 		// Probes and explain must not be counted.
-		for _, sample := range []string{`dnsguard_queries_total{transport="tcp"} 1`, `dnsguard_queries_total{transport="udp"} 1`, `dnsguard_query_duration_seconds_count 2`, `dnsguard_cache_hits_total{kind="positive"} 1`, `dnsguard_config_reloads_total{result="failure"} 0`} {
+		for _, sample := range []string{`dnsguard_queries_total{transport="tcp"} 1`, `dnsguard_queries_total{transport="udp"} 1`, `dnsguard_query_duration_seconds_count 2`, `dnsguard_cache_hits_total{kind="positive"} 1`} {
 			if !strings.Contains(text, sample) {
 				t.Errorf("no sample %s", sample)
-			}
-		}
-	})
-
-	t.Run("reload", func(t *testing.T) {
-		// An invalid file is rejected as a whole, with a warning.
-		refused := func(key string) func() bool {
-			return func() bool {
-				body, err := r.get("/readyz")
-				return err == nil && strings.HasPrefix(body, "ok\nwarning: config-rejected: the latest configuration was rejected") && strings.Contains(body, key)
-			}
-		}
-		r.rewrite(r.configuration(r.listen, second, "cache: {size: none}\n"))
-		r.eventually("refused", refused("cache.size"))
-		if body, err := r.get("/healthz"); err != nil || body != "ok" {
-			t.Errorf("liveness failed after a rejected configuration: %q, %v", body, err)
-		}
-		if got := r.lookup("udp", r.listen, "bad.example.com."); got != "192.0.2.1" {
-			t.Errorf("after a bad configuration: %s", got)
-		}
-		if text, err := r.get("/metrics"); err != nil || !strings.Contains(text, `dnsguard_config_reloads_total{result="failure"} 1`) {
-			t.Errorf("the failure is not counted: %v", err)
-		}
-		// A key that needs a restart defers the whole file. The pod stays ready.
-		waits := func() bool {
-			text, err := r.get("/metrics")
-			return err == nil && strings.Contains(text, "\ndnsguard_config_restart_required 1\n")
-		}
-		r.rewrite(r.configuration(r.listen, second, "intercept: {heartbeatTimeout: 2s}\n"))
-		r.hangup()
-		r.eventually("waiting for a restart", waits)
-		const warning = "these keys change only with a restart: intercept.heartbeatTimeout"
-		r.eventually("ready, with a warning", func() bool {
-			body, err := r.get("/readyz")
-			return err == nil && strings.HasPrefix(body, "ok") && strings.Contains(body, warning)
-		})
-		if got := r.lookup("udp", r.listen, "bad.example.org."); got != "192.0.2.1" {
-			t.Errorf("while a configuration waits for a restart: %s", got)
-		}
-		if text, err := r.get("/metrics"); err != nil || !strings.Contains(text, `dnsguard_config_reloads_total{result="failure"} 1`) || !strings.Contains(text, "\ndnsguard_ready 1\n") {
-			t.Errorf("a deferred configuration counts as a failure: %v\n%s", err, text)
-		}
-		if text, err := r.get("/statusz"); err != nil || !strings.Contains(text, warning) {
-			t.Errorf("/statusz lacks the warning: %v\n%s", err, text)
-		}
-		// A valid file is rejected if its upstream is unusable on this host.
-		r.rewrite(strings.ReplaceAll(r.configuration(r.listen, second, ""), second.String(), "/nonexistent"))
-		r.hangup()
-		r.eventually("refused", refused("/nonexistent"))
-		if body, err := r.get("/readyz"); err != nil || strings.Contains(body, warning) || waits() {
-			t.Errorf("a superseded configuration still requires a restart: %v", err)
-		}
-		if got := r.lookup("udp", r.listen, "bad.example.net."); got != "192.0.2.1" {
-			t.Errorf("after an unusable upstream: %s", got)
-		}
-		// A new upstream is applied.
-		r.rewrite(r.configuration(r.listen, second, ""))
-		r.hangup()
-		r.eventually("ready again", func() bool { body, err := r.get("/readyz"); return err == nil && body == "ok" })
-		for _, name := range []string{"good.example.com.", "www.example.com."} {
-			if got := r.lookup("udp", r.listen, name); got != "192.0.2.2" {
-				t.Errorf("%s: %s; the old upstream's answer is still cached", name, got)
 			}
 		}
 	})
@@ -343,6 +267,38 @@ func TestRun(t *testing.T) {
 	}
 	if _, err := os.Stat(r.control); !os.IsNotExist(err) {
 		t.Errorf("the control socket is still there: %v", err)
+	}
+}
+
+// A changed file is reported but not applied, and the daemon stays ready.
+func TestChangedConfiguration(t *testing.T) {
+	first := startUpstream(t, "192.0.2.1")
+	second := startUpstream(t, "192.0.2.2")
+	r := start(t, first)
+	for _, step := range []struct {
+		name           string
+		file           string
+		valid, restart int // the gauges of the alert DNSGuardConfigNotApplied
+		warning        string
+	}{
+		{"invalid", r.configuration(r.listen, second, "cache: {size: none}\n"), 0, 0, "config-rejected"},
+		{"valid", r.configuration(r.listen, second, ""), 1, 1, "restart-required"},
+		{"restored", r.configuration(r.listen, first, ""), 1, 0, ""},
+	} {
+		r.rewrite(step.file)
+		r.eventually("reporting the "+step.name+" file", func() bool {
+			text, _ := r.get("/metrics")
+			return strings.Contains(text, fmt.Sprintf("\ndnsguard_config_last_reload_successful %d\n", step.valid)) &&
+				strings.Contains(text, fmt.Sprintf("\ndnsguard_config_restart_required %d\n", step.restart))
+		})
+		for path, want := range map[string]string{"/healthz": "ok", "/readyz": step.warning, "/statusz": step.warning} {
+			if body, err := r.get(path); err != nil || !strings.Contains(body, want) {
+				t.Errorf("%s file: %s returned %q, %v; want success and %q", step.name, path, body, err, want)
+			}
+		}
+		if got := r.lookup("udp", r.listen, step.name+".example.com."); got != "192.0.2.1" {
+			t.Errorf("%s file: got %s, want the first upstream's answer", step.name, got)
+		}
 	}
 }
 

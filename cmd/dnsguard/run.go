@@ -12,8 +12,8 @@ func runCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run",
 		Short: "Run the daemon",
-		Long: `Run the daemon in the foreground. SIGTERM drains it; SIGHUP or a change to the file reloads
-the configuration. Every configuration key is also a flag, which overrides the file.`,
+		Long: `Run the daemon in the foreground. SIGTERM drains it, and SIGHUP is ignored.
+The configuration is read at startup. Every key is also a flag, which overrides the file.`,
 		Example: "  dnsguard run --listen 127.0.0.1:1053",
 		Args:    cobra.NoArgs,
 	}

@@ -39,16 +39,16 @@ import (
 const (
 	// drainTimeout is how long a shutdown waits for queries in flight.
 	drainTimeout = 3 * time.Second
-	// pollInterval is how often the host is checked for changes that raise no event. It also
+	// pollInterval is how often the host and the configuration file are checked for changes. It also
 	// keeps the loop publishing, which liveness depends on.
 	pollInterval = 2 * time.Second
 )
 
 // Options configure [Run].
 type Options struct {
-	// Load reads the configuration, at startup and on every reload.
+	// Load reads the configuration. Only the result of the first call is applied.
 	Load func() (*config.Config, error)
-	// Path is the file that Load reads, if any. It is watched for changes.
+	// Path is the file that Load reads, if any. If it is set, Load is polled to report changes.
 	Path string
 	Log  io.Writer
 	// QueryLog receives the records of log.queries. If it is not the same file as Log, a slow
@@ -80,7 +80,6 @@ type agent struct {
 	options  Options
 	shutdown func()
 	log      *slog.Logger
-	level    *slog.LevelVar
 	tasks    sync.WaitGroup
 
 	clusterUpdates chan *kube.State
@@ -93,7 +92,6 @@ type agent struct {
 	upstreamsResponded bool                // every route has, at some time
 	listening          []netip.AddrPort
 	nodeNameMismatch   bool
-	reloads            inspect.Reloads
 }
 
 // trigger is a channel of capacity 1 that coalesces notifications.
@@ -109,9 +107,7 @@ func (t trigger) fire() {
 // Run runs the daemon until ctx is canceled or a shutdown is requested, then drains it. It returns
 // an error if the daemon cannot start, or has to be restarted.
 func Run(ctx context.Context, o Options) error {
-	hangup := make(chan os.Signal, 1) // first, because an unhandled SIGHUP kills the process
-	signal.Notify(hangup, unix.SIGHUP)
-	defer signal.Stop(hangup)
+	signal.Ignore(unix.SIGHUP)  // first: operators expect a reload, but the default action kills the process
 	signal.Ignore(unix.SIGPIPE) // Go would exit when the reader of a log does
 	if err := capability.Raise(); err != nil {
 		return err
@@ -129,7 +125,7 @@ func Run(ctx context.Context, o Options) error {
 		defer stopInspector()
 		stopAdmin := a.admin.Start(cfg.HTTP, cfg.Control)
 		defer stopAdmin() // after close, so that probes and scrapes work while draining
-		err = a.loop(ctx, hangup)
+		err = a.loop(ctx)
 	}
 	shutdown()
 	return errors.Join(err, a.close())
@@ -139,7 +135,7 @@ func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a := &agent{
 		options: o, shutdown: shutdown, clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
 	}
-	a.log, a.level = newLogger(o.Log, cfg.Log)
+	a.log = slog.New(newHandler(o.Log, cfg.Log.Format, cfg.Log.Level))
 	a.health = health.New(health.Dialing(upstreamDialer(cfg).DialContext))
 	a.conditions = finding.NewConditions(a.log)
 	a.purges = purgelog.New(a.log)
@@ -208,11 +204,7 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 }
 
 // loop handles events until ctx is canceled, and reconciles after each.
-func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
-	fileChanged := make(trigger, 1)
-	if a.options.Path != "" {
-		a.tasks.Go(func() { config.Watch(ctx, a.options.Path, fileChanged.fire) })
-	}
+func (a *agent) loop(ctx context.Context) error {
 	poll := time.After(ctxtime.UntilTick(pollInterval))
 	for {
 		healthChanged := a.health.Changed()
@@ -222,10 +214,6 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-fileChanged:
-			a.reload()
-		case <-hangup:
-			a.reload()
 		case s := <-a.clusterUpdates:
 			if err := a.handleCluster(s); err != nil {
 				return err
@@ -235,6 +223,7 @@ func (a *agent) loop(ctx context.Context, hangup <-chan os.Signal) error {
 		case <-poll:
 			poll = time.After(ctxtime.UntilTick(pollInterval))
 			a.pollHost()
+			a.reportConfigFile()
 		}
 	}
 }
@@ -261,8 +250,7 @@ func (a *agent) reconcile(ctx context.Context) error {
 // publish gives the inspector a snapshot of the agent.
 func (a *agent) publish() {
 	a.inspector.Publish(&inspect.State{
-		Config:  a.settings.Config,
-		Reloads: a.reloads,
+		Config: a.settings.Config,
 
 		Resolver:  a.resolver,
 		Search:    a.settings.Resolver.Search,

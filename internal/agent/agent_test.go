@@ -6,7 +6,6 @@ import (
 	"context"
 	"io"
 	"os"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,6 +21,13 @@ func parse(t *testing.T, text string) *config.Config {
 		t.Fatal(err)
 	}
 	return cfg
+}
+
+func writeFile(t *testing.T, path, text string) {
+	t.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // started returns an agent without sockets or an event loop.
@@ -46,19 +52,29 @@ func started(t *testing.T, text string) *agent {
 // standalone is a configuration without a cluster.
 const standalone = "upstreams: [{servers: ['127.0.0.1:9']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n"
 
-// A reload that never returns stands for a deadlock in the loop.
+// A read of the configuration file that never returns stands for a deadlock in the loop.
 func TestBlockedLoopIsNotLive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, hangup, release := started(t, standalone), make(chan os.Signal), make(chan struct{})
-		a.options.Load = func() (*config.Config, error) { <-release; return nil, io.EOF }
-		go func() { _ = a.loop(t.Context(), hangup) }()
+		a := started(t, standalone)
+		block := make(chan struct{}, 1)
+		release := make(chan struct{})
+		a.options.Path = "config.yaml"
+		a.options.Load = func() (*config.Config, error) {
+			select {
+			case <-block:
+				<-release
+			default:
+			}
+			return a.settings.Config, nil
+		}
+		go func() { _ = a.loop(t.Context()) }()
 		for _, step := range []struct {
 			name string
 			do   func()
 			live bool
 		}{
 			{"idle", func() {}, true},
-			{"blocked", func() { hangup <- syscall.SIGHUP }, false},
+			{"blocked", func() { block <- struct{}{} }, false},
 			{"resumed", func() { close(release) }, true},
 		} {
 			step.do()

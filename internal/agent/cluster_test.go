@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
-	"os"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -22,16 +21,22 @@ import (
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
-// startedWithAPI returns an agent that watches the API server at url.
-func startedWithAPI(t *testing.T, url string) *agent {
+// startedWithAPI returns an agent that watches the API server at url, with one entry in upstreams.
+func startedWithAPI(t *testing.T, url, upstream string) *agent {
 	t.Helper()
 	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
 	text := "apiVersion: v1\nkind: Config\ncurrent-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\nclusters: [{name: c, cluster: {server: '" + url + "'}}]\nusers: [{name: u, user: {token: t}}]\n"
-	if err := os.WriteFile(kubeconfig, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return started(t, fmt.Sprintf("upstreams: [{servers: ['127.0.0.1:9']}]\nintercept: {mode: none}\nkubernetes: {kubeconfig: %s, nodeName: nod-1}\nguard: {enabled: false}\n", kubeconfig))
+	writeFile(t, kubeconfig, text)
+	return started(t, fmt.Sprintf(`
+upstreams: [%s]
+intercept: {mode: none}
+kubernetes: {kubeconfig: %s, nodeName: nod-1}
+guard: {enabled: false}
+`, upstream, kubeconfig))
 }
+
+// closedPort is an entry of upstreams that never responds.
+const closedPort = "{servers: ['127.0.0.1:9']}"
 
 // A missing RBAC permission is a readiness reason that names the resources, the remedy and the server's message.
 func TestMissingPermission(t *testing.T) {
@@ -45,7 +50,7 @@ func TestMissingPermission(t *testing.T) {
 		fmt.Fprintf(w, `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Forbidden","code":403,"message":"%[2]s is forbidden: User \"system:serviceaccount:kube-system:dnsguard\" cannot %[1]s resource \"%[2]s\" in API group \"\""}`, verb, resource)
 	}))
 	defer api.Close()
-	a := startedWithAPI(t, api.URL)
+	a := startedWithAPI(t, api.URL, closedPort)
 	reason := regexp.MustCompile(`^watch-unsynced: dnsguard lacks an RBAC permission: grant its ServiceAccount list and watch on endpointslices, namespaces, pods, services; .* cannot (list|watch) resource "(services|pods|namespaces)"`)
 	eventually(t, "the reason", func() bool {
 		a.reportWatches()
@@ -57,7 +62,7 @@ func TestMissingPermission(t *testing.T) {
 // A deleted DNS Service keeps its last ClusterIPs. The environment counts only if it
 // never existed.
 func TestServiceDeleted(t *testing.T) {
-	a := startedWithAPI(t, "https://127.0.0.1:1")
+	a := startedWithAPI(t, "https://127.0.0.1:1", closedPort)
 	check := func(what string, state *kube.State, want ...string) {
 		t.Helper()
 		if err := a.applyCluster(state); err != nil {

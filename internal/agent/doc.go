@@ -1,7 +1,7 @@
 // Package agent wires the daemon together. It creates the components and keeps them in step with
-// the configuration, the cluster and the host. It is not on the query path.
+// the cluster and the host. It is not on the query path.
 //
-//	reload, cluster update, host change
+//	cluster update, host change
 //	    └─► settings.Build ──► apply ──► resolver, forwarder, health monitor
 //	any event, or a change of health
 //	    └─► reconcile ──► interceptor or sockets, inspector, readiness
@@ -14,6 +14,7 @@
 //
 //   - Only the event loop modifies the agent, and it never waits for the network. HTTP handlers
 //     read a snapshot.
+//   - The configuration is fixed at startup. A changed file is only validated and reported.
 //   - New settings are applied completely or not at all.
 //   - Nothing is intercepted before kube-dns has responded.
 package agent

@@ -38,7 +38,7 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 }
 
 // reportHealth turns the health of the upstreams into conditions. A silent route affects readiness
-// only until all have responded once: a reloaded one reaches all nodes together; see reload.
+// only until all have responded once: that stops a bad rollout, but an outage does not make all pods unready.
 // Observe mode forwards nothing, so it is ready without any.
 func (a *agent) reportHealth() {
 	status, silent := a.health.Status(), ""

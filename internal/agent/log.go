@@ -12,13 +12,6 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// newLogger returns a logger to w whose level can be changed.
-func newLogger(w io.Writer, c config.Log) (*slog.Logger, *slog.LevelVar) {
-	level := new(slog.LevelVar)
-	level.Set(c.Level)
-	return slog.New(newHandler(w, c.Format, level)), level
-}
-
 func newHandler(w io.Writer, format config.LogFormat, level slog.Leveler) slog.Handler {
 	opts := &slog.HandlerOptions{Level: level}
 	if format == config.LogText || format == config.LogAuto && isTerminal(w) {

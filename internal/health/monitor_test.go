@@ -349,7 +349,7 @@ func TestStarting(t *testing.T) {
 	})
 }
 
-func TestStateOutlivesReload(t *testing.T) {
+func TestStateOutlivesNewRoutes(t *testing.T) {
 	run(t, healthy, func(f *fake) {
 		f.fault(silent)
 		f.expectWithin(time.Second, Outage)

@@ -6,21 +6,10 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/freshness"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
-
-// RestartKeys returns the changed keys that cannot be reloaded.
-func RestartKeys(old, next *config.Config) []string {
-	reloaded := *old // old with every key that a reload applies
-	reloaded.Upstreams, reloaded.Timeouts = next.Upstreams, next.Timeouts
-	reloaded.Cache.Zones, reloaded.Cache.Prefetch = next.Cache.Zones, next.Cache.Prefetch
-	reloaded.Search, reloaded.AAAA, reloaded.Limits, reloaded.Metrics = next.Search, next.AAAA, next.Limits, next.Metrics
-	reloaded.Intercept.Exclude, reloaded.Log.Level, reloaded.Log.Queries = next.Intercept.Exclude, next.Log.Level, next.Log.Queries
-	return reloaded.Differences(next)
-}
 
 // MovedNames matches the names that two configurations forward to different servers.
 func MovedNames(old, next upstream.Config) func(name string) bool {
@@ -47,12 +36,6 @@ func serversByZone(c upstream.Config) dnswire.Zones[[]netip.AddrPort] {
 		}
 	}
 	return zones
-}
-
-// ExternalNames matches the names that are not in the cluster domain.
-func ExternalNames(clusterDomain string) func(name string) bool {
-	zone, _ := dnswire.ParseName(clusterDomain) // already validated
-	return func(name string) bool { return !dnswire.IsSubdomain([]byte(name), zone) }
 }
 
 // ClusterNames matches the names that are in a cluster zone under either of two settings.

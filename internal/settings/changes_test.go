@@ -8,54 +8,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
-
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// Exactly the keys that cannot be reloaded are reported.
-func TestRestartKeys(t *testing.T) {
-	for name, tt := range map[string]struct {
-		text string
-		want []string
-	}{
-		"nothing": {"", nil},
-		"reloadable": {
-			`
-upstreams: [{servers: [192.0.2.1]}]
-timeouts: {total: 1600ms}
-cache: {prefetch: false, zones: {".": {positive: 1s}}}
-search: {expand: true}
-aaaa: nodata
-limits: {inFlight: 4000}
-intercept: {exclude: [10.0.0.0/8]}
-log: {level: debug}
-`, nil,
-		},
-		"not reloadable": {
-			`
-listen: [169.254.20.11]
-control: /run/a.sock
-http: ""
-clusterDomain: k8s.example
-kubernetes: {dnsService: dns/coredns}
-intercept: {mode: link-local, zone: 7}
-cache: {size: 8Mi, prefetch: false}
-guard: {dryRun: true}
-log: {format: json}
-`, []string{"listen", "control", "http", "clusterDomain", "kubernetes.dnsService", "intercept.mode", "intercept.zone", "cache.size", "guard.services", "guard.dryRun", "log.format"},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			if diff := cmp.Diff(tt.want, RestartKeys(parse(t, ""), parse(t, tt.text))); diff != "" {
-				t.Error(diff)
-			}
-		})
-	}
-}
-
-// A reload invalidates only the names whose upstream servers change.
+// Only the names whose upstream servers change are expired.
 func TestMovedNames(t *testing.T) {
 	const corp = "{zones: [corp.example], servers: [192.0.2.1]}"
 	for _, tt := range []struct{ name, old, next, want string }{

@@ -11,10 +11,10 @@
 //   - bypass.go: what the Corefile implies, and when interception is off
 //   - dataplane.go: what changes under Cilium or Calico's eBPF dataplane
 //   - fallback.go: the servers that are used only while kube-dns is down
-//   - changes.go: which changes need a restart, and which cache entries they expire
+//   - changes.go: which cache entries a change expires
 //
 // # Invariants
 //
 //   - [Build] does no I/O; all of that is in [ReadHost] (host.go).
-//   - Settings are never modified. A change to any input builds new ones.
+//   - Settings are never modified. A change to the cluster or the host builds new ones.
 package settings

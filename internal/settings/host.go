@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
 // Host is what the settings depend on besides the configuration and the cluster.
@@ -31,6 +32,13 @@ type Host struct {
 // that is expensive on a full node, and they change with every pod and, under IPVS, every Service.
 func (h *Host) Changed(cfg *config.Config) bool {
 	return !reflect.DeepEqual(*h, readHost(cfg, *h, h.Addrs))
+}
+
+// Check returns an error if the settings for cfg cannot be built on this host. Like [Host.Changed], it
+// reads the files again but not the addresses.
+func (h *Host) Check(cfg *config.Config) error {
+	_, err := Build(cfg, new(kube.State), readHost(cfg, *h, h.Addrs))
+	return err
 }
 
 // nodeResolvConf is the node's file, because the pod has dnsPolicy Default. kubelet appends its

@@ -34,7 +34,7 @@ func (w *retryWindow) recent(total status.Forwarded) status.Forwarded {
 	return status.Forwarded{Responses: total.Responses - w.totals[0].Responses, Retried: total.Retried - w.totals[0].Retried}
 }
 
-// detectReset starts from zero at first, and after a reload has replaced the forwarder.
+// detectReset starts from zero at first, and after the forwarder has been replaced.
 func (w *retryWindow) detectReset(total status.Forwarded) {
 	if len(w.totals) == 0 || total.Responses < w.totals[0].Responses || total.Retried < w.totals[0].Retried {
 		w.totals = []status.Forwarded{{}}

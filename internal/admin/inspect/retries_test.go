@@ -25,5 +25,5 @@ func TestRetryWindow(t *testing.T) {
 	expect("at the end of the window", burst, burst)
 	w.tick(burst)
 	expect("after it", status.Forwarded{Responses: 110, Retried: 40}, status.Forwarded{Responses: 10})
-	expect("after a reload", status.Forwarded{Responses: 500, Retried: 1}, status.Forwarded{Responses: 500, Retried: 1})
+	expect("with a new forwarder", status.Forwarded{Responses: 500, Retried: 1}, status.Forwarded{Responses: 500, Retried: 1})
 }

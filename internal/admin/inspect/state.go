@@ -25,8 +25,7 @@ import (
 
 // State is a snapshot of the daemon. It must not be modified after [Inspector.Publish].
 type State struct {
-	Config  *config.Config
-	Reloads Reloads
+	Config *config.Config
 
 	Resolver  *resolver.Resolver
 	Search    *resolver.Search
@@ -51,13 +50,6 @@ type State struct {
 
 	Service    []netip.Addr // ClusterIPs of the DNS Service, if known
 	NoUpstream error        // why queries cannot be forwarded yet
-}
-
-// Reloads is the outcome of configuration reloads.
-type Reloads struct {
-	Succeeded, Failed uint64
-	Err               error    // why the latest configuration was rejected
-	RestartKeys       []string // changed keys that take effect only after a restart
 }
 
 // clientName returns namespace/name of the pod with this address, or else the address.

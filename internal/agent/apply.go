@@ -5,9 +5,7 @@ package agent
 import (
 	"fmt"
 	"reflect"
-	"strings"
 
-	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/settings"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -15,55 +13,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// reload applies the current configuration file, or keeps the old configuration and
-// warns.
-//
-// A bad configuration does not affect readiness. It reaches all nodes at once, and a
-// DaemonSet rollout replaces unready pods without regard to maxUnavailable.
-func (a *agent) reload() {
-	cfg, err := a.options.Load()
-	if err == nil {
-		err = settings.Check(cfg) // even if it needs a restart, which would then fail on every node
-	}
-	var keys []string
-	if err == nil {
-		keys = settings.RestartKeys(a.settings.Config, cfg)
-		if len(keys) == 0 && cfg.Hash() != a.settings.Config.Hash() {
-			err = a.applyConfig(cfg)
-		}
-	}
-	if err != nil && (a.reloads.Err == nil || a.reloads.Err.Error() != err.Error()) { // pollHost retries; count each error once
-		a.reloads.Failed++
-		a.log.Error("configuration rejected, keeping the previous one", "error", strings.Split(err.Error(), "\n"))
-	}
-	a.reloads.Err, a.reloads.RestartKeys = err, keys
-	a.conditions.SetIf(err != nil, finding.ConfigRejected,
-		"the latest configuration was rejected, the previous one is still in use: "+strings.ReplaceAll(fmt.Sprint(err), "\n", "; "))
-	a.conditions.SetIf(len(keys) > 0, finding.RestartRequired,
-		"the latest configuration is not applied yet: these keys change only with a restart: "+strings.Join(keys, ", "))
-}
-
-// applyConfig rebuilds the settings for a new configuration.
-func (a *agent) applyConfig(cfg *config.Config) error {
-	next, err := settings.Build(cfg, a.settings.Cluster, settings.ReadHost(cfg, a.settings.Host))
-	if err != nil {
-		return err
-	}
-	if err := a.apply(next); err != nil {
-		return err
-	}
-	a.level.Set(cfg.Log.Level)
-	a.reloads.Succeeded++
-	a.log.Info("configuration reloaded", "hash", cfg.Hash())
-	return nil
-}
-
-// pollHost applies changes to resolv.conf, the Corefile or the CNI. It also retries a rejected
-// configuration, which may have failed only because a resolv.conf was still empty.
+// pollHost applies changes to resolv.conf, the Corefile or the CNI.
 func (a *agent) pollHost() {
-	if a.reloads.Err != nil {
-		a.reload()
-	}
 	if !a.settings.Host.Changed(a.settings.Config) {
 		a.conditions.Set(finding.HostChangeRejected, "")
 		return
@@ -96,11 +47,7 @@ func (a *agent) apply(next *settings.Settings) error {
 		return err
 	}
 	forwarder.AllowFallback(next.FallbackAllowed())
-	a.server.SetLimits(next.Server.Limits)
 	a.settings, a.forwarder = next, forwarder
-	if old.Config.AAAA != next.Config.AAAA {
-		a.resolver.Expire(settings.ExternalNames(next.Config.ClusterDomain))
-	}
 	if a.freshness != nil && (!reflect.DeepEqual(old.Freshness, next.Freshness) || old.Resolver.Cuts != next.Resolver.Cuts) {
 		a.freshness.SetRules(next.Freshness)
 		a.resolver.Expire(settings.ClusterNames(old.Freshness.Zones, next.Freshness.Zones))

@@ -1,0 +1,83 @@
+//go:build linux
+
+package agent
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/kube"
+	"github.com/dnsguard/dnsguard/internal/settings"
+	"github.com/dnsguard/dnsguard/resolver"
+)
+
+// A change to resolv.conf during an outage must not make the DNS Service look healthy.
+func TestNewForwarderWhileDown(t *testing.T) {
+	t.Setenv("KUBE_DNS_SERVICE_HOST", "127.99.99.99")
+	resolvConf := filepath.Join(t.TempDir(), "resolv.conf")
+	writeFile(t, resolvConf, "nameserver 127.99.99.1\n")
+	a := startedWithAPI(t, "https://127.0.0.1:1", "{zones: [corp.example], servers: ["+resolvConf+"]}")
+	eventually(t, "the Service to be down", func() bool { return a.forwarder.Down([]byte{0}) })
+
+	before := a.forwarder
+	writeFile(t, resolvConf, "nameserver 127.99.99.2\n")
+	a.pollHost()
+	if a.forwarder == before {
+		t.Fatal("no new forwarder")
+	}
+	if !a.forwarder.Down([]byte{0}) {
+		t.Error("the Service is considered healthy")
+	}
+}
+
+// serveAAAA starts a server that gives every name an IPv6 address, and returns a configuration that uses it.
+func serveAAAA(t *testing.T) string {
+	t.Helper()
+	conn, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &dns.Server{PacketConn: conn, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+		m := new(dns.Msg).SetReply(q)
+		m.Answer = []dns.RR{&dns.AAAA{
+			Hdr:  dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeAAAA, Class: dns.ClassINET, Ttl: 300},
+			AAAA: net.ParseIP("2001:db8::1"),
+		}}
+		_ = w.WriteMsg(m)
+	})}
+	ended := make(chan error, 1)
+	go func() { ended <- server.ActivateAndServe() }()
+	t.Cleanup(func() {
+		_ = server.Shutdown()
+		<-ended
+	})
+	return fmt.Sprintf("upstreams: [{servers: ['%v']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n", conn.LocalAddr())
+}
+
+// Answers from a previous upstream are no longer fresh, but are served stale if the new one fails.
+func TestNewUpstreamKeepsStaleAnswers(t *testing.T) {
+	a := started(t, serveAAAA(t))
+	explain := func() resolver.ExplainedState {
+		x, err := a.resolver.Explain(t.Context(), "www.example.com.", "AAAA", netip.Addr{}, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return x.Steps[0].States[0]
+	}
+	explain()
+	next, err := settings.Build(parse(t, standalone), new(kube.State), a.settings.Host) // its upstream is a closed port
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := a.apply(next); err != nil {
+		t.Fatal(err)
+	}
+	if got := explain(); got.State != "data" || got.Cached {
+		t.Errorf("got %+v, want a stale answer", got)
+	}
+}

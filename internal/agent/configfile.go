@@ -1,0 +1,42 @@
+//go:build linux
+
+package agent
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
+)
+
+// reportConfigFile raises a finding while the configuration file differs from the configuration in use.
+//
+// A changed ConfigMap reaches all nodes at once, so it is never applied. Nor does it affect
+// readiness, because a DaemonSet replaces unready pods without regard to maxUnavailable.
+func (a *agent) reportConfigFile() {
+	if a.options.Path == "" {
+		return
+	}
+	keys, err := a.changedKeys()
+	problems := strings.ReplaceAll(fmt.Sprint(err), "\n", "; ")
+	a.conditions.SetIf(err != nil, finding.ConfigRejected,
+		"the latest configuration was rejected, the previous one is still in use: "+problems)
+	a.conditions.SetIf(len(keys) > 0, finding.RestartRequired,
+		"the latest configuration is not applied yet: these keys change only with a restart: "+strings.Join(keys, ", "))
+}
+
+// changedKeys returns the keys that a restart would change, or an error if the file is unusable on this node.
+func (a *agent) changedKeys() ([]string, error) {
+	cfg, err := a.options.Load()
+	if err != nil {
+		return nil, err
+	}
+	keys := a.settings.Config.Differences(cfg)
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	if err := a.settings.Host.Check(cfg); err != nil {
+		return nil, err
+	}
+	return keys, nil
+}
