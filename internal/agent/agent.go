@@ -140,7 +140,8 @@ func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a.conditions = finding.NewConditions(a.log)
 	a.purges = purgelog.New(a.log)
 	a.inspector = inspect.New(inspect.Options{
-		Version: o.Version, Conditions: a.conditions, Purges: a.purges, QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil),
+		Version: o.Version, Conditions: a.conditions, Purges: a.purges,
+		QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil), LoggedQueries: cfg.Log.Queries,
 		OnUnanswered: a.health.SuspectService, // while all queries are bypassed, nothing else reveals an outage
 	})
 	a.admin = admin.NewServer(admin.Options{
@@ -185,7 +186,8 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 		a.dropCapabilities(cfg, 0)
 	} else {
 		a.interceptor = intercept.New(intercept.Config{
-			Resolver: a.resolver, Health: a.health, Conditions: a.conditions, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout,
+			Resolver: a.resolver, Health: a.health, Conditions: a.conditions,
+			HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout, Limits: s.Server.Limits,
 			DropCapabilities: func(keep capability.Set) { a.dropCapabilities(cfg, keep) },
 		})
 		a.interceptDone = make(chan error, 1)

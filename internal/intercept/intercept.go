@@ -50,6 +50,8 @@ type Config struct {
 	Health           *health.Monitor
 	Conditions       Conditions
 	HeartbeatTimeout time.Duration
+	// Limits bound the listener's connections.
+	Limits server.Limits
 	// DropCapabilities is called once, when the datapath has been loaded or turns out not to be needed.
 	DropCapabilities func(keep capability.Set)
 }

@@ -106,7 +106,10 @@ func (n *linuxNode) steer(s *Settings, active bool) {
 	n.rulesOnly = s.RulesOnly
 	running := n.steering.Load()
 	if running == nil {
-		running = steering.New(steering.Config{Resolver: n.config.Resolver, Admit: n.admit, Watchdog: n.watchdog, Warn: n.config.Conditions.SetIf})
+		running = steering.New(steering.Config{
+			Resolver: n.config.Resolver, Limits: n.config.Limits,
+			Admit: n.admit, Watchdog: n.watchdog, Warn: n.config.Conditions.SetIf,
+		})
 		n.watchdog.add(running)
 		n.steering.Store(running)
 	}

@@ -41,7 +41,8 @@ func interceptSettings(s *Settings) intercept.Settings {
 	}
 	listener := cfg.Intercept.Listener
 	out.Rules.Listener = iptables.Listener{Port: listener.Port, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout}
-	out.Aliases4, out.Aliases6, out.Limits = listener.AliasesIPv4, listener.AliasesIPv6, s.Server.Limits
+	out.Aliases4 = listener.AliasesIPv4
+	out.Aliases6 = listener.AliasesIPv6
 	for _, route := range s.Upstream.Routes {
 		for _, server := range route.Servers {
 			out.Upstreams = append(out.Upstreams, server.Addr())

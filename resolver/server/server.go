@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -66,7 +65,6 @@ type Server struct {
 	sendErrors, rejectedTotal, rejectedClient atomic.Uint64
 
 	mu        sync.Mutex
-	limits    Limits
 	bindings  []*binding
 	conns     map[*conn]struct{}
 	perClient map[netip.Addr]*usage
@@ -85,7 +83,7 @@ func New(r *resolver.Resolver, c Config) *Server {
 		c.OnCapacity = func(netip.Addr) {}
 	}
 	return &Server{
-		resolver: r, config: c, limits: c.Limits,
+		resolver: r, config: c,
 		conns: map[*conn]struct{}{}, perClient: map[netip.Addr]*usage{}, admitting: make(chan struct{}, maxBurst),
 	}
 }
@@ -127,36 +125,22 @@ func (s *Server) Remove(addr netip.AddrPort) {
 	}
 }
 
-// SetLimits changes the limits for new connections.
-func (s *Server) SetLimits(l Limits) {
-	s.mu.Lock()
-	var affected []netip.Addr
-	if s.limits != l {
-		affected = slices.AppendSeq([]netip.Addr{{}}, maps.Keys(s.perClient))
-	}
-	s.limits = l
-	s.mu.Unlock()
-	for _, client := range affected {
-		s.config.OnCapacity(client)
-	}
-}
-
 // HasCapacity reports whether more connections from client should be directed here. For the zero
 // address it considers only the total.
 func (s *Server) HasCapacity(client netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.conns) < s.limits.Conns && s.withinShareLocked(client)
+	return len(s.conns) < s.config.Limits.Conns && s.withinShareLocked(client)
 }
 
 func (s *Server) withinShareLocked(client netip.Addr) bool {
-	return cmp.Or(s.perClient[client], &usage{}).conns < s.limits.ConnsPerClient
+	return cmp.Or(s.perClient[client], &usage{}).conns < s.config.Limits.ConnsPerClient
 }
 
 // account runs change under the lock, and then reports the thresholds that it crossed.
 func (s *Server) account(client netip.Addr, change func()) {
 	headroom := func() (total, own bool) {
-		return len(s.conns) < s.limits.Conns, s.withinShareLocked(client)
+		return len(s.conns) < s.config.Limits.Conns, s.withinShareLocked(client)
 	}
 	s.mu.Lock()
 	totalBefore, ownBefore := headroom()

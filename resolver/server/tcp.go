@@ -127,7 +127,7 @@ func (s *Server) admit(c *conn) bool {
 		c.client, c.usage = client, cmp.Or(s.perClient[client], new(usage))
 		s.perClient[client] = c.usage
 		c.usage.conns++
-		if limit := s.limits.Conns + maxBurst; len(s.conns) > limit {
+		if limit := s.config.Limits.Conns + maxBurst; len(s.conns) > limit {
 			s.shedLocked(limit, func(c *conn) (int, int) { return 1, c.usage.conns })
 		}
 	})
@@ -171,7 +171,7 @@ func (s *Server) shedLocked(limit int, cost func(*conn) (own, client int)) {
 			return
 		}
 		victim.close()
-		if victim.usage.conns > s.limits.ConnsPerClient {
+		if victim.usage.conns > s.config.Limits.ConnsPerClient {
 			s.rejectedClient.Add(1)
 		} else {
 			s.rejectedTotal.Add(1)

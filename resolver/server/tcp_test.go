@@ -320,7 +320,7 @@ func TestAdmitGetsConnectionAge(t *testing.T) {
 func TestCapacityAndCloseClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestServer(t, &fakeForwarder{})
-		srv.SetLimits(Limits{Conns: 100, ConnsPerClient: 3})
+		srv.config.Limits = Limits{Conns: 100, ConnsPerClient: 3}
 		var events []string
 		srv.config.OnCapacity = func(client netip.Addr) { events = append(events, fmt.Sprint(client, srv.HasCapacity(client))) }
 		for range 3 {
@@ -361,7 +361,7 @@ func TestRemove(t *testing.T) {
 func TestConnectionLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestServer(t, slowNames(addressOf(t, 60)))
-		srv.SetLimits(Limits{Conns: 4, ConnsPerClient: 2})
+		srv.config.Limits = Limits{Conns: 4, ConnsPerClient: 2}
 		older := pipeConnFrom(t, srv, "10.0.0.2")
 		var flood []net.Conn
 		for range 4 + maxBurst {

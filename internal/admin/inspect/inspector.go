@@ -19,6 +19,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin/querylog"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/admin/traffic"
+	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
 
 	lru "github.com/hashicorp/golang-lru/v2"
@@ -39,10 +40,11 @@ const (
 
 // Options configure an [Inspector].
 type Options struct {
-	Version    string
-	Conditions *finding.Conditions
-	Purges     *purgelog.Log
-	QueryLog   slog.Handler // receives the records of log.queries
+	Version       string
+	Conditions    *finding.Conditions
+	Purges        *purgelog.Log
+	QueryLog      slog.Handler    // receives the records of log.queries
+	LoggedQueries config.QueryLog // the value of log.queries
 	// OnUnanswered is called, at most every [traffic.TickInterval], when bypassed queries have timed out.
 	OnUnanswered func()
 }
@@ -80,7 +82,7 @@ func New(o Options) *Inspector {
 	in.dnsPods, _ = lru.New[netip.AddrPort, endpoint](keptEndpoints) // the size is positive
 	in.hour.Store(new([]status.Minute))
 	in.Queries = querylog.New(querylog.Config{
-		Output: o.QueryLog, Poll: in.readEvents,
+		Records: o.LoggedQueries, Output: o.QueryLog, Poll: in.readEvents,
 		PodOf: func(client netip.Addr) string { return in.State().Cluster.Clients[client].Pod() },
 	})
 	return in
@@ -113,9 +115,6 @@ func (in *Inspector) State() *State { return in.state.Load() }
 func (in *Inspector) Publish(s *State) {
 	in.published.Store(new(time.Now()))
 	old := in.state.Swap(s)
-	if old == nil || old.Config.Log.Queries != s.Config.Log.Queries {
-		in.Queries.SetRecords(s.Config.Log.Queries)
-	}
 	if old != nil && old.Cluster == s.Cluster && old.Search == s.Search {
 		return
 	}

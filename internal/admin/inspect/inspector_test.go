@@ -40,8 +40,8 @@ func TestBlockedQueryLogDoesNotBlockShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		unread, out := io.Pipe()
 		defer unread.Close()
-		in := New(Options{QueryLog: slog.NewJSONHandler(out, nil)})
-		in.Publish(&State{Config: &config.Config{Log: config.Log{Queries: config.QueriesAll}}, Cluster: new(kube.State)})
+		in := New(Options{LoggedQueries: config.QueriesAll, QueryLog: slog.NewJSONHandler(out, nil)})
+		in.Publish(&State{Config: new(config.Config), Cluster: new(kube.State)})
 		stop, start := in.Start(), time.Now()
 		in.Observe(resolver.Event{Client: netip.MustParseAddr("10.244.0.7"), Name: []byte{0}})
 		if stop(); time.Since(start) != flushTimeout {

@@ -18,6 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/admin/traffic"
+	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/util/tail"
 )
@@ -36,8 +37,9 @@ const (
 
 // Config configures a [Log]. The functions are called concurrently.
 type Config struct {
-	// Output receives the records that [Log.SetRecords] selects.
-	Output slog.Handler
+	// Records selects the responses that are written to Output. The zero value selects none.
+	Records config.QueryLog
+	Output  slog.Handler
 	// Poll passes the datapath's buffered events to [Log.Add].
 	Poll func()
 	// PodOf returns namespace/name of the pod with an address, or "".
@@ -46,20 +48,19 @@ type Config struct {
 
 // Log fans responses out to subscribers, and keeps the latest failures. It is safe for concurrent use.
 type Log struct {
-	config       Config
-	trace        atomic.Uint32 // the union of the subscribers' datapath.Trace
-	records      *subscriber   // log.queries
-	recordTicker *time.Ticker  // stopped while that is none
+	config  Config
+	trace   atomic.Uint32 // the union of the subscribers' datapath.Trace
+	records *subscriber   // log.queries
 
 	mu          sync.Mutex
 	failed      []entry // oldest first
 	subscribers map[*subscriber]datapath.Trace
 }
 
-// New returns a Log without subscribers.
+// New returns a Log that collects c.Records for [Log.WriteRecords].
 func New(c Config) *Log {
-	l := &Log{config: c, records: newSubscriber(new(quota)), recordTicker: time.NewTicker(recordPoll), subscribers: map[*subscriber]datapath.Trace{}}
-	l.recordTicker.Stop()
+	l := &Log{config: c, records: newSubscriber(new(quota)), subscribers: map[*subscriber]datapath.Trace{}}
+	l.subscribe(l.records, traceOf(c.Records))
 	return l
 }
 

@@ -24,8 +24,11 @@ import (
 
 var flood, quiet = netip.MustParseAddr("10.244.0.7"), netip.MustParseAddr("10.244.0.8")
 
-func newLog(output slog.Handler) *Log {
-	return New(Config{Output: output, Poll: func() {}, PodOf: func(a netip.Addr) string { return map[netip.Addr]string{quiet: "shop/cart-0"}[a] }})
+func newLog(records config.QueryLog, output slog.Handler) *Log {
+	return New(Config{
+		Records: records, Output: output, Poll: func() {},
+		PodOf: func(a netip.Addr) string { return map[netip.Addr]string{quiet: "shop/cart-0"}[a] },
+	})
 }
 
 func response(client netip.Addr, name string, rcode uint16) *traffic.Response {
@@ -46,7 +49,7 @@ func TestFollow(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				log := newLog(nil)
+				log := newLog(config.QueriesNone, nil)
 				log.Add(response(quiet, "earlier.org", dns.RcodeRefused), time.Time{})
 				time.AfterFunc(streamPoll/2, func() {
 					log.Add(response(flood, "a.org", dns.RcodeSuccess), time.Time{})
@@ -71,7 +74,7 @@ func TestFollow(t *testing.T) {
 
 // A subscriber that falls behind loses entries instead of delaying queries.
 func TestQueryLogOverflow(t *testing.T) {
-	l := newLog(nil)
+	l := newLog(config.QueriesNone, nil)
 	sub := newSubscriber(nil)
 	l.subscribe(sub, datapath.TraceAll)
 	for i := range backlog + 5 {
@@ -111,7 +114,12 @@ func TestRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in, out := io.Pipe() // blocks the writer until the test reads
 		defer in.Close()
-		log, lines := newLog(slog.NewJSONHandler(out, nil)), bufio.NewScanner(in)
+		lines := bufio.NewScanner(in)
+		var log *Log
+		start := func(records config.QueryLog) {
+			log = newLog(records, slog.NewJSONHandler(out, nil))
+			go log.WriteRecords(t.Context())
+		}
 		respond := func(client netip.Addr, rcode uint16, n int) {
 			for range n {
 				log.Add(response(client, "a.org", rcode), time.Time{})
@@ -123,11 +131,11 @@ func TestRecords(t *testing.T) {
 			}
 			return l
 		}
-		log.SetRecords(config.QueriesNone)
-		go log.WriteRecords(t.Context())
+		start(config.QueriesNone)
 		respond(quiet, dns.RcodeRefused, 1)
+		synctest.Wait()
 
-		log.SetRecords(config.QueriesFailures)
+		start(config.QueriesFailures)
 		respond(quiet, dns.RcodeNameError, 1)
 		respond(quiet, dns.RcodeServerFailure, 1)
 		want := status.Lookup{Time: time.Now(), Client: quiet.String(), Pod: "shop/cart-0", Name: "a.org.", Type: "A", Rcode: "SERVFAIL", Source: "upstream", Took: 0.25}
@@ -135,8 +143,7 @@ func TestRecords(t *testing.T) {
 			t.Errorf("the first record:\n%s", diff)
 		}
 
-		log.SetRecords(config.QueriesAll)
-		time.Sleep(time.Second)
+		start(config.QueriesAll)
 		respond(flood, dns.RcodeSuccess, 10_000)
 		respond(quiet, dns.RcodeSuccess, 10)
 		written, missed := map[string]int{}, uint64(0)

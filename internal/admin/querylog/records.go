@@ -13,14 +13,15 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 )
 
-// SetRecords selects the responses that [Log.WriteRecords] writes. At first there are none.
-func (l *Log) SetRecords(queries config.QueryLog) {
-	wants := map[config.QueryLog]datapath.Trace{config.QueriesFailures: datapath.TraceFailures, config.QueriesAll: datapath.TraceAll}[queries]
-	l.subscribe(l.records, wants)
-	if wants == datapath.TraceNone {
-		l.recordTicker.Stop()
-	} else {
-		l.recordTicker.Reset(recordPoll)
+// traceOf returns the events that a value of log.queries needs.
+func traceOf(queries config.QueryLog) datapath.Trace {
+	switch queries {
+	case config.QueriesAll:
+		return datapath.TraceAll
+	case config.QueriesFailures:
+		return datapath.TraceFailures
+	default:
+		return datapath.TraceNone
 	}
 }
 
@@ -28,12 +29,17 @@ func (l *Log) SetRecords(queries config.QueryLog) {
 func (l *Log) DroppedRecords() uint64 { return l.records.dropped.Load() }
 
 // WriteRecords writes to Config.Output until ctx ends and no record is left. It may block for as long
-// as the output does.
+// as the output does. It returns immediately if Config.Records selects nothing.
 func (l *Log) WriteRecords(ctx context.Context) {
+	if traceOf(l.config.Records) == datapath.TraceNone {
+		return
+	}
+	poll := time.NewTicker(recordPoll)
+	defer poll.Stop()
 	for reported := uint64(0); ctx.Err() == nil || len(l.records.entries) > 0; {
 		select {
 		case <-ctx.Done():
-		case <-l.recordTicker.C:
+		case <-poll.C:
 			l.config.Poll()
 		case e := <-l.records.entries:
 			dropped := l.DroppedRecords() - reported

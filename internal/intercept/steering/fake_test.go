@@ -59,13 +59,13 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 		f := &fake{T: t, sockets: map[netip.AddrPort]bool{}, warnings: map[finding.Kind]string{}}
 		f.want = State{Datapath: f, Active: true, Settings: &Settings{
 			Rules:               iptables.Config{Addresses: []netip.Addr{linkLocal}, ClusterIPs: []netip.Addr{clusterIP}, Listener: iptables.Listener{Port: 9553}},
-			Limits:              server.Limits{Conns: 10, ConnsPerClient: 10},
 			InterceptClusterIPs: true, CheckAccess: true, Aliases4: netip.MustParsePrefix("169.254.208.0/20"),
 		}}
 		for _, s := range setup {
 			s(f)
 		}
-		f.steering = newSteering(Config{Admit: f.admit, Watchdog: f, Warn: f.warn}, f)
+		limits := server.Limits{Conns: 10, ConnsPerClient: 10}
+		f.steering = newSteering(Config{Limits: limits, Admit: f.admit, Watchdog: f, Warn: f.warn}, f)
 		f.stop = sync.OnceFunc(func() {
 			f.steering.Drain()
 			if err := f.steering.Close(); err != nil {

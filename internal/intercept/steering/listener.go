@@ -37,7 +37,8 @@ func newListener(c Config, k kernel, want *atomic.Pointer[State], reportBusy fun
 	const receiveBuffer = 2 << 20 // bytes per address, for about 2,500 queries
 	l := &listener{want: want, admitPod: c.Admit, watchdog: c.Watchdog, reportBusy: reportBusy, busy: map[netip.Addr]bool{}}
 	l.Server = server.New(c.Resolver, server.Config{
-		ReceiveBuffer: receiveBuffer, Control: k.prepareSocket, Admit: l.admit, OnCapacity: l.capacityChanged,
+		Limits: c.Limits, ReceiveBuffer: receiveBuffer,
+		Control: k.prepareSocket, Admit: l.admit, OnCapacity: l.capacityChanged,
 	})
 	return l
 }

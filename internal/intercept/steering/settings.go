@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/dnsguard/dnsguard/iptables"
-	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
 // Settings select the queries that are intercepted.
@@ -32,8 +31,6 @@ type Settings struct {
 	Pods map[netip.Addr]bool
 	// Aliases4 and Aliases6 are the source addresses of pods' TCP connections at the listener.
 	Aliases4, Aliases6 netip.Prefix
-	// Limits bound the listener's connections.
-	Limits server.Limits
 	// Upstreams are the servers that the resolver forwards to.
 	Upstreams []netip.Addr
 }

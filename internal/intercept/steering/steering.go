@@ -39,6 +39,8 @@ const (
 // Config is fixed for the life of a [Steering].
 type Config struct {
 	Resolver *resolver.Resolver
+	// Limits bound the listener's connections.
+	Limits server.Limits
 	// Admit decides about a query on a pod's TCP connection. It may block.
 	Admit    func(datapath.Key) server.Access
 	Watchdog Watchdog
@@ -137,7 +139,6 @@ func (s *Steering) apply(want *State) (changed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old := s.want.Swap(want)
-	s.listener.SetLimits(want.Limits)
 	if old != nil && old.equivalent(want) {
 		return false
 	}
