@@ -1,7 +1,7 @@
 version: "2"
 
 run:
-  build-tags: [vm]
+  build-tags: [system, long, vm]
 
 linters:
   default: none
@@ -123,7 +123,7 @@ linters:
   exclusions:
     rules:
       # Tests ignore cleanup errors, and use globals for flags and fixtures.
-      - path: _test\.go$
+      - path: (_test|^e2e/node/fixture\w*)\.go$
         linters: [gochecknoglobals, errcheck]
       # A failed write to stdout or to an HTTP client cannot be reported.
       - path: ^(cmd|internal/admin|internal/cli)/

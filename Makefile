@@ -2,64 +2,78 @@ VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 IMAGE   ?= ghcr.io/dnsguard/dnsguard
 PLUGINS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64
 TOOLS   := .cache/bin/.built
+LINUX   := $(filter Linux,$(shell uname -s))
+BUILD    = go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/
 
 # All targets use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
-.PHONY: build dist release test test-race test-kernel test-kernels test-node test-node-race test-robustness test-regressions test-deploy test-all test-deps
-.PHONY: fuzz lint fmt tools demo bench-node bench-api losses samples clean
+.PHONY: build dist release demo check check-tests test-long test-all test test-race test-kernel test-system test-deploy
+.PHONY: test-load test-robustness test-cluster test-kernels test-node-race test-random fuzz lint vulncheck fmt
+.PHONY: bench-node bench-api losses samples clean root test-deps long-deps
 .NOTPARALLEL:
-build: ## bin/dnsguard and bin/kubectl-dnsguard, static binaries
-	go build -buildvcs=false -ldflags '-s -w -X main.version=$(VERSION)' -o bin/ ./cmd/...
+
+build: ## bin/kubectl-dnsguard and, on Linux, bin/dnsguard; static binaries
+	$(BUILD) ./cmd/...
 dist: ## dist/ for this host's architecture: image, manifests, chart and plugin
 	go run -C deploy ./release
 release: ## dist/: binaries, images, module lists, install.yaml, chart, plugin archives, krew manifest, checksums
 	go run -C deploy ./release -verify -version $(VERSION) -image $(IMAGE) -arch amd64,arm64 -plugins '$(PLUGINS)' $(RELEASEFLAGS)
-demo: build ## DNS incidents with and without dnsguard; SCENARIO=kill, hang or upgrade (root)
-	go build -buildvcs=false -o bin/demo ./e2e/demo
+demo: root ## DNS incidents with and without dnsguard; SCENARIO=kill, hang or upgrade
+	$(BUILD) ./cmd/dnsguard ./e2e/demo
 	bin/demo $(if $(SCENARIO),-scenario $(SCENARIO))
-test: .cache/gotestsum ## vet, unit tests and one system test (skipped without root)
-	scripts/test.sh short smoke
-test-race: .cache/gotestsum ## unit tests under the race detector
-	scripts/test.sh race
-test-kernel: .cache/gotestsum test-deps ## datapath, conntrack and netfilter tests on this kernel (root)
-	scripts/test.sh short kernel
-test-kernels: test-deps ## kernel tests on Linux 5.10, 6.1 and the latest, in qemu
+
+test: .cache/gotestsum ## vet and unit tests; as root on Linux, also one system test
+	scripts/test.sh unit $(if $(LINUX),smoke)
+check: root lint check-tests ## the gate, which every change must pass
+check-tests: root test-deps test ## the gate without lint
+	scripts/test.sh race kernel system deploy
+test-long: root long-deps .cache/gotestsum ## load, differential, cluster and other kernels; needs an idle host
+	scripts/test.sh load robustness cluster kernels
+test-all: check test-long
+
+# A whole suite must not pass by skipping the tests whose prerequisites are missing.
+check-tests test-long: export DNSGUARD_REQUIRE_KERNEL = 1
+
+# test-STAGE runs one of the stages that scripts/test.sh describes.
+test-race test-deploy: test-%: test-deps .cache/gotestsum
+	scripts/test.sh $*
+test-kernel test-system test-node-race test-load test-robustness test-random: test-%: root test-deps .cache/gotestsum
+	scripts/test.sh $*
+test-cluster: root long-deps .cache/gotestsum
+	scripts/test.sh cluster
+test-kernels: long-deps
 	scripts/test.sh kernels
-test-node: .cache/gotestsum test-deps ## system tests with real CoreDNS, libc and Istio (root)
-	scripts/test.sh node
-test-node-race: .cache/gotestsum test-deps ## the same with a daemon under the race detector, without the load tests (root)
-	scripts/test.sh node-race
-test-robustness: .cache/gotestsum test-deps ## compare with a node without dnsguard under faults; SEEDS=1-8 adds random ones (root)
-	scripts/test.sh robustness $(if $(SEEDS),random)
-test-regressions: .cache/gotestsum test-deps ## only the regression schedules of test-robustness (root)
-	scripts/test.sh regressions
-test-deploy: .cache/gotestsum test-deps ## binaries, image, manifests, chart and alerts
-	scripts/test.sh deploy
-test-all: .cache/gotestsum test-deps ## all of the above except test-node-race, and a real cluster (root)
-	scripts/test.sh short race kernel node robustness deploy cluster kernels
-test-deps:
-	scripts/deps.sh test
+
 fuzz: ## each fuzz target for FUZZTIME=30s
 	scripts/fuzz.sh
 lint: $(TOOLS) ## static checks
 	scripts/deps.sh lint
 	scripts/lint.sh
+vulncheck: ## known vulnerabilities; not in the gate, because the result changes with the database
+	go tool -modfile=tools/go.mod govulncheck ./...
 fmt: $(TOOLS)
 	.cache/bin/gofumpt -w $$(git ls-files '*.go')
-bench-node: build ## compare with NodeLocal DNSCache and unbound, and regenerate the results; needs an idle host (root)
+
+bench-node: root build ## compare with NodeLocal DNSCache and unbound, and regenerate the results; needs an idle host
 	scripts/deps.sh bench-node
 	go run ./bench/node $(NODEFLAGS)
-bench-api: build ## measure the load on a real API server, and regenerate docs/sizing.md; needs an idle host (root)
+bench-api: root build ## measure the load on a real API server, and regenerate docs/sizing.md; needs an idle host
 	go run ./bench/api
-losses: test-deps ## regenerate e2e/LOSSES.md on a real cluster (root)
-	go test -C e2e/cluster -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/e2e/LOSSES.md
-samples: test-deps ## regenerate the sample output in README.md and the quick start on a real cluster (root)
-	go test -C e2e/cluster -count=1 -v -timeout 40m -run TestInstall . -samples
+losses: root long-deps ## regenerate e2e/LOSSES.md on a real cluster
+	go test -C e2e/cluster -tags long -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/e2e/LOSSES.md
+samples: root long-deps ## regenerate the sample output in README.md and the quick start on a real cluster
+	go test -C e2e/cluster -tags long -count=1 -v -timeout 40m -run TestInstall . -samples
 clean:
 	rm -rf bin dist .cache
-tools: $(TOOLS)
+
+root:
+	$(if $(and $(LINUX),$(filter 0,$(shell id -u))),,$(error make $(MAKECMDGOALS) needs Linux and root))
+test-deps:
+	scripts/deps.sh test
+long-deps:
+	scripts/deps.sh test long
 .cache/gotestsum: tools/go.mod
 	go build -C tools -o ../$@ gotest.tools/gotestsum
 $(TOOLS): tools/go.mod tools/go.sum

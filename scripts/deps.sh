@@ -1,36 +1,40 @@
 #!/usr/bin/env bash
 # Installs the missing Debian packages for a make target. If it cannot, it lists them and
 # exits 0; the tests that need them then report what is missing.
-# Usage: scripts/deps.sh test|lint|bench-node
+# Usage: scripts/deps.sh lint|test|long|bench-node...
 set -euo pipefail
 
-case "${1:-}" in
-test)
-	# gcc, libc6-dev: the race detector and the C clients.
-	# nftables, iptables, conntrack, iproute2: independent checks of our netlink code.
-	# musl-tools, libc-ares-dev, busybox-static, dnsutils: real stub resolvers.
-	# unbound, dnsmasq-base: a recursive resolver, and kube-dns on GKE. clang, llvm, libbpf-dev: datapath/bpf.
-	# qemu-system-x86, ovn-*: other kernels. containerd, runc, CNI plugins, ipset: e2e/cluster.
-	packages=(make git ca-certificates gcc libc6-dev nftables iptables conntrack
-		iproute2 musl-tools libc-ares-dev busybox-static dnsutils unbound dnsmasq-base procps
-		debian-archive-keyring clang clang-19 llvm libbpf-dev qemu-system-x86 containernetworking-plugins ipset
-		openvswitch-switch ovn-central ovn-host)
-	# promtool tests the alerts. Debian 12 has no separate package for it.
-	command -v promtool >/dev/null || packages+=(prometheus)
-	# Do not replace the containerd that Docker installs.
-	command -v containerd >/dev/null || packages+=(containerd runc)
-	;;
-lint)
-	packages=(make git ca-certificates gcc libc6-dev shellcheck)
-	;;
-bench-node)
-	packages=(gcc libc6-dev nftables iptables unbound)
-	;;
-*)
-	echo "usage: $0 test|lint|bench-node" >&2
-	exit 2
-	;;
-esac
+# gcc, libc6-dev: the race detector and the C clients.
+packages=(make git ca-certificates gcc libc6-dev)
+for group in "${@:-}"; do
+	case $group in
+	lint)
+		packages+=(shellcheck)
+		;;
+	test)
+		packages+=(nftables iptables conntrack iproute2 procps)      # independent views of the kernel's state
+		packages+=(musl-tools libc-ares-dev busybox-static dnsutils) # real stub resolvers
+		packages+=(unbound dnsmasq-base)                             # a recursive resolver, and kube-dns on GKE
+		packages+=(clang clang-19 llvm libbpf-dev)                   # datapath/bpf
+		# promtool tests the alerts. Debian 12 has no separate package for it.
+		command -v promtool >/dev/null || packages+=(prometheus)
+		;;
+	long) # in addition to test
+		packages+=(debian-archive-keyring xz-utils qemu-system-x86) # other kernels
+		packages+=(openvswitch-switch ovn-central ovn-host)         # TestOVN, which runs on them
+		packages+=(containernetworking-plugins ipset)               # e2e/cluster
+		# Do not replace the containerd that Docker installs.
+		command -v containerd >/dev/null || packages+=(containerd runc)
+		;;
+	bench-node)
+		packages+=(nftables iptables unbound)
+		;;
+	*)
+		echo "usage: $0 lint|test|long|bench-node..." >&2
+		exit 2
+		;;
+	esac
+done
 
 if ! command -v dpkg-query >/dev/null || ! command -v apt-get >/dev/null; then
 	echo "deps: not a Debian system; install the equivalents of: ${packages[*]}" >&2

@@ -76,7 +76,7 @@ add_program() {
 add() {
 	local init=$work/init-$1 at=/tests/$2
 	mkdir -p "$init$at"
-	CGO_ENABLED=0 GOARCH=$1 go test -vet=off -tags vm -c -o "$init$at/test" "./$2"
+	CGO_ENABLED=0 GOARCH=$1 go test -vet=off -tags system,vm -c -o "$init$at/test" "./$2"
 	if [ "$2" = e2e/node ]; then
 		CGO_ENABLED=0 GOARCH=$1 go build -buildvcs=false -ldflags '-s -w' -o "$init/dnsguard" ./cmd/dnsguard
 		for program in nft ip ovsdb-{tool,server} ovs-{vsctl,vswitchd} ovn-{nbctl,northd,controller}; do

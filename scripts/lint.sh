@@ -3,10 +3,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=$PWD/.cache/bin
+export GOOS=linux # check the same files on every host
 
 # nolintlint ignores directives for linters that do not run.
 echo "== nolint"
-enabled=$(sed -n '/^  enable:$/,/^$/s/^    - //p' .golangci.yml | paste -sd '|')
+enabled=$(sed -n '/^  enable:$/,/^$/s/^    - //p' .golangci.yml | paste -sd '|' -)
 if git grep --untracked -nP "//nolint:(\w+,)*(?!($enabled)\b)\w" -- '*.go'; then
 	echo "lint: these directives name a linter that .golangci.yml does not enable; remove them" >&2
 	exit 1
@@ -15,6 +16,18 @@ fi
 echo "== golangci-lint"
 "$bin/golangci-lint" run ./...
 (cd deploy && "$bin/golangci-lint" run --config ../.golangci.yml ./...)
+
+# golangci-lint sets all tags at once, but each suite must also compile with only its own.
+echo "== go vet"
+for tags in system long system,vm; do
+	go vet -tags "$tags" ./...
+done
+
+echo "== go vet for macOS"
+for module in . deploy; do
+	GOOS=darwin go vet -C "$module" ./...
+	GOOS=darwin go vet -C "$module" -tags system,long,vm ./...
+done
 
 echo "== go mod tidy"
 go mod tidy -diff
@@ -25,14 +38,3 @@ shellcheck .ci/run scripts/*.sh e2e/kubelab/*.sh
 
 echo "== actionlint"
 "$bin/actionlint"
-
-# Status 3 means that a known vulnerability is reachable. Other failures usually mean
-# that the database could not be downloaded.
-echo "== govulncheck"
-rc=0
-timeout 300 "$bin/govulncheck" ./... || rc=$?
-case $rc in
-0) ;;
-3) exit 1 ;;
-*) echo "lint: govulncheck failed with status $rc; vulnerabilities were not checked" ;;
-esac

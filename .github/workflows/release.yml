@@ -6,11 +6,14 @@ on:
 permissions: {contents: read}
 
 jobs:
-  test:
+  check:
     uses: ./.github/workflows/ci.yml
 
+  long:
+    uses: ./.github/workflows/long.yml
+
   release:
-    needs: test
+    needs: [check, long]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:

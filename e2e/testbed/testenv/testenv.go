@@ -18,7 +18,7 @@ import (
 )
 
 // RequireEnv names the environment variable that, set to 1, turns the skips of
-// Missing into failures. .ci/run sets it.
+// Missing into failures. `make check` and `make test-long` set it.
 const RequireEnv = "DNSGUARD_REQUIRE_KERNEL"
 
 // BinaryEnv names the environment variable with the path of a prebuilt dnsguard to test
@@ -40,7 +40,7 @@ var available = sync.OnceValue(testbed.Available) //nolint:gochecknoglobals // t
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("not in short mode: make test-all runs it")
+		t.Skip("not in short mode: make check runs it")
 	}
 }
 

@@ -1,0 +1,57 @@
+# Reads the events of "go test -json". Lists the failed, unfinished and inconclusive tests, and
+# counts those that were skipped for a missing prerequisite.
+
+# field returns a string field of the current event.
+function field(key) {
+	if (!match($0, "\"" key "\":\"([^\"\\\\]|\\\\.)*\""))
+		return ""
+	return substr($0, RSTART + length(key) + 4, RLENGTH - length(key) - 5)
+}
+
+# inside reports whether inner is a subtest of the test outer, or a test of the package outer.
+function inside(inner, outer) {
+	return index(inner, outer (outer ~ / / ? "/" : " ")) == 1
+}
+
+# covered reports whether another line of the summary accounts for this test or package.
+function covered(name,    other) {
+	for (other in inconclusive)
+		if (name == other || inside(name, other))
+			return 1
+	for (other in state)
+		if (inside(other, name))
+			return 1
+	return 0
+}
+
+{
+	action = field("Action")
+	output = field("Output")
+	id = field("Package")
+	sub(/^github\.com\/dnsguard\/dnsguard\//, "", id)
+	if (field("Test") != "")
+		id = id " " field("Test")
+}
+
+action == "run" { state[id] = "unfinished" }
+action == "fail" { state[id] = "failed" }
+action == "pass" || action == "skip" { delete state[id] }
+
+# The messages of testenv.Inconclusive and testenv.Missing.
+output ~ /^ *[^ ]+: inconclusive: / { inconclusive[id] = 1 }
+output ~ /^ *[^ ]+: missing: / {
+	sub(/^ *[^ ]+ /, "", output)
+	sub(/\\n$/, "", output)
+	missing[output]++
+}
+
+END {
+	for (id in state)
+		if (!covered(id))
+			print state[id] ": " id
+	for (id in inconclusive)
+		if (id in state)
+			print "inconclusive: " id
+	for (reason in missing)
+		print "skipped " missing[reason] ": " reason
+}
