@@ -1,12 +1,22 @@
 #!/usr/bin/env bash
-# Runs kernel tests in qemu on Debian's Linux 5.10, 6.1 and latest release, one VM per CPU.
+# Runs kernel tests in qemu on Debian's kernels, one VM per CPU.
 # Emulation is about ten times slower than the host, so it runs no load or timing tests.
 # Needs neither root nor KVM. Logs are in .cache/test/linux-*.log.
 #
-#   KERNELS="5.10 6.1 newest"         the kernels to boot; also "6.12", and "arm64" (6.1)
+#   KERNELS="5.10 6.1 6.12"           the kernels to boot; also "arm64" (6.1), and "newest" from Debian unstable
 #   kernels.sh [PACKAGE PATTERN]      run only the matching tests of one package
 set -euo pipefail
 cd "$(dirname "$0")/.."
+
+# The kernels that gate a release. Debian removes a kernel some time after it is superseded.
+declare -A pinned=(
+	["5.10"]=5.10.0-32-cloud-amd64
+	["6.1"]=6.1.0-50-cloud-amd64
+	["6.12"]=6.12.117+deb13-cloud-amd64
+	["arm64"]=6.1.0-50-cloud-arm64
+)
+kernels=${KERNELS:-5.10 6.1 6.12}
+
 cache=$PWD/.cache/kernels
 logs=$PWD/.cache/test
 for program in qemu-system-x86_64 busybox apt-get ovn-northd ovn-controller; do
@@ -22,8 +32,10 @@ trap 'rm -rf "$work"' EXIT
 # Use private apt sources and lists, to leave the host's unchanged.
 export APT_CONFIG=$cache/apt.conf
 mkdir -p "$cache/apt/partial"
+suites=(amd64 bullseye 'amd64,arm64' bookworm amd64 trixie)
+[[ $kernels != *newest* ]] || suites+=(amd64 sid)
 printf 'deb [arch=%s signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian %s main\n' \
-	amd64 bullseye amd64,arm64 bookworm amd64 trixie amd64 sid >"$cache/sources.list"
+	"${suites[@]}" >"$cache/sources.list"
 cat >"$APT_CONFIG" <<-END
 	Dir::Etc::sourcelist "$cache/sources.list";
 	Dir::Etc::sourceparts "-";
@@ -36,18 +48,28 @@ cat >"$APT_CONFIG" <<-END
 	APT::Architectures { "amd64"; "arm64"; };
 END
 
-# kernel NAME SERIES ARCH downloads the latest release of a series. It caches vmlinuz, and
-# modules.cpio with the network modules and busybox.
+# releases ARCH lists the kernels in Debian's archive, oldest first.
+releases() {
+	apt-get -qq --error-on=any update >&2 || return
+	apt-cache search --names-only "^linux-image-[0-9].*-cloud-$1\$" | sed 's/^linux-image-//; s/[: ].*//' | sort -V
+}
+
+# kernel RELEASE ARCH downloads a kernel. It caches vmlinuz, and modules.cpio with the network
+# modules and busybox.
 kernel() {
-	local dir=$cache/$1 release part
+	local release=$1 arch=$2 dir=$cache/$1 available part
 	[ ! -e "$dir/modules.cpio" ] || return 0
-	apt-get -qq update
-	release=$(apt-cache pkgnames linux-image- | sed -n "s/^linux-image-\\([0-9].*-cloud-$3\\)\\(:$3\\)\\?\$/\\1/p" |
-		sort -V | grep "^${2:+$2\\.}" | tail -1)
-	mkdir -p "$dir" "$work/$1" && cd "$work/$1"
-	apt-get -qq download "busybox-static:$3"
+	available=$(releases "$arch")
+	if ! grep -qxF "$release" <<<"$available"; then
+		echo "$0: Debian no longer has Linux $release. Pin one of these at the top of this script:" >&2
+		echo "$available" >&2
+		exit 1
+	fi
+	mkdir -p "$dir" "$work/$release" && cd "$work/$release"
+	apt-get -qq download "busybox-static:$arch"
 	for part in image binary modules base; do # split into several packages since Linux 7
-		! apt-cache show "linux-$part-$release:$3" >/dev/null 2>&1 || apt-get -qq download "linux-$part-$release:$3"
+		! apt-cache show "linux-$part-$release:$arch" >/dev/null 2>&1 ||
+			apt-get -qq download "linux-$part-$release:$arch"
 	done
 	for part in *.deb; do dpkg-deb -x "$part" deb; done
 	find deb -name 'vmlinuz*' -exec cp {} "$dir/vmlinuz" \;
@@ -126,23 +148,25 @@ tests() {
 	(cd "$init" && find . | busybox cpio -o -H newc) >"$init.cpio"
 }
 
-kernels=${KERNELS:-5.10 6.1 newest}
 for name in $kernels; do
 	log=$logs/linux-$name.log
-	series=$name arch=amd64 console=ttyS0 qemu=(qemu-system-x86_64)
-	case $name in
-	newest) series= ;;
-	arm64) # Debian package qemu-system-arm
-		series=6.1 arch=arm64 console=ttyAMA0 qemu=(qemu-system-aarch64 -M virt)
-		;;
+	if [ "$name" = newest ]; then
+		release=$(releases amd64 | tail -1)
+	else
+		release=${pinned[$name]:?unknown kernel $name}
+	fi
+	arch=${release##*-}
+	case $arch in
+	amd64) console=ttyS0 qemu=(qemu-system-x86_64) ;;
+	arm64) console=ttyAMA0 qemu=(qemu-system-aarch64 -M virt) ;; # Debian package qemu-system-arm
 	esac
-	kernel "$name" "$series" "$arch"
+	kernel "$release" "$arch"
 	tests "$arch" "$@"
-	cat "$cache/$name/modules.cpio" "$work/init-$arch.cpio" >"$work/initrd-$name"
+	cat "$cache/$release/modules.cpio" "$work/init-$arch.cpio" >"$work/initrd-$name"
 	while [ "$(jobs -pr | wc -l)" -ge "$(nproc)" ]; do wait -n || true; done
 	# Use one vCPU: Linux patches its own code, and other emulated CPUs can miss the change.
 	timeout 900 "${qemu[@]}" -accel tcg -cpu max -m 2048 -nographic -no-reboot -nic none \
-		-kernel "$cache/$name/vmlinuz" -initrd "$work/initrd-$name" \
+		-kernel "$cache/$release/vmlinuz" -initrd "$work/initrd-$name" \
 		-append "console=$console quiet panic=-1 mitigations=off" </dev/null | tr -d '\r' >"$log" &
 done
 wait
