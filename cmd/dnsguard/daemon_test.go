@@ -27,6 +27,9 @@ import (
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
+// patience is the deadline for what must happen. It allows for a host that stalls.
+const patience = time.Minute
+
 func writeFile(t *testing.T, name, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), name)
@@ -150,15 +153,16 @@ func (r *running) exited() int {
 // eventually polls a condition, and fails if the daemon exits first.
 func (r *running) eventually(what string, is func() bool) {
 	r.t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
+	deadline := time.Now().Add(patience)
 	for !is() {
 		select {
 		case code := <-r.code:
+			r.code <- code // for the cleanup
 			r.t.Fatalf("the daemon exited with code %d before it was %s:\n%s", code, what, r.log)
 		case <-time.After(10 * time.Millisecond):
 		}
 		if time.Now().After(deadline) {
-			r.t.Fatalf("not %s in 20 s:\n%s", what, r.log)
+			r.t.Fatalf("not %s in %v:\n%s", what, patience, r.log)
 		}
 	}
 }
@@ -168,12 +172,18 @@ func (r *running) get(path string) (string, error) {
 	return admin.Get(r.t.Context(), r.control, path)
 }
 
+// exports reports whether /metrics has a sample.
+func (r *running) exports(sample string) bool {
+	text, err := r.get("/metrics")
+	return err == nil && strings.Contains(text, "\n"+sample+"\n")
+}
+
 // lookup returns the address that the daemon gives for a name.
 func (r *running) lookup(network string, server netip.AddrPort, name string) string {
 	r.t.Helper()
 	q := new(dns.Msg)
 	q.SetQuestion(name, dns.TypeA)
-	m, _, err := (&dns.Client{Net: network, Timeout: 5 * time.Second}).Exchange(q, server.String())
+	m, _, err := (&dns.Client{Net: network, Timeout: patience}).Exchange(q, server.String())
 	if err != nil {
 		return err.Error()
 	}
@@ -193,9 +203,13 @@ func TestRun(t *testing.T) {
 		}
 	}
 
+	// A response may be sent before it is counted.
+	r.eventually("counting both queries", func() bool { return r.exports("dnsguard_query_duration_seconds_count 2") })
+
 	t.Run("health", func(t *testing.T) {
 		for _, args := range [][]string{{"health"}, {"health", "--ready"}} {
-			if code, out, err := runCLI(t, append(args, "--control", r.control)...); code != cli.ExitOK || out != "ok\n" {
+			args = append(args, "--control", r.control, "--timeout", patience.String())
+			if code, out, err := runCLI(t, args...); code != cli.ExitOK || out != "ok\n" {
 				t.Errorf("%v: code %d, %q, %q", args, code, out, err)
 			}
 		}
@@ -250,13 +264,14 @@ func TestRun(t *testing.T) {
 	})
 
 	t.Run("metrics", func(t *testing.T) {
-		text, err := r.get("/metrics")
-		if err != nil {
-			t.Fatal(err)
-		}
 		// Probes and explain must not be counted.
-		for _, sample := range []string{`dnsguard_queries_total{transport="tcp"} 1`, `dnsguard_queries_total{transport="udp"} 1`, `dnsguard_query_duration_seconds_count 2`, `dnsguard_cache_hits_total{kind="positive"} 1`} {
-			if !strings.Contains(text, sample) {
+		for _, sample := range []string{
+			`dnsguard_queries_total{transport="tcp"} 1`,
+			`dnsguard_queries_total{transport="udp"} 1`,
+			`dnsguard_query_duration_seconds_count 2`,
+			`dnsguard_cache_hits_total{kind="positive"} 1`,
+		} {
+			if !r.exports(sample) {
 				t.Errorf("no sample %s", sample)
 			}
 		}
@@ -287,9 +302,8 @@ func TestChangedConfiguration(t *testing.T) {
 	} {
 		r.rewrite(step.file)
 		r.eventually("reporting the "+step.name+" file", func() bool {
-			text, _ := r.get("/metrics")
-			return strings.Contains(text, fmt.Sprintf("\ndnsguard_config_last_reload_successful %d\n", step.valid)) &&
-				strings.Contains(text, fmt.Sprintf("\ndnsguard_config_restart_required %d\n", step.restart))
+			return r.exports(fmt.Sprintf("dnsguard_config_last_reload_successful %d", step.valid)) &&
+				r.exports(fmt.Sprintf("dnsguard_config_restart_required %d", step.restart))
 		})
 		for path, want := range map[string]string{"/healthz": "ok", "/readyz": step.warning, "/statusz": step.warning} {
 			if body, err := r.get(path); err != nil || !strings.Contains(body, want) {
@@ -331,7 +345,7 @@ func TestStartErrors(t *testing.T) {
 				args = append(args, fmt.Sprintf("--upstreams=[{zones: [.], servers: ['%v']}]", up))
 			}
 			var log lines
-			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			defer cancel()
 			code := execute(ctx, io.Discard, &log, append(args, tt.args...))
 			if code != cli.ExitFailure {

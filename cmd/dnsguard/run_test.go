@@ -7,10 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
-
-	"github.com/miekg/dns"
 )
 
 // Go ends a process that writes to a broken standard output, so this daemon needs its own.
@@ -35,16 +32,12 @@ func TestQueryLogReaderExits(t *testing.T) {
 	go func() {
 		_ = cmd.Wait()
 		r.code <- cmd.ProcessState.ExitCode()
-		close(r.code)
 	}()
 	t.Cleanup(func() { <-r.code })
 
 	r.eventually("ready", func() bool { body, err := r.get("/readyz"); return err == nil && body == "ok" })
-	if _, err := dns.Exchange(new(dns.Msg).SetQuestion("example.org.", dns.TypeA), r.listen.String()); err != nil {
-		t.Fatal(err)
+	if got := r.lookup("udp", r.listen, "example.org."); got != "192.0.2.1" {
+		t.Fatal(got)
 	}
-	r.eventually("the record is counted as dropped", func() bool {
-		body, _ := r.get("/metrics")
-		return strings.Contains(body, "dnsguard_query_log_dropped_total 1")
-	})
+	r.eventually("counting the record as dropped", func() bool { return r.exports("dnsguard_query_log_dropped_total 1") })
 }

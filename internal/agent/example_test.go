@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/dnsguard/dnsguard/internal/agent"
 	"github.com/dnsguard/dnsguard/internal/config"
@@ -14,8 +13,8 @@ import (
 
 // Run a cache for one upstream on a loopback address.
 func ExampleRun() {
-	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
-	defer cancel()
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel() // Run starts the daemon, and drains it immediately
 	err := agent.Run(ctx, agent.Options{
 		Load: func() (*config.Config, error) {
 			return config.Parse("", []byte(`
