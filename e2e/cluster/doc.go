@@ -1,8 +1,8 @@
 // Package cluster tests a release's image and install.yaml on a real Kubernetes
 // cluster, which package kubelab starts. Run the tests as root, after "scripts/deps.sh test":
 //
-//	go test ./e2e/cluster -v -timeout 40m
-//	go test ./e2e/cluster -v -timeout 40m -run TestIncident
+//	go test -tags long ./e2e/cluster -v -timeout 40m
+//	go test -tags long ./e2e/cluster -v -timeout 40m -run TestIncident
 //
 // The first run builds Kubernetes into .cache/e2e, which takes about 14 minutes.
 // CONTRIBUTING.md explains how to use prebuilt binaries instead.
@@ -30,5 +30,5 @@
 // TestPolicies uses kube-router. To use kind's engine, which needs nft_queue:
 //
 //	go build -C e2e/tools -o /tmp/ ./kube-network-policies
-//	go test ./e2e/cluster -v -run TestPolicies -engine /tmp/kube-network-policies
+//	go test -tags long ./e2e/cluster -v -run TestPolicies -engine /tmp/kube-network-policies
 package cluster

@@ -1,3 +1,5 @@
+//go:build linux && long
+
 package cluster
 
 import (
@@ -74,6 +76,16 @@ func sharedFixture(t *testing.T) *fixture {
 	})
 	w.spreadCoreDNS()
 	return &w
+}
+
+// realTimeFixture is sharedFixture for a test that counts losses or compares durations. A stall
+// while the cluster is being built or started does not make the test inconclusive.
+func realTimeFixture(t *testing.T) *fixture {
+	t.Helper()
+	testenv.RequireSpeed(t)
+	w := sharedFixture(t)
+	testenv.RealTime(t)
+	return w
 }
 
 // spreadCoreDNS ensures that each node runs one CoreDNS pod. An earlier test may have

@@ -1,3 +1,5 @@
+//go:build linux && long
+
 package cluster
 
 import (
@@ -15,7 +17,6 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // TestHelm installs the chart in stages, then upgrades, rolls back and removes it, with the commands
@@ -23,8 +24,7 @@ import (
 // registry. Clients of the ClusterIP and of the link-local address must lose no query meanwhile, and
 // nothing may remain on the nodes.
 func TestHelm(t *testing.T) {
-	testenv.RequireSpeed(t)
-	w := sharedFixture(t)
+	w := realTimeFixture(t)
 	t.Cleanup(func() {
 		_, err := w.Shell(w.timeout(), ".", "for r in other dnsguard-canary dnsguard; do helm uninstall $r -n kube-system --ignore-not-found --wait; done")
 		w.must(err)

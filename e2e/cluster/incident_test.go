@@ -1,3 +1,5 @@
+//go:build linux && long
+
 package cluster
 
 import (
@@ -177,8 +179,7 @@ func (m *meshClient) stop() meshResult {
 // pod is gone. With dnsguard no lookup may fail, whether the client is intercepted or
 // only guarded.
 func TestIncident(t *testing.T) {
-	testenv.RequireSpeed(t)
-	w := sharedFixture(t)
+	w := realTimeFixture(t)
 	without := startMesh(t, w.without.pod)
 	hangs := w.endpointOf(w.without, "app=client", without)
 	answered := startMesh(t, w.with.pod)

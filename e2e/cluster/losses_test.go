@@ -1,3 +1,5 @@
+//go:build linux && long
+
 package cluster
 
 import (
@@ -89,6 +91,7 @@ func runEvents(t *testing.T, shared *fixture) (all []losses) {
 			if e.prepare != nil {
 				e.prepare(&w)
 			}
+			testenv.RealTime(t)
 			begin := time.Now()
 			stop := w.startClients(kubelab.DNS4, kubelab.DNS6)
 			<-time.After(time.Second) // steady state
@@ -328,11 +331,11 @@ func (w *fixture) wrongImage() {
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 }
 
-// wrongConfiguration applies an invalid ConfigMap, restarts the pods although the
-// reload failed, and reverts.
+// wrongConfiguration applies an invalid ConfigMap, restarts the pods although they
+// have rejected it, and reverts.
 func (w *fixture) wrongConfiguration() {
 	w.apply(strings.Replace(manifest(w.t), "mode: cluster-ip", "mode: all", 1))
-	w.await("the reload to fail", func(context.Context) error {
+	w.await("the file to be rejected", func(context.Context) error {
 		if !strings.Contains(w.kubectl("get", "--raw", w.metricsPath()), "\ndnsguard_config_last_reload_successful 0") {
 			return errors.New("not yet")
 		}

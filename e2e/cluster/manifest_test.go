@@ -1,3 +1,5 @@
+//go:build linux && long
+
 package cluster
 
 import (
@@ -83,7 +85,7 @@ func TestChart(t *testing.T) {
 // TestSwitch checks the two ways in which interception is turned off for the whole
 // cluster.
 func TestSwitch(t *testing.T) {
-	w := sharedFixture(t)
+	w := realTimeFixture(t)
 	intercepting := func(want bool) {
 		t.Helper()
 		begin := time.Now()

@@ -1,3 +1,5 @@
+//go:build linux && long
+
 package cluster
 
 import (
@@ -12,7 +14,6 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // TestMigration runs the commands of docs/guide/migrate.md on a cluster with NodeLocal
@@ -20,8 +21,7 @@ import (
 // meanwhile and must lose no UDP query. NodeLocal's selector also matches CoreDNS's pods,
 // which must survive.
 func TestMigration(t *testing.T) {
-	testenv.RequireSpeed(t)
-	w := sharedFixture(t)
+	w := realTimeFixture(t)
 	text, err := os.ReadFile("testdata/nodelocal.yaml")
 	w.must(err)
 	installNodeLocal := func() {

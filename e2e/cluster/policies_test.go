@@ -1,3 +1,5 @@
+//go:build linux && long
+
 package cluster
 
 import (
@@ -46,7 +48,7 @@ const (
 // TestPolicies checks that under a real policy engine a pod gets the same DNS service with and
 // without dnsguard, and that a denial takes effect within one lease.
 func TestPolicies(t *testing.T) {
-	w := sharedFixture(t)
+	w := realTimeFixture(t)
 	w.enforce()
 	for _, p := range policies {
 		t.Run(p.name, func(t *testing.T) {
