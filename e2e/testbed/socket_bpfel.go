@@ -93,8 +93,7 @@ type socketMapSpecs struct {
 // socketVariableSpecs contains global variables before they are loaded into the kernel.
 //
 // It can be passed ebpf.CollectionSpec.Assign.
-type socketVariableSpecs struct {
-}
+type socketVariableSpecs struct{}
 
 // socketObjects contains all objects after they have been loaded into the kernel.
 //
@@ -132,8 +131,7 @@ func (m *socketMaps) Close() error {
 // socketVariables contains all global variables after they have been loaded into the kernel.
 //
 // It can be passed to loadSocketObjects or ebpf.CollectionSpec.LoadAndAssign.
-type socketVariables struct {
-}
+type socketVariables struct{}
 
 // socketPrograms contains all programs after they have been loaded into the kernel.
 //

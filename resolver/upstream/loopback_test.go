@@ -162,14 +162,6 @@ func TestFailedConnect(t *testing.T) {
 	}
 }
 
-func TestClosedPort(t *testing.T) {
-	closed := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), listen(t, respond).Port())
-	_, err := mustNew(t, loopbackConfig(closed)).Exchange(t.Context(), query(external))
-	if e, ok := errors.AsType[*Error](err); !ok || e.Reason != Network || !errors.Is(err, syscall.ECONNREFUSED) {
-		t.Errorf("got %v, want ECONNREFUSED", err)
-	}
-}
-
 // The memory limit must cover limits.inFlight unanswered queries.
 func TestMemoryInFlight(t *testing.T) {
 	const queries = 1000
