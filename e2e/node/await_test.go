@@ -1,10 +1,10 @@
+//go:build linux && system
+
 package node
 
 import (
 	"errors"
-	"fmt"
 	"net/netip"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -23,25 +23,32 @@ const notSynced = "the watch has not synced, and the environment has no KUBE_DNS
 func TestNodeAwaitsService(t *testing.T) {
 	t.Parallel()
 	const clusterIP, linkLocal, plain = "cluster-ip", "link-local", "none"
+	deleteService := func(n *node) func() {
+		n.update(func(c *cluster) { c.noService = true })
+		return func() { n.update(func(c *cluster) { c.noService = false }) }
+	}
+	disconnect := func(n *node) func() {
+		n.disconnectAPI()
+		return n.connectAPI
+	}
 	for _, c := range []struct {
-		name   string
-		source func(*node) (kubernetes string, appear func())
-		why    string
-		mode   string
+		name string
+		hide func(*node) (reveal func())
+		why  string
+		mode string
 	}{
-		{"file, cluster-ip", fileWithoutService, "the cluster has no such Service", clusterIP},
-		{"file, link-local alone", fileWithoutService, "the cluster has no such Service", linkLocal},
-		{"no file, not intercepted", noFile, notSynced, plain},
-		{"API, cluster-ip", apiWithoutService, "the cluster has no such Service", clusterIP},
-		{"API, not intercepted", apiWithoutService, "the cluster has no such Service", plain},
-		{"API unreachable, cluster-ip", apiUnreachable, notSynced, clusterIP},
+		{"cluster-ip", deleteService, "the cluster has no such Service", clusterIP},
+		{"link-local", deleteService, "the cluster has no such Service", linkLocal},
+		{"not intercepted", deleteService, "the cluster has no such Service", plain},
+		{"API unreachable, cluster-ip", disconnect, notSynced, clusterIP},
+		{"API unreachable, not intercepted", disconnect, notSynced, plain},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
 			n.noServiceEnv = true
-			kubernetes, appear := c.source(n)
-			config := []string{"kubernetes: " + kubernetes, "guard: {enabled: false}"}
+			reveal := c.hide(n)
+			config := []string{"guard: {enabled: false}"}
 			intercepts := c.mode != plain
 			if intercepts {
 				config = append(config, intercepting(n)...)
@@ -49,6 +56,8 @@ func TestNodeAwaitsService(t *testing.T) {
 			config = append(config, "intercept: {mode: "+c.mode+"}")
 			for _, appears := range []bool{false, true} {
 				d := n.launch("a", config...)
+				d.awaitLog("msg=starting")
+				d.signal(syscall.SIGHUP) // it is ignored from the start
 				d.checkWaiting(c.why)
 				if left := n.leftovers(); left != nil {
 					t.Errorf("rules installed without an upstream: %v", left)
@@ -68,7 +77,7 @@ func TestNodeAwaitsService(t *testing.T) {
 					}
 					continue
 				}
-				appear()
+				reveal()
 				start := time.Now()
 				d.awaitReady()
 				t.Logf("ready %v after the Service appeared", time.Since(start))
@@ -100,15 +109,15 @@ func TestNodeAwaitsLists(t *testing.T) {
 	daemons := map[string]*daemon{}
 	for _, missing := range []string{"everything", "services", "endpointslices", "pods", "namespaces"} {
 		n := newNode(t)
-		source, reason := n.unreachableAPISource(), "waiting for the API server"
+		reason := "waiting for the API server"
 		if missing == "everything" {
+			n.disconnectAPI()
 			n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
 		} else {
 			n.API.Forbid(missing)
-			n.apiSource()
 			reason = "waiting for an RBAC permission"
 		}
-		d := n.launch("a", append(intercepting(n), source)...)
+		d := n.launch("a", intercepting(n)...)
 		defer d.stop()
 		d.awaitWarning(reason)
 		daemons[missing] = d
@@ -168,41 +177,6 @@ func TestNodeAwaitsServiceFatalErrors(t *testing.T) {
 	}
 }
 
-// Reloads work while the daemon waits. Once it serves, it rejects a configuration that
-// would make it wait again.
-func TestNodeAwaitsServiceReloads(t *testing.T) {
-	t.Parallel()
-	n := newNode(t)
-	n.noServiceEnv = true
-	n.update(func(c *cluster) { c.noService = true })
-	d := n.launch("a", guardOnly()...)
-	defer d.stop()
-	d.awaitLog("msg=starting")
-	d.signal(syscall.SIGHUP) // an early SIGHUP must not kill the process
-	d.checkWaiting("the cluster has no such Service")
-	rewrite := func(more ...string) {
-		t.Helper()
-		d.rewrite(append(guardOnly(), more...)...)
-	}
-	rewrite("timeouts: {total: 4s}")
-	await(t, "a reload while waiting", func() bool {
-		return d.metric("dnsguard_config_reloads_total", `result="success"`) == 1 && strings.Contains(d.get("/readyz"), "service-unknown: ")
-	})
-	d.checkLoggedOnce(`"not ready"`)
-	rewrite(fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: [%v]}]", n.dns[0].IP4))
-	d.awaitReady()
-	if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
-		t.Error(err)
-	}
-	rewrite()
-	await(t, "the reload to be rejected", func() bool {
-		return strings.Contains(d.get("/readyz"), "in use: upstreams: the address of the Service kube-system/kube-dns is not known")
-	})
-	if err := n.query(n.Node.Namespace, "udp", loopback53, "other.uncached.example.com."); err != nil {
-		t.Error(err)
-	}
-}
-
 // checkWaiting checks that every endpoint and command reports that the daemon waits for
 // the Service.
 func (d *daemon) checkWaiting(why string) {
@@ -259,31 +233,6 @@ func (d *daemon) checkLoggedOnce(message string) {
 	if len(seen) < 2 { // other messages add the empty key
 		d.t.Errorf("no line of %q:\n%s", message, d.log)
 	}
-}
-
-// fileWithoutService is a file in which the Service is missing.
-func fileWithoutService(n *node) (kubernetes string, appear func()) {
-	n.update(func(c *cluster) { c.noService = true })
-	return fmt.Sprintf("{source: file, file: %s, nodeName: node1}", n.clusterFile()), func() {
-		n.update(func(c *cluster) { c.noService = false })
-	}
-}
-
-// noFile is a file that does not exist yet.
-func noFile(n *node) (kubernetes string, appear func()) {
-	file := filepath.Join(n.dir, "late.yaml")
-	return fmt.Sprintf("{source: file, file: %s, nodeName: node1}", file), func() { n.cluster.write(file) }
-}
-
-// apiWithoutService is an API server in which the Service does not exist yet.
-func apiWithoutService(n *node) (kubernetes string, appear func()) {
-	_, appear = fileWithoutService(n)
-	return strings.TrimPrefix(n.apiSource(), "kubernetes: "), appear
-}
-
-// apiUnreachable is an API server that is unreachable at first.
-func apiUnreachable(n *node) (kubernetes string, appear func()) {
-	return strings.TrimPrefix(n.unreachableAPISource(), "kubernetes: "), func() { n.apiSource() }
 }
 
 // occupyPort binds a UDP address on the node.

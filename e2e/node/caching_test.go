@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -153,7 +155,7 @@ func TestTemplateDeniesAAAA(t *testing.T) {
 func TestCoreDNSWatchLags(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	n.startIf(true, n.apiSource())
+	n.startIf(true)
 	cases := []serviceChange{
 		{"cart", "10.96.7.5", "10.96.8.3"}, {"echo", "10.96.7.1", "NXDOMAIN"}, {"new", "NXDOMAIN", "10.96.8.2"},
 	}
@@ -178,7 +180,7 @@ func TestPortChangeDuringOutage(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.corefile = "" // or the watch would supply the answer, whether or not it was still cached
-	n.startIf(true, n.apiSource())
+	n.startIf(true)
 	lookup := func(name string) string { return n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name) }
 	before := lookup("echo")
 	lookup("cart")

@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -13,7 +15,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// While the source of API objects is broken, the resolver and the guard use the last
+// While the API server is unreachable, the resolver and the guard use the last
 // known state.
 func TestNodeWatchFailure(t *testing.T) {
 	t.Parallel()
@@ -21,33 +23,19 @@ func TestNodeWatchFailure(t *testing.T) {
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
 	c := n.pinnedClients()
-	check := func(what string) {
-		t.Helper()
-		d.awaitLog("msg=warning code=watch-failing problem=", what)
-		await(t, "a warning", func() bool {
-			body := d.get("/readyz")
-			return strings.HasPrefix(body, "ok\nwarning: watch-failing: a watch is out of date: ") && strings.Contains(body, what)
-		})
-		if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
-			t.Errorf("%s: %v", what, err)
-		}
-		if _, out := n.command("flows", "--config", d.config); strings.Count(out, " live ") < len(c.clients) {
-			t.Errorf("%s: flows are no longer classified as live:\n%s", what, out)
-		}
+	n.disconnectAPI()
+	d.awaitWarning("warning: watch-failing: a watch is out of date: ")
+	d.expectReady()
+	must(t, n.query(n.Node.Namespace, "udp", loopback53, cachedName))
+	if _, out := n.command("flows", "--config", d.config); strings.Count(out, " live ") < len(c.clients) {
+		t.Errorf("flows are no longer classified as live:\n%s", out)
 	}
-	if err := os.WriteFile(n.clusterFile(), []byte("kind: Service\napiVersion: v1\nmetadata: {name: kube-dns\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	check("rejected")
-	if err := os.Remove(n.clusterFile()); err != nil {
-		t.Fatal(err)
-	}
-	check("no such file")
 	c.end()
 	wantUndisturbed(t, d, c.clients)
 
 	n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]) })
-	d.awaitLog("warning cleared", "code=watch-failing\n")
+	n.connectAPI()
+	d.awaitLog("warning cleared", "code=watch-failing")
 	await(t, "the guard to purge flows", func() bool { return d.metric("dnsguard_guard_deleted_total") > 0 })
 }
 
@@ -69,10 +57,8 @@ func clusterBehind(t *testing.T, broken bool) {
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
 	if broken {
-		if err := os.WriteFile(n.clusterFile(), []byte("kind: Service\napiVersion: v1\nmetadata: {name: kube-dns\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		d.awaitLog("msg=warning code=watch-failing problem=", "rejected")
+		n.disconnectAPI()
+		d.awaitWarning("watch-failing")
 	} else {
 		await(t, "the guard to sync", func() bool {
 			return d.metric("dnsguard_guard_state_info") == 1 && d.metric("dnsguard_guard_state_info", `state="waiting"`) == 0
@@ -96,7 +82,8 @@ func clusterBehind(t *testing.T, broken bool) {
 	// dnsguard catches up.
 	n.update(func(c *cluster) { c.setEndpoint(added, "") })
 	if broken {
-		d.awaitLog("warning cleared", "code=watch-failing\n")
+		n.connectAPI()
+		d.awaitLog("warning cleared", "code=watch-failing")
 	}
 	await(t, "its flows to be classified as live", func() bool { return d.metric("dnsguard_guard_flows", `verdict="live"`) > 0 })
 	if line := d.logged("deleted=true", "client="+n.pod.IP4.String()); line != "" {
@@ -140,32 +127,22 @@ func TestNodeMemory(t *testing.T) {
 		t.Skip("the race detector's shadow memory would count as resident")
 	}
 	t.Parallel()
-	for name, kubernetes := range map[string]func(*node) string{
-		"a file": func(n *node) string {
-			return fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", n.clusterFile())
-		},
-		"an API server": (*node).apiSource,
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			n := newNode(t)
-			d := n.start("a", append(intercepting(n), kubernetes(n), "log: {level: info, format: json}")...)
-			defer d.stop()
-			for range 100 {
-				if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
-					t.Fatal(err)
-				}
-			}
-			if !n.intercepted(n.pod, clusterIP4) {
-				t.Error("queries are not intercepted")
-			}
-			<-time.After(2 * time.Second) // idle
-			rss := residentMiB(t, d.proc)
-			t.Logf("resident: %.1f MiB; /readyz: %s", rss, d.get("/readyz"))
-			if rss > 48 { // measured: 37 to 40, of which 23 are pages of the binary
-				t.Errorf("%.1f MiB are resident, more than 48", rss)
-			}
-		})
+	n := newNode(t)
+	d := n.start("a", append(intercepting(n), "log: {level: info, format: json}")...)
+	defer d.stop()
+	for range 100 {
+		if err := n.query(n.pod.Namespace, "udp", clusterIP4, cachedName); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !n.intercepted(n.pod, clusterIP4) {
+		t.Error("queries are not intercepted")
+	}
+	<-time.After(2 * time.Second) // idle
+	rss := residentMiB(t, d.proc)
+	t.Logf("resident: %.1f MiB; /readyz: %s", rss, d.get("/readyz"))
+	if rss > 48 { // measured: 37 to 40, of which 23 are pages of the binary
+		t.Errorf("%.1f MiB are resident, more than 48", rss)
 	}
 }
 

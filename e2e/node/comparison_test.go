@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -94,7 +96,7 @@ func TestSameAsCoreDNS(t *testing.T) {
 			endpoint, control := n.dns[0], netip.AddrPortFrom(n.dns[1].IP4, 53)
 			n.setEndpoints(endpoint)
 			// A daemon that fails open on a loaded host would leave nothing to compare.
-			d := n.startIf(true, n.apiSource(), "intercept: {mode: cluster-ip, heartbeatTimeout: 30s}", "log: {level: info}")
+			d := n.startIf(true, "intercept: {mode: cluster-ip, heartbeatTimeout: 30s}", "log: {level: info}")
 			await(t, "interception", func() bool { return n.intercepted(n.pod, clusterIP4) })
 			if c.cuts {
 				n.awaitCut(serviceName("org"))

@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -42,7 +44,7 @@ func TestServiceCreatedBelowCut(t *testing.T) {
 	t.Parallel()
 	const addr = "10.244.9.3"
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	d := n.startIf(true, n.apiSource())
+	d := n.startIf(true)
 	inKernel, inDaemon := n.awaitCut(serviceName("set")), n.awaitCut(serviceName("set"))
 	d.cacheDenial(serviceName(inKernel + ".set"))
 
@@ -58,7 +60,7 @@ func TestStalledWatch(t *testing.T) {
 	t.Parallel()
 	const addr = "10.244.9.3"
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	d := n.startIf(true, n.apiSource())
+	d := n.startIf(true)
 	n.awaitCut(serviceName("denied"))
 
 	n.API.Hold(testbed.DaemonUser)
@@ -101,7 +103,7 @@ func TestCorefileChangesBelowCut(t *testing.T) {
 			n := newCoreDNSNode(t, ttl.Replace(testbed.KubeadmCorefile), func(c *cluster) {
 				c.services["default/set"] = testbed.ServiceSpec{Hosts: map[string]string{"a": "10.244.9.3"}}
 			})
-			d := n.startIf(true, n.apiSource())
+			d := n.startIf(true)
 			checkKnown := func(when string) { // the watch can supply neither answer
 				for name, want := range map[string]string{"a.set": "10.244.9.3", "api.example.com": "192.0.2.2"} {
 					if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name); got != want {
@@ -171,9 +173,7 @@ func TestUnmountedNameBelowCut(t *testing.T) {
 	below, others := "db."+cut, []string{"registry.cluster.local.", serviceName("old")}
 	n := newCoreDNSNode(t, withPlugin(fmt.Sprintf("hosts {\n%s %s %s\nfallthrough\n}", addr, below, strings.Join(others, " "))))
 	n.corefile = testbed.KubeadmCorefile
-	settings := append(intercepting(n), n.apiSource())
-	d := n.start("a", settings...)
-	defer d.stop()
+	d := n.start("a", intercepting(n)...)
 	n.awaitCut(cut)
 	for _, name := range others {
 		if got, _ := n.resolveA(clusterIP4, name); got != addr {
@@ -182,9 +182,11 @@ func TestUnmountedNameBelowCut(t *testing.T) {
 	}
 	d.cacheDenial(below)
 
-	d.reconfigure(append(settings, "search: {cuts: false}")...)
-	if lag := n.lag(below, addr); lag > maxLag {
-		t.Errorf("%s was denied for %v after the reload, want at most %v", below, lag, maxLag)
+	d.stop()
+	n.startIf(true, "search: {cuts: false}")
+	n.resolveA(clusterIP4, "missing."+cut)
+	if got, _ := n.resolveA(clusterIP4, below); got != addr {
+		t.Errorf("%s = %s without cuts, want %s", below, got, addr)
 	}
 }
 

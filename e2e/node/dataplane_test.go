@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -354,7 +356,7 @@ func TestDataplaneEndpoints(t *testing.T) {
 	t.Parallel()
 	n := newRemoteDNSNode(t)
 	testenv.StartDataplane(t, n.Testbed, testbed.DataplaneConfig{Interface: calico, Translation: testbed.InTC, Transport: testbed.VXLAN})
-	d := n.startIf(true, besideDataplane, n.apiSource())
+	d := n.startIf(true, besideDataplane)
 	n.awaitServedFromCache(n.pod)
 	intercepted := func(pod *testbed.DNSPod) bool {
 		before := n.upstreamQueries()
@@ -370,7 +372,7 @@ func TestDataplaneEndpoints(t *testing.T) {
 	n.setEndpoints(n.dns[0])
 	await(t, "the removed endpoint to be left alone", func() bool { return !intercepted(n.dns[1]) })
 
-	n.API.Disconnect(n.Node.Namespace)
+	n.disconnectAPI()
 	d.awaitWarning("the watch of the DNS Service's endpoints is failing")
 	n.expectUncached(n.pod)
 

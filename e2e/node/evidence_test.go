@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -79,7 +81,7 @@ func TestAdviceWithoutPermission(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
 			n.API.Forbid(resource)
-			d := n.launch("a", append(intercepting(n), n.apiSource())...)
+			d := n.launch("a", intercepting(n)...)
 			defer d.stop()
 			d.awaitDiagnosis(exitOK, "dnsguard lacks an RBAC permission: grant its ServiceAccount list and watch on "+resource)
 			await(t, "no reason to blame the API server", func() bool { return !strings.Contains(d.get("/readyz"), "waiting for the API server") })

@@ -1,7 +1,8 @@
+//go:build linux && system
+
 package node
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"flag"
@@ -176,15 +177,7 @@ func TestNodeServiceMoves(t *testing.T) {
 	if err := errors.Join(s.SetEndpoints(testbed.Endpoints(n.dns...)...), n.DNS.SetEndpoints()); err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile(n.clusterFile())
-	if err != nil {
-		t.Fatal(err)
-	}
-	text = bytes.ReplaceAll(text, []byte(clusterIP4.Addr().String()+`", "`+clusterIP6.Addr().String()), []byte(moved.Addr().String()))
-	text = bytes.ReplaceAll(text, []byte("clusterIP: "+clusterIP4.Addr().String()), []byte("clusterIP: "+moved.Addr().String()))
-	if err := os.WriteFile(n.clusterFile(), text, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	n.update(func(c *cluster) { c.clusterIPs = []netip.AddrPort{moved} })
 	took := await(t, "the new address to be active", func() bool {
 		return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", moved)) == 1
 	})
@@ -402,7 +395,7 @@ func TestNodeStarved(t *testing.T) {
 //	go test ./e2e/node -run NodeSoak -v -timeout 25h -node.soak 24h
 var nodeSoak = flag.Duration("node.soak", 12*time.Second, "the length of TestNodeSoak")
 
-// Mixed load with continuous reloads and upstream failures causes no failed lookup and
+// Mixed load with endpoint updates and upstream failures causes no failed lookup and
 // no leak.
 func TestNodeSoak(t *testing.T) {
 	testenv.RequireSpeed(t)
@@ -430,15 +423,9 @@ func TestNodeSoak(t *testing.T) {
 			dead := n.dns[rounds%2].Server
 			steps := []func(){
 				func() { _ = dead.SetFaults(testbed.Faults{Unresponsive: true}) },
-				func() {
-					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 49%02dms}", rounds%2))
-				},
 				func() { _ = dead.SetFaults(testbed.Faults{}) },
 				func() { n.update(func(c *cluster) { c.removeEndpoint(n.dns[rounds%2]) }) },
 				func() { n.update(func(c *cluster) { c.setEndpoint(n.dns[rounds%2], "") }) },
-				func() {
-					d.reconfigure("log: {level: warn, format: text}", fmt.Sprintf("timeouts: {total: 48%02dms}", rounds%2))
-				},
 			}
 			for _, step := range steps {
 				step()
@@ -464,7 +451,7 @@ func TestNodeSoak(t *testing.T) {
 			t.Errorf("%s: %d of %d failed", s.name, failed, s.result.Sent)
 		}
 	}
-	t.Logf("%d rounds of one pod failure, two reloads and two endpoint updates; %v reloads", rounds, d.metric("dnsguard_config_reloads_total", `result="success"`))
+	t.Logf("%d rounds of one pod failure and two endpoint updates", rounds)
 	if rounds == 0 {
 		t.Error("no round of failures completed")
 	}
@@ -474,8 +461,8 @@ func TestNodeSoak(t *testing.T) {
 	}
 }
 
-// An invalid configuration is fatal at startup, which leaves DNS working. On reload it
-// causes a warning and the previous configuration stays in use.
+// An invalid configuration is fatal at startup, which leaves DNS working. A file that changes
+// later is only validated, and raises a finding until it is restored.
 func TestNodeBrokenConfiguration(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -493,20 +480,19 @@ func TestNodeBrokenConfiguration(t *testing.T) {
 
 	d = n.start("a")
 	defer d.stop()
-	good, err := os.ReadFile(d.config)
-	if err != nil {
-		t.Fatal(err)
+	rewrite := func(settings ...string) {
+		must(t, os.WriteFile(d.config+".new", n.configuration("a", settings...), 0o600))
+		must(t, os.Rename(d.config+".new", d.config))
+		d.signal(syscall.SIGHUP)
 	}
-	if err := os.WriteFile(d.config, append(bytes.Clone(good), broken...), 0o600); err != nil {
-		t.Fatal(err)
+	for code, setting := range map[string]string{"config-rejected": broken, "restart-required": "aaaa: nodata"} {
+		rewrite(setting)
+		d.awaitWarning(code)
+		d.expectReady()
+		if m := n.reply("udp", listen4, "example.com.", dns.TypeAAAA); len(m.Answer) == 0 {
+			t.Errorf("%s: the configuration from startup is not in use:\n%v", code, m)
+		}
+		rewrite()
+		await(t, code+" to clear", func() bool { return !strings.Contains(d.get("/readyz"), code) })
 	}
-	await(t, "a warning", func() bool { return strings.Contains(d.get("/readyz"), "configuration was rejected") })
-	if err := n.query(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
-		t.Errorf("lookup failed after the rejected reload: %v", err)
-	}
-	if err := os.WriteFile(d.config, good, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	d.signal(syscall.SIGHUP)
-	d.awaitReady()
 }

@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -6,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"os"
 	"strings"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
@@ -20,9 +21,9 @@ type cluster struct {
 	namespaces  map[string]string              // annotations by name; a namespace in use needs no entry
 	extra       string                         // additional YAML documents
 	noService   bool
-	ipv6Only    bool   // the DNS Service has no IPv4 address
-	annotations string // of the DNS Service
-	other       string // the address of a Service kube-system/other
+	clusterIPs  []netip.AddrPort // of the DNS Service; empty means clusterIP4 and clusterIP6
+	annotations string           // of the DNS Service
+	other       string           // the address of a Service kube-system/other
 }
 
 type clusterEndpoint struct {
@@ -67,10 +68,15 @@ func (c *cluster) removeEndpoint(d *testbed.DNSPod) {
 // manifest returns the objects as YAML documents.
 func (c *cluster) manifest() []byte {
 	var b bytes.Buffer
+	servers := c.clusterIPs
+	if len(servers) == 0 {
+		servers = []netip.AddrPort{clusterIP4, clusterIP6}
+	}
+	ipv6Only := len(servers) == 1 && servers[0].Addr().Is6()
 	if !c.noService {
-		clusterIPs := []string{clusterIP4.Addr().String(), clusterIP6.Addr().String()}
-		if c.ipv6Only {
-			clusterIPs = clusterIPs[1:]
+		var clusterIPs []string
+		for _, server := range servers {
+			clusterIPs = append(clusterIPs, server.Addr().String())
 		}
 		fmt.Fprintf(&b, `---
 apiVersion: v1
@@ -96,7 +102,7 @@ spec:
 `, c.other)
 	}
 	for kind, endpoints := range c.endpoints {
-		if c.ipv6Only && kind == "IPv4" {
+		if ipv6Only && kind == "IPv4" {
 			continue
 		}
 		fmt.Fprintf(&b, `---
@@ -134,14 +140,4 @@ endpoints:
 	}
 	b.WriteString("---\n" + c.extra)
 	return b.Bytes()
-}
-
-// write replaces the file atomically, as kubelet updates a mounted ConfigMap.
-func (c *cluster) write(file string) {
-	if err := os.WriteFile(file+".new", c.manifest(), 0o600); err != nil {
-		panic(err)
-	}
-	if err := os.Rename(file+".new", file); err != nil {
-		panic(err)
-	}
 }

@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -13,34 +15,45 @@ import (
 	"testing"
 	"time"
 
+	"go.yaml.in/yaml/v3"
+
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/admin"
 )
 
-// configuration returns a configuration file. Each element of more is a "key: value"
-// line that adds or replaces a top-level key.
-func (n *node) configuration(name string, more ...string) string {
-	keys := map[string]string{
-		"listen":     fmt.Sprintf("[%v, 127.0.0.1]", listen4.Addr()),
-		"control":    n.control(name),
-		"http":       `""`,
-		"kubernetes": fmt.Sprintf("{source: file, file: %s, nodeName: node1}", n.clusterFile()),
-		"intercept":  "{mode: none}",
-		"guard":      "{enabled: true}",
-		"log":        "{level: debug, format: text}",
+// configuration returns a daemon's configuration file. Each setting is a line of YAML. They are merged
+// into the fixture's defaults in order: mappings key by key, while other values replace the earlier one.
+func (n *node) configuration(name string, settings ...string) []byte {
+	n.t.Helper()
+	defaults := []string{
+		fmt.Sprintf("listen: [%v, 127.0.0.1]", listen4.Addr()),
+		"control: " + n.control(name),
+		`http: ""`,
+		fmt.Sprintf("kubernetes: {kubeconfig: %s, nodeName: %s}", n.kubeconfig(), testbed.NodeName),
+		fmt.Sprintf("intercept: {mode: none, heartbeatTimeout: %v}", heartbeatTimeout),
+		"log: {level: debug, format: text}",
 	}
-	for _, line := range more {
-		key, value, _ := strings.Cut(line, ":")
-		keys[key] = value
+	config := map[string]any{}
+	for _, setting := range slices.Concat(defaults, settings) {
+		var overrides map[string]any
+		must(n.t, yaml.Unmarshal([]byte(setting), &overrides))
+		merge(config, overrides)
 	}
-	if !strings.Contains(keys["intercept"], "heartbeatTimeout") {
-		keys["intercept"] = strings.Replace(keys["intercept"], "{", fmt.Sprintf("{heartbeatTimeout: %v, ", heartbeatTimeout), 1)
+	text, err := yaml.Marshal(config)
+	must(n.t, err)
+	return text
+}
+
+func merge(dst, src map[string]any) {
+	for key, value := range src {
+		dstMap, _ := dst[key].(map[string]any)
+		srcMap, _ := value.(map[string]any)
+		if dstMap != nil && srcMap != nil {
+			merge(dstMap, srcMap)
+		} else {
+			dst[key] = value
+		}
 	}
-	var b strings.Builder
-	for key, value := range keys {
-		fmt.Fprintf(&b, "%s: %s\n", key, value)
-	}
-	return b.String()
 }
 
 func (n *node) control(name string) string { return filepath.Join(n.dir, name+".sock") }
@@ -59,9 +72,7 @@ type daemon struct {
 func (n *node) launch(name string, more ...string) *daemon {
 	n.t.Helper()
 	d := &daemon{n: n, t: n.t, log: new(logBuffer), config: filepath.Join(n.dir, name+".yaml"), control: n.control(name)}
-	if err := os.WriteFile(d.config, []byte(n.configuration(name, more...)), 0o600); err != nil {
-		n.t.Fatal(err)
-	}
+	must(n.t, os.WriteFile(d.config, n.configuration(name, more...), 0o600))
 	d.proc = n.program(d.log, "run", "--config", d.config)
 	n.t.Cleanup(func() {
 		if n.t.Failed() {

@@ -1,8 +1,10 @@
-//go:build !vm
+//go:build linux && system && !vm
 
 package node
 
-import "time"
+import (
+	"time"
+)
 
 // heartbeatTimeout is the daemon's default.
 const heartbeatTimeout = time.Second

@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -118,10 +120,13 @@ func newEmptyNode(t *testing.T) *node {
 	dir, err := os.MkdirTemp("", "dg") //nolint:usetesting // t.TempDir is too long for a socket path
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	return &node{
+	n := &node{
 		Testbed: testenv.New(t), t: t, dir: dir, exe: exe,
 		cluster: cluster{endpoints: map[string][]clusterEndpoint{}, services: map[string]testbed.ServiceSpec{}, namespaces: map[string]string{}},
 	}
+	must(t, os.WriteFile(n.kubeconfig(), []byte(testbed.Kubeconfig), 0o600))
+	n.connectAPI()
+	return n
 }
 
 // addCoreDNS starts a CoreDNS pod with n.corefile. It is not yet an endpoint.
@@ -162,33 +167,25 @@ func (n *node) setEndpoints(pods ...*testbed.DNSPod) {
 	})
 }
 
-func (n *node) clusterFile() string { return filepath.Join(n.dir, "cluster.yaml") }
-
 // update changes the API objects, for both CoreDNS and dnsguard. It does not wait
 // for them to notice, and does not reprogram kube-proxy.
 func (n *node) update(change func(*cluster)) {
 	n.t.Helper()
 	change(&n.cluster)
 	must(n.t, n.API.SetObjects(n.cluster.manifest()))
-	n.cluster.write(n.clusterFile())
 }
 
-// apiSource serves n.API on the node and returns the setting that makes dnsguard
-// watch it instead of the file.
-func (n *node) apiSource() string {
+// connectAPI makes the API server reachable from the node, as it is on a new one.
+func (n *node) connectAPI() {
 	n.t.Helper()
 	_, err := n.API.Listen(n.Node.Namespace)
 	must(n.t, err)
-	return n.unreachableAPISource()
 }
 
-// unreachableAPISource returns the same setting as apiSource without starting the server.
-func (n *node) unreachableAPISource() string {
-	n.t.Helper()
-	file := filepath.Join(n.dir, "kubeconfig")
-	must(n.t, os.WriteFile(file, []byte(testbed.Kubeconfig), 0o600))
-	return fmt.Sprintf("kubernetes: {source: api, kubeconfig: %s, nodeName: %s}", file, testbed.NodeName)
-}
+// disconnectAPI ends dnsguard's watches and refuses new ones. CoreDNS keeps its own.
+func (n *node) disconnectAPI() { n.API.Disconnect(n.Node.Namespace) }
+
+func (n *node) kubeconfig() string { return filepath.Join(n.dir, "kubeconfig") }
 
 // family holds the DNS addresses of one IP family.
 type family struct{ clusterIP, linkLocal netip.AddrPort }

@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (

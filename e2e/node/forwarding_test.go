@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -249,7 +251,6 @@ func TestMistypedUpstream(t *testing.T) {
 			typo := testenv.AddPod(t, n.Testbed, "typo")
 			nft(t, typo.Namespace, "table ip closed { chain input { type filter hook input priority 0; "+fault+"; }; }")
 			d := n.launch("a", append(intercepting(n), fmt.Sprintf("upstreams: [{servers: [%v]}]", typo.IP4))...)
-			defer d.stop()
 			await(t, "interception", func() bool { return d.metric("dnsguard_intercept_active") > 0 })
 
 			if failed := n.lookUpAll("n%d.uncached.example.com", 12, uncachedAddr); failed > 0 {
@@ -267,14 +268,8 @@ func TestMistypedUpstream(t *testing.T) {
 				return strings.Contains(out, "no response from "+typo.IP4.String())
 			})
 
-			d.reconfigure(append(intercepting(n), fmt.Sprintf("upstreams: [{servers: [%v]}]", n.external.IP4))...)
-			d.awaitReady()
-			// On a reload all nodes would become unready together, and be replaced together.
-			d.reconfigure(append(intercepting(n), fmt.Sprintf("upstreams: [{servers: [%v]}]", typo.IP4))...)
-			await(t, "a warning", func() bool { return strings.Contains(d.get("/readyz"), "no response from "+typo.IP4.String()) })
-			if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
-				t.Errorf("/readyz after a reload: %s", body)
-			}
+			d.stop()
+			n.startIf(true, fmt.Sprintf("upstreams: [{servers: [%v]}]", n.external.IP4)) // waits for readiness
 		})
 	}
 }

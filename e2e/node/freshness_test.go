@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -94,7 +96,7 @@ func TestFreshness(t *testing.T) {
 		for _, c := range cases {
 			await(t, "CoreDNS to load "+c.name, func() bool { return n.coreDNSReturns(serviceName(c.name), c.before) })
 		}
-		d := n.start("dnsguard", append(intercepting(n), n.apiSource())...)
+		d := n.start("dnsguard", intercepting(n)...)
 		n.awaitServiceWatch()
 		lookup := func(name string) string {
 			result, _ := n.resolveA(f.clusterIP, serviceName(name))
@@ -181,7 +183,7 @@ status: {phase: Running, podIP: 10.96.8.2, podIPs: [{ip: 10.96.8.2}]}
 		t.Run(option, func(t *testing.T) {
 			t.Parallel()
 			n := newCoreDNSNode(t, withOption(option), func(c *cluster) { c.extra = tt.absent })
-			d := n.startIf(true, n.apiSource())
+			d := n.startIf(true)
 			d.cacheDenial(tt.name)
 			for _, step := range []struct{ objects, want string }{{tt.present, addr}, {tt.absent, "NXDOMAIN"}} {
 				n.update(func(c *cluster) { c.extra = step.objects })
@@ -211,7 +213,7 @@ func TestServiceWatchForbidden(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.API.Forbid("/api/v1/services")
-	d := n.start("dnsguard", append(intercepting(n), n.apiSource())...)
+	d := n.start("dnsguard", intercepting(n)...)
 	t.Log(d.awaitLog("WARN", "cannot watch Services", "grant list and watch on services"))
 	for name, want := range map[string]bool{serviceName("cart"): false, serviceName("missing"): false, cachedName: true} {
 		if got := n.staysCached(name); got != want {
@@ -239,7 +241,7 @@ func TestServiceWatchLost(t *testing.T) {
 		c.services["default/ext"] = spec{ExternalName: "api.example.com"}
 		c.services["pay/alias"] = spec{ExternalName: "api.example.com"}
 	})
-	d := n.startIf(true, n.apiSource())
+	d := n.startIf(true)
 	n.awaitServiceWatch()
 	for _, c := range cases {
 		d.awaitKernelHit(func() {
@@ -259,7 +261,7 @@ func TestServiceWatchLost(t *testing.T) {
 	}
 	checkUnchanged("before the disconnect")
 
-	n.API.Disconnect(n.Node.Namespace)
+	n.disconnectAPI()
 	n.update(func(c *cluster) {
 		c.services["default/new"] = spec{ClusterIPs: []string{"10.96.8.2"}}
 		c.services["default/cart"] = spec{ClusterIPs: []string{"10.96.8.3"}}

@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -5,11 +7,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -161,7 +160,7 @@ func TestNodeGuard(t *testing.T) {
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint_gone"`) >= float64(len(victims))
 	})
-	t.Logf("purged %v after the file changed", time.Since(updated))
+	t.Logf("purged %v after the EndpointSlice changed", time.Since(updated))
 	await(t, "flows recreated by the old rules", func() bool { return d.metric("dnsguard_guard_recreated_total") >= 3 })
 	if err := n.Node.Proxy.Release(); err != nil {
 		t.Fatal(err)
@@ -217,7 +216,7 @@ func TestNodeGuardTerminating(t *testing.T) {
 	}
 	<-time.After(700 * time.Millisecond) // collect more outcomes
 	c.end()
-	t.Logf("recovered %v after the pod was killed and the file changed", recoveryTime(t, c.at(dead), killed, 1500*time.Millisecond))
+	t.Logf("recovered %v after the pod was killed and the EndpointSlice changed", recoveryTime(t, c.at(dead), killed, 1500*time.Millisecond))
 	wantUndisturbed(t, d, c.at(alive))
 }
 
@@ -327,26 +326,6 @@ func TestNodeGuardZones(t *testing.T) {
 			return strings.Contains(d.get("/flows"), zone)
 		})
 	}
-}
-
-// rewrite replaces the configuration file and sends SIGHUP.
-func (d *daemon) rewrite(more ...string) {
-	d.t.Helper()
-	name := strings.TrimSuffix(filepath.Base(d.config), ".yaml")
-	if err := os.WriteFile(d.config, []byte(d.n.configuration(name, more...)), 0o600); err != nil {
-		d.t.Fatal(err)
-	}
-	d.signal(syscall.SIGHUP)
-}
-
-// reconfigure replaces the configuration and waits for the reload.
-func (d *daemon) reconfigure(more ...string) {
-	d.t.Helper()
-	before := d.metric("dnsguard_config_reloads_total", `result="success"`)
-	d.rewrite(more...)
-	await(d.t, "the configuration to be in use", func() bool {
-		return d.metric("dnsguard_config_reloads_total", `result="success"`) > before
-	})
 }
 
 // TestNodeGuardServices checks that only the configured Services are guarded, and that

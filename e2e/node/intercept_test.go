@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -194,12 +196,14 @@ func TestNodeKernelCache(t *testing.T) {
 		after(cached, ttl*time.Second)
 		p.expect(t, f.clusterIP, "a.short.test.", newAddr)
 		p.expect(t, f.clusterIP, "a.long.test.", oldAddr)
-		d.reconfigure(append(settings, fmt.Sprintf("upstreams: [{zones: [long.test], servers: [%v]}]", n.dns[1].IP4))...)
+		if code, out := n.command("flush", "--control", d.control, "long.test"); code != exitOK {
+			t.Fatalf("flush: code %d: %s", code, out)
+		}
 		p.expect(t, f.clusterIP, "a.long.test.", newAddr)
 	})
 }
 
-// TestNodeExclude checks intercept.exclude and the annotations, and that they apply without a restart.
+// TestNodeExclude checks intercept.exclude and the annotations, which apply without a restart.
 func TestNodeExclude(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -226,9 +230,8 @@ func TestNodeExclude(t *testing.T) {
 		}
 	}
 	n.update(func(c *cluster) { c.pods[1].annotations = "" })
-	d.reconfigure(intercepting(n)...)
 	for _, server := range n.servers() {
-		await(t, "both pods to be intercepted", func() bool { return n.intercepted(byAnnotation, server) && n.intercepted(byRange, server) })
+		await(t, "the pod to be intercepted", func() bool { return n.intercepted(byAnnotation, server) })
 	}
 
 	// On the DNS Service, the annotation turns interception off for all clients.

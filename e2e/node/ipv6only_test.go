@@ -1,7 +1,10 @@
+//go:build linux && system
+
 package node
 
 import (
 	"errors"
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -16,7 +19,7 @@ func newIPv6OnlyNode(t *testing.T, corefile string) *node {
 	if !n.IPv6 {
 		testenv.Missing(t, errors.New("the kernel has no IPv6"))
 	}
-	n.update(func(c *cluster) { c.ipv6Only = true })
+	n.update(func(c *cluster) { c.clusterIPs = []netip.AddrPort{clusterIP6} })
 	n.noServiceEnv, n.env = true, []string{"KUBE_DNS_SERVICE_HOST=" + clusterIP6.Addr().String()}
 	return n
 }
@@ -40,7 +43,7 @@ func TestDNS64(t *testing.T) {
 		t.Errorf("queries are not intercepted: %s", d.get("/readyz"))
 	}
 
-	n.update(func(c *cluster) { c.ipv6Only = false })
+	n.update(func(c *cluster) { c.clusterIPs = nil })
 	d.awaitWarning("Corefile:3: dns64")
 	if got, want := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "v4only.example.com"), "192.0.2.3"; got != want {
 		t.Errorf("over IPv4 in a dual-stack cluster: got %s, want %s", got, want)

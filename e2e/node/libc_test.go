@@ -1,10 +1,11 @@
+//go:build linux && system
+
 package node
 
 import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -56,7 +57,7 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 `, pod.Name, pod.IP4)
 		}
 	}
-	pods := filepath.Join(l.dir, "pods.yaml")
+
 	for mode, name := range libcModes {
 		upstream := testenv.AddPod(t, l.Testbed, "world-"+name)
 		l.world[mode] = newLibcWorld(t, upstream, l.clients)
@@ -71,7 +72,7 @@ kind: Service
 metadata: {name: kube-dns, namespace: kube-system}
 spec: {clusterIP: %[1]q, clusterIPs: [%[1]q], ports: [{name: dns, protocol: UDP, port: 53}]}
 `, upstream.IP4)
-		must(t, os.WriteFile(pods, []byte(manifest.String()), 0o600))
+		must(t, l.API.SetObjects([]byte(manifest.String())))
 		l.server[mode] = netip.AddrFrom4([4]byte{169, 254, 20, byte(10 + mode)})
 		if err := l.Node.AddAddress(l.server[mode]); err != nil {
 			t.Fatal(err)
@@ -80,7 +81,6 @@ spec: {clusterIP: %[1]q, clusterIPs: [%[1]q], ports: [{name: dns, protocol: UDP,
 			fmt.Sprintf("listen: [%v]", l.server[mode]),
 			"intercept: {mode: none}",
 			"guard: {enabled: false}",
-			fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", pods),
 			"search: {domains: [node.example]}",
 			"timeouts: {stale: 4s, total: 4500ms}",
 			"cache: {prefetch: false, zones: {cluster.local: {negative: 1m}}}",

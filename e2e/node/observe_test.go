@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -109,7 +111,7 @@ func TestObserveWithoutServiceWatch(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.API.Forbid("/api/v1/services") // a request would raise a warning
-	d := n.start("a", observeMode, "listen: []", n.apiSource())
+	d := n.start("a", observeMode, "listen: []")
 	defer d.stop()
 	for name, want := range map[string]string{serviceName("cart"): "NOERROR", serviceName("missing"): "NXDOMAIN"} {
 		if _, out := n.command("explain", "--config", d.config, name); !strings.Contains(out, want) {

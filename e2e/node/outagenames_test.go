@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -44,7 +46,7 @@ func TestNewServicesDuringOutage(t *testing.T) {
 	forEachOutage(t, func(t *testing.T, fail func(*node)) {
 		withControl(t, func(t *testing.T, guarded bool) {
 			n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-			if n.startIf(guarded, n.apiSource()); guarded {
+			if n.startIf(guarded); guarded {
 				n.awaitCut(serviceName("org")) // the pod has a lease, and the watch has synced
 			}
 			for _, l := range lookups {
@@ -77,7 +79,7 @@ func TestAnswersFromWatch(t *testing.T) {
 		})
 		denied := n.addPod("default/denied")
 		n.denyEgress(denied.IP4)
-		d := n.startIf(true, n.apiSource())
+		d := n.startIf(true)
 		await(t, "dnsguard to deny the pod", func() bool {
 			n.tryQuery(denied, "udp", clusterIP4, cachedName, dns.TypeA, 200*time.Millisecond)
 			return d.metric("dnsguard_intercept_bypassed_total", `reason="denied"`) > 0
@@ -147,7 +149,7 @@ func TestFullServiceNameDuringOutage(t *testing.T) {
 	t.Parallel()
 	forEachOutage(t, func(t *testing.T, fail func(*node)) {
 		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		n.startIf(true, n.apiSource())
+		n.startIf(true)
 		n.awaitCut(serviceName("org"))
 		fail(n)
 		for libc, tt := range map[testbed.Libc]struct{ name, want string }{

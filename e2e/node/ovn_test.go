@@ -1,4 +1,4 @@
-//go:build vm
+//go:build linux && system && vm
 
 // Many hosts' kernels lack Open vSwitch, so scripts/kernels.sh runs this file in a virtual machine.
 

@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -154,15 +156,15 @@ func TestWithoutPods(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	optedOut := n.addPod("shop/cart", `annotations: {dnsguard.io/intercept: "false"}`)
 	n.API.Forbid("/api/v1/pods", "/api/v1/namespaces")
-	source := n.apiSource()
-	d := n.launch("a", append(intercepting(n), source)...)
+
+	d := n.launch("a", intercepting(n)...)
 	d.awaitWarning("forbidden")
 	if ready := d.get("/readyz"); !strings.Contains(ready, "watch-unsynced: ") || n.intercepted(n.pod, clusterIP4) {
 		t.Errorf("without the key, the daemon must neither be ready nor intercept: %s", ready)
 	}
 	d.stop()
 
-	d = n.start("a", append(intercepting(n), strings.Replace(source, "{", "{watchPods: false, ", 1))...)
+	d = n.start("a", append(intercepting(n), "kubernetes: {watchPods: false}")...)
 	defer d.stop()
 	for range 3 {
 		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "db.pay"); got != "10.96.7.6" {

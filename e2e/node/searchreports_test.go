@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -5,8 +7,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -89,7 +89,7 @@ func TestSearchReports(t *testing.T) {
 	n := newNode(t)
 	world := testenv.AddPod(t, n.Testbed, "world")
 	serveDNS(t, world.Namespace, netip.AddrPortFrom(world.IP4, 53), dns.HandlerFunc(answerReported))
-	manifest := filepath.Join(n.dir, "pods.yaml")
+
 	update := func(namespaces ...string) {
 		text := fmt.Appendf(nil, `---
 apiVersion: v1
@@ -104,9 +104,7 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 		if slices.Contains(namespaces, "late") {
 			text = append(text, "---\napiVersion: v1\nkind: Service\nmetadata: {name: db, namespace: late}\nspec: {clusterIP: 10.96.0.8, clusterIPs: [10.96.0.8]}\n"...)
 		}
-		if err := os.WriteFile(manifest, text, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, n.API.SetObjects(text))
 	}
 	update("shop", "dev", "default")
 	addr := netip.MustParseAddr("169.254.20.11")
@@ -115,7 +113,6 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 	}
 	d := n.start("reports", // the node's domain is not configured
 		fmt.Sprintf("listen: [%v]", addr), "intercept: {mode: none}", "guard: {enabled: false}",
-		fmt.Sprintf("kubernetes: {source: file, file: %s, nodeName: node1}", manifest),
 		fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: ['%v']}]", world.IP4))
 	t.Cleanup(d.stop)
 	const without, with = "without dnsguard", "with dnsguard"

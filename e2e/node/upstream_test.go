@@ -1,3 +1,5 @@
+//go:build linux && system
+
 package node
 
 import (
@@ -248,8 +250,6 @@ func TestUpstreamStubZoneWarning(t *testing.T) {
 	d := n.start("a", fmt.Sprintf("upstreams: [{zones: [example.com, corp.test], servers: [%v]}]", stub.IP4))
 	defer d.stop()
 	d.awaitLog("CoreDNS does not know corp.test:")
-	d.reconfigure()
-	await(t, "the warning to clear", func() bool { return !strings.Contains(d.get("/readyz"), "corp.test") })
 }
 
 // A wrong cluster domain causes one warning and does not affect readiness or lookups.
