@@ -1,5 +1,5 @@
 // Package cluster tests a release's image and install.yaml on a real Kubernetes
-// cluster, which package kubelab starts. Run the tests as root, after "scripts/deps.sh test":
+// cluster, which package kubelab starts. Run the tests as root, after "scripts/deps.sh test long":
 //
 //	go test -tags long ./e2e/cluster -v -timeout 40m
 //	go test -tags long ./e2e/cluster -v -timeout 40m -run TestIncident
