@@ -24,7 +24,12 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 	if cfg.Kubernetes.Source == config.SourceNone {
 		return nil
 	}
+	api, err := kube.NewAPI(kube.APIConfig{Kubeconfig: cfg.Kubernetes.Kubeconfig, Version: a.options.Version})
+	if err != nil {
+		return fmt.Errorf("kubernetes: %w", err)
+	}
 	c := kube.Config{
+		Source:     api,
 		DNSService: kube.Name(cfg.Kubernetes.DNSService),
 		OnChange: func(s *kube.State) {
 			select {
@@ -47,15 +52,6 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 		for _, name := range cfg.Guard.Services {
 			c.Services = append(c.Services, kube.Name(name))
 		}
-	}
-	if cfg.Kubernetes.Source == config.SourceFile {
-		c.Source = kube.NewFile(cfg.Kubernetes.File)
-	} else {
-		api, err := kube.NewAPI(kube.APIConfig{Kubeconfig: cfg.Kubernetes.Kubeconfig, Version: a.options.Version})
-		if err != nil {
-			return fmt.Errorf("kubernetes: %w", err)
-		}
-		c.Source = api
 	}
 	a.watcher = kube.New(c)
 	if caching {
@@ -86,8 +82,8 @@ func (a *agent) handleCluster(state *kube.State) error {
 		missing[i] = name.String()
 	}
 	a.conditions.SetIf(len(missing) > 0, finding.ServiceMissing, "no such Service: "+strings.Join(missing, ", "))
-	// A file source need not list pods.
-	if k, name := a.settings.Config.Kubernetes, a.nodeName(); k.WatchPods && k.Source == config.SourceAPI && (name == "" || state.Clients != nil) {
+	name := a.nodeName()
+	if a.settings.Config.Kubernetes.WatchPods && (name == "" || state.Clients != nil) {
 		problem := nodeProblem(name, state.Clients, a.settings.Host.Addrs)
 		a.conditions.Set(finding.NodeName, problem)
 		a.nodeNameMismatch = problem != ""

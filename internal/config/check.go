@@ -12,18 +12,14 @@ import (
 // check validates the constraints between keys.
 func (r *reader) check(c *Config) {
 	k, hasCluster, mode := c.Kubernetes, c.Kubernetes.Source != SourceNone, c.Intercept.Mode
-	r.require(k.Source != SourceFile || k.File != "",
-		"is file, but kubernetes.file is empty", "kubernetes.source", "kubernetes.file")
-	r.require(k.Source == SourceFile || k.File == "",
-		"requires kubernetes.source file", "kubernetes.file", "kubernetes.source")
 	r.require(k.Source == SourceAPI || k.Kubeconfig == "",
 		"requires kubernetes.source api", "kubernetes.kubeconfig", "kubernetes.source")
 	r.require(hasCluster || !mode.CoversClusterIP(),
-		fmt.Sprintf("is %s, which needs kubernetes.source api or file", mode), "intercept.mode", "kubernetes.source")
+		fmt.Sprintf("is %s, which needs kubernetes.source api", mode), "intercept.mode", "kubernetes.source")
 	r.require(k.WatchPods || !c.Search.Expand,
 		"is true, which needs kubernetes.watchPods for pods' search lists", "search.expand", "kubernetes.watchPods")
 	r.require(hasCluster || !c.Guard.Enabled,
-		"is true, which needs kubernetes.source api or file", "guard.enabled", "kubernetes.source")
+		"is true, which needs kubernetes.source api", "guard.enabled", "kubernetes.source")
 	r.require(len(c.Guard.Services) > 0, "is empty, allowed: at least one Service", "guard.services")
 
 	host, port, err := net.SplitHostPort(c.HTTP)
@@ -55,7 +51,7 @@ func (r *reader) check(c *Config) {
 				fmt.Sprintf("has the server %v, which is also in listen and would cause a loop", s.Addr), path, "listen")
 		}
 		r.require(hasCluster || !slices.ContainsFunc(u.Servers, func(s Server) bool { return s.Service }),
-			"has the server service, which needs kubernetes.source api or file", path, "kubernetes.source")
+			"has the server service, which needs kubernetes.source api", path, "kubernetes.source")
 	}
 
 	t := c.Timeouts

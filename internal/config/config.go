@@ -15,7 +15,7 @@ import (
 //
 //	yaml     its name
 //	default  its default value, in flag syntax
-//	allowed  its valid values. A range ("1s to 10m"), a choice ("api, file, none") and
+//	allowed  its valid values. A range ("1s to 10m"), a choice ("api, none") and
 //	         "domain name" are enforced. Anything else is validated by the field's type
 //	doc      its description in docs/configuration.md; single quotes become backticks
 //
@@ -54,8 +54,7 @@ const (
 
 // Kubernetes configures the source of Services, EndpointSlices, Pods and Namespaces.
 type Kubernetes struct {
-	Source     KubernetesSource `yaml:"source" default:"api" allowed:"api, file, none" doc:"'api': the API server. 'file': the file in 'kubernetes.file'. 'none': run as a standalone resolver, without the guard. Without a configuration file the default is 'none'."`
-	File       string           `yaml:"file" allowed:"a path" doc:"With 'source: file': a YAML file of Services, EndpointSlices, Pods and Namespaces. It is reloaded when it changes."`
+	Source     KubernetesSource `yaml:"source" default:"api" allowed:"api, none" doc:"'api': the API server. 'none': run as a standalone resolver, without the guard. Without a configuration file the default is 'none'."`
 	Kubeconfig string           `yaml:"kubeconfig" allowed:"a path" doc:"With 'source: api': the kubeconfig file. Empty: use the pod's service account."`
 	NodeName   string           `yaml:"nodeName" allowed:"a name" doc:"The node whose Pods are watched. Defaults to the environment variable 'NODE_NAME'."`
 	WatchPods  bool             `yaml:"watchPods" default:"true" doc:"'false': run without permission to read Pods and Namespaces. Annotations on them are then ignored, and clients are known only by address."`
@@ -68,7 +67,6 @@ type KubernetesSource string
 // The values of kubernetes.source.
 const (
 	SourceAPI  KubernetesSource = "api"
-	SourceFile KubernetesSource = "file"
 	SourceNone KubernetesSource = "none"
 )
 

@@ -66,8 +66,8 @@ control: /tmp/control.sock
 http: "[::1]:8080"
 clusterDomain: K8s.Example.
 kubernetes:
-  source: file
-  file: objects.yaml
+  source: api
+  kubeconfig: admin.conf
   nodeName: 17
   dnsService: dns/coredns
 intercept:
@@ -115,7 +115,7 @@ log: {level: debug, format: text, queries: failures}
 		ClusterDomain: "k8s.example",
 		AAAA:          AAAANoData,
 		Kubernetes: Kubernetes{
-			Source: SourceFile, File: "objects.yaml", NodeName: "17", WatchPods: true,
+			Source: SourceAPI, Kubeconfig: "admin.conf", NodeName: "17", WatchPods: true,
 			DNSService: ServiceName{"dns", "coredns"},
 		},
 		Intercept: Intercept{

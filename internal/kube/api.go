@@ -34,7 +34,7 @@ type APIConfig struct {
 	Version string
 }
 
-// API is the API server as a [Source].
+// API is a client of the API server.
 type API struct {
 	core, discovery *rest.RESTClient
 }

@@ -7,21 +7,24 @@ import (
 	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
-// Example reads the DNS Service from a file.
+// Print the ClusterIPs of the DNS Service, from inside a pod.
 func Example() {
-	dns := kube.Name{Namespace: "kube-system", Name: "kube-dns"}
+	api, err := kube.NewAPI(kube.APIConfig{Version: "example"})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
 	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
 	kube.New(kube.Config{
-		Source:     kube.NewFile("testdata/cluster.yaml"),
-		Services:   []kube.Name{dns},
-		DNSService: dns,
+		Source:     api,
+		DNSService: kube.Name{Namespace: "kube-system", Name: "kube-dns"},
 		OnChange: func(s *kube.State) {
-			if s.Guard != nil {
-				fmt.Println(s.DNS.ClusterIPs, s.Guard.Services[0].Ports[0].Endpoints[0].Addr)
+			if s.DNS != nil {
+				fmt.Println(s.DNS.ClusterIPs)
 				stop()
 			}
 		},
 		OnProblem: func(p kube.WatchStats) { fmt.Println(p.Name, p.Err) },
 	}).Run(ctx)
-	// Output: [10.96.0.10 fd00:10:96::a] 10.244.0.2:53
 }

@@ -130,7 +130,7 @@ func (w *watch) notify(name Name, before, after any) {
 	}
 }
 
-// report records the outcome of a contact with the source.
+// report records the outcome of a contact with the API server.
 func (w *watch) report(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -15,8 +15,8 @@ import (
 
 // Config selects what a [Watcher] watches and where it reports.
 type Config struct {
-	// Source is an [API] or a [File].
-	Source Source
+	// Source is the API server to watch.
+	Source *API
 
 	// Services are the guarded Services. Their EndpointSlices are watched too.
 	Services []Name
@@ -36,7 +36,7 @@ type Config struct {
 
 	// OnServiceChange, if set, enables the watch on all Services. It is called when one is created
 	// or deleted, or its ClusterIPs or external name change, but not for the initial list.
-	// It runs on the source's goroutine and must not block.
+	// It runs on the watch's goroutine and must not block.
 	OnServiceChange func(Name)
 
 	// OnServicesLost, if set, is called when that watch has not been current for 1 s, so that changes
@@ -44,13 +44,7 @@ type Config struct {
 	OnServicesLost func()
 }
 
-// Source provides the objects.
-type Source interface {
-	// start updates the watches in the background until ctx is canceled.
-	start(ctx context.Context, watches []*watch)
-}
-
-// Watcher turns a source's objects into states. Stats and Service are safe for concurrent use.
+// Watcher turns the API server's objects into states. Stats and Service are safe for concurrent use.
 type Watcher struct {
 	cfg         Config
 	services    map[Name]*watch // the DNS Service and the guarded ones; one object each
@@ -62,7 +56,7 @@ type Watcher struct {
 	changed     chan struct{}   // capacity 1
 }
 
-// New returns a Watcher. It does not contact the source before [Watcher.Run].
+// New returns a Watcher. It does not contact the API server before [Watcher.Run].
 func New(c Config) *Watcher {
 	w := &Watcher{cfg: c, services: map[Name]*watch{}, slices: map[Name]*watch{}, changed: make(chan struct{}, 1)}
 	for _, n := range append(slices.Clone(c.Services), c.DNSService) {
