@@ -22,10 +22,7 @@
 //	TestSwitch     an annotation or a client-dependent Corefile turns interception off
 //	TestHelm       staged rollout, upgrade, rollback and removal under load, which leaves nothing
 //
-// These take measurements and run only with -record:
-//
-//	TestBusy    a crash and a rollout at thousands of queries per second
-//	TestRecord  metrics during incidents, as input for the alert tests
+// TestRecord runs only with -record. It saves the metrics of incidents as input for the alert tests.
 //
 // TestPolicies uses kube-router. To use kind's engine, which needs nft_queue:
 //

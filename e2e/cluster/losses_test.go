@@ -28,8 +28,10 @@ type event struct {
 	name string
 	// disruptive means that the control node is expected to lose queries.
 	disruptive bool
-	prepare    func(*fixture)
-	run        func(*fixture) // returns once the cluster is stable again
+	// spared, if set, selects the clients that must lose no query with dnsguard.
+	spared  func(losses) bool
+	prepare func(*fixture)
+	run     func(*fixture) // returns once the cluster is stable again
 }
 
 // events returns the events in the order in which they run.
@@ -37,8 +39,8 @@ func events() []event {
 	return []event{
 		{name: "CoreDNS is rolled out", disruptive: true, run: (*fixture).rollCoreDNS},
 		{name: "a node with one of two CoreDNS pods loses power", disruptive: true, prepare: (*fixture).addVictim, run: (*fixture).loseNode},
-		{name: "dnsguard is rolled out", run: (*fixture).rollGuard},
-		{name: "dnsguard is killed (kill -9)", run: (*fixture).kill},
+		{name: "dnsguard is rolled out", spared: podUDP, run: (*fixture).rollGuard},
+		{name: "dnsguard is killed (kill -9)", spared: podHits, run: (*fixture).kill},
 		{name: "dnsguard hangs for 30 s (SIGSTOP)", run: (*fixture).hang},
 		{name: "dnsguard is OOM-killed", run: (*fixture).outOfMemory},
 		{name: "a missing dnsguard image is rolled out and reverted", run: (*fixture).wrongImage},
@@ -48,6 +50,7 @@ func events() []event {
 		{name: "containerd is restarted", run: func(w *fixture) { w.restartService("containerd") }},
 		{name: "kube-proxy is restarted", run: func(w *fixture) { w.restartService("kube-proxy") }},
 		{name: "dnsguard is killed while the API server is down", run: (*fixture).loseAPI},
+		{name: "dnsguard is killed without tcx", spared: podHits, prepare: (*fixture).withoutTCX, run: (*fixture).kill},
 	}
 }
 
@@ -81,6 +84,12 @@ type losses struct {
 	kind       string
 	lost, sent int
 }
+
+// podUDP selects pods' queries over UDP.
+func podUDP(l losses) bool { return l.pod && l.kind != "TCP" }
+
+// podHits selects the queries that the kernel cache answers.
+func podHits(l losses) bool { return podUDP(l) && !kinds()[l.kind].Unique }
 
 // runEvents runs every event as a subtest.
 func runEvents(t *testing.T, shared *fixture) (all []losses) {
@@ -120,7 +129,7 @@ func (w *fixture) checkLosses(e event, got []losses, took time.Duration) {
 	}
 	if e.disruptive {
 		for clients, match := range map[string]func(losses) bool{
-			"pods over UDP":            func(l losses) bool { return l.pod && l.kind != "TCP" },
+			"pods over UDP":            podUDP,
 			"TCP and the host network": func(l losses) bool { return !l.pod || l.kind == "TCP" },
 		} {
 			guarded := sum(got, func(l losses) bool { return with(l) && match(l) })
@@ -130,10 +139,16 @@ func (w *fixture) checkLosses(e event, got []losses, took time.Duration) {
 				w.t.Errorf("%s lost %v with dnsguard, and %v on the control", clients, guarded, control)
 			}
 		}
-		if sum(got, func(l losses) bool { return without(l) && l.pod && l.kind != "TCP" }).lost == 0 {
+		if sum(got, func(l losses) bool { return without(l) && podUDP(l) }).lost == 0 {
 			w.t.Error("the control's pods lost no query, so the event had no effect")
 		}
 		return
+	}
+	if e.spared != nil {
+		spared := sum(got, func(l losses) bool { return with(l) && e.spared(l) })
+		if spared.lost > 0 {
+			w.t.Errorf("clients that the event must not affect lost %v", spared)
+		}
 	}
 	// A crash loses the queries in flight, and a hang those until the heartbeat expires.
 	// Failing closed would lose a fifth or more. The control shows what host overload
@@ -392,4 +407,21 @@ func (w *fixture) loseAPI() {
 	<-time.After(5 * time.Second) // run without the API server
 	w.must(w.StartAPI(w.timeout()))
 	w.kubectl("-n", "kube-system", "wait", "pod", "-l", guardLabel, "--for=condition=Ready", "--timeout=2m")
+}
+
+// withoutTCX forces the clsact fallback with the seccomp profile from node.sh.
+func (w *fixture) withoutTCX() {
+	w.t.Cleanup(func() {
+		w.apply(manifest(w.t))
+		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
+	})
+	w.apply(strings.Replace(manifest(w.t), "{type: RuntimeDefault}", "{type: Localhost, localhostProfile: no-tcx.json}", 1))
+	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
+	w.await("a clsact qdisc", func(ctx context.Context) error {
+		out, err := kubelab.Output(ctx, w.with.Namespace, "tc", "qdisc", "show")
+		if err == nil && !strings.Contains(out, "clsact") {
+			err = errors.New(out)
+		}
+		return err
+	})
 }

@@ -55,7 +55,7 @@ func TestMigration(t *testing.T) {
 				t.Logf("  %v", l)
 			}
 		}
-		if pods := sum(all, func(l losses) bool { return l.pod && l.kind != "TCP" }); pods.lost > 0 {
+		if pods := sum(all, podUDP); pods.lost > 0 {
 			t.Errorf("%s: pods lost %v over UDP", what, pods)
 		}
 	}

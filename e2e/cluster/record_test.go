@@ -20,7 +20,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-var record = flag.Bool("record", false, "run the measurements: TestBusy and TestRecord")
+var record = flag.Bool("record", false, "run TestRecord, which rewrites the input of the alert tests")
 
 // TestRecord scrapes dnsguard every second during incidents and writes the series to
 // deploy/monitoring/testdata. The alert tests replay each second as a minute.
