@@ -20,6 +20,7 @@
 //	TestRBAC       the manifest's permissions suffice, and missing ones are reported
 //	TestChart      the API server accepts the chart with each preset
 //	TestSwitch     an annotation or a client-dependent Corefile turns interception off
+//	TestRollout    an unreachable upstream stops a rollout, and a rollback repairs it
 //	TestHelm       staged rollout, upgrade, rollback and removal under load, which leaves nothing
 //
 // TestRecord runs only with -record. It saves the metrics of incidents as input for the alert tests.

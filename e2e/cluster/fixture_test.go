@@ -242,6 +242,14 @@ func (w *fixture) kubectl(args ...string) string {
 	return out
 }
 
+// shell runs a script, which must succeed.
+func (w *fixture) shell(script string) {
+	w.t.Helper()
+	out, err := w.Shell(w.timeout(), ".", script)
+	w.t.Logf("%s\n%s", script, out)
+	w.must(err)
+}
+
 func (w *fixture) apply(manifest string) {
 	w.t.Helper()
 	w.must(w.Apply(w.timeout(), []byte(manifest)))

@@ -351,7 +351,7 @@ func (w *fixture) wrongImage() {
 func (w *fixture) wrongConfiguration() {
 	w.apply(strings.Replace(manifest(w.t), "mode: cluster-ip", "mode: all", 1))
 	w.await("the file to be rejected", func(context.Context) error {
-		if !strings.Contains(w.kubectl("get", "--raw", w.metricsPath()), "\ndnsguard_config_last_reload_successful 0") {
+		if !strings.Contains(w.kubectl("get", "--raw", w.metricsPath(w.with)), "\ndnsguard_config_last_reload_successful 0") {
 			return errors.New("not yet")
 		}
 		return nil

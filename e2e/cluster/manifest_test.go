@@ -90,7 +90,7 @@ func TestSwitch(t *testing.T) {
 		t.Helper()
 		begin := time.Now()
 		w.await("the switch", func(context.Context) error {
-			if n := w.metric(w.metricsPath(), "dnsguard_intercept_active"); n > 0 != want {
+			if n := w.metric(w.metricsPath(w.with), "dnsguard_intercept_active"); n > 0 != want {
 				return fmt.Errorf("%v addresses are intercepted", n)
 			}
 			return nil

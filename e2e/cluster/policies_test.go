@@ -115,7 +115,7 @@ func (w *fixture) cutOffAfterRollout() {
 		})
 	}
 	awaitAccess(true)
-	ready := func() bool { return w.metric(w.metricsPath(), "dnsguard_ready") == 1 }
+	ready := func() bool { return w.metric(w.metricsPath(w.with), "dnsguard_ready") == 1 }
 	w.await("dnsguard to serve again", func(context.Context) error {
 		if !ready() {
 			return errors.New("not ready")

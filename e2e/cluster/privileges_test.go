@@ -31,7 +31,7 @@ func TestCapabilities(t *testing.T) {
 			}
 		}
 	}
-	hits := func() float64 { return w.metric(w.metricsPath(), "dnsguard_cache_hits_total") }
+	hits := func() float64 { return w.metric(w.metricsPath(w.with), "dnsguard_cache_hits_total") }
 	before := hits()
 	for _, network := range []string{"udp", "udp", "tcp"} {
 		w.answer(w.with, "pod", network, kubelab.DNS4, apiName, dns.TypeA)

@@ -67,15 +67,15 @@ X`
 	}
 }
 
-// metricsPath returns the API server's proxy path to dnsguard's metrics.
-func (w *fixture) metricsPath() string {
-	return "/api/v1/namespaces/kube-system/pods/" + w.podOn(w.with, guardLabel).Metadata.Name + ":9453/proxy/metrics"
+// metricsPath returns the API server's proxy path to the metrics of a node's daemon.
+func (w *fixture) metricsPath(n *node) string {
+	return "/api/v1/namespaces/kube-system/pods/" + w.podOn(n, guardLabel).Metadata.Name + ":9453/proxy/metrics"
 }
 
 // recording returns each of dnsguard's series that the alerts may need, with a value a second.
 func (w *fixture) recording(seconds int) string {
 	series := map[string][]string{}
-	path := w.metricsPath()
+	path := w.metricsPath(w.with)
 	line := regexp.MustCompile(`(?m)^(dnsguard_\w+)(?:\{(.*)\})? (\S+)$`)
 	for i := range seconds {
 		for _, m := range line.FindAllStringSubmatch(w.kubectl("get", "--raw", path), -1) {
