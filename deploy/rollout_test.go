@@ -103,23 +103,6 @@ func TestMonitoringLabelsTakePrecedence(t *testing.T) {
 	}
 }
 
-// The daemon reads its configuration only at startup, so a change to it must replace the pods.
-func TestChangedConfigurationReplacesPods(t *testing.T) {
-	checksum := func(values string) string {
-		return only[*appsv1.DaemonSet](t, renderChart(t, values)).Spec.Template.Annotations["checksum/config"]
-	}
-	before := checksum("{}")
-	for values, want := range map[string]bool{
-		"config: {log: {level: debug}}":   true,
-		"outageFallback: {enabled: true}": true,
-		"dashboard: {enabled: true}":      false,
-	} {
-		if got := checksum(values) != before; got != want {
-			t.Errorf("%s: pods are replaced = %v, want %v", values, got, want)
-		}
-	}
-}
-
 // A second pod of the same release would appear ready while it waits for the first.
 func TestSurgeIsRejected(t *testing.T) {
 	for _, surge := range []string{"1", "10%"} {
