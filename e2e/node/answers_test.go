@@ -1,194 +1,463 @@
 //go:build linux && system
 
+// Guarantee: dnsguard answers every query of an allowed client.
+
 package node
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
+	"unsafe"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-const corpZone = `$TTL 3600
-@        SOA   ns root 1 1 1 1 3600
-@        NS    ns
-@        MX    10 v4only
-ns       A     192.0.2.53
-v4only   A     192.0.2.1
-alias    CNAME v4only
-dangling CNAME missing
-outside  CNAME v4only.example.com.
-service  CNAME cart.default.svc.cluster.local.
-loop     CNAME loop
-old      DNAME corp.test.
-*.wild   A     192.0.2.2
-zero     0 A   192.0.2.3
-text     TXT   "" "a \"b\" \\ \255"
-web      HTTPS 1 . alpn=h2 ipv4hint=192.0.2.1
-child    NS    ns.child
-ns.child A     192.0.2.54
-`
-
-const corpBlocks = `
-corp.test {
-    file %s
-}
-hosts.test {
-    hosts {
-        192.0.2.4 db.hosts.test
-    }
-}
-rewritten.test {
-    rewrite name suffix .rewritten.test .example.com answer auto
-    forward . /etc/resolv.conf
-}
-blocked.test {
-    acl {
-        filter type AAAA
-        block
-    }
-}
-hostname.bind {
-    template CH TXT {
-        answer "hostname.bind. 30 CH TXT coredns"
-    }
-}
-`
-
-// describeResponse sends a query from n.pod. It returns the rcode and the records of the response,
-// without what may differ between two responses of CoreDNS: order, case, TTLs and SOA serials.
-func (n *node) describeResponse(network string, server netip.AddrPort, q dns.Question) []string {
-	n.t.Helper()
-	ctx, cancel := context.WithTimeout(n.t.Context(), eventually)
-	defer cancel()
-	m := new(dns.Msg).SetQuestion(q.Name, q.Qtype).SetEdns0(1232, false)
-	m.Question[0] = q
-	wire, err := m.Pack()
-	must(n.t, err)
-	wire, err = testbed.Exchange(ctx, n.pod.Namespace, network, server, wire)
-	must(n.t, err)
-	must(n.t, m.Unpack(wire))
-	lines := []string{dns.RcodeToString[m.Rcode]}
-	if m.Rcode == dns.RcodeServerFailure {
-		return lines // clients ignore its records
-	}
-	for section, records := range map[string][]dns.RR{"answer": m.Answer, "authority": m.Ns, "additional": m.Extra} {
-		for _, rr := range records {
-			switch rr := rr.(type) {
-			case *dns.OPT:
-				continue
-			case *dns.SOA:
-				rr.Serial = 0
-			}
-			rr.Header().Ttl = 0
-			lines = append(lines, section+" "+strings.ToLower(rr.String()))
-		}
-	}
-	slices.Sort(lines)
-	return lines
-}
-
-// TestSameAnswers compares a miss, a UDP hit and a TCP hit with the response of CoreDNS itself.
-func TestSameAnswers(t *testing.T) {
+// TestNodeModes checks which addresses each mode intercepts, and that one upstream query then
+// serves pods and the host, over UDP and TCP.
+func TestNodeModes(t *testing.T) {
 	t.Parallel()
-	zone := filepath.Join(t.TempDir(), "zone")
-	must(t, os.WriteFile(zone, []byte(corpZone), 0o600))
-	n := newCoreDNSNode(t, testbed.KubeadmCorefile+fmt.Sprintf(corpBlocks, zone))
-	n.update(func(c *cluster) {
-		c.services["default/db"] = testbed.ServiceSpec{Hosts: map[string]string{"db-0": "10.244.9.1", "db-1": "10.244.9.2"}}
-		c.services["default/ext"] = testbed.ServiceSpec{ExternalName: "v4only.example.com"}
-		c.services["default/gone"] = testbed.ServiceSpec{ExternalName: "missing.example.com"}
-		c.services["default/to-cart"] = testbed.ServiceSpec{ExternalName: serviceName("cart")}
-	})
-	await(t, "CoreDNS to load the Services", func() bool {
-		return n.coreDNSReturns(serviceName("db-1.db"), "10.244.9.2") && n.coreDNSReturns(serviceName("to-cart"), "10.96.7.5")
-	})
-	n.setEndpoints(n.dns[0])
-	d := n.start("dnsguard", intercepting(n)...)
-	d.awaitKernelHit(func() { n.resolveA(clusterIP4, cachedName) })
-
-	questions := []dns.Question{
-		{Name: "hostname.bind.", Qtype: dns.TypeTXT, Qclass: dns.ClassCHAOS},
-		{Name: "hostname.bind.", Qtype: dns.TypeTXT, Qclass: dns.ClassINET},
-	}
-	for suffix, prefixes := range map[string]string{
-		"default.svc.cluster.local.": `cart. ECHO. db. db-0.db. ext. gone. to-cart. missing. *. a\.b\000.`,
-		"cluster.local.":             "svc. dns-version. 10-244-9-1.default.pod.",
-		"in-addr.arpa.":              "5.7.96.10. 1.2.0.192.",
-		"example.com.":               "www. v4only. missing.",
-		"corp.test.":                 "alias. dangling. outside. service. loop. v4only.old. x.wild. wild. zero. text. web. x.child.",
-		"test.":                      "db.hosts. missing.hosts. www.rewritten. missing.rewritten. blocked.",
-	} {
-		for _, prefix := range append(strings.Fields(prefixes), "") {
-			for qtype := range strings.FieldsSeq("A AAAA CNAME SRV TXT PTR MX NS SOA HTTPS ANY") {
-				questions = append(questions, dns.Question{Name: prefix + suffix, Qtype: dns.StringToType[qtype], Qclass: dns.ClassINET})
+	for _, mode := range []string{"cluster-ip", "link-local"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t)
+			d := n.start("a", append(intercepting(n), "intercept: {mode: "+mode+"}")...)
+			defer d.stop()
+			must(t, n.query(n.pod.Namespace, "udp", linkLocal4, cachedName))
+			for _, server := range n.servers() {
+				want := mode == "cluster-ip" || server == linkLocal4 || server == linkLocal6
+				if got := d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", server)) == 1; got != want {
+					t.Errorf("%v reported as intercepted: %v, want %v", server, got, want)
+				}
+				for _, p := range n.clientPaths() {
+					before := n.upstreamQueries()
+					p.expect(t, server, cachedName, "192.0.2.1")
+					if got := n.upstreamQueries() == before; got != want {
+						t.Errorf("%v to %v answered from the cache: %v, want %v", p, server, got, want)
+					}
+				}
 			}
-		}
-	}
-	for _, q := range questions {
-		want := n.describeResponse("udp", netip.AddrPortFrom(n.dns[0].IP4, 53), q)
-		for i, network := range []string{"udp", "udp", "tcp"} {
-			if diff := cmp.Diff(want, n.describeResponse(network, clusterIP4, q)); diff != "" {
-				t.Errorf("%s, query %d (-CoreDNS +dnsguard):\n%s", q.String(), i+1, diff)
-				break
-			}
-		}
-	}
-	t.Logf("compared %d questions", len(questions))
-	if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "alias.corp.test"); got != "192.0.2.1" {
-		t.Errorf("musl resolved an alias of an IPv4-only host to %q", got)
+		})
 	}
 }
 
-// TestEditedRecords checks the default TTL caps. CoreDNS gives hosts entries a TTL of an hour, and
-// so does the zone for negative responses.
-func TestEditedRecords(t *testing.T) {
+// TestNodeStubZone queries a zone that CoreDNS does not know, so that every query which slips past
+// dnsguard returns NXDOMAIN.
+func TestNodeStubZone(t *testing.T) {
 	t.Parallel()
-	const maxTTL = 30 * time.Second
-	dir := t.TempDir()
-	write := func(name, text string) {
-		must(t, os.WriteFile(filepath.Join(dir, "new"), []byte(text), 0o600))
-		must(t, os.Rename(filepath.Join(dir, "new"), filepath.Join(dir, name)))
-	}
-	write("hosts", "192.0.2.1 db.corp.test\n")
-	write("zone", corpZone)
-	n := newCoreDNSNode(t, testbed.KubeadmCorefile+
-		fmt.Sprintf("corp.test {\nhosts %[1]s/hosts {\nreload 100ms\nfallthrough\n}\nfile %[1]s/zone {\nreload 100ms\n}\n}\n", dir))
-	n.setEndpoints(n.dns[0])
-	d := n.start("dnsguard", intercepting(n)...)
-	edited := func(server netip.AddrPort) (count int) {
-		for want, q := range map[string]dns.Question{
-			"192.0.2.20": {Name: "db.corp.test.", Qtype: dns.TypeA, Qclass: dns.ClassINET},
-			"token":      {Name: "_acme-challenge.corp.test.", Qtype: dns.TypeTXT, Qclass: dns.ClassINET},
-		} {
-			count += strings.Count(fmt.Sprint(n.describeResponse("udp", server, q)), want)
+	forEachFamily(t, func(t *testing.T, f family) {
+		const addr = "192.0.2.77"
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		stub, err := n.AddDNS(t.Context(), "stub", wildcardZone(t, "corp.test.", 0, addr))
+		must(t, err)
+		paths := n.clientPaths()
+		paths[1].ns = n.addPod("default/tcp").Namespace // its SYN has to wait for a probe, too
+		name := "wiki.corp.test."
+		check := func(when, want string) {
+			t.Helper()
+			correct := 0
+			for _, p := range paths {
+				if got := p.resolve(f.clusterIP, name); got == want {
+					correct++
+				} else {
+					t.Errorf("%s, %v: got %s, want %s", when, p, got, want)
+				}
+			}
+			t.Logf("%s: %d of %d got %s", when, correct, len(paths), want)
 		}
-		return count
-	}
-	d.awaitKernelHit(func() { edited(clusterIP4) })
+		check("without dnsguard", "NXDOMAIN")
 
-	write("hosts", "192.0.2.20 db.corp.test\n")
-	write("zone", strings.Replace(corpZone, "root 1", "root 2", 1)+"_acme-challenge TXT token\n")
-	await(t, "CoreDNS to reload", func() bool { return edited(netip.AddrPortFrom(n.dns[0].IP4, 53)) == 2 })
-	start := time.Now()
-	if edited(clusterIP4) != 0 {
-		t.Fatal("the old responses were not cached")
-	}
-	for sent := start; edited(clusterIP4) != 2; sent = time.Now() {
-		if sent.Sub(start) > maxTTL {
-			t.Fatalf("still outdated after %v", maxTTL)
+		d := n.start("a", withShortLease(n, fmt.Sprintf("upstreams: [{zones: [corp.test], servers: [%q]}]", f.addr(stub.Pod)))...)
+		defer d.stop()
+		check("first query", addr)
+		time.Sleep(idleTime)
+		check("after the lease expired", addr)
+		must(t, stub.Server.SetFaults(testbed.Faults{Delay: 900 * time.Millisecond}))
+		check("stub server takes 0.9 s", addr)
+		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, f.clusterIP, "wiki.corp.test"); got != addr {
+			t.Errorf("glibc: got %s, want %s", got, addr)
 		}
-		time.Sleep(200 * time.Millisecond)
+		must(t, stub.Crash())
+		check("stub server is down", addr) // stale
+		name = "new.corp.test."
+		check("stub server is down, new name", "NXDOMAIN") // fails open
+	})
+}
+
+// TestNodeKernelCache checks that the kernel answers the third query for a name, and stops when
+// the entry expires or is invalidated.
+func TestNodeKernelCache(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		const ttl, oldAddr, newAddr = 3, "192.0.2.10", "192.0.2.11"
+		n := newNode(t)
+		n.setEndpoints(n.dns[0])
+		serve := func(addr string) {
+			for _, pod := range n.dns {
+				pod.Server.SetZones(testbed.ClusterZone(), wildcardZone(t, "short.test.", ttl, addr), wildcardZone(t, "long.test.", 300, addr))
+			}
+		}
+		serve(oldAddr)
+		// A prefetch or an expired lease would hide an outdated kernel entry.
+		settings := append(intercepting(n), "cache: {prefetch: false}", "intercept: {mode: cluster-ip, access: {check: false, lease: 2m}}")
+		d := n.start("a", settings...)
+		defer d.stop()
+		p := clientPath{n.pod.Namespace, "udp"}
+		for range 3 {
+			p.expect(t, f.clusterIP, "a.short.test.", oldAddr)
+			p.expect(t, f.clusterIP, "a.long.test.", oldAddr)
+		}
+		cached := time.Now()
+		await(t, "two kernel hits", func() bool { return d.metric("dnsguard_responses_total", `source="kernel"`) == 2 })
+
+		serve(newAddr)
+		after(cached, ttl*time.Second)
+		p.expect(t, f.clusterIP, "a.short.test.", newAddr)
+		p.expect(t, f.clusterIP, "a.long.test.", oldAddr)
+		if code, out := n.command("flush", "--control", d.control, "long.test"); code != exitOK {
+			t.Fatalf("flush: code %d: %s", code, out)
+		}
+		p.expect(t, f.clusterIP, "a.long.test.", newAddr)
+	})
+}
+
+// TestNodeRefusedName checks that REFUSED, from the external resolver or from max_concurrent,
+// affects only the name that was refused.
+func TestNodeRefusedName(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newCoreDNSNode(t, strings.Replace(testbed.KubeadmCorefile, "max_concurrent 1000", "max_concurrent 2", 1))
+		n.external.Server.SetZones(testbed.ExternalZone())
+		d := n.start("a", intercepting(n)...)
+		defer d.stop()
+		must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName))
+		before := n.upstreamQueries()
+
+		for _, p := range n.clientPaths() {
+			p.expect(t, f.clusterIP, "unknown.test.", "REFUSED")
+		}
+		must(t, n.external.Server.SetFaults(testbed.Faults{Delay: 500 * time.Millisecond}))
+		burst, err := uncachedLoad(f.clusterIP, 1000, 40).Run(t.Context(), n.pod.Namespace)
+		must(t, err)
+		if burst.Rcodes[dns.RcodeRefused] == 0 || burst.Lost > 0 {
+			t.Errorf("burst above max_concurrent: %v, want some refused and none lost", burst)
+		}
+
+		for range 5 {
+			for _, p := range n.clientPaths() {
+				p.expect(t, f.clusterIP, cachedName, "192.0.2.1")
+			}
+		}
+		forwarded := n.upstreamQueries() - before
+		t.Logf("after %d REFUSED, %d of 20 queries for a cached name reached CoreDNS", burst.Rcodes[dns.RcodeRefused], forwarded)
+		if forwarded > 0 {
+			t.Error("want none")
+		}
+	})
+}
+
+// A common way to switch IPv6 off returns NODATA without an SOA record.
+func TestTemplateDeniesAAAA(t *testing.T) {
+	t.Parallel()
+	const lookups, name, steps = 300, "www.example.com", 4
+	withControl(t, func(t *testing.T, guarded bool) {
+		n := newCoreDNSNode(t, strings.Replace(testbed.KubeadmCorefile, "errors", "errors\ntemplate ANY AAAA {\nrcode NOERROR\n}", 1))
+		n.startIf(guarded)
+		stub, err := testbed.StartStub(n.pod.Namespace, testbed.Command{Path: libcProgram(t, testbed.Glibc)}, testbed.ResolvConf(clusterIP4.Addr(), "default"))
+		must(t, err)
+		start := time.Now()
+		for range lookups {
+			if out, err := stub.Lookup(name); err != nil || strings.HasPrefix(out, "EAI") {
+				t.Fatalf("got %q, %v", out, err)
+			}
+		}
+		must(t, stub.Close())
+
+		queries := 0
+		for _, suffix := range []string{".default.svc.cluster.local", ".svc.cluster.local", ".cluster.local", ""} {
+			queries += n.count(name+suffix, dns.TypeAAAA)
+		}
+		t.Logf("%d AAAA queries at CoreDNS", queries)
+		if limit := 2 * steps * (1 + int(time.Since(start)/time.Second)); guarded && queries > limit || !guarded && queries < lookups {
+			t.Errorf("want at most %d with dnsguard, and at least %d without", limit, lookups)
+		}
+	})
+}
+
+// The DNS Service is recreated with another ClusterIP. Interception and forwarding
+// follow it.
+func TestNodeServiceMoves(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	moved := netip.MustParseAddrPort("10.96.0.99:53")
+	s, err := n.Node.Proxy.AddService("moved", moved)
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Logf("%.1f s behind CoreDNS", time.Since(start).Seconds())
+	if err := errors.Join(s.SetEndpoints(testbed.Endpoints(n.dns...)...), n.DNS.SetEndpoints()); err != nil {
+		t.Fatal(err)
+	}
+	n.update(func(c *cluster) { c.clusterIPs = []netip.AddrPort{moved} })
+	took := await(t, "the new address to be active", func() bool {
+		return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", moved)) == 1
+	})
+	t.Logf("intercepted %v after the update", took)
+	if !n.intercepted(n.pod, moved) {
+		t.Error("queries to the new address are not intercepted")
+	}
+	// The old address has no endpoints, so an answer shows that the forwarder has moved.
+	await(t, "unknown names to be answered", func() bool {
+		return n.query(n.pod.Namespace, "udp", moved, fmt.Sprintf("n%d.uncached.example.com.", time.Now().UnixNano())) == nil
+	})
+	await(t, "the old address to be released", func() bool {
+		return d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", clusterIP4)) == 0
+	})
+	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
+		t.Errorf("/readyz: %s", body)
+	}
+}
+
+// TestListenerCaches counts what reaches CoreDNS from TCP clients and for answers that do not fit
+// into one packet.
+func TestListenerCaches(t *testing.T) {
+	t.Parallel()
+	const repeat = 30
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		n.external.Server.SetZones(largeZone(t), testbed.ExternalZone(), testbed.RootZone())
+		run := func() (counts [3]int) {
+			names := [...]string{cachedName, "n40.large.example.", "n150.large.example."}
+			for i, name := range names {
+				counts[i] = -n.count(name, dns.TypeA)
+			}
+			for _, from := range []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace} {
+				for range repeat {
+					clientPath{from, "tcp"}.expect(t, f.clusterIP, cachedName, "192.0.2.1")
+				}
+				for range 3 {
+					if got := n.getaddrinfo(testbed.Glibc, from, f.clusterIP, "n40.large.example"); len(strings.Fields(got)) != 40 {
+						t.Errorf("glibc in %v: got %s, want 40 addresses", from, got)
+					}
+					if got := answersOn(t, clientPath{from, "udp"}.dial(t, f.clusterIP), names[2]); got != 150 {
+						t.Errorf("UDP above the MTU in %v: got %d addresses, want 150", from, got)
+					}
+				}
+			}
+			for i, name := range names {
+				counts[i] += n.count(name, dns.TypeA)
+			}
+			return counts
+		}
+		control := run()
+		defer n.start("a", intercepting(n)...).stop()
+		cold, warm := run(), run()
+		t.Logf("queries at CoreDNS for [TCP, glibc with 40 addresses, UDP above the MTU]: control %v, cold %v, warm %v", control, cold, warm)
+		if slices.Min(control[:]) < 6 || warm != [3]int{} {
+			t.Error("want every query at CoreDNS in the control, and none with a warm cache")
+		}
+	})
+}
+
+// disableChecksumOffload makes an interface compute checksums, so that the receiver verifies them.
+func disableChecksumOffload(t *testing.T, ns *testbed.Namespace, name string) {
+	t.Helper()
+	must(t, ns.Do(func() error {
+		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		defer unix.Close(fd)
+		request := struct { // struct ifreq with a struct ethtool_value
+			name  [unix.IFNAMSIZ]byte
+			value *[2]uint32
+			_     [16]byte
+		}{value: &[2]uint32{unix.ETHTOOL_STXCSUM, 0}}
+		copy(request.name[:], name)
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&request))); errno != 0 {
+			return errno
+		}
+		return nil
+	}))
+}
+
+// TestListenerTCP covers what TCP steering needs from the kernel. It also runs on older ones.
+func TestListenerTCP(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	for _, pod := range n.dns {
+		pod.Server.SetZones(largeZone(t), testbed.ClusterZone(), testbed.ExternalZone())
+	}
+	must(t, n.Node.Sysctl("net.ipv4.conf.all.rp_filter", "1"))
+	// Like a policy engine, this keeps pods from reaching the node's own sockets.
+	nft(t, n.Node.Namespace, `table inet netpol { chain input {
+		type filter hook input priority 0; iifname "veth*" meta l4proto { tcp, udp } ct state != established drop
+	}; }`)
+	d := n.start("a", intercepting(n)...)
+	podTCP := clientPath{n.pod.Namespace, "tcp"}
+	for _, server := range n.servers() { // each SYN waits for an access probe
+		if got := answersOn(t, podTCP.dial(t, server), "n900.large.example."); got != 900 {
+			t.Errorf("%v: got %d addresses, want 900", server, got)
+		}
+	}
+	n.expectServed("after the start", everyPath)
+	must(t, n.Node.Do(func() error {
+		flows, err := netlink.ConntrackTableList(netlink.ConntrackTable, unix.AF_UNSPEC)
+		for _, f := range flows {
+			fromPod := f.Forward.SrcIP.Equal(n.pod.IP4.AsSlice()) || f.Forward.SrcIP.Equal(n.pod.IP6.AsSlice())
+			if f.Forward.Protocol == unix.IPPROTO_TCP && (fromPod || f.Forward.DstPort != 53) {
+				t.Errorf("unexpected conntrack entry: %v", f)
+			}
+		}
+		return err
+	}))
+
+	disableChecksumOffload(t, n.pod.Namespace, "eth0")
+	disableChecksumOffload(t, n.Node.Namespace, "dnsguard0")
+	n.expectServed("without checksum offload", everyPath)
+	must(t, n.Node.Sysctl("net.ipv4.tcp_syncookies", "2"))
+	n.expectServed("with SYN cookies", everyPath)
+
+	d.kill()
+	for _, server := range n.servers() { // at once, although old kernels keep the programs attached
+		if n.served(podTCP, server) {
+			t.Errorf("%v: the query did not reach kube-dns after kill -9", server)
+		}
+	}
+	d = n.start("b", intercepting(n)...)
+	n.expectServed("after a restart", everyPath)
+	d.stop()
+	if diff := cmp.Diff([]string{"table inet dnsguard-fallback"}, n.leftovers()); diff != "" {
+		t.Errorf("left after a shutdown (-want +got):\n%s", diff)
+	}
+}
+
+// TestListenerLinkLocal runs the mode that replaces NodeLocal DNSCache without eBPF.
+func TestListenerLinkLocal(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	disableChecksumOffload(t, n.pod.Namespace, "eth0")
+	// A policy written for NodeLocal DNSCache allows only port 53 of its addresses.
+	nft(t, n.Node.Namespace, `table inet netpol { chain input {
+		type filter hook input priority 0
+		ip daddr 169.254.20.10 th dport 53 accept
+		ip6 daddr fd53:dd:20::10 th dport 53 accept
+		iifname "veth*" meta l4proto { tcp, udp } ct state != established drop
+	}; }`)
+	var d *daemon
+	confinement{Exe: n.exe, Drop: []uintptr{unix.CAP_BPF, unix.CAP_PERFMON, unix.CAP_SYS_ADMIN, unix.CAP_NET_BIND_SERVICE}}.on(t, n, func() {
+		d = n.start("a", append(intercepting(n), linkLocalOnly)...)
+	})
+	n.expectServed("running", func(_, _ bool, server netip.AddrPort) bool { return server == linkLocal4 || server == linkLocal6 })
+
+	// RFC 7766, section 6.2.1.1: a slow query does not delay the next one.
+	for _, pod := range n.dns {
+		must(t, pod.Server.SetFaults(testbed.Faults{Delay: 300 * time.Millisecond}))
+	}
+	c := clientPath{n.pod.Namespace, "tcp"}.dial(t, linkLocal4)
+	must(t, c.SetDeadline(time.Now().Add(eventually)))
+	names := []string{"api.example.com.", cachedName}
+	for _, name := range names {
+		must(t, c.WriteMsg(new(dns.Msg).SetQuestion(name, dns.TypeA)))
+	}
+	for _, want := range slices.Backward(names) {
+		r, err := c.ReadMsg()
+		must(t, err)
+		if got := r.Question[0].Name; got != want {
+			t.Errorf("pipelined: got the answer for %s, want %s", got, want)
+		}
+	}
+	for _, pod := range n.dns {
+		must(t, pod.Server.SetFaults(testbed.Faults{}))
+	}
+
+	d.kill()
+	if !testenv.HasKernel(t, 5, 13) {
+		time.Sleep(heartbeatTimeout * 11 / 10) // the table remains, until its heartbeat expires
+	}
+	n.expectServed("killed", noPath)
+}
+
+// TestListenerCapacity checks that connections beyond a client's share go to kube-dns instead of
+// being refused, and that each keeps its path.
+func TestListenerCapacity(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newNode(t)
+		neighbour := clientPath{n.addPod("shop/web").Namespace, "tcp"}
+		defer n.start("a", append(intercepting(n), "limits: {tcpConnectionsPerClient: 12}")...).stop()
+		for _, p := range []clientPath{{n.pod.Namespace, "tcp"}, {n.Node.Namespace, "tcp"}} {
+			n.served(p, f.clusterIP)
+			var steered, bypassed []*dns.Conn
+			for range 30 {
+				if c := p.dial(t, f.clusterIP); n.servedOn(c) {
+					steered = append(steered, c)
+				} else {
+					bypassed = append(bypassed, c)
+				}
+			}
+			t.Logf("%v: %d connections to the listener, %d to kube-dns", p, len(steered), len(bypassed))
+			if len(steered) == 0 || len(steered) > 12 || !n.served(neighbour, f.clusterIP) {
+				t.Fatal("want 1 to 12 connections to the listener, and the neighbour served")
+			}
+			for _, c := range steered {
+				if !n.servedOn(c) {
+					t.Errorf("%v: a connection moved to kube-dns", p)
+				}
+				must(t, c.Close())
+			}
+			await(t, "steering to resume", func() bool { return n.served(p, f.clusterIP) })
+			if n.servedOn(bypassed[0]) {
+				t.Errorf("%v: a connection moved to the listener", p)
+			}
+		}
+	})
+}
+
+// TestListenerBurst opens more connections than the limits allow before the daemon has accepted
+// the first. All of them are steered, so none may be refused.
+func TestListenerBurst(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	d := n.start("a", append(intercepting(n), "intercept: {mode: cluster-ip, heartbeatTimeout: 5s}")...)
+	defer d.stop()
+	paths := []clientPath{{n.pod.Namespace, "tcp"}, {n.Node.Namespace, "tcp"}}
+	n.served(paths[0], clusterIP4)
+	d.signal(syscall.SIGSTOP)
+	var conns []*dns.Conn
+	for _, p := range paths {
+		for range 200 {
+			conns = append(conns, p.dial(t, clusterIP4))
+		}
+	}
+	d.signal(syscall.SIGCONT)
+	var failed atomic.Int64
+	var queries sync.WaitGroup
+	for _, c := range conns {
+		queries.Go(func() {
+			defer c.Close()
+			client := dns.Client{Timeout: eventually}
+			if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); err != nil {
+				failed.Add(1)
+			}
+		})
+	}
+	queries.Wait()
+	if failed.Load() > 0 {
+		t.Errorf("%d of %d queries failed", failed.Load(), len(conns))
+	}
 }

@@ -1,12 +1,14 @@
-//go:build linux && system
+//go:build linux && (system || long)
+
+// Guarantee: names under a Service change at most 2 s later than without a cache.
 
 package node
 
 import (
-	"context"
-	"net/netip"
-	"slices"
+	"errors"
+	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -14,56 +16,6 @@ import (
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
-
-// maxLag is the guaranteed 2 s, plus the time that an answer from CoreDNS may take on a loaded host.
-const maxLag = 3 * time.Second
-
-// resolveA sends one A query from n.pod. It returns the sorted addresses, or else the rcode, and
-// the largest TTL in the response.
-func (n *node) resolveA(server netip.AddrPort, name string) (result string, ttl uint32) {
-	n.t.Helper()
-	ctx, cancel := context.WithTimeout(n.t.Context(), eventually)
-	defer cancel()
-	reply, err := testbed.Query(ctx, n.pod.Namespace, "udp", server, name, dns.TypeA)
-	must(n.t, err)
-	var addrs []string
-	for _, rr := range slices.Concat(reply.Answer, reply.Ns) {
-		ttl = max(ttl, rr.Header().Ttl)
-		if a, ok := rr.(*dns.A); ok {
-			addrs = append(addrs, a.A.String())
-		}
-	}
-	if addrs == nil {
-		return dns.RcodeToString[reply.Rcode], ttl
-	}
-	slices.Sort(addrs)
-	return strings.Join(addrs, " "), ttl
-}
-
-func serviceName(name string) string { return name + ".default.svc.cluster.local." }
-
-// coreDNSReturns reports whether every CoreDNS pod returns want. Queries to a pod's own address are
-// not intercepted.
-func (n *node) coreDNSReturns(name, want string) bool {
-	return !slices.ContainsFunc(n.dns, func(d *testbed.DNSPod) bool {
-		got, _ := n.resolveA(netip.AddrPortFrom(d.IP4, 53), name)
-		return got != want
-	})
-}
-
-// staysCached reports whether a name is served for more than 2 s without an upstream query.
-func (n *node) staysCached(name string) bool {
-	n.resolveA(clusterIP4, name)
-	before := n.count(name, dns.TypeA)
-	time.Sleep(2100 * time.Millisecond)
-	n.resolveA(clusterIP4, name)
-	return n.count(name, dns.TypeA) == before
-}
-
-// awaitServiceWatch waits until dnsguard trusts its watch.
-func (n *node) awaitServiceWatch() {
-	awaitWithin(n.t, time.Minute, "the Service watch", func() bool { return n.staysCached(serviceName("kubernetes")) })
-}
 
 // TestFreshness changes Services whose names are cached in the daemon and the kernel. The control
 // is CoreDNS, queried directly.
@@ -197,38 +149,6 @@ status: {phase: Running, podIP: 10.96.8.2, podIPs: [{ip: 10.96.8.2}]}
 	}
 }
 
-// awaitKernelHit repeats a query until the kernel answers it.
-func (d *daemon) awaitKernelHit(query func()) {
-	d.t.Helper()
-	hits := func() float64 { return d.metric("dnsguard_responses_total", `source="kernel"`) }
-	before := hits()
-	await(d.t, "a kernel hit", func() bool {
-		query()
-		return hits() > before
-	})
-}
-
-// Without permission to watch all Services, dnsguard is ready, warns, and caches their names for 2 s.
-func TestServiceWatchForbidden(t *testing.T) {
-	t.Parallel()
-	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	n.API.Forbid("/api/v1/services")
-	d := n.start("dnsguard", intercepting(n)...)
-	t.Log(d.awaitLog("WARN", "cannot watch Services", "grant list and watch on services"))
-	for name, want := range map[string]bool{serviceName("cart"): false, serviceName("missing"): false, cachedName: true} {
-		if got := n.staysCached(name); got != want {
-			t.Errorf("%s stays cached: %v", name, got)
-		}
-	}
-	age := func() float64 { return d.metric("dnsguard_snapshot_age_seconds") }
-	await(t, "the watch's age in the metrics", func() bool { return age() > 2 })
-
-	n.API.Forbid()
-	n.awaitServiceWatch()
-	await(t, "the age to reset", func() bool { return age() == 0 })
-	await(t, "the warning to clear", func() bool { return !strings.Contains(d.get("/readyz"), "cannot watch Services") })
-}
-
 // TestServiceWatchLost changes Services after the API server has disconnected dnsguard, but not
 // CoreDNS, which is the control. An outage follows.
 func TestServiceWatchLost(t *testing.T) {
@@ -275,63 +195,204 @@ func TestServiceWatchLost(t *testing.T) {
 	checkUnchanged("during an outage after the disconnect")
 }
 
-// TestFlush changes external records that have a TTL of an hour. CoreDNS only forwards, so dnsguard
-// is the only cache.
-func TestFlush(t *testing.T) {
-	t.Parallel()
-	const before, after = "192.0.2.1", "192.0.2.2"
-	n := newCoreDNSNode(t, ".:53 {\n ready\n kubernetes cluster.local\n forward . /etc/resolv.conf\n}\n")
-	publish := func(addr, more string) {
-		zone, err := testbed.ParseZone("test.", "$TTL 3600\n@ SOA ns root 1 1 1 1 3600\nalias CNAME db.corp\n"+
-			"corp A "+addr+"\ndb.corp A "+addr+"\nnotcorp A "+addr+"\n"+more)
-		must(t, err)
-		n.external.Server.SetZones(zone)
-	}
-	publish(before, "")
-	d := n.start("dnsguard", intercepting(n)...)
-	check := func(want string, names ...string) {
-		t.Helper()
-		for _, name := range names {
-			d.awaitKernelHit(func() {
-				if got, ttl := n.resolveA(clusterIP4, name+".test."); got != want || ttl > 30 {
-					t.Fatalf("%s = %s with TTL %d, want %s with at most 30", name, got, ttl, want)
-				}
-			})
-		}
-	}
-	flush := func(want string, args ...string) {
-		t.Helper()
-		if code, out := n.command(append([]string{"flush", "--control", d.control}, args...)...); code != exitOK || !strings.Contains(out, want) {
-			t.Fatalf("flush %v: code %d: %s", args, code, out)
-		}
-	}
-	check(before, "corp", "db.corp", "alias", "notcorp")
-	check("NXDOMAIN", "new.corp")
+// serviceChange is what a Service in the namespace "default" resolves to before and after a change.
+type serviceChange struct{ name, before, after string }
 
-	publish(after, "new.corp A "+after+"\n")
-	flush("removed: 4", "Corp.test")
-	check(after, "corp", "db.corp", "alias", "new.corp")
-	check(before, "notcorp")
-	flush("removed: 5")
-	check(after, "notcorp")
+// expectFresh waits for CoreDNS to show the changes, and checks that dnsguard follows within maxLag.
+func (n *node) expectFresh(changes []serviceChange) {
+	t := n.t
+	t.Helper()
+	for _, c := range changes {
+		await(t, "CoreDNS to update "+c.name, func() bool { return n.coreDNSReturns(serviceName(c.name), c.after) })
+	}
+	var total time.Duration
+	for _, c := range changes {
+		total += n.lag(serviceName(c.name), c.after)
+	}
+	if t.Logf("%v behind CoreDNS", total); total > maxLag {
+		t.Errorf("want at most %v", maxLag)
+	}
 }
 
-// CoreDNS answers the AAAA query for an IPv4-only ExternalName without an SOA record. musl needs
-// that response during an outage too.
-func TestStaleExternalName(t *testing.T) {
+// dnsguard sees a change long before CoreDNS does, and must not keep the answers that it gets meanwhile.
+func TestCoreDNSWatchLags(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	n.update(func(c *cluster) { c.services["default/ext"] = testbed.ServiceSpec{ExternalName: "v4only.example.com"} })
-	await(t, "CoreDNS to load the Service", func() bool { return n.coreDNSReturns(serviceName("ext"), "192.0.2.3") })
-	n.start("dnsguard", intercepting(n)...)
-	check := func(when string) {
-		if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "ext"); got != "192.0.2.3" {
-			t.Errorf("%s the outage: %s", when, got)
+	n.startIf(true)
+	cases := []serviceChange{
+		{"cart", "10.96.7.5", "10.96.8.3"}, {"echo", "10.96.7.1", "NXDOMAIN"}, {"new", "NXDOMAIN", "10.96.8.2"},
+	}
+	n.API.Hold(testbed.CoreDNSUser)
+	n.update(func(c *cluster) {
+		c.services["default/cart"] = testbed.ServiceSpec{ClusterIPs: []string{"10.96.8.3"}}
+		c.services["default/new"] = testbed.ServiceSpec{ClusterIPs: []string{"10.96.8.2"}}
+		delete(c.services, "default/echo")
+	})
+	for start := time.Now(); time.Since(start) < 15*time.Second; time.Sleep(200 * time.Millisecond) {
+		for _, c := range cases {
+			if got, ttl := n.resolveA(clusterIP4, serviceName(c.name)); got != c.before || ttl != 30 {
+				t.Fatalf("%s = %s with TTL %d, want %s with CoreDNS's 30", c.name, got, ttl, c.before)
+			}
 		}
 	}
-	check("before")
-	for _, d := range n.dns {
-		must(t, d.Hang())
+	n.API.Release(testbed.CoreDNSUser)
+	n.expectFresh(cases)
+}
+
+// The Corefile says which zones hold the cluster's Services.
+func TestClusterZones(t *testing.T) {
+	t.Parallel()
+	for zones, mismatch := range map[string]bool{"cluster.local prod.example": false, "prod.example": true} {
+		t.Run(zones, func(t *testing.T) {
+			t.Parallel()
+			const name = "db-0.db.default.svc.prod.example."
+			corefile := strings.Replace(testbed.KubeadmCorefile, "kubernetes cluster.local", "kubernetes "+zones, 1)
+			n := newCoreDNSNode(t, strings.ReplaceAll(corefile, " cluster.local\n", " prod.example\n"))
+			move := func(addr string) {
+				n.update(func(c *cluster) {
+					c.services["default/db"] = testbed.ServiceSpec{Hosts: map[string]string{"db-0": addr}}
+				})
+				await(t, "CoreDNS to return "+addr, func() bool { return n.coreDNSReturns(name, addr) })
+			}
+			move("10.244.9.1")
+			d := n.startIf(true)
+			d.awaitKernelHit(func() { n.resolveA(clusterIP4, name) })
+			move("10.244.9.2")
+			if lag := n.lag(name, "10.244.9.2"); lag > maxLag {
+				t.Errorf("%v behind CoreDNS, want at most %v", lag, maxLag)
+			}
+			if ready := d.get("/readyz"); strings.Contains(ready, "serves [prod.example], but clusterDomain is cluster.local") != mismatch {
+				t.Errorf("/readyz: %s", ready)
+			}
+		})
 	}
-	check("during")
+}
+
+// A Service is created just after its cut was cached. One of its pods' names is in the kernel, one
+// only in the daemon, and one has not been queried.
+func TestServiceCreatedBelowCut(t *testing.T) {
+	t.Parallel()
+	const addr = "10.244.9.3"
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.startIf(true)
+	inKernel, inDaemon := n.awaitCut(serviceName("set")), n.awaitCut(serviceName("set"))
+	d.cacheDenial(serviceName(inKernel + ".set"))
+
+	n.update(func(c *cluster) {
+		c.services["default/set"] = testbed.ServiceSpec{Hosts: map[string]string{inKernel: addr, inDaemon: addr, "new": addr}}
+	})
+	n.expectFresh([]serviceChange{{inKernel + ".set", "NXDOMAIN", addr}, {inDaemon + ".set", "NXDOMAIN", addr}, {"new.set", "NXDOMAIN", addr}})
+}
+
+// A hosts entry is added below a cached cut. kubelet updates the two mounts in either order.
+func TestCorefileChangesBelowCut(t *testing.T) {
+	t.Parallel()
+	const cut, addr = "corp.cluster.local.", "192.0.2.7"
+	// If dnsguard reloads first, it caches CoreDNS's last NXDOMAIN for this TTL.
+	ttl := strings.NewReplacer("ttl 30", "ttl 2")
+	for _, first := range []string{"CoreDNS", "dnsguard"} {
+		t.Run(first+" first", func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, ttl.Replace(testbed.KubeadmCorefile), func(c *cluster) {
+				c.services["default/set"] = testbed.ServiceSpec{Hosts: map[string]string{"a": "10.244.9.3"}}
+			})
+			d := n.startIf(true)
+			checkKnown := func(when string) { // the watch can supply neither answer
+				for name, want := range map[string]string{"a.set": "10.244.9.3", "api.example.com": "192.0.2.2"} {
+					if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name); got != want {
+						t.Errorf("%s: %s = %s, want %s", when, name, got, want)
+					}
+				}
+			}
+			names := []string{n.awaitCut(cut) + "." + cut, n.awaitCut(cut) + "." + cut, "new." + cut}
+			checkKnown("before the change")
+			d.cacheDenial(names[0])
+
+			corefile := ttl.Replace(withPlugin(fmt.Sprintf("hosts {\n%s %s\nfallthrough\n}", addr, strings.Join(names, " "))))
+			if first == "CoreDNS" {
+				n.reloadCoreDNS(corefile)
+				d.remountCorefile(corefile)
+			} else {
+				d.remountCorefile(corefile)
+				d.cacheDenial(names[0])
+				n.reloadCoreDNS(corefile)
+			}
+			for _, name := range names {
+				if lag := n.lag(name, addr); lag > maxLag {
+					t.Errorf("%s was denied for %v after both had reloaded, want at most %v", name, lag, maxLag)
+				}
+			}
+
+			for _, pod := range n.dns {
+				must(t, pod.Crash())
+			}
+			checkKnown("in an outage after the change")
+		})
+	}
+}
+
+// reloadCoreDNS gives the CoreDNS pods another Corefile and waits until they use it. It works once.
+func (n *node) reloadCoreDNS(corefile string) {
+	n.t.Helper()
+	for _, pod := range n.dns {
+		replaceCorefile(n.t, pod.CoreDNS.Process, corefile)
+		must(n.t, pod.CoreDNS.Signal(syscall.SIGUSR1))
+	}
+	for _, pod := range n.dns {
+		await(n.t, pod.Name+" to reload", func() bool { return strings.Contains(pod.CoreDNS.Log.String(), "Reloading complete") })
+	}
+}
+
+// A terminating CoreDNS keeps answering but no longer watches Services, so no flow may stay with it.
+func TestServiceCreatedDuringLameduck(t *testing.T) {
+	t.Parallel()
+	withControl(t, func(t *testing.T, guarded bool) {
+		n := newCoreDNSNode(t, strings.Replace(testbed.KubeadmCorefile, "lameduck 5s", "lameduck 30s", 1))
+		old, replacement := n.dns[0], n.dns[1]
+		n.setEndpoints(old)
+		n.startIf(guarded)
+		lookUp := func(name string) string { return n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, name) }
+		defer drive(t, []*stream{n.misses(clusterIP4, "uncached.example.com.", 20, 60)})() // keeps sockets in use
+		lookUp("new")
+
+		n.setEndpoints(replacement)
+		must(t, old.CoreDNS.Signal(syscall.SIGTERM))
+		await(t, "the lameduck period", func() bool { return strings.Contains(old.CoreDNS.Log.String(), "lameduck") })
+		n.update(func(c *cluster) { c.services["default/new"] = testbed.ServiceSpec{ClusterIPs: []string{"10.96.7.9"}} })
+		// A socket may stay with the old pod for 1 s, and its NXDOMAIN is then cached for 1 s.
+		t.Logf("resolved after %v", awaitWithin(t, 2500*time.Millisecond, "the new Service", func() bool { return lookUp("new") == "10.96.7.9" }))
+	})
+}
+
+func TestNewlyBlockedName(t *testing.T) {
+	t.Parallel()
+	withControl(t, func(t *testing.T, guarded bool) {
+		const name, addr = "bad.test.", "192.0.2.7"
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		n.publish("bad A " + addr)
+		n.startIf(guarded)
+		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, name); got != addr {
+			t.Fatalf("got %s before the block", got)
+		}
+		expires := time.Now().Add(shortTTL)
+
+		n.corefile = strings.Replace(n.corefile, "errors", "errors\nacl "+name+" {\nblock\n}", 1)
+		old := n.dns
+		n.dns = []*testbed.DNSPod{n.addCoreDNS("dns-c")}
+		n.setEndpoints(n.dns...)
+		must(t, errors.Join(old[0].Crash(), old[1].Crash()))
+		time.Sleep(time.Until(expires))
+		if got, _ := n.resolveA(clusterIP4, name); got != "REFUSED" {
+			t.Errorf("got %s after the TTL", got)
+		}
+		if got := n.count(name, dns.TypeA); got != 1 {
+			t.Errorf("CoreDNS got %d queries, want 1", got)
+		}
+
+		must(t, n.dns[0].Crash())
+		time.Sleep(shortTTL) // of the cached failure
+		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, name); got == addr {
+			t.Error("the blocked name was served stale")
+		}
+	})
 }

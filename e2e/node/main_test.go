@@ -1,24 +1,14 @@
-//go:build linux && system
+//go:build linux && (system || long)
 
 package node
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"os"
-	"sync"
+	"strconv"
 	"testing"
-
-	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
-
-// root is the top of the repository.
-const root = "../.."
-
-// buildDir holds the programs that are built once per run.
-var buildDir string
 
 func TestMain(m *testing.M) {
 	if text := os.Getenv(confineEnv); text != "" {
@@ -28,9 +18,8 @@ func TestMain(m *testing.M) {
 		goLookups(os.Stdin, os.Stdout)
 		return
 	}
-	// Parallel tests mostly wait for timers, so the default of one per CPU is too
-	// low. The command line is parsed later and takes precedence.
-	err := flag.Set("test.parallel", "8")
+	// The command line is parsed later and takes precedence.
+	err := flag.Set("test.parallel", strconv.Itoa(parallelTests))
 	if err == nil {
 		buildDir, err = os.MkdirTemp("", "dnsguard-test")
 	}
@@ -40,48 +29,4 @@ func TestMain(m *testing.M) {
 	}
 	defer os.RemoveAll(buildDir)
 	m.Run()
-}
-
-var builds sync.Map // program name to its memoized build function
-
-// buildOnce returns the path of a program, which it builds on first use.
-func buildOnce(t *testing.T, name string, build func(context.Context) (string, error)) string {
-	t.Helper()
-	once, _ := builds.LoadOrStore(name, sync.OnceValues(func() (string, error) { return build(context.Background()) }))
-	exe, err := once.(func() (string, error))()
-	testenv.Must(t, err)
-	return exe
-}
-
-// built returns the path of the dnsguard binary, which has the race detector if the tests do.
-func built(t *testing.T) string {
-	t.Helper()
-	if exe := os.Getenv(testenv.BinaryEnv); exe != "" {
-		return exe
-	}
-	return buildOnce(t, "dnsguard", func(ctx context.Context) (string, error) {
-		if testenv.Race {
-			return testbed.BuildDaemon(ctx, root, buildDir, "-race")
-		}
-		return testbed.BuildDaemon(ctx, root, buildDir)
-	})
-}
-
-// tool returns the path of a program from a nested module.
-func tool(t *testing.T, dir string) string {
-	t.Helper()
-	return buildOnce(t, dir, func(ctx context.Context) (string, error) { return testbed.BuildTool(ctx, root, dir) })
-}
-
-// libcProgram returns the path of the getaddrinfo client for a C library.
-func libcProgram(t *testing.T, libc testbed.Libc) string {
-	t.Helper()
-	return buildOnce(t, string(libc), func(ctx context.Context) (string, error) { return libc.Compile(ctx, buildDir) })
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

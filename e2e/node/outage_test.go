@@ -1,180 +1,24 @@
 //go:build linux && system
 
+// Guarantee: pods keep resolving during a CoreDNS outage.
+
 package node
 
 import (
+	"context"
+	"errors"
 	"fmt"
-	"net/netip"
+	"os"
+	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
-
-// stream is the load of one client.
-type stream struct {
-	name   string
-	ns     *testbed.Namespace
-	load   testbed.Load
-	result *testbed.LoadResult
-}
-
-// drive starts all streams. wait logs their results and returns the number of failed queries.
-func drive(t *testing.T, streams []*stream) (wait func() (failed int)) {
-	t.Helper()
-	var wg sync.WaitGroup
-	for _, s := range streams {
-		wg.Go(func() {
-			r, err := s.load.Run(t.Context(), s.ns)
-			if err != nil {
-				t.Errorf("%s: %v", s.name, err)
-			}
-			s.result = r
-		})
-	}
-	return func() int {
-		wg.Wait()
-		sent, failed := 0, 0
-		for _, s := range streams {
-			t.Logf("%-22s %v", s.name, s.result)
-			sent, failed = sent+s.result.Sent, failed+s.result.Failed()
-		}
-		t.Logf("%d of %d failed", failed, sent)
-		return failed
-	}
-}
-
-// after sleeps until d after start.
-func after(start time.Time, d time.Duration) { time.Sleep(time.Until(start.Add(d))) }
-
-// cachedLoad queries cachedName, with the timeout of libc.
-func cachedLoad(server netip.AddrPort, rate, queries int) testbed.Load {
-	return testbed.Load{Server: server, Names: []string{cachedName}, Rate: rate, Queries: queries, Timeout: 5 * time.Second}
-}
-
-// uncachedLoad is like cachedLoad with a new external name for each query.
-func uncachedLoad(server netip.AddrPort, rate, queries int) testbed.Load {
-	l := cachedLoad(server, rate, queries)
-	l.Names, l.Unique = []string{"uncached.example.com."}, true
-	return l
-}
-
-// uncachedQueries returns how many queries of an uncachedLoad have reached n.dns.
-func (n *node) uncachedQueries() (sum int) {
-	n.t.Helper()
-	for _, pod := range n.dns {
-		counts, err := pod.Counts()
-		must(n.t, err)
-		for q, count := range counts {
-			if strings.HasSuffix(q.Name, ".uncached.example.com.") {
-				sum += count
-			}
-		}
-	}
-	return sum
-}
-
-// streamsOver returns one stream of the load for each path.
-func streamsOver(paths []clientPath, load testbed.Load) (streams []*stream) {
-	for i, p := range paths {
-		s := &stream{name: fmt.Sprintf("%v %v %s", p, load.Server.Addr(), load.Names[0]), ns: p.ns, load: load}
-		s.load.TCP = p.network == "tcp"
-		if load.Unique { // or the streams would share their upstream queries
-			s.load.Names = []string{fmt.Sprint(i, ".", load.Names[0])}
-		}
-		streams = append(streams, s)
-	}
-	return streams
-}
-
-// TestNodeFailOpen checks that all clients reach kube-dns while the daemon is dead or hung, and
-// that it intercepts again afterwards.
-func TestNodeFailOpen(t *testing.T) {
-	t.Parallel()
-	const rate = 20
-	for name, tt := range map[string]struct {
-		fail     func(*daemon) // returns once the kernel must have failed open
-		graceful bool          // otherwise queries sent until then may be lost
-	}{
-		"SIGTERM": {(*daemon).stop, true},
-		"SIGKILL": {(*daemon).kill, false},
-		"SIGSTOP": {func(d *daemon) { d.signal(syscall.SIGSTOP); time.Sleep(heartbeatTimeout * 5 / 4) }, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			forEachFamily(t, func(t *testing.T, f family) {
-				n := newNode(t)
-				d := n.start("a", intercepting(n)...)
-				servers := []netip.AddrPort{f.clusterIP, f.linkLocal}
-				var streams []*stream
-				for _, server := range servers {
-					hits := cachedLoad(server, rate, 4*rate)
-					hits.Sockets = 4
-					streams = append(streams, streamsOver(n.clientPaths()[:1], hits)...)
-					streams = append(streams, streamsOver(n.clientPaths(), uncachedLoad(server, rate, 4*rate))...)
-				}
-				start := time.Now()
-				wait := drive(t, streams)
-				time.Sleep(500 * time.Millisecond)
-				tt.fail(d)
-				failedOpen := time.Since(start)
-				for _, server := range servers {
-					for _, p := range n.clientPaths() {
-						p.expect(t, server, "api.example.com.", "192.0.2.2")
-					}
-				}
-				if name == "SIGSTOP" {
-					d.signal(syscall.SIGCONT)
-				} else {
-					d = n.start("b", intercepting(n)...)
-				}
-				defer d.stop()
-				wait()
-				for _, s := range streams {
-					if late := s.result.FailedAfter(failedOpen); late > 0 || tt.graceful && s.result.Failed() > 0 {
-						t.Errorf("%s: %d queries failed, %d of them after fail-open", s.name, s.result.Failed(), late)
-					}
-				}
-				await(t, "interception to resume", func() bool { return n.intercepted(n.pod, f.clusterIP) })
-			})
-		})
-	}
-}
-
-// TestNodeOneCoreDNSHangs checks that no query is lost while one of two endpoints is unresponsive:
-// neither the first query of a pod, nor TCP, nor a miss from the host network.
-func TestNodeOneCoreDNSHangs(t *testing.T) {
-	t.Parallel()
-	forEachFamily(t, func(t *testing.T, f family) {
-		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		var newPods []clientPath
-		for i := range 8 {
-			newPods = append(newPods, clientPath{testenv.AddPod(t, n.Testbed, fmt.Sprint("new-", i)).Namespace, []string{"udp", "tcp"}[i%2]})
-		}
-		first := cachedLoad(f.clusterIP, 1, 1)
-		first.Names = []string{"cart.default.svc.cluster.local."}
-		streams := append(streamsOver(newPods, first), streamsOver(n.clientPaths(), uncachedLoad(f.clusterIP, 5, 8))...)
-
-		d := n.start("a", intercepting(n)...)
-		must(t, n.dns[0].Hang())
-		if failed := drive(t, streams)(); failed > 0 {
-			t.Errorf("%d queries failed", failed)
-		}
-		d.stop()
-
-		t.Log("without dnsguard:")
-		for _, s := range streams {
-			s.load.Timeout = time.Second
-		}
-		if drive(t, streams)() == 0 {
-			t.Error("no query failed without dnsguard")
-		}
-	})
-}
 
 // TestNodeCoreDNSOutage checks that what getaddrinfo resolved before a total outage still resolves
 // after all TTLs and leases have expired. That takes stale NXDOMAINs for the search list.
@@ -218,39 +62,6 @@ func TestNodeCoreDNSOutage(t *testing.T) {
 	}
 }
 
-// resolveAll looks up four names from each namespace: with glibc over UDP and TCP, and with musl.
-func (n *node) resolveAll(when string, f family, from []*testbed.Namespace, options ...string) {
-	n.t.Helper()
-	names := map[string]string{"cart": "10.96.7.5", "db.pay": "10.96.7.6", "db.pay.svc.cluster.local": "10.96.7.6", "api.example.com": "192.0.2.2"}
-	var (
-		wg              sync.WaitGroup
-		mu              sync.Mutex
-		resolved, total int
-		slowest         time.Duration
-	)
-	lookup := func(libc testbed.Libc, ns *testbed.Namespace, options ...string) {
-		for name, want := range names {
-			start := time.Now()
-			got := n.getaddrinfo(libc, ns, f.clusterIP, name, options...)
-			mu.Lock()
-			total, slowest = total+1, max(slowest, time.Since(start))
-			if got == want {
-				resolved++
-			} else {
-				n.t.Errorf("%s: %s %v in %v: %s = %s, want %s", when, libc, options, ns, name, got, want)
-			}
-			mu.Unlock()
-		}
-	}
-	for _, ns := range from {
-		wg.Go(func() { lookup(testbed.Glibc, ns, options...) })
-		wg.Go(func() { lookup(testbed.Glibc, ns, append([]string{"use-vc"}, options...)...) })
-		wg.Go(func() { lookup(testbed.Musl, ns, options...) })
-	}
-	wg.Wait()
-	n.t.Logf("%s: %d of %d resolved, the slowest in %v", when, resolved, total, slowest.Round(time.Millisecond))
-}
-
 // TestNodeDeadForwarder kills the resolver behind CoreDNS while a neighbour queries new names. An
 // expired name must be served stale. CoreDNS itself is healthy, so leases must still be revoked.
 func TestNodeDeadForwarder(t *testing.T) {
@@ -274,58 +85,394 @@ func TestNodeDeadForwarder(t *testing.T) {
 	})
 }
 
-// TestNodeCutOff breaks only the node's path to CoreDNS. Stale answers would then be worse than no
-// cache, so pods must be bypassed.
-func TestNodeCutOff(t *testing.T) {
+// During an outage the listener serves stale answers, and SERVFAIL for names that are
+// not cached.
+func TestNodeWithoutUpstreams(t *testing.T) {
 	t.Parallel()
-	forEachFamily(t, func(t *testing.T, f family) {
-		const name, oldAddr, newAddr = "a.moving.test", "192.0.2.10", "192.0.2.11"
-		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		n.external.Server.SetZones(testbed.ExternalZone(), wildcardZone(t, "moving.test.", 5, oldAddr))
-		d := n.start("a", intercepting(n)...)
-		defer d.stop()
-		lookups := 0
-		moved := func(options ...string) bool {
-			lookups++
-			got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, f.clusterIP, name, append(options, "attempts:1")...)
-			if got != oldAddr && got != newAddr {
-				t.Errorf("lookup %d %v failed: %s", lookups, options, got)
+	for name, fail := range map[string]func(*node) error{
+		"no endpoints": func(n *node) error {
+			n.update(func(c *cluster) { c.removeEndpoint(n.dns[0]); c.removeEndpoint(n.dns[1]) })
+			return errors.Join(n.DNS.SetEndpoints(), n.dns[0].Crash(), n.dns[1].Crash())
+		},
+		"all dead": func(n *node) error { return errors.Join(n.dns[0].Kill(), n.dns[1].Kill()) },
+		"all unresponsive": func(n *node) error {
+			return errors.Join(n.dns[0].Server.SetFaults(testbed.Faults{Unresponsive: true}), n.dns[1].Server.SetFaults(testbed.Faults{Unresponsive: true}))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t)
+			n.t = t
+			d := n.start("a", `cache: {zones: {".": {positive: 1s}}}`)
+			defer d.stop()
+			const short = "soon.example.com."
+			if m := n.reply("udp", listen4, short, dns.TypeA); len(m.Answer) == 0 {
+				t.Fatal("no answer before the outage")
 			}
-			return got == newAddr
-		}
-		moved()
-
-		restore := n.admitOnlyPods()
-		n.external.Server.SetZones(testbed.ExternalZone(), wildcardZone(t, "moving.test.", 5, newAddr))
-		took := await(t, "the new address", func() bool {
-			time.Sleep(200 * time.Millisecond)
-			overTCP := moved("use-vc")
-			return moved() && overTCP
+			if err := fail(n); err != nil {
+				t.Fatal(err)
+			}
+			<-time.After(1200 * time.Millisecond) // let the entry expire
+			if m := n.reply("udp", listen4, short, dns.TypeA); m.Rcode != dns.RcodeSuccess || len(m.Answer) == 0 || extendedError(m) != int(dns.ExtendedErrorCodeStaleAnswer) {
+				t.Errorf("not a stale answer: %v", m)
+			}
+			if m := n.reply("udp", listen4, "unknown.example.com.", dns.TypeA); m.Rcode != dns.RcodeServerFailure || extendedError(m) < 0 {
+				t.Errorf("not SERVFAIL with a reason: %v", m)
+			}
+			if d.metric("dnsguard_cache_hits_total", `kind="stale"`) == 0 {
+				t.Error("stale answers are not counted")
+			}
+			if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
+				t.Errorf("/readyz: %s", body) // a restart would not help
+			}
 		})
-		t.Logf("the new address after %v and %d lookups", took.Round(100*time.Millisecond), lookups)
-		if took > 10*time.Second {
-			t.Error("want it within 10 s")
-		}
-		await(t, "/readyz to name the cause", func() bool { return strings.Contains(d.get("/readyz"), "answers pods but not this node") })
+	}
+}
 
-		restore()
-		d.awaitReady()
-		await(t, "interception to resume", func() bool { return n.intercepted(n.pod, f.clusterIP) })
+// With serve_stale, CoreDNS answers with TTL 0 whenever a name is queried less often than it expires.
+func TestOutageAfterServeStale(t *testing.T) {
+	t.Parallel()
+	const ttl = time.Second
+	n := newCoreDNSNode(t, strings.Replace(testbed.KubeadmCorefile, "cache 30 {", "cache 1 {\nserve_stale", 1))
+	n.setEndpoints(n.dns[0]) // so that every query meets the same cache
+	n.startIf(true)
+	names := map[string]string{"api.example.com": "192.0.2.2", "v4only.example.com": "192.0.2.3", "www.example.com": "192.0.2.1 2001:db8::1"}
+	lookUp := func(when string, libc testbed.Libc) {
+		for name, want := range names {
+			if got := n.getaddrinfo(libc, n.pod.Namespace, clusterIP4, name); got != want {
+				t.Errorf("%s: %s: %s = %s, want %s", when, libc, name, got, want)
+			}
+		}
+	}
+	lookUp("at first", testbed.Glibc)
+	time.Sleep(2 * ttl)
+	lookUp("after the TTL", testbed.Glibc)
+
+	n.crashDNS()
+	lookUp("in the outage", testbed.Glibc)
+	lookUp("in the outage", testbed.Musl)
+}
+
+// CoreDNS answers the AAAA query for an IPv4-only ExternalName without an SOA record. musl needs
+// that response during an outage too.
+func TestStaleExternalName(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	n.update(func(c *cluster) { c.services["default/ext"] = testbed.ServiceSpec{ExternalName: "v4only.example.com"} })
+	await(t, "CoreDNS to load the Service", func() bool { return n.coreDNSReturns(serviceName("ext"), "192.0.2.3") })
+	n.start("dnsguard", intercepting(n)...)
+	check := func(when string) {
+		if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "ext"); got != "192.0.2.3" {
+			t.Errorf("%s the outage: %s", when, got)
+		}
+	}
+	check("before")
+	for _, d := range n.dns {
+		must(t, d.Hang())
+	}
+	check("during")
+}
+
+// CoreDNS returns NOERROR without addresses if it cannot resolve an ExternalName's target.
+func TestExternalNameWithFailingResolver(t *testing.T) {
+	t.Parallel()
+	withControl(t, func(t *testing.T, guarded bool) {
+		const services, addr = 12, "192.0.2.7"
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		n.publish("db A " + addr)
+		n.update(func(c *cluster) {
+			for i := range services {
+				c.services[fmt.Sprint("default/ext", i)] = testbed.ServiceSpec{ExternalName: "db.test"}
+			}
+		})
+		await(t, "CoreDNS to load the Services", func() bool { return n.coreDNSReturns(serviceName("ext11"), addr) })
+		n.startIf(guarded)
+		if failed := n.lookUpAll("ext%d", services, addr); failed > 0 {
+			t.Fatalf("%d lookups failed before the fault", failed)
+		}
+
+		must(t, n.external.Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}))
+		time.Sleep(shortTTL + time.Second)
+		want := map[bool]int{false: services, true: 0}[guarded]
+		if failed := n.lookUpAll("ext%d", services, addr); failed != want {
+			t.Errorf("%d of %d lookups failed, want %d", failed, services, want)
+		}
+
+		n.publish("")
+		must(t, n.external.Server.SetFaults(testbed.Faults{}))
+		t.Logf("the deleted target disappeared after %v", n.lag(serviceName("ext0"), "NOERROR"))
 	})
 }
 
-// TestNodeSlowCoreDNS checks that no query fails if CoreDNS is slower than the probes' timeout.
-func TestNodeSlowCoreDNS(t *testing.T) {
+// The template plugin returns NOERROR and a bare CNAME record if it cannot resolve the target.
+func TestAliasWithFailingResolver(t *testing.T) {
 	t.Parallel()
-	n := newNode(t)
+	const template = `template IN ANY corp {
+		answer "{{ .Name }} 1 IN CNAME db.test."
+	}
+	errors`
+	withControl(t, func(t *testing.T, guarded bool) {
+		const aliases, addr = 2, "192.0.2.7"
+		n := newCoreDNSNode(t, strings.NewReplacer("errors", template, "cache 30", "cache 1").Replace(testbed.KubeadmCorefile))
+		n.publish("db A " + addr)
+		n.startIf(guarded)
+		if failed := n.lookUpAll("db%d.corp", aliases, addr); failed > 0 {
+			t.Fatalf("%d lookups failed before the fault", failed)
+		}
+
+		must(t, n.external.Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}))
+		time.Sleep(2 * time.Second) // for CoreDNS's cache, and then dnsguard's
+		want := map[bool]int{false: aliases, true: 0}[guarded]
+		if failed := n.lookUpAll("db%d.corp", aliases, addr); failed != want {
+			t.Errorf("%d of %d lookups failed, want %d", failed, aliases, want)
+		}
+	})
+}
+
+func TestPortChangeDuringOutage(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	n.corefile = "" // or the watch would supply the answer, whether or not it was still cached
+	n.startIf(true)
+	lookup := func(name string) string { return n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name) }
+	before := lookup("echo")
+	lookup("cart")
+	must(t, n.dns[0].Crash())
+	must(t, n.dns[1].Crash())
+	n.update(func(c *cluster) {
+		c.services["default/echo"] = testbed.ServiceSpec{ClusterIPs: c.services["default/echo"].ClusterIPs, Port: 8080}
+		delete(c.services, "default/cart")
+	})
+	await(t, "the deleted Service to disappear", func() bool { return lookup("cart") != "10.96.7.5" })
+	if got := lookup("echo"); got != before || strings.HasPrefix(got, "EAI") {
+		t.Errorf("got %s, before the change %s", got, before)
+	}
+}
+
+// CoreDNS rejects a broken Corefile on reload and keeps running. Its pods crash when they next restart.
+func TestBrokenCorefile(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	denied, late := n.addPod("default/denied"), n.addPod("default/late")
+	n.denyEgress(denied.IP4)
 	d := n.start("a", withShortLease(n)...)
 	defer d.stop()
-	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
-	for _, pod := range n.dns {
-		must(t, pod.Server.SetFaults(testbed.Faults{Delay: 1600 * time.Millisecond}))
+	answered := func(pod *testbed.Pod, timeout time.Duration) bool {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		defer cancel()
+		_, err := testbed.Query(ctx, pod.Namespace, "udp", clusterIP4, serviceName("cart"), dns.TypeA)
+		return err == nil
 	}
-	if failed := drive(t, streamsOver(n.clientPaths(), uncachedLoad(clusterIP4, 5, 25)))(); failed > 0 {
-		t.Errorf("%d queries failed", failed)
+	ipv4, clients := family{clusterIP4, linkLocal4}, []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace}
+	n.resolveAll("before the change", ipv4, clients)
+	leased := time.Now()
+	if answered(denied, time.Second) {
+		t.Fatal("the denied pod was answered")
 	}
-	t.Logf("CoreDNS received %d", n.uncachedQueries())
+
+	next := d.proc.ScratchPath("Corefile")
+	must(t, os.WriteFile(next, []byte(strings.Replace(n.corefile, "kubernetes", "kubernets", 1)), 0o600))
+	must(t, os.Rename(next, d.proc.ScratchPath("etc/coredns/Corefile")))
+	d.awaitWarning("plugin kubernets")
+	if n.intercepted(n.pod, clusterIP4) || n.intercepted(late, clusterIP4) {
+		t.Error("queries are intercepted while kube-dns answers")
+	}
+	after(leased, idleTime)
+
+	start := time.Now()
+	n.crashDNS()
+	await(t, "a stale answer", func() bool { return answered(n.pod, 100*time.Millisecond) })
+	t.Logf("queries failed for the first %v of the outage", time.Since(start).Round(10*time.Millisecond))
+	d.awaitWarning("only because kube-dns is down: Corefile:7: plugin kubernets")
+	n.resolveAll("in the outage", ipv4, clients, "timeout:1", "attempts:1")
+	for _, pod := range []*testbed.Pod{denied, late} {
+		if answered(pod, 500*time.Millisecond) {
+			t.Errorf("%v was answered, but has never been allowed", pod)
+		}
+	}
+}
+
+// forEachOutage runs test as parallel subtests for the two ways in which CoreDNS fails while its pods
+// remain endpoints. Calling fail makes all of a node's DNS pods fail.
+func forEachOutage(t *testing.T, test func(t *testing.T, fail func(*node))) {
+	t.Helper()
+	for name, fault := range map[string]func(*testbed.DNSPod) error{"hang": (*testbed.DNSPod).Hang, "crash": (*testbed.DNSPod).Crash} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, func(n *node) {
+				for _, pod := range n.dns {
+					must(n.t, fault(pod))
+				}
+			})
+		})
+	}
+}
+
+// TestNewServicesDuringOutage looks up Services for the first time right after CoreDNS has failed,
+// before dnsguard can have noticed.
+func TestNewServicesDuringOutage(t *testing.T) {
+	t.Parallel()
+	lookups := []struct {
+		libc       testbed.Libc
+		name, want string
+	}{
+		{testbed.Glibc, "echo", "10.96.7.1 fd00:10:96::7:1"},
+		{testbed.Glibc, "db.pay", "10.96.7.6"},
+		{testbed.Musl, "kubernetes", "10.96.0.1"},
+		{testbed.Musl, "cart.default.svc.cluster.local", "10.96.7.5"},
+	}
+	forEachOutage(t, func(t *testing.T, fail func(*node)) {
+		withControl(t, func(t *testing.T, guarded bool) {
+			n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+			if n.startIf(guarded); guarded {
+				n.awaitCut(serviceName("org")) // the pod has a lease, and the watch has synced
+			}
+			for _, l := range lookups {
+				libcProgram(t, l.libc) // compiling it later would give dnsguard time to notice
+			}
+			fail(n)
+			var wg sync.WaitGroup
+			for _, l := range lookups {
+				wg.Go(func() {
+					want := map[bool]string{true: l.want, false: "EAI_AGAIN"}[guarded]
+					if got := n.getaddrinfo(l.libc, n.pod.Namespace, clusterIP4, l.name, "timeout:3", "attempts:1"); got != want {
+						t.Errorf("%s: %s = %s, want %s", l.libc, l.name, got, want)
+					}
+				})
+			}
+			wg.Wait()
+		})
+	})
+}
+
+// TestAnswersFromWatch checks that the watch's answers are marked as stale and not stored, and which
+// names and pods get none.
+func TestAnswersFromWatch(t *testing.T) {
+	t.Parallel()
+	const timeout = 3 * time.Second // well beyond the stale timer
+	forEachOutage(t, func(t *testing.T, fail func(*node)) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile, func(c *cluster) {
+			c.services["default/set"] = testbed.ServiceSpec{Hosts: map[string]string{"a": "10.244.9.3"}}
+			c.services["default/ext"] = testbed.ServiceSpec{ExternalName: "api.example.com"}
+		})
+		denied := n.addPod("default/denied")
+		n.denyEgress(denied.IP4)
+		d := n.startIf(true)
+		await(t, "dnsguard to deny the pod", func() bool {
+			n.tryQuery(denied, "udp", clusterIP4, cachedName, dns.TypeA, 200*time.Millisecond)
+			return d.metric("dnsguard_intercept_bypassed_total", `reason="denied"`) > 0
+		})
+		n.awaitCut(serviceName("org"))
+		fail(n)
+
+		var wg sync.WaitGroup
+		for _, tt := range []struct {
+			name           string
+			qtype          uint16
+			rcode, answers int
+		}{
+			{"cart", dns.TypeA, dns.RcodeSuccess, 1},
+			{"cart", dns.TypeAAAA, dns.RcodeSuccess, 0},
+			{"missing", dns.TypeA, dns.RcodeNameError, 0},
+		} {
+			wg.Go(func() {
+				for range 3 { // a stored answer would come back as a fresh one
+					m := n.tryQuery(n.pod, "udp", clusterIP4, serviceName(tt.name), tt.qtype, answerTime)
+					if m == nil || m.Rcode != tt.rcode || len(m.Answer) != tt.answers || !isFromWatch(m) {
+						t.Errorf("%+v: want that with TTL 5 and the extended error Stale, got\n%v", tt, m)
+					}
+				}
+			})
+		}
+		for _, name := range []string{"set", "a.set", "ext"} {
+			wg.Go(func() {
+				if m := n.tryQuery(n.pod, "udp", clusterIP4, serviceName(name), dns.TypeA, timeout); !isFailure(m) {
+					t.Errorf("%s does not follow from its Service, but got\n%v", name, m)
+				}
+			})
+		}
+		for _, network := range []string{"udp", "tcp"} {
+			wg.Go(func() {
+				if m := n.tryQuery(denied, network, clusterIP4, serviceName("echo"), dns.TypeA, timeout); m != nil {
+					t.Errorf("over %s the denied pod got\n%v", network, m)
+				}
+			})
+		}
+		wg.Wait()
+	})
+}
+
+// isFromWatch reports whether m has one record with TTL 5, and is marked as stale.
+func isFromWatch(m *dns.Msg) bool {
+	records := slices.Concat(m.Answer, m.Ns)
+	return len(records) == 1 && records[0].Header().Ttl == 5 && extendedError(m) == int(dns.ExtendedErrorCodeStaleAnswer)
+}
+
+// lookUpWithNodeDomain resolves name in one attempt, with node.example at the end of the search list.
+func (n *node) lookUpWithNodeDomain(libc testbed.Libc, name, timeout string) string {
+	n.t.Helper()
+	resolvConf := strings.Replace(testbed.ResolvConf(clusterIP4.Addr(), "default", timeout, "attempts:1"), "\n", " node.example\n", 1)
+	stub, err := testbed.StartStub(n.pod.Namespace, testbed.Command{Path: libcProgram(n.t, libc)}, resolvConf)
+	must(n.t, err)
+	stub.Timeout = eventually
+	out, err := stub.Lookup(name)
+	must(n.t, err)
+	must(n.t, stub.Close())
+	result, _, _ := strings.Cut(out, "\n")
+	return result
+}
+
+// A Service's full name has only four dots, so it is first tried in the node's domain, as on EKS.
+func TestFullServiceNameDuringOutage(t *testing.T) {
+	t.Parallel()
+	forEachOutage(t, func(t *testing.T, fail func(*node)) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		n.startIf(true)
+		n.awaitCut(serviceName("org"))
+		fail(n)
+		for libc, tt := range map[testbed.Libc]struct{ name, want string }{
+			testbed.Glibc: {"db.pay.svc.cluster.local", "10.96.7.6"},
+			testbed.Musl:  {"cart.default.svc.cluster.local", "10.96.7.5"},
+		} {
+			if got := n.lookUpWithNodeDomain(libc, tt.name, "timeout:30"); got != tt.want {
+				t.Errorf("%s: %s = %s, want %s", libc, tt.name, got, tt.want)
+			}
+		}
+	})
+}
+
+// glibc skips a search domain that returns SERVFAIL, but not one that times out or is refused. That
+// step must get the same error during an outage.
+func TestFailingSearchDomainDuringOutage(t *testing.T) {
+	t.Parallel()
+	const name, addr = "db.test", "192.0.2.7"
+	forEachOutage(t, func(t *testing.T, fail func(*node)) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile+"node.example {\ntemplate ANY ANY {\nrcode SERVFAIL\n}\n}\n")
+		n.publish("db A " + addr)
+		d := n.start("a", intercepting(n)...)
+		lookUp := func(timeout string) string {
+			t.Helper()
+			return n.lookUpWithNodeDomain(testbed.Glibc, name, timeout)
+		}
+		check := func(when string) {
+			t.Helper()
+			// The stub is killed before glibc's timeout, so a lookup that waits for it fails the test.
+			if got := lookUp("timeout:30"); got != addr {
+				t.Errorf("%s: got %s, want %s", when, got, addr)
+			}
+		}
+		check("before the outage")
+		if n.count(name+".node.example", dns.TypeA) == 0 {
+			t.Fatal("glibc did not try the node's domain")
+		}
+		time.Sleep(shortTTL + time.Second) // of the address and of the cached failure
+
+		fail(n)
+		check("at the start of the outage")
+		check("later in the outage")
+		d.stop()
+		if got := lookUp("timeout:1"); got != "EAI_AGAIN" {
+			t.Errorf("without dnsguard: got %s, want EAI_AGAIN", got)
+		}
+	})
 }

@@ -1,88 +1,167 @@
 //go:build linux && system
 
+// dnsguard beside other network plugins, proxies and DNS servers.
+
 package node
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/netip"
+	"os/exec"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
-	"github.com/vishvananda/netlink"
+	"github.com/google/go-cmp/cmp"
+	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// vethOf returns the name of the node's end of a pod's veth.
-func vethOf(p *testbed.Pod) string { return fmt.Sprintf("veth%d", p.IP4.As4()[3]) }
-
-// runIP runs ip(8) on the node.
-func (n *node) runIP(format string, args ...any) {
+// meshAnswers returns what the pod gets for various names, without TTLs.
+func (n *node) meshAnswers(server netip.AddrPort) map[string]string {
 	n.t.Helper()
-	n.run("ip", strings.Fields(fmt.Sprintf(format, args...))...)
-}
-
-func linkAttrs(t *testing.T, ns *testbed.Namespace, name string) *netlink.LinkAttrs {
-	t.Helper()
-	var l netlink.Link
-	must(t, ns.Do(func() (err error) { l, err = netlink.LinkByName(name); return err }))
-	return l.Attrs()
-}
-
-// declareLocal makes the API show that DNS pods run on this node.
-func (n *node) declareLocal(pods ...*testbed.DNSPod) {
-	n.update(func(c *cluster) {
-		for _, d := range pods {
-			c.setEndpoint(d, "{ready: true}, nodeName: "+testbed.NodeName)
-			c.pods = append(c.pods, clusterPod{name: d.Name, namespace: "kube-system", pod: d.Pod})
-		}
-	})
-}
-
-// queryEach queries each server for cachedName, over UDP and over TCP in each round. It returns how
-// many queries were answered, and how many reached kube-dns.
-func (n *node) queryEach(pod *testbed.Pod, servers []netip.AddrPort, rounds int) (answered, forwarded int) {
-	before := n.upstreamQueries()
-	for range rounds {
-		for _, server := range servers {
-			for _, network := range []string{"udp", "tcp"} {
-				if n.query(pod.Namespace, network, server, cachedName) == nil {
-					answered++
-				}
+	ctx, cancel := context.WithTimeout(n.t.Context(), eventually)
+	defer cancel()
+	answers := map[string]string{}
+	for name, qtype := range map[string]uint16{
+		"cart.default.svc.cluster.local.":             dns.TypeA,
+		"db.mesh.internal.":                           dns.TypeA,
+		"db.mesh.internal.default.svc.cluster.local.": dns.TypeA,
+		"echo.default.svc.cluster.local.":             dns.TypeAAAA,
+		"db.pay.svc.cluster.local.":                   dns.TypeAAAA, // NODATA
+		"_http._tcp.db.pay.svc.cluster.local.":        dns.TypeSRV,
+		"6.7.96.10.in-addr.arpa.":                     dns.TypePTR,
+		"www.example.com.":                            dns.TypeA, // CNAME
+		"www.example.com.default.svc.cluster.local.":  dns.TypeA,
+		"missing.example.com.":                        dns.TypeA,
+		"text.example.com.":                           dns.TypeTXT, // truncated over UDP
+	} {
+		for _, network := range []string{"udp", "tcp"} {
+			m, err := testbed.Query(ctx, n.pod.Namespace, network, server, name, qtype)
+			must(n.t, err)
+			for _, rr := range m.Answer {
+				rr.Header().Ttl = 0
 			}
+			answers[network+" "+name] = fmt.Sprintf("%s tc=%t %v", dns.RcodeToString[m.Rcode], m.Truncated, m.Answer)
 		}
 	}
-	return answered, n.upstreamQueries() - before
-}
-
-// awaitCached waits until the pod is served from the cache, at every address and over both transports.
-func (n *node) awaitCached(pod *testbed.Pod) {
-	n.t.Helper()
-	await(n.t, pod.Name+" to be served from the cache", func() bool {
-		answered, forwarded := n.queryEach(pod, n.servers(), 1)
-		return answered == 2*len(n.servers()) && forwarded == 0
-	})
-}
-
-// routeThroughGateway replaces the node's routes to its pods with one through a gateway, which
-// delivers to their veths.
-func (n *node) routeThroughGateway() {
-	n.t.Helper()
-	n.runIP("link add join0 up type veth peer join1")
-	n.runIP("link set join1 up")
-	var rules strings.Builder
-	for _, p := range n.cluster.pods {
-		for family, addr := range map[string]netip.Addr{"ip": p.pod.IP4, "ip6": p.pod.IP6} {
-			if !addr.IsValid() {
-				continue
-			}
-			gateway := map[string]string{"ip": "100.64.0.1", "ip6": "fe80::1"}[family]
-			n.runIP("neighbour replace %s lladdr 0a:58:00:00:00:01 dev join0", gateway)
-			n.runIP("route replace %v via %s dev join0 onlink", addr, gateway)
-			fmt.Fprintf(&rules, "%s daddr %v ether daddr set %v fwd to %s\n", family, addr, linkAttrs(n.t, p.pod.Namespace, "eth0").HardwareAddr, vethOf(p.pod))
+	for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
+		for _, name := range []string{"cart", "echo", "db.pay", "db.mesh.internal", "api.example.com", "missing"} {
+			answers[string(libc)+" "+name] = n.getaddrinfo(libc, n.pod.Namespace, server, name)
 		}
 	}
-	nft(n.t, n.Node.Namespace, "table netdev gateway { chain in { type filter hook ingress device join1 priority 0\n"+rules.String()+"}; }")
+	return answers
+}
+
+// meshLoad sends queries for 3 s, runs event half a second in, and counts the failures.
+// None of the names is in the sidecar's table.
+func (n *node) meshLoad(server netip.AddrPort, event func()) (failed, sent int) {
+	n.t.Helper()
+	known, unique := []string{"db.pay.svc.cluster.local."}, []string{"uncached.example.com."}
+	loads := []testbed.Load{
+		{Rate: 30, Names: known, Sockets: 4},
+		{Rate: 30, Names: known},
+		{Rate: 10, Names: known, TCP: true},
+		{Rate: 10, Names: unique, Unique: true, Sockets: 4},
+	}
+	results, errs := make([]*testbed.LoadResult, len(loads)), make([]error, len(loads))
+	var wg sync.WaitGroup
+	for i, load := range loads {
+		load.Server, load.Queries, load.Timeout = server, 3*load.Rate, 4*time.Second
+		wg.Go(func() { results[i], errs[i] = load.Run(n.t.Context(), n.pod.Namespace) })
+	}
+	time.Sleep(500 * time.Millisecond)
+	event()
+	wg.Wait()
+	must(n.t, errors.Join(errs...))
+	for i, r := range results {
+		if r.Failed() > 0 {
+			n.t.Logf("load %d: %v", i, r)
+		}
+		failed, sent = failed+r.Failed(), sent+r.Sent
+	}
+	return failed, sent
+}
+
+// TestIstio runs a pod with Istio's traffic capture, with and without DNS capture,
+// on a node with dnsguard and on a control node.
+func TestIstio(t *testing.T) {
+	t.Parallel()
+	testenv.Require(t)
+	for _, captureDNS := range []bool{true, false} {
+		t.Run(fmt.Sprint("capture=", captureDNS), func(t *testing.T) {
+			t.Parallel()
+			forEachFamily(t, func(t *testing.T, f family) { testIstio(t, f.clusterIP, captureDNS) })
+		})
+	}
+}
+
+func testIstio(t *testing.T, server netip.AddrPort, captureDNS bool) {
+	control, n := newCoreDNSNode(t, testbed.KubeadmCorefile), newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.start("first", intercepting(n)...)
+	control.injectSidecar(server, captureDNS)
+	n.injectSidecar(server, captureDNS)
+
+	want := control.meshAnswers(server)
+	if got := want["glibc db.mesh.internal"]; (got == "240.240.0.1") != captureDNS {
+		t.Fatalf("the ServiceEntry resolves to %s on the control node", got)
+	}
+	for _, cache := range []string{"cold", "warm"} {
+		if diff := cmp.Diff(want, n.meshAnswers(server)); diff != "" {
+			t.Errorf("answers with a %s cache (-control +dnsguard):\n%s", cache, diff)
+		}
+	}
+	const repeated = "v4only.example.com."
+	for _, network := range []string{"udp", "tcp"} {
+		must(t, n.query(n.pod.Namespace, network, server, repeated))
+		before := n.count(repeated, dns.TypeA)
+		for range 20 {
+			must(t, n.query(n.pod.Namespace, network, server, repeated))
+		}
+		if got := n.count(repeated, dns.TypeA) - before; got > 1 { // allows for a late retransmission
+			t.Errorf("%d of 20 %s queries for a cached name reached CoreDNS", got, network)
+		}
+	}
+
+	expect := func(what string, tolerated int, event func()) {
+		t.Helper()
+		failed, sent := n.meshLoad(server, event)
+		t.Logf("%s: %d of %d queries failed", what, failed, sent)
+		if failed > tolerated {
+			t.Errorf("%s: want at most %d failures", what, tolerated)
+		}
+	}
+	// A crash loses the misses and TCP connections in flight. Failing closed would lose 80 a second.
+	expect("dnsguard killed", 8, func() {
+		d.kill()
+		time.Sleep(time.Second)
+		d = n.start("restarted", intercepting(n)...)
+	})
+	expect("dnsguard rollout", 0, func() {
+		d.stop()
+		d = n.start("upgraded", intercepting(n)...)
+	})
+	defer d.stop()
+
+	killCoreDNS := func(n *node) func() {
+		return func() {
+			must(t, n.dns[0].Kill())
+			time.Sleep(2 * time.Second) // until the control plane notices
+			n.setEndpoints(n.dns[1])
+		}
+	}
+	expect("CoreDNS pod killed", 0, killCoreDNS(n))
+	failed, sent := control.meshLoad(server, killCoreDNS(control))
+	t.Logf("CoreDNS pod killed, control: %d of %d queries failed", failed, sent)
+	if failed == 0 {
+		t.Error("the control lost no query, so the fault had no effect")
+	}
 }
 
 // TestPodsBehindGateway checks a node whose routes to its pods, including CoreDNS, do not lead to
@@ -112,4 +191,246 @@ func TestPodsBehindGateway(t *testing.T) {
 			}
 		}
 	})
+}
+
+// kube-router's service proxy assigns every ClusterIP to kube-dummy-if, and no socket is bound to
+// them. The node's DNAT rules stand in for IPVS.
+func TestKubeRouterServiceProxy(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	n.run("ip", "link", "add", "kube-dummy-if", "up", "type", "bridge")
+	n.run("ip", "address", "add", clusterIP4.Addr().String(), "dev", "kube-dummy-if")
+	n.run("ip", "route", "replace", "local", clusterIP4.Addr().String(), "dev", "kube-dummy-if", "table", "local", "src", n.Node.IP4.String())
+	for _, p := range n.clientPaths() { // the control
+		p.expect(t, clusterIP4, cachedName, "192.0.2.1")
+	}
+	d := n.start("a", intercepting(n)...)
+	n.expectServed("running", everyPath)
+	if line := d.logged("kube-dummy-if"); line != "" {
+		t.Errorf("want no warning: %s", line)
+	}
+	d.stop()
+	n.expectServed("stopped", noPath)
+}
+
+// kube-dns on GKE is dnsmasq, which accepts 20 TCP connections from the whole cluster.
+func TestDnsmasq(t *testing.T) {
+	t.Parallel()
+	n := newEmptyNode(t)
+	exe, err := exec.LookPath("dnsmasq")
+	if err != nil {
+		testenv.Missing(t, err)
+	}
+	kubeDNS := &testbed.DNSPod{Pod: testenv.AddPod(t, n.Testbed, "dnsmasq")}
+	_, err = kubeDNS.Start(testbed.Command{Path: exe, Args: []string{"--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--address=/cluster.local/10.96.7.7", "--local=/cluster.local/"}})
+	must(t, err)
+	n.pod = n.addPod("default/client")
+	n.setEndpoints(kubeDNS)
+	const name = "db.pay.svc.cluster.local."
+	await(t, "dnsmasq", func() bool { return n.query(n.pod.Namespace, "tcp", clusterIP4, name) == nil })
+
+	for i := range 5 { // they stand for five nodes
+		addr := netip.AddrPortFrom(listen4.Addr(), uint16(1053+i))
+		d := n.start(fmt.Sprint("node-", i), fmt.Sprintf("listen: ['%v']", addr), "guard: {enabled: false}")
+		defer d.stop()
+		for _, network := range []string{"udp", "tcp"} {
+			must(t, n.query(n.pod.Namespace, network, addr, network+"."+name))
+		}
+	}
+	await(t, "all connections to be closed", func() bool { return connectionsAt(t, kubeDNS.Pod) == 0 })
+	must(t, n.query(n.pod.Namespace, "tcp", clusterIP4, name))
+}
+
+// newIPv6OnlyNode is like newCoreDNSNode, but the DNS Service has only its IPv6 address.
+func newIPv6OnlyNode(t *testing.T, corefile string) *node {
+	t.Helper()
+	n := newCoreDNSNode(t, corefile)
+	if !n.IPv6 {
+		testenv.Missing(t, errors.New("the kernel has no IPv6"))
+	}
+	n.update(func(c *cluster) { c.clusterIPs = []netip.AddrPort{clusterIP6} })
+	n.noServiceEnv, n.env = true, []string{"KUBE_DNS_SERVICE_HOST=" + clusterIP6.Addr().String()}
+	return n
+}
+
+// kops adds dns64 to the Corefile of IPv6 clusters. It synthesizes addresses only for queries over IPv6.
+func TestDNS64(t *testing.T) {
+	t.Parallel()
+	n := newIPv6OnlyNode(t, strings.Replace(testbed.KubeadmCorefile, "errors", "errors\ndns64", 1))
+	lookUp := func(when string) {
+		for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
+			if got, want := n.getaddrinfo(libc, n.pod.Namespace, clusterIP6, "v4only.example.com"), "192.0.2.3 64:ff9b::c000:203"; got != want {
+				t.Errorf("%s: %s got %s, want %s", when, libc, got, want)
+			}
+		}
+	}
+	lookUp("without dnsguard")
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	lookUp("with dnsguard")
+	if !n.intercepted(n.pod, clusterIP6) {
+		t.Errorf("queries are not intercepted: %s", d.get("/readyz"))
+	}
+
+	n.update(func(c *cluster) { c.clusterIPs = nil })
+	d.awaitWarning("Corefile:3: dns64")
+	if got, want := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "v4only.example.com"), "192.0.2.3"; got != want {
+		t.Errorf("over IPv4 in a dual-stack cluster: got %s, want %s", got, want)
+	}
+}
+
+// The manifests' default for listen is an IPv4 address.
+func TestIPv6OnlyWithDefaultListen(t *testing.T) {
+	t.Parallel()
+	n := newIPv6OnlyNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", "intercept: {mode: cluster-ip}", "listen: [169.254.20.10]")
+	defer d.stop()
+	for _, from := range []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace} {
+		for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
+			if got, want := n.getaddrinfo(libc, from, clusterIP6, "echo"), "10.96.7.1 fd00:10:96::7:1"; got != want {
+				t.Errorf("%s in %v: got %s, want %s", libc, from, got, want)
+			}
+		}
+	}
+	if ready := d.get("/readyz"); ready != "ok" || !n.intercepted(n.pod, clusterIP6) {
+		t.Errorf("want interception without a warning; /readyz: %s", ready)
+	}
+}
+
+// TestListenerBesideNodeLocal kills the daemon, which leaves dnsguard0 behind, while NodeLocal
+// DNSCache is running, removed and returning.
+func TestListenerBesideNodeLocal(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	install := func() (remove func()) {
+		n.run("ip", "link", "add", "nodelocaldns", "type", "bridge")
+		for _, server := range n.servers() {
+			n.run("ip", "address", "add", server.Addr().String(), "dev", "nodelocaldns", "nodad")
+		}
+		nft(t, n.Node.Namespace, `table inet nodelocal {
+			chain pre { type filter hook prerouting priority raw; th dport 53 fib daddr type local notrack; }
+			chain out { type filter hook output priority raw; th dport 53 fib daddr type local notrack; th sport 53 notrack; }
+		}`)
+		zones := []*testbed.Zone{wildcardZone(t, "nodelocal.example.", 0, "192.0.2.9"), testbed.ClusterZone()}
+		server, err := testbed.NewDNSServer(t.Context(), n.Node.Namespace, zones, n.servers()...)
+		must(t, err)
+		return func() {
+			must(t, server.Close())
+			n.run("ip", "link", "del", "nodelocaldns")
+			nft(t, n.Node.Namespace, "delete table inet nodelocal")
+		}
+	}
+	expectNodeLocal := func() {
+		t.Helper()
+		for _, server := range n.servers() {
+			for _, p := range n.clientPaths() {
+				p.expect(t, server, "a.nodelocal.example.", "192.0.2.9")
+			}
+		}
+	}
+	d := n.start("a", intercepting(n)...)
+	remove := install() // it can bind while dnsguard runs
+	d.awaitWarning("such as NodeLocal DNSCache")
+	d.kill()
+	expectNodeLocal()
+	remove()
+	n.expectServed("NodeLocal removed", noPath)
+
+	n.start("b", intercepting(n)...).kill()
+	defer install()()
+	expectNodeLocal()
+}
+
+// Only NodeLocal DNSCache resolves this name, so an answer shows that the query was not diverted.
+const nodeLocalName, nodeLocalAnswer = "a.nodelocal.example.", "192.0.2.9"
+
+// addNodeLocal assigns the nameserver addresses to an interface and exempts them from tracking, as
+// NodeLocal DNSCache does. It also adds a policy that lets n.pod reach nothing else. The result starts
+// CoreDNS on the node, bound to the wildcard address.
+func (n *node) addNodeLocal(iface string) (start func() *testbed.Process) {
+	n.t.Helper()
+	stub, err := n.AddDNS(n.t.Context(), "stub", wildcardZone(n.t, "nodelocal.example.", 0, nodeLocalAnswer), testbed.ClusterZone())
+	must(n.t, err)
+	n.run("ip", "link", "add", iface, "type", "bridge")
+	for _, server := range n.servers() {
+		n.run("ip", "address", "add", server.Addr().String(), "dev", iface, "nodad")
+	}
+	nft(n.t, n.Node.Namespace, fmt.Sprintf(`table inet nodelocal {
+		chain pre { type filter hook prerouting priority raw; th dport 53 fib daddr type local notrack; }
+		chain out { type filter hook output priority raw; th dport 53 fib daddr type local notrack; th sport 53 notrack; }
+		chain netpol { type filter hook forward priority 0; iifname %q drop; }
+	}`, n.pod.HostLink()))
+	return func() *testbed.Process {
+		log := new(logBuffer)
+		p, err := n.Node.Start(testbed.Command{
+			Path: tool(n.t, "e2e/tools/coredns"), Args: []string{"-conf", "/run/Corefile"}, Stdout: log, Stderr: log,
+			Files: map[string][]byte{"Corefile": fmt.Appendf(nil, ".:53 {\nbind 0.0.0.0\nforward . %v\n}\n", stub.IP4)},
+		})
+		must(n.t, err)
+		await(n.t, "NodeLocal to start", func() bool { return strings.Contains(log.String(), "CoreDNS-") })
+		return p
+	}
+}
+
+// expectNodeLocal checks that NodeLocal DNSCache answers on each path, at every nameserver address.
+func (n *node) expectNodeLocal(when string, paths []clientPath) {
+	n.t.Helper()
+	var answered atomic.Int32
+	var queries sync.WaitGroup
+	for _, server := range n.servers() {
+		for _, p := range paths {
+			queries.Go(func() {
+				if got := p.resolve(server, nodeLocalName); got == nodeLocalAnswer {
+					answered.Add(1)
+				} else {
+					n.t.Errorf("%s: %v to %v: got %s", when, p, server, got)
+				}
+			})
+		}
+	}
+	queries.Wait()
+	n.t.Logf("%s: NodeLocal answered %d of %d queries", when, answered.Load(), len(paths)*len(n.servers()))
+}
+
+// A cache that binds the wildcard address keeps its queries, also after dnsguard has stopped.
+func TestBesideWildcardNodeLocal(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct{ mode, iface string }{
+		"observe":         {"observe", "nodelocaldns"},
+		"cluster-ip":      {"cluster-ip", "nodelocaldns"},
+		"other interface": {"cluster-ip", "dnscache0"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t)
+			n.addNodeLocal(tt.iface)()
+			n.expectNodeLocal("control", n.clientPaths())
+			d := n.start("a", append(intercepting(n), "intercept: {mode: "+tt.mode+"}")...)
+			n.expectNodeLocal("running", n.clientPaths())
+			if line := d.logged("ip link del"); line != "" {
+				t.Errorf("dnsguard advises deleting a working cache's interface: %s", line)
+			}
+			d.stop()
+			n.expectNodeLocal("stopped", n.clientPaths())
+		})
+	}
+}
+
+// The takeover from a killed NodeLocal outlives dnsguard. Pods still reach NodeLocal when it returns.
+func TestNodeLocalReturnsWithoutDaemon(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	start := n.addNodeLocal("nodelocaldns")
+	nodeLocal := start()
+	pod, host := n.clientPaths()[:2], n.clientPaths()[2:]
+	n.expectNodeLocal("control", pod)
+	d := n.start("a", intercepting(n)...)
+	nodeLocal.Kill()
+	d.awaitWarning("ip link del nodelocaldns")
+	d.stop()
+	for _, p := range host {
+		p.expect(t, linkLocal4, cachedName, "192.0.2.1")
+	}
+	start()
+	n.expectNodeLocal("returned", pod)
 }

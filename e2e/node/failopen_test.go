@@ -1,0 +1,444 @@
+//go:build linux && system
+
+// Guarantee: dnsguard fails open on a crash, hang, CPU shortage or upgrade.
+
+package node
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// TestNodeFailOpen checks that all clients reach kube-dns while the daemon is dead or hung, and
+// that it intercepts again afterwards.
+func TestNodeFailOpen(t *testing.T) {
+	t.Parallel()
+	const rate = 20
+	for name, tt := range map[string]struct {
+		fail     func(*daemon) // returns once the kernel must have failed open
+		graceful bool          // otherwise queries sent until then may be lost
+	}{
+		"SIGTERM": {(*daemon).stop, true},
+		"SIGKILL": {(*daemon).kill, false},
+		"SIGSTOP": {func(d *daemon) { d.signal(syscall.SIGSTOP); time.Sleep(heartbeatTimeout * 5 / 4) }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			forEachFamily(t, func(t *testing.T, f family) {
+				n := newNode(t)
+				d := n.start("a", intercepting(n)...)
+				servers := []netip.AddrPort{f.clusterIP, f.linkLocal}
+				var streams []*stream
+				for _, server := range servers {
+					hits := cachedLoad(server, rate, 4*rate)
+					hits.Sockets = 4
+					streams = append(streams, streamsOver(n.clientPaths()[:1], hits)...)
+					streams = append(streams, streamsOver(n.clientPaths(), uncachedLoad(server, rate, 4*rate))...)
+				}
+				start := time.Now()
+				wait := drive(t, streams)
+				time.Sleep(500 * time.Millisecond)
+				tt.fail(d)
+				failedOpen := time.Since(start)
+				for _, server := range servers {
+					for _, p := range n.clientPaths() {
+						p.expect(t, server, "api.example.com.", "192.0.2.2")
+					}
+				}
+				if name == "SIGSTOP" {
+					d.signal(syscall.SIGCONT)
+				} else {
+					d = n.start("b", intercepting(n)...)
+				}
+				defer d.stop()
+				wait()
+				for _, s := range streams {
+					if late := s.result.FailedAfter(failedOpen); late > 0 || tt.graceful && s.result.Failed() > 0 {
+						t.Errorf("%s: %d queries failed, %d of them after fail-open", s.name, s.result.Failed(), late)
+					}
+				}
+				await(t, "interception to resume", func() bool { return n.intercepted(n.pod, f.clusterIP) })
+			})
+		})
+	}
+}
+
+// TestDataplaneFailOpen is TestNodeFailOpen on the model.
+func TestDataplaneFailOpen(t *testing.T) {
+	t.Parallel()
+	const rate = 20
+	for name, tt := range map[string]struct {
+		fail     func(*daemon) // returns once the kernel must have failed open
+		graceful bool
+	}{
+		"SIGTERM": {(*daemon).stop, true},
+		"SIGKILL": {(*daemon).kill, false},
+		"SIGSTOP": {func(d *daemon) { d.signal(syscall.SIGSTOP); time.Sleep(heartbeatTimeout * 5 / 4) }, false},
+	} {
+		for _, l := range []dataplaneLayout{ciliumWith(testbed.AtSocket, testbed.VXLAN), ciliumWith(testbed.InTC, testbed.Native)} {
+			t.Run(fmt.Sprint(name, ",", l), func(t *testing.T) {
+				t.Parallel()
+				n, _ := newDataplaneNode(t, l)
+				theirs := n.attachedPrograms()
+				d := n.start("a", append(intercepting(n), besideDataplane)...)
+				n.awaitServedFromCache(n.pod)
+				var streams []*stream
+				for _, f := range n.families() {
+					hits := cachedLoad(f.clusterIP, rate, 4*rate)
+					hits.Sockets = 4
+					streams = append(streams, streamsOver(n.clientPaths()[:1], hits)...)
+					streams = append(streams, streamsOver(n.clientPaths(), uncachedLoad(f.clusterIP, rate, 4*rate))...)
+				}
+				start := time.Now()
+				wait := drive(t, streams)
+				time.Sleep(500 * time.Millisecond)
+				tt.fail(d)
+				failedOpen := time.Since(start)
+				if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "cart", "attempts:1"); got != "10.96.7.5" {
+					t.Errorf("cart = %s", got)
+				}
+				if name == "SIGSTOP" {
+					d.signal(syscall.SIGCONT)
+				} else {
+					d = n.start("b", append(intercepting(n), besideDataplane)...)
+				}
+				wait()
+				for _, s := range streams {
+					if late := s.result.FailedAfter(failedOpen); late > 0 || tt.graceful && s.result.Failed() > 0 {
+						t.Errorf("%s: %d queries failed, %d of them after fail-open", s.name, s.result.Failed(), late)
+					}
+				}
+				n.awaitServedFromCache(n.pod)
+				d.stop()
+				if n.attachedPrograms() != theirs {
+					t.Errorf("%d programs are attached after the exit, want the dataplane's %d", n.attachedPrograms(), theirs)
+				}
+			})
+		}
+	}
+}
+
+// withTCPClients runs test against a started daemon, with and without eBPF. It passes the TCP
+// paths and the servers that the listener serves.
+func withTCPClients(t *testing.T, test func(*testing.T, *daemon, []clientPath, []netip.AddrPort)) {
+	t.Helper()
+	for name, settings := range map[string][]string{"datapath": nil, "without eBPF": {linkLocalOnly}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t)
+			must(t, n.Node.Sysctl("net.netfilter.nf_conntrack_tcp_loose", "0")) // so that no reset comes from kube-dns
+			paths, servers := []clientPath{{n.pod.Namespace, "tcp"}}, n.servers()
+			if testenv.HasKernel(t, 5, 13) {
+				paths = append(paths, clientPath{n.Node.Namespace, "tcp"})
+			}
+			if settings != nil {
+				servers = []netip.AddrPort{linkLocal4, linkLocal6}
+			}
+			test(t, n.start("a", append(intercepting(n), settings...)...), paths, servers)
+		})
+	}
+}
+
+// TestListenerReset checks that a client which waits for a hung daemon gets a reset. It also runs
+// on older kernels.
+func TestListenerReset(t *testing.T) {
+	t.Parallel()
+	withTCPClients(t, func(t *testing.T, d *daemon, paths []clientPath, servers []netip.AddrPort) {
+		var conns []*dns.Conn
+		for _, server := range servers {
+			for _, p := range paths {
+				conns = append(conns, p.dial(t, server))
+				answersOn(t, conns[len(conns)-1], cachedName)
+			}
+		}
+		must(t, d.proc.Suspend())
+		var clients sync.WaitGroup
+		defer clients.Wait()
+		for i, c := range conns {
+			clients.Go(func() {
+				client := dns.Client{Timeout: heartbeatTimeout + 3*time.Second}
+				if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); !errors.Is(err, syscall.ECONNRESET) {
+					t.Errorf("%v to %v: got %v, want a reset", c.LocalAddr(), c.RemoteAddr(), err)
+				}
+				// The listener's socket outlives the reset, and must not keep the port from being reused.
+				client.Net, client.Dialer = "tcp", &net.Dialer{LocalAddr: c.LocalAddr(), Timeout: client.Timeout}
+				if err := errors.Join(c.Close(), paths[i%len(paths)].ns.Do(func() error {
+					_, _, err := client.Exchange(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c.RemoteAddr().String())
+					return err
+				})); err != nil {
+					t.Errorf("reconnect: %v", err)
+				}
+			})
+		}
+	})
+}
+
+// TestListenerConnectionsInHang checks that TCP clients leave a daemon that never resumes: one
+// that keeps sending on its connection, and glibc, which connects before the heartbeat has expired.
+func TestListenerConnectionsInHang(t *testing.T) {
+	t.Parallel()
+	withTCPClients(t, func(t *testing.T, d *daemon, paths []clientPath, servers []netip.AddrPort) {
+		libcProgram(t, testbed.Glibc)
+		var streams []*stream
+		for _, server := range servers {
+			load := cachedLoad(server, 20, 80)
+			load.Sockets, load.Timeout = 1, 2*time.Second
+			streams = append(streams, streamsOver(paths, load)...)
+		}
+		start, wait := time.Now(), drive(t, streams)
+		await(t, "the connections", func() bool { return int(d.metric("dnsguard_tcp_connections")) >= len(streams) })
+		must(t, d.proc.Suspend())
+		expired := time.Since(start) + heartbeatTimeout*5/4
+		defer time.AfterFunc(eventually, d.kill).Stop() // or glibc would wait forever
+
+		var lookups sync.WaitGroup
+		for _, p := range paths {
+			lookups.Go(func() {
+				if got := d.n.getaddrinfo(testbed.Glibc, p.ns, linkLocal4, "api.example.com.", "use-vc"); got != "192.0.2.2" || time.Since(start) > eventually {
+					t.Errorf("glibc in %v: got %s after %v", p.ns, got, time.Since(start))
+				}
+			})
+		}
+		lookups.Wait()
+		wait()
+		for _, s := range streams {
+			if late := s.result.FailedAfter(expired); late > 0 || s.result.Refused != 1 {
+				t.Errorf("%s: %d resets, and %d queries failed after the heartbeat had expired; want 1 and 0", s.name, s.result.Refused, late)
+			}
+		}
+	})
+}
+
+// TestListenerDrain stops the daemon while queries wait for a stub server. CoreDNS does not know
+// the zone, so only dnsguard can answer them.
+func TestListenerDrain(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	stub, err := n.AddDNS(t.Context(), "stub", wildcardZone(t, "corp.example.", 30, "192.0.2.9"))
+	must(t, err)
+	d := n.start("a", append(intercepting(n), fmt.Sprintf("upstreams: [{zones: [corp.example], servers: [%v]}]", stub.IP4))...)
+	must(t, stub.Server.SetFaults(testbed.Faults{Delay: 1500 * time.Millisecond}))
+	var queries sync.WaitGroup
+	var names []string
+	for _, server := range n.servers() {
+		for _, p := range n.clientPaths()[1:] {
+			name := fmt.Sprintf("q%d.corp.example.", len(names))
+			names = append(names, name)
+			queries.Go(func() { p.expect(t, server, name, "192.0.2.9") })
+		}
+	}
+	await(t, "all queries to be forwarded", func() bool {
+		counts := stub.Server.Counts()
+		return !slices.ContainsFunc(names, func(name string) bool { return counts[testbed.Question{Name: name, Type: dns.TypeA}] == 0 })
+	})
+	d.stop()
+	queries.Wait()
+}
+
+// Cache misses are still answered when the daemon cannot open a socket.
+func TestNodeStarved(t *testing.T) {
+	n := newNode(t)
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	if !n.intercepted(n.pod, clusterIP4) {
+		t.Fatal("queries are not intercepted")
+	}
+	var usual unix.Rlimit
+	if err := unix.Prlimit(d.proc.Pid(), unix.RLIMIT_NOFILE, nil, &usual); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Prlimit(d.proc.Pid(), unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 3, Max: usual.Max}, nil); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 20 {
+		if err := n.query(n.pod.Namespace, "udp", clusterIP4, fmt.Sprintf("%d.uncached.example.com.", i)); err != nil {
+			t.Error(err)
+		}
+	}
+	if err := unix.Prlimit(d.proc.Pid(), unix.RLIMIT_NOFILE, &usual, nil); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestNodeWithoutEBPF checks that a daemon that may not load eBPF names the remedy, leaves pods on
+// the kube-proxy path, and still serves the host.
+func TestNodeWithoutEBPF(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	var d *daemon
+	confinement{Exe: n.exe, Drop: []uintptr{unix.CAP_BPF, unix.CAP_SYS_ADMIN}}.on(t, n, func() { d = n.launch("a", intercepting(n)...) })
+	defer d.stop()
+	await(t, "the remedy", func() bool { return strings.Contains(d.get("/readyz"), "capabilities BPF") })
+	await(t, "the host to be served from the cache", func() bool {
+		before := n.upstreamQueries()
+		must(t, n.query(n.Node.Namespace, "udp", clusterIP4, cachedName))
+		return n.upstreamQueries() == before
+	})
+	for _, server := range n.servers() {
+		for _, p := range n.clientPaths() {
+			p.expect(t, server, cachedName, "192.0.2.1")
+		}
+	}
+	if body := d.get("/healthz"); body != "ok" {
+		t.Errorf("/healthz = %q, want ok", body)
+	}
+}
+
+// A daemon that needs the datapath after dropping its capabilities exits, and fails open.
+func TestExitsToLoadAgain(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.run("ip", "link", "add", "cilium_host", "type", "veth", "peer", "name", "cilium_net")
+	d := n.start("a", intercepting(n)...)
+	n.run("ip", "link", "del", "cilium_host")
+	d.awaitLog("dnsguard run: exiting to load the eBPF datapath")
+	if d.wait() == nil {
+		t.Error("the exit code is 0")
+	}
+	must(t, n.query(n.pod.Namespace, "udp", linkLocal4, cachedName))
+	defer n.start("a", intercepting(n)...).stop()
+	if !n.intercepted(n.pod, clusterIP4) {
+		t.Error("the next process does not intercept")
+	}
+}
+
+// TestListenerRestoresInterface damages dnsguard0 as an operator or a network manager might.
+func TestListenerRestoresInterface(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	defer n.start("a", intercepting(n)...).stop()
+	for _, damage := range []string{
+		"link del dnsguard0", "link set dnsguard0 down", "link set dnsguard1 down",
+		"route flush dev dnsguard0", "route flush table local dev dnsguard0", "-6 route flush table all dev dnsguard0",
+	} {
+		var streams []*stream
+		for _, server := range []netip.AddrPort{clusterIP4, linkLocal6} {
+			load := cachedLoad(server, 20, 30)
+			load.Timeout = 900 * time.Millisecond // before a SYN is retransmitted
+			streams = append(streams, streamsOver(n.clientPaths(), load)...)
+		}
+		n.run("ip", strings.Fields(damage)...)
+		drive(t, streams)()
+		for _, s := range streams {
+			if late := s.result.FailedAfter(time.Second); late > 0 {
+				t.Errorf("ip %s: %s: %d queries failed after the first second", damage, s.name, late)
+			}
+		}
+		n.expectServed("after ip "+damage, everyPath)
+	}
+}
+
+// TestListenerBadInput checks that each obstacle gives a warning with its remedy, sends only the
+// affected queries to kube-dns, and is noticed when it is removed.
+func TestListenerBadInput(t *testing.T) {
+	t.Parallel()
+	firewall := func(rule string) func(*node) func() {
+		return func(n *node) func() {
+			nft(n.t, n.Node.Namespace, "table inet firewall { chain c { type filter hook "+rule+"; }; }")
+			return func() { nft(n.t, n.Node.Namespace, "delete table inet firewall") }
+		}
+	}
+	notPodTCP := func(pod, tcp bool, _ netip.AddrPort) bool { return !pod || !tcp }
+	pods := func(pod, _ bool, _ netip.AddrPort) bool { return pod }
+	for name, tt := range map[string]struct {
+		obstruct func(*node) (undo func()) // undo is nil if recovery takes a restart
+		late     bool                      // obstruct while the daemon runs
+		settings []string
+		warning  string
+		served   selector
+	}{
+		"firewall": {
+			obstruct: firewall(`input priority 0; iifname "dnsguard0" drop`),
+			warning:  "ip6tables -I INPUT -i dnsguard0 -j ACCEPT", served: notPodTCP,
+		},
+		"firewall added later": {
+			obstruct: firewall(`output priority 0; oifname "dnsguard0" drop`), late: true,
+			warning: "iptables -I OUTPUT -o dnsguard0 -j ACCEPT", served: notPodTCP,
+		},
+		"firewall on loopback": {
+			obstruct: firewall(`input priority 0; iif lo ct state untracked drop`),
+			warning:  "iptables -I INPUT -i lo -j ACCEPT", served: pods,
+		},
+		"firewall without eBPF": {
+			obstruct: func(n *node) func() {
+				firewall(`input priority 0; iif != lo meta l4proto { tcp, udp } ct state != established drop`)(n)
+				return nil
+			},
+			settings: []string{linkLocalOnly}, warning: "iptables -I INPUT -d 169.254.20.10 -j ACCEPT",
+			served: func(pod, _ bool, server netip.AddrPort) bool {
+				return !pod && (server == linkLocal4 || server == linkLocal6)
+			},
+		},
+		"port in use": {
+			obstruct: func(n *node) func() {
+				l, err := n.Node.Listen(n.t.Context(), "tcp", "[::]:9553")
+				must(n.t, err)
+				return func() { must(n.t, l.Close()) }
+			},
+			warning: "change intercept.listener.port",
+			served:  func(pod, tcp bool, _ netip.AddrPort) bool { return pod && !tcp },
+		},
+		"alias range in use": {
+			obstruct: func(n *node) func() {
+				n.run("ip", "route", "add", "169.254.210.0/24", "dev", "eth0", "table", "7")
+				return func() { n.run("ip", "route", "flush", "table", "7") }
+			},
+			warning: "overlaps the route to 169.254.210.0/24; choose an unused range",
+			served:  func(pod, tcp bool, server netip.AddrPort) bool { return !pod || !tcp || server.Addr().Is6() },
+		},
+		"no IPv6": {
+			obstruct: func(n *node) func() {
+				must(n.t, n.Node.Sysctl("net.ipv6.conf.default.disable_ipv6", "1"))
+				return nil
+			},
+			warning: "disable_ipv6=0",
+			served:  func(pod, tcp bool, server netip.AddrPort) bool { return pod && !tcp || server.Addr().Is4() },
+		},
+		"upstream on the node": {
+			obstruct: func(n *node) func() { // a host resolver, which also shows that 0.0.0.0:53 is free
+				s, err := testbed.NewDNSServer(n.t.Context(), n.Node.Namespace, []*testbed.Zone{testbed.RootZone()}, netip.MustParseAddrPort("0.0.0.0:53"))
+				must(n.t, err)
+				n.t.Cleanup(func() { _ = s.Close() })
+				return nil
+			},
+			settings: []string{"upstreams: [{zones: [corp.example], servers: [127.0.0.53]}]"},
+			warning:  "upstream 127.0.0.53 runs on this node", served: pods,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t)
+			var undo func()
+			if !tt.late {
+				undo = tt.obstruct(n)
+			}
+			d := n.start("a", append(intercepting(n), tt.settings...)...)
+			defer d.stop()
+			if tt.late {
+				undo = tt.obstruct(n)
+			}
+			d.awaitWarning(tt.warning)
+			t.Log(d.get("/readyz"))
+			n.expectServed("obstructed", tt.served)
+			if undo != nil {
+				undo()
+				await(t, "the warning to clear", func() bool { return !strings.Contains(d.get("/readyz"), "bypass the cache") })
+				await(t, "every path to be served", func() bool { return n.servedDiff(everyPath) == "" })
+			}
+		})
+	}
+}

@@ -1,0 +1,161 @@
+//go:build linux
+
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"path/filepath"
+	"strings"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+)
+
+// cluster holds the API objects. Change it through node.update.
+type cluster struct {
+	endpoints   map[string][]clusterEndpoint // by address type
+	pods        []clusterPod
+	services    map[string]testbed.ServiceSpec // by "namespace/name"
+	namespaces  map[string]string              // annotations by name; a namespace in use needs no entry
+	extra       string                         // additional YAML documents
+	noService   bool
+	clusterIPs  []netip.AddrPort // of the DNS Service; empty means clusterIP4 and clusterIP6
+	annotations string           // of the DNS Service
+	other       string           // the address of a Service kube-system/other
+}
+
+type clusterEndpoint struct {
+	addr       netip.Addr
+	conditions string
+	pod        string
+}
+
+type clusterPod struct {
+	name        string
+	namespace   string // empty means "default"
+	pod         *testbed.Pod
+	annotations string
+	metadata    string // other metadata fields, in YAML flow style
+}
+
+// setEndpoint adds or updates a kube-dns endpoint. Empty conditions mean ready.
+func (c *cluster) setEndpoint(d *testbed.DNSPod, conditions string) {
+	c.removeEndpoint(d)
+	if conditions == "" {
+		conditions = "{ready: true, serving: true, terminating: false}"
+	}
+	c.endpoints["IPv4"] = append(c.endpoints["IPv4"], clusterEndpoint{d.IP4, conditions, d.Name})
+	if d.IP6.IsValid() {
+		c.endpoints["IPv6"] = append(c.endpoints["IPv6"], clusterEndpoint{d.IP6, conditions, d.Name})
+	}
+}
+
+// removeEndpoint removes a DNS pod from the EndpointSlices.
+func (c *cluster) removeEndpoint(d *testbed.DNSPod) {
+	for kind, all := range c.endpoints {
+		var rest []clusterEndpoint
+		for _, e := range all {
+			if e.addr != d.IP4 && e.addr != d.IP6 {
+				rest = append(rest, e)
+			}
+		}
+		c.endpoints[kind] = rest
+	}
+}
+
+// manifest returns the objects as YAML documents.
+func (c *cluster) manifest() []byte {
+	var b bytes.Buffer
+	servers := c.clusterIPs
+	if len(servers) == 0 {
+		servers = []netip.AddrPort{clusterIP4, clusterIP6}
+	}
+	ipv6Only := len(servers) == 1 && servers[0].Addr().Is6()
+	if !c.noService {
+		var clusterIPs []string
+		for _, server := range servers {
+			clusterIPs = append(clusterIPs, server.Addr().String())
+		}
+		fmt.Fprintf(&b, `---
+apiVersion: v1
+kind: Service
+metadata: {name: kube-dns, namespace: kube-system, annotations: {%[3]s}}
+spec:
+  clusterIP: %[1]q
+  clusterIPs: ["%[2]s"]
+  ports:
+  - {name: dns, protocol: UDP, port: 53, targetPort: 53}
+  - {name: dns-tcp, protocol: TCP, port: 53, targetPort: 53}
+`, clusterIPs[0], strings.Join(clusterIPs, `", "`), c.annotations)
+	}
+	if c.other != "" {
+		fmt.Fprintf(&b, `---
+apiVersion: v1
+kind: Service
+metadata: {name: other, namespace: kube-system}
+spec:
+  clusterIP: %[1]s
+  clusterIPs: [%[1]q]
+  ports: [{name: dns, protocol: UDP, port: 53}]
+`, c.other)
+	}
+	for kind, endpoints := range c.endpoints {
+		if ipv6Only && kind == "IPv4" {
+			continue
+		}
+		fmt.Fprintf(&b, `---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: kube-dns-%s, namespace: kube-system, labels: {kubernetes.io/service-name: kube-dns}}
+addressType: %s
+ports:
+- {name: dns, protocol: UDP, port: 53}
+- {name: dns-tcp, protocol: TCP, port: 53}
+endpoints:
+`, strings.ToLower(kind), kind)
+		for _, e := range endpoints {
+			fmt.Fprintf(&b, "- {addresses: [%q], conditions: %s, targetRef: {kind: Pod, namespace: kube-system, name: %s}}\n", e.addr, e.conditions, e.pod)
+		}
+	}
+	namespaces := map[string]string{"default": "", "kube-system": ""}
+	for _, p := range c.pods {
+		pod, namespace := *p.pod, cmp.Or(p.namespace, "default")
+		pod.Name, namespaces[namespace] = p.name, ""
+		metadata := p.metadata
+		if p.annotations != "" {
+			metadata = fmt.Sprintf("annotations: {%s}, %s", p.annotations, metadata)
+		}
+		b.Write(pod.Manifest(namespace, metadata))
+	}
+	for key, s := range c.services {
+		namespace, name, _ := strings.Cut(key, "/")
+		namespaces[namespace] = ""
+		b.Write(s.Manifest(namespace, name))
+	}
+	maps.Copy(namespaces, c.namespaces)
+	for name, annotations := range namespaces {
+		fmt.Fprintf(&b, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s, annotations: {%s}}\n", name, annotations)
+	}
+	b.WriteString("---\n" + c.extra)
+	return b.Bytes()
+}
+
+// addDeploymentPod adds a pod named NAMESPACE/DEPLOYMENT-HASH-SUFFIX.
+func (n *node) addDeploymentPod(name string) *testbed.Pod {
+	parts := strings.Split(filepath.Base(name), "-")
+	return n.addPod(name, fmt.Sprintf("labels: {pod-template-hash: %q}", parts[1]),
+		fmt.Sprintf("ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: %s-%s, uid: u, controller: true}]", parts[0], parts[1]))
+}
+
+// declareLocal makes the API show that DNS pods run on this node.
+func (n *node) declareLocal(pods ...*testbed.DNSPod) {
+	n.update(func(c *cluster) {
+		for _, d := range pods {
+			c.setEndpoint(d, "{ready: true}, nodeName: "+testbed.NodeName)
+			c.pods = append(c.pods, clusterPod{name: d.Name, namespace: "kube-system", pod: d.Pod})
+		}
+	})
+}

@@ -1,0 +1,383 @@
+//go:build linux
+
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/internal/admin"
+)
+
+// configuration returns a daemon's configuration file. Each setting is a line of YAML. They are merged
+// into the fixture's defaults in order: mappings key by key, while other values replace the earlier one.
+func (n *node) configuration(name string, settings ...string) []byte {
+	n.t.Helper()
+	defaults := []string{
+		fmt.Sprintf("listen: [%v, 127.0.0.1]", listen4.Addr()),
+		"control: " + n.control(name),
+		`http: ""`,
+		fmt.Sprintf("kubernetes: {kubeconfig: %s, nodeName: %s}", n.kubeconfig(), testbed.NodeName),
+		fmt.Sprintf("intercept: {mode: none, heartbeatTimeout: %v}", heartbeatTimeout),
+		"log: {level: debug, format: text}",
+	}
+	config := map[string]any{}
+	for _, setting := range slices.Concat(defaults, settings) {
+		var overrides map[string]any
+		must(n.t, yaml.Unmarshal([]byte(setting), &overrides))
+		merge(config, overrides)
+	}
+	text, err := yaml.Marshal(config)
+	must(n.t, err)
+	return text
+}
+
+func merge(dst, src map[string]any) {
+	for key, value := range src {
+		dstMap, _ := dst[key].(map[string]any)
+		srcMap, _ := value.(map[string]any)
+		if dstMap != nil && srcMap != nil {
+			merge(dstMap, srcMap)
+		} else {
+			dst[key] = value
+		}
+	}
+}
+
+func (n *node) control(name string) string { return filepath.Join(n.dir, name+".sock") }
+
+// daemon is a dnsguard process on the node.
+type daemon struct {
+	n       *node
+	t       *testing.T
+	proc    *testbed.Process
+	log     *logBuffer
+	config  string
+	control string
+}
+
+// launch starts "dnsguard run". Daemons that run at the same time need different names.
+func (n *node) launch(name string, more ...string) *daemon {
+	n.t.Helper()
+	d := &daemon{n: n, t: n.t, log: new(logBuffer), config: filepath.Join(n.dir, name+".yaml"), control: n.control(name)}
+	must(n.t, os.WriteFile(d.config, n.configuration(name, more...), 0o600))
+	d.proc = n.program(d.log, "run", "--config", d.config)
+	n.t.Cleanup(func() {
+		if n.t.Failed() {
+			n.t.Logf("log of %s:\n%s", name, d.log)
+		}
+	})
+	return d
+}
+
+// start launches a daemon and waits until it is ready.
+func (n *node) start(name string, more ...string) *daemon {
+	n.t.Helper()
+	d := n.launch(name, more...)
+	d.awaitReady()
+	return d
+}
+
+// program starts dnsguard on the node.
+func (n *node) program(out *logBuffer, args ...string) *testbed.Process {
+	n.t.Helper()
+	env := slices.Concat(os.Environ(), testbed.RuntimeEnv(), n.env)
+	if !n.noServiceEnv {
+		env = append(env, "KUBE_DNS_SERVICE_HOST="+clusterIP4.Addr().String())
+	}
+	var files map[string][]byte
+	if n.corefile != "" {
+		files = map[string][]byte{"etc/coredns/Corefile": []byte(n.corefile)}
+	}
+	p, err := n.Node.Start(testbed.Command{Path: n.exe, Args: args, Env: env, Stdout: out, Stderr: out, Files: files})
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return p
+}
+
+// command runs a dnsguard command on the node and returns its exit code and combined
+// output.
+func (n *node) command(args ...string) (code int, out string) {
+	n.t.Helper()
+	var l logBuffer
+	p := n.program(&l, args...)
+	select {
+	case <-p.Done():
+	case <-time.After(eventually):
+		_ = p.Signal(syscall.SIGKILL)
+		n.t.Errorf("dnsguard %v did not exit: %s", args, &l)
+	}
+	var exit interface{ ExitCode() int }
+	if errors.As(p.Err(), &exit) {
+		code = exit.ExitCode()
+	}
+	return code, l.String()
+}
+
+// get requests a path over the control socket and returns the body, or the text of the
+// error.
+func (d *daemon) get(path string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	body, err := admin.Get(ctx, d.control, path)
+	if err != nil {
+		return err.Error()
+	}
+	return body
+}
+
+func (d *daemon) awaitReady() {
+	d.t.Helper()
+	last := ""
+	defer func() {
+		if d.t.Failed() {
+			d.t.Logf("last response from /readyz: %q", last)
+		}
+	}()
+	// On an emulated kernel the eBPF verifier alone takes about 10 s.
+	awaitWithin(d.t, 3*eventually, "ready", func() bool {
+		last = d.get("/readyz")
+		return strings.HasPrefix(last, "ok")
+	})
+}
+
+// awaitLog waits for a log line that contains all texts.
+func (d *daemon) awaitLog(texts ...string) string {
+	d.t.Helper()
+	var line string
+	await(d.t, fmt.Sprintf("a log line with %q", texts), func() bool {
+		line = d.logged(texts...)
+		return line != ""
+	})
+	return line
+}
+
+// logged returns the first log line that contains all texts, or "".
+func (d *daemon) logged(texts ...string) string {
+	for line := range strings.Lines(d.log.String()) {
+		all := true
+		for _, text := range texts {
+			all = all && strings.Contains(line, text)
+		}
+		if all {
+			return line
+		}
+	}
+	return ""
+}
+
+// metric returns the sum of a metric's series whose label sets contain all given texts.
+func (d *daemon) metric(name string, labels ...string) float64 {
+	sum := 0.0
+	for line := range strings.Lines(d.get("/metrics")) {
+		series, value, ok := strings.Cut(strings.TrimSpace(line), " ")
+		bare, set, _ := strings.Cut(series, "{")
+		if !ok || bare != name {
+			continue
+		}
+		for _, l := range labels {
+			ok = ok && strings.Contains(set, l)
+		}
+		if v, err := strconv.ParseFloat(value, 64); ok && err == nil {
+			sum += v
+		}
+	}
+	return sum
+}
+
+func (d *daemon) signal(s syscall.Signal) {
+	d.t.Helper()
+	if err := d.proc.Signal(s); err != nil {
+		d.t.Fatal(err)
+	}
+}
+
+// kill sends SIGKILL and waits for the process to exit.
+func (d *daemon) kill() {
+	d.t.Helper()
+	d.signal(syscall.SIGKILL)
+	<-d.proc.Done()
+}
+
+// wait waits for the process to exit and returns its error.
+func (d *daemon) wait() error {
+	d.t.Helper()
+	select {
+	case <-d.proc.Done():
+	case <-time.After(eventually):
+		d.kill()
+		d.t.Fatal("dnsguard did not exit")
+	}
+	return d.proc.Err()
+}
+
+// exited waits for the process to exit and expects status 0.
+func (d *daemon) exited() {
+	d.t.Helper()
+	if err := d.wait(); err != nil {
+		d.t.Errorf("dnsguard exited: %v", err)
+	}
+}
+
+// stop sends SIGTERM and expects a clean exit.
+func (d *daemon) stop() {
+	d.t.Helper()
+	d.signal(syscall.SIGTERM)
+	d.exited()
+}
+
+// logBuffer collects the output of a process.
+type logBuffer = testbed.LogBuffer
+
+// intercepting returns the settings that make dnsguard intercept the ClusterIP.
+func intercepting(n *node) []string {
+	addrs := linkLocal4.Addr().String()
+	if n.IPv6 {
+		addrs += fmt.Sprintf(", %q", linkLocal6.Addr())
+	}
+	return []string{"intercept: {mode: cluster-ip}", "listen: [" + addrs + "]"}
+}
+
+// startIf starts an intercepting daemon for the rest of the test, or returns nil on a control.
+func (n *node) startIf(guarded bool, more ...string) *daemon {
+	n.t.Helper()
+	if !guarded {
+		return nil
+	}
+	d := n.start("a", append(intercepting(n), more...)...)
+	n.t.Cleanup(d.stop)
+	return d
+}
+
+const (
+	shortLease = 2 * time.Second
+	// idleTime is long enough for a short lease and one renewal to expire.
+	idleTime = 2 * shortLease
+)
+
+// withShortLease returns the settings of intercepting with shortLease, followed by more.
+func withShortLease(n *node, more ...string) []string {
+	settings := append(intercepting(n), fmt.Sprintf("intercept: {mode: cluster-ip, access: {lease: %v}}", shortLease))
+	return append(settings, more...)
+}
+
+// guardOnly returns the settings that run the guard without interception.
+func guardOnly() []string {
+	return []string{"intercept: {mode: none}", "listen: [127.0.0.1]"}
+}
+
+// linkLocalOnly is the configuration that needs no eBPF.
+const linkLocalOnly = "intercept: {mode: link-local, access: {check: false}}"
+
+const observeMode = "intercept: {mode: observe}"
+
+const (
+	httpPort = `http: ":9453"`
+	// moveTimeout is how long a client waits while its node changes release.
+	moveTimeout = 3 * time.Second
+)
+
+// launchRelease starts the daemon of a release.
+func (n *node) launchRelease(release string, more ...string) *daemon {
+	n.t.Helper()
+	n.env = []string{"RELEASE_NAME=" + release}
+	return n.launch(release, slices.Concat(intercepting(n), more)...)
+}
+
+// kubeletProbe probes a release's pod as kubelet does. The status is 0 if there is no response.
+func (n *node) kubeletProbe(release, path string) (status int, body string) {
+	n.t.Helper()
+	req, err := http.NewRequestWithContext(n.t.Context(), http.MethodGet, "http://127.0.0.1:9453"+path, http.NoBody)
+	must(n.t, err)
+	req.Header.Set(admin.ReleaseHeader, release)
+	resp, err := (&http.Transport{DialContext: n.Node.Dial, DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return 0, err.Error()
+	}
+	defer resp.Body.Close()
+	text, _ := io.ReadAll(resp.Body)
+	return resp.StatusCode, string(text)
+}
+
+func (n *node) awaitReadyPod(release string) {
+	n.t.Helper()
+	awaitWithin(n.t, 3*eventually, release+" to pass its readiness probe", func() bool {
+		status, _ := n.kubeletProbe(release, "/readyz")
+		return status == http.StatusOK
+	})
+}
+
+func (d *daemon) awaitWarning(text string) {
+	d.t.Helper()
+	await(d.t, "a warning with "+text, func() bool { return strings.Contains(d.get("/readyz"), text) })
+}
+
+// expectReady fails the test unless /readyz succeeds, with or without warnings.
+func (d *daemon) expectReady() {
+	d.t.Helper()
+	if body := d.get("/readyz"); !strings.HasPrefix(body, "ok") {
+		d.t.Fatalf("/readyz: %s", body)
+	}
+}
+
+// awaitKernelHit repeats a query until the kernel answers it.
+func (d *daemon) awaitKernelHit(query func()) {
+	d.t.Helper()
+	hits := func() float64 { return d.metric("dnsguard_responses_total", `source="kernel"`) }
+	before := hits()
+	await(d.t, "a kernel hit", func() bool {
+		query()
+		return hits() > before
+	})
+}
+
+// cacheDenial repeats a query that must get NXDOMAIN until the kernel answers it.
+func (d *daemon) cacheDenial(name string) {
+	d.t.Helper()
+	d.awaitKernelHit(func() {
+		if got, _ := d.n.resolveA(clusterIP4, name); got != "NXDOMAIN" {
+			d.t.Fatalf("%s = %s, want NXDOMAIN", name, got)
+		}
+	})
+}
+
+// pauses returns how often the watchdog has paused interception.
+func (d *daemon) pauses() int { return strings.Count(d.log.String(), "did not keep up") }
+
+// freeze stops the daemon for long enough to cause a pause.
+func (d *daemon) freeze() {
+	d.t.Helper()
+	d.signal(syscall.SIGSTOP)
+	time.Sleep(heartbeatTimeout * 6 / 10)
+	d.signal(syscall.SIGCONT)
+}
+
+// replaceCorefile atomically replaces the Corefile that is mounted in a process.
+func replaceCorefile(t *testing.T, p *testbed.Process, corefile string) {
+	t.Helper()
+	file := p.ScratchPath("etc/coredns/Corefile")
+	must(t, os.WriteFile(file+".new", []byte(corefile), 0o600))
+	must(t, os.Rename(file+".new", file))
+}
+
+// remountCorefile gives the daemon another Corefile and waits until it uses it. It works once.
+func (d *daemon) remountCorefile(corefile string) {
+	d.t.Helper()
+	replaceCorefile(d.t, d.proc, corefile)
+	d.awaitLog("applied a change", "Corefile")
+}

@@ -1,0 +1,163 @@
+//go:build linux
+
+package node
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// confineEnv holds a confinement as JSON. If it is set, the test binary applies the
+// limits to itself and executes dnsguard.
+const confineEnv = "DNSGUARD_TEST_CONFINE"
+
+// confinement holds the limits under which a process starts.
+type confinement struct {
+	Exe    string    // the binary to execute
+	Procs  string    // path of the cgroup.procs file to join, if any
+	NoFile uint64    // RLIMIT_NOFILE, or 0 to inherit it
+	Drop   []uintptr // capabilities to drop
+}
+
+// on applies the confinement to the dnsguard processes that fn starts.
+func (c confinement) on(t *testing.T, n *node, fn func()) {
+	t.Helper()
+	text, err := json.Marshal(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	exe, env := n.exe, n.env
+	n.exe, n.env = "/proc/self/exe", append(slices.Clip(env), confineEnv+"="+string(text))
+	defer func() { n.exe, n.env = exe, env }()
+	fn()
+}
+
+// becomeConfined applies the limits and executes dnsguard. It does not return.
+func becomeConfined(text string) {
+	fail := func(err error) {
+		fmt.Fprintln(os.Stderr, "confine:", err)
+		os.Exit(exitFailure)
+	}
+	var c confinement
+	if err := json.Unmarshal([]byte(text), &c); err != nil {
+		fail(err)
+	}
+	if c.Procs != "" {
+		if err := os.WriteFile(c.Procs, []byte("0"), 0); err != nil {
+			fail(err)
+		}
+	}
+	if c.NoFile != 0 {
+		if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: c.NoFile, Max: c.NoFile}); err != nil {
+			fail(err)
+		}
+	}
+	for _, capability := range c.Drop {
+		if err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0); err != nil {
+			fail(err)
+		}
+	}
+	if err := os.Unsetenv(confineEnv); err != nil {
+		fail(err)
+	}
+	fail(syscall.Exec(c.Exe, os.Args, os.Environ()))
+}
+
+// footprint is the resource usage of a process.
+type footprint struct {
+	goroutines, descriptors int
+	heap                    int // live bytes
+}
+
+func (f footprint) String() string {
+	return fmt.Sprintf("%d goroutines, %d descriptors, %.1f MiB of heap", f.goroutines, f.descriptors, mib(int64(f.heap)))
+}
+
+// footprint reads the daemon's profiles and its file descriptor table.
+func (d *daemon) footprint() (f footprint) {
+	d.t.Helper()
+	number := func(body, pattern string) int {
+		m := regexp.MustCompile(pattern).FindStringSubmatch(d.get(body))
+		if m == nil {
+			return 1 << 30 // no response; makes the caller poll again
+		}
+		n, _ := strconv.Atoi(m[1]) // digits
+		return n
+	}
+	f.heap = number("/debug/pprof/heap?gc=1&debug=1", `# HeapAlloc = (\d+)`)
+	f.goroutines = number("/debug/pprof/goroutine?debug=1", `goroutine profile: total (\d+)`)
+	fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", d.proc.Pid()))
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	f.descriptors = len(fds)
+	return f
+}
+
+// Growth within these limits is not a leak: the upstream connection stays open, and buffers
+// are pooled.
+const (
+	moreGoroutines  = 40
+	moreDescriptors = 128 + 20
+	moreHeap        = 8 << 20
+)
+
+// awaitFootprint waits until the daemon's resource usage has returned to an earlier level.
+func (d *daemon) awaitFootprint(t *testing.T, before footprint) {
+	t.Helper()
+	var now footprint
+	defer func() { t.Logf("before: %v; after: %v", before, now) }()
+	await(t, "resource usage to return to normal", func() bool {
+		now = d.footprint()
+		return now.goroutines <= before.goroutines+moreGoroutines &&
+			now.descriptors <= before.descriptors+moreDescriptors &&
+			now.heap <= before.heap+moreHeap
+	})
+}
+
+// busyCore holds the cgroups of the daemon and of a workload that competes with it.
+type busyCore struct{ daemon, workload *testenv.CPUGroup }
+
+// newBusyCore must be called before the node is created.
+func newBusyCore(t *testing.T) busyCore {
+	t.Helper()
+	c := busyCore{testenv.NewCPUGroup(t), testenv.NewCPUGroup(t)}
+	must(t, c.daemon.Request(100)) // as in the manifest
+	must(t, c.workload.Request(2000))
+	return c
+}
+
+// starve confines the daemon to one core together with a busy loop, until relieve is called.
+func (c busyCore) starve(d *daemon) (relieve func()) {
+	t := d.t
+	t.Helper()
+	var allowed unix.CPUSet
+	must(t, unix.SchedGetaffinity(0, &allowed))
+	core := 0
+	for !allowed.IsSet(core) {
+		core++
+	}
+	loop, err := d.n.Node.Start(testbed.Command{Path: "/bin/bash", Args: []string{"-c", "while ((SECONDS < 60)); do :; done"}})
+	must(t, err)
+	for group, pid := range map[*testenv.CPUGroup]int{c.daemon: d.proc.Pid(), c.workload: loop.Pid()} {
+		must(t, group.Add(pid))
+		d.n.run("taskset", "--all-tasks", "--cpu-list", "--pid", strconv.Itoa(core), strconv.Itoa(pid))
+	}
+	return func() {
+		must(t, loop.Signal(syscall.SIGKILL))
+		must(t, c.daemon.Request(4000))
+	}
+}
+
+func mib(n int64) float64 { return float64(n) / (1 << 20) }

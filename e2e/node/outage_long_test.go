@@ -1,0 +1,319 @@
+//go:build linux && long
+
+package node
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"net/netip"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mdlayher/netlink"
+	"github.com/miekg/dns"
+	"github.com/ti-mo/conntrack"
+	"github.com/ti-mo/netfilter"
+	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
+)
+
+// TestNodeOneCoreDNSHangs checks that no query is lost while one of two endpoints is unresponsive:
+// neither the first query of a pod, nor TCP, nor a miss from the host network.
+func TestNodeOneCoreDNSHangs(t *testing.T) {
+	t.Parallel()
+	forEachFamily(t, func(t *testing.T, f family) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		var newPods []clientPath
+		for i := range 8 {
+			newPods = append(newPods, clientPath{testenv.AddPod(t, n.Testbed, fmt.Sprint("new-", i)).Namespace, []string{"udp", "tcp"}[i%2]})
+		}
+		first := cachedLoad(f.clusterIP, 1, 1)
+		first.Names = []string{"cart.default.svc.cluster.local."}
+		streams := append(streamsOver(newPods, first), streamsOver(n.clientPaths(), uncachedLoad(f.clusterIP, 5, 8))...)
+
+		d := n.start("a", intercepting(n)...)
+		must(t, n.dns[0].Hang())
+		if failed := drive(t, streams)(); failed > 0 {
+			t.Errorf("%d queries failed", failed)
+		}
+		d.stop()
+
+		t.Log("without dnsguard:")
+		for _, s := range streams {
+			s.load.Timeout = time.Second
+		}
+		if drive(t, streams)() == 0 {
+			t.Error("no query failed without dnsguard")
+		}
+	})
+}
+
+// One of two DNS pods returns SERVFAIL for everything. No lookup fails, and the status names that pod.
+func TestUpstreamFailingPod(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	must(t, n.dns[0].Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}))
+	d := n.start("a")
+	defer d.stop()
+	if failed := drive(t, []*stream{
+		n.misses(listen4, "uncached.svc.cluster.local.", 50, 200), n.misses(listen4, "uncached.example.com.", 50, 200),
+	})(); failed > 0 {
+		t.Errorf("%d lookups failed", failed)
+	}
+	if _, out := n.command("status", "--control", d.control); !strings.Contains(out, "DNS pod dns-a returned SERVFAIL") || strings.Contains(out, "DNS pod dns-b") {
+		t.Errorf("the status should blame only dns-a:\n%s", out)
+	}
+}
+
+// What resolved before survives an outage, also if one IP family was already broken or the daemon stalls.
+func TestOutageAfterOtherTrouble(t *testing.T) {
+	t.Parallel()
+	dropIPv6 := func(n *node, match string) {
+		for _, pod := range n.dns {
+			nft(n.t, pod.Namespace, "table ip6 broken { chain input { type filter hook input priority 0; meta l4proto { tcp, udp } th dport 53 "+match+" drop; }; }")
+		}
+	}
+	for name, tt := range map[string]struct {
+		server netip.AddrPort
+		before func(*node)
+		during func(*daemon)
+		rate   int
+	}{
+		"IPv6 is broken":              {clusterIP4, func(n *node) { dropIPv6(n, "") }, func(*daemon) {}, 10},
+		"IPv6 is broken for the node": {clusterIP6, func(n *node) { dropIPv6(n, fmt.Sprint("ip6 saddr != ", n.pod.IP6)) }, func(*daemon) {}, 10},
+		"the daemon stalls":           {clusterIP4, func(*node) {}, (*daemon).freeze, 400},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, strings.Replace(testbed.KubeadmCorefile, "cache 30", "cache 1", 1))
+			tt.before(n)
+			d := n.start("a", withShortLease(n)...)
+			defer d.stop()
+			must(t, n.query(n.pod.Namespace, "udp", tt.server, cachedName))
+			time.Sleep(idleTime)
+
+			must(t, errors.Join(n.dns[0].Kill(), n.dns[1].Kill()))
+			pod := n.clientPaths()[:1]
+			failed := drive(t, streamsOver(pod, cachedLoad(tt.server, 10, 20)))()
+			wait := drive(t, streamsOver(pod, cachedLoad(tt.server, tt.rate, 2*tt.rate)))
+			tt.during(d)
+			if failed += wait(); failed > 0 {
+				t.Errorf("%d lookups failed", failed)
+			}
+		})
+	}
+}
+
+// A node with busy pods adds little to the load of a hung CoreDNS.
+func TestProbesDuringOutage(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	const seconds, rate = 19, 2
+	var streams []*stream
+	for i := range 6 {
+		ns := n.addPod(fmt.Sprint("default/busy-", i)).Namespace
+		streams = append(streams, streamsOver([]clientPath{{ns, "udp"}}, cachedLoad(n.servers()[i%len(n.servers())], rate, seconds*rate))...)
+	}
+	n.startIf(true)
+	wait := drive(t, streams)
+	time.Sleep(time.Second)
+	must(t, n.dns[0].Hang())
+	must(t, n.dns[1].Hang())
+	misses := n.misses(clusterIP4, "uncached.example.com.", rate, 10*rate)
+	drive(t, []*stream{misses})() // takes more than 10 s
+
+	before, start := n.count("cluster.local", dns.TypeSOA), time.Now()
+	if failed := wait(); failed > 0 {
+		t.Errorf("%d queries for a cached name failed", failed)
+	}
+	time.Sleep(5*time.Second - time.Since(start))
+	perSecond := float64(n.count("cluster.local", dns.TypeSOA)-before) / time.Since(start).Seconds()
+	t.Logf("%.1f probes a second", perSecond)
+	if perSecond == 0 || perSecond > 3 {
+		t.Error("want some, and at most 3")
+	}
+
+	must(t, n.dns[0].Resume())
+	must(t, n.dns[1].Resume())
+	for i, p := range n.clientPaths() {
+		must(t, n.query(p.ns, p.network, clusterIP4, fmt.Sprintf("new%d.uncached.example.com.", i)))
+	}
+}
+
+// The default exceeds CoreDNS's TCP idle timeout and a pod's first lease.
+var conntrackFullFor = flag.Duration("node.conntrackfull", 12*time.Second, "how long TestNodeConntrackFull keeps the table full")
+
+// With the conntrack table full, running pods still resolve: intercepted queries need no entry, and
+// misses use the existing upstream connection.
+func TestNodeConntrackFull(t *testing.T) {
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", append(intercepting(n), "cache: {zones: {cluster.local: {positive: 1s, stale: 0s}}}")...)
+	defer d.stop()
+	// The testbed has one node. Exempt CoreDNS's own forwarding, as if it ran on another.
+	nft(t, n.Node.Namespace, fmt.Sprintf(`table ip remote { chain raw {
+		type filter hook prerouting priority raw; ip saddr %[1]v notrack; ip daddr %[1]v notrack; }; }`, n.external.IP4))
+	must(t, n.external.Server.SetFaults(testbed.Faults{Delay: 30 * time.Millisecond}))
+	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
+	limit := int(d.metric("dnsguard_conntrack_limit"))
+	if limit == 0 || limit > 600_000 {
+		testenv.Missing(t, fmt.Errorf("a conntrack table of %d entries takes too long to fill", limit))
+	}
+	n.fillConntrack(0, limit)
+
+	const rate = 10
+	queries := rate * int(conntrackFullFor.Seconds())
+	external, cluster := n.misses(clusterIP4, "uncached.example.com.", rate, queries), n.misses(clusterIP4, "db.pay.svc.cluster.local.", rate, queries)
+	cluster.load.Unique = false
+	control := n.misses(netip.AddrPortFrom(n.dns[0].IP4, 53), "uncached.example.com.", rate, queries)
+	control.name, control.load.Sockets, control.load.Timeout = "direct to CoreDNS", 0, time.Second
+	wait := drive(t, []*stream{external, cluster, control})
+	for i := range queries { // take the place of entries that expire
+		n.fillConntrack(limit+32*i, 32)
+		time.Sleep(time.Second / rate)
+	}
+	wait()
+	if control.result.Failed() < queries*9/10 {
+		t.Error("the control was answered, so the table was not full")
+	}
+	for _, s := range []*stream{external, cluster} {
+		if failed := s.result.Failed(); failed > queries/20 {
+			t.Errorf("%s: %d of %d lookups failed, want at most 5 %%", s.name, failed, queries)
+		}
+	}
+	if got := d.metric("dnsguard_conntrack_entries"); got < float64(limit)*0.99 {
+		t.Errorf("dnsguard_conntrack_entries = %v, want about %d", got, limit)
+	}
+}
+
+// fillConntrack creates count unrelated conntrack entries, numbered from the given
+// index, in batches.
+func (n *node) fillConntrack(from, count int) {
+	n.t.Helper()
+	var conn *netlink.Conn
+	err := n.Node.Do(func() (err error) {
+		conn, err = netlink.Dial(unix.NETLINK_NETFILTER, nil)
+		return err
+	})
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	defer conn.Close()
+	var batch []netlink.Message
+	for i := from; i < from+count; i++ { // errors from a full table are expected and not read
+		src := netip.AddrFrom4([4]byte{198, 18, byte(i >> 16), byte(i >> 8)})
+		batch = append(batch, assuredFlow(n.t, netip.AddrPortFrom(src, uint16(1024+i&0xff)), netip.MustParseAddrPort("192.0.2.1:443")))
+		if len(batch) < 256 && i < from+count-1 {
+			continue
+		}
+		if _, err := conn.SendMessages(batch); err != nil {
+			n.t.Fatal(err)
+		}
+		batch = batch[:0]
+	}
+}
+
+// assuredFlow returns a ctnetlink request for an assured UDP flow, which the kernel
+// does not evict (linux/netfilter/nfnetlink_conntrack.h).
+func assuredFlow(t *testing.T, src, dst netip.AddrPort) netlink.Message {
+	nested := func(kind uint16, children ...netfilter.Attribute) netfilter.Attribute {
+		return netfilter.Attribute{Type: kind, Nested: true, Children: children}
+	}
+	port := func(kind, port uint16) netfilter.Attribute {
+		return netfilter.Attribute{Type: kind, Data: netfilter.Uint16Bytes(port)}
+	}
+	tuple := func(kind uint16, from, to netip.AddrPort) netfilter.Attribute {
+		return nested(kind,
+			nested(1, netfilter.Attribute{Type: 1, Data: from.Addr().AsSlice()}, netfilter.Attribute{Type: 2, Data: to.Addr().AsSlice()}),
+			nested(2, netfilter.Attribute{Type: 1, Data: []byte{unix.IPPROTO_UDP}}, port(2, from.Port()), port(3, to.Port())))
+	}
+	const status = conntrack.StatusSeenReply | conntrack.StatusAssured | conntrack.StatusConfirmed
+	m, err := netfilter.MarshalNetlink(
+		netfilter.Header{SubsystemID: netfilter.NFSubsysCTNetlink, Family: netfilter.ProtoIPv4, Flags: netlink.Request | netlink.Create | netlink.Excl},
+		[]netfilter.Attribute{
+			tuple(1, src, dst), tuple(2, dst, src),
+			{Type: 3, Data: netfilter.Uint32Bytes(uint32(status))},
+			{Type: 7, Data: netfilter.Uint32Bytes(600)},
+		})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+// TestDataplaneCaches follows a pod from its first query through a hang of one CoreDNS pod, and then
+// of both.
+func TestDataplaneCaches(t *testing.T) {
+	t.Parallel()
+	forEachDataplane(t, func(t *testing.T, l dataplaneLayout, guarded bool) {
+		const queries = 200
+		n, _ := newDataplaneNode(t, l)
+		d := n.startIf(guarded, besideDataplane)
+		failures := func(what string, load func(netip.AddrPort, int, int) testbed.Load, timeout time.Duration) (worst int) {
+			var streams []*stream
+			for _, f := range n.families() {
+				s := &stream{name: what, ns: n.pod.Namespace, load: load(f.clusterIP, queries/2, queries)}
+				s.load.Timeout = timeout
+				if s.load.Unique {
+					s.load.Names = []string{fmt.Sprint(len(streams), ".", s.load.Names[0])}
+				}
+				streams = append(streams, s)
+			}
+			drive(t, streams)()
+			for _, s := range streams {
+				worst = max(worst, s.result.Failed())
+			}
+			return worst
+		}
+
+		// How many queries are bypassed during the first probe would otherwise depend on the machine's load.
+		for _, f := range n.families() {
+			must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName))
+		}
+		await(t, "the leases", func() bool { return !guarded || d.clients("allowed") == len(n.families()) })
+		failed := failures("one name", func(server netip.AddrPort, rate, queries int) testbed.Load {
+			return cachedLoad(server, rate, queries-1)
+		}, 5*time.Second)
+		forwarded := float64(n.upstreamQueries()) / float64(len(n.families()))
+		t.Logf("%g of %d queries per family reached kube-dns", forwarded, queries)
+		if failed > 0 || guarded && forwarded > 3 || !guarded && forwarded != queries {
+			t.Errorf("of %d queries for one name, %d failed and %g reached kube-dns", queries, failed, forwarded)
+		}
+		for _, f := range n.families() {
+			n.resolveAll("with healthy CoreDNS", f, []*testbed.Namespace{n.pod.Namespace})
+		}
+		_, ttl := n.resolveA(clusterIP4, "soon.example.com.")
+		expiry := time.Now().Add(time.Duration(ttl+1) * time.Second)
+
+		must(t, n.dns[0].Hang())
+		if lost := failures("one hangs", uncachedLoad, time.Second); guarded && lost > 1 || !guarded && lost < queries/4 {
+			t.Errorf("one CoreDNS pod hangs: %d of %d queries were lost", lost, queries)
+		}
+
+		must(t, n.dns[1].Hang())
+		time.Sleep(time.Until(expiry))
+		expired := func(server netip.AddrPort, rate, queries int) testbed.Load {
+			load := cachedLoad(server, rate, queries)
+			load.Names = []string{"soon.example.com."}
+			return load
+		}
+		want, options := map[bool]string{true: "10.96.7.6", false: "EAI_AGAIN"}[guarded], []string{"timeout:3", "attempts:1"}
+		var lookup sync.WaitGroup
+		lookup.Go(func() {
+			if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "db.pay", options...); got != want {
+				t.Errorf("all CoreDNS pods hang: db.pay = %s, want %s", got, want)
+			}
+		})
+		if lost := failures("all hang", expired, 3*time.Second); guarded && lost > 0 || !guarded && lost < queries {
+			t.Errorf("all CoreDNS pods hang: %d of %d queries were lost", lost, queries)
+		}
+		lookup.Wait()
+		if guarded && d.topWorkload().Stale < queries {
+			t.Errorf("only %d answers were stale", d.topWorkload().Stale)
+		}
+	})
+}
