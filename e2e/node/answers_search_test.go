@@ -52,7 +52,7 @@ func TestExpand(t *testing.T) {
 			t.Fatalf("without dnsguard: db.pay = %q, want NXDOMAIN", got)
 		}
 
-		defer n.start("a", intercepting(n)...).stop()
+		n.startCache(noAccessCheck)
 		for round := range 3 { // later rounds would be answered by the kernel
 			for _, tt := range []struct{ pod, name, want string }{
 				{"default/client", "db.pay", "NXDOMAIN"},

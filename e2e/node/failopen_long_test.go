@@ -93,7 +93,7 @@ func TestNodeBusyCore(t *testing.T) {
 			for _, pod := range n.dns {
 				must(t, pod.Hang())
 			}
-			took := await(t, "a cached answer during the outage", func() bool { return n.query(n.pod.Namespace, "udp", linkLocal4, cachedName) == nil })
+			took := await(t, "a cached answer during the outage", func() bool { return n.answers(n.pod.Namespace, "udp", linkLocal4, cachedName) })
 			t.Logf("served again %v into an outage", took)
 			for _, pod := range n.dns {
 				must(t, pod.Resume())

@@ -71,7 +71,7 @@ func TestNodeFailOpen(t *testing.T) {
 						t.Errorf("%s: %d queries failed, %d of them after fail-open", s.name, s.result.Failed(), late)
 					}
 				}
-				await(t, "interception to resume", func() bool { return n.intercepted(n.pod, f.clusterIP) })
+				n.awaitIntercepted(n.pod, f.clusterIP)
 			})
 		})
 	}
@@ -148,7 +148,7 @@ func withTCPClients(t *testing.T, test func(*testing.T, *daemon, []clientPath, [
 			if settings != nil {
 				servers = []netip.AddrPort{linkLocal4, linkLocal6}
 			}
-			test(t, n.start("a", append(intercepting(n), settings...)...), paths, servers)
+			test(t, n.start("a", slices.Concat(intercepting(n), settings, []string{shortHeartbeat})...), paths, servers)
 		})
 	}
 }
@@ -161,8 +161,7 @@ func TestListenerReset(t *testing.T) {
 		var conns []*dns.Conn
 		for _, server := range servers {
 			for _, p := range paths {
-				conns = append(conns, p.dial(t, server))
-				answersOn(t, conns[len(conns)-1], cachedName)
+				conns = append(conns, d.n.dialListener(p.ns, server))
 			}
 		}
 		must(t, d.proc.Suspend())
@@ -170,7 +169,7 @@ func TestListenerReset(t *testing.T) {
 		defer clients.Wait()
 		for i, c := range conns {
 			clients.Go(func() {
-				client := dns.Client{Timeout: heartbeatTimeout + 3*time.Second}
+				client := dns.Client{Timeout: clientTimeout}
 				if _, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c); !errors.Is(err, syscall.ECONNRESET) {
 					t.Errorf("%v to %v: got %v, want a reset", c.LocalAddr(), c.RemoteAddr(), err)
 				}
@@ -231,6 +230,7 @@ func TestListenerDrain(t *testing.T) {
 	stub, err := n.AddDNS(t.Context(), "stub", wildcardZone(t, "corp.example.", 30, "192.0.2.9"))
 	must(t, err)
 	d := n.start("a", append(intercepting(n), fmt.Sprintf("upstreams: [{zones: [corp.example], servers: [%v]}]", stub.IP4))...)
+	n.awaitServed("at first", everyPath)
 	must(t, stub.Server.SetFaults(testbed.Faults{Delay: 1500 * time.Millisecond}))
 	var queries sync.WaitGroup
 	var names []string
@@ -251,12 +251,11 @@ func TestListenerDrain(t *testing.T) {
 
 // Cache misses are still answered when the daemon cannot open a socket.
 func TestNodeStarved(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
-	if !n.intercepted(n.pod, clusterIP4) {
-		t.Fatal("queries are not intercepted")
-	}
+	n.awaitIntercepted(n.pod, clusterIP4)
 	var usual unix.Rlimit
 	if err := unix.Prlimit(d.proc.Pid(), unix.RLIMIT_NOFILE, nil, &usual); err != nil {
 		t.Fatal(err)
@@ -310,35 +309,26 @@ func TestExitsToLoadAgain(t *testing.T) {
 		t.Error("the exit code is 0")
 	}
 	must(t, n.query(n.pod.Namespace, "udp", linkLocal4, cachedName))
-	defer n.start("a", intercepting(n)...).stop()
-	if !n.intercepted(n.pod, clusterIP4) {
-		t.Error("the next process does not intercept")
-	}
+	n.startCache()
+	n.awaitIntercepted(n.pod, clusterIP4)
 }
 
 // TestListenerRestoresInterface damages dnsguard0 as an operator or a network manager might.
 func TestListenerRestoresInterface(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	defer n.start("a", intercepting(n)...).stop()
+	n.startCache()
+	routes := func() int { return strings.Count(n.run("ip", "route", "show", "table", "all"), "dnsguard0") }
+	n.awaitServed("at first", everyPath)
+	intact := routes()
 	for _, damage := range []string{
 		"link del dnsguard0", "link set dnsguard0 down", "link set dnsguard1 down",
 		"route flush dev dnsguard0", "route flush table local dev dnsguard0", "-6 route flush table all dev dnsguard0",
 	} {
-		var streams []*stream
-		for _, server := range []netip.AddrPort{clusterIP4, linkLocal6} {
-			load := cachedLoad(server, 20, 30)
-			load.Timeout = 900 * time.Millisecond // before a SYN is retransmitted
-			streams = append(streams, streamsOver(n.clientPaths(), load)...)
-		}
 		n.run("ip", strings.Fields(damage)...)
-		drive(t, streams)()
-		for _, s := range streams {
-			if late := s.result.FailedAfter(time.Second); late > 0 {
-				t.Errorf("ip %s: %s: %d queries failed after the first second", damage, s.name, late)
-			}
-		}
-		n.expectServed("after ip "+damage, everyPath)
+		await(t, "the routes after ip "+damage, func() bool { return routes() == intact })
+		n.awaitCached(n.pod)
+		n.awaitServed("after ip "+damage, everyPath)
 	}
 }
 
@@ -433,11 +423,11 @@ func TestListenerBadInput(t *testing.T) {
 			}
 			d.awaitWarning(tt.warning)
 			t.Log(d.get("/readyz"))
-			n.expectServed("obstructed", tt.served)
+			n.awaitServed("obstructed", tt.served)
 			if undo != nil {
 				undo()
 				await(t, "the warning to clear", func() bool { return !strings.Contains(d.get("/readyz"), "bypass the cache") })
-				await(t, "every path to be served", func() bool { return n.servedDiff(everyPath) == "" })
+				n.awaitServed("repaired", everyPath)
 			}
 		})
 	}

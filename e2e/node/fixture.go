@@ -220,7 +220,8 @@ func (n *node) servers() []netip.AddrPort {
 	return []netip.AddrPort{clusterIP4, linkLocal4}
 }
 
-// eventually is the timeout for events that must happen. It allows for a loaded host.
+// eventually is the timeout for events that must happen. It allows for a loaded host. It must stay
+// below 30 s, or the expiry of a TTL or a lease, or a periodic sweep, could hide a defect.
 const eventually = 20 * time.Second
 
 // await polls until ok returns true and returns how long that took. It fails the test
@@ -230,16 +231,36 @@ func await(t *testing.T, what string, ok func() bool) time.Duration {
 	return awaitWithin(t, eventually, what, ok)
 }
 
+// awaitWithin is await with another timeout. ok is called once more after that has passed, in case
+// the host was stalled.
 func awaitWithin(t *testing.T, timeout time.Duration, what string, ok func() bool) time.Duration {
 	t.Helper()
 	start := time.Now()
-	for !ok() {
-		if time.Since(start) > timeout {
+	for {
+		expired := time.Since(start) > timeout
+		if ok() {
+			return time.Since(start)
+		}
+		if expired {
 			t.Fatalf("timed out waiting for: %s", what)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	return time.Since(start)
+}
+
+// awaitNoError is like await, and reports the last error if it times out.
+func awaitNoError(t *testing.T, check func() error) {
+	t.Helper()
+	var err error
+	defer func() {
+		if err != nil {
+			t.Log(err)
+		}
+	}()
+	await(t, "a check to pass", func() bool {
+		err = check()
+		return err == nil
+	})
 }
 
 func must(t *testing.T, err error) {

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/miekg/dns"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
@@ -132,7 +135,7 @@ func (n *node) command(args ...string) (code int, out string) {
 // get requests a path over the control socket and returns the body, or the text of the
 // error.
 func (d *daemon) get(path string) string {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), eventually)
 	defer cancel()
 	body, err := admin.Get(ctx, d.control, path)
 	if err != nil {
@@ -253,16 +256,29 @@ func intercepting(n *node) []string {
 	return []string{"intercept: {mode: cluster-ip}", "listen: [" + addrs + "]"}
 }
 
-// startIf starts an intercepting daemon for the rest of the test, or returns nil on a control.
-func (n *node) startIf(guarded bool, more ...string) *daemon {
+// startCache starts an intercepting daemon, which must exit cleanly when the test ends.
+func (n *node) startCache(settings ...string) *daemon {
+	n.t.Helper()
+	d := n.start("a", append(intercepting(n), settings...)...)
+	n.t.Cleanup(d.stop)
+	return d
+}
+
+// startIf is startCache for the subtests of withControl. It returns nil on the control.
+func (n *node) startIf(guarded bool, settings ...string) *daemon {
 	n.t.Helper()
 	if !guarded {
 		return nil
 	}
-	d := n.start("a", append(intercepting(n), more...)...)
-	n.t.Cleanup(d.stop)
-	return d
+	return n.startCache(settings...)
 }
+
+const (
+	// noAccessCheck keeps a pod's first queries from being bypassed while a slow host delays its probe.
+	noAccessCheck = "intercept: {access: {check: false}}"
+	// shortHeartbeat is for gate tests that wait for the heartbeat to expire.
+	shortHeartbeat = "intercept: {heartbeatTimeout: 5s}"
+)
 
 const (
 	shortLease = 2 * time.Second
@@ -343,6 +359,45 @@ func (d *daemon) awaitKernelHit(query func()) {
 	await(d.t, "a kernel hit", func() bool {
 		query()
 		return hits() > before
+	})
+}
+
+// prime repeats lookups until dnsguard has answered all of their UDP queries itself, so that their
+// answers are cached. On a control, where d is nil, it calls lookups once.
+func (d *daemon) prime(lookups func()) {
+	if d == nil {
+		lookups()
+		return
+	}
+	d.t.Helper()
+	await(d.t, "lookups that are not bypassed", func() bool {
+		before := d.metric("dnsguard_intercept_bypassed_total")
+		lookups()
+		return d.metric("dnsguard_intercept_bypassed_total") == before
+	})
+}
+
+// awaitState has the node's client pod send misses until interception is in a state such as "outage".
+func (d *daemon) awaitState(state string) {
+	d.t.Helper()
+	await(d.t, "the state "+state, func() bool {
+		for _, f := range d.n.families() {
+			name := fmt.Sprint("n", rand.Uint32(), ".uncached.example.com.")
+			d.n.tryQuery(d.n.pod, "udp", f.clusterIP, name, dns.TypeA, 200*time.Millisecond)
+		}
+		return d.metric("dnsguard_intercept_state_info", strconv.Quote(state)) == 1
+	})
+}
+
+// awaitDenied has a pod send queries until dnsguard bypasses them because of a policy. No other denied
+// pod may send any meanwhile.
+func (d *daemon) awaitDenied(pod *testbed.Pod, server netip.AddrPort) {
+	d.t.Helper()
+	denied := func() float64 { return d.metric("dnsguard_intercept_bypassed_total", `reason="denied"`) }
+	before := denied()
+	await(d.t, pod.Name+" to be denied", func() bool {
+		d.n.tryQuery(pod, "udp", server, cachedName, dns.TypeA, 200*time.Millisecond)
+		return denied() > before
 	})
 }
 

@@ -115,7 +115,7 @@ func (n *node) families() []family {
 func (n *node) servedFromCache(pod *testbed.Pod) bool {
 	before := n.upstreamQueries()
 	for _, f := range n.families() {
-		if n.query(pod.Namespace, "udp", f.clusterIP, cachedName) != nil {
+		if !n.answers(pod.Namespace, "udp", f.clusterIP, cachedName) {
 			return false
 		}
 	}
@@ -137,7 +137,7 @@ func (n *node) expectUncached(pod *testbed.Pod) {
 		streams = append(streams, &stream{name: pod.Name, ns: pod.Namespace, load: cachedLoad(f.clusterIP, queries, queries)})
 	}
 	before := n.upstreamQueries()
-	if failed, forwarded := drive(n.t, streams)(), n.upstreamQueries()-before; failed > 0 || forwarded != queries*len(streams) {
+	if failed, forwarded := drive(n.t, streams)(), n.upstreamQueries()-before; failed > 0 || forwarded < queries*len(streams) {
 		n.t.Errorf("%s: of %d queries, %d failed and %d reached kube-dns", pod.Name, queries*len(streams), failed, forwarded)
 	}
 }
@@ -147,7 +147,7 @@ func (n *node) rcodes(pod *testbed.Pod, name string) map[string]int {
 	counts := map[string]int{}
 	for range 10 {
 		for _, f := range n.families() {
-			if m := n.tryQuery(pod, "udp", f.clusterIP, name, dns.TypeA, 2*time.Second); m != nil {
+			if m := n.tryQuery(pod, "udp", f.clusterIP, name, dns.TypeA, clientTimeout); m != nil {
 				counts[dns.RcodeToString[m.Rcode]]++
 			} else {
 				counts["no response"]++

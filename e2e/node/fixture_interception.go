@@ -64,11 +64,20 @@ func (n *node) intercepted(pod *testbed.Pod, server netip.AddrPort) bool {
 	if tracked() { // an earlier query had the same port
 		return n.intercepted(pod, server)
 	}
-	reply, _, err := new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), &dns.Conn{Conn: conn})
+	reply, err := queryOn(&dns.Conn{Conn: conn}, clientTimeout)
 	if err != nil || len(reply.Answer) == 0 {
 		n.t.Errorf("query from %v to %v: %v, %v", pod, server, reply, err)
 	}
 	return !tracked()
+}
+
+// awaitIntercepted waits until dnsguard answers the pod's UDP queries to each server. The pod then has
+// a lease, and cachedName is cached. One query would not do: after 300 ms it is reinjected.
+func (n *node) awaitIntercepted(pod *testbed.Pod, servers ...netip.AddrPort) {
+	n.t.Helper()
+	for _, server := range servers {
+		await(n.t, fmt.Sprintf("%v to be intercepted at %v", pod, server), func() bool { return n.intercepted(pod, server) })
+	}
 }
 
 // served reports whether dnsguard answers on a path. Either way the queries must succeed.
@@ -102,11 +111,15 @@ func (n *node) servedDiff(want selector) string {
 	return cmp.Diff(wanted, got)
 }
 
-func (n *node) expectServed(when string, want selector) {
+// awaitServed waits until dnsguard serves exactly the wanted paths. No query may fail meanwhile.
+func (n *node) awaitServed(when string, want selector) {
 	n.t.Helper()
-	if diff := n.servedDiff(want); diff != "" {
-		n.t.Errorf("%s: served by dnsguard (-want +got):\n%s", when, diff)
-	}
+	awaitNoError(n.t, func() error {
+		if diff := n.servedDiff(want); diff != "" {
+			return fmt.Errorf("%s: served by dnsguard (-want +got):\n%s", when, diff)
+		}
+		return nil
+	})
 }
 
 // servedOn is like served, for an open connection and a warm cache.
@@ -117,6 +130,19 @@ func (n *node) servedOn(c *dns.Conn) bool {
 	return n.upstreamQueries() == before
 }
 
+// dialListener returns a TCP connection that dnsguard serves.
+func (n *node) dialListener(from *testbed.Namespace, server netip.AddrPort) (c *dns.Conn) {
+	n.t.Helper()
+	await(n.t, "a connection to the listener", func() bool {
+		if c != nil {
+			must(n.t, c.Close())
+		}
+		c = clientPath{from, "tcp"}.dial(n.t, server)
+		return n.servedOn(c)
+	})
+	return c
+}
+
 // queryEach queries each server for cachedName, over UDP and over TCP in each round. It returns how
 // many queries were answered, and how many reached kube-dns.
 func (n *node) queryEach(pod *testbed.Pod, servers []netip.AddrPort, rounds int) (answered, forwarded int) {
@@ -124,7 +150,7 @@ func (n *node) queryEach(pod *testbed.Pod, servers []netip.AddrPort, rounds int)
 	for range rounds {
 		for _, server := range servers {
 			for _, network := range []string{"udp", "tcp"} {
-				if n.query(pod.Namespace, network, server, cachedName) == nil {
+				if n.answers(pod.Namespace, network, server, cachedName) {
 					answered++
 				}
 			}
@@ -168,26 +194,21 @@ func (n *node) awaitServiceWatch() {
 	awaitWithin(n.t, time.Minute, "the Service watch", func() bool { return n.staysCached(serviceName("kubernetes")) })
 }
 
-// checkRevocation denies n.pod while it sends queries. The daemon must use shortLease.
-func (n *node) checkRevocation(f family) {
-	t := n.t
+// checkRevocation denies the node's client pod, and checks that its kernel hits and its open TCP
+// connection end. The daemon must use shortLease.
+func (d *daemon) checkRevocation(f family) {
+	n, t := d.n, d.t
 	t.Helper()
-	const rate = 20
-	load := cachedLoad(f.clusterIP, rate, 5*rate)
-	load.Sockets, load.Timeout = 1, time.Second
-	must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName))
-	streams, start := streamsOver(n.clientPaths()[:2], load), time.Now()
-	wait := drive(t, streams)
-	after(start, 1500*time.Millisecond) // between two renewals
+	d.awaitKernelHit(func() { must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName)) })
+	conn := n.dialListener(n.pod.Namespace, f.clusterIP)
+
 	n.denyEgress(f.addr(n.pod))
-	denied := time.Since(start)
-	wait()
-	for _, s := range streams {
-		served := time.Duration(s.result.Answered-1)*time.Second/rate - denied
-		t.Logf("%s: served for %v after the denial, with a lease of %v", s.name, served.Round(time.Millisecond), shortLease)
-		if s.result.Answered == 0 || served > shortLease {
-			t.Errorf("%s: want answers that end within one lease", s.name)
-		}
+	d.awaitDenied(n.pod, f.clusterIP)
+	if _, err := queryOn(conn, pollTimeout); err == nil {
+		t.Error("the denied pod is answered on its open connection")
+	}
+	if n.answers(n.pod.Namespace, "udp", f.clusterIP, cachedName) {
+		t.Error("the denied pod is answered over UDP")
 	}
 }
 

@@ -48,9 +48,9 @@ func drive(t *testing.T, streams []*stream) (wait func() (failed int)) {
 // after sleeps until d after start.
 func after(start time.Time, d time.Duration) { time.Sleep(time.Until(start.Add(d))) }
 
-// cachedLoad queries cachedName, with the timeout of libc.
+// cachedLoad queries cachedName.
 func cachedLoad(server netip.AddrPort, rate, queries int) testbed.Load {
-	return testbed.Load{Server: server, Names: []string{cachedName}, Rate: rate, Queries: queries, Timeout: 5 * time.Second}
+	return testbed.Load{Server: server, Names: []string{cachedName}, Rate: rate, Queries: queries, Timeout: clientTimeout}
 }
 
 // uncachedLoad is like cachedLoad with a new external name for each query.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,19 +20,18 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// query sends one A query from a new socket. It returns an error unless a positive
-// answer arrives within 2 s.
+// pollTimeout is how long to wait for an answer that need not come. It exceeds the daemon's stale timer.
+const pollTimeout = 2 * time.Second
+
+// query sends one A query from a new socket. It returns an error unless the answer is positive.
 func (n *node) query(from *testbed.Namespace, network string, server netip.AddrPort, name string) error {
-	ctx, cancel := context.WithTimeout(n.t.Context(), 2*time.Second)
-	defer cancel()
-	reply, err := testbed.Query(ctx, from, network, server, name, dns.TypeA)
-	switch {
-	case err != nil:
-		return err
-	case reply.Rcode != dns.RcodeSuccess || len(reply.Answer) == 0:
-		return fmt.Errorf("answer to %s: %v", name, reply)
-	}
-	return nil
+	return clientPath{from, network}.query(server, name, clientTimeout)
+}
+
+// answers is like query, but gives up after pollTimeout. A slow host can make it false, so use it only
+// in await, or where there must be no answer.
+func (n *node) answers(from *testbed.Namespace, network string, server netip.AddrPort, name string) bool {
+	return clientPath{from, network}.query(server, name, pollTimeout) == nil
 }
 
 // tryQuery returns the response to one query, or nil if there is none. Calls may run concurrently.
@@ -48,8 +48,8 @@ func (n *node) tryQuery(from *testbed.Pod, network string, server netip.AddrPort
 // isFailure reports whether a result of tryQuery says nothing about the name.
 func isFailure(m *dns.Msg) bool { return m == nil || m.Rcode == dns.RcodeServerFailure }
 
-// answerTime is the upstream timeout of 5 s plus a margin for a loaded host.
-const answerTime = 7 * time.Second
+// answerTime is clientTimeout for a query that may have to wait for the daemon's upstream timeout of 5 s.
+const answerTime = clientTimeout + 2*time.Second
 
 // reply sends a query from n.pod and returns the response, with any rcode.
 func (n *node) reply(network string, server netip.AddrPort, name string, qtype uint16) *dns.Msg {
@@ -153,9 +153,22 @@ func (n *node) clientPaths() []clientPath {
 	return []clientPath{{pod, "udp"}, {pod, "tcp"}, {host, "udp"}, {host, "tcp"}}
 }
 
+func (p clientPath) query(server netip.AddrPort, name string, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	reply, err := testbed.Query(ctx, p.ns, p.network, server, name, dns.TypeA)
+	if err != nil {
+		return err
+	}
+	if reply.Rcode != dns.RcodeSuccess || len(reply.Answer) == 0 {
+		return fmt.Errorf("answer to %s: %v", name, reply)
+	}
+	return nil
+}
+
 // resolve sends one A query and returns the last address of the answer, the rcode, or the error.
 func (p clientPath) resolve(server netip.AddrPort, name string) string {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // the timeout of libc
+	ctx, cancel := context.WithTimeout(context.Background(), clientTimeout)
 	defer cancel()
 	m, err := testbed.Query(ctx, p.ns, p.network, server, name, dns.TypeA)
 	switch {
@@ -182,10 +195,17 @@ func (p clientPath) dial(t *testing.T, server netip.AddrPort) *dns.Conn {
 	return &dns.Conn{Conn: c}
 }
 
+// queryOn sends a query for cachedName on an open socket, and waits for the response.
+func queryOn(c *dns.Conn, timeout time.Duration) (*dns.Msg, error) {
+	client := dns.Client{Timeout: timeout}
+	reply, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c)
+	return reply, err
+}
+
 // answersOn returns the number of records in the answer to an A query that allows 4,096 bytes.
 func answersOn(t *testing.T, c *dns.Conn, name string) int {
 	t.Helper()
-	client := dns.Client{Timeout: 5 * time.Second}
+	client := dns.Client{Timeout: clientTimeout}
 	r, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(name, dns.TypeA).SetEdns0(4096, false), c)
 	must(t, err)
 	return len(r.Answer)
@@ -194,7 +214,7 @@ func answersOn(t *testing.T, c *dns.Conn, name string) int {
 // dialFrom opens a TCP connection from an address, with a small receive buffer.
 func dialFrom(ctx context.Context, pod *testbed.Pod, from netip.Addr, to netip.AddrPort) (conn net.Conn, err error) {
 	err = pod.Do(func() error {
-		d := net.Dialer{Timeout: 2 * time.Second}
+		d := net.Dialer{Timeout: clientTimeout}
 		if from.IsValid() {
 			d.LocalAddr = &net.TCPAddr{IP: from.AsSlice()}
 		}
@@ -225,7 +245,7 @@ func pipeline(t *testing.T, name string, qtype uint16, n int) []byte {
 type pinned struct {
 	*testbed.PinnedClient
 	endpoint netip.Addr
-	outcomes testbed.Timeline
+	answered atomic.Int64
 }
 
 // pinnedClients is a set of clients in one pod, at least one per DNS pod.
@@ -236,7 +256,7 @@ type pinnedClients struct {
 	running sync.WaitGroup
 }
 
-// pinnedClients starts clients that query an uncacheable name every 20 ms.
+// pinnedClients starts clients that query cachedName every 20 ms.
 func (n *node) pinnedClients() *pinnedClients {
 	n.t.Helper()
 	ctx, cancel := context.WithCancel(n.t.Context())
@@ -247,16 +267,22 @@ func (n *node) pinnedClients() *pinnedClients {
 		if number > 40 {
 			n.t.Fatalf("all of %d flows lead to the same DNS pod", number)
 		}
+		p := new(pinned)
 		client, err := testbed.NewPinnedClient(n.t.Context(), n.pod.Namespace, testbed.ClientConfig{
 			Server: clusterIP4, Interval: 20 * time.Millisecond, Timeout: time.Second,
-			Name: func(seq int) string { return fmt.Sprintf("c%d-%d.uncached.svc.cluster.local.", number, seq) },
+			Name: func(int) string { return cachedName },
+			Observe: func(o testbed.Outcome) {
+				if o.Err == nil {
+					p.answered.Add(1)
+				}
+			},
 		})
 		if err != nil {
 			n.t.Fatal(err)
 		}
-		p := &pinned{PinnedClient: client}
+		p.PinnedClient = client
 		c.clients = append(c.clients, p)
-		c.running.Go(func() { p.outcomes = p.Run(ctx) })
+		c.running.Go(func() { p.Run(ctx) })
 		await(n.t, "a flow of the client", func() bool {
 			f, ok, err := n.Node.FlowOf(p.Local, clusterIP4)
 			if err != nil {

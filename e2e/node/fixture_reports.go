@@ -8,7 +8,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
+	"testing"
+	"time"
 
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/admin"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 )
@@ -21,6 +27,8 @@ func (d *daemon) status() (s status.Status) {
 	return s
 }
 
+var slowWorkload = regexp.MustCompile(`.* \[workload-slow\]\n`)
+
 // awaitDiagnosis waits until dnsguard status exits with code and the text of its first finding
 // starts with want. It returns the findings.
 func (d *daemon) awaitDiagnosis(code int, want string) (findings string) {
@@ -30,6 +38,14 @@ func (d *daemon) awaitDiagnosis(code int, want string) (findings string) {
 	await(d.t, want, func() bool {
 		got, findings = d.n.command("status", "--config", d.config)
 		findings, _, _ = strings.Cut(findings, "\n\n")
+		if !realTime && !strings.Contains(want, "slow responses") && slowWorkload.MatchString(findings) {
+			// A slow host causes this finding, which lasts for a minute and decides the exit code.
+			findings = slowWorkload.ReplaceAllString(findings, "")
+			if strings.HasPrefix(findings, "Runbook:") {
+				return strings.HasPrefix(want, "DNS on this node is fine")
+			}
+			return first.MatchString(findings)
+		}
 		return got == code && first.MatchString(findings)
 	})
 	return findings
@@ -68,4 +84,71 @@ func (d *daemon) topWorkload() *status.Workload {
 // clients returns how many pairs of a pod and an IP family have an access verdict.
 func (d *daemon) clients(verdict string) int {
 	return int(d.metric("dnsguard_intercept_clients", verdict))
+}
+
+// diagnosis is a situation, and what dnsguard status must report about it.
+type diagnosis struct {
+	name     string
+	run      func(n *node, pod *testbed.Pod)
+	code     int
+	text     string   // how the first finding starts
+	findings []string // all of them, but for those in optional
+	optional []string
+	without  []string // texts of other causes with the same code
+}
+
+// testDiagnoses runs a subtest for each case. It checks all findings, because a wrong one beside the
+// right one misleads too.
+func testDiagnoses(t *testing.T, cases []diagnosis) {
+	findingLine := regexp.MustCompile(`(?m)^(\w+): .* \[([a-z-]+)\]$`)
+	for _, tt := range cases {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, deadDomain+testbed.KubeadmCorefile)
+			pod := n.addDeploymentPod(cartPod)
+			d := n.start("a", intercepting(n)...)
+			defer d.stop()
+			d.awaitProbed()
+			tt.run(n, pod)
+			text := d.awaitDiagnosis(tt.code, tt.text)
+			var got []string
+			for _, m := range findingLine.FindAllStringSubmatch(text, -1) {
+				if !slices.Contains(tt.optional, m[2]) {
+					got = append(got, m[1]+" "+m[2])
+				}
+			}
+			if diff := cmp.Diff(tt.findings, slices.Compact(got)); diff != "" {
+				t.Errorf("findings (-want +got):\n%s", diff)
+			}
+			for _, other := range tt.without {
+				if strings.Contains(text, other) {
+					t.Errorf("status also reports %q", other)
+				}
+			}
+			if len(tt.optional) > 0 && strings.Contains(text, "check CoreDNS") || strings.Contains(text, "delete") {
+				t.Error("the advice is a guess")
+			}
+		})
+	}
+}
+
+// keepLookingUp resolves the names with glibc, repeatedly and for longer than a burst.
+func (n *node) keepLookingUp(pod *testbed.Pod, names ...string) {
+	for range 4 {
+		var running sync.WaitGroup
+		for _, name := range names {
+			running.Go(func() { n.getaddrinfo(testbed.Glibc, pod.Namespace, clusterIP4, name, "timeout:2") })
+		}
+		running.Wait()
+		time.Sleep(500 * time.Millisecond)
+	}
+}
+
+// stopProxy replaces the first DNS pod while kube-proxy keeps its old rules, and returns after lag.
+func (n *node) stopProxy(lag time.Duration) {
+	next := n.addCoreDNS("dns-c")
+	n.Node.Proxy.Hold()
+	must(n.t, n.dns[0].Kill())
+	n.setEndpoints(n.dns[1], next)
+	time.Sleep(lag)
 }

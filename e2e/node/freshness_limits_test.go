@@ -23,9 +23,10 @@ func TestServiceWatchForbidden(t *testing.T) {
 	n.API.Forbid("/api/v1/services")
 	d := n.start("dnsguard", intercepting(n)...)
 	t.Log(d.awaitLog("WARN", "cannot watch Services", "grant list and watch on services"))
-	for name, want := range map[string]bool{serviceName("cart"): false, serviceName("missing"): false, cachedName: true} {
-		if got := n.staysCached(name); got != want {
-			t.Errorf("%s stays cached: %v", name, got)
+	await(t, "an external name to stay cached", func() bool { return n.staysCached(cachedName) })
+	for _, name := range []string{"cart", "missing"} {
+		if n.staysCached(serviceName(name)) {
+			t.Errorf("%s stays cached", name)
 		}
 	}
 	age := func() float64 { return d.metric("dnsguard_snapshot_age_seconds") }
@@ -43,7 +44,7 @@ func TestStalledWatch(t *testing.T) {
 	t.Parallel()
 	const addr = "10.244.9.3"
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	d := n.startIf(true)
+	d := n.startCache()
 	n.awaitCut(serviceName("denied"))
 
 	n.API.Hold(testbed.DaemonUser)

@@ -254,7 +254,7 @@ func TestNodeLargeAnswerBursts(t *testing.T) {
 			n.spareKubeDNS(attacker, "\x04huge")
 			n.bystanders(time.Second)() // the control, without dnsguard or a flood
 
-			d := n.startIf(true)
+			d := n.startCache()
 			must(t, n.query(attacker.Namespace, "tcp", clusterIP4, name))
 			for range 2 { // for expectUnpaused: a miss could wait behind the backlog until it is reinjected early
 				must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
@@ -307,7 +307,7 @@ func TestNodeMissFlood(t *testing.T) {
 	core, n := newBusyCore(t), newNode(t)
 	must(t, core.daemon.Request(2000))
 	attacker := n.addPod("evil/attacker")
-	d := n.startIf(true)
+	d := n.startCache()
 	must(t, n.query(attacker.Namespace, "udp", clusterIP4, cachedName))
 	n.spareKubeDNS(attacker, "\x08000") // the sequence number
 	defer core.starve(d)()
@@ -413,7 +413,7 @@ func TestLostPacketBesideSlowNames(t *testing.T) {
 	neighbour := n.misses(clusterIP4, "uncached.example.com.", 10, 4)
 	neighbour.ns, neighbour.load.Type = n.addPod("shop/batch").Namespace, dns.TypeAAAA
 	must(t, n.external.Server.SetFaults(testbed.Faults{DelayAAAA: 900 * time.Millisecond}))
-	d := n.startIf(true)
+	d := n.startCache()
 	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
 	drive(t, []*stream{neighbour})()
 

@@ -211,7 +211,7 @@ func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.
 	if n := strings.Count(d.log.String(), "\n"); n > 500 {
 		t.Errorf("the flood caused %d log lines", n)
 	}
-	await(t, "an answer after the flood", func() bool { return n.query(n.pod.Namespace, "udp", listen4, cachedName) == nil })
+	await(t, "an answer after the flood", func() bool { return n.answers(n.pod.Namespace, "udp", listen4, cachedName) })
 	if shed := d.metric("dnsguard_shed_total"); shed < 500 || h.received.Load() < 500 {
 		t.Errorf("%v shed, and %d forwarded: the flood was too weak", shed, h.received.Load())
 	}
@@ -411,7 +411,7 @@ func TestNodeDescriptors(t *testing.T) {
 	stop()
 	wg.Wait()
 	took := await(t, "TCP to be answered", func() bool {
-		return n.query(n.pod.Namespace, "tcp", listen4, cachedName) == nil
+		return n.answers(n.pod.Namespace, "tcp", listen4, cachedName)
 	})
 	t.Logf("%d descriptors at most; TCP answered %v after the clients had disconnected", most, took)
 	d.awaitReady()

@@ -44,6 +44,7 @@ func TestCachePoisoning(t *testing.T) {
 			"cluster name, second guess":  {cluster, 1},
 		} {
 			t.Run(title, func(t *testing.T) {
+				t.Parallel()
 				name := tt.name
 				n := newNode(t)
 				endpoint, attacker := n.dns[0], n.addPod("evil/attacker")
@@ -55,14 +56,15 @@ func TestCachePoisoning(t *testing.T) {
 				server, settings := f.clusterIP, intercepting(n)
 				d := n.start("a", settings...)
 				defer d.stop()
-				await(t, "a first answer", func() bool { return n.query(n.pod.Namespace, "udp", server, "api.example.com.") == nil })
+				await(t, "a first answer", func() bool { return n.answers(n.pod.Namespace, "udp", server, "api.example.com.") })
+				n.awaitIntercepted(n.pod, server)
 				spoofer := bindForeign(t, attacker, netip.AddrPortFrom(f.addr(endpoint.Pod), 53))
 				nextQuery := sniffQueries(t, endpoint.Pod, f.addr(endpoint.Pod))
 
 				must(t, endpoint.Server.SetFaults(testbed.Faults{Unresponsive: true}))
 				var lookup sync.WaitGroup
 				defer lookup.Wait()
-				lookup.Go(func() { _ = n.query(n.pod.Namespace, "udp", server, name) })
+				lookup.Go(func() { n.answers(n.pod.Namespace, "udp", server, name) })
 				query, from := nextQuery(name)
 				retry, retryFrom := nextQuery(name)
 				evil := net.IP{198, 51, 100, 66}
@@ -140,7 +142,7 @@ func (n *node) sendFrom(pod *testbed.Pod, source netip.Addr, name string) {
 func TestOneSharePerPod(t *testing.T) {
 	t.Parallel()
 	const share = 12
-	n := newNode(t)
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	hostile, greedy := n.addHostile(), n.addPod("shop/greedy")
 	nextAddr := n.manyAddresses(greedy)
 	sources := []netip.Addr{nextAddr(), nextAddr(), nextAddr(), greedy.IP4}
@@ -186,6 +188,8 @@ func TestOneSharePerPod(t *testing.T) {
 	if got := d.metric("dnsguard_shed_total", `reason="in_flight"`); got > 0 || d.metric("dnsguard_shed_total", `reason="client"`) == 0 {
 		t.Errorf("the pod was not held to its share of flights; the node's limit shed %v queries", got)
 	}
+
+	n.resolveAll("beside the greedy pod", family{clusterIP4, linkLocal4}, []*testbed.Namespace{n.pod.Namespace})
 
 	log := new(logBuffer)
 	logger := n.program(log, "log", "--config", d.config, "--client", cmp.Or(greedy.IP6, greedy.IP4).String())
@@ -245,7 +249,7 @@ func TestSpoofedNeighbour(t *testing.T) {
 func TestListenerAliasesUnreachable(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	defer n.start("a", intercepting(n)...).stop()
+	n.startCache()
 	nft(t, n.Node.Namespace, `table inet witness {
 		chain before { type filter hook forward priority -400; oifname "dnsguard0" counter; }
 		chain after { type filter hook forward priority 400; oifname "dnsguard0" counter; }

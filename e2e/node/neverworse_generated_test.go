@@ -3,6 +3,7 @@
 package node
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -95,9 +96,9 @@ func TestSameAsCoreDNS(t *testing.T) {
 			n.external.Server.SetZones(testbed.ExternalZone(), wildcardZone(t, "legacy.corp.cluster.local.", 30, "192.0.2.6"), testbed.RootZone())
 			endpoint, control := n.dns[0], netip.AddrPortFrom(n.dns[1].IP4, 53)
 			n.setEndpoints(endpoint)
-			// A daemon that fails open on a loaded host would leave nothing to compare.
-			d := n.startIf(true, "intercept: {mode: cluster-ip, heartbeatTimeout: 30s}", "log: {level: info}")
-			await(t, "interception", func() bool { return n.intercepted(n.pod, clusterIP4) })
+			// A slow host must not cause stale answers while kube-dns is up.
+			d := n.startCache("timeouts: {stale: 4500ms}", "log: {level: info}")
+			n.awaitIntercepted(n.pod, clusterIP4)
 			if c.cuts {
 				n.awaitCut(serviceName("org"))
 			}
@@ -112,11 +113,13 @@ func TestSameAsCoreDNS(t *testing.T) {
 
 			must(t, endpoint.Crash())
 			n.setEndpoints()
-			await(t, "dnsguard to notice the outage", func() bool {
-				n.tryQuery(n.pod, "tcp", clusterIP4, fmt.Sprint("n", rand.Uint32(), ".example.com."), dns.TypeA, time.Second)
-				return strings.Contains(d.get("/readyz"), "no response from")
-			})
+			d.awaitState("outage")
 			queries = g.queries(*comparedNames/4, c.down)
+			for _, q := range queries {
+				if !c.cuts || !q.ordinaryStep { // it may get no response
+					q.timeout = pollTimeout
+				}
+			}
 			n.compare(control, queries, true)
 			checkSaving(t, c, queries, "failed in the outage", func(q *comparedQuery) bool { return q.failed })
 		})
@@ -149,7 +152,8 @@ type comparedQuery struct {
 	name    string
 	qtype   uint16
 	network string
-	times   int // the third response can come from the kernel
+	timeout time.Duration // 0 means answerTime
+	times   int           // the third response can come from the kernel
 	// ordinaryStep marks a search step for an external name that no Corefile mentions.
 	ordinaryStep bool
 	failed       bool // set by compare
@@ -159,9 +163,9 @@ type comparedQuery struct {
 func (n *node) compare(control netip.AddrPort, queries []*comparedQuery, outage bool) {
 	const maxReports = 5
 	// Most queries that fail in an outage get no response, so more of them have to overlap.
-	concurrency, timeout := 4, answerTime
+	concurrency := 4
 	if outage {
-		concurrency, timeout = 32, 2*time.Second
+		concurrency = 32
 	}
 	var (
 		wg          sync.WaitGroup
@@ -178,7 +182,7 @@ func (n *node) compare(control netip.AddrPort, queries []*comparedQuery, outage 
 				return
 			}
 			for range q.times {
-				got := n.tryQuery(n.pod, q.network, clusterIP4, q.name, q.qtype, timeout)
+				got := n.tryQuery(n.pod, q.network, clusterIP4, q.name, q.qtype, cmp.Or(q.timeout, answerTime))
 				if q.failed = isFailure(got); q.failed && outage {
 					return
 				}

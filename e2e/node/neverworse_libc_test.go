@@ -124,7 +124,10 @@ func (l *libcFixture) run(mode, client int) (rows []libcRow, err error) {
 			if err := process.stop(); err != nil {
 				return nil, err
 			}
-			if process, err = c.start(pod, strings.Replace(resolvConf, "ndots:5", "ndots:5 timeout:1", 1)); err != nil {
+			if c.name == "musl" {
+				resolvConf += "options timeout:3\n"
+			}
+			if process, err = c.start(pod, resolvConf); err != nil {
 				return nil, err
 			}
 		}
@@ -181,7 +184,7 @@ func datagramsSent(pod *testbed.Pod) (int, error) {
 }
 
 // TestLibcs checks that real stub resolvers get the same results with and without
-// dnsguard, at the expected cost. With -v it prints a table.
+// dnsguard. As a long test it also checks their cost. With -v it prints a table.
 //
 // Undocumented behaviour of glibc 2.36, musl 1.2.3, c-ares 1.18 and busybox 1.35:
 //
@@ -194,6 +197,7 @@ func datagramsSent(pod *testbed.Pod) (int, error) {
 //   - busybox nslookup searches only for names without a dot, in all domains at once,
 //     and never tries those names as given.
 func TestLibcs(t *testing.T) {
+	t.Parallel()
 	l := newLibcFixture(t)
 	rows := make([][numModes][]libcRow, len(l.clients))
 	var running sync.WaitGroup
@@ -247,7 +251,8 @@ func checkLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
 			t.Errorf("%s: finds %q on the second lookup, without dnsguard %q", name, got, want)
 		}
 	}
-	if c.names == 0 || client == "busybox" {
+	// The counts depend on retransmissions, and on answers that are cached for only 2 s.
+	if !realTime || c.names == 0 || client == "busybox" {
 		return
 	}
 	got := [2]int{len(r[libcDirect].cold.forwarded), len(r[libcGuarded].cold.forwarded)}

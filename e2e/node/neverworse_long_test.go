@@ -72,7 +72,7 @@ func TestPartialCutOff(t *testing.T) {
 				t.Errorf("the node was cut off %d times", n)
 			}
 			restore()
-			await(t, "interception to resume", func() bool { return n.intercepted(n.pod, clusterIP4) })
+			n.awaitIntercepted(n.pod, clusterIP4)
 		})
 	}
 }
@@ -131,7 +131,7 @@ func TestFirstQueryToSlowKubeDNS(t *testing.T) {
 		// Every query takes that long, even a probe.
 		n := newCoreDNSNode(t, ".:53 {\n    forward . /etc/resolv.conf\n}\n")
 		if guarded {
-			defer n.start("a", intercepting(n)...).stop()
+			n.startCache()
 		}
 		must(t, n.external.Server.SetFaults(testbed.Faults{Delay: latency}))
 		start := time.Now()

@@ -156,6 +156,7 @@ func TestEDNSOptions(t *testing.T) {
 			var d *daemon
 			if phase.name == "running" || phase.name == "restarted" {
 				d = n.start("a", intercepting(n)...)
+				n.awaitIntercepted(n.pod, f.clusterIP)
 			}
 			if phase.newClient != "" {
 				p, err := cares.start(n.pod, testbed.ResolvConf(f.clusterIP.Addr(), "default"))
@@ -198,7 +199,8 @@ func firstAddresses(t *testing.T, from *testbed.Namespace, server netip.AddrPort
 	counts := map[string]int{}
 	must(t, from.Do(func() error {
 		for range 40 {
-			m, err := dns.Exchange(new(dns.Msg).SetQuestion(name, dns.TypeA), server.String())
+			client := dns.Client{Timeout: clientTimeout}
+			m, _, err := client.Exchange(new(dns.Msg).SetQuestion(name, dns.TypeA), server.String())
 			if err != nil {
 				return err
 			}
@@ -227,8 +229,8 @@ func TestRecordOrder(t *testing.T) {
 	withControl(t, func(t *testing.T, guarded bool) {
 		n := newCoreDNSNode(t, corefile)
 		if guarded {
-			defer n.start("a", intercepting(n)...).stop()
-			await(t, "interception", func() bool { return n.intercepted(n.pod, clusterIP4) })
+			n.startCache()
+			n.awaitIntercepted(n.pod, clusterIP4)
 		}
 		for zone, z := range zones {
 			// The kernel answers the pod, and the listener the host.
@@ -260,7 +262,7 @@ func TestClientDependentCorefile(t *testing.T) {
 		}
 	}
 	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "true"` })
-	await(t, "interception with the override", func() bool { return n.intercepted(pods[0], clusterIP4) })
+	n.awaitIntercepted(pods[0], clusterIP4)
 }
 
 // TestAutopath checks that glibc's lookups reach a CoreDNS that expands search lists itself.
@@ -298,12 +300,14 @@ func TestUnmountedConfigMaps(t *testing.T) {
 			if !tt.mounted {
 				n.corefile = ""
 			}
-			ready := n.startIf(true).get("/readyz")
+			ready := n.startCache().get("/readyz")
 			if !strings.Contains(ready, tt.warning) || tt.warning == "" && strings.Contains(ready, "Corefile") {
 				t.Errorf("/readyz: %s", ready)
 			}
-			if got := n.intercepted(n.pod, clusterIP4); got != tt.serves {
-				t.Errorf("intercepted: %v", got)
+			if tt.serves {
+				n.awaitIntercepted(n.pod, clusterIP4)
+			} else if n.intercepted(n.pod, clusterIP4) {
+				t.Error("queries are intercepted")
 			}
 		})
 	}
@@ -315,9 +319,8 @@ func TestHarmlessPlugins(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.corefile = strings.Replace(n.corefile, "errors", "errors\nkubeapi\nk8s_event\nmulticluster clusterset.local\nnomad\nhttps\nhttps3\nquic\ngrpc_server", 1)
-	if d := n.startIf(true); !n.intercepted(n.pod, clusterIP4) {
-		t.Errorf("not intercepted; /readyz: %s", d.get("/readyz"))
-	}
+	n.startCache()
+	n.awaitIntercepted(n.pod, clusterIP4)
 }
 
 // CoreDNS has names that dnsguard's copy of the Corefile lacks. Those below a cut are denied until
@@ -338,7 +341,7 @@ func TestUnmountedNameBelowCut(t *testing.T) {
 	d.cacheDenial(below)
 
 	d.stop()
-	n.startIf(true, "search: {cuts: false}")
+	n.startCache("search: {cuts: false}")
 	n.resolveA(clusterIP4, "missing."+cut)
 	if got, _ := n.resolveA(clusterIP4, below); got != addr {
 		t.Errorf("%s = %s without cuts, want %s", below, got, addr)

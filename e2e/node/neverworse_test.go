@@ -33,33 +33,43 @@ func TestNodeCutOff(t *testing.T) {
 		n.external.Server.SetZones(testbed.ExternalZone(), wildcardZone(t, "moving.test.", 5, oldAddr))
 		d := n.start("a", intercepting(n)...)
 		defer d.stop()
-		lookups := 0
-		moved := func(options ...string) bool {
-			lookups++
-			got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, f.clusterIP, name, append(options, "attempts:1")...)
-			if got != oldAddr && got != newAddr {
-				t.Errorf("lookup %d %v failed: %s", lookups, options, got)
-			}
-			return got == newAddr
+		lookUp := func(options ...string) string {
+			return n.getaddrinfo(testbed.Glibc, n.pod.Namespace, f.clusterIP, name, options...)
 		}
-		moved()
+		d.prime(func() {
+			if got := lookUp(); got != oldAddr {
+				t.Fatalf("got %s before the fault, want %s", got, oldAddr)
+			}
+		})
 
 		restore := n.admitOnlyPods()
 		n.external.Server.SetZones(testbed.ExternalZone(), wildcardZone(t, "moving.test.", 5, newAddr))
-		took := await(t, "the new address", func() bool {
-			time.Sleep(200 * time.Millisecond)
-			overTCP := moved("use-vc")
-			return moved() && overTCP
-		})
-		t.Logf("the new address after %v and %d lookups", took.Round(100*time.Millisecond), lookups)
-		if took > 10*time.Second {
-			t.Error("want it within 10 s")
-		}
-		await(t, "/readyz to name the cause", func() bool { return strings.Contains(d.get("/readyz"), "answers pods but not this node") })
+		d.awaitState("node_cut_off")
+		d.awaitWarning("answers pods but not this node")
+		await(t, "the new address", func() bool { return lookUp() == newAddr && lookUp("use-vc") == newAddr })
 
 		restore()
 		d.awaitReady()
-		await(t, "interception to resume", func() bool { return n.intercepted(n.pod, f.clusterIP) })
+		n.awaitIntercepted(n.pod, f.clusterIP)
+	})
+}
+
+// TestEarlyReinjection drops the node's queries for one name, which health checks cannot notice. The
+// pod's own query must reach kube-dns while dnsguard is still trying.
+func TestEarlyReinjection(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.startCache(noAccessCheck, "upstreams: [{servers: [service], protocol: udp}]")
+	// The question starts 20 bytes into the datagram.
+	nft(t, n.Node.Namespace, fmt.Sprintf(`table inet loss { chain output {
+		type filter hook output priority 0; udp dport 53 @th,160,40 0x04%x drop
+	}; }`, "lost"))
+
+	if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "lost.uncached.example.com."); got != uncachedAddr {
+		t.Errorf("got %s, want %s", got, uncachedAddr)
+	}
+	await(t, "an early reinjection", func() bool {
+		return d.metric("dnsguard_intercept_bypassed_total", `reason="early"`) > 0
 	})
 }
 
@@ -86,7 +96,7 @@ func TestNodeCoreDNSAdmitsOnlyPods(t *testing.T) {
 			d := n.launch("a", intercepting(n)...)
 			defer d.stop()
 			for _, server := range n.servers() {
-				await(t, "the link-local rules", func() bool { return n.query(n.pod.Namespace, "udp", server, "cart.default.svc.cluster.local.") == nil })
+				await(t, "the link-local rules", func() bool { return n.answers(n.pod.Namespace, "udp", server, "cart.default.svc.cluster.local.") })
 			}
 			await(t, "/readyz to contain "+tt.readyz, func() bool { return strings.Contains(d.get("/readyz"), tt.readyz) })
 			paths := n.clientPaths()[:2]
@@ -152,8 +162,9 @@ func TestLostPacketAfterFault(t *testing.T) {
 // node keeps one spare connection.
 func TestUpstreamTransports(t *testing.T) {
 	t.Parallel()
-	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	n.update(func(c *cluster) { c.services["pay/alias"] = testbed.ServiceSpec{ExternalName: "api.example.com"} })
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile, func(c *cluster) {
+		c.services["pay/alias"] = testbed.ServiceSpec{ExternalName: "api.example.com"}
+	})
 	n.setEndpoints(n.dns[0])
 	d := n.start("a")
 	defer d.stop()
@@ -184,7 +195,6 @@ func TestNodeUpstreamTransports(t *testing.T) {
 		t.Run(blocked+" blocked", func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
-			n.t = t
 			d := n.start("a")
 			defer d.stop()
 			for _, pod := range n.dns {
@@ -269,7 +279,7 @@ func TestResolverWithoutUDP(t *testing.T) {
 		n.startIf(guarded)
 		var wg sync.WaitGroup
 		defer wg.Wait()
-		wg.Go(func() { _ = n.query(n.pod.Namespace, "udp", clusterIP4, "a.uncached.example.com.") }) // not to be joined
+		wg.Go(func() { n.answers(n.pod.Namespace, "udp", clusterIP4, "a.uncached.example.com.") }) // not to be joined
 		time.Sleep(100 * time.Millisecond)
 		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "a.uncached.example.com", "use-vc"); got != uncachedAddr {
 			t.Errorf("got %s, want %s", got, uncachedAddr)
@@ -321,10 +331,10 @@ func TestListenerBoundToDevice(t *testing.T) {
 		n.setEndpoints(remote)
 		servers := []netip.AddrPort{clusterIP4, clusterIP6}
 		if guarded {
-			defer n.start("a", intercepting(n)...).stop()
+			n.startCache()
 			servers = n.servers()
 		}
-		bound := &net.Dialer{Timeout: 5 * time.Second, Control: func(_, _ string, c syscall.RawConn) (err error) {
+		bound := &net.Dialer{Timeout: clientTimeout, Control: func(_, _ string, c syscall.RawConn) (err error) {
 			controlErr := c.Control(func(fd uintptr) { err = unix.BindToDevice(int(fd), "eth0") })
 			return errors.Join(controlErr, err)
 		}}

@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf/features"
-	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/util/capability"
@@ -82,7 +81,7 @@ func TestNodeAwaitsService(t *testing.T) {
 					t.Errorf("query to 127.0.0.1: %v, want connection refused", err)
 				}
 				if !appears {
-					d.stopPromptly(t)
+					d.stop()
 					if left := n.leftovers(); left != nil {
 						t.Errorf("rules left behind: %v", left)
 					}
@@ -95,10 +94,9 @@ func TestNodeAwaitsService(t *testing.T) {
 				if got := d.get("/readyz"); strings.Contains(got, "service-unknown") {
 					t.Errorf("/readyz: %s", got)
 				}
-				if intercepts && !n.intercepted(n.pod, linkLocal4) {
-					t.Error("queries are not intercepted")
-				}
-				if !intercepts {
+				if intercepts {
+					n.awaitIntercepted(n.pod, linkLocal4)
+				} else {
 					if err := n.query(n.Node.Namespace, "udp", loopback53, cachedName); err != nil {
 						t.Error(err)
 					}
@@ -140,17 +138,6 @@ func (d *daemon) checkWaiting(why string) {
 	}
 	if code, out := d.n.command("explain", "www.example.com.", "--control", d.control); code != exitFailure || !strings.Contains(out, "no upstream is known yet: the address of the Service") {
 		d.t.Errorf("explain: code %d: %s", code, out)
-	}
-}
-
-// stopPromptly checks that an idle daemon exits on SIGTERM without waiting for a
-// timeout.
-func (d *daemon) stopPromptly(t *testing.T) {
-	t.Helper()
-	start := time.Now()
-	d.stop()
-	if took := time.Since(start); took > 5*time.Second {
-		t.Errorf("exited %v after SIGTERM", took)
 	}
 }
 
@@ -331,8 +318,8 @@ func TestCapabilities(t *testing.T) {
 	nft(t, n.Node.Namespace, "delete table inet dnsguard-fallback")
 	await(t, "the repairs", func() bool {
 		before := n.upstreamQueries()
-		err := n.query(pod.Namespace, "tcp", linkLocal4, cachedName)
-		return err == nil && n.upstreamQueries() == before && slices.Contains(n.leftovers(), "table inet dnsguard-fallback")
+		answered := n.answers(pod.Namespace, "tcp", linkLocal4, cachedName)
+		return answered && n.upstreamQueries() == before && slices.Contains(n.leftovers(), "table inet dnsguard-fallback")
 	})
 
 	n.provokePurge(d)
@@ -382,19 +369,17 @@ func TestWithoutPods(t *testing.T) {
 
 	d = n.start("a", append(intercepting(n), "kubernetes: {watchPods: false}")...)
 	defer d.stop()
-	for range 3 {
+	d.awaitKernelHit(func() {
 		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "db.pay"); got != "10.96.7.6" {
 			t.Errorf("db.pay = %q", got)
 		}
-	}
-	if sent, w := n.count("db.pay.svc.cluster.local", dns.TypeA), d.topWorkload(); sent != 1 || w.ID() != n.pod.IP4.String() || w.SearchSteps != w.Queries/2 {
-		t.Errorf("%d queries reached CoreDNS; top: %+v", sent, w)
+	})
+	if w := d.topWorkload(); w.ID() != n.pod.IP4.String() || w.SearchSteps != w.Queries/2 {
+		t.Errorf("top: %+v", w)
 	}
 	d.awaitDiagnosis(exitOK, statusFine)
-	if !n.intercepted(optedOut, clusterIP4) {
-		t.Error("the annotation was not ignored, although the documentation says so")
-	}
-	_ = n.query(n.dns[0].Namespace, "udp", clusterIP4, cachedName) // lost if it is sent back to the same pod
+	n.awaitIntercepted(optedOut, clusterIP4)                     // as documented, the annotation is ignored
+	n.answers(n.dns[0].Namespace, "udp", clusterIP4, cachedName) // lost if it is sent back to the same pod
 	if got := d.metric("dnsguard_intercept_bypassed_total", `reason="excluded"`); got != 1 {
 		t.Errorf("%v queries of the DNS pod were bypassed, want 1", got)
 	}

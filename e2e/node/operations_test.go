@@ -87,7 +87,7 @@ func TestMistypedUpstream(t *testing.T) {
 			})
 
 			d.stop()
-			n.startIf(true, fmt.Sprintf("upstreams: [{servers: [%v]}]", n.external.IP4)) // waits for readiness
+			n.startCache(fmt.Sprintf("upstreams: [{servers: [%v]}]", n.external.IP4)) // waits for readiness
 		})
 	}
 }
@@ -104,9 +104,8 @@ func TestNodeExclude(t *testing.T) {
 	d := n.start("a", append(intercepting(n), "intercept: {mode: cluster-ip, exclude: ["+exclude+"]}")...)
 	defer d.stop()
 	for _, server := range n.servers() {
-		if !n.intercepted(n.pod, server) || !n.intercepted(byAnnotation, server) {
-			t.Errorf("queries to %v are not intercepted", server)
-		}
+		n.awaitIntercepted(n.pod, server)
+		n.awaitIntercepted(byAnnotation, server)
 		if n.intercepted(byRange, server) {
 			t.Errorf("queries of an excluded client to %v are intercepted", server)
 		}
@@ -114,13 +113,11 @@ func TestNodeExclude(t *testing.T) {
 	n.update(func(c *cluster) { c.pods[1].annotations = `dnsguard.io/intercept: "false"` })
 	for _, server := range n.servers() {
 		await(t, "the annotated pod to be bypassed", func() bool { return !n.intercepted(byAnnotation, server) })
-		if !n.intercepted(n.pod, server) {
-			t.Errorf("%v: a pod without the annotation is bypassed", server)
-		}
+		n.awaitIntercepted(n.pod, server)
 	}
 	n.update(func(c *cluster) { c.pods[1].annotations = "" })
 	for _, server := range n.servers() {
-		await(t, "the pod to be intercepted", func() bool { return n.intercepted(byAnnotation, server) })
+		n.awaitIntercepted(byAnnotation, server)
 	}
 
 	// On the DNS Service, the annotation turns interception off for all clients.
@@ -144,15 +141,15 @@ func TestListenerSwitchedOff(t *testing.T) {
 	defer d.stop()
 	var open []*dns.Conn
 	for _, from := range []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace} {
-		open = append(open, clientPath{from, "tcp"}.dial(t, clusterIP4))
+		open = append(open, n.dialListener(from, clusterIP4))
 	}
 	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "false"` })
 	d.awaitWarning("intercept-off: ")
-	n.expectServed("switched off", noPath)
+	n.awaitServed("switched off", noPath)
 	for _, c := range open {
 		var err error
 		await(t, "the connection to end", func() bool {
-			_, _, err = new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), c)
+			_, err = queryOn(c, clientTimeout)
 			return err != nil
 		})
 		if !errors.Is(err, io.EOF) {
@@ -200,15 +197,14 @@ func TestNodeSecondDaemon(t *testing.T) {
 	second := n.launch("b", append(intercepting(n), "listen: ["+otherAddr+"]")...)
 	defer second.stop()
 	await(t, "the second to wait", func() bool { return strings.Contains(second.get("/readyz"), "another dnsguard is running") })
-	if !n.intercepted(n.pod, clusterIP4) {
-		t.Error("the first stopped intercepting")
-	}
+	n.awaitIntercepted(n.pod, clusterIP4)
 	if installed() {
 		t.Error("the second installed its address without the lock")
 	}
 	first.stop()
 	second.awaitReady()
-	if !n.intercepted(n.pod, clusterIP4) || !installed() {
+	n.awaitIntercepted(n.pod, clusterIP4)
+	if !installed() {
 		t.Error("the second did not take over")
 	}
 }
@@ -229,9 +225,10 @@ func TestTwoReleases(t *testing.T) {
 	if status, body := n.kubeletProbe("second", "/healthz"); status != http.StatusOK {
 		t.Errorf("liveness of the waiting daemon: %d %q", status, body)
 	}
-	if status, body := n.kubeletProbe("first", "/readyz"); status != http.StatusOK || !n.intercepted(n.pod, clusterIP4) {
+	if status, body := n.kubeletProbe("first", "/readyz"); status != http.StatusOK {
 		t.Errorf("the first daemon no longer serves: %d %q", status, body)
 	}
+	n.awaitIntercepted(n.pod, clusterIP4)
 	first.stop()
 	n.awaitReadyPod("second")
 }
@@ -271,9 +268,7 @@ func TestNodeMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if !n.intercepted(n.pod, clusterIP4) {
-		t.Error("queries are not intercepted")
-	}
+	n.awaitIntercepted(n.pod, clusterIP4)
 	<-time.After(2 * time.Second) // idle
 	rss := residentMiB(t, d.proc)
 	t.Logf("resident: %.1f MiB; /readyz: %s", rss, d.get("/readyz"))

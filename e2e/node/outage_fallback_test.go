@@ -24,13 +24,9 @@ func TestServerAfterTheService(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile+refused+":53 {\n template ANY ANY {\n rcode REFUSED\n }\n}\n")
 	fallback, err := n.AddDNS(t.Context(), "fallback", testbed.ExternalZone())
 	must(t, err)
-	n.startIf(true, fmt.Sprintf("upstreams: [{servers: [service, %v]}]", fallback.IP4), "cache: {zones: {example.com: {positive: 1s}}}")
-	asked := func(name string) int {
-		counts, err := fallback.Counts()
-		must(t, err)
-		return counts[testbed.Question{Name: name, Type: dns.TypeA}]
-	}
-	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, known))
+	d := n.startCache(fmt.Sprintf("upstreams: [{servers: [service, %v]}]", fallback.IP4), "cache: {zones: {example.com: {positive: 1s}}}")
+	asked := func(name string) int { return askedOf(t, fallback, name) }
+	d.prime(func() { must(t, n.query(n.pod.Namespace, "udp", clusterIP4, known)) })
 	for _, network := range []string{"udp", "tcp"} {
 		if m := n.reply(network, clusterIP4, refused, dns.TypeA); m.Rcode != dns.RcodeRefused || asked(refused) > 0 {
 			t.Errorf("over %s: got %s and %d queries at the fallback, want REFUSED and none", network, dns.RcodeToString[m.Rcode], asked(refused))
@@ -39,7 +35,7 @@ func TestServerAfterTheService(t *testing.T) {
 
 	must(t, n.dns[0].Hang())
 	must(t, n.dns[1].Hang())
-	await(t, "the fallback", func() bool { return n.query(n.pod.Namespace, "udp", clusterIP4, unknown) == nil })
+	await(t, "the fallback", func() bool { return n.answers(n.pod.Namespace, "udp", clusterIP4, unknown) })
 	before := asked(unknown)
 	for _, name := range []string{known, unknown} {
 		if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name); got != uncachedAddr {
@@ -61,13 +57,13 @@ func (n *node) startWithFallback(nameservers ...netip.Addr) *daemon {
 	}
 	file := filepath.Join(n.dir, "resolv.conf")
 	must(n.t, os.WriteFile(file, text, 0o600))
-	return n.startIf(true, "upstreams: [{servers: [service, "+file+"]}]")
+	return n.startCache("upstreams: [{servers: [service, " + file + "]}]")
 }
 
 // crashCoreDNS returns when dnsguard has noticed that all DNS pods have crashed.
 func (n *node) crashCoreDNS(d *daemon) {
 	n.t.Helper()
-	await(n.t, "interception", func() bool { return n.intercepted(n.pod, clusterIP4) })
+	n.awaitIntercepted(n.pod, clusterIP4)
 	for _, pod := range n.dns {
 		must(n.t, pod.Crash())
 	}
@@ -80,7 +76,7 @@ func (n *node) crashCoreDNS(d *daemon) {
 // tryBothTransports queries a name from n.pod over UDP and TCP, and returns how many got an answer.
 func (n *node) tryBothTransports(name string) (answered int) {
 	for _, network := range []string{"udp", "tcp"} {
-		if n.query(n.pod.Namespace, network, clusterIP4, name) == nil {
+		if n.answers(n.pod.Namespace, network, clusterIP4, name) {
 			answered++
 		}
 	}
@@ -114,7 +110,7 @@ func TestOutageFallbackRespectsTheCorefile(t *testing.T) {
 	fallback, err := n.AddDNS(t.Context(), "fallback", testbed.ExternalZone(), testbed.RootZone())
 	must(t, err)
 	d := n.startWithFallback(linkLocal4.Addr(), fallback.IP4)
-	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, "api.example.com."))
+	d.prime(func() { must(t, n.query(n.pod.Namespace, "udp", clusterIP4, "api.example.com.")) })
 	n.crashCoreDNS(d)
 
 	for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
@@ -133,11 +129,8 @@ func TestOutageFallbackRespectsTheCorefile(t *testing.T) {
 	}
 
 	const later = "later.uncached.example.com."
-	if answered := n.tryBothTransports(later); answered != 2 {
-		t.Errorf("%s: got %d answers before the Corefile changed, want 2", later, answered)
-	}
-	mounted := fmt.Sprintf("/proc/%d/root/etc/coredns/Corefile", d.proc.Pid())
-	must(t, os.WriteFile(mounted, []byte(corefile+later+" {\nforward . /etc/resolv.conf\n}\n"), 0o600))
+	await(t, "the fallback to answer", func() bool { return n.tryBothTransports(later) == 2 })
+	d.remountCorefile(corefile + later + " {\nforward . /etc/resolv.conf\n}\n")
 	await(t, "the new server block to apply", func() bool { return n.tryBothTransports(later) == 0 })
 	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, "api.example.com."))
 	if asked := askedOf(t, fallback, "api.example.com."); asked > 0 {
@@ -209,7 +202,7 @@ func TestOutageFallbackThroughLocalForwarder(t *testing.T) {
 		t.Errorf("%s = %s, want %s from the forwarder's last server", name, got, uncachedAddr)
 	}
 	for _, server := range []netip.AddrPort{linkLocal4, clusterIP4} {
-		if n.query(n.Node.Namespace, "udp", server, cachedName) == nil {
+		if n.answers(n.Node.Namespace, "udp", server, cachedName) {
 			t.Errorf("dnsguard answered the node's query to %v, so the forwarder's could loop", server)
 		}
 	}

@@ -119,7 +119,7 @@ func TestProbesDuringOutage(t *testing.T) {
 		ns := n.addPod(fmt.Sprint("default/busy-", i)).Namespace
 		streams = append(streams, streamsOver([]clientPath{{ns, "udp"}}, cachedLoad(n.servers()[i%len(n.servers())], rate, seconds*rate))...)
 	}
-	n.startIf(true)
+	n.startCache()
 	wait := drive(t, streams)
 	time.Sleep(time.Second)
 	must(t, n.dns[0].Hang())

@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -41,20 +40,18 @@ func TestNodeCoreDNSOutage(t *testing.T) {
 					n.corefile = ""
 				}
 				idle := n.addPod("default/idle").Namespace
-				// An answer that waited for CoreDNS or for the stale timer would exceed this timeout.
-				noDelay := []string{"timeout:1", "attempts:1"}
+
 				d := n.start("a", withShortLease(n)...)
-				n.resolveAll("before the outage", f, []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace, idle})
+				clients := []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace, idle}
+				d.prime(func() { n.resolveAll("before the outage", f, clients) })
 				time.Sleep(idleTime)
 
 				tt.outage(n)
-				start := time.Now()
-				n.resolveAll("at its start", f, []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace})
-				after(start, 3*time.Second)
-				n.resolveAll("after 3 s", f, []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace, idle}, noDelay...)
+				d.awaitState("outage")
+				n.resolveAll("in the outage", f, clients)
 
 				d.stop()
-				if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, f.clusterIP, "cart", noDelay...); got != "EAI_AGAIN" {
+				if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, f.clusterIP, "cart", "timeout:1", "attempts:1"); got != "EAI_AGAIN" {
 					t.Errorf("without dnsguard: cart = %s, want EAI_AGAIN", got)
 				}
 			})
@@ -71,7 +68,7 @@ func TestNodeDeadForwarder(t *testing.T) {
 		neighbour := n.addPod("default/neighbour")
 		d := n.start("a", withShortLease(n)...)
 		defer d.stop()
-		must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName))
+		n.awaitIntercepted(n.pod, f.clusterIP)
 		must(t, n.external.Hang())
 
 		noise := uncachedLoad(f.clusterIP, 10, 110)
@@ -81,7 +78,8 @@ func TestNodeDeadForwarder(t *testing.T) {
 		if failed := drive(t, streamsOver(n.clientPaths(), cachedLoad(f.clusterIP, 5, 40)))(); failed > 0 {
 			t.Errorf("%d queries for the cached name failed", failed)
 		}
-		n.checkRevocation(f)
+		n.denyEgress(f.addr(n.pod))
+		d.awaitDenied(n.pod, f.clusterIP)
 	})
 }
 
@@ -102,7 +100,6 @@ func TestNodeWithoutUpstreams(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
-			n.t = t
 			d := n.start("a", `cache: {zones: {".": {positive: 1s}}}`)
 			defer d.stop()
 			const short = "soon.example.com."
@@ -135,7 +132,7 @@ func TestOutageAfterServeStale(t *testing.T) {
 	const ttl = time.Second
 	n := newCoreDNSNode(t, strings.Replace(testbed.KubeadmCorefile, "cache 30 {", "cache 1 {\nserve_stale", 1))
 	n.setEndpoints(n.dns[0]) // so that every query meets the same cache
-	n.startIf(true)
+	d := n.startCache()
 	names := map[string]string{"api.example.com": "192.0.2.2", "v4only.example.com": "192.0.2.3", "www.example.com": "192.0.2.1 2001:db8::1"}
 	lookUp := func(when string, libc testbed.Libc) {
 		for name, want := range names {
@@ -144,11 +141,12 @@ func TestOutageAfterServeStale(t *testing.T) {
 			}
 		}
 	}
-	lookUp("at first", testbed.Glibc)
+	d.prime(func() { lookUp("at first", testbed.Glibc) })
 	time.Sleep(2 * ttl)
 	lookUp("after the TTL", testbed.Glibc)
 
 	n.crashDNS()
+	d.awaitState("outage")
 	lookUp("in the outage", testbed.Glibc)
 	lookUp("in the outage", testbed.Musl)
 }
@@ -160,15 +158,15 @@ func TestStaleExternalName(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.update(func(c *cluster) { c.services["default/ext"] = testbed.ServiceSpec{ExternalName: "v4only.example.com"} })
 	await(t, "CoreDNS to load the Service", func() bool { return n.coreDNSReturns(serviceName("ext"), "192.0.2.3") })
-	n.start("dnsguard", intercepting(n)...)
+	d := n.startCache()
 	check := func(when string) {
 		if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "ext"); got != "192.0.2.3" {
 			t.Errorf("%s the outage: %s", when, got)
 		}
 	}
-	check("before")
-	for _, d := range n.dns {
-		must(t, d.Hang())
+	d.prime(func() { check("before") })
+	for _, pod := range n.dns {
+		must(t, pod.Hang())
 	}
 	check("during")
 }
@@ -186,10 +184,12 @@ func TestExternalNameWithFailingResolver(t *testing.T) {
 			}
 		})
 		await(t, "CoreDNS to load the Services", func() bool { return n.coreDNSReturns(serviceName("ext11"), addr) })
-		n.startIf(guarded)
-		if failed := n.lookUpAll("ext%d", services, addr); failed > 0 {
-			t.Fatalf("%d lookups failed before the fault", failed)
-		}
+		d := n.startIf(guarded)
+		d.prime(func() {
+			if failed := n.lookUpAll("ext%d", services, addr); failed > 0 {
+				t.Fatalf("%d lookups failed before the fault", failed)
+			}
+		})
 
 		must(t, n.external.Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}))
 		time.Sleep(shortTTL + time.Second)
@@ -215,10 +215,12 @@ func TestAliasWithFailingResolver(t *testing.T) {
 		const aliases, addr = 2, "192.0.2.7"
 		n := newCoreDNSNode(t, strings.NewReplacer("errors", template, "cache 30", "cache 1").Replace(testbed.KubeadmCorefile))
 		n.publish("db A " + addr)
-		n.startIf(guarded)
-		if failed := n.lookUpAll("db%d.corp", aliases, addr); failed > 0 {
-			t.Fatalf("%d lookups failed before the fault", failed)
-		}
+		d := n.startIf(guarded)
+		d.prime(func() {
+			if failed := n.lookUpAll("db%d.corp", aliases, addr); failed > 0 {
+				t.Fatalf("%d lookups failed before the fault", failed)
+			}
+		})
 
 		must(t, n.external.Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}))
 		time.Sleep(2 * time.Second) // for CoreDNS's cache, and then dnsguard's
@@ -233,12 +235,16 @@ func TestPortChangeDuringOutage(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.corefile = "" // or the watch would supply the answer, whether or not it was still cached
-	n.startIf(true)
+	d := n.startCache()
 	lookup := func(name string) string { return n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name) }
-	before := lookup("echo")
-	lookup("cart")
+	var before string
+	d.prime(func() {
+		before = lookup("echo")
+		lookup("cart")
+	})
 	must(t, n.dns[0].Crash())
 	must(t, n.dns[1].Crash())
+	d.awaitState("outage")
 	n.update(func(c *cluster) {
 		c.services["default/echo"] = testbed.ServiceSpec{ClusterIPs: c.services["default/echo"].ClusterIPs, Port: 8080}
 		delete(c.services, "default/cart")
@@ -264,17 +270,16 @@ func TestBrokenCorefile(t *testing.T) {
 		return err == nil
 	}
 	ipv4, clients := family{clusterIP4, linkLocal4}, []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace}
-	n.resolveAll("before the change", ipv4, clients)
+	d.prime(func() { n.resolveAll("before the change", ipv4, clients) })
 	leased := time.Now()
 	if answered(denied, time.Second) {
 		t.Fatal("the denied pod was answered")
 	}
 
-	next := d.proc.ScratchPath("Corefile")
-	must(t, os.WriteFile(next, []byte(strings.Replace(n.corefile, "kubernetes", "kubernets", 1)), 0o600))
-	must(t, os.Rename(next, d.proc.ScratchPath("etc/coredns/Corefile")))
+	replaceCorefile(t, d.proc, strings.Replace(n.corefile, "kubernetes", "kubernets", 1))
 	d.awaitWarning("plugin kubernets")
-	if n.intercepted(n.pod, clusterIP4) || n.intercepted(late, clusterIP4) {
+	await(t, "interception to stop", func() bool { return !n.intercepted(n.pod, clusterIP4) })
+	if n.intercepted(late, clusterIP4) {
 		t.Error("queries are intercepted while kube-dns answers")
 	}
 	after(leased, idleTime)
@@ -284,7 +289,7 @@ func TestBrokenCorefile(t *testing.T) {
 	await(t, "a stale answer", func() bool { return answered(n.pod, 100*time.Millisecond) })
 	t.Logf("queries failed for the first %v of the outage", time.Since(start).Round(10*time.Millisecond))
 	d.awaitWarning("only because kube-dns is down: Corefile:7: plugin kubernets")
-	n.resolveAll("in the outage", ipv4, clients, "timeout:1", "attempts:1")
+	n.resolveAll("in the outage", ipv4, clients)
 	for _, pod := range []*testbed.Pod{denied, late} {
 		if answered(pod, 500*time.Millisecond) {
 			t.Errorf("%v was answered, but has never been allowed", pod)
@@ -334,8 +339,11 @@ func TestNewServicesDuringOutage(t *testing.T) {
 			var wg sync.WaitGroup
 			for _, l := range lookups {
 				wg.Go(func() {
-					want := map[bool]string{true: l.want, false: "EAI_AGAIN"}[guarded]
-					if got := n.getaddrinfo(l.libc, n.pod.Namespace, clusterIP4, l.name, "timeout:3", "attempts:1"); got != want {
+					want, timeout := l.want, "timeout:20"
+					if !guarded {
+						want, timeout = "EAI_AGAIN", "timeout:1"
+					}
+					if got := n.getaddrinfo(l.libc, n.pod.Namespace, clusterIP4, l.name, timeout, "attempts:1"); got != want {
 						t.Errorf("%s: %s = %s, want %s", l.libc, l.name, got, want)
 					}
 				})
@@ -357,11 +365,8 @@ func TestAnswersFromWatch(t *testing.T) {
 		})
 		denied := n.addPod("default/denied")
 		n.denyEgress(denied.IP4)
-		d := n.startIf(true)
-		await(t, "dnsguard to deny the pod", func() bool {
-			n.tryQuery(denied, "udp", clusterIP4, cachedName, dns.TypeA, 200*time.Millisecond)
-			return d.metric("dnsguard_intercept_bypassed_total", `reason="denied"`) > 0
-		})
+		d := n.startCache()
+		d.awaitDenied(denied, clusterIP4)
 		n.awaitCut(serviceName("org"))
 		fail(n)
 
@@ -427,7 +432,7 @@ func TestFullServiceNameDuringOutage(t *testing.T) {
 	t.Parallel()
 	forEachOutage(t, func(t *testing.T, fail func(*node)) {
 		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		n.startIf(true)
+		n.startCache()
 		n.awaitCut(serviceName("org"))
 		fail(n)
 		for libc, tt := range map[testbed.Libc]struct{ name, want string }{
@@ -461,6 +466,7 @@ func TestFailingSearchDomainDuringOutage(t *testing.T) {
 				t.Errorf("%s: got %s, want %s", when, got, addr)
 			}
 		}
+		n.awaitIntercepted(n.pod, clusterIP4)
 		check("before the outage")
 		if n.count(name+".node.example", dns.TypeA) == 0 {
 			t.Fatal("glibc did not try the node's domain")

@@ -66,7 +66,7 @@ func TestDataplaneKeyOff(t *testing.T) {
 			d.awaitDiagnosis(exitOK, "dnsguard is not intercepting queries on this node: caching under "+name+" is experimental; to try it, set intercept.ebpfDataplane: true")
 			d.stop()
 
-			d = n.startIf(true, besideDataplane)
+			d = n.startCache(besideDataplane)
 			n.awaitServedFromCache(n.pod)
 			d.awaitDiagnosis(exitOK, statusFine)
 		})
@@ -81,7 +81,7 @@ func TestDataplaneAppearsAndRestarts(t *testing.T) {
 			t.Parallel()
 			n := newRemoteDNSNode(t)
 			restricted := n.addPod("default/restricted")
-			d := n.startIf(true, besideDataplane)
+			d := n.startCache(besideDataplane)
 			for start := time.Now(); time.Since(start) < ciliumLease; time.Sleep(100 * time.Millisecond) {
 				n.awaitCached(restricted)
 			}
@@ -101,7 +101,7 @@ func TestDataplaneAppearsAndRestarts(t *testing.T) {
 					t.Errorf("%s, a forbidden name (-want +got):\n%s", when, diff)
 				}
 				before := n.upstreamQueries()
-				if err := n.query(n.pod.Namespace, "tcp", clusterIP4, cachedName); err != nil || n.upstreamQueries() != before+1 {
+				if err := n.query(n.pod.Namespace, "tcp", clusterIP4, cachedName); err != nil || n.upstreamQueries() == before {
 					t.Errorf("%s, a TCP query did not go to kube-dns: %v", when, err)
 				}
 			}
@@ -122,7 +122,7 @@ func TestDataplaneEndpoints(t *testing.T) {
 	t.Parallel()
 	n := newRemoteDNSNode(t)
 	testenv.StartDataplane(t, n.Testbed, testbed.DataplaneConfig{Interface: calico, Translation: testbed.InTC, Transport: testbed.VXLAN})
-	d := n.startIf(true, besideDataplane)
+	d := n.startCache(besideDataplane)
 	n.awaitServedFromCache(n.pod)
 	intercepted := func(pod *testbed.DNSPod) bool {
 		before := n.upstreamQueries()
@@ -132,9 +132,7 @@ func TestDataplaneEndpoints(t *testing.T) {
 
 	n.update(func(c *cluster) { c.setEndpoint(n.dns[1], "{ready: false, serving: false}") })
 	await(t, "the endpoint to be unready", func() bool { return len(d.status().DNSPods) == 1 })
-	if !intercepted(n.dns[0]) || !intercepted(n.dns[1]) {
-		t.Error("a listed endpoint is not intercepted")
-	}
+	await(t, "both to be intercepted", func() bool { return intercepted(n.dns[0]) && intercepted(n.dns[1]) })
 	n.setEndpoints(n.dns[0])
 	await(t, "the removed endpoint to be left alone", func() bool { return !intercepted(n.dns[1]) })
 
@@ -174,7 +172,7 @@ func TestDataplaneUnseenReplies(t *testing.T) {
 			n := newRemoteDNSNode(t)
 			testenv.StartDataplane(t, n.Testbed, tt.dataplane)
 			tt.setup(n)
-			d := n.startIf(true, besideDataplane, "listen: []")
+			d := n.startCache(besideDataplane, "listen: []")
 			n.expectUncached(n.pod)
 			time.Sleep(9 * time.Second) // after which a query counts as lost
 			d.awaitDiagnosis(exitOK, "Queries from default/client bypass the cache: "+tt.want)

@@ -173,15 +173,17 @@ func TestPodsBehindGateway(t *testing.T) {
 		n.declareLocal(n.dns...)
 		n.routeThroughGateway()
 		if guarded {
-			defer n.start("a", intercepting(n)...).stop()
+			n.startCache()
 			n.awaitCached(n.pod)
 		}
 		servers := append(testbed.Endpoints(n.dns...), clusterIP4)
 		if n.IPv6 {
 			servers = append(servers, clusterIP6)
 		}
-		if answered, _ := n.queryEach(n.pod, servers, 2); answered != 4*len(servers) {
-			t.Errorf("%d of %d queries were answered", answered, 4*len(servers))
+		for _, server := range servers {
+			for _, p := range n.clientPaths()[:2] {
+				p.expect(t, server, cachedName, "192.0.2.1")
+			}
 		}
 		for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
 			for _, from := range []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace} {
@@ -205,12 +207,12 @@ func TestKubeRouterServiceProxy(t *testing.T) {
 		p.expect(t, clusterIP4, cachedName, "192.0.2.1")
 	}
 	d := n.start("a", intercepting(n)...)
-	n.expectServed("running", everyPath)
+	n.awaitServed("running", everyPath)
 	if line := d.logged("kube-dummy-if"); line != "" {
 		t.Errorf("want no warning: %s", line)
 	}
 	d.stop()
-	n.expectServed("stopped", noPath)
+	n.awaitServed("stopped", noPath)
 }
 
 // kube-dns on GKE is dnsmasq, which accepts 20 TCP connections from the whole cluster.
@@ -227,7 +229,7 @@ func TestDnsmasq(t *testing.T) {
 	n.pod = n.addPod("default/client")
 	n.setEndpoints(kubeDNS)
 	const name = "db.pay.svc.cluster.local."
-	await(t, "dnsmasq", func() bool { return n.query(n.pod.Namespace, "tcp", clusterIP4, name) == nil })
+	await(t, "dnsmasq", func() bool { return n.answers(n.pod.Namespace, "tcp", clusterIP4, name) })
 
 	for i := range 5 { // they stand for five nodes
 		addr := netip.AddrPortFrom(listen4.Addr(), uint16(1053+i))
@@ -268,9 +270,7 @@ func TestDNS64(t *testing.T) {
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
 	lookUp("with dnsguard")
-	if !n.intercepted(n.pod, clusterIP6) {
-		t.Errorf("queries are not intercepted: %s", d.get("/readyz"))
-	}
+	n.awaitIntercepted(n.pod, clusterIP6)
 
 	n.update(func(c *cluster) { c.clusterIPs = nil })
 	d.awaitWarning("Corefile:3: dns64")
@@ -292,9 +292,8 @@ func TestIPv6OnlyWithDefaultListen(t *testing.T) {
 			}
 		}
 	}
-	if ready := d.get("/readyz"); ready != "ok" || !n.intercepted(n.pod, clusterIP6) {
-		t.Errorf("want interception without a warning; /readyz: %s", ready)
-	}
+	n.awaitIntercepted(n.pod, clusterIP6)
+	await(t, "readiness without a warning", func() bool { return d.get("/readyz") == "ok" })
 }
 
 // TestListenerBesideNodeLocal kills the daemon, which leaves dnsguard0 behind, while NodeLocal
@@ -334,7 +333,7 @@ func TestListenerBesideNodeLocal(t *testing.T) {
 	d.kill()
 	expectNodeLocal()
 	remove()
-	n.expectServed("NodeLocal removed", noPath)
+	n.awaitServed("NodeLocal removed", noPath)
 
 	n.start("b", intercepting(n)...).kill()
 	defer install()()

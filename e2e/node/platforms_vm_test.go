@@ -49,12 +49,12 @@ func TestListenerIPVS(t *testing.T) {
 		p.expect(t, clusterIP6, cachedName, "192.0.2.1")
 	}
 	d := n.start("a", intercepting(n)...)
-	n.expectServed("running", everyPath)
+	n.awaitServed("running", everyPath)
 	if line := d.logged("kube-ipvs0"); line != "" {
 		t.Errorf("kube-ipvs0 was taken for NodeLocal's interface: %s", line)
 	}
 	d.stop()
-	n.expectServed("stopped", noPath)
+	n.awaitServed("stopped", noPath)
 }
 
 // ipvsFamily returns the generic netlink family of IPVS.
@@ -113,7 +113,7 @@ func TestOVN(t *testing.T) {
 	clusterIPs := []netip.AddrPort{clusterIP4, clusterIP6}
 	for _, server := range clusterIPs {
 		for _, p := range n.clientPaths() {
-			await(t, fmt.Sprintf("OVN to connect %v to %v", p, server), func() bool { return n.query(p.ns, p.network, server, cachedName) == nil })
+			await(t, fmt.Sprintf("OVN to connect %v to %v", p, server), func() bool { return n.answers(p.ns, p.network, server, cachedName) })
 		}
 	}
 	check := func(phase string, wantForwarded int) {
@@ -128,8 +128,7 @@ func TestOVN(t *testing.T) {
 	}
 	check("control", 24)
 
-	d := n.start("a", intercepting(n)...)
-	defer d.stop()
+	d := n.startCache(shortHeartbeat)
 	n.awaitCached(n.pod)
 	check("dnsguard", 0)
 

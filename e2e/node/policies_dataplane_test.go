@@ -6,12 +6,14 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -82,9 +84,18 @@ func TestDataplanePolicies(t *testing.T) {
 		pods.Wait()
 		if guarded {
 			families := len(n.families())
-			if indirect, allowed := d.clients("indirect"), d.clients("allowed"); indirect != len(rules)*families || allowed != families {
-				t.Errorf("%d clients are indirect and %d allowed, want %d and %d", indirect, allowed, len(rules)*families, families)
-			}
+			awaitNoError(t, func() error {
+				for _, pod := range proxied { // a probe that timed out is repeated only after a query
+					for _, f := range n.families() {
+						n.answers(pod.Namespace, "udp", f.clusterIP, cachedName)
+					}
+				}
+				indirect, allowed := d.clients("indirect"), d.clients("allowed")
+				if want := len(rules) * families; indirect != want || allowed != families {
+					return fmt.Errorf("%d clients are indirect and %d allowed, want %d and %d", indirect, allowed, want, families)
+				}
+				return nil
+			})
 		}
 	})
 }
@@ -116,7 +127,7 @@ func TestDataplaneNewDNSPolicy(t *testing.T) {
 	n := newRemoteDNSNode(t)
 	dataplane := testenv.StartDataplane(t, n.Testbed, ciliumWith(testbed.InTC, testbed.Native).DataplaneConfig)
 	open, restricted := n.addPod("dns-check/open"), n.addPod("dns-check/restricted")
-	d := n.startIf(true, besideDataplane)
+	d := n.startCache(besideDataplane)
 	n.awaitServedFromCache(open)
 	// Past its first lease, which is short on any node.
 	for start := time.Now(); time.Since(start) < ciliumLease; time.Sleep(100 * time.Millisecond) {
@@ -124,11 +135,12 @@ func TestDataplaneNewDNSPolicy(t *testing.T) {
 	}
 
 	must(t, dataplane.SetPolicy(restricted, testbed.Policy{DNS: &testbed.DNSRule{Allow: "cluster.local"}}))
-	for changed := time.Now(); time.Since(changed) < ciliumLease; time.Sleep(100 * time.Millisecond) {
-		n.servedFromCache(restricted)
-	}
+	await(t, "the lease to end", func() bool { // the usual one of 30 s would outlast the wait
+		n.rcodes(restricted, cachedName)
+		return d.clients("indirect") == len(n.families())
+	})
 	if diff := cmp.Diff(map[string]int{"REFUSED": 10 * len(n.families())}, n.rcodes(restricted, cachedName)); diff != "" {
-		t.Errorf("one lease after the rule was added (-want +got):\n%s", diff)
+		t.Errorf("after the rule was added (-want +got):\n%s", diff)
 	}
 	n.awaitServedFromCache(open)
 	d.awaitDiagnosis(exitOK, "Queries from dns-check/restricted bypass the cache: their replies come from a DNS proxy")
@@ -158,7 +170,7 @@ func TestDataplaneLeaseCannotBeForged(t *testing.T) {
 		remoteSocket.WriteTo(reply[udpPayload:], &net.UDPAddr{IP: reply[ipDestination : ipDestination+4], Port: int(binary.BigEndian.Uint16(reply[udpDestination:]))})
 	}
 	victims := []*testbed.Pod{n.addPod("evil/a"), n.addPod("evil/b"), n.addPod("evil/c"), n.addPod("evil/d")}
-	d := n.startIf(true, besideDataplane)
+	d := n.startCache(besideDataplane)
 	n.awaitServedFromCache(n.pod)
 
 	for i, tt := range []struct {
@@ -173,15 +185,24 @@ func TestDataplaneLeaseCannotBeForged(t *testing.T) {
 	} {
 		pod := victims[i]
 		must(t, dataplane.SetPolicy(pod, testbed.Policy{Deny: true}))
-		stop := forgeReplies(packetSocket(t, n.Node.Namespace, pod.HostLink()), tt.send)
+		var forged atomic.Int64
+		stop := forgeReplies(packetSocket(t, n.Node.Namespace, pod.HostLink()), func(reply []byte) {
+			tt.send(reply)
+			forged.Add(1)
+		})
+		await(t, "a probe to be forged", func() bool {
+			n.tryQuery(pod, "udp", clusterIP4, cachedName, dns.TypeA, 200*time.Millisecond)
+			return forged.Load() > 0
+		})
 		load := cachedLoad(clusterIP4, 20, 10)
 		load.Timeout = 500 * time.Millisecond
 		answered := load.Queries - drive(t, []*stream{{name: tt.forger, ns: pod.Namespace, load: load}})()
 		if tt.lease {
-			await(t, "an answer", func() bool { return n.query(pod.Namespace, "udp", clusterIP4, cachedName) == nil })
+			await(t, "an answer", func() bool { return n.answers(pod.Namespace, "udp", clusterIP4, cachedName) })
 		}
-		if forged := stop(); forged == 0 || answered > 0 && !tt.lease {
-			t.Errorf("%s: after %d forged replies, %d queries were answered", tt.forger, forged, answered)
+		stop()
+		if answered > 0 && !tt.lease {
+			t.Errorf("%s: after %d forged replies, %d queries were answered", tt.forger, forged.Load(), answered)
 		}
 	}
 	if got := d.clients("allowed"); got != len(n.families())+1 {
@@ -212,9 +233,8 @@ func packetSocket(t *testing.T, ns *testbed.Namespace, iface string) *os.File {
 	return file
 }
 
-// forgeReplies calls send with the frame that answers each IPv4 probe on veth. stop returns their number.
-func forgeReplies(veth *os.File, send func(reply []byte)) (stop func() int) {
-	forged := 0
+// forgeReplies calls send with the frame that answers each IPv4 probe on veth, until stop is called.
+func forgeReplies(veth *os.File, send func(reply []byte)) (stop func()) {
 	var reader sync.WaitGroup
 	reader.Go(func() {
 		for buf := make([]byte, 1500); ; {
@@ -230,12 +250,11 @@ func forgeReplies(veth *os.File, send func(reply []byte)) (stop func() int) {
 				probe[udpDestination:udpDestination+2], probe[udpSource:udpDestination], probe[udpDestination+2:udpChecksum], []byte{0, 0}, probe[udpPayload:])
 			reply[udpPayload+2] |= 0x80 // QR
 			send(reply)
-			forged++
+
 		}
 	})
-	return func() int {
+	return func() {
 		veth.Close()
 		reader.Wait()
-		return forged
 	}
 }

@@ -21,14 +21,39 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// TestLeaseRevocation checks that kernel hits and an open TCP connection end within one lease.
+// TestNetworkPolicy checks that a policy has the same effect on an application with and without
+// dnsguard, although the name is cached.
+func TestNetworkPolicy(t *testing.T) {
+	t.Parallel()
+	withControl(t, func(t *testing.T, guarded bool) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		denied := n.addPod("default/denied")
+		allow := n.denyEgress(denied.IP4)
+		d := n.startIf(guarded)
+		expect := func(pod *testbed.Pod, want string, options ...string) {
+			t.Helper()
+			for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
+				if got := n.getaddrinfo(libc, pod.Namespace, clusterIP4, "cart", options...); got != want {
+					t.Errorf("%s in %v: cart = %s, want %s", libc, pod, got, want)
+				}
+			}
+		}
+
+		d.prime(func() { expect(n.pod, "10.96.7.5") })
+		expect(denied, "EAI_AGAIN", "timeout:1", "attempts:1")
+		allow()
+		expect(denied, "10.96.7.5")
+	})
+}
+
+// TestLeaseRevocation checks that kernel hits and an open TCP connection end with the lease.
 func TestLeaseRevocation(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
 		n := newNode(t)
 		d := n.start("a", withShortLease(n)...)
 		defer d.stop()
-		n.checkRevocation(f)
+		d.checkRevocation(f)
 	})
 }
 
@@ -40,9 +65,7 @@ func TestLeaseIdlePodDenied(t *testing.T) {
 		n := newNode(t)
 		d := n.start("a", withShortLease(n)...)
 		defer d.stop()
-		if !n.intercepted(n.pod, f.clusterIP) || !n.intercepted(n.pod, f.linkLocal) {
-			t.Fatal("the pod is not intercepted")
-		}
+		n.awaitIntercepted(n.pod, f.clusterIP, f.linkLocal)
 		allow := n.denyEgress(f.addr(n.pod))
 		time.Sleep(idleTime)
 
@@ -61,7 +84,7 @@ func TestLeaseIdlePodDenied(t *testing.T) {
 		}
 
 		allow()
-		await(t, "the pod to be served again", func() bool { return n.intercepted(n.pod, f.clusterIP) })
+		n.awaitIntercepted(n.pod, f.clusterIP)
 	})
 }
 
@@ -73,9 +96,7 @@ func TestLeaseNotInherited(t *testing.T) {
 		n := newNode(t)
 		d := n.start("a", intercepting(n)...)
 		defer d.stop()
-		if !n.intercepted(n.pod, f.clusterIP) {
-			t.Fatal("the pod is not intercepted")
-		}
+		n.awaitIntercepted(n.pod, f.clusterIP)
 		n.denyEgress(f.addr(n.pod))
 		denied, err := n.ReplacePodOnIfindex(n.pod, "denied")
 		must(t, err)
@@ -97,17 +118,14 @@ func TestLeaseIdleConnection(t *testing.T) {
 	n := newNode(t)
 	denied := n.addPod("shop/denied")
 	defer n.start("a", withShortLease(n)...).stop()
-	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
-	allowedConn, deniedConn := clientPath{n.pod.Namespace, "tcp"}.dial(t, clusterIP4), clientPath{denied.Namespace, "tcp"}.dial(t, clusterIP4)
-	if !n.servedOn(allowedConn) || !n.servedOn(deniedConn) {
-		t.Fatal("the connections are not intercepted")
-	}
+	allowedConn := n.dialListener(n.pod.Namespace, clusterIP4)
+	deniedConn := n.dialListener(denied.Namespace, clusterIP4)
 	time.Sleep(idleTime + shortLease/2)
 	n.denyEgress(denied.IP4)
 	if !n.servedOn(allowedConn) {
 		t.Error("the allowed pod is not served")
 	}
-	if r, _, err := new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), deniedConn); err == nil {
+	if r, err := queryOn(deniedConn, pollTimeout); err == nil {
 		t.Errorf("the denied pod got %v", r.Answer)
 	}
 }
@@ -123,11 +141,11 @@ func TestLeaseNeedsOwnProbe(t *testing.T) {
 		n.denyEgress(f.addr(replica))
 		d := n.start("a", intercepting(n)...)
 		defer d.stop()
-		must(t, n.query(allowed.Namespace, "udp", f.clusterIP, cachedName))
+		n.awaitIntercepted(allowed, f.clusterIP)
 		for _, pod := range n.dns {
 			must(t, pod.Hang())
 		}
-		if n.query(replica.Namespace, "udp", f.clusterIP, cachedName) == nil {
+		if n.answers(replica.Namespace, "udp", f.clusterIP, cachedName) {
 			t.Error("the denied replica was served")
 		}
 		clientPath{allowed.Namespace, "udp"}.expect(t, f.clusterIP, cachedName, "192.0.2.1")
@@ -145,7 +163,7 @@ func TestLeaseCannotBeForged(t *testing.T) {
 		must(t, n.Node.Sysctl("net.ipv4.icmp_ratemask", "0"))
 		must(t, n.Node.Sysctl("net.ipv6.icmp.ratelimit", "0"))
 		nft(t, n.Node.Namespace, "table inet egress { chain forward { type filter hook forward priority 0; udp dport 53 reject; }; }")
-		defer n.start("a", intercepting(n)...).stop()
+		n.startCache()
 		for _, server := range []netip.AddrPort{f.clusterIP, f.linkLocal} {
 			stop := answerQuotedQueries(t, n.pod, f.addr(n.pod), bindForeign(t, accomplice, server))
 			load := uncachedLoad(server, 20, 20)
@@ -229,7 +247,7 @@ func (n *node) expectNoReply(to string) {
 func TestListenerIsNoEndpoint(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	defer n.start("a", intercepting(n)...).stop()
+	n.startCache()
 	nft(t, n.Node.Namespace, `table inet tenant { chain services {
 		type nat hook prerouting priority -110
 		ip daddr 10.96.9.9 dnat ip to 169.254.20.53
@@ -256,7 +274,7 @@ func TestListenerWithoutTable(t *testing.T) {
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
 	d.awaitWarning("install nftables table dnsguard")
-	n.expectServed("without the table", func(pod, tcp bool, _ netip.AddrPort) bool { return pod && !tcp })
+	n.awaitServed("without the table", func(pod, tcp bool, _ netip.AddrPort) bool { return pod && !tcp })
 	n.expectNoReply("169.254.20.53:9553")
 	n.expectNoReply("[fd53:dd:20::53]:9553")
 }

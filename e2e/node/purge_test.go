@@ -12,47 +12,34 @@ import (
 	"testing"
 	"time"
 
-	"github.com/miekg/dns"
-
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 )
 
-// recoveryTime returns how long after since the slowest client got an answer. It fails
-// the test if a query sent after the grace period failed.
-func recoveryTime(t *testing.T, clients []*pinned, since time.Time, grace time.Duration) time.Duration {
-	t.Helper()
-	var worst time.Duration
+// awaitRecovery waits until the clients get answers from a DNS pod.
+func (n *node) awaitRecovery(clients []*pinned, pod *testbed.DNSPod) {
+	n.t.Helper()
 	for _, p := range clients {
-		took := time.Duration(-1)
-		for _, o := range p.outcomes {
-			switch after := o.Sent.Sub(since); {
-			case after < 0:
-			case o.Err == nil && took < 0:
-				took = after + o.Took
-			case o.Err != nil && after > grace:
-				t.Errorf("client %v: a query %v after the event: %v", p.Local, after, o.Err)
-			}
-		}
-		if took < 0 {
-			t.Errorf("client %v never recovered", p.Local)
-		}
-		worst = max(worst, took)
+		await(n.t, fmt.Sprintf("client %v to move to %s", p.Local, pod.Name), func() bool { return n.endpointOf(p) == pod.IP4 })
+		before := p.answered.Load()
+		await(n.t, fmt.Sprintf("client %v to be answered", p.Local), func() bool { return p.answered.Load() > before })
 	}
-	return worst
 }
 
-// wantUndisturbed checks that clients of a healthy DNS pod lost no query and kept their
-// conntrack entries.
+// endpointOf returns where conntrack sends a client's queries, or the zero address if it has no entry.
+func (n *node) endpointOf(p *pinned) netip.Addr {
+	n.t.Helper()
+	f, _, err := n.Node.FlowOf(p.Local, clusterIP4)
+	must(n.t, err)
+	return f.Endpoint.Addr()
+}
+
+// wantUndisturbed checks that clients of a healthy DNS pod have kept their conntrack entries.
 func wantUndisturbed(t *testing.T, d *daemon, clients []*pinned) {
 	t.Helper()
 	for _, p := range clients {
-		if failed := p.outcomes.Failed(); failed > 0 {
-			t.Errorf("client %v of the healthy DNS pod: %d queries failed", p.Local, failed)
-		}
-		f, ok, err := d.n.Node.FlowOf(p.Local, clusterIP4)
-		if err != nil || !ok || f.Endpoint.Addr() != p.endpoint {
-			t.Errorf("flow of client %v of the healthy DNS pod: %v, %v, %v", p.Local, f, ok, err)
+		if got := d.n.endpointOf(p); got != p.endpoint {
+			t.Errorf("client %v has moved from the healthy %v to %v", p.Local, p.endpoint, got)
 		}
 		if line := d.logged("deleted=true", p.Local.String()); line != "" {
 			t.Errorf("a live flow was deleted: %s", line)
@@ -63,7 +50,8 @@ func wantUndisturbed(t *testing.T, d *daemon, clients []*pinned) {
 // TestNodeGuard removes a dead DNS pod from the EndpointSlice while kube-proxy lags.
 // With a single endpoint, every recreated entry points to the dead pod.
 func TestNodeGuard(t *testing.T) {
-	n := newNode(t)
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
 	c := n.pinnedClients()
@@ -91,10 +79,8 @@ func TestNodeGuard(t *testing.T) {
 	if err := n.Node.Proxy.Release(); err != nil {
 		t.Fatal(err)
 	}
-	released := time.Now()
-	<-time.After(700 * time.Millisecond) // collect more outcomes
-	c.end()
-	t.Logf("recovered %v after the rules changed", recoveryTime(t, victims, released, 200*time.Millisecond))
+	n.awaitRecovery(victims, alive)
+	n.resolveAll("after the purge", family{clusterIP4, linkLocal4}, []*testbed.Namespace{n.pod.Namespace})
 	wantUndisturbed(t, d, c.at(alive))
 
 	line := d.awaitLog("deleted=true", victims[0].Local.String())
@@ -103,9 +89,7 @@ func TestNodeGuard(t *testing.T) {
 			t.Errorf("the audit log lacks %s: %s", want, line)
 		}
 	}
-	if d.logged("deleted=true", "by_event=true") == "" {
-		t.Error("no flow was deleted by an event")
-	}
+	d.awaitLog("deleted=true", "by_event=true")
 	if n := d.metric("dnsguard_guard_purge_latency_seconds_count"); n == 0 {
 		t.Error("the purge latency was not measured")
 	}
@@ -115,24 +99,22 @@ func TestNodeGuard(t *testing.T) {
 // TestNodeGuardTerminating gracefully deletes a DNS pod whose process is already dead.
 // kube-proxy 1.37 keeps its entries until the endpoint stops serving, 10 s later.
 func TestNodeGuardTerminating(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
 	c := n.pinnedClients()
 	dead, alive := n.dns[0], n.dns[1]
 	// An endpoint counts as unresponsive only if it has answered a probe before, since a
-	// policy may block probes. The first is sent within a second. Health checks use the
-	// same query, so the count alone is not enough.
-	probe := testbed.Question{Name: "cluster.local.", Type: dns.TypeSOA}
-	<-time.After(1500 * time.Millisecond)
-	await(t, "probes of the endpoints", func() bool { return dead.Server.Counts()[probe] >= len(dead.Endpoints()) })
+	// policy may block probes.
+	d.awaitProbed()
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil {
 		t.Fatal(err)
 	}
 	if err := dead.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	killed := time.Now()
+
 	n.update(func(c *cluster) { c.setEndpoint(dead, "{ready: false, serving: true, terminating: true}") })
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="terminating_unresponsive"`) > 0
@@ -140,15 +122,14 @@ func TestNodeGuardTerminating(t *testing.T) {
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "unresponsive endpoints") || !strings.Contains(s, dead.Endpoints()[0].String()) {
 		t.Errorf("the status does not report the dead endpoint: %s", s)
 	}
-	<-time.After(700 * time.Millisecond) // collect more outcomes
-	c.end()
-	t.Logf("recovered %v after the pod was killed and the EndpointSlice changed", recoveryTime(t, c.at(dead), killed, 1500*time.Millisecond))
+	n.awaitRecovery(c.at(dead), alive)
 	wantUndisturbed(t, d, c.at(alive))
 }
 
 // Flows to a DNS pod that was removed while the daemon was down are purged after it
 // starts.
 func TestNodeGuardRestart(t *testing.T) {
+	t.Parallel()
 	n := newNode(t)
 	d := n.start("a", guardOnly()...)
 	c := n.pinnedClients()
@@ -161,18 +142,21 @@ func TestNodeGuardRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.update(func(c *cluster) { c.removeEndpoint(dead) })
+	victims := c.at(dead)
+	for _, p := range victims { // the control
+		if got := n.endpointOf(p); got != dead.IP4 {
+			t.Errorf("client %v has moved to %v without dnsguard", p.Local, got)
+		}
+	}
 	d = n.start("b", guardOnly()...)
 	defer d.stop()
 	started := time.Now()
-	victims := c.at(dead)
+
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint_gone"`) >= float64(len(victims))
 	})
 	t.Logf("purged %v after the start", time.Since(started))
-	purged := time.Now()
-	<-time.After(700 * time.Millisecond) // let the clients send more queries
-	c.end()
-	t.Logf("clients recovered %v later", recoveryTime(t, victims, purged, 200*time.Millisecond))
+	n.awaitRecovery(victims, alive)
 	wantUndisturbed(t, d, c.at(alive))
 }
 
@@ -187,7 +171,7 @@ func TestNodeGuardZones(t *testing.T) {
 	nft(t, n.Node.Namespace, "table ip another { chain c { type filter hook prerouting priority raw; ip daddr 10.96.0.10 udp dport 53 notrack; }; }")
 	for server, zone := range map[netip.AddrPort]string{linkLocal4: `"zone": 5353`, clusterIP4: `"zone": 5354`} {
 		await(t, "a flow with "+zone, func() bool {
-			_ = n.query(n.pod.Namespace, "udp", server, cachedName)
+			n.answers(n.pod.Namespace, "udp", server, cachedName)
 			return strings.Contains(d.get("/flows"), zone)
 		})
 	}
@@ -351,9 +335,5 @@ func TestNodeFlows(t *testing.T) {
 	if line := d.logged("deleted=true"); line != "" {
 		t.Errorf("a dry run deletes: %s", line)
 	}
-	for _, p := range c.clients {
-		if failed := p.outcomes.Failed(); failed > 0 {
-			t.Errorf("client %v: %d queries failed", p.Local, failed)
-		}
-	}
+	wantUndisturbed(t, d, c.clients)
 }

@@ -184,3 +184,51 @@ func TestAdviceUnderPacketLoss(t *testing.T) {
 		t.Error("want packet loss to be suggested, and no DNS server")
 	}
 }
+
+// TestDiagnosisOverTime covers the diagnoses that depend on a rate or a duration.
+func TestDiagnosisOverTime(t *testing.T) {
+	t.Parallel()
+	testDiagnoses(t, []diagnosis{
+		{
+			name: "kube-proxy stopped on a quiet node",
+			run:  func(n *node, _ *testbed.Pod) { n.stopProxy(32 * time.Second) }, // until the guard has forgotten the endpoint
+			code: exitFailure, text: "New flows go to a removed endpoint (dns-a)",
+			findings: []string{"degraded stale-rules"}, optional: []string{"no-queries"},
+		},
+		{
+			name: "rollout with a lagging kube-proxy",
+			run: func(n *node, pod *testbed.Pod) {
+				n.stopProxy(0)
+				for range 2 { // each sends five probes to the Service
+					n.command("status", "--control", n.control("a"))
+				}
+				must(n.t, n.Node.Proxy.Release())
+				n.keepLookingUp(pod, "db.pay")
+			},
+			code: exitOK, text: "DNS on this node is fine",
+		},
+		{
+			name: "StatefulSet starts",
+			run: func(n *node, pod *testbed.Pod) {
+				n.update(func(c *cluster) { c.services["shop/zk"] = testbed.ServiceSpec{Hosts: map[string]string{}} })
+				for range 3 { // the names of kernel hits are only sampled
+					n.keepLookingUp(pod, "zk", "zk-1.zk.shop.svc.cluster.local", "zk-2.zk.shop.svc.cluster.local")
+				}
+			},
+			code: exitOK, text: "shop/cart keeps looking up zk", findings: []string{"notice no-such-service"},
+		},
+		{
+			name: "blocklist lookups",
+			run: func(n *node, pod *testbed.Pod) { // enough for the finding, in less than a minute
+				load := testbed.Load{Server: clusterIP4, Rate: 200, Queries: 2100, Sockets: 8}
+				for i := range load.Queries {
+					load.Names = append(load.Names, fmt.Sprintf("%d.%d.0.192.bl.example.org.", i%256, i/256))
+				}
+				_, err := load.Run(n.t.Context(), pod.Namespace)
+				must(n.t, err)
+			},
+			code: exitOK, text: "shop/cart gets many NXDOMAIN responses", findings: []string{"notice missing-name"},
+			without: []string{"keeps looking up", "it repeats"},
+		},
+	})
+}

@@ -7,11 +7,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
@@ -19,43 +17,15 @@ import (
 	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
-// TestDiagnosis covers situations that are easy to misdiagnose. It checks all findings, because a
-// wrong one beside the right one misleads too.
+// TestDiagnosis covers situations that are easy to misdiagnose.
 func TestDiagnosis(t *testing.T) {
 	t.Parallel()
-	// lookups resolves the names with glibc, repeatedly and for longer than a burst.
-	lookups := func(n *node, pod *testbed.Pod, names ...string) {
-		for range 4 {
-			var running sync.WaitGroup
-			for _, name := range names {
-				running.Go(func() { n.getaddrinfo(testbed.Glibc, pod.Namespace, clusterIP4, name, "timeout:2") })
-			}
-			running.Wait()
-			time.Sleep(500 * time.Millisecond)
-		}
-	}
-	stopProxy := func(n *node, lag time.Duration) {
-		next := n.addCoreDNS("dns-c")
-		n.Node.Proxy.Hold()
-		must(n.t, n.dns[0].Kill())
-		n.setEndpoints(n.dns[1], next)
-		time.Sleep(lag)
-	}
-	findingLine := regexp.MustCompile(`(?m)^(\w+): .* \[([a-z-]+)\]$`)
-	for _, tt := range []struct {
-		name     string
-		run      func(n *node, pod *testbed.Pod)
-		code     int
-		text     string   // how the first finding starts
-		findings []string // all of them, but for those in optional
-		optional []string
-		without  []string // texts of other causes with the same code
-	}{
+	testDiagnoses(t, []diagnosis{
 		{
 			name: "slow forwarder",
 			run: func(n *node, pod *testbed.Pod) {
 				must(n.t, n.external.Server.SetFaults(testbed.Faults{Delay: time.Second}))
-				lookups(n, pod, "api.example.com", "example.org", "example.net", "db.pay")
+				n.keepLookingUp(pod, "api.example.com", "example.org", "example.net", "db.pay")
 			},
 			code: exitFailure, text: "shop/cart gets slow responses for names under example.com, example.net, example.org",
 			findings: []string{"degraded workload-slow"},
@@ -65,7 +35,7 @@ func TestDiagnosis(t *testing.T) {
 			name: "node cannot reach a healthy DNS pod",
 			run: func(n *node, pod *testbed.Pod) {
 				nft(n.t, n.Node.Namespace, fmt.Sprintf("table ip cut { chain c { type filter hook postrouting priority 0; ip daddr %v drop; }; }", n.dns[0].IP4))
-				lookups(n, pod, "db.pay")
+				n.keepLookingUp(pod, "db.pay")
 			},
 			code: exitFailure, text: "This node cannot reach DNS pod dns-a: kubectl dnsguard status --all",
 			findings: []string{"degraded dns-pods-unreachable"}, optional: []string{"workload-timeouts", "workload-slow"},
@@ -73,61 +43,20 @@ func TestDiagnosis(t *testing.T) {
 		{
 			name: "kube-proxy stopped",
 			run: func(n *node, pod *testbed.Pod) {
-				stopProxy(n, 5*time.Second)
-				lookups(n, pod, "a.uncached.example.com", "b.uncached.example.com")
+				n.stopProxy(5 * time.Second)
+				n.keepLookingUp(pod, "a.uncached.example.com", "b.uncached.example.com")
 			},
 			code: exitFailure, text: "New flows go to a removed endpoint (dns-a)",
 			findings: []string{"degraded stale-rules"}, optional: []string{"workload-timeouts", "workload-slow", "workload-errors"},
 		},
 		{
-			name: "kube-proxy stopped on a quiet node",
-			run:  func(n *node, _ *testbed.Pod) { stopProxy(n, 32*time.Second) }, // until the guard has forgotten the endpoint
-			code: exitFailure, text: "New flows go to a removed endpoint (dns-a)",
-			findings: []string{"degraded stale-rules"}, optional: []string{"no-queries"},
-		},
-		{
-			name: "rollout with a lagging kube-proxy",
-			run: func(n *node, pod *testbed.Pod) {
-				stopProxy(n, 0)
-				for range 2 { // each sends five probes to the Service
-					n.command("status", "--control", n.control("a"))
-				}
-				must(n.t, n.Node.Proxy.Release())
-				lookups(n, pod, "db.pay")
-			},
-			code: exitOK, text: "DNS on this node is fine",
-		},
-		{
 			name: "sidecar polls a missing Service",
-			run:  func(n *node, pod *testbed.Pod) { lookups(n, pod, "zipkin.pay") },
+			run:  func(n *node, pod *testbed.Pod) { n.keepLookingUp(pod, "zipkin.pay") },
 			code: exitOK, text: "shop/cart keeps looking up zipkin.pay.svc.cluster.local", findings: []string{"notice no-such-service"},
 		},
 		{
-			name: "StatefulSet starts",
-			run: func(n *node, pod *testbed.Pod) {
-				n.update(func(c *cluster) { c.services["shop/zk"] = testbed.ServiceSpec{Hosts: map[string]string{}} })
-				for range 3 { // the names of kernel hits are only sampled
-					lookups(n, pod, "zk", "zk-1.zk.shop.svc.cluster.local", "zk-2.zk.shop.svc.cluster.local")
-				}
-			},
-			code: exitOK, text: "shop/cart keeps looking up zk", findings: []string{"notice no-such-service"},
-		},
-		{
-			name: "blocklist lookups",
-			run: func(n *node, pod *testbed.Pod) { // enough for the finding, in less than a minute
-				load := testbed.Load{Server: clusterIP4, Rate: 200, Queries: 2100, Sockets: 8}
-				for i := range load.Queries {
-					load.Names = append(load.Names, fmt.Sprintf("%d.%d.0.192.bl.example.org.", i%256, i/256))
-				}
-				_, err := load.Run(n.t.Context(), pod.Namespace)
-				must(n.t, err)
-			},
-			code: exitOK, text: "shop/cart gets many NXDOMAIN responses", findings: []string{"notice missing-name"},
-			without: []string{"keeps looking up", "it repeats"},
-		},
-		{
 			name: "one third-party name fails",
-			run:  func(n *node, pod *testbed.Pod) { lookups(n, pod, "api.broken.test", "db.pay") },
+			run:  func(n *node, pod *testbed.Pod) { n.keepLookingUp(pod, "api.broken.test", "db.pay") },
 			code: exitFailure, text: "shop/cart cannot resolve api.broken.test", findings: []string{"degraded workload-errors"},
 		},
 		{
@@ -138,35 +67,7 @@ func TestDiagnosis(t *testing.T) {
 			},
 			code: exitOK, text: "No query from this node's pods was seen", findings: []string{"notice no-queries"},
 		},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel()
-			n := newCoreDNSNode(t, deadDomain+testbed.KubeadmCorefile)
-			pod := n.addDeploymentPod(cartPod)
-			d := n.start("a", intercepting(n)...)
-			defer d.stop()
-			d.awaitProbed()
-			tt.run(n, pod)
-			text := d.awaitDiagnosis(tt.code, tt.text)
-			var got []string
-			for _, m := range findingLine.FindAllStringSubmatch(text, -1) {
-				if !slices.Contains(tt.optional, m[2]) {
-					got = append(got, m[1]+" "+m[2])
-				}
-			}
-			if diff := cmp.Diff(tt.findings, slices.Compact(got)); diff != "" {
-				t.Errorf("findings (-want +got):\n%s", diff)
-			}
-			for _, other := range tt.without {
-				if strings.Contains(text, other) {
-					t.Errorf("status also reports %q", other)
-				}
-			}
-			if len(tt.optional) > 0 && strings.Contains(text, "check CoreDNS") || strings.Contains(text, "delete") {
-				t.Error("the advice is a guess")
-			}
-		})
-	}
+	})
 }
 
 // TestNodeStatus covers the diagnoses that come from probes and conntrack rather than from traffic.
@@ -236,10 +137,11 @@ func TestStatusSamplesDNSPods(t *testing.T) {
 		if len(s.DNSPods) != 8 || s.Unprobed != 12 || !strings.Contains(fmt.Sprint(s.Facts), "a sample of 8 of the 20 DNS pods") {
 			t.Errorf("%d pods were probed, and %d were not: %v", len(s.DNSPods), s.Unprobed, s.Facts)
 		}
-		if !strings.HasPrefix(s.Diagnosis, "This node cannot reach DNS pod dns-a:") || s.Service.Flows < load.Queries*9/10 {
+		if !strings.Contains(fmt.Sprint(s.DNSPods), "dns-a") || s.Service.Flows < load.Queries*9/10 {
 			t.Errorf("%d flows; findings: %v", s.Service.Flows, s.Findings)
 		}
 	}
+	d.awaitDiagnosis(exitFailure, "This node cannot reach DNS pod dns-a:")
 }
 
 // Under Cilium, only the node's own flows may be in conntrack. The interface cilium_host stands in
@@ -265,7 +167,7 @@ func TestStatusNamesLineThatExceptsEverything(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
 			n.corefile = withPlugin("template ANY AAAA " + zone + " {\nrcode NOERROR\n}")
-			_, out := n.command("status", "--control", n.startIf(true).control)
+			_, out := n.command("status", "--control", n.startCache().control)
 			if strings.Contains(out, "Corefile:3") != want {
 				t.Errorf("want the line to be named: %v\n%s", want, out)
 			}
@@ -291,15 +193,18 @@ func TestAdviceWithOtherClusterDomain(t *testing.T) {
 			await(t, "the DNS pods to be known", func() bool {
 				return strings.Contains(d.get("/statusz"), "kube-system/dns-b")
 			})
-			s := d.status()
-			if first := s.Findings[0]; !first.Is(finding.ClusterDomain) {
-				t.Errorf("the cluster domain is not reported first: %v", s.Findings)
-			}
-			for _, p := range s.Endpoints() {
-				if p.Failed() > 0 || strings.Contains(fmt.Sprint(s.Findings), "DNS pod") {
-					t.Errorf("%s is blamed: %+v, %v", p.Name, p, s.Findings)
+			awaitNoError(t, func() error {
+				s := d.status()
+				if first := s.Findings[0]; !first.Is(finding.ClusterDomain) {
+					return fmt.Errorf("the cluster domain is not reported first: %v", s.Findings)
 				}
-			}
+				for _, p := range s.Endpoints() {
+					if p.Failed() > 0 || strings.Contains(fmt.Sprint(s.Findings), "DNS pod") {
+						return fmt.Errorf("%s is blamed: %+v, %v", p.Name, p, s.Findings)
+					}
+				}
+				return nil
+			})
 		})
 	}
 }
@@ -356,10 +261,13 @@ func TestExplainDeniedPod(t *testing.T) {
 	defer d.stop()
 	expect := func(when string, code int, want, unwanted string) {
 		t.Helper()
-		got, out := n.command("explain", cachedName, "--pod", "default/client", "--config", d.config)
-		if t.Logf("%s:\n%s", when, out); got != code || !strings.Contains(out, want) || strings.Contains(out, unwanted) {
-			t.Errorf("%s: exit code %d; want %d, with %q and without %q", when, got, code, want, unwanted)
-		}
+		awaitNoError(t, func() error { // its probes are inconclusive if the host stalls
+			got, out := n.command("explain", cachedName, "--pod", "default/client", "--config", d.config)
+			if got != code || !strings.Contains(out, want) || strings.Contains(out, unwanted) {
+				return fmt.Errorf("%s: exit code %d; want %d, with %q and without %q:\n%s", when, got, code, want, unwanted, out)
+			}
+			return nil
+		})
 	}
 	expect("before its first query", exitOK, "access: not known", "denied")
 	must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
@@ -374,7 +282,7 @@ func TestExplainDeniedPod(t *testing.T) {
 func TestExplainShowsCuts(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	d := n.startIf(true)
+	d := n.startCache()
 	n.awaitCut(serviceName("org"))
 	code, out := n.command("explain", "api.example.com", "--namespace", "default", "--control", d.control)
 	if t.Log(out); code != exitOK || !strings.Contains(out, "192.0.2.2") {

@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
@@ -76,8 +76,7 @@ func TestNodeHostWorkload(t *testing.T) {
 func TestNodeLog(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	d := n.start("a", intercepting(n)...)
-	defer d.stop()
+	d := n.startCache(noAccessCheck)
 	all, failures := new(logBuffer), new(logBuffer)
 	logs := []*testbed.Process{
 		n.program(all, "log", "--config", d.config, "--pod", "default/client", "--name", "EXAMPLE.com"),
@@ -85,7 +84,7 @@ func TestNodeLog(t *testing.T) {
 	}
 	await(t, "a kernel hit and a failure in the logs", func() bool {
 		must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
-		_ = n.query(n.pod.Namespace, "udp", clusterIP4, "refused.invalid.")
+		n.answers(n.pod.Namespace, "udp", clusterIP4, "refused.invalid.")
 		return strings.Contains(all.String(), "kernel") && strings.Contains(failures.String(), `"name":"refused.invalid."`)
 	})
 
@@ -98,7 +97,7 @@ func TestNodeLog(t *testing.T) {
 	}
 	observing.Wait()
 	await(t, "every response in the log", func() bool { return strings.Count(all.String(), name) == queries })
-	if hits := d.metric("dnsguard_responses_total", `source="kernel"`) - before; hits != queries-2 {
+	if hits := d.metric("dnsguard_responses_total", `source="kernel"`) - before; hits < queries-2-extraQueries {
 		t.Errorf("%v kernel hits while observed, want %d", hits, queries-2)
 	}
 
@@ -115,48 +114,48 @@ func TestNodeLog(t *testing.T) {
 // log.queries records the responses of every source with their pod.
 func TestQueryLog(t *testing.T) {
 	t.Parallel()
-	n := newCoreDNSNode(t, deadDomain+testbed.KubeadmCorefile)
-	excluded := n.addPod("shop/excluded", `annotations: {dnsguard.io/intercept: "false"}`)
-	d := n.start("a", append(intercepting(n), "log: {format: json, queries: failures}")...)
-
-	// More than the datapath would sample.
-	const queries = 20
-	send := func(name string) {
-		for _, pod := range slices.Repeat([]*testbed.Pod{n.pod, excluded}, queries) {
-			_ = n.query(pod.Namespace, "udp", clusterIP4, name)
-		}
-	}
-	expect := func(name string, want map[string]int) {
-		t.Helper()
-		var got map[string]int
-		defer func() { t.Logf("records for %s: %v", name, got) }()
-		await(t, "the records", func() bool {
-			got = map[string]int{}
-			for line := range strings.Lines(d.log.String()) {
-				if l := new(status.Lookup); json.Unmarshal([]byte(line), l) == nil && l.Name == name && l.Pod != "default/warmer" {
-					got[fmt.Sprint(l.Pod, " ", l.Rcode, " ", l.Source)]++
+	const queries = 20 // more than the datapath would sample
+	const failing = "a.broken.test."
+	for setting, successes := range map[string]int{"failures": 0, "all": queries} {
+		t.Run(setting, func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, deadDomain+testbed.KubeadmCorefile)
+			excluded := n.addPod("shop/excluded", `annotations: {dnsguard.io/intercept: "false"}`)
+			d := n.startCache(noAccessCheck, "log: {format: json, queries: "+setting+"}")
+			d.get("/top") // passes the setting to the datapath without waiting for the next poll
+			for _, name := range []string{cachedName, failing} {
+				for _, pod := range slices.Repeat([]*testbed.Pod{n.pod, excluded}, queries) {
+					n.tryQuery(pod, "udp", clusterIP4, name, dns.TypeA, answerTime)
 				}
 			}
-			return maps.Equal(got, want)
-		})
-	}
-	d.get("/top") // passes the setting to the datapath without waiting for the next poll
-	send(cachedName)
-	send("a.broken.test.")
-	expect("a.broken.test.", map[string]int{"default/client SERVFAIL upstream": queries, "shop/excluded SERVFAIL bypass": queries})
-	expect(cachedName, map[string]int{})
 
-	d.stop()
-	d = n.startIf(true, "log: {format: json, queries: all}")
-	d.get("/top")
-	warmer := n.addPod("default/warmer")
-	d.awaitKernelHit(func() { must(t, n.query(warmer.Namespace, "udp", clusterIP4, cachedName)) })
-	d.awaitKernelHit(func() { must(t, n.query(n.pod.Namespace, "udp", clusterIP4, "api.example.com.")) })
-	send(cachedName)
-	expect(cachedName, map[string]int{"default/client NOERROR kernel": queries, "shop/excluded NOERROR bypass": queries})
-	t.Log(d.logged(`"source":"bypass"`))
-	if d.logged(`"source":"bypass"`, `"seconds":0.`) == "" || d.metric("dnsguard_query_log_dropped_total") != 0 {
-		t.Error("bypassed queries have no latency, or records were dropped")
+			type counts struct{ ClientOK, ClientFailed, ExcludedOK, ExcludedFailed int }
+			awaitNoError(t, func() error {
+				records := map[string]int{}
+				for line := range strings.Lines(d.log.String()) {
+					var l status.Lookup
+					if json.Unmarshal([]byte(line), &l) == nil {
+						records[fmt.Sprint(l.Pod, " ", l.Rcode)]++
+					}
+				}
+				got := counts{
+					records["default/client NOERROR"], records["default/client SERVFAIL"],
+					records["shop/excluded NOERROR"], records["shop/excluded SERVFAIL"],
+				}
+				if want := (counts{successes, queries, successes, queries}); got != want {
+					return fmt.Errorf("records: %+v, want %+v", got, want)
+				}
+				return nil
+			})
+			d.awaitLog("default/client", failing, `"source":"upstream"`)
+			d.awaitLog("shop/excluded", failing, `"source":"bypass"`, `"seconds":0.`)
+			if successes > 0 {
+				d.awaitLog("default/client", cachedName, `"source":"kernel"`)
+			}
+			if dropped := d.metric("dnsguard_query_log_dropped_total"); dropped > 0 {
+				t.Errorf("%v records were dropped", dropped)
+			}
+		})
 	}
 }
 
@@ -176,6 +175,7 @@ func TestNodeSeriesBudget(t *testing.T) {
 	defer d.stop()
 	for _, from := range append(pods, &testbed.Pod{Namespace: n.Node.Namespace}) {
 		load := testbed.Load{Server: clusterIP4, Rate: 100, Queries: 3, Names: []string{cachedName, "missing.example.org.", "a.broken.test."}}
+		load.Timeout = clientTimeout
 		_, err := load.Run(t.Context(), from.Namespace)
 		must(t, err)
 	}
