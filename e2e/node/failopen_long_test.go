@@ -12,35 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
-
-// TestListenerFailureCost measures the losses in docs/design/0014-listener.md. Each
-// stream sends a query every 5 ms, and the daemon does not come back.
-func TestListenerFailureCost(t *testing.T) {
-	const rate = 200
-	for signal, limit := range map[syscall.Signal]int{syscall.SIGTERM: 0, syscall.SIGKILL: rate / 2, syscall.SIGSTOP: rate * 3 / 2} {
-		t.Run(unix.SignalName(signal), func(t *testing.T) {
-			n := newNode(t)
-			d := n.start("a", intercepting(n)...)
-			load := cachedLoad(clusterIP4, rate, rate*5/2)
-			load.Timeout = time.Second
-			streams := streamsOver(n.clientPaths()[1:], load)
-			wait := drive(t, streams)
-			time.Sleep(300 * time.Millisecond)
-			d.signal(signal)
-			wait()
-			for _, s := range streams {
-				if s.result.Failed() > limit {
-					t.Errorf("%s: %d queries failed, want at most %d", s.name, s.result.Failed(), limit)
-				}
-			}
-		})
-	}
-}
 
 // TestNodeBusyCore checks that a daemon which gets too little CPU for its load fails open, does so
 // again after a short pause, serves while kube-dns is down, and returns afterwards.

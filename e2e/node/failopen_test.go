@@ -23,112 +23,104 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestNodeFailOpen checks that all clients reach kube-dns while the daemon is dead or hung, and
-// that it intercepts again afterwards.
+// daemonFault is a way in which the daemon stops serving. Package robustness counts what each costs.
+type daemonFault struct {
+	name     string
+	settings []string
+	inject   func(*daemon) // returns once the kernel has failed open
+	repair   func(d *daemon, settings []string) *daemon
+}
+
+func daemonFaults() []daemonFault {
+	restart := func(d *daemon, settings []string) *daemon { return d.n.start("b", settings...) }
+	resume := func(d *daemon, _ []string) *daemon {
+		d.signal(syscall.SIGCONT)
+		d.awaitLog("code=daemon-slow")
+		d.awaitReady()
+		return d
+	}
+	return []daemonFault{
+		// With the fixture's long heartbeat, these two fail if the kernel waits for it to expire.
+		{"upgrade", nil, (*daemon).stop, restart},
+		{"crash", nil, (*daemon).kill, restart},
+		{"hang", []string{shortHeartbeat}, (*daemon).hang, resume},
+	}
+}
+
+// hang suspends the daemon, and waits until a pod and the host have each resolved a new name. They use
+// TCP, over which glibc connects before the heartbeat has expired and then waits without a timeout.
+func (d *daemon) hang() {
+	n := d.n
+	d.t.Helper()
+	must(d.t, d.proc.Suspend())
+	var lookups sync.WaitGroup
+	for _, from := range []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace} {
+		lookups.Go(func() {
+			if got := n.getaddrinfo(testbed.Glibc, from, clusterIP4, "tcp.uncached.example.com.", "use-vc"); got != uncachedAddr {
+				d.t.Errorf("glibc over TCP in %v: got %s, want %s", from, got, uncachedAddr)
+			}
+		})
+	}
+	lookups.Wait()
+	await(d.t, "UDP to fail open", func() bool {
+		return n.answers(n.pod.Namespace, "udp", clusterIP4, "udp.uncached.example.com.")
+	})
+}
+
+// TestNodeFailOpen checks that all clients reach kube-dns while the daemon is gone or hung, and that
+// it serves them again afterwards.
 func TestNodeFailOpen(t *testing.T) {
 	t.Parallel()
-	const rate = 20
-	for name, tt := range map[string]struct {
-		fail     func(*daemon) // returns once the kernel must have failed open
-		graceful bool          // otherwise queries sent until then may be lost
-	}{
-		"SIGTERM": {(*daemon).stop, true},
-		"SIGKILL": {(*daemon).kill, false},
-		"SIGSTOP": {func(d *daemon) { d.signal(syscall.SIGSTOP); time.Sleep(heartbeatTimeout * 5 / 4) }, false},
-	} {
-		t.Run(name, func(t *testing.T) {
+	for _, fault := range daemonFaults() {
+		t.Run(fault.name, func(t *testing.T) {
 			t.Parallel()
-			forEachFamily(t, func(t *testing.T, f family) {
-				n := newNode(t)
-				d := n.start("a", intercepting(n)...)
-				servers := []netip.AddrPort{f.clusterIP, f.linkLocal}
-				var streams []*stream
-				for _, server := range servers {
-					hits := cachedLoad(server, rate, 4*rate)
-					hits.Sockets = 4
-					streams = append(streams, streamsOver(n.clientPaths()[:1], hits)...)
-					streams = append(streams, streamsOver(n.clientPaths(), uncachedLoad(server, rate, 4*rate))...)
-				}
-				start := time.Now()
-				wait := drive(t, streams)
-				time.Sleep(500 * time.Millisecond)
-				tt.fail(d)
-				failedOpen := time.Since(start)
-				for _, server := range servers {
-					for _, p := range n.clientPaths() {
-						p.expect(t, server, "api.example.com.", "192.0.2.2")
-					}
-				}
-				if name == "SIGSTOP" {
-					d.signal(syscall.SIGCONT)
-				} else {
-					d = n.start("b", intercepting(n)...)
-				}
-				defer d.stop()
-				wait()
-				for _, s := range streams {
-					if late := s.result.FailedAfter(failedOpen); late > 0 || tt.graceful && s.result.Failed() > 0 {
-						t.Errorf("%s: %d queries failed, %d of them after fail-open", s.name, s.result.Failed(), late)
-					}
-				}
-				n.awaitIntercepted(n.pod, f.clusterIP)
-			})
+			n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+			settings := append(intercepting(n), fault.settings...)
+			d := n.start("a", settings...)
+			n.awaitServed("before the fault", everyPath)
+			socket := clientPath{n.pod.Namespace, "udp"}.dial(t, clusterIP4) // as a sidecar keeps one
+			answersOn(t, socket, cachedName)
+
+			fault.inject(d)
+			n.awaitServed("during the fault", noPath)
+			answersOn(t, socket, "api.example.com.")
+			for _, f := range n.families() {
+				n.resolveAll("during the fault", f, []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace})
+			}
+
+			defer fault.repair(d, settings).stop()
+			n.awaitServed("after the fault", everyPath)
 		})
 	}
 }
 
-// TestDataplaneFailOpen is TestNodeFailOpen on the model.
+// TestDataplaneFailOpen injects the same faults beside an eBPF dataplane, whose programs must remain.
 func TestDataplaneFailOpen(t *testing.T) {
 	t.Parallel()
-	const rate = 20
-	for name, tt := range map[string]struct {
-		fail     func(*daemon) // returns once the kernel must have failed open
-		graceful bool
-	}{
-		"SIGTERM": {(*daemon).stop, true},
-		"SIGKILL": {(*daemon).kill, false},
-		"SIGSTOP": {func(d *daemon) { d.signal(syscall.SIGSTOP); time.Sleep(heartbeatTimeout * 5 / 4) }, false},
-	} {
-		for _, l := range []dataplaneLayout{ciliumWith(testbed.AtSocket, testbed.VXLAN), ciliumWith(testbed.InTC, testbed.Native)} {
-			t.Run(fmt.Sprint(name, ",", l), func(t *testing.T) {
-				t.Parallel()
-				n, _ := newDataplaneNode(t, l)
-				theirs := n.attachedPrograms()
-				d := n.start("a", append(intercepting(n), besideDataplane)...)
+	layouts := []dataplaneLayout{ciliumWith(testbed.AtSocket, testbed.VXLAN), ciliumWith(testbed.InTC, testbed.Native)}
+	for _, l := range layouts {
+		t.Run(l.String(), func(t *testing.T) {
+			t.Parallel()
+			n, _ := newDataplaneNode(t, l)
+			theirs := n.attachedPrograms()
+			for _, fault := range daemonFaults() {
+				settings := slices.Concat(intercepting(n), fault.settings, []string{besideDataplane})
+				d := n.start("a", settings...)
 				n.awaitServedFromCache(n.pod)
-				var streams []*stream
+
+				fault.inject(d)
 				for _, f := range n.families() {
-					hits := cachedLoad(f.clusterIP, rate, 4*rate)
-					hits.Sockets = 4
-					streams = append(streams, streamsOver(n.clientPaths()[:1], hits)...)
-					streams = append(streams, streamsOver(n.clientPaths(), uncachedLoad(f.clusterIP, rate, 4*rate))...)
+					n.resolveAll(fault.name, f, []*testbed.Namespace{n.pod.Namespace})
 				}
-				start := time.Now()
-				wait := drive(t, streams)
-				time.Sleep(500 * time.Millisecond)
-				tt.fail(d)
-				failedOpen := time.Since(start)
-				if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "cart", "attempts:1"); got != "10.96.7.5" {
-					t.Errorf("cart = %s", got)
-				}
-				if name == "SIGSTOP" {
-					d.signal(syscall.SIGCONT)
-				} else {
-					d = n.start("b", append(intercepting(n), besideDataplane)...)
-				}
-				wait()
-				for _, s := range streams {
-					if late := s.result.FailedAfter(failedOpen); late > 0 || tt.graceful && s.result.Failed() > 0 {
-						t.Errorf("%s: %d queries failed, %d of them after fail-open", s.name, s.result.Failed(), late)
-					}
-				}
+
+				d = fault.repair(d, settings)
 				n.awaitServedFromCache(n.pod)
 				d.stop()
-				if n.attachedPrograms() != theirs {
-					t.Errorf("%d programs are attached after the exit, want the dataplane's %d", n.attachedPrograms(), theirs)
+				if got := n.attachedPrograms(); got != theirs {
+					t.Errorf("%s: %d programs are attached after the exit, want the dataplane's %d", fault.name, got, theirs)
 				}
-			})
-		}
+			}
+		})
 	}
 }
 
@@ -182,42 +174,6 @@ func TestListenerReset(t *testing.T) {
 					t.Errorf("reconnect: %v", err)
 				}
 			})
-		}
-	})
-}
-
-// TestListenerConnectionsInHang checks that TCP clients leave a daemon that never resumes: one
-// that keeps sending on its connection, and glibc, which connects before the heartbeat has expired.
-func TestListenerConnectionsInHang(t *testing.T) {
-	t.Parallel()
-	withTCPClients(t, func(t *testing.T, d *daemon, paths []clientPath, servers []netip.AddrPort) {
-		libcProgram(t, testbed.Glibc)
-		var streams []*stream
-		for _, server := range servers {
-			load := cachedLoad(server, 20, 80)
-			load.Sockets, load.Timeout = 1, 2*time.Second
-			streams = append(streams, streamsOver(paths, load)...)
-		}
-		start, wait := time.Now(), drive(t, streams)
-		await(t, "the connections", func() bool { return int(d.metric("dnsguard_tcp_connections")) >= len(streams) })
-		must(t, d.proc.Suspend())
-		expired := time.Since(start) + heartbeatTimeout*5/4
-		defer time.AfterFunc(eventually, d.kill).Stop() // or glibc would wait forever
-
-		var lookups sync.WaitGroup
-		for _, p := range paths {
-			lookups.Go(func() {
-				if got := d.n.getaddrinfo(testbed.Glibc, p.ns, linkLocal4, "api.example.com.", "use-vc"); got != "192.0.2.2" || time.Since(start) > eventually {
-					t.Errorf("glibc in %v: got %s after %v", p.ns, got, time.Since(start))
-				}
-			})
-		}
-		lookups.Wait()
-		wait()
-		for _, s := range streams {
-			if late := s.result.FailedAfter(expired); late > 0 || s.result.Refused != 1 {
-				t.Errorf("%s: %d resets, and %d queries failed after the heartbeat had expired; want 1 and 0", s.name, s.result.Refused, late)
-			}
 		}
 	})
 }

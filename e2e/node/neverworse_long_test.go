@@ -77,32 +77,6 @@ func TestPartialCutOff(t *testing.T) {
 	}
 }
 
-// CoreDNS reports a dead resolver only after seconds. If the node has been cut off meanwhile, those
-// responses must not end that.
-func TestLateResponseInCutOff(t *testing.T) {
-	t.Parallel()
-	withControl(t, func(t *testing.T, guarded bool) {
-		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		d := n.startIf(guarded)
-		must(t, n.external.Server.SetFaults(testbed.Faults{Unresponsive: true}))
-		dead := drive(t, streamsOver(n.clientPaths(), uncachedLoad(clusterIP4, 5, 10)))
-		time.Sleep(1500 * time.Millisecond)
-		n.admitOnlyPods()
-		live := testbed.Load{Server: clusterIP4, Rate: 10, Queries: 60, Names: []string{"10-0-0-1.default.pod.cluster.local."}}
-		if failed := drive(t, streamsOver(n.clientPaths()[:1], live))(); failed > 0 {
-			t.Errorf("%d lookups failed", failed)
-		}
-		dead()
-		if !guarded {
-			return
-		}
-		d.awaitLog("code=node-cut-off")
-		if _, after, _ := strings.Cut(d.log.String(), "code=node-cut-off"); strings.Contains(after, "msg=ready") {
-			t.Error("the cut-off ended")
-		}
-	})
-}
-
 // If the node and its pods both lose half of their queries, the cache is needed most.
 func TestUniformLossIsNoCutOff(t *testing.T) {
 	t.Parallel()

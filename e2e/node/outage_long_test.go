@@ -317,3 +317,58 @@ func TestDataplaneCaches(t *testing.T) {
 		}
 	})
 }
+
+// TestIstioLosesCoreDNSPod checks that a pod with Istio's sidecar loses no query when a CoreDNS pod dies.
+func TestIstioLosesCoreDNSPod(t *testing.T) {
+	t.Parallel()
+	for _, captureDNS := range []bool{true, false} {
+		t.Run(fmt.Sprint("capture=", captureDNS), func(t *testing.T) {
+			t.Parallel()
+			forEachFamily(t, func(t *testing.T, f family) {
+				withControl(t, func(t *testing.T, guarded bool) {
+					n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+					n.startIf(guarded)
+					n.injectSidecar(f.clusterIP, captureDNS)
+					failed, sent := n.meshLoad(f.clusterIP, func() {
+						must(t, n.dns[0].Kill())
+						time.Sleep(2 * time.Second) // until the control plane notices
+						n.setEndpoints(n.dns[1])
+					})
+					if guarded != (failed == 0) {
+						t.Errorf("%d of %d queries failed; want none with dnsguard, and some without", failed, sent)
+					}
+				})
+			})
+		})
+	}
+}
+
+// meshLoad sends queries for 3 s, runs event half a second in, and counts the failures.
+// None of the names is in the sidecar's table.
+func (n *node) meshLoad(server netip.AddrPort, event func()) (failed, sent int) {
+	n.t.Helper()
+	known, unique := []string{"db.pay.svc.cluster.local."}, []string{"uncached.example.com."}
+	loads := []testbed.Load{
+		{Rate: 30, Names: known, Sockets: 4},
+		{Rate: 30, Names: known},
+		{Rate: 10, Names: known, TCP: true},
+		{Rate: 10, Names: unique, Unique: true, Sockets: 4},
+	}
+	results, errs := make([]*testbed.LoadResult, len(loads)), make([]error, len(loads))
+	var wg sync.WaitGroup
+	for i, load := range loads {
+		load.Server, load.Queries, load.Timeout = server, 3*load.Rate, 4*time.Second
+		wg.Go(func() { results[i], errs[i] = load.Run(n.t.Context(), n.pod.Namespace) })
+	}
+	time.Sleep(500 * time.Millisecond)
+	event()
+	wg.Wait()
+	must(n.t, errors.Join(errs...))
+	for i, r := range results {
+		if r.Failed() > 0 {
+			n.t.Logf("load %d: %v", i, r)
+		}
+		failed, sent = failed+r.Failed(), sent+r.Sent
+	}
+	return failed, sent
+}

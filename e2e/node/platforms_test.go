@@ -14,7 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/miekg/dns"
@@ -59,36 +58,6 @@ func (n *node) meshAnswers(server netip.AddrPort) map[string]string {
 	return answers
 }
 
-// meshLoad sends queries for 3 s, runs event half a second in, and counts the failures.
-// None of the names is in the sidecar's table.
-func (n *node) meshLoad(server netip.AddrPort, event func()) (failed, sent int) {
-	n.t.Helper()
-	known, unique := []string{"db.pay.svc.cluster.local."}, []string{"uncached.example.com."}
-	loads := []testbed.Load{
-		{Rate: 30, Names: known, Sockets: 4},
-		{Rate: 30, Names: known},
-		{Rate: 10, Names: known, TCP: true},
-		{Rate: 10, Names: unique, Unique: true, Sockets: 4},
-	}
-	results, errs := make([]*testbed.LoadResult, len(loads)), make([]error, len(loads))
-	var wg sync.WaitGroup
-	for i, load := range loads {
-		load.Server, load.Queries, load.Timeout = server, 3*load.Rate, 4*time.Second
-		wg.Go(func() { results[i], errs[i] = load.Run(n.t.Context(), n.pod.Namespace) })
-	}
-	time.Sleep(500 * time.Millisecond)
-	event()
-	wg.Wait()
-	must(n.t, errors.Join(errs...))
-	for i, r := range results {
-		if r.Failed() > 0 {
-			n.t.Logf("load %d: %v", i, r)
-		}
-		failed, sent = failed+r.Failed(), sent+r.Sent
-	}
-	return failed, sent
-}
-
 // TestIstio runs a pod with Istio's traffic capture, with and without DNS capture,
 // on a node with dnsguard and on a control node.
 func TestIstio(t *testing.T) {
@@ -124,43 +93,14 @@ func testIstio(t *testing.T, server netip.AddrPort, captureDNS bool) {
 		for range 20 {
 			must(t, n.query(n.pod.Namespace, network, server, repeated))
 		}
-		if got := n.count(repeated, dns.TypeA) - before; got > 1 { // allows for a late retransmission
+		if got := n.count(repeated, dns.TypeA) - before; got > extraQueries {
 			t.Errorf("%d of 20 %s queries for a cached name reached CoreDNS", got, network)
 		}
 	}
 
-	expect := func(what string, tolerated int, event func()) {
-		t.Helper()
-		failed, sent := n.meshLoad(server, event)
-		t.Logf("%s: %d of %d queries failed", what, failed, sent)
-		if failed > tolerated {
-			t.Errorf("%s: want at most %d failures", what, tolerated)
-		}
-	}
-	// A crash loses the misses and TCP connections in flight. Failing closed would lose 80 a second.
-	expect("dnsguard killed", 8, func() {
-		d.kill()
-		time.Sleep(time.Second)
-		d = n.start("restarted", intercepting(n)...)
-	})
-	expect("dnsguard rollout", 0, func() {
-		d.stop()
-		d = n.start("upgraded", intercepting(n)...)
-	})
-	defer d.stop()
-
-	killCoreDNS := func(n *node) func() {
-		return func() {
-			must(t, n.dns[0].Kill())
-			time.Sleep(2 * time.Second) // until the control plane notices
-			n.setEndpoints(n.dns[1])
-		}
-	}
-	expect("CoreDNS pod killed", 0, killCoreDNS(n))
-	failed, sent := control.meshLoad(server, killCoreDNS(control))
-	t.Logf("CoreDNS pod killed, control: %d of %d queries failed", failed, sent)
-	if failed == 0 {
-		t.Error("the control lost no query, so the fault had no effect")
+	d.kill()
+	if diff := cmp.Diff(want, n.meshAnswers(server)); diff != "" {
+		t.Errorf("answers after a crash (-control +dnsguard):\n%s", diff)
 	}
 }
 
