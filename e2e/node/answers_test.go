@@ -398,7 +398,8 @@ func TestListenerCapacity(t *testing.T) {
 	forEachFamily(t, func(t *testing.T, f family) {
 		n := newNode(t)
 		neighbour := clientPath{n.addPod("shop/web").Namespace, "tcp"}
-		defer n.start("a", append(intercepting(n), "limits: {tcpConnectionsPerClient: 12}")...).stop()
+		// The host is steered again one heartbeat timeout after it was last at its limit.
+		n.startCache("limits: {tcpConnectionsPerClient: 12}", shortHeartbeat)
 		for _, p := range []clientPath{{n.pod.Namespace, "tcp"}, {n.Node.Namespace, "tcp"}} {
 			must(t, n.dialListener(p.ns, f.clusterIP).Close())
 			var steered, bypassed []*dns.Conn
@@ -420,10 +421,13 @@ func TestListenerCapacity(t *testing.T) {
 				}
 				must(t, c.Close())
 			}
-			await(t, "steering to resume", func() bool { return n.served(p, f.clusterIP) })
-			if n.servedOn(bypassed[0]) {
-				t.Errorf("%v: a connection moved to the listener", p)
-			}
+			await(t, "steering to resume", func() bool {
+				resumed := n.served(p, f.clusterIP)
+				if n.servedOn(bypassed[0]) { // this also keeps it from timing out
+					t.Fatalf("%v: a connection moved to the listener", p)
+				}
+				return resumed
+			})
 		}
 	})
 }

@@ -66,9 +66,19 @@ func (c *cluster) removeEndpoint(d *testbed.DNSPod) {
 	}
 }
 
+// daemonPod is dnsguard's own Pod, by whose address it checks the node's name.
+const daemonPod = `---
+apiVersion: v1
+kind: Pod
+metadata: {name: dnsguard, namespace: kube-system}
+spec: {nodeName: %s, hostNetwork: true, containers: [{name: dnsguard, image: dnsguard}]}
+status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
+`
+
 // manifest returns the objects as YAML documents.
 func (c *cluster) manifest() []byte {
 	var b bytes.Buffer
+	fmt.Fprintf(&b, daemonPod, testbed.NodeName, listen4.Addr())
 	servers := c.clusterIPs
 	if len(servers) == 0 {
 		servers = []netip.AddrPort{clusterIP4, clusterIP6}

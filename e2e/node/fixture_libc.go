@@ -141,7 +141,8 @@ func (n *node) injectSidecar(server netip.AddrPort, captureDNS bool) {
 	ctx, cancel := context.WithTimeout(n.t.Context(), eventually)
 	defer cancel()
 	err := start("agent", meshNameTable).Await(ctx, func() error {
-		return errors.Join(n.query(n.pod.Namespace, "udp", server, cachedName), n.query(n.pod.Namespace, "tcp", server, cachedName))
+		udp, tcp := clientPath{n.pod.Namespace, "udp"}, clientPath{n.pod.Namespace, "tcp"}
+		return errors.Join(udp.query(server, cachedName, pollTimeout), tcp.query(server, cachedName, pollTimeout))
 	})
 	if err != nil {
 		n.t.Fatalf("start the sidecar: %v\n%s", err, log)

@@ -448,7 +448,7 @@ func TestNodeGarbage(t *testing.T) {
 
 // Run the soak test for hours before a release:
 //
-//	go test ./e2e/node -run NodeSoak -v -timeout 25h -node.soak 24h
+//	go test -tags long ./e2e/node -run NodeSoak -v -timeout 25h -node.soak 24h
 var nodeSoak = flag.Duration("node.soak", 12*time.Second, "the length of TestNodeSoak")
 
 // Mixed load with endpoint updates and upstream failures causes no failed lookup and

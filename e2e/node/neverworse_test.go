@@ -59,10 +59,10 @@ func TestNodeCutOff(t *testing.T) {
 func TestEarlyReinjection(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	d := n.startCache(noAccessCheck, "upstreams: [{servers: [service], protocol: udp}]")
-	// The question starts 20 bytes into the datagram.
+	d := n.startCache(noAccessCheck)
+	// The question starts 20 bytes into the datagram. TCP is dropped because dnsguard would fall back to it.
 	nft(t, n.Node.Namespace, fmt.Sprintf(`table inet loss { chain output {
-		type filter hook output priority 0; udp dport 53 @th,160,40 0x04%x drop
+		type filter hook output priority 0; udp dport 53 @th,160,40 0x04%x drop; tcp dport 53 drop
 	}; }`, "lost"))
 
 	if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "lost.uncached.example.com."); got != uncachedAddr {

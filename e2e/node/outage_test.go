@@ -466,7 +466,7 @@ func TestFailingSearchDomainDuringOutage(t *testing.T) {
 				t.Errorf("%s: got %s, want %s", when, got, addr)
 			}
 		}
-		n.awaitIntercepted(n.pod, clusterIP4)
+		n.awaitCut(serviceName("org")) // the pod has a lease
 		check("before the outage")
 		if n.count(name+".node.example", dns.TypeA) == 0 {
 			t.Fatal("glibc did not try the node's domain")
