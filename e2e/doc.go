@@ -12,27 +12,8 @@
 //	sidecar     a separate module with Istio's DNS proxy and capture rules
 //	build       builds tools and sidecar ahead of time; the tests do so on demand
 //
-// FAILURES.md lists the failure modes with their tests, and LOSSES.md the queries lost in them.
-//
-// # Where a test belongs
-//
-// Logic belongs in the unit tests of its package. Behavior that an application can
-// observe belongs in e2e/node, where a node starts in about a second:
-//
-//	go test ./e2e/node -run TestIstio -v
-//
-// A fault that must not cost any client a lookup belongs in e2e/robustness, which crosses
-// it with every kind of client and name.
-//
-// Use e2e/cluster only for what needs kubelet, RBAC, a rollout or a real policy
-// engine. Its tests share one cluster and run serially.
-//
-// # Writing a system test
-//
-// TestFixture in e2e/node shows the fixture. Test a guarantee as an application
-// meets it: through getaddrinfo with the pod's search list, against real CoreDNS,
-// for both IP families, and next to a control node without dnsguard. Assert counts,
-// not speed. Call t.Parallel unless the test generates heavy load.
+// README.md says where a new test belongs. FAILURES.md lists the failure modes, and LOSSES.md the
+// queries lost in them.
 //
 // # Environment
 //

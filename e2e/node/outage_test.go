@@ -19,6 +19,28 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
+// TestKnownNameDuringOutage is the example in ../README.md.
+func TestKnownNameDuringOutage(t *testing.T) {
+	t.Parallel()
+	withControl(t, func(t *testing.T, guarded bool) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		d := n.startIf(guarded)
+		lookUp := func() string { return n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "api.example.com") }
+		d.prime(func() { lookUp() })
+
+		n.crashDNS()
+		want := "EAI_AGAIN"
+		if guarded {
+			d.awaitState("outage")
+			want = "192.0.2.2"
+		}
+
+		if got := lookUp(); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	})
+}
+
 // TestNodeCoreDNSOutage checks that what getaddrinfo resolved before a total outage still resolves
 // after all TTLs and leases have expired. That takes stale NXDOMAINs for the search list.
 func TestNodeCoreDNSOutage(t *testing.T) {
