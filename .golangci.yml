@@ -73,7 +73,7 @@ linters:
           files: ["!**/ctguard/ctnetlink/**", "!**/e2e/testbed/**", "!$test"]
           deny: [{pkg: github.com/ti-mo, desc: use package ctguard/ctnetlink}]
         netlink:
-          files: ["!**/{iptables,datapath}/**", "!**/steering/device.go", "!**/e2e/testbed/**", "!$test"]
+          files: ["!**/{iptables,datapath}/**", "!**/steering/device.go", "!**/e2e/{testbed,node}/**", "!$test"]
           deny:
             - {pkg: github.com/google/nftables, desc: use package iptables}
             - {pkg: github.com/vishvananda/netlink, desc: "only datapath, iptables and steering/device.go configure the network"}

@@ -212,7 +212,7 @@ func libcClients(t *testing.T) []libcClient {
 	}
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
-		testenv.Missing(t, fmt.Errorf("Debian package busybox: %w", err))
+		testenv.Missing(t, fmt.Errorf("install the Debian package busybox: %w", err))
 	}
 	return []libcClient{
 		{name: "glibc", command: "exec $1", args: []string{libcProgram(t, testbed.Glibc)}},
@@ -227,14 +227,14 @@ func libcClients(t *testing.T) []libcClient {
 func compile(t *testing.T, compiler, source string, flags ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath(compiler); err != nil {
-		testenv.Missing(t, fmt.Errorf("Debian packages gcc, musl-tools: %w", err))
+		testenv.Missing(t, fmt.Errorf("install the Debian packages gcc, musl-tools: %w", err))
 	}
 	program := filepath.Join(t.TempDir(), strings.TrimSuffix(source, ".c"))
 	args := append([]string{"-O1", "-Wall", "-Wextra", "-o", program, filepath.Join("testdata", "libc", source)}, flags...)
 	out, err := exec.CommandContext(t.Context(), compiler, args...).CombinedOutput()
 	if err != nil {
 		if strings.Contains(string(out), "ares.h") {
-			testenv.Missing(t, fmt.Errorf("Debian package libc-ares-dev: %w\n%s", err, out))
+			testenv.Missing(t, fmt.Errorf("install the Debian package libc-ares-dev: %w\n%s", err, out))
 		}
 		t.Fatalf("%s %v: %v\n%s", compiler, args, err, out)
 	}
