@@ -4,6 +4,7 @@ package agent
 
 import (
 	"fmt"
+	"os"
 	"strings"
 
 	"github.com/dnsguard/dnsguard/internal/finding"
@@ -17,15 +18,19 @@ func (a *agent) reportConfigFile() {
 	if a.options.Path == "" {
 		return
 	}
+	if info, err := os.Stat(a.options.Path); err == nil && !info.Mode().IsRegular() {
+		return // a pipe would be empty the second time, or block
+	}
 	keys, err := a.changedKeys()
 	problems := strings.ReplaceAll(fmt.Sprint(err), "\n", "; ")
 	a.conditions.SetIf(err != nil, finding.ConfigRejected,
 		"the latest configuration was rejected, the previous one is still in use: "+problems)
 	a.conditions.SetIf(len(keys) > 0, finding.RestartRequired,
-		"the latest configuration is not applied yet: these keys change only with a restart: "+strings.Join(keys, ", "))
+		"the latest configuration is not applied yet: restart dnsguard to change these keys: "+strings.Join(keys, ", "))
 }
 
-// changedKeys returns the keys that a restart would change, or an error if the file is unusable on this node.
+// changedKeys returns the keys that a restart would change, or an error if the file is invalid or
+// conflicts with this host.
 func (a *agent) changedKeys() ([]string, error) {
 	cfg, err := a.options.Load()
 	if err != nil {

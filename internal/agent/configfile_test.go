@@ -6,7 +6,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/finding"
@@ -55,5 +57,24 @@ func TestReportConfigFile(t *testing.T) {
 		if a.settings.Config.Hash() != hash {
 			t.Fatalf("%s: the file was applied", step.name)
 		}
+	}
+}
+
+// A pipe, as from --config <(...), can be read only once.
+func TestConfigPipeIsNotReadAgain(t *testing.T) {
+	a := new(agent)
+	a.options.Path = filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(a.options.Path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		a.reportConfigFile()
+	}()
+	select {
+	case <-done:
+	case <-time.After(time.Minute):
+		t.Fatal("reading the pipe blocks the event loop")
 	}
 }

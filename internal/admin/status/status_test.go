@@ -57,7 +57,7 @@ func degraded() *Status {
 	s := healthy()
 	s.DNSPods[1].Errors, s.DNSPods[1].Rcode = 3, "SERVFAIL"
 	s.Workloads = append(s.Workloads, Workload{Namespace: "batch", Name: "import", Queries: 120, Unanswered: 120, Denied: true})
-	s.Conditions = []finding.Finding{finding.RestartRequired.Newf("the latest configuration is not applied yet: these keys change only with a restart: cache.size")}
+	s.Conditions = []finding.Finding{finding.RestartRequired.Newf("the latest configuration is not applied yet: restart dnsguard to change these keys: cache.size")}
 	return s
 }
 
