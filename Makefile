@@ -33,8 +33,9 @@ test-long: root long-deps .cache/gotestsum ## load, differential, cluster and ot
 	scripts/test.sh load robustness cluster kernels
 test-all: check test-long
 
-# A whole suite must not pass by skipping the tests whose prerequisites are missing.
-check-tests test-long: export DNSGUARD_REQUIRE_KERNEL = 1
+# Only make test may pass by skipping the tests whose prerequisites are missing.
+check-tests: export DNSGUARD_REQUIRE_KERNEL = 1
+test-%: export DNSGUARD_REQUIRE_KERNEL = 1
 
 # test-STAGE runs one of the stages that scripts/test.sh describes.
 test-race test-deploy: test-%: test-deps .cache/gotestsum

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the missing Debian packages for a make target. If it cannot, it lists them and
-# exits 0; the tests that need them then report what is missing.
+# Installs the missing Debian packages for a make target. Without root or apt, it lists them
+# and exits 0; the tests that need them then report what is missing.
 # Usage: scripts/deps.sh lint|test|long|bench-node...
 set -euo pipefail
 
@@ -72,7 +72,7 @@ if ! { "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "${m
 	cat "$log" >&2
 	rm -f "$log"
 	echo "deps: apt-get could not install: ${missing[*]}" >&2
-	exit 0
+	exit 1
 fi
 rm -f "$log"
 

@@ -175,7 +175,7 @@ rc=0
 for name in $kernels; do
 	log=$logs/linux-$name.log
 	grep -E '^(ok|FAIL)	' "$log" || true
-	if ! grep -q '^end: 0' "$log"; then
+	if ! grep -q '^end: 0' "$log" || grep -q 'no tests to run' "$log"; then
 		cat "$log"
 		echo "FAIL	Linux $name"
 		rc=1

@@ -38,7 +38,8 @@ action == "fail" { state[id] = "failed" }
 action == "pass" || action == "skip" { delete state[id] }
 
 # The messages of testenv.Inconclusive and testenv.Missing.
-output ~ /^ *[^ ]+: inconclusive: / { inconclusive[id] = 1 }
+output ~ /^ *[^ ]+: inconclusive: / { inconclusive[id] = "inconclusive" }
+output ~ /^ *[^ ]+: inconclusive, with failures: / { inconclusive[id] = "inconclusive, with failures" }
 output ~ /^ *[^ ]+: missing: / {
 	sub(/^ *[^ ]+ /, "", output)
 	sub(/\\n$/, "", output)
@@ -51,7 +52,7 @@ END {
 			print state[id] ": " id
 	for (id in inconclusive)
 		if (id in state)
-			print "inconclusive: " id
+			print inconclusive[id] ": " id
 	for (reason in missing)
 		print "skipped " missing[reason] ": " reason
 }

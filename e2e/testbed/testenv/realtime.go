@@ -49,9 +49,13 @@ func checkStalls(t testing.TB) {
 }
 
 // Inconclusive ends a test whose result says nothing about the code. The test fails, and
-// scripts/test.sh lists it apart from other failures.
+// scripts/test.sh lists it apart from other failures. It says so if the test had already failed, since
+// that may still be a defect.
 func Inconclusive(t testing.TB, format string, args ...any) {
 	t.Helper()
+	if t.Failed() {
+		t.Fatalf("inconclusive, with failures: %s", fmt.Sprintf(format, args...))
+	}
 	t.Fatalf("inconclusive: %s", fmt.Sprintf(format, args...))
 }
 
