@@ -386,7 +386,7 @@ func promtool(t *testing.T, tests ...object) {
 }
 
 // incidents maps recordings of real nodes to the alerts that must fire. They are written by
-// "go test ./e2e/cluster -run TestRecord -record". Two recorded seconds are replayed as a minute:
+// "go test -tags long ./e2e/cluster -run TestRecord -record". Two recorded seconds are replayed as a minute:
 // unanswered queries are counted in batches, so the counter does not grow every second.
 var incidents = map[string][]string{
 	"healthy":             nil,
