@@ -245,6 +245,8 @@ func hitCases(t testing.TB) []hitCase {
 		{"NXDOMAIN", nxdomain, edns(1232, cookie(8)), true},
 		{"CNAME", response(t, testName, dns.TypeAAAA, "@ CNAME www\nwww 30 AAAA ::1\nwww 30 AAAA ::2"), nil, true},
 		{"29 addresses", addresses(t, 29), nil, true},
+		// Unlike A records, these do not repeat their layout after 256 bytes.
+		{"17 IPv6 addresses", response(t, testName, dns.TypeAAAA, "$GENERATE 1-17 @ 600 AAAA 2001:db8::$"), nil, true},
 		{"512 bytes", ofSize(512), nil, true},
 		{"513 bytes with EDNS", ofSize(513), edns(1232), true},
 		{"longest name", nameOfSize(126), nil, true},
