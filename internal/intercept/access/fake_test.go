@@ -87,7 +87,8 @@ type fake struct {
 	leases, bypasses map[datapath.Key]time.Time // expiry
 	lastHit          map[datapath.Key]time.Time
 	probes           map[netip.Addr]int // by source
-	closed           []netip.Addr       // by Config.Revoked
+	lastProbe        datapath.Origin
+	closed           []netip.Addr // by Config.Revoked
 }
 
 // run runs test in virtual time, with a healthy network.
@@ -219,6 +220,7 @@ func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte) (uint
 // The datapath.
 
 func (f *fake) Probe(o datapath.Origin, query []byte) error {
+	f.locked(func() { f.lastProbe = o })
 	if rcode, delay := f.transmit(o.Client); rcode == viaProxy {
 		time.AfterFunc(delay, func() { f.table.IndirectReply(o.Key) })
 	} else if delay > 0 {

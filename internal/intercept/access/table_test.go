@@ -489,3 +489,16 @@ func TestUpdate(t *testing.T) {
 		}
 	})
 }
+
+// A bridge changes its MAC address with its ports. Probes to the old one would be lost, and deny the pod.
+func TestProbesUseCurrentMACs(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		sleepFor(2 * testLease)
+
+		moved := datapath.Origin{Key: podA, ClientMAC: [6]byte{5: 1}, NodeMAC: [6]byte{5: 2}}
+		f.table.Check(moved, func(Action) {})
+		sleepFor(rtt)
+		equal(f, "origin of the probe", &f.lastProbe, moved)
+	})
+}
