@@ -411,3 +411,16 @@ func TestTCPHalfClose(t *testing.T) {
 		t.Errorf("after the last response: %v, want EOF", err)
 	}
 }
+
+// Responses that the client has read do not count towards the backlog.
+func TestTCPLongLivedConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newTestServer(t, &fakeForwarder{answer: addressOf(t, 60)})
+		conn := pipeConn(t, srv)
+		for range 2 * maxBacklog / writerStack {
+			mustWrite(t, conn, frame(t, query("a.example.", dns.TypeA)))
+			mustRead(t, conn)
+		}
+		_ = conn.Close()
+	})
+}
