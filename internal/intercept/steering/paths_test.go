@@ -68,3 +68,13 @@ func TestAliasCollisions(t *testing.T) {
 		}
 	}
 }
+
+// The rules leave single pods to the datapath, but a range can also contain host-network clients.
+func TestExcludedRangeStartingAtPod(t *testing.T) {
+	excluded := netip.MustParsePrefix("10.0.0.4/30")
+	s := Settings{CheckAccess: true, Exclude: []netip.Prefix{excluded}, Pods: map[netip.Addr]bool{excluded.Addr(): true}}
+	s.Rules.Addresses = []netip.Addr{netip.MustParseAddr("169.254.20.10")}
+	if got := s.healthyRules().Listener.Exclude; len(got) != 1 || got[0] != excluded {
+		t.Errorf("excluded by the rules: %v, want %v", got, excluded)
+	}
+}
