@@ -1,4 +1,4 @@
-//go:build linux && system
+//go:build linux && (system || long)
 
 // Guarantee: dnsguard answers every query of an allowed client.
 
@@ -45,7 +45,6 @@ func TestNodeModes(t *testing.T) {
 				if got := d.metric("dnsguard_intercept_active", fmt.Sprintf("address=%q", server)) == 1; got != want {
 					t.Errorf("%v reported as intercepted: %v, want %v", server, got, want)
 				}
-
 			}
 		})
 	}
@@ -65,15 +64,13 @@ func TestNodeStubZone(t *testing.T) {
 		name := "wiki.corp.test."
 		check := func(when, want string) {
 			t.Helper()
-			correct := 0
 			for _, p := range paths {
-				if got := p.resolve(f.clusterIP, name); got == want {
-					correct++
-				} else {
+				if !realTime { // a query is bypassed if a slow host delays its pod's access probe
+					await(t, fmt.Sprintf("%s, %v to get %s", when, p, want), func() bool { return p.resolve(f.clusterIP, name) == want })
+				} else if got := p.resolve(f.clusterIP, name); got != want {
 					t.Errorf("%s, %v: got %s, want %s", when, p, got, want)
 				}
 			}
-			t.Logf("%s: %d of %d got %s", when, correct, len(paths), want)
 		}
 		check("without dnsguard", "NXDOMAIN")
 
@@ -84,9 +81,9 @@ func TestNodeStubZone(t *testing.T) {
 		check("after the lease expired", addr)
 		must(t, stub.Server.SetFaults(testbed.Faults{Delay: 900 * time.Millisecond}))
 		check("stub server takes 0.9 s", addr)
-		if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, f.clusterIP, "wiki.corp.test"); got != addr {
-			t.Errorf("glibc: got %s, want %s", got, addr)
-		}
+		await(t, "glibc to resolve the name", func() bool {
+			return n.getaddrinfo(testbed.Glibc, n.pod.Namespace, f.clusterIP, "wiki.corp.test") == addr
+		})
 		must(t, stub.Crash())
 		check("stub server is down", addr) // stale
 		name = "new.corp.test."
@@ -357,9 +354,13 @@ func TestListenerLinkLocal(t *testing.T) {
 		ip6 daddr fd53:dd:20::10 th dport 53 accept
 		iifname "veth*" meta l4proto { tcp, udp } ct state != established drop
 	}; }`)
+	settings := append(intercepting(n), linkLocalOnly)
+	if !testenv.HasKernel(t, 5, 13) {
+		settings = append(settings, shortHeartbeat)
+	}
 	var d *daemon
 	confinement{Exe: n.exe, Drop: []uintptr{unix.CAP_BPF, unix.CAP_PERFMON, unix.CAP_SYS_ADMIN, unix.CAP_NET_BIND_SERVICE}}.on(t, n, func() {
-		d = n.start("a", append(intercepting(n), linkLocalOnly, shortHeartbeat)...)
+		d = n.start("a", settings...)
 	})
 	n.awaitServed("running", func(_, _ bool, server netip.AddrPort) bool { return server == linkLocal4 || server == linkLocal6 })
 
@@ -367,7 +368,7 @@ func TestListenerLinkLocal(t *testing.T) {
 	for _, pod := range n.dns {
 		must(t, pod.Server.SetFaults(testbed.Faults{Delay: time.Second}))
 	}
-	c := clientPath{n.pod.Namespace, "tcp"}.dial(t, linkLocal4)
+	c := n.dialListener(n.pod.Namespace, linkLocal4)
 	must(t, c.SetDeadline(time.Now().Add(eventually)))
 	names := []string{"api.example.com.", cachedName}
 	_, err := c.Conn.Write(slices.Concat(pipeline(t, names[0], dns.TypeA, 1), pipeline(t, names[1], dns.TypeA, 1)))

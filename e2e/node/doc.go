@@ -16,14 +16,15 @@
 //	reports     reports what clients saw
 //
 // The files named operations cover configuration, startup and removal, and those named platforms other
-// network plugins, proxies and DNS servers. A test file has only helpers that no other file uses.
+// network plugins, proxies and DNS servers. smoke is the system test of "make test", and fixture_test.go
+// checks the fixture without dnsguard. A test file has only helpers that no other file uses.
 //
 // # Fixture
 //
 // A node is a testbed with kube-proxy's rules, an API server, two DNS pods and a client pod.
 // newCoreDNSNode runs real CoreDNS, and newNode fakes that can inject more faults. A node is a control
 // until startCache or start runs a daemon on it. Everything is removed when the test ends, and a failed
-// test prints the daemon's log. "go doc -u" describes each helper.
+// test prints the daemon's log. "go doc -u" lists the helpers.
 //
 //	fixture.go               nodes, pods, subtests for controls and IP families, await
 //	fixture_gate.go          the gate's tolerances

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -174,4 +175,27 @@ func TestMoveBetweenReleases(t *testing.T) {
 	}
 	current.stop()
 	<-time.After(moveTimeout) // let the last queries time out
+}
+
+// TestListenerRepairTime checks that damage to dnsguard0 costs at most a second of queries.
+func TestListenerRepairTime(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.startCache()
+	for _, damage := range interfaceDamage {
+		n.awaitServed("before ip "+damage, everyPath)
+		var streams []*stream
+		for _, server := range []netip.AddrPort{clusterIP4, linkLocal6} {
+			load := cachedLoad(server, 20, 30)
+			load.Timeout = 900 * time.Millisecond // before a SYN is retransmitted
+			streams = append(streams, streamsOver(n.clientPaths(), load)...)
+		}
+		n.run("ip", strings.Fields(damage)...)
+		drive(t, streams)()
+		for _, s := range streams {
+			if late := s.result.FailedAfter(time.Second); late > 0 {
+				t.Errorf("ip %s: %s: %d queries failed after the first second", damage, s.name, late)
+			}
+		}
+	}
 }

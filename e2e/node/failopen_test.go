@@ -5,6 +5,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -37,6 +38,7 @@ func daemonFaults() []daemonFault {
 		d.signal(syscall.SIGCONT)
 		d.awaitLog("code=daemon-slow")
 		d.awaitReady()
+		awaitWithin(d.t, time.Minute, "the pause to end", func() bool { return !strings.Contains(d.get("/readyz"), "daemon-slow") })
 		return d
 	}
 	return []daemonFault{
@@ -178,16 +180,40 @@ func TestListenerReset(t *testing.T) {
 	})
 }
 
+// TestHangWithoutEBPF checks that glibc, which has no timeout over TCP, leaves a hung daemon.
+func TestHangWithoutEBPF(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", append(intercepting(n), linkLocalOnly, shortHeartbeat)...)
+	n.dialListener(n.pod.Namespace, linkLocal4)
+	must(t, d.proc.Suspend())
+	if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, linkLocal4, "cart", "use-vc"); got != "10.96.7.5" {
+		t.Errorf("cart = %s", got)
+	}
+}
+
 // TestListenerDrain stops the daemon while queries wait for a stub server. CoreDNS does not know
 // the zone, so only dnsguard can answer them.
 func TestListenerDrain(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	stub, err := n.AddDNS(t.Context(), "stub", wildcardZone(t, "corp.example.", 30, "192.0.2.9"))
+	stub := testenv.AddPod(t, n.Testbed, "stub")
+	zones, err := testbed.NewDNSServer(t.Context(), stub.Namespace, []*testbed.Zone{wildcardZone(t, "corp.example.", 30, "192.0.2.9")})
 	must(t, err)
-	d := n.start("a", append(intercepting(n), fmt.Sprintf("upstreams: [{zones: [corp.example], servers: [%v]}]", stub.IP4))...)
+	defer zones.Close()
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	var forwarded sync.Map // the set of names
+	serveDNS(t, stub.Namespace, netip.AddrPortFrom(stub.IP4, 53), dns.HandlerFunc(func(w dns.ResponseWriter, m *dns.Msg) {
+		if q := m.Question[0]; q.Qtype == dns.TypeA {
+			forwarded.Store(q.Name, true)
+			<-held.Done()
+		}
+		zones.ServeDNS(w, m)
+	}))
+	d := n.start("a", append(intercepting(n), fmt.Sprintf("upstreams: [{zones: [corp.example], servers: [%v], protocol: udp}]", stub.IP4))...)
 	n.awaitServed("at first", everyPath)
-	must(t, stub.Server.SetFaults(testbed.Faults{Delay: 1500 * time.Millisecond}))
+
 	var queries sync.WaitGroup
 	var names []string
 	for _, server := range n.servers() {
@@ -197,11 +223,17 @@ func TestListenerDrain(t *testing.T) {
 			queries.Go(func() { p.expect(t, server, name, "192.0.2.9") })
 		}
 	}
-	await(t, "all queries to be forwarded", func() bool {
-		counts := stub.Server.Counts()
-		return !slices.ContainsFunc(names, func(name string) bool { return counts[testbed.Question{Name: name, Type: dns.TypeA}] == 0 })
-	})
-	d.stop()
+	for _, name := range names {
+		await(t, name+" to be forwarded", func() bool {
+			_, ok := forwarded.Load(name)
+			return ok
+		})
+	}
+	d.signal(syscall.SIGTERM)
+	d.awaitLog("shutting-down")
+	time.Sleep(200 * time.Millisecond) // a daemon that did not drain would exit meanwhile
+	release()
+	d.exited()
 	queries.Wait()
 }
 
@@ -277,10 +309,7 @@ func TestListenerRestoresInterface(t *testing.T) {
 
 	n.awaitServed("at first", everyPath)
 
-	for _, damage := range []string{
-		"link del dnsguard0", "link set dnsguard0 down", "link set dnsguard1 down",
-		"route flush dev dnsguard0", "route flush table local dev dnsguard0", "-6 route flush table all dev dnsguard0",
-	} {
+	for _, damage := range interfaceDamage {
 		n.run("ip", strings.Fields(damage)...)
 
 		n.awaitCached(n.pod)

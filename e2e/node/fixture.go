@@ -94,6 +94,7 @@ func newCoreDNSNodeWithoutPods(t *testing.T, corefile string, changes ...func(*c
 	return n
 }
 
+// newEmptyNode returns a node without any pods.
 func newEmptyNode(t *testing.T) *node {
 	t.Helper()
 	testenv.Require(t)
@@ -221,7 +222,7 @@ func (n *node) servers() []netip.AddrPort {
 }
 
 // eventually is the timeout for events that must happen. It allows for a loaded host. It must stay
-// below 30 s, or the expiry of a TTL or a lease, or a periodic sweep, could hide a defect.
+// below 30 s, the default TTL and lease, so that their expiry does not hide a missing invalidation.
 const eventually = 20 * time.Second
 
 // await polls until ok returns true and returns how long that took. It fails the test
@@ -273,6 +274,7 @@ func must(t *testing.T, err error) {
 // uncachedAddr is the address of every name under uncached.example.com.
 const uncachedAddr = "192.0.2.5"
 
+// serviceName returns the full name of a Service in the namespace "default".
 func serviceName(name string) string { return name + ".default.svc.cluster.local." }
 
 const (

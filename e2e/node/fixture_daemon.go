@@ -144,6 +144,7 @@ func (d *daemon) get(path string) string {
 	return body
 }
 
+// awaitReady waits until /readyz succeeds.
 func (d *daemon) awaitReady() {
 	d.t.Helper()
 	last := ""
@@ -184,7 +185,8 @@ func (d *daemon) logged(texts ...string) string {
 	return ""
 }
 
-// metric returns the sum of a metric's series whose label sets contain all given texts.
+// metric returns the sum of a metric's series whose label sets contain all given texts. It is 0
+// while the daemon does not respond.
 func (d *daemon) metric(name string, labels ...string) float64 {
 	sum := 0.0
 	for line := range strings.Lines(d.get("/metrics")) {
@@ -338,6 +340,7 @@ func (n *node) awaitReadyPod(release string) {
 	})
 }
 
+// awaitWarning waits until /readyz contains text.
 func (d *daemon) awaitWarning(text string) {
 	d.t.Helper()
 	await(d.t, "a warning with "+text, func() bool { return strings.Contains(d.get("/readyz"), text) })

@@ -194,12 +194,12 @@ func (n *node) awaitServiceWatch() {
 	awaitWithin(n.t, time.Minute, "the Service watch", func() bool { return n.staysCached(serviceName("kubernetes")) })
 }
 
-// checkRevocation denies the node's client pod, and checks that its kernel hits and its open TCP
+// checkRevocation denies the node's client pod, and checks that its UDP answers and its open TCP
 // connection end. The daemon must use shortLease.
 func (d *daemon) checkRevocation(f family) {
 	n, t := d.n, d.t
 	t.Helper()
-	d.awaitKernelHit(func() { must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName)) })
+
 	conn := n.dialListener(n.pod.Namespace, f.clusterIP)
 
 	n.denyEgress(f.addr(n.pod))

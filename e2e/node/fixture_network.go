@@ -211,3 +211,9 @@ func connectionsAt(t *testing.T, pod *testbed.Pod) int {
 	must(t, err)
 	return strings.Count(out, "\n")
 }
+
+// interfaceDamage has the arguments of ip(8) commands that break the listener's interface.
+var interfaceDamage = []string{
+	"link del dnsguard0", "link set dnsguard0 down", "link set dnsguard1 down",
+	"route flush dev dnsguard0", "route flush table local dev dnsguard0", "-6 route flush table all dev dnsguard0",
+}

@@ -180,6 +180,7 @@ func (p clientPath) resolve(server netip.AddrPort, name string) string {
 	return dns.Field(m.Answer[len(m.Answer)-1], 1)
 }
 
+// expect checks the result of resolve.
 func (p clientPath) expect(t *testing.T, server netip.AddrPort, name, want string) {
 	t.Helper()
 	if got := p.resolve(server, name); got != want {
@@ -187,6 +188,7 @@ func (p clientPath) expect(t *testing.T, server netip.AddrPort, name, want strin
 	}
 }
 
+// dial returns a socket that stays open until the test ends.
 func (p clientPath) dial(t *testing.T, server netip.AddrPort) *dns.Conn {
 	t.Helper()
 	c, err := p.ns.Dial(t.Context(), p.network, server.String())

@@ -19,6 +19,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 )
 
+// status returns what dnsguard status would print. It makes the daemon probe the DNS pods.
 func (d *daemon) status() (s status.Status) {
 	d.t.Helper()
 	ctx, cancel := context.WithTimeout(d.t.Context(), eventually)
@@ -71,6 +72,7 @@ func (d *daemon) outcomes(prefix string, labels ...string) (o outcomes) {
 	return o
 }
 
+// topWorkload returns the first row of dnsguard top.
 func (d *daemon) topWorkload() *status.Workload {
 	d.t.Helper()
 	var rows []status.Workload

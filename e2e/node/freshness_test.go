@@ -230,11 +230,14 @@ func TestCoreDNSWatchLags(t *testing.T) {
 		c.services["default/new"] = testbed.ServiceSpec{ClusterIPs: []string{"10.96.8.2"}}
 		delete(c.services, "default/echo")
 	})
-	for start := time.Now(); time.Since(start) < 5*time.Second; time.Sleep(200 * time.Millisecond) {
+	for start := time.Now(); time.Since(start) < 15*time.Second; time.Sleep(200 * time.Millisecond) {
 		for _, c := range cases {
 			await(t, fmt.Sprintf("%s = %s with CoreDNS's TTL", c.name, c.before), func() bool {
 				got, ttl := n.resolveA(clusterIP4, serviceName(c.name))
-				return got == c.before && ttl == 30
+				if got != c.before || (realTime && ttl != 30) {
+					t.Fatalf("%s = %s with TTL %d", c.name, got, ttl)
+				}
+				return ttl == 30
 			})
 		}
 	}
@@ -390,7 +393,7 @@ func TestNewlyBlockedName(t *testing.T) {
 			t.Errorf("got %s after the TTL", got)
 		}
 		if got := n.count(name, dns.TypeA); got == 0 || got > 1+extraQueries {
-			t.Errorf("CoreDNS got %d queries, want 1", got)
+			t.Errorf("CoreDNS got %d queries, want 1 to %d", got, 1+extraQueries)
 		}
 
 		must(t, n.dns[0].Crash())

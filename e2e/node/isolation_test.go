@@ -67,6 +67,9 @@ func TestCachePoisoning(t *testing.T) {
 				lookup.Go(func() { n.answers(n.pod.Namespace, "udp", server, name) })
 				query, from := nextQuery(name)
 				retry, retryFrom := nextQuery(name)
+				if retryFrom.IP.Equal(f.addr(n.pod).AsSlice()) { // the pod's own query, reinjected early
+					retry, retryFrom = nextQuery(name)
+				}
 				evil := net.IP{198, 51, 100, 66}
 				guess := func(id uint16, to net.Addr) {
 					m := new(dns.Msg).SetReply(query)

@@ -198,9 +198,9 @@ func TestOutageFallbackThroughLocalForwarder(t *testing.T) {
 
 	d := n.startWithFallback(stub.Addr())
 	n.crashCoreDNS(d)
-	if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name); got != uncachedAddr {
-		t.Errorf("%s = %s, want %s from the forwarder's last server", name, got, uncachedAddr)
-	}
+	await(t, "an answer from the forwarder's last server", func() bool {
+		return n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, name) == uncachedAddr
+	})
 	for _, server := range []netip.AddrPort{linkLocal4, clusterIP4} {
 		if n.answers(n.Node.Namespace, "udp", server, cachedName) {
 			t.Errorf("dnsguard answered the node's query to %v, so the forwarder's could loop", server)

@@ -1,4 +1,4 @@
-//go:build linux && system
+//go:build linux && (system || long)
 
 // Guarantee: pods keep resolving during a CoreDNS outage.
 
@@ -69,8 +69,11 @@ func TestNodeCoreDNSOutage(t *testing.T) {
 				time.Sleep(idleTime)
 
 				tt.outage(n)
+				if realTime {
+					n.resolveAll("at its start", f, clients[:2])
+				}
 				d.awaitState("outage")
-				n.resolveAll("in the outage", f, clients)
+				n.resolveAll("in the outage", f, clients, withoutDelay()...)
 
 				d.stop()
 				if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, f.clusterIP, "cart", "timeout:1", "attempts:1"); got != "EAI_AGAIN" {
@@ -93,15 +96,19 @@ func TestNodeDeadForwarder(t *testing.T) {
 		n.awaitIntercepted(n.pod, f.clusterIP)
 		must(t, n.external.Hang())
 
-		noise := uncachedLoad(f.clusterIP, 10, 110)
-		noise.Timeout = time.Second
-		defer drive(t, streamsOver([]clientPath{{neighbour.Namespace, "udp"}}, noise))()
+		var noise sync.WaitGroup
+		t.Cleanup(noise.Wait)
+		noise.Go(func() { _, _ = uncachedLoad(f.clusterIP, 10, 1200).Run(t.Context(), neighbour.Namespace) }) // until the test ends
+
+		await(t, "a stale answer", func() bool {
+			m := n.tryQuery(n.pod, "udp", f.clusterIP, cachedName, dns.TypeA, pollTimeout)
+			return m != nil && extendedError(m) == int(dns.ExtendedErrorCodeStaleAnswer)
+		})
 		// CoreDNS times out at first, and returns SERVFAIL from 6 s on.
-		if failed := drive(t, streamsOver(n.clientPaths(), cachedLoad(f.clusterIP, 5, 40)))(); failed > 0 {
-			t.Errorf("%d queries for the cached name failed", failed)
+		if realTime && drive(t, streamsOver(n.clientPaths(), cachedLoad(f.clusterIP, 5, 40)))() > 0 {
+			t.Error("queries for the cached name failed")
 		}
-		n.denyEgress(f.addr(n.pod))
-		d.awaitDenied(n.pod, f.clusterIP)
+		d.checkRevocation(f)
 	})
 }
 
@@ -311,7 +318,7 @@ func TestBrokenCorefile(t *testing.T) {
 	await(t, "a stale answer", func() bool { return answered(n.pod, 100*time.Millisecond) })
 	t.Logf("queries failed for the first %v of the outage", time.Since(start).Round(10*time.Millisecond))
 	d.awaitWarning("only because kube-dns is down: Corefile:7: plugin kubernets")
-	n.resolveAll("in the outage", ipv4, clients)
+	n.resolveAll("in the outage", ipv4, clients, withoutDelay()...)
 	for _, pod := range []*testbed.Pod{denied, late} {
 		if answered(pod, 500*time.Millisecond) {
 			t.Errorf("%v was answered, but has never been allowed", pod)
@@ -503,4 +510,13 @@ func TestFailingSearchDomainDuringOutage(t *testing.T) {
 			t.Errorf("without dnsguard: got %s, want EAI_AGAIN", got)
 		}
 	})
+}
+
+// withoutDelay returns options for a lookup in a known outage. In a long test it then fails if dnsguard
+// waits for CoreDNS or for the stale timer.
+func withoutDelay() []string {
+	if !realTime {
+		return nil
+	}
+	return []string{"timeout:1", "attempts:1"}
 }

@@ -250,7 +250,6 @@ func forgeReplies(veth *os.File, send func(reply []byte)) (stop func()) {
 				probe[udpDestination:udpDestination+2], probe[udpSource:udpDestination], probe[udpDestination+2:udpChecksum], []byte{0, 0}, probe[udpPayload:])
 			reply[udpPayload+2] |= 0x80 // QR
 			send(reply)
-
 		}
 	})
 	return func() {

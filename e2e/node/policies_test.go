@@ -53,6 +53,7 @@ func TestLeaseRevocation(t *testing.T) {
 		n := newNode(t)
 		d := n.start("a", withShortLease(n)...)
 		defer d.stop()
+		d.awaitKernelHit(func() { must(t, n.query(n.pod.Namespace, "udp", f.clusterIP, cachedName)) })
 		d.checkRevocation(f)
 	})
 }

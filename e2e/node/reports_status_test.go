@@ -1,4 +1,4 @@
-//go:build linux && system
+//go:build linux && (system || long)
 
 package node
 
@@ -107,6 +107,9 @@ func TestNodeStatus(t *testing.T) {
 			d.awaitDiagnosis(exitOK, statusFine)
 			tt.inject(n)
 			d.awaitDiagnosis(tt.code, tt.want)
+			if tt.name == "purged" {
+				d.awaitLog("deleted=true")
+			}
 			if tt.name != "pinned" {
 				return
 			}
@@ -263,6 +266,9 @@ func TestExplainDeniedPod(t *testing.T) {
 		t.Helper()
 		awaitNoError(t, func() error { // its probes are inconclusive if the host stalls
 			got, out := n.command("explain", cachedName, "--pod", "default/client", "--config", d.config)
+			if code == exitFailure && !strings.Contains(out, "access:") {
+				t.Fatalf("%s: explain repeats the previous verdict:\n%s", when, out)
+			}
 			if got != code || !strings.Contains(out, want) || strings.Contains(out, unwanted) {
 				return fmt.Errorf("%s: exit code %d; want %d, with %q and without %q:\n%s", when, got, code, want, unwanted, out)
 			}

@@ -98,7 +98,7 @@ func TestNodeLog(t *testing.T) {
 	observing.Wait()
 	await(t, "every response in the log", func() bool { return strings.Count(all.String(), name) == queries })
 	if hits := d.metric("dnsguard_responses_total", `source="kernel"`) - before; hits < queries-2-extraQueries {
-		t.Errorf("%v kernel hits while observed, want %d", hits, queries-2)
+		t.Errorf("%v kernel hits while observed, want at least %d", hits, queries-2-extraQueries)
 	}
 
 	for _, p := range logs {
