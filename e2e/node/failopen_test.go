@@ -36,7 +36,6 @@ func daemonFaults() []daemonFault {
 	restart := func(d *daemon, settings []string) *daemon { return d.n.start("b", settings...) }
 	resume := func(d *daemon, _ []string) *daemon {
 		d.signal(syscall.SIGCONT)
-		d.awaitLog("code=daemon-slow")
 		d.awaitReady()
 		awaitWithin(d.t, time.Minute, "the pause to end", func() bool { return !strings.Contains(d.get("/readyz"), "daemon-slow") })
 		return d
@@ -64,8 +63,10 @@ func (d *daemon) hang() {
 		})
 	}
 	lookups.Wait()
-	await(d.t, "UDP to fail open", func() bool {
-		return n.answers(n.pod.Namespace, "udp", clusterIP4, "udp.uncached.example.com.")
+	// Misses fail open earlier, as soon as the ring has a backlog.
+	await(d.t, "kernel hits to end", func() bool {
+		before := n.upstreamQueries()
+		return n.answers(n.pod.Namespace, "udp", clusterIP4, cachedName) && n.upstreamQueries() > before
 	})
 }
 

@@ -101,7 +101,7 @@ func TestNodeAwaitsService(t *testing.T) {
 						t.Error(err)
 					}
 				}
-				d.checkLoggedOnce(`"not ready"`)
+				d.checkLoggedOnce(`"not ready" code=service-unknown`)
 				if line := d.logged("level=ERROR"); line != "" {
 					t.Error(line)
 				}
