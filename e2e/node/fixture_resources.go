@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"syscall"
@@ -63,6 +64,7 @@ func becomeConfined(text string) {
 			fail(err)
 		}
 	}
+	runtime.LockOSThread() // the bounding set is per thread, so the same thread must call execve
 	for _, capability := range c.Drop {
 		if err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0); err != nil {
 			fail(err)
