@@ -16,8 +16,7 @@ metadata:
   namespace: kube-system
   labels: {app.kubernetes.io/name: dnsguard, app.kubernetes.io/instance: dnsguard}
 ---
-# The DNS Service and its endpoints. Update this Role if you change kubernetes.dnsService or
-# guard.services.
+# The DNS Service and its endpoints. Update this Role if you change kubernetes.dnsService.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

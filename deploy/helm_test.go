@@ -195,11 +195,7 @@ func TestChartValues(t *testing.T) {
 		values string
 		test   func(t *testing.T, all objects)
 	}{
-		"services elsewhere": {values: `config: {guard: {services: [kube-system/kube-dns, dns/stub, dns/other]}}`, test: func(t *testing.T, all objects) {
-			if all["Role dns/dnsguard"] == nil || all["RoleBinding dns/dnsguard"] == nil {
-				t.Errorf("no role in dns: %v", all.keys())
-			}
-		}},
+		"another DNS Service": {values: `config: {kubernetes: {dnsService: kube-system/coredns}}`},
 		"without pods": {values: `config: {kubernetes: {watchPods: false}}`, test: func(t *testing.T, all objects) {
 			for _, g := range grants(all) {
 				if g.resource == "pods" || g.resource == "namespaces" {
@@ -277,7 +273,8 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 		"no such mode":              {`config: {intercept: {mode: clusterip}}`, "mode"},
 		"string instead of number":  {`config: {limits: {inFlight: many}}`, "inFlight"},
 		"string for a boolean":      {`config: {guard: {enabled: "yes"}}`, "enabled"},
-		"Service without namespace": {`config: {guard: {services: [kube-dns]}}`, "services"},
+		"Service without namespace": {`config: {kubernetes: {dnsService: kube-dns}}`, "dnsService"},
+		"removed key":               {`config: {guard: {services: [dns/stub]}}`, "services"},
 		"a duration without unit":   {`config: {timeouts: {retry: "700"}}`, "retry"},
 		"out of range":              {`config: {intercept: {rulePriority: 0}}`, "rulePriority"},
 		"no servers":                {`config: {upstreams: [{zones: ["."]}]}`, "servers"},

@@ -234,11 +234,6 @@ func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats
 	if cfg.Kubernetes.WatchPods {
 		c.NodeName = "node-1"
 	}
-	if cfg.Guard.Enabled {
-		for _, name := range cfg.Guard.Services {
-			c.Services = append(c.Services, kube.Name(name))
-		}
-	}
 	w := kube.New(c)
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup

@@ -39,7 +39,7 @@ func TestCommandLine(t *testing.T) {
 		"check without a file":           {[]string{"check", "--config=/nonexistent"}, cli.ExitFailure, "", "/nonexistent"},
 		"check rejects what run rejects": {[]string{"check", "--intercept.mode=link-local", "--kubernetes.source=api", "--listen=169.254.20.10,169.254.20.11"}, cli.ExitFailure, "", "in the same IP family: keep one"},
 		"the effective values":           {[]string{"check", "--print", "--cache.size=8Mi"}, cli.ExitOK, "size: 8Mi", ""},
-		"guard defaults":                 {[]string{"check", "--print", "--kubernetes.dnsService=dns/coredns"}, cli.ExitOK, "services: [dns/coredns]", ""},
+		"guard defaults":                 {[]string{"check", "--print", "--kubernetes.source=none"}, cli.ExitOK, "guard:\n    enabled: false", ""},
 		"health without daemon":          {[]string{"health", "--control=/nonexistent/control.sock"}, cli.ExitNoDaemon, "", "cannot reach dnsguard"},
 		"status without daemon":          {[]string{"status", "--control=/nonexistent/control.sock"}, cli.ExitNoDaemon, "", "cannot reach dnsguard"},
 		"malformed pod":                  {[]string{"log", "--pod=cart"}, cli.ExitUsage, "", "NAMESPACE/NAME"},

@@ -24,7 +24,6 @@ type cluster struct {
 	noService   bool
 	clusterIPs  []netip.AddrPort // of the DNS Service; empty means clusterIP4 and clusterIP6
 	annotations string           // of the DNS Service
-	other       string           // the address of a Service kube-system/other
 }
 
 type clusterEndpoint struct {
@@ -100,17 +99,6 @@ spec:
   - {name: dns, protocol: UDP, port: 53, targetPort: 53}
   - {name: dns-tcp, protocol: TCP, port: 53, targetPort: 53}
 `, clusterIPs[0], strings.Join(clusterIPs, `", "`), c.annotations)
-	}
-	if c.other != "" {
-		fmt.Fprintf(&b, `---
-apiVersion: v1
-kind: Service
-metadata: {name: other, namespace: kube-system}
-spec:
-  clusterIP: %[1]s
-  clusterIPs: [%[1]q]
-  ports: [{name: dns, protocol: UDP, port: 53}]
-`, c.other)
 	}
 	for kind, endpoints := range c.endpoints {
 		if ipv6Only && kind == "IPv4" {

@@ -177,31 +177,21 @@ func TestNodeGuardZones(t *testing.T) {
 	}
 }
 
-// TestNodeGuardServices checks that only the configured Services are guarded, and that
-// a missing one causes a warning until it is created.
-func TestNodeGuardServices(t *testing.T) {
+// A missing DNS Service causes a warning until it is created.
+func TestNodeGuardMissingService(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	d := n.start("a", append(guardOnly(), "guard: {services: [kube-system/other]}")...)
+	d := n.start("a", guardOnly()...)
 	defer d.stop()
-	c := n.pinnedClients()
-	await(t, "a warning", func() bool {
-		return d.get("/readyz") == "ok\nwarning: service-missing: no such Service: kube-system/other"
-	})
-	d.awaitLog("msg=warning", "no such Service: kube-system/other")
-	if code, out := n.command("flows", "--config", d.config); code != exitOK || strings.Contains(out, clusterIP4.String()) {
-		t.Errorf("code %d: the flows of a Service that is not guarded are listed:\n%s", code, out)
-	}
-	await(t, "nothing to guard", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_service"`) == 1 })
-	n.update(func(c *cluster) { c.other = "10.96.0.20" })
-	await(t, "the Service", func() bool { return d.get("/readyz") == "ok" })
+	inactive := func() bool { return d.metric("dnsguard_guard_state_info", `state="no_service"`) == 1 }
+
+	n.update(func(c *cluster) { c.noService = true })
+	d.awaitWarning("service-missing: no such Service: kube-system/kube-dns")
+	await(t, "nothing to guard", inactive)
+
+	n.update(func(c *cluster) { c.noService = false })
 	d.awaitLog("warning cleared", "code=service-missing")
-	await(t, "the guard to start", func() bool { return d.metric("dnsguard_guard_state_info", `state="no_flows"`) == 1 })
-	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "the guard has seen no flow") {
-		t.Errorf("the status does not report an idle guard: %s", s)
-	}
-	c.end()
-	wantUndisturbed(t, d, c.clients)
+	await(t, "the guard to resume", func() bool { return !inactive() })
 	if n := strings.Count(d.log.String(), "no such Service"); n != 1 {
 		t.Errorf("logged %d times", n)
 	}

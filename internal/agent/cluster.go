@@ -48,11 +48,6 @@ func (a *agent) openCluster(ctx context.Context, cfg *config.Config) error {
 	if cfg.Kubernetes.WatchPods {
 		c.NodeName = a.nodeName()
 	}
-	if cfg.Guard.Enabled {
-		for _, name := range cfg.Guard.Services {
-			c.Services = append(c.Services, kube.Name(name))
-		}
-	}
 	a.watcher = kube.New(c)
 	if caching {
 		a.freshness = freshness.New(a.watcher, a.settings.Freshness)
@@ -77,11 +72,8 @@ func (a *agent) handleCluster(state *kube.State) error {
 		}
 		a.log.Error("cluster update rejected, keeping the previous state", "error", err)
 	}
-	missing := make([]string, len(state.Missing))
-	for i, name := range state.Missing {
-		missing[i] = name.String()
-	}
-	a.conditions.SetIf(len(missing) > 0, finding.ServiceMissing, "no such Service: "+strings.Join(missing, ", "))
+	missing := "no such Service: " + a.settings.Config.Kubernetes.DNSService.String()
+	a.conditions.SetIf(state.DNSMissing, finding.ServiceMissing, missing)
 	name := a.nodeName()
 	if a.settings.Config.Kubernetes.WatchPods && (name == "" || state.Clients != nil) {
 		problem := nodeProblem(name, state.Clients, a.settings.Host.Addrs)
@@ -130,7 +122,7 @@ func (a *agent) reportWatches() {
 func (a *agent) applyCluster(state *kube.State) error {
 	if old, now := a.settings.Cluster.DNS, state.DNS; old != nil && len(old.ClusterIPs) > 0 && now != nil && len(now.ClusterIPs) == 0 {
 		kept, dns := *state, *old
-		if !slices.Contains(state.Missing, kube.Name(a.settings.Config.Kubernetes.DNSService)) {
+		if !state.DNSMissing {
 			dns.Intercept = now.Intercept
 		}
 		kept.DNS = &dns

@@ -84,7 +84,7 @@ func TestServiceDeleted(t *testing.T) {
 		return s
 	}
 	gone := present()
-	gone.Missing = []kube.Name{{Namespace: "kube-system", Name: "kube-dns"}}
+	gone.DNSMissing = true
 	check("never there", gone)
 	t.Setenv("KUBE_DNS_SERVICE_HOST", "10.96.0.10")
 	check("never existed, address in the environment", gone, "10.96.0.10")

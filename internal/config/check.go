@@ -20,7 +20,6 @@ func (r *reader) check(c *Config) {
 		"is true, which needs kubernetes.watchPods for pods' search lists", "search.expand", "kubernetes.watchPods")
 	r.require(hasCluster || !c.Guard.Enabled,
 		"is true, which needs kubernetes.source api", "guard.enabled", "kubernetes.source")
-	r.require(len(c.Guard.Services) > 0, "is empty, allowed: at least one Service", "guard.services")
 
 	host, port, err := net.SplitHostPort(c.HTTP)
 	if err == nil {

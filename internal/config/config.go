@@ -159,10 +159,9 @@ type Search struct {
 
 // Guard configures the deletion of stale conntrack entries.
 type Guard struct {
-	Enabled  bool          `yaml:"enabled" default:"true" doc:"Enables the guard. Defaults to false with 'kubernetes.source: none'."`
-	Services []ServiceName `yaml:"services,flow" allowed:"namespace/name" doc:"The Services whose conntrack entries are guarded. Defaults to 'kubernetes.dnsService'."`
-	DryRun   bool          `yaml:"dryRun" default:"false" doc:"Count and log stale entries without deleting them. Always true with 'intercept.mode: observe'."`
-	Resync   time.Duration `yaml:"resync" default:"30s" allowed:"1s to 10m" doc:"Interval between periodic scans of the conntrack table."`
+	Enabled bool          `yaml:"enabled" default:"true" doc:"Enables the guard. Defaults to false with 'kubernetes.source: none'."`
+	DryRun  bool          `yaml:"dryRun" default:"false" doc:"Count and log stale entries without deleting them. Always true with 'intercept.mode: observe'."`
+	Resync  time.Duration `yaml:"resync" default:"30s" allowed:"1s to 10m" doc:"Interval between periodic scans of the conntrack table."`
 }
 
 // Limits bounds the work in progress.

@@ -99,7 +99,6 @@ search:
 aaaa: nodata
 guard:
   enabled: false
-  services: [dns/coredns, dns/stub]
   dryRun: true
   resync: 1m
 limits: {inFlight: 10, inFlightPerClient: 9, tcpConnections: 8, tcpConnectionsPerClient: 7}
@@ -151,8 +150,7 @@ log: {level: debug, format: text, queries: failures}
 		},
 		Search: Search{Expand: true, NDots: 2, Domains: []string{"example.org"}},
 		Guard: Guard{
-			Services: []ServiceName{{"dns", "coredns"}, {"dns", "stub"}},
-			DryRun:   true, Resync: time.Minute,
+			DryRun: true, Resync: time.Minute,
 		},
 		Limits: Limits{InFlight: 10, InFlightPerClient: 9, TCPConnections: 8, TCPConnectionsPerClient: 7},
 		Log:    Log{Level: -4, Format: LogText, Queries: QueriesFailures},
@@ -179,7 +177,6 @@ func TestEquivalentConfigs(t *testing.T) {
 		"list over list":             {{"listen: [10.0.0.1]", []string{"--listen=10.0.0.3, ::1,[::1]:5353"}}, {file: `listen: [10.0.0.3, "::1", "[::1]:5353"]`}},
 		"flag replaces upstreams":    {{"upstreams: [{zones: [a], servers: [10.0.0.1]}]", []string{"--upstreams=[{servers: [10.1.2.5]}]"}}, {file: "upstreams: [{zones: [.], servers: [10.1.2.5], protocol: auto}]"}},
 		"cache zones are merged":     {{"cache: {zones: {a: {stale: 1m}}}", []string{"--cache.zones={a: {positive: 2s}, b: {stale: 0s}}"}}, {file: "cache: {zones: {a: {stale: 1m, positive: 2s}, b: {stale: 0s}}}"}},
-		"guard defaults":             {{args: []string{"--kubernetes.dnsService=dns/coredns"}}, {file: "kubernetes: {dnsService: dns/coredns}\nguard: {services: [dns/coredns]}"}},
 		"the root has an entry":      {{file: "upstreams: [{zones: [a], servers: [10.0.0.1]}]"}, {file: "upstreams: [{zones: [a], servers: [10.0.0.1]}, {servers: [service]}]"}},
 		"no cluster":                 {{file: "kubernetes: {source: none}"}, {file: "kubernetes: {source: none}\nupstreams: [{servers: [/etc/resolv.conf]}]\nguard: {enabled: false}"}},
 		"caps of the cluster domain": {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 30s, stale: 1h}}}"}},

@@ -63,9 +63,6 @@ func Default() *Config {
 
 // complete sets the defaults that depend on other keys.
 func (r *reader) complete(c *Config) {
-	if r.given["guard.services"] == "" {
-		c.Guard.Services = []ServiceName{c.Kubernetes.DNSService}
-	}
 	if c.Kubernetes.Source == SourceNone && r.given["guard.enabled"] == "" {
 		c.Guard.Enabled = false
 	}

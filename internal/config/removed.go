@@ -4,8 +4,11 @@ const useAPIServer = "use kubernetes.source api, with kubernetes.kubeconfig outs
 
 // removedKey returns what to do instead if the key at path no longer exists, and otherwise "".
 func removedKey(path string) (advice string) {
-	if path == "kubernetes.file" {
+	switch path {
+	case "kubernetes.file":
 		return useAPIServer
+	case "guard.services":
+		return "delete it; the guard covers kubernetes.dnsService"
 	}
 	return ""
 }

@@ -60,14 +60,14 @@ func TestAPIUpdates(t *testing.T) {
 		r.remove(dnsService())
 		synctest.Wait()
 		r.wantEndpoints(t, "no service")
-		if m := r.state().Missing; !slices.Equal(m, []Name{kubeDNS}) {
-			t.Errorf("missing %v", m)
+		if !r.state().DNSMissing {
+			t.Error("the deleted Service is not missing")
 		}
 		r.put(dnsService(), dnsSlice("kube-dns-b", []string{"10.244.0.7"}))
 		synctest.Wait()
 		r.wantEndpoints(t, "10.244.0.7:53")
-		if m := r.state().Missing; m != nil {
-			t.Errorf("missing %v", m)
+		if r.state().DNSMissing {
+			t.Error("the recreated Service is missing")
 		}
 	})
 }
@@ -75,7 +75,7 @@ func TestAPIUpdates(t *testing.T) {
 // TestAPIRequests checks the load that each node puts on the API server.
 func TestAPIRequests(t *testing.T) {
 	all := Config{
-		Services: []Name{kubeDNS}, DNSService: kubeDNS, NodeName: thisNode,
+		DNSService: kubeDNS, NodeName: thisNode,
 	}
 	tests := []struct {
 		name        string
@@ -174,7 +174,7 @@ func TestAPIDownAtStart(t *testing.T) {
 		if states, problems := r.takeReports(); states != 0 || problems != nil {
 			t.Errorf("%d states without an API server, problems %q", states, problems)
 		}
-		if s := r.state(); s.Guard != nil || s.DNS != nil || s.Missing != nil {
+		if s := r.state(); s.Guard != nil || s.DNS != nil || s.DNSMissing {
 			t.Errorf("state %+v before the first sync", s)
 		}
 		if s := r.watcher.Stats(); s.Synced || s.Age != time.Hour {

@@ -7,8 +7,8 @@
 // Start with watcher.go. A watch (watch.go) is the local copy of one selection of objects. It is synced
 // once it has been listed, and current while changes reach it as they happen.
 //
-// There are two watches for the DNS Service and for each guarded Service (the Service and its
-// EndpointSlices), one for this node's Pods, and one for the Namespaces. After a change, [Watcher]
+// There is one watch for the DNS Service, one for its EndpointSlices, one for this node's
+// Pods, and one for the Namespaces. After a change, [Watcher]
 // builds an immutable [State] from them. A further watch indexes all Services. It is not part of
 // State, so the cost of an update does not depend on their number.
 //

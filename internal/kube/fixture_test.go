@@ -71,7 +71,7 @@ func (r *fixture) after(d time.Duration) {
 	synctest.Wait()
 }
 
-// endpoints describes the endpoints of the first guarded Service's first port.
+// endpoints describes the endpoints of the DNS Service's first port.
 func (r *fixture) endpoints() string {
 	g := r.state().Guard
 	switch {
@@ -119,7 +119,7 @@ func (r *fixture) takeReports() (states int, problems []string) {
 	return states, problems
 }
 
-var onlyDNS = Config{Services: []Name{kubeDNS}, DNSService: kubeDNS}
+var onlyDNS = Config{DNSService: kubeDNS}
 
 func withDNS(a *apiServer) {
 	a.put(dnsService(), dnsSlice("kube-dns-a", []string{"10.244.0.2", "10.244.0.3"}))

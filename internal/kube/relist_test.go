@@ -149,7 +149,7 @@ func TestOnlyLargeRelistsAreDelayed(t *testing.T) {
 			time.Sleep(firstBackoff)
 			synctest.Wait()
 			for _, w := range f.watchers {
-				for _, small := range []*watch{w.services[kubeDNS], w.slices[kubeDNS], w.pods} {
+				for _, small := range []*watch{w.service, w.slices, w.pods} {
 					if s := small.stats(); s.Age != 0 {
 						t.Fatalf("after one backoff: %+v", s)
 					}

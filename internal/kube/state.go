@@ -1,7 +1,6 @@
 package kube
 
 import (
-	"maps"
 	"net/netip"
 	"slices"
 
@@ -28,7 +27,7 @@ type State struct {
 	// Until then, the state may lack a reason not to intercept a client.
 	Listed bool
 
-	// Guard holds the guarded Services and their endpoints.
+	// Guard is the conntrack guard's view of the DNS Service.
 	Guard *ctguard.Snapshot
 
 	// DNS is the cluster's DNS Service, without addresses if there is no
@@ -41,8 +40,8 @@ type State struct {
 	// Namespaces holds the names of all namespaces, including terminating ones.
 	Namespaces map[string]struct{}
 
-	// Missing are the configured Services that do not exist.
-	Missing []Name
+	// DNSMissing is set if the DNS Service is known not to exist.
+	DNSMissing bool
 }
 
 // DNSService describes the cluster's DNS Service.
@@ -66,7 +65,7 @@ type Endpoint = ctguard.Endpoint
 
 func (w *Watcher) state() *State {
 	// Checked first, because a watch may sync while the objects are being read.
-	needed := []*watch{w.services[w.cfg.DNSService], w.slices[w.cfg.DNSService], w.pods, w.namespaces}
+	needed := []*watch{w.service, w.slices, w.pods, w.namespaces}
 	listed := !slices.ContainsFunc(needed, func(w *watch) bool { return w != nil && !w.stats().Synced })
 	s := &State{Listed: listed, Guard: w.guardSnapshot(), DNS: w.dnsService()}
 	namespaces, synced := read[namespaceSummary](w.namespaces)
@@ -80,30 +79,27 @@ func (w *Watcher) state() *State {
 	if pods, synced := read[podSummary](w.pods); synced {
 		s.Clients = clients(pods, namespaces)
 	}
-	for _, n := range slices.SortedFunc(maps.Keys(w.services), Name.compare) {
-		if services, synced := read[*corev1.Service](w.services[n]); synced && len(services) == 0 {
-			s.Missing = append(s.Missing, n)
-		}
-	}
+	services, synced := read[*corev1.Service](w.service)
+	s.DNSMissing = synced && len(services) == 0
 	return s
 }
 
 // dnsService returns nil until the Service's watch has synced.
 func (w *Watcher) dnsService() *DNSService {
-	services, synced := read[*corev1.Service](w.services[w.cfg.DNSService])
+	services, synced := read[*corev1.Service](w.service)
 	if !synced {
 		return nil
 	}
 	if len(services) == 0 {
 		return new(DNSService)
 	}
-	service, sliceWatch := services[0], w.slices[w.cfg.DNSService] // the watch selects one name
-	stats := sliceWatch.stats()
+	service := services[0] // the watch selects one name
+	stats := w.slices.stats()
 	dns := &DNSService{
 		ClusterIPs: clusterIPs(service), Intercept: service.Annotations[interceptAnnotation],
 		EndpointsCurrent: stats.Synced && stats.Err == nil,
 	}
-	endpointSlices, _ := read[*discoveryv1.EndpointSlice](sliceWatch)
+	endpointSlices, _ := read[*discoveryv1.EndpointSlice](w.slices)
 	for _, p := range service.Spec.Ports {
 		if p.Protocol == corev1.ProtocolUDP && p.Port == 53 {
 			dns.Endpoints = endpoints(endpointSlices, p.Name)
@@ -112,22 +108,17 @@ func (w *Watcher) dnsService() *DNSService {
 	return dns
 }
 
-// guardSnapshot returns the guard's view, or nil until all its watches have synced. A
+// guardSnapshot returns the guard's view, or nil until both of its watches have synced. A
 // partial view would make the guard purge the flows of live endpoints.
 func (w *Watcher) guardSnapshot() *ctguard.Snapshot {
-	if len(w.cfg.Services) == 0 {
+	services, serviceSynced := read[*corev1.Service](w.service)
+	endpointSlices, slicesSynced := read[*discoveryv1.EndpointSlice](w.slices)
+	if !serviceSynced || !slicesSynced {
 		return nil
 	}
 	g := new(ctguard.Snapshot)
-	for _, n := range w.cfg.Services {
-		services, known := read[*corev1.Service](w.services[n])
-		endpointSlices, synced := read[*discoveryv1.EndpointSlice](w.slices[n])
-		if !known || !synced {
-			return nil
-		}
-		for _, s := range services {
-			g.Services = append(g.Services, guarded(s, endpointSlices))
-		}
+	for _, s := range services {
+		g.Services = append(g.Services, guarded(s, endpointSlices))
 	}
 	return g
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"reflect"
-	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -18,10 +17,7 @@ type Config struct {
 	// Source is the API server to watch.
 	Source *API
 
-	// Services are the guarded Services. Their EndpointSlices are watched too.
-	Services []Name
-
-	// DNSService is the cluster's DNS Service.
+	// DNSService is the cluster's DNS Service. Its EndpointSlices are watched too.
 	DNSService Name
 
 	// NodeName selects the Pods to watch. If it is empty, Pods and Namespaces are not watched.
@@ -47,30 +43,27 @@ type Config struct {
 // Watcher turns the API server's objects into states. Stats and Service are safe for concurrent use.
 type Watcher struct {
 	cfg         Config
-	services    map[Name]*watch // the DNS Service and the guarded ones; one object each
-	slices      map[Name]*watch // by Service
-	pods        *watch          // may be nil
-	namespaces  *watch          // may be nil
-	allServices *watch          // may be nil
-	watches     []*watch        // all of the above
-	changed     chan struct{}   // capacity 1
+	service     *watch        // the DNS Service
+	slices      *watch        // its EndpointSlices
+	pods        *watch        // may be nil
+	namespaces  *watch        // may be nil
+	allServices *watch        // may be nil
+	watches     []*watch      // all of the above
+	changed     chan struct{} // capacity 1
 }
 
 // New returns a Watcher. It does not contact the API server before [Watcher.Run].
 func New(c Config) *Watcher {
-	w := &Watcher{cfg: c, services: map[Name]*watch{}, slices: map[Name]*watch{}, changed: make(chan struct{}, 1)}
-	for _, n := range append(slices.Clone(c.Services), c.DNSService) {
-		if w.services[n] == nil {
-			w.services[n] = w.add(&watch{
-				name: "services " + n.String(), kind: new(corev1.Service), resource: "services",
-				namespace: n.Namespace, fields: fields.Set{"metadata.name": n.Name},
-			})
-			w.slices[n] = w.add(&watch{
-				name: "endpointslices of " + n.String(), kind: new(discoveryv1.EndpointSlice), resource: "endpointslices",
-				namespace: n.Namespace, labels: labels.Set{discoveryv1.LabelServiceName: n.Name},
-			})
-		}
-	}
+	w := &Watcher{cfg: c, changed: make(chan struct{}, 1)}
+	dns := c.DNSService
+	w.service = w.add(&watch{
+		name: "services " + dns.String(), kind: new(corev1.Service), resource: "services",
+		namespace: dns.Namespace, fields: fields.Set{"metadata.name": dns.Name},
+	})
+	w.slices = w.add(&watch{
+		name: "endpointslices of " + dns.String(), kind: new(discoveryv1.EndpointSlice), resource: "endpointslices",
+		namespace: dns.Namespace, labels: labels.Set{discoveryv1.LabelServiceName: dns.Name},
+	})
 	if c.NodeName != "" {
 		w.pods = w.add(&watch{
 			name: "pods of node " + c.NodeName, kind: new(corev1.Pod), resource: "pods",

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 )
@@ -35,7 +36,7 @@ func TestPartialSync(t *testing.T) {
 	}
 }
 
-func TestDNSServiceWithoutGuard(t *testing.T) {
+func TestDNSServiceState(t *testing.T) {
 	withWatcher(t, Config{DNSService: kubeDNS}, withDNS, func(t *testing.T, r *fixture) {
 		r.put(dnsService(func(s *corev1.Service) { s.Spec.ClusterIPs = []string{"10.96.0.11"} }),
 			dnsSlice("kube-dns-a", []string{"10.244.0.2"}, func(s *discoveryv1.EndpointSlice) {
@@ -52,7 +53,7 @@ func TestDNSServiceWithoutGuard(t *testing.T) {
 			r.disconnect()
 			r.after(2 * time.Minute)
 			want.DNS.EndpointsCurrent = up
-			if diff := cmp.Diff(want, r.state(), equateComparable); diff != "" {
+			if diff := cmp.Diff(want, r.state(), equateComparable, cmpopts.IgnoreFields(State{}, "Guard")); diff != "" {
 				t.Errorf("API server up = %v (-want +got):\n%s", up, diff)
 			}
 		}

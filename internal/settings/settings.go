@@ -174,7 +174,7 @@ func serviceUnknown(name config.ServiceName, cluster *kube.State) error {
 	why, fix := "the watch has not synced, and the environment has no "+serviceVariable(name), "run in its namespace, or list addresses in upstreams"
 	switch {
 	case cluster.DNS == nil:
-	case slices.Contains(cluster.Missing, kube.Name(name)):
+	case cluster.DNSMissing:
 		why, fix = "the cluster has no such Service", "create it, select another with kubernetes.dnsService, or list addresses in upstreams"
 	default:
 		why, fix = "it has no ClusterIP (headless, or an ExternalName)", "select another with kubernetes.dnsService, or list addresses in upstreams"

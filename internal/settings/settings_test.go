@@ -21,7 +21,6 @@ import (
 func TestBuild(t *testing.T) {
 	both := []netip.Addr{netip.MustParseAddr("10.96.0.10"), netip.MustParseAddr("fd00:10:96::a")}
 	pod, other := netip.MustParseAddr("10.244.0.2"), netip.MustParseAddr("10.244.0.3")
-	missing := []kube.Name{{Namespace: "kube-system", Name: "kube-dns"}}
 	const mode = "listen: [169.254.20.10]\nintercept: {mode: %s}\n"
 	for name, tt := range map[string]struct {
 		config  string
@@ -37,7 +36,7 @@ func TestBuild(t *testing.T) {
 		},
 		"no such Service": {
 			fmt.Sprintf(mode, "cluster-ip"),
-			kube.State{DNS: new(kube.DNSService), Missing: missing},
+			kube.State{DNS: new(kube.DNSService), DNSMissing: true},
 			Host{},
 			[]string{"unknown: the cluster has no such Service", "intercepted: 169.254.20.10", "rules: provisional"},
 		},

@@ -42,7 +42,7 @@ type Flow struct {
 // ErrGuardOff means that there are no flows to list.
 var ErrGuardOff = errors.New("the guard is off: guard.enabled is false, or kubernetes.source is none; conntrack -L -p udp --dport 53 lists the flows")
 
-// Flows lists the conntrack entries of the guarded Services, for the clients that [State.SelectClients]
+// Flows lists the conntrack entries of the DNS Service, for the clients that [State.SelectClients]
 // matches. The error is [ErrGuardOff], a [*ClientError] or that of the table's dump.
 func (in *Inspector) Flows(ctx context.Context, clients string) ([]Flow, error) {
 	now := in.State()

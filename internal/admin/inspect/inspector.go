@@ -70,7 +70,7 @@ type Inspector struct {
 	eventsLost uint64
 }
 
-// endpoint describes an endpoint of a guarded Service.
+// endpoint describes an endpoint of the DNS Service.
 type endpoint struct {
 	pod      string    // namespace/name, if known
 	servedAt time.Time // for a removed endpoint, when it stopped serving
@@ -142,7 +142,7 @@ func (in *Inspector) noteEndpoints(s *ctguard.Snapshot) {
 	}
 }
 
-// endpointName returns namespace/name of the pod behind an endpoint of a guarded Service, or
+// endpointName returns namespace/name of the pod behind an endpoint of the DNS Service, or
 // else the address. Removed endpoints are remembered, because flows may still point to them.
 func (in *Inspector) endpointName(addr netip.AddrPort) string {
 	e, _ := in.dnsPods.Get(addr)

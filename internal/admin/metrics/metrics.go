@@ -119,7 +119,7 @@ var (
 	descPacketsDropped = desc("intercept_dropped_total", "Packets from pods that the datapath dropped.", "reason")
 
 	descGuardState   = desc("guard_state_info", "The state of the guard; always 1.", "state")
-	descFlows        = desc("guard_flows", "Flows to guarded Services at the start of the last sweep.", "verdict")
+	descFlows        = desc("guard_flows", "Flows to the DNS Service at the start of the last sweep.", "verdict")
 	descDeleted      = desc("guard_deleted_total", "Flows deleted; none in a dry run.", "reason")
 	descEarly        = desc("guard_deleted_early_total", "Flows deleted from the flow cache, without waiting for a table dump.")
 	descRecreated    = desc("guard_recreated_total", "Flows created to an endpoint after its removal, because kube-proxy lagged.")

@@ -1,28 +1,15 @@
-{{- /* A Role in each namespace that has a Service of the configuration. */ -}}
 {{- $fullname := include "dnsguard.fullname" . }}
 {{- $config := .Values.config }}
-{{- $dns := get (get $config "kubernetes" | default dict) "dnsService" | default "kube-system/kube-dns" }}
-{{- $guard := get $config "guard" | default dict }}
-{{- $guarded := list }}
-{{- if ne (toString (get $guard "enabled")) "false" }}
-{{- $guarded = get $guard "services" | default (list $dns) }}
-{{- end }}
-{{- $services := dict }}
-{{- range uniq (append $guarded $dns) }}
-{{- $name := splitn "/" 2 . }}
-{{- $_ := set $services $name._0 (append (get $services $name._0 | default list) $name._1) }}
-{{- end }}
-{{- range $namespace := keys $services | sortAlpha }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $fullname }}
-  namespace: {{ $namespace }}
+  namespace: {{ .Release.Namespace }}
   labels: {{ include "dnsguard.labels" $ }}
 rules:
   - apiGroups: [""]
     resources: [services]
-    resourceNames: {{ get $services $namespace | toJson }}
+    resourceNames: {{ include "dnsguard.dnsService" . | base | list | toJson }}
     verbs: [list, watch]
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
@@ -32,13 +19,12 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ $fullname }}
-  namespace: {{ $namespace }}
+  namespace: {{ .Release.Namespace }}
   labels: {{ include "dnsguard.labels" $ }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $fullname }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $fullname }}, namespace: {{ $.Release.Namespace }}}
 ---
-{{- end }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
