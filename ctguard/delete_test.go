@@ -1,7 +1,6 @@
 package ctguard_test
 
 import (
-	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,10 +13,7 @@ func TestDryRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := start(t, &ctguardtest.Table{}, func(c *ctguard.Config) { c.DryRun = true })
 		l.add(flow(1, vip, podA), flow(2, vip, podB))
-		// Cover both families, which are dumped separately.
-		dual := kubeDNS(podB)
-		dual.Services[0].Addrs = append(dual.Services[0].Addrs, netip.MustParseAddr("fd00:10:96::a"))
-		l.guard.Update(dual)
+		l.guard.Update(kubeDNS(podB))
 		time.Sleep(607 * time.Second)
 		l.wantPurges("1 endpoint_gone dry")
 		l.add(flow(3, vip, podA))

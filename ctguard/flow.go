@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // Tuple is one direction of a flow.
@@ -57,14 +55,6 @@ func (f Flow) String() string {
 		s += fmt.Sprintf(" zone %d", z)
 	}
 	return s
-}
-
-// GoesTo reports whether f is a UDP flow to frontend. An unspecified address matches
-// any address of its family.
-func (f Flow) GoesTo(frontend netip.AddrPort) bool {
-	to, a := f.Orig.Dst, frontend.Addr()
-	return f.Proto == unix.IPPROTO_UDP && to.Port() == frontend.Port() &&
-		(to.Addr() == a || a.IsUnspecified() && to.Addr().Is4() == a.Is4())
 }
 
 // OriginalZone is the conntrack zone in which the flow's first packet was looked up.

@@ -207,15 +207,16 @@ func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 	}
 	var flows []Flow
 	translated := make(map[netip.AddrPort]bool)
-	for _, to := range p.toDump() {
-		for f, err := range g.cfg.Table.Flows(ctx, to) {
-			if err != nil {
-				return nil, err
-			}
-			flows = append(flows, f)
-			if p.translates(f) {
-				translated[f.Orig.Dst] = true
-			}
+	for f, err := range g.cfg.Table.Flows(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		if p.Decide(f).Verdict == Foreign {
+			continue
+		}
+		flows = append(flows, f)
+		if p.translates(f) {
+			translated[f.Orig.Dst] = true
 		}
 	}
 	seen := *p

@@ -1,7 +1,6 @@
 package ctguard
 
 import (
-	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -207,22 +206,4 @@ func (p *Policy) ports() []uint16 {
 	}
 	slices.Sort(ports)
 	return slices.Compact(ports)
-}
-
-// toDump returns the [Table].Flows arguments that cover all frontends. Each dump scans
-// the whole table, at about 0.25 µs per entry, so frontends with the same family and
-// port share one wildcard dump.
-func (p *Policy) toDump() []netip.AddrPort {
-	dumps := make(map[netip.AddrPort]netip.AddrPort) // by wildcard
-	for a := range p.frontends {
-		wildcard := netip.AddrPortFrom(netip.IPv6Unspecified(), a.Port())
-		if a.Addr().Is4() {
-			wildcard = netip.AddrPortFrom(netip.IPv4Unspecified(), a.Port())
-		}
-		if _, shared := dumps[wildcard]; shared {
-			a = wildcard
-		}
-		dumps[wildcard] = a
-	}
-	return slices.SortedFunc(maps.Values(dumps), netip.AddrPort.Compare)
 }

@@ -2,6 +2,7 @@ package ctguard
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -216,34 +217,6 @@ func TestReasons(t *testing.T) {
 	}
 }
 
-func TestToDump(t *testing.T) {
-	withAddrs := func(as ...string) Service {
-		s := kubeDNS()
-		s.Addrs = addrs(as...)
-		return s
-	}
-	for _, tt := range []struct {
-		name     string
-		snapshot Snapshot
-		want     []string
-	}{
-		{"nothing", Snapshot{}, nil},
-		{"dual stack", services(kubeDNS()), []string{vip4, vip6}},
-		{"two IPv4 addresses: one dump", services(withAddrs("10.96.0.10", "192.0.2.53")), []string{"0.0.0.0:53"}},
-		{"two IPv6 addresses: one dump", services(withAddrs("fd00::1", "fd00::2")), []string{"[::]:53"}},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			var got []string
-			for _, a := range NewPolicy(tt.snapshot, Facts{}).toDump() {
-				got = append(got, a.String())
-			}
-			if diff := cmp.Diff(tt.want, got); diff != "" {
-				t.Errorf("dumps (-want +got):\n%s", diff)
-			}
-		})
-	}
-}
-
 func TestIdle(t *testing.T) {
 	for _, tt := range []struct {
 		name      string
@@ -375,12 +348,8 @@ func FuzzDecide(f *testing.F) {
 			if fl.Proto != 17 {
 				t.Fatalf("not UDP: %v", v)
 			}
-			covered := false
-			for _, to := range p.toDump() {
-				covered = covered || fl.GoesTo(to)
-			}
-			if !covered {
-				t.Fatalf("flow %v gets %v, but no dump would find it: %v", fl, r, p.toDump())
+			if !slices.Contains(p.ports(), fl.Orig.Dst.Port()) {
+				t.Fatalf("flow %v gets %v, but events cover only the ports %v", fl, r, p.ports())
 			}
 		}
 	})

@@ -81,7 +81,7 @@ func TestIdleRequests(t *testing.T) {
 		}
 		l.guard.Update(kubeDNS(podB))
 		time.Sleep(605 * time.Second)
-		want := ctguardtest.Requests{Dumps: 24, Entries: 24_000, Subscribes: 1}
+		want := ctguardtest.Requests{Dumps: 24, Subscribes: 1}
 		if diff := cmp.Diff(want, l.table.Requests()); diff != "" {
 			t.Errorf("requests in ten minutes (-want +got):\n%s", diff)
 		}

@@ -69,25 +69,23 @@ func (g *Guard) sweep(ctx context.Context) (followUp bool) {
 	return result.followUp
 }
 
-// dump reads the flows to all frontends. It deletes stale flows after each dump and
+// dump reads the flows to all frontends. It deletes stale flows at the end and
 // whenever the batch is full.
 func (g *Guard) dump(ctx context.Context, p *Policy, result *sweepResult) error {
-	for _, frontend := range p.toDump() {
-		for f, err := range g.cfg.Table.Flows(ctx, frontend) {
-			if err != nil {
-				return err
-			}
-			if result.add(p, f); len(result.stale) == maxCachedFlows {
-				g.deleteFound(ctx, result)
-			}
+	for f, err := range g.cfg.Table.Flows(ctx) {
+		if err != nil {
+			return err
 		}
-		g.deleteFound(ctx, result)
-		g.mu.Lock()
-		for _, f := range result.unknown {
-			g.noteUnknown(f)
+		if result.add(p, f); len(result.stale) == maxCachedFlows {
+			g.deleteFound(ctx, result)
 		}
-		g.mu.Unlock()
 	}
+	g.deleteFound(ctx, result)
+	g.mu.Lock()
+	for _, f := range result.unknown {
+		g.noteUnknown(f)
+	}
+	g.mu.Unlock()
 	return nil
 }
 

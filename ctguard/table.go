@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"net/netip"
 )
 
 // ErrEventsLost means that the event socket overflowed. The subscription remains
@@ -14,10 +13,9 @@ var ErrEventsLost = errors.New("conntrack events lost")
 // Table is the conntrack table of one network namespace. Package ctnetlink implements
 // it, and package ctguardtest provides a fake.
 type Table interface {
-	// Flows yields the UDP flows to frontend from all zones, in no particular order. An
-	// unspecified address (0.0.0.0 or ::) matches any address of its family. An error
-	// ends the sequence; flows may then be missing or duplicated.
-	Flows(ctx context.Context, frontend netip.AddrPort) iter.Seq2[Flow, error]
+	// Flows dumps the table and yields its UDP flows, of all zones and IP families, in no
+	// particular order. An error ends the sequence; flows may then be missing or duplicated.
+	Flows(ctx context.Context) iter.Seq2[Flow, error]
 
 	// Delete removes flows by reply tuple and zone. It is not an error if a flow no
 	// longer exists or now points to another endpoint. removed[i] reports whether

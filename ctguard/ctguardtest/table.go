@@ -15,13 +15,14 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
 // Requests counts the operations on a [Table], as a proxy for their cost in the kernel.
 type Requests struct {
 	Dumps      int // table scans
-	Entries    int // entries returned by dumps
 	Deletes    int // flows to be deleted
 	Subscribes int
 }
@@ -50,16 +51,17 @@ type Table struct {
 
 // key identifies an entry as the kernel does: by tuple and zone.
 type key struct {
+	proto    uint8
 	src, dst netip.AddrPort
 	zone     uint16
 }
 
 func replyKey(f ctguard.Flow) key {
-	return key{f.Reply.Src, f.Reply.Dst, max(f.Zone, f.Reply.Zone)}
+	return key{f.Proto, f.Reply.Src, f.Reply.Dst, max(f.Zone, f.Reply.Zone)}
 }
 
 func origKey(f ctguard.Flow) key {
-	return key{f.Orig.Src, f.Orig.Dst, max(f.Zone, f.Orig.Zone)}
+	return key{f.Proto, f.Orig.Src, f.Orig.Dst, max(f.Zone, f.Orig.Zone)}
 }
 
 // Add creates an entry and notifies subscribers. It fails if either tuple already
@@ -162,12 +164,12 @@ func (t *Table) SetHost(timeouts ctguard.Timeouts, ipvs bool) {
 }
 
 // Flows implements [ctguard.Table].
-func (t *Table) Flows(ctx context.Context, frontend netip.AddrPort) iter.Seq2[ctguard.Flow, error] {
+func (t *Table) Flows(ctx context.Context) iter.Seq2[ctguard.Flow, error] {
 	return func(yield func(ctguard.Flow, error) bool) {
 		if t.DumpTime > 0 {
 			time.Sleep(t.DumpTime)
 		}
-		found, err := t.walk(frontend)
+		found, err := t.walk()
 		if err != nil {
 			found = found[:len(found)/2]
 		}
@@ -185,17 +187,16 @@ func (t *Table) Flows(ctx context.Context, frontend netip.AddrPort) iter.Seq2[ct
 	}
 }
 
-func (t *Table) walk(frontend netip.AddrPort) ([]ctguard.Flow, error) {
+func (t *Table) walk() ([]ctguard.Flow, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.requests.Dumps++
 	var found []ctguard.Flow
 	for _, f := range t.flows {
-		if f.GoesTo(frontend) {
+		if f.Proto == unix.IPPROTO_UDP {
 			found = append(found, f)
 		}
 	}
-	t.requests.Entries += len(found)
 	return found, t.failure(ctguard.OpDump)
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os/exec"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -22,23 +23,15 @@ import (
 // large table. Run it with -benchtime 5x. The variants are interleaved so that noise
 // affects all of them:
 //
-//   - one: a sweep for an IPv4 Service
-//   - both: a sweep for a dual-stack Service, which needs a dump per family
+//   - sweep: the guard
 //   - conntrack: conntrack -L
 //   - library: the full dump of vishvananda/netlink, as in kube-proxy
-//
-// A namespace holds at most nf_conntrack_max entries, so larger tables are spread over
-// several. The kernel scans one hash table for all of them, but a full dump returns
-// only its own namespace. full-estimate extrapolates conntrack -L to all entries.
 func BenchmarkSweep(b *testing.B) {
-	for _, size := range []struct{ own, elsewhere int }{{10_000, 0}, {240_000, 60_000}, {240_000, 760_000}} {
-		b.Run(fmt.Sprint(size.own+size.elsewhere), func(b *testing.B) {
-			for left := size.elsewhere; left > 0; left -= 254_000 {
-				newNamespace(b).fill(foreign(min(left, 254_000)))
-			}
+	for _, entries := range []int{10_000, 240_000} {
+		b.Run(strconv.Itoa(entries), func(b *testing.B) {
 			n := newNamespace(b)
-			n.fill(foreign(size.own))
-			benchSweep(b, n, size.own, size.own+size.elsewhere)
+			n.fill(foreign(entries))
+			benchSweep(b, n, entries)
 		})
 	}
 }
@@ -52,31 +45,26 @@ func cpuTime(who int) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func benchSweep(b *testing.B, n *namespace, own, all int) {
+func benchSweep(b *testing.B, n *namespace, own int) {
 	k := n.kernel()
-	received := countBytes(k)
-	one := snapshotOf(up(podA), up(podB))
-	one.Services[0].Addrs = one.Services[0].Addrs[:1]
 	ways := []struct {
 		name string
 		who  int
 		run  func()
 	}{
-		{"one", unix.RUSAGE_SELF, sweeper(b, k, one)},
-		{"both", unix.RUSAGE_SELF, sweeper(b, k, snapshotOf(up(podA), up(podB)))},
+		{"sweep", unix.RUSAGE_SELF, sweeper(b, k, snapshotOf(up(podA), up(podB)))},
 		{"conntrack", unix.RUSAGE_CHILDREN, conntrackTool(b, n)},
 		{"library", unix.RUSAGE_SELF, libraryList(b, n)},
 	}
 	stale := frontendFlows(100, "10.244.0.9:5353")
-	cpu, read := make(map[string][]float64), make(map[string]float64)
+	cpu := make(map[string][]float64)
 	for i := 0; b.Loop(); i++ {
 		for j := range ways {
 			w := ways[(i+j)%len(ways)] // rotate the order
 			n.fill(stale)
-			bytes, before := received.Load(), cpuTime(w.who)
+			before := cpuTime(w.who)
 			w.run()
 			cpu[w.name] = append(cpu[w.name], float64(cpuTime(w.who)-before)/1e6)
-			read[w.name] = float64(received.Load() - bytes)
 			n.remove(k, stale)
 			if left := n.entries(k); left != own {
 				b.Fatalf("%d entries left of %d", left, own)
@@ -89,13 +77,7 @@ func benchSweep(b *testing.B, n *namespace, own, all int) {
 		median[w.name] = cpu[w.name][len(cpu[w.name])/2]
 		b.ReportMetric(median[w.name], w.name+"-cpu-ms")
 	}
-	b.ReportMetric(read["both"], "both-B")
-	b.ReportMetric(median["one"]/median["conntrack"], "one/conntrack")
-	b.ReportMetric(median["both"]/median["conntrack"], "both/conntrack")
-	full := median["one"] + (median["conntrack"]-median["one"])*float64(all)/float64(own)
-	b.ReportMetric(full, "full-estimate-ms")
-	b.ReportMetric(median["one"]/full, "one/full")
-	b.ReportMetric(median["both"]/full, "both/full")
+	b.ReportMetric(median["sweep"]/median["conntrack"], "sweep/conntrack")
 }
 
 // sweeper returns a sweep that finds 100 stale flows and deletes them.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
@@ -63,28 +64,12 @@ func diffFlows(want, got []ctguard.Flow) string {
 }
 
 func TestContractFlows(t *testing.T) {
-	zoned, origZoned := flow4(3, vip4, podA), flow4(4, vip4, podA)
-	zoned.Zone, origZoned.Orig.Zone = 7, 5353
-	all := []ctguard.Flow{
-		flow4(1, vip4, podA), flow4(2, vip4, podB), zoned, origZoned, flow4(5, "10.96.0.11:53", podA), flow4(6, "10.96.0.10:54", podA),
-		flow6(1, vip6, pod6), flow6(2, "[fd00:10:96::b]:53", pod6),
-	}
+	all := mixture(100)
+	want := slices.DeleteFunc(slices.Clone(all), func(f ctguard.Flow) bool { return f.Proto != unix.IPPROTO_UDP })
 	bothTables(t, func(t *testing.T, table contract, add func(...ctguard.Flow)) {
 		add(all...)
-		for _, tt := range []struct {
-			name, frontend string
-			want           []ctguard.Flow
-		}{
-			{"a frontend, in all zones", vip4, []ctguard.Flow{all[0], all[1], zoned, origZoned}},
-			{"IPv6", vip6, []ctguard.Flow{all[6]}},
-			{"any address", "0.0.0.0:53", []ctguard.Flow{all[0], all[1], zoned, origZoned, all[4]}},
-			{"any IPv6 address", "[::]:53", []ctguard.Flow{all[6], all[7]}},
-		} {
-			t.Run(tt.name, func(t *testing.T) {
-				if diff := diffFlows(tt.want, collect(t, table, tt.frontend)); diff != "" {
-					t.Errorf("flows (-want +got):\n%s", diff)
-				}
-			})
+		if diff := diffFlows(want, collect(t, table)); diff != "" {
+			t.Errorf("flows (-want +got):\n%s", diff)
 		}
 	})
 }

@@ -238,9 +238,10 @@ func (n *namespace) fill(flows []ctguard.Flow) {
 		n.t.Fatal(err)
 	}
 	defer s.Close()
-	buf := make([]byte, dumpSize)
-	for start := 0; start < len(flows); start += deletesPerBatch {
-		part := flows[start:min(start+deletesPerBatch, len(flows))]
+	const batch = 128
+	buf := make([]byte, replySize)
+	for start := 0; start < len(flows); start += batch {
+		part := flows[start:min(start+batch, len(flows))]
 		msgs := make([]netlink.Message, len(part))
 		for i, f := range part {
 			if msgs[i], err = createRequest(f); err != nil {
@@ -324,4 +325,47 @@ func foreign(n int) []ctguard.Flow {
 		}
 	}
 	return flows
+}
+
+func attr(typ uint16, data []byte) netfilter.Attribute {
+	return netfilter.Attribute{Type: typ, Data: data}
+}
+
+func nest(typ uint16, children ...netfilter.Attribute) netfilter.Attribute {
+	return netfilter.Attribute{Type: typ, Nested: true, Children: children}
+}
+
+// tuple encodes a UDP tuple. It omits a zero address, port or zone.
+func tuple(typ uint16, src, dst netip.AddrPort, zone uint16) netfilter.Attribute {
+	var ips []netfilter.Attribute
+	proto := []netfilter.Attribute{attr(ctaProtoNum, []byte{unix.IPPROTO_UDP})}
+	add := func(end netip.AddrPort, v4Type, v6Type, portType uint16) {
+		switch a := end.Addr(); {
+		case a.Is4():
+			ips = append(ips, attr(v4Type, a.AsSlice()))
+		case a.IsValid():
+			ips = append(ips, attr(v6Type, a.AsSlice()))
+		}
+		if end.Port() != 0 {
+			proto = append(proto, attr(portType, netfilter.Uint16Bytes(end.Port())))
+		}
+	}
+	add(src, ctaIPv4Src, ctaIPv6Src, ctaProtoSrcPort)
+	add(dst, ctaIPv4Dst, ctaIPv6Dst, ctaProtoDstPort)
+	t := nest(typ)
+	if len(ips) > 0 {
+		t.Children = append(t.Children, nest(ctaTupleIP, ips...))
+	}
+	t.Children = append(t.Children, nest(ctaTupleProto, proto...))
+	if zone != 0 {
+		t.Children = append(t.Children, attr(ctaTupleZone, netfilter.Uint16Bytes(zone)))
+	}
+	return t
+}
+
+func familyOf(a netip.Addr) netfilter.ProtoFamily {
+	if a.Is4() {
+		return netfilter.ProtoIPv4
+	}
+	return netfilter.ProtoIPv6
 }

@@ -15,11 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dumpSize is the read buffer for dumps. The kernel sizes datagrams to the buffer, up
-// to 32 KiB, and scans the table with softirqs disabled until one is full. A small
-// buffer shortens these stalls (design note 0008). 8 KiB is the minimum on systems with
-// large pages.
-const dumpSize = 8 << 10
+// dumpSize returns the size of the read buffer for dumps: NLMSG_GOODSIZE, the smallest that is
+// safe. The kernel sizes datagrams to the buffer, and scans the table with softirqs disabled until
+// one is full. That takes long if most entries belong to other network namespaces.
+func dumpSize() int { return min(os.Getpagesize(), 8<<10) }
 
 // replySize is the read buffer for events and replies, which take a few hundred bytes.
 const replySize = 8 << 10

@@ -7,9 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"net/netip"
 
 	"github.com/mdlayher/netlink"
+	"github.com/ti-mo/conntrack"
+	"github.com/ti-mo/netfilter"
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
@@ -68,22 +69,27 @@ var (
 	errStopped     = errors.New("stopped by the reader")
 )
 
-// Flows implements [ctguard.Table]. It filters again in user space, because CTA_FILTER
-// requires Linux 5.8 and does not work for IPv6 addresses.
-func (k *Table) Flows(ctx context.Context, frontend netip.AddrPort) iter.Seq2[ctguard.Flow, error] {
+// Flows implements [ctguard.Table].
+func (k *Table) Flows(ctx context.Context) iter.Seq2[ctguard.Flow, error] {
 	return func(yield func(ctguard.Flow, error) bool) {
-		err := k.dump(ctx, frontend, func(f ctguard.Flow) bool { return yield(f, nil) })
+		err := k.dump(ctx, func(f ctguard.Flow) bool { return yield(f, nil) })
+		if errors.Is(err, errStopped) {
+			return
+		}
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
-		if err != nil && !errors.Is(err, errStopped) {
+		if err != nil {
 			yield(ctguard.Flow{}, fmt.Errorf("dump conntrack table: %w", err))
 		}
 	}
 }
 
-func (k *Table) dump(ctx context.Context, frontend netip.AddrPort, yield func(ctguard.Flow) bool) error {
-	req, err := dumpRequest(frontend)
+// dump requests every entry. It must not use a kernel filter, not even the IP family: the kernel
+// keeps softirqs disabled until it has a datagram of matches, so a filter with few matches blocks
+// a CPU for the whole scan.
+func (k *Table) dump(ctx context.Context, yield func(ctguard.Flow) bool) error {
+	req, err := request(ctGet, netfilter.ProtoUnspec, netlink.Dump, nil)
 	if err != nil || ctx.Err() != nil {
 		return err
 	}
@@ -95,7 +101,7 @@ func (k *Table) dump(ctx context.Context, frontend netip.AddrPort, yield func(ct
 	// Closing the socket is the only way to abort a dump.
 	defer context.AfterFunc(ctx, func() { _ = t.Close() })()
 	interrupted := false
-	return exchange(t, make([]byte, dumpSize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
+	return exchange(t, make([]byte, dumpSize()), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
 		interrupted = interrupted || h.Flags&netlink.DumpInterrupted != 0 || h.Type == netlink.Overrun
 		switch h.Type {
 		case netlink.Done, netlink.Error:
@@ -108,69 +114,53 @@ func (k *Table) dump(ctx context.Context, frontend netip.AddrPort, yield func(ct
 			return false, nil
 		}
 		f, err := decode(h, data)
-		if err == nil && f.GoesTo(frontend) && !yield(f) {
+		if err == nil && f.Proto == unix.IPPROTO_UDP && !yield(f) {
 			err = errStopped
 		}
 		return false, err
 	})
 }
 
-// deletesPerBatch is the number of deletes per datagram. Each can produce an error reply
-// that takes up to 1 KiB of the receive buffer, which is 208 KiB by default.
-const deletesPerBatch = 128
-
-// Delete implements [ctguard.Table]. Per-direction zones require Linux 4.3.
+// Delete implements [ctguard.Table].
 func (k *Table) Delete(ctx context.Context, flows []ctguard.Flow) ([]bool, error) {
 	removed := make([]bool, len(flows))
-	t, err := k.dial()
+	conn, err := conntrack.Dial(&netlink.Config{NetNS: k.ns})
 	if err != nil {
-		return removed, err
+		return removed, fmt.Errorf("open netfilter socket: %w", err)
 	}
-	defer func() { _ = t.Close() }()
+	defer func() { _ = conn.Close() }()
+
 	var errs []error
-	for start := 0; start < len(flows); start += deletesPerBatch {
+	for i, f := range flows {
 		if ctx.Err() != nil {
-			return removed, errors.Join(append(errs, context.Cause(ctx))...)
+			errs = append(errs, context.Cause(ctx))
+			break
 		}
-		end := min(start+deletesPerBatch, len(flows))
-		es, err := deleteBatch(t, flows[start:end], removed[start:end])
-		errs = append(errs, es...)
-		if err != nil {
-			clear(removed[start:end]) // the outcome is unknown
-			return removed, errors.Join(append(errs, fmt.Errorf("delete %d flows: %w", end-start, err))...)
+		err := conn.Delete(byReplyTuple(f))
+		switch {
+		case err == nil:
+			removed[i] = true
+		case errors.Is(err, unix.ENOENT): // expired, or recreated with another endpoint
+		default:
+			errs = append(errs, fmt.Errorf("delete %v: %w", f, err))
 		}
 	}
 	return removed, errors.Join(errs...)
 }
 
-// deleteBatch deletes one batch. It returns per-flow errors separately from an error
-// that affects the whole batch.
-func deleteBatch(t transport, flows []ctguard.Flow, removed []bool) (each []error, err error) {
-	requests := make([]netlink.Message, len(flows))
-	for i, f := range flows {
-		if requests[i], err = deleteRequest(f); err != nil {
-			return nil, err
-		}
-		requests[i].Header.Sequence = uint32(i + 1)
-		removed[i] = true
+// byReplyTuple returns a selector for the entry with f's reply tuple and zone.
+func byReplyTuple(f ctguard.Flow) conntrack.Flow {
+	addrs := conntrack.IPTuple{SourceAddress: f.Reply.Src.Addr(), DestinationAddress: f.Reply.Dst.Addr()}
+	ports := conntrack.ProtoTuple{
+		Protocol:        unix.IPPROTO_UDP,
+		SourcePort:      f.Reply.Src.Port(),
+		DestinationPort: f.Reply.Dst.Port(),
 	}
-	// The kernel processes requests in order and by default replies only on error, so an
-	// acknowledgment of the last request completes the batch.
-	last := uint32(len(requests))
-	requests[last-1].Header.Flags |= netlink.Acknowledge
-	err = exchange(t, make([]byte, replySize), requests, func(h netlink.Header, data []byte) (bool, error) {
-		if h.Type != netlink.Error || h.Sequence == 0 || h.Sequence > last {
-			return false, nil
-		}
-		if err := errno(data); err != nil {
-			i := h.Sequence - 1
-			removed[i] = false
-			// ENOENT: already gone, or moved to another endpoint.
-			if !errors.Is(err, unix.ENOENT) {
-				each = append(each, fmt.Errorf("delete %v: %w", flows[i], err))
-			}
-		}
-		return h.Sequence == last, nil
-	})
-	return each, err
+	return conntrack.Flow{
+		// The library selects IPv6 only if both tuples have IPv6 addresses. It does not send a tuple
+		// without a protocol, which matters because the kernel would prefer the original one.
+		TupleOrig:  conntrack.Tuple{IP: addrs},
+		TupleReply: conntrack.Tuple{IP: addrs, Proto: ports, Zone: f.Reply.Zone},
+		Zone:       f.Zone,
+	}
 }

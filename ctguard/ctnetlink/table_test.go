@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"testing"
@@ -16,7 +17,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 var compareAddrs = cmp.Options{
@@ -50,22 +50,22 @@ const (
 	pod6       = "[fd00:10:244::3]:5353"
 )
 
-// collect reads all flows to the frontends.
+// collect reads the flows to the frontends, or all flows if none is given.
 func collect(t testing.TB, table ctguard.Table, frontends ...string) []ctguard.Flow {
 	t.Helper()
 	var fs []ctguard.Flow
-	for _, to := range frontends {
-		for f, err := range table.Flows(t.Context(), netip.MustParseAddrPort(to)) {
-			if err != nil {
-				t.Fatal(err)
-			}
+	for f, err := range table.Flows(t.Context()) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(frontends) == 0 || slices.Contains(frontends, f.Orig.Dst.String()) {
 			fs = append(fs, f)
 		}
 	}
 	return sorted(fs)
 }
 
-// mixture returns flows that a faulty filter could confuse.
+// mixture returns flows of several protocols, families and zones.
 func mixture(n int) []ctguard.Flow {
 	flows := foreign(n)
 	for i := range n / 10 {
@@ -91,71 +91,68 @@ func mixture(n int) []ctguard.Flow {
 	return flows
 }
 
-// TestKernelFilter checks that a dump returns exactly the frontend's flows and that the
-// kernel does the filtering.
-func TestKernelFilter(t *testing.T) {
-	testenv.RequireKernel(t, 5, 8)
-	n := newNamespace(t)
-	k := n.kernel()
-	flows := mixture(600)
-	n.fill(flows)
-	received := countBytes(k)
-	for _, tt := range []struct {
-		name, frontend string
-		others         int // extra flows that the kernel filter passes
-	}{
-		{"IPv4 frontend", vip4, 0},
-		{"IPv6 frontend", vip6, 60},
-		{"any IPv4 address", "0.0.0.0:53", 0},
-		{"any IPv6 address", "[::]:53", 0},
-		{"nothing there", "10.96.0.12:53", 0},
+// The kernel can be preempted only between datagrams, so even entries that are of no interest
+// must be sent, a few at a time.
+func TestKernelDumpIsPreemptible(t *testing.T) {
+	const entries, maxPerDatagram = 1000, 64
+	for name, newFlow := range map[string]func(port int) ctguard.Flow{
+		"IPv4": func(port int) ctguard.Flow { return flow4(port, "192.0.2.1:443", "192.0.2.1:443") },
+		"IPv6": func(port int) ctguard.Flow { return flow6(port, "[2001:db8::1]:443", "[2001:db8::1]:443") },
 	} {
-		t.Run(tt.name, func(t *testing.T) {
-			var want []ctguard.Flow
-			for _, f := range flows {
-				if f.GoesTo(netip.MustParseAddrPort(tt.frontend)) {
-					want = append(want, f)
-				}
+		t.Run(name, func(t *testing.T) {
+			n := newNamespace(t)
+			flows := make([]ctguard.Flow, entries)
+			for i := range flows {
+				flows[i] = newFlow(1024 + i)
+				flows[i].Proto = unix.IPPROTO_TCP
 			}
-			before := received.Load()
-			if diff := cmp.Diff(sorted(want), collect(t, k, tt.frontend), compareAddrs); diff != "" {
-				t.Errorf("flows (-want +got):\n%s", diff)
+			n.fill(flows)
+			k := n.kernel()
+			var datagrams countedEvents
+			k.dial = func() (transport, error) {
+				s, err := openSocket(k.ns)
+				return countedTransport{s, &datagrams}, err
 			}
-			const entry = 300 // bytes, at most
-			if read := received.Load() - before; read > uint64(entry*(1+len(want)+tt.others)) {
-				t.Errorf("%d bytes read for %d flows", read, len(want))
+
+			if got := collect(t, k); len(got) != 0 {
+				t.Errorf("got %d TCP flows", len(got))
+			}
+			if got := datagrams.read.Load(); got < entries/maxPerDatagram {
+				t.Errorf("%d entries were scanned in only %d steps", entries, got)
 			}
 		})
 	}
 }
 
-// TestKernelFilteredDumpPauses checks that dumps use small datagrams, between which the
-// kernel yields the CPU.
-func TestKernelFilteredDumpPauses(t *testing.T) {
-	testenv.RequireKernel(t, 5, 8)
+// An unfiltered dump also has entries whose tuples have no ports.
+func TestKernelDumpWithOtherProtocols(t *testing.T) {
 	n := newNamespace(t)
+	n.rules(route{netip.MustParseAddrPort(vip4), netip.MustParseAddrPort(podA)}) // so that the kernel tracks flows
+	echoRequest := []byte{8, 0, 0xf7, 0xff, 0, 0, 0, 0}
+	networks := []string{"ip4:icmp", "ip4:253"} // 253 is for experiments (RFC 3692)
+	for _, network := range networks {
+		n.do(func() error {
+			conn, err := new(net.Dialer).DialContext(t.Context(), network, "127.0.0.1")
+			if err != nil {
+				return err
+			}
+			_, err = conn.Write(echoRequest)
+			return errors.Join(err, conn.Close())
+		})
+	}
 	k := n.kernel()
-	n.fill(foreign(1000))
-	n.fill(frontendFlows(1000, podA))
-	e := &countedEvents{Table: k}
-	k.dial = func() (transport, error) {
-		s, err := openSocket(k.ns)
-		return countedTransport{s, e}, err
+	if got := n.entries(k); got != len(networks) {
+		t.Fatalf("%d entries, want %d", got, len(networks))
 	}
-	received := countBytes(k)
-	if got := len(collect(t, k, vip4)); got != 1000 {
-		t.Fatalf("%d flows", got)
-	}
-	least := int64(received.Load() / dumpSize)
-	if got := e.read.Load(); least < 10 || got <= least {
-		t.Errorf("%d bytes in %d datagrams", received.Load(), got)
+	if got := collect(t, k); len(got) != 0 {
+		t.Errorf("got flows that are not UDP: %v", got)
 	}
 }
 
-func TestKernelDeleteManyBatches(t *testing.T) {
+func TestKernelDeleteMany(t *testing.T) {
 	n := newNamespace(t)
 	k := n.kernel()
-	const many = 5*deletesPerBatch + 1
+	const many = 500
 	var stale, missing []ctguard.Flow
 	for i := range many {
 		stale = append(stale, flow(fmt.Sprintf("10.244.1.1:%d", 1024+i), vip4, podA))
@@ -187,7 +184,7 @@ func TestKernelFlowsCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var err error
-	for _, ferr := range k.Flows(ctx, netip.MustParseAddrPort(vip4)) {
+	for _, ferr := range k.Flows(ctx) {
 		cancel()
 		err = ferr
 	}
@@ -195,13 +192,13 @@ func TestKernelFlowsCanceled(t *testing.T) {
 	if err != nil && !errors.Is(err, context.Canceled) {
 		t.Errorf("error %v", err)
 	}
-	for _, err := range k.Flows(ctx, netip.MustParseAddrPort(vip4)) {
+	for _, err := range k.Flows(ctx) {
 		if !errors.Is(err, context.Canceled) {
 			t.Errorf("dump with a canceled context: %v", err)
 		}
 	}
 	// An aborted dump does not affect later ones.
-	for range k.Flows(t.Context(), netip.MustParseAddrPort(vip4)) {
+	for range k.Flows(t.Context()) {
 		break
 	}
 	if got := len(collect(t, k, vip4)); got == 0 {

@@ -6,9 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net"
-	"net/netip"
 	"slices"
-	"sync/atomic"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -73,60 +71,56 @@ func TestDumpScripts(t *testing.T) {
 	a, b := flow("10.244.1.1:1", vip4, podA), flow("10.244.1.1:2", vip4, podB)
 	tcp := a
 	tcp.Proto = unix.IPPROTO_TCP
-	six, other6 := flow("[fd00::1]:1", vip6, pod6), flow("[fd00::1]:2", "[fd00:10:96::b]:53", pod6)
+	six := flow("[fd00::1]:1", vip6, pod6)
 	done := part(unix.NLMSG_DONE, multi, 1, number(0))
 	for _, tt := range []struct {
-		name, frontend string
-		script         func(s *script)
-		want           []ctguard.Flow
-		wantErr        error
+		name    string
+		script  func(s *script)
+		want    []ctguard.Flow
+		wantErr error
 	}{
-		{"two datagrams", vip4, func(s *script) {
+		{"two datagrams", func(s *script) {
 			s.datagram(entry(t, multi, a), entry(t, multi, b))
 			s.datagram(done)
 		}, []ctguard.Flow{a, b}, nil},
-		{"done in the same datagram", vip4, func(s *script) {
+		{"done in the same datagram", func(s *script) {
 			s.datagram(entry(t, multi, a), done)
 		}, []ctguard.Flow{a}, nil},
-		{"interrupted, flagged on an entry", vip4, func(s *script) {
+		{"interrupted, flagged on an entry", func(s *script) {
 			s.datagram(entry(t, multi, a), entry(t, multi|intr, b))
 			s.datagram(done)
 		}, []ctguard.Flow{a, b}, errInterrupted},
-		{"interrupted, flagged at the end", vip4, func(s *script) {
+		{"interrupted, flagged at the end", func(s *script) {
 			s.datagram(entry(t, multi, a))
 			s.datagram(part(unix.NLMSG_DONE, multi|intr, 1, number(0)))
 		}, []ctguard.Flow{a}, errInterrupted},
-		{"overrun", vip4, func(s *script) {
+		{"overrun", func(s *script) {
 			s.datagram(entry(t, multi, a), part(unix.NLMSG_OVERRUN, multi, 1, nil), done)
 		}, []ctguard.Flow{a}, errInterrupted},
-		{"error at the end", vip4, func(s *script) {
+		{"error at the end", func(s *script) {
 			s.datagram(entry(t, multi, a))
 			s.datagram(part(unix.NLMSG_DONE, multi, 1, number(-int32(unix.ENOMEM))))
 		}, []ctguard.Flow{a}, unix.ENOMEM},
-		{"refused", vip4, func(s *script) {
+		{"refused", func(s *script) {
 			s.datagram(part(unix.NLMSG_ERROR, 0, 1, number(-int32(unix.EPERM))))
 		}, nil, unix.EPERM},
-		{"socket fails", vip4, func(s *script) {
+		{"socket fails", func(s *script) {
 			s.datagram(entry(t, multi, a))
 			s.err = unix.ENOBUFS
 		}, []ctguard.Flow{a}, unix.ENOBUFS},
-		{"message longer than its datagram", vip4, func(s *script) {
+		{"message longer than its datagram", func(s *script) {
 			s.datagram(entry(t, multi, a)[:60])
 		}, nil, unix.EBADMSG},
-		{"kernel that ignores the filter", vip4, func(s *script) {
-			s.datagram(entry(t, multi, tcp), entry(t, multi, a), entry(t, multi, six))
-			s.datagram(entry(t, multi, flow("10.244.1.1:3", "10.96.0.11:53", podA)), done)
-		}, []ctguard.Flow{a}, nil},
-		{"IPv6: no address in the kernel filter", vip6, func(s *script) {
-			s.datagram(entry(t, multi, six), entry(t, multi, other6), done)
-		}, []ctguard.Flow{six}, nil},
+		{"UDP of both families", func(s *script) {
+			s.datagram(entry(t, multi, tcp), entry(t, multi, a), entry(t, multi, six), done)
+		}, []ctguard.Flow{a, six}, nil},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := new(script)
 			tt.script(s)
 			var got []ctguard.Flow
 			var err error
-			for f, ferr := range scripted(s).Flows(t.Context(), netip.MustParseAddrPort(tt.frontend)) {
+			for f, ferr := range scripted(s).Flows(t.Context()) {
 				if err = ferr; err == nil {
 					got = append(got, f)
 				}
@@ -141,48 +135,25 @@ func TestDumpScripts(t *testing.T) {
 	}
 }
 
-func TestDeleteScripts(t *testing.T) {
-	flows := []ctguard.Flow{flow("10.244.1.1:1", vip4, podA), flow("10.244.1.1:2", vip4, podA), flow("10.244.1.1:3", vip4, podA)}
-	failed := func(seq uint32, e unix.Errno) []byte {
-		return part(unix.NLMSG_ERROR, 0, seq, number(-int32(e)))
-	}
-	for _, tt := range []struct {
-		name    string
-		script  func(s *script)
-		want    []bool
-		wantErr error
-	}{
-		{"all", func(s *script) { s.datagram(failed(3, 0)) }, []bool{true, true, true}, nil},
-		{"the last is gone", func(s *script) { s.datagram(failed(3, unix.ENOENT)) }, []bool{true, true, false}, nil},
-		{"one is gone, one is busy", func(s *script) {
-			s.datagram(failed(1, unix.ENOENT))
-			s.datagram(failed(2, unix.EBUSY), failed(3, 0))
-		}, []bool{false, false, true}, unix.EBUSY},
-		{"unknown sequence numbers", func(s *script) {
-			s.datagram(failed(0, unix.EIO), failed(99, unix.EIO), failed(3, 0))
-		}, []bool{true, true, true}, nil},
-		{"socket fails", func(s *script) { s.err = unix.ENOBUFS }, []bool{false, false, false}, unix.ENOBUFS},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			s := new(script)
-			tt.script(s)
-			got, err := scripted(s).Delete(t.Context(), flows)
-			if !errors.Is(err, tt.wantErr) {
-				t.Errorf("error %v, want %v", err, tt.wantErr)
-			}
-			if !slices.Equal(got, tt.want) {
-				t.Errorf("removed %v, want %v", got, tt.want)
-			}
-		})
+// One failure does not stop the other deletions.
+func TestKernelDeleteContinuesAfterError(t *testing.T) {
+	n := newNamespace(t)
+	valid := flow4(1, vip4, podA)
+	invalid := flow4(2, vip4, pod6) // mixes IP families
+	n.fill([]ctguard.Flow{valid})
+	removed, err := n.kernel().Delete(t.Context(), []ctguard.Flow{invalid, valid})
+	if err == nil || !slices.Equal(removed, []bool{false, true}) {
+		t.Errorf("Delete = %v, %v", removed, err)
 	}
 }
 
 func TestDialFails(t *testing.T) {
 	k := scripted()
-	if _, err := k.Delete(t.Context(), []ctguard.Flow{flow("10.244.1.1:1", vip4, podA)}); !errors.Is(err, unix.EMFILE) {
-		t.Errorf("Delete: %v", err)
+	k.ns = -1
+	if _, err := k.Delete(t.Context(), []ctguard.Flow{flow("10.244.1.1:1", vip4, podA)}); err == nil {
+		t.Error("Delete: no error")
 	}
-	for _, err := range k.Flows(t.Context(), netip.MustParseAddrPort(vip4)) {
+	for _, err := range k.Flows(t.Context()) {
 		if !errors.Is(err, unix.EMFILE) {
 			t.Errorf("Flows: %v", err)
 		}
@@ -212,25 +183,4 @@ func FuzzMessages(f *testing.F) {
 			t.Fatalf("read %d of %d bytes: %v", n, len(b), err)
 		}
 	})
-}
-
-// countBytes returns a counter of the bytes that k reads from netlink from now on, excluding events.
-func countBytes(k *Table) *atomic.Uint64 {
-	total, dial := new(atomic.Uint64), k.dial
-	k.dial = func() (transport, error) {
-		t, err := dial()
-		return byteCounter{t, total}, err
-	}
-	return total
-}
-
-type byteCounter struct {
-	transport
-	total *atomic.Uint64
-}
-
-func (c byteCounter) receive(buf []byte) (int, error) {
-	n, err := c.transport.receive(buf)
-	c.total.Add(uint64(n))
-	return n, err
 }
