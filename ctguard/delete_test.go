@@ -22,9 +22,7 @@ func TestDryRun(t *testing.T) {
 		l.wantFlows(1, 2, 3)
 
 		// A flow that expires and is recreated is reported again.
-		if _, err := l.table.Delete(t.Context(), []ctguard.Flow{flow(3, vip, podA)}); err != nil {
-			t.Fatal(err)
-		}
+		l.expire(flow(3, vip, podA))
 		time.Sleep(127 * time.Second)
 		l.add(flow(3, vip, podA))
 		time.Sleep(127 * time.Second)

@@ -9,7 +9,7 @@
 // # Terms
 //
 // A flow is a conntrack entry. A frontend is a Service address and port. A sweep dumps
-// the flows to all frontends and deletes the stale ones. A flow is translated if DNAT gave
+// the whole table and deletes the stale flows. A flow is translated if DNAT gave
 // it an endpoint.
 //
 // # Data flow
@@ -25,8 +25,10 @@
 //
 //   - When the snapshot changes or an endpoint fails its probes, flows cached from the
 //     last sweep are deleted immediately.
-//   - Sweeps run 0, 1, 3, 10 and 30 s after each change, and every 30 s.
-//   - Conntrack events catch flows that kube-proxy's outdated rules recreate.
+//   - Sweeps run at startup, after a change that can make a flow stale, after an error or
+//     lost events, and every 5 minutes. They are expensive, so schedule.go limits them.
+//   - In between, conntrack events catch flows that kube-proxy's outdated rules recreate.
+//     Where there are no events, a series of sweeps follows each change.
 //
 // Start with policy.go, then read run.go and sweep.go. Package ctnetlink implements
 // [Table] on the kernel, and package ctguardtest in memory.
@@ -35,6 +37,7 @@
 //
 //   - A flow to an endpoint that is serving and not terminating is never deleted.
 //   - Nothing is deleted before the first snapshot.
+//   - A passive guard, or one under IPVS, reads the table only for [Guard.Flows].
 //   - With a Prober, a flow to an endpoint that no recent snapshot lists is deleted only
 //     after failed probes, because kube-proxy's watch may be ahead of the guard's.
 //   - Flows are deleted by reply tuple, which contains the endpoint, so a newer flow from

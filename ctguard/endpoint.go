@@ -30,8 +30,8 @@ type endpointRecord struct {
 	phase    phase
 	servedAt time.Time // when it was last listed as serving or terminating
 
-	flowAt       time.Time      // when a flow to the unknown endpoint was last seen
-	frontend     netip.AddrPort // the original destination of that flow
+	probeUntil   time.Time      // for an unknown endpoint, when its flows are assumed to be gone
+	frontend     netip.AddrPort // the original destination of the last of them
 	answered     bool           // it has answered a probe
 	blocked      bool           // probes failed while it was ready, perhaps due to a NetworkPolicy
 	unresponsive bool           // probes fail while another endpoint answers them
@@ -59,9 +59,9 @@ func (e *endpointRecord) update(listed Endpoint, now time.Time) {
 }
 
 // isSuspect reports whether verdicts depend on probing the endpoint: it is terminating,
-// or it is unknown and had a flow recently.
+// or it is unknown and may have flows.
 func (e *endpointRecord) isSuspect() bool {
-	return e.phase == phaseTerminating || !e.known() && time.Since(e.flowAt) < unknownTTL
+	return e.phase == phaseTerminating || (!e.known() && time.Now().Before(e.probeUntil))
 }
 
 // shouldProbe reports whether the endpoint should be probed. Ready endpoints are probed
@@ -71,8 +71,8 @@ func (e *endpointRecord) shouldProbe() bool { return e.isSuspect() || e.serving(
 const (
 	// removedTTL is how long a removed endpoint stays known. By then its flows are
 	// deleted and kube-proxy has synced. A later flow to the address suggests that the
-	// pod is back or the address was reused, so it needs a probe. The last of
-	// sweepsAfterChange expires the record.
+	// pod is back or the address was reused, so it needs a probe. Records expire at the
+	// next refresh, up to 10 s later.
 	removedTTL = 20 * time.Second
 	// removedTTLWithoutProbes replaces removedTTL when no endpoint answers probes, for example
 	// because a NetworkPolicy blocks them.
@@ -97,7 +97,12 @@ const (
 // noteUnknown records a flow to an unknown endpoint. The caller holds g.mu.
 func (g *Guard) noteUnknown(f Flow) {
 	e := g.local.record(f.Reply.Src)
-	e.flowAt, e.frontend = time.Now(), f.Orig.Dst
+	ttl := unknownTTL
+	if !e.unresponsive {
+		ttl += g.cfg.Resync // the flow is kept, and only the next sweep shows whether it still exists
+	}
+	e.probeUntil = time.Now().Add(ttl)
+	e.frontend = f.Orig.Dst
 	if !e.probing {
 		g.wakeRun()
 	}
@@ -133,7 +138,7 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 		}
 		var peers []netip.AddrPort
 		if e.isSuspect() {
-			peers = g.policy.Load().peers(e)
+			peers = g.policy.Load().peers(e.addr, e.frontend)
 		}
 		g.mu.Unlock()
 
@@ -150,7 +155,10 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 		}
 		if down := r == unresponsive; r != inconclusive && e.unresponsive != down && e.isSuspect() {
 			e.unresponsive = down
-			g.markChanged()
+			if down {
+				e.probeUntil = time.Now().Add(unknownTTL) // its flows are about to be deleted
+			}
+			g.updatePolicy()
 		}
 		switch {
 		case !e.shouldProbe():
@@ -166,17 +174,17 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 	}
 }
 
-// peers returns the other serving endpoints behind e's frontends. Probing them
-// distinguishes a dead endpoint from a blocked path. Endpoints of other Services are
-// not a valid control, because e may not be a DNS server.
-func (p *Policy) peers(e *endpointRecord) []netip.AddrPort {
+// peers returns the other serving endpoints behind the frontends that list endpoint, and behind
+// via. Probing them distinguishes a dead endpoint from a blocked path. Endpoints of other
+// Services are not a valid control, because this one may not be a DNS server.
+func (p *Policy) peers(endpoint, via netip.AddrPort) []netip.AddrPort {
 	peers := make(map[netip.AddrPort]bool)
 	for frontend, t := range p.frontends {
-		if _, listed := t.endpoints[e.addr]; !listed && frontend != e.frontend {
+		if _, listed := t.endpoints[endpoint]; !listed && frontend != via {
 			continue
 		}
 		for at, o := range t.endpoints {
-			if o.Serving && at.Addr() != e.addr.Addr() {
+			if o.Serving && at.Addr() != endpoint.Addr() {
 				peers[at] = true
 			}
 		}

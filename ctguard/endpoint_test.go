@@ -51,13 +51,13 @@ func TestWatchLag(t *testing.T) {
 				if n := p.probes(podC); n < 7 || n > 14 {
 					t.Errorf("%d probes in 40 s", n)
 				}
-				if s := l.guard.Stats(); s.Flows[ctguard.Deferred] == 0 || s.Recreated != 0 {
+				if s := l.guard.Stats(); s.Recreated != 0 {
 					t.Errorf("stats %+v", s)
 				}
 
 				// The watch catches up, and the endpoint is treated like any other.
 				l.guard.Update(kubeDNS(podB, podC))
-				time.Sleep(67 * time.Second)
+				time.Sleep(resync)
 				l.wantPurges()
 				if s := l.guard.Stats(); s.Flows[ctguard.Live] != 41 || s.Flows[ctguard.Deferred] != 0 {
 					t.Errorf("flows %v", s.Flows)
@@ -128,7 +128,7 @@ func TestUnknownEndpoint(t *testing.T) {
 		l.guard.Update(kubeDNS(podB))
 		time.Sleep(37 * time.Second)
 		l.add(flow(1, vip, podC))
-		time.Sleep(20 * time.Second)
+		time.Sleep(4 * time.Minute) // with no further event or sweep
 		l.wantPurges()
 		p.set(podC, false)
 		time.Sleep(7 * time.Second)
@@ -140,10 +140,8 @@ func TestUnknownEndpoint(t *testing.T) {
 		time.Sleep(600 * time.Second)
 		l.wantPurges()
 		l.wantFlows(2)
-		if _, err := l.table.Delete(t.Context(), l.table.All()); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(127 * time.Second)
+		l.expire(flow(2, vip, podC))
+		time.Sleep(resync + 67*time.Second)
 		before := p.probes(podC)
 		time.Sleep(607 * time.Second)
 		if n := p.probes(podC); n != before {

@@ -50,7 +50,7 @@ func TestStates(t *testing.T) {
 		wantStates(ctguard.NoDNAT)
 		l.add(flow(2, vip, podA))
 		wantStates(ctguard.Guarding)
-		l.table.SetHost(ctguard.DefaultTimeouts(), true)
+		l.table.SetHost(ctguard.Settings{IPVS: true})
 		l.add(flow(3, vip, podB))
 		wantStates(ctguard.IPVS)
 		l.wantPurges("1 untranslated", "3 endpoint_gone event")

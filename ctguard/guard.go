@@ -2,7 +2,6 @@ package ctguard
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"maps"
 	"net/netip"
@@ -10,14 +9,16 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
 )
 
 // Config configures a [Guard]. Only Table is required.
 type Config struct {
 	Table Table
 
-	// Events reports new flows. If nil, a flow recreated by outdated kube-proxy rules
-	// remains until the next sweep.
+	// Events reports new flows. If nil, or with [Settings].NoEvents, the guard sweeps
+	// repeatedly after each change instead.
 	Events Events
 
 	// Host provides the node's settings. If nil, [DefaultTimeouts] apply.
@@ -30,11 +31,15 @@ type Config struct {
 	// Zones are the conntrack zones to guard in addition to the default zone 0.
 	Zones []uint16
 
-	// Resync is the interval between periodic sweeps. The default is 30 s.
+	// Resync is the interval between periodic sweeps. The default is 5 minutes.
 	Resync time.Duration
 
 	// DryRun reports stale flows without deleting them.
 	DryRun bool
+
+	// Passive turns off sweeps and events, so nothing is deleted or reported. The guard still
+	// tracks and probes endpoints for [Guard.Flows] and [Guard.Stats].
+	Passive bool
 
 	// OnPurge is called for each flow that was deleted, or would be in a dry run.
 	// Callbacks are serialized. They must not block or call the Guard.
@@ -53,6 +58,7 @@ type Decision struct {
 	Frontend Frontend
 	Verdict  Verdict
 	Reason   Reason
+	Idle     time.Duration // since the flow's last packet; see [Timeouts.Idle]
 }
 
 // Purge is a stale flow that was deleted.
@@ -75,25 +81,19 @@ type Guard struct {
 
 	callbacks sync.Mutex // held while OnPurge, OnState or OnError runs
 
-	mu        sync.Mutex // protects the fields up to reported
+	mu        sync.Mutex // protects the fields up to stats
 	local     localState
-	pending   pending
+	pending   triggers
 	changedAt time.Time // time of the oldest change not yet swept, or zero
 	cache     []Flow    // assured flows that were not stale in the last sweep
 	stats     Stats
-	reported  map[flowKey]uint64 // dry run: reported flows and the last sweep that saw each
 
-	// Used only by Run and the single sweep in progress.
+	reported *lru.Cache[flowKey, struct{}] // flows that a dry run has reported
+
+	// Used only by Run.
 	tasks    sync.WaitGroup
 	schedule schedule
-	events   *eventStream // nil before the first subscription
-}
-
-// pending is the work queued for Run.
-type pending struct {
-	changed  bool // the policy changed: start a series of sweeps
-	sweep    bool // sweep now
-	followUp bool // an operation failed: sweep again soon
+	events   *eventStream // nil without a subscription
 }
 
 // flowKey identifies a flow.
@@ -110,7 +110,8 @@ func New(cfg Config) (*Guard, error) {
 	if cfg.Table == nil {
 		return nil, errors.New("ctguard: Config.Table is required")
 	}
-	cfg.Resync = cmp.Or(cfg.Resync, 30*time.Second)
+	cfg.Resync = cmp.Or(cfg.Resync, 5*time.Minute)
+	reported, _ := lru.New[flowKey, struct{}](maxCachedFlows) // the size is positive
 	return &Guard{
 		cfg:  cfg,
 		wake: make(chan struct{}, 1),
@@ -124,29 +125,33 @@ func New(cfg Config) (*Guard, error) {
 			Deleted: make(map[Reason]uint64),
 			Errors:  make(map[Op]uint64),
 		},
-		reported: make(map[flowKey]uint64),
+		reported: reported,
 		schedule: schedule{resync: cfg.Resync},
 	}, nil
 }
 
 // Update replaces the snapshot without blocking. The caller must not modify s
-// afterwards. Updates that arrive during a sweep are coalesced, and an unchanged
-// snapshot is ignored.
+// afterwards. A sweep follows if flows may have become stale. Updates that arrive during
+// a sweep share the next one.
 func (g *Guard) Update(s *Snapshot) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.local.update(s, time.Now()) {
-		g.markChanged()
+		g.updatePolicy()
 	}
 }
 
-// markChanged rebuilds the policy and triggers a reconciliation. The caller holds g.mu.
-func (g *Guard) markChanged() {
-	g.policy.Store(g.local.policy())
-	if g.changedAt.IsZero() {
-		g.changedAt = time.Now()
+// updatePolicy rebuilds the policy, and triggers a sweep if one is needed. The caller holds g.mu.
+func (g *Guard) updatePolicy() {
+	p := g.local.policy()
+	old := g.policy.Swap(p)
+	// Without events, flows that were already stale under the old policy may have gone unnoticed.
+	if old == nil || g.mode() == modePolling || p.needsSweep(old) {
+		g.pending.changed = true
+		if g.changedAt.IsZero() {
+			g.changedAt = time.Now()
+		}
 	}
-	g.pending.changed = true
 	g.wakeRun()
 }
 
@@ -195,40 +200,4 @@ func (g *Guard) Stats() Stats {
 	}
 	slices.SortFunc(s.Unresponsive, netip.AddrPort.Compare)
 	return s
-}
-
-// Flows dumps the table and classifies every flow to a frontend, without deleting any.
-// It returns nil before the first [Guard.Update]. It also works without [Guard.Run];
-// nothing is probed then, and unlisted endpoints count as removed.
-func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
-	p := g.policy.Load()
-	if p == nil {
-		return nil, nil
-	}
-	var flows []Flow
-	translated := make(map[netip.AddrPort]bool)
-	for f, err := range g.cfg.Table.Flows(ctx) {
-		if err != nil {
-			return nil, err
-		}
-		if p.Decide(f).Verdict == Foreign {
-			continue
-		}
-		flows = append(flows, f)
-		if p.translates(f) {
-			translated[f.Orig.Dst] = true
-		}
-	}
-	seen := *p
-	seen.facts.Translated = translated
-	var decisions []Decision
-	for _, f := range flows {
-		if d := seen.Decide(f); d.Verdict != Foreign {
-			decisions = append(decisions, d)
-		}
-	}
-	slices.SortFunc(decisions, func(a, b Decision) int {
-		return cmp.Or(a.Flow.Orig.Dst.Compare(b.Flow.Orig.Dst), a.Flow.Orig.Src.Compare(b.Flow.Orig.Src))
-	})
-	return decisions, nil
 }

@@ -54,14 +54,16 @@ func kubeDNS(pods ...string) *ctguard.Snapshot {
 	}}}
 }
 
-// The tests sleep 7 s past a multiple of 30 s, so that the next step does not coincide
-// with a periodic sweep.
+// resync is the default interval between periodic sweeps. The tests sleep for odd times, such as
+// 67 s, so that the next step coincides with neither a sweep nor a refresh of the settings.
+const resync = 5 * time.Minute
 
 // fixture is a guard with an in-memory table.
 type fixture struct {
 	t     *testing.T
 	table *ctguardtest.Table
 	guard *ctguard.Guard
+	dumps int // as of the last wantDumps
 
 	mu     sync.Mutex
 	purges []string // client port, reason and trigger
@@ -122,6 +124,25 @@ func (l *fixture) add(fs ...ctguard.Flow) {
 	}
 }
 
+// expire removes an entry, as its timeout would.
+func (l *fixture) expire(f ctguard.Flow) {
+	l.t.Helper()
+	if existed, err := l.table.Delete(l.t.Context(), f); !existed {
+		l.t.Fatalf("no entry %v: %v", f, err)
+	}
+}
+
+// wantDumps checks the number of dumps since the last call.
+func (l *fixture) wantDumps(want int) {
+	l.t.Helper()
+	synctest.Wait()
+	total := l.table.Requests().Dumps
+	if got := total - l.dumps; got != want {
+		l.t.Errorf("%d dumps, want %d", got, want)
+	}
+	l.dumps = total
+}
+
 // wantPurges checks and clears the reported purges.
 func (l *fixture) wantPurges(want ...string) {
 	l.t.Helper()
@@ -158,18 +179,18 @@ func TestPurgesAtOnce(t *testing.T) {
 	}{
 		{"seen by a sweep", func(l *fixture) {
 			l.table.Set(flow(1, vip, podA))
-			time.Sleep(65 * time.Second)
+			time.Sleep(resync + 7*time.Second)
 		}, 0},
 		{"not known", func(l *fixture) {
 			time.Sleep(65 * time.Second)
 			l.table.Set(flow(1, vip, podA))
-		}, walk},
+		}, walk + walk/10},
 		{"too short-lived for the flow cache", func(l *fixture) {
 			f := flow(1, vip, podA)
 			f.Assured = false
 			l.table.Set(f)
 			time.Sleep(65 * time.Second)
-		}, walk},
+		}, walk + walk/10},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -16,12 +16,11 @@ type localState struct {
 
 	answeredAt time.Time // when an endpoint last answered a probe
 
-	flowSeen   bool                    // a flow to any frontend has been seen
-	translated map[netip.AddrPort]bool // frontends with at least one DNATed flow
+	untranslatedSeen bool                    // a flow to some frontend was not DNATed
+	translated       map[netip.AddrPort]bool // frontends with at least one DNATed flow
 
 	zones    []uint16
-	timeouts Timeouts
-	ipvs     bool
+	settings Settings
 }
 
 // update stores a snapshot and reports whether it differs from the previous one.
@@ -52,17 +51,15 @@ func (l *localState) update(s *Snapshot, now time.Time) bool {
 	return true
 }
 
-// expireRemoved drops expired records of removed endpoints and reports whether there were
-// any.
-func (l *localState) expireRemoved(now time.Time) bool {
-	before, ttl := len(l.endpoints), removedTTLWithoutProbes
+// expireRemoved drops expired records of removed endpoints.
+func (l *localState) expireRemoved(now time.Time) {
+	ttl := removedTTLWithoutProbes
 	if now.Sub(l.answeredAt) < removedTTLWithoutProbes {
 		ttl = removedTTL
 	}
 	maps.DeleteFunc(l.endpoints, func(_ netip.AddrPort, e *endpointRecord) bool {
 		return e.phase == phaseStopped && now.Sub(e.servedAt) > ttl
 	})
-	return len(l.endpoints) < before
 }
 
 // record returns an endpoint's record, creating it if necessary.
@@ -81,11 +78,11 @@ func (l *localState) policy() *Policy {
 		return nil
 	}
 	facts := Facts{
-		Timeouts:     l.timeouts,
+		Timeouts:     l.settings.Timeouts,
 		Zones:        l.zones,
 		Translated:   maps.Clone(l.translated),
 		Unresponsive: make(map[netip.AddrPort]bool),
-		IPVS:         l.ipvs,
+		IPVS:         l.settings.IPVS,
 	}
 	if l.probes {
 		facts.Known = make(map[netip.AddrPort]bool)
@@ -99,20 +96,4 @@ func (l *localState) policy() *Policy {
 		}
 	}
 	return NewPolicy(*l.snapshot, facts)
-}
-
-// state derives the guard's State from the latest snapshot and sweep.
-func (l *localState) state(p *Policy) State {
-	switch {
-	case len(p.frontends) == 0:
-		return NoService
-	case l.ipvs:
-		return IPVS
-	case len(l.translated) > 0:
-		return Guarding
-	case l.flowSeen:
-		return NoDNAT
-	default:
-		return NoFlows
-	}
 }

@@ -1,6 +1,7 @@
 package ctguard
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -115,7 +116,7 @@ func ready(e Endpoint) bool   { return e.Serving && !e.Terminating }
 // Decide classifies a flow.
 func (p *Policy) Decide(f Flow) Decision {
 	r := p.reason(f)
-	d := Decision{Flow: f, Verdict: r.Verdict(), Reason: r}
+	d := Decision{Flow: f, Verdict: r.Verdict(), Reason: r, Idle: p.facts.Timeouts.Idle(f)}
 	if t := p.frontends[f.Orig.Dst]; t != nil {
 		d.Frontend = t.frontend
 	}
@@ -206,4 +207,36 @@ func (p *Policy) ports() []uint16 {
 	}
 	slices.Sort(ports)
 	return slices.Compact(ports)
+}
+
+// needsSweep reports whether a flow can be stale under p that was not under old. Adding a
+// replica, for example, needs no sweep. It compares the verdicts on sample flows to every
+// endpoint that either policy could treat specially, so it does not repeat the rules.
+func (p *Policy) needsSweep(old *Policy) bool {
+	for frontend, t := range p.frontends {
+		before := old.frontends[frontend]
+		if before == nil {
+			return true
+		}
+		endpoints := []netip.AddrPort{frontend} // stands for untranslated flows
+		endpoints = slices.AppendSeq(endpoints, maps.Keys(t.endpoints))
+		endpoints = slices.AppendSeq(endpoints, maps.Keys(before.endpoints))
+		endpoints = slices.AppendSeq(endpoints, maps.Keys(p.facts.Unresponsive))
+		for _, endpoint := range endpoints {
+			for _, f := range p.sampleFlows(frontend, endpoint) {
+				if p.Decide(f).Verdict == Stale && old.Decide(f).Verdict != Stale {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// sampleFlows returns an idle and a busy flow from frontend to endpoint.
+func (p *Policy) sampleFlows(frontend, endpoint netip.AddrPort) []Flow {
+	idle := Flow{Proto: unix.IPPROTO_UDP, Orig: Tuple{Dst: frontend}, Reply: Tuple{Src: endpoint}}
+	busy := idle
+	busy.Remaining = p.facts.Timeouts.Stream
+	return []Flow{idle, busy}
 }

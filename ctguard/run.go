@@ -2,12 +2,35 @@ package ctguard
 
 import (
 	"context"
-	"errors"
-	"net"
+	"net/netip"
 	"slices"
-	"sync/atomic"
 	"time"
 )
+
+// refreshInterval is how often the host's settings are read and removed endpoints expire.
+const refreshInterval = 10 * time.Second
+
+// mode is how the guard learns of flows.
+type mode uint8
+
+const (
+	modeInactive mode = iota // not at all, since it could delete none
+	modePolling              // from sweeps alone
+	modeWatching             // from sweeps, and from events in between
+)
+
+// mode derives the current mode. The caller holds g.mu.
+func (g *Guard) mode() mode {
+	p := g.policy.Load()
+	switch {
+	case p == nil, len(p.frontends) == 0, g.local.settings.IPVS, g.cfg.Passive:
+		return modeInactive
+	case g.cfg.Events == nil, g.local.settings.NoEvents:
+		return modePolling
+	default:
+		return modeWatching
+	}
+}
 
 // Run reconciles the table until ctx is canceled, and then returns nil. It must be
 // called only once.
@@ -15,62 +38,110 @@ import (
 // Sweeps run one at a time in a separate goroutine. On a large table they take hundreds
 // of milliseconds, and cached flows must be deleted without that delay.
 func (g *Guard) Run(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
 	defer g.tasks.Wait()
-	defer cancel()
-	if g.cfg.Prober != nil {
-		g.mu.Lock()
-		g.local.probes = true
-		g.policy.Store(g.local.policy())
-		g.mu.Unlock()
-	}
-	timer := time.NewTimer(g.cfg.Resync)
-	timer.Stop() // nothing to do before the first snapshot
-	defer timer.Stop()
-	sweeping, done := false, make(chan bool, 1)
+	defer g.unsubscribe()
+
+	g.mu.Lock()
+	g.local.probes = g.cfg.Prober != nil
+	g.mu.Unlock()
+	g.refresh()
+	refresh := time.NewTicker(refreshInterval)
+	defer refresh.Stop()
+
+	var swept <-chan struct{} // nil unless a sweep is in progress
 	for {
+		m := g.processPending(ctx)
+		if m != modeWatching {
+			g.unsubscribe()
+		}
+		// Until the first sweep has ended, an active guard would report that there are no flows.
+		if m == modeInactive || !g.schedule.ended.IsZero() {
+			g.publishState()
+		}
+
+		var due <-chan time.Time
+		if m != modeInactive && swept == nil {
+			if wait := time.Until(g.schedule.next(m)); wait > 0 {
+				due = time.After(wait)
+			} else {
+				swept = g.startSweep(ctx, m)
+			}
+		}
+
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-g.wake:
-			g.processPending(ctx)
-		case <-timer.C:
-			sweeping = true
-			g.schedule.begin(time.Now())
-			g.tasks.Go(func() { done <- g.sweep(ctx) })
-		case followUp := <-done:
-			sweeping = false
-			g.schedule.end(time.Now(), followUp)
-		}
-		if !sweeping {
-			now := time.Now()
-			timer.Reset(g.schedule.next(now).Sub(now))
+		case <-due:
+		case <-refresh.C:
+			g.refresh()
+		case <-swept:
+			swept = nil
+			g.schedule.end(time.Now())
 		}
 	}
 }
 
-// processPending starts probes, deletes cached flows that became stale, and schedules
-// sweeps.
-func (g *Guard) processPending(ctx context.Context) {
+// refresh reads the host's settings and drops expired records. If the settings cannot be read,
+// the previous ones remain.
+func (g *Guard) refresh() {
+	settings, err := g.readSettings()
+	if err != nil {
+		g.recordError(OpHost, err)
+	}
+
 	g.mu.Lock()
-	todo, changedAt := g.pending, g.changedAt
-	g.pending = pending{}
+	defer g.mu.Unlock()
+	if err == nil && settings != g.local.settings {
+		g.local.settings = settings
+		g.pending.changed = true
+	}
+	g.local.expireRemoved(time.Now())
+	g.policy.Store(g.local.policy())
+}
+
+func (g *Guard) readSettings() (Settings, error) {
+	if g.cfg.Host == nil {
+		return Settings{}, nil
+	}
+	return g.cfg.Host.Settings()
+}
+
+// processPending starts probes, schedules sweeps, and deletes cached flows that became stale.
+// It returns the current mode.
+func (g *Guard) processPending(ctx context.Context) mode {
+	g.mu.Lock()
 	g.startProbers(ctx)
+	g.schedule.add(g.pending, time.Now())
 	var stale []Decision
-	if todo.changed {
+	if g.pending.changed {
 		stale = g.takeStale()
 	}
+	g.pending = triggers{}
+	changedAt := g.changedAt
+	m := g.mode()
+	if m == modeInactive { // no sweep will replace these
+		g.cache = nil
+		g.changedAt = time.Time{}
+		clear(g.stats.Flows)
+	}
 	g.mu.Unlock()
-	g.schedule.add(todo, time.Now())
 
-	if n := g.deleteStale(ctx, stale, false); n > 0 {
+	var deleted uint64
+	for _, d := range stale {
+		if g.deleteStale(ctx, d, false) {
+			deleted++
+		}
+	}
+	if deleted > 0 {
 		g.mu.Lock()
-		g.stats.DeletedFromCache += uint64(n)
+		g.stats.DeletedFromCache += deleted
 		if !changedAt.IsZero() { // otherwise a sweep records the latency
 			g.stats.PurgeLatency.Observe(time.Since(changedAt))
 		}
 		g.mu.Unlock()
 	}
+	return m
 }
 
 // takeStale removes and returns the cached flows whose endpoint is gone. Other reasons,
@@ -88,79 +159,42 @@ func (g *Guard) takeStale() (stale []Decision) {
 	return stale
 }
 
-// eventStream is an active subscription.
-type eventStream struct {
-	Subscription
-	ports  []uint16
-	broken atomic.Bool // it failed and must be replaced
-}
+// classify decides on a flow from a sweep or an event, and starts the probes and sweeps that
+// the flow calls for.
+func (g *Guard) classify(f Flow) Decision {
+	if d := g.policy.Load().Decide(f); d.Verdict == Foreign {
+		return d // most of the table, so it avoids the lock
+	}
 
-// subscribe ensures that there is a working subscription for the ports.
-func (g *Guard) subscribe(ctx context.Context, ports []uint16) {
-	old := g.events
-	if g.cfg.Events == nil || len(ports) == 0 || old != nil && !old.broken.Load() && slices.Equal(old.ports, ports) {
-		return
-	}
-	sub, err := g.cfg.Events.Subscribe(ports)
-	if err != nil {
-		g.retryAfterError(OpSubscribe, err)
-		return
-	}
-	// Close the old subscription only now, so that no event is missed.
-	if old != nil {
-		_ = old.Close()
-	}
-	l := &eventStream{Subscription: sub, ports: ports}
-	g.events = l
-	context.AfterFunc(ctx, func() { _ = l.Close() })
-	g.tasks.Go(func() { g.readEvents(ctx, l) })
-}
-
-// readEvents handles new flows until the subscription ends.
-func (g *Guard) readEvents(ctx context.Context, l *eventStream) {
-	for {
-		f, err := l.Next()
-		switch {
-		case err == nil:
-			g.handleNewFlow(ctx, f)
-		case errors.Is(err, ErrEventsLost):
-			// The kernel reports an overflow once but keeps dropping events until the queue
-			// is drained, so a second sweep must follow.
-			g.mu.Lock()
-			g.pending.sweep, g.pending.followUp = true, true
-			g.mu.Unlock()
-			g.wakeRun()
-		case errors.Is(err, net.ErrClosed):
-			return
-		default:
-			l.broken.Store(true)
-			g.retryAfterError(OpEvents, err)
-			return
-		}
-	}
-}
-
-// handleNewFlow classifies a new flow and deletes it if it is stale.
-func (g *Guard) handleNewFlow(ctx context.Context, f Flow) {
 	g.mu.Lock()
+	defer g.mu.Unlock()
 	p := g.policy.Load()
 	d := p.Decide(f)
-	if d.Verdict == Foreign {
-		g.mu.Unlock()
-		return
-	}
-	g.local.flowSeen = true
 	if p.needsProbe(d) {
 		g.noteUnknown(f)
 	}
 	if p.translates(f) {
 		g.noteTranslated(f.Orig.Dst)
+	} else {
+		g.local.untranslatedSeen = true
 	}
-	if d.Verdict == Stale {
-		g.stats.Recreated++
+	if d.Reason == TerminatingBusy {
+		g.pending.followUp = true
+		g.wakeRun()
 	}
-	g.mu.Unlock()
-	if d.Verdict == Stale {
-		g.deleteStale(ctx, []Decision{d}, true)
+	return d
+}
+
+// noteTranslated records that netfilter DNATs the frontend on this node. That makes
+// untranslated flows to it stale. The caller holds g.mu.
+func (g *Guard) noteTranslated(frontend netip.AddrPort) {
+	if g.local.translated[frontend] {
+		return
 	}
+	g.local.translated[frontend] = true
+	g.policy.Store(g.local.policy())
+	if g.local.untranslatedSeen {
+		g.pending.changed = true
+	}
+	g.wakeRun()
 }

@@ -15,53 +15,58 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 )
 
-// TestLaggingRules covers the race with kube-proxy, whose outdated rules recreate the
-// deleted flow.
+// TestLaggingRules covers the race with kube-proxy, whose outdated rules send new flows to a dead
+// pod. The client keeps its port, and queries every 200 ms.
 func TestLaggingRules(t *testing.T) {
+	const interval = 200 * time.Millisecond
 	for _, tt := range []struct {
-		name   string
-		events bool
-		within time.Duration // from the rule update until the client reaches a live endpoint
+		name       string
+		noEvents   bool
+		firstQuery time.Duration // after the pod's removal
+		lag        time.Duration // of the rules
+		within     time.Duration // from the rule update until the client reaches a live endpoint
 	}{
-		{"events", true, 0},
-		{"sweeps alone", false, 6 * time.Second}, // the sweep at 10 s
+		{name: "short lag", lag: 4 * time.Second},
+		{name: "long lag", lag: 2 * time.Minute},
+		{name: "late client", firstQuery: time.Minute, lag: 2 * time.Minute},
+		{name: "short lag without events", noEvents: true, lag: 4 * time.Second, within: 5 * time.Second},
+		{name: "long lag without events", noEvents: true, lag: 2 * time.Minute, within: 30 * time.Second},
+		{
+			name: "late client without events", noEvents: true,
+			firstQuery: time.Minute, lag: 2 * time.Minute, within: 30 * time.Second,
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				table := &ctguardtest.Table{}
-				l := start(t, table, func(c *ctguard.Config) {
-					if !tt.events {
-						c.Events = nil
-					}
-				})
-				l.add(flow(1, vip, podA))
+				table.SetHost(ctguard.Settings{NoEvents: tt.noEvents})
+				p := newProber(podA, podB)
+				l := start(t, table, withProber(p))
 				l.guard.Update(kubeDNS(podA, podB))
-				time.Sleep(67 * time.Second)
+				time.Sleep(3607 * time.Second)
 
-				// The client queries every 200 ms, and the rules lag by 4 s.
-				rules := podA
-				roundTrip := func() string {
-					for _, f := range table.All() {
-						return f.Reply.Src.String()
+				// query returns the endpoint that a query reaches.
+				query := func(rules string) string {
+					synctest.Wait()
+					if flows := table.All(); len(flows) > 0 {
+						return flows[0].Reply.Src.String()
 					}
 					l.add(flow(1, vip, rules))
 					return rules
 				}
+				p.set(podA, false)
 				l.guard.Update(kubeDNS(podB))
-				var recovered time.Duration
-				for began := time.Now(); time.Since(began) < 15*time.Second; time.Sleep(200 * time.Millisecond) {
-					if time.Since(began) >= 4*time.Second {
-						rules = podB
-					}
-					synctest.Wait()
-					if roundTrip() == podB && recovered == 0 {
-						recovered = time.Since(began) - 4*time.Second
+				time.Sleep(tt.firstQuery)
+				for range (tt.lag - tt.firstQuery) / interval {
+					query(podA)
+					time.Sleep(interval)
+				}
+				for updated := time.Now(); query(podB) != podB; time.Sleep(interval) {
+					if pinned := time.Since(updated); pinned >= tt.within {
+						t.Fatalf("still pinned %v after the rules changed", pinned)
 					}
 				}
-				if recovered > tt.within+400*time.Millisecond || recovered < 0 {
-					t.Errorf("recovered %v after the rules changed", recovered)
-				}
-				if got := l.guard.Stats().Recreated; (got > 10) != tt.events {
+				if got := l.guard.Stats().Recreated; (got > 10) == tt.noEvents {
 					t.Errorf("%d flows counted as recreated", got)
 				}
 			})
@@ -191,7 +196,6 @@ func TestFailures(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				reported := 0
 				l := start(t, &ctguardtest.Table{DumpTime: time.Millisecond}, func(c *ctguard.Config) {
-					c.Events = nil
 					c.OnError = func(is ctguard.Op, err error) {
 						if is == op && errors.Is(err, unix.EBUSY) {
 							reported++
@@ -200,7 +204,7 @@ func TestFailures(t *testing.T) {
 				})
 				l.guard.Update(kubeDNS(podA, podB))
 				time.Sleep(3607 * time.Second)
-				l.add(flow(1, vip, podA))
+				l.table.Set(flow(1, vip, podA))
 				errs := make([]error, 3)
 				for i := range errs {
 					errs[i] = unix.EBUSY
@@ -221,8 +225,9 @@ func TestFailures(t *testing.T) {
 // TestHostFails checks that the previous settings are kept after an error.
 func TestHostFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := start(t, &ctguardtest.Table{}, nil)
-		l.table.SetHost(ctguard.Timeouts{Unreplied: 10 * time.Second, Stream: 20 * time.Second}, false)
+		table := &ctguardtest.Table{}
+		table.SetHost(ctguard.Settings{Timeouts: ctguard.Timeouts{Unreplied: 10 * time.Second, Stream: 20 * time.Second}})
+		l := start(t, table, nil)
 		busy := flow(1, vip, podA)
 		busy.Remaining = 19 * time.Second
 		l.add(busy)
@@ -236,4 +241,69 @@ func TestHostFails(t *testing.T) {
 			t.Error("no error counted")
 		}
 	})
+}
+
+// A guard that would delete nothing costs nothing, but still classifies flows on demand.
+func TestInactive(t *testing.T) {
+	for state, want := range map[ctguard.State][]ctguard.Reason{
+		ctguard.Passive: {ctguard.EndpointGone, ctguard.EndpointUnknown},
+		ctguard.IPVS:    {ctguard.IPVSDeferred, ctguard.IPVSDeferred},
+	} {
+		t.Run(state.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				table := &ctguardtest.Table{}
+				table.SetHost(ctguard.Settings{IPVS: state == ctguard.IPVS})
+				l := start(t, table, func(c *ctguard.Config) {
+					c.Passive = state == ctguard.Passive
+					c.Prober = newProber(podB, podC)
+				})
+				l.add(flow(1, vip, podA), flow(2, vip, podC))
+				l.guard.Update(kubeDNS(podA, podB, podC))
+				time.Sleep(7 * time.Second)
+				l.guard.Update(kubeDNS(podB))
+				time.Sleep(607 * time.Second)
+				if r := table.Requests(); r != (ctguardtest.Requests{}) {
+					t.Errorf("unexpected table operations: %+v", r)
+				}
+				if got := l.guard.Stats().State; got != state {
+					t.Errorf("state %v", got)
+				}
+
+				// Both removed endpoints have expired, and only podC answers probes.
+				flows, err := l.guard.Flows(t.Context())
+				var got []ctguard.Reason
+				for _, f := range flows {
+					got = append(got, f.Reason)
+				}
+				if !slices.Equal(got, want) {
+					t.Errorf("Flows = %v, %v; want %v", got, err, want)
+				}
+				l.wantDumps(1)
+			})
+		})
+	}
+}
+
+// Settings that rule out events take effect without a restart, and so does their reversal.
+func TestSettingsChange(t *testing.T) {
+	for name, settings := range map[string]ctguard.Settings{"IPVS": {IPVS: true}, "no events": {NoEvents: true}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := start(t, &ctguardtest.Table{}, nil)
+				l.guard.Update(kubeDNS(podB))
+				time.Sleep(7 * time.Second)
+				l.table.SetHost(settings)
+				time.Sleep(10 * time.Second)
+				if n := l.table.Subscribers(); n != 0 {
+					t.Errorf("%d subscriptions remain", n)
+				}
+
+				l.add(flow(1, vip, podA))
+				l.table.SetHost(ctguard.Settings{})
+				time.Sleep(10 * time.Second)
+				l.add(flow(2, vip, podA))
+				l.wantPurges("1 endpoint_gone", "2 endpoint_gone event")
+			})
+		})
+	}
 }

@@ -2,79 +2,112 @@ package ctguard
 
 import "time"
 
-// sweepsAfterChange returns the delays of the sweeps that follow a change. kube-proxy
-// takes up to a second (minSyncPeriod) to update its rules, and much longer in large
-// clusters. Until then deleted flows can be recreated, which the later sweeps clean up.
-func sweepsAfterChange() [5]time.Duration {
-	return [...]time.Duration{0, time.Second, 3 * time.Second, 10 * time.Second, 30 * time.Second}
-}
-
+// A sweep takes from 10 ms to seconds, depending on the table's size and the node's load. The
+// limits on sweeping are therefore multiples of the last sweep's duration.
 const (
-	// followUpDelay is the delay before the next sweep after a failure, or while flows to
-	// terminating endpoints have yet to become idle.
-	followUpDelay = 2 * time.Second
+	// A change delays its sweep by a tenth of a sweep, up to maxCoalesceDelay. The two
+	// EndpointSlices of a dual-stack Service then usually share one.
+	coalesceDivisor  = 10
+	maxCoalesceDelay = 50 * time.Millisecond
 
-	// followUpShare limits these sweeps to 1/20 of a CPU on a large table.
-	followUpShare = 20
+	// While sweeps keep being requested, as in a large rollout, the pause between them grows from
+	// 0 to maxBackoff sweeps. That limits them to a fifth of a CPU.
+	maxBackoff = 4
+
+	// A follow-up waits for followUpPause sweeps, which limits follow-ups to about 5% of a CPU.
+	followUpPause    = 20
+	minFollowUpDelay = 2 * time.Second
 )
+
+// Without events, only sweeps find the flows that kube-proxy's outdated rules recreate. They run
+// about 1, 3, 9 and 27 s after a change, and then every maxPollInterval until maxProxyLag.
+const (
+	minPollInterval = time.Second // kube-proxy's default minSyncPeriod
+	maxPollInterval = 30 * time.Second
+	maxProxyLag     = 5 * time.Minute
+)
+
+// triggers are the reasons for a sweep before the next periodic one.
+type triggers struct {
+	changed    bool // existing flows may have become stale
+	eventsLost bool // new flows were missed
+	followUp   bool // an operation failed, or a flow will become stale with time
+}
 
 // schedule computes the time of the next sweep.
 type schedule struct {
 	resync time.Duration
 
-	changed  time.Time // the last change
-	step     int       // index into sweepsAfterChange, if changed is set
-	soon     bool      // a sweep is wanted as soon as possible
-	followUp bool      // a follow-up sweep is needed
+	requestedAt time.Time // the oldest change or loss of events since the last sweep began, or zero
+	changedAt   time.Time // the latest change
+	eventsLost  bool
+	followUp    bool
 
 	began, ended time.Time // the last sweep
+	backoff      int       // the pause after it, in multiples of its duration
 }
 
-// add merges pending work. A change restarts the series of sweeps.
-func (s *schedule) add(p pending, now time.Time) {
-	if p.changed {
-		s.changed, s.step = now, 0
+// add records triggers.
+func (s *schedule) add(t triggers, now time.Time) {
+	if t.changed {
+		s.changedAt = now
 	}
-	s.soon = s.soon || p.sweep
-	s.followUp = s.followUp || p.followUp
+	if (t.changed || t.eventsLost) && s.requestedAt.IsZero() {
+		s.requestedAt = now
+	}
+	s.eventsLost = s.eventsLost || t.eventsLost
+	s.followUp = s.followUp || t.followUp
 }
 
-// begin records the beginning of a sweep.
+// begin records the beginning of a sweep, which covers all triggers so far.
 func (s *schedule) begin(now time.Time) {
-	s.began = now
-	s.followUp = s.followUp && s.soon // an immediate sweep does not count as the follow-up
-	s.soon = false
-	after := sweepsAfterChange()
-	for s.step < len(after) && !s.changed.Add(after[s.step]).After(now) {
-		s.step++
+	if rested := now.Sub(s.ended) > 2*maxBackoff*s.duration(); rested {
+		s.backoff = 0
+	} else {
+		s.backoff = min(s.backoff+1, maxBackoff)
 	}
+	s.began = now
+	s.requestedAt = time.Time{}
+
+	// The kernel reports an overflow once, but keeps dropping events until the queue is drained.
+	// A second sweep must find those flows.
+	s.followUp = s.eventsLost
+	s.eventsLost = false
 }
 
 // end records the end of a sweep.
-func (s *schedule) end(now time.Time, followUp bool) {
-	s.ended, s.followUp = now, s.followUp || followUp
-}
+func (s *schedule) end(now time.Time) { s.ended = now }
 
-// next returns the time of the next sweep. It limits the duty cycle to 80%.
-func (s *schedule) next(now time.Time) time.Time {
-	took := s.ended.Sub(s.began)
-	at := s.began.Add(s.resync)
-	earlier := func(t time.Time) {
-		if t.Before(at) {
-			at = t
-		}
-	}
-	if after := sweepsAfterChange(); s.step < len(after) && !s.changed.IsZero() {
-		earlier(s.changed.Add(after[s.step]))
+// duration returns how long the last sweep took. It must not be called during a sweep.
+func (s *schedule) duration() time.Duration { return s.ended.Sub(s.began) }
+
+// next returns the time of the next sweep, which may be in the past.
+func (s *schedule) next(m mode) time.Time {
+	took := s.duration()
+	due := s.began.Add(s.resync)
+	if !s.requestedAt.IsZero() {
+		delay := min(took/coalesceDivisor, maxCoalesceDelay)
+		due = earlier(due, s.requestedAt.Add(delay))
 	}
 	if s.followUp {
-		earlier(s.ended.Add(max(followUpDelay, followUpShare*took)))
+		delay := max(followUpPause*took, minFollowUpDelay)
+		due = earlier(due, s.ended.Add(delay))
 	}
-	if s.soon {
-		earlier(now)
+	if lag := s.began.Sub(s.changedAt); m == modePolling && lag < maxProxyLag {
+		interval := min(max(2*lag, minPollInterval), maxPollInterval)
+		due = earlier(due, s.began.Add(interval))
 	}
-	if free := s.ended.Add(took / 4); at.Before(free) {
-		at = free
+
+	notBefore := s.ended.Add(time.Duration(s.backoff) * took)
+	if due.Before(notBefore) {
+		return notBefore
 	}
-	return at
+	return due
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
 }

@@ -23,6 +23,9 @@ const (
 	// conntrack entries would not help.
 	IPVS
 
+	// Passive: sweeps and events are turned off by [Config].Passive.
+	Passive
+
 	// Guarding: there are translated flows to guard.
 	Guarding
 )
@@ -31,7 +34,7 @@ const (
 func (s State) String() string {
 	return [...]string{
 		Waiting: "waiting", NoService: "no_service", NoFlows: "no_flows",
-		NoDNAT: "no_dnat", IPVS: "ipvs", Guarding: "guarding",
+		NoDNAT: "no_dnat", IPVS: "ipvs", Passive: "passive", Guarding: "guarding",
 	}[s]
 }
 
@@ -48,7 +51,45 @@ func (s State) Message() string {
 		return "the guard has seen no translated flow to a watched Service: nothing is deleted"
 	case IPVS:
 		return "the guard is inactive: IPVS uses its own connection table (see net.ipv4.vs.expire_nodest_conn)"
+	case Passive:
+		return "the guard is passive: it reads the conntrack table only on demand, and deletes nothing"
 	default:
 		return "the guard is monitoring conntrack entries of the watched Services"
+	}
+}
+
+// state derives the guard's State. The caller holds g.mu.
+func (g *Guard) state() State {
+	p := g.policy.Load()
+	switch {
+	case p == nil:
+		return Waiting
+	case len(p.frontends) == 0:
+		return NoService
+	case g.local.settings.IPVS:
+		return IPVS
+	case g.cfg.Passive:
+		return Passive
+	case len(g.local.translated) > 0:
+		return Guarding
+	case g.local.untranslatedSeen:
+		return NoDNAT
+	default:
+		return NoFlows
+	}
+}
+
+// publishState updates the state in [Stats], and calls OnState if it has changed.
+func (g *Guard) publishState() {
+	g.mu.Lock()
+	state := g.state()
+	changed := state != g.stats.State
+	g.stats.State = state
+	g.mu.Unlock()
+
+	if changed && g.cfg.OnState != nil {
+		g.callbacks.Lock()
+		defer g.callbacks.Unlock()
+		g.cfg.OnState(state)
 	}
 }

@@ -17,10 +17,9 @@ type Table interface {
 	// particular order. An error ends the sequence; flows may then be missing or duplicated.
 	Flows(ctx context.Context) iter.Seq2[Flow, error]
 
-	// Delete removes flows by reply tuple and zone. It is not an error if a flow no
-	// longer exists or now points to another endpoint. removed[i] reports whether
-	// flows[i] was deleted. Some flows may be deleted despite an error.
-	Delete(ctx context.Context, flows []Flow) (removed []bool, err error)
+	// Delete removes the entry with f's reply tuple and zone, and reports whether there was
+	// one. It is not an error if the flow has expired or now points to another endpoint.
+	Delete(ctx context.Context, f Flow) (deleted bool, err error)
 }
 
 // Events is a source of conntrack events.
@@ -40,8 +39,21 @@ type Subscription interface {
 	Close() error
 }
 
-// Host provides the node settings that the policy depends on.
+// Host provides the node's settings.
 type Host interface {
-	// Settings returns the kernel's UDP timeouts, and whether kube-proxy uses IPVS.
-	Settings() (t Timeouts, ipvs bool, err error)
+	// Settings reads the current settings. It is called every 10 s.
+	Settings() (Settings, error)
+}
+
+// Settings are the parts of a node's configuration that the guard depends on. The zero value
+// describes a node with the kernel's defaults.
+type Settings struct {
+	// Timeouts are the kernel's; zero means [DefaultTimeouts].
+	Timeouts Timeouts
+
+	// IPVS is set if kube-proxy runs in IPVS mode.
+	IPVS bool
+
+	// NoEvents is set if the kernel sends no conntrack events. Subscribing succeeds even then.
+	NoEvents bool
 }

@@ -212,8 +212,26 @@ func TestTerminatingEndpointThatAnswers(t *testing.T) {
 		time.Sleep(3607 * time.Second)
 		before := l.table.Requests().Dumps
 		time.Sleep(607 * time.Second)
-		if n := l.table.Requests().Dumps - before; n > 20 {
+		if n := l.table.Requests().Dumps - before; n > 2 {
 			t.Errorf("%d dumps in 10 minutes", n)
 		}
+	})
+}
+
+// A flow that outdated rules create after the sweep is followed up too.
+func TestNewFlowToTerminatingEndpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := start(t, &ctguardtest.Table{}, withProber(newProber(podA, podB)))
+		l.guard.Update(kubeDNS("-"+podA, podB))
+		time.Sleep(time.Second)
+		f := flow(1, vip, podA)
+		l.add(f)
+		time.Sleep(4 * time.Second)
+		l.wantPurges()
+
+		f.Remaining -= 4 * time.Second
+		l.table.Set(f)
+		time.Sleep(2 * time.Second)
+		l.wantPurges("1 terminating_idle")
 	})
 }

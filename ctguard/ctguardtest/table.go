@@ -33,10 +33,6 @@ type Requests struct {
 //
 // Entries do not expire and have whatever remaining time they were added with.
 type Table struct {
-	// OnDelete, if set, is called for each removed flow with no lock held. Tests use it
-	// to simulate the client's next packet.
-	OnDelete func(ctguard.Flow)
-
 	// DumpTime is how long each dump takes.
 	DumpTime time.Duration
 
@@ -45,8 +41,7 @@ type Table struct {
 	subs     map[*subscription]bool
 	requests Requests
 	fail     map[ctguard.Op][]error
-	timeouts ctguard.Timeouts
-	ipvs     bool
+	settings ctguard.Settings
 }
 
 // key identifies an entry as the kernel does: by tuple and zone.
@@ -92,7 +87,7 @@ func (t *Table) announce(f ctguard.Flow) {
 	}
 	t.flows[replyKey(f)] = f
 	for s := range t.subs {
-		if slices.Contains(s.ports, f.Orig.Dst.Port()) {
+		if !t.settings.NoEvents && slices.Contains(s.ports, f.Orig.Dst.Port()) {
 			s.push(f, nil)
 		}
 	}
@@ -128,6 +123,13 @@ func (t *Table) Requests() Requests {
 	return t.requests
 }
 
+// Subscribers returns the number of open subscriptions.
+func (t *Table) Subscribers() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.subs)
+}
+
 // Fail queues errors for the next operations of a kind. A failing dump first yields
 // half of its entries. Errors for [ctguard.OpEvents] go to the current subscribers.
 func (t *Table) Fail(op ctguard.Op, errs ...error) {
@@ -157,10 +159,10 @@ func (t *Table) failure(op ctguard.Op) error {
 }
 
 // SetHost sets the values that Settings returns.
-func (t *Table) SetHost(timeouts ctguard.Timeouts, ipvs bool) {
+func (t *Table) SetHost(s ctguard.Settings) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.timeouts, t.ipvs = timeouts, ipvs
+	t.settings = s
 }
 
 // Flows implements [ctguard.Table].
@@ -201,40 +203,25 @@ func (t *Table) walk() ([]ctguard.Flow, error) {
 }
 
 // Delete implements [ctguard.Table].
-func (t *Table) Delete(_ context.Context, flows []ctguard.Flow) ([]bool, error) {
-	removed := make([]bool, len(flows))
-	var gone []ctguard.Flow
+func (t *Table) Delete(_ context.Context, f ctguard.Flow) (bool, error) {
 	t.mu.Lock()
-	t.requests.Deletes += len(flows)
-	err := t.failure(ctguard.OpDelete)
-	if err == nil {
-		for i, f := range flows {
-			k := replyKey(f)
-			if o, ok := t.flows[k]; ok {
-				delete(t.flows, k)
-				removed[i] = true
-				gone = append(gone, o)
-			}
-		}
+	defer t.mu.Unlock()
+	t.requests.Deletes++
+	if err := t.failure(ctguard.OpDelete); err != nil {
+		return false, err
 	}
-	t.mu.Unlock()
-	t.deleted(gone)
-	return removed, err
-}
-
-func (t *Table) deleted(gone []ctguard.Flow) {
-	if t.OnDelete != nil {
-		for _, f := range gone {
-			t.OnDelete(f)
-		}
-	}
+	_, existed := t.flows[replyKey(f)]
+	delete(t.flows, replyKey(f))
+	return existed, nil
 }
 
 // Settings implements [ctguard.Host].
-func (t *Table) Settings() (ctguard.Timeouts, bool, error) {
+func (t *Table) Settings() (ctguard.Settings, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return cmp.Or(t.timeouts, ctguard.DefaultTimeouts()), t.ipvs, t.failure(ctguard.OpHost)
+	s := t.settings
+	s.Timeouts = cmp.Or(s.Timeouts, ctguard.DefaultTimeouts())
+	return s, t.failure(ctguard.OpHost)
 }
 
 // Subscribe implements [ctguard.Events].

@@ -65,7 +65,7 @@ func benchSweep(b *testing.B, n *namespace, own int) {
 			before := cpuTime(w.who)
 			w.run()
 			cpu[w.name] = append(cpu[w.name], float64(cpuTime(w.who)-before)/1e6)
-			n.remove(k, stale)
+			deleteEach(b, k, stale)
 			if left := n.entries(k); left != own {
 				b.Fatalf("%d entries left of %d", left, own)
 			}
@@ -98,14 +98,6 @@ func sweeper(b *testing.B, k *Table, s *ctguard.Snapshot) func() {
 		if n := g.Stats().Deleted[ctguard.EndpointGone]; n != 100 {
 			b.Fatalf("%d flows deleted, want 100", n)
 		}
-	}
-}
-
-// remove deletes what is left of some flows.
-func (n *namespace) remove(k *Table, flows []ctguard.Flow) {
-	n.t.Helper()
-	if _, err := k.Delete(n.t.Context(), flows); err != nil {
-		n.t.Fatal(err)
 	}
 }
 
@@ -142,48 +134,4 @@ func frontendFlows(n int, endpoint string) []ctguard.Flow {
 		flows[i] = flow(fmt.Sprintf("10.244.%d.%d:%d", 1+i/50000, i%250+1, 1024+i/250), vip4, endpoint)
 	}
 	return flows
-}
-
-// BenchmarkPurgeLatency measures the time from the removal of an endpoint to the
-// deletion of its flow, alternating between cached and uncached flows.
-func BenchmarkPurgeLatency(b *testing.B) {
-	for _, size := range []struct{ own, elsewhere int }{{10_000, 0}, {240_000, 60_000}, {240_000, 760_000}} {
-		b.Run(fmt.Sprint(size.own+size.elsewhere), func(b *testing.B) {
-			for left := size.elsewhere; left > 0; left -= 254_000 {
-				newNamespace(b).fill(foreign(min(left, 254_000)))
-			}
-			n := newNamespace(b)
-			n.fill(foreign(size.own))
-			k := n.kernel()
-			purges := make(chan ctguard.Purge, 1)
-			g, err := ctguard.New(ctguard.Config{Table: k, Events: k, Host: k, OnPurge: func(p ctguard.Purge) { purges <- p }})
-			if err != nil {
-				b.Fatal(err)
-			}
-			ctx, cancel := context.WithCancel(b.Context())
-			done := make(chan error)
-			go func() { done <- g.Run(ctx) }()
-			took := make(map[bool][]float64) // by whether the flow was in the cache
-			for i := 0; b.Loop(); i++ {
-				g.Update(snapshotOf(up(podA), up(podB)))
-				f := flow(fmt.Sprintf("10.244.%d.%d:1024", i/250%250, i%250+1), vip4, podA)
-				cached := i%2 == 0
-				f.Assured = cached // only assured flows are cached
-				n.fill([]ctguard.Flow{f})
-				time.Sleep(4500 * time.Millisecond) // between the sweeps at 3 and 10 s, like most updates
-				updated := time.Now()
-				g.Update(snapshotOf(up(podB)))
-				<-purges
-				took[cached] = append(took[cached], float64(time.Since(updated))/1e6)
-			}
-			cancel()
-			<-done
-			for cached, name := range map[bool]string{true: "cached", false: "swept"} {
-				slices.Sort(took[cached])
-				for _, p := range []int{50, 90} {
-					b.ReportMetric(took[cached][len(took[cached])*p/100], fmt.Sprintf("%s-p%d-ms", name, p))
-				}
-			}
-		})
-	}
 }

@@ -88,7 +88,6 @@ func TestContractDelete(t *testing.T) {
 		removed []bool
 		want    []ctguard.Flow
 	}{
-		{"nothing", []ctguard.Flow{stale}, nil, []bool{}, []ctguard.Flow{stale}},
 		{"there", []ctguard.Flow{stale}, []ctguard.Flow{stale}, []bool{true}, nil},
 		{"gone already", nil, []ctguard.Flow{stale}, []bool{false}, nil},
 		{"moved to a live endpoint", []ctguard.Flow{moved}, []ctguard.Flow{stale}, []bool{false}, []ctguard.Flow{moved}},
@@ -103,10 +102,7 @@ func TestContractDelete(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			bothTables(t, func(t *testing.T, table contract, add func(...ctguard.Flow)) {
 				add(tt.table...)
-				removed, err := table.Delete(t.Context(), tt.delete)
-				if err != nil {
-					t.Fatal(err)
-				}
+				removed := deleteEach(t, table, tt.delete)
 				if !slices.Equal(removed, tt.removed) {
 					t.Errorf("removed %v, want %v", removed, tt.removed)
 				}
@@ -160,9 +156,9 @@ func TestContractSubscribe(t *testing.T) {
 
 func TestContractHost(t *testing.T) {
 	bothTables(t, func(t *testing.T, table contract, _ func(...ctguard.Flow)) {
-		timeouts, ipvs, err := table.Settings()
-		if err != nil || timeouts != ctguard.DefaultTimeouts() || ipvs {
-			t.Errorf("settings %v, %v, %v", timeouts, ipvs, err)
+		s, err := table.Settings()
+		if err != nil || s.Timeouts != ctguard.DefaultTimeouts() || s.IPVS {
+			t.Errorf("settings %+v, %v", s, err)
 		}
 	})
 }

@@ -7,7 +7,7 @@
 //
 // # Invariants
 //
-//   - Each operation has its own socket, so it never reads another's reply.
+//   - Concurrent operations never share a socket, so none reads another's reply.
 //   - Memory use does not grow with the size of the table.
 //   - Dumps have no kernel filter, so that other work can preempt them (design note 0008).
 //

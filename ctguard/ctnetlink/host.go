@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"strconv"
 	"time"
@@ -14,15 +15,32 @@ import (
 )
 
 // Settings implements [ctguard.Host] for the calling thread's network namespace.
-func (k *Table) Settings() (_ ctguard.Timeouts, ipvs bool, err error) {
-	unreplied, unrepliedErr := readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout")
-	stream, streamErr := readSeconds("/proc/sys/net/netfilter/nf_conntrack_udp_timeout_stream")
+func (k *Table) Settings() (ctguard.Settings, error) {
+	unreplied, unrepliedErr := readSysctl("nf_conntrack_udp_timeout")
+	stream, streamErr := readSysctl("nf_conntrack_udp_timeout_stream")
+	events, eventsErr := readSysctl("nf_conntrack_events")
+	if errors.Is(eventsErr, fs.ErrNotExist) { // built without CONFIG_NF_CONNTRACK_EVENTS
+		eventsErr = nil
+	}
+	if err := errors.Join(unrepliedErr, streamErr, eventsErr); err != nil {
+		return ctguard.Settings{}, err
+	}
+
 	// In IPVS mode kube-proxy assigns all Service addresses to this interface.
 	_, statErr := os.Stat("/proc/sys/net/ipv4/conf/kube-ipvs0")
-	return ctguard.Timeouts{Unreplied: unreplied, Stream: stream}, statErr == nil, errors.Join(unrepliedErr, streamErr)
+	return ctguard.Settings{
+		Timeouts: ctguard.Timeouts{
+			Unreplied: time.Duration(unreplied) * time.Second,
+			Stream:    time.Duration(stream) * time.Second,
+		},
+		IPVS:     statErr == nil,
+		NoEvents: events == 0,
+	}, nil
 }
 
-func readSeconds(path string) (time.Duration, error) {
+// readSysctl reads an integer under net.netfilter.
+func readSysctl(name string) (int, error) {
+	path := "/proc/sys/net/netfilter/" + name
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return 0, err
@@ -31,5 +49,5 @@ func readSeconds(path string) (time.Duration, error) {
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", path, err)
 	}
-	return time.Duration(n) * time.Second, nil
+	return n, nil
 }

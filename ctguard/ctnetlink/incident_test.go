@@ -167,7 +167,7 @@ func TestLaggingProxy(t *testing.T) {
 	n.guard.Update(snapshotOf(up(podA), up(podB)))
 	n.guard.Update(snapshotOf(up(podB)))
 	c := n.listen("127.0.0.1:0")
-	// The few sweeps that follow a change cannot purge this often, so it takes events.
+	// The sweep that follows a change cannot purge this often, so it takes events.
 	eventually(t, "20 recreated flows", func() bool {
 		query(t, c, vip4, time.Millisecond)
 		return n.guard.Stats().Recreated >= 20
@@ -322,14 +322,14 @@ func TestNewerFlowOfTheSameClient(t *testing.T) {
 	if len(stale) != 1 {
 		t.Fatalf("flows %v", stale)
 	}
-	if removed, err := n.kernel.Delete(t.Context(), stale); err != nil || !removed[0] {
+	if removed, err := n.kernel.Delete(t.Context(), stale[0]); err != nil || !removed {
 		t.Fatalf("Delete = %v, %v", removed, err)
 	}
 	n.proxy(vip4, podB)
 	if who := query(t, c, vip4, replyTimeout); who != podB {
 		t.Fatalf("%q answered", who)
 	}
-	if removed, err := n.kernel.Delete(t.Context(), stale); err != nil || removed[0] {
+	if removed, err := n.kernel.Delete(t.Context(), stale[0]); err != nil || removed {
 		t.Errorf("second Delete = %v, %v", removed, err)
 	}
 	if live := collect(t, n.kernel, vip4); len(live) != 1 || live[0].Reply.Src.String() != podB {
@@ -337,11 +337,10 @@ func TestNewerFlowOfTheSameClient(t *testing.T) {
 	}
 }
 
-// TestManyStaleFlows exceeds the guard's batch of 4,096 flows, so it deletes while the
-// dump is in progress.
+// TestManyStaleFlows checks that deleting during a dump does not make it skip entries.
 func TestManyStaleFlows(t *testing.T) {
-	n := newNode(t, nil)
-	const many = 2*4096 + 100
+	n := newNode(t, func(c *ctguard.Config) { c.Resync = time.Hour })
+	const many = 10_000
 	n.fill(frontendFlows(many, podA))
 	n.guard.Update(snapshotOf(up(podB)))
 	eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.EndpointGone] == many })

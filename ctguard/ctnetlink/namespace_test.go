@@ -114,6 +114,7 @@ func (n *namespace) kernel() *Table {
 		k, err = Open(n.fd)
 		return err
 	})
+	n.t.Cleanup(func() { _ = k.Close() })
 	return k
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"sync"
 
 	"github.com/mdlayher/netlink"
 	"github.com/ti-mo/conntrack"
@@ -21,6 +22,9 @@ import (
 type Table struct {
 	ns   int // see Open
 	dial func() (transport, error)
+
+	mu      sync.Mutex
+	deleter *conntrack.Conn // opened by Delete, and kept because a sweep may call that thousands of times
 }
 
 var (
@@ -122,30 +126,46 @@ func (k *Table) dump(ctx context.Context, yield func(ctguard.Flow) bool) error {
 }
 
 // Delete implements [ctguard.Table].
-func (k *Table) Delete(ctx context.Context, flows []ctguard.Flow) ([]bool, error) {
-	removed := make([]bool, len(flows))
-	conn, err := conntrack.Dial(&netlink.Config{NetNS: k.ns})
-	if err != nil {
-		return removed, fmt.Errorf("open netfilter socket: %w", err)
+func (k *Table) Delete(ctx context.Context, f ctguard.Flow) (bool, error) {
+	if ctx.Err() != nil {
+		return false, context.Cause(ctx)
 	}
-	defer func() { _ = conn.Close() }()
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.deleter == nil {
+		conn, err := conntrack.Dial(&netlink.Config{NetNS: k.ns})
+		if err != nil {
+			return false, fmt.Errorf("open netfilter socket: %w", err)
+		}
+		k.deleter = conn
+	}
 
-	var errs []error
-	for i, f := range flows {
-		if ctx.Err() != nil {
-			errs = append(errs, context.Cause(ctx))
-			break
-		}
-		err := conn.Delete(byReplyTuple(f))
-		switch {
-		case err == nil:
-			removed[i] = true
-		case errors.Is(err, unix.ENOENT): // expired, or recreated with another endpoint
-		default:
-			errs = append(errs, fmt.Errorf("delete %v: %w", f, err))
-		}
+	switch err := k.deleter.Delete(byReplyTuple(f)); {
+	case err == nil:
+		return true, nil
+	case errors.Is(err, unix.ENOENT): // expired, or recreated with another endpoint
+		return false, nil
+	default:
+		_ = k.closeDeleter() // an unread reply would be taken for that of the next request
+		return false, fmt.Errorf("delete %v: %w", f, err)
 	}
-	return removed, errors.Join(errs...)
+}
+
+// Close releases the socket that Delete keeps open.
+func (k *Table) Close() error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.closeDeleter()
+}
+
+// closeDeleter implements Close. The caller holds k.mu.
+func (k *Table) closeDeleter() error {
+	if k.deleter == nil {
+		return nil
+	}
+	err := k.deleter.Close()
+	k.deleter = nil
+	return err
 }
 
 // byReplyTuple returns a selector for the entry with f's reply tuple and zone.

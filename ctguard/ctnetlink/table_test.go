@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -149,30 +150,37 @@ func TestKernelDumpWithOtherProtocols(t *testing.T) {
 	}
 }
 
-func TestKernelDeleteMany(t *testing.T) {
+// deleteEach deletes the flows and reports which of them existed.
+func deleteEach(t testing.TB, table ctguard.Table, flows []ctguard.Flow) (existed []bool) {
+	t.Helper()
+	for _, f := range flows {
+		deleted, err := table.Delete(t.Context(), f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		existed = append(existed, deleted)
+	}
+	return existed
+}
+
+// Sweeps, events and the flow cache delete concurrently. Each must get its own results.
+func TestKernelDeleteConcurrently(t *testing.T) {
 	n := newNamespace(t)
 	k := n.kernel()
-	const many = 500
-	var stale, missing []ctguard.Flow
-	for i := range many {
-		stale = append(stale, flow(fmt.Sprintf("10.244.1.1:%d", 1024+i), vip4, podA))
-		missing = append(missing, flow(fmt.Sprintf("10.244.1.2:%d", 1024+i), vip4, podA))
-	}
+	stale := frontendFlows(500, podA)
 	n.fill(stale)
-	var mixed []ctguard.Flow
-	for i := range many {
-		mixed = append(mixed, stale[i], missing[i])
+	var deleters sync.WaitGroup
+	for exist, flows := range map[bool][]ctguard.Flow{true: stale, false: frontendFlows(500, podB)} {
+		deleters.Go(func() {
+			for _, f := range flows {
+				if deleted, err := k.Delete(t.Context(), f); deleted != exist || err != nil {
+					t.Errorf("Delete(%v) = %v, %v", f, deleted, err)
+				}
+			}
+		})
 	}
-	removed, err := k.Delete(t.Context(), mixed)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i, r := range removed {
-		if want := i%2 == 0; r != want {
-			t.Fatalf("removed[%d] = %v for %v", i, r, mixed[i])
-		}
-	}
-	if left := collect(t, k, vip4); len(left) != 0 {
+	deleters.Wait()
+	if left := collect(t, k); len(left) != 0 {
 		t.Errorf("%d flows left", len(left))
 	}
 }
@@ -219,10 +227,12 @@ func TestKernelUsageAndTimeouts(t *testing.T) {
 	}
 	n.setSysctl("net/netfilter/nf_conntrack_udp_timeout", "31")
 	n.setSysctl("net/netfilter/nf_conntrack_udp_timeout_stream", "182")
+	n.setSysctl("net/netfilter/nf_conntrack_events", "0")
+	timeouts := ctguard.Timeouts{Unreplied: 31 * time.Second, Stream: 182 * time.Second}
 	n.do(func() error {
-		got, ipvs, err := k.Settings()
-		if want := (ctguard.Timeouts{Unreplied: 31 * time.Second, Stream: 182 * time.Second}); got != want || ipvs {
-			t.Errorf("settings %+v, %v; want %+v", got, ipvs, want)
+		got, err := k.Settings()
+		if want := (ctguard.Settings{Timeouts: timeouts, NoEvents: true}); got != want {
+			t.Errorf("settings %+v, want %+v", got, want)
 		}
 		return err
 	})

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"net"
-	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -141,16 +140,19 @@ func TestKernelDeleteContinuesAfterError(t *testing.T) {
 	valid := flow4(1, vip4, podA)
 	invalid := flow4(2, vip4, pod6) // mixes IP families
 	n.fill([]ctguard.Flow{valid})
-	removed, err := n.kernel().Delete(t.Context(), []ctguard.Flow{invalid, valid})
-	if err == nil || !slices.Equal(removed, []bool{false, true}) {
-		t.Errorf("Delete = %v, %v", removed, err)
+	k := n.kernel()
+	if _, err := k.Delete(t.Context(), invalid); err == nil {
+		t.Error("no error for an invalid flow")
+	}
+	if deleted, err := k.Delete(t.Context(), valid); !deleted || err != nil {
+		t.Errorf("Delete = %v, %v", deleted, err)
 	}
 }
 
 func TestDialFails(t *testing.T) {
 	k := scripted()
 	k.ns = -1
-	if _, err := k.Delete(t.Context(), []ctguard.Flow{flow("10.244.1.1:1", vip4, podA)}); err == nil {
+	if _, err := k.Delete(t.Context(), flow4(1, vip4, podA)); err == nil {
 		t.Error("Delete: no error")
 	}
 	for _, err := range k.Flows(t.Context()) {

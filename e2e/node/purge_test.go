@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -47,6 +48,17 @@ func wantUndisturbed(t *testing.T, d *daemon, clients []*pinned) {
 	}
 }
 
+// killBehindLaggingProxy kills a DNS pod and removes it from the EndpointSlices. Until
+// n.Node.Proxy.Release, the node's rules send every new flow to it.
+func (n *node) killBehindLaggingProxy(dead, alive *testbed.DNSPod) {
+	n.t.Helper()
+	must(n.t, n.DNS.SetEndpoints(testbed.Endpoints(dead)...))
+	n.Node.Proxy.Hold()
+	must(n.t, dead.Kill())
+	must(n.t, n.DNS.SetEndpoints(testbed.Endpoints(alive)...))
+	n.update(func(c *cluster) { c.removeEndpoint(dead) })
+}
+
 // TestNodeGuard removes a dead DNS pod from the EndpointSlice while kube-proxy lags.
 // With a single endpoint, every recreated entry points to the dead pod.
 func TestNodeGuard(t *testing.T) {
@@ -58,18 +70,7 @@ func TestNodeGuard(t *testing.T) {
 	dead, alive := n.dns[0], n.dns[1]
 	victims := c.at(dead)
 
-	// The outdated rules list only the dead pod, so every recreated flow points to it.
-	if err := n.DNS.SetEndpoints(testbed.Endpoints(dead)...); err != nil {
-		t.Fatal(err)
-	}
-	n.Node.Proxy.Hold()
-	if err := dead.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.DNS.SetEndpoints(testbed.Endpoints(alive)...); err != nil { // held
-		t.Fatal(err)
-	}
-	n.update(func(c *cluster) { c.removeEndpoint(dead) })
+	n.killBehindLaggingProxy(dead, alive)
 	updated := time.Now()
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="endpoint_gone"`) >= float64(len(victims))
@@ -94,6 +95,44 @@ func TestNodeGuard(t *testing.T) {
 		t.Error("the purge latency was not measured")
 	}
 	t.Logf("purge latency: %v s in total for %v purges", d.metric("dnsguard_guard_purge_latency_seconds_sum"), d.metric("dnsguard_guard_purge_latency_seconds_count"))
+}
+
+// Without conntrack events, sweeps must find the entries that a lagging kube-proxy recreates.
+func TestNodeGuardWithoutEvents(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	n.run("sh", "-c", "echo 0 >/proc/sys/net/netfilter/nf_conntrack_events")
+	d := n.start("a", guardOnly()...)
+	defer d.stop()
+	c := n.pinnedClients()
+	dead, alive := n.dns[0], n.dns[1]
+
+	n.killBehindLaggingProxy(dead, alive)
+	for _, p := range c.at(dead) {
+		d.awaitLog("deleted=true", p.Local.String())
+		await(t, "the old rules to recreate the flow", func() bool { return n.endpointOf(p) == dead.IP4 })
+	}
+	must(t, n.Node.Proxy.Release())
+
+	n.awaitRecovery(c.at(dead), alive)
+	wantUndisturbed(t, d, c.at(alive))
+	if line := d.logged("by_event=true"); line != "" {
+		t.Errorf("events are not off: %s", line)
+	}
+}
+
+// Clients that move to the second pod after the first has left are in no sweep's flow cache.
+func TestNodeGuardTwoPodsLeave(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	defer n.start("a", guardOnly()...).stop()
+	c := n.pinnedClients()
+	pods := []*testbed.DNSPod{n.dns[0], n.dns[1], n.addCoreDNS("dns-c")}
+	for i, next := range pods[1:] {
+		must(t, pods[i].Kill())
+		n.setEndpoints(next)
+		n.awaitRecovery(c.clients, next)
+	}
 }
 
 // TestNodeGuardTerminating gracefully deletes a DNS pod whose process is already dead.
@@ -270,7 +309,10 @@ func clusterBehind(t *testing.T, broken bool) {
 		n.connectAPI()
 		d.awaitLog("warning cleared", "code=watch-failing")
 	}
-	await(t, "its flows to be classified as live", func() bool { return d.metric("dnsguard_guard_flows", `verdict="live"`) > 0 })
+	await(t, "its flows to be classified as live", func() bool {
+		flows := d.get("/flows")
+		return strings.Contains(flows, `"live"`) && !strings.Contains(flows, "endpoint_unknown")
+	})
 	if line := d.logged("deleted=true", "client="+n.pod.IP4.String()); line != "" {
 		t.Errorf("a live flow was deleted: %s", line)
 	}
@@ -326,4 +368,30 @@ func TestNodeFlows(t *testing.T) {
 		t.Errorf("a dry run deletes: %s", line)
 	}
 	wantUndisturbed(t, d, c.clients)
+}
+
+// In observe mode the guard watches the table only for an explicit dry run. Either way, status
+// names an outdated kube-proxy.
+func TestNodeGuardWhileObserving(t *testing.T) {
+	t.Parallel()
+	for state, dryRun := range map[string]bool{"passive": false, "guarding": true} {
+		t.Run(state, func(t *testing.T) {
+			t.Parallel()
+			n := newNode(t)
+			d := n.start("a", observeMode, "listen: []", fmt.Sprintf("guard: {dryRun: %v}", dryRun))
+			defer d.stop()
+			n.pinnedClients()
+			d.awaitLog("msg=guard", "state="+state)
+
+			n.killBehindLaggingProxy(n.dns[0], n.dns[1])
+			await(t, "status to name the endpoint", func() bool {
+				return slices.Equal(d.status().Misrouted, []string{"kube-system/dns-a"})
+			})
+			if dryRun {
+				d.awaitLog("dry run: flows would be deleted")
+			} else if line := d.logged("msg=flow "); line != "" {
+				t.Errorf("the table is watched: %s", line)
+			}
+		})
+	}
 }

@@ -153,7 +153,7 @@ func TestNodeStatusUnderCilium(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.run("ip", "link", "add", "cilium_host", "type", "veth", "peer", "name", "cilium_net")
-	d := n.start("a", append(intercepting(n), "guard: {resync: 1s}")...)
+	d := n.start("a", intercepting(n)...)
 	defer d.stop()
 	d.awaitDiagnosis(exitOK, "dnsguard is not intercepting queries on this node: caching under Cilium is experimental")
 	for _, text := range []string{d.awaitLog("host_only"), fmt.Sprint(d.status().Facts), d.get("/metrics")} {

@@ -326,7 +326,6 @@ func TestObserveDeletesNoFlow(t *testing.T) {
 	c := n.pinnedClients()
 	must(t, n.dns[0].Kill())
 	n.setEndpoints(n.dns[1])
-	d.awaitLog("dry run: flows would be deleted")
 	d.awaitDiagnosis(exitFailure, "Queries from default/client go to a removed DNS pod (dns-a)")
 	var endpoints []netip.Addr
 	for _, p := range c.at(n.dns[0]) {

@@ -200,7 +200,10 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 		return err
 	}
 	if a.guard != nil { // its callbacks need the published state
-		a.tasks.Go(func() { _ = a.guard.Run(ctx) }) // never fails
+		a.tasks.Go(func() {
+			_ = a.guard.Run(ctx) // never fails
+			_ = a.conntrack.Close()
+		})
 	}
 	return nil
 }

@@ -27,6 +27,7 @@ func (a *agent) openGuard(cfg *config.Config) (err error) {
 	c := ctguard.Config{
 		Table: a.conntrack, Events: a.conntrack, Host: a.conntrack, Prober: probe.Prober{Zone: zone},
 		Resync: cfg.Guard.Resync, DryRun: cfg.Guard.DryRun,
+		Passive: cfg.Intercept.Mode == config.InterceptObserve && !cfg.Guard.DryRun,
 		OnPurge: a.purges.Record, OnError: a.purges.RecordError,
 		OnState: func(s ctguard.State) {
 			state, message := a.inspector.State().GuardState(s)

@@ -160,8 +160,8 @@ type Search struct {
 // Guard configures the deletion of stale conntrack entries.
 type Guard struct {
 	Enabled bool          `yaml:"enabled" default:"true" doc:"Enables the guard. Defaults to false with 'kubernetes.source: none'."`
-	DryRun  bool          `yaml:"dryRun" default:"false" doc:"Count and log stale entries without deleting them. Always true with 'intercept.mode: observe'."`
-	Resync  time.Duration `yaml:"resync" default:"30s" allowed:"1s to 10m" doc:"Interval between periodic scans of the conntrack table."`
+	DryRun  bool          `yaml:"dryRun" default:"false" doc:"Count and log stale entries without deleting them. With 'intercept.mode: observe' nothing is ever deleted, and the table is watched only if this is set."`
+	Resync  time.Duration `yaml:"resync" default:"5m" allowed:"1s to 10m" doc:"Interval between periodic scans of the conntrack table. Endpoint changes trigger their own."`
 }
 
 // Limits bounds the work in progress.

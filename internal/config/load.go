@@ -66,7 +66,6 @@ func (r *reader) complete(c *Config) {
 	if c.Kubernetes.Source == SourceNone && r.given["guard.enabled"] == "" {
 		c.Guard.Enabled = false
 	}
-	c.Guard.DryRun = c.Guard.DryRun || c.Intercept.Mode == InterceptObserve
 	if !slices.ContainsFunc(c.Upstreams, func(u Upstream) bool { return slices.Contains(u.Zones, ".") }) {
 		server := Server{Service: true}
 		if c.Kubernetes.Source == SourceNone {

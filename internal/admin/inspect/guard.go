@@ -6,8 +6,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/dnsguard/dnsguard/ctguard"
@@ -22,6 +24,9 @@ const (
 	// normalProxyLag is how long kube-proxy may keep a removed endpoint. Its minSyncPeriod is 1 s,
 	// and a sync of a large cluster takes a few more.
 	normalProxyLag = 5 * time.Second
+	// statusDumpTimeout lets the rest of the status arrive within the command's 8 s. A saturated
+	// node can take longer to dump a large table.
+	statusDumpTimeout = 5 * time.Second
 )
 
 // Flow is a DNS conntrack entry with the guard's verdict.
@@ -76,8 +81,21 @@ func (in *Inspector) Flows(ctx context.Context, clients string) ([]Flow, error) 
 	return flows, nil
 }
 
+// flowDump returns the flows to the DNS Service. It must not be called without a guard.
+type flowDump func() ([]ctguard.Decision, error)
+
+// dumpOnce returns a flowDump that reads the table on its first call only.
+func (s *State) dumpOnce(ctx context.Context) flowDump {
+	return sync.OnceValues(func() ([]ctguard.Decision, error) {
+		tooSlow := fmt.Errorf("not finished within %v; is the node's CPU saturated?", statusDumpTimeout)
+		ctx, cancel := context.WithTimeoutCause(ctx, statusDumpTimeout, tooSlow)
+		defer cancel()
+		return s.Guard.Flows(ctx)
+	})
+}
+
 // addGuard adds what the guard and the conntrack table show about DNS pods and their clients.
-func (in *Inspector) addGuard(ctx context.Context, s *status.Status, now *State) {
+func (in *Inspector) addGuard(s *status.Status, now *State, dump flowDump) {
 	stats := now.Guard.Stats()
 	for _, n := range stats.Deleted {
 		s.Saved.Purged += n
@@ -96,7 +114,7 @@ func (in *Inspector) addGuard(ctx context.Context, s *status.Status, now *State)
 			}
 		}
 	}
-	flows, err := now.Guard.Flows(ctx)
+	flows, err := dump()
 	if err != nil {
 		s.Conditions = append(s.Conditions, finding.ConntrackUnreadable.Newf("the conntrack table cannot be read: %v", err))
 	}
@@ -122,7 +140,7 @@ func (in *Inspector) addGuard(ctx context.Context, s *status.Status, now *State)
 			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.Client), Endpoint: in.endpointName(f.Endpoint), Purged: f.Time})
 		}
 	}
-	s.Misrouted = in.misrouted(flows)
+	s.Misrouted = in.misrouted(flows, now.NodeAddrs)
 	state, message := now.GuardState(stats.State)
 	s.AddFact("guard", "%s: %s", state, message)
 	if len(stats.Unresponsive) > 0 {
@@ -131,15 +149,26 @@ func (in *Inspector) addGuard(ctx context.Context, s *status.Status, now *State)
 }
 
 // misrouted returns the removed endpoints to which the node's Service rules still send new flows.
-func (in *Inspector) misrouted(flows []ctguard.Decision) (endpoints []string) {
-	for _, f := range in.opts.Purges.Recreated() {
-		// An endpoint that is not in the cache was removed before dnsguard started.
-		if e, _ := in.dnsPods.Get(f.Endpoint); time.Since(f.Time) < traffic.Window && f.Time.Sub(e.servedAt) > normalProxyLag {
-			endpoints = append(endpoints, in.endpointName(f.Endpoint))
+func (in *Inspector) misrouted(flows []ctguard.Decision, nodeAddrs []netip.Addr) (endpoints []string) {
+	noteNewFlow := func(endpoint netip.AddrPort, created time.Time) {
+		e, _ := in.dnsPods.Get(endpoint) // if absent, it was removed before dnsguard started
+		if time.Since(created) < traffic.Window && created.Sub(e.servedAt) > normalProxyLag {
+			endpoints = append(endpoints, in.endpointName(endpoint))
 		}
 	}
-	// The guard defers flows to an endpoint that it has forgotten until it has probed it. On a quiet
-	// node, the status's own probes may be the first of them.
+	for _, f := range in.opts.Purges.Recreated() {
+		noteNewFlow(f.Endpoint, f.Time)
+	}
+	// Without conntrack events, the only flows known to be new are the node's single queries, such
+	// as the status's own probes.
+	for _, f := range flows {
+		fromNode := slices.Contains(nodeAddrs, f.Flow.Orig.Src.Addr())
+		if fromNode && f.Reason.Gone() && !f.Flow.SeenReply {
+			noteNewFlow(f.Flow.Reply.Src, time.Now().Add(-f.Idle))
+		}
+	}
+	// An unknown endpoint stays unknown if the guard's probes are blocked. If no client gets a reply
+	// from it either, it is not just newer than the watch.
 	replied := map[netip.AddrPort]bool{}
 	for _, f := range flows {
 		if endpoint := f.Flow.Reply.Src; f.Reason == ctguard.EndpointUnknown {

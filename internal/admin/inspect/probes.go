@@ -41,7 +41,7 @@ const (
 
 // addDNSPods probes the DNS Service and a sample of its serving endpoints, in the cluster's primary
 // IP family.
-func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
+func (s *State) addDNSPods(ctx context.Context, out *status.Status, dump flowDump) {
 	service := s.Cluster.DNS
 	if service == nil || len(s.Service) == 0 || len(service.Endpoints) == 0 && !service.EndpointsCurrent {
 		return
@@ -53,13 +53,15 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
 			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: cmp.Or(e.Pod, e.Addr.String()), Address: e.Addr.String()})
 		}
 	}
-	if all := len(out.DNSPods); all > maxProbedPods {
-		out.DNSPods, out.Unprobed = samplePods(out.DNSPods, s.suspicion(ctx)), all-maxProbedPods
-		out.AddFact("probes", "a sample of %d of the %d DNS pods, suspects first", maxProbedPods, all)
-	}
 	send := s.prober(out.Conditions)
 	var probing sync.WaitGroup
 	probing.Go(func() { probePod(ctx, send, out.Service) })
+	if all := len(out.DNSPods); all > maxProbedPods {
+		probing.Wait() // so that the dump shows where the Service's probes went
+		out.DNSPods = samplePods(out.DNSPods, s.suspicion(dump))
+		out.Unprobed = all - maxProbedPods
+		out.AddFact("probes", "a sample of %d of the %d DNS pods, suspects first", maxProbedPods, all)
+	}
 	for i := range out.DNSPods {
 		probing.Go(func() { probePod(ctx, send, &out.DNSPods[i]) })
 	}
@@ -67,12 +69,12 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status) {
 }
 
 // suspicion scores the endpoints by address. Without the guard, all are equal.
-func (s *State) suspicion(ctx context.Context) map[string]int {
+func (s *State) suspicion(dump flowDump) map[string]int {
 	if s.Guard == nil {
 		return nil
 	}
 	stats := s.Guard.Stats()
-	flows, _ := s.Guard.Flows(ctx) // addGuard reports the error
+	flows, _ := dump() // addGuard reports the error
 	return scoreEndpoints(&stats, flows)
 }
 

@@ -25,17 +25,19 @@ func (in *Inspector) Status() *status.Status {
 		ctx, now := context.Background(), in.State()
 		s := &status.Status{
 			Node: now.NodeName, Version: in.opts.Version, State: string(config.InterceptNone),
-			ClusterDomain: now.Config.ClusterDomain, EBPFDataplane: now.EBPFDataplane, DryRun: now.Config.Guard.DryRun,
+			ClusterDomain: now.Config.ClusterDomain, EBPFDataplane: now.EBPFDataplane,
+			DryRun: now.Config.Guard.DryRun || now.Config.Intercept.Mode == config.InterceptObserve,
 		}
 		s.Conditions, _ = in.opts.Conditions.Get()
-		now.addDNSPods(ctx, s)
+		dump := now.dumpOnce(ctx)
+		now.addDNSPods(ctx, s, dump)
 		in.addTraffic(s, now)
 		now.addUpstreams(s)
 		if now.Interceptor != nil {
 			now.addInterception(s)
 		}
 		if now.Guard != nil {
-			in.addGuard(ctx, s, now)
+			in.addGuard(s, now, dump)
 		}
 		in.addProcess(s, now)
 		s.Time, s.Uptime = time.Now(), int(time.Since(in.started).Seconds())

@@ -17,7 +17,7 @@ import (
 )
 
 // delay is how long deletions are aggregated. It covers those at the endpoint
-// update and those of the follow-up sweep.
+// update and those of the sweep that follows.
 const delay = 2 * time.Second
 
 // Log receives the callbacks of a [ctguard.Guard]. It is safe for concurrent use.
@@ -101,7 +101,7 @@ func (l *Log) RecordError(op ctguard.Op, err error) {
 		cause = errno.Error()
 	}
 	if _, known := l.errors.LoadOrStore(string(op)+cause, true); !known {
-		first, _, _ := strings.Cut(err.Error(), "\n") // one line per flow
+		first, _, _ := strings.Cut(err.Error(), "\n") // joined errors have one line each
 		l.log.Warn("guard operation failed", "operation", string(op), "error", first)
 	}
 }
