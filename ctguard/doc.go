@@ -35,7 +35,8 @@
 //
 // # Invariants
 //
-//   - A flow to an endpoint that is serving and not terminating is never deleted.
+//   - A flow to an endpoint that is serving and not terminating is never deleted while its
+//     frontend exists.
 //   - Nothing is deleted before the first snapshot.
 //   - A passive guard, or one under IPVS, reads the table only for [Guard.Flows].
 //   - With a Prober, a flow to an endpoint that no recent snapshot lists is deleted only

@@ -1,6 +1,7 @@
 package ctguard_test
 
 import (
+	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -56,5 +57,57 @@ func TestStates(t *testing.T) {
 		l.wantPurges("1 untranslated", "3 endpoint_gone event")
 		l.add(flow(4, vip, podB))
 		l.wantPurges()
+	})
+}
+
+// Flows to a removed frontend would keep working until their pod dies, and then stay pinned.
+func TestRemovedFrontend(t *testing.T) {
+	otherAddress, otherPort := kubeDNS(podA), kubeDNS(podA)
+	otherAddress.Services[0].Addrs[0] = netip.MustParseAddr("10.96.0.11")
+	otherPort.Services[0].Ports[0].Port = 5300
+	for name, after := range map[string]*ctguard.Snapshot{
+		"Service deleted": {},
+		"other address":   otherAddress,
+		"other port":      otherPort,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := start(t, &ctguardtest.Table{}, withProber(newProber(podA)))
+				l.add(flow(1, vip, podA))
+				l.guard.Update(kubeDNS(podA))
+				time.Sleep(67 * time.Second)
+				l.guard.Update(after)
+				l.wantPurges("1 service_gone")
+
+				// kube-proxy lags, or another Service has the address. A query must get its reply.
+				recreated := flow(1, vip, podA)
+				recreated.Assured = false
+				l.add(recreated)
+				l.wantPurges()
+				recreated.Assured = true
+				l.table.Set(recreated)
+				time.Sleep(2 * time.Second)
+				l.wantPurges("1 service_gone")
+
+				// The address is no longer ours.
+				time.Sleep(70 * time.Second)
+				l.add(recreated)
+				time.Sleep(resync)
+				l.wantFlows(1)
+			})
+		})
+	}
+}
+
+func TestServiceIsRecreated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := start(t, &ctguardtest.Table{}, nil)
+		for _, s := range []*ctguard.Snapshot{kubeDNS(podA), {}, kubeDNS(podA)} {
+			l.guard.Update(s)
+			time.Sleep(time.Second)
+		}
+		l.add(flow(1, vip, podA))
+		time.Sleep(resync)
+		l.wantFlows(1)
 	})
 }

@@ -4,15 +4,21 @@ import (
 	"maps"
 	"net/netip"
 	"reflect"
+	"slices"
 	"time"
 )
+
+// removedFrontendTTL is how long flows to a removed frontend are deleted. It covers the usual lag
+// of kube-proxy, but is short because another Service may get the address.
+const removedFrontendTTL = time.Minute
 
 // localState holds the inputs of the policy: the latest snapshot and what the guard has
 // observed on this node. It is protected by Guard.mu.
 type localState struct {
 	snapshot  *Snapshot // nil before the first update
 	endpoints map[netip.AddrPort]*endpointRecord
-	probes    bool // unknown endpoints are probed
+	removed   map[Frontend]time.Time // when each left the snapshot
+	probes    bool                   // unknown endpoints are probed
 
 	answeredAt time.Time // when an endpoint last answered a probe
 
@@ -28,6 +34,7 @@ func (l *localState) update(s *Snapshot, now time.Time) bool {
 	if l.snapshot != nil && reflect.DeepEqual(l.snapshot, s) {
 		return false
 	}
+	l.noteRemovedFrontends(s, now)
 	l.snapshot = s
 	listed := make(map[netip.AddrPort]Endpoint)
 	for _, svc := range s.Services {
@@ -51,7 +58,20 @@ func (l *localState) update(s *Snapshot, now time.Time) bool {
 	return true
 }
 
-// expireRemoved drops expired records of removed endpoints.
+// noteRemovedFrontends records the frontends that the current snapshot has and next does not.
+func (l *localState) noteRemovedFrontends(next *Snapshot, now time.Time) {
+	if l.snapshot == nil {
+		return
+	}
+	for _, f := range NewPolicy(*l.snapshot, Facts{}).currentFrontends() {
+		l.removed[f] = now
+	}
+	for _, f := range NewPolicy(*next, Facts{}).currentFrontends() {
+		delete(l.removed, f)
+	}
+}
+
+// expireRemoved drops expired records of removed endpoints and frontends.
 func (l *localState) expireRemoved(now time.Time) {
 	ttl := removedTTLWithoutProbes
 	if now.Sub(l.answeredAt) < removedTTLWithoutProbes {
@@ -60,6 +80,7 @@ func (l *localState) expireRemoved(now time.Time) {
 	maps.DeleteFunc(l.endpoints, func(_ netip.AddrPort, e *endpointRecord) bool {
 		return e.phase == phaseStopped && now.Sub(e.servedAt) > ttl
 	})
+	maps.DeleteFunc(l.removed, func(_ Frontend, at time.Time) bool { return now.Sub(at) > removedFrontendTTL })
 }
 
 // record returns an endpoint's record, creating it if necessary.
@@ -82,6 +103,7 @@ func (l *localState) policy() *Policy {
 		Zones:        l.zones,
 		Translated:   maps.Clone(l.translated),
 		Unresponsive: make(map[netip.AddrPort]bool),
+		Removed:      slices.Collect(maps.Keys(l.removed)),
 		IPVS:         l.settings.IPVS,
 	}
 	if l.probes {

@@ -33,6 +33,9 @@ type Facts struct {
 	// snapshot is assumed to be complete.
 	Known map[netip.AddrPort]bool
 
+	// Removed holds the frontends that recent snapshots had, and the current one does not.
+	Removed []Frontend
+
 	// IPVS is set if kube-proxy runs in IPVS mode.
 	IPVS bool
 }
@@ -54,6 +57,7 @@ type Policy struct {
 type target struct {
 	frontend  Frontend
 	endpoints map[netip.AddrPort]Endpoint // only those of the frontend's address family
+	removed   bool                        // see Facts.Removed
 }
 
 // NewPolicy builds a policy and retains s and facts. It ignores invalid addresses, port
@@ -68,6 +72,11 @@ func NewPolicy(s Snapshot, facts Facts) *Policy {
 			for _, a := range svc.Addrs {
 				p.addFrontend(svc.Name, port, a)
 			}
+		}
+	}
+	for _, f := range facts.Removed {
+		if p.frontends[f.Addr] == nil {
+			p.frontends[f.Addr] = &target{frontend: f, removed: true}
 		}
 	}
 	return p
@@ -144,6 +153,11 @@ func (p *Policy) reason(f Flow) Reason {
 			return Untranslated
 		}
 		return UntranslatedDeferred
+	case t.removed:
+		if f.Assured || p.facts.Timeouts.Idle(f) >= idleAfter {
+			return ServiceGone
+		}
+		return ServiceGoneBusy
 	case listed && e.Serving && e.Terminating:
 		return p.terminating(t, f)
 	case listed && e.Serving:
@@ -199,6 +213,16 @@ func (p *Policy) translates(f Flow) bool {
 	return t != nil && f.Reply.Src != f.Orig.Dst && p.guardsZone(f.OriginalZone())
 }
 
+// currentFrontends returns the frontends of the snapshot, in no particular order.
+func (p *Policy) currentFrontends() (frontends []Frontend) {
+	for _, t := range p.frontends {
+		if !t.removed {
+			frontends = append(frontends, t.frontend)
+		}
+	}
+	return frontends
+}
+
 // ports returns the distinct frontend ports in ascending order.
 func (p *Policy) ports() []uint16 {
 	var ports []uint16
@@ -215,7 +239,7 @@ func (p *Policy) ports() []uint16 {
 func (p *Policy) needsSweep(old *Policy) bool {
 	for frontend, t := range p.frontends {
 		before := old.frontends[frontend]
-		if before == nil {
+		if before == nil || before.removed != t.removed {
 			return true
 		}
 		endpoints := []netip.AddrPort{frontend} // stands for untranslated flows

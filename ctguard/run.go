@@ -178,7 +178,7 @@ func (g *Guard) classify(f Flow) Decision {
 	} else {
 		g.local.untranslatedSeen = true
 	}
-	if d.Reason == TerminatingBusy {
+	if d.Reason == TerminatingBusy || d.Reason == ServiceGoneBusy {
 		g.pending.followUp = true
 		g.wakeRun()
 	}

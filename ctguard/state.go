@@ -64,7 +64,7 @@ func (g *Guard) state() State {
 	switch {
 	case p == nil:
 		return Waiting
-	case len(p.frontends) == 0:
+	case len(p.currentFrontends()) == 0:
 		return NoService
 	case g.local.settings.IPVS:
 		return IPVS

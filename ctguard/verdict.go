@@ -52,6 +52,9 @@ const (
 	UntranslatedDeferred
 	// IPVSDeferred: IPVS would recreate the entry from its own connection table.
 	IPVSDeferred
+	// ServiceGoneBusy: the Service is gone, but the flow is too new to be pinned, and a query may be
+	// in flight. Another Service may have taken over the address.
+	ServiceGoneBusy
 	// EndpointUnknown: no recent snapshot lists the endpoint, and it has not failed a
 	// probe. kube-proxy's watch may be ahead of the guard's.
 	EndpointUnknown
@@ -69,6 +72,8 @@ const (
 	TerminatingUnresponsive
 	// TerminatingIdle: the endpoint is terminating and the flow is idle.
 	TerminatingIdle
+	// ServiceGone: the Service was deleted, or no longer has this address or port.
+	ServiceGone
 
 	numReasons // the number of reasons
 )
@@ -116,5 +121,6 @@ func (r Reason) String() string {
 		EndpointGone: "endpoint_gone", NotServing: "not_serving",
 		NoEndpoints: "no_endpoints", Untranslated: "untranslated",
 		TerminatingUnresponsive: "terminating_unresponsive", TerminatingIdle: "terminating_idle",
+		ServiceGoneBusy: "service_gone_busy", ServiceGone: "service_gone",
 	}[r]
 }

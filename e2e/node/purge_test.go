@@ -216,6 +216,28 @@ func TestNodeGuardZones(t *testing.T) {
 	}
 }
 
+// Flows outlive their Service's rules, so clients stay with its pods after it is deleted.
+func TestNodeGuardDeletedService(t *testing.T) {
+	t.Parallel()
+	withControl(t, func(t *testing.T, guarded bool) {
+		n := newNode(t)
+		if guarded {
+			defer n.start("a", guardOnly()...).stop()
+		}
+		c := n.pinnedClients()
+		must(t, n.DNS.SetEndpoints())
+		n.update(func(c *cluster) { c.noService = true })
+
+		for _, p := range c.clients {
+			if guarded {
+				awaitWithin(t, time.Minute, "the flow to be purged", func() bool { return n.endpointOf(p) != p.endpoint })
+			} else if got := n.endpointOf(p); got != p.endpoint {
+				t.Errorf("client %v has moved to %v without dnsguard", p.Local, got)
+			}
+		}
+	})
+}
+
 // A missing DNS Service causes a warning until it is created.
 func TestNodeGuardMissingService(t *testing.T) {
 	t.Parallel()
