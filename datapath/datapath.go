@@ -63,6 +63,9 @@ type Datapath struct {
 	links    links
 	steering steering
 
+	probes       evictingMap[programProbeKey, programProbe]
+	earlyQueries evictingMap[programEarlyKey, programEarlyQuery]
+
 	// Each socket has its own mark, which tells the programs what to do with its frames. See enum mark
 	// in bpf/datapath.c.
 	replySocket, reinjectSocket, replaySocket, countOnlySocket, uncountedSocket *socket
@@ -122,6 +125,8 @@ func (d *Datapath) load() error {
 		return err
 	}
 	d.answers.init(d.objects.Answers, used)
+	d.probes.entries = d.objects.Probes
+	d.earlyQueries.entries = d.objects.EarlyQueries
 	if d.packets, err = newRing(d.objects.Packets); err != nil {
 		return err
 	}

@@ -18,7 +18,7 @@ func (d *Datapath) ReinjectEarly(p *Packet) {
 	if p.state != packetHeld {
 		return
 	}
-	_ = d.objects.EarlyQueries.Put(p.earlyKey(), programEarlyQuery{Received: p.received}) // only for the counters and Answered
+	_ = d.earlyQueries.put(p.earlyKey(), programEarlyQuery{Received: p.received}) // only for the counters and Answered
 	if d.inject(d.uncountedSocket, p) {
 		d.outcomes[ReasonEarly].Add(1)
 		p.state = packetReinjected
@@ -50,3 +50,5 @@ func (d *Datapath) abandon(p *Packet) {
 func (p *Packet) earlyKey() programEarlyKey {
 	return programEarlyKey{Client: p.kernel(), Port: p.Port, Id: binary.BigEndian.Uint16(p.Message)}
 }
+
+func (q programEarlyQuery) timestamp() uint64 { return q.Received }

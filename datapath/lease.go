@@ -89,7 +89,7 @@ func (d *Datapath) Probe(o Origin, query []byte) error {
 	port := firstProbePort + rand.N[uint16](probePorts) // ChaCha8, seeded by the OS
 	destination, watch, err := d.links.probeTarget(o.Key)
 	if err == nil {
-		err = d.objects.Probes.Put(programProbeKey{Address: kernelAddr(o.Client), Port: uint32(port)}, programProbe{
+		err = d.probes.put(programProbeKey{Address: kernelAddr(o.Client), Port: uint32(port)}, programProbe{
 			Expires: d.now() + nanos(probeTimeout), Client: o.kernel(),
 			Destination: kernelAddr(destination), Id: binary.BigEndian.Uint16(query), Watch: uint16(watch),
 		})
@@ -102,3 +102,5 @@ func (d *Datapath) Probe(o Origin, query []byte) error {
 	}
 	return nil
 }
+
+func (p programProbe) timestamp() uint64 { return p.Expires }

@@ -23,7 +23,7 @@ struct {
 	__type(value, __u8);
 } excluded SEC(".maps");
 
-/* The daemon's verdicts. Not an LRU map: with many CPUs, those evict long before they are full. */
+/* The daemon's verdicts. */
 struct lease { __u64 expires, last_used, outcome; /* LEASED, or the reason to bypass */ };
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
@@ -38,11 +38,11 @@ enum watch { WATCH_VETH, WATCH_ENTRY /* see dataplane.h */, WATCH_NOWHERE };
 EXPORT(enum, watch);
 
 /* Access probes in flight, by their source. The destination is no part of the key because rules
- * rewrite it, and not always back. Unanswered probes are left to LRU eviction. */
+ * rewrite it, and not always back. The daemon evicts unanswered probes when the map is full. */
 struct probe_key { struct address address; __u32 port; };
 struct probe { __u64 expires; struct client client; struct address destination; __u16 id, watch; };
 struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 8192);
 	__type(key, struct probe_key);
 	__type(value, struct probe);

@@ -9,9 +9,9 @@
 
 struct early_key { struct client client; __u16 port, id; };
 struct early_query { __u64 received, answered; /* when the daemon did, or 0 */ };
-/* An entry whose second response never arrives is left to LRU eviction. */
+/* An entry whose second response never arrives is evicted by the daemon. */
 struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 8192);
 	__type(key, struct early_key);
 	__type(value, struct early_query);
