@@ -63,8 +63,8 @@ type Datapath struct {
 	links    links
 	steering steering
 
-	probes       evictingMap[programProbeKey, programProbe]
-	earlyQueries evictingMap[programEarlyKey, programEarlyQuery]
+	probes evictingMap[programProbeKey, programProbe]
+	early  earlyTable
 
 	// Each socket has its own mark, which tells the programs what to do with its frames. See enum mark
 	// in bpf/datapath.c.
@@ -126,7 +126,10 @@ func (d *Datapath) load() error {
 	}
 	d.answers.init(d.objects.Answers, used)
 	d.probes.entries = d.objects.Probes
-	d.earlyQueries.entries = d.objects.EarlyQueries
+	d.early.queries.entries = d.objects.EarlyQueries
+	if d.early.states, err = mmapArray[atomic.Uint64](d, d.objects.EarlyStates); err != nil {
+		return err
+	}
 	if d.packets, err = newRing(d.objects.Packets); err != nil {
 		return err
 	}

@@ -3,6 +3,10 @@
 package datapath
 
 import (
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -57,7 +61,9 @@ func TestReinjectEarly(t *testing.T) {
 				if first := n.Reply(p, pack(t, addresses(t, 1))); first != wantFirst {
 					t.Errorf("%s, query %d: Reply = %v", f.name, id, first)
 				}
-				expect(fromDatapath)
+				if wantFirst {
+					expect(fromDatapath)
+				}
 			}
 
 			p, _ := begin() // nobody answers, so from now on a query is outstanding
@@ -66,7 +72,6 @@ func TestReinjectEarly(t *testing.T) {
 			p, respond := begin()
 			reply(p, true)
 			respond()
-			expect(fromDNSPod)
 
 			p, respond = begin()
 			before := n.Answered(p)
@@ -99,4 +104,189 @@ func TestReinjectEarly(t *testing.T) {
 			t.Errorf("reasons: %v, want %v", got, want)
 		}
 	})
+}
+
+// earlyTest plays a client that keeps its socket, kube-dns and the Handler. The Handler's responses
+// have the flag RA, and those of kube-dns do not.
+type earlyTest struct {
+	*node
+	name    string
+	conn    *dns.Conn
+	kubeDNS net.PacketConn
+}
+
+// ask sends a query, and returns it as the Handler gets it.
+func (e earlyTest) ask(query *dns.Msg) *Packet {
+	must(e.t, e.conn.WriteMsg(query))
+	return receive(e.t, e.delivered)
+}
+
+// askEarly is like ask, and also reinjects the query early.
+func (e earlyTest) askEarly(query *dns.Msg) *Packet {
+	p := e.ask(query)
+	e.ReinjectEarly(p)
+	e.awaitQuery()
+	return p
+}
+
+// awaitQuery waits until kube-dns gets a query.
+func (e earlyTest) awaitQuery() {
+	_, _, err := e.kubeDNS.ReadFrom(make([]byte, dns.MinMsgSize))
+	must(e.t, err)
+}
+
+// respond sends a response from kube-dns, and returns it.
+func (e earlyTest) respond(m *dns.Msg) *dns.Msg {
+	_, err := e.kubeDNS.WriteTo(pack(e.t, m), e.conn.LocalAddr())
+	must(e.t, err)
+	return m
+}
+
+// reply sends a response from the Handler, and returns it.
+func (e earlyTest) reply(p *Packet, m *dns.Msg) *dns.Msg {
+	m = m.Copy()
+	m.RecursionAvailable = true
+	e.Reply(p, pack(e.t, m))
+	return m
+}
+
+// expect checks the next datagram that the client gets.
+func (e earlyTest) expect(want *dns.Msg) {
+	e.t.Helper()
+	got, err := e.conn.ReadMsg()
+	if err != nil || got.String() != want.String() {
+		e.t.Fatalf("%s: got %v, %v; want %v", e.name, got, err, want)
+	}
+}
+
+// expectNoMore checks that an unrelated datagram is the next to arrive.
+func (e earlyTest) expectNoMore() {
+	e.t.Helper()
+	e.expect(e.respond(responseTo(new(dns.Msg).SetQuestion("end.", dns.TypeA))))
+}
+
+func responseTo(query *dns.Msg) *dns.Msg { return new(dns.Msg).SetReply(query) }
+
+// afterFirst returns a test in which each side in turn responds first, with the given header.
+func afterFirst(header dns.MsgHdr, wantSecond bool) func(earlyTest, *dns.Msg) {
+	return func(e earlyTest, query *dns.Msg) {
+		first := responseTo(query)
+		first.Rcode = header.Rcode
+		first.Truncated = header.Truncated
+
+		e.expect(e.reply(e.askEarly(query), first))
+		second := e.respond(responseTo(query))
+		if wantSecond {
+			e.expect(second)
+		}
+		e.expectNoMore()
+
+		p := e.askEarly(query)
+		e.expect(e.respond(first))
+		second = e.reply(p, responseTo(query))
+		if wantSecond {
+			e.expect(second)
+		}
+	}
+}
+
+func TestOneAnswer(t *testing.T) {
+	tests := map[string]func(e earlyTest, query *dns.Msg){
+		"NOERROR":   afterFirst(dns.MsgHdr{}, false),
+		"NXDOMAIN":  afterFirst(dns.MsgHdr{Rcode: dns.RcodeNameError}, false),
+		"SERVFAIL":  afterFirst(dns.MsgHdr{Rcode: dns.RcodeServerFailure}, true),
+		"REFUSED":   afterFirst(dns.MsgHdr{Rcode: dns.RcodeRefused}, true),
+		"truncated": afterFirst(dns.MsgHdr{Truncated: true}, true),
+		"longest name": func(e earlyTest, query *dns.Msg) {
+			query.Question[0].Name = strings.Repeat("A.", 127)
+			afterFirst(dns.MsgHdr{}, false)(e, query)
+		},
+		"simultaneous responses": func(e earlyTest, query *dns.Msg) {
+			for range 200 {
+				p := e.askEarly(query)
+				var wg sync.WaitGroup
+				wg.Go(func() { e.reply(p, responseTo(query)) })
+				e.respond(responseTo(query))
+				wg.Wait()
+				_, err := e.conn.ReadMsg()
+				must(e.t, err)
+				e.expectNoMore()
+			}
+		},
+		"repeated query is bypassed": func(e earlyTest, query *dns.Msg) {
+			e.expect(e.reply(e.askEarly(query), responseTo(query)))
+			e.Reinject(e.ask(query), ReasonOverload)
+			e.awaitQuery()
+			e.expect(e.respond(responseTo(query)))
+		},
+		"repeated query is reinjected early": func(e earlyTest, query *dns.Msg) {
+			e.expect(e.reply(e.askEarly(query), responseTo(query)))
+			p := e.askEarly(query)
+			e.expect(e.respond(responseTo(query)))
+			e.reply(p, responseTo(query))
+		},
+		"repeated query is answered at once": func(e earlyTest, query *dns.Msg) {
+			p := e.askEarly(query)
+			e.expect(e.respond(responseTo(query)))
+			e.expect(e.reply(e.ask(query), responseTo(query)))
+			e.reply(p, responseTo(query))
+		},
+		"identical queries overlap": func(e earlyTest, query *dns.Msg) {
+			first := e.askEarly(query)
+			second := e.askEarly(query)
+			e.expect(e.reply(first, responseTo(query)))
+			e.expect(e.reply(second, responseTo(query)))
+		},
+		"two questions share an ID": func(e earlyTest, a *dns.Msg) {
+			aaaa := a.Copy()
+			aaaa.Question[0].Qtype = dns.TypeAAAA
+			first := e.askEarly(a)
+			second := e.askEarly(aaaa)
+			e.expect(e.respond(responseTo(a)))
+			e.expect(e.reply(second, responseTo(aaaa)))
+			e.reply(first, responseTo(a))
+			e.respond(responseTo(aaaa))
+		},
+		"reply cannot be sent": func(e earlyTest, query *dns.Msg) {
+			e.Reply(e.askEarly(query), make([]byte, maxPayload+1))
+			e.expect(e.respond(responseTo(query)))
+		},
+		"state is reused": func(e earlyTest, query *dns.Msg) {
+			p := e.askEarly(query)
+			e.early.serial.Add(uint64(len(e.early.states) - 1))
+			later := new(dns.Msg).SetQuestion("later.", dns.TypeA)
+			e.expect(e.reply(e.askEarly(later), responseTo(later)))
+			e.respond(responseTo(later))
+			e.expect(e.respond(responseTo(query)))
+			e.expect(e.reply(p, responseTo(query)))
+		},
+	}
+	onNode(t, []layout{routed}, func(t *testing.T, n *node) {
+		n.start()
+		kubeDNS := n.addPod(4)
+		must(t, n.service.SetEndpoints(kubeDNS.endpoints()...))
+		for _, f := range families {
+			server, err := kubeDNS.ListenPacket(t.Context(), "udp", port53(f.host(4)).String())
+			must(t, err)
+			defer server.Close()
+			// A port outside the ephemeral range has no conntrack entry for the previous endpoint.
+			conn := n.client.dialFrom(netip.AddrPortFrom(f.host(n.client.host), 5300), port53(f.service))
+			defer conn.Close()
+			for name, test := range tests {
+				deadline := time.Now().Add(timeout)
+				must(t, server.SetDeadline(deadline), conn.SetDeadline(deadline))
+				e := earlyTest{node: n, name: f.name + ", " + name, conn: &dns.Conn{Conn: conn}, kubeDNS: server}
+				test(e, new(dns.Msg).SetQuestion(testName, dns.TypeA))
+				e.expectNoMore()
+			}
+		}
+	})
+}
+
+func (p *pod) dialFrom(source, server netip.AddrPort) (conn net.Conn) {
+	must(p.t, p.Do(func() (err error) {
+		conn, err = net.DialUDP("udp", net.UDPAddrFromAddrPort(source), net.UDPAddrFromAddrPort(server))
+		return err
+	}))
+	return conn
 }

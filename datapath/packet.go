@@ -21,6 +21,7 @@ type Packet struct {
 
 	mu    sync.Mutex
 	state packetState
+	early earlyState // set by ReinjectEarly
 }
 
 type packetState uint8
@@ -102,19 +103,26 @@ func (d *Datapath) dispatch(h Handler) {
 // Reply sends msg as the response to a UDP query, in IP fragments if it exceeds the veth's MTU.
 // If sending fails, p is reinjected instead. Reply reports whether msg is the client's first
 // response, and so has to be counted by the caller. It does not retain msg.
+// After [Datapath.ReinjectEarly], it sends nothing if kube-dns has already answered.
 func (d *Datapath) Reply(p *Packet, msg []byte) (first bool) {
 	defer d.inFlight.remove(p)
 	was := p.end()
 	if was == packetEnded {
 		return false
 	}
-	first = was == packetHeld || d.claimAnswer(p)
-	client, server := p.frame.endpoints() // p.Server is not the address that was asked if that is an endpoint
-	if err := d.replySocket.sendUDP(p.Ifindex, server, client, msg); err != nil {
+	if was == packetReinjected {
+		return d.replyEarly(p, msg)
+	}
+	if err := d.sendReply(p, msg); err != nil {
 		d.reinjectFrom(was, p, ReasonOverload)
 		return false
 	}
-	return first
+	return true
+}
+
+func (d *Datapath) sendReply(p *Packet, msg []byte) error {
+	client, server := p.frame.endpoints() // p.Server is not the address that was asked if that is an endpoint
+	return d.replySocket.sendUDP(p.Ifindex, server, client, msg)
 }
 
 // Reinject sends p along the kube-proxy path as if the pod had just sent it. Like Replay and

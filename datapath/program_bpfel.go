@@ -79,17 +79,28 @@ const (
 	programCounterCOUNTERS           programCounter = 38
 )
 
+type programEarly uint32
+
+const (
+	programEarlyDAEMON_RESPONDED programEarly = 1
+	programEarlyDAEMON_FINAL     programEarly = 2
+	programEarlySERVER_RESPONDED programEarly = 4
+	programEarlySERVER_FINAL     programEarly = 8
+	programEarlySERIAL_SHIFT     programEarly = 8
+)
+
 type programEarlyKey struct {
-	_      structs.HostLayout
-	Client programClient
-	Port   uint16
-	Id     uint16
+	_            structs.HostLayout
+	Client       programClient
+	Port         uint16
+	Id           uint16
+	QuestionHash uint32
 }
 
 type programEarlyQuery struct {
 	_        structs.HostLayout
 	Received uint64
-	Answered uint64
+	Serial   uint64
 }
 
 type programEvent struct {
@@ -264,6 +275,7 @@ const (
 	programMapClientUsage       = "client_usage"
 	programMapControls          = "controls"
 	programMapEarlyQueries      = "early_queries"
+	programMapEarlyStates       = "early_states"
 	programMapEvents            = "events"
 	programMapExcluded          = "excluded"
 	programMapLeases            = "leases"
@@ -283,6 +295,7 @@ const (
 	programProgDnsguardListener = "dnsguard_listener"
 	programVarExportAlias       = "export_alias"
 	programVarExportCounter     = "export_counter"
+	programVarExportEarly       = "export_early"
 	programVarExportEvent       = "export_event"
 	programVarExportKind        = "export_kind"
 	programVarExportLimit       = "export_limit"
@@ -355,6 +368,7 @@ type programMapSpecs struct {
 	ClientUsage  *ebpf.MapSpec `ebpf:"client_usage"`
 	Controls     *ebpf.MapSpec `ebpf:"controls"`
 	EarlyQueries *ebpf.MapSpec `ebpf:"early_queries"`
+	EarlyStates  *ebpf.MapSpec `ebpf:"early_states"`
 	Events       *ebpf.MapSpec `ebpf:"events"`
 	Excluded     *ebpf.MapSpec `ebpf:"excluded"`
 	Leases       *ebpf.MapSpec `ebpf:"leases"`
@@ -375,6 +389,7 @@ type programMapSpecs struct {
 type programVariableSpecs struct {
 	ExportAlias      *ebpf.VariableSpec `ebpf:"export_alias"`
 	ExportCounter    *ebpf.VariableSpec `ebpf:"export_counter"`
+	ExportEarly      *ebpf.VariableSpec `ebpf:"export_early"`
 	ExportEvent      *ebpf.VariableSpec `ebpf:"export_event"`
 	ExportKind       *ebpf.VariableSpec `ebpf:"export_kind"`
 	ExportLimit      *ebpf.VariableSpec `ebpf:"export_limit"`
@@ -414,6 +429,7 @@ type programMaps struct {
 	ClientUsage  *ebpf.Map `ebpf:"client_usage"`
 	Controls     *ebpf.Map `ebpf:"controls"`
 	EarlyQueries *ebpf.Map `ebpf:"early_queries"`
+	EarlyStates  *ebpf.Map `ebpf:"early_states"`
 	Events       *ebpf.Map `ebpf:"events"`
 	Excluded     *ebpf.Map `ebpf:"excluded"`
 	Leases       *ebpf.Map `ebpf:"leases"`
@@ -437,6 +453,7 @@ func (m *programMaps) Close() error {
 		m.ClientUsage,
 		m.Controls,
 		m.EarlyQueries,
+		m.EarlyStates,
 		m.Events,
 		m.Excluded,
 		m.Leases,
@@ -458,6 +475,7 @@ func (m *programMaps) Close() error {
 type programVariables struct {
 	ExportAlias      *ebpf.Variable `ebpf:"export_alias"`
 	ExportCounter    *ebpf.Variable `ebpf:"export_counter"`
+	ExportEarly      *ebpf.Variable `ebpf:"export_early"`
 	ExportEvent      *ebpf.Variable `ebpf:"export_event"`
 	ExportKind       *ebpf.Variable `ebpf:"export_kind"`
 	ExportLimit      *ebpf.Variable `ebpf:"export_limit"`

@@ -15,6 +15,7 @@ for group in "${@:-}"; do
 		packages+=(nftables iptables conntrack iproute2 procps)      # independent views of the kernel's state
 		packages+=(musl-tools libc-ares-dev busybox-static dnsutils) # real stub resolvers
 		packages+=(unbound dnsmasq-base)                             # a recursive resolver, and kube-dns on GKE
+		packages+=(nginx)                                            # a resolver that keeps its socket
 		packages+=(clang clang-19 llvm libbpf-dev)                   # datapath/bpf
 		# promtool tests the alerts. Debian 12 has no separate package for it.
 		command -v promtool >/dev/null || packages+=(prometheus)
@@ -80,7 +81,7 @@ rm -f "$log"
 if [ -d /run/systemd/system ]; then
 	for p in "${missing[@]}"; do
 		case "$p" in
-		unbound | openvswitch-switch | ovn-* | prometheus) systemctl disable --quiet "$p" || true ;;
+		unbound | nginx | openvswitch-switch | ovn-* | prometheus) systemctl disable --quiet "$p" || true ;;
 		esac
 	done
 fi

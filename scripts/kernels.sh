@@ -136,7 +136,7 @@ tests() {
 		add "$arch" "$1" "$2"
 	else
 		add "$arch" ctguard/ctnetlink 'Kernel|Incident|LaggingProxy|GracefulDelete|ReplyInFlight|NewerFlow|Zones'
-		add "$arch" datapath 'Admission|Lease|Probe|Kernel|MTU|Ifindex|Filters|Bandwidth|Reported|PodAddresses|Events|Timed|FullRing|PERFMON|Netkit'
+		add "$arch" datapath 'Admission|Lease|Probe|OneAnswer|Kernel|MTU|Ifindex|Filters|Bandwidth|Reported|PodAddresses|Events|Timed|FullRing|PERFMON|Netkit'
 		# The system tests need the host's nft, which cannot run on another architecture.
 		[ "$arch" != "$(go env GOHOSTARCH)" ] || add "$arch" e2e/node '^TestLease|^TestOVN$|^TestCapabilities$|^TestListener(TCP|LinkLocal|IPVS|Reset|BoundToDevice)$'
 	fi

@@ -37,6 +37,7 @@ static __always_inline int bypass(struct __sk_buff *skb, struct packet *p, struc
 	if (u)
 		__sync_fetch_and_add(&u->outstanding, 1);
 	start_timer(skb, p, now);
+	forget_early(skb, p, client);
 	return NEXT;
 }
 
@@ -113,11 +114,11 @@ static __always_inline int inject(struct __sk_buff *skb)
 }
 
 /* count_response counts a response from the kube-proxy path, if the client is waiting for one. An
- * unsolicited response is from another network's DNS, or answers a spoofed query. */
+ * unsolicited response is from another network's DNS, or answers a spoofed query. latency is the
+ * result of claim_early. */
 static __always_inline void count_response(struct __sk_buff *skb, struct control *c, struct client *client,
-					   struct packet *p, struct dnshdr *h, __u64 now)
+					   struct packet *p, struct dnshdr *h, __s64 latency, __u64 now)
 {
-	__s64 latency = claim_early(client, p->dport, h->id, now);
 	struct usage *u = get_usage(client, latency > 0);
 	if (!u || latency == SECOND_RESPONSE)
 		return;
@@ -161,7 +162,11 @@ int dnsguard_egress(struct __sk_buff *skb)
 	struct client client = {skb->ifindex, p.dst, server ? *server : p.src};
 	if (is_plain_datagram(skb, &p) && reply_at_veth(skb, &p, &client, h.id, now) == DROP)
 		return DROP;
-	if (server)
-		count_response(skb, c, &client, &p, &h, now);
+	if (!server)
+		return NEXT;
+	__s64 latency = claim_early(skb, &p, &client, &h, now);
+	if (latency == REDUNDANT_RESPONSE)
+		return DROP;
+	count_response(skb, c, &client, &p, &h, latency, now);
 	return NEXT;
 }

@@ -12,10 +12,14 @@
 
 #define DNS_PORT bpf_htons(53)
 #define DNS_QR bpf_htons(0x8000)
+#define DNS_TC bpf_htons(0x0200)
 #define DNS_RD bpf_htons(0x0100)
 #define DNS_RA bpf_htons(0x0080)
 #define DNS_AD bpf_htons(0x0020)
 #define DNS_RCODE(flags) (bpf_ntohs(flags) & 15)
+#define DNS_NOERROR 0
+#define DNS_NXDOMAIN 3
+#define DNS_MAX_NAME 255 /* bytes in wire format */
 
 /* Offsets of the transport header in frames without IP options or extension headers. */
 #define L4_IPV4 (ETH_HLEN + sizeof(struct iphdr))

@@ -134,7 +134,7 @@ func TestNodeSlowCoreDNS(t *testing.T) {
 	t.Logf("CoreDNS received %d", n.uncachedQueries())
 }
 
-// A slow name is answered by both dnsguard and kube-dns. Clients ignore the second response, and the
+// A slow name is answered by both dnsguard and kube-dns. Clients get one response, and the
 // reports count each query once.
 func TestSecondResponse(t *testing.T) {
 	t.Parallel()
@@ -161,11 +161,11 @@ func testSecondResponse(t *testing.T, client libcClient, guarded bool) {
 	if client.name == "istio" {
 		n.injectSidecar(clusterIP4, true)
 	}
-	// Both responses for A arrive while the client still waits for AAAA, on the same socket.
+	// Both responses for A are sent while the client still waits for AAAA, on the same socket.
 	must(t, n.external.Server.SetFaults(testbed.Faults{Delay: 400 * time.Millisecond, DelayAAAA: 500 * time.Millisecond}))
 	p, err := client.start(n.pod, testbed.ResolvConf(clusterIP4.Addr(), "default"))
 	must(t, err)
-	// Those for AAAA arrive during the next lookup.
+	// The second for AAAA is sent during the next lookup.
 	for _, tt := range [][2]string{{"api.example.com", "192.0.2.2"}, {"example.com", "192.0.2.1 2001:db8::1"}, {"v4only.example.com", "192.0.2.3"}} {
 		out, err := p.lookup(tt[0])
 		if got, _, _ := strings.Cut(out, "\n"); got != tt[1] || err != nil {
@@ -179,8 +179,11 @@ func testSecondResponse(t *testing.T, client libcClient, guarded bool) {
 	if !guarded {
 		return
 	}
-	if second < 6 {
-		t.Error("want a second response to both queries for each name")
+	if second != 0 {
+		t.Error("want one response to each query")
+	}
+	if early := d.metric("dnsguard_intercept_bypassed_total", `reason="early"`); early < 6 {
+		t.Errorf("%v queries were reinjected early, want both for each name", early)
 	}
 	queries += uint64(d.metric("dnsguard_queries_total", "tcp")) // while the sidecar started
 	w := d.topWorkload()
