@@ -12,6 +12,7 @@ import (
 	"path"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -28,7 +29,8 @@ var (
 // Namespace is an anonymous network namespace. It exists only while a file descriptor,
 // socket or process refers to it. It is safe for concurrent use.
 type Namespace struct {
-	label string // for error messages only
+	label       string        // for error messages only
+	fillerFlows atomic.Uint32 // entries created by FillConntrack
 
 	mu        sync.Mutex
 	handle    netns.NsHandle // -1 once closed
