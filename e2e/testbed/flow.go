@@ -3,6 +3,8 @@
 package testbed
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -80,6 +82,31 @@ func (n *Namespace) DeleteFlow(f Flow) error {
 		}
 		return nil
 	})
+}
+
+// AwaitDeletion waits until all of the flows are gone, and returns when it saw that. It
+// polls single entries, so it neither dumps the table nor enables conntrack events.
+func (n *Namespace) AwaitDeletion(ctx context.Context, flows ...Flow) (deleted time.Time, err error) {
+	// time.Sleep would round this up to a millisecond.
+	interval := unix.NsecToTimespec(int64(250 * time.Microsecond))
+	err = n.conntrack(func(c *conntrack.Conn) error {
+		for len(flows) > 0 {
+			f := flows[0]
+			// An empty update tests for existence. Get (v0.6.0) can block forever if the entry exists.
+			err := c.Update(conntrack.Flow{TupleOrig: f.original, TupleReply: f.reply, Zone: f.Zone})
+			if errors.Is(err, unix.ENOENT) {
+				flows = flows[1:]
+				continue
+			}
+			if err := errors.Join(err, ctx.Err()); err != nil {
+				return fmt.Errorf("await the deletion of flow %v in %s: %w", f, n, err)
+			}
+			_ = unix.Nanosleep(&interval, nil) // a signal only shortens it
+		}
+		deleted = time.Now()
+		return nil
+	})
+	return deleted, err
 }
 
 // FillConntrack adds count entries to the namespace's conntrack table, alternating

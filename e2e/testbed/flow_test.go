@@ -3,9 +3,14 @@
 package testbed_test
 
 import (
+	"context"
+	"errors"
 	"strings"
 	"testing"
 
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
@@ -23,6 +28,29 @@ func TestFillConntrack(t *testing.T) {
 		}
 		if got := strings.Count(list, "[ASSURED]"); got != 50 {
 			t.Errorf("%d assured %s entries, want 50:\n%s", got, family, list)
+		}
+	}
+}
+
+func TestAwaitDeletion(t *testing.T) {
+	tb := testenv.New(t)
+	testenv.AddDNS(t, tb, "dns-a")
+	testenv.Must(t, tb.Node.Sysctl("net.netfilter.nf_conntrack_udp_timeout", "3600"))
+	for _, name := range []string{"a", "b"} {
+		pod := testenv.AddPod(t, tb, name)
+		_, err := testbed.Query(t.Context(), pod.Namespace, "udp", tb.DNS.Addr(true), "cluster.local.", dns.TypeSOA)
+		testenv.Must(t, err)
+	}
+	flows, err := tb.Node.Flows()
+	if err != nil || len(flows) != 2 {
+		t.Fatalf("Flows() = %v, %v; want two", flows, err)
+	}
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	for i, want := range []error{context.Canceled, nil} {
+		testenv.Must(t, tb.Node.DeleteFlow(flows[i]))
+		if _, err := tb.Node.AwaitDeletion(cancelled, flows...); !errors.Is(err, want) {
+			t.Errorf("with %d of 2 flows deleted: error %v, want %v", i+1, err, want)
 		}
 	}
 }

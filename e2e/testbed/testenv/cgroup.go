@@ -43,6 +43,15 @@ func NewCPUGroup(t testing.TB) *CPUGroup {
 	return &CPUGroup{newCgroup(t, "cpu", func(g cgroup) error { return (&CPUGroup{g}).Unthrottle() })}
 }
 
+// CreateCPUGroup creates a group with a CPU request outside a test. The caller must remove it.
+func CreateCPUGroup(millicores int) (*CPUGroup, error) {
+	g, err := createCgroup("cpu", func(g cgroup) error { return (&CPUGroup{g}).Request(millicores) })
+	if err != nil {
+		return nil, fmt.Errorf("create a cpu cgroup: %w", err)
+	}
+	return &CPUGroup{g}, nil
+}
+
 // Throttle limits the group to quota in each period. The kernel's minimum is 1 ms.
 func (g *CPUGroup) Throttle(quota, period time.Duration) error {
 	q, p := strconv.FormatInt(quota.Microseconds(), 10), strconv.FormatInt(period.Microseconds(), 10)
@@ -79,17 +88,8 @@ func newCgroup(t testing.TB, controller string, configure func(cgroup) error) cg
 		Missing(t, fmt.Errorf("create a %s cgroup: %w", controller, err))
 	}
 	t.Cleanup(func() {
-		deadline := time.Now().Add(leakTimeout)
-		for {
-			err := os.Remove(g.dir)
-			if err == nil {
-				return
-			}
-			if !errors.Is(err, unix.EBUSY) || time.Now().After(deadline) {
-				t.Errorf("remove the %s cgroup: %v", controller, err)
-				return
-			}
-			time.Sleep(time.Millisecond) // exited processes leave the cgroup asynchronously
+		if err := g.Remove(); err != nil {
+			t.Errorf("remove the %s cgroup: %v", controller, err)
 		}
 	})
 	if g.v2 {
@@ -98,6 +98,18 @@ func newCgroup(t testing.TB, controller string, configure func(cgroup) error) cg
 		Must(t, err)
 	}
 	return g
+}
+
+// Remove deletes a group whose processes have exited.
+func (g cgroup) Remove() error {
+	deadline := time.Now().Add(leakTimeout)
+	for {
+		err := os.Remove(g.dir)
+		if !errors.Is(err, unix.EBUSY) || time.Now().After(deadline) {
+			return err
+		}
+		time.Sleep(time.Millisecond) // exited processes leave the cgroup asynchronously
+	}
 }
 
 func createCgroup(controller string, configure func(cgroup) error) (cgroup, error) {
