@@ -52,6 +52,9 @@ const (
 	attachRetry = 10 * time.Second
 	// debounce coalesces the dozen netlink events of a new pod.
 	debounce = 5 * time.Millisecond
+	// pausePerVeth is the minimum time between reconciliations, for each veth. They cost under
+	// 100 µs per veth, so pod churn or a flapping interface takes at most a tenth of a CPU.
+	pausePerVeth = time.Millisecond
 	// Routes are not watched, because large clusters change them constantly. They are read again
 	// shortly after each event, when the CNI plugin has finished, and then periodically.
 	resyncAfterEvent, resyncInterval = time.Second, time.Minute
@@ -157,9 +160,14 @@ func (l *links) run(stop <-chan struct{}, removed func(ifindex int)) {
 			}
 		}
 		l.status.Store(status)
+		earliest := time.Now().Add(time.Duration(len(l.veths)) * pausePerVeth)
 		select {
 		case <-l.wake:
-			time.Sleep(debounce)
+			time.Sleep(max(debounce, time.Until(earliest)))
+			select {
+			case <-l.wake: // the next reconciliation also covers the events during the sleep
+			default:
+			}
 			resync = resyncAfterEvent
 		case <-time.After(resync):
 			resync = resyncInterval

@@ -94,7 +94,7 @@ func TestPodsComeAndGo(t *testing.T) {
 	})
 }
 
-// Callers never wait for the reconciler, and an idle node is not reconciled.
+// Callers never wait for the reconciler, reconciliations are rate-limited, and an idle node is not reconciled.
 func TestFullNode(t *testing.T) {
 	onNode(t, []layout{routed}, func(t *testing.T, n *node) {
 		const pods = 250
@@ -118,6 +118,17 @@ func TestFullNode(t *testing.T) {
 			for range n.removed {
 			}
 		}()
+
+		// A slow host only makes this take longer.
+		start := time.Now()
+		for _, outage := range []bool{true, false} {
+			settings.Outage = outage
+			must(t, n.Update(settings))
+			eventually(t, "the settings are applied", n.Synced)
+		}
+		if took, want := time.Since(start), pods*pausePerVeth; took < want {
+			t.Errorf("two reconciliations within %v, want at least %v between them", took, want)
+		}
 
 		eventually(t, "3 s pass without a reconciliation", func() bool {
 			status, before := n.links.status.Load(), cpuTime(t)
