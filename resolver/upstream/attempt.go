@@ -47,6 +47,7 @@ type attempt struct {
 	// Owned by the exchange's goroutine.
 	socket *socket // nil over TCP
 	result event
+	quota  semaphore // from client.retransmissionQuota, or nil
 
 	connecting atomic.Bool // its SYN is unanswered
 }
