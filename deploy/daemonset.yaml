@@ -137,9 +137,9 @@ spec:
             # Most of the heap is the cache, which the default of 100 would double.
             - name: GOGC
               value: "50"
-            # Keep it 48 MiB below the memory limit, which also covers eBPF maps and socket buffers.
+            # Keep it 96 MiB below the memory limit, which also covers eBPF maps, sockets and the executable.
             - name: GOMEMLIMIT
-              value: 144MiB
+              value: 96MiB
           resources:
             requests: {cpu: 100m, memory: 64Mi}
             limits: {memory: 192Mi} # no CPU limit: throttling delays queries

@@ -368,17 +368,43 @@ func checkRuntime(t *testing.T, c corev1.Container) {
 	}
 }
 
-// checkMemory checks that GOMEMLIMIT leaves 20% of the limit, and at least 48 MiB, to the kernel.
-func checkMemory(t *testing.T, c corev1.Container) {
+// The default limits must fit GOMEMLIMIT when all are reached at once. TestNodeMemoryLimit in e2e/node
+// measures the total.
+func TestDefaultLimitsFitMemory(t *testing.T) {
+	// Go's memory, in bytes.
+	const (
+		base          = 16 << 20 // the runtime, the watches and the index of the kernel's cache
+		perQuery      = 40 << 10 // an unanswered one, with its retransmissions
+		perConnection = 32 << 10 // its share of the unwritten responses
+	)
+	cfg := config.Default()
+	needed := base + int64(cfg.Cache.Size)
+	needed += int64(cfg.Limits.InFlight) * perQuery
+	needed += int64(cfg.Limits.TCPConnections) * perConnection
+
+	c := only[*appsv1.DaemonSet](t, decodeFile(t, "daemonset.yaml")).Spec.Template.Spec.Containers[0]
+	if limit := goMemoryLimit(t, c); needed > limit {
+		t.Errorf("the default limits need %d MiB, but GOMEMLIMIT is %d MiB", needed>>20, limit>>20)
+	}
+}
+
+func goMemoryLimit(t *testing.T, c corev1.Container) int64 {
 	t.Helper()
 	i := slices.IndexFunc(c.Env, func(e corev1.EnvVar) bool { return e.Name == "GOMEMLIMIT" })
 	if i < 0 {
 		t.Fatal("GOMEMLIMIT is not set")
 	}
 	quantity := resource.MustParse(strings.TrimSuffix(c.Env[i].Value, "B"))
-	heap, limit := quantity.Value(), c.Resources.Limits.Memory().Value()
+	return quantity.Value()
+}
+
+// checkMemory checks that GOMEMLIMIT leaves 20% of the limit, and at least 96 MiB, to the kernel.
+func checkMemory(t *testing.T, c corev1.Container) {
+	t.Helper()
+	heap := goMemoryLimit(t, c)
+	limit := c.Resources.Limits.Memory().Value()
 	const mebi = 1 << 20
-	if most := min(limit*4/5+mebi, limit-48*mebi); heap > most || heap < most*9/10 {
+	if most := min(limit*4/5+mebi, limit-96*mebi); heap > most || heap < most*9/10 {
 		t.Errorf("heap %d of %d bytes; %d at most", heap, limit, most)
 	}
 	if !c.Resources.Limits.Cpu().IsZero() {

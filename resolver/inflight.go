@@ -83,7 +83,7 @@ const waitersPerFlight = 8
 
 // admitLocked decides whether a client's query may start a flight, or join one. A client may
 // exceed its share while the table is less than half full, because a proxy legitimately resolves
-// a thousand names at startup. The other half is reserved for clients within their share.
+// hundreds of names at startup. The other half is reserved for clients within their share.
 func (t *flightTable) admitLocked(l Limits, client netip.Addr, start bool) (Shed, bool) {
 	maxWaiters := l.InFlight * waitersPerFlight
 	switch {

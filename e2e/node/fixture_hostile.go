@@ -24,6 +24,7 @@ const hostileZone = "hostile.example."
 // builds responses by hand so that it can keep up with a flood.
 //
 //   - silent: no response
+//   - small: a response that fits the kernel's cache
 //   - big: a response that fills a datagram
 //   - huge: TC, then bursts of 64 KB responses over TCP
 //   - dense, dense-huge: like big and huge, but made of compression pointers
@@ -147,6 +148,8 @@ func (h *hostile) serveUDP() {
 		}
 		switch label {
 		case "silent":
+		case "small":
+			_, _ = h.udp.WriteTo(textAnswer(query, end, 400), from)
 		case "dense":
 			_, _ = h.udp.WriteTo(denseAnswer(query, end, 1200), from)
 		case "huge", "dense-huge":

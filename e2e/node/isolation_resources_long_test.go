@@ -26,9 +26,9 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// kernelShare is the part of the memory limit that GOMEMLIMIT leaves for socket buffers
-// and eBPF maps.
-const kernelShare = 48 << 20
+// kernelShare is the part of the memory limit that GOMEMLIMIT leaves for eBPF maps, sockets
+// and the executable.
+const kernelShare = 96 << 20
 
 // watermark records the peak usage of a memory cgroup.
 type watermark struct {
@@ -75,47 +75,37 @@ func (w *watermark) String() string {
 
 // flood runs all attacks at once: queries that time out, random names with large and
 // huge answers, TCP and HTTP clients that never read, and malformed datagrams.
-func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
+func (n *node) flood(length time.Duration, server, http netip.AddrPort) (wait func()) {
 	n.t.Helper()
-	pods := map[string]*testbed.Pod{}
-	for _, name := range []string{"silent-0", "silent-1", "silent-2", "big", "huge", "slow-readers", "junk"} {
-		pods[name] = testenv.AddPod(n.t, n.Testbed, name)
-	}
-	var junk []net.Conn
-	for _, server := range []netip.AddrPort{listen4} {
-		c, err := pods["junk"].Dial(n.t.Context(), "udp", server.String())
-		if err != nil {
-			n.t.Fatal(err)
-		}
-		junk = append(junk, c)
-	}
+	pods := n.addAttackers()
+	from := n.manyAddresses(pods[0])
+	junk, err := n.Node.Dial(n.t.Context(), "udp", server.String())
+	must(n.t, err)
 	// Start the clock only now: creating pods is slow on a loaded host.
 	ctx, cancel := context.WithTimeout(n.t.Context(), length)
 	var wg sync.WaitGroup
-	load := func(pod, name string, rate int, tcp bool) {
+	load := func(pod *testbed.Pod, name string, rate int) {
 		wg.Go(func() {
-			r, err := testbed.Load{
-				Server: listen4, TCP: tcp, Rate: rate, Queries: rate * int(length.Seconds()), Sockets: 8,
-				Names: []string{name + "." + hostileZone}, Type: dns.TypeTXT, Unique: true, Timeout: 2 * time.Second,
-			}.Run(n.t.Context(), pods[pod].Namespace)
+			_, err := testbed.Load{
+				Server: server, Rate: rate, Queries: rate * int(length.Seconds()), Sockets: 8,
+				Names: []string{name + "." + pod.Name + "." + hostileZone}, Type: dns.TypeTXT, Unique: true,
+				Timeout: 2 * time.Second,
+			}.Run(n.t.Context(), pod.Namespace)
 			if err != nil {
 				n.t.Error(err)
 			}
-			n.t.Logf("%-8s %v", name, r)
 		})
 	}
-	for i := range 3 {
-		load("silent-"+strconv.Itoa(i), "silent", 2000, false)
+	for _, pod := range pods {
+		load(pod, "silent", 600)
+		load(pod, "big", 300)
+		load(pod, "huge", 150)
 	}
-	load("big", "big", 3000, false)
-	load("huge", "huge", 1500, false)
-	slowReaders := pods["slow-readers"]
-	from := n.manyAddresses(slowReaders)
 	hot := pipeline(n.t, "0.huge."+hostileZone, dns.TypeTXT, 300)
-	for range 1500 {
+	for i := range 1500 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				c, err := dialFrom(ctx, slowReaders, from(), listen4)
+				c, err := dialFrom(ctx, pods[i%len(pods)], netip.Addr{}, server)
 				if err == nil {
 					_ = c.SetDeadline(time.Now().Add(3 * time.Second))
 					_, _ = c.Write(hot)
@@ -133,7 +123,7 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 	for range 300 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				c, err := dialFrom(ctx, slowReaders, from(), http)
+				c, err := dialFrom(ctx, pods[0], from(), http)
 				if err == nil {
 					_ = c.SetDeadline(time.Now().Add(2 * time.Second))
 					_, _ = c.Write(bytes.Repeat([]byte("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), 10_000))
@@ -148,71 +138,157 @@ func (n *node) flood(length time.Duration, http netip.AddrPort) (wait func()) {
 			}
 		})
 	}
-	for _, c := range junk {
-		wg.Go(func() {
-			defer c.Close()
-			msg := bytes.Repeat([]byte{0xff}, 1400)
-			for i := uint32(0); ctx.Err() == nil; i++ {
-				binary.BigEndian.PutUint32(msg, i)
-				_, _ = c.Write(msg)
-			}
-		})
-	}
+	wg.Go(func() {
+		defer junk.Close()
+		msg := bytes.Repeat([]byte{0xff}, 1400)
+		for i := uint32(0); ctx.Err() == nil; i++ {
+			binary.BigEndian.PutUint32(msg, i)
+			_, _ = junk.Write(msg)
+		}
+	})
 	return func() {
 		wg.Wait()
 		cancel()
 	}
 }
 
-// With the limits and settings in docs/reference/requirements.md, a flood causes no OOM kill, and
-// the daemon still answers afterwards.
-func TestNodeMemoryLimit(t *testing.T) {
-	for _, tt := range []struct {
-		name     string
-		limit    int64 // bytes
-		settings []string
-		length   time.Duration
-	}{
-		{"as deployed", 192 << 20, []string{"cache: {size: 32Mi}"}, 8 * time.Second},
-		{"small", 160 << 20, []string{"cache: {size: 16Mi}", "limits: {inFlight: 2000}"}, 8 * time.Second},
-	} {
-		t.Run(tt.name, func(t *testing.T) { memoryUnderFlood(t, tt.limit, tt.settings, tt.length) })
+func (n *node) addAttackers() (pods []*testbed.Pod) {
+	for i := range 10 {
+		pods = append(pods, n.addPod(fmt.Sprint("evil/attacker-", i)))
+	}
+	return pods
+}
+
+// fillCaches fills the daemon's cache and, if it intercepts, the kernel's. It needs a hostile upstream.
+func (d *daemon) fillCaches(server netip.AddrPort) {
+	t := d.t
+	t.Helper()
+	ask := func(zone string, names int) {
+		load := testbed.Load{
+			Server: server, Rate: 15_000, Queries: names, Sockets: 8,
+			Names: []string{zone}, Type: dns.TypeTXT, Unique: true, Timeout: 200 * time.Millisecond,
+		}
+		_, err := load.Run(t.Context(), d.n.pod.Namespace)
+		must(t, err)
+	}
+	const kernelEntries = 16384
+	for range 2 { // the first hit copies an answer to the kernel
+		ask("small."+hostileZone, kernelEntries*11/10)
+	}
+	round := 0
+	await(t, "a full cache", func() bool {
+		round++
+		ask(fmt.Sprintf("big.%d.%s", round, hostileZone), 5000)
+		return d.metric("dnsguard_cache_bytes") > 0.99*d.metric("dnsguard_cache_limit_bytes")
+	})
+}
+
+const (
+	// memoryMargin is the part of the memory limit that must remain for the executable's pages.
+	memoryMargin = 32 << 20
+	// neverPaused keeps the watchdog from relieving a flooded daemon.
+	neverPaused = "intercept: {heartbeatTimeout: 30s}"
+)
+
+// expectWithin ends the measurement, and checks it against the group's limit.
+func (w *watermark) expectWithin(t *testing.T, group *testenv.MemoryGroup, limit int64) {
+	t.Helper()
+	w.end()
+	t.Log(w)
+	if kills, err := group.Kills(); err != nil || kills > 0 {
+		t.Fatalf("%d processes were killed, %v", kills, err)
+	}
+	if most := limit - memoryMargin; w.fixed > most {
+		t.Errorf("%.1f MiB of unreclaimable memory, want at most %v", mib(w.fixed), mib(most))
 	}
 }
 
-func memoryUnderFlood(t *testing.T, limit int64, settings []string, length time.Duration) {
+// With full caches, ten pods ask for 8,000 names that get no response. Memory stays within its limit,
+// and the excess fails open: every query reaches kube-dns, as on the control.
+func TestUnansweredNames(t *testing.T) {
+	t.Run("control", func(t *testing.T) { newNode(t).askUnansweredNames() })
+	t.Run("dnsguard", func(t *testing.T) {
+		group := testenv.NewMemoryGroup(t, memoryLimit)
+		n := newNode(t)
+		d := n.startIn(group, n.addHostile().upstreams(), neverPaused)
+		defer d.stop()
+		d.fillCaches(clusterIP4)
+		shed := d.metric("dnsguard_shed_total", `reason="in_flight"`)
+		marks := watch(t, group)
+		n.askUnansweredNames()
+		marks.expectWithin(t, group, memoryLimit)
+		if d.metric("dnsguard_shed_total", `reason="in_flight"`) == shed {
+			t.Error("limits.inFlight was not reached")
+		}
+	})
+}
+
+func (n *node) askUnansweredNames() {
+	t := n.t
+	const namesPerPod = 800
+	// The second label starts at byte 29 of the datagram.
+	silent := fmt.Sprintf("udp dport 53 @th,232,56 0x06%x", "silent")
+	for _, pod := range n.dns {
+		nft(t, pod.Namespace, "table inet silent { chain c { type filter hook input priority 0; "+silent+" drop; }; }")
+	}
+	forwarded := countUDP(t, n.Node.Namespace, "forward", silent)
+	var streams []*stream
+	for _, pod := range n.addAttackers() {
+		streams = append(streams, &stream{name: pod.Name, ns: pod.Namespace, load: testbed.Load{
+			Server: clusterIP4, Rate: namesPerPod / 2, Queries: namesPerPod, Sockets: 4,
+			Names: []string{"silent." + pod.Name + ".example.com."}, Unique: true, Timeout: 3 * time.Second,
+		}})
+	}
+	wait := drive(t, streams)
+	if failed := drive(t, []*stream{n.misses(clusterIP4, "uncached.example.com.", 20, 80)})(); failed > 0 {
+		t.Errorf("another pod lost %d lookups", failed)
+	}
+	if lost := wait(); lost != len(streams)*namesPerPod {
+		t.Errorf("only %d queries were unanswered", lost)
+	}
+	if got, want := forwarded(), uint64(len(streams)*namesPerPod); got != want {
+		t.Errorf("%d of the pods' %d queries reached kube-dns", got, want)
+	}
+}
+
+// With the limits and settings in docs/reference/requirements.md, full caches and all floods at once
+// fit the memory limit, and the daemon still answers afterwards.
+func TestNodeMemoryLimit(t *testing.T) {
+	t.Run("as deployed", func(t *testing.T) { memoryUnderFlood(t, memoryLimit, clusterIP4) })
+	// Without interception, nothing diverts the excess from the listener.
+	t.Run("listener", func(t *testing.T) { memoryUnderFlood(t, memoryLimit, listen4) })
+	t.Run("small", func(t *testing.T) {
+		memoryUnderFlood(t, 160<<20, clusterIP4, "cache: {size: 16Mi}", "limits: {inFlight: 500, inFlightPerClient: 50}")
+	})
+}
+
+func memoryUnderFlood(t *testing.T, limit int64, server netip.AddrPort, settings ...string) {
 	group := testenv.NewMemoryGroup(t, limit)
 	n := newNode(t)
 	h := n.addHostile()
+	settings = append(settings, `http: ":9253"`, "log: {level: info, format: json}", h.upstreams(), neverPaused)
+	if server == clusterIP4 {
+		settings = append(settings, intercepting(n)...)
+	}
 	t.Setenv("GOMEMLIMIT", strconv.FormatInt(limit-kernelShare, 10))
 	var d *daemon
-	confinement{Exe: n.exe, Procs: group.Procs()}.on(t, n, func() {
-		d = n.launch("a", append(settings, `http: ":9253"`, "log: {level: info, format: json}", h.upstreams())...)
-	})
+	confinement{Exe: n.exe, Procs: group.Procs()}.on(t, n, func() { d = n.launch("a", settings...) })
 	defer d.stop()
 	d.awaitReady()
-	if err := n.query(n.pod.Namespace, "udp", listen4, cachedName); err != nil {
-		t.Fatal(err)
-	}
+	d.fillCaches(server)
 	if all, _, err := group.Usage(); err != nil || all < 1<<20 {
 		t.Fatalf("%d bytes are charged to the group, %v: the process is not in it", all, err)
 	}
+	shedBefore := d.metric("dnsguard_shed_total")
+	h.received.Store(0)
 	marks := watch(t, group)
-	n.flood(length, netip.AddrPortFrom(n.Node.IP4, 9253))()
-	marks.end()
-	t.Log(marks)
-	kills, err := group.Kills()
-	if err != nil || kills > 0 {
-		t.Fatalf("%d processes were killed, %v", kills, err)
-	}
-	if marks.fixed > limit {
-		t.Errorf("unreclaimable memory of %.1f MiB exceeds the limit", mib(marks.fixed))
-	}
+	n.flood(8*time.Second, server, netip.AddrPortFrom(n.Node.IP4, 9253))()
+	marks.expectWithin(t, group, limit)
 	if n := strings.Count(d.log.String(), "\n"); n > 500 {
 		t.Errorf("the flood caused %d log lines", n)
 	}
-	await(t, "an answer after the flood", func() bool { return n.answers(n.pod.Namespace, "udp", listen4, cachedName) })
-	if shed := d.metric("dnsguard_shed_total"); shed < 500 || h.received.Load() < 500 {
+	await(t, "an answer after the flood", func() bool { return n.answers(n.pod.Namespace, "udp", server, cachedName) })
+	if shed := d.metric("dnsguard_shed_total") - shedBefore; shed < 500 || h.received.Load() < 500 {
 		t.Errorf("%v shed, and %d forwarded: the flood was too weak", shed, h.received.Load())
 	}
 	t.Logf("the hostile upstream received %d queries; %v shed, %v entries evicted", h.received.Load(), d.metric("dnsguard_shed_total"), d.metric("dnsguard_cache_evictions_total"))
@@ -261,8 +337,9 @@ func TestHalfClosedConnections(t *testing.T) {
 	wait()
 	marks.end()
 	t.Log(marks)
-	if marks.sockets < 1<<20 || marks.sockets > kernelShare/3 {
-		t.Errorf("sockets held %.1f MiB, want 1 to %v", mib(marks.sockets), mib(kernelShare/3))
+	const most = 16 << 20
+	if marks.sockets < 1<<20 || marks.sockets > most {
+		t.Errorf("sockets held %.1f MiB, want 1 to %v", mib(marks.sockets), mib(most))
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 // From deploy/daemonset.yaml.
 const (
 	memoryLimit   = 192 << 20
-	goMemoryLimit = "GOMEMLIMIT=144MiB"
+	goMemoryLimit = "GOMEMLIMIT=96MiB"
 )
 
 // readyTimeout allows for the backoff of client-go (a minute) and after a third hang (80 s).

@@ -166,8 +166,8 @@ type Guard struct {
 
 // Limits bounds the work in progress.
 type Limits struct {
-	InFlight                int `yaml:"inFlight" default:"5000" allowed:"1 to 1000000" doc:"Upstream queries in flight."`
-	InFlightPerClient       int `yaml:"inFlightPerClient" default:"500" allowed:"1 to 1000000" doc:"One pod's share. A client may exceed it while half of 'inFlight' is free."`
+	InFlight                int `yaml:"inFlight" default:"1000" allowed:"1 to 1000000" doc:"Upstream queries in flight. An unanswered one uses about 50 KiB."`
+	InFlightPerClient       int `yaml:"inFlightPerClient" default:"100" allowed:"1 to 1000000" doc:"One pod's share. A client may exceed it while half of 'inFlight' is free."`
 	TCPConnections          int `yaml:"tcpConnections" default:"250" allowed:"1 to 1000000" doc:"Open TCP connections of clients at which new ones go to kube-dns. Up to 256 more are served if they arrive anyway. Each may use up to 100 KiB."`
 	TCPConnectionsPerClient int `yaml:"tcpConnectionsPerClient" default:"100" allowed:"1 to 1000000" doc:"One pod's share of 'tcpConnections'."`
 }

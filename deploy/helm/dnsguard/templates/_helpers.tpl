@@ -96,14 +96,14 @@ because another release's daemon may have the port. */ -}}
 {{- divf (mulf (trimSuffix $unit (toString .)) (get $units $unit)) 1048576 | int }}
 {{- end }}
 
-{{- /* GOMEMLIMIT in MiB. It leaves 20% of the memory limit, and at least 48 MiB, for eBPF maps
-and socket buffers. Fails if the cache would not fit with 32 MiB for the rest of the process. */ -}}
+{{- /* GOMEMLIMIT in MiB. It leaves 20% of the memory limit, and at least 96 MiB, for eBPF maps,
+sockets and the executable. Fails if the cache would not fit with 32 MiB for the rest of the process. */ -}}
 {{- define "dnsguard.heapLimit" -}}
 {{- $limit := include "dnsguard.mebibytes" .Values.resources.limits.memory }}
-{{- $heap := min (div (mul $limit 4) 5) (sub $limit 48) }}
+{{- $heap := min (div (mul $limit 4) 5) (sub $limit 96) }}
 {{- $needed := add 32 (include "dnsguard.mebibytes" (dig "cache" "size" "32Mi" .Values.config)) }}
 {{- if gt $needed $heap }}
-{{- fail (printf "config.cache.size does not fit in resources.limits.memory: lower it, or raise the limit to at least %dMi" (max (div (add 3 (mul $needed 5)) 4) (add $needed 48))) }}
+{{- fail (printf "config.cache.size does not fit in resources.limits.memory: lower it, or raise the limit to at least %dMi" (max (div (add 3 (mul $needed 5)) 4) (add $needed 96))) }}
 {{- end }}
 {{- $heap }}
 {{- end }}
