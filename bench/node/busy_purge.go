@@ -53,7 +53,7 @@ func measurePurges(ctx context.Context, o options) (string, error) {
 		{"Time to purge new flows (ms)", 0, func(p purge) float64 { return milliseconds(p.recent) }},
 		{"The same ÷ `conntrack -L`", 2, func(p purge) float64 { return p.recent.Seconds() / p.list.Seconds() }},
 		{"CPU after the change (ms)", 0, func(p purge) float64 { return milliseconds(p.cpu) }},
-		{"The same ÷ CPU of `conntrack -L`", 2, func(p purge) float64 { return p.cpu.Seconds() / p.listCPU.Seconds() }},
+		{"The same ÷ CPU of `conntrack -L`", 2, func(p purge) float64 { return float64(p.cpu) / float64(p.listCPU) }},
 		{"Peak resident memory (MiB)", 1, func(p purge) float64 { return float64(p.resident) / (1 << 20) }},
 	}
 	labels := []string{"conntrack entries"}

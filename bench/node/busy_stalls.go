@@ -114,7 +114,7 @@ func measureStalls(ctx context.Context, o options) (string, error) {
 	for _, s := range []busySetup{
 		{title: "no cache", variant: noCache, pods: pods, entries: largeTable},
 		{title: "dnsguard", variant: dnsguard, pods: pods, entries: largeTable},
-		{title: "dnsguard, entries in pods' namespaces", variant: dnsguard, pods: pods, entries: largeTable, mesh: true},
+		{title: "dnsguard, entries in pods", variant: dnsguard, pods: pods, entries: largeTable, mesh: true},
 	} {
 		column, err := countStalls(ctx, o, s, activities)
 		if err != nil {
