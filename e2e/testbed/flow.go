@@ -109,41 +109,6 @@ func (n *Namespace) AwaitDeletion(ctx context.Context, flows ...Flow) (deleted t
 	return deleted, err
 }
 
-// FillConntrack adds count entries to the namespace's conntrack table, alternating
-// between IPv4 and IPv6. They are assured UDP flows that last an hour, between
-// addresses that no test uses. Every call adds new entries.
-//
-// All namespaces share the kernel's hash table, so a large fill slows down the dumps of
-// other tests. It fails beyond the host's net.netfilter.nf_conntrack_max.
-func (n *Namespace) FillConntrack(count int) error {
-	return n.conntrack(func(c *conntrack.Conn) error {
-		for i := range count {
-			if err := c.Create(fillerFlow(n.fillerFlows.Add(1))); err != nil {
-				return fmt.Errorf("create conntrack entry %d of %d in %s: %w", i+1, count, n, err)
-			}
-		}
-		return nil
-	})
-}
-
-// fillerFlow returns a distinct flow for each serial number.
-func fillerFlow(serial uint32) conntrack.Flow {
-	const (
-		firstPort      = 1024 // above DNS
-		portCount      = 60000
-		timeoutSeconds = 3600
-	)
-	// These ranges are reserved for benchmarks (RFC 2544, RFC 5180).
-	client := netip.MustParseAddr("198.19.255.1")
-	if serial%2 == 0 {
-		client = netip.MustParseAddr("2001:2::1")
-	}
-	clientPort := uint16(firstPort + serial%portCount)
-	serverPort := uint16(firstPort + serial/portCount)
-	status := conntrack.StatusConfirmed | conntrack.StatusSeenReply | conntrack.StatusAssured
-	return conntrack.NewFlow(unix.IPPROTO_UDP, status, client, client.Next(), clientPort, serverPort, timeoutSeconds, 0)
-}
-
 // conntrack runs f with a ctnetlink connection of the namespace.
 func (n *Namespace) conntrack(f func(*conntrack.Conn) error) error {
 	return n.Do(func() error {

@@ -16,7 +16,7 @@ import (
 
 func TestFillConntrack(t *testing.T) {
 	n := testenv.NewNamespace(t, "node")
-	for _, count := range []int{75, 25} {
+	for _, count := range []int{275, 25} {
 		if err := n.FillConntrack(count); err != nil {
 			t.Fatal(err)
 		}
@@ -26,8 +26,8 @@ func TestFillConntrack(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := strings.Count(list, "[ASSURED]"); got != 50 {
-			t.Errorf("%d assured %s entries, want 50:\n%s", got, family, list)
+		if got := strings.Count(list, "[ASSURED]"); got != 150 {
+			t.Errorf("%d assured %s entries, want 150:\n%s", got, family, list)
 		}
 	}
 }
