@@ -54,13 +54,15 @@ func (c Config) fallbackTable(n node) table {
 	queries := onQueries(query.name)
 	// Matching the port first spares most packets the conntrack comparison.
 	replies := []rule{join(sport.is(anyProtocol, dnsPort), replyInZone(c.Zone), jump(reply.name))}
-	t := table{name: fallbackTableName, chains: []chain{
-		query, reply,
-		{"prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRedirect, append(returned, queries...)},
-		{"output", "route", unix.NF_INET_LOCAL_OUT, afterRedirect, queries},
-		{"input", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, replies},
-		{"postrouting", "filter", unix.NF_INET_POST_ROUTING, afterSourceNAT, replies},
-	}}
+	prerouting := chain{"prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRedirect, append(returned, queries...)}
+	output := chain{"output", "route", unix.NF_INET_LOCAL_OUT, afterRedirect, queries}
+	t := table{name: fallbackTableName, chains: []chain{query, reply}}
+	t.addPrefiltered(prerouting, dport.is(anyProtocol, dnsPort))
+	t.addPrefiltered(output, dport.is(anyProtocol, dnsPort))
+	t.chains = append(t.chains,
+		chain{"input", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, replies},
+		chain{"postrouting", "filter", unix.NF_INET_POST_ROUTING, afterSourceNAT, replies},
+	)
 	if len(source.rules) > 0 {
 		t.chains = append(t.chains, source)
 	}
@@ -102,7 +104,7 @@ func (c Config) fromOtherHosts(n node) iter.Seq2[netip.Addr, rule] {
 	}
 }
 
-// onQueries returns the last rules of a base chain. They jump to a chain for packets to port 53.
+// onQueries returns the rules that jump to a chain for packets to port 53.
 func onQueries(target string) []rule {
-	return []rule{join(dport.isNot(dnsPort), accept()), join(dport.is(udp, dnsPort), jump(target)), join(dport.is(tcp, dnsPort), jump(target))}
+	return []rule{join(dport.is(udp, dnsPort), jump(target)), join(dport.is(tcp, dnsPort), jump(target))}
 }

@@ -40,6 +40,8 @@ const connectionTimeout = time.Minute
 // A query to the link-local address is redirected to 169.254.20.53:53, and "deliver" sets the
 // listener's address and port. Pods' queries, if the rules serve them, enter through "prerouting" and
 // "pods", and "restore_address" restores their destination before network policies run.
+//
+// Most base chains keep their rules in a second chain; see [table.addPrefiltered].
 func (c Config) listenerTable(n node) table {
 	l := c.Listener
 	t := table{name: listenerTableName, owned: !n.noOwner, sets: []set{portSet(aliveSet), portSet(pausedSet), portSet(busySet)}}
@@ -65,18 +67,15 @@ func (c Config) listenerTable(n node) table {
 	prerouting.add(iifname.is("lo"), accept())
 	prerouting.add(iifname.is(Interface), notrack(), accept())
 	replies.add(oifname.is(Interface), notrack(), accept())
-	for _, private := range []netip.Addr{ListenerAddr(netip.IPv4Unspecified()), ListenerAddr(netip.IPv6Unspecified())} {
+	private4 := ListenerAddr(netip.IPv4Unspecified())
+	private6 := ListenerAddr(netip.IPv6Unspecified())
+	for _, private := range []netip.Addr{private4, private6} {
 		prerouting.add(daddr.is(private), drop())
 		// A tenant can make the address an endpoint of a Service. NAT translates before both
 		// input chains, IPVS between them.
 		restoreAddr.add(dnatTo(private), drop())
 		deliver.add(dnatTo(private), drop())
 	}
-	// These chains see every packet of the node. No later rule applies to other ports.
-	prerouting.add(dport.isNot(dnsPort), dport.isNot(l.Port), accept())
-	replies.add(sport.isNot(l.Port), accept())
-	restoreAddr.add(dport.isNot(dnsPort), accept())
-	deliver.add(dport.isNot(dnsPort), accept())
 	deliver.add(socketPriority(priorityLocal), accept())
 
 	for _, server := range l.Servers {
@@ -117,8 +116,20 @@ func (c Config) listenerTable(n node) table {
 	}
 	prerouting.rules = append(prerouting.rules, onQueries(pods.name)...)
 	// The datapath delivers what leaves through Interface to pods, as replies from kube-dns.
+	// Dropping the listener's source address in prerouting would save this chain, but IPVS and NAT
+	// can set that address later.
 	forward := chain{"forward", "filter", unix.NF_INET_FORWARD, afterRaw, []rule{join(oifname.is(Interface), drop())}}
-	t.chains = append(t.chains, host, pods, prerouting, forward, output, replies, restoreAddr, deliver)
+	t.chains = append(t.chains, host, pods, forward)
+
+	toDNS := dport.is(anyProtocol, dnsPort)
+	toPrivate4 := daddr.mayBe(private4)
+	toPrivate6 := daddr.mayBe(private6)
+	// Interface needs no prefilter here: what the datapath sends through it is for a private address.
+	t.addPrefiltered(prerouting, toPrivate4, toPrivate6, toDNS, dport.is(anyProtocol, l.Port))
+	t.addPrefiltered(output, toDNS)
+	t.addPrefiltered(replies, oifname.is(Interface), sport.is(anyProtocol, l.Port))
+	t.addPrefiltered(restoreAddr, toPrivate4, toPrivate6)
+	t.addPrefiltered(deliver, toPrivate4, toPrivate6, toDNS)
 	c.addUndo(&t)
 	return t
 }

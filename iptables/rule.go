@@ -91,6 +91,15 @@ func (a addrField) is(addr netip.Addr) rule {
 	return rule{text: fmt.Sprintf("%s %s %v", f.name, a, addr), family: f.number}.then(a.load(f), equal(addr.AsSlice()))
 }
 
+// mayBe is a cheap precondition of [addrField.is]. It compares only the first four bytes and ignores the
+// IP family, so it also matches some other packets.
+func (a addrField) mayBe(addr netip.Addr) rule {
+	load := a.load(familyOf(addr))
+	load.Len = 4
+	start := addr.AsSlice()[:load.Len]
+	return part(fmt.Sprintf("@nh,%d,%d %#x", 8*load.Offset, 8*load.Len, start), load, equal(start))
+}
+
 func (a addrField) in(p netip.Prefix) rule {
 	if p.IsSingleIP() {
 		return a.is(p.Addr())
@@ -136,11 +145,6 @@ func (f portField) load(register uint32) *expr.Payload {
 
 func (f portField) is(p protocol, port uint16) rule {
 	return rule{text: fmt.Sprintf("%v %s %d", p, f, port), protocol: p}.then(f.load(reg), equal(be16(port)))
-}
-
-// isNot also matches other protocols than UDP and TCP, by whatever they have in that place.
-func (f portField) isNot(port uint16) rule {
-	return part(fmt.Sprintf("th %s != %d", f, port), f.load(reg), notEqual(be16(port)))
 }
 
 func (f portField) set(p protocol, port uint16) rule {
@@ -240,6 +244,10 @@ func reset() rule {
 
 func jump(target string) rule {
 	return part("jump "+target, &expr.Verdict{Kind: expr.VerdictJump, Chain: target})
+}
+
+func goTo(target string) rule {
+	return part("goto "+target, &expr.Verdict{Kind: expr.VerdictGoto, Chain: target})
 }
 
 // then appends expressions.
