@@ -69,13 +69,16 @@ func (r *Resolver) leaveCut(s *Settings, q *query, o *outcome, now time.Duration
 }
 
 // storeBelow returns the entry for q's target that follows from the NXDOMAIN for its cut. It is cached
-// like a response, unless the cut is not cached or is being invalidated.
+// like a response, unless the cut is not cached or an invalidation is running.
 func (r *Resolver) storeBelow(s *Settings, q *query, cut cache.Entry, now time.Duration) cache.Entry {
 	limits := s.CachePolicy.TTL(q.target.Name)
 	if !r.storeMu.TryRLock() {
 		return cut.Below(q.key, limits)
 	}
 	defer r.storeMu.RUnlock()
+	if r.scanning {
+		return cut.Below(q.key, limits)
+	}
 	_, replaces := r.anyCached(q.key, now)
 	e, stored := r.cache.PutBelow(q.key, cut, limits, now)
 	if stored && replaces {

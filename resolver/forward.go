@@ -16,10 +16,11 @@ import (
 // forward performs a flight's upstream query and stores the result.
 func (r *Resolver) forward(f *flight) outcome {
 	s, now := f.settings, r.cache.Now()
-	r.storeMu.RLock() // wait for a running invalidation
+	r.storeMu.RLock()
 	current, kind := r.cache.Peek(f.key, now)
+	usable := isFresh(kind) && !r.scanning
 	r.storeMu.RUnlock()
-	if isFresh(kind) && !f.prefetch && f.query.Subnet == nil {
+	if usable && !f.prefetch && f.query.Subnet == nil {
 		return outcome{entry: current, source: SourceCache} // stored since the client's miss
 	}
 	if s.suppressesAAAA(f.query) {
@@ -152,7 +153,9 @@ func failureScope(tcp, throttled bool) cache.Scope {
 func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
 	r.storeMu.RLock()
 	defer r.storeMu.RUnlock()
-	if f.query.Subnet == nil && !f.invalidated(string(f.query.Name)) && !f.settings.Forwarder.Down(f.query.Name) {
+	// A failure inherits from the previous one, which a running scan may be about to remove.
+	outdated := r.scanning || f.invalidated(string(f.query.Name))
+	if f.query.Subnet == nil && !outdated && !f.settings.Forwarder.Down(f.query.Name) {
 		failure.Scope = failureScope(f.query.TCP, f.throttled)
 		r.cache.PutFailure(f.key, failure, r.cache.Now())
 	}

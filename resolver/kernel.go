@@ -25,6 +25,8 @@ type KernelCache interface {
 // SetKernelCache sets the cache to fill and invalidate; nil removes it. After it returns, the
 // previous one is no longer called.
 func (r *Resolver) SetKernelCache(k KernelCache) {
+	r.scanMu.Lock()
+	defer r.scanMu.Unlock()
 	r.storeMu.Lock()
 	defer r.storeMu.Unlock()
 	r.kernel = k
@@ -57,7 +59,7 @@ func (r *Resolver) fillKernel(key []byte, q upstream.Query, now time.Duration) {
 }
 
 func (r *Resolver) putKernelLocked(q upstream.Query, e cache.Entry, now time.Duration) {
-	if r.kernel == nil || q.Class != dnswire.ClassIN || q.DO || q.CD {
+	if r.kernel == nil || r.scanning || q.Class != dnswire.ClassIN || q.DO || q.CD {
 		return
 	}
 	// The kernel gives all clients the same answer, which would preempt expansion.

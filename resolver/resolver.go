@@ -102,10 +102,14 @@ type Resolver struct {
 	flights  flightTable
 	queries  sync.Pool // of *query
 
-	// storeMu orders writes to the cache and the kernel (read lock) against invalidation (write
-	// lock). It also guards kernel and invalidation.next. Acquire it before flights.mu.
+	// scanMu serializes scans and changes of kernel. Queries never take it. Acquire it before storeMu.
+	scanMu sync.Mutex
+	// storeMu orders writes to the cache and the kernel (read lock) against the start and the end of an
+	// invalidation (write lock). It also guards invalidation.next. Acquire it before flights.mu.
 	storeMu sync.RWMutex
-	kernel  KernelCache
+	// Writing these takes both locks, and reading them either.
+	kernel   KernelCache
+	scanning bool // the cache may hold invalidated entries, so none may be copied
 
 	ctx     context.Context // of all flights
 	cancel  context.CancelFunc
@@ -137,15 +141,18 @@ func (r *Resolver) Use(s Settings) error {
 	}
 	s.expanding = s.Search.anyExpands()
 	r.storeMu.Lock()
-	defer r.storeMu.Unlock()
 	old := r.settings.Swap(&s)
-	if r.kernel != nil && s.expanding && !old.expanding {
-		r.kernel.Invalidate(func(name string) bool { return s.mayExpand([]byte(name)) })
+	r.storeMu.Unlock()
+	if old == nil {
+		return nil
 	}
-	if s.StaleOnly && old != nil && !old.StaleOnly {
-		all := func(string) bool { return true }
-		r.invalidateCopiesLocked(all)
-		r.cache.Expire(all, r.cache.Now())
+	if s.expanding && !old.expanding {
+		r.scan(func() {
+			r.invalidateKernel(func(name string) bool { return s.mayExpand([]byte(name)) })
+		})
+	}
+	if s.StaleOnly && !old.StaleOnly {
+		r.Expire(func(string) bool { return true })
 	}
 	return nil
 }
@@ -154,11 +161,15 @@ func (r *Resolver) Use(s Settings) error {
 // the kernel, and returns the number of cache entries removed. Upstream queries in flight for them
 // still answer their waiters, but are not cached. match is called concurrently until those queries
 // have ended, and must not call the Resolver.
-func (r *Resolver) Invalidate(match func(name string) bool) int {
-	r.storeMu.Lock()
-	defer r.storeMu.Unlock()
-	r.invalidateCopiesLocked(match)
-	return r.cache.Invalidate(match)
+//
+// Queries do not wait for Invalidate, and may get a matching answer until it returns.
+func (r *Resolver) Invalidate(match func(name string) bool) (removed int) {
+	r.scan(func() {
+		r.invalidateFlights(match)
+		r.invalidateKernel(match)
+		removed = r.cache.Invalidate(match)
+	})
+	return removed
 }
 
 // Flush invalidates a zone (lowercased, wire form) and the names below it. That includes its NXDOMAIN
@@ -170,15 +181,40 @@ func (r *Resolver) Flush(zone []byte) (removed int) {
 
 // Expire is like Invalidate, but the cache keeps the answers as stale ones.
 func (r *Resolver) Expire(match func(name string) bool) {
-	r.storeMu.Lock()
-	defer r.storeMu.Unlock()
-	r.invalidateCopiesLocked(match)
-	r.cache.Expire(match, r.cache.Now())
+	r.scan(func() {
+		r.invalidateFlights(match)
+		r.invalidateKernel(match)
+		r.cache.Expire(match, r.cache.Now())
+	})
 }
 
-// invalidateCopiesLocked covers the answers outside the cache: in flight, and in the kernel.
-func (r *Resolver) invalidateCopiesLocked(match func(name string) bool) {
+// scan calls walk, which may take tens of milliseconds to visit every entry of the caches. Meanwhile,
+// answers are stored as usual. But no entry is copied to the kernel, to a name below an NXDOMAIN cut
+// or to a flight, because walk could remove the original and miss the copy.
+func (r *Resolver) scan(walk func()) {
+	r.scanMu.Lock()
+	defer r.scanMu.Unlock()
+	r.setScanning(true)
+	defer r.setScanning(false)
+	walk()
+}
+
+func (r *Resolver) setScanning(scanning bool) {
+	r.storeMu.Lock()
+	defer r.storeMu.Unlock()
+	r.scanning = scanning
+}
+
+// invalidateFlights keeps the current flights from storing matching responses. It must precede the walk
+// of the cache, which then finds all that they have stored.
+func (r *Resolver) invalidateFlights(match func(name string) bool) {
+	r.storeMu.Lock()
+	defer r.storeMu.Unlock()
 	r.flights.invalidate(match)
+}
+
+// invalidateKernel must be called within a scan.
+func (r *Resolver) invalidateKernel(match func(name string) bool) {
 	if r.kernel != nil {
 		r.kernel.Invalidate(match)
 	}
