@@ -32,6 +32,7 @@ const counterRules = `table inet bench {
 type node struct {
 	*testbed.Testbed
 	scenario
+	options          options
 	variant          variant
 	seed             uint64
 	warmup, duration time.Duration
@@ -56,7 +57,7 @@ func newNode(ctx context.Context, o options, s scenario, v variant, seed uint64)
 	if err != nil {
 		return nil, err
 	}
-	n := &node{Testbed: tb, scenario: s, variant: v, seed: seed, stopProbes: func() {}}
+	n := &node{Testbed: tb, scenario: s, options: o, variant: v, seed: seed, stopProbes: func() {}}
 	n.warmup, n.duration = s.pace.scale(o)
 	if err := n.setUp(ctx, o); err != nil {
 		n.close()

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"runtime"
@@ -23,10 +24,10 @@ import (
 // pairedResult holds the figures of operations that take microseconds. A host's speed drifts by more than
 // the variants differ, so they take turns in many short rounds, and each figure is a median over the rounds.
 type pairedResult struct {
-	podPacket, loopbackPacket   float64 // ns of CPU more than without a cache in the same round
-	throughput, smallThroughput float64 // relative to the node without a cache in the same round
-	hitRate                     float64 // per second
-	hitCPU                      float64 // ns, of client and cache
+	podPacket, loopbackPacket, bulkWrite, smallWrite overhead
+
+	hitRate float64 // per second
+	hitCPU  float64 // ns, of client and cache
 }
 
 // A pairedMeasurement compares the nodes of a scenario after their workload. Both slices are indexed by variant.
@@ -40,11 +41,17 @@ type trial struct {
 	run     func() error
 	sockets []io.Closer
 	cache   *testbed.Process // if not nil, its CPU time counts too
+	warmups int              // untimed operations before each turn, which refill the CPU's caches
 }
 
 // time repeats the operation. The kernel runs the node's programs and rules within the sender's system
 // call, so the calling thread's CPU time includes them. The caller must have locked the thread.
 func (t *trial) time(repeats int) (cost, error) {
+	for range t.warmups {
+		if err := t.run(); err != nil {
+			return cost{}, err
+		}
+	}
 	before, err := t.cpu()
 	start := time.Now()
 	for i := 0; i < repeats && err == nil; i++ {
@@ -92,7 +99,8 @@ func takeTurns(ctx context.Context, nodes []*node, rounds, repeats int, prepare 
 	return costs, nil
 }
 
-// appendRounds uses one set of sockets for as many rounds as there are nodes, so that each goes first once.
+// appendRounds uses one set of sockets for as many rounds as there are nodes. Their order is random,
+// because the cost of a turn depends on the one before it.
 func appendRounds(ctx context.Context, costs [][]cost, nodes []*node, repeats int, prepare preparer) error {
 	trials := make([]trial, len(nodes))
 	defer func() {
@@ -109,9 +117,8 @@ func appendRounds(ctx context.Context, costs [][]cost, nodes []*node, repeats in
 	}
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	for round := range nodes {
-		for turn := range nodes {
-			i := (round + turn) % len(nodes)
+	for range nodes {
+		for _, i := range rand.Perm(len(nodes)) {
 			c, err := trials[i].time(repeats)
 			if err := cmp.Or(err, ctx.Err()); err != nil {
 				return fmt.Errorf("%v: %w", nodes[i].variant, err)
@@ -131,39 +138,7 @@ func pairedMedian(costs [][]cost, v int, f func(c, base cost) float64) float64 {
 	return median(values)
 }
 
-// measurePackets measures what a cache's programs and rules cost traffic that is not DNS.
-func measurePackets(ctx context.Context, nodes []*node, results []result) error {
-	for _, n := range nodes {
-		if _, err := nft(ctx, n.Node.Namespace, "delete table inet bench"); err != nil { // a bare node has no counterRules
-			return err
-		}
-	}
-	const rounds = 160
-	pod, err1 := takeTurns(ctx, nodes, rounds, 250, func(ctx context.Context, n *node, t *trial) error {
-		return sendDatagram(ctx, t, n.pods[0].Namespace, n.pods[1].Namespace, n.pods[1].IP4)
-	})
-	loopback, err2 := takeTurns(ctx, nodes, rounds, 250, func(ctx context.Context, n *node, t *trial) error {
-		return sendDatagram(ctx, t, n.Node.Namespace, n.Node.Namespace, netip.MustParseAddr("127.0.0.1"))
-	})
-	bulk, err3 := takeTurns(ctx, nodes, rounds, 50, sendStream(128<<10))
-	small, err4 := takeTurns(ctx, nodes, rounds, 100, sendStream(1400))
-	if err := errors.Join(err1, err2, err3, err4); err != nil {
-		return err
-	}
-	added := func(c, base cost) float64 { return c.cpu - base.cpu }
-	speed := func(c, base cost) float64 { return base.cpu / c.cpu }
-	for v := range results {
-		results[v].paired = pairedResult{
-			podPacket:       pairedMedian(pod, v, added),
-			loopbackPacket:  pairedMedian(loopback, v, added),
-			throughput:      pairedMedian(bulk, v, speed),
-			smallThroughput: pairedMedian(small, v, speed),
-		}
-	}
-	return nil
-}
-
-// sendDatagram prepares to send a small datagram of an established flow to a socket that does not read it.
+// sendDatagram prepares to send and receive a small datagram of an established flow.
 func sendDatagram(ctx context.Context, t *trial, from, to *testbed.Namespace, addr netip.Addr) error {
 	sink, err := to.ListenPacket(ctx, "udp", netip.AddrPortFrom(addr, 0).String())
 	if err != nil {
@@ -176,7 +151,13 @@ func sendDatagram(ctx context.Context, t *trial, from, to *testbed.Namespace, ad
 	}
 	payload := make([]byte, 64)
 	t.run = func() error {
-		_, err := source.Write(payload)
+		if _, err := source.Write(payload); err != nil {
+			return err
+		}
+		_, err := sink.(io.Reader).Read(payload) // ReadFrom would allocate
+		return err
+	}
+	if err := sink.SetDeadline(time.Now().Add(trialTimeout)); err != nil {
 		return err
 	}
 	err = t.run()

@@ -18,8 +18,8 @@ type figure struct {
 	label, scenario string
 	row             row
 	digits          int
-	first           variant // the first column that has a value
-	best            func([]float64) float64
+	first           variant                 // the first column that has a value
+	best            func([]float64) float64 // nil if the line ranks nothing
 }
 
 // frontSections returns the marked sections of README.md. source says which run the chart comes from.
@@ -48,7 +48,8 @@ func costSections(results runResults) map[string]string {
 			{"Idle CPU, 245 pods (% of a core)", "idle", cacheLoad, 2, nodeLocal, lowest},
 			{"p99 of new external names at 2% loss (ms)", "loss", p99, 0, noCache, lowest},
 			{"Cache hits per second, one client", "hits", hitRate, 0, nodeLocal, highest},
-			{"TCP throughput between pods, relative to no cache", "idle", throughput, 2, nodeLocal, highest},
+			{"CPU added per non-DNS packet (µs)", "idle", packetCost, 2, nodeLocal, lowest},
+			{packetNoise.label, "idle", packetNoise, 2, noCache, nil},
 		}),
 	}
 }
@@ -78,7 +79,7 @@ func readmeTable(results runResults, title string, lines []figure) string {
 		}
 		for _, v := range values {
 			cell := withCommas(v, f.digits)
-			if v == f.best(values) {
+			if f.best != nil && v == f.best(values) {
 				cell = "**" + cell + "**"
 			}
 			fmt.Fprintf(&b, " %s |", cell)

@@ -36,13 +36,36 @@ var (
 	checkLoad        = row{"Of which iptables checks", 3, percentOfCore(checkNanoseconds)}
 	totalLoad        = row{"CPU of cache and clients (% of a core)", 1, percentOfCore(cacheNanoseconds, clientNanoseconds)}
 	memory           = row{"Unreclaimable memory of the cache (MiB)", 1, func(r result) float64 { return float64(r.memory) / (1 << 20) }}
-	podPacket        = row{"Added to a non-DNS packet between pods (ns)", 0, func(r result) float64 { return r.paired.podPacket }}
-	loopbackPacket   = row{"Added to a non-DNS packet on loopback (ns)", 0, func(r result) float64 { return r.paired.loopbackPacket }}
-	throughput       = row{"TCP throughput between pods, relative to no cache", 2, func(r result) float64 { return r.paired.throughput }}
-	smallThroughput  = row{"The same, in writes of 1,400 bytes", 2, func(r result) float64 { return r.paired.smallThroughput }}
 	hitRate          = row{"Hits per second, one client", 0, func(r result) float64 { return r.paired.hitRate }}
 	hitCPU           = row{"CPU of cache and client per hit (µs)", 1, func(r result) float64 { return r.paired.hitCPU / 1000 }}
 	inKernel         = row{"Queries answered in the kernel (%)", 1, kernelShare}
+)
+
+// The rows of measurePackets.
+//
+//nolint:gochecknoglobals // constant
+var (
+	packetCost = row{"**CPU added per non-DNS packet (µs)**", 2, func(r result) float64 {
+		return r.paired.podPacket.added / 1000
+	}}
+	packetNoise = row{"A/A: difference between identical nodes (µs)", 2, func(r result) float64 {
+		return r.paired.podPacket.noise / 1000
+	}}
+	packetTotal = row{"CPU to send and receive that packet (µs)", 2, func(r result) float64 {
+		return r.paired.podPacket.total / 1000
+	}}
+	podPacket = row{"Added to a non-DNS packet between pods (ns)", 0, func(r result) float64 {
+		return r.paired.podPacket.added
+	}}
+	loopbackPacket = row{"Added to a non-DNS packet on loopback (ns)", 0, func(r result) float64 {
+		return r.paired.loopbackPacket.added
+	}}
+	throughput = row{"TCP throughput between pods, relative to no cache", 2, func(r result) float64 {
+		return r.paired.bulkWrite.speed
+	}}
+	smallThroughput = row{"The same, in writes of 1,400 bytes", 2, func(r result) float64 {
+		return r.paired.smallWrite.speed
+	}}
 )
 
 func (r result) sum(counters []counter) (sum float64) {

@@ -150,7 +150,10 @@ func scenarios() []scenario {
 		{
 			name: "idle", title: "An idle node with 245 pods",
 			numPods: 245, ttl: 30, sidecars: true, paired: measurePackets, round: nearlyIdle,
-			rows: []row{cacheLoad, checkLoad, memory, podPacket, loopbackPacket, throughput, smallThroughput},
+			rows: []row{
+				cacheLoad, checkLoad, memory,
+				packetCost, packetNoise, packetTotal, podPacket, loopbackPacket, throughput, smallThroughput,
+			},
 		},
 		{
 			name: "hits", title: "Cache hits from one client",
