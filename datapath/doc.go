@@ -21,11 +21,11 @@
 //
 // # Invariants
 //
-//   - A delivered packet ends exactly once, and is reinjected at most once. [Datapath.Pause] and
-//     [Datapath.Close] reinject those that the Handler still holds.
+//   - A delivered packet ends exactly once, and is reinjected at most once. [Datapath.Pause],
+//     [Datapath.Suspend] and [Datapath.Close] reinject those that the Handler still holds.
 //   - A query that both kube-dns and the Handler answer is counted once, with its first response.
 //     The other is dropped, unless the first is an error or truncated.
-//   - The caller writes the heartbeat, while [Datapath.Delay] is low. Without it no query is
+//   - The caller writes the heartbeat, while it can keep answers fresh. Without it no query is
 //     intercepted, so the clsact filters that a killed process leaves behind before Linux 6.6
 //     are harmless.
 //   - If one veth keeps the Handler from catching up with the ring, its packets are reinjected for 1 s.

@@ -64,16 +64,30 @@ func (f *inFlight) list() []*Packet {
 	return slices.Collect(maps.Keys(f.packets))
 }
 
-// Beat lets the kernel intercept for Config.HeartbeatTimeout, and ends a pause. Nothing is
-// intercepted before the first call. It must not be called once Close has begun.
+// Beat lets the kernel intercept for Config.HeartbeatTimeout, and ends a pause or suspension.
+// Nothing is intercepted before the first call. It must not be called once Close has begun.
 func (d *Datapath) Beat() {
 	atomic.StoreUint64(&d.control.Heartbeat, d.now())
 	atomic.StoreUint32(&d.control.Paused, 0)
+	atomic.StoreUint32(&d.control.Suspended, 0)
 }
 
-// Pause bypasses new queries and connections until the next Beat, and reinjects every packet that
-// is waiting for the Handler. It does not call the Handler, so it cannot hang with it.
+// Pause bypasses misses and new connections until the next Beat, and reinjects every packet that
+// is waiting for the Handler. It renews the heartbeat, so hits and open connections continue.
+// It does not call the Handler, so it cannot hang with it. It must not be called once Close has begun.
 func (d *Datapath) Pause() {
+	d.bypassMisses()
+	atomic.StoreUint64(&d.control.Heartbeat, d.now())
+}
+
+// Suspend is like Pause, but also bypasses hits until the next Beat, and does not renew the
+// heartbeat. Open connections are reset once it has expired.
+func (d *Datapath) Suspend() {
+	atomic.StoreUint32(&d.control.Suspended, 1)
+	d.bypassMisses()
+}
+
+func (d *Datapath) bypassMisses() {
 	// Emptying the ring discards probe replies, so repeat it only if the Handler is hung.
 	if atomic.SwapUint32(&d.control.Paused, 1) == 0 || d.Delay() >= d.conf.HeartbeatTimeout {
 		d.reinjectAll(ReasonDaemonSlow)

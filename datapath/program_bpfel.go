@@ -60,9 +60,10 @@ type programControl struct {
 	Heartbeat    uint64
 	MaxWait      int64
 	Paused       uint32
+	Suspended    uint32
 	BypassAll    uint32
 	Trace        uint32
-	Pad          [9]uint32
+	Pad          [8]uint32
 	OldestRecord uint64
 }
 

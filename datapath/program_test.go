@@ -156,8 +156,8 @@ func TestAdmission(t *testing.T) {
 		r.control.Heartbeat = r.now() - nanos(2*time.Hour)
 		r.expectBypass("old heartbeat", query, ReasonDaemonDown)
 		r.Beat()
-		r.Pause()
-		r.expectBypass("paused", query, ReasonDaemonSlow)
+		r.Suspend()
+		r.expectBypass("suspended", query, ReasonDaemonSlow)
 		r.Beat()
 
 		must(t, r.DeleteLease(k), r.SetLease(Key{loopback + 1, k.Client, k.Server}, time.Hour))
@@ -251,6 +251,29 @@ func TestProbeReplyRejectedByThePod(t *testing.T) {
 		r.expect("the pod's probe", rejection, reported)
 		r.expect("again", rejection, passed)
 	}
+}
+
+func TestPauseServesOnlyHits(t *testing.T) {
+	r := newRunner(t)
+	k := ipv4.key()
+	query := r.cached(ipv4)
+	r.control.Heartbeat = 0
+	r.Pause()
+	r.expect("hit", query, answered)
+
+	must(t, r.SetBypass(k, ReasonUnverified, time.Hour))
+	r.expectBypass("revoked lease", query, ReasonUnverified)
+	must(t, r.SetLease(k, 0))
+	r.expectBypass("expired lease", query, ReasonDaemonSlow)
+	must(t, r.SetLease(k, time.Hour))
+	r.expect("renewed lease", query, answered)
+
+	r.Invalidate(func(string) bool { return true })
+	r.expectBypass("miss", query, ReasonDaemonSlow)
+	r.control.Heartbeat = r.now() - nanos(2*time.Hour)
+	r.expectBypass("old heartbeat", query, ReasonDaemonDown)
+	r.Beat()
+	r.expect("miss after the pause", query, missed)
 }
 
 func TestProbeRepliesSurviveAPause(t *testing.T) {

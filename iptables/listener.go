@@ -57,7 +57,9 @@ func (c Config) listenerTable(n node) table {
 	host.add(socketPriority(priorityBusy), portSet(busySet).update(l.HeartbeatTimeout), drop())
 	host.add(socketPriority(priorityAlive), portSet(pausedSet).remove())
 	host.add(socketPriority(priorityAlive), portSet(aliveSet).update(l.HeartbeatTimeout), drop())
-	host.add(socketPriority(priorityPaused), portSet(pausedSet).update(l.HeartbeatTimeout), drop())
+	host.add(socketPriority(priorityPaused), portSet(pausedSet).update(l.HeartbeatTimeout))
+	host.add(socketPriority(priorityPaused), portSet(aliveSet).update(l.HeartbeatTimeout), drop())
+	host.add(socketPriority(prioritySuspended), portSet(pausedSet).update(l.HeartbeatTimeout), drop())
 	host.add(socketPriority(priorityLocal), accept())
 	for a, match := range c.fromOtherHosts(n) {
 		if !n.yields(a) {

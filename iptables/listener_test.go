@@ -144,6 +144,8 @@ func TestRedirect(t *testing.T) {
 	f.beat(t, (*Heartbeat).Pause)
 	expect(t, "paused", append(f.clients(t, "tcp"), sockets...), byKubeDNS)
 	expect(t, "paused", redirected, byListener)
+	f.beat(t, (*Heartbeat).Suspend)
+	expect(t, "suspended", append(f.clients(t, "tcp"), sockets...), byKubeDNS)
 	f.beat(t, (*Heartbeat).Busy)
 	expect(t, "busy", f.clients(t, "tcp"), byKubeDNS)
 	expect(t, "busy", append(sockets, redirected...), byListener)

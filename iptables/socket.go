@@ -17,12 +17,13 @@ import (
 // value above 6 needs CAP_NET_ADMIN or CAP_NET_RAW. The low four bits are zero, so
 // queueing disciplines treat these packets as best effort.
 const (
-	priorityExempt = 0x53350000 // never redirected to the listener
-	priorityCheck  = 0x53350010 // always redirected
-	priorityAlive  = 0x53350020 // refreshes aliveSet
-	priorityBusy   = 0x53350030 // refreshes busySet
-	priorityPaused = 0x53350040 // refreshes pausedSet
-	priorityLocal  = 0x53350050 // delivered to the node's own socket, past all redirects
+	priorityExempt    = 0x53350000 // never redirected to the listener
+	priorityCheck     = 0x53350010 // always redirected
+	priorityAlive     = 0x53350020 // refreshes aliveSet
+	priorityBusy      = 0x53350030 // refreshes busySet
+	prioritySuspended = 0x53350040 // refreshes pausedSet
+	priorityLocal     = 0x53350050 // delivered to the node's own socket, past all redirects
+	priorityPaused    = 0x53350060 // refreshes pausedSet and aliveSet
 )
 
 // Exempt is a [net.Dialer] Control function that keeps a socket's queries from being
@@ -69,14 +70,18 @@ type Heartbeat struct {
 	priority int // of the open socket
 }
 
-// Beat enables redirection, and ends a pause.
+// Beat enables redirection, and ends a pause or suspension.
 func (h *Heartbeat) Beat() { h.send(priorityAlive) }
 
 // Busy sends new TCP connections along the kube-proxy path.
 func (h *Heartbeat) Busy() { h.send(priorityBusy) }
 
-// Pause sends UDP queries and new TCP connections along the kube-proxy path.
+// Pause sends UDP queries and new TCP connections along the kube-proxy path. It renews the
+// heartbeat, so open connections continue.
 func (h *Heartbeat) Pause() { h.send(priorityPaused) }
+
+// Suspend is like Pause, but lets the heartbeat expire.
+func (h *Heartbeat) Suspend() { h.send(prioritySuspended) }
 
 // send ignores errors: the drop is reported as EPERM, and a lost beat fails open.
 func (h *Heartbeat) send(priority int) {

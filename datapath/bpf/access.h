@@ -54,7 +54,7 @@ static __always_inline enum outcome admit(struct control *c, struct client *clie
 {
 	if (c->bypass_all) /* first: the daemon's health does not matter then */
 		return BYPASS_DISABLED;
-	if (c->paused)
+	if (c->suspended)
 		return BYPASS_DAEMON_SLOW;
 	if (!daemon_alive(c, now))
 		return BYPASS_DAEMON_DOWN;

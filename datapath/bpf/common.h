@@ -31,9 +31,11 @@ struct client { __u32 ifindex; struct address address, server; };
 struct control {
 	__u64 heartbeat;
 	__s64 max_wait; /* misses are bypassed while the oldest record in the ring is older than this */
-	__u32 paused, bypass_all;
+	__u32 paused;    /* misses and new connections are bypassed */
+	__u32 suspended; /* so are hits */
+	__u32 bypass_all;
 	__u32 trace; /* a bit for each rcode whose responses all cause an event */
-	__u32 pad[9];
+	__u32 pad[8];
 	/* No record in the ring is older. Written for each one, so on a cache line of its own. */
 	__u64 oldest_record;
 };

@@ -48,6 +48,8 @@ static __always_inline enum outcome deliver(struct __sk_buff *skb, struct packet
 {
 	if (skb->len > FRAME_MAX || p->irregular)
 		return BYPASS_UNSUPPORTED;
+	if (c->paused)
+		return BYPASS_DAEMON_SLOW;
 	/* The ring reveals a slow or dead daemon well before the heartbeat expires. */
 	__u64 unread = bpf_ringbuf_query(&packets, BPF_RB_AVAIL_DATA);
 	if (unread && since(c->oldest_record, now) > c->max_wait)

@@ -173,7 +173,7 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 			t.dport = CLOSED_PORT;
 		return to_listener(skb, p, &t, l);
 	}
-	if (socket == NO_SOCKET || !tcp.syn || tcp.ack || !l->accepting || !has_capacity(client))
+	if (socket == NO_SOCKET || !tcp.syn || tcp.ack || !l->accepting || c->paused || !has_capacity(client))
 		return NEXT;
 
 	enum outcome outcome = admit(c, client, now);

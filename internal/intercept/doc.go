@@ -14,7 +14,8 @@
 // Host-network clients and pods' TCP connections reach the resolver through package steering.
 //
 // watchdog.go writes the heartbeat of the datapath and the rules, and pauses both while the daemon
-// is slow.
+// is slow. A pause stops misses and new connections. After an invalidation or a hang it becomes a
+// suspension, which also stops kernel hits and open connections.
 //
 // # Invariants
 //

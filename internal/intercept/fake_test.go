@@ -98,7 +98,8 @@ type fake struct {
 	oldKernel        bool // set only before the start
 	handler          datapath.Handler
 	serveResult      chan error
-	beating          bool
+	mode             mode
+	invalidations    uint64
 	programmed       datapath.Settings
 	leases, bypasses map[datapath.Key]time.Time // expiry
 	pending          map[*datapath.Packet]chan fate
@@ -119,7 +120,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{
-			T: t, network: healthy,
+			T: t, network: healthy, mode: modeSuspended,
 			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, InterceptClusterIPs: true, CheckAccess: true}, Access: access.Settings{Lease: testLease}},
 			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{},
 			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[finding.Kind]string{},
@@ -197,7 +198,7 @@ func (f *fake) send(key datapath.Key, syn bool) <-chan fate {
 	p, result := &datapath.Packet{Origin: datapath.Origin{Key: key}, SYN: syn}, make(chan fate, 1)
 	f.mu.Lock()
 	f.pending[p] = result
-	h, pass := f.handler, f.programmed.BypassAll || !f.beating || time.Now().Before(f.bypasses[key])
+	h, pass := f.handler, f.programmed.BypassAll || f.mode != modeServing || time.Now().Before(f.bypasses[key])
 	f.mu.Unlock()
 	if pass {
 		f.end(p, passed)
@@ -316,8 +317,10 @@ func (f *fake) Update(s datapath.Settings) (err error) {
 func (f *fake) Synced() bool               { return !time.Now().Before(f.attachedAt) }
 func (f *fake) SupportsDataplane() bool    { return !f.oldKernel }
 func (*fake) Warning() error               { return nil }
-func (f *fake) Beat()                      { f.locked(func() { f.beating = true }) }
-func (f *fake) Pause()                     { f.locked(func() { f.beating = false }) }
+func (f *fake) Beat()                      { f.locked(func() { f.mode = modeServing }) }
+func (f *fake) Pause()                     { f.locked(func() { f.mode = modePaused }) }
+func (f *fake) Suspend()                   { f.locked(func() { f.mode = modeSuspended }) }
+func (f *fake) Invalidations() (n uint64)  { f.locked(func() { n = f.invalidations }); return n }
 func (f *fake) Links() (l []datapath.Link) { f.locked(func() { l = f.links }); return l }
 
 func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }

@@ -37,7 +37,8 @@ var (
 	errNoResponse  = errors.New("waiting for the first response from kube-dns")
 	errUnreachable = errors.New("kube-dns has never responded to it")
 	errOldKernel   = errors.New("caching under an eBPF dataplane needs Linux 6.6")
-	errSlow        = errors.New("dnsguard did not keep up, so all queries bypass the cache until it does: " +
+	errSlow        = errors.New("dnsguard did not keep up, so cache misses go to kube-dns until it does, " +
+		"as do hits after a Service change or a hang: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
 	errCutOff = errors.New("kube-dns answers pods but not this node, or less often, so all queries bypass the cache: " +
 		"allow the node's addresses in the NetworkPolicies, firewalls and acl rules that protect CoreDNS, " +
@@ -69,6 +70,7 @@ type queryResolver interface {
 	Touch(name []byte, qtype uint16)
 	SetKernelCache(k resolver.KernelCache)
 	ReinjectPending()
+	Invalidations() uint64
 }
 
 // Interceptor reconciles a node's interception with its [Settings]. It is safe for concurrent use.
@@ -106,7 +108,12 @@ func New(c Config) *Interceptor {
 
 func newInterceptor(n node, r queryResolver, m *health.Monitor, c Conditions, heartbeatTimeout time.Duration) *Interceptor {
 	i := &Interceptor{node: n, resolver: r, health: m, conditions: c, changed: make(chan struct{}, 1)}
-	i.watchdog = &watchdog{timeout: heartbeatTimeout, changed: i.wake, arrived: make(chan struct{}, 1)}
+	i.watchdog = &watchdog{
+		timeout:       heartbeatTimeout,
+		changed:       i.wake,
+		invalidations: r.Invalidations,
+		arrived:       make(chan struct{}, 1),
+	}
 	i.settings.Store(&Settings{Waiting: errStarting})
 	i.publish(Status{Reason: errStarting})
 	return i
@@ -195,7 +202,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		i.resolver.ReinjectPending()
 	}
 	i.node.steer(s, status.State.Active())
-	if status.State.Active() && i.watchdog.paused.Load() {
+	if status.State.Active() && i.watchdog.currentMode() != modeServing {
 		status.State, status.Reason = Slow, errSlow
 		i.health.SuspectService() // without queries, nothing else would reveal an outage
 	}

@@ -29,6 +29,15 @@ const (
 	pauseMemory        = 15 * time.Second
 )
 
+// mode is how much traffic the intakes accept.
+type mode uint32
+
+const (
+	modeServing   mode = iota // all
+	modePaused                // only kernel hits and open connections
+	modeSuspended             // none, because cached answers may be outdated
+)
+
 // intake is a path by which the kernel hands queries to the daemon: the datapath, or the listener
 // and its rules. Its methods must not depend on the resolver, which may be hung.
 type intake interface {
@@ -36,24 +45,29 @@ type intake interface {
 	Delay() time.Duration
 	// Beat lets queries in for one heartbeat timeout.
 	Beat()
-	// Pause leaves new queries to the kube-proxy path until the next Beat.
+	// Pause leaves misses and new connections to the kube-proxy path until the next Beat. Kernel
+	// hits and open connections continue for one heartbeat timeout.
 	Pause()
+	// Suspend is like Pause, but stops kernel hits and lets the heartbeat expire.
+	Suspend()
 }
 
 // watchdog writes the heartbeat of all intakes while the daemon keeps up, and pauses them all
 // while it does not. See docs/design/0027-early-reinjection.md.
 type watchdog struct {
-	timeout time.Duration // of the heartbeat
-	changed func()        // called when paused has changed
-	arrived chan struct{} // capacity 1; see QueryArrived
+	timeout       time.Duration // of the heartbeat
+	changed       func()        // called when the mode has changed
+	invalidations func() uint64 // counts those of the cache; must not block
+	arrived       chan struct{} // capacity 1; see QueryArrived
 
 	outage atomic.Bool // kube-dns is down, so a late answer is better than none
 	slow   atomic.Bool
-	paused atomic.Bool // slow without an outage, or hung
+	mode   atomic.Uint32
 
 	// Owned by run.
-	average time.Duration // of the delay
-	end     time.Time     // of the latest pause, unless the delay is still high then
+	average           time.Duration // of the delay
+	end               time.Time     // of the latest pause, unless the delay is still high then
+	lastInvalidations uint64        // at the previous sample
 
 	mu      sync.Mutex
 	intakes []intake
@@ -83,13 +97,18 @@ func (w *watchdog) each(f func(intake)) {
 // Slow reports whether the daemon is not keeping up.
 func (w *watchdog) Slow() bool { return w.slow.Load() }
 
+func (w *watchdog) currentMode() mode { return mode(w.mode.Load()) }
+
 // Signal passes the current decision on to the kernel.
 func (w *watchdog) Signal() {
 	w.each(func(in intake) {
-		if w.paused.Load() {
-			in.Pause()
-		} else {
+		switch w.currentMode() {
+		case modeServing:
 			in.Beat()
+		case modePaused:
+			in.Pause()
+		case modeSuspended:
+			in.Suspend()
 		}
 	})
 }
@@ -134,17 +153,36 @@ func (w *watchdog) run(ctx context.Context) {
 		// What delays this goroutine also delays those that read upstream responses. One reading
 		// ends this interval and starts the next, so that a stall anywhere in the loop is counted.
 		now := time.Now()
-		slow := w.observe(max(queued, now.Sub(due)), now)
+		delay := max(queued, now.Sub(due))
+		slow := w.observe(delay, now)
 		due, idle = now.Add(interval), !arrived && !slow && queued == 0 && w.average < interval/20
 
-		// A hung resolver has no answers to give, even during an outage.
-		paused := slow && (!w.outage.Load() || queued >= w.timeout)
 		w.slow.Store(slow)
-		changed := w.paused.Swap(paused) != paused
+		invalidations := w.invalidations()
+		next := w.nextMode(queued, delay, invalidations != w.lastInvalidations)
+		w.lastInvalidations = invalidations
+		changed := next != w.currentMode()
+		w.mode.Store(uint32(next))
 		w.Signal()
 		if changed {
 			w.changed()
 		}
+	}
+}
+
+// nextMode decides on the mode after a sample. queued is the delay at the intakes, and delay also
+// covers the watchdog's own.
+func (w *watchdog) nextMode(queued, delay time.Duration, invalidated bool) mode {
+	switch {
+	case !w.slow.Load():
+		return modeServing
+	case w.outage.Load() && queued < w.timeout: // a hung resolver has no answers to give
+		return modeServing
+	case invalidated, delay >= w.timeout, w.currentMode() == modeSuspended:
+		// Further changes may be waiting in the watches, and a slow daemon would apply them too late.
+		return modeSuspended
+	default:
+		return modePaused
 	}
 }
 

@@ -161,10 +161,32 @@ func TestHungResolverPausesEveryIntake(t *testing.T) {
 			f.interceptor.watchdog.add(listener)
 			for _, c := range []struct{ hung, idle *fake }{{f, listener}, {listener, f}} {
 				sleep(maxPause)
-				equal(c.idle, "heartbeat before the hang", &c.idle.beating, true)
+				equal(c.idle, "mode before the hang", &c.idle.mode, modeServing)
 				c.hung.stall(time.Minute, int(2*maxPause/beat))
-				equal(c.idle, "heartbeat during the hang", &c.idle.beating, false)
+				equal(c.idle, "mode during the hang", &c.idle.mode, modeSuspended)
 			}
+		})
+	}
+}
+
+func TestPauseBecomesSuspension(t *testing.T) {
+	for name, event := range map[string]func(*fake){
+		"invalidation":    func(f *fake) { f.locked(func() { f.invalidations++ }) },
+		"hung resolver":   func(f *fake) { f.stall(time.Second, 1) },
+		"stopped process": func(f *fake) { f.locked(func() { f.preemption = time.Second }) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fake) {
+				for range 2 { // the first pause's event must not affect the second
+					f.stall(300*time.Millisecond, 10)
+					equal(f, "mode before the event", &f.mode, modePaused)
+					event(f)
+					sleep(2 * time.Second)
+					equal(f, "mode after the event", &f.mode, modeSuspended)
+					sleep(maxPause)
+					equal(f, "mode after the pause", &f.mode, modeServing)
+				}
+			})
 		})
 	}
 }

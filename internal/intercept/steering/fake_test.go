@@ -200,6 +200,7 @@ func (*fake) isLocal(addr netip.Addr) bool                  { return addr == nod
 func (*fake) prepareSocket(int) error                       { return nil }
 func (f *fake) Beat()                                       { f.locked(func() { f.beats++ }) }
 func (*fake) Busy()                                         {}
+func (*fake) Suspend()                                      {}
 func (*fake) Pause()                                        {}
 
 // The datapath.

@@ -32,10 +32,11 @@ type kernel interface {
 
 	syncRules(c iptables.Config) iptables.Status
 	closeRules() error
-	// Beat, Busy and Pause are those of [iptables.Heartbeat].
+	// Beat, Busy, Pause and Suspend are those of [iptables.Heartbeat].
 	Beat()
 	Busy()
 	Pause()
+	Suspend()
 
 	checkPath(ctx context.Context, d datapath.Device, p listenerPath) error
 	checkFallback(ctx context.Context, c iptables.Config) error

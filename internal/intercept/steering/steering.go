@@ -48,7 +48,7 @@ type Config struct {
 	Warn func(set bool, kind finding.Kind, text string)
 }
 
-// Watchdog is the caller of [Steering.Beat] and [Steering.Pause].
+// Watchdog is the caller of [Steering.Beat], [Steering.Pause] and [Steering.Suspend].
 type Watchdog interface {
 	// Signal calls one of the two now, instead of at the next heartbeat.
 	Signal()
@@ -332,8 +332,11 @@ func (s *Steering) Beat() {
 	s.signalRules(s.kernel.Beat)
 }
 
-// Pause leaves new queries to kube-dns until the next Beat.
+// Pause leaves UDP queries and new connections to kube-dns until the next Beat. Open connections continue.
 func (s *Steering) Pause() { s.signalRules(s.kernel.Pause) }
+
+// Suspend is like Pause, but lets the heartbeat expire, which resets open connections.
+func (s *Steering) Suspend() { s.signalRules(s.kernel.Suspend) }
 
 func (s *Steering) reportBusy() {
 	if s.listener.hostBusy() {
