@@ -417,12 +417,21 @@ func (d *daemon) cacheDenial(name string) {
 // pauses returns how often the watchdog has paused interception.
 func (d *daemon) pauses() int { return strings.Count(d.log.String(), "did not keep up") }
 
-// freeze stops the daemon for long enough to cause a pause.
-func (d *daemon) freeze() {
+// stall stops the daemon for a while.
+func (d *daemon) stall(length time.Duration) {
 	d.t.Helper()
 	d.signal(syscall.SIGSTOP)
-	time.Sleep(heartbeatTimeout * 6 / 10)
+	time.Sleep(length)
 	d.signal(syscall.SIGCONT)
+}
+
+// freeze stalls the daemon repeatedly until it pauses. Its heartbeat does not expire.
+func (d *daemon) freeze() {
+	d.t.Helper()
+	await(d.t, "a pause", func() bool {
+		d.stall(heartbeatTimeout * 4 / 10)
+		return strings.Contains(d.get("/readyz"), "daemon-slow")
+	})
 }
 
 // replaceCorefile atomically replaces the Corefile that is mounted in a process.

@@ -190,6 +190,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		return status
 	}
 	status.State, status.Reason = i.nextState(s, h)
+	i.watchdog.hasDatapath.Store(h != nil)
 	i.watchdog.outage.Store(status.State == Outage)
 	if h != nil {
 		if err := h.datapath.Update(s.forDatapath(status.State)); err != nil {

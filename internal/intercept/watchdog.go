@@ -22,6 +22,8 @@ const (
 	// The daemon is slow once its delay averages half a beat, 50 ms. With this weight of the
 	// moving average, that takes one stall of 400 ms or six delays of 100 ms.
 	delayWeight = 8
+	// stallsPerTimeout caps a sample at 250 ms if the datapath is loaded, so that it takes two stalls.
+	stallsPerTimeout = 4
 
 	// A pause lasts minPause, or maxPause if the previous one ended less than pauseMemory ago. Each
 	// return that fails delays about a second's misses.
@@ -60,9 +62,10 @@ type watchdog struct {
 	invalidations func() uint64 // counts those of the cache; must not block
 	arrived       chan struct{} // capacity 1; see QueryArrived
 
-	outage atomic.Bool // kube-dns is down, so a late answer is better than none
-	slow   atomic.Bool
-	mode   atomic.Uint32
+	hasDatapath atomic.Bool // pods' UDP queries do not depend on the listener
+	outage      atomic.Bool // kube-dns is down, so a late answer is better than none
+	slow        atomic.Bool
+	mode        atomic.Uint32
 
 	// Owned by run.
 	average           time.Duration // of the delay
@@ -188,6 +191,11 @@ func (w *watchdog) nextMode(queued, delay time.Duration, invalidated bool) mode 
 
 // observe records a sample of the delay and reports whether the daemon is slow.
 func (w *watchdog) observe(delay time.Duration, now time.Time) (slow bool) {
+	// The datapath bypasses misses by itself while its ring has a backlog, so a pause can wait for a
+	// second stall. The listener's socket would overflow meanwhile if it served the pods.
+	if w.hasDatapath.Load() && delay < w.timeout {
+		delay = min(delay, w.timeout/stallsPerTimeout)
+	}
 	w.average += (min(delay, w.timeout) - w.average) / delayWeight
 	late := w.average > w.timeout/beatsPerTimeout/2
 	if late && !w.slow.Load() {

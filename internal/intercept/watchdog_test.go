@@ -42,7 +42,9 @@ func TestSlowCountsAsDown(t *testing.T) {
 	}{
 		"short delays":     {45 * ms, 1000, 0},
 		"one short stall":  {350 * ms, 1, 0},
-		"one long stall":   {450 * ms, 1, minPause},
+		"one long stall":   {950 * ms, 1, 0},
+		"two stalls":       {250 * ms, 2, minPause},
+		"a hang":           {time.Second, 1, minPause},
 		"a standing queue": {100 * ms, 6, minPause},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -52,6 +54,25 @@ func TestSlowCountsAsDown(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSeparateStallsDoNotPause(t *testing.T) {
+	run(t, func(f *fake) {
+		for range 3 {
+			f.stall(500*time.Millisecond, 1)
+			f.expectPause(0)
+			sleep(time.Second)
+		}
+	})
+}
+
+func TestOneStallPausesWithoutDatapath(t *testing.T) {
+	run(t, func(f *fake) {
+		listener := &fake{T: f.T, interceptor: f.interceptor}
+		f.interceptor.watchdog.add(listener)
+		listener.stall(450*time.Millisecond, 1)
+		equal(listener, "mode", &listener.mode, modePaused)
+	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
 }
 
 func TestIdleWatchdog(t *testing.T) {
