@@ -39,6 +39,9 @@ const (
 	// answer be copied for thousands of pipelined queries, faster than the copies are freed.
 	connBacklog   = dnswire.MaxMsgLen
 	largeResponse = 4096
+	// byteTime paces a client's cached responses, by their bytes beyond largeResponse. It allows
+	// 2 MB a second, or 35 responses of 60 KB.
+	byteTime = 500 * time.Nanosecond
 	// maxBurst is how many connections are served beyond Limits.Conns. The kernel can complete a
 	// burst of handshakes before OnCapacity stops steering.
 	maxBurst = 256
@@ -68,6 +71,7 @@ type conn struct {
 type usage struct {
 	conns, backlog int
 	yielding       sync.Mutex
+	pacedUntil     time.Time // see pace; guarded by Server.mu
 }
 
 // yield lets other goroutines run, and parks the client's other connections meanwhile. The
@@ -260,10 +264,29 @@ func (c *conn) serve() {
 		if res.Action != resolver.Pending {
 			<-c.slots
 		}
+		c.pace(len(res.Msg))
 		c.usage.yield()
 	}
 	for range maxPipelined - 1 { // holding every slot means that none is pending; next has taken one
 		c.takeSlot()
+	}
+}
+
+// pace delays the connection's next query after a large response of the given size. A client's
+// connections share one rate. Otherwise its cheap queries could use up the daemon's CPU share.
+func (c *conn) pace(size int) {
+	if size <= largeResponse {
+		return
+	}
+	c.server.mu.Lock()
+	wait := max(time.Until(c.usage.pacedUntil), 0) + time.Duration(size-largeResponse)*byteTime
+	wait = min(wait, idleTimeout) // closed connections must not leave an unbounded debt
+	c.usage.pacedUntil = time.Now().Add(wait)
+	c.server.mu.Unlock()
+
+	select {
+	case <-time.After(wait):
+	case <-c.closed:
 	}
 }
 

@@ -424,3 +424,38 @@ func TestTCPLongLivedConnection(t *testing.T) {
 		_ = conn.Close()
 	})
 }
+
+func TestTCPPacesLargeResponses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newTestServer(t, &fakeForwarder{answer: func(_ context.Context, m *dns.Msg) error {
+			for i := range 3750 { // 60 KB
+				m.Answer = append(m.Answer, rr(t, "a.example. 60 A 10.0.%d.%d", i/256, i%256))
+			}
+			return nil
+		}})
+		// fetch requests 1 MB on one connection for each client, and returns how long that took.
+		fetch := func(clients ...string) time.Duration {
+			var conns []net.Conn
+			for _, client := range clients {
+				conns = append(conns, pipeConnFrom(t, srv, client))
+			}
+			start := time.Now()
+			for _, conn := range slices.Repeat(conns, 18) {
+				mustWrite(t, conn, frame(t, query("a.example.", dns.TypeA)))
+				mustRead(t, conn)
+			}
+			took := time.Since(start)
+			for _, conn := range conns {
+				_ = conn.Close()
+			}
+			time.Sleep(idleTimeout)
+			return took.Round(250 * time.Millisecond)
+		}
+		if got, want := fetch("10.0.0.1", "10.0.0.2"), time.Second/2; got != want {
+			t.Errorf("two clients took %v, want %v", got, want)
+		}
+		if got, want := fetch("10.0.0.1", "10.0.0.1"), time.Second; got != want {
+			t.Errorf("two connections of one client took %v, want %v", got, want)
+		}
+	})
+}
