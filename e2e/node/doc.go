@@ -36,6 +36,7 @@
 //	fixture_libc.go          lookups through glibc, musl, c-ares, Go, BusyBox and Istio
 //	fixture_queries.go       single queries, and clients that keep their socket
 //	fixture_load.go          streams of queries
+//	fixture_flood.go         floods from one pod, for the long tests
 //	fixture_interception.go  whether dnsguard or kube-dns answered
 //	fixture_upstreams.go     Corefiles, zones and outages
 //	fixture_hostile.go       an upstream that sends invalid or huge responses

@@ -227,13 +227,8 @@ func (n *node) malformed(t *testing.T, from *testbed.Pod, length time.Duration) 
 // TestNodeLargeAnswerBursts has a pod request a cached 60 KB answer faster than the daemon can send
 // it on a busy core. That must not pause the node.
 func TestNodeLargeAnswerBursts(t *testing.T) {
-	const name, rate, period = "huge.example.", 5000, 1500 * time.Millisecond // of bursts of 1 s
-	text := "@ 300 SOA ns hostmaster 1 7200 1800 86400 60\n"
-	for subnet := range 15 {
-		text += fmt.Sprintf("$GENERATE 1-250 @ 300 A 10.1.%d.$\n", subnet)
-	}
-	zone, err := testbed.ParseZone(name, text)
-	must(t, err)
+	const name, rate, period = hugeName, 5000, 1500 * time.Millisecond // of bursts of 1 s
+	zone := hugeZone(t)
 	query, err := new(dns.Msg).SetQuestion(name, dns.TypeA).SetEdns0(dns.MaxMsgSize, false).Pack()
 	must(t, err)
 
@@ -280,24 +275,6 @@ func TestNodeLargeAnswerBursts(t *testing.T) {
 			}
 			d.expectUnpaused()
 		})
-	}
-}
-
-// spareKubeDNS drops a pod's bypassed UDP queries for the names that start with prefix, in wire
-// format. Its flood would otherwise overload kube-dns, as it does without dnsguard.
-func (n *node) spareKubeDNS(pod *testbed.Pod, prefix string) {
-	n.t.Helper()
-	// The name follows 8 bytes of UDP header and 12 of DNS header.
-	nft(n.t, n.Node.Namespace, fmt.Sprintf(`table ip spare { chain forward {
-		type filter hook forward priority 0; ip saddr %v udp dport 53 @th,160,%d %#x drop
-	}; }`, pod.IP4, 8*len(prefix), prefix))
-}
-
-func (d *daemon) expectUnpaused() {
-	d.t.Helper()
-	d.t.Logf("%v queries were reinjected", d.metric("dnsguard_intercept_bypassed_total", "overload"))
-	if intercepted := d.n.intercepted(d.n.pod, clusterIP4); d.pauses() > 0 || !intercepted {
-		d.t.Errorf("%d pauses, want none; other pods are intercepted: %v", d.pauses(), intercepted)
 	}
 }
 
