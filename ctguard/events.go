@@ -65,7 +65,9 @@ func (g *Guard) readEvents(ctx context.Context, stream *eventStream) {
 // handleNewFlow deletes a new flow if it is stale.
 func (g *Guard) handleNewFlow(ctx context.Context, f Flow) {
 	d := g.classify(f)
-	if d.Verdict != Stale {
+	// A new flow to a removed frontend carries a query that may well be answered. It is left to
+	// the frontend's last sweep.
+	if d.Verdict != Stale || d.Reason == ServiceGone {
 		return
 	}
 	g.mu.Lock()

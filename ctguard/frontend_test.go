@@ -72,28 +72,28 @@ func TestRemovedFrontend(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := start(t, &ctguardtest.Table{}, withProber(newProber(podA)))
+				const dumpTime = 4 * time.Second // a saturated node
+				l := start(t, &ctguardtest.Table{DumpTime: dumpTime}, withProber(newProber(podA)))
 				l.add(flow(1, vip, podA))
 				l.guard.Update(kubeDNS(podA))
 				time.Sleep(67 * time.Second)
 				l.guard.Update(after)
+				time.Sleep(2 * dumpTime)
 				l.wantPurges("1 service_gone")
 
-				// kube-proxy lags, or another Service has the address. A query must get its reply.
+				// kube-proxy lags, and later another Service gets the address.
 				recreated := flow(1, vip, podA)
 				recreated.Assured = false
-				l.add(recreated)
+				recreated.SeenReply = false
+				l.add(recreated, flow(2, vip, podB))
 				l.wantPurges()
-				recreated.Assured = true
-				l.table.Set(recreated)
-				time.Sleep(2 * time.Second)
+				time.Sleep(90 * time.Second)
 				l.wantPurges("1 service_gone")
 
-				// The address is no longer ours.
-				time.Sleep(70 * time.Second)
+				// The frontend has expired.
 				l.add(recreated)
-				time.Sleep(resync)
-				l.wantFlows(1)
+				time.Sleep(resync + 67*time.Second)
+				l.wantFlows(1, 2)
 			})
 		})
 	}

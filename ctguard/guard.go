@@ -118,7 +118,7 @@ func New(cfg Config) (*Guard, error) {
 		local: localState{
 			endpoints:  make(map[netip.AddrPort]*endpointRecord),
 			translated: make(map[netip.AddrPort]bool),
-			removed:    make(map[Frontend]time.Time),
+			removed:    make(map[Frontend]removedFrontend),
 			zones:      cfg.Zones,
 		},
 		stats: Stats{

@@ -8,17 +8,23 @@ import (
 	"time"
 )
 
-// removedFrontendTTL is how long flows to a removed frontend are deleted. It covers the usual lag
-// of kube-proxy, but is short because another Service may get the address.
+// removedFrontendTTL is the time from a frontend's removal to its last sweep, which deletes the
+// flows that a lagging kube-proxy has created since.
 const removedFrontendTTL = time.Minute
+
+// removedFrontend is a frontend that has left the snapshot.
+type removedFrontend struct {
+	expires   time.Time
+	endpoints []netip.AddrPort // those on record at the time
+}
 
 // localState holds the inputs of the policy: the latest snapshot and what the guard has
 // observed on this node. It is protected by Guard.mu.
 type localState struct {
 	snapshot  *Snapshot // nil before the first update
 	endpoints map[netip.AddrPort]*endpointRecord
-	removed   map[Frontend]time.Time // when each left the snapshot
-	probes    bool                   // unknown endpoints are probed
+	removed   map[Frontend]removedFrontend
+	probes    bool // unknown endpoints are probed
 
 	answeredAt time.Time // when an endpoint last answered a probe
 
@@ -63,16 +69,32 @@ func (l *localState) noteRemovedFrontends(next *Snapshot, now time.Time) {
 	if l.snapshot == nil {
 		return
 	}
+	record := removedFrontend{expires: now.Add(removedFrontendTTL), endpoints: slices.Collect(maps.Keys(l.endpoints))}
 	for _, f := range NewPolicy(*l.snapshot, Facts{}).currentFrontends() {
-		l.removed[f] = now
+		l.removed[f] = record
 	}
 	for _, f := range NewPolicy(*next, Facts{}).currentFrontends() {
 		delete(l.removed, f)
 	}
 }
 
-// expireRemoved drops expired records of removed endpoints and frontends.
-func (l *localState) expireRemoved(now time.Time) {
+// hasExpiredFrontend reports whether a removed frontend is due for its last sweep.
+func (l *localState) hasExpiredFrontend(now time.Time) bool {
+	for _, f := range l.removed {
+		if now.After(f.expires) {
+			return true
+		}
+	}
+	return false
+}
+
+// expireFrontends drops the removed frontends that had expired by the given time.
+func (l *localState) expireFrontends(by time.Time) {
+	maps.DeleteFunc(l.removed, func(_ Frontend, f removedFrontend) bool { return by.After(f.expires) })
+}
+
+// expireEndpoints drops expired records of removed endpoints.
+func (l *localState) expireEndpoints(now time.Time) {
 	ttl := removedTTLWithoutProbes
 	if now.Sub(l.answeredAt) < removedTTLWithoutProbes {
 		ttl = removedTTL
@@ -80,7 +102,6 @@ func (l *localState) expireRemoved(now time.Time) {
 	maps.DeleteFunc(l.endpoints, func(_ netip.AddrPort, e *endpointRecord) bool {
 		return e.phase == phaseStopped && now.Sub(e.servedAt) > ttl
 	})
-	maps.DeleteFunc(l.removed, func(_ Frontend, at time.Time) bool { return now.Sub(at) > removedFrontendTTL })
 }
 
 // record returns an endpoint's record, creating it if necessary.
@@ -103,8 +124,11 @@ func (l *localState) policy() *Policy {
 		Zones:        l.zones,
 		Translated:   maps.Clone(l.translated),
 		Unresponsive: make(map[netip.AddrPort]bool),
-		Removed:      slices.Collect(maps.Keys(l.removed)),
+		Removed:      make(map[Frontend][]netip.AddrPort),
 		IPVS:         l.settings.IPVS,
+	}
+	for frontend, record := range l.removed {
+		facts.Removed[frontend] = record.endpoints
 	}
 	if l.probes {
 		facts.Known = make(map[netip.AddrPort]bool)

@@ -33,8 +33,9 @@ type Facts struct {
 	// snapshot is assumed to be complete.
 	Known map[netip.AddrPort]bool
 
-	// Removed holds the frontends that recent snapshots had, and the current one does not.
-	Removed []Frontend
+	// Removed holds the frontends that recent snapshots had, and the current one does not,
+	// with their former endpoints.
+	Removed map[Frontend][]netip.AddrPort
 
 	// IPVS is set if kube-proxy runs in IPVS mode.
 	IPVS bool
@@ -74,7 +75,7 @@ func NewPolicy(s Snapshot, facts Facts) *Policy {
 			}
 		}
 	}
-	for _, f := range facts.Removed {
+	for f := range facts.Removed {
 		if p.frontends[f.Addr] == nil {
 			p.frontends[f.Addr] = &target{frontend: f, removed: true}
 		}
@@ -146,18 +147,17 @@ func (p *Policy) reason(f Flow) Reason {
 	switch {
 	case !p.guardsZone(f.OriginalZone()):
 		return OtherZone
+	case t.removed && !slices.Contains(p.facts.Removed[t.frontend], f.Reply.Src):
+		return NoFrontend // another Service may have the address now
 	case p.facts.IPVS:
 		return IPVSDeferred
+	case t.removed:
+		return ServiceGone
 	case f.Reply.Src == f.Orig.Dst && !listed:
 		if p.facts.Translated[f.Orig.Dst] && t.has(serving) {
 			return Untranslated
 		}
 		return UntranslatedDeferred
-	case t.removed:
-		if f.Assured || p.facts.Timeouts.Idle(f) >= idleAfter {
-			return ServiceGone
-		}
-		return ServiceGoneBusy
 	case listed && e.Serving && e.Terminating:
 		return p.terminating(t, f)
 	case listed && e.Serving:

@@ -197,7 +197,7 @@ func TestReasons(t *testing.T) {
 			t.Errorf("%v is %v", r, r.Verdict())
 		}
 	}
-	want := map[Verdict]int{Foreign: 3, Live: 1, Deferred: 6, Stale: 7}
+	want := map[Verdict]int{Foreign: 3, Live: 1, Deferred: 5, Stale: 7}
 	got := make(map[Verdict]int)
 	for r := range numReasons {
 		got[r.Verdict()]++

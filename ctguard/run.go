@@ -96,7 +96,13 @@ func (g *Guard) refresh() {
 		g.local.settings = settings
 		g.pending.changed = true
 	}
-	g.local.expireRemoved(time.Now())
+	now := time.Now()
+	g.local.expireEndpoints(now)
+	if g.mode() == modeInactive {
+		g.local.expireFrontends(now)
+	} else if g.local.hasExpiredFrontend(now) {
+		g.pending.followUp = true // that sweep expires it
+	}
 	g.policy.Store(g.local.policy())
 }
 
@@ -178,7 +184,7 @@ func (g *Guard) classify(f Flow) Decision {
 	} else {
 		g.local.untranslatedSeen = true
 	}
-	if d.Reason == TerminatingBusy || d.Reason == ServiceGoneBusy {
+	if d.Reason == TerminatingBusy {
 		g.pending.followUp = true
 		g.wakeRun()
 	}

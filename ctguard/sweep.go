@@ -38,6 +38,7 @@ func (g *Guard) sweep(ctx context.Context) error {
 	g.changedAt = time.Time{}
 	g.mu.Unlock()
 
+	began := time.Now()
 	result, err := g.scan(ctx)
 
 	g.mu.Lock()
@@ -48,6 +49,8 @@ func (g *Guard) sweep(ctx context.Context) error {
 		}
 		return err
 	}
+	g.local.expireFrontends(began)
+	g.policy.Store(g.local.policy())
 	g.cache = result.cache
 	g.stats.Flows = result.flows
 	g.stats.Sweeps++

@@ -52,9 +52,6 @@ const (
 	UntranslatedDeferred
 	// IPVSDeferred: IPVS would recreate the entry from its own connection table.
 	IPVSDeferred
-	// ServiceGoneBusy: the Service is gone, but the flow is too new to be pinned, and a query may be
-	// in flight. Another Service may have taken over the address.
-	ServiceGoneBusy
 	// EndpointUnknown: no recent snapshot lists the endpoint, and it has not failed a
 	// probe. kube-proxy's watch may be ahead of the guard's.
 	EndpointUnknown
@@ -102,7 +99,7 @@ func (r Reason) Verdict() Verdict {
 }
 
 // Gone reports whether the flow's endpoint has stopped serving, so that its client gets
-// no answers.
+// no answers. That excludes ServiceGone, since the pod may outlive its Service.
 func (r Reason) Gone() bool {
 	switch r {
 	case EndpointGone, NotServing, NoEndpoints, TerminatingUnresponsive:
@@ -121,6 +118,6 @@ func (r Reason) String() string {
 		EndpointGone: "endpoint_gone", NotServing: "not_serving",
 		NoEndpoints: "no_endpoints", Untranslated: "untranslated",
 		TerminatingUnresponsive: "terminating_unresponsive", TerminatingIdle: "terminating_idle",
-		ServiceGoneBusy: "service_gone_busy", ServiceGone: "service_gone",
+		ServiceGone: "service_gone",
 	}[r]
 }

@@ -230,7 +230,7 @@ func TestNodeGuardDeletedService(t *testing.T) {
 
 		for _, p := range c.clients {
 			if guarded {
-				awaitWithin(t, time.Minute, "the flow to be purged", func() bool { return n.endpointOf(p) != p.endpoint })
+				await(t, "the flow to be purged", func() bool { return n.endpointOf(p) != p.endpoint })
 			} else if got := n.endpointOf(p); got != p.endpoint {
 				t.Errorf("client %v has moved to %v without dnsguard", p.Local, got)
 			}
