@@ -90,7 +90,8 @@ const (
 	// probeJitter keeps all nodes from probing a new endpoint at the same time.
 	probeJitter = time.Second
 
-	// unknownTTL is how long an unknown endpoint is probed after its last flow.
+	// unknownTTL is how long an unknown endpoint is probed after its last flow was deleted, or
+	// after the sweep that would have seen that flow again.
 	unknownTTL = time.Minute
 )
 

@@ -46,7 +46,7 @@ func TestStates(t *testing.T) {
 		l.guard.Update(&ctguard.Snapshot{})
 		wantStates(ctguard.NoService)
 		l.guard.Update(kubeDNS(podA))
-		wantStates(ctguard.NoFlows)
+		wantStates(ctguard.Waiting, ctguard.NoFlows)
 		l.add(flow(1, vip, vip))
 		wantStates(ctguard.NoDNAT)
 		l.add(flow(2, vip, podA))

@@ -34,7 +34,8 @@ type Config struct {
 	// Resync is the interval between periodic sweeps. The default is 5 minutes.
 	Resync time.Duration
 
-	// DryRun reports stale flows without deleting them.
+	// DryRun reports stale flows without deleting them. If there are more than 4,096, each
+	// sweep reports some of them again.
 	DryRun bool
 
 	// Passive turns off sweeps and events, so nothing is deleted or reported. The guard still

@@ -54,10 +54,7 @@ func (g *Guard) Run(ctx context.Context) error {
 		if m != modeWatching {
 			g.unsubscribe()
 		}
-		// Until the first sweep has ended, an active guard would report that there are no flows.
-		if m == modeInactive || !g.schedule.ended.IsZero() {
-			g.publishState()
-		}
+		g.publishState()
 
 		var due <-chan time.Time
 		if m != modeInactive && swept == nil {

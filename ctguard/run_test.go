@@ -31,6 +31,7 @@ func TestLaggingRules(t *testing.T) {
 		{name: "late client", firstQuery: time.Minute, lag: 2 * time.Minute},
 		{name: "short lag without events", noEvents: true, lag: 4 * time.Second, within: 5 * time.Second},
 		{name: "long lag without events", noEvents: true, lag: 2 * time.Minute, within: 30 * time.Second},
+		{name: "outdated for long, without events", noEvents: true, lag: 12 * time.Minute, within: 30 * time.Second},
 		{
 			name: "late client without events", noEvents: true,
 			firstQuery: time.Minute, lag: 2 * time.Minute, within: 30 * time.Second,

@@ -10,21 +10,24 @@ const (
 	coalesceDivisor  = 10
 	maxCoalesceDelay = 50 * time.Millisecond
 
-	// While sweeps keep being requested, as in a large rollout, the pause between them grows from
+	// While changes keep arriving, as in a large rollout, the pause between them grows from
 	// 0 to maxBackoff sweeps. That limits them to a fifth of a CPU.
 	maxBackoff = 4
 
 	// A follow-up waits for followUpPause sweeps, which limits follow-ups to about 5% of a CPU.
+	// The maximum applies on a saturated node, where a sweep mostly waits for the CPU.
 	followUpPause    = 20
 	minFollowUpDelay = 2 * time.Second
+	maxFollowUpDelay = 30 * time.Second
 )
 
 // Without events, only sweeps find the flows that kube-proxy's outdated rules recreate. They run
-// about 1, 3, 9 and 27 s after a change, and then every maxPollInterval until maxProxyLag.
+// about 1, 3, 9 and 27 s after a change, and then every maxPollInterval. They stop when
+// there has been no change and no deletion for pollTimeout.
 const (
 	minPollInterval = time.Second // kube-proxy's default minSyncPeriod
 	maxPollInterval = 30 * time.Second
-	maxProxyLag     = 5 * time.Minute
+	pollTimeout     = 5 * time.Minute
 )
 
 // triggers are the reasons for a sweep before the next periodic one.
@@ -32,16 +35,18 @@ type triggers struct {
 	changed    bool // existing flows may have become stale
 	eventsLost bool // new flows were missed
 	followUp   bool // an operation failed, or a flow will become stale with time
+	deleted    bool // a sweep deleted flows, which may be recreated
 }
 
 // schedule computes the time of the next sweep.
 type schedule struct {
 	resync time.Duration
 
-	requestedAt time.Time // the oldest change or loss of events since the last sweep began, or zero
-	changedAt   time.Time // the latest change
-	eventsLost  bool
-	followUp    bool
+	requestedAt  time.Time // the oldest change since the last sweep began, or zero
+	latestChange time.Time
+	pollUntil    time.Time
+	eventsLost   bool
+	followUp     bool
 
 	began, ended time.Time // the last sweep
 	backoff      int       // the pause after it, in multiples of its duration
@@ -50,13 +55,17 @@ type schedule struct {
 // add records triggers.
 func (s *schedule) add(t triggers, now time.Time) {
 	if t.changed {
-		s.changedAt = now
+		s.latestChange = now
+		if s.requestedAt.IsZero() {
+			s.requestedAt = now
+		}
 	}
-	if (t.changed || t.eventsLost) && s.requestedAt.IsZero() {
-		s.requestedAt = now
+	if t.changed || t.deleted {
+		s.pollUntil = now.Add(pollTimeout)
 	}
+	// Any pod can cause lost events, so they get only a follow-up's share of the CPU.
+	s.followUp = s.followUp || t.followUp || t.eventsLost
 	s.eventsLost = s.eventsLost || t.eventsLost
-	s.followUp = s.followUp || t.followUp
 }
 
 // begin records the beginning of a sweep, which covers all triggers so far.
@@ -90,10 +99,11 @@ func (s *schedule) next(m mode) time.Time {
 		due = earlier(due, s.requestedAt.Add(delay))
 	}
 	if s.followUp {
-		delay := max(followUpPause*took, minFollowUpDelay)
+		delay := min(max(followUpPause*took, minFollowUpDelay), maxFollowUpDelay)
 		due = earlier(due, s.ended.Add(delay))
 	}
-	if lag := s.began.Sub(s.changedAt); m == modePolling && lag < maxProxyLag {
+	if m == modePolling && s.began.Before(s.pollUntil) {
+		lag := s.began.Sub(s.latestChange)
 		interval := min(max(2*lag, minPollInterval), maxPollInterval)
 		due = earlier(due, s.began.Add(interval))
 	}

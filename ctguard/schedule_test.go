@@ -117,7 +117,7 @@ func TestSweepsAreRateLimited(t *testing.T) {
 			l.guard.Update(kubeDNS(podA, podB, podC))
 			l.guard.Update(kubeDNS(podA, podB))
 		}, 0.21},
-		{"events are lost", func(l *fixture) { l.table.Fail(ctguard.OpEvents, ctguard.ErrEventsLost) }, 0.21},
+		{"events are lost", func(l *fixture) { l.table.Fail(ctguard.OpEvents, ctguard.ErrEventsLost) }, 0.05},
 		{"a terminating endpoint stays busy", func(l *fixture) { l.guard.Update(kubeDNS(podA, "-"+podB)) }, 0.05},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

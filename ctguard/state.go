@@ -5,7 +5,7 @@ type State uint8
 
 // The states.
 const (
-	// Waiting: there is no snapshot yet.
+	// Waiting: there is no snapshot yet, or the first sweep has not ended.
 	Waiting State = iota
 
 	// NoService: no watched Service has a UDP frontend.
@@ -42,19 +42,19 @@ func (s State) String() string {
 func (s State) Message() string {
 	switch s {
 	case Waiting:
-		return "the guard is waiting for Services and EndpointSlices"
+		return "the guard is waiting for the DNS Service's endpoints or for its first sweep"
 	case NoService:
-		return "the guard is inactive: no watched Service has a UDP port"
+		return "the guard is inactive: the DNS Service is missing or has no UDP port"
 	case NoFlows:
-		return "the guard has seen no flow to a watched Service: this node is idle, or its Services are not translated by netfilter"
+		return "the guard has seen no flow to the DNS Service: this node is idle, or its Services are not translated by netfilter"
 	case NoDNAT:
-		return "the guard has seen no translated flow to a watched Service: nothing is deleted"
+		return "the guard has seen no translated flow to the DNS Service: nothing is deleted"
 	case IPVS:
 		return "the guard is inactive: IPVS uses its own connection table (see net.ipv4.vs.expire_nodest_conn)"
 	case Passive:
 		return "the guard is passive: it reads the conntrack table only on demand, and deletes nothing"
 	default:
-		return "the guard is monitoring conntrack entries of the watched Services"
+		return "the guard is monitoring conntrack entries of the DNS Service"
 	}
 }
 
@@ -70,6 +70,8 @@ func (g *Guard) state() State {
 		return IPVS
 	case g.cfg.Passive:
 		return Passive
+	case g.stats.Sweeps == 0:
+		return Waiting
 	case len(g.local.translated) > 0:
 		return Guarding
 	case g.local.untranslatedSeen:

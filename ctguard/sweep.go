@@ -54,7 +54,8 @@ func (g *Guard) sweep(ctx context.Context) error {
 	g.cache = result.cache
 	g.stats.Flows = result.flows
 	g.stats.Sweeps++
-	if !result.deletedAt.IsZero() && !changedAt.IsZero() {
+	g.pending.deleted = !result.deletedAt.IsZero()
+	if g.pending.deleted && !changedAt.IsZero() {
 		g.stats.PurgeLatency.Observe(result.deletedAt.Sub(changedAt))
 	}
 	return nil

@@ -17,11 +17,15 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin/inspect"
 )
 
+// recoveryTimeout exceeds the 30 s between sweeps on a node without conntrack events.
+const recoveryTimeout = time.Minute
+
 // awaitRecovery waits until the clients get answers from a DNS pod.
 func (n *node) awaitRecovery(clients []*pinned, pod *testbed.DNSPod) {
 	n.t.Helper()
 	for _, p := range clients {
-		await(n.t, fmt.Sprintf("client %v to move to %s", p.Local, pod.Name), func() bool { return n.endpointOf(p) == pod.IP4 })
+		what := fmt.Sprintf("client %v to move to %s", p.Local, pod.Name)
+		awaitWithin(n.t, recoveryTimeout, what, func() bool { return n.endpointOf(p) == pod.IP4 })
 		before := p.answered.Load()
 		await(n.t, fmt.Sprintf("client %v to be answered", p.Local), func() bool { return p.answered.Load() > before })
 	}
