@@ -59,7 +59,6 @@ type Decision struct {
 	Frontend Frontend
 	Verdict  Verdict
 	Reason   Reason
-	Idle     time.Duration // since the flow's last packet; see [Timeouts.Idle]
 }
 
 // Purge is a stale flow that was deleted.

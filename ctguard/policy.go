@@ -126,7 +126,7 @@ func ready(e Endpoint) bool   { return e.Serving && !e.Terminating }
 // Decide classifies a flow.
 func (p *Policy) Decide(f Flow) Decision {
 	r := p.reason(f)
-	d := Decision{Flow: f, Verdict: r.Verdict(), Reason: r, Idle: p.facts.Timeouts.Idle(f)}
+	d := Decision{Flow: f, Verdict: r.Verdict(), Reason: r}
 	if t := p.frontends[f.Orig.Dst]; t != nil {
 		d.Frontend = t.frontend
 	}

@@ -95,7 +95,8 @@ func (s *State) dumpOnce(ctx context.Context) flowDump {
 }
 
 // addGuard adds what the guard and the conntrack table show about DNS pods and their clients.
-func (in *Inspector) addGuard(s *status.Status, now *State, dump flowDump) {
+// probes are the source addresses of the probes that were just sent to the DNS Service.
+func (in *Inspector) addGuard(s *status.Status, now *State, dump flowDump, probes []netip.AddrPort) {
 	stats := now.Guard.Stats()
 	for _, n := range stats.Deleted {
 		s.Saved.Purged += n
@@ -140,7 +141,7 @@ func (in *Inspector) addGuard(s *status.Status, now *State, dump flowDump) {
 			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.Client), Endpoint: in.endpointName(f.Endpoint), Purged: f.Time})
 		}
 	}
-	s.Misrouted = in.misrouted(flows, now.NodeAddrs)
+	s.Misrouted = in.misrouted(flows, probes)
 	state, message := now.GuardState(stats.State)
 	s.AddFact("guard", "%s: %s", state, message)
 	if len(stats.Unresponsive) > 0 {
@@ -149,7 +150,7 @@ func (in *Inspector) addGuard(s *status.Status, now *State, dump flowDump) {
 }
 
 // misrouted returns the removed endpoints to which the node's Service rules still send new flows.
-func (in *Inspector) misrouted(flows []ctguard.Decision, nodeAddrs []netip.Addr) (endpoints []string) {
+func (in *Inspector) misrouted(flows []ctguard.Decision, probes []netip.AddrPort) (endpoints []string) {
 	noteNewFlow := func(endpoint netip.AddrPort, created time.Time) {
 		e, _ := in.dnsPods.Get(endpoint) // if absent, it was removed before dnsguard started
 		if time.Since(created) < traffic.Window && created.Sub(e.servedAt) > normalProxyLag {
@@ -159,12 +160,10 @@ func (in *Inspector) misrouted(flows []ctguard.Decision, nodeAddrs []netip.Addr)
 	for _, f := range in.opts.Purges.Recreated() {
 		noteNewFlow(f.Endpoint, f.Time)
 	}
-	// Without conntrack events, the only flows known to be new are the node's single queries, such
-	// as the status's own probes.
+	// Without conntrack events, the only flows known to be new are those of our own probes.
 	for _, f := range flows {
-		fromNode := slices.Contains(nodeAddrs, f.Flow.Orig.Src.Addr())
-		if fromNode && f.Reason.Gone() && !f.Flow.SeenReply {
-			noteNewFlow(f.Flow.Reply.Src, time.Now().Add(-f.Idle))
+		if f.Reason.Gone() && slices.Contains(probes, f.Flow.Orig.Src) {
+			noteNewFlow(f.Flow.Reply.Src, time.Now())
 		}
 	}
 	// An unknown endpoint stays unknown if the guard's probes are blocked. If no client gets a reply

@@ -40,11 +40,11 @@ const (
 )
 
 // addDNSPods probes the DNS Service and a sample of its serving endpoints, in the cluster's primary
-// IP family.
-func (s *State) addDNSPods(ctx context.Context, out *status.Status, dump flowDump) {
+// IP family. It returns the source addresses of the probes to the Service.
+func (s *State) addDNSPods(ctx context.Context, out *status.Status, dump flowDump) (sources []netip.AddrPort) {
 	service := s.Cluster.DNS
 	if service == nil || len(s.Service) == 0 || len(service.Endpoints) == 0 && !service.EndpointsCurrent {
-		return
+		return nil
 	}
 	clusterIP := s.Service[0]
 	out.Service = &status.DNSPod{Name: s.Config.Kubernetes.DNSService.String(), Address: netip.AddrPortFrom(clusterIP, dnsPort).String()}
@@ -53,9 +53,15 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status, dump flowDum
 			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: cmp.Or(e.Pod, e.Addr.String()), Address: e.Addr.String()})
 		}
 	}
-	send := s.prober(out.Conditions)
+	var mu sync.Mutex // protects sources
+	sendToService := s.prober(out.Conditions, func(source netip.AddrPort) {
+		mu.Lock()
+		defer mu.Unlock()
+		sources = append(sources, source)
+	})
+	send := s.prober(out.Conditions, func(netip.AddrPort) {})
 	var probing sync.WaitGroup
-	probing.Go(func() { probePod(ctx, send, out.Service) })
+	probing.Go(func() { probePod(ctx, sendToService, out.Service) })
 	if all := len(out.DNSPods); all > maxProbedPods {
 		probing.Wait() // so that the dump shows where the Service's probes went
 		out.DNSPods = samplePods(out.DNSPods, s.suspicion(dump))
@@ -66,6 +72,7 @@ func (s *State) addDNSPods(ctx context.Context, out *status.Status, dump flowDum
 		probing.Go(func() { probePod(ctx, send, &out.DNSPods[i]) })
 	}
 	probing.Wait()
+	return sources
 }
 
 // suspicion scores the endpoints by address. Without the guard, all are equal.
@@ -110,8 +117,8 @@ type prober func(ctx context.Context, server netip.AddrPort) (rcode uint16, err 
 
 // prober returns a probe that CoreDNS answers by itself. That is the query for the cluster domain's
 // SOA record, unless CoreDNS has another domain: it would forward the query, and the rcode and the
-// latency would be those of its forwarders.
-func (s *State) prober(conditions []finding.Finding) prober {
+// latency would be those of its forwarders. onDial gets the source address of each SOA query.
+func (s *State) prober(conditions []finding.Finding, onDial func(source netip.AddrPort)) prober {
 	dialer := new(net.Dialer)
 	if s.Interceptor != nil {
 		dialer.Control = iptables.Exempt // or our own cache would answer
@@ -121,7 +128,13 @@ func (s *State) prober(conditions []finding.Finding) prober {
 			return dns.RcodeSuccess, probe.Ping(ctx, dialer, "udp", server)
 		}
 	}
-	soa := probe.Prober{Dial: dialer.DialContext}
+	soa := probe.Prober{Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dialer.DialContext(ctx, network, address)
+		if err == nil {
+			onDial(netip.MustParseAddrPort(conn.LocalAddr().String()))
+		}
+		return conn, err
+	}}
 	soa.Zone, _ = dnswire.ParseName(s.Config.ClusterDomain) // validated with the configuration
 	return func(ctx context.Context, server netip.AddrPort) (uint16, error) { return soa.Probe(ctx, "udp", server) }
 }

@@ -30,14 +30,14 @@ func (in *Inspector) Status() *status.Status {
 		}
 		s.Conditions, _ = in.opts.Conditions.Get()
 		dump := now.dumpOnce(ctx)
-		now.addDNSPods(ctx, s, dump)
+		probes := now.addDNSPods(ctx, s, dump)
 		in.addTraffic(s, now)
 		now.addUpstreams(s)
 		if now.Interceptor != nil {
 			now.addInterception(s)
 		}
 		if now.Guard != nil {
-			in.addGuard(s, now, dump)
+			in.addGuard(s, now, dump, probes)
 		}
 		in.addProcess(s, now)
 		s.Time, s.Uptime = time.Now(), int(time.Since(in.started).Seconds())

@@ -55,7 +55,7 @@ func TestStatusFlows(t *testing.T) {
 	finished := netip.AddrPortFrom(client.Addr(), client.Port()+1)
 	table.Set(ctguard.Flow{Proto: unix.IPPROTO_UDP, Orig: ctguard.Tuple{Src: finished, Dst: vip}, Reply: ctguard.Tuple{Src: gone, Dst: finished}, SeenReply: true})
 	s := new(status.Status)
-	in.addGuard(s, now, now.dumpOnce(t.Context()))
+	in.addGuard(s, now, now.dumpOnce(t.Context()), nil)
 	for i := range s.Pinned {
 		s.Pinned[i].Purged = time.Time{}
 	}
@@ -115,7 +115,7 @@ func TestMisrouted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old := ctguard.Endpoint{Addr: netip.MustParseAddrPort("10.244.0.2:53"), Pod: "kube-system/old", Serving: true}
 		in := newInspector()
-		node := netip.MustParseAddrPort("172.30.0.2:40000")
+		probe := netip.MustParseAddrPort("172.30.0.2:40000")
 		publish := func(endpoints ...ctguard.Endpoint) {
 			snapshot := &ctguard.Snapshot{Services: []ctguard.Service{{Ports: []ctguard.Port{{Endpoints: endpoints}}}}}
 			in.Publish(&State{Config: new(config.Config), Cluster: &kube.State{Guard: snapshot}})
@@ -125,7 +125,7 @@ func TestMisrouted(t *testing.T) {
 		}
 		expect := func(when string, want []string, table ...ctguard.Decision) {
 			t.Helper()
-			if diff := cmp.Diff(want, in.misrouted(table, []netip.Addr{node.Addr()})); diff != "" {
+			if diff := cmp.Diff(want, in.misrouted(table, []netip.AddrPort{probe})); diff != "" {
 				t.Errorf("%s:\n%s", when, diff)
 			}
 		}
@@ -136,10 +136,7 @@ func TestMisrouted(t *testing.T) {
 		in.opts.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, false), Event: true})
 		time.Sleep(10 * time.Second)
 		in.opts.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, true)})
-		duringLag := flow(ctguard.EndpointGone, false)
-		duringLag.Flow.Orig.Src = node
-		duringLag.Idle = 10 * time.Second
-		expect("after a rollout", nil, duringLag)
+		expect("after a rollout", nil)
 
 		in.opts.Purges.Record(ctguard.Purge{Decision: flow(ctguard.EndpointGone, false), Event: true, DryRun: true})
 		expect("kube-proxy is stopped", []string{old.Pod})
@@ -147,8 +144,9 @@ func TestMisrouted(t *testing.T) {
 		expect("a minute later", nil)
 
 		unreplied := flow(ctguard.EndpointGone, false)
-		expect("a pod is pinned", nil, unreplied)
-		unreplied.Flow.Orig.Src = node
+		unreplied.Flow.Orig.Src = netip.AddrPortFrom(probe.Addr(), probe.Port()+1)
+		expect("a host-network client is pinned", nil, unreplied)
+		unreplied.Flow.Orig.Src = probe
 		expect("a probe went to the endpoint", []string{old.Pod}, unreplied)
 
 		expect("the guard has forgotten the endpoint", []string{old.Pod}, flow(ctguard.EndpointUnknown, false))

@@ -218,7 +218,7 @@ func (f *findings) staleFlows(s *Status) {
 	}
 	detail := "the guard has not deleted their conntrack entries yet"
 	if s.DryRun {
-		detail = "the guard would delete their conntrack entries, but this is a dry run"
+		detail = "the guard would delete their conntrack entries, but this is a dry run or observe mode"
 	}
 	f.add(finding.StaleFlows, "Queries from %s go to a removed DNS pod (%s): %s", some(clients), pods(endpoints), detail)
 }
