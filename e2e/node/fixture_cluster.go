@@ -157,3 +157,14 @@ func (n *node) declareLocal(pods ...*testbed.DNSPod) {
 		}
 	})
 }
+
+// killBehindLaggingProxy kills a DNS pod and removes it from the EndpointSlices. Until
+// n.Node.Proxy.Release, the node's rules send every new flow to it.
+func (n *node) killBehindLaggingProxy(dead, alive *testbed.DNSPod) {
+	n.t.Helper()
+	must(n.t, n.DNS.SetEndpoints(testbed.Endpoints(dead)...))
+	n.Node.Proxy.Hold()
+	must(n.t, dead.Kill())
+	must(n.t, n.DNS.SetEndpoints(testbed.Endpoints(alive)...))
+	n.update(func(c *cluster) { c.removeEndpoint(dead) })
+}

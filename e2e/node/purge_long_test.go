@@ -43,3 +43,52 @@ func TestNodeGuardOwnSockets(t *testing.T) {
 	t.Logf("the longest wait %v; %v flows deleted, %v recreated; %v retries", load.result.Percentile(100),
 		d.metric("dnsguard_guard_deleted_total"), d.metric("dnsguard_guard_recreated_total"), d.metric("dnsguard_upstream_retries_total"))
 }
+
+// A sweep of a large table must not pause a daemon that has the manifest's CPU request on a busy core.
+func TestSweepOnBusyCore(t *testing.T) {
+	const seconds = 6
+	core := newBusyCore(t)
+	must(t, core.workload.Request(900)) // leaves the daemon exactly its request
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	must(t, n.Node.FillConntrack(115_000))
+	n.bystanders(time.Second)() // the control, which also creates flows to both DNS pods
+
+	d := n.startCache()
+	d.awaitLog("state=guarding")
+	d.cacheInKernel(cachedName)
+	defer core.starve(d)()
+	waitForHits := d.expectHits(seconds, 90)
+	waitForMisses := n.bystanders(seconds * time.Second)
+	n.setEndpoints(n.dns[1])
+	waitForHits()
+	waitForMisses()
+
+	await(t, "the sweep to end", func() bool { return d.metric("dnsguard_guard_flows", `verdict="stale"`) > 0 })
+	d.expectUnpaused()
+}
+
+// A minute after an endpoint's removal, the guard has forgotten it and no sweep is due. A client
+// that kube-proxy's outdated rules send there must still recover as soon as they are updated.
+func TestNodeGuardLateClient(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", guardOnly()...)
+	defer d.stop()
+	d.awaitProbed()
+	n.killBehindLaggingProxy(n.dns[0], n.dns[1])
+	time.Sleep(time.Minute)
+
+	conn := clientPath{n.pod.Namespace, "udp"}.dial(t, clusterIP4)
+	answered := func() bool {
+		_, err := queryOn(conn, 200*time.Millisecond)
+		return err == nil
+	}
+	for range 10 {
+		if answered() {
+			t.Fatal("the rules are not outdated")
+		}
+	}
+	d.awaitLog("deleted=true", "by_event=true", conn.LocalAddr().String())
+	must(t, n.Node.Proxy.Release())
+	awaitWithin(t, time.Second, "an answer", answered)
+}

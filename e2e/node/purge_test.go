@@ -52,17 +52,6 @@ func wantUndisturbed(t *testing.T, d *daemon, clients []*pinned) {
 	}
 }
 
-// killBehindLaggingProxy kills a DNS pod and removes it from the EndpointSlices. Until
-// n.Node.Proxy.Release, the node's rules send every new flow to it.
-func (n *node) killBehindLaggingProxy(dead, alive *testbed.DNSPod) {
-	n.t.Helper()
-	must(n.t, n.DNS.SetEndpoints(testbed.Endpoints(dead)...))
-	n.Node.Proxy.Hold()
-	must(n.t, dead.Kill())
-	must(n.t, n.DNS.SetEndpoints(testbed.Endpoints(alive)...))
-	n.update(func(c *cluster) { c.removeEndpoint(dead) })
-}
-
 // TestNodeGuard removes a dead DNS pod from the EndpointSlice while kube-proxy lags.
 // With a single endpoint, every recreated entry points to the dead pod.
 func TestNodeGuard(t *testing.T) {
