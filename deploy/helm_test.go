@@ -203,7 +203,7 @@ func TestChartValues(t *testing.T) {
 				}
 			}
 		}},
-		"large": {values: `{config: {cache: {size: 256Mi}, limits: {inFlight: 1000000}}, resources: {requests: {cpu: 1, memory: 800Mi}, limits: {memory: 1000Mi}}}`},
+		"large": {values: `{config: {cache: {size: 256Mi}, limits: {inFlight: 10000, inFlightPerClient: 1000000}}, resources: {requests: {cpu: 1, memory: 800Mi}, limits: {memory: 1000Mi}}}`},
 		"another registry": {values: `{image: {repository: registry.example/dnsguard, tag: v1}, imagePullSecrets: [{name: pull}], podLabels: {team: dns}, podAnnotations: {example.com/a: b}}`, test: func(t *testing.T, all objects) {
 			p := only[*appsv1.DaemonSet](t, all).Spec.Template
 			if p.Spec.Containers[0].Image != "registry.example/dnsguard:v1" || p.Spec.ImagePullSecrets[0].Name != "pull" || p.Labels["team"] != "dns" || p.Annotations["example.com/a"] != "b" {
@@ -281,9 +281,10 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 		"two fallbacks":             {`{outageFallback: {enabled: true}, config: {upstreams: [{servers: [service, 192.0.2.1]}]}}`, "outageFallback.enabled needs service"},
 		"no memory":                 {`resources: {requests: {memory: null}}`, "memory"},
 		"invalid memory quantity":   {`resources: {limits: {memory: ""}}`, "memory"},
-		"cache above the limit":     {`config: {cache: {size: 1Gi}}`, "at least 1320Mi"},
-		"cache size in bytes":       {`config: {cache: {size: 268435456}}`, "at least 384Mi"},
-		"limit below the cache":     {`resources: {limits: {memory: 0.1G}}`, "at least 160Mi"},
+		"cache above the limit":     {`config: {cache: {size: 1Gi}}`, "at least 1359Mi"},
+		"cache size in bytes":       {`config: {cache: {size: 268435456}}`, "at least 415Mi"},
+		"limit below the cache":     {`resources: {limits: {memory: 0.1G}}`, "at least 191Mi"},
+		"too many in flight":        {`config: {limits: {inFlight: 5000}}`, "at least 347Mi"},
 		"no cluster domain":         {`config: {clusterDomain: ""}`, "clusterDomain"},
 		"positional argument":       {`extraArgs: [cleanup]`, "extraArgs"},
 		"string for canary":         {`canary: "false"`, "canary"},

@@ -97,13 +97,15 @@ because another release's daemon may have the port. */ -}}
 {{- end }}
 
 {{- /* GOMEMLIMIT in MiB. It leaves 20% of the memory limit, and at least 96 MiB, for eBPF maps,
-sockets and the executable. Fails if the cache would not fit with 32 MiB for the rest of the process. */ -}}
+sockets and the executable. Fails if it is less than the cache, 40 KiB per query in flight, and 24 MiB for the rest. */ -}}
 {{- define "dnsguard.heapLimit" -}}
 {{- $limit := include "dnsguard.mebibytes" .Values.resources.limits.memory }}
 {{- $heap := min (div (mul $limit 4) 5) (sub $limit 96) }}
-{{- $needed := add 32 (include "dnsguard.mebibytes" (dig "cache" "size" "32Mi" .Values.config)) }}
+{{- $cache := include "dnsguard.mebibytes" (dig "cache" "size" "32Mi" .Values.config) }}
+{{- $inFlight := div (mul (dig "limits" "inFlight" 1000 .Values.config | int) 40) 1024 }}
+{{- $needed := add $cache $inFlight 24 }}
 {{- if gt $needed $heap }}
-{{- fail (printf "config.cache.size does not fit in resources.limits.memory: lower it, or raise the limit to at least %dMi" (max (div (add 3 (mul $needed 5)) 4) (add $needed 96))) }}
+{{- fail (printf "config.cache.size and config.limits.inFlight do not fit in resources.limits.memory: lower them, or raise the limit to at least %dMi" (max (div (add 3 (mul $needed 5)) 4) (add $needed 96))) }}
 {{- end }}
 {{- $heap }}
 {{- end }}
