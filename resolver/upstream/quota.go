@@ -5,25 +5,36 @@ import "context"
 // quota is a client's access to a resource that is limited for the whole Forwarder. A few units are
 // reserved for each client, so that others cannot starve it.
 type quota struct {
+	total    semaphore // limits the client's units, so that it cannot take all shared ones
 	reserved semaphore
 	shared   semaphore // the same for all clients
 }
 
-// tryTake returns the semaphore that the caller must release, or nil if no unit is free.
+func newQuota(total, reserved int, shared semaphore) quota {
+	return quota{total: make(semaphore, total), reserved: make(semaphore, reserved), shared: shared}
+}
+
+// tryTake returns the source of a unit, for release, or nil if none is free.
 func (q quota) tryTake() semaphore {
-	if q.reserved.tryTake() {
+	switch {
+	case !q.total.tryTake():
+		return nil
+	case q.reserved.tryTake():
 		return q.reserved
-	}
-	if q.shared.tryTake() {
+	case q.shared.tryTake():
 		return q.shared
 	}
+	q.total.release()
 	return nil
 }
 
 // take is like tryTake, but waits until ctx is done.
 func (q quota) take(ctx context.Context) semaphore {
-	if taken := q.tryTake(); taken != nil {
-		return taken
+	if !q.total.take(ctx) {
+		return nil
+	}
+	if q.reserved.tryTake() {
+		return q.reserved
 	}
 	select {
 	case q.reserved <- struct{}{}:
@@ -31,10 +42,16 @@ func (q quota) take(ctx context.Context) semaphore {
 	case q.shared <- struct{}{}:
 		return q.shared
 	case <-ctx.Done():
+		q.total.release()
 		return nil
 	}
 }
 
+func (q quota) release(source semaphore) {
+	source.release()
+	q.total.release()
+}
+
 func (q quota) exhausted() bool {
-	return len(q.reserved) == cap(q.reserved) && len(q.shared) == cap(q.shared)
+	return q.total.full() || (q.reserved.full() && q.shared.full())
 }

@@ -31,6 +31,9 @@ func TestSlotsOfAllClientsAreLimited(t *testing.T) {
 			if !n.Throttled(addr(1).Addr(), 0) || n.Throttled(addr(0).Addr(), 0) {
 				t.Error("want only clients that can get no slot to be throttled")
 			}
+			if !n.Throttled(addr(pods+1).Addr(), reservedSlots) {
+				t.Error("a new client's burst is not throttled beyond its reserved slots")
+			}
 			wait()
 			time.Sleep(time.Hour)
 		}
@@ -59,6 +62,22 @@ func TestRetransmissionsOfAllClientsAreLimited(t *testing.T) {
 			n.expect(external, "NOERROR", 2*ms)
 			wait()
 			time.Sleep(time.Hour)
+		}
+	})
+}
+
+// The budget limits only the rate, and a client can refill it while it holds retransmissions.
+func TestOneClientLeavesSharedRetransmissions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newService(t, healthy)
+		for pod := range 2 {
+			held := 0
+			for n.client(addr(pod).Addr()).retransmissionQuota.tryTake() != nil {
+				held++
+			}
+			if held != budgetSize {
+				t.Errorf("pod %d holds %d retransmissions, want %d", pod, held, budgetSize)
+			}
 		}
 	})
 }
