@@ -76,12 +76,11 @@ func (d *Datapath) Beat() {
 // is waiting for the Handler. It renews the heartbeat, so hits and open connections continue.
 // It does not call the Handler, so it cannot hang with it. It must not be called once Close has begun.
 func (d *Datapath) Pause() {
-	atomic.StoreUint64(&d.control.Heartbeat, d.now())
-	atomic.StoreUint32(&d.control.Suspended, 0)
 	d.bypassMisses()
+	atomic.StoreUint64(&d.control.Heartbeat, d.now())
 }
 
-// Suspend is like Pause, but also bypasses hits until the next Beat or Pause, and does not renew the
+// Suspend is like Pause, but also bypasses hits until the next Beat, and does not renew the
 // heartbeat. Open connections are reset once it has expired.
 func (d *Datapath) Suspend() {
 	atomic.StoreUint32(&d.control.Suspended, 1)

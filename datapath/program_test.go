@@ -258,7 +258,6 @@ func TestPauseServesOnlyHits(t *testing.T) {
 	k := ipv4.key()
 	query := r.cached(ipv4)
 	r.control.Heartbeat = 0
-	r.Suspend()
 	r.Pause()
 	r.expect("hit", query, answered)
 

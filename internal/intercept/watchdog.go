@@ -70,7 +70,7 @@ type watchdog struct {
 	// Owned by run.
 	average           time.Duration // of the delay
 	end               time.Time     // of the latest pause, unless the delay is still high then
-	lastInvalidations uint64        // at the last sample before the pause
+	lastInvalidations uint64        // at the previous sample
 
 	mu      sync.Mutex
 	intakes []intake
@@ -163,9 +163,7 @@ func (w *watchdog) run(ctx context.Context) {
 		w.slow.Store(slow)
 		invalidations := w.invalidations()
 		next := w.nextMode(queued, delay, invalidations != w.lastInvalidations)
-		if next == modeServing {
-			w.lastInvalidations = invalidations
-		}
+		w.lastInvalidations = invalidations
 		changed := next != w.currentMode()
 		w.mode.Store(uint32(next))
 		w.Signal()
@@ -176,25 +174,20 @@ func (w *watchdog) run(ctx context.Context) {
 }
 
 // nextMode decides on the mode after a sample. queued is the delay at the intakes, and delay also
-// covers the watchdog's own. invalidated reports an invalidation since the pause began.
+// covers the watchdog's own.
 func (w *watchdog) nextMode(queued, delay time.Duration, invalidated bool) mode {
 	switch {
 	case !w.slow.Load():
 		return modeServing
 	case w.outage.Load() && queued < w.timeout: // a hung resolver has no answers to give
 		return modeServing
-	case invalidated, delay >= w.timeout:
+	case invalidated, delay >= w.timeout, w.currentMode() == modeSuspended:
 		// Further changes may be waiting in the watches, and a slow daemon would apply them too late.
-		return modeSuspended
-	case w.currentMode() == modeSuspended && w.late(): // still catching up after a hang
 		return modeSuspended
 	default:
 		return modePaused
 	}
 }
-
-// late reports whether the average delay is too high.
-func (w *watchdog) late() bool { return w.average > w.timeout/beatsPerTimeout/2 }
 
 // observe records a sample of the delay and reports whether the daemon is slow.
 func (w *watchdog) observe(delay time.Duration, now time.Time) (slow bool) {
@@ -204,7 +197,7 @@ func (w *watchdog) observe(delay time.Duration, now time.Time) (slow bool) {
 		delay = min(delay, w.timeout/stallsPerTimeout)
 	}
 	w.average += (min(delay, w.timeout) - w.average) / delayWeight
-	late := w.late()
+	late := w.average > w.timeout/beatsPerTimeout/2
 	if late && !w.slow.Load() {
 		pause := minPause
 		if now.Sub(w.end) <= pauseMemory {

@@ -191,24 +191,19 @@ func TestHungResolverPausesEveryIntake(t *testing.T) {
 }
 
 func TestPauseBecomesSuspension(t *testing.T) {
-	for name, tt := range map[string]struct {
-		event    func(*fake)
-		caughtUp mode
-	}{
-		"invalidation":    {func(f *fake) { f.locked(func() { f.invalidations++ }) }, modeSuspended},
-		"hung resolver":   {func(f *fake) { f.stall(time.Second, 10) }, modePaused},
-		"stopped process": {func(f *fake) { f.locked(func() { f.preemption = time.Second }) }, modePaused},
+	for name, event := range map[string]func(*fake){
+		"invalidation":    func(f *fake) { f.locked(func() { f.invalidations++ }) },
+		"hung resolver":   func(f *fake) { f.stall(time.Second, 1) },
+		"stopped process": func(f *fake) { f.locked(func() { f.preemption = time.Second }) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fake) {
 				for range 2 { // the first pause's event must not affect the second
 					f.stall(300*time.Millisecond, 10)
 					equal(f, "mode before the event", &f.mode, modePaused)
-					tt.event(f)
-					sleep(1500 * time.Millisecond)
+					event(f)
+					sleep(2 * time.Second)
 					equal(f, "mode after the event", &f.mode, modeSuspended)
-					sleep(1300 * time.Millisecond)
-					equal(f, "mode after catching up", &f.mode, tt.caughtUp)
 					sleep(maxPause)
 					equal(f, "mode after the pause", &f.mode, modeServing)
 				}
