@@ -115,7 +115,7 @@ type Resolver struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	invalidations atomic.Uint64
+	scansBegun, scansEnded atomic.Uint64
 }
 
 // New returns a Resolver that uses the cache c, or an error if s is invalid.
@@ -190,14 +190,18 @@ func (r *Resolver) Expire(match func(name string) bool) {
 	})
 }
 
-// Invalidations returns how many invalidations of any kind have begun. It never blocks.
-func (r *Resolver) Invalidations() uint64 { return r.invalidations.Load() }
+// Invalidations returns how many invalidations of any kind have begun and ended. It never blocks.
+func (r *Resolver) Invalidations() (begun, ended uint64) {
+	ended = r.scansEnded.Load() // first, so that it cannot exceed begun
+	return r.scansBegun.Load(), ended
+}
 
 // scan calls walk, which may take tens of milliseconds to visit every entry of the caches. Meanwhile,
 // answers are stored as usual. But no entry is copied to the kernel, to a name below an NXDOMAIN cut
 // or to a flight, because walk could remove the original and miss the copy.
 func (r *Resolver) scan(walk func()) {
-	r.invalidations.Add(1)
+	r.scansBegun.Add(1)
+	defer r.scansEnded.Add(1)
 	r.scanMu.Lock()
 	defer r.scanMu.Unlock()
 	r.setScanning(true)

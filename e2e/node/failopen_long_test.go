@@ -68,7 +68,9 @@ func TestNodeBusyCore(t *testing.T) {
 			for _, pod := range n.dns {
 				must(t, pod.Hang())
 			}
-			took := await(t, "a cached answer during the outage", func() bool { return n.answers(n.pod.Namespace, "udp", linkLocal4, cachedName) })
+			took := await(t, "a cached answer during the outage", func() bool {
+				return n.answers(n.pod.Namespace, "tcp", linkLocal4, cachedName) // a pause stops new connections, but not hits
+			})
 			t.Logf("served again %v into an outage", took)
 			for _, pod := range n.dns {
 				must(t, pod.Resume())
@@ -76,7 +78,7 @@ func TestNodeBusyCore(t *testing.T) {
 			d.awaitWarning("did not keep up")
 			relieve()
 			t.Parallel() // the rest only waits
-			awaitWithin(t, maxPause, "interception to resume", func() bool { return n.intercepted(n.pod, linkLocal4) })
+			awaitWithin(t, maxPause, "interception to resume", func() bool { return d.resumed(linkLocal4) })
 			taken := d.metric("dnsguard_cache_misses_total")
 			if t.Logf("the daemon took %v misses", taken); taken == 0 || taken > 2*detection*rate {
 				t.Errorf("want at most those of %d s before each pause", detection)
@@ -121,7 +123,7 @@ func TestNodeReturnsUnderCPULimit(t *testing.T) {
 		awaitWithin(t, maxPause, "interception to resume", func() bool {
 			time.Sleep(200 * time.Millisecond)
 			d.expectReady()
-			return n.intercepted(n.pod, clusterIP4)
+			return d.resumed(clusterIP4)
 		})
 		t.Logf("intercepting again after %v", time.Since(start))
 	})
@@ -198,4 +200,9 @@ func TestListenerRepairTime(t *testing.T) {
 			}
 		}
 	}
+}
+
+// resumed reports whether a pause has ended. A hit alone does not show that.
+func (d *daemon) resumed(server netip.AddrPort) bool {
+	return d.n.intercepted(d.n.pod, server) && !strings.Contains(d.get("/readyz"), "daemon-slow")
 }

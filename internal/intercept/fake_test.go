@@ -99,7 +99,8 @@ type fake struct {
 	handler          datapath.Handler
 	serveResult      chan error
 	mode             mode
-	invalidations    uint64
+	invalidations    uint64 // ended
+	invalidating     uint64 // running
 	programmed       datapath.Settings
 	leases, bypasses map[datapath.Key]time.Time // expiry
 	pending          map[*datapath.Packet]chan fate
@@ -320,7 +321,6 @@ func (*fake) Warning() error               { return nil }
 func (f *fake) Beat()                      { f.locked(func() { f.mode = modeServing }) }
 func (f *fake) Pause()                     { f.locked(func() { f.mode = modePaused }) }
 func (f *fake) Suspend()                   { f.locked(func() { f.mode = modeSuspended }) }
-func (f *fake) Invalidations() (n uint64)  { f.locked(func() { n = f.invalidations }); return n }
 func (f *fake) Links() (l []datapath.Link) { f.locked(func() { l = f.links }); return l }
 
 func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }
@@ -396,3 +396,11 @@ func (f *fake) SetIf(active bool, kind finding.Kind, text string) {
 }
 
 func (f *fake) dropCapabilities(*Settings) { f.record("drop") }
+
+func (f *fake) Invalidations() (begun, ended uint64) {
+	f.locked(func() {
+		begun = f.invalidations + f.invalidating
+		ended = f.invalidations
+	})
+	return begun, ended
+}

@@ -38,7 +38,7 @@ var (
 	errUnreachable = errors.New("kube-dns has never responded to it")
 	errOldKernel   = errors.New("caching under an eBPF dataplane needs Linux 6.6")
 	errSlow        = errors.New("dnsguard did not keep up, so cache misses go to kube-dns until it does, " +
-		"as do hits after a Service change or a hang: " +
+		"as do hits after an invalidation or a hang: " +
 		"check its CPU request and limit, the node's load, and dnsguard top for a flood")
 	errCutOff = errors.New("kube-dns answers pods but not this node, or less often, so all queries bypass the cache: " +
 		"allow the node's addresses in the NetworkPolicies, firewalls and acl rules that protect CoreDNS, " +
@@ -70,7 +70,7 @@ type queryResolver interface {
 	Touch(name []byte, qtype uint16)
 	SetKernelCache(k resolver.KernelCache)
 	ReinjectPending()
-	Invalidations() uint64
+	Invalidations() (begun, ended uint64)
 }
 
 // Interceptor reconciles a node's interception with its [Settings]. It is safe for concurrent use.

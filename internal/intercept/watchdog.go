@@ -57,10 +57,10 @@ type intake interface {
 // watchdog writes the heartbeat of all intakes while the daemon keeps up, and pauses them all
 // while it does not. See docs/design/0027-early-reinjection.md.
 type watchdog struct {
-	timeout       time.Duration // of the heartbeat
-	changed       func()        // called when the mode has changed
-	invalidations func() uint64 // counts those of the cache; must not block
-	arrived       chan struct{} // capacity 1; see QueryArrived
+	timeout       time.Duration                // of the heartbeat
+	changed       func()                       // called when the mode has changed
+	invalidations func() (begun, ended uint64) // of the cache; must not block
+	arrived       chan struct{}                // capacity 1; see QueryArrived
 
 	hasDatapath atomic.Bool // pods' UDP queries do not depend on the listener
 	outage      atomic.Bool // kube-dns is down, so a late answer is better than none
@@ -70,7 +70,7 @@ type watchdog struct {
 	// Owned by run.
 	average           time.Duration // of the delay
 	end               time.Time     // of the latest pause, unless the delay is still high then
-	lastInvalidations uint64        // at the previous sample
+	lastInvalidations uint64        // those that had ended at the last sample
 
 	mu      sync.Mutex
 	intakes []intake
@@ -161,9 +161,10 @@ func (w *watchdog) run(ctx context.Context) {
 		due, idle = now.Add(interval), !arrived && !slow && queued == 0 && w.average < interval/20
 
 		w.slow.Store(slow)
-		invalidations := w.invalidations()
-		next := w.nextMode(queued, delay, invalidations != w.lastInvalidations)
-		w.lastInvalidations = invalidations
+		begun, ended := w.invalidations()
+		invalidated := begun != w.lastInvalidations // one has been running at some time since the last sample
+		w.lastInvalidations = ended
+		next := w.nextMode(queued, delay, invalidated)
 		changed := next != w.currentMode()
 		w.mode.Store(uint32(next))
 		w.Signal()
@@ -183,6 +184,9 @@ func (w *watchdog) nextMode(queued, delay time.Duration, invalidated bool) mode 
 		return modeServing
 	case invalidated, delay >= w.timeout, w.currentMode() == modeSuspended:
 		// Further changes may be waiting in the watches, and a slow daemon would apply them too late.
+		return modeSuspended
+	case time.Now().After(w.end):
+		// The pause has not helped. Open connections may be the cause, and their clients need kube-dns.
 		return modeSuspended
 	default:
 		return modePaused

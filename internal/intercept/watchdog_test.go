@@ -211,3 +211,22 @@ func TestPauseBecomesSuspension(t *testing.T) {
 		})
 	}
 }
+
+func TestPauseDuringInvalidation(t *testing.T) {
+	run(t, func(f *fake) {
+		f.locked(func() { f.invalidating = 1 })
+		sleep(time.Second)
+		equal(f, "mode before the delay", &f.mode, modeServing)
+		f.stall(300*time.Millisecond, 10)
+		equal(f, "mode after the delay", &f.mode, modeSuspended)
+	})
+}
+
+func TestPauseThatDoesNotHelp(t *testing.T) {
+	run(t, func(f *fake) {
+		f.stall(300*time.Millisecond, 45)
+		equal(f, "mode before minPause", &f.mode, modePaused)
+		f.stall(300*time.Millisecond, 10)
+		equal(f, "mode after minPause", &f.mode, modeSuspended)
+	})
+}

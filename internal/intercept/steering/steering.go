@@ -50,7 +50,7 @@ type Config struct {
 
 // Watchdog is the caller of [Steering.Beat], [Steering.Pause] and [Steering.Suspend].
 type Watchdog interface {
-	// Signal calls one of the two now, instead of at the next heartbeat.
+	// Signal calls Beat, Pause or Suspend now, instead of at the next heartbeat.
 	Signal()
 	// QueryArrived is called before each query is handled. It must not block.
 	QueryArrived()
