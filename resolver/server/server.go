@@ -59,6 +59,7 @@ type Server struct {
 	config   Config
 	running  sync.WaitGroup // readers, listeners, connections and pending UDP queries
 
+	shutdown   chan struct{}             // closed by Shutdown
 	drainUntil atomic.Pointer[time.Time] // set by Shutdown, under mu
 	admitting  chan struct{}             // one element per connection that waits for Config.Admit
 
@@ -83,6 +84,7 @@ func New(r *resolver.Resolver, c Config) *Server {
 		c.OnCapacity = func(netip.Addr) {}
 	}
 	return &Server{
+		shutdown: make(chan struct{}),
 		resolver: r, config: c,
 		conns: map[*conn]struct{}{}, perClient: map[netip.Addr]*usage{}, admitting: make(chan struct{}, maxBurst),
 	}
@@ -182,7 +184,9 @@ const drainGrace = 100 * time.Millisecond
 func (s *Server) Shutdown(ctx context.Context) (err error) {
 	until := time.Now().Add(drainGrace)
 	s.mu.Lock()
-	s.drainUntil.Store(&until)
+	if previous := s.drainUntil.Swap(&until); previous == nil {
+		close(s.shutdown)
+	}
 	bindings := s.bindings
 	s.bindings = nil
 	s.mu.Unlock()

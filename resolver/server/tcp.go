@@ -42,6 +42,8 @@ const (
 	// byteTime paces a client's cached responses, by their bytes beyond largeResponse. It allows
 	// 2 MB a second, or 35 responses of 60 KB.
 	byteTime = 500 * time.Nanosecond
+	// paceBurst lets a few large responses pass without delay, such as those for A and AAAA.
+	paceBurst = 100 * time.Millisecond
 	// maxBurst is how many connections are served beyond Limits.Conns. The kernel can complete a
 	// burst of handshakes before OnCapacity stops steering.
 	maxBurst = 256
@@ -285,7 +287,8 @@ func (c *conn) pace(size int) {
 	c.server.mu.Unlock()
 
 	select {
-	case <-time.After(wait):
+	case <-time.After(wait - paceBurst):
+	case <-c.server.shutdown: // the queries in the socket must be read within drainGrace
 	case <-c.closed:
 	}
 }

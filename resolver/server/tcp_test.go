@@ -449,7 +449,7 @@ func TestTCPPacesLargeResponses(t *testing.T) {
 				_ = conn.Close()
 			}
 			time.Sleep(idleTimeout)
-			return took.Round(250 * time.Millisecond)
+			return (took + paceBurst).Round(250 * time.Millisecond)
 		}
 		if got, want := fetch("10.0.0.1", "10.0.0.2"), time.Second/2; got != want {
 			t.Errorf("two clients took %v, want %v", got, want)
@@ -457,5 +457,14 @@ func TestTCPPacesLargeResponses(t *testing.T) {
 		if got, want := fetch("10.0.0.1", "10.0.0.1"), time.Second; got != want {
 			t.Errorf("two connections of one client took %v, want %v", got, want)
 		}
+
+		// A shutdown ends the pacing, or it would not get to the remaining queries.
+		var stopping sync.WaitGroup
+		defer stopping.Wait()
+		stopping.Go(func() {
+			time.Sleep(time.Millisecond)
+			_ = srv.Shutdown(t.Context())
+		})
+		fetch("10.0.0.1")
 	})
 }
