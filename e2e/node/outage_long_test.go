@@ -78,6 +78,12 @@ func TestOutageAfterOtherTrouble(t *testing.T) {
 			nft(n.t, pod.Namespace, "table ip6 broken { chain input { type filter hook input priority 0; meta l4proto { tcp, udp } th dport 53 "+match+" drop; }; }")
 		}
 	}
+	stallTwice := func(d *daemon) { // without an outage, this causes a pause
+		for range 2 {
+			d.stall(heartbeatTimeout * 6 / 10)
+			time.Sleep(heartbeatTimeout / 10)
+		}
+	}
 	for name, tt := range map[string]struct {
 		server netip.AddrPort
 		before func(*node)
@@ -86,7 +92,7 @@ func TestOutageAfterOtherTrouble(t *testing.T) {
 	}{
 		"IPv6 is broken":              {clusterIP4, func(n *node) { dropIPv6(n, "") }, func(*daemon) {}, 10},
 		"IPv6 is broken for the node": {clusterIP6, func(n *node) { dropIPv6(n, fmt.Sprint("ip6 saddr != ", n.pod.IP6)) }, func(*daemon) {}, 10},
-		"the daemon stalls":           {clusterIP4, func(*node) {}, (*daemon).freeze, 400},
+		"the daemon stalls":           {clusterIP4, func(*node) {}, stallTwice, 400},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
