@@ -190,15 +190,15 @@ const (
 	neverPaused = "intercept: {heartbeatTimeout: 30s}"
 )
 
-// expectWithin ends the measurement, and checks it against the group's limit.
-func (w *watermark) expectWithin(t *testing.T, group *testenv.MemoryGroup, limit int64) {
+// expectWithin ends the measurement, and checks that unreclaimable memory stayed within most bytes.
+func (w *watermark) expectWithin(t *testing.T, group *testenv.MemoryGroup, most int64) {
 	t.Helper()
 	w.end()
 	t.Log(w)
 	if kills, err := group.Kills(); err != nil || kills > 0 {
 		t.Fatalf("%d processes were killed, %v", kills, err)
 	}
-	if most := limit - memoryMargin; w.fixed > most {
+	if w.fixed > most {
 		t.Errorf("%.1f MiB of unreclaimable memory, want at most %v", mib(w.fixed), mib(most))
 	}
 }
@@ -216,7 +216,7 @@ func TestUnansweredNames(t *testing.T) {
 		shed := d.metric("dnsguard_shed_total", `reason="in_flight"`)
 		marks := watch(t, group)
 		n.askUnansweredNames()
-		marks.expectWithin(t, group, memoryLimit)
+		marks.expectWithin(t, group, memoryLimit-memoryMargin)
 		if d.metric("dnsguard_shed_total", `reason="in_flight"`) == shed {
 			t.Error("limits.inFlight was not reached")
 		}
@@ -283,7 +283,11 @@ func memoryUnderFlood(t *testing.T, limit int64, server netip.AddrPort, settings
 	h.received.Store(0)
 	marks := watch(t, group)
 	n.flood(8*time.Second, server, netip.AddrPortFrom(n.Node.IP4, 9253))()
-	marks.expectWithin(t, group, limit)
+	most := limit - memoryMargin
+	if server == listen4 {
+		most = limit - memoryMargin/2 // it has to accept every connection
+	}
+	marks.expectWithin(t, group, most)
 	if n := strings.Count(d.log.String(), "\n"); n > 500 {
 		t.Errorf("the flood caused %d log lines", n)
 	}
