@@ -99,6 +99,7 @@ type fake struct {
 	handler          datapath.Handler
 	serveResult      chan error
 	mode             mode
+	pauseCalls       int    // each renews the heartbeat
 	invalidations    uint64 // ended
 	invalidating     uint64 // running
 	programmed       datapath.Settings
@@ -319,7 +320,6 @@ func (f *fake) Synced() bool               { return !time.Now().Before(f.attache
 func (f *fake) SupportsDataplane() bool    { return !f.oldKernel }
 func (*fake) Warning() error               { return nil }
 func (f *fake) Beat()                      { f.locked(func() { f.mode = modeServing }) }
-func (f *fake) Pause()                     { f.locked(func() { f.mode = modePaused }) }
 func (f *fake) Suspend()                   { f.locked(func() { f.mode = modeSuspended }) }
 func (f *fake) Links() (l []datapath.Link) { f.locked(func() { l = f.links }); return l }
 
@@ -403,4 +403,11 @@ func (f *fake) Invalidations() (begun, ended uint64) {
 		ended = f.invalidations
 	})
 	return begun, ended
+}
+
+func (f *fake) Pause() {
+	f.locked(func() {
+		f.mode = modePaused
+		f.pauseCalls++
+	})
 }

@@ -37,6 +37,7 @@ type mode uint32
 const (
 	modeServing   mode = iota // all
 	modePaused                // only kernel hits and open connections
+	modeExpiring              // the same, but the heartbeat is not renewed
 	modeSuspended             // none, because cached answers may be outdated
 )
 
@@ -58,7 +59,7 @@ type intake interface {
 // while it does not. See docs/design/0027-early-reinjection.md.
 type watchdog struct {
 	timeout       time.Duration                // of the heartbeat
-	changed       func()                       // called when the mode has changed
+	changed       func()                       // called when a pause begins or ends
 	invalidations func() (begun, ended uint64) // of the cache; must not block
 	arrived       chan struct{}                // capacity 1; see QueryArrived
 
@@ -110,6 +111,7 @@ func (w *watchdog) Signal() {
 			in.Beat()
 		case modePaused:
 			in.Pause()
+		case modeExpiring: // the last Pause holds until it expires
 		case modeSuspended:
 			in.Suspend()
 		}
@@ -165,7 +167,7 @@ func (w *watchdog) run(ctx context.Context) {
 		invalidated := begun != w.lastInvalidations // one has been running at some time since the last sample
 		w.lastInvalidations = ended
 		next := w.nextMode(queued, delay, invalidated)
-		changed := next != w.currentMode()
+		changed := (next == modeServing) != (w.currentMode() == modeServing)
 		w.mode.Store(uint32(next))
 		w.Signal()
 		if changed {
@@ -185,13 +187,16 @@ func (w *watchdog) nextMode(queued, delay time.Duration, invalidated bool) mode 
 	case invalidated, delay >= w.timeout, w.currentMode() == modeSuspended:
 		// Further changes may be waiting in the watches, and a slow daemon would apply them too late.
 		return modeSuspended
-	case time.Now().After(w.end):
-		// The pause has not helped. Open connections may be the cause, and their clients need kube-dns.
-		return modeSuspended
+	case w.late() && w.currentMode() != modeServing:
+		// The pause has not helped so far. Open connections may be the cause, and their clients are waiting.
+		return modeExpiring
 	default:
 		return modePaused
 	}
 }
+
+// late reports whether the average delay is too high.
+func (w *watchdog) late() bool { return w.average > w.timeout/beatsPerTimeout/2 }
 
 // observe records a sample of the delay and reports whether the daemon is slow.
 func (w *watchdog) observe(delay time.Duration, now time.Time) (slow bool) {
@@ -201,7 +206,7 @@ func (w *watchdog) observe(delay time.Duration, now time.Time) (slow bool) {
 		delay = min(delay, w.timeout/stallsPerTimeout)
 	}
 	w.average += (min(delay, w.timeout) - w.average) / delayWeight
-	late := w.average > w.timeout/beatsPerTimeout/2
+	late := w.late()
 	if late && !w.slow.Load() {
 		pause := minPause
 		if now.Sub(w.end) <= pauseMemory {

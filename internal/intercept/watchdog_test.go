@@ -222,11 +222,15 @@ func TestPauseDuringInvalidation(t *testing.T) {
 	})
 }
 
+// A daemon that stays slow must let its heartbeat expire, so that open connections fail open.
 func TestPauseThatDoesNotHelp(t *testing.T) {
 	run(t, func(f *fake) {
-		f.stall(300*time.Millisecond, 45)
-		equal(f, "mode before minPause", &f.mode, modePaused)
-		f.stall(300*time.Millisecond, 10)
-		equal(f, "mode after minPause", &f.mode, modeSuspended)
+		f.stall(300*time.Millisecond, 20)
+		equal(f, "renewals while the daemon is late", &f.pauseCalls, 1)
+
+		sleep(2 * time.Second)
+		f.locked(func() { f.pauseCalls = 0 })
+		sleep(500 * time.Millisecond)
+		equal(f, "renewals once it keeps up", &f.pauseCalls, 5)
 	})
 }
