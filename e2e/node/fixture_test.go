@@ -46,6 +46,7 @@ func TestFixture(t *testing.T) {
 
 		must(t, errors.Join(n.dns[0].Kill(), n.dns[1].Hang()))
 		n.setEndpoints(n.dns[1])
+		n.run("conntrack", "-F") // or a lookup that reuses a source port would go to the killed pod
 		check(testbed.Glibc, pod, "v4only.example.com.", "EAI_AGAIN", "timeout:1", "attempts:1")
 		if got := n.count("v4only.example.com", dns.TypeA); got != 1 {
 			t.Errorf("counted %d queries while CoreDNS hung, want 1", got)
