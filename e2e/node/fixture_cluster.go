@@ -165,6 +165,5 @@ func (n *node) killBehindLaggingProxy(dead, alive *testbed.DNSPod) {
 	must(n.t, n.DNS.SetEndpoints(testbed.Endpoints(dead)...))
 	n.Node.Proxy.Hold()
 	must(n.t, dead.Kill())
-	must(n.t, n.DNS.SetEndpoints(testbed.Endpoints(alive)...))
-	n.update(func(c *cluster) { c.removeEndpoint(dead) })
+	n.setEndpoints(alive)
 }

@@ -94,7 +94,7 @@ func TestNodeGuard(t *testing.T) {
 func TestNodeGuardWithoutEvents(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-	n.run("sh", "-c", "echo 0 >/proc/sys/net/netfilter/nf_conntrack_events")
+	must(t, n.Node.Sysctl("net.netfilter.nf_conntrack_events", "0"))
 	d := n.start("a", guardOnly()...)
 	defer d.stop()
 	c := n.pinnedClients()
