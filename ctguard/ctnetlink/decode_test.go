@@ -69,7 +69,7 @@ func TestKernelDecode(t *testing.T) {
 	}
 	defer s.Close()
 	entries, dated := 0, false
-	err = exchange(s, make([]byte, dumpSize()), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
+	err = exchange(s, make([]byte, dumpSize()), req, func(h netlink.Header, data []byte) (bool, error) {
 		if h.Type == netlink.Done {
 			return true, errno(data)
 		}

@@ -295,7 +295,6 @@ func TestKernelEventsLost(t *testing.T) {
 
 // script is a transport that replays prepared datagrams.
 type script struct {
-	sent       [][]byte
 	responsive [][]byte // datagrams
 	err        error    // returned after the last datagram
 }

@@ -251,7 +251,7 @@ func (n *namespace) fill(flows []ctguard.Flow) {
 			msgs[i].Header.Sequence = uint32(i + 1)
 		}
 		msgs[len(msgs)-1].Header.Flags |= netlink.Acknowledge
-		if err := s.send(msgs); err != nil {
+		if _, err := s.conn.SendMessages(msgs); err != nil {
 			n.t.Fatal(err)
 		}
 		for done := false; !done; {

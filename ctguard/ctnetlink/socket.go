@@ -26,7 +26,7 @@ const replySize = 8 << 10
 // transport is a netlink socket. Each operation opens its own, and closing it aborts
 // the operation.
 type transport interface {
-	send(msgs []netlink.Message) error
+	send(req netlink.Message) error
 	// receive waits for a datagram from the kernel.
 	receive(buf []byte) (int, error)
 	Close() error
@@ -55,8 +55,8 @@ func openSocket(ns int) (*socket, error) {
 	return &socket{conn: conn, raw: raw}, nil
 }
 
-func (s *socket) send(msgs []netlink.Message) error {
-	_, err := s.conn.SendMessages(msgs)
+func (s *socket) send(req netlink.Message) error {
+	_, err := s.conn.Send(req)
 	return err
 }
 

@@ -44,10 +44,10 @@ func Open(ns int) (*Table, error) {
 	return k, nil
 }
 
-// exchange sends requests and passes each reply to fn until fn returns true or an
+// exchange sends a request and passes each reply to fn until fn returns true or an
 // error.
-func exchange(t transport, buf []byte, requests []netlink.Message, fn func(netlink.Header, []byte) (last bool, err error)) error {
-	if err := t.send(requests); err != nil {
+func exchange(t transport, buf []byte, req netlink.Message, fn func(netlink.Header, []byte) (last bool, err error)) error {
+	if err := t.send(req); err != nil {
 		return err
 	}
 	for last := false; !last; {
@@ -105,7 +105,7 @@ func (k *Table) dump(ctx context.Context, yield func(ctguard.Flow) bool) error {
 	// Closing the socket is the only way to abort a dump.
 	defer context.AfterFunc(ctx, func() { _ = t.Close() })()
 	interrupted := false
-	return exchange(t, make([]byte, dumpSize()), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
+	return exchange(t, make([]byte, dumpSize()), req, func(h netlink.Header, data []byte) (bool, error) {
 		interrupted = interrupted || h.Flags&netlink.DumpInterrupted != 0 || h.Type == netlink.Overrun
 		switch h.Type {
 		case netlink.Done, netlink.Error:
@@ -140,7 +140,8 @@ func (k *Table) Delete(ctx context.Context, f ctguard.Flow) (bool, error) {
 		k.deleter = conn
 	}
 
-	switch err := k.deleter.Delete(byReplyTuple(f)); {
+	err := k.deleter.Delete(byReplyTuple(f))
+	switch {
 	case err == nil:
 		return true, nil
 	case errors.Is(err, unix.ENOENT): // expired, or recreated with another endpoint

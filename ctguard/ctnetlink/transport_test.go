@@ -15,12 +15,7 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard"
 )
 
-func (s *script) send(msgs []netlink.Message) error {
-	for _, m := range msgs {
-		s.sent = append(s.sent, m.Data)
-	}
-	return nil
-}
+func (*script) send(netlink.Message) error { return nil }
 
 func (s *script) receive(buf []byte) (int, error) {
 	if len(s.responsive) == 0 {
@@ -152,8 +147,8 @@ func TestKernelDeleteContinuesAfterError(t *testing.T) {
 func TestDialFails(t *testing.T) {
 	k := scripted()
 	k.ns = -1
-	if _, err := k.Delete(t.Context(), flow4(1, vip4, podA)); err == nil {
-		t.Error("Delete: no error")
+	if _, err := k.Delete(t.Context(), flow4(1, vip4, podA)); !errors.Is(err, unix.EBADF) {
+		t.Errorf("Delete: %v", err)
 	}
 	for _, err := range k.Flows(t.Context()) {
 		if !errors.Is(err, unix.EMFILE) {

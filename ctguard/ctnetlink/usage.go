@@ -64,7 +64,7 @@ func (k *Table) tableSize() (u Usage, err error) {
 		return u, err
 	}
 	defer func() { _ = t.Close() }()
-	err = exchange(t, make([]byte, replySize), []netlink.Message{req}, func(h netlink.Header, data []byte) (bool, error) {
+	err = exchange(t, make([]byte, replySize), req, func(h netlink.Header, data []byte) (bool, error) {
 		if h.Type == netlink.Error {
 			return true, errno(data)
 		}
