@@ -10,11 +10,11 @@ const (
 	coalesceDivisor  = 10
 	maxCoalesceDelay = 50 * time.Millisecond
 
-	// While changes keep arriving, as in a large rollout, the pause between them grows from
-	// 0 to maxBackoff sweeps. That limits them to a fifth of a CPU.
+	// While changes keep arriving, as in a large rollout, the pause between sweeps grows from
+	// 0 to maxBackoff times their duration. That limits sweeps to a fifth of a CPU.
 	maxBackoff = 4
 
-	// A follow-up waits for followUpPause sweeps, which limits follow-ups to about 5% of a CPU.
+	// A follow-up waits for followUpPause times that duration, which limits follow-ups to about 5% of a CPU.
 	// The maximum applies on a saturated node, where a sweep mostly waits for the CPU.
 	followUpPause    = 20
 	minFollowUpDelay = 2 * time.Second

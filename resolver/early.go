@@ -56,7 +56,7 @@ func (q *query) stopEarly() {
 // reinjectOverdue reinjects those waiters of a flight that have a timer for it, whatever is cached. It
 // reports whether the flight is still running.
 func (t *flightTable) reinjectOverdue(f *flight) (running bool) {
-	var responders []Responder // they take the datapath's locks, so they run without ours
+	var responders []Responder // they make system calls, so they run without the lock
 	t.mu.Lock()
 	for _, q := range f.waiters {
 		if q.early != nil {
@@ -74,7 +74,7 @@ func (t *flightTable) reinjectOverdue(f *flight) (running bool) {
 // answeredElsewhere provides [upstream.Query.Unneeded]. A flight without waiters refreshes the cache,
 // and is always needed.
 func (t *flightTable) answeredElsewhere(f *flight) bool {
-	var checks []func() bool // they make system calls, so they run without the lock
+	var checks []func() bool // they take the datapath's locks, so they run without ours
 	t.mu.Lock()
 	for _, q := range f.waiters {
 		checks = append(checks, q.Answered)
