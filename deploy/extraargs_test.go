@@ -12,7 +12,7 @@ import (
 func TestChartExtraArgs(t *testing.T) {
 	for _, arg := range []string{
 		"--config=/x", "--control=/run/x.sock", "--http=:1", "--kubernetes.source=none", "--kubernetes.dnsService=a/b",
-		"--intercept.mode=none", "--guard.enabled=false", "--control", "--cache.size=64Mi",
+		"--intercept.mode=none", "--guard.enabled=false", "--control", "--cache.size=64Mi", "--limits.inFlight=5000",
 	} {
 		_, err := template(t, "kube-system", `extraArgs: ['`+arg+`']`)
 		if err == nil || !strings.Contains(err.Error(), "extraArgs: "+arg+" belongs in config") {

@@ -27,7 +27,8 @@ outageFallback:
   enabled: false
 
 # Additional flags, such as --log.level=debug. Keys that the chart depends on (cache.size,
-# control, http, intercept.mode, kubernetes.watchPods and the Services) must be set in config.
+# limits.inFlight, control, http, intercept.mode, kubernetes.watchPods and the Services) must be
+# set in config.
 extraArgs: []
 
 # The request covers normal use, and the limit a full cache during a flood. GOMEMLIMIT is derived

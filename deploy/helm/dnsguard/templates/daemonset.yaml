@@ -7,7 +7,7 @@
 {{- fail "updateStrategy.rollingUpdate.maxSurge must be 0, because the old pod would answer the new pod's probes: use maxUnavailable" }}
 {{- end }}
 {{- range .Values.extraArgs }}
-{{- if regexMatch "^--?(config|cache[.]size|control|http|kubernetes[.](source|dnsService|watchPods)|intercept[.]mode|guard[.]enabled)(=|$)" . }}
+{{- if regexMatch "^--?(config|cache[.]size|limits[.]inFlight|control|http|kubernetes[.](source|dnsService|watchPods)|intercept[.]mode|guard[.]enabled)(=|$)" . }}
 {{- fail (printf "extraArgs: %s belongs in config, where the chart can see it" .) }}
 {{- end }}
 {{- end }}
