@@ -90,8 +90,9 @@ type Listener struct {
 
 // Access configures the access probes.
 type Access struct {
-	Check bool          `yaml:"check" default:"true" doc:"Serve only pods whose probe kube-dns answered. 'false' serves every pod, including those that a policy denies DNS."`
-	Lease time.Duration `yaml:"lease" default:"30s" allowed:"2s to 2m" doc:"How long an answered probe is valid, and therefore how long a new policy can take to apply to DNS. The first lease of a pod, and every lease under Cilium, lasts at most 5 s."`
+	Check  bool          `yaml:"check" default:"true" doc:"Serve only pods whose probe kube-dns answered. 'false' serves every pod, including those that a policy denies DNS."`
+	Lease  time.Duration `yaml:"lease" default:"30s" allowed:"2s to 2m" doc:"How long an answered probe is valid, and therefore how long a new policy can take to apply to DNS. The first lease of a pod, and every lease under Cilium, lasts at most 5 s."`
+	Strict bool          `yaml:"strict" default:"false" doc:"Relax neither policies nor isolation in an outage of kube-dns: pods that could not be probed get no answers, and forwarding for other pods ends after 5 minutes, as do stale answers with pods' addresses."`
 }
 
 // An InterceptMode selects the destination addresses that are intercepted.

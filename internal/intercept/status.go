@@ -26,16 +26,17 @@ const (
 	CutOff                 // kube-dns answers the node clearly less often than its pods
 	Slow                   // the daemon does not keep up, or is hung
 	Serving
-	Outage // kube-dns does not answer; clients keep their verdicts and get cached answers
+	Outage   // kube-dns does not answer; clients keep their verdicts and get cached answers
+	Unsynced // CoreDNS fails all cluster names, since it has not synced with the API server
 )
 
 // String returns the state as a metric label.
 func (s State) String() string {
-	return [...]string{"waiting", "off", "observing", "node_cut_off", "slow", "serving", "outage"}[s]
+	return [...]string{"waiting", "off", "observing", "node_cut_off", "slow", "serving", "outage", "unsynced"}[s]
 }
 
 // Active reports whether queries are intercepted.
-func (s State) Active() bool { return s == Serving || s == Outage }
+func (s State) Active() bool { return s == Serving || s == Outage || s == Unsynced }
 
 // Status is a snapshot of an [Interceptor].
 type Status struct {
