@@ -54,6 +54,9 @@ type CoreDNS struct {
 	*Process
 	*Capture
 	Log *LogBuffer
+
+	pod     *Pod
+	command Command
 }
 
 // AddCoreDNS adds a pod that runs the CoreDNS binary exe with an unmodified
@@ -88,8 +91,8 @@ func (p *Pod) StartCoreDNS(ctx context.Context, exe, corefile string, resolver n
 		return nil, err
 	}
 	apiHost, apiPort, _ := net.SplitHostPort(APIAddress)
-	c := &CoreDNS{Log: new(LogBuffer)}
-	c.Process, err = p.Start(Command{
+	c := &CoreDNS{Log: new(LogBuffer), pod: p}
+	c.command = Command{
 		Path: exe, Args: []string{"-conf", "/etc/coredns/Corefile"}, Stdout: c.Log, Stderr: c.Log,
 		Env: []string{"KUBERNETES_SERVICE_HOST=" + apiHost, "KUBERNETES_SERVICE_PORT=" + apiPort},
 		Files: map[string][]byte{
@@ -98,20 +101,51 @@ func (p *Pod) StartCoreDNS(ctx context.Context, exe, corefile string, resolver n
 			"secrets/kubernetes.io/serviceaccount/token":  []byte(CoreDNSUser),
 			"secrets/kubernetes.io/serviceaccount/ca.crt": ca,
 		},
-	})
-	if err != nil {
+	}
+	if err := c.start(ctx); err != nil {
 		return nil, err
 	}
+	return c, nil
+}
+
+// start starts a process and waits until it responds.
+func (c *CoreDNS) start(ctx context.Context) error {
+	process, err := c.pod.Start(c.command)
+	if err != nil {
+		return err
+	}
+	c.Process = process
 	ctx, cancel := context.WithTimeout(ctx, coreDNSStartTimeout)
 	defer cancel()
 	err = c.Await(ctx, func() error {
-		_, err := Query(ctx, p.Namespace, "tcp", p.Endpoints()[0], "cluster.local.", dns.TypeSOA)
+		_, err := Query(ctx, c.pod.Namespace, "tcp", c.pod.Endpoints()[0], "cluster.local.", dns.TypeSOA)
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("start CoreDNS in pod %s: %w\n%s", p.Name, err, c.Log)
+		return fmt.Errorf("start CoreDNS in pod %s: %w\n%s", c.pod.Name, err, c.Log)
 	}
-	return c, nil
+	return nil
+}
+
+// RestartUnsynced restarts CoreDNS in its pod while it cannot reach the API server, and waits until
+// it responds. Its port is closed for the kubernetes plugin's startup_timeout, by default 5 s. It then
+// forwards external names as usual, but answers SERVFAIL for the names of Services and pods.
+//
+// The pod remains an endpoint, since kubelet could not report that it is unready either.
+func (c *CoreDNS) RestartUnsynced(ctx context.Context) error {
+	c.Kill()
+	c.pod.tb.API.Disconnect(c.pod.Namespace)
+	return c.start(ctx)
+}
+
+// RestartSynced undoes RestartUnsynced. [APIServer.Listen] does so without a restart, but only after
+// the backoff of client-go, which takes up to a minute.
+func (c *CoreDNS) RestartSynced(ctx context.Context) error {
+	c.Kill()
+	if _, err := c.pod.tb.API.Listen(c.pod.Namespace); err != nil {
+		return err
+	}
+	return c.start(ctx)
 }
 
 // Hang makes the server unresponsive. Its sockets stay open, so TCP handshakes
