@@ -261,7 +261,7 @@ func TestClientDependentCorefile(t *testing.T) {
 			t.Errorf("pod %v got %v", pod.IP4, got)
 		}
 	}
-	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "true"` })
+	n.update(func(c *cluster) { c.annotations = `dnsguard.io/skip-safety-checks: "true"` })
 	n.awaitIntercepted(pods[0], clusterIP4)
 }
 

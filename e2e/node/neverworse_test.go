@@ -79,7 +79,7 @@ func TestNodeCoreDNSAdmitsOnlyPods(t *testing.T) {
 	acl := func(zone string) string {
 		return strings.Replace(testbed.KubeadmCorefile, "errors\n", "errors\nacl "+zone+" {\nblock net 172.30.0.0/24 fd00:172:30::/64 10.244.0.1/32 fd00:10:244::1/128\n}\n", 1)
 	}
-	const override = `dnsguard.io/intercept: "true"`
+	const override = `dnsguard.io/skip-safety-checks: "true"`
 	for name, tt := range map[string]struct{ corefile, annotations, readyz string }{
 		"policy":                    {testbed.KubeadmCorefile, "", "upstream"},
 		"acl":                       {acl("."), "", "acl"},

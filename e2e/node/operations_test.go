@@ -133,6 +133,36 @@ func TestNodeExclude(t *testing.T) {
 	d.awaitReady()
 }
 
+// Switching interception back on must not override the Corefile check, or a pod would escape its acl.
+func TestOffSwitchOnlySwitches(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, withPlugin("acl example.com {\nallow net 10.244.0.1/32\nblock net 10.244.0.0/16\n}"))
+	d := n.startCache()
+	annotate := func(annotation string, wantInStatus ...string) {
+		t.Helper()
+		n.update(func(c *cluster) { c.annotations = annotation })
+		awaitNoError(t, func() error {
+			_, out := n.command("status", "--control", d.control)
+			for _, want := range wantInStatus {
+				if !strings.Contains(out, want) {
+					return fmt.Errorf("with %s, status lacks %q:\n%s", annotation, want, out)
+				}
+			}
+			return nil
+		})
+	}
+	lookUp := func() string { return n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, "api.example.com.") }
+
+	annotate(`dnsguard.io/intercept: "flase"`, `annotation dnsguard.io/intercept: "flase"`, "[annotation-invalid]")
+	annotate(`dnsguard.io/intercept: "true"`, "Corefile:4", "[intercept-off]")
+	if got := lookUp(); got != "EAI_AGAIN" {
+		t.Errorf("the pod that the acl blocks got %s", got)
+	}
+
+	annotate(`dnsguard.io/skip-safety-checks: "true"`, "Corefile:4", "[checks-skipped]", "\nsafety checks ")
+	await(t, "the pod to get the node's answer", func() bool { return lookUp() == "192.0.2.2" })
+}
+
 // TestListenerSwitchedOff checks that open connections do not keep clients on a bypassed cache.
 func TestListenerSwitchedOff(t *testing.T) {
 	t.Parallel()

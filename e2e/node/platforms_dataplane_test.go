@@ -20,7 +20,7 @@ import (
 func TestNodeCilium(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	n.update(func(c *cluster) { c.annotations = `dnsguard.io/intercept: "true"` })
+	n.update(func(c *cluster) { c.annotations = `dnsguard.io/skip-safety-checks: "true"` })
 	d := n.start("a", intercepting(n)...)
 	if n.attachedPrograms() == 0 {
 		t.Fatal("no program is attached without Cilium")

@@ -248,6 +248,8 @@ func (a *agent) reconcile(ctx context.Context) error {
 	a.conditions.Set(finding.CorefileMissing, missing)
 	a.conditions.Set(finding.CorefileDomain, otherDomain)
 	a.conditions.Set(finding.UpstreamUnused, a.settings.FallbackWarning())
+	a.conditions.Set(finding.ChecksSkipped, a.settings.SkippedChecksWarning())
+	a.conditions.Set(finding.AnnotationInvalid, a.settings.AnnotationWarning())
 	a.reportWatches()
 	return nil
 }

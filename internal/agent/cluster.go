@@ -124,6 +124,7 @@ func (a *agent) applyCluster(state *kube.State) error {
 		kept, dns := *state, *old
 		if !state.DNSMissing {
 			dns.Intercept = now.Intercept
+			dns.SkipSafetyChecks = now.SkipSafetyChecks
 		}
 		kept.DNS = &dns
 		state = &kept

@@ -56,6 +56,8 @@ var (
 	ConfigRejected    = define("config-rejected", Notice)
 	RestartRequired   = define("restart-required", Notice)
 	CorefileMismatch  = define("corefile-mismatch", Notice)
+	ChecksSkipped     = define("checks-skipped", Notice)
+	AnnotationInvalid = define("annotation-invalid", Notice)
 	ClusterDomain     = define("cluster-domain", Notice)
 	ServiceMissing    = define("service-missing", Notice)
 	NodeName          = define("node-name", Notice)

@@ -403,12 +403,12 @@ func TestAPIPods(t *testing.T) {
 		)
 	}, func(t *testing.T, r *fixture) {
 		s := r.state()
-		if _, shop := s.Namespaces["shop"]; !shop || len(s.Clients) != 1 || s.Clients[ip].Namespace != "shop" || s.Clients[ip].Excluded {
+		if _, shop := s.Namespaces["shop"]; !shop || len(s.Clients) != 1 || s.Clients[ip].Namespace != "shop" || s.Clients[ip].Excluded() {
 			t.Fatalf("clients %v, namespaces %v", s.Clients, s.Namespaces)
 		}
 		r.put(namespaceObject("shop", map[string]string{"dnsguard.io/intercept": "false"}))
 		synctest.Wait()
-		if s = r.state(); !s.Clients[ip].Excluded {
+		if s = r.state(); !s.Clients[ip].Excluded() {
 			t.Errorf("clients %v", s.Clients)
 		}
 		r.remove(runningPod("shop", "web", ""))
@@ -429,7 +429,7 @@ func TestAPINamespacesForbidden(t *testing.T) {
 			p.Annotations = map[string]string{"dnsguard.io/intercept": "false"}
 		}))
 	}, func(t *testing.T, r *fixture) {
-		if s := r.state(); s.Namespaces != nil || !s.Clients[netip.MustParseAddr("10.244.1.5")].Excluded {
+		if s := r.state(); s.Namespaces != nil || !s.Clients[netip.MustParseAddr("10.244.1.5")].Excluded() {
 			t.Errorf("clients %v, namespaces %v", s.Clients, s.Namespaces)
 		}
 	})

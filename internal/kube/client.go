@@ -9,13 +9,13 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/utils/ptr"
 )
 
 // Client describes the pod behind a source address.
 type Client struct {
-	// Excluded is set if the pod has opted out of interception.
-	Excluded bool
+	// Intercept and NamespaceIntercept are the values of [InterceptAnnotation] on the pod and on its
+	// namespace. They are empty for the node's own address.
+	Intercept, NamespaceIntercept Switch
 
 	// Workload names the controller that owns the pod, without generated suffixes. It is empty for
 	// the node's own address.
@@ -38,6 +38,9 @@ type Client struct {
 	NDots       *int     // from dnsConfig.options; negative if invalid
 }
 
+// Excluded reports whether the pod, or else its namespace, has opted out of interception.
+func (c Client) Excluded() bool { return cmp.Or(c.Intercept, c.NamespaceIntercept).Off() }
+
 // Pod returns the pod's namespace/name, or "" for the node's own address.
 func (c Client) Pod() string {
 	if c.HostNetwork || c.Name == "" {
@@ -46,12 +49,15 @@ func (c Client) Pod() string {
 	return c.Namespace + "/" + c.Name
 }
 
-// overrides are the annotations that a pod inherits from its namespace. Unset values are nil.
-type overrides struct{ intercept, expand *bool }
+// overrides are the annotations that a pod inherits from its namespace.
+type overrides struct {
+	intercept Switch
+	expand    *bool // nil if unset
+}
 
 func parseOverrides(annotations map[string]string) overrides {
 	values := map[string]*bool{"true": new(true), "false": new(false)}
-	return overrides{values[annotations[interceptAnnotation]], values[annotations[expandAnnotation]]}
+	return overrides{newSwitch(annotations[InterceptAnnotation]), values[annotations[expandAnnotation]]}
 }
 
 type namespaceSummary struct {
@@ -99,7 +105,8 @@ func clients(pods []podSummary, namespaces []namespaceSummary) map[netip.Addr]Cl
 	for _, p := range pods {
 		c := p.client
 		if ns := inherited[c.Namespace]; !c.HostNetwork { // one pod must not decide for the whole node
-			c.Excluded = !ptr.Deref(cmp.Or(p.overrides.intercept, ns.intercept), true)
+			c.Intercept = p.overrides.intercept
+			c.NamespaceIntercept = ns.intercept
 			c.Expand = cmp.Or(p.overrides.expand, ns.expand)
 		}
 		for _, a := range p.addrs {

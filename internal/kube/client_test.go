@@ -85,13 +85,22 @@ func TestClients(t *testing.T) {
 				namespaceObject("a", map[string]string{"dnsguard.io/intercept": "false"}),
 				namespaceObject("b", map[string]string{"dnsguard.io/intercept": "no"}),
 			},
-			want: "10.244.1.5=a,excluded 10.244.1.6=b",
+			want: "10.244.1.5=a,excluded 10.244.1.6=b,excluded",
 		},
 		{
 			name:       "the pod overrides its namespace",
 			pods:       []podOf{runningPod("a", "p", ip, annotated("true")), runningPod("b", "p", "10.244.1.6", annotated("false"))},
 			namespaces: []*corev1.Namespace{namespaceObject("a", map[string]string{"dnsguard.io/intercept": "false"})},
 			want:       "10.244.1.5=a 10.244.1.6=b,excluded",
+		},
+		{
+			name: "an empty value is inherited, and an unrecognized one is off",
+			pods: []podOf{runningPod("a", "p", ip, annotated("")), runningPod("b", "p", "10.244.1.6", annotated("flase"))},
+			namespaces: []*corev1.Namespace{
+				namespaceObject("a", map[string]string{"dnsguard.io/intercept": "Off"}),
+				namespaceObject("b", map[string]string{"dnsguard.io/intercept": "true"}),
+			},
+			want: "10.244.1.5=a,excluded 10.244.1.6=b,excluded",
 		},
 		{
 			name: "expand",
@@ -144,7 +153,7 @@ func describe(c Client) string {
 	if c.NDots != nil {
 		words = append(words, fmt.Sprint("ndots", *c.NDots))
 	}
-	for word, is := range map[string]bool{"host": c.HostNetwork, "excluded": c.Excluded, "bandwidth": c.BandwidthLimited} {
+	for word, is := range map[string]bool{"host": c.HostNetwork, "excluded": c.Excluded(), "bandwidth": c.BandwidthLimited} {
 		if is {
 			words = append(words, word)
 		}

@@ -104,7 +104,7 @@ func typicalService(i int) runtime.Object {
 // hugePod is close to etcd's limit of 1.5 MiB, and several times larger when decoded.
 func hugePod(i int) runtime.Object {
 	return runningPod("shop", fmt.Sprint("huge-", i), fmt.Sprint("10.244.1.", i), func(p *corev1.Pod) {
-		p.Annotations = map[string]string{expandAnnotation: strings.Repeat("x", 250_000)}
+		p.Annotations = map[string]string{InterceptAnnotation: strings.Repeat("x", 250_000)}
 		p.OwnerReferences = []metav1.OwnerReference{{Kind: "DaemonSet", Name: strings.Repeat("x", 400_000), Controller: new(true)}}
 		p.Spec.InitContainers = []corev1.Container{{Args: make([]string, 200_000)}}
 		p.Labels = map[string]string{}

@@ -11,8 +11,10 @@ import (
 )
 
 const (
-	// interceptAnnotation set to "false" bypasses a pod, a namespace or, on the DNS Service, all clients.
-	interceptAnnotation = "dnsguard.io/intercept"
+	// InterceptAnnotation is the off switch for a pod, a namespace or, on the DNS Service, all clients.
+	InterceptAnnotation = "dnsguard.io/intercept"
+	// SkipSafetyChecksAnnotation on the DNS Service, if it is on, confirms that clients may share a cache.
+	SkipSafetyChecksAnnotation = "dnsguard.io/skip-safety-checks"
 	// expandAnnotation overrides search.expand for a pod or namespace.
 	expandAnnotation = "dnsguard.io/expand"
 
@@ -44,14 +46,19 @@ type State struct {
 	DNSMissing bool
 }
 
+// SkipsSafetyChecks reports whether [SkipSafetyChecksAnnotation] is known to be on.
+func (s *State) SkipsSafetyChecks() bool { return s.DNS != nil && s.DNS.SkipSafetyChecks.On() }
+
 // DNSService describes the cluster's DNS Service.
 type DNSService struct {
 	// ClusterIPs has one address per IP family, the primary family first.
 	ClusterIPs []netip.Addr
 
-	// Intercept is the annotation dnsguard.io/intercept: "false" disables interception,
-	// and "true" overrides the checks that would disable it.
-	Intercept string
+	// Intercept is the value of [InterceptAnnotation].
+	Intercept Switch
+
+	// SkipSafetyChecks is the value of [SkipSafetyChecksAnnotation].
+	SkipSafetyChecks Switch
 
 	// Endpoints are the backends of UDP port 53, sorted by address.
 	Endpoints []Endpoint
@@ -96,7 +103,9 @@ func (w *Watcher) dnsService() *DNSService {
 	service := services[0] // the watch selects one name
 	stats := w.slices.stats()
 	dns := &DNSService{
-		ClusterIPs: clusterIPs(service), Intercept: service.Annotations[interceptAnnotation],
+		ClusterIPs:       clusterIPs(service),
+		Intercept:        newSwitch(service.Annotations[InterceptAnnotation]),
+		SkipSafetyChecks: newSwitch(service.Annotations[SkipSafetyChecksAnnotation]),
 		EndpointsCurrent: stats.Synced && stats.Err == nil,
 	}
 	endpointSlices, _ := read[*discoveryv1.EndpointSlice](w.slices)

@@ -151,9 +151,10 @@ func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 	services, _ := dnswire.ParseName("svc." + cfg.ClusterDomain) // validated by package config
 	domain, _ := dnswire.ParseName(cfg.ClusterDomain)
 	switch zone, _ := s.Freshness.Zones.Match(services); {
-	case c.state == corefileMissing && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Intercept.ReinjectRefused:
+	case c.state == corefileMissing && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Cluster.SkipsSafetyChecks():
 		missing = fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: mount CoreDNS's ConfigMap (the chart value corefile), "+
-			`or confirm that there are none by annotating the Service %v with dnsguard.io/intercept: "true"`, corefileDir, cfg.Kubernetes.DNSService)
+			`or confirm that there are none by annotating the Service %v with %s: "true"`,
+			corefileDir, cfg.Kubernetes.DNSService, kube.SkipSafetyChecksAnnotation)
 	case zone != string(domain):
 		served := slices.DeleteFunc(slices.Compact(slices.Sorted(maps.Values(c.zones))), func(zone string) bool { return zone == "" })
 		otherDomain = fmt.Sprintf("the kubernetes plugin serves %v, but clusterDomain is %s: set it to the domain in pods' search lists, and have the plugin serve that", served, cfg.ClusterDomain)
@@ -163,18 +164,24 @@ func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 
 // notIntercepted returns why all queries must bypass dnsguard, or "" if they need not.
 func notIntercepted(cfg *config.Config, cluster *kube.State, h Host) string {
-	service, annotation, dualStack := cfg.Kubernetes.DNSService, "", false
-	if cluster.DNS != nil {
-		annotation, dualStack = cluster.DNS.Intercept, len(cluster.DNS.ClusterIPs) > 1
+	service := cfg.Kubernetes.DNSService
+	if dns := cluster.DNS; dns != nil && dns.Intercept.Off() {
+		return fmt.Sprintf("the Service %v has the annotation %s: %q", service, kube.InterceptAnnotation, dns.Intercept)
 	}
-	switch reason := h.Dataplane.unsupported(cfg, cluster.DNS); {
-	case annotation == "false":
-		return fmt.Sprintf(`the Service %v has the annotation dnsguard.io/intercept: "false"`, service)
-	case reason != "":
+	if reason := h.Dataplane.unsupported(cfg, cluster.DNS); reason != "" {
 		return reason
-	case annotation == "true":
+	}
+	failed := failedChecks(cluster, h)
+	if failed == "" || cluster.SkipsSafetyChecks() {
 		return ""
 	}
+	return fmt.Sprintf(`%s; if no pod is affected, annotate the Service %v with %s: "true"`,
+		failed, service, kube.SkipSafetyChecksAnnotation)
+}
+
+// failedChecks returns why a shared cache may be unsafe on this node, or "".
+func failedChecks(cluster *kube.State, h Host) string {
+	dualStack := cluster.DNS != nil && len(cluster.DNS.ClusterIPs) > 1
 	var reasons []string
 	if h.antrea {
 		reasons = append(reasons, "Antrea's FQDN policies must see DNS responses")
@@ -185,8 +192,5 @@ func notIntercepted(cfg *config.Config, cluster *kube.State, h Host) string {
 	if h.coreDNS.perFamily != "" && dualStack {
 		reasons = append(reasons, h.coreDNS.perFamily)
 	}
-	if len(reasons) == 0 {
-		return ""
-	}
-	return fmt.Sprintf(`%s; if no pod is affected, annotate the Service %v with dnsguard.io/intercept: "true"`, strings.Join(reasons, "; "), service)
+	return strings.Join(reasons, "; ")
 }

@@ -17,22 +17,24 @@ import (
 func TestBypassReason(t *testing.T) {
 	const autopath = ". {\nautopath @kubernetes\n}"
 	for name, tt := range map[string]struct {
-		node                       Host
-		corefile, annotation, want string
+		node            Host
+		corefile, want  string
+		intercept, skip kube.Switch
 	}{
 		"no Corefile":         {},
 		"cacheable Corefile":  {corefile: ". {\nkubernetes\n}"},
-		"switched off":        {annotation: "false", want: `intercept: "false"`},
+		"switched off":        {intercept: "false", want: `intercept: "false"`},
 		"autopath":            {corefile: autopath, want: "Corefile:2: plugin autopath"},
-		"autopath overridden": {corefile: autopath, annotation: "true"},
+		"autopath overridden": {corefile: autopath, skip: "true"},
 		"malformed Corefile":  {corefile: "\n. {", want: "Corefile:2: block is not closed"},
 		"Antrea and autopath": {node: Host{antrea: true}, corefile: autopath, want: "DNS responses; Corefile:2"},
-		"Antrea overridden":   {node: Host{antrea: true}, annotation: "true"},
-		"Cilium":              {node: Host{Dataplane: Cilium}, annotation: "true", want: "caching under Cilium is experimental"},
+		"Antrea overridden":   {node: Host{antrea: true}, skip: "true"},
+		"Cilium":              {node: Host{Dataplane: Cilium}, skip: "true", want: "caching under Cilium is experimental"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tt.node.coreDNS = withCorefile(t, tt.corefile)
-			got := notIntercepted(config.Default(), &kube.State{DNS: &kube.DNSService{Intercept: tt.annotation}}, tt.node)
+			dns := &kube.DNSService{Intercept: tt.intercept, SkipSafetyChecks: tt.skip}
+			got := notIntercepted(config.Default(), &kube.State{DNS: dns}, tt.node)
 			if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 				t.Errorf("got %q, want %q", got, tt.want)
 			}
@@ -49,10 +51,10 @@ func TestBrokenCorefile(t *testing.T) {
 		dns64    = ". {\ndns64\n}"
 	)
 	for name, tt := range map[string]struct {
-		history    []string
-		annotation string
-		mode       config.InterceptMode
-		want       string
+		history         []string
+		intercept, skip kube.Switch
+		mode            config.InterceptMode
+		want            string
 	}{
 		"unknown plugin":         {history: []string{good, typo}, want: "standby"},
 		"syntax error":           {history: []string{good, unclosed}, want: "standby"},
@@ -65,8 +67,8 @@ func TestBrokenCorefile(t *testing.T) {
 		"dns64 first":            {history: []string{good, dns64, typo}, want: "off"},
 		"dns64 while broken":     {history: []string{good, typo + "\n" + dns64, unclosed}, want: "off"},
 		"unmounted import":       {history: []string{good, good + "\nimport tenants/*.server"}, want: "off"},
-		"switched off":           {history: []string{good, typo}, annotation: "false", want: "off"},
-		"overridden":             {history: []string{good, typo}, annotation: "true", want: "on"},
+		"switched off":           {history: []string{good, typo}, intercept: "false", want: "off"},
+		"overridden":             {history: []string{good, typo}, skip: "true", want: "on"},
 		"without interception":   {history: []string{good, typo}, mode: config.InterceptNone, want: "on"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -77,7 +79,8 @@ func TestBrokenCorefile(t *testing.T) {
 			cfg := config.Default()
 			cfg.Intercept.Mode = cmp.Or(tt.mode, config.InterceptClusterIP)
 			clusterIPs := []netip.Addr{netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::a")}
-			s, err := Build(cfg, &kube.State{DNS: &kube.DNSService{ClusterIPs: clusterIPs, Intercept: tt.annotation}}, h)
+			dns := &kube.DNSService{ClusterIPs: clusterIPs, Intercept: tt.intercept, SkipSafetyChecks: tt.skip}
+			s, err := Build(cfg, &kube.State{DNS: dns}, h)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -110,17 +113,20 @@ func TestDNS64(t *testing.T) {
 }
 
 func TestCorefileWarning(t *testing.T) {
-	for name, tt := range map[string]struct{ corefile, annotation, want string }{
+	for name, tt := range map[string]struct {
+		corefile, want string
+		skip           kube.Switch
+	}{
 		"matching":           {corefile: ". {\nkubernetes other.example cluster.local\n}"},
 		"missing":            {want: "Corefile is not mounted"},
-		"missing, confirmed": {annotation: "true"},
+		"missing, confirmed": {skip: "true"},
 		"another domain":     {corefile: ". {\nkubernetes other.example\n}", want: "serves [other.example], but clusterDomain is cluster.local"},
 		"shadowed":           {corefile: ". {\nkubernetes cluster.local\n}\nsvc.cluster.local {\nhosts\n}", want: "but clusterDomain is"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := config.Default()
 			cfg.Intercept.Mode = config.InterceptClusterIP
-			dns := &kube.DNSService{ClusterIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Intercept: tt.annotation}
+			dns := &kube.DNSService{ClusterIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, SkipSafetyChecks: tt.skip}
 			s, err := Build(cfg, &kube.State{DNS: dns}, Host{coreDNS: withCorefile(t, tt.corefile)})
 			if err != nil {
 				t.Fatal(err)

@@ -39,7 +39,7 @@ func TestDataplaneSettings(t *testing.T) {
 		"failing watch, no endpoints": {Cilium, on, func(s *kube.DNSService) { s.Endpoints, s.EndpointsCurrent = nil, false }, []string{"rules only", "standby: the watch of"}},
 		"another port": {
 			Cilium, on, func(s *kube.DNSService) {
-				s.Endpoints[1].Addr, s.Intercept = netip.MustParseAddrPort("10.0.1.1:5353"), "true"
+				s.Endpoints[1].Addr, s.SkipSafetyChecks = netip.MustParseAddrPort("10.0.1.1:5353"), "true"
 			},
 			[]string{"rules only, [10.96.0.10] and {[] []", "must listen on port 53, but one is at 10.0.1.1:5353"},
 		},

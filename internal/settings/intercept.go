@@ -36,7 +36,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 			Pods:                map[netip.Addr]bool{},
 		},
 		Observe:         observe,
-		ReinjectRefused: dns.Intercept == "true", // the acl may be in a Corefile that we cannot read
+		ReinjectRefused: dns.SkipSafetyChecks.On(), // the acl may be in a Corefile that we cannot read
 		Access:          access.Settings{Lease: cfg.Intercept.Access.Lease},
 	}
 	listener := cfg.Intercept.Listener
@@ -64,7 +64,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 	// Sorted, so that unchanged settings compare equal.
 	for _, addr := range slices.SortedFunc(maps.Keys(s.Cluster.Clients), netip.Addr.Compare) {
 		client := s.Cluster.Clients[addr]
-		if client.Excluded {
+		if client.Excluded() {
 			out.Exclude = append(out.Exclude, netip.PrefixFrom(addr, addr.BitLen()))
 		}
 		if client.HostNetwork {

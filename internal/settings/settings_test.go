@@ -54,7 +54,7 @@ func TestBuild(t *testing.T) {
 		},
 		"the cluster wins": {
 			fmt.Sprintf(mode, "cluster-ip"),
-			kube.State{DNS: &kube.DNSService{ClusterIPs: both}, Clients: map[netip.Addr]kube.Client{pod: {Excluded: true}, other: {}}},
+			kube.State{DNS: &kube.DNSService{ClusterIPs: both}, Clients: map[netip.Addr]kube.Client{pod: {Intercept: "false"}, other: {}}},
 			Host{envClusterIP: "192.0.2.1"},
 			[]string{"upstream: 10.96.0.10:53", "upstream: [fd00:10:96::a]:53", "intercepted: 169.254.20.10", "intercepted: 10.96.0.10", "intercepted: fd00:10:96::a", "excluded: 10.244.0.2/32"},
 		},

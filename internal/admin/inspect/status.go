@@ -14,6 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/intercept"
+	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/internal/util/capability"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
@@ -89,6 +90,9 @@ func (s *State) addInterception(out *status.Status) {
 		attached = len(slices.DeleteFunc(slices.Clone(d.Links()), func(l datapath.Link) bool { return l.State != datapath.LinkAttached }))
 	}
 	out.AddFact("interception", "%v: %v, attached to %d pod interfaces", i.State, i.Servers, attached)
+	if s.Cluster.SkipsSafetyChecks() {
+		out.AddFact("safety checks", "skipped: the DNS Service has the annotation %s", kube.SkipSafetyChecksAnnotation)
+	}
 	fromPods := slices.ContainsFunc(out.Workloads, func(w status.Workload) bool { return w.ID() != traffic.Host })
 	if (i.State.Active() || i.State == intercept.Observing) && !fromPods {
 		out.SilentPods = max(attached, s.countPods())
