@@ -245,7 +245,7 @@ func TestObserve(t *testing.T) {
 
 		must(t, errors.Join(n.dns[0].Hang(), n.dns[1].Hang()))
 		lookup("api.example.com.", "EAI_AGAIN", "timeout:1", "attempts:1") // a cache would answer
-		await(t, "the timeouts in top", func() bool {
+		await(t, "the unanswered queries in top", func() bool {
 			time.Sleep(500 * time.Millisecond)
 			return d.topWorkload().Unanswered == 2
 		})

@@ -45,7 +45,7 @@ type Options struct {
 	Purges        *purgelog.Log
 	QueryLog      slog.Handler    // receives the records of log.queries
 	LoggedQueries config.QueryLog // the value of log.queries
-	// OnUnanswered is called, at most every [traffic.TickInterval], when bypassed queries have timed out.
+	// OnUnanswered is called, at most every [traffic.TickInterval], when bypassed queries got no response.
 	OnUnanswered func()
 }
 

@@ -254,7 +254,7 @@ func (a advisor) onAccess(advice string) string {
 // onNames is for failed or slow names, which loss does explain.
 func (a advisor) onNames(advice string) string { return cmp.Or(a.loss, a.onAccess(advice)) }
 
-// failures reports a workload's timeouts, errors and slow responses.
+// failures reports a workload's unanswered queries, errors and slow responses.
 func (f *findings) failures(w *Workload, clusterDomain string, advise advisor) {
 	rated := func(k finding.Kind, affected, all uint64) finding.Kind {
 		if 100*affected < degradedPercent*all {
@@ -265,10 +265,10 @@ func (f *findings) failures(w *Workload, clusterDomain string, advise advisor) {
 	switch {
 	case w.Unanswered < minFailures:
 	case w.Denied:
-		f.add(rated(finding.WorkloadDenied, w.Failures(), w.Queries).About(w.ID()), "%s cannot reach kube-dns: %s queries timed out in the last minute%s", w.ID(), group(w.Unanswered),
+		f.add(rated(finding.WorkloadDenied, w.Failures(), w.Queries).About(w.ID()), "%s cannot reach kube-dns: %s queries got no response in the last minute%s", w.ID(), group(w.Unanswered),
 			advise.onAccess("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
 	default:
-		f.add(rated(finding.WorkloadTimeouts, w.Failures(), w.Queries).About(w.ID()), "%s is losing queries: %s timed out on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
+		f.add(rated(finding.WorkloadTimeouts, w.Failures(), w.Queries).About(w.ID()), "%s is losing queries: %s got no response on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
 	}
 	if w.Errors >= minFailures {
 		subject, remedy := summarize(w.FailedNames, clusterDomain)

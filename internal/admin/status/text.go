@@ -60,7 +60,7 @@ func (s *Status) MoreFindings() int { return max(0, len(s.Findings)-maxFindings)
 
 // WriteWorkloads prints the table of dnsguard top.
 func WriteWorkloads(out io.Writer, rows []Workload) {
-	table(out, "WORKLOAD (LAST MINUTE)\tQUERIES\tCACHED\tSTALE\tNXDOMAIN\tWASTED\tERRORS\tTIMEOUTS\tP50\tP99", rows, func(w *Workload) []string {
+	table(out, "WORKLOAD (LAST MINUTE)\tQUERIES\tCACHED\tSTALE\tNXDOMAIN\tWASTED\tERRORS\tUNANSWERED\tP50\tP99", rows, func(w *Workload) []string {
 		return []string{
 			w.ID(), group(w.Queries), percent(w.Hits, w.Queries), group(w.Stale), group(w.NXDomain), percent(w.SearchSteps, w.Queries),
 			group(w.Errors), group(w.Unanswered), duration(w.P50), duration(w.P99),
