@@ -54,6 +54,7 @@ func (s *Status) Diagnose() {
 	if s.SilentPods > 0 && !s.has(finding.VethBypassed) {
 		f.add(finding.NoQueries, "No query from this node's pods was seen in the last %d s: its %d pods are idle, or use another nameserver", min(s.Uptime, 60), s.SilentPods)
 	}
+	f.staleAnswers(s)
 	for i := range s.Workloads {
 		f.failures(&s.Workloads[i], s.ClusterDomain, advise)
 		f.missingNames(&s.Workloads[i])
@@ -280,8 +281,21 @@ func (f *findings) failures(w *Workload, clusterDomain string, advise advisor) {
 		f.add(rated(finding.WorkloadSlow, slow, timed).About(w.ID()), "%s gets slow responses for %s: %s of %s took over %v in the last minute%s",
 			w.ID(), subject, group(slow), group(timed), histogram.Slow, advise.onNames(remedy))
 	}
-	if w.Stale >= minFailures {
-		f.add(finding.StaleAnswers.About(w.ID()), "%s is being served stale answers: %s in the last minute, because the upstream failed or was slow", w.ID(), group(w.Stale))
+}
+
+// staleAnswers reports the stale answers of all workloads together, since their cause is the upstream.
+func (f *findings) staleAnswers(s *Status) {
+	var total uint64
+	var workloads []string
+	for i := range s.Workloads {
+		if w := &s.Workloads[i]; w.Stale > 0 {
+			total += w.Stale
+			workloads = append(workloads, w.ID())
+		}
+	}
+	if total >= minFailures {
+		f.add(finding.StaleAnswers, "Clients are being served stale answers: %s in the last minute, to %s, "+
+			"because the upstream failed or was slow", group(total), some(workloads))
 	}
 }
 

@@ -178,7 +178,7 @@ func TestDiagnose(t *testing.T) {
 		{"dead domain", []change{fail(50, "a.b.org", "c.b.org")}, finding.Degraded, "shop/cart cannot resolve names under b.org: 50 of"},
 		{"rare errors", []change{fail(4, "a.b.org")}, finding.Notice, "shop/cart cannot resolve a.b.org: 4 of"},
 		{"one failed lookup", []change{fail(2, "a.b.org")}, finding.Fine, "is fine"},
-		{"stale", []change{func(s *Status) { s.Workloads[0].Stale = 9 }}, finding.Notice, "shop/cart is being served stale answers: 9"},
+		{"stale", []change{func(s *Status) { s.Workloads[0].Stale = 9 }}, finding.Notice, "stale answers: 9 in the last minute, to shop/cart,"},
 		{"blocklist", []change{func(s *Status) { s.Workloads[0].Unexplained = 60000 }}, finding.Notice, "shop/cart gets many NXDOMAIN responses"},
 		{"many missing names, some repeated", []change{func(s *Status) {
 			s.Workloads[0].Unexplained, s.Workloads[0].MissingNames = 60000, []string{"a.org"}
@@ -263,6 +263,18 @@ func TestAdvice(t *testing.T) {
 		if _, got, ok := strings.Cut(diagnosed(s).Diagnosis, "queries failed in the last minute"); !ok || got != tt.want {
 			t.Errorf("%s: got %q, want it to end with %q", name, s.Diagnosis, tt.want)
 		}
+	}
+}
+
+func TestOneNoticeForStaleAnswers(t *testing.T) {
+	s := healthy()
+	for i := range 10 {
+		s.Workloads = append(s.Workloads, Workload{Namespace: "shop", Name: fmt.Sprint("app", i), Stale: 150})
+	}
+	want := []finding.Finding{finding.StaleAnswers.Newf("Clients are being served stale answers: 1,500 in the last " +
+		"minute, to shop/app0, shop/app1 and 8 more, because the upstream failed or was slow")}
+	if diff := cmp.Diff(want, diagnosed(s).Findings); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
 
