@@ -7,6 +7,7 @@ var None = define("fine", Fine)
 var (
 	NoEndpoints        = define("no-endpoints", Outage)
 	DNSPodsUnreachable = define("dns-pods-unreachable", Outage)
+	DNSUnsynced        = define("dns-unsynced", Outage)
 	DNSPodUnhealthy    = define("dns-pod-unhealthy", Degraded)
 	UpstreamDown       = define("upstream-down", Notice)
 	ConntrackFull      = define("conntrack-full", Degraded)

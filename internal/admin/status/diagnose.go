@@ -34,8 +34,11 @@ const (
 	manyNXDomain = 2000
 )
 
-// observing is Status.State in observe mode.
-const observing = "observing"
+// Values of Status.State.
+const (
+	observing = "observing"
+	unsynced  = "unsynced"
+)
 
 type findings []finding.Finding
 
@@ -49,6 +52,10 @@ func (s *Status) Diagnose() {
 	var f findings
 	f.staleFlows(s)
 	f.upstreams(s)
+	if s.State == unsynced { // the probes of the DNS pods do not show this, since the SOA record is still served
+		f.add(finding.DNSUnsynced, "CoreDNS returns SERVFAIL for cluster names: "+
+			"it has probably not synced with the API server, so check that server and CoreDNS's log")
+	}
 	advise := s.advisor(len(f) > 0)
 	f.conditions(s)
 	if s.SilentPods > 0 && !s.has(finding.VethBypassed) {

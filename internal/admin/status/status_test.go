@@ -78,6 +78,7 @@ func TestDiagnose(t *testing.T) {
 			s.Conditions = append(s.Conditions, finding.InterceptOff.Newf("not intercepting queries on this node: annotated"))
 		}
 		observe    = func(s *Status) { s.State = observing }
+		notSynced  = func(s *Status) { s.State = unsynced }
 		bypassed   = func(s *Status) { s.Workloads[0].Bypassed = 100 }
 		cilium     = func(s *Status) { off(s); s.EBPFDataplane = "Cilium" }
 		timeouts   = func(s *Status) { s.Workloads[0].Unanswered = 120 }
@@ -135,6 +136,8 @@ func TestDiagnose(t *testing.T) {
 		{"sample and Service hang", []change{sampled, allHang, serviceHangs}, finding.Outage, "cannot reach the DNS Service, nor the 2 sampled DNS pods (of 313)"},
 		{"sample responds, Service hangs", []change{sampled, serviceHangs}, finding.Outage, "The 2 sampled DNS pods (of 313) respond, but"},
 		{"no endpoints", []change{func(s *Status) { s.DNSPods = nil }}, finding.Outage, "has no ready pod: see kubectl -n kube-system describe service kube-dns"},
+		{"unsynced", []change{notSynced}, finding.Outage, "not synced with the API server"},
+		{"unsynced, with errors", []change{notSynced, fail(50, "a.com")}, finding.Outage, "not synced with the API server"},
 		{"kube-proxy", []change{serviceHangs}, finding.Outage, "check kube-proxy"},
 		{"node cut off", []change{allHang, serviceHangs, func(s *Status) {
 			s.Conditions = []finding.Finding{finding.NodeCutOff.Newf("kube-dns answers pods but not this node")}
