@@ -14,12 +14,13 @@ func (s *Settings) derivable(q upstream.Query) bool {
 	return s.Cluster != nil && isAddress(q.Type) && q.Class == dnswire.ClassIN && !q.DO && q.Subnet == nil && !s.suppressesAAAA(q)
 }
 
-// cut returns the NXDOMAIN cut (RFC 8020) that decides q, lowercased and in wire form, or nil.
-func (s *Settings) cut(q upstream.Query) []byte {
+// cut returns the NXDOMAIN cut (RFC 8020) that decides q, lowercased and in wire form, or nil. rcode is
+// as for [Cluster.Cut].
+func (s *Settings) cut(q upstream.Query) (cut []byte, rcode uint16) {
 	if !s.Cuts || !s.derivable(q) {
-		return nil
+		return nil, 0
 	}
-	return s.Cluster.Cut(q.Name)
+	return s.Cluster.Cut(q.Name, q.Type)
 }
 
 func cutKey(cut []byte, q upstream.Query) []byte {
@@ -29,14 +30,15 @@ func cutKey(cut []byte, q upstream.Query) []byte {
 // lookupCut answers a miss from the cached NXDOMAIN for its cut. Most search steps share a few cuts,
 // such as com.cluster.local. If the cut is not cached, it becomes q's target until leaveCut.
 func (r *Resolver) lookupCut(s *Settings, q *query, o *outcome, now time.Duration) (found bool) {
-	cut := s.cut(q.target)
+	cut, rcode := s.cut(q.target)
 	if cut == nil {
 		return false
 	}
 	last, hasStale := r.cache.Stale(q.key, now)
-	if hasStale && exists(last) {
+	if hasStale && (last.Rcode() != rcode || last.Answers() > 0) {
 		return false // CoreDNS does not, or not yet, run the Corefile that we have read
 	}
+	q.belowRcode = rcode
 	key, target := cutKey(cut, q.target), q.target
 	target.Name, target.Type = key[:len(cut)], dnswire.TypeA
 	switch e, kind := r.cache.Lookup(key, now); {
@@ -73,14 +75,14 @@ func (r *Resolver) leaveCut(s *Settings, q *query, o *outcome, now time.Duration
 func (r *Resolver) storeBelow(s *Settings, q *query, cut cache.Entry, now time.Duration) cache.Entry {
 	limits := s.CachePolicy.TTL(q.target.Name)
 	if !r.storeMu.TryRLock() {
-		return cut.Below(q.key, limits)
+		return cut.Below(q.key, q.belowRcode, limits)
 	}
 	defer r.storeMu.RUnlock()
 	if r.scanning {
-		return cut.Below(q.key, limits)
+		return cut.Below(q.key, q.belowRcode, limits)
 	}
 	_, replaces := r.anyCached(q.key, now)
-	e, stored := r.cache.PutBelow(q.key, cut, limits, now)
+	e, stored := r.cache.PutBelow(q.key, cut, q.belowRcode, limits, now)
 	if stored && replaces {
 		r.putKernelLocked(q.target, e, now)
 	}

@@ -39,9 +39,9 @@ func (c oneService) Contains(name []byte) bool {
 
 func (oneService) ExternalName([]byte) []byte { return nil }
 
-func (c oneService) Cut(name []byte) []byte {
+func (c oneService) Cut(name []byte, _ uint16) ([]byte, uint16) {
 	n, s := c.parse(name)
-	return n.Cut(s)
+	return n.Cut(s), dns.RcodeNameError
 }
 
 func (c oneService) StaleResponse(name []byte, qtype uint16, _ time.Duration, _ bool) *dns.Msg {
@@ -104,6 +104,38 @@ func TestCuts(t *testing.T) {
 			})
 		})
 	}
+}
+
+// noAAAA is a Cluster in which every AAAA query gets NODATA.
+type noAAAA struct{ oneService }
+
+func (c noAAAA) Cut(name []byte, qtype uint16) ([]byte, uint16) {
+	suffix, rcode := c.oneService.Cut(name, qtype)
+	if qtype == dns.TypeAAAA {
+		rcode = dns.RcodeSuccess
+	}
+	return suffix, rcode
+}
+
+func TestNoDataBelowCut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: zone{}.answer(t)}
+		c := newClient(t, newTestResolver(t, f, withCuts, func(s *Settings) { s.Cluster = noAAAA{} }), "10.0.0.1", UDP)
+		const rounds = 2 // the second finds stale entries
+		for range rounds {
+			for _, name := range []string{step, otherStep} {
+				aaaa := short(c.exchange(newQuery(name, dns.TypeAAAA)))
+				a := short(c.exchange(newQuery(name, dns.TypeA)))
+				if aaaa != "NOERROR" || a != "NXDOMAIN" {
+					t.Errorf("%s: got %s for AAAA and %s for A", name, aaaa, a)
+				}
+			}
+			time.Sleep(10 * time.Minute)
+		}
+		if diff := cmp.Diff(map[string]int{cut + " A": rounds}, f.queries); diff != "" {
+			t.Errorf("upstream queries (-want +got):\n%s", diff)
+		}
+	})
 }
 
 func TestOtherTypesHaveNoCut(t *testing.T) {

@@ -158,7 +158,7 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 	for _, t := range types {
 		q := upstream.Query{Name: name, Type: t, Class: dnswire.ClassIN, Client: client}
 		_, kind := r.cache.Peek(keyOf(q), r.cache.Now())
-		cut := r.settings.Load().cut(q)
+		cut, _ := r.settings.Load().cut(q)
 		if cut != nil && kind == cache.Miss {
 			if e, cutKind := r.cache.Peek(cutKey(cut, q), r.cache.Now()); !exists(e) {
 				kind = cutKind

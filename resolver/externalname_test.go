@@ -16,7 +16,7 @@ type aliases map[string]string
 
 func (a aliases) Contains(name []byte) bool { return a.ExternalName(name) != nil }
 
-func (aliases) Cut([]byte) []byte { return nil }
+func (aliases) Cut([]byte, uint16) ([]byte, uint16) { return nil, 0 }
 
 func (aliases) StaleResponse([]byte, uint16, time.Duration, bool) *dns.Msg { return nil }
 

@@ -28,6 +28,7 @@ type query struct {
 	// savedTarget and savedKey hold the target while its cut is looked up. savedKey is nil otherwise.
 	savedTarget upstream.Query
 	savedKey    []byte
+	belowRcode  uint16 // the target's rcode if its cut does not exist
 }
 
 func (q *query) setTarget(name []byte, qtype uint16) {

@@ -41,7 +41,8 @@ type Cluster interface {
 	// ExternalName returns the target of the ExternalName Service that name belongs to, or nil.
 	ExternalName(name []byte) []byte
 	// Cut returns a suffix of name whose NXDOMAIN for type A implies that name has no address, or nil.
-	Cut(name []byte) []byte
+	// The response for name then has rcode: NXDOMAIN, or NOERROR if all queries of qtype get NODATA.
+	Cut(name []byte, qtype uint16) (cut []byte, rcode uint16)
 	// StaleResponse returns the response to an address query that follows from the last known Services,
 	// or nil. They may be up to maxAge out of date. outage says that kube-dns is known to be down.
 	StaleResponse(name []byte, qtype uint16, maxAge time.Duration, outage bool) *dns.Msg
@@ -177,8 +178,8 @@ func (r *Resolver) Invalidate(match func(name string) bool) (removed int) {
 // Flush invalidates a zone (lowercased, wire form) and the names below it. That includes its NXDOMAIN
 // cut, which would otherwise deny the zone again without a query.
 func (r *Resolver) Flush(zone []byte) (removed int) {
-	cut := string(r.settings.Load().cut(upstream.Query{Name: zone, Type: dnswire.TypeA, Class: dnswire.ClassIN}))
-	return r.Invalidate(func(name string) bool { return name == cut || dnswire.IsSubdomain([]byte(name), zone) })
+	cut, _ := r.settings.Load().cut(upstream.Query{Name: zone, Type: dnswire.TypeA, Class: dnswire.ClassIN})
+	return r.Invalidate(func(name string) bool { return name == string(cut) || dnswire.IsSubdomain([]byte(name), zone) })
 }
 
 // Expire is like Invalidate, but the cache keeps the answers as stale ones.

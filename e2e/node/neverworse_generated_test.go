@@ -30,6 +30,8 @@ type comparedCorefile struct {
 	name, text string
 	// cuts is whether ordinary search steps can be answered without forwarding them.
 	cuts bool
+	// addsSOA is whether a negative AAAA response may have the zone's SOA record where a template sends none.
+	addsSOA bool
 	// up and down list names, relative to cluster.local, that get a wrong answer if dnsguard ignores
 	// the Corefile: those in up from a cut, and those in down from the watch, during the outage.
 	up, down string
@@ -74,12 +76,23 @@ func comparedCorefiles() []comparedCorefile {
 			text: testbed.KubeadmCorefile + "example.com.svc.cluster.local pay.svc.cluster.local db.com.cluster.local {\n" +
 				"template IN A {\nanswer \"{{ .Name }} 30 IN A 192.0.2.9\"\n}\ntemplate ANY ANY {\nrcode NOERROR\n}\n}\n",
 		},
-		{name: "template for AAAA", text: withPlugin("template ANY AAAA {\nrcode NOERROR\n}"), up: "api.example.com", down: "late.shop.svc"},
+		{
+			name: "template for AAAA", cuts: true, addsSOA: true, up: "api.example.com", down: "late.shop.svc",
+			text: withPlugin("template ANY AAAA {\nrcode NOERROR\n}"),
+		},
 		{name: "acl", text: withPlugin("acl example.com.cluster.local {\nfilter\n}"), up: "api.example.com", down: "late.example.com"},
 		{name: "fallthrough", text: edit("fallthrough in-addr.arpa ip6.arpa", "fallthrough"), up: "db.legacy.corp", down: "late.legacy.corp"},
 		{name: "namespaces", text: withOption("namespaces default shop"), down: "late.pay.svc"},
 		{name: "labels", text: withOption("labels exposed=true"), down: "late.pay.svc"},
 		{name: "empty Services", text: withOption("ignore empty_service"), down: "late.pay.svc"},
+		{
+			name: "several templates for AAAA", cuts: true, addsSOA: true,
+			up: "api.example.com db.com", down: "late.shop.svc late.pay.svc",
+			text: withPlugin("template IN AAAA {\nmatch ^api ^late[.]shop\nfallthrough\n}\n" +
+				"template IN AAAA pay.svc.cluster.local {\nrcode NXDOMAIN\n}\n" +
+				"template IN AAAA com.cluster.local {\nmatch ^web\n}"),
+		},
+		{name: "rewrite AAAA", text: withPlugin("rewrite type AAAA A"), cuts: true, down: "late.shop.svc"},
 	}
 }
 
@@ -104,7 +117,7 @@ func TestSameAsCoreDNS(t *testing.T) {
 			}
 
 			queries := g.queries(*comparedNames*3/4, c.up)
-			n.compare(control, queries, false)
+			n.compare(c, control, queries, false)
 			counts, err := endpoint.Counts()
 			must(t, err)
 			checkSaving(t, c, queries, "reached CoreDNS", func(q *comparedQuery) bool {
@@ -120,7 +133,7 @@ func TestSameAsCoreDNS(t *testing.T) {
 					q.timeout = pollTimeout
 				}
 			}
-			n.compare(control, queries, true)
+			n.compare(c, control, queries, true)
 			checkSaving(t, c, queries, "failed in the outage", func(q *comparedQuery) bool { return q.failed })
 		})
 	}
@@ -160,7 +173,7 @@ type comparedQuery struct {
 }
 
 // compare sends the queries to control and to the ClusterIP, and reports the first differences.
-func (n *node) compare(control netip.AddrPort, queries []*comparedQuery, outage bool) {
+func (n *node) compare(c comparedCorefile, control netip.AddrPort, queries []*comparedQuery, outage bool) {
 	const maxReports = 5
 	// Most queries that fail in an outage get no response, so more of them have to overlap.
 	concurrency := 4
@@ -185,6 +198,9 @@ func (n *node) compare(control netip.AddrPort, queries []*comparedQuery, outage 
 				got := n.tryQuery(n.pod, q.network, clusterIP4, q.name, q.qtype, cmp.Or(q.timeout, answerTime))
 				if q.failed = isFailure(got); q.failed && outage {
 					return
+				}
+				if c.addsSOA && q.qtype == dns.TypeAAAA && !q.failed && len(want.Ns) == 0 {
+					got.Ns = nil
 				}
 				if got, want := essence(got, outage), essence(want, outage); got != want && differences.Add(1) <= maxReports {
 					n.t.Errorf("%s %s over %s (outage: %v):\n got %s\nwant %s", q.name, dns.Type(q.qtype), q.network, outage, got, want)

@@ -169,7 +169,7 @@ func TestStatusNamesLineThatExceptsEverything(t *testing.T) {
 		t.Run(zone, func(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
-			n.corefile = withPlugin("template ANY AAAA " + zone + " {\nrcode NOERROR\n}")
+			n.corefile = withPlugin("template ANY A " + zone + " {\nrcode NOERROR\n}")
 			_, out := n.command("status", "--control", n.startCache().control)
 			if strings.Contains(out, "Corefile:3") != want {
 				t.Errorf("want the line to be named: %v\n%s", want, out)

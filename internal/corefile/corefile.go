@@ -26,6 +26,15 @@ func (d Directive) Name() string { return d.Words[0] }
 // Args returns the words after the name.
 func (d Directive) Args() []string { return d.Words[min(1, len(d.Words)):] }
 
+// allArgs returns the arguments, followed by the words of the options.
+func (d Directive) allArgs() []string {
+	words := slices.Clone(d.Args())
+	for _, line := range d.Body {
+		words = append(words, line.Words...)
+	}
+	return words
+}
+
 // Find returns the first directive with the given name in d's body.
 func (d Directive) Find(name string) (Directive, bool) {
 	i := slices.IndexFunc(d.Body, func(o Directive) bool { return o.Name() == name })

@@ -7,7 +7,8 @@ import (
 
 // Exceptions returns the names in the cluster's zones whose addresses may not follow from the Services
 // alone, because another plugin or server block may answer for them. It errs towards including a name.
-// The quirks of the kubernetes plugin itself, such as ns.dns, are not included.
+// The quirks of the kubernetes plugin itself, such as ns.dns, are not included. Neither are the lines that
+// only turn AAAA off, so the caller must apply [Corefile.AAAARules] too.
 //
 // files supplies hosts files, and domain is as for [Corefile.ClusterZones]. Zones, hosts entries and
 // rewritten names that lie outside the cluster's zones do not affect the result.
@@ -28,13 +29,15 @@ func (c Corefile) Exceptions(files Files, domain string) Names {
 			w.addScope(part.block, "is another server block that may serve the zone")
 			continue
 		}
-		for _, p := range part.block.Body {
+		for i, p := range part.block.Body {
 			switch p.Name() {
 			case "auto", "etcd", "file", "forward", "grpc", "nomad", "secondary": // reached only by fallthrough
 			case "kubernetes":
 				w.kubernetes(p)
 			default:
-				w.plugin(p)
+				if aaaaEffect(p, part.block.Body[:i]) == AAAAUnknown {
+					w.plugin(p)
+				}
 			}
 		}
 	}

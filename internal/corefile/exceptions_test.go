@@ -90,7 +90,7 @@ func TestExceptions(t *testing.T) {
 		{plugins: "hosts /data/other {\nfallthrough\n}", all: "Corefile:2: hosts reads /data/other"},
 		{plugins: "hosts /data/other corp.@ {\nfallthrough\n}", in: "a.corp.@", out: "a.@"},
 
-		{plugins: "template ANY AAAA {\nrcode NOERROR\n}", all: "Corefile:2: template applies to the whole zone"},
+		{plugins: "template ANY ANY {\nrcode NOERROR\n}", all: "Corefile:2: template applies to the whole zone"},
 		{plugins: "template IN A com.@ {\nmatch ^api\n}", in: "www.com.@", out: "api.@"},
 		{plugins: "template IN A com.@ {\nfallthrough\n}", in: "www.com.@", out: "api.@"},
 		{plugins: "template IN A com.@ {\nmatch ^api ^db\nfallthrough\n}", in: "api.com.@ db.com.@", out: "www.com.@ api.@"},
@@ -110,7 +110,7 @@ func TestExceptions(t *testing.T) {
 		{plugins: "rewrite name {$FROM} x", all: "Corefile:2: rewrite matches an environment variable"},
 		{plugins: "rewrite rcode a.@ NXDOMAIN NOERROR\nrewrite rcode prefix b 3 0", in: "a.@ b.x.@", out: "c.@"},
 		{plugins: "rewrite ttl regex .* 5", out: "a.@"},
-		{plugins: "rewrite type AAAA A", all: "Corefile:2: rewrite"},
+		{plugins: "rewrite type A AAAA", all: "Corefile:2: rewrite"},
 		{plugins: "rewrite", all: "Corefile:2: rewrite"},
 
 		{blocks: "pay.svc.@ example.org {\nforward . 192.0.2.1\n}", in: "web.pay.svc.@", out: "web.shop.svc.@"},

@@ -102,13 +102,8 @@ func (w *walker) hostsEntry(p Directive, address string, names []string) {
 // template handles "template CLASS TYPE [ZONES...]". A name that does not match gets SERVFAIL
 // unless it falls through.
 func (w *walker) template(p Directive) {
-	var exprs []string
-	for _, option := range p.Body {
-		if option.Name() == "match" {
-			exprs = append(exprs, option.Args()...)
-		}
-	}
-	for _, zone := range w.inScope(p.Words[min(3, len(p.Words)):]) {
+	exprs := templateMatches(p)
+	for _, zone := range w.inScope(templateZones(p)) {
 		if exprs == nil || !fallsThrough(p, zone) {
 			w.addZone(p, zone, wholeZone)
 			continue
@@ -119,13 +114,22 @@ func (w *walker) template(p Directive) {
 	}
 }
 
+func templateZones(p Directive) []string { return p.Words[min(3, len(p.Words)):] }
+
+// templateMatches returns a template's regular expressions. Without any, it matches every name.
+func templateMatches(p Directive) (exprs []string) {
+	for _, option := range p.Body {
+		if option.Name() == "match" {
+			exprs = append(exprs, option.Args()...)
+		}
+	}
+	return exprs
+}
+
 // rewrite handles "rewrite [continue|stop] FIELD ...". Rules that see an already rewritten name need no
 // special case: the rule that rewrote it has added the original.
 func (w *walker) rewrite(p Directive) {
-	words := slices.Clone(p.Args())
-	for _, line := range p.Body {
-		words = append(words, line.Words...)
-	}
+	words := p.allArgs()
 	is := func(keyword string) bool { return len(words) > 0 && strings.EqualFold(words[0], keyword) }
 	if is("continue") || is("stop") {
 		words = words[1:]

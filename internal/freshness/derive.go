@@ -5,6 +5,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/internal/corefile"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver/search"
@@ -13,15 +14,24 @@ import (
 // Cut returns the NXDOMAIN cut of a name (see [search.ClusterName.Cut]), or nil if it has none or either
 // is excepted. A failing watch yields no cut at a Service: that may have been created since, while
 // CoreDNS still has NXDOMAIN for it in its cache.
-func (t *Tracker) Cut(name []byte) []byte {
+//
+// rcode is CoreDNS's response code for the name and qtype if the cut does not exist.
+func (t *Tracker) Cut(name []byte, qtype uint16) (cut []byte, rcode uint16) {
 	rules := t.rules.Load()
 	n := rules.parse(name)
 	s, current := t.serviceOf(n)
-	cut := n.Cut(searchService(s))
+	cut = n.Cut(searchService(s))
 	if cut == nil || n.Service != "" && !current || rules.excepts(name) || rules.excepts(cut) {
-		return nil
+		return nil, 0
 	}
-	return cut
+	switch rules.aaaaEffect(name, qtype) {
+	case corefile.AAAAUnknown:
+		return nil, 0
+	case corefile.AAAANoData:
+		return cut, dnswire.RcodeNoError
+	default:
+		return cut, dnswire.RcodeNXDomain
+	}
 }
 
 // StaleResponse returns CoreDNS's response to an A or AAAA query according to the last known Services.
@@ -43,7 +53,7 @@ func (t *Tracker) StaleResponse(name []byte, qtype uint16, maxAge time.Duration,
 	case m.Rcode == dns.RcodeNameError && !current && !outage:
 		return nil
 	}
-	return m
+	return withEffect(rules.aaaaEffect(name, qtype), m, n, searchService(s))
 }
 
 // skipDomain returns NXDOMAIN for a search step that is the full name of a ClusterIP Service in another
@@ -57,7 +67,7 @@ func (t *Tracker) skipDomain(rules *Rules, step []byte, qtype uint16, maxAge tim
 		if name == nil {
 			continue
 		}
-		if m := t.StaleResponse(name, qtype, maxAge, false); m != nil && m.Rcode == dns.RcodeSuccess {
+		if m := t.StaleResponse(name, dns.TypeA, maxAge, false); m != nil && m.Rcode == dns.RcodeSuccess {
 			return new(dns.Msg).SetRcode(new(dns.Msg).SetQuestion(dnswire.NameString(step), qtype), dns.RcodeNameError)
 		}
 	}

@@ -13,7 +13,12 @@ import (
 // withCorefile returns the rules for a server block with these lines.
 func withCorefile(lines string) Rules {
 	c := must(corefile.Parse("Corefile", corefile.Files{"Corefile": ". {\n" + lines + "\n}"}))
-	return Rules{Zones: zones, Excepted: c.Exceptions(nil, "cluster.local"), Dependencies: c.Dependencies("cluster.local")}
+	return Rules{
+		Zones:        zones,
+		Excepted:     c.Exceptions(nil, "cluster.local"),
+		AAAA:         c.AAAARules("cluster.local"),
+		Dependencies: c.Dependencies("cluster.local"),
+	}
 }
 
 // exceptions has hosts entries and a route of dnsguard's own.
@@ -44,7 +49,7 @@ func TestCut(t *testing.T) {
 		if tt.want != "" {
 			want = clusterName(tt.want)
 		}
-		if got := New(tt.watch, exceptions).Cut(clusterName(tt.name)); string(got) != string(want) {
+		if got, _ := New(tt.watch, exceptions).Cut(clusterName(tt.name), dns.TypeA); string(got) != string(want) {
 			t.Errorf("%q, watch %s: got %q, want %q", tt.name, tt.watch, got, want)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/internal/corefile"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/resolver/cache"
@@ -60,7 +61,13 @@ func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
 	rules, qtype, nxdomain := t.rules.Load(), m.Question[0].Qtype, target == nil && m.Rcode == dns.RcodeNameError
 	n := rules.parse(name)
 	s, current := t.serviceOf(n)
-	switch {
+	effect := rules.aaaaEffect(name, qtype)
+	if effect == corefile.AAAAAsA {
+		qtype = dns.TypeA
+	}
+	switch rcode, fromTemplate := templateRcode(effect); {
+	case fromTemplate && m.Rcode == rcode && len(m.Answer) == 0 && !rules.excepts(name):
+		return confirmed // it does not depend on the Services
 	case current && nxdomain && (n.Place == search.LastStep || s.Type == kube.ServiceAbsent):
 		if rules.excepts(name) { // it may come from another server
 			return none

@@ -15,6 +15,8 @@ type Rules struct {
 	Zones Zones
 	// Excepted holds the names that something other than the kubernetes plugin may answer.
 	Excepted corefile.Names
+	// AAAA says for which of the other names the Corefile turns AAAA off, and how.
+	AAAA corefile.AAAARules
 	// Rerouted is true for the names that dnsguard sends to another server before kube-dns.
 	Rerouted dnswire.Zones[bool]
 	// Dependencies says which of the plugin's answers depend on more than the Services.

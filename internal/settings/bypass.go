@@ -41,6 +41,7 @@ type coreDNS struct {
 	zones        map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
 	reserved     *corefile.Names   // see [corefile.Corefile.Reserved]; nil if unknown
 	excepted     corefile.Names
+	aaaa         corefile.AAAARules
 	dependencies corefile.Dependencies
 }
 
@@ -62,6 +63,7 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 	}
 	result := coreDNS{state: corefileCacheable, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
 	result.excepted, result.dependencies = c.Exceptions(files, clusterDomain), c.Dependencies(clusterDomain)
+	result.aaaa = c.AAAARules(clusterDomain)
 	result.reserved = new(c.Reserved(files))
 	if err := c.CheckCacheable(); err != nil {
 		result.state, result.uncacheable = corefileClientDependent, err.Error()
@@ -113,7 +115,13 @@ func (c coreDNS) rotates() func(name []byte) bool {
 
 // freshnessRules returns which answers follow from the Services.
 func (c coreDNS) freshnessRules(cfg *config.Config) freshness.Rules {
-	r := freshness.Rules{Zones: c.clusterZones(cfg.ClusterDomain), Excepted: c.excepted, Dependencies: c.dependencies, Rerouted: dnswire.Zones[bool]{}}
+	r := freshness.Rules{
+		Zones:        c.clusterZones(cfg.ClusterDomain),
+		Excepted:     c.excepted,
+		AAAA:         c.aaaa,
+		Dependencies: c.dependencies,
+		Rerouted:     dnswire.Zones[bool]{},
+	}
 	if c.state == corefileMissing {
 		r.Excepted.All = corefileDir + "/Corefile is not mounted"
 	}

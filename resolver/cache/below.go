@@ -10,18 +10,19 @@ import (
 
 // Below derives the entry for key from e, which is NXDOMAIN for an ancestor of key's name and has no
 // answer records (RFC 8020). It has e's records and flags, and expires with e or as limits require. It
-// [Entry.Matches] the ancestor too, so that it is invalidated with it.
+// [Entry.Matches] the ancestor too, so that it is invalidated with it. rcode is NXDOMAIN, or NOERROR for
+// a NODATA response.
 //
 // Below returns the zero Entry if the records cannot be encoded for the longer name.
-func (e Entry) Below(key []byte, limits TTLPolicy) Entry {
-	e, _ = e.below(key, limits)
+func (e Entry) Below(key []byte, rcode uint16, limits TTLPolicy) Entry {
+	e, _ = e.below(key, rcode, limits)
 	return e
 }
 
 // PutBelow is like [Entry.Below], and also stores the result while ancestor is in the cache,
 // if only as a stale answer. It reports whether Lookup will find the result fresh.
-func (c *Cache) PutBelow(key []byte, ancestor Entry, limits TTLPolicy, now time.Duration) (e Entry, cached bool) {
-	e, size := ancestor.below(key, limits)
+func (c *Cache) PutBelow(key []byte, ancestor Entry, rcode uint16, limits TTLPolicy, now time.Duration) (Entry, bool) {
+	e, size := ancestor.below(key, rcode, limits)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if it := c.segments.answer([]byte(ancestor.key())); it == nil || it.blob != ancestor.blob || e.Kind() == Miss {
@@ -32,7 +33,7 @@ func (c *Cache) PutBelow(key []byte, ancestor Entry, limits TTLPolicy, now time.
 
 // below also returns the entry's size on the heap. The ancestor is a suffix of the new qname, so every
 // compression pointer moves by the same distance.
-func (e Entry) below(key []byte, limits TTLPolicy) (_ Entry, size int) {
+func (e Entry) below(key []byte, rcode uint16, limits TTLPolicy) (_ Entry, size int) {
 	ancestor := e.name()
 	from, shift := e.firstRecord(), len(key)-keySuffixLen-len(ancestor)
 	if e.Len()+shift > dnswire.MaxMsgLen {
@@ -49,7 +50,7 @@ func (e Entry) below(key []byte, limits TTLPolicy) (_ Entry, size int) {
 	}
 	h := header{
 		stored: e.Stored(), ttl: min(e.ttl(), limits.Negative), stale: min(e.staleUntil()-e.expires(), limits.Stale),
-		flags: e.flags(), kind: Negative,
+		flags: e.flags()&^rcodeMask | rcode, kind: Negative,
 	}
 	for section := range h.counts {
 		h.counts[section] = e.count(section)

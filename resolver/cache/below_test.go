@@ -36,7 +36,8 @@ func putCut(t *testing.T, c *Cache) (Entry, *dns.Msg) {
 
 func TestBelow(t *testing.T) {
 	cut, want := putCut(t, newCache(t, MinSize))
-	e := cut.Below(AppendKey(nil, []byte(belowName), dns.TypeAAAA, dns.ClassINET, false, false), testLimits)
+	key := AppendKey(nil, []byte(belowName), dns.TypeAAAA, dns.ClassINET, false, false)
+	e := cut.Below(key, dns.RcodeNameError, testLimits)
 
 	query := dnswire.AppendQuery(nil, 1, 0, []byte(belowName), dns.TypeAAAA, dns.ClassINET, nil)
 	var q dnswire.Query
@@ -51,7 +52,8 @@ func TestBelow(t *testing.T) {
 	if got := e.TTL(0); got != 30*time.Second {
 		t.Errorf("TTL = %v, want that of the cut", got)
 	}
-	if got := cut.Below(keyA([]byte(belowName)), TTLPolicy{Negative: time.Second}); got.TTL(0) != time.Second || got.staleUntil() != time.Second {
+	short := TTLPolicy{Negative: time.Second}
+	if got := cut.Below(key, dns.RcodeNameError, short); got.TTL(0) != time.Second || got.staleUntil() != time.Second {
 		t.Errorf("TTL = %v, stale until %v; want the name's own limits", got.TTL(0), got.staleUntil())
 	}
 }
@@ -76,7 +78,7 @@ func TestPutBelow(t *testing.T) {
 			if tt.before != nil {
 				tt.before(c)
 			}
-			if e, _ := c.PutBelow(key, cut, testLimits, tt.now); e.Rcode() != dnswire.RcodeNXDomain {
+			if e, _ := c.PutBelow(key, cut, dns.RcodeNameError, testLimits, tt.now); e.Rcode() != dnswire.RcodeNXDomain {
 				t.Errorf("rcode %d", e.Rcode())
 			}
 			if tt.after != nil {
