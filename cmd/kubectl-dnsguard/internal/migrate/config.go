@@ -32,10 +32,10 @@ type Upstream struct {
 	Protocol string   `yaml:"protocol,omitempty"`
 }
 
-// TTLs is an entry of cache.zones. The values are Go durations.
+// TTLs is an entry of cache.zones. The values are Go durations, or empty if they are inherited.
 type TTLs struct {
-	Positive string `yaml:"positive"`
-	Negative string `yaml:"negative"`
+	Positive string `yaml:"positive,omitempty"`
+	Negative string `yaml:"negative,omitempty"`
 	Stale    string `yaml:"stale,omitempty"`
 }
 
@@ -46,6 +46,48 @@ func (c *Config) YAML() string {
 		panic("migrate: " + err.Error()) // all values are strings
 	}
 	return string(text)
+}
+
+// defaultTTLs returns dnsguard's limits for "." and for the cluster domain.
+func defaultTTLs() TTLs { return TTLs{Positive: "30s", Negative: "30s"} }
+
+// addTTLs sets those of a zone's limits that differ from what it would inherit in dnsguard.
+func (p *planner) addTTLs(zone string) {
+	inherited := defaultTTLs()
+	if zone != "." && zone != p.clusterDomain() {
+		inherited = p.chosenTTLs(parent(zone))
+	}
+	ttls := p.chosenTTLs(zone)
+	if ttls.Positive == inherited.Positive {
+		ttls.Positive = ""
+	}
+	if ttls.Negative == inherited.Negative {
+		ttls.Negative = ""
+	}
+	if ttls != (TTLs{}) {
+		p.Config.Cache.Zones[zone] = ttls
+	}
+}
+
+// chosenTTLs returns NodeLocal's limits for a zone, with dnsguard's defaults in place of NodeLocal's.
+//
+// They differ in one value. NodeLocal's manifest has "denial 9984 5" for the cluster domain, so that new
+// Services appear soon. dnsguard watches Services instead, and the limit would only add upstream queries.
+func (p *planner) chosenTTLs(zone string) TTLs {
+	block := p.nodeLocal.route(zone).block
+	if block.Words == nil {
+		return defaultTTLs()
+	}
+	ttls := cacheTTLs(block, zone)
+
+	plugin, _ := block.Find("cache")
+	denial, _ := plugin.Find("denial")
+	isDefault := len(denial.Args()) > 1 && ttls.Negative == "5s"
+	inClusterBlock := block.Pos == p.nodeLocal.route(p.clusterDomain()).block.Pos
+	if isDefault && inClusterBlock && appliesTo([]string{p.clusterDomain()}, zone) {
+		ttls.Negative = defaultTTLs().Negative
+	}
+	return ttls
 }
 
 // cacheTTLs returns the limits that a server block's cache plugin applies to a zone.

@@ -100,9 +100,7 @@ func wantProblems(t *testing.T, p *Plan, want []string) {
 func TestPublishedManifest(t *testing.T) {
 	want := new(Plan)
 	want.Config.Listen, want.Config.Intercept.Mode = []string{"169.254.20.10"}, "cluster-ip"
-	want.Config.Cache.Zones = map[string]TTLs{
-		"cluster.local": {"30s", "5s", ""}, ".": {"30s", "30s", ""}, "in-addr.arpa": {"30s", "30s", ""}, "ip6.arpa": {"30s", "30s", ""},
-	}
+	want.Config.Cache.Zones = map[string]TTLs{}
 	if diff := gocmp.Diff(want, cluster{}.plan(t), cmpopts.IgnoreTypes(Commands{})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
@@ -245,16 +243,42 @@ func TestCacheTTLs(t *testing.T) {
 	}{
 		{"", "example", TTLs{"0s", "0s", ""}},
 		{"cache", "example", TTLs{"3600s", "1800s", ""}},
-		{"cache 30 {\nsuccess 100 600 60\nserve_stale 2h\n}", "example", TTLs{"600s", "30s", "2h"}},
-		{"cache 30 {\ndisable denial\ndenial 100 5\n}", "example", TTLs{"30s", "0s", ""}},
-		{"cache 30 {\ndisable success db.example\n}", "example", TTLs{"30s", "30s", ""}},
-		{"cache 30 {\ndisable success db.example\n}", "db.example", TTLs{"0s", "30s", ""}},
+		{"cache 30 {\nsuccess 100 600 60\nserve_stale 2h\n}", "example", TTLs{"600s", "", "2h"}},
+		{"cache 30 {\ndisable denial\ndenial 100 5\n}", "example", TTLs{"", "0s", ""}},
+		{"cache 30 {\ndisable success db.example\n}", "example", TTLs{}},
+		{"cache 30 {\ndisable success db.example\n}", "db.example", TTLs{"0s", "", ""}},
 		{"cache 10 db.example", "example", TTLs{"0s", "0s", ""}},
 		{"cache 10 db.example", "db.example", TTLs{"10s", "10s", ""}},
+		{"cache 30 db.example", "db.example", TTLs{"30s", "30s", ""}},
+		{"cache 30 {\ndenial 9984 5\n}", "example", TTLs{"", "5s", ""}},
 	} {
 		p := cluster{nodeLocal: "example {\nforward . 10.96.0.10\n" + tt.plugin + "\n}"}.plan(t)
 		if got := p.Config.Cache.Zones[tt.zone]; got != tt.want {
 			t.Errorf("%q in %s: got %v, want %v", tt.plugin, tt.zone, got, tt.want)
+		}
+	}
+}
+
+// TestClusterTTLs checks the limits that are in effect once dnsguard has applied its defaults.
+func TestClusterTTLs(t *testing.T) {
+	for _, tt := range []struct {
+		replace []string
+		want    string // positive and negative
+	}{
+		{nil, "30s 30s"},
+		{[]string{"9984", "50000"}, "30s 30s"},
+		{[]string{"success 9984 30", "success 9984 10"}, "10s 30s"},
+		{[]string{"denial 9984 5", "denial 9984 2"}, "30s 2s"},
+		{[]string{"denial 9984 5", "disable denial"}, "30s 0s"},
+		{[]string{"cache {", "cache 5 {", "denial 9984 5", "denial 9984"}, "30s 5s"},
+	} {
+		cfg, err := config.Parse("config.yaml", []byte(cluster{replace: tt.replace}.plan(t).Config.YAML()), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		zone := cfg.Cache.Zones["cluster.local"]
+		if got := fmt.Sprint(zone.Positive, zone.Negative); got != tt.want {
+			t.Errorf("%q: got %s, want %s", tt.replace, got, tt.want)
 		}
 	}
 }

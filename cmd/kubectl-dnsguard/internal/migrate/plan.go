@@ -77,11 +77,9 @@ func (o *Objects) Plan(opts Options) (*Plan, error) {
 	for _, zone := range sortedSet(append(p.nodeLocal.zones(), p.coreDNS.zones()...)) {
 		p.compareRoutes(zone)
 	}
-	// The cluster domain has its own defaults in dnsguard, so it must be set explicitly.
+	// The cluster domain has its own defaults in dnsguard, so it inherits nothing from ".".
 	for _, zone := range sortedSet(append(p.nodeLocal.zones(), p.clusterDomain())) {
-		if block := p.nodeLocal.route(zone).block; block.Words != nil {
-			p.Config.Cache.Zones[zone] = cacheTTLs(block, zone)
-		}
+		p.addTTLs(zone)
 		if opts.Direct {
 			p.addUpstream(zone)
 		}
