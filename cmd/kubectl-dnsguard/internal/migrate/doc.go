@@ -5,7 +5,8 @@
 // NodeLocal forwards some zones past CoreDNS. dnsguard sends everything to kube-dns, and
 // so does the node when dnsguard fails open. The plan therefore compares how the two
 // Corefiles resolve each zone (routes.go), and checks that pods can reach kube-dns
-// (policy.go). removal.go has the commands that remove NodeLocal, and the pods to restart.
+// (policy.go). outage.go proposes the outage fallback, and notes what still depends on CoreDNS.
+// removal.go has the commands that remove NodeLocal, and the pods to restart.
 //
 // # Invariants
 //

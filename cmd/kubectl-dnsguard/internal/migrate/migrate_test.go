@@ -101,7 +101,8 @@ func TestPublishedManifest(t *testing.T) {
 	want := new(Plan)
 	want.Config.Listen, want.Config.Intercept.Mode = []string{"169.254.20.10"}, "cluster-ip"
 	want.Config.Cache.Zones = map[string]TTLs{}
-	if diff := gocmp.Diff(want, cluster{}.plan(t), cmpopts.IgnoreTypes(Commands{})); diff != "" {
+	want.Config.Upstreams = []Upstream{{Zones: []string{"."}, Servers: []string{service, resolvConf}}}
+	if diff := gocmp.Diff(want, cluster{}.plan(t), cmpopts.IgnoreFields(Plan{}, "Commands", "Notes")); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

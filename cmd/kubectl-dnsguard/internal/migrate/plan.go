@@ -52,6 +52,8 @@ type planner struct {
 	coreDNS   server // nil if unknown
 
 	nodeLocalFiles, coreDNSFiles corefile.Files
+
+	allReserved string // why CoreDNS's Corefile keeps every name from the outage fallback, if it does
 }
 
 // Plan plans the migration. It fails if NodeLocal's configuration is missing, ambiguous
@@ -88,6 +90,7 @@ func (o *Objects) Plan(opts Options) (*Plan, error) {
 		p.note("Direct forwarding saves a hop and load on CoreDNS, but applies only while dnsguard runs. " +
 			"When it fails open CoreDNS answers, so the two configurations must be kept in sync.")
 	}
+	p.planOutage(opts)
 	p.checkPolicies()
 	p.checkIngress()
 	p.checkCilium()
@@ -157,6 +160,7 @@ func (p *planner) readCoreDNS() {
 		p.problem("%v. dnsguard will not cache, and CoreDNS will see pods' addresses instead of the node's. Review that line.", err)
 	}
 	p.coreDNS, p.coreDNSFiles = c.Blocks(), files
+	p.allReserved = c.Reserved(files).All
 	for _, block := range c {
 		plugin, ok := block.Find("kubernetes")
 		zones := append(corefile.Zones(plugin.Args()...), block.Addresses()[0].Zones...)

@@ -89,7 +89,9 @@ func TestRestarts(t *testing.T) {
 	}
 	var got [][]string
 	for _, note := range (cluster{more: strings.Join(pods, "")}).plan(t).Notes {
-		got = append(got, strings.Split(note, "\n    ")[1:])
+		if _, list, ok := strings.Cut(note, "\n    "); ok {
+			got = append(got, strings.Split(list, "\n    "))
+		}
 	}
 	want := [][]string{
 		{

@@ -97,6 +97,14 @@ func (r route) destination() string {
 	return cmp.Or(strings.Join(sortedSet(r.servers), " or "), "no server")
 }
 
+// plainDNS reports whether dnsguard can forward to all of the servers.
+func (r route) plainDNS() bool {
+	return !slices.ContainsFunc(r.servers, func(s string) bool {
+		_, err := netip.ParseAddrPort(s)
+		return err != nil && !address(s).IsValid() && s != resolvConf
+	})
+}
+
 // stubBlock returns a server block that makes CoreDNS resolve a zone as r does.
 func (r route) stubBlock(zone string) string {
 	block := corefile.Directive{Words: []string{zone + ":53"}, Body: []corefile.Directive{{Words: []string{"errors"}}}}
@@ -191,14 +199,10 @@ func (p *planner) shadowAdvice(zone string) string {
 // addUpstream makes dnsguard forward a zone where NodeLocal does, if it can.
 func (p *planner) addUpstream(zone string) {
 	r := p.nodeLocal.route(zone)
-	unsupported := slices.ContainsFunc(r.servers, func(s string) bool {
-		_, err := netip.ParseAddrPort(s)
-		return err != nil && !address(s).IsValid() && s != resolvConf
-	})
 	u := Upstream{Zones: []string{zone}, Servers: []string{service}}
 	switch {
 	case p.isKubeDNS(r) || r.servers == nil:
-	case unsupported || len(r.plugins) > 0:
+	case !r.plainDNS() || len(r.plugins) > 0:
 		p.note("%s: %q goes to kube-dns despite --direct, because dnsguard does not support the block's transport or plugins.", r.forward.Pos, zone)
 	default:
 		u.Servers = r.servers

@@ -1,0 +1,69 @@
+package migrate
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestOutagePlan(t *testing.T) {
+	const (
+		external = "__PILLAR__UPSTREAM__SERVERS__"
+		enabled  = "enables the outage fallback"
+		newPods  = "a pod that starts then"
+	)
+	replacing := func(oldNew ...string) cluster { return cluster{replace: oldNew} }
+	for name, tt := range map[string]struct {
+		cluster
+		servers string // for "."
+		notes   []string
+	}{
+		"published manifest": {cluster{}, "service /etc/resolv.conf", []string{enabled, newPods}},
+		"own servers": {
+			replacing(external, "192.0.2.1:53 192.0.2.2:5353"),
+			"service 192.0.2.1 192.0.2.2:5353",
+			[]string{enabled, newPods},
+		},
+		"dnsConfig": {
+			replacing("hostNetwork: true", "dnsConfig: {nameservers: [192.0.2.1]}"),
+			"service 192.0.2.1",
+			[]string{enabled, newPods},
+		},
+		"everything through CoreDNS": {replacing(external, "10.96.0.11"), "", nil},
+		"TLS": {
+			replacing(external, "tls://192.0.2.1"), "", []string{"cannot forward to tls://192.0.2.1", newPods},
+		},
+		"CoreDNS changes every name": {replacing("loadbalance", "dns64"), "", []string{"dns64 may", newPods}},
+		"stub zone": {
+			cluster{nodeLocal: stub, coreDNS: stub},
+			"service /etc/resolv.conf",
+			[]string{enabled, "names in corp.example will fail", newPods},
+		},
+		"direct": {
+			cluster{nodeLocal: stub, coreDNS: stub, options: Options{Direct: true}},
+			"/etc/resolv.conf",
+			[]string{"Direct forwarding", newPods},
+		},
+		"serve_stale": {
+			replacing("success 9984 30", "serve_stale 10m"),
+			"service /etc/resolv.conf",
+			[]string{enabled, newPods, `stale is 10m for "cluster.local"`},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := tt.plan(t)
+			var servers string
+			for _, u := range p.Config.Upstreams {
+				if slices.Contains(u.Zones, ".") {
+					servers = strings.Join(u.Servers, " ")
+				}
+			}
+			if servers != tt.servers {
+				t.Errorf("got the servers %q, want %q", servers, tt.servers)
+			}
+			if !slices.EqualFunc(p.Notes, tt.notes, strings.Contains) {
+				t.Errorf("notes:\n%s\nwant them to contain %q", strings.Join(p.Notes, "\n"), tt.notes)
+			}
+		})
+	}
+}
