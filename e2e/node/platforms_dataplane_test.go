@@ -3,6 +3,7 @@
 package node
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -52,23 +53,66 @@ func TestNodeCilium(t *testing.T) {
 // TestDataplaneKeyOff also covers each way of detecting a dataplane.
 func TestDataplaneKeyOff(t *testing.T) {
 	t.Parallel()
-	for iface, name := range map[string]string{cilium: "Cilium", calico: "Calico's eBPF dataplane", "unknown0": "an eBPF dataplane"} {
+	const experimental = " is experimental; to try it, set intercept.ebpfDataplane: true"
+	for iface, tt := range map[string]struct{ key, want string }{
+		cilium:     {"auto", "Cilium" + experimental},
+		calico:     {"false", "Calico's eBPF dataplane is turned off by intercept.ebpfDataplane: false"},
+		"unknown0": {"auto", "an eBPF dataplane" + experimental},
+	} {
 		t.Run(iface, func(t *testing.T) {
 			t.Parallel()
 			n := newRemoteDNSNode(t)
 			testenv.StartDataplane(t, n.Testbed, testbed.DataplaneConfig{Interface: iface, Translation: testbed.AtSocket, RevealPeer: iface != cilium})
 			theirs := n.attachedPrograms()
-			d := n.start("a", intercepting(n)...)
+			d := n.start("a", append(intercepting(n), "intercept: {ebpfDataplane: "+tt.key+"}")...)
 			n.expectUncached(n.pod)
 			if ours := n.attachedPrograms() - theirs; ours != 0 {
 				t.Errorf("dnsguard attached %d programs", ours)
 			}
-			d.awaitDiagnosis(exitOK, "dnsguard is not intercepting queries on this node: caching under "+name+" is experimental; to try it, set intercept.ebpfDataplane: true")
+			d.awaitDiagnosis(exitOK, "dnsguard is not intercepting queries on this node: caching under "+tt.want)
 			d.stop()
 
 			d = n.startCache(besideDataplane)
 			n.awaitServedFromCache(n.pod)
 			d.awaitDiagnosis(exitOK, statusFine)
+		})
+	}
+}
+
+// TestCalicoByDefault checks that without the key, only allowed pods are served, and only over IPv4.
+func TestCalicoByDefault(t *testing.T) {
+	t.Parallel()
+	for _, translation := range []testbed.Translation{testbed.AtSocket, testbed.InTC} {
+		t.Run(translation.String(), func(t *testing.T) {
+			t.Parallel()
+			model := testbed.DataplaneConfig{
+				Interface: calico, Translation: translation, Transport: testbed.VXLAN, RevealPeer: true,
+			}
+			n, dataplane := newDataplaneNode(t, dataplaneLayout{model, true})
+			denied := n.addPod("default/denied")
+			must(t, dataplane.SetPolicy(denied, testbed.Policy{Deny: true}))
+			d := n.startCache()
+
+			const queries = 20
+			forwarded := func(server netip.AddrPort) int {
+				before := n.upstreamQueries()
+				for range queries {
+					must(t, n.query(n.pod.Namespace, "udp", server, cachedName))
+				}
+				return n.upstreamQueries() - before
+			}
+			await(t, "answers from the cache", func() bool { return forwarded(clusterIP4) == 0 })
+			if n.IPv6 {
+				if got := forwarded(clusterIP6); got < queries {
+					t.Errorf("%d of %d queries over IPv6 reached kube-dns", got, queries)
+				}
+			}
+			d.awaitDiagnosis(exitOK, statusFine)
+			for range 3 {
+				if m := n.tryQuery(denied, "udp", clusterIP4, cachedName, dns.TypeA, pollTimeout); m != nil {
+					t.Errorf("the denied pod got %v", m)
+				}
+			}
 		})
 	}
 }

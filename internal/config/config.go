@@ -76,7 +76,7 @@ type Intercept struct {
 	Zone             uint16         `yaml:"zone" default:"5353" allowed:"1 to 65534" doc:"The first of two consecutive conntrack zones for link-local queries that fail open to kube-dns."`
 	HeartbeatTimeout time.Duration  `yaml:"heartbeatTimeout" default:"1s" allowed:"500ms to 30s" doc:"If the daemon writes no heartbeat for this long, the kernel fails open: all queries go to kube-dns. The daemon also fails open when queries wait a twentieth of this time on average."`
 	Exclude          []netip.Prefix `yaml:"exclude,flow" allowed:"IP or CIDR" doc:"Clients that bypass dnsguard. The annotation 'dnsguard.io/intercept: \"false\"' excludes a pod or a namespace or, on 'kubernetes.dnsService', all clients."`
-	EBPFDataplane    bool           `yaml:"ebpfDataplane" default:"false" doc:"Experimental. Cache pods' UDP queries on nodes with Cilium or Calico's eBPF dataplane, where dnsguard otherwise intercepts nothing. It needs 'mode: cluster-ip' and 'access.check', and has no effect on other nodes."`
+	EBPFDataplane    AutoBool       `yaml:"ebpfDataplane" default:"auto" allowed:"auto, true, false" doc:"Cache pods' UDP queries on nodes with an eBPF dataplane, where dnsguard otherwise intercepts nothing. 'auto': only with Calico, and only over IPv4. 'true': also with Cilium and others, and over IPv6, which is experimental. It needs 'mode: cluster-ip' and 'access.check', and has no effect on other nodes."`
 	Access           Access         `yaml:"access" doc:"Access probes. dnsguard answers before NetworkPolicies are enforced, so it first checks that the pod can reach kube-dns."`
 	Listener         Listener       `yaml:"listener" doc:"The sockets that serve host-network clients and pods' TCP connections."`
 }

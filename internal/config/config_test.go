@@ -4,6 +4,7 @@ import (
 	"flag"
 	"net/netip"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -119,7 +120,8 @@ log: {level: debug, format: text, queries: failures}
 		},
 		Intercept: Intercept{
 			Mode: InterceptNone, Zone: 7, HeartbeatTimeout: 2 * time.Second, Access: Access{Lease: 10 * time.Second},
-			Listener: Listener{Port: 5300, AliasesIPv4: netip.MustParsePrefix("100.64.0.0/20"), AliasesIPv6: netip.MustParsePrefix("fd01::/116")},
+			EBPFDataplane: Auto,
+			Listener:      Listener{Port: 5300, AliasesIPv4: netip.MustParsePrefix("100.64.0.0/20"), AliasesIPv6: netip.MustParsePrefix("fd01::/116")},
 			Exclude: []netip.Prefix{
 				netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8"), netip.MustParsePrefix("192.0.2.1/32"),
 			},
@@ -221,6 +223,23 @@ func TestSizeWithTwoUnits(t *testing.T) {
 			if err := size.UnmarshalText([]byte(text)); err == nil {
 				t.Fatalf("%s was accepted as %d bytes", text, size)
 			}
+		}
+	}
+}
+
+func TestAutoBool(t *testing.T) {
+	for suffix, want := range map[string]AutoBool{"": True, "=True": True, "=false": False, "=auto": Auto, "=on": ""} {
+		fs := flag.NewFlagSet("", flag.ContinueOnError)
+		flags := RegisterFlags(fs)
+		if err := fs.Parse([]string{"--intercept.ebpfDataplane" + suffix}); err != nil {
+			t.Fatal(err)
+		}
+		c, err := Parse("", nil, flags)
+		if (err != nil) != (want == "") {
+			t.Errorf("%q: got the error %v", suffix, err)
+		}
+		if err == nil && !strings.Contains(c.String(), "ebpfDataplane: "+string(want)) {
+			t.Errorf("%q: want %s in:\n%s", suffix, want, c)
 		}
 	}
 }

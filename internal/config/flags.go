@@ -32,7 +32,7 @@ func RegisterFlags(fs *flag.FlagSet) *Flags {
 			return nil
 		}
 		usage := key.Tag.Get("doc") + "\nAllowed: " + allowed(key.Type, key.Tag)
-		if key.Type.Kind() == reflect.Bool {
+		if key.Type.Kind() == reflect.Bool || key.Type == reflect.TypeFor[AutoBool]() {
 			fs.BoolFunc(path, usage, set)
 		} else {
 			fs.Func(path, usage, set)

@@ -16,6 +16,38 @@ const dnsPort = 53
 // values instead.
 var errInvalid = errors.New("invalid")
 
+// An AutoBool is a boolean whose default depends on the node.
+type AutoBool string
+
+// The values of an AutoBool.
+const (
+	Auto  AutoBool = "auto"
+	True  AutoBool = "true"
+	False AutoBool = "false"
+)
+
+// UnmarshalText parses "auto" or a boolean.
+func (b *AutoBool) UnmarshalText(text []byte) error {
+	if AutoBool(text) == Auto {
+		*b = Auto
+		return nil
+	}
+	value, err := strconv.ParseBool(string(text))
+	if err != nil {
+		return errInvalid
+	}
+	*b = AutoBool(strconv.FormatBool(value))
+	return nil
+}
+
+// MarshalYAML writes true and false without quotes, as the chart's schema requires.
+func (b AutoBool) MarshalYAML() (any, error) {
+	if b == Auto {
+		return string(b), nil
+	}
+	return b == True, nil
+}
+
 // A ByteSize is a number of bytes, with an optional suffix Ki, Mi or Gi.
 type ByteSize int64
 

@@ -4,6 +4,7 @@ package intercept
 
 import (
 	"net/netip"
+	"slices"
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
@@ -22,6 +23,8 @@ type Settings struct {
 	// Dataplane, if not nil, serves pods' UDP queries to the DNS Service beside a network plugin that
 	// forwards in eBPF. It requires RulesOnly.
 	Dataplane *datapath.Dataplane
+	// IPv4Only leaves queries over IPv6 to the Dataplane. It has no effect without one.
+	IPv4Only bool
 
 	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the node.
 	ReinjectRefused bool
@@ -46,10 +49,14 @@ type Settings struct {
 // Servers returns the addresses whose port 53 is intercepted, apart from the endpoints of a Dataplane.
 // Without netfilter the link-local addresses could not fail open, so they are not among them.
 func (s *Settings) Servers() []netip.Addr {
-	if s.Dataplane != nil {
+	switch {
+	case s.Dataplane == nil:
+		return s.Settings.Servers()
+	case s.IPv4Only:
+		return slices.DeleteFunc(slices.Clone(s.Rules.ClusterIPs), netip.Addr.Is6)
+	default:
 		return s.Rules.ClusterIPs
 	}
-	return s.Settings.Servers()
 }
 
 // NeedsDatapath reports whether the eBPF programs have to be loaded.

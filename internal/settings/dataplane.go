@@ -67,9 +67,13 @@ func translatesSockets(clusterIP string, fallback bool) bool {
 // misconfigured returns why the configuration rules out caching under d, or "".
 func (d Dataplane) misconfigured(cfg *config.Config) string {
 	switch c := &cfg.Intercept; {
+	case c.Mode == config.InterceptObserve && d == CalicoEBPF:
+		return fmt.Sprintf("observe mode cannot see responses under %s; to cache, set intercept.mode: cluster-ip", d)
 	case c.Mode == config.InterceptObserve:
 		return fmt.Sprintf("observe mode cannot see responses under %s; caching there is experimental, and needs intercept.mode: cluster-ip and intercept.ebpfDataplane: true", d)
-	case !c.EBPFDataplane:
+	case c.EBPFDataplane == config.False && d == CalicoEBPF:
+		return fmt.Sprintf("caching under %s is turned off by intercept.ebpfDataplane: false", d)
+	case c.EBPFDataplane != config.True && d != CalicoEBPF:
 		return fmt.Sprintf("caching under %s is experimental; to try it, set intercept.ebpfDataplane: true", d)
 	case c.Mode != config.InterceptClusterIP:
 		return fmt.Sprintf("the link-local address could not fail open under %s; set intercept.mode: cluster-ip", d)
@@ -81,6 +85,10 @@ func (d Dataplane) misconfigured(cfg *config.Config) string {
 	return ""
 }
 
+// ipv4Only reports whether queries over IPv6 bypass the cache under a dataplane. They need an opt-in,
+// because only IPv4 has been tried beside a real one.
+func ipv4Only(cfg *config.Config) bool { return cfg.Intercept.EBPFDataplane != config.True }
+
 // unsupported returns why nothing can be cached under d, or "". dns may be nil.
 func (d Dataplane) unsupported(cfg *config.Config, dns *kube.DNSService) string {
 	if d == NoDataplane {
@@ -88,6 +96,9 @@ func (d Dataplane) unsupported(cfg *config.Config, dns *kube.DNSService) string 
 	}
 	if reason := d.misconfigured(cfg); reason != "" || dns == nil {
 		return reason
+	}
+	if ipv4Only(cfg) && len(dns.ClusterIPs) == 1 && dns.ClusterIPs[0].Is6() {
+		return fmt.Sprintf("caching over IPv6 under %s is experimental; to try it, set intercept.ebpfDataplane: true", d)
 	}
 	if i := slices.IndexFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Addr.Port() != dnsPort }); i >= 0 {
 		return fmt.Sprintf("under %s the DNS pods must listen on port 53, but one is at %v", d, dns.Endpoints[i].Addr)
@@ -111,6 +122,7 @@ func (d Dataplane) adapt(s *intercept.Settings, cfg *config.Config, dns *kube.DN
 	s.Dataplane = &datapath.Dataplane{Local: local} // also while s.Off is set, which can end without a restart
 	s.Access.BypassUnknown = true                   // the replies to its probes may never be seen
 	s.FallbackOptional = true
+	s.IPv4Only = ipv4Only(cfg)
 	if d == Cilium {
 		s.Access.Lease = min(s.Access.Lease, ciliumLease)
 	}

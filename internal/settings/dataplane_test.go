@@ -16,10 +16,14 @@ import (
 func TestDataplaneSettings(t *testing.T) {
 	const (
 		on       = "mode: cluster-ip, ebpfDataplane: true"
+		unset    = "mode: cluster-ip"
 		unloaded = "not loaded, rules only, "
 		caching  = "rules only, [10.96.0.10] and {[10.0.0.1 10.0.1.1] [10.0.0.1] [10.0.1.1]}, "
 	)
 	endpoints := []kube.Endpoint{{Addr: netip.MustParseAddrPort("10.0.0.1:53"), Serving: true}, {Addr: netip.MustParseAddrPort("10.0.1.1:53")}}
+	ipv6 := netip.MustParseAddr("fd00::a")
+	dualStack := func(s *kube.DNSService) { s.ClusterIPs = append(s.ClusterIPs, ipv6) }
+	ipv6Only := func(s *kube.DNSService) { s.ClusterIPs = []netip.Addr{ipv6} }
 	for name, tt := range map[string]struct {
 		dataplane Dataplane
 		intercept string
@@ -47,6 +51,15 @@ func TestDataplaneSettings(t *testing.T) {
 			Cilium, on, func(s *kube.DNSService) { s.Endpoints = slices.Repeat(s.Endpoints[:1], datapath.MaxEndpoints+1) },
 			[]string{"rules only, [10.96.0.10] and {[] []", "at most 2000 endpoints, but it has 2001"},
 		},
+
+		"Cilium by default":  {Cilium, unset, nil, []string{unloaded, "set intercept.ebpfDataplane: true"}},
+		"Calico by default":  {CalicoEBPF, unset, nil, []string{caching + "{30s true}, off: <nil>"}},
+		"Calico, key off":    {CalicoEBPF, unset + ", ebpfDataplane: false", nil, []string{unloaded, "turned off"}},
+		"Calico, observe":    {CalicoEBPF, "mode: observe", nil, []string{unloaded, "to cache, set intercept.mode"}},
+		"dual stack":         {CalicoEBPF, unset, dualStack, []string{caching, "off: <nil>"}},
+		"dual stack, key on": {CalicoEBPF, on, dualStack, []string{"rules only, [10.96.0.10 fd00::a]", "off: <nil>"}},
+		"IPv6":               {CalicoEBPF, unset, ipv6Only, []string{"rules only, []", "off: caching over IPv6"}},
+		"IPv6, key on":       {CalicoEBPF, on, ipv6Only, []string{"rules only, [fd00::a]", "off: <nil>"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster := &kube.State{

@@ -18,6 +18,8 @@ imagePullSecrets: []
 # permission to read Pods and Namespaces; docs/reference/requirements.md says what is lost.
 config:
   listen: [169.254.20.10]
+  # Calico's eBPF dataplane is cached over IPv4 unless intercept.ebpfDataplane is false. Cilium needs
+  # true; see docs/guide/ebpf-dataplanes.md.
   intercept: {mode: cluster-ip}
 
 # While kube-dns is down, send external names without a stale answer to the nameservers in the
