@@ -25,10 +25,11 @@ func (c *Cache) PutBelow(key []byte, ancestor Entry, rcode uint16, limits TTLPol
 	e, size := ancestor.below(key, rcode, limits)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if it := c.segments.answer([]byte(ancestor.key())); it == nil || it.blob != ancestor.blob || e.Kind() == Miss {
+	it := c.segments.answer([]byte(ancestor.key()))
+	if it == nil || it.blob != ancestor.blob || e.Kind() == Miss {
 		return e, false
 	}
-	return e, c.putLocked(key, newItem(e, size), now)
+	return e, c.putLocked(key, newItem(e, size, it.earlierOutages), now)
 }
 
 // below also returns the entry's size on the heap. The ancestor is a suffix of the new qname, so every
@@ -49,8 +50,12 @@ func (e Entry) below(key []byte, rcode uint16, limits TTLPolicy) (_ Entry, size 
 		offsets = binary.BigEndian.AppendUint16(offsets, uint16(e.ttlOff(i)+shift))
 	}
 	h := header{
-		stored: e.Stored(), ttl: min(e.ttl(), limits.Negative), stale: min(e.staleUntil()-e.expires(), limits.Stale),
-		flags: e.flags()&^rcodeMask | rcode, kind: Negative,
+		stored:      e.Stored(),
+		ttl:         min(e.ttl(), limits.Negative),
+		stale:       min(e.staleUntil()-e.expires(), limits.Stale),
+		outageStale: min(e.outageStaleUntil()-e.expires(), limits.OutageStale),
+		flags:       e.flags()&^rcodeMask | rcode,
+		kind:        Negative,
 	}
 	for section := range h.counts {
 		h.counts[section] = e.count(section)

@@ -18,6 +18,7 @@ type Cache struct {
 
 	mu       sync.Mutex
 	segments segments
+	outages  outageClock
 }
 
 // New returns an empty cache with a budget of size bytes. It fails if size is below [MinSize].
@@ -43,7 +44,7 @@ func (c *Cache) Put(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e En
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return e, c.putLocked(key, newItem(e, size), now)
+	return e, c.putLocked(key, newItem(e, size, c.outages.elapsed(now)), now)
 }
 
 // putLocked replaces the key's answer and failure, and reports whether the item is stored and fresh.
@@ -57,7 +58,7 @@ func (c *Cache) putLocked(key []byte, it *item, now time.Duration) bool {
 		it.uses = min(old.uses+1, protectAfter)
 	}
 	e := it.entry()
-	return now < e.staleUntil() && c.segments.add(it) && now < e.expires()
+	return now < c.staleUntil(it, now) && c.segments.add(it) && now < e.expires()
 }
 
 // Lookup returns what to answer a query with, and counts a use of the entry. In order of priority:
@@ -128,7 +129,9 @@ func (c *Cache) Invalidate(match func(name string) bool) (removed int) {
 func (c *Cache) Expire(match func(name string) bool, now time.Duration) {
 	c.scan(match, func(it *item) {
 		if e := it.entry(); e.Kind() != Failed && now < e.expires() && c.segments.remove(it) {
-			c.segments.add(&item{blob: e.expiredAt(now).blob, bytes: it.bytes, uses: it.uses})
+			expired := *it
+			expired.blob = e.expiredAt(now).blob
+			c.segments.add(&expired)
 		}
 	})
 }
@@ -164,7 +167,10 @@ func (c *Cache) lookup(key []byte, now time.Duration) (*item, Kind) {
 // answer returns the key's fresh or stale answer, or nil. It removes one past its stale window.
 func (c *Cache) answer(key []byte, now time.Duration) *item {
 	it := c.segments.answer(key)
-	if it != nil && now >= it.entry().staleUntil() {
+	if it == nil || now < it.entry().expires() {
+		return it
+	}
+	if now >= c.staleUntil(it, now) {
 		c.segments.remove(it)
 		return nil
 	}

@@ -46,7 +46,8 @@ const (
 	blobKind    = 25 // uint8
 	blobAddrs   = 26 // 2 uint16: index and number of the address records that rotate
 	blobTargets = 30 // uint16: length of the other names in bytes
-	blobHeader  = 32
+	blobOutage  = 32 // uint32: the milliseconds to which outages can extend blobStale
+	blobHeader  = 36
 )
 
 // The sections of a message.
@@ -68,6 +69,7 @@ const (
 // header is the unpacked form of a blob's header.
 type header struct {
 	stored, ttl, stale time.Duration
+	outageStale        time.Duration
 	flags              uint16
 	counts             [numSections]uint16
 	kind               Kind
@@ -81,6 +83,9 @@ func newEntry(h *header, key, offsets, body, targets []byte) (e Entry, size int)
 	binary.BigEndian.PutUint64(p[blobStored:], uint64(h.stored))
 	binary.BigEndian.PutUint32(p[blobTTL:], millis(h.ttl))
 	binary.BigEndian.PutUint32(p[blobStale:], millis(h.stale))
+	if h.stale > 0 {
+		binary.BigEndian.PutUint32(p[blobOutage:], millis(max(h.stale, h.outageStale)))
+	}
 	binary.BigEndian.PutUint16(p[blobFlags:], h.flags)
 	for i, count := range h.counts {
 		binary.BigEndian.PutUint16(p[blobCounts+2*i:], count)
@@ -141,8 +146,14 @@ func (e Entry) expiredAt(t time.Duration) Entry {
 	return Entry{blob: string(blob)}
 }
 
+// staleUntil returns the end of the stale window if there is no outage.
 func (e Entry) staleUntil() time.Duration {
 	return e.expires() + time.Duration(be32(e.blob, blobStale))*time.Millisecond
+}
+
+// outageStaleUntil returns the latest end of the stale window, however long outages last.
+func (e Entry) outageStaleUntil() time.Duration {
+	return e.expires() + time.Duration(be32(e.blob, blobOutage))*time.Millisecond
 }
 
 func (e Entry) flags() uint16 { return be16(e.blob, blobFlags) }

@@ -15,6 +15,8 @@ type Failure struct {
 	Unconfirmed bool
 	// Stale, if not 0, marks the upstream's own error response, and is how long [Cache.LastError] returns it.
 	Stale time.Duration
+	// OutageStale is the length to which outages can extend Stale, as in [TTLPolicy].
+	OutageStale time.Duration
 }
 
 // Scope is a non-empty set of up to four classes of query, one per low bit. The caller defines the
@@ -49,11 +51,15 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	if !f.Unconfirmed {
 		h.ttl = firstBackoff
 	}
-	lastRcode, lastUntil := f.Rcode, now+min(f.Stale, maxPeriod)
+	last := lastError{
+		rcode:       f.Rcode,
+		until:       now + min(f.Stale, maxPeriod),
+		outageUntil: now + min(f.OutageStale, maxPeriod),
+	}
 	if old := c.segments.failure(key); old != nil {
 		e := old.entry()
 		if f.Stale == 0 {
-			lastRcode, lastUntil = e.lastError()
+			last = c.lastError(old, now)
 		}
 		switch active, recurs := now < e.expires(), e.scope()&f.Scope != 0; {
 		case active && (e.scope().Contains(f.Scope) || !recurs && f.Unconfirmed):
@@ -66,10 +72,12 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 		c.segments.remove(old)
 	}
 	h.flags = f.Rcode | uint16(f.Scope)<<rcodeWidth
-	h.stale = max(0, lastUntil-h.stored-h.ttl)
-	body := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, f.EDE), lastRcode)
+	h.stale = max(0, last.until-h.stored-h.ttl)
+	h.outageStale = last.outageUntil - h.stored - h.ttl
+	body := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, f.EDE), last.rcode)
 	body = append(body, f.Text[:min(len(f.Text), maxText)]...)
-	c.segments.add(newItem(newEntry(&h, key, nil, body, nil)))
+	e, size := newEntry(&h, key, nil, body, nil)
+	c.segments.add(newItem(e, size, c.outages.elapsed(now)))
 }
 
 // Failure returns the key's active failure if it applies to all of scope, whether or not the key also
@@ -94,20 +102,27 @@ func (c *Cache) LastError(key []byte, now time.Duration) (rcode uint16, ok bool)
 	if it == nil {
 		return 0, false
 	}
-	rcode, until := it.entry().lastError()
-	if now >= until {
+	last := c.lastError(it, now)
+	if now >= last.until {
 		return 0, false
 	}
 	c.segments.touch(it)
-	return rcode, true
+	return last.rcode, true
 }
 
-// lastError returns what a failure holds for [Cache.LastError]. until is 0 if that is nothing.
-func (e Entry) lastError() (rcode uint16, until time.Duration) {
+// lastError is what a failure holds for [Cache.LastError]. The zero value is nothing.
+type lastError struct {
+	rcode       uint16
+	until       time.Duration // the end of its stale window so far
+	outageUntil time.Duration // the latest end that further outages can cause
+}
+
+func (c *Cache) lastError(failure *item, now time.Duration) lastError {
+	e := failure.entry()
 	if e.staleUntil() == e.expires() {
-		return 0, 0
+		return lastError{}
 	}
-	return be16(e.body(), 2), e.staleUntil()
+	return lastError{rcode: be16(e.body(), 2), until: c.staleUntil(failure, now), outageUntil: e.outageStaleUntil()}
 }
 
 func (c *Cache) activeFailure(key []byte, now time.Duration) *item {

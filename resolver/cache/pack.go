@@ -38,7 +38,7 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 		return Entry{}, 0
 	}
 	qname := key[:len(key)-keySuffixLen]
-	limits := p.TTL(qname).Min(TTLPolicy{maxPeriod, maxPeriod, maxPeriod})
+	limits := p.TTL(qname).Min(TTLPolicy{maxPeriod, maxPeriod, maxPeriod, maxPeriod})
 	names, targets := [][]byte{qname}, []byte(nil)
 	for _, target := range chain[1:] {
 		name, err := wireName(target)
@@ -47,6 +47,9 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 		}
 		names, limits = append(names, name), limits.Min(p.TTL(name))
 		targets = append(append(targets, byte(len(name))), name...)
+	}
+	if class == classPositive && p.LimitData != nil {
+		limits = p.LimitData(names[len(names)-1], limits)
 	}
 
 	sets := [numSections][]rrset{group(msg.Answer, chain), group(msg.Ns, chain), group(msg.Extra, chain)}
@@ -72,6 +75,7 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 	// one for every name that is queried less often than it expires.
 	if h.ttl = min(ttl, limit); limit > 0 {
 		h.stale = limits.Stale
+		h.outageStale = limits.OutageStale
 	}
 
 	out := dns.Msg{

@@ -14,11 +14,19 @@ type TTLPolicy struct {
 	Positive time.Duration // maximum TTL of a positive response
 	Negative time.Duration // maximum TTL of NXDOMAIN and NODATA
 	Stale    time.Duration // how long after expiry a response may be served stale; 0 disables that
+	// OutageStale is the length to which outages can extend Stale; see [Cache.SetOutage]. It has no
+	// effect unless it is larger than Stale, and Stale is not 0.
+	OutageStale time.Duration
 }
 
 // Min returns the smaller value of each limit.
 func (p TTLPolicy) Min(o TTLPolicy) TTLPolicy {
-	return TTLPolicy{min(p.Positive, o.Positive), min(p.Negative, o.Negative), min(p.Stale, o.Stale)}
+	return TTLPolicy{
+		Positive:    min(p.Positive, o.Positive),
+		Negative:    min(p.Negative, o.Negative),
+		Stale:       min(p.Stale, o.Stale),
+		OutageStale: min(p.OutageStale, o.OutageStale),
+	}
 }
 
 // Policy decides by name how responses are cached. Its functions receive lowercased wire-format
@@ -26,6 +34,10 @@ func (p TTLPolicy) Min(o TTLPolicy) TTLPolicy {
 type Policy struct {
 	// TTL is called for the qname and every CNAME target. The smallest limits apply.
 	TTL func(name []byte) TTLPolicy
+
+	// LimitData, if not nil, may lower those limits for a positive response. owner is the name that has
+	// the data: the last CNAME target, or else the qname.
+	LimitData func(owner []byte, limits TTLPolicy) TTLPolicy
 
 	// Lifetime, if not nil, may replace the time for which a response is fresh, within the limits. The
 	// TTLs in replies are then not aged, as if each came from the upstream. chain holds the qname and

@@ -2,6 +2,7 @@ package cache
 
 import (
 	"math"
+	"time"
 	"unsafe"
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
@@ -26,22 +27,25 @@ const (
 	// that controls a zone could otherwise empty the cache with a few hundred 60 KB answers.
 	largeAnswer = 1232
 
-	// itemOverhead is the heap that an entry needs besides its blob: the item (24 bytes),
+	// itemOverhead is the heap that an entry needs besides its blob: the item (32 bytes),
 	// simplelru's list element (80) and an average map slot (48). See TestMemoryAccounting.
-	itemOverhead = 152
+	itemOverhead = 160
 )
 
 // item is a stored entry. blob and bytes are immutable.
 type item struct {
-	blob    string
+	blob           string
+	earlierOutages time.Duration // the outage clock when the response was received
+
 	bytes   int32
 	segment segmentID
 	uses    uint8 // up to protectAfter; carried over to the answer that replaces it
 	hit     bool  // Lookup has returned this very answer; see Entry.PrefetchDue
 }
 
-func newItem(e Entry, size int) *item {
-	return &item{blob: e.blob, bytes: int32(size + itemOverhead)} // a blob is below 100 KiB
+func newItem(e Entry, size int, earlierOutages time.Duration) *item {
+	bytes := int32(size + itemOverhead) // a blob is below 100 KiB
+	return &item{blob: e.blob, earlierOutages: earlierOutages, bytes: bytes}
 }
 
 func (it *item) entry() Entry { return Entry{blob: it.blob, hit: it.hit} }
