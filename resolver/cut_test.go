@@ -44,7 +44,7 @@ func (c oneService) Cut(name []byte, _ uint16) ([]byte, uint16) {
 	return n.Cut(s), dns.RcodeNameError
 }
 
-func (c oneService) StaleResponse(name []byte, qtype uint16, _ time.Duration, _ bool) *dns.Msg {
+func (c oneService) StaleResponse(name []byte, qtype uint16, _ bool) *dns.Msg {
 	n, s := c.parse(name)
 	return n.Response(qtype, s)
 }

@@ -44,8 +44,8 @@ type Cluster interface {
 	// The response for name then has rcode: NXDOMAIN, or NOERROR if all queries of qtype get NODATA.
 	Cut(name []byte, qtype uint16) (cut []byte, rcode uint16)
 	// StaleResponse returns the response to an address query that follows from the last known Services,
-	// or nil. They may be up to maxAge out of date. outage says that kube-dns is known to be down.
-	StaleResponse(name []byte, qtype uint16, maxAge time.Duration, outage bool) *dns.Msg
+	// or nil. outage says that kube-dns is known to answer no cluster name.
+	StaleResponse(name []byte, qtype uint16, outage bool) *dns.Msg
 }
 
 // Limits bound the work in progress.

@@ -34,7 +34,7 @@ func (r *Resolver) fromServices(s *Settings, key []byte, q upstream.Query, now t
 	if limits.Stale == 0 || isFresh(kind) || rcode == dnswire.RcodeRefused {
 		return cache.Entry{}, false
 	}
-	m := s.Cluster.StaleResponse(q.Name, q.Type, limits.Stale, outage)
+	m := s.Cluster.StaleResponse(q.Name, q.Type, outage)
 	// Cuts are turned off where CoreDNS has names that the Services do not explain.
 	if m == nil || m.Rcode == dns.RcodeNameError && !s.Cuts && !outage {
 		return cache.Entry{}, false

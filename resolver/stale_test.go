@@ -110,7 +110,7 @@ func TestServiceOverridesStaleNXDOMAIN(t *testing.T) {
 func TestStaleAnswerWithoutItsCut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeForwarder{answer: zone{}.answer(t)}
-		r := newTestResolver(t, f, withCuts, func(s *Settings) { s.Cluster = outdated{} })
+		r := newTestResolver(t, f, withCuts, func(s *Settings) { s.Cluster = cutsOnly{} })
 		c := newClient(t, r, "10.0.0.1", UDP)
 		c.lookup(step)
 		time.Sleep(time.Minute)
@@ -123,10 +123,10 @@ func TestStaleAnswerWithoutItsCut(t *testing.T) {
 	})
 }
 
-// outdated is a Cluster that is too old to supply stale answers.
-type outdated struct{ oneService }
+// cutsOnly is a Cluster that supplies no stale answers.
+type cutsOnly struct{ oneService }
 
-func (outdated) StaleResponse([]byte, uint16, time.Duration, bool) *dns.Msg { return nil }
+func (cutsOnly) StaleResponse([]byte, uint16, bool) *dns.Msg { return nil }
 
 func TestFallbackServerInAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

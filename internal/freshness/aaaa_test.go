@@ -60,7 +60,7 @@ func TestAAAATurnedOff(t *testing.T) {
 				}
 
 				got = unknown
-				if m := tracker.StaleResponse(name, q.qtype, time.Hour, true); m != nil {
+				if m := tracker.StaleResponse(name, q.qtype, true); m != nil {
 					got = dns.RcodeToString[m.Rcode]
 					for _, addr := range addresses(m, name) {
 						got += " " + addr.String()
@@ -74,7 +74,7 @@ func TestAAAATurnedOff(t *testing.T) {
 				}
 			})
 		}
-		if tracker.StaleResponse(wire(service+".cluster.local.ec2.internal"), dns.TypeAAAA, time.Hour, true) == nil {
+		if tracker.StaleResponse(wire(service+".cluster.local.ec2.internal"), dns.TypeAAAA, true) == nil {
 			t.Errorf("%q: the node's search domain is not skipped", tt.line)
 		}
 	}

@@ -1,8 +1,6 @@
 package freshness
 
 import (
-	"time"
-
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/corefile"
@@ -35,20 +33,21 @@ func (t *Tracker) Cut(name []byte, qtype uint16) (cut []byte, rcode uint16) {
 }
 
 // StaleResponse returns CoreDNS's response to an A or AAAA query according to the last known Services.
-// It returns nil if they do not determine it, or if the watch has been failing for longer than maxAge.
+// It returns nil if they do not determine it. They never expire, because kube-proxy's rules are equally
+// old when the API server is down.
 //
 // A failing watch lacks new Services, so it denies a name only in an outage, when the lookup would fail
 // anyway.
-func (t *Tracker) StaleResponse(name []byte, qtype uint16, maxAge time.Duration, outage bool) *dns.Msg {
+func (t *Tracker) StaleResponse(name []byte, qtype uint16, outage bool) *dns.Msg {
 	rules := t.rules.Load()
 	n := rules.parse(name)
 	if n.Place == search.Outside {
-		return t.skipDomain(rules, name, qtype, maxAge)
+		return t.skipDomain(rules, name, qtype)
 	}
 	s, current := t.serviceOf(n)
 	m := n.Response(qtype, searchService(s))
 	switch {
-	case m == nil, rules.excepts(name), t.services.ServicesAge() > maxAge:
+	case m == nil, rules.excepts(name):
 		return nil
 	case m.Rcode == dns.RcodeNameError && !current && !outage:
 		return nil
@@ -58,7 +57,7 @@ func (t *Tracker) StaleResponse(name []byte, qtype uint16, maxAge time.Duration,
 
 // skipDomain returns NXDOMAIN for a search step that is the full name of a ClusterIP Service in another
 // domain, so that the client goes on to the name itself. It returns nil for any other name.
-func (t *Tracker) skipDomain(rules *Rules, step []byte, qtype uint16, maxAge time.Duration) *dns.Msg {
+func (t *Tracker) skipDomain(rules *Rules, step []byte, qtype uint16) *dns.Msg {
 	for _, zone := range rules.Zones {
 		if zone == "" {
 			continue
@@ -67,7 +66,7 @@ func (t *Tracker) skipDomain(rules *Rules, step []byte, qtype uint16, maxAge tim
 		if name == nil {
 			continue
 		}
-		if m := t.StaleResponse(name, dns.TypeA, maxAge, false); m != nil && m.Rcode == dns.RcodeSuccess {
+		if m := t.StaleResponse(name, dns.TypeA, false); m != nil && m.Rcode == dns.RcodeSuccess {
 			return new(dns.Msg).SetRcode(new(dns.Msg).SetQuestion(dnswire.NameString(step), qtype), dns.RcodeNameError)
 		}
 	}

@@ -84,35 +84,34 @@ func TestLifetimeDependsOnTheCorefile(t *testing.T) {
 }
 
 func TestStaleResponse(t *testing.T) {
-	const none, recent, old = -1, 2 * failingFor, failingFor / 2
+	const none = -1
 	for _, tt := range []struct {
 		watch  fakeWatch
 		rules  Rules
 		name   string
-		maxAge time.Duration
 		outage bool
 		want   int
 	}{
-		{current, rules, "cart.shop.svc", recent, false, dns.RcodeSuccess},
-		{current, rules, "missing.shop.svc", recent, false, dns.RcodeNameError},
-		{current, rules, "example.com", recent, false, dns.RcodeNameError},
-		{current, rules, "db.shop.svc", recent, true, none},
-		{current, rules, "ext.shop.svc", recent, true, none},
-		{current, rules, "missing.remote.svc", recent, true, none},
-		{current, exceptions, "cart.shop.svc", recent, true, none},
-		{current, exceptions, "api.example.net", recent, true, none},
-		{failing, rules, "cart.shop.svc", recent, false, dns.RcodeSuccess},
-		{failing, rules, "cart.shop.svc", old, true, none},
-		{failing, rules, "missing.shop.svc", recent, false, none},
-		{failing, rules, "missing.shop.svc", recent, true, dns.RcodeNameError},
-		{unsynced, rules, "cart.shop.svc", recent, true, none},
+		{current, rules, "cart.shop.svc", false, dns.RcodeSuccess},
+		{current, rules, "missing.shop.svc", false, dns.RcodeNameError},
+		{current, rules, "example.com", false, dns.RcodeNameError},
+		{current, rules, "db.shop.svc", true, none},
+		{current, rules, "ext.shop.svc", true, none},
+		{current, rules, "missing.remote.svc", true, none},
+		{current, exceptions, "cart.shop.svc", true, none},
+		{current, exceptions, "api.example.net", true, none},
+		{failing, rules, "cart.shop.svc", false, dns.RcodeSuccess},
+		{failing, rules, "cart.shop.svc", true, dns.RcodeSuccess},
+		{failing, rules, "missing.shop.svc", false, none},
+		{failing, rules, "missing.shop.svc", true, dns.RcodeNameError},
+		{unsynced, rules, "cart.shop.svc", true, none},
 	} {
 		got := none
-		if m := New(tt.watch, tt.rules).StaleResponse(clusterName(tt.name), dns.TypeA, tt.maxAge, tt.outage); m != nil {
+		if m := New(tt.watch, tt.rules).StaleResponse(clusterName(tt.name), dns.TypeA, tt.outage); m != nil {
 			got = m.Rcode
 		}
 		if got != tt.want {
-			t.Errorf("%q, watch %s, at most %v old, outage %v: got rcode %d, want %d", tt.name, tt.watch, tt.maxAge, tt.outage, got, tt.want)
+			t.Errorf("%q, watch %s, outage %v: got rcode %d, want %d", tt.name, tt.watch, tt.outage, got, tt.want)
 		}
 	}
 }
@@ -128,7 +127,7 @@ func TestServiceInTheNodesDomain(t *testing.T) {
 		{rules, "db", false},
 		{exceptions, "cart", false},
 	} {
-		m := New(current, tt.rules).StaleResponse(wire(tt.service+".shop.svc.cluster.local.ec2.internal"), dns.TypeAAAA, time.Hour, false)
+		m := New(current, tt.rules).StaleResponse(wire(tt.service+".shop.svc.cluster.local.ec2.internal"), dns.TypeAAAA, false)
 		if denied := m != nil; denied != tt.want || denied && m.Rcode != dns.RcodeNameError {
 			t.Errorf("%s: got %v", tt.service, m)
 		}

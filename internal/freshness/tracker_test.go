@@ -39,16 +39,6 @@ func (w fakeWatch) Service(name kube.Name) (kube.Service, bool) {
 	return s, w == current
 }
 
-// failingFor is the age of a watch that is not current.
-const failingFor = time.Minute
-
-func (w fakeWatch) ServicesAge() time.Duration {
-	if w == current {
-		return 0
-	}
-	return failingFor
-}
-
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)

@@ -2,7 +2,6 @@ package kube
 
 import (
 	"net/netip"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -58,7 +57,3 @@ func (w *Watcher) Service(name Name) (s Service, current bool) {
 	}
 	return Service{Type: ServiceAbsent}, current
 }
-
-// ServicesAge returns for how long [Watcher.Service] has not been current, or 0 if it is. It requires
-// [Config.OnServiceChange].
-func (w *Watcher) ServicesAge() time.Duration { return w.allServices.stats().Age }
