@@ -18,7 +18,8 @@ type Settings struct {
 	Dataplane *Dataplane
 	// BypassAll leaves every query to the kube-proxy path. Counters and probes keep working.
 	BypassAll bool
-	// Outage says that kube-dns is down. Misses then wait for a slow Handler instead of failing open.
+	// Outage says that kube-dns is down, or fails all cluster names. Misses then wait for a slow Handler
+	// instead of failing open.
 	Outage bool
 	// Exclude lists clients that are always bypassed.
 	Exclude []netip.Prefix

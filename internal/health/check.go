@@ -45,7 +45,7 @@ func (m *Monitor) run(ctx context.Context, p *path) {
 		var due <-chan time.Time
 		if limit := m.recheckInterval(p); limit > 0 {
 			backoff = min(2*backoff, limit)
-			due = time.After(backoff*3/4 + rand.N(backoff/2)) // so that nodes do not probe in step
+			due = time.After(jitter(backoff))
 		} else {
 			backoff = minRecheck
 		}
@@ -57,6 +57,9 @@ func (m *Monitor) run(ctx context.Context, p *path) {
 		}
 	}
 }
+
+// jitter varies d by up to a quarter, so that nodes do not probe in step.
+func jitter(d time.Duration) time.Duration { return d*3/4 + rand.N(d/2) }
 
 // check sends a series of probes if p is suspected, and marks it as down unless it responds to one of
 // them or to a query. Pods' probes run alongside, to tell an outage from a node that is cut off.
@@ -243,7 +246,7 @@ func (m *Monitor) probe(p *path) {
 // send sends one probe, and returns nil if it is answered before ctx ends.
 func (m *Monitor) send(ctx context.Context, p *path, server upstream.Server) error {
 	p.sent.Add(1)
-	rcode, err := m.prober(ctx, p.Path, server.Zone)
+	rcode, err := m.prober(ctx, p.Path, server.Zone, dnswire.TypeSOA)
 	if err == nil && rcode == dnswire.RcodeRefused && server.Service {
 		return errRefused
 	}

@@ -18,6 +18,11 @@
 // responses count, check.go has the checks and their schedule, and compare.go the comparisons. zones.go
 // compares the configured zones with those of kube-dns. See docs/design/0025-health.md.
 //
+// The DNS Service as a whole can also be Unsynced, while its paths are healthy (unsynced.go):
+//
+//	a series of A queries for its own name gets only SERVFAIL  ─►  Unsynced
+//	one gets any other response                                ─►  Healthy
+//
 // # Invariants
 //
 //   - Only lost probes mark a path as down. Slow or failing names do not, and neither does a

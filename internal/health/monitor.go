@@ -22,24 +22,25 @@ const (
 	Starting State = iota // it has neither responded nor failed a check; see also [Monitor.State]
 	Outage                // it does not respond
 	CutOff                // it responds to pods, but to the node clearly less often or never
+	Unsynced              // it responds, but with SERVFAIL for cluster names; never the state of a path
 	Healthy
 )
 
 // String returns the state in words.
 func (s State) String() string {
-	return [...]string{"starting", "outage", "node cut off", "healthy"}[s]
+	return [...]string{"starting", "outage", "node cut off", "unsynced", "healthy"}[s]
 }
 
 // Down reports whether the node's new flows fail.
 func (s State) Down() bool { return s == Outage || s == CutOff }
 
-// Prober queries the SOA record of zone, a wire-format name, on a new flow. It waits until ctx is done.
-type Prober func(ctx context.Context, p upstream.Path, zone []byte) (rcode uint16, err error)
+// Prober queries a wire-format name on a new flow. It waits until ctx is done.
+type Prober func(ctx context.Context, p upstream.Path, name []byte, qtype uint16) (rcode uint16, err error)
 
 // Dialing returns a Prober that opens its sockets with dial, or with a zero [net.Dialer] if that is nil.
 func Dialing(dial func(ctx context.Context, network, address string) (net.Conn, error)) Prober {
-	return func(ctx context.Context, p upstream.Path, zone []byte) (uint16, error) {
-		return probe.Prober{Zone: zone, Dial: dial}.Probe(ctx, p.Transport.String(), p.Addr)
+	return func(ctx context.Context, p upstream.Path, name []byte, qtype uint16) (uint16, error) {
+		return probe.Prober{Dial: dial}.Send(ctx, p.Transport.String(), p.Addr, probe.NewQuestion(name, qtype))
 	}
 }
 
@@ -58,12 +59,15 @@ type Monitor struct {
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 
+	syncSuspected chan struct{} // capacity 1
+
 	mu        sync.Mutex
 	config    upstream.Config
 	paths     []*path
 	pods      Pods          // may be nil
 	podRTT    time.Duration // of the last answered probe of a check
 	started   bool          // the Service has been healthy
+	unsynced  bool          // see unsynced.go
 	changed   chan struct{}
 	zones     []UnknownZone
 	stopZones context.CancelFunc
@@ -95,8 +99,9 @@ func (p *path) toService() bool { return p.server.Service && p.primary() }
 
 // New returns a Monitor without any paths. The caller must call Close.
 func New(p Prober) *Monitor {
-	m := &Monitor{prober: p, changed: make(chan struct{}), stopZones: func() {}}
+	m := &Monitor{prober: p, changed: make(chan struct{}), stopZones: func() {}, syncSuspected: make(chan struct{}, 1)}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
+	m.tasks.Go(m.watchSync)
 	return m
 }
 
@@ -273,7 +278,10 @@ func (m *Monitor) serviceState() State {
 		}
 	}
 	if best == Starting { // the ClusterIPs have just changed
-		return Healthy
+		best = Healthy
+	}
+	if best == Healthy && m.unsynced {
+		return Unsynced
 	}
 	return best
 }

@@ -28,13 +28,16 @@ var (
 	service6 = netip.MustParseAddrPort("[fd00:10:96::a]:53")
 	stub     = netip.MustParseAddrPort("192.0.2.1:53")
 	udp4     = upstream.Path{Addr: service4}
+
+	serviceName = []byte("\x08kube-dns\x0bkube-system\x03svc\x07cluster\x05local\x00")
 )
 
 // sent is a probe on the fake network.
 type sent struct {
 	upstream.Path
-	zone string
-	pod  bool
+	zone  string
+	qtype uint16
+	pod   bool
 }
 
 // reply is the fate of a probe. The zero value means that it is lost.
@@ -76,7 +79,7 @@ func dualStack(routes ...upstream.Route) upstream.Config {
 	addrs := []netip.AddrPort{service4, service6}
 	return upstream.Config{
 		Routes:  append(routes, upstream.Route{Zones: []string{"."}, Servers: addrs}),
-		Service: upstream.Service{Addrs: addrs, Zone: "cluster.local", FailOpen: true},
+		Service: upstream.Service{Addrs: addrs, Zone: "cluster.local", Name: serviceName, FailOpen: true},
 	}
 }
 
@@ -106,8 +109,8 @@ func (f *fake) transmit(s sent) reply {
 	return f.network(s)
 }
 
-func (f *fake) probeAsNode(ctx context.Context, p upstream.Path, zone []byte) (uint16, error) {
-	r := f.transmit(sent{Path: p, zone: dnswire.NameString(zone)})
+func (f *fake) probeAsNode(ctx context.Context, p upstream.Path, zone []byte, qtype uint16) (uint16, error) {
+	r := f.transmit(sent{Path: p, zone: dnswire.NameString(zone), qtype: qtype})
 	if r == (reply{}) {
 		r.after = time.Hour
 	}

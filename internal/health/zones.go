@@ -83,7 +83,7 @@ func (m *Monitor) query(ctx context.Context, zone string, servers []netip.AddrPo
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if name, err := dnswire.ParseName(zone); err == nil && len(paths) > 0 {
-		if rcode, err := m.prober(ctx, paths[0].Path, name); err == nil {
+		if rcode, err := m.prober(ctx, paths[0].Path, name, dnswire.TypeSOA); err == nil {
 			return rcode, true
 		}
 	}

@@ -135,7 +135,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 		service := []netip.AddrPort{netip.AddrPortFrom(clusterIP, 53)}
 		f.monitor.Watch(upstream.Config{
 			Routes:  []upstream.Route{{Zones: []string{"."}, Servers: service, Protocol: upstream.UDPOnly}},
-			Service: upstream.Service{Addrs: service, Zone: "cluster.local"},
+			Service: upstream.Service{Addrs: service, Zone: "cluster.local", Name: []byte("\x08kube-dns\x00")},
 		})
 		sleep(2 * rtt)
 		f.interceptor = newInterceptor(f, f, f.monitor, f, time.Second)
@@ -277,7 +277,7 @@ func (f *fake) unload() error {
 	return nil
 }
 
-func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte) (uint16, error) {
+func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte, _ uint16) (uint16, error) {
 	rcode, delay := f.transmit(nodeIP)
 	if delay == 0 {
 		delay = time.Hour

@@ -191,7 +191,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 	}
 	status.State, status.Reason = i.nextState(s, h)
 	i.watchdog.hasDatapath.Store(h != nil)
-	i.watchdog.outage.Store(status.State == Outage)
+	i.watchdog.outage.Store(status.State.kubeDNSFails())
 	if h != nil {
 		if err := h.datapath.Update(s.forDatapath(status.State)); err != nil {
 			i.fail(err)
@@ -205,7 +205,9 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 	i.node.steer(s, status.State.Active())
 	if status.State.Active() && i.watchdog.currentMode() != modeServing {
 		status.State, status.Reason = Slow, errSlow
-		i.health.SuspectService() // without queries, nothing else would reveal an outage
+		// Without queries, nothing else would reveal that kube-dns has failed.
+		i.health.SuspectService()
+		i.health.SuspectUnsynced()
 	}
 	status.DatapathErr = i.checkDatapath(s)
 	return status
@@ -237,6 +239,8 @@ func (i *Interceptor) nextState(s *Settings, h *handler) (State, error) {
 		return CutOff, errCutOff
 	case upstream == health.Outage:
 		return Outage, s.Standby
+	case upstream == health.Unsynced:
+		return Unsynced, nil
 	default:
 		return Serving, nil
 	}

@@ -38,6 +38,9 @@ func (s State) String() string {
 // Active reports whether queries are intercepted.
 func (s State) Active() bool { return s == Serving || s == Outage || s == Unsynced }
 
+// kubeDNSFails reports whether a query that fails open is likely to fail, so that a late answer is better.
+func (s State) kubeDNSFails() bool { return s == Outage || s == Unsynced }
+
 // Status is a snapshot of an [Interceptor].
 type Status struct {
 	State  State

@@ -64,7 +64,7 @@ type watchdog struct {
 	arrived       chan struct{}                // capacity 1; see QueryArrived
 
 	hasDatapath atomic.Bool // pods' UDP queries do not depend on the listener
-	outage      atomic.Bool // kube-dns is down, so a late answer is better than none
+	outage      atomic.Bool // kube-dns is down or unsynced, so a late answer is better than none
 	slow        atomic.Bool
 	mode        atomic.Uint32
 

@@ -4,9 +4,11 @@ package intercept
 
 import (
 	"errors"
+	"net/netip"
 	"testing"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 )
@@ -154,21 +156,25 @@ func TestPauseEndsAfterAHang(t *testing.T) {
 }
 
 func TestSlowDaemonServesDuringOutage(t *testing.T) {
-	run(t, func(f *fake) {
-		f.expect(podA, forwarded, rtt)
-		f.locked(func() { f.delay = 300 * time.Millisecond })
-		sleep(10 * resyncInterval)
-		f.expectState(Slow, "")
+	unsynced := func(netip.Addr) (uint16, time.Duration) { return dnswire.RcodeServFail, rtt }
+	for state, fault := range map[State]network{Outage: down, Unsynced: unsynced} {
+		run(t, func(f *fake) {
+			f.expect(podA, forwarded, rtt)
+			f.locked(func() { f.delay = 300 * time.Millisecond })
+			sleep(10 * resyncInterval)
+			f.expectState(Slow, "")
 
-		f.setNetwork(down) // no query reveals it
-		sleep(resyncInterval + time.Second)
-		f.expectState(Outage, "")
-		f.expect(podA, forwarded, 0)
+			f.setNetwork(fault) // no query reveals it
+			sleep(resyncInterval + time.Second)
+			f.expectState(state, "")
+			equal(f, "misses wait for the daemon", &f.programmed.Outage, true)
+			f.expect(podA, forwarded, map[State]time.Duration{Unsynced: rtt}[state]) // for its access probe
 
-		f.setHealth(healthy, health.Healthy)
-		sleep(beat)
-		f.expect(podA, passed, 0)
-	})
+			f.setHealth(healthy, health.Healthy)
+			sleep(beat)
+			f.expect(podA, passed, 0)
+		})
+	}
 }
 
 // A hung resolver shows only at the intakes that have had a query since.

@@ -128,6 +128,9 @@ func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.
 		Service: upstream.Service{Zone: cfg.ClusterDomain, CoreDNS: h.coreDNS.state != corefileMissing, FailOpen: cfg.Intercept.Mode != config.InterceptNone},
 		Timeout: cfg.Timeouts.Total,
 	}
+	// The result is nil, which disables the check for an unsynced CoreDNS, only if the name is too long.
+	dns := cfg.Kubernetes.DNSService
+	u.Service.Name, _ = dnswire.ParseName(dns.Name + "." + dns.Namespace + ".svc." + cfg.ClusterDomain)
 	for _, addr := range service {
 		u.Service.Addrs = append(u.Service.Addrs, netip.AddrPortFrom(addr, dnsPort))
 	}

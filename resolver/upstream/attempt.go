@@ -175,6 +175,9 @@ func (a *attempt) observe(wire []byte, rtt time.Duration) {
 	} else {
 		x.f.health.Responded(a.path.Path, a.opened)
 	}
+	if x.latency == clusterName && dnswire.Rcode(wire) == dnswire.RcodeServFail {
+		x.f.health.SuspectUnsynced()
+	}
 }
 
 // suspect reports that a new flow may have failed.

@@ -41,6 +41,7 @@ type Route struct {
 type Service struct {
 	Addrs []netip.AddrPort // the ClusterIPs
 	Zone  string           // the cluster domain, which it answers from memory
+	Name  []byte           // its own name in wire format, for health checks; may be nil
 	// CoreDNS permits a spare TCP connection. dnsmasq accepts only 20 from the whole cluster.
 	CoreDNS bool
 	// FailOpen makes the Service the fallback of the routes that do not list it.
@@ -92,6 +93,9 @@ type Health interface {
 	Responded(p Path, opened time.Time)
 	// Suspect reports a failed or overdue attempt, which a health check may confirm.
 	Suspect(p Path)
+	// SuspectUnsynced reports a SERVFAIL from the DNS Service for a cluster name. CoreDNS returns that
+	// for all of them until it has synced with the API server.
+	SuspectUnsynced()
 	// Changed returns a channel that is closed at the next change of any path.
 	Changed() <-chan struct{}
 }

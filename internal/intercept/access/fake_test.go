@@ -208,7 +208,7 @@ func (f *fake) podProbes() *map[netip.Addr]int {
 	return &f.probes
 }
 
-func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte) (uint16, error) {
+func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte, _ uint16) (uint16, error) {
 	rcode, delay := f.transmit(nodeIP)
 	if delay == 0 {
 		delay = time.Hour

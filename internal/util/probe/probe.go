@@ -36,7 +36,12 @@ func NewQuery(zone []byte) Query {
 	if len(zone) == 0 {
 		zone = []byte{0}
 	}
-	return dnswire.AppendQuery(nil, dns.Id(), dnswire.FlagRD, zone, dnswire.TypeSOA, dnswire.ClassIN, nil)
+	return NewQuestion(zone, dnswire.TypeSOA)
+}
+
+// NewQuestion is like [NewQuery] for any type. name must not be empty.
+func NewQuestion(name []byte, qtype uint16) Query {
+	return dnswire.AppendQuery(nil, dns.Id(), dnswire.FlagRD, name, qtype, dnswire.ClassIN, nil)
 }
 
 // Match reports whether msg is a response to q, and returns its rcode. An error response may omit
@@ -60,13 +65,19 @@ type Prober struct {
 // waits until ctx is done or an ICMP error or reset arrives. The error wraps [ErrNotSent] if the
 // cause is local. Its text omits the source port, so repeated failures compare equal.
 func (p Prober) Probe(ctx context.Context, network string, server netip.AddrPort) (rcode uint16, err error) {
-	if rcode, err = p.exchange(ctx, network, server); err != nil {
+	return p.Send(ctx, network, server, NewQuery(p.Zone))
+}
+
+// Send is like [Prober.Probe] with the given query.
+func (p Prober) Send(ctx context.Context, network string, server netip.AddrPort, query Query) (uint16, error) {
+	rcode, err := p.exchange(ctx, network, server, query)
+	if err != nil {
 		return 0, fmt.Errorf("probe %v over %s: %w", server, network, err)
 	}
 	return rcode, nil
 }
 
-func (p Prober) exchange(ctx context.Context, network string, server netip.AddrPort) (uint16, error) {
+func (p Prober) exchange(ctx context.Context, network string, server netip.AddrPort, query Query) (uint16, error) {
 	if p.Dial == nil {
 		p.Dial = new(net.Dialer).DialContext
 	}
@@ -77,7 +88,7 @@ func (p Prober) exchange(ctx context.Context, network string, server netip.AddrP
 	defer func() { _ = c.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
 
-	conn, query := dns.Conn{Conn: c}, NewQuery(p.Zone)
+	conn := dns.Conn{Conn: c}
 	if _, err := conn.Write(query); err != nil {
 		return 0, sendError(network, err)
 	}
