@@ -204,7 +204,9 @@ func (f *flight) rcodeFailure(resp upstream.Response) cache.Failure {
 		failure.Rcode = uint16(rcode)
 	}
 	if viaService {
-		failure.Stale = f.settings.CachePolicy.TTL(f.query.Name).Stale
+		limits := f.settings.CachePolicy.TTL(f.query.Name)
+		failure.Stale = limits.Stale
+		failure.OutageStale = limits.OutageStale
 	}
 	return failure
 }

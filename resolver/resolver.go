@@ -99,6 +99,7 @@ type Resolver struct {
 	cache    *cache.Cache
 	settings atomic.Pointer[Settings]
 	observer atomic.Pointer[func(Event)]
+	outage   atomic.Bool // see SetOutage
 	counters counters
 	flights  flightTable
 	queries  sync.Pool // of *query
@@ -158,6 +159,14 @@ func (r *Resolver) Use(s Settings) error {
 		r.Expire(func(string) bool { return true })
 	}
 	return nil
+}
+
+// SetOutage says whether kube-dns is known to answer no cluster name, because it is down or has not
+// synced with the API server. Stale answers do not age meanwhile (see [cache.Cache.SetOutage]), and
+// failed search steps are denied from the last known Services.
+func (r *Resolver) SetOutage(outage bool) {
+	r.outage.Store(outage)
+	r.cache.SetOutage(outage, r.cache.Now())
 }
 
 // Invalidate removes the matching names (lowercased, wire form) and their aliases from the cache and

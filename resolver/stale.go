@@ -28,7 +28,8 @@ func (r *Resolver) fromServices(s *Settings, key []byte, q upstream.Query, now t
 	if !s.derivable(q) {
 		return cache.Entry{}, false
 	}
-	limits, outage := s.CachePolicy.TTL(q.Name), s.Forwarder.Down(q.Name)
+	limits := s.CachePolicy.TTL(q.Name)
+	outage := r.inOutage(s, q.Name)
 	_, kind := r.cache.Peek(key, now)
 	rcode, _ := r.cache.LastError(key, now)
 	if limits.Stale == 0 || isFresh(kind) || rcode == dnswire.RcodeRefused {
@@ -40,6 +41,14 @@ func (r *Resolver) fromServices(s *Settings, key []byte, q upstream.Query, now t
 		return cache.Entry{}, false
 	}
 	return cache.Pack(key, m, now, cache.Fixed(limits)), true
+}
+
+// inOutage reports whether the upstream is known to be unable to answer name.
+func (r *Resolver) inOutage(s *Settings, name []byte) bool {
+	if s.Forwarder.Down(name) {
+		return true
+	}
+	return r.outage.Load() && s.Cluster != nil && s.Cluster.Contains(name)
 }
 
 // anyCached returns a stale or a fresh entry. A failed query can have a fresh one if it bypassed the

@@ -234,12 +234,13 @@ func (a *agent) loop(ctx context.Context) error {
 }
 
 // reconcile opens the sockets or updates the interceptor, publishes a snapshot and sets
-// readiness. The resolver and the forwarder are updated by apply instead. An error is
-// fatal.
+// readiness. The resolver's settings and the forwarder are updated by apply instead. An
+// error is fatal.
 func (a *agent) reconcile(ctx context.Context) error {
 	if err := a.listen(ctx); err != nil {
 		return err
 	}
+	a.updateOutage()
 	a.updateInterceptor()
 	a.publish()
 	// Readiness comes last, so that it implies everything above.

@@ -67,6 +67,7 @@ func (a *agent) resolverSettings(s *settings.Settings, f *upstream.Forwarder) re
 	r.Forwarder = f
 	if tracker, configured := a.freshness, r.CachePolicy.TTL; tracker != nil {
 		r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy { return tracker.Limit(name, configured(name)) }
+		r.CachePolicy.LimitData = tracker.LimitData
 		r.CachePolicy.Lifetime, r.Cluster = tracker.Lifetime, tracker
 	}
 	return r

@@ -37,6 +37,12 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 	return f, nil
 }
 
+// updateOutage tells the resolver whether kube-dns can answer cluster names.
+func (a *agent) updateOutage() {
+	state := a.health.State()
+	a.resolver.SetOutage(state == health.Outage || state == health.Unsynced)
+}
+
 // reportHealth turns the health of the upstreams into conditions. A silent route affects readiness
 // only until all have responded once: that stops a bad rollout, but an outage does not make all pods unready.
 // Observe mode forwards nothing, so it is ready without any.

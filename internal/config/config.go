@@ -139,15 +139,15 @@ type Timeouts struct {
 // Cache configures the size of the cache and how long it keeps answers.
 type Cache struct {
 	Size     ByteSize             `yaml:"size" default:"32Mi" allowed:"1Mi to 64Gi" doc:"Memory for cached answers, in bytes or with the unit Ki, Mi or Gi."`
-	Zones    map[string]CacheZone `yaml:"zones,flow" allowed:"zones with their caps" doc:"TTL caps by zone. The longest matching zone applies, and inherits omitted values from its parent. '.' and 'clusterDomain' each default to 30s, 30s and 1h. With 'kubernetes.source: none' they default to 1h, 5m, 1h and to 30s, 2s, 5m. Names under headless or recently changed Services are cached for at most 2s."`
+	Zones    map[string]CacheZone `yaml:"zones,flow" allowed:"zones with their caps" doc:"TTL caps by zone. The longest matching zone applies, and inherits omitted values from its parent. '.' and 'clusterDomain' each default to 30s for both TTLs. With 'kubernetes.source: none' their 'positive', 'negative' and 'stale' default to 1h, 5m, 1h and to 30s, 2s, 5m. Names under headless or recently changed Services are cached for at most 2s."`
 	Prefetch bool                 `yaml:"prefetch" default:"true" doc:"Refresh frequently used answers before they expire."`
 }
 
 // A CacheZone caps the lifetimes of a zone's answers. The allowed ranges follow RFC 8767 and RFC 2308.
 type CacheZone struct {
-	Positive time.Duration `yaml:"positive" allowed:"0s to 168h" doc:"Maximum TTL of positive answers."`
-	Negative time.Duration `yaml:"negative" allowed:"0s to 24h" doc:"Maximum TTL of NXDOMAIN and NODATA."`
-	Stale    time.Duration `yaml:"stale" allowed:"0s to 72h" doc:"How long after expiry an answer is served if the upstream fails; at most 5m under headless Services. 0s disables stale answers."`
+	Positive time.Duration  `yaml:"positive" allowed:"0s to 168h" doc:"Maximum TTL of positive answers."`
+	Negative time.Duration  `yaml:"negative" allowed:"0s to 24h" doc:"Maximum TTL of NXDOMAIN and NODATA."`
+	Stale    *time.Duration `yaml:"stale,omitempty" allowed:"0s to 72h" doc:"How long after expiry an answer is served if the upstream fails. If it is not set, that is 1h, which outages of kube-dns extend to at most 24h. Answers with pods' addresses get at most 5m, or 1h in an outage. 0s disables stale answers."`
 }
 
 // Search configures the handling of pods' search lists.

@@ -144,10 +144,10 @@ log: {level: debug, format: text, queries: failures}
 		Cache: Cache{
 			Size: Gi,
 			Zones: map[string]CacheZone{
-				".":                {Positive: 2 * time.Hour, Negative: 30 * time.Second, Stale: time.Hour},
-				"corp.example":     {Positive: time.Minute, Negative: 30 * time.Second, Stale: 0},
-				"b.a.corp.example": {Positive: time.Minute, Negative: time.Second, Stale: 0},
-				"k8s.example":      {Positive: 30 * time.Second, Negative: time.Second, Stale: time.Hour},
+				".":                {Positive: 2 * time.Hour, Negative: 30 * time.Second},
+				"corp.example":     {Positive: time.Minute, Negative: 30 * time.Second, Stale: new(time.Duration)},
+				"b.a.corp.example": {Positive: time.Minute, Negative: time.Second, Stale: new(time.Duration)},
+				"k8s.example":      {Positive: 30 * time.Second, Negative: time.Second},
 			},
 		},
 		Search: Search{Expand: true, NDots: 2, Domains: []string{"example.org"}},
@@ -181,8 +181,8 @@ func TestEquivalentConfigs(t *testing.T) {
 		"cache zones are merged":     {{"cache: {zones: {a: {stale: 1m}}}", []string{"--cache.zones={a: {positive: 2s}, b: {stale: 0s}}"}}, {file: "cache: {zones: {a: {stale: 1m, positive: 2s}, b: {stale: 0s}}}"}},
 		"the root has an entry":      {{file: "upstreams: [{zones: [a], servers: [10.0.0.1]}]"}, {file: "upstreams: [{zones: [a], servers: [10.0.0.1]}, {servers: [service]}]"}},
 		"no cluster":                 {{file: "kubernetes: {source: none}"}, {file: "kubernetes: {source: none}\nupstreams: [{servers: [/etc/resolv.conf]}]\nguard: {enabled: false}"}},
-		"caps of the cluster domain": {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 30s, stale: 1h}}}"}},
-		"caps of the parent zone":    {{file: "cache: {zones: {svc.cluster.local: {negative: 1s}}}"}, {file: "cache: {zones: {svc.cluster.local: {positive: 30s, negative: 1s, stale: 1h}}}"}},
+		"caps of the cluster domain": {{file: "clusterDomain: k8s.example"}, {file: "clusterDomain: k8s.example\ncache: {zones: {k8s.example: {positive: 30s, negative: 30s}}}"}},
+		"caps of the parent zone":    {{file: "cache: {zones: {svc.cluster.local: {negative: 1s}}}"}, {file: "cache: {zones: {svc.cluster.local: {positive: 30s, negative: 1s}}}"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := parse(t, tt[0].file, tt[0].args...), parse(t, tt[1].file, tt[1].args...)

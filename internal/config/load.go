@@ -90,11 +90,11 @@ func (r *reader) zoneCaps(c *Config, zone string) CacheZone {
 	switch _, parent, _ := strings.Cut(zone, "."); {
 	case c.Kubernetes.Source != SourceNone && (zone == "." || zone == c.ClusterDomain):
 		// 30 s matches the cache in kubeadm's Corefile.
-		caps = CacheZone{Positive: 30 * time.Second, Negative: 30 * time.Second, Stale: time.Hour}
+		caps = CacheZone{Positive: 30 * time.Second, Negative: 30 * time.Second}
 	case zone == ".":
-		caps = CacheZone{Positive: time.Hour, Negative: 5 * time.Minute, Stale: time.Hour}
+		caps = CacheZone{Positive: time.Hour, Negative: 5 * time.Minute, Stale: new(time.Hour)}
 	case zone == c.ClusterDomain: // no Service watch reports new names
-		caps = CacheZone{Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute}
+		caps = CacheZone{Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: new(5 * time.Minute)}
 	default:
 		caps = r.zoneCaps(c, cmp.Or(parent, "."))
 	}

@@ -142,6 +142,9 @@ func parseText(text string, v reflect.Value, allowed string) (err error) {
 		*p = uint16(n)
 	case *time.Duration:
 		*p, err = time.ParseDuration(text)
+	case **time.Duration:
+		*p = new(time.Duration)
+		return parseText(text, v.Elem(), allowed)
 	case *netip.AddrPort:
 		*p, err = parseAddrPort(text)
 	case *netip.Prefix:

@@ -26,6 +26,8 @@ const (
 	maxExtension = 6
 	// headlessStale limits stale answers that hold pod addresses, which other pods soon reuse.
 	headlessStale = 5 * time.Minute
+	// headlessOutageStale is their limit in an outage. It is the default of CoreDNS's serve_stale.
+	headlessOutageStale = time.Hour
 )
 
 // evidence is what the watch says about the part of a response that concerns one name.
@@ -133,6 +135,38 @@ func (t *Tracker) Limit(name []byte, p cache.TTLPolicy) cache.TTLPolicy {
 		p.Stale = min(p.Stale, headlessStale)
 	}
 	return p
+}
+
+// LimitData implements [cache.Policy.LimitData]. It limits the stale answers that may hold pods'
+// addresses, because a reused address can lead to another tenant's pod. Negative answers for the same
+// names must last longer, since they include search steps.
+func (t *Tracker) LimitData(owner []byte, p cache.TTLPolicy) cache.TTLPolicy {
+	if !t.namesPods(owner) {
+		return p
+	}
+	p.Stale = min(p.Stale, headlessStale)
+	p.OutageStale = min(p.OutageStale, headlessOutageStale)
+	if t.rules.Load().Strict {
+		p.OutageStale = p.Stale
+	}
+	return p
+}
+
+// namesPods reports whether the records of name may come from a Service's endpoints.
+func (t *Tracker) namesPods(name []byte) bool {
+	n := t.parse(name)
+	if n.Service == "" {
+		return false
+	}
+	switch s, _ := t.serviceOf(n); s.Type {
+	case kube.ServiceExternalName:
+		return false
+	case kube.ServiceClusterIP:
+		isPort := name[1] == '_' // its SRV record points to the Service
+		return n.Place == search.BelowService && !isPort
+	default: // also an absent Service, which CoreDNS may have seen before the watch
+		return true
+	}
 }
 
 // Contains reports whether name is in one of the cluster's zones.

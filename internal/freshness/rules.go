@@ -21,6 +21,8 @@ type Rules struct {
 	Rerouted dnswire.Zones[bool]
 	// Dependencies says which of the plugin's answers depend on more than the Services.
 	Dependencies corefile.Dependencies
+	// Strict keeps an outage from extending the stale answers that hold pods' addresses.
+	Strict bool
 }
 
 func (r *Rules) parse(name []byte) search.ClusterName {

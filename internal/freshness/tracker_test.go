@@ -160,6 +160,31 @@ func TestStaleLimit(t *testing.T) {
 	}
 }
 
+func TestLimitData(t *testing.T) {
+	limits := cache.TTLPolicy{Stale: time.Hour, OutageStale: 24 * time.Hour}
+	pods := cache.TTLPolicy{Stale: 5 * time.Minute, OutageStale: time.Hour}
+	for _, tt := range []struct {
+		watch fakeWatch
+		name  string
+		want  cache.TTLPolicy
+	}{
+		{current, "cart.shop.svc", limits},
+		{current, "_http._tcp.cart.shop.svc", limits},
+		{current, "ext.shop.svc", limits},
+		{current, "10-0-0-1.shop.pod", limits},
+		{current, "cart-0.cart.shop.svc", pods},
+		{current, "db.shop.svc", pods},
+		{current, "_sql._tcp.db.shop.svc", pods},
+		{failing, "db-0.db.shop.svc", pods},
+		{failing, "missing.shop.svc", pods},
+		{unsynced, "cart.shop.svc", pods},
+	} {
+		if got := New(tt.watch, rules).LimitData(clusterName(tt.name), limits); got != tt.want {
+			t.Errorf("%q, watch %s: got %v, want %v", tt.name, tt.watch, got, tt.want)
+		}
+	}
+}
+
 func TestChanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tracker, start := New(current, rules), time.Now()

@@ -121,6 +121,7 @@ func (c coreDNS) freshnessRules(cfg *config.Config) freshness.Rules {
 		AAAA:         c.aaaa,
 		Dependencies: c.dependencies,
 		Rerouted:     dnswire.Zones[bool]{},
+		Strict:       cfg.Intercept.Access.Strict,
 	}
 	if c.state == corefileMissing {
 		r.Excepted.All = corefileDir + "/Corefile is not mounted"

@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/corefile"
@@ -111,7 +112,7 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 	}
 	zones := dnswire.Zones[cache.TTLPolicy]{}
 	for name, z := range cfg.Cache.Zones {
-		_ = zones.Add(name, cache.TTLPolicy(z)) // validated by package config
+		_ = zones.Add(name, ttlPolicy(z)) // validated by package config
 	}
 	r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy {
 		limits, _ := zones.Match(name)
@@ -119,6 +120,23 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 	}
 	r.CachePolicy.Rotate = h.coreDNS.rotates()
 	return r, nil
+}
+
+// The limits of a zone that does not set stale. The first is the default of CoreDNS's serve_stale. For
+// the second, RFC 8767 section 5 suggests one to three days.
+const (
+	defaultStale       = time.Hour
+	defaultOutageStale = 24 * time.Hour
+)
+
+// ttlPolicy returns a zone's limits. An outage does not extend a stale limit that the operator has set.
+func ttlPolicy(z config.CacheZone) cache.TTLPolicy {
+	p := cache.TTLPolicy{Positive: z.Positive, Negative: z.Negative, Stale: defaultStale, OutageStale: defaultOutageStale}
+	if z.Stale != nil {
+		p.Stale = *z.Stale
+		p.OutageStale = *z.Stale
+	}
+	return p
 }
 
 // upstreamConfig returns the routes. Those that have only the DNS Service are omitted until its
