@@ -27,7 +27,7 @@ func (r *Resolver) forward(f *flight) outcome {
 		return r.store(f, noData(f.query))
 	}
 	// A prefetch has no waiters until the current entry expires.
-	defer time.AfterFunc(max(s.StaleAfter, current.TTL(now)), func() { r.serveStale(f) }).Stop()
+	defer time.AfterFunc(max(r.staleAfter(f, now), current.TTL(now)), func() { r.serveStale(f) }).Stop()
 
 	q := f.query
 	q.Unneeded = func() bool { return r.flights.answeredElsewhere(f) }

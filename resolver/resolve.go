@@ -227,7 +227,8 @@ func (q *query) reinjectable(s *Settings) bool {
 // for reinjection, or is the failure to return.
 func (r *Resolver) onFailure(s *Settings, q *query, o *outcome, now time.Duration) {
 	reinject := q.reinjectable(s)
-	if reinject && (o.reason == ReasonOverload || o.reason == ReasonShutdown) {
+	notForwarded := o.reason == ReasonOverload || o.reason == ReasonShutdown
+	if reinject && notForwarded && !r.knownToFail(s, q) {
 		return // kube-dns has not failed, and its answer is better than a stale one
 	}
 	if answer, ok := r.substitute(s, q, o.failure, now); ok {

@@ -64,7 +64,8 @@ type Settings struct {
 	CachePolicy cache.Policy // how long answers are cached
 	Limits      Limits
 	// StaleAfter is how long an upstream query may stay unanswered before its clients get a
-	// stale answer, if there is one: the client response timer of RFC 8767.
+	// stale answer, if there is one: the client response timer of RFC 8767. It is at most 75 ms for
+	// a name whose last refresh failed.
 	StaleAfter time.Duration
 	Prefetch   bool    // refresh popular entries before they expire
 	Search     *Search // nil disables expansion and Explain

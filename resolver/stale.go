@@ -81,6 +81,28 @@ func (r *Resolver) lastError(key []byte, now time.Duration) (outcome, bool) {
 	}}, ok
 }
 
+// staleAfterFailure replaces [Settings.StaleAfter] for a name whose last refresh failed, because a
+// lookup waits once for each search step. It lets an upstream that has recovered answer first, even
+// after one retransmission.
+const staleAfterFailure = 75 * time.Millisecond
+
+// staleAfter returns how long the clients of a flight wait before they get a stale answer.
+func (r *Resolver) staleAfter(f *flight, now time.Duration) time.Duration {
+	s := f.settings
+	if !r.cache.RefreshFailed(f.key, failureScope(f.query.TCP, f.throttled)) {
+		return s.StaleAfter
+	}
+	if _, ok := r.stale(s, f.key, f.query, now); !ok {
+		return s.StaleAfter
+	}
+	return min(s.StaleAfter, staleAfterFailure)
+}
+
+// knownToFail reports whether the upstream is expected to fail q's target, whoever asks.
+func (r *Resolver) knownToFail(s *Settings, q *query) bool {
+	return r.inOutage(s, q.target.Name) || r.cache.RefreshFailed(q.key, failureScope(q.target.TCP, false))
+}
+
 // serveStale answers a flight's waiters from a stale answer or an earlier error, if it can.
 func (r *Resolver) serveStale(f *flight) {
 	s, now := f.settings, r.cache.Now()

@@ -217,3 +217,64 @@ func TestExplainMarksStaleAnswers(t *testing.T) {
 		t.Errorf("got %+v, %v", x, err)
 	}
 }
+
+func TestStaleAnswerAfterAFailedRefresh(t *testing.T) {
+	const name, address = "a.example.", "NOERROR | a.example. A 192.0.2.1"
+	const late, prompt = address + ", EDE 3 after 1.2s", address + ", EDE 3 after 75ms"
+	synctest.Test(t, func(t *testing.T) {
+		f := new(fakeForwarder)
+		r := newTestResolver(t, f)
+		for i, tt := range []struct {
+			transport Transport
+			answer    answerFunc
+			want      string
+		}{
+			{UDP, timeout, "reinjected early after 300ms"},
+			{UDP, timeout, "reinjected early after 300ms"}, // there is nothing to answer with
+			{UDP, addressOf(t, 30), address + ", EDE -1 after 0s"},
+			{UDP, timeout, late},
+			{UDP, timeout, prompt},
+			{TCP, timeout, late}, // only one transport may be failing
+			{UDP, timeout, prompt},
+			{TCP, timeout, prompt},
+			{UDP, addressOf(t, 30), address + ", EDE -1 after 0s"},
+			{UDP, timeout, late},
+		} {
+			f.answer = tt.answer
+			c := newClient(t, r, "10.0.0.1", tt.transport)
+			if got := c.timedLookup(name); got != tt.want {
+				t.Errorf("lookup %d: got %s, want %s", i, got, tt.want)
+			}
+			time.Sleep(5 * time.Minute)
+			synctest.Wait()
+		}
+	})
+}
+
+// A query that exceeds the limits goes to kube-dns, unless that is known to fail it.
+func TestShedQueryForAFailingName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const cart = "cart.shop.svc.cluster.local."
+		f := &fakeForwarder{answer: addressOf(t, 30)}
+		r := newTestResolver(t, f, withCuts, func(s *Settings) { s.Limits.InFlight = 1 })
+		c := newClient(t, r, "10.0.0.1", UDP)
+		c.lookup("failing.example.")
+		c.lookup("expired.example.")
+		time.Sleep(time.Minute)
+		f.answer = timeout
+		c.lookup("failing.example.")
+		time.Sleep(time.Minute)
+		r.SetOutage(true)
+
+		newClient(t, r, "10.0.0.2", UDP).query(newQuery("other.example.", dns.TypeA))
+		for name, want := range map[string]string{
+			"failing.example.": "NOERROR | failing.example. A 192.0.2.1, EDE 3 after 0s",
+			"expired.example.": "reinjected after 0s",
+			cart:               "NOERROR | " + cart + " A 10.96.7.5, EDE 3 after 0s",
+		} {
+			if got := c.timedLookup(name); got != want {
+				t.Errorf("%s: got %s, want %s", name, got, want)
+			}
+		}
+	})
+}

@@ -56,7 +56,10 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 		until:       now + min(f.Stale, maxPeriod),
 		outageUntil: now + min(f.OutageStale, maxPeriod),
 	}
+	failed := f.Scope
 	if old := c.segments.failure(key); old != nil {
+		old.failed |= failed
+		failed = old.failed
 		e := old.entry()
 		if f.Stale == 0 {
 			last = c.lastError(old, now)
@@ -77,7 +80,18 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	body := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, f.EDE), last.rcode)
 	body = append(body, f.Text[:min(len(f.Text), maxText)]...)
 	e, size := newEntry(&h, key, nil, body, nil)
-	c.segments.add(newItem(e, size, c.outages.elapsed(now)))
+	it := newItem(e, size, c.outages.elapsed(now))
+	it.failed = failed
+	c.segments.add(it)
+}
+
+// RefreshFailed reports whether the key has failed for all of scope since its last answer was stored,
+// even if that failure is no longer active.
+func (c *Cache) RefreshFailed(key []byte, scope Scope) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	it := c.segments.failure(key)
+	return it != nil && it.failed.Contains(scope)
 }
 
 // Failure returns the key's active failure if it applies to all of scope, whether or not the key also

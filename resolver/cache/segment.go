@@ -41,6 +41,7 @@ type item struct {
 	segment segmentID
 	uses    uint8 // up to protectAfter; carried over to the answer that replaces it
 	hit     bool  // Lookup has returned this very answer; see Entry.PrefetchDue
+	failed  Scope // of a failure and those that it has replaced; see Cache.RefreshFailed
 }
 
 func newItem(e Entry, size int, earlierOutages time.Duration) *item {
