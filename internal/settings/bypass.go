@@ -34,6 +34,7 @@ const (
 // Corefile to read.
 type coreDNS struct {
 	state        corefileState
+	vanished     bool              // the Corefile is no longer mounted; the other fields describe its last reading
 	lastGood     *coreDNS          // the cacheable Corefile that a broken one replaced, or nil
 	uncacheable  string            // why answers cannot be shared, with file and line
 	perFamily    string            // the same, only if the DNS Service has both IP families
@@ -77,8 +78,16 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 	return result
 }
 
-// withLastGood sets lastGood if c is broken and the last reading that was not broken was cacheable.
-func (c coreDNS) withLastGood(previous coreDNS) coreDNS {
+// following returns the reading c, completed with what has to be kept from the previous one. It sets
+// lastGood if c is broken and the last reading that was not broken was cacheable.
+//
+// A Corefile that has vanished still applies. Deleting its ConfigMap causes an outage once CoreDNS
+// restarts, and the fallback and the answers from the watch depend on it.
+func (c coreDNS) following(previous coreDNS) coreDNS {
+	if c.state == corefileMissing && previous.state != corefileMissing {
+		previous.vanished = true
+		return previous
+	}
 	if previous.lastGood != nil {
 		previous = *previous.lastGood
 	}
@@ -160,6 +169,9 @@ func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
 	services, _ := dnswire.ParseName("svc." + cfg.ClusterDomain) // validated by package config
 	domain, _ := dnswire.ParseName(cfg.ClusterDomain)
 	switch zone, _ := s.Freshness.Zones.Match(services); {
+	case s.Host.coreDNS.vanished:
+		missing = corefileDir + "/Corefile has disappeared, so its last version still applies: " +
+			"restore CoreDNS's ConfigMap or, if it was renamed, set the chart value corefile"
 	case c.state == corefileMissing && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Cluster.SkipsSafetyChecks():
 		missing = fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: mount CoreDNS's ConfigMap (the chart value corefile), "+
 			`or confirm that there are none by annotating the Service %v with %s: "true"`,

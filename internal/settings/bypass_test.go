@@ -61,7 +61,10 @@ func TestBrokenCorefile(t *testing.T) {
 		"broken repeatedly":      {history: []string{good, typo, unclosed, unclosed}, want: "standby"},
 		"repaired":               {history: []string{good, typo, good}, want: "on"},
 		"broken from the start":  {history: []string{typo}, want: "off"},
-		"missing before":         {history: []string{good, "", typo}, want: "off"},
+		"missing before":         {history: []string{"", typo}, want: "off"},
+		"recreated with a typo":  {history: []string{good, "", typo}, want: "standby"},
+		"deleted while broken":   {history: []string{good, typo, ""}, want: "standby"},
+		"deleted while off":      {history: []string{autopath, ""}, want: "off"},
 		"also client-dependent":  {history: []string{good, autopath}, want: "off"},
 		"client-dependent first": {history: []string{good, autopath, typo}, want: "off"},
 		"dns64 first":            {history: []string{good, dns64, typo}, want: "off"},
@@ -74,7 +77,7 @@ func TestBrokenCorefile(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var h Host
 			for _, text := range tt.history {
-				h.coreDNS = withCorefile(t, text).withLastGood(h.coreDNS)
+				h.coreDNS = withCorefile(t, text).following(h.coreDNS)
 			}
 			cfg := config.Default()
 			cfg.Intercept.Mode = cmp.Or(tt.mode, config.InterceptClusterIP)
@@ -98,6 +101,26 @@ func TestBrokenCorefile(t *testing.T) {
 				t.Error("the previous cluster zones are gone")
 			}
 		})
+	}
+}
+
+func TestVanishedCorefile(t *testing.T) {
+	const corefile = ". {\nkubernetes cluster.local\nforward . /etc/resolv.conf\n}"
+	var h Host
+	for i, text := range []string{corefile, "", "", corefile} {
+		h.coreDNS = withCorefile(t, text).following(h.coreDNS)
+		s, err := Build(config.Default(), new(kube.State), h)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !s.FallbackAllowed()([]byte("\x07example\x00")) || s.Freshness.Excepted.All != "" {
+			t.Errorf("reading %d: the fallback or the answers from the watch are off", i)
+		}
+		mounted := text != ""
+		warning, _ := s.CorefileWarnings()
+		if s.Resolver.Cuts != mounted || (warning == "") != mounted {
+			t.Errorf("reading %d: cuts are %v, with the warning %q", i, s.Resolver.Cuts, warning)
+		}
 	}
 }
 

@@ -47,7 +47,7 @@ const nodeResolvConf = "/etc/resolv.conf"
 
 // ReadHost inspects the host. An upstream file without nameservers keeps those of the
 // previous reading, because it may be in the middle of a rewrite. A broken Corefile is recorded
-// together with the last good one.
+// together with the last good one, and one that has vanished is kept.
 func ReadHost(cfg *config.Config, before Host) Host {
 	return readHost(cfg, before, interfaceAddrs(before.Addrs))
 }
@@ -57,7 +57,7 @@ func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
 	h.searches, _ = readResolvConf(nodeResolvConf)
 	h.Dataplane = readDataplane(before.Dataplane, h.envClusterIP)
 	h.antrea = hasInterface("antrea-gw0", before.antrea)
-	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain).withLastGood(before.coreDNS)
+	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain).following(before.coreDNS)
 	for _, u := range cfg.Upstreams {
 		for _, s := range u.Servers {
 			if s.File == "" {

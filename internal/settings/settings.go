@@ -105,7 +105,8 @@ func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolv
 		Limits: resolver.Limits{
 			InFlight: cfg.Limits.InFlight, InFlightPerClient: cfg.Limits.InFlightPerClient,
 		},
-		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch, Cuts: cfg.Search.Cuts,
+		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch,
+		Cuts: cfg.Search.Cuts && !h.coreDNS.vanished, // a working CoreDNS may have another Corefile by now
 	}
 	if cfg.AAAA == config.AAAANoData {
 		r.AAAAZone, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config
