@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -377,4 +378,41 @@ func (n *node) meshLoad(server netip.AddrPort, event func()) (failed, sent int) 
 		failed, sent = failed+r.Failed(), sent+r.Sent
 	}
 	return failed, sent
+}
+
+// TestSilentResolver repeats a known lookup whose last three search steps go to a resolver that does not
+// respond. Only the first lookup may wait for the stale timer.
+func TestSilentResolver(t *testing.T) {
+	t.Parallel()
+	for _, libc := range []testbed.Libc{testbed.Glibc, testbed.Musl} {
+		t.Run(string(libc), func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, strings.Replace(testbed.KubeadmCorefile, "cache 30", "cache 1", 1))
+			d := n.startCache()
+			resolvConf := testbed.ResolvConf(clusterIP4.Addr(), "default")
+			resolvConf = strings.Replace(resolvConf, "\n", " a.example b.example\n", 1)
+			stub, err := testbed.StartStub(n.pod.Namespace, testbed.Command{Path: libcProgram(t, libc)}, resolvConf)
+			must(t, err)
+			defer func() { must(t, stub.Close()) }()
+			lookUp := func() time.Duration {
+				start := time.Now()
+				if got, err := stub.Lookup("api.example.com"); !strings.HasPrefix(got, "192.0.2.2\n") {
+					t.Fatalf("got %q, %v", got, err)
+				}
+				return time.Since(start).Round(time.Millisecond)
+			}
+			d.prime(func() { lookUp() })
+
+			must(t, n.external.Hang())
+			var durations []time.Duration
+			for range 20 {
+				time.Sleep(1100 * time.Millisecond) // beyond the TTL
+				durations = append(durations, lookUp())
+			}
+			t.Log(durations)
+			if slices.Max(durations[1:]) >= 1200*time.Millisecond {
+				t.Error("a later lookup waited for the stale timer")
+			}
+		})
+	}
 }
