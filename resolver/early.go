@@ -46,6 +46,10 @@ func (r *Resolver) scheduleEarly(s *Settings, q *query, f *flight) {
 	})
 }
 
+// answeredWhileHeld reports whether the client has had a response from kube-dns, because the caller
+// reinjected the query before it called Resolve.
+func (q *query) answeredWhileHeld() bool { return q.Held > 0 && q.Answered != nil && q.Answered() }
+
 func (q *query) stopEarly() {
 	if q.early != nil {
 		q.early.Stop()

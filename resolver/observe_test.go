@@ -37,6 +37,11 @@ func TestObserve(t *testing.T) {
 		c.Defer = func() Responder { return ResponderFunc(func(Result) bool { return false }) }
 		c.query(newQuery("unsent.example.", dns.TypeA))
 		time.Sleep(time.Second)
+		synctest.Wait()
+		// Nor is a hit that kube-dns has answered first.
+		c.Held = ReinjectAfter
+		c.Answered = func() bool { return true }
+		c.query(newQuery("good.example.", dns.TypeA))
 		want := []string{
 			"10.0.0.1 Good.example. NOERROR upstream 10ms ",
 			"10.0.0.1 good.example. NOERROR cache 0s ",
@@ -48,7 +53,7 @@ func TestObserve(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Error(diff)
 		}
-		if s := r.Stats(); s.Queries[UDP] != 7 || s.Misses != 5 || s.Hits != [NumHits]uint64{HitPositive: 1, HitFailure: 1} {
+		if s := r.Stats(); s.Queries[UDP] != 8 || s.Misses != 5 || s.Hits != [NumHits]uint64{HitPositive: 2, HitFailure: 1} {
 			t.Errorf("stats: %+v", s)
 		}
 	})

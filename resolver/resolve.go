@@ -110,7 +110,7 @@ func (r *Resolver) resolve(q *query, buf []byte) Result {
 		r.countLookup(q, &o)
 	}
 	res := q.encode(buf, &o, q.arrived)
-	if res.Action == Reply {
+	if res.Action == Reply && !q.answeredWhileHeld() {
 		r.observe(q, &o, res.Rcode, 0)
 	}
 	return res
