@@ -8,9 +8,9 @@
 //
 //	pod ◄─ dnsguard_egress ◄── kube-proxy path (consumes probe replies, counts responses)
 //
-// The programs run before policy engines see a packet. A client is therefore served only while
+// The programs run before policy engines see a packet. They therefore serve a client only while
 // it has a lease, which the caller grants once [Datapath.Probe] has shown that the client can
-// reach kube-dns on its own.
+// reach kube-dns on its own. Without a lease, the caller decides on each query and each SYN.
 //
 // Beside a network plugin that forwards in eBPF, the Service's endpoints are intercepted too, and
 // dnsguard_entry consumes the probes' replies where they enter the node. See [Dataplane].

@@ -132,10 +132,12 @@ func (d *Datapath) Reinject(p *Packet, why Reason) {
 	d.reinject(p, why)
 }
 
-// Replay passes a SYN through the programs again, after its client has been given a lease.
+// Replay passes a SYN through the programs again. They steer it to the listener even if its client has
+// no lease, unless that is bypassed.
 func (d *Datapath) Replay(p *Packet) {
 	defer d.inFlight.remove(p)
 	if p.end() != packetEnded {
+		_ = d.assignAlias(p.Key) // without one, the SYN takes the kube-proxy path
 		d.inject(d.replaySocket, p)
 	}
 }

@@ -45,7 +45,7 @@ func Reflector(aliases netip.Prefix) netip.Addr {
 type steering struct {
 	mu sync.Mutex
 	// An alias outlives its lease, since connections still need it to close. When none is free,
-	// the client whose lease is oldest loses its own.
+	// the client that was least recently leased or replayed loses its own.
 	aliases *simplelru.LRU[Key, programAlias]
 	clients map[programAlias]Key
 

@@ -12,7 +12,7 @@ char LICENSE[] SEC("license") = "Dual MIT/GPL";
  * mark is cleared when a packet crosses network namespaces. */
 enum mark {
 	MARK_REINJECT = 0x44471b53, /* a client's packet, for the kube-proxy path */
-	MARK_REPLAY,                /* a client's SYN, to be handled again now that it has a lease */
+	MARK_REPLAY,                /* a client's SYN that the daemon has admitted */
 	MARK_COUNT_ONLY,            /* a client's query that was reinjected early: counted as bypassed, and dropped */
 	MARK_UNCOUNTED,             /* an access probe, or a query that is reinjected early */
 };

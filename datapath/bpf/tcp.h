@@ -3,7 +3,7 @@
  *   pod:port -> server:53   <=>   alias:port -> listener:port, on dnsguard0
  *
  * netfilter sees neither the pod's address nor its veth, so network policies do not match;
- * the lease replaces them. There is no connection table that a pod could fill: a connection
+ * the access check replaces them. There is no connection table that a pod could fill: a connection
  * is steered exactly if the node has a socket for it. */
 #pragma once
 
@@ -179,9 +179,11 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 	enum outcome outcome = admit(c, client, now);
 	if (outcome == UNKNOWN && !p->replayed)
 		return deliver(skb, p, c, client, now) == DELIVERED ? DROP : NEXT;
+	if (outcome != LEASED && outcome != UNKNOWN) /* by replaying a SYN, the daemon admits it without a lease */
+		return NEXT;
 	struct mac macs[2] = {};
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
-	if (outcome != LEASED || !alias || !back || !within_syn_rate(client, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
+	if (!alias || !back || !within_syn_rate(client, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
 		return NEXT;
 	back->client = *client;
 	back->macs[0] = macs[1];
