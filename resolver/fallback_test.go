@@ -65,12 +65,14 @@ func TestQueryEndsInOneWay(t *testing.T) {
 			after(4*time.Second, nil, false)(f, c)
 			time.AfterFunc(time.Second, c.r.ReinjectPending)
 		},
-		"failed open":  func(f *fakeForwarder, _ *client) { f.marks.Fallback = true; rcode(dns.RcodeNameError)(f, nil) },
-		"becomes down": after(time.Second, timeout, true),
-		"down":         func(f *fakeForwarder, c *client) { after(time.Second, timeout, true)(f, c); f.down.Store(true) },
-		"cache only":   func(_ *fakeForwarder, c *client) { c.CacheOnly = true },
-		"shut down":    func(_ *fakeForwarder, c *client) { _ = c.r.Shutdown(c.t.Context()) },
-		"aborted":      func(f *fakeForwarder, c *client) { f.answer = hang; time.AfterFunc(time.Second, c.r.FailPending) },
+		"failed open":    func(f *fakeForwarder, _ *client) { f.marks.Fallback = true; rcode(dns.RcodeNameError)(f, nil) },
+		"becomes down":   after(time.Second, timeout, true),
+		"down":           func(f *fakeForwarder, c *client) { after(time.Second, timeout, true)(f, c); f.down.Store(true) },
+		"cache only":     func(_ *fakeForwarder, c *client) { c.CacheOnly = true },
+		"recheck fails":  rechecking(false),
+		"recheck passes": rechecking(true),
+		"shut down":      func(_ *fakeForwarder, c *client) { _ = c.r.Shutdown(c.t.Context()) },
+		"aborted":        func(f *fakeForwarder, c *client) { f.answer = hang; time.AfterFunc(time.Second, c.r.FailPending) },
 		"overload": func(f *fakeForwarder, c *client) {
 			f.answer = hang
 			newClient(c.t, c.r, "10.0.0.2", UDP).query(newQuery("other.", dns.TypeA))
@@ -122,6 +124,10 @@ func TestQueryEndsInOneWay(t *testing.T) {
 		{"cache only", expired, packet, "stale NOERROR 0s", 0},
 		{"cache only", uncached, packet, "reinject cache_only 0s", 0},
 		{"cache only", uncached, socket, "SERVFAIL 0s", 0},
+		{"cache only", stub, packet, "reinject cache_only 0s", 0},
+		{"recheck fails", expired, socket, "stale NOERROR 0s", 0},
+		{"recheck fails", uncached, socket, "SERVFAIL 600ms", 0},
+		{"recheck passes", uncached, socket, "NOERROR 600ms", 1},
 		{"overload", expired, packet, "reinject overload 0s", 0},
 		{"overload", expired, socket, "stale NOERROR 0s", 0},
 		{"overload", stub, packet, "SERVFAIL 0s", 0},
@@ -215,6 +221,18 @@ func TestOutageIsNotCached(t *testing.T) {
 	f.down.Store(false)
 	if m := c.lookup("a.example."); len(m.Answer) != 1 {
 		t.Errorf("after recovery: %v", m)
+	}
+}
+
+// rechecking makes a client CacheOnly while a working upstream is still considered down.
+func rechecking(allowed bool) func(*fakeForwarder, *client) {
+	return func(f *fakeForwarder, c *client) {
+		f.answer = addressOf(c.t, 100)
+		f.down.Store(true)
+		c.CacheOnly = true
+		c.Recheck = func(done func(bool)) {
+			time.AfterFunc(600*time.Millisecond, func() { done(allowed) })
+		}
 	}
 }
 

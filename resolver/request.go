@@ -28,6 +28,9 @@ type Request struct {
 	// CacheOnly forbids upstream queries on the client's behalf, including prefetch.
 	// Fresh and stale answers, including those that follow from the Services, are still served.
 	CacheOnly bool
+	// Recheck, if not nil, is called before a query fails because of CacheOnly. It must not block, and
+	// must call done once, within a second. If the client is allowed by then, the query is forwarded.
+	Recheck func(done func(allowed bool))
 	// Reinject says when the caller prefers sending the query on to kube-dns to an error.
 	Reinject ReinjectPolicy
 	// Held is how long the caller has already held the query. It counts against [ReinjectAfter].
@@ -46,7 +49,7 @@ type Request struct {
 const ReinjectAfter = 300 * time.Millisecond
 
 // ReinjectPolicy selects the failures that end with the action Reinject. Names that are not
-// forwarded to kube-dns are reinjected only while their own servers are down.
+// forwarded to kube-dns are reinjected only while their own servers are down, or with CacheOnly.
 type ReinjectPolicy uint8
 
 // The policies. Each includes the previous one.

@@ -155,8 +155,7 @@ func (r *Resolver) miss(s *Settings, q *query, o *outcome, now time.Duration) (d
 		*o = declined(ReasonUnusable, textUnusable)
 		return true
 	case q.CacheOnly:
-		*o = declined(ReasonCacheOnly, "dnsguard: client's access to kube-dns is unconfirmed")
-		return true
+		return r.missCacheOnly(s, q, o, now)
 	case s.Forwarder.Down(q.target.Name):
 		// Health checks detect recovery. Forward only as a last resort.
 		_, hasAnswer := r.substitute(s, q, cache.Failure{}, now)
@@ -218,9 +217,12 @@ func (r *Resolver) advance(q *query, o *outcome, now time.Duration) (done bool) 
 }
 
 // reinjectable reports whether q may go to kube-dns. A name with servers of its own does so only
-// while they are down, because kube-dns may not know it.
+// while it cannot use them, because kube-dns may not know it.
 func (q *query) reinjectable(s *Settings) bool {
-	return q.Reinject != ReinjectNever && (s.Forwarder.ViaService(q.target.Name) || s.Forwarder.Down(q.target.Name))
+	if q.Reinject == ReinjectNever {
+		return false
+	}
+	return q.CacheOnly || s.Forwarder.ViaService(q.target.Name) || s.Forwarder.Down(q.target.Name)
 }
 
 // onFailure decides what becomes of a failed lookup. Afterwards o is a stale answer, has a reason

@@ -48,6 +48,8 @@ type Config struct {
 	// for each connection and each query, and may block only for TCP. age is that of the connection,
 	// or 0 for UDP. By default every peer is its own client and is allowed.
 	Admit func(peer netip.AddrPort, t resolver.Transport, age time.Duration) (client netip.Addr, a Access)
+	// Recheck provides [resolver.Request.Recheck] for TCP queries whose access is CacheOnly.
+	Recheck func(peer netip.AddrPort, done func(allowed bool))
 	// OnCapacity is called when a client, or with the zero address the total, crosses the threshold
 	// of HasCapacity in either direction.
 	OnCapacity func(client netip.Addr)

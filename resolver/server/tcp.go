@@ -255,6 +255,9 @@ func (c *conn) serve() {
 		Client: c.client, Transport: resolver.TCP, Keepalive: idleTimeout,
 		Defer: func() resolver.Responder { return c },
 	}
+	if recheck := c.server.config.Recheck; recheck != nil {
+		req.Recheck = func(done func(allowed bool)) { recheck(c.peer, done) }
+	}
 	in := bufio.NewReaderSize(c.socket, 1024)
 	buf := make([]byte, 0, dnswire.MinUDPSize)
 	for c.next(in, &req) {
