@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -157,6 +158,24 @@ func (n *node) queryEach(pod *testbed.Pod, servers []netip.AddrPort, rounds int)
 		}
 	}
 	return answered, n.upstreamQueries() - before
+}
+
+// expectUnserved checks that a pod gets no response for a cached name or a Service, at any address and
+// over either transport.
+func (n *node) expectUnserved(pod *testbed.Pod) {
+	var queries sync.WaitGroup
+	for _, server := range n.servers() {
+		for _, network := range []string{"udp", "tcp"} {
+			for _, name := range []string{cachedName, cartService} {
+				queries.Go(func() {
+					if m := n.tryQuery(pod, network, server, name, dns.TypeA, pollTimeout); m != nil {
+						n.t.Errorf("%v got a response from %v over %s:\n%v", pod, server, network, m)
+					}
+				})
+			}
+		}
+	}
+	queries.Wait()
 }
 
 // awaitCached waits until the pod is served from the cache, at every address and over both transports.

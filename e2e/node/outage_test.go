@@ -304,6 +304,7 @@ func TestBrokenCorefile(t *testing.T) {
 	if answered(denied, time.Second) {
 		t.Fatal("the denied pod was answered")
 	}
+	d.awaitDenied(denied, clusterIP4)
 
 	replaceCorefile(t, d.proc, strings.Replace(n.corefile, "kubernetes", "kubernets", 1))
 	d.awaitWarning("plugin kubernets")
@@ -318,12 +319,8 @@ func TestBrokenCorefile(t *testing.T) {
 	await(t, "a stale answer", func() bool { return answered(n.pod, 100*time.Millisecond) })
 	t.Logf("queries failed for the first %v of the outage", time.Since(start).Round(10*time.Millisecond))
 	d.awaitWarning("only because kube-dns is down: Corefile:7: plugin kubernets")
-	n.resolveAll("in the outage", ipv4, clients, withoutDelay()...)
-	for _, pod := range []*testbed.Pod{denied, late} {
-		if answered(pod, 500*time.Millisecond) {
-			t.Errorf("%v was answered, but has never been allowed", pod)
-		}
-	}
+	n.resolveAll("in the outage", ipv4, append(clients, late.Namespace), withoutDelay()...)
+	n.expectUnserved(denied)
 }
 
 // forEachOutage runs test as parallel subtests for the two ways in which CoreDNS fails while its pods

@@ -131,7 +131,7 @@ func TestLeaseIdleConnection(t *testing.T) {
 	}
 }
 
-// TestLeaseNeedsOwnProbe checks that a pod which first queries during an outage is bypassed, even
+// TestLeaseNeedsOwnProbe checks that with strict, a pod which first queries during an outage is bypassed, even
 // if it is a replica of an allowed pod: a policy can tell them apart by address.
 func TestLeaseNeedsOwnProbe(t *testing.T) {
 	t.Parallel()
@@ -140,15 +140,13 @@ func TestLeaseNeedsOwnProbe(t *testing.T) {
 		const web = "labels: {app: web}"
 		allowed, replica := n.addPod("shop/web-1", web), n.addPod("shop/web-2", web)
 		n.denyEgress(f.addr(replica))
-		d := n.start("a", intercepting(n)...)
-		defer d.stop()
+		d := n.startCache("intercept: {access: {strict: true}}")
 		n.awaitIntercepted(allowed, f.clusterIP)
 		for _, pod := range n.dns {
 			must(t, pod.Hang())
 		}
-		if n.answers(replica.Namespace, "udp", f.clusterIP, cachedName) {
-			t.Error("the denied replica was served")
-		}
+		d.awaitState("outage")
+		n.expectUnserved(replica)
 		clientPath{allowed.Namespace, "udp"}.expect(t, f.clusterIP, cachedName, "192.0.2.1")
 	})
 }

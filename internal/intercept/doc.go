@@ -21,7 +21,7 @@
 //
 //   - Every intercepted query is answered or reinjected. One that takes longer than
 //     [resolver.ReinjectAfter] can be both.
-//   - Nothing is answered or forwarded for a client without a lease.
+//   - Nothing is forwarded for a client without a lease. Only in an outage is it answered at all.
 //   - Interfaces, ports and rules are touched only while the node lock is held.
 //   - No exported method except Run and CheckAccess waits for the kernel or the network.
 package intercept

@@ -38,8 +38,8 @@ func (h *handler) kernelTooOld(s *Settings) bool {
 
 func (h *handler) HandlePacket(p *datapath.Packet) {
 	h.watchdog.QueryArrived()
-	if act, ok := h.access.Leased(p.Key); ok {
-		h.dispatch(p, act, 0)
+	if h.access.Leased(p.Key) {
+		h.dispatch(p, access.Serve, 0)
 	} else {
 		h.awaitLease(p)
 	}
@@ -73,7 +73,7 @@ func (h *handler) dispatch(p *datapath.Packet, act access.Action, held time.Dura
 	case act == access.Bypass:
 		h.datapath.Reinject(p, h.access.BypassReason(p.Key))
 	case p.SYN:
-		h.datapath.Replay(p) // finds the lease this time, and is steered to the listener
+		h.datapath.Replay(p) // to the listener, which checks access for each query
 	default:
 		h.resolve(p, act == access.ServeCached, held)
 	}

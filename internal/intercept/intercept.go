@@ -102,7 +102,9 @@ type Interceptor struct {
 func New(c Config) *Interceptor {
 	n := &linuxNode{config: c}
 	i := newInterceptor(n, c.Resolver, c.Health, c.Conditions, c.HeartbeatTimeout)
-	n.admit, n.watchdog = i.admit, i.watchdog
+	n.admit = i.admit
+	n.recheck = i.recheck
+	n.watchdog = i.watchdog
 	return i
 }
 
@@ -198,6 +200,10 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 			return i.reconcile(s) // now without a datapath
 		}
 		h.access.Update(s.Access) // second, so that new leases come from the new kind of probe
+		h.access.SetNoEndpoints(s.NoEndpoints)
+	}
+	if s.NoEndpoints && status.State.Active() {
+		i.health.SuspectService() // a new pod's first lookup would fail before it had revealed the outage
 	}
 	if status.State == CutOff {
 		i.resolver.ReinjectPending()
@@ -340,6 +346,16 @@ func (i *Interceptor) admit(key datapath.Key) server.Access {
 	default:
 		return server.Deny
 	}
+}
+
+// recheck probes a pod for which admit has returned CacheOnly; see [access.Table.Recheck].
+func (i *Interceptor) recheck(key datapath.Key, done func(allowed bool)) {
+	h := i.handler.Load()
+	if h == nil {
+		done(false)
+		return
+	}
+	h.access.Recheck(key, done)
 }
 
 func (i *Interceptor) publish(s Status) {

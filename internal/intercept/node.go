@@ -60,6 +60,7 @@ type packetPath interface {
 type linuxNode struct {
 	config   Config
 	admit    func(datapath.Key) server.Access
+	recheck  func(key datapath.Key, done func(allowed bool))
 	watchdog *watchdog
 	steering atomic.Pointer[steering.Steering] // nil while stopped
 	current  atomic.Pointer[datapath.Datapath]
@@ -108,7 +109,7 @@ func (n *linuxNode) steer(s *Settings, active bool) {
 	if running == nil {
 		running = steering.New(steering.Config{
 			Resolver: n.config.Resolver, Limits: n.config.Limits,
-			Admit: n.admit, Watchdog: n.watchdog, Warn: n.config.Conditions.SetIf,
+			Admit: n.admit, Recheck: n.recheck, Watchdog: n.watchdog, Warn: n.config.Conditions.SetIf,
 		})
 		n.watchdog.add(running)
 		n.steering.Store(running)

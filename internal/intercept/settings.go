@@ -29,6 +29,9 @@ type Settings struct {
 	// ReinjectRefused reinjects queries that kube-dns refuses, since an acl may refuse only the node.
 	ReinjectRefused bool
 
+	// NoEndpoints says that a current watch shows no serving endpoint of the DNS Service.
+	NoEndpoints bool
+
 	// Waiting, if not nil, bypasses all queries and is reported as the reason for not being ready.
 	Waiting error
 	// Off, if not nil, bypasses all queries and is reported as a warning.

@@ -18,7 +18,7 @@ func TestStandby(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expect(podA, forwarded, rtt)
 		f.update(func(s *Settings) { s.Standby = errors.New("a typo") })
-		sleep(10 * time.Minute)
+		sleep(2 * time.Hour)
 		f.expectState(Off, "")
 		f.expectCondition(finding.InterceptOff, "not intercepting queries on this node: a typo")
 		f.expect(podA, passed, 0)
@@ -29,7 +29,7 @@ func TestStandby(t *testing.T) {
 		f.expectState(Outage, "")
 		f.expectCondition(finding.OutageOnly, "only because kube-dns is down: a typo")
 		f.expect(podA, cachedOnly, 0)
-		f.expect(pod(2), reinjected, 0)
+		f.expect(pod(2), cachedOnly, 0)
 
 		f.setHealth(healthy, health.Healthy)
 		f.expectState(Off, "")

@@ -30,10 +30,10 @@ func TestDataplaneSettings(t *testing.T) {
 		change    func(*kube.DNSService)
 		want      []string
 	}{
-		"ordinary node":               {NoDataplane, on, nil, []string{"[169.254.20.10 10.96.0.10] and <nil>, {30s false}, off: <nil>, standby: <nil>"}},
-		"Cilium":                      {Cilium, on, nil, []string{caching + "{5s true}, off: <nil>, standby: <nil>"}},
-		"shorter lease":               {Cilium, on + ", access: {lease: 2s}", nil, []string{caching + "{2s true}, off: <nil>"}},
-		"Calico":                      {CalicoEBPF, on, nil, []string{caching + "{30s true}, off: <nil>"}},
+		"ordinary node":               {NoDataplane, on, nil, []string{"[169.254.20.10 10.96.0.10] and <nil>, {30s false false}, off: <nil>, standby: <nil>"}},
+		"Cilium":                      {Cilium, on, nil, []string{caching + "{5s true false}, off: <nil>, standby: <nil>"}},
+		"shorter lease":               {Cilium, on + ", access: {lease: 2s}", nil, []string{caching + "{2s true false}, off: <nil>"}},
+		"Calico":                      {CalicoEBPF, on, nil, []string{caching + "{30s true false}, off: <nil>"}},
 		"key off":                     {OtherEBPF, "mode: cluster-ip", nil, []string{unloaded, "set intercept.ebpfDataplane: true"}},
 		"observe":                     {Cilium, "mode: observe, ebpfDataplane: true", nil, []string{unloaded, "observe mode cannot see responses under Cilium"}},
 		"link-local":                  {Cilium, "mode: link-local, ebpfDataplane: true", nil, []string{unloaded, "set intercept.mode: cluster-ip"}},
@@ -53,7 +53,7 @@ func TestDataplaneSettings(t *testing.T) {
 		},
 
 		"Cilium by default":  {Cilium, unset, nil, []string{unloaded, "set intercept.ebpfDataplane: true"}},
-		"Calico by default":  {CalicoEBPF, unset, nil, []string{caching + "{30s true}, off: <nil>"}},
+		"Calico by default":  {CalicoEBPF, unset, nil, []string{caching + "{30s true false}, off: <nil>"}},
 		"Calico, key off":    {CalicoEBPF, unset + ", ebpfDataplane: false", nil, []string{unloaded, "turned off"}},
 		"Calico, observe":    {CalicoEBPF, "mode: observe", nil, []string{unloaded, "to cache, set intercept.mode"}},
 		"dual stack":         {CalicoEBPF, unset, dualStack, []string{caching, "off: <nil>"}},

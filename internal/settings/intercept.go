@@ -37,7 +37,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 		},
 		Observe:         observe,
 		ReinjectRefused: dns.SkipSafetyChecks.On(), // the acl may be in a Corefile that we cannot read
-		Access:          access.Settings{Lease: cfg.Intercept.Access.Lease},
+		Access:          access.Settings{Lease: cfg.Intercept.Access.Lease, Strict: cfg.Intercept.Access.Strict},
 	}
 	listener := cfg.Intercept.Listener
 	out.Rules.Listener = iptables.Listener{Port: listener.Port, HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout}
@@ -58,6 +58,8 @@ func interceptSettings(s *Settings) intercept.Settings {
 	out.Rules.Addresses = linkLocalAddrs(cfg, dns.ClusterIPs)
 	dnsPods, onHost := localDNSPods(s, dns.Endpoints)
 	out.DNSOnHost = onHost
+	serving := slices.ContainsFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Serving })
+	out.NoEndpoints = dns.EndpointsCurrent && !serving
 	for _, addr := range dnsPods {
 		out.Exclude = append(out.Exclude, netip.PrefixFrom(addr, addr.BitLen()))
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
 func TestLinkLocalAddrs(t *testing.T) {
@@ -29,6 +30,24 @@ func TestLinkLocalAddrs(t *testing.T) {
 		cfg.Intercept.Mode, cfg.Listen = tt.mode, []netip.AddrPort{netip.MustParseAddrPort(tt.listen + ":53")}
 		if got := fmt.Sprint(linkLocalAddrs(cfg, tt.clusterIPs)); got != tt.want {
 			t.Errorf("%s: got %s, want %s", name, got, tt.want)
+		}
+	}
+}
+
+func TestNoEndpoints(t *testing.T) {
+	for name, tt := range map[string]struct {
+		dns  *kube.DNSService
+		want bool
+	}{
+		"not listed yet": {nil, false},
+		"failing watch":  {&kube.DNSService{}, false},
+		"none":           {&kube.DNSService{EndpointsCurrent: true}, true},
+		"none serving":   {&kube.DNSService{EndpointsCurrent: true, Endpoints: []kube.Endpoint{{}}}, true},
+		"one serving":    {&kube.DNSService{EndpointsCurrent: true, Endpoints: []kube.Endpoint{{Serving: true}}}, false},
+	} {
+		s := &Settings{Config: config.Default(), Cluster: &kube.State{DNS: tt.dns}}
+		if got := interceptSettings(s).NoEndpoints; got != tt.want {
+			t.Errorf("%s: got %t, want %t", name, got, tt.want)
 		}
 	}
 }

@@ -2,6 +2,7 @@
 //
 // The datapath answers before any policy engine sees a packet, so a pod is served only while it holds
 // a lease. A lease is granted when kube-dns answers a probe that was sent with the pod's address.
+// The exception is an outage, in which a pod that cannot be probed gets what the node already knows.
 //
 //	query without a lease ─► held ─► probes as the pod ─ answered ─► lease ─► renewed while in use
 //	                                      ├─ lost ─► compared with the node's probes ─► denied, or an outage
@@ -19,7 +20,9 @@
 //
 //   - Only a pod's own probes change its verdict. The responses to its queries never do. During an
 //     outage an allowed pod gets short leases without probes.
-//   - A query is held for at most one series of probes, and not at all during an outage.
+//   - Nothing is forwarded without a lease. [ServeCached] is decided for each query, and so ends with the outage.
+//   - In an outage, a denial also covers those clients on its veth that have not been answered since.
+//   - A query is held for at most one series of probes, and during an outage only by [Table.Recheck].
 //   - State is bounded per veth, whatever source addresses a pod uses.
 //   - Callbacks run without the table's lock.
 package access

@@ -61,13 +61,16 @@ type Action uint8
 const (
 	hold        Action = iota // wait for the probes; never returned to a caller
 	Serve                     // answer, and forward misses
-	ServeCached               // answer from the cache, but forward nothing
+	ServeCached               // answer from the cache, but forward nothing; never leased
 	Bypass                    // leave them to the kube-proxy path
 )
 
-// forwardLimit is how long after its last answered probe a client may cause upstream queries.
-// Without it, a pod that keeps conntrack full could hold on to a revoked DNS tunnel indefinitely.
-const forwardLimit = 5 * time.Minute
+// These limit how long a client may cause upstream queries in an outage that it could have faked.
+// Otherwise a pod that keeps conntrack full could hold on to a revoked DNS tunnel indefinitely.
+const (
+	forwardLimit       = time.Hour
+	strictForwardLimit = 5 * time.Minute
+)
 
 // observation is everything that an access decision depends on.
 type observation struct {
@@ -76,8 +79,12 @@ type observation struct {
 
 	last       Verdict       // the client's previous verdict
 	sinceReply time.Duration // since the client's last answered probe
+	podDenied  bool          // a client on its veth has become denied or indirect since then, and still is
 
-	bypassUnknown bool // see Settings
+	outage           bool          // the health monitor has confirmed it
+	sinceNoEndpoints time.Duration // since the watch last showed that kube-dns has no serving endpoint
+
+	bypassUnknown, strict bool // see Settings
 }
 
 // decide is the access policy. See docs/design/0005-interception.md.
@@ -91,18 +98,34 @@ func decide(o observation) (Verdict, Action) {
 		return Denied, Bypass
 	case o.last.bypassed(), o.last == Unknown && o.bypassUnknown:
 		return o.last, Bypass
-
-	// During an outage probes say nothing about policy, so no query waits for them.
-	case o.controls == lost && o.last == Unknown:
-		return Unknown, Bypass
-	case o.controls == lost && o.sinceReply > forwardLimit:
-		return Allowed, ServeCached
-	case o.controls == lost:
-		return Allowed, Serve
-
+	case o.controls == lost: // probes say nothing about policy then, so no query waits for them
+		return o.last, decideUnprobed(o)
 	case o.probes == undecided:
 		return o.last, hold
 	default: // the probes are lost, and the controls do not yet show why
 		return o.last, Bypass
 	}
+}
+
+// decideUnprobed returns the action for an unknown or allowed client while kube-dns answers nobody.
+func decideUnprobed(o observation) Action {
+	switch {
+	case o.podDenied: // or the pod could evade its denial with another address
+		return Bypass
+	case o.last == Allowed && o.mayForward():
+		return Serve
+	case o.last == Allowed:
+		return ServeCached
+	case o.outage && !o.strict: // lost controls are not enough, since kube-dns may only be slow
+		return ServeCached
+	default:
+		return Bypass
+	}
+}
+
+func (o observation) mayForward() bool {
+	if o.strict {
+		return o.sinceReply <= strictForwardLimit
+	}
+	return min(o.sinceReply, o.sinceNoEndpoints) <= forwardLimit
 }

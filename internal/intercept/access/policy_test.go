@@ -38,9 +38,12 @@ func TestDecide(t *testing.T) {
 		{"outage, allowed client", o{probes: lost, controls: lost, last: Allowed}, Allowed, Serve},
 		{"outage, allowed client does not wait", o{controls: lost, last: Allowed}, Allowed, Serve},
 		{"outage, denied client", o{probes: lost, controls: lost, last: Denied}, Denied, Bypass},
-		{"outage, new pod", o{controls: lost}, Unknown, Bypass},
-		{"outage, at the forward limit", o{controls: lost, last: Allowed, sinceReply: 5 * time.Minute}, Allowed, Serve},
-		{"outage, past the forward limit", o{controls: lost, last: Allowed, sinceReply: 5*time.Minute + 1}, Allowed, ServeCached},
+		{"outage, new pod", o{controls: lost, outage: true}, Unknown, ServeCached},
+		{"unconfirmed outage, new pod", o{probes: lost, controls: lost}, Unknown, Bypass},
+		{"outage, strict", o{controls: lost, outage: true, strict: true}, Unknown, Bypass},
+		{"outage beside an eBPF dataplane", o{controls: lost, outage: true, bypassUnknown: true}, Unknown, Bypass},
+		{"outage, new address of a denied pod", o{controls: lost, outage: true, podDenied: true}, Unknown, Bypass},
+		{"outage, idle address of a denied pod", o{controls: lost, last: Allowed, podDenied: true}, Allowed, Bypass},
 	} {
 		if verdict, action := decide(tt.in); verdict != tt.verdict || action != tt.action {
 			t.Errorf("%s: decide(%+v) = %v, action %d; want %v, action %d", tt.name, tt.in, verdict, action, tt.verdict, tt.action)

@@ -49,6 +49,9 @@ type Settings struct {
 	// BypassUnknown never holds the queries of a client that has not been allowed yet. They are
 	// bypassed while it is probed.
 	BypassUnknown bool
+	// Strict relaxes nothing in an outage: clients without a verdict are bypassed, and nothing is
+	// forwarded for a client later than 5 minutes after its last answered probe.
+	Strict bool
 }
 
 // Datapath is the part of [datapath.Datapath] that sends probes and enforces leases.
@@ -82,6 +85,9 @@ type Table struct {
 	settings Settings
 	veths    map[int]*veth
 	probes   uint64 // sent
+
+	noEndpoints     bool      // see SetNoEndpoints
+	lastNoEndpoints time.Time // when noEndpoints was last known to be true
 }
 
 type veth struct {
@@ -94,11 +100,11 @@ type client struct {
 	datapath.Origin
 	veth *veth
 
-	verdict     Verdict
-	leaseAction Action // Serve or ServeCached, until expires
-	expires     time.Time
-	renewal     *time.Timer
-	used        time.Time // last query seen by the daemon; the datapath tracks kernel hits
+	verdict    Verdict
+	bypassedAt time.Time // when the verdict became Denied or Indirect
+	expires    time.Time // of the lease
+	renewal    *time.Timer
+	used       time.Time // last query seen by the daemon; the datapath tracks kernel hits
 
 	firstReply time.Time // since the last denial
 	lastReply  time.Time
@@ -145,8 +151,19 @@ func (t *Table) Update(s Settings) {
 	}
 }
 
-// Leased returns the action of the client's lease, if it has one. It is the fast path of Check.
-func (t *Table) Leased(key datapath.Key) (Action, bool) {
+// SetNoEndpoints says whether a current watch shows that the DNS Service has no serving endpoint. An
+// outage is then known to be real, so it does not count against the limit on forwarding.
+func (t *Table) SetNoEndpoints(none bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.noEndpoints {
+		t.lastNoEndpoints = time.Now()
+	}
+	t.noEndpoints = none
+}
+
+// Leased reports whether the client has a lease, and so the action Serve. It is the fast path of Check.
+func (t *Table) Leased(key datapath.Key) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.find(key).useLease()
@@ -173,6 +190,33 @@ func (t *Table) Admit(key datapath.Key) Action {
 		return <-result
 	}
 	return act
+}
+
+// Recheck probes a client that got ServeCached, because kube-dns may have recovered without the health
+// monitor having noticed yet. It does not block, and calls done once, when a series of probes ends.
+func (t *Table) Recheck(key datapath.Key, done func(allowed bool)) {
+	t.mu.Lock()
+	c := t.find(key)
+	leased := c.useLease()
+	// A veth that reached maxHeldPerVeth would lose its cached answers too.
+	if leased || c == nil || c.verdict.bypassed() || c.veth.held >= maxHeldPerVeth/2 || t.ctx.Err() != nil {
+		t.mu.Unlock()
+		done(leased)
+		return
+	}
+	defer t.mu.Unlock()
+	sentBefore := c.unanswered
+	c.hold(func(act Action) {
+		t.mu.Lock()
+		probed := c.unanswered != sentBefore
+		t.mu.Unlock()
+		if act == Serve || probed {
+			done(act == Serve)
+		} else { // it joined a series after the last probe
+			t.Recheck(key, done)
+		}
+	})
+	t.ensureRound(c)
 }
 
 // Verdict returns the client's latest verdict, whether or not it has a lease.
@@ -322,7 +366,9 @@ func (t *Table) findOrAdd(origin datapath.Origin) *client {
 // addresses to hide its verdict, and cause a full series of probes and controls for each.
 func (t *Table) evict(v *veth) bool {
 	for _, c := range v.clients {
-		if !c.verdict.bypassed() && time.Now().After(c.expires) && time.Since(c.lastRound) >= reprobeInterval && len(c.held) == 0 {
+		// The idle time also limits how fast a pod can use up the datapath's TCP aliases.
+		idle := min(time.Since(c.lastRound), time.Since(c.used))
+		if !c.verdict.bypassed() && time.Now().After(c.expires) && idle >= reprobeInterval && len(c.held) == 0 {
 			t.remove(c)
 			return true
 		}
@@ -342,9 +388,11 @@ func (t *Table) outage(c *client) bool { return t.config.Health.StateFor(c.Serve
 // decideQuery returns the action for one query of c, which may be nil. If that is hold, done will be
 // called later.
 func (t *Table) decideQuery(c *client, done func(Action)) Action {
-	switch act, leased := c.useLease(); {
-	case leased, c == nil, c.veth.held >= maxHeldPerVeth, t.ctx.Err() != nil:
-		return act
+	switch leased := c.useLease(); {
+	case leased:
+		return Serve
+	case c == nil, c.veth.held >= maxHeldPerVeth, t.ctx.Err() != nil:
+		return Bypass
 	case !t.config.CheckAccess:
 		return t.apply(c, observation{probes: answered})
 	case t.outage(c): // the health monitor probes for all clients
@@ -352,8 +400,7 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 	}
 	act := t.apply(c, observation{})
 	if act == hold {
-		c.held = append(c.held, done)
-		c.veth.held++
+		c.hold(done)
 	}
 	if act == hold || time.Since(c.lastRound) >= reprobeInterval {
 		t.ensureRound(c)
@@ -361,12 +408,24 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 	return act
 }
 
-// apply completes o with the client's state, and records the decision in c and in the datapath.
-func (t *Table) apply(c *client, o observation) Action {
-	// A lease granted now must respect forwardLimit until it expires.
-	o.last, o.sinceReply = c.verdict, time.Now().Add(shortLease).Sub(c.lastReply)
+// observe completes o, the result of probes, with the state of the client and the table.
+func (t *Table) observe(c *client, o observation) observation {
+	leaseEnd := time.Now().Add(shortLease) // a lease must respect the limit on forwarding until it expires
+	o.last = c.verdict
+	o.sinceReply = leaseEnd.Sub(c.lastReply)
+	o.podDenied = c.veth.bypassedSince(c.lastReply)
+	o.outage = o.controls == lost && t.outage(c)
+	if !t.noEndpoints {
+		o.sinceNoEndpoints = leaseEnd.Sub(t.lastNoEndpoints)
+	}
 	o.bypassUnknown = t.settings.BypassUnknown
-	verdict, act := decide(o)
+	o.strict = t.settings.Strict
+	return o
+}
+
+// apply decides on the result of probes, and records the decision in c and in the datapath.
+func (t *Table) apply(c *client, o observation) Action {
+	verdict, act := decide(t.observe(c, o))
 	switch {
 	case verdict == Denied:
 		c.endLease()
@@ -376,21 +435,47 @@ func (t *Table) apply(c *client, o observation) Action {
 		c.endLease()
 		_ = t.config.Datapath.SetBypass(c.Key, datapath.ReasonUnverified, indirectInterval)
 	case act == hold, act == Bypass:
+	case act == ServeCached: // a lease would outlast the outage, and kernel hits cause prefetches
+		c.used = time.Now()
 	case o.probes == answered && time.Since(c.firstReply) >= renewAfter(shortLease):
-		t.grant(c, act, t.settings.Lease)
+		t.grant(c, t.settings.Lease)
 	default:
-		t.grant(c, act, min(shortLease, t.settings.Lease))
+		t.grant(c, min(shortLease, t.settings.Lease))
 	}
+	newlyBypassed := verdict.bypassed() && !c.verdict.bypassed()
 	c.verdict = verdict
+	if newlyBypassed {
+		c.bypassedAt = time.Now()
+		t.reprobeAllowed(c.veth)
+	}
 	return act
+}
+
+// reprobeAllowed finds out whether a new policy also applies to a pod's other clients. An idle one
+// would otherwise get no answers in the next outage.
+func (t *Table) reprobeAllowed(v *veth) {
+	for _, c := range v.clients {
+		if c.verdict == Allowed {
+			t.ensureRound(c)
+		}
+	}
+}
+
+// bypassedSince reports whether v has a denied or indirect client that became so after the given time.
+func (v *veth) bypassedSince(since time.Time) bool {
+	for _, c := range v.clients {
+		if c.verdict.bypassed() && c.bypassedAt.After(since) {
+			return true
+		}
+	}
+	return false
 }
 
 // renewAfter returns the age at which a lease is renewed: early enough for a round of probes.
 func renewAfter(lease time.Duration) time.Duration { return lease - max(lease/10, time.Second) }
 
 // grant extends the client's lease to d from now.
-func (t *Table) grant(c *client, act Action, d time.Duration) {
-	c.leaseAction = act
+func (t *Table) grant(c *client, d time.Duration) {
 	expires := time.Now().Add(d)
 	if !expires.After(c.expires) {
 		return
@@ -402,13 +487,13 @@ func (t *Table) grant(c *client, act Action, d time.Duration) {
 }
 
 // useLease accepts a nil client.
-func (c *client) useLease() (Action, bool) {
+func (c *client) useLease() (leased bool) {
 	now := time.Now()
 	if c == nil || !now.Before(c.expires) {
-		return Bypass, false
+		return false
 	}
 	c.used = now
-	return c.leaseAction, true
+	return true
 }
 
 func (c *client) stopRenewal() {
@@ -420,6 +505,11 @@ func (c *client) stopRenewal() {
 func (c *client) endLease() {
 	c.stopRenewal()
 	c.expires, c.firstReply = time.Time{}, time.Time{}
+}
+
+func (c *client) hold(done func(Action)) {
+	c.held = append(c.held, done)
+	c.veth.held++
 }
 
 func (c *client) takeHeld() (held []func(Action)) {

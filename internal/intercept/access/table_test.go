@@ -303,7 +303,7 @@ func TestOutageKeepsVerdicts(t *testing.T) {
 				f.setNetwork(down)
 				detect(f)
 				f.expect(podB, reinjected, 0)
-				f.expect(pod(4), reinjected, 0)
+				f.expect(pod(4), cachedOnly, 0)
 
 				for ; time.Since(lastReply) < forwardLimit-shortLease; sleepFor(time.Second) {
 					f.expect(podA, forwarded, 0)
@@ -327,7 +327,7 @@ func TestRecoveryEndsUnprobedLeases(t *testing.T) {
 		f.expect(podA, forwarded, rtt)
 		sleepFor(time.Minute)
 		f.beginOutage()
-		f.expect(podB, reinjected, 0)
+		f.expect(podB, cachedOnly, 0)
 		sleepFor(time.Second)
 		f.setNetwork(dropFrom(podA.Client))
 		f.await(health.Healthy)
@@ -347,7 +347,7 @@ func TestPodsShareProbesDuringOutage(t *testing.T) {
 			}
 			for n := range byte(100) {
 				f.expect(pod(n), forwarded, 0)
-				f.expect(pod(100+n), reinjected, 0)
+				f.expect(pod(100+n), cachedOnly, 0)
 			}
 			sleepFor(time.Second)
 		}

@@ -24,6 +24,7 @@ type listener struct {
 	*server.Server
 	want       *atomic.Pointer[State]
 	admitPod   func(datapath.Key) server.Access
+	recheckPod func(key datapath.Key, done func(allowed bool))
 	watchdog   Watchdog
 	reportBusy func() // passes hostBusy on to the rules
 
@@ -35,10 +36,13 @@ type listener struct {
 
 func newListener(c Config, k kernel, want *atomic.Pointer[State], reportBusy func()) *listener {
 	const receiveBuffer = 2 << 20 // bytes per address, for about 2,500 queries
-	l := &listener{want: want, admitPod: c.Admit, watchdog: c.Watchdog, reportBusy: reportBusy, busy: map[netip.Addr]bool{}}
+	l := &listener{
+		want: want, admitPod: c.Admit, recheckPod: c.Recheck,
+		watchdog: c.Watchdog, reportBusy: reportBusy, busy: map[netip.Addr]bool{},
+	}
 	l.Server = server.New(c.Resolver, server.Config{
 		Limits: c.Limits, ReceiveBuffer: receiveBuffer,
-		Control: k.prepareSocket, Admit: l.admit, OnCapacity: l.capacityChanged,
+		Control: k.prepareSocket, Admit: l.admit, Recheck: l.recheck, OnCapacity: l.capacityChanged,
 	})
 	return l
 }
@@ -63,6 +67,17 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Dur
 		return addr, server.Deny
 	}
 	return want.Datapath.PodOf(key), l.admitPod(key)
+}
+
+// recheck probes the pod behind an alias.
+func (l *listener) recheck(peer netip.AddrPort, done func(allowed bool)) {
+	if d := l.want.Load().Datapath; d != nil {
+		if key, ok := d.ClientOf(peer.Addr()); ok {
+			l.recheckPod(key, done)
+			return
+		}
+	}
+	done(false)
 }
 
 func (l *listener) capacityChanged(client netip.Addr) {

@@ -42,7 +42,9 @@ type Config struct {
 	// Limits bound the listener's connections.
 	Limits server.Limits
 	// Admit decides about a query on a pod's TCP connection. It may block.
-	Admit    func(datapath.Key) server.Access
+	Admit func(datapath.Key) server.Access
+	// Recheck provides [resolver.Request.Recheck] after Admit has returned CacheOnly.
+	Recheck  func(key datapath.Key, done func(allowed bool))
 	Watchdog Watchdog
 	// Warn sets or clears a warning for the operator. It is called concurrently.
 	Warn func(set bool, kind finding.Kind, text string)
