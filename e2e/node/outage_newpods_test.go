@@ -23,15 +23,15 @@ type resolvingPod struct {
 }
 
 // expectLookups resolves names with glibc over UDP and TCP, and with musl. want maps them to their results.
-func (n *node) expectLookups(pod resolvingPod, server netip.AddrPort, want map[string]string, options ...string) {
+func (n *node) expectLookups(pod resolvingPod, server netip.AddrPort, want map[string]string) {
 	n.t.Helper()
 	for _, client := range []struct {
 		libc    testbed.Libc
 		options []string
 	}{
-		{testbed.Glibc, options},
-		{testbed.Glibc, append([]string{"use-vc"}, options...)},
-		{testbed.Musl, options},
+		{testbed.Glibc, nil},
+		{testbed.Glibc, []string{"use-vc"}},
+		{testbed.Musl, nil},
 	} {
 		resolvConf := testbed.ResolvConf(server.Addr(), pod.namespace, client.options...)
 		resolvConf = strings.Replace(resolvConf, "\n", " "+pod.nodeDomains+"\n", 1)
@@ -225,4 +225,35 @@ func TestUnprobedMissAfterRecovery(t *testing.T) {
 	await(t, "an answer over TCP", func() bool {
 		return n.answers(pod.Namespace, "tcp", clusterIP4, "tcp.uncached.example.com.")
 	})
+}
+
+// TestRestartWithoutEndpoints checks that a daemon which starts in an outage serves ClusterIP Services,
+// but stays unready, so that a rollout stops. A working fallback does not make it ready.
+func TestRestartWithoutEndpoints(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	pod := resolvingPod{n.pod, "default", "node.example"}
+	settings := append(intercepting(n), fmt.Sprintf("upstreams: [{servers: [service, %v]}]", n.external.IP4))
+	old := n.start("old", settings...)
+	n.setEndpoints()
+	old.stop()
+	if got := n.getaddrinfo(testbed.Musl, n.pod.Namespace, clusterIP4, "cart", "timeout:1"); got != "EAI_AGAIN" {
+		t.Errorf("without dnsguard: cart = %s, want EAI_AGAIN", got)
+	}
+
+	d := n.launch("new", settings...)
+	defer d.stop()
+	d.awaitTotalOutage()
+	services := map[string]string{"cart": "10.96.7.5", "db.pay": "10.96.7.6", "db.pay.svc.cluster.local": "10.96.7.6"}
+	for _, server := range n.servers() {
+		await(t, "an answer from the watch", func() bool { return n.answers(n.pod.Namespace, "tcp", server, cartService) })
+		n.expectLookups(pod, server, services)
+	}
+	if body := d.get("/readyz"); strings.HasPrefix(body, "ok") || !strings.Contains(body, "first response") {
+		t.Errorf("/readyz: %s", body)
+	}
+
+	n.setEndpoints(n.dns...)
+	d.awaitReady()
+	n.expectLookups(pod, clusterIP4, map[string]string{"api.example.com": "192.0.2.2"})
 }

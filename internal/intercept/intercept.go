@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/netip"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -89,13 +91,14 @@ type Interceptor struct {
 	progress atomic.Pointer[time.Time]
 
 	// Owned by Run.
-	lock        io.Closer    // the node lock; nil until it is acquired
-	stopped     chan error   // the result of the datapath's Serve
-	reported    finding.Kind // why queries are not intercepted
-	attached    bool         // the datapath has been attached to all veths once
-	capsDropped bool         // the datapath can no longer be loaded
-	loadErr     error        // why no datapath is loaded; errRestart ends Run
-	nextLoad    time.Time    // the earliest retry after a failed load
+	lock           io.Closer    // the node lock; nil until it is acquired
+	stopped        chan error   // the result of the datapath's Serve
+	reported       finding.Kind // why queries are not intercepted
+	attached       bool         // the datapath has been attached to all veths once
+	sawNoEndpoints bool         // Settings.NoEndpoints has been set
+	capsDropped    bool         // the datapath can no longer be loaded
+	loadErr        error        // why no datapath is loaded; errRestart ends Run
+	nextLoad       time.Time    // the earliest retry after a failed load
 }
 
 // New returns an Interceptor that does nothing until it runs and has settings.
@@ -191,6 +194,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		status.DatapathErr = i.loadErr
 		return status
 	}
+	i.sawNoEndpoints = i.sawNoEndpoints || s.NoEndpoints
 	status.State, status.Reason = i.nextState(s, h)
 	i.watchdog.hasDatapath.Store(h != nil)
 	i.watchdog.outage.Store(status.State.kubeDNSFails())
@@ -210,7 +214,10 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 	}
 	i.node.steer(s, status.State.Active())
 	if status.State.Active() && i.watchdog.currentMode() != modeServing {
-		status.State, status.Reason = Slow, errSlow
+		status.State = Slow
+		if !errors.Is(status.Reason, errNoResponse) { // a pause must not make the daemon ready
+			status.Reason = errSlow
+		}
 		// Without queries, nothing else would reveal that kube-dns has failed.
 		i.health.SuspectService()
 		i.health.SuspectUnsynced()
@@ -222,6 +229,7 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 // nextState returns what should happen to the node's queries, and the [Status.Reason] for it. The first
 // case that applies decides. h is nil without a datapath.
 func (i *Interceptor) nextState(s *Settings, h *handler) (State, error) {
+	knownOutage := i.knownOutage(s) // first, or a recovery between the two readings would yield Waiting
 	switch upstream := i.health.State(); {
 	case s.Observe && s.Waiting == nil:
 		if s.Off == nil && upstream == health.Starting && i.health.StateFor(s.Rules.ClusterIPs[0]).Down() {
@@ -239,6 +247,8 @@ func (i *Interceptor) nextState(s *Settings, h *handler) (State, error) {
 		return Off, s.Standby
 	case s.Waiting != nil:
 		return Waiting, s.Waiting
+	case upstream == health.Starting && knownOutage:
+		return Outage, errNoResponse
 	case upstream == health.Starting:
 		return Waiting, errNoResponse
 	case upstream == health.CutOff:
@@ -249,6 +259,24 @@ func (i *Interceptor) nextState(s *Settings, h *handler) (State, error) {
 		return Unsynced, nil
 	default:
 		return Serving, nil
+	}
+}
+
+// knownOutage reports whether kube-dns is down for everyone. If it has never responded, lost probes do
+// not show that: the node may be cut off, or the configuration wrong.
+func (i *Interceptor) knownOutage(s *Settings) bool {
+	mayRespond := func(clusterIP netip.Addr) bool { return i.health.StateFor(clusterIP) != health.Outage }
+	switch {
+	case s.Dataplane != nil: // it serves only pods that have been probed
+		return false
+	case slices.ContainsFunc(s.Rules.ClusterIPs, mayRespond):
+		return false
+	case s.CheckAccess:
+		// The outage continues if the watch fails, or a crashing pod is briefly an endpoint. Pods'
+		// probes reveal its end even if the node is cut off.
+		return i.sawNoEndpoints
+	default:
+		return s.NoEndpoints
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
@@ -27,4 +28,58 @@ func TestHoursWithoutEndpoints(t *testing.T) {
 			sleep(time.Hour)
 		}
 	})
+}
+
+const notReady = "intercept-waiting: waiting for the first response"
+
+func withoutEndpoints(f *fake) {
+	f.network = down
+	f.settings.NoEndpoints = true
+}
+
+func TestStartWithoutEndpoints(t *testing.T) {
+	run(t, func(f *fake) {
+		sleep(checkTime)
+		f.expectState(Outage, notReady)
+		f.expect(podA, cachedOnly, 0)
+
+		f.locked(func() { f.delay = time.Minute })
+		sleep(time.Second)
+		f.expectState(Slow, notReady)
+		f.locked(func() { f.delay = 0 })
+
+		f.update(func(s *Settings) { s.NoEndpoints = false }) // the watch fails
+		sleep(6 * time.Hour)
+		f.expectState(Outage, notReady)
+		f.expect(podA, cachedOnly, 0)
+
+		f.setHealth(healthy, health.Healthy)
+		f.expectState(Serving, "")
+	}, withoutEndpoints)
+}
+
+// A node that cannot reach kube-dns must stop intercepting when that recovers.
+func TestStartWithoutEndpointsWhileCutOff(t *testing.T) {
+	for _, checkAccess := range []bool{true, false} {
+		run(t, func(f *fake) {
+			sleep(checkTime)
+			f.expectState(Outage, notReady)
+			<-f.send(podA, false)
+
+			f.setNetwork(dropFrom(nodeIP))
+			f.update(func(s *Settings) { s.NoEndpoints = false })
+			sleep(3 * time.Second)
+			for range 60 {
+				f.expectState(Waiting, notReady)
+				sleep(time.Second)
+			}
+		}, withoutEndpoints, func(f *fake) { f.settings.CheckAccess = checkAccess })
+	}
+}
+
+func TestStartWithSilentEndpoints(t *testing.T) {
+	run(t, func(f *fake) {
+		sleep(time.Minute)
+		f.expectState(Waiting, notReady)
+	}, func(f *fake) { f.network = down })
 }

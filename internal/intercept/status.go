@@ -62,6 +62,8 @@ func (s *Status) finding() (finding.Kind, error) {
 	switch {
 	case why == nil:
 		return finding.Kind{}, nil
+	case errors.Is(why, errNoResponse): // also in an Outage, so that a rollout does not empty more caches
+		return finding.InterceptWaiting, why
 	case s.State == Observing && s.DatapathErr == nil:
 		return finding.CouldNotCache, fmt.Errorf("dnsguard is observing, but could not cache on this node: %w", why)
 	case s.State == Off:
