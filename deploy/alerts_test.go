@@ -25,11 +25,13 @@ func (s signals) with(others ...signals) signals {
 }
 
 const (
-	servfails  = `responses_total{source="upstream",rcode="SERVFAIL"}`
-	bypassed   = `responses_total{source="bypass",rcode="NOERROR"}`
-	unanswered = `unanswered_queries_total{}`
-	upstreamUp = `upstream_up{upstream="10.96.0.10:53",transport="udp"}`
-	fast       = `query_duration_seconds_bucket{le="0.5"}`
+	servfails      = `responses_total{source="upstream",rcode="SERVFAIL"}`
+	bypassed       = `responses_total{source="bypass",rcode="NOERROR"}`
+	unanswered     = `unanswered_queries_total{}`
+	upstreamUp     = `upstream_up{upstream="10.96.0.10:53",transport="udp"}`
+	stale          = `responses_total{source="stale",rcode="NOERROR"}`
+	serviceFailing = `dns_service_failing{}`
+	fast           = `query_duration_seconds_bucket{le="0.5"}`
 )
 
 func state(name string) string { return fmt.Sprintf(`intercept_state_info{state=%q}`, name) }
@@ -60,26 +62,40 @@ var healthy = workloads(4, 4, 0.05).with(signals{
 type fault struct {
 	name  string
 	alert string // on one node
-	cause string // of a warning
+	cause string // of a warning, or the beginning of a page's description
 	signals
 }
 
 const nodeFailures, clusterFailures = "DNSGuardNodeFailures", "DNSGuardClusterFailures"
 
+const (
+	unavailable   = "kube-dns is unavailable. "
+	notSynced     = "CoreDNS has not synced with the API server, and fails cluster names. "
+	livingOnStale = "Clients are living on stale answers: do not restart dnsguard. "
+)
+
+// Outages in which no failed query is counted.
+var (
+	noFailures     = workloads(4, 4, 0)
+	hiddenOutage   = noFailures.with(signals{state("outage"): 1, serviceFailing: 1, upstreamUp: 0, stale: 50})
+	hiddenUnsynced = noFailures.with(signals{state("unsynced"): 1, serviceFailing: 1, stale: 50})
+)
+
 var faults = []fault{
-	{"CoreDNS is down", nodeFailures, "", workloads(1, 1, 30).with(signals{
-		state("outage"): 1, upstreamUp: 0, `responses_total{source="stale",rcode="NOERROR"}`: 50,
+	{"CoreDNS is down", nodeFailures, unavailable + livingOnStale, workloads(1, 1, 30).with(signals{
+		state("outage"): 1, upstreamUp: 0, stale: 50,
 		`intercept_bypassed_total{reason="upstream_unusable"}`: 10,
 	})},
 	{"CoreDNS is down in observe mode", nodeFailures, "", signals{state("observing"): 1, upstreamUp: 0, unanswered: 30.2, servfails: 0}},
 	{"the forwarder is dead", nodeFailures, "", workloads(4, 3, 20).with(signals{fast: 100})},
+	{"stale answers hide an outage", nodeFailures, unavailable + livingOnStale, hiddenOutage},
 
 	{"one name fails", "DNSGuardClientFailures", "failed queries", workloads(4, 1, 2).with(signals{`upstream_failures_total{upstream="a",reason="rcode"}`: 8})},
-	{"a health check fails", "DNSGuardUpstreamFailing", "failed health checks", signals{upstreamUp: 0, bypassed: 100}},
+	{"a health check fails", "DNSGuardUpstreamFailing", "failed health checks", signals{upstreamUp: 0, serviceFailing: 1, bypassed: 100}},
 	{"upstream queries time out", "DNSGuardUpstreamFailing", "failed queries", signals{`upstream_failures_total{upstream="a",reason="timeout"}`: 5}},
 	{"one DNS pod returns errors", "DNSGuardUpstreamFailing", "failed queries", signals{`upstream_failures_total{upstream="a",reason="rcode"}`: 5, "upstream_successful_retries_total{}": 5}},
 	{"responses are slow", "DNSGuardUpstreamFailing", "slow responses", signals{fast: 100}},
-	{"answers are stale", "DNSGuardUpstreamFailing", "stale answers", signals{`responses_total{source="stale",rcode="NOERROR"}`: 10}},
+	{"answers are stale", "DNSGuardUpstreamFailing", "stale answers", signals{stale: 10}},
 	{"responses are spoofed", "DNSGuardUpstreamFailing", "mismatched responses", signals{"upstream_mismatched_responses_total{}": 1}},
 	{"misses are reinjected", "DNSGuardUpstreamFailing", "reinjected queries", signals{`intercept_bypassed_total{reason="upstream_unusable"}`: 9}},
 	{"load is shed", "DNSGuardOverload", "limit reached", signals{"shed_total{}": 1}},
@@ -282,7 +298,7 @@ func TestPages(t *testing.T) {
 					cluster := scenario(name+", all nodes", nodes, deadline)
 					if length == lasting {
 						cluster = withText(scenario(name+", all nodes", nodes, deadline, named(clusterFailures)),
-							alertRule(t, clusterFailures), map[string]string{}, "DNS is failing on 3 nodes.", "Most failures: n0, n1, n2.")
+							alertRule(t, clusterFailures), map[string]string{}, "DNS is failing on 3 nodes.", f.cause+"Most affected: n0, n1, n2.")
 					}
 					tests = append(tests, cluster)
 					for _, g := range nodes {
@@ -299,22 +315,29 @@ func TestPages(t *testing.T) {
 	}
 }
 
+// steady expects one page, without a break from deadline to the end of the first target's fault. It must
+// end within 4 minutes of the last recovery.
+func steady(name string, deadline time.Duration, alert string, targets ...scrapedPod) object {
+	const firing = `group by (alertname, node) (ALERTS{alertstate="firing"})`
+	test := scenario(name, targets, deadline, alert)
+	checks := test["promql_expr_test"].([]object)
+	for at := deadline; at < targets[0].delay+targets[0].length; at += 30 * time.Second {
+		checks = append(checks, expect(firing, onset+at, []string{alert}))
+	}
+	var recovery time.Duration
+	for _, g := range targets {
+		recovery = max(recovery, g.delay+g.length)
+	}
+	test["promql_expr_test"] = append(checks, expect(firing, onset+recovery+4*time.Minute, nil))
+	return test
+}
+
 // A page neither waits nor resolves because of a short event, on its own node or another.
 func TestPagesAreSteady(t *testing.T) {
 	t.Parallel()
 	const interval, page = 30 * time.Second, 4 * time.Minute
 	node := func(name string, delay, length time.Duration) scrapedPod {
 		return scrapedPod{node: name, interval: interval, phase: step, delay: delay, length: length, fault: faults[1].signals}
-	}
-	// steady expects one page, without a break from deadline to the end of the first target's fault.
-	steady := func(name string, deadline time.Duration, alert string, targets ...scrapedPod) object {
-		test := scenario(name, targets, deadline, alert)
-		checks := test["promql_expr_test"].([]object)
-		for at := deadline; at < targets[0].delay+targets[0].length; at += interval {
-			checks = append(checks, expect(`group by (alertname, node) (ALERTS{alertstate="firing"})`, onset+at, []string{alert}))
-		}
-		test["promql_expr_test"] = checks
-		return test
 	}
 	broken := node("a", 0, lasting)
 	missing, pausing := broken, broken
@@ -339,6 +362,62 @@ func TestPagesAreSteady(t *testing.T) {
 		scenario("nodes fail briefly in turn", inTurn, page),
 		scenario("a second node breaks after the page", []scrapedPod{broken, node("b", 5*time.Minute, 5*time.Minute)},
 			5*time.Minute+page, onNode("a"), named(clusterFailures)),
+	)
+}
+
+// An outage is one page, in time and without a break, even if no failed query is counted.
+func TestHiddenOutages(t *testing.T) {
+	t.Parallel()
+	const interval, page = 30 * time.Second, 4 * time.Minute
+	cluster := named(clusterFailures)
+	// only returns a node whose daemon takes 30 s to detect the fault, and is then scraped as late as possible.
+	only := func(s signals) []scrapedPod {
+		return []scrapedPod{{node: "a", interval: interval, phase: step, delay: interval, length: lasting, fault: s}}
+	}
+	described := func(name string, s signals, description string) object {
+		return withText(steady(name, page, onNode("a"), only(s)...), alertRule(t, nodeFailures),
+			map[string]string{"node": "a", "instance": "a:9453"},
+			"DNS is failing on a.", description+"Names that are not cached may fail.")
+	}
+	// restarted replaces the pod of that node some time after onset, and no pod is scraped for gap.
+	restarted := func(before, after signals, at, gap time.Duration) []scrapedPod {
+		old := only(before)[0]
+		old.until = (onset + at).Truncate(interval)
+		next := only(noFailures.with(after, signals{"ready{}": 0}))[0]
+		next.pod = "next"
+		next.from = old.until + gap
+		return []scrapedPod{old, next}
+	}
+	waiting := signals{state("waiting"): 1, upstreamUp: 0}
+	late := only(hiddenOutage)[0]
+	late.node = "b"
+	late.delay += 90 * time.Second
+
+	promtoolEach(t,
+		described("CoreDNS is down", hiddenOutage, unavailable+livingOnStale),
+		described("CoreDNS is unsynced", hiddenUnsynced, notSynced+livingOnStale),
+		described("an eBPF dataplane rejects queries at the socket", hiddenOutage.with(signals{stale: 0}), unavailable),
+		described("the cache is off", noFailures.with(signals{state("off"): 1, serviceFailing: 1}), unavailable),
+		steady("the fallback works", page, onNode("a"),
+			only(hiddenOutage.with(signals{`upstream_up{upstream="192.0.2.53:53",transport="udp"}`: 1}))...),
+		steady("two hours without the API server", page, cluster,
+			fleet(hiddenUnsynced.with(signals{"snapshot_age_seconds{}": 100}), time.Minute, 2*time.Hour)...),
+		steady("scraped every 15s", page, cluster, fleet(hiddenOutage, 15*time.Second, lasting)...),
+		steady("the second node detects it later", page, cluster, append(only(hiddenOutage), late)...),
+		scenario("CoreDNS is unsynced for 2 minutes", fleet(hiddenUnsynced, time.Minute, 2*time.Minute), page),
+
+		steady("a restart before the page", page, onNode("a"), restarted(hiddenOutage, waiting, 2*time.Minute, 0)...),
+		steady("a restart after the page", page, onNode("a"),
+			restarted(hiddenOutage, waiting, 5*time.Minute, time.Minute)...),
+		steady("a restart while CoreDNS is unsynced", page, onNode("a"),
+			restarted(hiddenUnsynced, signals{state("waiting"): 1}, 5*time.Minute, time.Minute)...),
+		steady("a restart with the cache off", page, onNode("a"),
+			restarted(hiddenOutage, signals{state("off"): 1, upstreamUp: 0}, 5*time.Minute, time.Minute)...),
+		scenario("a restart on a node that cannot reach kube-dns", restarted(nil, waiting, time.Minute, 0),
+			lasting, named("DNSGuardDown")),
+		scenario("pods are answered after the restart",
+			restarted(hiddenOutage, waiting.with(signals{bypassed: 100}), 2*time.Minute, 0),
+			lasting, named("DNSGuardDown")),
 	)
 }
 
@@ -428,7 +507,7 @@ func TestAlertScenarios(t *testing.T) {
 	promtoolEach(t,
 		withText(scenario("one broken node among healthy ones", append(one(outage), node("b", nil, 0), node("c", nil, 0)), page, onNode("a")),
 			alertRule(t, nodeFailures), map[string]string{"node": "a", "instance": "a:9453"},
-			"DNS is failing on a.", "30.0 queries per second get an error or no response."),
+			"DNS is failing on a.", unavailable+livingOnStale+"30.0 queries per second get an error or no response."),
 		scenario("one node recovers last", append(one(outage), node("b", outage, 4*time.Minute)), page, named(clusterFailures)),
 		scenario("a quiet node sees only failed health checks in an outage",
 			append(fleet(outage, interval, lasting), node("quiet", signals{upstreamUp: 0, servfails: 0}, lasting)), page, named(clusterFailures)),

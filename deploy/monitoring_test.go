@@ -390,8 +390,8 @@ func promtool(t *testing.T, tests ...object) {
 // unanswered queries are counted in batches, so the counter does not grow every second.
 var incidents = map[string][]string{
 	"healthy":             nil,
-	"coredns-outage":      {nodeFailures, "DNSGuardUpstreamFailing"}, // stale answers hide the first 20 s from clients
-	"firewall-drops-ipv4": {"DNSGuardUpstreamFailing"},               // IPv6 still works
+	"coredns-outage":      {nodeFailures},              // stale answers hide the first 20 s from clients
+	"firewall-drops-ipv4": {"DNSGuardUpstreamFailing"}, // IPv6 still works
 }
 
 func TestIncidents(t *testing.T) {

@@ -36,31 +36,51 @@ groups:
             rate(dnsguard_workload_responses_total{rcode!~"NOERROR|NXDOMAIN"}[150s]) > 0
             or rate(dnsguard_workload_unanswered_queries_total[150s]) > 0
           ) > 0.01 * sum by (instance, namespace, workload) (rate(dnsguard_workload_queries_total[150s]))
-      # Nodes whose clients see failures, with evidence that the cause is not one workload or name:
-      # most workloads fail (at least three), or kube-dns answers neither the node nor its pods.
+      # Nodes on which kube-dns is down or unsynced. Failed queries do not show that: stale answers hide it,
+      # and beside an eBPF dataplane they are not counted. A restarted daemon may be unable to tell, so its
+      # node stays until it can. Where queries are bypassed, answers to pods show that only the node is cut off.
+      - record: instance:dnsguard_outage:present
+        expr: |-
+          group by (instance) (
+            dnsguard_intercept_state_info{state=~"outage|unsynced"}
+            or (
+              dnsguard_dns_service_failing == 1
+              or last_over_time(instance:dnsguard_outage:present[2m]) and on (instance) (
+                dnsguard_intercept_state_info{state="waiting"} or max by (instance) (dnsguard_upstream_up) == 0
+              )
+            ) unless on (instance) (
+              dnsguard_intercept_state_info{state="node_cut_off"}
+              or irate(dnsguard_responses_total{source="bypass",rcode="NOERROR"}[150s]) > 0
+            )
+          )
+      # Those nodes, and nodes whose clients see failures, with evidence that the cause is not one workload
+      # or name: most workloads fail (at least three), or kube-dns answers neither the node nor its pods.
+      # The value is the rate of failures, which can be 0.
       - record: instance:dnsguard_failing:irate
         expr: |-
           (
-            instance:dnsguard_failures:irate > 1
+            instance:dnsguard_failures:irate and instance:dnsguard_outage:present
+            or 0 * instance:dnsguard_outage:present
+            or instance:dnsguard_failures:irate > 1
             and on (instance) (count by (instance) (workload:dnsguard_failures:rate) >= 3)
               > 0.5 * count by (instance) (rate(dnsguard_workload_queries_total[150s]) > 0)
             or instance:dnsguard_failures:irate > 0.1
             and on (instance) (
-              dnsguard_intercept_state_info{state="outage"}
-              or (
-                max by (instance) (dnsguard_upstream_up) == 0
-                unless on (instance) dnsguard_intercept_state_info{state="node_cut_off"}
-                unless sum by (instance) (irate(dnsguard_responses_total{source="bypass",rcode=~"NOERROR|NXDOMAIN"}[150s]))
-                  > instance:dnsguard_failures:irate
-              )
+              max by (instance) (dnsguard_upstream_up) == 0
+              unless on (instance) dnsguard_intercept_state_info{state="node_cut_off"}
+              unless sum by (instance) (irate(dnsguard_responses_total{source="bypass",rcode=~"NOERROR|NXDOMAIN"}[150s]))
+                > instance:dnsguard_failures:irate
             )
           ) * on (instance) group_left (node) instance:dnsguard_node:info
       # Nodes that fail now, and did in seven evaluations of the last 5 minutes: a failure of 2 minutes
       # shows in up to six. Unlike "for", the count survives a missed scrape or a pause. A node stays
       # until it has not failed for 2 minutes, after which one more failure cannot make seven.
+      # An outage needs only six in 4 minutes, which leaves the daemon 30 s to detect it: unlike a rate,
+      # its state does not extend into the next scrape interval.
       - record: instance:dnsguard_failing:lasting
         expr: |-
           instance:dnsguard_failing:irate and count_over_time(instance:dnsguard_failing:irate[5m]) >= 7
+          or instance:dnsguard_failing:irate and on (instance) count_over_time(instance:dnsguard_outage:present[4m]) >= 6
           or last_over_time(instance:dnsguard_failing:irate[2m]) and instance:dnsguard_failing:lasting
       # An incident that has lasted on two nodes stays the cluster's until its last node recovers. Nodes
       # are scraped at different times, so the first page also counts those that are up to 90 s behind.
@@ -71,16 +91,33 @@ groups:
           and on () (
             count(instance:dnsguard_failing:lasting) > 1
             or ALERTS{alertname="DNSGuardClusterFailures"}
-            or count(instance:dnsguard_failing:irate and count_over_time(instance:dnsguard_failing:irate[5m]) >= 4) > 1
-              unless on () ALERTS{alertname="DNSGuardNodeFailures"}
+            or count(instance:dnsguard_failing:irate and on (instance) (
+              count_over_time(instance:dnsguard_failing:irate[5m]) >= 4
+              or count_over_time(instance:dnsguard_outage:present[4m]) >= 3
+            )) > 1 unless on () ALERTS{alertname="DNSGuardNodeFailures"}
           )
         labels: {severity: critical}
         annotations:
           summary: 'DNS is failing on {{ printf "%.0f" $value }} node{{ if gt $value 1.0 }}s{{ end }}.'
-          description: >-
-            Most failures:
+          description: &impact >-
+            {{- $failing := "instance:dnsguard_failing:lasting and on (instance) " }}
+            {{- if print $failing "dnsguard_intercept_state_info{state='unsynced'}" | query -}}
+            CoreDNS has not synced with the API server, and fails cluster names.
+            {{ else if print $failing "instance:dnsguard_outage:present" | query -}}
+            kube-dns is unavailable.
+            {{ end }}
+            {{- if print $failing "rate(dnsguard_responses_total{source='stale'}[5m]) > 0" | query -}}
+            Clients are living on stale answers: do not restart dnsguard.
+            {{ end }}
+            {{- if not $labels.instance -}}
+            Most affected:
             {{- range $i, $s := query "topk(3, last_over_time(instance:dnsguard_failing:irate[2m]))" | sortByLabel "node" }}{{ if $i }},{{ end }}
             {{ or $s.Labels.node $s.Labels.instance }}{{ end }}.
+            {{- else if gt $value 0.0 -}}
+            {{ printf "%.1f" $value }} queries per second get an error or no response.
+            {{- else -}}
+            Names that are not cached may fail.
+            {{- end }}
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardclusterfailures
       - alert: DNSGuardNodeFailures
         expr: |-
@@ -89,7 +126,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "DNS is failing on {{ or $labels.node $labels.instance }}."
-          description: '{{ printf "%.1f" $value }} queries per second get an error or no response.'
+          description: *impact
           runbook_url: https://github.com/dnsguard/dnsguard/blob/main/docs/runbook.md#dnsguardnodefailures
   # Each warning is one alert for the cluster. Its causes are recorded per node, and must last on the
   # same node: in a large cluster, some node is always starting or briefly overloaded.

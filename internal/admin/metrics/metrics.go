@@ -111,6 +111,8 @@ var (
 	descUpMismatch = desc("upstream_mismatched_responses_total", "Responses that were malformed or had the wrong ID or question.", "upstream")
 	descUpRescued  = desc("upstream_successful_retries_total", "Queries that were answered by a retry.")
 
+	descServiceFailing = desc("dns_service_failing", "1 if the DNS Service has stopped responding, or is unsynced.")
+
 	descInterceptState = desc("intercept_state_info", "The state of interception; always 1.", "state")
 	descActive         = desc("intercept_active", "1 if pods' queries to the address are intercepted.", "address")
 	descClients        = desc("intercept_clients", "Pairs of client and server address, by the result of their access probes.", "verdict")
@@ -151,6 +153,8 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	collectResolver(ch, now.Resolver.Stats(), sockets, &kernel)
 	collectCache(ch, now.Cache.Stats())
 	collectUpstream(ch, now.Forwarder.Stats(), paths)
+	service := now.Health.State()
+	gauge(ch, descServiceFailing, boolean(service == health.Outage || service == health.Unsynced))
 	if now.Guard != nil {
 		collectGuard(ch, now)
 	}

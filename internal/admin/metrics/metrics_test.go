@@ -35,6 +35,7 @@ func TestHandler(t *testing.T) {
 				`dnsguard_query_duration_seconds_bucket{le="0.1"} 2`,
 				`dnsguard_config_last_reload_successful 1`,
 				`dnsguard_ready 0`,
+				`dnsguard_dns_service_failing 0`,
 				`dnsguard_guard_state_info`,
 				`go_goroutines`,
 			},
