@@ -229,3 +229,24 @@ func TestDataplaneUnseenReplies(t *testing.T) {
 		})
 	}
 }
+
+// Beside an eBPF dataplane no query need reveal an outage: dnsguard sees none if they are rejected at the
+// socket, or if the cache is off. The alerts depend on this metric instead.
+func TestDataplaneReportsOutage(t *testing.T) {
+	t.Parallel()
+	for name, setting := range map[string]string{"caching": besideDataplane, "off": "intercept: {ebpfDataplane: false}"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n, _ := newDataplaneNode(t, ciliumWith(testbed.AtSocket, testbed.Native))
+			d := n.startCache(setting)
+			awaitMetric := func(line string) {
+				t.Helper()
+				await(t, line, func() bool { return strings.Contains(d.get("/metrics"), "\n"+line) })
+			}
+			n.setEndpoints()
+			awaitMetric("dnsguard_dns_service_failing 1")
+			n.setEndpoints(n.dns...)
+			awaitMetric("dnsguard_dns_service_failing 0")
+		})
+	}
+}

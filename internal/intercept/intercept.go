@@ -206,8 +206,10 @@ func (i *Interceptor) reconcile(s *Settings) Status {
 		h.access.Update(s.Access) // second, so that new leases come from the new kind of probe
 		h.access.SetNoEndpoints(s.NoEndpoints)
 	}
-	if s.NoEndpoints && status.State.Active() {
-		i.health.SuspectService() // a new pod's first lookup would fail before it had revealed the outage
+	if s.NoEndpoints {
+		// A new pod's first lookup would fail before it had revealed the outage. Beside an eBPF
+		// dataplane no query may ever reveal it, and no alert would fire.
+		i.health.SuspectService()
 	}
 	if status.State == CutOff {
 		i.resolver.ReinjectPending()
