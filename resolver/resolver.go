@@ -166,8 +166,8 @@ func (r *Resolver) Use(s Settings) error {
 // synced with the API server. Stale answers do not age meanwhile (see [cache.Cache.SetOutage]), and
 // failed search steps are denied from the last known Services.
 func (r *Resolver) SetOutage(outage bool) {
+	r.cache.SetOutage(outage, r.cache.Now()) // first, so that failed steps stay denied until their failures end
 	r.outage.Store(outage)
-	r.cache.SetOutage(outage, r.cache.Now())
 }
 
 // Invalidate removes the matching names (lowercased, wire form) and their aliases from the cache and

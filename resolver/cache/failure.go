@@ -64,7 +64,7 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 		if f.Stale == 0 {
 			last = c.lastError(old, now)
 		}
-		switch active, recurs := now < e.expires(), e.scope()&f.Scope != 0; {
+		switch active, recurs := c.isActive(old, now), e.scope()&f.Scope != 0; {
 		case active && (e.scope().Contains(f.Scope) || !recurs && f.Unconfirmed):
 			return
 		case active:
@@ -140,8 +140,13 @@ func (c *Cache) lastError(failure *item, now time.Duration) lastError {
 }
 
 func (c *Cache) activeFailure(key []byte, now time.Duration) *item {
-	if it := c.segments.failure(key); it != nil && now < it.entry().expires() {
+	if it := c.segments.failure(key); it != nil && c.isActive(it, now) {
 		return it
 	}
 	return nil
+}
+
+// isActive reports whether a failure has neither expired nor been followed by the end of an outage.
+func (c *Cache) isActive(failure *item, now time.Duration) bool {
+	return now < failure.entry().expires() && !c.outages.recoveredSince(failure.earlierOutages)
 }

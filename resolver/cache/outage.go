@@ -16,9 +16,15 @@ func (c *outageClock) elapsed(now time.Duration) time.Duration {
 	return c.before + max(0, now-c.started) // the caller may have read now before the start
 }
 
+// recoveredSince reports whether an outage has ended since the clock showed reading, and no other has begun.
+func (c *outageClock) recoveredSince(reading time.Duration) bool {
+	return !c.running && c.before > reading
+}
+
 // SetOutage says whether the upstream is in an outage from now on. Stale answers do not age meanwhile:
 // their stale window grows by the length of each outage, up to [TTLPolicy.OutageStale]. One whose
-// window has already ended does not return, and fresh answers expire as usual.
+// window has already ended does not return, and fresh answers expire as usual. Cached failures
+// end with the outage.
 func (c *Cache) SetOutage(outage bool, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

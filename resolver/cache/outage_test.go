@@ -71,3 +71,30 @@ func TestStaleWindowInOutages(t *testing.T) {
 		}
 	}
 }
+
+func TestFailuresEndWithOutage(t *testing.T) {
+	c := newCache(t, MinSize)
+	key := keyA(numbered(1))
+	fail := func(now time.Duration) { c.PutFailure(key, Failure{Scope: 1}, now) }
+	down := func(now time.Duration) { c.SetOutage(true, now) }
+	up := func(now time.Duration) { c.SetOutage(false, now) }
+	var now time.Duration
+	for _, step := range []struct {
+		event string
+		apply func(now time.Duration)
+		want  Kind
+	}{
+		{"the outage begins", down, Miss},
+		{"the name fails", fail, Failed},
+		{"the outage continues", down, Failed},
+		{"the outage ends", up, Miss},
+		{"the name fails again", fail, Failed},
+		{"the upstream stays healthy", up, Failed},
+	} {
+		now += firstBackoff / 10
+		step.apply(now)
+		if _, got := c.Lookup(key, now); got != step.want {
+			t.Errorf("after %s: got %v, want %v", step.event, got, step.want)
+		}
+	}
+}
