@@ -63,8 +63,9 @@ type Datapath struct {
 	links    links
 	steering steering
 
-	probes evictingMap[programProbeKey, programProbe]
-	early  earlyTable
+	probes    evictingMap[programProbeKey, programProbe]
+	throttles evictingMap[uint32, programThrottle]
+	early     earlyTable
 
 	// Each socket has its own mark, which tells the programs what to do with its frames. See enum mark
 	// in bpf/datapath.c.
@@ -126,6 +127,7 @@ func (d *Datapath) load() error {
 	}
 	d.answers.init(d.objects.Answers, used)
 	d.probes.entries = d.objects.Probes
+	d.throttles.entries = d.objects.Throttles
 	d.early.queries.entries = d.objects.EarlyQueries
 	if d.early.states, err = mmapArray[atomic.Uint64](d, d.objects.EarlyStates); err != nil {
 		return err

@@ -236,6 +236,11 @@ type programReturnPath struct {
 	Macs   [2]programMac
 }
 
+type programThrottle struct {
+	_     structs.HostLayout
+	Until uint64
+}
+
 type programTotals struct {
 	_        structs.HostLayout
 	Outcomes [17]uint64
@@ -288,6 +293,7 @@ const (
 	programMapProbes            = "probes"
 	programMapReturnPaths       = "return_paths"
 	programMapServers           = "servers"
+	programMapThrottles         = "throttles"
 	programMapVeths             = "veths"
 	programProgDnsguardEgress   = "dnsguard_egress"
 	programProgDnsguardEntry    = "dnsguard_entry"
@@ -381,6 +387,7 @@ type programMapSpecs struct {
 	Probes       *ebpf.MapSpec `ebpf:"probes"`
 	ReturnPaths  *ebpf.MapSpec `ebpf:"return_paths"`
 	Servers      *ebpf.MapSpec `ebpf:"servers"`
+	Throttles    *ebpf.MapSpec `ebpf:"throttles"`
 	Veths        *ebpf.MapSpec `ebpf:"veths"`
 }
 
@@ -442,6 +449,7 @@ type programMaps struct {
 	Probes       *ebpf.Map `ebpf:"probes"`
 	ReturnPaths  *ebpf.Map `ebpf:"return_paths"`
 	Servers      *ebpf.Map `ebpf:"servers"`
+	Throttles    *ebpf.Map `ebpf:"throttles"`
 	Veths        *ebpf.Map `ebpf:"veths"`
 }
 
@@ -466,6 +474,7 @@ func (m *programMaps) Close() error {
 		m.Probes,
 		m.ReturnPaths,
 		m.Servers,
+		m.Throttles,
 		m.Veths,
 	)
 }

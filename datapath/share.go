@@ -14,11 +14,14 @@ const (
 	turnsPerMaxWait = 5
 	// throttleTime keeps a flood's turns to 2 % of the time.
 	throttleTime = time.Second
+	// latePacketsPerTurn limits the work that a flood can start in a daemon that is already behind. With a
+	// twentieth of a core, 128 misses delay it by most of the heartbeat timeout.
+	latePacketsPerTurn = 32
 )
 
 // readerShare keeps one veth from delaying the packets of the others in the ring. A veth that uses
-// up its turn before the ring runs empty is throttled: its packets are reinjected. Nothing is
-// limited while the reader keeps up. Only the reader's goroutine may use it.
+// up its turn before the ring runs empty is throttled: its packets take the kube-proxy path. Nothing
+// is limited while the reader keeps up. Only the reader's goroutine may use it.
 type readerShare struct {
 	used      map[int]time.Duration // by ifindex, since the ring was last empty
 	throttled map[int]time.Time     // until when, by ifindex
@@ -34,7 +37,7 @@ func (s *readerShare) allows(ifindex int) bool { return !time.Now().Before(s.thr
 func (s *readerShare) charge(ifindex int, waited, took, turn time.Duration) {
 	cost := min(took, turn/2) // one long call is no evidence: the daemon may have been preempted
 	if waited > turn {
-		cost = max(cost, turn/vethShare) // a miss does most of its work on other goroutines
+		cost = max(cost, turn/latePacketsPerTurn) // a miss does most of its work on other goroutines
 	}
 	if s.used[ifindex] += cost; s.used[ifindex] >= turn {
 		s.throttled[ifindex] = time.Now().Add(throttleTime)
@@ -58,4 +61,16 @@ func (d *Datapath) handle(h Handler, p *Packet) {
 		waited = 0 // the backlog may be the daemon's fault, and reinjection would lose the stale answers
 	}
 	d.share.charge(p.Ifindex, waited, took, turn)
+	if !d.share.allows(p.Ifindex) {
+		d.throttle(p.Ifindex, throttleTime)
+	}
 }
+
+// throttle has the kernel bypass a veth's misses and new connections. Reinjecting a flood would by
+// itself overload a daemon that is short of CPU.
+func (d *Datapath) throttle(ifindex int, length time.Duration) {
+	// Without the entry, the reader reinjects the packets.
+	_ = d.throttles.put(kernelIndex(ifindex), programThrottle{Until: d.now() + nanos(length)})
+}
+
+func (t programThrottle) timestamp() uint64 { return t.Until }

@@ -18,7 +18,7 @@ func TestReaderShare(t *testing.T) {
 		"a burst of hits":      {turn, 10 * time.Microsecond, false, offered},
 		"large replies":        {0, ms, false, 20},
 		"spaced large replies": {0, ms, true, offered},
-		"a backlog of misses":  {turn + ms, 10 * time.Microsecond, false, vethShare},
+		"a backlog of misses":  {turn + ms, 10 * time.Microsecond, false, latePacketsPerTurn},
 		"single preemptions":   {time.Second, time.Second, true, offered},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -44,4 +44,18 @@ func TestReaderShare(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestThrottledVethKeepsItsHits(t *testing.T) {
+	r := newRunner(t)
+	ifindex := ipv4.key().Ifindex
+	query := r.cached(ipv4)
+	r.throttle(ifindex, time.Hour)
+	r.expect("hit", query, answered)
+
+	r.Invalidate(func(string) bool { return true })
+	r.expectBypass("miss", query, ReasonOverload)
+	r.throttle(ifindex, 0)
+	r.throttle(ifindex+1, time.Hour)
+	r.expect("miss while another veth is throttled", query, missed)
 }

@@ -21,6 +21,16 @@ struct {
 	__uint(max_entries, RING_SIZE);
 } packets SEC(".maps");
 
+/* Until when a veth's packets are bypassed, by ifindex; see ../share.go. The daemon evicts old entries
+ * when the map is full. */
+struct throttle { __u64 until; };
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 256);
+	__type(key, __u32);
+	__type(value, struct throttle);
+} throttles SEC(".maps");
+
 /* submit copies up to FRAME_MAX bytes of the frame, from offset on, into the ring. */
 static __always_inline enum outcome submit(struct __sk_buff *skb, __u32 offset, struct control *c, struct client *client,
 					   enum kind kind, __u64 now)
@@ -50,6 +60,9 @@ static __always_inline enum outcome deliver(struct __sk_buff *skb, struct packet
 		return BYPASS_UNSUPPORTED;
 	if (c->paused)
 		return BYPASS_DAEMON_SLOW;
+	struct throttle *throttle = bpf_map_lookup_elem(&throttles, &client->ifindex);
+	if (throttle && now < throttle->until)
+		return BYPASS_OVERLOAD;
 	/* The ring reveals a slow or dead daemon well before the heartbeat expires. */
 	__u64 unread = bpf_ringbuf_query(&packets, BPF_RB_AVAIL_DATA);
 	if (unread && since(c->oldest_record, now) > c->max_wait)
