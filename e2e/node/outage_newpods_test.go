@@ -246,10 +246,12 @@ func TestRestartWithoutEndpoints(t *testing.T) {
 	d.awaitTotalOutage()
 	services := map[string]string{"cart": "10.96.7.5", "db.pay": "10.96.7.6", "db.pay.svc.cluster.local": "10.96.7.6"}
 	for _, server := range n.servers() {
-		await(t, "an answer from the watch", func() bool { return n.answers(n.pod.Namespace, "tcp", server, cartService) })
+		await(t, "an answer from the watch", func() bool {
+			return n.answers(n.pod.Namespace, "tcp", server, cartService)
+		})
 		n.expectLookups(pod, server, services)
 	}
-	if body := d.get("/readyz"); strings.HasPrefix(body, "ok") || !strings.Contains(body, "first response") {
+	if body := d.get("/readyz"); strings.HasPrefix(body, "ok") || !strings.Contains(body, "intercept-waiting") {
 		t.Errorf("/readyz: %s", body)
 	}
 
