@@ -59,7 +59,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 	dnsPods, onHost := localDNSPods(s, dns.Endpoints)
 	out.DNSOnHost = onHost
 	serving := slices.ContainsFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Serving })
-	out.NoEndpoints = dns.EndpointsCurrent && !serving
+	out.NoEndpoints = s.Cluster.DNSMissing || (dns.EndpointsCurrent && !serving) // dns outlives a deleted Service
 	for _, addr := range dnsPods {
 		out.Exclude = append(out.Exclude, netip.PrefixFrom(addr, addr.BitLen()))
 	}

@@ -51,3 +51,11 @@ func TestNoEndpoints(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletedServiceHasNoEndpoints(t *testing.T) {
+	last := &kube.DNSService{EndpointsCurrent: true, Endpoints: []kube.Endpoint{{Serving: true}}}
+	s := &Settings{Config: config.Default(), Cluster: &kube.State{DNS: last, DNSMissing: true}}
+	if !interceptSettings(s).NoEndpoints {
+		t.Error("its last endpoints still count")
+	}
+}
