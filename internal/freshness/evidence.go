@@ -139,7 +139,7 @@ func (t *Tracker) Limit(name []byte, p cache.TTLPolicy) cache.TTLPolicy {
 
 // LimitData implements [cache.Policy.LimitData]. It limits the stale answers that may hold pods'
 // addresses, because a reused address can lead to another tenant's pod. Negative answers for the same
-// names must last longer, since they include search steps.
+// names must outlast them in an outage, since they include search steps.
 func (t *Tracker) LimitData(owner []byte, p cache.TTLPolicy) cache.TTLPolicy {
 	if !t.namesPods(owner) {
 		return p

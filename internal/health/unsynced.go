@@ -46,8 +46,8 @@ func (m *Monitor) watchSync() {
 	}
 }
 
-// checkUnsynced sends a series of probes, and reports whether all its responses are SERVFAIL. Each
-// probe follows the previous response at once, because lookups fail until the series ends.
+// checkUnsynced sends a series of probes, and reports whether its first unsyncedAfter responses are
+// SERVFAIL. Each probe follows the previous response at once, because lookups fail until the series ends.
 func (m *Monitor) checkUnsynced() bool {
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()

@@ -95,7 +95,7 @@ type Interceptor struct {
 	stopped        chan error   // the result of the datapath's Serve
 	reported       finding.Kind // why queries are not intercepted
 	attached       bool         // the datapath has been attached to all veths once
-	sawNoEndpoints bool         // Settings.NoEndpoints has been set
+	sawNoEndpoints bool         // Settings.NoEndpoints has been true at some time
 	capsDropped    bool         // the datapath can no longer be loaded
 	loadErr        error        // why no datapath is loaded; errRestart ends Run
 	nextLoad       time.Time    // the earliest retry after a failed load

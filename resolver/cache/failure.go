@@ -64,8 +64,10 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 		if f.Stale == 0 {
 			last = c.lastError(old, now)
 		}
-		switch active, recurs := c.isActive(old, now), e.scope()&f.Scope != 0; {
-		case active && (e.scope().Contains(f.Scope) || !recurs && f.Unconfirmed):
+		active := c.isActive(old, now)
+		recurs := e.scope()&f.Scope != 0
+		switch {
+		case active && (e.scope().Contains(f.Scope) || (!recurs && f.Unconfirmed)):
 			return
 		case active:
 			h.stored, h.ttl, f.Scope = e.Stored(), e.ttl(), f.Scope|e.scope()

@@ -38,7 +38,8 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 		return Entry{}, 0
 	}
 	qname := key[:len(key)-keySuffixLen]
-	limits := p.TTL(qname).Min(TTLPolicy{maxPeriod, maxPeriod, maxPeriod, maxPeriod})
+	longest := TTLPolicy{Positive: maxPeriod, Negative: maxPeriod, Stale: maxPeriod, OutageStale: maxPeriod}
+	limits := p.TTL(qname).Min(longest)
 	names, targets := [][]byte{qname}, []byte(nil)
 	for _, target := range chain[1:] {
 		name, err := wireName(target)

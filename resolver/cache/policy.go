@@ -15,7 +15,7 @@ type TTLPolicy struct {
 	Negative time.Duration // maximum TTL of NXDOMAIN and NODATA
 	Stale    time.Duration // how long after expiry a response may be served stale; 0 disables that
 	// OutageStale is the length to which outages can extend Stale; see [Cache.SetOutage]. It has no
-	// effect unless it is larger than Stale, and Stale is not 0.
+	// effect if Stale is 0, or at least as long.
 	OutageStale time.Duration
 }
 

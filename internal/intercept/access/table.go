@@ -388,7 +388,8 @@ func (t *Table) outage(c *client) bool { return t.config.Health.StateFor(c.Serve
 // decideQuery returns the action for one query of c, which may be nil. If that is hold, done will be
 // called later.
 func (t *Table) decideQuery(c *client, done func(Action)) Action {
-	switch leased := c.useLease(); {
+	leased := c.useLease()
+	switch {
 	case leased:
 		return Serve
 	case c == nil, c.veth.held >= maxHeldPerVeth, t.ctx.Err() != nil:

@@ -68,7 +68,8 @@ func (p *planner) noteStubZones() {
 	for _, zone := range p.nodeLocal.zones() {
 		inRootBlock := p.coreDNS.route(zone).forward.Pos == p.coreDNS.route(".").forward.Pos
 		sameServers := p.nodeLocal.route(zone).destination() == p.nodeLocal.route(".").destination()
-		if covered := inRootBlock && sameServers; p.skipsCoreDNS(zone) && !covered {
+		covered := inRootBlock && sameServers
+		if p.skipsCoreDNS(zone) && !covered {
 			zones = append(zones, zone)
 		}
 	}
