@@ -39,8 +39,7 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 
 // updateOutage tells the resolver whether kube-dns can answer cluster names.
 func (a *agent) updateOutage() {
-	state := a.health.State()
-	a.resolver.SetOutage(state == health.Outage || state == health.Unsynced)
+	a.resolver.SetOutage(a.health.State().Failing())
 }
 
 // reportHealth turns the health of the upstreams into conditions. A silent route affects readiness

@@ -34,6 +34,9 @@ func (s State) String() string {
 // Down reports whether the node's new flows fail.
 func (s State) Down() bool { return s == Outage || s == CutOff }
 
+// Failing reports whether the DNS Service answers no cluster name, for the node or for its pods.
+func (s State) Failing() bool { return s == Outage || s == Unsynced }
+
 // Prober queries a wire-format name on a new flow. It waits until ctx is done.
 type Prober func(ctx context.Context, p upstream.Path, name []byte, qtype uint16) (rcode uint16, err error)
 

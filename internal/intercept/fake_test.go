@@ -72,6 +72,8 @@ var (
 	down    = dropIf(func(netip.Addr) bool { return true })
 )
 
+func unsynced(netip.Addr) (uint16, time.Duration) { return dnswire.RcodeServFail, rtt }
+
 // fake is the node, the datapath, the resolver and the conditions of an Interceptor under test.
 type fake struct {
 	resolver.KernelCache // never called

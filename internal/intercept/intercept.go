@@ -246,6 +246,7 @@ func (i *Interceptor) nextState(s *Settings, h *handler) (State, error) {
 		// Without queries, nothing else would reveal an outage. Every Update leads here, so a change
 		// of the DNS Service's endpoints is checked at once.
 		i.health.SuspectService()
+		i.health.SuspectUnsynced() // only for the alert
 		return Off, s.Standby
 	case s.Waiting != nil:
 		return Waiting, s.Waiting

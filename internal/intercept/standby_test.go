@@ -48,3 +48,15 @@ func TestStandbyChecksOnUpdate(t *testing.T) {
 		f.expectState(Outage, "")
 	})
 }
+
+// Beside an eBPF dataplane, the loss of the API server causes both the standby and the unsynced CoreDNS.
+func TestStandbyDetectsUnsynced(t *testing.T) {
+	run(t, func(f *fake) {
+		f.update(func(s *Settings) { s.Standby = errors.New("the watch is failing") })
+		f.setNetwork(unsynced)
+		sleep(resyncInterval + time.Second)
+		if got := f.monitor.State(); got != health.Unsynced {
+			f.Errorf("health is %v", got)
+		}
+	})
+}

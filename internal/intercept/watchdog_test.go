@@ -4,11 +4,9 @@ package intercept
 
 import (
 	"errors"
-	"net/netip"
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 )
@@ -156,7 +154,6 @@ func TestPauseEndsAfterAHang(t *testing.T) {
 }
 
 func TestSlowDaemonServesDuringOutage(t *testing.T) {
-	unsynced := func(netip.Addr) (uint16, time.Duration) { return dnswire.RcodeServFail, rtt }
 	for state, fault := range map[State]network{Outage: down, Unsynced: unsynced} {
 		run(t, func(f *fake) {
 			f.expect(podA, forwarded, rtt)

@@ -154,7 +154,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	collectCache(ch, now.Cache.Stats())
 	collectUpstream(ch, now.Forwarder.Stats(), paths)
 	service := now.Health.State()
-	gauge(ch, descServiceFailing, boolean(service == health.Outage || service == health.Unsynced))
+	gauge(ch, descServiceFailing, boolean(service.Failing()))
 	if now.Guard != nil {
 		collectGuard(ch, now)
 	}
