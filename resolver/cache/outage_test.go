@@ -98,3 +98,28 @@ func TestFailuresEndWithOutage(t *testing.T) {
 		}
 	}
 }
+
+func TestLimitData(t *testing.T) {
+	name := numbered(1)
+	policy := Fixed(testLimits)
+	policy.LimitData = func(_ []byte, limits TTLPolicy) TTLPolicy {
+		limits.Stale = time.Minute
+		return limits
+	}
+	for _, tt := range []struct {
+		qtype   uint16
+		records int // of type A
+		want    time.Duration
+	}{
+		{dns.TypeA, 1, time.Minute},
+		{dns.TypeAAAA, 1, time.Minute},
+		{dns.TypeAAAA, 0, testLimits.Stale},
+	} {
+		m := responseA(name, 30, tt.records)
+		m.Question[0].Qtype = tt.qtype
+		e := Pack(AppendKey(nil, name, tt.qtype, dns.ClassINET, false, false), m, 0, policy)
+		if got := e.outageStaleUntil() - e.expires(); got != tt.want {
+			t.Errorf("%+v: got %v", tt, got)
+		}
+	}
+}

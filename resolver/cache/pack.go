@@ -49,7 +49,10 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 		names, limits = append(names, name), limits.Min(p.TTL(name))
 		targets = append(append(targets, byte(len(name))), name...)
 	}
-	if class == classPositive && p.LimitData != nil {
+	// CoreDNS's "rewrite type AAAA A" puts addresses in a response that counts as negative.
+	aliases := len(chain) - 1
+	hasData := len(msg.Answer) > aliases
+	if hasData && p.LimitData != nil {
 		limits = p.LimitData(names[len(names)-1], limits)
 	}
 

@@ -35,8 +35,8 @@ type Policy struct {
 	// TTL is called for the qname and every CNAME target. The smallest limits apply.
 	TTL func(name []byte) TTLPolicy
 
-	// LimitData, if not nil, may lower those limits for a positive response. owner is the name that has
-	// the data: the last CNAME target, or else the qname.
+	// LimitData, if not nil, may lower those limits for a response that answers with more than its CNAME
+	// chain. owner is the last CNAME target, or else the qname.
 	LimitData func(owner []byte, limits TTLPolicy) TTLPolicy
 
 	// Lifetime, if not nil, may replace the time for which a response is fresh, within the limits. The
