@@ -71,10 +71,10 @@ func (r *Resolver) leaveCut(s *Settings, q *query, o *outcome, now time.Duration
 }
 
 // storeBelow returns the entry for q's target that follows from the NXDOMAIN for its cut. It is cached
-// like a response, unless the cut is not cached or an invalidation is running.
+// like a response, unless the cut is not cached, an invalidation is running, or q is CacheOnly.
 func (r *Resolver) storeBelow(s *Settings, q *query, cut cache.Entry, now time.Duration) cache.Entry {
 	limits := s.CachePolicy.TTL(q.target.Name)
-	if !r.storeMu.TryRLock() {
+	if q.CacheOnly || !r.storeMu.TryRLock() {
 		return cut.Below(q.key, q.belowRcode, limits)
 	}
 	defer r.storeMu.RUnlock()

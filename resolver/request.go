@@ -25,7 +25,7 @@ type Request struct {
 	Transport Transport
 	// Keepalive is the idle timeout reported to TCP clients that request it (RFC 7828).
 	Keepalive time.Duration
-	// CacheOnly forbids upstream queries on the client's behalf, including prefetch.
+	// CacheOnly forbids upstream queries on the client's behalf, including prefetch, and new cache entries.
 	// Fresh and stale answers, including those that follow from the Services, are still served.
 	CacheOnly bool
 	// Recheck, if not nil, is called before a query fails because of CacheOnly. It must not block, and

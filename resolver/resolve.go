@@ -146,6 +146,9 @@ func (r *Resolver) lookup(q *query, o *outcome, now time.Duration) (done bool) {
 // miss is lookup for a target that is not cached.
 func (r *Resolver) miss(s *Settings, q *query, o *outcome, now time.Duration) (done bool) {
 	switch {
+	case s.suppressesAAAA(q.target) && q.CacheOnly:
+		*o = entryOutcome(cache.Pack(q.key, noData(q.target), now, s.CachePolicy), SourceUpstream)
+		return true
 	case s.suppressesAAAA(q.target):
 		// The flight synthesizes NODATA, so the checks below do not apply.
 	case now-q.arrived > stepTimeout && q.expansion != nil:

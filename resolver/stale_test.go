@@ -278,3 +278,25 @@ func TestShedQueryForAFailingName(t *testing.T) {
 		}
 	})
 }
+
+// A pod that may be denied must not be able to evict the answers that its neighbours depend on.
+func TestCacheOnlyStoresNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeForwarder{answer: zone{}.answer(t)}
+		r := newTestResolver(t, f, withCuts, func(s *Settings) { s.AAAAZone = []byte("\x05local\x00") })
+		c := newClient(t, r, "10.0.0.1", UDP)
+		c.lookup(step)
+		before := r.cache.Stats().Bytes
+
+		c.CacheOnly = true
+		if m := c.lookup(otherStep); m.Rcode != dns.RcodeNameError {
+			t.Errorf("below a cut: %s", short(m))
+		}
+		if m := c.exchange(newQuery("a.example.", dns.TypeAAAA)); m.Rcode != dns.RcodeSuccess {
+			t.Errorf("suppressed AAAA: %s", short(m))
+		}
+		if after := r.cache.Stats().Bytes; after != before {
+			t.Errorf("the cache has grown from %d to %d bytes", before, after)
+		}
+	})
+}
