@@ -206,7 +206,10 @@ func (f *flight) rcodeFailure(resp upstream.Response) cache.Failure {
 	if viaService {
 		limits := f.settings.CachePolicy.TTL(f.query.Name)
 		failure.Stale = limits.Stale
-		failure.OutageStale = limits.OutageStale
+		// The last error overrides the fallback. A passing failure must not do so for a whole day.
+		if rcode != dns.RcodeServerFailure || !f.settings.Forwarder.HasFallback(f.query.Name) {
+			failure.OutageStale = limits.OutageStale
+		}
 	}
 	return failure
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -299,4 +300,32 @@ func TestCacheOnlyStoresNothing(t *testing.T) {
 			t.Errorf("the cache has grown from %d to %d bytes", before, after)
 		}
 	})
+}
+
+func TestLastErrorInALongOutage(t *testing.T) {
+	for _, tt := range []struct {
+		last     answerFunc
+		fallback bool
+		want     int
+	}{
+		{servfail, false, dns.RcodeServerFailure},
+		{servfail, true, dns.RcodeSuccess},
+		{refused, true, dns.RcodeRefused},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fakeForwarder{answer: tt.last, marks: upstream.Response{Fallback: tt.fallback}}
+			limits := cache.TTLPolicy{Stale: time.Hour, OutageStale: 24 * time.Hour}
+			r := newTestResolver(t, f, func(s *Settings) { s.CachePolicy = cache.Fixed(limits) })
+			c := newClient(t, r, "10.0.0.1", UDP)
+			c.lookup("a.example.")
+
+			f.down.Store(true)
+			r.SetOutage(true)
+			time.Sleep(6 * time.Hour)
+			f.answer = addressOf(t, 30)
+			if m := c.lookup("a.example."); m.Rcode != tt.want {
+				t.Errorf("fallback %v: got %s, want %s", tt.fallback, short(m), dns.RcodeToString[tt.want])
+			}
+		})
+	}
 }
