@@ -41,6 +41,7 @@ type fake struct {
 	status                            iptables.Status
 	slow                              bool
 	podAccess                         server.Access
+	beforeSync                        func() // runs before the rules change
 	// State of the kernel.
 	device    int // its index, or 0
 	sockets   map[netip.AddrPort]bool
@@ -171,6 +172,11 @@ func (f *fake) listen(_ context.Context, _ *server.Server, addr netip.AddrPort) 
 }
 
 func (f *fake) syncRules(c iptables.Config) (s iptables.Status) {
+	var before func()
+	f.locked(func() { before = f.beforeSync })
+	if before != nil {
+		before()
+	}
 	f.locked(func() {
 		f.syncs++
 		if f.rules, s = c.Listener, f.status; s.ListenerErr != nil {

@@ -29,6 +29,7 @@ type listener struct {
 	reportBusy func() // passes hostBusy on to the rules
 
 	rulesInstalled atomic.Bool // the netfilter table that protects the sockets
+	bypassed       atomic.Bool // the kernel already sends new connections to kube-dns
 
 	mu   sync.Mutex
 	busy map[netip.Addr]bool // clients without capacity; the zero address stands for all
@@ -57,7 +58,7 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Dur
 		return addr, server.Deny
 	case addr == datapath.Reflector(aliases):
 		return addr, server.Allow
-	case !want.Active && age > bypassGrace:
+	case l.bypassed.Load() && age > bypassGrace:
 		return addr, server.Deny // the client reconnects, to kube-dns
 	case t != resolver.TCP || want.Datapath == nil || !aliases.Contains(addr):
 		return addr, server.Allow

@@ -49,6 +49,19 @@ func TestBypassEndsOldConnections(t *testing.T) {
 	})
 }
 
+// A client that is disconnected any sooner reconnects to the listener, and is disconnected again.
+func TestConnectionsEndAfterRulesChange(t *testing.T) {
+	run(t, func(f *fake) {
+		got := server.Deny
+		query := func() { _, got = f.steering.listener.admit(netip.AddrPortFrom(nodeIP, 40000), resolver.TCP, time.Hour) }
+		f.locked(func() { f.beforeSync = query })
+		f.update(func(s *State) { s.Active = false })
+		if got != server.Allow {
+			f.Errorf("an open connection has access %d while the rules still lead to the listener", got)
+		}
+	})
+}
+
 func TestListenerChecksLeases(t *testing.T) {
 	run(t, func(f *fake) {
 		for _, f.podAccess = range []server.Access{server.Allow, server.Deny, server.CacheOnly} {

@@ -266,6 +266,7 @@ func (s *Steering) program() {
 			s.setupErrs[p] = cmp.Or(s.setupErrs[p], err)
 		}
 	}
+	s.listener.bypassed.Store(!want.Active) // last, or a client that it disconnects would come back to the listener
 	s.report()
 }
 
