@@ -27,14 +27,17 @@ type client struct {
 type rhythm int
 
 const (
-	steady   rhythm = iota // lookups are spread evenly
-	quiet                  // a burst, then a pause that outlasts a pod's first lease
-	churning               // a burst from a new pod, which takes the address of the last one
+	steady     rhythm = iota // lookups are spread evenly
+	quiet                    // a burst, then a pause that outlasts a pod's first lease
+	churning                 // a burst from a new pod, which takes the address of the last one
+	restarting               // like steady, but each outage replaces the pod, which then runs through the recovery
 )
 
 const (
 	roundTime = 3 * time.Second
 	quietTime = 7 * time.Second
+	// containerStart is the time from a pod's veth to its first query, in which dnsguard attaches to it.
+	containerStart = 200 * time.Millisecond
 )
 
 var clients = []*client{
@@ -54,6 +57,9 @@ var clients = []*client{
 	{Client: check.Client{Kind: "new"}, rhythm: churning},
 	{Client: check.Client{Kind: "denied"}, rhythm: quiet, denied: true},
 	{Client: check.Client{Kind: "denied-tcp", TCP: true}, rhythm: quiet, denied: true},
+	{Client: check.Client{Kind: "restarted6"}, rhythm: restarting, ipv6: true},
+	{Client: check.Client{Kind: "restarted-tcp", TCP: true}, rhythm: restarting},
+	{Client: check.Client{Kind: "restarted-denied"}, rhythm: restarting, denied: true},
 }
 
 // runClient makes the client's lookups until ctx is done, and waits for their results.
@@ -70,23 +76,35 @@ func (w *world) runClient(ctx context.Context, c *client) {
 	if c.denied {
 		w.openAt(-check.Forever, check.Denied, pod)
 	}
+	spread := c.rhythm == steady || c.rhythm == restarting
+	wasDown := false
 	for serial := 0; ctx.Err() == nil; serial++ {
-		if c.rhythm == churning {
+		down := w.holds(check.Outage, check.Unsynced)
+		restarts := c.rhythm == restarting && down && !wasDown
+		wasDown = down
+		if c.rhythm == churning || restarts {
 			pending.Wait()
-			// Every third pod is denied, and must not inherit its predecessor's lease.
-			denied := serial%3 == 2
-			if pod = fmt.Sprint(c.Kind, "-", serial); denied {
+			if ctx.Err() != nil {
+				return
+			}
+			// Every third churning pod is denied, and must not inherit its predecessor's lease.
+			denied := c.denied || (c.rhythm == churning && serial%3 == 2)
+			pod = fmt.Sprint(c.Kind, "-", serial)
+			if denied {
 				w.openAt(-check.Forever, check.Denied, pod)
 			}
 			if !w.onBoth(func(n *node) error { return n.replacePod(c.Kind, pod, denied) }) {
 				return
+			}
+			if !denied { // a policy must apply however soon the pod asks
+				time.Sleep(containerStart)
 			}
 		}
 		names := w.declareNames(c, serial)
 		for _, n := range names {
 			l := check.Lookup{Client: c.Client, Pod: pod, Name: n.Name}
 			pending.Go(func() { w.lookUp(l, n, twins) })
-			if c.rhythm == steady && !sleep(ctx, jitter(roundTime/time.Duration(len(names)))) {
+			if spread && !sleep(ctx, jitter(roundTime/time.Duration(len(names)))) {
 				return
 			}
 		}

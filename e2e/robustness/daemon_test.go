@@ -56,6 +56,7 @@ func (d *daemon) restart() error {
 		return err
 	}
 	p, ready := d.Daemon, d.node.open(check.Down, "")
+	d.node.open(check.Launched, "")()
 	d.node.restarts.Go(func() {
 		defer ready()
 		awaitReady(d.node.t.Context(), p) // the end of the run reports a daemon that is not ready

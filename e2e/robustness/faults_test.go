@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
@@ -53,8 +54,9 @@ const (
 // disruptsControl reports whether the exact moment of the fault decides the fate of a
 // lookup on the control too.
 func (f *fault) disruptsControl() bool {
+	failing := states{check.Outage, check.Lossy, check.Unsynced, check.PartlyUnsynced}
 	return slices.Contains([]target{upstream, network, netfilter, policies}, f.target) ||
-		slices.Contains(f.states, check.Outage) || slices.Contains(f.states, check.Lossy)
+		slices.ContainsFunc(f.states, func(s check.State) bool { return slices.Contains(failing, s) })
 }
 
 func (f *fault) lasting(d time.Duration) *fault {
@@ -95,17 +97,20 @@ var faults = []*fault{
 		start: update(func(o *objects) { o.switchedOff = true }), end: update(func(o *objects) { o.switchedOff = false }),
 	},
 
-	dnsFault("dns-hang", onReplicas(replicas, (*testbed.DNSPod).Hang), onReplicas(replicas, (*testbed.DNSPod).Resume), check.Outage, check.CoreDNSLags, check.CoreDNSHung),
-	dnsFault("dns-hang-one", onReplicas(1, (*testbed.DNSPod).Hang), onReplicas(1, (*testbed.DNSPod).Resume), check.Lossy, check.CoreDNSLags, check.CoreDNSHung),
+	dnsFault("dns-hang", onReplicas(replicas, (*testbed.DNSPod).Hang), resume(replicas), check.Outage, check.CoreDNSLags, check.CoreDNSHung),
+	dnsFault("dns-hang-one", onReplicas(1, (*testbed.DNSPod).Hang), resume(1), check.Lossy, check.CoreDNSLags, check.CoreDNSHung),
 	dnsFault("dns-crash", onReplicas(replicas, (*testbed.DNSPod).Crash), replace(replicas), check.Outage),
 	dnsFault("dns-crash-one", onReplicas(1, (*testbed.DNSPod).Crash), replace(1), check.Lossy),
 	dnsFault("dns-power-loss", onReplicas(replicas, (*testbed.DNSPod).Kill), replace(replicas), check.Outage),
 	dnsFault("dns-power-loss-one", onReplicas(1, (*testbed.DNSPod).Kill), replace(1), check.Lossy),
-	dnsFault("dns-scale-to-zero", scaleToZero, replace(replicas), check.Outage),
+	dnsFault("dns-scale-to-zero", scaleToZero, replace(replicas), check.Outage, check.NoEndpoints),
 	dnsFault("dns-reinstall",
 		sequence(scaleToZero, update(func(o *objects) { o.dnsDeleted = true })),
 		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)), check.Outage, check.ServiceDeleted),
 	{name: "dns-rollout", target: dnsPods, start: rollOut},
+	// Only CoreDNS loses the API server. With api-down, dnsguard does too.
+	unsyncedFault("dns-unsynced", replicas, check.Outage, check.Unsynced),
+	unsyncedFault("dns-unsynced-one", 1, check.Lossy, check.PartlyUnsynced),
 
 	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}, check.ResolverDown),
 	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure, Delay: check.ResolverLatency}, check.ResolverDown),
@@ -159,6 +164,23 @@ func daemonFault(name string, length time.Duration, start, end func(*daemon) err
 
 func dnsFault(name string, start, end action, s ...check.State) *fault {
 	return &fault{name: name, target: dnsPods, usualLength: usual, states: s, start: start, end: end}
+}
+
+// unsyncedFault restarts CoreDNS pods without the API server. It ends with another restart, because each
+// process would otherwise sync after its own random backoff. The state closed holds during both restarts,
+// of which the first takes 5 s and does not count towards the fault's length.
+func unsyncedFault(name string, count int, closed, unsynced check.State) *fault {
+	with := func(restart func(*testbed.CoreDNS, context.Context) error) action {
+		return func(n *node) error {
+			defer n.open(closed, "")()
+			var restarts errgroup.Group
+			for _, d := range n.dns[:count] {
+				restarts.Go(func() error { return restart(d.CoreDNS, n.t.Context()) })
+			}
+			return restarts.Wait()
+		}
+	}
+	return dnsFault(name, with((*testbed.CoreDNS).RestartUnsynced), with((*testbed.CoreDNS).RestartSynced), unsynced)
 }
 
 var healthyResolver = testbed.Faults{Delay: check.ResolverLatency}
@@ -245,6 +267,23 @@ func onReplicas(count int, f func(*testbed.DNSPod) error) action {
 		}
 		return err
 	}
+}
+
+// resume ends the hang of the first CoreDNS pods, and waits until they have read the queries that arrived
+// meanwhile. Until then their receive buffers may be full, so that chance decides which query is dropped.
+func resume(count int) action {
+	return sequence(onReplicas(count, (*testbed.DNSPod).Resume), onReplicas(count, awaitResponse))
+}
+
+func awaitResponse(d *testbed.DNSPod) error {
+	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
+	defer cancel()
+	return d.CoreDNS.Await(ctx, func() error {
+		ctx, cancel := context.WithTimeout(ctx, check.Precision/2)
+		defer cancel()
+		_, err := testbed.Query(ctx, d.Namespace, "udp", d.Endpoints()[0], "cluster.local.", dns.TypeSOA)
+		return err
+	})
 }
 
 // replace starts new CoreDNS pods in place of the first ones.

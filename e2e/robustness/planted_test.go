@@ -47,6 +47,11 @@ var plantedBugs = []plantedBug{
 		"", check.Policies,
 	},
 	{
+		"denial-ignored-in-outage",
+		"internal/intercept/access/policy.go", "decide", "if o.outage && o.last == Denied { return Unknown, ServeCached }",
+		"0+8:dns-hang", check.Policies,
+	},
+	{
 		"switch-off-ignored",
 		"internal/settings/bypass.go", "notIntercepted", `return ""`,
 		"0+8:switch-off 3+4:dns-hang", check.StaysOff,

@@ -64,8 +64,21 @@ func history(w windows, l lookups) *History {
 	return &History{Windows: w, Lookups: l, Versions: map[string][]Version{"db.svc.": {{0, old.Answer}, {seconds(100), current.Answer}}, "new.svc.": {{0, NXDomain}, {seconds(100), current.Answer}}}}
 }
 
+const excused = Rule("excused")
+
+// verdict concatenates the rules that a history violates, and excused if it needs an exception.
+func verdict(h *History) (v Rule) {
+	for _, f := range Check(h).Findings {
+		if f.Exception == "" {
+			v += f.Rule
+		} else if v != excused {
+			v += excused
+		}
+	}
+	return v
+}
+
 func TestCheck(t *testing.T) {
-	const excused = Rule("excused")
 	hung, outage, cutOff := window(Hung, 10, 40), window(Outage, 10, 40), window(CutOff, 10, 40)
 	resolved, failed := lookup(5, old, old), lookup(39, servfail, servfail, outside)
 	dnsHung, inFlight := window(CoreDNSHung, 10, 40), lookup(9.99, timeout, timeout, outside)
@@ -185,15 +198,7 @@ func TestCheck(t *testing.T) {
 		{"connected to kube-dns", windows{hung, window(Outage, 60, 70)}, lookups{lookup(50, old.dialed(11), old, connected), lookup(61, timeout.dialed(11), timeout, connected)}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			var got Rule
-			for _, f := range Check(history(tt.windows, tt.lookups)).Findings {
-				if f.Exception == "" {
-					got += f.Rule
-				} else if got != excused {
-					got += excused
-				}
-			}
-			if got != tt.want {
+			if got := verdict(history(tt.windows, tt.lookups)); got != tt.want {
 				t.Errorf("got %q, want %q", got, tt.want)
 			}
 		})

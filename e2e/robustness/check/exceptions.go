@@ -61,6 +61,8 @@ const (
 	earlyReinjection, searchSteps = 300 * time.Millisecond, 4
 	// staleTimer is the default of timeouts.stale.
 	staleTimer = 1200 * time.Millisecond
+	// unprobedLimit is how long after an outage a pod may still be served without a probe.
+	unprobedLimit = 5 * time.Second
 	// nextLookup is the time for a client to notice that its connection was closed.
 	nextLookup = 500 * time.Millisecond
 )
@@ -70,6 +72,7 @@ const (
 var exceptions = []exception{
 	{limit, "dnsguard hangs or is killed", all, fail, first(heartbeat, Hung, Killed)},
 	{limit, "dnsguard runs short of CPU, or resumes after a pause while that lasts", all, fail, first(detection, Starved)},
+	{limit, "dnsguard runs short of CPU while CoreDNS is unsynced, and so does not pause", all, fail, starvedUnsynced},
 	{limit, "`dnsguard0` is deleted", listener, fail, first(time.Second, DeviceDeleted)},
 	{limit, "a host firewall blocks the listener or flushes dnsguard's rules", netfilter, fail, first(repair, Firewalled, RulesFlushed)},
 	{limit, "the rules are flushed while dnsguard is down or hung", linkLocal, fail, flushedMeanwhile},
@@ -83,6 +86,10 @@ var exceptions = []exception{
 	{limit, "the node is cut off, and the name depends on `search.expand`", untested("pods' UDP"), fail, untilCutOff},
 	{limit, "kube-dns recovers, and dnsguard has yet to notice", listener, fail, after(detection, Outage, Lossy, CutOff, PartlyCutOff)},
 	{limit, "CoreDNS's resolver recovers, and CoreDNS and then dnsguard still cache its SERVFAIL", cachedFailure, fail, after(2*failureTTL, ResolverDown)},
+	{
+		limit, "CoreDNS syncs with the API server, and dnsguard still caches its SERVFAIL",
+		failedInCluster, fail, afterSync,
+	},
 	{limit, "CoreDNS resumes after a hang and caches SERVFAIL for a name that it was forwarding, and dnsguard caches that too", untested("that name, if it has no stale answer"), fail, period{text: "the first " + inSeconds(2*failureTTL)}},
 	{limit, "an answer over 1,232 bytes is fetched a second time, while TCP is blocked or the resolver is slow", largeBuffer, effect{"are up to 1 s late, plus twice the resolver's time", []Rule{NeverWorse}}, during(0, TCPBlocked, ResolverSlow)},
 	{limit, "kube-dns is down for a whole lookup, which dnsguard shortens by answering its search steps", searchClients, failSooner, outlasted},
@@ -93,18 +100,34 @@ var exceptions = []exception{
 	{limit, "CoreDNS's resolver fails, or is slower than `timeouts.stale`", external, stale, untilExpired(freshness+failureTTL, ResolverDown, BeyondStaleTimer)},
 	{limit, "a search domain of the node has a wildcard, and its resolver fails or is slower than `timeouts.stale`", untested("Services' full names without a final dot"), effect{"resolve to the Service instead of the wildcard", []Rule{Fresh}}, period{text: lasting(0)}},
 	{limit, "kube-dns fails or loses queries", all, stale, untilExpired(freshness, Outage, Lossy)},
+	{limit, "an endpoint of kube-dns is unsynced", clusterNames, stale, untilSynced},
 	{limit, "an endpoint of kube-dns lags behind the API server", clusterNames, stale, during(freshness, CoreDNSLags)},
 	{limit, "the Service watch is stalled without an error", clusterNames, stale, unreportedChange},
 	{limit, "the Service watch is stalled without an error, and a new Service was cached as an NXDOMAIN cut", untested("names below it"), denied, period{text: inSeconds(maxTTL) + " from the change, plus the time for which CoreDNS caches NXDOMAIN"}},
 	{limit, "CoreDNS serves a name below an NXDOMAIN cut by a configuration that dnsguard has not read", untested("that name"), denied, period{text: "until kubelet updates the mounted Corefile, or `search.cuts` is turned off"}},
 
 	{limit, "a policy denies a pod while kube-dns fails or loses queries", onceAllowed, effect{"are still answered", []Rule{Policies}}, during(lease, Outage, Lossy)},
+	{
+		limit, "a denied pod cannot be probed: kube-dns is down, the conntrack table is full, " +
+			"or the node is cut off while pods lose queries",
+		unprobed,
+		effect{"are answered", []Rule{Policies}},
+		untilProbed,
+	},
 	{limit, "the annotation that switches interception off is set while dnsguard cannot see the DNS Service", all, effect{"are still answered", []Rule{StaysOff}}, unseenSwitch},
 	{limit, "the node has [an eBPF dataplane](guide/ebpf-dataplanes.md)", listener, unprotected, during(0, EBPFDataplane)},
+	{limit, "the node has an eBPF dataplane, and a pod is new", newToPod, unprotected, during(0, EBPFDataplane)},
 	{limit, "an eBPF dataplane translates at the socket, and kube-dns has no ready endpoint", untested("all"), unprotected, period{text: lasting(0)}},
 	{limit, "an eBPF dataplane translates at the socket, and has connected it to an endpoint that is removed", untested("that socket's"), unprotected, period{text: "until it reconnects"}},
-	{limit, "dnsguard has restarted or bypassed the client since it resolved the name", all, unprotected, bypassedSince},
+	{limit, "dnsguard has restarted or bypassed the client since it resolved the name", notFromWatch, unprotected, bypassedSince},
+	{limit, "kube-dns fails, dnsguard has yet to notice, and a pod is new", newToPod, unprotected, first(detection, Outage)},
 	{limit, "the Service watch reports a change late, which removes the new answer too", notWatched, unprotected, invalidatedSince},
+	{
+		limit, "CoreDNS reports a timeout of its resolver as NODATA, which was also the previous answer",
+		aliasFamily,
+		effect{"wait " + inSeconds(staleTimer) + " at each refresh", []Rule{WaitsOnce}},
+		during(0, ResolverDown),
+	},
 	{limit, "a pod floods dnsguard", untested("that pod's"), unprotected, period{text: lasting(time.Second)}},
 	{limit, "the client connected while it was bypassed", connection, unprotected, period{"until it reconnects", (*History).connectedToKubeDNS}},
 	{limit, "dnsguard exits, pauses or bypasses the client", connection, reset, once(Killed, Down, Hung, Starved, Stall, DeviceDeleted, Firewalled, RulesFlushed, SwitchedOff, Denied)},
@@ -120,8 +143,10 @@ var exceptions = []exception{
 	{noise, "both clients' TCP connections are with kube-dns, and back off or queue behind slow names", toKubeDNS, fail, during(TCPUserTimeout, Lossy, Outage, ResolverDown, ResolverSlow, PartlyCutOff)},
 	{noise, "a CoreDNS pod exits, at a different moment on each node", wasToKubeDNS, reset, atExit},
 	{noise, "one choice of endpoint decides all lookups of a bypassed client", pinnedByChance, fail, during(failureTTL, Lossy, ResolverDown, ResolverSlow, PartlyCutOff)},
+	{noise, "a bypassed client keeps its socket to the one unsynced endpoint", pinnedInCluster, fail, during(0, PartlyUnsynced)},
 
 	{chance, "kube-dns answers some queries", all, fail, atControl(0, Lossy)},
+	{chance, "one endpoint of kube-dns is unsynced", viaCluster, fail, atControl(0, PartlyUnsynced)},
 	{chance, "kube-dns answers some of the node's flows", hostNetwork, fail, atControl(0, PartlyCutOff)},
 	{chance, "the resolver fails, and CoreDNS's pods have cached different names", external, fail, atControl(failureTTL, ResolverDown)},
 	{chance, "the resolver is slow, and CoreDNS's pods have cached different names", lateExternal, effect{"are late", []Rule{NeverWorse}}, atControl(0, ResolverSlow)},
@@ -152,7 +177,7 @@ var (
 	reset           = effect{"need a new connection", []Rule{ResetOnce}}
 	falselyNegative = effect{"are falsely negative", []Rule{TrueAnswers}}
 	unprotected     = effect{"fail in an outage, as on the control", []Rule{SurvivesOutage}}
-	anyEffect       = effect{"break any rule, except by a false answer", []Rule{NeverWorse, Fresh, Policies, StaysOff, SurvivesOutage, ResetOnce}}
+	anyEffect       = effect{"break any rule, except by a false answer", []Rule{NeverWorse, Fresh, Policies, StaysOff, SurvivesOutage, WaitsOnce, ResetOnce}}
 )
 
 // The scopes.
@@ -166,11 +191,15 @@ var (
 	connection     = where("an open TCP connection", Lookup.keepsConnection)
 	hostConnection = where("a host client's open TCP connection", func(l Lookup) bool { return l.Client.Host && l.keepsConnection() })
 	external       = where("external names", func(l Lookup) bool { return l.Name.External })
-	clusterNames   = where("names of Services", func(l Lookup) bool { return l.Name.TTL == 0 })
+	clusterNames   = where("names of Services", func(l Lookup) bool { return l.Name.inCluster() })
+	viaCluster     = where("cluster names, and clients with a search list", Lookup.queriesCluster)
 	searchClients  = where("clients with a search list", func(l Lookup) bool { return l.Client.Search })
-	notWatched     = where("names of headless and ExternalName Services", func(l Lookup) bool { return l.Name.TTL == 0 && !l.Name.ClusterIP })
+	notWatched     = where("names of headless and ExternalName Services", func(l Lookup) bool { return l.Name.inCluster() && !l.Name.ClusterIP })
 	maskedExternal = where("ExternalName Services, and external names with a search list", func(l Lookup) bool {
 		return l.Name.Alias && l.Guarded.Answer == NoData || l.Name.External && l.Client.Search && l.Guarded.negative()
+	})
+	aliasFamily = where("ExternalName Services whose target lacks a queried IP family", func(l Lookup) bool {
+		return l.Name.Alias && l.Client.Search && l.Guarded.Took <= staleTimer+noticeable
 	})
 	maskedLoss = where("clients with a search list", func(l Lookup) bool { return l.Client.Search && l.Guarded.negative() })
 
@@ -188,6 +217,14 @@ var (
 		return l.Name.External && (l.Guarded.Failure == "SERVFAIL" || l.Client.Search || l.Name.Alias) &&
 			h.before(l, func(e Lookup) bool { return !h.succeeded(e, e.Guarded) })
 	}}
+	// libc retries after a SERVFAIL, so the failure may be that of the same lookup.
+	failedInCluster = scope{"cluster names that have failed", func(h *History, l Lookup) bool {
+		failedBefore := h.before(l, func(e Lookup) bool { return !h.succeeded(e, e.Guarded) })
+		if l.Client.Search {
+			return l.Name.inCluster() && (failedBefore || h.overlaps(l.At, l.At, Unsynced))
+		}
+		return l.Name.inCluster() && failedBefore && l.Guarded.Failure == "SERVFAIL"
+	}}
 	// getaddrinfo reports SERVFAIL and a timeout alike, and may retry either. For libc, any failure or
 	// delay therefore counts as SERVFAIL.
 	noStale = scope{"external names for which dnsguard may have no stale answer", func(h *History, l Lookup) bool {
@@ -196,7 +233,7 @@ var (
 			return false
 		}
 		resolved, ok := h.lastResolved(l)
-		return !ok || h.mayBypass(l, resolved, l.end())
+		return !ok || h.mayBypass(l, resolved.At, l.end())
 	}}
 	late     = scope{"all", func(h *History, l Lookup) bool { return h.lateBy(l, Forever) }}
 	hasStale = scope{"pods' UDP", func(h *History, l Lookup) bool {
@@ -208,7 +245,20 @@ var (
 	searching = scope{"pods' UDP", func(h *History, l Lookup) bool { return h.lateBy(l, l.steps()*earlyReinjection) }}
 	// No delay explains an answer to a pod that was never allowed.
 	onceAllowed = scope{"all, unless the pod was never allowed", func(h *History, l Lookup) bool {
-		return !h.about(l.Pod).covers(-Forever, Forever, Denied)
+		return !h.neverAllowed(l)
+	}}
+	unprobed = scope{"that pod's, for names in the cache or the Service watch", func(h *History, l Lookup) bool {
+		return h.knownToNode(l) && !h.probed(l) && !h.overlaps(l.At, l.At, EBPFDataplane)
+	}}
+	newToPod = scope{"names that only other pods have resolved", func(h *History, l Lookup) bool {
+		resolved, ok := h.lastResolved(l)
+		return ok && resolved.Pod != l.Pod
+	}}
+	// The period bypassedSince leaves those Services out.
+	notFromWatch    = scope{"all, except ClusterIP Services after a restart while kube-dns has no endpoint", all.includes}
+	pinnedInCluster = scope{"cluster names", func(h *History, l Lookup) bool {
+		bypassed := h.mayBypass(l, l.At, l.end()) || h.connectedToKubeDNS(l)
+		return l.Client.Pinned && l.Name.inCluster() && bypassed
 	}}
 	wasToKubeDNS = scope{"a TCP connection that was opened during a bypass", func(h *History, l Lookup) bool {
 		l.Guarded.Dialed, _ = h.lastDialed(l)
@@ -290,15 +340,32 @@ var (
 	}}
 	bypassedSince = period{
 		fmt.Sprintf("until the name is resolved again; dnsguard serves clients again within %s, or %s after repeated pauses", inSeconds(resumption), inSeconds(maxResumption)),
+		(*History).bypassedSinceResolved,
+	}
+	untilProbed = period{lasting(unprobedLimit), func(h *History, l Lookup) bool {
+		held := func(states ...State) bool { return h.overlaps(l.At-unprobedLimit-Precision, l.end(), states...) }
+		return held(Outage, ConntrackFull) || (held(CutOff, PartlyCutOff) && held(Lossy))
+	}}
+	// Cached failures end with dnsguard's unsynced state, which one unsynced endpoint does not cause.
+	afterSync = period{
+		fmt.Sprintf("the first %s; %s if only some endpoints were unsynced", inSeconds(detection), inSeconds(failureTTL)),
 		func(h *History, l Lookup) bool {
-			resolved, _ := h.lastResolved(l)
-			return h.mayBypass(l, resolved, l.end())
+			return after(detection, Unsynced).covers(h, l) || after(failureTTL, PartlyUnsynced).covers(h, l)
 		},
 	}
+	untilSynced = period{
+		fmt.Sprintf("%s; %s if only some endpoints were unsynced", lasting(detection), inSeconds(failureTTL)),
+		func(h *History, l Lookup) bool {
+			return during(0, Unsynced, PartlyUnsynced).covers(h, l) || afterSync.covers(h, l)
+		},
+	}
+	starvedUnsynced = period{lasting(detection), func(h *History, l Lookup) bool {
+		return during(0, Starved).covers(h, l) && during(detection, Unsynced).covers(h, l)
+	}}
 	invalidatedSince = period{"until the name is resolved again; a failed watch resumes within " + inSeconds(watchBackoff), func(h *History, l Lookup) bool {
 		resolved, _ := h.lastResolved(l)
 		return slices.ContainsFunc(h.Versions[l.Name.FQDN], func(v Version) bool {
-			return h.covers(v.From, max(v.From, resolved-freshness), WatchStalled) || h.covers(v.From, max(v.From, resolved-watchBackoff), WatchFailed)
+			return h.covers(v.From, max(v.From, resolved.At-freshness), WatchStalled) || h.covers(v.From, max(v.From, resolved.At-watchBackoff), WatchFailed)
 		})
 	}}
 	// A connection that is opened during the lameduck period goes to another pod.

@@ -39,6 +39,9 @@ func (l Lookup) usesRules() bool { return l.usesListener() || l.Client.LinkLocal
 
 func (l Lookup) keepsConnection() bool { return l.Client.Pinned && l.Client.TCP }
 
+// queriesCluster reports whether the name or one of its search steps is in the cluster domain.
+func (l Lookup) queriesCluster() bool { return l.Name.inCluster() || l.Client.Search }
+
 // steps returns how many queries the lookup can send one after another.
 func (l Lookup) steps() time.Duration {
 	if l.Client.Search {
@@ -67,6 +70,8 @@ type Name struct {
 	TTL        time.Duration `json:",omitzero"` // how long CoreDNS itself may return an old value
 	ClusterIP  bool          `json:",omitzero"` // of a Service, which dnsguard can answer from its watch
 }
+
+func (n Name) inCluster() bool { return n.TTL == 0 }
 
 // SlowestResolver is the longest that the resolver behind CoreDNS takes while it is [ResolverSlow].
 const SlowestResolver = 1600 * time.Millisecond
@@ -113,6 +118,9 @@ type State string
 const (
 	Outage           State = "outage"             // kube-dns answers nobody
 	Lossy            State = "lossy"              // kube-dns answers some queries, by chance
+	NoEndpoints      State = "no endpoints"       // an Outage that the EndpointSlices show
+	Unsynced         State = "unsynced"           // kube-dns answers SERVFAIL for cluster names
+	PartlyUnsynced   State = "partly unsynced"    // one of its endpoints does
 	ResolverDown     State = "resolver down"      // CoreDNS cannot forward some or all queries
 	ResolverSlow     State = "resolver slow"      // CoreDNS's cache decides the latency of external names
 	BeyondStaleTimer State = "beyond stale timer" // the resolver takes longer than timeouts.stale
@@ -133,7 +141,8 @@ const (
 // States of dnsguard.
 const (
 	Killed        State = "killed"
-	Down          State = "down" // not running, or not ready yet
+	Down          State = "down"     // not running, or not ready yet
+	Launched      State = "launched" // the moment at which a new process starts
 	Hung          State = "hung"
 	Starved       State = "starved"
 	DeviceDeleted State = "device deleted"
@@ -175,7 +184,12 @@ func (h *History) any(states []State, match func(Window) bool) bool {
 
 // about returns a history of only the windows with the given subject.
 func (h *History) about(subject string) *History {
-	return &History{Windows: slices.DeleteFunc(slices.Clone(h.Windows), func(w Window) bool { return w.Subject != subject })}
+	return h.without(func(w Window) bool { return w.Subject != subject })
+}
+
+// without returns a history of only the windows that do not match.
+func (h *History) without(match func(Window) bool) *History {
+	return &History{Windows: slices.DeleteFunc(slices.Clone(h.Windows), match)}
 }
 
 // validUntil returns when the answer in r last ceased to be true, or Forever. ok is false

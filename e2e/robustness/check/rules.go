@@ -44,6 +44,7 @@ const (
 	Policies       Rule = "respects policies"
 	StaysOff       Rule = "stays off"
 	SurvivesOutage Rule = "survives an outage"
+	WaitsOnce      Rule = "one wait for a stale answer"
 )
 
 // lookupRule is a rule that each lookup must satisfy. It makes no allowances: those are exceptions.
@@ -62,7 +63,8 @@ func (h *History) lookupRules() []lookupRule {
 		{Fresh, wasTrue, func(l Lookup) bool { return !h.outdated(l) }},
 		{Policies, h.denied, unanswered},
 		{StaysOff, h.offDuringOutage, unanswered},
-		{SurvivesOutage, h.cachedDuringOutage, wasTrue},
+		{SurvivesOutage, h.mustSurvive, wasTrue},
+		{WaitsOnce, h.refreshFailed, func(l Lookup) bool { return l.Guarded.Took <= noticeable }},
 		{ResetOnce, func(l Lookup) bool { return l.keepsConnection() && answered(l) }, h.keptConnection},
 	}
 }
@@ -95,33 +97,14 @@ func (h *History) denied(l Lookup) bool {
 	return h.about(l.Pod).covers(l.At-lease-Precision, l.end(), Denied)
 }
 
+// neverAllowed reports whether a policy has denied the pod since its start.
+func (h *History) neverAllowed(l Lookup) bool {
+	return h.any([]State{Denied}, func(w Window) bool { return w.Subject == l.Pod && w.From == -Forever })
+}
+
 // offDuringOutage reports whether only dnsguard could answer, and must not.
 func (h *History) offDuringOutage(l Lookup) bool {
 	return h.covers(l.At, l.end(), Outage) && !h.succeeded(l, l.Control) && h.covers(l.At-switchOff, l.end(), SwitchedOff)
-}
-
-// cachedDuringOutage reports whether the upstream is down, but the client has resolved the
-// name's current value, or it is a ClusterIP.
-func (h *History) cachedDuringOutage(l Lookup) bool {
-	if !h.overlaps(l.At, l.At, Outage) && !(l.Name.External && h.overlaps(l.At, l.At, ResolverDown)) {
-		return false
-	}
-	_, ok := h.lastResolved(l)
-	return ok
-}
-
-// lastResolved returns when the same client last got the name's current answer from dnsguard
-// while kube-dns was working. For a ClusterIP any answer counts, since the watch has the current one.
-func (h *History) lastResolved(l Lookup) (at time.Duration, ok bool) {
-	for _, e := range slices.Backward(h.Lookups) {
-		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.Pod != l.Pod || e.end() >= l.At || h.connectedToKubeDNS(e) {
-			continue
-		}
-		if until, ok := h.validUntil(e, e.Guarded); ok && (until > l.end() || l.Name.ClusterIP) && !h.overlaps(e.At, e.end(), Outage, Lossy) {
-			return e.At, true
-		}
-	}
-	return 0, false
 }
 
 // keptConnection reports whether the client has not reconnected since its last answer, unless its twin has.
@@ -152,8 +135,7 @@ func (h *History) mayBypass(l Lookup, from, to time.Duration) bool {
 // was opened. It then stays with kube-dns.
 func (h *History) connectedToKubeDNS(l Lookup) bool {
 	at := l.Guarded.Dialed
-	// A pod cannot get a lease during an outage.
-	return l.keepsConnection() && (h.mayBypass(l, at, at) || h.ended(at-detection, at+Precision, Outage))
+	return l.keepsConnection() && h.mayBypass(l, at, at)
 }
 
 // resumed returns when dnsguard must serve its clients again after the faults that began

@@ -20,6 +20,7 @@ func TestSavedHistories(t *testing.T) {
 		"upgrade":                 nil,
 		"open-connection-in-hang": nil,
 		"new-port-during-outage":  nil,
+		"unsynced-without-api":    nil,
 		"seed-406":                nil,
 
 		// Planted bugs, with the rules that they violate in alphabetical order.

@@ -1,0 +1,119 @@
+package check
+
+import (
+	"slices"
+	"time"
+)
+
+// mustSurvive reports whether an upstream that the lookup needs is down, but dnsguard has what it
+// takes to answer.
+func (h *History) mustSurvive(l Lookup) bool {
+	if h.neverAllowed(l) {
+		return false
+	}
+	down := h.overlaps(l.At, l.At, Outage) ||
+		(l.Name.External && h.overlaps(l.At, l.At, ResolverDown)) ||
+		(l.queriesCluster() && h.overlaps(l.At, l.At, Unsynced))
+	if !down {
+		return false
+	}
+	_, known := h.lastResolved(l)
+	return known || h.onlySearchFails(l)
+}
+
+// onlySearchFails reports whether an unsynced CoreDNS would resolve the name, if the client got past
+// its search steps. dnsguard denies those from the Service watch.
+func (h *History) onlySearchFails(l Lookup) bool {
+	if l.Name.inCluster() || !h.knownUnsynced(l.At, l.end()) {
+		return false
+	}
+	return !h.overlaps(l.At-2*failureTTL, l.end(), ResolverDown) && !h.overlaps(l.At, l.end(), TCPBlocked)
+}
+
+// knownUnsynced reports whether CoreDNS was unsynced and reachable throughout [from, to], and had been
+// for long enough that dnsguard must have noticed.
+func (h *History) knownUnsynced(from, to time.Duration) bool {
+	from -= detection + Precision
+	return h.covers(from, to, Unsynced) && !h.overlaps(from, to, Outage, Lossy)
+}
+
+// lastResolved returns the lookup in which the client, in this pod or an earlier one, last got the name's
+// current answer from dnsguard while kube-dns was working. For a ClusterIP any answer counts, since the
+// watch has the current one.
+func (h *History) lastResolved(l Lookup) (resolved Lookup, ok bool) {
+	for _, e := range slices.Backward(h.Lookups) {
+		if e.Name.FQDN != l.Name.FQDN || e.Client != l.Client || e.end() >= l.At {
+			continue
+		}
+		if h.connectedToKubeDNS(e) || h.neverAllowed(e) {
+			continue
+		}
+		until, wasTrue := h.validUntil(e, e.Guarded)
+		current := wasTrue && (until > l.end() || l.Name.ClusterIP)
+		if current && !h.overlaps(e.At, e.end(), Outage, Lossy, Unsynced, PartlyUnsynced) {
+			return e, true
+		}
+	}
+	return Lookup{}, false
+}
+
+// bypassedSinceResolved reports whether a restart or a bypass can explain that dnsguard had no answer.
+func (h *History) bypassedSinceResolved(l Lookup) bool {
+	since := l.At
+	if resolved, ok := h.lastResolved(l); ok {
+		since = resolved.At
+	}
+	relevant := h.without(func(w Window) bool { return h.hungWhileUnsynced(w, l) || h.restartedWithoutEndpoints(w, l) })
+	return relevant.mayBypass(l, since, l.end())
+}
+
+// hungWhileUnsynced reports whether w is a hang that ended before l, and that no pause may follow.
+func (h *History) hungWhileUnsynced(w Window, l Lookup) bool {
+	return w.State == Hung && w.To+Precision < l.At && h.knownUnsynced(w.From, l.At)
+}
+
+// restartedWithoutEndpoints reports whether w is part of a restart after which dnsguard must answer l
+// from the Service watch. It is not ready then, but the watch shows that kube-dns is down for everyone.
+func (h *History) restartedWithoutEndpoints(w Window, l Lookup) bool {
+	if w.State != Down || !l.Name.ClusterIP {
+		return false
+	}
+	return h.any([]State{Launched}, func(launch Window) bool {
+		running := w.From <= launch.From && launch.From+resumption < l.At
+		watching := !h.overlaps(launch.From, l.end(), WatchStalled, WatchFailed)
+		return running && watching && h.covers(launch.From, l.end(), NoEndpoints)
+	})
+}
+
+// refreshFailed reports whether l got a stale answer for a name whose refresh had already timed out, in
+// the same failure of the resolver.
+func (h *History) refreshFailed(l Lookup) bool {
+	if !h.wasTrue(l, l.Guarded) || !h.overlaps(l.At, l.At, ResolverDown) || h.connectedToKubeDNS(l) {
+		return false
+	}
+	return h.before(l, func(e Lookup) bool {
+		waited := h.wasTrue(e, e.Guarded) && e.Guarded.Took >= staleTimer
+		timedOut := e.end()+forwardTimeout < l.At && h.covers(e.At, l.end(), ResolverDown)
+		otherFault := h.mayBypass(l, e.At, l.end()) || h.overlaps(e.At, l.end(), Outage, Lossy, TCPBlocked)
+		return e.Name.External && waited && timedOut && !otherFault
+	})
+}
+
+// probed reports whether the running daemon must have a verdict on the pod: it has seen one of the pod's
+// queries at a time when probes were conclusive.
+func (h *History) probed(l Lookup) bool {
+	return slices.ContainsFunc(h.Lookups, func(e Lookup) bool {
+		verdict := e.At + detection
+		if e.Pod != l.Pod || verdict > l.At {
+			return false
+		}
+		seen := h.resumed(verdict, e.usesRules()) < e.At
+		conclusive := !h.overlaps(e.At-unprobedLimit, verdict, Outage, Lossy) && !h.overlaps(e.At, verdict, Stall)
+		return seen && conclusive && !h.overlaps(e.At, l.end(), Down)
+	})
+}
+
+// knownToNode reports whether dnsguard can answer l without forwarding a query for a denied pod.
+func (h *History) knownToNode(l Lookup) bool {
+	return l.Name.ClusterIP || h.before(l, func(e Lookup) bool { return !h.neverAllowed(e) })
+}

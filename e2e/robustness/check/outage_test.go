@@ -1,0 +1,119 @@
+package check
+
+import "testing"
+
+func inNewPod(l *Lookup) { l.Pod = "web-2" }
+func alias(l *Lookup)    { l.Name.Alias = true }
+
+type outageCase struct {
+	name    string
+	windows windows // in addition to those of the test
+	lookups lookups // after one that resolves the name at 1 s
+	want    Rule
+}
+
+func checkOutage(t *testing.T, common windows, cases []outageCase) {
+	t.Helper()
+	for _, tt := range cases {
+		t.Run(tt.name, func(t *testing.T) {
+			h := history(append(tt.windows, common...), append(lookups{lookup(1, old, old)}, tt.lookups...))
+			if got := verdict(h); got != tt.want {
+				t.Errorf("got %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
+
+func TestNewPodInOutage(t *testing.T) {
+	dataplane := windows{window(EBPFDataplane, 0, 90)}
+	lost := lookup(15, timeout, timeout, inNewPod)
+	checkOutage(t, windows{window(Outage, 10, 40)}, []outageCase{
+		{"known name", nil, lookups{lost}, SurvivesOutage},
+		{"unknown name", nil, lookups{lookup(15, timeout, timeout, inNewPod, created)}, ""},
+		{"before the detection", nil, lookups{lookup(11, timeout, timeout, inNewPod)}, excused},
+		{"before the detection, old pod", nil, lookups{lookup(11, timeout, timeout)}, SurvivesOutage},
+		{"eBPF dataplane", dataplane, lookups{lost}, excused},
+		{"eBPF dataplane, old pod", dataplane, lookups{lookup(5, old, old, inNewPod), lost}, SurvivesOutage},
+		{"miss after the recovery", nil, lookups{lookup(43, servfail, old, inNewPod, connected)}, NeverWorse},
+	})
+}
+
+func TestDeniedPodInOutage(t *testing.T) {
+	answered := lookup(15, old, timeout, inNewPod)
+	later := lookups{lookup(60, old, timeout, inNewPod)}
+	probed := lookup(5, timeout, timeout, inNewPod)
+	checkOutage(t, windows{window(Outage, 10, 40), {Denied, "web-2", -Forever, Forever}}, []outageCase{
+		{"unanswered", nil, lookups{lookup(15, timeout, timeout, inNewPod)}, ""},
+		{"cached name", nil, lookups{answered}, excused},
+		{"Service", nil, lookups{lookup(15, nxdomain, timeout, inNewPod, created, clusterIP)}, excused},
+		{"forwarded name", nil, lookups{lookup(41, nxdomain, timeout, inNewPod, created)}, Policies},
+		{"before the outage", nil, lookups{lookup(9, old, timeout, inNewPod)}, Policies},
+		{"just after it", nil, lookups{lookup(45, old, timeout, inNewPod)}, excused},
+		{"beyond the bound", nil, lookups{lookup(45.3, old, timeout, inNewPod)}, Policies},
+		{"known to be denied", nil, lookups{probed, answered}, Policies},
+		{"probes interrupted", nil, lookups{lookup(9.8, timeout, timeout, inNewPod), answered}, excused},
+		{"denial lost in a restart", windows{window(Down, 8, 9)}, lookups{probed, answered}, excused},
+		{"denial kept in a hang", windows{window(Hung, 8, 9)}, lookups{probed, answered}, Policies},
+		{"eBPF dataplane", windows{window(EBPFDataplane, 0, 90)}, lookups{answered}, Policies},
+		{"unsynced", windows{window(Unsynced, 50, 70)}, later, Policies},
+		{"cut off", windows{window(CutOff, 50, 70)}, later, Policies},
+		{"loss", windows{window(Lossy, 50, 70)}, later, Policies},
+		{"cut off, and loss", windows{window(CutOff, 50, 70), window(Lossy, 50, 70)}, later, excused},
+	})
+}
+
+func TestRestartInOutage(t *testing.T) {
+	none := window(NoEndpoints, 10, 40)
+	lost := lookups{lookup(20, timeout, timeout, clusterIP)}
+	checkOutage(t, windows{window(Outage, 10, 40), window(Down, 12, 41), window(Launched, 12, 12)}, []outageCase{
+		{"no endpoints", windows{none}, lost, SurvivesOutage},
+		{"dead endpoints", nil, lost, excused},
+		{"no watch", windows{none, window(WatchFailed, 5, 15)}, lost, excused},
+		{"stopped again", windows{none, window(Down, 19, 30)}, lost, excused},
+		{"still starting", windows{none}, lookups{lookup(14, timeout, timeout, clusterIP)}, excused},
+		{"headless Service", windows{none}, lookups{lookup(20, timeout, timeout)}, excused},
+	})
+}
+
+func TestUnsynced(t *testing.T) {
+	failed := lookups{lookup(20, servfail, servfail)}
+	unknown := lookup(139, servfail, servfail, created)
+	newExternal := func(at float64) lookups { return lookups{lookup(at, servfail, servfail, created, outside, searches)} }
+	checkOutage(t, windows{window(Unsynced, 10, 140)}, []outageCase{
+		{"known name", nil, failed, SurvivesOutage},
+		{"unknown name", nil, lookups{lookup(20, servfail, servfail, created)}, ""},
+		{"search steps", nil, newExternal(20), SurvivesOutage},
+		{"search steps before the detection", nil, newExternal(11), ""},
+		{"search steps without a resolver", windows{window(ResolverDown, 15, 25)}, newExternal(20), ""},
+		{"during a hang", windows{window(Hung, 19, 21)}, failed, excused},
+		{"after a hang", windows{window(Hung, 17, 19)}, failed, SurvivesOutage},
+		{"after a hang that began earlier", windows{window(Hung, 9, 19)}, failed, excused},
+		{"starved", windows{window(Starved, 20, 150)}, lookups{lookup(30, timeout, old, outside)}, excused},
+		{"starved afterwards", windows{window(Starved, 20, 150)}, lookups{lookup(143, timeout, current)}, NeverWorse},
+		{"stale", nil, lookups{lookup(120, old, servfail)}, excused},
+		{"stale external name", nil, lookups{lookup(120, old, current, outside)}, Fresh},
+		{"cached SERVFAIL", nil, lookups{unknown, lookup(142, servfail, current, created)}, excused},
+		{"SERVFAIL cached for longer", nil, lookups{unknown, lookup(143, servfail, current, created)}, NeverWorse},
+		{"new SERVFAIL afterwards", nil, lookups{lookup(141, servfail, current, created)}, NeverWorse},
+		{"stale afterwards", nil, lookups{lookup(143, old, current)}, Fresh},
+	})
+}
+
+func TestPartlyUnsynced(t *testing.T) {
+	checkOutage(t, windows{window(PartlyUnsynced, 10, 40)}, []outageCase{
+		{"unlucky", nil, rates(30, 20), excused},
+		{"higher failure rate", nil, rates(60, 20), excused + SameRate},
+		{"external name", nil, lookups{lookup(20, servfail, old, outside)}, NeverWorse},
+	})
+}
+
+func TestWaitsOnce(t *testing.T) {
+	waits := func(at float64) Lookup { return lookup(at, old.after(1.2), timeout, outside) }
+	checkOutage(t, windows{window(ResolverDown, 10, 40)}, []outageCase{
+		{"during the first refresh", nil, lookups{waits(15), waits(17)}, ""},
+		{"after it", nil, lookups{waits(15), waits(25)}, WaitsOnce},
+		{"hidden failure", nil, lookups{waits(15), lookup(25, old.after(1.2), timeout, outside, alias, searches)}, excused},
+		{"prompt", nil, lookups{waits(15), lookup(25, old.after(0.1), timeout, outside)}, ""},
+		{"in the next failure", windows{window(ResolverDown, 60, 90)}, lookups{waits(15), waits(65)}, ""},
+	})
+}
