@@ -28,7 +28,7 @@ for group in "${@:-}"; do
 		command -v containerd >/dev/null || packages+=(containerd runc)
 		;;
 	bench-node)
-		packages+=(nftables iptables unbound conntrack util-linux)
+		packages+=(nftables iptables unbound conntrack util-linux musl-tools)
 		;;
 	*)
 		echo "usage: $0 lint|test|long|bench-node..." >&2

@@ -14,7 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
-// stubPool holds a client's glibc processes, and starts another if all are busy.
+// stubPool holds a client's libc processes, and starts another if all are busy.
 type stubPool struct {
 	start func() (*testbed.Stub, error)
 
@@ -74,6 +74,6 @@ func (p *stubPool) cpu() (total time.Duration, err error) {
 // close releases the processes. No lookup may be in progress.
 func (p *stubPool) close() {
 	for _, s := range p.idle {
-		_ = s.Close() // the testbed has killed it, so its exit status means nothing
+		_ = s.Close() // the testbed may have killed it, so its exit status means nothing
 	}
 }

@@ -40,6 +40,7 @@ dnsguard_intercept_bypassed_total{reason="early"} %d
 		{"a pause before the warm-up", page("serving", 3, 0), true},
 		{"slow upstream", page("serving", 3, 9), true},
 		{"outage", page("outage", 3, 0), true},
+		{"unsynced", page("unsynced", 3, 0), true},
 		{"paused", page("slow", 3, 0), false},
 		{"a pause that has ended", page("serving", 4, 0), false},
 		{"no metrics", "", false},

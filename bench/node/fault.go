@@ -9,11 +9,13 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
-// A fault starts with the measurement and ends with it at the latest.
+// A fault starts with the measurement, unless it is a prelude, and ends with it at the latest.
 type fault func(ctx context.Context, n *node) error
 
 const (
@@ -67,6 +69,34 @@ func crashPods(ctx context.Context, n *node) error {
 		}
 	}
 	return errors.Join(n.DNS.SetEndpoints(), n.API.SetObjects(n.objects, n.DNS.Manifest()))
+}
+
+// replacePodsInOutage crashes both CoreDNS pods, and then moves every client to a new pod. No lookup may
+// be in progress.
+func replacePodsInOutage(ctx context.Context, n *node) error {
+	if err := crashPods(ctx, n); err != nil {
+		return err
+	}
+	for _, p := range n.stubs {
+		p.close()
+	}
+	n.stubs = nil
+	pods, err := n.addClients(n.options)
+	if err != nil {
+		return err
+	}
+	n.objects = append(n.objects, pods...)
+	return n.API.SetObjects(n.objects, n.DNS.Manifest())
+}
+
+// restartUnsynced takes the API server down and restarts both CoreDNS pods, which remain endpoints.
+func restartUnsynced(ctx context.Context, n *node) error {
+	n.API.Disconnect(n.Node.Namespace)
+	var restarts errgroup.Group
+	for _, d := range n.coredns {
+		restarts.Go(func() error { return d.CoreDNS.RestartUnsynced(ctx) })
+	}
+	return restarts.Wait()
 }
 
 // killCache gives every cache the same four quarters: dead after SIGKILL, as after an OOM kill; started

@@ -84,6 +84,11 @@ func (n *node) measure(ctx context.Context) (result, error) {
 	if err := cmp.Or(err, n.checkInterception(ctx)); err != nil {
 		return result{}, err
 	}
+	if n.prelude != nil {
+		if err := n.prelude(ctx, n); err != nil {
+			return result{}, err
+		}
+	}
 	r, err := n.replayAndCount(ctx, random, warmup.asked)
 	if !n.stopsCache {
 		err = cmp.Or(n.checkInterception(ctx), err)
@@ -134,7 +139,7 @@ func (n *node) replayAndCount(ctx context.Context, random *rand.Rand, known map[
 	}
 	last, err := n.scrape(ctx)
 	r.countResponses(first, last)
-	if err == nil && n.fault == nil {
+	if err == nil && !n.hasFault() {
 		err = last.checkOverload(first, len(r.latencies))
 	}
 	return r, err
@@ -178,10 +183,10 @@ func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Ra
 				if !ctxtime.Sleep(ctx, l.at-time.Since(start)) {
 					return
 				}
-				if n.fault == nil {
-					resolve(c, l)
-				} else {
+				if n.hasFault() {
 					wg.Go(func() { resolve(c, l) })
+				} else {
+					resolve(c, l)
 				}
 			}
 		})

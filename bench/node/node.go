@@ -114,10 +114,14 @@ func (n *node) setUp(ctx context.Context, o options) error {
 
 // addClients starts the clients and returns the API objects of their pods.
 func (n *node) addClients(o options) (pods []byte, err error) {
+	program := testbed.Command{Path: o.glibc}
+	if n.musl {
+		program.Path = o.musl
+	}
 	for c := range client(n.clients()) {
 		ns := n.Node.Namespace
 		if n.sidecars || !c.onHost() {
-			pod, err := n.AddPod(fmt.Sprint("client-", c))
+			pod, err := n.AddPod(fmt.Sprint("client-", len(n.pods)))
 			if err != nil {
 				return nil, err
 			}
@@ -131,8 +135,9 @@ func (n *node) addClients(o options) (pods []byte, err error) {
 			resolvOptions = []string{"use-vc"}
 		}
 		pool := &stubPool{start: func() (*testbed.Stub, error) {
-			stub, err := testbed.StartStub(ns, testbed.Command{Path: o.glibc}, testbed.ResolvConf(n.DNS.Addr(true).Addr(), c.namespace(), resolvOptions...))
-			if err == nil && n.fault != nil {
+			resolvConf := testbed.ResolvConf(n.DNS.Addr(true).Addr(), c.namespace(), resolvOptions...)
+			stub, err := testbed.StartStub(ns, program, resolvConf)
+			if err == nil && n.hasFault() {
 				stub.Timeout = abandonAfter
 			}
 			return stub, err

@@ -16,9 +16,11 @@ type scenario struct {
 	ttl         int               // of cluster names, in seconds
 	delay       time.Duration     // of the external resolver
 	fault       fault             // nil for none
+	prelude     fault             // is injected in full between the warm-up and the measurement; nil for none
 	stopsCache  bool              // the fault interrupts interception
 	outage      bool              // the fault takes down all of CoreDNS
 	sidecars    bool              // clients are pods that query only A records, over UDP
+	musl        bool              // clients use musl instead of glibc
 	paired      pairedMeasurement // nil for none
 	pace        pace
 	round       round
@@ -73,6 +75,8 @@ func (s scenario) clients() int {
 	return s.numPods + numHosts
 }
 
+func (s scenario) hasFault() bool { return s.fault != nil || s.prelude != nil }
+
 // reports returns whether the scenario's table has any of the rows.
 func (s scenario) reports(rows ...row) bool {
 	return slices.ContainsFunc(rows, func(want row) bool {
@@ -91,27 +95,41 @@ func (s scenario) variants() []variant {
 	return variants
 }
 
+func newIncident(name, title string, f fault) scenario {
+	return scenario{
+		name: name, title: title, fault: f, pace: incident, round: waiting,
+		numPods: usualPods, workload: poisson(10, popular), ttl: 30, delay: externalDelay,
+		rows: []row{bad, badShare, failed, novel, badNovel, p50, p99},
+	}
+}
+
 // incidents returns the scenarios of the README's chart.
 func incidents() []scenario {
-	with := func(name, title string, f fault) scenario {
-		return scenario{
-			name: name, title: title, fault: f, pace: incident, round: waiting,
-			numPods: usualPods, workload: poisson(10, popular), ttl: 30, delay: externalDelay,
-			rows: []row{bad, badShare, failed, novel, badNovel, p50, p99},
-		}
-	}
-	outage := with("outage", "All CoreDNS pods are down", crashPods)
+	outage := newIncident("outage", "All CoreDNS pods are down", crashPods)
 	outage.outage = true
-	killed := with("killed", "The cache is killed, then hangs", killCache)
+	killed := newIncident("killed", "The cache is killed, then hangs", killCache)
 	killed.stopsCache = true
 	return []scenario{
-		with("lossy", "5% packet loss", losePackets(5)),
-		with("dead", "One of two CoreDNS pods is dead", killPod),
+		newIncident("lossy", "5% packet loss", losePackets(5)),
+		newIncident("dead", "One of two CoreDNS pods is dead", killPod),
 		outage,
 		killed,
 	}
 }
 
+// outages returns the incidents in which pods restart. They have their own report.
+func outages() []scenario {
+	newPods := newIncident("new-pods", "All CoreDNS pods are down, and every pod has started since", nil)
+	newPods.prelude = replacePodsInOutage
+	newPods.outage = true
+	const title = "CoreDNS restarts while the API server is down"
+	glibc := newIncident("unsynced", title, restartUnsynced)
+	musl := newIncident("unsynced-musl", title+", and clients use musl", restartUnsynced)
+	musl.musl = true
+	return []scenario{newPods, glibc, musl}
+}
+
+// scenarios returns those of the main report.
 func scenarios() []scenario {
 	typical := func(ttl int) scenario {
 		return scenario{
