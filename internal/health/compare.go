@@ -89,7 +89,7 @@ func (m *Monitor) startComparison(p *path) {
 }
 
 // compare probes as the node and as a pod in pairs, until that decides the state of p or a check has
-// changed it. Its probes are not controls, which would then outnumber a pod's series.
+// changed it. Its node probes are not recorded, since they would outnumber a pod's series.
 func (m *Monitor) compare(p *path, from State) State {
 	ctx, cancel := context.WithCancel(m.ctx)
 	var probes sync.WaitGroup

@@ -2,12 +2,12 @@
 // the access policy, readiness and the status all read it from here.
 //
 //	forwarder ── Responded, Suspect ──────►┐                  ┌─► Down: which paths to avoid
-//	access ───── SendControl, PodAnswered ─┴─► Monitor ───────┼─► State: policy or outage
+//	access ───── SendNodeProbe, PodAnswered ─┴─► Monitor ───────┼─► State: policy or outage
 //	                                             │ probes     └─► Status: readiness and warnings
 //	                                             ▼
 //	                                   as the node, and as a pod
 //
-// A probe is an SOA query on a new flow. A control is one that the node sends for comparison with a
+// A probe is an SOA query on a new flow. A node probe is one that the node sends for comparison with a
 // pod's. Each path (an address over UDP or TCP) has a [State], which changes on three events:
 //
 //	a response, except REFUSED from the Service  ─►  Healthy, unless it is CutOff

@@ -7,7 +7,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/tail"
 )
 
-// keptAnswers covers 3 s of controls.
+// keptAnswers covers 3 s of node probes.
 const keptAnswers = int(3*time.Second/ProbeInterval) + 1
 
 // responses tracks whether a path works, from the responses to its queries and probes. A response counts

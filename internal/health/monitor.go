@@ -230,9 +230,9 @@ func (m *Monitor) SuspectService() {
 	}
 }
 
-// SendControl probes the DNS Service from the node in the IP family of server, because a pod's probe is
+// SendNodeProbe probes the DNS Service from the node in the IP family of server, because a pod's probe is
 // unanswered. If that family is down, it probes the other. Callers share one probe per [ProbeInterval].
-func (m *Monitor) SendControl(server netip.Addr) {
+func (m *Monitor) SendNodeProbe(server netip.Addr) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	own := m.servicePath(server)
@@ -245,9 +245,9 @@ func (m *Monitor) SendControl(server netip.Addr) {
 	}
 }
 
-// AnsweredControls returns how many of the node's probes in the IP family of server were sent in [from, to]
+// AnsweredNodeProbes returns how many of the node's probes in the IP family of server were sent in [from, to]
 // and have been answered. It remembers at least the last 3 s.
-func (m *Monitor) AnsweredControls(server netip.Addr, from, to time.Time) int {
+func (m *Monitor) AnsweredNodeProbes(server netip.Addr, from, to time.Time) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if p := m.servicePath(server); p != nil {

@@ -265,7 +265,7 @@ func TestProbesBackOff(t *testing.T) {
 			wait(10 * time.Second)
 			for range 100 {
 				f.SuspectService()
-				f.SendControl(service4.Addr())
+				f.SendNodeProbe(service4.Addr())
 				if n := f.probesIn(20 * time.Second); n < 32 || n > 60 {
 					f.Fatalf("%d probes in 20 s, want 32 to 60", n)
 				}

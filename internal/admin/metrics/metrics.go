@@ -116,7 +116,7 @@ var (
 	descInterceptState = desc("intercept_state_info", "The state of interception; always 1.", "state")
 	descActive         = desc("intercept_active", "1 if pods' queries to the address are intercepted.", "address")
 	descClients        = desc("intercept_clients", "Pairs of client and server address, by the result of their access probes.", "verdict")
-	descProbes         = desc("intercept_probes_total", "Probes of the DNS Service, sent as a client or, as controls and health checks, from the node.", "kind")
+	descProbes         = desc("intercept_probes_total", "Probes of the DNS Service, sent as a client or from the node (control).", "kind")
 	descBypassed       = desc("intercept_bypassed_total", "UDP queries bypassed or reinjected into the kube-proxy path.", "reason")
 	descPacketsDropped = desc("intercept_dropped_total", "Packets from pods that the datapath dropped.", "reason")
 
@@ -233,14 +233,14 @@ func collectInterception(ch chan<- prometheus.Metric, s intercept.Status, paths 
 	for verdict, n := range clients {
 		gauge(ch, descClients, n, verdict.String())
 	}
-	var control uint64
+	var nodeProbes uint64
 	for _, p := range paths {
 		if p.Service {
-			control += p.Probes
+			nodeProbes += p.Probes
 		}
 	}
 	counter(ch, descProbes, s.Probes, "client")
-	counter(ch, descProbes, control, "control")
+	counter(ch, descProbes, nodeProbes, "control")
 	for r := range datapath.NumReasons {
 		counter(ch, descBypassed, kernel.BypassedBy[r], r.String())
 	}

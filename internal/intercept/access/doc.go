@@ -10,7 +10,7 @@
 //
 // A client is a source address on a veth together with the server address that it queries. Its probes
 // are sent in a series. Lost probes alone cannot tell a network policy from an outage, so the node sends
-// the same query from its own address at the same time; these are the controls. A round repeats the
+// the same query from its own address at the same time; these are the node probes. A round repeats the
 // series until the result is conclusive.
 //
 // policy.go has the decision as a pure function, table.go the leases, and probes.go the probes.

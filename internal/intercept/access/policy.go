@@ -15,7 +15,7 @@ type Verdict uint8
 const (
 	Unknown  Verdict = iota // no probe has been conclusive
 	Allowed                 // a probe was answered
-	Denied                  // the probes were lost while the controls were answered
+	Denied                  // the probes were lost while the node probes were answered
 	Indirect                // a probe was answered by a DNS proxy, or by a path that the datapath does not watch
 )
 
@@ -25,7 +25,7 @@ func (v Verdict) String() string { return [...]string{"unknown", "allowed", "den
 // bypassed reports whether the client is bypassed until a probe is answered directly.
 func (v Verdict) bypassed() bool { return v == Denied || v == Indirect }
 
-// outcome is the result of a series of probes or controls.
+// outcome is the result of a series of probes or node probes.
 type outcome uint8
 
 const (
@@ -35,15 +35,15 @@ const (
 	indirect // see [datapath.Handler]
 )
 
-// controls counts the node's answered probes around a series of lost probes.
-type controls struct {
+// nodeAnswers counts the node's answered probes around a series of lost probes.
+type nodeAnswers struct {
 	atStart, during, after int
 	up                     bool // kube-dns answers other pods, or the node in another IP family
 }
 
-// outcome is answered only with a control at each end: otherwise an outage may have ended or begun
+// outcome is answered only with a node probe at each end: otherwise an outage may have ended or begun
 // during the series.
-func (c controls) outcome() outcome {
+func (c nodeAnswers) outcome() outcome {
 	switch {
 	case c.during == 0 && !c.up:
 		return lost
@@ -74,8 +74,8 @@ const (
 
 // observation is everything that an access decision depends on.
 type observation struct {
-	probes   outcome // sent as the client
-	controls outcome // sent by the node; lost throughout an outage
+	probes     outcome // sent as the client
+	nodeProbes outcome // sent by the node; lost throughout an outage
 
 	last       Verdict       // the client's previous verdict
 	sinceReply time.Duration // since the client's last answered probe
@@ -94,15 +94,15 @@ func decide(o observation) (Verdict, Action) {
 		return Allowed, Serve
 	case o.probes == indirect:
 		return Indirect, Bypass
-	case o.probes == lost && o.controls == answered:
+	case o.probes == lost && o.nodeProbes == answered:
 		return Denied, Bypass
 	case o.last.bypassed(), o.last == Unknown && o.bypassUnknown:
 		return o.last, Bypass
-	case o.controls == lost: // probes say nothing about policy then, so no query waits for them
+	case o.nodeProbes == lost: // probes say nothing about policy then, so no query waits for them
 		return o.last, decideUnprobed(o)
 	case o.probes == undecided:
 		return o.last, hold
-	default: // the probes are lost, and the controls do not yet show why
+	default: // the probes are lost, and the node probes do not yet show why
 		return o.last, Bypass
 	}
 }
@@ -116,7 +116,7 @@ func decideUnprobed(o observation) Action {
 		return Serve
 	case o.last == Allowed:
 		return ServeCached
-	case o.outage && !o.strict: // lost controls are not enough, since kube-dns may only be slow
+	case o.outage && !o.strict: // lost node probes are not enough, since kube-dns may only be slow
 		return ServeCached
 	default:
 		return Bypass

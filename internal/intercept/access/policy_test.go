@@ -21,29 +21,29 @@ func TestDecide(t *testing.T) {
 
 		{"normal", o{probes: answered}, Allowed, Serve},
 		{"policy removed", o{probes: answered, last: Denied}, Allowed, Serve},
-		{"reply ends the forward limit", o{probes: answered, controls: lost, last: Allowed, sinceReply: time.Hour}, Allowed, Serve},
+		{"reply ends the forward limit", o{probes: answered, nodeProbes: lost, last: Allowed, sinceReply: time.Hour}, Allowed, Serve},
 
 		{"new client beside an eBPF dataplane", o{bypassUnknown: true}, Unknown, Bypass},
 		{"expired lease beside an eBPF dataplane", o{last: Allowed, bypassUnknown: true}, Allowed, hold},
 		{"DNS policy added", o{probes: indirect, last: Allowed}, Indirect, Bypass},
 		{"DNS policy removed", o{probes: answered, last: Indirect}, Allowed, Serve},
 		{"indirect client does not wait", o{last: Indirect}, Indirect, Bypass},
-		{"outage, indirect client", o{controls: lost, last: Indirect}, Indirect, Bypass},
+		{"outage, indirect client", o{nodeProbes: lost, last: Indirect}, Indirect, Bypass},
 
-		{"policy", o{probes: lost, controls: answered}, Denied, Bypass},
-		{"revocation", o{probes: lost, controls: answered, last: Allowed}, Denied, Bypass},
+		{"policy", o{probes: lost, nodeProbes: answered}, Denied, Bypass},
+		{"revocation", o{probes: lost, nodeProbes: answered, last: Allowed}, Denied, Bypass},
 		{"inconclusive, new client", o{probes: lost}, Unknown, Bypass},
 		{"inconclusive, allowed client", o{probes: lost, last: Allowed}, Allowed, Bypass},
 
-		{"outage, allowed client", o{probes: lost, controls: lost, last: Allowed}, Allowed, Serve},
-		{"outage, allowed client does not wait", o{controls: lost, last: Allowed}, Allowed, Serve},
-		{"outage, denied client", o{probes: lost, controls: lost, last: Denied}, Denied, Bypass},
-		{"outage, new pod", o{controls: lost, outage: true}, Unknown, ServeCached},
-		{"unconfirmed outage, new pod", o{probes: lost, controls: lost}, Unknown, Bypass},
-		{"outage, strict", o{controls: lost, outage: true, strict: true}, Unknown, Bypass},
-		{"outage beside an eBPF dataplane", o{controls: lost, outage: true, bypassUnknown: true}, Unknown, Bypass},
-		{"outage, new address of a denied pod", o{controls: lost, outage: true, podDenied: true}, Unknown, Bypass},
-		{"outage, idle address of a denied pod", o{controls: lost, last: Allowed, podDenied: true}, Allowed, Bypass},
+		{"outage, allowed client", o{probes: lost, nodeProbes: lost, last: Allowed}, Allowed, Serve},
+		{"outage, allowed client does not wait", o{nodeProbes: lost, last: Allowed}, Allowed, Serve},
+		{"outage, denied client", o{probes: lost, nodeProbes: lost, last: Denied}, Denied, Bypass},
+		{"outage, new pod", o{nodeProbes: lost, outage: true}, Unknown, ServeCached},
+		{"unconfirmed outage, new pod", o{probes: lost, nodeProbes: lost}, Unknown, Bypass},
+		{"outage, strict", o{nodeProbes: lost, outage: true, strict: true}, Unknown, Bypass},
+		{"outage beside an eBPF dataplane", o{nodeProbes: lost, outage: true, bypassUnknown: true}, Unknown, Bypass},
+		{"outage, new address of a denied pod", o{nodeProbes: lost, outage: true, podDenied: true}, Unknown, Bypass},
+		{"outage, idle address of a denied pod", o{nodeProbes: lost, last: Allowed, podDenied: true}, Allowed, Bypass},
 	} {
 		if verdict, action := decide(tt.in); verdict != tt.verdict || action != tt.action {
 			t.Errorf("%s: decide(%+v) = %v, action %d; want %v, action %d", tt.name, tt.in, verdict, action, tt.verdict, tt.action)

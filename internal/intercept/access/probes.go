@@ -17,8 +17,8 @@ import (
 const (
 	// deniedProbes are sent for a denied or indirect client, for which no direct reply is expected.
 	deniedProbes = 3
-	// edgeControls is how many controls count as the start of a series, and how many follow its end.
-	edgeControls = 3
+	// edgeNodeProbes is how many node probes count as the start of a series, and how many follow its end.
+	edgeNodeProbes = 3
 	// maxSeries bounds how often an inconclusive series is repeated without a new query.
 	maxSeries = 3
 )
@@ -139,7 +139,7 @@ func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
 		}
 		if c.verdict == Indirect {
 			verdict = Indirect
-		} else if verdict == Unknown && c.verdict == Denied && t.config.Health.AnsweredControls(c.Server, r.began, time.Now()) >= health.Significant {
+		} else if verdict == Unknown && c.verdict == Denied && t.config.Health.AnsweredNodeProbes(c.Server, r.began, time.Now()) >= health.Significant {
 			verdict = Denied
 		}
 	}
@@ -205,15 +205,15 @@ func (t *Table) reprobe(ctx context.Context, c *client) {
 }
 
 // probeSeries sends one series of probes, which a reply cancels through ctx. Otherwise it applies
-// what the node's probes, the controls, show. It returns false if they were inconclusive.
+// what the node probes show. It returns false if they were inconclusive.
 func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
 	monitor, began := t.config.Health, time.Now()
 	var early time.Time
 	for i := range health.SeriesLength {
-		if t.sendProbe(c); i > 0 { // a healthy first probe needs no control
-			monitor.SendControl(c.Server)
+		if t.sendProbe(c); i > 0 { // a healthy first probe needs no node probe
+			monitor.SendNodeProbe(c.Server)
 		}
-		if i == edgeControls {
+		if i == edgeNodeProbes {
 			early = time.Now()
 		}
 		if !ctxtime.Sleep(ctx, health.ProbeInterval) {
@@ -221,22 +221,22 @@ func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
 		}
 	}
 
-	// The first decision releases the held queries. A denial has to wait for a control after the end.
+	// The first decision releases the held queries. A denial has to wait for a node probe after the end.
 	ended := time.Now()
 	for i := 0; ; i++ {
-		seen := controls{
-			atStart: monitor.AnsweredControls(c.Server, began, early),
-			during:  monitor.AnsweredControls(c.Server, began, ended),
-			after:   monitor.AnsweredControls(c.Server, ended, time.Now()),
+		seen := nodeAnswers{
+			atStart: monitor.AnsweredNodeProbes(c.Server, began, early),
+			during:  monitor.AnsweredNodeProbes(c.Server, began, ended),
+			after:   monitor.AnsweredNodeProbes(c.Server, ended, time.Now()),
 			up:      monitor.State() == health.CutOff || monitor.OtherFamilyResponded(c.Server, early),
 		}
 		result := seen.outcome()
-		t.conclude(ctx, c, observation{probes: lost, controls: result})
+		t.conclude(ctx, c, observation{probes: lost, nodeProbes: result})
 		if result != undecided || seen.atStart == 0 || i == health.SeriesLength {
 			return result != undecided
 		}
-		if i < edgeControls {
-			monitor.SendControl(c.Server)
+		if i < edgeNodeProbes {
+			monitor.SendNodeProbe(c.Server)
 		}
 		if !ctxtime.Sleep(ctx, health.ProbeInterval) {
 			return false

@@ -68,8 +68,8 @@ type Datapath interface {
 type Health interface {
 	State() health.State
 	StateFor(server netip.Addr) health.State
-	SendControl(server netip.Addr)
-	AnsweredControls(server netip.Addr, from, to time.Time) (answered int)
+	SendNodeProbe(server netip.Addr)
+	AnsweredNodeProbes(server netip.Addr, from, to time.Time) (answered int)
 	OtherFamilyResponded(server netip.Addr, since time.Time) bool
 	PodAnswered()
 }
@@ -317,7 +317,7 @@ func (t *Table) renew(c *client, expires time.Time, length time.Duration) {
 	switch {
 	case t.ctx.Err() != nil, !c.expires.Equal(expires), idle >= length/3, !t.config.CheckAccess:
 	case t.outage(c):
-		t.apply(c, observation{controls: lost})
+		t.apply(c, observation{nodeProbes: lost})
 	default:
 		t.ensureRound(c)
 	}
@@ -363,7 +363,7 @@ func (t *Table) findOrAdd(origin datapath.Origin) *client {
 }
 
 // evict removes one idle client. It keeps denials. Otherwise a denied pod could cycle through source
-// addresses to hide its verdict, and cause a full series of probes and controls for each.
+// addresses to hide its verdict, and cause a full series of probes and node probes for each.
 func (t *Table) evict(v *veth) bool {
 	for _, c := range v.clients {
 		// The idle time also limits how fast a pod can use up the datapath's TCP aliases.
@@ -397,7 +397,7 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 	case !t.config.CheckAccess:
 		return t.apply(c, observation{probes: answered})
 	case t.outage(c): // the health monitor probes for all clients
-		return t.apply(c, observation{controls: lost})
+		return t.apply(c, observation{nodeProbes: lost})
 	}
 	act := t.apply(c, observation{})
 	if act == hold {
@@ -415,7 +415,7 @@ func (t *Table) observe(c *client, o observation) observation {
 	o.last = c.verdict
 	o.sinceReply = leaseEnd.Sub(c.lastReply)
 	o.podDenied = c.veth.bypassedSince(c.lastReply)
-	o.outage = o.controls == lost && t.outage(c)
+	o.outage = o.nodeProbes == lost && t.outage(c)
 	if !t.noEndpoints {
 		o.sinceNoEndpoints = leaseEnd.Sub(t.lastNoEndpoints)
 	}

@@ -179,12 +179,12 @@ func TestLateServfailGrantsLease(t *testing.T) {
 // of the series is the first to reach the other endpoint.
 func TestHalfOfProbesLost(t *testing.T) {
 	run(t, func(f *fake) {
-		controls := 0
-		losing := func(podProbes int) network { // and every second control
+		nodeProbes := 0
+		losing := func(podProbes int) network { // and every second node probe
 			return dropIf(func(from netip.Addr) bool {
 				if from == nodeIP {
-					controls++
-					return controls%2 == 0
+					nodeProbes++
+					return nodeProbes%2 == 0
 				}
 				podProbes--
 				return podProbes >= 0
@@ -216,8 +216,8 @@ func TestOutageIsNeverADenial(t *testing.T) {
 					if begins { // the pod is unlucky until then
 						return at > offset || from != nodeIP
 					}
-					// It ends after the early controls, and the pod is unlucky for the rest of the series.
-					return at < offset+edgeControls*health.ProbeInterval || from != nodeIP && at < seriesTime
+					// It ends after the early node probes, and the pod is unlucky for the rest of the series.
+					return at < offset+edgeNodeProbes*health.ProbeInterval || from != nodeIP && at < seriesTime
 				}))
 				<-f.send(podA)
 				sleepFor(time.Minute)
@@ -228,7 +228,7 @@ func TestOutageIsNeverADenial(t *testing.T) {
 	}
 }
 
-// Without controls there is no denial, but a pod that gets no replies is not served either.
+// Without node probes there is no denial, but a pod that gets no replies is not served either.
 func TestRevocationWhileCutOff(t *testing.T) {
 	run(t, func(f *fake) {
 		f.expect(podA, forwarded, rtt)
@@ -242,7 +242,7 @@ func TestRevocationWhileCutOff(t *testing.T) {
 }
 
 // lossy drops a share of the probes. Each source has a fixed sequence of losses, because pods share
-// the controls: a lucky run of them denies several pods, which stay denied until the outage ends.
+// the node probes: a lucky run of them denies several pods, which stay denied until the outage ends.
 func lossy(percent int) network {
 	losses := map[netip.Addr]*rand.Rand{}
 	return dropIf(func(from netip.Addr) bool {
@@ -253,7 +253,7 @@ func lossy(percent int) network {
 	})
 }
 
-// A full conntrack table or an overloaded CoreDNS lets a few controls through. If those counted,
+// A full conntrack table or an overloaded CoreDNS lets a few node probes through. If those counted,
 // allowed pods would be denied one by one, and stay denied, when they need the cache most.
 func TestHeavyLossIsAnOutage(t *testing.T) {
 	for _, percent := range []int{80, 90, 95, 99} {
@@ -277,7 +277,7 @@ func TestHeavyLossIsAnOutage(t *testing.T) {
 			f.setNetwork(lossy(percent))
 			pods.Wait()
 			share := 100 * float64(served.Load()) / float64(sent.Load())
-			f.Logf("%d %% of probes and controls lost: %.1f %% of queries served", percent, share)
+			f.Logf("%d %% of probes and node probes lost: %.1f %% of queries served", percent, share)
 			if share < 95 {
 				f.Error("want at least 95 %")
 			}
@@ -288,7 +288,7 @@ func TestHeavyLossIsAnOutage(t *testing.T) {
 func TestOutageKeepsVerdicts(t *testing.T) {
 	for name, detect := range map[string]func(*fake){
 		"by the forwarder": (*fake).beginOutage,
-		"by the controls": func(f *fake) {
+		"by the node probes": func(f *fake) {
 			f.expect(pod(3), reinjected, seriesTime)
 			f.await(health.Outage)
 		},
