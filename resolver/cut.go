@@ -8,83 +8,121 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// derivable reports whether the response to q may follow from another, or from the Services. Neither
-// would have signatures or a client subnet.
-func (s *Settings) derivable(q upstream.Query) bool {
-	return s.Cluster != nil && isAddress(q.Type) && q.Class == dnswire.ClassIN && !q.DO && q.Subnet == nil && !s.suppressesAAAA(q)
+// An NXDOMAIN cut is an ancestor whose NXDOMAIN also denies the names below it (RFC 8020). Most search
+// steps lie below a few cuts: one upstream query for com.cluster.local answers example.com.cluster.local
+// and all names like it.
+
+// belowCut is a target whose answer follows from that for its cut.
+type belowCut struct {
+	target target
+	rcode  uint16 // of its answer if the cut gets NXDOMAIN; see [Cluster.Cut]
 }
 
-// cut returns the NXDOMAIN cut (RFC 8020) that decides q, lowercased and in wire form, or nil. rcode is
-// as for [Cluster.Cut].
-func (s *Settings) cut(q upstream.Query) (cut []byte, rcode uint16) {
+// atCut reports whether q's target is the cut of q.below.
+func (q *query) atCut() bool { return q.below.target.key != nil }
+
+// derivable reports whether the answer to q may be derived from a cut or from the Services. Such an
+// answer has neither signatures nor a client subnet.
+func (s *Settings) derivable(q upstream.Query) bool {
+	plain := q.Class == dnswire.ClassIN && !q.DO && q.Subnet == nil
+	return s.Cluster != nil && plain && isAddress(q.Type) && !s.suppressesAAAA(q)
+}
+
+// cut is [Cluster.Cut] for the queries that may use one. It returns nil for others.
+func (s *Settings) cut(q upstream.Query) (name []byte, rcode uint16) {
 	if !s.Cuts || !s.derivable(q) {
 		return nil, 0
 	}
 	return s.Cluster.Cut(q.Name, q.Type)
 }
 
-func cutKey(cut []byte, q upstream.Query) []byte {
-	return cache.AppendKey(nil, cut, dnswire.TypeA, q.Class, q.DO, q.CD)
+// cutTarget returns the question for q's cut. It has type A, so that A and AAAA queries share it.
+func cutTarget(name []byte, q upstream.Query) target {
+	q.Name = name
+	q.Type = dnswire.TypeA
+	return newTarget(q)
 }
 
-// lookupCut answers a miss from the cached NXDOMAIN for its cut. Most search steps share a few cuts,
-// such as com.cluster.local. If the cut is not cached, it becomes q's target until leaveCut.
-func (r *Resolver) lookupCut(s *Settings, q *query, o *outcome, now time.Duration) (found bool) {
-	cut, rcode := s.cut(q.target)
-	if cut == nil {
-		return false
+// lookupCut implements stateCut.
+func (r *Resolver) lookupCut(s *Settings, q *query, now time.Duration) (state, outcome) {
+	name, rcode := s.cut(q.target.Query)
+	if name == nil {
+		return stateMiss, outcome{}
 	}
-	last, hasStale := r.cache.Stale(q.key, now)
-	if hasStale && (last.Rcode() != rcode || last.Answers() > 0) {
-		return false // CoreDNS does not, or not yet, run the Corefile that we have read
+	// If CoreDNS has answered this name differently from what the cut implies, it does not run the
+	// Corefile that we have read, or not yet.
+	last, hasExpired := r.cache.Stale(q.target.key, now)
+	if hasExpired && (last.Rcode() != rcode || last.Answers() > 0) {
+		return stateMiss, outcome{}
 	}
-	q.belowRcode = rcode
-	key, target := cutKey(cut, q.target), q.target
-	target.Name, target.Type = key[:len(cut)], dnswire.TypeA
-	switch e, kind := r.cache.Lookup(key, now); {
-	case kind == cache.Miss:
-		if hasStale { // the stale timer of the cut's flight knows only the cut's stale answer
-			if _, covered := r.stale(s, key, target, now); !covered {
-				return false
-			}
+
+	cut := cutTarget(name, q.target.Query)
+	e, kind := r.cache.Lookup(cut.key, now)
+	if isFresh(kind) {
+		return r.applyCut(s, q, outcome{entry: e, source: SourceCache}, rcode, now)
+	}
+	if kind != cache.Miss {
+		return stateMiss, outcome{} // the cut has just failed
+	}
+
+	// If the cut's flight is slow, its waiters can only get the cut's stale answer. Where there is none,
+	// a name that has its own is better off with its own flight.
+	if hasExpired {
+		if _, ok := r.staleAnswer(s, &cut, now); !ok {
+			return stateMiss, outcome{}
 		}
-		q.savedTarget, q.savedKey, q.target, q.key = q.target, q.key, target, key
-	case isFresh(kind) && !exists(e):
-		*o = outcome{entry: r.storeBelow(s, q, e, now), source: SourceCache}
-		return !o.failed()
 	}
-	return false
+	q.below = belowCut{target: q.target, rcode: rcode}
+	q.target = cut
+	return stateMiss, outcome{}
 }
 
-// leaveCut restores q's target, and turns the outcome for the cut into that for the target. It returns
-// false if the target has to be forwarded itself, because the cut got a response other than NXDOMAIN.
-func (r *Resolver) leaveCut(s *Settings, q *query, o *outcome, now time.Duration) (done bool) {
-	q.target, q.key, q.savedKey = q.savedTarget, q.savedKey, nil
+// leaveCut implements stateLeaveCut. It restores the target that lookupCut has replaced.
+func (r *Resolver) leaveCut(s *Settings, q *query, cut outcome, now time.Duration) (state, outcome) {
+	rcode := q.below.rcode
+	q.target = q.below.target
+	q.below = belowCut{}
+
 	switch {
-	case o.failed():
-		return o.reason != ReasonNone || noResponse(o.failure)
-	case exists(o.entry), o.truncated:
-		return false
+	case !cut.failed():
+		return r.applyCut(s, q, cut, rcode, now)
+	case cut.reason != ReasonNone, noResponse(cut.failure):
+		return stateFailed, cut // the name itself would fail in the same way
+	default:
+		return stateMiss, outcome{} // an error response may concern the cut alone
 	}
-	o.entry = r.storeBelow(s, q, o.entry, now)
-	return !o.failed()
+}
+
+// applyCut derives the answer for q's target from the answer for its cut. Unless that is NXDOMAIN, the
+// target has to be forwarded itself.
+func (r *Resolver) applyCut(s *Settings, q *query, cut outcome, rcode uint16, now time.Duration) (state, outcome) {
+	if !deniesName(cut.entry) || cut.truncated {
+		return stateMiss, outcome{}
+	}
+	e := r.storeBelow(s, q, cut.entry, rcode, now)
+	if !present(e) {
+		return stateMiss, outcome{}
+	}
+	return stateExpand, outcome{entry: e, source: cut.source}
 }
 
 // storeBelow returns the entry for q's target that follows from the NXDOMAIN for its cut. It is cached
 // like a response, unless the cut is not cached, an invalidation is running, or q is CacheOnly.
-func (r *Resolver) storeBelow(s *Settings, q *query, cut cache.Entry, now time.Duration) cache.Entry {
-	limits := s.CachePolicy.TTL(q.target.Name)
+func (r *Resolver) storeBelow(s *Settings, q *query, cut cache.Entry, rcode uint16, now time.Duration) cache.Entry {
+	t := &q.target
+	limits := s.CachePolicy.TTL(t.Name)
 	if q.CacheOnly || !r.storeMu.TryRLock() {
-		return cut.Below(q.key, q.belowRcode, limits)
+		return cut.Below(t.key, rcode, limits)
 	}
 	defer r.storeMu.RUnlock()
 	if r.scanning {
-		return cut.Below(q.key, q.belowRcode, limits)
+		return cut.Below(t.key, rcode, limits)
 	}
-	_, replaces := r.anyCached(q.key, now)
-	e, stored := r.cache.PutBelow(q.key, cut, q.belowRcode, limits, now)
-	if stored && replaces {
-		r.putKernelLocked(q.target, e, now)
+
+	_, recurred := r.anyCached(t.key, now)
+	e, stored := r.cache.PutBelow(t.key, cut, rcode, limits, now)
+	if stored && recurred {
+		r.putKernelLocked(t, e, now)
 	}
 	return e
 }

@@ -1,24 +1,50 @@
-// Package resolver answers DNS queries from a cache or through a forwarder. It is independent of
-// the transport: package server calls it for sockets, and the eBPF datapath's driver for packets.
+// Package resolver is a caching DNS resolver for the pods of one node. It answers from a cache, forwards
+// the misses, and keeps answering while the upstream fails. It has no sockets: package server calls it for
+// UDP and TCP clients, and the daemon for the packets that the eBPF datapath has intercepted.
 //
-//	Resolve ─► parse ─► lookup ──── hit ────────────────────────────► expand ─► encode
-//	                      │ miss                                        ▲
-//	                     cut ────── NXDOMAIN ───────────────────────────┤
-//	                      └─► join ──► flight ─► Forwarder ─► store ────┤
-//	                            └──────── failure ──┴─► onFailure ──────┘
+// Create a [Resolver] with [New], from a cache and a [Forwarder], and pass each query to
+// [Resolver.Resolve]. A hit is answered at once, without allocating. A miss returns [Pending], and its
+// result goes to a [Responder] later. Besides a reply, the result can be a request to reinject the query,
+// that is, to send the client's original packet on to kube-dns as if it had not been intercepted.
 //
-// A hit is answered on the caller's goroutine without allocating. A miss joins the flight (the
-// upstream query) for its cache key, or starts one. Each flight has a goroutine that completes
-// all its waiters. Start reading at [Resolver.Resolve]; onFailure decides between a stale answer,
-// an error and reinjection, in which the caller sends the original packet on to kube-dns.
-// early.go reinjects a query that is still pending after [ReinjectAfter].
+// # A query's states
 //
-// An NXDOMAIN cut is an ancestor, such as com.cluster.local, whose NXDOMAIN also denies the name. A name
-// that has one waits for that instead, and is forwarded only if the cut gets another response (cut.go).
-// search.go walks the search list for clients that opted in to expansion.
-// stale.go finds the answer that is served when the upstream fails.
+// A query is a state machine, whose loop is in states.go. These are the main transitions:
 //
-// Invariants:
+//	  ┌────────────── next name of the search list ─────────────┐
+//	  ▼                                                         │
+//	cache ─────────────────────── hit ──────────────────────► expand ──► done
+//	  ▼                                                       ▲ ▲ ▲       ▲
+//	 cut ──────────── cached NXDOMAIN for the cut ────────────┘ │ │       │
+//	  ▼                                                         │ │stale  │error, or
+//	miss ─────── not forwarded ──► result ─────── answer ───────┘ │answer │reinjection
+//	  ▼                             ▲ ▲ └──────── failure ────► failed ───┘
+//	join ─────── over a limit ──────┘ │
+//	  ▼                               │
+//	waiting ──── response or timer ───┘
+//
+// A flight is one upstream query, shared by all queries that wait for the same question. It has a
+// goroutine, which stores the response and resumes those queries (join.go, forward.go).
+//
+// An NXDOMAIN cut is an ancestor, such as com.cluster.local, whose NXDOMAIN also denies the name. If it is
+// not cached, it goes from miss to result in place of the name. The state leaveCut then derives the name's
+// answer, or returns to miss if the cut exists (cut.go).
+//
+// # When the upstream fails
+//
+// One pure function, decide in policy.go, chooses what the client gets. In order of preference:
+//
+//  1. Reinjection, if only the Resolver has failed, because it is overloaded or shutting down.
+//  2. A stale answer: the expired one, or else the one that follows from the watch of the Services.
+//  3. The last error that kube-dns sent for the question, while kube-dns is unreachable.
+//  4. Reinjection, if the client's own query could fare better than the node's.
+//  5. The upstream's error, or SERVFAIL.
+//
+// It also decides when the upstream is merely slow. A query may then be reinjected early, while it stays
+// pending, or get its stale answer (timers.go).
+//
+// # Invariants
+//
 //   - A query ends in exactly one way: one reply, or one request to reinject it.
 //   - A reinjectable query gets no SERVFAIL for lack of a response.
 //   - A response that follows from the Services only replaces a failure or a late response, and is
@@ -26,7 +52,7 @@
 //   - A failure affects only the name, type and transport that failed.
 //   - A client's retransmission reaches the upstream, unless it gets a cached answer.
 //   - Flights and waiters are bounded, and charged to the client that caused them.
-//   - A throttled client shares its flights and failures only with other throttled clients.
+//   - A client that the Forwarder throttles shares its flights and failures only with other throttled clients.
 //   - An answer that depends on the client (search-list expansion, client subnet) enters neither
 //     the cache nor the kernel.
 //   - After Invalidate returns, no affected answer that was requested earlier is cached.

@@ -157,10 +157,10 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 	}
 	for _, t := range types {
 		q := upstream.Query{Name: name, Type: t, Class: dnswire.ClassIN, Client: client}
-		_, kind := r.cache.Peek(keyOf(q), r.cache.Now())
+		_, kind := r.cache.Peek(newTarget(q).key, r.cache.Now())
 		cut, _ := r.settings.Load().cut(q)
 		if cut != nil && kind == cache.Miss {
-			if e, cutKind := r.cache.Peek(cutKey(cut, q), r.cache.Now()); !exists(e) {
+			if e, cutKind := r.cache.Peek(cutTarget(cut, q).key, r.cache.Now()); deniesName(e) {
 				kind = cutKind
 			}
 		}
@@ -170,7 +170,7 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 		}
 		answer = cmp.Or(answer, m)
 		now := r.cache.Now()
-		entry, _ := r.cache.Peek(keyOf(q), now)
+		entry, _ := r.cache.Peek(newTarget(q).key, now)
 		state := ExplainedState{Type: dns.TypeToString[t], State: "NODATA", Cached: kind != cache.Miss, TTL: int(max(0, entry.TTL(now)).Seconds())}
 		state.Stale = source == SourceStale
 		switch {
@@ -178,7 +178,7 @@ func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []by
 			state.State, x.Step = "data", stepFound
 		case m.Rcode == dns.RcodeNameError:
 			state.State = "NXDOMAIN"
-			if e, _ := r.anyCached(keyOf(q), now); cut != nil && !e.failed() && e.entry.Matches(func(name string) bool { return name == string(cut) }) {
+			if e, _ := r.anyCached(newTarget(q).key, now); cut != nil && !e.failed() && e.entry.Matches(func(name string) bool { return name == string(cut) }) {
 				x.Cut = dnswire.NameString(cut)
 			}
 		default:
@@ -202,7 +202,7 @@ func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg
 		results <- res
 		return true
 	})
-	res := r.resolve(&query{uncounted: true, Request: Request{
+	res := r.start(&query{uncounted: true, Request: Request{
 		Msg:    dnswire.AppendQuery(nil, 0, dnswire.FlagRD, q.Name, q.Type, q.Class, &dnswire.OPT{Size: dnswire.UDPSize}),
 		Client: q.Client, Transport: TCP, Defer: func() Responder { return respond },
 	}}, nil)

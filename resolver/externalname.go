@@ -23,11 +23,11 @@ func (r *Resolver) hidesFailure(f *flight, resp upstream.Response) bool {
 	if resp.Rcode != dns.RcodeSuccess || resp.Positive || resp.Truncated {
 		return false
 	}
-	if old, ok := r.anyCached(f.key, r.cache.Now()); !ok || old.entry.Kind() != cache.Positive {
+	if old, ok := r.anyCached(f.target.key, r.cache.Now()); !ok || old.entry.Kind() != cache.Positive {
 		return false
 	}
-	s, target := f.settings, f.query
-	if target.Name = s.unresolvedTarget(f.query.Name, resp); bytes.Equal(target.Name, f.query.Name) {
+	s, target := f.settings, f.target.Query
+	if target.Name = s.unresolvedTarget(f.target.Name, resp); bytes.Equal(target.Name, f.target.Name) {
 		return false
 	}
 	target.External = s.isExternal(target.Name)

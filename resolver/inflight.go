@@ -1,19 +1,15 @@
 package resolver
 
 import (
-	"bytes"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
 // flight is one upstream query and the client queries that wait for it.
 type flight struct {
-	key       []byte
-	query     upstream.Query // its Client is charged until the flight ends
+	target    target // its Client is charged a slot until the flight ends
 	settings  *Settings
 	prefetch  bool          // refreshes an entry that is still fresh
 	since     *invalidation // the latest invalidation when the flight started
@@ -22,15 +18,14 @@ type flight struct {
 
 	// Guarded by flightTable.mu.
 	waiters []*query
-	starter *query // the waiter that is covered by the flight's own charge
-	overdue bool   // the stale timer has fired
+	starter *query // the waiter that started it, which is not charged a second slot
+	overdue bool   // the stale timer has resumed its waiters
 }
 
-func newFlight(s *Settings, key []byte, q upstream.Query) *flight {
-	key = bytes.Clone(key)
-	q.Name = key[:len(q.Name):len(q.Name)]
-	q.External = s.isExternal(q.Name)
-	return &flight{key: key, query: q, settings: s, started: time.Now()}
+func newFlight(s *Settings, t *target) *flight {
+	f := &flight{target: t.clone(), settings: s, started: time.Now()}
+	f.target.External = s.isExternal(f.target.Name)
+	return f
 }
 
 // flightKey identifies the queries that may share a flight. Those over TCP and UDP do not, because
@@ -40,12 +35,7 @@ type flightKey struct {
 	tcp bool
 }
 
-func (f *flight) id() flightKey { return flightKey{string(f.key), f.query.TCP} }
-
-// joinTime is how long a flight can be joined. A later query may be a retransmission, which would
-// have reached kube-dns without dnsguard, so it starts a flight of its own. The shortest timeout of
-// glibc is 1 s.
-const joinTime = 900 * time.Millisecond
+func (t *target) flightKey() flightKey { return flightKey{key: string(t.key), tcp: t.TCP} }
 
 // invalidation is a call to Invalidate, in a list from older to newer. A flight checks its result
 // against the calls made since it started, because CNAME targets are not known any earlier.
@@ -95,6 +85,47 @@ func (t *flightTable) admitLocked(l Limits, client netip.Addr, start bool) (Shed
 		return ShedClient, false
 	}
 	return 0, true
+}
+
+// mayPrefetchLocked reports whether a prefetch may start. Prefetches stay within their client's
+// share, and leave the last quarter of the table to clients' own queries.
+func (t *flightTable) mayPrefetchLocked(l Limits, target *target) bool {
+	if t.closed || t.joinable[target.flightKey()] != nil {
+		return false
+	}
+	return len(t.all) < l.InFlight*3/4 && t.charged[target.Client] < l.InFlightPerClient
+}
+
+// findLocked returns the flight that q may share, or nil.
+func (t *flightTable) findLocked(s *Settings, q *query) *flight {
+	if q.target.Subnet != nil {
+		return nil
+	}
+	f := t.joinable[q.target.flightKey()]
+	if f != nil && f.throttled && !t.throttledLocked(s, q.Client) {
+		return nil // otherwise a pod could impose its limits on others by querying their names first
+	}
+	return f
+}
+
+// addLocked registers a new flight, and charges its client.
+func (t *flightTable) addLocked(f *flight) {
+	f.throttled = t.throttledLocked(f.settings, f.target.Client)
+	f.since = t.latest
+	t.all[f] = struct{}{}
+	t.charged[f.target.Client]++
+	if f.target.Subnet == nil {
+		t.joinable[f.target.flightKey()] = f
+	}
+}
+
+// addWaiterLocked hands q over to f. It belongs to whoever takes it off again.
+func (t *flightTable) addWaiterLocked(f *flight, q *query) {
+	if q != f.starter {
+		t.charged[q.Client]++
+	}
+	f.waiters = append(f.waiters, q)
+	t.waiters++
 }
 
 func (t *flightTable) throttledLocked(s *Settings, client netip.Addr) bool {
@@ -155,15 +186,47 @@ func (t *flightTable) takeOverdue(f *flight) []*query {
 	return t.takeLocked(f, nil)
 }
 
+// transparentWaiters returns the Responders of f's waiters that can be reinjected early, and whether f is
+// still running. They make system calls, so the caller uses them without the lock.
+func (t *flightTable) transparentWaiters(f *flight) (responders []Responder, running bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, q := range f.waiters {
+		if q.earlyTimer != nil {
+			responders = append(responders, q.responder)
+		}
+	}
+	_, running = t.all[f]
+	return responders, running
+}
+
+// answeredElsewhere reports whether all of f's waiters have had a response from kube-dns after an early
+// reinjection. It is false for a flight without waiters, which is needed to refresh the cache.
+func (t *flightTable) answeredElsewhere(f *flight) bool {
+	var checks []func() bool // they take the datapath's locks, so they run without ours
+	t.mu.Lock()
+	for _, q := range f.waiters {
+		checks = append(checks, q.Answered)
+	}
+	t.mu.Unlock()
+
+	for _, answered := range checks {
+		if answered == nil || !answered() {
+			return false
+		}
+	}
+	return len(checks) > 0
+}
+
 // finish removes a flight and returns its waiters.
 func (t *flightTable) finish(f *flight) []*query {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.all, f)
-	if t.joinable[f.id()] == f {
-		delete(t.joinable, f.id())
+	if t.joinable[f.target.flightKey()] == f {
+		delete(t.joinable, f.target.flightKey())
 	}
-	t.releaseLocked(f.query.Client)
+	t.releaseLocked(f.target.Client)
 	return t.takeLocked(f, nil)
 }
 
@@ -175,7 +238,7 @@ func (t *flightTable) invalidate(match func(name string) bool) {
 	t.latest.next = &invalidation{match: match}
 	t.latest = t.latest.next
 	for id, f := range t.joinable {
-		if match(id.key[:len(f.query.Name)]) {
+		if match(id.key[:len(f.target.Name)]) {
 			delete(t.joinable, id)
 		}
 	}
@@ -185,86 +248,4 @@ func (t *flightTable) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closed = true
-}
-
-// startFlightLocked registers f and starts its goroutine. The caller holds flights.mu.
-func (r *Resolver) startFlightLocked(f *flight) {
-	t := &r.flights
-	t.all[f] = struct{}{}
-	f.throttled = t.throttledLocked(f.settings, f.query.Client)
-	t.charged[f.query.Client]++
-	f.since = t.latest
-	if f.query.Subnet == nil {
-		t.joinable[f.id()] = f
-	}
-	r.running.Go(func() {
-		o := r.forward(f)
-		r.complete(t.finish(f), o)
-	})
-}
-
-// join makes q wait for the flight for its target, starting one if needed. If q cannot or need
-// not wait, join sets o and returns true.
-func (r *Resolver) join(s *Settings, q *query, o *outcome, now time.Duration) (done bool) {
-	t := &r.flights
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.closed {
-		*o = declined(ReasonShutdown, textShutdown)
-		return true
-	}
-	var f *flight
-	if q.target.Subnet == nil {
-		f = t.joinable[flightKey{string(q.key), q.target.TCP}]
-	}
-	if f != nil && f.throttled && !t.throttledLocked(s, q.Client) {
-		f = nil // otherwise a pod could impose its limits on others by querying their names first
-	}
-	if f != nil && (f.overdue || time.Since(f.started) >= joinTime) {
-		switch e, stale := r.stale(s, q.key, q.target, now); {
-		case stale && f.overdue:
-			*o = outcome{entry: e, source: SourceStale}
-			return true
-		case !stale: // otherwise the stale timer is about to answer
-			f = nil
-		}
-	}
-	if shed, ok := t.admitLocked(s.Limits, q.Client, f == nil); !ok {
-		r.counters.shed[shed].Add(1)
-		*o = declined(ReasonOverload, shed.text())
-		return true
-	}
-	q.suspend()
-	if f == nil {
-		f = newFlight(s, q.key, q.target)
-		f.starter = q
-		r.startFlightLocked(f)
-	} else {
-		t.charged[q.Client]++
-	}
-	r.scheduleEarly(s, q, f)
-	f.waiters = append(f.waiters, q)
-	t.waiters++
-	return false
-}
-
-// mayPrefetchLocked reports whether a prefetch may start. Prefetches stay within their client's
-// share, and leave the last quarter of the table to clients' own queries.
-func (t *flightTable) mayPrefetchLocked(l Limits, key []byte, q upstream.Query) bool {
-	return !t.closed && t.joinable[flightKey{string(key), q.TCP}] == nil && len(t.all) < l.InFlight*3/4 && t.charged[q.Client] < l.InFlightPerClient
-}
-
-// prefetch refreshes an entry that is about to expire, unless its upstream is failing.
-func (r *Resolver) prefetch(key []byte, q upstream.Query, now time.Duration) {
-	s := r.settings.Load()
-	if _, failing := r.cache.Failure(key, failureScope(q.TCP, true), now); failing || !s.Prefetch || s.Forwarder.Down(q.Name) {
-		return
-	}
-	r.flights.mu.Lock()
-	defer r.flights.mu.Unlock()
-	if r.flights.mayPrefetchLocked(s.Limits, key, q) {
-		f := newFlight(s, key, q)
-		f.prefetch = true
-		r.startFlightLocked(f)
-	}
 }

@@ -35,36 +35,34 @@ func (r *Resolver) SetKernelCache(k KernelCache) {
 // Touch records that the kernel has answered a query, so that the entry is not evicted as unused
 // and is prefetched before it expires. name is lowercased and in wire form.
 func (r *Resolver) Touch(name []byte, qtype uint16) {
-	q := upstream.Query{Name: name, Type: qtype, Class: dnswire.ClassIN}
-	key, now := keyOf(q), r.cache.Now()
-	if e, _ := r.cache.Lookup(key, now); e.PrefetchDue(now) {
-		r.prefetch(key, q, now)
+	t := newTarget(upstream.Query{Name: name, Type: qtype, Class: dnswire.ClassIN})
+	now := r.cache.Now()
+	e, _ := r.cache.Lookup(t.key, now)
+	if e.PrefetchDue(now) {
+		r.prefetch(r.settings.Load(), &t, now)
 	}
-}
-
-func keyOf(q upstream.Query) []byte {
-	return cache.AppendKey(nil, q.Name, q.Type, q.Class, q.DO, q.CD)
 }
 
 // fillKernel offers the current entry. A hit must not wait for an invalidation to
 // finish; the next one will retry.
-func (r *Resolver) fillKernel(key []byte, q upstream.Query, now time.Duration) {
+func (r *Resolver) fillKernel(t *target, now time.Duration) {
 	if !r.storeMu.TryRLock() {
 		return
 	}
 	defer r.storeMu.RUnlock()
-	if e, kind := r.cache.Peek(key, now); isFresh(kind) {
-		r.putKernelLocked(q, e, now)
+	if e, kind := r.cache.Peek(t.key, now); isFresh(kind) {
+		r.putKernelLocked(t, e, now)
 	}
 }
 
-func (r *Resolver) putKernelLocked(q upstream.Query, e cache.Entry, now time.Duration) {
-	if r.kernel == nil || r.scanning || q.Class != dnswire.ClassIN || q.DO || q.CD {
+// putKernelLocked offers e, if the kernel can serve it. The caller holds storeMu.
+func (r *Resolver) putKernelLocked(t *target, e cache.Entry, now time.Duration) {
+	if r.kernel == nil || r.scanning || t.Class != dnswire.ClassIN || t.DO || t.CD {
 		return
 	}
 	// The kernel gives all clients the same answer, which would preempt expansion.
-	if e.Rcode() == dnswire.RcodeNXDomain && r.settings.Load().mayExpand(q.Name) {
+	if e.Rcode() == dnswire.RcodeNXDomain && r.settings.Load().mayExpand(t.Name) {
 		return
 	}
-	r.kernel.Put(q.Name, q.Type, e, now)
+	r.kernel.Put(t.Name, t.Type, e, now)
 }

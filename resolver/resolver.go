@@ -244,14 +244,15 @@ func (r *Resolver) invalidateKernel(match func(name string) bool) {
 // FailPending completes all pending queries without waiting for the upstream. Each is reinjected
 // with ReasonShutdown, or gets a stale answer or SERVFAIL. The Resolver remains usable.
 func (r *Resolver) FailPending() {
-	r.complete(r.flights.takeAll(nil), declined(ReasonShutdown, textShutdown))
+	r.resume(r.flights.takeAll(nil), stateResult, shuttingDown())
 }
 
 // ReinjectPending completes the pending queries that can be reinjected, with ReasonUnusable. It is
 // for when kube-dns answers clients but not the Forwarder.
 func (r *Resolver) ReinjectPending() {
 	s := r.settings.Load()
-	r.complete(r.flights.takeAll(func(q *query) bool { return q.reinjectable(s) }), declined(ReasonUnusable, textUnusable))
+	reinjectable := func(q *query) bool { return q.reinjectPolicy(s) != ReinjectNever }
+	r.resume(r.flights.takeAll(reinjectable), stateResult, upstreamUnusable())
 }
 
 // Shutdown stops forwarding and waits for the upstream queries in flight. If ctx ends first, it

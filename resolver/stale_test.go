@@ -84,7 +84,7 @@ func TestServicesAsStaleAnswers(t *testing.T) {
 				// The response from the Services is not stored.
 				time.Sleep(10 * time.Second)
 				name, _ := dnswire.ParseName(tt.qname)
-				_, cached := r.anyCached(keyOf(upstream.Query{Name: name, Type: dns.TypeA, Class: dns.ClassINET}), r.cache.Now())
+				_, cached := r.anyCached(newTarget(upstream.Query{Name: name, Type: dns.TypeA, Class: dns.ClassINET}).key, r.cache.Now())
 				if want := tt.want == "NXDOMAIN, EDE -1 after 10ms"; cached != want {
 					t.Errorf("cached is %v", cached)
 				}
@@ -116,7 +116,7 @@ func TestStaleAnswerWithoutItsCut(t *testing.T) {
 		c.lookup(step)
 		time.Sleep(time.Minute)
 		name, _ := dnswire.ParseName(cut)
-		r.cache.Remove(cutKey(name, upstream.Query{Class: dns.ClassINET}))
+		r.cache.Remove(cutTarget(name, upstream.Query{Class: dns.ClassINET}).key)
 		f.answer = timeout
 		if got, want := c.timedLookup(step), "NXDOMAIN, EDE 3 after 1.2s"; got != want {
 			t.Errorf("got %s, want %s", got, want)

@@ -73,7 +73,7 @@ var plantedBugs = []plantedBug{
 	},
 	{
 		"servfail-becomes-nxdomain",
-		"resolver/forward.go", "(f *flight) rcodeFailure", "resp.Rcode = dns.RcodeNameError",
+		"resolver/failure.go", "(f *flight) rcodeFailure", "resp.Rcode = dns.RcodeNameError",
 		"0+3:resolver-servfail", check.TrueAnswers,
 	},
 	{

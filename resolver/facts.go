@@ -1,0 +1,121 @@
+package resolver
+
+import (
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/resolver/cache"
+)
+
+// targetFacts collects the facts for a decision that concerns all queries for t.
+func (r *Resolver) targetFacts(why trigger, s *Settings, t *target, now time.Duration) facts {
+	return facts{
+		trigger:     why,
+		known:       r.known(s, t, now),
+		down:        s.Forwarder.Down(t.Name),
+		hasFallback: s.Forwarder.HasFallback(t.Name),
+	}
+}
+
+// queryFacts collects the facts for a decision about q.
+func (r *Resolver) queryFacts(why trigger, s *Settings, q *query, now time.Duration) facts {
+	f := r.targetFacts(why, s, &q.target, now)
+	f.reinject = q.reinjectPolicy(s)
+	return f
+}
+
+// failureFacts collects the facts for a query whose lookup has failed with o.
+func (r *Resolver) failureFacts(s *Settings, q *query, o *outcome, now time.Duration) facts {
+	t := &q.target
+	f := facts{
+		trigger:        lookupFailed,
+		down:           s.Forwarder.Down(t.Name),
+		reinject:       q.reinjectPolicy(s),
+		failure:        o.failure,
+		reason:         o.reason,
+		failsForOthers: r.inOutage(s, t.Name) || r.cache.RefreshFailed(t.key, t.allClients()),
+	}
+	// Shedding a flood must stay cheap, so do not build answers that cannot be chosen.
+	if !f.kubeDNSWouldAnswer() {
+		f.known = r.known(s, t, now)
+	}
+	return f
+}
+
+// reinjectPolicy returns the policy that applies to q's target. A name with servers of its own goes to
+// kube-dns only while it cannot use them, because kube-dns may not know it.
+func (q *query) reinjectPolicy(s *Settings) ReinjectPolicy {
+	name := q.target.Name
+	if q.CacheOnly || s.Forwarder.ViaService(name) || s.Forwarder.Down(name) {
+		return q.Reinject
+	}
+	return ReinjectNever
+}
+
+// inOutage reports whether the upstream is known to be unable to answer name.
+func (r *Resolver) inOutage(s *Settings, name []byte) bool {
+	if s.Forwarder.Down(name) {
+		return true
+	}
+	return r.outage.Load() && s.Cluster != nil && s.Cluster.Contains(name)
+}
+
+// known collects what the cache and the Service watch have for t.
+func (r *Resolver) known(s *Settings, t *target, now time.Duration) known {
+	var k known
+	k.expired, _ = r.cache.Stale(t.key, now)
+	k.lastError, _ = r.cache.LastError(t.key, now)
+	if e, kind := r.cache.Peek(t.key, now); isFresh(kind) {
+		k.fresh = e
+	}
+	// This answer is costly to build, and staleChoice prefers an expired one that is not NXDOMAIN.
+	if !present(k.expired) || deniesName(k.expired) {
+		k.fromWatch = r.fromWatch(s, t, now)
+	}
+	return k
+}
+
+// fromWatch returns the answer for t that follows from the last known Services, or the zero Entry. It is
+// never stored.
+func (r *Resolver) fromWatch(s *Settings, t *target, now time.Duration) cache.Entry {
+	if !s.derivable(t.Query) {
+		return cache.Entry{}
+	}
+	limits := s.CachePolicy.TTL(t.Name)
+	if limits.Stale == 0 {
+		return cache.Entry{} // the operator wants no stale answers
+	}
+
+	outage := r.inOutage(s, t.Name)
+	m := s.Cluster.StaleResponse(t.Name, t.Type, outage)
+	if m == nil {
+		return cache.Entry{}
+	}
+	// Cuts are off where CoreDNS has cluster names that are not Services. The absence of a Service then
+	// proves nothing, and is used only in an outage.
+	mayDeny := s.Cuts || outage
+	if m.Rcode == dns.RcodeNameError && !mayDeny {
+		return cache.Entry{}
+	}
+	return cache.Pack(t.key, m, now, cache.Fixed(limits))
+}
+
+// staleAnswer returns the answer that the stale timer would give for t, if any.
+func (r *Resolver) staleAnswer(s *Settings, t *target, now time.Duration) (outcome, bool) {
+	k := r.known(s, t, now)
+	c, ok := k.staleChoice()
+	if !ok {
+		return outcome{}, false
+	}
+	return k.outcome(c), true
+}
+
+// anyCached returns the cached answer for key, whether it is expired or fresh.
+func (r *Resolver) anyCached(key []byte, now time.Duration) (outcome, bool) {
+	if e, ok := r.cache.Stale(key, now); ok {
+		return outcome{entry: e, source: SourceStale}, true
+	}
+	e, kind := r.cache.Peek(key, now)
+	return outcome{entry: e, source: SourceCache}, isFresh(kind)
+}

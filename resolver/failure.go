@@ -1,0 +1,120 @@
+package resolver
+
+import (
+	"errors"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// The classes of query for which a name can fail separately. The resolver behind CoreDNS may support only
+// one transport, and the failure of a throttled client's query may be due to that client's limits.
+const (
+	udpUnthrottled cache.Scope = 1 << iota
+	udpThrottled
+	tcpUnthrottled
+	tcpThrottled
+)
+
+// allClients returns the scope of all queries over t's transport.
+func (t *target) allClients() cache.Scope {
+	if t.TCP {
+		return tcpUnthrottled | tcpThrottled
+	}
+	return udpUnthrottled | udpThrottled
+}
+
+// throttledClients returns the scope of throttled clients' queries over t's transport. Every failure over
+// that transport includes it.
+func (t *target) throttledClients() cache.Scope {
+	if t.TCP {
+		return tcpThrottled
+	}
+	return udpThrottled
+}
+
+// failureScope returns the queries that would fail if f does.
+func (f *flight) failureScope() cache.Scope {
+	if f.throttled {
+		return f.target.throttledClients()
+	}
+	return f.target.allClients()
+}
+
+// cachedFailure returns the active failure of q's target, and whether it applies to q's client.
+func (r *Resolver) cachedFailure(s *Settings, q *query, now time.Duration) (cache.Failure, bool) {
+	failure, active := r.cache.Failure(q.target.key, q.target.throttledClients(), now)
+	if !active {
+		return cache.Failure{}, false
+	}
+	if failure.Scope.Contains(q.target.allClients()) {
+		return failure, true
+	}
+	return failure, r.flights.throttled(s, q.Client)
+}
+
+// storeFailure caches a name's failure for a few seconds (RFC 9520). An outage of the whole
+// upstream is not cached, so that it ends as soon as the upstream recovers.
+func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
+	r.storeMu.RLock()
+	defer r.storeMu.RUnlock()
+	// A failure inherits from the previous one, which a running scan may be about to remove.
+	outdated := r.scanning || f.invalidated(string(f.target.Name))
+	if f.target.Subnet == nil && !outdated && !f.settings.Forwarder.Down(f.target.Name) {
+		failure.Scope = f.failureScope()
+		r.cache.PutFailure(f.target.key, failure, r.cache.Now())
+	}
+	return upstreamFailure(failure)
+}
+
+// storeBlock removes the answer for a name that the upstream now blocks, so that it is not served stale.
+// The kernel's copy is about to expire, if it has not.
+func (r *Resolver) storeBlock(f *flight, resp upstream.Response) outcome {
+	if f.target.Subnet == nil {
+		r.cache.Remove(f.target.key)
+	}
+	failure := f.rcodeFailure(resp)
+	failure.EDE = resp.Block
+	return r.storeFailure(f, failure)
+}
+
+// exchangeFailed returns the outcome of a flight that got no response.
+func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
+	switch e, ok := errors.AsType[*upstream.Error](err); {
+	case !ok:
+		return r.storeFailure(f, servFail(dnswire.EDENetworkError, err.Error()))
+	case e.Reason == upstream.Local: // the query was never sent, so the name has not failed
+		return outcome{source: SourceLocal, reason: ReasonOverload, failure: servFail(e.EDE())}
+	case e.Reason == upstream.Network, r.flights.answeredElsewhere(f): // the path has failed, not the name
+		return upstreamFailure(servFail(e.EDE()))
+	default:
+		failure := servFail(e.EDE())
+		failure.Unconfirmed = e.Reason == upstream.Timeout
+		return r.storeFailure(f, failure)
+	}
+}
+
+// rcodeFailure passes an error response on as the client would have received it from kube-dns.
+// Two cases concern only our own hop and become SERVFAIL: extended rcodes such as BADCOOKIE, and
+// a bare REFUSED from any other server.
+func (f *flight) rcodeFailure(resp upstream.Response) cache.Failure {
+	rcode, viaService := resp.Rcode, f.settings.Forwarder.ViaService(f.target.Name)
+	failure := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[rcode])
+	failure.Unconfirmed = resp.Unconfirmed
+	if rcode < dns.RcodeBadVers && (rcode != dns.RcodeRefused || viaService || resp.Fallback || resp.Block != 0) {
+		failure.Rcode = uint16(rcode)
+	}
+	if viaService {
+		limits := f.settings.CachePolicy.TTL(f.target.Name)
+		failure.Stale = limits.Stale
+		// The last error overrides the fallback. A passing failure must not do so for a whole day.
+		if rcode != dns.RcodeServerFailure || !f.settings.Forwarder.HasFallback(f.target.Name) {
+			failure.OutageStale = limits.OutageStale
+		}
+	}
+	return failure
+}

@@ -1,0 +1,66 @@
+package resolver
+
+import (
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+)
+
+// outcome is the result of looking up a target: an answer, which may be negative, or a failure.
+type outcome struct {
+	entry   cache.Entry   // the answer; zero after a failure
+	failure cache.Failure // the error response, if there is no answer
+	subnet  []byte        // the upstream's client subnet option
+
+	source    Source
+	truncated bool // entry is incomplete
+	expanded  bool // entry is for a name from the search list, so the reply needs a CNAME
+
+	// reason proposes to reinject the query instead of replying. stateFailed confirms or clears it.
+	reason Reason
+}
+
+func (o *outcome) failed() bool { return !present(o.entry) }
+
+// upstreamAnswer returns the outcome for a response that has just been packed. A zero entry means that
+// the cache rejected the response.
+func upstreamAnswer(e cache.Entry) outcome {
+	if !present(e) {
+		return upstreamFailure(servFail(dnswire.EDEInvalidData, "upstream: invalid response"))
+	}
+	return outcome{entry: e, source: SourceUpstream}
+}
+
+func upstreamFailure(f cache.Failure) outcome {
+	return outcome{failure: f, source: SourceUpstream}
+}
+
+// declined returns the failure of a query that the Resolver itself does not forward, or stops waiting
+// for. Its rcode is SERVFAIL because musl ignores REFUSED and waits for its 5 s timeout.
+func declined(reason Reason, text string) outcome {
+	return outcome{failure: servFail(dnswire.EDEOther, text), source: SourceLocal, reason: reason}
+}
+
+func shuttingDown() outcome { return declined(ReasonShutdown, "dnsguard: shutting down") }
+
+func upstreamUnusable() outcome { return declined(ReasonUnusable, "dnsguard: upstream is unusable") }
+
+func servFail(ede uint16, text string) cache.Failure {
+	return cache.Failure{Rcode: dnswire.RcodeServFail, EDE: ede, Text: text}
+}
+
+// noResponse reports whether a failure is a timeout, a network error or a malformed response, rather than
+// an error that the upstream sent. The client's path to kube-dns may work where the node's does not.
+func noResponse(f cache.Failure) bool {
+	return f.EDE == dnswire.EDENoReachable || f.EDE == dnswire.EDENetworkError || f.EDE == dnswire.EDEInvalidData
+}
+
+// present reports whether e is not the zero Entry.
+func present(e cache.Entry) bool { return e.Kind() != cache.Miss }
+
+// deniesName reports whether e says that its own name does not exist. After a CNAME, NXDOMAIN refers to
+// the CNAME's target instead (RFC 6604).
+func deniesName(e cache.Entry) bool {
+	return e.Rcode() == dnswire.RcodeNXDomain && e.Answers() == 0
+}
+
+func isFresh(kind cache.Kind) bool { return kind == cache.Positive || kind == cache.Negative }

@@ -1,0 +1,204 @@
+package resolver
+
+import (
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+)
+
+// This file decides what a client gets when the upstream is slow, has failed or cannot be asked. Its
+// functions are pure; facts.go collects their input.
+
+// trigger is the occasion for a decision.
+type trigger uint8
+
+const (
+	missedCacheOnly trigger = iota // a CacheOnly query has missed, and could wait for its client's access
+	missedWhileDown                // a query has missed, and the servers for its name are down
+	earlyTimerFired                // a transparent query has been pending for ReinjectAfter
+	staleTimerFired                // a flight has been unanswered for Settings.StaleAfter
+	lookupFailed                   // there will be no answer from the upstream
+)
+
+// choice is the result of a decision.
+type choice uint8
+
+const (
+	wait          choice = iota // go on trying to get an answer from the upstream
+	reinjectEarly               // the same, but also send the client's own packet to kube-dns
+	giveUp                      // treat the lookup as failed, and decide again
+
+	serveExpired    // answer with known.expired
+	serveFromWatch  // answer with known.fromWatch
+	serveFresh      // answer with known.fresh
+	repeatLastError // respond with known.lastError
+	reinject        // leave the query to kube-dns
+	fail            // respond with the failure
+)
+
+// known is what the node has for a question without asking the upstream. Any field may be zero.
+type known struct {
+	expired   cache.Entry // the last answer, while it may be served stale (RFC 8767)
+	fromWatch cache.Entry // the answer that follows from the last known Services
+	fresh     cache.Entry // possible despite a miss, because a query with a client subnet skips the cache
+	lastError uint16      // the rcode of kube-dns's last response, if that was an error
+}
+
+func (k *known) hasError() bool { return k.lastError != dnswire.RcodeNoError }
+
+// facts are the input of a decision.
+type facts struct {
+	trigger     trigger
+	known       known
+	down        bool // the servers for the name are down
+	hasFallback bool // a fallback server is asked while they are; not set for lookupFailed
+
+	// reinject is the query's policy, or ReinjectNever if its name must not go to kube-dns. It is not set
+	// for the timers, which reinject only transparent queries.
+	reinject ReinjectPolicy
+
+	// These are set for lookupFailed.
+	failure        cache.Failure
+	reason         Reason // why the Resolver declined the query, if it did
+	failsForOthers bool   // the name is affected by an outage, or its last refresh failed
+}
+
+// decide chooses what happens to a query for which the upstream has no answer, or none yet.
+func decide(f facts) choice {
+	stale, hasStale := f.known.staleChoice()
+	canRespond := hasStale || f.known.hasError() || present(f.known.fresh)
+
+	switch f.trigger {
+	case missedCacheOnly:
+		if canRespond {
+			return giveUp
+		}
+		return wait
+
+	case missedWhileDown:
+		// Health checks detect the recovery, so a query is forwarded only to reach the fallback server,
+		// or because it would otherwise fail for certain.
+		leaveToKubeDNS := f.reinject != ReinjectNever && !f.hasFallback
+		if canRespond || leaveToKubeDNS {
+			return giveUp
+		}
+		return wait
+
+	case earlyTimerFired:
+		// In an outage, the client's packet can cause an ICMP error that ends its lookup. Do not risk that
+		// while the stale timer or the fallback server is likely to provide a response.
+		askingFallback := f.down && f.hasFallback
+		if hasStale || f.known.hasError() || askingFallback {
+			return wait
+		}
+		return reinjectEarly
+
+	case staleTimerFired:
+		if hasStale {
+			return stale
+		}
+		if f.known.hasError() && f.down {
+			return giveUp
+		}
+		return reinjectEarly
+
+	default:
+		return f.afterFailure()
+	}
+}
+
+// afterFailure is decide for lookupFailed. Its cases are in order of preference.
+func (f *facts) afterFailure() choice {
+	answer, hasAnswer := f.known.answerDespite(f.failure)
+	unreachable := f.down || f.failure.EDE == dnswire.EDENetworkError
+
+	switch {
+	case f.kubeDNSWouldAnswer():
+		return reinject
+	case hasAnswer:
+		return answer
+	case f.known.hasError() && unreachable:
+		// glibc continues its search after an error response, but gives up after an ICMP error or a timeout.
+		return repeatLastError
+	case f.reinjectReason() != ReasonNone:
+		return reinject
+	default:
+		return fail
+	}
+}
+
+// kubeDNSWouldAnswer reports whether the failure is only the Resolver's, so that reinjecting the query
+// gets the client a fresh answer. It does not use f.known.
+func (f *facts) kubeDNSWouldAnswer() bool {
+	ourFault := f.reason == ReasonOverload || f.reason == ReasonShutdown
+	return ourFault && !f.failsForOthers && f.reinject != ReinjectNever
+}
+
+// reinjectReason returns why a failed query qualifies for reinjection, or ReasonNone if it does not.
+func (f *facts) reinjectReason() Reason {
+	switch {
+	case f.reinject == ReinjectNever:
+		return ReasonNone
+	case f.down:
+		return ReasonUnusable
+	case f.reason != ReasonNone:
+		return f.reason
+	case noResponse(f.failure):
+		return ReasonUnusable
+	case f.failure.Rcode == dnswire.RcodeRefused && f.reinject == ReinjectRefused:
+		return ReasonRefused
+	default:
+		return ReasonNone // kube-dns would send the client the same error
+	}
+}
+
+// answerDespite chooses the answer that may replace a failure, if there is one.
+func (k *known) answerDespite(failure cache.Failure) (choice, bool) {
+	stale, hasStale := k.staleChoice()
+	switch {
+	case dnswire.IsBlock(failure.EDE):
+		return fail, false // the upstream blocks the name on purpose
+	case hasStale && failure.Rcode != dnswire.RcodeRefused:
+		return stale, true
+	case present(k.expired): // after REFUSED, only what the upstream itself has said before
+		return serveExpired, true
+	case present(k.fresh):
+		return serveFresh, true
+	default:
+		return fail, false
+	}
+}
+
+// staleChoice chooses between the two kinds of stale answer, if there is either.
+func (k *known) staleChoice() (choice, bool) {
+	// The watch must not reveal a name that CoreDNS refuses, or replace a current answer.
+	watchUsable := present(k.fromWatch) && k.lastError != dnswire.RcodeRefused && !present(k.fresh)
+	// The Service may be newer than the NXDOMAIN, or CoreDNS may have lagged behind the API server.
+	serviceAppeared := watchUsable && deniesName(k.expired) && !deniesName(k.fromWatch)
+
+	switch {
+	case present(k.expired) && !serviceAppeared:
+		return serveExpired, true
+	case watchUsable:
+		return serveFromWatch, true
+	default:
+		return fail, false
+	}
+}
+
+// outcome returns the response that c selects, which must be one of k's.
+func (k *known) outcome(c choice) outcome {
+	switch c {
+	case serveExpired:
+		return outcome{entry: k.expired, source: SourceStale}
+	case serveFromWatch:
+		return outcome{entry: k.fromWatch, source: SourceStale}
+	case serveFresh:
+		return outcome{entry: k.fresh, source: SourceCache}
+	default: // repeatLastError
+		return upstreamFailure(cache.Failure{
+			Rcode: k.lastError,
+			EDE:   dnswire.EDECachedError,
+			Text:  "upstream is unreachable; this was its last response",
+		})
+	}
+}

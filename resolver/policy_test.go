@@ -1,0 +1,142 @@
+package resolver
+
+import (
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+func (c choice) String() string {
+	return [...]string{
+		"wait", "reinjectEarly", "giveUp",
+		"serveExpired", "serveFromWatch", "serveFresh", "repeatLastError", "reinject", "fail",
+	}[c]
+}
+
+// entryWith returns an answer that has rcode and no records.
+func entryWith(t *testing.T, rcode int) cache.Entry {
+	t.Helper()
+	q := upstream.Query{Name: []byte("\x07example\x00"), Type: dns.TypeA, Class: dns.ClassINET}
+	m := noData(q)
+	m.Rcode = rcode
+	e := cache.Pack(newTarget(q).key, m, 0, testSettings().CachePolicy)
+	if !present(e) {
+		t.Fatalf("cannot pack %v", m)
+	}
+	return e
+}
+
+func TestDecide(t *testing.T) {
+	const pod = ReinjectUnavailable // a socket's client has the zero value, ReinjectNever
+	var (
+		answer   = entryWith(t, dns.RcodeSuccess)
+		nxdomain = entryWith(t, dns.RcodeNameError)
+
+		expired   = known{expired: answer}
+		watch     = known{fromWatch: answer}
+		fresh     = known{fresh: answer}
+		lastError = known{lastError: dns.RcodeServerFailure}
+
+		timeout   = servFail(dnswire.EDENoReachable, "")
+		icmp      = servFail(dnswire.EDENetworkError, "")
+		malformed = servFail(dnswire.EDEInvalidData, "")
+		servfail  = servFail(dnswire.EDEOther, "")
+		blocked   = servFail(dns.ExtendedErrorCodeBlocked, "")
+		refused   = cache.Failure{Rcode: dns.RcodeRefused}
+	)
+	type testCase struct {
+		name  string
+		facts facts
+		want  choice
+	}
+	tests := map[trigger][]testCase{
+		missedCacheOnly: {
+			{"cache only, nothing known", facts{reinject: pod}, wait},
+			{"cache only, expired", facts{known: expired}, giveUp},
+			{"cache only, Service", facts{known: watch}, giveUp},
+			{"cache only, fresh", facts{known: fresh}, giveUp},
+			{"cache only, last error", facts{known: lastError}, giveUp},
+		},
+		missedWhileDown: {
+			{"down, socket", facts{}, wait},
+			{"down, pod", facts{reinject: pod}, giveUp},
+			{"down, fallback", facts{reinject: pod, hasFallback: true}, wait},
+			{"down, expired beats fallback", facts{known: expired, hasFallback: true}, giveUp},
+			{"down, last error beats fallback", facts{known: lastError, hasFallback: true}, giveUp},
+		},
+		earlyTimerFired: {
+			{"slow, nothing known", facts{}, reinjectEarly},
+			{"slow, fresh", facts{known: fresh}, reinjectEarly},
+			{"slow, expired", facts{known: expired}, wait},
+			{"slow, Service", facts{known: watch}, wait},
+			{"slow, last error", facts{known: lastError}, wait},
+			{"slow, down", facts{down: true}, reinjectEarly},
+			{"slow, fallback not in use", facts{hasFallback: true}, reinjectEarly},
+			{"slow, fallback in use", facts{down: true, hasFallback: true}, wait},
+		},
+		staleTimerFired: {
+			{"overdue, nothing known", facts{down: true, hasFallback: true}, reinjectEarly},
+			{"overdue, expired", facts{known: expired}, serveExpired},
+			{"overdue, Service", facts{known: watch}, serveFromWatch},
+			{"overdue, last error", facts{known: lastError}, reinjectEarly},
+			{"overdue, last error, down", facts{known: lastError, down: true}, giveUp},
+
+			{"expired beats the watch", facts{known: known{expired: answer, fromWatch: answer}}, serveExpired},
+			{"Service deleted", facts{known: known{expired: answer, fromWatch: nxdomain}}, serveExpired},
+			{"Service still absent", facts{known: known{expired: nxdomain, fromWatch: nxdomain}}, serveExpired},
+			{"Service created", facts{known: known{expired: nxdomain, fromWatch: answer}}, serveFromWatch},
+			{"NXDOMAIN without a watch", facts{known: known{expired: nxdomain}}, serveExpired},
+			{"Service refused", facts{known: known{fromWatch: answer, lastError: dns.RcodeRefused}}, reinjectEarly},
+		},
+		lookupFailed: {
+			{"overload, pod", facts{reason: ReasonOverload, reinject: pod, known: expired}, reinject},
+			{"shutdown, pod", facts{reason: ReasonShutdown, reinject: pod, known: expired}, reinject},
+			{"overload, socket", facts{reason: ReasonOverload, known: expired}, serveExpired},
+			{
+				"overload in an outage",
+				facts{reason: ReasonOverload, reinject: pod, known: expired, failsForOthers: true},
+				serveExpired,
+			},
+
+			{"timeout, expired", facts{failure: timeout, reinject: pod, known: expired}, serveExpired},
+			{"SERVFAIL, Service", facts{failure: servfail, known: watch}, serveFromWatch},
+			{"fresh beats the watch", facts{known: known{fresh: answer, fromWatch: answer}}, serveFresh},
+			{"REFUSED, expired", facts{failure: refused, known: expired}, serveExpired},
+			{"REFUSED, Service", facts{failure: refused, known: watch}, fail},
+			{"blocked", facts{failure: blocked, known: expired}, fail},
+			{
+				"expired beats the last error",
+				facts{down: true, known: known{expired: answer, lastError: dns.RcodeServerFailure}},
+				serveExpired,
+			},
+
+			{"last error, down", facts{down: true, reinject: pod, known: lastError}, repeatLastError},
+			{"last error, ICMP error", facts{failure: icmp, reinject: pod, known: lastError}, repeatLastError},
+			{"last error, timeout", facts{failure: timeout, reinject: pod, known: lastError}, reinject},
+
+			{"ICMP error, pod", facts{failure: icmp, reinject: pod}, reinject},
+			{"malformed response, pod", facts{failure: malformed, reinject: pod}, reinject},
+			{"SERVFAIL from the fallback", facts{failure: servfail, down: true, reinject: pod}, reinject},
+			{"not forwarded, pod", facts{reason: ReasonCacheOnly, reinject: pod}, reinject},
+			{"REFUSED, perhaps only for the node", facts{failure: refused, reinject: ReinjectRefused}, reinject},
+
+			{"REFUSED, pod", facts{failure: refused, reinject: pod}, fail},
+			{"SERVFAIL, pod", facts{failure: servfail, reinject: ReinjectRefused}, fail},
+			{"timeout, socket", facts{failure: timeout}, fail},
+		},
+	}
+	for trigger, cases := range tests {
+		for _, tt := range cases {
+			t.Run(tt.name, func(t *testing.T) {
+				tt.facts.trigger = trigger
+				if got := decide(tt.facts); got != tt.want {
+					t.Errorf("got %v, want %v", got, tt.want)
+				}
+			})
+		}
+	}
+}

@@ -1,0 +1,97 @@
+package resolver
+
+import (
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// Two timers keep clients from waiting for the Forwarder's timeout. Neither ends the flight, whose
+// response still refreshes the cache.
+//
+//	early timer   per query    after ReinjectAfter         also sends the client's packet to kube-dns
+//	stale timer   per flight   after Settings.StaleAfter   gives the waiters a stale answer
+
+// Transparent reports whether kube-dns would answer a query as the Resolver does, apart from
+// search-list expansion. Only such a query may be reinjected early. It is false for a malformed one.
+func (r *Resolver) Transparent(msg []byte) bool {
+	var h dnswire.Query
+	if dnswire.ParseQuery(msg, &h) != dnswire.Accept {
+		return false
+	}
+	name := dnswire.AppendLower(nil, h.Name(msg))
+	return r.settings.Load().transparent(upstream.Query{Name: name, Type: h.Type, Class: h.Class, DO: h.DO})
+}
+
+func (s *Settings) transparent(q upstream.Query) bool {
+	return s.Forwarder.ViaService(q.Name) && !s.suppressesAAAA(q)
+}
+
+// transparent reports whether q can be reinjected without changing its answer.
+func (q *query) transparent(s *Settings) bool {
+	return q.Reinject != ReinjectNever && q.expansion == nil && s.transparent(q.target.Query)
+}
+
+// startEarlyTimer schedules the early reinjection of a query that joins f, if it is transparent.
+func (r *Resolver) startEarlyTimer(s *Settings, q *query, f *flight) {
+	if !q.transparent(s) {
+		return
+	}
+	responder := q.responder // the timer's goroutine does not own q
+	waited := q.Held + (r.cache.Now() - q.arrived)
+	q.earlyTimer = time.AfterFunc(ReinjectAfter-waited, func() {
+		if decide(r.targetFacts(earlyTimerFired, s, &f.target, r.cache.Now())) == reinjectEarly {
+			responder.Respond(Result{Action: ReinjectEarly})
+		}
+	})
+}
+
+func (q *query) stopEarlyTimer() {
+	if q.earlyTimer != nil {
+		q.earlyTimer.Stop()
+		q.earlyTimer = nil
+	}
+}
+
+// answeredWhileHeld reports whether the client has had a response from kube-dns, because the caller
+// reinjected the query before it called Resolve.
+func (q *query) answeredWhileHeld() bool { return q.Held > 0 && q.Answered != nil && q.Answered() }
+
+// staleAfterFailure replaces [Settings.StaleAfter] for a name whose last refresh failed, because a
+// lookup waits once for each search step. It lets an upstream that has recovered answer first, even
+// after one retransmission.
+const staleAfterFailure = 75 * time.Millisecond
+
+// staleAfter returns how long the clients of a flight wait before they get a stale answer.
+func (r *Resolver) staleAfter(f *flight, now time.Duration) time.Duration {
+	s := f.settings
+	if !r.cache.RefreshFailed(f.target.key, f.failureScope()) {
+		return s.StaleAfter
+	}
+	if _, ok := r.staleAnswer(s, &f.target, now); !ok {
+		return s.StaleAfter
+	}
+	return min(s.StaleAfter, staleAfterFailure)
+}
+
+// onStaleTimer resumes the waiters of an unanswered flight, if there is a response for them.
+func (r *Resolver) onStaleTimer(f *flight) {
+	facts := r.targetFacts(staleTimerFired, f.settings, &f.target, r.cache.Now())
+	switch c := decide(facts); c {
+	case serveExpired, serveFromWatch:
+		r.resume(r.flights.takeOverdue(f), stateResult, facts.known.outcome(c))
+	case giveUp:
+		r.resume(r.flights.takeOverdue(f), stateResult, upstreamUnusable())
+	default: // reinjectEarly
+		// The early timer may have held back for a response that has not come.
+		responders, running := r.flights.transparentWaiters(f)
+		for _, responder := range responders {
+			responder.Respond(Result{Action: ReinjectEarly})
+		}
+		// The last error is repeated once a health check has found the servers down, so keep looking.
+		if running && facts.known.hasError() {
+			time.AfterFunc(ReinjectAfter, func() { r.onStaleTimer(f) })
+		}
+	}
+}
