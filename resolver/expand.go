@@ -19,11 +19,12 @@ type Search struct {
 func isAddress(qtype uint16) bool { return qtype == dnswire.TypeA || qtype == dnswire.TypeAAAA }
 
 func (s *Search) anyExpands() bool {
-	if s != nil {
-		for _, list := range s.Clients {
-			if list != nil && list.Expand {
-				return true
-			}
+	if s == nil {
+		return false
+	}
+	for _, list := range s.Clients {
+		if list != nil && list.Expand {
+			return true
 		}
 	}
 	return false

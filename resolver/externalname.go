@@ -18,7 +18,7 @@ func (s *Settings) isExternal(name []byte) bool {
 }
 
 // hidesFailure reports whether an alias has lost its cached records only because CoreDNS could not
-// resolve its target. CoreDNS returns NOERROR then, so the target has to confirm the loss.
+// resolve its target. CoreDNS returns NOERROR then, so hidesFailure asks the upstream for the target.
 func (r *Resolver) hidesFailure(f *flight, resp upstream.Response) bool {
 	if resp.Rcode != dns.RcodeSuccess || resp.Positive || resp.Truncated {
 		return false
@@ -26,29 +26,41 @@ func (r *Resolver) hidesFailure(f *flight, resp upstream.Response) bool {
 	if old, ok := r.anyCached(f.target.key, r.cache.Now()); !ok || old.entry.Kind() != cache.Positive {
 		return false
 	}
-	s, target := f.settings, f.target.Query
-	if target.Name = s.unresolvedTarget(f.target.Name, resp); bytes.Equal(target.Name, f.target.Name) {
-		return false
+
+	s := f.settings
+	q := f.target.Query
+	q.Name = s.unresolvedTarget(f.target.Name, resp)
+	if bytes.Equal(q.Name, f.target.Name) {
+		return false // not an alias
 	}
-	target.External = s.isExternal(target.Name)
-	confirmation, err := s.Forwarder.Exchange(r.ctx, target)
-	denied := confirmation.Wire != nil && !confirmation.Positive && !confirmation.Truncated
-	return err != nil || !denied && confirmation.Block == 0
+	q.External = s.isExternal(q.Name)
+	confirmation, err := s.Forwarder.Exchange(r.ctx, q)
+	if err != nil {
+		return true
+	}
+	negative := confirmation.Wire != nil && !confirmation.Positive && !confirmation.Truncated
+	blocked := confirmation.Block != 0
+	return !negative && !blocked
 }
 
 // unresolvedTarget returns the last known name of an alias whose response has no data, or name itself
 // if nothing is left to resolve. The file and template plugins return the CNAME records that they have.
 // The kubernetes plugin omits that of an ExternalName Service, so the watch supplies it.
 func (s *Settings) unresolvedTarget(name []byte, resp upstream.Response) []byte {
-	_ = resp.Decode(func(m *dns.Msg) { // forward reports an invalid response
+	_ = resp.Decode(func(m *dns.Msg) { // handleResponse reports an invalid response
 		if end := cache.DanglingTarget(m); end != nil {
 			name = end
 		}
 	})
-	for i := 0; i < maxAliases && s.Cluster != nil; i++ {
-		if next := s.Cluster.ExternalName(name); next != nil {
-			name = next
+	if s.Cluster == nil {
+		return name
+	}
+	for range maxAliases {
+		next := s.Cluster.ExternalName(name)
+		if next == nil {
+			break
 		}
+		name = next
 	}
 	return name
 }

@@ -62,7 +62,7 @@ func (r *Resolver) cachedFailure(s *Settings, q *query, now time.Duration) (cach
 func (r *Resolver) storeFailure(f *flight, failure cache.Failure) outcome {
 	r.storeMu.RLock()
 	defer r.storeMu.RUnlock()
-	// A failure inherits from the previous one, which a running scan may be about to remove.
+	// The cache carries the previous failure's last error over, which could save it from a running invalidation.
 	outdated := r.scanning || f.invalidated(string(f.target.Name))
 	if f.target.Subnet == nil && !outdated && !f.settings.Forwarder.Down(f.target.Name) {
 		failure.Scope = f.failureScope()
@@ -84,37 +84,50 @@ func (r *Resolver) storeBlock(f *flight, resp upstream.Response) outcome {
 
 // exchangeFailed returns the outcome of a flight that got no response.
 func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
-	switch e, ok := errors.AsType[*upstream.Error](err); {
-	case !ok:
+	if r.ctx.Err() != nil {
+		return shuttingDown()
+	}
+	cause, ok := errors.AsType[*upstream.Error](err)
+	if !ok {
 		return r.storeFailure(f, servFail(dnswire.EDENetworkError, err.Error()))
-	case e.Reason == upstream.Local: // the query was never sent, so the name has not failed
-		return outcome{source: SourceLocal, reason: ReasonOverload, failure: servFail(e.EDE())}
-	case e.Reason == upstream.Network, r.flights.answeredElsewhere(f): // the path has failed, not the name
-		return upstreamFailure(servFail(e.EDE()))
+	}
+
+	failure := servFail(cause.EDE())
+	switch {
+	case cause.Reason == upstream.Local: // the query was never sent, so the name has not failed
+		return outcome{failure: failure, source: SourceLocal, reason: ReasonOverload}
+	case cause.Reason == upstream.Network, r.flights.answeredElsewhere(f): // the path has failed, not the name
+		return upstreamFailure(failure)
 	default:
-		failure := servFail(e.EDE())
-		failure.Unconfirmed = e.Reason == upstream.Timeout
+		failure.Unconfirmed = cause.Reason == upstream.Timeout
 		return r.storeFailure(f, failure)
 	}
 }
 
-// rcodeFailure passes an error response on as the client would have received it from kube-dns.
-// Two cases concern only our own hop and become SERVFAIL: extended rcodes such as BADCOOKIE, and
-// a bare REFUSED from any other server.
+// rcodeFailure converts an error response to the failure that clients get.
 func (f *flight) rcodeFailure(resp upstream.Response) cache.Failure {
-	rcode, viaService := resp.Rcode, f.settings.Forwarder.ViaService(f.target.Name)
-	failure := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[rcode])
+	s := f.settings
+	viaService := s.Forwarder.ViaService(f.target.Name)
+	failure := servFail(dnswire.EDEOther, "upstream "+resp.Server.String()+" answered "+dns.RcodeToString[resp.Rcode])
 	failure.Unconfirmed = resp.Unconfirmed
-	if rcode < dns.RcodeBadVers && (rcode != dns.RcodeRefused || viaService || resp.Fallback || resp.Block != 0) {
-		failure.Rcode = uint16(rcode)
+
+	// The rcode is passed on, unless it concerns only our own hop and would mislead the client.
+	extended := resp.Rcode >= dns.RcodeBadVers // such as BADCOOKIE
+	ownServer := !viaService && !resp.Fallback // one that the client would never have asked
+	refusesNode := resp.Rcode == dns.RcodeRefused && ownServer && resp.Block == 0
+	if !extended && !refusesNode {
+		failure.Rcode = uint16(resp.Rcode)
 	}
-	if viaService {
-		limits := f.settings.CachePolicy.TTL(f.target.Name)
-		failure.Stale = limits.Stale
-		// The last error overrides the fallback. A passing failure must not do so for a whole day.
-		if rcode != dns.RcodeServerFailure || !f.settings.Forwarder.HasFallback(f.target.Name) {
-			failure.OutageStale = limits.OutageStale
-		}
+	if !viaService {
+		return failure
+	}
+
+	// Keep it as kube-dns's last error. In an outage that takes precedence over the fallback server, so a
+	// SERVFAIL, which may have been transient, is not kept for the whole outage if there is one.
+	limits := s.CachePolicy.TTL(f.target.Name)
+	failure.Stale = limits.Stale
+	if resp.Rcode != dns.RcodeServerFailure || !s.Forwarder.HasFallback(f.target.Name) {
+		failure.OutageStale = limits.OutageStale
 	}
 	return failure
 }

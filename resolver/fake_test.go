@@ -51,18 +51,23 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstrea
 	f.last = q
 	f.mu.Unlock()
 	m := new(dns.Msg).SetQuestion(name, q.Type)
-	m.Response, m.RecursionAvailable = true, true
+	m.Response = true
+	m.RecursionAvailable = true
 	if err := f.answer(ctx, m); err != nil {
 		return upstream.Response{}, err
 	}
 	m.Compress = true
 	wire, _ := m.Pack() // nil is an invalid response
 	resp := f.marks
-	resp.Rcode, resp.Wire, resp.Server, resp.Truncated = m.Rcode, wire, netip.MustParseAddrPort("192.0.2.53:53"), m.Truncated
-	if m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
-		resp.Wire = nil
+	resp.Rcode = m.Rcode
+	resp.Server = netip.MustParseAddrPort("192.0.2.53:53")
+	resp.Truncated = m.Truncated
+	if m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError {
+		resp.Wire = wire
 	}
-	resp.Positive = m.Rcode == dns.RcodeSuccess && !m.Truncated && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == q.Type })
+	hasData := slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == q.Type })
+	resp.Positive = m.Rcode == dns.RcodeSuccess && !m.Truncated && hasData
+
 	if f.refetch > 0 {
 		m.Truncated = true
 		partial, _ := m.Pack()
@@ -168,7 +173,8 @@ func newTestResolver(t testing.TB, f Forwarder, change ...func(*Settings)) *Reso
 	}
 	t.Cleanup(func() {
 		_ = r.Shutdown(t.Context()) // already cancelled
-		if flights, waiters := r.flights.size(); flights != 0 || waiters != 0 || len(r.flights.charged) != 0 || len(r.flights.joinable) != 0 {
+		flights, waiters := r.flights.size()
+		if flights != 0 || waiters != 0 || len(r.flights.charged) != 0 || len(r.flights.joinable) != 0 {
 			t.Errorf("leaked %d flights, %d waiters, charges %v", flights, waiters, r.flights.charged)
 		}
 	})
@@ -196,10 +202,19 @@ type client struct {
 }
 
 func newClient(t testing.TB, r *Resolver, addr string, transport Transport) *client {
-	c := &client{t: t, r: r, answers: make(chan *dns.Msg, 2000), reinjected: make(chan Reason, 2000), early: make(chan time.Time, 2000)}
+	const maxUnread = 2000 // Respond must not block
+	c := &client{
+		t:          t,
+		r:          r,
+		answers:    make(chan *dns.Msg, maxUnread),
+		reinjected: make(chan Reason, maxUnread),
+		early:      make(chan time.Time, maxUnread),
+	}
 	c.Request = Request{
-		Client: netip.MustParseAddr(addr), Transport: transport, Keepalive: 10 * time.Second,
-		Defer: func() Responder { return c },
+		Client:    netip.MustParseAddr(addr),
+		Transport: transport,
+		Keepalive: 10 * time.Second,
+		Defer:     func() Responder { return c },
 	}
 	return c
 }

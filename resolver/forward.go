@@ -14,29 +14,43 @@ import (
 
 // forward performs a flight's upstream query and stores the result.
 func (r *Resolver) forward(f *flight) outcome {
-	s, now := f.settings, r.cache.Now()
-	r.storeMu.RLock()
-	current, kind := r.cache.Peek(f.target.key, now)
-	usable := isFresh(kind) && !r.scanning
-	r.storeMu.RUnlock()
+	s := f.settings
+	now := r.cache.Now()
+	current, usable := r.currentEntry(f.target.key, now)
 	if usable && !f.prefetch && f.target.Subnet == nil {
 		return outcome{entry: current, source: SourceCache} // stored since the client's miss
 	}
 	if s.suppressesAAAA(f.target.Query) {
 		return r.store(f, noData(f.target.Query))
 	}
+
 	// A prefetch has no waiters until the current entry expires.
-	defer time.AfterFunc(max(r.staleAfter(f, now), current.TTL(now)), func() { r.onStaleTimer(f) }).Stop()
+	delay := max(r.staleAfter(f, now), current.TTL(now))
+	staleTimer := time.AfterFunc(delay, func() { r.onStaleTimer(f) })
+	defer staleTimer.Stop()
 
 	q := f.target.Query
 	q.Unneeded = func() bool { return r.flights.answeredElsewhere(f) }
 	q.Refetching = func(truncated upstream.Response) { r.offerTruncated(f, truncated) }
 	resp, err := s.Forwarder.Exchange(r.ctx, q)
-	switch {
-	case err != nil && r.ctx.Err() != nil:
-		return shuttingDown()
-	case err != nil:
+	if err != nil {
 		return r.exchangeFailed(f, err)
+	}
+	return r.handleResponse(f, resp)
+}
+
+// currentEntry returns the cache's entry for key. It is usable if it is fresh, and no running invalidation
+// may be about to remove it.
+func (r *Resolver) currentEntry(key []byte, now time.Duration) (e cache.Entry, usable bool) {
+	r.storeMu.RLock()
+	defer r.storeMu.RUnlock()
+	e, kind := r.cache.Peek(key, now)
+	return e, isFresh(kind) && !r.scanning
+}
+
+// handleResponse caches a flight's response, as an answer or as a failure, and returns its outcome.
+func (r *Resolver) handleResponse(f *flight, resp upstream.Response) outcome {
+	switch {
 	case resp.Block != 0 && !resp.Fallback:
 		return r.storeBlock(f, resp)
 	case resp.Rcode != dns.RcodeSuccess && resp.Rcode != dns.RcodeNameError:
@@ -44,19 +58,22 @@ func (r *Resolver) forward(f *flight) outcome {
 	case r.hidesFailure(f, resp):
 		return r.storeFailure(f, servFail(dnswire.EDEOther, "upstream could not resolve the target of the alias"))
 	case resp.Fallback:
+		// The fallback server may not know private zones, so even an expired answer is preferred.
 		if o, ok := r.anyCached(f.target.key, r.cache.Now()); ok {
 			return o
 		}
 	}
+
 	var o outcome
-	if err := resp.Decode(func(m *dns.Msg) {
+	err := resp.Decode(func(m *dns.Msg) {
 		if resp.Truncated || resp.Fallback {
-			o = r.passOn(f, m)
+			o = r.packUncached(f, m)
 		} else {
 			o = r.store(f, m)
 		}
 		o.subnet = subnetOption(f.target.Subnet, m)
-	}); err != nil {
+	})
+	if err != nil {
 		o.failure = servFail(dnswire.EDEInvalidData, err.Error())
 	}
 	if o.failed() {
@@ -65,19 +82,20 @@ func (r *Resolver) forward(f *flight) outcome {
 	return o
 }
 
-// offerTruncated limits the wait for a second fetch, for the clients whose buffers could not hold its
-// result anyway. They get the truncated response instead, as they would have from kube-dns.
+// offerTruncated is called while the Forwarder fetches the whole of a truncated response. If that is slow,
+// UDP clients whose buffers could not hold it anyway get the truncated one, as they would from kube-dns.
 func (r *Resolver) offerTruncated(f *flight, resp upstream.Response) {
 	var o outcome
 	_ = resp.Decode(func(m *dns.Msg) { // an invalid one leaves o failed
-		o = r.passOn(f, m.Copy())
+		o = r.packUncached(f, m.Copy())
 		o.subnet = subnetOption(f.target.Subnet, m)
 	})
 	if o.failed() {
 		return
 	}
+	smallBuffer := func(q *query) bool { return q.Transport == UDP && q.header.UDPSize <= dnswire.UDPSize }
 	time.AfterFunc(ReinjectAfter, func() {
-		r.resume(r.flights.take(f, func(q *query) bool { return q.Transport == UDP && q.header.UDPSize <= dnswire.UDPSize }), stateResult, o)
+		r.resume(r.flights.take(f, smallBuffer), stateResult, o)
 	})
 }
 
@@ -86,26 +104,29 @@ func (r *Resolver) offerTruncated(f *flight, resp upstream.Response) {
 func (r *Resolver) store(f *flight, m *dns.Msg) outcome {
 	r.storeMu.RLock()
 	defer r.storeMu.RUnlock()
-	now, policy := r.cache.Now(), f.settings.CachePolicy
+	now := r.cache.Now()
+	policy := f.settings.CachePolicy
 	if f.target.Subnet != nil || r.settings.Load().StaleOnly {
 		return upstreamAnswer(cache.Pack(f.target.key, m, now, policy))
 	}
 	if f.since.next != nil {
 		// Invalidate was called during the flight. Pack a copy to check its CNAME targets too.
-		if o := upstreamAnswer(cache.Pack(f.target.key, m.Copy(), now, policy)); o.failed() || o.entry.Matches(f.invalidated) {
+		o := upstreamAnswer(cache.Pack(f.target.key, m.Copy(), now, policy))
+		if o.failed() || o.entry.Matches(f.invalidated) {
 			return o
 		}
 	}
-	_, replaces := r.anyCached(f.target.key, now)
+
+	_, recurred := r.anyCached(f.target.key, now)
 	e, stored := r.cache.Put(f.target.key, m, now, policy)
-	if stored && replaces {
+	if stored && recurred {
 		r.putKernelLocked(&f.target, e, now)
 	}
 	return upstreamAnswer(e)
 }
 
-// passOn packs a response for the flight's waiters alone, with the upstream's TTLs and order.
-func (r *Resolver) passOn(f *flight, m *dns.Msg) outcome {
+// packUncached packs a response for the flight's waiters alone, with the upstream's TTLs and order.
+func (r *Resolver) packUncached(f *flight, m *dns.Msg) outcome {
 	unchanged := cache.Fixed(cache.TTLPolicy{Positive: math.MaxInt64, Negative: math.MaxInt64})
 	unchanged.Rotate = func([]byte) bool { return false }
 	truncated := m.Truncated
@@ -118,14 +139,16 @@ func (r *Resolver) passOn(f *flight, m *dns.Msg) outcome {
 // subnetOption returns the client's subnet option with the scope that the upstream reported
 // (RFC 7871 section 7.2.2), or nil unless both sent the option.
 func subnetOption(requested []byte, m *dns.Msg) []byte {
-	const scopeOffset = 3
-	if opt := m.IsEdns0(); opt != nil && requested != nil {
-		for _, option := range opt.Option {
-			if subnet, ok := option.(*dns.EDNS0_SUBNET); ok {
-				value := bytes.Clone(requested)
-				value[scopeOffset] = subnet.SourceScope
-				return value
-			}
+	const scopeOffset = 3 // after the family and the source prefix length
+	opt := m.IsEdns0()
+	if opt == nil || requested == nil {
+		return nil
+	}
+	for _, option := range opt.Option {
+		if subnet, ok := option.(*dns.EDNS0_SUBNET); ok {
+			value := bytes.Clone(requested)
+			value[scopeOffset] = subnet.SourceScope
+			return value
 		}
 	}
 	return nil

@@ -37,9 +37,10 @@ type flightKey struct {
 
 func (t *target) flightKey() flightKey { return flightKey{key: string(t.key), tcp: t.TCP} }
 
-// invalidation is a call to Invalidate, in a list from older to newer. A flight checks its result
-// against the calls made since it started, because CNAME targets are not known any earlier.
-// Elements become garbage when the flights that precede them end.
+// invalidation is a call to Invalidate, in a list from older to newer. A response must not be cached if a
+// name in its CNAME chain was invalidated during the flight. Those names are known only at the end, so
+// the flight then goes through the calls made since it started. The list has no head: an element becomes
+// garbage when all older flights have ended.
 type invalidation struct {
 	match func(name string) bool
 	next  *invalidation
@@ -60,8 +61,8 @@ func (f *flight) invalidated(name string) bool {
 type flightTable struct {
 	mu       sync.Mutex
 	all      map[*flight]struct{}
-	joinable map[flightKey]*flight
-	charged  map[netip.Addr]int // slots in use by client: flights started plus flights joined
+	joinable map[flightKey]*flight // the newest flight for each question, unless it has been invalidated
+	charged  map[netip.Addr]int    // slots in use by client: flights started plus flights joined
 	waiters  int
 	latest   *invalidation
 	closed   bool
@@ -76,12 +77,15 @@ const waitersPerFlight = 8
 // hundreds of names at startup. The other half is reserved for clients within their share.
 func (t *flightTable) admitLocked(l Limits, client netip.Addr, start bool) (Shed, bool) {
 	maxWaiters := l.InFlight * waitersPerFlight
+	overShare := t.charged[client] >= l.InFlightPerClient
+	needsReserve := (start && len(t.all) >= l.InFlight/2) || t.waiters >= maxWaiters/2
+
 	switch {
 	case start && len(t.all) >= l.InFlight:
 		return ShedInFlight, false
 	case t.waiters >= maxWaiters:
 		return ShedWaiters, false
-	case t.charged[client] >= l.InFlightPerClient && (start && len(t.all) >= l.InFlight/2 || t.waiters >= maxWaiters/2):
+	case overShare && needsReserve:
 		return ShedClient, false
 	}
 	return 0, true
@@ -138,8 +142,10 @@ func (t *flightTable) throttled(s *Settings, client netip.Addr) bool {
 	return t.throttledLocked(s, client)
 }
 
+// releaseLocked frees one of client's slots.
 func (t *flightTable) releaseLocked(client netip.Addr) {
-	if t.charged[client]--; t.charged[client] == 0 {
+	t.charged[client]--
+	if t.charged[client] == 0 {
 		delete(t.charged, client)
 	}
 }

@@ -28,7 +28,12 @@ func (r *Resolver) observe(q *query, o *outcome, rcode uint16, latency time.Dura
 		return
 	}
 	(*observer)(Event{
-		Client: q.Client, Name: q.header.Name(q.Msg), Type: q.header.Type,
-		Rcode: rcode, Source: o.source, Latency: latency, Error: o.failure.Text,
+		Client:  q.Client,
+		Name:    q.header.Name(q.Msg),
+		Type:    q.header.Type,
+		Rcode:   rcode,
+		Source:  o.source,
+		Latency: latency,
+		Error:   o.failure.Text,
 	})
 }

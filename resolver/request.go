@@ -101,7 +101,7 @@ type Source uint8
 // The sources.
 const (
 	SourceCache    Source = iota // a fresh cache entry
-	SourceStale                  // an expired cache entry (RFC 8767)
+	SourceStale                  // an expired cache entry (RFC 8767), or the last known Services
 	SourceUpstream               // an upstream query, or its recent failure (RFC 9520)
 	SourceLocal                  // an error of our own: a malformed query, overload
 	NumSources
@@ -121,6 +121,6 @@ const (
 	ReasonOverload         // no in-flight slot for this client, or no socket
 	ReasonUnusable         // no usable response from the upstream, and nothing is cached
 	ReasonCacheOnly        // Request.CacheOnly, and nothing is cached
-	ReasonShutdown
-	ReasonRefused
+	ReasonShutdown         // Shutdown or FailPending
+	ReasonRefused          // kube-dns refused the node; see ReinjectRefused
 )

@@ -11,7 +11,6 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
@@ -72,7 +71,7 @@ type Settings struct {
 	// AAAAZone, if not nil, is the only zone (lowercased, wire form) whose AAAA queries are
 	// forwarded. All others get NODATA.
 	AAAAZone []byte
-	// Cluster may be nil.
+	// Cluster provides NXDOMAIN cuts, and stale answers for uncached Services. It may be nil.
 	Cluster Cluster
 	// Cuts lets address queries share the NXDOMAIN for [Cluster.Cut].
 	Cuts bool
@@ -105,6 +104,9 @@ type Resolver struct {
 	flights  flightTable
 	queries  sync.Pool // of *query
 
+	// A scan is the walk over both caches that an invalidation makes; see invalidate.go.
+	scansBegun atomic.Uint64
+	scansEnded atomic.Uint64
 	// scanMu serializes scans and changes of kernel. Queries never take it. Acquire it before storeMu.
 	scanMu sync.Mutex
 	// storeMu orders writes to the cache and the kernel (read lock) against the start and the end of an
@@ -117,8 +119,6 @@ type Resolver struct {
 	ctx     context.Context // of all flights
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-
-	scansBegun, scansEnded atomic.Uint64
 }
 
 // New returns a Resolver that uses the cache c, or an error if s is invalid.
@@ -126,8 +126,10 @@ func New(c *cache.Cache, s Settings) (*Resolver, error) {
 	r := &Resolver{
 		cache: c,
 		flights: flightTable{
-			all: map[*flight]struct{}{}, joinable: map[flightKey]*flight{}, charged: map[netip.Addr]int{},
-			latest: new(invalidation),
+			all:      map[*flight]struct{}{},
+			joinable: map[flightKey]*flight{},
+			charged:  map[netip.Addr]int{},
+			latest:   new(invalidation),
 		},
 		queries: sync.Pool{New: func() any { return new(query) }},
 	}
@@ -145,13 +147,14 @@ func (r *Resolver) Use(s Settings) error {
 		return err
 	}
 	s.expanding = s.Search.anyExpands()
-	r.storeMu.Lock()
+	r.storeMu.Lock() // so that no flight stores a response once StaleOnly is set
 	old := r.settings.Swap(&s)
 	r.storeMu.Unlock()
 	if old == nil {
 		return nil
 	}
 	if s.expanding && !old.expanding {
+		// The kernel may hold NXDOMAIN for names that are now to be expanded.
 		r.scan(func() {
 			r.invalidateKernel(func(name string) bool { return s.mayExpand([]byte(name)) })
 		})
@@ -166,79 +169,9 @@ func (r *Resolver) Use(s Settings) error {
 // synced with the API server. Stale answers do not age meanwhile (see [cache.Cache.SetOutage]), and
 // failed search steps are denied from the last known Services.
 func (r *Resolver) SetOutage(outage bool) {
-	r.cache.SetOutage(outage, r.cache.Now()) // first, so that failed steps stay denied until their failures end
+	// The cache drops its failures when an outage ends. Do that first, or clients could briefly get them.
+	r.cache.SetOutage(outage, r.cache.Now())
 	r.outage.Store(outage)
-}
-
-// Invalidate removes the matching names (lowercased, wire form) and their aliases from the cache and
-// the kernel, and returns the number of cache entries removed. Upstream queries in flight for them
-// still answer their waiters, but are not cached. match is called concurrently until those queries
-// have ended, and must not call the Resolver.
-//
-// Queries do not wait for Invalidate, and may get a matching answer until it returns.
-func (r *Resolver) Invalidate(match func(name string) bool) (removed int) {
-	r.scan(func() {
-		r.invalidateFlights(match)
-		r.invalidateKernel(match)
-		removed = r.cache.Invalidate(match)
-	})
-	return removed
-}
-
-// Flush invalidates a zone (lowercased, wire form) and the names below it. That includes its NXDOMAIN
-// cut, which would otherwise deny the zone again without a query.
-func (r *Resolver) Flush(zone []byte) (removed int) {
-	cut, _ := r.settings.Load().cut(upstream.Query{Name: zone, Type: dnswire.TypeA, Class: dnswire.ClassIN})
-	return r.Invalidate(func(name string) bool { return name == string(cut) || dnswire.IsSubdomain([]byte(name), zone) })
-}
-
-// Expire is like Invalidate, but the cache keeps the answers as stale ones.
-func (r *Resolver) Expire(match func(name string) bool) {
-	r.scan(func() {
-		r.invalidateFlights(match)
-		r.invalidateKernel(match)
-		r.cache.Expire(match, r.cache.Now())
-	})
-}
-
-// Invalidations returns how many invalidations of any kind have begun and ended. It never blocks.
-func (r *Resolver) Invalidations() (begun, ended uint64) {
-	ended = r.scansEnded.Load() // first, so that it cannot exceed begun
-	return r.scansBegun.Load(), ended
-}
-
-// scan calls walk, which may take tens of milliseconds to visit every entry of the caches. Meanwhile,
-// answers are stored as usual. But no entry is copied to the kernel, to a name below an NXDOMAIN cut
-// or to a flight, because walk could remove the original and miss the copy.
-func (r *Resolver) scan(walk func()) {
-	r.scansBegun.Add(1)
-	defer r.scansEnded.Add(1)
-	r.scanMu.Lock()
-	defer r.scanMu.Unlock()
-	r.setScanning(true)
-	defer r.setScanning(false)
-	walk()
-}
-
-func (r *Resolver) setScanning(scanning bool) {
-	r.storeMu.Lock()
-	defer r.storeMu.Unlock()
-	r.scanning = scanning
-}
-
-// invalidateFlights keeps the current flights from storing matching responses. It must precede the walk
-// of the cache, which then finds all that they have stored.
-func (r *Resolver) invalidateFlights(match func(name string) bool) {
-	r.storeMu.Lock()
-	defer r.storeMu.Unlock()
-	r.flights.invalidate(match)
-}
-
-// invalidateKernel must be called within a scan.
-func (r *Resolver) invalidateKernel(match func(name string) bool) {
-	if r.kernel != nil {
-		r.kernel.Invalidate(match)
-	}
 }
 
 // FailPending completes all pending queries without waiting for the upstream. Each is reinjected

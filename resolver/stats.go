@@ -54,18 +54,25 @@ type Stats struct {
 }
 
 type counters struct {
-	queries         [numTransports]atomic.Uint64
-	hits            [NumHits]atomic.Uint64
-	shed            [NumShed]atomic.Uint64
-	dropped, misses atomic.Uint64
+	queries [numTransports]atomic.Uint64
+	hits    [NumHits]atomic.Uint64
+	shed    [NumShed]atomic.Uint64
+	dropped atomic.Uint64
+	misses  atomic.Uint64
 }
 
+// countLookup counts a query as a hit or a miss, by its final outcome.
 func (r *Resolver) countLookup(q *query, o *outcome) {
-	switch c := &r.counters; {
-	case q.uncounted:
+	if q.uncounted {
+		return
+	}
+	c := &r.counters
+	waited := q.responder != nil
+	reinjected := o.reason != ReasonNone
+	switch {
 	case o.source == SourceStale:
 		c.hits[HitStale].Add(1)
-	case q.responder != nil || o.source == SourceLocal || o.reason != ReasonNone:
+	case waited, reinjected, o.source == SourceLocal:
 		c.misses.Add(1)
 	case o.failed():
 		c.hits[HitFailure].Add(1)
