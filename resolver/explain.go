@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/miekg/dns"
 
@@ -67,7 +68,8 @@ func parseQuestion(name, qtype string) (wire []byte, t uint16, err error) {
 		return nil, 0, &ArgumentError{fmt.Sprintf("%q is not a record type: try A, AAAA, SRV or TXT", qtype)}
 	}
 	switch t {
-	case dns.TypeNone, dns.TypeOPT, dns.TypeANY, dns.TypeAXFR, dns.TypeIXFR, dns.TypeMAILA, dns.TypeMAILB, dns.TypeTKEY, dns.TypeTSIG, dns.TypeReserved:
+	case dns.TypeNone, dns.TypeOPT, dns.TypeANY, dns.TypeAXFR, dns.TypeIXFR,
+		dns.TypeMAILA, dns.TypeMAILB, dns.TypeTKEY, dns.TypeTSIG, dns.TypeReserved:
 		return nil, 0, &ArgumentError{fmt.Sprintf("%s is a meta type and cannot be looked up", dns.TypeToString[t])}
 	}
 	wire, err = dnswire.ParseName(name)
@@ -81,7 +83,9 @@ func parseQuestion(name, qtype string) (wire []byte, t uint16, err error) {
 // is not counted as a client query. The search list is that of client if that is valid,
 // otherwise that of namespace, otherwise none. A name with a final dot is not searched.
 // Invalid arguments yield a *ArgumentError.
-func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip.Addr, namespace string) (*Explanation, error) {
+func (r *Resolver) Explain(
+	ctx context.Context, name, qtype string, client netip.Addr, namespace string,
+) (*Explanation, error) {
 	wire, t, err := parseQuestion(name, qtype)
 	if err != nil {
 		return nil, err
@@ -90,10 +94,14 @@ func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip
 	if s == nil {
 		return nil, errors.New("search lists are not configured")
 	}
-	x := &Explanation{Name: name, Type: dns.TypeToString[t]}
-	list := explainList(s, x, client, namespace)
-	if list == nil && x.Source == "namespace" {
-		return nil, &ArgumentError{fmt.Sprintf("%q is not a valid namespace name", namespace)}
+	list, source, err := s.listFor(client, namespace)
+	if err != nil {
+		return nil, err
+	}
+
+	x := &Explanation{Name: name, Type: dns.TypeToString[t], Source: source}
+	if client.IsValid() {
+		x.Client = client.String()
 	}
 	names := [][]byte{wire}
 	if list != nil {
@@ -105,16 +113,14 @@ func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip
 			names = list.Names(wire)
 		}
 	}
+
 	for _, n := range names {
-		step, answer, err := r.explainStep(ctx, client, n, t)
+		q := upstream.Query{Name: n, Type: t, Class: dnswire.ClassIN, Client: client}
+		step, response, err := r.explainStep(ctx, q)
 		if err != nil {
 			return nil, err
 		}
-		x.Steps = append(x.Steps, step)
-		x.FinalName, x.Rcode, x.Error, x.Answer = step.Name, dns.RcodeToString[answer.Rcode], extendedError(answer), nil
-		for _, rr := range answer.Answer {
-			x.Answer = append(x.Answer, strings.ReplaceAll(rr.String(), "\t", " "))
-		}
+		x.addStep(step, response)
 		if step.Step == stepFound {
 			break
 		}
@@ -122,19 +128,33 @@ func (r *Resolver) Explain(ctx context.Context, name, qtype string, client netip
 	return x, nil
 }
 
-func explainList(s *Search, x *Explanation, client netip.Addr, namespace string) (l *search.List) {
-	x.Source = "none"
+// listFor returns the search list for Explain, which may be nil, and its [Explanation.Source].
+func (s *Search) listFor(client netip.Addr, namespace string) (*search.List, string, error) {
 	switch {
 	case client.IsValid():
-		x.Client = client.String()
-		if l = s.Clients[client]; l != nil {
-			x.Source = "pod"
+		if list := s.Clients[client]; list != nil {
+			return list, "pod", nil
 		}
 	case namespace != "":
-		x.Source = "namespace"
-		l = s.Policy.ListOf(search.Pod{Namespace: namespace})
+		list := s.Policy.ListOf(search.Pod{Namespace: namespace})
+		if list == nil {
+			return nil, "", &ArgumentError{fmt.Sprintf("%q is not a valid namespace name", namespace)}
+		}
+		return list, "namespace", nil
 	}
-	return l
+	return nil, "none", nil
+}
+
+// addStep appends a step, and makes its response the final one.
+func (x *Explanation) addStep(step ExplainedStep, response *dns.Msg) {
+	x.Steps = append(x.Steps, step)
+	x.FinalName = step.Name
+	x.Rcode = dns.RcodeToString[response.Rcode]
+	x.Error = extendedError(response)
+	x.Answer = nil
+	for _, rr := range response.Answer {
+		x.Answer = append(x.Answer, strings.ReplaceAll(rr.String(), "\t", " "))
+	}
 }
 
 // Values of ExplainedStep.Step.
@@ -144,54 +164,97 @@ const (
 	stepAmbiguous = "glibc continues, musl stops"
 )
 
-// explainStep queries name for type t, and returns that response too. Like getaddrinfo, it
-// queries both address types if t is one.
-func (r *Resolver) explainStep(ctx context.Context, client netip.Addr, name []byte, t uint16) (x ExplainedStep, answer *dns.Msg, err error) {
-	x = ExplainedStep{Name: dnswire.NameString(name), Step: stepNotFound}
-	types := []uint16{t}
-	switch t {
-	case dnswire.TypeA:
-		types = append(types, dnswire.TypeAAAA)
-	case dnswire.TypeAAAA:
-		types = append(types, dnswire.TypeA)
-	}
-	for _, t := range types {
-		q := upstream.Query{Name: name, Type: t, Class: dnswire.ClassIN, Client: client}
-		_, kind := r.cache.Peek(newTarget(q).key, r.cache.Now())
-		cut, _ := r.settings.Load().cut(q)
-		if cut != nil && kind == cache.Miss {
-			if e, cutKind := r.cache.Peek(cutTarget(cut, q).key, r.cache.Now()); deniesName(e) {
-				kind = cutKind
-			}
-		}
+// explainStep resolves one name of a search, and also returns the response for q's type.
+func (r *Resolver) explainStep(ctx context.Context, q upstream.Query) (ExplainedStep, *dns.Msg, error) {
+	step := ExplainedStep{Name: dnswire.NameString(q.Name), Step: stepNotFound}
+	var responses []*dns.Msg
+	for _, qtype := range queriedTypes(q.Type) {
+		q.Type = qtype
+		t := newTarget(q)
+		s := r.settings.Load()
+		cut, _ := s.cut(q)
+		wasCached := r.isCached(&t, cut)
 		m, source, err := r.explainQuery(ctx, q)
 		if err != nil {
-			return x, nil, err
+			return ExplainedStep{}, nil, err
 		}
-		answer = cmp.Or(answer, m)
-		now := r.cache.Now()
-		entry, _ := r.cache.Peek(newTarget(q).key, now)
-		state := ExplainedState{Type: dns.TypeToString[t], State: "NODATA", Cached: kind != cache.Miss, TTL: int(max(0, entry.TTL(now)).Seconds())}
-		state.Stale = source == SourceStale
+
+		responses = append(responses, m)
+		step.States = append(step.States, ExplainedState{
+			Type:   dns.TypeToString[qtype],
+			State:  describeResponse(m, qtype),
+			Cached: wasCached,
+			Stale:  source == SourceStale,
+			TTL:    int(r.remainingTTL(&t).Seconds()),
+		})
 		switch {
-		case slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == t }):
-			state.State, x.Step = "data", stepFound
+		case hasData(m, qtype):
+			step.Step = stepFound
 		case m.Rcode == dns.RcodeNameError:
-			state.State = "NXDOMAIN"
-			if e, _ := r.anyCached(newTarget(q).key, now); cut != nil && !e.failed() && e.entry.Matches(func(name string) bool { return name == string(cut) }) {
-				x.Cut = dnswire.NameString(cut)
+			if cut != nil && r.derivedFrom(&t, cut) {
+				step.Cut = dnswire.NameString(cut)
 			}
-		default:
-			if m.Rcode != dns.RcodeSuccess {
-				state.State = "failure: " + extendedError(m)
-			}
-			if x.Step == stepNotFound && !r.settings.Load().suppressesAAAA(q) {
-				x.Step = stepAmbiguous
-			}
+		case step.Step == stepNotFound && !s.suppressesAAAA(q):
+			step.Step = stepAmbiguous
 		}
-		x.States = append(x.States, state)
 	}
-	return x, answer, nil
+	return step, responses[0], nil
+}
+
+// queriedTypes returns qtype, and the other address type if it is one: getaddrinfo queries both.
+func queriedTypes(qtype uint16) []uint16 {
+	switch qtype {
+	case dnswire.TypeA:
+		return []uint16{dnswire.TypeA, dnswire.TypeAAAA}
+	case dnswire.TypeAAAA:
+		return []uint16{dnswire.TypeAAAA, dnswire.TypeA}
+	default:
+		return []uint16{qtype}
+	}
+}
+
+// describeResponse returns [ExplainedState.State].
+func describeResponse(m *dns.Msg, qtype uint16) string {
+	switch {
+	case hasData(m, qtype):
+		return "data"
+	case m.Rcode == dns.RcodeNameError:
+		return "NXDOMAIN"
+	case m.Rcode == dns.RcodeSuccess:
+		return "NODATA"
+	default:
+		return "failure: " + extendedError(m)
+	}
+}
+
+func hasData(m *dns.Msg, qtype uint16) bool {
+	return slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == qtype })
+}
+
+// isCached reports whether the cache has a response for t, or NXDOMAIN for its cut, which may be nil.
+func (r *Resolver) isCached(t *target, cut []byte) bool {
+	now := r.cache.Now()
+	if _, kind := r.cache.Peek(t.key, now); kind != cache.Miss {
+		return true
+	}
+	if cut == nil {
+		return false
+	}
+	e, _ := r.cache.Peek(cutTarget(cut, t.Query).key, now)
+	return deniesName(e)
+}
+
+// derivedFrom reports whether the cached answer for t follows from that for cut.
+func (r *Resolver) derivedFrom(t *target, cut []byte) bool {
+	o, ok := r.anyCached(t.key, r.cache.Now())
+	return ok && o.entry.Matches(func(name string) bool { return name == string(cut) })
+}
+
+// remainingTTL returns for how long the cached answer for t stays fresh, or 0.
+func (r *Resolver) remainingTTL(t *target) time.Duration {
+	now := r.cache.Now()
+	e, _ := r.cache.Peek(t.key, now)
+	return max(0, e.TTL(now))
 }
 
 // explainQuery resolves q as the client would, without counting it.
@@ -202,10 +265,15 @@ func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg
 		results <- res
 		return true
 	})
-	res := r.start(&query{uncounted: true, Request: Request{
-		Msg:    dnswire.AppendQuery(nil, 0, dnswire.FlagRD, q.Name, q.Type, q.Class, &dnswire.OPT{Size: dnswire.UDPSize}),
-		Client: q.Client, Transport: TCP, Defer: func() Responder { return respond },
-	}}, nil)
+	opt := &dnswire.OPT{Size: dnswire.UDPSize} // for extended errors
+	req := Request{
+		Msg:       dnswire.AppendQuery(nil, 0, dnswire.FlagRD, q.Name, q.Type, q.Class, opt),
+		Client:    q.Client,
+		Transport: TCP,
+		Defer:     func() Responder { return respond },
+	}
+
+	res := r.start(&query{Request: req, uncounted: true}, nil)
 	if res.Action == Pending {
 		select {
 		case res = <-results:
@@ -223,12 +291,14 @@ func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg
 // extendedError formats the extended error of m, if any. Missing text is replaced by
 // the name of the code (RFC 8914 section 4).
 func extendedError(m *dns.Msg) string {
-	if o := m.IsEdns0(); o != nil {
-		for _, option := range o.Option {
-			if e, ok := option.(*dns.EDNS0_EDE); ok {
-				text := cmp.Or(e.ExtraText, dns.ExtendedErrorCodeToString[e.InfoCode])
-				return strings.TrimSuffix(fmt.Sprintf("%d %s", e.InfoCode, text), " ")
-			}
+	opt := m.IsEdns0()
+	if opt == nil {
+		return ""
+	}
+	for _, option := range opt.Option {
+		if e, ok := option.(*dns.EDNS0_EDE); ok {
+			text := cmp.Or(e.ExtraText, dns.ExtendedErrorCodeToString[e.InfoCode])
+			return strings.TrimSuffix(fmt.Sprintf("%d %s", e.InfoCode, text), " ")
 		}
 	}
 	return ""

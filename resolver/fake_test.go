@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -65,8 +64,7 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstrea
 	if m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError {
 		resp.Wire = wire
 	}
-	hasData := slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == q.Type })
-	resp.Positive = m.Rcode == dns.RcodeSuccess && !m.Truncated && hasData
+	resp.Positive = m.Rcode == dns.RcodeSuccess && !m.Truncated && hasData(m, q.Type)
 
 	if f.refetch > 0 {
 		m.Truncated = true
