@@ -28,15 +28,20 @@ type ClusterName struct {
 	Place              Place
 	Namespace, Service string // for ServiceName and BelowService
 
-	name, zone []byte
-	top        []byte // the only suffix that can be a cut: the Service's name, or for a LastStep the child of the zone
+	name []byte
+	zone []byte
+	// top is the only suffix that can be a cut: the Service's name, or for a LastStep the child of the zone.
+	top []byte
 }
 
 // ParseClusterName locates name, which must be at or below zone. The result refers to both.
 func ParseClusterName(name, zone []byte) ClusterName {
-	var service, namespace, subdomain []byte // the suffixes that start at the last three labels before the zone
-	for rest := name; len(rest) > len(zone); rest = rest[1+int(rest[0]):] {
-		service, namespace, subdomain = namespace, subdomain, rest
+	// Find the suffixes that start at the last three labels before the zone.
+	var service, namespace, subdomain []byte
+	for rest := name; len(rest) > len(zone); rest = parent(rest) {
+		service = namespace
+		namespace = subdomain
+		subdomain = rest
 	}
 	n := ClusterName{name: name, zone: zone}
 	switch {
@@ -45,32 +50,39 @@ func ParseClusterName(name, zone []byte) ClusterName {
 	case string(firstLabel(subdomain)) == "pod":
 		n.Place = PodName
 	case string(firstLabel(subdomain)) != "svc":
-		n.Place, n.top = LastStep, subdomain
+		n.Place = LastStep
+		n.top = subdomain
 	case service == nil:
 		n.Place = Structure
 	default:
-		n.Place, n.top = ServiceName, service
+		n.Place = ServiceName
 		if len(name) > len(service) {
 			n.Place = BelowService
 		}
-		n.Namespace, n.Service = string(firstLabel(namespace)), string(firstLabel(service))
+		n.top = service
+		n.Namespace = string(firstLabel(namespace))
+		n.Service = string(firstLabel(service))
 	}
 	return n
 }
 
 func firstLabel(name []byte) []byte { return name[1 : 1+int(name[0])] }
 
+// parent returns name without its first label.
+func parent(name []byte) []byte { return name[1+int(name[0]):] }
+
 // TrimDomain returns the Service name in zone that a search step starts with, or nil. With ndots 5, even
 // a Service's full name is first tried in each search domain, as in db.pay.svc.cluster.local.ec2.internal.
 func TrimDomain(step, zone []byte) []byte {
+	const serviceLabels = 3 // <service>.<namespace>.svc
 	rest := step
-	for range 3 {
+	for range serviceLabels {
 		if rest[0] == 0 {
 			return nil
 		}
-		rest = rest[1+int(rest[0]):]
+		rest = parent(rest)
 	}
-	labels := zone[:len(zone)-1]
+	labels := zone[:len(zone)-1] // without the root
 	if len(rest) <= len(zone) || !bytes.HasPrefix(rest, labels) {
 		return nil
 	}
@@ -90,7 +102,7 @@ type Service struct {
 
 // absent reports whether the kubernetes plugin has no address at or below n.top.
 func (n ClusterName) absent(s Service) bool {
-	return n.Place == LastStep || n.top != nil && s.Absent
+	return n.Place == LastStep || (n.top != nil && s.Absent)
 }
 
 // Cut returns the ancestor whose NXDOMAIN for type A implies that the name has no address (RFC 8020), or
@@ -115,10 +127,13 @@ const responseTTL = 5
 // on more than s.
 func (n ClusterName) Response(qtype uint16, s Service) *dns.Msg {
 	absent := n.absent(s)
-	if !absent && (n.Place != ServiceName || s.ClusterIPs == nil) || n.special() {
+	hasClusterIP := n.Place == ServiceName && s.ClusterIPs != nil
+	determined := absent || hasClusterIP
+	if !determined || n.special() {
 		return nil
 	}
-	name, zone := dnswire.NameString(n.name), dnswire.NameString(n.zone)
+
+	name := dnswire.NameString(n.name)
 	m := &dns.Msg{
 		MsgHdr:   dns.MsgHdr{Response: true, Authoritative: true},
 		Question: []dns.Question{{Name: name, Qtype: qtype, Qclass: dns.ClassINET}},
@@ -136,20 +151,30 @@ func (n ClusterName) Response(qtype uint16, s Service) *dns.Msg {
 		}
 	}
 	if m.Answer == nil {
-		header.Name, header.Rrtype = zone, dns.TypeSOA
-		m.Ns = []dns.RR{&dns.SOA{
-			Hdr: header, Ns: "ns.dns." + zone, Mbox: "hostmaster." + zone,
-			Serial: 1, Refresh: 7200, Retry: 1800, Expire: 86400, Minttl: responseTTL,
-		}}
+		m.Ns = []dns.RR{clusterSOA(dnswire.NameString(n.zone))}
 	}
 	return m
+}
+
+// clusterSOA returns the kubernetes plugin's SOA record for zone, apart from the serial.
+func clusterSOA(zone string) *dns.SOA {
+	return &dns.SOA{
+		Hdr:     dns.RR_Header{Name: zone, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: responseTTL},
+		Ns:      "ns.dns." + zone,
+		Mbox:    "hostmaster." + zone,
+		Serial:  1,
+		Refresh: 7200,
+		Retry:   1800,
+		Expire:  86400,
+		Minttl:  responseTTL,
+	}
 }
 
 // special reports whether the kubernetes plugin has rules of its own for the name: its name server
 // ns.dns, the label "any", which is a wildcard before CoreDNS 1.9, and labels that are not host names,
 // such as "*" and those of SRV records.
 func (n ClusterName) special() bool {
-	for rest := n.name; len(rest) > len(n.zone); rest = rest[1+int(rest[0]):] {
+	for rest := n.name; len(rest) > len(n.zone); rest = parent(rest) {
 		if label := firstLabel(rest); string(label) == "any" || bytes.ContainsFunc(label, notInHostName) {
 			return true
 		}

@@ -32,13 +32,19 @@ type List struct {
 // none if l is nil or has not opted in, if name has at least NDots dots, or if it ends in a search
 // domain, which shows that the client searches by itself.
 func (l *List) Expansions(name []byte) [][]byte {
-	if l == nil || !l.Expand || len(name) == 1 || dnswire.LabelCount(name) > l.NDots ||
-		slices.ContainsFunc(l.Domains, func(d []byte) bool { return dnswire.IsSubdomain(name, d) }) {
+	if l == nil || !l.Expand || isRoot(name) {
+		return nil
+	}
+	dots := dnswire.LabelCount(name) - 1
+	searched := slices.ContainsFunc(l.Domains, func(d []byte) bool { return dnswire.IsSubdomain(name, d) })
+	if dots >= l.NDots || searched {
 		return nil
 	}
 	names := l.Names(name)
-	return names[:len(names)-1]
+	return names[:len(names)-1] // the last is the name as given
 }
+
+func isRoot(name []byte) bool { return len(name) == 1 }
 
 // Names returns the names that glibc tries for name, in order: as given last if it has
 // fewer than NDots dots, and otherwise first. Names that would be too long are omitted.
@@ -87,7 +93,7 @@ func parseDomains(domains []string) (list [][]byte, ok bool) {
 		switch {
 		case err != nil:
 			return nil, false
-		case len(w) == 1:
+		case isRoot(w):
 			rooted = true
 		case rooted:
 			return nil, false
@@ -148,7 +154,7 @@ func New(c Config) (*Policy, error) {
 	}
 	for _, d := range c.Domains {
 		w, err := dnswire.ParseName(d)
-		if err != nil || len(w) == 1 {
+		if err != nil || isRoot(w) {
 			return nil, fmt.Errorf("search domain: %q is not a domain name below the root", d)
 		}
 		p.node = append(p.node, strings.TrimSuffix(d, "."))
@@ -174,21 +180,25 @@ func (p *Policy) ListOf(pod Pod) *List {
 		domains = p.clusterDomains(pod.Namespace)
 	case Default:
 		// The pod inherits the host's resolv.conf, where ndots defaults to 1.
-		domains, l.NDots = slices.Clone(p.node), 1
+		domains = slices.Clone(p.node)
+		l.NDots = 1
 	case None:
 		l.NDots = 1
 	default:
 		return nil
 	}
-	var ok bool
-	if l.Domains, ok = parseDomains(searchLine(append(domains, pod.Searches...))); !ok || len(l.Domains) == 0 {
+
+	line := searchLine(append(domains, pod.Searches...))
+	parsed, ok := parseDomains(line)
+	if !ok || len(parsed) == 0 {
 		return nil
 	}
+	l.Domains = parsed
 	if pod.NDots != nil {
-		// glibc reads a negative value as 15, and musl ignores it.
-		if l.NDots = min(*pod.NDots, maxNDots); l.NDots < 0 {
-			return nil
+		if *pod.NDots < 0 {
+			return nil // glibc reads a negative value as 15, and musl ignores it
 		}
+		l.NDots = min(*pod.NDots, maxNDots)
 	}
 	return l
 }
