@@ -163,7 +163,7 @@ func TestNodeStatusUnderCilium(t *testing.T) {
 	}
 }
 
-func TestStatusNamesLineThatExceptsEverything(t *testing.T) {
+func TestStatusNamesLineThatForwardsEverything(t *testing.T) {
 	t.Parallel()
 	for zone, want := range map[string]bool{"cluster.local": true, "corp.cluster.local": false} {
 		t.Run(zone, func(t *testing.T) {

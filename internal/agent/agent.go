@@ -275,7 +275,7 @@ func (a *agent) publish() {
 		Conntrack: a.conntrack,
 
 		Watcher:          a.watcher,
-		AllExcepted:      a.settings.Freshness.Excepted.All,
+		AllForwarded:     a.settings.Freshness.AlwaysForwarded.All,
 		Cluster:          a.settings.Cluster,
 		NodeName:         a.nodeName(),
 		NodeNameMismatch: a.nodeNameMismatch,

@@ -79,7 +79,7 @@ func withFakeDNS(t *testing.T, configuration string) (*agent, *fakeDNS) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Freshness.Excepted.All = "" // as with a mounted Corefile
+	s.Freshness.AlwaysForwarded.All = "" // as with a mounted Corefile
 
 	f := new(fakeDNS)
 	f.state.Store(health.Healthy)

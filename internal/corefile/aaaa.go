@@ -21,7 +21,7 @@ const (
 )
 
 // AAAARules holds the lines that turn AAAA off for cluster names. They leave A queries unchanged, so
-// [Corefile.Exceptions] ignores them. The zero value has none. It can be compared with [reflect.DeepEqual],
+// [Corefile.AlwaysForwarded] ignores them. The zero value has none. It can be compared with [reflect.DeepEqual],
 // and is safe for concurrent use.
 type AAAARules struct {
 	byZone dnswire.Zones[[]aaaaRule] // of the server block that serves the zone, in the order of evaluation
@@ -34,7 +34,7 @@ type aaaaRule struct {
 }
 
 // Effect returns what happens to an AAAA query for name, which is as for [Names.Contains]. The result
-// is valid only for a cluster name that is not among the [Corefile.Exceptions].
+// is valid only for a cluster name that is not in [Corefile.AlwaysForwarded].
 func (r AAAARules) Effect(name []byte) AAAAEffect {
 	rules, _ := r.byZone.Match(name)
 	for _, rule := range rules {
@@ -157,7 +157,7 @@ func templateEffect(p Directive) AAAAEffect {
 func rewritesAAAA(p Directive) bool { return finalRewrite(p) == "type aaaa a" }
 
 // stopsAtTTL recognizes "rewrite [stop] ttl ...", whose names skip all later rules. So do those of other
-// rules, but they are exceptions anyway.
+// rules, but they are always forwarded anyway.
 func stopsAtTTL(p Directive) bool { return strings.HasPrefix(finalRewrite(p), "ttl ") }
 
 // finalRewrite returns the lowercased RULE of "rewrite [stop] RULE", or "" for any other line.

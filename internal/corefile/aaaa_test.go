@@ -40,7 +40,7 @@ func TestAAAARules(t *testing.T) {
 	} {
 		names := namesTest{plugins: tt.plugins, blocks: tt.blocks, out: "web.shop.svc.@ db.pay.svc.@"}
 		c := names.corefile(t, "kubernetes @")
-		names.check(t, c.Exceptions(nil, "cluster.local"))
+		names.check(t, c.AlwaysForwarded(nil, "cluster.local"))
 
 		rules := c.AAAARules("cluster.local")
 		for service, want := range map[string]AAAAEffect{"web.shop": tt.web, "db.pay": tt.db} {
@@ -58,7 +58,7 @@ func TestAAAARules(t *testing.T) {
 	}
 }
 
-func TestOtherAAAALinesAreExceptions(t *testing.T) {
+func TestOtherAAAALinesAreAlwaysForwarded(t *testing.T) {
 	for _, plugins := range []string{
 		"template IN AAAA {\nrcode SERVFAIL\n}",
 		"template IN AAAA {\nrcode REFUSED\n}",
@@ -76,7 +76,7 @@ func TestOtherAAAALinesAreExceptions(t *testing.T) {
 	} {
 		names := namesTest{plugins: plugins, all: "Corefile:"}
 		c := names.corefile(t, "kubernetes @")
-		names.check(t, c.Exceptions(nil, "cluster.local"))
+		names.check(t, c.AlwaysForwarded(nil, "cluster.local"))
 		if got := c.AAAARules("cluster.local"); !reflect.DeepEqual(got, AAAARules{}) {
 			t.Errorf("%q: AAAARules = %+v", plugins, got)
 		}

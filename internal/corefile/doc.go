@@ -2,16 +2,16 @@
 // between clients, and which of them follow from the cluster's Services alone.
 //
 //	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation, ClusterZones,
-//	                                                            Exceptions, AAAARules, Dependencies, Reserved
+//	                                                            AlwaysForwarded, AAAARules, Dependencies, Reserved
 //
 // A shared cache is correct only if CoreDNS gives every client the same answer.
 // [Corefile.CheckCacheable] uses an allowlist for this, so an unknown plugin or an
 // unreadable import disables caching instead of leaking an answer to another tenant.
 // [ErrUnknownPlugin] tells a possible misspelling from a line that is known to depend on the client.
 //
-// [Corefile.Exceptions] and [Corefile.Reserved] find the names that only CoreDNS can answer. They
+// [Corefile.AlwaysForwarded] and [Corefile.Reserved] find the names that only CoreDNS can answer. They
 // share walk.go, which follows the plugins of CoreDNS 1.15 and includes a name when in doubt.
-// [Corefile.AAAARules] evaluates the lines that turn AAAA off, which would otherwise except every name.
+// [Corefile.AAAARules] evaluates the lines that turn AAAA off, so that names need not be forwarded for them.
 //
 // Tokens come from CoreDNS's own lexer. Its parser is not used, because it resolves
 // imports and environment variables in the calling process and discards the nesting of

@@ -10,7 +10,7 @@ import (
 )
 
 // Cut returns the NXDOMAIN cut of a name (see [search.ClusterName.Cut]), or nil if it has none or either
-// is excepted. A failing watch yields no cut at a Service: that may have been created since, while
+// is always forwarded. A failing watch yields no cut at a Service: that may have been created since, while
 // CoreDNS still has NXDOMAIN for it in its cache.
 //
 // rcode is CoreDNS's response code for the name and qtype if the cut does not exist.
@@ -19,7 +19,7 @@ func (t *Tracker) Cut(name []byte, qtype uint16) (cut []byte, rcode uint16) {
 	n := rules.parse(name)
 	s, current := t.serviceOf(n)
 	cut = n.Cut(searchService(s))
-	if cut == nil || n.Service != "" && !current || rules.excepts(name) || rules.excepts(cut) {
+	if cut == nil || n.Service != "" && !current || rules.alwaysForwards(name) || rules.alwaysForwards(cut) {
 		return nil, 0
 	}
 	switch rules.aaaaEffect(name, qtype) {
@@ -47,7 +47,7 @@ func (t *Tracker) StaleResponse(name []byte, qtype uint16, outage bool) *dns.Msg
 	s, current := t.serviceOf(n)
 	m := n.Response(qtype, searchService(s))
 	switch {
-	case m == nil, rules.excepts(name):
+	case m == nil, rules.alwaysForwards(name):
 		return nil
 	case m.Rcode == dns.RcodeNameError && !current && !outage:
 		return nil

@@ -14,15 +14,15 @@ import (
 func withCorefile(lines string) Rules {
 	c := must(corefile.Parse("Corefile", corefile.Files{"Corefile": ". {\n" + lines + "\n}"}))
 	return Rules{
-		Zones:        zones,
-		Excepted:     c.Exceptions(nil, "cluster.local"),
-		AAAA:         c.AAAARules("cluster.local"),
-		Dependencies: c.Dependencies("cluster.local"),
+		Zones:           zones,
+		AlwaysForwarded: c.AlwaysForwarded(nil, "cluster.local"),
+		AAAA:            c.AAAARules("cluster.local"),
+		Dependencies:    c.Dependencies("cluster.local"),
 	}
 }
 
-// exceptions has hosts entries and a route of dnsguard's own.
-var exceptions = func() Rules {
+// alwaysForwarded has hosts entries and a route of dnsguard's own.
+var alwaysForwarded = func() Rules {
 	r := withCorefile("kubernetes cluster.local\nhosts {\n192.0.2.1 db.com.cluster.local org.cluster.local cart.shop.svc.cluster.local\nfallthrough\n}")
 	r.Rerouted = dnswire.Zones[bool]{string(clusterName("example.net")): true}
 	return r
@@ -49,7 +49,7 @@ func TestCut(t *testing.T) {
 		if tt.want != "" {
 			want = clusterName(tt.want)
 		}
-		if got, _ := New(tt.watch, exceptions).Cut(clusterName(tt.name), dns.TypeA); string(got) != string(want) {
+		if got, _ := New(tt.watch, alwaysForwarded).Cut(clusterName(tt.name), dns.TypeA); string(got) != string(want) {
 			t.Errorf("%q, watch %s: got %q, want %q", tt.name, tt.watch, got, want)
 		}
 	}
@@ -98,8 +98,8 @@ func TestStaleResponse(t *testing.T) {
 		{current, rules, "db.shop.svc", true, none},
 		{current, rules, "ext.shop.svc", true, none},
 		{current, rules, "missing.remote.svc", true, none},
-		{current, exceptions, "cart.shop.svc", true, none},
-		{current, exceptions, "api.example.net", true, none},
+		{current, alwaysForwarded, "cart.shop.svc", true, none},
+		{current, alwaysForwarded, "api.example.net", true, none},
 		{failing, rules, "cart.shop.svc", false, dns.RcodeSuccess},
 		{failing, rules, "cart.shop.svc", true, dns.RcodeSuccess},
 		{failing, rules, "missing.shop.svc", false, none},
@@ -125,7 +125,7 @@ func TestServiceInTheNodesDomain(t *testing.T) {
 		{rules, "cart", true},
 		{rules, "missing", false},
 		{rules, "db", false},
-		{exceptions, "cart", false},
+		{alwaysForwarded, "cart", false},
 	} {
 		m := New(current, tt.rules).StaleResponse(wire(tt.service+".shop.svc.cluster.local.ec2.internal"), dns.TypeAAAA, false)
 		if denied := m != nil; denied != tt.want || denied && m.Rcode != dns.RcodeNameError {

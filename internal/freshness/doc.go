@@ -12,7 +12,7 @@
 // rationale. When the watch is lost, the caller must expire the names for which [Tracker.Contains] is true.
 //
 // The watch also suggests NXDOMAIN cuts, and supplies stale answers (derive.go), but not for the names
-// that the [Rules] list as exceptions. Since it may be stalled, its answers only replace a failure or a
+// that the [Rules] list as always forwarded. Since it may be stalled, its answers only replace a failure or a
 // late response.
 //
 // Names follow the Kubernetes DNS specification: [prefix.]service.namespace.svc.<zone>. They are

@@ -68,10 +68,10 @@ func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
 		qtype = dns.TypeA
 	}
 	switch rcode, fromTemplate := templateRcode(effect); {
-	case fromTemplate && m.Rcode == rcode && len(m.Answer) == 0 && !rules.excepts(name):
+	case fromTemplate && m.Rcode == rcode && len(m.Answer) == 0 && !rules.alwaysForwards(name):
 		return confirmed // it does not depend on the Services
 	case current && nxdomain && (n.Place == search.LastStep || s.Type == kube.ServiceAbsent):
-		if rules.excepts(name) { // it may come from another server
+		if rules.alwaysForwards(name) { // it may come from another server
 			return none
 		}
 		return confirmed

@@ -13,8 +13,8 @@ type Zones = dnswire.Zones[string]
 // Rules say which answers follow from the Services. They can be compared with [reflect.DeepEqual].
 type Rules struct {
 	Zones Zones
-	// Excepted holds the names that something other than the kubernetes plugin may answer.
-	Excepted corefile.Names
+	// AlwaysForwarded holds the names that something other than the kubernetes plugin may answer.
+	AlwaysForwarded corefile.Names
 	// AAAA says for which of the other names the Corefile turns AAAA off, and how.
 	AAAA corefile.AAAARules
 	// Rerouted is true for the names that dnsguard sends to another server before kube-dns.
@@ -33,7 +33,7 @@ func (r *Rules) parse(name []byte) search.ClusterName {
 	return search.ParseClusterName(name, name[len(name)-len(zone):])
 }
 
-func (r *Rules) excepts(name []byte) bool {
+func (r *Rules) alwaysForwards(name []byte) bool {
 	rerouted, _ := r.Rerouted.Match(name)
-	return rerouted || r.Excepted.Contains(name)
+	return rerouted || r.AlwaysForwarded.Contains(name)
 }

@@ -33,17 +33,17 @@ const (
 // coreDNS is what the Corefile implies for a cache. The zero value means that there is no
 // Corefile to read.
 type coreDNS struct {
-	state        corefileState
-	vanished     bool              // the Corefile is no longer mounted; the other fields describe its last reading
-	lastGood     *coreDNS          // the cacheable Corefile that a broken one replaced, or nil
-	uncacheable  string            // why answers cannot be shared, with file and line
-	perFamily    string            // the same, only if the DNS Service has both IP families
-	rotation     map[string]bool   // see [corefile.Corefile.Rotation]
-	zones        map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
-	reserved     *corefile.Names   // see [corefile.Corefile.Reserved]; nil if unknown
-	excepted     corefile.Names
-	aaaa         corefile.AAAARules
-	dependencies corefile.Dependencies
+	state           corefileState
+	vanished        bool              // the Corefile is no longer mounted; the other fields describe its last reading
+	lastGood        *coreDNS          // the cacheable Corefile that a broken one replaced, or nil
+	uncacheable     string            // why answers cannot be shared, with file and line
+	perFamily       string            // the same, only if the DNS Service has both IP families
+	rotation        map[string]bool   // see [corefile.Corefile.Rotation]
+	zones           map[string]string // see [corefile.Corefile.ClusterZones]; nil if unknown
+	reserved        *corefile.Names   // see [corefile.Corefile.Reserved]; nil if unknown
+	alwaysForwarded corefile.Names
+	aaaa            corefile.AAAARules
+	dependencies    corefile.Dependencies
 }
 
 func readCoreDNS(dir, clusterDomain string) coreDNS {
@@ -56,14 +56,14 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 		c, err = corefile.Parse("Corefile", files)
 	}
 	if err != nil {
-		result := coreDNS{state: corefileBroken, uncacheable: "cannot read the CoreDNS configuration: " + err.Error(), excepted: corefile.Names{All: err.Error()}}
+		result := coreDNS{state: corefileBroken, uncacheable: "cannot read the CoreDNS configuration: " + err.Error(), alwaysForwarded: corefile.Names{All: err.Error()}}
 		if errors.Is(err, corefile.ErrUnmounted) {
 			result.state = corefileClientDependent
 		}
 		return result
 	}
 	result := coreDNS{state: corefileCacheable, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
-	result.excepted, result.dependencies = c.Exceptions(files, clusterDomain), c.Dependencies(clusterDomain)
+	result.alwaysForwarded, result.dependencies = c.AlwaysForwarded(files, clusterDomain), c.Dependencies(clusterDomain)
 	result.aaaa = c.AAAARules(clusterDomain)
 	result.reserved = new(c.Reserved(files))
 	if err := c.CheckCacheable(); err != nil {
@@ -125,15 +125,15 @@ func (c coreDNS) rotates() func(name []byte) bool {
 // freshnessRules returns which answers follow from the Services.
 func (c coreDNS) freshnessRules(cfg *config.Config) freshness.Rules {
 	r := freshness.Rules{
-		Zones:        c.clusterZones(cfg.ClusterDomain),
-		Excepted:     c.excepted,
-		AAAA:         c.aaaa,
-		Dependencies: c.dependencies,
-		Rerouted:     dnswire.Zones[bool]{},
-		Strict:       cfg.Intercept.Access.Strict,
+		Zones:           c.clusterZones(cfg.ClusterDomain),
+		AlwaysForwarded: c.alwaysForwarded,
+		AAAA:            c.aaaa,
+		Dependencies:    c.dependencies,
+		Rerouted:        dnswire.Zones[bool]{},
+		Strict:          cfg.Intercept.Access.Strict,
 	}
 	if c.state == corefileMissing {
-		r.Excepted.All = corefileDir + "/Corefile is not mounted"
+		r.AlwaysForwarded.All = corefileDir + "/Corefile is not mounted"
 	}
 	for _, u := range cfg.Upstreams {
 		for _, zone := range u.Zones {

@@ -113,7 +113,7 @@ func TestVanishedCorefile(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !s.FallbackAllowed()([]byte("\x07example\x00")) || s.Freshness.Excepted.All != "" {
+		if !s.FallbackAllowed()([]byte("\x07example\x00")) || s.Freshness.AlwaysForwarded.All != "" {
 			t.Errorf("reading %d: the fallback or the answers from the watch are off", i)
 		}
 		mounted := text != ""

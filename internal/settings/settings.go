@@ -55,7 +55,7 @@ func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
 		// The last good Corefile describes what is cached. Nothing is derived, since the new one may hide Services.
 		broken := h.coreDNS.uncacheable
 		h.coreDNS = *h.coreDNS.lastGood
-		h.coreDNS.excepted = corefile.Names{All: broken}
+		h.coreDNS.alwaysForwarded = corefile.Names{All: broken}
 	}
 	s.Freshness = h.coreDNS.freshnessRules(cfg)
 	if cluster.DNS != nil {

@@ -42,7 +42,7 @@ type State struct {
 	Conntrack *ctnetlink.Table // nil if the guard is disabled
 
 	Watcher          *kube.Watcher // nil without a cluster
-	AllExcepted      string        // why nothing is derived from the Services, if so
+	AllForwarded     string        // why nothing is derived from the Services, if so
 	Cluster          *kube.State   // never nil
 	NodeName         string
 	NodeNameMismatch bool

@@ -56,8 +56,8 @@ func (in *Inspector) addTraffic(s *status.Status, now *State) {
 	s.Failures = in.Queries.Failures()
 	c := now.Cache.Stats()
 	s.AddFact("cache", "%d entries, %.1f of %.0f MiB", c.Entries, float64(c.Bytes)/(1<<20), float64(c.Size)/(1<<20))
-	if now.Watcher != nil && now.AllExcepted != "" {
-		s.AddFact("cluster names", "no NXDOMAIN cuts, and only cached Services resolve in an outage: %s", now.AllExcepted)
+	if now.Watcher != nil && now.AllForwarded != "" {
+		s.AddFact("cluster names", "no NXDOMAIN cuts, and only cached Services resolve in an outage: %s", now.AllForwarded)
 	}
 }
 

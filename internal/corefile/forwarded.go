@@ -5,14 +5,14 @@ import (
 	"slices"
 )
 
-// Exceptions returns the names in the cluster's zones whose addresses may not follow from the Services
+// AlwaysForwarded returns the names in the cluster's zones whose addresses may not follow from the Services
 // alone, because another plugin or server block may answer for them. It errs towards including a name.
 // The quirks of the kubernetes plugin itself, such as ns.dns, are not included. Neither are the lines that
 // only turn AAAA off, so the caller must apply [Corefile.AAAARules] too.
 //
 // files supplies hosts files, and domain is as for [Corefile.ClusterZones]. Zones, hosts entries and
 // rewritten names that lie outside the cluster's zones do not affect the result.
-func (c Corefile) Exceptions(files Files, domain string) Names {
+func (c Corefile) AlwaysForwarded(files Files, domain string) Names {
 	w := walker{files: files, topZones: c.serviceZones(domain)}
 	if len(w.topZones) == 0 {
 		return Names{All: "no kubernetes plugin is known to serve the cluster's zone"}

@@ -67,7 +67,7 @@ func (tt namesTest) check(t *testing.T, got Names) {
 	}
 }
 
-func TestExceptions(t *testing.T) {
+func TestAlwaysForwarded(t *testing.T) {
 	files := Files{"Hosts": "# 192.0.2.9 old.cluster.local\n192.0.2.1 node-1 DB.cluster.local. # x.cluster.local\n"}
 	for _, tt := range []namesTest{
 		{plugins: "cache 30 {\nserve_stale\n}\nany\nheader {\nresponse set ra\n}\nfile db @", out: "a.@"},
@@ -123,7 +123,7 @@ func TestExceptions(t *testing.T) {
 		{blocks: ". {\nview blue\n}", all: "Corefile:5: . is another server block"},
 		{blocks: "@ {\nforward . 192.0.2.1\n}", all: "no kubernetes plugin"},
 	} {
-		tt.check(t, tt.corefile(t, "kubernetes @").Exceptions(files, "cluster.local"))
+		tt.check(t, tt.corefile(t, "kubernetes @").AlwaysForwarded(files, "cluster.local"))
 	}
 }
 
@@ -151,17 +151,17 @@ func TestKubernetesOptions(t *testing.T) {
 			blocks: "remote.test {\nkubernetes {\nkubeconfig /etc/remote\nnamespace_labels a=b\n}\n}",
 		}
 		c := names.corefile(t, "")
-		names.check(t, c.Exceptions(nil, "cluster.local"))
+		names.check(t, c.AlwaysForwarded(nil, "cluster.local"))
 		if got := c.Dependencies("cluster.local"); got != tt.want {
 			t.Errorf("%q: Dependencies = %+v, want %+v", tt.options, got, tt.want)
 		}
 	}
 }
 
-func TestDistributionsHaveNoExceptions(t *testing.T) {
+func TestDistributionsHaveNoAlwaysForwardedNames(t *testing.T) {
 	for name, c := range distributions(t) {
-		if got := c.Exceptions(Files{"NodeHosts": "192.0.2.1 node-1\n"}, "cluster.local"); !reflect.DeepEqual(got, Names{}) {
-			t.Errorf("%s: Exceptions = %+v", name, got)
+		if got := c.AlwaysForwarded(Files{"NodeHosts": "192.0.2.1 node-1\n"}, "cluster.local"); !reflect.DeepEqual(got, Names{}) {
+			t.Errorf("%s: AlwaysForwarded = %+v", name, got)
 		}
 		if got := c.Dependencies("cluster.local"); got != (Dependencies{}) {
 			t.Errorf("%s: Dependencies = %+v", name, got)
@@ -169,12 +169,12 @@ func TestDistributionsHaveNoExceptions(t *testing.T) {
 	}
 }
 
-func TestExceptionsCompare(t *testing.T) {
-	exceptions := func(plugins string) Names {
-		return namesTest{plugins: plugins}.corefile(t, "kubernetes @").Exceptions(nil, "cluster.local")
+func TestAlwaysForwardedCompare(t *testing.T) {
+	alwaysForwarded := func(plugins string) Names {
+		return namesTest{plugins: plugins}.corefile(t, "kubernetes @").AlwaysForwarded(nil, "cluster.local")
 	}
 	const a, b = "rewrite name regex ^a x\n", "rewrite name prefix b x\nacl c.@\n"
-	base := exceptions(a + b)
+	base := alwaysForwarded(a + b)
 	base.Contains([]byte("\x01a\x07cluster\x05local\x00")) // use must not change a set
 	for plugins, want := range map[string]bool{
 		"log\n" + b + a + a: true,
@@ -183,7 +183,7 @@ func TestExceptionsCompare(t *testing.T) {
 		a + b + "rewrite name d.@ x":    false,
 		"rewrite name regex ^b x\n" + b: false,
 	} {
-		if got := reflect.DeepEqual(exceptions(plugins), base); got != want {
+		if got := reflect.DeepEqual(alwaysForwarded(plugins), base); got != want {
 			t.Errorf("%q: equal = %t", plugins, got)
 		}
 	}
