@@ -94,8 +94,8 @@ func TestCheckDoesNotSpreadWhileQueriesAreAnswered(t *testing.T) {
 	})
 }
 
-// TestJudge checks the error rates that the constants claim.
-func TestJudge(t *testing.T) {
+// TestComparisonErrorRates checks the error rates that the constants claim.
+func TestComparisonErrorRates(t *testing.T) {
 	const runs = 200_000
 	for _, tt := range []struct {
 		from       State
@@ -120,7 +120,7 @@ func TestJudge(t *testing.T) {
 			next, decided := tt.from, false
 			for pair, pods, node := 0, 0, 0; pair < maxPairs && !decided; pair++ {
 				pods, node = pods+answered(tt.pods), node+answered(tt.node)
-				next, decided = judge(tt.from, pods, node)
+				next, decided = judgeComparison(tt.from, pods, node)
 			}
 			if next != tt.from {
 				changed++

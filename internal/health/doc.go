@@ -1,33 +1,57 @@
 // Package health decides whether the node can reach kube-dns and its other upstreams. The forwarder,
 // the access policy, readiness and the status all read it from here.
 //
-//	forwarder ── Responded, Suspect ──────►┐                  ┌─► Down: which paths to avoid
-//	access ───── SendNodeProbe, PodAnswered ─┴─► Monitor ───────┼─► State: policy or outage
-//	                                             │ probes     └─► Status: readiness and warnings
-//	                                             ▼
-//	                                   as the node, and as a pod
+// A path is a server's address over UDP or TCP. A probe is an SOA query on a new flow. A node probe is
+// sent from the node's address, and a pod probe from a pod's.
 //
-// A probe is an SOA query on a new flow. A node probe is one that the node sends for comparison with a
-// pod's. Each path (an address over UDP or TCP) has a [State], which changes on three events:
+// # States
 //
-//	a response, except REFUSED from the Service  ─►  Healthy, unless it is CutOff
-//	a failed check                               ─►  CutOff if pods were answered, otherwise Outage
-//	a comparison of the node with its pods       ─►  CutOff or Healthy
+// Each path has a [State]. It begins as Starting, which a response or a failed check ends.
 //
-// A healthy, fast path is probed only after a failed or overdue query. history.go decides which
-// responses count, check.go has the checks and their schedule, and compare.go the comparisons. zones.go
-// compares the configured zones with those of kube-dns. See docs/design/0025-health.md.
+//	┌───────────────────── Healthy ─────────────────────┐
+//	│ a check fails         ▲   ▲         a check fails │
+//	│ for pods too          │   │    only for the node, │
+//	│   ┌─── a response ────┘   │       or a comparison │
+//	│   │                       └── a comparison ───┐   │
+//	▼   │                                           │   ▼
+//	Outage ─── a check fails only for the node ───► CutOff
+//	       ◄── a check fails for pods too ─────────
 //
-// The DNS Service as a whole can also be Unsynced, while its paths are healthy (unsynced.go):
+// REFUSED from the DNS Service does not count as a response. The Service as a whole has the best state of
+// its IP families, and one more for a CoreDNS that started while the API server was down:
 //
-//	a series of A queries for its own name gets only SERVFAIL  ─►  Unsynced
-//	one gets any other response                                ─►  Healthy
+//	Healthy ─── a sync check gets only SERVFAIL ───► Unsynced
+//	        ◄── any other response ─────────────────
+//
+// # Evidence and decisions
+//
+// Callers only suspect a failure; they never set a state. The [Monitor] then collects evidence, and a pure
+// function in policy.go decides:
+//
+//	test        question                      requested by     collected in  decided by
+//	check       is the path down?             Suspect          check.go      judgeCheck
+//	comparison  do pods get more responses?   Suspect          compare.go    judgeComparison
+//	sync check  do all cluster names fail?    SuspectUnsynced  unsynced.go   judgeSync
+//
+// A healthy path is not probed otherwise. One that is down or slow is polled (poll.go). Independently of
+// the states, zones.go finds configured zones that kube-dns does not know.
+//
+// # Package access
+//
+// This package decides about the node, and package access about single pods. Each needs the other's
+// probes as evidence, and pods.go is the whole interface:
+//
+//	access ── SendNodeProbe, AnsweredNodeProbes, StateFor ──► health   is only this pod unanswered?
+//	access ◄─ Pods.Probe ──────────────────────────────────── health   is only the node unanswered?
+//	access ── PodAnswered ──────────────────────────────────► health
+//
+// See docs/design/0025-health.md for the alternatives.
 //
 // # Invariants
 //
 //   - Only lost probes mark a path as down. Slow or failing names do not, and neither does a
 //     local shortage of file descriptors, memory or ports.
 //   - Only a response on a new flow marks it as healthy. An established connection does not, nor
-//     does the late response to a query from before the trouble.
+//     does the late response to a query from before the path was suspected.
 //   - The state of a path outlives a change of the configuration.
 package health

@@ -1,32 +1,33 @@
 package health
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/util/probe"
 	"github.com/dnsguard/dnsguard/internal/util/tail"
 )
 
-// keptAnswers covers 3 s of node probes.
+// keptAnswers covers 3 s of node probes, which outlasts the probing of a pod that they are compared with.
 const keptAnswers = int(3*time.Second/ProbeInterval) + 1
 
 // responses tracks whether a path works, from the responses to its queries and probes. A response counts
-// only if its query was sent after the latest trouble began: an older one says nothing about the present.
+// only if its query was sent after the path was last suspected: an older one says nothing about the present.
 type responses struct {
-	last    time.Time // the latest that counted; zero if none has
-	trouble time.Time // when the latest trouble began
+	last        time.Time // when the latest that counted arrived; zero if none has
+	suspectedAt time.Time
 }
 
-// noteTrouble records a failed or overdue query. Trouble lasts until a response counts.
-func (r *responses) noteTrouble() {
-	if !r.trouble.After(r.last) {
-		r.trouble = time.Now()
+// suspect records a sign of failure. Until a response counts, further signs belong to the same failure.
+func (r *responses) suspect() {
+	if !r.suspectedAt.After(r.last) {
+		r.suspectedAt = time.Now()
 	}
 }
 
 // add records the response to something sent at the given time, and reports whether it counts.
 func (r *responses) add(sent time.Time) (counts bool) {
-	if sent.Before(r.trouble) {
+	if sent.Before(r.suspectedAt) {
 		return false
 	}
 	r.last = time.Now()
@@ -47,13 +48,16 @@ type probeLog struct {
 
 // add records the result of a probe that was sent at the given time.
 func (l *probeLog) add(sent time.Time, err error) {
-	if l.err = err; err != nil {
+	l.err = err
+	if err != nil {
 		if probe.IsLocal(err) {
 			l.notSent++
 		}
 		return
 	}
-	if len(l.answered) == 0 || !sent.Before(l.answered[len(l.answered)-1]) {
+
+	overtaken := len(l.answered) > 0 && sent.Before(l.answered[len(l.answered)-1])
+	if !overtaken {
 		l.rtt = time.Since(sent)
 	}
 	l.answered = tail.Append(l.answered, sent, keptAnswers)
@@ -67,4 +71,22 @@ func (l *probeLog) countAnswered(from, to time.Time) (n int) {
 		}
 	}
 	return n
+}
+
+// tally counts at most one answered probe per interval, because many responses arrive at once when a
+// hung server resumes.
+type tally struct {
+	answered atomic.Int32
+	counted  int
+}
+
+func (t *tally) record(answered bool) {
+	if answered {
+		t.answered.Add(1)
+	}
+}
+
+// endInterval counts one more of the recorded answers, if there is one.
+func (t *tally) endInterval() {
+	t.counted = min(t.counted+1, int(t.answered.Load()))
 }

@@ -66,6 +66,7 @@ var (
 	onlyPods = dropIf(func(s sent) bool { return !s.pod })
 )
 
+// fake is the network and the pods of a Monitor under test.
 type fake struct {
 	*testing.T
 	*Monitor
@@ -88,7 +89,7 @@ func run(t *testing.T, n network, test func(f *fake)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{T: t, network: n}
-		f.Monitor = New(f.probeAsNode)
+		f.Monitor = New(f.nodeProbe)
 		defer f.Close()
 		f.SetPods(f)
 		f.Watch(dualStack())
@@ -109,7 +110,7 @@ func (f *fake) transmit(s sent) reply {
 	return f.network(s)
 }
 
-func (f *fake) probeAsNode(ctx context.Context, p upstream.Path, zone []byte, qtype uint16) (uint16, error) {
+func (f *fake) nodeProbe(ctx context.Context, p upstream.Path, zone []byte, qtype uint16) (uint16, error) {
 	r := f.transmit(sent{Path: p, zone: dnswire.NameString(zone), qtype: qtype})
 	if r == (reply{}) {
 		r.after = time.Hour
@@ -122,7 +123,8 @@ func (f *fake) probeAsNode(ctx context.Context, p upstream.Path, zone []byte, qt
 
 func (f *fake) Probe(ctx context.Context) bool {
 	r := f.transmit(sent{Path: udp4, pod: true})
-	if r.after == 0 || r.rcode == dnswire.RcodeRefused || !ctxtime.Sleep(ctx, r.after) {
+	lost := r.after == 0 || r.rcode == dnswire.RcodeRefused
+	if lost || !ctxtime.Sleep(ctx, r.after) {
 		return false
 	}
 	f.PodAnswered()
@@ -213,8 +215,8 @@ func TestCheck(t *testing.T) {
 						f.Errorf("down: %v, want %d paths", down, tt.down)
 					}
 					f.set(healthy)
-					f.expectWithin(leadRecheck*5/4+map[State]time.Duration{CutOff: recoveryTime}[tt.want], Healthy)
-					if wait(otherRecheck * 5 / 4); len(f.downPaths()) > 0 {
+					f.expectWithin(leadPollInterval*5/4+map[State]time.Duration{CutOff: recoveryTime}[tt.want], Healthy)
+					if wait(otherPollInterval * 5 / 4); len(f.downPaths()) > 0 {
 						f.Errorf("still down: %v", f.downPaths())
 					}
 				}
@@ -281,7 +283,7 @@ func TestCutOffAndOutageAlternate(t *testing.T) {
 			f.expectWithin(2*time.Second, CutOff)
 			f.expectFor(time.Minute, CutOff)
 			f.set(silent)
-			f.expectWithin(otherRecheck*5/2+time.Second, Outage)
+			f.expectWithin(otherPollInterval*5/2+time.Second, Outage)
 			f.expectFor(time.Minute, Outage)
 			f.set(onlyPods)
 		}
@@ -336,7 +338,7 @@ func TestSlowServiceStaysHealthy(t *testing.T) {
 		}
 
 		f.set(healthy)
-		wait(otherRecheck * 2)
+		wait(otherPollInterval * 2)
 		f.fault(silent)
 		f.expectWithin(1300*ms, Outage)
 	})
@@ -348,7 +350,7 @@ func TestStarting(t *testing.T) {
 		changed := f.Changed()
 		f.set(healthy)
 		<-changed
-		f.expectWithin(leadRecheck*5/4, Healthy)
+		f.expectWithin(leadPollInterval*5/4, Healthy)
 	})
 }
 

@@ -2,7 +2,6 @@ package health
 
 import (
 	"slices"
-	"time"
 
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
@@ -30,10 +29,19 @@ func (m *Monitor) Status() Status {
 	defer m.mu.Unlock()
 	s := Status{UnknownZones: m.zones}
 	for _, p := range m.paths {
-		s.Paths = append(s.Paths, PathStatus{Path: p.Path, Service: p.server.Service, State: p.state, Err: p.probes.err, Probes: p.sent.Load()})
+		s.Paths = append(s.Paths, PathStatus{
+			Path:    p.Path,
+			Service: p.server.Service,
+			State:   p.state,
+			Err:     p.probes.err,
+			Probes:  p.sent.Load(),
+		})
 	}
 	for _, r := range m.config.Routes {
-		if !slices.ContainsFunc(m.paths, func(p *path) bool { return p.responses.since(time.Time{}) && slices.Contains(r.Servers, p.Addr) }) {
+		everResponded := slices.ContainsFunc(m.paths, func(p *path) bool {
+			return !p.responses.last.IsZero() && slices.Contains(r.Servers, p.Addr)
+		})
+		if !everResponded {
 			s.Silent = append(s.Silent, r)
 		}
 	}

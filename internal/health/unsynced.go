@@ -9,22 +9,14 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
-const (
-	// unsyncedAfter is how many SERVFAILs, without any other answer, show that all endpoints are unsynced.
-	// If only one of two is, one check in four billion is wrong. A shorter series would not do, because
-	// every node then checks continuously.
-	unsyncedAfter = 32
-	// maxSyncProbes allows for dead endpoints, which stay in the Service while the API server is down.
-	maxSyncProbes = 8 * unsyncedAfter
-	// syncInterval is the mean pause after a check, and between probes while CoreDNS is unsynced.
-	syncInterval = time.Second
-)
+// syncInterval is the mean time between two sync checks, and between probes while CoreDNS is unsynced.
+const syncInterval = time.Second
 
 // SuspectUnsynced implements [upstream.Health]. It requests a check of whether CoreDNS is [Unsynced],
 // which takes one probe if all endpoints work.
 func (m *Monitor) SuspectUnsynced() {
 	select {
-	case m.syncSuspected <- struct{}{}:
+	case m.syncCheckDue <- struct{}{}:
 	default:
 	}
 }
@@ -33,11 +25,13 @@ func (m *Monitor) SuspectUnsynced() {
 func (m *Monitor) watchSync() {
 	for {
 		select {
-		case <-m.syncSuspected:
+		case <-m.syncCheckDue:
 		case <-m.ctx.Done():
 			return
 		}
-		if m.checkUnsynced() {
+
+		evidence := m.collectSync()
+		if next, _ := judgeSync(Healthy, evidence); next == Unsynced {
 			m.setUnsynced(true)
 			m.awaitSync()
 			m.setUnsynced(false)
@@ -46,45 +40,57 @@ func (m *Monitor) watchSync() {
 	}
 }
 
-// checkUnsynced sends a series of probes, and reports whether its first unsyncedAfter responses are
-// SERVFAIL. Each probe follows the previous response at once, because lookups fail until the series ends.
-func (m *Monitor) checkUnsynced() bool {
+// collectSync sends probes until they suffice for a decision, or none can be sent. Each follows the previous
+// response at once, because lookups get SERVFAIL instead of stale answers until then.
+func (m *Monitor) collectSync() syncEvidence {
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()
 	rcodes := make(chan uint16)
-	failures := 0
-	for range maxSyncProbes {
-		if !m.probeSync(ctx, rcodes) {
-			return false
+
+	var evidence syncEvidence
+	for {
+		if sent := m.probeSync(ctx, rcodes); !sent {
+			return evidence
 		}
+		evidence.probes++
+
 		select {
 		case rcode := <-rcodes:
-			if rcode != dnswire.RcodeServFail {
-				return false
-			}
-			failures++
+			evidence.addResponse(rcode)
 		case <-time.After(ProbeInterval):
 		}
-		if failures == unsyncedAfter {
-			return true
+		if _, decided := judgeSync(Healthy, evidence); decided {
+			return evidence
 		}
 	}
-	return false
 }
 
-// awaitSync probes until it gets an answer other than SERVFAIL, or the Monitor is closed.
+func (e *syncEvidence) addResponse(rcode uint16) {
+	if rcode == dnswire.RcodeServFail {
+		e.servFails++
+	} else {
+		e.otherRcodes++
+	}
+}
+
+// awaitSync polls an unsynced CoreDNS until it has synced, or the Monitor is closed.
 func (m *Monitor) awaitSync() {
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()
 	rcodes := make(chan uint16)
+
+	var evidence syncEvidence
 	due := time.After(jitter(syncInterval))
 	for {
 		select {
 		case <-due:
 			due = time.After(jitter(syncInterval))
-			m.probeSync(ctx, rcodes)
+			if sent := m.probeSync(ctx, rcodes); sent {
+				evidence.probes++
+			}
 		case rcode := <-rcodes:
-			if rcode != dnswire.RcodeServFail {
+			evidence.addResponse(rcode)
+			if _, decided := judgeSync(Unsynced, evidence); decided {
 				return
 			}
 		case <-ctx.Done():
@@ -104,6 +110,7 @@ func (m *Monitor) probeSync(ctx context.Context, rcodes chan<- uint16) (sent boo
 	if name == nil || i < 0 || ctx.Err() != nil {
 		return false
 	}
+
 	p := m.paths[i]
 	p.sent.Add(1)
 	m.tasks.Go(func() {

@@ -12,7 +12,10 @@ import (
 )
 
 // The zones are compared repeatedly because the Corefile may change, and sooner after a problem.
-const zoneInterval, zoneRetry = 5 * time.Minute, 30 * time.Second
+const (
+	zoneInterval = 5 * time.Minute
+	zoneRetry    = 30 * time.Second
+)
 
 // UnknownZone is the cluster domain, or a zone that a route's own servers know, for whose SOA record
 // the DNS Service returns NXDOMAIN or REFUSED. SERVFAIL does not count: CoreDNS returns it while it
@@ -22,8 +25,8 @@ type UnknownZone struct {
 	Rcode uint16
 }
 
-// compareZones keeps m.zones up to date until ctx is done.
-func (m *Monitor) compareZones(ctx context.Context, c upstream.Config) {
+// watchZones keeps m.zones up to date until ctx is done.
+func (m *Monitor) watchZones(ctx context.Context, c upstream.Config) {
 	for ctx.Err() == nil {
 		changed := m.Changed()
 		if m.State() != Healthy {
@@ -33,13 +36,11 @@ func (m *Monitor) compareZones(ctx context.Context, c upstream.Config) {
 			}
 			continue
 		}
+
 		unknown, complete := m.unknownZones(ctx, c)
-		m.mu.Lock()
-		if ctx.Err() == nil && (complete || len(unknown) > 0) && !slices.Equal(m.zones, unknown) {
-			m.zones = unknown
-			m.notify()
+		if complete || len(unknown) > 0 { // lost queries must not clear a warning
+			m.setZones(ctx, unknown)
 		}
-		m.mu.Unlock()
 		if complete && len(unknown) == 0 {
 			ctxtime.Sleep(ctx, zoneInterval)
 		} else {
@@ -48,44 +49,86 @@ func (m *Monitor) compareZones(ctx context.Context, c upstream.Config) {
 	}
 }
 
-// unknownZones reports complete as false if a server did not respond.
-func (m *Monitor) unknownZones(ctx context.Context, c upstream.Config) (unknown []UnknownZone, complete bool) {
-	complete = true
-	soa := func(zone string, servers []netip.AddrPort) uint16 {
-		rcode, ok := m.query(ctx, zone, servers)
-		complete = complete && ok
-		return rcode
+// setZones does nothing if ctx is done, since the result is then for an outdated configuration.
+func (m *Monitor) setZones(ctx context.Context, unknown []UnknownZone) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if ctx.Err() == nil && !slices.Equal(m.zones, unknown) {
+		m.zones = unknown
+		m.notify()
 	}
-	compare := func(zone string, own []netip.AddrPort) {
-		rcode := soa(zone, c.Service.Addrs)
-		if (rcode == dnswire.RcodeNXDomain || rcode == dnswire.RcodeRefused) && (own == nil || soa(zone, own) == dnswire.RcodeNoError) {
-			unknown = append(unknown, UnknownZone{zone, rcode})
-		}
-	}
-	compare(c.Service.Zone, nil)
+}
+
+// expectedZone is a zone that the DNS Service must know, or lookups fail while dnsguard is bypassed.
+type expectedZone struct {
+	name    string
+	servers []netip.AddrPort // of its route; nil for the cluster domain
+}
+
+// expectedZones returns the cluster domain, and the zones that are routed to other servers.
+func expectedZones(c upstream.Config) []expectedZone {
+	isService := func(a netip.AddrPort) bool { return slices.Contains(c.Service.Addrs, a) }
+	zones := []expectedZone{{name: c.Service.Zone}}
 	for _, r := range c.Routes {
-		viaService := slices.ContainsFunc(r.Servers, func(a netip.AddrPort) bool { return slices.Contains(c.Service.Addrs, a) })
-		for _, zone := range r.Zones {
-			if !viaService && zone != "." && zone != c.Service.Zone {
-				compare(zone, r.Servers)
+		if slices.ContainsFunc(r.Servers, isService) {
+			continue
+		}
+		for _, name := range r.Zones {
+			if name != "." && name != c.Service.Zone {
+				zones = append(zones, expectedZone{name: name, servers: r.Servers})
 			}
 		}
+	}
+	return zones
+}
+
+// unknownZones queries the expected zones. complete is false if a server did not respond.
+func (m *Monitor) unknownZones(ctx context.Context, c upstream.Config) (unknown []UnknownZone, complete bool) {
+	complete = true
+	for _, zone := range expectedZones(c) {
+		rcode, responded := m.querySOA(ctx, zone.name, c.Service.Addrs)
+		complete = complete && responded
+		if rcode != dnswire.RcodeNXDomain && rcode != dnswire.RcodeRefused {
+			continue
+		}
+
+		if zone.servers != nil {
+			ownRcode, responded := m.querySOA(ctx, zone.name, zone.servers)
+			complete = complete && responded
+			if ownRcode != dnswire.RcodeNoError { // the Service may only be passing on their response
+				continue
+			}
+		}
+		unknown = append(unknown, UnknownZone{Zone: zone.name, Rcode: rcode})
 	}
 	return unknown, complete
 }
 
-// query asks the first of the servers that is not down for the SOA record of zone. Without a
-// response, the rcode is SERVFAIL.
-func (m *Monitor) query(ctx context.Context, zone string, servers []netip.AddrPort) (rcode uint16, ok bool) {
-	m.mu.Lock()
-	paths := slices.DeleteFunc(slices.Clone(m.paths), func(p *path) bool { return p.state.Down() || !slices.Contains(servers, p.Addr) })
-	m.mu.Unlock()
+// querySOA asks one of the servers for the SOA record of zone. Without a response, the rcode is SERVFAIL.
+func (m *Monitor) querySOA(ctx context.Context, zone string, servers []netip.AddrPort) (rcode uint16, responded bool) {
+	p := m.usablePath(servers)
+	name, err := dnswire.ParseName(zone)
+	if p == nil || err != nil {
+		return dnswire.RcodeServFail, false
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if name, err := dnswire.ParseName(zone); err == nil && len(paths) > 0 {
-		if rcode, err := m.prober(ctx, paths[0].Path, name, dnswire.TypeSOA); err == nil {
-			return rcode, true
+	rcode, err = m.prober(ctx, p.Path, name, dnswire.TypeSOA)
+	if err != nil {
+		return dnswire.RcodeServFail, false
+	}
+	return rcode, true
+}
+
+// usablePath returns the first path to any of the servers that is not down, or nil.
+func (m *Monitor) usablePath(servers []netip.AddrPort) *path {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, p := range m.paths {
+		if !p.state.Down() && slices.Contains(servers, p.Addr) {
+			return p
 		}
 	}
-	return dnswire.RcodeServFail, false
+	return nil
 }

@@ -1,0 +1,100 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/internal/util/probe"
+	"github.com/dnsguard/dnsguard/resolver/upstream"
+)
+
+// A series of probes to the DNS Service, from the node or as a pod. Each has a new source port, so
+// kube-proxy picks an endpoint again. With one of two endpoints dead, one series in 4,096 is lost.
+const (
+	SeriesLength  = 12
+	ProbeInterval = 50 * time.Millisecond
+	// Significant is how many probes of one series must be answered to show that the loss of another
+	// was not chance. Fewer get through an overloaded CoreDNS or a full conntrack table.
+	Significant = 4
+)
+
+// probeTimeout outlasts a check, so that a late response still makes the path healthy.
+const probeTimeout = 5 * time.Second
+
+var errRefused = errors.New("REFUSED; a CoreDNS acl may admit only pods")
+
+// Prober queries a wire-format name on a new flow. It waits until ctx is done.
+type Prober func(ctx context.Context, p upstream.Path, name []byte, qtype uint16) (rcode uint16, err error)
+
+// Dialing returns a Prober that opens its sockets with dial, or with a zero [net.Dialer] if that is nil.
+func Dialing(dial func(ctx context.Context, network, address string) (net.Conn, error)) Prober {
+	return func(ctx context.Context, p upstream.Path, name []byte, qtype uint16) (uint16, error) {
+		return probe.Prober{Dial: dial}.Send(ctx, p.Transport.String(), p.Addr, probe.NewQuestion(name, qtype))
+	}
+}
+
+// probeAsNode sends one node probe in the background, and records its result. It requires m.mu.
+func (m *Monitor) probeAsNode(p *path) {
+	if m.ctx.Err() != nil {
+		return
+	}
+	sent := time.Now()
+	server := p.server
+	p.probes.last = sent
+	p.podsSilent = true
+
+	m.tasks.Go(func() {
+		ctx, cancel := context.WithTimeout(m.ctx, probeTimeout)
+		defer cancel()
+		err := m.send(ctx, p, server)
+		m.recordNodeProbe(p, sent, err)
+	})
+}
+
+func (m *Monitor) recordNodeProbe(p *path, sent time.Time, err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	wasSlow := p.slow()
+	p.probes.add(sent, err)
+	if err == nil {
+		m.recordResponse(p, sent)
+	}
+	if p.slow() && !wasSlow {
+		p.requestCheck() // wakes watchPath, which then starts polling
+	}
+}
+
+// send sends one node probe, and returns nil if it is answered before ctx ends.
+func (m *Monitor) send(ctx context.Context, p *path, server upstream.Server) error {
+	p.sent.Add(1)
+	rcode, err := m.prober(ctx, p.Path, server.Zone, dnswire.TypeSOA)
+	if err == nil && rcode == dnswire.RcodeRefused && server.Service {
+		return errRefused
+	}
+	return err
+}
+
+// probeAsPod sends one pod probe in the background if p leads to the DNS Service, and records an answer
+// in answers. It requires m.mu.
+func (m *Monitor) probeAsPod(p *path, answers *tally) {
+	pods := m.pods
+	if pods == nil || !p.toService() || m.ctx.Err() != nil {
+		return
+	}
+	m.tasks.Go(func() {
+		ctx, cancel := context.WithTimeout(m.ctx, probeTimeout)
+		defer cancel()
+		sent := time.Now()
+		if !pods.Probe(ctx) {
+			return
+		}
+		answers.record(true)
+
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.podRTT = time.Since(sent)
+	})
+}
