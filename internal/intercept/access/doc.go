@@ -4,17 +4,40 @@
 // a lease. A lease is granted when kube-dns answers a probe that was sent with the pod's address.
 // The exception is an outage, in which a pod that cannot be probed gets what the node already knows.
 //
-//	query without a lease ─► held ─► probes as the pod ─ answered ─► lease ─► renewed while in use
-//	                                      ├─ lost ─► compared with the node's probes ─► denied, or an outage
-//	                                      └─ answered by a DNS proxy, or past the datapath ─► indirect
+// # Verdicts
 //
-// A client is a source address on a veth together with the server address that it queries. Its probes
-// are sent in a series. Lost probes alone cannot tell a network policy from an outage, so the node sends
-// the same query from its own address at the same time; these are the node probes. A round repeats the
-// series until the result is conclusive.
+// A client is a source address on a veth together with the server address that it queries. It starts as
+// Unknown, and its probes decide on its [Verdict]:
 //
-// policy.go has the decision as a pure function, table.go the leases, and probes.go the probes.
-// Whether kube-dns is down is decided by package health. See docs/design/0005-interception.md.
+//	   ┌───────────── lost ──────────────────────┐
+//	   │                                         ▼
+//	Unknown ── answered ─► Allowed ── lost ──► Denied
+//	   │                    │ ▲ ▲               │ │
+//	   │           indirect │ │ └── answered ───┘ │
+//	   │                    ▼ │ answered          │
+//	   └────── indirect ─► Indirect ◄─ indirect ──┘
+//
+// An indirect reply comes from a DNS proxy, or by a path that the datapath does not watch. "Lost" means that
+// a whole series of pod probes was lost while node probes, the same query from the node's address, were
+// answered. If both are lost, kube-dns is down and the verdict stays. A round repeats an inconclusive
+// series. Denied and Indirect clients get only brief rounds without node probes, except from [Table.Verify],
+// which alone can turn Indirect into Denied.
+//
+// With the default [Settings], this happens to a query without a lease:
+//
+//	verdict            normally               in an outage
+//	Unknown            held for the probes    ServeCached
+//	Allowed            held for the probes    Serve; after forwardLimit, ServeCached
+//	Denied, Indirect   Bypass                 Bypass
+//
+// # Data flow
+//
+//	query.go          probes.go             policy.go             lease.go
+//	holds a query ─► collects evidence ─► judgeSeries, decide ─► writes the lease, releases the query
+//
+// The functions in policy.go are pure. Package health sends the node probes and decides whether kube-dns is
+// down, for which it borrows pod probes from this package; health.go has both directions. See
+// docs/design/0005-interception.md for the alternatives.
 //
 // # Invariants
 //
@@ -22,7 +45,8 @@
 //     outage an allowed pod gets short leases without probes.
 //   - Nothing is forwarded without a lease. [ServeCached] is decided for each query, and so ends with the outage.
 //   - In an outage, a denial also covers those clients on its veth that have not been answered since.
-//   - A query is held for at most one series of probes, and during an outage only by [Table.Recheck].
+//   - A query is held for at most one series of probes, and not during an outage. Only [Table.Recheck]
+//     holds one then, and may wait for a second series.
 //   - State is bounded per veth, whatever source addresses a pod uses.
 //   - Callbacks run without the table's lock.
 package access

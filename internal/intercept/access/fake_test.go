@@ -44,6 +44,8 @@ const (
 	passed     fate = "bypassed in the kernel"
 )
 
+var fates = map[Action]fate{Serve: forwarded, ServeCached: cachedOnly, Bypass: reinjected}
+
 // network returns kube-dns's response to a probe from an address. A zero delay drops the probe.
 type network func(from netip.Addr) (rcode uint16, delay time.Duration)
 
@@ -96,9 +98,14 @@ func run(t *testing.T, test func(f *fake), setup ...func(*Config)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{
-			T: t, network: healthy, probes: map[netip.Addr]int{},
-			leases: map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{}, lastHit: map[datapath.Key]time.Time{},
+			T:        t,
+			network:  healthy,
+			probes:   map[netip.Addr]int{},
+			leases:   map[datapath.Key]time.Time{},
+			bypasses: map[datapath.Key]time.Time{},
+			lastHit:  map[datapath.Key]time.Time{},
 		}
+
 		f.monitor = health.New(f.probeAsNode)
 		defer f.monitor.Close()
 		service := []netip.AddrPort{netip.AddrPortFrom(clusterIP, 53)}
@@ -106,9 +113,12 @@ func run(t *testing.T, test func(f *fake), setup ...func(*Config)) {
 			Routes:  []upstream.Route{{Zones: []string{"."}, Servers: service, Protocol: upstream.UDPOnly}},
 			Service: upstream.Service{Addrs: service, Zone: "cluster.local"},
 		})
+
 		c := Config{
-			Datapath: f, Health: f.monitor, CheckAccess: true,
-			Revoked: func(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) },
+			Datapath:    f,
+			Health:      f.monitor,
+			CheckAccess: true,
+			Revoked:     func(pod netip.Addr) { f.locked(func() { f.closed = append(f.closed, pod) }) },
 		}
 		for _, s := range setup {
 			s(&c)
@@ -116,7 +126,8 @@ func run(t *testing.T, test func(f *fake), setup ...func(*Config)) {
 		f.table = New(c, Settings{Lease: testLease})
 		defer f.table.Close()
 		f.monitor.SetPods(f.table)
-		sleepFor(time.Second)
+
+		sleepFor(time.Second) // for the first health check
 		f.locked(func() { clear(f.probes) })
 		test(f)
 	})
@@ -137,14 +148,16 @@ func sleepFor(d time.Duration) {
 
 // send sends a query that misses the kernel cache.
 func (f *fake) send(key datapath.Key) <-chan fate {
-	result, pass := make(chan fate, 1), false
-	if f.locked(func() { pass = time.Now().Before(f.bypasses[key]) }); pass {
+	result := make(chan fate, 1)
+	var bypassed bool
+	f.locked(func() { bypassed = time.Now().Before(f.bypasses[key]) })
+	if bypassed {
 		result <- passed
 		return result
 	}
 	f.table.Check(datapath.Origin{Key: key}, func(act Action) {
 		select {
-		case result <- map[Action]fate{Serve: forwarded, ServeCached: cachedOnly, Bypass: reinjected}[act]:
+		case result <- fates[act]:
 		default:
 			f.Errorf("a query from %v ended twice", key.Client)
 		}
@@ -155,7 +168,8 @@ func (f *fake) send(key datapath.Key) <-chan fate {
 // hit sends a query for a name in the kernel cache, and reports whether the kernel answered.
 func (f *fake) hit(key datapath.Key) (ok bool) {
 	f.locked(func() {
-		if ok = time.Now().Before(f.leases[key]); ok {
+		ok = time.Now().Before(f.leases[key])
+		if ok {
 			f.lastHit[key] = time.Now()
 		}
 	})
@@ -221,10 +235,12 @@ func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte, _ uin
 
 func (f *fake) Probe(o datapath.Origin, query []byte) error {
 	f.locked(func() { f.lastProbe = o })
-	if rcode, delay := f.transmit(o.Client); rcode == viaProxy {
+	rcode, delay := f.transmit(o.Client)
+	if rcode == viaProxy {
 		time.AfterFunc(delay, func() { f.table.IndirectReply(o.Key) })
 	} else if delay > 0 {
-		query[2], query[3] = 0x80, byte(rcode)
+		query[2] = 0x80 // QR: this is a response
+		query[3] = byte(rcode)
 		time.AfterFunc(delay, func() { f.table.ProbeReply(o.Key, query) })
 	}
 	return nil
@@ -232,7 +248,8 @@ func (f *fake) Probe(o datapath.Origin, query []byte) error {
 
 func (f *fake) setEntry(k datapath.Key, lease, bypass time.Duration) error {
 	f.locked(func() {
-		f.leases[k], f.bypasses[k] = time.Now().Add(lease), time.Now().Add(bypass)
+		f.leases[k] = time.Now().Add(lease)
+		f.bypasses[k] = time.Now().Add(bypass)
 		delete(f.lastHit, k)
 	})
 	return nil

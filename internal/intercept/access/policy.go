@@ -25,7 +25,7 @@ func (v Verdict) String() string { return [...]string{"unknown", "allowed", "den
 // bypassed reports whether the client is bypassed until a probe is answered directly.
 func (v Verdict) bypassed() bool { return v == Denied || v == Indirect }
 
-// outcome is the result of a series of probes or node probes.
+// outcome is the result of a series of pod probes or node probes.
 type outcome uint8
 
 const (
@@ -35,19 +35,24 @@ const (
 	indirect // see [datapath.Handler]
 )
 
-// nodeAnswers counts the node's answered probes around a series of lost probes.
-type nodeAnswers struct {
-	atStart, during, after int
-	up                     bool // kube-dns answers other pods, or the node in another IP family
+// seriesEvidence describes the node probes around a series in which all of a client's probes were lost.
+type seriesEvidence struct {
+	// The answered node probes, by when they were sent.
+	atStart int
+	during  int // includes atStart
+	after   int
+
+	othersAnswered bool // kube-dns answers other pods, or the node in another IP family
 }
 
-// outcome is answered only with a node probe at each end: otherwise an outage may have ended or begun
-// during the series.
-func (c nodeAnswers) outcome() outcome {
+// judgeSeries returns the outcome of the node probes. They are answered if kube-dns worked throughout the
+// series, so that only a policy explains the client's losses. That takes an answer at each end: otherwise
+// an outage may have ended or begun during the series.
+func judgeSeries(e seriesEvidence) outcome {
 	switch {
-	case c.during == 0 && !c.up:
+	case e.during == 0 && !e.othersAnswered:
 		return lost
-	case c.atStart > 0 && c.during >= health.Significant && c.after > 0:
+	case e.atStart > 0 && e.during >= health.Significant && e.after > 0:
 		return answered
 	default:
 		return undecided
@@ -84,10 +89,13 @@ type observation struct {
 	outage           bool          // the health monitor has confirmed it
 	sinceNoEndpoints time.Duration // since the watch last showed that kube-dns has no serving endpoint
 
-	bypassUnknown, strict bool // see Settings
+	// See Settings.
+	bypassUnknown bool
+	strict        bool
 }
 
-// decide is the access policy. See docs/design/0005-interception.md.
+// decide is the access policy. It returns a client's verdict and the action for its queries. The first
+// case that applies decides.
 func decide(o observation) (Verdict, Action) {
 	switch {
 	case o.probes == answered:
@@ -123,9 +131,47 @@ func decideUnprobed(o observation) Action {
 	}
 }
 
+// mayForward reports whether the client is within its limit on forwarding. Time in which kube-dns had no
+// endpoint does not count, because a pod cannot fake that.
 func (o observation) mayForward() bool {
 	if o.strict {
 		return o.sinceReply <= strictForwardLimit
 	}
 	return min(o.sinceReply, o.sinceNoEndpoints) <= forwardLimit
+}
+
+// leaseLength returns the lease for a client whose action is Serve. It gets the configured one only if a
+// probe has just been answered, and its first lease has run its course.
+func leaseLength(configured time.Duration, probes outcome, sinceFirstReply time.Duration) time.Duration {
+	if probes == answered && sinceFirstReply >= renewAfter(shortLease) {
+		return configured
+	}
+	return min(shortLease, configured)
+}
+
+// renewAfter returns the age at which a lease is renewed: early enough for a round of probes.
+func renewAfter(lease time.Duration) time.Duration { return lease - max(lease/10, time.Second) }
+
+// verification is the evidence about one client after [Table.Verify] has probed it.
+type verification struct {
+	replied      bool    // a probe has been answered directly since Verify began
+	verdict      Verdict // may be older than that
+	nodeAnswered int     // node probes, since the client's round began
+}
+
+// judgePod combines the evidence about a pod's clients; see [Table.Verify].
+func judgePod(clients []verification) Verdict {
+	verdict := Unknown
+	for _, c := range clients {
+		denialConfirmed := c.verdict == Denied && c.nodeAnswered >= health.Significant
+		switch {
+		case c.replied:
+			return Allowed
+		case c.verdict == Indirect:
+			verdict = Indirect
+		case denialConfirmed && verdict == Unknown:
+			verdict = Denied
+		}
+	}
+	return verdict
 }

@@ -50,3 +50,67 @@ func TestDecide(t *testing.T) {
 		}
 	}
 }
+
+func TestJudgeSeries(t *testing.T) {
+	type e = seriesEvidence
+	for _, tt := range []struct {
+		name string
+		in   seriesEvidence
+		want outcome
+	}{
+		{"policy", e{atStart: 3, during: 11, after: 1}, answered},
+		{"policy under packet loss", e{atStart: 1, during: 4, after: 1}, answered},
+		{"heavy packet loss", e{atStart: 1, during: 3, after: 3}, undecided},
+		{"an outage may have begun", e{atStart: 3, during: 11}, undecided},
+		{"an outage may have ended", e{during: 8, after: 3}, undecided},
+		{"outage", e{}, lost},
+		{"outage until the end of the series", e{after: 1}, lost},
+		{"the node is cut off", e{othersAnswered: true}, undecided},
+	} {
+		if got := judgeSeries(tt.in); got != tt.want {
+			t.Errorf("%s: got outcome %d, want %d", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestLeaseLength(t *testing.T) {
+	for _, tt := range []struct {
+		name            string
+		configured      time.Duration
+		probes          outcome
+		sinceFirstReply time.Duration
+		want            time.Duration
+	}{
+		{"first lease", time.Minute, answered, 0, shortLease},
+		{"reply before the first renewal", time.Minute, answered, 3 * time.Second, shortLease},
+		{"first renewal", time.Minute, answered, 4 * time.Second, time.Minute},
+		{"outage", time.Minute, lost, time.Hour, shortLease},
+		{"never longer than configured", 2 * time.Second, answered, 0, 2 * time.Second},
+	} {
+		if got := leaseLength(tt.configured, tt.probes, tt.sinceFirstReply); got != tt.want {
+			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestJudgePod(t *testing.T) {
+	allowed := verification{replied: true}
+	proxied := verification{verdict: Indirect}
+	denied := verification{verdict: Denied, nodeAnswered: 4}
+	for _, tt := range []struct {
+		name string
+		in   []verification
+		want Verdict
+	}{
+		{"no clients", nil, Unknown},
+		{"allowed earlier", []verification{{verdict: Allowed, nodeAnswered: 11}}, Unknown},
+		{"denied earlier", []verification{{verdict: Denied, nodeAnswered: 3}}, Unknown},
+		{"denied", []verification{denied, {}}, Denied},
+		{"one nameserver suffices", []verification{denied, allowed, proxied}, Allowed},
+		{"so does a proxy", []verification{denied, proxied, denied}, Indirect},
+	} {
+		if got := judgePod(tt.in); got != tt.want {
+			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}

@@ -15,21 +15,28 @@ import (
 )
 
 const (
-	// deniedProbes are sent for a denied or indirect client, for which no direct reply is expected.
-	deniedProbes = 3
+	// briefProbes are sent for a denied or indirect client, for which no direct reply is expected.
+	briefProbes = 3
 	// edgeNodeProbes is how many node probes count as the start of a series, and how many follow its end.
 	edgeNodeProbes = 3
 	// maxSeries bounds how often an inconclusive series is repeated without a new query.
 	maxSeries = 3
 )
 
-// round is the probing of one client, from the first probe to a decision: up to maxSeries series.
+// round is the probing of one client, from the first probe to a decision. A reply ends it.
 type round struct {
+	kind   roundKind
+	began  time.Time
 	cancel context.CancelFunc
 	done   <-chan struct{}
-	began  time.Time
-	brief  bool // only deniedProbes, which can lift a denial but not confirm it
 }
+
+type roundKind uint8
+
+const (
+	fullRound  roundKind = iota // up to maxSeries series, with node probes
+	briefRound                  // only briefProbes, which can lift a denial but not confirm it
+)
 
 // ProbeReply handles the reply to a probe, which may arrive after its round has ended. Any rcode but
 // REFUSED grants a lease.
@@ -37,22 +44,30 @@ func (t *Table) ProbeReply(key datapath.Key, msg []byte) {
 	if dnswire.Rcode(msg) == dnswire.RcodeRefused {
 		return
 	}
+
 	t.mu.Lock()
 	c := t.find(key)
-	if c != nil {
-		if c.lastReply = time.Now(); c.firstReply.IsZero() {
-			c.firstReply = c.lastReply
-		}
-		c.endRound()
-		c.unanswered = 0
-		if answered, ok := c.awaited[dnswire.ID(msg)]; ok {
-			answered()
-		}
+	if c == nil {
+		t.mu.Unlock()
+		return
 	}
+	c.recordReply(dnswire.ID(msg))
 	t.mu.Unlock()
-	if c != nil {
-		t.config.Health.PodAnswered()
-		t.conclude(t.ctx, c, observation{probes: answered})
+
+	t.config.Health.PodAnswered()
+	t.conclude(t.ctx, c, observation{probes: answered})
+}
+
+// recordReply records the direct reply to the probe with the given ID. It requires Table.mu.
+func (c *client) recordReply(id uint16) {
+	c.lastReply = time.Now()
+	if c.firstReply.IsZero() {
+		c.firstReply = c.lastReply
+	}
+	c.endRound()
+	c.unanswered = 0
+	if notify, ok := c.onReply[id]; ok {
+		notify()
 	}
 }
 
@@ -65,101 +80,41 @@ func (t *Table) IndirectReply(key datapath.Key) {
 	if c == nil {
 		return
 	}
-	t.conclude(t.ctx, c, observation{probes: indirect}) // first, so that Verify finds the verdict
+
+	// Verify reads the verdict as soon as the round ends, so it has to be set first.
+	t.conclude(t.ctx, c, observation{probes: indirect})
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c.endRound()
 }
 
-// Probe implements [health.Pods].
-func (t *Table) Probe(ctx context.Context) (answered bool) {
-	query := probe.NewQuery(t.config.ClusterDomain)
-	replied, reply := context.WithCancel(context.Background())
-	defer reply()
-	t.mu.Lock()
-	c := t.representative()
-	if c == nil {
-		t.mu.Unlock()
-		return false
-	}
-	c.awaited[dnswire.ID(query)] = reply
-	t.mu.Unlock()
-
-	t.send(c, query)
-	select {
-	case <-replied.Done():
-		answered = true
-	case <-ctx.Done():
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(c.awaited, dnswire.ID(query))
-	return answered
-}
-
-// representative returns the client whose probe is most likely to be answered, or nil. Clients take
-// turns while probes are lost, because a new policy may deny some. It requires t.mu.
-func (t *Table) representative() (best *client) {
-	for c := range t.clients {
-		switch {
-		case !t.config.CheckAccess, c.verdict.bypassed():
-		case best == nil, c.verdict == Allowed && best.verdict != Allowed, c.verdict == best.verdict && c.unanswered < best.unanswered:
-			best = c
-		}
-	}
-	return best
-}
-
-// Verify probes the clients of the selected pods now, and waits for the result. That is Allowed or
-// Indirect if any is answered, since one working nameserver suffices, and Denied only if the node was
-// answered meanwhile. It is Unknown if there are no such clients, or if the probes are inconclusive or
-// disabled.
-func (t *Table) Verify(selected func(pod netip.Addr) bool) Verdict {
-	began, rounds := time.Now(), map[*client]*round{}
-	t.mu.Lock()
-	for c := range t.clients {
-		if t.config.CheckAccess && t.ctx.Err() == nil && selected(t.config.Datapath.PodOf(c.Key)) {
-			if c.round == nil || c.round.brief {
-				c.endRound()
-				t.startRound(c, false)
-			}
-			rounds[c] = c.round
-		}
-	}
-	t.mu.Unlock()
-	for _, r := range rounds {
-		<-r.done
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	verdict := Unknown
-	for c, r := range rounds {
-		if !c.lastReply.Before(began) {
-			return Allowed
-		}
-		if c.verdict == Indirect {
-			verdict = Indirect
-		} else if verdict == Unknown && c.verdict == Denied && t.config.Health.AnsweredNodeProbes(c.Server, r.began, time.Now()) >= health.Significant {
-			verdict = Denied
-		}
-	}
-	return verdict
-}
-
 // ensureRound starts probing c, unless that is in progress. It requires t.mu.
 func (t *Table) ensureRound(c *client) {
-	if c.round == nil {
-		t.startRound(c, c.verdict.bypassed())
+	if c.round != nil {
+		return
+	}
+	if c.verdict.bypassed() {
+		t.startRound(c, briefRound)
+	} else {
+		t.startRound(c, fullRound)
 	}
 }
 
-func (t *Table) startRound(c *client, brief bool) {
+// startRound requires t.mu.
+func (t *Table) startRound(c *client, kind roundKind) {
 	ctx, cancel := context.WithCancel(t.ctx)
-	r := &round{cancel: cancel, done: ctx.Done(), began: time.Now(), brief: brief}
-	c.round, c.lastRound = r, r.began
+	r := &round{
+		kind:   kind,
+		began:  time.Now(),
+		cancel: cancel,
+		done:   ctx.Done(),
+	}
+	c.round = r
+	c.lastRound = r.began
+
 	t.tasks.Go(func() {
-		if brief {
-			t.reprobe(ctx, c)
+		if kind == briefRound {
+			t.probeBriefly(ctx, c)
 		} else {
 			t.probeUntilConclusive(ctx, c)
 		}
@@ -167,80 +122,106 @@ func (t *Table) startRound(c *client, brief bool) {
 	})
 }
 
-// endRound requires Table.mu.
-func (c *client) endRound() {
-	if c.round != nil {
-		c.round.cancel()
-		c.round = nil
-	}
-}
-
 // finishRound ends r. A query that arrived after its last decision starts another round.
 func (t *Table) finishRound(c *client, r *round) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if c.round == r {
-		if c.endRound(); len(c.held) > 0 {
-			t.ensureRound(c)
-		}
+	if c.round != r {
+		return
+	}
+	c.endRound()
+	if len(c.held) > 0 {
+		t.ensureRound(c)
 	}
 }
 
 // probeUntilConclusive sends up to maxSeries series of probes.
 func (t *Table) probeUntilConclusive(ctx context.Context, c *client) {
 	for range maxSeries {
-		if ctx.Err() != nil || t.probeSeries(ctx, c) {
+		if ctx.Err() != nil {
+			return
+		}
+		s, allLost := t.sendSeries(ctx, c)
+		if !allLost {
+			return
+		}
+		if nodeProbes := t.concludeSeries(ctx, c, s); nodeProbes != undecided {
 			return
 		}
 	}
 }
 
-// reprobe finds out whether a denial has been lifted.
-func (t *Table) reprobe(ctx context.Context, c *client) {
-	for range deniedProbes {
-		if t.sendProbe(c); !ctxtime.Sleep(ctx, health.ProbeInterval) {
+// probeBriefly finds out whether a denial has been lifted.
+func (t *Table) probeBriefly(ctx context.Context, c *client) {
+	for range briefProbes {
+		t.sendProbe(c)
+		if !ctxtime.Sleep(ctx, health.ProbeInterval) {
 			return
 		}
 	}
 }
 
-// probeSeries sends one series of probes, which a reply cancels through ctx. Otherwise it applies
-// what the node probes show. It returns false if they were inconclusive.
-func (t *Table) probeSeries(ctx context.Context, c *client) (conclusive bool) {
-	monitor, began := t.config.Health, time.Now()
-	var early time.Time
+// series is the timeline of a series of lost pod probes:
+//
+//	began      startEnded              ended
+//	  ├─ atStart ─┤                      │
+//	  ├───────────── during ─────────────┼─ after ─►
+type series struct {
+	began      time.Time
+	startEnded time.Time
+	ended      time.Time
+}
+
+// sendSeries sends one series of pod probes, with node probes alongside. A reply cancels it through ctx.
+func (t *Table) sendSeries(ctx context.Context, c *client) (s series, allLost bool) {
+	s.began = time.Now()
 	for i := range health.SeriesLength {
-		if t.sendProbe(c); i > 0 { // a healthy first probe needs no node probe
-			monitor.SendNodeProbe(c.Server)
+		t.sendProbe(c)
+		if i > 0 { // normally the first pod probe is answered, and no node probe is needed
+			t.config.Health.SendNodeProbe(c.Server)
 		}
 		if i == edgeNodeProbes {
-			early = time.Now()
+			s.startEnded = time.Now()
 		}
 		if !ctxtime.Sleep(ctx, health.ProbeInterval) {
-			return false
+			return s, false
 		}
 	}
+	s.ended = time.Now()
+	return s, true
+}
 
-	// The first decision releases the held queries. A denial has to wait for a node probe after the end.
-	ended := time.Now()
-	for i := 0; ; i++ {
-		seen := nodeAnswers{
-			atStart: monitor.AnsweredNodeProbes(c.Server, began, early),
-			during:  monitor.AnsweredNodeProbes(c.Server, began, ended),
-			after:   monitor.AnsweredNodeProbes(c.Server, ended, time.Now()),
-			up:      monitor.State() == health.CutOff || monitor.OtherFamilyResponded(c.Server, early),
+// concludeSeries decides on a client whose series was lost, and returns the outcome of the node probes.
+//
+// It decides at once, to release the held queries. But the client is denied only if a later node probe is
+// answered, since kube-dns may just have gone down. So it keeps deciding for up to the length of a series.
+func (t *Table) concludeSeries(ctx context.Context, c *client, s series) outcome {
+	for waited := 0; ; waited++ {
+		evidence := t.collectSeries(c.Server, s)
+		nodeProbes := judgeSeries(evidence)
+		t.conclude(ctx, c, observation{probes: lost, nodeProbes: nodeProbes})
+
+		denialPending := nodeProbes == undecided && evidence.atStart > 0
+		if !denialPending || waited == health.SeriesLength {
+			return nodeProbes
 		}
-		result := seen.outcome()
-		t.conclude(ctx, c, observation{probes: lost, nodeProbes: result})
-		if result != undecided || seen.atStart == 0 || i == health.SeriesLength {
-			return result != undecided
-		}
-		if i < edgeNodeProbes {
-			monitor.SendNodeProbe(c.Server)
+		if waited < edgeNodeProbes {
+			t.config.Health.SendNodeProbe(c.Server)
 		}
 		if !ctxtime.Sleep(ctx, health.ProbeInterval) {
-			return false
+			return undecided
 		}
+	}
+}
+
+// collectSeries asks the health monitor who else was answered around s.
+func (t *Table) collectSeries(server netip.Addr, s series) seriesEvidence {
+	monitor := t.config.Health
+	return seriesEvidence{
+		atStart:        monitor.AnsweredNodeProbes(server, s.began, s.startEnded),
+		during:         monitor.AnsweredNodeProbes(server, s.began, s.ended),
+		after:          monitor.AnsweredNodeProbes(server, s.ended, time.Now()),
+		othersAnswered: monitor.State() == health.CutOff || monitor.OtherFamilyResponded(server, s.startEnded),
 	}
 }
 

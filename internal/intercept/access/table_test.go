@@ -25,7 +25,8 @@ func equal[T any](f *fake, what string, got *T, want T) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if diff := cmp.Diff(want, *got, cmpopts.EquateComparable(netip.Addr{}, netip.AddrPort{}), cmpopts.EquateEmpty()); diff != "" {
+	addresses := cmpopts.EquateComparable(netip.Addr{}, netip.AddrPort{})
+	if diff := cmp.Diff(want, *got, addresses, cmpopts.EquateEmpty()); diff != "" {
 		f.Errorf("%s (-want +got):\n%s", what, diff)
 	}
 }
@@ -155,7 +156,7 @@ func TestDeniedClient(t *testing.T) {
 					f.expect(podA, reinjected, 0)
 				}
 				sleepFor(time.Hour)
-				equal(f, "probes", f.podProbes(), map[netip.Addr]int{podA.Client: 10 * deniedProbes})
+				equal(f, "probes", f.podProbes(), map[netip.Addr]int{podA.Client: 10 * briefProbes})
 
 				f.setNetwork(healthy)
 				f.expect(podA, reinjected, 0)

@@ -1,0 +1,117 @@
+//go:build linux
+
+package access
+
+import (
+	"context"
+	"time"
+
+	"github.com/dnsguard/dnsguard/datapath"
+)
+
+// conclude applies the result of probes to c and its held queries, unless ctx has ended or c has
+// been removed.
+func (t *Table) conclude(ctx context.Context, c *client, o observation) {
+	t.mu.Lock()
+	if ctx.Err() != nil || t.find(c.Key) != c {
+		t.mu.Unlock()
+		return
+	}
+	before := c.verdict
+	act := t.apply(c, o)
+	revoked := before == Allowed && c.verdict.bypassed()
+	held := c.takeHeld()
+	t.mu.Unlock()
+
+	if revoked {
+		t.config.Revoked(t.config.Datapath.PodOf(c.Key))
+	}
+	release(held, act)
+}
+
+// apply decides on the result of probes, and records the decision in c and in the datapath. It is the
+// only place where a verdict changes, and requires t.mu.
+func (t *Table) apply(c *client, o observation) Action {
+	verdict, act := decide(t.observe(c, o))
+	switch {
+	case verdict == Denied:
+		t.bypass(c, datapath.ReasonDenied, reprobeInterval)
+	case verdict == Indirect:
+		t.bypass(c, datapath.ReasonUnverified, indirectInterval)
+	case act == Serve:
+		t.grant(c, leaseLength(t.settings.Lease, o.probes, time.Since(c.firstReply)))
+	case act == ServeCached: // no lease: it would outlast the outage, and kernel hits cause prefetches
+		c.used = time.Now()
+	}
+
+	newlyBypassed := verdict.bypassed() && !c.verdict.bypassed()
+	c.verdict = verdict
+	if newlyBypassed {
+		c.bypassedAt = time.Now()
+		t.reprobeAllowed(c.veth)
+	}
+	return act
+}
+
+// bypass ends the client's lease, and has the kernel bypass it for d. After that its next query reaches
+// the daemon and starts a round of probes. It requires t.mu.
+func (t *Table) bypass(c *client, why datapath.Reason, d time.Duration) {
+	c.endLease()
+	_ = t.config.Datapath.SetBypass(c.Key, why, d) // on failure the daemon reinjects each query
+}
+
+// observe completes o, the result of probes, with the state of the client and the table. It requires t.mu.
+func (t *Table) observe(c *client, o observation) observation {
+	leaseEnd := time.Now().Add(shortLease) // a lease must respect the limit on forwarding until it expires
+	o.last = c.verdict
+	o.sinceReply = leaseEnd.Sub(c.lastReply)
+	o.podDenied = c.veth.bypassedSince(c.lastReply)
+	o.outage = o.nodeProbes == lost && t.outage(c)
+	if !t.noEndpoints {
+		o.sinceNoEndpoints = leaseEnd.Sub(t.lastNoEndpoints)
+	}
+	o.bypassUnknown = t.settings.BypassUnknown
+	o.strict = t.settings.Strict
+	return o
+}
+
+// reprobeAllowed finds out whether a new policy also applies to a pod's other clients. An idle one
+// would otherwise get no answers in the next outage. It requires t.mu.
+func (t *Table) reprobeAllowed(v *veth) {
+	for _, c := range v.clients {
+		if c.verdict == Allowed {
+			t.ensureRound(c)
+		}
+	}
+}
+
+// grant extends the client's lease to d from now. It requires t.mu.
+func (t *Table) grant(c *client, d time.Duration) {
+	expires := time.Now().Add(d)
+	if !expires.After(c.expires) {
+		return
+	}
+	c.expires = expires
+	_ = t.config.Datapath.SetLease(c.Key, d) // on failure the daemon answers each query
+	c.stopRenewal()
+	c.renewal = time.AfterFunc(renewAfter(d), func() { t.renew(c, expires, d) })
+}
+
+// renew extends a lease that is in use, given its expiry and length. A client that is idle now waits one
+// round trip on its next query instead.
+func (t *Table) renew(c *client, expires time.Time, length time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	idle := min(time.Since(c.used), time.Since(t.config.Datapath.LastUsed(c.Key)))
+	inUse := idle < length/3
+	superseded := !c.expires.Equal(expires)
+	if t.closed() || superseded || !inUse || !t.config.CheckAccess {
+		return
+	}
+
+	if t.outage(c) {
+		t.apply(c, observation{nodeProbes: lost})
+	} else {
+		t.ensureRound(c)
+	}
+}
