@@ -7,7 +7,7 @@
 //	datapath ── packet ──► access ── lease ──► resolver ──► reply
 //	                           └──── no lease ────────────► reinject
 //
-// intercept.go reconciles: nextState chooses the [State], and ensureDatapath loads the eBPF programs.
+// intercept.go reconciles, policy.go chooses the [State] in a pure function, and load.go loads the eBPF programs.
 // handler.go connects the datapath to packages access and resolver. To reinject a query is to send it
 // on to kube-dns, as if dnsguard had not seen it.
 //
@@ -15,7 +15,14 @@
 //
 // watchdog.go writes the heartbeat of the datapath and the rules, and pauses both while the daemon
 // is slow. A pause stops misses and new connections. After an invalidation or a hang it becomes a
-// suspension, which also stops kernel hits and open connections.
+// suspension, which also stops kernel hits and open connections. nextMode decides:
+//
+//	serving ── high average delay ─► paused ── it stays high ─► expiring: the heartbeat is not renewed
+//	   │                               │    ◄─ it falls ───────     │
+//	   └── a hang ─► suspended ◄───────┴─ an invalidation or a hang ┘
+//
+// Each mode returns to serving once the delay is low and the pause has lasted 5 s, or 20 s after a recent
+// one. While kube-dns is down or unsynced, only a hung resolver causes a pause.
 //
 // # Invariants
 //

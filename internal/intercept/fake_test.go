@@ -119,19 +119,36 @@ type fake struct {
 	reinjections int           // of all pending queries
 }
 
+func newFake(t *testing.T) *fake {
+	return &fake{
+		T: t,
+		settings: Settings{
+			Settings: steering.Settings{
+				Rules:               iptables.Config{ClusterIPs: []netip.Addr{clusterIP}},
+				InterceptClusterIPs: true,
+				CheckAccess:         true,
+			},
+			Access: access.Settings{Lease: testLease},
+		},
+		network:    healthy,
+		mode:       modeSuspended,
+		leases:     map[datapath.Key]time.Time{},
+		bypasses:   map[datapath.Key]time.Time{},
+		pending:    map[*datapath.Packet]chan fate{},
+		probes:     map[netip.Addr]int{},
+		conditions: map[finding.Kind]string{},
+	}
+}
+
 // run runs test in virtual time against a started Interceptor. setup runs before the start.
 func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := &fake{
-			T: t, network: healthy, mode: modeSuspended,
-			settings: Settings{Settings: steering.Settings{Rules: iptables.Config{ClusterIPs: []netip.Addr{clusterIP}}, InterceptClusterIPs: true, CheckAccess: true}, Access: access.Settings{Lease: testLease}},
-			leases:   map[datapath.Key]time.Time{}, bypasses: map[datapath.Key]time.Time{},
-			pending: map[*datapath.Packet]chan fate{}, probes: map[netip.Addr]int{}, conditions: map[finding.Kind]string{},
-		}
+		f := newFake(t)
 		for _, s := range setup {
 			s(f)
 		}
+
 		f.monitor = health.New(f.probeAsNode)
 		defer f.monitor.Close()
 		service := []netip.AddrPort{netip.AddrPortFrom(clusterIP, 53)}
@@ -139,7 +156,8 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 			Routes:  []upstream.Route{{Zones: []string{"."}, Servers: service, Protocol: upstream.UDPOnly}},
 			Service: upstream.Service{Addrs: service, Zone: "cluster.local", Name: []byte("\x08kube-dns\x00")},
 		})
-		sleep(2 * rtt)
+		sleep(2 * rtt) // for the first health check
+
 		f.interceptor = newInterceptor(f, f, f.monitor, f, time.Second)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
@@ -199,12 +217,14 @@ func sleep(d time.Duration) {
 
 // send sends a packet that misses the kernel cache.
 func (f *fake) send(key datapath.Key, syn bool) <-chan fate {
-	p, result := &datapath.Packet{Origin: datapath.Origin{Key: key}, SYN: syn}, make(chan fate, 1)
+	p := &datapath.Packet{Origin: datapath.Origin{Key: key}, SYN: syn}
+	result := make(chan fate, 1)
 	f.mu.Lock()
 	f.pending[p] = result
-	h, pass := f.handler, f.programmed.BypassAll || f.mode != modeServing || time.Now().Before(f.bypasses[key])
+	h := f.handler
+	bypassed := f.programmed.BypassAll || f.mode != modeServing || time.Now().Before(f.bypasses[key])
 	f.mu.Unlock()
-	if pass {
+	if bypassed {
 		f.end(p, passed)
 	} else {
 		h.HandlePacket(p)
@@ -264,12 +284,18 @@ func (f *fake) lock() (_ io.Closer, err error) {
 	return f, err
 }
 
-func (f *fake) Close() error { f.record("unlock"); return nil }
+func (f *fake) Close() error {
+	f.record("unlock")
+	return nil
+}
 
 func (f *fake) load() (_ packetPath, err error) {
 	f.record("load")
 	time.Sleep(f.loadTime)
-	f.locked(func() { f.serveResult, err = make(chan error), f.loadErr })
+	f.locked(func() {
+		f.serveResult = make(chan error)
+		err = f.loadErr
+	})
 	return f, err
 }
 
@@ -293,13 +319,20 @@ func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte, _ uin
 }
 
 func (f *fake) steer(_ *Settings, active bool) {
-	f.record(map[bool]string{false: "rules", true: "steer"}[active])
+	if active {
+		f.record("steer")
+	} else {
+		f.record("rules")
+	}
 	var wait time.Duration
 	f.locked(func() { wait = f.steerTime })
 	time.Sleep(wait)
 }
 
-func (f *fake) stopSteering() error { f.record("stop steering"); return nil }
+func (f *fake) stopSteering() error {
+	f.record("stop steering")
+	return nil
+}
 
 func (*fake) listenerStats() server.Stats { return server.Stats{} }
 func (*fake) loaded() *datapath.Datapath  { return nil }
@@ -309,21 +342,31 @@ func (*fake) clientBypassed(netip.Addr)   {}
 
 func (f *fake) Serve(h datapath.Handler) error {
 	var result chan error
-	f.locked(func() { f.handler, result = h, f.serveResult })
+	f.locked(func() {
+		f.handler = h
+		result = f.serveResult
+	})
 	return <-result
 }
 
 func (f *fake) Update(s datapath.Settings) (err error) {
-	f.locked(func() { f.programmed, err = s, f.updateErr })
+	f.locked(func() {
+		f.programmed = s
+		err = f.updateErr
+	})
 	return err
 }
 
-func (f *fake) Synced() bool               { return !time.Now().Before(f.attachedAt) }
-func (f *fake) SupportsDataplane() bool    { return !f.oldKernel }
-func (*fake) Warning() error               { return nil }
-func (f *fake) Beat()                      { f.locked(func() { f.mode = modeServing }) }
-func (f *fake) Suspend()                   { f.locked(func() { f.mode = modeSuspended }) }
-func (f *fake) Links() (l []datapath.Link) { f.locked(func() { l = f.links }); return l }
+func (f *fake) Synced() bool            { return !time.Now().Before(f.attachedAt) }
+func (f *fake) SupportsDataplane() bool { return !f.oldKernel }
+func (*fake) Warning() error            { return nil }
+func (f *fake) Beat()                   { f.locked(func() { f.mode = modeServing }) }
+func (f *fake) Suspend()                { f.locked(func() { f.mode = modeSuspended }) }
+
+func (f *fake) Links() (l []datapath.Link) {
+	f.locked(func() { l = f.links })
+	return l
+}
 
 func (f *fake) Reply(p *datapath.Packet, msg []byte) bool      { return f.end(p, fate(msg)) }
 func (f *fake) Reinject(p *datapath.Packet, _ datapath.Reason) { f.end(p, reinjected) }
@@ -334,14 +377,20 @@ func (f *fake) Discard(p *datapath.Packet)                     { f.end(p, discar
 
 func (f *fake) Delay() (d time.Duration) {
 	var wait time.Duration
-	f.locked(func() { d, wait, f.preemption, f.samples = f.delay, f.preemption, 0, f.samples+1 })
+	f.locked(func() {
+		d = f.delay
+		wait = f.preemption
+		f.preemption = 0
+		f.samples++
+	})
 	time.Sleep(wait)
 	return d
 }
 
 func (f *fake) Probe(o datapath.Origin, query []byte) error {
 	if rcode, delay := f.transmit(o.Client); delay > 0 {
-		query[2], query[3] = 0x80, byte(rcode)
+		query[2] = 0x80 // QR: this is a response
+		query[3] = byte(rcode)
 		h := f.handler
 		time.AfterFunc(delay, func() { h.ProbeReply(o.Key, query) })
 	}
@@ -350,7 +399,8 @@ func (f *fake) Probe(o datapath.Origin, query []byte) error {
 
 func (f *fake) setEntry(k datapath.Key, lease, bypass time.Duration) error {
 	f.locked(func() {
-		f.leases[k], f.bypasses[k] = time.Now().Add(lease), time.Now().Add(bypass)
+		f.leases[k] = time.Now().Add(lease)
+		f.bypasses[k] = time.Now().Add(bypass)
 	})
 	return nil
 }
@@ -370,10 +420,12 @@ func (*fake) LastUsed(datapath.Key) time.Time { return time.Time{} }
 func (f *fake) Resolve(req *resolver.Request, _ []byte) resolver.Result {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.policy, f.held = req.Reinject, req.Held
+	f.policy = req.Reinject
+	f.held = req.Held
 	switch {
 	case f.result != nil:
-		responder, res := req.Defer(), *f.result
+		responder := req.Defer()
+		res := *f.result
 		time.AfterFunc(rtt, func() { responder.Respond(res) })
 		return resolver.Result{Action: resolver.Pending}
 	case req.CacheOnly:
@@ -392,7 +444,9 @@ func (f *fake) ReinjectPending()                      { f.locked(func() { f.rein
 func (f *fake) SetIf(active bool, kind finding.Kind, text string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.conditions[kind] = text; !active {
+	if active {
+		f.conditions[kind] = text
+	} else {
 		delete(f.conditions, kind)
 	}
 }

@@ -68,6 +68,7 @@ func (h *handler) LinkRemoved(ifindex int) { h.access.RemoveVeth(ifindex) }
 
 func (h *handler) AnswerUsed(name []byte, qtype uint16) { h.resolver.Touch(name, qtype) }
 
+// dispatch carries out the access decision on a packet, which has waited for it for the time held.
 func (h *handler) dispatch(p *datapath.Packet, act access.Action, held time.Duration) {
 	switch {
 	case act == access.Bypass:
@@ -81,9 +82,13 @@ func (h *handler) dispatch(p *datapath.Packet, act access.Action, held time.Dura
 
 func (h *handler) resolve(p *datapath.Packet, cacheOnly bool, held time.Duration) {
 	req := resolver.Request{
-		Msg: p.Message, Client: h.datapath.PodOf(p.Key), Transport: resolver.UDP,
-		CacheOnly: cacheOnly, Reinject: resolver.ReinjectUnavailable, Held: held,
-		Answered: func() bool { return h.datapath.Answered(p) },
+		Msg:       p.Message,
+		Client:    h.datapath.PodOf(p.Key),
+		Transport: resolver.UDP,
+		CacheOnly: cacheOnly,
+		Reinject:  resolver.ReinjectUnavailable,
+		Held:      held,
+		Answered:  func() bool { return h.datapath.Answered(p) },
 		Defer: func() resolver.Responder {
 			return resolver.ResponderFunc(func(res resolver.Result) bool { return h.finish(p, res) })
 		},
@@ -91,6 +96,7 @@ func (h *handler) resolve(p *datapath.Packet, cacheOnly bool, held time.Duration
 	if h.settings.Load().ReinjectRefused {
 		req.Reinject = resolver.ReinjectRefused
 	}
+
 	buf, ok := h.buffers.Get().(*replyBuffer)
 	if !ok {
 		buf = new(replyBuffer)

@@ -3,7 +3,6 @@
 package intercept
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,10 +110,16 @@ func New(c Config) *Interceptor {
 	return i
 }
 
-func newInterceptor(n node, r queryResolver, m *health.Monitor, c Conditions, heartbeatTimeout time.Duration) *Interceptor {
-	i := &Interceptor{node: n, resolver: r, health: m, conditions: c, changed: make(chan struct{}, 1)}
+func newInterceptor(n node, r queryResolver, m *health.Monitor, c Conditions, heartbeat time.Duration) *Interceptor {
+	i := &Interceptor{
+		node:       n,
+		resolver:   r,
+		health:     m,
+		conditions: c,
+		changed:    make(chan struct{}, 1),
+	}
 	i.watchdog = &watchdog{
-		timeout:       heartbeatTimeout,
+		timeout:       heartbeat,
 		changed:       i.wake,
 		invalidations: r.Invalidations,
 		arrived:       make(chan struct{}, 1),
@@ -143,9 +148,11 @@ func (i *Interceptor) wake() {
 // returns an error, if the datapath would have to be loaded after the capabilities were dropped; the
 // process must then be restarted. Other failures are reported as conditions and retried.
 func (i *Interceptor) Run(ctx context.Context) error {
-	draining, drained := context.WithCancel(context.WithoutCancel(ctx))
-	defer drained()
-	go i.watchdog.run(draining)
+	// The watchdog outlives ctx, because draining needs the heartbeat.
+	watchdogCtx, stopWatchdog := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopWatchdog()
+	go i.watchdog.run(watchdogCtx)
+
 	for {
 		healthChanged := i.health.Changed()
 		status := i.reconcile(i.settings.Load())
@@ -153,6 +160,7 @@ func (i *Interceptor) Run(ctx context.Context) error {
 		if errors.Is(i.loadErr, errRestart) {
 			return errors.Join(i.loadErr, i.teardown(), i.lock.Close())
 		}
+
 		interval := resyncInterval
 		if errors.Is(status.Reason, ErrLocked) || errors.Is(status.DatapathErr, errAttaching) {
 			interval = startupInterval
@@ -172,195 +180,109 @@ func (i *Interceptor) Run(ctx context.Context) error {
 	}
 }
 
+// reconcile brings the datapath, the listener and the rules in line with s and the health of kube-dns.
 func (i *Interceptor) reconcile(s *Settings) Status {
 	status := Status{Servers: s.Servers(), Reason: s.Waiting}
 	if len(s.Rules.ClusterIPs) == 0 {
 		return status
 	}
-	if i.lock == nil {
-		lock, err := i.node.lock()
-		if err != nil {
-			if status.Reason = err; errors.Is(err, ErrLocked) {
-				status.Reason = fmt.Errorf("%w: unless it is terminating, two releases select this node; %s", err, finding.OverlapRemedy)
-			}
-			return status
-		}
-		i.lock = lock
+	if err := i.ensureLock(); err != nil {
+		status.Reason = err
+		return status
 	}
 
-	i.conditions.SetIf(s.DNSOnHost && !s.RulesOnly, finding.HostBypassed, "host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
+	i.conditions.SetIf(s.DNSOnHost && !s.RulesOnly, finding.HostBypassed,
+		"host-network queries bypass the cache: a pod of the DNS Service uses this node's network")
 	h := i.ensureDatapath(s)
 	if errors.Is(i.loadErr, errRestart) {
 		status.DatapathErr = i.loadErr
 		return status
 	}
+
 	i.sawNoEndpoints = i.sawNoEndpoints || s.NoEndpoints
-	status.State, status.Reason = i.nextState(s, h)
-	i.watchdog.hasDatapath.Store(h != nil)
-	i.watchdog.outage.Store(status.State.kubeDNSFails())
-	if h != nil {
-		if err := h.datapath.Update(s.forDatapath(status.State)); err != nil {
-			i.fail(err)
-			return i.reconcile(s) // now without a datapath
-		}
-		h.access.Update(s.Access) // second, so that new leases come from the new kind of probe
-		h.access.SetNoEndpoints(s.NoEndpoints)
+	next := decide(s, i.collectFacts(s, h))
+	if next.standby {
+		// Every Update leads here, so a change of the DNS Service's endpoints is checked at once.
+		i.checkKubeDNS()
 	}
-	if s.NoEndpoints {
-		// A new pod's first lookup would fail before it had revealed the outage. Beside an eBPF
-		// dataplane no query may ever reveal it, and no alert would fire.
-		i.health.SuspectService()
+	if err := i.applyState(next.state, s, h); err != nil {
+		i.fail(err)
+		return i.reconcile(s) // now without a datapath
 	}
-	if status.State == CutOff {
-		i.resolver.ReinjectPending()
-	}
-	i.node.steer(s, status.State.Active())
+
+	status.State = next.state
+	status.Reason = next.reason
 	if status.State.Active() && i.watchdog.currentMode() != modeServing {
 		status.State = Slow
 		if !errors.Is(status.Reason, errNoResponse) { // a pause must not make the daemon ready
 			status.Reason = errSlow
 		}
-		// Without queries, nothing else would reveal that kube-dns has failed.
-		i.health.SuspectService()
-		i.health.SuspectUnsynced()
+		i.checkKubeDNS()
 	}
 	status.DatapathErr = i.checkDatapath(s)
 	return status
 }
 
-// nextState returns what should happen to the node's queries, and the [Status.Reason] for it. The first
-// case that applies decides. h is nil without a datapath.
-func (i *Interceptor) nextState(s *Settings, h *handler) (State, error) {
-	knownOutage := i.knownOutage(s) // first, or a recovery between the two readings would yield Waiting
-	switch upstream := i.health.State(); {
-	case s.Observe && s.Waiting == nil:
-		if s.Off == nil && upstream == health.Starting && i.health.StateFor(s.Rules.ClusterIPs[0]).Down() {
-			return Observing, errUnreachable
-		}
-		return Observing, s.Off
-	case s.Off != nil && !s.Observe:
-		return Off, s.Off
-	case h != nil && h.kernelTooOld(s):
-		return Off, errOldKernel
-	case s.Standby != nil && (upstream != health.Outage || s.Waiting != nil):
-		// Without queries, nothing else would reveal an outage. Every Update leads here, so a change
-		// of the DNS Service's endpoints is checked at once.
-		i.health.SuspectService()
-		i.health.SuspectUnsynced() // only for the alert
-		return Off, s.Standby
-	case s.Waiting != nil:
-		return Waiting, s.Waiting
-	case upstream == health.Starting && knownOutage:
-		return Outage, errNoResponse
-	case upstream == health.Starting:
-		return Waiting, errNoResponse
-	case upstream == health.CutOff:
-		return CutOff, errCutOff
-	case upstream == health.Outage:
-		return Outage, s.Standby
-	case upstream == health.Unsynced:
-		return Unsynced, nil
-	default:
-		return Serving, nil
-	}
-}
-
-// knownOutage reports whether kube-dns is down for everyone. If it has never responded, lost probes do
-// not show that: the node may be cut off, or the configuration wrong.
-func (i *Interceptor) knownOutage(s *Settings) bool {
-	mayRespond := func(clusterIP netip.Addr) bool { return i.health.StateFor(clusterIP) != health.Outage }
-	switch {
-	case s.Dataplane != nil: // it serves only pods that have been probed
-		return false
-	case slices.ContainsFunc(s.Rules.ClusterIPs, mayRespond):
-		return false
-	case s.CheckAccess:
-		// The outage continues if the watch fails, or a crashing pod is briefly an endpoint. Pods'
-		// probes reveal its end even if the node is cut off.
-		return i.sawNoEndpoints
-	default:
-		return s.NoEndpoints
-	}
-}
-
-// ensureDatapath loads or unloads the datapath as s requires. It returns nil if none is loaded.
-func (i *Interceptor) ensureDatapath(s *Settings) *handler {
-	h := i.handler.Load()
-	if !s.NeedsDatapath() {
-		i.loadErr = nil
-		if h != nil {
-			i.loadErr = i.teardown()
-		}
-		if s.Waiting == nil { // a ClusterIP that is not known yet may need the datapath
-			i.dropCapabilitiesOnce(s)
-		}
+func (i *Interceptor) ensureLock() error {
+	if i.lock != nil {
 		return nil
 	}
-	if h != nil || time.Now().Before(i.nextLoad) {
-		return h
+	lock, err := i.node.lock()
+	if errors.Is(err, ErrLocked) {
+		return fmt.Errorf("%w: unless it is terminating, two releases select this node; %s", err, finding.OverlapRemedy)
 	}
-	// After a reboot the link-local addresses lead nowhere until the rules are installed. The
-	// verifier must not delay that, nor the rules for the second address family.
-	if s.Rules.Provisional && s.Waiting != nil {
-		return nil
-	}
-	if i.capsDropped {
-		i.loadErr = errors.Join(errRestart, i.loadErr)
-		return nil
-	}
-	if i.loadErr == nil {
-		i.node.steer(s, false)
-	}
-	i.progress.Store(nil) // with a small CPU share, the verifier can take minutes
-	d, err := i.node.load()
-	i.progress.Store(new(time.Now()))
-	if i.loadErr = err; err != nil {
-		i.nextLoad = time.Now().Add(loadRetry)
-		return nil
-	}
-	i.dropCapabilitiesOnce(s)
-	leases := access.New(access.Config{
-		Datapath: d, Health: i.health, Revoked: i.node.clientBypassed,
-		CheckAccess: s.CheckAccess, ClusterDomain: s.ClusterDomain,
-	}, s.Access)
-	i.health.SetPods(leases)
-	h = &handler{datapath: d, resolver: i.resolver, access: leases, settings: &i.settings, watchdog: i.watchdog}
-	i.handler.Store(h)
-	i.resolver.SetKernelCache(d)
-	stopped := make(chan error, 1)
-	i.stopped, i.attached = stopped, false
-	go func() { stopped <- d.Serve(h) }()
-	i.watchdog.add(d)
-	i.watchdog.Signal()
-	return h
-}
-
-func (i *Interceptor) dropCapabilitiesOnce(s *Settings) {
-	if !i.capsDropped {
-		i.node.dropCapabilities(s)
-		i.capsDropped = true
-	}
-}
-
-// fail unloads a broken datapath, so that pods fail open. The next reconciliation ends Run.
-func (i *Interceptor) fail(err error) {
-	i.loadErr = errors.Join(err, i.teardown())
-}
-
-// teardown stops steering first, because pods' TCP connections drain through the datapath. The
-// kernel cache keeps receiving invalidations for as long as it answers.
-func (i *Interceptor) teardown() error {
-	err := i.node.stopSteering()
-	h := i.handler.Swap(nil)
-	if h == nil {
+	if err != nil {
 		return err
 	}
-	i.stopped = nil
-	i.watchdog.remove(h.datapath)
-	i.health.SetPods(nil)
-	h.access.Close()
-	defer i.resolver.SetKernelCache(nil)
-	return errors.Join(err, i.node.unload())
+	i.lock = lock
+	return nil
+}
+
+// collectFacts returns the input for decide. h is nil without a datapath.
+func (i *Interceptor) collectFacts(s *Settings, h *handler) facts {
+	// The families are read before the Service. Otherwise a recovery between the two readings would
+	// turn Outage into Waiting.
+	anyMayRespond := slices.ContainsFunc(s.Rules.ClusterIPs, func(clusterIP netip.Addr) bool {
+		return i.health.StateFor(clusterIP) != health.Outage
+	})
+	return facts{
+		service:         i.health.State(),
+		allFamiliesOut:  !anyMayRespond,
+		firstFamilyDown: i.health.StateFor(s.Rules.ClusterIPs[0]).Down(),
+		sawNoEndpoints:  i.sawNoEndpoints,
+		kernelTooOld:    h != nil && h.kernelTooOld(s),
+	}
+}
+
+// applyState passes a state on to the other components. It fails only if the datapath is broken. h may be nil.
+func (i *Interceptor) applyState(state State, s *Settings, h *handler) error {
+	i.watchdog.hasDatapath.Store(h != nil)
+	i.watchdog.outage.Store(state.kubeDNSFails())
+	if h != nil {
+		if err := h.datapath.Update(s.forDatapath(state)); err != nil {
+			return err
+		}
+		h.access.Update(s.Access) // after the datapath, so that new leases come from probes under its new settings
+		h.access.SetNoEndpoints(s.NoEndpoints)
+	}
+
+	if s.NoEndpoints {
+		// Do not wait for a query to reveal the outage: a new pod's first lookup would fail. Beside an
+		// eBPF dataplane no query may ever reveal it, and no alert would fire.
+		i.health.SuspectService()
+	}
+	if state == CutOff {
+		i.resolver.ReinjectPending()
+	}
+	i.node.steer(s, state.Active())
+	return nil
+}
+
+// checkKubeDNS requests health checks while no queries are forwarded, since nothing else would then reveal
+// that kube-dns is down or unsynced.
+func (i *Interceptor) checkKubeDNS() {
+	i.health.SuspectService()
+	i.health.SuspectUnsynced()
 }
 
 // admit decides about a query on a pod's TCP connection. It may block for one series of probes.
@@ -396,41 +318,9 @@ func (i *Interceptor) publish(s Status) {
 	if why != nil {
 		i.conditions.SetIf(true, kind, why.Error())
 	}
-	if kind != i.reported { // second, so that the daemon is not ready in between
+	// The old finding is cleared after the new one is set, so that the daemon is not ready in between.
+	if kind != i.reported {
 		i.conditions.SetIf(false, i.reported, "")
 	}
 	i.reported = kind
-}
-
-// checkDatapath sets the datapath's warnings. It returns an error if pods are not being served.
-func (i *Interceptor) checkDatapath(s *Settings) error {
-	var warning error
-	defer func() { i.conditions.SetIf(warning != nil, finding.VethBypassed, fmt.Sprint(warning)) }()
-	h := i.handler.Load()
-	if h == nil {
-		return i.loadErr
-	}
-	if !i.attached && !h.datapath.Synced() {
-		return errAttaching
-	}
-	i.attached = true
-	warning = cmp.Or(h.datapath.Warning(), vethProblem(h.datapath.Links(), len(s.Pods) > 0 && !h.kernelTooOld(s)))
-	return nil
-}
-
-// vethProblem describes the pods that the datapath cannot serve, if there are any.
-func vethProblem(links []datapath.Link, hasPods bool) error {
-	if hasPods && len(links) == 0 {
-		return errors.New("found no veth for any pod, so pods bypass the cache: run dnsguard with hostNetwork; ipvlan and SR-IOV are not supported")
-	}
-	var errs []error
-	for _, l := range links {
-		if l.Err != nil {
-			errs = append(errs, l.Err)
-		}
-	}
-	if len(errs) > 0 {
-		return fmt.Errorf("%d of %d veths bypass the cache: %w", len(errs), len(links), errs[0])
-	}
-	return nil
 }

@@ -26,7 +26,7 @@ func (f *fake) expectCondition(kind finding.Kind, want string) {
 			got += text
 		}
 	}
-	if !strings.Contains(got, want) || want == "" && got != "" {
+	if !strings.Contains(got, want) || (want == "" && got != "") {
 		f.Errorf("condition %q = %q, want %q", kind.Code, got, want)
 	}
 }
@@ -45,7 +45,7 @@ func (f *fake) expectState(want State, notReady string) {
 			reasons = append(reasons, finding.Finding{Kind: kind, Text: text}.String())
 		}
 	}
-	if len(reasons) != min(1, len(notReady)) || notReady != "" && !strings.Contains(reasons[0], notReady) {
+	if len(reasons) != min(1, len(notReady)) || (notReady != "" && !strings.Contains(reasons[0], notReady)) {
 		f.Errorf("not ready because %q, want %q", reasons, notReady)
 	}
 }

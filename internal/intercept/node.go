@@ -105,15 +105,21 @@ func (n *linuxNode) steer(s *Settings, active bool) {
 		_ = n.stopSteering()
 	}
 	n.rulesOnly = s.RulesOnly
+
 	running := n.steering.Load()
 	if running == nil {
 		running = steering.New(steering.Config{
-			Resolver: n.config.Resolver, Limits: n.config.Limits,
-			Admit: n.admit, Recheck: n.recheck, Watchdog: n.watchdog, Warn: n.config.Conditions.SetIf,
+			Resolver: n.config.Resolver,
+			Limits:   n.config.Limits,
+			Admit:    n.admit,
+			Recheck:  n.recheck,
+			Watchdog: n.watchdog,
+			Warn:     n.config.Conditions.SetIf,
 		})
 		n.watchdog.add(running)
 		n.steering.Store(running)
 	}
+
 	want := steering.State{Settings: &s.Settings, Active: active}
 	if d := n.loaded(); d != nil {
 		want.Datapath = d

@@ -69,7 +69,12 @@ func (s *Settings) NeedsDatapath() bool {
 
 func (s *Settings) forDatapath(state State) datapath.Settings {
 	return datapath.Settings{
-		Servers: s.Servers(), Dataplane: s.Dataplane, BypassAll: !state.Active(), Outage: state.kubeDNSFails(),
-		Exclude: s.Exclude, Pods: s.Pods, BandwidthLimited: s.BandwidthLimited,
+		Servers:          s.Servers(),
+		Dataplane:        s.Dataplane,
+		BypassAll:        !state.Active(),
+		Outage:           state.kubeDNSFails(),
+		Exclude:          s.Exclude,
+		Pods:             s.Pods,
+		BandwidthLimited: s.BandwidthLimited,
 	}
 }

@@ -3,7 +3,6 @@
 package intercept
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -53,12 +52,18 @@ type Status struct {
 	Probes      uint64          // sent as pods
 }
 
+// mainReason chooses between Reason and DatapathErr. A warning must not hide a reason for not being ready.
+func (s *Status) mainReason() error {
+	reasonIsWarning := s.State == Observing || s.State == Slow || s.State == Outage
+	if s.DatapathErr != nil && (s.Reason == nil || reasonIsWarning) {
+		return s.DatapathErr
+	}
+	return s.Reason
+}
+
 // finding returns why queries are not intercepted, or the zero kind and nil.
 func (s *Status) finding() (finding.Kind, error) {
-	why := cmp.Or(s.Reason, s.DatapathErr)
-	if s.State == Observing || s.State == Slow || s.State == Outage { // a warning must not hide a reason for not being ready
-		why = cmp.Or(s.DatapathErr, s.Reason)
-	}
+	why := s.mainReason()
 	switch {
 	case why == nil:
 		return finding.Kind{}, nil

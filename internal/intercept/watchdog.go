@@ -19,6 +19,8 @@ const (
 	// idleBeatsPerTimeout applies until a query arrives. At the full rate, the watchdog's wake-ups
 	// would be half of an idle daemon's CPU time.
 	idleBeatsPerTimeout = 2
+	// idleDelaysPerBeat keeps the full rate until the average delay is below 5 ms.
+	idleDelaysPerBeat = 20
 	// The daemon is slow once its delay averages half a beat, 50 ms. With this weight of the
 	// moving average, that takes one stall of 400 ms or six delays of 100 ms.
 	delayWeight = 8
@@ -26,9 +28,10 @@ const (
 	stallsPerTimeout = 4
 
 	// A pause lasts minPause, or maxPause if the previous one ended less than pauseMemory ago. Each
-	// return that fails delays about a second's misses.
-	minPause, maxPause = 5 * time.Second, 20 * time.Second
-	pauseMemory        = 15 * time.Second
+	// time a daemon resumes too early, it delays about a second's worth of misses.
+	minPause    = 5 * time.Second
+	maxPause    = 20 * time.Second
+	pauseMemory = 15 * time.Second
 )
 
 // mode is how much traffic the intakes accept.
@@ -131,16 +134,18 @@ func (w *watchdog) waitIdle(ctx context.Context) (due time.Time, arrived bool) {
 	due = time.Now().Add(ctxtime.UntilTick(w.timeout / idleBeatsPerTimeout))
 	select {
 	case <-w.arrived:
-		return time.Now().Add(min(w.timeout/beatsPerTimeout, time.Until(due))), true
+		return time.Now().Add(min(w.beat(), time.Until(due))), true
 	case <-time.After(time.Until(due)):
 	case <-ctx.Done():
 	}
 	return due, false
 }
 
+// run samples the delay and writes the heartbeat until ctx ends.
 func (w *watchdog) run(ctx context.Context) {
-	interval := w.timeout / beatsPerTimeout
-	for due, idle := time.Now().Add(interval), false; ; {
+	due := time.Now().Add(w.beat())
+	idle := false
+	for {
 		arrived := false
 		if idle {
 			due, arrived = w.waitIdle(ctx)
@@ -153,66 +158,100 @@ func (w *watchdog) run(ctx context.Context) {
 			arrived = true
 		default:
 		}
-		var queued time.Duration
-		w.each(func(in intake) { queued = max(queued, in.Delay()) })
-		// What delays this goroutine also delays those that read upstream responses. One reading
-		// ends this interval and starts the next, so that a stall anywhere in the loop is counted.
-		now := time.Now()
-		delay := max(queued, now.Sub(due))
-		slow := w.observe(delay, now)
-		due, idle = now.Add(interval), !arrived && !slow && queued == 0 && w.average < interval/20
 
-		w.slow.Store(slow)
-		begun, ended := w.invalidations()
-		invalidated := begun != w.lastInvalidations // one has been running at some time since the last sample
-		w.lastInvalidations = ended
-		next := w.nextMode(queued, delay, invalidated)
-		changed := (next == modeServing) != (w.currentMode() == modeServing)
-		w.mode.Store(uint32(next))
-		w.Signal()
-		if changed {
-			w.changed()
-		}
+		s := w.takeSample(due)
+		w.applySample(s)
+
+		// One reading of the clock ends an interval and starts the next, so that a stall anywhere in this
+		// loop is counted.
+		due = s.time.Add(w.beat())
+		idle = !arrived && !s.slow && s.queued == 0 && w.average < w.beat()/idleDelaysPerBeat
 	}
 }
 
-// nextMode decides on the mode after a sample. queued is the delay at the intakes, and delay also
-// covers the watchdog's own.
-func (w *watchdog) nextMode(queued, delay time.Duration, invalidated bool) mode {
-	switch {
-	case !w.slow.Load():
-		return modeServing
-	case w.outage.Load() && queued < w.timeout: // a hung resolver has no answers to give
-		return modeServing
-	case invalidated, delay >= w.timeout, w.currentMode() == modeSuspended:
-		// Further changes may be waiting in the watches, and a slow daemon would apply them too late.
-		return modeSuspended
-	case w.late() && w.currentMode() != modeServing:
-		// The pause has not helped so far. Open connections may be the cause, and their clients are waiting.
-		return modeExpiring
-	default:
-		return modePaused
-	}
+func (w *watchdog) beat() time.Duration { return w.timeout / beatsPerTimeout }
+
+// sample is everything that the mode depends on.
+type sample struct {
+	time   time.Time
+	queued time.Duration // the longest delay at an intake
+	delay  time.Duration // the same, or how late the watchdog ran if that is longer
+
+	late        bool // the average delay is too high
+	slow        bool // it is, or a pause has not reached its minimum length
+	outage      bool // see watchdog.outage
+	invalidated bool // an invalidation of the cache has been running at some time since the last sample
 }
 
-// late reports whether the average delay is too high.
-func (w *watchdog) late() bool { return w.average > w.timeout/beatsPerTimeout/2 }
+// takeSample measures the delay, for a sample that was due at the given time.
+func (w *watchdog) takeSample(due time.Time) sample {
+	var s sample
+	w.each(func(in intake) { s.queued = max(s.queued, in.Delay()) })
+	s.time = time.Now()
+	// What delays this goroutine also delays those that read upstream responses.
+	s.delay = max(s.queued, s.time.Sub(due))
 
-// observe records a sample of the delay and reports whether the daemon is slow.
-func (w *watchdog) observe(delay time.Duration, now time.Time) (slow bool) {
+	w.updateAverage(s.delay)
+	s.late = w.average > w.beat()/2
+	if s.late && !w.slow.Load() {
+		w.end = s.time.Add(pauseLength(s.time.Sub(w.end)))
+	}
+	s.slow = s.late || s.time.Before(w.end)
+	w.slow.Store(s.slow)
+
+	begun, ended := w.invalidations()
+	s.invalidated = begun != w.lastInvalidations
+	w.lastInvalidations = ended
+	s.outage = w.outage.Load()
+	return s
+}
+
+func (w *watchdog) updateAverage(delay time.Duration) {
 	// The datapath bypasses misses by itself while its ring has a backlog, so a pause can wait for a
 	// second stall. The listener's socket would overflow meanwhile if it served the pods.
 	if w.hasDatapath.Load() && delay < w.timeout {
 		delay = min(delay, w.timeout/stallsPerTimeout)
 	}
 	w.average += (min(delay, w.timeout) - w.average) / delayWeight
-	late := w.late()
-	if late && !w.slow.Load() {
-		pause := minPause
-		if now.Sub(w.end) <= pauseMemory {
-			pause = maxPause
-		}
-		w.end = now.Add(pause)
+}
+
+// applySample sets the mode that follows from s, and passes it on to the kernel.
+func (w *watchdog) applySample(s sample) {
+	current := w.currentMode()
+	next := nextMode(current, s, w.timeout)
+	w.mode.Store(uint32(next))
+	w.Signal()
+	if next == current {
+		return
 	}
-	return late || now.Before(w.end)
+	if current == modeServing || next == modeServing {
+		w.changed()
+	}
+}
+
+// pauseLength returns the minimum length of a new pause, given the time since the previous one ended.
+func pauseLength(sincePrevious time.Duration) time.Duration {
+	if sincePrevious <= pauseMemory {
+		return maxPause
+	}
+	return minPause
+}
+
+// nextMode decides on the mode after a sample. timeout is that of the heartbeat.
+func nextMode(current mode, s sample, timeout time.Duration) mode {
+	switch {
+	case !s.slow:
+		return modeServing
+	case s.outage && s.queued < timeout:
+		// A late answer is better than none. But a hung resolver has no answers to give.
+		return modeServing
+	case s.invalidated, s.delay >= timeout, current == modeSuspended:
+		// Further changes may be waiting in the watches, and a slow daemon would apply them too late.
+		return modeSuspended
+	case s.late && current != modeServing:
+		// The pause has not helped so far. Open connections may be the cause, and their clients are waiting.
+		return modeExpiring
+	default:
+		return modePaused
+	}
 }

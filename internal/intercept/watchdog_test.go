@@ -237,3 +237,28 @@ func TestPauseThatDoesNotHelp(t *testing.T) {
 		equal(f, "renewals once it keeps up", &f.pauseCalls, 5)
 	})
 }
+
+func TestNextMode(t *testing.T) {
+	const timeout = time.Second
+	for _, tt := range []struct {
+		name    string
+		current mode
+		in      sample
+		want    mode
+	}{
+		{"keeping up", modeServing, sample{invalidated: true}, modeServing},
+		{"late", modeServing, sample{slow: true, late: true}, modePaused},
+		{"still late", modePaused, sample{slow: true, late: true}, modeExpiring},
+		{"caught up", modeExpiring, sample{slow: true}, modePaused},
+		{"invalidation", modePaused, sample{slow: true, invalidated: true}, modeSuspended},
+		{"hang", modeServing, sample{slow: true, delay: timeout}, modeSuspended},
+		{"a suspension lasts", modeSuspended, sample{slow: true}, modeSuspended},
+		{"until the pause ends", modeSuspended, sample{}, modeServing},
+		{"outage", modePaused, sample{slow: true, outage: true, delay: timeout}, modeServing},
+		{"hung resolver", modeServing, sample{slow: true, outage: true, queued: timeout, delay: timeout}, modeSuspended},
+	} {
+		if got := nextMode(tt.current, tt.in, timeout); got != tt.want {
+			t.Errorf("%s: got mode %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,71 @@
+//go:build linux
+
+package intercept
+
+import "github.com/dnsguard/dnsguard/internal/health"
+
+// facts are what the [State] depends on, besides the [Settings].
+type facts struct {
+	service health.State // of the DNS Service
+	// These two matter only while service is Starting, which hides failed checks.
+	allFamiliesOut  bool // every ClusterIP is in an outage
+	firstFamilyDown bool // the first ClusterIP is down
+
+	sawNoEndpoints bool // Settings.NoEndpoints has been true at some time
+	kernelTooOld   bool // for Settings.Dataplane
+}
+
+// decision is what should happen to the node's queries.
+type decision struct {
+	state   State // never Slow, which the watchdog decides
+	reason  error // see Status.Reason
+	standby bool  // the state is Off because of Settings.Standby
+}
+
+// decide chooses the state of interception. The first case that applies decides.
+func decide(s *Settings, f facts) decision {
+	switch {
+	case s.Observe && s.Waiting == nil:
+		if s.Off == nil && f.service == health.Starting && f.firstFamilyDown {
+			return decision{state: Observing, reason: errUnreachable}
+		}
+		return decision{state: Observing, reason: s.Off}
+	case s.Off != nil && !s.Observe:
+		return decision{state: Off, reason: s.Off}
+	case f.kernelTooOld:
+		return decision{state: Off, reason: errOldKernel}
+	case s.Standby != nil && (f.service != health.Outage || s.Waiting != nil):
+		return decision{state: Off, reason: s.Standby, standby: true}
+	case s.Waiting != nil:
+		return decision{state: Waiting, reason: s.Waiting}
+	case f.service == health.Starting && knownOutage(s, f):
+		return decision{state: Outage, reason: errNoResponse}
+	case f.service == health.Starting:
+		return decision{state: Waiting, reason: errNoResponse}
+	case f.service == health.CutOff:
+		return decision{state: CutOff, reason: errCutOff}
+	case f.service == health.Outage:
+		return decision{state: Outage, reason: s.Standby}
+	case f.service == health.Unsynced:
+		return decision{state: Unsynced}
+	default:
+		return decision{state: Serving}
+	}
+}
+
+// knownOutage reports whether a kube-dns that has never responded is down for everyone. Lost probes alone
+// do not show that: the node may be cut off, or the configuration wrong.
+func knownOutage(s *Settings, f facts) bool {
+	switch {
+	case s.Dataplane != nil: // beside it, only pods with an answered probe are served, and there are none
+		return false
+	case !f.allFamiliesOut:
+		return false
+	case s.CheckAccess:
+		// The outage continues if the watch fails, or a crashing pod is briefly an endpoint. Pod
+		// probes reveal its end even if the node is cut off.
+		return f.sawNoEndpoints
+	default:
+		return s.NoEndpoints
+	}
+}
