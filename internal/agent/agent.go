@@ -39,8 +39,10 @@ import (
 const (
 	// drainTimeout is how long a shutdown waits for queries in flight.
 	drainTimeout = 3 * time.Second
+	// failPendingAfter is when a shutdown fails the remaining queries. It leaves time to send the responses.
+	failPendingAfter = drainTimeout * 9 / 10
 	// pollInterval is how often the host and the configuration file are checked for changes. It also
-	// keeps the loop publishing, which liveness depends on.
+	// makes an idle loop publish a snapshot, whose age the liveness probe checks.
 	pollInterval = 2 * time.Second
 )
 
@@ -74,6 +76,7 @@ type components struct {
 	freshness   *freshness.Tracker     // nil without the watch on all Services
 }
 
+// agent holds the components and the state of the event loop.
 type agent struct {
 	components
 
@@ -89,7 +92,7 @@ type agent struct {
 	// Only the loop accesses these.
 	settings           *settings.Settings
 	forwarder          *upstream.Forwarder // replaced when the upstream settings change
-	upstreamsResponded bool                // every route has, at some time
+	upstreamsResponded bool                // every route has had a response since startup
 	listening          []netip.AddrPort
 	nodeNameMismatch   bool
 }
@@ -116,6 +119,7 @@ func Run(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, shutdown := context.WithCancel(ctx)
 	a := newAgent(o, cfg, shutdown)
 	a.log.Info("starting", "version", o.Version, "config", o.Path, "hash", cfg.Hash())
@@ -133,49 +137,70 @@ func Run(ctx context.Context, o Options) error {
 
 func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	a := &agent{
-		options: o, shutdown: shutdown, clusterUpdates: make(chan *kube.State), wakeup: make(trigger, 1),
+		options:        o,
+		shutdown:       shutdown,
+		clusterUpdates: make(chan *kube.State),
+		wakeup:         make(trigger, 1),
 	}
 	a.log = slog.New(newHandler(o.Log, cfg.Log.Format, cfg.Log.Level))
 	a.health = health.New(health.Dialing(upstreamDialer(cfg).DialContext))
 	a.conditions = finding.NewConditions(a.log)
 	a.purges = purgelog.New(a.log)
 	a.inspector = inspect.New(inspect.Options{
-		Version: o.Version, Conditions: a.conditions, Purges: a.purges,
-		QueryLog: newHandler(o.QueryLog, cfg.Log.Format, nil), LoggedQueries: cfg.Log.Queries,
-		OnUnanswered: a.health.SuspectService, // while all queries are bypassed, nothing else reveals an outage
+		Version:       o.Version,
+		Conditions:    a.conditions,
+		Purges:        a.purges,
+		QueryLog:      newHandler(o.QueryLog, cfg.Log.Format, nil),
+		LoggedQueries: cfg.Log.Queries,
+		OnUnanswered:  a.health.SuspectService, // while all queries are bypassed, nothing else reveals an outage
 	})
 	a.admin = admin.NewServer(admin.Options{
-		Release: os.Getenv("RELEASE_NAME"), Log: a.log, Conditions: a.conditions,
-		Inspector: a.inspector, Metrics: metrics.Handler(a.inspector, a.conditions, o.Version), Shutdown: shutdown,
+		Release:    os.Getenv("RELEASE_NAME"),
+		Log:        a.log,
+		Conditions: a.conditions,
+		Inspector:  a.inspector,
+		Metrics:    metrics.Handler(a.inspector, a.conditions, o.Version),
+		Shutdown:   shutdown,
 	})
 	return a
 }
 
-// start creates the components and starts their goroutines.
-func (a *agent) start(ctx context.Context, cfg *config.Config) error {
+// open creates the components that every mode needs, from settings without any cluster state.
+func (a *agent) open(ctx context.Context, cfg *config.Config) error {
 	s, err := settings.Build(cfg, new(kube.State), settings.ReadHost(cfg, settings.Host{}))
 	if err != nil {
 		return err
 	}
 	a.settings = s
-	if a.cache, err = cache.New(int64(cfg.Cache.Size)); err != nil {
+
+	a.cache, err = cache.New(int64(cfg.Cache.Size))
+	if err != nil {
 		return err
 	}
-	if a.forwarder, err = a.newForwarder(s); err != nil {
+	a.forwarder, err = a.newForwarder(s)
+	if err != nil {
 		return err
 	}
 	a.health.Watch(s.Upstream)
 	if err := a.openCluster(ctx, cfg); err != nil {
 		return err
 	}
-	if a.resolver, err = resolver.New(a.cache, a.resolverSettings(s, a.forwarder)); err != nil {
+
+	a.resolver, err = resolver.New(a.cache, a.resolverSettings(s, a.forwarder))
+	if err != nil {
 		return err
 	}
 	a.resolver.Observe(a.inspector.Observe)
 	a.server = server.New(a.resolver, s.Server)
-	if err := a.openGuard(cfg); err != nil {
+	return a.openGuard(cfg)
+}
+
+// start creates the components and starts their goroutines.
+func (a *agent) start(ctx context.Context, cfg *config.Config) error {
+	if err := a.open(ctx, cfg); err != nil {
 		return err
 	}
+
 	if a.watcher != nil {
 		a.tasks.Go(func() { a.watcher.Run(ctx) })
 	}
@@ -185,17 +210,9 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 	if cfg.Intercept.Mode == config.InterceptNone {
 		a.dropCapabilities(cfg, 0)
 	} else {
-		a.interceptor = intercept.New(intercept.Config{
-			Resolver: a.resolver, Health: a.health, Conditions: a.conditions,
-			HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout, Limits: s.Server.Limits,
-			DropCapabilities: func(keep capability.Set) { a.dropCapabilities(cfg, keep) },
-		})
-		a.interceptDone = make(chan error, 1)
-		go func() {
-			a.interceptDone <- a.interceptor.Run(ctx)
-			a.shutdown()
-		}()
+		a.startInterceptor(ctx, cfg)
 	}
+
 	if err := a.reconcile(ctx); err != nil {
 		return err
 	}
@@ -206,6 +223,23 @@ func (a *agent) start(ctx context.Context, cfg *config.Config) error {
 		})
 	}
 	return nil
+}
+
+// startInterceptor runs the interceptor in the background. If that ends by itself, the daemon shuts down.
+func (a *agent) startInterceptor(ctx context.Context, cfg *config.Config) {
+	a.interceptor = intercept.New(intercept.Config{
+		Resolver:         a.resolver,
+		Health:           a.health,
+		Conditions:       a.conditions,
+		HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout,
+		Limits:           a.settings.Server.Limits,
+		DropCapabilities: func(keep capability.Set) { a.dropCapabilities(cfg, keep) },
+	})
+	a.interceptDone = make(chan error, 1)
+	go func() {
+		a.interceptDone <- a.interceptor.Run(ctx)
+		a.shutdown()
+	}()
 }
 
 // loop handles events until ctx is canceled, and reconciles after each.
@@ -243,16 +277,22 @@ func (a *agent) reconcile(ctx context.Context) error {
 	a.updateOutage()
 	a.updateInterceptor()
 	a.publish()
+
 	// Readiness comes last, so that it implies everything above.
 	a.reportHealth()
+	a.reportSettings()
+	a.reportWatches()
+	return nil
+}
+
+// reportSettings turns the warnings about the current settings into conditions.
+func (a *agent) reportSettings() {
 	missing, otherDomain := a.settings.CorefileWarnings()
 	a.conditions.Set(finding.CorefileMissing, missing)
 	a.conditions.Set(finding.CorefileDomain, otherDomain)
 	a.conditions.Set(finding.UpstreamUnused, a.settings.FallbackWarning())
 	a.conditions.Set(finding.ChecksSkipped, a.settings.SkippedChecksWarning())
 	a.conditions.Set(finding.AnnotationInvalid, a.settings.AnnotationWarning())
-	a.reportWatches()
-	return nil
 }
 
 // publish gives the inspector a snapshot of the agent.
@@ -290,20 +330,15 @@ func (a *agent) publish() {
 func (a *agent) close() error {
 	a.log.Info("shutting down")
 	a.conditions.Set(finding.ShuttingDown, "dnsguard is draining its queries")
+
 	var errs []error
 	if a.interceptor != nil { // first: it needs the resolver to drain
 		errs = append(errs, <-a.interceptDone)
 	}
 	if a.resolver != nil {
-		// A slow name may outlast the drain. Its clients get a stale answer or SERVFAIL while the
-		// sockets are still open, and abandoning it is not an error.
-		defer time.AfterFunc(drainTimeout*9/10, a.resolver.FailPending).Stop()
-		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
-		defer cancel()
-		if err := errors.Join(a.server.Shutdown(ctx), a.resolver.Shutdown(ctx)); !errors.Is(err, context.DeadlineExceeded) {
-			errs = append(errs, err)
-		}
+		errs = append(errs, a.drain())
 	}
+
 	a.tasks.Wait()
 	if a.forwarder != nil {
 		a.forwarder.Close()
@@ -312,4 +347,19 @@ func (a *agent) close() error {
 	a.purges.Flush()
 	a.log.Info("stopped")
 	return errors.Join(errs...)
+}
+
+// drain waits for the queries in flight. The clients of a slow one get a stale answer or SERVFAIL
+// just before the sockets close, so reaching the timeout is not an error.
+func (a *agent) drain() error {
+	failPending := time.AfterFunc(failPendingAfter, a.resolver.FailPending)
+	defer failPending.Stop()
+	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
+	defer cancel()
+
+	err := errors.Join(a.server.Shutdown(ctx), a.resolver.Shutdown(ctx))
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil
+	}
+	return err
 }

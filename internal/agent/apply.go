@@ -36,39 +36,55 @@ func (a *agent) apply(next *settings.Settings) error {
 	if next.NoUpstream != nil && a.settings.NoUpstream == nil {
 		return fmt.Errorf("upstreams: %w", next.NoUpstream)
 	}
-	old, oldForwarder, forwarder := a.settings, a.forwarder, a.forwarder
+	old := a.settings
+	oldForwarder := a.forwarder
+
+	forwarder := oldForwarder
 	if !reflect.DeepEqual(old.Upstream, next.Upstream) {
 		var err error
-		if forwarder, err = a.newForwarder(next); err != nil {
+		forwarder, err = a.newForwarder(next)
+		if err != nil {
 			return err
 		}
 	}
 	if err := a.resolver.Use(a.resolverSettings(next, forwarder)); err != nil {
 		return err
 	}
+
+	// Nothing below can fail.
 	forwarder.AllowFallback(next.FallbackAllowed())
-	a.settings, a.forwarder = next, forwarder
-	if a.freshness != nil && (!reflect.DeepEqual(old.Freshness, next.Freshness) || old.Resolver.Cuts != next.Resolver.Cuts) {
+	a.settings = next
+	a.forwarder = forwarder
+	if a.freshness != nil && clusterRulesDiffer(old, next) {
 		a.freshness.SetRules(next.Freshness)
 		a.resolver.Expire(settings.ClusterNames(old.Freshness.Zones, next.Freshness.Zones))
 	}
-	if forwarder == oldForwarder {
-		return nil
+	if forwarder != oldForwarder {
+		a.health.Watch(next.Upstream)
+		oldForwarder.Close()
+		a.resolver.Expire(settings.MovedNames(old.Upstream, next.Upstream))
 	}
-	a.health.Watch(next.Upstream)
-	oldForwarder.Close()
-	a.resolver.Expire(settings.MovedNames(old.Upstream, next.Upstream))
 	return nil
+}
+
+// clusterRulesDiffer reports whether the cluster's names may be answered differently under two settings.
+func clusterRulesDiffer(old, next *settings.Settings) bool {
+	return !reflect.DeepEqual(old.Freshness, next.Freshness) || old.Resolver.Cuts != next.Resolver.Cuts
 }
 
 // resolverSettings completes s.Resolver with the forwarder and the Service watch.
 func (a *agent) resolverSettings(s *settings.Settings, f *upstream.Forwarder) resolver.Settings {
 	r := s.Resolver
 	r.Forwarder = f
-	if tracker, configured := a.freshness, r.CachePolicy.TTL; tracker != nil {
-		r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy { return tracker.Limit(name, configured(name)) }
-		r.CachePolicy.LimitData = tracker.LimitData
-		r.CachePolicy.Lifetime, r.Cluster = tracker.Lifetime, tracker
+	tracker := a.freshness
+	if tracker == nil {
+		return r
 	}
+
+	configured := r.CachePolicy.TTL
+	r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy { return tracker.Limit(name, configured(name)) }
+	r.CachePolicy.LimitData = tracker.LimitData
+	r.CachePolicy.Lifetime = tracker.Lifetime
+	r.Cluster = tracker
 	return r
 }

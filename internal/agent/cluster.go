@@ -72,15 +72,23 @@ func (a *agent) handleCluster(state *kube.State) error {
 		}
 		a.log.Error("cluster update rejected, keeping the previous state", "error", err)
 	}
+
 	missing := "no such Service: " + a.settings.Config.Kubernetes.DNSService.String()
 	a.conditions.SetIf(state.DNSMissing, finding.ServiceMissing, missing)
-	name := a.nodeName()
-	if a.settings.Config.Kubernetes.WatchPods && (name == "" || state.Clients != nil) {
-		problem := nodeProblem(name, state.Clients, a.settings.Host.Addrs)
-		a.conditions.Set(finding.NodeName, problem)
-		a.nodeNameMismatch = problem != ""
-	}
+	a.reportNodeName(state.Clients)
 	return nil
+}
+
+// reportNodeName checks the node name against the node's pods, which are nil until they have been listed.
+func (a *agent) reportNodeName(pods map[netip.Addr]kube.Client) {
+	name := a.nodeName()
+	awaitingPods := name != "" && pods == nil
+	if !a.settings.Config.Kubernetes.WatchPods || awaitingPods {
+		return
+	}
+	problem := nodeProblem(name, pods, a.settings.Host.Addrs)
+	a.conditions.Set(finding.NodeName, problem)
+	a.nodeNameMismatch = problem != ""
 }
 
 func (a *agent) nodeName() string {
@@ -97,39 +105,42 @@ func (a *agent) reportWatches() {
 	if stats.Synced && a.settings.Cluster.DNS == nil {
 		return // the first state has not been applied yet
 	}
-	unsynced, outdated := "", ""
-	if !stats.Synced {
-		unsynced = "watches have not synced: " + strings.Join(unsyncedWatches(stats), "; ")
-		if advice := permissionAdvice(stats.Watches...); advice != "" {
-			unsynced = "dnsguard lacks an RBAC permission: " + advice + "; " + unsynced
-		}
-	}
-	for _, w := range stats.Watches {
-		if w.Synced && w.Err != nil {
-			outdated = "a watch is out of date: " + w.Name + ": " + w.Err.Error()
-			if advice := permissionAdvice(w); advice != "" {
-				outdated += "; " + advice
-			}
-		}
-	}
-	a.conditions.Set(finding.WatchUnsynced, unsynced)
-	a.conditions.Set(finding.WatchFailing, outdated)
+	a.conditions.Set(finding.WatchUnsynced, unsyncedWarning(stats))
+	a.conditions.Set(finding.WatchFailing, outdatedWarning(stats))
 }
 
-// applyCluster rebuilds the settings for a new cluster state. If the DNS Service was
-// deleted or lost its ClusterIPs, the last known ones are kept: pods still query them,
-// and the address in our environment may be older.
-func (a *agent) applyCluster(state *kube.State) error {
-	if old, now := a.settings.Cluster.DNS, state.DNS; old != nil && len(old.ClusterIPs) > 0 && now != nil && len(now.ClusterIPs) == 0 {
-		kept, dns := *state, *old
-		if !state.DNSMissing {
-			dns.Intercept = now.Intercept
-			dns.SkipSafetyChecks = now.SkipSafetyChecks
-		}
-		kept.DNS = &dns
-		state = &kept
+// unsyncedWarning describes the watches that have not completed their first list, or returns "".
+func unsyncedWarning(stats kube.Stats) string {
+	if stats.Synced {
+		return ""
 	}
-	next, err := settings.Build(a.settings.Config, state, settings.ReadHost(a.settings.Config, a.settings.Host))
+	text := "watches have not synced: " + strings.Join(unsyncedWatches(stats), "; ")
+	if advice := permissionAdvice(stats.Watches...); advice != "" {
+		return "dnsguard lacks an RBAC permission: " + advice + "; " + text
+	}
+	return text
+}
+
+// outdatedWarning describes one of the watches that have failed since their first list, or returns "".
+func outdatedWarning(stats kube.Stats) string {
+	for _, w := range slices.Backward(stats.Watches) {
+		if !w.Synced || w.Err == nil {
+			continue
+		}
+		text := "a watch is out of date: " + w.Name + ": " + w.Err.Error()
+		if advice := permissionAdvice(w); advice != "" {
+			text += "; " + advice
+		}
+		return text
+	}
+	return ""
+}
+
+// applyCluster rebuilds the settings for a new cluster state.
+func (a *agent) applyCluster(state *kube.State) error {
+	state = keepClusterIPs(state, a.settings.Cluster.DNS)
+	host := settings.ReadHost(a.settings.Config, a.settings.Host)
+	next, err := settings.Build(a.settings.Config, state, host)
 	if err != nil {
 		return err
 	}
@@ -137,6 +148,25 @@ func (a *agent) applyCluster(state *kube.State) error {
 		a.log.Info("DNS Service addresses changed", "addresses", next.Service, "before", before)
 	}
 	return a.apply(next)
+}
+
+// keepClusterIPs returns state, or a copy with the previous DNS Service if that was deleted or lost
+// its ClusterIPs. Pods still query those, and the address in our environment may be older.
+func keepClusterIPs(state *kube.State, previous *kube.DNSService) *kube.State {
+	hadClusterIPs := previous != nil && len(previous.ClusterIPs) > 0
+	hasNone := state.DNS != nil && len(state.DNS.ClusterIPs) == 0
+	if !hadClusterIPs || !hasNone {
+		return state
+	}
+
+	service := *previous
+	if !state.DNSMissing { // the current annotations still apply
+		service.Intercept = state.DNS.Intercept
+		service.SkipSafetyChecks = state.DNS.SkipSafetyChecks
+	}
+	kept := *state
+	kept.DNS = &service
+	return &kept
 }
 
 // unsyncedWatches lists the watches that have not completed their first list, with
@@ -175,10 +205,11 @@ func permissionAdvice(watches ...kube.WatchStats) string {
 // host network, so one of them must have a local address. It returns "" if the name is
 // plausible.
 func nodeProblem(name string, pods map[netip.Addr]kube.Client, own []netip.Addr) string {
-	const remedy = "pods' annotations, search lists and workloads are unknown; set the name that kubectl get nodes shows, and restart"
+	const remedy = "pods' annotations, search lists and workloads are unknown; " +
+		"set the name that kubectl get nodes shows, and restart"
 	isPod := func(a netip.Addr) bool {
-		_, is := pods[a]
-		return is
+		_, ok := pods[a]
+		return ok
 	}
 	switch {
 	case name == "":
@@ -186,7 +217,8 @@ func nodeProblem(name string, pods map[netip.Addr]kube.Client, own []netip.Addr)
 	case len(pods) == 0:
 		return fmt.Sprintf("no pod is on node %q (kubernetes.nodeName, $NODE_NAME): %s", name, remedy)
 	case len(own) > 0 && !slices.ContainsFunc(own, isPod):
-		return fmt.Sprintf("no pod on node %q (kubernetes.nodeName, $NODE_NAME) has an address of this host: %s", name, remedy)
+		return fmt.Sprintf("no pod on node %q (kubernetes.nodeName, $NODE_NAME) has an address of this host: %s",
+			name, remedy)
 	}
 	return ""
 }
@@ -196,7 +228,8 @@ func serviceWatchWarning(err error) string {
 	if err == nil {
 		return ""
 	}
-	text := fmt.Sprintf("cannot watch Services, so their names are cached for only %v: %v", freshness.ShortLifetime, err)
+	text := fmt.Sprintf("cannot watch Services, so their names are cached for only %v: %v",
+		freshness.ShortLifetime, err)
 	if kube.IsForbidden(err) {
 		text += "; grant list and watch on services in dnsguard's ClusterRole"
 	}

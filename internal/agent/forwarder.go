@@ -46,8 +46,9 @@ func (a *agent) updateOutage() {
 // only until all have responded once: that stops a bad rollout, but an outage does not make all pods unready.
 // Observe mode forwards nothing, so it is ready without any.
 func (a *agent) reportHealth() {
-	status, silent := a.health.Status(), ""
+	status := a.health.Status()
 	observing := a.settings.Config.Intercept.Mode == config.InterceptObserve
+	var silent string
 	if a.settings.NoUpstream == nil && !a.upstreamsResponded && !observing {
 		silent = silentRoutes(status)
 		a.upstreamsResponded = silent == ""
@@ -55,18 +56,22 @@ func (a *agent) reportHealth() {
 	a.conditions.Set(finding.UpstreamSilent, silent) // first, so that the daemon is not ready in between
 	a.conditions.SetIf(a.settings.NoUpstream != nil, finding.ServiceUnknown, fmt.Sprint(a.settings.NoUpstream))
 	a.conditions.Set(finding.UpstreamDown, downPaths(status))
+	a.reportUnknownZones(status)
+}
 
-	var domain string
+// reportUnknownZones warns about the configured zones that CoreDNS does not serve.
+func (a *agent) reportUnknownZones(status health.Status) {
+	var wrongDomain string
 	var stubs []string
 	for _, z := range status.UnknownZones {
 		if z.Zone != a.settings.Config.ClusterDomain {
 			stubs = append(stubs, z.Zone)
 			continue
 		}
-		domain = fmt.Sprintf("the DNS Service returns %s for the SOA of %s: set clusterDomain to the zone of CoreDNS's kubernetes plugin",
-			dns.RcodeToString[int(z.Rcode)], z.Zone)
+		wrongDomain = fmt.Sprintf("the DNS Service returns %s for the SOA of %s: "+
+			"set clusterDomain to the zone of CoreDNS's kubernetes plugin", dns.RcodeToString[int(z.Rcode)], z.Zone)
 	}
-	a.conditions.Set(finding.ClusterDomain, domain)
+	a.conditions.Set(finding.ClusterDomain, wrongDomain)
 	a.conditions.SetIf(len(stubs) > 0, finding.StubZone, "CoreDNS does not know "+strings.Join(stubs, ", ")+
 		": lookups there fail whenever dnsguard is down or bypassed; add a server block with forward to the Corefile")
 }
@@ -76,7 +81,8 @@ func silentRoutes(s health.Status) string {
 	var routes []string
 	for _, r := range s.Silent {
 		text := fmt.Sprintf("no response yet from %v, for %s", r.Servers, strings.Join(r.Zones, ", "))
-		if i := slices.IndexFunc(s.Paths, func(p health.PathStatus) bool { return p.Err != nil && slices.Contains(r.Servers, p.Addr) }); i >= 0 {
+		failedOnRoute := func(p health.PathStatus) bool { return p.Err != nil && slices.Contains(r.Servers, p.Addr) }
+		if i := slices.IndexFunc(s.Paths, failedOnRoute); i >= 0 {
 			text += fmt.Sprintf(" (%v)", s.Paths[i].Err)
 		}
 		routes = append(routes, text)
@@ -95,5 +101,6 @@ func downPaths(s health.Status) string {
 	if len(down) == 0 {
 		return ""
 	}
-	return "this node gets no response from " + strings.Join(down, ", ") + ": check the address, the server, and the node's access to it"
+	return "this node gets no response from " + strings.Join(down, ", ") +
+		": check the address, the server, and the node's access to it"
 }

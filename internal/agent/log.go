@@ -14,7 +14,7 @@ import (
 
 func newHandler(w io.Writer, format config.LogFormat, level slog.Leveler) slog.Handler {
 	opts := &slog.HandlerOptions{Level: level}
-	if format == config.LogText || format == config.LogAuto && isTerminal(w) {
+	if format == config.LogText || (format == config.LogAuto && isTerminal(w)) {
 		return slog.NewTextHandler(w, opts)
 	}
 	return slog.NewJSONHandler(w, opts)

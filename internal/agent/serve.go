@@ -37,6 +37,7 @@ func (a *agent) listen(ctx context.Context) error {
 	if a.settings.Config.Intercept.Mode != config.InterceptNone || a.settings.NoUpstream != nil || a.listening != nil {
 		return nil
 	}
+
 	var errs, skipped []error
 	for _, addr := range a.settings.Config.Listen {
 		bound, err := a.server.Listen(ctx, addr)
@@ -52,7 +53,7 @@ func (a *agent) listen(ctx context.Context) error {
 		a.listening = append(a.listening, bound)
 		a.log.Info("serving", "address", bound.String())
 	}
-	if a.listening == nil {
+	if a.listening == nil { // a skipped address is an error if no other works
 		errs = append(errs, skipped...)
 	}
 	return errors.Join(errs...)
