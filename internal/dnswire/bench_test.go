@@ -8,7 +8,8 @@ import (
 // hotPath returns the operations that run for every query.
 func hotPath(t testing.TB) map[string]func() {
 	t.Helper()
-	name, buf := wireName(t, "www.example.com."), make([]byte, 0, 2048)
+	name := wireName(t, "www.example.com.")
+	buf := make([]byte, 0, 2048)
 	query := AppendQuery(nil, 1, FlagRD, name, TypeA, ClassIN, &OPT{Size: UDPSize})
 	o := OPT{Size: UDPSize, HasEDE: true, EDE: EDEStale, EDEText: "stale", Keepalive: time.Second}
 	zones := Zones[int]{"\x00": 1}

@@ -20,7 +20,9 @@ const (
 )
 
 const (
-	optHeaderLen      = 11 // root, type, class, TTL, RDLENGTH
+	optHeaderLen      = 1 + rrHeaderLen // the owner is the root
+	edeCodeLen        = 2
+	keepaliveLen      = 2
 	maxEDEText        = 64 // keeps error responses within 512 bytes
 	keepaliveUnit     = 100 * time.Millisecond
 	maxKeepaliveUnits = 65535
@@ -42,10 +44,10 @@ type OPT struct {
 func (o *OPT) Len() int {
 	n := optHeaderLen + len(o.Options)
 	if o.HasEDE {
-		n += 6 + len(o.text())
+		n += optionHeaderLen + edeCodeLen + len(o.text())
 	}
 	if o.Keepalive > 0 {
-		n += 6
+		n += optionHeaderLen + keepaliveLen
 	}
 	return n
 }
@@ -64,27 +66,28 @@ func (o *OPT) text() string {
 
 // AppendOPT appends the record to dst. The caller increments ARCOUNT.
 func AppendOPT(dst []byte, o *OPT) []byte {
-	dst = append(dst, 0)
+	dst = append(dst, 0) // the root
 	dst = binary.BigEndian.AppendUint16(dst, TypeOPT)
 	dst = binary.BigEndian.AppendUint16(dst, o.Size)
 	flags := uint16(0)
 	if o.DO {
-		flags = 1 << 15
+		flags = flagDO
 	}
-	dst = append(dst, byte(o.Rcode>>4), 0)
+	dst = append(dst, byte(o.Rcode>>4), 0) // the extended rcode and the version
 	dst = binary.BigEndian.AppendUint16(dst, flags)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(o.Len()-optHeaderLen))
+
 	dst = append(dst, o.Options...)
 	if o.HasEDE {
 		text := o.text()
 		dst = binary.BigEndian.AppendUint16(dst, optEDE)
-		dst = binary.BigEndian.AppendUint16(dst, uint16(2+len(text)))
+		dst = binary.BigEndian.AppendUint16(dst, uint16(edeCodeLen+len(text)))
 		dst = binary.BigEndian.AppendUint16(dst, o.EDE)
 		dst = append(dst, text...)
 	}
 	if o.Keepalive > 0 {
 		dst = binary.BigEndian.AppendUint16(dst, optKeepalive)
-		dst = binary.BigEndian.AppendUint16(dst, 2)
+		dst = binary.BigEndian.AppendUint16(dst, keepaliveLen)
 		dst = binary.BigEndian.AppendUint16(dst, uint16(min(o.Keepalive/keepaliveUnit, maxKeepaliveUnits)))
 	}
 	return dst
@@ -97,7 +100,14 @@ func AppendQuery(dst []byte, id, flags uint16, name []byte, qtype, qclass uint16
 	if opt != nil {
 		ar = 1
 	}
-	dst = append(dst, byte(id>>8), byte(id), byte(flags>>8), byte(flags), 0, 1, 0, 0, 0, 0, 0, ar)
+	dst = append(dst,
+		byte(id>>8), byte(id),
+		byte(flags>>8), byte(flags),
+		0, 1, // QDCOUNT
+		0, 0, // ANCOUNT
+		0, 0, // NSCOUNT
+		0, ar, // ARCOUNT
+	)
 	dst = append(dst, name...)
 	dst = binary.BigEndian.AppendUint16(dst, qtype)
 	dst = binary.BigEndian.AppendUint16(dst, qclass)
@@ -127,7 +137,8 @@ func AppendError(dst, query []byte, q *Query, rcode uint16, opt OPT) []byte {
 	}
 	SetCounts(msg, qd, 0, 0, ar)
 	if q.EDNS {
-		opt.Rcode, opt.DO = rcode, q.DO
+		opt.Rcode = rcode
+		opt.DO = q.DO
 		dst = AppendOPT(dst, &opt)
 	}
 	return dst

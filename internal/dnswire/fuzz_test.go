@@ -104,7 +104,8 @@ func checkQuery(t *testing.T, msg []byte, q *Query) {
 	}
 	// Give miekg/dns the message without the records and options that ParseQuery ignores.
 	known := exact(msg[:q.QuestionEnd()])
-	opts, keepalive := uint16(0), false
+	opts := uint16(0)
+	keepalive := false
 	for _, rr := range rrs {
 		if rr.typ == TypeOPT {
 			var options []byte
@@ -137,7 +138,8 @@ func checkQuery(t *testing.T, msg []byte, q *Query) {
 			}
 			continue
 		}
-		if !q.EDNS || o.Do() != q.DO || o.Version() != q.Version || max(512, o.UDPSize()) != q.UDPSize || keepalive != q.Keepalive {
+		if !q.EDNS || o.Do() != q.DO || o.Version() != q.Version ||
+			max(512, o.UDPSize()) != q.UDPSize || keepalive != q.Keepalive {
 			t.Fatalf("OPT: %+v, miekg/dns: %v", q, o)
 		}
 	}
@@ -164,8 +166,12 @@ func checkRepackedQuery(t *testing.T, data []byte) {
 			return // two of them, or misplaced
 		}
 		for _, opt := range o.Option {
-			if c, ok := opt.(*dns.EDNS0_COOKIE); ok && len(c.Cookie) != 16 && (len(c.Cookie) < 32 || len(c.Cookie) > 80) {
-				return
+			c, ok := opt.(*dns.EDNS0_COOKIE)
+			if !ok {
+				continue
+			}
+			if digits := len(c.Cookie); digits != 16 && (digits < 32 || digits > 80) {
+				return // an invalid length, in hexadecimal digits
 			}
 		}
 	}

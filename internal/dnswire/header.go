@@ -10,7 +10,23 @@ const (
 	MinUDPSize = 512   // section 2.3.4; the floor for EDNS sizes too (RFC 6891 section 6.2.3)
 	MaxUDPSize = 65507 // 65,535 minus the IPv4 and UDP headers
 	MaxMsgLen  = 65535
+
+	typeClassLen = 4 // section 4.1.2; they follow the qname
 )
+
+// Offsets in a record from the end of its owner name (RFC 1035 section 4.1.3). An OPT record has its
+// own fields in place of the class and the TTL (RFC 6891 section 6.1).
+const (
+	rrType        = 0
+	rrUDPSize     = 2
+	rrEDNSVersion = 5
+	rrEDNSFlags   = 6
+	rrDataLen     = 8
+	rrHeaderLen   = 10
+)
+
+// flagDO is the DNSSEC OK bit of the EDNS flags (RFC 3225 section 3).
+const flagDO uint16 = 1 << 15
 
 // UDPSize is the EDNS payload size that we advertise. It avoids fragmentation at the
 // minimum IPv6 MTU (RFC 9715).

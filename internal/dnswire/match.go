@@ -12,7 +12,11 @@ func IsResponseTo(msg, query []byte) bool {
 	if questions == 0 || len(msg) == HeaderLen {
 		return Rcode(msg) != RcodeNoError && Rcode(msg) != RcodeNXDomain
 	}
-	n, err := PlainNameLen(query, HeaderLen)
-	end := HeaderLen + n + 4
-	return err == nil && questions == 1 && len(msg) >= end && EqualFold(msg[HeaderLen:end], query[HeaderLen:end])
+
+	nameLen, err := PlainNameLen(query, HeaderLen)
+	if err != nil || questions != 1 {
+		return false
+	}
+	end := HeaderLen + nameLen + typeClassLen
+	return len(msg) >= end && EqualFold(msg[HeaderLen:end], query[HeaderLen:end])
 }

@@ -27,29 +27,36 @@ func toLower(c byte) byte {
 	return c
 }
 
-// lowerWord lowercases eight bytes at once, because it runs for every query. The top
-// bit of each byte is set in from if its low seven bits are at least 'A', and in past
-// if they exceed 'Z'. Neither sum carries into the next byte.
+// lowerWord lowercases eight bytes at once, because it runs for every query. Each comparison is an
+// addition to the low seven bits of every byte, which leaves its result in that byte's top bit and
+// cannot carry into the next.
 func lowerWord(w uint64) uint64 {
 	const ones = 0x01_01_01_01_01_01_01_01
 	low := w & (0x7f * ones)
-	from, past := low+(0x80-'A')*ones, low+(0x7f-'Z')*ones
-	letters := (from ^ past) &^ w & (0x80 * ones)
-	return w | letters>>2 // 0x80>>2 is 'a' - 'A'
+	atLeastA := low + (0x80-'A')*ones
+	aboveZ := low + (0x7f-'Z')*ones
+	letters := (atLeastA ^ aboveZ) &^ w & (0x80 * ones) // &^ w excludes bytes that are not ASCII
+	return w | letters>>2                               // 0x80>>2 is 'a' - 'A'
 }
 
 // ParseName converts a domain name, with or without the trailing dot, to lowercased
 // wire format. It returns an error for escapes, empty labels, and names or labels that
 // are too long.
 func ParseName(text string) ([]byte, error) {
-	name, bad := []byte(nil), strings.Contains(text, `\`)
-	if text = strings.TrimSuffix(text, "."); text != "" {
+	text = strings.TrimSuffix(text, ".")
+	bad := strings.Contains(text, `\`)
+
+	var name []byte
+	if text != "" {
 		for label := range strings.SplitSeq(text, ".") {
 			bad = bad || label == "" || len(label) > maxLabel
-			name = append(append(name, byte(len(label))), label...)
+			name = append(name, byte(len(label)))
+			name = append(name, label...)
 		}
 	}
-	if name = append(name, 0); bad || len(name) > MaxNameLen {
+	name = append(name, 0)
+
+	if bad || len(name) > MaxNameLen {
 		return nil, fmt.Errorf("%q is not a domain name", text)
 	}
 	return AppendLower(nil, name), nil
@@ -89,7 +96,8 @@ func EqualFold(a, b []byte) bool {
 		if n > len(a) || a[0] != b[0] || !equalLetters(a[1:n], b[1:n]) {
 			return false
 		}
-		a, b = a[n:], b[n:]
+		a = a[n:]
+		b = b[n:]
 	}
 	return bytes.Equal(a, b)
 }
@@ -129,8 +137,14 @@ const Pointer = 0xc0
 // A pointer must lead to a prior occurrence of a name (RFC 1035 section 4.1.4), which
 // lies entirely before the labels that contain the pointer. That rules out loops.
 func nameEnd(msg []byte, off int) (int, error) {
-	end, total, pointers := 0, 0, 0
-	start, limit := off, len(msg) // bounds of the current run of labels
+	var (
+		end      int // the result, known at the first pointer or the root label
+		total    int // the length without compression
+		pointers int
+	)
+	// The current run of labels must lie in msg[start:limit].
+	start := off
+	limit := len(msg)
 	for off < limit {
 		c := int(msg[off])
 		switch {
@@ -152,11 +166,14 @@ func nameEnd(msg []byte, off int) (int, error) {
 			if end == 0 {
 				end = off + 2
 			}
-			to := (c&0x3f)<<8 | int(msg[off+1])
-			if pointers++; to < HeaderLen || pointers > maxPointers {
+			to := (c&^Pointer)<<8 | int(msg[off+1])
+			pointers++
+			if to < HeaderLen || pointers > maxPointers {
 				return 0, errName
 			}
-			off, start, limit = to, to, start // a forward pointer ends the loop
+			limit = start // a forward pointer ends the loop
+			start = to
+			off = to
 		default:
 			return 0, errName
 		}

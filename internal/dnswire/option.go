@@ -13,6 +13,14 @@ const (
 // ClientCookieLen is the length in bytes of a COOKIE option without a server cookie.
 const ClientCookieLen = 8
 
+const (
+	optionHeaderLen = 4 // code and length
+
+	// A server cookie has 8 to 32 bytes (RFC 7873 section 4).
+	minFullCookieLen = ClientCookieLen + 8
+	maxFullCookieLen = ClientCookieLen + 32
+)
+
 // AppendOption appends an EDNS option (RFC 6891 section 6.1.2) whose value is below 64 KiB.
 func AppendOption(dst []byte, code uint16, value []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, code)
@@ -28,24 +36,36 @@ func optionValue(msg []byte, off int) []byte {
 	return msg[off : off+int(binary.BigEndian.Uint16(msg[off-2:]))]
 }
 
+// validCookie checks the length of a COOKIE option.
+func validCookie(value []byte) bool {
+	n := len(value)
+	return n == ClientCookieLen || (n >= minFullCookieLen && n <= maxFullCookieLen)
+}
+
 // validSubnet checks a client subnet option (RFC 7871 section 6) as leniently as CoreDNS does, but
 // bounds its length. dig +subnet=0 sends family 0.
 func validSubnet(value []byte) bool {
-	addressBits := [...]int{0, 32, 128} // by family
-	if len(value) < 4 || int(binary.BigEndian.Uint16(value)) >= len(addressBits) {
+	const addressOffset = 4
+	if len(value) < addressOffset {
 		return false
 	}
-	return max(int(value[2]), int(value[3]), 8*len(value[4:])) <= addressBits[value[1]]
+	family := int(binary.BigEndian.Uint16(value))
+	sourcePrefix := int(value[2])
+	scopePrefix := int(value[3])
+	addressBits := 8 * len(value[addressOffset:])
+
+	maxBits := [...]int{0, 32, 128} // by family: none, IPv4, IPv6
+	return family < len(maxBits) && max(sourcePrefix, scopePrefix, addressBits) <= maxBits[family]
 }
 
 // cutOption splits the first EDNS option off an OPT record's RDATA (RFC 6891 section 6.1.2).
 func cutOption(data []byte) (code uint16, value, rest []byte, ok bool) {
-	if len(data) < 4 {
+	if len(data) < optionHeaderLen {
 		return 0, nil, nil, false
 	}
-	end := 4 + int(binary.BigEndian.Uint16(data[2:]))
+	end := optionHeaderLen + int(binary.BigEndian.Uint16(data[2:]))
 	if len(data) < end {
 		return 0, nil, nil, false
 	}
-	return binary.BigEndian.Uint16(data), data[4:end], data[end:], true
+	return binary.BigEndian.Uint16(data), data[optionHeaderLen:end], data[end:], true
 }

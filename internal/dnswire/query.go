@@ -54,7 +54,7 @@ func (q *Query) QuestionEnd() int {
 	if q.NameLen == 0 {
 		return HeaderLen
 	}
-	return HeaderLen + q.NameLen + 4
+	return HeaderLen + q.NameLen + typeClassLen
 }
 
 // Name returns the qname as it was sent, in wire format.
@@ -79,50 +79,63 @@ func ParseQuery(msg []byte, q *Query) Verdict {
 	if len(msg) < HeaderLen {
 		return Drop
 	}
-	q.ID, q.Flags = ID(msg), Flags(msg)
+	q.ID = ID(msg)
+	q.Flags = Flags(msg)
 	if q.Flags&FlagQR != 0 {
 		return Drop
 	}
 	if q.Flags&opcodeMask != 0 {
 		return NotImp
 	}
+
 	qd, an, ns, ar := Counts(msg)
 	if qd != 1 { // RFC 9619 section 4
 		return FormErr
 	}
 	n, err := PlainNameLen(msg, HeaderLen)
-	if err != nil || HeaderLen+n+4 > len(msg) {
+	if err != nil || HeaderLen+n+typeClassLen > len(msg) {
 		return FormErr
 	}
 	off := HeaderLen + n
 	q.NameLen = n
 	q.Type = binary.BigEndian.Uint16(msg[off:])
 	q.Class = binary.BigEndian.Uint16(msg[off+2:])
-	off += 4
 	if an != 0 || ns != 0 || q.Type == TypeOPT {
 		return FormErr
 	}
+
+	if ar == 0 {
+		return Accept
+	}
+	return q.parseAdditional(msg, off+typeClassLen, ar)
+}
+
+// parseAdditional parses the count records of the additional section, which begins at off.
+func (q *Query) parseAdditional(msg []byte, off int, count uint16) Verdict {
 	signed := false
-	for ; ar > 0; ar-- {
-		end, err := nameEnd(msg, off)
-		if err != nil || end+10 > len(msg) {
+	for range count {
+		ownerEnd, err := nameEnd(msg, off)
+		data := ownerEnd + rrHeaderLen
+		if err != nil || data > len(msg) {
 			return FormErr
 		}
-		typ := binary.BigEndian.Uint16(msg[end:])
-		data := end + 10
-		next := data + int(binary.BigEndian.Uint16(msg[end+8:]))
+		header := (*[rrHeaderLen]byte)(msg[ownerEnd:])
+		next := data + int(binary.BigEndian.Uint16(header[rrDataLen:]))
 		if next > len(msg) {
 			return FormErr
 		}
-		signed = signed || typ == TypeTSIG
-		if typ == TypeOPT {
-			if q.EDNS || msg[off] != 0 { // RFC 6891 section 6.1.1: one, at the root
+
+		switch binary.BigEndian.Uint16(header[rrType:]) {
+		case TypeTSIG:
+			signed = true
+		case TypeOPT:
+			if q.EDNS || msg[off] != 0 { // only one is allowed, owned by the root (RFC 6891 section 6.1.1)
 				return FormErr
 			}
 			q.EDNS = true
-			q.UDPSize = max(MinUDPSize, binary.BigEndian.Uint16(msg[end+2:]))
-			q.Version = msg[end+5]
-			q.DO = msg[end+6]&0x80 != 0
+			q.UDPSize = max(MinUDPSize, binary.BigEndian.Uint16(header[rrUDPSize:]))
+			q.Version = header[rrEDNSVersion]
+			q.DO = binary.BigEndian.Uint16(header[rrEDNSFlags:])&flagDO != 0
 			// The options of a later version may look different.
 			if q.Version == 0 && !q.parseOptions(msg[data:next], next) {
 				return FormErr
@@ -130,6 +143,7 @@ func ParseQuery(msg []byte, q *Query) Verdict {
 		}
 		off = next
 	}
+
 	if q.Version != 0 {
 		return BadVers
 	}
@@ -149,7 +163,7 @@ func (q *Query) parseOptions(data []byte, end int) bool {
 		}
 		switch code {
 		case OptionCookie:
-			if n := len(value); n != ClientCookieLen && (n < 16 || n > 40) { // RFC 7873 section 4
+			if !validCookie(value) {
 				return false
 			}
 			q.CookieAt = end - len(rest) - len(value)

@@ -108,9 +108,11 @@ func plainWalk(msg []byte, off, n int) ([]plainRR, error) {
 		}
 		f := msg[end:]
 		rr := plainRR{
-			name: strings.ToLower(name), off: off,
-			typ: binary.BigEndian.Uint16(f), class: binary.BigEndian.Uint16(f[2:]),
-			ttl: binary.BigEndian.Uint32(f[4:]),
+			name:  strings.ToLower(name),
+			off:   off,
+			typ:   binary.BigEndian.Uint16(f),
+			class: binary.BigEndian.Uint16(f[2:]),
+			ttl:   binary.BigEndian.Uint32(f[4:]),
 		}
 		rr.end = end + 10 + int(binary.BigEndian.Uint16(f[8:]))
 		if rr.end > len(msg) {
