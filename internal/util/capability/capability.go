@@ -43,7 +43,8 @@ func (s Set) String() string {
 		{SysResource, "SYS_RESOURCE"},
 	} {
 		if s&known.Set != 0 {
-			names, s = append(names, known.name), s&^known.Set
+			names = append(names, known.name)
+			s &^= known.Set
 		}
 	}
 	switch {
@@ -101,9 +102,13 @@ func Try(s Set, f func() error) error {
 }
 
 func get() (permitted, effective Set) {
-	var data [2]unix.CapUserData
-	_ = unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &data[0]) // cannot fail for the caller
-	return Set(data[1].Permitted)<<32 | Set(data[0].Permitted), Set(data[1].Effective)<<32 | Set(data[0].Effective)
+	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+	var data [2]unix.CapUserData       // the low and the high 32 bits
+	_ = unix.Capget(&header, &data[0]) // cannot fail for the calling thread
+
+	permitted = Set(data[1].Permitted)<<32 | Set(data[0].Permitted)
+	effective = Set(data[1].Effective)<<32 | Set(data[0].Effective)
+	return permitted, effective
 }
 
 // set calls capset(2). It clears the inheritable capabilities, and with them the ambient ones.
@@ -118,7 +123,9 @@ func set(call func(trap, a1, a2, a3 uintptr) (r1, r2 uintptr, err syscall.Errno)
 	pinner.Pin(header)
 	pinner.Pin(data)
 	defer pinner.Unpin()
-	if _, _, errno := call(unix.SYS_CAPSET, uintptr(unsafe.Pointer(header)), uintptr(unsafe.Pointer(data)), 0); errno != 0 {
+
+	_, _, errno := call(unix.SYS_CAPSET, uintptr(unsafe.Pointer(header)), uintptr(unsafe.Pointer(data)), 0)
+	if errno != 0 {
 		return errno
 	}
 	return nil

@@ -13,13 +13,17 @@ import "golang.org/x/sys/unix"
 func First(fd int) (release func()) {
 	const (
 		ceiling  = 1 << 14 // above what the daemon opens; the descriptor table grows to 128 KiB
-		reserved = 8
+		reserved = 8       // descriptors for all calls of First together
 	)
 	var limit unix.Rlimit
-	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) == nil {
-		if high, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, int(min(limit.Cur, ceiling))-reserved); err == nil {
-			return func() { _ = unix.Close(high) }
-		}
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		return func() {}
 	}
-	return func() {}
+
+	lowest := int(min(limit.Cur, ceiling)) - reserved
+	duplicate, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, lowest)
+	if err != nil {
+		return func() {}
+	}
+	return func() { _ = unix.Close(duplicate) }
 }

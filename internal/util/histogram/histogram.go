@@ -5,7 +5,10 @@ import (
 	"time"
 )
 
-const us, ms = time.Microsecond, time.Millisecond
+const (
+	us = time.Microsecond
+	ms = time.Millisecond
+)
 
 // bounds range from a cache hit to the 5 s timeout of glibc and musl. They include the 100 ms
 // target for a conntrack purge.
@@ -70,7 +73,8 @@ func (h Histogram) Quantile(q float64) time.Duration {
 		return 0
 	}
 	for i, bound := range bounds {
-		if rank -= float64(h.Counts[i]); rank <= 0 {
+		rank -= float64(h.Counts[i])
+		if rank <= 0 {
 			return bound
 		}
 	}
@@ -79,7 +83,8 @@ func (h Histogram) Quantile(q float64) time.Duration {
 
 // Cumulative returns cumulative counts by upper bound in seconds, as Prometheus expects them.
 func (h Histogram) Cumulative() map[float64]uint64 {
-	buckets, total := make(map[float64]uint64, len(bounds)), uint64(0)
+	buckets := make(map[float64]uint64, len(bounds))
+	var total uint64
 	for i, bound := range bounds {
 		total += h.Counts[i]
 		buckets[bound.Seconds()] = total

@@ -62,7 +62,8 @@ func (b *Batch) Recv(fd uintptr) (int, unix.Errno) {
 	for i := range b.used {
 		b.iovs[i].SetLen(len(b.buffers[i]))
 		h := &b.Headers[i]
-		h.Flags, h.Namelen = 0, unix.SizeofSockaddrInet6
+		h.Flags = 0
+		h.Namelen = unix.SizeofSockaddrInet6
 		h.SetControllen(b.controlSize)
 	}
 	n, errno := call(unix.SYS_RECVMMSG, fd, b.Headers)

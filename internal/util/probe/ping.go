@@ -23,11 +23,14 @@ const (
 func Ping(ctx context.Context, d *net.Dialer, network string, server netip.AddrPort) error {
 	var err error
 	for range pingAttempts {
-		if err = pingOnce(ctx, d, network, server); err == nil {
+		err = pingOnce(ctx, d, network, server)
+		if err == nil {
 			return nil
 		}
 	}
-	if err = cause(err); os.IsTimeout(err) {
+
+	err = cause(err)
+	if os.IsTimeout(err) {
 		err = os.ErrDeadlineExceeded
 	}
 	return fmt.Errorf("%s %v: %w", network, server, err)
@@ -41,7 +44,8 @@ func pingOnce(ctx context.Context, d *net.Dialer, network string, server netip.A
 		return err
 	}
 	defer func() { _ = c.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
+	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })
+	defer stop()
 
 	message := make([]byte, dnswire.HeaderLen)
 	if network == "tcp" {

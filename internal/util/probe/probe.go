@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"slices"
 	"syscall"
 	"time"
 
@@ -24,7 +23,11 @@ var ErrNotSent = errors.New("not sent")
 // the sender gets it from a full conntrack table, and from kube-proxy's rule for a Service without endpoints.
 func IsLocal(err error) bool {
 	errno, _ := errors.AsType[syscall.Errno](err)
-	return slices.Contains([]syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EAGAIN}, errno)
+	switch errno {
+	case syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS, syscall.EAGAIN:
+		return true
+	}
+	return false
 }
 
 // Query is a probe in wire format.
@@ -86,13 +89,16 @@ func (p Prober) exchange(ctx context.Context, network string, server netip.AddrP
 		return 0, sendError(network, err)
 	}
 	defer func() { _ = c.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
+	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })
+	defer stop()
 
 	conn := dns.Conn{Conn: c}
 	if _, err := conn.Write(query); err != nil {
 		return 0, sendError(network, err)
 	}
-	for expired := false; ; {
+
+	expired := false
+	for {
 		msg, err := conn.ReadMsgHeader(nil)
 		if rcode, ok := query.Match(msg); ok {
 			return rcode, nil
@@ -114,7 +120,8 @@ func sendError(network string, err error) error {
 	if network == "tcp" && (os.IsTimeout(err) || errors.Is(err, context.Canceled)) {
 		return err // the SYN was sent
 	}
-	for _, remote := range []error{syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EHOSTUNREACH, syscall.ENETUNREACH} {
+	remoteErrors := []error{syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EHOSTUNREACH, syscall.ENETUNREACH}
+	for _, remote := range remoteErrors {
 		if errors.Is(err, remote) {
 			return err
 		}
