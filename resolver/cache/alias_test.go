@@ -22,14 +22,19 @@ func checkAlias(t *testing.T, m *dns.Msg, given string, limit int) (missing int)
 		return 0
 	}
 	want := unpack(t, e.AppendReply(nil, query, q, ReplyOptions{}))
-	cname := &dns.CNAME{Hdr: dns.RR_Header{Name: given, Rrtype: dns.TypeCNAME, Class: q.Class, Ttl: 5}, Target: want.Question[0].Name}
+	cname := &dns.CNAME{
+		Hdr:    dns.RR_Header{Name: given, Rrtype: dns.TypeCNAME, Class: q.Class, Ttl: 5},
+		Target: want.Question[0].Name,
+	}
 	want.Answer = append([]dns.RR{cname}, want.Answer...)
 
 	_, query, q = packResponse(t, new(dns.Msg).SetQuestion(given, q.Type), nil)
 	wire := e.AppendReply([]byte{0}, query, q, ReplyOptions{Limit: limit, Alias: true, AliasTTL: 5 * time.Second})[1:]
 	got := unpack(t, wire)
-	sent, all := slices.Concat(got.Answer, got.Ns, got.Extra), slices.Concat(want.Answer, want.Ns, want.Extra)
-	if len(wire) > limit || got.Authoritative || got.Rcode != want.Rcode || len(got.Answer) != len(want.Answer) && !got.Truncated ||
+	sent := slices.Concat(got.Answer, got.Ns, got.Extra)
+	all := slices.Concat(want.Answer, want.Ns, want.Extra)
+	lacksTC := len(got.Answer) != len(want.Answer) && !got.Truncated
+	if len(wire) > limit || got.Authoritative || got.Rcode != want.Rcode || lacksTC ||
 		fmt.Sprint(sent) != fmt.Sprint(all[:len(sent)]) {
 		t.Fatalf("limit %d: got %d bytes:\n%v\nwant:\n%v", limit, len(wire), got, want)
 	}

@@ -36,19 +36,24 @@ func (c *Cache) PutBelow(key []byte, ancestor Entry, rcode uint16, limits TTLPol
 // compression pointer moves by the same distance.
 func (e Entry) below(key []byte, rcode uint16, limits TTLPolicy) (_ Entry, size int) {
 	ancestor := e.name()
-	from, shift := e.firstRecord(), len(key)-keySuffixLen-len(ancestor)
+	from := e.firstRecord()
+	shift := len(keyName(key)) - len(ancestor)
 	if e.Len()+shift > dnswire.MaxMsgLen {
 		return Entry{}, 0
 	}
+
 	msg := append(make([]byte, from, e.Len()), e.body()...)
 	var offsets []byte
-	for i, start := 0, from; i < e.records(); i++ {
-		var ok bool
-		if start, ok = e.relocateRecord(msg, i, start, 0, shift); !ok {
+	start := from
+	for i := range e.records() {
+		end, ok := e.relocateRecord(msg, i, start, 0, shift)
+		if !ok {
 			return Entry{}, 0
 		}
 		offsets = binary.BigEndian.AppendUint16(offsets, uint16(e.ttlOff(i)+shift))
+		start = end
 	}
+
 	h := header{
 		stored:      e.Stored(),
 		ttl:         min(e.ttl(), limits.Negative),
@@ -60,5 +65,6 @@ func (e Entry) below(key []byte, rcode uint16, limits TTLPolicy) (_ Entry, size 
 	for section := range h.counts {
 		h.counts[section] = e.count(section)
 	}
-	return newEntry(&h, key, offsets, msg[from:], slices.Concat([]byte{byte(len(ancestor))}, []byte(ancestor)))
+	targets := slices.Concat([]byte{byte(len(ancestor))}, []byte(ancestor))
+	return newEntry(&h, key, offsets, msg[from:], targets)
 }

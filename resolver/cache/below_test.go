@@ -18,7 +18,8 @@ const (
 // putCut stores NXDOMAIN for cutName at time 0. Its names are compressed against the question and each other.
 func putCut(t *testing.T, c *Cache) (Entry, *dns.Msg) {
 	t.Helper()
-	m := new(dns.Msg).SetRcode(new(dns.Msg).SetQuestion(dnswire.NameString([]byte(cutName)), dns.TypeA), dns.RcodeNameError)
+	query := new(dns.Msg).SetQuestion(dnswire.NameString([]byte(cutName)), dns.TypeA)
+	m := new(dns.Msg).SetRcode(query, dns.RcodeNameError)
 	m.Authoritative = true
 	for _, text := range []string{
 		"cluster.local. 30 IN SOA ns.dns.cluster.local. hostmaster.com.cluster.local. 1 7200 1800 86400 30",

@@ -20,7 +20,8 @@ func benchmarkCache(b *testing.B, names int) (c *Cache, keys, queries [][]byte) 
 	for i := range names {
 		name := numbered(i)
 		keys = append(keys, keyA(name))
-		queries = append(queries, dnswire.AppendQuery(nil, 1, dnswire.FlagRD, name, dnswire.TypeA, dnswire.ClassIN, nil))
+		query := dnswire.AppendQuery(nil, 1, dnswire.FlagRD, name, dnswire.TypeA, dnswire.ClassIN, nil)
+		queries = append(queries, query)
 	}
 	b.ReportAllocs()
 	b.ResetTimer()

@@ -57,8 +57,12 @@ func (c *Cache) putLocked(key []byte, it *item, now time.Duration) bool {
 		// A refresh counts as a use. Otherwise names with short TTLs would rarely be protected.
 		it.uses = min(old.uses+1, protectAfter)
 	}
-	e := it.entry()
-	return now < c.staleUntil(it, now) && c.segments.add(it) && now < e.expires()
+
+	if now >= c.staleUntil(it, now) {
+		return false
+	}
+	stored := c.segments.add(it)
+	return stored && now < it.entry().expires()
 }
 
 // Lookup returns what to answer a query with, and counts a use of the entry. In order of priority:
@@ -74,8 +78,9 @@ func (c *Cache) Lookup(key []byte, now time.Duration) (Entry, Kind) {
 	if it == nil {
 		return Entry{}, kind
 	}
-	e := it.entry()
-	it.hit, it.uses = true, min(it.uses+1, protectAfter)
+	e := it.entry() // before hit is set, so that it shows only earlier lookups
+	it.hit = true
+	it.uses = min(it.uses+1, protectAfter)
 	c.segments.touch(it)
 	return e, kind
 }
@@ -128,7 +133,12 @@ func (c *Cache) Invalidate(match func(name string) bool) (removed int) {
 // starts their stale window. It does not change failures.
 func (c *Cache) Expire(match func(name string) bool, now time.Duration) {
 	c.scan(match, func(it *item) {
-		if e := it.entry(); e.Kind() != Failed && now < e.expires() && c.segments.remove(it) {
+		e := it.entry()
+		if e.Kind() == Failed || now >= e.expires() {
+			return
+		}
+		wasStored := c.segments.remove(it)
+		if wasStored {
 			expired := *it
 			expired.blob = e.expiredAt(now).blob
 			c.segments.add(&expired)

@@ -25,10 +25,13 @@ const (
 // classify returns the class of a response with one question, and its CNAME chain: the qname,
 // followed by each target.
 func classify(m *dns.Msg) (class, []string) {
-	if m.Truncated || m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
+	usableRcode := m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError
+	if m.Truncated || !usableRcode {
 		return classUnusable, nil
 	}
-	q, chain := m.Question[0], cnameChain(m)
+
+	q := m.Question[0]
+	chain := cnameChain(m)
 	end := chain[len(chain)-1]
 	owned := func(owner string) bool { return strings.EqualFold(owner, end) }
 	covers := func(owner string) bool { return dns.IsSubDomain(owner, end) }
@@ -81,7 +84,9 @@ func cnameChain(m *dns.Msg) []string {
 func find(section []dns.RR, rrtype, rrclass uint16, owner func(string) bool) dns.RR {
 	i := slices.IndexFunc(section, func(rr dns.RR) bool {
 		h := rr.Header()
-		return (rrtype == h.Rrtype || rrtype == dns.TypeANY) && (rrclass == h.Class || rrclass == dns.ClassANY) && owner(h.Name)
+		typeMatches := rrtype == h.Rrtype || rrtype == dns.TypeANY
+		classMatches := rrclass == h.Class || rrclass == dns.ClassANY
+		return typeMatches && classMatches && owner(h.Name)
 	})
 	if i < 0 {
 		return nil

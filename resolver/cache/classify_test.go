@@ -23,7 +23,10 @@ type response struct {
 func (r response) msg(t *testing.T) *dns.Msg {
 	t.Helper()
 	m := new(dns.Msg).SetQuestion(cmp.Or(r.qname, "www.example."), cmp.Or(r.qtype, dns.TypeA))
-	m.Response, m.Rcode, m.Authoritative, m.Truncated = true, r.rcode, r.aa, r.tc
+	m.Response = true
+	m.Rcode = r.rcode
+	m.Authoritative = r.aa
+	m.Truncated = r.tc
 	for section, records := range map[*[]dns.RR][]string{&m.Answer: r.an, &m.Ns: r.ns, &m.Extra: r.ar} {
 		for _, text := range records {
 			rr, err := dns.NewRR(text)

@@ -33,9 +33,13 @@ type Entry struct {
 	hit  bool // an earlier Lookup has returned it too
 }
 
-// A blob consists of this header, the key, the message offset of each record's TTL (uint16), the
-// body, and the other names for Matches, each with a length byte. The body holds the records or, for
-// a failure, the EDE code, the rcode for LastError and the EDE text.
+// A blob consists of:
+//
+//	header   the fields at the offsets below
+//	key      see AppendKey
+//	offsets  for each record, the offset of its TTL in a message (uint16)
+//	body     the records in wire format; for a failure, see failureEDE
+//	targets  the names other than the qname that Matches tests, each after a length byte
 const (
 	blobStored  = 0  // int64: nanoseconds on the cache's clock
 	blobTTL     = 8  // uint32: milliseconds from then to expiry
@@ -45,9 +49,17 @@ const (
 	blobNameLen = 24 // uint8: length of the qname in bytes
 	blobKind    = 25 // uint8
 	blobAddrs   = 26 // 2 uint16: index and number of the address records that rotate
-	blobTargets = 30 // uint16: length of the other names in bytes
+	blobTargets = 30 // uint16: length of the targets in bytes
 	blobOutage  = 32 // uint32: the milliseconds to which outages can extend blobStale
 	blobHeader  = 36
+)
+
+// Lengths in bytes of the fixed parts of a record (RFC 1035 sections 4.1.3 and 4.1.4).
+const (
+	pointerLen   = 2
+	typeClassLen = 4
+	ttlLen       = 4
+	rdlengthLen  = 2
 )
 
 // The sections of a message.
@@ -90,7 +102,7 @@ func newEntry(h *header, key, offsets, body, targets []byte) (e Entry, size int)
 	for i, count := range h.counts {
 		binary.BigEndian.PutUint16(p[blobCounts+2*i:], count)
 	}
-	p[blobNameLen] = byte(len(key) - keySuffixLen)
+	p[blobNameLen] = byte(len(keyName(key)))
 	p[blobKind] = byte(h.kind)
 	binary.BigEndian.PutUint16(p[blobAddrs:], uint16(h.firstAddr))
 	binary.BigEndian.PutUint16(p[blobAddrs+2:], uint16(h.addrs))
@@ -105,7 +117,7 @@ func newEntry(h *header, key, offsets, body, targets []byte) (e Entry, size int)
 }
 
 // recordsStart returns the offset of the first record in a message with a qname of nameLen bytes.
-func recordsStart(nameLen int) int { return dnswire.HeaderLen + nameLen + 4 }
+func recordsStart(nameLen int) int { return dnswire.HeaderLen + nameLen + typeClassLen }
 
 // millis returns d, which is at most maxPeriod, in whole milliseconds.
 func millis(d time.Duration) uint32 { return uint32(d / time.Millisecond) }
@@ -182,8 +194,9 @@ func (e Entry) firstRecord() int { return recordsStart(int(e.blob[blobNameLen]))
 
 // recordEnd returns the offset in a message that follows the i-th record.
 func (e Entry) recordEnd(i int) int {
-	rdata := e.ttlOff(i) + 6 // after the TTL and RDLENGTH
-	return rdata + int(be16(e.body(), rdata-2-e.firstRecord()))
+	rdata := e.ttlOff(i) + ttlLen + rdlengthLen
+	rdlength := be16(e.body(), rdata-rdlengthLen-e.firstRecord())
+	return rdata + int(rdlength)
 }
 
 // ttlOff returns the offset of the i-th record's TTL in a message.
@@ -196,10 +209,12 @@ func (e Entry) bodyEnd() int { return len(e.blob) - int(be16(e.blob, blobTargets
 // Matches reports whether match is true for the qname, a target in its CNAME chain or the ancestor
 // that it was derived from. Names are passed in lowercased wire format. The Entry must not be zero.
 func (e Entry) Matches(match func(name string) bool) bool {
-	for rest := e.blob[e.bodyEnd():]; rest != ""; rest = rest[1+int(rest[0]):] {
-		if match(rest[1:][:rest[0]]) {
+	for targets := e.blob[e.bodyEnd():]; targets != ""; {
+		end := 1 + int(targets[0])
+		if match(targets[1:end]) {
 			return true
 		}
+		targets = targets[end:]
 	}
 	return match(e.name())
 }
@@ -247,7 +262,8 @@ func (e Entry) ClientTTL(now time.Duration) time.Duration {
 	if left <= 0 || e.flags()&flagFixedTTLs == 0 || e.records() == 0 {
 		return left
 	}
-	v, smallest := e.View(), uint32(math.MaxUint32)
+	v := e.View()
+	smallest := uint32(math.MaxUint32)
 	for _, offset := range v.TTLs {
 		smallest = min(smallest, be32(v.Records, int(offset)))
 	}
@@ -263,5 +279,8 @@ const minPrefetch = 10 * time.Second
 // last tenth of its TTL, and has been hit more than once.
 func (e Entry) PrefetchDue(now time.Duration) bool {
 	left := e.TTL(now)
-	return e.hit && e.Kind() == Positive && e.ttl() >= minPrefetch && left > 0 && left <= e.ttl()/10
+	if !e.hit || e.Kind() != Positive || e.ttl() < minPrefetch {
+		return false
+	}
+	return left > 0 && left <= e.ttl()/10
 }

@@ -16,6 +16,7 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
+
 	request := new(dns.Msg).SetQuestion("www.example.", dns.TypeA)
 	answer := new(dns.Msg).SetReply(request)
 	record, _ := dns.NewRR("www.example. 300 IN A 192.0.2.1")
@@ -28,6 +29,7 @@ func Example() {
 	query, _ := new(dns.Msg).SetQuestion("WWW.Example.", dns.TypeA).Pack()
 	var parsed dnswire.Query
 	dnswire.ParseQuery(query, &parsed)
+
 	now += time.Minute
 	entry, kind := c.Lookup(key, now)
 	reply := new(dns.Msg)

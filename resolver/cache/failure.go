@@ -11,9 +11,10 @@ type Failure struct {
 	EDE   uint16 // extended error code (RFC 8914)
 	Text  string // extended error text, truncated to 64 bytes
 	Scope Scope  // the queries that it applies to
-	// Unconfirmed marks a failure that chance may have caused, such as a timeout.
+	// Unconfirmed marks a failure that may be transient, such as a timeout after a lost packet.
 	Unconfirmed bool
-	// Stale, if not 0, marks the upstream's own error response, and is how long [Cache.LastError] returns it.
+	// Stale is set only if the failure is an error response from the upstream. It is how long
+	// [Cache.LastError] returns that response's rcode.
 	Stale time.Duration
 	// OutageStale is the length to which outages can extend Stale, as in [TTLPolicy].
 	OutageStale time.Duration
@@ -31,6 +32,13 @@ const rcodeWidth = 12
 
 func (e Entry) scope() Scope { return Scope(e.flags() >> rcodeWidth) }
 
+// Offsets in the body of a failure's blob.
+const (
+	failureEDE       = 0 // uint16
+	failureLastRcode = 2 // uint16: the rcode for LastError
+	failureText      = 4 // the rest
+)
+
 const (
 	// RFC 9520 section 3.2 allows 1 s to 5 min. Most libcs retry after 5 s, and that retry
 	// should reach the upstream.
@@ -47,6 +55,7 @@ const (
 func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	h := header{stored: now, kind: Failed}
 	if !f.Unconfirmed {
 		h.ttl = firstBackoff
@@ -57,30 +66,40 @@ func (c *Cache) PutFailure(key []byte, f Failure, now time.Duration) {
 		outageUntil: now + min(f.OutageStale, maxPeriod),
 	}
 	failed := f.Scope
+
 	if old := c.segments.failure(key); old != nil {
 		old.failed |= failed
 		failed = old.failed
 		e := old.entry()
 		if f.Stale == 0 {
-			last = c.lastError(old, now)
+			last = c.lastError(old, now) // no response this time, so the previous one remains the last
 		}
 		active := c.isActive(old, now)
 		recurs := e.scope()&f.Scope != 0
 		switch {
-		case active && (e.scope().Contains(f.Scope) || (!recurs && f.Unconfirmed)):
-			return
-		case active:
-			h.stored, h.ttl, f.Scope = e.Stored(), e.ttl(), f.Scope|e.scope()
+		case active && e.scope().Contains(f.Scope):
+			return // already cached
+		case active && f.Unconfirmed && !recurs:
+			return // too little evidence to widen the scope
+		case active: // widen the scope, but keep the expiry
+			h.stored = e.Stored()
+			h.ttl = e.ttl()
+			f.Scope |= e.scope()
 		case recurs && now < e.expires()+backoffReset:
 			h.ttl = min(max(2*e.ttl(), firstBackoff), maxBackoff)
 		}
 		c.segments.remove(old)
 	}
+
+	expires := h.stored + h.ttl
 	h.flags = f.Rcode | uint16(f.Scope)<<rcodeWidth
-	h.stale = max(0, last.until-h.stored-h.ttl)
-	h.outageStale = last.outageUntil - h.stored - h.ttl
-	body := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, f.EDE), last.rcode)
+	h.stale = max(0, last.until-expires)
+	h.outageStale = last.outageUntil - expires
+
+	body := binary.BigEndian.AppendUint16(nil, f.EDE)
+	body = binary.BigEndian.AppendUint16(body, last.rcode)
 	body = append(body, f.Text[:min(len(f.Text), maxText)]...)
+
 	e, size := newEntry(&h, key, nil, body, nil)
 	it := newItem(e, size, c.outages.elapsed(now))
 	it.failed = failed
@@ -106,7 +125,12 @@ func (c *Cache) Failure(key []byte, scope Scope, now time.Duration) (Failure, bo
 		return Failure{}, false
 	}
 	e := it.entry()
-	return Failure{Rcode: e.flags() & (1<<rcodeWidth - 1), Scope: e.scope(), EDE: be16(e.body(), 0), Text: e.body()[4:]}, true
+	return Failure{
+		Rcode: e.flags() & (1<<rcodeWidth - 1),
+		Scope: e.scope(),
+		EDE:   be16(e.body(), failureEDE),
+		Text:  e.body()[failureText:],
+	}, true
 }
 
 // LastError returns the rcode of the key's last response, if that was an error whose [Failure.Stale] has
@@ -126,7 +150,7 @@ func (c *Cache) LastError(key []byte, now time.Duration) (rcode uint16, ok bool)
 	return last.rcode, true
 }
 
-// lastError is what a failure holds for [Cache.LastError]. The zero value is nothing.
+// lastError is what a failure holds for [Cache.LastError]. The zero value means no error response.
 type lastError struct {
 	rcode       uint16
 	until       time.Duration // the end of its stale window so far
@@ -138,7 +162,11 @@ func (c *Cache) lastError(failure *item, now time.Duration) lastError {
 	if e.staleUntil() == e.expires() {
 		return lastError{}
 	}
-	return lastError{rcode: be16(e.body(), 2), until: c.staleUntil(failure, now), outageUntil: e.outageStaleUntil()}
+	return lastError{
+		rcode:       be16(e.body(), failureLastRcode),
+		until:       c.staleUntil(failure, now),
+		outageUntil: e.outageStaleUntil(),
+	}
 }
 
 func (c *Cache) activeFailure(key []byte, now time.Duration) *item {

@@ -15,18 +15,22 @@ func (e Entry) fit(limit int, do bool) (n, end int, tc bool) {
 	if do || e.Kind() == Negative {
 		needed = withAuthority
 	}
+
 	for n < withAuthority && e.recordEnd(n) <= limit {
 		n++
 	}
 	switch {
-	case n == withAuthority:
+	case n == withAuthority: // only the additional section is dropped
 	case n >= needed:
 		n = needed
 	case do:
-		n, tc = 0, true
+		n = 0
+		tc = true
 	default:
-		n, tc = min(n, answers), true
+		n = min(n, answers)
+		tc = true
 	}
+
 	if n == 0 {
 		return 0, e.firstRecord(), tc
 	}

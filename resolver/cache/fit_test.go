@@ -22,7 +22,8 @@ type fitted struct {
 // modelFit is a reference implementation of Entry.fit. ends holds the end offset of
 // each record.
 func modelFit(m *dns.Msg, ends []int, limit int, do, negative bool) fitted {
-	answers, authority := len(m.Answer), len(m.Answer)+len(m.Ns)
+	answers := len(m.Answer)
+	authority := len(m.Answer) + len(m.Ns)
 	fits := func(n int) bool { return n == 0 || ends[n-1] <= limit }
 	switch {
 	case fits(len(ends)):
@@ -50,7 +51,8 @@ func checkFit(t *testing.T, e Entry, query []byte, limit int) fitted {
 	}
 	whole := e.AppendReply(nil, query, &q, ReplyOptions{})
 	got := e.AppendReply(nil, query, &q, ReplyOptions{Limit: limit})
-	m, short := unpack(t, whole), unpack(t, got)
+	m := unpack(t, whole)
+	short := unpack(t, got)
 	opt := 0
 	if q.EDNS {
 		opt = (&dnswire.OPT{}).Len() // no options
@@ -61,7 +63,7 @@ func checkFit(t *testing.T, e Entry, query []byte, limit int) fitted {
 		_, off, _ = dns.UnpackRR(whole, off) // unpack has checked it
 	}
 	_, an, ns, ar := dnswire.Counts(got)
-	f := fitted{int(an), int(ns), int(ar) - min(1, opt), short.Truncated}
+	f := fitted{AN: int(an), NS: int(ns), AR: int(ar) - min(1, opt), TC: short.Truncated}
 	want := modelFit(m, ends, limit-opt, q.DO, e.Kind() == Negative)
 	if d := cmp.Diff(want, f); d != "" {
 		t.Fatalf("limit %d, DO %v (-want +got):\n%s", limit, q.DO, d)
@@ -87,7 +89,9 @@ func checkFit(t *testing.T, e Entry, query []byte, limit int) fitted {
 func fitEntry(t *testing.T, rcode int, records ...string) Entry {
 	t.Helper()
 	m := new(dns.Msg).SetQuestion("www.example.", dns.TypeA)
-	m.Response, m.Compress, m.Rcode = true, true, rcode
+	m.Response = true
+	m.Compress = true
+	m.Rcode = rcode
 	for _, line := range records {
 		section, text, _ := strings.Cut(line, " ")
 		rr, err := dns.NewRR(text)
@@ -106,10 +110,15 @@ func fitEntry(t *testing.T, rcode int, records ...string) Entry {
 
 // fitQueries are queries for www.example: without EDNS, with it, and with DO.
 func fitQueries() map[string][]byte {
+	name := []byte("\x03www\x07example\x00")
 	query := func(o *dnswire.OPT) []byte {
-		return dnswire.AppendQuery(nil, 1, dnswire.FlagRD, []byte("\x03www\x07example\x00"), dnswire.TypeA, dnswire.ClassIN, o)
+		return dnswire.AppendQuery(nil, 1, dnswire.FlagRD, name, dnswire.TypeA, dnswire.ClassIN, o)
 	}
-	return map[string][]byte{"plain": query(nil), "EDNS": query(&dnswire.OPT{Size: 1232}), "DO": query(&dnswire.OPT{Size: 1232, DO: true})}
+	return map[string][]byte{
+		"plain": query(nil),
+		"EDNS":  query(&dnswire.OPT{Size: 1232}),
+		"DO":    query(&dnswire.OPT{Size: 1232, DO: true}),
+	}
 }
 
 // repeated writes n records; %d in the text is the record's number.

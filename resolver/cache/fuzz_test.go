@@ -17,23 +17,29 @@ import (
 // untruncated reply, without OPT, for an entry that is age seconds old.
 func wantReply(answer, query *dns.Msg, kind Kind, limits TTLPolicy, age uint32) *dns.Msg {
 	m := answer.Copy()
-	m.Id, m.Question = query.Id, query.Question
-	m.RecursionDesired, m.CheckingDisabled = query.RecursionDesired, query.CheckingDisabled
-	m.RecursionAvailable, m.Zero = true, false
+	m.Id = query.Id
+	m.Question = query.Question
+	m.RecursionDesired = query.RecursionDesired
+	m.CheckingDisabled = query.CheckingDisabled
+	m.RecursionAvailable = true
+	m.Zero = false
 	opt := query.IsEdns0()
-	m.AuthenticatedData = answer.AuthenticatedData && (query.AuthenticatedData || opt != nil && opt.Do())
+	do := opt != nil && opt.Do()
+	m.AuthenticatedData = answer.AuthenticatedData && (query.AuthenticatedData || do)
+
 	for i, section := range []*[]dns.RR{&m.Answer, &m.Ns, &m.Extra} {
 		*section = slices.DeleteFunc(*section, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })
 		for rest := *section; len(rest) > 0; {
 			var set []dns.RR
 			set, rest = splitSet(rest)
 			limit := seconds(limits.Positive)
-			_, soa := set[0].(*dns.SOA)
-			if soa = soa && kind == Negative && i == 1; soa {
+			_, isSOA := set[0].(*dns.SOA)
+			negativeSOA := isSOA && kind == Negative && i == authority
+			if negativeSOA {
 				limit = seconds(limits.Negative)
 			}
 			for _, rr := range set {
-				if soa {
+				if negativeSOA {
 					limit = min(limit, rr.(*dns.SOA).Minttl)
 				}
 				ttl := rr.Header().Ttl
@@ -76,7 +82,8 @@ func splitSet(rrs []dns.RR) (set, rest []dns.RR) {
 }
 
 func sameSetRR(a, b dns.RR) bool {
-	x, y := a.Header(), b.Header()
+	x := a.Header()
+	y := b.Header()
 	if x.Rrtype != y.Rrtype || x.Class != y.Class || dns.CanonicalName(x.Name) != dns.CanonicalName(y.Name) {
 		return false
 	}
@@ -87,8 +94,7 @@ func sameSetRR(a, b dns.RR) bool {
 // lines renders a message for comparison. Only the qname and TXT data keep their case:
 // other names may be compressed into the question and then follow the client's.
 func lines(m *dns.Msg) []string {
-	h := *m
-	h.Question, h.Answer, h.Ns, h.Extra, h.Compress = nil, nil, nil, nil, false
+	h := dns.Msg{MsgHdr: m.MsgHdr}
 	out := []string{h.String(), m.Question[0].String()}
 	for _, section := range [][]dns.RR{m.Answer, m.Ns, m.Extra} {
 		out = append(out, "--")
@@ -208,8 +214,9 @@ func isPrefix(t *testing.T, whole, short *dns.Msg, do bool) {
 	t.Helper()
 	open := true // no record has been omitted yet
 	for i, pair := range [][2][]dns.RR{{whole.Answer, short.Answer}, {whole.Ns, short.Ns}, {whole.Extra, short.Extra}} {
-		all, some := pair[0], pair[1]
-		if len(some) > len(all) || !open && len(some) > 0 {
+		all := pair[0]
+		some := pair[1]
+		if len(some) > len(all) || (!open && len(some) > 0) {
 			t.Fatalf("section %d: %d records of %d after an omitted record", i, len(some), len(all))
 		}
 		for j := range some {

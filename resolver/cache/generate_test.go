@@ -40,9 +40,13 @@ func pick[T any](g *generator, of ...T) T { return of[g.n(len(of))] }
 
 // name returns a name of up to four labels, some of them odd.
 func (g *generator) name() string {
+	labels := []string{
+		"www", "a", "Example", "com", "cluster", "local",
+		`\000\255`, `x\.y`, "*", "_dns", "k8s-APP", strings.Repeat("z", 60),
+	}
 	var b strings.Builder
 	for range g.n(5) {
-		b.WriteString(pick(g, "www", "a", "Example", "com", "cluster", "local", `\000\255`, `x\.y`, "*", "_dns", "k8s-APP", strings.Repeat("z", 60)))
+		b.WriteString(pick(g, labels...))
 		b.WriteByte('.')
 	}
 	if b.Len() == 0 {
@@ -105,9 +109,16 @@ func (g *generator) record(name, qname string, typ uint16) dns.RR {
 	case dns.TypeSRV:
 		return &dns.SRV{Hdr: h, Port: uint16(g.n(256)), Target: g.owner(qname)}
 	case dns.TypeSOA:
-		return &dns.SOA{Hdr: h, Ns: g.owner(qname), Mbox: g.name(), Serial: 1, Minttl: pick[uint32](g, 0, 1, 60, 300, 86400)}
+		return &dns.SOA{
+			Hdr:    h,
+			Ns:     g.owner(qname),
+			Mbox:   g.name(),
+			Serial: 1,
+			Minttl: pick[uint32](g, 0, 1, 60, 300, 86400),
+		}
 	case dns.TypeRRSIG:
-		return &dns.RRSIG{Hdr: h, TypeCovered: pick[uint16](g, dns.TypeA, dns.TypeSOA), SignerName: g.owner(qname), Signature: "AAAA"}
+		covered := pick(g, dns.TypeA, dns.TypeSOA)
+		return &dns.RRSIG{Hdr: h, TypeCovered: covered, SignerName: g.owner(qname), Signature: "AAAA"}
 	case dns.TypeHTTPS:
 		return &dns.HTTPS{SVCB: dns.SVCB{Hdr: h, Priority: 1, Target: g.owner(qname)}}
 	case dns.TypeNAPTR:
@@ -129,8 +140,11 @@ func (g *generator) answer() *dns.Msg {
 	m.SetQuestion(g.name(), pick(g, generated...))
 	q := m.Question[0]
 	m.Response = true
-	m.Authoritative, m.AuthenticatedData = g.chance(50), g.chance(50)
-	m.RecursionAvailable, m.CheckingDisabled, m.Zero = g.chance(50), g.chance(50), g.chance(10)
+	m.Authoritative = g.chance(50)
+	m.AuthenticatedData = g.chance(50)
+	m.RecursionAvailable = g.chance(50)
+	m.CheckingDisabled = g.chance(50)
+	m.Zero = g.chance(10)
 	m.Compress = g.chance(70)
 	if g.chance(25) {
 		m.Rcode = dns.RcodeNameError
@@ -164,7 +178,9 @@ func (g *generator) answer() *dns.Msg {
 func (g *generator) query(m *dns.Msg) *dns.Msg {
 	q := new(dns.Msg)
 	q.SetQuestion(g.recase(m.Question[0].Name), m.Question[0].Qtype)
-	q.RecursionDesired, q.AuthenticatedData, q.CheckingDisabled = g.chance(80), g.chance(30), g.chance(30)
+	q.RecursionDesired = g.chance(80)
+	q.AuthenticatedData = g.chance(30)
+	q.CheckingDisabled = g.chance(30)
 	if g.chance(60) {
 		q.SetEdns0(uint16(pick(g, 0, 512, 1232, 4096)), g.chance(50))
 	}

@@ -31,7 +31,8 @@ func keyA(name []byte) []byte { return AppendKey(nil, name, dns.TypeA, dns.Class
 // responseA returns a response with n A records for a wire-format name.
 func responseA(name []byte, ttl uint32, n int) *dns.Msg {
 	m := new(dns.Msg).SetQuestion(dnswire.NameString(name), dns.TypeA)
-	m.Response, m.Compress = true, true
+	m.Response = true
+	m.Compress = true
 	h := dns.RR_Header{Name: m.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: ttl}
 	for i := range n {
 		m.Answer = append(m.Answer, &dns.A{Hdr: h, A: []byte{192, 0, 2, byte(i)}})
@@ -67,7 +68,8 @@ func packResponse(tb testing.TB, m *dns.Msg, opt *dnswire.OPT) (e Entry, query [
 	if err != nil {
 		tb.Fatal(err)
 	}
-	query, q = dnswire.AppendQuery(nil, 7, dnswire.FlagRD, name, m.Question[0].Qtype, m.Question[0].Qclass, opt), new(dnswire.Query)
+	query = dnswire.AppendQuery(nil, 7, dnswire.FlagRD, name, m.Question[0].Qtype, m.Question[0].Qclass, opt)
+	q = new(dnswire.Query)
 	if dnswire.ParseQuery(query, q) != dnswire.Accept {
 		return Entry{}, nil, nil
 	}
@@ -79,7 +81,8 @@ func audit(t *testing.T, c *Cache) {
 	t.Helper()
 	answers := map[string]bool{}
 	for id := range numSegments {
-		seg, bytes := &c.segments[id], int64(0)
+		seg := &c.segments[id]
+		var bytes int64
 		for _, it := range seg.lru.Values() {
 			key := it.entry().key()
 			bytes += int64(it.bytes)

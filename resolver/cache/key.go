@@ -15,7 +15,10 @@ const (
 
 // keySuffixLen is the length of the type, class and flags that follow the name in a
 // key.
-const keySuffixLen = 5
+const keySuffixLen = typeClassLen + 1
+
+// keyName returns the name in a key.
+func keyName(key []byte) []byte { return key[:len(key)-keySuffixLen] }
 
 // AppendKey appends the cache key of a query to dst: the lowercased wire-format name,
 // the type, the class, and one byte for DO and CD.

@@ -14,7 +14,7 @@ import (
 )
 
 // noSOATTL applies to a negative response without an SOA record, which has no TTL of its own. RFC 2308
-// section 5 advises against caching those, lest two caches refresh each other forever. But CoreDNS's
+// section 5 advises against caching those, as two caches could refresh each other forever. But CoreDNS's
 // template and hosts plugins send them for every AAAA query, and our clients are stub resolvers.
 const noSOATTL = 5 * time.Second
 
@@ -37,59 +37,40 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 	if class == classUnusable {
 		return Entry{}, 0
 	}
-	qname := key[:len(key)-keySuffixLen]
-	longest := TTLPolicy{Positive: maxPeriod, Negative: maxPeriod, Stale: maxPeriod, OutageStale: maxPeriod}
-	limits := p.TTL(qname).Min(longest)
-	names, targets := [][]byte{qname}, []byte(nil)
+	qname := keyName(key)
+	names := [][]byte{qname}
+	var targets []byte
 	for _, target := range chain[1:] {
 		name, err := wireName(target)
 		if err != nil {
 			return Entry{}, 0
 		}
-		names, limits = append(names, name), limits.Min(p.TTL(name))
-		targets = append(append(targets, byte(len(name))), name...)
-	}
-	// CoreDNS's "rewrite type AAAA A" puts addresses in a response that counts as negative.
-	aliases := len(chain) - 1
-	hasData := len(msg.Answer) > aliases
-	if hasData && p.LimitData != nil {
-		limits = p.LimitData(names[len(names)-1], limits)
+		names = append(names, name)
+		targets = append(targets, byte(len(name)))
+		targets = append(targets, name...)
 	}
 
-	sets := [numSections][]rrset{group(msg.Answer, chain), group(msg.Ns, chain), group(msg.Extra, chain)}
-	h := header{stored: now, kind: Negative}
-	if class == classPositive {
-		h.kind = Positive
+	sets := [numSections][]rrset{
+		answer:     group(msg.Answer, chain),
+		authority:  group(msg.Ns, chain),
+		additional: group(msg.Extra, chain),
 	}
-	ttl, limit := capTTLs(&sets, h.kind, limits), limits.Negative
-	switch class {
-	case classPositive:
-		limit = limits.Positive
-	case classNoSOA:
-		ttl = min(ttl, noSOATTL)
-	case classInvalid:
-		limit = 0
-	}
-	if replaced := false; min(ttl, limit) > 0 && p.Lifetime != nil {
-		if ttl, replaced = p.Lifetime(names, msg, ttl); replaced {
-			h.flags = flagFixedTTLs
-		}
-	}
-	// A response with TTL 0 is never fresh, but is kept as a stale answer. CoreDNS's serve_stale sends
-	// one for every name that is queried less often than it expires.
-	if h.ttl = min(ttl, limit); limit > 0 {
-		h.stale = limits.Stale
-		h.outageStale = limits.OutageStale
-	}
+	h := p.apply(msg, class, names, &sets)
+	h.stored = now
 
 	out := dns.Msg{
-		MsgHdr: msg.MsgHdr, Compress: true, Question: msg.Question,
-		Answer: withoutOPT(msg.Answer), Ns: withoutOPT(msg.Ns), Extra: withoutOPT(msg.Extra),
+		MsgHdr:   msg.MsgHdr,
+		Compress: true,
+		Question: msg.Question,
+		Answer:   withoutOPT(msg.Answer),
+		Ns:       withoutOPT(msg.Ns),
+		Extra:    withoutOPT(msg.Extra),
 	}
 	wire, err := out.Pack()
 	if err != nil || len(wire) > dnswire.MaxMsgLen || !hasQuestion(wire, key) {
 		return Entry{}, 0
 	}
+
 	h.flags |= dnswire.Flags(wire) & storedFlags
 	_, h.counts[answer], h.counts[authority], h.counts[additional] = dnswire.Counts(wire)
 	start := recordsStart(len(qname))
@@ -98,6 +79,61 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 		h.firstAddr, h.addrs = addressSet(out.Answer, sets[answer], lengths)
 	}
 	return newEntry(&h, key, offsets, wire[start:], targets)
+}
+
+// apply caps the TTLs in sets, which are msg's RRsets, and returns a header with the entry's kind and
+// lifetimes. names holds the qname and the CNAME targets.
+func (p Policy) apply(msg *dns.Msg, class class, names [][]byte, sets *[numSections][]rrset) header {
+	h := header{kind: Negative}
+	if class == classPositive {
+		h.kind = Positive
+	}
+
+	limits := p.limits(msg, names)
+	ttl := capTTLs(sets, h.kind, limits)
+	limit := limits.Negative
+	switch class {
+	case classPositive:
+		limit = limits.Positive
+	case classNoSOA:
+		ttl = min(ttl, noSOATTL)
+	case classInvalid:
+		limit = 0
+	}
+
+	if ttl > 0 && limit > 0 && p.Lifetime != nil {
+		var replaced bool
+		ttl, replaced = p.Lifetime(names, msg, ttl)
+		if replaced {
+			h.flags = flagFixedTTLs
+		}
+	}
+	h.ttl = min(ttl, limit)
+
+	// A response with TTL 0 is never fresh, but is kept as a stale answer. CoreDNS's serve_stale sends
+	// one for every name that is queried less often than it expires.
+	if limit > 0 {
+		h.stale = limits.Stale
+		h.outageStale = limits.OutageStale
+	}
+	return h
+}
+
+// limits returns the smallest limits that apply to msg. names holds the qname and the CNAME targets.
+func (p Policy) limits(msg *dns.Msg, names [][]byte) TTLPolicy {
+	limits := TTLPolicy{Positive: maxPeriod, Negative: maxPeriod, Stale: maxPeriod, OutageStale: maxPeriod}
+	for _, name := range names {
+		limits = limits.Min(p.TTL(name))
+	}
+
+	// The class does not show whether there is data: CoreDNS's "rewrite type AAAA A" puts addresses in
+	// a response that counts as negative.
+	aliases := len(names) - 1
+	hasData := len(msg.Answer) > aliases
+	if hasData && p.LimitData != nil {
+		limits = p.LimitData(names[len(names)-1], limits)
+	}
+	return limits
 }
 
 // wireName converts a name from miekg/dns's presentation format to lowercased wire format.
@@ -153,11 +189,13 @@ func capTTLs(sections *[numSections][]rrset, kind Kind, limits TTLPolicy) time.D
 	smallest := maxPeriod
 	for section, sets := range sections {
 		for _, set := range sets {
-			ttl, limit := maxPeriod, limits.Positive
+			ttl := maxPeriod
+			limit := limits.Positive
 			for _, rr := range set {
 				ttl = min(ttl, ttlDuration(rr.Header().Ttl))
 				if soa, ok := rr.(*dns.SOA); ok && kind == Negative && section == authority {
-					ttl, limit = min(ttl, ttlDuration(soa.Minttl)), limits.Negative
+					ttl = min(ttl, ttlDuration(soa.Minttl))
+					limit = limits.Negative
 				}
 			}
 			for _, rr := range set {
@@ -181,25 +219,36 @@ func seconds(d time.Duration) uint32 { return uint32(d / time.Second) } // overf
 
 // hasQuestion reports whether a packed message has the question in key.
 func hasQuestion(wire, key []byte) bool {
-	question, n := wire[dnswire.HeaderLen:], len(key)-keySuffixLen
-	return len(question) >= n+4 && dnswire.EqualFold(question[:n], key[:n]) && bytes.Equal(question[n:n+4], key[n:n+4])
+	question := wire[dnswire.HeaderLen:]
+	nameEnd := len(keyName(key))
+	end := nameEnd + typeClassLen
+	return len(question) >= end &&
+		dnswire.EqualFold(question[:nameEnd], key[:nameEnd]) &&
+		bytes.Equal(question[nameEnd:end], key[nameEnd:end])
 }
 
 // scanRecords returns the TTL offset (as a big-endian uint16) and the length of each record from
 // off on. The message must come from dns.Msg.Pack.
 func scanRecords(wire []byte, off int) (offsets []byte, lengths []int) {
 	for off < len(wire) {
-		start := off
-		for wire[off] != 0 && wire[off] < dnswire.Pointer {
-			off += 1 + int(wire[off])
-		}
-		if wire[off] >= dnswire.Pointer {
-			off++
-		}
-		ttl := off + 1 + 4 // after the name's last byte, the type and the class
-		off = ttl + 6 + int(binary.BigEndian.Uint16(wire[ttl+4:]))
-		offsets = binary.BigEndian.AppendUint16(offsets, uint16(ttl))
-		lengths = append(lengths, off-start)
+		ttlOff := skipName(wire, off) + typeClassLen
+		rdlength := int(binary.BigEndian.Uint16(wire[ttlOff+ttlLen:]))
+		end := ttlOff + ttlLen + rdlengthLen + rdlength
+
+		offsets = binary.BigEndian.AppendUint16(offsets, uint16(ttlOff))
+		lengths = append(lengths, end-off)
+		off = end
 	}
 	return offsets, lengths
+}
+
+// skipName returns the offset that follows the well-formed name at wire[off].
+func skipName(wire []byte, off int) int {
+	for wire[off] != 0 {
+		if wire[off] >= dnswire.Pointer {
+			return off + pointerLen
+		}
+		off += 1 + int(wire[off])
+	}
+	return off + 1
 }

@@ -14,7 +14,8 @@ import (
 func nameInTTL() []byte {
 	msg, _ := responseA([]byte("\x03www\x07example\x03com\x00"), 0x0161, 2).Pack()
 	second := dnswire.HeaderLen + 17 + 4 + 16
-	msg[second], msg[second+1] = 0xc0, byte(dnswire.HeaderLen+17+4+6+2)
+	msg[second] = 0xc0
+	msg[second+1] = byte(dnswire.HeaderLen + 17 + 4 + 6 + 2)
 	return msg
 }
 

@@ -11,6 +11,9 @@ import (
 // so that clients do not cache a stale record for longer than a fresh one.
 const staleTTL = 30
 
+// clampStaleTTL returns a record's TTL in a stale reply, which RFC 8767 requires to be above 0.
+func clampStaleTTL(ttl uint32) uint32 { return min(max(ttl, 1), staleTTL) }
+
 // ReplyOptions are the inputs of a reply other than the entry and the query.
 type ReplyOptions struct {
 	Now   time.Duration
@@ -39,14 +42,16 @@ type ReplyOptions struct {
 // Unless o.Alias is set, the query must have the entry's question. If the names differ in
 // length, the reply is SERVFAIL.
 func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) []byte {
-	if len(e.blob) == 0 || !o.Alias && q.NameLen != int(e.blob[blobNameLen]) {
+	if len(e.blob) == 0 || (!o.Alias && q.NameLen != int(e.blob[blobNameLen])) {
 		return dnswire.AppendError(dst, query, q, dnswire.RcodeServFail, o.opt(q))
 	}
-	limit, optCount := dnswire.MaxMsgLen, uint16(0)
+
+	limit := dnswire.MaxMsgLen
 	if o.Limit > 0 {
 		limit = o.Limit
 	}
 	var opt dnswire.OPT
+	var optCount uint16
 	if q.EDNS {
 		opt = o.opt(q)
 		limit -= opt.Len()
@@ -55,7 +60,8 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 
 	base := len(dst)
 	dst = append(dst, query[:q.QuestionEnd()]...)
-	flags := dnswire.FlagQR | dnswire.FlagRA | q.Flags&(dnswire.FlagRD|dnswire.FlagCD) | e.flags()&storedFlags
+	echoed := q.Flags & (dnswire.FlagRD | dnswire.FlagCD)
+	flags := dnswire.FlagQR | dnswire.FlagRA | echoed | e.flags()&storedFlags
 	var n int
 	var aliases uint16
 	var tc bool
@@ -65,6 +71,7 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 	} else {
 		dst, n, tc = e.appendRecords(dst, q, &o, limit)
 	}
+
 	if tc {
 		flags |= dnswire.FlagTC
 	}
@@ -80,15 +87,19 @@ func (e Entry) AppendReply(dst, query []byte, q *dnswire.Query, o ReplyOptions) 
 	return dst
 }
 
-// appendRecords appends the n records that fit into a reply of limit bytes to the entry's own
-// question. dst must end with at least as many bytes as precede them in that reply.
+// appendRecords appends the records that fit into a reply of limit bytes, and returns their number and
+// whether TC must be set. dst must already hold at least e.firstRecord() bytes, because the records
+// are patched at their offsets in a reply to the entry's own question.
 func (e Entry) appendRecords(dst []byte, q *dnswire.Query, o *ReplyOptions, limit int) (_ []byte, n int, tc bool) {
-	from, body := e.firstRecord(), e.body()
-	n, end := e.records(), from+len(body)
+	from := e.firstRecord()
+	body := e.body()
+	end := from + len(body)
+	n = e.records()
 	if end > limit {
 		n, end, tc = e.fit(limit, q.DO)
 	}
 	dst = append(dst, body[:end-from]...)
+
 	msg := dst[len(dst)-end:]
 	if first, addrs := e.addresses(); addrs > 1 && n > first {
 		e.rotate(msg, min(addrs, n-first), q.ID)
@@ -99,7 +110,13 @@ func (e Entry) appendRecords(dst []byte, q *dnswire.Query, o *ReplyOptions, limi
 
 // opt returns the OPT record of the reply to q.
 func (o *ReplyOptions) opt(q *dnswire.Query) dnswire.OPT {
-	opt := dnswire.OPT{Size: dnswire.UDPSize, Options: o.Options, DO: q.DO, HasEDE: o.Stale, EDE: dnswire.EDEStale}
+	opt := dnswire.OPT{
+		Size:    dnswire.UDPSize,
+		Options: o.Options,
+		DO:      q.DO,
+		HasEDE:  o.Stale,
+		EDE:     dnswire.EDEStale,
+	}
 	if q.Keepalive {
 		opt.Keepalive = o.Keepalive
 	}
@@ -111,7 +128,8 @@ func (e Entry) age(msg []byte, n int, o *ReplyOptions) {
 	if o.Stale {
 		for i := range n {
 			off := e.ttlOff(i)
-			dnswire.SetTTL(msg, off, min(max(binary.BigEndian.Uint32(msg[off:]), 1), staleTTL))
+			ttl := binary.BigEndian.Uint32(msg[off:])
+			dnswire.SetTTL(msg, off, clampStaleTTL(ttl))
 		}
 		return
 	}

@@ -10,7 +10,9 @@ import (
 // plugin, this spreads clients that use the first address. It depends only on the query ID, so the
 // datapath computes the same order. Fibonacci hashing also spreads sequential IDs evenly.
 func rotation(id uint16, n int) int {
-	return int(uint64(uint32(id)*0x9e3779b1) * uint64(n) >> 32)
+	const fibonacci = 0x9e3779b1 // a prime near 2^32 divided by the golden ratio
+	hash := uint32(id) * fibonacci
+	return int(uint64(hash) * uint64(n) >> 32) // scales it to [0, n)
 }
 
 // addressSet returns the index and size of the first A or AAAA RRset of a section, given its RRsets
@@ -24,21 +26,28 @@ func addressSet(section []dns.RR, sets []rrset, lengths []int) (first, n int) {
 	if i < 0 {
 		return 0, 0
 	}
-	first, n = slices.Index(section, sets[i][0]), len(sets[i])
-	if l := lengths[first:][:n]; !slices.Equal(section[first:][:n], sets[i]) || slices.Min(l) != slices.Max(l) {
+
+	set := sets[i]
+	first = slices.Index(section, set[0])
+	n = len(set)
+	adjacent := slices.Equal(section[first:first+n], set)
+	setLengths := lengths[first : first+n]
+	if !adjacent || slices.Min(setLengths) != slices.Max(setLengths) {
 		return 0, 0
 	}
 	return first, n
 }
 
-// rotate rewrites the address records of a reply. It holds kept of them, which are fewer than the
-// entry's if it is truncated.
+// rotate rewrites the address records in msg. kept is their number, which in a truncated reply is
+// less than in the entry.
 func (e Entry) rotate(msg []byte, kept int, id uint16) {
 	first, n := e.addresses()
-	k := rotation(id, n)
+	by := rotation(id, n)
 	size := e.ttlOff(first+1) - e.ttlOff(first)
 	start := e.recordEnd(first) - size
 	set := e.body()[start-e.firstRecord():][:n*size]
-	msg = msg[start:][:kept*size]
-	copy(msg[copy(msg, set[k*size:]):], set)
+
+	dst := msg[start:][:kept*size]
+	copied := copy(dst, set[by*size:])
+	copy(dst[copied:], set)
 }

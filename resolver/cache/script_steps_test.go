@@ -35,7 +35,9 @@ func (s *script) qtype(word string) uint16 {
 func (s *script) answer(args []string) {
 	p := &pendingAnswer{msg: new(dns.Msg), keyName: args[0]}
 	p.msg.SetQuestion(dns.Fqdn(args[0]), s.qtype(args[1]))
-	p.msg.Response, p.msg.RecursionAvailable, p.msg.Compress = true, true, true
+	p.msg.Response = true
+	p.msg.RecursionAvailable = true
+	p.msg.Compress = true
 	for _, arg := range args[2:] {
 		switch arg {
 		case "aa":
@@ -132,12 +134,14 @@ func yes(b bool) string {
 	return "no"
 }
 
-func (s *script) query(verb string, args []string) {
-	q := new(dns.Msg)
+// parseQuery reads the arguments of a QUERY, PEEK or STALE step.
+func (s *script) parseQuery(args []string) (q *dns.Msg, key []byte, o ReplyOptions) {
+	q = new(dns.Msg)
 	q.SetQuestion(dns.Fqdn(args[0]), s.qtype(args[1]))
 	q.Id = 0 // no rotation
-	var o ReplyOptions
-	edns, do, keepalive, tcp := 0, false, false, false
+
+	var edns int
+	var do, keepalive, tcp bool
 	for _, arg := range args[2:] {
 		switch name, value, _ := strings.Cut(arg, "="); name {
 		case "do":
@@ -171,7 +175,11 @@ func (s *script) query(verb string, args []string) {
 	if o.Limit == 0 && !tcp {
 		o.Limit = min(max(dnswire.MinUDPSize, edns), 1232)
 	}
-	key := s.key(args[0], q.Question[0].Qtype, do, q.CheckingDisabled)
+	return q, s.key(args[0], q.Question[0].Qtype, do, q.CheckingDisabled), o
+}
+
+func (s *script) query(verb string, args []string) {
+	q, key, o := s.parseQuery(args)
 	now := s.cache.Now()
 	clear(s.facts)
 	var e Entry
@@ -183,7 +191,8 @@ func (s *script) query(verb string, args []string) {
 		e, kind = s.cache.Peek(key, now)
 	case "STALE":
 		if stale, ok := s.cache.Stale(key, now); ok {
-			e, kind = stale, Stale
+			e = stale
+			kind = Stale
 		}
 	}
 	s.facts["kind"] = kind.String()
@@ -227,13 +236,19 @@ func (s *script) reply(e Entry, q *dns.Msg, o ReplyOptions) {
 	if m.Id != q.Id || !m.Response || len(m.Question) != 1 {
 		s.fatalf("no reply to the query:\n%v", &m)
 	}
+
 	f := s.facts
 	f["rcode"] = dns.RcodeToString[m.Rcode]
 	f["size"] = strconv.Itoa(len(reply))
 	f["qname"] = m.Question[0].Name
 	f["left"] = e.TTL(o.Now).String()
-	f["an"], f["ns"] = strconv.Itoa(len(m.Answer)), strconv.Itoa(len(m.Ns))
-	f["opt"], f["do"], f["ede"], f["keepalive"] = "none", "no", "none", "none"
+	f["an"] = strconv.Itoa(len(m.Answer))
+	f["ns"] = strconv.Itoa(len(m.Ns))
+	f["opt"] = "none"
+	f["do"] = "no"
+	f["ede"] = "none"
+	f["keepalive"] = "none"
+
 	var ttls, owners, data []string
 	ar := 0
 	for _, rr := range append(append(append([]dns.RR(nil), m.Answer...), m.Ns...), m.Extra...) {
@@ -253,7 +268,15 @@ func (s *script) reply(e Entry, q *dns.Msg, o ReplyOptions) {
 		}
 	}
 	f["ar"] = strconv.Itoa(ar)
-	f["ttl"], f["owner"], f["data"] = strings.Join(ttls, ","), strings.Join(owners, ","), strings.Join(data, ",")
+	f["ttl"] = strings.Join(ttls, ",")
+	f["owner"] = strings.Join(owners, ",")
+	f["data"] = strings.Join(data, ",")
+
+	f["flags"] = flagNames(&m)
+}
+
+// flagNames lists the header flags that are set, separated by commas.
+func flagNames(m *dns.Msg) string {
 	var flags []string
 	for _, flag := range []struct {
 		name string
@@ -271,7 +294,7 @@ func (s *script) reply(e Entry, q *dns.Msg, o ReplyOptions) {
 			flags = append(flags, flag.name)
 		}
 	}
-	f["flags"] = strings.Join(flags, ",")
+	return strings.Join(flags, ",")
 }
 
 func (s *script) options(opt *dns.OPT) {
@@ -304,7 +327,10 @@ func (s *script) fail(args []string) {
 
 // flood stores, or looks up, many names of one kind.
 func (s *script) flood(verb string, args []string) {
-	count, from, ttl, kind := s.int(args[0]), 0, 300, "positive"
+	count := s.int(args[0])
+	from := 0
+	ttl := 300
+	kind := "positive"
 	for _, arg := range args[1:] {
 		switch name, value, _ := strings.Cut(arg, "="); name {
 		case "from":
@@ -329,7 +355,8 @@ func (s *script) flood(verb string, args []string) {
 		}
 		m := new(dns.Msg)
 		m.SetQuestion(name, dns.TypeA)
-		m.Response, m.Compress = true, true
+		m.Response = true
+		m.Compress = true
 		rr := fmt.Sprintf("%s %d IN A 192.0.2.1", name, ttl)
 		if kind == "negative" {
 			m.Rcode = dns.RcodeNameError
@@ -355,10 +382,17 @@ func (s *script) check(args []string) {
 	s.t.Helper()
 	st := s.cache.Stats()
 	facts := map[string]string{
-		"entries": strconv.Itoa(st.Entries), "evictions": strconv.FormatUint(st.Evictions, 10),
-		"used": strconv.FormatInt(st.Bytes*100/st.Size, 10), // per cent
+		"entries":   strconv.Itoa(st.Entries),
+		"evictions": strconv.FormatUint(st.Evictions, 10),
+		"used":      strconv.FormatInt(st.Bytes*100/st.Size, 10), // per cent
 	}
-	for name, id := range map[string]segmentID{"probation": probation, "protected": protected, "negative": negative, "failures": failures} {
+	segmentIDs := map[string]segmentID{
+		"probation": probation,
+		"protected": protected,
+		"negative":  negative,
+		"failures":  failures,
+	}
+	for name, id := range segmentIDs {
 		seg := &s.cache.segments[id]
 		facts[name] = strconv.Itoa(seg.lru.Len())
 		facts[name+".evictions"] = strconv.FormatUint(seg.evictions, 10)
@@ -370,10 +404,13 @@ func (s *script) check(args []string) {
 		if i < 0 {
 			s.fatalf("%q has no operator", arg)
 		}
-		name, op, want := arg[:i], arg[i:i+1], arg[i+1:]
-		if op != "=" {
-			op, want = arg[i:i+2], arg[i+2:]
+		name := arg[:i]
+		op := "="
+		if arg[i] != '=' {
+			op = arg[i : i+2]
 		}
+		want := arg[i+len(op):]
+
 		got, ok := facts[name]
 		if !ok {
 			s.fatalf("unknown value %s", name)

@@ -78,12 +78,15 @@ func runScript(t *testing.T, file string) {
 		lines = append(lines, in.Text())
 	}
 	synctest.Test(t, func(t *testing.T) {
+		clusterLimits := TTLPolicy{Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute}
 		s := &script{
-			t: t, file: file, facts: map[string]string{},
-			size: 1 << 20,
+			t:     t,
+			file:  file,
+			facts: map[string]string{},
+			size:  1 << 20,
 			zones: dnswire.Zones[TTLPolicy]{
 				"\x00":                     testLimits,
-				"\x07cluster\x05local\x00": {Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: 5 * time.Minute},
+				"\x07cluster\x05local\x00": clusterLimits,
 			},
 		}
 		checks := 0
@@ -163,6 +166,12 @@ func (s *script) policy() Policy {
 	}}
 }
 
+// inZone returns a predicate for the names in a zone.
+func (s *script) inZone(text string) func(name string) bool {
+	zone := s.name(text)
+	return func(name string) bool { return dnswire.IsSubdomain([]byte(name), zone) }
+}
+
 func (s *script) do(verb string, args []string) {
 	s.t.Helper()
 	switch verb {
@@ -177,11 +186,10 @@ func (s *script) do(verb string, args []string) {
 	case "FLOOD", "TOUCH":
 		s.flood(verb, args)
 	case "INVALIDATE":
-		zone := s.name(args[0])
-		s.facts["removed"] = strconv.Itoa(s.cache.Invalidate(func(name string) bool { return dnswire.IsSubdomain([]byte(name), zone) }))
+		removed := s.cache.Invalidate(s.inZone(args[0]))
+		s.facts["removed"] = strconv.Itoa(removed)
 	case "EXPIRE":
-		zone := s.name(args[0])
-		s.cache.Expire(func(name string) bool { return dnswire.IsSubdomain([]byte(name), zone) }, s.cache.Now())
+		s.cache.Expire(s.inZone(args[0]), s.cache.Now())
 	case "TIME":
 		time.Sleep(s.duration(args[0]))
 	case "CHECK":

@@ -41,7 +41,7 @@ type item struct {
 	segment segmentID
 	uses    uint8 // up to protectAfter; carried over to the answer that replaces it
 	hit     bool  // Lookup has returned this very answer; see Entry.PrefetchDue
-	failed  Scope // of a failure and those that it has replaced; see Cache.RefreshFailed
+	failed  Scope // for a failure, its scope and those of the failures it replaced; see Cache.RefreshFailed
 }
 
 func newItem(e Entry, size int, earlierOutages time.Duration) *item {
@@ -143,7 +143,8 @@ func (s *segments) evict(seg *segment) {
 
 // remove deletes an item, and reports whether it was still stored.
 func (s *segments) remove(it *item) bool {
-	seg, key := &s[it.segment], it.entry().key()
+	seg := &s[it.segment]
+	key := it.entry().key()
 	if stored, _ := seg.lru.Peek(key); stored != it {
 		return false
 	}

@@ -13,7 +13,12 @@ type View struct {
 
 // View returns the entry's contents. The Entry must not be zero.
 func (e Entry) View() View {
-	v := View{Flags: e.flags() & storedFlags, Fixed: e.flags()&flagFixedTTLs != 0, Records: e.body(), TTLs: make([]uint16, e.records())}
+	v := View{
+		Flags:   e.flags() & storedFlags,
+		Fixed:   e.flags()&flagFixedTTLs != 0,
+		Records: e.body(),
+		TTLs:    make([]uint16, e.records()),
+	}
 	for section := range v.Counts {
 		v.Counts[section] = e.count(section)
 	}
