@@ -14,7 +14,7 @@ type outcome uint8
 
 const (
 	pending       outcome = iota // no response yet
-	decoding                     // a large response waits for its turn; see [Response.Decode]
+	decoding                     // a large response is queued for decoding; see [Response.Decode]
 	positive                     // NOERROR with data
 	negative                     // NXDOMAIN or NODATA
 	truncated                    // NOERROR or NXDOMAIN with TC set
@@ -93,7 +93,8 @@ func (a *attempt) sendTCP() {
 }
 
 func (a *attempt) sendOnSpare(c *spare) {
-	a.path, a.onSpare = c.path, true
+	a.path = c.path
+	a.onSpare = true
 	go func() { a.receive(c.exchange(a.x.ctx, a.query)) }()
 }
 
@@ -116,12 +117,15 @@ func (a *attempt) report(e event) {
 
 // evaluate validates and classifies a response, and records its round-trip time.
 func (a *attempt) evaluate(wire []byte) event {
-	resp, rtt := Response{Server: a.path.Addr, Transport: a.path.Transport}, time.Since(a.sent)
+	rtt := time.Since(a.sent)
 	size := expandedLen(wire)
-	if size > maxExpanded || !dnswire.IsResponseTo(wire, a.query) { // before any wait for decoding: a spoofer gets one guess
+	// parse checks the match too, but only after the wait for decoding, in which a spoofer could guess again.
+	if size > maxExpanded || !dnswire.IsResponseTo(wire, a.query) {
 		return a.mismatch()
 	}
 	a.observe(wire, rtt)
+
+	resp := Response{Server: a.path.Addr, Transport: a.path.Transport}
 	if size > largeResponse {
 		a.report(event{outcome: decoding})
 		resp.decoding = a.x.f.decoding
@@ -131,6 +135,7 @@ func (a *attempt) evaluate(wire []byte) event {
 		}
 		defer release()
 	}
+
 	outcome, msg := parse(wire, a.query)
 	switch {
 	case outcome == mismatched, outcome == truncated && a.path.Transport == TCP:
@@ -141,7 +146,10 @@ func (a *attempt) evaluate(wire []byte) event {
 		wire, _ = msg.Pack() // without an incomplete last record; nil counts as an invalid response
 	}
 	a.path.count(func(s *PathStats) { s.Latency.Observe(rtt) })
-	resp.Rcode, resp.Truncated, resp.Positive = msg.Rcode, outcome == truncated, outcome == positive
+
+	resp.Rcode = msg.Rcode
+	resp.Truncated = outcome == truncated
+	resp.Positive = outcome == positive
 	if outcome == blocked {
 		resp.Block = blockReason(msg)
 	}
@@ -162,8 +170,9 @@ func (a *attempt) mismatch() event {
 	return event{outcome: networkError, err: errMismatched}
 }
 
-// observe passes on what a response shows about its server. The spare connection shows nothing about
-// new flows. REFUSED from the Service is no sign of health: an acl may refuse every query of the node.
+// observe passes a response's round-trip time to the RTO, and its rcode to Health. It ignores the spare
+// connection, which works even while new flows fail. REFUSED from the Service does not count as healthy,
+// because CoreDNS's acl plugin may refuse every query from the node.
 func (a *attempt) observe(wire []byte, rtt time.Duration) {
 	if a.onSpare {
 		return

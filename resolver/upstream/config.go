@@ -44,7 +44,7 @@ type Service struct {
 	Name  []byte           // its own name in wire format, for health checks; may be nil
 	// CoreDNS permits a spare TCP connection. dnsmasq accepts only 20 from the whole cluster.
 	CoreDNS bool
-	// FailOpen makes the Service the fallback of the routes that do not list it.
+	// FailOpen sends a query to the Service if its route does not list it, and the route's servers are unreachable.
 	FailOpen bool
 }
 
@@ -53,14 +53,20 @@ type Protocol uint8
 
 // The protocols.
 const (
-	Auto Protocol = iota // see [Query.TCP]; each transport falls back to the other
+	Auto Protocol = iota // see [Query.TCP]; if one transport fails, the other is tried
 	UDPOnly
 	TCPOnly
 )
 
-func (p Protocol) allows(t Transport) bool { return p == Auto || (p == TCPOnly) == (t == TCP) }
+func (p Protocol) allows(t Transport) bool { return p == Auto || p == only(t) }
 
-func only(t Transport) Protocol { return [...]Protocol{UDP: UDPOnly, TCP: TCPOnly}[t] }
+// only returns the protocol that allows nothing but t.
+func only(t Transport) Protocol {
+	if t == TCP {
+		return TCPOnly
+	}
+	return UDPOnly
+}
 
 // Transport is UDP or TCP.
 type Transport uint8
@@ -74,7 +80,12 @@ const (
 // String returns "udp" or "tcp".
 func (t Transport) String() string { return [...]string{"udp", "tcp"}[t] }
 
-func (t Transport) other() Transport { return TCP - t }
+func (t Transport) other() Transport {
+	if t == TCP {
+		return UDP
+	}
+	return TCP
+}
 
 // Path is one address of a server over one transport.
 type Path struct {
@@ -110,26 +121,13 @@ type Server struct {
 // Servers returns the servers that a Forwarder with this configuration may query.
 func (c Config) Servers() (servers []Server) {
 	add := func(addrs []netip.AddrPort, zone string, service bool) {
-		s := Server{Service: service}
-		s.Zone, _ = dnswire.ParseName(zone) // New reports an invalid one
-		routes := slices.DeleteFunc(slices.Clone(c.Routes), func(r Route) bool {
-			return !slices.ContainsFunc(r.Servers, func(a netip.AddrPort) bool { return slices.Contains(addrs, a) })
-		})
-		if len(routes) == 0 && c.Service.FailOpen {
-			routes = []Route{{Protocol: Auto}}
-		}
-		for _, t := range []Transport{UDP, TCP} {
-			for _, addr := range addrs {
-				if slices.ContainsFunc(routes, func(r Route) bool { return r.Protocol.allows(t) }) {
-					s.Paths = append(s.Paths, Path{addr, t})
-				}
-			}
-		}
-		if len(s.Paths) > 0 {
-			servers = append(servers, s)
+		if paths := c.pathsTo(addrs); len(paths) > 0 {
+			name, _ := dnswire.ParseName(zone) // New reports an invalid one
+			servers = append(servers, Server{Paths: paths, Zone: name, Service: service})
 		}
 	}
 	add(c.Service.Addrs, c.Service.Zone, true)
+
 	seen := slices.Clone(c.Service.Addrs)
 	for _, r := range c.Routes {
 		for _, addr := range r.Servers {
@@ -140,4 +138,28 @@ func (c Config) Servers() (servers []Server) {
 		}
 	}
 	return servers
+}
+
+// pathsTo returns the paths that some route allows to the server with the given addresses, UDP first.
+func (c Config) pathsTo(addrs []netip.AddrPort) (paths []Path) {
+	isServer := func(addr netip.AddrPort) bool { return slices.Contains(addrs, addr) }
+	var protocols []Protocol
+	for _, r := range c.Routes {
+		if slices.ContainsFunc(r.Servers, isServer) {
+			protocols = append(protocols, r.Protocol)
+		}
+	}
+	if len(protocols) == 0 && c.Service.FailOpen { // only the Service can be without a route
+		protocols = []Protocol{Auto}
+	}
+
+	for _, t := range []Transport{UDP, TCP} {
+		if !slices.ContainsFunc(protocols, func(p Protocol) bool { return p.allows(t) }) {
+			continue
+		}
+		for _, addr := range addrs {
+			paths = append(paths, Path{Addr: addr, Transport: t})
+		}
+	}
+	return paths
 }

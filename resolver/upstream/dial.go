@@ -35,15 +35,19 @@ func (f *Forwarder) controlTCP(network, address string, c syscall.RawConn) error
 			// Close with a reset. TIME_WAIT would hold the port for 60 s and the conntrack entry for 120 s.
 			syscall.SetsockoptLinger(s, syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1}))
 	})
-	if err = errors.Join(err, optErr); err != nil || f.config.Control == nil {
+	if err := errors.Join(err, optErr); err != nil {
 		return err
+	}
+	if f.config.Control == nil {
+		return nil
 	}
 	return f.config.Control(network, address, c)
 }
 
 // writeFrame writes a message with its length, as it is sent over TCP (RFC 1035 section 4.2.2).
 func writeFrame(w io.Writer, msg []byte) error {
-	_, err := w.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(msg))), msg...))
+	length := binary.BigEndian.AppendUint16(nil, uint16(len(msg)))
+	_, err := w.Write(append(length, msg...))
 	return err
 }
 

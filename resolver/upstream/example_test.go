@@ -27,8 +27,9 @@ func Example() {
 	go func() { _ = server.ActivateAndServe() }()
 	defer func() { _ = conn.Close() }()
 
+	addr := conn.LocalAddr().(*net.UDPAddr).AddrPort()
 	config := upstream.Config{
-		Routes: []upstream.Route{{Zones: []string{"."}, Servers: []netip.AddrPort{conn.LocalAddr().(*net.UDPAddr).AddrPort()}}},
+		Routes: []upstream.Route{{Zones: []string{"."}, Servers: []netip.AddrPort{addr}}},
 	}
 	monitor, stop := newMonitor(config, nil) // a health.Monitor that watches config
 	defer stop()
@@ -37,6 +38,7 @@ func Example() {
 		panic(err)
 	}
 	defer f.Close()
+
 	name, _ := dnswire.ParseName("www.example")
 	resp, err := f.Exchange(context.Background(), upstream.Query{Name: name, Type: dns.TypeA, Class: dns.ClassINET})
 	if err != nil {

@@ -37,9 +37,12 @@ func parse(wire, query []byte) (outcome, *dns.Msg) {
 			return mismatched, nil
 		}
 		if err != nil { // it may end in the middle of a record (RFC 2181 section 9)
-			m.Answer, m.Ns, m.Extra = nil, nil, nil
+			m.Answer = nil
+			m.Ns = nil
+			m.Extra = nil
 		}
 	}
+
 	if m.Truncated && (m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError) {
 		m.Compress = true
 		return truncated, m
@@ -50,7 +53,7 @@ func parse(wire, query []byte) (outcome, *dns.Msg) {
 	case dns.RcodeNameError:
 		return negative, m
 	case dns.RcodeFormatError, dns.RcodeNotImplemented, dns.RcodeBadVers:
-		if _, _, _, opt := dnswire.Counts(query); opt > 0 {
+		if _, _, _, additional := dnswire.Counts(query); additional > 0 { // the OPT record
 			return ednsRejected, m // RFC 6891 section 7
 		}
 	}
@@ -78,7 +81,7 @@ func hasAllRecords(m *dns.Msg, wire []byte) bool {
 	records := slices.Concat(m.Answer, m.Ns, m.Extra)
 	for _, rr := range records {
 		switch rr.(type) {
-		case *dns.OPT, *dns.NULL, *dns.APL, *dns.RFC3597:
+		case *dns.OPT, *dns.NULL, *dns.APL, *dns.RFC3597: // these may be empty
 		default:
 			if rr.Header().Rdlength == 0 {
 				return false
@@ -92,14 +95,19 @@ func hasAllRecords(m *dns.Msg, wire []byte) bool {
 // classifySuccess distinguishes data, NODATA and referrals (RFC 2308 section 2.2). Some load
 // balancers send NODATA with NS records and no SOA, so AA or RA rules out a referral, as in glibc.
 func classifySuccess(m *dns.Msg) outcome {
-	has := func(section []dns.RR, rrtype uint16) bool {
-		return slices.ContainsFunc(section, func(rr dns.RR) bool { return rrtype == dns.TypeANY || rr.Header().Rrtype == rrtype })
-	}
-	switch {
-	case has(m.Answer, m.Question[0].Qtype):
+	if hasType(m.Answer, m.Question[0].Qtype) {
 		return positive
-	case len(m.Answer) == 0 && has(m.Ns, dns.TypeNS) && !has(m.Ns, dns.TypeSOA) && !m.Authoritative && !m.RecursionAvailable:
+	}
+	delegates := len(m.Answer) == 0 && hasType(m.Ns, dns.TypeNS) && !hasType(m.Ns, dns.TypeSOA)
+	if delegates && !m.Authoritative && !m.RecursionAvailable {
 		return referral
 	}
 	return negative
+}
+
+// hasType reports whether a section has a record of the type, which may be ANY.
+func hasType(section []dns.RR, rrtype uint16) bool {
+	return slices.ContainsFunc(section, func(rr dns.RR) bool {
+		return rrtype == dns.TypeANY || rr.Header().Rrtype == rrtype
+	})
 }

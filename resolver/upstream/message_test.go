@@ -29,7 +29,9 @@ func TestPack(t *testing.T) {
 }
 
 func asReferral(m *dns.Msg) {
-	m.Answer, m.Ns = nil, []dns.RR{&dns.NS{Hdr: dns.RR_Header{Name: ".", Rrtype: dns.TypeNS, Class: dns.ClassINET}, Ns: "ns.example."}}
+	header := dns.RR_Header{Name: ".", Rrtype: dns.TypeNS, Class: dns.ClassINET}
+	m.Answer = nil
+	m.Ns = []dns.RR{&dns.NS{Hdr: header, Ns: "ns.example."}}
 }
 
 type parseCase struct {
@@ -47,10 +49,12 @@ func parseCases() (query []byte, cases map[string]parseCase) {
 	}
 	rdata := func(rrtype uint16, hex string) []byte {
 		return with(func(m *dns.Msg) {
-			m.Answer[0] = &dns.RFC3597{Hdr: dns.RR_Header{Name: external, Rrtype: rrtype, Class: dns.ClassINET}, Rdata: hex}
+			header := dns.RR_Header{Name: external, Rrtype: rrtype, Class: dns.ClassINET}
+			m.Answer[0] = &dns.RFC3597{Hdr: header, Rdata: hex}
 		})
 	}
-	query, good := pack(q), pack(answer(q))
+	query = pack(q)
+	good := pack(answer(q))
 	return query, map[string]parseCase{
 		"answer":               {good, positive},
 		"upper case":           {with(func(m *dns.Msg) { m.Question[0].Name = "EXAMPLE.com." }), positive},

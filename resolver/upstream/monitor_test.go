@@ -12,7 +12,9 @@ import (
 // test file can import it.
 func init() { upstream.NewMonitor = newMonitor } //nolint:gochecknoinits // see above
 
-func newMonitor(c upstream.Config, dial func(context.Context, string, string) (net.Conn, error)) (upstream.Health, func()) {
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func newMonitor(c upstream.Config, dial dialFunc) (upstream.Health, func()) {
 	m := health.New(health.Dialing(dial))
 	m.Watch(c)
 	return m, m.Close

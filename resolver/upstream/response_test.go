@@ -28,8 +28,9 @@ func withAddresses(m *dns.Msg) {
 // withPointers fills a message with records that consist of three pointers to longestName.
 func withPointers(m *dns.Msg) {
 	m.Compress = true
+	header := dns.RR_Header{Name: longestName, Rrtype: dns.TypeMINFO}
 	for range 4000 {
-		m.Extra = append(m.Extra, &dns.MINFO{Hdr: dns.RR_Header{Name: longestName, Rrtype: dns.TypeMINFO}, Rmail: longestName, Email: longestName})
+		m.Extra = append(m.Extra, &dns.MINFO{Hdr: header, Rmail: longestName, Email: longestName})
 	}
 }
 

@@ -36,7 +36,8 @@ type score struct {
 }
 
 func (s score) String() string {
-	return fmt.Sprintf("%4d failed, %5.2f transmissions and %.2f probes per query, p99 %v", s.failed, s.load, s.probes, s.p99.Round(ms))
+	return fmt.Sprintf("%4d failed, %5.2f transmissions and %.2f probes per query, p99 %v",
+		s.failed, s.load, s.probes, s.p99.Round(ms))
 }
 
 // TestScorecard compares the Forwarder with a control, which sends each query once from a new socket.
@@ -123,7 +124,12 @@ func (s scenario) run(t *testing.T, resolve resolveFunc) (result score) {
 		wg.Wait()
 		sent, probes := n.drain()
 		sent = slices.DeleteFunc(sent, func(r *received) bool { return !under(s.zone)(r) })
-		result = score{failed, float64(len(sent)) / float64(s.queries), float64(probes) / float64(s.queries), took[len(took)*99/100]}
+		result = score{
+			failed: failed,
+			load:   float64(len(sent)) / float64(s.queries),
+			probes: float64(probes) / float64(s.queries),
+			p99:    took[len(took)*99/100],
+		}
 	})
 	return result
 }
@@ -155,7 +161,9 @@ func recursive() handler {
 	var ready sync.Map
 	return behind(func(r *received) {
 		var took time.Duration
-		switch p, within := roll(r.key()), roll(r.key()); {
+		p := roll(r.key())
+		within := roll(r.key()) // the position in the range that p selects
+		switch {
 		case p > 0.95:
 			took = time.Duration(300+600*within) * ms
 		case p > 0.8:

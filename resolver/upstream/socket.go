@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// socketLife is how long a UDP socket takes new queries. It bounds how long its port is worth
-	// finding, and how long its flow stays with one endpoint. After 2 s, Linux would keep the
+	// socketLife is how long a UDP socket takes new queries. It bounds the time that a spoofer has to find
+	// the port, and how long its flow stays with one endpoint. After 2 s, Linux would keep the
 	// conntrack entry for 120 s instead of 30.
 	socketLife = time.Second
 	// maxDatagram is above the EDNS size that we normally advertise. A longer response fails to parse
@@ -46,7 +46,8 @@ func (p *socketPool) get(a *attempt, reuse bool) (*socket, error) {
 		defer p.mu.Unlock()
 		s := p.idle[last]
 		p.idle = slices.Delete(p.idle, last, last+1)
-		s.waiting, a.opened = a, s.opened
+		s.waiting = a
+		a.opened = s.opened
 		return s, nil
 	}
 	p.mu.Unlock()
@@ -67,10 +68,11 @@ func (p *socketPool) get(a *attempt, reuse bool) (*socket, error) {
 // read delivers datagrams until one is unexpected or the socket fails. The network may repeat the
 // response to an earlier query, which does not count as an attempt to spoof the current one.
 func (s *socket) read(buf []byte) {
-	var answered [][]byte // queries
+	var answered [][]byte // the socket's earlier queries
 	for {
 		n, err := s.conn.Read(buf)
 		wire := buf[:n]
+
 		s.pool.mu.Lock()
 		a := s.waiting
 		duplicate := a != nil && !dnswire.IsResponseTo(wire, a.query) &&

@@ -26,8 +26,8 @@ type spare struct {
 	path      *path
 	conn      net.Conn
 	turn      semaphore
-	responses chan []byte               // the latest one; closed when the connection fails
-	waiting   atomic.Pointer[time.Time] // since the first query after the last response
+	responses chan []byte               // holds the latest response; closed when the connection fails
+	waiting   atomic.Pointer[time.Time] // when the first query since the last response was sent, or nil
 	closed    atomic.Bool
 }
 
@@ -35,7 +35,8 @@ type spare struct {
 // answered, because none can be opened while the table is full.
 func (s *server) keepSpare(ctx context.Context) {
 	defer func() { s.spare.Load().close() }()
-	for keepalive := time.Tick(keepaliveInterval); ctx.Err() == nil; {
+	keepalive := time.Tick(keepaliveInterval)
+	for ctx.Err() == nil {
 		old := s.spare.Load()
 		keep := old.ready() && rand.N(keepalivesPerConn) > 0 // ready is false if the previous keepalive is unanswered
 		if old != nil {
@@ -54,7 +55,8 @@ func (s *server) keepSpare(ctx context.Context) {
 func (s *server) replaceSpare(ctx context.Context) {
 	for _, to := range slices.DeleteFunc(s.pathsFor(TCPOnly, TCP), (*path).down) {
 		if c := openSpare(ctx, to); c != nil {
-			time.AfterFunc(s.f.config.Timeout, s.spare.Swap(c).close) // once its queries have ended
+			old := s.spare.Swap(c)
+			time.AfterFunc(s.f.config.Timeout, old.close) // once its queries have ended
 			return
 		}
 	}
@@ -86,7 +88,7 @@ func (c *spare) read() {
 			return
 		}
 		select {
-		case <-c.responses: // its query has ended
+		case <-c.responses: // discard an unread response, whose query has ended
 		default:
 		}
 		c.waiting.Store(nil)
@@ -108,6 +110,7 @@ func (c *spare) exchange(ctx context.Context, query []byte) ([]byte, error) {
 		return nil, errSpareBusy
 	}
 	defer c.turn.release()
+
 	c.path.countQuery()
 	c.waiting.CompareAndSwap(nil, new(time.Now()))
 	_ = c.conn.SetWriteDeadline(time.Now().Add(stubTimeout)) // fails only if the connection is closed
@@ -115,6 +118,7 @@ func (c *spare) exchange(ctx context.Context, query []byte) ([]byte, error) {
 		c.close()
 		return nil, err
 	}
+
 	for {
 		select {
 		case wire, ok := <-c.responses:
