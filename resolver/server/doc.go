@@ -6,7 +6,8 @@
 // Each UDP socket has one goroutine that reads and writes in batches. Each TCP connection has one
 // that reads; pipelined queries are resolved concurrently and answered out of order.
 //
-// Invariants:
+// # Invariants
+//
 //   - A client that is slow or unreachable never delays another client.
 //   - Connections, pending queries per connection and unwritten responses are bounded. At a
 //     bound, the client that uses the most loses a connection.

@@ -39,19 +39,22 @@ func Example() {
 		panic(err)
 	}
 	r, err := resolver.New(c, resolver.Settings{
-		Forwarder: static{}, CachePolicy: cache.Fixed(cache.TTLPolicy{Positive: time.Hour}),
-		StaleAfter: 1200 * time.Millisecond,
-		Limits:     resolver.Limits{InFlight: 5000, InFlightPerClient: 500},
+		Forwarder:   static{},
+		CachePolicy: cache.Fixed(cache.TTLPolicy{Positive: time.Hour}),
+		StaleAfter:  1200 * time.Millisecond,
+		Limits:      resolver.Limits{InFlight: 5000, InFlightPerClient: 500},
 	})
 	if err != nil {
 		panic(err)
 	}
+
 	ctx := context.Background()
 	s := server.New(r, server.Config{Limits: server.Limits{Conns: 250, ConnsPerClient: 100}})
 	addr, err := s.Listen(ctx, netip.MustParseAddrPort("127.0.0.1:0"))
 	if err != nil {
 		panic(err)
 	}
+
 	client := dns.Client{Timeout: time.Minute}
 	m, _, err := client.Exchange(new(dns.Msg).SetQuestion("www.example.", dns.TypeA), addr.String())
 	if err != nil {

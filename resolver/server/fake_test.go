@@ -65,8 +65,10 @@ func newTestServer(t testing.TB, f resolver.Forwarder) *Server {
 		t.Fatal(err)
 	}
 	r, err := resolver.New(c, resolver.Settings{
-		Forwarder: f, CachePolicy: cache.Fixed(cache.TTLPolicy{Positive: time.Hour, Negative: time.Hour}),
-		Limits: resolver.Limits{InFlight: 5000, InFlightPerClient: 500}, StaleAfter: time.Second,
+		Forwarder:   f,
+		CachePolicy: cache.Fixed(cache.TTLPolicy{Positive: time.Hour, Negative: time.Hour}),
+		Limits:      resolver.Limits{InFlight: 5000, InFlightPerClient: 500},
+		StaleAfter:  time.Second,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -95,11 +97,14 @@ func serve(t testing.TB, srv *Server, addr string, readers int) *binding {
 func warm(t testing.TB, srv *Server, name string) {
 	t.Helper()
 	done := make(chan struct{})
-	srv.resolver.Resolve(&resolver.Request{Msg: frame(t, query(name, dns.TypeA))[2:], Defer: func() resolver.Responder {
-		return resolver.ResponderFunc(func(resolver.Result) bool {
-			close(done)
-			return true
-		})
-	}}, nil)
+	responder := resolver.ResponderFunc(func(resolver.Result) bool {
+		close(done)
+		return true
+	})
+	req := &resolver.Request{
+		Msg:   frame(t, query(name, dns.TypeA))[2:], // without the length
+		Defer: func() resolver.Responder { return responder },
+	}
+	srv.resolver.Resolve(req, nil)
 	<-done
 }

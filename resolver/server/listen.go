@@ -27,11 +27,14 @@ type binding struct {
 // listen opens the sockets for addr. With port 0 it retries if the port that the kernel chose for
 // UDP is taken for TCP.
 func listen(ctx context.Context, addr netip.AddrPort, c *Config) (*binding, error) {
-	b, err := bind(ctx, addr, c)
-	for try := 1; try < 10 && addr.Port() == 0 && errors.Is(err, unix.EADDRINUSE); try++ {
-		b, err = bind(ctx, addr, c)
+	const maxAttempts = 10
+	for attempt := 1; ; attempt++ {
+		b, err := bind(ctx, addr, c)
+		collided := addr.Port() == 0 && errors.Is(err, unix.EADDRINUSE)
+		if !collided || attempt == maxAttempts {
+			return b, err
+		}
 	}
-	return b, err
 }
 
 func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*binding, error) {
@@ -40,16 +43,18 @@ func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*binding, error)
 	if addr.Addr().Unmap().Is4() {
 		family = "4"
 	}
+
 	// Bind once without SO_REUSEPORT to detect another server, which would otherwise
 	// silently receive a share of the queries.
-	probe, err := (&net.ListenConfig{Control: control(c.Control)}).ListenPacket(ctx, "udp"+family, addr.String())
+	exclusive := net.ListenConfig{Control: control(c.Control)}
+	trial, err := exclusive.ListenPacket(ctx, "udp"+family, addr.String())
 	if err != nil {
 		return nil, listenError("udp", addr, err)
 	}
-	_ = probe.Close()
-	udp := net.ListenConfig{Control: control(func(fd int) error { return setUDP(fd, addr.Addr(), c.ReceiveBuffer) }, c.Control)}
-	tcp := net.ListenConfig{KeepAlive: -1, Control: control(setTCP, c.Control)}
-	tcp.SetMultipathTCP(false) // on by default since Go 1.24, and unused by DNS clients
+	_ = trial.Close()
+
+	udpOptions := func(fd int) error { return setUDP(fd, addr.Addr(), c.ReceiveBuffer) }
+	udp := net.ListenConfig{Control: control(udpOptions, c.Control)}
 	b := &binding{addr: addr}
 	for range max(1, c.Readers) {
 		conn, err := udp.ListenPacket(ctx, "udp"+family, b.addr.String())
@@ -61,6 +66,9 @@ func bind(ctx context.Context, addr netip.AddrPort, c *Config) (*binding, error)
 		// For port 0, the remaining sockets use the port that the kernel chose.
 		b.addr = netip.AddrPortFrom(addr.Addr(), conn.LocalAddr().(*net.UDPAddr).AddrPort().Port())
 	}
+
+	tcp := net.ListenConfig{KeepAlive: -1, Control: control(setTCP, c.Control)}
+	tcp.SetMultipathTCP(false) // on by default since Go 1.24, and unused by DNS clients
 	l, err := tcp.Listen(ctx, "tcp"+family, b.addr.String())
 	if err != nil {
 		b.close()
@@ -84,9 +92,11 @@ func listenError(network string, addr netip.AddrPort, err error) error {
 	remedy := ""
 	switch {
 	case errors.Is(err, unix.EADDRNOTAVAIL):
-		remedy = ": the address is on no interface of this host; add it to one, or let dnsguard intercept it (intercept.mode)"
+		remedy = ": the address is on no interface of this host; " +
+			"add it to one, or let dnsguard intercept it (intercept.mode)"
 	case errors.Is(err, unix.EADDRINUSE):
-		remedy = ": another process serves this address and port; stop it or choose another in listen (ss -lnutp shows it)"
+		remedy = ": another process serves this address and port; " +
+			"stop it or choose another in listen (ss -lnutp shows it)"
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
 		remedy = ": ports below 1024 need the capability NET_BIND_SERVICE"
 	}
@@ -116,26 +126,46 @@ func control(setters ...func(fd int) error) func(_, _ string, c syscall.RawConn)
 // (net.ipv4.neigh.default.unres_qlen_bytes).
 const sendBuffer = 4 << 20
 
+// ipOptions are the socket constants that differ between IPv4 and IPv6.
+type ipOptions struct {
+	level, mtuDiscover, pmtudiscOmit, pktinfo int
+}
+
+func ipOptionsFor(addr netip.Addr) ipOptions {
+	if addr.Unmap().Is6() {
+		return ipOptions{
+			level:        unix.IPPROTO_IPV6,
+			mtuDiscover:  unix.IPV6_MTU_DISCOVER,
+			pmtudiscOmit: unix.IPV6_PMTUDISC_OMIT,
+			pktinfo:      unix.IPV6_RECVPKTINFO,
+		}
+	}
+	return ipOptions{
+		level:        unix.IPPROTO_IP,
+		mtuDiscover:  unix.IP_MTU_DISCOVER,
+		pmtudiscOmit: unix.IP_PMTUDISC_OMIT,
+		pktinfo:      unix.IP_PKTINFO,
+	}
+}
+
 // setUDP sets the options of a UDP socket.
 func setUDP(fd int, addr netip.Addr, receiveBuffer int) error {
 	setBuffer(fd, unix.SO_SNDBUFFORCE, unix.SO_SNDBUF, sendBuffer)
 	if receiveBuffer > 0 {
 		setBuffer(fd, unix.SO_RCVBUFFORCE, unix.SO_RCVBUF, receiveBuffer)
 	}
-	// PMTUDISC_OMIT ignores path MTU updates, which can be spoofed, and fragments only
-	// above the interface's MTU (Linux 3.15).
-	level, pmtu, omit, info := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_OMIT, unix.IP_PKTINFO
-	if addr.Is6() && !addr.Is4In6() {
-		level, pmtu, omit, info = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_OMIT, unix.IPV6_RECVPKTINFO
-	}
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1); err != nil {
 		return fmt.Errorf("set SO_REUSEPORT: %w", err)
 	}
-	if err := unix.SetsockoptInt(fd, level, pmtu, omit); err != nil {
+
+	ip := ipOptionsFor(addr)
+	// PMTUDISC_OMIT ignores path MTU updates, which can be spoofed, and fragments only
+	// above the interface's MTU (Linux 3.15).
+	if err := unix.SetsockoptInt(fd, ip.level, ip.mtuDiscover, ip.pmtudiscOmit); err != nil {
 		return fmt.Errorf("set IP_MTU_DISCOVER: %w", err)
 	}
 	if addr.IsUnspecified() { // replies must come from the query's destination address
-		if err := unix.SetsockoptInt(fd, level, info, 1); err != nil {
+		if err := unix.SetsockoptInt(fd, ip.level, ip.pktinfo, 1); err != nil {
 			return fmt.Errorf("set IP_PKTINFO: %w", err)
 		}
 	}

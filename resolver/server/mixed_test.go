@@ -54,7 +54,8 @@ func mixedUpstream(t testing.TB) *fakeForwarder {
 			n = longAnswer
 		}
 		for i := range n {
-			m.Answer = append(m.Answer, rr(t, "%s 60 IN A %s", q.Name, mixedAddr(fmt.Sprintf("%s%.*s", name, i, bytes.Repeat([]byte("+"), i)))))
+			addr := mixedAddr(name + strings.Repeat("+", i))
+			m.Answer = append(m.Answer, rr(t, "%s 60 IN A %s", q.Name, addr))
 		}
 		return nil
 	}}
@@ -74,7 +75,8 @@ func mixedQuery(t testing.TB, rng *rand.Rand, id uint16) (wire []byte, answered 
 	name += "eXample."
 	m := new(dns.Msg).SetQuestion(name, dns.TypeA)
 	m.Id = id
-	m.RecursionDesired, m.CheckingDisabled = rng.IntN(2) == 0, rng.IntN(8) == 0
+	m.RecursionDesired = rng.IntN(2) == 0
+	m.CheckingDisabled = rng.IntN(8) == 0
 	switch rng.IntN(12) {
 	case 1:
 		m.Opcode = dns.OpcodeNotify
@@ -122,17 +124,27 @@ func checkMixed(query, answer []byte) error {
 	if err := a.Unpack(answer); err != nil {
 		return err
 	}
+
+	question := func(msg []byte) []byte { return msg[dnswire.HeaderLen:q.QuestionEnd()] }
+	opcode := int(query[2] >> 3 & 15)
+	rd := query[2]&1 != 0
+	cd := query[3]&0x10 != 0
 	switch {
-	case !a.Response || a.Opcode != int(query[2]>>3&15) || a.RecursionDesired != (query[2]&1 != 0) || a.CheckingDisabled != (query[3]&0x10 != 0):
+	case !a.Response || a.Opcode != opcode || a.RecursionDesired != rd || a.CheckingDisabled != cd:
 		return fmt.Errorf("flags of %v", a)
-	case q.NameLen == 0 && len(a.Question) > 0, q.NameLen > 0 && !bytes.Equal(answer[dnswire.HeaderLen:q.QuestionEnd()], query[dnswire.HeaderLen:q.QuestionEnd()]):
+	case q.NameLen == 0 && len(a.Question) > 0, q.NameLen > 0 && !bytes.Equal(question(answer), question(query)):
 		return fmt.Errorf("question of %v", a)
 	case len(answer) > int(q.UDPSize):
 		return fmt.Errorf("%d bytes for %d", len(answer), q.UDPSize)
 	case (a.IsEdns0() != nil) != q.EDNS:
 		return fmt.Errorf("OPT of %v", a)
 	}
-	want := map[dnswire.Verdict]int{dnswire.FormErr: dns.RcodeFormatError, dnswire.NotImp: dns.RcodeNotImplemented, dnswire.BadVers: dns.RcodeBadVers}[verdict]
+
+	want := map[dnswire.Verdict]int{
+		dnswire.FormErr: dns.RcodeFormatError,
+		dnswire.NotImp:  dns.RcodeNotImplemented,
+		dnswire.BadVers: dns.RcodeBadVers,
+	}[verdict]
 	if verdict != dnswire.Accept {
 		if a.Rcode != want || len(a.Answer)+len(a.Ns) > 0 {
 			return fmt.Errorf("want rcode %d and no records: %v", want, a)

@@ -3,7 +3,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -86,9 +85,12 @@ func New(r *resolver.Resolver, c Config) *Server {
 		c.OnCapacity = func(netip.Addr) {}
 	}
 	return &Server{
-		shutdown: make(chan struct{}),
-		resolver: r, config: c,
-		conns: map[*conn]struct{}{}, perClient: map[netip.Addr]*usage{}, admitting: make(chan struct{}, maxBurst),
+		resolver:  r,
+		config:    c,
+		shutdown:  make(chan struct{}),
+		admitting: make(chan struct{}, maxBurst),
+		conns:     map[*conn]struct{}{},
+		perClient: map[netip.Addr]*usage{},
 	}
 }
 
@@ -138,7 +140,11 @@ func (s *Server) HasCapacity(client netip.Addr) bool {
 }
 
 func (s *Server) withinShareLocked(client netip.Addr) bool {
-	return cmp.Or(s.perClient[client], &usage{}).conns < s.config.Limits.ConnsPerClient
+	conns := 0
+	if u := s.perClient[client]; u != nil {
+		conns = u.conns
+	}
+	return conns < s.config.Limits.ConnsPerClient
 }
 
 // account runs change under the lock, and then reports the thresholds that it crossed.
@@ -151,6 +157,7 @@ func (s *Server) account(client netip.Addr, change func()) {
 	change()
 	total, own := headroom()
 	s.mu.Unlock()
+
 	if total != totalBefore {
 		s.config.OnCapacity(netip.Addr{})
 	}
@@ -192,6 +199,7 @@ func (s *Server) Shutdown(ctx context.Context) (err error) {
 	bindings := s.bindings
 	s.bindings = nil
 	s.mu.Unlock()
+
 	for _, b := range bindings {
 		_ = b.tcp.SetDeadline(until)
 		for _, socket := range b.udp {
@@ -266,8 +274,10 @@ func (s *Server) Stats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	st := Stats{
-		Conns: len(s.conns), RejectedTotal: s.rejectedTotal.Load(), RejectedClient: s.rejectedClient.Load(),
-		SendErrors: s.sendErrors.Load(),
+		Conns:          len(s.conns),
+		RejectedTotal:  s.rejectedTotal.Load(),
+		RejectedClient: s.rejectedClient.Load(),
+		SendErrors:     s.sendErrors.Load(),
 	}
 	for _, b := range s.bindings {
 		st.Drops = append(st.Drops, b.drops())

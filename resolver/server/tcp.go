@@ -5,7 +5,6 @@ package server
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -45,7 +44,7 @@ const (
 	// paceBurst lets a few large responses pass without delay, such as those for A and AAAA.
 	paceBurst = 100 * time.Millisecond
 	// maxBurst is how many connections are served beyond Limits.Conns. The kernel can complete a
-	// burst of handshakes before OnCapacity stops steering.
+	// burst of handshakes before the receiver of OnCapacity stops directing connections here.
 	maxBurst = 256
 	// acceptPause is the delay after a failed accept, typically for lack of file descriptors.
 	acceptPause = 100 * time.Millisecond
@@ -105,13 +104,19 @@ func (s *Server) accept(l *net.TCPListener) {
 // connection's goroutine.
 func (s *Server) startConn(socket net.Conn, peer netip.AddrPort) {
 	c := &conn{
-		server: s, socket: socket, peer: peer, opened: time.Now(),
-		slots: make(chan struct{}, maxPipelined), writing: make(chan struct{}, 1), closed: make(chan struct{}),
+		server:  s,
+		socket:  socket,
+		peer:    peer,
+		opened:  time.Now(),
+		slots:   make(chan struct{}, maxPipelined),
+		writing: make(chan struct{}, 1),
+		closed:  make(chan struct{}),
 	}
 	s.admitting <- struct{}{}
 	s.account(netip.Addr{}, func() {
 		s.accepted++
-		s.conns[c], c.serial = struct{}{}, s.accepted
+		c.serial = s.accepted
+		s.conns[c] = struct{}{}
 	})
 	s.running.Go(func() {
 		defer s.release(c)
@@ -130,11 +135,14 @@ func (s *Server) admit(c *conn) bool {
 		return false
 	}
 	s.account(client, func() {
-		c.client, c.usage = client, cmp.Or(s.perClient[client], new(usage))
-		s.perClient[client] = c.usage
+		if s.perClient[client] == nil {
+			s.perClient[client] = new(usage)
+		}
+		c.client = client
+		c.usage = s.perClient[client]
 		c.usage.conns++
 		if limit := s.config.Limits.Conns + maxBurst; len(s.conns) > limit {
-			s.shedLocked(limit, func(c *conn) (int, int) { return 1, c.usage.conns })
+			s.shedLocked(limit, connCost)
 		}
 	})
 	return true
@@ -144,38 +152,62 @@ func (s *Server) admit(c *conn) bool {
 func (s *Server) addBacklog(c *conn, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if size > largeResponse+writerStack && c.backlog >= connBacklog && s.backlog > maxBacklog/2 {
+	isLarge := size > largeResponse+writerStack
+	if isLarge && c.backlog >= connBacklog && s.backlog > maxBacklog/2 {
 		c.close()
 	}
 	if c.isClosed() {
 		return // release refunds everything
 	}
+
 	c.backlog += size
 	c.usage.backlog += size
-	if s.backlog += size; size > 0 && s.backlog > maxBacklog {
-		s.shedLocked(maxBacklog, func(c *conn) (int, int) { return c.backlog, c.usage.backlog })
+	s.backlog += size
+	if size > 0 && s.backlog > maxBacklog {
+		s.shedLocked(maxBacklog, backlogCost)
+	}
+}
+
+// cost is the use of a limited resource by a connection, and by all connections of its client.
+type cost struct{ conn, client int }
+
+func connCost(c *conn) cost    { return cost{conn: 1, client: c.usage.conns} }
+func backlogCost(c *conn) cost { return cost{conn: c.backlog, client: c.usage.backlog} }
+
+// shedBefore reports whether a should be closed rather than b. It compares their clients' costs, then
+// their own, and finally chooses the older.
+func shedBefore(a, b *conn, costOf func(*conn) cost) bool {
+	costA := costOf(a)
+	costB := costOf(b)
+	switch {
+	case costA.client != costB.client:
+		return costA.client > costB.client
+	case costA.conn != costB.conn:
+		return costA.conn > costB.conn
+	default:
+		return a.serial < b.serial
 	}
 }
 
 // shedLocked closes connections until their total cost is within limit. It takes them from the
 // client with the highest cost, so that a flood displaces only its own connections.
-func (s *Server) shedLocked(limit int, cost func(*conn) (own, client int)) {
+func (s *Server) shedLocked(limit int, costOf func(*conn) cost) {
 	for {
 		var victim *conn
-		var total, victimOwn, victimClient int
+		total := 0
 		for c := range s.conns {
 			if c.usage == nil || c.isClosed() {
 				continue
 			}
-			own, client := cost(c)
-			total += own
-			if victim == nil || cmp.Or(client-victimClient, own-victimOwn, cmp.Compare(victim.serial, c.serial)) > 0 {
-				victim, victimOwn, victimClient = c, own, client
+			total += costOf(c).conn
+			if victim == nil || shedBefore(c, victim, costOf) {
+				victim = c
 			}
 		}
 		if total <= limit {
 			return
 		}
+
 		victim.close()
 		if victim.usage.conns > s.config.Limits.ConnsPerClient {
 			s.rejectedClient.Add(1)
@@ -195,7 +227,8 @@ func (s *Server) release(c *conn) {
 		}
 		s.backlog -= c.backlog
 		c.usage.backlog -= c.backlog
-		if c.usage.conns--; c.usage.conns == 0 {
+		c.usage.conns--
+		if c.usage.conns == 0 {
 			delete(s.perClient, c.client)
 		}
 	})
@@ -252,15 +285,25 @@ func (c *conn) takeSlot() bool {
 // serve reads queries until the client stops sending, then waits for the pending responses.
 func (c *conn) serve() {
 	req := resolver.Request{
-		Client: c.client, Transport: resolver.TCP, Keepalive: idleTimeout,
-		Defer: func() resolver.Responder { return c },
+		Client:    c.client,
+		Transport: resolver.TCP,
+		Keepalive: idleTimeout,
+		Defer:     func() resolver.Responder { return c },
 	}
 	if recheck := c.server.config.Recheck; recheck != nil {
 		req.Recheck = func(done func(allowed bool)) { recheck(c.peer, done) }
 	}
+
 	in := bufio.NewReaderSize(c.socket, 1024)
 	buf := make([]byte, 0, dnswire.MinUDPSize)
-	for c.next(in, &req) {
+	for c.takeSlot() {
+		msg, access, err := c.readQuery(in, req.Msg)
+		if err != nil {
+			break
+		}
+		req.Msg = msg
+		req.CacheOnly = access == CacheOnly
+
 		res := c.server.resolver.Resolve(&req, buf)
 		if res.Action == resolver.Reply {
 			c.server.addBacklog(c, len(res.Msg)+writerStack)
@@ -272,7 +315,9 @@ func (c *conn) serve() {
 		c.pace(len(res.Msg))
 		c.usage.yield()
 	}
-	for range maxPipelined - 1 { // holding every slot means that none is pending; next has taken one
+
+	// No response is pending once this goroutine holds every slot. It still has that of the failed read.
+	for range maxPipelined - 1 {
 		c.takeSlot()
 	}
 }
@@ -296,25 +341,26 @@ func (c *conn) pace(size int) {
 	}
 }
 
-// next takes a slot, reads a query into req and reports whether to resolve it.
-func (c *conn) next(in io.Reader, req *resolver.Request) bool {
-	if !c.takeSlot() {
-		return false
-	}
+// readQuery reads the next query into buf, and returns it with the client's current access. It closes
+// the connection if that is Deny, or if the peer now stands for another client.
+func (c *conn) readQuery(in io.Reader, buf []byte) ([]byte, Access, error) {
 	_ = c.socket.SetReadDeadline(time.Now().Add(idleTimeout))
 	if until := c.server.drainUntil.Load(); until != nil { // checked second, or Shutdown could be missed
 		_ = c.socket.SetReadDeadline(*until)
 	}
-	var err error
-	if req.Msg, err = readFrame(in, req.Msg); err != nil {
-		return false
+	msg, err := readFrame(in, buf)
+	if err != nil {
+		return nil, Deny, err
 	}
+
 	client, access := c.server.config.Admit(c.peer, resolver.TCP, time.Since(c.opened))
 	if access == Deny || client != c.client {
 		c.close()
 	}
-	req.CacheOnly = access == CacheOnly
-	return !c.isClosed()
+	if c.isClosed() {
+		return nil, Deny, net.ErrClosed
+	}
+	return msg, access, nil
 }
 
 // Respond implements resolver.Responder. The write may block, so it gets its own goroutine.

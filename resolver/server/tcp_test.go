@@ -468,3 +468,21 @@ func TestTCPPacesLargeResponses(t *testing.T) {
 		fetch("10.0.0.1")
 	})
 }
+
+func TestShedOrder(t *testing.T) {
+	newConn := func(clientBacklog, backlog int, serial uint64) *conn {
+		return &conn{usage: &usage{backlog: clientBacklog}, backlog: backlog, serial: serial}
+	}
+	for _, tt := range []struct {
+		name          string
+		first, second *conn
+	}{
+		{"the client with the higher cost", newConn(20, 1, 2), newConn(10, 5, 1)},
+		{"then the connection with the higher cost", newConn(10, 5, 2), newConn(10, 1, 1)},
+		{"then the older connection", newConn(10, 5, 1), newConn(10, 5, 2)},
+	} {
+		if !shedBefore(tt.first, tt.second, backlogCost) || shedBefore(tt.second, tt.first, backlogCost) {
+			t.Errorf("%s: wrong order", tt.name)
+		}
+	}
+}

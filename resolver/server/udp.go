@@ -64,18 +64,28 @@ func newUDPReader(s *Server, conn *net.UDPConn) (*udpReader, error) {
 	if err != nil {
 		return nil, err
 	}
-	u := &udpReader{server: s, conn: conn, raw: raw, started: time.Now(), out: make([]mmsg.Header, 0, batchLen)}
+	u := &udpReader{
+		server:  s,
+		conn:    conn,
+		raw:     raw,
+		out:     make([]mmsg.Header, 0, batchLen),
+		started: time.Now(),
+	}
 	u.req = resolver.Request{Transport: resolver.UDP, Defer: u.deferCurrent}
+	u.readFunc = u.read
+	u.receiveFunc = u.receive
+	u.sendFunc = u.sendAll
+
 	controlSize := 0
 	if conn.LocalAddr().(*net.UDPAddr).IP.IsUnspecified() { // only such a socket gets PKTINFO; see setUDP
 		controlSize = controlLen
 	}
 	u.in = mmsg.NewBatch(batchLen, datagramLen, controlSize)
-	u.readFunc, u.receiveFunc, u.sendFunc = u.read, u.receive, u.sendAll
 	return u, nil
 }
 
-// read receives a batch and reports whether run has to handle it, or an error.
+// read is the callback of RawConn.Read. It receives a batch, and returns true to pass that batch or an
+// error to run, or false to wait for more datagrams.
 //
 // A single datagram means that the queue is now empty, so read serves it and lets
 // RawConn.Read wait, which saves one of five system calls. No wakeup is lost: the
@@ -108,12 +118,7 @@ func (u *udpReader) run() {
 		err := u.raw.Read(u.readFunc)
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			for range maxDrained {
-				if u.raw.Control(u.receiveFunc) != nil || u.errno != 0 {
-					return
-				}
-				u.serve()
-			}
+			u.drain()
 			return
 		case errors.Is(err, net.ErrClosed):
 			return
@@ -125,6 +130,17 @@ func (u *udpReader) run() {
 	}
 }
 
+// drain serves the datagrams that are already queued.
+func (u *udpReader) drain() {
+	for range maxDrained {
+		err := u.raw.Control(u.receiveFunc)
+		if err != nil || u.errno != 0 {
+			return
+		}
+		u.serve()
+	}
+}
+
 // congested reports whether the socket's receive buffer is more than half full.
 func (u *udpReader) congested() bool {
 	info := memInfo(u.conn)
@@ -133,10 +149,12 @@ func (u *udpReader) congested() bool {
 
 // serve answers the received batch.
 func (u *udpReader) serve() {
+	// While the socket is congested, the busy period continues from one batch to the next.
 	u.busySince.CompareAndSwap(0, int64(time.Since(u.started)))
 	if u.received < batchLen || !u.congested() {
 		defer u.busySince.Store(0)
 	}
+
 	for i := range u.received {
 		peer := sockaddr(u.in.Peer(i))
 		client, access := u.server.config.Admit(peer, resolver.UDP, 0)
@@ -144,16 +162,21 @@ func (u *udpReader) serve() {
 			continue
 		}
 		unpinInterface(u.in.Control(i))
+
+		u.current = i
 		u.req.Msg = u.in.Datagram(i)
-		u.current, u.req.Client, u.req.CacheOnly = i, client, access == CacheOnly
+		u.req.Client = client
+		u.req.CacheOnly = access == CacheOnly
 		res := u.server.resolver.Resolve(&u.req, u.buf)
 		if res.Action != resolver.Reply {
 			continue
 		}
+
 		u.buf = res.Msg
 		u.out = append(u.out, u.in.Reply(i, len(u.buf)))
-		if copy(u.in.Buffer(i), u.buf) < len(u.buf) {
-			// Send it from buf, before the next response overwrites that.
+		copied := copy(u.in.Buffer(i), u.buf)
+		if copied < len(u.buf) {
+			// It is too long for the batch. Send it from buf, before the next response overwrites that.
 			u.long.Base = &u.buf[0]
 			u.long.SetLen(len(u.buf))
 			u.out[len(u.out)-1].Iov = &u.long
@@ -163,8 +186,12 @@ func (u *udpReader) serve() {
 	u.flush()
 }
 
+// flush sends the queued responses.
 func (u *udpReader) flush() {
-	if len(u.out) > 0 && u.raw.Control(u.sendFunc) != nil { // the socket is closed
+	if len(u.out) == 0 {
+		return
+	}
+	if err := u.raw.Control(u.sendFunc); err != nil { // the socket is closed
 		u.server.sendErrors.Add(uint64(len(u.out)))
 	}
 	u.out = u.out[:0]
@@ -205,16 +232,22 @@ func (u *udpReader) deferCurrent() resolver.Responder {
 
 // Respond implements resolver.Responder. Like sendAll, it never waits for buffer space.
 func (w *udpResponder) Respond(res resolver.Result) bool {
-	u, msg := w.reader, res.Msg
+	u := w.reader
 	defer u.server.running.Done()
-	iov := unix.Iovec{Base: &msg[0]}
-	iov.SetLen(len(msg))
-	h := mmsg.Header{Msghdr: unix.Msghdr{Name: (*byte)(unsafe.Pointer(&w.to)), Namelen: unix.SizeofSockaddrInet6, Iov: &iov}}
+
+	iov := unix.Iovec{Base: &res.Msg[0]}
+	iov.SetLen(len(res.Msg))
+	h := mmsg.Header{Msghdr: unix.Msghdr{
+		Name:    (*byte)(unsafe.Pointer(&w.to)),
+		Namelen: unix.SizeofSockaddrInet6,
+		Iov:     &iov,
+	}}
 	h.SetIovlen(1)
 	if len(w.local) > 0 {
 		h.Control = &w.local[0]
 		h.SetControllen(len(w.local))
 	}
+
 	errno := unix.EBADF // if the socket is closed
 	_ = u.raw.Control(func(fd uintptr) { _, errno = mmsg.Send(fd, []mmsg.Header{h}) })
 	if errno != 0 {

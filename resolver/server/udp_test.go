@@ -129,14 +129,17 @@ func newHitLoop(t testing.TB, records int) *hitLoop {
 	warm(t, srv, "www.example.com.")
 	h := &hitLoop{t: t, u: u, read: onlyOnce(u), records: records}
 	var err error
-	if h.query, err = new(dns.Msg).SetQuestion("www.example.com.", dns.TypeA).SetEdns0(4096, false).Pack(); err != nil {
+	h.query, err = new(dns.Msg).SetQuestion("www.example.com.", dns.TypeA).SetEdns0(4096, false).Pack()
+	if err != nil {
 		t.Fatal(err)
 	}
-	if h.fd, err = unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err != nil {
+	h.fd, err = unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Close(h.fd) })
-	if err := unix.Connect(h.fd, &unix.SockaddrInet4{Port: int(bound.addr.Port()), Addr: [4]byte{127, 0, 0, 1}}); err != nil {
+	server := &unix.SockaddrInet4{Port: int(bound.addr.Port()), Addr: [4]byte{127, 0, 0, 1}}
+	if err := unix.Connect(h.fd, server); err != nil {
 		t.Fatal(err)
 	}
 	return h

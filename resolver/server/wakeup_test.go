@@ -34,7 +34,8 @@ func newEagerClient(t testing.TB, to netip.AddrPort, name string, spins int) *ea
 	}
 	t.Cleanup(func() { _ = unix.Close(fd) })
 	c := &eagerClient{t: t, fd: fd, spins: spins}
-	if c.query, err = query(name, dns.TypeA).Pack(); err != nil {
+	c.query, err = query(name, dns.TypeA).Pack()
+	if err != nil {
 		t.Fatal(err)
 	}
 	if err := unix.Connect(fd, &unix.SockaddrInet4{Port: int(to.Port()), Addr: to.Addr().As4()}); err != nil {
@@ -68,7 +69,8 @@ func (c *eagerClient) receive(n int) bool {
 		}
 		switch _, _, err := unix.Recvfrom(c.fd, c.buf[:], flags); {
 		case err == nil:
-			n, spins = n-1, c.spins
+			n--
+			spins = c.spins
 		case spins <= 0 && !errors.Is(err, unix.EINTR):
 			c.t.Errorf("%d responses are missing: %v", n, err)
 			return false
