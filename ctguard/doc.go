@@ -6,6 +6,9 @@
 // such as Envoy, therefore stays pinned to a DNS pod after the pod dies. Deleting the
 // entry makes kube-proxy's rules choose an endpoint again.
 //
+// Create a [Guard] with [New], start [Guard.Run], and pass the Services and their endpoints to
+// [Guard.Update] whenever they change. The package does not talk to Kubernetes itself.
+//
 // # Terms
 //
 // A flow is a conntrack entry. A frontend is a Service address and port. A sweep dumps

@@ -31,7 +31,7 @@ type endpointRecord struct {
 	servedAt time.Time // when it was last listed as serving or terminating
 
 	probeUntil   time.Time      // for an unknown endpoint, when its flows are assumed to be gone
-	frontend     netip.AddrPort // the original destination of the last of them
+	frontend     netip.AddrPort // for an unknown endpoint, the original destination of its latest flow
 	answered     bool           // it has answered a probe
 	blocked      bool           // probes failed while it was ready, perhaps due to a NetworkPolicy
 	unresponsive bool           // probes fail while another endpoint answers them
@@ -50,23 +50,41 @@ func (e *endpointRecord) update(listed Endpoint, now time.Time) {
 	// Ready and stopped take precedence over earlier probes.
 	switch {
 	case ready(listed):
-		e.phase, e.unresponsive = phaseReady, false
+		e.phase = phaseReady
+		e.unresponsive = false
 	case listed.Serving:
 		e.phase = phaseTerminating
 	case listed.Terminating || e.known():
-		e.phase, e.unresponsive = phaseStopped, false
+		e.phase = phaseStopped
+		e.unresponsive = false
 	}
 }
 
-// isSuspect reports whether verdicts depend on probing the endpoint: it is terminating,
-// or it is unknown and may have flows.
-func (e *endpointRecord) isSuspect() bool {
+// mayBeDead reports whether only a probe can tell if the endpoint's flows still work: it is
+// terminating, or it is unknown and may have flows.
+func (e *endpointRecord) mayBeDead() bool {
 	return e.phase == phaseTerminating || (!e.known() && time.Now().Before(e.probeUntil))
 }
 
 // shouldProbe reports whether the endpoint should be probed. Ready endpoints are probed
 // until they answer once, which shows that no NetworkPolicy blocks the probes.
-func (e *endpointRecord) shouldProbe() bool { return e.isSuspect() || e.serving() && !e.answered }
+func (e *endpointRecord) shouldProbe() bool {
+	return e.mayBeDead() || (e.serving() && !e.answered)
+}
+
+// nextPause returns the pause before the next probe, given the last probe's result and the pause before it.
+func (e *endpointRecord) nextPause(result probeResult, previous time.Duration) time.Duration {
+	switch {
+	case !e.shouldProbe():
+		return 0 // probeEndpoint can return at once
+	case e.phase == phaseTerminating, e.mayBeDead() && result != responsive:
+		return probeInterval*3/4 + rand.N(probeInterval/2) // ±25%, so that nodes do not probe in step
+	case e.mayBeDead(), previous < minProbeBackoff:
+		return minProbeBackoff
+	default:
+		return min(2*previous, maxProbeBackoff)
+	}
+}
 
 const (
 	// removedTTL is how long a removed endpoint stays known. By then its flows are
@@ -116,7 +134,7 @@ func (g *Guard) startProbers(ctx context.Context) {
 		if g.cfg.Prober != nil && !e.probing && e.shouldProbe() {
 			e.probing = true
 			pause := time.Duration(0)
-			if !e.isSuspect() {
+			if !e.mayBeDead() {
 				pause = rand.N(probeJitter)
 			}
 			g.tasks.Go(func() { g.probeEndpoint(ctx, e, pause) })
@@ -129,64 +147,77 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 	for ctxtime.Sleep(ctx, pause) {
 		g.mu.Lock()
 		if !e.shouldProbe() {
-			e.probing = false
-			if !e.known() {
-				delete(g.local.endpoints, e.addr)
-				g.policy.Store(g.local.policy())
-			}
+			g.stopProbing(e)
 			g.mu.Unlock()
 			return
 		}
 		var peers []netip.AddrPort
-		if e.isSuspect() {
+		if e.mayBeDead() {
 			peers = g.policy.Load().peers(e.addr, e.frontend)
 		}
 		g.mu.Unlock()
 
-		r := probeWithControl(ctx, g.cfg.Prober, e.addr, peers)
+		result := probeWithPeers(ctx, g.cfg.Prober, e.addr, peers)
+
 		g.mu.Lock()
-		if r == responsive {
-			e.answered, g.local.answeredAt = true, time.Now()
-		}
-		// An endpoint that did not answer even while it was ready may be behind a
-		// NetworkPolicy, so its later failures do not show that it is dead.
-		e.blocked = !e.answered && (e.blocked || !e.isSuspect())
-		if r == unresponsive && e.blocked {
-			r = inconclusive
-		}
-		if down := r == unresponsive; r != inconclusive && e.unresponsive != down && e.isSuspect() {
-			e.unresponsive = down
-			if down {
-				e.probeUntil = time.Now().Add(unknownTTL) // its flows are about to be deleted
-			}
-			g.updatePolicy()
-		}
-		switch {
-		case !e.shouldProbe():
-			pause = 0 // the next iteration returns
-		case e.phase == phaseTerminating, e.isSuspect() && r != responsive:
-			pause = probeInterval*3/4 + rand.N(probeInterval/2) // jitter across nodes
-		case e.isSuspect() || pause < minProbeBackoff:
-			pause = minProbeBackoff
-		default:
-			pause = min(2*pause, maxProbeBackoff)
-		}
+		g.recordProbe(e, result)
+		pause = e.nextPause(result, pause)
 		g.mu.Unlock()
 	}
 }
 
+// stopProbing ends the probing of e. An unknown endpoint's record has no other purpose, so it is
+// dropped. The caller holds g.mu.
+func (g *Guard) stopProbing(e *endpointRecord) {
+	e.probing = false
+	if !e.known() {
+		delete(g.local.endpoints, e.addr)
+		g.policy.Store(g.local.policy())
+	}
+}
+
+// recordProbe applies a probe's result to e, and updates the policy if the endpoint has become
+// unresponsive or has recovered. The caller holds g.mu.
+func (g *Guard) recordProbe(e *endpointRecord, result probeResult) {
+	if result == responsive {
+		e.answered = true
+		g.local.answeredAt = time.Now()
+	}
+
+	// An endpoint that did not answer even while it was ready may be behind a
+	// NetworkPolicy, so its later failures do not show that it is dead.
+	if e.answered {
+		e.blocked = false
+	} else if !e.mayBeDead() {
+		e.blocked = true
+	}
+	if result == inconclusive || e.blocked {
+		return
+	}
+
+	down := result == unresponsive
+	if down == e.unresponsive || !e.mayBeDead() {
+		return
+	}
+	e.unresponsive = down
+	if down {
+		e.probeUntil = time.Now().Add(unknownTTL) // its flows are about to be deleted
+	}
+	g.updatePolicy()
+}
+
 // peers returns the other serving endpoints behind the frontends that list endpoint, and behind
 // via. Probing them distinguishes a dead endpoint from a blocked path. Endpoints of other
-// Services are not a valid control, because this one may not be a DNS server.
+// Services are no valid comparison, because this one may not be a DNS server.
 func (p *Policy) peers(endpoint, via netip.AddrPort) []netip.AddrPort {
 	peers := make(map[netip.AddrPort]bool)
 	for frontend, t := range p.frontends {
 		if _, listed := t.endpoints[endpoint]; !listed && frontend != via {
 			continue
 		}
-		for at, o := range t.endpoints {
-			if o.Serving && at.Addr() != endpoint.Addr() {
-				peers[at] = true
+		for addr, other := range t.endpoints {
+			if other.Serving && addr.Addr() != endpoint.Addr() {
+				peers[addr] = true
 			}
 		}
 	}

@@ -13,7 +13,7 @@ import (
 const podC = "10.244.0.5:5353"
 
 // detectionTime is the time it takes to declare an unknown endpoint dead: two failed
-// probes and a successful control.
+// probes and an answer from a peer.
 const detectionTime = 301 * time.Millisecond
 
 func withProber(p *prober) func(*ctguard.Config) {
@@ -177,7 +177,7 @@ func TestUnknownWithoutPeer(t *testing.T) {
 	})
 }
 
-// TestPeersOfOtherService checks that DNS pods are not used as the control for
+// TestPeersOfOtherService checks that DNS pods are not used as peers of the
 // endpoints of another Service.
 func TestPeersOfOtherService(t *testing.T) {
 	const syslog, leaving, ready, unknown = "10.96.0.20:514", "10.244.0.7:514", "10.244.0.8:514", "10.244.0.9:514"

@@ -13,6 +13,9 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 )
 
+// defaultResync can be long, because changes and events find stale flows before a periodic sweep does.
+const defaultResync = 5 * time.Minute
+
 // Config configures a [Guard]. Only Table is required.
 type Config struct {
 	Table Table
@@ -102,7 +105,7 @@ type flowKey struct {
 	zone        uint16
 }
 
-func keyOf(f Flow) flowKey { return flowKey{f.Orig, f.Reply, f.Zone} }
+func keyOf(f Flow) flowKey { return flowKey{orig: f.Orig, reply: f.Reply, zone: f.Zone} }
 
 // New returns a Guard, which is idle until [Guard.Run] is called. It fails if cfg.Table
 // is nil.
@@ -110,7 +113,7 @@ func New(cfg Config) (*Guard, error) {
 	if cfg.Table == nil {
 		return nil, errors.New("ctguard: Config.Table is required")
 	}
-	cfg.Resync = cmp.Or(cfg.Resync, 5*time.Minute)
+	cfg.Resync = cmp.Or(cfg.Resync, defaultResync)
 	reported, _ := lru.New[flowKey, struct{}](maxCachedFlows) // the size is positive
 	return &Guard{
 		cfg:  cfg,
@@ -190,7 +193,10 @@ func (g *Guard) Stats() Stats {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	s := g.stats
-	s.Flows, s.Deleted, s.Errors = maps.Clone(s.Flows), maps.Clone(s.Deleted), maps.Clone(s.Errors)
+	s.Flows = maps.Clone(s.Flows)
+	s.Deleted = maps.Clone(s.Deleted)
+	s.Errors = maps.Clone(s.Errors)
+
 	for at, e := range g.local.endpoints {
 		if e.unresponsive {
 			s.Unresponsive = append(s.Unresponsive, at)

@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	vip        = "10.96.0.10:53"
-	podA, podB = "10.244.0.3:5353", "10.244.0.4:5353"
+	vip  = "10.96.0.10:53"
+	podA = "10.244.0.3:5353"
+	podB = "10.244.0.4:5353"
 )
 
 func addr(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }
@@ -75,7 +76,9 @@ func start(t *testing.T, table *ctguardtest.Table, change func(*ctguard.Config))
 	t.Helper()
 	l := &fixture{t: t, table: table}
 	cfg := ctguard.Config{
-		Table: table, Events: table, Host: table,
+		Table:  table,
+		Events: table,
+		Host:   table,
 		OnPurge: func(p ctguard.Purge) {
 			l.mu.Lock()
 			defer l.mu.Unlock()

@@ -39,7 +39,8 @@ func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 		}
 	}
 
-	// Decide again with the facts that the dump has revealed. A passive guard has no others.
+	// Decide again with the facts that the dump has revealed. A passive guard never sweeps, so its
+	// policy lacks them.
 	informed := *p
 	informed.facts.Translated = translated
 	informed.facts.Unresponsive = g.probeUnknown(ctx, p, unknown)
@@ -61,7 +62,7 @@ func (g *Guard) probeUnknown(ctx context.Context, p *Policy, flows map[netip.Add
 	for endpoint, f := range flows {
 		peers := p.peers(endpoint, f.Orig.Dst)
 		probes.Go(func() {
-			if probeWithControl(ctx, g.cfg.Prober, endpoint, peers) == unresponsive {
+			if probeWithPeers(ctx, g.cfg.Prober, endpoint, peers) == unresponsive {
 				mu.Lock()
 				defer mu.Unlock()
 				dead[endpoint] = true

@@ -42,6 +42,7 @@ func (l *localState) update(s *Snapshot, now time.Time) bool {
 	}
 	l.noteRemovedFrontends(s, now)
 	l.snapshot = s
+
 	listed := make(map[netip.AddrPort]Endpoint)
 	for _, svc := range s.Services {
 		for _, port := range svc.Ports {
@@ -50,6 +51,7 @@ func (l *localState) update(s *Snapshot, now time.Time) bool {
 			}
 		}
 	}
+
 	for at, e := range listed {
 		if e.Serving || e.Terminating {
 			l.record(at)
@@ -69,7 +71,10 @@ func (l *localState) noteRemovedFrontends(next *Snapshot, now time.Time) {
 	if l.snapshot == nil {
 		return
 	}
-	record := removedFrontend{expires: now.Add(removedFrontendTTL), endpoints: slices.Collect(maps.Keys(l.endpoints))}
+	record := removedFrontend{
+		expires:   now.Add(removedFrontendTTL),
+		endpoints: slices.Collect(maps.Keys(l.endpoints)),
+	}
 	for _, f := range NewPolicy(*l.snapshot, Facts{}).currentFrontends() {
 		l.removed[f] = record
 	}

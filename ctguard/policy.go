@@ -180,7 +180,7 @@ func (p *Policy) terminating(t *target, f Flow) Reason {
 	switch {
 	case p.facts.Unresponsive[f.Reply.Src]:
 		// Without a responsive alternative, the next packet would recreate the flow.
-		if !t.has(func(e Endpoint) bool { return ready(e) || e.Serving && !p.facts.Unresponsive[e.Addr] }) {
+		if !t.has(p.usable) {
 			return TerminatingLast
 		}
 		return TerminatingUnresponsive
@@ -192,6 +192,11 @@ func (p *Policy) terminating(t *target, f Flow) Reason {
 	default:
 		return TerminatingBusy
 	}
+}
+
+// usable reports whether a new flow to e can be expected to work.
+func (p *Policy) usable(e Endpoint) bool {
+	return ready(e) || (e.Serving && !p.facts.Unresponsive[e.Addr])
 }
 
 // unknown reports whether f's endpoint may be newer than the snapshot.

@@ -37,10 +37,12 @@ func kubeDNS(es ...Endpoint) Service {
 func services(ss ...Service) Snapshot { return Snapshot{Services: ss} }
 
 const (
-	client     = "10.244.1.1:40000"
-	vip4, vip6 = "10.96.0.10:53", "[fd00:10:96::a]:53"
-	podA, podB = "10.244.0.3:5353", "10.244.0.4:5353"
-	pod6       = "[fd00:10:244::3]:5353"
+	client = "10.244.1.1:40000"
+	vip4   = "10.96.0.10:53"
+	vip6   = "[fd00:10:96::a]:53"
+	podA   = "10.244.0.3:5353"
+	podB   = "10.244.0.4:5353"
+	pod6   = "[fd00:10:244::3]:5353"
 )
 
 func up(addr string) Endpoint { return Endpoint{Addr: netip.MustParseAddrPort(addr), Serving: true} }
@@ -49,9 +51,12 @@ func up(addr string) Endpoint { return Endpoint{Addr: netip.MustParseAddrPort(ad
 func flow(client, frontend, endpoint string) Flow {
 	src := netip.MustParseAddrPort(client)
 	return Flow{
-		Proto: unix.IPPROTO_UDP, Remaining: 600 * time.Second, SeenReply: true, Assured: true,
-		Orig:  Tuple{Src: src, Dst: netip.MustParseAddrPort(frontend)},
-		Reply: Tuple{Src: netip.MustParseAddrPort(endpoint), Dst: src},
+		Proto:     unix.IPPROTO_UDP,
+		Remaining: 600 * time.Second,
+		SeenReply: true,
+		Assured:   true,
+		Orig:      Tuple{Src: src, Dst: netip.MustParseAddrPort(frontend)},
+		Reply:     Tuple{Src: netip.MustParseAddrPort(endpoint), Dst: src},
 	}
 }
 

@@ -29,7 +29,7 @@ const (
 	// probeRetryDelay is the delay before the second attempt, which covers a lost packet.
 	probeRetryDelay = 100 * time.Millisecond
 
-	// maxPeers is the number of other endpoints probed as a control.
+	// maxPeers is the number of other endpoints that are probed for comparison.
 	maxPeers = 2
 )
 
@@ -42,8 +42,8 @@ const (
 	unresponsive // the endpoint does not answer, but a peer does
 )
 
-// probeWithControl probes an endpoint and, if that fails, some of its peers.
-func probeWithControl(ctx context.Context, p Prober, endpoint netip.AddrPort, peers []netip.AddrPort) probeResult {
+// probeWithPeers probes an endpoint and, if that fails, some of its peers.
+func probeWithPeers(ctx context.Context, p Prober, endpoint netip.AddrPort, peers []netip.AddrPort) probeResult {
 	r := probeTwice(ctx, p, endpoint)
 	if r == unresponsive && !anyAnswers(ctx, p, peers) {
 		return inconclusive
@@ -63,13 +63,17 @@ func probeTwice(ctx context.Context, p Prober, endpoint netip.AddrPort) probeRes
 	defer probes.Wait()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	results := make(chan error, 2)
+
+	const attempts = 2
+	results := make(chan error, attempts)
 	send := func() { results <- probeOnce(ctx, p, endpoint) }
 	probes.Go(send)
-	second := time.NewTimer(probeRetryDelay)
-	defer second.Stop()
+	retry := time.NewTimer(probeRetryDelay)
+	defer retry.Stop()
+
 	result := unresponsive
-	for sent, failed := 1, 0; ; {
+	retried := false
+	for failed := 0; failed < attempts; {
 		// The attempts end with ctx. Selecting on ctx here could discard an answer that
 		// arrived while this goroutine was descheduled.
 		select {
@@ -80,16 +84,15 @@ func probeTwice(ctx context.Context, p Prober, endpoint netip.AddrPort) probeRes
 			if errors.Is(err, ErrNotSent) {
 				result = inconclusive
 			}
-			if failed++; failed == 2 {
-				return result
-			}
-		case <-second.C:
+			failed++
+		case <-retry.C:
 		}
-		if sent == 1 {
-			sent = 2
+		if !retried {
+			retried = true
 			probes.Go(send)
 		}
 	}
+	return result
 }
 
 // anyAnswers probes up to maxPeers endpoints in parallel and reports whether one
@@ -100,6 +103,7 @@ func anyAnswers(ctx context.Context, p Prober, endpoints []netip.AddrPort) bool 
 	defer probes.Wait()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
 	results := make(chan error, maxPeers)
 	some := endpoints[:min(len(endpoints), maxPeers)]
 	for _, at := range some {

@@ -14,7 +14,7 @@ const refreshInterval = 10 * time.Second
 type mode uint8
 
 const (
-	modeInactive mode = iota // not at all, since it could delete none
+	modeInactive mode = iota // not at all: there is no frontend, or the guard may not delete flows
 	modePolling              // from sweeps alone
 	modeWatching             // from sweeps, and from events in between
 )

@@ -6,7 +6,7 @@ import "time"
 // limits on sweeping are therefore multiples of the last sweep's duration.
 const (
 	// A change delays its sweep by a tenth of a sweep, up to maxCoalesceDelay. The two
-	// EndpointSlices of a dual-stack Service then usually share one.
+	// EndpointSlices of a dual-stack Service then usually share one sweep.
 	coalesceDivisor  = 10
 	maxCoalesceDelay = 50 * time.Millisecond
 
@@ -70,7 +70,8 @@ func (s *schedule) add(t triggers, now time.Time) {
 
 // begin records the beginning of a sweep, which covers all triggers so far.
 func (s *schedule) begin(now time.Time) {
-	if rested := now.Sub(s.ended) > 2*maxBackoff*s.duration(); rested {
+	// The backoff starts over after a pause of twice the longest that it can impose.
+	if pause := now.Sub(s.ended); pause > 2*maxBackoff*s.duration() {
 		s.backoff = 0
 	} else {
 		s.backoff = min(s.backoff+1, maxBackoff)

@@ -33,8 +33,13 @@ const (
 // String is the state's name in metrics, logs and JSON.
 func (s State) String() string {
 	return [...]string{
-		Waiting: "waiting", NoService: "no_service", NoFlows: "no_flows",
-		NoDNAT: "no_dnat", IPVS: "ipvs", Passive: "passive", Guarding: "guarding",
+		Waiting:   "waiting",
+		NoService: "no_service",
+		NoFlows:   "no_flows",
+		NoDNAT:    "no_dnat",
+		IPVS:      "ipvs",
+		Passive:   "passive",
+		Guarding:  "guarding",
 	}[s]
 }
 
@@ -46,7 +51,8 @@ func (s State) Message() string {
 	case NoService:
 		return "the guard is inactive: the DNS Service is missing or has no UDP port"
 	case NoFlows:
-		return "the guard has seen no flow to the DNS Service: this node is idle, or its Services are not translated by netfilter"
+		return "the guard has seen no flow to the DNS Service: " +
+			"this node is idle, or its Services are not translated by netfilter"
 	case NoDNAT:
 		return "the guard has seen no translated flow to the DNS Service: nothing is deleted"
 	case IPVS:

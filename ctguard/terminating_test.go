@@ -16,10 +16,10 @@ import (
 
 // prober answers for the endpoints in alive.
 type prober struct {
-	mu    sync.Mutex
-	alive map[netip.AddrPort]bool
-	count map[netip.AddrPort]int
-	local bool // nothing can be sent
+	mu        sync.Mutex
+	alive     map[netip.AddrPort]bool
+	count     map[netip.AddrPort]int
+	sendFails bool // nothing can be sent
 }
 
 func newProber(alive ...string) *prober {
@@ -36,10 +36,10 @@ func (p *prober) set(a string, alive bool) {
 	p.alive[addr(a)] = alive
 }
 
-func (p *prober) setSendFailure(is bool) {
+func (p *prober) setSendFailure(fails bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.local = is
+	p.sendFails = fails
 }
 
 func (p *prober) probes(a string) int {
@@ -51,9 +51,10 @@ func (p *prober) probes(a string) int {
 func (p *prober) Probe(ctx context.Context, _ string, at netip.AddrPort) (uint16, error) {
 	p.mu.Lock()
 	p.count[at]++
-	alive, local := p.alive[at], p.local
+	alive := p.alive[at]
+	sendFails := p.sendFails
 	p.mu.Unlock()
-	if local {
+	if sendFails {
 		return 0, fmt.Errorf("no file descriptor: %w", ctguard.ErrNotSent)
 	}
 	if alive {

@@ -11,7 +11,7 @@ const (
 	// Live flows point to a serving endpoint.
 	Live
 
-	// Deferred flows are suspect, but deleting them now would be harmful or useless.
+	// Deferred flows may be broken, but deleting them now would be harmful or useless.
 	Deferred
 
 	// Stale flows are to be deleted.
@@ -111,13 +111,21 @@ func (r Reason) Gone() bool {
 // String is the reason's name in metrics, logs and JSON.
 func (r Reason) String() string {
 	return [...]string{
-		NotUDP: "not_udp", NoFrontend: "no_frontend", OtherZone: "other_zone",
-		Serving:         "serving",
-		TerminatingBusy: "terminating_busy", TerminatingLast: "terminating_last",
-		UntranslatedDeferred: "untranslated_deferred", IPVSDeferred: "ipvs", EndpointUnknown: "endpoint_unknown",
-		EndpointGone: "endpoint_gone", NotServing: "not_serving",
-		NoEndpoints: "no_endpoints", Untranslated: "untranslated",
-		TerminatingUnresponsive: "terminating_unresponsive", TerminatingIdle: "terminating_idle",
-		ServiceGone: "service_gone",
+		NotUDP:                  "not_udp",
+		NoFrontend:              "no_frontend",
+		OtherZone:               "other_zone",
+		Serving:                 "serving",
+		TerminatingBusy:         "terminating_busy",
+		TerminatingLast:         "terminating_last",
+		UntranslatedDeferred:    "untranslated_deferred",
+		IPVSDeferred:            "ipvs",
+		EndpointUnknown:         "endpoint_unknown",
+		EndpointGone:            "endpoint_gone",
+		NotServing:              "not_serving",
+		NoEndpoints:             "no_endpoints",
+		Untranslated:            "untranslated",
+		TerminatingUnresponsive: "terminating_unresponsive",
+		TerminatingIdle:         "terminating_idle",
+		ServiceGone:             "service_gone",
 	}[r]
 }

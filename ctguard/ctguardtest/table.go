@@ -52,11 +52,11 @@ type key struct {
 }
 
 func replyKey(f ctguard.Flow) key {
-	return key{f.Proto, f.Reply.Src, f.Reply.Dst, max(f.Zone, f.Reply.Zone)}
+	return key{proto: f.Proto, src: f.Reply.Src, dst: f.Reply.Dst, zone: max(f.Zone, f.Reply.Zone)}
 }
 
 func origKey(f ctguard.Flow) key {
-	return key{f.Proto, f.Orig.Src, f.Orig.Dst, max(f.Zone, f.Orig.Zone)}
+	return key{proto: f.Proto, src: f.Orig.Src, dst: f.Orig.Dst, zone: max(f.Zone, f.Orig.Zone)}
 }
 
 // Add creates an entry and notifies subscribers. It fails if either tuple already
@@ -171,12 +171,13 @@ func (t *Table) Flows(ctx context.Context) iter.Seq2[ctguard.Flow, error] {
 		if t.DumpTime > 0 {
 			time.Sleep(t.DumpTime)
 		}
-		found, err := t.walk()
+		found, err := t.dump()
 		if err != nil {
 			found = found[:len(found)/2]
 		}
 		if ctx.Err() != nil {
-			found, err = nil, context.Cause(ctx)
+			found = nil
+			err = context.Cause(ctx)
 		}
 		for _, f := range found {
 			if !yield(f, nil) {
@@ -189,7 +190,8 @@ func (t *Table) Flows(ctx context.Context) iter.Seq2[ctguard.Flow, error] {
 	}
 }
 
-func (t *Table) walk() ([]ctguard.Flow, error) {
+// dump counts a dump, and returns the UDP entries and the error queued by Fail, if any.
+func (t *Table) dump() ([]ctguard.Flow, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.requests.Dumps++
@@ -257,7 +259,7 @@ type subscription struct {
 
 // push adds an event, with the table's mutex held.
 func (s *subscription) push(f ctguard.Flow, err error) {
-	s.queue = append(s.queue, event{f, err})
+	s.queue = append(s.queue, event{flow: f, err: err})
 	s.notify()
 }
 

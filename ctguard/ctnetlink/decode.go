@@ -22,6 +22,9 @@ const (
 	statusOffload = 1<<14 | 1<<15
 )
 
+// nfgenmsgLen is the size of struct nfgenmsg, which lies between the netlink header and the attributes.
+const nfgenmsgLen = 4
+
 // attributes is an iterator over netlink attributes.
 type attributes struct {
 	rest []byte
@@ -38,9 +41,11 @@ func (a *attributes) next() (typ uint16, data []byte, ok bool) {
 		n = int(binary.NativeEndian.Uint16(a.rest))
 	}
 	if n < unix.SizeofNlAttr || n > len(a.rest) {
-		a.rest, a.bad = nil, true
+		a.rest = nil
+		a.bad = true
 		return 0, nil, false
 	}
+
 	const typeMask = ^uint16(unix.NLA_F_NESTED | unix.NLA_F_NET_BYTEORDER)
 	typ = binary.NativeEndian.Uint16(a.rest[2:]) & typeMask
 	data = a.rest[unix.SizeofNlAttr:n]
@@ -60,44 +65,49 @@ func bigEndian(b []byte) (n uint64) {
 // decode parses an event or a dump entry and skips unknown attributes. It does not
 // allocate, because a busy node has tens of thousands of DNS flows.
 func decode(h netlink.Header, data []byte) (ctguard.Flow, error) {
-	const nfgenmsg = 4
-	if uint16(h.Type) != unix.NFNL_SUBSYS_CTNETLINK<<8 || len(data) < nfgenmsg {
-		return ctguard.Flow{}, fmt.Errorf("message of type %#x with %d bytes is not a conntrack entry", uint16(h.Type), len(data))
+	const entryType = unix.NFNL_SUBSYS_CTNETLINK << 8 // with IPCTNL_MSG_CT_NEW, which is 0
+	if h.Type != entryType || len(data) < nfgenmsgLen {
+		return ctguard.Flow{}, fmt.Errorf("message of type %#x with %d bytes is not a conntrack entry",
+			uint16(h.Type), len(data))
 	}
+
 	var f ctguard.Flow
-	var timed, offloaded bool
-	attrs := attributes{rest: data[nfgenmsg:]}
+	var hasTimeout, offloaded bool
+	attrs := attributes{rest: data[nfgenmsgLen:]}
 	for typ, b, ok := attrs.next(); ok; typ, b, ok = attrs.next() {
 		switch typ {
 		case ctaTupleOrig:
-			f.Proto = decodeTuple(b, &f.Orig, &attrs.bad)
+			f.Orig, f.Proto = attrs.tuple(b)
 		case ctaTupleReply:
-			decodeTuple(b, &f.Reply, &attrs.bad)
+			f.Reply, _ = attrs.tuple(b)
 		case ctaStatus:
 			status := bigEndian(b)
-			f.SeenReply, f.Assured = status&statusSeenReply != 0, status&statusAssured != 0
+			f.SeenReply = status&statusSeenReply != 0
+			f.Assured = status&statusAssured != 0
 			offloaded = status&statusOffload != 0
 		case ctaTimeout:
-			f.Remaining, timed = time.Duration(bigEndian(b))*time.Second, true
+			f.Remaining = time.Duration(bigEndian(b)) * time.Second
+			hasTimeout = true
 		case ctaZone:
 			f.Zone = uint16(bigEndian(b))
 		case ctaTimestamp:
-			if ns := bigEndian(child(b, ctaTimestampStart, &attrs.bad)); ns != 0 {
+			if ns := bigEndian(attrs.child(b, ctaTimestampStart)); ns != 0 {
 				f.Start = time.Unix(0, int64(ns))
 			}
 		}
 	}
+
 	if attrs.bad || !complete(f.Orig) || !complete(f.Reply) {
 		return ctguard.Flow{}, fmt.Errorf("conntrack entry with an incomplete tuple: %w", unix.EBADMSG)
 	}
-	f.Offloaded = offloaded || !timed // ctnetlink_dump_info omits the timeout of offloaded entries
+	f.Offloaded = offloaded || !hasTimeout // ctnetlink_dump_info omits the timeout of offloaded entries
 	return f, nil
 }
 
 func complete(t ctguard.Tuple) bool { return t.Src.IsValid() && t.Dst.IsValid() }
 
-// decodeTuple reads a tuple and returns its protocol.
-func decodeTuple(b []byte, t *ctguard.Tuple, bad *bool) (proto uint8) {
+// tuple decodes b, the payload of one of a's attributes, as a tuple. Invalid lengths in b set a.bad.
+func (a *attributes) tuple(b []byte) (t ctguard.Tuple, proto uint8) {
 	var src, dst netip.Addr
 	var sport, dport uint16
 	attrs := attributes{rest: b}
@@ -127,21 +137,24 @@ func decodeTuple(b []byte, t *ctguard.Tuple, bad *bool) (proto uint8) {
 		case ctaTupleZone:
 			t.Zone = uint16(bigEndian(b))
 		}
-		*bad = *bad || inner.bad
+		a.bad = a.bad || inner.bad
 	}
-	*bad = *bad || attrs.bad
-	t.Src, t.Dst = netip.AddrPortFrom(src, sport), netip.AddrPortFrom(dst, dport)
-	return proto
+	a.bad = a.bad || attrs.bad
+
+	t.Src = netip.AddrPortFrom(src, sport)
+	t.Dst = netip.AddrPortFrom(dst, dport)
+	return t, proto
 }
 
-// child returns the payload of a nested attribute, or nil.
-func child(b []byte, want uint16, bad *bool) (found []byte) {
+// child returns the payload of the attribute of type want that is nested in b, or nil. Invalid
+// lengths in b set a.bad.
+func (a *attributes) child(b []byte, want uint16) (found []byte) {
 	attrs := attributes{rest: b}
 	for typ, b, ok := attrs.next(); ok; typ, b, ok = attrs.next() {
 		if typ == want {
 			found = b
 		}
 	}
-	*bad = *bad || attrs.bad
+	a.bad = a.bad || attrs.bad
 	return found
 }

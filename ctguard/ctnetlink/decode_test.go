@@ -36,9 +36,14 @@ func decodeByLibrary(h netlink.Header, data []byte) (ctguard.Flow, error) {
 		}
 	}
 	return ctguard.Flow{
-		Proto: f.TupleOrig.Proto.Protocol, Orig: tuple(f.TupleOrig), Reply: tuple(f.TupleReply), Zone: f.Zone,
+		Proto:     f.TupleOrig.Proto.Protocol,
+		Orig:      tuple(f.TupleOrig),
+		Reply:     tuple(f.TupleReply),
+		Zone:      f.Zone,
 		Remaining: time.Duration(f.Timeout) * time.Second,
-		SeenReply: f.Status&conntrack.StatusSeenReply != 0, Assured: f.Status&conntrack.StatusAssured != 0, Start: f.Timestamp.Start,
+		SeenReply: f.Status&conntrack.StatusSeenReply != 0,
+		Assured:   f.Status&conntrack.StatusAssured != 0,
+		Start:     f.Timestamp.Start,
 	}, nil
 }
 

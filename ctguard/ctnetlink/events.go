@@ -82,40 +82,58 @@ func (s *subscription) Next() (f ctguard.Flow, err error) {
 // classic BPF spans at most 255 instructions.
 const maxFilterPorts = 64
 
-// eventFilter returns a socket filter that accepts events for UDP flows to the ports.
-//
-// The fields are at fixed offsets: the netlink header (16 bytes), nfgenmsg (4), then
-// CTA_TUPLE_ORIG with CTA_TUPLE_IP {source, destination} and CTA_TUPLE_PROTO {number,
-// source port, destination port}. Each attribute has a 4-byte header and is padded to 4
-// bytes.
-func eventFilter(ports []uint16) ([]bpf.RawInstruction, error) {
-	const pass, drop = 0xffffffff, 0
-	tail := []bpf.Instruction{}
-	if len(ports) <= maxFilterPorts {
-		for i, p := range ports {
-			// On a match, skip the remaining comparisons and the drop.
-			tail = append(tail, bpf.JumpIf{Cond: bpf.JumpEqual, Val: uint32(p), SkipTrue: uint8(len(ports) - i)})
-		}
-		tail = append(tail, bpf.RetConstant{Val: drop})
-	}
-	tail = append(tail, bpf.RetConstant{Val: pass})
+// Offsets of the fields that the filter reads. An event starts with the netlink header (16 bytes) and
+// nfgenmsg (4). CTA_TUPLE_ORIG follows, with CTA_TUPLE_IP {source, destination} and CTA_TUPLE_PROTO
+// {number, source port, destination port}. Each attribute has a 4-byte header and is padded to 4 bytes.
+const (
+	offsetFamily      = 16
+	offsetIPv4Proto   = 52
+	offsetIPv4DstPort = 68
+	offsetIPv6Proto   = 76
+	offsetIPv6DstPort = 92
+)
 
-	family := func(proto, dstPort uint32, next uint8) []bpf.Instruction {
-		return []bpf.Instruction{
-			bpf.LoadAbsolute{Off: proto, Size: 1},
-			bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.IPPROTO_UDP, SkipTrue: 1},
-			bpf.RetConstant{Val: drop},
-			bpf.LoadAbsolute{Off: dstPort, Size: 2},
-			bpf.Jump{Skip: uint32(next)},
-		}
-	}
-	v4, v6 := family(52, 68, 5), family(76, 92, 0)
-	prog := []bpf.Instruction{
-		bpf.LoadAbsolute{Off: 16, Size: 1}, // nfgenmsg.nfgen_family
+// A socket filter returns the number of bytes to keep.
+const (
+	filterDrop = 0
+	filterPass = 0xffffffff
+)
+
+// eventFilter returns a socket filter that accepts events for UDP flows to the ports.
+func eventFilter(ports []uint16) ([]bpf.RawInstruction, error) {
+	v6 := loadUDPPort(offsetIPv6Proto, offsetIPv6DstPort, 0)
+	v4 := loadUDPPort(offsetIPv4Proto, offsetIPv4DstPort, len(v6))
+	selectFamily := []bpf.Instruction{
+		bpf.LoadAbsolute{Off: offsetFamily, Size: 1},
 		bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.AF_INET, SkipTrue: 2},
 		bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.AF_INET6, SkipTrue: uint8(1 + len(v4))},
-		bpf.RetConstant{Val: drop},
+		bpf.RetConstant{Val: filterDrop},
 	}
-	prog = slices.Concat(prog, v4, v6, tail)
-	return bpf.Assemble(prog)
+	return bpf.Assemble(slices.Concat(selectFamily, v4, v6, matchPorts(ports)))
+}
+
+// loadUDPPort returns instructions that drop events of other protocols than UDP, load the port, and
+// jump over the next skip instructions.
+func loadUDPPort(protoOffset, portOffset uint32, skip int) []bpf.Instruction {
+	return []bpf.Instruction{
+		bpf.LoadAbsolute{Off: protoOffset, Size: 1},
+		bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.IPPROTO_UDP, SkipTrue: 1},
+		bpf.RetConstant{Val: filterDrop},
+		bpf.LoadAbsolute{Off: portOffset, Size: 2},
+		bpf.Jump{Skip: uint32(skip)},
+	}
+}
+
+// matchPorts returns instructions that pass an event if the loaded port is one of ports. With more
+// than maxFilterPorts, they pass every event.
+func matchPorts(ports []uint16) []bpf.Instruction {
+	var prog []bpf.Instruction
+	if len(ports) <= maxFilterPorts {
+		for i, port := range ports {
+			// On a match, skip the remaining comparisons and the drop.
+			prog = append(prog, bpf.JumpIf{Cond: bpf.JumpEqual, Val: uint32(port), SkipTrue: uint8(len(ports) - i)})
+		}
+		prog = append(prog, bpf.RetConstant{Val: filterDrop})
+	}
+	return append(prog, bpf.RetConstant{Val: filterPass})
 }

@@ -295,12 +295,12 @@ func TestKernelEventsLost(t *testing.T) {
 
 // script is a transport that replays prepared datagrams.
 type script struct {
-	responsive [][]byte // datagrams
-	err        error    // returned after the last datagram
+	datagrams [][]byte
+	err       error // returned after the last datagram
 }
 
 func (s *script) datagram(parts ...[]byte) {
-	s.responsive = append(s.responsive, slices.Concat(parts...))
+	s.datagrams = append(s.datagrams, slices.Concat(parts...))
 }
 
 // part is one netlink message.

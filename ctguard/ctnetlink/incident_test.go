@@ -30,7 +30,10 @@ func newNode(t testing.TB, change func(*ctguard.Config)) *node {
 	t.Helper()
 	n := &node{namespace: newNamespace(t)}
 	n.kernel = n.namespace.kernel()
-	for _, a := range []string{"10.96.0.10/32", "10.244.0.3/32", "10.244.0.4/32", "fd00:10:96::a/128", "fd00:10:244::3/128", "fd00:10:244::4/128"} {
+	for _, a := range []string{
+		"10.96.0.10/32", "10.244.0.3/32", "10.244.0.4/32",
+		"fd00:10:96::a/128", "fd00:10:244::3/128", "fd00:10:244::4/128",
+	} {
 		n.addAddr("lo", a)
 	}
 	// The guard assumes the default timeouts. With longer ones, no flow expires or looks idle on a slow host.

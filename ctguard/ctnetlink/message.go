@@ -35,7 +35,10 @@ const (
 	ctaTimestampStart = 1 // CTA_TIMESTAMP_START
 )
 
-func request(typ netfilter.MessageType, family netfilter.ProtoFamily, flags netlink.HeaderFlags, attrs []netfilter.Attribute) (netlink.Message, error) {
+// request builds a ctnetlink request.
+func request(
+	typ netfilter.MessageType, family netfilter.ProtoFamily, flags netlink.HeaderFlags, attrs []netfilter.Attribute,
+) (netlink.Message, error) {
 	return netfilter.MarshalNetlink(netfilter.Header{
 		SubsystemID: netfilter.NFSubsysCTNetlink,
 		MessageType: typ,

@@ -168,8 +168,11 @@ func (n *namespace) rules(routes ...route) {
 		"out": nftables.ChainHookOutput,
 	} {
 		chain := c.AddChain(&nftables.Chain{
-			Name: name, Table: table, Type: nftables.ChainTypeNAT,
-			Hooknum: hook, Priority: nftables.ChainPriorityNATDest,
+			Name:     name,
+			Table:    table,
+			Type:     nftables.ChainTypeNAT,
+			Hooknum:  hook,
+			Priority: nftables.ChainPriorityNATDest,
 		})
 		for _, r := range routes {
 			c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: r.exprs()})
@@ -181,14 +184,17 @@ func (n *namespace) rules(routes ...route) {
 }
 
 func (r route) exprs() []expr.Any {
-	proto, off, size := byte(unix.NFPROTO_IPV4), uint32(16), uint32(4)
+	proto := byte(unix.NFPROTO_IPV4)
+	dstOffset := uint32(16) // of the destination address in the IP header
+	dstLen := uint32(r.vip.Addr().BitLen() / 8)
 	if r.vip.Addr().Is6() {
-		proto, off, size = unix.NFPROTO_IPV6, 24, 16
+		proto = unix.NFPROTO_IPV6
+		dstOffset = 24
 	}
 	es := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1},
 		&expr.Cmp{Register: 1, Data: []byte{proto}},
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: off, Len: size},
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: dstOffset, Len: dstLen},
 		&expr.Cmp{Register: 1, Data: r.vip.Addr().AsSlice()},
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
 		&expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_UDP}},
@@ -218,8 +224,11 @@ func (n *namespace) zone(id uint16) {
 		"out": nftables.ChainHookOutput,
 	} {
 		chain := c.AddChain(&nftables.Chain{
-			Name: name, Table: table, Type: nftables.ChainTypeFilter,
-			Hooknum: hook, Priority: nftables.ChainPriorityRaw,
+			Name:     name,
+			Table:    table,
+			Type:     nftables.ChainTypeFilter,
+			Hooknum:  hook,
+			Priority: nftables.ChainPriorityRaw,
 		})
 		c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: []expr.Any{
 			&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint16(nil, id)},
@@ -245,7 +254,8 @@ func (n *namespace) fill(flows []ctguard.Flow) {
 		part := flows[start:min(start+batch, len(flows))]
 		msgs := make([]netlink.Message, len(part))
 		for i, f := range part {
-			if msgs[i], err = createRequest(f); err != nil {
+			msgs[i], err = createRequest(f)
+			if err != nil {
 				n.t.Fatal(err)
 			}
 			msgs[i].Header.Sequence = uint32(i + 1)
@@ -300,11 +310,11 @@ func createRequest(f ctguard.Flow) (netlink.Message, error) {
 
 // flow makes a flow of a client to a frontend, translated to an endpoint.
 func flow(client, frontend, endpoint string) ctguard.Flow {
-	c, v, e := netip.MustParseAddrPort(client), netip.MustParseAddrPort(frontend), netip.MustParseAddrPort(endpoint)
+	src := netip.MustParseAddrPort(client)
 	return ctguard.Flow{
 		Proto:     unix.IPPROTO_UDP,
-		Orig:      ctguard.Tuple{Src: c, Dst: v},
-		Reply:     ctguard.Tuple{Src: e, Dst: c},
+		Orig:      ctguard.Tuple{Src: src, Dst: netip.MustParseAddrPort(frontend)},
+		Reply:     ctguard.Tuple{Src: netip.MustParseAddrPort(endpoint), Dst: src},
 		Remaining: 600 * time.Second,
 		SeenReply: true,
 		Assured:   true,
@@ -321,8 +331,12 @@ func foreign(n int) []ctguard.Flow {
 		}
 		c := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 100, byte(i >> 16), byte(i >> 8)}), uint16(1024+i%60000))
 		flows[i] = ctguard.Flow{
-			Proto: unix.IPPROTO_UDP, Orig: ctguard.Tuple{Src: c, Dst: s}, Reply: ctguard.Tuple{Src: s, Dst: c},
-			Remaining: 600 * time.Second, SeenReply: true, Assured: true,
+			Proto:     unix.IPPROTO_UDP,
+			Orig:      ctguard.Tuple{Src: c, Dst: s},
+			Reply:     ctguard.Tuple{Src: s, Dst: c},
+			Remaining: 600 * time.Second,
+			SeenReply: true,
+			Assured:   true,
 		}
 	}
 	return flows

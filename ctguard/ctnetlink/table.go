@@ -44,9 +44,11 @@ func Open(ns int) (*Table, error) {
 	return k, nil
 }
 
-// exchange sends a request and passes each reply to fn until fn returns true or an
-// error.
-func exchange(t transport, buf []byte, req netlink.Message, fn func(netlink.Header, []byte) (last bool, err error)) error {
+// replyHandler processes one netlink message, and reports whether it was the last of the reply.
+type replyHandler func(h netlink.Header, data []byte) (last bool, err error)
+
+// exchange sends a request and passes each message of the reply to handle, up to the last one or an error.
+func exchange(t transport, buf []byte, req netlink.Message, handle replyHandler) error {
 	if err := t.send(req); err != nil {
 		return err
 	}
@@ -57,7 +59,7 @@ func exchange(t transport, buf []byte, req netlink.Message, fn func(netlink.Head
 		}
 		err = messages(buf[:n], func(h netlink.Header, data []byte) (err error) {
 			if !last {
-				last, err = fn(h, data)
+				last, err = handle(h, data)
 			}
 			return err
 		})
@@ -103,7 +105,9 @@ func (k *Table) dump(ctx context.Context, yield func(ctguard.Flow) bool) error {
 	}
 	defer func() { _ = t.Close() }()
 	// Closing the socket is the only way to abort a dump.
-	defer context.AfterFunc(ctx, func() { _ = t.Close() })()
+	stop := context.AfterFunc(ctx, func() { _ = t.Close() })
+	defer stop()
+
 	interrupted := false
 	return exchange(t, make([]byte, dumpSize()), req, func(h netlink.Header, data []byte) (bool, error) {
 		interrupted = interrupted || h.Flags&netlink.DumpInterrupted != 0 || h.Type == netlink.Overrun

@@ -27,9 +27,7 @@ var compareAddrs = cmp.Options{
 }
 
 func sorted(fs []ctguard.Flow) []ctguard.Flow {
-	slices.SortFunc(fs, func(a, b ctguard.Flow) int {
-		return compareKeys(a, b)
-	})
+	slices.SortFunc(fs, compareKeys)
 	return fs
 }
 
@@ -46,9 +44,11 @@ func compareKeys(a, b ctguard.Flow) int {
 }
 
 const (
-	vip4, vip6 = "10.96.0.10:53", "[fd00:10:96::a]:53"
-	podA, podB = "10.244.0.3:5353", "10.244.0.4:5353"
-	pod6       = "[fd00:10:244::3]:5353"
+	vip4 = "10.96.0.10:53"
+	vip6 = "[fd00:10:96::a]:53"
+	podA = "10.244.0.3:5353"
+	podB = "10.244.0.4:5353"
+	pod6 = "[fd00:10:244::3]:5353"
 )
 
 // collect reads the flows to the frontends, or all flows if none is given.

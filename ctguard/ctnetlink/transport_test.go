@@ -18,14 +18,14 @@ import (
 func (*script) send(netlink.Message) error { return nil }
 
 func (s *script) receive(buf []byte) (int, error) {
-	if len(s.responsive) == 0 {
+	if len(s.datagrams) == 0 {
 		if s.err == nil {
 			return 0, net.ErrClosed
 		}
 		return 0, s.err
 	}
-	n := copy(buf, s.responsive[0])
-	s.responsive = s.responsive[1:]
+	n := copy(buf, s.datagrams[0])
+	s.datagrams = s.datagrams[1:]
 	return n, nil
 }
 
