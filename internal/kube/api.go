@@ -83,17 +83,18 @@ func newAPI(cfg *rest.Config) (*API, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create API client: %w", err)
 	}
-	client := func(path string, gv schema.GroupVersion) *rest.RESTClient {
-		cfg.APIPath, cfg.GroupVersion = path, &gv
-		c, failure := rest.RESTClientForConfigAndClient(cfg, http) // the clients share one connection
-		err = errors.Join(err, failure)
-		return c
+
+	newClient := func(path string, gv schema.GroupVersion) (*rest.RESTClient, error) {
+		cfg.APIPath = path
+		cfg.GroupVersion = &gv
+		return rest.RESTClientForConfigAndClient(cfg, http) // the clients share one connection
 	}
-	a := &API{core: client("/api", corev1.SchemeGroupVersion), discovery: client("/apis", discoveryv1.SchemeGroupVersion)}
-	if err != nil {
+	core, coreErr := newClient("/api", corev1.SchemeGroupVersion)
+	discovery, discoveryErr := newClient("/apis", discoveryv1.SchemeGroupVersion)
+	if err := errors.Join(coreErr, discoveryErr); err != nil {
 		return nil, fmt.Errorf("create API client: %w", err)
 	}
-	return a, nil
+	return &API{core: core, discovery: discovery}, nil
 }
 
 // newScheme registers only the kinds that are watched. See the package comment.
@@ -119,49 +120,65 @@ func (a *API) start(ctx context.Context, watches []*watch) {
 		if w.resource == "endpointslices" {
 			client = a.discovery
 		}
+		source := listWatcher{client: client, watch: w}
+		requests := &cache.ListWatch{ListWithContextFunc: source.list, WatchFuncWithContext: source.startWatch}
 		options := cache.ReflectorOptions{Name: w.name, Backoff: backoff()}
-		go cache.NewReflectorWithOptions(listWatch(client, w), w.kind, store{w}, options).RunWithContext(ctx)
+		reflector := cache.NewReflectorWithOptions(requests, w.kind, store{watch: w}, options)
+		go reflector.RunWithContext(ctx)
 	}
 }
 
-// listWatch returns the requests of a reflector. They report their outcome to w.
-func listWatch(client *rest.RESTClient, w *watch) *cache.ListWatch {
-	request := func(o metav1.ListOptions) *rest.Request {
-		o.FieldSelector, o.LabelSelector = w.fields.String(), w.labels.String()
-		// The reflector retries, with backoff.
-		return client.Get().MaxRetries(0).Namespace(w.namespace).Resource(w.resource).VersionedParams(&o, metav1.ParameterCodec)
+// listWatcher sends the requests of a reflector, and reports their outcome to its watch.
+type listWatcher struct {
+	client *rest.RESTClient
+	watch  *watch
+}
+
+func (l listWatcher) request(o metav1.ListOptions) *rest.Request {
+	o.FieldSelector = l.watch.fields.String()
+	o.LabelSelector = l.watch.labels.String()
+	return l.client.Get().
+		MaxRetries(0). // the reflector retries, with backoff
+		Namespace(l.watch.namespace).
+		Resource(l.watch.resource).
+		VersionedParams(&o, metav1.ParameterCodec)
+}
+
+func (l listWatcher) list(ctx context.Context, o metav1.ListOptions) (objects runtime.Object, err error) {
+	body, err := l.request(o).Stream(ctx)
+	if err == nil {
+		objects, err = l.watch.decodeList(body)
+		_ = body.Close()
 	}
-	list := func(ctx context.Context, o metav1.ListOptions) (objects runtime.Object, err error) {
-		body, err := request(o).Stream(ctx)
-		if err == nil {
-			objects, err = w.decodeList(body)
-			_ = body.Close()
-		}
-		w.reportRequest(ctx, o, err)
-		return objects, err
+	l.watch.reportRequest(ctx, o, err)
+	return objects, err
+}
+
+// startWatch opens an event stream, which may begin with a streaming list.
+func (l listWatcher) startWatch(ctx context.Context, o metav1.ListOptions) (apiwatch.Interface, error) {
+	w := l.watch
+	w.setInterrupted(true) // even right after a list, because this request may hang
+
+	// This delays plain lists too: the reflector sends one only after a streaming list has failed.
+	streamingList := o.SendInitialEvents != nil
+	if streamingList && !ctxtime.Sleep(ctx, time.Until(w.relistTime())) {
+		return nil, ctx.Err()
 	}
-	watch := func(ctx context.Context, o metav1.ListOptions) (apiwatch.Interface, error) {
-		o.Watch = true
-		w.setInterrupted(true) // also after a list: this request may hang
-		// Every list begins here: the reflector sends a plain one only after a streaming one has failed.
-		if o.SendInitialEvents != nil && !ctxtime.Sleep(ctx, time.Until(w.relistTime())) {
-			return nil, ctx.Err()
-		}
-		events, err := request(o).Watch(ctx)
-		if _, ok := events.(*apiwatch.StreamWatcher); !ok && err == nil {
-			// client-go returns an empty watch and no error if the connection breaks or times
-			// out.
-			w.reportRequest(ctx, o, errors.New("no response from the API server"))
-			return events, nil
-		}
-		w.reportRequest(ctx, o, err)
-		if err != nil {
-			return nil, err
-		}
-		w.setInterrupted(o.SendInitialEvents != nil) // until the streaming list is complete
-		return stream{events, w}, nil
+
+	o.Watch = true
+	events, err := l.request(o).Watch(ctx)
+	if _, ok := events.(*apiwatch.StreamWatcher); !ok && err == nil {
+		// client-go returns an empty watch and no error if the connection breaks or times out.
+		w.reportRequest(ctx, o, errors.New("no response from the API server"))
+		return events, nil
 	}
-	return &cache.ListWatch{ListWithContextFunc: list, WatchFuncWithContext: watch}
+	w.reportRequest(ctx, o, err)
+	if err != nil {
+		return nil, err
+	}
+
+	w.setInterrupted(streamingList) // until the list is complete
+	return stream{Interface: events, watch: w}, nil
 }
 
 // stream notices when a reflector stops receiving events. After 410 Gone it can wait for a

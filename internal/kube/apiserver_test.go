@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"maps"
 	"net"
 	"net/http"
@@ -89,9 +88,13 @@ func (r request) isWatch() bool { return r.query.Get("watch") != "" }
 // startAPI starts a server that ends with the test.
 func startAPI(t *testing.T) *apiServer {
 	a := &apiServer{
-		t: t, codecs: serializer.NewCodecFactory(newScheme()),
-		conns: make(chan net.Conn), changed: make(chan struct{}),
-		version: 100, objects: map[key]runtime.Object{}, open: map[net.Conn]bool{},
+		t:       t,
+		codecs:  serializer.NewCodecFactory(newScheme()),
+		conns:   make(chan net.Conn),
+		changed: make(chan struct{}),
+		version: 100,
+		objects: map[key]runtime.Object{},
+		open:    map[net.Conn]bool{},
 	}
 	a.server = &http.Server{Handler: a}
 	var serving sync.WaitGroup
@@ -112,7 +115,8 @@ func startAPI(t *testing.T) *apiServer {
 func (a *apiServer) config() *rest.Config {
 	c := &rest.Config{Host: "http://api.test", Dial: a.dial, UserAgent: "dnsguard/test"}
 	if a.tls != nil {
-		c.Host, c.Insecure = "https://api.test", true
+		c.Host = "https://api.test"
+		c.Insecure = true
 	}
 	return c
 }
@@ -124,8 +128,10 @@ func (a *apiServer) dial(ctx context.Context, network, _ string) (net.Conn, erro
 	a.mu.Unlock()
 	if down {
 		return nil, &net.OpError{
-			Op: "dial", Net: network, Addr: &net.TCPAddr{IP: net.IPv4(10, 96, 0, 1), Port: 443},
-			Err: os.NewSyscallError("connect", syscall.ECONNREFUSED),
+			Op:   "dial",
+			Net:  network,
+			Addr: &net.TCPAddr{IP: net.IPv4(10, 96, 0, 1), Port: 443},
+			Err:  os.NewSyscallError("connect", syscall.ECONNREFUSED),
 		}
 	}
 	client, server := net.Pipe()
@@ -137,7 +143,7 @@ func (a *apiServer) dial(ctx context.Context, network, _ string) (net.Conn, erro
 		return nil, ctx.Err()
 	case a.conns <- server:
 	}
-	return lossyConn{client, &a.blackHole}, nil
+	return lossyConn{Conn: client, drop: &a.blackHole}, nil
 }
 
 // lossyConn discards the data in both directions while drop is set.
@@ -209,8 +215,7 @@ func (a *apiServer) takeRequests() []request {
 }
 
 func keyOf(o runtime.Object) key {
-	m := o.(metav1.Object)
-	k := key{name: Name{m.GetNamespace(), m.GetName()}}
+	k := key{name: nameOf(o)}
 	switch o.(type) {
 	case *corev1.Service:
 		k.resource = "services"
@@ -255,7 +260,7 @@ func (a *apiServer) remove(objects ...runtime.Object) {
 func (a *apiServer) change(what apiwatch.EventType, k key, o runtime.Object) {
 	a.version++
 	o.(metav1.Object).SetResourceVersion(strconv.FormatInt(a.version, 10))
-	a.history = append(a.history, change{a.version, what, k, o})
+	a.history = append(a.history, change{version: a.version, what: what, key: k, object: o})
 	close(a.changed)
 	a.changed = make(chan struct{})
 }
@@ -273,19 +278,19 @@ func (a *apiServer) compact() {
 func (a *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
 	a.mu.Lock()
-	a.requests = append(a.requests, request{time.Now(), r.URL.Path, q, r.Header.Clone(), r.Proto})
-	refuse, hang, noWatchList := a.refuse, a.hang, a.noWatchList
+	a.requests = append(a.requests, request{
+		at:     time.Now(),
+		path:   r.URL.Path,
+		query:  q,
+		header: r.Header.Clone(),
+		proto:  r.Proto,
+	})
+	refuse := a.refuse
+	hang := a.hang
+	noWatchList := a.noWatchList
 	a.mu.Unlock()
 
-	gv := corev1.SchemeGroupVersion
-	path := strings.TrimPrefix(r.URL.Path, "/api/v1/")
-	if rest, ok := strings.CutPrefix(r.URL.Path, "/apis/discovery.k8s.io/v1/"); ok {
-		gv, path = discoveryv1.SchemeGroupVersion, rest
-	}
-	namespace := ""
-	if rest, ok := strings.CutPrefix(path, "namespaces/"); ok {
-		namespace, path, _ = strings.Cut(rest, "/")
-	}
+	gv, namespace, resource := parsePath(r.URL.Path)
 	out := a.output(w, r, gv)
 	if hang != nil {
 		if until := hang(r); until != nil {
@@ -306,16 +311,31 @@ func (a *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		out.fail(&apierrors.NewInvalid(schema.GroupKind{Group: "meta.k8s.io", Kind: "ListOptions"}, "", nil).ErrStatus)
 		return
 	}
-	wanted, err := selected(path, namespace, q)
+
+	wanted, err := selected(resource, namespace, q)
 	if err != nil {
 		out.fail(&apierrors.NewBadRequest(err.Error()).ErrStatus)
 		return
 	}
 	if q.Get("watch") != "" {
-		a.watch(r.Context(), out, q, path, wanted)
+		a.watch(r.Context(), out, q, resource, wanted)
 		return
 	}
-	a.list(out, path, wanted)
+	a.list(out, resource, wanted)
+}
+
+// parsePath splits the URL path of a collection. namespace is empty for all namespaces.
+func parsePath(path string) (gv schema.GroupVersion, namespace, resource string) {
+	gv = corev1.SchemeGroupVersion
+	resource = strings.TrimPrefix(path, "/api/v1/")
+	if rest, ok := strings.CutPrefix(path, "/apis/discovery.k8s.io/v1/"); ok {
+		gv = discoveryv1.SchemeGroupVersion
+		resource = rest
+	}
+	if rest, ok := strings.CutPrefix(resource, "namespaces/"); ok {
+		namespace, resource, _ = strings.Cut(rest, "/")
+	}
+	return gv, namespace, resource
 }
 
 // selected returns a predicate for the objects that a request selects.
@@ -329,7 +349,8 @@ func selected(resource, namespace string, q url.Values) (func(runtime.Object) bo
 		return nil, err
 	}
 	return func(o runtime.Object) bool {
-		m, k := o.(metav1.Object), keyOf(o)
+		m := o.(metav1.Object)
+		k := keyOf(o)
 		f := fields.Set{"metadata.name": m.GetName()}
 		if p, ok := o.(*corev1.Pod); ok {
 			f["spec.nodeName"] = p.Spec.NodeName
@@ -341,7 +362,9 @@ func selected(resource, namespace string, q url.Values) (func(runtime.Object) bo
 
 func (a *apiServer) list(out *output, resource string, wanted func(runtime.Object) bool) {
 	list := map[string]runtime.Object{
-		"services": &corev1.ServiceList{}, "pods": &corev1.PodList{}, "namespaces": &corev1.NamespaceList{},
+		"services":       &corev1.ServiceList{},
+		"pods":           &corev1.PodList{},
+		"namespaces":     &corev1.NamespaceList{},
 		"endpointslices": &discoveryv1.EndpointSliceList{},
 	}[resource]
 	a.mu.Lock()
@@ -371,7 +394,9 @@ func (a *apiServer) current(wanted func(runtime.Object) bool) []runtime.Object {
 // bookmarkInterval matches kube-apiserver.
 const bookmarkInterval = time.Minute
 
-func (a *apiServer) watch(ctx context.Context, out *output, q url.Values, resource string, wanted func(runtime.Object) bool) {
+func (a *apiServer) watch(
+	ctx context.Context, out *output, q url.Values, resource string, wanted func(runtime.Object) bool,
+) {
 	version, _ := strconv.ParseInt(q.Get("resourceVersion"), 10, 64)
 	seconds, err := strconv.Atoi(q.Get("timeoutSeconds"))
 	if err != nil {
@@ -379,6 +404,7 @@ func (a *apiServer) watch(ctx context.Context, out *output, q url.Values, resour
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds)*time.Second)
 	defer cancel()
+
 	a.mu.Lock()
 	tooOld := version != 0 && version < a.oldest && !q.Has("sendInitialEvents") // a list may be newer
 	a.mu.Unlock()
@@ -398,11 +424,14 @@ func (a *apiServer) watch(ctx context.Context, out *output, q url.Values, resour
 	} else {
 		out.flush()
 	}
+
 	ticker := time.NewTicker(bookmarkInterval)
 	defer ticker.Stop()
 	for {
 		a.mu.Lock()
-		events, changed, noBookmarks := slices.Clone(a.history), a.changed, a.noBookmarks
+		events := slices.Clone(a.history)
+		changed := a.changed
+		noBookmarks := a.noBookmarks
 		a.mu.Unlock()
 		for _, c := range events {
 			if c.version > version {
@@ -493,7 +522,8 @@ func (o *output) flush() {
 func (o *output) event(what apiwatch.EventType, obj runtime.Object) {
 	o.flush()
 	raw := o.encode(obj, o.info.Serializer)
-	_ = o.stream.Encode(&metav1.WatchEvent{Type: string(what), Object: runtime.RawExtension{Raw: raw}}) // the client may have disconnected
+	event := &metav1.WatchEvent{Type: string(what), Object: runtime.RawExtension{Raw: raw}}
+	_ = o.stream.Encode(event) // the client may have disconnected
 	o.w.(http.Flusher).Flush()
 }
 
@@ -503,6 +533,7 @@ func forbidden(resource string) func(*http.Request) *metav1.Status {
 		if !strings.HasSuffix(r.URL.Path, "/"+resource) {
 			return nil
 		}
-		return &apierrors.NewForbidden(schema.GroupResource{Resource: resource}, "", fmt.Errorf("not allowed")).ErrStatus
+		err := apierrors.NewForbidden(schema.GroupResource{Resource: resource}, "", errors.New("not allowed"))
+		return &err.ErrStatus
 	}
 }

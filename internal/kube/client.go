@@ -56,8 +56,14 @@ type overrides struct {
 }
 
 func parseOverrides(annotations map[string]string) overrides {
-	values := map[string]*bool{"true": new(true), "false": new(false)}
-	return overrides{newSwitch(annotations[InterceptAnnotation]), values[annotations[expandAnnotation]]}
+	o := overrides{intercept: newSwitch(annotations[InterceptAnnotation])}
+	switch annotations[expandAnnotation] {
+	case "true":
+		o.expand = new(true)
+	case "false":
+		o.expand = new(false)
+	}
+	return o
 }
 
 type namespaceSummary struct {
@@ -67,7 +73,7 @@ type namespaceSummary struct {
 
 func summarizeNamespace(o runtime.Object) any {
 	ns := o.(*corev1.Namespace)
-	return namespaceSummary{ns.Name, parseOverrides(ns.Annotations)}
+	return namespaceSummary{name: ns.Name, overrides: parseOverrides(ns.Annotations)}
 }
 
 // podSummary is what is kept of a Pod. A tenant can make a Pod as large as etcd allows, so every
@@ -82,11 +88,19 @@ type podSummary struct {
 func summarizePod(o runtime.Object) any {
 	p := o.(*corev1.Pod)
 	s := podSummary{
-		client: newClient(p), overrides: parseOverrides(p.Annotations),
-		started: cmp.Or(p.Status.StartTime, &p.CreationTimestamp).Time,
+		client:    newClient(p),
+		overrides: parseOverrides(p.Annotations),
+		started:   p.CreationTimestamp.Time,
+	}
+	if p.Status.StartTime != nil {
+		s.started = p.Status.StartTime.Time
+	}
+
+	if p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
+		return s // its addresses have been released
 	}
 	for _, ip := range p.Status.PodIPs {
-		if a, ok := parseAddr(ip.IP); ok && p.Status.Phase != corev1.PodSucceeded && p.Status.Phase != corev1.PodFailed {
+		if a, ok := parseAddr(ip.IP); ok {
 			s.addrs = append(s.addrs, a)
 		}
 	}
@@ -99,12 +113,14 @@ func clients(pods []podSummary, namespaces []namespaceSummary) map[netip.Addr]Cl
 	for _, ns := range namespaces {
 		inherited[ns.name] = ns.overrides
 	}
+
 	// An address can be reused before the API shows its previous pod as terminated. The newest pod wins.
 	slices.SortStableFunc(pods, func(a, b podSummary) int { return a.started.Compare(b.started) })
 	found := make(map[netip.Addr]Client)
 	for _, p := range pods {
 		c := p.client
-		if ns := inherited[c.Namespace]; !c.HostNetwork { // one pod must not decide for the whole node
+		if !c.HostNetwork { // one pod must not decide for the whole node
+			ns := inherited[c.Namespace]
 			c.Intercept = p.overrides.intercept
 			c.NamespaceIntercept = ns.intercept
 			c.Expand = cmp.Or(p.overrides.expand, ns.expand)
@@ -120,11 +136,16 @@ func clients(pods []podSummary, namespaces []namespaceSummary) map[netip.Addr]Cl
 
 func newClient(p *corev1.Pod) Client {
 	c := Client{
-		Namespace: p.Namespace, Name: p.Name, HostNetwork: p.Spec.HostNetwork, DNSPolicy: string(p.Spec.DNSPolicy),
+		Namespace:   p.Namespace,
+		Name:        p.Name,
+		HostNetwork: p.Spec.HostNetwork,
+		DNSPolicy:   string(p.Spec.DNSPolicy),
 	}
 	if !c.HostNetwork {
 		c.Workload = sanitizeName(workload(p))
-		c.BandwidthLimited = p.Annotations[ingressBandwidthAnnotation] != "" || p.Annotations[egressBandwidthAnnotation] != ""
+		limitsIngress := p.Annotations[ingressBandwidthAnnotation] != ""
+		limitsEgress := p.Annotations[egressBandwidthAnnotation] != ""
+		c.BandwidthLimited = limitsIngress || limitsEgress
 	}
 	if config := p.Spec.DNSConfig; config != nil {
 		c.Searches = config.Searches

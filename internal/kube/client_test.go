@@ -153,10 +153,14 @@ func describe(c Client) string {
 	if c.NDots != nil {
 		words = append(words, fmt.Sprint("ndots", *c.NDots))
 	}
-	for word, is := range map[string]bool{"host": c.HostNetwork, "excluded": c.Excluded(), "bandwidth": c.BandwidthLimited} {
-		if is {
-			words = append(words, word)
-		}
+	if c.HostNetwork {
+		words = append(words, "host")
+	}
+	if c.Excluded() {
+		words = append(words, "excluded")
+	}
+	if c.BandwidthLimited {
+		words = append(words, "bandwidth")
 	}
 	return strings.Join(words, ",")
 }

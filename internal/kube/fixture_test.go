@@ -35,7 +35,8 @@ func withWatcher(t *testing.T, c Config, prepare func(*apiServer), test func(t *
 		c.OnChange = func(s *State) {
 			r.reportMu.Lock()
 			defer r.reportMu.Unlock()
-			r.last, r.states = s, append(r.states, s)
+			r.last = s
+			r.states = append(r.states, s)
 		}
 		c.OnProblem = func(p WatchStats) {
 			r.reportMu.Lock()
@@ -114,7 +115,8 @@ func (r *fixture) takeReports() (states int, problems []string) {
 		}
 		problems = append(problems, text)
 	}
-	r.states, r.problems = nil, nil
+	r.states = nil
+	r.problems = nil
 	slices.Sort(problems)
 	return states, problems
 }

@@ -40,21 +40,9 @@ func (w *watch) decodeList(body io.Reader) (runtime.Object, error) {
 		return runtime.Decode(serializer.NewCodecFactory(newScheme()).UniversalDeserializer(), data)
 	}
 	_, _ = r.Discard(len(protobufMagic)) // already buffered
+
 	list := new(internalversion.List)
-	decode := func(field uint64, value io.Reader) error {
-		data, err := io.ReadAll(value)
-		switch {
-		case err != nil:
-		case field == fieldMetadata:
-			err = list.ListMeta.Unmarshal(data)
-		case field == fieldItems:
-			item := w.kind.DeepCopyObject().(object)
-			if err = item.Unmarshal(data); err == nil {
-				list.Items = append(list.Items, w.record(item))
-			}
-		}
-		return err
-	}
+	decode := func(field uint64, value io.Reader) error { return w.decodeListField(list, field, value) }
 	err := readFields(r, func(field uint64, value io.Reader) error {
 		if field != fieldRaw {
 			return nil
@@ -67,6 +55,25 @@ func (w *watch) decodeList(body io.Reader) (runtime.Object, error) {
 	return list, err
 }
 
+// decodeListField adds the metadata or one item to list, and skips other fields.
+func (w *watch) decodeListField(list *internalversion.List, field uint64, value io.Reader) error {
+	data, err := io.ReadAll(value)
+	if err != nil {
+		return err
+	}
+	switch field {
+	case fieldMetadata:
+		return list.ListMeta.Unmarshal(data)
+	case fieldItems:
+		item := w.kind.DeepCopyObject().(object)
+		if err := item.Unmarshal(data); err != nil {
+			return err
+		}
+		list.Items = append(list.Items, w.record(item))
+	}
+	return nil
+}
+
 // readFields calls visit for each field of a protobuf message whose fields are all length-delimited.
 func readFields(r *bufio.Reader, visit func(field uint64, value io.Reader) error) error {
 	const lengthDelimited = 2
@@ -77,15 +84,18 @@ func readFields(r *bufio.Reader, visit func(field uint64, value io.Reader) error
 			return nil
 		case err != nil:
 			return err
-		case tag&7 != lengthDelimited:
-			return fmt.Errorf("protobuf field %d has unexpected wire type %d", tag>>3, tag&7)
 		}
+		field := tag >> 3
+		if wireType := tag & 7; wireType != lengthDelimited {
+			return fmt.Errorf("protobuf field %d has unexpected wire type %d", field, wireType)
+		}
+
 		length, err := binary.ReadUvarint(r)
 		if err != nil {
 			return err
 		}
 		value := &io.LimitedReader{R: r, N: int64(length)} // Discard rejects a negative count
-		if err := visit(tag>>3, value); err != nil {
+		if err := visit(field, value); err != nil {
 			return err
 		}
 		if _, err := r.Discard(int(value.N)); err != nil { // also detects a truncated field

@@ -79,8 +79,12 @@ func printMemory(t *testing.T, host string) {
 	api, err := newAPI(&rest.Config{Host: host})
 	must(t, err)
 	w := New(Config{
-		Source: api, DNSService: kubeDNS, NodeName: thisNode,
-		OnChange: func(*State) {}, OnProblem: func(WatchStats) {}, OnServiceChange: func(Name) {},
+		Source:          api,
+		DNSService:      kubeDNS,
+		NodeName:        thisNode,
+		OnChange:        func(*State) {},
+		OnProblem:       func(WatchStats) {},
+		OnServiceChange: func(Name) {},
 	})
 	peakBefore, heapBefore := usage()
 	go w.Run(t.Context())
@@ -94,7 +98,8 @@ func printMemory(t *testing.T, host string) {
 // typicalService has about 2 KB of metadata, like one created with kubectl apply.
 func typicalService(i int) runtime.Object {
 	return dnsService(func(s *corev1.Service) {
-		s.Namespace, s.Name = fmt.Sprint("team-namespace-", i%500), fmt.Sprint("checkout-backend-", i)
+		s.Namespace = fmt.Sprint("team-namespace-", i%500)
+		s.Name = fmt.Sprint("checkout-backend-", i)
 		s.Labels = map[string]string{"app.kubernetes.io/name": s.Name, "app.kubernetes.io/part-of": s.Namespace}
 		s.Spec.Selector = s.Labels
 		s.Annotations = map[string]string{corev1.LastAppliedConfigAnnotation: strings.Repeat("x", 2000)}
@@ -105,7 +110,8 @@ func typicalService(i int) runtime.Object {
 func hugePod(i int) runtime.Object {
 	return runningPod("shop", fmt.Sprint("huge-", i), fmt.Sprint("10.244.1.", i), func(p *corev1.Pod) {
 		p.Annotations = map[string]string{InterceptAnnotation: strings.Repeat("x", 250_000)}
-		p.OwnerReferences = []metav1.OwnerReference{{Kind: "DaemonSet", Name: strings.Repeat("x", 400_000), Controller: new(true)}}
+		owner := metav1.OwnerReference{Kind: "DaemonSet", Name: strings.Repeat("x", 400_000), Controller: new(true)}
+		p.OwnerReferences = []metav1.OwnerReference{owner}
 		p.Spec.InitContainers = []corev1.Container{{Args: make([]string, 200_000)}}
 		p.Labels = map[string]string{}
 		for j := range 6000 {

@@ -16,7 +16,9 @@ func dnsService(change ...func(*corev1.Service)) *corev1.Service {
 	s := &corev1.Service{
 		ObjectMeta: metav1.ObjectMeta{Namespace: "kube-system", Name: "kube-dns"},
 		Spec: corev1.ServiceSpec{
-			Type: corev1.ServiceTypeClusterIP, ClusterIP: "10.96.0.10", ClusterIPs: []string{"10.96.0.10"},
+			Type:       corev1.ServiceTypeClusterIP,
+			ClusterIP:  "10.96.0.10",
+			ClusterIPs: []string{"10.96.0.10"},
 			Ports: []corev1.ServicePort{
 				{Name: "dns", Protocol: corev1.ProtocolUDP, Port: 53},
 				{Name: "dns-tcp", Protocol: corev1.ProtocolTCP, Port: 53},
@@ -34,8 +36,9 @@ func dnsService(change ...func(*corev1.Service)) *corev1.Service {
 func dnsSlice(name string, addrs []string, change ...func(*discoveryv1.EndpointSlice)) *discoveryv1.EndpointSlice {
 	s := &discoveryv1.EndpointSlice{
 		ObjectMeta: metav1.ObjectMeta{
-			Namespace: "kube-system", Name: name,
-			Labels: map[string]string{discoveryv1.LabelServiceName: "kube-dns"},
+			Namespace: "kube-system",
+			Name:      name,
+			Labels:    map[string]string{discoveryv1.LabelServiceName: "kube-dns"},
 		},
 		AddressType: discoveryv1.AddressTypeIPv4,
 		Ports: []discoveryv1.EndpointPort{

@@ -12,7 +12,7 @@ const (
 	maxRecovery = time.Minute
 
 	// spreadPerObject scales the period over which nodes relist with the cost of the list. It reaches
-	// maxRecovery at 3,000 objects, and is hidden by the first backoff below 40.
+	// maxRecovery at 3,000 objects. Below 40 it is shorter than the first backoff, and has no effect.
 	spreadPerObject = 20 * time.Millisecond
 )
 
@@ -20,8 +20,11 @@ const (
 // backs off twice: before it tries to resume, and again when that has ended in 410 Gone.
 func backoff() *wait.Backoff {
 	return &wait.Backoff{
-		Duration: 800 * time.Millisecond, Factor: 2, Steps: math.MaxInt,
-		Cap: maxRecovery / 4, Jitter: 1, // the jitter can double the cap
+		Duration: 800 * time.Millisecond,
+		Factor:   2,
+		Steps:    math.MaxInt,
+		Cap:      maxRecovery / 4, // two backoffs, each of which the jitter can double
+		Jitter:   1,
 	}
 }
 
@@ -32,8 +35,9 @@ func backoff() *wait.Backoff {
 func (w *watch) relistTime() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	// The server returned after the last failed request, so counting from there includes the backoffs.
-	// No request fails if another replica of the server answers 410 Gone.
+	// Count from the last failed request, so that the time spent in backoff is part of the delay. If
+	// there is no recent one, as when another replica of the server answers 410 Gone, count from the
+	// interruption.
 	from := w.lastFailure
 	if w.lastCurrent.Sub(from) > maxRecovery {
 		from = w.lastCurrent

@@ -30,8 +30,12 @@ func withFleet(t *testing.T, nodes, objects int, prepare func(*apiServer), test 
 			api, err := newAPI(f.config())
 			must(t, err)
 			w := New(Config{
-				Source: api, DNSService: kubeDNS, NodeName: thisNode,
-				OnChange: func(*State) {}, OnProblem: func(WatchStats) {}, OnServiceChange: func(Name) {},
+				Source:          api,
+				DNSService:      kubeDNS,
+				NodeName:        thisNode,
+				OnChange:        func(*State) {},
+				OnProblem:       func(WatchStats) {},
+				OnServiceChange: func(Name) {},
 			})
 			f.watchers = append(f.watchers, w)
 			api.start(ctx, w.watches)
@@ -82,10 +86,14 @@ func (f *fleet) restart(outage time.Duration) {
 // peak returns the largest share of the nodes that began to list path within any 5 s. Every list
 // begins with a streaming request, even if the server rejects it.
 func peak(requests []request, path string, nodes int) float64 {
+	requests = slices.DeleteFunc(slices.Clone(requests), func(r request) bool {
+		return r.path != path || !r.query.Has("sendInitialEvents")
+	})
+	compareTime := func(r request, t time.Time) int { return r.at.Compare(t) }
+
 	most := 0
-	requests = slices.DeleteFunc(slices.Clone(requests), func(r request) bool { return r.path != path || !r.query.Has("sendInitialEvents") })
 	for i, first := range requests {
-		n, _ := slices.BinarySearchFunc(requests[i:], first.at.Add(5*time.Second), func(r request, t time.Time) int { return r.at.Compare(t) })
+		n, _ := slices.BinarySearchFunc(requests[i:], first.at.Add(5*time.Second), compareTime)
 		most = max(most, n)
 	}
 	return float64(most) / float64(nodes)

@@ -47,7 +47,8 @@ func guarded(s *corev1.Service, endpointSlices []*discoveryv1.EndpointSlice) ctg
 	g.Addrs = append(g.Addrs, parseAddrs(s.Spec.ExternalIPs)...)
 	for _, ing := range s.Status.LoadBalancer.Ingress {
 		// With ipMode Proxy the load balancer rewrites the destination.
-		if a, ok := parseAddr(ing.IP); ok && ptr.Deref(ing.IPMode, corev1.LoadBalancerIPModeVIP) == corev1.LoadBalancerIPModeVIP {
+		mode := ptr.Deref(ing.IPMode, corev1.LoadBalancerIPModeVIP)
+		if a, ok := parseAddr(ing.IP); ok && mode == corev1.LoadBalancerIPModeVIP {
 			g.Addrs = append(g.Addrs, a)
 		}
 	}

@@ -75,6 +75,7 @@ func (w *Watcher) state() *State {
 	needed := []*watch{w.service, w.slices, w.pods, w.namespaces}
 	listed := !slices.ContainsFunc(needed, func(w *watch) bool { return w != nil && !w.stats().Synced })
 	s := &State{Listed: listed, Guard: w.guardSnapshot(), DNS: w.dnsService()}
+
 	namespaces, synced := read[namespaceSummary](w.namespaces)
 	if synced {
 		s.Namespaces = make(map[string]struct{}, len(namespaces))
@@ -86,6 +87,7 @@ func (w *Watcher) state() *State {
 	if pods, synced := read[podSummary](w.pods); synced {
 		s.Clients = clients(pods, namespaces)
 	}
+
 	services, synced := read[*corev1.Service](w.service)
 	s.DNSMissing = synced && len(services) == 0
 	return s

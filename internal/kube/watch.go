@@ -52,15 +52,17 @@ func (w *watch) current() bool { return w.objects != nil && w.err == nil && !w.i
 
 // setState applies a change that may affect current. The caller holds w.mu.
 func (w *watch) setState(change func()) {
-	was := w.current()
+	wasCurrent := w.current()
 	change()
-	switch is := w.current(); {
-	case was && !is:
+	isCurrent := w.current()
+
+	switch {
+	case wasCurrent && !isCurrent:
 		w.lastCurrent = time.Now()
 		if w.onLost != nil {
 			w.lost = time.AfterFunc(maxInterruption, w.onLost)
 		}
-	case is && w.lost != nil:
+	case isCurrent && w.lost != nil:
 		w.lost.Stop()
 	}
 }
@@ -78,9 +80,9 @@ func (w *watch) record(o any) *record {
 		return r
 	}
 	if w.summarize == nil {
-		return &record{nameOf(o), o}
+		return &record{name: nameOf(o), value: o}
 	}
-	return &record{nameOf(o), w.summarize(o.(runtime.Object))}
+	return &record{name: nameOf(o), value: w.summarize(o.(runtime.Object))}
 }
 
 // update adds, modifies or deletes one object, after the first replace.
@@ -103,13 +105,19 @@ func (w *watch) replace(objects []any) {
 		r := w.record(o)
 		next[r.name] = r.value
 	}
+
 	w.mu.Lock()
 	old := w.objects
-	w.setState(func() { w.objects, w.err, w.interrupted = next, nil, false })
+	w.setState(func() {
+		w.objects = next
+		w.err = nil
+		w.interrupted = false
+	})
 	w.mu.Unlock()
 	w.wake()
+
 	if old == nil {
-		return
+		return // the first list is not reported as changes
 	}
 	for name, value := range next {
 		w.notify(name, old[name], value)
@@ -181,7 +189,7 @@ type Name struct {
 
 func nameOf(o any) Name {
 	m := o.(metav1.Object)
-	return Name{m.GetNamespace(), m.GetName()}
+	return Name{Namespace: m.GetNamespace(), Name: m.GetName()}
 }
 
 // String returns namespace/name.

@@ -57,34 +57,52 @@ func New(c Config) *Watcher {
 	w := &Watcher{cfg: c, changed: make(chan struct{}, 1)}
 	dns := c.DNSService
 	w.service = w.add(&watch{
-		name: "services " + dns.String(), kind: new(corev1.Service), resource: "services",
-		namespace: dns.Namespace, fields: fields.Set{"metadata.name": dns.Name},
+		name:      "services " + dns.String(),
+		kind:      new(corev1.Service),
+		resource:  "services",
+		namespace: dns.Namespace,
+		fields:    fields.Set{"metadata.name": dns.Name},
 	})
 	w.slices = w.add(&watch{
-		name: "endpointslices of " + dns.String(), kind: new(discoveryv1.EndpointSlice), resource: "endpointslices",
-		namespace: dns.Namespace, labels: labels.Set{discoveryv1.LabelServiceName: dns.Name},
+		name:      "endpointslices of " + dns.String(),
+		kind:      new(discoveryv1.EndpointSlice),
+		resource:  "endpointslices",
+		namespace: dns.Namespace,
+		labels:    labels.Set{discoveryv1.LabelServiceName: dns.Name},
 	})
 	if c.NodeName != "" {
 		w.pods = w.add(&watch{
-			name: "pods of node " + c.NodeName, kind: new(corev1.Pod), resource: "pods",
-			fields: fields.Set{"spec.nodeName": c.NodeName}, summarize: summarizePod,
+			name:      "pods of node " + c.NodeName,
+			kind:      new(corev1.Pod),
+			resource:  "pods",
+			fields:    fields.Set{"spec.nodeName": c.NodeName},
+			summarize: summarizePod,
 		})
 		w.namespaces = w.add(&watch{
-			name: "namespaces", kind: new(corev1.Namespace), resource: "namespaces",
-			summarize: summarizeNamespace, relistPhase: rand.Float64(),
+			name:        "namespaces",
+			kind:        new(corev1.Namespace),
+			resource:    "namespaces",
+			summarize:   summarizeNamespace,
+			relistPhase: rand.Float64(),
 		})
 	}
 	if c.OnServiceChange != nil {
 		w.allServices = w.add(&watch{
-			name: "services", kind: new(corev1.Service), resource: "services",
-			summarize: summarizeService, onChange: c.OnServiceChange, onLost: c.OnServicesLost, relistPhase: rand.Float64(),
+			name:        "services",
+			kind:        new(corev1.Service),
+			resource:    "services",
+			summarize:   summarizeService,
+			onChange:    c.OnServiceChange,
+			onLost:      c.OnServicesLost,
+			relistPhase: rand.Float64(),
 		})
 	}
 	return w
 }
 
 func (w *Watcher) add(added *watch) *watch {
-	added.changed, added.lastCurrent = w.changed, time.Now()
+	added.changed = w.changed
+	added.lastCurrent = time.Now()
 	w.watches = append(w.watches, added)
 	return added
 }
@@ -102,12 +120,14 @@ func (w *Watcher) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		if next := w.state(); !reflect.DeepEqual(next, last) {
 			last = next
 			w.cfg.OnChange(next)
 		}
 		for _, watch := range w.watches {
-			s, text := watch.stats(), ""
+			s := watch.stats()
+			text := ""
 			if s.Err != nil {
 				text = s.Err.Error()
 			}

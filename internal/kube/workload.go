@@ -18,7 +18,9 @@ var generatedSuffix = regexp.MustCompile(`(-([0-9]+|[0-9a-f]{8,}|[bcdfghjklmnpqr
 // derived from the Pod alone: watching ReplicaSets and Jobs on every node would cost too much.
 func workload(p *corev1.Pod) string {
 	name := cmp.Or(strings.TrimSuffix(p.GenerateName, "-"), p.Name)
-	switch owner, hash := metav1.GetControllerOfNoCopy(p), p.Labels["pod-template-hash"]; {
+	owner := metav1.GetControllerOfNoCopy(p)
+	hash := p.Labels["pod-template-hash"]
+	switch {
 	case owner == nil:
 	case owner.Kind == "Node": // a static pod
 		return strings.TrimSuffix(p.Name, "-"+owner.Name)
