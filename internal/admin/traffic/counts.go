@@ -91,7 +91,9 @@ func (c *Counts) Hits() uint64 { return c.Sources[Kernel] + c.Sources[Cache] }
 // SearchSteps returns the queries that were wasted on search lists: NXDOMAIN responses for a name in
 // a search domain. It is extrapolated where the datapath samples names.
 func (c *Counts) SearchSteps() uint64 {
-	return uint64(math.Round(float64(c.Rcodes[dns.RcodeNameError]) * float64(c.steps) / float64(max(1, c.named))))
+	nxdomain := float64(c.Rcodes[dns.RcodeNameError])
+	estimate := nxdomain * float64(c.steps) / float64(max(1, c.named))
+	return uint64(math.Round(estimate))
 }
 
 func (c *Counts) add(other *Counts) {

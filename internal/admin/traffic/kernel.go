@@ -18,7 +18,7 @@ type kernelClient struct {
 	// outstanding holds bypassed queries minus their responses at the last four ticks. They span
 	// 6 s, just over the 5 s timeout of glibc and musl.
 	outstanding [4]uint64
-	unanswered  uint64 // already counted, or excused because their responses are not seen
+	unanswered  uint64 // outstanding queries that are already counted, or whose responses cannot be seen
 	seen        int    // the tick of the last Update that had this client
 }
 
@@ -47,13 +47,11 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 		if now == k.last {
 			continue
 		}
+
 		k.pod = clients.PodOf(key)
 		a, _ := r.accountOf(k.pod)
-		noerror, nxdomain := now.Positive+now.NoData-k.last.Positive-k.last.NoData, now.NXDomain-k.last.NXDomain
-		a.pending.Queries += noerror + nxdomain + now.Bypassed - k.last.Bypassed
-		a.pending.Latency.Counts[0] += noerror + nxdomain // a kernel hit takes microseconds
-		r.count(a, Kernel, dns.RcodeSuccess, noerror)
-		r.count(a, Kernel, dns.RcodeNameError, nxdomain)
+		r.countKernelHits(a, &k.last, &now)
+		a.pending.Queries += now.Bypassed - k.last.Bypassed
 		if clients.SeesResponses(key) {
 			r.countBypassResponses(a, &k.last, &now)
 		} else {
@@ -61,6 +59,17 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 		}
 		k.last = now
 	}
+}
+
+func (r *Recorder) countKernelHits(a *account, last, now *datapath.Counters) {
+	noerror := (now.Positive - last.Positive) + (now.NoData - last.NoData)
+	nxdomain := now.NXDomain - last.NXDomain
+	hits := noerror + nxdomain
+
+	a.pending.Queries += hits
+	a.pending.Latency.Counts[0] += hits // a kernel hit takes microseconds
+	r.count(a, Kernel, dns.RcodeSuccess, noerror)
+	r.count(a, Kernel, dns.RcodeNameError, nxdomain)
 }
 
 func (r *Recorder) countBypassResponses(a *account, last, now *datapath.Counters) {
@@ -74,17 +83,20 @@ func (r *Recorder) countBypassResponses(a *account, last, now *datapath.Counters
 }
 
 // countUnanswered counts the queries that have been outstanding at every recent tick. The datapath
-// only counts responses against queries, so a client that always has n slow queries in flight is
-// overcounted by n, once.
+// does not match each response with its query, so a client that always has n slow queries in flight
+// appears to have lost n, once.
 func (r *Recorder) countUnanswered() (found bool) {
 	for key, k := range r.kernel {
 		k.outstanding[r.ticks%len(k.outstanding)] = outstanding(&k.last)
 		if n := slices.Min(k.outstanding[:]); n > k.unanswered {
 			a, _ := r.accountOf(k.pod)
 			a.pending.Unanswered += n - k.unanswered
-			k.unanswered, found = n, true
+			k.unanswered = n
+			found = true
 		}
-		// Not at once: a client that one read of the map has skipped would be counted twice.
+
+		// Forget a client only after several ticks. One read of the map can miss an entry, whose
+		// counters would then be counted again from zero.
 		if r.ticks-k.seen > len(k.outstanding) {
 			delete(r.kernel, key)
 		}
@@ -92,6 +104,7 @@ func (r *Recorder) countUnanswered() (found bool) {
 	return found
 }
 
+// outstanding returns the number of bypassed queries without a response.
 func outstanding(c *datapath.Counters) uint64 {
 	n := c.Bypassed
 	for _, responses := range c.BypassResponses {
@@ -100,6 +113,7 @@ func outstanding(c *datapath.Counters) uint64 {
 	return n
 }
 
+// wasReset reports whether any counter has decreased, which means that the client's entry was recreated.
 func wasReset(old, now *datapath.Counters) bool {
 	for rcode, n := range now.BypassResponses {
 		if n < old.BypassResponses[rcode] {
@@ -111,5 +125,8 @@ func wasReset(old, now *datapath.Counters) bool {
 			return true
 		}
 	}
-	return now.Positive < old.Positive || now.NoData < old.NoData || now.NXDomain < old.NXDomain || now.Bypassed < old.Bypassed
+	return now.Positive < old.Positive ||
+		now.NoData < old.NoData ||
+		now.NXDomain < old.NXDomain ||
+		now.Bypassed < old.Bypassed
 }

@@ -49,10 +49,12 @@ type nameEntry struct {
 // observe notes a response. It reports whether that is an NXDOMAIN that probably ends a lookup.
 func (n *names) observe(r *Response, search [][]byte, c *Cluster) (notFound bool) {
 	slow := r.Latency > histogram.Slow
-	if len(r.Name) == 0 || r.Rcode == dns.RcodeSuccess && !slow && len(n.missing) == 0 {
+	routine := r.Rcode == dns.RcodeSuccess && !slow && len(n.missing) == 0
+	if routine || len(r.Name) == 0 {
 		return false
 	}
-	var buf [255]byte
+
+	var buf [dnswire.MaxNameLen]byte
 	name := dnswire.AppendLower(buf[:0], r.Name)
 	if r.Failed() {
 		n.failed.add(name, name)
@@ -60,56 +62,84 @@ func (n *names) observe(r *Response, search [][]byte, c *Cluster) (notFound bool
 	if slow {
 		n.slow.add(name, name)
 	}
+
 	// NXDOMAIN is routine for other types: reverse lookups, and gRPC's SRV and TXT queries.
-	if search == nil || r.Type != dns.TypeA && r.Type != dns.TypeAAAA {
+	isAddress := r.Type == dns.TypeA || r.Type == dns.TypeAAAA
+	if search == nil || !isAddress {
 		return false
 	}
-	whole := name[:len(name)-1]
 	if r.Rcode != dns.RcodeNameError {
-		n.missing.resolve(whole)
-		for _, domain := range search {
-			n.missing.resolve(bytes.TrimSuffix(name, domain))
-		}
+		n.noteResolved(name, search)
 		return false
 	}
-	base := whole
+	return n.noteMissing(name, search, c)
+}
+
+// noteResolved records that a search has ended at name, so that its earlier steps are not reported as
+// missing. Any of the search domains may have been appended, or none.
+func (n *names) noteResolved(name []byte, search [][]byte) {
+	n.missing.resolve(trimRoot(name))
 	for _, domain := range search {
-		if b := bytes.TrimSuffix(name, domain); len(b) < len(base) {
-			base = b
+		n.missing.resolve(bytes.TrimSuffix(name, domain))
+	}
+}
+
+// noteMissing records an NXDOMAIN, and reports whether it probably ends a lookup. It ignores the steps
+// of a search, except those that have the form of a Service's name.
+func (n *names) noteMissing(name []byte, search [][]byte, c *Cluster) (notFound bool) {
+	whole := trimRoot(name)
+	base := whole // without the longest matching search domain
+	for _, domain := range search {
+		if trimmed := bytes.TrimSuffix(name, domain); len(trimmed) < len(base) {
+			base = trimmed
 		}
 	}
+	searchStep := len(base) < len(whole)
 	service := c.isService(name)
-	if len(base) < len(whole) && !service {
+	if searchStep && !service {
 		return false
 	}
+
 	e := n.missing.add(base, name)
 	if service && !e.service {
-		e.name, e.service = string(name), true
+		// Of all steps of the search, report the one that names the Service.
+		e.name = string(name)
+		e.service = true
 	}
 	return time.Since(e.resolved) > Window
+}
+
+// trimRoot returns a wire-form name without its root label.
+func trimRoot(name []byte) []byte { return name[:len(name)-1] }
+
+// cutLabel splits a wire-form name after its first label, which it returns without the length byte.
+func cutLabel(name []byte) (label, rest []byte) {
+	end := 1 + int(name[0])
+	return name[1:end], name[end:]
 }
 
 // inSearchDomain reports whether name is below one of the search domains or, if those are unknown,
 // below the cluster domain.
 func (c *Cluster) inSearchDomain(name []byte, search [][]byte) bool {
-	var buf [255]byte
+	var buf [dnswire.MaxNameLen]byte
 	name = dnswire.AppendLower(buf[:0], name)
 	below := func(domain []byte) bool { return len(name) > len(domain) && dnswire.IsSubdomain(name, domain) }
 	if search == nil && c.Services != nil {
-		return below(c.Services[len("\x03svc"):])
+		_, clusterDomain := cutLabel(c.Services)
+		return below(clusterDomain)
 	}
 	return slices.ContainsFunc(search, below)
 }
 
 // isService reports whether name is <service>.<namespace>.svc.<cluster domain> for an existing namespace.
 func (c *Cluster) isService(name []byte) bool {
-	rest := name[1+int(name[0]):]
+	_, rest := cutLabel(name)
 	if len(rest) == 0 {
 		return false
 	}
-	end := 1 + int(rest[0])
-	_, exists := c.Namespaces[string(rest[1:end])]
-	return exists && bytes.Equal(rest[end:], c.Services)
+	namespace, domain := cutLabel(rest)
+	_, exists := c.Namespaces[string(namespace)]
+	return exists && bytes.Equal(domain, c.Services)
 }
 
 // add counts an occurrence of key. A full table drops its least frequent entry.
@@ -120,13 +150,7 @@ func (t *nameTable) add(key, name []byte) *nameEntry {
 			*t = nameTable{}
 		}
 		if len(*t) == maxNames {
-			rarest, least := "", math.MaxInt
-			for k, other := range *t {
-				if other.count < least {
-					rarest, least = k, other.count
-				}
-			}
-			delete(*t, rarest)
+			t.dropRarest()
 		}
 		e = &nameEntry{name: string(name), first: time.Now()}
 		(*t)[string(key)] = e
@@ -134,6 +158,18 @@ func (t *nameTable) add(key, name []byte) *nameEntry {
 	e.count++
 	e.last = time.Now()
 	return e
+}
+
+func (t *nameTable) dropRarest() {
+	var rarest string
+	least := math.MaxInt
+	for key, e := range *t {
+		if e.count < least {
+			rarest = key
+			least = e.count
+		}
+	}
+	delete(*t, rarest)
 }
 
 func (t *nameTable) resolve(key []byte) {
@@ -148,6 +184,7 @@ func (n *names) expire() {
 	}
 }
 
+// report fills in the lists of names in a.
 func (n *names) report(a *Activity) {
 	for _, e := range n.failed {
 		a.FailedNames = append(a.FailedNames, e.text())
@@ -156,16 +193,20 @@ func (n *names) report(a *Activity) {
 		a.SlowNames = append(a.SlowNames, e.text())
 	}
 	for _, e := range n.missing {
-		switch {
-		case e.count < minRepeats || e.last.Sub(e.first) < minSpan || e.last.Sub(e.resolved) < Window:
-		case e.service:
+		repeated := e.count >= minRepeats && e.last.Sub(e.first) >= minSpan
+		recentlyResolved := e.last.Sub(e.resolved) < Window
+		if !repeated || recentlyResolved {
+			continue
+		}
+		if e.service {
 			a.MissingServices = append(a.MissingServices, e.text())
-		default:
+		} else {
 			a.MissingNames = append(a.MissingNames, e.text())
 		}
 	}
 }
 
+// text returns the name without its final dot, unless it is the root.
 func (e *nameEntry) text() string {
 	return cmp.Or(strings.TrimSuffix(dnswire.NameString([]byte(e.name)), "."), ".")
 }

@@ -3,7 +3,6 @@
 package traffic
 
 import (
-	"cmp"
 	"maps"
 	"net/netip"
 	"sync"
@@ -20,6 +19,8 @@ const (
 	// Window is the period that [Recorder.Recent] covers. It advances in steps of Window/slots.
 	Window = time.Minute
 	slots  = 6
+
+	ticksPerSlot = int(Window / slots / TickInterval)
 
 	// maxWorkloads exceeds the 250 pods of a large node. maxAddresses limits clients that are not
 	// known as pods separately, so that spoofed addresses cannot displace workloads.
@@ -117,8 +118,11 @@ func (r *Recorder) Record(resp *Response) {
 	a, search := r.accountOf(resp.Client)
 	a.pending.Queries++
 	a.pending.Latency.Observe(resp.Latency)
-	r.count(a, resp.Source, min(int(resp.Rcode), NumRcodes-1), 1)
-	if a.observe(resp, search, &r.cluster) {
+	rcode := min(int(resp.Rcode), NumRcodes-1)
+	r.count(a, resp.Source, rcode, 1)
+
+	notFound := a.observe(resp, search, &r.cluster)
+	if notFound {
 		a.pending.NotFound++
 	}
 }
@@ -148,6 +152,7 @@ func (r *Recorder) count(a *account, source Source, rcode int, n uint64) {
 	a.pending.Rcodes[rcode] += n
 }
 
+// accountOf returns a client's account, which it creates if needed, and its search list, if known.
 func (r *Recorder) accountOf(addr netip.Addr) (a *account, search [][]byte) {
 	c, known := r.cluster.Clients[addr]
 	if known {
@@ -155,8 +160,15 @@ func (r *Recorder) accountOf(addr netip.Addr) (a *account, search [][]byte) {
 	} else if addr.IsValid() && !addr.IsUnspecified() {
 		a = open(r.addresses, addr, maxAddresses)
 	}
-	a = cmp.Or(a, r.other)
-	a.search = max(a.search, cmp.Or(len(c.Search), assumedSearchDomains))
+	if a == nil {
+		a = r.other
+	}
+
+	domains := len(c.Search)
+	if domains == 0 {
+		domains = assumedSearchDomains
+	}
+	a.search = max(a.search, domains)
 	return a, c.Search
 }
 
@@ -191,7 +203,8 @@ func (r *Recorder) flush() {
 			r.node.add(&a.pending)
 			a.total.add(&a.pending)
 			a.recent[r.slot].add(&a.pending)
-			a.pending, a.lastActive = Counts{}, time.Now()
+			a.pending = Counts{}
+			a.lastActive = time.Now()
 		}
 	}
 }
@@ -202,13 +215,17 @@ func (r *Recorder) Tick() (unanswered bool) {
 	defer r.mu.Unlock()
 	unanswered = r.countUnanswered()
 	r.flush()
+
+	// An address must not become a metric label, so its totals go to Other if no pod turns out to have it.
 	for _, a := range r.addresses {
-		if time.Since(a.created) > podDelay { // addresses never become label values
+		if time.Since(a.created) > podDelay {
 			r.other.total.add(&a.total)
 			a.total = Counts{}
 		}
 	}
-	if r.ticks++; r.ticks%int(Window/slots/TickInterval) == 0 {
+
+	r.ticks++
+	if r.ticks%ticksPerSlot == 0 {
 		r.nextSlot()
 	}
 	return unanswered
@@ -221,13 +238,19 @@ func (r *Recorder) nextSlot() {
 		a.recent[r.slot] = Counts{}
 		a.names.expire()
 	}
+
+	// A workload is kept while it has a pod, even an idle one.
 	for _, c := range r.cluster.Clients {
 		if a := r.workloads[c.Workload]; a != nil {
 			a.lastActive = time.Now()
 		}
 	}
-	maps.DeleteFunc(r.workloads, func(_ Workload, a *account) bool { return a != r.other && time.Since(a.lastActive) > retention })
-	maps.DeleteFunc(r.addresses, func(_ netip.Addr, a *account) bool { return time.Since(a.lastActive) > Window })
+	maps.DeleteFunc(r.workloads, func(_ Workload, a *account) bool {
+		return a != r.other && time.Since(a.lastActive) > retention
+	})
+	maps.DeleteFunc(r.addresses, func(_ netip.Addr, a *account) bool {
+		return time.Since(a.lastActive) > Window
+	})
 }
 
 // Totals are cumulative counts.
@@ -275,11 +298,18 @@ func (r *Recorder) Recent() (all []Activity) {
 		if act.Counts == (Counts{}) {
 			continue
 		}
-		// Every other response can end a search, and so explains one NXDOMAIN per search domain.
-		nx := act.Rcodes[dns.RcodeNameError]
-		act.Unexplained = max(act.NotFound, nx-min(nx, uint64(a.search)*(act.Responses()-nx)))
+		act.Unexplained = unexplainedNXDomain(&act.Counts, a.search)
 		a.names.report(&act)
 		all = append(all, act)
 	}
 	return all
+}
+
+// unexplainedNXDomain estimates [Activity.Unexplained]. Each response with another rcode may have ended
+// a search, and so explains one NXDOMAIN per search domain.
+func unexplainedNXDomain(c *Counts, searchDomains int) uint64 {
+	nxdomain := c.Rcodes[dns.RcodeNameError]
+	others := c.Responses() - nxdomain
+	explained := min(nxdomain, others*uint64(searchDomains))
+	return max(c.NotFound, nxdomain-explained)
 }

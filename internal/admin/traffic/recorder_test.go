@@ -245,3 +245,20 @@ func TestSearchSteps(t *testing.T) {
 		})
 	}
 }
+
+func TestUnexplainedNXDomain(t *testing.T) {
+	const searchDomains = 3
+	for name, tt := range map[string]struct{ noerror, nxdomain, notFound, want uint64 }{
+		"successful searches":        {noerror: 10, nxdomain: 20},
+		"more than searches explain": {noerror: 10, nxdomain: 35, want: 5},
+		"no search succeeds":         {nxdomain: 8, notFound: 2, want: 8},
+		"lookups were seen to fail":  {noerror: 10, nxdomain: 8, notFound: 2, want: 2},
+	} {
+		c := Counts{NotFound: tt.notFound}
+		c.Rcodes[dns.RcodeNameError] = tt.nxdomain
+		c.Sources[Cache] = tt.noerror + tt.nxdomain
+		if got := unexplainedNXDomain(&c, searchDomains); got != tt.want {
+			t.Errorf("%s: got %d, want %d", name, got, tt.want)
+		}
+	}
+}
