@@ -40,6 +40,7 @@ const (
 	unsynced  = "unsynced"
 )
 
+// findings collects a diagnosis. Within a severity, findings are shown in the order in which they were added.
 type findings []finding.Finding
 
 func (f *findings) add(k finding.Kind, format string, args ...any) {
@@ -56,10 +57,14 @@ func (s *Status) Diagnose() {
 		f.add(finding.DNSUnsynced, "CoreDNS returns SERVFAIL for cluster names: "+
 			"it has probably not synced with the API server, so check that server and CoreDNS's log")
 	}
-	advise := s.advisor(len(f) > 0)
+	pathBroken := len(f) > 0
+	advise := s.advisor(pathBroken)
+
 	f.conditions(s)
 	if s.SilentPods > 0 && !s.has(finding.VethBypassed) {
-		f.add(finding.NoQueries, "No query from this node's pods was seen in the last %d s: its %d pods are idle, or use another nameserver", min(s.Uptime, 60), s.SilentPods)
+		const window = 60 // seconds that Workloads covers
+		f.add(finding.NoQueries, "No query from this node's pods was seen in the last %d s: "+
+			"its %d pods are idle, or use another nameserver", min(s.Uptime, window), s.SilentPods)
 	}
 	f.staleAnswers(s)
 	for i := range s.Workloads {
@@ -68,17 +73,26 @@ func (s *Status) Diagnose() {
 	}
 	f.unverified(s)
 	f.escalateCauses()
-	switch {
-	case len(f) > 0:
-	case s.State == observing:
-		f.add(finding.NoneObserved, "DNS on this node is fine: dnsguard is only observing")
-	default:
-		f.add(finding.None, "DNS on this node is fine%s", purged(s))
+	if len(f) == 0 {
+		f.allFine(s)
 	}
+
 	slices.SortStableFunc(f, func(a, b finding.Finding) int { return cmp.Compare(b.Severity, a.Severity) })
-	s.Findings, s.Diagnosis, s.Severity = f, f[0].Text, f[0].Severity
+	s.Findings = f
+	s.Diagnosis = f[0].Text
+	s.Severity = f[0].Severity
 }
 
+// allFine adds the finding of a node without problems.
+func (f *findings) allFine(s *Status) {
+	if s.State == observing {
+		f.add(finding.NoneObserved, "DNS on this node is fine: dnsguard is only observing")
+		return
+	}
+	f.add(finding.None, "DNS on this node is fine%s", purged(s))
+}
+
+// has reports whether a component reports a condition of one of the kinds.
 func (s *Status) has(kinds ...finding.Kind) bool {
 	return slices.ContainsFunc(s.Conditions, func(f finding.Finding) bool { return f.Is(kinds...) })
 }
@@ -119,18 +133,29 @@ const compareNodes = "kubectl dnsguard status --all shows whether other nodes ca
 func (f *findings) upstreams(s *Status) {
 	responding := 0
 	for _, p := range s.DNSPods {
-		responding += min(1, p.Answers)
+		if p.Answers > 0 {
+			responding++
+		}
 	}
+	// If only some pods respond, all probes of the Service may have gone to the others.
+	onlySomeRespond := responding > 0 && 100*responding < mostPodsPercent*len(s.DNSPods)
+
 	switch {
 	case s.ConntrackFull: // probes are dropped too, so they prove nothing
-		f.add(finding.ConntrackFull, "The conntrack table is full, so the node drops new flows: find what fills it, or raise kube-proxy's conntrack.maxPerCore")
+		f.add(finding.ConntrackFull, "The conntrack table is full, so the node drops new flows: "+
+			"find what fills it, or raise kube-proxy's conntrack.maxPerCore")
 	case s.Service == nil && s.AllDown:
-		f.add(finding.UpstreamDown.As(finding.Outage), "No upstream is responding: check the servers, and upstreams in the configuration")
+		f.add(finding.UpstreamDown.As(finding.Outage),
+			"No upstream is responding: check the servers, and upstreams in the configuration")
 	case s.Service == nil:
+		// The endpoints are unknown, so nothing was probed.
 	case len(s.DNSPods) == 0:
-		f.add(finding.NoEndpoints, "The DNS Service %s has no ready pod: see kubectl -n %s", s.Service.Name, strings.Replace(s.Service.Name, "/", " describe service ", 1))
-	case s.has(finding.NodeCutOff): // which explains the lost probes
-	case s.Service.Answers > 0 || responding > 0 && 100*responding < mostPodsPercent*len(s.DNSPods):
+		namespace, name, _ := strings.Cut(s.Service.Name, "/")
+		f.add(finding.NoEndpoints, "The DNS Service %s has no ready pod: see kubectl -n %s describe service %s",
+			s.Service.Name, namespace, name)
+	case s.has(finding.NodeCutOff):
+		// That condition already explains the lost probes.
+	case s.Service.Answers > 0 || onlySomeRespond:
 		f.dnsPods(s)
 	default:
 		f.silentService(s, responding)
@@ -144,17 +169,23 @@ func (f *findings) upstreams(s *Status) {
 func (f *findings) silentService(s *Status, responding int) {
 	switch {
 	case s.Service.Probes == 0 || s.podsMayBeServed():
-		f.add(finding.DNSPodsUnreachable.As(finding.Notice), "The DNS Service %s cannot be reached from the host network: pods may be unaffected, so try a lookup from one", s.Service.Name)
+		f.add(finding.DNSPodsUnreachable.As(finding.Notice),
+			"The DNS Service %s cannot be reached from the host network: "+
+				"pods may be unaffected, so try a lookup from one", s.Service.Name)
 	case responding > 0:
 		which := "The"
 		if responding < len(s.DNSPods) {
 			which = fmt.Sprintf("%d of the", responding)
 		}
-		f.add(finding.StaleRules.As(finding.Outage), "%s %s respond, but their Service %s (%s) does not: check kube-proxy on this node", which, s.probedPods(), s.Service.Name, s.Service.Address)
+		f.add(finding.StaleRules.As(finding.Outage),
+			"%s %s respond, but their Service %s (%s) does not: check kube-proxy on this node",
+			which, s.probedPods(), s.Service.Name, s.Service.Address)
 	case s.Unprobed > 0:
-		f.add(finding.DNSPodsUnreachable, "This node cannot reach the DNS Service, nor the %s: %s", s.probedPods(), compareNodes)
+		f.add(finding.DNSPodsUnreachable, "This node cannot reach the DNS Service, nor the %s: %s",
+			s.probedPods(), compareNodes)
 	default:
-		f.add(finding.DNSPodsUnreachable, "This node cannot reach any DNS pod (%s): %s", names(s.DNSPods), compareNodes)
+		f.add(finding.DNSPodsUnreachable, "This node cannot reach any DNS pod (%s): %s",
+			listDNSPods(s.DNSPods), compareNodes)
 	}
 }
 
@@ -169,18 +200,24 @@ func (s *Status) probedPods() string {
 // podsMayBeServed reports whether lost probes to the Service are insufficient evidence of an outage.
 func (s *Status) podsMayBeServed() bool {
 	if s.EBPFDataplane != "" {
+		// The node's path to the Service is not that of its pods. It is an outage only if every DNS pod
+		// has answered the node before, and none does now.
 		return slices.ContainsFunc(s.DNSPods, func(p DNSPod) bool { return p.Answers > 0 || !p.Answered })
 	}
+
+	// Without interception, pods' own queries show whether they reach the Service.
 	var all Workload
 	for i := range s.Workloads {
 		all.add(&s.Workloads[i])
 	}
-	return (s.State == observing || s.has(finding.InterceptOff)) && all.Bypassed > 0 && all.Unanswered < minFailures
+	notIntercepting := s.State == observing || s.has(finding.InterceptOff)
+	return notIntercepting && all.Bypassed > 0 && all.Unanswered < minFailures
 }
 
 // dnsPods compares the endpoints of the DNS Service with each other.
 func (f *findings) dnsPods(s *Status) {
-	anyGood, fastest := false, math.Inf(1)
+	anyGood := false // a pod has returned NOERROR
+	fastest := math.Inf(1)
 	for _, p := range s.DNSPods {
 		if p.Answers > 0 {
 			fastest = min(fastest, p.Latency)
@@ -188,70 +225,94 @@ func (f *findings) dnsPods(s *Status) {
 		anyGood = anyGood || p.Answers > p.Errors
 	}
 	anyResponds := !math.IsInf(fastest, 1)
+
 	for _, p := range s.DNSPods {
 		// Under an eBPF dataplane replies can bypass conntrack, so an unreplied entry means nothing.
-		shouldRespond := p.Answered || p.Waiting >= minWaiting && s.EBPFDataplane == ""
+		ignoresClients := p.Waiting >= minWaiting && s.EBPFDataplane == ""
+		shouldRespond := p.Answered || ignoresClients
 		switch {
 		case p.Answers == 0 && anyResponds && shouldRespond: // also if a rule or route rejects the probes
-			f.add(finding.DNSPodsUnreachable.As(finding.Degraded).About(p.Name), "This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
+			f.add(finding.DNSPodsUnreachable.As(finding.Degraded).About(p.Name),
+				"This node cannot reach DNS pod %s: %s", short(p.Name), compareNodes)
 		case p.Probes > 0 && p.Answers == 0 && s.Service.Answers < s.Service.Probes:
-			f.add(finding.DNSPodsUnreachable.As(finding.Notice).About(p.Name), "This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
-		case p.Rcode == "SERVFAIL" && !anyGood: // a wrong domain that is forwarded looks the same
-			f.add(finding.DNSPodUnhealthy.About(p.Name), "DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: check that this is the cluster domain, then %s", short(p.Name), s.ClusterDomain, seeLog(p.Name))
+			f.add(finding.DNSPodsUnreachable.As(finding.Notice).About(p.Name),
+				"This node has never reached DNS pod %s, but its pods may: %s", short(p.Name), compareNodes)
+		case p.Rcode == "SERVFAIL" && !anyGood:
+			// If the configured cluster domain is wrong, CoreDNS forwards the probes, which can fail as well.
+			f.add(finding.DNSPodUnhealthy.About(p.Name),
+				"DNS pod %s returned SERVFAIL for the SOA of %s, which no probed pod resolves: "+
+					"check that this is the cluster domain, then %s",
+				short(p.Name), s.ClusterDomain, seeLog(p.Name))
 		case p.Errors > 0 && anyGood:
-			f.add(finding.DNSPodUnhealthy.About(p.Name), "DNS pod %s returned %s for %d of %d probes: %s", short(p.Name), p.Rcode, p.Errors, p.Probes, seeLog(p.Name))
+			f.add(finding.DNSPodUnhealthy.About(p.Name),
+				"DNS pod %s returned %s for %d of %d probes: %s",
+				short(p.Name), p.Rcode, p.Errors, p.Probes, seeLog(p.Name))
 		case p.Latency >= slowPod && p.Latency >= slowFactor*fastest:
-			f.add(finding.DNSPodUnhealthy.About(p.Name), "DNS pod %s is slow from this node: it takes %s and another %s", short(p.Name), duration(p.Latency), duration(fastest))
+			f.add(finding.DNSPodUnhealthy.About(p.Name),
+				"DNS pod %s is slow from this node: it takes %s and another %s",
+				short(p.Name), duration(p.Latency), duration(fastest))
 		}
 	}
 	if anyResponds && fastest >= slowAll {
-		f.add(finding.DNSPodUnhealthy, "All %s are slow from this node: the fastest takes %s", s.probedPods(), duration(fastest))
+		f.add(finding.DNSPodUnhealthy, "All %s are slow from this node: the fastest takes %s",
+			s.probedPods(), duration(fastest))
 	}
 }
 
 // staleFlows reports flows to removed endpoints: new ones, and entries that still exist.
 func (f *findings) staleFlows(s *Status) {
 	if len(s.Misrouted) > 0 {
-		f.add(finding.StaleRules, "New flows go to a removed endpoint (%s): this node's Service rules are out of date, so check its kube-proxy", pods(s.Misrouted))
+		f.add(finding.StaleRules, "New flows go to a removed endpoint (%s): "+
+			"this node's Service rules are out of date, so check its kube-proxy", listPods(s.Misrouted))
 		return
 	}
+
 	var clients, endpoints []string
 	for _, p := range s.Pinned {
 		if p.Purged.IsZero() {
-			clients, endpoints = append(clients, p.Client), append(endpoints, p.Endpoint)
+			clients = append(clients, p.Client)
+			endpoints = append(endpoints, p.Endpoint)
 		}
 	}
 	if len(clients) == 0 {
 		return
 	}
+
 	detail := "the guard has not deleted their conntrack entries yet"
 	if s.DryRun {
 		detail = "the guard would delete their conntrack entries, but this is a dry run or observe mode"
 	}
-	f.add(finding.StaleFlows, "Queries from %s go to a removed DNS pod (%s): %s", some(clients), pods(endpoints), detail)
+	f.add(finding.StaleFlows, "Queries from %s go to a removed DNS pod (%s): %s",
+		listNames(clients), listPods(endpoints), detail)
 }
 
-// advisor chooses the end of a workload's finding. The zero value gives no advice.
+// advisor decides which advice is appended to a finding about a workload. Advice about the workload's
+// policies or names would mislead if the fault is on the path to CoreDNS. The zero value gives no advice.
 type advisor struct {
-	pathWorks bool   // nothing is lost for good on the path to CoreDNS, so failures say something about a workload
+	pathWorks bool   // the Service answered all probes, and only denied workloads lose queries
 	loss      string // the advice to check for packet loss, if retransmissions suggest it
 }
 
 func (s *Status) advisor(pathBroken bool) (a advisor) {
-	if pathBroken || s.Service == nil || s.has(finding.NodeCutOff, finding.DaemonSlow) { // another finding has the cause
-		return a
+	causeReported := pathBroken || s.has(finding.NodeCutOff, finding.DaemonSlow)
+	if causeReported || s.Service == nil {
+		return advisor{}
 	}
 	losesQueries := func(w Workload) bool { return w.Unanswered >= minFailures && !w.Denied }
 	a.pathWorks = s.Service.Answers >= s.Service.Probes && !slices.ContainsFunc(s.Workloads, losesQueries)
+
 	// A few probes cannot rule out loss: at 10%, all five are answered more often than not.
-	if retried := s.Forwarded.Retried; retried >= minFailures && 100*retried >= degradedPercent*s.Forwarded.Responses {
-		a.loss = fmt.Sprintf("; %s of %s upstream responses came only after a retransmission, so check for packet loss first",
-			group(retried), group(max(retried, s.Forwarded.Responses)))
+	retried := s.Forwarded.Retried
+	if retried >= minFailures && significant(retried, s.Forwarded.Responses) {
+		a.loss = fmt.Sprintf(
+			"; %s of %s upstream responses came only after a retransmission, so check for packet loss first",
+			thousands(retried), thousands(max(retried, s.Forwarded.Responses)))
 	}
 	return a
 }
 
-// onAccess is for a workload that gets no response at all, which occasional loss does not explain.
+// onAccess returns the advice for a workload that gets no response at all. Occasional packet loss does
+// not explain that, so the given advice takes precedence.
 func (a advisor) onAccess(advice string) string {
 	if a.pathWorks {
 		return "; " + advice
@@ -259,34 +320,54 @@ func (a advisor) onAccess(advice string) string {
 	return a.loss
 }
 
-// onNames is for failed or slow names, which loss does explain.
-func (a advisor) onNames(advice string) string { return cmp.Or(a.loss, a.onAccess(advice)) }
+// onNames returns the advice for failed or slow names. Packet loss does explain those, and takes precedence.
+func (a advisor) onNames(advice string) string {
+	if a.loss != "" {
+		return a.loss
+	}
+	return a.onAccess(advice)
+}
+
+// significant reports whether affected is at least degradedPercent of all.
+func significant(affected, all uint64) bool { return 100*affected >= degradedPercent*all }
 
 // failures reports a workload's unanswered queries, errors and slow responses.
 func (f *findings) failures(w *Workload, clusterDomain string, advise advisor) {
+	// A problem that affects only a small share of the queries is just a notice.
 	rated := func(k finding.Kind, affected, all uint64) finding.Kind {
-		if 100*affected < degradedPercent*all {
-			return k.As(finding.Notice)
+		if !significant(affected, all) {
+			k = k.As(finding.Notice)
 		}
-		return k
+		return k.About(w.ID())
 	}
-	switch {
-	case w.Unanswered < minFailures:
-	case w.Denied:
-		f.add(rated(finding.WorkloadDenied, w.Failures(), w.Queries).About(w.ID()), "%s cannot reach kube-dns: %s queries got no response in the last minute%s", w.ID(), group(w.Unanswered),
-			advise.onAccess("kube-dns answers the node, so check whether a network policy or firewall rule blocks these pods"))
-	default:
-		f.add(rated(finding.WorkloadTimeouts, w.Failures(), w.Queries).About(w.ID()), "%s is losing queries: %s got no response on the kube-proxy path in the last minute", w.ID(), group(w.Unanswered))
+
+	if w.Unanswered >= minFailures {
+		if w.Denied {
+			const remedy = "kube-dns answers the node, " +
+				"so check whether a network policy or firewall rule blocks these pods"
+			f.add(rated(finding.WorkloadDenied, w.Failures(), w.Queries),
+				"%s cannot reach kube-dns: %s queries got no response in the last minute%s",
+				w.ID(), thousands(w.Unanswered), advise.onAccess(remedy))
+		} else {
+			f.add(rated(finding.WorkloadTimeouts, w.Failures(), w.Queries),
+				"%s is losing queries: %s got no response on the kube-proxy path in the last minute",
+				w.ID(), thousands(w.Unanswered))
+		}
 	}
+
 	if w.Errors >= minFailures {
 		subject, remedy := summarize(w.FailedNames, clusterDomain)
-		f.add(rated(finding.WorkloadErrors, w.Failures(), w.Queries).About(w.ID()), "%s cannot resolve %s: %s of %s queries failed in the last minute%s",
-			w.ID(), subject, group(w.Errors), group(max(w.Errors, w.Queries)), advise.onNames(remedy))
+		f.add(rated(finding.WorkloadErrors, w.Failures(), w.Queries),
+			"%s cannot resolve %s: %s of %s queries failed in the last minute%s",
+			w.ID(), subject, thousands(w.Errors), thousands(max(w.Errors, w.Queries)), advise.onNames(remedy))
 	}
-	if slow, timed := w.Slow(), w.Latency.Count(); slow >= minFailures {
+
+	if slow := w.Slow(); slow >= minFailures {
+		timed := w.Latency.Count()
 		subject, remedy := summarize(w.SlowNames, clusterDomain)
-		f.add(rated(finding.WorkloadSlow, slow, timed).About(w.ID()), "%s gets slow responses for %s: %s of %s took over %v in the last minute%s",
-			w.ID(), subject, group(slow), group(timed), histogram.Slow, advise.onNames(remedy))
+		f.add(rated(finding.WorkloadSlow, slow, timed),
+			"%s gets slow responses for %s: %s of %s took over %v in the last minute%s",
+			w.ID(), subject, thousands(slow), thousands(timed), histogram.Slow, advise.onNames(remedy))
 	}
 }
 
@@ -302,7 +383,7 @@ func (f *findings) staleAnswers(s *Status) {
 	}
 	if total >= minFailures {
 		f.add(finding.StaleAnswers, "Clients are being served stale answers: %s in the last minute, to %s, "+
-			"because the upstream failed or was slow", group(total), some(workloads))
+			"because the upstream failed or was slow", thousands(total), listNames(workloads))
 	}
 }
 
@@ -317,11 +398,14 @@ func (f *findings) unverified(s *Status) {
 			unanswered = append(unanswered, w.ID())
 		}
 	}
+
 	if len(indirect) > 0 {
-		f.add(finding.IndirectReplies, "Queries from %s bypass the cache: their replies come from a DNS proxy, or by a path that dnsguard does not watch", some(indirect))
+		f.add(finding.IndirectReplies, "Queries from %s bypass the cache: "+
+			"their replies come from a DNS proxy, or by a path that dnsguard does not watch", listNames(indirect))
 	}
 	if len(unanswered) > 0 {
-		f.add(finding.ProbesUnanswered, "Queries from %s bypass the cache: no reply to their access probes was seen", some(unanswered))
+		f.add(finding.ProbesUnanswered, "Queries from %s bypass the cache: "+
+			"no reply to their access probes was seen", listNames(unanswered))
 	}
 }
 
@@ -330,15 +414,19 @@ func summarize(failed []string, clusterDomain string) (subject, remedy string) {
 	if len(failed) == 0 {
 		return "some names", "dnsguard log shows which"
 	}
-	domains, inCluster := make([]string, len(failed)), false
+
+	domains := make([]string, len(failed))
+	inCluster := false
 	for i, name := range failed {
 		labels := strings.Split(name, ".")
 		domains[i] = strings.Join(labels[max(0, len(labels)-2):], ".")
 		inCluster = inCluster || strings.HasSuffix(name, "."+clusterDomain)
 	}
-	if subject = "names under " + some(domains); len(failed) == 1 {
+	subject = "names under " + listNames(domains)
+	if len(failed) == 1 {
 		subject = failed[0]
 	}
+
 	switch {
 	case inCluster: // CoreDNS is the server for these
 		return subject, "check CoreDNS's log"
@@ -352,17 +440,20 @@ func summarize(failed []string, clusterDomain string) (subject, remedy string) {
 // correct answers, and often expected: a blocklist, or a Service that is about to be created.
 func (f *findings) missingNames(w *Workload) {
 	if len(w.MissingServices) > 0 {
-		f.add(finding.NoSuchService.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN: the Service does not exist, or is headless and has no ready pod", w.ID(), some(w.MissingServices))
+		f.add(finding.NoSuchService.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN: "+
+			"the Service does not exist, or is headless and has no ready pod", w.ID(), listNames(w.MissingServices))
 	}
 	switch {
 	case w.Unexplained >= manyNXDomain:
 		which := "dnsguard log shows the names"
 		if len(w.MissingNames) > 0 {
-			which = "it repeats " + some(w.MissingNames)
+			which = "it repeats " + listNames(w.MissingNames)
 		}
-		f.add(finding.MissingName.About(w.ID()), "%s gets many NXDOMAIN responses: %s in the last minute; %s", w.ID(), group(w.NXDomain), which)
+		f.add(finding.MissingName.About(w.ID()), "%s gets many NXDOMAIN responses: %s in the last minute; %s",
+			w.ID(), thousands(w.NXDomain), which)
 	case len(w.MissingNames) > 0:
-		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN", w.ID(), some(w.MissingNames))
+		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN",
+			w.ID(), listNames(w.MissingNames))
 	}
 }
 
@@ -371,7 +462,8 @@ func purged(s *Status) string {
 	var clients, endpoints []string
 	var last time.Time
 	for _, p := range s.Pinned {
-		clients, endpoints = append(clients, p.Client), append(endpoints, p.Endpoint)
+		clients = append(clients, p.Client)
+		endpoints = append(endpoints, p.Endpoint)
 		if p.Purged.After(last) {
 			last = p.Purged
 		}
@@ -379,11 +471,12 @@ func purged(s *Status) string {
 	if len(clients) == 0 {
 		return ""
 	}
-	return fmt.Sprintf(": dnsguard purged conntrack entries from %s to a removed DNS pod (%s) %v ago", some(clients), pods(endpoints), s.Time.Sub(last).Round(time.Second))
+	return fmt.Sprintf(": dnsguard purged conntrack entries from %s to a removed DNS pod (%s) %v ago",
+		listNames(clients), listPods(endpoints), s.Time.Sub(last).Round(time.Second))
 }
 
-// some lists up to three distinct names.
-func some(all []string) string {
+// listNames joins up to three distinct names. Of more, it shows two and counts the others.
+func listNames(all []string) string {
 	all = unique(all)
 	if len(all) > 3 {
 		return fmt.Sprintf("%s and %d more", strings.Join(all[:2], ", "), len(all)-2)
@@ -391,21 +484,21 @@ func some(all []string) string {
 	return strings.Join(all, ", ")
 }
 
-// pods is [some] for pods, whose namespace it omits.
-func pods(all []string) string {
+// listPods is [listNames] for pods, whose namespace it omits.
+func listPods(all []string) string {
 	names := make([]string, len(all))
 	for i, pod := range all {
 		names[i] = short(pod)
 	}
-	return some(names)
+	return listNames(names)
 }
 
-func names(all []DNSPod) string {
+func listDNSPods(all []DNSPod) string {
 	names := make([]string, len(all))
 	for i, p := range all {
 		names[i] = p.Name
 	}
-	return pods(names)
+	return listPods(names)
 }
 
 // short returns a pod's name without its namespace.

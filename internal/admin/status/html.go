@@ -14,7 +14,8 @@ var page string
 
 // WriteHTML writes the status as a self-contained page without scripts.
 func (s *Status) WriteHTML(out io.Writer) error {
-	t, err := template.New("status").Funcs(template.FuncMap{"group": group, "percent": percent, "duration": duration, "short": short}).Parse(page)
+	funcs := template.FuncMap{"thousands": thousands, "percent": percent, "duration": duration, "short": short}
+	t, err := template.New("status").Funcs(funcs).Parse(page)
 	if err != nil {
 		return err
 	}
@@ -23,11 +24,13 @@ func (s *Status) WriteHTML(out io.Writer) error {
 
 // Chart is a sparkline of the last hour. It is one unit wide per minute, and 20 high.
 type Chart struct {
-	Title, Class string
-	Now, Most    string
-	Line         string // the points of an SVG polyline
-	Last         int    // the x of the latest minute
-	Minutes      []Point
+	Title   string
+	Class   string // for CSS
+	Now     string // the latest value
+	Most    string // the top of the y axis
+	Line    string // the points of an SVG polyline
+	Last    int    // the x of the latest minute
+	Minutes []Point
 }
 
 // Point is the position and tooltip of a minute.
@@ -36,36 +39,74 @@ type Point struct {
 	Text string
 }
 
+// chartHeight matches the viewBox in status.html.
 const chartHeight = 20
+
+// series defines a [Chart].
+type series struct {
+	title  string
+	class  string
+	minTop float64 // the y axis reaches at least this far, so that noise stays flat
+	value  func(Minute) float64
+	format func(float64) string
+}
 
 // Charts returns the sparklines of the last hour.
 func (s *Status) Charts() []Chart {
-	number := func(v float64) string { return group(uint64(v)) }
-	charts := []Chart{
-		s.chart("Queries per minute", 10, number, func(m Minute) float64 { return float64(m.Queries) }),
-		s.chart("Cache hit ratio", 100, func(v float64) string { return number(v) + "%" }, func(m Minute) float64 { return 100 * float64(m.Hits) / float64(max(1, m.Queries)) }),
-		s.chart("Failures per minute", 10, number, func(m Minute) float64 { return float64(m.Failures) }),
-		s.chart("Latency of misses", 0.01, duration, func(m Minute) float64 { return m.Wait }),
+	number := func(v float64) string { return thousands(uint64(v)) }
+	return []Chart{
+		s.chart(series{
+			title:  "Queries per minute",
+			minTop: 10,
+			value:  func(m Minute) float64 { return float64(m.Queries) },
+			format: number,
+		}),
+		s.chart(series{
+			title:  "Cache hit ratio",
+			minTop: 100,
+			value:  func(m Minute) float64 { return 100 * float64(m.Hits) / float64(max(1, m.Queries)) },
+			format: func(v float64) string { return number(v) + "%" },
+		}),
+		s.chart(series{
+			title:  "Failures per minute",
+			class:  "failures",
+			minTop: 10,
+			value:  func(m Minute) float64 { return float64(m.Failures) },
+			format: number,
+		}),
+		s.chart(series{
+			title:  "Latency of misses",
+			minTop: 0.01,
+			value:  func(m Minute) float64 { return m.Wait },
+			format: duration,
+		}),
 	}
-	charts[2].Class = "failures"
-	return charts
 }
 
-// chart plots one value per minute. The y axis ends at the maximum, or at floor if that is higher.
-func (s *Status) chart(title string, floor float64, text func(float64) string, value func(Minute) float64) Chart {
-	c := Chart{Title: title, Now: "–", Last: max(1, len(s.Hour)-1)}
-	most := floor
+// chart plots one value per minute.
+func (s *Status) chart(def series) Chart {
+	top := def.minTop
 	for _, m := range s.Hour {
-		most = max(most, value(m))
+		top = max(top, def.value(m))
 	}
+	c := Chart{
+		Title: def.title,
+		Class: def.class,
+		Now:   "–",
+		Most:  def.format(top),
+		Last:  max(1, len(s.Hour)-1),
+	}
+
 	var line strings.Builder
 	for x, m := range s.Hour {
-		v := value(m)
-		fmt.Fprintf(&line, "%d,%.2f ", x, chartHeight*(1-v/most))
-		c.Now = text(v)
+		v := def.value(m)
+		y := chartHeight * (1 - v/top) // SVG's y axis points down
+		fmt.Fprintf(&line, "%d,%.2f ", x, y)
+
+		c.Now = def.format(v)
 		at := s.Time.Add(time.Duration(x-c.Last) * time.Minute)
-		c.Minutes = append(c.Minutes, Point{x, at.Format("15:04  ") + c.Now})
+		c.Minutes = append(c.Minutes, Point{X: x, Text: at.Format("15:04  ") + c.Now})
 	}
-	c.Line, c.Most = line.String(), text(most)
+	c.Line = line.String()
 	return c
 }

@@ -58,7 +58,7 @@ type DNSPod struct {
 	Errors   int     `json:"errors"`          // answers other than NOERROR
 	Rcode    string  `json:"rcode,omitempty"` // of the last error
 	Latency  float64 `json:"latencySeconds"`  // of the fastest probe
-	Answered bool    `json:"answeredBefore"`  // so no policy blocks the node's probes
+	Answered bool    `json:"answeredBefore"`  // it has answered the guard, so no policy blocks the node
 	Flows    int     `json:"flows"`           // conntrack entries
 	Waiting  int     `json:"waitingFlows"`    // pods' entries that have seen no reply
 }
@@ -117,5 +117,5 @@ type Fact struct {
 
 // AddFact appends a formatted fact.
 func (s *Status) AddFact(name, format string, args ...any) {
-	s.Facts = append(s.Facts, Fact{name, fmt.Sprintf(format, args...)})
+	s.Facts = append(s.Facts, Fact{Name: name, Text: fmt.Sprintf(format, args...)})
 }

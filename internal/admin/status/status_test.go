@@ -22,18 +22,71 @@ var noon = time.Date(2026, 3, 4, 12, 0, 0, 0, time.UTC)
 
 func healthy() *Status {
 	s := &Status{
-		Node: "node-7", Time: noon, ClusterDomain: "cluster.local",
-		Service: &DNSPod{Name: "kube-system/kube-dns", Address: "10.96.0.10:53", Probes: 5, Answers: 5, Latency: 0.00041, Flows: 31},
+		Node:          "node-7",
+		Time:          noon,
+		ClusterDomain: "cluster.local",
+		Service: &DNSPod{
+			Name:    "kube-system/kube-dns",
+			Address: "10.96.0.10:53",
+			Probes:  5,
+			Answers: 5,
+			Latency: 0.00041,
+			Flows:   31,
+		},
 		DNSPods: []DNSPod{
-			{Name: "kube-system/coredns-7d4b9c5f6-2xkqp", Address: "10.244.0.3:53", Probes: 5, Answers: 5, Latency: 0.00038, Answered: true, Flows: 14},
-			{Name: "kube-system/coredns-7d4b9c5f6-m8w4t", Address: "10.244.3.9:53", Probes: 5, Answers: 5, Latency: 0.00067, Answered: true, Flows: 17},
+			{
+				Name:     "kube-system/coredns-7d4b9c5f6-2xkqp",
+				Address:  "10.244.0.3:53",
+				Probes:   5,
+				Answers:  5,
+				Latency:  0.00038,
+				Answered: true,
+				Flows:    14,
+			},
+			{
+				Name:     "kube-system/coredns-7d4b9c5f6-m8w4t",
+				Address:  "10.244.3.9:53",
+				Probes:   5,
+				Answers:  5,
+				Latency:  0.00067,
+				Answered: true,
+				Flows:    17,
+			},
 		},
 		Failures: []Lookup{
-			{Time: noon.Add(-40 * time.Minute), Client: "10.244.0.14", Pod: "shop/cart-5d8f7c9b4-x2x9k", Name: "api.payments.example.com.", Type: "A", Rcode: "SERVFAIL", Source: "upstream", Took: 1.5, Error: "upstream timeout"},
-			{Time: noon.Add(-41 * time.Minute), Client: "10.244.0.23", Name: "api.payments.example.com.", Type: "AAAA", Rcode: "SERVFAIL", Source: "upstream", Took: 1.5, Error: "upstream timeout"},
+			{
+				Time:   noon.Add(-40 * time.Minute),
+				Client: "10.244.0.14",
+				Pod:    "shop/cart-5d8f7c9b4-x2x9k",
+				Name:   "api.payments.example.com.",
+				Type:   "A",
+				Rcode:  "SERVFAIL",
+				Source: "upstream",
+				Took:   1.5,
+				Error:  "upstream timeout",
+			},
+			{
+				Time:   noon.Add(-41 * time.Minute),
+				Client: "10.244.0.23",
+				Name:   "api.payments.example.com.",
+				Type:   "AAAA",
+				Rcode:  "SERVFAIL",
+				Source: "upstream",
+				Took:   1.5,
+				Error:  "upstream timeout",
+			},
 		},
 		Workloads: []Workload{
-			{Namespace: "shop", Name: "cart", Queries: 2120, Hits: 2050, NXDomain: 1500, SearchSteps: 1490, P50: 0.00005, P99: 0.0025},
+			{
+				Namespace:   "shop",
+				Name:        "cart",
+				Queries:     2120,
+				Hits:        2050,
+				NXDomain:    1500,
+				SearchSteps: 1490,
+				P50:         0.00005,
+				P99:         0.0025,
+			},
 			{Name: "(host)", Queries: 44, Hits: 30, P50: 0.00005, P99: 0.05},
 		},
 		Saved: Saved{Hits: 1234656, Stale: 12, Retries: 85, Purged: 7},
@@ -42,11 +95,14 @@ func healthy() *Status {
 			{"version", "v0.9.0, up for 26h3m4s"},
 		},
 	}
+
+	// The numbers are arbitrary. They give the charts some noise, and one spike of failures.
 	for i := range 47 {
 		m := Minute{Queries: uint64(2400 + 37*(i*i%23) - 20*(i%7)), Wait: 0.0011 + 0.0002*float64(i*7%5)}
 		m.Hits = m.Queries * uint64(93+i%5) / 100
 		if i == 6 || i == 7 {
-			m.Failures, m.Wait = 14, 0.041
+			m.Failures = 14
+			m.Wait = 0.041
 		}
 		s.Hour = append(s.Hour, m)
 	}
@@ -55,9 +111,12 @@ func healthy() *Status {
 
 func degraded() *Status {
 	s := healthy()
-	s.DNSPods[1].Errors, s.DNSPods[1].Rcode = 3, "SERVFAIL"
-	s.Workloads = append(s.Workloads, Workload{Namespace: "batch", Name: "import", Queries: 120, Unanswered: 120, Denied: true})
-	s.Conditions = []finding.Finding{finding.RestartRequired.Newf("the latest configuration is not applied yet: restart dnsguard to change these keys: cache.size")}
+	s.DNSPods[1].Errors = 3
+	s.DNSPods[1].Rcode = "SERVFAIL"
+	denied := Workload{Namespace: "batch", Name: "import", Queries: 120, Unanswered: 120, Denied: true}
+	s.Workloads = append(s.Workloads, denied)
+	const restart = "the latest configuration is not applied yet: restart dnsguard to change these keys: cache.size"
+	s.Conditions = []finding.Finding{finding.RestartRequired.Newf(restart)}
 	return s
 }
 
@@ -353,7 +412,7 @@ func TestHTML(t *testing.T) {
 			want = append(want, short(p.Name), p.Address)
 		}
 		for _, w := range s.Workloads {
-			want = append(want, w.ID(), group(w.Queries))
+			want = append(want, w.ID(), thousands(w.Queries))
 		}
 		for _, f := range s.Facts {
 			want = append(want, f.Name)

@@ -25,15 +25,21 @@ func (s *Status) WriteText(out io.Writer) {
 		fmt.Fprintln(out)
 		WriteWorkloads(out, s.TopWorkloads())
 	}
+
 	table(out, "\nDNS POD\tADDRESS\tLATENCY\tPROBES FAILED\tFLOWS", s.Endpoints(), func(p *DNSPod) []string {
-		return []string{p.Name, p.Address, duration(p.Latency), fmt.Sprintf("%d of %d %s", p.Failed(), p.Probes, p.Rcode), strconv.Itoa(p.Flows)}
+		failed := fmt.Sprintf("%d of %d %s", p.Failed(), p.Probes, p.Rcode)
+		return []string{p.Name, p.Address, duration(p.Latency), failed, strconv.Itoa(p.Flows)}
 	})
 	table(out, "\nFAILED AT\tCLIENT\tQUERY\tRCODE\tLATENCY\tCAUSE", s.Failures, func(l *Lookup) []string {
-		return []string{l.Time.Local().Format(time.TimeOnly), l.ClientName(), l.Name + " " + l.Type, l.Rcode, duration(l.Took), cmp.Or(l.Error, l.Source)}
+		at := l.Time.Local().Format(time.TimeOnly)
+		cause := cmp.Or(l.Error, l.Source)
+		return []string{at, l.ClientName(), l.Name + " " + l.Type, l.Rcode, duration(l.Took), cause}
 	})
-	saved := Fact{"since start", fmt.Sprintf("%s cache hits, %s stale answers, %s successful retries, %s purged flows",
-		group(s.Saved.Hits), group(s.Saved.Stale), group(s.Saved.Retries), group(s.Saved.Purged))}
-	table(out, "", append([]Fact{saved}, s.Facts...), func(f *Fact) []string { return []string{f.Name, f.Text} })
+
+	saved := fmt.Sprintf("%s cache hits, %s stale answers, %s successful retries, %s purged flows",
+		thousands(s.Saved.Hits), thousands(s.Saved.Stale), thousands(s.Saved.Retries), thousands(s.Saved.Purged))
+	facts := append([]Fact{{Name: "since start", Text: saved}}, s.Facts...)
+	table(out, "", facts, func(f *Fact) []string { return []string{f.Name, f.Text} })
 }
 
 func (s *Status) writeFindings(out io.Writer) {
@@ -55,15 +61,24 @@ func (s *Status) TopFindings() []finding.Finding {
 	return s.Findings[:min(len(s.Findings), maxFindings)]
 }
 
-// MoreFindings returns the number of the others.
+// MoreFindings returns the number of findings that [Status.TopFindings] omits.
 func (s *Status) MoreFindings() int { return max(0, len(s.Findings)-maxFindings) }
 
 // WriteWorkloads prints the table of dnsguard top.
 func WriteWorkloads(out io.Writer, rows []Workload) {
-	table(out, "WORKLOAD (LAST MINUTE)\tQUERIES\tCACHED\tSTALE\tNXDOMAIN\tWASTED\tERRORS\tUNANSWERED\tP50\tP99", rows, func(w *Workload) []string {
+	const header = "WORKLOAD (LAST MINUTE)\tQUERIES\tCACHED\tSTALE\tNXDOMAIN\tWASTED\tERRORS\tUNANSWERED\tP50\tP99"
+	table(out, header, rows, func(w *Workload) []string {
 		return []string{
-			w.ID(), group(w.Queries), percent(w.Hits, w.Queries), group(w.Stale), group(w.NXDomain), percent(w.SearchSteps, w.Queries),
-			group(w.Errors), group(w.Unanswered), duration(w.P50), duration(w.P99),
+			w.ID(),
+			thousands(w.Queries),
+			percent(w.Hits, w.Queries),
+			thousands(w.Stale),
+			thousands(w.NXDomain),
+			percent(w.SearchSteps, w.Queries),
+			thousands(w.Errors),
+			thousands(w.Unanswered),
+			duration(w.P50),
+			duration(w.P99),
 		}
 	})
 }
@@ -99,19 +114,20 @@ func (p *DNSPod) Failed() int { return p.Probes - p.Answers + p.Errors }
 
 // String formats the lookup as a line of dnsguard log.
 func (l Lookup) String() string {
+	at := l.Time.Local().Format("15:04:05.000")
 	return strings.TrimSpace(fmt.Sprintf("%s  %-36s  %-56s  %-8s  %6s  %s  %s",
-		l.Time.Local().Format("15:04:05.000"), l.ClientName(), l.Name+" "+l.Type, l.Rcode, duration(l.Took), l.Source, l.Error))
+		at, l.ClientName(), l.Name+" "+l.Type, l.Rcode, duration(l.Took), l.Source, l.Error))
 }
 
-// group formats a number with thousands separators.
-func group(n uint64) string {
+// thousands formats a number with thousands separators.
+func thousands(n uint64) string {
 	if n < 1000 {
 		return strconv.FormatUint(n, 10)
 	}
-	return fmt.Sprintf("%s,%03d", group(n/1000), n%1000)
+	return fmt.Sprintf("%s,%03d", thousands(n/1000), n%1000)
 }
 
-func percent(part, whole uint64) string { return group(100*part/max(1, whole)) + "%" }
+func percent(part, whole uint64) string { return thousands(100*part/max(1, whole)) + "%" }
 
 // duration formats seconds. Zero means not measured.
 func duration(s float64) string {

@@ -52,7 +52,8 @@ func (w *Workload) Slow() uint64 { return w.Latency.Above(histogram.Slow) }
 // Rank merges the rows that different nodes report for a workload, and sorts the result by
 // failures, then queries.
 func Rank(rows []Workload) []Workload {
-	ranked, index := []Workload{}, map[string]int{}
+	ranked := []Workload{}
+	index := map[string]int{} // into ranked, by ID
 	for i := range rows {
 		row := &rows[i]
 		if _, ok := index[row.ID()]; !ok {
@@ -61,8 +62,13 @@ func Rank(rows []Workload) []Workload {
 		}
 		ranked[index[row.ID()]].add(row)
 	}
+
 	slices.SortFunc(ranked, func(a, b Workload) int {
-		return cmp.Or(cmp.Compare(b.Failures(), a.Failures()), cmp.Compare(b.Queries, a.Queries), cmp.Compare(a.ID(), b.ID()))
+		return cmp.Or(
+			cmp.Compare(b.Failures(), a.Failures()),
+			cmp.Compare(b.Queries, a.Queries),
+			cmp.Compare(a.ID(), b.ID()),
+		)
 	})
 	return ranked
 }
@@ -77,15 +83,20 @@ func (w *Workload) add(other *Workload) {
 	w.SearchSteps += other.SearchSteps
 	w.Errors += other.Errors
 	w.Unanswered += other.Unanswered
+
 	w.Latency.Merge(other.Latency)
-	w.P50, w.P99 = w.Latency.Quantile(0.5).Seconds(), w.Latency.Quantile(0.99).Seconds()
-	w.Denied, w.Indirect = w.Denied || other.Denied, w.Indirect || other.Indirect
+	w.P50 = w.Latency.Quantile(0.5).Seconds()
+	w.P99 = w.Latency.Quantile(0.99).Seconds()
+
+	w.Denied = w.Denied || other.Denied
+	w.Indirect = w.Indirect || other.Indirect
 	w.FailedNames = unique(w.FailedNames, other.FailedNames)
 	w.SlowNames = unique(w.SlowNames, other.SlowNames)
 	w.MissingServices = unique(w.MissingServices, other.MissingServices)
 	w.MissingNames = unique(w.MissingNames, other.MissingNames)
 }
 
+// unique returns the distinct strings of all lists, sorted.
 func unique(lists ...[]string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(lists...))))
 }
