@@ -28,9 +28,11 @@ const (
 	keptFailures = 10
 	// backlog is how far a subscriber may fall behind before lookups are dropped for it.
 	backlog = 4096
-	// streamPoll is how often Follow reads the datapath's events. log.queries runs for good, so it
-	// trades wake-ups for a limit of 9,000 events a second.
-	streamPoll, recordPoll = 50 * time.Millisecond, 250 * time.Millisecond
+	// streamPoll is how often Follow reads the datapath's events.
+	streamPoll = 50 * time.Millisecond
+	// recordPoll is how often WriteRecords does. It runs for as long as the daemon, so it wakes less
+	// often. The datapath's buffer then limits it to 9,000 events a second.
+	recordPoll = 250 * time.Millisecond
 	// log.queries writes at most maxRecords a second, about 100 kB.
 	maxRecords = 500
 )
@@ -90,23 +92,31 @@ func (l *Log) Add(r *traffic.Response, at time.Time) {
 	if at.IsZero() {
 		at = time.Now()
 	}
-	e := entry{*r, at}
+	e := entry{Response: *r, at: at}
 	e.Name = bytes.Clone(r.Name)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Failed() {
 		// A retry replaces its predecessor, so that one lookup cannot fill the list.
-		l.failed = slices.DeleteFunc(l.failed, func(old entry) bool { return old.Client == e.Client && bytes.Equal(old.Name, e.Name) })
+		l.failed = slices.DeleteFunc(l.failed, func(old entry) bool {
+			return old.Client == e.Client && bytes.Equal(old.Name, e.Name)
+		})
 		l.failed = tail.Append(l.failed, e, keptFailures)
 	}
 	for s, wants := range l.subscribers {
-		if (wants == datapath.TraceAll || r.Failed()) && !s.offer(e) {
+		if wants != datapath.TraceAll && !r.Failed() {
+			continue
+		}
+		queued := s.offer(e)
+		if !queued {
 			s.dropped.Add(1)
 		}
 	}
 }
 
-func (s *subscriber) offer(e entry) bool {
+// offer queues e, unless its client has used up its quota or the queue is full.
+func (s *subscriber) offer(e entry) (queued bool) {
 	if s.quota != nil && !s.quota.take(e.Client) {
 		return false
 	}
@@ -131,9 +141,12 @@ func (l *Log) AddDropped(n uint64) {
 func (l *Log) subscribe(s *subscriber, wants datapath.Trace) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.subscribers[s] = wants; wants == datapath.TraceNone {
+	if wants == datapath.TraceNone {
 		delete(l.subscribers, s)
+	} else {
+		l.subscribers[s] = wants
 	}
+
 	var union datapath.Trace
 	for _, wants := range l.subscribers {
 		union |= wants
@@ -153,9 +166,15 @@ func (l *Log) Failures() (lookups []status.Lookup) {
 
 func (l *Log) lookup(e entry) status.Lookup {
 	return status.Lookup{
-		Time: e.at, Client: e.Client.String(), Pod: l.config.PodOf(e.Client),
-		Name: dnswire.NameString(e.Name), Type: dns.Type(e.Type).String(), Rcode: traffic.RcodeName(int(e.Rcode)),
-		Source: e.Source.String(), Took: e.Latency.Seconds(), Error: e.Error,
+		Time:   e.at,
+		Client: e.Client.String(),
+		Pod:    l.config.PodOf(e.Client),
+		Name:   dnswire.NameString(e.Name),
+		Type:   dns.Type(e.Type).String(),
+		Rcode:  traffic.RcodeName(int(e.Rcode)),
+		Source: e.Source.String(),
+		Took:   e.Latency.Seconds(),
+		Error:  e.Error,
 	}
 }
 
@@ -169,21 +188,25 @@ type Filter struct {
 // Follow passes new lookups to write, and calls flush every 50 ms, until ctx ends or either fails.
 // Lookups that are lost because write is slow are counted in the next one's Missed.
 func (l *Log) Follow(ctx context.Context, f Filter, write func(status.Lookup) error, flush func() error) {
-	sub, wants, name := newSubscriber(nil), datapath.TraceAll, strings.ToLower(f.Name)
+	wants := datapath.TraceAll
 	if f.Failed {
 		wants = datapath.TraceFailures
 	}
-	l.config.Poll() // older events are not part of this log
+	l.config.Poll() // drain older events, which this subscriber must not see
+	sub := newSubscriber(nil)
 	l.subscribe(sub, wants)
 	defer l.subscribe(sub, datapath.TraceNone)
+
 	poll := time.Tick(streamPoll)
-	for reported := uint64(0); ; {
+	name := strings.ToLower(f.Name)
+	var reported uint64 // how many of the dropped lookups have appeared in Missed
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-poll:
 			l.config.Poll()
-			if flush() != nil {
+			if err := flush(); err != nil {
 				return
 			}
 		case e := <-sub.entries:
@@ -193,7 +216,7 @@ func (l *Log) Follow(ctx context.Context, f Filter, write func(status.Lookup) er
 			}
 			lookup.Missed = sub.dropped.Load() - reported
 			reported += lookup.Missed
-			if write(lookup) != nil {
+			if err := write(lookup); err != nil {
 				return
 			}
 		}

@@ -22,18 +22,31 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 )
 
-var flood, quiet = netip.MustParseAddr("10.244.0.7"), netip.MustParseAddr("10.244.0.8")
+var (
+	flood = netip.MustParseAddr("10.244.0.7")
+	quiet = netip.MustParseAddr("10.244.0.8")
+)
 
 func newLog(records config.QueryLog, output slog.Handler) *Log {
+	pods := map[netip.Addr]string{quiet: "shop/cart-0"}
 	return New(Config{
-		Records: records, Output: output, Poll: func() {},
-		PodOf: func(a netip.Addr) string { return map[netip.Addr]string{quiet: "shop/cart-0"}[a] },
+		Records: records,
+		Output:  output,
+		Poll:    func() {},
+		PodOf:   func(a netip.Addr) string { return pods[a] },
 	})
 }
 
 func response(client netip.Addr, name string, rcode uint16) *traffic.Response {
 	wire, _ := dnswire.ParseName(name)
-	return &traffic.Response{Client: client, Name: wire, Type: dns.TypeA, Rcode: rcode, Source: traffic.Upstream, Latency: time.Second / 4}
+	return &traffic.Response{
+		Client:  client,
+		Name:    wire,
+		Type:    dns.TypeA,
+		Rcode:   rcode,
+		Source:  traffic.Upstream,
+		Latency: time.Second / 4,
+	}
 }
 
 func TestFollow(t *testing.T) {

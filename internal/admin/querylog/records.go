@@ -36,14 +36,16 @@ func (l *Log) WriteRecords(ctx context.Context) {
 	}
 	poll := time.NewTicker(recordPoll)
 	defer poll.Stop()
-	for reported := uint64(0); ctx.Err() == nil || len(l.records.entries) > 0; {
+
+	var reported uint64 // how many of the dropped records the output has been told of
+	for ctx.Err() == nil || len(l.records.entries) > 0 {
 		select {
 		case <-ctx.Done():
 		case <-poll.C:
 			l.config.Poll()
 		case e := <-l.records.entries:
 			dropped := l.DroppedRecords() - reported
-			if l.config.Output.Handle(ctx, record(l.lookup(e), dropped)) != nil {
+			if err := l.config.Output.Handle(ctx, record(l.lookup(e), dropped)); err != nil {
 				l.records.dropped.Add(1)
 				continue
 			}
@@ -55,7 +57,15 @@ func (l *Log) WriteRecords(ctx context.Context) {
 // record returns l with the keys of its JSON encoding.
 func record(l status.Lookup, dropped uint64) slog.Record {
 	r := slog.NewRecord(l.Time, slog.LevelInfo, "query", 0)
-	r.Add("client", l.Client, "pod", l.Pod, "name", l.Name, "type", l.Type, "rcode", l.Rcode, "source", l.Source, "seconds", l.Took)
+	r.Add(
+		"client", l.Client,
+		"pod", l.Pod,
+		"name", l.Name,
+		"type", l.Type,
+		"rcode", l.Rcode,
+		"source", l.Source,
+		"seconds", l.Took,
+	)
 	if l.Error != "" {
 		r.Add("error", l.Error)
 	}
@@ -73,11 +83,13 @@ type quota struct {
 	clients map[netip.Addr]int
 }
 
+// take uses one record of the client's share, and reports whether there was one left.
 func (q *quota) take(client netip.Addr) bool {
 	if now := time.Now(); now.Sub(q.start) >= time.Second {
 		*q = quota{start: now, clients: map[netip.Addr]int{}}
 	}
-	if q.clients[client] >= maxRecords-q.total {
+	unused := maxRecords - q.total
+	if q.clients[client] >= unused {
 		return false
 	}
 	q.total++
