@@ -39,14 +39,18 @@ func (s *State) Explain(ctx context.Context, name, qtype, client, namespace stri
 	if err != nil {
 		return nil, err
 	}
-	if s.NoUpstream != nil { // the failure would be cached
+	if s.NoUpstream != nil { // the lookup would fail, and clients would get that failure from the cache
 		return nil, fmt.Errorf("%w: %w", ErrNoUpstream, s.NoUpstream)
 	}
+
 	x := &Explanation{Access: s.access(addr)}
 	if x.Access == access.Denied.String() {
-		x.Name, x.Type, x.Client = name, qtype, addr.String()
+		x.Name = name
+		x.Type = qtype
+		x.Client = addr.String()
 		return x, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 	defer cancel()
 	traced, err := s.Resolver.Explain(ctx, name, qtype, addr, namespace)
@@ -63,8 +67,11 @@ func (s *State) access(client netip.Addr) string {
 		return ""
 	}
 	selected := s.selectAddr(client)
-	verdict := s.Interceptor.CheckAccess(func(addr netip.Addr) bool { return selected(addr, s.Cluster.Clients[addr].Pod()) })
-	if verdict == access.Denied && s.EBPFDataplane != "" { // the replies may have been missed
+	verdict := s.Interceptor.CheckAccess(func(addr netip.Addr) bool {
+		return selected(addr, s.Cluster.Clients[addr].Pod())
+	})
+	if verdict == access.Denied && s.EBPFDataplane != "" {
+		// An eBPF dataplane may deliver the replies to probes where dnsguard does not see them.
 		verdict = access.Unknown
 	}
 	return verdict.String()

@@ -45,7 +45,8 @@ type Flow struct {
 }
 
 // ErrGuardOff means that there are no flows to list.
-var ErrGuardOff = errors.New("the guard is off: guard.enabled is false, or kubernetes.source is none; conntrack -L -p udp --dport 53 lists the flows")
+var ErrGuardOff = errors.New("the guard is off: guard.enabled is false, or kubernetes.source is none; " +
+	"conntrack -L -p udp --dport 53 lists the flows")
 
 // Flows lists the conntrack entries of the DNS Service, for the clients that [State.SelectClients]
 // matches. The error is [ErrGuardOff], a [*ClientError] or that of the table's dump.
@@ -62,14 +63,22 @@ func (in *Inspector) Flows(ctx context.Context, clients string) ([]Flow, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	flows := []Flow{}
 	for _, f := range found {
-		client, endpoint := f.Flow.Orig.Src, f.Flow.Reply.Src
+		client := f.Flow.Orig.Src
+		endpoint := f.Flow.Reply.Src
 		flow := Flow{
-			Client: client.String(), Pod: now.Cluster.Clients[client.Addr()].Pod(),
-			Frontend: f.Flow.Orig.Dst.String(), Endpoint: endpoint.String(),
-			Service: f.Frontend.Service, Verdict: f.Verdict.String(), Reason: f.Reason.String(),
-			Expires: int(f.Flow.Remaining.Seconds()), Assured: f.Flow.Assured, Zone: f.Flow.OriginalZone(),
+			Client:   client.String(),
+			Pod:      now.Cluster.Clients[client.Addr()].Pod(),
+			Frontend: f.Flow.Orig.Dst.String(),
+			Endpoint: endpoint.String(),
+			Service:  f.Frontend.Service,
+			Verdict:  f.Verdict.String(),
+			Reason:   f.Reason.String(),
+			Expires:  int(f.Flow.Remaining.Seconds()),
+			Assured:  f.Flow.Assured,
+			Zone:     f.Flow.OriginalZone(),
 		}
 		if name := in.endpointName(endpoint); name != flow.Endpoint {
 			flow.EndpointPod = name
@@ -101,11 +110,32 @@ func (in *Inspector) addGuard(s *status.Status, now *State, dump flowDump, probe
 	for _, n := range stats.Deleted {
 		s.Saved.Purged += n
 	}
-	pods := map[string]*status.DNSPod{}
 	for i := range s.DNSPods {
 		p := &s.DNSPods[i]
 		p.Answered = slices.Contains(stats.Answered, netip.MustParseAddrPort(p.Address))
-		pods[p.Name] = p
+	}
+
+	flows, err := dump()
+	if err != nil {
+		s.Conditions = append(s.Conditions,
+			finding.ConntrackUnreadable.Newf("the conntrack table cannot be read: %v", err))
+	}
+	in.countFlows(s, now, flows)
+	s.Pinned = append(s.Pinned, in.pinnedClients(now, flows)...)
+	s.Misrouted = in.misrouted(flows, probes)
+
+	state, message := now.GuardState(stats.State)
+	s.AddFact("guard", "%s: %s", state, message)
+	if len(stats.Unresponsive) > 0 {
+		s.AddFact("guard", "unresponsive endpoints: %v", stats.Unresponsive)
+	}
+}
+
+// countFlows adds the numbers of conntrack entries to the DNS Service and to its probed pods.
+func (in *Inspector) countFlows(s *status.Status, now *State, flows []ctguard.Decision) {
+	probed := map[string]*status.DNSPod{}
+	for i := range s.DNSPods {
+		probed[s.DNSPods[i].Name] = &s.DNSPods[i]
 	}
 	serving := map[string]bool{} // also the pods that were not probed
 	if s.Service != nil {
@@ -115,39 +145,51 @@ func (in *Inspector) addGuard(s *status.Status, now *State, dump flowDump, probe
 			}
 		}
 	}
-	flows, err := dump()
-	if err != nil {
-		s.Conditions = append(s.Conditions, finding.ConntrackUnreadable.Newf("the conntrack table cannot be read: %v", err))
-	}
+
 	for _, f := range flows {
-		client, endpoint := f.Flow.Orig.Src.Addr(), in.endpointName(f.Flow.Reply.Src)
-		fromPod := !slices.Contains(now.NodeAddrs, client) // the node's flows are mostly our own single queries
+		endpoint := in.endpointName(f.Flow.Reply.Src)
 		if serving[endpoint] {
 			s.Service.Flows++
 		}
-		if p := pods[endpoint]; p != nil {
+		if p := probed[endpoint]; p != nil {
 			p.Flows++
-			if fromPod && !f.Flow.SeenReply {
+			if !f.Flow.SeenReply && !now.isNode(f.Flow.Orig.Src.Addr()) {
 				p.Waiting++
 			}
 		}
-		// In a dry run, the entries of finished lookups remain too. Only a reused one becomes assured.
-		if fromPod && f.Reason.Gone() && (f.Flow.Assured || !f.Flow.SeenReply) {
-			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(client), Endpoint: endpoint})
+	}
+}
+
+// pinnedClients returns the pods that have a flow to a removed endpoint, followed by those whose flow the
+// guard has recently deleted.
+func (in *Inspector) pinnedClients(now *State, flows []ctguard.Decision) (pinned []status.Pinned) {
+	for _, f := range flows {
+		client := f.Flow.Orig.Src.Addr()
+		// In a dry run, the entries of finished lookups remain too. They have seen a reply, but only
+		// an entry that is used again becomes assured.
+		inUse := f.Flow.Assured || !f.Flow.SeenReply
+		if f.Reason.Gone() && inUse && !now.isNode(client) {
+			pinned = append(pinned, status.Pinned{
+				Client:   now.clientName(client),
+				Endpoint: in.endpointName(f.Flow.Reply.Src),
+			})
 		}
 	}
 	for _, f := range in.opts.Purges.Recent() {
-		if !slices.Contains(now.NodeAddrs, f.Client) && time.Since(f.Time) < purgeRetention {
-			s.Pinned = append(s.Pinned, status.Pinned{Client: now.clientName(f.Client), Endpoint: in.endpointName(f.Endpoint), Purged: f.Time})
+		if !now.isNode(f.Client) && time.Since(f.Time) < purgeRetention {
+			pinned = append(pinned, status.Pinned{
+				Client:   now.clientName(f.Client),
+				Endpoint: in.endpointName(f.Endpoint),
+				Purged:   f.Time,
+			})
 		}
 	}
-	s.Misrouted = in.misrouted(flows, probes)
-	state, message := now.GuardState(stats.State)
-	s.AddFact("guard", "%s: %s", state, message)
-	if len(stats.Unresponsive) > 0 {
-		s.AddFact("guard", "unresponsive endpoints: %v", stats.Unresponsive)
-	}
+	return pinned
 }
+
+// isNode reports whether client is an address of the node. Its flows are mostly dnsguard's own
+// upstream queries, and so do not show that a client is stuck.
+func (s *State) isNode(client netip.Addr) bool { return slices.Contains(s.NodeAddrs, client) }
 
 // misrouted returns the removed endpoints to which the node's Service rules still send new flows.
 func (in *Inspector) misrouted(flows []ctguard.Decision, probes []netip.AddrPort) (endpoints []string) {
@@ -166,8 +208,9 @@ func (in *Inspector) misrouted(flows []ctguard.Decision, probes []netip.AddrPort
 			noteNewFlow(f.Flow.Reply.Src, time.Now())
 		}
 	}
-	// An unknown endpoint stays unknown if the guard's probes are blocked. If no client gets a reply
-	// from it either, it is not just newer than the watch.
+
+	// An endpoint that the watch has never listed may be new or long gone, and the guard cannot tell
+	// which if its probes are blocked. Count it as gone if it has not replied to any client.
 	replied := map[netip.AddrPort]bool{}
 	for _, f := range flows {
 		if endpoint := f.Flow.Reply.Src; f.Reason == ctguard.EndpointUnknown {

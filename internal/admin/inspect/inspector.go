@@ -62,12 +62,12 @@ type Inspector struct {
 	dnsPods   *lru.Cache[netip.AddrPort, endpoint] // current and removed
 
 	traffic     *traffic.Recorder
-	hour        atomic.Pointer[[]status.Minute]
+	hour        atomic.Pointer[[]status.Minute] // for the status page's charts
 	retries     retryWindow
 	statusCalls singleflight.Group
 
 	kernelMu   sync.Mutex // serializes reads of the datapath's counters and events
-	eventsLost uint64
+	eventsLost uint64     // the datapath's count at the last read
 }
 
 // endpoint describes an endpoint of the DNS Service.
@@ -82,8 +82,10 @@ func New(o Options) *Inspector {
 	in.dnsPods, _ = lru.New[netip.AddrPort, endpoint](keptEndpoints) // the size is positive
 	in.hour.Store(new([]status.Minute))
 	in.Queries = querylog.New(querylog.Config{
-		Records: o.LoggedQueries, Output: o.QueryLog, Poll: in.readEvents,
-		PodOf: func(client netip.Addr) string { return in.State().Cluster.Clients[client].Pod() },
+		Records: o.LoggedQueries,
+		Output:  o.QueryLog,
+		Poll:    in.readEvents,
+		PodOf:   func(client netip.Addr) string { return in.State().Cluster.Clients[client].Pod() },
 	})
 	return in
 }
@@ -98,6 +100,7 @@ func (in *Inspector) Start() (stop func()) {
 		defer close(written)
 		in.Queries.WriteRecords(ctx)
 	}()
+
 	return func() {
 		cancel()
 		sampling.Wait()
@@ -118,6 +121,7 @@ func (in *Inspector) Publish(s *State) {
 	if old != nil && old.Cluster == s.Cluster && old.Search == s.Search {
 		return
 	}
+
 	in.traffic.SetCluster(s.trafficCluster())
 	if old != nil {
 		in.noteEndpoints(old.Cluster.Guard) // they have served until now
@@ -125,6 +129,7 @@ func (in *Inspector) Publish(s *State) {
 	in.noteEndpoints(s.Cluster.Guard)
 }
 
+// noteEndpoints remembers the pod behind each endpoint, and when it was last seen serving.
 func (in *Inspector) noteEndpoints(s *ctguard.Snapshot) {
 	if s == nil {
 		return
@@ -133,7 +138,8 @@ func (in *Inspector) noteEndpoints(s *ctguard.Snapshot) {
 		for _, p := range service.Ports {
 			for _, e := range p.Endpoints {
 				known, _ := in.dnsPods.Peek(e.Addr)
-				if known.pod = e.Pod; e.Serving {
+				known.pod = e.Pod
+				if e.Serving {
 					known.servedAt = time.Now()
 				}
 				in.dnsPods.Add(e.Addr, known)
@@ -161,6 +167,8 @@ func (in *Inspector) Live() error {
 			return fmt.Errorf("the interceptor has made no progress for %v", d.Round(time.Second))
 		}
 	}
+
+	// These calls only serve to take each component's lock.
 	if now.Guard != nil {
 		now.Guard.Stats()
 	}

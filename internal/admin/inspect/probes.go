@@ -30,12 +30,14 @@ const (
 	probeCount    = 5
 	probeInterval = 20 * time.Millisecond
 	probeTimeout  = 700 * time.Millisecond
-	// maxProbedPods keeps the cost of status --all from growing with nodes times DNS pods. Of these,
-	// controlPods are the least suspect, which tell a few bad pods from a bad node.
+	// maxProbedPods keeps the cost of status --all from growing with nodes times DNS pods.
 	maxProbedPods = 8
-	controlPods   = 2
-	// answeredCredit ranks a pod that has never answered above a healthy one with a few lookups in
-	// flight. A pod that hangs later exceeds it, since its unreplied entries remain for 30 s.
+	// referencePods of the probed pods are those most likely to respond. If they are silent too, the
+	// fault is probably on this node.
+	referencePods = 2
+	// answeredCredit lowers the failure score of a pod that has answered before, so that a few lookups
+	// in flight do not rank it above one that never has. If it hangs later, its unreplied conntrack
+	// entries, which remain for 30 s, outweigh the credit.
 	answeredCredit = 5
 )
 
@@ -43,40 +45,51 @@ const (
 // IP family. It returns the source addresses of the probes to the Service.
 func (s *State) addDNSPods(ctx context.Context, out *status.Status, dump flowDump) (sources []netip.AddrPort) {
 	service := s.Cluster.DNS
-	if service == nil || len(s.Service) == 0 || len(service.Endpoints) == 0 && !service.EndpointsCurrent {
+	if service == nil || len(s.Service) == 0 {
 		return nil
 	}
+	if len(service.Endpoints) == 0 && !service.EndpointsCurrent {
+		return nil // unknown endpoints must not be reported as missing
+	}
+
 	clusterIP := s.Service[0]
-	out.Service = &status.DNSPod{Name: s.Config.Kubernetes.DNSService.String(), Address: netip.AddrPortFrom(clusterIP, dnsPort).String()}
+	out.Service = &status.DNSPod{
+		Name:    s.Config.Kubernetes.DNSService.String(),
+		Address: netip.AddrPortFrom(clusterIP, dnsPort).String(),
+	}
 	for _, e := range service.Endpoints {
 		if e.Serving && e.Addr.Addr().Is4() == clusterIP.Is4() {
-			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: cmp.Or(e.Pod, e.Addr.String()), Address: e.Addr.String()})
+			address := e.Addr.String()
+			out.DNSPods = append(out.DNSPods, status.DNSPod{Name: cmp.Or(e.Pod, address), Address: address})
 		}
 	}
+
 	var mu sync.Mutex // protects sources
 	sendToService := s.prober(out.Conditions, func(source netip.AddrPort) {
 		mu.Lock()
 		defer mu.Unlock()
 		sources = append(sources, source)
 	})
-	send := s.prober(out.Conditions, func(netip.AddrPort) {})
+	sendToPod := s.prober(out.Conditions, func(netip.AddrPort) {})
+
 	var probing sync.WaitGroup
 	probing.Go(func() { probePod(ctx, sendToService, out.Service) })
 	if all := len(out.DNSPods); all > maxProbedPods {
 		probing.Wait() // so that the dump shows where the Service's probes went
-		out.DNSPods = samplePods(out.DNSPods, s.suspicion(dump))
+		out.DNSPods = samplePods(out.DNSPods, s.failureScores(dump))
 		out.Unprobed = all - maxProbedPods
-		out.AddFact("probes", "a sample of %d of the %d DNS pods, suspects first", maxProbedPods, all)
+		out.AddFact("probes", "a sample of %d of the %d DNS pods, the least responsive first", maxProbedPods, all)
 	}
 	for i := range out.DNSPods {
-		probing.Go(func() { probePod(ctx, send, &out.DNSPods[i]) })
+		probing.Go(func() { probePod(ctx, sendToPod, &out.DNSPods[i]) })
 	}
 	probing.Wait()
 	return sources
 }
 
-// suspicion scores the endpoints by address. Without the guard, all are equal.
-func (s *State) suspicion(dump flowDump) map[string]int {
+// failureScores rates how likely each endpoint is to be failing, by address. Without the guard, all
+// are equal.
+func (s *State) failureScores(dump flowDump) map[string]int {
 	if s.Guard == nil {
 		return nil
 	}
@@ -86,8 +99,8 @@ func (s *State) suspicion(dump flowDump) map[string]int {
 }
 
 // scoreEndpoints counts unreplied conntrack entries, less answeredCredit if the endpoint has ever
-// answered the guard. Those that the guard found unresponsive are highest, but it keeps probing only
-// terminating and unknown endpoints.
+// answered the guard. Those that the guard found unresponsive score highest. That alone would not
+// suffice, since the guard keeps probing only terminating and unknown endpoints.
 func scoreEndpoints(stats *ctguard.Stats, flows []ctguard.Decision) map[string]int {
 	scores := map[string]int{}
 	for _, addr := range stats.Answered {
@@ -104,12 +117,14 @@ func scoreEndpoints(stats *ctguard.Stats, flows []ctguard.Decision) map[string]i
 	return scores
 }
 
-// samplePods reduces more than maxProbedPods to that number, the most suspect first. Ties are broken
-// at random, so that the nodes together cover all pods.
-func samplePods(pods []status.DNSPod, suspicion map[string]int) []status.DNSPod {
+// samplePods selects maxProbedPods from a longer list: those with the highest failure scores, followed
+// by the referencePods with the lowest. Ties are broken at random, so that the nodes together cover all pods.
+func samplePods(pods []status.DNSPod, scores map[string]int) []status.DNSPod {
 	rand.Shuffle(len(pods), func(i, j int) { pods[i], pods[j] = pods[j], pods[i] })
-	slices.SortStableFunc(pods, func(a, b status.DNSPod) int { return cmp.Compare(suspicion[b.Address], suspicion[a.Address]) })
-	return slices.Concat(pods[:maxProbedPods-controlPods], pods[len(pods)-controlPods:])
+	slices.SortStableFunc(pods, func(a, b status.DNSPod) int {
+		return cmp.Compare(scores[b.Address], scores[a.Address])
+	})
+	return slices.Concat(pods[:maxProbedPods-referencePods], pods[len(pods)-referencePods:])
 }
 
 // prober sends one probe over UDP, and returns the rcode of the response.
@@ -128,6 +143,7 @@ func (s *State) prober(conditions []finding.Finding, onDial func(source netip.Ad
 			return dns.RcodeSuccess, probe.Ping(ctx, dialer, "udp", server)
 		}
 	}
+
 	soa := probe.Prober{Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dialer.DialContext(ctx, network, address)
 		if err == nil {
@@ -139,6 +155,7 @@ func (s *State) prober(conditions []finding.Finding, onDial func(source netip.Ad
 	return func(ctx context.Context, server netip.AddrPort) (uint16, error) { return soa.Probe(ctx, "udp", server) }
 }
 
+// probePod sends probeCount probes to p.Address, and records the results in p.
 func probePod(ctx context.Context, send prober, p *status.DNSPod) {
 	type result struct {
 		rcode uint16
@@ -152,9 +169,10 @@ func probePod(ctx context.Context, send prober, p *status.DNSPod) {
 			defer cancel()
 			start := time.Now()
 			rcode, err := send(ctx, netip.MustParseAddrPort(p.Address))
-			results <- result{rcode, err, time.Since(start)}
+			results <- result{rcode: rcode, err: err, took: time.Since(start)}
 		})
 	}
+
 	var latencies []time.Duration
 	for range probeCount {
 		r := <-results
@@ -170,7 +188,8 @@ func probePod(ctx context.Context, send prober, p *status.DNSPod) {
 			p.Rcode = traffic.RcodeName(int(r.rcode))
 		}
 	}
-	if p.Answers = len(latencies); p.Answers > 0 {
+	p.Answers = len(latencies)
+	if p.Answers > 0 {
 		p.Latency = slices.Min(latencies).Seconds() // the others include this node's scheduling delays
 	}
 }

@@ -23,7 +23,8 @@ func (w *retryWindow) tick(total status.Forwarded) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.detectReset(total)
-	w.totals = tail.Append(w.totals, total, int(traffic.Window/traffic.TickInterval)+1)
+	const ticksPerWindow = int(traffic.Window / traffic.TickInterval)
+	w.totals = tail.Append(w.totals, total, ticksPerWindow+1)
 }
 
 // recent returns by how much the counters have grown during the window.
@@ -31,10 +32,15 @@ func (w *retryWindow) recent(total status.Forwarded) status.Forwarded {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.detectReset(total)
-	return status.Forwarded{Responses: total.Responses - w.totals[0].Responses, Retried: total.Retried - w.totals[0].Retried}
+	oldest := w.totals[0]
+	return status.Forwarded{
+		Responses: total.Responses - oldest.Responses,
+		Retried:   total.Retried - oldest.Retried,
+	}
 }
 
-// detectReset starts from zero at first, and after the forwarder has been replaced.
+// detectReset restarts the window from zero on first use, and when the counters have decreased because
+// the forwarder was replaced.
 func (w *retryWindow) detectReset(total status.Forwarded) {
 	if len(w.totals) == 0 || total.Responses < w.totals[0].Responses || total.Retried < w.totals[0].Retried {
 		w.totals = []status.Forwarded{{}}

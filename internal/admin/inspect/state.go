@@ -75,25 +75,32 @@ type ClientError struct {
 
 func (e *ClientError) Error() string {
 	if !e.PodsWatched {
-		return fmt.Sprintf("client: %q is not known, because kubernetes.watchPods is false: give the pod's address with --client, and to the plugin its --node", e.Client)
+		return fmt.Sprintf("client: %q is not known, because kubernetes.watchPods is false: "+
+			"give the pod's address with --client, and to the plugin its --node", e.Client)
 	}
-	return fmt.Sprintf("client: %q is not a pod on this node: give a local pod's address or NAMESPACE/NAME, or use kubectl dnsguard with --pod", e.Client)
+	return fmt.Sprintf("client: %q is not a pod on this node: "+
+		"give a local pod's address or NAMESPACE/NAME, or use kubectl dnsguard with --pod", e.Client)
 }
 
 // ParseClient resolves an address, or a pod's namespace/name, to a client on this node. A dual-stack
 // pod's name yields its IPv4 address, and empty text the zero address. The error is a [*ClientError].
 func (s *State) ParseClient(text string) (netip.Addr, error) {
+	if text == "" {
+		return netip.Addr{}, nil
+	}
 	client, err := netip.ParseAddr(text)
 	client = client.Unmap()
-	if text == "" || s.Cluster.Clients == nil && err == nil {
-		return client, nil
+	if err == nil && s.Cluster.Clients == nil {
+		return client, nil // without a list of pods, any address is accepted
 	}
+
+	// IPv4 addresses sort first.
 	for _, addr := range slices.SortedFunc(maps.Keys(s.Cluster.Clients), netip.Addr.Compare) {
 		if addr == client || s.Cluster.Clients[addr].Pod() == text {
 			return addr, nil
 		}
 	}
-	return client, &ClientError{text, s.Config.Kubernetes.WatchPods}
+	return client, &ClientError{Client: text, PodsWatched: s.Config.Kubernetes.WatchPods}
 }
 
 // SelectClients returns a predicate for --client. The full name of a local pod selects only that pod,
@@ -103,7 +110,8 @@ func (s *State) SelectClients(text string) (func(client netip.Addr, pod string) 
 	if addr, err := netip.ParseAddr(text); err == nil {
 		return s.selectAddr(addr), nil
 	}
-	switch addr, err := s.ParseClient(text); {
+	addr, err := s.ParseClient(text)
+	switch {
 	case err != nil && !s.Config.Kubernetes.WatchPods:
 		return nil, err
 	case addr.IsValid():
@@ -116,7 +124,10 @@ func (s *State) SelectClients(text string) (func(client netip.Addr, pod string) 
 // queries are all recorded under one of them. The predicate may outlive s, so it takes the client's pod.
 func (s *State) selectAddr(addr netip.Addr) func(client netip.Addr, pod string) bool {
 	owner := s.Cluster.Clients[addr].Pod()
-	return func(client netip.Addr, pod string) bool { return client == addr || pod != "" && pod == owner }
+	return func(client netip.Addr, pod string) bool {
+		samePod := pod != "" && pod == owner
+		return client == addr || samePod
+	}
 }
 
 // Datapath returns the loaded datapath, or nil.
@@ -131,7 +142,8 @@ func (s *State) Datapath() *datapath.Datapath {
 // The guard itself cannot distinguish the node's flows from pods'.
 func (s *State) GuardState(state ctguard.State) (name, message string) {
 	if s.EBPFDataplane != "" && state == ctguard.Guarding {
-		return "host_only", "the guard covers host-network clients, but not pods whose Services are translated by " + s.EBPFDataplane
+		return "host_only", "the guard covers host-network clients, " +
+			"but not pods whose Services are translated by " + s.EBPFDataplane
 	}
 	return state.String(), state.Message()
 }

@@ -171,16 +171,17 @@ func TestScoreEndpoints(t *testing.T) {
 	}
 }
 
-// Suspects are always probed, but do not displace the controls. Repeated samples cover all pods.
+// Pods with high scores are always probed, but do not displace the reference pods. Repeated samples
+// cover all pods.
 func TestSamplePods(t *testing.T) {
 	pods := make([]status.DNSPod, 313)
 	for i := range pods {
 		pods[i].Address = strconv.Itoa(i)
 	}
-	probed := func(nodes int, suspicion map[string]int) map[string]int {
+	probed := func(nodes int, scores map[string]int) map[string]int {
 		counts := map[string]int{}
 		for range nodes {
-			sample := samplePods(slices.Clone(pods), suspicion)
+			sample := samplePods(slices.Clone(pods), scores)
 			if len(sample) != maxProbedPods {
 				t.Fatalf("%d pods are probed", len(sample))
 			}
@@ -191,13 +192,13 @@ func TestSamplePods(t *testing.T) {
 		return counts
 	}
 	if got := probed(2000, map[string]int{"7": 1, "300": 9}); len(got) != len(pods) || got["7"] != 2000 || got["300"] != 2000 {
-		t.Errorf("%d pods were covered, and the suspects %d and %d times", len(got), got["7"], got["300"])
+		t.Errorf("%d pods were covered, and those with high scores %d and %d times", len(got), got["7"], got["300"])
 	}
-	suspicion := map[string]int{}
+	scores := map[string]int{}
 	for _, p := range pods[2:] {
-		suspicion[p.Address] = 1
+		scores[p.Address] = 1
 	}
-	if got := probed(1, suspicion); got["0"] != 1 || got["1"] != 1 {
-		t.Errorf("the controls are missing from %v", got)
+	if got := probed(1, scores); got["0"] != 1 || got["1"] != 1 {
+		t.Errorf("the reference pods are missing from %v", got)
 	}
 }

@@ -21,6 +21,12 @@ import (
 	"github.com/dnsguard/dnsguard/resolver"
 )
 
+const (
+	ticksPerMinute = int(time.Minute / traffic.TickInterval)
+	// keptMinutes is the length of the status page's charts.
+	keptMinutes = 60
+)
+
 // Observe records a response of the resolver. It is called on the query path.
 func (in *Inspector) Observe(e resolver.Event) {
 	source := [resolver.NumSources]traffic.Source{
@@ -29,7 +35,15 @@ func (in *Inspector) Observe(e resolver.Event) {
 		resolver.SourceUpstream: traffic.Upstream,
 		resolver.SourceLocal:    traffic.Local,
 	}[e.Source]
-	r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: source, Latency: e.Latency, Error: e.Error}
+	r := traffic.Response{
+		Client:  e.Client,
+		Name:    e.Name,
+		Type:    e.Type,
+		Rcode:   e.Rcode,
+		Source:  source,
+		Latency: e.Latency,
+		Error:   e.Error,
+	}
 	in.traffic.Record(&r)
 	in.Queries.Add(&r, time.Time{})
 }
@@ -42,17 +56,26 @@ func (in *Inspector) readEvents() {
 	}
 	in.kernelMu.Lock()
 	defer in.kernelMu.Unlock()
+
 	d.SetTrace(in.Queries.Trace())
 	d.ReadEvents(func(e datapath.Event) {
-		r := traffic.Response{Client: e.Client, Name: e.Name, Type: e.Type, Rcode: e.Rcode, Source: traffic.Kernel, Latency: e.Latency}
+		r := traffic.Response{
+			Client:  e.Client,
+			Name:    e.Name,
+			Type:    e.Type,
+			Rcode:   e.Rcode,
+			Source:  traffic.Kernel,
+			Latency: e.Latency,
+		}
 		if e.Bypassed {
 			r.Source = traffic.Bypass
 		}
 		in.traffic.Sample(&r)
 		in.Queries.Add(&r, e.Time)
 	})
+
 	lost := d.Stats().EventsLost
-	in.Queries.AddDropped(lost - min(lost, in.eventsLost))
+	in.Queries.AddDropped(lost - min(lost, in.eventsLost)) // a new datapath counts from 0 again
 	in.eventsLost = lost
 }
 
@@ -75,22 +98,32 @@ func (in *Inspector) Totals() traffic.Totals { return in.currentTraffic().Totals
 func (in *Inspector) trackTraffic(ctx context.Context) {
 	var before traffic.Counts
 	for tick := 1; ctxtime.Sleep(ctx, ctxtime.UntilTick(traffic.TickInterval)); tick++ {
-		if in.currentTraffic().Tick() {
+		unanswered := in.currentTraffic().Tick()
+		if unanswered {
 			in.opts.OnUnanswered()
 		}
 		in.retries.tick(forwardedBy(in.State().Forwarder))
-		if tick%int(time.Minute/traffic.TickInterval) != 0 {
-			continue
+
+		if tick%ticksPerMinute == 0 {
+			now := in.traffic.Totals().Node
+			hour := tail.Append(*in.hour.Load(), minuteBetween(&before, &now), keptMinutes)
+			in.hour.Store(&hour)
+			before = now
 		}
-		now := in.traffic.Totals().Node
-		misses := func(c *traffic.Counts) uint64 { return c.Latency.Count() - c.Hits() }
-		in.hour.Store(new(tail.Append(*in.hour.Load(), status.Minute{
-			Queries:  now.Queries - before.Queries,
-			Hits:     now.Hits() - before.Hits(),
-			Failures: now.Errors() + now.Unanswered - before.Errors() - before.Unanswered,
-			Wait:     (now.Latency.Sum - before.Latency.Sum).Seconds() / float64(max(1, misses(&now)-misses(&before))),
-		}, 60)))
-		before = now
+	}
+}
+
+// minuteBetween returns the traffic between two readings of the node's totals.
+func minuteBetween(before, now *traffic.Counts) status.Minute {
+	hits := now.Hits() - before.Hits()
+	timed := now.Latency.Count() - before.Latency.Count()
+	misses := timed - hits
+	waited := now.Latency.Sum - before.Latency.Sum // hits count as 0
+	return status.Minute{
+		Queries:  now.Queries - before.Queries,
+		Hits:     hits,
+		Failures: (now.Errors() - before.Errors()) + (now.Unanswered - before.Unanswered),
+		Wait:     waited.Seconds() / float64(max(1, misses)),
 	}
 }
 
@@ -98,8 +131,10 @@ func (in *Inspector) trackTraffic(ctx context.Context) {
 func (s *State) trafficCluster() traffic.Cluster {
 	c := traffic.Cluster{Clients: map[netip.Addr]traffic.Client{}, Namespaces: s.Cluster.Namespaces}
 	c.Services, _ = dnswire.ParseName("svc." + s.Config.ClusterDomain) // validated with the configuration
+
 	host := traffic.Client{Workload: traffic.Workload{Name: traffic.Host}}
-	for _, addr := range slices.Concat(s.NodeAddrs, []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback()}) {
+	loopback := []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback()}
+	for _, addr := range slices.Concat(s.NodeAddrs, loopback) {
 		c.Clients[addr] = host
 	}
 	for addr, pod := range s.Cluster.Clients {
@@ -117,29 +152,47 @@ func (s *State) trafficCluster() traffic.Cluster {
 
 // Workloads returns the ranked traffic of the last minute.
 func (in *Inspector) Workloads() []status.Workload {
-	type verdictOf struct {
-		traffic.Workload
-		access.Verdict
-	}
-	now, found := in.State(), map[verdictOf]bool{}
-	if now.Interceptor != nil {
-		for _, c := range now.Interceptor.Status().Clients {
-			pod := now.Cluster.Clients[c.Pod]
-			found[verdictOf{traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Pod.String())}, c.Verdict}] = true
-		}
-	}
+	verdicts := in.State().verdictsByWorkload()
+
 	recent := in.currentTraffic().Recent()
 	rows := make([]status.Workload, len(recent))
 	for i := range recent {
 		a := &recent[i]
 		rows[i] = status.Workload{
-			Namespace: a.Namespace, Name: a.Name,
-			Denied: found[verdictOf{a.Workload, access.Denied}], Indirect: found[verdictOf{a.Workload, access.Indirect}],
-			Queries: a.Queries, Hits: a.Hits(), Stale: a.Sources[traffic.Stale], Bypassed: a.Sources[traffic.Bypass],
-			NXDomain: a.Rcodes[dns.RcodeNameError], Unexplained: a.Unexplained, SearchSteps: a.SearchSteps(),
-			Errors: a.Errors(), Unanswered: a.Unanswered, Latency: a.Latency,
-			FailedNames: a.FailedNames, SlowNames: a.SlowNames, MissingServices: a.MissingServices, MissingNames: a.MissingNames,
+			Namespace:       a.Namespace,
+			Name:            a.Name,
+			Denied:          slices.Contains(verdicts[a.Workload], access.Denied),
+			Indirect:        slices.Contains(verdicts[a.Workload], access.Indirect),
+			Queries:         a.Queries,
+			Hits:            a.Hits(),
+			Stale:           a.Sources[traffic.Stale],
+			Bypassed:        a.Sources[traffic.Bypass],
+			NXDomain:        a.Rcodes[dns.RcodeNameError],
+			Unexplained:     a.Unexplained,
+			SearchSteps:     a.SearchSteps(),
+			Errors:          a.Errors(),
+			Unanswered:      a.Unanswered,
+			Latency:         a.Latency,
+			FailedNames:     a.FailedNames,
+			SlowNames:       a.SlowNames,
+			MissingServices: a.MissingServices,
+			MissingNames:    a.MissingNames,
 		}
 	}
 	return status.Rank(rows)
+}
+
+// verdictsByWorkload returns the access verdicts of each workload's pods. As in package traffic, an
+// unknown pod is a workload that is named by its address.
+func (s *State) verdictsByWorkload() map[traffic.Workload][]access.Verdict {
+	if s.Interceptor == nil {
+		return nil
+	}
+	verdicts := map[traffic.Workload][]access.Verdict{}
+	for _, c := range s.Interceptor.Status().Clients {
+		pod := s.Cluster.Clients[c.Pod]
+		w := traffic.Workload{Namespace: pod.Namespace, Name: cmp.Or(pod.Workload, c.Pod.String())}
+		verdicts[w] = append(verdicts[w], c.Verdict)
+	}
+	return verdicts
 }
