@@ -17,7 +17,13 @@ import (
 // ErrNoDaemon means that the daemon is not running, not responding, or not accessible.
 var ErrNoDaemon = errors.New("cannot reach dnsguard")
 
-const podHint = "from a workstation, use kubectl dnsguard"
+const (
+	// maxResponse and maxErrorResponse limit how many bytes of a response are read.
+	maxResponse      = 16 << 20
+	maxErrorResponse = 64 << 10
+
+	podHint = "from a workstation, use kubectl dnsguard"
+)
 
 // StatusError is an HTTP response other than 200. Its message is the response body.
 type StatusError struct {
@@ -29,13 +35,13 @@ func (e *StatusError) Error() string { return e.text }
 
 // Get requests a path over the daemon's control socket. The error wraps [ErrNoDaemon],
 // or is a [*StatusError].
-func Get(ctx context.Context, control, path string) (string, error) {
-	return Call(ctx, http.MethodGet, control, path)
+func Get(ctx context.Context, socket, path string) (string, error) {
+	return Call(ctx, http.MethodGet, socket, path)
 }
 
 // GetJSON is [Get], with the response decoded into v.
-func GetJSON(ctx context.Context, control, path string, v any) error {
-	body, err := Get(ctx, control, path)
+func GetJSON(ctx context.Context, socket, path string, v any) error {
+	body, err := Get(ctx, socket, path)
 	if err != nil {
 		return err
 	}
@@ -43,25 +49,25 @@ func GetJSON(ctx context.Context, control, path string, v any) error {
 }
 
 // Call is [Get] for any HTTP method. It trims white space from the response.
-func Call(ctx context.Context, method, control, path string) (string, error) {
-	body, err := Open(ctx, method, control, path)
+func Call(ctx context.Context, method, socket, path string) (string, error) {
+	body, err := Open(ctx, method, socket, path)
 	if err != nil {
 		return "", err
 	}
 	defer func() { _ = body.Close() }()
-	text, err := io.ReadAll(io.LimitReader(body, 16<<20))
+	text, err := io.ReadAll(io.LimitReader(body, maxResponse))
 	if err != nil {
-		return "", fmt.Errorf("read from %s: %w", control, err)
+		return "", fmt.Errorf("read from %s: %w", socket, err)
 	}
 	return strings.TrimSpace(string(text)), nil
 }
 
 // Open is [Call] for a streaming response.
-func Open(ctx context.Context, method, control, path string) (io.ReadCloser, error) {
+func Open(ctx context.Context, method, socket, path string) (io.ReadCloser, error) {
 	client := &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", control)
+			return new(net.Dialer).DialContext(ctx, "unix", socket)
 		},
 	}}
 	req, err := http.NewRequestWithContext(ctx, method, "http://dnsguard"+path, nil)
@@ -69,17 +75,20 @@ func Open(ctx context.Context, method, control, path string) (io.ReadCloser, err
 		return nil, err
 	}
 	req.Header.Set("Accept", "application/json") // for /statusz
+
 	resp, err := client.Do(req)
 	if errors.Is(err, fs.ErrPermission) {
-		return nil, fmt.Errorf("%w at %s: %w: run this as root, or as the daemon's user", ErrNoDaemon, control, fs.ErrPermission)
+		return nil, fmt.Errorf("%w at %s: %w: run this as root, or as the daemon's user",
+			ErrNoDaemon, socket, fs.ErrPermission)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w at %s: %w; if it was started with --control, pass the same path; %s", ErrNoDaemon, control, errors.Unwrap(err), podHint)
+		return nil, fmt.Errorf("%w at %s: %w; if it was started with --control, pass the same path; %s",
+			ErrNoDaemon, socket, errors.Unwrap(err), podHint)
 	}
 	if resp.StatusCode != http.StatusOK {
 		defer func() { _ = resp.Body.Close() }()
-		text, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10)) // the status code suffices
-		return nil, &StatusError{resp.StatusCode, strings.TrimSpace(string(text))}
+		text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorResponse)) // the status code suffices
+		return nil, &StatusError{Status: resp.StatusCode, text: strings.TrimSpace(string(text))}
 	}
 	return resp.Body, nil
 }

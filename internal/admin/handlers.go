@@ -24,7 +24,8 @@ func (srv *Server) portRoutes() http.Handler { return srv.commonRoutes(loopbackO
 
 // controlRoutes returns the routes of the control socket, which is protected by its file permissions.
 func (srv *Server) controlRoutes() http.Handler {
-	mux := srv.commonRoutes(func(h http.HandlerFunc) http.HandlerFunc { return h })
+	unrestricted := func(h http.HandlerFunc) http.HandlerFunc { return h }
+	mux := srv.commonRoutes(unrestricted)
 	mux.HandleFunc("GET /explain", srv.explain)
 	mux.HandleFunc("GET /flows", srv.flows)
 	mux.HandleFunc("GET /log", srv.log)
@@ -95,7 +96,7 @@ func (srv *Server) statusz(w http.ResponseWriter, r *http.Request) {
 		respond(w, s, nil)
 	case strings.Contains(accept, "text/html"):
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
-		_ = s.WriteHTML(w) // the client disconnected
+		_ = s.WriteHTML(w) // fails only if the client disconnected
 	default:
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 		s.WriteText(w)
@@ -110,8 +111,9 @@ func (srv *Server) top(w http.ResponseWriter, _ *http.Request) {
 // explain responds with an [inspect.Explanation].
 func (srv *Server) explain(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
-	x, err := srv.opts.Inspector.State().Explain(r.Context(), q.Get("name"), q.Get("type"), q.Get("client"), q.Get("namespace"))
-	respond(w, x, err)
+	state := srv.opts.Inspector.State()
+	explanation, err := state.Explain(r.Context(), q.Get("name"), q.Get("type"), q.Get("client"), q.Get("namespace"))
+	respond(w, explanation, err)
 }
 
 // flows responds with a list of [inspect.Flow].
@@ -127,11 +129,21 @@ func (srv *Server) log(w http.ResponseWriter, r *http.Request) {
 		respond(w, nil, err)
 		return
 	}
-	conn, out := http.NewResponseController(w), json.NewEncoder(w)
-	srv.opts.Inspector.Queries.Follow(r.Context(),
-		querylog.Filter{Client: clients, Name: r.FormValue("name"), Failed: r.FormValue("failed") == "true"},
-		func(l status.Lookup) error { return out.Encode(l) },
-		func() error { return errors.Join(conn.SetWriteDeadline(time.Now().Add(httpTimeout)), conn.Flush()) })
+	filter := querylog.Filter{
+		Client: clients,
+		Name:   r.FormValue("name"),
+		Failed: r.FormValue("failed") == "true",
+	}
+
+	conn := http.NewResponseController(w)
+	out := json.NewEncoder(w)
+	write := func(l status.Lookup) error { return out.Encode(l) }
+	flush := func() error {
+		// The deadline disconnects a client that has stopped reading.
+		deadlineErr := conn.SetWriteDeadline(time.Now().Add(httpTimeout))
+		return errors.Join(deadlineErr, conn.Flush())
+	}
+	srv.opts.Inspector.Queries.Follow(r.Context(), filter, write, flush)
 }
 
 // hasPod responds with 200 if the pod is on this node, and with 404 if it is not.
@@ -170,7 +182,7 @@ func respond(w http.ResponseWriter, v any, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
-	_ = e.Encode(v) // the client disconnected
+	_ = e.Encode(v) // fails only if the client disconnected
 }
 
 func statusOf(err error) int {

@@ -29,17 +29,22 @@ import (
 
 func serverOf(n *inspecttest.Node) *Server {
 	return NewServer(Options{
-		Release: "main", Log: slog.New(slog.DiscardHandler), Conditions: n.Conditions, Inspector: n.Inspector,
-		Metrics:  http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "metrics") }),
-		Shutdown: func() { n.Conditions.Set(finding.ShuttingDown, "draining") },
+		Release:    "main",
+		Log:        slog.New(slog.DiscardHandler),
+		Conditions: n.Conditions,
+		Inspector:  n.Inspector,
+		Metrics:    http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "metrics") }),
+		Shutdown:   func() { n.Conditions.Set(finding.ShuttingDown, "draining") },
 	})
 }
 
 // request serves "METHOD PATH" from a peer's address.
 func request(t *testing.T, h http.Handler, line, peer string, header http.Header) *httptest.ResponseRecorder {
 	method, path, _ := strings.Cut(line, " ")
-	r, w := httptest.NewRequestWithContext(t.Context(), method, path, nil), httptest.NewRecorder()
-	r.RemoteAddr, r.Header = peer, header
+	r := httptest.NewRequestWithContext(t.Context(), method, path, nil)
+	r.RemoteAddr = peer
+	r.Header = header
+	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
 	return w
 }

@@ -35,7 +35,7 @@ const (
 // connLimiter bounds remote connections and their requests without letting one peer starve the
 // others. Connections take turns, and over the limit the peer that has the most loses its oldest.
 type connLimiter struct {
-	turns <-chan time.Time // received in order of arrival
+	turns <-chan time.Time // each tick lets the longest-waiting connection proceed
 
 	mu    sync.Mutex
 	conns []remoteConn // oldest first
@@ -43,39 +43,49 @@ type connLimiter struct {
 
 type remoteConn struct {
 	*net.TCPConn
-	cancel  context.CancelFunc // of its requests
-	evicted chan struct{}      // closed after cancel has reached them
+	cancel  context.CancelFunc // cancels the context of its requests
+	evicted chan struct{}      // closed after cancel, so that a woken request sees the cancellation
 }
 
 // limitRemote installs a connLimiter in s.
 func limitRemote(s *http.Server) {
 	l := &connLimiter{turns: time.Tick(requestInterval)}
-	s.ConnContext, s.ConnState = l.admit, l.track
+	s.ConnContext = l.admit
+	s.ConnState = l.track
 }
 
+// admit registers a new connection, unless it comes from this host.
 func (l *connLimiter) admit(ctx context.Context, c net.Conn) context.Context {
 	if peerIP(c) == ipOf(c.LocalAddr()) {
 		return ctx
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	added := remoteConn{c.(*net.TCPConn), cancel, make(chan struct{})}
+	added := remoteConn{TCPConn: c.(*net.TCPConn), cancel: cancel, evicted: make(chan struct{})}
 	_ = added.SetWriteBuffer(remoteSendBuffer / 2) // the kernel doubles it
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.conns = append(l.conns, added); len(l.conns) <= maxRemoteConns {
-		return ctx
+	l.conns = append(l.conns, added)
+	if len(l.conns) > maxRemoteConns {
+		l.evict()
 	}
-	perPeer, most := map[netip.Addr]int{}, 0
+	return ctx
+}
+
+// evict closes the oldest connection of the peer that has the most. l.mu must be held.
+func (l *connLimiter) evict() {
+	perPeer := map[netip.Addr]int{}
+	most := 0
 	for _, open := range l.conns {
 		perPeer[peerIP(open)]++
 		most = max(most, perPeer[peerIP(open)])
 	}
 	i := slices.IndexFunc(l.conns, func(open remoteConn) bool { return perPeer[peerIP(open)] == most })
+
 	_ = l.conns[i].Close()
 	l.conns[i].cancel()
 	close(l.conns[i].evicted)
 	l.conns = slices.Delete(l.conns, i, i+1)
-	return ctx
 }
 
 // track waits for a turn when a request has been read, even a malformed one. It waits again after
@@ -95,6 +105,7 @@ func (l *connLimiter) track(c net.Conn, state http.ConnState) {
 		return
 	}
 	l.mu.Unlock()
+
 	select {
 	case <-l.turns:
 	case <-conn.evicted:
@@ -106,19 +117,24 @@ func peerIP(c net.Conn) netip.Addr { return ipOf(c.RemoteAddr()) }
 func ipOf(a net.Addr) netip.Addr { return a.(*net.TCPAddr).AddrPort().Addr().Unmap() }
 
 func listenHTTP(ctx context.Context, addr string) (net.Listener, error) {
-	// By default the kernel keeps an unread response for minutes after its connection was closed.
-	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
-		controlErr := c.Control(func(fd uintptr) {
-			err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(httpTimeout.Milliseconds()))
-		})
-		return errors.Join(controlErr, err)
-	}}
-	config.SetMultipathTCP(false) // it lacks that option
+	config := net.ListenConfig{Control: setUserTimeout}
+	config.SetMultipathTCP(false) // MPTCP sockets lack TCP_USER_TIMEOUT
 	l, err := config.Listen(ctx, "tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("%w; choose another address with http (--http=ADDRESS:PORT, empty for none)", err)
 	}
 	return l, nil
+}
+
+// setUserTimeout limits how long the kernel keeps an unread response. By default it does so for minutes
+// after the connection was closed.
+func setUserTimeout(_, _ string, c syscall.RawConn) error {
+	var sockoptErr error
+	err := c.Control(func(fd uintptr) {
+		timeout := int(httpTimeout.Milliseconds())
+		sockoptErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, timeout)
+	})
+	return errors.Join(err, sockoptErr)
 }
 
 // listenControl opens the control socket, replacing one left behind by a dead process.
@@ -138,6 +154,7 @@ func listenControl(ctx context.Context, path string) (net.Listener, error) {
 			return nil, err
 		}
 	}
+
 	l, err := new(net.ListenConfig).Listen(ctx, "unix", path)
 	if err != nil {
 		return nil, err
@@ -153,7 +170,9 @@ func listenControl(ctx context.Context, path string) (net.Listener, error) {
 func serialized(handler http.Handler) http.Handler {
 	turn := make(chan struct{}, 1)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Context().Err() != nil { // evicted before its turn; select would choose at random
+		// An evicted connection's request must not be served. The select below would choose at random
+		// if the turn is free as well.
+		if r.Context().Err() != nil {
 			return
 		}
 		select {
@@ -161,12 +180,13 @@ func serialized(handler http.Handler) http.Handler {
 		case <-r.Context().Done():
 			return
 		}
+
 		buffered := &bufferedResponse{ResponseWriter: w}
 		func() {
 			defer func() { <-turn }()
 			handler.ServeHTTP(buffered, r)
 		}()
-		_, _ = buffered.body.WriteTo(w) // the client disconnected
+		_, _ = buffered.body.WriteTo(w) // fails only if the client disconnected
 	})
 }
 

@@ -5,7 +5,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/http"
 
 	"github.com/dnsguard/dnsguard/internal/finding"
@@ -19,11 +18,16 @@ const ReleaseHeader = "Dnsguard-Release"
 // servePort serves the HTTP port until ctx ends. The port and the node lock are acquired separately,
 // so each of two daemons can get one. Then the one without the lock gives up the port, or the other
 // would be neither probed nor scraped.
-func (srv *Server) servePort(ctx context.Context, h http.Handler, listen func() (net.Listener, error)) {
-	for again := true; again; again = ctxtime.Sleep(ctx, 2*listenRetry) { // the other daemon retries first
+func (srv *Server) servePort(ctx context.Context, h http.Handler, listen listenFunc) {
+	for {
 		serving, yield := context.WithCancel(ctx)
 		srv.serve(serving, finding.HTTPUnavailable, srv.ownRelease(h, yield), listen)
 		yield()
+
+		// Wait longer than the other daemon, so that it gets the port.
+		if !ctxtime.Sleep(ctx, 2*listenRetry) {
+			return
+		}
 	}
 }
 
@@ -36,6 +40,7 @@ func (srv *Server) ownRelease(h http.Handler, yield func()) http.Handler {
 			h.ServeHTTP(w, r)
 			return
 		}
+
 		if srv.opts.Conditions.Has(finding.NodeLocked) {
 			yield()
 		}
@@ -43,7 +48,8 @@ func (srv *Server) ownRelease(h http.Handler, yield func()) http.Handler {
 			fmt.Fprintln(w, "ok")
 			return
 		}
-		why := finding.NodeLocked.Newf("release %q is running on this node: unless it is terminating, two releases select this node; %s", srv.opts.Release, finding.OverlapRemedy)
+		why := finding.NodeLocked.Newf("release %q is running on this node: "+
+			"unless it is terminating, two releases select this node; %s", srv.opts.Release, finding.OverlapRemedy)
 		http.Error(w, why.String(), http.StatusServiceUnavailable)
 	})
 }
