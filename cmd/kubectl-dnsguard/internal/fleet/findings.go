@@ -26,48 +26,94 @@ type kind struct {
 	severity finding.Severity
 }
 
-func kindOf(f finding.Finding) kind { return kind{f.Code, f.Severity} }
+func kindOf(f finding.Finding) kind { return kind{code: f.Code, severity: f.Severity} }
 
 // findings groups all findings of the nodes, which must be sorted by name. Groups of the same kind are
 // adjacent. Within a severity, causes come before symptoms, so that one broken node is listed above a
-// tenant's bad name on many.
+// misspelled name that a workload queries on many nodes.
 func findings(nodes []Node) []Finding {
-	type key struct {
-		kind
-		subject string
+	g := grouper{
+		groups:    []Finding{},
+		index:     map[groupKey]int{},
+		nodeCount: map[kind]int{},
+		position:  map[kind]int{},
 	}
-	groups, index := []Finding{}, map[key]int{}
-	nodeCount, position := map[kind]int{}, map[kind]int{}
 	for i := range nodes {
-		name, seen := nodes[i].Name, map[kind]bool{}
-		for at, f := range nodes[i].Findings {
-			k := key{kindOf(f), f.Subject}
-			if !seen[k.kind] {
-				if len(seen) == maxKinds {
-					continue
-				}
-				if nodeCount[k.kind] == 0 || at < position[k.kind] {
-					position[k.kind] = at
-				}
-				seen[k.kind] = true
-				nodeCount[k.kind]++
-			}
-			if j, ok := index[k]; !ok {
-				index[k], groups = len(groups), append(groups, Finding{f, []string{name}, at})
-			} else if g := &groups[j]; g.Nodes[len(g.Nodes)-1] != name {
-				g.Nodes, g.position = append(g.Nodes, name), min(g.position, at)
-			}
-		}
+		g.addNode(&nodes[i])
 	}
-	slices.SortFunc(groups, func(a, b Finding) int {
-		ka, kb := kindOf(a.Finding), kindOf(b.Finding)
-		return cmp.Or(
-			cmp.Compare(b.Severity, a.Severity), causesFirst(a.Finding, b.Finding),
-			cmp.Compare(nodeCount[kb], nodeCount[ka]), cmp.Compare(position[ka], position[kb]), cmp.Compare(a.Code, b.Code),
-			cmp.Compare(len(b.Nodes), len(a.Nodes)), cmp.Compare(a.position, b.position), cmp.Compare(a.Subject, b.Subject),
-		)
-	})
-	return groups
+	slices.SortFunc(g.groups, g.compare)
+	return g.groups
+}
+
+// grouper collects the findings of nodes, and what is needed to order them.
+type grouper struct {
+	groups []Finding
+	index  map[groupKey]int // into groups
+
+	nodeCount map[kind]int // how many nodes report the kind
+	position  map[kind]int // the earliest in any node's list
+}
+
+type groupKey struct {
+	kind    kind
+	subject string
+}
+
+// addNode adds a node's findings of its first maxKinds kinds.
+func (g *grouper) addNode(n *Node) {
+	seen := map[kind]bool{}
+	for position, f := range n.Findings {
+		if k := kindOf(f); !seen[k] {
+			if len(seen) == maxKinds {
+				continue
+			}
+			seen[k] = true
+			g.countKind(k, position)
+		}
+		g.addFinding(n.Name, f, position)
+	}
+}
+
+// countKind records that one more node reports k, first at the given position in its list.
+func (g *grouper) countKind(k kind, position int) {
+	if g.nodeCount[k] == 0 || position < g.position[k] {
+		g.position[k] = position
+	}
+	g.nodeCount[k]++
+}
+
+// addFinding adds a node to the group of f, unless it is already there.
+func (g *grouper) addFinding(node string, f finding.Finding, position int) {
+	key := groupKey{kind: kindOf(f), subject: f.Subject}
+	i, ok := g.index[key]
+	if !ok {
+		g.index[key] = len(g.groups)
+		g.groups = append(g.groups, Finding{Finding: f, Nodes: []string{node}, position: position})
+		return
+	}
+
+	group := &g.groups[i]
+	if last := group.Nodes[len(group.Nodes)-1]; last != node {
+		group.Nodes = append(group.Nodes, node)
+		group.position = min(group.position, position)
+	}
+}
+
+// compare orders groups by their kinds, and those of one kind by their subjects.
+func (g *grouper) compare(a, b Finding) int {
+	kindA := kindOf(a.Finding)
+	kindB := kindOf(b.Finding)
+	return cmp.Or(
+		cmp.Compare(b.Severity, a.Severity),
+		causesFirst(a.Finding, b.Finding),
+		cmp.Compare(g.nodeCount[kindB], g.nodeCount[kindA]),
+		cmp.Compare(g.position[kindA], g.position[kindB]),
+		cmp.Compare(a.Code, b.Code),
+
+		cmp.Compare(len(b.Nodes), len(a.Nodes)),
+		cmp.Compare(a.position, b.position),
+		cmp.Compare(a.Subject, b.Subject),
+	)
 }
 
 // byKind splits the result of [findings] into its runs of the same kind.

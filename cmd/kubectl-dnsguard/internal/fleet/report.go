@@ -28,7 +28,7 @@ type Node struct {
 	Findings  []finding.Finding `json:"findings,omitempty"`
 
 	reaches map[string]bool // for each DNS pod that the node probed, whether it responded
-	sampled bool            // there are other DNS pods
+	sampled bool            // the node probed only some of the DNS pods
 	reason  string          // why there is no status, in words that do not depend on the node's pod
 }
 
@@ -36,14 +36,28 @@ type Node struct {
 // node cannot report for another.
 func Responding(name string, s *status.Status) Node {
 	n := Node{
-		Name: name, State: s.State, Version: s.Version,
-		Severity: new(s.Severity), Diagnosis: s.Diagnosis, Findings: s.Findings, reaches: map[string]bool{}, sampled: s.Unprobed > 0,
+		Name:      name,
+		State:     s.State,
+		Version:   s.Version,
+		Severity:  new(s.Severity),
+		Diagnosis: s.Diagnosis,
+		Findings:  s.Findings,
+		reaches:   map[string]bool{},
+		sampled:   s.Unprobed > 0,
 	}
-	if len(n.Findings) == 0 { // it must still appear in a row
-		n.Findings = []finding.Finding{{Kind: finding.Kind{Code: s.Severity.String(), Severity: s.Severity}, Text: s.Diagnosis}}
+	if len(n.Findings) == 0 {
+		// Rows are made from findings, and every node must appear in one.
+		n.Findings = []finding.Finding{{
+			Kind: finding.Kind{Code: s.Severity.String(), Severity: s.Severity},
+			Text: s.Diagnosis,
+		}}
 	}
+
 	for _, p := range s.DNSPods {
-		if p.Probes > 0 || p.Answered { // a rule or route can prevent the probes; a dual-stack pod appears twice
+		// A rule or route can keep probes from being sent. That counts as unreachable only if the pod
+		// has answered this node before.
+		if p.Probes > 0 || p.Answered {
+			// A dual-stack pod appears twice, and a response at either address suffices.
 			n.reaches[p.Name] = n.reaches[p.Name] || p.Answers > 0
 		}
 	}
@@ -52,18 +66,32 @@ func Responding(name string, s *status.Status) Node {
 
 // Unresponsive describes a node whose daemon, in the given pod, could not be queried.
 func Unresponsive(name, pod string, err error) Node {
-	return Node{Name: name, State: StateUnknown, Diagnosis: err.Error(), reason: strings.ReplaceAll(err.Error(), pod, "")}
+	return Node{
+		Name:      name,
+		State:     StateUnknown,
+		Diagnosis: err.Error(),
+		reason:    strings.ReplaceAll(err.Error(), pod, ""),
+	}
 }
 
 // WithoutDaemon describes a node that has no dnsguard pod. The reason may be empty.
 func WithoutDaemon(name, reason string) Node {
-	return Node{Name: name, State: StateAbsent, Diagnosis: strings.TrimSuffix("no dnsguard pod: "+reason, ": "), reason: reason}
+	diagnosis := "no dnsguard pod"
+	if reason != "" {
+		diagnosis += ": " + reason
+	}
+	return Node{Name: name, State: StateAbsent, Diagnosis: diagnosis, reason: reason}
 }
 
 // reachedNone reports whether the node probed a sample of the DNS pods, and got no response. Such nodes
 // cannot be grouped by pod, since their samples differ.
 func (n *Node) reachedNone() bool {
-	return n.sampled && len(n.reaches) > 0 && !slices.Contains(slices.Collect(maps.Values(n.reaches)), true)
+	for _, responded := range n.reaches {
+		if responded {
+			return false
+		}
+	}
+	return n.sampled && len(n.reaches) > 0
 }
 
 // class orders nodes by how much attention they need.
@@ -127,7 +155,14 @@ type Unreachable struct {
 // Summarize combines nodes into a report.
 func Summarize(nodes []Node) *Report {
 	nodes = slices.SortedFunc(slices.Values(nodes), func(a, b Node) int { return cmp.Compare(a.Name, b.Name) })
-	r := &Report{Findings: findings(nodes), States: states(nodes), ReachedNone: []string{}, Unreachable: unreachable(nodes), Nodes: nodes}
+	r := &Report{
+		Findings:    findings(nodes),
+		States:      states(nodes),
+		ReachedNone: []string{},
+		Unreachable: unreachable(nodes),
+		Nodes:       nodes,
+	}
+
 	for i := range nodes {
 		if nodes[i].sampled {
 			r.Sampling++
@@ -144,6 +179,7 @@ func Summarize(nodes []Node) *Report {
 			r.Absent++
 		}
 	}
+
 	slices.SortStableFunc(r.Nodes, func(a, b Node) int {
 		return cmp.Or(cmp.Compare(a.class(), b.class()), cmp.Compare(a.State, b.State))
 	})
@@ -152,12 +188,15 @@ func Summarize(nodes []Node) *Report {
 
 // states counts the nodes by state and version.
 func states(nodes []Node) []State {
-	all, index := []State{}, map[[2]string]int{}
+	type stateKey struct{ state, version string }
+	all := []State{}
+	index := map[stateKey]int{} // into all
 	for i := range nodes {
 		n := &nodes[i]
-		key := [2]string{n.State, n.Version}
+		key := stateKey{state: n.State, version: n.Version}
 		if _, ok := index[key]; !ok {
-			index[key], all = len(all), append(all, State{State: n.State, Version: n.Version})
+			index[key] = len(all)
+			all = append(all, State{State: n.State, Version: n.Version})
 		}
 		s := &all[index[key]]
 		s.Nodes = append(s.Nodes, n.Name)
@@ -169,7 +208,8 @@ func states(nodes []Node) []State {
 // unreachable compares the nodes' probes. Pods with the same result are grouped, since a node that
 // is cut off reaches none of them. Those that the most nodes cannot reach come first.
 func unreachable(nodes []Node) []Unreachable {
-	from, reachedBy := map[string][]string{}, map[string]int{}
+	from := map[string][]string{} // by pod, the nodes that it did not respond to
+	reachedBy := map[string]int{} // by pod, how many nodes it responded to
 	for i := range nodes {
 		if nodes[i].reachedNone() {
 			continue
@@ -182,14 +222,19 @@ func unreachable(nodes []Node) []Unreachable {
 			}
 		}
 	}
-	groups, index := []Unreachable{}, map[string]int{}
+
+	groups := []Unreachable{}
+	index := map[string]int{} // into groups
 	for _, pod := range slices.Sorted(maps.Keys(from)) {
-		key := fmt.Sprint(reachedBy[pod] > 0, from[pod])
+		reachable := reachedBy[pod] > 0
+		key := fmt.Sprint(reachable, from[pod])
 		if _, ok := index[key]; !ok {
-			index[key], groups = len(groups), append(groups, Unreachable{From: from[pod], ReachedBy: reachedBy[pod]})
+			index[key] = len(groups)
+			groups = append(groups, Unreachable{From: from[pod], ReachedBy: reachedBy[pod]})
 		}
 		g := &groups[index[key]]
-		g.Pods, g.ReachedBy = append(g.Pods, pod), min(g.ReachedBy, reachedBy[pod])
+		g.Pods = append(g.Pods, pod)
+		g.ReachedBy = min(g.ReachedBy, reachedBy[pod])
 	}
 	slices.SortStableFunc(groups, func(a, b Unreachable) int { return cmp.Compare(len(b.From), len(a.From)) })
 	return groups

@@ -118,7 +118,12 @@ node n4: no dnsguard pod
 }
 
 func reporting(name string, findings ...finding.Finding) Node {
-	return Responding(name, &status.Status{State: "serving", Severity: findings[0].Severity, Diagnosis: findings[0].Text, Findings: findings})
+	return Responding(name, &status.Status{
+		State:     "serving",
+		Severity:  findings[0].Severity,
+		Diagnosis: findings[0].Text,
+		Findings:  findings,
+	})
 }
 
 // Every finding of a node counts, once per code, severity and subject. Causes come first, however few nodes have them.

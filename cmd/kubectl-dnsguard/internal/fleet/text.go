@@ -17,6 +17,7 @@ const (
 	maxFindings = 80   // more than there are pairs of code and severity
 	maxRows     = 10   // of the other sections
 	maxLine     = 1000 // characters that a node can put on a line
+	maxCell     = 40   // characters that a node can put in an aligned column
 )
 
 // WriteText prints a summary, one row per finding, and the states of the nodes.
@@ -29,6 +30,7 @@ func (r *Report) WriteText(out io.Writer) {
 		fmt.Fprintf(out, " dnsguard is absent from %s.", count(r.Absent, "other node"))
 	}
 	fmt.Fprintln(out)
+
 	section(out, "\nSEVERITY\tFINDING\tNODES\tEXAMPLES\n", byKind(r.Findings), maxFindings, findingRows)
 	section(out, "\n", r.samples(), maxRows, OneLine)
 	section(out, "\n", r.Unreachable, maxRows, func(u Unreachable) string { return OneLine(u.String()) })
@@ -70,7 +72,8 @@ func findingRows(all []Finding) string {
 		}
 	}
 	if len(subjects) > 0 {
-		rows = append(rows, fmt.Sprintf("%s\t%s\t%d\t%d more: %s", all[0].Severity, cell(all[0].Code), len(nodes), len(subjects), OneLine(List(subjects))))
+		rows = append(rows, fmt.Sprintf("%s\t%s\t%d\t%d more: %s",
+			all[0].Severity, cell(all[0].Code), len(nodes), len(subjects), OneLine(List(subjects))))
 	}
 	return strings.Join(rows, "\n")
 }
@@ -86,20 +89,22 @@ func (f Finding) row() string {
 // samples says whether nodes probed only a sample of the DNS pods, and which reached none of theirs.
 func (r *Report) samples() (lines []string) {
 	if r.Sampling > 0 {
-		lines = append(lines, count(r.Sampling, "node")+" probed only a sample of the DNS pods, so the counts of findings about DNS pods are lower bounds.")
+		lines = append(lines, count(r.Sampling, "node")+" probed only a sample of the DNS pods, "+
+			"so the counts of findings about DNS pods are lower bounds.")
 	}
 	if len(r.ReachedNone) > 0 {
-		lines = append(lines, fmt.Sprintf("On %d of them (%s), no sampled pod responds: check their network path to the DNS pods, and policies that block nodes.",
+		lines = append(lines, fmt.Sprintf("On %d of them (%s), no sampled pod responds: "+
+			"check their network path to the DNS pods, and policies that block nodes.",
 			len(r.ReachedNone), List(r.ReachedNone)))
 	}
 	return lines
 }
 
 // reasons says why the nodes of a class have no status, the most common reason first. Nodes with the
-// same reason share a line, which has the text of the first, so that a command in it can be run.
+// same reason share a line, which has the text of the first, so that a command in it names a real pod.
 func (r *Report) reasons(c class) []string {
-	var first []*Node
-	nodes := map[string][]string{}
+	var first []*Node              // the first node with each reason
+	nodes := map[string][]string{} // by reason
 	for i := range r.Nodes {
 		if n := &r.Nodes[i]; n.class() == c {
 			if nodes[n.reason] == nil {
@@ -108,7 +113,10 @@ func (r *Report) reasons(c class) []string {
 			nodes[n.reason] = append(nodes[n.reason], n.Name)
 		}
 	}
-	slices.SortStableFunc(first, func(a, b *Node) int { return cmp.Compare(len(nodes[b.reason]), len(nodes[a.reason])) })
+	slices.SortStableFunc(first, func(a, b *Node) int {
+		return cmp.Compare(len(nodes[b.reason]), len(nodes[a.reason]))
+	})
+
 	lines := make([]string, len(first))
 	for i, n := range first {
 		lines[i] = Named("node", nodes[n.reason]) + ": " + n.Diagnosis
@@ -117,13 +125,14 @@ func (r *Report) reasons(c class) []string {
 }
 
 // cell formats a value that a node reports. A long one would widen every row.
-func cell(s string) string { return fmt.Sprintf("%.40s", cmp.Or(OneLine(s), "-")) }
+func cell(s string) string { return fmt.Sprintf("%.*s", maxCell, cmp.Or(OneLine(s), "-")) }
 
-// String states what was observed, and where that points.
+// String states what was observed, and what to check.
 func (u Unreachable) String() string {
 	pods := Named("DNS pod", u.Pods)
 	if u.ReachedBy == 0 {
-		return fmt.Sprintf("No probe of %s got a response (sent from %s): check the pod's log, and policies that block nodes.", pods, List(u.From))
+		return fmt.Sprintf("No probe of %s got a response (sent from %s): "+
+			"check the pod's log, and policies that block nodes.", pods, List(u.From))
 	}
 	return fmt.Sprintf("On %s, probes of %s get no response, but they do on %s: check the network path between them.",
 		Named("node", u.From), pods, count(u.ReachedBy, "other node"))
