@@ -73,13 +73,22 @@ func (c *Client) Daemons(ctx context.Context, node string) ([]Daemon, error) {
 	case err != nil:
 		return nil, fmt.Errorf("list dnsguard's pods: %w", err)
 	case len(daemons) == 0 && node != "":
-		return nil, fmt.Errorf("node %s has no dnsguard pod in namespace %s: kubectl dnsguard status --all lists the nodes; use -n if dnsguard is installed in another namespace", node, c.namespace)
+		return nil, fmt.Errorf("node %s has no dnsguard pod in namespace %s: "+
+			"kubectl dnsguard status --all lists the nodes; use -n if dnsguard is installed in another namespace",
+			node, c.namespace)
 	case len(daemons) == 0:
-		return nil, fmt.Errorf("namespace %s has no dnsguard pod: install dnsguard, or use -n to name the namespace that it is installed in", c.namespace)
+		return nil, fmt.Errorf("namespace %s has no dnsguard pod: "+
+			"install dnsguard, or use -n to name the namespace that it is installed in", c.namespace)
 	}
+
 	// A node can have two pods during a rollout. The older one holds the node's lock until it exits.
 	slices.SortFunc(daemons, func(a, b Daemon) int {
-		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Phase, b.Phase), a.created.Compare(b.created.Time), cmp.Compare(a.Pod, b.Pod))
+		return cmp.Or(
+			cmp.Compare(a.Node, b.Node),
+			cmp.Compare(a.Phase, b.Phase),
+			a.created.Compare(b.created.Time),
+			cmp.Compare(a.Pod, b.Pod),
+		)
 	})
 	return onePerNode(daemons), nil
 }
@@ -92,7 +101,9 @@ func onePerNode(daemons []Daemon) (kept []Daemon) {
 			continue
 		}
 		first := &kept[len(kept)-1]
-		first.Releases = slices.Compact(slices.Sorted(slices.Values(append(first.Releases, d.Releases...))))
+		releases := slices.Concat(first.Releases, d.Releases)
+		slices.Sort(releases)
+		first.Releases = slices.Compact(releases)
 	}
 	return kept
 }
@@ -104,11 +115,20 @@ func isDaemon(p *corev1.Pod) bool {
 }
 
 func newDaemon(p *corev1.Pod) Daemon {
-	d := Daemon{Node: p.Spec.NodeName, Pod: p.Name, Phase: NotRunning, reason: cmp.Or(p.Status.Reason, string(p.Status.Phase)), created: p.CreationTimestamp}
+	d := Daemon{
+		Node:    p.Spec.NodeName,
+		Pod:     p.Name,
+		Phase:   NotRunning,
+		reason:  cmp.Or(p.Status.Reason, string(p.Status.Phase)),
+		created: p.CreationTimestamp,
+	}
 	if release := p.Labels[releaseLabel]; release != "" && p.DeletionTimestamp == nil {
 		d.Releases = []string{release}
 	}
-	i := slices.IndexFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.Name == container })
+
+	i := slices.IndexFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool {
+		return s.Name == container
+	})
 	if i < 0 {
 		return d
 	}
@@ -172,7 +192,8 @@ func (c *Client) Nodes(ctx context.Context) ([]Node, error) {
 		var list metav1.PartialObjectMetadataList
 		err := json.Unmarshal(data, &list)
 		for i := range list.Items {
-			nodes = append(nodes, Node{list.Items[i].Name, excluded(list.Items[i].Labels)})
+			item := &list.Items[i]
+			nodes = append(nodes, Node{Name: item.Name, Excluded: excluded(item.Labels)})
 		}
 		return err
 	})
@@ -182,6 +203,7 @@ func (c *Client) Nodes(ctx context.Context) ([]Node, error) {
 	return nodes, nil
 }
 
+// excluded returns [Node.Excluded] for a node with the given labels.
 func excluded(labels map[string]string) string {
 	if _, off := labels[offLabel]; off {
 		return "the node has the label " + offLabel
@@ -190,7 +212,8 @@ func excluded(labels map[string]string) string {
 		return "the node runs " + os
 	}
 	if _, canary := labels[canaryLabel]; canary {
-		return "the node has the label " + canaryLabel + ", but no canary release has a pod there: remove the label, or check that release"
+		return "the node has the label " + canaryLabel + ", but no canary release has a pod there: " +
+			"remove the label, or check that release"
 	}
 	return ""
 }

@@ -29,6 +29,15 @@ const (
 	maxMessage = 1024
 )
 
+// stdinMode says whether a remote command gets a standard input.
+type stdinMode int
+
+const (
+	noStdin stdinMode = iota
+	// openStdin carries no data. It closes with the connection, which tells the command to exit.
+	openStdin
+)
+
 // ErrForbidden means that the user may not run commands in dnsguard's pods.
 var ErrForbidden = errors.New("no permission to exec into dnsguard's pods")
 
@@ -46,12 +55,15 @@ func (e *CommandError) Error() string { return cmp.Or(e.Message, "exit code "+st
 // client-go reports success, and the exit code is lost.
 func (c *Client) Output(ctx context.Context, d Daemon, timeout time.Duration, args ...string) ([]byte, error) {
 	timeout = cmp.Or(c.config.Timeout, timeout)
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("no response within %v: check the node and its kubelet, or raise --request-timeout", timeout))
+	tooSlow := fmt.Errorf("no response within %v: check the node and its kubelet, or raise --request-timeout", timeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, tooSlow)
 	defer cancel()
-	out, err := io.ReadAll(io.LimitReader(c.start(ctx, d, false, args), maxOutput+1))
+
+	out, err := io.ReadAll(io.LimitReader(c.start(ctx, d, noStdin, args), maxOutput+1))
 	switch {
 	case len(out) > maxOutput:
-		return nil, fmt.Errorf("the output of pod %s exceeds %d MiB: select less, for example with --pod", d.Pod, maxOutput>>20)
+		return nil, fmt.Errorf("the output of pod %s exceeds %d MiB: select less, for example with --pod",
+			d.Pod, maxOutput>>20)
 	case len(out) == 0 && err == nil: // client-go reports a broken connection as success
 		return nil, errors.New("the connection closed before a response: try again")
 	}
@@ -59,74 +71,97 @@ func (c *Client) Output(ctx context.Context, d Daemon, timeout time.Duration, ar
 }
 
 // Stream is [Client.Output] for a command that runs until ctx ends, which the caller must ensure.
-// Its standard input is open until then. Read returns the command's error. Stream fails if the node
-// does not respond within timeout, which a silent command would not reveal.
+// Its standard input is open until then. Read returns the command's error.
+//
+// A command without output looks like an unresponsive node, so Stream first runs "dnsguard version",
+// and fails if that takes longer than timeout.
 func (c *Client) Stream(ctx context.Context, d Daemon, timeout time.Duration, args ...string) (io.Reader, error) {
 	if _, err := c.Output(ctx, d, timeout, "version"); err != nil {
 		return nil, err
 	}
-	return c.start(ctx, d, true, args), nil
+	return c.start(ctx, d, openStdin, args), nil
 }
 
 // start decouples the caller from client-go, which ignores ctx during parts of the handshake and
 // may write output after it has returned.
-func (c *Client) start(ctx context.Context, d Daemon, holdStdin bool, args []string) io.Reader {
+func (c *Client) start(ctx context.Context, d Daemon, stdin stdinMode, args []string) io.Reader {
 	r, w := io.Pipe()
 	context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
 	go func() {
-		err := c.run(ctx, d, holdStdin, args, w)
-		// The handshake's socket has the deadline of ctx, and may report it first.
-		if deadline, ok := ctx.Deadline(); ctx.Err() == nil && (!ok || time.Now().Before(deadline)) {
+		err := c.run(ctx, d, stdin, args, w)
+		// If ctx has ended, its cause is the better error. The handshake's socket has the same deadline,
+		// and may time out just before ctx does.
+		deadline, hasDeadline := ctx.Deadline()
+		expired := hasDeadline && !time.Now().Before(deadline)
+		if ctx.Err() == nil && !expired {
 			w.CloseWithError(err)
 		}
 	}()
 	return r
 }
 
-func (c *Client) run(ctx context.Context, d Daemon, holdStdin bool, args []string, stdout io.Writer) error {
-	kubectl := "kubectl -n " + c.namespace
+// run executes dnsguard with args in the daemon's pod, and waits for it to exit.
+func (c *Client) run(ctx context.Context, d Daemon, stdin stdinMode, args []string, stdout io.Writer) error {
 	if d.Phase == NotRunning {
-		return fmt.Errorf("dnsguard is not running (%s): see %s describe pod %s", d.reason, kubectl, d.Pod)
+		return fmt.Errorf("dnsguard is not running (%s): see %s describe pod %s", d.reason, c.kubectl(), d.Pod)
 	}
+
 	stderr := new(head)
 	streams := remotecommand.StreamOptions{Stdout: stdout, Stderr: stderr}
 	request := c.pods(c.namespace).Name(d.Pod).SubResource("exec").Timeout(0).
-		Param("container", container).Param("stdout", "true").Param("stderr", "true").Param("command", "dnsguard")
+		Param("container", container).
+		Param("stdout", "true").
+		Param("stderr", "true").
+		Param("command", "dnsguard")
 	for _, arg := range args {
 		request.Param("command", arg)
 	}
-	if holdStdin {
+	if stdin == openStdin {
 		r, w := io.Pipe()
 		defer func() { _ = w.Close() }()
 		streams.Stdin = r
 		request.Param("stdin", "true")
 	}
+
 	executor, err := c.executor(request.URL())
 	if err == nil {
-		err = executor.StreamWithContext(klog.NewContext(ctx, klog.Logger{}), streams) // it would log what it returns
+		quiet := klog.NewContext(ctx, klog.Logger{}) // client-go would also log the errors that it returns
+		err = executor.StreamWithContext(quiet, streams)
 	}
+	return c.execError(err, d, args[0], string(*stderr))
+}
+
+// execError converts the result of running a subcommand of dnsguard to an error that says what to do.
+func (c *Client) execError(err error, d Daemon, subcommand, stderr string) error {
 	exit, exited := errors.AsType[exec.CodeExitError](err)
 	switch {
 	case err == nil:
 		return nil
 	case exited && (exit.Code == cli.ExitFailure || exit.Code == cli.ExitUsage):
-		line, _, _ := strings.Cut(string(*stderr), "\n")
-		return &CommandError{exit.Code, strings.TrimPrefix(line, "dnsguard "+args[0]+": ")}
+		line, _, _ := strings.Cut(stderr, "\n")
+		return &CommandError{Code: exit.Code, Message: strings.TrimPrefix(line, "dnsguard "+subcommand+": ")}
 	case exited && exit.Code == cli.ExitNoDaemon:
-		return fmt.Errorf("the daemon does not respond on its control socket: see %s logs %s, and pass --control if the path is not the default", kubectl, d.Pod)
+		return fmt.Errorf("the daemon does not respond on its control socket: "+
+			"see %s logs %s, and pass --control if the path is not the default", c.kubectl(), d.Pod)
 	case exited:
-		return fmt.Errorf("%w: see %s describe pod %s", err, kubectl, d.Pod)
-	case apierrors.IsForbidden(err), strings.Contains(err.Error(), `cannot create resource "pods/exec"`): // SPDY's errors can lack a type
-		return fmt.Errorf("%w: ask a cluster administrator for get and create on pods/exec in namespace %s", ErrForbidden, c.namespace)
+		return fmt.Errorf("%w: see %s describe pod %s", err, c.kubectl(), d.Pod)
+	case apierrors.IsForbidden(err),
+		strings.Contains(err.Error(), `cannot create resource "pods/exec"`): // SPDY's errors can lack a type
+		return fmt.Errorf("%w: ask a cluster administrator for get and create on pods/exec in namespace %s",
+			ErrForbidden, c.namespace)
 	}
 	return fmt.Errorf("exec in pod %s: %w; check the node and its kubelet", d.Pod, err)
 }
+
+// kubectl returns the start of the commands that errors suggest.
+func (c *Client) kubectl() string { return "kubectl -n " + c.namespace }
 
 // executor tries WebSocket and then SPDY, as kubectl does: some proxies pass only one of them.
 // Unlike kubectl it also offers version 4, so that WebSocket works before Kubernetes 1.30.
 // Version 5 only adds closing standard input separately.
 func (c *Client) executor(u *url.URL) (remotecommand.Executor, error) {
-	websocket, err := remotecommand.NewWebSocketExecutorForProtocols(c.config, http.MethodGet, u.String(), protocol.StreamProtocolV5Name, protocol.StreamProtocolV4Name)
+	websocket, err := remotecommand.NewWebSocketExecutorForProtocols(c.config, http.MethodGet, u.String(),
+		protocol.StreamProtocolV5Name, protocol.StreamProtocolV4Name)
 	if err != nil {
 		return nil, err
 	}
