@@ -1,7 +1,7 @@
 package migrate
 
 import (
-	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
@@ -98,19 +98,22 @@ func cacheTTLs(block corefile.Directive, zone string) TTLs {
 	if !ok || !appliesTo(zones, zone) {
 		return TTLs{Positive: "0s", Negative: "0s"}
 	}
-	limits := map[string]string{"success": "3600", "denial": "1800"} // CoreDNS's defaults
+
+	limits := map[string]string{"success": "3600", "denial": "1800"} // CoreDNS's defaults, in seconds
 	if ttl != "" {
 		limits = map[string]string{"success": ttl, "denial": ttl}
 	}
 	var stale string
 	var disabled []string
-	for _, o := range plugin.Body {
-		switch args := o.Args(); {
-		case limits[o.Name()] != "" && len(args) > 1:
-			limits[o.Name()] = args[1]
-		case o.Name() == "disable" && len(args) > 0 && appliesTo(args[1:], zone):
+	for _, option := range plugin.Body {
+		name := option.Name()
+		args := option.Args()
+		switch {
+		case limits[name] != "" && len(args) > 1: // success|denial CAPACITY TTL
+			limits[name] = args[1]
+		case name == "disable" && len(args) > 0 && appliesTo(args[1:], zone): // disable success|denial [ZONES...]
 			disabled = append(disabled, args[0])
-		case o.Name() == "serve_stale" && len(args) > 0:
+		case name == "serve_stale" && len(args) > 0: // serve_stale DURATION
 			stale = args[0]
 		}
 	}
@@ -123,7 +126,8 @@ func cacheTTLs(block corefile.Directive, zone string) TTLs {
 // cacheArgs splits the arguments of "cache [TTL] [ZONES...]".
 func cacheArgs(plugin corefile.Directive) (ttl string, zones []string) {
 	args := plugin.Args()
-	if len(args) > 0 && !slices.ContainsFunc([]byte(args[0]), func(c byte) bool { return c < '0' || c > '9' }) {
+	notDigit := func(r rune) bool { return r < '0' || r > '9' }
+	if len(args) > 0 && !strings.ContainsFunc(args[0], notDigit) {
 		return args[0], args[1:]
 	}
 	return "", args

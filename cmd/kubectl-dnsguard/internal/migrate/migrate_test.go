@@ -65,8 +65,10 @@ func readFile(t *testing.T, name string) string {
 
 func (c cluster) objects(t *testing.T) string {
 	t.Helper()
-	text := fmt.Sprintf(manifest, readFile(t, "testdata/nodelocal.corefile")+c.nodeLocal,
-		readFile(t, "../../../../internal/corefile/testdata/kubeadm")+c.coreDNS, cmp.Or(c.args, `-localip, "169.254.20.10,10.96.0.10"`))
+	nodeLocal := readFile(t, "testdata/nodelocal.corefile") + c.nodeLocal
+	coreDNS := readFile(t, "../../../../internal/corefile/testdata/kubeadm") + c.coreDNS
+	args := cmp.Or(c.args, `-localip, "169.254.20.10,10.96.0.10"`)
+	text := fmt.Sprintf(manifest, nodeLocal, coreDNS, args)
 	return strings.NewReplacer(c.replace...).Replace(text + c.more)
 }
 

@@ -2,7 +2,6 @@ package migrate
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -61,9 +60,13 @@ type felixConfiguration struct {
 // Paths returns the API paths of the lists that a plan needs.
 func Paths() []string {
 	return []string{
-		"/api/v1/namespaces/kube-system/configmaps", "/api/v1/namespaces/kube-system/services",
-		"/api/v1/namespaces", "/api/v1/pods", "/apis/apps/v1/daemonsets",
-		"/apis/networking.k8s.io/v1/networkpolicies", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+		"/api/v1/namespaces/kube-system/configmaps",
+		"/api/v1/namespaces/kube-system/services",
+		"/api/v1/namespaces",
+		"/api/v1/pods",
+		"/apis/apps/v1/daemonsets",
+		"/apis/networking.k8s.io/v1/networkpolicies",
+		"/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
 	}
 }
 
@@ -71,8 +74,11 @@ func Paths() []string {
 // CustomResourceDefinitions added so far. Their lists should be added too.
 func (o *Objects) PluginPaths() (paths []string) {
 	for _, c := range o.crds {
+		if kind := c.Spec.Names.Kind; !policyKind.MatchString(kind) && kind != "FelixConfiguration" {
+			continue
+		}
 		for _, v := range c.Spec.Versions {
-			if v.Served && (policyKind.MatchString(c.Spec.Names.Kind) || c.Spec.Names.Kind == "FelixConfiguration") {
+			if v.Served {
 				paths = append(paths, "/apis/"+c.Spec.Group+"/"+v.Name+"/"+c.Spec.Names.Plural)
 				break
 			}
@@ -96,7 +102,9 @@ func (o *Objects) Add(data []byte) error {
 		o.configMaps = append(o.configMaps, corev1.ConfigMap{Data: map[string]string{"Corefile": string(data)}})
 		return nil
 	}
-	docs := utilyaml.NewYAMLOrJSONDecoder(bytes.NewReader(data), 4096)
+
+	const lookahead = 4096 // bytes that the decoder reads to tell JSON from YAML
+	docs := utilyaml.NewYAMLOrJSONDecoder(bytes.NewReader(data), lookahead)
 	for n := 1; ; n++ {
 		var raw json.RawMessage
 		err := docs.Decode(&raw)
@@ -121,6 +129,7 @@ func (o *Objects) add(inherited metav1.TypeMeta, raw []byte) error {
 	if err := json.Unmarshal(raw, &head); err != nil {
 		return err
 	}
+
 	switch kind := head.GroupVersionKind().GroupKind().String(); kind {
 	case "ConfigMap":
 		return appendJSON(&o.configMaps, raw)
@@ -143,6 +152,7 @@ func (o *Objects) add(inherited metav1.TypeMeta, raw []byte) error {
 			o.otherPolicies = append(o.otherPolicies, kind)
 		}
 	}
+
 	head.Kind = strings.TrimSuffix(head.Kind, "List")
 	for _, item := range head.Items {
 		if err := o.add(head.TypeMeta, item); err != nil {
@@ -176,8 +186,12 @@ func (o *Objects) files(match func(corev1.ConfigMap) bool) map[string]string {
 // Service and headless metrics Services carry the same label.
 func (o *Objects) dnsService() (found corev1.Service) {
 	for _, s := range o.services {
-		labeled := s.Labels["k8s-app"] == "kube-dns" && !strings.HasSuffix(s.Name, "-upstream") && len(clusterIPs(s)) > 0
-		if s.Namespace == metav1.NamespaceSystem && (s.Name == "kube-dns" || labeled && found.Name == "") {
+		if s.Namespace != metav1.NamespaceSystem {
+			continue
+		}
+		labeled := s.Labels["k8s-app"] == "kube-dns"
+		candidate := labeled && !strings.HasSuffix(s.Name, "-upstream") && len(clusterIPs(s)) > 0
+		if s.Name == "kube-dns" || (candidate && found.Name == "") {
 			found = s
 		}
 	}
@@ -187,11 +201,18 @@ func (o *Objects) dnsService() (found corev1.Service) {
 // flag returns the value of a command-line flag of the DaemonSet's containers.
 func (d *daemonSet) flag(name string) string {
 	for _, c := range d.Spec.Template.Spec.Containers {
+		// The command may be a shell script, with several words in one argument.
 		words := strings.Fields(strings.Join(slices.Concat(c.Command, c.Args), " "))
 		for i, word := range words {
-			if key, value, _ := strings.Cut(word, "="); key == "-"+name || key == "--"+name {
-				return cmp.Or(value, words[min(i+1, len(words)-1)])
+			key, value, _ := strings.Cut(word, "=")
+			if key != "-"+name && key != "--"+name {
+				continue
 			}
+			if value != "" {
+				return value
+			}
+			next := min(i+1, len(words)-1)
+			return words[next]
 		}
 	}
 	return ""
@@ -221,7 +242,10 @@ func mountedBy(pod *corev1.Pod) func(corev1.ConfigMap) bool {
 		if v.ConfigMap != nil {
 			names = append(names, v.ConfigMap.Name)
 		}
-		for _, s := range cmp.Or(v.Projected, new(corev1.ProjectedVolumeSource)).Sources {
+		if v.Projected == nil {
+			continue
+		}
+		for _, s := range v.Projected.Sources {
 			if s.ConfigMap != nil {
 				names = append(names, s.ConfigMap.Name)
 			}
@@ -232,5 +256,8 @@ func mountedBy(pod *corev1.Pod) func(corev1.ConfigMap) bool {
 
 // nameservers returns the servers that a pod's spec adds to its resolv.conf.
 func nameservers(pod *corev1.Pod) []string {
-	return cmp.Or(pod.Spec.DNSConfig, new(corev1.PodDNSConfig)).Nameservers
+	if pod.Spec.DNSConfig == nil {
+		return nil
+	}
+	return pod.Spec.DNSConfig.Nameservers
 }

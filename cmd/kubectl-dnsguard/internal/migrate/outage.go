@@ -47,6 +47,7 @@ func (p *planner) addFallback() {
 		p.note("%s: its Corefile rules out the outage fallback (%s).", lost, p.allReserved)
 		return
 	}
+
 	servers := []string{service}
 	for _, s := range r.servers {
 		// dnsguard's resolv.conf is the node's, which lacks the servers in NodeLocal's dnsConfig.

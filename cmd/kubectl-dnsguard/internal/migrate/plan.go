@@ -20,6 +20,7 @@ import (
 const (
 	resolvConf    = "/etc/resolv.conf"
 	defaultDomain = "cluster.local"
+	dnsPort       = 53
 )
 
 // Options modify a plan.
@@ -60,7 +61,9 @@ type planner struct {
 // or malformed.
 func (o *Objects) Plan(opts Options) (*Plan, error) {
 	p := &planner{Objects: o, dns: o.dnsService()}
-	p.Config.Intercept.Mode, p.Config.Cache.Zones = "cluster-ip", map[string]TTLs{}
+	p.Config.Intercept.Mode = "cluster-ip"
+	p.Config.Cache.Zones = map[string]TTLs{}
+
 	nodeLocal, err := p.findNodeLocal()
 	if err != nil {
 		return nil, err
@@ -76,6 +79,7 @@ func (o *Objects) Plan(opts Options) (*Plan, error) {
 	p.readServices()
 	p.checkClusterRoute()
 	p.setListen()
+
 	for _, zone := range sortedSet(append(p.nodeLocal.zones(), p.coreDNS.zones()...)) {
 		p.compareRoutes(zone)
 	}
@@ -91,6 +95,7 @@ func (o *Objects) Plan(opts Options) (*Plan, error) {
 			"When it fails open CoreDNS answers, so the two configurations must be kept in sync.")
 	}
 	p.planOutage(opts)
+
 	p.checkPolicies()
 	p.checkIngress()
 	p.checkCilium()
@@ -101,6 +106,7 @@ func (o *Objects) Plan(opts Options) (*Plan, error) {
 
 func (p *planner) clusterDomain() string { return cmp.Or(p.Config.ClusterDomain, defaultDomain) }
 
+// problem adds a problem once, although each zone of a server block may report it.
 func (p *planner) problem(format string, args ...any) {
 	if text := fmt.Sprintf(format, args...); !slices.Contains(p.Problems, text) {
 		p.Problems = append(p.Problems, text)
@@ -121,9 +127,11 @@ func corefileText(m corev1.ConfigMap) string {
 // parse parses text as the Corefile of m, and returns the files that it can refer to: those that
 // the pod mounts and, in case the pod is unknown, m and NAME-custom, as on AKS and k3s.
 func (p *planner) parse(pod *corev1.Pod, m corev1.ConfigMap, text string) (corefile.Corefile, corefile.Files, error) {
-	name, mounted := path.Join(m.Name, "Corefile"), mountedBy(pod)
+	name := path.Join(m.Name, "Corefile")
+	mounted := mountedBy(pod)
 	files := p.files(func(other corev1.ConfigMap) bool {
-		return mounted(other) || other.Namespace == m.Namespace && (other.Name == m.Name || other.Name == m.Name+"-custom")
+		relatedName := other.Name == m.Name || other.Name == m.Name+"-custom"
+		return mounted(other) || (relatedName && other.Namespace == m.Namespace)
 	})
 	delete(files, "Corefile")
 	files[name] = text
@@ -141,36 +149,53 @@ func (p *planner) readCoreDNS() {
 		found = found[i : i+1]
 	}
 	if len(found) != 1 {
-		p.problem("Found %d Corefiles with the kubernetes plugin in %s, so the cluster domain and the zones of kube-dns were not checked. "+
-			"Include CoreDNS's ConfigMap and pods in the input. Without CoreDNS, as on GKE, compare the zones by hand.", len(found), pod.Namespace)
+		p.problem("Found %d Corefiles with the kubernetes plugin in %s, "+
+			"so the cluster domain and the zones of kube-dns were not checked. "+
+			"Include CoreDNS's ConfigMap and pods in the input. Without CoreDNS, as on GKE, compare the zones by hand.",
+			len(found), pod.Namespace)
 		return
 	}
 	if name := found[0].Name; name != "coredns" {
 		p.note("Install with Helm and --set 'corefile={%s}', so that dnsguard can read CoreDNS's Corefile.", name)
 	}
+
 	c, files, err := p.parse(pod, found[0], corefileText(found[0]))
 	if err != nil {
 		p.problem("%v. dnsguard intercepts nothing until it can read this Corefile.", err)
 		return
 	}
-	if err = c.CheckCacheable(); err == nil && len(p.dns.Spec.ClusterIPs) > 1 {
+	err = c.CheckCacheable()
+	if err == nil && len(p.dns.Spec.ClusterIPs) > 1 {
 		err = c.CheckDualStack()
 	}
 	if err != nil {
-		p.problem("%v. dnsguard will not cache, and CoreDNS will see pods' addresses instead of the node's. Review that line.", err)
+		p.problem("%v. dnsguard will not cache, and CoreDNS will see pods' addresses instead of the node's. "+
+			"Review that line.", err)
 	}
-	p.coreDNS, p.coreDNSFiles = c.Blocks(), files
+
+	p.coreDNS = c.Blocks()
+	p.coreDNSFiles = files
 	p.allReserved = c.Reserved(files).All
+	if domain := clusterDomainOf(c); domain != defaultDomain {
+		p.Config.ClusterDomain = domain
+	}
+}
+
+// clusterDomainOf returns the first zone of a kubernetes plugin, or else of its server block, that is
+// neither the root nor a reverse zone. Without one it returns the default.
+func clusterDomainOf(c corefile.Corefile) string {
 	for _, block := range c {
 		plugin, ok := block.Find("kubernetes")
-		zones := append(corefile.Zones(plugin.Args()...), block.Addresses()[0].Zones...)
-		if i := slices.IndexFunc(zones, func(z string) bool { return z != "." && !strings.HasSuffix(z, ".arpa") }); ok && i >= 0 {
-			if zones[i] != defaultDomain {
-				p.Config.ClusterDomain = zones[i]
+		if !ok {
+			continue
+		}
+		for _, zone := range slices.Concat(corefile.Zones(plugin.Args()...), block.Addresses()[0].Zones) {
+			if zone != "." && !strings.HasSuffix(zone, ".arpa") {
+				return zone
 			}
-			return
 		}
 	}
+	return defaultDomain
 }
 
 // findNodeLocal returns NodeLocal's ConfigMap and sets its DaemonSet.
@@ -184,69 +209,120 @@ func (p *planner) findNodeLocal() (m corev1.ConfigMap, err error) {
 		// Other DaemonSets may run CoreDNS too, and must not be named in a command.
 		nodeLocal := d.Spec.Template.Spec.HostNetwork || d.flag("localip") != ""
 		if i := slices.IndexFunc(found, mountedBy(d.pod())); i >= 0 && nodeLocal {
-			m, p.daemonSet, names = found[i], d, append(names, d.Name)
+			m = found[i]
+			p.daemonSet = d
+			names = append(names, d.Name)
 		}
 	}
+
 	switch {
 	case len(names) == 1:
 		p.Commands = p.daemonSet.commands()
 		return m, nil
 	case len(names) > 1:
-		return m, fmt.Errorf("several DaemonSets run a DNS cache (%s): pass only one of them with --from", strings.Join(names, ", "))
+		return m, fmt.Errorf("several DaemonSets run a DNS cache (%s): pass only one of them with --from",
+			strings.Join(names, ", "))
 	case len(found) == 1:
-		p.problem("NodeLocal's DaemonSet was not found, so its flags and volumes were not checked. Include it in the input.")
+		p.problem("NodeLocal's DaemonSet was not found, so its flags and volumes were not checked. " +
+			"Include it in the input.")
 		return found[0], nil
 	case len(found) > 1:
 		return m, errors.New("several ConfigMaps could be NodeLocal's: include its DaemonSet in the input")
 	}
-	return m, errors.New("found no Corefile of NodeLocal DNSCache: if it runs outside kube-system, pass its objects with --from")
+	return m, errors.New("found no Corefile of NodeLocal DNSCache: " +
+		"if it runs outside kube-system, pass its objects with --from")
 }
 
 // readNodeLocal builds the effective Corefile as node-cache does, from the template in m and
 // the ConfigMap kube-dns, if it is mounted.
 func (p *planner) readNodeLocal(m corev1.ConfigMap) error {
-	pod, clusterDNS := p.daemonSet.pod(), service
-	for _, s := range p.services {
-		if ips := clusterIPs(s); len(ips) > 0 && s.Namespace == pod.Namespace && s.Name == p.daemonSet.flag("upstreamsvc") {
-			clusterDNS = ips[0].String()
-		}
-	}
+	pod := p.daemonSet.pod()
 	settings := p.files(mountedBy(pod))
-	var stubs map[string][]string
-	var upstreams []string
-	for key, value := range map[string]any{"stubDomains": &stubs, "upstreamNameservers": &upstreams} {
-		if err := json.Unmarshal([]byte(cmp.Or(strings.TrimSpace(settings[key]), "null")), value); err != nil {
-			return fmt.Errorf("ConfigMap kube-dns: %s: %w", key, err)
-		}
+	var stubDomains map[string][]string
+	if err := decodeSetting(settings, "stubDomains", &stubDomains); err != nil {
+		return err
 	}
-	c, files, err := p.parse(pod, m, strings.NewReplacer(
-		"__PILLAR__CLUSTER__DNS__", clusterDNS,
+	var upstreams []string
+	if err := decodeSetting(settings, "upstreamNameservers", &upstreams); err != nil {
+		return err
+	}
+
+	placeholders := strings.NewReplacer(
+		"__PILLAR__CLUSTER__DNS__", p.upstreamService(),
 		"__PILLAR__DNS__DOMAIN__", p.clusterDomain(),
 		"__PILLAR__UPSTREAM__SERVERS__", cmp.Or(strings.Join(upstreams, " "), resolvConf),
-	).Replace(corefileText(m)))
+	)
+	parsed, files, err := p.parse(pod, m, placeholders.Replace(corefileText(m)))
 	if err != nil {
 		return err
 	}
-	c = slices.DeleteFunc(c, func(block corefile.Directive) bool {
-		other := slices.ContainsFunc(block.Addresses(), func(a corefile.Address) bool { return a.Transport != "dns" || cmp.Or(a.Port, "53") != "53" })
-		if other {
-			p.problem("%s: dnsguard serves only plain DNS on port 53. Move the clients of this block elsewhere.", block.Pos)
+
+	var effective corefile.Corefile
+	for _, block := range parsed {
+		if slices.ContainsFunc(block.Addresses(), unsupportedAddress) {
+			p.problem("%s: dnsguard serves only plain DNS on port 53. Move the clients of this block elsewhere.",
+				block.Pos)
+			continue
 		}
-		return other
-	})
-	for zone, servers := range stubs {
-		c = append(c, corefile.Directive{Pos: "kube-dns/stubDomains", Words: []string{zone}, Body: []corefile.Directive{
-			{Words: []string{"cache", "30"}}, {Words: append([]string{"forward", "."}, servers...)},
-		}})
+		effective = append(effective, block)
 	}
-	p.nodeLocal, p.nodeLocalFiles = c.Blocks(), files
+	for zone, servers := range stubDomains {
+		effective = append(effective, stubDomainBlock(zone, servers))
+	}
+	p.nodeLocal = effective.Blocks()
+	p.nodeLocalFiles = files
 	return nil
+}
+
+// decodeSetting decodes the JSON under a key of the ConfigMap kube-dns, if there is any.
+func decodeSetting(settings map[string]string, key string, v any) error {
+	text := strings.TrimSpace(settings[key])
+	if text == "" {
+		return nil
+	}
+	if err := json.Unmarshal([]byte(text), v); err != nil {
+		return fmt.Errorf("ConfigMap kube-dns: %s: %w", key, err)
+	}
+	return nil
+}
+
+// upstreamService returns the ClusterIP of the Service that NodeLocal's -upstreamsvc names, or [service]
+// if that is unknown.
+func (p *planner) upstreamService() string {
+	name := p.daemonSet.flag("upstreamsvc")
+	upstream := service
+	for _, s := range p.services {
+		ips := clusterIPs(s)
+		if s.Namespace == p.daemonSet.Namespace && s.Name == name && len(ips) > 0 {
+			upstream = ips[0].String()
+		}
+	}
+	return upstream
+}
+
+// unsupportedAddress reports whether a server block listens for anything but plain DNS on port 53.
+func unsupportedAddress(a corefile.Address) bool {
+	defaultPort := a.Port == "" || a.Port == "53"
+	return a.Transport != "dns" || !defaultPort
+}
+
+// stubDomainBlock returns the server block that node-cache generates for an entry of stubDomains.
+func stubDomainBlock(zone string, servers []string) corefile.Directive {
+	return corefile.Directive{
+		Pos:   "kube-dns/stubDomains",
+		Words: []string{zone},
+		Body: []corefile.Directive{
+			{Words: []string{"cache", "30"}},
+			{Words: append([]string{"forward", "."}, servers...)},
+		},
+	}
 }
 
 // readServices collects the addresses under which NodeLocal can refer to kube-dns.
 func (p *planner) readServices() {
 	if p.dns.Name == "" {
-		p.problem("The DNS Service was not found in kube-system, so its address and selector were not checked. Include it in the input.")
+		p.problem("The DNS Service was not found in kube-system, so its address and selector were not checked. " +
+			"Include it in the input.")
 		return
 	}
 	if name := p.dns.Namespace + "/" + p.dns.Name; name != "kube-system/kube-dns" {
@@ -265,7 +341,8 @@ func (p *planner) checkClusterRoute() {
 	r := p.nodeLocal.route(p.clusterDomain())
 	if p.dns.Name != "" && r.servers != nil && !p.isKubeDNS(r) {
 		p.problem("%s: NodeLocal forwards %s to %s, which is not known to lead to the pods of the Service %s. "+
-			"If it is another DNS Service, set kubernetes.dnsService to it.", r.forward.Pos, p.clusterDomain(), r.destination(), p.dns.Name)
+			"If it is another DNS Service, set kubernetes.dnsService to it.",
+			r.forward.Pos, p.clusterDomain(), r.destination(), p.dns.Name)
 	}
 	p.kubeDNS = append(p.kubeDNS, addresses(r.servers)...)
 }
@@ -282,19 +359,30 @@ func (p *planner) setListen() {
 	if len(words) == 0 {
 		words = []string{"0.0.0.0"} // CoreDNS's default
 	}
+
 	for _, word := range sortedSet(words) {
-		switch a := address(word); {
+		a := address(word)
+		sameFamily := func(b netip.Addr) bool { return a.Is4() == b.Is4() }
+		switch {
 		case slices.Contains(p.kubeDNS, a):
+			// dnsguard intercepts the ClusterIP without listening on it.
 		case !a.IsValid() || a.IsUnspecified():
-			p.problem("NodeLocal listens on %s, which does not show the address that pods query. Set listen to that address.", word)
+			p.problem("NodeLocal listens on %s, which does not show the address that pods query. "+
+				"Set listen to that address.", word)
 		case p.dns.Name == "" && !a.IsLinkLocalUnicast():
 			p.problem("NodeLocal listens on %v. Add it to listen unless it is a ClusterIP of kube-dns.", a)
-		case slices.ContainsFunc(addresses(p.Config.Listen), func(b netip.Addr) bool { return a.Is4() == b.Is4() }):
-			p.problem("NodeLocal also listens on %v, but dnsguard serves one address per IP family. Move its clients first.", a)
+		case slices.ContainsFunc(addresses(p.Config.Listen), sameFamily):
+			p.problem("NodeLocal also listens on %v, but dnsguard serves one address per IP family. "+
+				"Move its clients first.", a)
 		default:
 			p.Config.Listen = append(p.Config.Listen, a.String())
 		}
 	}
+}
+
+// nodeLocalAddrs returns the addresses at which pods may query NodeLocal.
+func (p *planner) nodeLocalAddrs() []netip.Addr {
+	return append(clusterIPs(p.dns), addresses(p.Config.Listen)...)
 }
 
 // checkCilium reports that dnsguard does not serve the link-local address under Cilium. Its rules
@@ -302,26 +390,35 @@ func (p *planner) setListen() {
 func (p *planner) checkCilium() {
 	config := p.files(func(m corev1.ConfigMap) bool { return m.Name == "cilium-config" })
 	// anetd is Cilium in GKE Dataplane V2.
-	if len(config) == 0 && !slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool { return d.Name == "cilium" || d.Name == "anetd" }) {
+	isCilium := func(d daemonSet) bool { return d.Name == "cilium" || d.Name == "anetd" }
+	if len(config) == 0 && !slices.ContainsFunc(p.daemonSets, isCilium) {
 		return
 	}
-	const consequence = "without NodeLocal %s would have no path to kube-dns, and dnsguard does not serve that address under Cilium. Keep NodeLocal."
+
+	const consequence = "without NodeLocal %s would have no path to kube-dns, " +
+		"and dnsguard does not serve that address under Cilium. Keep NodeLocal."
 	listen := cmp.Or(strings.Join(p.Config.Listen, " and "), "its link-local address")
 	switch config["kube-proxy-replacement"] {
 	case "false", "disabled":
-		p.problem("dnsguard does not serve %s under Cilium, so CoreDNS would receive every query to it. Keep NodeLocal.", listen)
+		p.problem("dnsguard does not serve %s under Cilium, so CoreDNS would receive every query to it. "+
+			"Keep NodeLocal.", listen)
 	case "true", "strict":
 		p.problem("Cilium replaces kube-proxy: "+consequence, listen)
 	default:
-		p.problem("Cilium is installed, and cilium-config does not show whether it replaces kube-proxy. If it does, "+consequence, listen)
+		p.problem("Cilium is installed, and cilium-config does not show whether it replaces kube-proxy. "+
+			"If it does, "+consequence, listen)
 	}
 }
 
 // checkCalico reports Calico's eBPF dataplane, which also replaces kube-proxy.
 func (p *planner) checkCalico() {
-	if slices.ContainsFunc(p.felix, func(f felixConfiguration) bool { return f.Spec.BPFEnabled }) ||
-		slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool { return strings.EqualFold(d.env("FELIX_BPFENABLED"), "true") }) {
-		p.problem("dnsguard does not serve the link-local address under Calico's eBPF dataplane, and without kube-proxy it may have no path to kube-dns. Keep NodeLocal.")
+	enabledByResource := slices.ContainsFunc(p.felix, func(f felixConfiguration) bool { return f.Spec.BPFEnabled })
+	enabledByEnv := slices.ContainsFunc(p.daemonSets, func(d daemonSet) bool {
+		return strings.EqualFold(d.env("FELIX_BPFENABLED"), "true")
+	})
+	if enabledByResource || enabledByEnv {
+		p.problem("dnsguard does not serve the link-local address under Calico's eBPF dataplane, " +
+			"and without kube-proxy it may have no path to kube-dns. Keep NodeLocal.")
 	}
 }
 

@@ -19,32 +19,49 @@ import (
 // allows kube-dns.
 func (p *planner) checkPolicies() {
 	for _, kind := range sortedSet(p.otherPolicies) {
-		p.problem("Policies of kind %s were not analyzed. Check that they allow the kube-dns pods, not only NodeLocal's addresses.", kind)
+		p.problem("Policies of kind %s were not analyzed. "+
+			"Check that they allow the kube-dns pods, not only NodeLocal's addresses.", kind)
 	}
-	old := append(clusterIPs(p.dns), addresses(p.Config.Listen)...)
-	isNodeLocal := func(peer networkingv1.NetworkPolicyPeer) bool { return slices.ContainsFunc(old, inBlock(peer.IPBlock)) }
-	allowing := slices.DeleteFunc(slices.Clone(p.policies), func(policy networkingv1.NetworkPolicy) bool {
-		return !limitsEgress(&policy) || !allows(&policy, p.targetPort(), p.isDNS(policy.Namespace))
-	})
-	for _, policy := range p.policies {
-		if !limitsEgress(&policy) || !allows(&policy, 53, isNodeLocal) || allows(&policy, p.targetPort(), p.isDNS(policy.Namespace)) {
+
+	var allowKubeDNS, allowOnlyNodeLocal []*networkingv1.NetworkPolicy
+	for i := range p.policies {
+		policy := &p.policies[i]
+		if !limitsEgress(policy) {
 			continue
 		}
-		selected, affected := 0, 0
-		for _, pod := range p.pods {
-			if !selects(&policy, &pod) {
-				continue
-			}
-			selected++
-			if !slices.ContainsFunc(allowing, func(other networkingv1.NetworkPolicy) bool { return selects(&other, &pod) }) {
-				affected++
-			}
+		switch {
+		case allows(policy, p.targetPort(), p.coversKubeDNS(policy.Namespace)):
+			allowKubeDNS = append(allowKubeDNS, policy)
+		case allows(policy, dnsPort, p.coversNodeLocal):
+			allowOnlyNodeLocal = append(allowOnlyNodeLocal, policy)
 		}
+	}
+
+	for _, policy := range allowOnlyNodeLocal {
+		selected, affected := p.countPods(policy, allowKubeDNS)
+		// A policy that selects no pod now may select one later.
 		if selected == 0 || affected > 0 {
-			p.problem("NetworkPolicy %s/%s allows DNS to NodeLocal but not to kube-dns, so its pods (%d found) would lose DNS. Add this to spec.egress:\n\n%s",
+			p.problem("NetworkPolicy %s/%s allows DNS to NodeLocal but not to kube-dns, "+
+				"so its pods (%d found) would lose DNS. Add this to spec.egress:\n\n%s",
 				policy.Namespace, policy.Name, affected, p.egressRule())
 		}
 	}
+}
+
+// countPods returns how many pods a policy selects, and how many of them none of the others selects.
+func (p *planner) countPods(
+	policy *networkingv1.NetworkPolicy, others []*networkingv1.NetworkPolicy,
+) (selected, exclusive int) {
+	for _, pod := range p.pods {
+		if !selects(policy, &pod) {
+			continue
+		}
+		selected++
+		if !slices.ContainsFunc(others, func(other *networkingv1.NetworkPolicy) bool { return selects(other, &pod) }) {
+			exclusive++
+		}
+	}
+	return selected, exclusive
 }
 
 // checkIngress reports if the kube-dns pods do not admit all pods. NodeLocal hides that, because it
@@ -55,8 +72,7 @@ func (p *planner) checkIngress() {
 	}
 	restricting := ""
 	for _, policy := range p.policies {
-		types := policy.Spec.PolicyTypes
-		if !selects(&policy, &p.dnsPods[0]) || len(types) > 0 && !slices.Contains(types, networkingv1.PolicyTypeIngress) {
+		if !selects(&policy, &p.dnsPods[0]) || !limitsIngress(&policy) {
 			continue
 		}
 		for _, r := range policy.Spec.Ingress {
@@ -67,8 +83,10 @@ func (p *planner) checkIngress() {
 		restricting = policy.Namespace + "/" + policy.Name
 	}
 	if restricting != "" {
-		p.problem("NetworkPolicy %s restricts ingress to the kube-dns pods, and pods that are not admitted would lose DNS. "+
-			"To admit all, add this to spec.ingress:\n\n- from: [namespaceSelector: {}]\n%s", restricting, p.rulePorts())
+		p.problem("NetworkPolicy %s restricts ingress to the kube-dns pods, "+
+			"and pods that are not admitted would lose DNS. "+
+			"To admit all, add this to spec.ingress:\n\n- from: [namespaceSelector: {}]\n%s",
+			restricting, p.rulePorts())
 	}
 }
 
@@ -86,12 +104,16 @@ func (p *planner) dnsSelector() map[string]string {
 func (p *planner) findDNSPods() {
 	selector := labels.SelectorFromSet(p.dnsSelector())
 	for _, pod := range p.pods {
-		if pod.Namespace == metav1.NamespaceSystem && pod.Status.PodIP != "" && selector.Matches(labels.Set(pod.Labels)) && !p.daemonSet.owns(&pod) {
+		if pod.Namespace != metav1.NamespaceSystem || pod.Status.PodIP == "" {
+			continue
+		}
+		if selector.Matches(labels.Set(pod.Labels)) && !p.daemonSet.owns(&pod) {
 			p.dnsPods = append(p.dnsPods, pod)
 		}
 	}
 	if p.dnsPods == nil {
-		p.dnsPods = []corev1.Pod{{ObjectMeta: metav1.ObjectMeta{Namespace: metav1.NamespaceSystem, Labels: p.dnsSelector()}}}
+		placeholder := metav1.ObjectMeta{Namespace: metav1.NamespaceSystem, Labels: p.dnsSelector()}
+		p.dnsPods = []corev1.Pod{{ObjectMeta: placeholder}}
 	}
 }
 
@@ -102,28 +124,37 @@ func (p *planner) targetPort() int32 {
 			return port.TargetPort.IntVal
 		}
 	}
-	return 53
+	return dnsPort
 }
 
-// isDNS returns a function that reports whether a peer of a policy in the given
-// namespace covers all kube-dns pods, since any of them may receive a query.
-func (p *planner) isDNS(namespace string) func(networkingv1.NetworkPolicyPeer) bool {
-	home := map[string]string{corev1.LabelMetadataName: metav1.NamespaceSystem}
+// A peerMatcher reports whether a peer in a policy's rule covers a certain source or destination.
+type peerMatcher func(networkingv1.NetworkPolicyPeer) bool
+
+// coversNodeLocal is the [peerMatcher] for any address of NodeLocal.
+func (p *planner) coversNodeLocal(peer networkingv1.NetworkPolicyPeer) bool {
+	return slices.ContainsFunc(p.nodeLocalAddrs(), func(a netip.Addr) bool { return inBlock(peer.IPBlock, a) })
+}
+
+// coversKubeDNS returns the [peerMatcher] for kube-dns in the policies of a namespace. A peer must
+// cover all kube-dns pods, since any of them may receive a query.
+func (p *planner) coversKubeDNS(namespace string) peerMatcher {
+	systemLabels := map[string]string{corev1.LabelMetadataName: metav1.NamespaceSystem}
 	for _, n := range p.namespaces {
 		if n.Name == metav1.NamespaceSystem {
-			maps.Copy(home, n.Labels)
+			maps.Copy(systemLabels, n.Labels)
 		}
 	}
+
 	return func(peer networkingv1.NetworkPolicyPeer) bool {
 		for _, pod := range p.dnsPods {
-			covered := inBlock(peer.IPBlock)(address(pod.Status.PodIP))
-			if peer.IPBlock == nil {
-				covered = matches(peer.PodSelector, pod.Labels)
-				if peer.NamespaceSelector == nil {
-					covered = covered && pod.Namespace == namespace
-				} else {
-					covered = covered && matches(peer.NamespaceSelector, home)
-				}
+			var covered bool
+			switch {
+			case peer.IPBlock != nil:
+				covered = inBlock(peer.IPBlock, address(pod.Status.PodIP))
+			case peer.NamespaceSelector == nil: // the policy's own namespace
+				covered = matches(peer.PodSelector, pod.Labels) && pod.Namespace == namespace
+			default:
+				covered = matches(peer.PodSelector, pod.Labels) && matches(peer.NamespaceSelector, systemLabels)
 			}
 			if !covered {
 				return false
@@ -131,6 +162,12 @@ func (p *planner) isDNS(namespace string) func(networkingv1.NetworkPolicyPeer) b
 		}
 		return true
 	}
+}
+
+// limitsIngress reports whether a policy isolates its pods for ingress, which is the default.
+func limitsIngress(policy *networkingv1.NetworkPolicy) bool {
+	types := policy.Spec.PolicyTypes
+	return len(types) == 0 || slices.Contains(types, networkingv1.PolicyTypeIngress)
 }
 
 // limitsEgress reports whether a policy isolates its pods for egress.
@@ -146,18 +183,23 @@ func selects(policy *networkingv1.NetworkPolicy, pod *corev1.Pod) bool {
 }
 
 // allows reports whether a policy allows UDP to a port of a matching peer.
-func allows(policy *networkingv1.NetworkPolicy, port int32, to func(networkingv1.NetworkPolicyPeer) bool) bool {
+func allows(policy *networkingv1.NetworkPolicy, port int32, to peerMatcher) bool {
 	return slices.ContainsFunc(policy.Spec.Egress, func(r networkingv1.NetworkPolicyEgressRule) bool {
 		return ruleAllows(r.To, r.Ports, port, to)
 	})
 }
 
 // ruleAllows is allows for a single rule. Empty lists of peers or ports match everything.
-func ruleAllows(peers []networkingv1.NetworkPolicyPeer, ports []networkingv1.NetworkPolicyPort, port int32, match func(networkingv1.NetworkPolicyPeer) bool) bool {
-	return (len(peers) == 0 || slices.ContainsFunc(peers, match)) &&
-		(len(ports) == 0 || slices.ContainsFunc(ports, func(q networkingv1.NetworkPolicyPort) bool { return isPort(q, port) }))
+func ruleAllows(
+	peers []networkingv1.NetworkPolicyPeer, ports []networkingv1.NetworkPolicyPort, port int32, match peerMatcher,
+) bool {
+	matchPort := func(q networkingv1.NetworkPolicyPort) bool { return isPort(q, port) }
+	peerAllowed := len(peers) == 0 || slices.ContainsFunc(peers, match)
+	portAllowed := len(ports) == 0 || slices.ContainsFunc(ports, matchPort)
+	return peerAllowed && portAllowed
 }
 
+// isPort reports whether q covers a UDP port, whose name is assumed to be "dns".
 func isPort(q networkingv1.NetworkPolicyPort, port int32) bool {
 	switch {
 	case q.Protocol == nil || *q.Protocol != corev1.ProtocolUDP: // TCP is the default
@@ -181,14 +223,13 @@ func matches(s *metav1.LabelSelector, l map[string]string) bool {
 	return err == nil && selector.Matches(labels.Set(l))
 }
 
-func inBlock(b *networkingv1.IPBlock) func(netip.Addr) bool {
-	within := func(cidr string, a netip.Addr) bool {
+// inBlock reports whether an IP block, which may be nil, contains a.
+func inBlock(b *networkingv1.IPBlock, a netip.Addr) bool {
+	within := func(cidr string) bool {
 		prefix, err := netip.ParsePrefix(cidr)
 		return err == nil && prefix.Contains(a)
 	}
-	return func(a netip.Addr) bool {
-		return b != nil && within(b.CIDR, a) && !slices.ContainsFunc(b.Except, func(cidr string) bool { return within(cidr, a) })
-	}
+	return b != nil && within(b.CIDR) && !slices.ContainsFunc(b.Except, within)
 }
 
 func address(text string) netip.Addr {
@@ -209,14 +250,14 @@ func addresses(texts []string) []netip.Addr {
 // egressRule returns an egress rule that allows kube-dns, as YAML.
 func (p *planner) egressRule() string {
 	selector := p.dnsSelector()
-	var l []string
+	var pairs []string
 	for _, k := range slices.Sorted(maps.Keys(selector)) {
-		l = append(l, k+": "+selector[k])
+		pairs = append(pairs, k+": "+selector[k])
 	}
 	return fmt.Sprintf(`- to:
     - namespaceSelector: {matchLabels: {%s: %s}}
       podSelector: {matchLabels: {%s}}
-%s`, corev1.LabelMetadataName, metav1.NamespaceSystem, strings.Join(l, ", "), p.rulePorts())
+%s`, corev1.LabelMetadataName, metav1.NamespaceSystem, strings.Join(pairs, ", "), p.rulePorts())
 }
 
 func (p *planner) rulePorts() string {

@@ -35,15 +35,21 @@ type Commands struct {
 func (d *daemonSet) commands() Commands {
 	kubectl := "kubectl -n " + cmp.Or(d.Namespace, metav1.NamespaceSystem)
 	patch := func(strategy, value string) string {
-		return fmt.Sprintf(`%s patch ds/%s --type merge -p '{"spec":{"updateStrategy":{"type":%q},"template":{"spec":{"nodeSelector":{%q:%s}}}}}'`,
-			kubectl, d.Name, strategy, keepLabel, value)
+		body := fmt.Sprintf(`{"spec":{"updateStrategy":{"type":%q},"template":{"spec":{"nodeSelector":{%q:%s}}}}}`,
+			strategy, keepLabel, value)
+		return fmt.Sprintf("%s patch ds/%s --type merge -p '%s'", kubectl, d.Name, body)
 	}
+
 	original := "RollingUpdate"
 	// Once Restrict has run, OnDelete says nothing about the original strategy.
 	if d.Spec.UpdateStrategy.Type == "OnDelete" && d.Spec.Template.Spec.NodeSelector[keepLabel] == "" {
 		original = "OnDelete"
 	}
-	return Commands{Restrict: patch("OnDelete", `"true"`), Restore: patch(original, "null"), Delete: kubectl + " delete ds/" + d.Name}
+	return Commands{
+		Restrict: patch("OnDelete", `"true"`),
+		Restore:  patch(original, "null"),
+		Delete:   kubectl + " delete ds/" + d.Name,
+	}
 }
 
 // owns reports whether a pod belongs to the DaemonSet.
@@ -55,17 +61,21 @@ func (d *daemonSet) owns(pod *corev1.Pod) bool {
 // checkSharedLabels reports if the DNS Service selects NodeLocal's pods. It fails if the Service
 // has no others, because removing the DaemonSet might then remove the cluster's DNS.
 func (p *planner) checkSharedLabels() error {
-	d, selector := &p.daemonSet, labels.SelectorFromSet(p.dnsSelector())
+	d := &p.daemonSet
+	selector := labels.SelectorFromSet(p.dnsSelector())
 	if d.Namespace != metav1.NamespaceSystem || !selector.Matches(labels.Set(d.Spec.Template.Labels)) {
 		return nil
 	}
-	if p.dnsPods[0].Status.PodIP == "" {
+	if p.dnsPods[0].Status.PodIP == "" { // the placeholder: no other pod matches
 		return fmt.Errorf("only the pods of the DaemonSet %s/%s match %s, so it may be the cluster's DNS server: "+
 			"if it is NodeLocal DNSCache, include CoreDNS's pods in the input", d.Namespace, d.Name, selector)
 	}
-	p.problem("NodeLocal's pods match the DNS Service's selector %s, so queries for kube-dns are also sent to them and may fail or loop. "+
-		"Give CoreDNS's pod template a label of its own. After the rollout, add that label to the selectors of the DNS Services "+
-		"and of CoreDNS's PodDisruptionBudget. Never delete pods by NodeLocal's labels: CoreDNS's pods would be deleted too.", selector)
+	p.problem("NodeLocal's pods match the DNS Service's selector %s, "+
+		"so queries for kube-dns are also sent to them and may fail or loop. "+
+		"Give CoreDNS's pod template a label of its own. "+
+		"After the rollout, add that label to the selectors of the DNS Services "+
+		"and of CoreDNS's PodDisruptionBudget. "+
+		"Never delete pods by NodeLocal's labels: CoreDNS's pods would be deleted too.", selector)
 	return nil
 }
 
@@ -73,29 +83,46 @@ func (p *planner) checkSharedLabels() error {
 // a socket that is connected to a local address is that same address, so the socket cannot send
 // once NodeLocal has removed it. Other pods' sockets have the pod's address.
 func (p *planner) listRestarts() {
-	served := append(clusterIPs(p.dns), addresses(p.Config.Listen)...)
+	served := p.nodeLocalAddrs()
 	isServed := func(server string) bool { return slices.Contains(served, address(server)) }
-	dnsPods := labels.SelectorFromSet(p.dnsSelector())
-	direct, viaNode := map[string]int{}, map[string]int{}
+
+	// Pods by workload: those that are configured with NodeLocal's address, and those that use the
+	// node's resolv.conf.
+	direct := map[string]int{}
+	viaNode := map[string]int{}
 	for i := range p.pods {
-		switch pod := &p.pods[i]; {
-		case !pod.Spec.HostNetwork, pod.Status.Phase == corev1.PodSucceeded, pod.Status.Phase == corev1.PodFailed:
-		case p.daemonSet.owns(pod), pod.Labels["app.kubernetes.io/name"] == "dnsguard",
-			pod.Namespace == metav1.NamespaceSystem && dnsPods.Matches(labels.Set(pod.Labels)):
-			// DNS servers replace their upstream sockets.
+		pod := &p.pods[i]
+		finished := pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed
+		if !pod.Spec.HostNetwork || finished {
+			continue
+		}
+		switch {
+		case p.isDNSServer(pod):
+			// DNS servers replace their upstream sockets, and need no restart.
 		case pod.Spec.DNSPolicy == corev1.DNSClusterFirstWithHostNet, slices.ContainsFunc(nameservers(pod), isServed):
 			direct[workload(pod)]++
 		case pod.Spec.DNSPolicy != corev1.DNSNone: // on the host network, ClusterFirst means Default
 			viaNode[workload(pod)]++
 		}
 	}
+
 	if len(direct) > 0 {
-		p.note("Restart these host-network pods after NodeLocal has left their node. Those that keep one socket have no DNS until then.%s", countLines(direct))
+		p.note("Restart these host-network pods after NodeLocal has left their node. "+
+			"Those that keep one socket have no DNS until then.%s", countLines(direct))
 	}
 	if len(viaNode) > 0 {
 		p.note("These host-network pods use the node's resolv.conf. If it lists NodeLocal's address, as on Kubespray, "+
 			"restart them after NodeLocal has left their node.%s", countLines(viaNode))
 	}
+}
+
+// isDNSServer reports whether a pod runs NodeLocal, dnsguard or kube-dns.
+func (p *planner) isDNSServer(pod *corev1.Pod) bool {
+	if p.daemonSet.owns(pod) || pod.Labels["app.kubernetes.io/name"] == "dnsguard" {
+		return true
+	}
+	kubeDNS := labels.SelectorFromSet(p.dnsSelector())
+	return pod.Namespace == metav1.NamespaceSystem && kubeDNS.Matches(labels.Set(pod.Labels))
 }
 
 // plainName matches an owner that is safe to print beside commands. The API server does not
@@ -105,17 +132,20 @@ var plainName = regexp.MustCompile(`^[A-Za-z0-9.-]+$`)
 // workload returns "NAMESPACE KIND/NAME" of what created a pod, so that a list does not grow
 // with the number of nodes.
 func workload(pod *corev1.Pod) string {
-	kind, name := "pod", pod.Name
-	switch owner, hash := metav1.GetControllerOf(pod), pod.Labels["pod-template-hash"]; {
+	owner := metav1.GetControllerOf(pod)
+	hash := pod.Labels["pod-template-hash"]
+	var name string
+	switch {
 	case owner == nil, !plainName.MatchString(owner.Kind + owner.Name):
+		name = "pod/" + pod.Name
 	case owner.Kind == "Node":
-		kind, name = "static pod", strings.TrimSuffix(pod.Name, "-"+owner.Name)
+		name = "static pod/" + strings.TrimSuffix(pod.Name, "-"+owner.Name)
 	case owner.Kind == "ReplicaSet" && hash != "":
-		kind, name = "deployment", strings.TrimSuffix(owner.Name, "-"+hash)
+		name = "deployment/" + strings.TrimSuffix(owner.Name, "-"+hash)
 	default:
-		kind, name = strings.ToLower(owner.Kind), owner.Name
+		name = strings.ToLower(owner.Kind) + "/" + owner.Name
 	}
-	return pod.Namespace + " " + kind + "/" + name
+	return pod.Namespace + " " + name
 }
 
 // countLines formats the number of pods per workload. Each line starts with a newline.

@@ -41,8 +41,12 @@ func ownedPod(namespace, name, owner, labels, spec string) string {
 	if kind, name, ok := strings.Cut(owner, "/"); ok {
 		owner = fmt.Sprintf("{kind: %s, name: %s, controller: true}", kind, name)
 	}
-	return fmt.Sprintf("kind: Pod\nmetadata: {namespace: %s, name: %s, ownerReferences: [%s], labels: {%s}}\nspec: {%s}\nstatus: {podIP: 10.0.0.1}\n---\n",
-		namespace, name, owner, labels, spec)
+	return fmt.Sprintf(`kind: Pod
+metadata: {namespace: %s, name: %s, ownerReferences: [%s], labels: {%s}}
+spec: {%s}
+status: {podIP: 10.0.0.1}
+---
+`, namespace, name, owner, labels, spec)
 }
 
 func TestSharedLabels(t *testing.T) {
