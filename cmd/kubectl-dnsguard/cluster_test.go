@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -44,6 +43,7 @@ type cluster struct {
 	ran    []string // "NAMESPACE/POD: COMMAND", except for version
 }
 
+// process is one run of a program. args excludes the program's name.
 type process struct {
 	args           []string
 	stdin          io.Reader
@@ -73,37 +73,45 @@ func printsJSON(t *testing.T, v any) program {
 }
 
 func newCluster(t *testing.T) *cluster {
-	c := &cluster{t: t, byName: map[string]*corev1.Pod{}, programs: map[string]program{}, protocol: "v5.channel.k8s.io", pageSize: 2}
+	c := &cluster{
+		t:        t,
+		byName:   map[string]*corev1.Pod{},
+		programs: map[string]program{},
+		protocol: "v5.channel.k8s.io",
+		pageSize: 2,
+	}
+
 	mux := http.NewServeMux()
 	handle := func(pattern, resource string, h http.HandlerFunc) {
-		mux.HandleFunc("/api/v1/"+pattern, func(w http.ResponseWriter, r *http.Request) {
-			switch {
-			case r.TLS != nil && r.Header.Get("Authorization") != "Bearer secret":
-				fail(w, apierrors.NewUnauthorized("Unauthorized"))
-			case resource == c.forbidden:
-				verb := map[string]string{http.MethodGet: "get", http.MethodPost: "create"}[r.Method]
-				fail(w, apierrors.NewForbidden(corev1.Resource("pods"), r.PathValue("name"), fmt.Errorf("User %q cannot %s resource %q", "u", verb, resource)))
-			default:
-				h(w, r)
-			}
-		})
+		mux.HandleFunc("/api/v1/"+pattern, c.authorize(resource, h))
 	}
 	handle("nodes", "nodes", func(w http.ResponseWriter, r *http.Request) { page(w, r, c.pageSize, c.nodes) })
 	handle("pods", "pods", c.listPods)
 	handle("namespaces/{namespace}/pods", "pods", c.listPods)
-	handle("namespaces/{namespace}/pods/{name}", "pods", func(w http.ResponseWriter, r *http.Request) {
-		if p := c.find(r); p != nil {
-			json.NewEncoder(w).Encode(p)
-			return
-		}
-		fail(w, apierrors.NewNotFound(corev1.Resource("pods"), r.PathValue("name")))
-	})
+	handle("namespaces/{namespace}/pods/{name}", "pods", c.getPod)
 	handle("namespaces/{namespace}/pods/{name}/exec", "pods/exec", c.exec)
+
 	c.server = httptest.NewUnstartedServer(mux)
 	c.server.EnableHTTP2 = true
 	c.server.StartTLS()
 	t.Cleanup(c.server.Close)
 	return c
+}
+
+// authorize passes a request for a resource to h if the user may access it.
+func (c *cluster) authorize(resource string, h http.HandlerFunc) http.HandlerFunc {
+	verbs := map[string]string{http.MethodGet: "get", http.MethodPost: "create"}
+	return func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.TLS != nil && r.Header.Get("Authorization") != "Bearer secret":
+			fail(w, apierrors.NewUnauthorized("Unauthorized"))
+		case resource == c.forbidden:
+			cause := fmt.Errorf("User %q cannot %s resource %q", "u", verbs[r.Method], resource)
+			fail(w, apierrors.NewForbidden(corev1.Resource("pods"), r.PathValue("name"), cause))
+		default:
+			h(w, r)
+		}
+	}
 }
 
 // withoutTLS saves the handshake of every exec, which would dominate a test with thousands of nodes.
@@ -120,9 +128,12 @@ func (c *cluster) run(line string) (code int, out, err string) {
 }
 
 func (c *cluster) args(line string) []string {
-	return append([]string{"--kubeconfig", writeFile(c.t, "kubeconfig", fmt.Sprintf(`{current-context: c,
-contexts: [{name: c, context: {cluster: c, user: u, namespace: tenant}}], users: [{name: u, user: {token: secret}}],
-clusters: [{name: c, cluster: {server: %q, insecure-skip-tls-verify: true}}]}`, c.server.URL))}, strings.Fields(line)...)
+	const kubeconfig = `current-context: c
+contexts: [{name: c, context: {cluster: c, user: u, namespace: tenant}}]
+users: [{name: u, user: {token: secret}}]
+clusters: [{name: c, cluster: {server: %q, insecure-skip-tls-verify: true}}]`
+	path := writeFile(c.t, "kubeconfig", fmt.Sprintf(kubeconfig, c.server.URL))
+	return append([]string{"--kubeconfig", path}, strings.Fields(line)...)
 }
 
 func (c *cluster) commands() []string {
@@ -136,8 +147,12 @@ func (c *cluster) addNode(name string, labels map[string]string) {
 }
 
 func (c *cluster) addPod(namespace, name, node string) *corev1.Pod {
-	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: corev1.PodSpec{NodeName: node}}
-	c.pods, c.byName[namespace+"/"+name] = append(c.pods, p), p
+	p := &corev1.Pod{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name},
+		Spec:       corev1.PodSpec{NodeName: node},
+	}
+	c.pods = append(c.pods, p)
+	c.byName[namespace+"/"+name] = p
 	return p
 }
 
@@ -147,10 +162,12 @@ func (c *cluster) addDaemon(node string, run program) *corev1.Pod {
 	return c.addLookalike("kube-system", "dnsguard-"+node, node, run)
 }
 
+// addLookalike adds a ready pod with a daemon's label and containers, in any namespace.
 func (c *cluster) addLookalike(namespace, name, node string, run program) *corev1.Pod {
 	p := c.addPod(namespace, name, node)
 	p.Labels = map[string]string{"app.kubernetes.io/name": "dnsguard"}
-	p.Spec.HostNetwork, p.Spec.Containers = true, []corev1.Container{{Name: "sidecar"}, {Name: "dnsguard"}}
+	p.Spec.HostNetwork = true
+	p.Spec.Containers = []corev1.Container{{Name: "sidecar"}, {Name: "dnsguard"}}
 	p.Status = corev1.PodStatus{
 		Phase:             corev1.PodRunning,
 		Conditions:        []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}},
@@ -164,13 +181,30 @@ func (c *cluster) find(r *http.Request) *corev1.Pod {
 	return c.byName[r.PathValue("namespace")+"/"+r.PathValue("name")]
 }
 
+func (c *cluster) getPod(w http.ResponseWriter, r *http.Request) {
+	p := c.find(r)
+	if p == nil {
+		fail(w, apierrors.NewNotFound(corev1.Resource("pods"), r.PathValue("name")))
+		return
+	}
+	json.NewEncoder(w).Encode(p)
+}
+
 func (c *cluster) listPods(w http.ResponseWriter, r *http.Request) {
 	byLabel, _ := labels.Parse(r.FormValue("labelSelector"))
 	byField := fields.ParseSelectorOrDie(r.FormValue("fieldSelector"))
-	page(w, r, c.pageSize, slices.DeleteFunc(slices.Clone(c.pods), func(p *corev1.Pod) bool {
-		return p.Namespace != cmp.Or(r.PathValue("namespace"), p.Namespace) ||
-			!byLabel.Matches(labels.Set(p.Labels)) || !byField.Matches(fields.Set{"spec.nodeName": p.Spec.NodeName})
-	}))
+	namespace := r.PathValue("namespace")
+
+	selected := []*corev1.Pod{}
+	for _, p := range c.pods {
+		if namespace != "" && p.Namespace != namespace {
+			continue
+		}
+		if byLabel.Matches(labels.Set(p.Labels)) && byField.Matches(fields.Set{"spec.nodeName": p.Spec.NodeName}) {
+			selected = append(selected, p)
+		}
+	}
+	page(w, r, c.pageSize, selected)
 }
 
 // page responds with the next size items.
@@ -179,8 +213,10 @@ func page[T any](w http.ResponseWriter, r *http.Request, size int, items []T) {
 		fail(w, apierrors.NewBadRequest("the list is not paginated"))
 		return
 	}
+
 	from, _ := strconv.Atoi(r.FormValue("continue"))
-	to, meta := min(from+size, len(items)), metav1.ListMeta{}
+	to := min(from+size, len(items))
+	var meta metav1.ListMeta
 	if to < len(items) {
 		meta.Continue = strconv.Itoa(to)
 	}
@@ -189,14 +225,17 @@ func page[T any](w http.ResponseWriter, r *http.Request, size int, items []T) {
 
 func fail(w http.ResponseWriter, err *apierrors.StatusError) {
 	s := err.Status()
-	s.APIVersion, s.Kind = "v1", "Status"
+	s.APIVersion = "v1"
+	s.Kind = "Status"
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(int(s.Code))
 	json.NewEncoder(w).Encode(s)
 }
 
 func (c *cluster) exec(w http.ResponseWriter, r *http.Request) {
-	pod, q := c.find(r), r.URL.Query()
+	pod := c.find(r)
+	q := r.URL.Query()
+	wantWebSocket := c.protocol != "spdy"
 	run := c.programs[pod.Name]
 	switch {
 	case q.Get("container") != "dnsguard":
@@ -208,15 +247,17 @@ func (c *cluster) exec(w http.ResponseWriter, r *http.Request) {
 	case run == nil:
 		fail(w, apierrors.NewServiceUnavailable("error dialing backend: no route to host"))
 		return
-	case wsstream.IsWebSocketRequest(r) == (c.protocol == "spdy"):
+	case wsstream.IsWebSocketRequest(r) != wantWebSocket:
 		http.Error(w, "the proxy does not support this upgrade", http.StatusBadRequest)
 		return
 	}
+
 	streams, conn := c.upgrade(w, r)
 	if conn == nil {
 		return
 	}
 	defer conn.Close()
+
 	if q["command"][1] == "version" {
 		run = prints(0, fmt.Sprintf(`{"version": %q}`, pod.Status.ContainerStatuses[0].ImageID), "")
 	} else {
@@ -224,32 +265,50 @@ func (c *cluster) exec(w http.ResponseWriter, r *http.Request) {
 		c.ran = append(c.ran, pod.Namespace+"/"+pod.Name+": "+strings.Join(q["command"], " "))
 		c.mu.Unlock()
 	}
-	switch code := run(process{q["command"][1:], streams["stdin"], streams["stdout"], streams["stderr"]}); code {
+
+	code := run(process{
+		args:   q["command"][1:],
+		stdin:  streams["stdin"],
+		stdout: streams["stdout"],
+		stderr: streams["stderr"],
+	})
+	switch code {
 	case disconnect:
 	case 0:
 		fmt.Fprint(streams["error"], `{"status": "Success"}`)
 	default:
-		fmt.Fprintf(streams["error"], `{"status": "Failure", "reason": "NonZeroExitCode", "details": {"causes": [{"reason": "ExitCode", "message": "%d"}]}}`, code)
+		fmt.Fprintf(streams["error"], `{"status": "Failure", "reason": "NonZeroExitCode", `+
+			`"details": {"causes": [{"reason": "ExitCode", "message": "%d"}]}}`, code)
 	}
 }
 
 // upgrade returns the streams of an exec request by their type. The connection is nil on failure.
 func (c *cluster) upgrade(w http.ResponseWriter, r *http.Request) (map[string]io.ReadWriter, io.Closer) {
-	if c.protocol != "spdy" {
-		channels := []wsstream.ChannelType{wsstream.ReadChannel, wsstream.WriteChannel, wsstream.WriteChannel, wsstream.WriteChannel}
-		conn := wsstream.NewConn(map[string]wsstream.ChannelProtocolConfig{c.protocol: {Binary: true, Channels: channels}})
-		_, s, err := conn.Open(w, r)
-		if err != nil {
-			return nil, nil
-		}
-		return map[string]io.ReadWriter{"stdin": s[0], "stdout": s[1], "stderr": s[2], "error": s[3]}, conn
+	if c.protocol == "spdy" {
+		return upgradeSPDY(w, r)
 	}
+
+	channels := []wsstream.ChannelType{
+		wsstream.ReadChannel, wsstream.WriteChannel, wsstream.WriteChannel, wsstream.WriteChannel,
+	}
+	conn := wsstream.NewConn(map[string]wsstream.ChannelProtocolConfig{c.protocol: {Binary: true, Channels: channels}})
+	_, s, err := conn.Open(w, r)
+	if err != nil {
+		return nil, nil
+	}
+	return map[string]io.ReadWriter{"stdin": s[0], "stdout": s[1], "stderr": s[2], "error": s[3]}, conn
+}
+
+func upgradeSPDY(w http.ResponseWriter, r *http.Request) (map[string]io.ReadWriter, io.Closer) {
 	if _, err := httpstream.Handshake(r, w, []string{"v4.channel.k8s.io"}); err != nil {
 		return nil, nil
 	}
-	opened := make(chan httpstream.Stream, 3)
+	opened := make(chan httpstream.Stream, 3) // stdout, stderr and error
 	conn := spdy.NewResponseUpgrader().UpgradeResponse(w, r, func(s httpstream.Stream, replied <-chan struct{}) error {
-		go func() { <-replied; opened <- s }()
+		go func() {
+			<-replied
+			opened <- s
+		}()
 		return nil
 	})
 	streams := map[string]io.ReadWriter{}

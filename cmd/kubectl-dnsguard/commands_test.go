@@ -46,7 +46,10 @@ func wantCode(t *testing.T, got, want int, stderr string) {
 
 // hangs blocks until the test ends.
 func hangs(t *testing.T) program {
-	return func(process) int { <-t.Context().Done(); return 0 }
+	return func(process) int {
+		<-t.Context().Done()
+		return 0
+	}
 }
 
 // A command for one node runs in that node's daemon, with only the flags that dnsguard has.

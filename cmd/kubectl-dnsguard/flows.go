@@ -13,5 +13,9 @@ func flowsCommand(cluster *remote.Flags) *cobra.Command {
 	cmd, _ := cli.FlowsCommand()
 	cmd.Example = "  kubectl dnsguard flows --pod shop/cart-0\n  kubectl dnsguard flows --node worker-1 --stale"
 	cli.OutputFlag(cmd)
-	return targetFlags(cmd, cluster).withBody(func(ctx context.Context, s *session, _ []string) error { return s.forward(ctx) })
+	target := targetFlags(cmd, cluster)
+
+	return target.withBody(func(ctx context.Context, s *session, _ []string) error {
+		return s.forward(ctx)
+	})
 }

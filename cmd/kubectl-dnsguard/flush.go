@@ -13,11 +13,14 @@ import (
 func flushCommand(cluster *remote.Flags) *cobra.Command {
 	cmd := cli.FlushCommand()
 	cmd.Example = "  kubectl dnsguard flush example.com --all\n  kubectl dnsguard flush --node worker-1"
-	return targetFlags(cmd, cluster).withAll("every node").withBody(func(ctx context.Context, s *session, args []string) error {
+	target := targetFlags(cmd, cluster).withAll("every node")
+
+	return target.withBody(func(ctx context.Context, s *session, args []string) error {
 		zone := cli.FlushZone(args)
 		if !s.all {
 			return s.forward(ctx, "--", zone)
 		}
+
 		errs, err := s.queryAll(func(_ int, d remote.Daemon) error {
 			_, err := s.client.Output(ctx, d, nodeTimeout, s.args("--", zone)...)
 			return err

@@ -21,12 +21,16 @@ func logCommand(cluster *remote.Flags) *cobra.Command {
 	cmd, _ := cli.LogCommand()
 	cmd.Example = "  kubectl dnsguard log --pod shop/cart-0\n  kubectl dnsguard log --all --client shop/cart --failed"
 	target := targetFlags(cmd, cluster).withAll("every node, merged in the order of arrival")
-	limit := cmd.Flags().Uint("max-log-requests", 50, "the most nodes that --all may follow; each takes a connection to the API server")
+	limit := cmd.Flags().Uint("max-log-requests", 50,
+		"the most nodes that --all may follow; each takes a connection to the API server")
 	output := cli.OutputFlag(cmd)
+
 	return target.withBody(func(ctx context.Context, s *session, _ []string) error {
 		if n := uint(len(s.daemons)); s.all && n > *limit {
-			return fmt.Errorf("%d nodes run dnsguard, more than --max-log-requests: use --node or --pod, or pass --max-log-requests=%[1]d", n)
+			return fmt.Errorf("%d nodes run dnsguard, more than --max-log-requests: "+
+				"use --node or --pod, or pass --max-log-requests=%[1]d", n)
 		}
+
 		ctx, stop := context.WithCancel(ctx)
 		defer stop()
 		l := &mergedLog{session: s, format: *output, stop: stop}
@@ -56,6 +60,7 @@ func (l *mergedLog) run(ctx context.Context) error {
 	for _, d := range l.daemons {
 		l.width = max(l.width, len(d.Node))
 	}
+
 	errs := forEach(l.daemons, len(l.daemons), func(_ int, d remote.Daemon) error {
 		err := l.follow(ctx, d)
 		if l.all && ctx.Err() == nil && !errors.Is(err, remote.ErrForbidden) {
@@ -65,13 +70,17 @@ func (l *mergedLog) run(ctx context.Context) error {
 		}
 		return err
 	})
+
 	switch {
 	case ctx.Err() != nil:
 		return l.writeErr
 	case !l.all:
 		return nodeError(l.daemons[0], errs[0])
 	}
-	return cmp.Or(forbidden(errs), error(cli.ExitError(cli.ExitNoDaemon)))
+	if err := forbidden(errs); err != nil {
+		return err
+	}
+	return cli.ExitError(cli.ExitNoDaemon)
 }
 
 // follow prints the log of one daemon, and returns why it ended.
@@ -82,13 +91,14 @@ func (l *mergedLog) follow(ctx context.Context, d remote.Daemon) error {
 	if err != nil {
 		return err
 	}
+
 	lines := bufio.NewScanner(stream) // limits a line to 64 KiB
 	for lines.Scan() {
 		var lookup status.Lookup
 		if err := decode(lines.Bytes(), &lookup); err != nil {
 			return cmp.Or(lines.Err(), err) // a failed stream can end within a line
 		}
-		l.print(logLine{d.Node, lookup})
+		l.print(logLine{Node: d.Node, Lookup: lookup})
 	}
 	return cmp.Or(lines.Err(), errors.New("the connection closed: run this again to continue"))
 }
@@ -99,8 +109,11 @@ func (l *mergedLog) print(line logLine) {
 	if line.Missed > 0 {
 		l.warn("node %s: %s", line.Node, cli.Skipped(line.Missed))
 	}
+
+	out := l.cmd.OutOrStdout()
+	text := strings.ReplaceAll(line.String(), "\n", " ")
 	var err error
-	switch out, text := l.cmd.OutOrStdout(), strings.ReplaceAll(line.String(), "\n", " "); {
+	switch {
 	case l.format == cli.JSON:
 		err = json.NewEncoder(out).Encode(line)
 	case l.all:
@@ -108,7 +121,8 @@ func (l *mergedLog) print(line logLine) {
 	default:
 		_, err = fmt.Fprintln(out, text)
 	}
-	if err != nil { // Windows has no SIGPIPE
+	if err != nil {
+		// Windows has no SIGPIPE that would end the process when the reader of its output exits.
 		l.writeErr = err
 		l.stop()
 	}

@@ -37,5 +37,6 @@ func rootCommand() *cobra.Command {
 
 // execute runs a command line, prints its error, and returns the exit code.
 func execute(ctx context.Context, stdout, stderr io.Writer, args []string) int {
-	return cli.Execute(ctx, rootCommand(), printable{stdout}, printable{stderr}, args, func(err error) error { return err })
+	unchanged := func(err error) error { return err } // the commands choose their own exit codes
+	return cli.Execute(ctx, rootCommand(), printable{stdout}, printable{stderr}, args, unchanged)
 }

@@ -38,12 +38,18 @@ migrating could change an answer, or if something could not be checked.`,
 		Args:    cobra.NoArgs,
 	}
 	var opts migrate.Options
-	cmd.Flags().BoolVar(&opts.Direct, "direct", false, "keep forwarding past CoreDNS where NodeLocal does; this saves load on CoreDNS,\nbut does not apply while dnsguard fails open")
-	from := cmd.Flags().String("from", "", "read Kubernetes objects or a Corefile from this `file` instead of the cluster;\n- is standard input")
+	cmd.Flags().BoolVar(&opts.Direct, "direct", false,
+		"keep forwarding past CoreDNS where NodeLocal does; this saves load on CoreDNS,\n"+
+			"but does not apply while dnsguard fails open")
+	from := cmd.Flags().String("from", "",
+		"read Kubernetes objects or a Corefile from this `file` instead of the cluster;\n- is standard input")
+
 	cmd.RunE = func(*cobra.Command, []string) (err error) {
 		if *from == "" && cmd.Flag("namespace").Value.String() != metav1.NamespaceSystem {
-			return cli.WithCode(cli.ExitUsage, errors.New("--namespace does not apply: NodeLocal is read from kube-system; for another namespace, pass its objects with --from"))
+			return cli.WithCode(cli.ExitUsage, errors.New("--namespace does not apply: "+
+				"NodeLocal is read from kube-system; for another namespace, pass its objects with --from"))
 		}
+
 		var objects migrate.Objects
 		if *from != "" {
 			err = addFile(&objects, *from, cmd.InOrStdin())
@@ -53,6 +59,7 @@ migrating could change an answer, or if something could not be checked.`,
 		if err != nil {
 			return err
 		}
+
 		plan, err := objects.Plan(opts)
 		if err != nil {
 			return err
@@ -60,22 +67,27 @@ migrating could change an answer, or if something could not be checked.`,
 		if *from != "" {
 			plan.Notes = append(plan.Notes, "Only the network policies in the input were checked.")
 		}
-		fmt.Fprint(cmd.OutOrStdout(), plan.Config.YAML())
-		if c := plan.Commands; c != (migrate.Commands{}) {
-			fmt.Fprintf(cmd.ErrOrStderr(), commandsFormat, c.Restrict, c.Delete, c.Restore)
-		}
-		for _, note := range plan.Notes {
-			fmt.Fprintln(cmd.ErrOrStderr(), "\nnote:", note)
-		}
-		for _, problem := range plan.Problems {
-			fmt.Fprintln(cmd.ErrOrStderr(), "\nproblem:", problem)
-		}
+		printPlan(cmd.OutOrStdout(), cmd.ErrOrStderr(), plan)
 		if len(plan.Problems) > 0 {
 			return cli.ExitError(cli.ExitFailure)
 		}
 		return nil
 	}
 	return cmd
+}
+
+// printPlan writes only the configuration to stdout, so that it can be redirected to a file.
+func printPlan(stdout, stderr io.Writer, plan *migrate.Plan) {
+	fmt.Fprint(stdout, plan.Config.YAML())
+	if c := plan.Commands; c != (migrate.Commands{}) {
+		fmt.Fprintf(stderr, commandsFormat, c.Restrict, c.Delete, c.Restore)
+	}
+	for _, note := range plan.Notes {
+		fmt.Fprintln(stderr, "\nnote:", note)
+	}
+	for _, problem := range plan.Problems {
+		fmt.Fprintln(stderr, "\nproblem:", problem)
+	}
 }
 
 func addCluster(ctx context.Context, objects *migrate.Objects, cluster *remote.Flags) error {

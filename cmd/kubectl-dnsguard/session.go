@@ -57,7 +57,8 @@ func (s *session) checkReleases() {
 	var releases, nodes []string
 	for _, d := range s.daemons {
 		if len(d.Releases) > 1 {
-			releases, nodes = append(releases, d.Releases...), append(nodes, d.Node)
+			releases = append(releases, d.Releases...)
+			nodes = append(nodes, d.Node)
 		}
 	}
 	if len(nodes) > 0 {
@@ -72,19 +73,15 @@ func (s *session) checkReleases() {
 func (s *session) checkVersions(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, versionTimeout) // whatever --request-timeout says
 	defer cancel()
-	var samples []remote.Daemon
-	for _, d := range s.daemons {
-		if i := slices.IndexFunc(samples, func(other remote.Daemon) bool { return other.Image == d.Image }); i < 0 {
-			samples = append(samples, d)
-		} else if d.Phase < samples[i].Phase {
-			samples[i] = d
-		}
-	}
+
+	samples := onePerImage(s.daemons)
 	versions := make([]struct{ Version string }, len(samples))
-	forEach(samples, maxExecs, func(i int, d remote.Daemon) error { // the command itself reports failures
+	// Errors are ignored here, since the command that follows reports them.
+	forEach(samples, maxExecs, func(i int, d remote.Daemon) error {
 		out, err := s.client.Output(ctx, d, versionTimeout, "version", "--output=json")
 		return errors.Join(err, json.Unmarshal(out, &versions[i]))
 	})
+
 	var others, nodes []string
 	for i, v := range versions {
 		if v.Version == "" || v.Version == version {
@@ -100,9 +97,25 @@ func (s *session) checkVersions(ctx context.Context) {
 	if len(others) > 0 {
 		slices.Sort(others)
 		slices.Sort(nodes)
-		s.warn("warning: dnsguard is %s on %s, but this plugin is %s: if a command fails or a result is incomplete, use the plugin of the same release",
+		s.warn("warning: dnsguard is %s on %s, but this plugin is %s: "+
+			"if a command fails or a result is incomplete, use the plugin of the same release",
 			fleet.List(slices.Compact(others)), fleet.Named("node", nodes), version)
 	}
+}
+
+// onePerImage returns for each image the daemon that is most likely to respond.
+func onePerImage(daemons []remote.Daemon) []remote.Daemon {
+	var samples []remote.Daemon
+	for _, d := range daemons {
+		i := slices.IndexFunc(samples, func(other remote.Daemon) bool { return other.Image == d.Image })
+		switch {
+		case i < 0:
+			samples = append(samples, d)
+		case d.Phase < samples[i].Phase:
+			samples[i] = d
+		}
+	}
+	return samples
 }
 
 // forward runs the command on the only daemon, and passes on its output and exit code.
@@ -121,7 +134,8 @@ func nodeError(d remote.Daemon, err error) error {
 	}
 	code := cli.ExitNoDaemon
 	if failed, ok := errors.AsType[*remote.CommandError](err); ok {
-		if code = failed.Code; failed.Message == "" {
+		code = failed.Code
+		if failed.Message == "" {
 			return cli.ExitError(code)
 		}
 	}
@@ -148,15 +162,16 @@ func decode(data []byte, v any) error {
 	return nil
 }
 
-// queryAll calls do for every daemon, and returns the errors by index. The second result is set
-// instead if the user lacks the permission, which is not the nodes' problem.
-func (s *session) queryAll(do func(i int, d remote.Daemon) error) ([]error, error) {
+// queryAll calls do for every daemon, and returns the nodes' errors by index. It fails only if the
+// user lacks the permission to exec, which must not be reported as a problem of each node.
+func (s *session) queryAll(do func(i int, d remote.Daemon) error) (nodeErrs []error, err error) {
 	p := &progress{terminal: io.Discard, total: len(s.daemons)}
 	if s.terminal != nil && len(s.daemons) > maxExecs {
 		p.terminal = s.terminal
 	}
 	p.add(0)
 	defer p.erase()
+
 	errs := forEach(s.daemons, maxExecs, func(i int, d remote.Daemon) error {
 		defer p.add(1)
 		return do(i, d)
@@ -202,6 +217,7 @@ func (s *session) reportErrors(errs []error) (succeeded int, err error) {
 	if succeeded == len(errs) {
 		return succeeded, nil
 	}
+
 	var rest []string
 	for i, text := range slices.Sorted(maps.Keys(nodes)) {
 		if i < maxErrorLines {

@@ -17,18 +17,22 @@ func statusCommand(cluster *remote.Flags) *cobra.Command {
 	cmd.Example = "  kubectl dnsguard status --all\n  kubectl dnsguard status --pod shop/cart-0"
 	target := targetFlags(cmd, cluster).withAll("every node: one row per finding, worst first")
 	output := cli.OutputFlag(cmd)
+
 	return target.withBody(func(ctx context.Context, s *session, _ []string) error {
 		if !s.all {
 			return s.forward(ctx, "--output="+output.String())
 		}
+
 		nodes, err := clusterStatus(ctx, s)
 		if err != nil {
 			return err
 		}
 		report := fleet.Summarize(nodes)
-		switch err := output.Print(cmd, report, report.WriteText); {
-		case err != nil:
+		if err := output.Print(cmd, report, report.WriteText); err != nil {
 			return err
+		}
+
+		switch {
 		case report.Failing > 0:
 			return cli.ExitError(cli.ExitFailure)
 		case report.Unknown > 0:
@@ -48,7 +52,7 @@ func clusterStatus(ctx context.Context, s *session) ([]fleet.Node, error) {
 		if err := s.queryJSON(ctx, d, &result); err != nil {
 			return err
 		}
-		if result.Diagnosis == "" { // other JSON must not count as fine
+		if result.Diagnosis == "" { // any JSON object decodes, and would otherwise look like a healthy node
 			return errors.New("dnsguard's output has no diagnosis: use the plugin of the same release")
 		}
 		nodes[i] = fleet.Responding(d.Node, &result)
@@ -57,12 +61,15 @@ func clusterStatus(ctx context.Context, s *session) ([]fleet.Node, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	hasDaemon := map[string]bool{}
 	for i, d := range s.daemons {
-		if hasDaemon[d.Node] = true; errs[i] != nil {
+		hasDaemon[d.Node] = true
+		if errs[i] != nil {
 			nodes[i] = fleet.Unresponsive(d.Node, d.Pod, errs[i])
 		}
 	}
+
 	if listErr != nil {
 		s.warn("warning: nodes without dnsguard are not shown: %v", listErr)
 	}

@@ -28,6 +28,7 @@ func targetFlags(cmd *cobra.Command, cluster *remote.Flags) *target {
 	t := &target{cmd: cmd, cluster: cluster}
 	cmd.Flags().String("control", "", "the `path` of the daemon's control socket, if its configuration changes it")
 	cmd.Flags().VisitAll(func(f *pflag.Flag) { t.shared = append(t.shared, f) })
+
 	usage := "the node of the pod `NAMESPACE/NAME`"
 	if cmd.Flag("client") != nil {
 		usage = "the pod `NAMESPACE/NAME`, on its node"
@@ -55,6 +56,7 @@ func (t *target) withBody(body func(ctx context.Context, s *session, args []stri
 			}
 			return cli.WithCode(cli.ExitUsage, errors.New("select where to run this, with "+choices))
 		}
+
 		s, err := t.connect(cmd.Context())
 		if err != nil {
 			return cli.WithCode(cli.ExitNoDaemon, err)
@@ -66,23 +68,28 @@ func (t *target) withBody(body func(ctx context.Context, s *session, args []stri
 	return t.cmd
 }
 
+// connect finds the selected daemons, and builds the command line to run on them.
 func (t *target) connect(ctx context.Context) (*session, error) {
 	client, err := t.cluster.Connect()
 	if err != nil {
 		return nil, err
 	}
-	s := &session{cmd: t.cmd, client: client, terminal: terminalOf(t.cmd.ErrOrStderr()), all: t.all, command: []string{t.cmd.Name()}}
+	s := &session{
+		cmd:      t.cmd,
+		client:   client,
+		all:      t.all,
+		command:  []string{t.cmd.Name()},
+		terminal: terminalOf(t.cmd.ErrOrStderr()),
+	}
+
 	node := t.node
 	if t.pod.Name != "" {
-		var name string
-		if node, name, err = client.Locate(ctx, t.pod.Namespace, t.pod.Name); err != nil {
+		node, err = t.selectPod(ctx, s)
+		if err != nil {
 			return nil, err
 		}
-		_ = t.cmd.Flags().Set("client", name) // not every command has the flag
-		if t.cmd.Flag("client") != nil && name != t.pod.String() {
-			s.warn("warning: pod %s uses the host network, so dnsguard cannot tell it from the other clients at %s", t.pod, name)
-		}
 	}
+
 	// Defaults are left out, since a daemon of another version may not know the flag.
 	for _, f := range t.shared {
 		if f.Changed {
@@ -91,4 +98,18 @@ func (t *target) connect(ctx context.Context) (*session, error) {
 	}
 	s.daemons, err = client.Daemons(ctx, node)
 	return s, err
+}
+
+// selectPod returns the node of --pod. If the command has --client, it sets that flag to the pod.
+func (t *target) selectPod(ctx context.Context, s *session) (node string, err error) {
+	node, client, err := s.client.Locate(ctx, t.pod.Namespace, t.pod.Name)
+	if err != nil {
+		return "", err
+	}
+	_ = t.cmd.Flags().Set("client", client) // not every command has the flag
+	if t.cmd.Flag("client") != nil && client != t.pod.String() {
+		s.warn("warning: pod %s uses the host network, so dnsguard cannot tell it from the other clients at %s",
+			t.pod, client)
+	}
+	return node, nil
 }

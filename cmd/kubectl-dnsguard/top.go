@@ -14,14 +14,19 @@ import (
 
 func topCommand(cluster *remote.Flags) *cobra.Command {
 	cmd := cli.TopCommand()
-	cmd.Example = "  kubectl dnsguard top --all\n  kubectl dnsguard top --all --client-namespace shop --limit 5\n  kubectl dnsguard top --node worker-1"
+	cmd.Example = `  kubectl dnsguard top --all
+  kubectl dnsguard top --all --client-namespace shop --limit 5
+  kubectl dnsguard top --node worker-1`
 	target := targetFlags(cmd, cluster).withAll("sum over every node")
-	// With --all the nodes must send every row: a workload's rank depends on the sum.
-	output, selection := cli.OutputFlag(cmd), cli.SelectionFlags(cmd)
+	output := cli.OutputFlag(cmd)
+	// These flags are not forwarded with --all: a workload's rank depends on the sum over all nodes.
+	selection := cli.SelectionFlags(cmd)
+
 	return target.withBody(func(ctx context.Context, s *session, _ []string) error {
 		if !s.all {
 			return s.forward(ctx, append(selectionArgs(selection), "--output="+output.String())...)
 		}
+
 		var sum workloads
 		errs, err := s.queryAll(func(_ int, d remote.Daemon) error {
 			var rows []status.Workload
@@ -34,6 +39,7 @@ func topCommand(cluster *remote.Flags) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		succeeded, err := s.reportErrors(errs)
 		if succeeded > 0 {
 			if err := selection.Print(cmd, output, status.Rank(sum.rows)); err != nil {
@@ -67,7 +73,8 @@ type workloads struct {
 func (w *workloads) add(rows []status.Workload) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.rows = append(w.rows, rows...); len(w.rows) > 2*w.merged {
+	w.rows = append(w.rows, rows...)
+	if len(w.rows) > 2*w.merged {
 		w.rows = status.Rank(w.rows)
 		w.merged = len(w.rows)
 	}
