@@ -134,7 +134,7 @@ linters:
         linters: [gochecknoglobals]
         text: "^desc"
       # So are the kinds of findings, and the exceptions to "never worse".
-      - path: ^(internal/finding/kinds|e2e/robustness/check/exceptions)\.go$
+      - path: ^(internal/finding/kinds|e2e/robustness/check/(exceptions|periods|scopes))\.go$
         linters: [gochecknoglobals]
 
 formatters:

@@ -41,7 +41,7 @@ const (
 )
 
 var clients = []*client{
-	{Client: check.Client{Kind: "glibc", Search: true, Fallback: true}, libc: testbed.Glibc},
+	{Client: check.Client{Kind: "glibc", Search: true, RetriesOverTCP: true}, libc: testbed.Glibc},
 	{Client: check.Client{Kind: "musl6", Search: true}, libc: testbed.Musl, ipv6: true},
 	{Client: check.Client{Kind: "udp"}},
 	{Client: check.Client{Kind: "udp6-pinned", Pinned: true}, ipv6: true},
@@ -87,19 +87,12 @@ func (w *world) runClient(ctx context.Context, c *client) {
 			if ctx.Err() != nil {
 				return
 			}
-			// Every third churning pod is denied, and must not inherit its predecessor's lease.
-			denied := c.denied || (c.rhythm == churning && serial%3 == 2)
 			pod = fmt.Sprint(c.Kind, "-", serial)
-			if denied {
-				w.openAt(-check.Forever, check.Denied, pod)
-			}
-			if !w.onBoth(func(n *node) error { return n.replacePod(c.Kind, pod, denied) }) {
+			if !w.startPod(c, pod, serial) {
 				return
 			}
-			if !denied { // a policy must apply however soon the pod asks
-				time.Sleep(containerStart)
-			}
 		}
+
 		names := w.declareNames(c, serial)
 		for _, n := range names {
 			l := check.Lookup{Client: c.Client, Pod: pod, Name: n.Name}
@@ -115,6 +108,22 @@ func (w *world) runClient(ctx context.Context, c *client) {
 			sleep(ctx, jitter(roundTime))
 		}
 	}
+}
+
+// startPod replaces the client's pod on both nodes. It fails the test and returns false on an error.
+func (w *world) startPod(c *client, pod string, serial int) bool {
+	// Every third churning pod is denied, and must not inherit its predecessor's lease.
+	denied := c.denied || (c.rhythm == churning && serial%3 == 2)
+	if denied {
+		w.openAt(-check.Forever, check.Denied, pod)
+	}
+	if !w.onBoth(func(n *node) error { return n.replacePod(c.Kind, pod, denied) }) {
+		return false
+	}
+	if !denied { // a policy must apply however soon the pod sends a query
+		time.Sleep(containerStart)
+	}
+	return true
 }
 
 // jitter shortens d by up to a fifth, so that clients drift against each other and against

@@ -21,10 +21,13 @@ type Report struct {
 // Totals counts lookups.
 type Totals struct {
 	Lookups int
-	// Comparable lookups succeeded on the control. The loss of a Strict one would be a violation, and
-	// that of a Disturbed one would prove nothing.
-	Comparable, Strict, Disturbed int
-	// These differ between the nodes, whether or not an exception covers them.
+	// Comparable counts the lookups that succeeded on the control.
+	Comparable int
+	// Strict counts the comparable lookups whose failure with dnsguard would be a violation.
+	Strict int
+	// Disturbed counts the comparable lookups whose failure would be excused as noise.
+	Disturbed int
+	// These count the lookups whose results differ between the nodes, whether or not an exception covers them.
 	FailedGuarded, FailedControl, LateGuarded int
 }
 
@@ -46,16 +49,8 @@ func Check(h *History) Report {
 			random = append(random, l)
 		}
 		for _, rule := range h.lookupRules() {
-			if !rule.applies(l) {
-				continue
-			}
-			if rule.holds(l) {
-				r.Judged[rule.name]++
-			} else if e := h.excuse(rule.name, l); e != nil {
-				r.add(rule.name, e.event, l)
-			} else {
-				r.Judged[rule.name]++
-				r.add(rule.name, "", l)
+			if rule.applies(l) {
+				r.judge(h, rule, l)
 			}
 		}
 	}
@@ -63,6 +58,20 @@ func Check(h *History) Report {
 		r.add(SameRate, "", l)
 	}
 	return r
+}
+
+// judge records whether a lookup satisfies a rule, violates it, or is excused.
+func (r *Report) judge(h *History, rule lookupRule, l Lookup) {
+	if rule.holds(l) {
+		r.Judged[rule.name]++
+		return
+	}
+	if e := h.excuse(rule.name, l); e != nil {
+		r.add(rule.name, e.event, l)
+		return
+	}
+	r.Judged[rule.name]++
+	r.add(rule.name, "", l)
 }
 
 func (t *Totals) count(h *History, l Lookup) {
@@ -74,12 +83,15 @@ func (t *Totals) count(h *History, l Lookup) {
 		}
 		return
 	}
+
 	t.Comparable++
 	if !guarded {
 		t.FailedGuarded++
 	} else if h.worse(l, l.Guarded, l.Control) {
 		t.LateGuarded++
 	}
+
+	// Find out how the lookup would have been judged if dnsguard had lost it.
 	l.Guarded = Result{Failure: "lost", Took: l.Control.Took + noticeable, Dialed: l.Guarded.Dialed}
 	if e := h.excuse(NeverWorse, l); e == nil {
 		t.Strict++
@@ -90,15 +102,18 @@ func (t *Totals) count(h *History, l Lookup) {
 
 // String summarizes the totals in a line.
 func (t Totals) String() string {
-	return fmt.Sprintf("%d lookups: %d failed only with dnsguard, %d only on the control, and %d were late; %d succeeded on the control, of which %d%% were judged strictly",
-		t.Lookups, t.FailedGuarded, t.FailedControl, t.LateGuarded, t.Comparable, 100*t.Strict/max(t.Comparable, 1))
+	strictPercent := 100 * t.Strict / max(t.Comparable, 1)
+	return fmt.Sprintf("%d lookups: %d failed only with dnsguard, %d only on the control, and %d were late; "+
+		"%d succeeded on the control, of which %d%% were judged strictly",
+		t.Lookups, t.FailedGuarded, t.FailedControl, t.LateGuarded, t.Comparable, strictPercent)
 }
 
 // add files a lookup that breaks a rule.
 func (r *Report) add(rule Rule, exception string, l Lookup) {
 	i := slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Rule == rule && f.Exception == exception })
 	if i < 0 {
-		i, r.Findings = len(r.Findings), append(r.Findings, Finding{Rule: rule, Exception: exception})
+		i = len(r.Findings)
+		r.Findings = append(r.Findings, Finding{Rule: rule, Exception: exception})
 	}
 	r.Findings[i].Lookups = append(r.Findings[i].Lookups, l)
 }
@@ -110,13 +125,16 @@ func (r Report) Violates(rule Rule) bool {
 
 // String summarizes the finding in a line. A violation also shows who was affected.
 func (f Finding) String() string {
-	first, last := f.Lookups[0], f.Lookups[len(f.Lookups)-1]
+	first := f.Lookups[0]
+	last := f.Lookups[len(f.Lookups)-1]
 	extent := fmt.Sprintf("%d lookups from %.1f to %.1f s", len(f.Lookups), first.At.Seconds(), last.At.Seconds())
 	if f.Exception != "" {
 		return fmt.Sprintf("exception to %q (%s): %s", f.Rule, f.Exception, extent)
 	}
-	return fmt.Sprintf("VIOLATION of %q: %s\n  clients: %s\n  names: %s\n  first: %v\n  last: %v", f.Rule, extent,
-		f.tally(func(l Lookup) string { return l.Client.Kind }), f.tally(func(l Lookup) string { return l.Name.Kind }), first, last)
+	clients := f.tally(func(l Lookup) string { return l.Client.Kind })
+	names := f.tally(func(l Lookup) string { return l.Name.Kind })
+	return fmt.Sprintf("VIOLATION of %q: %s\n  clients: %s\n  names: %s\n  first: %v\n  last: %v",
+		f.Rule, extent, clients, names, first, last)
 }
 
 func (f Finding) tally(key func(Lookup) string) string {

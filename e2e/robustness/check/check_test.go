@@ -18,7 +18,10 @@ func window(s State, from, to float64) Window {
 	return Window{State: s, From: seconds(from), To: seconds(to)}
 }
 
-func (w Window) of(subject string) Window { w.Subject = subject; return w }
+func (w Window) of(subject string) Window {
+	w.Subject = subject
+	return w
+}
 
 // At 100 s one name changes from old to current, and another is created.
 var (
@@ -29,11 +32,25 @@ var (
 	servfail = Result{Failure: "SERVFAIL"}
 )
 
-func (r Result) after(s float64) Result  { r.Took = seconds(s); return r }
-func (r Result) dialed(s float64) Result { r.Dialed = seconds(s); return r }
+func (r Result) after(s float64) Result {
+	r.Took = seconds(s)
+	return r
+}
+
+func (r Result) dialed(s float64) Result {
+	r.Dialed = seconds(s)
+	return r
+}
 
 func lookup(at float64, guarded, control Result, options ...func(*Lookup)) Lookup {
-	l := Lookup{Client: Client{Kind: "udp"}, Pod: "web", Name: Name{Kind: "service", FQDN: "db.svc."}, At: seconds(at), Guarded: guarded, Control: control}
+	l := Lookup{
+		Client:  Client{Kind: "udp"},
+		Pod:     "web",
+		Name:    Name{Kind: "service", FQDN: "db.svc."},
+		At:      seconds(at),
+		Guarded: guarded,
+		Control: control,
+	}
 	for _, option := range options {
 		option(&l)
 	}
@@ -42,17 +59,27 @@ func lookup(at float64, guarded, control Result, options ...func(*Lookup)) Looku
 
 func onHost(l *Lookup)       { l.Client.Host = true }
 func viaLinkLocal(l *Lookup) { l.Client.LinkLocal = true }
-func connected(l *Lookup)    { l.Client.TCP, l.Client.Pinned = true, true }
 func keepsSocket(l *Lookup)  { l.Client.Pinned = true }
 func searches(l *Lookup)     { l.Client.Search = true }
 func created(l *Lookup)      { l.Name.FQDN = "new.svc." }
 func clusterIP(l *Lookup)    { l.Name.ClusterIP = true }
 func large(l *Lookup)        { l.Name.Large = true }
-func outside(l *Lookup)      { l.Name.External, l.Name.TTL = true, 5*time.Second }
+
+func connected(l *Lookup) {
+	l.Client.TCP = true
+	l.Client.Pinned = true
+}
+
+func outside(l *Lookup) {
+	l.Name.External = true
+	l.Name.TTL = 5 * time.Second
+}
 
 // rates returns lookups of which dnsguard loses some and the control others.
 func rates(lost, won int) []Lookup {
-	return append(slices.Repeat([]Lookup{lookup(15, timeout, old)}, lost), slices.Repeat([]Lookup{lookup(15, old, timeout)}, won)...)
+	losses := slices.Repeat([]Lookup{lookup(15, timeout, old)}, lost)
+	wins := slices.Repeat([]Lookup{lookup(15, old, timeout)}, won)
+	return append(losses, wins...)
 }
 
 type (
@@ -61,7 +88,15 @@ type (
 )
 
 func history(w windows, l lookups) *History {
-	return &History{Windows: w, Lookups: l, Versions: map[string][]Version{"db.svc.": {{0, old.Answer}, {seconds(100), current.Answer}}, "new.svc.": {{0, NXDomain}, {seconds(100), current.Answer}}}}
+	change := Version{From: seconds(100), Answer: current.Answer}
+	return &History{
+		Windows: w,
+		Lookups: l,
+		Versions: map[string][]Version{
+			"db.svc.":  {{Answer: old.Answer}, change},
+			"new.svc.": {{Answer: NXDomain}, change},
+		},
+	}
 }
 
 const excused = Rule("excused")

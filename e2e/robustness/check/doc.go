@@ -7,6 +7,6 @@
 // it: it reads no clock and nothing that dnsguard reports about its own behavior.
 //
 // rules.go states the guarantees. exceptions.go has the one table of everything that excuses a
-// lookup, each with a bound; docs/limits.md is generated from it. Any other finding fails
-// the test.
+// lookup; docs/limits.md is generated from it. Each exception is bounded by the lookups that it
+// applies to (scopes.go) and by a time (periods.go). Any other finding fails the test.
 package check

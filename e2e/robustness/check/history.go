@@ -26,15 +26,18 @@ type Lookup struct {
 // end returns when the client on the guarded node had its result.
 func (l Lookup) end() time.Duration { return l.At + l.Guarded.Took }
 
-// due returns when it was decided whether dnsguard did worse. A later event is no excuse.
+// due returns the time by which it is clear whether dnsguard did worse than the control. An event
+// after that cannot excuse the lookup.
 func (l Lookup) due() time.Duration { return l.At + l.Control.Took + min(l.Guarded.Took, noticeable) }
 
 // usesListener reports whether a query of the lookup reaches dnsguard through a socket, and so
 // cannot be reinjected.
 func (l Lookup) usesListener() bool {
-	return l.Client.Host || l.Client.TCP || l.Name.Large && l.Client.Fallback
+	retriedOverTCP := l.Name.Large && l.Client.RetriesOverTCP
+	return l.Client.Host || l.Client.TCP || retriedOverTCP
 }
 
+// usesRules reports whether the lookup depends on dnsguard's netfilter rules.
 func (l Lookup) usesRules() bool { return l.usesListener() || l.Client.LinkLocal }
 
 func (l Lookup) keepsConnection() bool { return l.Client.Pinned && l.Client.TCP }
@@ -57,8 +60,10 @@ type Client struct {
 	TCP       bool `json:",omitzero"`
 	Pinned    bool `json:",omitzero"` // one socket for all queries
 	LinkLocal bool `json:",omitzero"` // the control's twin uses the ClusterIP instead
-	Fallback  bool `json:",omitzero"` // it repeats a truncated query over TCP
 	Search    bool `json:",omitzero"` // libc, with a pod's search list
+
+	// RetriesOverTCP is set if the client repeats a truncated query over TCP. The key is that of the saved histories.
+	RetriesOverTCP bool `json:"Fallback,omitzero"`
 }
 
 // Name describes a name.

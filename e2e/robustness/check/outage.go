@@ -5,16 +5,16 @@ import (
 	"time"
 )
 
-// mustSurvive reports whether an upstream that the lookup needs is down, but dnsguard has what it
-// takes to answer.
+// mustSurvive reports whether an upstream that the lookup needs is down, but dnsguard can answer from
+// its cache or the Service watch.
 func (h *History) mustSurvive(l Lookup) bool {
 	if h.neverAllowed(l) {
 		return false
 	}
-	down := h.overlaps(l.At, l.At, Outage) ||
-		(l.Name.External && h.overlaps(l.At, l.At, ResolverDown)) ||
-		(l.queriesCluster() && h.overlaps(l.At, l.At, Unsynced))
-	if !down {
+	kubeDNSDown := h.overlaps(l.At, l.At, Outage)
+	resolverDown := l.Name.External && h.overlaps(l.At, l.At, ResolverDown)
+	unsynced := l.queriesCluster() && h.overlaps(l.At, l.At, Unsynced)
+	if !kubeDNSDown && !resolverDown && !unsynced {
 		return false
 	}
 	_, known := h.lastResolved(l)
@@ -67,7 +67,8 @@ func (h *History) bypassedSinceResolved(l Lookup) bool {
 	return relevant.mayBypass(l, since, l.end())
 }
 
-// hungWhileUnsynced reports whether w is a hang that ended before l, and that no pause may follow.
+// hungWhileUnsynced reports whether w is a hang that ended before l, while CoreDNS was unsynced.
+// dnsguard must not pause after such a hang.
 func (h *History) hungWhileUnsynced(w Window, l Lookup) bool {
 	return w.State == Hung && w.To+Precision < l.At && h.knownUnsynced(w.From, l.At)
 }

@@ -13,9 +13,10 @@ const (
 	freshness  = 2 * time.Second        // behind CoreDNS
 	lease      = 30 * time.Second       // for a new policy to apply
 	switchOff  = 2 * time.Second        // for the annotation to apply
-	// resumption is the time to serve all clients again after a fault. A repeated pause takes
-	// maxResumption (design note 0027).
-	resumption, maxResumption = 6 * time.Second, 21 * time.Second
+	// resumption is the time to serve all clients again after a fault.
+	resumption = 6 * time.Second
+	// maxResumption replaces it after repeated pauses, which dnsguard makes longer.
+	maxResumption = 21 * time.Second
 )
 
 const (
@@ -57,15 +58,21 @@ func (h *History) lookupRules() []lookupRule {
 	answered := func(l Lookup) bool { return l.Guarded.Answer != "" }
 	unanswered := func(l Lookup) bool { return l.Guarded.Answer == "" }
 	wasTrue := func(l Lookup) bool { return h.wasTrue(l, l.Guarded) }
+	controlSucceeded := func(l Lookup) bool { return h.succeeded(l, l.Control) }
+	notWorse := func(l Lookup) bool { return !h.worse(l, l.Guarded, l.Control) }
+	fresh := func(l Lookup) bool { return !h.outdated(l) }
+	prompt := func(l Lookup) bool { return l.Guarded.Took <= noticeable }
+	answeredOnConnection := func(l Lookup) bool { return l.keepsConnection() && answered(l) }
+
 	return []lookupRule{
-		{NeverWorse, func(l Lookup) bool { return h.succeeded(l, l.Control) }, func(l Lookup) bool { return !h.worse(l, l.Guarded, l.Control) }},
-		{TrueAnswers, answered, wasTrue},
-		{Fresh, wasTrue, func(l Lookup) bool { return !h.outdated(l) }},
-		{Policies, h.denied, unanswered},
-		{StaysOff, h.offDuringOutage, unanswered},
-		{SurvivesOutage, h.mustSurvive, wasTrue},
-		{WaitsOnce, h.refreshFailed, func(l Lookup) bool { return l.Guarded.Took <= noticeable }},
-		{ResetOnce, func(l Lookup) bool { return l.keepsConnection() && answered(l) }, h.keptConnection},
+		{name: NeverWorse, applies: controlSucceeded, holds: notWorse},
+		{name: TrueAnswers, applies: answered, holds: wasTrue},
+		{name: Fresh, applies: wasTrue, holds: fresh},
+		{name: Policies, applies: h.denied, holds: unanswered},
+		{name: StaysOff, applies: h.offDuringOutage, holds: unanswered},
+		{name: SurvivesOutage, applies: h.mustSurvive, holds: wasTrue},
+		{name: WaitsOnce, applies: h.refreshFailed, holds: prompt},
+		{name: ResetOnce, applies: answeredOnConnection, holds: h.keptConnection},
 	}
 }
 
@@ -104,7 +111,8 @@ func (h *History) neverAllowed(l Lookup) bool {
 
 // offDuringOutage reports whether only dnsguard could answer, and must not.
 func (h *History) offDuringOutage(l Lookup) bool {
-	return h.covers(l.At, l.end(), Outage) && !h.succeeded(l, l.Control) && h.covers(l.At-switchOff, l.end(), SwitchedOff)
+	kubeDNSDown := h.covers(l.At, l.end(), Outage) && !h.succeeded(l, l.Control)
+	return kubeDNSDown && h.covers(l.At-switchOff, l.end(), SwitchedOff)
 }
 
 // keptConnection reports whether the client has not reconnected since its last answer, unless its twin has.
@@ -115,10 +123,12 @@ func (h *History) keptConnection(l Lookup) bool {
 
 // lastDialed returns when the twins opened the connections of their earlier answers, or -Forever.
 func (h *History) lastDialed(l Lookup) (guarded, control time.Duration) {
-	guarded, control = -Forever, -Forever
+	guarded = -Forever
+	control = -Forever
 	for _, e := range h.Lookups {
 		if e.Client == l.Client && e.At < l.At && e.Guarded.Answer != "" {
-			guarded, control = max(guarded, e.Guarded.Dialed), max(control, e.Control.Dialed)
+			guarded = max(guarded, e.Guarded.Dialed)
+			control = max(control, e.Control.Dialed)
 		}
 	}
 	return guarded, control
@@ -127,8 +137,13 @@ func (h *History) lastDialed(l Lookup) (guarded, control time.Duration) {
 // mayBypass reports whether dnsguard was entitled to leave the client to kube-dns at some
 // time in [from, to].
 func (h *History) mayBypass(l Lookup, from, to time.Duration) bool {
-	return from <= h.resumed(to, l.usesRules()) || l.usesListener() && h.overlaps(from, to, EBPFDataplane) ||
-		h.about(l.Pod).overlaps(from-lease, to, Denied)
+	if from <= h.resumed(to, l.usesRules()) {
+		return true
+	}
+	if l.usesListener() && h.overlaps(from, to, EBPFDataplane) {
+		return true
+	}
+	return h.about(l.Pod).overlaps(from-lease, to, Denied)
 }
 
 // connectedToKubeDNS reports whether the client's connection may have been bypassed when it
@@ -141,16 +156,25 @@ func (h *History) connectedToKubeDNS(l Lookup) bool {
 // resumed returns when dnsguard must serve its clients again after the faults that began
 // by the given time. Those of its interface and rules count only if usesRules is set.
 func (h *History) resumed(by time.Duration, usesRules bool) time.Duration {
-	resumed, pause := -Forever, resumption
+	resumed := -Forever
+	pause := resumption
 	for _, w := range h.Windows {
+		if w.From > by {
+			continue
+		}
+		longStall := w.State == Stall && w.To-w.From > 2*Precision
+		bypassesAll := slices.Contains([]State{Down, CutOff, PartlyCutOff, SwitchedOff}, w.State)
+		breaksRules := slices.Contains([]State{DeviceDeleted, Firewalled, RulesFlushed}, w.State)
+
 		switch {
-		case w.From > by:
-		case w.State == Starved: // it returns while that lasts, and pauses again
-			resumed, pause = max(resumed, w.To+maxResumption), maxResumption
-		case w.State == Hung, w.State == Stall && w.To-w.From > 2*Precision:
-			resumed, pause = max(resumed, w.To+pause), maxResumption
-		case slices.Contains([]State{Down, CutOff, PartlyCutOff, SwitchedOff}, w.State),
-			usesRules && slices.Contains([]State{DeviceDeleted, Firewalled, RulesFlushed}, w.State):
+		case w.State == Starved:
+			// dnsguard resumes while it is still short of CPU, so it pauses repeatedly.
+			resumed = max(resumed, w.To+maxResumption)
+			pause = maxResumption
+		case w.State == Hung, longStall:
+			resumed = max(resumed, w.To+pause)
+			pause = maxResumption
+		case bypassesAll, usesRules && breaksRules:
 			resumed = max(resumed, w.To+resumption)
 		}
 	}
@@ -173,9 +197,16 @@ func (h *History) Settled(by time.Duration) time.Duration {
 // each kind of name and each pair of them. It returns dnsguard's losses in the first group
 // where they significantly outnumber the control's.
 func (h *History) excessLosses(random []Lookup) []Lookup {
-	losses, wins := map[string][]Lookup{}, map[string]int{}
+	losses := map[string][]Lookup{}
+	wins := map[string]int{}
 	for _, l := range random {
-		for _, group := range []string{"all", "client " + l.Client.Kind, "name " + l.Name.Kind, l.Client.Kind + " for " + l.Name.Kind} {
+		groups := []string{
+			"all",
+			"client " + l.Client.Kind,
+			"name " + l.Name.Kind,
+			l.Client.Kind + " for " + l.Name.Kind,
+		}
+		for _, group := range groups {
 			if h.worse(l, l.Control, l.Guarded) {
 				wins[group]++
 			} else if h.worse(l, l.Guarded, l.Control) {
@@ -183,8 +214,11 @@ func (h *History) excessLosses(random []Lookup) []Lookup {
 			}
 		}
 	}
+
 	for _, group := range slices.Sorted(maps.Keys(losses)) {
-		if lost, won := float64(len(losses[group])), float64(wins[group]); lost-won > significance*math.Sqrt(lost+won) {
+		lost := float64(len(losses[group]))
+		won := float64(wins[group])
+		if lost-won > significance*math.Sqrt(lost+won) {
 			return losses[group]
 		}
 	}

@@ -1,0 +1,241 @@
+package check
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// period is the time during which an exception applies.
+type period struct {
+	text   string // for the generated tables
+	covers func(*History, Lookup) bool
+}
+
+// The periods that the functions below cannot express.
+var (
+	untilCutOff = period{
+		text: fmt.Sprintf("the first %s; %s if the node gets some answers",
+			inSeconds(detection), inSeconds(comparison)),
+		covers: func(h *History, l Lookup) bool {
+			if first(detection, CutOff).covers(h, l) {
+				return true
+			}
+			return first(comparison, PartlyCutOff).covers(h, l) && during(0, PartlyCutOff).covers(h, l)
+		},
+	}
+
+	outlasted = period{
+		text: "while it lasts",
+		covers: func(h *History, l Lookup) bool {
+			return l.Control.Took > l.Guarded.Took && h.covers(l.At, l.end(), Outage)
+		},
+	}
+
+	// When CoreDNS resumes, its resolver's response races with the deadline that has passed meanwhile.
+	interrupted = period{
+		text: fmt.Sprintf("the first %s, if the hang lasted %s and began within %s of a lookup of the name",
+			inSeconds(failureTTL), inSeconds(forwardTimeout), inSeconds(Precision)),
+		covers: func(h *History, l Lookup) bool {
+			return h.any([]State{CoreDNSHung}, func(w Window) bool {
+				inFlight := func(e Lookup) bool { return e.At-Precision <= w.From && w.From <= e.end()+Precision }
+				timedOut := w.To-w.From >= forwardTimeout-Precision
+				justResumed := l.At-failureTTL-Precision <= w.To && w.To <= l.due()
+				return timedOut && justResumed && h.before(l, inFlight)
+			})
+		},
+	}
+
+	flushedMeanwhile = period{
+		text: "until " + inSeconds(repair) + " after its return",
+		covers: func(h *History, l Lookup) bool {
+			return h.any([]State{Down, Hung}, func(w Window) bool {
+				unrepaired := w.From <= l.due() && l.At-repair-Precision <= w.To
+				return unrepaired && h.began(w.From-repair, min(l.due(), w.To), RulesFlushed)
+			})
+		},
+	}
+
+	unreportedChange = period{
+		text: inSeconds(maxTTL) + " from the change",
+		covers: func(h *History, l Lookup) bool {
+			changed, _ := h.validUntil(l, l.Guarded)
+			mayBeCached := l.At <= changed+maxTTL+Precision
+			missedByWatch := h.overlaps(changed, changed+freshness, WatchStalled)
+			return mayBeCached && missedByWatch && during(freshness, WatchStalled).covers(h, l)
+		},
+	}
+
+	unseenSwitch = period{
+		text: lasting(switchOff) + "; a failed watch resumes within " + inSeconds(watchBackoff),
+		covers: func(h *History, l Lookup) bool {
+			unseen := func(d time.Duration, states ...State) bool {
+				return h.any(states, func(w Window) bool {
+					return l.At <= w.To+d+Precision && h.began(w.From-switchOff, min(w.To+d, l.At), SwitchedOff)
+				})
+			}
+			return unseen(switchOff, WatchStalled, Hung, Starved, ServiceDeleted) || unseen(watchBackoff, WatchFailed)
+		},
+	}
+
+	bypassedSince = period{
+		text: fmt.Sprintf("until the name is resolved again; "+
+			"dnsguard serves clients again within %s, or %s after repeated pauses",
+			inSeconds(resumption), inSeconds(maxResumption)),
+		covers: (*History).bypassedSinceResolved,
+	}
+
+	untilProbed = period{
+		text: lasting(unprobedLimit),
+		covers: func(h *History, l Lookup) bool {
+			held := func(states ...State) bool { return h.overlaps(l.At-unprobedLimit-Precision, l.end(), states...) }
+			return held(Outage, ConntrackFull) || (held(CutOff, PartlyCutOff) && held(Lossy))
+		},
+	}
+
+	// dnsguard drops its cached failures when it leaves the unsynced state. With only one unsynced
+	// endpoint it never enters that state, so they have to expire.
+	afterSync = period{
+		text: fmt.Sprintf("the first %s; %s if only some endpoints were unsynced",
+			inSeconds(detection), inSeconds(failureTTL)),
+		covers: func(h *History, l Lookup) bool {
+			return after(detection, Unsynced).covers(h, l) || after(failureTTL, PartlyUnsynced).covers(h, l)
+		},
+	}
+
+	untilSynced = period{
+		text: fmt.Sprintf("%s; %s if only some endpoints were unsynced", lasting(detection), inSeconds(failureTTL)),
+		covers: func(h *History, l Lookup) bool {
+			return during(0, Unsynced, PartlyUnsynced).covers(h, l) || afterSync.covers(h, l)
+		},
+	}
+
+	starvedUnsynced = period{
+		text: lasting(detection),
+		covers: func(h *History, l Lookup) bool {
+			return during(0, Starved).covers(h, l) && during(detection, Unsynced).covers(h, l)
+		},
+	}
+
+	invalidatedSince = period{
+		text: "until the name is resolved again; a failed watch resumes within " + inSeconds(watchBackoff),
+		covers: func(h *History, l Lookup) bool {
+			resolved, _ := h.lastResolved(l)
+			return slices.ContainsFunc(h.Versions[l.Name.FQDN], func(v Version) bool {
+				stalled := h.covers(v.From, max(v.From, resolved.At-freshness), WatchStalled)
+				failed := h.covers(v.From, max(v.From, resolved.At-watchBackoff), WatchFailed)
+				return stalled || failed
+			})
+		},
+	}
+
+	// A connection that is opened during the lameduck period goes to another pod.
+	atExit = period{
+		text: "once, within " + inSeconds(nextLookup),
+		covers: func(h *History, l Lookup) bool {
+			previous, _ := h.lastDialed(l)
+			return h.any([]State{Lameduck}, func(w Window) bool {
+				sinceExit := l.Guarded.Dialed - w.To
+				return previous <= w.From+Precision && -Precision <= sinceExit && sinceExit <= nextLookup+Precision
+			})
+		},
+	}
+
+	inTransition = period{
+		text: "while it lasts",
+		covers: func(h *History, l Lookup) bool {
+			controlEnd := l.At + l.Control.Took
+			whileBothWaited := h.overlaps(l.At, min(l.end(), controlEnd+Precision), Transition)
+			atControlAnswer := h.succeeded(l, l.Control) && h.overlaps(controlEnd, controlEnd, Transition)
+			return whileBothWaited || atControlAnswer
+		},
+	}
+
+	whileQueriesAreLost = period{
+		text:   "while it lasts",
+		covers: func(h *History, l Lookup) bool { return h.overlaps(l.At, l.end(), Outage, Lossy) },
+	}
+)
+
+// machineBusy reports whether the control was slow without a cause while l was in flight.
+func (h *History) machineBusy(l Lookup) bool {
+	return slices.ContainsFunc(h.Lookups, func(other Lookup) bool {
+		concurrent := other.At <= l.due() && l.At <= other.At+other.Control.Took
+		return concurrent && h.slowWithoutCause(other)
+	})
+}
+
+// slowWithoutCause reports whether l succeeded slowly on the control, and neither TCP nor a fault explains that.
+func (h *History) slowWithoutCause(l Lookup) bool {
+	slow := l.Control.Took > Precision/2+ResolverLatency
+	mayUseTCP := l.Client.TCP || l.Name.Large
+	if !slow || mayUseTCP || !h.succeeded(l, l.Control) {
+		return false
+	}
+	end := l.At + l.Control.Took
+	kubeDNSFault := h.overlaps(l.At, end, Outage, Lossy)
+	resolverFault := l.Name.External && h.overlaps(l.At, end, ResolverDown, ResolverSlow)
+	return !kubeDNSFault && !resolverFault
+}
+
+// first covers the lookups that are in flight when a state begins, or start within d.
+func first(d time.Duration, states ...State) period {
+	return period{
+		text:   "the first " + inSeconds(d),
+		covers: func(h *History, l Lookup) bool { return h.began(l.At-d-Precision, l.due(), states...) },
+	}
+}
+
+// after is like first for the end of a state.
+func after(d time.Duration, states ...State) period {
+	return period{
+		text:   "the first " + inSeconds(d),
+		covers: func(h *History, l Lookup) bool { return h.ended(l.At-d-Precision, l.due(), states...) },
+	}
+}
+
+// once covers one reconnection at the start of a state, and one at its end.
+func once(states ...State) period {
+	return period{
+		text: "once at its start and end",
+		covers: func(h *History, l Lookup) bool {
+			previous, _ := h.lastDialed(l)
+			return h.began(previous, l.Guarded.Dialed, states...) || h.ended(previous, l.Guarded.Dialed, states...)
+		},
+	}
+}
+
+// during covers a state and d more.
+func during(d time.Duration, states ...State) period {
+	return period{
+		text:   lasting(d),
+		covers: func(h *History, l Lookup) bool { return h.overlaps(l.At-d-Precision, l.due(), states...) },
+	}
+}
+
+// atControl is like during for a state that decides the control's result.
+func atControl(d time.Duration, states ...State) period {
+	return period{
+		text:   lasting(d),
+		covers: func(h *History, l Lookup) bool { return h.overlaps(l.At-d, l.At+l.Control.Took, states...) },
+	}
+}
+
+// untilExpired is like during, and adds the time for which an answer may be cached.
+func untilExpired(d time.Duration, states ...State) period {
+	return period{
+		text: lasting(d) + ", plus an external name's TTL",
+		covers: func(h *History, l Lookup) bool {
+			return h.overlaps(l.At-l.Name.TTL-d-Precision, l.end(), states...)
+		},
+	}
+}
+
+func lasting(d time.Duration) string {
+	if d == 0 {
+		return "while it lasts"
+	}
+	return "while it lasts, and " + inSeconds(d) + " more"
+}
+
+func inSeconds(d time.Duration) string { return fmt.Sprintf("%g s", d.Seconds()) }
