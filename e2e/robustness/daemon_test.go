@@ -34,11 +34,13 @@ type daemon struct {
 // launch starts a process with the memory limit and a CPU share of its own, as in a pod.
 func (d *daemon) launch() error {
 	n := d.node
-	p, err := n.LaunchDaemon(n.programs.dnsguard, d.settings(), goMemoryLimit, "KUBE_DNS_SERVICE_HOST="+n.DNS.Addr(true).Addr().String())
+	serviceEnv := "KUBE_DNS_SERVICE_HOST=" + n.DNS.Addr(true).Addr().String()
+	p, err := n.LaunchDaemon(n.programs.dnsguard, d.settings(), goMemoryLimit, serviceEnv)
 	if err != nil {
 		return err
 	}
-	d.Daemon, d.logs = p, append(d.logs, p.Log)
+	d.Daemon = p
+	d.logs = append(d.logs, p.Log)
 	return errors.Join(d.memory.Add(p.Pid()), d.cpu.Add(p.Pid()))
 }
 
@@ -55,10 +57,12 @@ func (d *daemon) restart() error {
 	if err := d.launch(); err != nil {
 		return err
 	}
-	p, ready := d.Daemon, d.node.open(check.Down, "")
-	d.node.open(check.Launched, "")()
+	p := d.Daemon
+	endDown := d.node.open(check.Down, "")
+	endLaunched := d.node.open(check.Launched, "")
+	endLaunched() // the window marks an instant
 	d.node.restarts.Go(func() {
-		defer ready()
+		defer endDown()
 		awaitReady(d.node.t.Context(), p) // the end of the run reports a daemon that is not ready
 	})
 	return nil

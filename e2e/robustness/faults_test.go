@@ -78,11 +78,13 @@ func faultNamed(name string) *fault {
 	return nil
 }
 
-// usual exceeds the bounds of the exceptions by a round, and every client's pause.
+// usual is the length of most faults. It exceeds the bounds of the exceptions by a round of lookups,
+// and is longer than any client's pause.
 const usual = 10 * time.Second
 
 type states = []check.State
 
+// faults lists all faults. Their order decides which schedule a seed gives.
 var faults = []*fault{
 	policyFault("policy", 35*time.Second, "udp", "tcp-pinned", "link-local"), // longer than a lease
 
@@ -93,12 +95,18 @@ var faults = []*fault{
 	daemonFault("restart", 0, (*daemon).shutDown, (*daemon).restart, check.Down), // as for a new configuration
 	{name: "delete-dnsguard0", target: device, states: states{check.DeviceDeleted}, start: onDaemon(deleteDevice)},
 	{
-		name: "switch-off", target: annotation, usualLength: usual, states: states{check.SwitchedOff},
-		start: update(func(o *objects) { o.switchedOff = true }), end: update(func(o *objects) { o.switchedOff = false }),
+		name:        "switch-off",
+		target:      annotation,
+		usualLength: usual,
+		states:      states{check.SwitchedOff},
+		start:       update(func(o *objects) { o.switchedOff = true }),
+		end:         update(func(o *objects) { o.switchedOff = false }),
 	},
 
-	dnsFault("dns-hang", onReplicas(replicas, (*testbed.DNSPod).Hang), resume(replicas), check.Outage, check.CoreDNSLags, check.CoreDNSHung),
-	dnsFault("dns-hang-one", onReplicas(1, (*testbed.DNSPod).Hang), resume(1), check.Lossy, check.CoreDNSLags, check.CoreDNSHung),
+	dnsFault("dns-hang", onReplicas(replicas, (*testbed.DNSPod).Hang), resume(replicas),
+		check.Outage, check.CoreDNSLags, check.CoreDNSHung),
+	dnsFault("dns-hang-one", onReplicas(1, (*testbed.DNSPod).Hang), resume(1),
+		check.Lossy, check.CoreDNSLags, check.CoreDNSHung),
 	dnsFault("dns-crash", onReplicas(replicas, (*testbed.DNSPod).Crash), replace(replicas), check.Outage),
 	dnsFault("dns-crash-one", onReplicas(1, (*testbed.DNSPod).Crash), replace(1), check.Lossy),
 	dnsFault("dns-power-loss", onReplicas(replicas, (*testbed.DNSPod).Kill), replace(replicas), check.Outage),
@@ -106,46 +114,57 @@ var faults = []*fault{
 	dnsFault("dns-scale-to-zero", scaleToZero, replace(replicas), check.Outage, check.NoEndpoints),
 	dnsFault("dns-reinstall",
 		sequence(scaleToZero, update(func(o *objects) { o.dnsDeleted = true })),
-		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)), check.Outage, check.ServiceDeleted),
+		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)),
+		check.Outage, check.ServiceDeleted),
 	{name: "dns-rollout", target: dnsPods, start: rollOut},
 	// Only CoreDNS loses the API server. With api-down, dnsguard does too.
 	unsyncedFault("dns-unsynced", replicas, check.Outage, check.Unsynced),
 	unsyncedFault("dns-unsynced-one", 1, check.Lossy, check.PartlyUnsynced),
 
 	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}, check.ResolverDown),
-	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure, Delay: check.ResolverLatency}, check.ResolverDown),
+	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure, Delay: check.ResolverLatency},
+		check.ResolverDown),
 	resolverFault("resolver-slow", testbed.Faults{Delay: 900 * time.Millisecond}, check.ResolverSlow),
-	resolverFault("resolver-slower", testbed.Faults{Delay: check.SlowestResolver}, check.ResolverSlow, check.BeyondStaleTimer),
+	resolverFault("resolver-slower", testbed.Faults{Delay: check.SlowestResolver},
+		check.ResolverSlow, check.BeyondStaleTimer),
 
 	networkFault("loss-5", "numgen random mod 100 < 5 drop", check.Lossy),
 	networkFault("loss-50", "numgen random mod 100 < 50 drop", check.Lossy),
 	networkFault("partition", "drop", check.Outage),
 	networkFault("node-cut-off", "meta mark 1 drop", check.CutOff),
 	networkFault("node-cut-off-new-flows", "tcp flags & syn == 0 accept; meta mark 1 drop", check.CutOff),
-	// As if it reached one of four CoreDNS pods. That may take 10 s to notice.
-	networkFault("node-partly-cut-off", "meta mark 1 jhash th sport mod 4 != 0 drop", check.PartlyCutOff).lasting(usual + roundTime),
+	// The node reaches one of four CoreDNS pods, in effect. dnsguard may take 10 s to notice that.
+	networkFault("node-partly-cut-off", "meta mark 1 jhash th sport mod 4 != 0 drop", check.PartlyCutOff).
+		lasting(usual + roundTime),
 	networkFault("tcp-blocked", "meta l4proto tcp drop", check.TCPBlocked),
 
 	tableFault("firewall", states{check.Firewalled}, `chain input {
 		type filter hook input priority 0; policy drop
 		ct state established,related accept; iif lo accept; meta l4proto { icmp, icmpv6 } accept
 	}`),
-	// The real limit is shared by all network namespaces.
+	// Rules imitate a full table, because the real limit is shared by all network namespaces.
 	// A new socket gets through if its port still has an entry, which is a matter of chance.
 	tableFault("conntrack-full", states{check.ConntrackFull, check.Lossy}, `
 		chain prerouting { type filter hook prerouting priority -199; ct state new ct status ! confirmed drop; }
 		chain output { type filter hook output priority -199; ct state new ct status ! confirmed drop; }`),
 	{
 		// Conntrack does not pick up a connection whose handshake it has not seen.
-		name: "conntrack-strict", target: netfilter, usualLength: usual,
-		start: sysctl("net.netfilter.nf_conntrack_tcp_loose", "0"), end: sysctl("net.netfilter.nf_conntrack_tcp_loose", "1"),
+		name:        "conntrack-strict",
+		target:      netfilter,
+		usualLength: usual,
+		start:       sysctl("net.netfilter.nf_conntrack_tcp_loose", "0"),
+		end:         sysctl("net.netfilter.nf_conntrack_tcp_loose", "1"),
 	},
 	{name: "flush-ruleset", target: netfilter, states: states{check.RulesFlushed}, start: (*node).flushRuleset},
 	{name: "flush-conntrack", target: netfilter, start: command("conntrack -F")},
 
 	{
-		name: "api-down", target: apiServer, usualLength: usual, states: states{check.WatchFailed},
-		start: func(n *node) error { n.API.Disconnect(n.Node.Namespace); return nil }, end: serveAPI,
+		name:        "api-down",
+		target:      apiServer,
+		usualLength: usual,
+		states:      states{check.WatchFailed},
+		start:       disconnectAPI,
+		end:         serveAPI,
 	},
 	lagFault("api-lags", testbed.DaemonUser, check.WatchStalled),
 	lagFault("dns-lags", testbed.CoreDNSUser, check.CoreDNSLags),
@@ -159,7 +178,14 @@ var faults = []*fault{
 }
 
 func daemonFault(name string, length time.Duration, start, end func(*daemon) error, s ...check.State) *fault {
-	return &fault{name: name, target: process, usualLength: length, states: s, start: onDaemon(start), end: onDaemon(end)}
+	return &fault{
+		name:        name,
+		target:      process,
+		usualLength: length,
+		states:      s,
+		start:       onDaemon(start),
+		end:         onDaemon(end),
+	}
 }
 
 func dnsFault(name string, start, end action, s ...check.State) *fault {
@@ -167,12 +193,12 @@ func dnsFault(name string, start, end action, s ...check.State) *fault {
 }
 
 // unsyncedFault restarts CoreDNS pods without the API server. It ends with another restart, because each
-// process would otherwise sync after its own random backoff. The state closed holds during both restarts,
-// of which the first takes 5 s and does not count towards the fault's length.
-func unsyncedFault(name string, count int, closed, unsynced check.State) *fault {
+// process would otherwise sync after its own random backoff. The state restarting holds during both
+// restarts, of which the first takes 5 s and does not count towards the fault's length.
+func unsyncedFault(name string, count int, restarting, unsynced check.State) *fault {
 	with := func(restart func(*testbed.CoreDNS, context.Context) error) action {
 		return func(n *node) error {
-			defer n.open(closed, "")()
+			defer n.open(restarting, "")()
 			var restarts errgroup.Group
 			for _, d := range n.dns[:count] {
 				restarts.Go(func() error { return restart(d.CoreDNS, n.t.Context()) })
@@ -194,7 +220,10 @@ func resolverFault(name string, f testbed.Faults, s ...check.State) *fault {
 // node's own addresses have mark 1.
 func networkFault(name, rules string, s ...check.State) *fault {
 	return &fault{
-		name: name, target: network, usualLength: usual, states: s,
+		name:        name,
+		target:      network,
+		usualLength: usual,
+		states:      s,
 		start: func(n *node) error {
 			return n.nftIn(n.Gateway, fmt.Sprintf(`table inet fault { chain forward {
 				type filter hook forward priority 0
@@ -209,17 +238,29 @@ func networkFault(name, rules string, s ...check.State) *fault {
 // tableFault adds chains to the node's rules.
 func tableFault(name string, s states, chains string) *fault {
 	return &fault{
-		name: name, target: netfilter, usualLength: usual, states: s,
-		start: func(n *node) error { return n.nft("table inet fault {\n" + chains + "\n}") },
-		end:   command("nft delete table inet fault"),
+		name:        name,
+		target:      netfilter,
+		usualLength: usual,
+		states:      s,
+		start:       func(n *node) error { return n.nft("table inet fault {\n" + chains + "\n}") },
+		end:         command("nft delete table inet fault"),
 	}
 }
 
 func lagFault(name string, user testbed.APIUser, s check.State) *fault {
 	return &fault{
-		name: name, target: apiServer, usualLength: usual, states: states{s},
-		start: func(n *node) error { n.API.Hold(user); return nil },
-		end:   func(n *node) error { n.API.Release(user); return nil },
+		name:        name,
+		target:      apiServer,
+		usualLength: usual,
+		states:      states{s},
+		start: func(n *node) error {
+			n.API.Hold(user)
+			return nil
+		},
+		end: func(n *node) error {
+			n.API.Release(user)
+			return nil
+		},
 	}
 }
 
@@ -321,6 +362,11 @@ func changeRecords(n *node) error {
 	version := n.objects.version + 1
 	n.declareVersion(version)
 	return errors.Join(n.update(func(o *objects) { o.version = version }), n.setZones(version))
+}
+
+func disconnectAPI(n *node) error {
+	n.API.Disconnect(n.Node.Namespace)
+	return nil
 }
 
 func serveAPI(n *node) error {

@@ -37,7 +37,7 @@ var hugeDomain = strings.Repeat(strings.Repeat("x", 50)+".", 4) + "compressed.ho
 
 // floodFault runs a flood from a new pod.
 func floodFault(name string, flood func(context.Context, *node, *testbed.Pod) error) *fault {
-	return &fault{name: name, target: neighbor, usualLength: quietTime, sustain: func(ctx context.Context, n *node) error {
+	sustain := func(ctx context.Context, n *node) error {
 		p, err := n.addNeighbor(name)
 		if err != nil {
 			return err
@@ -51,7 +51,8 @@ func floodFault(name string, flood func(context.Context, *node, *testbed.Pod) er
 			return err
 		}
 		return nil
-	}}
+	}
+	return &fault{name: name, target: neighbor, usualLength: quietTime, sustain: sustain}
 }
 
 // addNeighbor adds a pod that has expansion enabled and hugeDomain in its search list.
@@ -70,7 +71,8 @@ func (n *node) addNeighbor(name string) (*testbed.Pod, error) {
 // send sends a load to kube-dns until the deadline of ctx.
 func (n *node) send(ctx context.Context, from *testbed.Pod, l testbed.Load) error {
 	deadline, _ := ctx.Deadline()
-	l.Server, l.Queries = n.DNS.Addr(true), max(1, int(time.Until(deadline).Seconds()*float64(l.Rate)))
+	l.Server = n.DNS.Addr(true)
+	l.Queries = max(1, int(time.Until(deadline).Seconds()*float64(l.Rate)))
 	_, err := l.Run(ctx, from.Namespace)
 	return err
 }

@@ -61,16 +61,23 @@ func (n *node) populate() error {
 			}
 		}
 	}
+
 	p, err := n.AddRemotePod("resolver")
 	if err != nil {
 		return err
 	}
-	if n.resolver, err = testbed.NewDNSServer(n.t.Context(), p.Namespace, nil, p.Endpoints()...); err != nil {
+	n.resolver, err = testbed.NewDNSServer(n.t.Context(), p.Namespace, nil, p.Endpoints()...)
+	if err != nil {
 		return err
 	}
 	n.t.Cleanup(func() { n.resolver.Close() })
 	n.resolverIP = p.IP4
-	if err := errors.Join(n.update(func(o *objects) { o.port = 80 }), n.setZones(0), n.resolver.SetFaults(healthyResolver)); err != nil {
+	err = errors.Join(
+		n.update(func(o *objects) { o.port = 80 }),
+		n.setZones(0),
+		n.resolver.SetFaults(healthyResolver),
+	)
+	if err != nil {
 		return err
 	}
 	return n.scaleUp()
@@ -106,6 +113,7 @@ func (n *node) update(change func(*objects)) error {
 	defer n.mu.Unlock()
 	o := &n.objects
 	change(o)
+
 	b := append(testbed.NamespaceManifest("default", "kube-system"), o.manifests...)
 	for _, c := range clients {
 		b = append(b, testbed.NamespaceManifest(c.Kind)...)
@@ -116,9 +124,11 @@ func (n *node) update(change func(*objects)) error {
 			b = append(b, bytes.ReplaceAll(name.manifest, []byte("port: 80"), fmt.Append(nil, "port: ", o.port))...)
 		}
 	}
+
 	service := n.DNS.Manifest()
 	if o.switchedOff {
-		service = bytes.Replace(service, []byte("metadata: {"), []byte(`metadata: {annotations: {dnsguard.io/intercept: "false"}, `), 1)
+		const annotated = `metadata: {annotations: {dnsguard.io/intercept: "false"}, `
+		service = bytes.Replace(service, []byte("metadata: {"), []byte(annotated), 1)
 	}
 	if o.dnsDeleted {
 		service = nil
@@ -138,7 +148,7 @@ func (n *node) setZones(version int) error {
 	}
 	zone, err := testbed.ParseZone("example.com.", string(text))
 	hostile, hostileErr := hostileZone()
-	if err = errors.Join(err, hostileErr); err != nil {
+	if err := errors.Join(err, hostileErr); err != nil {
 		return err
 	}
 	n.resolver.SetZones(zone, hostile, testbed.RootZone())
@@ -165,7 +175,8 @@ func (n *node) scaleUp() error {
 
 // setEndpoints updates kube-proxy and the EndpointSlices.
 func (n *node) setEndpoints(pods ...*testbed.DNSPod) error {
-	return errors.Join(n.syncProxy(func() error { return n.DNS.SetEndpoints(testbed.Endpoints(pods...)...) }), n.publish())
+	rewrite := func() error { return n.DNS.SetEndpoints(testbed.Endpoints(pods...)...) }
+	return errors.Join(n.syncProxy(rewrite), n.publish())
 }
 
 // syncProxy rewrites kube-proxy's rules and then deletes stale UDP flows, as kube-proxy
@@ -200,6 +211,7 @@ func (n *node) setDenied(kind string, denied bool) error {
 	if denied {
 		return n.nft("add " + element)
 	}
+	// Deleting an element that does not exist is an error, so add it first.
 	return n.nft("add " + element + "delete " + element)
 }
 

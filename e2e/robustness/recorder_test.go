@@ -33,7 +33,12 @@ func (r *recorder) openAt(from time.Duration, state check.State, subject string)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	i := len(r.history.Windows)
-	r.history.Windows = append(r.history.Windows, check.Window{State: state, Subject: subject, From: from, To: check.Forever})
+	r.history.Windows = append(r.history.Windows, check.Window{
+		State:   state,
+		Subject: subject,
+		From:    from,
+		To:      check.Forever,
+	})
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -45,7 +50,9 @@ func (r *recorder) openAt(from time.Duration, state check.State, subject string)
 func (r *recorder) holds(states ...check.State) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.ContainsFunc(r.history.Windows, func(w check.Window) bool { return w.To == check.Forever && slices.Contains(states, w.State) })
+	return slices.ContainsFunc(r.history.Windows, func(w check.Window) bool {
+		return w.To == check.Forever && slices.Contains(states, w.State)
+	})
 }
 
 func (r *recorder) settled() time.Duration {
@@ -66,7 +73,9 @@ func (r *recorder) setAnswer(fqdn, answer string) {
 func (r *recorder) addLookup(l check.Lookup) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	i, _ := slices.BinarySearchFunc(r.history.Lookups, l, func(a, b check.Lookup) int { return cmp.Compare(a.At, b.At) })
+	i, _ := slices.BinarySearchFunc(r.history.Lookups, l, func(a, b check.Lookup) int {
+		return cmp.Compare(a.At, b.At)
+	})
 	r.history.Lookups = slices.Insert(r.history.Lookups, i, l)
 }
 

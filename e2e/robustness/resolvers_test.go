@@ -66,11 +66,14 @@ func (r *libcResolver) resolve(n name) check.Result {
 	out, err := r.getaddrinfo(n.short())
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return check.Result{Failure: testbed.ErrTimeout.Error()}
-	} else if err != nil {
+	}
+	if err != nil {
 		r.node.t.Error(err)
 		return check.Result{Failure: err.Error()}
 	}
-	switch out, _, _ = strings.Cut(out, "\n"); out {
+
+	out, _, _ = strings.Cut(out, "\n")
+	switch out {
 	case "EAI_NONAME":
 		return check.Result{Answer: check.NXDomain}
 	case "EAI_NODATA":
@@ -91,14 +94,16 @@ func (r *libcResolver) resolve(n name) check.Result {
 }
 
 // isMuslPart reports whether addrs are as many of a large name's addresses as musl can get. Before
-// version 1.2.4 it uses the records of a truncated response, of which 512 bytes hold 28.
+// version 1.2.4 it uses the records of a truncated response.
 func isMuslPart(addrs []netip.Addr, n name) bool {
+	const recordsIn512Bytes = 28
 	text, _, _ := strings.Cut(n.answer, "-")
 	first := netip.MustParseAddr(text)
 	last := first.As4()
 	last[3] = largeCount
+	outside := func(a netip.Addr) bool { return a.Less(first) || netip.AddrFrom4(last).Less(a) }
 	// The client prints no address twice.
-	return len(addrs) >= 28 && !slices.ContainsFunc(addrs, func(a netip.Addr) bool { return a.Less(first) || netip.AddrFrom4(last).Less(a) })
+	return len(addrs) >= recordsIn512Bytes && !slices.ContainsFunc(addrs, outside)
 }
 
 func (r *libcResolver) getaddrinfo(name string) (string, error) {
@@ -118,11 +123,13 @@ func (r *libcResolver) getaddrinfo(name string) (string, error) {
 	return out, nil
 }
 
+// take returns an idle process, or starts one.
 func (r *libcResolver) take() (stub *testbed.Stub, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.idle) > 0 {
-		stub, r.idle = r.idle[0], r.idle[1:]
+		stub = r.idle[0]
+		r.idle = r.idle[1:]
 		return stub, nil
 	}
 	program := testbed.Command{Path: r.node.programs.libc[r.client.libc]}
@@ -174,7 +181,8 @@ func (r *rawResolver) resolve(n name) check.Result {
 		reply, err := s.Exchange(ctx, query)
 		if errors.Is(err, testbed.ErrBroken) {
 			r.pinned.CompareAndSwap(s, nil)
-			if s.Close(); !retried {
+			s.Close()
+			if !retried {
 				continue
 			}
 		}
@@ -194,7 +202,8 @@ func (r *rawResolver) connect(ctx context.Context) (*socket, error) {
 		if err != nil {
 			return nil, err
 		}
-		if s := (&socket{testbed.NewPinnedSocket(conn), r.node.now()}); !r.pinned.CompareAndSwap(nil, s) {
+		s := &socket{PinnedSocket: testbed.NewPinnedSocket(conn), dialed: r.node.now()}
+		if !r.pinned.CompareAndSwap(nil, s) {
 			s.Close()
 		}
 	}
@@ -212,8 +221,9 @@ func (r *rawResolver) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	timeout := int(check.TCPUserTimeout.Milliseconds())
 	raw.Control(func(fd uintptr) {
-		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(check.TCPUserTimeout.Milliseconds()))
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, timeout)
 	})
 	return conn, err
 }

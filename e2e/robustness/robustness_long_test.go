@@ -148,13 +148,16 @@ func record(t *testing.T, p programs, s schedule) *check.History {
 	if !*recheckFlag {
 		w := newWorld(t, p, s.onDataplane())
 		history, err := json.Marshal(w.run(s))
+		testenv.Must(t, err)
 		log := fmt.Appendf(nil, "The schedule started at %s.\n", w.zero.Format(time.RFC3339Nano))
 		for _, l := range w.nodes[guarded].daemon.logs {
 			log = append(log, l.String()...)
 		}
-		testenv.Must(t, errors.Join(err, os.MkdirAll(filepath.Dir(base), 0o755),
-			os.WriteFile(base+".json", history, 0o644), os.WriteFile(base+".log", log, 0o644)))
+		testenv.Must(t, os.MkdirAll(filepath.Dir(base), 0o755))
+		testenv.Must(t, os.WriteFile(base+".json", history, 0o644))
+		testenv.Must(t, os.WriteFile(base+".log", log, 0o644))
 	}
+
 	var h check.History
 	data, err := os.ReadFile(base + ".json")
 	testenv.Must(t, err)
@@ -210,7 +213,10 @@ func built(t *testing.T) programs {
 func TestMain(m *testing.M) {
 	// A run uses a fifth of a CPU on average, but all of one while it starts CoreDNS or the daemon.
 	// The command line is parsed later and takes precedence.
-	const runsPerCPU, maxRuns = 2, 8
+	const (
+		runsPerCPU = 2
+		maxRuns    = 8
+	)
 	err := flag.Set("test.parallel", strconv.Itoa(min(runsPerCPU*runtime.GOMAXPROCS(0), maxRuns)))
 	if err == nil {
 		buildDir, err = os.MkdirTemp("", "dnsguard-test")

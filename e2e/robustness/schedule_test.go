@@ -44,7 +44,7 @@ func parseSchedule(text string) (s schedule, err error) {
 		if err := errors.Join(atErr, lengthErr); err != nil {
 			return nil, fmt.Errorf("%q: %w", word, err)
 		}
-		e := event{at, length, faultNamed(m[3])}
+		e := event{at: at, length: length, fault: faultNamed(m[3])}
 		if e.fault == nil {
 			return nil, fmt.Errorf("%q: unknown fault; see faults_test.go", word)
 		}
@@ -53,16 +53,26 @@ func parseSchedule(text string) (s schedule, err error) {
 		}
 		s = append(s, e)
 	}
-	for _, e := range s {
-		switch {
-		case !s.onDataplane():
-		case slices.Contains([]target{device, network, netfilter, neighbor}, e.target):
-			return nil, fmt.Errorf("%s needs netfilter or the listener, which %s bypasses", e.name, ebpfDataplane.name)
-		case e.target == dnsPods && !strings.HasPrefix(e.name, "dns-hang"):
-			return nil, fmt.Errorf("%s removes endpoints, and with %s the checker cannot tell which sockets stay on them", e.name, ebpfDataplane.name)
+	if s.onDataplane() {
+		if err := s.validateForDataplane(); err != nil {
+			return nil, err
 		}
 	}
 	return s, nil
+}
+
+// validateForDataplane rejects the faults that cannot be played with ebpfDataplane.
+func (s schedule) validateForDataplane() error {
+	for _, e := range s {
+		switch {
+		case slices.Contains([]target{device, network, netfilter, neighbor}, e.target):
+			return fmt.Errorf("%s needs netfilter or the listener, which %s bypasses", e.name, ebpfDataplane.name)
+		case e.target == dnsPods && !strings.HasPrefix(e.name, "dns-hang"):
+			return fmt.Errorf("%s removes endpoints, and with %s the checker cannot tell which sockets stay on them",
+				e.name, ebpfDataplane.name)
+		}
+	}
+	return nil
 }
 
 func (s schedule) onDataplane() bool {
@@ -71,7 +81,9 @@ func (s schedule) onDataplane() bool {
 
 // conflicts reports whether e overlaps an event with the same target.
 func (s schedule) conflicts(e event) bool {
-	return slices.ContainsFunc(s, func(o event) bool { return o.target == e.target && o.at <= e.at+e.length && e.at <= o.at+o.length })
+	return slices.ContainsFunc(s, func(o event) bool {
+		return o.target == e.target && o.at <= e.at+e.length && e.at <= o.at+o.length
+	})
 }
 
 // floods reports whether the schedule needs the whole machine.
@@ -91,20 +103,28 @@ func (s schedule) isolates(f *fault) bool {
 // every run, the control would rarely be healthy enough for a comparison.
 func randomSchedule(seed uint64) (s schedule) {
 	const (
-		kinds, bursts, eventsPerBurst = 6, 4, 4
-		interval, spread              = 30 * time.Second, 10 * time.Second
+		kinds          = 6 // of faults, in addition to records-change
+		bursts         = 4
+		eventsPerBurst = 4
+		interval       = 30 * time.Second // between bursts
+		spread         = 10 * time.Second // of the starts within a burst
 	)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	upTo := func(d time.Duration) time.Duration {
 		return time.Duration(rng.Float64() * float64(d)).Round(100 * time.Millisecond)
 	}
+
 	pool := slices.DeleteFunc(slices.Clone(faults), func(f *fault) bool { return f.target == neighbor })
 	rng.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
 	pool = append(pool[:kinds], faultNamed("records-change"))
+
 	for burst := range time.Duration(bursts) {
 		for range eventsPerBurst {
 			f := pool[rng.IntN(len(pool))]
-			if e := (event{burst*interval + upTo(spread), upTo(2 * f.usualLength), f}); !s.conflicts(e) {
+			at := burst*interval + upTo(spread)
+			length := upTo(2 * f.usualLength)
+			e := event{at: at, length: length, fault: f}
+			if !s.conflicts(e) {
 				s = append(s, e)
 			}
 		}
@@ -117,7 +137,8 @@ func randomSchedule(seed uint64) (s schedule) {
 func shrink(s schedule, fails func(schedule) bool) schedule {
 	for size := (len(s) + 1) / 2; size > 0; size /= 2 {
 		for i := 0; i < len(s); {
-			if shorter := slices.Concat(s[:i], s[min(i+size, len(s)):]); fails(shorter) {
+			shorter := slices.Concat(s[:i], s[min(i+size, len(s)):])
+			if fails(shorter) {
 				s = shorter
 			} else {
 				i += size
@@ -145,7 +166,7 @@ func regressions(t *testing.T) []regression {
 			continue
 		}
 		name, text, _ := strings.Cut(line, " ")
-		all = append(all, regression{name, mustParse(t, text)})
+		all = append(all, regression{name: name, schedule: mustParse(t, text)})
 	}
 	return all
 }

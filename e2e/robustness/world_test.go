@@ -56,19 +56,28 @@ var settingUp sync.Mutex
 func newWorld(t *testing.T, p programs, onDataplane bool) *world {
 	settingUp.Lock()
 	defer settingUp.Unlock()
+
 	w := &world{t: t, programs: p, onDataplane: onDataplane}
 	d := &daemon{memory: testenv.NewMemoryGroup(t, memoryLimit), cpu: testenv.NewCPUGroup(t)}
 	for i := range w.nodes {
 		n := &node{world: w, Testbed: testenv.New(t)}
-		if w.nodes[i] = n; onDataplane {
-			n.dataplane = testenv.StartDataplane(t, n.Testbed, testbed.DataplaneConfig{Interface: "cilium_host", Translation: testbed.AtSocket, Transport: testbed.VXLAN})
+		w.nodes[i] = n
+		if onDataplane {
+			n.dataplane = testenv.StartDataplane(t, n.Testbed, testbed.DataplaneConfig{
+				Interface:   "cilium_host",
+				Translation: testbed.AtSocket,
+				Transport:   testbed.VXLAN,
+			})
 		}
 	}
+
 	n := w.nodes[guarded]
-	n.daemon, d.node = d, n
+	n.daemon = d
+	d.node = n
 	if !n.IPv6 {
 		testenv.Missing(t, errors.New("the kernel has no IPv6"))
 	}
+
 	if !w.onBoth((*node).populate) {
 		t.FailNow()
 	}
@@ -158,6 +167,7 @@ func (w *world) inject(e event) {
 	for _, pod := range e.denies {
 		defer w.open(check.Denied, pod)()
 	}
+
 	step := func(a action) {
 		if e.disruptsControl() {
 			defer w.open(check.Transition, "")()
@@ -170,6 +180,7 @@ func (w *world) inject(e event) {
 	w.namesMu.Lock()
 	w.faults++
 	w.namesMu.Unlock()
+
 	ctx, cancel := context.WithTimeout(w.t.Context(), e.length)
 	defer cancel()
 	if e.sustain != nil {
