@@ -19,7 +19,10 @@ import (
 )
 
 // The size of the cluster. 10,000 Services is the limit that Kubernetes is tested with.
-const services, namespaces = 10000, 3000
+const (
+	services   = 10000
+	namespaces = 3000
+)
 
 const dnsManifest = `
 {apiVersion: v1, kind: Service, metadata: {namespace: kube-system, name: kube-dns},
@@ -33,15 +36,18 @@ const dnsManifest = `
 // A headless Service is created without allocating an address, and is nearly as large as any other.
 const serviceManifest = `---
 {apiVersion: v1, kind: Service,
-  metadata: {namespace: team-%d, name: backend-%[2]d, labels: {app.kubernetes.io/name: backend-%[2]d, app.kubernetes.io/component: api}},
-  spec: {clusterIP: None, selector: {app.kubernetes.io/name: backend-%[2]d}, ports: [{name: http, port: 80}, {name: metrics, port: 9090}]}}
+  metadata: {namespace: team-%d, name: backend-%[2]d,
+    labels: {app.kubernetes.io/name: backend-%[2]d, app.kubernetes.io/component: api}},
+  spec: {clusterIP: None, selector: {app.kubernetes.io/name: backend-%[2]d},
+    ports: [{name: http, port: 80}, {name: metrics, port: 9090}]}}
 `
 
 // addDNS creates the DNS Service of a node.
 func addDNS(ctx context.Context, c *kubelab.Cluster, dns *testbed.Service) error {
 	manifest := fmt.Appendf([]byte("---"), dnsManifest, dns.Addr(true).Addr(), dns.Endpoints()[0].Addr())
+	// Retry, because kube-system is created only shortly after the API server is ready.
 	return kubelab.Await(ctx, "the DNS Service", func(ctx context.Context) error {
-		return c.Apply(ctx, manifest, "--validate=false") // kube-system is created shortly after the API server is ready
+		return c.Apply(ctx, manifest, "--validate=false")
 	})
 }
 
@@ -55,12 +61,14 @@ func populate(ctx context.Context, c *kubelab.Cluster, dir string) error {
 			*batch = fmt.Appendf(*batch, serviceManifest, ns, i)
 		}
 	}
+
 	var creating sync.WaitGroup
 	errs := make([]error, len(batches))
 	for i, batch := range batches {
 		creating.Go(func() {
 			file := filepath.Join(dir, fmt.Sprintf("objects-%d.yaml", i))
-			if errs[i] = os.WriteFile(file, batch, 0o600); errs[i] == nil {
+			errs[i] = os.WriteFile(file, batch, 0o600)
+			if errs[i] == nil {
 				_, errs[i] = c.Kubectl(ctx, "create", "--save-config", "--validate=false", "-f", file)
 			}
 		})
@@ -97,7 +105,9 @@ func watchAsNode(ctx context.Context, c *kubelab.Cluster, dir, name string) (*ku
 		return nil, err
 	}
 	context.AfterFunc(ctx, func() { _ = l.Close() })
-	go (&relay{dial: c.DialAPI}).serve(ctx, l)
+	r := &relay{dial: c.DialAPI}
+	go r.serve(ctx, l)
+
 	kubeconfig := filepath.Join(dir, name)
 	if err := os.WriteFile(kubeconfig, c.Kubeconfig(l.Addr().(*net.TCPAddr).Port), 0o600); err != nil {
 		return nil, err
@@ -107,8 +117,12 @@ func watchAsNode(ctx context.Context, c *kubelab.Cluster, dir, name string) (*ku
 		return nil, err
 	}
 	w := kube.New(kube.Config{
-		Source: api, DNSService: kube.Name{Namespace: "kube-system", Name: "kube-dns"}, NodeName: name,
-		OnChange: func(*kube.State) {}, OnProblem: func(kube.WatchStats) {}, OnServiceChange: func(kube.Name) {},
+		Source:          api,
+		DNSService:      kube.Name{Namespace: "kube-system", Name: "kube-dns"},
+		NodeName:        name,
+		OnChange:        func(*kube.State) {},
+		OnProblem:       func(kube.WatchStats) {},
+		OnServiceChange: func(kube.Name) {},
 	})
 	go w.Run(ctx)
 	return w, nil

@@ -61,12 +61,14 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeLimit)
 	defer cancel()
 	r, err := measure(ctx, programs)
 	if err != nil {
 		return err
 	}
+
 	source := fmt.Sprintf("Measured by `make bench-api` at commit %s, with Kubernetes 1.%d on %d CPUs.",
 		strings.TrimSpace(string(commit)), programs.Minor, runtime.NumCPU())
 	text, err := page.Update(pagePath, string(old), sections(r, dns, source))

@@ -58,12 +58,14 @@ func measure(ctx context.Context, programs *kubelab.Programs) (r results, err er
 		return r, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+
 	progress("starting the API server")
 	c, err := kubelab.StartAPIOnly(ctx, programs)
 	if err != nil {
 		return r, err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	var all group
 	defer func() { err = errors.Join(err, all.each((*node).close)) }()
 	for range 2 * groupSize {
@@ -76,40 +78,51 @@ func measure(ctx context.Context, programs *kubelab.Programs) (r results, err er
 	if err := addDNS(ctx, c, all[0].DNS); err != nil {
 		return r, err
 	}
-	if r.apiMemory, err = measureAPIMemory(ctx, c, dir); err != nil {
+
+	r.apiMemory, err = measureAPIMemory(ctx, c, dir)
+	if err != nil {
 		return r, err
 	}
+
 	progress("creating Services and Namespaces")
 	if err := populate(ctx, c, dir); err != nil {
 		return r, err
 	}
-	modes := []mode{{"cluster-ip", all[:groupSize], &r.caching}, {"observe", all[groupSize:], &r.observing}}
+	modes := []mode{
+		{name: "cluster-ip", nodes: all[:groupSize], result: &r.caching},
+		{name: "observe", nodes: all[groupSize:], result: &r.observing},
+	}
 	for _, m := range modes {
 		if err := m.measureStarts(ctx, c); err != nil {
 			return r, err
 		}
 	}
+	err = measureRestart(ctx, c, all, modes)
+	return r, err
+}
 
-	// The nodes reconnect only when the server has finished starting, and one mode at a time, so that
-	// its CPU time can be attributed.
+// measureRestart restarts the API server. The nodes reconnect only when it has finished starting, and
+// one mode at a time, so that its CPU time can be attributed.
+func measureRestart(ctx context.Context, c *kubelab.Cluster, all group, modes []mode) error {
 	progress("restarting the API server")
 	for _, n := range all {
 		n.disconnect()
 	}
-	// Any write expires the nodes' resource versions at the restart. A real cluster always has some.
+	// After a write, the nodes' resource versions are too old for the restarted server, and they must
+	// list again. A real cluster always has writes.
 	if _, err := c.Kubectl(ctx, "create", "configmap", "last-write"); err != nil {
-		return r, err
+		return err
 	}
 	c.KillAPI()
 	if err := c.StartAPI(ctx); err != nil {
-		return r, err
+		return err
 	}
 	for _, m := range modes {
 		if err := m.measureRecovery(ctx, c); err != nil {
-			return r, err
+			return err
 		}
 	}
-	return r, nil
+	return nil
 }
 
 // measureAPIMemory returns by how many bytes a node's connection and watches grow the API server.
@@ -148,7 +161,8 @@ func (m mode) measureStarts(ctx context.Context, c *kubelab.Cluster) (err error)
 			return m.nodes.each(func(n *node) error { return n.awaitReady(ctx) })
 		})
 	}
-	if m.result.plainStart, err = start(false); err != nil {
+	m.result.plainStart, err = start(false)
+	if err != nil {
 		return err
 	}
 	if err := m.nodes.each(func(n *node) error { return n.daemon.Shutdown(ctx) }); err != nil {
@@ -175,13 +189,17 @@ func (m mode) measureRecovery(ctx context.Context, c *kubelab.Cluster) error {
 	if m.result.restart.cpu == 0 {
 		return fmt.Errorf("no daemon in mode %s listed within %v of the API server's return", m.name, recovery)
 	}
+
 	after, err := apiMetric(ctx, c, watches)
 	if err != nil {
 		return err
 	}
-	if m.result.watches = (after - before) / groupSize; m.result.watches != math.Round(m.result.watches) {
-		return fmt.Errorf("%d daemons hold %v watches %v after the API server's return: some have not resumed", groupSize, after-before, recovery)
+	m.result.watches = (after - before) / groupSize
+	if m.result.watches != math.Round(m.result.watches) {
+		return fmt.Errorf("%d daemons hold %v watches %v after the API server's return: some have not resumed",
+			groupSize, after-before, recovery)
 	}
+
 	return m.nodes.each(func(n *node) error {
 		memory, memoryErr := proc.Unreclaimable(n.daemon.Pid())
 		peak, peakErr := proc.PeakResident(n.daemon.Pid())
@@ -196,21 +214,29 @@ func (m mode) measureRecovery(ctx context.Context, c *kubelab.Cluster) error {
 //
 // Only the CPU time of samples with list traffic counts. Over a minute, the server's background work
 // would be as large as the lists, and it varies too much to be subtracted.
-func (m mode) meter(ctx context.Context, c *kubelab.Cluster, minimum time.Duration, trigger func() error) (cost, error) {
+func (m mode) meter(
+	ctx context.Context, c *kubelab.Cluster, minimum time.Duration, trigger func() error,
+) (cost, error) {
 	cpu, err := proc.CPU(c.APIPid())
 	if err != nil {
 		return cost{}, err
 	}
+
 	var sum cost
-	received, end := m.nodes.received(), time.Now().Add(minimum)
+	received := m.nodes.received()
+	end := time.Now().Add(minimum)
 	triggered := make(chan error, 1)
 	go func() { triggered <- trigger() }()
-	for lastList := end; len(triggered) == 0 || time.Since(lastList) < quietPeriod; {
+	lastList := end
+	for len(triggered) == 0 || time.Since(lastList) < quietPeriod {
 		if !ctxtime.Sleep(ctx, sampleInterval) {
 			return cost{}, errors.Join(ctx.Err(), <-triggered)
 		}
-		previousCPU, previous := cpu, received
-		if cpu, err = proc.CPU(c.APIPid()); err != nil {
+
+		previousCPU := cpu
+		previous := received
+		cpu, err = proc.CPU(c.APIPid())
+		if err != nil {
 			return cost{}, errors.Join(err, <-triggered)
 		}
 		received = m.nodes.received()

@@ -47,10 +47,12 @@ func newNode(ctx context.Context, c *kubelab.Cluster) (*node, error) {
 
 // connect makes the API server reachable.
 func (n *node) connect(ctx context.Context) (err error) {
-	if n.listener, err = n.Node.Listen(ctx, "tcp", fmt.Sprint("127.0.0.1:", relayPort)); err == nil {
-		go n.relay.serve(ctx, n.listener)
+	n.listener, err = n.Node.Listen(ctx, "tcp", fmt.Sprint("127.0.0.1:", relayPort))
+	if err != nil {
+		return err
 	}
-	return err
+	go n.relay.serve(ctx, n.listener)
+	return nil
 }
 
 // disconnect refuses new connections to the API server.
@@ -69,11 +71,15 @@ func (n *node) close() error {
 func (n *node) launch(mode string, gzip bool) error {
 	const config = `{control: /run/dnsguard/control.sock, http: "", intercept: {mode: %s}, guard: {enabled: true},
   kubernetes: {source: api, kubeconfig: /run/dnsguard/kubeconfig, nodeName: %s}}`
-	kubeconfig := bytes.Replace(n.cluster.Kubeconfig(relayPort), []byte("server:"), fmt.Appendf(nil, "disable-compression: %t, server:", !gzip), 1)
+	withCompression := fmt.Appendf(nil, "disable-compression: %t, server:", !gzip)
+	kubeconfig := bytes.Replace(n.cluster.Kubeconfig(relayPort), []byte("server:"), withCompression, 1)
 	log := new(testbed.LogBuffer)
 	p, err := n.Node.Start(testbed.Command{
-		Path: daemonPath, Args: []string{"run", "--config", "/run/dnsguard/config.yaml"}, Stdout: log, Stderr: log,
-		Env: slices.Concat(os.Environ(), testbed.RuntimeEnv()),
+		Path:   daemonPath,
+		Args:   []string{"run", "--config", "/run/dnsguard/config.yaml"},
+		Stdout: log,
+		Stderr: log,
+		Env:    slices.Concat(os.Environ(), testbed.RuntimeEnv()),
 		Files: map[string][]byte{
 			"dnsguard/config.yaml": fmt.Appendf(nil, config, mode, testbed.NodeName),
 			"dnsguard/kubeconfig":  kubeconfig,

@@ -11,7 +11,8 @@ import (
 // path, the file that text was read from.
 func Update(path, text string, sections map[string]string) (string, error) {
 	for name, content := range sections {
-		begin, end := "<!-- bench:"+name+" -->\n", "<!-- /bench -->"
+		begin := "<!-- bench:" + name + " -->\n"
+		end := "<!-- /bench -->"
 		before, rest, _ := strings.Cut(text, begin)
 		old, after, ok := strings.Cut(rest, end)
 		if !ok || strings.Contains(old, "<!-- bench:") {

@@ -21,15 +21,17 @@ const kernelStack = 16 << 10
 // Before Linux 6.4 the kernel reports only an estimate for maps.
 func Unreclaimable(pid int) (int64, error) {
 	dir := fmt.Sprint("/proc/", pid)
-	status, err1 := readFields(dir + "/status")
-	bpf, err2 := bpfMemory(dir + "/fdinfo")
-	if err := errors.Join(err1, err2); err != nil {
+	status, statusErr := readFields(dir + "/status")
+	bpf, bpfErr := bpfMemory(dir + "/fdinfo")
+	if err := errors.Join(statusErr, bpfErr); err != nil {
 		return 0, fmt.Errorf("read memory of process %d: %w", pid, err)
 	}
 	if status["RssAnon"] == 0 {
 		return 0, fmt.Errorf("read memory of process %d: it has exited", pid)
 	}
-	return (status["RssAnon"]+status["RssShmem"]+status["VmPTE"])<<10 + status["Threads"]*kernelStack + bpf, nil
+	kibibytes := status["RssAnon"] + status["RssShmem"] + status["VmPTE"]
+	stacks := status["Threads"] * kernelStack
+	return kibibytes<<10 + stacks + bpf, nil
 }
 
 // PeakResident returns the largest resident set that a process has had, in bytes.
@@ -55,7 +57,7 @@ func bpfMemory(dir string) (total int64, err error) {
 			return 0, err
 		}
 		if size, ok := info["memlock"]; ok {
-			sizes[object{info["map_id"], info["prog_id"]}] = size
+			sizes[object{mapID: info["map_id"], programID: info["prog_id"]}] = size
 		}
 	}
 	for _, size := range sizes {
