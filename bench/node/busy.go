@@ -32,10 +32,10 @@ type busyPart struct {
 
 func busyParts() []busyPart {
 	return []busyPart{
-		{"busy-stalls", "Stalls with a large conntrack table", measureStalls},
-		{"busy-purge", "Purging the flows to a DNS pod", measurePurges},
-		{"busy-connections", "New connections that are not DNS", measureConnections},
-		{"busy-pods", fmt.Sprintf("A node with %d pods", manyPods), measureManyPods},
+		{name: "busy-stalls", title: "Stalls with a large conntrack table", measure: measureStalls},
+		{name: "busy-purge", title: "Purging the flows to a DNS pod", measure: measurePurges},
+		{name: "busy-connections", title: "New connections that are not DNS", measure: measureConnections},
+		{name: "busy-pods", title: fmt.Sprintf("A node with %d pods", manyPods), measure: measureManyPods},
 	}
 }
 

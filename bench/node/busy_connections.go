@@ -36,7 +36,10 @@ func measureConnections(ctx context.Context, o options) (string, error) {
 	}
 
 	// Each datagram has a new destination port, so there must be fewer than 64,000. The gateway drops them.
-	const rounds, repeats = 150, 100
+	const (
+		rounds  = 150
+		repeats = 100
+	)
 	destination := &net.UDPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 1024}
 	costs, err := takeTurns(ctx, nodes, rounds, repeats, func(ctx context.Context, n *node, t *trial) error {
 		conn, err := n.pods[0].ListenPacket(ctx, "udp4", "0.0.0.0:0")
@@ -55,6 +58,7 @@ func measureConnections(ctx context.Context, o options) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	columns := [][]string{{"first packet of a flow", "CPU (µs)", "More than without a cache (µs)"}}
 	for i, s := range setups {
 		total := pairedMedian(costs, i, func(c, _ cost) float64 { return c.cpu })

@@ -47,13 +47,16 @@ func newBusyNode(ctx context.Context, o options, s busySetup) (*busyNode, error)
 }
 
 func (n *busyNode) populate(ctx context.Context, s busySetup) (err error) {
-	if n.staying, err = n.AddDNS(ctx, "dns-a", testbed.ClusterZone(), testbed.ExternalZone()); err != nil {
+	n.staying, err = n.AddDNS(ctx, "dns-a", testbed.ClusterZone(), testbed.ExternalZone())
+	if err != nil {
 		return err
 	}
-	if n.leaving, err = n.AddDNS(ctx, "dns-b", testbed.ClusterZone(), testbed.ExternalZone()); err != nil {
+	n.leaving, err = n.AddDNS(ctx, "dns-b", testbed.ClusterZone(), testbed.ExternalZone())
+	if err != nil {
 		return err
 	}
-	if n.excluded, err = n.AddPod("excluded"); err != nil {
+	n.excluded, err = n.AddPod("excluded")
+	if err != nil {
 		return err
 	}
 	for i := range s.pods {
@@ -66,6 +69,7 @@ func (n *busyNode) populate(ctx context.Context, s busySetup) (err error) {
 			n.filled = append(n.filled, pod.Namespace)
 		}
 	}
+
 	if !s.mesh {
 		n.filled = append(n.filled, n.Node.Namespace)
 	}
@@ -74,6 +78,7 @@ func (n *busyNode) populate(ctx context.Context, s busySetup) (err error) {
 			return err
 		}
 	}
+
 	if _, err := n.API.Listen(n.Node.Namespace); err != nil {
 		return err
 	}

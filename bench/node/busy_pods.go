@@ -19,7 +19,7 @@ import (
 
 const (
 	manyPods = 250
-	// replacedPods of them are replaced, replaceInterval apart. They make no lookups.
+	// replacedPods is how many of those pods are replaced, replaceInterval apart. They make no lookups.
 	replacedPods    = 20
 	replaceInterval = 200 * time.Millisecond
 	scrapes         = 10
@@ -49,18 +49,19 @@ func measureManyPods(ctx context.Context, o options) (string, error) {
 
 func observeNeighbours(ctx context.Context, o options, s busySetup) (string, error) {
 	activities := []activity{
-		{"dnsguard starts", daemonChange, startDaemon},
+		{label: "dnsguard starts", kind: daemonChange, run: startDaemon},
 		waitActivity("Only lookups", o.duration/6), // by default, long enough to renew every first lease
-		{fmt.Sprint(scrapes, " scrapes"), daemonRequest, scrapeRepeatedly},
+		{label: fmt.Sprint(scrapes, " scrapes"), kind: daemonRequest, run: scrapeRepeatedly},
 		commandActivity("status"),
-		{fmt.Sprint(replacedPods, " pods are replaced"), nodeEvent, replacePods},
-		{"dnsguard stops", daemonChange, stopDaemon},
+		{label: fmt.Sprint(replacedPods, " pods are replaced"), kind: nodeEvent, run: replacePods},
+		{label: "dnsguard stops", kind: daemonChange, run: stopDaemon},
 	}
 	n, err := newBusyNode(ctx, o, s)
 	if err != nil {
 		return "", err
 	}
 	defer n.close()
+
 	watcher, err := watchStalls(ctx, n.Gateway)
 	if err != nil {
 		return "", err
@@ -70,7 +71,8 @@ func observeNeighbours(ctx context.Context, o options, s busySetup) (string, err
 	var group errgroup.Group
 	for _, other := range neighbours {
 		group.Go(func() (err error) {
-			if other.spans, err = timeRepeatedly(observing, other.pause, other.operation); err != nil {
+			other.spans, err = timeRepeatedly(observing, other.pause, other.operation)
+			if err != nil {
 				return fmt.Errorf("%s: %w", other.heading, err)
 			}
 			return nil
@@ -166,7 +168,8 @@ func scrapeRepeatedly(ctx context.Context, n *busyNode) error {
 // replacePods also fails if the daemon has paused at any time since its start.
 func replacePods(ctx context.Context, n *busyNode) (err error) {
 	for i := range replacedPods {
-		if n.pods[i], err = n.ReplacePod(n.pods[i], fmt.Sprint("replacement-", i)); err != nil {
+		n.pods[i], err = n.ReplacePod(n.pods[i], fmt.Sprint("replacement-", i))
+		if err != nil {
 			return err
 		}
 		if err := errors.Join(n.publish(), wait(ctx, replaceInterval)); err != nil {

@@ -41,30 +41,71 @@ type purge struct {
 	resident          int64         // the daemon's peak, in bytes
 }
 
+// purgeRow is a line of the table of purges.
+type purgeRow struct {
+	label  string
+	digits int
+	value  func(purge) float64
+}
+
+func purgeRows() []purgeRow {
+	return []purgeRow{
+		{
+			label:  "One `conntrack -L` on an idle core (ms)",
+			digits: 0,
+			value:  func(p purge) float64 { return milliseconds(p.list) },
+		},
+		{
+			label:  "Time to purge long-lived flows (ms)",
+			digits: 1,
+			value:  func(p purge) float64 { return milliseconds(p.longLived) },
+		},
+		{
+			label:  "Time to purge new flows (ms)",
+			digits: 0,
+			value:  func(p purge) float64 { return milliseconds(p.recent) },
+		},
+		{
+			label:  "The same ÷ `conntrack -L`",
+			digits: 2,
+			value:  func(p purge) float64 { return p.recent.Seconds() / p.list.Seconds() },
+		},
+		{
+			label:  "CPU after the change (ms)",
+			digits: 0,
+			value:  func(p purge) float64 { return milliseconds(p.cpu) },
+		},
+		{
+			label:  "The same ÷ CPU of `conntrack -L`",
+			digits: 2,
+			value:  func(p purge) float64 { return float64(p.cpu) / float64(p.listCPU) },
+		},
+		{
+			label:  "Peak resident memory (MiB)",
+			digits: 1,
+			value:  func(p purge) float64 { return float64(p.resident) / (1 << 20) },
+		},
+	}
+}
+
 // measurePurges measures how long the guard takes to delete stale flows, and what that costs.
 func measurePurges(ctx context.Context, o options) (string, error) {
-	rows := []struct {
-		label  string
-		digits int
-		value  func(purge) float64
-	}{
-		{"One `conntrack -L` on an idle core (ms)", 0, func(p purge) float64 { return milliseconds(p.list) }},
-		{"Time to purge long-lived flows (ms)", 1, func(p purge) float64 { return milliseconds(p.longLived) }},
-		{"Time to purge new flows (ms)", 0, func(p purge) float64 { return milliseconds(p.recent) }},
-		{"The same ÷ `conntrack -L`", 2, func(p purge) float64 { return p.recent.Seconds() / p.list.Seconds() }},
-		{"CPU after the change (ms)", 0, func(p purge) float64 { return milliseconds(p.cpu) }},
-		{"The same ÷ CPU of `conntrack -L`", 2, func(p purge) float64 { return float64(p.cpu) / float64(p.listCPU) }},
-		{"Peak resident memory (MiB)", 1, func(p purge) float64 { return float64(p.resident) / (1 << 20) }},
-	}
+	rows := purgeRows()
 	labels := []string{"conntrack entries"}
 	for _, r := range rows {
 		labels = append(labels, r.label)
 	}
 	columns := [][]string{labels}
-	for _, c := range []struct {
+
+	conditions := []struct {
 		entries   int
 		saturated bool
-	}{{smallTable, false}, {largeTable, false}, {largeTable, true}} {
+	}{
+		{entries: smallTable},
+		{entries: largeTable},
+		{entries: largeTable, saturated: true},
+	}
+	for _, c := range conditions {
 		title := withCommas(float64(c.entries), 0)
 		if c.saturated {
 			title += ", saturated core"
@@ -98,7 +139,8 @@ func repeatPurge(ctx context.Context, o options, entries int, saturated bool) ([
 	}
 	purges := make([]purge, o.seeds)
 	for i := range purges {
-		if purges[i], err = n.timePurge(ctx, saturated); err != nil {
+		purges[i], err = n.timePurge(ctx, saturated)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -108,12 +150,14 @@ func repeatPurge(ctx context.Context, o options, entries int, saturated bool) ([
 // timePurge starts a daemon, removes a DNS pod, and kills the daemon. The long-lived flows are
 // assured, and the sweep at startup has seen them.
 func (n *busyNode) timePurge(ctx context.Context, saturated bool) (p purge, err error) {
-	if p.list, p.listCPU, err = n.timeList(ctx); err != nil {
+	p.list, p.listCPU, err = n.timeList(ctx)
+	if err != nil {
 		return p, err
 	}
 	if err := n.setEndpoints(n.staying, n.leaving); err != nil {
 		return p, err
 	}
+
 	const firstPort = 5000
 	if err := n.pinAssuredFlows(ctx, firstPort); err != nil {
 		return p, err
@@ -129,6 +173,7 @@ func (n *busyNode) timePurge(ctx context.Context, saturated bool) (p purge, err 
 	if err != nil {
 		return p, err
 	}
+
 	measure := func() (err error) {
 		p.cpu, err = n.daemonCPU(func() error { return n.awaitPurge(ctx, flows, &p) })
 		if err == nil {
@@ -160,7 +205,8 @@ func (n *busyNode) pinFlows(firstPort int) error {
 		return err
 	}
 	for i := range pinnedFlows {
-		server := n.DNS.Addr(i%2 == 0 || !n.IPv6)
+		ipv4 := i%2 == 0 || !n.IPv6
+		server := n.DNS.Addr(ipv4)
 		if err := n.excluded.Do(func() error { return queryFromPort(firstPort+i, server) }); err != nil {
 			return fmt.Errorf("create a flow to %v: %w", server, err)
 		}
@@ -214,9 +260,9 @@ func (n *busyNode) awaitPurge(ctx context.Context, flows []testbed.Flow, p *purg
 	if err := n.publish(); err != nil {
 		return err
 	}
-	longLived, err1 := n.Node.AwaitDeletion(ctx, flows[:pinnedFlows]...)
-	recent, err2 := n.Node.AwaitDeletion(ctx, flows[pinnedFlows:]...)
-	if err := errors.Join(err1, err2); err != nil {
+	longLived, longLivedErr := n.Node.AwaitDeletion(ctx, flows[:pinnedFlows]...)
+	recent, recentErr := n.Node.AwaitDeletion(ctx, flows[pinnedFlows:]...)
+	if err := errors.Join(longLivedErr, recentErr); err != nil {
 		return fmt.Errorf("%w\n%s", err, &n.log)
 	}
 	p.longLived = longLived.Sub(changed)

@@ -31,12 +31,12 @@ type activityRecord struct {
 
 func commandActivity(name string) activity {
 	run := func(ctx context.Context, n *busyNode) error { return n.command(ctx, name) }
-	return activity{"`dnsguard " + name + "`", daemonRequest, run}
+	return activity{label: "`dnsguard " + name + "`", kind: daemonRequest, run: run}
 }
 
 func waitActivity(label string, d time.Duration) activity {
 	run := func(ctx context.Context, _ *busyNode) error { return wait(ctx, d) }
-	return activity{fmt.Sprintf("%s, %.0f s", label, d.Seconds()), nodeEvent, run}
+	return activity{label: fmt.Sprintf("%s, %.0f s", label, d.Seconds()), kind: nodeEvent, run: run}
 }
 
 // perform runs the activities in turn.
@@ -102,9 +102,9 @@ func stallColumn(heading string, records []activityRecord, delays []span) []stri
 func measureStalls(ctx context.Context, o options) (string, error) {
 	const pods = 10
 	activities := []activity{
-		{"dnsguard starts", daemonChange, startDaemon},
+		{label: "dnsguard starts", kind: daemonChange, run: startDaemon},
 		waitActivity("Idle", o.duration),
-		{fmt.Sprintf("A DNS pod leaves, %.0f s", changeWindow.Seconds()), nodeEvent, removeEndpoint},
+		{label: fmt.Sprintf("A DNS pod leaves, %.0f s", changeWindow.Seconds()), kind: nodeEvent, run: removeEndpoint},
 		commandActivity("status"),
 		commandActivity("flows"),
 	}

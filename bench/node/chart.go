@@ -21,14 +21,22 @@ const (
 )
 
 // The chart has its own background, because a page's theme can differ from the one that the browser reports.
-const chartStyle = `<style>
-text { font: 14px system-ui, sans-serif; fill: #1f2328 }
-.title { font-size: 17px } .title, .heading, text.dnsguard { font-weight: 600 }
-.card { fill: #fff; stroke: #d1d9e0 } .track { fill: #eff2f5 } rect.peer { fill: #818b98 } rect.dnsguard { fill: #0969da }
-@media (prefers-color-scheme: dark) {
-  text { fill: #f0f6fc } .card { fill: #0d1117; stroke: #3d444d } .track { fill: #212830 } rect.dnsguard { fill: #4493f8 }
-}
-</style>
+const chartStyle = "<style>\n" +
+	"text { font: 14px system-ui, sans-serif; fill: #1f2328 }\n" +
+	".title { font-size: 17px } .title, .heading, text.dnsguard { font-weight: 600 }\n" +
+	".card { fill: #fff; stroke: #d1d9e0 } .track { fill: #eff2f5 } " +
+	"rect.peer { fill: #818b98 } rect.dnsguard { fill: #0969da }\n" +
+	"@media (prefers-color-scheme: dark) {\n" +
+	"  text { fill: #f0f6fc } .card { fill: #0d1117; stroke: #3d444d } " +
+	".track { fill: #212830 } rect.dnsguard { fill: #4493f8 }\n" +
+	"}\n" +
+	"</style>\n"
+
+// chartFrame is the document around the bars and labels.
+const chartFrame = `<svg xmlns="http://www.w3.org/2000/svg" role="img" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d">
+<title>%s</title>
+%s<rect class="card" x="0.5" y="0.5" width="%d" height="%d" rx="6"/>
+%s</svg>
 `
 
 func chartVariants() []variant { return []variant{noCache, nodeLocal, staleNodeLocal, dnsguard} }
@@ -41,14 +49,17 @@ func chart(results runResults) string {
 		fmt.Fprintf(&b, "<text class=%q x=\"%d\" y=\"%d\">%s</text>\n", class, x, y, html.EscapeString(s))
 	}
 	bar := func(class string, share float64) {
-		fmt.Fprintf(&b, "<rect class=%q x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"%d\"/>\n", class, barLeft, y-barHeight+3, share*barWidth, barHeight)
+		fmt.Fprintf(&b, "<rect class=%q x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"%d\"/>\n",
+			class, barLeft, y-barHeight+3, share*barWidth, barHeight)
 	}
+
 	text("title", margin, chartTitle)
 	for _, s := range incidents() {
 		y += lineHeight * 3 / 2
 		text("heading", margin, s.title)
 		for _, v := range chartVariants() {
-			percent, class := results[s.name].median(badShare, v), "peer"
+			percent := results[s.name].median(badShare, v)
+			class := "peer"
 			if v == dnsguard {
 				class = "dnsguard"
 			}
@@ -59,12 +70,10 @@ func chart(results runResults) string {
 			text(class, barLeft+barWidth+8, fmt.Sprintf("%.1f%%", percent))
 		}
 	}
+
 	height := y + margin
-	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" role="img" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d">
-<title>%s</title>
-%s<rect class="card" x="0.5" y="0.5" width="%d" height="%d" rx="6"/>
-%s</svg>
-`, chartWidth, height, html.EscapeString(chartSummary(results)), chartStyle, chartWidth-1, height-1, &b)
+	title := html.EscapeString(chartSummary(results))
+	return fmt.Sprintf(chartFrame, chartWidth, height, title, chartStyle, chartWidth-1, height-1, &b)
 }
 
 // chartSummary describes the chart for screen readers.

@@ -43,8 +43,12 @@ func (c checkpoint) store(s scenario, f figures) error {
 func (c checkpoint) load(scenarios []scenario) runResults {
 	results := runResults{}
 	for _, s := range scenarios {
+		b, err := os.ReadFile(filepath.Join(string(c), s.name))
+		if err != nil {
+			continue
+		}
 		var f figures
-		if b, err := os.ReadFile(filepath.Join(string(c), s.name)); err == nil && gob.NewDecoder(bytes.NewReader(b)).Decode(&f) == nil {
+		if err := gob.NewDecoder(bytes.NewReader(b)).Decode(&f); err == nil {
 			results[s.name] = f
 		}
 	}

@@ -114,7 +114,7 @@ func (w *stallWatcher) delays() (delays []span, err error) {
 			if _, err := fmt.Sscan(line, &from, &to); err != nil {
 				return nil, fmt.Errorf("parse the stall watcher's line %q: %w", line, err)
 			}
-			delays = append(delays, span{time.Unix(0, from), time.Unix(0, to)})
+			delays = append(delays, span{from: time.Unix(0, from), to: time.Unix(0, to)})
 		}
 	}
 	return delays, nil
@@ -139,7 +139,7 @@ func timeRepeatedly(ctx context.Context, pause time.Duration, operation func() e
 	for err == nil && ctxtime.Sleep(ctx, pause) {
 		start := time.Now()
 		err = operation()
-		spans = append(spans, span{start, time.Now()})
+		spans = append(spans, span{from: start, to: time.Now()})
 	}
 	return spans, err
 }

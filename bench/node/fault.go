@@ -15,7 +15,8 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 )
 
-// A fault starts with the measurement, unless it is a prelude, and ends with it at the latest.
+// A fault is injected into a node. It starts with the measurement, or before it as a scenario's
+// prelude, and returns by the end of the measurement.
 type fault func(ctx context.Context, n *node) error
 
 const (
@@ -99,19 +100,24 @@ func restartUnsynced(ctx context.Context, n *node) error {
 	return restarts.Wait()
 }
 
-// killCache gives every cache the same four quarters: dead after SIGKILL, as after an OOM kill; started
-// again; hung by SIGSTOP; and resumed. Neither signal lets it clean up. The node without a cache is the control.
+// killCache divides the measurement into quarters, in which the cache is: dead after SIGKILL, as after
+// an OOM kill; started again; hung by SIGSTOP; and resumed. Neither signal lets it clean up. The node
+// without a cache is the control.
 func killCache(ctx context.Context, n *node) error {
 	if n.variant == noCache {
 		return nil
 	}
-	start := time.Now()
-	for quarter, step := range []func() error{
-		func() error { n.cache.Kill(); return nil },
+	steps := []func() error{
+		func() error {
+			n.cache.Kill()
+			return nil
+		},
 		func() error { return n.startCache(ctx) },
 		func() error { return n.cache.Suspend() },
 		func() error { return n.cache.Signal(syscall.SIGCONT) },
-	} {
+	}
+	start := time.Now()
+	for quarter, step := range steps {
 		if !ctxtime.Sleep(ctx, time.Duration(quarter)*n.duration/4-time.Since(start)) {
 			return ctx.Err()
 		}

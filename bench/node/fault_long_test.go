@@ -18,10 +18,12 @@ import (
 func withDaemon(t *testing.T, o options) options {
 	t.Helper()
 	var err error
-	if o.daemonSet, err = readDaemonSet("../../" + manifestPath); err != nil {
+	o.daemonSet, err = readDaemonSet("../../" + manifestPath)
+	if err != nil {
 		t.Fatal(err)
 	}
-	if o.dnsguard, err = testbed.BuildDaemon(t.Context(), "../..", t.TempDir()); err != nil {
+	o.dnsguard, err = testbed.BuildDaemon(t.Context(), "../..", t.TempDir())
+	if err != nil {
 		t.Fatal(err)
 	}
 	return o

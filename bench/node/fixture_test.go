@@ -16,14 +16,16 @@ func shortOptions(t *testing.T) options {
 	t.Helper()
 	testenv.Require(t)
 	o := options{warmup: time.Second, duration: 2 * time.Second, seed: 1, seeds: 1}
-	var err error
-	if _, err = exec.LookPath("iptables"); err != nil {
+	_, err := exec.LookPath("iptables")
+	if err != nil {
 		testenv.Missing(t, err)
 	}
-	if o.glibc, err = testbed.Glibc.Compile(t.Context(), t.TempDir()); err != nil {
+	o.glibc, err = testbed.Glibc.Compile(t.Context(), t.TempDir())
+	if err != nil {
 		testenv.Missing(t, err)
 	}
-	if o.coredns, err = testbed.BuildTool(t.Context(), "../..", "e2e/tools/coredns"); err != nil {
+	o.coredns, err = testbed.BuildTool(t.Context(), "../..", "e2e/tools/coredns")
+	if err != nil {
 		t.Fatal(err)
 	}
 	return o

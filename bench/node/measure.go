@@ -84,6 +84,7 @@ func (n *node) measure(ctx context.Context) (result, error) {
 	if err := cmp.Or(err, n.checkInterception(ctx)); err != nil {
 		return result{}, err
 	}
+
 	if n.prelude != nil {
 		if err := n.prelude(ctx, n); err != nil {
 			return result{}, err
@@ -91,6 +92,7 @@ func (n *node) measure(ctx context.Context) (result, error) {
 	}
 	r, err := n.replayAndCount(ctx, random, warmup.asked)
 	if !n.stopsCache {
+		// If dnsguard has stopped intercepting, report that in preference to its consequences.
 		err = cmp.Or(n.checkInterception(ctx), err)
 	} else if err == nil {
 		err = n.awaitInterception(ctx)
@@ -98,6 +100,7 @@ func (n *node) measure(ctx context.Context) (result, error) {
 	if err != nil {
 		return r, err
 	}
+
 	checks, err := n.ruleCheckCPU(ctx, r.elapsed)
 	if err != nil {
 		return r, err
@@ -111,11 +114,12 @@ func (n *node) measure(ctx context.Context) (result, error) {
 
 // replayAndCount runs the workload and the fault. It scrapes dnsguard outside the period whose CPU time counts.
 func (n *node) replayAndCount(ctx context.Context, random *rand.Rand, known map[question]bool) (result, error) {
-	first, err1 := n.scrape(ctx)
-	before, err2 := n.counts(ctx)
-	if err := errors.Join(err1, err2); err != nil {
+	first, scrapeErr := n.scrape(ctx)
+	before, countErr := n.counts(ctx)
+	if err := errors.Join(scrapeErr, countErr); err != nil {
 		return result{}, err
 	}
+
 	injected := make(chan error, 1)
 	if n.fault == nil {
 		injected <- nil
@@ -126,14 +130,17 @@ func (n *node) replayAndCount(ctx context.Context, random *rand.Rand, known map[
 	if err := errors.Join(err, <-injected); err != nil {
 		return r, err
 	}
-	if r.counts, err = n.counts(ctx); err != nil {
+
+	r.counts, err = n.counts(ctx)
+	if err != nil {
 		return r, err
 	}
 	for c := range numCounters {
 		r.counts[c] -= before[c]
 	}
 	if n.cache != nil {
-		if r.memory, err = proc.Unreclaimable(n.cache.Pid()); err != nil {
+		r.memory, err = proc.Unreclaimable(n.cache.Pid())
+		if err != nil {
 			return r, err
 		}
 	}
@@ -146,7 +153,10 @@ func (n *node) replayAndCount(ctx context.Context, random *rand.Rand, known map[
 }
 
 func (r *result) countResponses(first, last metrics) {
-	const name, kernel = "dnsguard_responses_total", `source="kernel"`
+	const (
+		name   = "dnsguard_responses_total"
+		kernel = `source="kernel"`
+	)
 	r.counts[responses] = last.sum(name, "") - first.sum(name, "")
 	r.counts[kernelResponses] = last.sum(name, kernel) - first.sum(name, kernel)
 }
@@ -157,14 +167,18 @@ func (n *node) isCoreDNS(addr netip.Addr) bool {
 
 // replay runs the workload. A client that is still waiting delays its next lookup, except in a scenario
 // with a fault: there every lookup starts on time, so that all variants meet the fault with the same ones.
-func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Rand, known map[question]bool) (result, error) {
+func (n *node) replay(
+	ctx context.Context, length time.Duration, random *rand.Rand, known map[question]bool,
+) (result, error) {
 	var lookups map[client][]lookup
 	if n.workload != nil {
 		lookups = n.workload(random, n.clients(), length)
 	}
+
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	r, start := result{asked: map[question]bool{}}, time.Now()
+	r := result{asked: map[question]bool{}}
+	start := time.Now()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	resolve := func(c client, l lookup) {
@@ -175,8 +189,9 @@ func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Ra
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		r.record(question{c.namespace(), l.name}, ok, latency, known)
+		r.record(question{namespace: c.namespace(), name: l.name}, ok, latency, known)
 	}
+
 	for c := range lookups {
 		wg.Go(func() {
 			for _, l := range lookups[c] {
@@ -192,6 +207,7 @@ func (n *node) replay(ctx context.Context, length time.Duration, random *rand.Ra
 		})
 	}
 	wg.Wait()
+
 	ctxtime.Sleep(ctx, length-time.Since(start)) // the cause is returned below
 	r.elapsed = time.Since(start)
 	slices.Sort(r.latencies)
@@ -217,6 +233,7 @@ func (n *node) counts(ctx context.Context) (counts [numCounters]int, err error) 
 			}
 		}
 	}
+
 	if n.cache != nil {
 		cpu, err := proc.CPU(n.cache.Pid())
 		if err != nil {
@@ -231,6 +248,7 @@ func (n *node) counts(ctx context.Context) (counts [numCounters]int, err error) 
 		}
 		counts[clientNanoseconds] += int(cpu)
 	}
+
 	out, err := nft(ctx, n.Node.Namespace, "list counter inet bench entries")
 	if err != nil {
 		return counts, err

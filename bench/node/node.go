@@ -85,12 +85,15 @@ func (n *node) setUp(ctx context.Context, o options) error {
 		return err
 	}
 	n.resolver = external
-	if n.external, err = testbed.NewCapture(external.Pod); err != nil {
+	n.external, err = testbed.NewCapture(external.Pod)
+	if err != nil {
 		return err
 	}
-	if err := errors.Join(external.Server.SetFaults(testbed.Faults{Delay: n.delay}), n.API.SetObjects(services)); err != nil {
+	err = errors.Join(external.Server.SetFaults(testbed.Faults{Delay: n.delay}), n.API.SetObjects(services))
+	if err != nil {
 		return err
 	}
+
 	corefile := strings.Replace(testbed.KubeadmCorefile, "ttl 30", fmt.Sprint("ttl ", n.ttl), 1)
 	for i := range 2 {
 		d, err := n.AddCoreDNS(ctx, fmt.Sprint("coredns-", i), o.coredns, corefile, external.IP4)
@@ -99,13 +102,18 @@ func (n *node) setUp(ctx context.Context, o options) error {
 		}
 		n.coredns = append(n.coredns, d)
 	}
+
 	pods, err := n.addClients(o)
 	if err != nil {
 		return err
 	}
 	n.objects = slices.Concat(services, pods)
 	_, err = nft(ctx, n.Node.Namespace, fmt.Sprintf(counterRules, n.coredns[0].IP4, n.coredns[1].IP4))
-	err = errors.Join(err, n.DNS.SetEndpoints(testbed.Endpoints(n.coredns...)...), n.API.SetObjects(n.objects, n.DNS.Manifest()))
+	err = errors.Join(
+		err,
+		n.DNS.SetEndpoints(testbed.Endpoints(n.coredns...)...),
+		n.API.SetObjects(n.objects, n.DNS.Manifest()),
+	)
 	if err != nil {
 		return err
 	}
@@ -114,10 +122,6 @@ func (n *node) setUp(ctx context.Context, o options) error {
 
 // addClients starts the clients and returns the API objects of their pods.
 func (n *node) addClients(o options) (pods []byte, err error) {
-	program := testbed.Command{Path: o.glibc}
-	if n.musl {
-		program.Path = o.musl
-	}
 	for c := range client(n.clients()) {
 		ns := n.Node.Namespace
 		if n.sidecars || !c.onHost() {
@@ -125,23 +129,11 @@ func (n *node) addClients(o options) (pods []byte, err error) {
 			if err != nil {
 				return nil, err
 			}
-			ns, pods = pod.Namespace, append(pods, pod.Manifest(c.namespace(), "")...)
+			ns = pod.Namespace
+			pods = append(pods, pod.Manifest(c.namespace(), "")...)
 			n.pods = append(n.pods, pod)
 		}
-		var resolvOptions []string
-		if n.sidecars {
-			resolvOptions = []string{"no-aaaa"}
-		} else if c.usesTCP() {
-			resolvOptions = []string{"use-vc"}
-		}
-		pool := &stubPool{start: func() (*testbed.Stub, error) {
-			resolvConf := testbed.ResolvConf(n.DNS.Addr(true).Addr(), c.namespace(), resolvOptions...)
-			stub, err := testbed.StartStub(ns, program, resolvConf)
-			if err == nil && n.hasFault() {
-				stub.Timeout = abandonAfter
-			}
-			return stub, err
-		}}
+		pool := n.newStubPool(o, ns, c)
 		n.stubs = append(n.stubs, pool)
 		if n.workload == nil {
 			continue
@@ -153,6 +145,28 @@ func (n *node) addClients(o options) (pods []byte, err error) {
 		pool.put(stub)
 	}
 	return pods, nil
+}
+
+// newStubPool returns an empty pool of processes for a client in ns.
+func (n *node) newStubPool(o options, ns *testbed.Namespace, c client) *stubPool {
+	program := testbed.Command{Path: o.glibc}
+	if n.musl {
+		program.Path = o.musl
+	}
+	var resolvOptions []string
+	if n.sidecars {
+		resolvOptions = []string{"no-aaaa"}
+	} else if c.usesTCP() {
+		resolvOptions = []string{"use-vc"}
+	}
+	return &stubPool{start: func() (*testbed.Stub, error) {
+		resolvConf := testbed.ResolvConf(n.DNS.Addr(true).Addr(), c.namespace(), resolvOptions...)
+		stub, err := testbed.StartStub(ns, program, resolvConf)
+		if err == nil && n.hasFault() {
+			stub.Timeout = abandonAfter
+		}
+		return stub, err
+	}}
 }
 
 // nft runs an nft script and returns its output.

@@ -34,13 +34,14 @@ func measurePackets(ctx context.Context, originals []*node, results []result) er
 	if err != nil {
 		return err
 	}
+
 	betweenPods := func(ctx context.Context, n *node, t *trial) error {
 		return sendDatagram(ctx, t, n.pods[0].Namespace, n.pods[1].Namespace, n.pods[1].IP4)
 	}
 	onLoopback := func(ctx context.Context, n *node, t *trial) error {
 		return sendDatagram(ctx, t, n.Node.Namespace, n.Node.Namespace, netip.MustParseAddr("127.0.0.1"))
 	}
-	// Each turn takes less than a millisecond.
+	// The numbers of repeats keep each turn below a millisecond.
 	pod, podErr := measureOverhead(ctx, nodes, 40, betweenPods)
 	loopback, loopbackErr := measureOverhead(ctx, nodes, 24, onLoopback)
 	bulk, bulkErr := measureOverhead(ctx, nodes, 4, sendStream(128<<10))
@@ -48,6 +49,7 @@ func measurePackets(ctx context.Context, originals []*node, results []result) er
 	if err := errors.Join(podErr, loopbackErr, bulkErr, smallErr); err != nil {
 		return err
 	}
+
 	for v := range results {
 		results[v].paired = pairedResult{
 			podPacket:      pod[v],

@@ -59,7 +59,11 @@ func (t *trial) time(repeats int) (cost, error) {
 	}
 	elapsed := time.Since(start)
 	after, cpuErr := t.cpu()
-	return cost{float64(after-before) / float64(repeats), float64(elapsed) / float64(repeats)}, cmp.Or(err, cpuErr)
+	mean := cost{
+		cpu:     float64(after-before) / float64(repeats),
+		elapsed: float64(elapsed) / float64(repeats),
+	}
+	return mean, cmp.Or(err, cpuErr)
 }
 
 func (t *trial) cpu() (time.Duration, error) {
@@ -115,6 +119,7 @@ func appendRounds(ctx context.Context, costs [][]cost, nodes []*node, repeats in
 			return fmt.Errorf("%v: %w", n.variant, err)
 		}
 	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	for range nodes {
@@ -149,6 +154,7 @@ func sendDatagram(ctx context.Context, t *trial, from, to *testbed.Namespace, ad
 	if err != nil {
 		return err
 	}
+
 	payload := make([]byte, 64)
 	t.run = func() error {
 		if _, err := source.Write(payload); err != nil {
@@ -160,6 +166,7 @@ func sendDatagram(ctx context.Context, t *trial, from, to *testbed.Namespace, ad
 	if err := sink.SetDeadline(time.Now().Add(trialTimeout)); err != nil {
 		return err
 	}
+	// One datagram in each direction makes the flow established.
 	err = t.run()
 	_, replyErr := sink.WriteTo(payload, source.LocalAddr())
 	return errors.Join(err, replyErr)
@@ -183,6 +190,7 @@ func sendStream(size int) preparer {
 			return err
 		}
 		t.sockets = append(t.sockets, sink)
+
 		block := make([]byte, size)
 		t.run = func() error {
 			if _, err := source.Write(block); err != nil {
@@ -205,15 +213,20 @@ func measureHits(ctx context.Context, nodes []*node, results []result) error {
 	if err != nil {
 		return err
 	}
-	const rounds, repeats = 24, 50
+	const (
+		rounds  = 24
+		repeats = 50
+	)
 	costs, err := takeTurns(ctx, nodes, rounds, repeats, sendHits)
 	if err != nil {
 		return err
 	}
 	for v := range results {
 		results[v].paired = pairedResult{
-			hitRate: pairedMedian(costs, v, func(c, _ cost) float64 { return hitsInFlight * float64(time.Second) / c.elapsed }),
-			hitCPU:  pairedMedian(costs, v, func(c, _ cost) float64 { return c.cpu / hitsInFlight }),
+			hitRate: pairedMedian(costs, v, func(c, _ cost) float64 {
+				return hitsInFlight * float64(time.Second) / c.elapsed
+			}),
+			hitCPU: pairedMedian(costs, v, func(c, _ cost) float64 { return c.cpu / hitsInFlight }),
 		}
 	}
 	last, err := nodes[dnsguard].scrape(ctx)
@@ -229,11 +242,13 @@ func sendHits(ctx context.Context, n *node, t *trial) error {
 	}
 	queries := make([][]byte, hitsInFlight)
 	for i := range queries {
-		if queries[i], err = new(dns.Msg).SetQuestion(fmt.Sprintf("h%d.new.example.com.", i), dns.TypeA).Pack(); err != nil {
+		queries[i], err = new(dns.Msg).SetQuestion(fmt.Sprintf("h%d.new.example.com.", i), dns.TypeA).Pack()
+		if err != nil {
 			return err
 		}
 	}
-	address, response := netip.MustParseAddr(uniqueAddress).AsSlice(), make([]byte, dns.MinMsgSize)
+	address := netip.MustParseAddr(uniqueAddress).AsSlice()
+	response := make([]byte, dns.MinMsgSize)
 	t.cache = n.cache
 	t.run = func() error {
 		for _, q := range queries {

@@ -33,23 +33,107 @@ func frontSections(source string) map[string]string {
 
 // costSections returns the marked sections of bench/README.md.
 func costSections(results runResults) map[string]string {
-	lowest, highest := slices.Min[[]float64], slices.Max[[]float64]
+	lowest := slices.Min[[]float64]
+	highest := slices.Max[[]float64]
 	return map[string]string{
 		"mesh": readmeTable(results, "100 sidecars, 1,000 lookups a second", []figure{
-			{"CPU of cache and clients (% of a core)", "mesh", totalLoad, 0, noCache, lowest},
-			{"Median lookup (ms)", "mesh", p50, 2, noCache, lowest},
+			{
+				label:    "CPU of cache and clients (% of a core)",
+				scenario: "mesh",
+				row:      totalLoad,
+				digits:   0,
+				first:    noCache,
+				best:     lowest,
+			},
+			{
+				label:    "Median lookup (ms)",
+				scenario: "mesh",
+				row:      p50,
+				digits:   2,
+				first:    noCache,
+				best:     lowest,
+			},
 		}),
 		"costs": readmeTable(results, "Other nodes", []figure{
-			{"Upstream queries per 1,000 lookups, TTL 30 s", "ttl30", upstream, 0, noCache, lowest},
-			{"The same, TTL 5 s", "ttl5", upstream, 0, noCache, lowest},
-			{"Conntrack entries held", "ttl30", heldEntries, 0, noCache, lowest},
-			{"Unreclaimable memory (MiB)", "ttl30", memory, 0, nodeLocal, lowest},
-			{"CPU per external miss (µs)", "misses", cacheCPU, 0, nodeLocal, lowest},
-			{"Idle CPU, 245 pods (% of a core)", "idle", cacheLoad, 2, nodeLocal, lowest},
-			{"p99 of new external names at 2% loss (ms)", "loss", p99, 0, noCache, lowest},
-			{"Cache hits per second, one client", "hits", hitRate, 0, nodeLocal, highest},
-			{"CPU added per non-DNS packet (µs)", "idle", packetCost, 2, nodeLocal, lowest},
-			{packetNoise.label, "idle", packetNoise, 2, noCache, nil},
+			{
+				label:    "Upstream queries per 1,000 lookups, TTL 30 s",
+				scenario: "ttl30",
+				row:      upstream,
+				digits:   0,
+				first:    noCache,
+				best:     lowest,
+			},
+			{
+				label:    "The same, TTL 5 s",
+				scenario: "ttl5",
+				row:      upstream,
+				digits:   0,
+				first:    noCache,
+				best:     lowest,
+			},
+			{
+				label:    "Conntrack entries held",
+				scenario: "ttl30",
+				row:      heldEntries,
+				digits:   0,
+				first:    noCache,
+				best:     lowest,
+			},
+			{
+				label:    "Unreclaimable memory (MiB)",
+				scenario: "ttl30",
+				row:      memory,
+				digits:   0,
+				first:    nodeLocal,
+				best:     lowest,
+			},
+			{
+				label:    "CPU per external miss (µs)",
+				scenario: "misses",
+				row:      cacheCPU,
+				digits:   0,
+				first:    nodeLocal,
+				best:     lowest,
+			},
+			{
+				label:    "Idle CPU, 245 pods (% of a core)",
+				scenario: "idle",
+				row:      cacheLoad,
+				digits:   2,
+				first:    nodeLocal,
+				best:     lowest,
+			},
+			{
+				label:    "p99 of new external names at 2% loss (ms)",
+				scenario: "loss",
+				row:      p99,
+				digits:   0,
+				first:    noCache,
+				best:     lowest,
+			},
+			{
+				label:    "Cache hits per second, one client",
+				scenario: "hits",
+				row:      hitRate,
+				digits:   0,
+				first:    nodeLocal,
+				best:     highest,
+			},
+			{
+				label:    "CPU added per non-DNS packet (µs)",
+				scenario: "idle",
+				row:      packetCost,
+				digits:   2,
+				first:    nodeLocal,
+				best:     lowest,
+			},
+			{
+				label:    packetNoise.label,
+				scenario: "idle",
+				row:      packetNoise,
+				digits:   2,
+				first:    noCache,
+			},
 		}),
 	}
 }
@@ -69,7 +153,8 @@ func updateFile(path string, sections map[string]string) error {
 // readmeTable renders a Markdown table with the best value of each line in bold.
 func readmeTable(results runResults, title string, lines []figure) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "| %s | %v | %v | %v | %v |\n|---|---:|---:|---:|---:|", title, noCache, nodeLocal, unbound, dnsguard)
+	fmt.Fprintf(&b, "| %s | %v | %v | %v | %v |\n|---|---:|---:|---:|---:|",
+		title, noCache, nodeLocal, unbound, dnsguard)
 	for _, f := range lines {
 		fmt.Fprintf(&b, "\n| %s |%s", f.label, strings.Repeat(" |", int(f.first)))
 		var values []float64

@@ -20,8 +20,12 @@ func sampleResults() runResults {
 		for _, v := range s.variants() {
 			rank := int(numVariants - 1 - v)
 			byVariant = append(byVariant, result{
-				elapsed: time.Second, latencies: make([]time.Duration, 10), bad: rank, entries: 400 * rank, memory: int64(v) << 20,
-				paired: pairedResult{hitRate: 1000 * float64(v)},
+				elapsed:   time.Second,
+				latencies: make([]time.Duration, 10),
+				bad:       rank,
+				entries:   400 * rank,
+				memory:    int64(v) << 20,
+				paired:    pairedResult{hitRate: 1000 * float64(v)},
 			})
 		}
 		results[s.name] = evaluate(s, [][]result{byVariant})

@@ -16,7 +16,9 @@ import (
 // rounds groups the scenarios that run at the same time.
 func rounds(selected []scenario) (groups [][]scenario) {
 	for _, s := range selected {
-		if i := slices.IndexFunc(groups, func(g []scenario) bool { return g[0].round == s.round }); i >= 0 && (s.round == nearlyIdle || s.round == waiting) {
+		shared := s.round == nearlyIdle || s.round == waiting
+		i := slices.IndexFunc(groups, func(g []scenario) bool { return g[0].round == s.round })
+		if shared && i >= 0 {
 			groups[i] = append(groups[i], s)
 		} else {
 			groups = append(groups, []scenario{s})
@@ -38,7 +40,13 @@ type comparison struct {
 
 func newComparison(s scenario, seed uint64) *comparison {
 	n := len(s.variants())
-	return &comparison{scenario: s, seed: seed, nodes: make([]*node, n), results: make([]result, n), errs: make([]error, n)}
+	return &comparison{
+		scenario: s,
+		seed:     seed,
+		nodes:    make([]*node, n),
+		results:  make([]result, n),
+		errs:     make([]error, n),
+	}
 }
 
 func (c *comparison) err() error {
@@ -71,6 +79,7 @@ func runRound(ctx context.Context, o options, group []scenario, results runResul
 	for i := range o.seeds {
 		seeds = append(seeds, o.seed+i)
 	}
+
 	bySeed := map[string][][]result{}
 	var errs []error
 	for seeds := range slices.Chunk(seeds, group[0].round.seedsTogether()) {
@@ -94,6 +103,7 @@ func runRound(ctx context.Context, o options, group []scenario, results runResul
 			}
 		}
 	}
+
 	for _, s := range group {
 		results[s.name] = evaluate(s, bySeed[s.name])
 	}
@@ -106,12 +116,16 @@ type job struct {
 	variant variant
 }
 
+// startOffset separates the starts of the nodes' workloads. Without it, all nodes would compete for
+// the CPU at every lookup.
+const startOffset = 170 * time.Millisecond
+
 // compare fills in the results and errors of one round's comparisons.
 func compare(ctx context.Context, o options, comparisons []*comparison) {
 	var jobs []job
 	for _, c := range comparisons {
 		for _, v := range c.variants() {
-			jobs = append(jobs, job{c, v})
+			jobs = append(jobs, job{comparison: c, variant: v})
 		}
 	}
 	// Scenarios at the usual pace start first, so that they end before the incidents' faults load the host.
@@ -120,23 +134,25 @@ func compare(ctx context.Context, o options, comparisons []*comparison) {
 	if len(jobs) > 0 && jobs[0].round != alone {
 		together = len(jobs)
 	}
+
 	for batch := range slices.Chunk(jobs, together) {
 		inParallel(batch, func(_ int, j job) (err error) {
 			j.nodes[j.variant], err = newNode(ctx, o, j.scenario, j.variant, j.seed)
 			return err
 		})
 		inParallel(batch, func(i int, j job) (err error) {
-			// Without an offset, all nodes would compete for the CPU at every lookup.
-			time.Sleep(time.Duration(i) * 170 * time.Millisecond)
+			time.Sleep(time.Duration(i) * startOffset)
 			j.results[j.variant], err = j.nodes[j.variant].measure(ctx)
 			return err
 		})
+
 		for _, c := range comparisons {
 			if c.paired != nil && c.err() == nil {
 				err := c.paired(ctx, c.nodes, c.results)
 				c.pairedErr = cmp.Or(c.nodes[dnsguard].checkInterception(ctx), err)
 			}
 		}
+
 		var closing sync.WaitGroup
 		for _, j := range batch {
 			if n := j.nodes[j.variant]; n != nil {
@@ -150,7 +166,8 @@ func compare(ctx context.Context, o options, comparisons []*comparison) {
 // inParallel calls f for each job whose comparison has not failed, and records its error.
 func inParallel(jobs []job, f func(i int, j job) error) {
 	var wg sync.WaitGroup
-	for i, j := range slices.DeleteFunc(slices.Clone(jobs), func(j job) bool { return j.err() != nil }) {
+	remaining := slices.DeleteFunc(slices.Clone(jobs), func(j job) bool { return j.err() != nil })
+	for i, j := range remaining {
 		wg.Go(func() { j.errs[j.variant] = f(i, j) })
 	}
 	wg.Wait()

@@ -11,61 +11,161 @@ import (
 // row is a line of a table. Scripts rely on the labels.
 type row struct {
 	label  string
-	digits int
+	digits int // after the decimal point
 	value  func(r result) float64
 }
 
 //nolint:gochecknoglobals // constant
 var (
-	numLookups       = row{"Lookups", 0, func(r result) float64 { return float64(len(r.latencies)) }}
-	upstream         = row{"**Upstream queries per 1,000 lookups**", 0, perLookup(1000, clusterQueries, externalQueries, probeQueries)}
-	upstreamCluster  = row{"Cluster queries per 1,000 lookups", 0, perLookup(1000, clusterQueries)}
-	upstreamExternal = row{"External queries per 1,000 lookups", 0, perLookup(1000, externalQueries)}
-	upstreamProbes   = row{"Probes per 1,000 lookups", 0, perLookup(1000, probeQueries)}
-	newEntries       = row{"New conntrack entries per 1,000 lookups", 0, perLookup(1000, conntrackEntries)}
-	heldEntries      = row{"Conntrack entries held", 0, func(r result) float64 { return float64(r.entries) }}
-	p50, p90, p99    = percentile(50), percentile(90), percentile(99)
-	failed           = row{"Failed lookups", 0, func(r result) float64 { return float64(r.failed) }}
-	bad              = row{"**Lookups that failed or took 5 s**", 0, func(r result) float64 { return float64(r.bad) }}
-	badShare         = row{"The same, in %", 1, func(r result) float64 { return 100 * float64(r.bad) / float64(len(r.latencies)) }}
-	novel            = row{"Lookups not seen in the warm-up", 0, func(r result) float64 { return float64(r.novel) }}
-	badNovel         = row{"Of these, failed or took 5 s", 0, func(r result) float64 { return float64(r.badNovel) }}
-	cacheCPU         = row{"CPU of the cache per lookup (µs)", 0, perLookup(1e-3, cacheNanoseconds)}
-	totalCPU         = row{"CPU of cache and clients per lookup (µs)", 0, perLookup(1e-3, cacheNanoseconds, clientNanoseconds)}
-	cacheLoad        = row{"CPU of the cache (% of a core)", 3, percentOfCore(cacheNanoseconds)}
-	checkLoad        = row{"Of which iptables checks", 3, percentOfCore(checkNanoseconds)}
-	totalLoad        = row{"CPU of cache and clients (% of a core)", 1, percentOfCore(cacheNanoseconds, clientNanoseconds)}
-	memory           = row{"Unreclaimable memory of the cache (MiB)", 1, func(r result) float64 { return float64(r.memory) / (1 << 20) }}
-	hitRate          = row{"Hits per second, one client", 0, func(r result) float64 { return r.paired.hitRate }}
-	hitCPU           = row{"CPU of cache and client per hit (µs)", 1, func(r result) float64 { return r.paired.hitCPU / 1000 }}
-	inKernel         = row{"Queries answered in the kernel (%)", 1, kernelShare}
+	numLookups = row{
+		label:  "Lookups",
+		digits: 0,
+		value:  func(r result) float64 { return float64(len(r.latencies)) },
+	}
+	upstream = row{
+		label:  "**Upstream queries per 1,000 lookups**",
+		digits: 0,
+		value:  perLookup(1000, clusterQueries, externalQueries, probeQueries),
+	}
+	upstreamCluster = row{
+		label:  "Cluster queries per 1,000 lookups",
+		digits: 0,
+		value:  perLookup(1000, clusterQueries),
+	}
+	upstreamExternal = row{
+		label:  "External queries per 1,000 lookups",
+		digits: 0,
+		value:  perLookup(1000, externalQueries),
+	}
+	upstreamProbes = row{
+		label:  "Probes per 1,000 lookups",
+		digits: 0,
+		value:  perLookup(1000, probeQueries),
+	}
+	newEntries = row{
+		label:  "New conntrack entries per 1,000 lookups",
+		digits: 0,
+		value:  perLookup(1000, conntrackEntries),
+	}
+	heldEntries = row{
+		label:  "Conntrack entries held",
+		digits: 0,
+		value:  func(r result) float64 { return float64(r.entries) },
+	}
+	p50    = percentile(50)
+	p90    = percentile(90)
+	p99    = percentile(99)
+	failed = row{
+		label:  "Failed lookups",
+		digits: 0,
+		value:  func(r result) float64 { return float64(r.failed) },
+	}
+	bad = row{
+		label:  "**Lookups that failed or took 5 s**",
+		digits: 0,
+		value:  func(r result) float64 { return float64(r.bad) },
+	}
+	badShare = row{
+		label:  "The same, in %",
+		digits: 1,
+		value:  func(r result) float64 { return 100 * float64(r.bad) / float64(len(r.latencies)) },
+	}
+	novel = row{
+		label:  "Lookups not seen in the warm-up",
+		digits: 0,
+		value:  func(r result) float64 { return float64(r.novel) },
+	}
+	badNovel = row{
+		label:  "Of these, failed or took 5 s",
+		digits: 0,
+		value:  func(r result) float64 { return float64(r.badNovel) },
+	}
+	cacheCPU = row{
+		label:  "CPU of the cache per lookup (µs)",
+		digits: 0,
+		value:  perLookup(1e-3, cacheNanoseconds),
+	}
+	totalCPU = row{
+		label:  "CPU of cache and clients per lookup (µs)",
+		digits: 0,
+		value:  perLookup(1e-3, cacheNanoseconds, clientNanoseconds),
+	}
+	cacheLoad = row{
+		label:  "CPU of the cache (% of a core)",
+		digits: 3,
+		value:  percentOfCore(cacheNanoseconds),
+	}
+	checkLoad = row{
+		label:  "Of which iptables checks",
+		digits: 3,
+		value:  percentOfCore(checkNanoseconds),
+	}
+	totalLoad = row{
+		label:  "CPU of cache and clients (% of a core)",
+		digits: 1,
+		value:  percentOfCore(cacheNanoseconds, clientNanoseconds),
+	}
+	memory = row{
+		label:  "Unreclaimable memory of the cache (MiB)",
+		digits: 1,
+		value:  func(r result) float64 { return float64(r.memory) / (1 << 20) },
+	}
+	hitRate = row{
+		label:  "Hits per second, one client",
+		digits: 0,
+		value:  func(r result) float64 { return r.paired.hitRate },
+	}
+	hitCPU = row{
+		label:  "CPU of cache and client per hit (µs)",
+		digits: 1,
+		value:  func(r result) float64 { return r.paired.hitCPU / 1000 },
+	}
+	inKernel = row{
+		label:  "Queries answered in the kernel (%)",
+		digits: 1,
+		value:  kernelShare,
+	}
 )
 
 // The rows of measurePackets.
 //
 //nolint:gochecknoglobals // constant
 var (
-	packetCost = row{"**CPU added per non-DNS packet (µs)**", 2, func(r result) float64 {
-		return r.paired.podPacket.added / 1000
-	}}
-	packetNoise = row{"A/A: difference between identical nodes (µs)", 2, func(r result) float64 {
-		return r.paired.podPacket.noise / 1000
-	}}
-	packetTotal = row{"CPU to send and receive that packet (µs)", 2, func(r result) float64 {
-		return r.paired.podPacket.total / 1000
-	}}
-	podPacket = row{"Added to a non-DNS packet between pods (ns)", 0, func(r result) float64 {
-		return r.paired.podPacket.added
-	}}
-	loopbackPacket = row{"Added to a non-DNS packet on loopback (ns)", 0, func(r result) float64 {
-		return r.paired.loopbackPacket.added
-	}}
-	throughput = row{"TCP throughput between pods, relative to no cache", 2, func(r result) float64 {
-		return r.paired.bulkWrite.speed
-	}}
-	smallThroughput = row{"The same, in writes of 1,400 bytes", 2, func(r result) float64 {
-		return r.paired.smallWrite.speed
-	}}
+	packetCost = row{
+		label:  "**CPU added per non-DNS packet (µs)**",
+		digits: 2,
+		value:  func(r result) float64 { return r.paired.podPacket.added / 1000 },
+	}
+	packetNoise = row{
+		label:  "A/A: difference between identical nodes (µs)",
+		digits: 2,
+		value:  func(r result) float64 { return r.paired.podPacket.noise / 1000 },
+	}
+	packetTotal = row{
+		label:  "CPU to send and receive that packet (µs)",
+		digits: 2,
+		value:  func(r result) float64 { return r.paired.podPacket.total / 1000 },
+	}
+	podPacket = row{
+		label:  "Added to a non-DNS packet between pods (ns)",
+		digits: 0,
+		value:  func(r result) float64 { return r.paired.podPacket.added },
+	}
+	loopbackPacket = row{
+		label:  "Added to a non-DNS packet on loopback (ns)",
+		digits: 0,
+		value:  func(r result) float64 { return r.paired.loopbackPacket.added },
+	}
+	throughput = row{
+		label:  "TCP throughput between pods, relative to no cache",
+		digits: 2,
+		value:  func(r result) float64 { return r.paired.bulkWrite.speed },
+	}
+	smallThroughput = row{
+		label:  "The same, in writes of 1,400 bytes",
+		digits: 2,
+		value:  func(r result) float64 { return r.paired.smallWrite.speed },
+	}
 )
 
 func (r result) sum(counters []counter) (sum float64) {
@@ -88,12 +188,16 @@ func kernelShare(r result) float64 {
 }
 
 func percentile(p int) row {
-	return row{fmt.Sprintf("Lookup latency, p%d (ms)", p), 2, func(r result) float64 {
-		if len(r.latencies) == 0 {
-			return math.NaN()
-		}
-		return 1000 * r.latencies[len(r.latencies)*p/100].Seconds()
-	}}
+	return row{
+		label:  fmt.Sprintf("Lookup latency, p%d (ms)", p),
+		digits: 2,
+		value: func(r result) float64 {
+			if len(r.latencies) == 0 {
+				return math.NaN()
+			}
+			return 1000 * r.latencies[len(r.latencies)*p/100].Seconds()
+		},
+	}
 }
 
 // figures holds a scenario's values by row label, variant and seed.

@@ -94,18 +94,23 @@ const uniqueAddress = "192.0.2.254"
 
 // unique draws a fully qualified external name that no cache has seen.
 func unique(r *rand.Rand, clients int) (client, lookup) {
-	return client(r.IntN(clients)), lookup{name: fmt.Sprintf("n%x.new.example.com.", r.Uint64()), address: uniqueAddress}
+	c := client(r.IntN(clients))
+	name := fmt.Sprintf("n%x.new.example.com.", r.Uint64())
+	return c, lookup{name: name, address: uniqueAddress}
 }
 
 // refresh makes each client resolve 40 external and 10 headless names every 5 s, as Envoy does.
 func refresh(r *rand.Rand, clients int, length time.Duration) map[client][]lookup {
-	const period, lastExternal = 5 * time.Second, 119
+	const (
+		period       = 5 * time.Second
+		lastExternal = 119 // the 40th external target
+	)
 	lookups := map[client][]lookup{}
 	for c := range client(clients) {
 		for at := time.Duration(r.Int64N(int64(period))); at < length; at += period {
 			for t := range target(numNames) {
-				if t.headless() || t.external() && t <= lastExternal {
-					lookups[c] = append(lookups[c], lookup{at, t.nameFor(c), t.address()})
+				if t.headless() || (t.external() && t <= lastExternal) {
+					lookups[c] = append(lookups[c], lookup{at: at, name: t.nameFor(c), address: t.address()})
 				}
 			}
 		}
