@@ -14,7 +14,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"syscall"
 )
@@ -31,7 +30,15 @@ const (
 
 // kubernetesPrograms are the programs that KUBE_BIN provides.
 func kubernetesPrograms() []string {
-	return []string{"etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy", "kubectl"}
+	return []string{
+		"etcd",
+		"kube-apiserver",
+		"kube-controller-manager",
+		"kube-scheduler",
+		"kubelet",
+		"kube-proxy",
+		"kubectl",
+	}
 }
 
 // Programs holds the binaries and container images of a cluster.
@@ -80,26 +87,33 @@ func Build(ctx context.Context, root string, progress io.Writer) (*Programs, err
 	if err != nil {
 		return nil, err
 	}
+
 	unlock, err := lockCache(root)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	release, helpers := filepath.Join(root, ReleaseDir), filepath.Join(root, ".cache", "e2e-deploy")
+
+	release := filepath.Join(root, ReleaseDir)
+	helpers := filepath.Join(root, ".cache", "e2e-deploy")
 	deploy := filepath.Join(root, "deploy")
 	for _, args := range [][]string{
 		{"run", "-C", deploy, "./release", "-version", ReleaseVersion, "-out", release},
-		{"build", "-C", deploy, "-buildvcs=false", "-ldflags", "-s -w", "-o", helpers + "/", "helm.sh/helm/v3/cmd/helm", "./testregistry"},
+		{
+			"build", "-C", deploy, "-buildvcs=false", "-ldflags", "-s -w", "-o", helpers + "/",
+			"helm.sh/helm/v3/cmd/helm", "./testregistry",
+		},
 	} {
 		if text, err := exec.CommandContext(ctx, "go", args...).CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("go %s: %w\n%s", strings.Join(args, " "), err, text)
 		}
 	}
+
 	busyBox := filepath.Join(helpers, "busybox.tar")
 	if err := writeBusyBoxImage(busyBox); err != nil {
 		return nil, fmt.Errorf("build the sample workload's image: %w", err)
 	}
-	// KUBE_BIN may also hold another Helm or plugin.
+	// These come first, because KUBE_BIN may also hold another Helm or plugin.
 	p.dirs = append([]string{release, helpers}, p.dirs...)
 	p.Images = append(p.Images, filepath.Join(release, "dnsguard-image-"+runtime.GOARCH+".tar"), busyBox)
 	return p, nil
@@ -120,6 +134,7 @@ func BuildKubernetes(ctx context.Context, root string, progress io.Writer) (*Pro
 			return nil, err
 		}
 	}
+
 	unlock, err := lockCache(root)
 	if err != nil {
 		return nil, err
@@ -129,9 +144,13 @@ func BuildKubernetes(ctx context.Context, root string, progress io.Writer) (*Pro
 	if err != nil {
 		return nil, err
 	}
-	// The cached tools may hold another Kubernetes than KUBE_BIN.
-	p.dirs = slices.DeleteFunc([]string{prebuilt, tools}, func(dir string) bool { return dir == "" })
+	if prebuilt != "" {
+		// It comes first, because the cached tools may hold another version of Kubernetes.
+		p.dirs = append(p.dirs, prebuilt)
+	}
+	p.dirs = append(p.dirs, tools)
 	p.Images = []string{filepath.Join(tools, "pause.tar"), filepath.Join(tools, "coredns.tar")}
+
 	version, err := exec.CommandContext(ctx, p.path("kubelet"), "--version").Output()
 	if err == nil {
 		_, err = fmt.Sscanf(string(version), "Kubernetes v1.%d", &p.Minor)
@@ -154,7 +173,8 @@ func checkPrebuilt(dir string) error {
 		}
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("KUBE_BIN=%s lacks %s: install them as in CONTRIBUTING.md, or unset it", dir, strings.Join(missing, ", "))
+		return fmt.Errorf("KUBE_BIN=%s lacks %s: install them as in CONTRIBUTING.md, or unset it",
+			dir, strings.Join(missing, ", "))
 	}
 	return nil
 }
@@ -172,34 +192,43 @@ func cachedTools(ctx context.Context, root string, kubernetes bool, progress io.
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return dir, err
 	}
-	packages, takes := []string{"./coredns", "./kube-router", "./pause"}, "a few minutes"
+	packages := []string{"./coredns", "./kube-router", "./pause"}
+	takes := "a few minutes"
 	if kubernetes {
-		packages, takes = append(packages, "tool"), "about 14 minutes"
+		packages = append(packages, "tool")
+		takes = "about 14 minutes"
 	} else {
 		dir = filepath.Join(root, ".cache", "e2e-small", key)
 		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 			return dir, err
 		}
 	}
-	if _, err := fmt.Fprintf(progress, "building the cluster's programs into %s; this takes %s, once\n", dir, takes); err != nil {
+
+	_, err = fmt.Fprintf(progress, "building the cluster's programs into %s; this takes %s, once\n", dir, takes)
+	if err != nil {
 		return "", err
 	}
+	return dir, fillCache(ctx, tools, dir, packages)
+}
+
+// fillCache replaces earlier builds with dir, which appears only once all its programs and images exist.
+func fillCache(ctx context.Context, tools, dir string, packages []string) error {
 	if err := clean(filepath.Dir(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", err
+		return err
 	}
 	building := dir + ".building"
 	if err := os.MkdirAll(building, 0o755); err != nil {
-		return "", err
+		return err
 	}
 	if err := buildTools(ctx, tools, building, packages); err != nil {
-		return "", err
+		return err
 	}
 	for _, name := range []string{"pause", "coredns"} {
 		if err := writeProgramImage(filepath.Join(building, name)); err != nil {
-			return "", err
+			return err
 		}
 	}
-	return dir, os.Rename(building, dir)
+	return os.Rename(building, dir)
 }
 
 // compilerFlags disables DWARF, which saves a seventh of the compile time. The standard
@@ -211,9 +240,14 @@ func buildTools(ctx context.Context, tools, out string, packages []string) error
 	// Without these flags Kubernetes reports v0.0.0.
 	const version = "k8s.io/component-base/version."
 	minor := strings.Split(kubernetesVersion, ".")[1]
-	args := append([]string{"build", "-C", tools, "-mod=readonly", "-trimpath", "-buildvcs=false", "-o", out + "/"}, compilerFlags()...)
-	args = append(args, "-ldflags", fmt.Sprintf("-s -w -X %[1]sgitVersion=%[2]s -X %[1]sgitMajor=1 -X %[1]sgitMinor=%[3]s", version, kubernetesVersion, minor))
-	cmd := exec.CommandContext(ctx, "go", append(args, packages...)...)
+	ldflags := fmt.Sprintf("-s -w -X %[1]sgitVersion=%[2]s -X %[1]sgitMajor=1 -X %[1]sgitMinor=%[3]s",
+		version, kubernetesVersion, minor)
+
+	args := []string{"build", "-C", tools, "-mod=readonly", "-trimpath", "-buildvcs=false", "-o", out + "/"}
+	args = append(args, compilerFlags()...)
+	args = append(args, "-ldflags", ldflags)
+	args = append(args, packages...)
+	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off", "GOFLAGS=")
 	if text, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the cluster's programs: %w\n%s", err, text)

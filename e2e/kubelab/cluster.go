@@ -34,12 +34,14 @@ const (
 // Registry is the address of [Cluster.StartRegistry]. Nodes pull from it over plain HTTP.
 const Registry = "172.30.0.2:5000"
 
-// Addresses of kube-dns and of the external resolver.
+// Addresses of kube-dns, of the external resolver and of the fabric.
+//
+//nolint:gochecknoglobals // constant
 var (
-	DNS4       = netip.MustParseAddrPort("10.96.0.10:53")                                               //nolint:gochecknoglobals // constant
-	DNS6       = netip.MustParseAddrPort("[fd00:10:96::a]:53")                                          //nolint:gochecknoglobals // constant
-	worldDNS   = netip.MustParseAddrPort("203.0.113.53:53")                                             //nolint:gochecknoglobals // constant
-	fabricAddr = []netip.Addr{netip.MustParseAddr("172.30.0.1"), netip.MustParseAddr("fd00:172:30::1")} //nolint:gochecknoglobals // constant
+	DNS4        = netip.MustParseAddrPort("10.96.0.10:53")
+	DNS6        = netip.MustParseAddrPort("[fd00:10:96::a]:53")
+	externalDNS = netip.MustParseAddrPort("203.0.113.53:53")
+	fabricAddr  = []netip.Addr{netip.MustParseAddr("172.30.0.1"), netip.MustParseAddr("fd00:172:30::1")}
 )
 
 // coreDNS is CoreDNS as kubeadm installs it.
@@ -49,19 +51,19 @@ var coreDNS []byte
 
 // Cluster is a control plane, and the network between nodes.
 type Cluster struct {
-	programs  *Programs
-	proxyMode string
-	authority *authority
-	dir       string // holds the kubeconfig
-	world     *testbed.DNSServer
-	fabric    *testbed.Namespace
-	control   *testbed.Namespace
-	internet  *testbed.Namespace
-	apiFiles  map[string][]byte
-	etcd      *Program
-	api       *Program
-	others    []*Program // such as the controllers and the scheduler
-	nodes     []*Node
+	programs     *Programs
+	proxyMode    string
+	authority    *authority
+	dir          string             // holds the kubeconfig
+	external     *testbed.DNSServer // CoreDNS's upstream resolver
+	fabric       *testbed.Namespace // routes between all other namespaces
+	controlPlane *testbed.Namespace
+	internet     *testbed.Namespace
+	apiFiles     map[string][]byte
+	etcd         *Program
+	api          *Program
+	others       []*Program // such as the controllers and the scheduler
+	nodes        []*Node
 }
 
 // Start starts a control plane. proxyMode is the kube-proxy mode of its nodes,
@@ -80,31 +82,36 @@ func Start(ctx context.Context, programs *Programs, proxyMode string) (*Cluster,
 
 // StartAPIOnly starts etcd and the API server, without controllers or a scheduler. The caller must
 // close the cluster.
-func StartAPIOnly(ctx context.Context, programs *Programs) (c *Cluster, err error) {
-	c = &Cluster{programs: programs}
-	defer func() {
-		if err != nil {
-			err = errors.Join(fmt.Errorf("start the control plane: %w\n%s", err, c.Logs(20)), c.Close())
-			c = nil
-		}
-	}()
-	if c.dir, err = os.MkdirTemp("", "dnsguard-e2e-"); err != nil {
-		return c, err
+func StartAPIOnly(ctx context.Context, programs *Programs) (*Cluster, error) {
+	c := &Cluster{programs: programs}
+	if err := c.setUp(ctx); err != nil {
+		err = fmt.Errorf("start the control plane: %w\n%s", err, c.Logs(20))
+		return nil, errors.Join(err, c.Close())
 	}
-	if err = c.connect(ctx); err != nil {
-		return c, err
+	return c, nil
+}
+
+// setUp creates the network and the certificates, and starts etcd and the API server.
+func (c *Cluster) setUp(ctx context.Context) (err error) {
+	c.dir, err = os.MkdirTemp("", "dnsguard-e2e-")
+	if err != nil {
+		return err
 	}
-	if err = c.credentials(); err != nil {
-		return c, err
+	if err := c.connect(ctx); err != nil {
+		return err
 	}
-	if c.etcd, err = start(c.control, "etcd", programs.path("etcd"), []string{
+	if err := c.generateCredentials(); err != nil {
+		return err
+	}
+	c.etcd, err = start(c.controlPlane, "etcd", c.programs.path("etcd"), []string{
 		"--data-dir=/run/etcd", "--unsafe-no-fsync", "--log-level=warn",
 		"--listen-client-urls=http://127.0.0.1:2379", "--advertise-client-urls=http://127.0.0.1:2379",
 		"--listen-peer-urls=http://127.0.0.1:2380",
-	}, nil); err != nil {
-		return c, err
+	}, nil)
+	if err != nil {
+		return err
 	}
-	return c, c.StartAPI(ctx)
+	return c.StartAPI(ctx)
 }
 
 // AddCoreDNS installs CoreDNS. Its two pods are spread over the nodes that are ready.
@@ -115,41 +122,51 @@ func (c *Cluster) AddCoreDNS(ctx context.Context) error {
 }
 
 // connect creates the namespaces that all nodes share.
-func (c *Cluster) connect(ctx context.Context) error {
-	for name, ns := range map[string]**testbed.Namespace{"fabric": &c.fabric, "control": &c.control, "internet": &c.internet} {
-		var err error
-		if *ns, err = testbed.NewNamespace(name); err != nil {
-			return err
-		}
+func (c *Cluster) connect(ctx context.Context) (err error) {
+	c.fabric, err = testbed.NewNamespace("fabric")
+	if err != nil {
+		return err
 	}
-	if err := router(c.fabric); err != nil {
+	c.controlPlane, err = testbed.NewNamespace("control")
+	if err != nil {
+		return err
+	}
+	c.internet, err = testbed.NewNamespace("internet")
+	if err != nil {
+		return err
+	}
+
+	if err := enableForwarding(c.fabric); err != nil {
 		return err
 	}
 	// Drop packets to removed nodes and their pods.
-	err := ip(c.fabric, "route add blackhole 10.244.0.0/16", "route add blackhole fd00:10:244::/48",
+	err = ip(c.fabric, "route add blackhole 10.244.0.0/16", "route add blackhole fd00:10:244::/48",
 		"route add blackhole 172.30.0.0/24", "route add blackhole fd00:172:30::/64")
 	if err != nil {
 		return err
 	}
-	err = plug(c.fabric, "control", fabricAddr, c.control, []netip.Addr{netip.MustParseAddr("172.30.0.2"), netip.MustParseAddr("fd00:172:30::2")})
-	if err != nil {
+	apiAddrs := []netip.Addr{netip.MustParseAddr("172.30.0.2"), netip.MustParseAddr("fd00:172:30::2")}
+	if err := c.plug("control", c.controlPlane, apiAddrs); err != nil {
 		return err
 	}
-	if err := plug(c.fabric, "internet", fabricAddr, c.internet, []netip.Addr{worldDNS.Addr()}); err != nil {
+	if err := c.plug("internet", c.internet, []netip.Addr{externalDNS.Addr()}); err != nil {
 		return err
 	}
+
 	root, err := testbed.ParseZone(".", "$TTL 60\n@ SOA ns.invalid. nobody.invalid. 1 7200 1800 86400 60\n")
 	if err != nil {
 		return err
 	}
-	c.world, err = testbed.NewDNSServer(ctx, c.internet, []*testbed.Zone{testbed.ExternalZone(), root}, worldDNS)
+	zones := []*testbed.Zone{testbed.ExternalZone(), root}
+	c.external, err = testbed.NewDNSServer(ctx, c.internet, zones, externalDNS)
 	return err
 }
 
-// credentials generates the certificates.
-func (c *Cluster) credentials() error {
+// generateCredentials generates the API server's certificates and keys, and the administrator's kubeconfig.
+func (c *Cluster) generateCredentials() error {
 	var err error
-	if c.authority, err = newAuthority(); err != nil {
+	c.authority, err = newAuthority()
+	if err != nil {
 		return err
 	}
 	cert, key, err := c.authority.server("172.30.0.2", "10.96.0.1", "fd00:10:96::1", "127.0.0.1")
@@ -160,6 +177,8 @@ func (c *Cluster) credentials() error {
 	if err != nil {
 		return err
 	}
+
+	// This key signs ServiceAccount tokens.
 	signer, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return err
@@ -172,26 +191,32 @@ func (c *Cluster) credentials() error {
 	if err != nil {
 		return err
 	}
+
 	admin, err := c.authority.kubeconfig("admin", masters)
 	if err != nil {
 		return err
 	}
 	c.apiFiles = map[string][]byte{
-		"ca.crt": c.authority.pem, "tls.crt": cert, "tls.key": key,
-		"client.crt": clientCert, "client.key": clientKey, "admin.conf": admin,
-		"sa.key": pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: private}),
-		"sa.pub": pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}),
+		"ca.crt":     c.authority.pem,
+		"tls.crt":    cert,
+		"tls.key":    key,
+		"client.crt": clientCert,
+		"client.key": clientKey,
+		"admin.conf": admin,
+		"sa.key":     pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: private}),
+		"sa.pub":     pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}),
 	}
 	return os.WriteFile(filepath.Join(c.dir, "config"), admin, 0o600)
 }
 
 // StartAPI starts the API server, which must not be running, and waits until it is ready.
 func (c *Cluster) StartAPI(ctx context.Context) (err error) {
-	c.api, err = start(c.control, "kube-apiserver", c.programs.path("kube-apiserver"), []string{
+	c.api, err = start(c.controlPlane, "kube-apiserver", c.programs.path("kube-apiserver"), []string{
 		"--etcd-servers=http://127.0.0.1:2379", "--secure-port=6443", "--advertise-address=172.30.0.2",
 		"--service-cluster-ip-range=" + serviceCIDRs, "--allow-privileged=true",
 		"--tls-cert-file=/run/tls.crt", "--tls-private-key-file=/run/tls.key", "--client-ca-file=/run/ca.crt",
-		"--kubelet-client-certificate=/run/client.crt", "--kubelet-client-key=/run/client.key", "--kubelet-preferred-address-types=InternalIP",
+		"--kubelet-client-certificate=/run/client.crt", "--kubelet-client-key=/run/client.key",
+		"--kubelet-preferred-address-types=InternalIP",
 		"--authorization-mode=Node,RBAC", "--enable-admission-plugins=NodeRestriction",
 		"--service-account-issuer=https://kubernetes.default.svc",
 		"--service-account-key-file=/run/sa.pub", "--service-account-signing-key-file=/run/sa.key",
@@ -212,7 +237,7 @@ func (c *Cluster) StartAPI(ctx context.Context) (err error) {
 // StartRegistry starts an image registry at [Registry], unless it is running.
 func (c *Cluster) StartRegistry(ctx context.Context) error {
 	listening := func(ctx context.Context) error {
-		return c.control.Do(func() error {
+		return c.controlPlane.Do(func() error {
 			conn, err := new(net.Dialer).DialContext(ctx, "tcp", Registry)
 			if err != nil {
 				return err
@@ -223,7 +248,7 @@ func (c *Cluster) StartRegistry(ctx context.Context) error {
 	if listening(ctx) == nil {
 		return nil
 	}
-	p, err := start(c.control, "registry", c.programs.path("testregistry"), []string{Registry}, nil)
+	p, err := start(c.controlPlane, "registry", c.programs.path("testregistry"), []string{Registry}, nil)
 	if err != nil {
 		return err
 	}
@@ -239,7 +264,7 @@ func (c *Cluster) APIPid() int { return c.api.Pid() }
 
 // DialAPI opens a TCP connection to the API server, from any network namespace.
 func (c *Cluster) DialAPI(ctx context.Context) (net.Conn, error) {
-	return c.control.Dial(ctx, "tcp", apiServer)
+	return c.controlPlane.Dial(ctx, "tcp", apiServer)
 }
 
 // Kubeconfig returns the administrator's kubeconfig for a relay to the API server at 127.0.0.1:port.
@@ -248,12 +273,17 @@ func (c *Cluster) Kubeconfig(port int) []byte {
 }
 
 func (c *Cluster) startControllers() error {
-	common := []string{"--kubeconfig=/run/admin.conf", "--leader-elect=false", "--authentication-skip-lookup=true", "--bind-address=127.0.0.1"}
+	common := []string{
+		"--kubeconfig=/run/admin.conf",
+		"--leader-elect=false",
+		"--authentication-skip-lookup=true",
+		"--bind-address=127.0.0.1",
+	}
 	for name, args := range map[string][]string{
 		"kube-controller-manager": {"--root-ca-file=/run/ca.crt", "--service-account-private-key-file=/run/sa.key"},
 		"kube-scheduler":          nil,
 	} {
-		p, err := start(c.control, name, c.programs.path(name), append(args, common...), c.apiFiles)
+		p, err := start(c.controlPlane, name, c.programs.path(name), append(args, common...), c.apiFiles)
 		if err != nil {
 			return err
 		}
@@ -286,15 +316,20 @@ func (c *Cluster) Shell(ctx context.Context, dir, script string) (string, error)
 }
 
 func (c *Cluster) run(cmd *exec.Cmd, in []byte) (string, error) {
-	var out, problem bytes.Buffer
-	err := c.control.Do(func() error {
-		cmd.Env = append(os.Environ(), "KUBECONFIG="+filepath.Join(c.dir, "config"), "HOME="+c.dir, "PATH="+c.programs.searchPath()+":"+os.Getenv("PATH"))
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(in), &out, &problem
+	var out, stderr bytes.Buffer
+	err := c.controlPlane.Do(func() error {
+		cmd.Env = append(os.Environ(),
+			"KUBECONFIG="+filepath.Join(c.dir, "config"),
+			"HOME="+c.dir,
+			"PATH="+c.programs.searchPath()+":"+os.Getenv("PATH"))
+		cmd.Stdin = bytes.NewReader(in)
+		cmd.Stdout = &out
+		cmd.Stderr = &stderr
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		return cmd.Run()
 	})
 	if err != nil {
-		err = fmt.Errorf("%v: %w: %s", cmd, err, bytes.TrimSpace(problem.Bytes()))
+		err = fmt.Errorf("%v: %w: %s", cmd, err, bytes.TrimSpace(stderr.Bytes()))
 	}
 	return out.String(), err
 }
@@ -320,10 +355,10 @@ func (c *Cluster) Close() error {
 			p.Kill()
 		}
 	}
-	if c.world != nil {
-		errs = append(errs, c.world.Close())
+	if c.external != nil {
+		errs = append(errs, c.external.Close())
 	}
-	for _, ns := range []*testbed.Namespace{c.internet, c.control, c.fabric} {
+	for _, ns := range []*testbed.Namespace{c.internet, c.controlPlane, c.fabric} {
 		if ns != nil {
 			errs = append(errs, ns.Close())
 		}

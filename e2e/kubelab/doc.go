@@ -4,7 +4,7 @@
 // except that KUBE_BIN may name a directory with Kubernetes and etcd. Helm is pinned in
 // deploy/go.mod. The others come from Debian (scripts/deps.sh).
 //
-//	control 172.30.0.2         the control plane
+//	control plane 172.30.0.2
 //	   |
 //	 fabric 172.30.0.1 ------- internet 203.0.113.53, a DNS server for example.com
 //	   |          \

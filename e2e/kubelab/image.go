@@ -26,7 +26,7 @@ func writeProgramImage(program string) error {
 		return err
 	}
 	name := filepath.Base(program)
-	return writeImage(program+".tar", "localhost/"+name+":latest", file{name, data})
+	return writeImage(program+".tar", "localhost/"+name+":latest", file{name: name, data: data})
 }
 
 // writeBusyBoxImage writes a substitute for busyBoxImage, which nodes cannot pull, from the
@@ -41,7 +41,7 @@ func writeBusyBoxImage(path string) error {
 	if err != nil || program.Section(".interp") != nil {
 		return errors.New("/bin/busybox is not a static binary: " + hint)
 	}
-	return writeImage(path, busyBoxImage, file{"bin/sh", data}, file{"bin/httpd", data})
+	return writeImage(path, busyBoxImage, file{name: "bin/sh", data: data}, file{name: "bin/httpd", data: data})
 }
 
 // writeImage writes an image in the format of "docker save". The first file is its entrypoint.
@@ -50,21 +50,29 @@ func writeImage(path, name string, files ...file) error {
 	if err != nil {
 		return err
 	}
+	layerID := fmt.Sprintf("sha256:%x", sha256.Sum256(layer))
 	config, err := json.Marshal(map[string]any{
-		"architecture": runtime.GOARCH, "os": "linux",
-		"config": map[string]any{"Entrypoint": []string{"/" + files[0].name}},
-		"rootfs": map[string]any{"type": "layers", "diff_ids": []string{fmt.Sprintf("sha256:%x", sha256.Sum256(layer))}},
+		"architecture": runtime.GOARCH,
+		"os":           "linux",
+		"config":       map[string]any{"Entrypoint": []string{"/" + files[0].name}},
+		"rootfs":       map[string]any{"type": "layers", "diff_ids": []string{layerID}},
 	})
 	if err != nil {
 		return err
 	}
 	manifest, err := json.Marshal([]map[string]any{{
-		"Config": "config.json", "RepoTags": []string{name}, "Layers": []string{"layer.tar"},
+		"Config":   "config.json",
+		"RepoTags": []string{name},
+		"Layers":   []string{"layer.tar"},
 	}})
 	if err != nil {
 		return err
 	}
-	image, err := archive(file{"manifest.json", manifest}, file{"config.json", config}, file{"layer.tar", layer})
+	image, err := archive(
+		file{name: "manifest.json", data: manifest},
+		file{name: "config.json", data: config},
+		file{name: "layer.tar", data: layer},
+	)
 	if err != nil {
 		return err
 	}

@@ -63,16 +63,23 @@ type Program struct {
 	Log  *Log
 }
 
-// start starts a program in a namespace, with files below a /run of its own.
-func start(ns *testbed.Namespace, name, path string, args []string, files map[string][]byte, env ...string) (*Program, error) {
+// start starts a program in a namespace, with files below a /run of its own. The variables in env
+// override the default PATH and HOME.
+func start(
+	ns *testbed.Namespace, name, path string, args []string, files map[string][]byte, env ...string,
+) (*Program, error) {
 	p := &Program{Name: name, Log: new(Log)}
-	// A private /run keeps the program's files off the host.
+	// A private /run keeps the program's files off the host. The placeholder requests one even without files.
 	own := map[string][]byte{".e2e": nil}
 	maps.Copy(own, files)
 	var err error
 	p.Process, err = ns.Start(testbed.Command{
-		Path: path, Args: args, Stdout: p.Log, Stderr: p.Log, Files: own,
-		Env: append([]string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/run"}, env...), // later variables override earlier ones
+		Path:   path,
+		Args:   args,
+		Stdout: p.Log,
+		Stderr: p.Log,
+		Files:  own,
+		Env:    append([]string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/run"}, env...),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)

@@ -50,7 +50,8 @@ func ip(ns *testbed.Namespace, commands ...string) error {
 func Output(ctx context.Context, ns *testbed.Namespace, name string, args ...string) (string, error) {
 	var out []byte
 	err := ns.Do(func() (err error) {
-		if out, err = exec.CommandContext(ctx, name, args...).CombinedOutput(); err != nil {
+		out, err = exec.CommandContext(ctx, name, args...).CombinedOutput()
+		if err != nil {
 			err = fmt.Errorf("%s %v in %s: %w: %s", name, args, ns, err, bytes.TrimSpace(out))
 		}
 		return err
@@ -58,11 +59,11 @@ func Output(ctx context.Context, ns *testbed.Namespace, name string, args ...str
 	return string(out), err
 }
 
-// plug connects spoke to hub with a point-to-point veth pair. hub gets routes to
-// spoke's addresses and networks, and spoke a default route through hub.
-func plug(hub *testbed.Namespace, link string, hubAddrs []netip.Addr, spoke *testbed.Namespace, addrs []netip.Addr, networks ...netip.Prefix) error {
+// plug connects ns to the fabric with a point-to-point veth pair, whose end in the fabric is called link.
+// The fabric gets routes to the addresses and networks of ns, and ns a default route through the fabric.
+func (c *Cluster) plug(link string, ns *testbed.Namespace, addrs []netip.Addr, networks ...netip.Prefix) error {
 	var fd *os.File
-	err := spoke.Do(func() (err error) {
+	err := ns.Do(func() (err error) {
 		fd, err = os.Open("/proc/thread-self/ns/net")
 		return err
 	})
@@ -70,34 +71,36 @@ func plug(hub *testbed.Namespace, link string, hubAddrs []netip.Addr, spoke *tes
 		return err
 	}
 	defer func() { _ = fd.Close() }()
-	here := []string{
+
+	inFabric := []string{
 		fmt.Sprintf("link add %s type veth peer name eth0 netns /proc/%d/fd/%d", link, os.Getpid(), fd.Fd()),
 		"link set " + link + " up",
 	}
-	there := []string{"link set eth0 up"}
+	inNamespace := []string{"link set eth0 up"}
 	for _, a := range addrs {
-		there = append(there, fmt.Sprintf("addr add %v dev eth0%s", hostPrefix(a), nodad(a)))
+		inNamespace = append(inNamespace, fmt.Sprintf("addr add %v dev eth0%s", hostPrefix(a), nodad(a)))
 	}
-	for _, a := range hubAddrs {
-		here = append(here, fmt.Sprintf("addr add %v dev %s%s", hostPrefix(a), link, nodad(a)))
-		there = append(there,
+	for _, a := range fabricAddr {
+		inFabric = append(inFabric, fmt.Sprintf("addr add %v dev %s%s", hostPrefix(a), link, nodad(a)))
+		inNamespace = append(inNamespace,
 			fmt.Sprintf("route add %v dev eth0", hostPrefix(a)),
 			fmt.Sprintf("route add %v via %v dev eth0", netip.PrefixFrom(a, 0).Masked(), a))
 	}
 	for _, a := range addrs {
-		here = append(here, fmt.Sprintf("route add %v dev %s", hostPrefix(a), link))
+		inFabric = append(inFabric, fmt.Sprintf("route add %v dev %s", hostPrefix(a), link))
 	}
 	for _, n := range networks {
 		for _, a := range addrs {
 			if a.Is4() == n.Addr().Is4() {
-				here = append(here, fmt.Sprintf("route add %v via %v dev %s", n, a, link))
+				inFabric = append(inFabric, fmt.Sprintf("route add %v via %v dev %s", n, a, link))
 			}
 		}
 	}
-	if err := ip(hub, here...); err != nil {
+
+	if err := ip(c.fabric, inFabric...); err != nil {
 		return err
 	}
-	return ip(spoke, there...)
+	return ip(ns, inNamespace...)
 }
 
 // unplug deletes a veth pair from the fabric.
@@ -114,8 +117,8 @@ func nodad(a netip.Addr) string {
 	return ""
 }
 
-// router enables forwarding in a namespace.
-func router(ns *testbed.Namespace) error {
+// enableForwarding makes a namespace forward packets of both IP families.
+func enableForwarding(ns *testbed.Namespace) error {
 	for _, family := range []string{"ipv4", "ipv6"} {
 		if err := ns.Sysctl("net."+family+".conf.all.forwarding", "1"); err != nil {
 			return err

@@ -46,12 +46,15 @@ func (c *Cluster) AddNodes(ctx context.Context, names ...string) ([]*Node, error
 	for _, name := range names {
 		number := firstNode + len(c.nodes)
 		n := &Node{
-			cluster: c, Name: name, group: fmt.Sprintf("dnsguard-e2e-%d-%s", os.Getpid(), name),
-			IP4: netip.AddrFrom4([4]byte{172, 30, 0, byte(number)}),
-			IP6: netip.MustParseAddr(fmt.Sprintf("fd00:172:30::%x", number)),
+			cluster: c,
+			Name:    name,
+			group:   fmt.Sprintf("dnsguard-e2e-%d-%s", os.Getpid(), name),
+			IP4:     netip.AddrFrom4([4]byte{172, 30, 0, byte(number)}),
+			IP6:     netip.MustParseAddr(fmt.Sprintf("fd00:172:30::%x", number)),
 		}
 		var err error
-		if n.Namespace, err = testbed.NewNamespace(name); err != nil {
+		n.Namespace, err = testbed.NewNamespace(name)
+		if err != nil {
 			return nil, err
 		}
 		c.nodes = append(c.nodes, n)
@@ -60,6 +63,7 @@ func (c *Cluster) AddNodes(ctx context.Context, names ...string) ([]*Node, error
 			return nil, fmt.Errorf("start node %s: %w", name, err)
 		}
 	}
+
 	for _, n := range added {
 		err := Await(ctx, "node "+n.Name+" is ready", func(ctx context.Context) error {
 			if err := n.init.Running(); err != nil {
@@ -77,14 +81,14 @@ func (c *Cluster) AddNodes(ctx context.Context, names ...string) ([]*Node, error
 
 func (n *Node) start(number int) error {
 	c := n.cluster
-	if err := router(n.Namespace); err != nil {
+	if err := enableForwarding(n.Namespace); err != nil {
 		return err
 	}
 	pods := []netip.Prefix{
 		netip.MustParsePrefix(fmt.Sprintf("10.244.%d.0/24", number)),
 		netip.MustParsePrefix(fmt.Sprintf("fd00:10:244:%x::/64", number)),
 	}
-	if err := plug(c.fabric, n.Name, fabricAddr, n.Namespace, []netip.Addr{n.IP4, n.IP6}, pods...); err != nil {
+	if err := c.plug(n.Name, n.Namespace, []netip.Addr{n.IP4, n.IP6}, pods...); err != nil {
 		return err
 	}
 	var ranges [][]map[string]string // in the format of the host-local plugin
@@ -99,6 +103,7 @@ func (n *Node) start(number int) error {
 	if err != nil {
 		return err
 	}
+
 	kubelet, err := c.authority.kubeconfig("system:node:"+n.Name, "system:nodes")
 	if err != nil {
 		return err
@@ -111,15 +116,28 @@ func (n *Node) start(number int) error {
 	if err != nil {
 		return err
 	}
-	n.init, err = start(n.Namespace, n.Name, "/usr/bin/unshare",
-		[]string{"--pid", "--fork", "--kill-child", "--mount-proc", "--uts", "--ipc", "sh", "/run/node.sh"},
-		map[string][]byte{
-			"node.sh": nodeScript, "kubelet.conf": kubelet, "proxy.conf": proxy, "ca.crt": c.authority.pem,
-			"resolv.conf": fmt.Appendf(nil, "nameserver %v\n", worldDNS.Addr()),
-		},
-		"PATH="+c.programs.searchPath()+":/usr/sbin:/usr/bin:/sbin:/bin", "NAME="+n.Name, "CGROUP="+n.group, "CGROUPS="+strings.Join(roots, " "),
-		fmt.Sprintf("NODE_IPS=%v,%v", n.IP4, n.IP6), "POD_NETS="+string(podNets), "POD_CIDRS="+podCIDRs,
-		"IMAGES="+strings.Join(c.programs.Images, " "), "PROXY_MODE="+c.proxyMode, "REGISTRY="+Registry)
+
+	args := []string{"--pid", "--fork", "--kill-child", "--mount-proc", "--uts", "--ipc", "sh", "/run/node.sh"}
+	files := map[string][]byte{
+		"node.sh":      nodeScript,
+		"kubelet.conf": kubelet,
+		"proxy.conf":   proxy,
+		"ca.crt":       c.authority.pem,
+		"resolv.conf":  fmt.Appendf(nil, "nameserver %v\n", externalDNS.Addr()),
+	}
+	env := []string{
+		"PATH=" + c.programs.searchPath() + ":/usr/sbin:/usr/bin:/sbin:/bin",
+		"NAME=" + n.Name,
+		"CGROUP=" + n.group,
+		"CGROUPS=" + strings.Join(roots, " "),
+		fmt.Sprintf("NODE_IPS=%v,%v", n.IP4, n.IP6),
+		"POD_NETS=" + string(podNets),
+		"POD_CIDRS=" + podCIDRs,
+		"IMAGES=" + strings.Join(c.programs.Images, " "),
+		"PROXY_MODE=" + c.proxyMode,
+		"REGISTRY=" + Registry,
+	}
+	n.init, err = start(n.Namespace, n.Name, "/usr/bin/unshare", args, files, env...)
 	return err
 }
 
@@ -160,9 +178,11 @@ func (n *Node) PowerOff() error {
 	n.init = nil
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	return errors.Join(err, n.Close(), Await(ctx, "the end of "+n.Name+"'s processes", func(context.Context) error {
+	closeErr := n.Close()
+	removeErr := Await(ctx, "the end of "+n.Name+"'s processes", func(context.Context) error {
 		return n.removeGroups()
-	}))
+	})
+	return errors.Join(err, closeErr, removeErr)
 }
 
 // removeGroups removes the node's cgroups, which its processes must have left.
@@ -177,7 +197,7 @@ func (n *Node) removeGroups() error {
 			if err == nil && d.IsDir() {
 				dirs = append(dirs, path)
 			}
-			return nil // already removed
+			return nil // an error means that the cgroup is already removed
 		})
 		if err != nil {
 			return err
@@ -229,7 +249,7 @@ func Container(id string) (int, error) {
 		status, _ := os.ReadFile(dir + "/status")
 		for line := range strings.Lines(string(status)) {
 			if ids, ok := strings.CutPrefix(line, "NSpid:"); ok {
-				return strings.HasSuffix(ids, "\t1\n")
+				return strings.HasSuffix(ids, "\t1\n") // PID 1 in its innermost namespace
 			}
 		}
 		return false
@@ -240,11 +260,14 @@ func Container(id string) (int, error) {
 func memoryGroup(pid int) (group string, err error) {
 	groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	for line := range strings.Lines(strings.TrimSpace(string(groups))) {
-		switch f := strings.SplitN(strings.TrimSpace(line), ":", 3); {
-		case f[1] == "memory": // version 1
-			group = "/sys/fs/cgroup/memory" + f[2]
-		case f[1] == "" && group == "":
-			group = "/sys/fs/cgroup" + f[2]
+		fields := strings.SplitN(strings.TrimSpace(line), ":", 3) // see cgroups(7)
+		controllers := fields[1]
+		path := fields[2]
+		switch {
+		case controllers == "memory": // version 1
+			group = "/sys/fs/cgroup/memory" + path
+		case controllers == "" && group == "": // version 2
+			group = "/sys/fs/cgroup" + path
 		}
 	}
 	return group, err
@@ -277,7 +300,8 @@ func (n *Node) FillMemory(ctx context.Context, pid int) error {
 	file := n.init.ScratchPath("fill")
 	defer func() { _ = os.Remove(file) }()
 	// The file's pages are charged to the writer's cgroup, although its RSS stays small.
-	const script = `echo $$ >"$0/cgroup.procs" && echo -998 >/proc/self/oom_score_adj 2>/dev/null; exec head -c 2G /dev/zero >"$1"`
+	const script = `echo $$ >"$0/cgroup.procs" && echo -998 >/proc/self/oom_score_adj 2>/dev/null; ` +
+		`exec head -c 2G /dev/zero >"$1"`
 	out, err := exec.CommandContext(ctx, "sh", "-c", script, group, file).CombinedOutput()
 	if err == nil || ctx.Err() != nil {
 		return fmt.Errorf("fill %s: not killed: %w: %s", group, err, out)

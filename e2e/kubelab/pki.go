@@ -29,14 +29,17 @@ type authority struct {
 func newAuthority() (*authority, error) {
 	a := new(authority)
 	cert, key, err := a.issue(&x509.Certificate{
-		Subject: pkix.Name{CommonName: "e2e"}, IsCA: true, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
+		Subject:               pkix.Name{CommonName: "e2e"},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
 	})
 	if err != nil {
 		return nil, err
 	}
 	block, _ := pem.Decode(key)
-	if a.key, err = x509.ParseECPrivateKey(block.Bytes); err != nil {
+	a.key, err = x509.ParseECPrivateKey(block.Bytes)
+	if err != nil {
 		return nil, err
 	}
 	block, _ = pem.Decode(cert)
@@ -51,13 +54,18 @@ func (a *authority) issue(template *x509.Certificate) (cert, key []byte, err err
 	if err != nil {
 		return nil, nil, err
 	}
-	if template.SerialNumber, err = rand.Int(rand.Reader, big.NewInt(1<<62)); err != nil {
+	template.SerialNumber, err = rand.Int(rand.Reader, big.NewInt(1<<62))
+	if err != nil {
 		return nil, nil, err
 	}
-	template.NotBefore, template.NotAfter = time.Now().Add(-time.Minute), time.Now().Add(certLife)
-	parent, signer := template, private
+	template.NotBefore = time.Now().Add(-time.Minute)
+	template.NotAfter = time.Now().Add(certLife)
+
+	parent := template
+	signer := private
 	if a.cert != nil {
-		parent, signer = a.cert, a.key
+		parent = a.cert
+		signer = a.key
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, &private.PublicKey, signer)
 	if err != nil {
