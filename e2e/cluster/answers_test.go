@@ -89,17 +89,24 @@ func (w *fixture) getent(n *node, name string) string {
 	w.t.Helper()
 	config, err := os.ReadFile(fmt.Sprintf("/proc/%d/root/etc/resolv.conf", w.process(n, "app=client")))
 	w.must(err)
-	const script = `mount --bind /run/resolv.conf /etc/resolv.conf && mount --bind /run/nsswitch.conf /etc/nsswitch.conf && exec getent ahosts "$0"`
-	out, problem := new(kubelab.Log), new(kubelab.Log)
+	const script = `mount --bind /run/resolv.conf /etc/resolv.conf && ` +
+		`mount --bind /run/nsswitch.conf /etc/nsswitch.conf && ` +
+		`exec getent ahosts "$0"`
+	out := new(kubelab.Log)
+	stderr := new(kubelab.Log)
 	p, err := n.pod.Start(testbed.Command{
-		Path: "/bin/sh", Args: []string{"-c", script, name}, Stdout: out, Stderr: problem,
-		Files: map[string][]byte{"resolv.conf": config, "nsswitch.conf": []byte("hosts: dns\n")},
+		Path:   "/bin/sh",
+		Args:   []string{"-c", script, name},
+		Stdout: out,
+		Stderr: stderr,
+		Files:  map[string][]byte{"resolv.conf": config, "nsswitch.conf": []byte("hosts: dns\n")},
 	})
 	w.must(err)
 	<-p.Done()
-	if problem.String() != "" { // getent does not write to stderr
-		w.t.Fatalf("getent %s: %v: %s", name, p.Err(), problem)
+	if stderr.String() != "" { // getent does not write to stderr
+		w.t.Fatalf("getent %s: %v: %s", name, p.Err(), stderr)
 	}
+
 	var all []string
 	for line := range strings.Lines(out.String()) {
 		if f := strings.Fields(line); len(f) > 0 {

@@ -93,6 +93,7 @@ func realTimeFixture(t *testing.T) *fixture {
 func (w *fixture) spreadCoreDNS() {
 	w.t.Helper()
 	w.await("a CoreDNS pod on each node", func(context.Context) error {
+		// The fields are the first pod, its node, the second pod and its node.
 		pods := strings.Fields(w.kubectl("-n", "kube-system", "get", "pods", "-l", dnsLabel,
 			"-o", "jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {end}"))
 		if len(pods) != 4 {
@@ -146,11 +147,13 @@ func newFixture(t *testing.T, proxyMode string) *fixture {
 		t.Fatal(err)
 	}
 	t.Logf("Kubernetes 1.%d, programs and image: %v", programs.Minor, time.Since(begin).Round(time.Second))
+
 	begin = time.Now()
 	ctx, cancel = context.WithTimeout(t.Context(), eventually)
 	defer cancel()
 	w := &fixture{t: t}
-	if w.Cluster, err = kubelab.Start(ctx, programs, cmp.Or(proxyMode, programs.ProxyMode())); err != nil {
+	w.Cluster, err = kubelab.Start(ctx, programs, cmp.Or(proxyMode, programs.ProxyMode()))
+	if err != nil {
 		t.Fatal(err)
 	}
 	complete := false
@@ -162,6 +165,7 @@ func newFixture(t *testing.T, proxyMode string) *fixture {
 			}
 		}
 	}()
+
 	nodes, err := w.AddNodes(ctx, "n1", "n2")
 	if err != nil {
 		t.Fatal(err)
@@ -170,13 +174,16 @@ func newFixture(t *testing.T, proxyMode string) *fixture {
 		t.Fatal(err)
 	}
 	t.Logf("control plane and two nodes: %v", time.Since(begin).Round(100*time.Millisecond))
+
 	w.apply(clients)
 	w.apply(manifest(t))
 	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns", "ds/dnsguard")
 	w.kubectl("rollout", "status", "ds/client", "ds/excluded")
-	t.Logf("everything ready: %v\n%s", time.Since(begin).Round(100*time.Millisecond), w.kubectl("get", "pods", "-A", "-o", "wide"))
+	took := time.Since(begin).Round(100 * time.Millisecond)
+	t.Logf("everything ready: %v\n%s", took, w.kubectl("get", "pods", "-A", "-o", "wide"))
 
-	w.with, w.without = &node{Node: nodes[0]}, &node{Node: nodes[1]}
+	w.with = &node{Node: nodes[0]}
+	w.without = &node{Node: nodes[1]}
 	for _, n := range []*node{w.with, w.without} {
 		n.pod = w.netns(n, "app=client")
 	}
@@ -188,7 +195,8 @@ func newFixture(t *testing.T, proxyMode string) *fixture {
 // disableOn removes dnsguard from a node.
 func (w *fixture) disableOn(n *node) {
 	w.kubectl("label", "node", n.Name, "dnsguard.io/off=true")
-	w.kubectl("-n", "kube-system", "wait", "--for=delete", "pod", "-l", guardLabel, "--field-selector=spec.nodeName="+n.Name, "--timeout=1m")
+	w.kubectl("-n", "kube-system", "wait", "--for=delete", "pod",
+		"-l", guardLabel, "--field-selector=spec.nodeName="+n.Name, "--timeout=1m")
 }
 
 // dumpLogs logs the state of the cluster after a failure.

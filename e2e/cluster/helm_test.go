@@ -158,8 +158,10 @@ func (w *fixture) expectNoLoss(server netip.AddrPort, stop func() []losses) {
 // releasesOn returns "release=Ready " for each of a node's dnsguard pods, in the order of their names.
 func (w *fixture) releasesOn(n *node) string {
 	w.t.Helper()
-	return w.kubectl("-n", "kube-system", "get", "pods", "-l", guardLabel, "--field-selector=spec.nodeName="+n.Name, "-o",
-		`jsonpath={range .items[*]}{.metadata.labels.app\.kubernetes\.io/instance}={.status.conditions[?(@.type=="Ready")].status} {end}`)
+	const format = `jsonpath={range .items[*]}{.metadata.labels.app\.kubernetes\.io/instance}=` +
+		`{.status.conditions[?(@.type=="Ready")].status} {end}`
+	return w.kubectl("-n", "kube-system", "get", "pods",
+		"-l", guardLabel, "--field-selector=spec.nodeName="+n.Name, "-o", format)
 }
 
 // expectWaiting checks that the pod of the release "other" waits for the main release's, and that
@@ -177,7 +179,8 @@ func (w *fixture) expectWaiting(n *node) {
 	if got := w.releasesOn(n); got != "dnsguard=True other=False " {
 		w.t.Errorf("the pods on %s are %q, want only the main release's to be ready", n.Name, got)
 	}
-	if log := w.kubectl("-n", "kube-system", "logs", waiting); strings.Count(log, "uninstall one") != 1 || strings.Contains(log, "socket-unavailable") {
+	log := w.kubectl("-n", "kube-system", "logs", waiting)
+	if strings.Count(log, "uninstall one") != 1 || strings.Contains(log, "socket-unavailable") {
 		w.t.Errorf("want one line about the other release:\n%s", log)
 	}
 	want := strings.TrimSpace(guideCommand(w.t, "install.md", "Staged rollout", "warning:"))
@@ -190,7 +193,8 @@ func (w *fixture) expectWaiting(n *node) {
 // networkState lists a node's netfilter rules, interfaces, addresses and routes.
 func (w *fixture) networkState(n *node) string {
 	w.t.Helper()
-	out, err := kubelab.Output(w.timeout(), n.Namespace, "sh", "-ec", "nft list ruleset; ip address; ip rule; ip route show table all")
+	const script = "nft list ruleset; ip address; ip rule; ip route show table all"
+	out, err := kubelab.Output(w.timeout(), n.Namespace, "sh", "-ec", script)
 	w.must(err)
 	return out
 }

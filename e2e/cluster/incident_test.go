@@ -39,13 +39,15 @@ func compileMesh(t *testing.T) string {
 	t.Helper()
 	p := &meshProgram
 	p.once.Do(func() {
-		p.path = filepath.Join("../..", ".cache", "e2e", "mesh")
-		if p.path, p.err = filepath.Abs(p.path); p.err != nil {
+		p.path, p.err = filepath.Abs(filepath.Join("../..", ".cache", "e2e", "mesh"))
+		if p.err != nil {
 			return
 		}
-		out, err := exec.CommandContext(t.Context(), "cc", "-O1", "-Wall", "-Wextra", "-o", p.path, "testdata/mesh.c", "-lcares").CombinedOutput()
+		args := []string{"-O1", "-Wall", "-Wextra", "-o", p.path, "testdata/mesh.c", "-lcares"}
+		out, err := exec.CommandContext(t.Context(), "cc", args...).CombinedOutput()
 		if err != nil {
-			p.err = fmt.Errorf("compile testdata/mesh.c (Debian packages gcc, libc6-dev, libc-ares-dev): %w\n%s", err, out)
+			p.err = fmt.Errorf("compile testdata/mesh.c (Debian packages gcc, libc6-dev, libc-ares-dev): %w\n%s",
+				err, out)
 		}
 	})
 	if p.err != nil {
@@ -71,11 +73,15 @@ func startMesh(t *testing.T, pod *testbed.Namespace) *meshClient {
 	for i := range meshNames { // CoreDNS answers for any pod ("pods insecure")
 		fmt.Fprintf(&names, "10-1-0-%d.default.pod.cluster.local.\n", i)
 	}
-	script := fmt.Sprintf("exec %s %v %d %d %d </run/names", compileMesh(t), kubelab.DNS4.Addr(), meshInterval.Milliseconds(), meshTimeout.Milliseconds(), meshTries)
+	script := fmt.Sprintf("exec %s %v %d %d %d </run/names",
+		compileMesh(t), kubelab.DNS4.Addr(), meshInterval.Milliseconds(), meshTimeout.Milliseconds(), meshTries)
 	var err error
 	m.process, err = pod.Start(testbed.Command{
-		Path: "/bin/sh", Args: []string{"-c", script}, Stdout: m.out, Stderr: os.Stderr,
-		Files: map[string][]byte{"names": []byte(names.String())},
+		Path:   "/bin/sh",
+		Args:   []string{"-c", script},
+		Stdout: m.out,
+		Stderr: os.Stderr,
+		Files:  map[string][]byte{"names": []byte(names.String())},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -138,7 +144,8 @@ func (m *meshClient) brief() string {
 	fails := 0
 	for line := range strings.Lines(m.out.String()) {
 		if strings.HasPrefix(line, "fail") {
-			if fails++; fails > shown {
+			fails++
+			if fails > shown {
 				continue
 			}
 		}

@@ -21,7 +21,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-var lossesFile = flag.String("losses", "", "run the events with both kube-proxy modes and write the report to this file")
+var lossesFile = flag.String("losses", "",
+	"run the events with both kube-proxy modes and write the report to this file")
 
 // event is a failure or an operation that happens while clients send queries.
 type event struct {
@@ -38,7 +39,12 @@ type event struct {
 func events() []event {
 	return []event{
 		{name: "CoreDNS is rolled out", disruptive: true, run: (*fixture).rollCoreDNS},
-		{name: "a node with one of two CoreDNS pods loses power", disruptive: true, prepare: (*fixture).addVictim, run: (*fixture).loseNode},
+		{
+			name:       "a node with one of two CoreDNS pods loses power",
+			disruptive: true,
+			prepare:    (*fixture).addVictim,
+			run:        (*fixture).loseNode,
+		},
 		{name: "dnsguard is rolled out", spared: podUDP, run: (*fixture).rollGuard},
 		{name: "dnsguard is killed (kill -9)", spared: podHits, run: (*fixture).kill},
 		{name: "dnsguard hangs for 30 s (SIGSTOP)", run: (*fixture).hang},
@@ -153,7 +159,9 @@ func (w *fixture) checkLosses(e event, got []losses, took time.Duration) {
 	// A crash loses the queries in flight, and a hang those until the heartbeat expires.
 	// Failing closed would lose a fifth or more. The control shows what host overload
 	// costs.
-	if all, noise := sum(got, with), sum(got, without); all.share() > noise.share()+0.05 {
+	all := sum(got, with)
+	noise := sum(got, without)
+	if all.share() > noise.share()+0.05 {
 		w.t.Errorf("with dnsguard %v were lost, without %v", all, noise)
 	}
 }
@@ -168,24 +176,27 @@ func (t tally) String() string { return fmt.Sprintf("%d of %d", t.lost, t.sent) 
 func sum(all []losses, of func(losses) bool) (t tally) {
 	for _, l := range all {
 		if of(l) {
-			t.lost, t.sent = t.lost+l.lost, t.sent+l.sent
+			t.lost += l.lost
+			t.sent += l.sent
 		}
 	}
 	return t
 }
 
 func (l losses) String() string {
-	node, place, family := "without", "host network", "IPv4"
+	node := "without"
 	if l.guarded {
 		node = "with"
 	}
+	place := "host network"
 	if l.pod {
 		place = "pod"
 	}
+	family := "IPv4"
 	if l.ipv6 {
 		family = "IPv6"
 	}
-	return fmt.Sprintf("%s dnsguard, %s, %s, %s: %v", node, place, family, l.kind, tally{l.lost, l.sent})
+	return fmt.Sprintf("%s dnsguard, %s, %s, %s: %v", node, place, family, l.kind, tally{lost: l.lost, sent: l.sent})
 }
 
 const (
@@ -217,28 +228,31 @@ func (w *fixture) startClients(servers ...netip.AddrPort) (stop func() []losses)
 	var running sync.WaitGroup
 	var mu sync.Mutex
 	var all []losses
+	runClient := func(n *node, ns *testbed.Namespace, kind string, load testbed.Load) {
+		r, err := load.Run(ctx, ns)
+		if !errors.Is(err, context.Canceled) {
+			w.t.Errorf("%s on %s ended: %v", kind, ns, err)
+			return
+		}
+		l := losses{guarded: n == w.with, pod: ns == n.pod, ipv6: load.Server == kubelab.DNS6, kind: kind}
+		l.lost = r.Lost + r.Wrong
+		for _, count := range r.Rcodes {
+			l.lost += count
+		}
+		l.sent = l.lost + r.Answered
+		mu.Lock()
+		defer mu.Unlock()
+		all = append(all, l)
+	}
+
 	for _, n := range []*node{w.with, w.without} {
 		for _, ns := range []*testbed.Namespace{n.pod, n.Namespace} {
 			for _, server := range servers {
 				for kind, load := range kinds() {
-					load.Server, load.Timeout = server, queryTimeout
+					load.Server = server
+					load.Timeout = queryTimeout
 					load.Queries = load.Rate * int(maxLoadDuration.Seconds())
-					running.Go(func() {
-						r, err := load.Run(ctx, ns)
-						if !errors.Is(err, context.Canceled) {
-							w.t.Errorf("%s on %s ended: %v", kind, ns, err)
-							return
-						}
-						l := losses{guarded: n == w.with, pod: ns == n.pod, ipv6: server == kubelab.DNS6, kind: kind}
-						l.lost = r.Lost + r.Wrong
-						for _, count := range r.Rcodes {
-							l.lost += count
-						}
-						l.sent = l.lost + r.Answered
-						mu.Lock()
-						defer mu.Unlock()
-						all = append(all, l)
-					})
+					running.Go(func() { runClient(n, ns, kind, load) })
 				}
 			}
 		}
@@ -285,7 +299,8 @@ func (w *fixture) loseNode() {
 	})
 	w.must(w.Node(victim).PowerOff())
 	w.await("an endpoint that is not ready", func(context.Context) error {
-		ready := w.kubectl("-n", "kube-system", "get", "endpointslices", "-l", "kubernetes.io/service-name=kube-dns", "-o", "jsonpath={..conditions.ready}")
+		ready := w.kubectl("-n", "kube-system", "get", "endpointslices",
+			"-l", "kubernetes.io/service-name=kube-dns", "-o", "jsonpath={..conditions.ready}")
 		if !strings.Contains(ready, "false") {
 			return errors.New(ready)
 		}
@@ -323,7 +338,9 @@ func (w *fixture) untilRestarted(do func(pid int)) {
 	p, pid := w.guard()
 	do(pid)
 	name := "pod/" + p.Metadata.Name
-	w.kubectl("-n", "kube-system", "wait", name, "--timeout=2m", fmt.Sprintf("--for=jsonpath={.status.containerStatuses[0].restartCount}=%d", p.Status.ContainerStatuses[0].RestartCount+1))
+	restarts := p.Status.ContainerStatuses[0].RestartCount
+	restarted := fmt.Sprintf("--for=jsonpath={.status.containerStatuses[0].restartCount}=%d", restarts+1)
+	w.kubectl("-n", "kube-system", "wait", name, "--timeout=2m", restarted)
 	w.kubectl("-n", "kube-system", "wait", name, "--timeout=2m", "--for=condition=Ready")
 }
 
@@ -351,7 +368,8 @@ func (w *fixture) wrongImage() {
 func (w *fixture) wrongConfiguration() {
 	w.apply(strings.Replace(manifest(w.t), "mode: cluster-ip", "mode: all", 1))
 	w.await("the file to be rejected", func(context.Context) error {
-		if !strings.Contains(w.kubectl("get", "--raw", w.metricsPath(w.with)), "\ndnsguard_config_last_reload_successful 0") {
+		metrics := w.kubectl("get", "--raw", w.metricsPath(w.with))
+		if !strings.Contains(metrics, "\ndnsguard_config_last_reload_successful 0") {
 			return errors.New("not yet")
 		}
 		return nil
@@ -409,13 +427,14 @@ func (w *fixture) loseAPI() {
 	w.kubectl("-n", "kube-system", "wait", "pod", "-l", guardLabel, "--for=condition=Ready", "--timeout=2m")
 }
 
-// withoutTCX forces the clsact fallback with the seccomp profile from node.sh.
+// withoutTCX makes dnsguard attach with clsact, by denying it tcx with the seccomp profile from node.sh.
 func (w *fixture) withoutTCX() {
 	w.t.Cleanup(func() {
 		w.apply(manifest(w.t))
 		w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 	})
-	w.apply(strings.Replace(manifest(w.t), "{type: RuntimeDefault}", "{type: Localhost, localhostProfile: no-tcx.json}", 1))
+	const noTCX = "{type: Localhost, localhostProfile: no-tcx.json}"
+	w.apply(strings.Replace(manifest(w.t), "{type: RuntimeDefault}", noTCX, 1))
 	w.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsguard")
 	w.await("a clsact qdisc", func(ctx context.Context) error {
 		out, err := kubelab.Output(ctx, w.with.Namespace, "tc", "qdisc", "show")

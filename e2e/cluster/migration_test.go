@@ -155,8 +155,10 @@ func (w *fixture) unchanged(args ...string) (check func(after string)) {
 func (w *fixture) awaitNodes(label string, want ...string) {
 	w.t.Helper()
 	w.await(fmt.Sprintf("%s on the nodes %v", label, want), func(context.Context) error {
-		got := strings.Fields(w.kubectl("-n", "kube-system", "get", "pods", "-l", label, "-o", `jsonpath={range .items[*]}{.spec.nodeName}{" "}{end}`))
-		if slices.Sort(got); !slices.Equal(got, want) {
+		const nodeNames = `jsonpath={range .items[*]}{.spec.nodeName}{" "}{end}`
+		got := strings.Fields(w.kubectl("-n", "kube-system", "get", "pods", "-l", label, "-o", nodeNames))
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			return fmt.Errorf("on %v", got)
 		}
 		return nil

@@ -40,6 +40,10 @@ var policies = []struct {
 	{"kube-system", "pods-only", `{podSelector: {matchLabels: {k8s-app: kube-dns}}, policyTypes: [Ingress], ingress: [{from: [{namespaceSelector: {}}]}]}`, true},
 }
 
+// policyManifest is the format of a NetworkPolicy with a name, a namespace and a spec.
+const policyManifest = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, " +
+	"metadata: {name: %s, namespace: %s}, spec: %s}"
+
 const (
 	accessLease   = 30 * time.Second // the default of intercept.access.lease
 	quietInterval = 12 * time.Second // long enough for some leases to expire without renewal
@@ -56,7 +60,7 @@ func TestPolicies(t *testing.T) {
 			w.t = t
 			w.await("DNS to work on both nodes", func(context.Context) error { return w.compareNodes(true) })
 			lastAnswers := w.keepQuerying()
-			w.apply(fmt.Sprintf("{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: %s, namespace: %s}, spec: %s}", p.name, p.namespace, p.spec))
+			w.apply(fmt.Sprintf(policyManifest, p.name, p.namespace, p.spec))
 			defer w.kubectl("-n", p.namespace, "delete", "networkpolicy", p.name)
 			w.awaitRules(p.name)
 			begin := time.Now()
@@ -100,7 +104,10 @@ func TestPolicies(t *testing.T) {
 // cutOffAfterRollout denies the node access to new CoreDNS pods, while its established connection
 // still answers. Pods must lose at most 2 s of queries.
 func (w *fixture) cutOffAfterRollout() {
-	const bound, rate = 2 * time.Second, 10
+	const (
+		bound = 2 * time.Second
+		rate  = 10 // queries per second
+	)
 	p := policies[len(policies)-1]
 	w.rollCoreDNS()
 	coreDNS := netip.AddrPortFrom(netip.MustParseAddr(w.podOn(w.without, dnsLabel).Status.PodIP), 53)
@@ -108,7 +115,9 @@ func (w *fixture) cutOffAfterRollout() {
 		w.await(fmt.Sprint("the node's access to CoreDNS to be ", want), func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, time.Second)
 			defer cancel()
-			if _, err := testbed.Query(ctx, w.with.Namespace, "udp", coreDNS, "cluster.local.", dns.TypeSOA); (err == nil) != want {
+			_, err := testbed.Query(ctx, w.with.Namespace, "udp", coreDNS, "cluster.local.", dns.TypeSOA)
+			answered := err == nil
+			if answered != want {
 				return cmp.Or(err, errors.New("answered"))
 			}
 			return nil
@@ -128,20 +137,28 @@ func (w *fixture) cutOffAfterRollout() {
 	var results [2]*testbed.LoadResult
 	var clients sync.WaitGroup
 	for i, n := range []*node{w.with, w.without} {
-		load := testbed.Load{Server: kubelab.DNS4, Rate: rate, Queries: 120 * rate, Names: []string{n.Name + "." + uncached}, Unique: true}
+		load := testbed.Load{
+			Server:  kubelab.DNS4,
+			Rate:    rate,
+			Queries: 120 * rate,
+			Names:   []string{n.Name + "." + uncached},
+			Unique:  true,
+		}
 		clients.Go(func() {
 			var err error
-			if results[i], err = load.Run(ctx, n.pod); ctx.Err() == nil {
+			results[i], err = load.Run(ctx, n.pod)
+			if ctx.Err() == nil {
 				w.t.Errorf("the load ended early: %v", err)
 			}
 		})
 	}
-	w.apply(fmt.Sprintf("{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: %s, namespace: %s}, spec: %s}", p.name, p.namespace, p.spec))
+	w.apply(fmt.Sprintf(policyManifest, p.name, p.namespace, p.spec))
 	defer w.kubectl("-n", p.namespace, "delete", "networkpolicy", p.name)
 	awaitAccess(false)
 	time.Sleep(2 * bound)
 	stop()
 	clients.Wait()
+
 	with := results[0]
 	w.t.Logf("with dnsguard %v; without %v", with, results[1])
 	if ready() {
@@ -156,12 +173,14 @@ func (w *fixture) cutOffAfterRollout() {
 func (w *fixture) enforce() {
 	w.t.Helper()
 	for _, n := range []*node{w.with, w.without} {
-		program, args := "kube-router", []string{
+		program := "kube-router"
+		args := []string{
 			"--enable-ipv6", "--health-port=0", "--iptables-sync-period=10s", // retries a failed sync
 			"--service-cluster-ip-range=10.96.0.0/16", "--service-cluster-ip-range=fd00:10:96::/112",
 		}
 		if *engine != "" {
-			program, args = *engine, nil
+			program = *engine
+			args = nil
 		}
 		w.must(n.Run(program, append(args, "--kubeconfig=/run/admin.conf", "--hostname-override="+n.Name)...))
 	}
@@ -202,12 +221,14 @@ func (w *fixture) keepQuerying() (lastAnswers func() map[netip.AddrPort]time.Tim
 	var mu sync.Mutex
 	last := map[netip.AddrPort]time.Time{}
 	var clients sync.WaitGroup
-	for server, every := range map[netip.AddrPort]time.Duration{kubelab.DNS4: time.Second, kubelab.DNS6: quietInterval} {
+	intervals := map[netip.AddrPort]time.Duration{kubelab.DNS4: time.Second, kubelab.DNS6: quietInterval}
+	for server, every := range intervals {
 		clients.Go(func() {
 			tick := time.NewTicker(every)
 			defer tick.Stop()
 			for ctx.Err() == nil {
-				if sent := time.Now(); w.queryFromPod(w.with, "udp", server, apiName) == nil {
+				sent := time.Now()
+				if w.queryFromPod(w.with, "udp", server, apiName) == nil {
 					mu.Lock()
 					last[server] = sent
 					mu.Unlock()
@@ -236,11 +257,13 @@ func (w *fixture) compareNodes(answered bool) error {
 		for _, network := range []string{"udp", "tcp"} {
 			for _, name := range []string{apiName, fmt.Sprintf("%d.%s", time.Now().UnixNano(), uncached)} {
 				all.Go(func() {
-					with, without := w.queryFromPod(w.with, network, server, name), w.queryFromPod(w.without, network, server, name)
+					with := w.queryFromPod(w.with, network, server, name)
+					without := w.queryFromPod(w.without, network, server, name)
 					if (with == nil) != answered || (without == nil) != answered {
 						mu.Lock()
 						defer mu.Unlock()
-						wrong = append(wrong, fmt.Sprintf("%v over %s for %s: with dnsguard %v, without %v", server, network, name, with, without))
+						wrong = append(wrong, fmt.Sprintf("%v over %s for %s: with dnsguard %v, without %v",
+							server, network, name, with, without))
 					}
 				})
 			}

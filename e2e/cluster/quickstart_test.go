@@ -17,7 +17,8 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
-var samples = flag.Bool("samples", false, "make TestInstall rewrite the sample output in README.md and docs/guide/quickstart.md")
+var samples = flag.Bool("samples", false,
+	"make TestInstall rewrite the sample output in README.md and docs/guide/quickstart.md")
 
 // quickStart runs the steps of scripts/quickstart.sh that do not call kind.
 type quickStart struct {
@@ -29,7 +30,8 @@ type quickStart struct {
 // newQuickStart replaces the step "cluster": it gives the script a kubeconfig for the shared cluster.
 func newQuickStart(w *fixture) *quickStart {
 	q := &quickStart{w: w, root: w.t.TempDir(), output: map[string]string{}}
-	for _, dir := range []string{"cmd", "ctguard", "datapath", "deploy", "internal", "iptables", "resolver", "scripts"} {
+	sources := []string{"cmd", "ctguard", "datapath", "deploy", "internal", "iptables", "resolver", "scripts"}
+	for _, dir := range sources {
 		w.must(os.CopyFS(filepath.Join(q.root, dir), os.DirFS(filepath.Join("../..", dir))))
 	}
 	_, err := w.Shell(w.timeout(), "../..", fmt.Sprintf(`cp go.mod go.sum %[1]q
@@ -51,7 +53,8 @@ func (q *quickStart) run(step string, patterns ...string) {
 		env += " OUTAGE_SECONDS=5" // TestNodeCoreDNSOutage covers expired answers
 	}
 	begin := time.Now()
-	out, err := q.w.Shell(q.w.timeout(), q.root, fmt.Sprintf("%s\n%s scripts/quickstart.sh %s 2>&1", q.w.exportGoCaches(), env, step))
+	script := fmt.Sprintf("%s\n%s scripts/quickstart.sh %s 2>&1", q.w.exportGoCaches(), env, step)
+	out, err := q.w.Shell(q.w.timeout(), q.root, script)
 	t.Logf("%v:\n%s", time.Since(begin).Round(100*time.Millisecond), out)
 	q.w.must(err)
 	for _, pattern := range patterns {
@@ -82,7 +85,16 @@ func (q *quickStart) build() {
 func (q *quickStart) writeSamples() {
 	q.w.t.Helper()
 	// Progress messages vary between runs, and would fill the page.
-	progress := regexp.MustCompile(`(?m)^(== .*|building .*|Waiting for .*|\S+ (created|configured|unchanged|scaled|condition met)|.* successfully rolled out|To (use|delete) the cluster.*|)\n`)
+	progressLines := []string{
+		`== .*`,
+		`building .*`,
+		`Waiting for .*`,
+		`\S+ (created|configured|unchanged|scaled|condition met)`,
+		`.* successfully rolled out`,
+		`To (use|delete) the cluster.*`,
+		``,
+	}
+	progress := regexp.MustCompile(`(?m)^(` + strings.Join(progressLines, "|") + `)\n`)
 	steps := map[string]string{}
 	for step, out := range q.output {
 		steps[step] = progress.ReplaceAllString(strings.ReplaceAll(out, q.root+"/", ""), "")
@@ -100,7 +112,8 @@ func (q *quickStart) writeSections(page string, sections map[string]string) {
 	q.w.must(err)
 	text := string(data)
 	for name, content := range sections {
-		begin, end := "<!-- sample:"+name+" -->\n", "<!-- /sample -->"
+		begin := "<!-- sample:" + name + " -->\n"
+		end := "<!-- /sample -->"
 		before, rest, _ := strings.Cut(text, begin)
 		old, after, ok := strings.Cut(rest, end)
 		if !ok || strings.Contains(old, "<!-- sample:") {

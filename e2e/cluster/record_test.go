@@ -104,7 +104,8 @@ func (w *fixture) recording(seconds int) string {
 // metric returns the sum of a metric's series at an API server path.
 func (w *fixture) metric(path, name string) (sum float64) {
 	w.t.Helper()
-	for _, m := range regexp.MustCompile(`(?m)^`+name+`(?:\{.*\})? (\S+)$`).FindAllStringSubmatch(w.kubectl("get", "--raw", path), -1) {
+	series := regexp.MustCompile(`(?m)^` + name + `(?:\{.*\})? (\S+)$`)
+	for _, m := range series.FindAllStringSubmatch(w.kubectl("get", "--raw", path), -1) {
 		value, err := strconv.ParseFloat(m[1], 64)
 		w.must(err)
 		sum += value

@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -29,29 +30,31 @@ func (r *report) String() string { return fmt.Sprintf(reportHead, r.commit) + r.
 
 // add appends the tables for one kube-proxy mode.
 func (r *report) add(mode string, all []losses) {
+	const separator = "|---|---|---|---|---|\n"
 	fmt.Fprintf(&r.text, "\n## kube-proxy in %s mode\n\n", mode)
-	r.text.WriteString("| event | IPv4: with dnsguard | without | IPv6: with dnsguard | without |\n|---|---|---|---|---|\n")
+	r.text.WriteString("| event | IPv4: with dnsguard | without | IPv6: with dnsguard | without |\n" + separator)
 	for _, e := range events() {
-		r.row(e.name, all, func(l losses) bool { return l.event == e.name && !l.ipv6 }, func(l losses) bool { return l.event == e.name && l.ipv6 })
+		ipv4 := func(l losses) bool { return l.event == e.name && !l.ipv6 }
+		ipv6 := func(l losses) bool { return l.event == e.name && l.ipv6 }
+		r.row(e.name, all, ipv4, ipv6)
 	}
+
 	r.text.WriteString("\nAll events together, by kind of client:\n\n")
-	r.text.WriteString("| client | in a pod: with dnsguard | without | host network: with dnsguard | without |\n|---|---|---|---|---|\n")
-	var names []string
-	for name := range kinds() {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
-		r.row(name, all, func(l losses) bool { return l.kind == name && l.pod }, func(l losses) bool { return l.kind == name && !l.pod })
+	r.text.WriteString("| client | in a pod: with dnsguard | without | host network: with dnsguard | without |\n")
+	r.text.WriteString(separator)
+	for _, name := range slices.Sorted(maps.Keys(kinds())) {
+		inPod := func(l losses) bool { return l.kind == name && l.pod }
+		onHost := func(l losses) bool { return l.kind == name && !l.pod }
+		r.row(name, all, inPod, onHost)
 	}
 }
 
 // row writes the losses with and without dnsguard for each filter.
-func (r *report) row(name string, all []losses, pairs ...func(losses) bool) {
+func (r *report) row(name string, all []losses, filters ...func(losses) bool) {
 	r.text.WriteString("| " + name + " |")
-	for _, of := range pairs {
+	for _, matches := range filters {
 		for _, guarded := range []bool{true, false} {
-			fmt.Fprintf(&r.text, " %v |", sum(all, func(l losses) bool { return of(l) && l.guarded == guarded }))
+			fmt.Fprintf(&r.text, " %v |", sum(all, func(l losses) bool { return matches(l) && l.guarded == guarded }))
 		}
 	}
 	r.text.WriteString("\n")
