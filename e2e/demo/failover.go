@@ -67,12 +67,14 @@ func runHang(ctx context.Context, p *printer, exe string) error {
 func runUpgrade(ctx context.Context, p *printer, exe string) error {
 	replace := func(ctx context.Context, n *node) error {
 		// A stall, as on a busy node, lets queries queue up just before the shutdown.
-		if err := errors.Join(n.daemon.Suspend(), sleep(ctx, 100*time.Millisecond), n.daemon.Shutdown(ctx)); err != nil {
+		err := errors.Join(n.daemon.Suspend(), sleep(ctx, 100*time.Millisecond), n.daemon.Shutdown(ctx))
+		if err != nil {
 			return err
 		}
 		return n.start(ctx)
 	}
-	return runFailover(ctx, p, exe, "dnsguard is upgraded. The old process drains, and CoreDNS answers until the new one is ready.",
+	const heading = "dnsguard is upgraded. The old process drains, and CoreDNS answers until the new one is ready."
+	return runFailover(ctx, p, exe, heading,
 		step{label: "SIGTERM, then a new process", seconds: 3, action: replace},
 	)
 }
@@ -87,8 +89,9 @@ func runFailover(ctx context.Context, p *printer, exe, heading string, steps ...
 	if err := n.start(ctx); err != nil {
 		return err
 	}
-	p.section(heading, fmt.Sprintf("A pod sends %d queries per second for one name, half of them from long-lived sockets.", failoverRate),
-		"answered", "reached CoreDNS", "longest gap")
+
+	const description = "A pod sends %d queries per second for one name, half of them from long-lived sockets."
+	p.section(heading, fmt.Sprintf(description, failoverRate), "answered", "reached CoreDNS", "longest gap")
 	normal := []step{{label: "dnsguard is running", seconds: 1, want: viaCache}}
 	for _, s := range slices.Concat(normal, steps, normal) {
 		if err := s.run(ctx, p, n); err != nil {
@@ -103,10 +106,14 @@ func (s step) run(ctx context.Context, p *printer, n *node) error {
 	var wg sync.WaitGroup
 	var loads [2]*testbed.LoadResult
 	var errs [3]error
-	for i, sockets := range []int{4, 0} {
+	for i, sockets := range []int{4, 0} { // 0 opens a new socket for each query
 		load := testbed.Load{
-			Server: n.DNS.Addr(true), Names: []string{"www.example.com."}, Sockets: sockets,
-			Rate: failoverRate / 2, Queries: s.seconds * failoverRate / 2, Timeout: queryTimeout,
+			Server:  n.DNS.Addr(true),
+			Names:   []string{"www.example.com."},
+			Sockets: sockets,
+			Rate:    failoverRate / 2,
+			Queries: s.seconds * failoverRate / 2,
+			Timeout: queryTimeout,
 		}
 		wg.Go(func() { loads[i], errs[i] = load.Run(ctx, n.client.Namespace) })
 	}
@@ -122,11 +129,15 @@ func (s step) run(ctx context.Context, p *printer, n *node) error {
 	var gap time.Duration
 	for _, r := range loads {
 		_, length := r.LongestOutage()
-		sent, answered, gap = sent+r.Sent, answered+r.Answered, max(gap, length)
+		sent += r.Sent
+		answered += r.Answered
+		gap = max(gap, length)
 	}
 	received := n.received() - before
-	p.row(s.label, cell{fmt.Sprintf("%d of %d", answered, sent), answered < sent},
-		cell{text: fmt.Sprint(received)}, cell{fmt.Sprintf("%d ms", gap.Milliseconds()), gap > 0})
+	p.row(s.label,
+		cell{text: fmt.Sprintf("%d of %d", answered, sent), failed: answered < sent},
+		cell{text: fmt.Sprint(received)},
+		cell{text: fmt.Sprintf("%d ms", gap.Milliseconds()), failed: gap > 0})
 	switch {
 	case gap > s.maxGap:
 		return fmt.Errorf("no answers for %v, expected at most %v", gap, s.maxGap)

@@ -71,7 +71,8 @@ fake CoreDNS pods behind 10.96.0.10, and a client that reuses one UDP socket, as
 The second node runs only dnsguard's conntrack guard. The third also runs the cache.`)
 	var nodes [numNodes]*node
 	for i, settings := range [numNodes]string{guardOnly: testbed.GuardOnly, full: testbed.Intercepting} {
-		if nodes[i], err = newNode(ctx, exe, settings); err != nil {
+		nodes[i], err = newNode(ctx, exe, settings)
+		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, nodes[i].Close()) }()
@@ -85,7 +86,9 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 	cache, err := phase{
 		heading:     "1. Normal operation",
 		description: "The client looks up four Services, which have a TTL of 5 s.",
-		name:        serviceName, rate: 100, seconds: 3,
+		name:        serviceName,
+		rate:        100,
+		seconds:     3,
 	}.run(ctx, p, nodes)
 	if err != nil {
 		return err
@@ -97,9 +100,11 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 		heading:     "2. One CoreDNS pod is killed",
 		description: "Every query is for a new name, so no cache can help.",
 		name:        uncachedName,
-		rate:        4, seconds: 9,
+		rate:        4,
+		seconds:     9,
 		// After 2 s of traffic conntrack treats the flow as a stream, with a 120 s timeout.
-		faultAt: 3, fault: killServingPod,
+		faultAt:   3,
+		fault:     killServingPod,
 		faultText: "The pod that serves the client dies. kube-proxy removes it from its rules.",
 	}.run(ctx, p, nodes)
 	if err != nil {
@@ -110,9 +115,11 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 	outage, err := phase{
 		heading:     "3. All CoreDNS pods are down",
 		description: "The client looks up the four Services again. Their TTL has expired.",
-		name:        serviceName, rate: 4, seconds: 5,
-		fault:     hangAllPods,
-		faultText: "The remaining pod stops responding.",
+		name:        serviceName,
+		rate:        4,
+		seconds:     5,
+		fault:       hangAllPods,
+		faultText:   "The remaining pod stops responding.",
 	}.run(ctx, p, nodes)
 	if err != nil {
 		return err
@@ -165,10 +172,15 @@ func (ph phase) run(ctx context.Context, p *printer, nodes [numNodes]*node) (rs 
 
 // runOn runs the client and injects the fault on one node.
 func (ph phase) runOn(ctx context.Context, r *result) error {
-	n, interval := r.node, time.Second/time.Duration(ph.rate)
+	n := r.node
+	interval := time.Second / time.Duration(ph.rate)
 	client, err := testbed.NewPinnedClient(ctx, n.client.Namespace, testbed.ClientConfig{
-		Server: n.DNS.Addr(true), Name: ph.name, Queries: ph.rate * ph.seconds,
-		Interval: interval, Timeout: queryTimeout, Observe: r.observe,
+		Server:   n.DNS.Addr(true),
+		Name:     ph.name,
+		Queries:  ph.rate * ph.seconds,
+		Interval: interval,
+		Timeout:  queryTimeout,
+		Observe:  r.observe,
 	})
 	if err != nil {
 		return err
@@ -209,13 +221,15 @@ func (rs results) row(p *printer, label string, value func(*result) cell) {
 func (r *result) progress() cell {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	answered, failed := r.answered, r.failed
-	r.answered, r.failed = 0, 0
+	answered := r.answered
+	failed := r.failed
+	r.answered = 0
+	r.failed = 0
 	switch {
 	case answered > 0 && failed > 0:
-		return cell{fmt.Sprintf("%d ok, %d failed", answered, failed), true}
+		return cell{text: fmt.Sprintf("%d ok, %d failed", answered, failed), failed: true}
 	case failed > 0:
-		return cell{fmt.Sprintf("%d failed", failed), true}
+		return cell{text: fmt.Sprintf("%d failed", failed), failed: true}
 	case answered > 0:
 		return cell{text: fmt.Sprintf("%d ok", answered)}
 	}
@@ -225,30 +239,35 @@ func (r *result) progress() cell {
 func (r *result) load() cell { return cell{text: fmt.Sprint(r.received)} }
 
 func (r *result) score() cell {
-	return cell{fmt.Sprintf("%d of %d", r.timeline.Answered(), len(r.timeline)), r.timeline.Failed() > 0}
+	return cell{
+		text:   fmt.Sprintf("%d of %d", r.timeline.Answered(), len(r.timeline)),
+		failed: r.timeline.Failed() > 0,
+	}
 }
 
 func (r *result) outage() cell {
-	switch length, over := r.timeline.LongestOutage(); {
+	length, over := r.timeline.LongestOutage()
+	switch {
 	case length == 0:
 		return cell{text: "none"}
 	case over:
-		return cell{fmt.Sprintf("%.1f s", length.Seconds()), true}
+		return cell{text: fmt.Sprintf("%.1f s", length.Seconds()), failed: true}
 	}
-	return cell{"did not recover", true}
+	return cell{text: "did not recover", failed: true}
 }
 
 // conntrack describes the node's conntrack entry for the client's socket.
 func (r *result) conntrack() cell {
-	switch flow, found, err := r.node.Node.FlowOf(r.client, r.node.DNS.Addr(true)); {
+	flow, found, err := r.node.Node.FlowOf(r.client, r.node.DNS.Addr(true))
+	switch {
 	case err != nil:
-		return cell{err.Error(), true}
+		return cell{text: err.Error(), failed: true}
 	case !found:
 		return cell{text: "none"}
 	case slices.Contains(r.node.DNS.Endpoints(), flow.Endpoint):
 		return cell{text: "to the live pod"}
 	}
-	return cell{"to the dead pod", true}
+	return cell{text: "to the dead pod", failed: true}
 }
 
 // verify returns an error unless the results support what the demo claims.
@@ -260,13 +279,17 @@ func verify(cache, kill, outage results) error {
 		}
 	}
 	allAnswered := func(r *result) bool { return len(r.timeline) > 0 && r.timeline.Failed() == 0 }
-	claim(allAnswered(cache[full]) && cache[full].received < cache[control].received/5, "the cache answers most queries")
+
+	mostlyCached := cache[full].received < cache[control].received/5
+	claim(allAnswered(cache[full]) && mostlyCached, "the cache answers most queries")
+
 	_, recovered := kill[control].timeline.LongestOutage()
 	claim(!recovered, "the client stays on the dead pod without dnsguard")
 	length, recovered := kill[guardOnly].timeline.LongestOutage()
 	claim(recovered && length <= maxRecovery, "the guard moves the client to the live pod")
 	claim(allAnswered(kill[full]), "no query fails with dnsguard when a pod is killed")
 	claim(kill[full].received >= len(kill[full].timeline), "every new name is forwarded to CoreDNS")
+
 	claim(outage[control].timeline.Failed() > 0, "queries fail without dnsguard when all pods are down")
 	claim(allAnswered(outage[full]), "dnsguard serves stale answers when all pods are down")
 	return errors.Join(errs...)

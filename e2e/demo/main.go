@@ -49,7 +49,10 @@ func main() {
 
 func run(ctx context.Context, out io.Writer, exe, name string) error {
 	scenario := map[string]func(context.Context, *printer, string) error{
-		"incident": runIncident, "kill": runKill, "hang": runHang, "upgrade": runUpgrade,
+		"incident": runIncident,
+		"kill":     runKill,
+		"hang":     runHang,
+		"upgrade":  runUpgrade,
 	}[name]
 	if scenario == nil {
 		return fmt.Errorf("unknown scenario %q: choose %s", name, scenarioNames)

@@ -25,7 +25,8 @@ func TestVerify(t *testing.T) {
 		for i, c := range script {
 			o := testbed.Outcome{Sent: time.Unix(int64(i), 0)}
 			if c == 'x' {
-				o.Err, o.Took = testbed.ErrTimeout, queryTimeout
+				o.Err = testbed.ErrTimeout
+				o.Took = queryTimeout
 			}
 			r.timeline = append(r.timeline, o)
 		}

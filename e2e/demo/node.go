@@ -54,7 +54,8 @@ func (n *node) addPods(ctx context.Context) error {
 		}
 		n.dns = append(n.dns, d)
 	}
-	if n.client, err = n.AddPod("client"); err != nil {
+	n.client, err = n.AddPod("client")
+	if err != nil {
 		return err
 	}
 	return n.setEndpoints(n.dns...)

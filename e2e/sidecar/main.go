@@ -55,8 +55,13 @@ func agent(nameTable string) error {
 		return fmt.Errorf("parse the name table: %w", err)
 	}
 	// Changing the user clears the parent-death signal that the testbed relies on.
-	if err := errors.Join(syscall.Setgroups(nil), syscall.Setgid(proxyID), syscall.Setuid(proxyID),
-		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0)); err != nil {
+	err := errors.Join(
+		syscall.Setgroups(nil),
+		syscall.Setgid(proxyID),
+		syscall.Setuid(proxyID),
+		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0),
+	)
+	if err != nil {
 		return fmt.Errorf("switch to user %d: %w", proxyID, err)
 	}
 	proxy, err := client.NewLocalDNSServer("default", "default.svc.cluster.local", "localhost:15053")
@@ -96,8 +101,12 @@ func relay(conn *net.TCPConn) error {
 	}
 	defer upstream.Close()
 	done := make(chan error, 2)
-	go func() { _, err := io.Copy(upstream, conn); done <- err }()
-	go func() { _, err := io.Copy(conn, upstream); done <- err }()
+	forward := func(dst, src *net.TCPConn) {
+		_, err := io.Copy(dst, src)
+		done <- err
+	}
+	go forward(upstream, conn)
+	go forward(conn, upstream)
 	return <-done
 }
 
@@ -112,7 +121,10 @@ func originalDestination(conn *net.TCPConn) (dst netip.AddrPort, err error) {
 		if conn.LocalAddr().(*net.TCPAddr).IP.To4() != nil {
 			var sa *unix.IPv6Mreq
 			sa, err = unix.GetsockoptIPv6Mreq(int(fd), unix.SOL_IP, unix.SO_ORIGINAL_DST)
-			dst = netip.AddrPortFrom(netip.AddrFrom4([4]byte(sa.Multiaddr[4:])), binary.BigEndian.Uint16(sa.Multiaddr[2:]))
+			// The bytes are a struct sockaddr_in: family, port and address.
+			port := binary.BigEndian.Uint16(sa.Multiaddr[2:])
+			addr := netip.AddrFrom4([4]byte(sa.Multiaddr[4:]))
+			dst = netip.AddrPortFrom(addr, port)
 			return
 		}
 		var sa *unix.IPv6MTUInfo

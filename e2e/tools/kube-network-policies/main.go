@@ -34,8 +34,11 @@ func run(ctx context.Context, kubeconfig, node string) error {
 		return err
 	}
 	f := informers.NewSharedInformerFactory(client, 0)
-	c, err := networkpolicy.NewController(client, f.Networking().V1().NetworkPolicies(), f.Core().V1().Namespaces(), f.Core().V1().Pods(),
-		nil, nil, nil, nil, networkpolicy.Config{NodeName: node, QueueID: 100, NetfilterBug1766Fix: true})
+	policies := f.Networking().V1().NetworkPolicies()
+	namespaces := f.Core().V1().Namespaces()
+	pods := f.Core().V1().Pods()
+	settings := networkpolicy.Config{NodeName: node, QueueID: 100, NetfilterBug1766Fix: true}
+	c, err := networkpolicy.NewController(client, policies, namespaces, pods, nil, nil, nil, nil, settings)
 	if err != nil {
 		return err
 	}

@@ -36,26 +36,34 @@ func run() error {
 	if err != nil {
 		return err
 	}
+
 	factory := informers.NewSharedInformerFactory(client, 0)
-	pods, policies, namespaces := factory.Core().V1().Pods().Informer(), factory.Networking().V1().NetworkPolicies().Informer(), factory.Core().V1().Namespaces().Informer()
+	pods := factory.Core().V1().Pods().Informer()
+	policies := factory.Networking().V1().NetworkPolicies().Informer()
+	namespaces := factory.Core().V1().Namespaces().Informer()
 	stop := make(chan struct{})
 	factory.Start(stop)
 	factory.WaitForCacheSync(stop)
+
 	tables, sets, err := netpol.NewIPTablesHandlers(config)
 	if err != nil {
 		return err
 	}
-	c, err := netpol.NewNetworkPolicyController(client, config, pods, policies, namespaces, new(sync.Mutex), tables, sets)
+	c, err := netpol.NewNetworkPolicyController(client, config, pods, policies, namespaces,
+		new(sync.Mutex), tables, sets)
 	if err != nil {
 		return err
 	}
 	for informer, handler := range map[cache.SharedIndexInformer]cache.ResourceEventHandler{
-		pods: c.PodEventHandler, policies: c.NetworkPolicyEventHandler, namespaces: c.NamespaceEventHandler,
+		pods:       c.PodEventHandler,
+		policies:   c.NetworkPolicyEventHandler,
+		namespaces: c.NamespaceEventHandler,
 	} {
 		if _, err := informer.AddEventHandler(handler); err != nil {
 			return err
 		}
 	}
+
 	beats := make(chan *healthcheck.ControllerHeartbeat)
 	go func() {
 		for range beats { // discard the health heartbeats
