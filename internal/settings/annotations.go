@@ -31,6 +31,9 @@ func (s *Settings) AnnotationWarning() string {
 		check(service, kube.SkipSafetyChecksAnnotation, dns.SkipSafetyChecks)
 	}
 	for _, c := range s.Cluster.Clients {
+		if !c.NamespaceIntercept.Unrecognized() && !c.Intercept.Unrecognized() {
+			continue // this runs at every reconciliation, so do not build the names for each pod
+		}
 		check("namespace "+c.Namespace, kube.InterceptAnnotation, c.NamespaceIntercept)
 		check("pod "+c.Pod(), kube.InterceptAnnotation, c.Intercept)
 	}
