@@ -9,7 +9,7 @@ func (g *Guard) deleteStale(ctx context.Context, d Decision, event bool) bool {
 		// The flow remains, so every later sweep finds it again.
 		seen, _ := g.reported.ContainsOrAdd(keyOf(d.Flow), struct{}{})
 		if event || !seen {
-			g.report(Purge{Decision: d, Event: event, DryRun: true})
+			g.reportPurge(Purge{Decision: d, Event: event, DryRun: true})
 		}
 		return false
 	}
@@ -24,12 +24,12 @@ func (g *Guard) deleteStale(ctx context.Context, d Decision, event bool) bool {
 	g.mu.Lock()
 	g.stats.Deleted[d.Reason]++
 	g.mu.Unlock()
-	g.report(Purge{Decision: d, Event: event})
+	g.reportPurge(Purge{Decision: d, Event: event})
 	return true
 }
 
-// report calls OnPurge.
-func (g *Guard) report(p Purge) {
+// reportPurge calls OnPurge.
+func (g *Guard) reportPurge(p Purge) {
 	if g.cfg.OnPurge != nil {
 		g.callbacks.Lock()
 		defer g.callbacks.Unlock()

@@ -49,6 +49,9 @@ type Config struct {
 	// Callbacks are serialized. They must not block or call the Guard.
 	OnPurge func(Purge)
 
+	// OnSweep is called after each sweep, also one that failed, unless Run's context has ended.
+	OnSweep func(Sweep)
+
 	// OnState is called when the state changes.
 	OnState func(State)
 
@@ -82,7 +85,7 @@ type Guard struct {
 	policy atomic.Pointer[Policy] // nil before the first snapshot
 	wake   chan struct{}          // signals Run that pending has changed
 
-	callbacks sync.Mutex // held while OnPurge, OnState or OnError runs
+	callbacks sync.Mutex // held while one of cfg's callbacks runs
 
 	mu        sync.Mutex // protects the fields up to stats
 	local     localState

@@ -30,7 +30,20 @@ const (
 	pollTimeout     = 5 * time.Minute
 )
 
-// triggers are the reasons for a sweep before the next periodic one.
+// Trigger is the reason for a sweep.
+type Trigger string
+
+// The triggers. If several apply to a sweep, the first is reported.
+const (
+	TriggerStartup    Trigger = "startup"     // the first sweep
+	TriggerChange     Trigger = "change"      // the snapshot, the host's settings or other [Facts] have changed
+	TriggerEventsLost Trigger = "events_lost" // the event socket has overflowed
+	TriggerFollowUp   Trigger = "follow_up"   // an operation failed, or the last sweep may have left stale flows
+	TriggerResync     Trigger = "resync"      // [Config].Resync has passed
+	TriggerPoll       Trigger = "poll"        // there was a recent change or deletion, and events are unavailable
+)
+
+// triggers are the pending reasons for a sweep before the next periodic one.
 type triggers struct {
 	changed    bool // existing flows may have become stale
 	eventsLost bool // new flows were missed
@@ -66,6 +79,24 @@ func (s *schedule) add(t triggers, now time.Time) {
 	// Any pod can cause lost events, so they get only a follow-up's share of the CPU.
 	s.followUp = s.followUp || t.followUp || t.eventsLost
 	s.eventsLost = s.eventsLost || t.eventsLost
+}
+
+// trigger returns the reason for a sweep that is due now. It must be called before begin.
+func (s *schedule) trigger(now time.Time) Trigger {
+	switch {
+	case s.began.IsZero():
+		return TriggerStartup
+	case !s.requestedAt.IsZero():
+		return TriggerChange
+	case s.eventsLost:
+		return TriggerEventsLost
+	case s.followUp:
+		return TriggerFollowUp
+	case now.Sub(s.began) >= s.resync:
+		return TriggerResync
+	default:
+		return TriggerPoll
+	}
 }
 
 // begin records the beginning of a sweep, which covers all triggers so far.

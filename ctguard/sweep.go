@@ -8,8 +8,20 @@ import (
 // maxCachedFlows limits the flow cache to about 1 MB.
 const maxCachedFlows = 4096
 
+// Sweep describes a sweep that has ended. If it failed, the counts cover the entries read until then.
+type Sweep struct {
+	Trigger  Trigger
+	Scanned  int // UDP entries in the table
+	Matched  int // those among them that lead to a frontend
+	Stale    int // those among them that were to be deleted
+	Deleted  int // fewer than Stale in a dry run, or if entries had expired or could not be deleted
+	Duration time.Duration
+	Err      error // why the dump failed, or nil
+}
+
 // sweepResult accumulates the results of one sweep.
 type sweepResult struct {
+	summary   Sweep
 	flows     map[Verdict]int
 	cache     []Flow    // assured flows that are not stale
 	deletedAt time.Time // the end of the last deletion, or zero
@@ -17,37 +29,56 @@ type sweepResult struct {
 
 // startSweep starts a sweep, and returns a channel that is closed when it ends.
 func (g *Guard) startSweep(ctx context.Context, m mode) <-chan struct{} {
-	g.schedule.begin(time.Now())
+	began := time.Now()
+	trigger := g.schedule.trigger(began)
+	g.schedule.begin(began)
 	if m == modeWatching {
 		g.subscribe(ctx, g.policy.Load().ports()) // first, so that flows created during the dump are not missed
 	}
+
 	done := make(chan struct{})
 	g.tasks.Go(func() {
 		defer close(done)
-		if err := g.sweep(ctx); err != nil && ctx.Err() == nil {
-			g.retryAfterError(OpDump, err)
+		summary := g.sweep(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		summary.Trigger = trigger
+		summary.Duration = time.Since(began)
+		g.reportSweep(summary)
+		if summary.Err != nil {
+			g.retryAfterError(OpDump, summary.Err)
 		}
 	})
 	return done
 }
 
+// reportSweep calls OnSweep.
+func (g *Guard) reportSweep(s Sweep) {
+	if g.cfg.OnSweep != nil {
+		g.callbacks.Lock()
+		defer g.callbacks.Unlock()
+		g.cfg.OnSweep(s)
+	}
+}
+
 // sweep deletes the table's stale flows, and replaces the flow cache.
-func (g *Guard) sweep(ctx context.Context) error {
+func (g *Guard) sweep(ctx context.Context) Sweep {
 	g.mu.Lock()
 	changedAt := g.changedAt
 	g.changedAt = time.Time{}
 	g.mu.Unlock()
 
 	began := time.Now()
-	result, err := g.scan(ctx)
+	result := g.scan(ctx)
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if err != nil {
+	if result.summary.Err != nil {
 		if !changedAt.IsZero() {
 			g.changedAt = changedAt // the retry reports the latency
 		}
-		return err
+		return result.summary
 	}
 	g.local.expireFrontends(began)
 	g.policy.Store(g.local.policy())
@@ -58,23 +89,28 @@ func (g *Guard) sweep(ctx context.Context) error {
 	if g.pending.deleted && !changedAt.IsZero() {
 		g.stats.PurgeLatency.Observe(result.deletedAt.Sub(changedAt))
 	}
-	return nil
+	return result.summary
 }
 
 // scan dumps the table. It deletes each stale flow as soon as it is read: by the end of the dump,
 // an idle flow may be in use again, and an endpoint may have returned.
-func (g *Guard) scan(ctx context.Context) (*sweepResult, error) {
+func (g *Guard) scan(ctx context.Context) *sweepResult {
 	result := &sweepResult{flows: make(map[Verdict]int)}
 	for f, err := range g.cfg.Table.Flows(ctx) {
 		if err != nil {
-			return nil, err
+			result.summary.Err = err
+			break
 		}
+		result.summary.Scanned++
+
 		d := g.classify(f)
 		switch d.Verdict {
 		case Foreign:
 			continue
 		case Stale:
+			result.summary.Stale++
 			if g.deleteStale(ctx, d, false) {
+				result.summary.Deleted++
 				result.deletedAt = time.Now()
 			}
 		case Live, Deferred:
@@ -82,7 +118,8 @@ func (g *Guard) scan(ctx context.Context) (*sweepResult, error) {
 				result.cache = append(result.cache, f)
 			}
 		}
+		result.summary.Matched++
 		result.flows[d.Verdict]++
 	}
-	return result, nil
+	return result
 }

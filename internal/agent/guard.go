@@ -37,6 +37,7 @@ func (a *agent) openGuard(cfg *config.Config) (err error) {
 		DryRun:  cfg.Guard.DryRun,
 		Passive: cfg.Intercept.Mode == config.InterceptObserve && !cfg.Guard.DryRun,
 		OnPurge: a.purges.Record,
+		OnSweep: a.purges.RecordSweep,
 		OnError: a.purges.RecordError,
 		OnState: func(s ctguard.State) {
 			state, message := a.inspector.State().GuardState(s)
