@@ -4,7 +4,7 @@
 // # Invariants
 //
 //   - Deletions are logged at most every 2 s, in one line per Service, endpoint and reason. Single
-//     flows are logged only at debug level.
+//     flows are logged only at debug level, and with a rate limit.
 //   - Sweeps are logged at debug level. The guard's schedule limits their rate.
 //   - An error is logged once per operation and cause.
 package purgelog

@@ -1,7 +1,6 @@
 package purgelog
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"net/netip"
@@ -23,6 +22,7 @@ const delay = 2 * time.Second
 // Log receives the callbacks of a [ctguard.Guard]. It is safe for concurrent use.
 type Log struct {
 	log    *slog.Logger
+	flows  *flowLog
 	errors sync.Map // causes already logged
 
 	mu     sync.Mutex
@@ -42,7 +42,7 @@ type Flow struct {
 const keptFlows = 20
 
 // New returns a Log that writes to log.
-func New(log *slog.Logger) *Log { return &Log{log: log} }
+func New(log *slog.Logger) *Log { return &Log{log: log, flows: newFlowLog(log)} }
 
 // Recent returns the most recently deleted flows, oldest first.
 func (l *Log) Recent() []Flow {
@@ -67,12 +67,8 @@ type kind struct {
 
 // Record logs a flow that was deleted, or would have been in a dry run.
 func (l *Log) Record(p ctguard.Purge) {
-	if l.log.Enabled(context.Background(), slog.LevelDebug) {
-		age, _ := p.Flow.Age(time.Now())
-		l.log.Debug("flow", "deleted", !p.DryRun,
-			"client", p.Flow.Orig.Src.String(), "frontend", p.Flow.Orig.Dst.String(), "endpoint", p.Flow.Reply.Src.String(),
-			"service", p.Frontend.Service, "reason", p.Reason.String(), "by_event", p.Event, "age", age.String())
-	}
+	l.flows.record(p)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.counts) == 0 {
@@ -108,6 +104,8 @@ func (l *Log) RecordError(op ctguard.Op, err error) {
 
 // Flush logs the aggregated deletions.
 func (l *Log) Flush() {
+	l.flows.flush()
+
 	l.mu.Lock()
 	counts := l.counts
 	l.counts = nil
