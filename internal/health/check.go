@@ -161,12 +161,18 @@ func (m *Monitor) concludeCheck(c *check) {
 	if !p.state.Down() {
 		p.responses.suspectedAt = c.began // late responses to earlier queries must not end the outage
 	}
-	m.setState(p, next)
+	why := Evidence{
+		Cause:        CauseCheck,
+		NodeProbes:   c.probes,
+		PodsAnswered: c.pods.counted,
+		Err:          p.probes.err,
+	}
+	m.setState(p, next, why)
 
 	if next == Outage && p.toService() {
 		for other := range m.siblings(p) {
 			if other.state == CutOff { // pods are no longer answered
-				m.setState(other, Outage)
+				m.setState(other, Outage, why)
 			}
 		}
 	}

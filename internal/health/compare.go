@@ -20,8 +20,9 @@ type comparison struct {
 	from  State // of the path at the start: Healthy or CutOff
 	began time.Time
 
-	node tally
-	pods tally
+	pairs int
+	node  tally
+	pods  tally
 }
 
 // compareIfDue starts a comparison of p in the background, if one is due. It requires m.mu.
@@ -88,6 +89,7 @@ func (m *Monitor) collectComparison(c *comparison) {
 			return
 		}
 
+		c.pairs++
 		c.pods.endInterval()
 		c.node.endInterval()
 		if _, decided := judgeComparison(c.from, c.pods.counted, c.node.counted); decided {
@@ -112,7 +114,12 @@ func (m *Monitor) concludeComparison(c *comparison) {
 		return
 	}
 
-	m.setState(p, next)
+	m.setState(p, next, Evidence{
+		Cause:        CauseComparison,
+		NodeProbes:   c.pairs,
+		NodeAnswered: c.node.counted,
+		PodsAnswered: c.pods.counted,
+	})
 	p.requestCheck() // wakes watchPath, which then starts or stops polling
 	for other := range m.siblings(p) {
 		if other.state == c.from { // the address families tend to share a fault

@@ -34,7 +34,8 @@
 //	sync check  do all cluster names fail?    SuspectUnsynced  unsynced.go   judgeSync
 //
 // A healthy path is not probed otherwise. One that is down or slow is polled (poll.go). Independently of
-// the states, zones.go finds configured zones that kube-dns does not know.
+// the states, zones.go finds configured zones that kube-dns does not know. [Monitor.Observe] reports each
+// change with its evidence.
 //
 // # Package access
 //

@@ -27,6 +27,7 @@ type Monitor struct {
 	podRTT    time.Duration // of the last answered pod probe of a check or a poll
 	started   bool          // the Service has been healthy
 	unsynced  bool          // see unsynced.go
+	observer  func(Change)  // may be nil
 	changed   chan struct{}
 	zones     []UnknownZone
 	stopZones context.CancelFunc
@@ -57,6 +58,8 @@ func (m *Monitor) Close() {
 func (m *Monitor) Watch(c upstream.Config) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	before := m.serviceState()
+
 	var paths []*path
 	for _, s := range c.Servers() {
 		for _, id := range s.Paths {
@@ -75,6 +78,7 @@ func (m *Monitor) Watch(c upstream.Config) {
 	}
 	m.config = c
 	m.paths = paths
+	m.reportService(before, Evidence{Cause: CauseConfiguration})
 	m.notify()
 
 	m.stopZones()
@@ -190,12 +194,12 @@ func (m *Monitor) recordResponse(p *path, sent time.Time) {
 	if p.state == CutOff && p.toService() {
 		m.compareIfDue(p) // one response does not show that the node is answered as often as pods
 	} else {
-		m.setState(p, Healthy)
+		m.setState(p, Healthy, Evidence{Cause: CauseResponse})
 	}
 }
 
 // setState is the only place where a path's state changes.
-func (m *Monitor) setState(p *path, s State) {
+func (m *Monitor) setState(p *path, s State, why Evidence) {
 	if p.state == s {
 		return
 	}
@@ -207,11 +211,14 @@ func (m *Monitor) setState(p *path, s State) {
 		}
 	}
 
+	serviceBefore := m.serviceState()
+	m.report(Change{Path: p.Path, From: p.state, To: s, Evidence: why})
 	p.state = s
 	p.nextComparison = time.Time{}
 	if s == Healthy && p.toService() {
 		m.started = true
 	}
+	m.reportService(serviceBefore, why)
 	m.notify()
 }
 

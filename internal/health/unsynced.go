@@ -32,9 +32,9 @@ func (m *Monitor) watchSync() {
 
 		evidence := m.collectSync()
 		if next, _ := judgeSync(Healthy, evidence); next == Unsynced {
-			m.setUnsynced(true)
-			m.awaitSync()
-			m.setUnsynced(false)
+			m.setUnsynced(true, evidence)
+			evidence = m.awaitSync()
+			m.setUnsynced(false, evidence)
 		}
 		ctxtime.Sleep(m.ctx, jitter(syncInterval))
 	}
@@ -74,7 +74,7 @@ func (e *syncEvidence) addResponse(rcode uint16) {
 }
 
 // awaitSync polls an unsynced CoreDNS until it has synced, or the Monitor is closed.
-func (m *Monitor) awaitSync() {
+func (m *Monitor) awaitSync() syncEvidence {
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()
 	rcodes := make(chan uint16)
@@ -91,10 +91,10 @@ func (m *Monitor) awaitSync() {
 		case rcode := <-rcodes:
 			evidence.addResponse(rcode)
 			if _, decided := judgeSync(Unsynced, evidence); decided {
-				return
+				return evidence
 			}
 		case <-ctx.Done():
-			return
+			return evidence
 		}
 	}
 }
@@ -128,9 +128,16 @@ func (m *Monitor) probeSync(ctx context.Context, rcodes chan<- uint16) (sent boo
 	return true
 }
 
-func (m *Monitor) setUnsynced(unsynced bool) {
+func (m *Monitor) setUnsynced(unsynced bool, e syncEvidence) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	before := m.serviceState()
 	m.unsynced = unsynced
+	m.reportService(before, Evidence{
+		Cause:        CauseSyncCheck,
+		NodeProbes:   e.probes,
+		NodeAnswered: e.servFails + e.otherRcodes,
+		ServFails:    e.servFails,
+	})
 	m.notify()
 }

@@ -82,6 +82,7 @@ type fake struct {
 	interceptor *Interceptor
 	monitor     *health.Monitor
 	settings    Settings
+	observer    Observer
 	stop        func()
 	wantErr     error // from Run
 
@@ -158,7 +159,12 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 		})
 		sleep(2 * rtt) // for the first health check
 
-		f.interceptor = newInterceptor(f, f, f.monitor, f, time.Second)
+		f.interceptor = newInterceptor(f, f, Config{
+			Health:           f.monitor,
+			Conditions:       f,
+			HeartbeatTimeout: time.Second,
+			Observer:         f.observer,
+		})
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- f.interceptor.Run(ctx) }()

@@ -56,6 +56,8 @@ type Config struct {
 	Limits server.Limits
 	// DropCapabilities is called once, when the datapath has been loaded or turns out not to be needed.
 	DropCapabilities func(keep capability.Set)
+	// Observer may be nil.
+	Observer Observer
 }
 
 // Conditions receives findings for the operator. It must be safe for concurrent use.
@@ -80,6 +82,7 @@ type Interceptor struct {
 	resolver   queryResolver
 	health     *health.Monitor
 	conditions Conditions
+	observer   Observer // may be nil
 	watchdog   *watchdog
 
 	changed  chan struct{} // capacity 1
@@ -103,23 +106,26 @@ type Interceptor struct {
 // New returns an Interceptor that does nothing until it runs and has settings.
 func New(c Config) *Interceptor {
 	n := &linuxNode{config: c}
-	i := newInterceptor(n, c.Resolver, c.Health, c.Conditions, c.HeartbeatTimeout)
+	i := newInterceptor(n, c.Resolver, c)
 	n.admit = i.admit
 	n.recheck = i.recheck
 	n.watchdog = i.watchdog
 	return i
 }
 
-func newInterceptor(n node, r queryResolver, m *health.Monitor, c Conditions, heartbeat time.Duration) *Interceptor {
+// newInterceptor takes the parts that tests replace. It uses r instead of c.Resolver.
+func newInterceptor(n node, r queryResolver, c Config) *Interceptor {
 	i := &Interceptor{
 		node:       n,
 		resolver:   r,
-		health:     m,
-		conditions: c,
+		health:     c.Health,
+		conditions: c.Conditions,
+		observer:   c.Observer,
 		changed:    make(chan struct{}, 1),
 	}
 	i.watchdog = &watchdog{
-		timeout:       heartbeat,
+		timeout:       c.HeartbeatTimeout,
+		observer:      c.Observer,
 		changed:       i.wake,
 		invalidations: r.Invalidations,
 		arrived:       make(chan struct{}, 1),

@@ -62,6 +62,7 @@ func (i *Interceptor) serveDatapath(d packetPath, s *Settings) *handler {
 		CheckAccess:   s.CheckAccess,
 		ClusterDomain: s.ClusterDomain,
 		Revoked:       i.node.clientBypassed,
+		Observer:      i.observer,
 	}, s.Access)
 	i.health.SetPods(leases)
 

@@ -102,7 +102,10 @@ func (n *linuxNode) steer(s *Settings, active bool) {
 	// A running Steering cannot switch to RulesOnly, as it must when an eBPF dataplane appears. Its
 	// replacement removes any leftovers.
 	if s.RulesOnly && !n.rulesOnly {
-		_ = n.stopSteering()
+		err := n.stopSteering()
+		if err != nil && n.config.Observer != nil {
+			n.config.Observer.ListenerStopFailed(err)
+		}
 	}
 	n.rulesOnly = s.RulesOnly
 

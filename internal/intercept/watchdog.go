@@ -44,6 +44,8 @@ const (
 	modeSuspended             // none, because cached answers may be outdated
 )
 
+func (m mode) String() string { return [...]string{"serving", "paused", "expiring", "suspended"}[m] }
+
 // intake is a path by which the kernel hands queries to the daemon: the datapath, or the listener
 // and its rules. Its methods must not depend on the resolver, which may be hung.
 type intake interface {
@@ -65,6 +67,7 @@ type watchdog struct {
 	changed       func()                       // called when a pause begins or ends
 	invalidations func() (begun, ended uint64) // of the cache; must not block
 	arrived       chan struct{}                // capacity 1; see QueryArrived
+	observer      Observer                     // may be nil
 
 	hasDatapath atomic.Bool // pods' UDP queries do not depend on the listener
 	outage      atomic.Bool // kube-dns is down or unsynced, so a late answer is better than none
@@ -224,6 +227,7 @@ func (w *watchdog) applySample(s sample) {
 	if next == current {
 		return
 	}
+	w.report(current, next, s)
 	if current == modeServing || next == modeServing {
 		w.changed()
 	}

@@ -36,6 +36,8 @@ type client struct {
 	round     *round         // nil unless probes are in flight
 	lastRound time.Time      // when the latest began
 	held      []func(Action) // the queries that wait for a decision
+
+	failing [numOperations]bool // the last attempt failed; kept only for Config.Observer
 }
 
 // clients iterates over all clients in random order.
@@ -99,7 +101,9 @@ func (v *veth) evictable() *client {
 func (t *Table) remove(c *client) {
 	c.endRound()
 	c.endLease()
-	_ = t.config.Datapath.DeleteLease(c.Key) // already gone if the veth is
+	err := t.config.Datapath.DeleteLease(c.Key)
+	t.reportResult(c, OpDeleteLease, err)
+	t.reportRemoval(c)
 	delete(c.veth.clients, c.Key)
 }
 

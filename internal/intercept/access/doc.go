@@ -48,5 +48,5 @@
 //   - A query is held for at most one series of probes, and not during an outage. Only [Table.Recheck]
 //     holds one then, and may wait for a second series.
 //   - State is bounded per veth, whatever source addresses a pod uses.
-//   - Callbacks run without the table's lock.
+//   - Callbacks run without the table's lock, except those of the [Observer].
 package access

@@ -11,7 +11,7 @@ import (
 
 // conclude applies the result of probes to c and its held queries, unless ctx has ended or c has
 // been removed.
-func (t *Table) conclude(ctx context.Context, c *client, o observation) {
+func (t *Table) conclude(ctx context.Context, c *client, o observation, why Evidence) {
 	t.mu.Lock()
 	if ctx.Err() != nil || t.find(c.Key) != c {
 		t.mu.Unlock()
@@ -19,6 +19,7 @@ func (t *Table) conclude(ctx context.Context, c *client, o observation) {
 	}
 	before := c.verdict
 	act := t.apply(c, o)
+	t.reportVerdict(c, before, why)
 	revoked := before == Allowed && c.verdict.bypassed()
 	held := c.takeHeld()
 	t.mu.Unlock()
@@ -57,7 +58,8 @@ func (t *Table) apply(c *client, o observation) Action {
 // the daemon and starts a round of probes. It requires t.mu.
 func (t *Table) bypass(c *client, why datapath.Reason, d time.Duration) {
 	c.endLease()
-	_ = t.config.Datapath.SetBypass(c.Key, why, d) // on failure the daemon reinjects each query
+	err := t.config.Datapath.SetBypass(c.Key, why, d)
+	t.reportResult(c, OpSetBypass, err)
 }
 
 // observe completes o, the result of probes, with the state of the client and the table. It requires t.mu.
@@ -92,7 +94,8 @@ func (t *Table) grant(c *client, d time.Duration) {
 		return
 	}
 	c.expires = expires
-	_ = t.config.Datapath.SetLease(c.Key, d) // on failure the daemon answers each query
+	err := t.config.Datapath.SetLease(c.Key, d)
+	t.reportResult(c, OpSetLease, err)
 	c.stopRenewal()
 	c.renewal = time.AfterFunc(renewAfter(d), func() { t.renew(c, expires, d) })
 }

@@ -51,11 +51,12 @@ func (t *Table) ProbeReply(key datapath.Key, msg []byte) {
 		t.mu.Unlock()
 		return
 	}
+	why := Evidence{Cause: CauseReply, PodProbes: c.unanswered}
 	c.recordReply(dnswire.ID(msg))
 	t.mu.Unlock()
 
 	t.config.Health.PodAnswered()
-	t.conclude(t.ctx, c, observation{probes: answered})
+	t.conclude(t.ctx, c, observation{probes: answered}, why)
 }
 
 // recordReply records the direct reply to the probe with the given ID. It requires Table.mu.
@@ -82,7 +83,7 @@ func (t *Table) IndirectReply(key datapath.Key) {
 	}
 
 	// Verify reads the verdict as soon as the round ends, so it has to be set first.
-	t.conclude(t.ctx, c, observation{probes: indirect})
+	t.conclude(t.ctx, c, observation{probes: indirect}, Evidence{Cause: CauseIndirectReply})
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c.endRound()
@@ -199,7 +200,12 @@ func (t *Table) concludeSeries(ctx context.Context, c *client, s series) outcome
 	for waited := 0; ; waited++ {
 		evidence := t.collectSeries(c.Server, s)
 		nodeProbes := judgeSeries(evidence)
-		t.conclude(ctx, c, observation{probes: lost, nodeProbes: nodeProbes})
+		t.conclude(ctx, c, observation{probes: lost, nodeProbes: nodeProbes}, Evidence{
+			Cause:             CauseLoss,
+			PodProbes:         health.SeriesLength,
+			NodeAnswered:      evidence.during,
+			NodeAnsweredAfter: evidence.after,
+		})
 
 		denialPending := nodeProbes == undecided && evidence.atStart > 0
 		if !denialPending || waited == health.SeriesLength {
@@ -227,11 +233,18 @@ func (t *Table) collectSeries(server netip.Addr, s series) seriesEvidence {
 
 func (t *Table) sendProbe(c *client) { t.send(c, probe.NewQuery(t.config.ClusterDomain)) }
 
+// send sends one pod probe. One that cannot be sent counts as lost.
 func (t *Table) send(c *client, query probe.Query) {
 	t.mu.Lock()
 	t.probes++
 	c.unanswered++
 	origin := c.Origin
 	t.mu.Unlock()
-	_ = t.config.Datapath.Probe(origin, query) // unsent counts as lost
+
+	err := t.config.Datapath.Probe(origin, query)
+	if t.config.Observer != nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.reportResult(c, OpProbe, err)
+	}
 }

@@ -48,7 +48,7 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 	case c == nil, c.veth.held >= maxHeldPerVeth, t.closed():
 		return Bypass
 	case !t.config.CheckAccess:
-		return t.apply(c, observation{probes: answered})
+		return t.allowUnchecked(c)
 	case t.outage(c): // the health monitor probes for all clients
 		return t.apply(c, observation{nodeProbes: lost})
 	}
@@ -60,6 +60,14 @@ func (t *Table) decideQuery(c *client, done func(Action)) Action {
 	if act == hold || time.Since(c.lastRound) >= reprobeInterval {
 		t.ensureRound(c)
 	}
+	return act
+}
+
+// allowUnchecked treats c as if a probe had been answered. It requires t.mu.
+func (t *Table) allowUnchecked(c *client) Action {
+	before := c.verdict
+	act := t.apply(c, observation{probes: answered})
+	t.reportVerdict(c, before, Evidence{Cause: CauseUnchecked})
 	return act
 }
 

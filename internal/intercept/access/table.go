@@ -39,6 +39,8 @@ type Config struct {
 	ClusterDomain []byte
 	// Revoked is called with the pod of an allowed client that lost its access or was removed.
 	Revoked func(pod netip.Addr)
+	// Observer may be nil.
+	Observer Observer
 }
 
 // Settings can change while a [Table] is in use.
@@ -168,12 +170,17 @@ type Client struct {
 	Verdict Verdict
 }
 
+// describe requires t.mu.
+func (t *Table) describe(c *client) Client {
+	return Client{Key: c.Key, Pod: t.config.Datapath.PodOf(c.Key), Verdict: c.verdict}
+}
+
 // Snapshot returns the clients in no particular order, and the number of their probes.
 func (t *Table) Snapshot() (clients []Client, probes uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for c := range t.clients {
-		clients = append(clients, Client{Key: c.Key, Pod: t.config.Datapath.PodOf(c.Key), Verdict: c.verdict})
+		clients = append(clients, t.describe(c))
 	}
 	return clients, t.probes
 }
