@@ -6,6 +6,7 @@
 //	traffic    counts queries by workload
 //	querylog   delivers single lookups
 //	purgelog   is the guard's audit log
+//	debuglog   logs decisions with their evidence
 //	metrics    exports all of it to Prometheus
 //
 // What a peer may request depends on where it is:

@@ -74,6 +74,7 @@ type components struct {
 	conntrack   *ctnetlink.Table       // nil without the guard
 	watcher     *kube.Watcher          // nil with kubernetes.source none
 	freshness   *freshness.Tracker     // nil without the watch on all Services
+	observer    intercept.Observer     // nil unless the log level is debug
 }
 
 // agent holds the components and the state of the event loop.
@@ -123,6 +124,7 @@ func Run(ctx context.Context, o Options) error {
 	ctx, shutdown := context.WithCancel(ctx)
 	a := newAgent(o, cfg, shutdown)
 	a.log.Info("starting", "version", o.Version, "config", o.Path, "hash", cfg.Hash())
+	a.startDebugLog(ctx)
 	err = a.start(ctx, cfg)
 	if err == nil {
 		stopInspector := a.inspector.Start()
@@ -234,6 +236,7 @@ func (a *agent) startInterceptor(ctx context.Context, cfg *config.Config) {
 		HeartbeatTimeout: cfg.Intercept.HeartbeatTimeout,
 		Limits:           a.settings.Server.Limits,
 		DropCapabilities: func(keep capability.Set) { a.dropCapabilities(cfg, keep) },
+		Observer:         a.observer,
 	})
 	a.interceptDone = make(chan error, 1)
 	go func() {
