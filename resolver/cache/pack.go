@@ -73,8 +73,17 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 
 	h.flags |= dnswire.Flags(wire) & storedFlags
 	_, h.counts[answer], h.counts[authority], h.counts[additional] = dnswire.Counts(wire)
+
 	start := recordsStart(len(qname))
-	offsets, lengths := scanRecords(wire, start)
+	var offsets []byte
+	var lengths []int
+	for off := start; off < len(wire); {
+		ttlOff, end := scanRecord(wire, off)
+		offsets = binary.BigEndian.AppendUint16(offsets, uint16(ttlOff))
+		lengths = append(lengths, end-off)
+		off = end
+	}
+
 	if p.Rotate == nil || p.Rotate(qname) {
 		h.firstAddr, h.addrs = addressSet(out.Answer, sets[answer], lengths)
 	}
@@ -227,19 +236,12 @@ func hasQuestion(wire, key []byte) bool {
 		bytes.Equal(question[nameEnd:end], key[nameEnd:end])
 }
 
-// scanRecords returns the TTL offset (as a big-endian uint16) and the length of each record from
-// off on. The message must come from dns.Msg.Pack.
-func scanRecords(wire []byte, off int) (offsets []byte, lengths []int) {
-	for off < len(wire) {
-		ttlOff := skipName(wire, off) + typeClassLen
-		rdlength := int(binary.BigEndian.Uint16(wire[ttlOff+ttlLen:]))
-		end := ttlOff + ttlLen + rdlengthLen + rdlength
-
-		offsets = binary.BigEndian.AppendUint16(offsets, uint16(ttlOff))
-		lengths = append(lengths, end-off)
-		off = end
-	}
-	return offsets, lengths
+// scanRecord returns the offsets of the TTL and of the end of the record at wire[off]. The message must
+// come from dns.Msg.Pack.
+func scanRecord(wire []byte, off int) (ttlOff, end int) {
+	ttlOff = skipName(wire, off) + typeClassLen
+	rdlength := int(binary.BigEndian.Uint16(wire[ttlOff+ttlLen:]))
+	return ttlOff, ttlOff + ttlLen + rdlengthLen + rdlength
 }
 
 // skipName returns the offset that follows the well-formed name at wire[off].
