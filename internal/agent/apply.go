@@ -82,7 +82,7 @@ func (a *agent) resolverSettings(s *settings.Settings, f *upstream.Forwarder) re
 	}
 
 	configured := r.CachePolicy.TTL
-	r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy { return tracker.Limit(name, configured(name)) }
+	r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy { return tracker.LimitName(name, configured(name)) }
 	r.CachePolicy.LimitData = tracker.LimitData
 	r.CachePolicy.Lifetime = tracker.Lifetime
 	r.Cluster = tracker

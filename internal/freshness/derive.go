@@ -9,9 +9,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
-// Cut returns the NXDOMAIN cut of a name (see [search.ClusterName.Cut]), or nil if it has none or either
-// is always forwarded. A failing watch yields no cut at a Service: that may have been created since, while
-// CoreDNS still has NXDOMAIN for it in its cache.
+// Cut returns the NXDOMAIN cut of a name (see [search.ClusterName.Cut]). It returns nil if there is none,
+// or if the name or its cut is always forwarded.
 //
 // rcode is CoreDNS's response code for the name and qtype if the cut does not exist.
 func (t *Tracker) Cut(name []byte, qtype uint16) (cut []byte, rcode uint16) {
@@ -19,9 +18,13 @@ func (t *Tracker) Cut(name []byte, qtype uint16) (cut []byte, rcode uint16) {
 	n := rules.parse(name)
 	s, current := t.serviceOf(n)
 	cut = n.Cut(searchService(s))
-	if cut == nil || n.Service != "" && !current || rules.alwaysForwards(name) || rules.alwaysForwards(cut) {
+	// While the watch fails, the Service may have been created, although CoreDNS still has NXDOMAIN
+	// for it in its cache.
+	mayBeNew := n.Service != "" && !current
+	if cut == nil || mayBeNew || rules.alwaysForwards(name) || rules.alwaysForwards(cut) {
 		return nil, 0
 	}
+
 	switch rules.aaaaEffect(name, qtype) {
 	case corefile.AAAAUnknown:
 		return nil, 0
@@ -36,8 +39,8 @@ func (t *Tracker) Cut(name []byte, qtype uint16) (cut []byte, rcode uint16) {
 // It returns nil if they do not determine it. They never expire, because kube-proxy's rules are equally
 // old when the API server is down.
 //
-// A failing watch lacks new Services, so it denies a name only in an outage, when the lookup would fail
-// anyway.
+// A failing watch misses new Services. NXDOMAIN is then returned only in an outage, when the lookup would
+// fail anyway.
 func (t *Tracker) StaleResponse(name []byte, qtype uint16, outage bool) *dns.Msg {
 	rules := t.rules.Load()
 	n := rules.parse(name)
@@ -55,8 +58,9 @@ func (t *Tracker) StaleResponse(name []byte, qtype uint16, outage bool) *dns.Msg
 	return withEffect(rules.aaaaEffect(name, qtype), m, n, searchService(s))
 }
 
-// skipDomain returns NXDOMAIN for a search step that is the full name of a ClusterIP Service in another
-// domain, so that the client goes on to the name itself. It returns nil for any other name.
+// skipDomain returns NXDOMAIN for a search step that appends another domain to the full name of a
+// ClusterIP Service, such as cart.shop.svc.cluster.local.corp.example, so that the client goes on to the
+// name itself. It returns nil for any other name.
 func (t *Tracker) skipDomain(rules *Rules, step []byte, qtype uint16) *dns.Msg {
 	for _, zone := range rules.Zones {
 		if zone == "" {
@@ -67,7 +71,8 @@ func (t *Tracker) skipDomain(rules *Rules, step []byte, qtype uint16) *dns.Msg {
 			continue
 		}
 		if m := t.StaleResponse(name, dns.TypeA, false); m != nil && m.Rcode == dns.RcodeSuccess {
-			return new(dns.Msg).SetRcode(new(dns.Msg).SetQuestion(dnswire.NameString(step), qtype), dns.RcodeNameError)
+			query := new(dns.Msg).SetQuestion(dnswire.NameString(step), qtype)
+			return new(dns.Msg).SetRcode(query, dns.RcodeNameError)
 		}
 	}
 	return nil

@@ -2,7 +2,7 @@
 // upstream queries as possible. If the watch stalls without an error, that can be 30 s.
 //
 //	Service watch ─► Tracker.Changed ─► Tracker.Run ─► invalidation, in the daemon and the kernel
-//	cache.Put ─────► Tracker.Lifetime
+//	cache.Put ─────► Tracker.Lifetime, and the limits on stale answers in stale.go
 //	a miss ────────► Tracker.Cut
 //	a failure ─────► Tracker.StaleResponse
 //

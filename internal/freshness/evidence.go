@@ -11,7 +11,6 @@ import (
 	"github.com/dnsguard/dnsguard/internal/corefile"
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/kube"
-	"github.com/dnsguard/dnsguard/resolver/cache"
 	"github.com/dnsguard/dnsguard/resolver/search"
 )
 
@@ -21,25 +20,23 @@ const (
 	// confirmedLifetime is the limit for changes that the watch does not report, such as a rewrite
 	// rule's. It is the TTL of kubeadm's Corefile.
 	confirmedLifetime = 30 * time.Second
-	// maxExtension gives that lifetime to CoreDNS's default TTL of 5 s. A TTL that its cache has nearly
-	// used up makes clients query more often, and so must not be repeated for as long.
+	// maxExtension is the largest ratio of a lifetime to the TTL. It takes CoreDNS's default of 5 s to
+	// confirmedLifetime. A TTL that has nearly run out in CoreDNS's cache makes clients query more
+	// often, so such a response is replaced sooner.
 	maxExtension = 6
-	// headlessStale limits stale answers that hold pod addresses, which other pods soon reuse.
-	headlessStale = 5 * time.Minute
-	// headlessOutageStale is their limit in an outage. It is the default of CoreDNS's serve_stale.
-	headlessOutageStale = time.Hour
 )
 
 // evidence is what the watch says about the part of a response that concerns one name.
 type evidence uint8
 
 const (
-	none      evidence = iota // the TTL applies
-	confirmed                 // the watch would report a change
-	volatile                  // it would not, or CoreDNS has yet to see one
+	none      evidence = iota // the watch says nothing, so the TTL applies
+	confirmed                 // the response matches the watch, which would report a change
+	volatile                  // it contradicts the watch, or can change without an event
 )
 
-// Lifetime implements [cache.Policy.Lifetime].
+// Lifetime returns how long the response m stays fresh, as the cache's Policy.Lifetime. chain holds the
+// queried name, followed by the targets of its CNAME records.
 func (t *Tracker) Lifetime(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifetime time.Duration, replaced bool) {
 	var last evidence
 	for i, name := range chain {
@@ -47,7 +44,8 @@ func (t *Tracker) Lifetime(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifet
 		if i+1 < len(chain) {
 			target = chain[i+1]
 		}
-		if last = t.judge(name, target, m); last == volatile {
+		last = t.judge(name, target, m)
+		if last == volatile {
 			return min(ttl, ShortLifetime), ttl > ShortLifetime
 		}
 	}
@@ -60,17 +58,24 @@ func (t *Tracker) Lifetime(chain [][]byte, m *dns.Msg, ttl time.Duration) (lifet
 // judge compares the watch with what m says about name: a CNAME to target or, if that is nil, its
 // rcode and addresses.
 func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
-	rules, qtype, nxdomain := t.rules.Load(), m.Question[0].Qtype, target == nil && m.Rcode == dns.RcodeNameError
+	rules := t.rules.Load()
 	n := rules.parse(name)
 	s, current := t.serviceOf(n)
+
+	qtype := m.Question[0].Qtype
 	effect := rules.aaaaEffect(name, qtype)
 	if effect == corefile.AAAAAsA {
 		qtype = dns.TypeA
 	}
-	switch rcode, fromTemplate := templateRcode(effect); {
-	case fromTemplate && m.Rcode == rcode && len(m.Answer) == 0 && !rules.alwaysForwards(name):
+	rcode, hasTemplate := templateRcode(effect)
+	fromTemplate := hasTemplate && m.Rcode == rcode && len(m.Answer) == 0
+	nxdomain := target == nil && m.Rcode == dns.RcodeNameError
+	knownAbsent := current && (n.Place == search.LastStep || s.Type == kube.ServiceAbsent)
+
+	switch {
+	case fromTemplate && !rules.alwaysForwards(name):
 		return confirmed // it does not depend on the Services
-	case current && nxdomain && (n.Place == search.LastStep || s.Type == kube.ServiceAbsent):
+	case nxdomain && knownAbsent:
 		if rules.alwaysForwards(name) { // it may come from another server
 			return none
 		}
@@ -81,21 +86,36 @@ func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
 		return none
 	case !current, rules.Dependencies.Services:
 		return volatile
-	case n.Place == search.BelowService, nxdomain: // EndpointSlices are not watched: they cost far more than Services
-		return volatile
+	case n.Place == search.BelowService, nxdomain:
+		return volatile // it may depend on EndpointSlices, which are too expensive to watch
 	case s.Type == kube.ServiceExternalName:
-		// A response without data may hide a failure, or depend on a target that it does not name.
-		hasData := slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == qtype })
-		if hasData && slices.Equal(target, wireName(s.ExternalName)) {
-			return none
-		}
-	case s.Type != kube.ServiceClusterIP, target != nil:
+		return judgeExternalName(s, target, qtype, m)
+	case s.Type == kube.ServiceClusterIP && target == nil:
+		return judgeClusterIP(s, name, qtype, m)
+	default:
 		return volatile
-	case qtype != dns.TypeA && qtype != dns.TypeAAAA:
-		if len(m.Answer) == 0 { // SRV records depend on the ports
-			return none
+	}
+}
+
+// judgeExternalName compares an ExternalName Service with the target of its CNAME in m.
+func judgeExternalName(s kube.Service, target []byte, qtype uint16, m *dns.Msg) evidence {
+	// A response without data may hide a failure, or depend on a target that it does not name.
+	hasData := slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == qtype })
+	if hasData && slices.Equal(target, wireName(s.ExternalName)) {
+		return none
+	}
+	return volatile
+}
+
+// judgeClusterIP compares a ClusterIP Service with the records for its name in m.
+func judgeClusterIP(s kube.Service, name []byte, qtype uint16, m *dns.Msg) evidence {
+	if qtype != dns.TypeA && qtype != dns.TypeAAAA {
+		if len(m.Answer) > 0 {
+			return volatile // SRV records depend on the ports, which are not compared
 		}
-	case slices.Equal(addresses(m, name), inFamily(s.ClusterIPs, qtype == dns.TypeA)):
+		return none
+	}
+	if slices.Equal(addresses(m, name), inFamily(s.ClusterIPs, qtype == dns.TypeA)) {
 		return confirmed
 	}
 	return volatile
@@ -126,47 +146,6 @@ func inFamily(addrs []netip.Addr, ipv4 bool) []netip.Addr {
 func wireName(text string) []byte {
 	name, _ := dnswire.ParseName(text)
 	return name
-}
-
-// Limit lowers the configured limits for a name as far as its Service requires.
-func (t *Tracker) Limit(name []byte, p cache.TTLPolicy) cache.TTLPolicy {
-	n := t.parse(name)
-	if s, _ := t.serviceOf(n); n.Service != "" && (s.Type == kube.ServiceHeadless || s.Type == kube.ServiceUnknown) {
-		p.Stale = min(p.Stale, headlessStale)
-	}
-	return p
-}
-
-// LimitData implements [cache.Policy.LimitData]. It limits the stale answers that may hold pods'
-// addresses, because a reused address can lead to another tenant's pod. Negative answers for the same
-// names must outlast them in an outage, since they include search steps.
-func (t *Tracker) LimitData(owner []byte, p cache.TTLPolicy) cache.TTLPolicy {
-	if !t.namesPods(owner) {
-		return p
-	}
-	p.Stale = min(p.Stale, headlessStale)
-	p.OutageStale = min(p.OutageStale, headlessOutageStale)
-	if t.rules.Load().Strict {
-		p.OutageStale = p.Stale
-	}
-	return p
-}
-
-// namesPods reports whether the records of name may come from a Service's endpoints.
-func (t *Tracker) namesPods(name []byte) bool {
-	n := t.parse(name)
-	if n.Service == "" {
-		return false
-	}
-	switch s, _ := t.serviceOf(n); s.Type {
-	case kube.ServiceExternalName:
-		return false
-	case kube.ServiceClusterIP:
-		isPort := name[1] == '_' // its SRV record points to the Service
-		return n.Place == search.BelowService && !isPort
-	default: // also an absent Service, which CoreDNS may have seen before the watch
-		return true
-	}
 }
 
 // Contains reports whether name is in one of the cluster's zones.

@@ -25,6 +25,7 @@ type Rules struct {
 	Strict bool
 }
 
+// parse locates name in the cluster's zones. Outside them it returns the zero ClusterName.
 func (r *Rules) parse(name []byte) search.ClusterName {
 	zone, _ := r.Zones.Match(name)
 	if zone == "" {
@@ -33,6 +34,8 @@ func (r *Rules) parse(name []byte) search.ClusterName {
 	return search.ParseClusterName(name, name[len(name)-len(zone):])
 }
 
+// alwaysForwards reports whether responses for name must come from an upstream, and never from an
+// NXDOMAIN cut or the watch. They are still cached.
 func (r *Rules) alwaysForwards(name []byte) bool {
 	rerouted, _ := r.Rerouted.Match(name)
 	return rerouted || r.AlwaysForwarded.Contains(name)

@@ -82,8 +82,9 @@ func (t *Tracker) serviceOf(n search.ClusterName) (s kube.Service, current bool)
 	if n.Place == search.Outside {
 		return s, false
 	}
-	if s, current = t.services.Service(serviceName(n)); n.Service == "" {
-		s = kube.Service{}
+	s, current = t.services.Service(serviceName(n))
+	if n.Service == "" {
+		return kube.Service{}, current
 	}
 	return s, current
 }

@@ -154,7 +154,7 @@ func TestStaleLimit(t *testing.T) {
 		{unsynced, "cart.shop.svc", headlessStale},
 		{unsynced, "shop.svc", time.Hour},
 	} {
-		if got := New(tt.watch, rules).Limit(clusterName(tt.name), cache.TTLPolicy{Stale: time.Hour}); got != (cache.TTLPolicy{Stale: tt.want}) {
+		if got := New(tt.watch, rules).LimitName(clusterName(tt.name), cache.TTLPolicy{Stale: time.Hour}); got != (cache.TTLPolicy{Stale: tt.want}) {
 			t.Errorf("%q, watch %s: got %v, want stale for %v", tt.name, tt.watch, got, tt.want)
 		}
 	}
