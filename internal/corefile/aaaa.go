@@ -82,7 +82,7 @@ func (part clusterPart) aaaaRules() (rules []aaaaRule) {
 }
 
 func zoneRule(zone string, effect AAAAEffect) aaaaRule {
-	return aaaaRule{Names{zones: insert(nil, zone)}, effect}
+	return aaaaRule{names: Names{zones: insert(nil, zone)}, effect: effect}
 }
 
 // templateRules returns the rules within scope of a template that has the given effect.
@@ -98,7 +98,7 @@ func templateRules(p Directive, scope string, effect AAAAEffect) (rules []aaaaRu
 		for _, expr := range exprs {
 			matching.addPattern(zone, regexp.MustCompile(expr)) // checked by templateEffect
 		}
-		rules = append(rules, aaaaRule{matching, effect})
+		rules = append(rules, aaaaRule{names: matching, effect: effect})
 		if !fallsThrough(p, zone) {
 			rules = append(rules, zoneRule(zone, AAAAUnknown)) // SERVFAIL
 		}
@@ -156,8 +156,8 @@ func templateEffect(p Directive) AAAAEffect {
 // question, so clients discard the response.
 func rewritesAAAA(p Directive) bool { return finalRewrite(p) == "type aaaa a" }
 
-// stopsAtTTL recognizes "rewrite [stop] ttl ...", whose names skip all later rules. So do those of other
-// rules, but they are always forwarded anyway.
+// stopsAtTTL recognizes "rewrite [stop] ttl ...". A name that it matches skips all later rewrite rules,
+// including one for AAAA. Other kinds of rule need no such check, because their names are always forwarded.
 func stopsAtTTL(p Directive) bool { return strings.HasPrefix(finalRewrite(p), "ttl ") }
 
 // finalRewrite returns the lowercased RULE of "rewrite [stop] RULE", or "" for any other line.

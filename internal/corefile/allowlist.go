@@ -1,7 +1,6 @@
 package corefile
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -15,17 +14,20 @@ var ErrUnknownPlugin = errors.New("not known to give every client the same answe
 // CheckCacheable returns nil if every plugin is known to give all clients the same answer within one IP
 // family. Otherwise the error names the first line that is known to depend on the client or, if there
 // is none, the first unknown plugin.
-func (c Corefile) CheckCacheable() (unknown error) {
+func (c Corefile) CheckCacheable() error {
+	var firstUnknown error
 	for _, block := range c {
 		for _, plugin := range block.Body {
 			err := checkPlugin(plugin)
 			if err != nil && !errors.Is(err, ErrUnknownPlugin) {
 				return err
 			}
-			unknown = cmp.Or(unknown, err)
+			if firstUnknown == nil {
+				firstUnknown = err
+			}
 		}
 	}
-	return unknown
+	return firstUnknown
 }
 
 // CheckDualStack returns an error that names the first line whose answers depend on the IP family of
@@ -33,8 +35,10 @@ func (c Corefile) CheckCacheable() (unknown error) {
 func (c Corefile) CheckDualStack() error {
 	for _, block := range c {
 		for _, plugin := range block.Body {
-			if _, both := plugin.Find("allow_ipv4"); plugin.Name() == "dns64" && !both {
-				return fmt.Errorf("%s: dns64 without allow_ipv4 depends on the client's address family, and the DNS Service has two", plugin.Pos)
+			_, allowsIPv4 := plugin.Find("allow_ipv4")
+			if plugin.Name() == "dns64" && !allowsIPv4 {
+				return fmt.Errorf("%s: dns64 without allow_ipv4 depends on the client's address family, "+
+					"and the DNS Service has two", plugin.Pos)
 			}
 		}
 	}
@@ -53,6 +57,7 @@ func Transparent(plugin string) bool {
 	return false
 }
 
+// checkPlugin returns nil if a plugin is known to give all clients the same answer.
 func checkPlugin(p Directive) error {
 	switch p.Name() {
 	case "any", "auto", "azure", "chaos", "clouddns", "dns64", "dnssec", "etcd", "file", "forward", "grpc", "header",
@@ -86,13 +91,17 @@ func checkLines(p Directive, dependent func(Directive) bool, why string) error {
 // matchesSource reports whether an acl rule, "ACTION [type QTYPE...] [net SOURCE...]",
 // applies to only some clients.
 func matchesSource(rule Directive) bool {
-	sources := false
+	inSources := false
 	for _, word := range rule.Args() {
-		switch word = strings.ToLower(word); {
-		case word == "net" || word == "type":
-			sources = word == "net"
-		case sources && word != "*":
-			return true
+		switch strings.ToLower(word) {
+		case "net":
+			inSources = true
+		case "type":
+			inSources = false
+		default:
+			if inSources && word != "*" {
+				return true
+			}
 		}
 	}
 	return false

@@ -58,10 +58,13 @@ func (d Directive) Addresses() []Address {
 		a := Address{Transport: "dns"}
 		key = strings.TrimSuffix(key, ",")
 		if transport, rest, ok := strings.Cut(key, "://"); ok {
-			a.Transport, key = transport, rest
+			a.Transport = transport
+			key = rest
 		}
+		// A colon before a slash belongs to an IPv6 CIDR.
 		if i := strings.LastIndex(key, ":"); i > strings.LastIndex(key, "/") {
-			key, a.Port = key[:i], key[i+1:]
+			a.Port = key[i+1:]
+			key = key[:i]
 		}
 		a.Zones = Zones(key)
 		all = append(all, a)
@@ -79,6 +82,16 @@ func (d Directive) plainZones() (zones []string) {
 	return zones
 }
 
+// plainPorts returns the ports on which a server block serves plain DNS.
+func (d Directive) plainPorts() (ports []string) {
+	for _, a := range d.Addresses() {
+		if a.Transport == "dns" {
+			ports = append(ports, cmp.Or(a.Port, "53"))
+		}
+	}
+	return ports
+}
+
 // Zones normalizes zone arguments to lowercase without a trailing dot; the root is ".".
 // As in CoreDNS, a CIDR stands for the reverse zones that cover it.
 func Zones(words ...string) (zones []string) {
@@ -92,19 +105,24 @@ func Zones(words ...string) (zones []string) {
 	return zones
 }
 
-// reverseZones halves a network until its length falls on a label boundary.
+// reverseZones returns the reverse zones that cover a network exactly. A label stands for an octet in
+// IPv4 and a nibble in IPv6, so the network is halved until its length falls on such a boundary.
 func reverseZones(network netip.Prefix) []string {
-	addr, bits, labelBits := network.Addr(), network.Bits(), 4
+	addr := network.Addr()
+	bits := network.Bits()
+	labelBits := 4
 	if addr.Is4() {
 		labelBits = 8
 	}
 	if bits%labelBits == 0 {
 		name, _ := dns.ReverseAddr(addr.String()) // the address is valid
 		labels := dns.SplitDomainName(name)
-		return []string{strings.Join(labels[min((addr.BitLen()-bits)/labelBits, len(labels)):], ".")}
+		hostLabels := min((addr.BitLen()-bits)/labelBits, len(labels))
+		return []string{strings.Join(labels[hostLabels:], ".")}
 	}
+
 	b := addr.AsSlice()
-	b[bits/8] |= 0x80 >> (bits % 8)
+	b[bits/8] |= 0x80 >> (bits % 8) // the first host bit selects the upper half
 	upper, _ := netip.AddrFromSlice(b)
 	return append(reverseZones(netip.PrefixFrom(addr, bits+1)), reverseZones(netip.PrefixFrom(upper, bits+1))...)
 }
@@ -140,7 +158,9 @@ func (c Corefile) Rotation() map[string]bool {
 // domain stands in for the root and for an environment variable. It is also the only zone that counts
 // for a plugin with its own API endpoint, which may serve another cluster.
 func (c Corefile) ClusterZones(domain string) map[string]string {
-	blocks, zones := c.onKubernetesPort().Blocks(), map[string]string{}
+	blocks := c.onKubernetesPort().Blocks()
+	zones := map[string]string{}
+
 	// A block's own key may lie within a zone of its plugin, as svc.cluster.local does.
 	for key, block := range blocks {
 		zones[key] = ""
@@ -150,6 +170,7 @@ func (c Corefile) ClusterZones(domain string) map[string]string {
 			}
 		}
 	}
+
 	// More often the zone lies within the key, such as ".", and counts unless another block has a longer one.
 	for key, block := range blocks {
 		for _, zone := range block.kubernetesZones(domain) {
@@ -166,17 +187,12 @@ func (c Corefile) ClusterZones(domain string) map[string]string {
 
 // onKubernetesPort returns the server blocks that share a port with the first kubernetes plugin.
 func (c Corefile) onKubernetesPort() Corefile {
-	ports := func(block Directive) (ports []string) {
-		for _, a := range block.Addresses() {
-			if a.Transport == "dns" {
-				ports = append(ports, cmp.Or(a.Port, "53"))
-			}
-		}
-		return ports
-	}
 	for _, block := range c {
-		if _, ok := block.Find("kubernetes"); ok && ports(block) != nil {
-			return slices.DeleteFunc(slices.Clone(c), func(other Directive) bool { return !slices.Contains(ports(other), ports(block)[0]) })
+		_, hasKubernetes := block.Find("kubernetes")
+		ports := block.plainPorts()
+		if hasKubernetes && len(ports) > 0 {
+			elsewhere := func(other Directive) bool { return !slices.Contains(other.plainPorts(), ports[0]) }
+			return slices.DeleteFunc(slices.Clone(c), elsewhere)
 		}
 	}
 	return c
@@ -197,12 +213,15 @@ func (d Directive) kubernetesZones(domain string) []string {
 			zones[i] = domain
 		}
 	}
-	imports, _ := plugin.Find("multicluster") // ServiceImports, not Services
+
+	multicluster, _ := plugin.Find("multicluster")
 	_, endpoint := plugin.Find("endpoint")
 	_, kubeconfig := plugin.Find("kubeconfig")
 	return slices.DeleteFunc(zones, func(zone string) bool {
-		return contains("in-addr.arpa", zone) || contains("ip6.arpa", zone) ||
-			slices.Contains(Zones(imports.Args()...), zone) || (endpoint || kubeconfig) && zone != domain
+		reverse := contains("in-addr.arpa", zone) || contains("ip6.arpa", zone)
+		serviceImports := slices.Contains(Zones(multicluster.Args()...), zone)
+		otherCluster := (endpoint || kubeconfig) && zone != domain
+		return reverse || serviceImports || otherCluster
 	})
 }
 

@@ -10,8 +10,9 @@
 // [ErrUnknownPlugin] tells a possible misspelling from a line that is known to depend on the client.
 //
 // [Corefile.AlwaysForwarded] and [Corefile.Reserved] find the names that only CoreDNS can answer. They
-// share walk.go, which follows the plugins of CoreDNS 1.15 and includes a name when in doubt.
-// [Corefile.AAAARules] evaluates the lines that turn AAAA off, so that names need not be forwarded for them.
+// share walk.go, which follows the plugins of CoreDNS 1.15 and errs towards including a name.
+// [Corefile.AAAARules] evaluates the lines that turn AAAA off. They cover whole zones, so every name
+// would otherwise be always forwarded.
 //
 // Tokens come from CoreDNS's own lexer. Its parser is not used, because it resolves
 // imports and environment variables in the calling process and discards the nesting of

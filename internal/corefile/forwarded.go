@@ -3,6 +3,7 @@ package corefile
 import (
 	"maps"
 	"slices"
+	"strings"
 )
 
 // AlwaysForwarded returns the names in the cluster's zones whose addresses may not follow from the Services
@@ -25,28 +26,37 @@ func (c Corefile) AlwaysForwarded(files Files, domain string) Names {
 		}
 	}
 	for _, part := range c.clusterParts(domain) {
-		if w.scope = part.zone; !part.kubernetes {
-			w.addScope(part.block, "is another server block that may serve the zone")
-			continue
-		}
-		for i, p := range part.block.Body {
-			switch p.Name() {
-			case "auto", "etcd", "file", "forward", "grpc", "nomad", "secondary": // reached only by fallthrough
-			case "kubernetes":
-				w.kubernetes(p)
-			default:
-				if aaaaEffect(p, part.block.Body[:i]) == AAAAUnknown {
-					w.plugin(p)
-				}
-			}
-		}
+		w.clusterPart(part)
 	}
 	return w.result()
 }
 
+// clusterPart adds the names in a part of a cluster zone that its server block may answer otherwise than
+// from the Services.
+func (w *walker) clusterPart(part clusterPart) {
+	w.scope = part.zone
+	if !part.kubernetes {
+		w.addScope(part.block, "is another server block that may serve the zone")
+		return
+	}
+	for i, p := range part.block.Body {
+		switch p.Name() {
+		case "auto", "etcd", "file", "forward", "grpc", "nomad", "secondary": // reached only by fallthrough
+		case "kubernetes":
+			w.kubernetes(p)
+		default:
+			onlyTurnsAAAAOff := aaaaEffect(p, part.block.Body[:i]) != AAAAUnknown
+			if !onlyTurnsAAAAOff {
+				w.plugin(p)
+			}
+		}
+	}
+}
+
 // otherPort adds the cluster's names that a server block on another port covers.
 func (w *walker) otherPort(block Directive) {
-	for _, w.scope = range w.topZones {
+	for _, top := range w.topZones {
+		w.scope = top
 		for _, key := range block.plainZones() {
 			for _, zone := range w.inScope([]string{key}) {
 				w.addZone(block, zone, "is a server block on another port that may serve the zone")
@@ -100,18 +110,25 @@ func (c Corefile) Dependencies(domain string) Dependencies {
 		}
 		plugin, _ := part.block.Find("kubernetes")
 		for _, option := range plugin.Body {
-			switch name, args := option.Name(), option.Args(); {
+			switch name := option.Name(); {
 			case name == "namespaces": // a fixed list
 			case name == "ignore", name == "labels": // labels also selects pods, but only verified ones
 				d.Services = true
 			case name == "pods":
-				d.Pods = d.Pods || !slices.Equal(args, []string{"insecure"}) && !slices.Equal(args, []string{"disabled"})
+				d.Pods = d.Pods || mayVerifyPods(option)
 			case !exposesAllServices(name):
-				d.Services, d.Pods = true, true
+				d.Services = true
+				d.Pods = true
 			}
 		}
 	}
 	return d
+}
+
+// mayVerifyPods reports whether the option "pods MODE" may make answers depend on which pods exist.
+func mayVerifyPods(option Directive) bool {
+	mode := strings.Join(option.Args(), " ")
+	return mode != "insecure" && mode != "disabled"
 }
 
 // serviceZones returns the zones in which the kubernetes plugin serves this cluster's Services, sorted.
@@ -131,7 +148,8 @@ type clusterPart struct {
 // the one with the longest matching key, and with the blocks that take over its subdomains. A key that
 // is an environment variable may match any zone.
 func (c Corefile) clusterParts(domain string) (parts []clusterPart) {
-	blocks, zones := c.onKubernetesPort(), c.serviceZones(domain)
+	blocks := c.onKubernetesPort()
+	zones := c.serviceZones(domain)
 	keys := slices.Collect(maps.Keys(blocks.Blocks()))
 	for _, block := range blocks {
 		for _, key := range block.plainZones() {
@@ -142,10 +160,10 @@ func (c Corefile) clusterParts(domain string) (parts []clusterPart) {
 				case hasVariable(key):
 					parts = append(parts, part)
 					continue
-				case contains(zone, key):
+				case contains(zone, key): // the block serves the zone, or takes over a subdomain
 					part.zone = key
 				case !contains(key, zone) || slices.ContainsFunc(keys, longerMatch):
-					continue
+					continue // the block gets none of the zone's queries
 				}
 				part.kubernetes = containedIn(block.kubernetesZones(domain), part.zone)
 				parts = append(parts, part)

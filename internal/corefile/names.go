@@ -75,7 +75,7 @@ func (n *Names) addPattern(zone string, expr *regexp.Regexp) {
 	if err != nil {
 		return
 	}
-	p := pattern{wire, expr}
+	p := pattern{zone: wire, expr: expr}
 	i, found := slices.BinarySearchFunc(n.patterns, p, func(a, b pattern) int {
 		return strings.Compare(string(a.zone)+a.expr.String(), string(b.zone)+b.expr.String())
 	})

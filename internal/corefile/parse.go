@@ -50,15 +50,17 @@ func ReadDir(dir string) (Files, error) {
 func Parse(name string, files Files) (Corefile, error) {
 	e := expander{files: files, snippets: map[string][]Directive{}}
 	lines, err := parseFile(name, files[name])
-	if err == nil {
-		lines, err = e.expand(lines, []string{name})
+	if err != nil {
+		return nil, err
 	}
+	lines, err = e.expand(lines, []string{name})
 	if err != nil {
 		return nil, err
 	}
 	// A server block without braces extends to the end of the file.
 	if i := slices.IndexFunc(lines, func(d Directive) bool { return d.Body == nil }); i >= 0 {
-		lines[i].Body, lines = lines[i+1:], lines[:i+1]
+		lines[i].Body = lines[i+1:]
+		lines = lines[:i+1]
 	}
 	return lines, nil
 }
@@ -113,11 +115,13 @@ func (e *expander) resolve(d Directive, stack []string) ([]Directive, error) {
 		}
 		lines, isSnippet := e.snippets[name]
 		if !isSnippet {
-			if lines, err = parseFile(name, e.files[name]); err != nil {
+			lines, err = parseFile(name, e.files[name])
+			if err != nil {
 				return nil, err
 			}
 		}
-		if lines, err = e.expand(lines, append(stack, name)); err != nil {
+		lines, err = e.expand(lines, append(stack, name))
+		if err != nil {
 			return nil, err
 		}
 		out = append(out, lines...)
@@ -180,34 +184,51 @@ func (p *parser) pos() string          { return fmt.Sprintf("%s:%d", p.file, p.t
 func (p *parser) block() ([]Directive, error) {
 	lines := []Directive{}
 	for p.more && !p.at("}") {
-		d := Directive{Pos: p.pos()}
-		if d.Words = p.words(); len(d.Words) == 0 {
-			return nil, fmt.Errorf("%s: block without a name", d.Pos)
-		}
-		if p.at("{") {
-			p.next()
-			var err error
-			if d.Body, err = p.block(); err != nil {
-				return nil, err
-			}
-			if !p.at("}") {
-				return nil, fmt.Errorf("%s: block is not closed", d.Pos)
-			}
-			p.next()
+		d, err := p.directive()
+		if err != nil {
+			return nil, err
 		}
 		lines = append(lines, d)
 	}
 	return lines, nil
 }
 
+// directive reads one logical line, and the block that it opens, if any.
+func (p *parser) directive() (Directive, error) {
+	d := Directive{Pos: p.pos()}
+	d.Words = p.words()
+	if len(d.Words) == 0 {
+		return Directive{}, fmt.Errorf("%s: block without a name", d.Pos)
+	}
+	if !p.at("{") {
+		return d, nil
+	}
+
+	p.next()
+	body, err := p.block()
+	if err != nil {
+		return Directive{}, err
+	}
+	if !p.at("}") {
+		return Directive{}, fmt.Errorf("%s: block is not closed", d.Pos)
+	}
+	p.next()
+	d.Body = body
+	return d, nil
+}
+
 // words reads one logical line. It continues after a quoted line break, and in a list of
 // server addresses in which each is followed by a comma.
 func (p *parser) words() (words []string) {
-	line, list := p.tokens.Line(), true
-	for p.more && !p.at("{") && !p.at("}") && (list || p.tokens.Line() == line) {
+	line := p.tokens.Line()
+	inList := true // every word so far ends in a comma
+	for p.more && !p.at("{") && !p.at("}") {
+		if p.tokens.Line() != line && !inList {
+			break
+		}
 		word := p.tokens.Val()
 		line = p.tokens.Line() + strings.Count(word, "\n")
-		list = list && strings.HasSuffix(word, ",")
+		inList = inList && strings.HasSuffix(word, ",")
 		words = append(words, word)
 		p.next()
 	}

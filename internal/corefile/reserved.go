@@ -25,6 +25,7 @@ func (c Corefile) Reserved(files Files) Names {
 	return w.result()
 }
 
+// rootBlock adds the names that a server block for the root zone may keep from its "forward .".
 func (w *walker) rootBlock(block Directive) {
 	for _, p := range block.Body {
 		switch args := p.Args(); p.Name() {
@@ -49,10 +50,12 @@ func (w *walker) rootBlock(block Directive) {
 	}
 }
 
+// forwardsByDefault reports whether p is "forward . ...".
 func forwardsByDefault(p Directive) bool {
 	return p.Name() == "forward" && len(p.Args()) > 0 && slices.Equal(zoneArgs(p.Args()[:1]), []string{"."})
 }
 
+// defaultForward adds the names that the options of "forward ." may send elsewhere.
 func (w *walker) defaultForward(p Directive) {
 	for _, option := range p.Body {
 		switch option.Name() {

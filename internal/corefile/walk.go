@@ -1,7 +1,6 @@
 package corefile
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 	"path"
@@ -57,14 +56,17 @@ func (w *walker) plugin(p Directive) {
 func (w *walker) hosts(p Directive) {
 	// The default file is the one that kubelet writes for the CoreDNS pod. It holds no names of interest.
 	const podHosts = "/etc/hosts"
-	file, zones := podHosts, []string(nil)
+	file := podHosts
+	var zones []string
 	if args := p.Args(); len(args) > 0 {
-		file, zones = args[0], args[1:]
+		file = args[0]
+		zones = args[1:]
 	}
 	text, mounted := w.files[path.Base(file)]
 	for _, line := range p.Body {
 		text += "\n" + strings.Join(line.Words, " ")
 	}
+
 	for _, zone := range w.inScope(zones) {
 		switch {
 		case !mounted && file != podHosts:
@@ -75,6 +77,7 @@ func (w *walker) hosts(p Directive) {
 			w.addZone(p, zone, "applies to the whole zone without fallthrough")
 		}
 	}
+
 	for line := range strings.Lines(text) {
 		line, _, _ = strings.Cut(line, "#")
 		if fields := strings.Fields(line); len(fields) > 1 {
@@ -83,6 +86,7 @@ func (w *walker) hosts(p Directive) {
 	}
 }
 
+// hostsEntry adds the names on one line of a hosts file, and the reverse name of their address.
 func (w *walker) hostsEntry(p Directive, address string, names []string) {
 	addr, err := netip.ParseAddr(address)
 	if err != nil { // an option
@@ -114,6 +118,7 @@ func (w *walker) template(p Directive) {
 	}
 }
 
+// templateZones returns the ZONES of "template CLASS TYPE [ZONES...]".
 func templateZones(p Directive) []string { return p.Words[min(3, len(p.Words)):] }
 
 // templateMatches returns a template's regular expressions. Without any, it matches every name.
@@ -135,10 +140,10 @@ func (w *walker) rewrite(p Directive) {
 		words = words[1:]
 	}
 	switch {
-	case is("ttl"):
-	case is("name") && len(words) == 3, is("rcode") && len(words) == 4:
+	case is("ttl"): // changes no record's data
+	case is("name") && len(words) == 3, is("rcode") && len(words) == 4: // name FROM TO, or rcode NAME FROM TO
 		w.rewriteRule(p, "exact", words[1])
-	case (is("name") || is("rcode")) && len(words) > 3:
+	case (is("name") || is("rcode")) && len(words) > 3: // the same, with the kind of match first
 		w.rewriteRule(p, strings.ToLower(words[1]), words[2])
 	default:
 		w.addScope(p, wholeZone)
@@ -185,15 +190,16 @@ func (w *walker) addZones(line Directive, args ...string) {
 
 // addZone adds a zone that is in scope.
 func (w *walker) addZone(line Directive, zone, why string) {
-	if slices.Contains(w.topZones, zone) {
-		w.names.All = cmp.Or(w.names.All, fmt.Sprintf("%s: %s %s", line.Pos, line.Name(), why))
+	if w.names.All == "" && slices.Contains(w.topZones, zone) {
+		w.names.All = fmt.Sprintf("%s: %s %s", line.Pos, line.Name(), why)
 	}
 	w.names.zones = insert(w.names.zones, zone)
 }
 
 // addName adds one name if it is in scope.
 func (w *walker) addName(name string) {
-	if name = strings.ToLower(name); contains(w.scope, name) {
+	name = strings.ToLower(name)
+	if contains(w.scope, name) {
 		w.names.exact = insert(w.names.exact, name)
 	}
 }
