@@ -14,7 +14,8 @@ import (
 // maxListedAnnotations limits the length of [Settings.AnnotationWarning].
 const maxListedAnnotations = 3
 
-// AnnotationWarning describes the switches with unrecognized values that apply to this node, or returns "".
+// AnnotationWarning describes the annotations that apply to this node and have unrecognized values, or
+// returns "".
 func (s *Settings) AnnotationWarning() string {
 	if s.Config.Intercept.Mode == config.InterceptNone {
 		return ""
@@ -58,6 +59,7 @@ func (s *Settings) SkippedChecksWarning() string {
 	if failed == "" {
 		return ""
 	}
-	return fmt.Sprintf("%s on the Service %v overrides a failed check: %s; remove the annotation if any pod is affected",
+	return fmt.Sprintf("%s on the Service %v overrides a failed check: %s; "+
+		"remove the annotation if any pod is affected",
 		kube.SkipSafetyChecksAnnotation, s.Config.Kubernetes.DNSService, failed)
 }

@@ -46,28 +46,32 @@ type coreDNS struct {
 	dependencies    corefile.Dependencies
 }
 
+// readCoreDNS reads and analyzes the Corefile in dir.
 func readCoreDNS(dir, clusterDomain string) coreDNS {
 	files, err := corefile.ReadDir(dir)
-	if _, ok := files["Corefile"]; !ok && err == nil {
+	if err != nil {
+		return unreadableCoreDNS(err)
+	}
+	if _, ok := files["Corefile"]; !ok {
 		return coreDNS{}
 	}
-	var c corefile.Corefile
-	if err == nil {
-		c, err = corefile.Parse("Corefile", files)
-	}
+	c, err := corefile.Parse("Corefile", files)
 	if err != nil {
-		result := coreDNS{state: corefileBroken, uncacheable: "cannot read the CoreDNS configuration: " + err.Error(), alwaysForwarded: corefile.Names{All: err.Error()}}
-		if errors.Is(err, corefile.ErrUnmounted) {
-			result.state = corefileClientDependent
-		}
-		return result
+		return unreadableCoreDNS(err)
 	}
-	result := coreDNS{state: corefileCacheable, rotation: c.Rotation(), zones: c.ClusterZones(clusterDomain)}
-	result.alwaysForwarded, result.dependencies = c.AlwaysForwarded(files, clusterDomain), c.Dependencies(clusterDomain)
-	result.aaaa = c.AAAARules(clusterDomain)
-	result.reserved = new(c.Reserved(files))
+
+	result := coreDNS{
+		state:           corefileCacheable,
+		rotation:        c.Rotation(),
+		zones:           c.ClusterZones(clusterDomain),
+		reserved:        new(c.Reserved(files)),
+		alwaysForwarded: c.AlwaysForwarded(files, clusterDomain),
+		aaaa:            c.AAAARules(clusterDomain),
+		dependencies:    c.Dependencies(clusterDomain),
+	}
 	if err := c.CheckCacheable(); err != nil {
-		result.state, result.uncacheable = corefileClientDependent, err.Error()
+		result.uncacheable = err.Error()
+		result.state = corefileClientDependent
 		if errors.Is(err, corefile.ErrUnknownPlugin) {
 			result.state = corefileBroken
 		}
@@ -76,6 +80,19 @@ func readCoreDNS(dir, clusterDomain string) coreDNS {
 		result.perFamily = err.Error()
 	}
 	return result
+}
+
+// unreadableCoreDNS describes a Corefile that could not be read or parsed.
+func unreadableCoreDNS(err error) coreDNS {
+	state := corefileBroken
+	if errors.Is(err, corefile.ErrUnmounted) {
+		state = corefileClientDependent
+	}
+	return coreDNS{
+		state:           state,
+		uncacheable:     "cannot read the CoreDNS configuration: " + err.Error(),
+		alwaysForwarded: corefile.Names{All: err.Error()},
+	}
 }
 
 // following returns the reading c, completed with what has to be kept from the previous one. It sets
@@ -102,11 +119,12 @@ func (c coreDNS) following(previous coreDNS) coreDNS {
 // standingBy reports whether only a broken Corefile keeps dnsguard from intercepting. What was cached
 // under the last good one is then served in an outage, which the broken one is likely to cause.
 func standingBy(cfg *config.Config, cluster *kube.State, h Host) bool {
-	if h.coreDNS.lastGood == nil || cfg.Intercept.Mode == config.InterceptNone || notIntercepted(cfg, cluster, h) == "" {
+	if h.coreDNS.lastGood == nil || cfg.Intercept.Mode == config.InterceptNone {
 		return false
 	}
-	h.coreDNS = *h.coreDNS.lastGood
-	return notIntercepted(cfg, cluster, h) == ""
+	repaired := h
+	repaired.coreDNS = *h.coreDNS.lastGood
+	return notIntercepted(cfg, cluster, h) != "" && notIntercepted(cfg, cluster, repaired) == ""
 }
 
 // rotates returns whether the cache may reorder a name's address records: where CoreDNS
@@ -145,10 +163,11 @@ func (c coreDNS) freshnessRules(cfg *config.Config) freshness.Rules {
 
 // clusterZones returns the zones of the cluster's Services: the Corefile's, or else clusterDomain.
 func (c coreDNS) clusterZones(clusterDomain string) freshness.Zones {
-	known, zones := c.zones, freshness.Zones{}
+	known := c.zones
 	if known == nil {
 		known = map[string]string{clusterDomain: clusterDomain}
 	}
+	zones := freshness.Zones{}
 	for key, zone := range known {
 		var apex []byte
 		if zone != "" {
@@ -162,25 +181,42 @@ func (c coreDNS) clusterZones(clusterDomain string) freshness.Zones {
 // CorefileWarnings describes what keeps the Corefile from confirming the configuration: it is missing,
 // or serves another cluster domain. Each is "" if it does not apply.
 func (s *Settings) CorefileWarnings() (missing, otherDomain string) {
-	cfg, c := s.Config, s.Host.coreDNS
+	cfg := s.Config
+	c := s.Host.coreDNS
 	if s.Resolver.StaleOnly {
 		c = *c.lastGood // the source of the zones
 	}
-	services, _ := dnswire.ParseName("svc." + cfg.ClusterDomain) // validated by package config
-	domain, _ := dnswire.ParseName(cfg.ClusterDomain)
-	switch zone, _ := s.Freshness.Zones.Match(services); {
+	intercepting := cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil
+
+	switch {
 	case s.Host.coreDNS.vanished:
 		missing = corefileDir + "/Corefile has disappeared, so its last version still applies: " +
 			"restore CoreDNS's ConfigMap or, if it was renamed, set the chart value corefile"
-	case c.state == corefileMissing && cfg.Intercept.Mode != config.InterceptNone && s.Intercept.Off == nil && !s.Cluster.SkipsSafetyChecks():
-		missing = fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: mount CoreDNS's ConfigMap (the chart value corefile), "+
+	case c.state == corefileMissing && intercepting && !s.Cluster.SkipsSafetyChecks():
+		missing = fmt.Sprintf("%s/Corefile is not mounted, so answers that depend on the client would be shared: "+
+			"mount CoreDNS's ConfigMap (the chart value corefile), "+
 			`or confirm that there are none by annotating the Service %v with %s: "true"`,
 			corefileDir, cfg.Kubernetes.DNSService, kube.SkipSafetyChecksAnnotation)
-	case zone != string(domain):
-		served := slices.DeleteFunc(slices.Compact(slices.Sorted(maps.Values(c.zones))), func(zone string) bool { return zone == "" })
-		otherDomain = fmt.Sprintf("the kubernetes plugin serves %v, but clusterDomain is %s: set it to the domain in pods' search lists, and have the plugin serve that", served, cfg.ClusterDomain)
+	case !s.servesClusterDomain():
+		otherDomain = fmt.Sprintf("the kubernetes plugin serves %v, but clusterDomain is %s: "+
+			"set it to the domain in pods' search lists, and have the plugin serve that",
+			c.servedZones(), cfg.ClusterDomain)
 	}
 	return missing, otherDomain
+}
+
+// servesClusterDomain reports whether the kubernetes plugin serves the Services under clusterDomain.
+func (s *Settings) servesClusterDomain() bool {
+	domain, _ := dnswire.ParseName(s.Config.ClusterDomain) // validated by package config
+	services, _ := dnswire.ParseName("svc." + s.Config.ClusterDomain)
+	zone, _ := s.Freshness.Zones.Match(services)
+	return zone == string(domain)
+}
+
+// servedZones returns the zones in which the kubernetes plugin serves the Services, sorted.
+func (c coreDNS) servedZones() []string {
+	zones := slices.Compact(slices.Sorted(maps.Values(c.zones)))
+	return slices.DeleteFunc(zones, func(zone string) bool { return zone == "" })
 }
 
 // notIntercepted returns why all queries must bypass dnsguard, or "" if they need not.

@@ -13,7 +13,8 @@ import (
 
 // MovedNames matches the names that two configurations forward to different servers.
 func MovedNames(old, next upstream.Config) func(name string) bool {
-	before, after := serversByZone(old), serversByZone(next)
+	before := serversByZone(old)
+	after := serversByZone(next)
 	return func(name string) bool {
 		a, _ := before.Match([]byte(name))
 		b, _ := after.Match([]byte(name))
@@ -24,11 +25,12 @@ func MovedNames(old, next upstream.Config) func(name string) bool {
 // serversByZone counts the DNS Service as one server, whatever its addresses are. It omits the
 // fallbacks after it, whose answers are not cached.
 func serversByZone(c upstream.Config) dnswire.Zones[[]netip.AddrPort] {
+	isService := func(s netip.AddrPort) bool { return slices.Contains(c.Service.Addrs, s) }
 	zones := dnswire.Zones[[]netip.AddrPort]{}
 	for _, r := range c.Routes {
 		servers := slices.Clone(r.Servers)
-		if i := slices.IndexFunc(servers, func(s netip.AddrPort) bool { return slices.Contains(c.Service.Addrs, s) }); i >= 0 {
-			servers = append(servers[:i], netip.AddrPort{})
+		if i := slices.IndexFunc(servers, isService); i >= 0 {
+			servers = append(servers[:i], netip.AddrPort{}) // the zero address stands for the Service
 		}
 		servers = slices.Compact(servers)
 		for _, zone := range r.Zones {

@@ -49,16 +49,16 @@ func readDataplane(before Dataplane, clusterIP string) Dataplane {
 }
 
 // translatesSockets reports whether a UDP socket that connects to the ClusterIP gets another peer,
-// or returns fallback if it cannot connect, as happens without endpoints. Nothing is sent. It misses
+// or returns lastKnown if it cannot connect, as happens without endpoints. Nothing is sent. It misses
 // a plugin that also translates getpeername(2), as Cilium does.
-func translatesSockets(clusterIP string, fallback bool) bool {
+func translatesSockets(clusterIP string, lastKnown bool) bool {
 	addr, err := netip.ParseAddr(clusterIP)
 	if err != nil {
 		return false
 	}
 	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr, dnsPort)))
 	if err != nil {
-		return fallback
+		return lastKnown
 	}
 	defer func() { _ = conn.Close() }()
 	return conn.RemoteAddr().(*net.UDPAddr).AddrPort().Addr().Unmap() != addr
@@ -70,7 +70,8 @@ func (d Dataplane) misconfigured(cfg *config.Config) string {
 	case c.Mode == config.InterceptObserve && d == CalicoEBPF:
 		return fmt.Sprintf("observe mode cannot see responses under %s; to cache, set intercept.mode: cluster-ip", d)
 	case c.Mode == config.InterceptObserve:
-		return fmt.Sprintf("observe mode cannot see responses under %s; caching there is experimental, and needs intercept.mode: cluster-ip and intercept.ebpfDataplane: true", d)
+		return fmt.Sprintf("observe mode cannot see responses under %s; caching there is experimental, "+
+			"and needs intercept.mode: cluster-ip and intercept.ebpfDataplane: true", d)
 	case c.EBPFDataplane == config.False && d == CalicoEBPF:
 		return fmt.Sprintf("caching under %s is turned off by intercept.ebpfDataplane: false", d)
 	case c.EBPFDataplane != config.True && d != CalicoEBPF:
@@ -97,30 +98,39 @@ func (d Dataplane) unsupported(cfg *config.Config, dns *kube.DNSService) string 
 	if reason := d.misconfigured(cfg); reason != "" || dns == nil {
 		return reason
 	}
-	if ipv4Only(cfg) && len(dns.ClusterIPs) == 1 && dns.ClusterIPs[0].Is6() {
-		return fmt.Sprintf("caching over IPv6 under %s is experimental; to try it, set intercept.ebpfDataplane: true", d)
+	ipv6Only := len(dns.ClusterIPs) == 1 && dns.ClusterIPs[0].Is6()
+	if ipv4Only(cfg) && ipv6Only {
+		return fmt.Sprintf("caching over IPv6 under %s is experimental; "+
+			"to try it, set intercept.ebpfDataplane: true", d)
 	}
 	if i := slices.IndexFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Addr.Port() != dnsPort }); i >= 0 {
 		return fmt.Sprintf("under %s the DNS pods must listen on port 53, but one is at %v", d, dns.Endpoints[i].Addr)
 	}
 	if len(dns.Endpoints) > datapath.MaxEndpoints {
-		return fmt.Sprintf("under %s the DNS Service may have at most %d endpoints, but it has %d", d, datapath.MaxEndpoints, len(dns.Endpoints))
+		return fmt.Sprintf("under %s the DNS Service may have at most %d endpoints, but it has %d",
+			d, datapath.MaxEndpoints, len(dns.Endpoints))
 	}
 	return ""
 }
 
 // adapt changes the settings of an ordinary node into those under d. listed is
 // [kube.State.Listed], and local are the addresses of the DNS pods on this node.
-func (d Dataplane) adapt(s *intercept.Settings, cfg *config.Config, dns *kube.DNSService, listed bool, local []netip.Addr) {
+func (d Dataplane) adapt(
+	s *intercept.Settings, cfg *config.Config, dns *kube.DNSService, listed bool, local []netip.Addr,
+) {
 	if d == NoDataplane {
 		return
 	}
-	s.RulesOnly, s.Observe = true, false
+	s.RulesOnly = true
+	s.Observe = false
 	if d.misconfigured(cfg) != "" {
 		return
 	}
-	s.Dataplane = &datapath.Dataplane{Local: local} // also while s.Off is set, which can end without a restart
-	s.Access.BypassUnknown = true                   // the replies to its probes may never be seen
+
+	// This is set even while interception is off. Turning that on again must not need a restart, and
+	// the datapath can be loaded only at startup.
+	s.Dataplane = &datapath.Dataplane{Local: local}
+	s.Access.BypassUnknown = true // the replies to a pod's probes may never be seen
 	s.FallbackOptional = true
 	s.IPv4Only = ipv4Only(cfg)
 	if d == Cilium {
@@ -129,6 +139,7 @@ func (d Dataplane) adapt(s *intercept.Settings, cfg *config.Config, dns *kube.DN
 	if d.unsupported(cfg, dns) != "" {
 		return
 	}
+
 	for _, e := range dns.Endpoints {
 		s.Dataplane.Endpoints = append(s.Dataplane.Endpoints, e.Addr.Addr())
 		if e.Serving {
@@ -141,4 +152,5 @@ func (d Dataplane) adapt(s *intercept.Settings, cfg *config.Config, dns *kube.DN
 	}
 }
 
-var errEndpointsOutdated = errors.New("the watch of the DNS Service's endpoints is failing, and caching under an eBPF dataplane depends on it")
+var errEndpointsOutdated = errors.New("the watch of the DNS Service's endpoints is failing, " +
+	"and caching under an eBPF dataplane depends on it")

@@ -31,17 +31,19 @@ func (s *Settings) FallbackWarning() string {
 			empty = append(empty, u.Zones...)
 		}
 	}
+
 	const unused = "the servers after service in upstreams will not be used during an outage: "
 	switch c := s.Host.coreDNS; {
 	case !configured:
 	case c.state == corefileMissing:
-		return fmt.Sprintf(unused+"%s/Corefile is not mounted, so any name may be subject to CoreDNS's rules", corefileDir)
+		return unused + corefileDir + "/Corefile is not mounted, so any name may be subject to CoreDNS's rules"
 	case c.reserved == nil:
 		return unused + "the Corefile cannot be read, so any name may be subject to CoreDNS's rules"
 	case c.reserved.All != "":
 		return unused + c.reserved.All
 	case empty != nil:
-		return fmt.Sprintf(unused+"those for %q include no nameserver other than dnsguard and the DNS Service; list the resolver's address instead", strings.Join(empty, " "))
+		return fmt.Sprintf(unused+"those for %q include no nameserver other than dnsguard and the DNS Service; "+
+			"list the resolver's address instead", strings.Join(empty, " "))
 	}
 	return ""
 }
@@ -60,5 +62,6 @@ func (s *Settings) hasOtherAddress(server config.Server) bool {
 	if server.Addr.IsValid() {
 		addrs = []netip.AddrPort{server.Addr}
 	}
-	return slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return !slices.Contains(s.Upstream.Service.Addrs, a) })
+	service := s.Upstream.Service.Addrs
+	return slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return !slices.Contains(service, a) })
 }

@@ -53,11 +53,16 @@ func ReadHost(cfg *config.Config, before Host) Host {
 }
 
 func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
-	h := Host{envClusterIP: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)), nameservers: map[string][]netip.AddrPort{}, Addrs: addrs}
+	h := Host{
+		Addrs:        addrs,
+		envClusterIP: os.Getenv(serviceVariable(cfg.Kubernetes.DNSService)),
+		nameservers:  map[string][]netip.AddrPort{},
+	}
 	h.searches, _ = readResolvConf(nodeResolvConf)
 	h.Dataplane = readDataplane(before.Dataplane, h.envClusterIP)
 	h.antrea = hasInterface("antrea-gw0", before.antrea)
 	h.coreDNS = readCoreDNS(corefileDir, cfg.ClusterDomain).following(before.coreDNS)
+
 	for _, u := range cfg.Upstreams {
 		for _, s := range u.Servers {
 			if s.File == "" {
@@ -74,12 +79,12 @@ func readHost(cfg *config.Config, before Host, addrs []netip.Addr) Host {
 	return h
 }
 
-// hasInterface reports whether an interface exists, or returns fallback if it cannot check.
+// hasInterface reports whether an interface exists, or returns lastKnown if it cannot check.
 // Unlike net.InterfaceByName it does not dump every pod's veth.
-func hasInterface(name string, fallback bool) bool {
+func hasInterface(name string, lastKnown bool) bool {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return fallback
+		return lastKnown
 	}
 	defer func() { _ = unix.Close(fd) }()
 	req, err := unix.NewIfreq(name)
@@ -92,15 +97,16 @@ func (h *Host) isSelf(listen []netip.AddrPort, server netip.AddrPort) bool {
 	a := server.Addr()
 	local := a.IsLoopback() || a.IsUnspecified() || slices.Contains(h.Addrs, a.Unmap())
 	return slices.ContainsFunc(listen, func(l netip.AddrPort) bool {
-		return l == server || l.Port() == server.Port() && l.Addr().IsUnspecified() && local
+		wildcard := l.Addr().IsUnspecified() && l.Port() == server.Port()
+		return l == server || (wildcard && local)
 	})
 }
 
-// interfaceAddrs returns the host's addresses, except loopback, or fallback if it cannot list them.
-func interfaceAddrs(fallback []netip.Addr) []netip.Addr {
+// interfaceAddrs returns the host's addresses, except loopback, or lastKnown if it cannot list them.
+func interfaceAddrs(lastKnown []netip.Addr) []netip.Addr {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
-		return fallback
+		return lastKnown
 	}
 	var out []netip.Addr
 	for _, a := range addrs {
@@ -118,8 +124,8 @@ func serviceVariable(name config.ServiceName) string {
 }
 
 // readResolvConf parses a resolv.conf(5). As in kubelet, the last search line wins and
-// final dots are dropped. As in libc, invalid nameservers are skipped and the
-// unspecified address means loopback. An unreadable file counts as empty.
+// final dots are dropped. As in libc, invalid nameservers are skipped. An unreadable
+// file counts as empty.
 func readResolvConf(file string) (domains []string, servers []netip.AddrPort) {
 	text, _ := os.ReadFile(file)
 	for line := range strings.Lines(string(text)) {
@@ -131,17 +137,28 @@ func readResolvConf(file string) (domains []string, servers []netip.AddrPort) {
 				domains = append(domains, strings.TrimSuffix(d, "."))
 			}
 		case len(fields) > 1 && fields[0] == "nameserver":
-			addr, err := netip.ParseAddr(fields[1])
-			switch addr = addr.Unmap(); addr {
-			case netip.IPv4Unspecified():
-				addr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
-			case netip.IPv6Unspecified():
-				addr = netip.IPv6Loopback()
-			}
-			if s := netip.AddrPortFrom(addr, dnsPort); err == nil && !slices.Contains(servers, s) {
-				servers = append(servers, s)
+			server, err := parseNameserver(fields[1])
+			if err == nil && !slices.Contains(servers, server) {
+				servers = append(servers, server)
 			}
 		}
 	}
 	return domains, servers
+}
+
+// parseNameserver parses the address on a nameserver line. As in libc, the unspecified address means
+// loopback.
+func parseNameserver(text string) (netip.AddrPort, error) {
+	addr, err := netip.ParseAddr(text)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	addr = addr.Unmap()
+	switch addr {
+	case netip.IPv4Unspecified():
+		addr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	case netip.IPv6Unspecified():
+		addr = netip.IPv6Loopback()
+	}
+	return netip.AddrPortFrom(addr, dnsPort), nil
 }

@@ -20,15 +20,23 @@ import (
 
 // interceptSettings returns what the configuration, the cluster and the host determine.
 func interceptSettings(s *Settings) intercept.Settings {
-	cfg, dns := s.Config, s.Cluster.DNS
+	cfg := s.Config
+	dns := s.Cluster.DNS
 	if dns == nil {
 		dns = new(kube.DNSService)
 	}
 	observe := cfg.Intercept.Mode == config.InterceptObserve
+
 	out := intercept.Settings{
 		Settings: steering.Settings{
-			// The environment has the ClusterIP of one family only, so existing rules may know more.
-			Rules:               iptables.Config{ClusterIPs: s.Service, Provisional: len(dns.ClusterIPs) == 0, Zone: cfg.Intercept.Zone},
+			Rules: iptables.Config{
+				ClusterIPs: s.Service,
+				// Until the Service is listed, its address comes from the environment, which has only one
+				// family. The rules of a previous daemon may have both.
+				Provisional: len(dns.ClusterIPs) == 0,
+				Addresses:   linkLocalAddrs(cfg, dns.ClusterIPs),
+				Zone:        cfg.Intercept.Zone,
+			},
 			RulesOnly:           observe,
 			InterceptClusterIPs: cfg.Intercept.Mode.CoversClusterIP(),
 			CheckAccess:         cfg.Intercept.Access.Check,
@@ -49,23 +57,33 @@ func interceptSettings(s *Settings) intercept.Settings {
 		}
 	}
 	out.ClusterDomain, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config
+
 	switch reason := notIntercepted(cfg, s.Cluster, s.Host); {
 	case s.Resolver.StaleOnly && !observe:
-		out.Standby = fmt.Errorf("%s; if the line is a mistake, fix it before CoreDNS restarts, because the answers that were cached before it expire", reason)
+		out.Standby = fmt.Errorf("%s; if the line is a mistake, fix it before CoreDNS restarts, "+
+			"because the answers that were cached before it expire", reason)
 	case reason != "":
 		out.Off = errors.New(reason)
 	}
-	out.Rules.Addresses = linkLocalAddrs(cfg, dns.ClusterIPs)
+
+	// DNSMissing needs its own check, because the agent keeps the last state of a deleted Service.
+	serving := slices.ContainsFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Serving })
+	out.NoEndpoints = s.Cluster.DNSMissing || (dns.EndpointsCurrent && !serving)
+
 	dnsPods, onHost := localDNSPods(s, dns.Endpoints)
 	out.DNSOnHost = onHost
-	serving := slices.ContainsFunc(dns.Endpoints, func(e kube.Endpoint) bool { return e.Serving })
-	out.NoEndpoints = s.Cluster.DNSMissing || (dns.EndpointsCurrent && !serving) // dns outlives a deleted Service
 	for _, addr := range dnsPods {
 		out.Exclude = append(out.Exclude, netip.PrefixFrom(addr, addr.BitLen()))
 	}
-	// Sorted, so that unchanged settings compare equal.
-	for _, addr := range slices.SortedFunc(maps.Keys(s.Cluster.Clients), netip.Addr.Compare) {
-		client := s.Cluster.Clients[addr]
+	addClients(&out, s.Cluster.Clients)
+	s.Host.Dataplane.adapt(&out, cfg, dns, s.Cluster.Listed, dnsPods)
+	return out
+}
+
+// addClients adds the node's pods to out. It sorts them, so that unchanged settings compare equal.
+func addClients(out *intercept.Settings, clients map[netip.Addr]kube.Client) {
+	for _, addr := range slices.SortedFunc(maps.Keys(clients), netip.Addr.Compare) {
+		client := clients[addr]
 		if client.Excluded() {
 			out.Exclude = append(out.Exclude, netip.PrefixFrom(addr, addr.BitLen()))
 		}
@@ -77,16 +95,15 @@ func interceptSettings(s *Settings) intercept.Settings {
 			out.BandwidthLimited = append(out.BandwidthLimited, addr)
 		}
 	}
-	s.Host.Dataplane.adapt(&out, cfg, dns, s.Cluster.Listed, dnsPods)
-	return out
 }
 
 // linkLocalAddrs returns the addresses in listen. The default is for pods that were configured for
 // NodeLocal DNSCache over IPv4, which an IPv6-only cluster cannot have, so it is omitted there. In
-// link-local mode that would leave nothing to intercept, which deserves the warning.
+// link-local mode it is kept, so that the operator is warned that nothing can be intercepted.
 func linkLocalAddrs(cfg *config.Config, clusterIPs []netip.Addr) (addrs []netip.Addr) {
 	ipv6Only := len(clusterIPs) == 1 && clusterIPs[0].Is6()
-	if ipv6Only && cfg.Intercept.Mode != config.InterceptLinkLocal && slices.Equal(cfg.Listen, config.Default().Listen) {
+	optional := cfg.Intercept.Mode != config.InterceptLinkLocal
+	if ipv6Only && optional && slices.Equal(cfg.Listen, config.Default().Listen) {
 		return nil
 	}
 	for _, addr := range cfg.Listen {
@@ -97,7 +114,7 @@ func linkLocalAddrs(cfg *config.Config, clusterIPs []netip.Addr) (addrs []netip.
 
 // localDNSPods returns all addresses of the DNS Service's pods on this node, ready or not, and whether
 // one of them uses the host network. They must not be intercepted: a query that CoreDNS forwards
-// to an intercepted address would join the flight that is waiting for CoreDNS.
+// to an intercepted address would wait for the identical query that dnsguard has sent to CoreDNS.
 func localDNSPods(s *Settings, endpoints []kube.Endpoint) (addrs []netip.Addr, onHost bool) {
 	pods := map[string]bool{}
 	for _, e := range endpoints {
@@ -130,10 +147,12 @@ func Rules(cfg *config.Config) (string, error) {
 		return "", err
 	}
 	if len(s.Service) == 0 {
-		return "", fmt.Errorf("the address of the Service %v is not known; run: %s=ADDRESS dnsguard rules", cfg.Kubernetes.DNSService, serviceVariable(cfg.Kubernetes.DNSService))
+		return "", fmt.Errorf("the address of the Service %v is not known; run: %s=ADDRESS dnsguard rules",
+			cfg.Kubernetes.DNSService, serviceVariable(cfg.Kubernetes.DNSService))
 	}
 	if s.Intercept.RulesOnly {
-		return "# dnsguard redirects nothing with netfilter. Any table sends link-local queries to kube-dns.\n" + s.Intercept.Ruleset(), nil
+		const header = "# dnsguard redirects nothing with netfilter. Any table sends link-local queries to kube-dns.\n"
+		return header + s.Intercept.Ruleset(), nil
 	}
 	return fmt.Sprintf(`# dnsguard intercepts port 53 of %v.
 # The first table outlives the process and sends link-local queries to kube-dns.

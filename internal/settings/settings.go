@@ -3,7 +3,6 @@
 package settings
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 	"runtime"
@@ -52,12 +51,14 @@ func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
 	s := &Settings{Config: cfg, Cluster: cluster, Host: h, Server: serverConfig(cfg)}
 	standby := standingBy(cfg, cluster, h)
 	if standby {
-		// The last good Corefile describes what is cached. Nothing is derived, since the new one may hide Services.
+		// The cache holds answers from the last good Corefile, so its rules apply. No answer may come from
+		// the watch, because the broken one may hide Services.
 		broken := h.coreDNS.uncacheable
 		h.coreDNS = *h.coreDNS.lastGood
 		h.coreDNS.alwaysForwarded = corefile.Names{All: broken}
 	}
 	s.Freshness = h.coreDNS.freshnessRules(cfg)
+
 	if cluster.DNS != nil {
 		s.Service = cluster.DNS.ClusterIPs
 	}
@@ -72,11 +73,13 @@ func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
 	}
 
 	var err error
-	if s.Resolver, err = resolverSettings(cfg, cluster, h); err != nil {
+	s.Resolver, err = resolverSettings(cfg, cluster, h)
+	if err != nil {
 		return nil, err
 	}
 	s.Resolver.StaleOnly = standby
-	if s.Upstream, err = upstreamConfig(cfg, s.Service, h); err != nil {
+	s.Upstream, err = upstreamConfig(cfg, s.Service, h)
+	if err != nil {
 		return nil, fmt.Errorf("upstreams: %w", err)
 	}
 	if cfg.Intercept.Mode == config.InterceptNone {
@@ -86,41 +89,70 @@ func Build(cfg *config.Config, cluster *kube.State, h Host) (*Settings, error) {
 	return s, s.Intercept.Rules.Validate()
 }
 
-func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (r resolver.Settings, err error) {
-	policy, err := search.New(search.Config{
-		ClusterDomain: cfg.ClusterDomain, Domains: searchDomains(cfg, h.searches), NDots: cfg.Search.NDots,
-	})
+func resolverSettings(cfg *config.Config, cluster *kube.State, h Host) (resolver.Settings, error) {
+	lists, err := searchLists(cfg, cluster, h)
 	if err != nil {
-		return r, fmt.Errorf("search: %w", err)
+		return resolver.Settings{}, fmt.Errorf("search: %w", err)
 	}
-	lists := make(map[netip.Addr]*search.List, len(cluster.Clients))
-	for a, c := range cluster.Clients {
-		lists[a] = policy.ListOf(search.Pod{
-			Namespace: c.Namespace, HostNetwork: c.HostNetwork, DNSPolicy: search.DNSPolicy(c.DNSPolicy),
-			Searches: c.Searches, NDots: c.NDots, Expand: *cmp.Or(c.Expand, &cfg.Search.Expand),
-		})
-	}
-	r = resolver.Settings{
-		Search: &resolver.Search{Policy: policy, Clients: lists},
+	r := resolver.Settings{
+		Search: lists,
 		Limits: resolver.Limits{
-			InFlight: cfg.Limits.InFlight, InFlightPerClient: cfg.Limits.InFlightPerClient,
+			InFlight:          cfg.Limits.InFlight,
+			InFlightPerClient: cfg.Limits.InFlightPerClient,
 		},
-		StaleAfter: cfg.Timeouts.Stale, Prefetch: cfg.Cache.Prefetch,
-		Cuts: cfg.Search.Cuts && !h.coreDNS.vanished, // a working CoreDNS may have another Corefile by now
+		CachePolicy: cache.Policy{
+			TTL:    ttlLimits(cfg.Cache),
+			Rotate: h.coreDNS.rotates(),
+		},
+		StaleAfter: cfg.Timeouts.Stale,
+		Prefetch:   cfg.Cache.Prefetch,
+		Cuts:       cfg.Search.Cuts && !h.coreDNS.vanished, // a working CoreDNS may have another Corefile by now
 	}
 	if cfg.AAAA == config.AAAANoData {
 		r.AAAAZone, _ = dnswire.ParseName(cfg.ClusterDomain) // validated by package config
 	}
+	return r, nil
+}
+
+// searchLists returns the search list of each pod on the node.
+func searchLists(cfg *config.Config, cluster *kube.State, h Host) (*resolver.Search, error) {
+	policy, err := search.New(search.Config{
+		ClusterDomain: cfg.ClusterDomain,
+		Domains:       searchDomains(cfg, h.searches),
+		NDots:         cfg.Search.NDots,
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	lists := make(map[netip.Addr]*search.List, len(cluster.Clients))
+	for addr, client := range cluster.Clients {
+		expand := cfg.Search.Expand
+		if client.Expand != nil {
+			expand = *client.Expand
+		}
+		lists[addr] = policy.ListOf(search.Pod{
+			Namespace:   client.Namespace,
+			HostNetwork: client.HostNetwork,
+			DNSPolicy:   search.DNSPolicy(client.DNSPolicy),
+			Searches:    client.Searches,
+			NDots:       client.NDots,
+			Expand:      expand,
+		})
+	}
+	return &resolver.Search{Policy: policy, Clients: lists}, nil
+}
+
+// ttlLimits returns a function that looks up the limits of a name's zone.
+func ttlLimits(c config.Cache) func(name []byte) cache.TTLPolicy {
 	zones := dnswire.Zones[cache.TTLPolicy]{}
-	for name, z := range cfg.Cache.Zones {
+	for name, z := range c.Zones {
 		_ = zones.Add(name, ttlPolicy(z)) // validated by package config
 	}
-	r.CachePolicy.TTL = func(name []byte) cache.TTLPolicy {
+	return func(name []byte) cache.TTLPolicy {
 		limits, _ := zones.Match(name)
 		return limits
 	}
-	r.CachePolicy.Rotate = h.coreDNS.rotates()
-	return r, nil
 }
 
 // The limits of a zone that does not set stale. The first is the default of CoreDNS's serve_stale. For
@@ -132,7 +164,12 @@ const (
 
 // ttlPolicy returns a zone's limits. An outage does not extend a stale limit that the operator has set.
 func ttlPolicy(z config.CacheZone) cache.TTLPolicy {
-	p := cache.TTLPolicy{Positive: z.Positive, Negative: z.Negative, Stale: defaultStale, OutageStale: defaultOutageStale}
+	p := cache.TTLPolicy{
+		Positive:    z.Positive,
+		Negative:    z.Negative,
+		Stale:       defaultStale,
+		OutageStale: defaultOutageStale,
+	}
 	if z.Stale != nil {
 		p.Stale = *z.Stale
 		p.OutageStale = *z.Stale
@@ -144,44 +181,61 @@ func ttlPolicy(z config.CacheZone) cache.TTLPolicy {
 // addresses are known.
 func upstreamConfig(cfg *config.Config, service []netip.Addr, h Host) (upstream.Config, error) {
 	u := upstream.Config{
-		Service: upstream.Service{Zone: cfg.ClusterDomain, CoreDNS: h.coreDNS.state != corefileMissing, FailOpen: cfg.Intercept.Mode != config.InterceptNone},
+		Service: upstream.Service{
+			Zone:     cfg.ClusterDomain,
+			CoreDNS:  h.coreDNS.state != corefileMissing,
+			FailOpen: cfg.Intercept.Mode != config.InterceptNone,
+		},
 		Timeout: cfg.Timeouts.Total,
 	}
-	// The result is nil, which disables the check for an unsynced CoreDNS, only if the name is too long.
+	// Parsing fails only if the name is too long. That disables the check for an unsynced CoreDNS.
 	dns := cfg.Kubernetes.DNSService
 	u.Service.Name, _ = dnswire.ParseName(dns.Name + "." + dns.Namespace + ".svc." + cfg.ClusterDomain)
 	for _, addr := range service {
 		u.Service.Addrs = append(u.Service.Addrs, netip.AddrPortFrom(addr, dnsPort))
 	}
+
 	for _, up := range cfg.Upstreams {
-		r := upstream.Route{Zones: up.Zones}
+		servers, err := serverAddrs(up, cfg.Listen, u.Service.Addrs, h)
+		if err != nil {
+			return u, err
+		}
+		if len(servers) == 0 {
+			continue
+		}
+		r := upstream.Route{Zones: up.Zones, Servers: servers}
 		switch up.Protocol {
 		case config.ProtocolUDP:
 			r.Protocol = upstream.UDPOnly
 		case config.ProtocolTCP:
 			r.Protocol = upstream.TCPOnly
 		}
-		for i, s := range up.Servers {
-			isFallback := i >= fallbackIndex(up)
-			switch {
-			case s.Service:
-				r.Servers = append(r.Servers, u.Service.Addrs...)
-			case s.File == "" && h.isSelf(cfg.Listen, s.Addr):
-				return u, fmt.Errorf("%v is one of dnsguard's listen addresses: forwarding to it would loop", s.Addr)
-			case isFallback && len(service) == 0: // omitted, or it would take the Service's place
-			case s.File == "":
-				r.Servers = append(r.Servers, s.Addr)
-			case len(h.nameservers[s.File]) == 0 && !isFallback: // see FallbackWarning
-				return u, fmt.Errorf("no nameservers in %s other than dnsguard itself", s.File)
-			default:
-				r.Servers = append(r.Servers, h.nameservers[s.File]...)
-			}
-		}
-		if len(r.Servers) > 0 {
-			u.Routes = append(u.Routes, r)
-		}
+		u.Routes = append(u.Routes, r)
 	}
 	return u, nil
+}
+
+// serverAddrs returns the addresses that an upstream's servers stand for. service holds those of the DNS
+// Service, if they are known.
+func serverAddrs(up config.Upstream, listen, service []netip.AddrPort, h Host) ([]netip.AddrPort, error) {
+	var addrs []netip.AddrPort
+	for i, s := range up.Servers {
+		isFallback := i >= fallbackIndex(up)
+		switch {
+		case s.Service:
+			addrs = append(addrs, service...)
+		case s.File == "" && h.isSelf(listen, s.Addr):
+			return nil, fmt.Errorf("%v is one of dnsguard's listen addresses: forwarding to it would loop", s.Addr)
+		case isFallback && len(service) == 0: // omitted, or it would take the Service's place
+		case s.File == "":
+			addrs = append(addrs, s.Addr)
+		case len(h.nameservers[s.File]) == 0 && !isFallback: // an empty fallback only causes a warning
+			return nil, fmt.Errorf("no nameservers in %s other than dnsguard itself", s.File)
+		default:
+			addrs = append(addrs, h.nameservers[s.File]...)
+		}
+	}
+	return addrs, nil
 }
 
 // usesService reports whether the cluster's DNS Service is an upstream.
@@ -193,13 +247,17 @@ func usesService(cfg *config.Config) bool {
 
 // serviceUnknown explains why the DNS Service has no known address, with the remedy.
 func serviceUnknown(name config.ServiceName, cluster *kube.State) error {
-	why, fix := "the watch has not synced, and the environment has no "+serviceVariable(name), "run in its namespace, or list addresses in upstreams"
+	var why, fix string
 	switch {
 	case cluster.DNS == nil:
+		why = "the watch has not synced, and the environment has no " + serviceVariable(name)
+		fix = "run in its namespace, or list addresses in upstreams"
 	case cluster.DNSMissing:
-		why, fix = "the cluster has no such Service", "create it, select another with kubernetes.dnsService, or list addresses in upstreams"
+		why = "the cluster has no such Service"
+		fix = "create it, select another with kubernetes.dnsService, or list addresses in upstreams"
 	default:
-		why, fix = "it has no ClusterIP (headless, or an ExternalName)", "select another with kubernetes.dnsService, or list addresses in upstreams"
+		why = "it has no ClusterIP (headless, or an ExternalName)"
+		fix = "select another with kubernetes.dnsService, or list addresses in upstreams"
 	}
 	return fmt.Errorf("the address of the Service %v is not known: %s; %s", name, why, fix)
 }
@@ -212,9 +270,13 @@ func searchDomains(cfg *config.Config, node []string) (domains []string) {
 		return cfg.Search.Domains
 	}
 	for _, d := range node {
+		wire, err := dnswire.ParseName(d)
+		if err != nil || len(wire) <= 1 { // invalid, or the root
+			continue
+		}
 		lower := strings.ToLower(d)
-		w, err := dnswire.ParseName(d)
-		if err == nil && len(w) > 1 && lower != cfg.ClusterDomain && !strings.HasSuffix(lower, "."+cfg.ClusterDomain) {
+		inCluster := lower == cfg.ClusterDomain || strings.HasSuffix(lower, "."+cfg.ClusterDomain)
+		if !inCluster {
 			domains = append(domains, d)
 		}
 	}
@@ -223,13 +285,13 @@ func searchDomains(cfg *config.Config, node []string) (domains []string) {
 
 // Check returns an error if cfg cannot work on any host or cluster.
 func Check(cfg *config.Config) error {
-	// The host that will read these files may be another, so assume a nameserver (RFC
-	// 5737).
+	// The configuration may be meant for another host, so assume that each file has a nameserver.
+	placeholder := netip.MustParseAddrPort("192.0.2.1:53") // RFC 5737
 	h := Host{nameservers: map[string][]netip.AddrPort{}}
 	for _, u := range cfg.Upstreams {
 		for _, s := range u.Servers {
 			if s.File != "" {
-				h.nameservers[s.File] = []netip.AddrPort{netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, 1}), dnsPort)}
+				h.nameservers[s.File] = []netip.AddrPort{placeholder}
 			}
 		}
 	}
@@ -237,19 +299,26 @@ func Check(cfg *config.Config) error {
 	return err
 }
 
-// receiveBuffers is the total size of the UDP receive buffers, which count against the
-// pod's memory limit. 4 MiB per socket hold 5,000 small datagrams, or 25 ms of a
-// reader's work.
 const (
-	receiveBuffers   = 16 << 20
+	// receiveBuffers is the total size of the UDP receive buffers, which count against the pod's
+	// memory limit.
+	receiveBuffers = 16 << 20
+	// maxReceiveBuffer is the size for one socket. It holds 5,000 small datagrams, or 25 ms of a
+	// reader's work.
 	maxReceiveBuffer = 4 << 20
+	// maxReaders is enough for 600,000 queries a second.
+	maxReaders = 4
 )
 
 func serverConfig(cfg *config.Config) server.Config {
-	readers := min(runtime.GOMAXPROCS(0), 4) // four handle 600,000 queries a second
+	readers := min(runtime.GOMAXPROCS(0), maxReaders)
+	sockets := readers * max(1, len(cfg.Listen))
 	return server.Config{
-		Limits:        server.Limits{Conns: cfg.Limits.TCPConnections, ConnsPerClient: cfg.Limits.TCPConnectionsPerClient},
+		Limits: server.Limits{
+			Conns:          cfg.Limits.TCPConnections,
+			ConnsPerClient: cfg.Limits.TCPConnectionsPerClient,
+		},
 		Readers:       readers,
-		ReceiveBuffer: min(receiveBuffers/(readers*max(1, len(cfg.Listen))), maxReceiveBuffer),
+		ReceiveBuffer: min(receiveBuffers/sockets, maxReceiveBuffer),
 	}
 }
