@@ -266,6 +266,7 @@ func (a *agent) loop(ctx context.Context) error {
 			poll = time.After(ctxtime.UntilTick(pollInterval))
 			a.pollHost()
 			a.reportConfigFile()
+			a.conditions.WarnIfStuck()
 		}
 	}
 }

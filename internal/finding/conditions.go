@@ -5,15 +5,21 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"time"
 )
+
+// StuckAfter is how long the daemon may be unready before that is logged as a warning. A start takes
+// a few seconds, including the wait for a previous daemon to drain.
+const StuckAfter = 30 * time.Second
 
 // Conditions holds the findings that components report for as long as they apply, at most one of
 // each [Kind]. They decide readiness, and changes are logged. It is safe for concurrent use.
 type Conditions struct {
 	log *slog.Logger
 
-	mu    sync.Mutex
-	texts map[Kind]string
+	mu     sync.Mutex
+	texts  map[Kind]string
+	warnAt time.Time // when WarnIfStuck logs; zero while ready, and once it has logged
 }
 
 // NewConditions returns an empty set.
@@ -34,21 +40,54 @@ func (c *Conditions) Set(k Kind, text string) {
 	} else {
 		delete(c.texts, k)
 	}
-	log := c.log.With("code", k.Code)
-	if k.Subject != "" {
-		log = log.With("subject", k.Subject)
+	if c.ready() {
+		c.warnAt = time.Time{}
+	} else if wasReady {
+		c.warnAt = time.Now().Add(StuckAfter)
 	}
+	c.logChange(k, text)
+}
+
+// logChange logs that the finding of a kind was set to text, or cleared. c.mu must be held.
+func (c *Conditions) logChange(k Kind, text string) {
+	log := c.logger(k)
+	cleared := text == ""
 	switch {
-	case text != "" && k.NotReady && wasReady:
-		log.Warn("not ready", "reason", text)
-	case text != "" && k.NotReady:
-		log.Info("not ready", "reason", text)
-	case text != "":
-		log.Warn("warning", "problem", text)
-	case k.NotReady && c.ready():
-		c.log.Info("ready")
-	case !k.NotReady:
+	case cleared && k.NotReady:
+		if c.ready() {
+			c.log.Info("ready")
+		}
+	case cleared:
 		log.Info("warning cleared")
+	case k.isRoutine():
+		log.Info("not ready", "reason", text)
+	case k.NotReady:
+		log.Warn("not ready", "reason", text)
+	default:
+		log.Warn("warning", "problem", text)
+	}
+}
+
+func (c *Conditions) logger(k Kind) *slog.Logger {
+	if k.Subject == "" {
+		return c.log.With("code", k.Code)
+	}
+	return c.log.With("code", k.Code, "subject", k.Subject)
+}
+
+// WarnIfStuck logs the reasons for not being ready as warnings, once that has lasted for [StuckAfter].
+// It must be called periodically, and logs only once until the daemon has been ready again.
+func (c *Conditions) WarnIfStuck() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.warnAt.IsZero() || time.Now().Before(c.warnAt) {
+		return
+	}
+	c.warnAt = time.Time{}
+	for _, f := range c.sorted() {
+		if f.NotReady {
+			c.logger(f.Kind).Warn("still not ready", "reason", f.Text)
+		}
 	}
 }
 
@@ -64,6 +103,11 @@ func (c *Conditions) SetIf(active bool, k Kind, text string) {
 func (c *Conditions) Get() (all []Finding, ready bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.sorted(), c.ready()
+}
+
+func (c *Conditions) sorted() []Finding {
+	var all []Finding
 	for k, text := range c.texts {
 		all = append(all, Finding{Kind: k, Text: text})
 	}
@@ -76,7 +120,7 @@ func (c *Conditions) Get() (all []Finding, ready bool) {
 		}
 		return 1
 	})
-	return all, c.ready()
+	return all
 }
 
 // Has reports whether a finding of exactly this kind applies. Unlike [Finding.Is], it compares the

@@ -4,6 +4,8 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 )
@@ -25,7 +27,7 @@ func TestConditions(t *testing.T) {
 	}{
 		{ConfigRejected, "a", "level=WARN msg=warning\n", []Kind{ConfigRejected}, true},
 		{ConfigRejected, "a", "", []Kind{ConfigRejected}, true},
-		{ShuttingDown, "b", "level=WARN msg=\"not ready\"\n", []Kind{ShuttingDown, ConfigRejected}, false},
+		{ShuttingDown, "b", "level=INFO msg=\"not ready\"\n", []Kind{ShuttingDown, ConfigRejected}, false},
 		{NodeLocked, "c", "level=INFO msg=\"not ready\"\n", []Kind{NodeLocked, ShuttingDown, ConfigRejected}, false},
 		{ShuttingDown, "", "", []Kind{NodeLocked, ConfigRejected}, false},
 		{NodeLocked, "", "level=INFO msg=ready\n", []Kind{ConfigRejected}, true},
@@ -65,4 +67,54 @@ func TestConditionSubjects(t *testing.T) {
 	if want := `msg="warning cleared" code=` + port.Code + " subject=http\n"; !strings.HasSuffix(log.String(), want) {
 		t.Errorf("the log does not end with %q:\n%s", want, &log)
 	}
+}
+
+func TestOnlyFaultsWarnAtStartup(t *testing.T) {
+	for kind, want := range map[Kind]bool{
+		ServiceUnknown:  false,
+		UpstreamSilent:  false,
+		WatchUnsynced:   false,
+		NodeLocked:      false,
+		DatapathFailed:  true,
+		NodeCutOff:      true,
+		CorefileMissing: true,
+	} {
+		var log strings.Builder
+		c := NewConditions(slog.New(slog.NewTextHandler(&log, nil)))
+		c.Set(InterceptWaiting, "starting")
+		c.Set(kind, "reason")
+		if got := strings.Contains(log.String(), "level=WARN"); got != want {
+			t.Errorf("%s: warned is %v, want %v:\n%s", kind.Code, got, want, &log)
+		}
+	}
+}
+
+func TestWarnIfStuck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		c := NewConditions(slog.New(slog.NewTextHandler(&log, nil)))
+		c.Set(RestartRequired, "does not affect readiness")
+		for _, step := range []struct {
+			name     string
+			reason   string
+			wait     time.Duration
+			warnings int
+		}{
+			{"starting", "a", StuckAfter - time.Second, 0},
+			{"a new reason does not restart the timer", "b", time.Second, 1},
+			{"not repeated", "b", time.Hour, 0},
+			{"ready", "", time.Hour, 0},
+			{"briefly unready", "c", time.Second, 0},
+			{"ready in time", "", time.Hour, 0},
+			{"stuck again", "d", StuckAfter, 1},
+		} {
+			log.Reset()
+			c.Set(InterceptWaiting, step.reason)
+			time.Sleep(step.wait)
+			c.WarnIfStuck()
+			if got := strings.Count(log.String(), "level=WARN"); got != step.warnings {
+				t.Errorf("%s: %d warnings, want %d:\n%s", step.name, got, step.warnings, &log)
+			}
+		}
+	})
 }

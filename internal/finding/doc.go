@@ -13,4 +13,6 @@
 //   - There is one code for each remedy. The text says what was observed.
 //   - The severity says what clients experience, not how broken dnsguard is. Since dnsguard fails
 //     open, its own problems are notices.
+//   - A healthy start or stop logs no warning. Its steps are logged at level info, and as warnings
+//     only if the daemon is still not ready after [StuckAfter].
 package finding

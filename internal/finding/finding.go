@@ -38,7 +38,7 @@ func (s *Severity) UnmarshalText(text []byte) error {
 // Kind is a finding without its text. kinds.go defines one for each code.
 type Kind struct {
 	Code     string   `json:"code"`
-	Severity Severity `json:"severity"`           // a finding's own depends on its impact
+	Severity Severity `json:"severity"`           // the default; see [Kind.As]
 	NotReady bool     `json:"notReady,omitempty"` // it makes /readyz fail
 	// Subject is the workload, DNS pod or part of dnsguard that the finding is about, if it is about a
 	// single one. Findings with different subjects are set, cleared and listed independently.
@@ -77,7 +77,9 @@ type Finding struct {
 // Is reports whether the finding is of one of the kinds, whatever its severity. A kind without a
 // subject matches all findings with its code.
 func (f Finding) Is(kinds ...Kind) bool {
-	return slices.ContainsFunc(kinds, func(k Kind) bool { return k.Code == f.Code && (k.Subject == "" || k.Subject == f.Subject) })
+	return slices.ContainsFunc(kinds, func(k Kind) bool {
+		return k.Code == f.Code && (k.Subject == "" || k.Subject == f.Subject)
+	})
 }
 
 // IsSymptom reports whether the finding describes what workloads experience, rather than a fault of

@@ -39,6 +39,17 @@ var (
 	ShuttingDown     = defineNotReady("shutting-down")
 )
 
+// isRoutine reports whether a healthy daemon passes through this kind as it starts, takes over from
+// another, or stops.
+func (k Kind) isRoutine() bool {
+	switch k {
+	case ServiceUnknown, UpstreamSilent, WatchUnsynced, InterceptWaiting, NodeLocked, ShuttingDown:
+		return true
+	default:
+		return false
+	}
+}
+
 // OverlapRemedy says what to do about [NodeLocked] if two releases select the same node.
 const OverlapRemedy = "uninstall one, or set canary=true in exactly one"
 
