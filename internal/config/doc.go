@@ -5,9 +5,9 @@
 //	                     ├──► reader.read ──► complete (defaults) ──► check ──► *Config or Problems
 //	flags ──► flagNode ──┘
 //
-// A key is one field of [Config], with its name, default, allowed values and meaning in
-// the field's tags. The reader, the flags and the tables of docs/configuration.md all come
-// from these tags, so a new key is one new line in config.go.
+// A key is one field of [Config]. The field's tags give its name, default and allowed values, and
+// its comment gives its meaning. The reader, the flags and the tables of docs/configuration.md all
+// come from these, so a new key is one new field in config.go.
 //
 // Invariants:
 //   - A *Config from [Load] or [Parse] has passed every check. If anything is wrong, there is

@@ -25,13 +25,15 @@ func RegisterFlags(fs *flag.FlagSet) *Flags {
 			if err != nil {
 				return err
 			}
+			// Nest the value as in a file: cache.size becomes {cache: {size: ...}}.
 			for _, name := range slices.Backward(strings.Split(path, ".")) {
 				n = &yaml.Node{Kind: yaml.MappingNode, Content: []*yaml.Node{scalar(name), n}}
 			}
 			flags.given = append(flags.given, n)
 			return nil
 		}
-		usage := key.Tag.Get("doc") + "\nAllowed: " + allowed(key.Type, key.Tag)
+
+		usage := flagHelp[path] + "\nAllowed: " + allowed(key.Type, key.Tag)
 		if key.Type.Kind() == reflect.Bool || key.Type == reflect.TypeFor[AutoBool]() {
 			fs.BoolFunc(path, usage, set)
 		} else {

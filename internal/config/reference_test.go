@@ -2,14 +2,18 @@ package config
 
 import (
 	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
 	"os"
 	"reflect"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 )
 
-// TestReference checks that the tables in docs/configuration.md match the tags in
+// TestReference checks that the tables in docs/configuration.md match the fields in
 // config.go. The introduction is written by hand.
 func TestReference(t *testing.T) {
 	const file, tables = "../../docs/configuration.md", "\n## Keys\n"
@@ -22,26 +26,99 @@ func TestReference(t *testing.T) {
 		t.Fatalf("%s has no heading for the tables", file)
 	}
 	var b strings.Builder
-	writeSection(&b, reflect.TypeFor[Config](), "")
+	readComments(t).writeSection(&b, reflect.TypeFor[Config](), "")
 	golden(t, file, head+tables+b.String()+"\n## All keys with their defaults\n\n```yaml\n"+Default().String()+"```\n")
 }
 
-// quoted matches a 'word' in a struct tag, which cannot contain backquotes.
+// TestFlagHelp checks that help_generated.go matches the comments in config.go.
+func TestFlagHelp(t *testing.T) {
+	var b strings.Builder
+	b.WriteString(`// Code generated from config.go by "go test ./internal/config -update". DO NOT EDIT.
+
+package config
+
+// flagHelp holds the description of each key, by its path.
+var flagHelp = map[string]string{`)
+	readComments(t).writeHelp(&b, reflect.TypeFor[Config](), "")
+	b.WriteString("}\n")
+	golden(t, "help_generated.go", b.String())
+}
+
+// comments holds the lines of each field's comment, by "Type.Field".
+type comments map[string][]string
+
+// readComments parses config.go, in which every field must have a comment.
+func readComments(t *testing.T) comments {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), "config.go", nil, parser.ParseComments)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	all := comments{}
+	for node := range ast.Preorder(file) {
+		spec, ok := node.(*ast.TypeSpec)
+		if !ok {
+			continue
+		}
+		section, ok := spec.Type.(*ast.StructType)
+		if !ok {
+			continue
+		}
+		for _, field := range section.Fields.List {
+			name := spec.Name.Name + "." + field.Names[0].Name
+			if field.Doc == nil {
+				t.Errorf("%s has no comment", name)
+			}
+			all[name] = strings.Split(strings.TrimSpace(field.Doc.Text()), "\n")
+		}
+	}
+	return all
+}
+
+func (c comments) lines(section reflect.Type, field reflect.StructField) []string {
+	return c[section.Name()+"."+field.Name]
+}
+
+func (c comments) text(section reflect.Type, field reflect.StructField) string {
+	return strings.Join(c.lines(section, field), " ")
+}
+
+// writeHelp writes an entry of flagHelp for each key in a section and below it.
+func (c comments) writeHelp(b *strings.Builder, section reflect.Type, path string) {
+	for i, name := range keyNames(section) {
+		field := section.Field(i)
+		if isSection(field.Type) {
+			c.writeHelp(b, field.Type, path+name+".")
+			continue
+		}
+		fmt.Fprintf(b, "\n\t%q: \"\"", path+name)
+		for n, line := range c.lines(section, field) {
+			if n > 0 {
+				line = " " + line
+			}
+			b.WriteString(" +\n\t\t" + strconv.Quote(line))
+		}
+		b.WriteString(",\n")
+	}
+}
+
+// quoted matches a 'word' in a description, which is code in Markdown.
 var quoted = regexp.MustCompile(`(^|[ (])'([^']*)'`)
 
 // writeSection writes a table of the section's keys, and then the sections in it.
-func writeSection(b *strings.Builder, section reflect.Type, path string) {
+func (c comments) writeSection(b *strings.Builder, section reflect.Type, path string) {
 	b.WriteString("\n| Key | Allowed | Default | Meaning |\n|---|---|---|---|\n")
-	writeRows(b, section, path)
+	c.writeRows(b, section, path)
 	for i, name := range keyNames(section) {
 		if field := section.Field(i); isSection(field.Type) {
-			fmt.Fprintf(b, "\n### %s\n\n%s\n", path+name, field.Tag.Get("doc"))
-			writeSection(b, field.Type, path+name+".")
+			fmt.Fprintf(b, "\n### %s\n\n%s\n", path+name, c.text(section, field))
+			c.writeSection(b, field.Type, path+name+".")
 		}
 	}
 }
 
-func writeRows(b *strings.Builder, section reflect.Type, path string) {
+func (c comments) writeRows(b *strings.Builder, section reflect.Type, path string) {
 	for i, name := range keyNames(section) {
 		field := section.Field(i)
 		if isSection(field.Type) {
@@ -51,11 +128,13 @@ func writeRows(b *strings.Builder, section reflect.Type, path string) {
 		if text := field.Tag.Get("default"); text != "" {
 			byDefault = "`" + text + "`"
 		}
-		fmt.Fprintf(b, "| `%s` | %s | %s | %s |\n", path+name, allowed(field.Type, field.Tag), byDefault, quoted.ReplaceAllString(field.Tag.Get("doc"), "$1`$2`"))
+		meaning := quoted.ReplaceAllString(c.text(section, field), "$1`$2`")
+		fmt.Fprintf(b, "| `%s` | %s | %s | %s |\n", path+name, allowed(field.Type, field.Tag), byDefault, meaning)
+
 		if kind := field.Type.Kind(); kind == reflect.Map {
-			writeRows(b, field.Type.Elem(), path+name+"[ZONE].")
+			c.writeRows(b, field.Type.Elem(), path+name+"[ZONE].")
 		} else if kind == reflect.Slice && isSection(field.Type.Elem()) {
-			writeRows(b, field.Type.Elem(), path+name+"[].")
+			c.writeRows(b, field.Type.Elem(), path+name+"[].")
 		}
 	}
 }
