@@ -9,34 +9,67 @@ import (
 	"strings"
 )
 
+// The lengths of the listener's ranges of SNAT addresses. Each holds 4,096.
+const (
+	snatBitsIPv4 = 20
+	snatBitsIPv6 = 116
+)
+
 // check validates the constraints between keys.
 func (r *reader) check(c *Config) {
-	k, hasCluster, mode := c.Kubernetes, c.Kubernetes.Source != SourceNone, c.Intercept.Mode
+	r.checkKubernetes(c)
+	r.checkHTTP(c.HTTP)
+	r.checkListen(c.Listen, c.Intercept.Mode)
+	r.checkListener(c.Intercept.Listener)
+	r.checkUpstreams(c)
+	r.checkTimeouts(c.Timeouts)
+	r.checkSearch(c)
+}
+
+// hasCluster reports whether cluster objects are available.
+func (c *Config) hasCluster() bool { return c.Kubernetes.Source != SourceNone }
+
+// checkKubernetes checks that each feature has the cluster objects that it needs.
+func (r *reader) checkKubernetes(c *Config) {
+	k := c.Kubernetes
+	mode := c.Intercept.Mode
 	r.require(k.Source == SourceAPI || k.Kubeconfig == "",
 		"requires kubernetes.source api", "kubernetes.kubeconfig", "kubernetes.source")
-	r.require(hasCluster || !mode.CoversClusterIP(),
+	r.require(c.hasCluster() || !mode.CoversClusterIP(),
 		fmt.Sprintf("is %s, which needs kubernetes.source api", mode), "intercept.mode", "kubernetes.source")
 	r.require(k.WatchPods || !c.Search.Expand,
 		"is true, which needs kubernetes.watchPods for pods' search lists", "search.expand", "kubernetes.watchPods")
-	r.require(hasCluster || !c.Guard.Enabled,
+	r.require(c.hasCluster() || !c.Guard.Enabled,
 		"is true, which needs kubernetes.source api", "guard.enabled", "kubernetes.source")
+}
 
-	host, port, err := net.SplitHostPort(c.HTTP)
+func (r *reader) checkHTTP(address string) {
+	host, port, err := net.SplitHostPort(address)
 	if err == nil {
 		_, err = netip.ParseAddrPort(net.JoinHostPort(cmp.Or(host, "::"), port))
 	}
-	r.require(err == nil || c.HTTP == "", fmt.Sprintf("is %q, allowed: [IP]:port, or empty", c.HTTP), "http")
-	r.require(len(c.Listen) > 0 || mode.CoversClusterIP(),
+	r.require(err == nil || address == "", fmt.Sprintf("is %q, allowed: [IP]:port, or empty", address), "http")
+}
+
+func (r *reader) checkListen(listen []netip.AddrPort, mode InterceptMode) {
+	r.require(len(listen) > 0 || mode.CoversClusterIP(),
 		"is empty, allowed: at least one address, or intercept.mode cluster-ip or observe", "listen", "intercept.mode")
-	for i, a := range c.Listen {
-		r.require(mode == InterceptNone || a.Port() == dnsPort && !a.Addr().IsUnspecified(),
-			fmt.Sprintf("is %v, allowed: a specific address with port 53, or intercept.mode none", a), fmt.Sprintf("listen[%d]", i), "intercept.mode")
+	for i, a := range listen {
+		interceptable := a.Port() == dnsPort && !a.Addr().IsUnspecified()
+		r.require(mode == InterceptNone || interceptable,
+			fmt.Sprintf("is %v, allowed: a specific address with port 53, or intercept.mode none", a),
+			fmt.Sprintf("listen[%d]", i), "intercept.mode")
 	}
+}
 
-	v4, v6 := c.Intercept.Listener.AliasesIPv4, c.Intercept.Listener.AliasesIPv6
-	r.require(v4.Addr().Is4() && v4.Bits() == 20, fmt.Sprintf("is %v, allowed: an IPv4 /20", v4), "intercept.listener.aliasesIPv4")
-	r.require(v6.Bits() == 116, fmt.Sprintf("is %v, allowed: an IPv6 /116", v6), "intercept.listener.aliasesIPv6")
+func (r *reader) checkListener(l Listener) {
+	r.require(l.AliasesIPv4.Addr().Is4() && l.AliasesIPv4.Bits() == snatBitsIPv4,
+		fmt.Sprintf("is %v, allowed: an IPv4 /%d", l.AliasesIPv4, snatBitsIPv4), "intercept.listener.aliasesIPv4")
+	r.require(l.AliasesIPv6.Bits() == snatBitsIPv6,
+		fmt.Sprintf("is %v, allowed: an IPv6 /%d", l.AliasesIPv6, snatBitsIPv6), "intercept.listener.aliasesIPv6")
+}
 
+func (r *reader) checkUpstreams(c *Config) {
 	var zones []string
 	for i, u := range c.Upstreams {
 		path := fmt.Sprintf("upstreams[%d]", i)
@@ -47,18 +80,26 @@ func (r *reader) check(c *Config) {
 		}
 		for _, s := range u.Servers {
 			r.require(!slices.Contains(c.Listen, s.Addr),
-				fmt.Sprintf("has the server %v, which is also in listen and would cause a loop", s.Addr), path, "listen")
+				fmt.Sprintf("has the server %v, which is also in listen and would cause a loop", s.Addr),
+				path, "listen")
 		}
-		r.require(hasCluster || !slices.ContainsFunc(u.Servers, func(s Server) bool { return s.Service }),
+		usesService := slices.ContainsFunc(u.Servers, func(s Server) bool { return s.Service })
+		r.require(c.hasCluster() || !usesService,
 			"has the server service, which needs kubernetes.source api", path, "kubernetes.source")
 	}
+}
 
-	t := c.Timeouts
-	r.require(t.Stale < t.Total, fmt.Sprintf("is out of order, allowed: stale < total (now %v, %v)", t.Stale, t.Total), "timeouts.stale", "timeouts.total")
+func (r *reader) checkTimeouts(t Timeouts) {
+	r.require(t.Stale < t.Total,
+		fmt.Sprintf("is out of order, allowed: stale < total (now %v, %v)", t.Stale, t.Total),
+		"timeouts.stale", "timeouts.total")
+}
 
+func (r *reader) checkSearch(c *Config) {
 	for i, domain := range c.Search.Domains {
 		r.require(domain != c.ClusterDomain && domain != "svc."+c.ClusterDomain,
-			fmt.Sprintf("is %s, which is already in every pod's search list", domain), fmt.Sprintf("search.domains[%d]", i), "clusterDomain")
+			fmt.Sprintf("is %s, which is already in every pod's search list", domain),
+			fmt.Sprintf("search.domains[%d]", i), "clusterDomain")
 	}
 }
 
@@ -69,8 +110,11 @@ func (r *reader) require(ok bool, problem string, keys ...string) {
 	if ok || slices.ContainsFunc(keys, r.isInvalid) {
 		return
 	}
-	given := slices.IndexFunc(keys, func(key string) bool { return r.given[key] != "" })
-	r.problem(keys[max(given, 0)], "%s", problem)
+	at := keys[0]
+	if i := slices.IndexFunc(keys, r.isGiven); i >= 0 {
+		at = keys[i]
+	}
+	r.problem(at, "%s", problem)
 }
 
 // isInvalid reports whether a key, its section or one of its entries has a problem.

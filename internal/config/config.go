@@ -368,8 +368,11 @@ func (c *Config) Differences(other *Config) (keys []string) {
 	return keys
 }
 
+// A keyVisitor receives a key with its path, such as cache.size.
+type keyVisitor func(path string, key reflect.StructField, value reflect.Value)
+
 // eachKey calls visit for each key in a section and in the sections below it.
-func eachKey(section reflect.Value, path string, visit func(path string, key reflect.StructField, value reflect.Value)) {
+func eachKey(section reflect.Value, path string, visit keyVisitor) {
 	for i, name := range keyNames(section.Type()) {
 		if value := section.Field(i); isSection(value.Type()) {
 			eachKey(value, path+name+".", visit)

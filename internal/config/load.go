@@ -28,11 +28,14 @@ func Load(path string, flags *Flags) (*Config, error) {
 func Parse(file string, data []byte, flags *Flags) (*Config, error) {
 	root, err := parseYAML(data)
 	if err != nil {
+		// "FILE: yaml: line 3: ..." becomes "FILE:3: ...", like every other problem.
 		return nil, Problems{strings.Replace(file+": "+err.Error(), " yaml: line ", "", 1)}
 	}
+
 	c := &Config{Cache: Cache{Zones: map[string]CacheZone{}}}
 	v := reflect.ValueOf(c).Elem()
 	setDefaults(v)
+
 	r := reader{file: file, given: map[string]string{}}
 	if !isNull(root) {
 		r.place("", root.Line)
@@ -44,6 +47,7 @@ func Parse(file string, data []byte, flags *Flags) (*Config, error) {
 			r.readSection(n, v, "")
 		}
 	}
+
 	r.complete(c)
 	r.check(c)
 	if len(r.problems) > 0 {
@@ -63,32 +67,50 @@ func Default() *Config {
 
 // complete sets the defaults that depend on other keys.
 func (r *reader) complete(c *Config) {
-	if c.Kubernetes.Source == SourceNone && r.given["guard.enabled"] == "" {
+	if !c.hasCluster() && !r.isGiven("guard.enabled") {
 		c.Guard.Enabled = false
 	}
-	if !slices.ContainsFunc(c.Upstreams, func(u Upstream) bool { return slices.Contains(u.Zones, ".") }) {
-		server := Server{Service: true}
-		if c.Kubernetes.Source == SourceNone {
-			server = Server{File: "/etc/resolv.conf"}
-		}
-		c.Upstreams = append(c.Upstreams, Upstream{Zones: []string{"."}, Servers: []Server{server}, Protocol: ProtocolAuto})
+	c.addDefaultUpstreams()
+
+	zones := map[string]CacheZone{
+		".":             r.zoneCaps(c, "."),
+		c.ClusterDomain: r.zoneCaps(c, c.ClusterDomain),
 	}
-	if zones := c.shadowedClusterZones(); len(zones) > 0 && c.Kubernetes.Source != SourceNone {
-		c.Upstreams = append(c.Upstreams, Upstream{Zones: zones, Servers: []Server{{Service: true}}, Protocol: ProtocolAuto})
-	}
-	zones := map[string]CacheZone{".": r.zoneCaps(c, "."), c.ClusterDomain: r.zoneCaps(c, c.ClusterDomain)}
 	for name := range c.Cache.Zones {
 		zones[name] = r.zoneCaps(c, name)
 	}
 	c.Cache.Zones = zones
 }
 
+// addDefaultUpstreams gives the root zone a server if it has none, and keeps the cluster's zones with
+// the DNS Service unless an entry names them.
+func (c *Config) addDefaultUpstreams() {
+	add := func(server Server, zones ...string) {
+		c.Upstreams = append(c.Upstreams, Upstream{Zones: zones, Servers: []Server{server}, Protocol: ProtocolAuto})
+	}
+	switch {
+	case c.hasUpstreamFor("."):
+	case c.hasCluster():
+		add(Server{Service: true}, ".")
+	default:
+		add(Server{File: "/etc/resolv.conf"}, ".")
+	}
+	if zones := c.shadowedClusterZones(); len(zones) > 0 && c.hasCluster() {
+		add(Server{Service: true}, zones...)
+	}
+}
+
+// hasUpstreamFor reports whether an entry of upstreams names exactly this zone.
+func (c *Config) hasUpstreamFor(zone string) bool {
+	return slices.ContainsFunc(c.Upstreams, func(u Upstream) bool { return slices.Contains(u.Zones, zone) })
+}
+
 // zoneCaps returns a zone's TTL caps. Omitted values come from the zone's defaults or from
 // its parent.
 func (r *reader) zoneCaps(c *Config, zone string) CacheZone {
 	var caps CacheZone
-	switch _, parent, _ := strings.Cut(zone, "."); {
-	case c.Kubernetes.Source != SourceNone && (zone == "." || zone == c.ClusterDomain):
+	switch {
+	case c.hasCluster() && (zone == "." || zone == c.ClusterDomain):
 		// 30 s matches the cache in kubeadm's Corefile.
 		caps = CacheZone{Positive: 30 * time.Second, Negative: 30 * time.Second}
 	case zone == ".":
@@ -96,16 +118,18 @@ func (r *reader) zoneCaps(c *Config, zone string) CacheZone {
 	case zone == c.ClusterDomain: // no Service watch reports new names
 		caps = CacheZone{Positive: 30 * time.Second, Negative: 2 * time.Second, Stale: new(5 * time.Minute)}
 	default:
+		_, parent, _ := strings.Cut(zone, ".")
 		caps = r.zoneCaps(c, cmp.Or(parent, "."))
 	}
+
 	given := c.Cache.Zones[zone]
-	if r.given[zonePath(zone)+".positive"] != "" {
+	if r.isGiven(zonePath(zone) + ".positive") {
 		caps.Positive = given.Positive
 	}
-	if r.given[zonePath(zone)+".negative"] != "" {
+	if r.isGiven(zonePath(zone) + ".negative") {
 		caps.Negative = given.Negative
 	}
-	if r.given[zonePath(zone)+".stale"] != "" {
+	if r.isGiven(zonePath(zone) + ".stale") {
 		caps.Stale = given.Stale
 	}
 	return caps
@@ -114,15 +138,16 @@ func (r *reader) zoneCaps(c *Config, zone string) CacheZone {
 // shadowedClusterZones returns the cluster's zones that upstreams does not name, but that an entry
 // for a parent zone would send to another server than the DNS Service.
 func (c *Config) shadowedClusterZones() []string {
-	return slices.DeleteFunc([]string{c.ClusterDomain, "in-addr.arpa", "ip6.arpa"}, func(zone string) bool {
-		shadowed := false
-		for _, u := range c.Upstreams {
-			if slices.Contains(u.Zones, zone) {
-				return true
-			}
-			parent := slices.ContainsFunc(u.Zones, func(z string) bool { return z == "." || strings.HasSuffix(zone, "."+z) })
-			shadowed = shadowed || parent && !slices.Equal(u.Servers, []Server{{Service: true}})
+	var shadowed []string
+	for _, zone := range []string{c.ClusterDomain, "in-addr.arpa", "ip6.arpa"} {
+		isParent := func(z string) bool { return z == "." || strings.HasSuffix(zone, "."+z) }
+		diverts := func(u Upstream) bool {
+			onlyService := slices.Equal(u.Servers, []Server{{Service: true}})
+			return slices.ContainsFunc(u.Zones, isParent) && !onlyService
 		}
-		return !shadowed
-	})
+		if !c.hasUpstreamFor(zone) && slices.ContainsFunc(c.Upstreams, diverts) {
+			shadowed = append(shadowed, zone)
+		}
+	}
+	return shadowed
 }

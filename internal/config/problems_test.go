@@ -20,7 +20,8 @@ func cases(t testing.TB) (names, inputs []string) {
 	for section := range strings.SplitSeq(strings.TrimPrefix(string(text), "=== "), "\n=== ") {
 		name, rest, _ := strings.Cut(section, "\n")
 		input, _, _ := strings.Cut(rest, "=> ")
-		names, inputs = append(names, name), append(inputs, input)
+		names = append(names, name)
+		inputs = append(inputs, input)
 	}
 	return names, inputs
 }

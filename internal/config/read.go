@@ -48,6 +48,10 @@ func (r *reader) place(path string, line int) {
 	}
 }
 
+// isGiven reports whether the file or a flag has set the key at path.
+func (r *reader) isGiven(path string) bool { return r.given[path] != "" }
+
+// problem reports that the key at path is invalid, with the place where it was set.
 func (r *reader) problem(path, format string, args ...any) {
 	r.problems = append(r.problems, cmp.Or(r.given[path], path)+": "+fmt.Sprintf(format, args...))
 	r.invalid = append(r.invalid, path)
@@ -64,19 +68,27 @@ func (r *reader) read(n *yaml.Node, v reflect.Value, tag reflect.StructTag, path
 	case isSection(v.Type()) && n.Kind == yaml.MappingNode:
 		r.readSection(n, v, path)
 	case v.Kind() == reflect.Slice && n.Kind == yaml.SequenceNode:
-		v.SetZero()
-		for i, entry := range n.Content {
-			at := fmt.Sprintf("%s[%d]", path, i)
-			r.place(at, entry.Line)
-			v.Set(reflect.Append(v, reflect.Zero(v.Type().Elem())))
-			setDefaults(v.Index(i))
-			r.read(entry, v.Index(i), tag, at)
+		r.readList(n, v, tag, path)
+	default:
+		if err := parseScalar(n, v, tag.Get("allowed")); err != nil {
+			r.problem(path, "is %s, allowed: %s", describe(n), allowed(v.Type(), tag))
 		}
-	case n.Kind != yaml.ScalarNode || isNull(n) || parseText(n.Value, v, tag.Get("allowed")) != nil:
-		r.problem(path, "is %s, allowed: %s", describe(n), allowed(v.Type(), tag))
 	}
 }
 
+// readList replaces the slice v with the entries of a sequence.
+func (r *reader) readList(n *yaml.Node, v reflect.Value, tag reflect.StructTag, path string) {
+	v.SetZero()
+	for i, entry := range n.Content {
+		at := fmt.Sprintf("%s[%d]", path, i)
+		r.place(at, entry.Line)
+		v.Set(reflect.Append(v, reflect.Zero(v.Type().Elem())))
+		setDefaults(v.Index(i))
+		r.read(entry, v.Index(i), tag, at)
+	}
+}
+
+// readSection sets the fields of the struct v from a mapping, whose content alternates keys and values.
 func (r *reader) readSection(n *yaml.Node, v reflect.Value, path string) {
 	names := keyNames(v.Type())
 	seen := map[string]bool{}
@@ -122,8 +134,16 @@ func (r *reader) readZones(n *yaml.Node, zones map[string]CacheZone, path string
 
 func zonePath(name string) string { return "cache.zones[" + name + "]" }
 
-// parseText sets v from a scalar. Callers replace its error with the list of allowed
-// values.
+// parseScalar sets v from a node that must be a scalar. The caller replaces its error with the
+// list of allowed values.
+func parseScalar(n *yaml.Node, v reflect.Value, allowed string) error {
+	if n.Kind != yaml.ScalarNode || isNull(n) {
+		return errInvalid
+	}
+	return parseText(n.Value, v, allowed)
+}
+
+// parseText sets v from text, and enforces the tag allowed as described at [Config].
 func parseText(text string, v reflect.Value, allowed string) (err error) {
 	switch p := v.Addr().Interface().(type) {
 	case *string:
@@ -157,16 +177,27 @@ func parseText(text string, v reflect.Value, allowed string) (err error) {
 		}
 		v.SetString(text)
 	}
-	if low, high, ok := strings.Cut(allowed, " to "); ok && err == nil {
-		if number(v) < bound(v.Type(), low) || number(v) > bound(v.Type(), high) {
-			err = errInvalid
-		}
+	if err != nil {
+		return err
 	}
-	return err
+	return checkRange(v, allowed)
+}
+
+// checkRange returns an error if allowed is a range, such as "1s to 10m", that excludes v.
+func checkRange(v reflect.Value, allowed string) error {
+	low, high, isRange := strings.Cut(allowed, " to ")
+	if !isRange {
+		return nil
+	}
+	if n := number(v); n < bound(v.Type(), low) || n > bound(v.Type(), high) {
+		return errInvalid
+	}
+	return nil
 }
 
 func number(v reflect.Value) int64 { return v.Convert(reflect.TypeFor[int64]()).Int() }
 
+// bound parses one end of a range as a value of type t.
 func bound(t reflect.Type, text string) int64 {
 	v := reflect.New(t).Elem()
 	_ = parseText(text, v, "") // from a struct tag
@@ -256,8 +287,13 @@ func parseYAML(data []byte) (*yaml.Node, error) {
 	case err != nil:
 		return nil, fixLineNumber(err)
 	}
-	if err := documents.Decode(&second); !errors.Is(err, io.EOF) {
-		return nil, cmp.Or(err, fmt.Errorf("yaml: line %d: a second document, allowed: one", second.Line))
+
+	switch err := documents.Decode(&second); {
+	case errors.Is(err, io.EOF):
+		return first.Content[0], nil
+	case err != nil:
+		return nil, err
+	default:
+		return nil, fmt.Errorf("yaml: line %d: a second document, allowed: one", second.Line)
 	}
-	return first.Content[0], nil
 }

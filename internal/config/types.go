@@ -65,17 +65,20 @@ func (s ByteSize) MarshalText() ([]byte, error) {
 		if s == 0 || s%Ki != 0 {
 			break
 		}
-		s, unit = s/Ki, next
+		s /= Ki
+		unit = next
 	}
 	return fmt.Appendf(nil, "%d%s", s, unit), nil
 }
 
 // UnmarshalText parses a size such as "32Mi" or "4096".
 func (s *ByteSize) UnmarshalText(text []byte) error {
-	number, unit := string(text), ByteSize(1)
+	number := string(text)
+	unit := ByteSize(1)
 	for suffix, bytes := range map[string]ByteSize{"Ki": Ki, "Mi": Mi, "Gi": Gi} {
 		if rest, ok := strings.CutSuffix(number, suffix); ok {
-			number, unit = rest, bytes
+			number = rest
+			unit = bytes
 			break
 		}
 	}
@@ -105,7 +108,7 @@ func (s *ServiceName) UnmarshalText(text []byte) error {
 	if len(parts) != 2 || parts[0] == "" || parts[1] == "" {
 		return errInvalid
 	}
-	s.Namespace, s.Name = parts[0], parts[1]
+	*s = ServiceName{Namespace: parts[0], Name: parts[1]}
 	return nil
 }
 
@@ -164,6 +167,9 @@ func parsePrefix(text string) (netip.Prefix, error) {
 	return prefix.Masked(), err
 }
 
+// maxDomainLen is the length in text of the longest name (RFC 1035 section 2.3.4).
+const maxDomainLen = 253
+
 var domainName = regexp.MustCompile(`^([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}$`)
 
 // parseDomain normalizes a name to lowercase without a trailing dot. The root is ".".
@@ -173,7 +179,7 @@ func parseDomain(text string) (string, error) {
 		return name, nil
 	}
 	name = strings.TrimSuffix(name, ".")
-	if len(name) > 253 || !domainName.MatchString(name) { // RFC 1035 section 2.3.4
+	if len(name) > maxDomainLen || !domainName.MatchString(name) {
 		return "", errInvalid
 	}
 	return name, nil
