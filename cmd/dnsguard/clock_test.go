@@ -54,32 +54,39 @@ func readsWallClock(t *testing.T, path string) (where []string) {
 			return true
 		}
 		sel, ok := call.Fun.(*ast.SelectorExpr)
-		if !ok || !slices.Contains(wallClock, sel.Sel.Name) {
-			return true
+		if ok && isWallClock(f, sel) {
+			where = append(where, set.Position(call.Pos()).String()+": "+sel.Sel.Name)
 		}
-		x, plain := sel.X.(*ast.Ident)
-		functions := []string{"Parse", "ParseInLocation", "Unix"} // other packages use these names too
-		switch {
-		case plain && x.Name == "time" && sel.Sel.Name == "Unix": // see above
-			return true
-		case sel.Sel.Name != "Unix" && slices.Contains(functions, sel.Sel.Name) && !(plain && x.Name == "time"):
-			return true
-		case plain && x.Name != "time" && importsPackage(f, x.Name):
-			return true
-		}
-		if sel.Sel.Name == "Round" && ofDuration(sel.X) {
-			return true
-		}
-		where = append(where, set.Position(call.Pos()).String()+": "+sel.Sel.Name)
 		return true
 	})
 	return where
 }
 
+// isWallClock reports whether the function or method sel is one of wallClock, as far as the syntax shows.
+func isWallClock(f *ast.File, sel *ast.SelectorExpr) bool {
+	name := sel.Sel.Name
+	x, isIdent := sel.X.(*ast.Ident)
+	switch {
+	case !slices.Contains(wallClock, name):
+		return false
+	case isIdent && x.Name == "time":
+		return name != "Unix"
+	case isIdent && importsPackage(f, x.Name):
+		return false
+	case name == "Parse", name == "ParseInLocation": // not methods of time.Time
+		return false
+	case name == "Round":
+		return !ofDuration(sel.X)
+	default:
+		return true
+	}
+}
+
 func importsPackage(f *ast.File, name string) bool {
 	return slices.ContainsFunc(f.Imports, func(i *ast.ImportSpec) bool {
 		path := strings.Trim(i.Path.Value, `"`)
-		return i.Name != nil && i.Name.Name == name || path[strings.LastIndex(path, "/")+1:] == name
+		renamed := i.Name != nil && i.Name.Name == name
+		return renamed || path[strings.LastIndex(path, "/")+1:] == name
 	})
 }
 

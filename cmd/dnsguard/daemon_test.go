@@ -43,7 +43,8 @@ func writeFile(t *testing.T, name, text string) string {
 // taken before the daemon binds it.
 func freeAddr() netip.AddrPort {
 	host := rand.Uint32()
-	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, byte(host >> 16), byte(host >> 8), 2 + byte(host)&0x7f}), 5300)
+	last := 2 + byte(host)&0x7f // never 127.0.0.1 or the broadcast address
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, byte(host >> 16), byte(host >> 8), last}), 5300)
 }
 
 // startUpstream serves one address record for every name.
@@ -106,8 +107,12 @@ type running struct {
 func start(t *testing.T, upstream netip.AddrPort, more ...string) *running {
 	t.Helper()
 	r := &running{
-		t: t, log: new(lines), listen: freeAddr(), http: freeAddr().String(),
-		control: filepath.Join(t.TempDir(), "control.sock"), code: make(chan int, 1),
+		t:       t,
+		log:     new(lines),
+		listen:  freeAddr(),
+		http:    freeAddr().String(),
+		control: filepath.Join(t.TempDir(), "control.sock"),
+		code:    make(chan int, 1),
 	}
 	r.file = writeFile(t, "config.yaml", r.configuration(r.listen, upstream, strings.Join(more, "\n")))
 	ctx, cancel := context.WithCancel(context.Background())
@@ -119,7 +124,10 @@ func start(t *testing.T, upstream netip.AddrPort, more ...string) *running {
 		cancel()
 		r.exited()
 	})
-	r.eventually("ready", func() bool { body, err := r.get("/readyz"); return err == nil && body == "ok" })
+	r.eventually("ready", func() bool {
+		body, err := r.get("/readyz")
+		return err == nil && body == "ok"
+	})
 	return r
 }
 
@@ -127,7 +135,12 @@ func (r *running) configuration(listen, upstream netip.AddrPort, more string) st
 	if !strings.Contains(more, "kubernetes:") {
 		more = "kubernetes: {source: none}\n" + more
 	}
-	return fmt.Sprintf("listen: [%v]\nhttp: %q\ncontrol: %s\nupstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: [%v]}]\nlog: {format: text}\n%s", listen, r.http, r.control, upstream, more)
+	return fmt.Sprintf(`listen: [%v]
+http: %q
+control: %s
+upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: [%v]}]
+log: {format: text}
+%s`, listen, r.http, r.control, upstream, more)
 }
 
 // rewrite replaces the configuration file as editors do.

@@ -19,7 +19,8 @@ func fakeDaemon(t *testing.T, status int, text string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, text, status) })}
+	respond := func(w http.ResponseWriter, _ *http.Request) { http.Error(w, text, status) }
+	s := &http.Server{Handler: http.HandlerFunc(respond)}
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { _ = s.Close() })
 	return l.Addr().String()

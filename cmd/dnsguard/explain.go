@@ -26,7 +26,8 @@ const explainTimeout = 40 * time.Second
 
 func explainCommand() *cobra.Command {
 	cmd, flags := cli.ExplainCommand()
-	cmd.Example = "  dnsguard explain api.example.com --pod shop/cart-0\n  dnsguard explain api.example.com --namespace shop"
+	cmd.Example = "  dnsguard explain api.example.com --pod shop/cart-0\n" +
+		"  dnsguard explain api.example.com --namespace shop"
 	namespace := cmd.Flags().String("namespace", "", "use the search list of a ClusterFirst pod in this namespace")
 	output := cli.OutputFlag(cmd)
 	withPod(cmd, func(ctx context.Context, cfg *config.Config, args []string) error {
@@ -51,22 +52,39 @@ func writeExplanation(out io.Writer, x *inspect.Explanation) {
 	fmt.Fprintf(out, "%s %s\n", x.Name, x.Type)
 	switch x.Access {
 	case access.Denied.String():
-		fmt.Fprintln(out, "access: denied, so the pod gets no answer. kube-dns answers the node, but not probes from the pod's address.")
-		fmt.Fprintln(out, "Check whether a network policy or firewall rule blocks the pod:", finding.WorkloadDenied.Runbook())
+		fmt.Fprintln(out, "access: denied, so the pod gets no answer.",
+			"kube-dns answers the node, but not probes from the pod's address.")
+		fmt.Fprintln(out, "Check whether a network policy or firewall rule blocks the pod:",
+			finding.WorkloadDenied.Runbook())
 		return
 	case access.Indirect.String():
-		fmt.Fprintln(out, "access: through a DNS proxy, or by a path that dnsguard does not watch. The pod bypasses the cache. This is the result unless a DNS policy forbids the name.")
+		fmt.Fprintln(out, "access: through a DNS proxy, or by a path that dnsguard does not watch.",
+			"The pod bypasses the cache. This is the result unless a DNS policy forbids the name.")
 	case access.Unknown.String():
-		fmt.Fprintln(out, "access: not known, because the pod is not intercepted or its probes were inconclusive. This is the result if it reaches kube-dns.")
+		fmt.Fprintln(out, "access: not known, because the pod is not intercepted or its probes were inconclusive.",
+			"This is the result if it reaches kube-dns.")
 	}
+	fmt.Fprintf(out, "search list: %s\n\n", describeSearchList(x))
+	writeSteps(out, x)
+	writeResult(out, x)
+}
+
+// describeSearchList says which search list was used, and whose it is.
+func describeSearchList(x *inspect.Explanation) string {
+	var owner string
 	switch x.Source {
 	case "none":
-		fmt.Fprintln(out, "search list: unknown, so the name is looked up as given; select one with --pod or --client")
-	default:
-		from := map[string]string{"pod": "of the pod " + x.Client, "namespace": "of a ClusterFirst pod of the namespace"}[x.Source]
-		fmt.Fprintf(out, "search list: %s (ndots %d), %s\n", strings.Join(x.List, " "), x.NDots, from)
+		return "unknown, so the name is looked up as given; select one with --pod or --client"
+	case "pod":
+		owner = "of the pod " + x.Client
+	case "namespace":
+		owner = "of a ClusterFirst pod of the namespace"
 	}
-	fmt.Fprintln(out)
+	return fmt.Sprintf("%s (ndots %d), %s", strings.Join(x.List, " "), x.NDots, owner)
+}
+
+// writeSteps writes a row for each name that the client would try.
+func writeSteps(out io.Writer, x *inspect.Explanation) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	for _, s := range x.Steps {
 		fmt.Fprintf(w, "%s\t", s.Name)
@@ -86,6 +104,9 @@ func writeExplanation(out io.Writer, x *inspect.Explanation) {
 		fmt.Fprintln(w)
 	}
 	_ = w.Flush()
+}
+
+func writeResult(out io.Writer, x *inspect.Explanation) {
 	fmt.Fprintf(out, "\nresult for %s: %s\n", x.FinalName, x.Rcode)
 	for _, rr := range x.Answer {
 		fmt.Fprintf(out, "    %s\n", rr)

@@ -18,14 +18,20 @@ import (
 // command's own flags.
 func configFlags(cmd *cobra.Command) (load func() (*config.Config, error), path *string) {
 	cmd.Flags().SortFlags = false
-	path = cmd.Flags().String("config", "", "configuration `file` (YAML); without one, Kubernetes is not used and\nqueries are forwarded to the nameservers of /etc/resolv.conf")
+	path = cmd.Flags().String("config", "", "configuration `file` (YAML); without one, Kubernetes is not used and\n"+
+		"queries are forwarded to the nameservers of /etc/resolv.conf")
+
 	keys := flag.NewFlagSet("", flag.ContinueOnError)
 	given := config.RegisterFlags(keys)
 	keys.VisitAll(func(key *flag.Flag) {
 		f := pflag.PFlagFromGoFlag(key)
-		f.DefValue, f.Hidden = key.DefValue, cmd.Name() != "run" && key.Name != "control"
-		if f.Usage = strings.ReplaceAll(f.Usage, "`", ""); key.DefValue != "" {
-			f.Usage, f.DefValue = f.Usage+"\nDefault: "+key.DefValue, ""
+		f.Hidden = cmd.Name() != "run" && key.Name != "control"
+		f.Usage = strings.ReplaceAll(f.Usage, "`", "") // pflag takes a word in backquotes for the value's name
+
+		// The default gets a line of its own. pflag would append it to the allowed values.
+		f.DefValue = ""
+		if key.DefValue != "" {
+			f.Usage += "\nDefault: " + key.DefValue
 		}
 		cmd.Flags().AddFlag(f)
 	})

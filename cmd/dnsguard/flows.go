@@ -46,7 +46,8 @@ func writeFlows(out io.Writer, flows []inspect.Flow) {
 	fmt.Fprintln(w, "POD\tCLIENT\tFRONTEND\tENDPOINT\tDNS POD\tSERVICE\tVERDICT\tREASON\tEXPIRES")
 	for _, f := range flows {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%d s\n",
-			cmp.Or(f.Pod, "-"), f.Client, f.Frontend, f.Endpoint, cmp.Or(f.EndpointPod, "-"), f.Service, f.Verdict, f.Reason, f.Expires)
+			cmp.Or(f.Pod, "-"), f.Client, f.Frontend, f.Endpoint, cmp.Or(f.EndpointPod, "-"),
+			f.Service, f.Verdict, f.Reason, f.Expires)
 	}
 	_ = w.Flush()
 }

@@ -21,7 +21,8 @@ func flushCommand() *cobra.Command {
 	return withConfig(cmd, func(ctx context.Context, cfg *config.Config, args []string) error {
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		result, err := admin.Call(ctx, http.MethodPost, cfg.Control, "/flush?name="+url.QueryEscape(cli.FlushZone(args)))
+		path := "/flush?name=" + url.QueryEscape(cli.FlushZone(args))
+		result, err := admin.Call(ctx, http.MethodPost, cfg.Control, path)
 		if err != nil {
 			return err
 		}

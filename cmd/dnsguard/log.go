@@ -50,6 +50,7 @@ func logCommand() *cobra.Command {
 	})
 }
 
+// copyLog prints the daemon's stream of lookups until ctx ends.
 func copyLog(ctx context.Context, cmd *cobra.Command, in *json.Decoder, output cli.Format) error {
 	for {
 		var l status.Lookup

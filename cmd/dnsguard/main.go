@@ -29,7 +29,8 @@ func rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use: "dnsguard",
 		Long: "dnsguard is a node-local DNS cache and conntrack guard for Kubernetes.\n" +
-			"These commands act on this node. For other nodes and for migrate, use kubectl dnsguard.\n\n" + cli.ExitCodes,
+			"These commands act on this node. For other nodes and for migrate, use kubectl dnsguard.\n\n" +
+			cli.ExitCodes,
 	}
 	cli.AddVersion(root, version)
 	root.AddCommand(

@@ -35,12 +35,14 @@ func withPod(cmd *cobra.Command, run action) *cobra.Command {
 	})
 }
 
+// checkLocal returns an error unless the daemon behind the control socket knows the pod.
 func checkLocal(ctx context.Context, control string, pod cli.Pod, command string) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_, err := admin.Get(ctx, control, "/pods/"+pod.String())
 	if response, ok := errors.AsType[*admin.StatusError](err); ok && response.Status == http.StatusNotFound {
-		return cli.WithCode(cli.ExitNoDaemon, fmt.Errorf("pod %v is not on this node, or uses the host network: use kubectl dnsguard %s --pod %[1]v", pod, command))
+		return cli.WithCode(cli.ExitNoDaemon, fmt.Errorf("pod %v is not on this node, or uses the host network: "+
+			"use kubectl dnsguard %s --pod %v", pod, command, pod))
 	}
 	return err
 }

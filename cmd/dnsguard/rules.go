@@ -33,8 +33,12 @@ func rulesCommand() *cobra.Command {
 	})
 }
 
-// shutdownTimeout is how long cleanup waits for the daemon to exit.
-const shutdownTimeout = 10 * time.Second
+const (
+	// shutdownTimeout is how long cleanup waits for the daemon to exit.
+	shutdownTimeout = 10 * time.Second
+	// shutdownPoll is how often it checks meanwhile.
+	shutdownPoll = 100 * time.Millisecond
+)
 
 func cleanupCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -52,20 +56,30 @@ func cleanupCommand() *cobra.Command {
 	})
 }
 
-// cleanup shuts down the daemon, if one is running, and removes what outlives it.
-func cleanup(ctx context.Context, control string) error {
+// stopDaemon shuts down the daemon, if one is running, and waits until its control socket is gone.
+func stopDaemon(ctx context.Context, control string) error {
 	ctx, cancel := context.WithTimeout(ctx, shutdownTimeout)
 	defer cancel()
 	_, err := admin.Call(ctx, http.MethodPost, control, "/shutdown")
 	for err == nil {
 		select {
-		case <-time.After(100 * time.Millisecond):
+		case <-time.After(shutdownPoll):
 		case <-ctx.Done():
 			return fmt.Errorf("the daemon did not exit within %v; stop it and try again", shutdownTimeout)
 		}
 		_, err = admin.Get(ctx, control, "/healthz")
 	}
-	if !errors.Is(err, admin.ErrNoDaemon) || errors.Is(err, os.ErrPermission) {
+
+	// Without permission for the socket, a daemon may still be running.
+	if errors.Is(err, admin.ErrNoDaemon) && !errors.Is(err, os.ErrPermission) {
+		return nil
+	}
+	return err
+}
+
+// cleanup stops the daemon, and removes the kernel state that outlives it.
+func cleanup(ctx context.Context, control string) error {
+	if err := stopDaemon(ctx, control); err != nil {
 		return err
 	}
 	if err := capability.Raise(); err != nil {
@@ -73,7 +87,8 @@ func cleanup(ctx context.Context, control string) error {
 	}
 	lock, err := intercept.Lock() // keeps a new daemon from starting meanwhile
 	if errors.Is(err, intercept.ErrLocked) {
-		return fmt.Errorf("%w, but does not answer on %s: stop it first, or name its control socket (--control=PATH)", err, control)
+		return fmt.Errorf("%w, but does not answer on %s: stop it first, or name its control socket (--control=PATH)",
+			err, control)
 	}
 	if err != nil {
 		return err

@@ -19,7 +19,13 @@ The configuration is read at startup. Every key is also a flag, which overrides 
 	}
 	load, path := configFlags(cmd)
 	cmd.RunE = func(*cobra.Command, []string) error {
-		return agent.Run(cmd.Context(), agent.Options{Load: load, Path: *path, Log: cmd.ErrOrStderr(), QueryLog: cmd.OutOrStdout(), Version: version})
+		return agent.Run(cmd.Context(), agent.Options{
+			Load:     load,
+			Path:     *path,
+			Log:      cmd.ErrOrStderr(),
+			QueryLog: cmd.OutOrStdout(),
+			Version:  version,
+		})
 	}
 	return cmd
 }

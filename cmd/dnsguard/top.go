@@ -16,7 +16,8 @@ import (
 func topCommand() *cobra.Command {
 	cmd := cli.TopCommand()
 	cmd.Example = "  dnsguard top\n  dnsguard top --client-namespace shop --limit 5"
-	output, selection := cli.OutputFlag(cmd), cli.SelectionFlags(cmd)
+	output := cli.OutputFlag(cmd)
+	selection := cli.SelectionFlags(cmd)
 	return withConfig(cmd, func(ctx context.Context, cfg *config.Config, _ []string) error {
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()

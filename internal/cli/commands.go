@@ -19,9 +19,11 @@ func (p Pod) String() string { return p.Namespace + "/" + p.Name }
 func PodFlag(cmd *cobra.Command, usage string) *Pod {
 	p := new(Pod)
 	cmd.Flags().Func("pod", usage, func(s string) error {
-		if p.Namespace, p.Name, _ = strings.Cut(s, "/"); p.Namespace == "" || p.Name == "" || strings.Contains(p.Name, "/") {
+		namespace, name, _ := strings.Cut(s, "/")
+		if namespace == "" || name == "" || strings.Contains(name, "/") {
 			return errors.New("must be NAMESPACE/NAME")
 		}
+		*p = Pod{Namespace: namespace, Name: name}
 		return nil
 	})
 	if cmd.Flag("client") != nil {
@@ -49,7 +51,12 @@ type LogFlags struct {
 
 // LogCommand returns the log command, without a body.
 func LogCommand() (*cobra.Command, *LogFlags) {
-	cmd, f := &cobra.Command{Use: "log", Short: "Stream DNS responses", Args: cobra.NoArgs}, new(LogFlags)
+	cmd := &cobra.Command{
+		Use:   "log",
+		Short: "Stream DNS responses",
+		Args:  cobra.NoArgs,
+	}
+	f := new(LogFlags)
 	cmd.Flags().StringVar(&f.Client, "client", "", "only this client: an address, or part of a pod's NAMESPACE/NAME")
 	cmd.Flags().StringVar(&f.Name, "name", "", "only names that contain this text")
 	cmd.Flags().BoolVar(&f.Failed, "failed", false, "only responses other than NOERROR and NXDOMAIN")
@@ -66,9 +73,15 @@ type ExplainFlags struct{ Type, Client string }
 
 // ExplainCommand returns the explain command, without a body.
 func ExplainCommand() (*cobra.Command, *ExplainFlags) {
-	cmd, f := &cobra.Command{Use: "explain NAME", Short: "Trace a lookup through a client's search list", Args: cobra.ExactArgs(1)}, new(ExplainFlags)
+	cmd := &cobra.Command{
+		Use:   "explain NAME",
+		Short: "Trace a lookup through a client's search list",
+		Args:  cobra.ExactArgs(1),
+	}
+	f := new(ExplainFlags)
 	cmd.Flags().StringVar(&f.Type, "type", "A", "record type")
-	cmd.Flags().StringVar(&f.Client, "client", "", "use the search list of this pod on the node: an address or NAMESPACE/NAME")
+	cmd.Flags().StringVar(&f.Client, "client", "",
+		"use the search list of this pod on the node: an address or NAMESPACE/NAME")
 	return cmd, f
 }
 
@@ -80,7 +93,12 @@ type FlowsFlags struct {
 
 // FlowsCommand returns the flows command, without a body.
 func FlowsCommand() (*cobra.Command, *FlowsFlags) {
-	cmd, f := &cobra.Command{Use: "flows", Short: "List DNS conntrack entries with the guard's verdict", Args: cobra.NoArgs}, new(FlowsFlags)
+	cmd := &cobra.Command{
+		Use:   "flows",
+		Short: "List DNS conntrack entries with the guard's verdict",
+		Args:  cobra.NoArgs,
+	}
+	f := new(FlowsFlags)
 	cmd.Flags().BoolVar(&f.Stale, "stale", false, "only entries that the guard would delete")
 	cmd.Flags().StringVar(&f.Client, "client", "", "only entries of this pod on the node: an address or NAMESPACE/NAME")
 	return cmd, f

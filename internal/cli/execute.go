@@ -23,7 +23,8 @@ const (
 )
 
 // ExitCodes is the help text for the exit codes.
-const ExitCodes = "Exit codes: 0 success, 1 failure or a problem was found, 2 usage error, 3 a daemon could not be queried."
+const ExitCodes = "Exit codes: 0 success, 1 failure or a problem was found, 2 usage error, " +
+	"3 a daemon could not be queried."
 
 // ExitError sets the exit code of a command that has already printed its result.
 type ExitError int
@@ -31,7 +32,7 @@ type ExitError int
 func (e ExitError) Error() string { return "exit code " + strconv.Itoa(int(e)) }
 
 // WithCode returns an error that is printed like err, and sets the exit code.
-func WithCode(code int, err error) error { return codedError{err, code} }
+func WithCode(code int, err error) error { return codedError{error: err, code: code} }
 
 type codedError struct {
 	error
@@ -51,14 +52,18 @@ func Main(execute func(ctx context.Context, stdout, stderr io.Writer, args []str
 
 // Execute runs a command line, prints its error, and returns the exit code. classify may replace a
 // command's error with an [ExitError] or the result of [WithCode]; others give [ExitFailure].
-func Execute(ctx context.Context, root *cobra.Command, stdout, stderr io.Writer, args []string, classify func(error) error) int {
-	root.SilenceErrors, root.SilenceUsage = true, true
+func Execute(
+	ctx context.Context, root *cobra.Command, stdout, stderr io.Writer, args []string, classify func(error) error,
+) int {
+	root.SilenceErrors = true
+	root.SilenceUsage = true
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	if len(args) == 0 {
 		fmt.Fprint(stderr, root.UsageString())
 		return ExitUsage
 	}
+
 	// cobra's errors have no type. Any error before the command starts is a usage error.
 	started := false
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
@@ -72,10 +77,14 @@ func Execute(ctx context.Context, root *cobra.Command, stdout, stderr io.Writer,
 	case err == nil:
 		return ExitOK
 	case started:
-		err = classify(err)
+		return report(stderr, cmd, classify(err))
 	default:
-		err = WithCode(ExitUsage, err)
+		return report(stderr, cmd, WithCode(ExitUsage, err))
 	}
+}
+
+// report prints the error of cmd, unless it is an [ExitError], and returns the exit code.
+func report(stderr io.Writer, cmd *cobra.Command, err error) int {
 	if code, ok := errors.AsType[ExitError](err); ok {
 		return int(code)
 	}

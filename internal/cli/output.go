@@ -34,9 +34,11 @@ func (*Format) Type() string { return "format" }
 
 // Set implements pflag.Value.
 func (f *Format) Set(s string) error {
-	if *f = Format(s); *f != Text && *f != JSON {
+	format := Format(s)
+	if format != Text && format != JSON {
 		return errors.New("must be text or json")
 	}
+	*f = format
 	return nil
 }
 

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -14,7 +13,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 )
 
-// textLimit rows, the header and the note about the others fit a terminal of 24 lines.
+// textLimit is the default number of rows. With the header and the last line, they fit a terminal of 24 lines.
 const textLimit = 20
 
 // namespaceName matches an RFC 1123 label.
@@ -41,34 +40,42 @@ type Selection struct {
 // SelectionFlags defines --limit and --client-namespace.
 func SelectionFlags(cmd *cobra.Command) *Selection {
 	s := new(Selection)
-	cmd.Flags().Func("limit", fmt.Sprintf("show at most `N` workloads (default %d, or all in JSON)", textLimit), func(text string) (err error) {
-		if s.Limit, err = strconv.Atoi(text); err != nil || s.Limit < 1 {
+	limitUsage := fmt.Sprintf("show at most `N` workloads (default %d, or all in JSON)", textLimit)
+	cmd.Flags().Func("limit", limitUsage, func(text string) error {
+		limit, err := strconv.Atoi(text)
+		if err != nil || limit < 1 {
 			return errors.New("must be a number of rows, 1 or more; without the flag, -o json has all of them")
 		}
+		s.Limit = limit
 		return nil
 	})
 	cmd.Flags().Func("client-namespace", "show only the workloads in this `NAMESPACE`", func(text string) error {
-		if s.Namespace = text; !namespaceName.MatchString(text) {
+		if !namespaceName.MatchString(text) {
 			return errors.New("must be the name of one namespace, as in kubectl get namespaces")
 		}
+		s.Namespace = text
 		return nil
 	})
 	return s
 }
 
-// Print prints the selected ones of the ranked rows, which it may modify. JSON is limited only on
-// request, so that no script gets a partial result unawares.
+// Print filters and prints rows, which must be sorted and may be modified. JSON has no default limit,
+// so that scripts get complete results.
 func (s *Selection) Print(cmd *cobra.Command, f *Format, rows []status.Workload) error {
 	from := ""
 	if s.Namespace != "" {
 		from = " from namespace " + s.Namespace
 		rows = slices.DeleteFunc(rows, func(w status.Workload) bool { return w.Namespace != s.Namespace })
 	}
-	all, limit := len(rows), textLimit
-	if *f == JSON {
-		limit = all
+
+	all := len(rows)
+	switch {
+	case s.Limit > 0:
+		rows = rows[:min(all, s.Limit)]
+	case *f != JSON:
+		rows = rows[:min(all, textLimit)]
 	}
-	rows = rows[:min(all, cmp.Or(s.Limit, limit))]
+
 	return f.Print(cmd, rows, func(w io.Writer) {
 		if all == 0 {
 			fmt.Fprintf(w, "No queries%s were observed in the last minute.\n", from)
