@@ -56,7 +56,10 @@ func serveAAAA(t *testing.T) string {
 		_ = server.Shutdown()
 		<-ended
 	})
-	return fmt.Sprintf("upstreams: [{servers: ['%v']}]\nkubernetes: {source: none}\nintercept: {mode: none}\n", conn.LocalAddr())
+	return fmt.Sprintf(`upstreams: [{servers: ['%v']}]
+kubernetes: {source: none}
+intercept: {mode: none}
+`, conn.LocalAddr())
 }
 
 // Answers from a previous upstream are no longer fresh, but are served stale if the new one fails.

@@ -25,8 +25,14 @@ import (
 func startedWithAPI(t *testing.T, url, upstream string) *agent {
 	t.Helper()
 	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
-	text := "apiVersion: v1\nkind: Config\ncurrent-context: c\ncontexts: [{name: c, context: {cluster: c, user: u}}]\nclusters: [{name: c, cluster: {server: '" + url + "'}}]\nusers: [{name: u, user: {token: t}}]\n"
-	writeFile(t, kubeconfig, text)
+	writeFile(t, kubeconfig, fmt.Sprintf(`
+apiVersion: v1
+kind: Config
+current-context: c
+contexts: [{name: c, context: {cluster: c, user: u}}]
+clusters: [{name: c, cluster: {server: %q}}]
+users: [{name: u, user: {token: t}}]
+`, url))
 	return started(t, fmt.Sprintf(`
 upstreams: [%s]
 intercept: {mode: none}

@@ -94,12 +94,14 @@ func withFakeDNS(t *testing.T, configuration string) (*agent, *fakeDNS) {
 		"db":   {Type: kube.ServiceHeadless},
 		"ext":  {Type: kube.ServiceExternalName, ExternalName: "example.com"},
 	}, s.Freshness)
-	if a.cache, err = cache.New(cache.MinSize); err != nil {
+	a.cache, err = cache.New(cache.MinSize)
+	if err != nil {
 		t.Fatal(err)
 	}
 	r := a.resolverSettings(s, nil)
 	r.Forwarder = f
-	if a.resolver, err = resolver.New(a.cache, r); err != nil {
+	a.resolver, err = resolver.New(a.cache, r)
+	if err != nil {
 		t.Fatal(err)
 	}
 	synctest.Wait()

@@ -48,21 +48,26 @@ func (tt namesTest) corefile(t *testing.T, rest string) Corefile {
 
 func (tt namesTest) check(t *testing.T, got Names) {
 	t.Helper()
-	if !strings.HasPrefix(got.All, tt.all) || tt.all == "" && got.All != "" {
+	unexpectedAll := tt.all == "" && got.All != ""
+	if !strings.HasPrefix(got.All, tt.all) || unexpectedAll {
 		t.Errorf("%q: All = %q, want %q", tt.plugins+tt.blocks, got.All, tt.all)
 	}
 	if tt.all != "" {
 		tt.in = "web.shop.svc.@ example.org"
 	}
-	for want, names := range map[bool]string{true: tt.in, false: tt.out} {
-		for name := range strings.FieldsSeq(strings.ReplaceAll(names, "@", "cluster.local")) {
-			wire, err := dnswire.ParseName(name)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got.Contains(wire) != want {
-				t.Errorf("%q: Contains(%s) = %t", tt.plugins+tt.blocks, name, !want)
-			}
+	tt.checkContains(t, got, tt.in, true)
+	tt.checkContains(t, got, tt.out, false)
+}
+
+func (tt namesTest) checkContains(t *testing.T, got Names, names string, want bool) {
+	t.Helper()
+	for name := range strings.FieldsSeq(strings.ReplaceAll(names, "@", "cluster.local")) {
+		wire, err := dnswire.ParseName(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got.Contains(wire) != want {
+			t.Errorf("%q: Contains(%s) = %t", tt.plugins+tt.blocks, name, !want)
 		}
 	}
 }

@@ -23,7 +23,11 @@ func withCorefile(lines string) Rules {
 
 // alwaysForwarded has hosts entries and a route of dnsguard's own.
 var alwaysForwarded = func() Rules {
-	r := withCorefile("kubernetes cluster.local\nhosts {\n192.0.2.1 db.com.cluster.local org.cluster.local cart.shop.svc.cluster.local\nfallthrough\n}")
+	r := withCorefile(`kubernetes cluster.local
+hosts {
+	192.0.2.1 db.com.cluster.local org.cluster.local cart.shop.svc.cluster.local
+	fallthrough
+}`)
 	r.Rerouted = dnswire.Zones[bool]{string(clusterName("example.net")): true}
 	return r
 }()

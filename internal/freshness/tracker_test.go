@@ -52,7 +52,8 @@ func clusterName(prefix string) []byte { return wire(prefix + ".cluster.local") 
 
 // zones has a second zone, and a namespace that another server block takes.
 var zones = Zones{
-	string(wire("cluster.local")): string(wire("cluster.local")), string(wire("prod.example")): string(wire("prod.example")),
+	string(wire("cluster.local")):            string(wire("cluster.local")),
+	string(wire("prod.example")):             string(wire("prod.example")),
 	string(wire("remote.svc.cluster.local")): "",
 }
 

@@ -16,9 +16,11 @@ const forwarding = ". {\nkubernetes cluster.local\nforward . /etc/resolv.conf\n}
 // withFallback returns the settings for a node whose resolv.conf is listed after the DNS Service.
 func withFallback(t *testing.T, service, corefile, resolvConf string) *Settings {
 	t.Helper()
-	cfg := parse(t, "listen: [169.254.20.10]\nintercept: {mode: cluster-ip}\nupstreams: [{servers: [service, "+writeFile(t, resolvConf)+"]}]\n")
+	upstreams := "upstreams: [{servers: [service, " + writeFile(t, resolvConf) + "]}]\n"
+	cfg := parse(t, "listen: [169.254.20.10]\nintercept: {mode: cluster-ip}\n"+upstreams)
 	h := ReadHost(cfg, Host{})
-	h.envClusterIP, h.coreDNS = service, withCorefile(t, corefile)
+	h.envClusterIP = service
+	h.coreDNS = withCorefile(t, corefile)
 	s, err := Build(cfg, new(kube.State), h)
 	if err != nil {
 		t.Fatal(err)
