@@ -51,11 +51,22 @@ func workloads(n, failing int, rate float64) signals {
 
 // healthy is a node with some failures, all below the thresholds.
 var healthy = workloads(4, 4, 0.05).with(signals{
-	"up{}": 1, "ready{}": 1, "intercept_active{}": 1, upstreamUp: 1, unanswered: 0,
-	"config_last_reload_successful{}": 1, "snapshot_age_seconds{}": 5,
-	"query_duration_seconds_count{}": 160, fast: 159, "cache_misses_total{}": 10,
-	`upstream_queries_total{upstream="a"}`: 10, `upstream_failures_total{upstream="a",reason="timeout"}`: 0.2,
-	"conntrack_entries{}": 80, "conntrack_limit{}": 100,
+	"up{}":                            1,
+	"ready{}":                         1,
+	"intercept_active{}":              1,
+	"config_last_reload_successful{}": 1,
+	"snapshot_age_seconds{}":          5,
+	"conntrack_entries{}":             80,
+	"conntrack_limit{}":               100,
+
+	"query_duration_seconds_count{}": 160,
+	fast:                             159,
+	unanswered:                       0,
+	"cache_misses_total{}":           10,
+
+	upstreamUp:                             1,
+	`upstream_queries_total{upstream="a"}`: 10,
+	`upstream_failures_total{upstream="a",reason="timeout"}`: 0.2,
 })
 
 // A fault replaces some of a healthy node's signals while it lasts.
@@ -66,7 +77,10 @@ type fault struct {
 	signals
 }
 
-const nodeFailures, clusterFailures = "DNSGuardNodeFailures", "DNSGuardClusterFailures"
+const (
+	nodeFailures    = "DNSGuardNodeFailures"
+	clusterFailures = "DNSGuardClusterFailures"
+)
 
 const (
 	unavailable   = "kube-dns is unavailable. "
@@ -122,7 +136,8 @@ const (
 	// aftermath is how long alerts are watched after a fault has ended.
 	aftermath = 6 * time.Minute
 
-	everFired = `group without (alertstate, severity, problem, instance) (last_over_time(ALERTS{alertstate="firing"}[1h]))`
+	everFired = `group without (alertstate, severity, problem, instance) ` +
+		`(last_over_time(ALERTS{alertstate="firing"}[1h]))`
 )
 
 // phases are offsets of scrapes: the latest and the earliest after onset, and one in between.
@@ -145,36 +160,19 @@ func (g scrapedPod) faultTime(at time.Duration) time.Duration {
 	if g.period == 0 {
 		return since
 	}
-	active, rest := g.period-g.pause, since%g.period
-	return since - rest - time.Duration(int(since/g.period))*g.pause + min(rest, active)
+	active := g.period - g.pause
+	fullPeriods := int(since / g.period)
+	return time.Duration(fullPeriods)*active + min(since%g.period, active)
 }
 
 // series returns promtool's input up to end, at the resolution step.
 func (g scrapedPod) series(end time.Duration) (input []object) {
 	sick := healthy.with(g.fault, signals{fmt.Sprintf("build_info{node=%q}", g.node): 1})
-	for key, during := range sick {
+	for key := range sick {
 		name, labels, _ := strings.Cut(key, "{")
-		usual, always := healthy[key]
-		if name == "build_info" {
-			usual, always = 1, true
-		}
-		counter := strings.HasSuffix(name, "_total") || strings.HasPrefix(name, "query_duration")
-		values := slices.Repeat([]string{"_"}, int(end/step)+1)
+		values := slices.Repeat([]string{"_"}, int(end/step)+1) // "_" is a step without a sample
 		for at := g.from + g.phase%g.interval; at <= end; at += g.interval {
-			faulty, value := g.faultTime(at+1) > g.faultTime(at), "stale"
-			missed := faulty && sick["up{}"] == 0 || g.missEvery > 0 && at%g.missEvery < g.interval
-			switch {
-			case g.until > 0 && at >= g.until, missed && name != "up":
-			case missed:
-				value = "0"
-			case counter: // Two growing terms, since a rounding error downwards would be a counter reset.
-				value = fmt.Sprint(usual*(at-g.faultTime(at)).Seconds() + during*g.faultTime(at).Seconds())
-			case faulty:
-				value = fmt.Sprint(during)
-			case always:
-				value = fmt.Sprint(usual)
-			}
-			values[at/step] = value
+			values[at/step] = g.sample(key, sick, at)
 		}
 		if name != "up" {
 			name = "dnsguard_" + name
@@ -187,10 +185,45 @@ func (g scrapedPod) series(end time.Duration) (input []object) {
 	return input
 }
 
+// sample returns the value of a series in the scrape at a time, or "stale" if the scrape lacks it.
+// sick holds all of the pod's signals during its fault.
+func (g scrapedPod) sample(key string, sick signals, at time.Duration) string {
+	name, _, _ := strings.Cut(key, "{")
+	usual, always := healthy[key]
+	counter := strings.HasSuffix(name, "_total") || strings.HasPrefix(name, "query_duration")
+
+	deleted := g.until > 0 && at >= g.until
+	faulty := g.faultTime(at+time.Nanosecond) > g.faultTime(at)
+	unreachable := faulty && sick["up{}"] == 0
+	dropped := g.missEvery > 0 && at%g.missEvery < g.interval
+	missed := unreachable || dropped
+
+	switch {
+	case deleted, missed && name != "up":
+		return "stale"
+	case missed:
+		return "0"
+	case counter: // Two growing terms, since a rounding error downwards would be a counter reset.
+		return fmt.Sprint(usual*(at-g.faultTime(at)).Seconds() + sick[key]*g.faultTime(at).Seconds())
+	case faulty, name == "build_info":
+		return fmt.Sprint(sick[key])
+	case always:
+		return fmt.Sprint(usual)
+	default:
+		return "stale"
+	}
+}
+
 // fleet returns a node for each phase.
 func fleet(s signals, interval, length time.Duration) (all []scrapedPod) {
 	for i, phase := range phases {
-		all = append(all, scrapedPod{node: fmt.Sprint("n", i), interval: interval, phase: phase, length: length, fault: s})
+		all = append(all, scrapedPod{
+			node:     fmt.Sprint("n", i),
+			interval: interval,
+			phase:    phase,
+			length:   length,
+			fault:    s,
+		})
 	}
 	return all
 }
@@ -219,7 +252,9 @@ func withText(test object, r rule, labels map[string]string, summary, descriptio
 	test["alert_rule_test"] = []object{{
 		"alertname": r.Alert, "eval_time": (onset + lasting - time.Minute).String(),
 		"exp_alerts": []object{{"exp_labels": labels, "exp_annotations": object{
-			"summary": cmp.Or(summary, r.Annotations["summary"]), "description": description, "runbook_url": r.Annotations["runbook_url"],
+			"summary":     cmp.Or(summary, r.Annotations["summary"]),
+			"description": description,
+			"runbook_url": r.Annotations["runbook_url"],
 		}}},
 	}}
 	return test

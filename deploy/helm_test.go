@@ -52,7 +52,8 @@ func templateRelease(t *testing.T, release, namespace, values string) (string, e
 	c := loadChart(t)
 	out, err := renderWith(engine.Engine{}, c, release, namespace, values)
 	if err == nil && !strings.Contains(values, "null") {
-		if strict, err := renderWith(engine.Engine{Strict: true}, c, release, namespace, values); err != nil || !bytes.Equal(strict, out) {
+		strict, err := renderWith(engine.Engine{Strict: true}, c, release, namespace, values)
+		if err != nil || !bytes.Equal(strict, out) {
 			t.Errorf("strictly: %v\n%s", err, cmp.Diff(string(out), string(strict)))
 		}
 	}
@@ -79,9 +80,10 @@ func renderRelease(t *testing.T, release, values string) objects {
 
 // withoutHelmLabels removes the labels that only the chart sets, and any others given.
 func withoutHelmLabels(all objects, others ...string) objects {
+	keys := append([]string{"app.kubernetes.io/managed-by", "app.kubernetes.io/version", "helm.sh/chart"}, others...)
 	for _, o := range all {
 		labels := o.GetLabels()
-		for _, key := range append(others, "app.kubernetes.io/managed-by", "app.kubernetes.io/version", "helm.sh/chart") {
+		for _, key := range keys {
 			delete(labels, key)
 		}
 		o.SetLabels(labels)

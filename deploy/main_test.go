@@ -3,6 +3,7 @@
 package deploy
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -29,7 +30,7 @@ func run(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	binary = filepath.Join(dir, "dnsguard")
-	build := exec.Command("go", "build", "-buildvcs=false", "-o", binary, "./cmd/dnsguard") //nolint:noctx // ends with the test
+	build := exec.CommandContext(context.Background(), "go", "build", "-buildvcs=false", "-o", binary, "./cmd/dnsguard")
 	build.Dir = ".."
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {

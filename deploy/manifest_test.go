@@ -91,7 +91,9 @@ func check(t *testing.T, all objects) {
 	c := spec.Containers[0]
 	cfg := checkConfig(t, all, ds, c)
 	checkIdentity(t, all, ds)
-	checkNode(t, cfg, ds, c)
+	checkDNS(t, cfg, ds)
+	checkScheduling(t, spec)
+	checkNode(t, cfg, spec, c)
 	checkPrivileges(t, cfg, spec, c)
 	checkProbes(t, cfg, spec, c, ds.Labels[instanceLabel])
 	checkUpdate(t, ds)
@@ -168,41 +170,56 @@ func checkIdentity(t *testing.T, all objects, ds *appsv1.DaemonSet) {
 	t.Helper()
 	sa := only[*corev1.ServiceAccount](t, all)
 	if ds.Spec.Template.Spec.ServiceAccountName != sa.Name || sa.Namespace != ds.Namespace {
-		t.Errorf("the pods' ServiceAccount is %s, but the manifest defines %s/%s", ds.Spec.Template.Spec.ServiceAccountName, sa.Namespace, sa.Name)
+		t.Errorf("the pods' ServiceAccount is %s, but the manifest defines %s/%s",
+			ds.Spec.Template.Spec.ServiceAccountName, sa.Namespace, sa.Name)
 	}
-	want := rbacv1.Subject{Kind: "ServiceAccount", Name: sa.Name, Namespace: sa.Namespace}
+
+	want := []rbacv1.Subject{{Kind: "ServiceAccount", Name: sa.Name, Namespace: sa.Namespace}}
+	defined := func(role rbacv1.RoleRef, namespace string) bool {
+		return role.APIGroup == rbacv1.GroupName && all[role.Kind+" "+namespace+"/"+role.Name] != nil
+	}
 	for _, b := range ofType[*rbacv1.RoleBinding](all) {
-		if !slices.Equal(b.Subjects, []rbacv1.Subject{want}) || b.RoleRef.APIGroup != rbacv1.GroupName || all[b.RoleRef.Kind+" "+b.Namespace+"/"+b.RoleRef.Name] == nil {
+		if !slices.Equal(b.Subjects, want) || !defined(b.RoleRef, b.Namespace) {
 			t.Errorf("RoleBinding %s/%s: %+v, %+v", b.Namespace, b.Name, b.RoleRef, b.Subjects)
 		}
 	}
 	for _, b := range ofType[*rbacv1.ClusterRoleBinding](all) {
-		if !slices.Equal(b.Subjects, []rbacv1.Subject{want}) || b.RoleRef.APIGroup != rbacv1.GroupName || all[b.RoleRef.Kind+" /"+b.RoleRef.Name] == nil {
+		if !slices.Equal(b.Subjects, want) || !defined(b.RoleRef, "") {
 			t.Errorf("ClusterRoleBinding %s: %+v, %+v", b.Name, b.RoleRef, b.Subjects)
 		}
 	}
-	for key, value := range ds.Spec.Selector.MatchLabels {
+
+	selector := ds.Spec.Selector.MatchLabels
+	for key, value := range selector {
 		if ds.Spec.Template.Labels[key] != value {
 			t.Errorf("the selector wants %s=%s, the pods have %q", key, value, ds.Spec.Template.Labels[key])
 		}
 	}
-	if selector := ds.Spec.Selector.MatchLabels; len(selector) != 2 || selector[nameLabel] != "dnsguard" || selector[instanceLabel] == "" {
-		t.Errorf("the selector cannot be changed later: %v", ds.Spec.Selector.MatchLabels)
+	if len(selector) != 2 || selector[nameLabel] != "dnsguard" || selector[instanceLabel] == "" {
+		t.Errorf("the selector cannot be changed later: %v", selector)
 	}
 }
 
-// checkNode checks scheduling and networking.
-func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.Container) {
+// isTrue reports whether an optional field is set to true.
+func isTrue(b *bool) bool { return b != nil && *b }
+
+// checkDNS checks that the pod can find the DNS Service, but does not use it for its own lookups.
+func checkDNS(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet) {
 	t.Helper()
 	spec := ds.Spec.Template.Spec
 	if cfg.Kubernetes.Source == config.SourceAPI {
-		if dns := cfg.Kubernetes.DNSService; dns.Namespace != ds.Namespace || spec.EnableServiceLinks == nil || !*spec.EnableServiceLinks {
+		if dns := cfg.Kubernetes.DNSService; dns.Namespace != ds.Namespace || !isTrue(spec.EnableServiceLinks) {
 			t.Errorf("pods in %s get no environment variable for the Service %v", ds.Namespace, dns)
 		}
 	}
 	if spec.DNSPolicy != corev1.DNSDefault {
 		t.Errorf("dnsPolicy %s would cause a forwarding loop", spec.DNSPolicy)
 	}
+}
+
+// checkScheduling checks on which nodes the pod runs.
+func checkScheduling(t *testing.T, spec corev1.PodSpec) {
+	t.Helper()
 	if spec.PriorityClassName != "system-node-critical" {
 		t.Errorf("priorityClassName %q", spec.PriorityClassName)
 	}
@@ -219,13 +236,22 @@ func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.
 		stage = canaryNode
 	}
 	for label, want := range map[string]bool{
-		"": true, "dnsguard.io/off=": false, "dnsguard.io/off=true": false,
-		"type=virtual-kubelet": false, "eks.amazonaws.com/compute-type=fargate": false, "eks.amazonaws.com/compute-type=ec2": true,
+		"":                                       true,
+		"dnsguard.io/off=":                       false,
+		"dnsguard.io/off=true":                   false,
+		"type=virtual-kubelet":                   false,
+		"eks.amazonaws.com/compute-type=fargate": false,
+		"eks.amazonaws.com/compute-type=ec2":     true,
 	} {
 		if got := runsOn(t, spec.Affinity, stage, label); got != want {
 			t.Errorf("on a node with the label %q: %v", label, got)
 		}
 	}
+}
+
+// checkNode checks what the pod needs from its node: time to drain, the network and the name.
+func checkNode(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1.Container) {
+	t.Helper()
 	if g := spec.TerminationGracePeriodSeconds; g == nil || *g < 10 {
 		t.Errorf("terminationGracePeriodSeconds %v: a drain takes up to 8 s", g)
 	}
@@ -249,9 +275,14 @@ func checkNode(t *testing.T, cfg *config.Config, ds *appsv1.DaemonSet, c corev1.
 // runsOn reports whether a pod may run on a node with labels (key=value).
 func runsOn(t *testing.T, affinity *corev1.Affinity, nodeLabels ...string) bool {
 	t.Helper()
-	if affinity == nil || affinity.NodeAffinity == nil || affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
+	if affinity == nil || affinity.NodeAffinity == nil {
 		return true
 	}
+	required := affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution
+	if required == nil {
+		return true
+	}
+
 	node := labels.Set{}
 	for _, label := range nodeLabels {
 		if key, value, ok := strings.Cut(label, "="); ok {
@@ -259,10 +290,12 @@ func runsOn(t *testing.T, affinity *corev1.Affinity, nodeLabels ...string) bool 
 		}
 	}
 	operators := map[corev1.NodeSelectorOperator]selection.Operator{
-		corev1.NodeSelectorOpIn: selection.In, corev1.NodeSelectorOpNotIn: selection.NotIn,
-		corev1.NodeSelectorOpExists: selection.Exists, corev1.NodeSelectorOpDoesNotExist: selection.DoesNotExist,
+		corev1.NodeSelectorOpIn:           selection.In,
+		corev1.NodeSelectorOpNotIn:        selection.NotIn,
+		corev1.NodeSelectorOpExists:       selection.Exists,
+		corev1.NodeSelectorOpDoesNotExist: selection.DoesNotExist,
 	}
-	for _, term := range affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms {
+	for _, term := range required.NodeSelectorTerms {
 		all := labels.NewSelector()
 		for _, e := range term.MatchExpressions {
 			r, err := labels.NewRequirement(e.Key, operators[e.Operator], e.Values)
@@ -302,13 +335,14 @@ func confined(t *testing.T, c corev1.Container, capabilities []corev1.Capability
 	if s == nil || s.Capabilities == nil {
 		t.Fatalf("container %s: %+v", c.Name, s)
 	}
-	if s.Privileged != nil && *s.Privileged || s.AllowPrivilegeEscalation == nil || *s.AllowPrivilegeEscalation ||
-		s.ReadOnlyRootFilesystem == nil || !*s.ReadOnlyRootFilesystem ||
-		s.SeccompProfile == nil || s.SeccompProfile.Type != corev1.SeccompProfileTypeRuntimeDefault ||
-		s.RunAsUser == nil || *s.RunAsUser == 0 || s.RunAsNonRoot == nil || !*s.RunAsNonRoot {
+	mayEscalate := s.AllowPrivilegeEscalation == nil || *s.AllowPrivilegeEscalation
+	seccomp := s.SeccompProfile != nil && s.SeccompProfile.Type == corev1.SeccompProfileTypeRuntimeDefault
+	nonRoot := s.RunAsUser != nil && *s.RunAsUser != 0 && isTrue(s.RunAsNonRoot)
+	if isTrue(s.Privileged) || mayEscalate || !isTrue(s.ReadOnlyRootFilesystem) || !seccomp || !nonRoot {
 		t.Errorf("container %s: %+v", c.Name, s)
 	}
-	if !slices.Equal(s.Capabilities.Drop, []corev1.Capability{"ALL"}) || !slices.Equal(s.Capabilities.Add, capabilities) {
+	dropsAll := slices.Equal(s.Capabilities.Drop, []corev1.Capability{"ALL"})
+	if !dropsAll || !slices.Equal(s.Capabilities.Add, capabilities) {
 		t.Errorf("container %s: capabilities %+v, want %v", c.Name, s.Capabilities, capabilities)
 	}
 }
@@ -332,7 +366,7 @@ func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1
 	if err != nil {
 		t.Fatal(err)
 	}
-	if addr, err := netip.ParseAddr(host); host == "" || err == nil && addr.IsUnspecified() {
+	if addr, _ := netip.ParseAddr(host); host == "" || addr.IsUnspecified() {
 		host = "127.0.0.1"
 	}
 	for path, p := range map[string]*corev1.Probe{"/healthz": c.LivenessProbe, "/readyz": c.ReadinessProbe} {
@@ -340,9 +374,15 @@ func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1
 		if p == c.ReadinessProbe {
 			failures = 3
 		}
-		if p == nil || p.HTTPGet == nil || p.HTTPGet.Path != path || p.HTTPGet.Port.String() != port || p.HTTPGet.Host != host ||
-			!slices.Equal(p.HTTPGet.HTTPHeaders, []corev1.HTTPHeader{{Name: "Dnsguard-Release", Value: release}}) ||
-			p.FailureThreshold != failures || p.InitialDelaySeconds < 3 {
+		if p == nil || p.HTTPGet == nil {
+			t.Errorf("http %q: no HTTP probe of %s: %+v", cfg.HTTP, path, p)
+			continue
+		}
+		get := p.HTTPGet
+		rightURL := get.Host == host && get.Port.String() == port && get.Path == path
+		rightRelease := slices.Equal(get.HTTPHeaders, []corev1.HTTPHeader{{Name: "Dnsguard-Release", Value: release}})
+		rightTiming := p.FailureThreshold == failures && p.InitialDelaySeconds >= 3
+		if !rightURL || !rightRelease || !rightTiming {
 			t.Errorf("http %q: probe of %s: %+v", cfg.HTTP, path, p)
 		}
 	}
@@ -352,8 +392,9 @@ func checkProbes(t *testing.T, cfg *config.Config, spec corev1.PodSpec, c corev1
 func checkUpdate(t *testing.T, ds *appsv1.DaemonSet) {
 	t.Helper()
 	// The default is a rolling update without surge.
-	if u := ds.Spec.UpdateStrategy; u.Type == appsv1.OnDeleteDaemonSetStrategyType ||
-		u.RollingUpdate != nil && u.RollingUpdate.MaxSurge != nil && u.RollingUpdate.MaxSurge.String() != "0" {
+	u := ds.Spec.UpdateStrategy
+	surges := u.RollingUpdate != nil && u.RollingUpdate.MaxSurge != nil && u.RollingUpdate.MaxSurge.String() != "0"
+	if u.Type == appsv1.OnDeleteDaemonSetStrategyType || surges {
 		t.Errorf("%+v", u)
 	}
 }

@@ -38,7 +38,9 @@ func checkMetrics(t *testing.T, cfg *config.Config, all objects, ds *appsv1.Daem
 	if annotations["prometheus.io/port"] != port || annotations["prometheus.io/scrape"] != scrape {
 		t.Errorf("metrics are on %q, annotations %v", cfg.HTTP, annotations)
 	}
-	monitors := []*unstructured.Unstructured{only[*unstructured.Unstructured](t, decodeFile(t, filepath.Join("monitoring", "podmonitor.yaml")))}
+
+	standalone := decodeFile(t, filepath.Join("monitoring", "podmonitor.yaml"))
+	monitors := []*unstructured.Unstructured{only[*unstructured.Unstructured](t, standalone)}
 	for _, u := range ofType[*unstructured.Unstructured](all) {
 		if u.GetKind() == "PodMonitor" {
 			monitors = append(monitors, u)
@@ -57,9 +59,8 @@ func checkMetrics(t *testing.T, cfg *config.Config, all objects, ds *appsv1.Daem
 	}
 }
 
-// target applies a PodMonitor's relabeling and returns the scrape address, or "" if the
-// pod is dropped.
-func target(t *testing.T, monitor *unstructured.Unstructured, ip string, annotations map[string]string) string {
+// relabelRules converts a PodMonitor's relabelings to Prometheus's, as the operator does.
+func relabelRules(t *testing.T, monitor *unstructured.Unstructured) []*relabel.Config {
 	t.Helper()
 	data, err := yaml.Marshal(monitor.Object["spec"])
 	if err != nil {
@@ -92,7 +93,8 @@ func target(t *testing.T, monitor *unstructured.Unstructured, ip string, annotat
 	var rules []*relabel.Config
 	for _, r := range spec.PodMetricsEndpoints[0].Relabelings {
 		c := relabel.DefaultRelabelConfig
-		c.SourceLabels, c.TargetLabel = r.SourceLabels, r.TargetLabel
+		c.SourceLabels = r.SourceLabels
+		c.TargetLabel = r.TargetLabel
 		if r.Action != "" {
 			c.Action = r.Action
 		}
@@ -107,14 +109,24 @@ func target(t *testing.T, monitor *unstructured.Unstructured, ip string, annotat
 		}
 		rules = append(rules, &c)
 	}
+	return rules
+}
+
+// target applies a PodMonitor's relabeling and returns the scrape address, or "" if the
+// pod is dropped.
+func target(t *testing.T, monitor *unstructured.Unstructured, ip string, annotations map[string]string) string {
+	t.Helper()
 	pod := labels.NewBuilder(labels.FromStrings(
-		model.AddressLabel, ip, "__meta_kubernetes_pod_ip", ip, "__meta_kubernetes_pod_node_name", "node-1",
+		model.AddressLabel, ip,
+		"__meta_kubernetes_pod_ip", ip,
+		"__meta_kubernetes_pod_node_name", "node-1",
 		"__meta_kubernetes_pod_container_init", "false",
 	))
+	toLabel := strings.NewReplacer(".", "_", "/", "_", "-", "_")
 	for name, value := range annotations {
-		pod.Set("__meta_kubernetes_pod_annotation_"+strings.NewReplacer(".", "_", "/", "_", "-", "_").Replace(name), value)
+		pod.Set("__meta_kubernetes_pod_annotation_"+toLabel.Replace(name), value)
 	}
-	if !relabel.ProcessBuilder(pod, rules...) {
+	if !relabel.ProcessBuilder(pod, relabelRules(t, monitor)...) {
 		return ""
 	}
 	address := pod.Get(model.AddressLabel)

@@ -112,6 +112,27 @@ func TestMetricsDocumented(t *testing.T) {
 	}
 }
 
+var histogramSuffix = regexp.MustCompile(`_(bucket|sum|count)$`)
+
+// metricOf returns the metric that a series belongs to.
+func metricOf(known map[string]metric, series string) (metric, bool) {
+	if m, ok := known[series]; ok {
+		return m, true
+	}
+	if m := known[histogramSuffix.ReplaceAllString(series, "")]; m.kind == "histogram" {
+		return m, true
+	}
+	switch series {
+	case "process_cpu_seconds_total", "process_resident_memory_bytes": // client_golang's
+		return metric{}, true
+	case "up": // Prometheus's own
+		return metric{}, true
+	case "ALERTS":
+		return metric{labels: []string{"alertname", "alertstate"}}, true
+	}
+	return metric{}, false
+}
+
 // checkExpr checks that an expression parses and uses only existing metrics and labels.
 func checkExpr(t *testing.T, known map[string]metric, text string) {
 	t.Helper()
@@ -128,24 +149,14 @@ func checkExpr(t *testing.T, known map[string]metric, text string) {
 			return nil
 		}
 		selectors++
-		m, ok := known[s.Name]
-		if base := regexp.MustCompile(`_(bucket|sum|count)$`).ReplaceAllString(s.Name, ""); !ok && known[base].kind == "histogram" {
-			m, ok = known[base], true
-		}
-		switch s.Name {
-		case "process_cpu_seconds_total", "process_resident_memory_bytes": // client_golang's
-			ok = true
-		case "up": // Prometheus's own
-			ok = true
-		case "ALERTS":
-			m, ok = metric{labels: []string{"alertname", "alertstate"}}, true
-		}
+		m, ok := metricOf(known, s.Name)
 		if !ok {
 			t.Errorf("there is no metric %s\n%s", s.Name, text)
 		}
 		allowed = append(allowed, m.labels...)
 		for _, l := range s.LabelMatchers {
-			if l.Name != model.MetricNameLabel && l.Name != "instance" && l.Name != "le" && !slices.Contains(m.labels, l.Name) {
+			implicit := l.Name == model.MetricNameLabel || l.Name == "instance" || l.Name == "le"
+			if !implicit && !slices.Contains(m.labels, l.Name) {
 				t.Errorf("%s has no label %s\n%s", s.Name, l.Name, text)
 			}
 		}

@@ -37,7 +37,8 @@ func quickStart(t *testing.T, patterns, missing string, steps ...string) (output
 			t.Fatal(err)
 		}
 	}
-	root, bin := t.TempDir(), t.TempDir()
+	root := t.TempDir()
+	bin := t.TempDir()
 	must(os.CopyFS(filepath.Join(root, "scripts"), os.DirFS("../scripts")))
 	must(os.WriteFile(filepath.Join(root, "calls"), nil, 0o644))
 	for _, name := range []string{"bash", "cat", "dirname", "grep", "mkdir", "rm", "sort", "touch", "uniq"} {
@@ -45,9 +46,10 @@ func quickStart(t *testing.T, patterns, missing string, steps ...string) (output
 		must(err)
 		must(os.Symlink(path, filepath.Join(bin, name)))
 	}
+	script := strings.Replace(fakeTool, "PATTERNS", patterns, 1)
 	for _, name := range []string{"go", "kind", "kubectl", "sleep"} {
 		if name != missing {
-			must(os.WriteFile(filepath.Join(bin, name), []byte(strings.Replace(fakeTool, "PATTERNS", patterns, 1)), 0o755))
+			must(os.WriteFile(filepath.Join(bin, name), []byte(script), 0o755))
 		}
 	}
 	cmd := exec.CommandContext(t.Context(), filepath.Join(root, "scripts", "quickstart.sh"), steps...)

@@ -50,17 +50,20 @@ func accessOf(r *http.Request) (access, error) {
 	case len(parts) > 2 && parts[0] == "api":
 		parts = parts[2:]
 	case len(parts) > 3 && parts[0] == "apis":
-		a.group, parts = parts[1], parts[3:]
+		a.group = parts[1]
+		parts = parts[3:]
 	default:
 		return a, fmt.Errorf("unexpected request for %s", r.URL)
 	}
 	if len(parts) == 3 && parts[0] == "namespaces" {
-		a.namespace, parts = parts[1], parts[2:]
+		a.namespace = parts[1]
+		parts = parts[2:]
 	}
 	if len(parts) != 1 || r.Method != http.MethodGet {
 		return a, fmt.Errorf("neither a list nor a watch: %s %s", r.Method, r.URL)
 	}
-	a.resource, a.verb = parts[0], "list"
+	a.resource = parts[0]
+	a.verb = "list"
 	if r.URL.Query().Get("watch") != "" {
 		a.verb = "watch"
 	}
@@ -84,18 +87,8 @@ func grants(all objects) []grant {
 	var out []grant
 	add := func(role, namespace string, rules []rbacv1.PolicyRule) {
 		for _, r := range rules {
-			for _, group := range r.APIGroups {
-				for _, resource := range r.Resources {
-					for _, verb := range r.Verbs {
-						names := r.ResourceNames
-						if len(names) == 0 {
-							names = []string{""}
-						}
-						for _, name := range names {
-							out = append(out, grant{access{verb, group, resource, namespace, name}, role})
-						}
-					}
-				}
+			for _, a := range accessesOf(r, namespace) {
+				out = append(out, grant{access: a, role: role})
 			}
 		}
 	}
@@ -106,6 +99,26 @@ func grants(all objects) []grant {
 		add("ClusterRole "+r.Name, "", r.Rules)
 	}
 	return out
+}
+
+// accessesOf returns every combination that a rule allows.
+func accessesOf(r rbacv1.PolicyRule, namespace string) []access {
+	names := r.ResourceNames
+	if len(names) == 0 {
+		names = []string{""}
+	}
+	var all []access
+	for _, group := range r.APIGroups {
+		for _, resource := range r.Resources {
+			for _, verb := range r.Verbs {
+				for _, name := range names {
+					a := access{verb: verb, group: group, resource: resource, namespace: namespace, name: name}
+					all = append(all, a)
+				}
+			}
+		}
+	}
+	return all
 }
 
 // allows reports whether the grant covers a request. An empty namespace or name matches
@@ -126,25 +139,32 @@ type apiServer struct {
 	strange []error
 }
 
-func (s *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	a, err := accessOf(r)
+// authorize decides on a request, and records the grants that it uses or why it is refused.
+func (s *apiServer) authorize(r *http.Request) (a access, allowed bool) {
 	s.mu.Lock()
-	allowed := false
+	defer s.mu.Unlock()
+	a, err := accessOf(r)
+	if err != nil {
+		s.strange = append(s.strange, err)
+		return a, false
+	}
 	for _, g := range s.grants {
-		if err == nil && g.allows(a) {
-			s.used[g], allowed = true, true
+		if g.allows(a) {
+			s.used[g] = true
+			allowed = true
 		}
 	}
-	switch {
-	case err != nil:
-		s.strange = append(s.strange, err)
-	case !allowed:
+	if !allowed {
 		s.refused = append(s.refused, a.String())
 	}
-	s.mu.Unlock()
+	return a, allowed
+}
+
+func (s *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	a, allowed := s.authorize(r)
 	initial := r.URL.Query().Get("sendInitialEvents") != ""
 	switch {
-	case err != nil || !allowed:
+	case !allowed:
 		// The same message as the real API server's.
 		message := fmt.Sprintf("%s is forbidden: User %q cannot %s resource %q in API group %q", a.resource,
 			"system:serviceaccount:kube-system:dnsguard", a.verb, a.resource, a.group)
@@ -155,7 +175,8 @@ func (s *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		status(w, http.StatusForbidden, metav1.StatusReasonForbidden, message)
 	case initial && !s.streams:
-		status(w, http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "sendInitialEvents: Forbidden: sendInitialEvents is forbidden for watch unless the WatchList feature gate is enabled")
+		status(w, http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "sendInitialEvents: Forbidden: "+
+			"sendInitialEvents is forbidden for watch unless the WatchList feature gate is enabled")
 	case a.verb == "list":
 		answer(w, http.StatusOK, map[string]any{
 			"kind": kindOf(a.resource) + "List", "apiVersion": versionOf(a.group),
@@ -180,7 +201,10 @@ func (s *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func status(w http.ResponseWriter, code int, reason metav1.StatusReason, message string) {
 	answer(w, code, metav1.Status{
 		TypeMeta: metav1.TypeMeta{Kind: "Status", APIVersion: "v1"},
-		Status:   metav1.StatusFailure, Code: int32(code), Reason: reason, Message: message,
+		Status:   metav1.StatusFailure,
+		Code:     int32(code),
+		Reason:   reason,
+		Message:  message,
 	})
 }
 
@@ -193,7 +217,13 @@ func answer(w http.ResponseWriter, code int, body any) {
 }
 
 func kindOf(resource string) string {
-	return map[string]string{"services": "Service", "endpointslices": "EndpointSlice", "pods": "Pod", "namespaces": "Namespace"}[resource]
+	kinds := map[string]string{
+		"services":       "Service",
+		"endpointslices": "EndpointSlice",
+		"pods":           "Pod",
+		"namespaces":     "Namespace",
+	}
+	return kinds[resource]
 }
 
 func versionOf(group string) string {
@@ -205,13 +235,22 @@ func versionOf(group string) string {
 
 // watch runs a kube.Watcher against s until the condition holds, and returns the
 // problems that it reported.
-func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats, []kube.WatchStats) bool) []kube.WatchStats {
+func watch(
+	t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats, []kube.WatchStats) bool,
+) []kube.WatchStats {
 	t.Helper()
 	s.used = map[grant]bool{}
 	server := httptest.NewServer(s)
 	defer server.Close()
 	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
-	text := fmt.Sprintf("apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters: [{name: c, cluster: {server: %q}}]\ncontexts: [{name: c, context: {cluster: c, user: u}}]\nusers: [{name: u, user: {}}]\n", server.URL)
+	text := fmt.Sprintf(`
+apiVersion: v1
+kind: Config
+current-context: c
+clusters: [{name: c, cluster: {server: %q}}]
+contexts: [{name: c, context: {cluster: c, user: u}}]
+users: [{name: u, user: {}}]
+`, server.URL)
 	if err := os.WriteFile(kubeconfig, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -223,8 +262,10 @@ func watch(t *testing.T, cfg *config.Config, s *apiServer, until func(kube.Stats
 	var problems []kube.WatchStats
 	// The same configuration as in internal/agent.
 	c := kube.Config{
-		Source: api, DNSService: kube.Name(cfg.Kubernetes.DNSService),
-		OnChange: func(*kube.State) {}, OnServiceChange: func(kube.Name) {},
+		Source:          api,
+		DNSService:      kube.Name(cfg.Kubernetes.DNSService),
+		OnChange:        func(*kube.State) {},
+		OnServiceChange: func(kube.Name) {},
 		OnProblem: func(p kube.WatchStats) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -274,7 +315,11 @@ func checkRequests(t *testing.T, cfg *config.Config, all objects) {
 					watched++
 				}
 			}
-			return len(problems)+len(s.refused)+len(s.strange) > 0 || stats.Synced && stats.Services.Synced && (streams || watched == len(s.used)-watched)
+			listed := len(s.used) - watched
+			failed := len(problems)+len(s.refused)+len(s.strange) > 0
+			synced := stats.Synced && stats.Services.Synced
+			watching := streams || watched == listed
+			return failed || (synced && watching)
 		})
 		s.mu.Lock()
 		for _, a := range s.refused {

@@ -36,7 +36,8 @@ func renderWith(e engine.Engine, c *chart.Chart, release, namespace, values stri
 	if err != nil {
 		return nil, err
 	}
-	rendered, err := chartutil.ToRenderValues(c, v, chartutil.ReleaseOptions{Name: release, Namespace: namespace, IsInstall: true}, nil)
+	options := chartutil.ReleaseOptions{Name: release, Namespace: namespace, IsInstall: true}
+	rendered, err := chartutil.ToRenderValues(c, v, options, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -44,6 +45,7 @@ func renderWith(e engine.Engine, c *chart.Chart, release, namespace, values stri
 	if err != nil {
 		return nil, err
 	}
+
 	var out strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		if filepath.Base(name) != "NOTES.txt" {

@@ -26,13 +26,17 @@ func (t target) executable() string {
 	return t.command
 }
 
-func hostPlugin() target { return target{"kubectl-dnsguard", runtime.GOOS, runtime.GOARCH} }
+func pluginTarget(system, arch string) target {
+	return target{command: "kubectl-dnsguard", system: system, arch: arch}
+}
+
+func hostPlugin() target { return pluginTarget(runtime.GOOS, runtime.GOARCH) }
 
 // targets returns the binaries that the release needs.
 func (r *release) targets() []target {
 	var all []target
 	for _, arch := range r.arches {
-		all = append(all, target{"dnsguard", "linux", arch})
+		all = append(all, target{command: "dnsguard", system: "linux", arch: arch})
 	}
 	if len(r.plugins) == 0 {
 		return append(all, hostPlugin())
@@ -60,6 +64,22 @@ func (r *release) build(ctx context.Context, source, bin string) error {
 // verify builds a copy of the tree at source in the directory scratch, and checks that the
 // binaries are the same, and static.
 func (r *release) verify(ctx context.Context, source, scratch string) error {
+	if err := copySource(source, scratch); err != nil {
+		return err
+	}
+	if err := r.build(ctx, scratch, scratch); err != nil {
+		return err
+	}
+	for _, t := range r.targets() {
+		if err := compareBuilds(t, r.bin, scratch); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copySource copies the files that the binaries are built from.
+func copySource(source, scratch string) error {
 	for _, dir := range []string{"cmd", "ctguard", "datapath", "internal", "iptables", "resolver"} {
 		if err := os.CopyFS(filepath.Join(scratch, dir), os.DirFS(filepath.Join(source, dir))); err != nil {
 			return err
@@ -74,28 +94,29 @@ func (r *release) verify(ctx context.Context, source, scratch string) error {
 			return err
 		}
 	}
-	if err := r.build(ctx, scratch, scratch); err != nil {
+	return nil
+}
+
+// compareBuilds checks that the binaries of t in two directories are the same and, for Linux, static.
+func compareBuilds(t target, firstDir, secondDir string) error {
+	first, firstErr := os.ReadFile(filepath.Join(firstDir, t.String()))
+	second, secondErr := os.ReadFile(filepath.Join(secondDir, t.String()))
+	if err := errors.Join(firstErr, secondErr); err != nil {
 		return err
 	}
-	for _, t := range r.targets() {
-		first, err1 := os.ReadFile(filepath.Join(r.bin, t.String()))
-		second, err2 := os.ReadFile(filepath.Join(scratch, t.String()))
-		if err := errors.Join(err1, err2); err != nil {
-			return err
-		}
-		if !bytes.Equal(first, second) {
-			return fmt.Errorf("two builds of %v differ", t)
-		}
-		if t.system != "linux" {
-			continue
-		}
-		program, err := elf.NewFile(bytes.NewReader(first))
-		if err != nil {
-			return fmt.Errorf("%v: %w", t, err)
-		}
-		if slices.ContainsFunc(program.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP }) {
-			return fmt.Errorf("%v is not static", t)
-		}
+	if !bytes.Equal(first, second) {
+		return fmt.Errorf("two builds of %v differ", t)
+	}
+	if t.system != "linux" {
+		return nil
+	}
+
+	program, err := elf.NewFile(bytes.NewReader(first))
+	if err != nil {
+		return fmt.Errorf("%v: %w", t, err)
+	}
+	if slices.ContainsFunc(program.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP }) {
+		return fmt.Errorf("%v is not static", t)
 	}
 	return nil
 }

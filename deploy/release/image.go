@@ -24,9 +24,20 @@ const user = 65532
 // fileCapabilities returns the attribute security.capability for the binary: struct vfs_cap_data,
 // revision 2, without the effective bit. See docs/design/0010-deployment.md.
 func fileCapabilities() string {
-	const revision2 = 0x02000000
-	const netBindService, netAdmin, netRaw, sysResource, perfmon, bpf = 10, 12, 13, 24, 38, 39
+	// From linux/capability.h. Package unix has these only when it is built for Linux.
+	const (
+		revision2 = 0x02000000
+
+		netBindService = 10
+		netAdmin       = 12
+		netRaw         = 13
+		sysResource    = 24
+		perfmon        = 38
+		bpf            = 39
+	)
 	const permitted = 1<<netBindService | 1<<netAdmin | 1<<netRaw | 1<<sysResource | 1<<perfmon | 1<<bpf
+
+	// After the revision come the low halves of the permitted and inheritable sets, then the high halves.
 	var data []byte
 	for _, word := range []uint32{revision2, permitted & math.MaxUint32, 0, permitted >> 32, 0} {
 		data = binary.LittleEndian.AppendUint32(data, word)
@@ -34,8 +45,8 @@ func fileCapabilities() string {
 	return string(data)
 }
 
-// newImage returns an image that contains only the binary and the directory of its socket.
-func newImage(arch string, program []byte) (v1.Image, error) {
+// newLayer returns a layer that contains only the binary and the directory of its socket.
+func newLayer(program []byte) (v1.Layer, error) {
 	var files bytes.Buffer
 	w := tar.NewWriter(&files)
 	for _, h := range []tar.Header{
@@ -44,7 +55,10 @@ func newImage(arch string, program []byte) (v1.Image, error) {
 		{Name: "usr/", Typeflag: tar.TypeDir, Mode: 0o755},
 		{Name: "usr/bin/", Typeflag: tar.TypeDir, Mode: 0o755},
 		{
-			Name: "usr/bin/dnsguard", Typeflag: tar.TypeReg, Mode: 0o755, Size: int64(len(program)),
+			Name:       "usr/bin/dnsguard",
+			Typeflag:   tar.TypeReg,
+			Mode:       0o755,
+			Size:       int64(len(program)),
 			PAXRecords: map[string]string{"SCHILY.xattr.security.capability": fileCapabilities()},
 		},
 	} {
@@ -58,9 +72,13 @@ func newImage(arch string, program []byte) (v1.Image, error) {
 	if err := w.Close(); err != nil {
 		return nil, err
 	}
-	layer, err := tarball.LayerFromOpener(func() (io.ReadCloser, error) {
-		return io.NopCloser(bytes.NewReader(files.Bytes())), nil
-	}, tarball.WithMediaType(types.OCILayer))
+	open := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(files.Bytes())), nil }
+	return tarball.LayerFromOpener(open, tarball.WithMediaType(types.OCILayer))
+}
+
+// newImage returns an image that runs the binary as an unprivileged user.
+func newImage(arch string, program []byte) (v1.Image, error) {
+	layer, err := newLayer(program)
 	if err != nil {
 		return nil, err
 	}
@@ -69,13 +87,19 @@ func newImage(arch string, program []byte) (v1.Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	config, err := img.ConfigFile()
 	if err != nil {
 		return nil, err
 	}
 	config = config.DeepCopy()
-	config.OS, config.Architecture = "linux", arch
-	config.Config = v1.Config{Entrypoint: []string{"dnsguard"}, Env: []string{"PATH=/usr/bin"}, User: fmt.Sprintf("%d:%[1]d", user)}
+	config.OS = "linux"
+	config.Architecture = arch
+	config.Config = v1.Config{
+		Entrypoint: []string{"dnsguard"},
+		Env:        []string{"PATH=/usr/bin"},
+		User:       fmt.Sprintf("%d:%d", user, user),
+	}
 	return mutate.ConfigFile(img, config)
 }
 
@@ -91,19 +115,24 @@ func writeArchive(file, name string, img v1.Image) error {
 	if err != nil {
 		return err
 	}
-	if err := l.AppendImage(img, layout.WithAnnotations(map[string]string{
+	annotations := layout.WithAnnotations(map[string]string{
 		"io.containerd.image.name":          name,
 		"org.opencontainers.image.ref.name": name,
-	})); err != nil {
+	})
+	if err := l.AppendImage(img, annotations); err != nil {
 		return err
 	}
+	return writeTar(file, os.DirFS(dir))
+}
+
+// writeTar archives the files in root without owners or times, so that the result is reproducible.
+func writeTar(file string, root fs.FS) error {
 	out, err := os.Create(file)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = out.Close() }() // the success path checks Close below
 	w := tar.NewWriter(out)
-	root := os.DirFS(dir)
 	err = fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
@@ -112,7 +141,8 @@ func writeArchive(file, name string, img v1.Image) error {
 		if err != nil {
 			return err
 		}
-		if err := w.WriteHeader(&tar.Header{Name: name, Typeflag: tar.TypeReg, Mode: 0o644, Size: int64(len(data))}); err != nil {
+		header := &tar.Header{Name: name, Typeflag: tar.TypeReg, Mode: 0o644, Size: int64(len(data))}
+		if err := w.WriteHeader(header); err != nil {
 			return err
 		}
 		_, err = w.Write(data)

@@ -42,24 +42,23 @@ const devImage = "localhost/dnsguard:dev"
 
 // releaseFile matches the names of the files in a release, their signatures, and the file that
 // macOS adds to a directory.
-var releaseFile = regexp.MustCompile(`^(dnsguard-(linux-.*|image-.*|\d.*\.tgz)|kubectl-dnsguard.*|(install|observe|remove|krew)\.yaml|SHA256SUMS|\.DS_Store)(\.sigstore\.json)?$`)
+var releaseFile = regexp.MustCompile(`^(` +
+	`dnsguard-(linux-.*|image-.*|\d.*\.tgz)|` +
+	`kubectl-dnsguard.*|` +
+	`(install|observe|remove|krew)\.yaml|` +
+	`SHA256SUMS|\.DS_Store` +
+	`)(\.sigstore\.json)?$`)
 
 func main() {
 	var r release
-	flag.StringVar(&r.version, "version", "dev", "the image's tag and the version that the binaries report, such as v0.1.0")
+	flag.StringVar(&r.version, "version", "dev",
+		"the image's tag and the version that the binaries report, such as v0.1.0")
 	flag.StringVar(&r.image, "image", "localhost/dnsguard", "the image's name, without a tag")
-	flag.StringVar(&r.out, "out", filepath.Join("..", "dist"), "the `directory` to replace with the release, relative to deploy/")
-	flag.StringVar(&r.repository, "repository", "https://github.com/dnsguard/dnsguard", "the `URL` of the GitHub repository that publishes the release")
-	flag.Func("plugins", "package the plugin for these `platforms`, such as \"linux/amd64 darwin/arm64\"", func(list string) error {
-		for platform := range strings.FieldsSeq(list) {
-			system, arch, ok := strings.Cut(platform, "/")
-			if !ok {
-				return fmt.Errorf("%q is not OS/ARCH", platform)
-			}
-			r.plugins = append(r.plugins, target{"kubectl-dnsguard", system, arch})
-		}
-		return nil
-	})
+	flag.StringVar(&r.out, "out", filepath.Join("..", "dist"),
+		"the `directory` to replace with the release, relative to deploy/")
+	flag.StringVar(&r.repository, "repository", "https://github.com/dnsguard/dnsguard",
+		"the `URL` of the GitHub repository that publishes the release")
+	flag.Func("plugins", "package the plugin for these `platforms`, such as \"linux/amd64 darwin/arm64\"", r.addPlugins)
 	arches := flag.String("arch", runtime.GOARCH, "the nodes' architectures: amd64, arm64 or amd64,arm64")
 	verify := flag.Bool("verify", false, "build twice, and check that the binaries are the same")
 	push := flag.Bool("push", false, "push the image")
@@ -79,18 +78,38 @@ func main() {
 	}
 }
 
+// release describes what to build, and where.
 type release struct {
-	version, image, bin, out string
-	repository               string
-	arches                   []string
-	plugins                  []target               // none: only this host's, unpackaged
-	images                   []mutate.IndexAddendum // one per architecture
+	version    string
+	image      string // without a tag
+	bin        string // the temporary directory for the binaries
+	out        string // the directory for the release's files
+	repository string // the URL under which they are published
+	arches     []string
+	plugins    []target               // none: only this host's, unpackaged
+	images     []mutate.IndexAddendum // one per architecture
 }
+
+// addPlugins parses the value of -plugins.
+func (r *release) addPlugins(platforms string) error {
+	for platform := range strings.FieldsSeq(platforms) {
+		system, arch, ok := strings.Cut(platform, "/")
+		if !ok {
+			return fmt.Errorf("%q is not OS/ARCH", platform)
+		}
+		r.plugins = append(r.plugins, pluginTarget(system, arch))
+	}
+	return nil
+}
+
+// taggedImage returns the image's name with the version as its tag.
+func (r *release) taggedImage() string { return r.image + ":" + r.version }
 
 func (r *release) run(ctx context.Context, verify, push bool) error {
 	if err := r.check(push); err != nil {
 		return err
 	}
+
 	scratch, err := os.MkdirTemp("", "dnsguard-release")
 	if err != nil {
 		return err
@@ -105,6 +124,7 @@ func (r *release) run(ctx context.Context, verify, push bool) error {
 			return fmt.Errorf("-verify: %w", err)
 		}
 	}
+
 	if err := r.write(); err != nil {
 		return err
 	}
@@ -112,7 +132,7 @@ func (r *release) run(ctx context.Context, verify, push bool) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(os.Stderr, "wrote %s, for the image %s:%s (%s)\n", out, r.image, r.version, strings.Join(r.arches, ", "))
+	fmt.Fprintf(os.Stderr, "wrote %s, for the image %s (%s)\n", out, r.taggedImage(), strings.Join(r.arches, ", "))
 	if push {
 		if err := r.push(); err != nil {
 			return fmt.Errorf("push %s: %w", r.image, err)
@@ -126,7 +146,7 @@ func (r *release) check(push bool) error {
 	if _, err := os.Stat("daemonset.yaml"); err != nil {
 		return errors.New(`not in deploy/: run "go run -C deploy ./release" from the repository's root`)
 	}
-	if _, err := name.NewTag(r.image + ":" + r.version); err != nil {
+	if _, err := name.NewTag(r.taggedImage()); err != nil {
 		return fmt.Errorf("-image, -version: %w", err)
 	}
 	if push && r.image+":dev" == devImage {
@@ -139,18 +159,21 @@ func (r *release) check(push bool) error {
 	}
 	if v, ok := strings.CutPrefix(r.version, "v"); ok {
 		if _, err := semver.NewVersion(v); err != nil {
-			return fmt.Errorf("-version: %s cannot be the chart's version: use one such as v0.1.0, or no leading v", r.version)
+			return fmt.Errorf("-version: %s cannot be the chart's version: use one such as v0.1.0, or no leading v",
+				r.version)
 		}
 	}
 	files, _ := os.ReadDir(r.out) // write reports a directory that cannot be used
 	for _, f := range files {
 		if f.IsDir() || !releaseFile.MatchString(f.Name()) {
-			return fmt.Errorf("-out: %s would be replaced, but %s is not part of a release: move it, or choose another directory", r.out, f.Name())
+			return fmt.Errorf("-out: %s would be replaced, but %s is not part of a release: "+
+				"move it, or choose another directory", r.out, f.Name())
 		}
 	}
 	return nil
 }
 
+// write replaces the output directory with the release's files.
 func (r *release) write() error {
 	if err := os.RemoveAll(r.out); err != nil {
 		return err
@@ -159,25 +182,31 @@ func (r *release) write() error {
 		return err
 	}
 	for _, arch := range r.arches {
-		if err := r.architecture(arch); err != nil {
+		if err := r.writeArchitecture(arch); err != nil {
 			return fmt.Errorf("%s: %w", arch, err)
 		}
 	}
-	for to, from := range map[string]string{"install.yaml": "daemonset.yaml", "observe.yaml": "daemonset.yaml", "remove.yaml": "remove.yaml"} {
-		if err := r.manifest(from, to); err != nil {
+	manifests := map[string]string{
+		"install.yaml": "daemonset.yaml",
+		"observe.yaml": "daemonset.yaml",
+		"remove.yaml":  "remove.yaml",
+	}
+	for to, from := range manifests {
+		if err := r.writeManifest(from, to); err != nil {
 			return fmt.Errorf("%s: %w", from, err)
 		}
 	}
-	if err := r.chart(); err != nil {
+	if err := r.writeChart(); err != nil {
 		return fmt.Errorf("chart: %w", err)
 	}
-	if err := r.plugin(); err != nil {
+	if err := r.writePlugin(); err != nil {
 		return fmt.Errorf("plugin: %w", err)
 	}
-	return r.sums()
+	return r.writeSums()
 }
 
-func (r *release) architecture(arch string) error {
+// writeArchitecture writes the daemon's binary, SBOM and image archive for one architecture.
+func (r *release) writeArchitecture(arch string) error {
 	binary, err := os.ReadFile(filepath.Join(r.bin, "dnsguard-linux-"+arch))
 	if err != nil {
 		return err
@@ -199,12 +228,12 @@ func (r *release) architecture(arch string) error {
 	}
 	platform := &v1.Platform{OS: "linux", Architecture: arch}
 	r.images = append(r.images, mutate.IndexAddendum{Add: img, Descriptor: v1.Descriptor{Platform: platform}})
-	return writeArchive(filepath.Join(r.out, "dnsguard-image-"+arch+".tar"), r.image+":"+r.version, img)
+	return writeArchive(filepath.Join(r.out, "dnsguard-image-"+arch+".tar"), r.taggedImage(), img)
 }
 
 // push writes one image for all architectures to the registry.
 func (r *release) push() error {
-	ref, err := name.ParseReference(r.image + ":" + r.version)
+	ref, err := name.ParseReference(r.taggedImage())
 	if err != nil {
 		return err
 	}
@@ -220,8 +249,8 @@ func (r *release) push() error {
 	return nil
 }
 
-// manifest copies a manifest, with the release's image.
-func (r *release) manifest(from, to string) error {
+// writeManifest copies a manifest, with the release's image.
+func (r *release) writeManifest(from, to string) error {
 	text, err := os.ReadFile(from)
 	if err != nil {
 		return err
@@ -230,7 +259,9 @@ func (r *release) manifest(from, to string) error {
 	if !image.Match(text) {
 		return fmt.Errorf("it does not name %s", devImage)
 	}
-	text = image.ReplaceAllLiteral(text, []byte("image: "+r.image+":"+r.version))
+	text = image.ReplaceAllLiteral(text, []byte("image: "+r.taggedImage()))
+
+	// Drop the comment on building one's own image.
 	text = regexp.MustCompile(`(?s)# No image is published.*?#\n(# See )`).ReplaceAll(text, []byte("$1"))
 	if to == "observe.yaml" { // flags instead of the ConfigMap, so that applying install.yaml later rolls the pods
 		const args = "--config=/etc/dnsguard/config.yaml"
@@ -239,8 +270,8 @@ func (r *release) manifest(from, to string) error {
 	return os.WriteFile(filepath.Join(r.out, to), text, 0o644)
 }
 
-// chart packages the chart with the release's version, minus the "v" prefix.
-func (r *release) chart() error {
+// writeChart packages the chart with the release's version, minus the "v" prefix.
+func (r *release) writeChart() error {
 	c, err := loader.LoadDir(filepath.Join("helm", "dnsguard"))
 	if err != nil {
 		return err
@@ -259,8 +290,8 @@ func (r *release) chart() error {
 	return err
 }
 
-// sums lists every file as sha256sum does.
-func (r *release) sums() error {
+// writeSums lists every file as sha256sum does.
+func (r *release) writeSums() error {
 	files, err := os.ReadDir(r.out)
 	if err != nil {
 		return err

@@ -191,13 +191,15 @@ func checkPlugin(t *testing.T, read func(file string) []byte, program []byte) {
 			}
 		}
 	}
-	if err := yaml.Unmarshal(read("krew.yaml"), &manifest); err != nil || manifest.Spec.Version != "v1.2.3" || len(manifest.Spec.Platforms) != 2 {
+	err := yaml.Unmarshal(read("krew.yaml"), &manifest)
+	if err != nil || manifest.Spec.Version != "v1.2.3" || len(manifest.Spec.Platforms) != 2 {
 		t.Fatalf("krew.yaml: %+v, %v", manifest, err)
 	}
 	for _, p := range manifest.Spec.Platforms {
 		on := p.Selector.MatchLabels
 		archive := read(strings.TrimPrefix(p.URI, "https://example.com/r/releases/download/v1.2.3/"))
-		if p.SHA256 != fmt.Sprintf("%x", sha256.Sum256(archive)) || strings.HasSuffix(p.Bin, ".exe") != (on.OS == "windows") {
+		sum := fmt.Sprintf("%x", sha256.Sum256(archive))
+		if p.SHA256 != sum || strings.HasSuffix(p.Bin, ".exe") != (on.OS == "windows") {
 			t.Errorf("wrong checksum or name: %+v", p)
 		}
 		content, err := gzip.NewReader(bytes.NewReader(archive))
@@ -209,7 +211,9 @@ func checkPlugin(t *testing.T, read func(file string) []byte, program []byte) {
 		for h, err := files.Next(); err == nil; h, err = files.Next() {
 			names = append(names, h.Name)
 			data, _ := io.ReadAll(files)
-			if h.Name == p.Bin && (h.Mode&0o111 == 0 || !bytes.Equal(data, slices.Concat(program, []byte(on.OS+"-"+on.Arch)))) {
+			executable := h.Mode&0o111 != 0
+			want := slices.Concat(program, []byte(on.OS+"-"+on.Arch))
+			if h.Name == p.Bin && (!executable || !bytes.Equal(data, want)) {
 				t.Errorf("%s holds another program, or it is not executable", p.URI)
 			}
 		}

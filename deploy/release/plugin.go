@@ -37,9 +37,9 @@ spec:
 `
 )
 
-// plugin writes an archive and an SBOM for each platform, and the krew manifest that lists them.
+// writePlugin writes an archive and an SBOM for each platform, and the krew manifest that lists them.
 // Without platforms it writes this host's executable.
-func (r *release) plugin() error {
+func (r *release) writePlugin() error {
 	if len(r.plugins) == 0 {
 		binary, err := os.ReadFile(filepath.Join(r.bin, hostPlugin().String()))
 		if err != nil {
@@ -47,13 +47,15 @@ func (r *release) plugin() error {
 		}
 		return os.WriteFile(filepath.Join(r.out, hostPlugin().executable()), binary, 0o755)
 	}
+
 	license, err := os.ReadFile(filepath.Join("..", "LICENSE"))
 	if err != nil {
 		return err
 	}
 	manifest := fmt.Appendf(nil, krewHeader, r.version, r.repository)
 	for _, platform := range r.plugins {
-		name, program := platform.String(), platform.executable()
+		name := platform.String()
+		program := platform.executable()
 		binary, err := os.ReadFile(filepath.Join(r.bin, name))
 		if err != nil {
 			return err
@@ -62,15 +64,20 @@ func (r *release) plugin() error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		archive, err := compressedTar(member{program, 0o755, binary}, member{"LICENSE", 0o644, license})
+		archive, err := compressedTar(
+			member{name: program, mode: 0o755, data: binary},
+			member{name: "LICENSE", mode: 0o644, data: license},
+		)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		if err := errors.Join(r.writeFile(name+".tar.gz", archive), r.writeFile(name+".cdx.json", bom)); err != nil {
 			return err
 		}
+
 		uri := r.repository + "/releases/download/" + r.version + "/" + name + ".tar.gz"
-		manifest = fmt.Appendf(manifest, krewPlatform, platform.system, platform.arch, uri, sha256.Sum256(archive), program)
+		sum := sha256.Sum256(archive)
+		manifest = fmt.Appendf(manifest, krewPlatform, platform.system, platform.arch, uri, sum, program)
 	}
 	return r.writeFile("krew.yaml", manifest)
 }
@@ -79,6 +86,7 @@ func (r *release) writeFile(name string, data []byte) error {
 	return os.WriteFile(filepath.Join(r.out, name), data, 0o644)
 }
 
+// member is a file in an archive.
 type member struct {
 	name string
 	mode int64
