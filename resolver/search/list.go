@@ -36,8 +36,8 @@ func (l *List) Expansions(name []byte) [][]byte {
 		return nil
 	}
 	dots := dnswire.LabelCount(name) - 1
-	searched := slices.ContainsFunc(l.Domains, func(d []byte) bool { return dnswire.IsSubdomain(name, d) })
-	if dots >= l.NDots || searched {
+	endsIn := func(domain []byte) bool { return dnswire.IsSubdomain(name, domain) }
+	if dots >= l.NDots || slices.ContainsFunc(l.Domains, endsIn) {
 		return nil
 	}
 	names := l.Names(name)
