@@ -75,11 +75,13 @@ func (l *Log) Record(p ctguard.Purge) {
 		l.counts = map[kind]int{}
 		time.AfterFunc(delay, l.Flush)
 	}
-	l.counts[kind{p.Frontend.Service, p.Flow.Reply.Src, p.Reason, p.DryRun}]++
+	k := kind{service: p.Frontend.Service, endpoint: p.Flow.Reply.Src, reason: p.Reason, dryRun: p.DryRun}
+	l.counts[k]++
+
 	if !p.Reason.Gone() {
 		return
 	}
-	flow := Flow{p.Flow.Orig.Src.Addr(), p.Flow.Reply.Src, time.Now()}
+	flow := Flow{Client: p.Flow.Orig.Src.Addr(), Endpoint: p.Flow.Reply.Src, Time: time.Now()}
 	if !p.DryRun {
 		l.last = tail.Append(l.last, flow, keptFlows)
 	}
