@@ -83,9 +83,11 @@ func compressedNames(rrtype uint16) (offset, n int) {
 	return 0, 0
 }
 
-// relocate adds shift to the compression pointers of the first n names in b. Pointers below the
-// offset from refer to a qname that has become a CNAME's target; pass 0 if there is none. It returns
-// false if a pointer would exceed maxPointer.
+// relocate adds shift to the compression pointers of the first n names in b. It returns false if a
+// pointer would exceed maxPointer.
+//
+// If the qname has become a CNAME's target, from is the old offset of the first record, which
+// identifies the pointers into the qname. Otherwise from is 0.
 func relocate(b []byte, n, from, shift int) bool {
 	for off := 0; n > 0 && off+1 < len(b); {
 		switch length := int(b[off]); {

@@ -44,7 +44,8 @@ type Service struct {
 	Name  []byte           // its own name in wire format, for health checks; may be nil
 	// CoreDNS permits a spare TCP connection. dnsmasq accepts only 20 from the whole cluster.
 	CoreDNS bool
-	// FailOpen sends a query to the Service if its route does not list it, and the route's servers are unreachable.
+	// FailOpen applies to routes that do not list the Service. If their servers are unreachable, their
+	// queries go to the Service.
 	FailOpen bool
 }
 

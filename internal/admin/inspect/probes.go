@@ -32,8 +32,8 @@ const (
 	probeTimeout  = 700 * time.Millisecond
 	// maxProbedPods keeps the cost of status --all from growing with nodes times DNS pods.
 	maxProbedPods = 8
-	// referencePods of the probed pods are those most likely to respond. If they are silent too, the
-	// fault is probably on this node.
+	// referencePods is how many of the probed pods are chosen as the most likely to respond. If they
+	// are silent too, the fault is probably on this node.
 	referencePods = 2
 	// answeredCredit lowers the failure score of a pod that has answered before, so that a few lookups
 	// in flight do not rank it above one that never has. If it hangs later, its unreplied conntrack

@@ -99,7 +99,7 @@ func (g *grouper) addFinding(node string, f finding.Finding, position int) {
 	}
 }
 
-// compare orders groups by their kinds, and those of one kind by their subjects.
+// compare orders groups by kind. Within a kind, those that the most nodes report come first.
 func (g *grouper) compare(a, b Finding) int {
 	kindA := kindOf(a.Finding)
 	kindB := kindOf(b.Finding)
