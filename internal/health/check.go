@@ -56,7 +56,7 @@ func (m *Monitor) planCheck(p *path) *check {
 	}
 
 	length := p.responseTimeout()
-	if p.state.Down() && p.toService() {
+	if p.state.Down() && p.decidesService() {
 		length = max(length, podRoundTrips*m.podRTT)
 	}
 	length = min(length, probeTimeout)
@@ -169,7 +169,7 @@ func (m *Monitor) concludeCheck(c *check) {
 	}
 	m.setState(p, next, why)
 
-	if next == Outage && p.toService() {
+	if next == Outage && p.decidesService() {
 		for other := range m.siblings(p) {
 			if other.state == CutOff { // pods are no longer answered
 				m.setState(other, Outage, why)

@@ -41,7 +41,7 @@ func (m *Monitor) compareIfDue(p *path) {
 // comparisonDue requires m.mu.
 func (m *Monitor) comparisonDue(p *path) bool {
 	switch {
-	case !p.toService(), m.ctx.Err() != nil:
+	case !p.decidesService(), m.ctx.Err() != nil:
 		return false
 	case p.comparing, time.Now().Before(p.nextComparison):
 		return false

@@ -23,6 +23,9 @@
 //	Healthy ─── a sync check gets only SERVFAIL ───► Unsynced
 //	        ◄── any other response ─────────────────
 //
+// Callers act on the state of the Service. In Outage and Unsynced the resolver serves stale answers, but
+// only Outage relaxes the access policy. In CutOff, package intercept leaves all queries to kube-proxy.
+//
 // # Evidence and decisions
 //
 // Callers only suspect a failure; they never set a state. The [Monitor] then collects evidence, and a pure
@@ -33,14 +36,13 @@
 //	comparison  do pods get more responses?   Suspect          compare.go    judgeComparison
 //	sync check  do all cluster names fail?    SuspectUnsynced  unsynced.go   judgeSync
 //
-// A healthy path is not probed otherwise. One that is down or slow is polled (poll.go). Independently of
-// the states, zones.go finds configured zones that kube-dns does not know. [Monitor.Observe] reports each
-// change with its evidence.
+// A path is polled only while it is slow or not Healthy (poll.go). [Monitor.Observe] reports each change
+// with its evidence. zones.go changes no state: it finds configured zones that kube-dns does not know.
 //
 // # Package access
 //
 // This package decides about the node, and package access about single pods. Each needs the other's
-// probes as evidence, and pods.go is the whole interface:
+// probes as evidence (pods.go):
 //
 //	access ── SendNodeProbe, AnsweredNodeProbes, StateFor ──► health   is only this pod unanswered?
 //	access ◄─ Pods.Probe ──────────────────────────────────── health   is only the node unanswered?

@@ -134,7 +134,7 @@ func (m *Monitor) SuspectService() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, p := range m.paths {
-		if p.toService() && !p.state.Down() {
+		if p.decidesService() && !p.state.Down() {
 			p.suspect()
 		}
 	}
@@ -158,7 +158,7 @@ func (m *Monitor) startPath(id upstream.Path) *path {
 func (m *Monitor) serviceState() State {
 	e := serviceEvidence{started: m.started, unsynced: m.unsynced}
 	for _, p := range m.paths {
-		if p.toService() {
+		if p.decidesService() {
 			e.bestPath = max(e.bestPath, p.state)
 		}
 	}
@@ -191,7 +191,7 @@ func (m *Monitor) recordResponse(p *path, sent time.Time) {
 		return
 	}
 	p.checkDue = false
-	if p.state == CutOff && p.toService() {
+	if p.state == CutOff && p.decidesService() {
 		m.compareIfDue(p) // one response does not show that the node is answered as often as pods
 	} else {
 		m.setState(p, Healthy, Evidence{Cause: CauseResponse})
@@ -215,7 +215,7 @@ func (m *Monitor) setState(p *path, s State, why Evidence) {
 	m.report(Change{Path: p.Path, From: p.state, To: s, Evidence: why})
 	p.state = s
 	p.nextComparison = time.Time{}
-	if s == Healthy && p.toService() {
+	if s == Healthy && p.decidesService() {
 		m.started = true
 	}
 	m.reportService(serviceBefore, why)

@@ -31,8 +31,9 @@ type path struct {
 // unless the configuration forbids it.
 func (p *path) primary() bool { return p.Transport == p.server.Paths[0].Transport }
 
-// toService reports whether the path decides the state of the DNS Service.
-func (p *path) toService() bool { return p.server.Service && p.primary() }
+// decidesService reports whether the path decides the state of the DNS Service, which its TCP
+// paths normally do not.
+func (p *path) decidesService() bool { return p.server.Service && p.primary() }
 
 // series returns the length and the usual pace of a check.
 func (p *path) series() (probes int, interval time.Duration) {

@@ -32,7 +32,7 @@ func (m *Monitor) PodAnswered() {
 	defer m.mu.Unlock()
 	for _, p := range m.paths {
 		p.podsSilent = false
-		if p.toService() && p.state == Outage {
+		if p.decidesService() && p.state == Outage {
 			p.requestCheck()
 		}
 	}
@@ -40,13 +40,14 @@ func (m *Monitor) PodAnswered() {
 
 // SendNodeProbe probes the DNS Service from the node in the IP family of server, because a pod probe is
 // unanswered. If that family is down, it probes the other. Callers share one probe per [ProbeInterval].
+// Each probe also requests a check, so that an outage is found even if no query is forwarded.
 func (m *Monitor) SendNodeProbe(server netip.Addr) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	own := m.servicePath(server)
 	ownDown := own == nil || own.state.Down()
 	for _, p := range m.paths {
-		if !p.toService() || p.state.Down() {
+		if !p.decidesService() || p.state.Down() {
 			continue
 		}
 		wanted := p == own || ownDown
@@ -70,7 +71,8 @@ func (m *Monitor) AnsweredNodeProbes(server netip.Addr, from, to time.Time) int 
 
 // StateFor returns the state of the DNS Service in the IP family of server, which is down if the
 // Service has no such ClusterIP. It is never Outage while another family responds: kube-dns is up
-// then, so lost probes must not extend a lease.
+// then, so lost probes must not extend a lease, and the result is CutOff. It is never Unsynced either,
+// because an unsynced CoreDNS still answers pod probes.
 func (m *Monitor) StateFor(server netip.Addr) State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -100,14 +102,14 @@ func (m *Monitor) OtherFamilyResponded(server netip.Addr, since time.Time) bool 
 // otherFamilyResponded requires m.mu. own may be nil.
 func (m *Monitor) otherFamilyResponded(own *path, since time.Time) bool {
 	return slices.ContainsFunc(m.paths, func(p *path) bool {
-		return p != own && p.toService() && p.state == Healthy && p.responses.since(since)
+		return p != own && p.decidesService() && p.state == Healthy && p.responses.since(since)
 	})
 }
 
 // servicePath returns the primary path to the DNS Service in an IP family, or nil. It requires m.mu.
 func (m *Monitor) servicePath(family netip.Addr) *path {
 	for _, p := range m.paths {
-		if p.toService() && p.Addr.Addr().Is4() == family.Is4() {
+		if p.decidesService() && p.Addr.Addr().Is4() == family.Is4() {
 			return p
 		}
 	}

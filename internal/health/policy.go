@@ -3,7 +3,8 @@ package health
 // State is the health of a path, or of the DNS Service.
 type State uint8
 
-// The states, from worst to best.
+// The states, from worst to best. The order matters: the Service takes the maximum of its paths.
+// A state takes effect through [State.Down], [State.Failing], [Monitor.StateFor] and decide in package intercept.
 const (
 	Starting State = iota // it has neither responded nor failed a check; see also [Monitor.State]
 	Outage                // it does not respond
@@ -20,7 +21,7 @@ func (s State) String() string {
 // Down reports whether the node's new flows fail.
 func (s State) Down() bool { return s == Outage || s == CutOff }
 
-// Failing reports whether the DNS Service answers no cluster name, for the node or for its pods.
+// Failing reports whether the DNS Service resolves cluster names for neither the node nor its pods.
 func (s State) Failing() bool { return s == Outage || s == Unsynced }
 
 // checkEvidence is what a check has collected after its last probe.
@@ -32,7 +33,8 @@ type checkEvidence struct {
 	service      State // of the DNS Service as a whole
 }
 
-// judgeCheck decides whether a path is down, and if so, whether for pods too.
+// judgeCheck decides whether a path is down, and if so, whether for pods too. If it is not down,
+// the path keeps its state and next is ignored.
 func judgeCheck(e checkEvidence) (next State, down bool) {
 	switch {
 	case e.responded, e.sendFailed:
@@ -51,7 +53,8 @@ func judgeCheck(e checkEvidence) (next State, down bool) {
 // A comparison is a sequential probability ratio test (Wald) of whether the node is answered less than
 // two thirds as often as its pods. TestComparisonErrorRates simulates the figures below.
 const (
-	// The score rises with each answered pod probe, and falls with each answered node probe.
+	// The score rises with each answered pod probe, and falls with each answered node probe. The ratio
+	// of the weights is the threshold: closer to 1, less loss cuts a node off. The scores set the confidence.
 	podWeight  = 2
 	nodeWeight = 3
 	// Uniform loss, at any rate, reaches cutOffScore in fewer than 1 of 5,000 comparisons. A node

@@ -14,11 +14,9 @@ import (
 // A series of probes to the DNS Service, from the node or as a pod. Each has a new source port, so
 // kube-proxy picks an endpoint again. With one of two endpoints dead, one series in 4,096 is lost.
 const (
+	// SeriesLength lost probes mark a path as down, and also deny a pod in package access.
 	SeriesLength  = 12
 	ProbeInterval = 50 * time.Millisecond
-	// Significant is how many probes of one series must be answered to show that the loss of another
-	// was not chance. Fewer get through an overloaded CoreDNS or a full conntrack table.
-	Significant = 4
 )
 
 // probeTimeout outlasts a check, so that a late response still makes the path healthy.
@@ -77,11 +75,11 @@ func (m *Monitor) send(ctx context.Context, p *path, server upstream.Server) err
 	return err
 }
 
-// probeAsPod sends one pod probe in the background if p leads to the DNS Service, and records an answer
+// probeAsPod sends one pod probe in the background if p is a primary path of the Service, and records an answer
 // in answers. It requires m.mu.
 func (m *Monitor) probeAsPod(p *path, answers *tally) {
 	pods := m.pods
-	if pods == nil || !p.toService() || m.ctx.Err() != nil {
+	if pods == nil || !p.decidesService() || m.ctx.Err() != nil {
 		return
 	}
 	m.tasks.Go(func() {

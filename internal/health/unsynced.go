@@ -106,7 +106,7 @@ func (m *Monitor) probeSync(ctx context.Context, rcodes chan<- uint16) (sent boo
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	name := m.config.Service.Name
-	i := slices.IndexFunc(m.paths, func(p *path) bool { return p.toService() && p.state == Healthy })
+	i := slices.IndexFunc(m.paths, func(p *path) bool { return p.decidesService() && p.state == Healthy })
 	if name == nil || i < 0 || ctx.Err() != nil {
 		return false
 	}

@@ -4,6 +4,10 @@
 // a lease. A lease is granted when kube-dns answers a probe that was sent with the pod's address.
 // The exception is an outage, in which a pod that cannot be probed gets what the node already knows.
 //
+// A lease that is in use is renewed by a probe shortly before it expires. A new NetworkPolicy thus takes
+// effect within [Settings.Lease]: the pod is then bypassed, so that the policy engine sees its queries.
+// Those queries start new probes, at most every 5 s, and the first direct reply lifts the denial.
+//
 // # Verdicts
 //
 // A client is a source address on a veth together with the server address that it queries. It starts as

@@ -33,7 +33,7 @@ func (t *Table) conclude(ctx context.Context, c *client, o observation, why Evid
 // apply decides on the result of probes, and records the decision in c and in the datapath. It is the
 // only place where a verdict changes, and requires t.mu.
 func (t *Table) apply(c *client, o observation) Action {
-	verdict, act := decide(t.observe(c, o))
+	verdict, act := decide(t.withState(c, o))
 	switch {
 	case verdict == Denied:
 		t.bypass(c, datapath.ReasonDenied, reprobeInterval)
@@ -62,9 +62,9 @@ func (t *Table) bypass(c *client, why datapath.Reason, d time.Duration) {
 	t.reportResult(c, OpSetBypass, err)
 }
 
-// observe completes o, the result of probes, with the state of the client and the table. It requires t.mu.
-func (t *Table) observe(c *client, o observation) observation {
-	leaseEnd := time.Now().Add(shortLease) // a lease must respect the limit on forwarding until it expires
+// withState completes o, the result of probes, with the state of the client and the table. It requires t.mu.
+func (t *Table) withState(c *client, o observation) observation {
+	leaseEnd := time.Now().Add(shortLease)
 	o.last = c.verdict
 	o.sinceReply = leaseEnd.Sub(c.lastReply)
 	o.podDenied = c.veth.bypassedSince(c.lastReply)

@@ -2,11 +2,7 @@
 
 package access
 
-import (
-	"time"
-
-	"github.com/dnsguard/dnsguard/internal/health"
-)
+import "time"
 
 // Verdict says whether a client may use kube-dns.
 type Verdict uint8
@@ -35,6 +31,10 @@ const (
 	indirect // see [datapath.Handler]
 )
 
+// minNodeAnswers is how many node probes must be answered to show that a pod did not lose its series by
+// chance. Fewer get through an overloaded CoreDNS or a full conntrack table.
+const minNodeAnswers = 4
+
 // seriesEvidence describes the node probes around a series in which all of a client's probes were lost.
 type seriesEvidence struct {
 	// The answered node probes, by when they were sent.
@@ -52,7 +52,7 @@ func judgeSeries(e seriesEvidence) outcome {
 	switch {
 	case e.during == 0 && !e.othersAnswered:
 		return lost
-	case e.atStart > 0 && e.during >= health.Significant && e.after > 0:
+	case e.atStart > 0 && e.during >= minNodeAnswers && e.after > 0:
 		return answered
 	default:
 		return undecided
@@ -66,7 +66,7 @@ type Action uint8
 const (
 	hold        Action = iota // wait for the probes; never returned to a caller
 	Serve                     // answer, and forward misses
-	ServeCached               // answer from the cache, but forward nothing; never leased
+	ServeCached               // answer from the cache, and reinject UDP misses (TCP: [Table.Recheck]); never leased
 	Bypass                    // leave them to the kube-proxy path
 )
 
@@ -77,7 +77,8 @@ const (
 	strictForwardLimit = 5 * time.Minute
 )
 
-// observation is everything that an access decision depends on.
+// observation is everything that an access decision depends on. Its durations run until the end of a
+// shortLease granted now, so that no lease outlasts the limit on forwarding.
 type observation struct {
 	probes     outcome // sent as the client
 	nodeProbes outcome // sent by the node; lost throughout an outage
@@ -86,7 +87,7 @@ type observation struct {
 	sinceReply time.Duration // since the client's last answered probe
 	podDenied  bool          // a client on its veth has become denied or indirect since then, and still is
 
-	outage           bool          // the health monitor has confirmed it
+	outage           bool          // the node probes are lost, and the health monitor has confirmed an outage
 	sinceNoEndpoints time.Duration // since the watch last showed that kube-dns has no serving endpoint
 
 	// See Settings.
@@ -131,8 +132,8 @@ func decideUnprobed(o observation) Action {
 	}
 }
 
-// mayForward reports whether the client is within its limit on forwarding. Time in which kube-dns had no
-// endpoint does not count, because a pod cannot fake that.
+// mayForward reports whether the client is within its limit on forwarding. Unless strict is set, the limit
+// starts anew whenever kube-dns has no endpoint, because a pod cannot fake that.
 func (o observation) mayForward() bool {
 	if o.strict {
 		return o.sinceReply <= strictForwardLimit
@@ -149,7 +150,7 @@ func leaseLength(configured time.Duration, probes outcome, sinceFirstReply time.
 	return min(shortLease, configured)
 }
 
-// renewAfter returns the age at which a lease is renewed: early enough for a round of probes.
+// renewAfter returns the age at which a lease is renewed: early enough for one series of probes.
 func renewAfter(lease time.Duration) time.Duration { return lease - max(lease/10, time.Second) }
 
 // verification is the evidence about one client after [Table.Verify] has probed it.
@@ -163,7 +164,7 @@ type verification struct {
 func judgePod(clients []verification) Verdict {
 	verdict := Unknown
 	for _, c := range clients {
-		denialConfirmed := c.verdict == Denied && c.nodeAnswered >= health.Significant
+		denialConfirmed := c.verdict == Denied && c.nodeAnswered >= minNodeAnswers
 		switch {
 		case c.replied:
 			return Allowed

@@ -15,6 +15,9 @@ import (
 )
 
 const (
+	// seriesLength is how many pod probes in a row must be lost for a denial. Queries are held for that
+	// long, and a series must fit in the last second of a lease; see renewAfter.
+	seriesLength = health.SeriesLength
 	// briefProbes are sent for a denied or indirect client, for which no direct reply is expected.
 	briefProbes = 3
 	// edgeNodeProbes is how many node probes count as the start of a series, and how many follow its end.
@@ -176,7 +179,7 @@ type series struct {
 // sendSeries sends one series of pod probes, with node probes alongside. A reply cancels it through ctx.
 func (t *Table) sendSeries(ctx context.Context, c *client) (s series, allLost bool) {
 	s.began = time.Now()
-	for i := range health.SeriesLength {
+	for i := range seriesLength {
 		t.sendProbe(c)
 		if i > 0 { // normally the first pod probe is answered, and no node probe is needed
 			t.config.Health.SendNodeProbe(c.Server)
@@ -202,13 +205,13 @@ func (t *Table) concludeSeries(ctx context.Context, c *client, s series) outcome
 		nodeProbes := judgeSeries(evidence)
 		t.conclude(ctx, c, observation{probes: lost, nodeProbes: nodeProbes}, Evidence{
 			Cause:             CauseLoss,
-			PodProbes:         health.SeriesLength,
+			PodProbes:         seriesLength,
 			NodeAnswered:      evidence.during,
 			NodeAnsweredAfter: evidence.after,
 		})
 
 		denialPending := nodeProbes == undecided && evidence.atStart > 0
-		if !denialPending || waited == health.SeriesLength {
+		if !denialPending || waited == seriesLength {
 			return nodeProbes
 		}
 		if waited < edgeNodeProbes {

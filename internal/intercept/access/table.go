@@ -50,7 +50,7 @@ type Settings struct {
 	// BypassUnknown never holds the queries of a client that has not been allowed yet. They are
 	// bypassed while it is probed.
 	BypassUnknown bool
-	// Strict relaxes nothing in an outage: clients without a verdict are bypassed, and nothing is
+	// Strict limits what is served in an outage: unknown clients are bypassed, and nothing is
 	// forwarded for a client later than 5 minutes after its last answered probe.
 	Strict bool
 }
@@ -120,7 +120,7 @@ func (t *Table) Update(s Settings) {
 }
 
 // SetNoEndpoints says whether a current watch shows that the DNS Service has no serving endpoint. An
-// outage is then known to be real, so it does not count against the limit on forwarding.
+// outage is then known to be real, so forwardLimit counts only from when that was last true.
 func (t *Table) SetNoEndpoints(none bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
