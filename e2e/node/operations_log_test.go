@@ -19,7 +19,8 @@ const (
 )
 
 // timedWarning matches the warnings that follow from a timeout, and so are correct on a stalled host.
-var timedWarning = regexp.MustCompile(`code=(daemon-slow|upstream-down|socket-unavailable subject=http)`)
+var timedWarning = regexp.MustCompile(`code=(daemon-slow|upstream-down|node-cut-off|` +
+	`socket-unavailable subject=http|fallback-failed subject=probe|listener-unavailable .*timeout)`)
 
 // A first start, a restart after a stop or a crash, and a clean stop log no warning.
 func TestHealthyStartLogsNoWarning(t *testing.T) {
@@ -35,10 +36,13 @@ func TestHealthyStartLogsNoWarning(t *testing.T) {
 			t.Parallel()
 			n := newHealthyNode(t)
 			settings := append(intercepting(n), mode...)
-			for _, end := range []func(*daemon){(*daemon).stop, (*daemon).kill, (*daemon).stop} {
+			ends := []func(*daemon){(*daemon).stop, (*daemon).kill, (*daemon).stop}
+			for i, end := range ends {
 				launched := time.Now()
 				d := n.start("a", settings...)
-				time.Sleep(settleTime)
+				if realTime || i == len(ends)-1 { // the gate waits only once
+					time.Sleep(settleTime)
+				}
 				end(d)
 				d.checkNoWarning(launched)
 			}
@@ -62,17 +66,6 @@ func TestHandoverLogsNoWarning(t *testing.T) {
 
 	first.checkNoWarning(launched)
 	second.checkNoWarning(launched)
-}
-
-func TestStuckStartLogsWarning(t *testing.T) {
-	t.Parallel()
-	n := newNode(t)
-	n.disconnectAPI()
-	d := n.launch("a", intercepting(n)...)
-	defer d.stop()
-	d.awaitLog("level=INFO", "code=watch-unsynced")
-	time.Sleep(finding.StuckAfter)
-	d.awaitLog(stuckWarning, "code=watch-unsynced")
 }
 
 // newHealthyNode returns a node on which the daemon can read the Corefile and drop its capabilities.

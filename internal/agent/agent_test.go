@@ -5,12 +5,15 @@ package agent
 import (
 	"context"
 	"io"
+	"log/slog"
 	"os"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/config"
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 // parse parses a configuration file's text.
@@ -82,6 +85,24 @@ func TestBlockedLoopIsNotLive(t *testing.T) {
 			if err := a.inspector.Live(); (err == nil) != step.live {
 				t.Errorf("%s: Live() = %v", step.name, err)
 			}
+		}
+	})
+}
+
+// The upstream never responds, so the daemon does not become ready.
+func TestStuckStartLogsWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := started(t, standalone)
+		var log strings.Builder
+		a.conditions = finding.NewConditions(slog.New(slog.NewTextHandler(&log, nil)))
+
+		ctx, cancel := context.WithTimeout(t.Context(), finding.StuckAfter+2*pollInterval)
+		defer cancel()
+		if err := a.loop(ctx); err != nil {
+			t.Fatal(err)
+		}
+		if want := `level=WARN msg="still not ready" code=upstream-silent`; !strings.Contains(log.String(), want) {
+			t.Errorf("the log lacks %q:\n%s", want, &log)
 		}
 	})
 }
