@@ -167,7 +167,7 @@ func newAgent(o Options, cfg *config.Config, shutdown func()) *agent {
 	return a
 }
 
-// open creates the components that every mode needs, from settings without any cluster state.
+// open creates the components other than the interceptor, from settings without any cluster state.
 func (a *agent) open(ctx context.Context, cfg *config.Config) error {
 	s, err := settings.Build(cfg, new(kube.State), settings.ReadHost(cfg, settings.Host{}))
 	if err != nil {

@@ -24,7 +24,8 @@ const (
 //	allResponses    5 min               5 min, or 1 h in an outage
 //
 // In an outage, negative responses keep their configured limit. They include the search steps, so they
-// must outlast the data that those lead to.
+// must outlast the data that those lead to. With [Rules.Strict], an outage does not extend the 5 min
+// of a response with data.
 //
 // The cache applies [Tracker.LimitName] to both columns, and then [Tracker.LimitData] to the second.
 type podDependence uint8
