@@ -56,7 +56,7 @@ type Datapath struct {
 
 	// The maps are left to the garbage collector, so that Close cannot race with their users.
 	objects  programObjects
-	control  *programControl
+	state    *programDaemonState
 	packets  *ring
 	events   *ring
 	answers  answers
@@ -116,11 +116,11 @@ func (d *Datapath) load() error {
 	if err := spec.LoadAndAssign(&d.objects, nil); err != nil {
 		return err
 	}
-	control, err := mmapArray[programControl](d, d.objects.Controls)
+	state, err := mmapArray[programDaemonState](d, d.objects.DaemonState)
 	if err != nil {
 		return err
 	}
-	d.control = &control[0]
+	d.state = &state[0]
 	used, err := mmapArray[atomic.Uint64](d, d.objects.AnswerUsed)
 	if err != nil {
 		return err

@@ -67,9 +67,9 @@ func (f *inFlight) list() []*Packet {
 // Beat lets the kernel intercept for Config.HeartbeatTimeout, and ends a pause or suspension.
 // Nothing is intercepted before the first call. It must not be called once Close has begun.
 func (d *Datapath) Beat() {
-	atomic.StoreUint64(&d.control.Heartbeat, d.now())
-	atomic.StoreUint32(&d.control.Paused, 0)
-	atomic.StoreUint32(&d.control.Suspended, 0)
+	atomic.StoreUint64(&d.state.Heartbeat, d.now())
+	atomic.StoreUint32(&d.state.Paused, 0)
+	atomic.StoreUint32(&d.state.Suspended, 0)
 }
 
 // Pause bypasses misses and new connections until the next Beat, and reinjects every packet that
@@ -77,19 +77,19 @@ func (d *Datapath) Beat() {
 // It does not call the Handler, so it cannot hang with it. It must not be called once Close has begun.
 func (d *Datapath) Pause() {
 	d.bypassMisses()
-	atomic.StoreUint64(&d.control.Heartbeat, d.now())
+	atomic.StoreUint64(&d.state.Heartbeat, d.now())
 }
 
 // Suspend is like Pause, but also bypasses hits until the next Beat, and does not renew the
 // heartbeat. Open connections are reset once it has expired.
 func (d *Datapath) Suspend() {
-	atomic.StoreUint32(&d.control.Suspended, 1)
+	atomic.StoreUint32(&d.state.Suspended, 1)
 	d.bypassMisses()
 }
 
 func (d *Datapath) bypassMisses() {
 	// Emptying the ring discards probe replies, so repeat it only if the Handler is hung.
-	if atomic.SwapUint32(&d.control.Paused, 1) == 0 || d.Delay() >= d.conf.HeartbeatTimeout {
+	if atomic.SwapUint32(&d.state.Paused, 1) == 0 || d.Delay() >= d.conf.HeartbeatTimeout {
 		d.reinjectAll(ReasonDaemonSlow)
 	}
 }
@@ -98,7 +98,7 @@ func (d *Datapath) bypassMisses() {
 // in a call to the Handler, or held for longer than MaxHold. It is 0 if there is none.
 func (d *Datapath) Delay() (delay time.Duration) {
 	if !d.packets.empty() {
-		delay = d.since(atomic.LoadUint64(&d.control.OldestRecord))
+		delay = d.since(atomic.LoadUint64(&d.state.OldestRecord))
 	}
 	if t := d.handling.Load(); t != 0 {
 		delay = max(delay, d.since(t))
@@ -126,7 +126,7 @@ func (d *Datapath) reinjectAll(why Reason) {
 // drain stops the heartbeat and ends all packets, preferably with the Handler's answers.
 func (d *Datapath) drain() {
 	const poll = 10 * time.Millisecond
-	atomic.StoreUint64(&d.control.Heartbeat, 0)
+	atomic.StoreUint64(&d.state.Heartbeat, 0)
 	for range drainTimeout / poll {
 		time.Sleep(poll) // first, because a running program may still have seen the heartbeat
 		if len(d.inFlight.list()) == 0 {

@@ -36,7 +36,7 @@ type Origin struct {
 // Handler. The entry takes up one of 16,384 until DeleteLease or the removal of the veth;
 // SetLease fails if none is free.
 func (d *Datapath) SetLease(k Key, ttl time.Duration) error {
-	return errors.Join(d.assignAlias(k), d.putLease(k, programOutcomeLEASED, ttl))
+	return errors.Join(d.assignSNATAddr(k), d.putLease(k, programOutcomeLEASED, ttl))
 }
 
 // SetBypass is like SetLease, but leaves the client's packets to the kube-proxy path and counts them

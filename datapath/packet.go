@@ -54,7 +54,7 @@ func (d *Datapath) nextRecord() (r record, ok bool) {
 	ok = d.packets.next(func(b []byte) {
 		raw := (*programRecord)(unsafe.Pointer(&b[0]))
 		r = record{raw.Received, raw.Client.key(), programKind(raw.Kind), bytes.Clone(raw.Data[:raw.Length])}
-		atomic.StoreUint64(&d.control.OldestRecord, r.received)
+		atomic.StoreUint64(&d.state.OldestRecord, r.received)
 	})
 	return r, ok
 }
@@ -137,7 +137,7 @@ func (d *Datapath) Reinject(p *Packet, why Reason) {
 func (d *Datapath) Replay(p *Packet) {
 	defer d.inFlight.remove(p)
 	if p.end() != packetEnded {
-		_ = d.assignAlias(p.Key) // without one, the SYN takes the kube-proxy path
+		_ = d.assignSNATAddr(p.Key) // without one, the SYN takes the kube-proxy path
 		d.inject(d.replaySocket, p)
 	}
 }

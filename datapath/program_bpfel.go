@@ -18,14 +18,6 @@ type programAddress struct {
 	Words [4]uint32
 }
 
-type programAlias uint32
-
-const (
-	programAliasALIAS_REFLECTOR programAlias = 1
-	programAliasALIAS_FIRST     programAlias = 2
-	programAliasALIAS_COUNT     programAlias = 4096
-)
-
 type programAnswer struct {
 	_          structs.HostLayout
 	Version    uint64
@@ -55,18 +47,6 @@ type programClient struct {
 	Server  programAddress
 }
 
-type programControl struct {
-	_            structs.HostLayout
-	Heartbeat    uint64
-	MaxWait      int64
-	Paused       uint32
-	Suspended    uint32
-	BypassAll    uint32
-	Trace        uint32
-	Pad          [8]uint32
-	OldestRecord uint64
-}
-
 type programCounter uint32
 
 const (
@@ -79,6 +59,18 @@ const (
 	programCounterBYPASS_LATENCY_SUM programCounter = 37
 	programCounterCOUNTERS           programCounter = 38
 )
+
+type programDaemonState struct {
+	_            structs.HostLayout
+	Heartbeat    uint64
+	MaxWait      int64
+	Paused       uint32
+	Suspended    uint32
+	BypassAll    uint32
+	Trace        uint32
+	Pad          [8]uint32
+	OldestRecord uint64
+}
 
 type programEarly uint32
 
@@ -139,13 +131,13 @@ const (
 )
 
 type programListener struct {
-	_          structs.HostLayout
-	Address    programAddress
-	AliasRange programAddress
-	Ifindex    uint32
-	Accepting  uint32
-	Port       uint16
-	Mac        programMac
+	_         structs.HostLayout
+	Address   programAddress
+	SnatRange programAddress
+	Ifindex   uint32
+	Accepting uint32
+	Port      uint16
+	Mac       programMac
 }
 
 type programMac struct {
@@ -236,6 +228,14 @@ type programReturnPath struct {
 	Macs   [2]programMac
 }
 
+type programSnat uint32
+
+const (
+	programSnatSNAT_REFLECTOR programSnat = 1
+	programSnatSNAT_FIRST     programSnat = 2
+	programSnatSNAT_COUNT     programSnat = 4096
+)
+
 type programThrottle struct {
 	_     structs.HostLayout
 	Until uint64
@@ -274,12 +274,11 @@ const (
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	programMapAliases           = "aliases"
 	programMapAnswerUsed        = "answer_used"
 	programMapAnswers           = "answers"
 	programMapBusyClients       = "busy_clients"
 	programMapClientUsage       = "client_usage"
-	programMapControls          = "controls"
+	programMapDaemonState       = "daemon_state"
 	programMapEarlyQueries      = "early_queries"
 	programMapEarlyStates       = "early_states"
 	programMapEvents            = "events"
@@ -293,6 +292,7 @@ const (
 	programMapProbes            = "probes"
 	programMapReturnPaths       = "return_paths"
 	programMapServers           = "servers"
+	programMapSnatOffsets       = "snat_offsets"
 	programMapThrottles         = "throttles"
 	programMapVeths             = "veths"
 	programProgDnsguardEgress   = "dnsguard_egress"
@@ -300,7 +300,6 @@ const (
 	programProgDnsguardEntryL3  = "dnsguard_entry_l3"
 	programProgDnsguardIngress  = "dnsguard_ingress"
 	programProgDnsguardListener = "dnsguard_listener"
-	programVarExportAlias       = "export_alias"
 	programVarExportCounter     = "export_counter"
 	programVarExportEarly       = "export_early"
 	programVarExportEvent       = "export_event"
@@ -310,6 +309,7 @@ const (
 	programVarExportOutcome     = "export_outcome"
 	programVarExportQuota       = "export_quota"
 	programVarExportRecord      = "export_record"
+	programVarExportSnat        = "export_snat"
 	programVarExportWatch       = "export_watch"
 	programVarHeartbeatTimeout  = "heartbeat_timeout"
 	programVarLatencyBounds     = "latency_bounds"
@@ -368,12 +368,11 @@ type programProgramSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programMapSpecs struct {
-	Aliases      *ebpf.MapSpec `ebpf:"aliases"`
 	AnswerUsed   *ebpf.MapSpec `ebpf:"answer_used"`
 	Answers      *ebpf.MapSpec `ebpf:"answers"`
 	BusyClients  *ebpf.MapSpec `ebpf:"busy_clients"`
 	ClientUsage  *ebpf.MapSpec `ebpf:"client_usage"`
-	Controls     *ebpf.MapSpec `ebpf:"controls"`
+	DaemonState  *ebpf.MapSpec `ebpf:"daemon_state"`
 	EarlyQueries *ebpf.MapSpec `ebpf:"early_queries"`
 	EarlyStates  *ebpf.MapSpec `ebpf:"early_states"`
 	Events       *ebpf.MapSpec `ebpf:"events"`
@@ -387,6 +386,7 @@ type programMapSpecs struct {
 	Probes       *ebpf.MapSpec `ebpf:"probes"`
 	ReturnPaths  *ebpf.MapSpec `ebpf:"return_paths"`
 	Servers      *ebpf.MapSpec `ebpf:"servers"`
+	SnatOffsets  *ebpf.MapSpec `ebpf:"snat_offsets"`
 	Throttles    *ebpf.MapSpec `ebpf:"throttles"`
 	Veths        *ebpf.MapSpec `ebpf:"veths"`
 }
@@ -395,7 +395,6 @@ type programMapSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type programVariableSpecs struct {
-	ExportAlias      *ebpf.VariableSpec `ebpf:"export_alias"`
 	ExportCounter    *ebpf.VariableSpec `ebpf:"export_counter"`
 	ExportEarly      *ebpf.VariableSpec `ebpf:"export_early"`
 	ExportEvent      *ebpf.VariableSpec `ebpf:"export_event"`
@@ -405,6 +404,7 @@ type programVariableSpecs struct {
 	ExportOutcome    *ebpf.VariableSpec `ebpf:"export_outcome"`
 	ExportQuota      *ebpf.VariableSpec `ebpf:"export_quota"`
 	ExportRecord     *ebpf.VariableSpec `ebpf:"export_record"`
+	ExportSnat       *ebpf.VariableSpec `ebpf:"export_snat"`
 	ExportWatch      *ebpf.VariableSpec `ebpf:"export_watch"`
 	HeartbeatTimeout *ebpf.VariableSpec `ebpf:"heartbeat_timeout"`
 	LatencyBounds    *ebpf.VariableSpec `ebpf:"latency_bounds"`
@@ -430,12 +430,11 @@ func (o *programObjects) Close() error {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programMaps struct {
-	Aliases      *ebpf.Map `ebpf:"aliases"`
 	AnswerUsed   *ebpf.Map `ebpf:"answer_used"`
 	Answers      *ebpf.Map `ebpf:"answers"`
 	BusyClients  *ebpf.Map `ebpf:"busy_clients"`
 	ClientUsage  *ebpf.Map `ebpf:"client_usage"`
-	Controls     *ebpf.Map `ebpf:"controls"`
+	DaemonState  *ebpf.Map `ebpf:"daemon_state"`
 	EarlyQueries *ebpf.Map `ebpf:"early_queries"`
 	EarlyStates  *ebpf.Map `ebpf:"early_states"`
 	Events       *ebpf.Map `ebpf:"events"`
@@ -449,18 +448,18 @@ type programMaps struct {
 	Probes       *ebpf.Map `ebpf:"probes"`
 	ReturnPaths  *ebpf.Map `ebpf:"return_paths"`
 	Servers      *ebpf.Map `ebpf:"servers"`
+	SnatOffsets  *ebpf.Map `ebpf:"snat_offsets"`
 	Throttles    *ebpf.Map `ebpf:"throttles"`
 	Veths        *ebpf.Map `ebpf:"veths"`
 }
 
 func (m *programMaps) Close() error {
 	return _ProgramClose(
-		m.Aliases,
 		m.AnswerUsed,
 		m.Answers,
 		m.BusyClients,
 		m.ClientUsage,
-		m.Controls,
+		m.DaemonState,
 		m.EarlyQueries,
 		m.EarlyStates,
 		m.Events,
@@ -474,6 +473,7 @@ func (m *programMaps) Close() error {
 		m.Probes,
 		m.ReturnPaths,
 		m.Servers,
+		m.SnatOffsets,
 		m.Throttles,
 		m.Veths,
 	)
@@ -483,7 +483,6 @@ func (m *programMaps) Close() error {
 //
 // It can be passed to loadProgramObjects or ebpf.CollectionSpec.LoadAndAssign.
 type programVariables struct {
-	ExportAlias      *ebpf.Variable `ebpf:"export_alias"`
 	ExportCounter    *ebpf.Variable `ebpf:"export_counter"`
 	ExportEarly      *ebpf.Variable `ebpf:"export_early"`
 	ExportEvent      *ebpf.Variable `ebpf:"export_event"`
@@ -493,6 +492,7 @@ type programVariables struct {
 	ExportOutcome    *ebpf.Variable `ebpf:"export_outcome"`
 	ExportQuota      *ebpf.Variable `ebpf:"export_quota"`
 	ExportRecord     *ebpf.Variable `ebpf:"export_record"`
+	ExportSnat       *ebpf.Variable `ebpf:"export_snat"`
 	ExportWatch      *ebpf.Variable `ebpf:"export_watch"`
 	HeartbeatTimeout *ebpf.Variable `ebpf:"heartbeat_timeout"`
 	LatencyBounds    *ebpf.Variable `ebpf:"latency_bounds"`

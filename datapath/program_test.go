@@ -153,7 +153,7 @@ func TestAdmission(t *testing.T) {
 		r.expectBypass("BypassAll while paused", query, ReasonDisabled)
 		r.Beat()
 		must(t, r.Update(Settings{Servers: serviceIPs}))
-		r.control.Heartbeat = r.now() - nanos(2*time.Hour)
+		r.state.Heartbeat = r.now() - nanos(2*time.Hour)
 		r.expectBypass("old heartbeat", query, ReasonDaemonDown)
 		r.Beat()
 		r.Suspend()
@@ -257,7 +257,7 @@ func TestPauseServesOnlyHits(t *testing.T) {
 	r := newRunner(t)
 	k := ipv4.key()
 	query := r.cached(ipv4)
-	r.control.Heartbeat = 0
+	r.state.Heartbeat = 0
 	r.Pause()
 	r.expect("hit", query, answered)
 
@@ -270,7 +270,7 @@ func TestPauseServesOnlyHits(t *testing.T) {
 
 	r.Invalidate(func(string) bool { return true })
 	r.expectBypass("miss", query, ReasonDaemonSlow)
-	r.control.Heartbeat = r.now() - nanos(2*time.Hour)
+	r.state.Heartbeat = r.now() - nanos(2*time.Hour)
 	r.expectBypass("old heartbeat", query, ReasonDaemonDown)
 	r.Beat()
 	r.expect("miss after the pause", query, missed)
@@ -303,7 +303,7 @@ func TestFullRingFailsOpen(t *testing.T) {
 	reply := addresses(t, 1)
 	r.expectProbe(ipv4.key(), reply.Id, time.Hour)
 	run("probe reply", r.objects.DnsguardEgress, ipv4.key().response(pack(t, reply)), 1, tcActShot)
-	r.control.OldestRecord -= nanos(time.Hour / 2)
+	r.state.OldestRecord -= nanos(time.Hour / 2)
 	run("miss, ring not read for long", r.objects.DnsguardIngress, miss, 1, tcActUnspec)
 	must(t, r.Update(Settings{Servers: serviceIPs, Outage: true}))
 	run("miss, not counted as slow during an outage", r.objects.DnsguardIngress, miss, 1, tcActUnspec)

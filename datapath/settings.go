@@ -45,9 +45,9 @@ func (d *Datapath) Update(s Settings) error {
 		maxWait = d.conf.HeartbeatTimeout
 	}
 	d.outage.Store(s.Outage)
-	atomic.StoreInt64(&d.control.MaxWait, int64(maxWait))
+	atomic.StoreInt64(&d.state.MaxWait, int64(maxWait))
 	// BypassAll is set first and cleared last, so that no intermediate state intercepts too much.
-	atomic.OrUint32(&d.control.BypassAll, kernelBool(s.BypassAll))
+	atomic.OrUint32(&d.state.BypassAll, kernelBool(s.BypassAll))
 	excluded := map[programPrefix]uint8{}
 	for _, p := range s.Exclude {
 		excluded[kernelPrefix(p)] = 1
@@ -64,7 +64,7 @@ func (d *Datapath) Update(s Settings) error {
 	if err := syncMap(d.objects.Servers, servers); err != nil {
 		return fmt.Errorf("set the intercepted addresses: %w", err)
 	}
-	atomic.StoreUint32(&d.control.BypassAll, kernelBool(s.BypassAll))
+	atomic.StoreUint32(&d.state.BypassAll, kernelBool(s.BypassAll))
 
 	d.settings = &s
 	d.links.update(&s)

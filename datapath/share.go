@@ -55,7 +55,7 @@ func (s *readerShare) caughtUp() {
 func (d *Datapath) handle(h Handler, p *Packet) {
 	waited := d.since(p.received)
 	h.HandlePacket(p)
-	turn := time.Duration(atomic.LoadInt64(&d.control.MaxWait)) / turnsPerMaxWait
+	turn := time.Duration(atomic.LoadInt64(&d.state.MaxWait)) / turnsPerMaxWait
 	took := d.since(p.received) - waited
 	if d.outage.Load() {
 		waited = 0 // the backlog may be the daemon's fault, and reinjection would lose the stale answers

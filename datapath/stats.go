@@ -152,7 +152,7 @@ const (
 )
 
 // SetTrace applies t. It does not change how queries are answered.
-func (d *Datapath) SetTrace(t Trace) { atomic.StoreUint32(&d.control.Trace, uint32(t)) }
+func (d *Datapath) SetTrace(t Trace) { atomic.StoreUint32(&d.state.Trace, uint32(t)) }
 
 // ReadEvents calls f for the buffered events, oldest first, without waiting for more. The buffer
 // holds about 3,000.

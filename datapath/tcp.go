@@ -23,19 +23,19 @@ type Device struct {
 // Listener says where pods' TCP connections of one IP family are steered.
 type Listener struct {
 	Addr netip.AddrPort
-	// Aliases is the range of source addresses that the listener sees. It has 4,096 addresses
+	// SNATRange is the range of source addresses that the listener sees. It has 4,096 addresses
 	// and is routed to the Device.
-	Aliases netip.Prefix
+	SNATRange netip.Prefix
 	// Accepting enables steering of new connections. Open ones do not depend on it.
 	Accepting bool
 }
 
-// Reflector returns a reserved address of an alias range. A connection from the listener's address
+// Reflector returns a reserved address of a SNAT range. A connection from the listener's address
 // to the listener's port on the reflector arrives at the listener as a pod's would, and so tests
 // that path in both directions.
-func Reflector(aliases netip.Prefix) netip.Addr {
-	a := aliases.Addr()
-	for range programAliasALIAS_REFLECTOR {
+func Reflector(snatRange netip.Prefix) netip.Addr {
+	a := snatRange.Addr()
+	for range programSnatSNAT_REFLECTOR {
 		a = a.Next()
 	}
 	return a
@@ -44,17 +44,17 @@ func Reflector(aliases netip.Prefix) netip.Addr {
 // steering holds the state of TCP steering; see bpf/tcp.h.
 type steering struct {
 	mu sync.Mutex
-	// An alias outlives its lease, since connections still need it to close. When none is free,
+	// A SNAT address outlives its lease, since connections still need it to close. When none is free,
 	// the client that was least recently leased or replayed loses its own.
-	aliases *simplelru.LRU[Key, programAlias]
-	clients map[programAlias]Key
+	snatOffsets *simplelru.LRU[Key, programSnat]
+	clients     map[programSnat]Key
 
 	hookMu sync.Mutex
 	device Device
 	hook   hook // on device.PeerIndex
 }
 
-const usableAliases = int(programAliasALIAS_COUNT - programAliasALIAS_FIRST)
+const usableSNATAddrs = int(programSnatSNAT_COUNT - programSnatSNAT_FIRST)
 
 // Steer sends the TCP connections of clients with a lease to a listener. Both IP families use the
 // same device. If it cannot be used, Steer stops accepting connections and returns an error.
@@ -72,7 +72,7 @@ func (d *Datapath) Steer(device Device, l Listener) error {
 		}
 	}
 	value := programListener{
-		Address: kernelAddr(l.Addr.Addr()), Port: l.Addr.Port(), AliasRange: kernelAddr(l.Aliases.Addr()),
+		Address: kernelAddr(l.Addr.Addr()), Port: l.Addr.Port(), SnatRange: kernelAddr(l.SNATRange.Addr()),
 		Ifindex: kernelIndex(device.Index), Mac: programMac{Bytes: device.MAC},
 		Accepting: kernelBool(l.Accepting && attachErr == nil),
 	}
@@ -107,38 +107,38 @@ func (d *Datapath) SetBusy(pods map[netip.Addr]bool) {
 	_ = syncMap(d.objects.BusyClients, veths) // the listener enforces its limits anyway
 }
 
-// ClientOf returns the client behind an address in Listener.Aliases.
-func (d *Datapath) ClientOf(alias netip.Addr) (Key, bool) {
-	bytes := alias.As16()
+// ClientOf returns the client behind an address in Listener.SNATRange.
+func (d *Datapath) ClientOf(snatAddr netip.Addr) (Key, bool) {
+	bytes := snatAddr.As16()
 	d.steering.mu.Lock()
 	defer d.steering.mu.Unlock()
-	k, ok := d.steering.clients[programAlias(binary.BigEndian.Uint16(bytes[14:]))%programAliasALIAS_COUNT]
+	k, ok := d.steering.clients[programSnat(binary.BigEndian.Uint16(bytes[14:]))%programSnatSNAT_COUNT]
 	return k, ok
 }
 
-// assignAlias gives a client an alias, or marks the one it has as recently used.
-func (d *Datapath) assignAlias(k Key) error {
+// assignSNATAddr gives a client a SNAT address, or marks the one it has as recently used.
+func (d *Datapath) assignSNATAddr(k Key) error {
 	s := &d.steering
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.aliases == nil {
-		s.aliases, _ = simplelru.NewLRU[Key, programAlias](usableAliases, nil) // the size is positive
-		s.clients = map[programAlias]Key{}
+	if s.snatOffsets == nil {
+		s.snatOffsets, _ = simplelru.NewLRU[Key, programSnat](usableSNATAddrs, nil) // the size is positive
+		s.clients = map[programSnat]Key{}
 	}
-	if _, ok := s.aliases.Get(k); ok {
+	if _, ok := s.snatOffsets.Get(k); ok {
 		return nil
 	}
-	alias := programAliasALIAS_FIRST + programAlias(s.aliases.Len())
-	if s.aliases.Len() == usableAliases {
+	offset := programSnatSNAT_FIRST + programSnat(s.snatOffsets.Len())
+	if s.snatOffsets.Len() == usableSNATAddrs {
 		var oldest Key
-		oldest, alias, _ = s.aliases.GetOldest()
-		_ = d.objects.Aliases.Delete(oldest.kernel())
+		oldest, offset, _ = s.snatOffsets.GetOldest()
+		_ = d.objects.SnatOffsets.Delete(oldest.kernel())
 	}
-	if err := d.objects.Aliases.Put(k.kernel(), alias); err != nil {
-		return fmt.Errorf("assign an alias to %v: %w", k.Client, err)
+	if err := d.objects.SnatOffsets.Put(k.kernel(), offset); err != nil {
+		return fmt.Errorf("assign a SNAT address to %v: %w", k.Client, err)
 	}
-	s.aliases.Add(k, alias)
-	s.clients[alias] = k
+	s.snatOffsets.Add(k, offset)
+	s.clients[offset] = k
 	return nil
 }
 

@@ -10,9 +10,9 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestAliasReuse checks that pod churn neither exhausts the aliases nor takes one from a client
+// TestSNATAddrReuse checks that pod churn neither exhausts the SNAT addresses nor takes one from a client
 // that keeps renewing its lease. The TestListener tests in e2e/node cover the packet path.
-func TestAliasReuse(t *testing.T) {
+func TestSNATAddrReuse(t *testing.T) {
 	testenv.Require(t)
 	d, err := New(Config{})
 	if err != nil {
@@ -22,29 +22,29 @@ func TestAliasReuse(t *testing.T) {
 	key := func(ifindex int) Key {
 		return Key{ifindex, netip.MustParseAddr("10.244.0.4"), netip.MustParseAddr("10.96.0.10")}
 	}
-	aliasOf := func(k Key) netip.Addr {
+	snatAddrOf := func(k Key) netip.Addr {
 		t.Helper()
-		var alias uint32
-		if err := d.assignAlias(k); err != nil {
+		var offset uint32
+		if err := d.assignSNATAddr(k); err != nil {
 			t.Fatal(err)
 		}
-		if err := d.objects.Aliases.Lookup(k.kernel(), &alias); err != nil {
+		if err := d.objects.SnatOffsets.Lookup(k.kernel(), &offset); err != nil {
 			t.Fatal(err)
 		}
-		addr := netip.AddrFrom4([4]byte{169, 254, 208 + byte(alias>>8), byte(alias)})
+		addr := netip.AddrFrom4([4]byte{169, 254, 208 + byte(offset>>8), byte(offset)})
 		if got, _ := d.ClientOf(addr); got != k {
 			t.Fatalf("ClientOf(%v) = %v, want %v", addr, got, k)
 		}
 		return addr
 	}
-	active := aliasOf(key(1))
-	for i := range 2 * usableAliases {
-		if added, renewed := aliasOf(key(2+i)), aliasOf(key(1)); renewed != active || added == active {
+	active := snatAddrOf(key(1))
+	for i := range 2 * usableSNATAddrs {
+		if added, renewed := snatAddrOf(key(2+i)), snatAddrOf(key(1)); renewed != active || added == active {
 			t.Fatalf("after %d clients: the active one moved from %v to %v, the new one has %v", i, active, renewed, added)
 		}
 	}
-	if err := d.objects.Aliases.Lookup(key(2).kernel(), new(uint32)); err == nil {
-		t.Error("an evicted client still has its alias in the kernel")
+	if err := d.objects.SnatOffsets.Lookup(key(2).kernel(), new(uint32)); err == nil {
+		t.Error("an evicted client still has its SNAT address in the kernel")
 	}
 }
 

@@ -50,13 +50,13 @@ struct {
 
 /* admit returns LEASED if the client may be served, UNKNOWN if the daemon has to decide, and
  * otherwise the reason to bypass it. */
-static __always_inline enum outcome admit(struct control *c, struct client *client, __u64 now)
+static __always_inline enum outcome admit(struct daemon_state *daemon, struct client *client, __u64 now)
 {
-	if (c->bypass_all) /* first: the daemon's health does not matter then */
+	if (daemon->bypass_all) /* first: the daemon's health does not matter then */
 		return BYPASS_DISABLED;
-	if (c->suspended)
+	if (daemon->suspended)
 		return BYPASS_DAEMON_SLOW;
-	if (!daemon_alive(c, now))
+	if (!daemon_alive(daemon, now))
 		return BYPASS_DAEMON_DOWN;
 	struct prefix source = {.bits = 128, .address = client->address};
 	if (bpf_map_lookup_elem(&excluded, &source))
@@ -91,9 +91,9 @@ static __always_inline void end_probe(struct packet *response)
 /* consume_reply passes the reply to a probe to the daemon instead of the pod. */
 static __always_inline int consume_reply(struct __sk_buff *skb, struct packet *reply, struct probe *probe, enum kind kind, __u64 now)
 {
-	struct control *c = get_control();
-	if (c)
-		submit(skb, udp_payload(reply), c, &probe->client, kind, now);
+	struct daemon_state *daemon = get_daemon_state();
+	if (daemon)
+		submit(skb, udp_payload(reply), daemon, &probe->client, kind, now);
 	end_probe(reply);
 	return DROP;
 }

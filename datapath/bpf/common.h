@@ -28,7 +28,7 @@ struct address { __u32 words[4]; };
 struct client { __u32 ifindex; struct address address, server; };
 
 /* State shared with the daemon through mmap. All times are CLOCK_MONOTONIC, in ns. */
-struct control {
+struct daemon_state {
 	__u64 heartbeat;
 	__s64 max_wait; /* misses are bypassed while the oldest record in the ring is older than this */
 	__u32 paused;    /* misses and new connections are bypassed */
@@ -44,16 +44,16 @@ struct {
 	__uint(max_entries, 1);
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__type(key, __u32);
-	__type(value, struct control);
-} controls SEC(".maps");
+	__type(value, struct daemon_state);
+} daemon_state SEC(".maps");
 
 /* Set by the daemon before loading. */
 const volatile __s64 heartbeat_timeout = SECOND;
 
-static __always_inline struct control *get_control(void)
+static __always_inline struct daemon_state *get_daemon_state(void)
 {
 	__u32 zero = 0;
-	return bpf_map_lookup_elem(&controls, &zero);
+	return bpf_map_lookup_elem(&daemon_state, &zero);
 }
 
 /* since is signed because another CPU may have written a time later than our now. */
@@ -62,7 +62,7 @@ static __always_inline __s64 since(__u64 at, __u64 now)
 	return now - at;
 }
 
-static __always_inline int daemon_alive(struct control *c, __u64 now)
+static __always_inline int daemon_alive(struct daemon_state *daemon, __u64 now)
 {
-	return c->heartbeat && since(c->heartbeat, now) <= heartbeat_timeout;
+	return daemon->heartbeat && since(daemon->heartbeat, now) <= heartbeat_timeout;
 }

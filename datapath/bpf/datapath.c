@@ -42,34 +42,34 @@ static __always_inline int bypass(struct __sk_buff *skb, struct packet *p, struc
 }
 
 /* send_hit returns the response from answer_query to the pod. */
-static __always_inline int send_hit(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client,
+static __always_inline int send_hit(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon, struct client *client,
 				    enum counter hit, __u64 now)
 {
 	struct usage *u = get_usage(client, 1);
 	count_client(u, hit, 1);
 	if (u) /* NXDOMAIN is traced like NOERROR */
-		report_response(skb, c, u, client, (struct response){.now = now, .l4 = p->l4});
+		report_response(skb, daemon, u, client, (struct response){.now = now, .l4 = p->l4});
 	/* A query to a bridge's MAC is PACKET_OTHERHOST. Before Linux 6.15 bpf_redirect_peer keeps
 	 * that type, and the pod would discard the response. */
 	bpf_skb_change_type(skb, PACKET_HOST);
 	return bpf_redirect_peer(skb->ifindex, 0);
 }
 
-static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client)
+static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon, struct client *client)
 {
 	__u64 now = bpf_ktime_get_ns();
 	if (p->reinjected) /* the daemon counts the reason */
 		return bypass(skb, p, client, now);
-	enum outcome outcome = is_plain_datagram(skb, p) ? admit(c, client, now) : BYPASS_UNSUPPORTED;
+	enum outcome outcome = is_plain_datagram(skb, p) ? admit(daemon, client, now) : BYPASS_UNSUPPORTED;
 	if (outcome == LEASED) {
 		int hit = answer_query(skb, p->l4, pseudo_header(p), now);
 		if (hit == REWRITE_FAILED)
 			return drop(DROPPED_REWRITE_FAILED);
 		if (hit != MISS)
-			return send_hit(skb, p, c, client, hit, now);
+			return send_hit(skb, p, daemon, client, hit, now);
 	}
 	if (outcome == LEASED || outcome == UNKNOWN)
-		outcome = deliver(skb, p, c, client, now);
+		outcome = deliver(skb, p, daemon, client, now);
 	count(outcome);
 	return outcome == DELIVERED ? DROP : bypass(skb, p, client, now);
 }
@@ -81,15 +81,15 @@ static __always_inline int from_pod(struct __sk_buff *skb, __u32 mark)
 		return NEXT;
 	if (p.dport != DNS_PORT)
 		return is_icmp(&p) ? icmp_from_pod(skb, &p) : NEXT;
-	struct control *c = get_control();
+	struct daemon_state *daemon = get_daemon_state();
 	struct address *server = bpf_map_lookup_elem(&servers, &p.dst);
-	if (!c || !server || !to_gateway(skb))
+	if (!daemon || !server || !to_gateway(skb))
 		return NEXT;
 
 	p.reinjected = mark == MARK_REINJECT || mark == MARK_COUNT_ONLY;
 	p.replayed = mark == MARK_REPLAY;
 	struct client client = {skb->ifindex, p.src, *server};
-	return p.protocol == IPPROTO_TCP ? tcp_from_pod(skb, &p, c, &client) : udp_from_pod(skb, &p, c, &client);
+	return p.protocol == IPPROTO_TCP ? tcp_from_pod(skb, &p, daemon, &client) : udp_from_pod(skb, &p, daemon, &client);
 }
 
 /* dnsguard_ingress sees what the pod sends. */
@@ -116,7 +116,7 @@ static __always_inline int inject(struct __sk_buff *skb)
 /* count_response counts a response from the kube-proxy path, if the client is waiting for one. An
  * unsolicited response is from another network's DNS, or answers a spoofed query. latency is the
  * result of claim_early. */
-static __always_inline void count_response(struct __sk_buff *skb, struct control *c, struct client *client,
+static __always_inline void count_response(struct __sk_buff *skb, struct daemon_state *daemon, struct client *client,
 					   struct packet *p, struct dnshdr *h, __s64 latency, __u64 now)
 {
 	struct usage *u = get_usage(client, latency > 0);
@@ -134,7 +134,7 @@ static __always_inline void count_response(struct __sk_buff *skb, struct control
 	count_client(u, BYPASS_RESPONSES + r.rcode, 1);
 	if (latency)
 		count_latency(u, latency);
-	report_response(skb, c, u, client, r);
+	report_response(skb, daemon, u, client, r);
 }
 
 /* dnsguard_egress sees what the pod receives, except for dnsguard's own responses: both
@@ -154,8 +154,8 @@ int dnsguard_egress(struct __sk_buff *skb)
 		return NEXT;
 
 	struct dnshdr h = {};
-	struct control *c = get_control();
-	if (!c || bpf_skb_load_bytes(skb, udp_payload(&p), &h, sizeof h) || !(h.flags & DNS_QR))
+	struct daemon_state *daemon = get_daemon_state();
+	if (!daemon || bpf_skb_load_bytes(skb, udp_payload(&p), &h, sizeof h) || !(h.flags & DNS_QR))
 		return NEXT;
 	__u64 now = bpf_ktime_get_ns();
 	struct address *server = bpf_map_lookup_elem(&servers, &p.src);
@@ -167,6 +167,6 @@ int dnsguard_egress(struct __sk_buff *skb)
 	__s64 latency = claim_early(skb, &p, &client, &h, now);
 	if (latency == REDUNDANT_RESPONSE)
 		return DROP;
-	count_response(skb, c, &client, &p, &h, latency, now);
+	count_response(skb, daemon, &client, &p, &h, latency, now);
 	return NEXT;
 }

@@ -32,11 +32,11 @@ struct {
 } throttles SEC(".maps");
 
 /* submit copies up to FRAME_MAX bytes of the frame, from offset on, into the ring. */
-static __always_inline enum outcome submit(struct __sk_buff *skb, __u32 offset, struct control *c, struct client *client,
+static __always_inline enum outcome submit(struct __sk_buff *skb, __u32 offset, struct daemon_state *daemon, struct client *client,
 					   enum kind kind, __u64 now)
 {
 	if (!bpf_ringbuf_query(&packets, BPF_RB_AVAIL_DATA))
-		c->oldest_record = now;
+		daemon->oldest_record = now;
 	struct record *r = bpf_ringbuf_reserve(&packets, sizeof *r, 0);
 	if (!r)
 		return BYPASS_RING_FULL;
@@ -54,21 +54,21 @@ static __always_inline enum outcome submit(struct __sk_buff *skb, __u32 offset, 
 
 /* deliver passes a UDP query or a TCP SYN to the daemon. On DELIVERED the caller must drop the
  * packet; any other result is the reason to bypass it. */
-static __always_inline enum outcome deliver(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client, __u64 now)
+static __always_inline enum outcome deliver(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon, struct client *client, __u64 now)
 {
 	if (skb->len > FRAME_MAX || p->irregular)
 		return BYPASS_UNSUPPORTED;
-	if (c->paused)
+	if (daemon->paused)
 		return BYPASS_DAEMON_SLOW;
 	struct throttle *throttle = bpf_map_lookup_elem(&throttles, &client->ifindex);
 	if (throttle && now < throttle->until)
 		return BYPASS_OVERLOAD;
 	/* The ring reveals a slow or dead daemon well before the heartbeat expires. */
 	__u64 unread = bpf_ringbuf_query(&packets, BPF_RB_AVAIL_DATA);
-	if (unread && since(c->oldest_record, now) > c->max_wait)
+	if (unread && since(daemon->oldest_record, now) > daemon->max_wait)
 		return BYPASS_DAEMON_SLOW;
 	/* The rest is reserved for probe replies, so that a flood cannot end other pods' leases. */
 	if (unread > RING_SIZE / 8 * 7)
 		return BYPASS_RING_FULL;
-	return submit(skb, 0, c, client, p->protocol == IPPROTO_TCP ? RECORD_SYN : RECORD_QUERY, now);
+	return submit(skb, 0, daemon, client, p->protocol == IPPROTO_TCP ? RECORD_SYN : RECORD_QUERY, now);
 }

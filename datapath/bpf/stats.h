@@ -134,11 +134,11 @@ struct response { __u64 now, latency; __u32 l4, rcode, bypassed; };
 
 /* report_response sends an event for the response in skb, unless it is sampled out. The daemon
  * polls the ring: waking it would cost more than the cache hit itself. */
-static __always_inline void report_response(struct __sk_buff *skb, struct control *c, struct usage *u,
+static __always_inline void report_response(struct __sk_buff *skb, struct daemon_state *daemon, struct usage *u,
 					    struct client *client, struct response r)
 {
 	/* The last quarter of the ring is for samples, so that a flood cannot hide other clients. */
-	int traced = c->trace >> r.rcode & 1;
+	int traced = daemon->trace >> r.rcode & 1;
 	if (!traced || bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA) > EVENTS_SIZE / 4 * 3) {
 		__u32 window = r.now >> 30; /* 1.07 s */
 		if (u->window != window) {

@@ -1,6 +1,6 @@
 /* Steering of pods' DNS-over-TCP connections to the listener.
  *
- *   pod:port -> server:53   <=>   alias:port -> listener:port, on dnsguard0
+ *   pod:port -> server:53   <=>   SNAT address:port -> listener:port, on dnsguard0
  *
  * netfilter sees neither the pod's address nor its veth, so network policies do not match;
  * the access check replaces them. There is no connection table that a pod could fill: a connection
@@ -14,16 +14,16 @@
 /* No socket can have this port, so the node answers segments to it with a reset. */
 #define CLOSED_PORT 0
 
-/* An alias is an offset into the alias range of the client's IP family. */
-enum alias {
-	ALIAS_REFLECTOR = 1, /* see dnsguard_listener */
-	ALIAS_FIRST,
-	ALIAS_COUNT = 4096,
+/* A SNAT address is stored as an offset into the SNAT range of the client's IP family. */
+enum snat {
+	SNAT_REFLECTOR = 1, /* see dnsguard_listener */
+	SNAT_FIRST,
+	SNAT_COUNT = 4096,
 };
-EXPORT(enum, alias);
+EXPORT(enum, snat);
 
 struct listener {
-	struct address address, alias_range;
+	struct address address, snat_range;
 	__u32 ifindex; /* of dnsguard0 */
 	__u32 accepting;
 	__u16 port;
@@ -38,17 +38,17 @@ struct {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, ALIAS_COUNT);
+	__uint(max_entries, SNAT_COUNT);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, struct client);
 	__type(value, __u32);
-} aliases SEC(".maps");
+} snat_offsets SEC(".maps");
 
-/* The way back from each alias, recorded at its latest SYN. */
+/* The way back from each SNAT address, recorded at its latest SYN. */
 struct return_path { struct client client; struct mac macs[2]; };
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, ALIAS_COUNT);
+	__uint(max_entries, SNAT_COUNT);
 	__type(key, __u32);
 	__type(value, struct return_path);
 } return_paths SEC(".maps");
@@ -56,7 +56,7 @@ struct {
 /* The veths of pods for which the listener has no capacity. Index 0 stands for all. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, ALIAS_COUNT);
+	__uint(max_entries, SNAT_COUNT);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, __u32);
 	__type(value, __u8);
@@ -154,36 +154,36 @@ static __always_inline int within_syn_rate(struct client *client, __u64 now)
 
 /* tcp_from_pod returns the verdict for a segment to port 53 of an intercepted address.
  * It has its own stack frame, which would otherwise add to that of a cache hit. */
-static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, struct control *c, struct client *client)
+static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon, struct client *client)
 {
 	struct tcphdr tcp = {};
 	struct listener *l = get_listener(p->ipv6);
 	if (!l || p->reinjected || p->irregular || skb->vlan_present || bpf_skb_load_bytes(skb, p->l4, &tcp, sizeof tcp))
 		return NEXT;
 
-	__u32 *assigned = bpf_map_lookup_elem(&aliases, client), alias = assigned ? *assigned : 0;
-	struct tuple t = {l->alias_range, l->address, p->sport, bpf_htons(l->port)};
-	t.src.words[3] |= bpf_htonl(alias);
+	__u32 *assigned = bpf_map_lookup_elem(&snat_offsets, client), snat_offset = assigned ? *assigned : 0;
+	struct tuple t = {l->snat_range, l->address, p->sport, bpf_htons(l->port)};
+	t.src.words[3] |= bpf_htonl(snat_offset);
 	enum socket_state socket = find_socket(skb, p->ipv6, &t, &tcp);
 	__u64 now = bpf_ktime_get_ns();
 	if (socket == CONNECTED) {
 		/* The kernel would acknowledge queries that a hung daemon never reads. SYN and RST
 		 * still reach the socket, so that it ends when its port is reused (RFC 9293, section 3.5.1). */
-		if (!daemon_alive(c, now) && !tcp.syn && !tcp.rst)
+		if (!daemon_alive(daemon, now) && !tcp.syn && !tcp.rst)
 			t.dport = CLOSED_PORT;
 		return to_listener(skb, p, &t, l);
 	}
-	if (socket == NO_SOCKET || !tcp.syn || tcp.ack || !l->accepting || c->paused || !has_capacity(client))
+	if (socket == NO_SOCKET || !tcp.syn || tcp.ack || !l->accepting || daemon->paused || !has_capacity(client))
 		return NEXT;
 
-	enum outcome outcome = admit(c, client, now);
+	enum outcome outcome = admit(daemon, client, now);
 	if (outcome == UNKNOWN && !p->replayed)
-		return deliver(skb, p, c, client, now) == DELIVERED ? DROP : NEXT;
+		return deliver(skb, p, daemon, client, now) == DELIVERED ? DROP : NEXT;
 	if (outcome != LEASED && outcome != UNKNOWN) /* by replaying a SYN, the daemon admits it without a lease */
 		return NEXT;
 	struct mac macs[2] = {};
-	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
-	if (!alias || !back || !within_syn_rate(client, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
+	struct return_path *back = bpf_map_lookup_elem(&return_paths, &snat_offset);
+	if (!snat_offset || !back || !within_syn_rate(client, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
 		return NEXT;
 	back->client = *client;
 	back->macs[0] = macs[1];
@@ -192,7 +192,7 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 }
 
 /* dnsguard_listener runs on the ingress of dnsguard0's peer and returns segments to their pods.
- * Segments to ALIAS_REFLECTOR come back from it instead, which lets the daemon connect to its own
+ * Segments to SNAT_REFLECTOR come back from it instead, which lets the daemon connect to its own
  * listener along the pods' path. */
 SEC("tc")
 int dnsguard_listener(struct __sk_buff *skb)
@@ -203,11 +203,11 @@ int dnsguard_listener(struct __sk_buff *skb)
 	struct listener *l = get_listener(p.ipv6);
 	if (!l || !same_address(&p.src, &l->address))
 		return DROP;
-	__u32 alias = bpf_ntohl(p.dst.words[3]) % ALIAS_COUNT;
-	if (alias == ALIAS_REFLECTOR)
+	__u32 snat_offset = bpf_ntohl(p.dst.words[3]) % SNAT_COUNT;
+	if (snat_offset == SNAT_REFLECTOR)
 		return to_listener(skb, &p, &(struct tuple){p.dst, p.src, p.sport, p.dport}, l);
 
-	struct return_path *back = bpf_map_lookup_elem(&return_paths, &alias);
+	struct return_path *back = bpf_map_lookup_elem(&return_paths, &snat_offset);
 	if (!back || (p.sport != bpf_htons(l->port) && p.sport != CLOSED_PORT))
 		return DROP;
 	struct tuple t = {back->client.server, back->client.address, DNS_PORT, p.dport};

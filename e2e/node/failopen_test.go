@@ -368,7 +368,7 @@ func TestListenerBadInput(t *testing.T) {
 			warning: "change intercept.listener.port",
 			served:  func(pod, tcp bool, _ netip.AddrPort) bool { return pod && !tcp },
 		},
-		"alias range in use": {
+		"SNAT range in use": {
 			obstruct: func(n *node) func() {
 				n.run("ip", "route", "add", "169.254.210.0/24", "dev", "eth0", "table", "7")
 				return func() { n.run("ip", "route", "flush", "table", "7") }

@@ -247,9 +247,9 @@ func TestSpoofedNeighbour(t *testing.T) {
 	}
 }
 
-// TestListenerAliasesUnreachable checks that a pod cannot use the route to the alias range to send
+// TestListenerSNATRangeUnreachable checks that a pod cannot use the route to the SNAT range to send
 // segments to other pods or to the listener.
-func TestListenerAliasesUnreachable(t *testing.T) {
+func TestListenerSNATRangeUnreachable(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.startCache()

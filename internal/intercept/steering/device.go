@@ -111,7 +111,7 @@ func (*linux) addRoutes(d datapath.Device, p listenerPath) error {
 	if err := makeLocal(d, iptables.ListenerAddr(p.socket.Addr())); err != nil || p.kind == hostPath {
 		return err
 	}
-	return routeAliases(d, p.aliases)
+	return routeSNATRange(d, p.snatRange)
 }
 
 // makeLocal delivers packets for a to this node. Unlike an interface address, a local route
@@ -130,23 +130,23 @@ func makeLocal(d datapath.Device, a netip.Addr) error {
 	return fmt.Errorf("add %v to %s: %w", a, iptables.Interface, err)
 }
 
-// routeAliases routes an alias range to the device, unless the node uses the range otherwise.
+// routeSNATRange routes a SNAT range to the device, unless the node uses the range otherwise.
 // Finding that out takes a dump of all routes, so it is done only before adding the route.
-func routeAliases(d datapath.Device, aliases netip.Prefix) error {
-	reflector := datapath.Reflector(aliases).AsSlice()
+func routeSNATRange(d datapath.Device, snatRange netip.Prefix) error {
+	reflector := datapath.Reflector(snatRange).AsSlice()
 	if routes, err := netlink.RouteGet(reflector); err == nil && len(routes) > 0 && routes[0].LinkIndex == d.Index {
 		return nil
 	}
-	// With a gateway, all aliases share one neighbour entry. Its address is never resolved.
+	// With a gateway, all SNAT addresses share one neighbour entry. Its address is never resolved.
 	family, gateway := netlink.FAMILY_V4, net.IP(reflector)
-	if aliases.Addr().Is6() {
+	if snatRange.Addr().Is6() {
 		family, gateway = netlink.FAMILY_V6, net.ParseIP("fe80::1")
 	}
 	var collision error
 	everyTable := &netlink.Route{Table: unix.RT_TABLE_UNSPEC}
 	err := netlink.RouteListFilteredIter(family, everyTable, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
-		if dst, err := netip.ParsePrefix(r.Dst.String()); err == nil && r.LinkIndex != d.Index && collides(aliases, dst) {
-			collision = fmt.Errorf("the alias range %v overlaps the route to %v; choose an unused range under intercept.listener", aliases, dst)
+		if dst, err := netip.ParsePrefix(r.Dst.String()); err == nil && r.LinkIndex != d.Index && collides(snatRange, dst) {
+			collision = fmt.Errorf("the SNAT range %v overlaps the route to %v; choose an unused range under intercept.listener", snatRange, dst)
 		}
 		return collision == nil
 	})
@@ -154,18 +154,18 @@ func routeAliases(d datapath.Device, aliases netip.Prefix) error {
 		return collision
 	}
 	if err == nil || errors.Is(err, netlink.ErrDumpInterrupted) {
-		err = netlink.RouteAdd(&netlink.Route{LinkIndex: d.Index, Dst: ipNet(aliases), Gw: gateway, Flags: unix.RTNH_F_ONLINK})
+		err = netlink.RouteAdd(&netlink.Route{LinkIndex: d.Index, Dst: ipNet(snatRange), Gw: gateway, Flags: unix.RTNH_F_ONLINK})
 	}
 	if err != nil && !errors.Is(err, unix.EEXIST) {
-		return fmt.Errorf("route the alias range %v to %s: %w", aliases, iptables.Interface, err)
+		return fmt.Errorf("route the SNAT range %v to %s: %w", snatRange, iptables.Interface, err)
 	}
 	return nil
 }
 
-// collides reports whether a route indicates that addresses in the alias range are in use.
+// collides reports whether a route indicates that addresses in the SNAT range are in use.
 // Catch-all routes do not, nor does the zeroconf route that several distributions add.
-func collides(aliases, route netip.Prefix) bool {
-	return route.Overlaps(aliases) && route.Bits() >= 8 && route != netip.MustParsePrefix("169.254.0.0/16")
+func collides(snatRange, route netip.Prefix) bool {
+	return route.Overlaps(snatRange) && route.Bits() >= 8 && route != netip.MustParsePrefix("169.254.0.0/16")
 }
 
 func ipNet(p netip.Prefix) *net.IPNet {

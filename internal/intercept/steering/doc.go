@@ -7,7 +7,7 @@
 //
 // A path is one way to the listener, such as "host-network queries to 10.96.0.10". paths.go derives
 // them from the settings, steering.go enables those that work, and listener.go admits their clients.
-// A pod's TCP connection arrives from an alias, a source address that the datapath substitutes for the
+// A pod's TCP connection arrives from a SNAT address, a source address that the datapath substitutes for the
 // pod's and that identifies its lease.
 //
 // Everything that needs privileges is behind the interface in kernel.go. See

@@ -19,11 +19,11 @@ import (
 )
 
 var (
-	linkLocal = netip.MustParseAddr("169.254.20.10")
-	clusterIP = netip.MustParseAddr("10.96.0.10")
-	nodeIP    = netip.MustParseAddr("192.0.2.1")
-	podKey    = datapath.Key{Ifindex: 7, Client: netip.MustParseAddr("10.244.0.7"), Server: clusterIP}
-	podAlias  = netip.MustParseAddr("169.254.208.7")
+	linkLocal   = netip.MustParseAddr("169.254.20.10")
+	clusterIP   = netip.MustParseAddr("10.96.0.10")
+	nodeIP      = netip.MustParseAddr("192.0.2.1")
+	podKey      = datapath.Key{Ifindex: 7, Client: netip.MustParseAddr("10.244.0.7"), Server: clusterIP}
+	podSNATAddr = netip.MustParseAddr("169.254.208.7")
 )
 
 // fake is the kernel, the datapath and the watchdog of a Steering under test.
@@ -60,7 +60,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 		f := &fake{T: t, sockets: map[netip.AddrPort]bool{}, warnings: map[finding.Kind]string{}}
 		f.want = State{Datapath: f, Active: true, Settings: &Settings{
 			Rules:               iptables.Config{Addresses: []netip.Addr{linkLocal}, ClusterIPs: []netip.Addr{clusterIP}, Listener: iptables.Listener{Port: 9553}},
-			InterceptClusterIPs: true, CheckAccess: true, Aliases4: netip.MustParsePrefix("169.254.208.0/20"),
+			InterceptClusterIPs: true, CheckAccess: true, SNATRange4: netip.MustParsePrefix("169.254.208.0/20"),
 		}}
 		for _, s := range setup {
 			s(f)
@@ -216,10 +216,12 @@ func (f *fake) Steer(_ datapath.Device, l datapath.Listener) error {
 	return nil
 }
 
-func (*fake) ClientOf(alias netip.Addr) (datapath.Key, bool) { return podKey, alias == podAlias }
-func (*fake) PodOf(key datapath.Key) netip.Addr              { return key.Client }
-func (*fake) IsPod(addr netip.Addr) bool                     { return addr == podKey.Client }
-func (*fake) SetBusy(map[netip.Addr]bool)                    {}
+func (*fake) ClientOf(snatAddr netip.Addr) (datapath.Key, bool) {
+	return podKey, snatAddr == podSNATAddr
+}
+func (*fake) PodOf(key datapath.Key) netip.Addr { return key.Client }
+func (*fake) IsPod(addr netip.Addr) bool        { return addr == podKey.Client }
+func (*fake) SetBusy(map[netip.Addr]bool)       {}
 
 // The watchdog.
 

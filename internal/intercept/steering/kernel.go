@@ -115,9 +115,9 @@ func (*linux) checkPath(ctx context.Context, device datapath.Device, p listenerP
 		}
 	case podTCPPath:
 		d := &net.Dialer{LocalAddr: &net.TCPAddr{IP: private.AsSlice()}, Control: transparent}
-		err = probe.Ping(ctx, d, "tcp", netip.AddrPortFrom(datapath.Reflector(p.aliases), p.socket.Port()))
+		err = probe.Ping(ctx, d, "tcp", netip.AddrPortFrom(datapath.Reflector(p.snatRange), p.socket.Port()))
 	case directPath:
-		err = device.Ping(datapath.Reflector(p.aliases), netip.AddrPortFrom(private, 53))
+		err = device.Ping(datapath.Reflector(p.snatRange), netip.AddrPortFrom(private, 53))
 	}
 	if err == nil {
 		return nil

@@ -48,19 +48,19 @@ func newListener(c Config, k kernel, want *atomic.Pointer[State], reportBusy fun
 	return l
 }
 
-// admit checks the lease of a pod behind an alias. Any other peer was admitted by the rules.
+// admit checks the lease of a pod behind a SNAT address. Any other peer was admitted by the rules.
 func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Duration) (netip.Addr, server.Access) {
 	l.watchdog.QueryArrived()
 	want, addr := l.want.Load(), peer.Addr()
-	aliases := want.aliases(addr)
+	snatRange := want.snatRange(addr)
 	switch {
 	case !l.rulesInstalled.Load(): // any pod or neighbouring host can address the sockets
 		return addr, server.Deny
-	case addr == datapath.Reflector(aliases):
+	case addr == datapath.Reflector(snatRange):
 		return addr, server.Allow
 	case l.bypassed.Load() && age > bypassGrace:
 		return addr, server.Deny // the client reconnects, to kube-dns
-	case t != resolver.TCP || want.Datapath == nil || !aliases.Contains(addr):
+	case t != resolver.TCP || want.Datapath == nil || !snatRange.Contains(addr):
 		return addr, server.Allow
 	}
 	key, ok := want.Datapath.ClientOf(addr)
@@ -70,7 +70,7 @@ func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Dur
 	return want.Datapath.PodOf(key), l.admitPod(key)
 }
 
-// recheck probes the pod behind an alias.
+// recheck probes the pod behind a SNAT address.
 func (l *listener) recheck(peer netip.AddrPort, done func(allowed bool)) {
 	if d := l.want.Load().Datapath; d != nil {
 		if key, ok := d.ClientOf(peer.Addr()); ok {

@@ -65,8 +65,8 @@ func TestConnectionsEndAfterRulesChange(t *testing.T) {
 func TestListenerChecksLeases(t *testing.T) {
 	run(t, func(f *fake) {
 		for _, f.podAccess = range []server.Access{server.Allow, server.Deny, server.CacheOnly} {
-			f.expectAdmitted(podAlias, podKey.Client, f.podAccess)
+			f.expectAdmitted(podSNATAddr, podKey.Client, f.podAccess)
 		}
-		f.expectAdmitted(podAlias.Next(), podAlias.Next(), server.Deny)
+		f.expectAdmitted(podSNATAddr.Next(), podSNATAddr.Next(), server.Deny)
 	})
 }

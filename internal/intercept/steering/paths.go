@@ -22,10 +22,10 @@ const (
 // listenerPath is one way to the listener. Each is set up, checked and enabled on its own, so a
 // failure sends only its queries to kube-dns.
 type listenerPath struct {
-	kind    pathKind
-	server  netip.Addr     // the address that clients query; unset for podTCPPath, which serves all
-	socket  netip.AddrPort // where the listener receives
-	aliases netip.Prefix   // unset for hostPath
+	kind      pathKind
+	server    netip.Addr     // the address that clients query; unset for podTCPPath, which serves all
+	socket    netip.AddrPort // where the listener receives
+	snatRange netip.Prefix   // unset for hostPath
 }
 
 // paths returns the paths that the settings call for.
@@ -34,12 +34,12 @@ func (s *Settings) paths(hasDatapath bool) (paths []listenerPath) {
 		return nil
 	}
 	for _, server := range s.Servers() {
-		socket, aliases := s.Rules.Socket(server), s.aliases(server)
+		socket, snatRange := s.Rules.Socket(server), s.snatRange(server)
 		paths = append(paths, listenerPath{kind: hostPath, server: server, socket: socket})
-		tcp := listenerPath{kind: podTCPPath, socket: netip.AddrPortFrom(iptables.ListenerAddr(server), socket.Port()), aliases: aliases}
+		tcp := listenerPath{kind: podTCPPath, socket: netip.AddrPortFrom(iptables.ListenerAddr(server), socket.Port()), snatRange: snatRange}
 		switch {
 		case s.direct():
-			paths = append(paths, listenerPath{directPath, server, socket, aliases})
+			paths = append(paths, listenerPath{directPath, server, socket, snatRange})
 		case hasDatapath && !slices.Contains(paths, tcp):
 			paths = append(paths, tcp)
 		}

@@ -53,7 +53,7 @@ func TestListenerPaths(t *testing.T) {
 	}
 }
 
-func TestAliasCollisions(t *testing.T) {
+func TestSNATRangeCollisions(t *testing.T) {
 	for route, want := range map[string]bool{
 		"0.0.0.0/0":          false,
 		"128.0.0.0/1":        false, // half of a VPN's default route

@@ -29,8 +29,8 @@ type Settings struct {
 	DNSOnHost bool
 	// Pods is the set of pod addresses outside the host network.
 	Pods map[netip.Addr]bool
-	// Aliases4 and Aliases6 are the source addresses of pods' TCP connections at the listener.
-	Aliases4, Aliases6 netip.Prefix
+	// SNATRange4 and SNATRange6 are the source addresses of pods' TCP connections at the listener.
+	SNATRange4, SNATRange6 netip.Prefix
 	// Upstreams are the servers that the resolver forwards to.
 	Upstreams []netip.Addr
 }
@@ -60,10 +60,10 @@ func (s *Settings) direct() bool {
 	return !s.CheckAccess && !slices.ContainsFunc(s.Servers(), isClusterIP)
 }
 
-// aliases returns the alias range in the family of addr.
-func (s *Settings) aliases(addr netip.Addr) netip.Prefix {
+// snatRange returns the SNAT range in the family of addr.
+func (s *Settings) snatRange(addr netip.Addr) netip.Prefix {
 	if addr.Is6() {
-		return s.Aliases6
+		return s.SNATRange6
 	}
-	return s.Aliases4
+	return s.SNATRange4
 }

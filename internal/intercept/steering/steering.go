@@ -64,7 +64,7 @@ type Watchdog interface {
 type Datapath interface {
 	Steer(device datapath.Device, l datapath.Listener) error
 	SetBusy(pods map[netip.Addr]bool)
-	ClientOf(alias netip.Addr) (datapath.Key, bool)
+	ClientOf(snatAddr netip.Addr) (datapath.Key, bool)
 	PodOf(key datapath.Key) netip.Addr
 	IsPod(addr netip.Addr) bool
 }
@@ -262,7 +262,7 @@ func (s *Steering) program() {
 	for _, p := range s.paths {
 		s.setupErrs[p] = cmp.Or(s.setupErrs[p], s.status.ListenerErr)
 		if p.kind == podTCPPath {
-			err := want.Datapath.Steer(s.device, datapath.Listener{Addr: p.socket, Aliases: p.aliases, Accepting: enabled(p)})
+			err := want.Datapath.Steer(s.device, datapath.Listener{Addr: p.socket, SNATRange: p.snatRange, Accepting: enabled(p)})
 			s.setupErrs[p] = cmp.Or(s.setupErrs[p], err)
 		}
 	}
