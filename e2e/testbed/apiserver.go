@@ -4,7 +4,6 @@ package testbed
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"encoding/pem"
@@ -57,9 +56,13 @@ type APIServer struct {
 type object = map[string]any
 
 func newAPIServer() *APIServer {
-	// Resource version 0 means "any" to a client, so the first real version is 1.
-	a := &APIServer{versions: make([]map[string]object, 2), changed: make(chan struct{}), servers: map[*Namespace]*httptest.Server{}}
-	a.held = map[APIUser]int{}
+	a := &APIServer{
+		// Resource version 0 means "any" to a client, so the first real version is 1.
+		versions: make([]map[string]object, 2),
+		changed:  make(chan struct{}),
+		held:     map[APIUser]int{},
+		servers:  map[*Namespace]*httptest.Server{},
+	}
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a
 }
@@ -68,18 +71,26 @@ func newAPIServer() *APIServer {
 // the differences to the open watches.
 func (a *APIServer) SetObjects(manifests ...[]byte) error {
 	objects := map[string]object{}
-	for decoder := yaml.NewDecoder(bytes.NewReader(slices.Concat(manifests...))); ; {
+	decoder := yaml.NewDecoder(bytes.NewReader(slices.Concat(manifests...)))
+	for {
 		var o object
-		if err := decoder.Decode(&o); errors.Is(err, io.EOF) {
+		err := decoder.Decode(&o)
+		if errors.Is(err, io.EOF) {
 			break
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("decode API objects: %w", err)
 		}
-		if name := field(o, "metadata", "name"); name != "" {
-			objects[path.Join(field(o, "kind"), field(o, "metadata", "namespace"), name)] = o
-		} else if o != nil {
+		if o == nil {
+			continue // an empty document
+		}
+
+		name := field(o, "metadata", "name")
+		if name == "" {
 			return fmt.Errorf("decode API objects: no metadata.name in %v", o)
 		}
+		key := path.Join(field(o, "kind"), field(o, "metadata", "namespace"), name)
+		objects[key] = o
 	}
 	a.update(func() { a.versions = append(a.versions, objects) })
 	return nil
@@ -158,41 +169,46 @@ func (a *APIServer) state(r *http.Request) (versions []map[string]object, change
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	user := APIUser(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "))
-	allowed = user == CoreDNSUser ||
-		!slices.Contains(a.forbidden, path.Base(r.URL.Path)) && !slices.Contains(a.forbidden, r.URL.Path)
-	return a.versions[:cmp.Or(a.held[user], len(a.versions))], a.changed, allowed
+	resource := path.Base(r.URL.Path)
+	forbidden := slices.Contains(a.forbidden, resource) || slices.Contains(a.forbidden, r.URL.Path)
+	allowed = user == CoreDNSUser || !forbidden
+
+	versions = a.versions
+	if visible, held := a.held[user]; held {
+		versions = versions[:visible]
+	}
+	return versions, a.changed, allowed
+}
+
+// kindOf returns the kind of a resource, or "" if it is not served.
+func kindOf(resource string) string {
+	kinds := map[string]string{
+		"namespaces":     "Namespace",
+		"pods":           "Pod",
+		"services":       "Service",
+		"endpointslices": "EndpointSlice",
+	}
+	return kinds[resource]
 }
 
 func (a *APIServer) serve(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
-	fail := func(code int, reason, message string) {
-		w.WriteHeader(code)
-		send(w, object{"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": message})
-	}
 	resource := path.Base(r.URL.Path)
-	kind := map[string]string{"namespaces": "Namespace", "pods": "Pod", "services": "Service", "endpointslices": "EndpointSlice"}[resource]
+	kind := kindOf(resource)
 	versions, _, allowed := a.state(r)
 	latest := len(versions) - 1
 	switch {
 	case kind == "":
-		fail(http.StatusNotFound, "NotFound", "the fake API server does not serve "+r.URL.Path)
+		sendFailure(w, http.StatusNotFound, "NotFound", "the fake API server does not serve "+r.URL.Path)
 	case !allowed:
-		fail(http.StatusForbidden, "Forbidden", resource+" is forbidden")
+		sendFailure(w, http.StatusForbidden, "Forbidden", resource+" is forbidden")
 	case r.FormValue("sendInitialEvents") != "": // the reflector falls back to a list
-		fail(http.StatusUnprocessableEntity, "Invalid", "sendInitialEvents is not supported")
+		sendFailure(w, http.StatusUnprocessableEntity, "Invalid", "sendInitialEvents is not supported")
 	case r.FormValue("watch") != "":
 		since, _ := strconv.Atoi(r.FormValue("resourceVersion")) // unset: from the beginning
 		a.watch(w, r, kind, min(since, latest))
 	default:
-		items := []object{}
-		for _, o := range selected(r, kind, versions[latest]) {
-			items = append(items, withVersion(o, latest))
-		}
-		apiVersion := "v1"
-		if kind == "EndpointSlice" {
-			apiVersion = "discovery.k8s.io/v1"
-		}
-		send(w, withVersion(object{"apiVersion": apiVersion, "kind": kind + "List", "metadata": object{}, "items": items}, latest))
+		sendList(w, kind, selected(r, kind, versions[latest]), latest)
 	}
 }
 
@@ -204,26 +220,57 @@ func (a *APIServer) watch(w http.ResponseWriter, r *http.Request, kind string, s
 			return
 		}
 		for ; since+1 < len(versions); since++ {
-			before, after := selected(r, kind, versions[since]), selected(r, kind, versions[since+1])
-			event := func(verb string, o object) { send(w, object{"type": verb, "object": withVersion(o, since+1)}) }
-			for key, o := range after {
-				if before[key] == nil {
-					event("ADDED", o)
-				} else if !reflect.DeepEqual(before[key], o) {
-					event("MODIFIED", o)
-				}
-			}
-			for key, o := range before {
-				if after[key] == nil {
-					event("DELETED", o)
-				}
-			}
+			before := selected(r, kind, versions[since])
+			after := selected(r, kind, versions[since+1])
+			sendEvents(w, before, after, since+1)
 		}
 		_ = http.NewResponseController(w).Flush()
 		select {
 		case <-changed:
 		case <-r.Context().Done():
 			return
+		}
+	}
+}
+
+func sendFailure(w http.ResponseWriter, code int, reason, message string) {
+	w.WriteHeader(code)
+	send(w, object{
+		"apiVersion": "v1",
+		"kind":       "Status",
+		"status":     "Failure",
+		"code":       code,
+		"reason":     reason,
+		"message":    message,
+	})
+}
+
+func sendList(w io.Writer, kind string, objects map[string]object, version int) {
+	items := []object{}
+	for _, o := range objects {
+		items = append(items, withVersion(o, version))
+	}
+	apiVersion := "v1"
+	if kind == "EndpointSlice" {
+		apiVersion = "discovery.k8s.io/v1"
+	}
+	list := object{"apiVersion": apiVersion, "kind": kind + "List", "metadata": object{}, "items": items}
+	send(w, withVersion(list, version))
+}
+
+// sendEvents sends the watch events that lead from one snapshot to the next.
+func sendEvents(w io.Writer, before, after map[string]object, version int) {
+	event := func(verb string, o object) { send(w, object{"type": verb, "object": withVersion(o, version)}) }
+	for key, o := range after {
+		if before[key] == nil {
+			event("ADDED", o)
+		} else if !reflect.DeepEqual(before[key], o) {
+			event("MODIFIED", o)
+		}
+	}
+	for key, o := range before {
+		if after[key] == nil {
+			event("DELETED", o)
 		}
 	}
 }
@@ -239,9 +286,11 @@ func selected(r *http.Request, kind string, all map[string]object) map[string]ob
 	}
 	out := map[string]object{}
 	for key, o := range all {
+		getField := func(name string) string { return field(o, strings.Split(name, ".")...) }
+		getLabel := func(name string) string { return field(o, "metadata", "labels", name) }
 		if strings.HasPrefix(key, prefix) &&
-			matches(r.FormValue("fieldSelector"), func(k string) string { return field(o, strings.Split(k, ".")...) }) &&
-			matches(r.FormValue("labelSelector"), func(k string) string { return field(o, "metadata", "labels", k) }) {
+			matches(r.FormValue("fieldSelector"), getField) &&
+			matches(r.FormValue("labelSelector"), getLabel) {
 			out[key] = o
 		}
 	}

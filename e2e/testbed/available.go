@@ -9,7 +9,8 @@ import (
 )
 
 // ErrUnavailable means that this host cannot run a testbed.
-var ErrUnavailable = errors.New("cannot create a testbed on this host (it needs root and a kernel with network namespaces, veth, nftables nat and conntrack)")
+var ErrUnavailable = errors.New("cannot create a testbed on this host " +
+	"(it needs root and a kernel with network namespaces, veth, nftables nat and conntrack)")
 
 // Available creates a minimal testbed. If that fails, it returns an error that wraps
 // ErrUnavailable and the cause.

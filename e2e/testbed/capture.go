@@ -19,6 +19,14 @@ import (
 // queries and their responses between two calls of Queries.
 const captureBuffer = 256 << 20
 
+// Header lengths in bytes, without options (RFC 791, RFC 8200, RFC 768, RFC 9293).
+const (
+	ipv4HeaderLen = 20
+	ipv6HeaderLen = 40
+	udpHeaderLen  = 8
+	tcpHeaderLen  = 20
+)
+
 // CapturedQuery is a query that arrived at a pod.
 type CapturedQuery struct {
 	Question
@@ -47,10 +55,11 @@ func NewCapture(p *Pod) (*Capture, error) {
 	c := &Capture{fd: -1, streams: map[netip.AddrPort]*tcpStream{}}
 	p.tb.captures = append(p.tb.captures, c)
 	err := p.configure(podLink, func(link netlink.Link) (err error) {
-		if c.fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0); err != nil {
+		c.fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
 			return fmt.Errorf("open packet socket: %w", err)
 		}
-		all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL})
+		all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL}) // in network byte order
 		return errors.Join(
 			unix.SetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, captureBuffer),
 			unix.SetsockoptInt(c.fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
@@ -70,7 +79,7 @@ func (c *Capture) Queries() ([]CapturedQuery, error) {
 		n, err := unix.Read(c.fd, buf)
 		switch {
 		case err == nil:
-			c.packet(buf[:n])
+			c.addPacket(buf[:n])
 		case errors.Is(err, unix.ENETDOWN): // reported once after the pod is unplugged
 		case errors.Is(err, unix.EAGAIN):
 			stats, err := unix.GetsockoptTpacketStats(c.fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
@@ -84,33 +93,50 @@ func (c *Capture) Queries() ([]CapturedQuery, error) {
 	}
 }
 
-// packet parses an IP packet without options or extension headers.
-func (c *Capture) packet(b []byte) {
-	var source netip.Addr
-	var protocol byte
+// addPacket parses an IP packet without options or extension headers.
+func (c *Capture) addPacket(b []byte) {
+	const ipv4WithoutOptions = 0x45 // version 4, and a header of 5 words
+	var (
+		source    netip.Addr
+		protocol  byte
+		transport []byte
+	)
 	switch {
-	case len(b) >= 28 && b[0] == 0x45:
-		source, protocol, b = netip.AddrFrom4([4]byte(b[12:])), b[9], b[20:]
-	case len(b) >= 48 && b[0]>>4 == 6:
-		source, protocol, b = netip.AddrFrom16([16]byte(b[8:])), b[6], b[40:]
+	case len(b) >= ipv4HeaderLen+udpHeaderLen && b[0] == ipv4WithoutOptions:
+		source = netip.AddrFrom4([4]byte(b[12:]))
+		protocol = b[9]
+		transport = b[ipv4HeaderLen:]
+	case len(b) >= ipv6HeaderLen+udpHeaderLen && b[0]>>4 == 6:
+		source = netip.AddrFrom16([16]byte(b[8:]))
+		protocol = b[6]
+		transport = b[ipv6HeaderLen:]
 	default:
 		return
 	}
-	client := netip.AddrPortFrom(source, binary.BigEndian.Uint16(b))
+
+	sourcePort := binary.BigEndian.Uint16(transport)
+	destinationPort := binary.BigEndian.Uint16(transport[2:])
+	if destinationPort != dnsPort {
+		return
+	}
+	client := netip.AddrPortFrom(source, sourcePort)
 	switch {
-	case binary.BigEndian.Uint16(b[2:]) != dnsPort:
 	case protocol == unix.IPPROTO_UDP:
-		c.message(client, false, b[8:])
-	case protocol == unix.IPPROTO_TCP && len(b) >= 20:
-		c.segment(client, b)
+		c.addMessage(client, false, transport[udpHeaderLen:])
+	case protocol == unix.IPPROTO_TCP && len(transport) >= tcpHeaderLen:
+		c.addSegment(client, transport)
 	}
 }
 
-// segment appends a TCP segment to its stream and skips retransmissions.
-func (c *Capture) segment(client netip.AddrPort, b []byte) {
+// addSegment appends a TCP segment to its stream and skips retransmissions.
+func (c *Capture) addSegment(client netip.AddrPort, b []byte) {
 	const syn = 0x02
-	seq, payload := binary.BigEndian.Uint32(b[4:]), b[min(len(b), int(b[12]>>4)*4):]
-	if b[13]&syn != 0 {
+	seq := binary.BigEndian.Uint32(b[4:])
+	dataOffset := int(b[12]>>4) * 4
+	flags := b[13]
+	payload := b[min(len(b), dataOffset):]
+
+	if flags&syn != 0 {
 		seq++
 		c.streams[client] = &tcpStream{next: seq}
 	}
@@ -120,17 +146,18 @@ func (c *Capture) segment(client netip.AddrPort, b []byte) {
 	}
 	s.next += uint32(len(payload))
 	s.data = append(s.data, payload...)
-	for len(s.data) >= 2 {
-		end := 2 + int(binary.BigEndian.Uint16(s.data))
+
+	for len(s.data) >= framePrefixLen {
+		end := framePrefixLen + int(binary.BigEndian.Uint16(s.data))
 		if len(s.data) < end {
 			return
 		}
-		c.message(client, true, s.data[2:end])
+		c.addMessage(client, true, s.data[framePrefixLen:end])
 		s.data = s.data[end:]
 	}
 }
 
-func (c *Capture) message(client netip.AddrPort, tcp bool, b []byte) {
+func (c *Capture) addMessage(client netip.AddrPort, tcp bool, b []byte) {
 	var m dns.Msg
 	if m.Unpack(b) == nil && !m.Response && len(m.Question) == 1 {
 		q := Question{Name: dns.CanonicalName(m.Question[0].Name), Type: m.Question[0].Qtype}

@@ -27,7 +27,7 @@ func TestCaptureReassemblesTCP(t *testing.T) {
 		send := func(seq int, flags byte, payload []byte) {
 			header := []byte{12: 5 << 4, 13: flags, 19: 0}
 			binary.BigEndian.PutUint32(header[4:], uint32(seq))
-			c.segment(netip.AddrPort{}, append(header, payload...))
+			c.addSegment(netip.AddrPort{}, append(header, payload...))
 		}
 		send(-1, 0x02, nil) // SYN
 		send(0, 0, stream[:split])

@@ -81,7 +81,11 @@ func (w *removalWatcher) await(t *testing.T) {
 func openNamespace(t *testing.T, n *testbed.Namespace) *os.File {
 	t.Helper()
 	var f *os.File
-	if err := n.Do(func() (err error) { f, err = os.Open("/proc/thread-self/ns/net"); return err }); err != nil {
+	err := n.Do(func() (err error) {
+		f, err = os.Open("/proc/thread-self/ns/net")
+		return err
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	return f

@@ -51,7 +51,11 @@ func NewPinnedClient(ctx context.Context, ns *Namespace, cfg ClientConfig) (*Pin
 	if err != nil {
 		return nil, err
 	}
-	return &PinnedClient{Local: conn.LocalAddr().(*net.UDPAddr).AddrPort(), cfg: cfg, socket: NewPinnedSocket(conn)}, nil
+	return &PinnedClient{
+		Local:  conn.LocalAddr().(*net.UDPAddr).AddrPort(),
+		cfg:    cfg,
+		socket: NewPinnedSocket(conn),
+	}, nil
 }
 
 // Run sends queries until ctx is done or the configured number is reached, waits for
@@ -82,20 +86,28 @@ func (c *PinnedClient) query(ctx context.Context, seq int) {
 	query := new(dns.Msg).SetQuestion(o.Name, dns.TypeA)
 	// Sequential IDs cannot collide among the queries in flight on one socket.
 	query.Id = uint16(seq)
-	packed, err := query.Pack()
-	if err == nil {
-		var reply []byte
-		if reply, err = c.socket.Exchange(ctx, packed); err == nil {
-			err = verify(query, reply)
-		}
-	}
-	o.Took, o.Err = time.Since(o.Sent), err
+	o.Err = c.exchange(ctx, query)
+	o.Took = time.Since(o.Sent)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.timeline = append(c.timeline, o)
 	if c.cfg.Observe != nil {
 		c.cfg.Observe(o)
 	}
+}
+
+// exchange sends query, and returns nil if it gets a positive response.
+func (c *PinnedClient) exchange(ctx context.Context, query *dns.Msg) error {
+	packed, err := query.Pack()
+	if err != nil {
+		return err
+	}
+	reply, err := c.socket.Exchange(ctx, packed)
+	if err != nil {
+		return err
+	}
+	return verify(query, reply)
 }
 
 // Close closes the client's socket; Run must have returned.
@@ -138,6 +150,7 @@ func Exchange(ctx context.Context, ns *Namespace, network string, server netip.A
 		return nil, classify(err)
 	}
 	defer func() { _ = conn.Close() }()
+
 	// The zero time means no deadline.
 	deadline, _ := ctx.Deadline()
 	if err := conn.SetDeadline(deadline); err != nil {
@@ -145,12 +158,16 @@ func Exchange(ctx context.Context, ns *Namespace, network string, server netip.A
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
+
 	reply, err := roundTrip(conn, strings.HasPrefix(network, "tcp"), query)
 	if ctxErr := ctx.Err(); err != nil && errors.Is(ctxErr, context.Canceled) {
 		err = ctxErr // not a timeout, although the deadline was used to end it
 	}
 	return reply, classify(err)
 }
+
+// framePrefixLen is the number of bytes that Frame adds.
+const framePrefixLen = 2
 
 // Frame prefixes a message with its length, for TCP (RFC 1035, section 4.2.2).
 func Frame(message []byte) []byte {
@@ -159,15 +176,14 @@ func Frame(message []byte) []byte {
 
 // roundTrip writes the query and reads until an answer has its id.
 func roundTrip(conn net.Conn, stream bool, query []byte) ([]byte, error) {
+	wire := query
 	if stream {
-		query = Frame(query)
+		wire = Frame(query)
 	}
-	if _, err := conn.Write(query); err != nil {
+	if _, err := conn.Write(wire); err != nil {
 		return nil, err
 	}
-	if stream {
-		query = query[2:]
-	}
+
 	buf := make([]byte, dns.MaxMsgSize)
 	for {
 		n, err := readMessage(conn, stream, buf)
@@ -184,7 +200,7 @@ func readMessage(conn net.Conn, stream bool, buf []byte) (int, error) {
 	if !stream {
 		return conn.Read(buf)
 	}
-	var size [2]byte
+	var size [framePrefixLen]byte
 	if _, err := io.ReadFull(conn, size[:]); err != nil {
 		return 0, err
 	}
@@ -193,7 +209,9 @@ func readMessage(conn net.Conn, stream bool, buf []byte) (int, error) {
 
 // Query sends one EDNS query from a new socket and returns the response, whatever its
 // rcode. It does not retry on truncation. Errors wrap those of [Exchange].
-func Query(ctx context.Context, ns *Namespace, network string, server netip.AddrPort, name string, qtype uint16) (*dns.Msg, error) {
+func Query(
+	ctx context.Context, ns *Namespace, network string, server netip.AddrPort, name string, qtype uint16,
+) (*dns.Msg, error) {
 	query, err := new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype).SetEdns0(ednsSize, false).Pack()
 	if err != nil {
 		return nil, fmt.Errorf("pack query for %s: %w", name, err)

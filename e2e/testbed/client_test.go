@@ -35,7 +35,8 @@ func tryOn(conn net.Conn, timeout time.Duration) error {
 	buf := make([]byte, dns.MaxMsgSize)
 	for {
 		n, err := conn.Read(buf)
-		if ne := net.Error(nil); errors.As(err, &ne) && ne.Timeout() {
+		var netErr net.Error
+		if errors.As(err, &netErr) && netErr.Timeout() {
 			return testbed.ErrTimeout
 		}
 		if err != nil {

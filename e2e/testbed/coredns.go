@@ -71,12 +71,15 @@ func (tb *Testbed) AddCoreDNS(ctx context.Context, name, exe, corefile string, r
 	return tb.serveCoreDNS(ctx, p, exe, corefile, resolver)
 }
 
-func (tb *Testbed) serveCoreDNS(ctx context.Context, p *Pod, exe, corefile string, resolver netip.Addr) (*DNSPod, error) {
+func (tb *Testbed) serveCoreDNS(
+	ctx context.Context, p *Pod, exe, corefile string, resolver netip.Addr,
+) (*DNSPod, error) {
 	c, err := p.StartCoreDNS(ctx, exe, corefile, resolver)
 	if err != nil {
 		return nil, err
 	}
-	if c.Capture, err = NewCapture(p); err != nil {
+	c.Capture, err = NewCapture(p)
+	if err != nil {
 		return nil, err
 	}
 	d := &DNSPod{Pod: p, CoreDNS: c}
@@ -93,8 +96,11 @@ func (p *Pod) StartCoreDNS(ctx context.Context, exe, corefile string, resolver n
 	apiHost, apiPort, _ := net.SplitHostPort(APIAddress)
 	c := &CoreDNS{Log: new(LogBuffer), pod: p}
 	c.command = Command{
-		Path: exe, Args: []string{"-conf", "/etc/coredns/Corefile"}, Stdout: c.Log, Stderr: c.Log,
-		Env: []string{"KUBERNETES_SERVICE_HOST=" + apiHost, "KUBERNETES_SERVICE_PORT=" + apiPort},
+		Path:   exe,
+		Args:   []string{"-conf", "/etc/coredns/Corefile"},
+		Stdout: c.Log,
+		Stderr: c.Log,
+		Env:    []string{"KUBERNETES_SERVICE_HOST=" + apiHost, "KUBERNETES_SERVICE_PORT=" + apiPort},
 		Files: map[string][]byte{
 			"etc/coredns/Corefile":                        []byte(corefile),
 			"etc/resolv.conf":                             fmt.Appendln(nil, "nameserver", resolver),

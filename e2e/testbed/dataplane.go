@@ -98,8 +98,8 @@ type Dataplane struct {
 // includes pods that are added later. The node may be in use, but sockets that already exist may
 // miss translation at the socket.
 //
-// While any Dataplane runs, this process is in a cgroup of its own. The error wraps [ErrNoDataplane] if the host lacks a prerequisite.
-// After an error, close the testbed.
+// While any Dataplane runs, this process is in a cgroup of its own. The error wraps [ErrNoDataplane]
+// if the host lacks a prerequisite. After an error, close the testbed.
 func (tb *Testbed) StartDataplane(c DataplaneConfig) (*Dataplane, error) {
 	if tb.dataplane != nil {
 		return nil, errors.New("start the dataplane: the testbed already has one")
@@ -113,22 +113,28 @@ func (tb *Testbed) StartDataplane(c DataplaneConfig) (*Dataplane, error) {
 }
 
 // ErrNoDataplane means that this host cannot run a [Dataplane].
-var ErrNoDataplane = errors.New("the model dataplane needs Linux 6.6, a writable cgroup v2 hierarchy and, for a tunnel, vxlan")
+var ErrNoDataplane = errors.New("the model dataplane needs Linux 6.6, " +
+	"a writable cgroup v2 hierarchy and, for a tunnel, vxlan")
 
 func (d *Dataplane) start(tb *Testbed) (err error) {
-	if d.sockets, err = newSocketHooks(d.config.RevealPeer); err != nil {
+	d.sockets, err = newSocketHooks(d.config.RevealPeer)
+	if err != nil {
 		return err
 	}
+
 	local, remote, err := tb.connectNodes(d.config)
 	if err != nil {
 		return err
 	}
-	if d.local, err = newNodeAgent(d.config, local, remote); err != nil {
+	d.local, err = newNodeAgent(d.config, local, remote)
+	if err != nil {
 		return err
 	}
-	if d.remote, err = newNodeAgent(d.config, remote, local); err != nil {
+	d.remote, err = newNodeAgent(d.config, remote, local)
+	if err != nil {
 		return err
 	}
+
 	d.proxy = newDNSProxy(d.local)
 	err = errors.Join(d.proxy.listen(), d.sockets.include(local.Namespace), d.sockets.include(remote.Namespace))
 	for _, p := range tb.pods {
@@ -147,7 +153,10 @@ func (d *Dataplane) addPod(p *Pod) error {
 	identity := uint32(tcIdentityIDENTITY_FIRST_POD) + uint32(len(d.identities))
 	d.identities[p] = identity
 	home, other := d.agentsOf(p)
-	err := errors.Join(home.addPod(p, identity), other.setMember(p.addresses(), tcMember{Location: tcLocationLOCATION_OTHER_NODE, Identity: identity}))
+	err := errors.Join(
+		home.addPod(p, identity),
+		other.setMember(p.addresses(), tcMember{Location: tcLocationLOCATION_OTHER_NODE, Identity: identity}),
+	)
 	if err == nil && d.config.Translation == AtSocket {
 		err = d.sockets.include(p.Namespace)
 	}
@@ -183,7 +192,8 @@ func (d *Dataplane) setService(frontend netip.AddrPort, endpoints []netip.AddrPo
 }
 
 func bpfEndpoint(from netip.AddrPort) (e tcEndpoint) {
-	e.Address.Bytes, e.Port = from.Addr().As16(), uint32(from.Port())
+	e.Address.Bytes = from.Addr().As16()
+	e.Port = uint32(from.Port())
 	return e
 }
 
@@ -215,7 +225,8 @@ func (d *Dataplane) ShutOut(server, client *Pod) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	home, _ := d.agentsOf(server)
-	if err := home.maps.ShutOut.Put(tcIdentityPair{Server: d.identities[server], Client: d.identities[client]}, true); err != nil {
+	pair := tcIdentityPair{Server: d.identities[server], Client: d.identities[client]}
+	if err := home.maps.ShutOut.Put(pair, true); err != nil {
 		return fmt.Errorf("shut pod %s out of pod %s: %w", client.Name, server.Name, err)
 	}
 	return nil

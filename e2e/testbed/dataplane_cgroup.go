@@ -54,7 +54,8 @@ func (c *cgroupSet) subscribe(s *socketHooks) (err error) {
 	defer c.mu.Unlock()
 	c.hooks = append(c.hooks, s)
 	if c.own == "" {
-		if c.own, err = enterNewCgroup(); err != nil {
+		c.own, err = enterNewCgroup()
+		if err != nil {
 			return fmt.Errorf("%w: %w", ErrNoDataplane, err)
 		}
 	}
@@ -90,7 +91,8 @@ func (c *cgroupSet) adopt(children []int) error {
 	if err != nil {
 		return err
 	}
-	return moveToCgroup(c.own, slices.DeleteFunc(behind, func(pid int) bool { return !slices.Contains(children, pid) })...)
+	behind = slices.DeleteFunc(behind, func(pid int) bool { return !slices.Contains(children, pid) })
+	return moveToCgroup(c.own, behind...)
 }
 
 // enterNewCgroup moves this process to a new child of its v2 cgroup, and returns the directory.
@@ -115,8 +117,10 @@ func currentCgroup() (string, error) {
 	if err != nil {
 		return "", err
 	}
+	// The line of the v2 hierarchy is "0::PATH".
 	_, path, _ := strings.Cut("\n"+string(groups), "\n0::")
 	path, _, _ = strings.Cut(path, "\n")
+
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return "", err
@@ -126,8 +130,10 @@ func currentCgroup() (string, error) {
 			continue
 		}
 		fields := strings.Fields(line) // see proc_pid_mountinfo(5)
-		if rel, err := filepath.Rel(fields[3], path); err == nil && filepath.IsLocal(rel) {
-			return filepath.Join(fields[4], rel), nil
+		root := fields[3]
+		mountPoint := fields[4]
+		if rel, err := filepath.Rel(root, path); err == nil && filepath.IsLocal(rel) {
+			return filepath.Join(mountPoint, rel), nil
 		}
 	}
 	return "", fmt.Errorf("cgroup %q is not mounted", path)
@@ -138,10 +144,12 @@ func currentCgroup() (string, error) {
 func dissolveCgroup(dir string) error {
 	return await("removal of "+dir, func() (bool, error) {
 		pids, err := cgroupMembers(dir)
-		if err = errors.Join(err, moveToCgroup(filepath.Dir(dir), pids...)); err != nil {
+		err = errors.Join(err, moveToCgroup(filepath.Dir(dir), pids...))
+		if err != nil {
 			return false, err
 		}
-		if err = os.Remove(dir); errors.Is(err, unix.EBUSY) {
+		err = os.Remove(dir)
+		if errors.Is(err, unix.EBUSY) {
 			return false, nil
 		}
 		return true, err
@@ -164,7 +172,8 @@ func cgroupMembers(dir string) ([]int, error) {
 // moveToCgroup ignores processes that have exited.
 func moveToCgroup(dir string, pids ...int) error {
 	for _, pid := range pids {
-		if err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0); err != nil && !errors.Is(err, unix.ESRCH) {
+		err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0)
+		if err != nil && !errors.Is(err, unix.ESRCH) {
 			return err
 		}
 	}

@@ -74,7 +74,7 @@ func (p *dnsProxy) setRule(pod *Pod, identity uint32, rule DNSRule) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, addr := range pod.addresses() {
-		p.rules[addr] = podRule{rule, identity}
+		p.rules[addr] = podRule{DNSRule: rule, identity: identity}
 	}
 }
 
@@ -84,9 +84,11 @@ func (p *dnsProxy) listen() error {
 	defer p.mu.Unlock()
 	previous := p.listeners
 	for _, addr := range p.agent.node.addresses {
-		loopback, port := "[::1]:0", &p.agent.config.ProxyPort6
+		loopback := "[::1]:0"
+		port := &p.agent.config.ProxyPort6
 		if addr.Is4() {
-			loopback, port = "127.0.0.1:0", &p.agent.config.ProxyPort4
+			loopback = "127.0.0.1:0"
+			port = &p.agent.config.ProxyPort4
 		}
 		var conn net.PacketConn
 		err := p.agent.node.Do(func() (err error) {
@@ -110,27 +112,32 @@ func (p *dnsProxy) listen() error {
 
 // transparent lets a socket use foreign addresses, and routes its packets to the host device.
 func transparent(network, _ string, c syscall.RawConn) error {
-	level, enable, destination := unix.SOL_IPV6, unix.IPV6_TRANSPARENT, unix.IPV6_RECVORIGDSTADDR
+	level := unix.SOL_IPV6
+	transparentOption := unix.IPV6_TRANSPARENT
+	origDstOption := unix.IPV6_RECVORIGDSTADDR
 	if network == "udp4" {
-		level, enable, destination = unix.SOL_IP, unix.IP_TRANSPARENT, unix.IP_RECVORIGDSTADDR
+		level = unix.SOL_IP
+		transparentOption = unix.IP_TRANSPARENT
+		origDstOption = unix.IP_RECVORIGDSTADDR
 	}
-	var set error
+	var setErr error
 	err := c.Control(func(fd uintptr) {
-		set = errors.Join(
-			unix.SetsockoptInt(int(fd), level, enable, 1),
-			unix.SetsockoptInt(int(fd), level, destination, 1),
+		setErr = errors.Join(
+			unix.SetsockoptInt(int(fd), level, transparentOption, 1),
+			unix.SetsockoptInt(int(fd), level, origDstOption, 1),
 			unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1),
 			unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, int(tcMarkMARK_FROM_PROXY)),
 		)
 	})
-	return errors.Join(err, set)
+	return errors.Join(err, setErr)
 }
 
 // dial connects from any address, or from the node if from is the zero value.
 func (p *dnsProxy) dial(from, to netip.AddrPort) (conn net.Conn, err error) {
 	var d net.Dialer
 	if from.IsValid() {
-		d.LocalAddr, d.Control = net.UDPAddrFromAddrPort(from), transparent
+		d.LocalAddr = net.UDPAddrFromAddrPort(from)
+		d.Control = transparent
 	}
 	err = p.agent.node.Do(func() error {
 		conn, err = d.DialContext(context.Background(), "udp", to.String())
@@ -141,20 +148,21 @@ func (p *dnsProxy) dial(from, to netip.AddrPort) (conn net.Conn, err error) {
 
 func (p *dnsProxy) serve(listener *net.UDPConn) {
 	defer func() { _ = listener.Close() }()
-	buf, control := make([]byte, dns.MaxMsgSize), make([]byte, unix.CmsgSpace(unix.SizeofSockaddrInet6))
+	buf := make([]byte, dns.MaxMsgSize)
+	oob := make([]byte, unix.CmsgSpace(unix.SizeofSockaddrInet6))
 	for {
-		n, controlLen, _, pod, err := listener.ReadMsgUDPAddrPort(buf, control)
+		n, oobLen, _, pod, err := listener.ReadMsgUDPAddrPort(buf, oob)
 		if err != nil {
 			return
 		}
-		if server, ok := originalDestination(control[:controlLen]); ok {
-			p.handleQuery(proxyFlow{pod, server}, buf[:n])
+		if server, ok := originalDestination(oob[:oobLen]); ok {
+			p.handleQuery(proxyFlow{pod: pod, server: server}, buf[:n])
 		}
 	}
 }
 
-func originalDestination(control []byte) (netip.AddrPort, bool) {
-	messages, err := unix.ParseSocketControlMessage(control)
+func originalDestination(oob []byte) (netip.AddrPort, bool) {
+	messages, err := unix.ParseSocketControlMessage(oob)
 	if err != nil || len(messages) == 0 {
 		return netip.AddrPort{}, false
 	}
@@ -175,26 +183,19 @@ func (p *dnsProxy) handleQuery(flow proxyFlow, packed []byte) {
 	if p.closed || query.Unpack(packed) != nil || len(query.Question) != 1 {
 		return
 	}
+
 	rule := p.rules[flow.pod.Addr()]
 	if !strings.Contains(dns.CanonicalName(query.Question[0].Name), rule.Allow) {
-		if refusal, err := new(dns.Msg).SetRcode(&query, cmp.Or(rule.Rcode, dns.RcodeRefused)).Pack(); err == nil {
+		rcode := cmp.Or(rule.Rcode, dns.RcodeRefused)
+		if refusal, err := new(dns.Msg).SetRcode(&query, rcode).Pack(); err == nil {
 			p.respond(flow, refusal)
 		}
 		return
 	}
-	s := p.sessions[flow]
-	if s == nil {
-		from := flow.pod
-		if rule.AsNode {
-			from = netip.AddrPort{}
-		}
-		conn, err := p.dial(from, flow.server)
-		if err != nil {
-			return
-		}
-		s = &proxySession{conn: conn, pending: map[uint16]uint16{}}
-		p.sessions[flow] = s
-		p.running.Go(func() { p.relay(flow, s) })
+
+	s, err := p.session(flow, rule.DNSRule)
+	if err != nil {
+		return
 	}
 	id := query.Id
 	if rule.NewID {
@@ -206,6 +207,25 @@ func (p *dnsProxy) handleQuery(flow proxyFlow, packed []byte) {
 	_, _ = s.conn.Write(packed)
 }
 
+// session returns the flow's session, which it opens if there is none. The caller holds p.mu.
+func (p *dnsProxy) session(flow proxyFlow, rule DNSRule) (*proxySession, error) {
+	if s := p.sessions[flow]; s != nil {
+		return s, nil
+	}
+	from := flow.pod
+	if rule.AsNode {
+		from = netip.AddrPort{}
+	}
+	conn, err := p.dial(from, flow.server)
+	if err != nil {
+		return nil, err
+	}
+	s := &proxySession{conn: conn, pending: map[uint16]uint16{}}
+	p.sessions[flow] = s
+	p.running.Go(func() { p.relay(flow, s) })
+	return s, nil
+}
+
 // relay passes the server's replies to the pod, until none is outstanding or the socket fails.
 func (p *dnsProxy) relay(flow proxyFlow, s *proxySession) {
 	buf := make([]byte, dns.MaxMsgSize)
@@ -215,7 +235,8 @@ func (p *dnsProxy) relay(flow proxyFlow, s *proxySession) {
 		if err == nil {
 			p.handleReply(flow, s, buf[:n])
 		}
-		if done = err != nil || len(s.pending) == 0; done {
+		done = err != nil || len(s.pending) == 0
+		if done {
 			_ = s.conn.Close()
 			delete(p.sessions, flow)
 		}

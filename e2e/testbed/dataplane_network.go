@@ -34,9 +34,21 @@ func (n dataplaneNode) routers() []netip.Addr { return hosts(n.pods, gatewayHost
 // connectNodes adds the interfaces and routes of a dataplane.
 func (tb *Testbed) connectNodes(c DataplaneConfig) (local, remote dataplaneNode, err error) {
 	nets := tb.networks(nodeNet4, nodeNet6)
-	local = dataplaneNode{tb.Node.Namespace, uplink, hosts(nets, nodeHost), tb.networks(podNet4, podNet6)}
-	remote = dataplaneNode{tb.Gateway, downlink, hosts(nets, gatewayHost), tb.networks(remoteNet4, remoteNet6)}
-	if err = errors.Join(tb.enableRouting(), local.addHostDevice(c.Interface), remote.addHostDevice(c.Interface)); err != nil {
+	local = dataplaneNode{
+		Namespace: tb.Node.Namespace,
+		link:      uplink,
+		addresses: hosts(nets, nodeHost),
+		pods:      tb.networks(podNet4, podNet6),
+	}
+	remote = dataplaneNode{
+		Namespace: tb.Gateway,
+		link:      downlink,
+		addresses: hosts(nets, gatewayHost),
+		pods:      tb.networks(remoteNet4, remoteNet6),
+	}
+
+	err = errors.Join(tb.enableRouting(), local.addHostDevice(c.Interface), remote.addHostDevice(c.Interface))
+	if err != nil {
 		return local, remote, err
 	}
 	switch c.Transport {
@@ -96,8 +108,10 @@ func (n dataplaneNode) addTunnel(hostDevice string, other dataplaneNode) error {
 
 // addSideLink connects the nodes by another veth pair, and routes their pods over it.
 func addSideLink(local, remote *dataplaneNode, nets []netip.Prefix) error {
-	local.link, local.addresses = SideInterface, hosts(nets, nodeHost)
-	remote.link, remote.addresses = SideInterface, hosts(nets, gatewayHost)
+	local.link = SideInterface
+	local.addresses = hosts(nets, nodeHost)
+	remote.link = SideInterface
+	remote.addresses = hosts(nets, gatewayHost)
 	if err := addVeth(local.Namespace, local.link, 0, remote.Namespace, remote.link); err != nil {
 		return err
 	}
@@ -105,8 +119,13 @@ func addSideLink(local, remote *dataplaneNode, nets []netip.Prefix) error {
 		return n.configure(n.link, func(link netlink.Link) error {
 			err := netlink.LinkSetUp(link)
 			for i, addr := range n.addresses {
-				route := &netlink.Route{LinkIndex: link.Attrs().Index, Dst: ipNet(other.pods[i]), Gw: other.addresses[i].AsSlice()}
-				err = errors.Join(err, addAddress(link, ipNet(netip.PrefixFrom(addr, nets[i].Bits()))), netlink.RouteReplace(route))
+				route := &netlink.Route{
+					LinkIndex: link.Attrs().Index,
+					Dst:       ipNet(other.pods[i]),
+					Gw:        other.addresses[i].AsSlice(),
+				}
+				prefix := netip.PrefixFrom(addr, nets[i].Bits())
+				err = errors.Join(err, addAddress(link, ipNet(prefix)), netlink.RouteReplace(route))
 			}
 			return err
 		})
@@ -114,25 +133,38 @@ func addSideLink(local, remote *dataplaneNode, nets []netip.Prefix) error {
 	if err := errors.Join(connect(local, remote), connect(remote, local)); err != nil {
 		return err
 	}
-	return errors.Join(local.awaitLink(local.link, local.addresses...), remote.awaitLink(remote.link, remote.addresses...))
+	return errors.Join(
+		local.awaitLink(local.link, local.addresses...),
+		remote.awaitLink(remote.link, remote.addresses...),
+	)
 }
 
 // addProxyRoutes delivers packets for the DNS proxy locally, and sends the proxy's own to the host
 // device, whatever their destination.
 func (n dataplaneNode) addProxyRoutes(hostDevice string) error {
-	return errors.Join(n.routeMark(tcMarkMARK_TO_PROXY, "lo", unix.RTN_LOCAL), n.routeMark(tcMarkMARK_FROM_PROXY, hostDevice, unix.RTN_UNICAST))
+	return errors.Join(
+		n.routeMark(tcMarkMARK_TO_PROXY, "lo", unix.RTN_LOCAL),
+		n.routeMark(tcMarkMARK_FROM_PROXY, hostDevice, unix.RTN_UNICAST),
+	)
 }
 
 // routeMark gives packets with a mark their own default route, in a table with the mark's number.
 func (n dataplaneNode) routeMark(mark tcMark, device string, routeType int) error {
 	return n.configure(device, func(link netlink.Link) (err error) {
 		for _, addr := range n.addresses {
-			route := &netlink.Route{LinkIndex: link.Attrs().Index, Dst: defaultRoute(addr), Table: int(mark), Type: routeType}
+			route := &netlink.Route{
+				LinkIndex: link.Attrs().Index,
+				Dst:       defaultRoute(addr),
+				Table:     int(mark),
+				Type:      routeType,
+			}
 			if routeType == unix.RTN_LOCAL {
 				route.Scope = netlink.SCOPE_HOST
 			}
 			rule := netlink.NewRule()
-			rule.Family, rule.Mark, rule.Table = unix.AF_INET6, uint32(mark), route.Table
+			rule.Mark = uint32(mark)
+			rule.Table = route.Table
+			rule.Family = unix.AF_INET6
 			if addr.Is4() {
 				rule.Family = unix.AF_INET
 			}

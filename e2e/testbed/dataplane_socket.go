@@ -33,12 +33,16 @@ func newSocketHooks(revealPeer bool) (*socketHooks, error) {
 func (s *socketHooks) attach(cgroup string) error {
 	o := &s.objects
 	programs := map[ebpf.AttachType]*ebpf.Program{
-		ebpf.AttachCGroupInet4Connect: o.Connect4, ebpf.AttachCGroupInet6Connect: o.Connect6,
-		ebpf.AttachCGroupUDP4Sendmsg: o.Sendmsg4, ebpf.AttachCGroupUDP6Sendmsg: o.Sendmsg6,
-		ebpf.AttachCGroupUDP4Recvmsg: o.Recvmsg4, ebpf.AttachCGroupUDP6Recvmsg: o.Recvmsg6,
+		ebpf.AttachCGroupInet4Connect: o.Connect4,
+		ebpf.AttachCGroupInet6Connect: o.Connect6,
+		ebpf.AttachCGroupUDP4Sendmsg:  o.Sendmsg4,
+		ebpf.AttachCGroupUDP6Sendmsg:  o.Sendmsg6,
+		ebpf.AttachCGroupUDP4Recvmsg:  o.Recvmsg4,
+		ebpf.AttachCGroupUDP6Recvmsg:  o.Recvmsg6,
 	}
 	if !s.revealPeer {
-		programs[ebpf.AttachCgroupInet4GetPeername], programs[ebpf.AttachCgroupInet6GetPeername] = o.Getpeername4, o.Getpeername6
+		programs[ebpf.AttachCgroupInet4GetPeername] = o.Getpeername4
+		programs[ebpf.AttachCgroupInet6GetPeername] = o.Getpeername6
 	}
 	for hook, program := range programs {
 		l, err := link.AttachCgroup(link.CgroupOptions{Path: cgroup, Attach: hook, Program: program})

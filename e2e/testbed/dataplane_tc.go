@@ -32,7 +32,12 @@ func newNodeAgent(c DataplaneConfig, node, other dataplaneNode) (*nodeAgent, err
 	if err := loadTcObjects(&objects, nil); err != nil {
 		return nil, fmt.Errorf("load the tc programs: %w", err)
 	}
-	a := &nodeAgent{node: node, maps: objects.tcMaps, programs: objects.tcPrograms, hooks: map[tcHook]link.Link{}}
+	a := &nodeAgent{
+		node:     node,
+		maps:     objects.tcMaps,
+		programs: objects.tcPrograms,
+		hooks:    map[tcHook]link.Link{},
+	}
 	if err := a.start(c, other); err != nil {
 		return nil, errors.Join(err, a.close())
 	}
@@ -40,7 +45,10 @@ func newNodeAgent(c DataplaneConfig, node, other dataplaneNode) (*nodeAgent, err
 }
 
 func (a *nodeAgent) start(c DataplaneConfig, other dataplaneNode) error {
-	hooks := []tcHook{{c.Interface, tcProgFromHost}, {a.node.link, tcProgFromLink}}
+	hooks := []tcHook{
+		{device: c.Interface, program: tcProgFromHost},
+		{device: a.node.link, program: tcProgFromLink},
+	}
 	out, err := a.veth(a.node.link, other.Namespace, other.link)
 	if err != nil {
 		return err
@@ -51,13 +59,17 @@ func (a *nodeAgent) start(c DataplaneConfig, other dataplaneNode) error {
 		if err != nil {
 			return err
 		}
-		a.config.Tunnel, a.config.OtherNode = uint32(tunnel.Index), binary.BigEndian.Uint32(other.addresses[0].AsSlice())
-		hooks = append(hooks, tcHook{TunnelInterface, tcProgFromTunnel})
+		a.config.Tunnel = uint32(tunnel.Index)
+		a.config.OtherNode = binary.BigEndian.Uint32(other.addresses[0].AsSlice())
+		hooks = append(hooks, tcHook{device: TunnelInterface, program: tcProgFromTunnel})
 	}
+
+	thisNode := tcMember{Location: tcLocationLOCATION_HOST, Identity: uint32(tcIdentityIDENTITY_HOST)}
+	otherNode := tcMember{Location: tcLocationLOCATION_OTHER_NODE, Identity: uint32(tcIdentityIDENTITY_WORLD)}
 	err = errors.Join(
 		a.writeConfig(),
-		a.setMember(a.node.routers(), tcMember{Location: tcLocationLOCATION_HOST, Identity: uint32(tcIdentityIDENTITY_HOST)}),
-		a.setMember(other.routers(), tcMember{Location: tcLocationLOCATION_OTHER_NODE, Identity: uint32(tcIdentityIDENTITY_WORLD)}),
+		a.setMember(a.node.routers(), thisNode),
+		a.setMember(other.routers(), otherNode),
 	)
 	for _, h := range hooks {
 		err = errors.Join(err, a.attach(h, false))
@@ -82,8 +94,11 @@ func (a *nodeAgent) addPod(p *Pod, identity uint32) error {
 	} else if err != nil {
 		return err
 	}
-	err = a.setMember(p.addresses(), tcMember{Location: tcLocationLOCATION_POD, Identity: identity, Veth: veth})
-	return errors.Join(err, a.attach(tcHook{p.veth, tcProgToPod}, false), a.attach(tcHook{p.veth, tcProgFromPod}, false))
+	return errors.Join(
+		a.setMember(p.addresses(), tcMember{Location: tcLocationLOCATION_POD, Identity: identity, Veth: veth}),
+		a.attach(tcHook{device: p.veth, program: tcProgToPod}, false),
+		a.attach(tcHook{device: p.veth, program: tcProgFromPod}, false),
+	)
 }
 
 // veth describes an interface of the node whose peer is in another namespace.
@@ -96,7 +111,11 @@ func (a *nodeAgent) veth(name string, other *Namespace, peerName string) (tcVeth
 	if err != nil {
 		return tcVeth{}, err
 	}
-	return tcVeth{Ifindex: uint32(own.Index), Mac: [6]byte(own.HardwareAddr), PeerMac: [6]byte(peer.HardwareAddr)}, nil
+	return tcVeth{
+		Ifindex: uint32(own.Index),
+		Mac:     [6]byte(own.HardwareAddr),
+		PeerMac: [6]byte(peer.HardwareAddr),
+	}, nil
 }
 
 func isUnplugged(err error) bool { return errors.As(err, new(netlink.LinkNotFoundError)) }
@@ -115,8 +134,13 @@ func (a *nodeAgent) setEgress(p *Pod, egress tcEgress) error {
 func (a *nodeAgent) reload(first bool) error {
 	var programs tcPrograms
 	err := loadTcObjects(&programs, &ebpf.CollectionOptions{MapReplacements: map[string]*ebpf.Map{
-		tcMapBackends: a.maps.Backends, tcMapConfigs: a.maps.Configs, tcMapFlows: a.maps.Flows, tcMapMembers: a.maps.Members,
-		tcMapResolved: a.maps.Resolved, tcMapServices: a.maps.Services, tcMapShutOut: a.maps.ShutOut,
+		tcMapBackends: a.maps.Backends,
+		tcMapConfigs:  a.maps.Configs,
+		tcMapFlows:    a.maps.Flows,
+		tcMapMembers:  a.maps.Members,
+		tcMapResolved: a.maps.Resolved,
+		tcMapServices: a.maps.Services,
+		tcMapShutOut:  a.maps.ShutOut,
 	}})
 	if err != nil {
 		return fmt.Errorf("load the tc programs: %w", err)
@@ -134,8 +158,11 @@ func (a *nodeAgent) reload(first bool) error {
 // attach attaches the current program, and then detaches its predecessor.
 func (a *nodeAgent) attach(h tcHook, first bool) error {
 	program := map[string]*ebpf.Program{
-		tcProgFromPod: a.programs.FromPod, tcProgToPod: a.programs.ToPod, tcProgFromHost: a.programs.FromHost,
-		tcProgFromLink: a.programs.FromLink, tcProgFromTunnel: a.programs.FromTunnel,
+		tcProgFromPod:    a.programs.FromPod,
+		tcProgToPod:      a.programs.ToPod,
+		tcProgFromHost:   a.programs.FromHost,
+		tcProgFromLink:   a.programs.FromLink,
+		tcProgFromTunnel: a.programs.FromTunnel,
 	}[h.program]
 	direction := ebpf.AttachTCXIngress
 	if h.program == tcProgToPod || h.program == tcProgFromHost {
@@ -146,7 +173,12 @@ func (a *nodeAgent) attach(h tcHook, first bool) error {
 		anchor = link.Head()
 	}
 	return a.node.configure(h.device, func(device netlink.Link) error {
-		attached, err := link.AttachTCX(link.TCXOptions{Program: program, Interface: device.Attrs().Index, Attach: direction, Anchor: anchor})
+		attached, err := link.AttachTCX(link.TCXOptions{
+			Program:   program,
+			Interface: device.Attrs().Index,
+			Attach:    direction,
+			Anchor:    anchor,
+		})
 		if errors.Is(err, ebpf.ErrNotSupported) {
 			err = fmt.Errorf("%w: %w", ErrNoDataplane, err)
 		}

@@ -103,7 +103,8 @@ func (n *modelNode) dropped(from *testbed.Namespace, servers ...netip.AddrPort) 
 	for _, server := range servers {
 		for _, network := range []string{"udp", "tcp"} {
 			wg.Go(func() {
-				if _, err := queryA(n.t, from, network, server, echo, shortTimeout); !errors.Is(err, testbed.ErrTimeout) {
+				_, err := queryA(n.t, from, network, server, echo, shortTimeout)
+				if !errors.Is(err, testbed.ErrTimeout) {
 					n.t.Errorf("%s from %v to %v: %v, want a timeout", network, from, server, err)
 				}
 			})
@@ -118,7 +119,8 @@ func (n *modelNode) packets(name string) (received, sent uint64) {
 	testenv.Must(n.t, n.Node.Do(func() error {
 		l, err := netlink.LinkByName(name)
 		if err == nil {
-			received, sent = l.Attrs().Statistics.RxPackets, l.Attrs().Statistics.TxPackets
+			received = l.Attrs().Statistics.RxPackets
+			sent = l.Attrs().Statistics.TxPackets
 		}
 		return err
 	}))
@@ -330,11 +332,24 @@ func (n *modelNode) dropFirst(p *testbed.Pod) {
 		if err != nil {
 			return err
 		}
-		l, err := link.AttachTCX(link.TCXOptions{Program: drop, Interface: veth.Index, Attach: ebpf.AttachTCXIngress, Anchor: link.Head()})
+		l, err := link.AttachTCX(link.TCXOptions{
+			Program:   drop,
+			Interface: veth.Index,
+			Attach:    ebpf.AttachTCXIngress,
+			Anchor:    link.Head(),
+		})
 		if errors.Is(err, ebpf.ErrNotSupported) {
-			return netlink.FilterAdd(&netlink.BpfFilter{Fd: drop.FD(), DirectAction: true, FilterAttrs: netlink.FilterAttrs{
-				LinkIndex: veth.Index, Parent: netlink.HANDLE_MIN_INGRESS, Protocol: unix.ETH_P_ALL, Priority: 1, Handle: 100,
-			}})
+			return netlink.FilterAdd(&netlink.BpfFilter{
+				Fd:           drop.FD(),
+				DirectAction: true,
+				FilterAttrs: netlink.FilterAttrs{
+					LinkIndex: veth.Index,
+					Parent:    netlink.HANDLE_MIN_INGRESS,
+					Protocol:  unix.ETH_P_ALL,
+					Priority:  1,
+					Handle:    100,
+				},
+			})
 		}
 		if err == nil {
 			t.Cleanup(func() { l.Close() })

@@ -83,7 +83,7 @@ func (s *DNSServer) listen(ctx context.Context, addr string) error {
 	if err != nil {
 		return err
 	}
-	if err := enlarge(pc); err != nil {
+	if err := enlargeReceiveBuffer(pc); err != nil {
 		return errors.Join(err, pc.Close())
 	}
 	if err := s.serve(&dns.Server{PacketConn: pc, UDPSize: ednsSize, Handler: s}); err != nil {
@@ -101,18 +101,18 @@ func (s *DNSServer) listen(ctx context.Context, addr string) error {
 	return nil
 }
 
-// enlarge grows the receive buffer, so that drops at the fake server are not attributed
+// enlargeReceiveBuffer grows the receive buffer, so that drops at the fake server are not attributed
 // to the code under test.
-func enlarge(pc net.PacketConn) error {
+func enlargeReceiveBuffer(pc net.PacketConn) error {
 	raw, err := pc.(*net.UDPConn).SyscallConn()
 	if err != nil {
 		return fmt.Errorf("enlarge the receive buffer: %w", err)
 	}
-	var set error
+	var setErr error
 	err = raw.Control(func(fd uintptr) {
-		set = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBuffer)
+		setErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBuffer)
 	})
-	if err := errors.Join(err, set); err != nil {
+	if err := errors.Join(err, setErr); err != nil {
 		return fmt.Errorf("enlarge the receive buffer: %w", err)
 	}
 	return nil
@@ -159,12 +159,15 @@ func writeFirewall(udp, tcp bool) error {
 		return fmt.Errorf("connect to nftables: %w", err)
 	}
 	table := &nftables.Table{Name: firewallTable, Family: nftables.TableFamilyINet}
-	conn.AddTable(table)
+	conn.AddTable(table) // so that the deletion finds one
 	conn.DelTable(table)
 	conn.AddTable(table)
 	input := conn.AddChain(&nftables.Chain{
-		Name: "input", Table: table, Type: nftables.ChainTypeFilter,
-		Hooknum: nftables.ChainHookInput, Priority: nftables.ChainPriorityFilter,
+		Name:     "input",
+		Table:    table,
+		Type:     nftables.ChainTypeFilter,
+		Hooknum:  nftables.ChainHookInput,
+		Priority: nftables.ChainPriorityFilter,
 	})
 	block := func(proto byte) {
 		conn.AddRule(&nftables.Rule{Table: table, Chain: input, Exprs: []expr.Any{
@@ -198,6 +201,7 @@ func (s *DNSServer) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	if faults.Unresponsive {
 		return
 	}
+
 	delay := faults.Delay
 	if query.Question[0].Qtype == dns.TypeAAAA {
 		delay += faults.DelayAAAA
@@ -211,10 +215,14 @@ func (s *DNSServer) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 			return
 		}
 	}
+
 	reply := s.reply(query, faults)
 	if overUDP {
-		if reply.Truncate(udpSize(query)); faults.Truncate {
-			reply.Truncated, reply.Answer, reply.Ns = true, nil, nil
+		reply.Truncate(udpSize(query))
+		if faults.Truncate {
+			reply.Truncated = true
+			reply.Answer = nil
+			reply.Ns = nil
 		}
 	} else {
 		reply.Compress = reply.Len() > dns.MaxMsgSize

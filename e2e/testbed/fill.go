@@ -42,7 +42,8 @@ func (n *Namespace) FillConntrack(count int) error {
 func (n *Namespace) createFillers(c *netlink.Conn, count int) (err error) {
 	batch := make([]netlink.Message, count)
 	for i := range batch {
-		if batch[i], err = fillerRequest(n.fillerFlows.Add(1)); err != nil {
+		batch[i], err = fillerRequest(n.fillerFlows.Add(1))
+		if err != nil {
 			return err
 		}
 	}

@@ -14,12 +14,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The DNS header (RFC 1035, section 4.1.1).
 const (
-	headerLen = 12 // RFC 1035 section 4.1.1
-	// burst limits the sends between two polls, so that catching up after a pause does
-	// not overflow the socket buffers.
-	burst = 32
+	headerLen     = 12
+	flagResponse  = 0x8000
+	flagTruncated = 0x0200
+	rcodeMask     = 0x000f
 )
+
+// burst limits the sends between two polls, so that catching up after a pause does
+// not overflow the socket buffers.
+const burst = 32
 
 // generator runs one Load on the calling thread.
 type generator struct {
@@ -34,17 +39,20 @@ type generator struct {
 	oldest             int         // all earlier queries have completed
 	pending            int         // queries in flight
 	start              time.Time
-	now                time.Duration // since start; read once per turn
+	now                time.Duration // since start; read before sending and before receiving
 	query, answer      []byte        // scratch
 }
 
 func newGenerator(l Load, templates [][]byte) (g *generator, err error) {
 	g = &generator{
-		load: l, templates: templates,
-		epoll: -1, timer: -1, wake: -1,
-		conns:   make([]*loadConn, l.Sockets),
-		waiting: make([]*loadConn, l.Queries),
-		answer:  make([]byte, 1<<16),
+		load:      l,
+		templates: templates,
+		epoll:     -1,
+		timer:     -1,
+		wake:      -1,
+		conns:     make([]*loadConn, l.Sockets),
+		waiting:   make([]*loadConn, l.Queries),
+		answer:    make([]byte, 1<<16),
 		result: &LoadResult{
 			Rcodes:   make(map[int]int),
 			interval: time.Second / time.Duration(l.Rate),
@@ -56,13 +64,16 @@ func newGenerator(l Load, templates [][]byte) (g *generator, err error) {
 			g.close()
 		}
 	}()
-	if g.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
+	g.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
 		return nil, fmt.Errorf("create an epoll instance: %w", err)
 	}
-	if g.timer, err = unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK); err != nil {
+	g.timer, err = unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
+	if err != nil {
 		return nil, fmt.Errorf("make a timer: %w", err)
 	}
-	if g.wake, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
+	g.wake, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	if err != nil {
 		return nil, fmt.Errorf("create an eventfd: %w", err)
 	}
 	for _, fd := range []int{g.timer, g.wake} {
@@ -75,7 +86,8 @@ func newGenerator(l Load, templates [][]byte) (g *generator, err error) {
 
 // watch adds a descriptor to the epoll instance.
 func (g *generator) watch(fd int, events uint32) error {
-	if err := unix.EpollCtl(g.epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: events, Fd: int32(fd)}); err != nil {
+	event := unix.EpollEvent{Events: events, Fd: int32(fd)}
+	if err := unix.EpollCtl(g.epoll, unix.EPOLL_CTL_ADD, fd, &event); err != nil {
 		return fmt.Errorf("watch a descriptor: %w", err)
 	}
 	return nil
@@ -113,18 +125,14 @@ func (g *generator) run(ctx context.Context) error {
 	g.start = time.Now()
 	for {
 		g.now = time.Since(g.start)
-		for range burst {
-			if g.result.Sent == g.load.Queries || g.due(g.result.Sent) > g.now {
-				break
-			}
-			if err := g.send(g.result.Sent); err != nil {
-				return err
-			}
+		if err := g.sendDue(); err != nil {
+			return err
 		}
 		g.result.Elapsed = g.now
 		if g.result.Sent == g.load.Queries && g.pending == 0 {
 			return nil
 		}
+
 		wait, err := g.arm()
 		if err != nil {
 			return err
@@ -139,12 +147,26 @@ func (g *generator) run(ctx context.Context) error {
 			switch fd := int(e.Fd); {
 			case fd == g.wake:
 				return ctx.Err()
-			case fd == g.timer:
-			case g.byFD[fd] != nil: // else closed earlier in this turn
+			case fd == g.timer: // only ends the wait
+			case g.byFD[fd] != nil: // nil if the socket was closed after EpollWait returned
 				g.ready(g.byFD[fd], e.Events)
 			}
 		}
 	}
+}
+
+// sendDue sends the queries that are due, up to burst.
+func (g *generator) sendDue() error {
+	for range burst {
+		next := g.result.Sent
+		if next == g.load.Queries || g.due(next) > g.now {
+			break
+		}
+		if err := g.send(next); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // threadCPU is the CPU time of the calling thread, in user and kernel.
@@ -221,7 +243,7 @@ func (g *generator) end(number int) {
 	g.waiting[number] = nil
 	g.pending--
 	c.inFlight--
-	if c.fresh {
+	if c.singleUse {
 		g.drop(c)
 	}
 }
@@ -251,25 +273,27 @@ func (g *generator) receive(c *loadConn, answer []byte) {
 		r.Stray++
 		return
 	}
-	// The last query sent with this id: fewer are in flight than there are ids.
+
+	// An ID is the query's number modulo idSpace. Fewer queries than that are in flight, so the
+	// response can only be for the latest one with its ID.
+	id := int(binary.BigEndian.Uint16(answer))
 	last := r.Sent - 1
-	number := last - (last-int(binary.BigEndian.Uint16(answer)))&(idSpace-1)
+	sentSince := (last - id) & (idSpace - 1)
+	number := last - sentSince
 	if number < 0 || g.waiting[number] != c {
 		r.Stray++
 		return
 	}
-	const (
-		response  = 0x80 // in the third byte
-		truncated = 0x02
-		rcode     = 0x0f // in the header's fourth byte
-	)
+
+	flags := binary.BigEndian.Uint16(answer[2:])
+	answerCount := binary.BigEndian.Uint16(answer[6:])
 	question := g.compose(number)[headerLen:]
-	switch code := int(answer[3] & rcode); {
-	case answer[2]&response == 0, !bytes.HasPrefix(answer[headerLen:], question):
+	switch code := int(flags & rcodeMask); {
+	case flags&flagResponse == 0, !bytes.HasPrefix(answer[headerLen:], question):
 		r.Wrong++
 	case code != 0:
 		r.Rcodes[code]++
-	case answer[2]&truncated != 0, binary.BigEndian.Uint16(answer[6:]) == 0:
+	case flags&flagTruncated != 0, answerCount == 0:
 		r.Wrong++
 	default:
 		r.Answered++

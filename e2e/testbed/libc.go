@@ -37,9 +37,11 @@ const (
 // error such as EAI_AGAIN. The error wraps exec.ErrNotFound if the compiler is missing.
 func (l Libc) Compile(ctx context.Context, dir string) (string, error) {
 	program := filepath.Join(dir, string(l))
-	compiler, args := "gcc", []string{"-O1", "-Wall", "-Wextra", "-o", program, "-xc", "-"}
+	compiler := "gcc"
+	args := []string{"-O1", "-Wall", "-Wextra", "-o", program, "-xc", "-"}
 	if l == Musl {
-		compiler, args = "musl-gcc", append(args, "-static")
+		compiler = "musl-gcc"
+		args = append(args, "-static")
 	}
 	cmd := exec.CommandContext(ctx, compiler, args...)
 	cmd.Stdin = strings.NewReader(lookupSource)
@@ -80,7 +82,10 @@ func StartStub(ns *Namespace, c Command, resolvConf string) (*Stub, error) {
 		return nil, errors.Join(err, in.Close())
 	}
 	defer func() { _ = stdout.Close() }()
-	c.Stdin, c.Stdout, c.Stderr = stdin, stdout, stdout
+
+	c.Stdin = stdin
+	c.Stdout = stdout
+	c.Stderr = stdout
 	c.Files = map[string][]byte{
 		"etc/resolv.conf":   []byte(resolvConf),
 		"etc/nsswitch.conf": []byte("hosts: files dns\n"),
@@ -97,9 +102,12 @@ func StartStub(ns *Namespace, c Command, resolvConf string) (*Stub, error) {
 // failed, not the lookup.
 func (s *Stub) Lookup(name string) (string, error) {
 	_, err := fmt.Fprintln(s.in, name)
-	if err = errors.Join(err, s.out.SetReadDeadline(time.Now().Add(cmp.Or(s.Timeout, lookupTimeout)))); err != nil {
+	deadline := time.Now().Add(cmp.Or(s.Timeout, lookupTimeout))
+	err = errors.Join(err, s.out.SetReadDeadline(deadline))
+	if err != nil {
 		return "", fmt.Errorf("look up %s: %w", name, err)
 	}
+
 	var lines []string
 	for s.lines.Scan() {
 		if s.lines.Text() == "." {

@@ -17,10 +17,10 @@ const receiveBuffer = 4 << 20
 
 // loadConn is one socket of a generator.
 type loadConn struct {
-	fd       int // -1 once closed
-	fresh    bool
-	inFlight int
-	in, out  []byte // TCP: bytes not yet parsed, not yet written
+	fd        int  // -1 once closed
+	singleUse bool // closed when its only query ends
+	inFlight  int
+	in, out   []byte // TCP: bytes not yet parsed, not yet written
 }
 
 // connFor returns the socket for a query, opening it if need be.
@@ -38,7 +38,7 @@ func (g *generator) connFor(number int) (*loadConn, error) {
 }
 
 // open creates a socket and starts connecting it to the server.
-func (g *generator) open(fresh bool) (*loadConn, error) {
+func (g *generator) open(singleUse bool) (*loadConn, error) {
 	family, to := sockaddr(g.load.Server)
 	kind := unix.SOCK_DGRAM
 	if g.load.TCP {
@@ -48,8 +48,9 @@ func (g *generator) open(fresh bool) (*loadConn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open a socket: %w", err)
 	}
-	c := &loadConn{fd: fd, fresh: fresh}
-	if !fresh {
+
+	c := &loadConn{fd: fd, singleUse: singleUse}
+	if !singleUse {
 		// Best effort: a smaller buffer shows up as lost answers.
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBuffer)
 	}
@@ -60,6 +61,7 @@ func (g *generator) open(fresh bool) (*loadConn, error) {
 		_ = unix.Close(fd)
 		return nil, fmt.Errorf("connect to %v: %w", g.load.Server, err)
 	}
+
 	events := uint32(unix.EPOLLIN)
 	if g.load.TCP {
 		events |= unix.EPOLLOUT | unix.EPOLLET
@@ -94,7 +96,7 @@ func (g *generator) write(c *loadConn, query []byte) {
 		return
 	}
 	if _, err := unix.Write(c.fd, query); errors.Is(err, unix.ECONNREFUSED) {
-		// The error of an earlier query, reported now: this one was not sent.
+		// The write reported the ICMP error of an earlier query instead of sending this one.
 		g.result.Refused++
 		_, _ = unix.Write(c.fd, query)
 	}
@@ -115,14 +117,14 @@ func (g *generator) ready(c *loadConn, events uint32) {
 }
 
 func (g *generator) readDatagrams(c *loadConn) {
-	for c.fd >= 0 { // an answer closes a fresh socket
+	for c.fd >= 0 { // an answer closes a single-use socket
 		n, err := unix.Read(c.fd, g.answer)
 		switch {
 		case err == nil:
 			g.receive(c, g.answer[:n])
 		case errors.Is(err, unix.ECONNREFUSED):
 			g.result.Refused++
-			if c.fresh {
+			if c.singleUse {
 				g.loseAll(c)
 			}
 		case errors.Is(err, unix.EINTR):
@@ -169,13 +171,12 @@ func (g *generator) readStream(c *loadConn) {
 
 // parse takes whole answers off a TCP connection's input, RFC 1035 section 4.2.2.
 func (g *generator) parse(c *loadConn) {
-	const prefix = 2
-	for len(c.in) >= prefix {
-		end := prefix + int(binary.BigEndian.Uint16(c.in))
+	for len(c.in) >= framePrefixLen {
+		end := framePrefixLen + int(binary.BigEndian.Uint16(c.in))
 		if len(c.in) < end {
 			return
 		}
-		g.receive(c, c.in[prefix:end])
+		g.receive(c, c.in[framePrefixLen:end])
 		c.in = c.in[:copy(c.in, c.in[end:])]
 	}
 }

@@ -4,6 +4,7 @@ package testbed
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -73,7 +74,8 @@ func (r *LoadResult) LongestOutage() (from, length time.Duration) {
 			start = i
 		case !failed && start >= 0:
 			if d := time.Duration(i-start) * r.interval; d > length {
-				from, length = time.Duration(start)*r.interval, d
+				from = time.Duration(start) * r.interval
+				length = d
 			}
 			start = -1
 		}
@@ -84,13 +86,9 @@ func (r *LoadResult) LongestOutage() (from, length time.Duration) {
 // String returns a one-line summary.
 func (r *LoadResult) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d sent in %v: %d answered, %d lost, %d wrong", r.Sent, r.Elapsed.Round(time.Millisecond), r.Answered, r.Lost, r.Wrong)
-	codes := make([]int, 0, len(r.Rcodes))
-	for code := range r.Rcodes {
-		codes = append(codes, code)
-	}
-	slices.Sort(codes)
-	for _, code := range codes {
+	fmt.Fprintf(&b, "%d sent in %v: %d answered, %d lost, %d wrong",
+		r.Sent, r.Elapsed.Round(time.Millisecond), r.Answered, r.Lost, r.Wrong)
+	for _, code := range slices.Sorted(maps.Keys(r.Rcodes)) {
 		fmt.Fprintf(&b, ", %d %s", r.Rcodes[code], dns.RcodeToString[code])
 	}
 	fmt.Fprintf(&b, " (%d refused, %d stray); latency p50 %v p99 %v max %v",

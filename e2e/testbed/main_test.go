@@ -106,7 +106,11 @@ func startRole(ns *testbed.Namespace, role string, files map[string][]byte) (*te
 	}
 	out, in := io.Pipe()
 	p, err := ns.Start(testbed.Command{
-		Path: exe, Env: append(os.Environ(), roleEnv+"="+role), Stdout: in, Stderr: os.Stderr, Files: files,
+		Path:   exe,
+		Env:    append(os.Environ(), roleEnv+"="+role),
+		Stdout: in,
+		Stderr: os.Stderr,
+		Files:  files,
 	})
 	if err != nil {
 		return nil, r, err

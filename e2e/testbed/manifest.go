@@ -15,7 +15,14 @@ import (
 func (s *Service) Manifest() []byte {
 	endpoints := s.Endpoints()
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "---\napiVersion: v1\nkind: Service\nmetadata: {name: %s, namespace: kube-system}\nspec:\n  clusterIP: %q\n  clusterIPs:\n", s.name, s.frontends[0].Addr())
+	fmt.Fprintf(&b, `---
+apiVersion: v1
+kind: Service
+metadata: {name: %s, namespace: kube-system}
+spec:
+  clusterIP: %q
+  clusterIPs:
+`, s.name, s.frontends[0].Addr())
 	for _, f := range s.frontends {
 		fmt.Fprintf(&b, "  - %q\n", f.Addr())
 	}
@@ -36,7 +43,8 @@ ports:
 endpoints:
 `, s.name, kind)
 		for _, e := range ofFamily(endpoints, f.Addr().Is4()) {
-			fmt.Fprintf(&b, "- {addresses: [%q], conditions: {ready: true, serving: true, terminating: false}}\n", e.Addr())
+			const ready = "{ready: true, serving: true, terminating: false}"
+			fmt.Fprintf(&b, "- {addresses: [%q], conditions: %s}\n", e.Addr(), ready)
 		}
 	}
 	return b.Bytes()
@@ -59,7 +67,8 @@ func (s ServiceSpec) Manifest(namespace, name string) []byte {
 	case s.ExternalName != "":
 		return fmt.Appendf(b, "spec: {type: ExternalName, externalName: %q}\n", s.ExternalName)
 	case len(s.ClusterIPs) > 0:
-		return fmt.Appendf(b, "spec: {type: ClusterIP, clusterIP: %q, clusterIPs: ['%s'], %s}\n", s.ClusterIPs[0], strings.Join(s.ClusterIPs, "', '"), ports)
+		return fmt.Appendf(b, "spec: {type: ClusterIP, clusterIP: %q, clusterIPs: ['%s'], %s}\n",
+			s.ClusterIPs[0], strings.Join(s.ClusterIPs, "', '"), ports)
 	}
 	b = fmt.Appendf(b, "spec: {type: ClusterIP, clusterIP: None, clusterIPs: [None], %s}\n", ports)
 	for _, version := range []int{4, 6} {
@@ -72,7 +81,9 @@ addressType: IPv%[3]d
 endpoints:
 `, name, namespace, version, ports)
 		for _, host := range slices.Sorted(maps.Keys(s.Hosts)) {
-			if addr := s.Hosts[host]; strings.Contains(addr, ":") == (version == 6) {
+			addr := s.Hosts[host]
+			is6 := strings.Contains(addr, ":")
+			if is6 == (version == 6) {
 				b = fmt.Appendf(b, "- {addresses: [%q], hostname: %s, conditions: {ready: true}}\n", addr, host)
 			}
 		}

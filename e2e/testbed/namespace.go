@@ -43,18 +43,15 @@ type Namespace struct {
 func NewNamespace(label string) (*Namespace, error) {
 	n := &Namespace{label: label, handle: -1, processes: make(map[*Process]struct{})}
 	var err error
-	onThread(func() bool {
-		home, e := netns.Get()
-		if e != nil {
-			err = fmt.Errorf("open the thread's network namespace: %w", e)
+	onThread(func() (restored bool) {
+		home, openErr := netns.Get()
+		if openErr != nil {
+			err = fmt.Errorf("open the thread's network namespace: %w", openErr)
 			return true
 		}
 		defer func() { _ = home.Close() }()
-		if n.handle, err = netns.New(); err != nil {
-			err = fmt.Errorf("create network namespace %s: %w", label, err)
-		} else if err = prepare(); err != nil {
-			err = fmt.Errorf("prepare network namespace %s: %w", label, err)
-		}
+
+		err = n.create()
 		return netns.Set(home) == nil
 	})
 	if err != nil {
@@ -64,6 +61,18 @@ func NewNamespace(label string) (*Namespace, error) {
 		return nil, err
 	}
 	return n, nil
+}
+
+// create creates the kernel's namespace, and leaves the calling thread in it.
+func (n *Namespace) create() (err error) {
+	n.handle, err = netns.New()
+	if err != nil {
+		return fmt.Errorf("create network namespace %s: %w", n.label, err)
+	}
+	if err := prepare(); err != nil {
+		return fmt.Errorf("prepare network namespace %s: %w", n.label, err)
+	}
+	return nil
 }
 
 // NamespaceOf opens the network namespace of a running process. label identifies it in
@@ -78,7 +87,8 @@ func NamespaceOf(label string, pid int) (*Namespace, error) {
 
 // prepare readies the calling thread's new namespace.
 func prepare() error {
-	settings := [][2]string{
+	type sysctl struct{ key, value string }
+	settings := []sysctl{
 		// By default a new namespace inherits the host's IPv4 settings.
 		{"net.ipv4.conf.all.rp_filter", "0"},
 		{"net.ipv4.conf.default.rp_filter", "0"},
@@ -88,21 +98,22 @@ func prepare() error {
 	}
 	if hasIPv6() {
 		settings = append(settings,
-			[2]string{"net.ipv6.conf.all.disable_ipv6", "0"},
-			[2]string{"net.ipv6.conf.default.disable_ipv6", "0"},
+			sysctl{"net.ipv6.conf.all.disable_ipv6", "0"},
+			sysctl{"net.ipv6.conf.default.disable_ipv6", "0"},
 			// Duplicate address detection delays every new address by a second.
-			[2]string{"net.ipv6.conf.all.accept_dad", "0"},
-			[2]string{"net.ipv6.conf.default.accept_dad", "0"},
-			[2]string{"net.ipv6.conf.default.accept_ra", "0"},
-			[2]string{"net.ipv6.conf.default.router_solicitations", "0"},
-			[2]string{"net.ipv6.icmp.ratelimit", "0"},
+			sysctl{"net.ipv6.conf.all.accept_dad", "0"},
+			sysctl{"net.ipv6.conf.default.accept_dad", "0"},
+			sysctl{"net.ipv6.conf.default.accept_ra", "0"},
+			sysctl{"net.ipv6.conf.default.router_solicitations", "0"},
+			sysctl{"net.ipv6.icmp.ratelimit", "0"},
 		)
 	}
 	for _, s := range settings {
-		if err := writeSysctl(s[0], s[1]); err != nil {
+		if err := writeSysctl(s.key, s.value); err != nil {
 			return err
 		}
 	}
+
 	lo, err := netlink.LinkByName("lo")
 	if err != nil {
 		return fmt.Errorf("find the loopback device: %w", err)
@@ -123,16 +134,17 @@ func hasIPv6() bool {
 // that f creates stay in the namespace and may be used from any goroutine. Goroutines
 // that f starts run outside it. f must not call runtime.Goexit, as t.Fatal does.
 func (n *Namespace) Do(f func() error) error {
-	err := fmt.Errorf("in namespace %s: %w", n.label, errGoexit)
-	onThread(func() bool {
-		home, e := netns.Get()
-		if e != nil {
-			err = fmt.Errorf("open the thread's network namespace: %w", e)
+	err := fmt.Errorf("in namespace %s: %w", n.label, errGoexit) // replaced if f returns
+	onThread(func() (restored bool) {
+		home, openErr := netns.Get()
+		if openErr != nil {
+			err = fmt.Errorf("open the thread's network namespace: %w", openErr)
 			return true
 		}
 		defer func() { _ = home.Close() }()
-		if e = n.enter(); e != nil {
-			err = e
+
+		if enterErr := n.enter(); enterErr != nil {
+			err = enterErr
 			return true
 		}
 		err = f()
@@ -207,7 +219,8 @@ func writeSysctl(key, value string) error {
 	if !strings.Contains(name, "/") {
 		name = strings.ReplaceAll(name, ".", "/")
 	}
-	if name = path.Clean(name); !strings.HasPrefix(name, "net/") {
+	name = path.Clean(name)
+	if !strings.HasPrefix(name, "net/") {
 		return fmt.Errorf("set %s: only parameters below net. belong to a network namespace", key)
 	}
 	if err := os.WriteFile("/proc/sys/"+name, []byte(value), 0); err != nil {

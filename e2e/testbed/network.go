@@ -74,7 +74,8 @@ func addVeth(a *Namespace, nameA string, indexA int, b *Namespace, nameB string)
 	}
 	return a.Do(func() error {
 		attrs := netlink.NewLinkAttrs()
-		attrs.Name, attrs.Index = nameA, indexA // the kernel chooses if it is 0
+		attrs.Name = nameA
+		attrs.Index = indexA // the kernel chooses if it is 0
 		veth := &netlink.Veth{LinkAttrs: attrs, PeerName: nameB, PeerNamespace: netlink.NsFd(fd)}
 		if err := netlink.LinkAdd(veth); err != nil {
 			return fmt.Errorf("add veth %s in %s to %s in %s: %w", nameA, a, nameB, b, err)

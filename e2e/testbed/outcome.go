@@ -71,9 +71,11 @@ func (t Timeline) LongestOutage() (outage time.Duration, over bool) {
 		for i < len(t) && t[i].Err != nil {
 			i++
 		}
-		last, ended := t[min(i, len(t)-1)], i < len(t)
+		last := t[min(i, len(t)-1)]
+		ended := i < len(t)
 		if length := last.Sent.Add(last.Took).Sub(first.Sent); length > outage {
-			outage, over = length, ended
+			outage = length
+			over = ended
 		}
 	}
 	return outage, over

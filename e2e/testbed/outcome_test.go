@@ -16,7 +16,8 @@ func script(marks string) Timeline {
 	for i, m := range marks {
 		o := Outcome{Seq: i, Sent: start.Add(time.Duration(i) * time.Second), Took: 100 * time.Millisecond}
 		if m == 'x' {
-			o.Took, o.Err = 2*time.Second, ErrTimeout
+			o.Took = 2 * time.Second
+			o.Err = ErrTimeout
 		}
 		t = append(t, o)
 	}

@@ -31,7 +31,12 @@ type result struct {
 // NewPinnedSocket takes ownership of conn. The caller must close the socket.
 func NewPinnedSocket(conn net.Conn) *PinnedSocket {
 	_, stream := conn.(*net.TCPConn)
-	p := &PinnedSocket{conn: conn, stream: stream, broken: make(chan struct{}), waiting: make(map[[2]byte]chan result)}
+	p := &PinnedSocket{
+		conn:    conn,
+		stream:  stream,
+		broken:  make(chan struct{}),
+		waiting: make(map[[2]byte]chan result),
+	}
 	go p.readLoop()
 	return p
 }
@@ -57,7 +62,7 @@ func (p *PinnedSocket) Exchange(ctx context.Context, query []byte) ([]byte, erro
 			return nil, ErrBroken
 		}
 		if errors.Is(err, syscall.ECONNREFUSED) {
-			p.refuse(result{err: err}) // this write has consumed the ICMP error for an earlier query
+			p.deliverToAll(result{err: err}) // this write has consumed the ICMP error for an earlier query
 		}
 		return nil, classify(err)
 	}
@@ -83,7 +88,7 @@ func (p *PinnedSocket) readLoop() {
 		case errors.Is(err, syscall.ECONNREFUSED):
 			// An ICMP error does not identify a query, so all pending ones fail. The socket
 			// stays open, as Envoy's does.
-			p.refuse(result{err: err})
+			p.deliverToAll(result{err: err})
 		case err != nil:
 			return
 		}
@@ -99,7 +104,7 @@ func (p *PinnedSocket) deliver(id [2]byte, r result) {
 	}
 }
 
-func (p *PinnedSocket) refuse(r result) {
+func (p *PinnedSocket) deliverToAll(r result) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, answer := range p.waiting {

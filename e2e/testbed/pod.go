@@ -40,10 +40,11 @@ type podPort struct {
 func newPod(tb *Testbed, name string, port podPort) (p *Pod, err error) {
 	p = &Pod{Name: name, tb: tb, port: port, veth: fmt.Sprintf("veth%d", port.number)}
 	p.IP4, p.IP6 = tb.addresses(port.net4, port.net6, port.number)
-	if p.Namespace, err = NewNamespace(name); err != nil {
+	p.Namespace, err = NewNamespace(name)
+	if err != nil {
 		return nil, err
 	}
-	if err = p.connect(); err != nil {
+	if err := p.connect(); err != nil {
 		return nil, errors.Join(err, p.Close())
 	}
 	return p, nil
@@ -51,53 +52,57 @@ func newPod(tb *Testbed, name string, port podPort) (p *Pod, err error) {
 
 // connect plugs the pod into the node.
 func (p *Pod) connect() error {
-	node, number := p.port.node, p.port.number
-	nets := p.tb.networks(p.port.net4, p.port.net6)
+	node := p.port.node
 	if err := addVeth(node, p.veth, p.port.ifindex, p.Namespace, podLink); err != nil {
 		return err
 	}
-	err := node.configure(p.veth, func(link netlink.Link) error {
-		if err := netlink.LinkSetUp(link); err != nil {
-			return fmt.Errorf("bring up: %w", err)
-		}
-		for _, n := range nets {
-			if err := addAddress(link, single(host(n, gatewayHost))); err != nil {
-				return err
-			}
-			if err := addRoute(link, single(host(n, number)), nil); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil {
+	if err := node.configure(p.veth, p.setUpNodeEnd); err != nil {
 		return err
 	}
-	err = p.configure(podLink, func(link netlink.Link) error {
-		if err := netlink.LinkSetUp(link); err != nil {
-			return fmt.Errorf("bring up: %w", err)
-		}
-		for _, n := range nets {
-			via := host(n, gatewayHost)
-			if err := addAddress(link, single(host(n, number))); err != nil {
-				return err
-			}
-			if err := addRoute(link, single(via), nil); err != nil {
-				return err
-			}
-			if err := addRoute(link, defaultRoute(via), via.AsSlice()); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil {
+	if err := p.configure(podLink, p.setUpPodEnd); err != nil {
 		return err
 	}
-	if err := p.awaitLink(podLink, hosts(nets, number)...); err != nil {
+
+	if err := p.awaitLink(podLink, p.addresses()...); err != nil {
 		return err
 	}
-	return node.awaitLink(p.veth, hosts(nets, gatewayHost)...)
+	return node.awaitLink(p.veth, hosts(p.networks(), gatewayHost)...)
+}
+
+// setUpNodeEnd gives the node's end of the veth the address of the pod's next hop, and a route to the pod.
+func (p *Pod) setUpNodeEnd(link netlink.Link) error {
+	if err := netlink.LinkSetUp(link); err != nil {
+		return fmt.Errorf("bring up: %w", err)
+	}
+	for _, n := range p.networks() {
+		if err := addAddress(link, single(host(n, gatewayHost))); err != nil {
+			return err
+		}
+		if err := addRoute(link, single(host(n, p.port.number)), nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// setUpPodEnd gives the pod its addresses and default routes.
+func (p *Pod) setUpPodEnd(link netlink.Link) error {
+	if err := netlink.LinkSetUp(link); err != nil {
+		return fmt.Errorf("bring up: %w", err)
+	}
+	for _, n := range p.networks() {
+		via := host(n, gatewayHost)
+		if err := addAddress(link, single(host(n, p.port.number))); err != nil {
+			return err
+		}
+		if err := addRoute(link, single(via), nil); err != nil {
+			return err
+		}
+		if err := addRoute(link, defaultRoute(via), via.AsSlice()); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Unplug deletes the pod's veth and route, so that packets to it are dropped at the
@@ -125,7 +130,12 @@ filter add dev %[2]s ingress protocol ip u32 match u32 0 0 action mirred egress 
 
 // addresses returns the pod's address in every family that it has.
 func (p *Pod) addresses() []netip.Addr {
-	return hosts(p.tb.networks(p.port.net4, p.port.net6), p.port.number)
+	return hosts(p.networks(), p.port.number)
+}
+
+// networks returns the pod's network in every family that it has.
+func (p *Pod) networks() []netip.Prefix {
+	return p.tb.networks(p.port.net4, p.port.net6)
 }
 
 // Endpoints returns the pod's port 53 in every family that it has.

@@ -52,14 +52,17 @@ type Process struct {
 func (n *Namespace) Start(c Command) (*Process, error) {
 	p := &Process{done: make(chan struct{})}
 	p.cmd = exec.CommandContext(context.Background(), c.Path, c.Args...)
-	p.cmd.Env, p.cmd.Stdin, p.cmd.Stdout, p.cmd.Stderr = c.Env, c.Stdin, c.Stdout, c.Stderr
+	p.cmd.Env = c.Env
+	p.cmd.Stdin = c.Stdin
+	p.cmd.Stdout = c.Stdout
+	p.cmd.Stderr = c.Stderr
 	p.cmd.WaitDelay = outputWait
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 
 	started := make(chan error, 1)
 	// The parent-death signal is sent when the forking thread exits, so this thread waits
 	// for the child. It is terminated afterwards because it has changed namespaces.
-	go onThread(func() bool {
+	go onThread(func() (restored bool) {
 		defer close(p.done)
 		err := n.fork(p, c.Files)
 		started <- err
@@ -83,7 +86,9 @@ func (n *Namespace) Start(c Command) (*Process, error) {
 func (n *Namespace) Run(ctx context.Context, stdin, program string, args ...string) (string, error) {
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
+	cmd.Stdin = strings.NewReader(stdin)
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	if err := n.Do(cmd.Run); err != nil {
 		return "", fmt.Errorf("run %v in namespace %s: %w\n%s", cmd, n.label, err, &stderr)
 	}
@@ -126,6 +131,7 @@ func mountScratch(files map[string][]byte) error {
 	if err := unix.Mount("tmpfs", scratch, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=0755"); err != nil {
 		return fmt.Errorf("mount a tmpfs on %s: %w", scratch, err)
 	}
+
 	for name, data := range files {
 		if !filepath.IsLocal(name) {
 			return fmt.Errorf("file %q is not below %s", name, scratch)
@@ -147,16 +153,21 @@ func mountScratch(files map[string][]byte) error {
 // overlayEtc mounts /run/etc, if it exists, on /etc and links the host's other
 // entries into it. Unlike overlayfs this needs no kernel module.
 func overlayEtc() error {
-	const own, host = scratch + "/etc", scratch + "/host-etc"
+	const (
+		own  = scratch + "/etc"
+		host = scratch + "/host-etc"
+	)
 	if _, err := os.Stat(own); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	entries, err := os.ReadDir("/etc")
-	if err = errors.Join(err, os.Mkdir(host, 0o755), unix.Mount("/etc", host, "", unix.MS_BIND|unix.MS_REC, "")); err != nil {
+	err = errors.Join(err, os.Mkdir(host, 0o755), unix.Mount("/etc", host, "", unix.MS_BIND|unix.MS_REC, ""))
+	if err != nil {
 		return err
 	}
 	for _, e := range entries {
-		if err := os.Symlink(filepath.Join(host, e.Name()), filepath.Join(own, e.Name())); err != nil && !errors.Is(err, os.ErrExist) {
+		err := os.Symlink(filepath.Join(host, e.Name()), filepath.Join(own, e.Name()))
+		if err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
 	}

@@ -19,7 +19,9 @@ import (
 )
 
 // mustStartRole is startRole for tests.
-func mustStartRole(t *testing.T, ns *testbed.Namespace, role string, files map[string][]byte) (*testbed.Process, childReport) {
+func mustStartRole(
+	t *testing.T, ns *testbed.Namespace, role string, files map[string][]byte,
+) (*testbed.Process, childReport) {
 	t.Helper()
 	p, r, err := startRole(ns, role, files)
 	if err != nil {

@@ -20,7 +20,8 @@ func (n *Namespace) AttachedPrograms() (count int, err error) {
 		for _, l := range links {
 			for attach, parent := range hooks {
 				// The queries fail without tcx (before Linux 6.6), or if the interface is gone.
-				if tcx, err := link.QueryPrograms(link.QueryOptions{Target: l.Attrs().Index, Attach: attach}); err == nil {
+				tcx, err := link.QueryPrograms(link.QueryOptions{Target: l.Attrs().Index, Attach: attach})
+				if err == nil {
 					count += len(tcx.Programs)
 				}
 				filters, _ := netlink.FilterList(l, parent)

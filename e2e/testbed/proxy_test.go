@@ -16,7 +16,9 @@ import (
 )
 
 // shares sends queries from new ports and returns how many each pod received.
-func shares(t *testing.T, from *testbed.Namespace, network string, server netip.AddrPort, queries int, pods []*testbed.DNSPod) []int {
+func shares(
+	t *testing.T, from *testbed.Namespace, network string, server netip.AddrPort, queries int, pods []*testbed.DNSPod,
+) []int {
 	t.Helper()
 	before := make([]int, len(pods))
 	for i, p := range pods {

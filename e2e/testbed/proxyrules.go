@@ -22,6 +22,12 @@ const (
 	icmpv6PortUnreachable = 4
 )
 
+// Priorities of the base chains. The filter must see the ClusterIP, so it precedes DNAT.
+const (
+	natPriority    = -100 // dstnat
+	filterPriority = natPriority - 10
+)
+
 // writeTable puts the whole table of one family into the connection's batch.
 // It replaces the table instead of changing it, in one transaction. A packet that
 // is being evaluated during the commit can still miss both versions.
@@ -47,10 +53,12 @@ func writeTable(conn *nftables.Conn, family nftables.TableFamily, services []*Se
 	for _, s := range services {
 		w.service(dispatch, rejects, s)
 	}
-	w.hook("nat-prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, -100, dispatch)
-	w.hook("nat-output", nftables.ChainTypeNAT, nftables.ChainHookOutput, -100, dispatch)
-	w.hook("filter-forward", nftables.ChainTypeFilter, nftables.ChainHookForward, -110, rejects, stateNew()...)
-	w.hook("filter-output", nftables.ChainTypeFilter, nftables.ChainHookOutput, -110, rejects, stateNew()...)
+
+	isNew := stateNew()
+	w.hook("nat-prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, natPriority, dispatch)
+	w.hook("nat-output", nftables.ChainTypeNAT, nftables.ChainHookOutput, natPriority, dispatch)
+	w.hook("filter-forward", nftables.ChainTypeFilter, nftables.ChainHookForward, filterPriority, rejects, isNew...)
+	w.hook("filter-output", nftables.ChainTypeFilter, nftables.ChainHookOutput, filterPriority, rejects, isNew...)
 	return w.err
 }
 
@@ -70,9 +78,20 @@ func (w *tableWriter) chain(name string) *nftables.Chain {
 }
 
 // hook adds a base chain that jumps to another.
-func (w *tableWriter) hook(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority nftables.ChainPriority, to *nftables.Chain, match ...expr.Any) {
+func (w *tableWriter) hook(
+	name string,
+	kind nftables.ChainType,
+	hook *nftables.ChainHook,
+	priority nftables.ChainPriority,
+	to *nftables.Chain,
+	match ...expr.Any,
+) {
 	base := w.conn.AddChain(&nftables.Chain{
-		Name: name, Table: w.table, Type: kind, Hooknum: hook, Priority: new(priority),
+		Name:     name,
+		Table:    w.table,
+		Type:     kind,
+		Hooknum:  hook,
+		Priority: new(priority),
 	})
 	w.rule(base, match, verdict(expr.VerdictJump, to.Name))
 }
@@ -109,9 +128,14 @@ func (w *tableWriter) balancer(name string, endpoints []netip.AddrPort) *nftable
 	// Without an ID, AddSet takes one from a global counter, which parallel tests would race on.
 	w.sets++
 	choice := &nftables.Set{
-		ID: w.sets, Name: "__map%d", // the kernel fills in the number
-		Table: w.table, Anonymous: true, Constant: true, IsMap: true,
-		KeyType: nftables.TypeInteger, DataType: nftables.TypeVerdict,
+		ID:        w.sets,
+		Name:      "__map%d", // the kernel fills in the number
+		Table:     w.table,
+		Anonymous: true,
+		Constant:  true,
+		IsMap:     true,
+		KeyType:   nftables.TypeInteger,
+		DataType:  nftables.TypeVerdict,
 	}
 	var elements []nftables.SetElement
 	for i, ep := range endpoints {
@@ -128,7 +152,13 @@ func (w *tableWriter) balancer(name string, endpoints []netip.AddrPort) *nftable
 	balance := w.chain("service-" + name)
 	w.rule(balance, []expr.Any{
 		&expr.Numgen{Register: unix.NFT_REG_1, Modulus: uint32(len(endpoints)), Type: unix.NFT_NG_RANDOM},
-		&expr.Lookup{SourceRegister: unix.NFT_REG_1, DestRegister: unix.NFT_REG_VERDICT, IsDestRegSet: true, SetName: choice.Name, SetID: choice.ID},
+		&expr.Lookup{
+			SourceRegister: unix.NFT_REG_1,
+			DestRegister:   unix.NFT_REG_VERDICT,
+			IsDestRegSet:   true,
+			SetName:        choice.Name,
+			SetID:          choice.ID,
+		},
 	})
 	return balance
 }
@@ -164,7 +194,12 @@ func matchFrontend(frontend netip.AddrPort, proto byte) []expr.Any {
 	}
 	addr := frontend.Addr().AsSlice()
 	return []expr.Any{
-		&expr.Payload{DestRegister: unix.NFT_REG_1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(len(addr))},
+		&expr.Payload{
+			DestRegister: unix.NFT_REG_1,
+			Base:         expr.PayloadBaseNetworkHeader,
+			Offset:       offset,
+			Len:          uint32(len(addr)),
+		},
 		equal(addr),
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: unix.NFT_REG_1},
 		equal([]byte{proto}),
@@ -179,8 +214,11 @@ func stateNew() []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Key: expr.CtKeySTATE, Register: unix.NFT_REG_1},
 		&expr.Bitwise{
-			SourceRegister: unix.NFT_REG_1, DestRegister: unix.NFT_REG_1, Len: 4,
-			Mask: binaryutil.NativeEndian.PutUint32(expr.CtStateBitNEW), Xor: make([]byte, 4),
+			SourceRegister: unix.NFT_REG_1,
+			DestRegister:   unix.NFT_REG_1,
+			Len:            4,
+			Mask:           binaryutil.NativeEndian.PutUint32(expr.CtStateBitNEW),
+			Xor:            make([]byte, 4),
 		},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: unix.NFT_REG_1, Data: make([]byte, 4)},
 	}

@@ -30,7 +30,9 @@ func (tb *Testbed) AddRemoteDNS(ctx context.Context, name string, zones ...*Zone
 }
 
 // AddRemoteCoreDNS is like [Testbed.AddCoreDNS] for a pod of another node.
-func (tb *Testbed) AddRemoteCoreDNS(ctx context.Context, name, exe, corefile string, resolver netip.Addr) (*DNSPod, error) {
+func (tb *Testbed) AddRemoteCoreDNS(
+	ctx context.Context, name, exe, corefile string, resolver netip.Addr,
+) (*DNSPod, error) {
 	p, err := tb.AddRemotePod(name)
 	if err != nil {
 		return nil, err
@@ -60,7 +62,9 @@ func (tb *Testbed) routeToNode(link netlink.Link) error {
 		}
 		// The node's packets to a removed pod would otherwise loop and cause an ICMP error.
 		rule := netlink.NewRule()
-		rule.IifName, rule.Dst, rule.Type = downlink, ipNet(pods), unix.FR_ACT_BLACKHOLE
+		rule.IifName = downlink
+		rule.Dst = ipNet(pods)
+		rule.Type = unix.FR_ACT_BLACKHOLE
 		if err := netlink.RuleAdd(rule); err != nil {
 			return fmt.Errorf("add blackhole rule for %v: %w", pods, err)
 		}

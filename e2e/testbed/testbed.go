@@ -58,7 +58,9 @@ func New() (tb *Testbed, err error) {
 			tb = nil
 		}
 	}()
-	if tb.Gateway, err = NewNamespace("gateway"); err != nil {
+
+	tb.Gateway, err = NewNamespace("gateway")
+	if err != nil {
 		return tb, err
 	}
 	ns, err := NewNamespace("node")
@@ -71,7 +73,7 @@ func New() (tb *Testbed, err error) {
 	if tb.IPv6 {
 		frontends = append(frontends, netip.AddrPortFrom(netip.MustParseAddr(dnsVIP6), dnsPort))
 	}
-	if err = tb.connectGateway(); err != nil {
+	if err := tb.connectGateway(); err != nil {
 		return tb, err
 	}
 	tb.DNS, err = tb.Node.Proxy.AddService("kube-dns", frontends...)
@@ -104,50 +106,57 @@ func (tb *Testbed) connectGateway() error {
 	if err := addVeth(tb.Node.Namespace, uplink, 0, tb.Gateway, downlink); err != nil {
 		return err
 	}
+	if err := tb.Gateway.configure(downlink, tb.setUpDownlink); err != nil {
+		return err
+	}
+	if err := tb.Node.configure(uplink, tb.setUpUplink); err != nil {
+		return err
+	}
+
 	nets := tb.networks(nodeNet4, nodeNet6)
-	err := tb.Gateway.configure(downlink, func(link netlink.Link) error {
-		if err := netlink.LinkSetUp(link); err != nil {
-			return fmt.Errorf("bring up: %w", err)
-		}
-		for _, n := range nets {
-			if err := addAddress(link, ipNet(netip.PrefixFrom(host(n, gatewayHost), n.Bits()))); err != nil {
-				return err
-			}
-			blackhole := &netlink.Route{Dst: defaultRoute(n.Addr()), Type: unix.RTN_BLACKHOLE}
-			if err := netlink.RouteAdd(blackhole); err != nil {
-				return fmt.Errorf("add blackhole route: %w", err)
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	err = tb.Node.configure(uplink, func(link netlink.Link) error {
-		if err := tb.enableForwarding(); err != nil {
-			return err
-		}
-		if err := netlink.LinkSetUp(link); err != nil {
-			return fmt.Errorf("bring up: %w", err)
-		}
-		for _, n := range nets {
-			if err := addAddress(link, ipNet(netip.PrefixFrom(host(n, nodeHost), n.Bits()))); err != nil {
-				return err
-			}
-			via := host(n, gatewayHost)
-			if err := addRoute(link, defaultRoute(via), via.AsSlice()); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
 	if err := tb.Node.awaitLink(uplink, hosts(nets, nodeHost)...); err != nil {
 		return err
 	}
 	return tb.Gateway.awaitLink(downlink, hosts(nets, gatewayHost)...)
+}
+
+// setUpDownlink gives the gateway its addresses and blackhole routes.
+func (tb *Testbed) setUpDownlink(link netlink.Link) error {
+	if err := netlink.LinkSetUp(link); err != nil {
+		return fmt.Errorf("bring up: %w", err)
+	}
+	for _, n := range tb.networks(nodeNet4, nodeNet6) {
+		prefix := netip.PrefixFrom(host(n, gatewayHost), n.Bits())
+		if err := addAddress(link, ipNet(prefix)); err != nil {
+			return err
+		}
+		blackhole := &netlink.Route{Dst: defaultRoute(n.Addr()), Type: unix.RTN_BLACKHOLE}
+		if err := netlink.RouteAdd(blackhole); err != nil {
+			return fmt.Errorf("add blackhole route: %w", err)
+		}
+	}
+	return nil
+}
+
+// setUpUplink makes the node a router, and gives it its addresses and default routes.
+func (tb *Testbed) setUpUplink(link netlink.Link) error {
+	if err := tb.enableForwarding(); err != nil {
+		return err
+	}
+	if err := netlink.LinkSetUp(link); err != nil {
+		return fmt.Errorf("bring up: %w", err)
+	}
+	for _, n := range tb.networks(nodeNet4, nodeNet6) {
+		prefix := netip.PrefixFrom(host(n, nodeHost), n.Bits())
+		if err := addAddress(link, ipNet(prefix)); err != nil {
+			return err
+		}
+		via := host(n, gatewayHost)
+		if err := addRoute(link, defaultRoute(via), via.AsSlice()); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // enableForwarding makes the calling thread's namespace a router.

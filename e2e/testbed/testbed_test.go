@@ -40,7 +40,9 @@ func cancelWhen(t *testing.T, ok func() bool) context.Context {
 }
 
 // queryA sends one A query.
-func queryA(t *testing.T, ns *testbed.Namespace, network string, server netip.AddrPort, name string, timeout time.Duration) (*dns.Msg, error) {
+func queryA(
+	t *testing.T, ns *testbed.Namespace, network string, server netip.AddrPort, name string, timeout time.Duration,
+) (*dns.Msg, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()

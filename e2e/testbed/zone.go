@@ -9,8 +9,8 @@ import (
 	"github.com/miekg/dns"
 )
 
-// maxAlias bounds a CNAME chain.
-const maxAlias = 10
+// maxCNAMEs bounds a CNAME chain.
+const maxCNAMEs = 10
 
 // Zone is a table of records under one origin. It is immutable.
 type Zone struct {
@@ -36,7 +36,9 @@ func ParseZone(origin, text string) (*Zone, error) {
 		z.names[owner] = append(z.names[owner], rr)
 		for parent := owner; parent != z.origin; {
 			parent = parentOf(parent)
-			z.names[parent] = append([]dns.RR(nil), z.names[parent]...) // exists, maybe without records
+			if _, ok := z.names[parent]; !ok {
+				z.names[parent] = nil // an empty non-terminal, unless records follow
+			}
 		}
 	}
 	if err := parser.Err(); err != nil {
@@ -59,8 +61,8 @@ func parentOf(name string) string {
 // find returns the records of a name, synthesised from a wildcard if need be.
 func (z *Zone) find(name string) (records []dns.RR, exists bool) {
 	lower := dns.CanonicalName(name)
-	if records, exists = z.names[lower]; exists {
-		return records, true
+	if exact, ok := z.names[lower]; ok {
+		return exact, true
 	}
 	for parent := lower; parent != z.origin; {
 		parent = parentOf(parent)
@@ -82,30 +84,32 @@ func (z *Zone) find(name string) (records []dns.RR, exists bool) {
 // answer fills the reply's sections and response code for one question.
 func (z *Zone) answer(m *dns.Msg, q dns.Question) {
 	name := q.Name
-	for range maxAlias {
+	for range maxCNAMEs {
 		records, exists := z.find(name)
 		if !exists {
 			m.Rcode = dns.RcodeNameError
 			break
 		}
-		var alias *dns.CNAME
+		var cname *dns.CNAME
 		found := false
 		for _, rr := range records {
 			switch rr.Header().Rrtype {
 			case q.Qtype:
-				m.Answer, found = append(m.Answer, rr), true
+				m.Answer = append(m.Answer, rr)
+				found = true
 			case dns.TypeCNAME:
-				alias = rr.(*dns.CNAME)
+				cname = rr.(*dns.CNAME)
 			}
 		}
 		if found {
 			return
 		}
-		if alias == nil {
+		if cname == nil {
 			break // NODATA
 		}
-		m.Answer = append(m.Answer, alias)
-		if name = alias.Target; !dns.IsSubDomain(z.origin, dns.CanonicalName(name)) {
+		m.Answer = append(m.Answer, cname)
+		name = cname.Target
+		if !dns.IsSubDomain(z.origin, dns.CanonicalName(name)) {
 			return // the client follows the CNAME
 		}
 	}

@@ -76,7 +76,7 @@ func TestZoneLoop(t *testing.T) {
 	}
 	var m dns.Msg
 	z.answer(&m, dns.Question{Name: "a.example.org.", Qtype: dns.TypeA, Qclass: dns.ClassINET})
-	if len(m.Answer) != maxAlias || len(m.Ns) != 1 {
+	if len(m.Answer) != maxCNAMEs || len(m.Ns) != 1 {
 		t.Errorf("%d answers, %d in authority", len(m.Answer), len(m.Ns))
 	}
 }

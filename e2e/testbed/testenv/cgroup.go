@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -54,17 +55,19 @@ func CreateCPUGroup(millicores int) (*CPUGroup, error) {
 
 // Throttle limits the group to quota in each period. The kernel's minimum is 1 ms.
 func (g *CPUGroup) Throttle(quota, period time.Duration) error {
-	q, p := strconv.FormatInt(quota.Microseconds(), 10), strconv.FormatInt(period.Microseconds(), 10)
+	quotaMicros := strconv.FormatInt(quota.Microseconds(), 10)
+	periodMicros := strconv.FormatInt(period.Microseconds(), 10)
 	if g.v2 {
-		return g.write("cpu.max", q+" "+p)
+		return g.write("cpu.max", quotaMicros+" "+periodMicros)
 	}
-	return errors.Join(g.write("cpu.cfs_period_us", p), g.write("cpu.cfs_quota_us", q))
+	return errors.Join(g.write("cpu.cfs_period_us", periodMicros), g.write("cpu.cfs_quota_us", quotaMicros))
 }
 
 // Request gives the group the weight that kubelet derives from a CPU request.
 func (g *CPUGroup) Request(millicores int) error {
 	shares := millicores * 1024 / 1000
 	if g.v2 {
+		// Map the range of shares, 2 to 262144, to that of weights, 1 to 10000.
 		return g.write("cpu.weight", strconv.Itoa(1+(shares-2)*9999/262142))
 	}
 	return g.write("cpu.shares", strconv.Itoa(shares))
@@ -125,7 +128,8 @@ func createCgroup(controller string, configure func(cgroup) error) (cgroup, erro
 			continue
 		}
 		g := cgroup{dir: dir, v2: v2}
-		if err = configure(g); err == nil {
+		err = configure(g)
+		if err == nil {
 			return g, nil
 		}
 		errs = append(errs, err, os.Remove(dir))
@@ -136,25 +140,11 @@ func createCgroup(controller string, configure func(cgroup) error) (cgroup, erro
 // cgroupParents returns the candidate parents: this process's cgroup and, for v2, its
 // ancestors. A v2 cgroup that has processes cannot delegate controllers.
 func cgroupParents(controller string) (dirs []string, v2 bool, err error) {
-	own, err := os.ReadFile("/proc/self/cgroup") // "4:memory:/a/b", "0::/a/b"
+	own, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return nil, false, err
 	}
-	paths := map[bool]string{}
-	for line := range strings.Lines(string(own)) {
-		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
-		switch {
-		case len(f) != 3:
-		case f[0] == "0" && f[1] == "":
-			paths[true] = f[2]
-		case strings.Contains(","+f[1]+",", ","+controller+","):
-			paths[false] = f[2]
-		}
-	}
-	path, ok := paths[false]
-	if v2 = !ok; v2 {
-		path = paths[true]
-	}
+	path, v2 := cgroupPath(string(own), controller)
 	mount, root, err := cgroupMount(controller, v2)
 	if err != nil {
 		return nil, v2, err
@@ -172,6 +162,27 @@ func cgroupParents(controller string) (dirs []string, v2 bool, err error) {
 	}
 }
 
+// cgroupPath finds a controller's group in the text of /proc/PID/cgroup. A controller belongs to the
+// v2 hierarchy ("0::/a/b") unless a v1 hierarchy has it ("4:memory:/a/b").
+func cgroupPath(text, controller string) (path string, v2 bool) {
+	for line := range strings.Lines(text) {
+		hierarchy, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
+		controllers, group, _ := strings.Cut(rest, ":")
+		if hasController(controllers, controller) {
+			return group, false
+		}
+		if hierarchy == "0" {
+			path = group
+		}
+	}
+	return path, true
+}
+
+// hasController reports whether a comma-separated list contains controller.
+func hasController(list, controller string) bool {
+	return slices.Contains(strings.Split(list, ","), controller)
+}
+
 // cgroupMount finds where the hierarchy is mounted, and which of its groups is
 // the root there.
 func cgroupMount(controller string, v2 bool) (mount, root string, err error) {
@@ -180,13 +191,21 @@ func cgroupMount(controller string, v2 bool) (mount, root string, err error) {
 		return "", "", err
 	}
 	for line := range strings.Lines(string(mounts)) {
-		before, after, _ := strings.Cut(line, " - ")
-		f, super := strings.Fields(before), strings.Fields(after)
-		if len(f) < 5 || len(super) < 3 {
+		before, after, _ := strings.Cut(line, " - ") // see proc_pid_mountinfo(5)
+		mountFields := strings.Fields(before)
+		fsFields := strings.Fields(after)
+		if len(mountFields) < 5 || len(fsFields) < 3 {
 			continue
 		}
-		if v2 && super[0] == "cgroup2" || !v2 && super[0] == "cgroup" && strings.Contains(","+super[2]+",", ","+controller+",") {
-			return f[4], f[3], nil
+
+		fsType := fsFields[0]
+		fsOptions := fsFields[2]
+		found := fsType == "cgroup2"
+		if !v2 {
+			found = fsType == "cgroup" && hasController(fsOptions, controller)
+		}
+		if found {
+			return mountFields[4], mountFields[3], nil
 		}
 	}
 	return "", "", fmt.Errorf("no %s cgroups are mounted: %w", controller, fs.ErrNotExist)

@@ -81,11 +81,14 @@ func HasKernel(t testing.TB, major, minor int) bool {
 		t.Fatal(err)
 	}
 	release := unix.ByteSliceToString(u.Release[:])
-	var is, sub int
-	if _, err := fmt.Sscanf(release, "%d.%d", &is, &sub); err != nil {
+	var runningMajor, runningMinor int
+	if _, err := fmt.Sscanf(release, "%d.%d", &runningMajor, &runningMinor); err != nil {
 		t.Fatalf("release %q: %v", release, err)
 	}
-	return is > major || is == major && sub >= minor
+	if runningMajor != major {
+		return runningMajor > major
+	}
+	return runningMinor >= minor
 }
 
 // RequireSpeed skips a load test under the race detector, whose tenfold slowdown would
