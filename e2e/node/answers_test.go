@@ -119,7 +119,7 @@ func TestNodeKernelCache(t *testing.T) {
 		after(cached, ttl*time.Second)
 		p.expect(t, f.clusterIP, "a.short.test.", newAddr)
 		p.expect(t, f.clusterIP, "a.long.test.", oldAddr)
-		if code, out := n.command("flush", "--control", d.control, "long.test"); code != exitOK {
+		if code, out := n.command("flush", "--control", d.controlSocket, "long.test"); code != exitOK {
 			t.Fatalf("flush: code %d: %s", code, out)
 		}
 		p.expect(t, f.clusterIP, "a.long.test.", newAddr)

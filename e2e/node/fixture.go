@@ -106,8 +106,15 @@ func newEmptyNode(t *testing.T) *node {
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	n := &node{
-		Testbed: testenv.New(t), t: t, dir: dir, exe: exe,
-		cluster: cluster{endpoints: map[string][]clusterEndpoint{}, services: map[string]testbed.ServiceSpec{}, namespaces: map[string]string{}},
+		Testbed: testenv.New(t),
+		t:       t,
+		dir:     dir,
+		exe:     exe,
+		cluster: cluster{
+			endpoints:  map[string][]clusterEndpoint{},
+			services:   map[string]testbed.ServiceSpec{},
+			namespaces: map[string]string{},
+		},
 	}
 	must(t, os.WriteFile(n.kubeconfig(), []byte(testbed.Kubeconfig), 0o600))
 	n.connectAPI()
@@ -132,7 +139,12 @@ func (n *node) addPod(name string, metadata ...string) *testbed.Pod {
 	}
 	pod := testenv.AddPod(n.t, n.Testbed, name)
 	n.update(func(c *cluster) {
-		c.pods = append(c.pods, clusterPod{name: name, namespace: namespace, pod: pod, metadata: strings.Join(metadata, ", ")})
+		c.pods = append(c.pods, clusterPod{
+			name:      name,
+			namespace: namespace,
+			pod:       pod,
+			metadata:  strings.Join(metadata, ", "),
+		})
 	})
 	return pod
 }
@@ -189,14 +201,14 @@ func forEachFamily(t *testing.T, test func(*testing.T, family)) {
 	testenv.Require(t)
 	t.Run("IPv4", func(t *testing.T) {
 		t.Parallel()
-		test(t, family{clusterIP4, linkLocal4})
+		test(t, family{clusterIP: clusterIP4, linkLocal: linkLocal4})
 	})
 	t.Run("IPv6", func(t *testing.T) {
 		t.Parallel()
 		if _, err := os.Stat("/proc/sys/net/ipv6"); err != nil {
 			testenv.Missing(t, err)
 		}
-		test(t, family{clusterIP6, linkLocal6})
+		test(t, family{clusterIP: clusterIP6, linkLocal: linkLocal6})
 	})
 }
 

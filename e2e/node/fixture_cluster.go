@@ -46,9 +46,11 @@ func (c *cluster) setEndpoint(d *testbed.DNSPod, conditions string) {
 	if conditions == "" {
 		conditions = "{ready: true, serving: true, terminating: false}"
 	}
-	c.endpoints["IPv4"] = append(c.endpoints["IPv4"], clusterEndpoint{d.IP4, conditions, d.Name})
+	endpoint := clusterEndpoint{addr: d.IP4, conditions: conditions, pod: d.Name}
+	c.endpoints["IPv4"] = append(c.endpoints["IPv4"], endpoint)
 	if d.IP6.IsValid() {
-		c.endpoints["IPv6"] = append(c.endpoints["IPv6"], clusterEndpoint{d.IP6, conditions, d.Name})
+		endpoint.addr = d.IP6
+		c.endpoints["IPv6"] = append(c.endpoints["IPv6"], endpoint)
 	}
 }
 
@@ -78,17 +80,24 @@ status: {phase: Running, podIP: %[2]q, podIPs: [{ip: %[2]q}]}
 func (c *cluster) manifest() []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, daemonPod, testbed.NodeName, listen4.Addr())
+	c.writeKubeDNS(&b)
+	c.writeWorkloads(&b)
+	b.WriteString("---\n" + c.extra)
+	return b.Bytes()
+}
+
+// writeKubeDNS writes the DNS Service and its EndpointSlices.
+func (c *cluster) writeKubeDNS(b *bytes.Buffer) {
 	servers := c.clusterIPs
 	if len(servers) == 0 {
 		servers = []netip.AddrPort{clusterIP4, clusterIP6}
 	}
-	ipv6Only := len(servers) == 1 && servers[0].Addr().Is6()
 	if !c.noService {
 		var clusterIPs []string
 		for _, server := range servers {
 			clusterIPs = append(clusterIPs, server.Addr().String())
 		}
-		fmt.Fprintf(&b, `---
+		fmt.Fprintf(b, `---
 apiVersion: v1
 kind: Service
 metadata: {name: kube-dns, namespace: kube-system, annotations: {%[3]s}}
@@ -100,11 +109,13 @@ spec:
   - {name: dns-tcp, protocol: TCP, port: 53, targetPort: 53}
 `, clusterIPs[0], strings.Join(clusterIPs, `", "`), c.annotations)
 	}
+
+	ipv6Only := len(servers) == 1 && servers[0].Addr().Is6()
 	for kind, endpoints := range c.endpoints {
 		if ipv6Only && kind == "IPv4" {
 			continue
 		}
-		fmt.Fprintf(&b, `---
+		fmt.Fprintf(b, `---
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
 metadata: {name: kube-dns-%s, namespace: kube-system, labels: {kubernetes.io/service-name: kube-dns}}
@@ -115,13 +126,20 @@ ports:
 endpoints:
 `, strings.ToLower(kind), kind)
 		for _, e := range endpoints {
-			fmt.Fprintf(&b, "- {addresses: [%q], conditions: %s, targetRef: {kind: Pod, namespace: kube-system, name: %s}}\n", e.addr, e.conditions, e.pod)
+			targetRef := fmt.Sprintf("{kind: Pod, namespace: kube-system, name: %s}", e.pod)
+			fmt.Fprintf(b, "- {addresses: [%q], conditions: %s, targetRef: %s}\n", e.addr, e.conditions, targetRef)
 		}
 	}
+}
+
+// writeWorkloads writes the Pods, the other Services, and the Namespaces that they need.
+func (c *cluster) writeWorkloads(b *bytes.Buffer) {
 	namespaces := map[string]string{"default": "", "kube-system": ""}
 	for _, p := range c.pods {
-		pod, namespace := *p.pod, cmp.Or(p.namespace, "default")
-		pod.Name, namespaces[namespace] = p.name, ""
+		namespace := cmp.Or(p.namespace, "default")
+		namespaces[namespace] = ""
+		pod := *p.pod
+		pod.Name = p.name
 		metadata := p.metadata
 		if p.annotations != "" {
 			metadata = fmt.Sprintf("annotations: {%s}, %s", p.annotations, metadata)
@@ -133,19 +151,23 @@ endpoints:
 		namespaces[namespace] = ""
 		b.Write(s.Manifest(namespace, name))
 	}
+
 	maps.Copy(namespaces, c.namespaces)
 	for name, annotations := range namespaces {
-		fmt.Fprintf(&b, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s, annotations: {%s}}\n", name, annotations)
+		fmt.Fprintf(b, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s, annotations: {%s}}\n",
+			name, annotations)
 	}
-	b.WriteString("---\n" + c.extra)
-	return b.Bytes()
 }
 
 // addDeploymentPod adds a pod named NAMESPACE/DEPLOYMENT-HASH-SUFFIX.
 func (n *node) addDeploymentPod(name string) *testbed.Pod {
 	parts := strings.Split(filepath.Base(name), "-")
-	return n.addPod(name, fmt.Sprintf("labels: {pod-template-hash: %q}", parts[1]),
-		fmt.Sprintf("ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: %s-%s, uid: u, controller: true}]", parts[0], parts[1]))
+	deployment := parts[0]
+	hash := parts[1]
+	labels := fmt.Sprintf("labels: {pod-template-hash: %q}", hash)
+	owner := fmt.Sprintf("{apiVersion: apps/v1, kind: ReplicaSet, name: %s-%s, uid: u, controller: true}",
+		deployment, hash)
+	return n.addPod(name, labels, "ownerReferences: ["+owner+"]")
 }
 
 // declareLocal makes the API show that DNS pods run on this node.

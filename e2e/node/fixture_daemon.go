@@ -32,7 +32,7 @@ func (n *node) configuration(name string, settings ...string) []byte {
 	n.t.Helper()
 	defaults := []string{
 		fmt.Sprintf("listen: [%v, 127.0.0.1]", listen4.Addr()),
-		"control: " + n.control(name),
+		"control: " + n.controlSocket(name),
 		`http: ""`,
 		fmt.Sprintf("kubernetes: {kubeconfig: %s, nodeName: %s}", n.kubeconfig(), testbed.NodeName),
 		fmt.Sprintf("intercept: {mode: none, heartbeatTimeout: %v}", heartbeatTimeout),
@@ -61,22 +61,28 @@ func merge(dst, src map[string]any) {
 	}
 }
 
-func (n *node) control(name string) string { return filepath.Join(n.dir, name+".sock") }
+func (n *node) controlSocket(name string) string { return filepath.Join(n.dir, name+".sock") }
 
 // daemon is a dnsguard process on the node.
 type daemon struct {
-	n       *node
-	t       *testing.T
-	proc    *testbed.Process
-	log     *logBuffer
-	config  string
-	control string
+	n             *node
+	t             *testing.T
+	proc          *testbed.Process
+	log           *logBuffer
+	config        string
+	controlSocket string
 }
 
 // launch starts "dnsguard run". Daemons that run at the same time need different names.
 func (n *node) launch(name string, more ...string) *daemon {
 	n.t.Helper()
-	d := &daemon{n: n, t: n.t, log: new(logBuffer), config: filepath.Join(n.dir, name+".yaml"), control: n.control(name)}
+	d := &daemon{
+		n:             n,
+		t:             n.t,
+		log:           new(logBuffer),
+		config:        filepath.Join(n.dir, name+".yaml"),
+		controlSocket: n.controlSocket(name),
+	}
 	must(n.t, os.WriteFile(d.config, n.configuration(name, more...), 0o600))
 	d.proc = n.program(d.log, "run", "--config", d.config)
 	n.t.Cleanup(func() {
@@ -106,7 +112,14 @@ func (n *node) program(out *logBuffer, args ...string) *testbed.Process {
 	if n.corefile != "" {
 		files = map[string][]byte{"etc/coredns/Corefile": []byte(n.corefile)}
 	}
-	p, err := n.Node.Start(testbed.Command{Path: n.exe, Args: args, Env: env, Stdout: out, Stderr: out, Files: files})
+	p, err := n.Node.Start(testbed.Command{
+		Path:   n.exe,
+		Args:   args,
+		Env:    env,
+		Stdout: out,
+		Stderr: out,
+		Files:  files,
+	})
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -137,7 +150,7 @@ func (n *node) command(args ...string) (code int, out string) {
 func (d *daemon) get(path string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), eventually)
 	defer cancel()
-	body, err := admin.Get(ctx, d.control, path)
+	body, err := admin.Get(ctx, d.controlSocket, path)
 	if err != nil {
 		return err.Error()
 	}
@@ -174,15 +187,20 @@ func (d *daemon) awaitLog(texts ...string) string {
 // logged returns the first log line that contains all texts, or "".
 func (d *daemon) logged(texts ...string) string {
 	for line := range strings.Lines(d.log.String()) {
-		all := true
-		for _, text := range texts {
-			all = all && strings.Contains(line, text)
-		}
-		if all {
+		if containsAll(line, texts) {
 			return line
 		}
 	}
 	return ""
+}
+
+func containsAll(s string, texts []string) bool {
+	for _, text := range texts {
+		if !strings.Contains(s, text) {
+			return false
+		}
+	}
+	return true
 }
 
 // metric returns the sum of a metric's series whose label sets contain all given texts. It is 0
@@ -191,14 +209,11 @@ func (d *daemon) metric(name string, labels ...string) float64 {
 	sum := 0.0
 	for line := range strings.Lines(d.get("/metrics")) {
 		series, value, ok := strings.Cut(strings.TrimSpace(line), " ")
-		bare, set, _ := strings.Cut(series, "{")
-		if !ok || bare != name {
+		seriesName, labelSet, _ := strings.Cut(series, "{")
+		if !ok || seriesName != name || !containsAll(labelSet, labels) {
 			continue
 		}
-		for _, l := range labels {
-			ok = ok && strings.Contains(set, l)
-		}
-		if v, err := strconv.ParseFloat(value, 64); ok && err == nil {
+		if v, err := strconv.ParseFloat(value, 64); err == nil {
 			sum += v
 		}
 	}
@@ -404,8 +419,8 @@ func (d *daemon) awaitDenied(pod *testbed.Pod, server netip.AddrPort) {
 	})
 }
 
-// cacheDenial repeats a query that must get NXDOMAIN until the kernel answers it.
-func (d *daemon) cacheDenial(name string) {
+// cacheNXDomain repeats a query that must get NXDOMAIN until the kernel answers it.
+func (d *daemon) cacheNXDomain(name string) {
 	d.t.Helper()
 	d.awaitKernelHit(func() {
 		if got, _ := d.n.resolveA(clusterIP4, name); got != "NXDOMAIN" {

@@ -32,7 +32,11 @@ type dataplaneLayout struct {
 }
 
 func (l dataplaneLayout) String() string {
-	name := fmt.Sprintf("%v,%v,%s", l.Translation, l.Transport, map[bool]string{false: "local", true: "remote"}[l.remoteDNS])
+	place := "local"
+	if l.remoteDNS {
+		place = "remote"
+	}
+	name := fmt.Sprintf("%v,%v,%s", l.Translation, l.Transport, place)
 	if l.Legacy {
 		name += ",legacy"
 	}
@@ -40,7 +44,8 @@ func (l dataplaneLayout) String() string {
 }
 
 func ciliumWith(translation testbed.Translation, transport testbed.Transport) dataplaneLayout {
-	return dataplaneLayout{testbed.DataplaneConfig{Interface: cilium, Translation: translation, Transport: transport}, true}
+	config := testbed.DataplaneConfig{Interface: cilium, Translation: translation, Transport: transport}
+	return dataplaneLayout{DataplaneConfig: config, remoteDNS: true}
 }
 
 // forEachDataplane is withControl for both translations, with and without a tunnel, and with local
@@ -52,8 +57,10 @@ func forEachDataplane(t *testing.T, test func(t *testing.T, l dataplaneLayout, g
 	layouts := []dataplaneLayout{legacy}
 	for _, translation := range []testbed.Translation{testbed.AtSocket, testbed.InTC} {
 		for _, transport := range []testbed.Transport{testbed.Native, testbed.VXLAN} {
-			l := ciliumWith(translation, transport)
-			layouts = append(layouts, l, dataplaneLayout{l.DataplaneConfig, false})
+			remote := ciliumWith(translation, transport)
+			local := remote
+			local.remoteDNS = false
+			layouts = append(layouts, remote, local)
 		}
 	}
 	for _, l := range layouts {
@@ -82,7 +89,8 @@ func newDataplaneNode(t *testing.T, l dataplaneLayout) (*node, *testbed.Dataplan
 func newRemoteDNSNode(t *testing.T) *node {
 	t.Helper()
 	n := newEmptyNode(t)
-	n.corefile, n.pod = testbed.KubeadmCorefile, n.addPod("default/client")
+	n.corefile = testbed.KubeadmCorefile
+	n.pod = n.addPod("default/client")
 	n.addDNSPods(true, func(name string) (*testbed.DNSPod, error) {
 		return n.AddRemoteDNS(t.Context(), name, testbed.ClusterZone(), testbed.ExternalZone())
 	})
@@ -105,9 +113,9 @@ func (n *node) addDNSPods(remote bool, add func(name string) (*testbed.DNSPod, e
 // families returns the IP families of the testbed.
 func (n *node) families() []family {
 	if n.IPv6 {
-		return []family{{clusterIP4, linkLocal4}, {clusterIP6, linkLocal6}}
+		return []family{{clusterIP: clusterIP4, linkLocal: linkLocal4}, {clusterIP: clusterIP6, linkLocal: linkLocal6}}
 	}
-	return []family{{clusterIP4, linkLocal4}}
+	return []family{{clusterIP: clusterIP4, linkLocal: linkLocal4}}
 }
 
 // servedFromCache sends a UDP query for cachedName in each family, and reports whether all were
@@ -134,11 +142,19 @@ func (n *node) expectUncached(pod *testbed.Pod) {
 	const queries = 20
 	var streams []*stream
 	for _, f := range n.families() {
-		streams = append(streams, &stream{name: pod.Name, ns: pod.Namespace, load: cachedLoad(f.clusterIP, queries, queries)})
+		streams = append(streams, &stream{
+			name: pod.Name,
+			ns:   pod.Namespace,
+			load: cachedLoad(f.clusterIP, queries, queries),
+		})
 	}
 	before := n.upstreamQueries()
-	if failed, forwarded := drive(n.t, streams)(), n.upstreamQueries()-before; failed > 0 || forwarded < queries*len(streams) {
-		n.t.Errorf("%s: of %d queries, %d failed and %d reached kube-dns", pod.Name, queries*len(streams), failed, forwarded)
+	wait := drive(n.t, streams)
+	failed := wait()
+	forwarded := n.upstreamQueries() - before
+	sent := queries * len(streams)
+	if failed > 0 || forwarded < sent {
+		n.t.Errorf("%s: of %d queries, %d failed and %d reached kube-dns", pod.Name, sent, failed, forwarded)
 	}
 }
 

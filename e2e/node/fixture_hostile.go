@@ -5,20 +5,45 @@ package node
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
 
+	"github.com/dnsguard/dnsguard/e2e/testbed"
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 // hostileZone is the zone of the hostile server.
 const hostileZone = "hostile.example."
+
+// The wire format (RFC 1035, section 4.1).
+const (
+	headerLen   = 12
+	minQueryLen = headerLen + 5 // the root name, a type and a class
+	pointerFlag = 0xc000        // marks a compression pointer
+
+	responseFlags = 0x8180 // QR, RD and RA
+	truncatedFlag = 0x0200
+
+	// lastDigit is the offset at which the number ends in a query of a testbed.Load with unique names.
+	lastDigit = headerLen + 8
+)
+
+// Sizes of the hostile server's responses, in bytes.
+const (
+	smallResponse = 400
+	bigResponse   = 1200
+	denseResponse = 15000 // unlike hugeResponse, within the daemon's limit for decoding
+	hugeResponse  = 65000
+)
 
 // hostile is an upstream server whose behaviour depends on a name's second label. It
 // builds responses by hand so that it can keep up with a flood.
@@ -31,7 +56,7 @@ const hostileZone = "hostile.example."
 //   - garbage: an invalid response
 type hostile struct {
 	addr     netip.AddrPort
-	closed   context.CancelFunc
+	cancel   context.CancelFunc
 	ctx      context.Context
 	udp      net.PacketConn
 	tcp      net.Listener
@@ -47,14 +72,13 @@ func (n *node) addHostile() *hostile {
 	n.t.Helper()
 	pod := testenv.AddPod(n.t, n.Testbed, "hostile")
 	h := &hostile{addr: netip.AddrPortFrom(pod.IP4, 53), conns: map[net.Conn]bool{}}
-	h.ctx, h.closed = context.WithCancel(n.t.Context())
+	h.ctx, h.cancel = context.WithCancel(n.t.Context())
 	var err error
-	if h.udp, err = pod.ListenPacket(n.t.Context(), "udp", h.addr.String()); err != nil {
-		n.t.Fatal(err)
-	}
-	if h.tcp, err = pod.Listen(n.t.Context(), "tcp", h.addr.String()); err != nil {
-		n.t.Fatal(err)
-	}
+	h.udp, err = pod.ListenPacket(n.t.Context(), "udp", h.addr.String())
+	must(n.t, err)
+	h.tcp, err = pod.Listen(n.t.Context(), "tcp", h.addr.String())
+	must(n.t, err)
+
 	h.wg.Go(h.serveUDP)
 	h.wg.Go(h.serveTCP)
 	n.t.Cleanup(h.close)
@@ -62,7 +86,7 @@ func (n *node) addHostile() *hostile {
 }
 
 func (h *hostile) close() {
-	h.closed()
+	h.cancel()
 	h.udp.Close()
 	h.tcp.Close()
 	h.mu.Lock()
@@ -75,13 +99,14 @@ func (h *hostile) close() {
 
 // upstreams returns the setting that forwards hostileZone to the server.
 func (h *hostile) upstreams() string {
-	return `upstreams: [{zones: ["."], servers: [service]}, {zones: [` + hostileZone[:len(hostileZone)-1] + `], servers: ["` + h.addr.String() + `"]}]`
+	zone := strings.TrimSuffix(hostileZone, ".")
+	return fmt.Sprintf(`upstreams: [{zones: ["."], servers: [service]}, {zones: [%s], servers: ["%v"]}]`, zone, h.addr)
 }
 
 // parseQuestion returns the offset past a query's question, and the name's second
 // label.
 func parseQuestion(msg []byte) (end int, label string) {
-	at := 12
+	at := headerLen
 	for i := 0; at < len(msg) && msg[at] != 0; i++ {
 		n := int(msg[at])
 		if at+1+n > len(msg) {
@@ -99,19 +124,21 @@ func parseQuestion(msg []byte) (end int, label string) {
 func textAnswer(query []byte, end, size int) []byte {
 	out := make([]byte, 0, size+300)
 	out = append(out, query[:end]...)
-	binary.BigEndian.PutUint16(out[2:], 0x8180) // QR, RD, RA
-	copy(out[4:], []byte{0, 1, 0, 1, 0, 0, 0, 0})
-	out = append(out, 0xc0, 12)
-	out = append(out, query[end-4:end]...)
-	out = binary.BigEndian.AppendUint32(out, 300)
-	at := len(out)
-	out = append(out, 0, 0)
+	binary.BigEndian.PutUint16(out[2:], responseFlags)
+	copy(out[4:], []byte{0, 1, 0, 1, 0, 0, 0, 0}) // one question and one answer
+
+	out = binary.BigEndian.AppendUint16(out, pointerFlag|headerLen) // the question's name
+	out = append(out, query[end-4:end]...)                          // its type and class
+	out = binary.BigEndian.AppendUint32(out, 300)                   // TTL
+	out = append(out, 0, 0)                                         // RDLENGTH, set below
+
+	rdata := len(out)
 	for len(out) < size-1 {
 		n := min(250, size-1-len(out))
 		out = append(out, byte(n))
 		out = append(out, make([]byte, n)...)
 	}
-	binary.BigEndian.PutUint16(out[at:], uint16(len(out)-at-2))
+	binary.BigEndian.PutUint16(out[rdata-2:], uint16(len(out)-rdata))
 	return out
 }
 
@@ -122,11 +149,16 @@ func denseAnswer(query []byte, end, size int) []byte {
 	binary.BigEndian.PutUint16(out[end+2:], dns.TypeHIP)
 	rdata := len(out)
 	out = append(out, 1, 2, 0, 1, 0, 0) // a HIT and a key of one byte each
-	pointer := 0xc000 | uint16(len(out))
+
+	const labelLen = 62
+	pointer := pointerFlag | uint16(len(out))
 	for range 4 {
-		out = append(append(out, 62), make([]byte, 62)...)
+		out = append(out, labelLen)
+		out = append(out, make([]byte, labelLen)...)
 	}
-	for out = append(out, 0); len(out) < size; {
+	out = append(out, 0)
+
+	for len(out) < size {
 		out = binary.BigEndian.AppendUint16(out, pointer)
 	}
 	binary.BigEndian.PutUint16(out[rdata-2:], uint16(len(out)-rdata))
@@ -143,51 +175,81 @@ func (h *hostile) serveUDP() {
 		h.received.Add(1)
 		query := buf[:n]
 		end, label := parseQuestion(query)
-		if end < 17 {
-			continue
+		if end >= minQueryLen && label != "silent" {
+			_, _ = h.udp.WriteTo(udpResponse(query, end, label), from)
 		}
-		switch label {
-		case "silent":
-		case "small":
-			_, _ = h.udp.WriteTo(textAnswer(query, end, 400), from)
-		case "dense":
-			_, _ = h.udp.WriteTo(denseAnswer(query, end, 1200), from)
-		case "huge", "dense-huge":
-			reply := append([]byte(nil), query[:end]...)
-			binary.BigEndian.PutUint16(reply[2:], 0x8380) // and TC
-			copy(reply[4:], []byte{0, 1, 0, 0, 0, 0, 0, 0})
-			_, _ = h.udp.WriteTo(reply, from)
-		case "garbage":
-			for _, reply := range garbage(query, end) {
-				_, _ = h.udp.WriteTo(reply, from)
-			}
-		default:
-			_, _ = h.udp.WriteTo(textAnswer(query, end, 1200), from)
+	}
+}
+
+// udpResponse returns the response over UDP for the results of parseQuestion.
+func udpResponse(query []byte, end int, label string) []byte {
+	switch label {
+	case "small":
+		return textAnswer(query, end, smallResponse)
+	case "dense":
+		return denseAnswer(query, end, bigResponse)
+	case "huge", "dense-huge":
+		reply := slices.Clone(query[:end])
+		binary.BigEndian.PutUint16(reply[2:], responseFlags|truncatedFlag)
+		copy(reply[4:], []byte{0, 1, 0, 0, 0, 0, 0, 0}) // one question and no records
+		return reply
+	case "garbage":
+		return garbage(query, end)
+	default:
+		return textAnswer(query, end, bigResponse)
+	}
+}
+
+// tcpResponse is like udpResponse for TCP.
+func tcpResponse(query []byte, end int, label string) []byte {
+	switch label {
+	case "huge":
+		return textAnswer(query, end, hugeResponse)
+	case "dense-huge":
+		if query[lastDigit]%2 == 0 {
+			return denseAnswer(query, end, denseResponse)
 		}
+		return denseAnswer(query, end, hugeResponse)
+	default:
+		return textAnswer(query, end, bigResponse)
 	}
 }
 
 // garbage returns an invalid response whose kind depends on the name.
-func garbage(query []byte, end int) [][]byte {
-	good := textAnswer(query, end, 400)
-	kinds := []func() []byte{
-		func() []byte { return good[:end+3] }, // ends within a record
-		func() []byte { good[0] ^= 0xff; return good },
-		func() []byte { good[13] ^= 1; return good },                                                 // another question
-		func() []byte { good[7] = 200; return good },                                                 // 200 records announced
-		func() []byte { good[len(good)-1]++; good[end], good[end+1] = 0xc0, byte(end); return good }, // a pointer to itself
-		func() []byte { return make([]byte, 1500) },
-		func() []byte { return query },                     // an echo
-		func() []byte { return query[:5] },                 // not even a header
-		func() []byte { good[2] &^= 0x80; return good },    // no response
-		func() []byte { good[3] |= 5; return good[:12] },   // REFUSED, without a question
-		func() []byte { good[end+10] = 0xff; return good }, // longer than the message
-		func() []byte { return nil },
+func garbage(query []byte, end int) []byte {
+	const kinds = 12
+	msg := textAnswer(query, end, smallResponse)
+	switch (query[lastDigit-1] + query[lastDigit]) % kinds {
+	case 0: // ends within a record
+		msg = msg[:end+3]
+	case 1: // another ID
+		msg[0] ^= 0xff
+	case 2: // another question
+		msg[headerLen+1] ^= 1
+	case 3: // announces 200 records
+		msg[7] = 200
+	case 4: // a name that points to itself
+		msg[len(msg)-1]++
+		msg[end+1] = byte(end)
+	case 5: // only zeros
+		msg = make([]byte, 1500)
+	case 6: // an echo
+		msg = query
+	case 7: // shorter than a header
+		msg = query[:5]
+	case 8: // QR is clear
+		msg[2] &^= 0x80
+	case 9: // REFUSED, without a question
+		msg[3] |= dns.RcodeRefused
+		msg = msg[:headerLen]
+	case 10: // RDLENGTH exceeds the message
+		msg[end+10] = 0xff
+	case 11: // an empty datagram
+		msg = nil
 	}
-	return [][]byte{kinds[int(query[19]+query[20])%len(kinds)]()} // the last digits of a unique name
+	return msg
 }
 
-// serveTCP collects queries for 200 ms and then answers them in a burst.
 func (h *hostile) serveTCP() {
 	for {
 		c, err := h.tcp.Accept()
@@ -207,53 +269,57 @@ func (h *hostile) serveTCP() {
 	}
 }
 
+// serveConn collects queries for 200 ms and then answers them in a burst.
 func (h *hostile) serveConn(c net.Conn) {
 	queries := make(chan []byte, 1024)
-	h.wg.Go(func() {
-		defer close(queries)
-		for {
-			var head [2]byte
-			if _, err := io.ReadFull(c, head[:]); err != nil {
-				return
-			}
-			query := make([]byte, binary.BigEndian.Uint16(head[:]))
-			if _, err := io.ReadFull(c, query); err != nil {
-				return
-			}
-			h.received.Add(1)
-			queries <- query
-		}
-	})
+	h.wg.Go(func() { h.readQueries(c, queries) })
 	defer func() {
+		c.Close()
 		for range queries { // until the reader has ended
 		}
 	}()
-	defer c.Close()
-	for query := range queries {
-		select { // hold the first back until others have come
+
+	for first := range queries {
+		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-h.ctx.Done():
 			return
 		}
-		for more := true; more; {
-			if end, label := parseQuestion(query); end >= 17 && label != "silent" {
-				size := 1200
-				if label == "huge" {
-					size = 65000
-				}
-				msg := textAnswer(query, end, size)
-				if label == "dense-huge" {
-					msg = denseAnswer(query, end, []int{15000, 65000}[query[20]%2]) // within and beyond the limit
-				}
-				if _, err := c.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(msg))), msg...)); err != nil {
-					return
-				}
-			}
-			select {
-			case query, more = <-queries:
-			default:
-				more = false
+		if err := answerBurst(c, first, queries); err != nil {
+			return
+		}
+	}
+}
+
+// readQueries passes on a connection's queries, and closes the channel when the connection ends.
+func (h *hostile) readQueries(c net.Conn, queries chan<- []byte) {
+	defer close(queries)
+	for {
+		var length [2]byte
+		if _, err := io.ReadFull(c, length[:]); err != nil {
+			return
+		}
+		query := make([]byte, binary.BigEndian.Uint16(length[:]))
+		if _, err := io.ReadFull(c, query); err != nil {
+			return
+		}
+		h.received.Add(1)
+		queries <- query
+	}
+}
+
+// answerBurst answers query, and then the queued ones until none is left.
+func answerBurst(c net.Conn, query []byte, queued <-chan []byte) error {
+	for {
+		end, label := parseQuestion(query)
+		if end >= minQueryLen && label != "silent" {
+			if _, err := c.Write(testbed.Frame(tcpResponse(query, end, label))); err != nil {
+				return err
 			}
 		}
+		if len(queued) == 0 {
+			return nil
+		}
+		query = <-queued
 	}
 }

@@ -60,7 +60,8 @@ func (n *node) intercepted(pod *testbed.Pod, server netip.AddrPort) bool {
 	defer func() { _ = conn.Close() }()
 	source := conn.LocalAddr().(*net.UDPAddr).AddrPort()
 	tracked := func() bool {
-		return slices.ContainsFunc(n.flowsFrom(source.Addr().Unmap()), func(f testbed.Flow) bool { return f.Client.Port() == source.Port() })
+		flows := n.flowsFrom(source.Addr().Unmap())
+		return slices.ContainsFunc(flows, func(f testbed.Flow) bool { return f.Client.Port() == source.Port() })
 	}
 	if tracked() { // an earlier query had the same port
 		return n.intercepted(pod, server)
@@ -77,7 +78,8 @@ func (n *node) intercepted(pod *testbed.Pod, server netip.AddrPort) bool {
 func (n *node) awaitIntercepted(pod *testbed.Pod, servers ...netip.AddrPort) {
 	n.t.Helper()
 	for _, server := range servers {
-		await(n.t, fmt.Sprintf("%v to be intercepted at %v", pod, server), func() bool { return n.intercepted(pod, server) })
+		what := fmt.Sprintf("%v to be intercepted at %v", pod, server)
+		await(n.t, what, func() bool { return n.intercepted(pod, server) })
 	}
 }
 
@@ -101,10 +103,12 @@ func noPath(bool, bool, netip.AddrPort) bool { return false }
 // served before Linux 5.13.
 func (n *node) servedDiff(want selector) string {
 	n.t.Helper()
-	got, wanted := map[string]bool{}, map[string]bool{}
+	got := map[string]bool{}
+	wanted := map[string]bool{}
 	for _, server := range n.servers() {
 		for _, p := range n.clientPaths() {
-			key, pod := fmt.Sprint(p, " to ", server), p.ns == n.pod.Namespace
+			key := fmt.Sprint(p, " to ", server)
+			pod := p.ns == n.pod.Namespace
 			got[key] = n.served(p, server)
 			wanted[key] = want(pod, p.network == "tcp", server) && (pod || testenv.HasKernel(n.t, 5, 13))
 		}
@@ -216,7 +220,8 @@ func (n *node) awaitServiceWatch() {
 // checkRevocation denies the node's client pod, and checks that its UDP answers and its open TCP
 // connection end. The daemon must use shortLease.
 func (d *daemon) checkRevocation(f family) {
-	n, t := d.n, d.t
+	n := d.n
+	t := d.t
 	t.Helper()
 
 	conn := n.dialListener(n.pod.Namespace, f.clusterIP)

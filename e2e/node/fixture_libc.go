@@ -28,7 +28,9 @@ import (
 // of the namespace "default" on the host. options are added to resolv.conf. It returns
 // the sorted addresses separated by spaces, or an error code such as "EAI_AGAIN".
 // Calls may run concurrently with each other, but not with addPod.
-func (n *node) getaddrinfo(libc testbed.Libc, from *testbed.Namespace, server netip.AddrPort, name string, options ...string) string {
+func (n *node) getaddrinfo(
+	libc testbed.Libc, from *testbed.Namespace, server netip.AddrPort, name string, options ...string,
+) string {
 	n.t.Helper()
 	namespace := "default"
 	for _, p := range n.cluster.pods {
@@ -37,7 +39,8 @@ func (n *node) getaddrinfo(libc testbed.Libc, from *testbed.Namespace, server ne
 		}
 	}
 	var out string
-	stub, err := testbed.StartStub(from, testbed.Command{Path: libcProgram(n.t, libc)}, testbed.ResolvConf(server.Addr(), namespace, options...))
+	resolvConf := testbed.ResolvConf(server.Addr(), namespace, options...)
+	stub, err := testbed.StartStub(from, testbed.Command{Path: libcProgram(n.t, libc)}, resolvConf)
 	if err == nil {
 		out, err = stub.Lookup(name)
 		err = errors.Join(err, stub.Close())
@@ -53,10 +56,11 @@ func (n *node) getaddrinfo(libc testbed.Libc, from *testbed.Namespace, server ne
 // for the name's number. It returns how many results differ from want.
 func (n *node) lookUpAll(format string, count int, want string) (wrong int) {
 	var wg sync.WaitGroup
+	libcs := []testbed.Libc{testbed.Glibc, testbed.Musl}
 	results := make([]string, count)
 	for i := range count {
 		wg.Go(func() {
-			results[i] = n.getaddrinfo([]testbed.Libc{testbed.Glibc, testbed.Musl}[i%2], n.pod.Namespace, clusterIP4, fmt.Sprintf(format, i))
+			results[i] = n.getaddrinfo(libcs[i%len(libcs)], n.pod.Namespace, clusterIP4, fmt.Sprintf(format, i))
 		})
 	}
 	wg.Wait()
@@ -72,7 +76,12 @@ func (n *node) lookUpAll(format string, count int, want string) (wrong int) {
 // resolveAll looks up four names from each namespace: with glibc over UDP and TCP, and with musl.
 func (n *node) resolveAll(when string, f family, from []*testbed.Namespace, options ...string) {
 	n.t.Helper()
-	names := map[string]string{"cart": "10.96.7.5", "db.pay": "10.96.7.6", "db.pay.svc.cluster.local": "10.96.7.6", "api.example.com": "192.0.2.2"}
+	names := map[string]string{
+		"cart":                     "10.96.7.5",
+		"db.pay":                   "10.96.7.6",
+		"db.pay.svc.cluster.local": "10.96.7.6",
+		"api.example.com":          "192.0.2.2",
+	}
 	var (
 		wg              sync.WaitGroup
 		mu              sync.Mutex
@@ -84,7 +93,8 @@ func (n *node) resolveAll(when string, f family, from []*testbed.Namespace, opti
 			start := time.Now()
 			got := n.getaddrinfo(libc, ns, f.clusterIP, name, options...)
 			mu.Lock()
-			total, slowest = total+1, max(slowest, time.Since(start))
+			total++
+			slowest = max(slowest, time.Since(start))
 			if got == want {
 				resolved++
 			} else {
@@ -110,7 +120,9 @@ func libcClientNamed(t *testing.T, name string) libcClient {
 
 // meshNameTable is what istiod would push: one Service and one ServiceEntry.
 const meshNameTable = `{
-  "cart.default.svc.cluster.local": {"ips": ["10.96.7.5"], "registry": "Kubernetes", "shortname": "cart", "namespace": "default"},
+  "cart.default.svc.cluster.local": {
+    "ips": ["10.96.7.5"], "registry": "Kubernetes", "shortname": "cart", "namespace": "default"
+  },
   "db.mesh.internal": {"ips": ["240.240.0.1"], "registry": "External"}
 }`
 
@@ -123,25 +135,35 @@ func (n *node) injectSidecar(server netip.AddrPort, captureDNS bool) {
 	log := new(logBuffer)
 	start := func(args ...string) *testbed.Process {
 		p, err := n.pod.Start(testbed.Command{
-			Path: tool(n.t, "e2e/sidecar"), Args: args, Stdout: log, Stderr: log,
-			Env:   append(os.Environ(), fmt.Sprint("ISTIO_META_DNS_CAPTURE=", captureDNS), fmt.Sprint("ISTIO_DUAL_STACK=", n.IPv6)),
+			Path:   tool(n.t, "e2e/sidecar"),
+			Args:   args,
+			Stdout: log,
+			Stderr: log,
+			Env: append(os.Environ(),
+				fmt.Sprint("ISTIO_META_DNS_CAPTURE=", captureDNS),
+				fmt.Sprint("ISTIO_DUAL_STACK=", n.IPv6),
+			),
 			Files: map[string][]byte{"etc/resolv.conf": []byte(testbed.ResolvConf(server.Addr(), "default"))},
 		})
 		must(n.t, err)
 		return p
 	}
 	// The arguments of the istio-init container in the default injection template.
-	rules := start("iptables", "-p", "15001", "-z", "15006", "-u", "1337", "-m", "REDIRECT", "-i", "*", "-x", "", "-b", "*", "-d", "15090,15021,15020")
-	if <-rules.Done(); rules.Err() != nil {
+	rules := start("iptables", "-p", "15001", "-z", "15006", "-u", "1337", "-m", "REDIRECT",
+		"-i", "*", "-x", "", "-b", "*", "-d", "15090,15021,15020")
+	<-rules.Done()
+	if rules.Err() != nil {
 		n.t.Fatalf("istio-iptables: %v\n%s", rules.Err(), log)
 	}
 	if err := n.query(n.pod.Namespace, "tcp", server, cachedName); !errors.Is(err, testbed.ErrRefused) {
 		n.t.Fatalf("TCP query before the sidecar started: %v, want it captured and refused\n%s", err, log)
 	}
+
 	ctx, cancel := context.WithTimeout(n.t.Context(), eventually)
 	defer cancel()
 	err := start("agent", meshNameTable).Await(ctx, func() error {
-		udp, tcp := clientPath{n.pod.Namespace, "udp"}, clientPath{n.pod.Namespace, "tcp"}
+		udp := clientPath{n.pod.Namespace, "udp"}
+		tcp := clientPath{n.pod.Namespace, "tcp"}
 		return errors.Join(udp.query(server, cachedName, pollTimeout), tcp.query(server, cachedName, pollTimeout))
 	})
 	if err != nil {
@@ -173,13 +195,17 @@ func goLookup(name string) string {
 	case err != nil:
 		return err.Error()
 	}
-	families, last := "", 0
+
+	// The details give the order of the families by their address lengths, such as " 128 32".
+	var families strings.Builder
+	last := 0
 	for _, a := range found {
 		if bits := a.Unmap().BitLen(); bits != last {
-			families, last = fmt.Sprint(families, " ", bits), bits
+			fmt.Fprint(&families, " ", bits)
+			last = bits
 		}
 	}
-	return addressLine(found) + "\n" + families
+	return addressLine(found) + "\n" + families.String()
 }
 
 // addressLine formats addresses as a sorted list without duplicates.
@@ -219,7 +245,12 @@ func libcClients(t *testing.T) []libcClient {
 		{name: "musl", command: "exec $1", args: []string{libcProgram(t, testbed.Musl)}},
 		{name: "c-ares", command: "exec $1", args: []string{compile(t, "gcc", "cares.c", "-lcares")}},
 		{name: "go", command: "exec $1", args: []string{self}, env: goLookupEnv + "=1"},
-		{name: "busybox", command: "while read -r name; do $1 nslookup $name; echo .; done", args: []string{busybox}, read: nslookupLine},
+		{
+			name:    "busybox",
+			command: "while read -r name; do $1 nslookup $name; echo .; done",
+			args:    []string{busybox},
+			read:    nslookupLine,
+		},
 	}
 }
 
@@ -230,7 +261,8 @@ func compile(t *testing.T, compiler, source string, flags ...string) string {
 		testenv.Missing(t, fmt.Errorf("install the Debian packages gcc, musl-tools: %w", err))
 	}
 	program := filepath.Join(t.TempDir(), strings.TrimSuffix(source, ".c"))
-	args := append([]string{"-O1", "-Wall", "-Wextra", "-o", program, filepath.Join("testdata", "libc", source)}, flags...)
+	path := filepath.Join("testdata", "libc", source)
+	args := append([]string{"-O1", "-Wall", "-Wextra", "-o", program, path}, flags...)
 	out, err := exec.CommandContext(t.Context(), compiler, args...).CombinedOutput()
 	if err != nil {
 		if strings.Contains(string(out), "ares.h") {
@@ -276,7 +308,9 @@ type libcProcess struct {
 // start starts the client in the pod.
 func (c libcClient) start(pod *testbed.Pod, resolvConf string) (*libcProcess, error) {
 	stub, err := testbed.StartStub(pod.Namespace, testbed.Command{
-		Path: "/bin/sh", Args: append([]string{"-c", c.command, "sh"}, c.args...), Env: append(os.Environ(), c.env),
+		Path: "/bin/sh",
+		Args: append([]string{"-c", c.command, "sh"}, c.args...),
+		Env:  append(os.Environ(), c.env),
 	}, resolvConf)
 	return &libcProcess{client: c, stub: stub}, err
 }

@@ -35,10 +35,11 @@ func drive(t *testing.T, streams []*stream) (wait func() (failed int)) {
 	}
 	return func() int {
 		wg.Wait()
-		sent, failed := 0, 0
+		var sent, failed int
 		for _, s := range streams {
 			t.Logf("%-22s %v", s.name, s.result)
-			sent, failed = sent+s.result.Sent, failed+s.result.Failed()
+			sent += s.result.Sent
+			failed += s.result.Failed()
 		}
 		t.Logf("%d of %d failed", failed, sent)
 		return failed
@@ -50,13 +51,20 @@ func after(start time.Time, d time.Duration) { time.Sleep(time.Until(start.Add(d
 
 // cachedLoad queries cachedName.
 func cachedLoad(server netip.AddrPort, rate, queries int) testbed.Load {
-	return testbed.Load{Server: server, Names: []string{cachedName}, Rate: rate, Queries: queries, Timeout: clientTimeout}
+	return testbed.Load{
+		Server:  server,
+		Names:   []string{cachedName},
+		Rate:    rate,
+		Queries: queries,
+		Timeout: clientTimeout,
+	}
 }
 
 // uncachedLoad is like cachedLoad with a new external name for each query.
 func uncachedLoad(server netip.AddrPort, rate, queries int) testbed.Load {
 	l := cachedLoad(server, rate, queries)
-	l.Names, l.Unique = []string{"uncached.example.com."}, true
+	l.Names = []string{"uncached.example.com."}
+	l.Unique = true
 	return l
 }
 
@@ -76,15 +84,26 @@ func streamsOver(paths []clientPath, load testbed.Load) (streams []*stream) {
 // misses returns a stream of queries from n.pod for unique names under zone.
 func (n *node) misses(server netip.AddrPort, zone string, rate, queries int) *stream {
 	return &stream{name: zone, ns: n.pod.Namespace, load: testbed.Load{
-		Server: server, Rate: rate, Queries: queries, Sockets: 4, Names: []string{zone}, Unique: true, Timeout: answerTime,
+		Server:  server,
+		Rate:    rate,
+		Queries: queries,
+		Sockets: 4,
+		Names:   []string{zone},
+		Unique:  true,
+		Timeout: answerTime,
 	}}
 }
 
 // hotLoad returns a stream of queries for a cached name.
 func (n *node) hotLoad(pod *testbed.Pod, overTCP bool, rate int, length time.Duration) *stream {
 	s := &stream{name: "hot", ns: pod.Namespace, load: testbed.Load{
-		Server: listen4, TCP: overTCP, Rate: rate, Queries: int(float64(rate) * length.Seconds()),
-		Sockets: 4, Names: []string{cachedName}, Timeout: 4 * time.Second,
+		Server:  listen4,
+		TCP:     overTCP,
+		Rate:    rate,
+		Queries: int(float64(rate) * length.Seconds()),
+		Sockets: 4,
+		Names:   []string{cachedName},
+		Timeout: 4 * time.Second,
 	}}
 	if overTCP {
 		s.load.Sockets = 0

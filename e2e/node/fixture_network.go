@@ -91,7 +91,9 @@ func (n *node) denyEgress(addr netip.Addr) (allow func()) {
 	if addr.Is6() {
 		family = "ip6"
 	}
-	nft(n.t, n.Node.Namespace, fmt.Sprintf("table inet egress { chain forward { type filter hook forward priority 0; %s saddr %v drop; }; }", family, addr))
+	nft(n.t, n.Node.Namespace, fmt.Sprintf(`table inet egress { chain forward {
+		type filter hook forward priority 0; %s saddr %v drop
+	}; }`, family, addr))
 	return func() { nft(n.t, n.Node.Namespace, "delete table inet egress") }
 }
 
@@ -113,13 +115,13 @@ func (n *node) admitOnlyPods() (restore func()) {
 	}
 }
 
-// vethOf returns the name of the node's end of a pod's veth.
-func vethOf(p *testbed.Pod) string { return fmt.Sprintf("veth%d", p.IP4.As4()[3]) }
-
 func linkAttrs(t *testing.T, ns *testbed.Namespace, name string) *netlink.LinkAttrs {
 	t.Helper()
 	var l netlink.Link
-	must(t, ns.Do(func() (err error) { l, err = netlink.LinkByName(name); return err }))
+	must(t, ns.Do(func() (err error) {
+		l, err = netlink.LinkByName(name)
+		return err
+	}))
 	return l.Attrs()
 }
 
@@ -129,19 +131,25 @@ func (n *node) routeThroughGateway() {
 	n.t.Helper()
 	n.runIP("link add join0 up type veth peer join1")
 	n.runIP("link set join1 up")
+
+	gateways := map[string]string{"ip": "100.64.0.1", "ip6": "fe80::1"}
 	var rules strings.Builder
 	for _, p := range n.cluster.pods {
 		for family, addr := range map[string]netip.Addr{"ip": p.pod.IP4, "ip6": p.pod.IP6} {
 			if !addr.IsValid() {
 				continue
 			}
-			gateway := map[string]string{"ip": "100.64.0.1", "ip6": "fe80::1"}[family]
+			gateway := gateways[family]
 			n.runIP("neighbour replace %s lladdr 0a:58:00:00:00:01 dev join0", gateway)
 			n.runIP("route replace %v via %s dev join0 onlink", addr, gateway)
-			fmt.Fprintf(&rules, "%s daddr %v ether daddr set %v fwd to %s\n", family, addr, linkAttrs(n.t, p.pod.Namespace, "eth0").HardwareAddr, vethOf(p.pod))
+			mac := linkAttrs(n.t, p.pod.Namespace, "eth0").HardwareAddr
+			fmt.Fprintf(&rules, "%s daddr %v ether daddr set %v fwd to %s\n", family, addr, mac, p.pod.HostLink())
 		}
 	}
-	nft(n.t, n.Node.Namespace, "table netdev gateway { chain in { type filter hook ingress device join1 priority 0\n"+rules.String()+"}; }")
+	nft(n.t, n.Node.Namespace, fmt.Sprintf(`table netdev gateway { chain in {
+		type filter hook ingress device join1 priority 0
+		%s
+	}; }`, &rules))
 }
 
 // manyAddresses assigns all of 10.245.0.0/16 to a pod, and returns a generator of those
@@ -155,23 +163,29 @@ func (n *node) manyAddresses(pod *testbed.Pod) func() netip.Addr {
 			return err
 		}
 		return errors.Join(netlink.LinkSetUp(lo), netlink.RouteAdd(&netlink.Route{
-			LinkIndex: lo.Attrs().Index, Dst: all, Type: 2, Table: 255, Scope: netlink.SCOPE_HOST, // RTN_LOCAL
+			LinkIndex: lo.Attrs().Index,
+			Dst:       all,
+			Type:      unix.RTN_LOCAL,
+			Table:     unix.RT_TABLE_LOCAL,
+			Scope:     netlink.SCOPE_HOST,
 		}))
 	})
-	if err == nil {
-		err = n.Node.Do(func() error {
-			to, err := netlink.RouteGet(pod.IP4.AsSlice())
-			if err != nil {
-				return err
-			}
-			return netlink.RouteAdd(&netlink.Route{
-				LinkIndex: to[0].LinkIndex, Dst: all, Gw: pod.IP4.AsSlice(), Flags: int(netlink.FLAG_ONLINK),
-			})
+	must(n.t, err)
+
+	err = n.Node.Do(func() error {
+		to, err := netlink.RouteGet(pod.IP4.AsSlice())
+		if err != nil {
+			return err
+		}
+		return netlink.RouteAdd(&netlink.Route{
+			LinkIndex: to[0].LinkIndex,
+			Dst:       all,
+			Gw:        pod.IP4.AsSlice(),
+			Flags:     int(netlink.FLAG_ONLINK),
 		})
-	}
-	if err != nil {
-		n.t.Fatal(err)
-	}
+	})
+	must(n.t, err)
+
 	var count atomic.Uint32
 	return func() netip.Addr {
 		i := count.Add(1)
@@ -179,13 +193,17 @@ func (n *node) manyAddresses(pod *testbed.Pod) func() netip.Addr {
 	}
 }
 
+// setTransparent lets a socket bind to any address. It is a net.ListenConfig's Control function.
+func setTransparent(_, _ string, c syscall.RawConn) error {
+	var setErr error
+	err := c.Control(func(fd uintptr) { setErr = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_TRANSPARENT, 1) })
+	return errors.Join(err, setErr)
+}
+
 // bindForeign binds a UDP socket in the pod to another host's address, as CAP_NET_RAW permits.
 func bindForeign(t *testing.T, pod *testbed.Pod, addr netip.AddrPort) (conn net.PacketConn) {
 	t.Helper()
-	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
-		controlErr := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_TRANSPARENT, 1) })
-		return errors.Join(controlErr, err)
-	}}
+	config := net.ListenConfig{Control: setTransparent}
 	must(t, pod.Do(func() (err error) {
 		conn, err = config.ListenPacket(context.Background(), "udp", addr.String())
 		return err
@@ -196,9 +214,14 @@ func bindForeign(t *testing.T, pod *testbed.Pod, addr netip.AddrPort) (conn net.
 
 // countUDP counts the UDP packets that match in a hook of ns. The result returns their number.
 func countUDP(t *testing.T, ns *testbed.Namespace, hook, match string) func() uint64 {
-	nft(t, ns, fmt.Sprintf("table inet count_%s { chain c { type filter hook %[1]s priority -400; meta l4proto udp %s counter; }; }", hook, match))
+	table := "count_" + hook
+	nft(t, ns, fmt.Sprintf(`table inet %s { chain c {
+		type filter hook %s priority -400; meta l4proto udp %s counter
+	}; }`, table, hook, match))
+	packets := regexp.MustCompile(`packets (\d+)`)
 	return func() uint64 {
-		n, err := strconv.ParseUint(regexp.MustCompile(`packets (\d+)`).FindStringSubmatch(nft(t, ns, "", "list", "table", "inet", "count_"+hook))[1], 10, 64)
+		listing := nft(t, ns, "", "list", "table", "inet", table)
+		n, err := strconv.ParseUint(packets.FindStringSubmatch(listing)[1], 10, 64)
 		must(t, err)
 		return n
 	}
@@ -214,6 +237,10 @@ func connectionsAt(t *testing.T, pod *testbed.Pod) int {
 
 // interfaceDamage has the arguments of ip(8) commands that break the listener's interface.
 var interfaceDamage = []string{
-	"link del dnsguard0", "link set dnsguard0 down", "link set dnsguard1 down",
-	"route flush dev dnsguard0", "route flush table local dev dnsguard0", "-6 route flush table all dev dnsguard0",
+	"link del dnsguard0",
+	"link set dnsguard0 down",
+	"link set dnsguard1 down",
+	"route flush dev dnsguard0",
+	"route flush table local dev dnsguard0",
+	"-6 route flush table all dev dnsguard0",
 }

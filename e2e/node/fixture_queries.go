@@ -4,7 +4,6 @@ package node
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"net"
 	"net/netip"
@@ -35,7 +34,9 @@ func (n *node) answers(from *testbed.Namespace, network string, server netip.Add
 }
 
 // tryQuery returns the response to one query, or nil if there is none. Calls may run concurrently.
-func (n *node) tryQuery(from *testbed.Pod, network string, server netip.AddrPort, name string, qtype uint16, timeout time.Duration) *dns.Msg {
+func (n *node) tryQuery(
+	from *testbed.Pod, network string, server netip.AddrPort, name string, qtype uint16, timeout time.Duration,
+) *dns.Msg {
 	ctx, cancel := context.WithTimeout(n.t.Context(), timeout)
 	defer cancel()
 	m, err := testbed.Query(ctx, from.Namespace, network, server, name, qtype)
@@ -149,7 +150,8 @@ func (p clientPath) String() string { return fmt.Sprint(p.ns, "/", p.network) }
 
 // clientPaths returns UDP and TCP, from n.pod and from the host network.
 func (n *node) clientPaths() []clientPath {
-	pod, host := n.pod.Namespace, n.Node.Namespace
+	pod := n.pod.Namespace
+	host := n.Node.Namespace
 	return []clientPath{{pod, "udp"}, {pod, "tcp"}, {host, "udp"}, {host, "tcp"}}
 }
 
@@ -221,10 +223,11 @@ func dialFrom(ctx context.Context, pod *testbed.Pod, from netip.Addr, to netip.A
 			d.LocalAddr = &net.TCPAddr{IP: from.AsSlice()}
 		}
 		var err error
-		if conn, err = d.DialContext(ctx, "tcp", to.String()); err == nil {
-			err = conn.(*net.TCPConn).SetReadBuffer(4096)
+		conn, err = d.DialContext(ctx, "tcp", to.String())
+		if err != nil {
+			return err
 		}
-		return err
+		return conn.(*net.TCPConn).SetReadBuffer(4096)
 	})
 	return conn, err
 }
@@ -236,11 +239,7 @@ func pipeline(t *testing.T, name string, qtype uint16, n int) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var out []byte
-	for range n {
-		out = append(binary.BigEndian.AppendUint16(out, uint16(len(query))), query...)
-	}
-	return out
+	return slices.Repeat(testbed.Frame(query), n)
 }
 
 // pinned is a client with a fixed source port, and the endpoint that it first reached.
@@ -264,15 +263,24 @@ func (n *node) pinnedClients() *pinnedClients {
 	ctx, cancel := context.WithCancel(n.t.Context())
 	c := &pinnedClients{n: n, stop: cancel}
 	n.t.Cleanup(c.end)
-	for seen := map[netip.Addr]int{}; len(seen) < len(n.dns) || len(c.clients) < 4; {
+
+	// kube-proxy chooses at random, so add clients until each DNS pod has one.
+	const (
+		minClients = 4
+		maxClients = 40
+	)
+	seen := map[netip.Addr]int{}
+	for len(seen) < len(n.dns) || len(c.clients) < minClients {
 		number := len(c.clients)
-		if number > 40 {
+		if number > maxClients {
 			n.t.Fatalf("all of %d flows lead to the same DNS pod", number)
 		}
 		p := new(pinned)
 		client, err := testbed.NewPinnedClient(n.t.Context(), n.pod.Namespace, testbed.ClientConfig{
-			Server: clusterIP4, Interval: 20 * time.Millisecond, Timeout: time.Second,
-			Name: func(int) string { return cachedName },
+			Server:   clusterIP4,
+			Interval: 20 * time.Millisecond,
+			Timeout:  time.Second,
+			Name:     func(int) string { return cachedName },
 			Observe: func(o testbed.Outcome) {
 				if o.Err == nil {
 					p.answered.Add(1)

@@ -24,7 +24,7 @@ func (d *daemon) status() (s status.Status) {
 	d.t.Helper()
 	ctx, cancel := context.WithTimeout(d.t.Context(), eventually)
 	defer cancel()
-	must(d.t, admin.GetJSON(ctx, d.control, "/statusz", &s))
+	must(d.t, admin.GetJSON(ctx, d.controlSocket, "/statusz", &s))
 	return s
 }
 
@@ -34,7 +34,8 @@ var slowWorkload = regexp.MustCompile(`.* \[workload-slow\]\n`)
 // starts with want. It returns the findings.
 func (d *daemon) awaitDiagnosis(code int, want string) (findings string) {
 	d.t.Helper()
-	got, first := 0, regexp.MustCompile(`^(\w+: )?`+regexp.QuoteMeta(want))
+	var got int
+	first := regexp.MustCompile(`^(\w+: )?` + regexp.QuoteMeta(want))
 	defer func() { d.t.Logf("status (exit %d): %s", got, findings) }()
 	await(d.t, want, func() bool {
 		got, findings = d.n.command("status", "--config", d.config)
@@ -102,7 +103,6 @@ type diagnosis struct {
 // testDiagnoses runs a subtest for each case. It checks all findings, because a wrong one beside the
 // right one misleads too.
 func testDiagnoses(t *testing.T, cases []diagnosis) {
-	findingLine := regexp.MustCompile(`(?m)^(\w+): .* \[([a-z-]+)\]$`)
 	for _, tt := range cases {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -112,25 +112,36 @@ func testDiagnoses(t *testing.T, cases []diagnosis) {
 			defer d.stop()
 			d.awaitProbed()
 			tt.run(n, pod)
-			text := d.awaitDiagnosis(tt.code, tt.text)
-			var got []string
-			for _, m := range findingLine.FindAllStringSubmatch(text, -1) {
-				if !slices.Contains(tt.optional, m[2]) {
-					got = append(got, m[1]+" "+m[2])
-				}
-			}
-			if diff := cmp.Diff(tt.findings, slices.Compact(got)); diff != "" {
-				t.Errorf("findings (-want +got):\n%s", diff)
-			}
-			for _, other := range tt.without {
-				if strings.Contains(text, other) {
-					t.Errorf("status also reports %q", other)
-				}
-			}
-			if len(tt.optional) > 0 && strings.Contains(text, "check CoreDNS") || strings.Contains(text, "delete") {
-				t.Error("the advice is a guess")
-			}
+			tt.checkFindings(t, d.awaitDiagnosis(tt.code, tt.text))
 		})
+	}
+}
+
+// findingLine captures the severity and the code of a finding.
+var findingLine = regexp.MustCompile(`(?m)^(\w+): .* \[([a-z-]+)\]$`)
+
+// checkFindings checks the findings that dnsguard status has printed.
+func (d diagnosis) checkFindings(t *testing.T, text string) {
+	var got []string
+	for _, m := range findingLine.FindAllStringSubmatch(text, -1) {
+		severity := m[1]
+		code := m[2]
+		if !slices.Contains(d.optional, code) {
+			got = append(got, severity+" "+code)
+		}
+	}
+	if diff := cmp.Diff(d.findings, slices.Compact(got)); diff != "" {
+		t.Errorf("findings (-want +got):\n%s", diff)
+	}
+
+	for _, other := range d.without {
+		if strings.Contains(text, other) {
+			t.Errorf("status also reports %q", other)
+		}
+	}
+	blamesCoreDNS := len(d.optional) > 0 && strings.Contains(text, "check CoreDNS")
+	if blamesCoreDNS || strings.Contains(text, "delete") {
+		t.Error("the advice is a guess")
 	}
 }
 

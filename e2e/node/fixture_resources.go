@@ -38,9 +38,15 @@ func (c confinement) on(t *testing.T, n *node, fn func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	exe, env := n.exe, n.env
-	n.exe, n.env = "/proc/self/exe", append(slices.Clip(env), confineEnv+"="+string(text))
-	defer func() { n.exe, n.env = exe, env }()
+
+	exe := n.exe
+	env := n.env
+	defer func() {
+		n.exe = exe
+		n.env = env
+	}()
+	n.exe = "/proc/self/exe"
+	n.env = append(slices.Clip(env), confineEnv+"="+string(text))
 	fn()
 }
 
@@ -83,14 +89,15 @@ type footprint struct {
 }
 
 func (f footprint) String() string {
-	return fmt.Sprintf("%d goroutines, %d descriptors, %.1f MiB of heap", f.goroutines, f.descriptors, mib(int64(f.heap)))
+	return fmt.Sprintf("%d goroutines, %d descriptors, %.1f MiB of heap",
+		f.goroutines, f.descriptors, mib(int64(f.heap)))
 }
 
 // footprint reads the daemon's profiles and its file descriptor table.
 func (d *daemon) footprint() (f footprint) {
 	d.t.Helper()
-	number := func(body, pattern string) int {
-		m := regexp.MustCompile(pattern).FindStringSubmatch(d.get(body))
+	number := func(path, pattern string) int {
+		m := regexp.MustCompile(pattern).FindStringSubmatch(d.get(path))
 		if m == nil {
 			return 1 << 30 // no response; makes the caller poll again
 		}
@@ -134,7 +141,7 @@ type busyCore struct{ daemon, workload *testenv.CPUGroup }
 // newBusyCore must be called before the node is created.
 func newBusyCore(t *testing.T) busyCore {
 	t.Helper()
-	c := busyCore{testenv.NewCPUGroup(t), testenv.NewCPUGroup(t)}
+	c := busyCore{daemon: testenv.NewCPUGroup(t), workload: testenv.NewCPUGroup(t)}
 	must(t, c.daemon.Request(100)) // as in the manifest
 	must(t, c.workload.Request(2000))
 	return c
@@ -150,7 +157,10 @@ func (c busyCore) starve(d *daemon) (relieve func()) {
 	for !allowed.IsSet(core) {
 		core++
 	}
-	loop, err := d.n.Node.Start(testbed.Command{Path: "/bin/bash", Args: []string{"-c", "while ((SECONDS < 60)); do :; done"}})
+	loop, err := d.n.Node.Start(testbed.Command{
+		Path: "/bin/bash",
+		Args: []string{"-c", "while ((SECONDS < 60)); do :; done"},
+	})
 	must(t, err)
 	for group, pid := range map[*testenv.CPUGroup]int{c.daemon: d.proc.Pid(), c.workload: loop.Pid()} {
 		must(t, group.Add(pid))

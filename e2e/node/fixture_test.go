@@ -17,7 +17,8 @@ func TestFixture(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
 		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		pod, host := n.addPod("pay/web").Namespace, n.Node.Namespace
+		pod := n.addPod("pay/web").Namespace
+		host := n.Node.Namespace
 		check := func(libc testbed.Libc, from *testbed.Namespace, name, want string, options ...string) {
 			t.Helper()
 			if got := n.getaddrinfo(libc, from, f.clusterIP, name, options...); got != want {
@@ -40,8 +41,15 @@ func TestFixture(t *testing.T) {
 			c.services["pay/db"] = testbed.ServiceSpec{ExternalName: "api.example.com"}
 			delete(c.services, "default/cart")
 		})
-		for name, want := range map[string]string{"set": "10.244.9.1 fd00::1", "a.set": "10.244.9.1", "db": "192.0.2.2", "cart.default": "EAI_NONAME"} {
-			await(t, name+" to become "+want, func() bool { return n.getaddrinfo(testbed.Glibc, pod, f.clusterIP, name) == want })
+		for name, want := range map[string]string{
+			"set":          "10.244.9.1 fd00::1",
+			"a.set":        "10.244.9.1",
+			"db":           "192.0.2.2",
+			"cart.default": "EAI_NONAME",
+		} {
+			await(t, name+" to become "+want, func() bool {
+				return n.getaddrinfo(testbed.Glibc, pod, f.clusterIP, name) == want
+			})
 		}
 
 		must(t, errors.Join(n.dns[0].Kill(), n.dns[1].Hang()))

@@ -29,7 +29,8 @@ func withOption(options string) string {
 // wildcardZone returns a zone in which every name has the given TTL and address.
 func wildcardZone(t *testing.T, origin string, ttl int, addr string) *testbed.Zone {
 	t.Helper()
-	z, err := testbed.ParseZone(origin, fmt.Sprintf("@ 60 SOA ns hostmaster 1 7200 1800 86400 60\n* %d A %s\n", ttl, addr))
+	text := fmt.Sprintf("@ 60 SOA ns hostmaster 1 7200 1800 86400 60\n* %d A %s\n", ttl, addr)
+	z, err := testbed.ParseZone(origin, text)
 	must(t, err)
 	return z
 }
@@ -76,7 +77,8 @@ const shortTTL = 5 * time.Second
 // publish replaces the external resolver's zone "test." with the given records.
 func (n *node) publish(records string) {
 	n.t.Helper()
-	zone, err := testbed.ParseZone("test.", fmt.Sprintf("$TTL %[1]g\n@ SOA ns root 1 1 1 1 %[1]g\n%s\n", shortTTL.Seconds(), records))
+	text := fmt.Sprintf("$TTL %[1]g\n@ SOA ns root 1 1 1 1 %[1]g\n%s\n", shortTTL.Seconds(), records)
+	zone, err := testbed.ParseZone("test.", text)
 	must(n.t, err)
 	n.external.Server.SetZones(zone, testbed.RootZone())
 }

@@ -67,8 +67,8 @@ func TestStalledWatch(t *testing.T) {
 	}
 
 	await(t, "CoreDNS to update a.denied", func() bool { return n.coreDNSReturns(serviceName("a.denied"), addr) })
-	d.cacheDenial(serviceName("a.denied"))
-	if code, out := n.command("flush", "--control", d.control, serviceName("a.denied")); code != exitOK {
+	d.cacheNXDomain(serviceName("a.denied"))
+	if code, out := n.command("flush", "--control", d.controlSocket, serviceName("a.denied")); code != exitOK {
 		t.Fatalf("flush: code %d: %s", code, out)
 	}
 	check("a.denied", addr)
@@ -144,7 +144,7 @@ func TestFlush(t *testing.T) {
 	}
 	flush := func(want string, args ...string) {
 		t.Helper()
-		if code, out := n.command(append([]string{"flush", "--control", d.control}, args...)...); code != exitOK || !strings.Contains(out, want) {
+		if code, out := n.command(append([]string{"flush", "--control", d.controlSocket}, args...)...); code != exitOK || !strings.Contains(out, want) {
 			t.Fatalf("flush %v: code %d: %s", args, code, out)
 		}
 	}

@@ -137,7 +137,7 @@ status: {phase: Running, podIP: 10.96.8.2, podIPs: [{ip: 10.96.8.2}]}
 			t.Parallel()
 			n := newCoreDNSNode(t, withOption(option), func(c *cluster) { c.extra = tt.absent })
 			d := n.startCache()
-			d.cacheDenial(tt.name)
+			d.cacheNXDomain(tt.name)
 			for _, step := range []struct{ objects, want string }{{tt.present, addr}, {tt.absent, "NXDOMAIN"}} {
 				n.update(func(c *cluster) { c.extra = step.objects })
 				await(t, "CoreDNS to return "+step.want, func() bool { return n.coreDNSReturns(tt.name, step.want) })
@@ -282,7 +282,7 @@ func TestServiceCreatedBelowCut(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	d := n.startCache()
 	inKernel, inDaemon := n.awaitCut(serviceName("set")), n.awaitCut(serviceName("set"))
-	d.cacheDenial(serviceName(inKernel + ".set"))
+	d.cacheNXDomain(serviceName(inKernel + ".set"))
 
 	n.update(func(c *cluster) {
 		c.services["default/set"] = testbed.ServiceSpec{Hosts: map[string]string{inKernel: addr, inDaemon: addr, "new": addr}}
@@ -312,7 +312,7 @@ func TestCorefileChangesBelowCut(t *testing.T) {
 			}
 			names := []string{n.awaitCut(cut) + "." + cut, n.awaitCut(cut) + "." + cut, "new." + cut}
 			d.prime(func() { checkKnown("before the change") })
-			d.cacheDenial(names[0])
+			d.cacheNXDomain(names[0])
 
 			corefile := ttl.Replace(withPlugin(fmt.Sprintf("hosts {\n%s %s\nfallthrough\n}", addr, strings.Join(names, " "))))
 			if first == "CoreDNS" {
@@ -320,7 +320,7 @@ func TestCorefileChangesBelowCut(t *testing.T) {
 				d.remountCorefile(corefile)
 			} else {
 				d.remountCorefile(corefile)
-				d.cacheDenial(names[0])
+				d.cacheNXDomain(names[0])
 				n.reloadCoreDNS(corefile)
 			}
 			for _, name := range names {

@@ -338,7 +338,7 @@ func TestUnmountedNameBelowCut(t *testing.T) {
 			t.Errorf("%s = %s, although it is not below a cut", name, got)
 		}
 	}
-	d.cacheDenial(below)
+	d.cacheNXDomain(below)
 
 	d.stop()
 	n.startCache("search: {cuts: false}")

@@ -130,13 +130,13 @@ func (d *daemon) checkWaiting(why string) {
 	if ready := d.metric("dnsguard_ready"); ready != 0 {
 		d.t.Errorf("dnsguard_ready is %v", ready)
 	}
-	if code, out := d.n.command("health", "--control", d.control); code != exitOK {
+	if code, out := d.n.command("health", "--control", d.controlSocket); code != exitOK {
 		d.t.Errorf("health: code %d: %s", code, out)
 	}
-	if code, out := d.n.command("health", "--ready", "--control", d.control); code != exitFailure || !strings.Contains(out, reason) {
+	if code, out := d.n.command("health", "--ready", "--control", d.controlSocket); code != exitFailure || !strings.Contains(out, reason) {
 		d.t.Errorf("health --ready: code %d: %s", code, out)
 	}
-	if code, out := d.n.command("explain", "www.example.com.", "--control", d.control); code != exitFailure || !strings.Contains(out, "no upstream is known yet: the address of the Service") {
+	if code, out := d.n.command("explain", "www.example.com.", "--control", d.controlSocket); code != exitFailure || !strings.Contains(out, "no upstream is known yet: the address of the Service") {
 		d.t.Errorf("explain: code %d: %s", code, out)
 	}
 }

@@ -82,7 +82,7 @@ func TestMistypedUpstream(t *testing.T) {
 				t.Errorf("/readyz should fail and name the server: %s", body)
 			}
 			await(t, "the status to name the server", func() bool {
-				_, out := n.command("status", "--control", d.control)
+				_, out := n.command("status", "--control", d.controlSocket)
 				return strings.Contains(out, "no response from "+typo.IP4.String())
 			})
 
@@ -142,7 +142,7 @@ func TestOffSwitchOnlySwitches(t *testing.T) {
 		t.Helper()
 		n.update(func(c *cluster) { c.annotations = annotation })
 		awaitNoError(t, func() error {
-			_, out := n.command("status", "--control", d.control)
+			_, out := n.command("status", "--control", d.controlSocket)
 			for _, want := range wantInStatus {
 				if !strings.Contains(out, want) {
 					return fmt.Errorf("with %s, status lacks %q:\n%s", annotation, want, out)

@@ -144,7 +144,7 @@ func TestOutageFallbackNeedsTheCorefile(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	n.corefile = ""
 	d := n.startWithFallback(n.external.IP4)
-	if _, out := n.command("status", "--control", d.control); !strings.Contains(out, "will not be used during an outage") {
+	if _, out := n.command("status", "--control", d.controlSocket); !strings.Contains(out, "will not be used during an outage") {
 		t.Errorf("status does not say that the fallback is unused:\n%s", out)
 	}
 	n.crashCoreDNS(d)

@@ -66,7 +66,7 @@ func TestUpstreamFailingPod(t *testing.T) {
 	})(); failed > 0 {
 		t.Errorf("%d lookups failed", failed)
 	}
-	if _, out := n.command("status", "--control", d.control); !strings.Contains(out, "DNS pod dns-a returned SERVFAIL") || strings.Contains(out, "DNS pod dns-b") {
+	if _, out := n.command("status", "--control", d.controlSocket); !strings.Contains(out, "DNS pod dns-a returned SERVFAIL") || strings.Contains(out, "DNS pod dns-b") {
 		t.Errorf("the status should blame only dns-a:\n%s", out)
 	}
 }

@@ -108,7 +108,7 @@ func TestOVN(t *testing.T) {
 	n.startOVN()
 	n.moveToOVN()
 	n.run("ovn-nbctl", "--wait=hv", "acl-add", "pods", "from-lport", "1000",
-		fmt.Sprintf("inport == %q && (udp.dst == 53 || tcp.dst == 53)", vethOf(denied)), "drop")
+		fmt.Sprintf("inport == %q && (udp.dst == 53 || tcp.dst == 53)", denied.HostLink()), "drop")
 
 	clusterIPs := []netip.AddrPort{clusterIP4, clusterIP6}
 	for _, server := range clusterIPs {
@@ -192,7 +192,7 @@ func (n *node) moveToOVN() {
 	}
 
 	for _, p := range n.cluster.pods {
-		veth := vethOf(p.pod)
+		veth := p.pod.HostLink()
 		n.runIP("address flush dev %s", veth) // also deletes the IPv4 routes
 		n.runIP("-6 route flush dev %s", veth)
 		plug(veth, "system")

@@ -200,7 +200,7 @@ func TestDiagnosisOverTime(t *testing.T) {
 			run: func(n *node, pod *testbed.Pod) {
 				n.stopProxy(0)
 				for range 2 { // each sends five probes to the Service
-					n.command("status", "--control", n.control("a"))
+					n.command("status", "--control", n.controlSocket("a"))
 				}
 				must(n.t, n.Node.Proxy.Release())
 				n.keepLookingUp(pod, "db.pay")

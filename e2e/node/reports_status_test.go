@@ -170,7 +170,7 @@ func TestStatusNamesLineThatForwardsEverything(t *testing.T) {
 			t.Parallel()
 			n := newNode(t)
 			n.corefile = withPlugin("template ANY A " + zone + " {\nrcode NOERROR\n}")
-			_, out := n.command("status", "--control", n.startCache().control)
+			_, out := n.command("status", "--control", n.startCache().controlSocket)
 			if strings.Contains(out, "Corefile:3") != want {
 				t.Errorf("want the line to be named: %v\n%s", want, out)
 			}
@@ -290,7 +290,7 @@ func TestExplainShowsCuts(t *testing.T) {
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	d := n.startCache()
 	n.awaitCut(serviceName("org"))
-	code, out := n.command("explain", "api.example.com", "--namespace", "default", "--control", d.control)
+	code, out := n.command("explain", "api.example.com", "--namespace", "default", "--control", d.controlSocket)
 	if t.Log(out); code != exitOK || !strings.Contains(out, "192.0.2.2") {
 		t.Fatalf("code %d, want the name to resolve", code)
 	}
