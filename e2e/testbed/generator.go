@@ -43,8 +43,8 @@ type generator struct {
 	query, answer      []byte        // scratch
 }
 
-func newGenerator(l Load, templates [][]byte) (g *generator, err error) {
-	g = &generator{
+func newGenerator(l Load, templates [][]byte) (_ *generator, err error) {
+	g := &generator{
 		load:      l,
 		templates: templates,
 		epoll:     -1,
