@@ -11,7 +11,6 @@ import (
 	"os/exec"
 	"runtime"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/miekg/dns"
@@ -273,10 +272,6 @@ func (n *busyNode) awaitPurge(ctx context.Context, flows []testbed.Flow, p *purg
 // onSaturatedCore runs f while the daemon has its CPU request, and shares one core with a busy loop
 // that has requested the rest. It then kills both.
 func (n *busyNode) onSaturatedCore(ctx context.Context, f func() error) (err error) {
-	cpus, err := allowedCPUs()
-	if err != nil {
-		return err
-	}
 	loop, err := n.Node.Start(testbed.Command{Path: "sh", Args: []string{"-c", "while :; do :; done"}})
 	if err != nil {
 		return err
@@ -295,8 +290,7 @@ func (n *busyNode) onSaturatedCore(ctx context.Context, f func() error) (err err
 			return err
 		}
 		groups = append(groups, group)
-		_, err = n.Node.Run(ctx, "", "taskset", "--all-tasks", "--cpu-list", "--pid", cpus[0], strconv.Itoa(pid))
-		if err := errors.Join(err, group.Add(pid)); err != nil {
+		if err := group.AddPinned(ctx, pid); err != nil {
 			return err
 		}
 	}

@@ -151,21 +151,13 @@ func newBusyCore(t *testing.T) busyCore {
 func (c busyCore) starve(d *daemon) (relieve func()) {
 	t := d.t
 	t.Helper()
-	var allowed unix.CPUSet
-	must(t, unix.SchedGetaffinity(0, &allowed))
-	core := 0
-	for !allowed.IsSet(core) {
-		core++
-	}
 	loop, err := d.n.Node.Start(testbed.Command{
 		Path: "/bin/bash",
 		Args: []string{"-c", "while ((SECONDS < 60)); do :; done"},
 	})
 	must(t, err)
-	for group, pid := range map[*testenv.CPUGroup]int{c.daemon: d.proc.Pid(), c.workload: loop.Pid()} {
-		must(t, group.Add(pid))
-		d.n.run("taskset", "--all-tasks", "--cpu-list", "--pid", strconv.Itoa(core), strconv.Itoa(pid))
-	}
+	testenv.Must(t, c.daemon.AddPinned(t.Context(), d.proc.Pid()))
+	testenv.Must(t, c.workload.AddPinned(t.Context(), loop.Pid()))
 	return func() {
 		must(t, loop.Signal(syscall.SIGKILL))
 		must(t, c.daemon.Request(4000))

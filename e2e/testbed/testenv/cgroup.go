@@ -3,10 +3,12 @@
 package testenv
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -71,6 +73,28 @@ func (g *CPUGroup) Request(millicores int) error {
 		return g.write("cpu.weight", strconv.Itoa(1+(shares-2)*9999/262142))
 	}
 	return g.write("cpu.shares", strconv.Itoa(shares))
+}
+
+// AddPinned moves a process into the group, and pins it to the first core that this process may use.
+// Pinned processes therefore compete for one core, according to the requests of their groups.
+func (g *CPUGroup) AddPinned(ctx context.Context, pid int) error {
+	var allowed unix.CPUSet
+	if err := unix.SchedGetaffinity(0, &allowed); err != nil {
+		return fmt.Errorf("read the CPU affinity: %w", err)
+	}
+	core := 0
+	for !allowed.IsSet(core) {
+		core++
+	}
+
+	if err := g.Add(pid); err != nil {
+		return err
+	}
+	args := []string{"--all-tasks", "--cpu-list", "--pid", strconv.Itoa(core), strconv.Itoa(pid)}
+	if out, err := exec.CommandContext(ctx, "taskset", args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("pin process %d to core %d: %w\n%s", pid, core, err, out)
+	}
+	return nil
 }
 
 // Unthrottle removes the limit.
