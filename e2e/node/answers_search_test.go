@@ -95,7 +95,8 @@ func answerReported(w dns.ResponseWriter, q *dns.Msg) {
 		m.Answer = []dns.RR{record}
 	} else {
 		soa, _ := dns.NewRR(". 300 SOA ns.dns. hostmaster. 1 7200 1800 86400 300")
-		m.Rcode, m.Ns = dns.RcodeNameError, []dns.RR{soa}
+		m.Rcode = dns.RcodeNameError
+		m.Ns = []dns.RR{soa}
 	}
 	_ = w.WriteMsg(m)
 }
@@ -223,12 +224,20 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 // the node domain corp.example. It returns the output with whitespace collapsed.
 func (n *node) shell(command string) string {
 	n.t.Helper()
+	const mounts = "mount --bind /run/resolv.conf /etc/resolv.conf && " +
+		"mount --bind /run/nsswitch.conf /etc/nsswitch.conf"
+	const resolvConf = `nameserver 127.0.0.1
+search shop.svc.cluster.local svc.cluster.local cluster.local corp.example
+options ndots:5
+`
 	var out bytes.Buffer
 	p, err := n.pod.Start(testbed.Command{
-		Path: "/bin/sh", Stdout: &out, Stderr: &out,
-		Args: []string{"-c", "mount --bind /run/resolv.conf /etc/resolv.conf && mount --bind /run/nsswitch.conf /etc/nsswitch.conf && " + command},
+		Path:   "/bin/sh",
+		Args:   []string{"-c", mounts + " && " + command},
+		Stdout: &out,
+		Stderr: &out,
 		Files: map[string][]byte{
-			"resolv.conf":   []byte("nameserver 127.0.0.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local corp.example\noptions ndots:5\n"),
+			"resolv.conf":   []byte(resolvConf),
 			"nsswitch.conf": []byte("hosts: dns\n"),
 		},
 	})

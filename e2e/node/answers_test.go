@@ -277,7 +277,8 @@ func disableChecksumOffload(t *testing.T, ns *testbed.Namespace, name string) {
 			_     [16]byte
 		}{value: &[2]uint32{unix.ETHTOOL_STXCSUM, 0}}
 		copy(request.name[:], name)
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&request))); errno != 0 {
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&request)))
+		if errno != 0 {
 			return errno
 		}
 		return nil

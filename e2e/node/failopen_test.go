@@ -37,14 +37,16 @@ func daemonFaults() []daemonFault {
 	resume := func(d *daemon, _ []string) *daemon {
 		d.signal(syscall.SIGCONT)
 		d.awaitReady()
-		awaitWithin(d.t, time.Minute, "the pause to end", func() bool { return !strings.Contains(d.get("/readyz"), "daemon-slow") })
+		awaitWithin(d.t, time.Minute, "the pause to end", func() bool {
+			return !strings.Contains(d.get("/readyz"), "daemon-slow")
+		})
 		return d
 	}
 	return []daemonFault{
 		// With the fixture's long heartbeat, these two fail if the kernel waits for it to expire.
-		{"upgrade", nil, (*daemon).stop, restart},
-		{"crash", nil, (*daemon).kill, restart},
-		{"hang", []string{shortHeartbeat}, (*daemon).hang, resume},
+		{name: "upgrade", inject: (*daemon).stop, repair: restart},
+		{name: "crash", inject: (*daemon).kill, repair: restart},
+		{name: "hang", settings: []string{shortHeartbeat}, inject: (*daemon).hang, repair: resume},
 	}
 }
 
@@ -57,7 +59,8 @@ func (d *daemon) hang() {
 	var lookups sync.WaitGroup
 	for _, from := range []*testbed.Namespace{n.pod.Namespace, n.Node.Namespace} {
 		lookups.Go(func() {
-			if got := n.getaddrinfo(testbed.Glibc, from, clusterIP4, "tcp.uncached.example.com.", "use-vc"); got != uncachedAddr {
+			got := n.getaddrinfo(testbed.Glibc, from, clusterIP4, "tcp.uncached.example.com.", "use-vc")
+			if got != uncachedAddr {
 				d.t.Errorf("glibc over TCP in %v: got %s, want %s", from, got, uncachedAddr)
 			}
 		})
@@ -136,7 +139,8 @@ func withTCPClients(t *testing.T, test func(*testing.T, *daemon, []clientPath, [
 			t.Parallel()
 			n := newNode(t)
 			must(t, n.Node.Sysctl("net.netfilter.nf_conntrack_tcp_loose", "0")) // so that no reset comes from kube-dns
-			paths, servers := []clientPath{{n.pod.Namespace, "tcp"}}, n.servers()
+			paths := []clientPath{{n.pod.Namespace, "tcp"}}
+			servers := n.servers()
 			if testenv.HasKernel(t, 5, 13) {
 				paths = append(paths, clientPath{n.Node.Namespace, "tcp"})
 			}

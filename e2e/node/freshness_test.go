@@ -211,7 +211,8 @@ func (n *node) expectFresh(changes []serviceChange) {
 	for _, c := range changes {
 		total += n.lag(serviceName(c.name), c.after)
 	}
-	if t.Logf("%v behind CoreDNS", total); total > maxLag {
+	t.Logf("%v behind CoreDNS", total)
+	if total > maxLag {
 		t.Errorf("want at most %v", maxLag)
 	}
 }
@@ -346,7 +347,9 @@ func (n *node) reloadCoreDNS(corefile string) {
 		must(n.t, pod.CoreDNS.Signal(syscall.SIGUSR1))
 	}
 	for _, pod := range n.dns {
-		await(n.t, pod.Name+" to reload", func() bool { return strings.Contains(pod.CoreDNS.Log.String(), "Reloading complete") })
+		await(n.t, pod.Name+" to reload", func() bool {
+			return strings.Contains(pod.CoreDNS.Log.String(), "Reloading complete")
+		})
 	}
 }
 

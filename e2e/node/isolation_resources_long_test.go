@@ -54,7 +54,9 @@ func watch(t *testing.T, g *testenv.MemoryGroup) *watermark {
 				return
 			}
 			w.mu.Lock()
-			w.all, w.sockets, w.fixed = max(w.all, all), max(w.sockets, sockets), max(w.fixed, fixed)
+			w.all = max(w.all, all)
+			w.sockets = max(w.sockets, sockets)
+			w.fixed = max(w.fixed, fixed)
 			w.mu.Unlock()
 			select {
 			case <-tick.C:
@@ -65,12 +67,16 @@ func watch(t *testing.T, g *testenv.MemoryGroup) *watermark {
 	return w
 }
 
-func (w *watermark) end() { w.stop(); w.wg.Wait() }
+func (w *watermark) end() {
+	w.stop()
+	w.wg.Wait()
+}
 
 func (w *watermark) String() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return fmt.Sprintf("peak %.1f MiB, %.1f without the page cache, %.1f in sockets", mib(w.all), mib(w.fixed), mib(w.sockets))
+	return fmt.Sprintf("peak %.1f MiB, %.1f without the page cache, %.1f in sockets",
+		mib(w.all), mib(w.fixed), mib(w.sockets))
 }
 
 // flood runs all attacks at once: queries that time out, random names with large and
@@ -103,41 +109,15 @@ func (n *node) flood(length time.Duration, server, http netip.AddrPort) (wait fu
 	}
 	hot := pipeline(n.t, "0.huge."+hostileZone, dns.TypeTXT, 300)
 	for i := range 1500 {
-		wg.Go(func() {
-			for ctx.Err() == nil {
-				c, err := dialFrom(ctx, pods[i%len(pods)], netip.Addr{}, server)
-				if err == nil {
-					_ = c.SetDeadline(time.Now().Add(3 * time.Second))
-					_, _ = c.Write(hot)
-				}
-				select {
-				case <-ctx.Done():
-				case <-time.After(3 * time.Second):
-				}
-				if err == nil {
-					_ = c.Close()
-				}
-			}
-		})
+		dial := func() (net.Conn, error) { return dialFrom(ctx, pods[i%len(pods)], netip.Addr{}, server) }
+		wg.Go(func() { writeWithoutReading(ctx, dial, hot, 3*time.Second) })
 	}
+	scrapes := bytes.Repeat([]byte("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), 10_000)
 	for range 300 {
-		wg.Go(func() {
-			for ctx.Err() == nil {
-				c, err := dialFrom(ctx, pods[0], from(), http)
-				if err == nil {
-					_ = c.SetDeadline(time.Now().Add(2 * time.Second))
-					_, _ = c.Write(bytes.Repeat([]byte("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), 10_000))
-				}
-				select {
-				case <-ctx.Done():
-				case <-time.After(2 * time.Second):
-				}
-				if err == nil {
-					_ = c.Close()
-				}
-			}
-		})
+		dial := func() (net.Conn, error) { return dialFrom(ctx, pods[0], from(), http) }
+		wg.Go(func() { writeWithoutReading(ctx, dial, scrapes, 2*time.Second) })
 	}
+
 	wg.Go(func() {
 		defer junk.Close()
 		msg := bytes.Repeat([]byte{0xff}, 1400)
@@ -149,6 +129,24 @@ func (n *node) flood(length time.Duration, server, http netip.AddrPort) (wait fu
 	return func() {
 		wg.Wait()
 		cancel()
+	}
+}
+
+// writeWithoutReading sends requests on one connection after another, and holds each open for a while.
+func writeWithoutReading(ctx context.Context, dial func() (net.Conn, error), requests []byte, hold time.Duration) {
+	for ctx.Err() == nil {
+		c, err := dial()
+		if err == nil {
+			_ = c.SetDeadline(time.Now().Add(hold))
+			_, _ = c.Write(requests)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(hold):
+		}
+		if err == nil {
+			_ = c.Close()
+		}
 	}
 }
 
@@ -295,7 +293,8 @@ func memoryUnderFlood(t *testing.T, limit int64, server netip.AddrPort, settings
 	if shed := d.metric("dnsguard_shed_total") - shedBefore; shed < 500 || h.received.Load() < 500 {
 		t.Errorf("%v shed, and %d forwarded: the flood was too weak", shed, h.received.Load())
 	}
-	t.Logf("the hostile upstream received %d queries; %v shed, %v entries evicted", h.received.Load(), d.metric("dnsguard_shed_total"), d.metric("dnsguard_cache_evictions_total"))
+	t.Logf("the hostile upstream received %d queries; %v shed, %v entries evicted",
+		h.received.Load(), d.metric("dnsguard_shed_total"), d.metric("dnsguard_cache_evictions_total"))
 }
 
 // memoryLimit is the limit in the manifest, in bytes.
@@ -305,7 +304,9 @@ const memoryLimit = 192 << 20
 func (n *node) startIn(group *testenv.MemoryGroup, more ...string) (d *daemon) {
 	n.t.Helper()
 	n.env = append(n.env, fmt.Sprint("GOMEMLIMIT=", memoryLimit-kernelShare))
-	confinement{Exe: n.exe, Procs: group.Procs()}.on(n.t, n, func() { d = n.start("a", append(intercepting(n), more...)...) })
+	confinement{Exe: n.exe, Procs: group.Procs()}.on(n.t, n, func() {
+		d = n.start("a", append(intercepting(n), more...)...)
+	})
 	return d
 }
 

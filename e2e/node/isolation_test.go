@@ -7,7 +7,6 @@ package node
 import (
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -15,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -114,7 +112,8 @@ func sniffQueries(t *testing.T, pod *testbed.Pod, addr netip.Addr) func(name str
 			size, from, err := conn.ReadFromIP(buf)
 			must(t, err)
 			const udpHeader = 8
-			if m := new(dns.Msg); m.Unpack(buf[udpHeader:size]) == nil && len(m.Question) == 1 && m.Question[0].Name == name {
+			m := new(dns.Msg)
+			if m.Unpack(buf[udpHeader:size]) == nil && len(m.Question) == 1 && m.Question[0].Name == name {
 				return m, &net.UDPAddr{IP: from.IP, Port: int(binary.BigEndian.Uint16(buf))}
 			}
 		}
@@ -126,10 +125,7 @@ func (n *node) sendFrom(pod *testbed.Pod, source netip.Addr, name string) {
 	n.t.Helper()
 	query, err := new(dns.Msg).SetQuestion(name, dns.TypeA).Pack()
 	must(n.t, err)
-	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
-		controlErr := c.Control(func(fd uintptr) { err = syscall.SetsockoptInt(int(fd), syscall.SOL_IP, syscall.IP_TRANSPARENT, 1) })
-		return errors.Join(controlErr, err)
-	}}
+	config := net.ListenConfig{Control: setTransparent}
 	must(n.t, pod.Do(func() error {
 		conn, err := config.ListenPacket(n.t.Context(), "udp4", netip.AddrPortFrom(source, 0).String())
 		if err != nil {

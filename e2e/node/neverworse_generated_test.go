@@ -141,7 +141,9 @@ func TestSameAsCoreDNS(t *testing.T) {
 
 // checkSaving checks that few ordinary search steps depended on CoreDNS, if the Corefile allows
 // cuts. Some may on a loaded host, where queries are reinjected.
-func checkSaving(t *testing.T, c comparedCorefile, queries []*comparedQuery, what string, depended func(*comparedQuery) bool) {
+func checkSaving(
+	t *testing.T, c comparedCorefile, queries []*comparedQuery, what string, depended func(*comparedQuery) bool,
+) {
 	t.Helper()
 	var all, steps, dependentSteps int
 	for _, q := range queries {
@@ -149,7 +151,8 @@ func checkSaving(t *testing.T, c comparedCorefile, queries []*comparedQuery, wha
 			steps++
 		}
 		if depended(q) {
-			if all++; q.ordinaryStep {
+			all++
+			if q.ordinaryStep {
 				dependentSteps++
 			}
 		}
@@ -196,14 +199,22 @@ func (n *node) compare(c comparedCorefile, control netip.AddrPort, queries []*co
 			}
 			for range q.times {
 				got := n.tryQuery(n.pod, q.network, clusterIP4, q.name, q.qtype, cmp.Or(q.timeout, answerTime))
-				if q.failed = isFailure(got); q.failed && outage {
+				q.failed = isFailure(got)
+				if q.failed && outage {
 					return
 				}
 				if c.addsSOA && q.qtype == dns.TypeAAAA && !q.failed && len(want.Ns) == 0 {
 					got.Ns = nil
 				}
-				if got, want := essence(got, outage), essence(want, outage); got != want && differences.Add(1) <= maxReports {
-					n.t.Errorf("%s %s over %s (outage: %v):\n got %s\nwant %s", q.name, dns.Type(q.qtype), q.network, outage, got, want)
+				gotText := essence(got, outage)
+				wantText := essence(want, outage)
+				if gotText == wantText {
+					continue
+				}
+				count := differences.Add(1)
+				if count <= maxReports {
+					n.t.Errorf("%s %s over %s (outage: %v):\n got %s\nwant %s",
+						q.name, dns.Type(q.qtype), q.network, outage, gotText, wantText)
 				}
 			}
 		})
@@ -231,7 +242,8 @@ func essence(m *dns.Msg, outage bool) string {
 			rr = dns.Copy(rr)
 			rr.Header().Ttl = 0
 			if soa, ok := rr.(*dns.SOA); ok {
-				if soa.Serial = 0; outage {
+				soa.Serial = 0
+				if outage {
 					soa.Minttl = 0
 				}
 			}
@@ -250,7 +262,8 @@ type generator struct{ *rand.Rand }
 const (
 	generatedNamespaces = "default shop pay io dns"
 	generatedServices   = "web db api io pay example any svc ns set cache local"
-	generatedLabels     = generatedServices + " com shop default dns pod gone tcp http _tcp _http _ * 10-1-2-3 dns-version cluster"
+	generatedLabels     = generatedServices +
+		" com shop default dns pod gone tcp http _tcp _http _ * 10-1-2-3 dns-version cluster"
 )
 
 // pick returns one of the space-separated words.
@@ -264,7 +277,8 @@ func (g generator) pick(words string) string {
 func (g generator) addServices(c *cluster) {
 	for i, namespace := range strings.Fields(generatedNamespaces) {
 		for j, name := range strings.Fields(generatedServices) {
-			v4, v6 := fmt.Sprintf("10.96.%d.%d", 10+i, 1+j), fmt.Sprintf("fd00:10:96::%d:%d", 10+i, 1+j)
+			v4 := fmt.Sprintf("10.96.%d.%d", 10+i, 1+j)
+			v6 := fmt.Sprintf("fd00:10:96::%d:%d", 10+i, 1+j)
 			specs := []testbed.ServiceSpec{
 				{ClusterIPs: []string{v4}},
 				{ClusterIPs: []string{v6}},
@@ -287,18 +301,31 @@ func (g generator) addServices(c *cluster) {
 func (g generator) queries(count int, special string) (queries []*comparedQuery) {
 	for name := range strings.FieldsSeq(special) {
 		for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
-			queries = append(queries, &comparedQuery{name: name + ".cluster.local.", qtype: qtype, network: "udp", times: 3})
+			queries = append(queries, &comparedQuery{
+				name:    name + ".cluster.local.",
+				qtype:   qtype,
+				network: "udp",
+				times:   3,
+			})
 		}
 	}
 	for i := range count {
-		q := &comparedQuery{qtype: dns.StringToType[g.pick("A AAAA")], network: g.pick("udp udp udp tcp"), times: 1, ordinaryStep: i%4 == 0}
+		q := &comparedQuery{
+			qtype:        dns.StringToType[g.pick("A AAAA")],
+			network:      g.pick("udp udp udp tcp"),
+			times:        1,
+			ordinaryStep: i%4 == 0,
+		}
 		if g.IntN(8) == 0 {
 			q.times = 3
 		}
 		if q.ordinaryStep {
 			q.name = fmt.Sprint("n", g.Uint32(), ".example.org", g.pick(".default.svc. .svc. ."), "cluster.local.")
-		} else if q.name = g.name(); g.IntN(8) == 0 {
-			q.qtype = dns.StringToType[g.pick("SRV TXT SOA HTTPS")]
+		} else {
+			q.name = g.name()
+			if g.IntN(8) == 0 {
+				q.qtype = dns.StringToType[g.pick("SRV TXT SOA HTTPS")]
+			}
 		}
 		queries = append(queries, q)
 	}

@@ -41,7 +41,8 @@ type libcFixture struct {
 func newLibcFixture(t *testing.T) *libcFixture {
 	t.Helper()
 	l := &libcFixture{node: newNode(t), clients: libcClients(t)}
-	l.corefile, l.noServiceEnv = libcCorefile, true
+	l.corefile = libcCorefile
+	l.noServiceEnv = true
 	var manifest strings.Builder
 	for _, namespace := range []string{"shop", "other"} {
 		fmt.Fprintf(&manifest, "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: %s}\n", namespace)
@@ -111,8 +112,12 @@ func (m *libcMeasure) upstreamQueries() (n int) {
 
 // run resolves all cases with one client.
 func (l *libcFixture) run(mode, client int) (rows []libcRow, err error) {
-	c, pod := l.clients[client], l.pods[mode][client]
-	resolvConf := fmt.Sprintf("nameserver %v\nsearch shop.svc.cluster.local svc.cluster.local cluster.local node.example\noptions ndots:5\n", l.server[mode])
+	c := l.clients[client]
+	pod := l.pods[mode][client]
+	resolvConf := fmt.Sprintf(`nameserver %v
+search shop.svc.cluster.local svc.cluster.local cluster.local node.example
+options ndots:5
+`, l.server[mode])
 	process, err := c.start(pod, resolvConf)
 	if err != nil {
 		return nil, err
@@ -127,16 +132,19 @@ func (l *libcFixture) run(mode, client int) (rows []libcRow, err error) {
 			if c.name == "musl" {
 				resolvConf += "options timeout:3\n"
 			}
-			if process, err = c.start(pod, resolvConf); err != nil {
+			process, err = c.start(pod, resolvConf)
+			if err != nil {
 				return nil, err
 			}
 		}
 		var row libcRow
-		if row.cold, err = l.measure(mode, pod, process, lookup); err != nil {
+		row.cold, err = l.measure(mode, pod, process, lookup)
+		if err != nil {
 			return nil, err
 		}
 		if !failing {
-			if row.warm, err = l.measure(mode, pod, process, lookup); err != nil {
+			row.warm, err = l.measure(mode, pod, process, lookup)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -150,7 +158,8 @@ func (l *libcFixture) measure(mode int, pod *testbed.Pod, p *libcProcess, c libc
 	if err != nil {
 		return m, err
 	}
-	if m.found, err = p.lookup(c.forClient(p.client.name).lookup); err != nil {
+	m.found, err = p.lookup(c.forClient(p.client.name).lookup)
+	if err != nil {
 		return m, err
 	}
 	m.found, m.details, _ = strings.Cut(m.found, "\n")
@@ -233,7 +242,9 @@ func TestLibcs(t *testing.T) {
 func checkLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
 	want := r[libcDirect].cold.found
 	if client == "glibc" || client == "go" {
-		if c.found != "" && want != c.found || c.found == "" && strings.ContainsAny(want, ".:") {
+		wrongAddresses := c.found != "" && want != c.found
+		unexpectedAddresses := c.found == "" && strings.ContainsAny(want, ".:")
+		if wrongAddresses || unexpectedAddresses {
 			t.Errorf("invalid test case: got %q without dnsguard, want %q", want, c.found)
 		}
 	}
@@ -276,7 +287,8 @@ func checkLibc(t *testing.T, client string, c libcCase, r [numModes]libcRow) {
 // changes which addresses fit.
 func sameFound(got, want string) bool {
 	n := strings.Count(want, " ")
-	return got == want || n > 20 && strings.Count(got, " ") == n
+	mayBeTruncated := n > 20
+	return got == want || (mayBeTruncated && strings.Count(got, " ") == n)
 }
 
 // libcTable formats all measurements.
@@ -287,16 +299,18 @@ func libcTable(clients []libcClient, rows [][numModes][]libcRow) string {
 	fmt.Fprint(w, "name\tclient\tdirect/guarded\tdirect/guarded\tagain\tfound\n")
 	for j, c := range libcCases() {
 		for i, client := range clients {
-			a, o := rows[i][libcDirect][j], rows[i][libcGuarded][j]
-			found := a.cold.found
+			direct := rows[i][libcDirect][j]
+			guarded := rows[i][libcGuarded][j]
+			found := direct.cold.found
 			if all := strings.Fields(found); len(all) > 2 && strings.HasPrefix(all[2], "192.0.2.") {
 				found = fmt.Sprintf("%d addresses", len(all))
 			}
-			if o.cold.found != a.cold.found {
-				found += "; guarded: " + o.cold.found
+			if guarded.cold.found != direct.cold.found {
+				found += "; guarded: " + guarded.cold.found
 			}
 			fmt.Fprintf(w, "%s\t%s\t%d/%d\t%d/%d\t%d\t%s\n", c.what, client.name,
-				a.cold.datagrams, o.cold.datagrams, a.cold.upstreamQueries(), o.cold.upstreamQueries(), o.warm.upstreamQueries(), found)
+				direct.cold.datagrams, guarded.cold.datagrams,
+				direct.cold.upstreamQueries(), guarded.cold.upstreamQueries(), guarded.warm.upstreamQueries(), found)
 		}
 	}
 	_ = w.Flush() // into memory
@@ -520,7 +534,8 @@ func (c libcCase) forClient(client string) libcCase {
 		return out
 	}
 	c.lookup = strings.ReplaceAll(c.lookup, "%", client)
-	c.records, c.fails = fill(c.records), fill(c.fails)
+	c.records = fill(c.records)
+	c.fails = fill(c.fails)
 	return c
 }
 
@@ -535,7 +550,9 @@ func (c libcCase) mark(client string) string {
 }
 
 // libcCorefile tells dnsguard which of the world's cluster names do not follow from Services.
-var libcCorefile = withPlugin("template ANY ANY example.com.shop.svc.cluster.local example.com.svc.cluster.local {\nfallthrough\n}")
+var libcCorefile = withPlugin(
+	"template ANY ANY example.com.shop.svc.cluster.local example.com.svc.cluster.local {\nfallthrough\n}",
+)
 
 // libcWorld is the upstream for all zones. It counts queries.
 type libcWorld struct {
@@ -556,7 +573,8 @@ func newLibcWorld(t *testing.T, pod *testbed.Pod, clients []libcClient) *libcWor
 		}
 	}
 	w := &libcWorld{fails: map[testbed.Question]bool{}, received: map[testbed.Question]int{}}
-	origins := []string{"cluster.local.", "node.example.", "."} // the first matching zone answers, so the root comes last
+	// The first matching zone answers, so the root comes last.
+	origins := []string{"cluster.local.", "node.example.", "."}
 	texts := map[string]*strings.Builder{}
 	for _, origin := range origins {
 		texts[origin] = new(strings.Builder)
@@ -585,9 +603,8 @@ func newLibcWorld(t *testing.T, pod *testbed.Pod, clients []libcClient) *libcWor
 		zones = append(zones, z)
 	}
 	var err error
-	if w.zones, err = testbed.NewDNSServer(t.Context(), pod.Namespace, zones); err != nil { // without sockets: ServeDNS calls it
-		t.Fatal(err)
-	}
+	w.zones, err = testbed.NewDNSServer(t.Context(), pod.Namespace, zones) // without sockets: ServeDNS calls it
+	must(t, err)
 	t.Cleanup(func() { _ = w.zones.Close() })
 	serveDNS(t, pod.Namespace, netip.AddrPortFrom(pod.IP4, 53), w)
 	return w

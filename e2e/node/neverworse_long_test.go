@@ -18,12 +18,14 @@ import (
 
 // resolveNewNames has glibc look up count new external names from n.pod, 20 a second.
 func (n *node) resolveNewNames(count int) (failed int, median time.Duration) {
-	results, took := make([]string, count), make([]time.Duration, count)
+	results := make([]string, count)
+	took := make([]time.Duration, count)
 	var lookups sync.WaitGroup
 	for i := range count {
 		lookups.Go(func() {
 			start := time.Now()
-			results[i] = n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, fmt.Sprintf("n%d.uncached.example.com", i))
+			name := fmt.Sprintf("n%d.uncached.example.com", i)
+			results[i] = n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, name)
 			took[i] = time.Since(start)
 		})
 		time.Sleep(50 * time.Millisecond)
@@ -174,7 +176,8 @@ func testSecondResponse(t *testing.T, client libcClient, guarded bool) {
 	}
 	must(t, p.stop())
 	time.Sleep(time.Second) // for the last second response
-	queries, second := sent(), received()-sent()
+	queries := sent()
+	second := received() - sent()
 	t.Logf("%d queries, %d second responses", queries, second)
 	if !guarded {
 		return
@@ -303,6 +306,6 @@ func TestCoreDNSForwardsToLinkLocal(t *testing.T) {
 	if got := n.uncachedQueries(); got <= queries {
 		t.Errorf("CoreDNS received %d queries, so it forwarded none to itself", got)
 	}
-	d.stop() // the fallback rules stay
+	d.stop() // the fail-open table stays
 	run("control")
 }

@@ -103,7 +103,9 @@ const (
 // serveEDNS issues server cookies, as BIND does, for names under cookie.test. Its A record is
 // the client's subnet if there is one, and otherwise 192.0.2.1.
 func serveEDNS(w dns.ResponseWriter, q *dns.Msg) {
-	m, name, addr := new(dns.Msg).SetReply(q), q.Question[0].Name, net.IPv4(192, 0, 2, 1)
+	m := new(dns.Msg).SetReply(q)
+	name := q.Question[0].Name
+	addr := net.IPv4(192, 0, 2, 1)
 	m.RecursionAvailable = true
 	if opt := q.IsEdns0(); opt != nil {
 		out := m.SetEdns0(1232, false).IsEdns0()
@@ -115,13 +117,15 @@ func serveEDNS(w dns.ResponseWriter, q *dns.Msg) {
 					out.Option = append(out.Option, o)
 				}
 			case *dns.EDNS0_SUBNET:
-				addr, o.SourceScope = o.Address, o.SourceNetmask
+				addr = o.Address
+				o.SourceScope = o.SourceNetmask
 				out.Option = append(out.Option, o)
 			}
 		}
 	}
 	if q.Question[0].Qtype == dns.TypeA {
-		m.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 300}, A: addr}}
+		header := dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 300}
+		m.Answer = []dns.RR{&dns.A{Hdr: header, A: addr}}
 	}
 	_ = w.WriteMsg(m)
 }
@@ -324,7 +328,7 @@ func TestHarmlessPlugins(t *testing.T) {
 }
 
 // CoreDNS has names that dnsguard's copy of the Corefile lacks. Those below a cut are denied until
-// search.cuts is turned off, which is a documented exception.
+// search.cuts is turned off, which is a documented limit.
 func TestUnmountedNameBelowCut(t *testing.T) {
 	t.Parallel()
 	const cut, addr = "corp.cluster.local.", "192.0.2.7"

@@ -133,10 +133,12 @@ func (d *daemon) checkWaiting(why string) {
 	if code, out := d.n.command("health", "--control", d.controlSocket); code != exitOK {
 		d.t.Errorf("health: code %d: %s", code, out)
 	}
-	if code, out := d.n.command("health", "--ready", "--control", d.controlSocket); code != exitFailure || !strings.Contains(out, reason) {
+	code, out := d.n.command("health", "--ready", "--control", d.controlSocket)
+	if code != exitFailure || !strings.Contains(out, reason) {
 		d.t.Errorf("health --ready: code %d: %s", code, out)
 	}
-	if code, out := d.n.command("explain", "www.example.com.", "--control", d.controlSocket); code != exitFailure || !strings.Contains(out, "no upstream is known yet: the address of the Service") {
+	code, out = d.n.command("explain", "www.example.com.", "--control", d.controlSocket)
+	if code != exitFailure || !strings.Contains(out, "no upstream is known yet: the address of the Service") {
 		d.t.Errorf("explain: code %d: %s", code, out)
 	}
 }

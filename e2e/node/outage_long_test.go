@@ -17,6 +17,7 @@ import (
 	"github.com/miekg/dns"
 	"github.com/ti-mo/conntrack"
 	"github.com/ti-mo/netfilter"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
@@ -153,7 +154,8 @@ func TestProbesDuringOutage(t *testing.T) {
 }
 
 // The default exceeds CoreDNS's TCP idle timeout and a pod's first lease.
-var conntrackFullFor = flag.Duration("node.conntrackfull", 12*time.Second, "how long TestNodeConntrackFull keeps the table full")
+var conntrackFullFor = flag.Duration("node.conntrackfull", 12*time.Second,
+	"how long TestNodeConntrackFull keeps the table full")
 
 // With the conntrack table full, running pods still resolve: intercepted queries need no entry, and
 // misses use the existing upstream connection.
@@ -213,7 +215,8 @@ func (n *node) fillConntrack(from, count int) {
 	var batch []netlink.Message
 	for i := from; i < from+count; i++ { // errors from a full table are expected and not read
 		src := netip.AddrFrom4([4]byte{198, 18, byte(i >> 16), byte(i >> 8)})
-		batch = append(batch, assuredFlow(n.t, netip.AddrPortFrom(src, uint16(1024+i&0xff)), netip.MustParseAddrPort("192.0.2.1:443")))
+		client := netip.AddrPortFrom(src, uint16(1024+i&0xff))
+		batch = append(batch, assuredFlow(n.t, client, netip.MustParseAddrPort("192.0.2.1:443")))
 		if len(batch) < 256 && i < from+count-1 {
 			continue
 		}
@@ -235,16 +238,26 @@ func assuredFlow(t *testing.T, src, dst netip.AddrPort) netlink.Message {
 	}
 	tuple := func(kind uint16, from, to netip.AddrPort) netfilter.Attribute {
 		return nested(kind,
-			nested(1, netfilter.Attribute{Type: 1, Data: from.Addr().AsSlice()}, netfilter.Attribute{Type: 2, Data: to.Addr().AsSlice()}),
-			nested(2, netfilter.Attribute{Type: 1, Data: []byte{unix.IPPROTO_UDP}}, port(2, from.Port()), port(3, to.Port())))
+			nested(nl.CTA_TUPLE_IP,
+				netfilter.Attribute{Type: nl.CTA_IP_V4_SRC, Data: from.Addr().AsSlice()},
+				netfilter.Attribute{Type: nl.CTA_IP_V4_DST, Data: to.Addr().AsSlice()}),
+			nested(nl.CTA_TUPLE_PROTO,
+				netfilter.Attribute{Type: nl.CTA_PROTO_NUM, Data: []byte{unix.IPPROTO_UDP}},
+				port(nl.CTA_PROTO_SRC_PORT, from.Port()),
+				port(nl.CTA_PROTO_DST_PORT, to.Port())))
 	}
 	const status = conntrack.StatusSeenReply | conntrack.StatusAssured | conntrack.StatusConfirmed
 	m, err := netfilter.MarshalNetlink(
-		netfilter.Header{SubsystemID: netfilter.NFSubsysCTNetlink, Family: netfilter.ProtoIPv4, Flags: netlink.Request | netlink.Create | netlink.Excl},
+		netfilter.Header{
+			SubsystemID: netfilter.NFSubsysCTNetlink,
+			Family:      netfilter.ProtoIPv4,
+			Flags:       netlink.Request | netlink.Create | netlink.Excl,
+		},
 		[]netfilter.Attribute{
-			tuple(1, src, dst), tuple(2, dst, src),
-			{Type: 3, Data: netfilter.Uint32Bytes(uint32(status))},
-			{Type: 7, Data: netfilter.Uint32Bytes(600)},
+			tuple(nl.CTA_TUPLE_ORIG, src, dst),
+			tuple(nl.CTA_TUPLE_REPLY, dst, src),
+			{Type: nl.CTA_STATUS, Data: netfilter.Uint32Bytes(uint32(status))},
+			{Type: nl.CTA_TIMEOUT, Data: netfilter.Uint32Bytes(600)},
 		})
 	if err != nil {
 		t.Fatal(err)
@@ -354,17 +367,21 @@ func TestIstioLosesCoreDNSPod(t *testing.T) {
 // None of the names is in the sidecar's table.
 func (n *node) meshLoad(server netip.AddrPort, event func()) (failed, sent int) {
 	n.t.Helper()
-	known, unique := []string{"db.pay.svc.cluster.local."}, []string{"uncached.example.com."}
+	known := []string{"db.pay.svc.cluster.local."}
+	unique := []string{"uncached.example.com."}
 	loads := []testbed.Load{
 		{Rate: 30, Names: known, Sockets: 4},
 		{Rate: 30, Names: known},
 		{Rate: 10, Names: known, TCP: true},
 		{Rate: 10, Names: unique, Unique: true, Sockets: 4},
 	}
-	results, errs := make([]*testbed.LoadResult, len(loads)), make([]error, len(loads))
+	results := make([]*testbed.LoadResult, len(loads))
+	errs := make([]error, len(loads))
 	var wg sync.WaitGroup
 	for i, load := range loads {
-		load.Server, load.Queries, load.Timeout = server, 3*load.Rate, 4*time.Second
+		load.Server = server
+		load.Queries = 3 * load.Rate
+		load.Timeout = 4 * time.Second
 		wg.Go(func() { results[i], errs[i] = load.Run(n.t.Context(), n.pod.Namespace) })
 	}
 	time.Sleep(500 * time.Millisecond)
@@ -375,7 +392,8 @@ func (n *node) meshLoad(server netip.AddrPort, event func()) (failed, sent int) 
 		if r.Failed() > 0 {
 			n.t.Logf("load %d: %v", i, r)
 		}
-		failed, sent = failed+r.Failed(), sent+r.Sent
+		failed += r.Failed()
+		sent += r.Sent
 	}
 	return failed, sent
 }

@@ -327,7 +327,11 @@ func TestBrokenCorefile(t *testing.T) {
 // remain endpoints. Calling fail makes all of a node's DNS pods fail.
 func forEachOutage(t *testing.T, test func(t *testing.T, fail func(*node))) {
 	t.Helper()
-	for name, fault := range map[string]func(*testbed.DNSPod) error{"hang": (*testbed.DNSPod).Hang, "crash": (*testbed.DNSPod).Crash} {
+	faults := map[string]func(*testbed.DNSPod) error{
+		"hang":  (*testbed.DNSPod).Hang,
+		"crash": (*testbed.DNSPod).Crash,
+	}
+	for name, fault := range faults {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			test(t, func(n *node) {
@@ -436,13 +440,15 @@ func TestAnswersFromWatch(t *testing.T) {
 // isFromWatch reports whether m has one record with TTL 5, and is marked as stale.
 func isFromWatch(m *dns.Msg) bool {
 	records := slices.Concat(m.Answer, m.Ns)
-	return len(records) == 1 && records[0].Header().Ttl == 5 && extendedError(m) == int(dns.ExtendedErrorCodeStaleAnswer)
+	stale := extendedError(m) == int(dns.ExtendedErrorCodeStaleAnswer)
+	return len(records) == 1 && records[0].Header().Ttl == 5 && stale
 }
 
 // lookUpWithNodeDomain resolves name in one attempt, with node.example at the end of the search list.
 func (n *node) lookUpWithNodeDomain(libc testbed.Libc, name, timeout string) string {
 	n.t.Helper()
-	resolvConf := strings.Replace(testbed.ResolvConf(clusterIP4.Addr(), "default", timeout, "attempts:1"), "\n", " node.example\n", 1)
+	resolvConf := testbed.ResolvConf(clusterIP4.Addr(), "default", timeout, "attempts:1")
+	resolvConf = strings.Replace(resolvConf, "\n", " node.example\n", 1) // the first line is the search list
 	stub, err := testbed.StartStub(n.pod.Namespace, testbed.Command{Path: libcProgram(n.t, libc)}, resolvConf)
 	must(n.t, err)
 	stub.Timeout = eventually

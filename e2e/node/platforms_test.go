@@ -72,7 +72,8 @@ func TestIstio(t *testing.T) {
 }
 
 func testIstio(t *testing.T, server netip.AddrPort, captureDNS bool) {
-	control, n := newCoreDNSNode(t, testbed.KubeadmCorefile), newCoreDNSNode(t, testbed.KubeadmCorefile)
+	control := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	d := n.start("first", intercepting(n)...)
 	control.injectSidecar(server, captureDNS)
 	n.injectSidecar(server, captureDNS)
@@ -191,7 +192,8 @@ func newIPv6OnlyNode(t *testing.T, corefile string) *node {
 		testenv.Missing(t, errors.New("the kernel has no IPv6"))
 	}
 	n.update(func(c *cluster) { c.clusterIPs = []netip.AddrPort{clusterIP6} })
-	n.noServiceEnv, n.env = true, []string{"KUBE_DNS_SERVICE_HOST=" + clusterIP6.Addr().String()}
+	n.noServiceEnv = true
+	n.env = []string{"KUBE_DNS_SERVICE_HOST=" + clusterIP6.Addr().String()}
 	return n
 }
 
@@ -288,7 +290,8 @@ const nodeLocalName, nodeLocalAnswer = "a.nodelocal.example.", "192.0.2.9"
 // CoreDNS on the node, bound to the wildcard address.
 func (n *node) addNodeLocal(iface string) (start func() *testbed.Process) {
 	n.t.Helper()
-	stub, err := n.AddDNS(n.t.Context(), "stub", wildcardZone(n.t, "nodelocal.example.", 0, nodeLocalAnswer), testbed.ClusterZone())
+	zone := wildcardZone(n.t, "nodelocal.example.", 0, nodeLocalAnswer)
+	stub, err := n.AddDNS(n.t.Context(), "stub", zone, testbed.ClusterZone())
 	must(n.t, err)
 	n.run("ip", "link", "add", iface, "type", "bridge")
 	for _, server := range n.servers() {

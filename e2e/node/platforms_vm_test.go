@@ -69,7 +69,10 @@ func ipvsFamily() (uint16, error) {
 // addVirtualServer adds a round-robin service in NAT mode. The attributes are in the order of
 // IPVS_SVC_ATTR_* and IPVS_DEST_ATTR_* in linux/ip_vs.h.
 func addVirtualServer(family, protocol uint16, service netip.AddrPort, endpoints []netip.AddrPort) error {
-	const newService, newDestination = 1, 5
+	const (
+		newService     = 1 // IPVS_CMD_NEW_SERVICE
+		newDestination = 5 // IPVS_CMD_NEW_DEST
+	)
 	send := func(command uint8, groups ...[][]byte) error {
 		request := nl.NewNetlinkRequest(int(family), unix.NLM_F_ACK)
 		request.AddRawData([]byte{command, 1, 0, 0})
@@ -85,15 +88,26 @@ func addVirtualServer(family, protocol uint16, service netip.AddrPort, endpoints
 		_, err := request.Execute(unix.NETLINK_GENERIC, 0)
 		return err
 	}
-	ip, port, zero := service.Addr(), binary.BigEndian.AppendUint16(nil, 53), nl.Uint32Attr(0)
+	ip := service.Addr()
+	port := binary.BigEndian.AppendUint16(nil, 53)
+	zero := nl.Uint32Attr(0)
 	virtual := [][]byte{
-		nl.Uint16Attr(uint16(nl.GetIPFamily(ip.AsSlice()))), nl.Uint16Attr(protocol), ip.AsSlice(), port,
-		nil, nl.ZeroTerminated("rr"), make([]byte, 8), zero, nl.Uint32Attr(uint32(ip.BitLen())),
+		nl.Uint16Attr(uint16(nl.GetIPFamily(ip.AsSlice()))),
+		nl.Uint16Attr(protocol),
+		ip.AsSlice(),
+		port,
+		nil,                                // firewall mark
+		nl.ZeroTerminated("rr"),            // scheduler
+		make([]byte, 8),                    // flags
+		zero,                               // timeout
+		nl.Uint32Attr(uint32(ip.BitLen())), // netmask
 	}
 	err := send(newService, virtual)
 	for _, e := range endpoints {
 		if e.Addr().Is4() == ip.Is4() {
-			err = errors.Join(err, send(newDestination, virtual, [][]byte{e.Addr().AsSlice(), port, zero, nl.Uint32Attr(1), zero, zero}))
+			weight := nl.Uint32Attr(1)
+			destination := [][]byte{e.Addr().AsSlice(), port, zero, weight, zero, zero}
+			err = errors.Join(err, send(newDestination, virtual, destination))
 		}
 	}
 	return err
@@ -155,14 +169,19 @@ func (n *node) startOVN() {
 		_, err := n.Node.Start(testbed.Command{Path: program, Args: append(args, "-vconsole:warn"), Stderr: log})
 		must(n.t, err)
 	}
-	for name, schema := range map[string]string{"db": "openvswitch/vswitch", "ovnnb_db": "ovn/ovn-nb", "ovnsb_db": "ovn/ovn-sb"} {
+	schemas := map[string]string{"db": "openvswitch/vswitch", "ovnnb_db": "ovn/ovn-nb", "ovnsb_db": "ovn/ovn-sb"}
+	for name, schema := range schemas {
 		db := filepath.Join(n.dir, name)
 		n.run("ovsdb-tool", "create", db, "/usr/share/"+schema+".ovsschema")
 		start("ovsdb-server", db, "--remote=punix:"+db+".sock")
-		await(n.t, "the database "+name, func() bool { _, err := os.Stat(db + ".sock"); return err == nil })
+		await(n.t, "the database "+name, func() bool {
+			_, err := os.Stat(db + ".sock")
+			return err == nil
+		})
 	}
 	n.t.Setenv("OVS_CTL_TIMEOUT", "60")
-	n.run("ovs-vsctl", "--no-wait", "init", "--", "set", "Open_vSwitch", ".", "external_ids:system-id="+testbed.NodeName,
+	n.run("ovs-vsctl", "--no-wait", "init", "--", "set", "Open_vSwitch", ".",
+		"external_ids:system-id="+testbed.NodeName,
 		"external_ids:ovn-remote=unix:"+filepath.Join(n.dir, "ovnsb_db.sock"),
 		"external_ids:ovn-encap-type=geneve", "external_ids:ovn-encap-ip="+listen4.Addr().String())
 	start("ovs-vswitchd")
@@ -183,12 +202,14 @@ func (n *node) moveToOVN() {
 		nb("ls-add", name)
 		nb("lrp-add", "router", "to-"+name, mac, gateway4, gateway6)
 		nb("lsp-add", name, name+"-router")
-		nb("set", "Logical_Switch_Port", name+"-router", "type=router", "addresses=router", "options:router-port=to-"+name)
+		nb("set", "Logical_Switch_Port", name+"-router",
+			"type=router", "addresses=router", "options:router-port=to-"+name)
 	}
 	addSwitch("pods", "0a:58:00:00:00:01", "10.244.0.1/24", "fd00:10:244::1/64")
 	addSwitch("join", "0a:58:00:00:00:02", "100.64.0.1/24", "fd00:100:64::1/64")
 	plug := func(name, kind string) {
-		n.run("ovs-vsctl", "add-port", "br-int", name, "--", "set", "Interface", name, "type="+kind, "external_ids:iface-id="+name)
+		n.run("ovs-vsctl", "add-port", "br-int", name, "--", "set", "Interface", name, "type="+kind,
+			"external_ids:iface-id="+name)
 	}
 
 	for _, p := range n.cluster.pods {
@@ -205,7 +226,8 @@ func (n *node) moveToOVN() {
 	plug("ovn0", "internal")
 	n.runIP("link set ovn0 up")
 	nb("lsp-add", "join", "ovn0")
-	nb("lsp-set-addresses", "ovn0", fmt.Sprintf("%v 100.64.0.2 fd00:100:64::2", linkAttrs(n.t, n.Node.Namespace, "ovn0").HardwareAddr))
+	mac := linkAttrs(n.t, n.Node.Namespace, "ovn0").HardwareAddr
+	nb("lsp-set-addresses", "ovn0", fmt.Sprintf("%v 100.64.0.2 fd00:100:64::2", mac))
 	n.runIP("address add 100.64.0.2/24 dev ovn0")
 	n.runIP("address add fd00:100:64::2/64 dev ovn0")
 	n.runIP("route add 10.244.0.0/24 via 100.64.0.1")
@@ -213,11 +235,13 @@ func (n *node) moveToOVN() {
 	nb("lr-route-add", "router", "0.0.0.0/0", "100.64.0.2")
 	nb("lr-route-add", "router", "::/0", "fd00:100:64::2")
 	// Replies to what the node has translated must return through it.
-	nft(n.t, n.Node.Namespace, "table inet ovn { chain out { type nat hook postrouting priority 100; oifname ovn0 masquerade; }; }")
+	nft(n.t, n.Node.Namespace,
+		"table inet ovn { chain out { type nat hook postrouting priority 100; oifname ovn0 masquerade; }; }")
 
 	for _, protocol := range []string{"udp", "tcp"} {
 		for i, vip := range []netip.AddrPort{clusterIP4, clusterIP6} {
-			nb("--may-exist", "lb-add", protocol, vip.String(), fmt.Sprintf("%v,%v", n.dns[0].Endpoints()[i], n.dns[1].Endpoints()[i]), protocol)
+			backends := fmt.Sprintf("%v,%v", n.dns[0].Endpoints()[i], n.dns[1].Endpoints()[i])
+			nb("--may-exist", "lb-add", protocol, vip.String(), backends, protocol)
 		}
 		nb("ls-lb-add", "pods", protocol)
 	}

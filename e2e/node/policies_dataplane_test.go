@@ -106,7 +106,10 @@ func (n *node) addWebService() netip.AddrPort {
 	pod := n.addPod("default/web")
 	addr := netip.AddrPortFrom(pod.IP4, 80)
 	var listener net.Listener
-	must(n.t, pod.Do(func() (err error) { listener, err = net.ListenTCP("tcp", net.TCPAddrFromAddrPort(addr)); return err }))
+	must(n.t, pod.Do(func() (err error) {
+		listener, err = net.ListenTCP("tcp", net.TCPAddrFromAddrPort(addr))
+		return err
+	}))
 	n.t.Cleanup(func() { listener.Close() })
 	n.update(func(c *cluster) {
 		c.services["default/web"] = testbed.ServiceSpec{Hosts: map[string]string{"a": pod.IP4.String()}}
@@ -221,9 +224,13 @@ const (
 func packetSocket(t *testing.T, ns *testbed.Namespace, iface string) *os.File {
 	t.Helper()
 	var fd int
-	addr := &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL}), Ifindex: linkAttrs(t, ns, iface).Index}
+	addr := &unix.SockaddrLinklayer{
+		Protocol: binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL}),
+		Ifindex:  linkAttrs(t, ns, iface).Index,
+	}
 	must(t, ns.Do(func() (err error) {
-		if fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0); err != nil {
+		fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
 			return err
 		}
 		return unix.Bind(fd, addr)
@@ -231,6 +238,14 @@ func packetSocket(t *testing.T, ns *testbed.Namespace, iface string) *os.File {
 	file := os.NewFile(uintptr(fd), iface)
 	t.Cleanup(func() { file.Close() })
 	return file
+}
+
+func isSOAQuery(packed []byte) bool {
+	var q dns.Msg
+	if q.Unpack(packed) != nil {
+		return false
+	}
+	return !q.Response && len(q.Question) == 1 && q.Question[0].Qtype == dns.TypeSOA
 }
 
 // forgeReplies calls send with the frame that answers each IPv4 probe on veth, until stop is called.
@@ -242,12 +257,18 @@ func forgeReplies(veth *os.File, send func(reply []byte)) (stop func()) {
 			if err != nil {
 				return
 			}
-			probe, q := buf[:size], new(dns.Msg)
-			if size <= udpPayload || q.Unpack(probe[udpPayload:]) != nil || q.Response || len(q.Question) != 1 || q.Question[0].Qtype != dns.TypeSOA {
+			probe := buf[:size]
+			if size <= udpPayload || !isSOAQuery(probe[udpPayload:]) {
 				continue
 			}
-			reply := slices.Concat(probe[:ipSource], probe[ipDestination:udpSource], probe[ipSource:ipDestination],
-				probe[udpDestination:udpDestination+2], probe[udpSource:udpDestination], probe[udpDestination+2:udpChecksum], []byte{0, 0}, probe[udpPayload:])
+			reply := slices.Concat(
+				probe[:ipSource],
+				probe[ipDestination:udpSource], probe[ipSource:ipDestination], // swapped addresses
+				probe[udpDestination:udpDestination+2], probe[udpSource:udpDestination], // swapped ports
+				probe[udpDestination+2:udpChecksum],
+				[]byte{0, 0}, // no checksum
+				probe[udpPayload:],
+			)
 			reply[udpPayload+2] |= 0x80 // QR
 			send(reply)
 		}

@@ -178,12 +178,21 @@ func TestLeaseCannotBeForged(t *testing.T) {
 
 // answerQuotedQueries sends an empty reply through spoofer for each query in the ICMP errors that
 // the pod receives at addr. stop returns the number of those queries by type.
-func answerQuotedQueries(t *testing.T, pod *testbed.Pod, addr netip.Addr, spoofer net.PacketConn) (stop func() map[uint16]int) {
+func answerQuotedQueries(
+	t *testing.T, pod *testbed.Pod, addr netip.Addr, spoofer net.PacketConn,
+) (stop func() map[uint16]int) {
 	t.Helper()
-	const icmpHeader, udpHeader = 8, 8
-	network, udp := "ip4:1", icmpHeader+20
+	const (
+		icmpHeader = 8
+		ipv4Header = 20
+		ipv6Header = 40
+		udpHeader  = 8
+	)
+	network := "ip4:1"             // ICMP
+	udp := icmpHeader + ipv4Header // the offset of the quoted UDP header
 	if addr.Is6() {
-		network, udp = "ip6:58", icmpHeader+40
+		network = "ip6:58" // ICMPv6
+		udp = icmpHeader + ipv6Header
 	}
 	var icmp *net.IPConn
 	must(t, pod.Do(func() (err error) {
@@ -198,10 +207,12 @@ func answerQuotedQueries(t *testing.T, pod *testbed.Pod, addr netip.Addr, spoofe
 			if err != nil {
 				return
 			}
-			if q := new(dns.Msg); size > udp+udpHeader && q.Unpack(buf[udp+udpHeader:size]) == nil && len(q.Question) == 1 {
+			q := new(dns.Msg)
+			if size > udp+udpHeader && q.Unpack(buf[udp+udpHeader:size]) == nil && len(q.Question) == 1 {
 				quoted[q.Question[0].Qtype]++
 				reply, _ := new(dns.Msg).SetReply(q).Pack()
-				_, _ = spoofer.WriteTo(reply, &net.UDPAddr{IP: addr.AsSlice(), Port: int(binary.BigEndian.Uint16(buf[udp:]))})
+				port := int(binary.BigEndian.Uint16(buf[udp:]))
+				_, _ = spoofer.WriteTo(reply, &net.UDPAddr{IP: addr.AsSlice(), Port: port})
 			}
 		}
 	})

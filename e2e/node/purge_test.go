@@ -300,7 +300,8 @@ func clusterBehind(t *testing.T, broken bool) {
 		d.awaitWarning("watch-failing")
 	} else {
 		await(t, "the guard to sync", func() bool {
-			return d.metric("dnsguard_guard_state_info") == 1 && d.metric("dnsguard_guard_state_info", `state="waiting"`) == 0
+			return d.metric("dnsguard_guard_state_info") == 1 &&
+				d.metric("dnsguard_guard_state_info", `state="waiting"`) == 0
 		})
 	}
 	if err := n.DNS.SetEndpoints(testbed.Endpoints(added)...); err != nil {

@@ -123,7 +123,8 @@ func (n *node) observeLoad(pod *testbed.Pod, load testbed.Load, o *outcomes) {
 	var running sync.WaitGroup
 	for i, server := range servers {
 		l := load
-		l.Server, l.Timeout = server, 7*time.Second // longer than CoreDNS or dnsguard take to give up
+		l.Server = server
+		l.Timeout = 7 * time.Second // longer than CoreDNS or dnsguard take to give up
 		running.Go(func() { results[i], errs[i] = l.Run(n.t.Context(), pod.Namespace) })
 	}
 	running.Wait()
@@ -150,7 +151,12 @@ func (d *daemon) checkCounts(client outcomes) {
 		d.t.Errorf("workload metrics: %+v", got)
 	}
 	w := d.topWorkload()
-	got := outcomes{float64(w.Queries - w.NXDomain - w.Failures()), float64(w.NXDomain), float64(w.Errors), float64(w.Unanswered)}
+	got := outcomes{
+		NoError:    float64(w.Queries - w.NXDomain - w.Failures()),
+		NXDomain:   float64(w.NXDomain),
+		Errors:     float64(w.Errors),
+		Unanswered: float64(w.Unanswered),
+	}
 	if w.ID() != "shop/cart" || !got.within2Percent(client) {
 		d.t.Errorf("top: %s %+v", w.ID(), got)
 	}
