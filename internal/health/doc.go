@@ -23,8 +23,8 @@
 //	Healthy ─── a sync check gets only SERVFAIL ───► Unsynced
 //	        ◄── any other response ─────────────────
 //
-// Callers act on the state of the Service. In Outage and Unsynced the resolver serves stale answers, but
-// only Outage relaxes the access policy. In CutOff, package intercept leaves all queries to kube-proxy.
+// While the Service is in Outage or Unsynced, the resolver serves stale answers. In CutOff, package intercept
+// leaves all queries to kube-proxy. The access policy goes by [Monitor.StateFor], which ignores Unsynced.
 //
 // # Evidence and decisions
 //

@@ -130,6 +130,7 @@ func (m *Monitor) Suspect(id upstream.Path) {
 }
 
 // SuspectService requests a check of the DNS Service, for a caller that forwards no queries.
+// Unlike Suspect it requests no comparison, which is what finds a node that reaches only some endpoints.
 func (m *Monitor) SuspectService() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -54,7 +54,7 @@ func judgeCheck(e checkEvidence) (next State, down bool) {
 // two thirds as often as its pods. TestComparisonErrorRates simulates the figures below.
 const (
 	// The score rises with each answered pod probe, and falls with each answered node probe. The ratio
-	// of the weights is the threshold: closer to 1, less loss cuts a node off. The scores set the confidence.
+	// of the weights is the two thirds above. The further a limit below is from 0, the rarer a wrong decision.
 	podWeight  = 2
 	nodeWeight = 3
 	// Uniform loss, at any rate, reaches cutOffScore in fewer than 1 of 5,000 comparisons. A node
@@ -62,7 +62,8 @@ const (
 	cutOffScore = 36
 	// A node that reaches one of two endpoints gets to recoveryScore in 1 of 15,000.
 	recoveryScore = -20
-	// Keeping the state takes less evidence, because a comparison can be repeated.
+	// The state stays once the score is keepScore from 0 in its favour. That takes less evidence than a
+	// change, because a comparison can be repeated.
 	keepScore = 6
 	// maxPairs ends a comparison that reaches none of these scores. The state then stays.
 	maxPairs = 100

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// A path that is down or slow is polled with exponential backoff. Only the lead path of a server is polled
-// often, since the others are checked when it recovers.
+// A path that is down or slow is polled with exponential backoff. Only one path of a server, the lead
+// (see isLead), is polled often, since the others are checked when it recovers. So leadPollInterval, plus
+// jitter, is how long the end of an outage can go unnoticed.
 const (
 	initialBackoff    = 100 * time.Millisecond
 	leadPollInterval  = time.Second

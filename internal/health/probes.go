@@ -14,7 +14,7 @@ import (
 // A series of probes to the DNS Service, from the node or as a pod. Each has a new source port, so
 // kube-proxy picks an endpoint again. With one of two endpoints dead, one series in 4,096 is lost.
 const (
-	// SeriesLength lost probes mark a path as down, and also deny a pod in package access.
+	// SeriesLength lost probes mark a path as down. Package access derives its seriesLength from it.
 	SeriesLength  = 12
 	ProbeInterval = 50 * time.Millisecond
 )

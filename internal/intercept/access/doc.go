@@ -2,11 +2,11 @@
 //
 // The datapath answers before any policy engine sees a packet, so a pod is served only while it holds
 // a lease. A lease is granted when kube-dns answers a probe that was sent with the pod's address.
-// The exception is an outage, in which a pod that cannot be probed gets what the node already knows.
+// The exception is an outage, when no probe can be answered; see the table below.
 //
 // A lease that is in use is renewed by a probe shortly before it expires. A new NetworkPolicy thus takes
 // effect within [Settings.Lease]: the pod is then bypassed, so that the policy engine sees its queries.
-// Those queries start new probes, at most every 5 s, and the first direct reply lifts the denial.
+// Except in an outage, they start new probes at most every 5 s, and the first direct reply lifts the denial.
 //
 // # Verdicts
 //
@@ -23,16 +23,18 @@
 //
 // An indirect reply comes from a DNS proxy, or by a path that the datapath does not watch. "Lost" means that
 // a whole series of pod probes was lost while node probes, the same query from the node's address, were
-// answered. If both are lost, kube-dns is down and the verdict stays. A round repeats an inconclusive
-// series. Denied and Indirect clients get only brief rounds without node probes, except from [Table.Verify],
+// answered. If both are lost, kube-dns is down and the verdict stays. An inconclusive series is repeated.
+// Denied and Indirect clients get only a few pod probes instead of a series, except from [Table.Verify],
 // which alone can turn Indirect into Denied.
 //
 // With the default [Settings], this happens to a query without a lease:
 //
 //	verdict            normally               in an outage
 //	Unknown            held for the probes    ServeCached
-//	Allowed            held for the probes    Serve; after forwardLimit, ServeCached
+//	Allowed            held for the probes    Serve for an hour, then ServeCached
 //	Denied, Indirect   Bypass                 Bypass
+//
+// The hour counts from the client's last answered probe or, if later, from when kube-dns last had no endpoints.
 //
 // # Data flow
 //

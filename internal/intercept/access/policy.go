@@ -88,7 +88,7 @@ type observation struct {
 	podDenied  bool          // a client on its veth has become denied or indirect since then, and still is
 
 	outage           bool          // the node probes are lost, and the health monitor has confirmed an outage
-	sinceNoEndpoints time.Duration // since the watch last showed that kube-dns has no serving endpoint
+	sinceNoEndpoints time.Duration // since kube-dns last had no serving endpoint; 0 while it has none
 
 	// See Settings.
 	bypassUnknown bool
@@ -116,7 +116,8 @@ func decide(o observation) (Verdict, Action) {
 	}
 }
 
-// decideUnprobed returns the action for an unknown or allowed client while kube-dns answers nobody.
+// decideUnprobed returns the action for an unknown or allowed client while the node probes are lost.
+// That includes the time before the health monitor confirms an outage, which only unknown clients require.
 func decideUnprobed(o observation) Action {
 	switch {
 	case o.podDenied: // or the pod could evade its denial with another address

@@ -16,7 +16,8 @@ import (
 
 const (
 	// seriesLength is how many pod probes in a row must be lost for a denial. Queries are held for that
-	// long, and a series must fit in the last second of a lease; see renewAfter.
+	// long, and a series must fit in the last second of a lease; see renewAfter. If 30 % of all probes go
+	// unanswered, an allowed client loses one series in two million, and is then denied until its next reply.
 	seriesLength = health.SeriesLength
 	// briefProbes are sent for a denied or indirect client, for which no direct reply is expected.
 	briefProbes = 3
