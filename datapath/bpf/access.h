@@ -14,7 +14,10 @@ struct {
 } servers SEC(".maps");
 
 /* Clients that are never intercepted. */
-struct prefix { __u32 bits; struct address address; };
+struct prefix {
+	__u32 bits;
+	struct address address;
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
 	__uint(max_entries, 16384);
@@ -24,7 +27,11 @@ struct {
 } excluded SEC(".maps");
 
 /* The daemon's verdicts. */
-struct lease { __u64 expires, last_used, outcome; /* LEASED, or the reason to bypass */ };
+struct lease {
+	__u64 expires;
+	__u64 last_used;
+	__u64 outcome; /* LEASED, or the reason to bypass */
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 16384);
@@ -34,13 +41,27 @@ struct {
 } leases SEC(".maps");
 
 /* Where the reply to a probe proves access. A reply anywhere else is indirect. */
-enum watch { WATCH_VETH, WATCH_ENTRY /* see dataplane.h */, WATCH_NOWHERE };
+enum watch {
+	WATCH_VETH,
+	WATCH_ENTRY, /* see dataplane.h */
+	WATCH_NOWHERE,
+};
 EXPORT(enum, watch);
 
-/* Access probes in flight, by their source. The destination is no part of the key because rules
- * rewrite it, and not always back. The daemon evicts unanswered probes when the map is full. */
-struct probe_key { struct address address; __u32 port; };
-struct probe { __u64 expires; struct client client; struct address destination; __u16 id, watch; };
+/* Access probes in flight, by their source. The destination is not part of the key, because DNAT
+ * rewrites it and is not always reversed on the reply.
+ * The daemon evicts unanswered probes when the map is full. */
+struct probe_key {
+	struct address address;
+	__u32 port;
+};
+struct probe {
+	__u64 expires;
+	struct client client;
+	struct address destination;
+	__u16 id;
+	__u16 watch;
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 8192);
@@ -72,7 +93,9 @@ static __always_inline enum outcome admit(struct daemon_state *daemon, struct cl
 
 static __always_inline int same_client(struct client *a, struct client *b)
 {
-	return a->ifindex == b->ifindex && same_address(&a->address, &b->address) && same_address(&a->server, &b->server);
+	return a->ifindex == b->ifindex &&
+	       same_address(&a->address, &b->address) &&
+	       same_address(&a->server, &b->server);
 }
 
 /* find_probe returns the probe in flight that has the given source, or NULL. */
@@ -89,7 +112,8 @@ static __always_inline void end_probe(struct packet *response)
 }
 
 /* consume_reply passes the reply to a probe to the daemon instead of the pod. */
-static __always_inline int consume_reply(struct __sk_buff *skb, struct packet *reply, struct probe *probe, enum kind kind, __u64 now)
+static __always_inline int consume_reply(struct __sk_buff *skb, struct packet *reply, struct probe *probe,
+					 enum kind kind, __u64 now)
 {
 	struct daemon_state *daemon = get_daemon_state();
 	if (daemon)
@@ -100,13 +124,16 @@ static __always_inline int consume_reply(struct __sk_buff *skb, struct packet *r
 
 /* reply_at_veth returns the verdict for a response on its way into a pod. One that has a probe's
  * port but does not answer it cancels the probe, which limits a spoofer to one guess. */
-static __always_inline int reply_at_veth(struct __sk_buff *skb, struct packet *p, struct client *client, __be16 id, __u64 now)
+static __always_inline int reply_at_veth(struct __sk_buff *skb, struct packet *p, struct client *client,
+					 __be16 id, __u64 now)
 {
 	struct probe *probe = find_probe(&p->dst, p->dport, now);
 	if (!probe)
 		return NEXT;
-	if (same_client(&probe->client, client) && probe->id == bpf_ntohs(id))
-		return consume_reply(skb, p, probe, probe->watch == WATCH_VETH ? RECORD_PROBE_REPLY : RECORD_INDIRECT_REPLY, now);
+	if (same_client(&probe->client, client) && probe->id == bpf_ntohs(id)) {
+		enum kind kind = probe->watch == WATCH_VETH ? RECORD_PROBE_REPLY : RECORD_INDIRECT_REPLY;
+		return consume_reply(skb, p, probe, kind, now);
+	}
 	end_probe(p);
 	return NEXT;
 }
@@ -117,18 +144,22 @@ static __always_inline int reply_at_veth(struct __sk_buff *skb, struct packet *p
 static __always_inline int icmp_to_pod(struct __sk_buff *skb, struct packet *icmp)
 {
 	struct packet quoted = {};
-	return parse_quoted(skb, icmp, &quoted) && find_probe(&quoted.src, quoted.sport, bpf_ktime_get_ns()) ? DROP : NEXT;
+	if (!parse_quoted(skb, icmp, &quoted))
+		return NEXT;
+	return find_probe(&quoted.src, quoted.sport, bpf_ktime_get_ns()) ? DROP : NEXT;
 }
 
 /* icmp_from_pod recognizes the reply to a probe that has reached the pod past all programs: the pod
- * has no socket for it, and quotes it in a port unreachable error. That tells a network plugin that
- * skips the egress hook from a policy that drops the probe. A pod that forges the error only
- * bypasses the cache. */
+ * has no socket for it, and quotes it in a port unreachable error. This distinguishes a network
+ * plugin that skips the egress hook from a policy that drops the probe. A pod that forges the error
+ * gains nothing: it only bypasses the cache. */
 static __noinline int icmp_from_pod(struct __sk_buff *skb, struct packet *icmp)
 {
 	struct packet quoted = {};
 	__be16 id = 0;
-	if (!parse_quoted(skb, icmp, &quoted) || quoted.sport != DNS_PORT || bpf_skb_load_bytes(skb, udp_payload(&quoted), &id, sizeof id))
+	if (!parse_quoted(skb, icmp, &quoted) || quoted.sport != DNS_PORT)
+		return NEXT;
+	if (bpf_skb_load_bytes(skb, udp_payload(&quoted), &id, sizeof id))
 		return NEXT;
 	__u64 now = bpf_ktime_get_ns();
 	struct probe *probe = find_probe(&quoted.dst, quoted.dport, now);

@@ -10,11 +10,21 @@ enum limit {
 };
 EXPORT(enum, limit);
 
+#define TYPE_CLASS_LEN 4 /* what follows the name in a question */
+#define CLASS_IN 1
+#define TYPE_OPT 41      /* RFC 6891 */
+#define OPTION_COOKIE 10 /* RFC 7873 */
+#define CLIENT_COOKIE_LEN 8
+#define MIN_UDP_SIZE 512 /* every client accepts a response of this size (RFC 1035) */
+
 #define OPT_LEN 11    /* an OPT record without options */
 #define COOKIE_LEN 12 /* a COOKIE option with only a client cookie (RFC 7873) */
 
 /* A question of class IN. The name is lowercased and padded with zeros. */
-struct question { __u8 name[MAX_NAME]; __be16 type; };
+struct question {
+	__u8 name[MAX_NAME];
+	__be16 type;
+};
 #define QUESTION_WORDS (sizeof(struct question) / 8)
 
 /* The answer to queries without DO and CD.
@@ -54,7 +64,15 @@ struct {
 	__type(value, __u64);
 } answer_used SEC(".maps");
 
-struct opt { __u8 root, type[2], size[2], rcode, version, flags[2], length[2]; };
+struct opt {
+	__u8 root;
+	__u8 type[2];
+	__u8 size[2];
+	__u8 rcode;
+	__u8 version;
+	__u8 flags[2];
+	__u8 length[2];
+};
 
 /* A query, copied from the packet. */
 struct query {
@@ -81,8 +99,11 @@ static __always_inline __u64 lowercase(__u64 w)
 {
 	const __u64 ones = 0x0101010101010101ull;
 	__u64 low = w & (0x7f * ones);
-	__u64 upper = (low + (0x80 - 'A') * ones) & ~(low + (0x7f - 'Z') * ones) & ~w & (0x80 * ones);
-	return w | upper >> 2;
+	/* Each sum sets the top bit of the bytes that reach its bound. */
+	__u64 from_a = low + (0x80 - 'A') * ones;
+	__u64 after_z = low + (0x7f - 'Z') * ones;
+	__u64 upper = from_a & ~after_z & ~w & (0x80 * ones);
+	return w | upper >> 2; /* 0x80 >> 2 is the case bit */
 }
 
 static __always_inline __u16 csum_fold(__u64 sum)
@@ -97,9 +118,11 @@ static __always_inline __u16 csum_fold(__u64 sum)
  * and with the given length of options. */
 static __always_inline int load_edns_tail(struct __sk_buff *skb, struct query *q, const __u32 options)
 {
-	const __u32 length = 4 + OPT_LEN + options;
+	const __u32 length = TYPE_CLASS_LEN + OPT_LEN + options;
 	struct opt *o = &q->tail.opt;
-	return !bpf_skb_load_bytes(skb, skb->len - length, &q->tail, length) && o->type[1] == 41 && o->length[1] == options &&
+	if (bpf_skb_load_bytes(skb, skb->len - length, &q->tail, length))
+		return 0;
+	return o->type[1] == TYPE_OPT && o->length[1] == options &&
 	       !(o->root | o->type[0] | o->rcode | o->version | o->flags[0] | o->flags[1] | o->length[0]);
 }
 
@@ -109,14 +132,16 @@ static __always_inline int load_edns_tail(struct __sk_buff *skb, struct query *q
 static __always_inline __u32 load_tail(struct __sk_buff *skb, struct query *q)
 {
 	if (!q->head.dns.arcount)
-		return bpf_skb_load_bytes(skb, skb->len - 4, &q->tail, 4) ? 0 : 4;
+		return bpf_skb_load_bytes(skb, skb->len - TYPE_CLASS_LEN, &q->tail, TYPE_CLASS_LEN) ? 0 : TYPE_CLASS_LEN;
 	if (q->head.dns.arcount != bpf_htons(1))
 		return 0;
 	if (load_edns_tail(skb, q, 0))
-		return 4 + OPT_LEN;
+		return TYPE_CLASS_LEN + OPT_LEN;
 	__u8 *option = q->tail.option;
-	if (load_edns_tail(skb, q, COOKIE_LEN) && !option[0] && option[1] == 10 && !option[2] && option[3] == 8)
-		return 4 + OPT_LEN + COOKIE_LEN;
+	if (load_edns_tail(skb, q, COOKIE_LEN) &&
+	    !option[0] && option[1] == OPTION_COOKIE &&
+	    !option[2] && option[3] == CLIENT_COOKIE_LEN)
+		return TYPE_CLASS_LEN + OPT_LEN + COOKIE_LEN;
 	return 0;
 }
 
@@ -125,16 +150,20 @@ static __always_inline __u32 load_tail(struct __sk_buff *skb, struct query *q)
 static __always_inline int load_query(struct __sk_buff *skb, __u32 l4, struct query *q)
 {
 	struct dnshdr *h = &q->head.dns;
-	if (bpf_skb_load_bytes(skb, l4, &q->head, sizeof q->head) || l4 + bpf_ntohs(q->head.udp.len) != skb->len ||
-	    h->flags & ~(DNS_RD | DNS_AD) || h->qdcount != bpf_htons(1) || h->ancount || h->nscount)
+	if (bpf_skb_load_bytes(skb, l4, &q->head, sizeof q->head) || l4 + bpf_ntohs(q->head.udp.len) != skb->len)
 		return 0;
-	__u32 tail = load_tail(skb, q), n = skb->len - l4 - sizeof q->head - tail;
-	if (!tail || q->tail.class != bpf_htons(1) || n < 1 || n > MAX_NAME ||
-	    bpf_skb_load_bytes(skb, l4 + sizeof q->head, &q->key, SIZE(n, 127)))
+	if (h->flags & ~(DNS_RD | DNS_AD) || h->qdcount != bpf_htons(1) || h->ancount || h->nscount)
+		return 0;
+	__u32 tail = load_tail(skb, q);
+	__u32 n = skb->len - l4 - sizeof q->head - tail;
+	if (!tail || q->tail.class != bpf_htons(CLASS_IN) || n < 1 || n > MAX_NAME)
+		return 0;
+	if (bpf_skb_load_bytes(skb, l4 + sizeof q->head, &q->key, SIZE(n, 127)))
 		return 0;
 	q->name_length = n;
 	q->max_size = q->tail.opt.size[0] << 8 | q->tail.opt.size[1];
 
+	/* Sum the datagram for answer_query, and lowercase the name in the same pass. */
 	__u64 sum = 0;
 	UNROLL for (int i = 0; i < 7; i++)
 		sum += q->tail.words[i];
@@ -167,7 +196,8 @@ static __always_inline __u64 pseudo_header(struct packet *p)
  * constant for the verifiers of Linux 5.10 and 6.1. */
 static __always_inline int reverse_headers(struct __sk_buff *skb, const __u32 l4, __u32 length, __be16 check)
 {
-	void *data = (void *)(long)skb->data, *end = (void *)(long)skb->data_end;
+	void *data = (void *)(long)skb->data;
+	void *end = (void *)(long)skb->data_end;
 	struct udphdr *udp = data + l4;
 	if ((void *)(udp + 1) > end)
 		return 0;
@@ -222,7 +252,8 @@ static __always_inline int age_ttls(struct __sk_buff *skb, struct answer *a, __u
  * ID as in resolver/cache, so that the kernel and the daemon send identical responses. */
 static __always_inline int rotate(struct __sk_buff *skb, struct answer *a, __u32 body, __be16 id)
 {
-	__u32 n = a->rotating, k = (__u64)(__u32)(bpf_ntohs(id) * 0x9e3779b1u) * n >> 32;
+	__u32 n = a->rotating;
+	__u32 k = (__u64)(__u32)(bpf_ntohs(id) * 0x9e3779b1u) * n >> 32;
 	if (!k)
 		return 1;
 	UNROLL for (__u32 i = 0; i < MAX_BODY / 15; i++) { /* an A record has at least 15 bytes */
@@ -239,20 +270,30 @@ static __always_inline int rotate(struct __sk_buff *skb, struct answer *a, __u32
 static __always_inline int write_message(struct __sk_buff *skb, __u32 l4, struct query *q, struct answer *a, __u64 now)
 {
 	struct dnshdr *h = &q->head.dns;
-	__u32 edns = bpf_ntohs(h->arcount), length = a->length + edns * OPT_LEN;
-	__u32 body = l4 + sizeof q->head + q->name_length + 4, size = body + length - l4 - sizeof(struct udphdr);
-	if ((size > 512 && size > q->max_size) || bpf_skb_change_tail(skb, body + length, 0))
+	__u32 edns = bpf_ntohs(h->arcount);
+	__u32 length = a->length + edns * OPT_LEN;
+	__u32 body = l4 + sizeof q->head + q->name_length + TYPE_CLASS_LEN;
+	__u32 size = body + length - l4 - sizeof(struct udphdr);
+	if (size > MIN_UDP_SIZE && size > q->max_size)
+		return MISS;
+	if (bpf_skb_change_tail(skb, body + length, 0))
 		return MISS;
 	/* AD is only set for clients that ask for it (RFC 6840, section 5.8). */
 	h->flags = DNS_QR | DNS_RA | (h->flags & DNS_RD) | (a->flags & (h->flags | ~DNS_AD));
 	h->ancount = a->counts[0];
 	h->nscount = a->counts[1];
 	h->arcount = bpf_htons(bpf_ntohs(a->counts[2]) + edns);
-	if ((length && bpf_skb_store_bytes(skb, body, a->body, SIZE(length, 511), 0)) ||
-	    bpf_skb_store_bytes(skb, l4 + sizeof(struct udphdr), h, sizeof *h, 0) ||
-	    !age_ttls(skb, a, body, now) || !rotate(skb, a, body, h->id))
+
+	if (length && bpf_skb_store_bytes(skb, body, a->body, SIZE(length, 511), 0))
 		return REWRITE_FAILED;
-	return DNS_RCODE(h->flags) ? HIT_NXDOMAIN : h->ancount ? HIT_POSITIVE : HIT_NODATA;
+	if (bpf_skb_store_bytes(skb, l4 + sizeof(struct udphdr), h, sizeof *h, 0))
+		return REWRITE_FAILED;
+	if (!age_ttls(skb, a, body, now) || !rotate(skb, a, body, h->id))
+		return REWRITE_FAILED;
+
+	if (DNS_RCODE(h->flags))
+		return HIT_NXDOMAIN;
+	return h->ancount ? HIT_POSITIVE : HIT_NODATA;
 }
 
 /* answer_query turns a plain UDP query into its cached response and returns the kind of hit,
@@ -266,16 +307,26 @@ __noinline int answer_query(struct __sk_buff *skb, __u32 l4, __u64 pseudo, __u64
 
 	/* With checksum offload the field holds only the sum of the pseudo header. The response
 	 * inherits the offload, so it must do the same, or a VM behind the veth gets a wrong checksum.
-	 * Other clients get no checksum, which IPv6 does not allow. One complete checksum in 65,536
-	 * equals that sum; the daemon's response is right for both kinds of client. */
+	 * Without offload the response gets no checksum, which only IPv4 allows.
+	 *
+	 * One complete checksum in 65,536 equals the sum of the pseudo header, so that offload cannot be
+	 * recognized. Such a query goes to the daemon, whose response is valid in both cases. */
 	int offloaded = q.head.udp.check == csum_fold(pseudo + q.head.udp.len);
-	if (offloaded ? csum_fold(pseudo + q.head.udp.len + q.sum) == 0xffff : l4 != L4_IPV4)
+	if (offloaded) {
+		int ambiguous = csum_fold(pseudo + q.head.udp.len + q.sum) == 0xffff;
+		if (ambiguous)
+			return MISS;
+	} else if (l4 != L4_IPV4) {
 		return MISS;
+	}
 
 	struct answer *a = bpf_map_lookup_elem(&answers, &q.key);
 	if (!a)
 		return MISS;
-	__u64 version = *(volatile __u64 *)&a->check, differs = 0;
+
+	/* The entry may be reused at any time: see struct answer. */
+	__u64 version = *(volatile __u64 *)&a->check;
+	__u64 differs = 0;
 	UNROLL for (int i = 0; i < QUESTION_WORDS; i++) {
 		differs |= ((volatile __u64 *)&a->question)[i] ^ q.key.words[i];
 		asm volatile("" : "+r"(differs)); /* or clang loads all words first and spills them */
@@ -286,11 +337,14 @@ __noinline int answer_query(struct __sk_buff *skb, __u32 l4, __u64 pseudo, __u64
 	int hit = write_message(skb, l4, &q, a, now);
 	if (hit < 0)
 		return hit;
-	__u32 slot = a->slot, length = skb->len - l4;
+	__u32 slot = a->slot;
+	__u32 length = skb->len - l4;
 	__be16 check = offloaded ? csum_fold(pseudo + bpf_htons(length)) : 0;
-	if (!(l4 == L4_IPV4 ? reverse_headers(skb, L4_IPV4, length, check) : reverse_headers(skb, L4_IPV6, length, check)) ||
-	    *(volatile __u64 *)&a->version != version)
+	int reversed = l4 == L4_IPV4 ? reverse_headers(skb, L4_IPV4, length, check)
+				     : reverse_headers(skb, L4_IPV6, length, check);
+	if (!reversed || *(volatile __u64 *)&a->version != version)
 		return REWRITE_FAILED;
+
 	__u64 *used = bpf_map_lookup_elem(&answer_used, &slot);
 	if (used && !*used)
 		*used = 1;

@@ -22,10 +22,16 @@
 #define EXPORT(kind, name) const kind name *export_##name __attribute__((unused))
 
 /* An IPv6 address, or an IPv4 address mapped into ::ffff:0:0/96. */
-struct address { __u32 words[4]; };
+struct address {
+	__u32 words[4];
+};
 
 /* The key of leases and counters. Pods can spoof their address but not their veth. */
-struct client { __u32 ifindex; struct address address, server; };
+struct client {
+	__u32 ifindex;
+	struct address address;
+	struct address server;
+};
 
 /* State shared with the daemon through mmap. All times are CLOCK_MONOTONIC, in ns. */
 struct daemon_state {

@@ -42,8 +42,8 @@ static __always_inline int bypass(struct __sk_buff *skb, struct packet *p, struc
 }
 
 /* send_hit returns the response from answer_query to the pod. */
-static __always_inline int send_hit(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon, struct client *client,
-				    enum counter hit, __u64 now)
+static __always_inline int send_hit(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon,
+				    struct client *client, enum counter hit, __u64 now)
 {
 	struct usage *u = get_usage(client, 1);
 	count_client(u, hit, 1);
@@ -55,7 +55,8 @@ static __always_inline int send_hit(struct __sk_buff *skb, struct packet *p, str
 	return bpf_redirect_peer(skb->ifindex, 0);
 }
 
-static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon, struct client *client)
+static __always_inline int udp_from_pod(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon,
+					struct client *client)
 {
 	__u64 now = bpf_ktime_get_ns();
 	if (p->reinjected) /* the daemon counts the reason */
@@ -88,8 +89,10 @@ static __always_inline int from_pod(struct __sk_buff *skb, __u32 mark)
 
 	p.reinjected = mark == MARK_REINJECT || mark == MARK_COUNT_ONLY;
 	p.replayed = mark == MARK_REPLAY;
-	struct client client = {skb->ifindex, p.src, *server};
-	return p.protocol == IPPROTO_TCP ? tcp_from_pod(skb, &p, daemon, &client) : udp_from_pod(skb, &p, daemon, &client);
+	struct client client = {.ifindex = skb->ifindex, .address = p.src, .server = *server};
+	if (p.protocol == IPPROTO_TCP)
+		return tcp_from_pod(skb, &p, daemon, &client);
+	return udp_from_pod(skb, &p, daemon, &client);
 }
 
 /* dnsguard_ingress sees what the pod sends. */
@@ -130,7 +133,14 @@ static __always_inline void count_response(struct __sk_buff *skb, struct daemon_
 	} else {
 		return;
 	}
-	struct response r = {.now = now, .latency = latency, .l4 = p->l4, .rcode = DNS_RCODE(h->flags), .bypassed = 1};
+
+	struct response r = {
+		.now = now,
+		.latency = latency,
+		.l4 = p->l4,
+		.rcode = DNS_RCODE(h->flags),
+		.bypassed = 1,
+	};
 	count_client(u, BYPASS_RESPONSES + r.rcode, 1);
 	if (latency)
 		count_latency(u, latency);
@@ -159,7 +169,7 @@ int dnsguard_egress(struct __sk_buff *skb)
 		return NEXT;
 	__u64 now = bpf_ktime_get_ns();
 	struct address *server = bpf_map_lookup_elem(&servers, &p.src);
-	struct client client = {skb->ifindex, p.dst, server ? *server : p.src};
+	struct client client = {.ifindex = skb->ifindex, .address = p.dst, .server = server ? *server : p.src};
 	if (is_plain_datagram(skb, &p) && reply_at_veth(skb, &p, &client, h.id, now) == DROP)
 		return DROP;
 	if (!server)

@@ -31,12 +31,15 @@ static __always_inline int reply_at_entry(struct __sk_buff *skb, struct packet *
 {
 	__u64 now = bpf_ktime_get_ns();
 	struct probe *probe = find_probe(&p->dst, p->dport, now);
-	/* Ingress policies apply later, so any pod can send this far. That must not affect the probe. */
+	/* Ingress policies apply later, so any pod can send a packet this far. One from the wrong
+	 * source must not affect the probe. */
 	if (!probe || probe->watch != WATCH_ENTRY || !same_address(&probe->destination, &p->src))
 		return NEXT;
 	struct dnshdr h = {};
-	if (!bpf_skb_load_bytes(skb, udp_payload(p), &h, sizeof h) && h.flags & DNS_QR && probe->id == bpf_ntohs(h.id) &&
-	    bpf_map_lookup_elem(&servers, &p->src) /* not removed meanwhile */ && !is_for_proxy(skb, p))
+	if (!bpf_skb_load_bytes(skb, udp_payload(p), &h, sizeof h) &&
+	    (h.flags & DNS_QR) && probe->id == bpf_ntohs(h.id) &&
+	    bpf_map_lookup_elem(&servers, &p->src) && /* the endpoint was not removed meanwhile */
+	    !is_for_proxy(skb, p))
 		return consume_reply(skb, p, probe, RECORD_PROBE_REPLY, now);
 	/* A spoofer gets one guess. The probe remains, so that a proxy's reply to it is recognized. */
 	probe->watch = WATCH_NOWHERE;

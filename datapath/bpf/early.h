@@ -7,8 +7,16 @@
 #include "latency.h"
 
 /* The question is part of the key because a client may use one port and ID for A and AAAA. */
-struct early_key { struct client client; __u16 port, id; __u32 question_hash; };
-struct early_query { __u64 received, serial; };
+struct early_key {
+	struct client client;
+	__u16 port;
+	__u16 id;
+	__u32 question_hash;
+};
+struct early_query {
+	__u64 received;
+	__u64 serial;
+};
 /* The queries that kube-dns has yet to respond to. The daemon evicts old ones when the map is full. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);

@@ -2,7 +2,8 @@
  *
  * Each veth has a fixed set of timers, so a pod can use up only its own. A query's source port and
  * ID select one. If that is running, the query is not timed: taking it over would discard mostly
- * slow queries. A retransmission finds its own timer running, so its latency is the client's.
+ * slow queries. A retransmission finds its own timer running, so latency is measured from the
+ * client's first attempt.
  *
  * A timer holds the port and ID in its upper half and the start in its lower, or is 0. */
 #pragma once
@@ -23,7 +24,10 @@ static __always_inline __u64 *get_timer(__u32 ifindex, __u32 tag)
 {
 	const __u32 golden_ratio = 0x9e3779b1; /* Fibonacci hashing */
 	struct veth *v = bpf_map_lookup_elem(&veths, &ifindex);
-	return v ? &v->timers[BOUND(tag * golden_ratio >> (32 - TIMER_BITS), (1 << TIMER_BITS) - 1)] : NULL;
+	if (!v)
+		return NULL;
+	__u32 index = tag * golden_ratio >> (32 - TIMER_BITS);
+	return &v->timers[BOUND(index, (1 << TIMER_BITS) - 1)];
 }
 
 static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p, __u64 now)
@@ -31,7 +35,8 @@ static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p,
 	__be16 id = 0;
 	if (bpf_skb_load_bytes(skb, udp_payload(p), &id, sizeof id))
 		return;
-	__u32 tag = query_tag(p->sport, id), tick = now >> TICK_SHIFT;
+	__u32 tag = query_tag(p->sport, id);
+	__u32 tick = now >> TICK_SHIFT;
 	__u64 *timer = get_timer(skb->ifindex, tag);
 	if (timer && (!*timer || tick - (__u32)*timer > TIMER_TICKS))
 		*timer = (__u64)tag << 32 | tick;

@@ -25,7 +25,14 @@
 #define L4_IPV4 (ETH_HLEN + sizeof(struct iphdr))
 #define L4_IPV6 (ETH_HLEN + sizeof(struct ipv6hdr))
 
-struct dnshdr { __be16 id, flags, qdcount, ancount, nscount, arcount; };
+struct dnshdr {
+	__be16 id;
+	__be16 flags;
+	__be16 qdcount;
+	__be16 ancount;
+	__be16 nscount;
+	__be16 arcount;
+};
 
 struct packet {
 	struct address src, dst;
@@ -37,10 +44,17 @@ struct packet {
 };
 
 /* The layout is that of bpf_sock_tuple.ipv6. */
-struct tuple { struct address src, dst; __be16 sport, dport; };
+struct tuple {
+	struct address src;
+	struct address dst;
+	__be16 sport;
+	__be16 dport;
+};
 
 /* The MAC addresses of the node's interfaces. */
-struct mac { __u8 bytes[ETH_ALEN]; };
+struct mac {
+	__u8 bytes[ETH_ALEN];
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 8192);
@@ -92,14 +106,16 @@ static __always_inline int same_address(struct address *a, struct address *b)
 
 static __always_inline int parse_ipv4(struct __sk_buff *skb, const __u32 l3, struct packet *p)
 {
-	const __be16 more_fragments = bpf_htons(0x2000), fragment_offset = bpf_htons(0x1fff);
+	const __be16 more_fragments = bpf_htons(0x2000);
+	const __be16 fragment_offset = bpf_htons(0x1fff);
+	const __u8 without_options = 0x45; /* version 4, and a header of 5 words */
 	struct iphdr buffer, *ip;
 	if (!HEADER(skb, l3, ip, buffer))
 		return 0;
 	p->src = mapped(ip->saddr);
 	p->dst = mapped(ip->daddr);
 	p->protocol = ip->protocol;
-	p->irregular = *(__u8 *)ip != 0x45 || ip->frag_off & (more_fragments | fragment_offset);
+	p->irregular = *(__u8 *)ip != without_options || ip->frag_off & (more_fragments | fragment_offset);
 	p->l4 = ip->frag_off & fragment_offset ? 0 : l3 + 4 * ip->ihl;
 	return 1;
 }
@@ -117,7 +133,8 @@ static __always_inline int parse_ipv6(struct __sk_buff *skb, const __u32 l3, str
 	p->l4 = l3 + sizeof *ip;
 	if (ip->nexthdr == IPPROTO_FRAGMENT) {
 		struct { __u8 nexthdr, reserved; __be16 offset; __be32 id; } fragment = {};
-		if (!bpf_skb_load_bytes(skb, p->l4, &fragment, sizeof fragment) && !(fragment.offset & bpf_htons(0xfff8)))
+		const __be16 offset_mask = bpf_htons(0xfff8);
+		if (!bpf_skb_load_bytes(skb, p->l4, &fragment, sizeof fragment) && !(fragment.offset & offset_mask))
 			p->protocol = fragment.nexthdr;
 		p->l4 += sizeof fragment;
 		p->irregular = 1;
@@ -134,9 +151,13 @@ static __always_inline int parse_ipv6(struct __sk_buff *skb, const __u32 l3, str
  * The ports stay 0 unless a UDP or TCP header is found. */
 static __always_inline int parse(struct __sk_buff *skb, const __u32 l3, struct packet *p)
 {
-	if (skb->protocol == bpf_htons(ETH_P_IP) ? !parse_ipv4(skb, l3, p)
-						 : skb->protocol != bpf_htons(ETH_P_IPV6) || !parse_ipv6(skb, l3, p))
+	if (skb->protocol == bpf_htons(ETH_P_IP)) {
+		if (!parse_ipv4(skb, l3, p))
+			return 0;
+	} else if (skb->protocol != bpf_htons(ETH_P_IPV6) || !parse_ipv6(skb, l3, p)) {
 		return 0;
+	}
+
 	if (!p->l4 || (p->protocol != IPPROTO_UDP && p->protocol != IPPROTO_TCP))
 		return 1;
 	struct { __be16 source, dest; } buffer, *ports;
@@ -172,7 +193,9 @@ static __always_inline __u32 udp_payload(struct packet *p)
 static __always_inline int is_plain_datagram(struct __sk_buff *skb, struct packet *p)
 {
 	struct udphdr buffer, *udp;
-	if (p->irregular || !p->sport || skb->gso_segs > 1 || skb->vlan_present || !HEADER(skb, p->l4, udp, buffer))
+	if (p->irregular || !p->sport || skb->gso_segs > 1 || skb->vlan_present)
+		return 0;
+	if (!HEADER(skb, p->l4, udp, buffer))
 		return 0;
 	__u32 length = bpf_ntohs(udp->len);
 	return length >= sizeof *udp + sizeof(struct dnshdr) && p->l4 + length <= skb->len;

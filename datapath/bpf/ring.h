@@ -14,7 +14,13 @@ enum kind {
 };
 EXPORT(enum, kind);
 
-struct record { __u64 received; struct client client; __u16 length, kind; __u8 data[FRAME_MAX]; };
+struct record {
+	__u64 received;
+	struct client client;
+	__u16 length;
+	__u16 kind;
+	__u8 data[FRAME_MAX];
+};
 EXPORT(struct, record);
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);
@@ -23,7 +29,9 @@ struct {
 
 /* Until when a veth's packets are bypassed, by ifindex; see ../share.go. The daemon evicts old entries
  * when the map is full. */
-struct throttle { __u64 until; };
+struct throttle {
+	__u64 until;
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 256);
@@ -32,8 +40,8 @@ struct {
 } throttles SEC(".maps");
 
 /* submit copies up to FRAME_MAX bytes of the frame, from offset on, into the ring. */
-static __always_inline enum outcome submit(struct __sk_buff *skb, __u32 offset, struct daemon_state *daemon, struct client *client,
-					   enum kind kind, __u64 now)
+static __always_inline enum outcome submit(struct __sk_buff *skb, __u32 offset, struct daemon_state *daemon,
+					   struct client *client, enum kind kind, __u64 now)
 {
 	if (!bpf_ringbuf_query(&packets, BPF_RB_AVAIL_DATA))
 		daemon->oldest_record = now;
@@ -54,7 +62,8 @@ static __always_inline enum outcome submit(struct __sk_buff *skb, __u32 offset, 
 
 /* deliver passes a UDP query or a TCP SYN to the daemon. On DELIVERED the caller must drop the
  * packet; any other result is the reason to bypass it. */
-static __always_inline enum outcome deliver(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon, struct client *client, __u64 now)
+static __always_inline enum outcome deliver(struct __sk_buff *skb, struct packet *p,
+					    struct daemon_state *daemon, struct client *client, __u64 now)
 {
 	if (skb->len > FRAME_MAX || p->irregular)
 		return BYPASS_UNSUPPORTED;

@@ -5,13 +5,27 @@
 
 /* What happened to a packet. The BYPASS and DROPPED values are contiguous ranges. */
 enum outcome {
-	BYPASS_DENIED, BYPASS_UNVERIFIED, BYPASS_EXCLUDED, BYPASS_DISABLED, BYPASS_DAEMON_DOWN, BYPASS_DAEMON_SLOW,
-	BYPASS_RING_FULL, BYPASS_UNSUPPORTED, BYPASS_UPSTREAM, BYPASS_OVERLOAD, BYPASS_SHUTDOWN, BYPASS_EARLY,
-	DROPPED_REWRITE_FAILED, DROPPED_SEND_FAILED, DROPPED_DISCARDED,
-	DELIVERED, EVENT_LOST,
+	BYPASS_DENIED,
+	BYPASS_UNVERIFIED,
+	BYPASS_EXCLUDED,
+	BYPASS_DISABLED,
+	BYPASS_DAEMON_DOWN,
+	BYPASS_DAEMON_SLOW,
+	BYPASS_RING_FULL,
+	BYPASS_UNSUPPORTED,
+	BYPASS_UPSTREAM,
+	BYPASS_OVERLOAD,
+	BYPASS_SHUTDOWN,
+	BYPASS_EARLY,
+	DROPPED_REWRITE_FAILED,
+	DROPPED_SEND_FAILED,
+	DROPPED_DISCARDED,
+	DELIVERED,
+	EVENT_LOST,
 	OUTCOMES,
 	/* Intermediate results of admit. They are not counted. */
-	LEASED, UNKNOWN,
+	LEASED,
+	UNKNOWN,
 };
 EXPORT(enum, outcome);
 
@@ -21,7 +35,10 @@ const volatile __u64 latency_bounds[LATENCY_BOUNDS];
 
 /* What a client saw. */
 enum counter {
-	HIT_POSITIVE, HIT_NODATA, HIT_NXDOMAIN, BYPASSED,
+	HIT_POSITIVE,
+	HIT_NODATA,
+	HIT_NXDOMAIN,
+	BYPASSED,
 	BYPASS_RESPONSES,                                 /* one per rcode */
 	BYPASS_LATENCY = BYPASS_RESPONSES + 16,           /* one per bucket */
 	BYPASS_LATENCY_SUM = BYPASS_LATENCY + LATENCY_BOUNDS + 1, /* in ns */
@@ -29,7 +46,10 @@ enum counter {
 };
 EXPORT(enum, counter);
 
-struct totals { __u64 outcomes[OUTCOMES], counters[COUNTERS]; };
+struct totals {
+	__u64 outcomes[OUTCOMES];
+	__u64 counters[COUNTERS];
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
 	__uint(max_entries, 1);
@@ -99,7 +119,8 @@ static __always_inline void count(enum outcome what)
 
 static const struct usage no_usage;
 
-/* get_usage returns the client's entry, or that which its veth's excess clients share. */
+/* get_usage returns the client's entry, or that which its veth's excess clients share. With
+ * create it adds a missing entry. It may return NULL in either case. */
 static __always_inline struct usage *get_usage(struct client *client, const int create)
 {
 	struct usage *u = bpf_map_lookup_elem(&client_usage, client);
@@ -130,7 +151,13 @@ static __always_inline void count_client(struct usage *u, enum counter what, __u
 }
 
 /* What the caller knows about a response. */
-struct response { __u64 now, latency; __u32 l4, rcode, bypassed; };
+struct response {
+	__u64 now;
+	__u64 latency;
+	__u32 l4;
+	__u32 rcode;
+	__u32 bypassed;
+};
 
 /* report_response sends an event for the response in skb, unless it is sampled out. The daemon
  * polls the ring: waking it would cost more than the cache hit itself. */

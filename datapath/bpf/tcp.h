@@ -45,7 +45,10 @@ struct {
 } snat_offsets SEC(".maps");
 
 /* The way back from each SNAT address, recorded at its latest SYN. */
-struct return_path { struct client client; struct mac macs[2]; };
+struct return_path {
+	struct client client;
+	struct mac macs[2];
+};
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, SNAT_COUNT);
@@ -74,10 +77,15 @@ static __always_inline int translate(struct __sk_buff *skb, struct packet *p, st
 	__u32 checksum = p->l4 + offsetof(struct tcphdr, check);
 	__u32 diff = bpf_csum_diff(p->src.words, both, t->src.words, both, 0);
 	__be32 ipv4[2] = {t->src.words[3], t->dst.words[3]};
-	if (p->ipv6 ? bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, saddr), t, both, 0)
-		    : bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct iphdr, saddr), ipv4, sizeof ipv4, 0) ||
-			      bpf_l3_csum_replace(skb, ETH_HLEN + offsetof(struct iphdr, check), 0, diff, 0))
-		return 0;
+	if (p->ipv6) {
+		if (bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct ipv6hdr, saddr), t, both, 0))
+			return 0;
+	} else {
+		if (bpf_skb_store_bytes(skb, ETH_HLEN + offsetof(struct iphdr, saddr), ipv4, sizeof ipv4, 0))
+			return 0;
+		if (bpf_l3_csum_replace(skb, ETH_HLEN + offsetof(struct iphdr, check), 0, diff, 0))
+			return 0;
+	}
 	return !bpf_l4_csum_replace(skb, checksum, 0, diff, BPF_F_PSEUDO_HDR) &&
 	       !bpf_l4_csum_replace(skb, checksum, p->sport, t->sport, sizeof t->sport) &&
 	       !bpf_l4_csum_replace(skb, checksum, p->dport, t->dport, sizeof t->dport) &&
@@ -113,7 +121,8 @@ static __always_inline int has_syn_cookie(struct bpf_sock *sk, int ipv6, struct 
 enum socket_state { NO_SOCKET, LISTENING, CONNECTED };
 
 /* find_socket says what would receive the segment after translation to t. */
-static __always_inline enum socket_state find_socket(struct __sk_buff *skb, int ipv6, struct tuple *t, struct tcphdr *tcp)
+static __always_inline enum socket_state find_socket(struct __sk_buff *skb, int ipv6, struct tuple *t,
+						     struct tcphdr *tcp)
 {
 	struct bpf_sock_tuple v4 = {.ipv4 = {t->src.words[3], t->dst.words[3], t->sport, t->dport}};
 	struct bpf_sock *sk = ipv6 ? bpf_skc_lookup_tcp(skb, (void *)t, sizeof *t, BPF_F_CURRENT_NETNS, 0)
@@ -141,7 +150,8 @@ static __always_inline int has_capacity(struct client *client)
  * A race between CPUs only lets an extra SYN through. */
 static __always_inline int within_syn_rate(struct client *client, __u64 now)
 {
-	const __u64 interval = SECOND / 250, burst = 100;
+	const __u64 interval = SECOND / 250;
+	const __u64 burst = 100;
 	struct veth *v = bpf_map_lookup_elem(&veths, &client->ifindex);
 	if (!v)
 		return 0;
@@ -154,26 +164,35 @@ static __always_inline int within_syn_rate(struct client *client, __u64 now)
 
 /* tcp_from_pod returns the verdict for a segment to port 53 of an intercepted address.
  * It has its own stack frame, which would otherwise add to that of a cache hit. */
-static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon, struct client *client)
+static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, struct daemon_state *daemon,
+				   struct client *client)
 {
 	struct tcphdr tcp = {};
 	struct listener *l = get_listener(p->ipv6);
-	if (!l || p->reinjected || p->irregular || skb->vlan_present || bpf_skb_load_bytes(skb, p->l4, &tcp, sizeof tcp))
+	if (!l || p->reinjected || p->irregular || skb->vlan_present)
+		return NEXT;
+	if (bpf_skb_load_bytes(skb, p->l4, &tcp, sizeof tcp))
 		return NEXT;
 
-	__u32 *assigned = bpf_map_lookup_elem(&snat_offsets, client), snat_offset = assigned ? *assigned : 0;
-	struct tuple t = {l->snat_range, l->address, p->sport, bpf_htons(l->port)};
+	__u32 *assigned = bpf_map_lookup_elem(&snat_offsets, client);
+	__u32 snat_offset = assigned ? *assigned : 0;
+	struct tuple t = {.src = l->snat_range, .dst = l->address, .sport = p->sport, .dport = bpf_htons(l->port)};
 	t.src.words[3] |= bpf_htonl(snat_offset);
 	enum socket_state socket = find_socket(skb, p->ipv6, &t, &tcp);
 	__u64 now = bpf_ktime_get_ns();
 	if (socket == CONNECTED) {
-		/* The kernel would acknowledge queries that a hung daemon never reads. SYN and RST
-		 * still reach the socket, so that it ends when its port is reused (RFC 9293, section 3.5.1). */
+		/* Reset the connection if the daemon hangs, or the kernel would acknowledge queries that
+		 * are never read. SYN and RST still reach the socket, so that it ends when its port is
+		 * reused (RFC 9293, section 3.5.1). */
 		if (!daemon_alive(daemon, now) && !tcp.syn && !tcp.rst)
 			t.dport = CLOSED_PORT;
 		return to_listener(skb, p, &t, l);
 	}
-	if (socket == NO_SOCKET || !tcp.syn || tcp.ack || !l->accepting || daemon->paused || !has_capacity(client))
+
+	/* Only the SYN of a new connection is steered from here on. */
+	if (socket == NO_SOCKET || !tcp.syn || tcp.ack)
+		return NEXT;
+	if (!l->accepting || daemon->paused || !has_capacity(client))
 		return NEXT;
 
 	enum outcome outcome = admit(daemon, client, now);
@@ -181,9 +200,12 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 		return deliver(skb, p, daemon, client, now) == DELIVERED ? DROP : NEXT;
 	if (outcome != LEASED && outcome != UNKNOWN) /* by replaying a SYN, the daemon admits it without a lease */
 		return NEXT;
-	struct mac macs[2] = {};
+
+	struct mac macs[2] = {}; /* destination, source */
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &snat_offset);
-	if (!snat_offset || !back || !within_syn_rate(client, now) || bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
+	if (!snat_offset || !back || !within_syn_rate(client, now))
+		return NEXT;
+	if (bpf_skb_load_bytes(skb, 0, macs, sizeof macs))
 		return NEXT;
 	back->client = *client;
 	back->macs[0] = macs[1];
@@ -192,8 +214,8 @@ static __noinline int tcp_from_pod(struct __sk_buff *skb, struct packet *p, stru
 }
 
 /* dnsguard_listener runs on the ingress of dnsguard0's peer and returns segments to their pods.
- * Segments to SNAT_REFLECTOR come back from it instead, which lets the daemon connect to its own
- * listener along the pods' path. */
+ * Segments to SNAT_REFLECTOR go back to the listener with their addresses swapped, which lets the
+ * daemon connect to its own listener along the pods' path. */
 SEC("tc")
 int dnsguard_listener(struct __sk_buff *skb)
 {
@@ -210,7 +232,7 @@ int dnsguard_listener(struct __sk_buff *skb)
 	struct return_path *back = bpf_map_lookup_elem(&return_paths, &snat_offset);
 	if (!back || (p.sport != bpf_htons(l->port) && p.sport != CLOSED_PORT))
 		return DROP;
-	struct tuple t = {back->client.server, back->client.address, DNS_PORT, p.dport};
+	struct tuple t = {.src = back->client.server, .dst = back->client.address, .sport = DNS_PORT, .dport = p.dport};
 	if (!translate(skb, &p, &t) || bpf_skb_store_bytes(skb, 0, back->macs, sizeof back->macs, 0)) {
 		count(DROPPED_REWRITE_FAILED);
 		return DROP;
