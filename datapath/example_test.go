@@ -30,10 +30,12 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := d.Update(datapath.Settings{Servers: []netip.Addr{netip.MustParseAddr("10.96.0.10")}}); err != nil {
+	kubeDNS := netip.MustParseAddr("10.96.0.10")
+	if err := d.Update(datapath.Settings{Servers: []netip.Addr{kubeDNS}}); err != nil {
 		log.Fatal(err)
 	}
-	d.Beat()
+
+	d.Beat() // a daemon would use a short timeout, and call this periodically
 	time.AfterFunc(time.Minute, func() { _ = d.Close() })
 	if err := d.Serve(observer{d}); err != nil {
 		log.Fatal(err)
