@@ -5,6 +5,7 @@ package datapath
 import (
 	"encoding/binary"
 	"math/bits"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,8 +29,8 @@ type answers struct {
 	slots   []slot
 	free    []int // indexes of empty slots
 	index   map[question]int
-	hand    int
-	version uint64
+	hand    int    // the next slot to consider for eviction
+	version uint64 // of the latest answer
 }
 
 // question is a lowercased wire-format name and a type.
@@ -52,7 +53,9 @@ type slot struct {
 }
 
 func (a *answers) init(kernel answerMap, used []atomic.Uint64) {
-	a.kernel, a.used, a.index = kernel, used, map[question]int{}
+	a.kernel = kernel
+	a.used = used
+	a.index = map[question]int{}
 }
 
 // Put copies a cache entry into the kernel, where it answers queries of class IN without DO and
@@ -69,12 +72,20 @@ func (d *Datapath) Put(name []byte, qtype uint16, e cache.Entry, now time.Durati
 func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duration, kernelNow uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	i, replaces := a.index[question{string(name), qtype}]
-	if e.TTL(now) <= 0 || replaces && a.slots[i].entry.Stored() >= e.Stored() {
+
+	if e.TTL(now) <= 0 {
 		return
 	}
+	i, replaces := a.index[question{name: string(name), qtype: qtype}]
+	if replaces && a.slots[i].entry.Stored() >= e.Stored() {
+		return
+	}
+
+	// Check the length first. An answer that is too large is offered again on each hit in user space,
+	// which would otherwise pay for View.
 	var value *programAnswer
-	if e.Len() <= dnsHeaderLen+len(name)+4+int(programLimitMAX_BODY) { // otherwise each hit on a large answer would pay for View
+	maxLen := dnsHeaderLen + len(name) + typeAndClassLen + int(programLimitMAX_BODY)
+	if e.Len() <= maxLen {
 		value = packAnswer(e.View())
 	}
 	if value == nil {
@@ -86,12 +97,24 @@ func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duratio
 	if !replaces {
 		i = a.allocate()
 	}
-	q := question{string(name), qtype}
+
+	q := question{name: string(name), qtype: qtype}
 	a.version++
-	value.Version, value.Check = a.version, a.version // the kernel compares them to detect a torn read
-	value.Question, value.NameLength, value.Slot = *q.kernel(), uint16(len(name)), uint32(i)
-	value.Stored, value.Expires = kernelNow-nanos(now-e.Stored()), kernelNow+nanos(e.TTL(now))
-	a.slots[i], a.index[q] = slot{q, e, value.Expires, a.slots[i].referenced}, i
+	value.Version = a.version
+	value.Check = a.version // the kernel compares it with Version to detect a torn read
+	value.Question = *q.kernel()
+	value.NameLength = uint16(len(name))
+	value.Slot = uint32(i)
+	value.Stored = kernelNow - nanos(now-e.Stored())
+	value.Expires = kernelNow + nanos(e.TTL(now))
+
+	a.slots[i] = slot{
+		question:   q,
+		entry:      e,
+		expires:    value.Expires,
+		referenced: a.slots[i].referenced,
+	}
+	a.index[q] = i
 	if err := a.kernel.Put(&value.Question, value); err != nil {
 		a.remove(i)
 	}
@@ -105,20 +128,34 @@ func packAnswer(v cache.View) *programAnswer {
 	if len(v.Records) > int(programLimitMAX_BODY) || len(v.TTLs) > int(programLimitMAX_RECORDS) {
 		return nil
 	}
-	a := &programAnswer{Flags: bits.ReverseBytes16(v.Flags), Records: uint16(len(v.TTLs)), Length: uint16(len(v.Records))}
+
+	a := &programAnswer{
+		Flags:   bits.ReverseBytes16(v.Flags),
+		Records: uint16(len(v.TTLs)),
+		Length:  uint16(len(v.Records)),
+	}
 	for i, n := range v.Counts {
 		a.Counts[i] = bits.ReverseBytes16(n)
 	}
 	copy(a.Ttls[:], v.TTLs)
 	if v.Fixed {
-		a.Records = 0 // the kernel ages that many TTLs
+		a.Records = 0 // keeps the kernel from decrementing the TTLs
 	}
-	copy(a.Body[copy(a.Body[:], v.Records):], optRecord)
+	end := copy(a.Body[:], v.Records)
+	copy(a.Body[end:], optRecord)
+
 	if v.Rotating > 1 { // the cache only rotates records of equal length
-		const rdlength, rdata = 4, 6 // offsets from the TTL
-		ttl := v.TTLs[v.First]
-		a.First, a.Step, a.Rotating = ttl+rdata, v.TTLs[v.First+1]-ttl, uint16(v.Rotating)
-		if a.Size = binary.BigEndian.Uint16(a.Body[ttl+rdlength:]); a.Size != 4 && a.Size != 16 {
+		// Offsets from a record's TTL field (RFC 1035, section 4.1.3).
+		const (
+			rdlength = 4
+			rdata    = 6
+		)
+		ttlOffset := v.TTLs[v.First]
+		a.First = ttlOffset + rdata
+		a.Step = v.TTLs[v.First+1] - ttlOffset
+		a.Rotating = uint16(v.Rotating)
+		a.Size = binary.BigEndian.Uint16(a.Body[ttlOffset+rdlength:])
+		if a.Size != net.IPv4len && a.Size != net.IPv6len {
 			return nil
 		}
 	}
@@ -132,12 +169,13 @@ func (a *answers) allocate() int {
 		a.slots = append(a.slots, slot{})
 		return len(a.slots) - 1
 	}
-	for ; len(a.free) == 0; a.hand = (a.hand + 1) % len(a.slots) {
+	for len(a.free) == 0 {
 		if s := &a.slots[a.hand]; s.referenced {
 			s.referenced = false
 		} else {
 			a.remove(a.hand)
 		}
+		a.hand = (a.hand + 1) % len(a.slots)
 	}
 	i := a.free[len(a.free)-1]
 	a.free = a.free[:len(a.free)-1]

@@ -49,7 +49,8 @@ func wireName(t testing.TB, name string) []byte {
 // response builds a response from zone file lines, in which @ is the question's name.
 func response(t testing.TB, name string, qtype uint16, records string) *dns.Msg {
 	m := new(dns.Msg).SetReply(new(dns.Msg).SetQuestion(name, qtype))
-	m.RecursionAvailable, m.Compress = true, true
+	m.RecursionAvailable = true
+	m.Compress = true
 	parser := dns.NewZoneParser(strings.NewReader(records), name, "")
 	parser.SetDefaultTTL(uint32(testTTL.Seconds()))
 	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
@@ -170,7 +171,8 @@ func TestKernelEnforcesExpiry(t *testing.T) {
 // that the daemon would send.
 func (r runner) compare(reply *dns.Msg, query []byte, age time.Duration, f family, offload bool) bool {
 	r.t.Helper()
-	entry, start := newEntry(r.t, reply, 0), time.Now()
+	entry := newEntry(r.t, reply, 0)
+	start := time.Now()
 	r.Invalidate(func(string) bool { return true })
 	r.Put(wireName(r.t, reply.Question[0].Name), reply.Question[0].Qtype, entry, age)
 	in := f.key().query(query)
@@ -188,7 +190,8 @@ func (r runner) compare(reply *dns.Msg, query []byte, age time.Duration, f famil
 	if dnswire.ParseQuery(query, &q) != dnswire.Accept {
 		r.t.Fatalf("the kernel answered the invalid query %x", query)
 	}
-	want := offloaded(f.key().response(entry.AppendReply(nil, query, &q, cache.ReplyOptions{Now: age, Limit: int(q.UDPSize)})))
+	fromDaemon := entry.AppendReply(nil, query, &q, cache.ReplyOptions{Now: age, Limit: int(q.UDPSize)})
+	want := offloaded(f.key().response(fromDaemon))
 	if !offload {
 		want.put16(want.l4()+6, 0)
 	}

@@ -21,6 +21,11 @@ import (
 	"github.com/dnsguard/dnsguard/internal/util/histogram"
 )
 
+const (
+	defaultHeartbeatTimeout = time.Second
+	minHeartbeatTimeout     = 500 * time.Millisecond
+)
+
 // Config holds the parameters that are fixed when the programs are loaded.
 type Config struct {
 	// HeartbeatTimeout is how long the kernel keeps intercepting after the last [Datapath.Beat].
@@ -52,11 +57,11 @@ type Handler interface {
 type Datapath struct {
 	conf    Config
 	started time.Time
-	epoch   uint64 // started on the kernel's clock
+	epoch   uint64 // the time of started, on the kernel's clock
 
 	// The maps are left to the garbage collector, so that Close cannot race with their users.
 	objects  programObjects
-	state    *programDaemonState
+	state    *programDaemonState // shared with the programs; access it atomically
 	packets  *ring
 	events   *ring
 	answers  answers
@@ -73,9 +78,12 @@ type Datapath struct {
 
 	inFlight inFlight
 	share    readerShare
-	outage   atomic.Bool                           // see Settings
-	handling atomic.Uint64                         // when the record in the current call to the Handler arrived, or 0
-	outcomes [programOutcomeOUTCOMES]atomic.Uint64 // those decided in user space
+	outage   atomic.Bool // see Settings
+
+	// handling is the arrival time of the record that is being passed to the Handler, or 0.
+	handling atomic.Uint64
+	// outcomes counts what was decided in user space. The programs count the rest.
+	outcomes [programOutcomeOUTCOMES]atomic.Uint64
 
 	settingsMu sync.Mutex
 	settings   *Settings // nil unless the last Update succeeded
@@ -88,7 +96,9 @@ type Datapath struct {
 // New loads the programs without attaching them. If the cause of an error is known, the error
 // names the remedy.
 func New(conf Config) (*Datapath, error) {
-	conf.HeartbeatTimeout = max(cmp.Or(conf.HeartbeatTimeout, time.Second), 500*time.Millisecond)
+	conf.HeartbeatTimeout = cmp.Or(conf.HeartbeatTimeout, defaultHeartbeatTimeout)
+	conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, minHeartbeatTimeout)
+
 	d := &Datapath{conf: conf, share: newReaderShare(), stop: make(chan struct{})}
 	if err := d.load(); err != nil {
 		_ = d.release()
@@ -101,6 +111,24 @@ func (d *Datapath) load() error {
 	if err := d.calibrateClock(); err != nil {
 		return err
 	}
+	if err := d.loadObjects(); err != nil {
+		return err
+	}
+	if err := d.openMaps(); err != nil {
+		return err
+	}
+	for mark, field := range d.sockets() {
+		s, err := newSocket(mark)
+		if err != nil {
+			return err
+		}
+		*field = s
+	}
+	return d.links.init(&d.objects)
+}
+
+// loadObjects loads the programs and creates their maps.
+func (d *Datapath) loadObjects() error {
 	// Before Linux 5.11 maps count as locked memory. If this fails, the limit may still suffice.
 	_ = rlimit.RemoveMemlock()
 	spec, err := loadProgram()
@@ -113,39 +141,40 @@ func (d *Datapath) load() error {
 	if err := spec.Variables[programVarLatencyBounds].Set(histogram.Bounds()); err != nil {
 		return err
 	}
-	if err := spec.LoadAndAssign(&d.objects, nil); err != nil {
-		return err
-	}
+	return spec.LoadAndAssign(&d.objects, nil)
+}
+
+// openMaps sets up the user-space side of the maps and ring buffers.
+func (d *Datapath) openMaps() error {
 	state, err := mmapArray[programDaemonState](d, d.objects.DaemonState)
 	if err != nil {
 		return err
 	}
 	d.state = &state[0]
+
 	used, err := mmapArray[atomic.Uint64](d, d.objects.AnswerUsed)
 	if err != nil {
 		return err
 	}
 	d.answers.init(d.objects.Answers, used)
+
 	d.probes.entries = d.objects.Probes
 	d.throttles.entries = d.objects.Throttles
 	d.early.queries.entries = d.objects.EarlyQueries
-	if d.early.states, err = mmapArray[atomic.Uint64](d, d.objects.EarlyStates); err != nil {
+	d.early.states, err = mmapArray[atomic.Uint64](d, d.objects.EarlyStates)
+	if err != nil {
 		return err
 	}
-	if d.packets, err = newRing(d.objects.Packets); err != nil {
+
+	d.packets, err = newRing(d.objects.Packets)
+	if err != nil {
 		return err
 	}
-	if d.events, err = newRing(d.objects.Events); err != nil {
-		return err
-	}
-	for mark, s := range d.sockets() {
-		if *s, err = newSocket(mark); err != nil {
-			return err
-		}
-	}
-	return d.links.init(&d.objects)
+	d.events, err = newRing(d.objects.Events)
+	return err
 }
 
+// sockets returns the fields of d that hold a socket, by the socket's mark.
 func (d *Datapath) sockets() map[programMark]**socket {
 	return map[programMark]**socket{
 		0:                          &d.replySocket,
@@ -159,7 +188,8 @@ func (d *Datapath) sockets() map[programMark]**socket {
 // mmapArray maps the values of an array map into memory for as long as d is reachable.
 func mmapArray[T any](d *Datapath, m *ebpf.Map) ([]T, error) {
 	page := os.Getpagesize()
-	size := (int(m.MaxEntries()*m.ValueSize()) + page - 1) / page * page
+	length := int(m.MaxEntries() * m.ValueSize())
+	size := (length + page - 1) / page * page // whole pages
 	b, err := unix.Mmap(m.FD(), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, fmt.Errorf("mmap %v: %w", m, err)
@@ -173,10 +203,13 @@ func explainLoadError(err error) error {
 	var rejected *ebpf.VerifierError
 	switch {
 	case errors.As(err, &rejected):
-		err = fmt.Errorf("not supported by this kernel: the verifier rejected the program; it needs Linux 5.10, and before 6.12 the capability PERFMON: %w", err)
+		err = fmt.Errorf("not supported by this kernel: the verifier rejected the program; "+
+			"it needs Linux 5.10, and before 6.12 the capability PERFMON: %w", err)
 	case errors.Is(err, fs.ErrPermission):
-		err = fmt.Errorf("not permitted: give the container the capabilities BPF, NET_ADMIN and NET_RAW (before Linux 6.12 also PERFMON, "+
-			"before 5.11 also SYS_RESOURCE), and a seccomp profile, SCC and SELinux type (spc_t) that allow bpf(2); a user other than root also needs the binary's file capabilities: %w", err)
+		err = fmt.Errorf("not permitted: give the container the capabilities BPF, NET_ADMIN and NET_RAW "+
+			"(before Linux 6.12 also PERFMON, before 5.11 also SYS_RESOURCE), "+
+			"and a seccomp profile, SCC and SELinux type (spc_t) that allow bpf(2); "+
+			"a user other than root also needs the binary's file capabilities: %w", err)
 	case errors.Is(err, ebpf.ErrNotSupported), errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENOSYS):
 		err = fmt.Errorf("not supported by this kernel: it needs Linux 5.10 or later with eBPF enabled: %w", err)
 	}
@@ -187,8 +220,14 @@ func explainLoadError(err error) error {
 // loaded Datapath depends on. It changes nothing.
 func (d *Datapath) CheckPermissions() error {
 	var totals []programTotals
-	err := errors.Join(d.objects.NodeTotals.Lookup(uint32(0), &totals), d.objects.Veths.Put(uint32(0), programVeth{}), d.objects.Veths.Delete(uint32(0)))
-	if attachErr := attachNowhere(d.objects.DnsguardEgress); !d.links.clsact && !errors.Is(attachErr, unix.ENODEV) {
+	const noVeth = uint32(0) // no interface has this index
+	err := errors.Join(
+		d.objects.NodeTotals.Lookup(uint32(0), &totals),
+		d.objects.Veths.Put(noVeth, programVeth{}),
+		d.objects.Veths.Delete(noVeth),
+	)
+	attachErr := attachNowhere(d.objects.DnsguardEgress)
+	if !d.links.clsact && !errors.Is(attachErr, unix.ENODEV) {
 		err = errors.Join(err, attachErr)
 	}
 	return err
@@ -203,7 +242,8 @@ func (d *Datapath) calibrateClock() error {
 		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {
 			return fmt.Errorf("read the monotonic clock: %w", err)
 		}
-		d.epoch = max(d.epoch, nanos(time.Duration(ts.Nano())-time.Since(d.started)))
+		epoch := time.Duration(ts.Nano()) - time.Since(d.started) // preemption makes it too early
+		d.epoch = max(d.epoch, nanos(epoch))
 	}
 	return nil
 }
@@ -212,7 +252,9 @@ func (d *Datapath) calibrateClock() error {
 func (d *Datapath) now() uint64 { return d.epoch + nanos(time.Since(d.started)) }
 
 // since returns the time elapsed since a reading of the kernel's clock.
-func (d *Datapath) since(t uint64) time.Duration { return time.Duration(d.now() - t) } // wraps to the signed difference
+func (d *Datapath) since(t uint64) time.Duration {
+	return time.Duration(d.now() - t) // negative if t is in the future
+}
 
 // nanos converts a duration for the kernel's clock. Negative durations become 0.
 func nanos(d time.Duration) uint64 { return uint64(max(d, 0)) }

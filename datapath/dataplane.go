@@ -36,7 +36,7 @@ type Dataplane struct {
 // the plugin may delete filters that are not its own.
 func (d *Datapath) SupportsDataplane() bool { return !d.links.clsact }
 
-// endpointsOf accepts a nil Dataplane.
+// endpointsOf returns the endpoints in the IP family of clusterIP. A nil Dataplane has none.
 func (p *Dataplane) endpointsOf(clusterIP netip.Addr) []netip.Addr {
 	if p == nil {
 		return nil
@@ -56,11 +56,14 @@ type entryInterface struct {
 
 // isEntry reports whether an interface that is not a pod's is an entryInterface.
 func isEntry(iface netlink.Link, uplinks []int) bool {
-	// Bonds, VLANs and bridges receive their packets from these. No kind is listed that could carry
-	// the reply of a DNS proxy on the node, as the veth cilium_net does.
+	// Bonds, VLANs and bridges need no program: they receive their packets from these kinds. Veths are
+	// left out because some, such as cilium_net, carry the replies of a DNS proxy on the node.
 	entryKinds := []string{"device", "vxlan", "geneve", "ipip", "ip6tnl", "wireguard"}
 	a := iface.Attrs()
-	return a.Flags&(net.FlagUp|net.FlagLoopback) == net.FlagUp && (slices.Contains(entryKinds, iface.Type()) || slices.Contains(uplinks, a.Index))
+	if a.Flags&net.FlagUp == 0 || a.Flags&net.FlagLoopback != 0 {
+		return false
+	}
+	return slices.Contains(entryKinds, iface.Type()) || slices.Contains(uplinks, a.Index)
 }
 
 // entries returns the interfaces to watch, by index. A nil Dataplane has none.
@@ -72,7 +75,7 @@ func (p *Dataplane) entries(t *topology, owner func(netip.Addr) (ifindex int)) m
 	for _, addr := range p.Local {
 		ifindex := owner(addr)
 		if pod, ok := t.pods[ifindex]; ok && !pod.netkit {
-			entries[ifindex] = entryInterface{pod.name, true}
+			entries[ifindex] = entryInterface{name: pod.name, ethernet: true}
 		}
 	}
 	return entries
@@ -95,12 +98,15 @@ func (l *links) watchEntries(p *Dataplane, entries map[int]entryInterface) (err 
 		if e.ethernet {
 			program = l.objects.DnsguardEntry
 		}
-		if h, attachErr := l.attachProgram(program, ifindex, true); attachErr != nil {
-			err = errors.Join(err, fmt.Errorf("pods whose replies enter through %s bypass the cache: attach to it: %w", e.name, attachErr))
-		} else {
-			l.entries[ifindex] = h
+		h, attachErr := l.attachProgram(program, ifindex, tcIngress)
+		if attachErr != nil {
+			err = errors.Join(err,
+				fmt.Errorf("pods whose replies enter through %s bypass the cache: attach to it: %w", e.name, attachErr))
+			continue
 		}
+		l.entries[ifindex] = h
 	}
+
 	watched := map[netip.Addr]bool{}
 	if p != nil {
 		for _, addr := range p.Endpoints {
@@ -122,7 +128,8 @@ func (l *links) probeTarget(k Key) (netip.Addr, programWatch, error) {
 	if p == nil {
 		return k.Server, programWatchWATCH_VETH, nil
 	}
-	// The entry program cannot tell which veth the reply would have reached.
+	// The entry program cannot tell which veth a reply would have reached, so it would credit a pod
+	// that spoofs its address with another pod's access.
 	if l.pods.isForeign(k.Ifindex, k.Client) {
 		return netip.Addr{}, 0, errSpoofed
 	}

@@ -42,10 +42,12 @@ func (d *Datapath) replyEarly(p *Packet, msg []byte) (first bool) {
 	if isFinal(msg) {
 		flags |= programEarlyDAEMON_FINAL
 	}
+
 	claimed := p.early.compareAndSwap(0, flags)
 	if !claimed && p.early.has(programEarlySERVER_FINAL) {
 		return false
 	}
+	// The swap also fails if the state was reused for a later query. The reply then counts as first.
 	first = claimed || !p.early.has(programEarlySERVER_RESPONDED)
 	if err := d.sendReply(p, msg); err != nil {
 		p.early.compareAndSwap(flags, 0) // the client needs kube-dns's response after all
@@ -55,8 +57,8 @@ func (d *Datapath) replyEarly(p *Packet, msg []byte) (first bool) {
 	return first
 }
 
-// abandon counts a query that was reinjected early like any bypassed one, unless kube-dns has
-// responded to it.
+// abandon is called when the Handler will not answer a query that was reinjected early. Unless kube-dns
+// has responded, the query is not counted yet, so the ingress program counts it as bypassed now.
 func (d *Datapath) abandon(p *Packet) {
 	p.early.releaseIfUnanswered()
 	if !p.early.has(programEarlySERVER_RESPONDED) {
@@ -99,13 +101,12 @@ func (q programEarlyQuery) timestamp() uint64 { return q.Received }
 
 // hashQuestion must match hash_question in bpf/early.h.
 func hashQuestion(question []byte) uint32 {
-	const typeAndClass = 4
 	nameLen := bytes.IndexByte(question, 0) + 1
-	if nameLen == 0 || nameLen > dnswire.MaxNameLen || nameLen+typeAndClass > len(question) {
+	if nameLen == 0 || nameLen > dnswire.MaxNameLen || nameLen+typeAndClassLen > len(question) {
 		return 0
 	}
 	hash := fnv.New32a()
-	_, _ = hash.Write(question[:nameLen+typeAndClass]) // never fails
+	_, _ = hash.Write(question[:nameLen+typeAndClassLen]) // never fails
 	return hash.Sum32()
 }
 

@@ -45,7 +45,7 @@ func (m *evictingMap[K, V]) evictLocked() {
 	}
 	all := make([]entry, 0, m.entries.MaxEntries())
 	scanHash(m.entries, func(key K, value *V) {
-		all = append(all, entry{key, (*value).timestamp()})
+		all = append(all, entry{key: key, timestamp: (*value).timestamp()})
 	})
 	slices.SortFunc(all, func(a, b entry) int { return cmp.Compare(a.timestamp, b.timestamp) })
 	for _, e := range all[:len(all)/4] {

@@ -37,8 +37,16 @@ type family struct {
 }
 
 var (
-	ipv4       = family{"IPv4", netip.MustParseAddr("10.96.0.10"), netip.MustParsePrefix("10.244.0.0/24")}
-	ipv6       = family{"IPv6", netip.MustParseAddr("fd00:96::a"), netip.MustParsePrefix("fd00:244::/64")}
+	ipv4 = family{
+		name:    "IPv4",
+		service: netip.MustParseAddr("10.96.0.10"),
+		pods:    netip.MustParsePrefix("10.244.0.0/24"),
+	}
+	ipv6 = family{
+		name:    "IPv6",
+		service: netip.MustParseAddr("fd00:96::a"),
+		pods:    netip.MustParsePrefix("fd00:244::/64"),
+	}
 	families   = []family{ipv4, ipv6}
 	serviceIPs = []netip.Addr{ipv4.service, ipv6.service}
 )
@@ -113,14 +121,20 @@ func (n *node) HandlePacket(p *Packet) {
 }
 func (n *node) ProbeReply(k Key, _ []byte) { n.probed <- k }
 func (n *node) IndirectReply(k Key)        { n.indirect <- k }
-func (n *node) LinkRemoved(ifindex int)    { n.removing.Store(true); n.removed <- ifindex }
 func (n *node) AnswerUsed([]byte, uint16)  {}
+
+func (n *node) LinkRemoved(ifindex int) {
+	n.removing.Store(true)
+	n.removed <- ifindex
+}
+
+// childEnv holds the name of the test that a child process runs.
+const childEnv = "DATAPATH_TEST_CHILD"
 
 // onNode runs test once for each layout. A Datapath serves the network namespace of its process,
 // so each run is a child process with a new one.
 func onNode(t *testing.T, layouts []layout, test func(t *testing.T, n *node)) {
 	t.Helper()
-	const childEnv = "DATAPATH_TEST_CHILD"
 	t.Parallel()
 	for _, l := range layouts {
 		t.Run(string(l), func(t *testing.T) {
@@ -129,34 +143,58 @@ func onNode(t *testing.T, layouts []layout, test func(t *testing.T, n *node)) {
 				return
 			}
 			testenv.Require(t)
-			pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-			cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.timeout=5m", "-test.run="+pattern)
-			cmd.Env = append(os.Environ(), childEnv+"="+t.Name())
-			cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET}
-			out, err := cmd.CombinedOutput()
-			if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
-				t.Fatalf("%v\n%s", err, out)
-			}
-			for _, line := range regexp.MustCompile(`\w+_test\.go:.*`).FindAll(out, -1) {
-				t.Log(string(line))
-			}
+			runInChild(t)
 		})
+	}
+}
+
+// runInChild runs t in a child process with a new network namespace, and repeats its log.
+func runInChild(t *testing.T) {
+	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
+	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.timeout=5m", "-test.run="+pattern)
+	cmd.Env = append(os.Environ(), childEnv+"="+t.Name())
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET}
+	out, err := cmd.CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	for _, line := range regexp.MustCompile(`\w+_test\.go:.*`).FindAll(out, -1) {
+		t.Log(string(line))
 	}
 }
 
 func newNode(t *testing.T, l layout) *node {
 	ns, err := testbed.NamespaceOf("node", os.Getpid())
 	must(t, err)
-	n := &node{t: t, layout: l, ns: ns, delivered: make(chan *Packet, 100), probed: make(chan Key, 100), indirect: make(chan Key, 100), removed: make(chan int, 1000)}
-	must(t, netlink.LinkSetUp(device(loopback)),
-		ns.Sysctl("net.ipv4.ip_forward", "1"), ns.Sysctl("net.ipv6.conf.all.forwarding", "1"), ns.Sysctl("net.ipv6.conf.default.accept_dad", "0"),
-		ns.Sysctl("net.ipv4.conf.all.rp_filter", "0"), ns.Sysctl("net.ipv4.conf.default.rp_filter", "0"))
+	n := &node{
+		t:         t,
+		layout:    l,
+		ns:        ns,
+		delivered: make(chan *Packet, 100),
+		probed:    make(chan Key, 100),
+		indirect:  make(chan Key, 100),
+		removed:   make(chan int, 1000),
+	}
+	must(t,
+		netlink.LinkSetUp(device(loopback)),
+		ns.Sysctl("net.ipv4.ip_forward", "1"),
+		ns.Sysctl("net.ipv6.conf.all.forwarding", "1"),
+		ns.Sysctl("net.ipv6.conf.default.accept_dad", "0"),
+		ns.Sysctl("net.ipv4.conf.all.rp_filter", "0"),
+		ns.Sysctl("net.ipv4.conf.default.rp_filter", "0"),
+	)
+
 	n.dns = n.addPod(2) // always routed: DNAT between bridged pods would need br_netfilter
 	if l == bridged {
-		n.bridge = &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "cni0", Flags: net.FlagUp, HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 1}}}
+		n.bridge = &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{
+			Name:         "cni0",
+			Flags:        net.FlagUp,
+			HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 1},
+		}}
 		must(t, netlink.LinkAdd(n.bridge))
 	}
 	n.client = n.addPod(3)
+
 	n.dns.serveDNS(n.dns.endpoints()...)
 	n.service, err = testbed.NewProxy(ns).AddService("kube-dns", port53(ipv4.service), port53(ipv6.service))
 	must(t, err)
@@ -173,7 +211,10 @@ func (n *node) start() { n.startWith(0) }
 func (n *node) startWith(grace time.Duration) {
 	d, err := New(Config{HeartbeatTimeout: time.Hour})
 	must(n.t, err)
-	d.links.clsact, d.links.grace = d.links.clsact || n.layout == withoutTCX, grace
+	if n.layout == withoutTCX {
+		d.links.clsact = true
+	}
+	d.links.grace = grace
 	n.Datapath = d
 	served := make(chan error, 1)
 	go func() { served <- d.Serve(n) }()
@@ -211,20 +252,28 @@ func hostNet(a netip.Addr) *net.IPNet {
 
 // connect gives an interface an address and a route to a neighbour.
 func connect(iface netlink.Link, local, neighbour netip.Addr) error {
+	route := &netlink.Route{LinkIndex: iface.Attrs().Index, Dst: hostNet(neighbour), Scope: netlink.SCOPE_LINK}
 	return errors.Join(
 		netlink.LinkSetUp(iface),
 		netlink.AddrReplace(iface, &netlink.Addr{IPNet: hostNet(local), Flags: unix.IFA_F_NODAD}),
-		netlink.RouteReplace(&netlink.Route{LinkIndex: iface.Attrs().Index, Dst: hostNet(neighbour), Scope: netlink.SCOPE_LINK}))
+		netlink.RouteReplace(route),
+	)
 }
 
 // addVeth adds a veth with the given index, whose peer is in ns.
 func addVeth(t *testing.T, ns *testbed.Namespace, ifindex int, peer string) netlink.Link {
 	var file *os.File
-	must(t, ns.Do(func() (err error) { file, err = os.Open("/proc/thread-self/ns/net"); return err }))
+	must(t, ns.Do(func() (err error) {
+		file, err = os.Open("/proc/thread-self/ns/net")
+		return err
+	}))
 	defer file.Close()
 	veth := netlink.NewVeth(netlink.NewLinkAttrs())
-	veth.Name, veth.Index, veth.HardwareAddr = fmt.Sprint("veth", ifindex), ifindex, net.HardwareAddr{2, 0, 0, 1, byte(ifindex >> 8), byte(ifindex)}
-	veth.PeerName, veth.PeerNamespace = peer, netlink.NsFd(file.Fd())
+	veth.Name = fmt.Sprint("veth", ifindex)
+	veth.Index = ifindex
+	veth.HardwareAddr = net.HardwareAddr{2, 0, 0, 1, byte(ifindex >> 8), byte(ifindex)}
+	veth.PeerName = peer
+	veth.PeerNamespace = netlink.NsFd(file.Fd())
 	must(t, netlink.LinkAdd(veth))
 	return veth
 }
@@ -240,7 +289,10 @@ func (n *node) addPod(host int) *pod {
 		gateway = n.bridge
 	}
 	p.nodeMAC = [6]byte(gateway.Attrs().HardwareAddr)
-	must(n.t, p.Do(func() (err error) { p.eth0, err = netlink.LinkByName("eth0"); return err }))
+	must(n.t, p.Do(func() (err error) {
+		p.eth0, err = netlink.LinkByName("eth0")
+		return err
+	}))
 	for _, f := range families {
 		must(n.t, connect(gateway, f.host(1), f.host(host)), p.Do(func() error {
 			return errors.Join(connect(p.eth0, f.host(host), f.host(1)),
@@ -250,10 +302,12 @@ func (n *node) addPod(host int) *pod {
 	return p
 }
 
-func (p *pod) key(f family) Key { return Key{p.ifindex, f.host(p.host), f.service} }
+func (p *pod) key(f family) Key {
+	return Key{Ifindex: p.ifindex, Client: f.host(p.host), Server: f.service}
+}
 
 func (p *pod) origin(f family) Origin {
-	return Origin{p.key(f), [6]byte(p.eth0.Attrs().HardwareAddr), p.nodeMAC}
+	return Origin{Key: p.key(f), ClientMAC: [6]byte(p.eth0.Attrs().HardwareAddr), NodeMAC: p.nodeMAC}
 }
 
 func (p *pod) endpoints() []netip.AddrPort {

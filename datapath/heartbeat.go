@@ -35,11 +35,15 @@ type inFlight struct {
 func (f *inFlight) add(p *Packet) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.packets) >= maxInFlight || len(f.packets) >= maxInFlight/2 && f.perVeth[p.Ifindex] >= vethShare {
+
+	full := len(f.packets) >= maxInFlight
+	contended := len(f.packets) >= maxInFlight/2
+	if full || (contended && f.perVeth[p.Ifindex] >= vethShare) {
 		return false
 	}
 	if f.packets == nil {
-		f.packets, f.perVeth = map[*Packet]struct{}{}, map[int]int{}
+		f.packets = map[*Packet]struct{}{}
+		f.perVeth = map[int]int{}
 	}
 	f.packets[p] = struct{}{}
 	f.perVeth[p.Ifindex]++
@@ -53,7 +57,8 @@ func (f *inFlight) remove(p *Packet) {
 		return
 	}
 	delete(f.packets, p)
-	if f.perVeth[p.Ifindex]--; f.perVeth[p.Ifindex] == 0 {
+	f.perVeth[p.Ifindex]--
+	if f.perVeth[p.Ifindex] == 0 {
 		delete(f.perVeth, p.Ifindex)
 	}
 }
@@ -88,8 +93,9 @@ func (d *Datapath) Suspend() {
 }
 
 func (d *Datapath) bypassMisses() {
+	wasPaused := atomic.SwapUint32(&d.state.Paused, 1) != 0
 	// Emptying the ring discards probe replies, so repeat it only if the Handler is hung.
-	if atomic.SwapUint32(&d.state.Paused, 1) == 0 || d.Delay() >= d.conf.HeartbeatTimeout {
+	if !wasPaused || d.Delay() >= d.conf.HeartbeatTimeout {
 		d.reinjectAll(ReasonDaemonSlow)
 	}
 }
@@ -128,7 +134,8 @@ func (d *Datapath) drain() {
 	const poll = 10 * time.Millisecond
 	atomic.StoreUint64(&d.state.Heartbeat, 0)
 	for range drainTimeout / poll {
-		time.Sleep(poll) // first, because a running program may still have seen the heartbeat
+		// Sleep before checking: a program that saw the old heartbeat may still deliver a packet.
+		time.Sleep(poll)
 		if len(d.inFlight.list()) == 0 {
 			break
 		}

@@ -22,18 +22,26 @@ type hook interface {
 	Close() error
 }
 
+// direction is a tc attachment point. What a pod sends passes the ingress of the node's end of its veth.
+type direction uint8
+
+const (
+	tcEgress direction = iota
+	tcIngress
+)
+
 var errDetached = errors.New("the program was detached")
 
 // attachProgram attaches with tcx if the kernel has it, and otherwise as a clsact filter. The
 // hooks of an interface must be closed in reverse order.
-func (l *links) attachProgram(program *ebpf.Program, ifindex int, ingress bool) (hook, error) {
+func (l *links) attachProgram(program *ebpf.Program, ifindex int, dir direction) (hook, error) {
 	if l.clsact {
-		return attachFilter(program, ifindex, ingress)
+		return attachFilter(program, ifindex, dir)
 	}
 	// Run first in both directions. An earlier egress program that ends the chain would keep
 	// injected frames from being redirected, and so lose every reinjected query.
 	o := link.TCXOptions{Program: program, Interface: ifindex, Attach: ebpf.AttachTCXEgress, Anchor: link.Head()}
-	if ingress {
+	if dir == tcIngress {
 		o.Attach = ebpf.AttachTCXIngress
 	}
 	attached, err := link.AttachTCX(o)
@@ -84,17 +92,28 @@ func isOurs(f netlink.Filter) bool {
 
 // attachFilter adds a filter with priority 1, which other agents also use. Within a priority the
 // newest filter runs first.
-func attachFilter(program *ebpf.Program, ifindex int, ingress bool) (hook, error) {
-	f := &filter{BpfFilter: netlink.BpfFilter{Fd: program.FD(), Name: filterName, DirectAction: true, FilterAttrs: netlink.FilterAttrs{
-		LinkIndex: ifindex, Parent: netlink.HANDLE_MIN_EGRESS, Handle: filterHandle, Protocol: unix.ETH_P_ALL, Priority: 1,
-	}}}
-	if ingress {
+func attachFilter(program *ebpf.Program, ifindex int, dir direction) (hook, error) {
+	f := &filter{BpfFilter: netlink.BpfFilter{
+		FilterAttrs: netlink.FilterAttrs{
+			LinkIndex: ifindex,
+			Parent:    netlink.HANDLE_MIN_EGRESS,
+			Handle:    filterHandle,
+			Protocol:  unix.ETH_P_ALL,
+			Priority:  1,
+		},
+		Fd:           program.FD(),
+		Name:         filterName,
+		DirectAction: true,
+	}}
+	if dir == tcIngress {
 		f.Parent = netlink.HANDLE_MIN_INGRESS
 	}
+
 	created, err := ensureClsact(ifindex)
 	if err != nil {
 		return nil, err
 	}
+	// If a killed process left filters behind, take over its qdisc too.
 	inherited, err := deleteOurFilters(ifindex, f.Parent)
 	f.ownsQdisc = created || inherited
 	if err == nil {
@@ -137,20 +156,25 @@ func device(ifindex int) netlink.Link {
 
 func clsact(ifindex int) netlink.Qdisc {
 	return &netlink.GenericQdisc{QdiscType: "clsact", QdiscAttrs: netlink.QdiscAttrs{
-		LinkIndex: ifindex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
+		LinkIndex: ifindex,
+		Handle:    netlink.MakeHandle(0xffff, 0),
+		Parent:    netlink.HANDLE_CLSACT,
 	}}
 }
 
 // ensureClsact adds a clsact qdisc unless the interface has one.
 func ensureClsact(ifindex int) (created bool, err error) {
-	if err = netlink.QdiscAdd(clsact(ifindex)); err == nil {
+	err = netlink.QdiscAdd(clsact(ifindex))
+	if err == nil {
 		return true, nil
 	}
 	if errors.Is(err, unix.EEXIST) {
 		// An ingress qdisc has the same handle, and would run our egress filter on ingress. This
 		// empty change fails if the kinds differ, and is much cheaper than dumping all qdiscs.
-		if err = netlink.QdiscChange(clsact(ifindex)); errors.Is(err, unix.EINVAL) {
-			return false, errors.New("it has an ingress qdisc, probably for a bandwidth limit; intercepting such pods needs Linux 6.6")
+		err = netlink.QdiscChange(clsact(ifindex))
+		if errors.Is(err, unix.EINVAL) {
+			return false, errors.New("it has an ingress qdisc, probably for a bandwidth limit; " +
+				"intercepting such pods needs Linux 6.6")
 		}
 	}
 	if err != nil {
@@ -197,8 +221,11 @@ func isGone(err error) bool { return errors.Is(err, unix.ENOENT) || errors.Is(er
 func removeLeftovers(ifindex int) error {
 	ingress, ingressErr := deleteOurFilters(ifindex, netlink.HANDLE_MIN_INGRESS)
 	egress, egressErr := deleteOurFilters(ifindex, netlink.HANDLE_MIN_EGRESS)
-	if err := errors.Join(ingressErr, egressErr); err != nil || !ingress && !egress {
+	if err := errors.Join(ingressErr, egressErr); err != nil {
 		return err
+	}
+	if !ingress && !egress {
+		return nil
 	}
 	return deleteUnusedClsact(ifindex)
 }

@@ -24,7 +24,9 @@ func (k Key) kernel() programClient {
 	return programClient{Ifindex: kernelIndex(k.Ifindex), Address: kernelAddr(k.Client), Server: kernelAddr(k.Server)}
 }
 
-func (c programClient) key() Key { return Key{int(c.Ifindex), c.Address.addr(), c.Server.addr()} }
+func (c programClient) key() Key {
+	return Key{Ifindex: int(c.Ifindex), Client: c.Address.addr(), Server: c.Server.addr()}
+}
 
 // Origin holds what is needed to send a frame as a client, or to it.
 type Origin struct {
@@ -46,7 +48,8 @@ func (d *Datapath) SetBypass(k Key, why Reason, ttl time.Duration) error {
 }
 
 func (d *Datapath) putLease(k Key, outcome programOutcome, ttl time.Duration) error {
-	if err := d.objects.Leases.Put(k.kernel(), programLease{Expires: d.now() + nanos(ttl), Outcome: uint64(outcome)}); err != nil {
+	lease := programLease{Expires: d.now() + nanos(ttl), Outcome: uint64(outcome)}
+	if err := d.objects.Leases.Put(k.kernel(), lease); err != nil {
 		return fmt.Errorf("write the lease of %v: %w", k.Client, err)
 	}
 	return nil
@@ -75,32 +78,47 @@ const (
 	probeTimeout = 5 * time.Second
 	// Probes use source ports below the NodePort and ephemeral ranges. On a port that the pod has
 	// used itself, an established conntrack entry could carry a probe past a new policy.
-	firstProbePort, probePorts = 10000, 20000
+	firstProbePort = 10000
+	probePorts     = 20000
 )
 
 // Probe injects a DNS query at the client's veth, from its address and a random port, so that it
 // passes the same policies and DNAT as the client's own. The query's ID must be random. A reply
-// within 5 s goes to Handler.ProbeReply or Handler.IndirectReply. The pod sees neither the query
-// nor, unless they skip the programs, that reply or an ICMP error.
+// within 5 s goes to Handler.ProbeReply or Handler.IndirectReply. The pod never sees the query.
+// It sees the reply, or an ICMP error, only if the network plugin delivers that past the programs.
 func (d *Datapath) Probe(o Origin, query []byte) error {
 	if len(query) < dnsHeaderLen {
 		return fmt.Errorf("probe for %v: the query has only %d bytes", o.Client, len(query))
 	}
-	port := firstProbePort + rand.N[uint16](probePorts) // ChaCha8, seeded by the OS
-	destination, watch, err := d.links.probeTarget(o.Key)
-	if err == nil {
-		err = d.probes.put(programProbeKey{Address: kernelAddr(o.Client), Port: uint32(port)}, programProbe{
-			Expires: d.now() + nanos(probeTimeout), Client: o.kernel(),
-			Destination: kernelAddr(destination), Id: binary.BigEndian.Uint16(query), Watch: uint16(watch),
-		})
-	}
-	if err == nil {
-		err = d.uncountedSocket.sendUDP(o.Ifindex, endpoint{o.ClientMAC, o.Client, port}, endpoint{o.NodeMAC, destination, dnsPort}, query)
-	}
-	if err != nil {
+	if err := d.sendProbe(o, query); err != nil {
 		return fmt.Errorf("probe for %v: %w", o.Client, err)
 	}
 	return nil
+}
+
+// sendProbe tells the programs which reply to expect, and then injects the query.
+func (d *Datapath) sendProbe(o Origin, query []byte) error {
+	port := firstProbePort + rand.N[uint16](probePorts) // unpredictable: ChaCha8, seeded by the OS
+	destination, watch, err := d.links.probeTarget(o.Key)
+	if err != nil {
+		return err
+	}
+
+	key := programProbeKey{Address: kernelAddr(o.Client), Port: uint32(port)}
+	probe := programProbe{
+		Expires:     d.now() + nanos(probeTimeout),
+		Client:      o.kernel(),
+		Destination: kernelAddr(destination),
+		Id:          binary.BigEndian.Uint16(query),
+		Watch:       uint16(watch),
+	}
+	if err := d.probes.put(key, probe); err != nil {
+		return err
+	}
+
+	src := endpoint{mac: o.ClientMAC, addr: o.Client, port: port}
+	dst := endpoint{mac: o.NodeMAC, addr: destination, port: dnsPort}
+	return d.uncountedSocket.sendUDP(o.Ifindex, src, dst, query)
 }
 
 func (p programProbe) timestamp() uint64 { return p.Expires }

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cilium/ebpf"
 	mdnetlink "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -44,8 +43,8 @@ type Link struct {
 }
 
 const (
-	// cniGrace delays adding a clsact qdisc to a new veth, unless it is reported earlier. The
-	// bandwidth plugin fails the pod's sandbox if it cannot add its ingress qdisc, and can be
+	// cniGrace delays adding a clsact qdisc to a new veth, unless kubelet reports its address earlier.
+	// The bandwidth plugin fails the pod's sandbox if it cannot add its ingress qdisc, and can be
 	// configured to add one to every pod.
 	cniGrace = 10 * time.Second
 	// attachRetry is the interval between attempts to attach to a veth, or to reconcile at all.
@@ -57,7 +56,8 @@ const (
 	pausePerVeth = time.Millisecond
 	// Routes are not watched, because large clusters change them constantly. They are read again
 	// shortly after each event, when the CNI plugin has finished, and then periodically.
-	resyncAfterEvent, resyncInterval = time.Second, time.Minute
+	resyncAfterEvent = time.Second
+	resyncInterval   = time.Minute
 	// counterRetention lets a poller read the final counters of a removed veth.
 	counterRetention = 5 * time.Second
 )
@@ -81,7 +81,7 @@ type links struct {
 	veths    map[int]*veth
 	entries  map[int]hook
 	active   bool                // the previous reconciliation had servers to intercept
-	reported map[netip.Addr]bool // its Settings.Pods
+	reported map[netip.Addr]bool // Settings.Pods at the previous reconciliation
 }
 
 type linksStatus struct {
@@ -108,11 +108,16 @@ func (d *Datapath) Synced() bool { return d.links.status.Load().settings == d.li
 func (d *Datapath) Warning() error { return d.links.status.Load().warning }
 
 func (l *links) init(objects *programObjects) (err error) {
-	l.objects, l.clsact, l.grace = objects, !hasTCX(objects.DnsguardEgress), cniGrace
-	l.wake, l.veths, l.entries = make(chan struct{}, 1), map[int]*veth{}, map[int]hook{}
+	l.objects = objects
+	l.clsact = !hasTCX(objects.DnsguardEgress)
+	l.grace = cniGrace
+	l.wake = make(chan struct{}, 1)
+	l.veths = map[int]*veth{}
+	l.entries = map[int]hook{}
 	l.settings.Store(&Settings{})
 	l.watched.Store(new(map[netip.Addr]bool))
 	l.status.Store(&linksStatus{})
+
 	l.events, err = mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: unix.RTMGRP_LINK | unix.RTMGRP_TC})
 	if err != nil {
 		return fmt.Errorf("subscribe to interface events: %w", err)
@@ -144,9 +149,11 @@ func (l *links) watch(stop <-chan struct{}) {
 	}
 }
 
+// run reconciles after each event and periodically, until stop is closed.
 func (l *links) run(stop <-chan struct{}, removed func(ifindex int)) {
 	go l.watch(stop)
-	for resync := resyncAfterEvent; ; {
+	resync := resyncAfterEvent
+	for {
 		status := &linksStatus{settings: l.settings.Load()}
 		status.warning = l.reconcile(status.settings, stop, removed)
 		if status.warning != nil {
@@ -160,6 +167,7 @@ func (l *links) run(stop <-chan struct{}, removed func(ifindex int)) {
 			}
 		}
 		l.status.Store(status)
+
 		earliest := time.Now().Add(time.Duration(len(l.veths)) * pausePerVeth)
 		select {
 		case <-l.wake:
@@ -177,6 +185,8 @@ func (l *links) run(stop <-chan struct{}, removed func(ifindex int)) {
 	}
 }
 
+// reconcile applies s to the node's current interfaces. It calls removed for each veth that is gone or
+// no longer intercepted. An error on one interface does not keep it from handling the others.
 func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifindex int)) error {
 	t, err := readTopology()
 	if err != nil {
@@ -187,65 +197,82 @@ func (l *links) reconcile(s *Settings, stop <-chan struct{}, removed func(ifinde
 		return fmt.Errorf("open a netlink socket: %w", err)
 	}
 	defer routes.Close()
+
 	var notBefore time.Time // only veths that appear while the programs are in use get cniGrace
 	if l.clsact && l.active {
 		notBefore = time.Now().Add(l.grace)
 	}
-	if l.active = len(s.Servers) > 0 && (s.Dataplane == nil || !l.clsact); !l.active {
+	supported := s.Dataplane == nil || !l.clsact // see SupportsDataplane
+	l.active = len(s.Servers) > 0 && supported
+	if !l.active { // detach from everything
 		clear(t.pods)
 		clear(t.entries)
 	}
-	reset := func(v *veth) {
-		removed(v.Index) // first, so that the Handler writes no lease after they are deleted
-		err = errors.Join(err, l.remove(v))
-	}
-	for ifindex, v := range l.veths {
-		if _, exists := t.pods[ifindex]; !exists || !v.intact() {
-			reset(v)
-			delete(l.veths, ifindex)
-		}
-	}
-	for ifindex, pod := range t.pods {
-		if l.veths[ifindex] == nil {
-			l.veths[ifindex] = &veth{Link: Link{Index: ifindex}, notBefore: notBefore, olderPods: l.reported}
-		}
-		l.veths[ifindex].Name = pod.name
-	}
+
+	err = l.pruneVeths(t, removed)
+	l.addVeths(t, notBefore)
 	l.reported = s.Pods
 	assignAddrs(l.veths, s.Pods, func(a netip.Addr) int { return directRoute(routes, a) }, t.peerAddrs)
 	l.pods.update(l.veths)
 
 	err = errors.Join(err, syncMap(l.objects.NodeMacs, t.macs), syncMap(l.objects.OvsPorts, l.primaryPorts(t.ovsPorts)))
+
 	entries := s.Dataplane.entries(t, l.pods.owner)
 	for _, v := range l.veths {
-		switch state, why := l.exemption(v, s, t, entries); {
+		state, why := l.exemption(v, s, t, entries)
+		switch {
 		case state.exempt() && v.State != state:
-			reset(v)
-			v.State, v.Err, err = state, why, errors.Join(err, removeLeftovers(v.Index))
+			err = errors.Join(err, l.remove(v, removed), removeLeftovers(v.Index))
+			v.State = state
+			v.Err = why
 		case !state.exempt() && v.State.exempt():
-			v.State, v.Err, v.notBefore = LinkWaiting, nil, notBefore
+			v.State = LinkWaiting
+			v.Err = nil
+			v.notBefore = notBefore
 		}
 	}
 	err = errors.Join(err, l.watchEntries(s.Dataplane, entries))
+
 	for _, v := range l.veths {
-		due := time.Now().After(v.notBefore) || v.State == LinkWaiting && v.reportedIn(s.Pods)
-		if v.pending() && due && !isClosed(stop) {
+		if v.pending() && v.due(s.Pods) && !isClosed(stop) {
 			l.attach(v)
 		}
 	}
 	return err
 }
 
+// pruneVeths forgets the veths that are gone or have lost a program. addVeths treats the latter as new.
+func (l *links) pruneVeths(t *topology, removed func(ifindex int)) (err error) {
+	for ifindex, v := range l.veths {
+		if _, exists := t.pods[ifindex]; !exists || !v.intact() {
+			err = errors.Join(err, l.remove(v, removed))
+			delete(l.veths, ifindex)
+		}
+	}
+	return err
+}
+
+// addVeths starts tracking the new veths in t, and updates the names of all.
+func (l *links) addVeths(t *topology, notBefore time.Time) {
+	for ifindex, pod := range t.pods {
+		if l.veths[ifindex] == nil {
+			l.veths[ifindex] = &veth{Link: Link{Index: ifindex}, notBefore: notBefore, olderPods: l.reported}
+		}
+		l.veths[ifindex].Name = pod.name
+	}
+}
+
 // exemption returns the state of a veth that must not be intercepted, with its Link.Err, and
 // LinkWaiting for any other.
 func (l *links) exemption(v *veth, s *Settings, t *topology, entries map[int]entryInterface) (LinkState, error) {
 	_, isEntry := entries[v.Index]
+	isLimited := func(a netip.Addr) bool { return slices.Contains(s.BandwidthLimited, a) }
 	switch {
 	case t.pods[v.Index].netkit: // the plugin's programs run before tc's, so a probe would skip the policies
 		return LinkNetkit, fmt.Errorf("%s is a netkit device, which dnsguard does not support", v.Name)
 	case isEntry:
 		return LinkEntry, nil
-	case l.clsact && slices.ContainsFunc(v.addrs, func(a netip.Addr) bool { return slices.Contains(s.BandwidthLimited, a) }):
+	case l.clsact && slices.ContainsFunc(v.addrs, isLimited):
 		return LinkBandwidthLimited, nil
 	}
 	return LinkWaiting, nil
@@ -263,9 +290,13 @@ func (l *links) primaryPorts(ports map[uint32]uint8) map[uint32]uint8 {
 }
 
 func (l *links) attach(v *veth) {
-	v.State, v.Err, v.olderPods = LinkAttached, nil, nil
+	v.State = LinkAttached
+	v.Err = nil
+	v.olderPods = nil
 	if err := l.attachPrograms(v); err != nil {
-		v.State, v.Err = LinkFailed, fmt.Errorf("attach to %s: %w", v.Name, errors.Join(err, v.detach()))
+		err = errors.Join(err, v.detach())
+		v.State = LinkFailed
+		v.Err = fmt.Errorf("attach to %s: %w", v.Name, err)
 		v.notBefore = time.Now().Add(attachRetry)
 	}
 }
@@ -275,18 +306,24 @@ func (l *links) attachPrograms(v *veth) error {
 	if err := l.objects.Veths.Put(kernelIndex(v.Index), programVeth{}); err != nil {
 		return err
 	}
-	for _, program := range []*ebpf.Program{l.objects.DnsguardEgress, l.objects.DnsguardIngress} {
-		h, err := l.attachProgram(program, v.Index, program == l.objects.DnsguardIngress)
-		if err != nil {
-			return err
-		}
-		v.hooks = append(v.hooks, h)
+
+	egress, err := l.attachProgram(l.objects.DnsguardEgress, v.Index, tcEgress)
+	if err != nil {
+		return err
 	}
+	v.hooks = append(v.hooks, egress)
+
+	ingress, err := l.attachProgram(l.objects.DnsguardIngress, v.Index, tcIngress)
+	if err != nil {
+		return err
+	}
+	v.hooks = append(v.hooks, ingress)
 	return nil
 }
 
 // remove detaches from a veth and deletes all state for its index, which the kernel may reuse.
-func (l *links) remove(v *veth) error {
+func (l *links) remove(v *veth, removed func(ifindex int)) error {
+	removed(v.Index) // first, so that the Handler writes no lease after the leases are deleted
 	err := v.detach()
 	_ = l.objects.Veths.Delete(kernelIndex(v.Index)) // absent if it was never attached
 	deleteClients(l.objects.Leases, clientsOn(l.objects.Leases, v.Index))
@@ -297,6 +334,14 @@ func (l *links) remove(v *veth) error {
 
 // pending reports whether the programs have yet to be attached.
 func (v *veth) pending() bool { return v.State == LinkWaiting || v.State == LinkFailed }
+
+// due reports whether it is time to attach to a pending veth. pods is Settings.Pods.
+func (v *veth) due(pods map[netip.Addr]bool) bool {
+	if time.Now().After(v.notBefore) {
+		return true
+	}
+	return v.State == LinkWaiting && v.reportedIn(pods)
+}
 
 // reportedIn reports whether kubelet has published the veth's address, which it does after the last
 // CNI plugin. An address that was published before the veth appeared is a previous sandbox's.

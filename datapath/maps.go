@@ -30,7 +30,7 @@ func (a programAddress) addr() netip.Addr {
 }
 
 func kernelPrefix(p netip.Prefix) programPrefix {
-	bits := p.Bits() + 128 - p.Addr().BitLen()
+	bits := p.Bits() + 128 - p.Addr().BitLen() // IPv4 is mapped into ::ffff:0:0/96
 	return programPrefix{Bits: uint32(bits), Address: kernelAddr(p.Masked().Addr())}
 }
 
@@ -57,7 +57,8 @@ func readMap[K comparable, V any](m *ebpf.Map) (map[K]V, error) {
 // only during the call. It needs one system call for a batch, where readMap needs two for an entry.
 func scanHash[K, V any](m *ebpf.Map, f func(K, *V)) {
 	const batch = 64 // must exceed the length of any hash bucket
-	keys, values := make([]K, batch), make([]V, batch)
+	keys := make([]K, batch)
+	values := make([]V, batch)
 	var cursor ebpf.MapBatchCursor
 	for {
 		n, err := m.BatchLookup(&cursor, keys, values, nil)

@@ -36,7 +36,8 @@ const (
 func (p *Packet) end() (was packetState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	was, p.state = p.state, packetEnded
+	was = p.state
+	p.state = packetEnded
 	return was
 }
 
@@ -53,7 +54,12 @@ type record struct {
 func (d *Datapath) nextRecord() (r record, ok bool) {
 	ok = d.packets.next(func(b []byte) {
 		raw := (*programRecord)(unsafe.Pointer(&b[0]))
-		r = record{raw.Received, raw.Client.key(), programKind(raw.Kind), bytes.Clone(raw.Data[:raw.Length])}
+		r = record{
+			received: raw.Received,
+			key:      raw.Client.key(),
+			kind:     programKind(raw.Kind),
+			data:     bytes.Clone(raw.Data[:raw.Length]),
+		}
 		atomic.StoreUint64(&d.state.OldestRecord, r.received)
 	})
 	return r, ok
@@ -67,7 +73,7 @@ func (r *record) isPacket() bool {
 func (r *record) packet() *Packet {
 	src, dst := frame(r.data).endpoints()
 	p := &Packet{
-		Origin:   Origin{r.key, src.mac, dst.mac},
+		Origin:   Origin{Key: r.key, ClientMAC: src.mac, NodeMAC: dst.mac},
 		Port:     src.port,
 		SYN:      r.kind == programKindRECORD_SYN,
 		frame:    r.data,
@@ -91,7 +97,9 @@ func (d *Datapath) dispatch(h Handler) {
 		case programKindRECORD_INDIRECT_REPLY:
 			h.IndirectReply(r.key)
 		default:
-			if p := r.packet(); d.share.allows(p.Ifindex) && d.inFlight.add(p) {
+			p := r.packet()
+			accepted := d.share.allows(p.Ifindex) && d.inFlight.add(p)
+			if accepted {
 				d.handle(h, p)
 			} else {
 				d.reinject(p, ReasonOverload)
@@ -121,7 +129,8 @@ func (d *Datapath) Reply(p *Packet, msg []byte) (first bool) {
 }
 
 func (d *Datapath) sendReply(p *Packet, msg []byte) error {
-	client, server := p.frame.endpoints() // p.Server is not the address that was asked if that is an endpoint
+	// Reply from the address that was queried. For one of Dataplane.Endpoints, that is not p.Server.
+	client, server := p.frame.endpoints()
 	return d.replySocket.sendUDP(p.Ifindex, server, client, msg)
 }
 
@@ -133,7 +142,7 @@ func (d *Datapath) Reinject(p *Packet, why Reason) {
 }
 
 // Replay passes a SYN through the programs again. They steer it to the listener even if its client has
-// no lease, unless that is bypassed.
+// no lease, unless the client is bypassed.
 func (d *Datapath) Replay(p *Packet) {
 	defer d.inFlight.remove(p)
 	if p.end() != packetEnded {
@@ -156,14 +165,19 @@ func (d *Datapath) reinject(p *Packet, why Reason) { d.reinjectFrom(p.end(), p, 
 // reinjectFrom reinjects a packet that the caller has just ended. was is its previous state, which
 // keeps it from being sent twice.
 func (d *Datapath) reinjectFrom(was packetState, p *Packet, why Reason) {
-	switch {
-	case was == packetReinjected:
+	switch was {
+	case packetHeld:
+		sent := d.inject(d.reinjectSocket, p)
+		if sent && !p.SYN {
+			d.outcomes[why].Add(1)
+		}
+	case packetReinjected:
 		d.abandon(p)
-	case was == packetHeld && d.inject(d.reinjectSocket, p) && !p.SYN:
-		d.outcomes[why].Add(1)
+	case packetEnded:
 	}
 }
 
+// inject passes p to the ingress program with the mark of s, and reports whether it was sent.
 func (d *Datapath) inject(s *socket, p *Packet) bool {
 	p.frame.setChecksum() // the client may have offloaded it, and the copy has lost that state
 	if err := s.send(p.Ifindex, p.frame); err != nil {

@@ -38,9 +38,10 @@ func (p *podTable) identify(ifindex int, source netip.Addr) netip.Addr {
 	if ok {
 		return id
 	}
+
 	addrs, known := p.addrs[ifindex]
-	switch owner := p.owners[source]; {
-	case owner == ifindex, owner == 0 && len(addrs) == 0:
+	switch {
+	case p.canIdentifyLocked(ifindex, source):
 		id = source
 	case len(addrs) > 0:
 		id = addrs[0]
@@ -48,9 +49,20 @@ func (p *podTable) identify(ifindex int, source netip.Addr) netip.Addr {
 		id = netip.IPv6Unspecified().WithZone(strconv.Itoa(ifindex))
 	}
 	if known {
-		p.ids[ifindex], p.owners[id] = id, ifindex
+		p.ids[ifindex] = id
+		p.owners[id] = ifindex
 	}
 	return id
+}
+
+// canIdentifyLocked reports whether addr may serve as the identity of a veth: it belongs to the veth,
+// or it has no owner and none of the veth's addresses is known.
+func (p *podTable) canIdentifyLocked(ifindex int, addr netip.Addr) bool {
+	owner := p.owners[addr]
+	if owner == ifindex {
+		return true
+	}
+	return owner == 0 && len(p.addrs[ifindex]) == 0
 }
 
 // owner returns the veth of an address, or 0.
@@ -75,7 +87,9 @@ func (p *podTable) update(veths map[int]*veth) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	previous := p.ids
-	p.addrs, p.ids, p.owners = map[int][]netip.Addr{}, map[int]netip.Addr{}, map[netip.Addr]int{}
+	p.addrs = map[int][]netip.Addr{}
+	p.ids = map[int]netip.Addr{}
+	p.owners = map[netip.Addr]int{}
 	for ifindex, v := range veths {
 		p.addrs[ifindex] = slices.Clone(v.addrs)
 		for _, addr := range v.addrs {
@@ -83,8 +97,9 @@ func (p *podTable) update(veths map[int]*veth) {
 		}
 	}
 	for ifindex, id := range previous {
-		if addrs, known := p.addrs[ifindex]; p.owners[id] == ifindex || known && p.owners[id] == 0 && len(addrs) == 0 {
-			p.ids[ifindex], p.owners[id] = id, ifindex
+		if _, known := p.addrs[ifindex]; known && p.canIdentifyLocked(ifindex, id) {
+			p.ids[ifindex] = id
+			p.owners[id] = ifindex
 		}
 	}
 }
@@ -97,7 +112,12 @@ func (p *podTable) update(veths map[int]*veth) {
 //  3. failing both, those configured on its peer, and if some of these are reported, only them.
 //
 // The neighbour table and the FDB are not consulted: a pod can falsify them with NET_RAW alone.
-func assignAddrs(veths map[int]*veth, reported map[netip.Addr]bool, route func(netip.Addr) int, configured func(ifindex int) []netip.Addr) {
+func assignAddrs(
+	veths map[int]*veth,
+	reported map[netip.Addr]bool,
+	route func(netip.Addr) int,
+	configured func(ifindex int) []netip.Addr,
+) {
 	taken := map[netip.Addr]bool{}
 	isTaken := func(a netip.Addr) bool { return taken[a] }
 	assign := func(v *veth, addrs []netip.Addr) {
@@ -109,16 +129,21 @@ func assignAddrs(veths map[int]*veth, reported map[netip.Addr]bool, route func(n
 	onlyReported := func(addrs []netip.Addr) []netip.Addr {
 		return slices.DeleteFunc(slices.Clone(addrs), func(a netip.Addr) bool { return !reported[a] })
 	}
+
+	// Rules 1 and 2.
 	routed := map[int][]netip.Addr{}
 	for addr := range reported {
 		if ifindex := route(addr); veths[ifindex] != nil {
-			routed[ifindex], taken[addr] = append(routed[ifindex], addr), true
+			routed[ifindex] = append(routed[ifindex], addr)
+			taken[addr] = true
 		}
 	}
 	for ifindex, v := range veths {
-		assign(v, append(routed[ifindex], slices.DeleteFunc(onlyReported(v.addrs), isTaken)...))
+		kept := slices.DeleteFunc(onlyReported(v.addrs), isTaken)
+		assign(v, append(routed[ifindex], kept...))
 	}
 
+	// Rule 3.
 	claims := map[int][]netip.Addr{}
 	for ifindex, v := range veths {
 		if len(v.addrs) == 0 {
@@ -126,7 +151,9 @@ func assignAddrs(veths map[int]*veth, reported map[netip.Addr]bool, route func(n
 		}
 	}
 	// Fewest addresses first: a pod with NET_ADMIN can add a neighbour's address to its own.
-	fewestFirst := func(a, b int) int { return cmp.Or(len(claims[a])-len(claims[b]), a-b) }
+	fewestFirst := func(a, b int) int {
+		return cmp.Or(cmp.Compare(len(claims[a]), len(claims[b])), cmp.Compare(a, b))
+	}
 	for _, ifindex := range slices.SortedFunc(maps.Keys(claims), fewestFirst) {
 		addrs := slices.DeleteFunc(claims[ifindex], isTaken)
 		if confirmed := onlyReported(addrs); len(confirmed) > 0 {

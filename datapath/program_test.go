@@ -53,7 +53,9 @@ const clientPort = 40000
 func (f family) key() Key { return Key{loopback, f.host(2), f.service} }
 
 func (k Key) query(msg []byte) frame {
-	return udpFrame(nil, endpoint{[6]byte{2, 3, 4, 5, 6, 7}, k.Client, clientPort}, endpoint{addr: k.Server, port: dnsPort}, msg)
+	client := endpoint{mac: [6]byte{2, 3, 4, 5, 6, 7}, addr: k.Client, port: clientPort}
+	server := endpoint{addr: k.Server, port: dnsPort}
+	return udpFrame(nil, client, server, msg)
 }
 
 func (k Key) response(msg []byte) frame {
@@ -63,7 +65,8 @@ func (k Key) response(msg []byte) frame {
 
 // offloaded replaces the checksum with the sum of the pseudo header, as a local socket leaves it.
 func offloaded(f frame) frame {
-	f.put16(f.l4()+6, checksum(f.addresses(), unix.IPPROTO_UDP+f.get16(f.l4()+4)))
+	length := f.get16(f.l4() + udpLengthField)
+	f.put16(f.l4()+udpChecksum, checksum(f.addresses(), unix.IPPROTO_UDP+length))
 	return f
 }
 
@@ -78,7 +81,12 @@ const (
 	reported verdict = "delivered as an indirect reply"
 )
 
-const tcActUnspec, tcActShot, tcActRedirect = 1<<32 - 1, 2, 7
+// The programs' return values, from linux/pkt_cls.h.
+const (
+	tcActUnspec   = 1<<32 - 1
+	tcActShot     = 2
+	tcActRedirect = 7
+)
 
 func (r runner) run(program *ebpf.Program, f frame) (verdict, frame) {
 	r.t.Helper()
@@ -500,7 +508,9 @@ func compile(t *testing.T, clang string) string {
 	must(t, err)
 	flags := strings.Fields(string(regexp.MustCompile(`-cflags "(.*)"`).FindSubmatch(directive)[1]))
 	object := filepath.Join(t.TempDir(), "object")
-	output(t, clang, append(flags, "-target", "bpfel", "-c", "bpf/datapath.c", "-o", object, "-fno-ident", "-fdebug-compilation-dir", ".", "-g")...)
+	flags = append(flags, "-target", "bpfel", "-c", "bpf/datapath.c", "-o", object)
+	flags = append(flags, "-fno-ident", "-fdebug-compilation-dir", ".", "-g")
+	output(t, clang, flags...)
 	return object
 }
 

@@ -28,7 +28,6 @@ type ring struct {
 }
 
 func newRing(m *ebpf.Map) (*ring, error) {
-	page, size := os.Getpagesize(), int(m.MaxEntries())
 	fd, err := unix.FcntlInt(uintptr(m.FD()), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open %v: %w", m, err)
@@ -36,10 +35,7 @@ func newRing(m *ebpf.Map) (*ring, error) {
 	err = unix.SetNonblock(fd, true) // makes os.NewFile register it with the poller
 	r := &ring{file: os.NewFile(uintptr(fd), "ringbuf"), size: uint64(m.MaxEntries())}
 	if err == nil {
-		r.consumer, err = unix.Mmap(fd, 0, page, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-	}
-	if err == nil {
-		r.producer, err = unix.Mmap(fd, int64(page), page+2*size, unix.PROT_READ, unix.MAP_SHARED)
+		err = r.mmap(fd)
 	}
 	if err == nil {
 		r.raw, err = r.file.SyscallConn()
@@ -51,6 +47,17 @@ func newRing(m *ebpf.Map) (*ring, error) {
 	return r, nil
 }
 
+func (r *ring) mmap(fd int) (err error) {
+	page := os.Getpagesize()
+	r.consumer, err = unix.Mmap(fd, 0, page, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	if err != nil {
+		return err
+	}
+	// The kernel maps the data twice, so that a record that wraps around is contiguous.
+	r.producer, err = unix.Mmap(fd, int64(page), page+2*int(r.size), unix.PROT_READ, unix.MAP_SHARED)
+	return err
+}
+
 // next passes the oldest record to f, which must not retain it. It returns false if there is none.
 func (r *ring) next(f func(record []byte)) (found bool) {
 	r.mu.Lock()
@@ -58,18 +65,24 @@ func (r *ring) next(f func(record []byte)) (found bool) {
 	if r.consumer == nil {
 		return false
 	}
-	start, end := position(r.consumer), position(r.producer)
+
+	start := position(r.consumer)
+	end := position(r.producer)
 	data := r.producer[len(r.consumer):]
 	for !found && start.Load() < end.Load() {
 		record := data[start.Load()&(r.size-1):]
-		length := atomic.LoadUint32((*uint32)(unsafe.Pointer(&record[0])))
-		if length&unix.BPF_RINGBUF_BUSY_BIT != 0 {
-			break
+		header := atomic.LoadUint32((*uint32)(unsafe.Pointer(&record[0])))
+		if header&unix.BPF_RINGBUF_BUSY_BIT != 0 {
+			break // a program is still writing the record
 		}
-		if found = length&unix.BPF_RINGBUF_DISCARD_BIT == 0; found {
+
+		length := header &^ unix.BPF_RINGBUF_DISCARD_BIT
+		found = header&unix.BPF_RINGBUF_DISCARD_BIT == 0
+		if found {
 			f(record[unix.BPF_RINGBUF_HDR_SZ:][:length])
 		}
-		start.Add((uint64(length&^unix.BPF_RINGBUF_DISCARD_BIT) + unix.BPF_RINGBUF_HDR_SZ + 7) &^ 7)
+		size := unix.BPF_RINGBUF_HDR_SZ + uint64(length)
+		start.Add((size + 7) &^ 7) // records are aligned to 8 bytes
 	}
 	return found
 }
@@ -100,6 +113,7 @@ func (r *ring) close() {
 	go func() { _ = r.file.Close() }() // blocks for as long as wait's callback hangs
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, _ = unix.Munmap(r.consumer), unix.Munmap(r.producer)
+	_ = unix.Munmap(r.consumer)
+	_ = unix.Munmap(r.producer)
 	r.consumer = nil
 }

@@ -46,22 +46,13 @@ func (d *Datapath) Update(s Settings) error {
 	}
 	d.outage.Store(s.Outage)
 	atomic.StoreInt64(&d.state.MaxWait, int64(maxWait))
+
 	// BypassAll is set first and cleared last, so that no intermediate state intercepts too much.
 	atomic.OrUint32(&d.state.BypassAll, kernelBool(s.BypassAll))
-	excluded := map[programPrefix]uint8{}
-	for _, p := range s.Exclude {
-		excluded[kernelPrefix(p)] = 1
-	}
-	if err := syncMap(d.objects.Excluded, excluded); err != nil {
+	if err := syncMap(d.objects.Excluded, s.kernelExcluded()); err != nil {
 		return fmt.Errorf("set the excluded clients: %w", err)
 	}
-	servers := map[programAddress]programAddress{}
-	for _, server := range s.Servers {
-		for _, a := range append(s.Dataplane.endpointsOf(server), server) {
-			servers[kernelAddr(a)] = kernelAddr(server)
-		}
-	}
-	if err := syncMap(d.objects.Servers, servers); err != nil {
+	if err := syncMap(d.objects.Servers, s.kernelServers()); err != nil {
 		return fmt.Errorf("set the intercepted addresses: %w", err)
 	}
 	atomic.StoreUint32(&d.state.BypassAll, kernelBool(s.BypassAll))
@@ -69,4 +60,24 @@ func (d *Datapath) Update(s Settings) error {
 	d.settings = &s
 	d.links.update(&s)
 	return nil
+}
+
+// kernelExcluded returns the contents of the excluded map in bpf/access.h.
+func (s *Settings) kernelExcluded() map[programPrefix]uint8 {
+	excluded := map[programPrefix]uint8{}
+	for _, p := range s.Exclude {
+		excluded[kernelPrefix(p)] = 1
+	}
+	return excluded
+}
+
+// kernelServers returns the contents of the servers map in bpf/access.h.
+func (s *Settings) kernelServers() map[programAddress]programAddress {
+	servers := map[programAddress]programAddress{}
+	for _, server := range s.Servers {
+		for _, a := range append(s.Dataplane.endpointsOf(server), server) {
+			servers[kernelAddr(a)] = kernelAddr(server)
+		}
+	}
+	return servers
 }

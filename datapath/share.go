@@ -8,11 +8,12 @@ import (
 	"time"
 )
 
+// A turn is the time that the ring's reader may spend on one veth while it has a backlog.
 const (
 	// turnsPerMaxWait makes a veth's turn 20 ms by default, well below the delay at which the
 	// caller pauses all pods.
 	turnsPerMaxWait = 5
-	// throttleTime keeps a flood's turns to 2 % of the time.
+	// throttleTime limits a flooding veth to one turn per second, or 2 % of the reader's time.
 	throttleTime = time.Second
 	// latePacketsPerTurn limits the work that a flood can start in a daemon that is already behind. With a
 	// twentieth of a core, 128 misses delay it by most of the heartbeat timeout.
@@ -35,11 +36,15 @@ func (s *readerShare) allows(ifindex int) bool { return !time.Now().Before(s.thr
 
 // charge records how long one of a veth's packets waited in the ring, and how long it took to handle.
 func (s *readerShare) charge(ifindex int, waited, took, turn time.Duration) {
-	cost := min(took, turn/2) // one long call is no evidence: the daemon may have been preempted
+	// One slow call must not throttle a veth: the daemon may have been preempted.
+	cost := min(took, turn/2)
 	if waited > turn {
-		cost = max(cost, turn/latePacketsPerTurn) // a miss does most of its work on other goroutines
+		// Charge a minimum, because a miss does most of its work on other goroutines.
+		cost = max(cost, turn/latePacketsPerTurn)
 	}
-	if s.used[ifindex] += cost; s.used[ifindex] >= turn {
+
+	s.used[ifindex] += cost
+	if s.used[ifindex] >= turn {
 		s.throttled[ifindex] = time.Now().Add(throttleTime)
 		delete(s.used, ifindex)
 	}
@@ -58,7 +63,9 @@ func (d *Datapath) handle(h Handler, p *Packet) {
 	turn := time.Duration(atomic.LoadInt64(&d.state.MaxWait)) / turnsPerMaxWait
 	took := d.since(p.received) - waited
 	if d.outage.Load() {
-		waited = 0 // the backlog may be the daemon's fault, and reinjection would lose the stale answers
+		// Do not charge for the backlog. The veth may not have caused it, and its queries would go to
+		// a failed kube-dns instead of getting stale answers.
+		waited = 0
 	}
 	d.share.charge(p.Ifindex, waited, took, turn)
 	if !d.share.allows(p.Ifindex) {

@@ -3,7 +3,6 @@
 package datapath
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -15,6 +14,12 @@ import (
 
 	"golang.org/x/sys/unix"
 )
+
+// sendBufferSize is large because frames are charged to the socket while they wait in a backlog queue.
+const sendBufferSize = 4 << 20
+
+// frameBuffer fits a frame of the usual MTU. Larger frames are allocated.
+type frameBuffer [2048]byte
 
 // socket is a send-only packet socket.
 type socket struct {
@@ -32,14 +37,14 @@ func newSocket(mark programMark) (*socket, error) {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
 	s := &socket{file: os.NewFile(uintptr(fd), "packet"), marked: mark != 0}
-	s.buffers.New = func() any { return new([2048]byte) }
+	s.buffers.New = func() any { return new(frameBuffer) }
 	if s.marked {
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, int(mark))
 	} else {
 		err = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_QDISC_BYPASS, 1)
 	}
-	if err == nil { // frames are charged to the socket while they wait in a backlog queue
-		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 4<<20)
+	if err == nil {
+		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, sendBufferSize)
 	}
 	if err == nil {
 		s.raw, err = s.file.SyscallConn()
@@ -56,16 +61,26 @@ func newSocket(mark programMark) (*socket, error) {
 func (s *socket) send(ifindex int, f frame) error {
 	var sendErr error
 	err := s.raw.Control(func(fd uintptr) {
-		to := unix.RawSockaddrLinklayer{Family: unix.AF_PACKET, Protocol: binary.NativeEndian.Uint16(f[12:]), Ifindex: int32(ifindex)}
-		if _, _, errno := unix.RawSyscall6(unix.SYS_SENDTO, fd, uintptr(unsafe.Pointer(unsafe.SliceData(f))), uintptr(len(f)),
-			unix.MSG_DONTWAIT, uintptr(unsafe.Pointer(&to)), unix.SizeofSockaddrLinklayer); errno != 0 {
+		to := unix.RawSockaddrLinklayer{
+			Family:   unix.AF_PACKET,
+			Protocol: binary.NativeEndian.Uint16(f[ethType:]), // stays in network byte order
+			Ifindex:  int32(ifindex),
+		}
+		_, _, errno := unix.RawSyscall6(unix.SYS_SENDTO, fd,
+			uintptr(unsafe.Pointer(unsafe.SliceData(f))), uintptr(len(f)),
+			unix.MSG_DONTWAIT,
+			uintptr(unsafe.Pointer(&to)), unix.SizeofSockaddrLinklayer)
+		if errno != 0 {
 			sendErr = errno
 		}
 	})
+	if err != nil {
+		return err
+	}
 	if s.marked && errors.Is(sendErr, unix.ENOBUFS) {
 		return nil // the egress program has injected a clone, and dropped the original
 	}
-	return cmp.Or(err, sendErr)
+	return sendErr
 }
 
 // sendUDP transmits a datagram, in fragments if necessary.
@@ -73,14 +88,18 @@ func (s *socket) sendUDP(ifindex int, src, dst endpoint, payload []byte) error {
 	if len(payload) > maxPayload {
 		return unix.EMSGSIZE
 	}
-	buf := s.buffers.Get().(*[2048]byte)
+	buf := s.buffers.Get().(*frameBuffer)
 	defer s.buffers.Put(buf)
 	f := udpFrame(buf[:], src, dst, payload)
+	err := s.send(ifindex, f)
 	// Exceeding the MTU gives EMSGSIZE at this end of the veth, and ENOBUFS at the other.
-	if err := s.send(ifindex, f); !errors.Is(err, unix.EMSGSIZE) && !errors.Is(err, unix.ENOBUFS) {
+	tooLarge := errors.Is(err, unix.EMSGSIZE) || errors.Is(err, unix.ENOBUFS)
+	if !tooLarge {
 		return err
 	}
-	for _, fragment := range f.fragments(rand.Uint32()) { // ChaCha8, seeded by the OS
+
+	id := rand.Uint32() // unpredictable: ChaCha8, seeded by the OS
+	for _, fragment := range f.fragments(id) {
 		if err := s.send(ifindex, fragment); err != nil {
 			return err
 		}

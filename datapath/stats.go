@@ -26,7 +26,7 @@ const (
 	ReasonDaemonDown  = Reason(programOutcomeBYPASS_DAEMON_DOWN) // no heartbeat
 	ReasonDaemonSlow  = Reason(programOutcomeBYPASS_DAEMON_SLOW) // the Handler did not keep up
 	ReasonRingFull    = Reason(programOutcomeBYPASS_RING_FULL)
-	ReasonUnsupported = Reason(programOutcomeBYPASS_UNSUPPORTED) // fragments, IP options, GSO, VLAN, frames over 512 bytes
+	ReasonUnsupported = Reason(programOutcomeBYPASS_UNSUPPORTED) // fragments, IP options, GSO, VLAN, over 512 bytes
 	ReasonUpstream    = Reason(programOutcomeBYPASS_UPSTREAM)    // the node cannot use kube-dns
 	ReasonOverload    = Reason(programOutcomeBYPASS_OVERLOAD)
 	ReasonShutdown    = Reason(programOutcomeBYPASS_SHUTDOWN)
@@ -37,10 +37,18 @@ const (
 // String returns the reason as a metric label value.
 func (r Reason) String() string {
 	return [NumReasons]string{
-		ReasonDenied: "denied", ReasonUnverified: "unverified", ReasonExcluded: "excluded", ReasonDisabled: "disabled",
-		ReasonDaemonDown: "daemon_down", ReasonDaemonSlow: "daemon_slow", ReasonRingFull: "ring_full",
-		ReasonUnsupported: "unsupported_packet", ReasonUpstream: "upstream_unusable",
-		ReasonOverload: "overload", ReasonShutdown: "shutdown", ReasonEarly: "early",
+		ReasonDenied:      "denied",
+		ReasonUnverified:  "unverified",
+		ReasonExcluded:    "excluded",
+		ReasonDisabled:    "disabled",
+		ReasonDaemonDown:  "daemon_down",
+		ReasonDaemonSlow:  "daemon_slow",
+		ReasonRingFull:    "ring_full",
+		ReasonUnsupported: "unsupported_packet",
+		ReasonUpstream:    "upstream_unusable",
+		ReasonOverload:    "overload",
+		ReasonShutdown:    "shutdown",
+		ReasonEarly:       "early",
 	}[r]
 }
 
@@ -49,10 +57,14 @@ type DropReason uint8
 
 // The reasons for dropping a packet.
 const (
-	DropRewriteFailed = DropReason(programOutcomeDROPPED_REWRITE_FAILED - firstDrop) // the answer was replaced while it was copied
-	DropSendFailed    = DropReason(programOutcomeDROPPED_SEND_FAILED - firstDrop)    // reinjection failed; usually the pod is gone
-	DropDiscarded     = DropReason(programOutcomeDROPPED_DISCARDED - firstDrop)      // Datapath.Discard
-	NumDropReasons    = DropReason(programOutcomeDELIVERED - firstDrop)
+	// DropRewriteFailed usually means that a cached answer was replaced while it was being copied.
+	DropRewriteFailed = DropReason(programOutcomeDROPPED_REWRITE_FAILED - firstDrop)
+	// DropSendFailed means that reinjection failed, usually because the pod is gone.
+	DropSendFailed = DropReason(programOutcomeDROPPED_SEND_FAILED - firstDrop)
+	// DropDiscarded counts the packets passed to [Datapath.Discard].
+	DropDiscarded = DropReason(programOutcomeDROPPED_DISCARDED - firstDrop)
+
+	NumDropReasons = DropReason(programOutcomeDELIVERED - firstDrop)
 
 	firstDrop = programOutcomeDROPPED_REWRITE_FAILED
 )
@@ -60,7 +72,9 @@ const (
 // String returns the reason as a metric label value.
 func (r DropReason) String() string {
 	return [NumDropReasons]string{
-		DropRewriteFailed: "rewrite_failed", DropSendFailed: "send_failed", DropDiscarded: "discarded",
+		DropRewriteFailed: "rewrite_failed",
+		DropSendFailed:    "send_failed",
+		DropDiscarded:     "discarded",
 	}[r]
 }
 
@@ -113,7 +127,8 @@ func (d *Datapath) Stats() (s Stats) {
 	}
 	copy(s.BypassedBy[:], outcomes[:])
 	copy(s.Dropped[:], outcomes[firstDrop:])
-	s.Delivered, s.EventsLost = outcomes[programOutcomeDELIVERED], outcomes[programOutcomeEVENT_LOST]
+	s.Delivered = outcomes[programOutcomeDELIVERED]
+	s.EventsLost = outcomes[programOutcomeEVENT_LOST]
 	return s
 }
 
@@ -148,7 +163,7 @@ type Trace uint32
 const (
 	TraceNone     Trace = 0
 	TraceAll      Trace = math.MaxUint16
-	TraceFailures       = TraceAll &^ (1<<0 | 1<<3) // neither NOERROR nor NXDOMAIN
+	TraceFailures       = TraceAll &^ (1<<dnswire.RcodeNoError | 1<<dnswire.RcodeNXDomain)
 )
 
 // SetTrace applies t. It does not change how queries are answered.
@@ -160,11 +175,13 @@ func (d *Datapath) ReadEvents(f func(Event)) {
 	var raw programEvent
 	// At most one buffer's worth, so that a flood cannot keep the caller here.
 	for range d.events.size / uint64(unsafe.Sizeof(raw)) {
-		if !d.events.next(func(b []byte) { raw = *(*programEvent)(unsafe.Pointer(&b[0])) }) {
+		found := d.events.next(func(b []byte) { raw = *(*programEvent)(unsafe.Pointer(&b[0])) })
+		if !found {
 			return
 		}
 		if e, ok := raw.parse(); ok {
-			e.Time, e.Client = time.Now().Add(-d.since(raw.Time)), d.PodOf(raw.Client.key())
+			e.Time = time.Now().Add(-d.since(raw.Time))
+			e.Client = d.PodOf(raw.Client.key())
 			f(e)
 		}
 	}

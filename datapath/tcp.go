@@ -44,8 +44,8 @@ func Reflector(snatRange netip.Prefix) netip.Addr {
 // steering holds the state of TCP steering; see bpf/tcp.h.
 type steering struct {
 	mu sync.Mutex
-	// A SNAT address outlives its lease, since connections still need it to close. When none is free,
-	// the client that was least recently leased or replayed loses its own.
+	// A SNAT address outlives its lease, since connections still need it to close. When none is
+	// free, that of the client that was least recently leased or replayed is reused.
 	snatOffsets *simplelru.LRU[Key, programSnat]
 	clients     map[programSnat]Key
 
@@ -65,18 +65,25 @@ func (d *Datapath) Steer(device Device, l Listener) error {
 	var attachErr error
 	if s.device != device {
 		s.detach()
-		if h, err := d.links.attachProgram(d.objects.DnsguardListener, device.PeerIndex, true); err != nil {
+		h, err := d.links.attachProgram(d.objects.DnsguardListener, device.PeerIndex, tcIngress)
+		if err != nil {
 			attachErr = fmt.Errorf("attach to the listener's interface: %w", err)
 		} else {
-			s.device, s.hook = device, h
+			s.device = device
+			s.hook = h
 		}
 	}
+
 	value := programListener{
-		Address: kernelAddr(l.Addr.Addr()), Port: l.Addr.Port(), SnatRange: kernelAddr(l.SNATRange.Addr()),
-		Ifindex: kernelIndex(device.Index), Mac: programMac{Bytes: device.MAC},
+		Address:   kernelAddr(l.Addr.Addr()),
+		Port:      l.Addr.Port(),
+		SnatRange: kernelAddr(l.SNATRange.Addr()),
+		Ifindex:   kernelIndex(device.Index),
+		Mac:       programMac{Bytes: device.MAC},
 		Accepting: kernelBool(l.Accepting && attachErr == nil),
 	}
-	if err := d.objects.Listeners.Put(kernelBool(l.Addr.Addr().Is6()), value); err != nil {
+	familyIndex := kernelBool(l.Addr.Addr().Is6())
+	if err := d.objects.Listeners.Put(familyIndex, value); err != nil {
 		return fmt.Errorf("steer TCP to %v: %w", l.Addr, err)
 	}
 	return attachErr
@@ -86,7 +93,8 @@ func (s *steering) detach() {
 	if s.hook != nil {
 		_ = s.hook.Close() // fails if the device is gone
 	}
-	s.device, s.hook = Device{}, nil
+	s.device = Device{}
+	s.hook = nil
 }
 
 func (s *steering) close() {
@@ -110,9 +118,11 @@ func (d *Datapath) SetBusy(pods map[netip.Addr]bool) {
 // ClientOf returns the client behind an address in Listener.SNATRange.
 func (d *Datapath) ClientOf(snatAddr netip.Addr) (Key, bool) {
 	bytes := snatAddr.As16()
+	offset := programSnat(binary.BigEndian.Uint16(bytes[14:])) % programSnatSNAT_COUNT
+
 	d.steering.mu.Lock()
 	defer d.steering.mu.Unlock()
-	k, ok := d.steering.clients[programSnat(binary.BigEndian.Uint16(bytes[14:]))%programSnatSNAT_COUNT]
+	k, ok := d.steering.clients[offset]
 	return k, ok
 }
 
@@ -128,6 +138,7 @@ func (d *Datapath) assignSNATAddr(k Key) error {
 	if _, ok := s.snatOffsets.Get(k); ok {
 		return nil
 	}
+
 	offset := programSnatSNAT_FIRST + programSnat(s.snatOffsets.Len())
 	if s.snatOffsets.Len() == usableSNATAddrs {
 		var oldest Key
@@ -145,39 +156,48 @@ func (d *Datapath) assignSNATAddr(k Key) error {
 // Ping delivers a bare DNS header over UDP on the device, as if another host had sent it, and waits
 // up to 1.5 s for a reply. The source must be routed to the device. Ping needs no eBPF.
 func (dev Device) Ping(from netip.Addr, to netip.AddrPort) error {
-	const attempts, timeout = 3, 500 * time.Millisecond
-	client := endpoint{dev.MAC, from, firstProbePort}
-	query := udpFrame(nil, client, endpoint{dev.MAC, to.Addr(), to.Port()}, make([]byte, dnsHeaderLen))
+	const attempts = 3
+	client := endpoint{mac: dev.MAC, addr: from, port: firstProbePort}
+	server := endpoint{mac: dev.MAC, addr: to.Addr(), port: to.Port()}
+	query := udpFrame(nil, client, server, make([]byte, dnsHeaderLen))
+
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("open a packet socket (it needs the capability NET_RAW): %w", err)
 	}
 	file := os.NewFile(uintptr(fd), "packet socket")
 	defer func() { _ = file.Close() }()
-	etherType := binary.NativeEndian.Uint16(query[ethLen-2:])
+	etherType := binary.NativeEndian.Uint16(query[ethType:])
 	if err := unix.Bind(fd, &unix.SockaddrLinklayer{Ifindex: dev.PeerIndex, Protocol: etherType}); err != nil {
 		return fmt.Errorf("bind a packet socket: %w", err)
 	}
-	exchange := func() error {
-		if err := file.SetDeadline(time.Now().Add(timeout)); err != nil {
-			return err
-		}
-		if _, err := file.Write(query); err != nil {
-			return err
-		}
-		for reply := make(frame, ethLen+ip6Len+udpLen); ; {
-			if _, err := file.Read(reply); err != nil {
-				return err
-			}
-			if _, dst := reply.endpoints(); dst == client {
-				return nil
-			}
-		}
-	}
+
 	for range attempts {
-		if err = exchange(); err == nil {
+		err = pingOnce(file, query, client)
+		if err == nil {
 			break
 		}
 	}
 	return err
+}
+
+// pingOnce writes query to a packet socket, and waits for a frame that is addressed to client.
+func pingOnce(file *os.File, query frame, client endpoint) error {
+	const timeout = 500 * time.Millisecond
+	if err := file.SetDeadline(time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	if _, err := file.Write(query); err != nil {
+		return err
+	}
+
+	reply := make(frame, ethLen+ip6Len+udpLen) // only the headers are needed
+	for {
+		if _, err := file.Read(reply); err != nil {
+			return err
+		}
+		if _, dst := reply.endpoints(); dst == client {
+			return nil
+		}
+	}
 }

@@ -30,8 +30,10 @@ type podVeth struct {
 }
 
 func listInterfaces() (all []netlink.Link, err error) {
-	for range 10 {
-		if all, err = netlink.LinkList(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+	const attempts = 10 // a dump is interrupted if an interface changes meanwhile
+	for range attempts {
+		all, err = netlink.LinkList()
+		if !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
 		}
 	}
@@ -55,17 +57,30 @@ func readTopology() (*topology, error) {
 // newTopology takes every veth with a peer in another network namespace for a pod's, except for
 // the uplinks of a node that is itself a container.
 func newTopology(all []netlink.Link, uplinks ...int) *topology {
-	t := &topology{pods: map[int]podVeth{}, macs: map[programMac]uint8{}, ovsPorts: map[uint32]uint8{}, entries: map[int]entryInterface{}}
+	t := &topology{
+		pods:     map[int]podVeth{},
+		macs:     map[programMac]uint8{},
+		ovsPorts: map[uint32]uint8{},
+		entries:  map[int]entryInterface{},
+	}
 	var ovs []int
 	for _, iface := range all {
 		a := iface.Attrs()
+		isPair := iface.Type() == "veth" || iface.Type() == "netkit"
+		peerInOtherNetns := a.NetNsID >= 0
 		switch {
-		case (iface.Type() == "veth" || iface.Type() == "netkit") && a.NetNsID >= 0 && !slices.Contains(uplinks, a.Index):
-			t.pods[a.Index] = podVeth{a.Name, a.MasterIndex, a.NetNsID, a.ParentIndex, iface.Type() == "netkit"}
+		case isPair && peerInOtherNetns && !slices.Contains(uplinks, a.Index):
+			t.pods[a.Index] = podVeth{
+				name:   a.Name,
+				master: a.MasterIndex,
+				netns:  a.NetNsID,
+				peer:   a.ParentIndex,
+				netkit: iface.Type() == "netkit",
+			}
 		case iface.Type() == "openvswitch":
 			ovs = append(ovs, a.Index)
 		case isEntry(iface, uplinks):
-			t.entries[a.Index] = entryInterface{a.Name, a.EncapType == "ether"}
+			t.entries[a.Index] = entryInterface{name: a.Name, ethernet: a.EncapType == "ether"}
 		}
 		if len(a.HardwareAddr) == 6 {
 			t.macs[programMac{Bytes: [6]byte(a.HardwareAddr)}] = 1
@@ -109,7 +124,9 @@ func (t *topology) peerAddrs(ifindex int) (addrs []netip.Addr) {
 		return nil
 	}
 	defer func() { _ = conn.Close() }()
-	pod, request := t.pods[ifindex], nl.NewIfAddrmsg(unix.AF_UNSPEC)
+
+	pod := t.pods[ifindex]
+	request := nl.NewIfAddrmsg(unix.AF_UNSPEC)
 	request.Index = kernelIndex(pod.peer)
 	target := nl.NewRtAttr(unix.IFA_TARGET_NETNSID, nl.Uint32Attr(kernelIndex(pod.netns)))
 	replies, _ := conn.Execute(mdnetlink.Message{
@@ -117,17 +134,22 @@ func (t *topology) peerAddrs(ifindex int) (addrs []netip.Addr) {
 		Data:   slices.Concat(request.Serialize(), target.Serialize()),
 	})
 	for _, m := range replies {
-		attrs, _ := nl.ParseRouteAttr(m.Data[min(unix.SizeofIfAddrmsg, len(m.Data)):])
-		var addr netip.Addr
-		for _, a := range attrs {
-			// If both are present, IFA_ADDRESS may be the other end of a point-to-point link.
-			if a.Attr.Type == unix.IFA_LOCAL || a.Attr.Type == unix.IFA_ADDRESS && !addr.IsValid() {
-				addr, _ = netip.AddrFromSlice(a.Value)
-			}
-		}
-		if addr.IsGlobalUnicast() {
+		if addr := localAddr(m); addr.IsGlobalUnicast() {
 			addrs = append(addrs, addr)
 		}
 	}
 	return addrs
+}
+
+// localAddr returns the interface's address in an RTM_NEWADDR message, or the zero address.
+func localAddr(m mdnetlink.Message) netip.Addr {
+	attrs, _ := nl.ParseRouteAttr(m.Data[min(unix.SizeofIfAddrmsg, len(m.Data)):])
+	var addr netip.Addr
+	for _, a := range attrs {
+		// If both are present, IFA_ADDRESS may be the other end of a point-to-point link.
+		if a.Attr.Type == unix.IFA_LOCAL || (a.Attr.Type == unix.IFA_ADDRESS && !addr.IsValid()) {
+			addr, _ = netip.AddrFromSlice(a.Value)
+		}
+	}
+	return addr
 }
