@@ -329,3 +329,27 @@ func TestLastErrorInALongOutage(t *testing.T) {
 		})
 	}
 }
+
+// A CoreDNS that lagged behind the watch has denied a Service, and then fails.
+func TestServiceOverridesExpiredNXDomainWhileFailureIsCached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const service = "cart.shop.svc.cluster.local."
+		f := &fakeForwarder{answer: zone{}.answer(t)}
+		r := newTestResolver(t, f, withCuts)
+		c := newClient(t, r, "10.0.0.1", UDP)
+		if m := c.lookup(service); m.Rcode != dns.RcodeNameError {
+			t.Fatalf("got %v, want NXDOMAIN", m)
+		}
+		r.Expire(func(string) bool { return true })
+		f.answer = servfail
+
+		for _, failure := range []string{"new", "cached"} {
+			if m := c.lookup(service); len(m.Answer) != 1 {
+				t.Errorf("%s failure: got %v, want the ClusterIP", failure, m)
+			}
+		}
+		if n := f.total(); n != 2 {
+			t.Errorf("%d upstream queries, want 2", n)
+		}
+	})
+}

@@ -68,16 +68,13 @@ func (r *Resolver) lookupCache(s *Settings, q *query, now time.Duration) (state,
 	}
 	e, kind := r.cache.Lookup(q.target.key, now)
 	switch kind {
-	case cache.Miss:
+	case cache.Miss: // also if the answer has merely expired
 		return stateCut, outcome{}
 	case cache.Failed, cache.Stale:
 		// The name failed within the last seconds, and is not retried yet (RFC 9520, RFC 8767 section 5).
 		failure, applies := r.cachedFailure(s, q, now)
 		if !applies {
 			return stateCut, outcome{}
-		}
-		if kind == cache.Stale {
-			return stateExpand, outcome{entry: e, source: SourceStale}
 		}
 		return stateFailed, upstreamFailure(failure)
 	}
