@@ -32,27 +32,35 @@
 //
 // # When the upstream fails
 //
-// One pure function, decide in policy.go, chooses what the client gets. In order of preference:
+// One pure function, decide in policy.go, chooses what replaces a failure. In order of preference:
 //
 //  1. Reinjection, if only the Resolver has failed, because it is overloaded or shutting down.
 //  2. A stale answer: the expired one, or else the one that follows from the watch of the Services.
+//     A name that the upstream blocks gets neither, and one that it refuses only the former.
 //  3. The last error that kube-dns sent for the question, while kube-dns is unreachable.
 //  4. Reinjection, if the client's own query could fare better than the node's.
 //  5. The upstream's error, or SERVFAIL.
 //
 // It also decides when the upstream is merely slow. A query may then be reinjected early, while it stays
-// pending, or get its stale answer (timers.go).
+// pending, or get its stale answer (timers.go). While the upstream is known to be down, 2 and 3 are given
+// at once, and only a query that has neither goes to the Forwarder's fallback server.
+//
+// Two kinds of response are second best without being failures: handleResponse prefers any cached answer to
+// the fallback server's, and handleResult prefers reinjection to a response that stays truncated.
 //
 // # Invariants
 //
 //   - A query ends in exactly one way: one reply, or one request to reinject it.
-//   - A reinjectable query gets no SERVFAIL for lack of a response.
+//   - A reinjectable query gets no SERVFAIL for lack of a response from kube-dns, unless its
+//     expansion runs out of time.
 //   - A response that follows from the Services only replaces a failure or a late response, and is
 //     never stored.
-//   - A failure affects only the name, type and transport that failed.
-//   - A client's retransmission reaches the upstream, unless it gets a cached answer.
+//   - A cached failure fails only queries with the same name, type and transport.
+//   - A client's retransmission after 1 s is not absorbed by the flight of its first attempt, unless a stale
+//     answer is due.
 //   - Flights and waiters are bounded, and charged to the client that caused them.
-//   - A client that the Forwarder throttles shares its flights and failures only with other throttled clients.
+//   - If the Forwarder throttles a client, the flights that it starts and their failures are shared only with
+//     other throttled clients.
 //   - An answer that depends on the client (search-list expansion, client subnet) enters neither
 //     the cache nor the kernel.
 //   - After Invalidate returns, no affected answer that was requested earlier is cached.

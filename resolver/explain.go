@@ -257,7 +257,7 @@ func (r *Resolver) remainingTTL(t *target) time.Duration {
 	return max(0, e.TTL(now))
 }
 
-// explainQuery resolves q as the client would, without counting it.
+// explainQuery resolves q for the client, without counting it. It uses TCP, to get the whole answer.
 func (r *Resolver) explainQuery(ctx context.Context, q upstream.Query) (*dns.Msg, Source, error) {
 	results := make(chan Result, 1)
 	respond := ResponderFunc(func(res Result) bool {

@@ -69,8 +69,7 @@ func (r *Resolver) known(s *Settings, t *target, now time.Duration) known {
 	if e, kind := r.cache.Peek(t.key, now); isFresh(kind) {
 		k.fresh = e
 	}
-	// This answer is costly to build, and staleChoice prefers an expired one that is not NXDOMAIN.
-	if !present(k.expired) || deniesName(k.expired) {
+	if k.watchMayWin() { // this answer is costly to build
 		k.fromWatch = r.fromWatch(s, t, now)
 	}
 	return k

@@ -99,7 +99,7 @@ func (r *Resolver) exchangeFailed(f *flight, err error) outcome {
 	case cause.Reason == upstream.Network, r.flights.answeredElsewhere(f): // the path has failed, not the name
 		return upstreamFailure(failure)
 	default:
-		failure.Unconfirmed = cause.Reason == upstream.Timeout
+		failure.Unconfirmed = cause.Reason == upstream.Timeout // packet loss, unless it recurs
 		return r.storeFailure(f, failure)
 	}
 }
@@ -122,8 +122,9 @@ func (f *flight) rcodeFailure(resp upstream.Response) cache.Failure {
 		return failure
 	}
 
-	// Keep it as kube-dns's last error. In an outage that takes precedence over the fallback server, so a
-	// SERVFAIL, which may have been transient, is not kept for the whole outage if there is one.
+	// The cache remembers kube-dns's last error for as long as it would a stale answer. Clients get that
+	// error in an outage, and the fallback server is not asked. A SERVFAIL may have been transient, so
+	// where a fallback server exists, an outage does not extend its lifetime.
 	limits := s.CachePolicy.TTL(f.target.Name)
 	failure.Stale = limits.Stale
 	if resp.Rcode != dns.RcodeServerFailure || !s.Forwarder.HasFallback(f.target.Name) {

@@ -82,6 +82,9 @@ func (r *Resolver) handleResponse(f *flight, resp upstream.Response) outcome {
 	return o
 }
 
+// maxRefetchWait bounds the delay that fetching a whole response adds for a client that cannot use it.
+const maxRefetchWait = ReinjectAfter
+
 // offerTruncated is called while the Forwarder fetches the whole of a truncated response. If that is slow,
 // UDP clients whose buffers could not hold it anyway get the truncated one, as they would from kube-dns.
 func (r *Resolver) offerTruncated(f *flight, resp upstream.Response) {
@@ -94,7 +97,7 @@ func (r *Resolver) offerTruncated(f *flight, resp upstream.Response) {
 		return
 	}
 	smallBuffer := func(q *query) bool { return q.Transport == UDP && q.header.UDPSize <= dnswire.UDPSize }
-	time.AfterFunc(ReinjectAfter, func() {
+	time.AfterFunc(maxRefetchWait, func() {
 		r.resume(r.flights.take(f, smallBuffer), stateResult, o)
 	})
 }

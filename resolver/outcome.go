@@ -15,7 +15,8 @@ type outcome struct {
 	truncated bool // entry is incomplete
 	expanded  bool // entry is for a name from the search list, so the reply needs a CNAME
 
-	// reason proposes to reinject the query instead of replying. stateFailed confirms or clears it.
+	// reason, in a final outcome, has the query reinjected instead of answered. A failure has one before that
+	// if the Resolver itself declined the query, and stateFailed decides whether it stays.
 	reason Reason
 }
 

@@ -23,9 +23,9 @@ const (
 type choice uint8
 
 const (
-	wait          choice = iota // go on trying to get an answer from the upstream
+	wait          choice = iota // go on: forward the query, or keep waiting for the upstream
 	reinjectEarly               // the same, but also send the client's own packet to kube-dns
-	giveUp                      // treat the lookup as failed, and decide again
+	giveUp                      // treat the lookup as failed, and decide again (after a cut, for the name below it)
 
 	serveExpired    // answer with known.expired
 	serveFromWatch  // answer with known.fromWatch
@@ -38,7 +38,7 @@ const (
 // known is what the node has for a question without asking the upstream. Any field may be zero.
 type known struct {
 	expired   cache.Entry // the last answer, while it may be served stale (RFC 8767)
-	fromWatch cache.Entry // the answer that follows from the last known Services
+	fromWatch cache.Entry // made from the last known Services; see Cluster.StaleResponse
 	fresh     cache.Entry // possible despite a miss, because a query with a client subnet skips the cache
 	lastError uint16      // the rcode of kube-dns's last response, if that was an error
 }
@@ -49,7 +49,7 @@ func (k *known) hasError() bool { return k.lastError != dnswire.RcodeNoError }
 type facts struct {
 	trigger     trigger
 	known       known
-	down        bool // the servers for the name are down
+	down        bool // health checks have found the servers for the name down
 	hasFallback bool // a fallback server is asked while they are; not set for lookupFailed
 
 	// reinject is the query's policy, or ReinjectNever if its name must not go to kube-dns. It is not set
@@ -109,7 +109,7 @@ func decide(f facts) choice {
 // afterFailure is decide for lookupFailed. Its cases are in order of preference.
 func (f *facts) afterFailure() choice {
 	answer, hasAnswer := f.known.answerDespite(f.failure)
-	unreachable := f.down || f.failure.EDE == dnswire.EDENetworkError
+	unreachable := f.down || f.failure.EDE == dnswire.EDENetworkError // an ICMP error or a reset, not a timeout
 
 	switch {
 	case f.kubeDNSWouldAnswer():
@@ -170,18 +170,31 @@ func (k *known) answerDespite(failure cache.Failure) (choice, bool) {
 
 // staleChoice chooses between the two kinds of stale answer, if there is either.
 func (k *known) staleChoice() (choice, bool) {
-	// The watch must not reveal a name that CoreDNS refuses, or replace a current answer.
-	watchUsable := present(k.fromWatch) && k.lastError != dnswire.RcodeRefused && !present(k.fresh)
-	// The Service may be newer than the NXDOMAIN, or CoreDNS may have lagged behind the API server.
-	serviceAppeared := watchUsable && deniesName(k.expired) && !deniesName(k.fromWatch)
-
+	fromWatch := k.watchMayWin() && present(k.fromWatch)
 	switch {
-	case present(k.expired) && !serviceAppeared:
+	case fromWatch && !deniesName(k.fromWatch):
+		return serveFromWatch, true
+	case present(k.expired):
 		return serveExpired, true
-	case watchUsable:
+	case fromWatch:
 		return serveFromWatch, true
 	default:
 		return fail, false
+	}
+}
+
+// watchMayWin reports whether the cache leaves room for an answer from the watch. It does not use k.fromWatch.
+func (k *known) watchMayWin() bool {
+	switch {
+	case present(k.fresh):
+		return false
+	case k.lastError == dnswire.RcodeRefused:
+		return false // do not reveal a name that CoreDNS refuses
+	case present(k.expired):
+		// A Service may be newer than an NXDOMAIN, or CoreDNS may have lagged behind the API server.
+		return deniesName(k.expired)
+	default:
+		return true
 	}
 }
 

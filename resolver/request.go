@@ -29,7 +29,7 @@ type Request struct {
 	// Fresh and stale answers, including those that follow from the Services, are still served.
 	CacheOnly bool
 	// Recheck, if not nil, is called before a query fails because of CacheOnly. It must not block, and
-	// must call done once, within a second. If the client is allowed by then, the query is forwarded.
+	// must call done once, after about a second at most. If the client is allowed, the query is forwarded.
 	Recheck func(done func(allowed bool))
 	// Reinject says when the caller prefers sending the query on to kube-dns to an error.
 	Reinject ReinjectPolicy
@@ -48,8 +48,9 @@ type Request struct {
 // be later than without dnsguard. See docs/design/0027-early-reinjection.md.
 const ReinjectAfter = 300 * time.Millisecond
 
-// ReinjectPolicy selects the failures that end with the action Reinject. Names that are not
-// forwarded to kube-dns are reinjected only while their own servers are down, or with CacheOnly.
+// ReinjectPolicy selects the failures that may end with the action Reinject; a stale answer is usually
+// preferred. Names that are not forwarded to kube-dns are reinjected only while their own servers are
+// down, or with CacheOnly.
 type ReinjectPolicy uint8
 
 // The policies. Each includes the previous one.
@@ -63,8 +64,9 @@ const (
 type Responder interface {
 	// Respond is called exactly once with the action Reply or Reinject, from another goroutine and
 	// possibly before Resolve has returned. Calls with ReinjectEarly may precede or race with that
-	// one. It must not block or retain res.Msg. It reports whether the reply was the first response
-	// that the client was sent; any other is not observed.
+	// one, and may repeat: the Responder must reinject a query only once. It must not block or retain
+	// res.Msg. It reports whether the reply was the first response that the client was sent; any other is
+	// not observed.
 	Respond(res Result) (first bool)
 }
 

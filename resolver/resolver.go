@@ -33,7 +33,7 @@ type Forwarder interface {
 }
 
 // Cluster describes the names that CoreDNS serves from the cluster's Services. Names are lowercased and
-// in wire form.
+// in wire form. Its methods may run under the Resolver's locks, and must not block.
 type Cluster interface {
 	// Contains reports whether name is in one of the cluster's zones.
 	Contains(name []byte) bool

@@ -11,7 +11,7 @@ import (
 // response still refreshes the cache.
 //
 //	early timer   per query    after ReinjectAfter         also sends the client's packet to kube-dns
-//	stale timer   per flight   after Settings.StaleAfter   gives the waiters a stale answer
+//	stale timer   per flight   after Settings.StaleAfter   gives waiters a stale answer, or reinjects them early
 
 // Transparent reports whether kube-dns would answer a query as the Resolver does, apart from
 // search-list expansion. Only such a query may be reinjected early. It is false for a malformed one.
