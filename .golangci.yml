@@ -73,10 +73,10 @@ linters:
           files: ["!**/ctguard/ctnetlink/**", "!**/e2e/testbed/**", "!$test"]
           deny: [{pkg: github.com/ti-mo, desc: use package ctguard/ctnetlink}]
         netlink:
-          files: ["!**/{iptables,datapath}/**", "!**/steering/device.go", "!**/e2e/{testbed,node}/**", "!$test"]
+          files: ["!**/{iptables,datapath}/**", "!**/listener/device.go", "!**/e2e/{testbed,node}/**", "!$test"]
           deny:
             - {pkg: github.com/google/nftables, desc: use package iptables}
-            - {pkg: github.com/vishvananda/netlink, desc: "only datapath, iptables and steering/device.go configure the network"}
+            - {pkg: github.com/vishvananda/netlink, desc: "only datapath, iptables and listener/device.go configure the network"}
         test-code:
           files: ["!**/{e2e,bench}/**", "!$test"]
           deny: [{pkg: github.com/dnsguard/dnsguard/e2e, desc: the privileged binary must not link test code}]

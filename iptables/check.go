@@ -13,13 +13,13 @@ import (
 )
 
 // ErrNoPath means that kube-dns responds at its ClusterIP but not through the
-// fallback table.
+// fail-open table.
 var ErrNoPath = errors.New("has no path to kube-dns")
 
-// CheckFallback tests that the link-local addresses lead to kube-dns. They do not if
+// CheckFailOpen tests that the link-local addresses lead to kube-dns. They do not if
 // the ClusterIP is translated outside netfilter, and the error then wraps [ErrNoPath].
 // Any other error means that kube-dns is unreachable, so the test is inconclusive.
-func (c Config) CheckFallback(ctx context.Context) error {
+func (c Config) CheckFailOpen(ctx context.Context) error {
 	ping := func(a netip.Addr) error {
 		return probe.Ping(ctx, &net.Dialer{Control: Exempt}, "udp", netip.AddrPortFrom(a, dnsPort))
 	}

@@ -32,7 +32,7 @@ type Config struct {
 	Addresses []netip.Addr
 	// ClusterIPs are the DNS Service's addresses, at most one per IP family.
 	ClusterIPs []netip.Addr
-	// Provisional means that ClusterIPs may be incomplete. A fallback table left by
+	// Provisional means that ClusterIPs may be incomplete. A fail-open table left by
 	// an earlier process is then kept, because it may cover both families.
 	Provisional bool
 	// Zone is the conntrack zone of queries to Addresses. Zone+1 is used for queries
@@ -119,11 +119,11 @@ func (c Config) Rules() string {
 	case c.empty():
 		return ""
 	case c.Listener.Port == 0:
-		return c.fallbackTable(node{}).String()
+		return c.failOpenTable(node{}).String()
 	}
-	return c.fallbackTable(node{}).String() + c.listenerTable(node{}).String()
+	return c.failOpenTable(node{}).String() + c.listenerTable(node{}).String()
 }
 
-// empty reports whether c needs no table. A fallback table that an earlier process left then stays,
+// empty reports whether c needs no table. A fail-open table that an earlier process left then stays,
 // as it does when dnsguard is stopped: pods may still use its address.
 func (c Config) empty() bool { return len(c.Addresses) == 0 && c.Listener.Port == 0 }

@@ -2,7 +2,7 @@
 // API, needs no helper programs, and works beside iptables-nft and iptables-legacy.
 // A [Manager] maintains two tables.
 //
-// # The fallback table
+// # The fail-open table
 //
 // Table "inet dnsguard-fallback" outlives the process. It sends queries for a
 // link-local nameserver address, which no interface or Service has, to kube-dns. The
@@ -35,7 +35,7 @@
 //
 // A reply's source address thus identifies the address that the client queried.
 //
-// fallback.go and listener.go build the tables from the parts in rule.go. manager.go
+// failopen.go and listener.go build the tables from the parts in rule.go. manager.go
 // decides when to write them, and nftables.go encodes the transactions.
 //
 // # Invariants
@@ -44,7 +44,7 @@
 //     (Linux 5.13), and it redirects nothing once the [Heartbeat] stops.
 //   - A TCP connection keeps the path that was chosen for its SYN, or is reset.
 //   - dnsguard never makes a nameserver address local. A local address therefore
-//     belongs to another server, and the fallback table detects it without a daemon.
+//     belongs to another server, and the fail-open table detects it without a daemon.
 //   - The listener is reachable only through these rules and through [Interface].
 //   - In the steady state there are no nftables transactions. Each one would force
 //     concurrent users, such as kube-proxy, to reread the ruleset.

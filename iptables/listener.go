@@ -107,9 +107,9 @@ func (c Config) listenerTable(n node) table {
 		restoreAddr.add(daddr.is(private), dport.is(anyProtocol, dnsPort), iifname.isNot("lo"), daddr.set(server))
 	}
 
-	// The fallback table yields to NodeLocal DNSCache as soon as its interface exists,
+	// The fail-open table yields to NodeLocal DNSCache as soon as its interface exists,
 	// which is before it listens. While the daemon runs, it yields after a probe instead.
-	for _, server := range c.fallbackServers() {
+	for _, server := range c.failOpenServers() {
 		if _, held := n.holder(server); !held {
 			match, action := c.toKubeDNS(server)
 			host.add(match, portSet(aliveSet).contains(), action)

@@ -21,7 +21,7 @@ import (
 // redirectConfig redirects everything that can be redirected.
 func redirectConfig() Config {
 	c := testConfig()
-	c.Listener.Servers, c.Listener.Host, c.Listener.Pods = c.fallbackServers(), c.fallbackServers(), c.Addresses
+	c.Listener.Servers, c.Listener.Host, c.Listener.Pods = c.failOpenServers(), c.failOpenServers(), c.Addresses
 	return c
 }
 
@@ -125,7 +125,7 @@ func TestRedirect(t *testing.T) {
 	expect(t, "existing connections", early, byKubeDNS)
 	samePort(t, f.Node.Namespace, link4, vip4)
 	for _, network := range []string{"udp", "tcp"} {
-		expect(t, "exempt", connect(t, f.Node.Namespace, net.Dialer{Control: Exempt}, network, c.fallbackServers()...), byKubeDNS)
+		expect(t, "exempt", connect(t, f.Node.Namespace, net.Dialer{Control: Exempt}, network, c.failOpenServers()...), byKubeDNS)
 		expect(t, "pod to ClusterIP", connect(t, f.pod.Namespace, net.Dialer{}, network, vip4, vip6), byKubeDNS)
 	}
 
@@ -197,7 +197,7 @@ func TestNoTransactionsInSteadyState(t *testing.T) {
 	generation := func() string {
 		f.sync(t, redirectConfig())
 		f.beat(t)
-		replies, err := f.manager.fallback.conn.Execute(message(unix.NFT_MSG_GETGEN, 0))
+		replies, err := f.manager.failOpen.conn.Execute(message(unix.NFT_MSG_GETGEN, 0))
 		noError(t, err)
 		return string(replies[0].Data[2:headerSize]) // nfgenmsg.res_id
 	}

@@ -92,18 +92,18 @@ func (f *fixture) sync(t *testing.T, c Config) (status Status) {
 		for range 3 {
 			start := time.Now()
 			status = f.manager.Sync(c)
-			if status.FallbackErr != nil || status.ListenerErr != nil || time.Since(start) < probeTimeout {
+			if status.FailOpenErr != nil || status.ListenerErr != nil || time.Since(start) < probeTimeout {
 				break
 			}
 		}
-		return errors.Join(status.FallbackErr, status.ListenerErr)
+		return errors.Join(status.FailOpenErr, status.ListenerErr)
 	}))
 	return status
 }
 
 // kill does to the manager what SIGKILL would: it only closes the sockets.
 func (f *fixture) kill() {
-	f.manager.fallback.close()
+	f.manager.failOpen.close()
 	f.manager.listener.close()
 }
 

@@ -18,8 +18,8 @@ import (
 type Status struct {
 	// Holders are the configured addresses that are assigned to an interface.
 	Holders []Holder
-	// FallbackErr says why a link-local address may not lead to kube-dns.
-	FallbackErr error
+	// FailOpenErr says why a link-local address may not lead to kube-dns.
+	FailOpenErr error
 	// ListenerErr says why the listener table is not installed.
 	ListenerErr error
 	// HostUnsupported means that Listener.Host is ignored, because the kernel cannot
@@ -32,7 +32,7 @@ type Status struct {
 // node must have only one.
 type Manager struct {
 	node               node
-	fallback, listener installer
+	failOpen, listener installer
 }
 
 // Sync makes the kernel's tables match c and the node's interfaces. It writes only a
@@ -43,16 +43,16 @@ func (m *Manager) Sync(c Config) Status {
 	}
 	err := m.inspect(c)
 	if err == nil {
-		install := func() error { return m.fallback.install(c.fallbackTable(m.node), c.Provisional) }
+		install := func() error { return m.failOpen.install(c.failOpenTable(m.node), c.Provisional) }
 		err = tryWithout(&m.node.noFib, func() error { return tryWithout(&m.node.noSocket, install) })
 	}
-	s := Status{Holders: m.node.holders, FallbackErr: err}
-	if s.FallbackErr != nil {
-		s.FallbackErr = fmt.Errorf("%w; give pods with a link-local nameserver the ClusterIP as a second one", s.FallbackErr)
+	s := Status{Holders: m.node.holders, FailOpenErr: err}
+	if s.FailOpenErr != nil {
+		s.FailOpenErr = fmt.Errorf("%w; give pods with a link-local nameserver the ClusterIP as a second one", s.FailOpenErr)
 	}
 	for _, a := range c.Addresses {
 		if _, ok := inFamily(c.ClusterIPs, a); !ok && !c.Provisional {
-			s.FallbackErr = errors.Join(s.FallbackErr, fmt.Errorf("%v has no path to kube-dns: the DNS Service has no ClusterIP in its IP family; remove it from listen", a))
+			s.FailOpenErr = errors.Join(s.FailOpenErr, fmt.Errorf("%v has no path to kube-dns: the DNS Service has no ClusterIP in its IP family; remove it from listen", a))
 		}
 	}
 	if c.Listener.Port == 0 {
@@ -67,7 +67,7 @@ func (m *Manager) Sync(c Config) Status {
 // inspect reads the node's holders and uplinks. After an error the previous ones remain.
 func (m *Manager) inspect(c Config) error {
 	var holders []Holder
-	for _, a := range c.fallbackServers() {
+	for _, a := range c.failOpenServers() {
 		name, err := LocalInterface(a)
 		h := Holder{Addr: a, Interface: name}
 		if name == nodeLocalInterface {
@@ -91,9 +91,9 @@ func (m *Manager) inspect(c Config) error {
 	return err
 }
 
-// tookOver reports whether the kernel's fallback table treats a as abandoned.
+// tookOver reports whether the kernel's fail-open table treats a as abandoned.
 func (m *Manager) tookOver(a netip.Addr) (bool, error) {
-	rules, err := m.fallback.read(fallbackTableName)
+	rules, err := m.failOpen.read(failOpenTableName)
 	return slices.ContainsFunc(rules, func(r string) bool {
 		return strings.HasPrefix(r, sourceChain+"\x00") && strings.Contains(r, string(a.AsSlice()))
 	}), err
@@ -115,9 +115,9 @@ func tryWithout(missing *bool, install func() error) error {
 	return err
 }
 
-// Close deletes the listener table. The fallback table stays; see [Remove].
+// Close deletes the listener table. The fail-open table stays; see [Remove].
 func (m *Manager) Close() error {
-	m.fallback.close()
+	m.failOpen.close()
 	return m.removeListener()
 }
 
@@ -132,7 +132,7 @@ func (m *Manager) removeListener() error {
 
 // Remove deletes both tables if they exist. It fails while a Manager owns the
 // listener table.
-func Remove() error { return deleteTables(listenerTableName, fallbackTableName) }
+func Remove() error { return deleteTables(listenerTableName, failOpenTableName) }
 
 func deleteTables(names ...string) error {
 	var b batch

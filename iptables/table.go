@@ -15,7 +15,7 @@ import (
 // Hook priorities, relative to those in include/uapi/linux/netfilter_ipv4.h.
 const (
 	afterRaw        = -300 + 1     // after NOTRACK rules, before conntrack (-200)
-	afterRedirect   = afterRaw + 1 // the fallback table sees what was not redirected
+	afterRedirect   = afterRaw + 1 // the fail-open table sees what was not redirected
 	beforeSourceNAT = 100 - 1      // before kube-proxy masquerades
 	afterSourceNAT  = 100 + 10     // after filtering, and after DNAT was reversed in replies
 )

@@ -119,7 +119,7 @@ func TestHelm(t *testing.T) {
 	}
 	run(guideCommand(t, "upgrade.md", "Remove", "helm uninstall"))
 	if !strings.Contains(w.networkState(w.with), "dnsguard") {
-		t.Error("the fallback table did not outlive the chart")
+		t.Error("the fail-open table did not outlive the chart")
 	}
 	w.expectNoLoss(linkLocal, stopLinkLocal)
 	run(guideCommand(t, "upgrade.md", "Remove", "remove.yaml"), "dist/", pushed+"/")

@@ -59,7 +59,7 @@ var (
 	DaemonSlow          = define("daemon-slow", Notice)
 	CacheBypassed       = define("cache-bypassed", Notice)
 	ListenerUnavailable = define("listener-unavailable", Notice)
-	FallbackFailed      = define("fallback-failed", Notice)
+	FailOpenFailed      = define("fallback-failed", Notice)
 	AddressInUse        = define("address-in-use", Notice)
 )
 
@@ -83,7 +83,7 @@ var (
 var (
 	VethBypassed        = CacheBypassed.About("veths")
 	HostBypassed        = CacheBypassed.About("host network")
-	FallbackUnreachable = FallbackFailed.About("probe")
+	FailOpenUnreachable = FailOpenFailed.About("probe")
 	NodeLocalLeftover   = AddressInUse.About("leftover")
 	HostChangeRejected  = ConfigRejected.About("node")
 	CorefileMissing     = CorefileMismatch.About("mount")

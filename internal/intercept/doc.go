@@ -1,7 +1,7 @@
 // Package intercept decides which DNS queries of a node dnsguard answers, and keeps the datapath,
 // the link-local listener and the netfilter rules in line with that.
 //
-//	agent ── Settings ──► Interceptor.Run ──► datapath, steering (listener and rules)
+//	agent ── Settings ──► Interceptor.Run ──► datapath, listener (sockets and rules)
 //	health ── State ────────┘
 //
 //	datapath ── packet ──► access ── lease ──► resolver ──► reply
@@ -11,7 +11,7 @@
 // handler.go connects the datapath to packages access and resolver. To reinject a query is to send it
 // on to kube-dns, as if dnsguard had not seen it.
 //
-// Host-network clients and pods' TCP connections reach the resolver through package steering.
+// Host-network clients and pods' TCP connections reach the resolver through package listener.
 //
 // watchdog.go writes the heartbeat of the datapath and the rules, and pauses both while the daemon
 // is slow. A pause stops misses and new connections. After an invalidation or a hang it becomes a

@@ -19,7 +19,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
-	"github.com/dnsguard/dnsguard/internal/intercept/steering"
+	"github.com/dnsguard/dnsguard/internal/intercept/listener"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -124,7 +124,7 @@ func newFake(t *testing.T) *fake {
 	return &fake{
 		T: t,
 		settings: Settings{
-			Settings: steering.Settings{
+			Settings: listener.Settings{
 				Rules:               iptables.Config{ClusterIPs: []netip.Addr{clusterIP}},
 				InterceptClusterIPs: true,
 				CheckAccess:         true,
@@ -324,7 +324,7 @@ func (f *fake) probeAsNode(ctx context.Context, _ upstream.Path, _ []byte, _ uin
 	}
 }
 
-func (f *fake) steer(_ *Settings, active bool) {
+func (f *fake) syncListener(_ *Settings, active bool) {
 	if active {
 		f.record("steer")
 	} else {
@@ -335,7 +335,7 @@ func (f *fake) steer(_ *Settings, active bool) {
 	time.Sleep(wait)
 }
 
-func (f *fake) stopSteering() error {
+func (f *fake) stopListener() error {
 	f.record("stop steering")
 	return nil
 }

@@ -280,7 +280,7 @@ func (i *Interceptor) applyState(state State, s *Settings, h *handler) error {
 	if state == CutOff {
 		i.resolver.ReinjectPending()
 	}
-	i.node.steer(s, state.Active())
+	i.node.syncListener(s, state.Active())
 	return nil
 }
 

@@ -39,7 +39,7 @@ func (i *Interceptor) ensureDatapath(s *Settings) *handler {
 		return nil
 	}
 	if i.loadErr == nil { // the first attempt: install the rules before the verifier runs
-		i.node.steer(s, false)
+		i.node.syncListener(s, false)
 	}
 
 	i.progress.Store(nil) // with a small CPU share, the verifier can take minutes
@@ -98,10 +98,10 @@ func (i *Interceptor) fail(err error) {
 	i.loadErr = errors.Join(err, i.teardown())
 }
 
-// teardown stops steering first, because pods' TCP connections drain through the datapath. The
+// teardown stops the listener first, because pods' TCP connections drain through the datapath. The
 // kernel cache keeps receiving invalidations for as long as it answers.
 func (i *Interceptor) teardown() error {
-	err := i.node.stopSteering()
+	err := i.node.stopListener()
 	h := i.handler.Swap(nil)
 	if h == nil {
 		return err

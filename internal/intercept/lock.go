@@ -11,7 +11,7 @@ import (
 	"syscall"
 
 	"github.com/dnsguard/dnsguard/datapath"
-	"github.com/dnsguard/dnsguard/internal/intercept/steering"
+	"github.com/dnsguard/dnsguard/internal/intercept/listener"
 )
 
 // ErrLocked reports that another process holds the node lock.
@@ -31,4 +31,4 @@ func Lock() (io.Closer, error) {
 }
 
 // Cleanup removes everything that can outlive the daemon. The caller must hold the [Lock].
-func Cleanup() error { return errors.Join(datapath.Cleanup(), steering.Cleanup()) }
+func Cleanup() error { return errors.Join(datapath.Cleanup(), listener.Cleanup()) }

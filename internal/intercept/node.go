@@ -9,7 +9,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
-	"github.com/dnsguard/dnsguard/internal/intercept/steering"
+	"github.com/dnsguard/dnsguard/internal/intercept/listener"
 	"github.com/dnsguard/dnsguard/internal/util/capability"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -25,11 +25,11 @@ type node interface {
 	// dropCapabilities keeps only those that s and a loaded datapath need from now on.
 	dropCapabilities(s *Settings)
 
-	// steer reconciles the listener and the rules. If active is false, they lead every query to
-	// kube-dns. stopSteering drains the listener and leaves only the persistent rules; steer
+	// syncListener reconciles the listener and the rules. If active is false, they lead every query to
+	// kube-dns. stopListener drains the listener and leaves only the persistent rules; syncListener
 	// may be called again afterwards.
-	steer(s *Settings, active bool)
-	stopSteering() error
+	syncListener(s *Settings, active bool)
+	stopListener() error
 	listenerStats() server.Stats
 	// clientBypassed closes the TCP connections of a pod that has lost a lease.
 	clientBypassed(pod netip.Addr)
@@ -62,10 +62,10 @@ type linuxNode struct {
 	admit    func(datapath.Key) server.Access
 	recheck  func(key datapath.Key, done func(allowed bool))
 	watchdog *watchdog
-	steering atomic.Pointer[steering.Steering] // nil while stopped
+	listener atomic.Pointer[listener.Manager] // nil while stopped
 	current  atomic.Pointer[datapath.Datapath]
 
-	rulesOnly bool // as of the last call of steer
+	rulesOnly bool // as of the last call of syncListener
 }
 
 func (*linuxNode) lock() (io.Closer, error) { return Lock() }
@@ -98,20 +98,20 @@ func (n *linuxNode) dropCapabilities(s *Settings) {
 	n.config.DropCapabilities(keep)
 }
 
-func (n *linuxNode) steer(s *Settings, active bool) {
-	// A running Steering cannot switch to RulesOnly, as it must when an eBPF dataplane appears. Its
+func (n *linuxNode) syncListener(s *Settings, active bool) {
+	// A running Manager cannot switch to RulesOnly, as it must when an eBPF dataplane appears. Its
 	// replacement removes any leftovers.
 	if s.RulesOnly && !n.rulesOnly {
-		err := n.stopSteering()
+		err := n.stopListener()
 		if err != nil && n.config.Observer != nil {
 			n.config.Observer.ListenerStopFailed(err)
 		}
 	}
 	n.rulesOnly = s.RulesOnly
 
-	running := n.steering.Load()
+	running := n.listener.Load()
 	if running == nil {
-		running = steering.New(steering.Config{
+		running = listener.New(listener.Config{
 			Resolver: n.config.Resolver,
 			Limits:   n.config.Limits,
 			Admit:    n.admit,
@@ -120,18 +120,18 @@ func (n *linuxNode) steer(s *Settings, active bool) {
 			Warn:     n.config.Conditions.SetIf,
 		})
 		n.watchdog.add(running)
-		n.steering.Store(running)
+		n.listener.Store(running)
 	}
 
-	want := steering.State{Settings: &s.Settings, Active: active}
+	want := listener.State{Settings: &s.Settings, Active: active}
 	if d := n.loaded(); d != nil {
 		want.Datapath = d
 	}
 	running.Reconcile(want)
 }
 
-func (n *linuxNode) stopSteering() error {
-	s := n.steering.Swap(nil)
+func (n *linuxNode) stopListener() error {
+	s := n.listener.Swap(nil)
 	if s == nil {
 		return nil
 	}
@@ -141,14 +141,14 @@ func (n *linuxNode) stopSteering() error {
 }
 
 func (n *linuxNode) listenerStats() server.Stats {
-	if s := n.steering.Load(); s != nil {
+	if s := n.listener.Load(); s != nil {
 		return s.Stats()
 	}
 	return server.Stats{}
 }
 
 func (n *linuxNode) clientBypassed(pod netip.Addr) {
-	if s := n.steering.Load(); s != nil {
+	if s := n.listener.Load(); s != nil {
 		s.CloseClient(pod)
 	}
 }

@@ -8,14 +8,14 @@ import (
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
-	"github.com/dnsguard/dnsguard/internal/intercept/steering"
+	"github.com/dnsguard/dnsguard/internal/intercept/listener"
 )
 
 // Settings are the desired state of interception.
 type Settings struct {
 	// Nothing is set up until the ClusterIPs in Rules are known. With RulesOnly, one of Observe,
 	// Dataplane and Off must be set.
-	steering.Settings
+	listener.Settings
 
 	// Observe loads the datapath only to count and time queries. It requires RulesOnly.
 	Observe bool

@@ -131,7 +131,7 @@ func (d Dataplane) adapt(
 	// the datapath can be loaded only at startup.
 	s.Dataplane = &datapath.Dataplane{Local: local}
 	s.Access.BypassUnknown = true // the replies to a pod's probes may never be seen
-	s.FallbackOptional = true
+	s.FailOpenOptional = true
 	s.IPv4Only = ipv4Only(cfg)
 	if d == Cilium {
 		s.Access.Lease = min(s.Access.Lease, ciliumLease)

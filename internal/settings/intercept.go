@@ -13,7 +13,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/intercept"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
-	"github.com/dnsguard/dnsguard/internal/intercept/steering"
+	"github.com/dnsguard/dnsguard/internal/intercept/listener"
 	"github.com/dnsguard/dnsguard/internal/kube"
 	"github.com/dnsguard/dnsguard/iptables"
 )
@@ -28,7 +28,7 @@ func interceptSettings(s *Settings) intercept.Settings {
 	observe := cfg.Intercept.Mode == config.InterceptObserve
 
 	out := intercept.Settings{
-		Settings: steering.Settings{
+		Settings: listener.Settings{
 			Rules: iptables.Config{
 				ClusterIPs: s.Service,
 				// Until the Service is listed, its address comes from the environment, which has only one

@@ -1,4 +1,4 @@
-// Package steering brings host-network queries and pods' TCP connections to the link-local listener.
+// Package listener brings host-network queries and pods' TCP connections to the link-local listener.
 // It owns the listener's sockets, the interface dnsguard0 and the netfilter rules.
 //
 //	Reconcile, netlink event, timer ─► setUp ─► program ─► check ─► program
@@ -6,7 +6,7 @@
 //	                                   sockets  datapath
 //
 // A path is one way to the listener, such as "host-network queries to 10.96.0.10". paths.go derives
-// them from the settings, steering.go enables those that work, and listener.go admits their clients.
+// them from the settings, manager.go enables those that work, and clients.go admits their clients.
 // A pod's TCP connection arrives from a SNAT address, a source address that the datapath substitutes for the
 // pod's and that identifies its lease.
 //
@@ -19,4 +19,4 @@
 //     queries go to kube-dns.
 //   - No client is served unless the rules that protect the sockets are installed.
 //   - The heartbeat never waits for a netfilter transaction.
-package steering
+package listener

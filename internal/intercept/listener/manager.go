@@ -1,6 +1,6 @@
 //go:build linux
 
-package steering
+package listener
 
 import (
 	"cmp"
@@ -36,7 +36,7 @@ const (
 	drainTimeout = 3 * time.Second
 )
 
-// Config is fixed for the life of a [Steering].
+// Config is fixed for the life of a [Manager].
 type Config struct {
 	Resolver *resolver.Resolver
 	// Limits bound the listener's connections.
@@ -50,7 +50,7 @@ type Config struct {
 	Warn func(set bool, kind finding.Kind, text string)
 }
 
-// Watchdog is the caller of [Steering.Beat], [Steering.Pause] and [Steering.Suspend].
+// Watchdog is the caller of [Manager.Beat], [Manager.Pause] and [Manager.Suspend].
 type Watchdog interface {
 	// Signal calls Beat, Pause or Suspend now, instead of at the next heartbeat.
 	Signal()
@@ -69,7 +69,7 @@ type Datapath interface {
 	IsPod(addr netip.Addr) bool
 }
 
-// State is the desired state of a [Steering].
+// State is the desired state of a [Manager].
 type State struct {
 	*Settings
 	Datapath Datapath // nil if not loaded
@@ -83,9 +83,9 @@ func (a *State) equivalent(b *State) bool {
 		reflect.DeepEqual(a.healthyRules(), b.healthyRules())
 }
 
-// Steering keeps the listener, its interface and the rules in the desired state. A node must have
+// Manager keeps the listener, its interface and the rules in the desired state. A node must have
 // only one. Reconcile, Drain and Close are called from one goroutine, and the rest from any.
-type Steering struct {
+type Manager struct {
 	kernel   kernel
 	config   Config
 	want     atomic.Pointer[State]
@@ -104,135 +104,135 @@ type Steering struct {
 	checked   map[listenerPath]error // the result of each path's latest check
 }
 
-// New returns a Steering that does nothing until the first call of Reconcile. After that the caller
+// New returns a Manager that does nothing until the first call of Reconcile. After that the caller
 // must call Drain and Close.
-func New(c Config) *Steering { return newSteering(c, new(linux)) }
+func New(c Config) *Manager { return newManager(c, new(linux)) }
 
-func newSteering(c Config, k kernel) *Steering {
-	s := &Steering{
+func newManager(c Config, k kernel) *Manager {
+	m := &Manager{
 		kernel: k, config: c, damaged: make(chan struct{}, 1),
 		sockets: map[netip.AddrPort]func(){}, checked: map[listenerPath]error{},
 	}
-	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.listener = newListener(c, k, &s.want, s.reportBusy)
-	return s
+	m.ctx, m.cancel = context.WithCancel(context.Background())
+	m.listener = newListener(c, k, &m.want, m.reportBusy)
+	return m
 }
 
 // Reconcile applies a new state. It checks new paths before it returns, so that a ready daemon
 // serves all its clients. Failures become warnings and are retried.
-func (s *Steering) Reconcile(want State) {
-	first := s.want.Load() == nil
+func (m *Manager) Reconcile(want State) {
+	first := m.want.Load() == nil
 	if first {
-		_ = s.kernel.removeDevice() // left by a crash, with that process's routes; otherwise it is reused
+		_ = m.kernel.removeDevice() // left by a crash, with that process's routes; otherwise it is reused
 	}
-	if s.apply(&want) {
-		s.config.Watchdog.Signal()
-		s.check(false)
+	if m.apply(&want) {
+		m.config.Watchdog.Signal()
+		m.check(false)
 	}
 	if first {
-		s.tasks.Go(s.maintain)
-		s.tasks.Go(s.watch)
-		s.tasks.Go(s.checkFallback)
+		m.tasks.Go(m.maintain)
+		m.tasks.Go(m.watch)
+		m.tasks.Go(m.checkFailOpen)
 	}
 }
 
 // apply reports whether want needed changes in the kernel.
-func (s *Steering) apply(want *State) (changed bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	old := s.want.Swap(want)
+func (m *Manager) apply(want *State) (changed bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	old := m.want.Swap(want)
 	if old != nil && old.equivalent(want) {
 		return false
 	}
-	s.setUp()
-	s.program()
+	m.setUp()
+	m.program()
 	return true
 }
 
 // maintain repairs and checks the paths until Drain begins.
-func (s *Steering) maintain() {
-	for lastCheck := time.Now(); ctxtime.Sleep(s.ctx, repairInterval); {
-		s.mu.Lock()
+func (m *Manager) maintain() {
+	for lastCheck := time.Now(); ctxtime.Sleep(m.ctx, repairInterval); {
+		m.mu.Lock()
 		next := checkInterval - time.Since(lastCheck)
-		if len(s.status.Holders) > 0 {
+		if len(m.status.Holders) > 0 {
 			next = holderInterval - repairInterval
 		}
-		s.mu.Unlock()
+		m.mu.Unlock()
 		damaged := false
 		select {
 		case <-time.After(next):
-		case <-s.damaged:
+		case <-m.damaged:
 			damaged = true
-		case <-s.ctx.Done():
+		case <-m.ctx.Done():
 			return
 		}
 		due := time.Since(lastCheck) >= checkInterval
-		s.mu.Lock()
+		m.mu.Lock()
 		if due || damaged {
-			s.setUp()
+			m.setUp()
 		}
-		s.program()
-		s.mu.Unlock()
+		m.program()
+		m.mu.Unlock()
 		if due {
 			lastCheck = time.Now()
-			s.tasks.Go(func() { s.check(true) })
+			m.tasks.Go(func() { m.check(true) })
 		}
 	}
 }
 
 // watch makes maintain repair the device as soon as it changes. Until then, the queries that the
 // kernel sends there are lost.
-func (s *Steering) watch() {
+func (m *Manager) watch() {
 	device := func() datapath.Device {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.device
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.device
 	}
 	changed := func() {
-		s.config.Warn(false, finding.DeviceUnwatched, "")
+		m.config.Warn(false, finding.DeviceUnwatched, "")
 		select {
-		case s.damaged <- struct{}{}:
+		case m.damaged <- struct{}{}:
 		default:
 		}
 	}
-	for again := true; again; again = ctxtime.Sleep(s.ctx, checkInterval) {
-		err := s.kernel.watchDevice(s.ctx, device, changed)
-		s.config.Warn(err != nil, finding.DeviceUnwatched, fmt.Sprintf("repairs of %s take up to %v: %v", iptables.Interface, checkInterval, err))
+	for again := true; again; again = ctxtime.Sleep(m.ctx, checkInterval) {
+		err := m.kernel.watchDevice(m.ctx, device, changed)
+		m.config.Warn(err != nil, finding.DeviceUnwatched, fmt.Sprintf("repairs of %s take up to %v: %v", iptables.Interface, checkInterval, err))
 	}
 }
 
 // setUp creates the interface, routes and sockets that are missing.
-func (s *Steering) setUp() {
-	want := s.want.Load()
-	s.paths, s.setupErrs = want.paths(want.Datapath != nil), map[listenerPath]error{}
-	s.closeSockets(s.paths)
-	if len(s.paths) == 0 {
+func (m *Manager) setUp() {
+	want := m.want.Load()
+	m.paths, m.setupErrs = want.paths(want.Datapath != nil), map[listenerPath]error{}
+	m.closeSockets(m.paths)
+	if len(m.paths) == 0 {
 		return
 	}
-	device, deviceErr := s.kernel.ensureDevice()
+	device, deviceErr := m.kernel.ensureDevice()
 	if deviceErr == nil { // otherwise open connections may still be using the previous one
-		s.device = device
+		m.device = device
 	}
-	for _, p := range s.paths {
-		if s.setupErrs[p] = deviceErr; deviceErr == nil {
-			s.setupErrs[p] = s.setUpPath(p, want.Settings)
+	for _, p := range m.paths {
+		if m.setupErrs[p] = deviceErr; deviceErr == nil {
+			m.setupErrs[p] = m.setUpPath(p, want.Settings)
 		}
 	}
 }
 
-func (s *Steering) setUpPath(p listenerPath, want *Settings) error {
-	if err := s.kernel.addRoutes(s.device, p); err != nil {
+func (m *Manager) setUpPath(p listenerPath, want *Settings) error {
+	if err := m.kernel.addRoutes(m.device, p); err != nil {
 		return err
 	}
-	if s.sockets[p.socket] == nil {
-		closeSockets, err := s.kernel.listen(s.ctx, s.listener.Server, p.socket)
+	if m.sockets[p.socket] == nil {
+		closeSockets, err := m.kernel.listen(m.ctx, m.listener.Server, p.socket)
 		if err != nil {
 			return err
 		}
-		s.sockets[p.socket] = closeSockets
+		m.sockets[p.socket] = closeSockets
 	}
 	for _, a := range want.Upstreams {
-		if p.kind == hostPath && !slices.Contains(want.Rules.ClusterIPs, a) && s.kernel.isLocal(a) {
+		if p.kind == hostPath && !slices.Contains(want.Rules.ClusterIPs, a) && m.kernel.isLocal(a) {
 			return fmt.Errorf("upstream %v runs on this node, so its own queries could loop; use its servers as upstreams instead", a)
 		}
 	}
@@ -240,85 +240,85 @@ func (s *Steering) setUpPath(p listenerPath, want *Settings) error {
 }
 
 // closeSockets closes the sockets that none of the paths leads to.
-func (s *Steering) closeSockets(keep []listenerPath) {
-	for addr, closeSockets := range s.sockets {
+func (m *Manager) closeSockets(keep []listenerPath) {
+	for addr, closeSockets := range m.sockets {
 		if !slices.ContainsFunc(keep, func(p listenerPath) bool { return p.socket == addr }) {
 			closeSockets()
-			delete(s.sockets, addr)
+			delete(m.sockets, addr)
 		}
 	}
 }
 
 // program enables the usable paths in the kernel, disables the others, and updates the warnings.
-func (s *Steering) program() {
-	want := s.want.Load()
+func (m *Manager) program() {
+	want := m.want.Load()
 	enabled := func(p listenerPath) bool {
-		err, checked := s.checked[p]
-		return want.Active && s.ctx.Err() == nil && s.setupErrs[p] == nil && checked && err == nil
+		err, checked := m.checked[p]
+		return want.Active && m.ctx.Err() == nil && m.setupErrs[p] == nil && checked && err == nil
 	}
-	rules := want.rules(s.paths, enabled)
-	s.status = s.kernel.syncRules(rules)
-	s.listener.rulesInstalled.Store(len(s.paths) > 0 && s.status.ListenerErr == nil)
-	for _, p := range s.paths {
-		s.setupErrs[p] = cmp.Or(s.setupErrs[p], s.status.ListenerErr)
+	rules := want.rules(m.paths, enabled)
+	m.status = m.kernel.syncRules(rules)
+	m.listener.rulesInstalled.Store(len(m.paths) > 0 && m.status.ListenerErr == nil)
+	for _, p := range m.paths {
+		m.setupErrs[p] = cmp.Or(m.setupErrs[p], m.status.ListenerErr)
 		if p.kind == podTCPPath {
-			err := want.Datapath.Steer(s.device, datapath.Listener{Addr: p.socket, SNATRange: p.snatRange, Accepting: enabled(p)})
-			s.setupErrs[p] = cmp.Or(s.setupErrs[p], err)
+			err := want.Datapath.Steer(m.device, datapath.Listener{Addr: p.socket, SNATRange: p.snatRange, Accepting: enabled(p)})
+			m.setupErrs[p] = cmp.Or(m.setupErrs[p], err)
 		}
 	}
-	s.listener.bypassed.Store(!want.Active) // last, or a client that it disconnects would come back to the listener
-	s.report()
+	m.listener.bypassed.Store(!want.Active) // last, or a client that it disconnects would come back to the listener
+	m.report()
 }
 
 // check tests all paths, or only the new ones. A blocked path takes 1.5 s, so it does not hold mu.
-func (s *Steering) check(all bool) {
-	s.mu.Lock()
-	device := s.device
-	paths := slices.DeleteFunc(slices.Clone(s.paths), func(p listenerPath) bool {
-		_, checked := s.checked[p]
-		return checked && !all || !s.checkable(p)
+func (m *Manager) check(all bool) {
+	m.mu.Lock()
+	device := m.device
+	paths := slices.DeleteFunc(slices.Clone(m.paths), func(p listenerPath) bool {
+		_, checked := m.checked[p]
+		return checked && !all || !m.checkable(p)
 	})
-	s.mu.Unlock()
+	m.mu.Unlock()
 	// A listener that is bypassed, full or slow fails the check although the path works.
-	conclusive := func() bool { return s.want.Load().Active && s.ctx.Err() == nil && !s.listener.hostBusy() }
+	conclusive := func() bool { return m.want.Load().Active && m.ctx.Err() == nil && !m.listener.hostBusy() }
 	if !conclusive() {
 		return
 	}
 	results := make([]error, len(paths))
 	var checks sync.WaitGroup
 	for i, p := range paths {
-		checks.Go(func() { results[i] = s.kernel.checkPath(s.ctx, device, p) })
+		checks.Go(func() { results[i] = m.kernel.checkPath(m.ctx, device, p) })
 	}
 	checks.Wait()
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	before := maps.Clone(s.checked)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	before := maps.Clone(m.checked)
 	for i, p := range paths {
-		if results[i] == nil || conclusive() && !s.config.Watchdog.Slow() {
-			s.checked[p] = results[i]
+		if results[i] == nil || conclusive() && !m.config.Watchdog.Slow() {
+			m.checked[p] = results[i]
 		}
 	}
-	if !maps.Equal(before, s.checked) {
-		s.program()
+	if !maps.Equal(before, m.checked) {
+		m.program()
 	}
 }
 
 // checkable reports whether a path is set up and has its rules.
-func (s *Steering) checkable(p listenerPath) bool {
-	yielded := slices.ContainsFunc(s.status.Holders, func(h iptables.Holder) bool { return !h.Abandoned && h.Addr == p.server })
-	return s.setupErrs[p] == nil && !(p.kind == hostPath && s.status.HostUnsupported) && !(p.kind == directPath && yielded)
+func (m *Manager) checkable(p listenerPath) bool {
+	yielded := slices.ContainsFunc(m.status.Holders, func(h iptables.Holder) bool { return !h.Abandoned && h.Addr == p.server })
+	return m.setupErrs[p] == nil && !(p.kind == hostPath && m.status.HostUnsupported) && !(p.kind == directPath && yielded)
 }
 
-// checkFallback warns while a link-local address does not lead to kube-dns. That depends on the
+// checkFailOpen warns while a link-local address does not lead to kube-dns. That depends on the
 // network plugin, so one success is final.
-func (s *Steering) checkFallback() {
-	for again := true; again; again = ctxtime.Sleep(s.ctx, 2*checkInterval) {
+func (m *Manager) checkFailOpen() {
+	for again := true; again; again = ctxtime.Sleep(m.ctx, 2*checkInterval) {
 		var err error
-		if want := s.want.Load(); !want.FallbackOptional {
-			err = s.kernel.checkFallback(s.ctx, want.Rules)
+		if want := m.want.Load(); !want.FailOpenOptional {
+			err = m.kernel.checkFailOpen(m.ctx, want.Rules)
 		}
-		s.config.Warn(errors.Is(err, iptables.ErrNoPath) && s.ctx.Err() == nil, finding.FallbackUnreachable, fmt.Sprint(err))
+		m.config.Warn(errors.Is(err, iptables.ErrNoPath) && m.ctx.Err() == nil, finding.FailOpenUnreachable, fmt.Sprint(err))
 		if err == nil {
 			return
 		}
@@ -326,63 +326,63 @@ func (s *Steering) checkFallback() {
 }
 
 // Delay returns how long the oldest query has been waiting at the listener.
-func (s *Steering) Delay() time.Duration { return s.listener.Delay() }
+func (m *Manager) Delay() time.Duration { return m.listener.Delay() }
 
 // Beat keeps the rules redirecting for one heartbeat timeout. Like Pause it does not take mu,
 // because a transaction can wait for kube-proxy's for seconds.
-func (s *Steering) Beat() {
-	s.reportBusy()
-	s.signalRules(s.kernel.Beat)
+func (m *Manager) Beat() {
+	m.reportBusy()
+	m.signalRules(m.kernel.Beat)
 }
 
 // Pause leaves UDP queries and new connections to kube-dns until the next Beat. Open connections continue.
-func (s *Steering) Pause() { s.signalRules(s.kernel.Pause) }
+func (m *Manager) Pause() { m.signalRules(m.kernel.Pause) }
 
 // Suspend is like Pause, but lets the heartbeat expire, which resets open connections.
-func (s *Steering) Suspend() { s.signalRules(s.kernel.Suspend) }
+func (m *Manager) Suspend() { m.signalRules(m.kernel.Suspend) }
 
-func (s *Steering) reportBusy() {
-	if s.listener.hostBusy() {
-		s.signalRules(s.kernel.Busy)
+func (m *Manager) reportBusy() {
+	if m.listener.hostBusy() {
+		m.signalRules(m.kernel.Busy)
 	}
 }
 
-func (s *Steering) signalRules(signal func()) {
-	if s.listener.rulesInstalled.Load() { // otherwise no rule would drop the datagram
+func (m *Manager) signalRules(signal func()) {
+	if m.listener.rulesInstalled.Load() { // otherwise no rule would drop the datagram
 		signal()
 	}
 }
 
 // Stats returns the counters of the listener's sockets.
-func (s *Steering) Stats() server.Stats { return s.listener.Stats() }
+func (m *Manager) Stats() server.Stats { return m.listener.Stats() }
 
 // CloseClient closes a pod's TCP connections.
-func (s *Steering) CloseClient(pod netip.Addr) { s.listener.CloseClient(pod) }
+func (m *Manager) CloseClient(pod netip.Addr) { m.listener.CloseClient(pod) }
 
 // Drain sends new queries to kube-dns, and waits up to 3 s for the answers to pending ones. Those
 // still need the heartbeat.
-func (s *Steering) Drain() {
-	s.cancel()
-	s.mu.Lock()
-	s.program()
-	s.mu.Unlock()
+func (m *Manager) Drain() {
+	m.cancel()
+	m.mu.Lock()
+	m.program()
+	m.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
-	_ = s.listener.Shutdown(ctx) // queries still pending then get a stale answer or SERVFAIL
+	_ = m.listener.Shutdown(ctx) // queries still pending then get a stale answer or SERVFAIL
 }
 
-// Close removes everything except the fallback table. Call it after Drain and the last heartbeat.
-func (s *Steering) Close() error {
-	s.tasks.Wait()
-	s.closeSockets(nil)
-	return errors.Join(s.kernel.closeRules(), s.kernel.removeDevice())
+// Close removes everything except the fail-open table. Call it after Drain and the last heartbeat.
+func (m *Manager) Close() error {
+	m.tasks.Wait()
+	m.closeSockets(nil)
+	return errors.Join(m.kernel.closeRules(), m.kernel.removeDevice())
 }
 
-func (s *Steering) report() {
-	warn := s.config.Warn
+func (m *Manager) report() {
+	warn := m.config.Warn
 	affected := map[string][]string{} // by cause
-	for _, p := range s.paths {
-		if err := cmp.Or(s.setupErrs[p], s.checked[p]); err != nil {
+	for _, p := range m.paths {
+		if err := cmp.Or(m.setupErrs[p], m.checked[p]); err != nil {
 			affected[err.Error()] = append(affected[err.Error()], p.String())
 		}
 	}
@@ -393,7 +393,7 @@ func (s *Steering) report() {
 	warn(len(problems) > 0, finding.ListenerUnavailable, strings.Join(problems, ". Also, "))
 
 	var leftover string // the interface
-	for _, h := range s.status.Holders {
+	for _, h := range m.status.Holders {
 		if text := fmt.Sprintf("%v on %s", h.Addr, h.Interface); h.Abandoned {
 			abandoned, leftover = append(abandoned, text), h.Interface
 		} else {
@@ -404,5 +404,5 @@ func (s *Steering) report() {
 	// While one of its addresses is served, the interface is not a leftover.
 	warn(len(abandoned) > 0 && len(inUse) == 0, finding.NodeLocalLeftover,
 		"a removed NodeLocal DNSCache has left "+strings.Join(abandoned, ", ")+": the addresses still work; to clean up, run `ip link del "+leftover+"`")
-	warn(s.status.FallbackErr != nil, finding.FallbackFailed, fmt.Sprint("the link-local address may not fail open: ", s.status.FallbackErr))
+	warn(m.status.FailOpenErr != nil, finding.FailOpenFailed, fmt.Sprint("the link-local address may not fail open: ", m.status.FailOpenErr))
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package steering
+package listener
 
 import (
 	"net/netip"
@@ -13,11 +13,11 @@ import (
 type Settings struct {
 	// Rules holds the link-local addresses and the ClusterIPs of the DNS Service.
 	Rules iptables.Config
-	// RulesOnly installs nothing but the fallback table.
+	// RulesOnly installs nothing but the fail-open table.
 	RulesOnly bool
-	// FallbackOptional does not check that the fallback table leads to kube-dns, because pods are not
+	// FailOpenOptional does not check that the fail-open table leads to kube-dns, because pods are not
 	// meant to use the link-local addresses.
-	FallbackOptional bool
+	FailOpenOptional bool
 	// InterceptClusterIPs also intercepts queries to the ClusterIPs in Rules.
 	InterceptClusterIPs bool
 	// CheckAccess serves pods only after an access probe, which needs the datapath.

@@ -29,10 +29,10 @@ func TestRules(t *testing.T) {
 	otherZone.ClusterIPs, otherZone.Zone = []netip.Addr{vip4}, 9
 	uplinks := []uplink{{name: "eth0"}, {name: "br-ex", bridge: true}}
 	for name, table := range map[string]table{
-		"fallback":         testConfig().fallbackTable(node{uplinks: uplinks}),
-		"other-zone":       otherZone.fallbackTable(node{}),
-		"nodelocal-killed": testConfig().fallbackTable(node{holders: []Holder{{Addr: link4, Abandoned: true}, {Addr: vip4, Abandoned: true}}}),
-		"without-fib":      testConfig().fallbackTable(node{noFib: true, holders: []Holder{{Addr: link4}}}),
+		"fallback":         testConfig().failOpenTable(node{uplinks: uplinks}),
+		"other-zone":       otherZone.failOpenTable(node{}),
+		"nodelocal-killed": testConfig().failOpenTable(node{holders: []Holder{{Addr: link4, Abandoned: true}, {Addr: vip4, Abandoned: true}}}),
+		"without-fib":      testConfig().failOpenTable(node{noFib: true, holders: []Holder{{Addr: link4}}}),
 		"listener":         redirecting.listenerTable(node{uplinks: uplinks}),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -281,11 +281,11 @@ func TestNodeLocalThroughUplink(t *testing.T) {
 	noError(t, err)
 }
 
-func TestCheckFallback(t *testing.T) {
+func TestCheckFailOpen(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.sync(t, testConfig())
-	check := func() error { return f.Node.Do(func() error { return testConfig().CheckFallback(t.Context()) }) }
+	check := func() error { return f.Node.Do(func() error { return testConfig().CheckFailOpen(t.Context()) }) }
 	noError(t, check())
 
 	shell(t, f.Node.Namespace, "nft delete table ip kube-proxy")
@@ -293,7 +293,7 @@ func TestCheckFallback(t *testing.T) {
 		t.Errorf("kube-dns unreachable: got %v, want an error other than ErrNoPath", err)
 	}
 
-	// Like a socket load balancer, this translates the ClusterIP ahead of the fallback table.
+	// Like a socket load balancer, this translates the ClusterIP ahead of the fail-open table.
 	shell(t, f.Node.Namespace, fmt.Sprintf(`nft -f - <<'END'
 		table ip cilium {
 			chain out { type route hook output priority -301; ip daddr 10.96.0.10 ip daddr set %v; }
@@ -331,8 +331,8 @@ func TestRepair(t *testing.T) {
 		t.Errorf("provisional (-before +after):\n%s", diff)
 	}
 	one.Provisional = false
-	if err := f.Node.Do(func() error { return f.manager.Sync(one).FallbackErr }); err == nil || !strings.Contains(err.Error(), link6.String()) {
-		t.Errorf("FallbackErr = %v, want it to name %v", err, link6)
+	if err := f.Node.Do(func() error { return f.manager.Sync(one).FailOpenErr }); err == nil || !strings.Contains(err.Error(), link6.String()) {
+		t.Errorf("FailOpenErr = %v, want it to name %v", err, link6)
 	}
 	if got := list(); strings.Contains(got, vip6.String()) {
 		t.Errorf("the table still has the removed ClusterIP:\n%s", got)

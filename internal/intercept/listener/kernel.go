@@ -1,6 +1,6 @@
 //go:build linux
 
-package steering
+package listener
 
 import (
 	"context"
@@ -39,7 +39,7 @@ type kernel interface {
 	Suspend()
 
 	checkPath(ctx context.Context, d datapath.Device, p listenerPath) error
-	checkFallback(ctx context.Context, c iptables.Config) error
+	checkFailOpen(ctx context.Context, c iptables.Config) error
 }
 
 // linux is the real kernel. Its methods for the device are in device.go.
@@ -53,8 +53,8 @@ func (k *linux) syncRules(c iptables.Config) iptables.Status { return k.rules.Sy
 
 func (k *linux) closeRules() error { return errors.Join(k.Close(), k.rules.Close()) }
 
-func (*linux) checkFallback(ctx context.Context, c iptables.Config) error {
-	return c.CheckFallback(ctx)
+func (*linux) checkFailOpen(ctx context.Context, c iptables.Config) error {
+	return c.CheckFailOpen(ctx)
 }
 
 func (*linux) isLocal(addr netip.Addr) bool {

@@ -1,6 +1,6 @@
 //go:build linux
 
-package steering
+package listener
 
 import (
 	"errors"
@@ -15,7 +15,7 @@ import (
 // expectAdmitted checks the access of a TCP peer, and which client it stands for.
 func (f *fake) expectAdmitted(peer, client netip.Addr, want server.Access) {
 	f.Helper()
-	if as, got := f.steering.listener.admit(netip.AddrPortFrom(peer, 40000), resolver.TCP, 0); as != client || got != want {
+	if as, got := f.manager.listener.admit(netip.AddrPortFrom(peer, 40000), resolver.TCP, 0); as != client || got != want {
 		f.Errorf("%v has access %d as %v, want %d as %v", peer, got, as, want, client)
 	}
 }
@@ -42,7 +42,7 @@ func TestBypassEndsOldConnections(t *testing.T) {
 			{false, bypassGrace / 2, server.Allow},
 		} {
 			f.update(func(s *State) { s.Active = tt.active })
-			if _, got := f.steering.listener.admit(netip.AddrPortFrom(nodeIP, 40000), resolver.TCP, tt.age); got != tt.want {
+			if _, got := f.manager.listener.admit(netip.AddrPortFrom(nodeIP, 40000), resolver.TCP, tt.age); got != tt.want {
 				f.Errorf("%+v: got access %d", tt, got)
 			}
 		}
@@ -53,7 +53,7 @@ func TestBypassEndsOldConnections(t *testing.T) {
 func TestConnectionsEndAfterRulesChange(t *testing.T) {
 	run(t, func(f *fake) {
 		got := server.Deny
-		query := func() { _, got = f.steering.listener.admit(netip.AddrPortFrom(nodeIP, 40000), resolver.TCP, time.Hour) }
+		query := func() { _, got = f.manager.listener.admit(netip.AddrPortFrom(nodeIP, 40000), resolver.TCP, time.Hour) }
 		f.locked(func() { f.beforeSync = query })
 		f.update(func(s *State) { s.Active = false })
 		if got != server.Allow {

@@ -1,6 +1,6 @@
 //go:build linux
 
-package steering
+package listener
 
 import (
 	"context"
@@ -26,16 +26,16 @@ var (
 	podSNATAddr = netip.MustParseAddr("169.254.208.7")
 )
 
-// fake is the kernel, the datapath and the watchdog of a Steering under test.
+// fake is the kernel, the datapath and the watchdog of a Manager under test.
 type fake struct {
 	*testing.T
-	steering *Steering
-	want     State
-	stop     func()
+	manager *Manager
+	want    State
+	stop    func()
 
 	mu sync.Mutex
 	// Inputs.
-	deviceErr, listenErr, fallbackErr error
+	deviceErr, listenErr, failOpenErr error
 	watchErr                          error                   // of the next subscription
 	blocked                           func(listenerPath) bool // by a firewall
 	status                            iptables.Status
@@ -53,7 +53,7 @@ type fake struct {
 	warnings              map[finding.Kind]string
 }
 
-// run runs test in virtual time against an active Steering. setup runs before the start.
+// run runs test in virtual time against an active Manager. setup runs before the start.
 func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -66,10 +66,10 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 			s(f)
 		}
 		limits := server.Limits{Conns: 10, ConnsPerClient: 10}
-		f.steering = newSteering(Config{Limits: limits, Admit: f.admit, Watchdog: f, Warn: f.warn}, f)
+		f.manager = newManager(Config{Limits: limits, Admit: f.admit, Watchdog: f, Warn: f.warn}, f)
 		f.stop = sync.OnceFunc(func() {
-			f.steering.Drain()
-			if err := f.steering.Close(); err != nil {
+			f.manager.Drain()
+			if err := f.manager.Close(); err != nil {
 				t.Errorf("Close: %v", err)
 			}
 		})
@@ -88,7 +88,7 @@ func (f *fake) locked(do func()) {
 func (f *fake) update(change func(*State)) {
 	f.want.Settings = new(*f.want.Settings)
 	change(&f.want)
-	f.steering.Reconcile(f.want)
+	f.manager.Reconcile(f.want)
 	synctest.Wait()
 }
 
@@ -195,8 +195,8 @@ func (f *fake) checkPath(_ context.Context, _ datapath.Device, p listenerPath) (
 	return err
 }
 
-func (f *fake) checkFallback(context.Context, iptables.Config) (err error) {
-	f.locked(func() { err = f.fallbackErr })
+func (f *fake) checkFailOpen(context.Context, iptables.Config) (err error) {
+	f.locked(func() { err = f.failOpenErr })
 	return err
 }
 
@@ -225,6 +225,6 @@ func (*fake) SetBusy(map[netip.Addr]bool)       {}
 
 // The watchdog.
 
-func (f *fake) Signal()           { f.steering.Beat() }
+func (f *fake) Signal()           { f.manager.Beat() }
 func (*fake) QueryArrived()       {}
 func (f *fake) Slow() (slow bool) { f.locked(func() { slow = f.slow }); return slow }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package steering
+package listener
 
 import (
 	"errors"
@@ -31,7 +31,7 @@ func TestLifecycle(t *testing.T) {
 			f.Errorf("sockets: %v, want only those of the link-local address", f.sockets)
 		}
 
-		f.steering.Drain()
+		f.manager.Drain()
 		f.expectSteered(nothing)
 		f.stop()
 		if f.device != 0 || len(f.sockets) > 0 || f.rules.Port != 0 {
@@ -165,17 +165,17 @@ func TestNodeLocalIsPolled(t *testing.T) {
 // Without the table, the heartbeat's datagram would reach a DNS server on the node.
 func TestNoHeartbeatWithoutTheTable(t *testing.T) {
 	run(t, func(f *fake) {
-		if f.steering.Beat(); f.read(&f.beats) > 0 {
+		if f.manager.Beat(); f.read(&f.beats) > 0 {
 			f.Error("a heartbeat was sent")
 		}
 	}, func(f *fake) { f.status.ListenerErr = errors.New("no nftables") })
 }
 
-func TestFallbackWarning(t *testing.T) {
+func TestFailOpenWarning(t *testing.T) {
 	run(t, func(f *fake) {
-		f.expectWarning(finding.FallbackUnreachable, iptables.ErrNoPath.Error())
-		f.locked(func() { f.fallbackErr = nil })
+		f.expectWarning(finding.FailOpenUnreachable, iptables.ErrNoPath.Error())
+		f.locked(func() { f.failOpenErr = nil })
 		sleep(2 * checkInterval)
-		f.expectWarning(finding.FallbackUnreachable, "")
-	}, func(f *fake) { f.fallbackErr = iptables.ErrNoPath })
+		f.expectWarning(finding.FailOpenUnreachable, "")
+	}, func(f *fake) { f.failOpenErr = iptables.ErrNoPath })
 }

@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	fallbackTableName = "dnsguard-fallback"
+	failOpenTableName = "dnsguard-fallback"
 	// sourceChain has a rule for each abandoned address, and so records the takeover.
 	sourceChain = "source"
 )
 
-// fallbackTable builds the persistent table. It must stay correct without a daemon,
+// failOpenTable builds the persistent table. It must stay correct without a daemon,
 // since the process can be killed at any time.
-func (c Config) fallbackTable(n node) table {
+func (c Config) failOpenTable(n node) table {
 	query := chain{name: "query"}
 	query.add(socketPriority(priorityLocal), notrack(), accept()) // or kube-proxy would translate a ClusterIP
 	add := func(server netip.Addr, match, action rule) {
@@ -31,7 +31,7 @@ func (c Config) fallbackTable(n node) table {
 	for a, match := range c.fromOtherHosts(n) {
 		add(a, match, drop())
 	}
-	for _, server := range c.fallbackServers() {
+	for _, server := range c.failOpenServers() {
 		match, action := c.toKubeDNS(server)
 		add(server, match, action)
 	}
@@ -56,7 +56,7 @@ func (c Config) fallbackTable(n node) table {
 	replies := []rule{join(sport.is(anyProtocol, dnsPort), replyInZone(c.Zone), jump(reply.name))}
 	prerouting := chain{"prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRedirect, append(returned, queries...)}
 	output := chain{"output", "route", unix.NF_INET_LOCAL_OUT, afterRedirect, queries}
-	t := table{name: fallbackTableName, chains: []chain{query, reply}}
+	t := table{name: failOpenTableName, chains: []chain{query, reply}}
 	t.addPrefiltered(prerouting, dport.is(anyProtocol, dnsPort))
 	t.addPrefiltered(output, dport.is(anyProtocol, dnsPort))
 	t.chains = append(t.chains,
@@ -69,9 +69,9 @@ func (c Config) fallbackTable(n node) table {
 	return t
 }
 
-// fallbackServers returns the addresses whose queries can be sent to kube-dns: the
+// failOpenServers returns the addresses whose queries can be sent to kube-dns: the
 // link-local addresses that have a ClusterIP in their family, then the ClusterIPs.
-func (c Config) fallbackServers() (servers []netip.Addr) {
+func (c Config) failOpenServers() (servers []netip.Addr) {
 	for _, a := range c.Addresses {
 		if ip, ok := inFamily(c.ClusterIPs, a); ok && ip != a {
 			servers = append(servers, a)
