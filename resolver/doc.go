@@ -30,13 +30,17 @@
 // not cached, it goes from miss to result in place of the name. The state leaveCut then derives the name's
 // answer, or returns to miss if the cut exists (cut.go).
 //
+// A [Request.CacheOnly] query can also go from miss to waiting and back, while its client's access is checked.
+//
 // # When the upstream fails
 //
 // One pure function, decide in policy.go, chooses what replaces a failure. In order of preference:
 //
-//  1. Reinjection, if only the Resolver has failed, because it is overloaded or shutting down.
+//  1. Reinjection, if only the Resolver has failed, because it is overloaded or shutting down, and kube-dns
+//     is not known to fail the name.
 //  2. A stale answer: the expired one, or else the one that follows from the watch of the Services.
-//     A name that the upstream blocks gets neither, and one that it refuses only the former.
+//     A Service also overrides an expired NXDOMAIN. A response that blocks the name is never replaced, and
+//     REFUSED only by an earlier answer.
 //  3. The last error that kube-dns sent for the question, while kube-dns is unreachable.
 //  4. Reinjection, if the client's own query could fare better than the node's.
 //  5. The upstream's error, or SERVFAIL.
@@ -51,11 +55,12 @@
 // # Invariants
 //
 //   - A query ends in exactly one way: one reply, or one request to reinject it.
-//   - A reinjectable query gets no SERVFAIL for lack of a response from kube-dns, unless its
+//   - A reinjectable query gets no SERVFAIL of our own for lack of a response from kube-dns, unless its
 //     expansion runs out of time.
 //   - A response that follows from the Services only replaces a failure or a late response, and is
 //     never stored.
-//   - A cached failure fails only queries with the same name, type and transport.
+//   - A cached failure fails only queries with the same name, type and transport. The last error is
+//     shared by all clients and both transports.
 //   - A client's retransmission after 1 s is not absorbed by the flight of its first attempt, unless a stale
 //     answer is due.
 //   - Flights and waiters are bounded, and charged to the client that caused them.

@@ -48,9 +48,9 @@ func (k *known) hasError() bool { return k.lastError != dnswire.RcodeNoError }
 // facts are the input of a decision.
 type facts struct {
 	trigger     trigger
-	known       known
-	down        bool // health checks have found the servers for the name down
-	hasFallback bool // a fallback server is asked while they are; not set for lookupFailed
+	known       known // after a failure, left empty if kubeDNSWouldAnswer
+	down        bool  // health checks have found the servers for the name down
+	hasFallback bool  // a fallback server is asked while they are; not set for lookupFailed
 
 	// reinject is the query's policy, or ReinjectNever if its name must not go to kube-dns. It is not set
 	// for the timers, which reinject only transparent queries.
@@ -112,7 +112,7 @@ func (f *facts) afterFailure() choice {
 	unreachable := f.down || f.failure.EDE == dnswire.EDENetworkError // an ICMP error or a reset, not a timeout
 
 	switch {
-	case f.kubeDNSWouldAnswer():
+	case f.kubeDNSWouldAnswer(): // must stay first; see facts.known
 		return reinject
 	case hasAnswer:
 		return answer

@@ -174,14 +174,14 @@ func (r *Resolver) SetOutage(outage bool) {
 	r.outage.Store(outage)
 }
 
-// FailPending completes all pending queries without waiting for the upstream. Each is reinjected
-// with ReasonShutdown, or gets a stale answer or SERVFAIL. The Resolver remains usable.
+// FailPending completes all queries that wait for the upstream. Each is reinjected with ReasonShutdown,
+// or gets a stale answer or an error. The Resolver remains usable.
 func (r *Resolver) FailPending() {
 	r.resume(r.flights.takeAll(nil), stateResult, shuttingDown())
 }
 
-// ReinjectPending completes the pending queries that can be reinjected, with ReasonUnusable. It is
-// for when kube-dns answers clients but not the Forwarder.
+// ReinjectPending is like FailPending, with ReasonUnusable, for those queries that can be reinjected. It
+// is for when kube-dns answers clients but not the Forwarder.
 func (r *Resolver) ReinjectPending() {
 	s := r.settings.Load()
 	reinjectable := func(q *query) bool { return q.reinjectPolicy(s) != ReinjectNever }

@@ -30,7 +30,7 @@ const (
 	stateDone
 	// stateWaiting means that the query waits for a flight or for [Request.Recheck]. It now belongs to the
 	// goroutine that will resume it, which may already be running, so the caller must not touch it again.
-	// That is the flight, one of its timers, the callback of Recheck, FailPending or ReinjectPending.
+	// That is the flight, one of its timers, resumeWithAccess, FailPending or ReinjectPending.
 	stateWaiting
 )
 
