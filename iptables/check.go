@@ -32,7 +32,8 @@ func (c Config) CheckFailOpen(ctx context.Context) error {
 			return err
 		}
 		if ping(a) != nil { // kube-dns may have come up in between
-			return fmt.Errorf("%v %w, although %v responds: if Cilium or another plugin replaces kube-proxy, use %[3]v as the pods' nameserver", a, ErrNoPath, ip)
+			return fmt.Errorf("%v %w, although %v responds: if Cilium or another plugin replaces kube-proxy, "+
+				"use %[3]v as the pods' nameserver", a, ErrNoPath, ip)
 		}
 	}
 	return nil

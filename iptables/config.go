@@ -71,10 +71,9 @@ func (c Config) Socket(server netip.Addr) netip.AddrPort {
 // Validate returns an error that starts with the configuration key at fault.
 func (c Config) Validate() error {
 	for _, a := range c.Addresses {
-		// fe80::/10 requires a scope zone (RFC 4007, section 6), which kubelet does not
-		// write into resolv.conf.
-		if !a.IsGlobalUnicast() && !(a.Is4() && a.IsLinkLocalUnicast()) || a.Zone() != "" || a.Is4In6() {
-			return fmt.Errorf("listen: %v cannot be a pod's nameserver: use a unicast address, for example 169.254.20.10 or fd53:dd:20::10", a)
+		if !usableAsNameserver(a) {
+			return fmt.Errorf("listen: %v cannot be a pod's nameserver: "+
+				"use a unicast address, for example 169.254.20.10 or fd53:dd:20::10", a)
 		}
 		if a == ListenerAddr(a) {
 			return fmt.Errorf("listen: %v is reserved for %s: use another address", a, Interface)
@@ -91,6 +90,16 @@ func (c Config) Validate() error {
 		return errors.New("intercept.zone: the next zone is used too, so choose a value from 1 to 65534")
 	}
 	return nil
+}
+
+func usableAsNameserver(a netip.Addr) bool {
+	if a.Zone() != "" || a.Is4In6() {
+		return false
+	}
+	// fe80::/10 requires a scope zone (RFC 4007, section 6), which kubelet does not
+	// write into resolv.conf.
+	linkLocal4 := a.Is4() && a.IsLinkLocalUnicast()
+	return a.IsGlobalUnicast() || linkLocal4
 }
 
 func twoInOneFamily(addrs []netip.Addr) (a, b netip.Addr, found bool) {

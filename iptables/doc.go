@@ -1,6 +1,10 @@
 // Package iptables manages dnsguard's netfilter rules. It uses the nftables netlink
 // API, needs no helper programs, and works beside iptables-nft and iptables-legacy.
-// A [Manager] maintains two tables.
+//
+// Describe the nameserver addresses in a [Config], and call [Manager.Sync] after each change
+// and periodically. It maintains two tables: the listener table redirects queries to the daemon
+// while a [Heartbeat] runs, and the fail-open table sends the rest to kube-dns. Open the daemon's
+// own upstream sockets with [Exempt]. [Config.Rules] prints the tables, and [Remove] deletes them.
 //
 // # The fail-open table
 //
@@ -35,8 +39,55 @@
 //
 // A reply's source address thus identifies the address that the client queried.
 //
-// failopen.go and listener.go build the tables from the parts in rule.go. manager.go
-// decides when to write them, and nftables.go encodes the transactions.
+// # A packet's way
+//
+// While the daemon is up, a query passes these chains. A star stands for the prefix of the
+// address's own chains, such as service_ip. Most base chains only filter out other traffic,
+// and keep their rules in a chain with the suffix _dns.
+//
+//	host-network client
+//	  output, host      dispatch by nameserver address
+//	  *_host            skip dnsguard's own queries; keep TCP connections on their path
+//	  *_admit           return if the client is excluded or the daemon takes no queries
+//	  *_redirect        turn tracking off, and route to 169.254.20.53
+//	  rerouted, undo    revert that for a socket that is bound to an interface
+//	  prerouting        accept from lo
+//	  deliver           link-local address only: set the socket's address and port
+//	  replies           restore the source of the reply
+//
+//	pod, to an address in Listener.Pods
+//	  prerouting, pods  dispatch by nameserver address; drop other hosts' queries
+//	  *_pods            require a veth or bridge; keep TCP connections on their path
+//	  *_admit           as above
+//	  *_redirect        as above
+//	  restore_address   restore 169.254.20.10, for network policies
+//	  deliver           set the socket's port
+//	  replies           restore the source of the reply
+//
+//	pod's TCP connection, already translated by the eBPF datapath
+//	  prerouting        accept from dnsguard0, untracked
+//	  replies           accept to dnsguard0, untracked
+//
+// # The heartbeat
+//
+// The rules know the daemon's state from three flags, which expire unless a [Heartbeat]
+// renews them. For the first two kinds of client:
+//
+//	daemon  flags          UDP query  new connection  connection to the listener
+//	up      alive          listener   listener        continues
+//	busy    alive, busy    listener   kube-dns        continues
+//	paused  alive, paused  kube-dns   kube-dns        continues
+//	hung    expired        kube-dns   kube-dns        reset by the rules
+//	down    table deleted  kube-dns   kube-dns        ends with the process
+//
+// A query that is left to kube-dns continues to kube-proxy's rules. A link-local destination
+// is first replaced with the ClusterIP.
+//
+// # Files
+//
+// failopen.go and listener.go build the tables from the parts in rule.go and table.go.
+// redirect.go has the chains of one address, and heartbeat.go both ends of the heartbeat.
+// manager.go decides when to write the tables, and nftables.go encodes the transactions.
 //
 // # Invariants
 //

@@ -10,10 +10,12 @@ import (
 )
 
 func ExampleConfig_Socket() {
-	linkLocal, clusterIP := netip.MustParseAddr("169.254.20.10"), netip.MustParseAddr("10.96.0.10")
+	linkLocal := netip.MustParseAddr("169.254.20.10")
+	clusterIP := netip.MustParseAddr("10.96.0.10")
 	c := iptables.Config{
-		Addresses: []netip.Addr{linkLocal}, ClusterIPs: []netip.Addr{clusterIP},
-		Listener: iptables.Listener{Port: 9553},
+		Addresses:  []netip.Addr{linkLocal},
+		ClusterIPs: []netip.Addr{clusterIP},
+		Listener:   iptables.Listener{Port: 9553},
 	}
 	fmt.Println(c.Socket(linkLocal), c.Socket(clusterIP))
 	// Output: 169.254.20.10:9553 169.254.20.53:9553

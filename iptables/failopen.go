@@ -18,10 +18,42 @@ const (
 // failOpenTable builds the persistent table. It must stay correct without a daemon,
 // since the process can be killed at any time.
 func (c Config) failOpenTable(n node) table {
+	query := c.failOpenQueryChain(n)
+	source, returned := n.takeoverRules()
+	reply := chain{name: "reply"}
+	for _, a := range c.Addresses {
+		if ip, ok := inFamily(c.ClusterIPs, a); ok && ip != a {
+			reply.add(saddr.is(ip), saddr.set(a))
+		}
+	}
+
+	queries := onQueries(query.name)
+	// Matching the port first spares most packets the conntrack comparison.
+	replies := []rule{join(sport.is(anyProtocol, dnsPort), replyInZone(c.Zone), jump(reply.name))}
+	prerouting := baseChain("prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRedirect, returned...)
+	prerouting.rules = append(prerouting.rules, queries...)
+	output := baseChain("output", "route", unix.NF_INET_LOCAL_OUT, afterRedirect, queries...)
+
+	t := table{name: failOpenTableName, chains: []chain{query, reply}}
+	t.addPrefiltered(prerouting, dport.is(anyProtocol, dnsPort))
+	t.addPrefiltered(output, dport.is(anyProtocol, dnsPort))
+	t.chains = append(t.chains,
+		baseChain("input", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, replies...),
+		baseChain("postrouting", "filter", unix.NF_INET_POST_ROUTING, afterSourceNAT, replies...),
+	)
+	if len(source.rules) > 0 {
+		t.chains = append(t.chains, source)
+	}
+	return t
+}
+
+// failOpenQueryChain sends queries to kube-dns, unless another server on this node has their address.
+func (c Config) failOpenQueryChain(n node) chain {
 	query := chain{name: "query"}
 	query.add(socketPriority(priorityLocal), notrack(), accept()) // or kube-proxy would translate a ClusterIP
 	add := func(server netip.Addr, match, action rule) {
-		switch h, _ := n.holder(server); {
+		h, _ := n.holder(server)
+		switch {
 		case !h.Abandoned && !n.noFib: // follows an interface as it comes and goes
 			query.add(match, notLocal(), action)
 		case !n.yields(server):
@@ -35,8 +67,14 @@ func (c Config) failOpenTable(n node) table {
 		match, action := c.toKubeDNS(server)
 		add(server, match, action)
 	}
-	source := chain{sourceChain, "nat", unix.NF_INET_POST_ROUTING, beforeSourceNAT, nil}
-	var returned []rule // NodeLocal DNSCache can return while no daemon is running
+	return query
+}
+
+// takeoverRules handles the addresses that a killed NodeLocal DNSCache has left. The source chain masquerades
+// host clients that send from one. The rules in returned leave queries to NodeLocal once it has a socket
+// again, which can happen while no daemon is running.
+func (n node) takeoverRules() (source chain, returned []rule) {
+	source = baseChain(sourceChain, "nat", unix.NF_INET_POST_ROUTING, beforeSourceNAT)
 	for _, h := range n.holders {
 		if h.Abandoned {
 			source.add(saddr.is(h.Addr), oifname.isNot("lo"), masquerade())
@@ -45,28 +83,7 @@ func (c Config) failOpenTable(n node) table {
 			returned = append(returned, join(daddr.is(h.Addr), hasSocket(), accept()))
 		}
 	}
-	reply := chain{name: "reply"}
-	for _, a := range c.Addresses {
-		if ip, ok := inFamily(c.ClusterIPs, a); ok && ip != a {
-			reply.add(saddr.is(ip), saddr.set(a))
-		}
-	}
-	queries := onQueries(query.name)
-	// Matching the port first spares most packets the conntrack comparison.
-	replies := []rule{join(sport.is(anyProtocol, dnsPort), replyInZone(c.Zone), jump(reply.name))}
-	prerouting := chain{"prerouting", "filter", unix.NF_INET_PRE_ROUTING, afterRedirect, append(returned, queries...)}
-	output := chain{"output", "route", unix.NF_INET_LOCAL_OUT, afterRedirect, queries}
-	t := table{name: failOpenTableName, chains: []chain{query, reply}}
-	t.addPrefiltered(prerouting, dport.is(anyProtocol, dnsPort))
-	t.addPrefiltered(output, dport.is(anyProtocol, dnsPort))
-	t.chains = append(t.chains,
-		chain{"input", "filter", unix.NF_INET_LOCAL_IN, afterSourceNAT, replies},
-		chain{"postrouting", "filter", unix.NF_INET_POST_ROUTING, afterSourceNAT, replies},
-	)
-	if len(source.rules) > 0 {
-		t.chains = append(t.chains, source)
-	}
-	return t
+	return source, returned
 }
 
 // failOpenServers returns the addresses whose queries can be sent to kube-dns: the
@@ -96,7 +113,11 @@ func (c Config) fromOtherHosts(n node) iter.Seq2[netip.Addr, rule] {
 	return func(yield func(netip.Addr, rule) bool) {
 		for _, u := range n.uplinks {
 			for _, a := range c.Addresses {
-				if ip, _ := inFamily(c.ClusterIPs, a); ip != a && !u.bridge && !yield(a, join(iifname.is(u.name), daddr.is(a))) {
+				clusterIP, _ := inFamily(c.ClusterIPs, a)
+				if a == clusterIP || u.bridge {
+					continue
+				}
+				if !yield(a, join(iifname.is(u.name), daddr.is(a))) {
 					return
 				}
 			}

@@ -21,7 +21,9 @@ import (
 // redirectConfig redirects everything that can be redirected.
 func redirectConfig() Config {
 	c := testConfig()
-	c.Listener.Servers, c.Listener.Host, c.Listener.Pods = c.failOpenServers(), c.failOpenServers(), c.Addresses
+	c.Listener.Servers = c.failOpenServers()
+	c.Listener.Host = c.failOpenServers()
+	c.Listener.Pods = c.Addresses
 	return c
 }
 
@@ -34,9 +36,13 @@ const (
 // newListenerFixture returns a fixture with a fake listener.
 func newListenerFixture(t *testing.T) *fixture {
 	t.Helper()
-	f, c := newFixture(t), redirectConfig()
-	shell(t, f.Node.Namespace, fmt.Sprintf("ip route add local %v dev lo; ip route add local %v dev lo", ListenerAddr(vip4), ListenerAddr(vip6)))
-	handler := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetRcode(q, byListener)) })
+	f := newFixture(t)
+	c := redirectConfig()
+	shell(t, f.Node.Namespace, fmt.Sprintf("ip route add local %v dev lo; ip route add local %v dev lo",
+		ListenerAddr(vip4), ListenerAddr(vip6)))
+	handler := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, byListener))
+	})
 	lc := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
 		controlErr := raw.Control(func(fd uintptr) { err = Transparent(int(fd)) })
 		return errors.Join(controlErr, err)
@@ -50,7 +56,8 @@ func newListenerFixture(t *testing.T) *fixture {
 			IdleTimeout: func() time.Duration { return replyTimeoutUnderLoad },
 		}
 		noError(t, f.Node.Do(func() (err error) {
-			if overUDP.PacketConn, err = lc.ListenPacket(t.Context(), "udp", c.Socket(server).String()); err == nil {
+			overUDP.PacketConn, err = lc.ListenPacket(t.Context(), "udp", c.Socket(server).String())
+			if err == nil {
 				overTCP.Listener, err = lc.Listen(t.Context(), "tcp", c.Socket(server).String())
 			}
 			return err
@@ -64,7 +71,9 @@ func newListenerFixture(t *testing.T) *fixture {
 }
 
 // connect opens one connection to each server.
-func connect(t *testing.T, ns *testbed.Namespace, d net.Dialer, network string, servers ...netip.Addr) (conns []net.Conn) {
+func connect(
+	t *testing.T, ns *testbed.Namespace, d net.Dialer, network string, servers ...netip.Addr,
+) (conns []net.Conn) {
 	t.Helper()
 	d.Timeout = replyTimeoutUnderLoad
 	for _, server := range servers {
@@ -95,12 +104,14 @@ func expect(t *testing.T, when string, conns []net.Conn, want int) {
 	t.Helper()
 	client := dns.Client{Timeout: replyTimeoutUnderLoad}
 	for _, c := range conns {
-		r, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion("www.example.com.", dns.TypeA), &dns.Conn{Conn: c})
+		query := new(dns.Msg).SetQuestion("www.example.com.", dns.TypeA)
+		r, _, err := client.ExchangeWithConn(query, &dns.Conn{Conn: c})
 		if err != nil {
 			t.Fatalf("%s: %v", when, err)
 		}
 		if r.Rcode != want {
-			t.Errorf("%s: %s %v -> %v: rcode %d, want %d", when, c.LocalAddr().Network(), c.LocalAddr(), c.RemoteAddr(), r.Rcode, want)
+			t.Errorf("%s: %s %v -> %v: rcode %d, want %d",
+				when, c.LocalAddr().Network(), c.LocalAddr(), c.RemoteAddr(), r.Rcode, want)
 		}
 	}
 }

@@ -35,8 +35,10 @@ var (
 
 func testConfig() Config {
 	return Config{
-		Addresses: []netip.Addr{link4, link6}, ClusterIPs: []netip.Addr{vip4, vip6}, Zone: 5353,
-		Listener: Listener{Port: 9553, HeartbeatTimeout: 30 * time.Second},
+		Addresses:  []netip.Addr{link4, link6},
+		ClusterIPs: []netip.Addr{vip4, vip6},
+		Zone:       5353,
+		Listener:   Listener{Port: 9553, HeartbeatTimeout: 30 * time.Second},
 	}
 }
 
@@ -68,7 +70,8 @@ func shell(t *testing.T, ns *testbed.Namespace, script string) string {
 	var out bytes.Buffer
 	err := ns.Do(func() error {
 		cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)
-		cmd.Stdout, cmd.Stderr = &out, &out
+		cmd.Stdout = &out
+		cmd.Stderr = &out
 		return cmd.Run()
 	})
 	if err != nil {

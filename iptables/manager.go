@@ -41,27 +41,37 @@ func (m *Manager) Sync(c Config) Status {
 	if c.empty() {
 		return Status{ListenerErr: m.removeListener()}
 	}
+
+	failOpenErr := m.syncFailOpen(c)
+	s := Status{Holders: m.node.holders, FailOpenErr: failOpenErr}
+	if c.Listener.Port == 0 {
+		s.ListenerErr = m.removeListener()
+		return s
+	}
+
+	install := func() error { return m.listener.install(c.listenerTable(m.node), false) }
+	s.ListenerErr = tryWithout(&m.node.noOwner, install)
+	s.HostUnsupported = m.node.noOwner
+	return s
+}
+
+// syncFailOpen installs the fail-open table, and returns [Status.FailOpenErr].
+func (m *Manager) syncFailOpen(c Config) error {
 	err := m.inspect(c)
 	if err == nil {
 		install := func() error { return m.failOpen.install(c.failOpenTable(m.node), c.Provisional) }
 		err = tryWithout(&m.node.noFib, func() error { return tryWithout(&m.node.noSocket, install) })
 	}
-	s := Status{Holders: m.node.holders, FailOpenErr: err}
-	if s.FailOpenErr != nil {
-		s.FailOpenErr = fmt.Errorf("%w; give pods with a link-local nameserver the ClusterIP as a second one", s.FailOpenErr)
+	if err != nil {
+		err = fmt.Errorf("%w; give pods with a link-local nameserver the ClusterIP as a second one", err)
 	}
 	for _, a := range c.Addresses {
 		if _, ok := inFamily(c.ClusterIPs, a); !ok && !c.Provisional {
-			s.FailOpenErr = errors.Join(s.FailOpenErr, fmt.Errorf("%v has no path to kube-dns: the DNS Service has no ClusterIP in its IP family; remove it from listen", a))
+			err = errors.Join(err, fmt.Errorf("%v has no path to kube-dns: "+
+				"the DNS Service has no ClusterIP in its IP family; remove it from listen", a))
 		}
 	}
-	if c.Listener.Port == 0 {
-		s.ListenerErr = m.removeListener()
-		return s
-	}
-	s.ListenerErr = tryWithout(&m.node.noOwner, func() error { return m.listener.install(c.listenerTable(m.node), false) })
-	s.HostUnsupported = m.node.noOwner
-	return s
+	return err
 }
 
 // inspect reads the node's holders and uplinks. After an error the previous ones remain.
@@ -73,7 +83,8 @@ func (m *Manager) inspect(c Config) error {
 		if name == nodeLocalInterface {
 			// A process without a listener only observes. It begins no takeover, but it
 			// continues an earlier process's, on which pods depend.
-			if h.Abandoned, err = m.tookOver(a); h.Abandoned || c.Listener.Port != 0 {
+			h.Abandoned, err = m.tookOver(a)
+			if h.Abandoned || c.Listener.Port != 0 {
 				h.Abandoned = refusesQueries(a, h.Abandoned)
 			}
 		}
@@ -86,7 +97,8 @@ func (m *Manager) inspect(c Config) error {
 	}
 	uplinks, err := findUplinks()
 	if err == nil {
-		m.node.holders, m.node.uplinks = holders, uplinks
+		m.node.holders = holders
+		m.node.uplinks = uplinks
 	}
 	return err
 }
@@ -181,19 +193,19 @@ func (i *installer) install(t table, adopt bool) (err error) {
 			err = fmt.Errorf("install nftables table %s: %w", t.name, err)
 		}
 	}()
-	if i.conn == nil {
-		if i.conn, err = dial(); err != nil {
-			return err
-		}
-		if raw, err := i.conn.SyscallConn(); err == nil && t.owned {
-			_ = raw.Control(func(fd uintptr) { i.release = exitorder.First(int(fd)) })
-		}
+	if err := i.connect(t.owned); err != nil {
+		return err
 	}
+
 	intact := i.text != ""
 	if !t.owned { // other processes can change it
 		current, err := dump(i.conn, t.name)
-		if err != nil || adopt && i.text == "" && len(current) > 0 {
+		if err != nil {
 			return err
+		}
+		inherited := i.text == "" && len(current) > 0
+		if adopt && inherited {
+			return nil
 		}
 		intact = intact && slices.Equal(current, i.rules)
 	}
@@ -211,11 +223,29 @@ func (i *installer) install(t table, adopt bool) (err error) {
 	}
 	i.text = t.String()
 	if !t.owned {
-		if i.rules, err = dump(i.conn, t.name); len(i.rules) != t.ruleCount() {
+		i.rules, err = dump(i.conn, t.name)
+		if len(i.rules) != t.ruleCount() {
 			i.text = "" // changed before it was read back
 		}
 	}
 	return err
+}
+
+// connect opens the netlink socket unless it is open. The socket that owns a table is closed early
+// when the process exits, because queries are redirected until then.
+func (i *installer) connect(owner bool) error {
+	if i.conn != nil {
+		return nil
+	}
+	conn, err := dial()
+	if err != nil {
+		return err
+	}
+	i.conn = conn
+	if raw, err := conn.SyscallConn(); err == nil && owner {
+		_ = raw.Control(func(fd uintptr) { i.release = exitorder.First(int(fd)) })
+	}
+	return nil
 }
 
 func (i *installer) close() {

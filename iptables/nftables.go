@@ -69,7 +69,9 @@ func (b *batch) fill(t table) {
 		attrs := []netlink.Attribute{text(unix.NFTA_CHAIN_TABLE, t.name), text(unix.NFTA_CHAIN_NAME, c.name)}
 		if c.kind != "" {
 			attrs = append(attrs, text(unix.NFTA_CHAIN_TYPE, c.kind),
-				nested(unix.NFTA_CHAIN_HOOK, number(unix.NFTA_HOOK_HOOKNUM, c.hook), number(unix.NFTA_HOOK_PRIORITY, uint32(c.priority))))
+				nested(unix.NFTA_CHAIN_HOOK,
+					number(unix.NFTA_HOOK_HOOKNUM, c.hook),
+					number(unix.NFTA_HOOK_PRIORITY, uint32(c.priority))))
 		}
 		b.add(unix.NFT_MSG_NEWCHAIN, attrs...)
 		for _, r := range c.rules {
@@ -90,7 +92,8 @@ func (b batch) commit(c *netlink.Conn) error {
 	// Any error arrives before the last message's acknowledgement. Requesting one for
 	// every message could overflow the receive buffer.
 	b[len(b)-1].Header.Flags |= netlink.Acknowledge
-	if _, err := c.SendMessages(slices.Concat(delimiter(unix.NFNL_MSG_BATCH_BEGIN), b, delimiter(unix.NFNL_MSG_BATCH_END))); err != nil {
+	messages := slices.Concat(delimiter(unix.NFNL_MSG_BATCH_BEGIN), b, delimiter(unix.NFNL_MSG_BATCH_END))
+	if _, err := c.SendMessages(messages); err != nil {
 		return err
 	}
 	if err := c.SetReadDeadline(time.Now().Add(replyTimeout)); err != nil {
@@ -153,8 +156,11 @@ func classify(err error) error {
 
 func message(kind uint16, flags netlink.HeaderFlags, attrs ...netlink.Attribute) netlink.Message {
 	return netlink.Message{
-		Header: netlink.Header{Type: netlink.HeaderType(unix.NFNL_SUBSYS_NFTABLES<<8 | kind), Flags: netlink.Request | flags},
-		Data:   append([]byte{unix.NFPROTO_INET, unix.NFNETLINK_V0, 0, 0}, attributes(attrs...)...),
+		Header: netlink.Header{
+			Type:  netlink.HeaderType(unix.NFNL_SUBSYS_NFTABLES<<8 | kind),
+			Flags: netlink.Request | flags,
+		},
+		Data: append([]byte{unix.NFPROTO_INET, unix.NFNETLINK_V0, 0, 0}, attributes(attrs...)...),
 	}
 }
 

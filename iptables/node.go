@@ -92,7 +92,14 @@ func refusesQueries(a netip.Addr, previous bool) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
 	err := probe.Ping(ctx, dialerWith(priorityLocal), "udp", netip.AddrPortFrom(a, dnsPort))
-	return errors.Is(err, unix.ECONNREFUSED) || err != nil && previous
+	switch {
+	case err == nil:
+		return false
+	case errors.Is(err, unix.ECONNREFUSED):
+		return true
+	default:
+		return previous
+	}
 }
 
 // findUplinks looks up the routes to two documentation addresses (RFC 5737, RFC 3849).
@@ -103,7 +110,8 @@ func findUplinks() (uplinks []uplink, err error) {
 			return nil, err
 		}
 		if link != nil {
-			uplinks = append(uplinks, uplink{link.Attrs().Name, link.Type() == "bridge" || link.Type() == "openvswitch"})
+			bridge := link.Type() == "bridge" || link.Type() == "openvswitch"
+			uplinks = append(uplinks, uplink{name: link.Attrs().Name, bridge: bridge})
 		}
 	}
 	return slices.Compact(uplinks), nil

@@ -37,7 +37,8 @@ func join(parts ...rule) rule {
 	for _, p := range parts {
 		r.text = strings.TrimSpace(r.text + " " + p.text)
 		r.exprs = append(r.exprs, p.exprs...)
-		r.family, r.protocol = max(r.family, p.family), max(r.protocol, p.protocol)
+		r.family = max(r.family, p.family)
+		r.protocol = max(r.protocol, p.protocol)
 	}
 	return r
 }
@@ -65,9 +66,25 @@ type family struct {
 
 func familyOf(a netip.Addr) family {
 	if a.Is4() {
-		return family{"ip", "ipv4_addr", unix.NFPROTO_IPV4, typeIPv4Addr, 12, 4, 10}
+		return family{
+			name:           "ip",
+			typeName:       "ipv4_addr",
+			number:         unix.NFPROTO_IPV4,
+			typeID:         typeIPv4Addr,
+			saddrOffset:    12,
+			addrLen:        4,
+			checksumOffset: 10,
+		}
 	}
-	return family{"ip6", "ipv6_addr", unix.NFPROTO_IPV6, typeIPv6Addr, 8, 16, 0}
+	return family{
+		name:           "ip6",
+		typeName:       "ipv6_addr",
+		number:         unix.NFPROTO_IPV6,
+		typeID:         typeIPv6Addr,
+		saddrOffset:    8,
+		addrLen:        16,
+		checksumOffset: 0,
+	}
 }
 
 // addrField is an address in the IP header.
@@ -111,7 +128,8 @@ func (a addrField) in(p netip.Prefix) rule {
 
 func (a addrField) set(addr netip.Addr) rule {
 	f := familyOf(addr)
-	return rule{text: fmt.Sprintf("%s %s set %v", f.name, a, addr), family: f.number}.write(a.load(f), addr.AsSlice(), f.checksumOffset)
+	return rule{text: fmt.Sprintf("%s %s set %v", f.name, a, addr), family: f.number}.
+		write(a.load(f), addr.AsSlice(), f.checksumOffset)
 }
 
 // protocol is a transport protocol.
@@ -155,7 +173,8 @@ func (f portField) set(p protocol, port uint16) rule {
 func notSYN() rule {
 	const flagsOffset, syn = 13, 0x02
 	return rule{text: "tcp flags & syn == 0", protocol: tcp}.then(
-		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1}, mask([]byte{syn}), equal([]byte{0}))
+		&expr.Payload{DestRegister: reg, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
+		mask([]byte{syn}), equal([]byte{0}))
 }
 
 // interfaceField is the name or the driver of a packet's interface.
@@ -184,7 +203,8 @@ func socketPriority(p uint32) rule {
 
 // untracked matches packets that an earlier rule exempted from connection tracking.
 func untracked() rule {
-	return part("ct state untracked", &expr.Ct{Key: expr.CtKeySTATE, Register: reg}, mask(host32(expr.CtStateBitUNTRACKED)), notEqual(host32(0)))
+	return part("ct state untracked",
+		&expr.Ct{Key: expr.CtKeySTATE, Register: reg}, mask(host32(expr.CtStateBitUNTRACKED)), notEqual(host32(0)))
 }
 
 // dnatTo matches packets whose destination was translated to a, by NAT or by IPVS.
@@ -199,14 +219,18 @@ func dnatTo(a netip.Addr) rule {
 
 // notLocal matches packets whose destination is not an address of this node.
 func notLocal() rule {
-	return part("fib daddr type != local", &expr.Fib{Register: reg, ResultADDRTYPE: true, FlagDADDR: true}, notEqual(host32(unix.RTN_LOCAL)))
+	return part("fib daddr type != local",
+		&expr.Fib{Register: reg, ResultADDRTYPE: true, FlagDADDR: true}, notEqual(host32(unix.RTN_LOCAL)))
 }
 
 // hasSocket matches received packets for which the node has a socket that is not the listener's.
 // It is encoded here because package expr always adds an attribute that nft omits.
 func hasSocket() rule {
 	return part("socket transparent 0").
-		appendRaw("socket", number(expr.NFTA_SOCKET_KEY, expr.NFT_SOCKET_TRANSPARENT), number(expr.NFTA_SOCKET_DREG, reg)).then(equal([]byte{0}))
+		appendRaw("socket",
+			number(expr.NFTA_SOCKET_KEY, expr.NFT_SOCKET_TRANSPARENT),
+			number(expr.NFTA_SOCKET_DREG, reg)).
+		then(equal([]byte{0}))
 }
 
 // routedAway matches packets to a whose route leads to a gateway.
@@ -222,14 +246,16 @@ func routedAway(a netip.Addr) rule {
 // replyInZone matches replies in flows whose original direction is in a conntrack zone.
 func replyInZone(zone uint16) rule {
 	const reply = 1 // IP_CT_DIR_REPLY
-	return part(fmt.Sprintf("ct direction reply ct original zone %d", zone), &expr.Ct{Key: expr.CtKeyDIRECTION, Register: reg}, equal([]byte{reply})).
+	return part(fmt.Sprintf("ct direction reply ct original zone %d", zone)).
+		then(&expr.Ct{Key: expr.CtKeyDIRECTION, Register: reg}, equal([]byte{reply})).
 		ctOriginal(unix.NFT_CT_ZONE, unix.NFTA_CT_DREG).then(equal(host16(zone)))
 }
 
 // setZone puts the original direction of a new flow into a conntrack zone. Replies
 // stay in zone 0, where they arrive. It overrides an earlier NOTRACK.
 func setZone(zone uint16) rule {
-	return part(fmt.Sprintf("ct original zone set %d", zone), &expr.Immediate{Register: reg, Data: host16(zone)}).ctOriginal(unix.NFT_CT_ZONE, unix.NFTA_CT_SREG)
+	return part(fmt.Sprintf("ct original zone set %d", zone), &expr.Immediate{Register: reg, Data: host16(zone)}).
+		ctOriginal(unix.NFT_CT_ZONE, unix.NFTA_CT_SREG)
 }
 
 func notrack() rule    { return part("notrack", &expr.Notrack{}) }
@@ -296,7 +322,13 @@ func equal(v []byte) *expr.Cmp         { return &expr.Cmp{Op: expr.CmpOpEq, Regi
 func notEqual(v []byte) *expr.Cmp { return &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: v} }
 
 func mask(bits []byte) *expr.Bitwise {
-	return &expr.Bitwise{SourceRegister: reg, DestRegister: reg, Len: uint32(len(bits)), Mask: bits, Xor: make([]byte, len(bits))}
+	return &expr.Bitwise{
+		SourceRegister: reg,
+		DestRegister:   reg,
+		Len:            uint32(len(bits)),
+		Mask:           bits,
+		Xor:            make([]byte, len(bits)),
+	}
 }
 
 // Registers hold packet data in network byte order and kernel values in host byte order.

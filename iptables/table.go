@@ -36,6 +36,12 @@ type chain struct {
 	rules      []rule
 }
 
+// baseChain returns a chain that is attached to a netfilter hook. Its kind is "filter", "nat", or
+// "route", which repeats the route lookup if a rule changes an address.
+func baseChain(name, kind string, hook uint32, priority int32, rules ...rule) chain {
+	return chain{name: name, kind: kind, hook: hook, priority: priority, rules: rules}
+}
+
 func (c *chain) add(parts ...rule) { c.rules = append(c.rules, join(parts...)) }
 
 // addPrefiltered adds a base chain, and moves its rules to a chain with the suffix "_dns". Only packets that
@@ -106,8 +112,12 @@ const (
 // expired ones count until the kernel collects them.
 func portSet(name string) set {
 	return set{
-		name: name, size: 256, typeName: "inet_service", typeID: typeInetService, keyLen: 2,
-		key: part("th dport", dport.load(reg)),
+		name:     name,
+		size:     256,
+		typeName: "inet_service",
+		typeID:   typeInetService,
+		keyLen:   2,
+		key:      part("th dport", dport.load(reg)),
 	}
 }
 
@@ -116,10 +126,15 @@ func portSet(name string) set {
 func connectionSet(name string, a netip.Addr) set {
 	f := familyOf(a)
 	key := part(f.name+" saddr . tcp sport", saddr.load(f), sport.load(unix.NFT_REG32_00+f.addrLen/4))
-	key.family, key.protocol = f.number, tcp
+	key.family = f.number
+	key.protocol = tcp
 	return set{
-		name: name, size: 32768, typeName: f.typeName + " . inet_service", typeID: f.typeID<<typeBits | typeInetService,
-		keyLen: f.addrLen + 4, key: key,
+		name:     name,
+		size:     32768,
+		typeName: f.typeName + " . inet_service",
+		typeID:   f.typeID<<typeBits | typeInetService,
+		keyLen:   f.addrLen + 4,
+		key:      key,
 	}
 }
 
@@ -135,7 +150,8 @@ func (s set) update(timeout time.Duration) rule {
 
 func (s set) remove() rule {
 	const opDelete = 2 // NFT_DYNSET_OP_DELETE, Linux 5.4
-	return s.with(fmt.Sprintf("delete @%s { %s }", s.name, s.key.text), &expr.Dynset{SrcRegKey: reg, SetName: s.name, Operation: opDelete})
+	return s.with(fmt.Sprintf("delete @%s { %s }", s.name, s.key.text),
+		&expr.Dynset{SrcRegKey: reg, SetName: s.name, Operation: opDelete})
 }
 
 // with returns a part that applies e to the packet's key.
