@@ -15,8 +15,8 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
 
-// bypassGrace is the age up to which a connection is still served after steering has stopped. One that
-// was steered at the last moment has yet to send its query, and glibc does not retry after EOF.
+// bypassGrace is the age up to which a connection is still served after bypass has begun. One that
+// was redirected at the last moment has yet to send its query, and glibc does not retry after EOF.
 const bypassGrace = time.Second
 
 // listener connects the socket server to the lease table and reports its capacity to the kernel.
@@ -38,12 +38,20 @@ type listener struct {
 func newListener(c Config, k kernel, want *atomic.Pointer[State], reportBusy func()) *listener {
 	const receiveBuffer = 2 << 20 // bytes per address, for about 2,500 queries
 	l := &listener{
-		want: want, admitPod: c.Admit, recheckPod: c.Recheck,
-		watchdog: c.Watchdog, reportBusy: reportBusy, busy: map[netip.Addr]bool{},
+		want:       want,
+		admitPod:   c.Admit,
+		recheckPod: c.Recheck,
+		watchdog:   c.Watchdog,
+		reportBusy: reportBusy,
+		busy:       map[netip.Addr]bool{},
 	}
 	l.Server = server.New(c.Resolver, server.Config{
-		Limits: c.Limits, ReceiveBuffer: receiveBuffer,
-		Control: k.prepareSocket, Admit: l.admit, Recheck: l.recheck, OnCapacity: l.capacityChanged,
+		Limits:        c.Limits,
+		ReceiveBuffer: receiveBuffer,
+		Control:       k.prepareSocket,
+		Admit:         l.admit,
+		Recheck:       l.recheck,
+		OnCapacity:    l.capacityChanged,
 	})
 	return l
 }
@@ -51,12 +59,13 @@ func newListener(c Config, k kernel, want *atomic.Pointer[State], reportBusy fun
 // admit checks the lease of a pod behind a SNAT address. Any other peer was admitted by the rules.
 func (l *listener) admit(peer netip.AddrPort, t resolver.Transport, age time.Duration) (netip.Addr, server.Access) {
 	l.watchdog.QueryArrived()
-	want, addr := l.want.Load(), peer.Addr()
+	want := l.want.Load()
+	addr := peer.Addr()
 	snatRange := want.snatRange(addr)
 	switch {
 	case !l.rulesInstalled.Load(): // any pod or neighbouring host can address the sockets
 		return addr, server.Deny
-	case addr == datapath.Reflector(snatRange):
+	case addr == datapath.Reflector(snatRange): // the source of checkPath's pings
 		return addr, server.Allow
 	case l.bypassed.Load() && age > bypassGrace:
 		return addr, server.Deny // the client reconnects, to kube-dns
@@ -81,14 +90,17 @@ func (l *listener) recheck(peer netip.AddrPort, done func(allowed bool)) {
 	done(false)
 }
 
+// capacityChanged tells the datapath and the rules whose new connections must go to kube-dns.
 func (l *listener) capacityChanged(client netip.Addr) {
 	defer l.reportBusy()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// A client's capacity includes the total, so others may have regained theirs.
 	for _, c := range append(slices.Collect(maps.Keys(l.busy)), client) {
-		if l.busy[c] = !l.HasCapacity(c); !l.busy[c] {
+		if l.HasCapacity(c) {
 			delete(l.busy, c)
+		} else {
+			l.busy[c] = true
 		}
 	}
 	if d := l.want.Load().Datapath; d != nil {
@@ -101,7 +113,9 @@ func (l *listener) hostBusy() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for client := range l.busy {
-		if want := l.want.Load(); !want.Pods[client] && (want.Datapath == nil || !want.Datapath.IsPod(client)) {
+		want := l.want.Load()
+		isPod := want.Pods[client] || (want.Datapath != nil && want.Datapath.IsPod(client))
+		if !isPod {
 			return true
 		}
 	}

@@ -29,7 +29,8 @@ func (*linux) ensureDevice() (d datapath.Device, err error) {
 	d.MAC = [6]byte{0x02, 0, 0, 0, 0, 0x53}
 	if _, err := netlink.LinkByName(iptables.Interface); err != nil {
 		attrs := netlink.NewLinkAttrs()
-		attrs.Name, attrs.HardwareAddr = iptables.Interface, d.MAC[:]
+		attrs.Name = iptables.Interface
+		attrs.HardwareAddr = d.MAC[:]
 		veth := netlink.NewVeth(attrs)
 		veth.PeerName = peerInterface
 		if err := netlink.LinkAdd(veth); err != nil {
@@ -37,9 +38,11 @@ func (*linux) ensureDevice() (d datapath.Device, err error) {
 		}
 	}
 	// The end that is set up last can transmit at once.
-	if d.PeerIndex, err = setLinkUp(peerInterface); err == nil {
-		d.Index, err = setLinkUp(iptables.Interface)
+	d.PeerIndex, err = setLinkUp(peerInterface)
+	if err != nil {
+		return d, err
 	}
+	d.Index, err = setLinkUp(iptables.Interface)
 	return d, err
 }
 
@@ -69,7 +72,8 @@ func (*linux) removeDevice() error {
 // watchDevice calls changed for each netlink event that may mean damage to the device or its
 // routes, until ctx ends. It also does so once it has subscribed, and when events were lost.
 func (*linux) watchDevice(ctx context.Context, current func() datapath.Device, changed func()) error {
-	conn, err := mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: unix.RTMGRP_LINK | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE})
+	const groups = unix.RTMGRP_LINK | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE
+	conn, err := mdnetlink.Dial(unix.NETLINK_ROUTE, &mdnetlink.Config{Groups: groups})
 	if err != nil {
 		return fmt.Errorf("subscribe to the events of %s: %w", iptables.Interface, err)
 	}
@@ -118,14 +122,19 @@ func (*linux) addRoutes(d datapath.Device, p listenerPath) error {
 // is never chosen as a source address or detected as the node's IP by a network plugin.
 func makeLocal(d datapath.Device, a netip.Addr) error {
 	err := netlink.RouteAdd(&netlink.Route{
-		LinkIndex: d.Index, Dst: ipNet(netip.PrefixFrom(a, a.BitLen())),
-		Type: unix.RTN_LOCAL, Table: unix.RT_TABLE_LOCAL, Scope: netlink.SCOPE_HOST,
+		LinkIndex: d.Index,
+		Dst:       ipNet(netip.PrefixFrom(a, a.BitLen())),
+		Type:      unix.RTN_LOCAL,
+		Table:     unix.RT_TABLE_LOCAL,
+		Scope:     netlink.SCOPE_HOST,
 	})
 	switch {
 	case err == nil, errors.Is(err, unix.EEXIST):
 		return nil
 	case a.Is6():
-		return fmt.Errorf("add %v to %s: %w; enable IPv6 (sysctl net.ipv6.conf.default.disable_ipv6=0) and restart dnsguard", a, iptables.Interface, err)
+		return fmt.Errorf("add %v to %s: %w; "+
+			"enable IPv6 (sysctl net.ipv6.conf.default.disable_ipv6=0) and restart dnsguard",
+			a, iptables.Interface, err)
 	}
 	return fmt.Errorf("add %v to %s: %w", a, iptables.Interface, err)
 }
@@ -138,15 +147,19 @@ func routeSNATRange(d datapath.Device, snatRange netip.Prefix) error {
 		return nil
 	}
 	// With a gateway, all SNAT addresses share one neighbour entry. Its address is never resolved.
-	family, gateway := netlink.FAMILY_V4, net.IP(reflector)
+	family := netlink.FAMILY_V4
+	gateway := net.IP(reflector)
 	if snatRange.Addr().Is6() {
-		family, gateway = netlink.FAMILY_V6, net.ParseIP("fe80::1")
+		family = netlink.FAMILY_V6
+		gateway = net.ParseIP("fe80::1")
 	}
 	var collision error
 	everyTable := &netlink.Route{Table: unix.RT_TABLE_UNSPEC}
 	err := netlink.RouteListFilteredIter(family, everyTable, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
-		if dst, err := netip.ParsePrefix(r.Dst.String()); err == nil && r.LinkIndex != d.Index && collides(snatRange, dst) {
-			collision = fmt.Errorf("the SNAT range %v overlaps the route to %v; choose an unused range under intercept.listener", snatRange, dst)
+		dst, err := netip.ParsePrefix(r.Dst.String())
+		if err == nil && r.LinkIndex != d.Index && collides(snatRange, dst) {
+			collision = fmt.Errorf("the SNAT range %v overlaps the route to %v; "+
+				"choose an unused range under intercept.listener", snatRange, dst)
 		}
 		return collision == nil
 	})
@@ -154,7 +167,12 @@ func routeSNATRange(d datapath.Device, snatRange netip.Prefix) error {
 		return collision
 	}
 	if err == nil || errors.Is(err, netlink.ErrDumpInterrupted) {
-		err = netlink.RouteAdd(&netlink.Route{LinkIndex: d.Index, Dst: ipNet(snatRange), Gw: gateway, Flags: unix.RTNH_F_ONLINK})
+		err = netlink.RouteAdd(&netlink.Route{
+			LinkIndex: d.Index,
+			Dst:       ipNet(snatRange),
+			Gw:        gateway,
+			Flags:     unix.RTNH_F_ONLINK,
+		})
 	}
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("route the SNAT range %v to %s: %w", snatRange, iptables.Interface, err)
@@ -165,7 +183,9 @@ func routeSNATRange(d datapath.Device, snatRange netip.Prefix) error {
 // collides reports whether a route indicates that addresses in the SNAT range are in use.
 // Catch-all routes do not, nor does the zeroconf route that several distributions add.
 func collides(snatRange, route netip.Prefix) bool {
-	return route.Overlaps(snatRange) && route.Bits() >= 8 && route != netip.MustParsePrefix("169.254.0.0/16")
+	catchAll := route.Bits() < 8
+	zeroconf := route == netip.MustParsePrefix("169.254.0.0/16")
+	return route.Overlaps(snatRange) && !catchAll && !zeroconf
 }
 
 func ipNet(p netip.Prefix) *net.IPNet {

@@ -1,17 +1,41 @@
-// Package listener brings host-network queries and pods' TCP connections to the link-local listener.
-// It owns the listener's sockets, the interface dnsguard0 and the netfilter rules.
+// Package listener manages the node-local DNS listener: its sockets, the interface dnsguard0 and
+// the netfilter rules that lead to it.
 //
-//	Reconcile, netlink event, timer ─► setUp ─► program ─► check ─► program
-//	                                   device,  rules,     a ping along each path
-//	                                   sockets  datapath
+// # A packet's way
 //
-// A path is one way to the listener, such as "host-network queries to 10.96.0.10". paths.go derives
-// them from the settings, manager.go enables those that work, and clients.go admits their clients.
-// A pod's TCP connection arrives from a SNAT address, a source address that the datapath substitutes for the
-// pod's and that identifies its lease.
+// A path is one way to the listener, such as "host-network queries to 10.96.0.10". There are three kinds:
 //
-// Everything that needs privileges is behind the interface in kernel.go. See
-// docs/design/0014-listener.md.
+//	hostPath    host-network client ─► rules (output) ─► lo ─────────► socket
+//	podTCPPath  pod, over TCP ───────► eBPF datapath ──► dnsguard0 ──► socket
+//	directPath  pod, without eBPF ───► rules (prerouting) ───────────► socket
+//
+// With eBPF, pods' UDP queries do not use the listener. Their TCP connections arrive from a SNAT
+// address, which the datapath substitutes for the pod's and which identifies its lease. Package
+// [iptables] follows each kind through the chains.
+//
+// Every path fails open. The [Watchdog] sends a heartbeat to the rules, through the [Manager], and
+// another to the datapath:
+//
+//	daemon  the kernel sees               new queries and connections  open connections
+//	up      a heartbeat                   listener                     continue
+//	paused  a heartbeat and a pause       kube-dns                     continue
+//	hung    an expired heartbeat          kube-dns                     are reset
+//	down    no listener table or sockets  kube-dns                     end with the process
+//
+// A link-local address leads to kube-dns through the fail-open table, which outlives the process.
+//
+// # Reconciliation
+//
+//	Reconcile, timer ─► setUp ──► program ──► check ───────► program
+//	                    device,   rules,      a ping along   enable the paths
+//	                    sockets   datapath    each path      that passed
+//
+// A netlink event about the device triggers the first two steps.
+//
+// paths.go derives the paths from the settings, manager.go sets them up, check.go tests them, and
+// warnings.go reports those that fail. heartbeat.go passes the daemon's state to the rules, and
+// clients.go admits the queries that arrive. Everything that needs privileges is behind the
+// interface in kernel.go. See docs/design/0014-listener.md for the design's reasons.
 //
 // # Invariants
 //

@@ -59,8 +59,14 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{T: t, sockets: map[netip.AddrPort]bool{}, warnings: map[finding.Kind]string{}}
 		f.want = State{Datapath: f, Active: true, Settings: &Settings{
-			Rules:               iptables.Config{Addresses: []netip.Addr{linkLocal}, ClusterIPs: []netip.Addr{clusterIP}, Listener: iptables.Listener{Port: 9553}},
-			InterceptClusterIPs: true, CheckAccess: true, SNATRange4: netip.MustParsePrefix("169.254.208.0/20"),
+			Rules: iptables.Config{
+				Addresses:  []netip.Addr{linkLocal},
+				ClusterIPs: []netip.Addr{clusterIP},
+				Listener:   iptables.Listener{Port: 9553},
+			},
+			InterceptClusterIPs: true,
+			CheckAccess:         true,
+			SNATRange4:          netip.MustParsePrefix("169.254.208.0/20"),
 		}}
 		for _, s := range setup {
 			s(f)
@@ -118,12 +124,15 @@ func (f *fake) expectWarning(kind finding.Kind, want string) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if got := f.warnings[kind]; !strings.Contains(got, want) || want == "" && got != "" {
+	if got := f.warnings[kind]; !strings.Contains(got, want) || (want == "" && got != "") {
 		f.Errorf("warning %q = %q, want %q", kind.Code, got, want)
 	}
 }
 
-func (f *fake) read(counter *int) (n int) { f.locked(func() { n = *counter }); return n }
+func (f *fake) read(counter *int) (n int) {
+	f.locked(func() { n = *counter })
+	return n
+}
 
 func (f *fake) admit(datapath.Key) server.Access { return f.podAccess }
 
@@ -146,10 +155,17 @@ func (f *fake) ensureDevice() (datapath.Device, error) {
 	return datapath.Device{Index: f.device}, f.deviceErr
 }
 
-func (f *fake) removeDevice() error { f.locked(func() { f.device = 0 }); return nil }
+func (f *fake) removeDevice() error {
+	f.locked(func() { f.device = 0 })
+	return nil
+}
 
 func (f *fake) watchDevice(ctx context.Context, _ func() datapath.Device, changed func()) (err error) {
-	f.locked(func() { f.notify, err, f.watchErr = changed, f.watchErr, nil })
+	f.locked(func() {
+		f.notify = changed
+		err = f.watchErr
+		f.watchErr = nil
+	})
 	if err != nil {
 		return err
 	}
@@ -179,7 +195,9 @@ func (f *fake) syncRules(c iptables.Config) (s iptables.Status) {
 	}
 	f.locked(func() {
 		f.syncs++
-		if f.rules, s = c.Listener, f.status; s.ListenerErr != nil {
+		f.rules = c.Listener
+		s = f.status
+		if s.ListenerErr != nil {
 			f.rules = iptables.Listener{}
 		}
 	})
@@ -200,7 +218,10 @@ func (f *fake) checkFailOpen(context.Context, iptables.Config) (err error) {
 	return err
 }
 
-func (f *fake) closeRules() error                           { f.locked(func() { f.rules = iptables.Listener{} }); return nil }
+func (f *fake) closeRules() error {
+	f.locked(func() { f.rules = iptables.Listener{} })
+	return nil
+}
 func (*fake) addRoutes(datapath.Device, listenerPath) error { return nil }
 func (*fake) isLocal(addr netip.Addr) bool                  { return addr == nodeIP }
 func (*fake) prepareSocket(int) error                       { return nil }
@@ -225,6 +246,9 @@ func (*fake) SetBusy(map[netip.Addr]bool)       {}
 
 // The watchdog.
 
-func (f *fake) Signal()           { f.manager.Beat() }
-func (*fake) QueryArrived()       {}
-func (f *fake) Slow() (slow bool) { f.locked(func() { slow = f.slow }); return slow }
+func (f *fake) Signal()     { f.manager.Beat() }
+func (*fake) QueryArrived() {}
+func (f *fake) Slow() (slow bool) {
+	f.locked(func() { slow = f.slow })
+	return slow
+}

@@ -7,11 +7,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net/netip"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,16 +46,6 @@ type Config struct {
 	Watchdog Watchdog
 	// Warn sets or clears a warning for the operator. It is called concurrently.
 	Warn func(set bool, kind finding.Kind, text string)
-}
-
-// Watchdog is the caller of [Manager.Beat], [Manager.Pause] and [Manager.Suspend].
-type Watchdog interface {
-	// Signal calls Beat, Pause or Suspend now, instead of at the next heartbeat.
-	Signal()
-	// QueryArrived is called before each query is handled. It must not block.
-	QueryArrived()
-	// Slow reports whether the daemon is not keeping up.
-	Slow() bool
 }
 
 // Datapath is the part of [datapath.Datapath] that steers pods' TCP connections.
@@ -110,8 +98,11 @@ func New(c Config) *Manager { return newManager(c, new(linux)) }
 
 func newManager(c Config, k kernel) *Manager {
 	m := &Manager{
-		kernel: k, config: c, damaged: make(chan struct{}, 1),
-		sockets: map[netip.AddrPort]func(){}, checked: map[listenerPath]error{},
+		kernel:  k,
+		config:  c,
+		damaged: make(chan struct{}, 1),
+		sockets: map[netip.AddrPort]func(){},
+		checked: map[listenerPath]error{},
 	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.listener = newListener(c, k, &m.want, m.reportBusy)
@@ -127,7 +118,7 @@ func (m *Manager) Reconcile(want State) {
 	}
 	if m.apply(&want) {
 		m.config.Watchdog.Signal()
-		m.check(false)
+		m.check(newPaths)
 	}
 	if first {
 		m.tasks.Go(m.maintain)
@@ -151,13 +142,15 @@ func (m *Manager) apply(want *State) (changed bool) {
 
 // maintain repairs and checks the paths until Drain begins.
 func (m *Manager) maintain() {
-	for lastCheck := time.Now(); ctxtime.Sleep(m.ctx, repairInterval); {
+	lastCheck := time.Now()
+	for ctxtime.Sleep(m.ctx, repairInterval) {
 		m.mu.Lock()
 		next := checkInterval - time.Since(lastCheck)
 		if len(m.status.Holders) > 0 {
 			next = holderInterval - repairInterval
 		}
 		m.mu.Unlock()
+
 		damaged := false
 		select {
 		case <-time.After(next):
@@ -166,6 +159,7 @@ func (m *Manager) maintain() {
 		case <-m.ctx.Done():
 			return
 		}
+
 		due := time.Since(lastCheck) >= checkInterval
 		m.mu.Lock()
 		if due || damaged {
@@ -175,7 +169,7 @@ func (m *Manager) maintain() {
 		m.mu.Unlock()
 		if due {
 			lastCheck = time.Now()
-			m.tasks.Go(func() { m.check(true) })
+			m.tasks.Go(func() { m.check(allPaths) })
 		}
 	}
 }
@@ -195,16 +189,21 @@ func (m *Manager) watch() {
 		default:
 		}
 	}
-	for again := true; again; again = ctxtime.Sleep(m.ctx, checkInterval) {
+	for {
 		err := m.kernel.watchDevice(m.ctx, device, changed)
-		m.config.Warn(err != nil, finding.DeviceUnwatched, fmt.Sprintf("repairs of %s take up to %v: %v", iptables.Interface, checkInterval, err))
+		text := fmt.Sprintf("repairs of %s take up to %v: %v", iptables.Interface, checkInterval, err)
+		m.config.Warn(err != nil, finding.DeviceUnwatched, text)
+		if !ctxtime.Sleep(m.ctx, checkInterval) {
+			return
+		}
 	}
 }
 
-// setUp creates the interface, routes and sockets that are missing.
+// setUp creates the interface, routes and sockets that are missing. It requires m.mu.
 func (m *Manager) setUp() {
 	want := m.want.Load()
-	m.paths, m.setupErrs = want.paths(want.Datapath != nil), map[listenerPath]error{}
+	m.paths = want.paths(want.Datapath != nil)
+	m.setupErrs = map[listenerPath]error{}
 	m.closeSockets(m.paths)
 	if len(m.paths) == 0 {
 		return
@@ -214,7 +213,8 @@ func (m *Manager) setUp() {
 		m.device = device
 	}
 	for _, p := range m.paths {
-		if m.setupErrs[p] = deviceErr; deviceErr == nil {
+		m.setupErrs[p] = deviceErr
+		if deviceErr == nil {
 			m.setupErrs[p] = m.setUpPath(p, want.Settings)
 		}
 	}
@@ -233,7 +233,8 @@ func (m *Manager) setUpPath(p listenerPath, want *Settings) error {
 	}
 	for _, a := range want.Upstreams {
 		if p.kind == hostPath && !slices.Contains(want.Rules.ClusterIPs, a) && m.kernel.isLocal(a) {
-			return fmt.Errorf("upstream %v runs on this node, so its own queries could loop; use its servers as upstreams instead", a)
+			return fmt.Errorf("upstream %v runs on this node, so its own queries could loop; "+
+				"use its servers as upstreams instead", a)
 		}
 	}
 	return nil
@@ -250,11 +251,12 @@ func (m *Manager) closeSockets(keep []listenerPath) {
 }
 
 // program enables the usable paths in the kernel, disables the others, and updates the warnings.
+// It requires m.mu.
 func (m *Manager) program() {
 	want := m.want.Load()
 	enabled := func(p listenerPath) bool {
 		err, checked := m.checked[p]
-		return want.Active && m.ctx.Err() == nil && m.setupErrs[p] == nil && checked && err == nil
+		return want.Active && !m.draining() && m.setupErrs[p] == nil && checked && err == nil
 	}
 	rules := want.rules(m.paths, enabled)
 	m.status = m.kernel.syncRules(rules)
@@ -262,95 +264,18 @@ func (m *Manager) program() {
 	for _, p := range m.paths {
 		m.setupErrs[p] = cmp.Or(m.setupErrs[p], m.status.ListenerErr)
 		if p.kind == podTCPPath {
-			err := want.Datapath.Steer(m.device, datapath.Listener{Addr: p.socket, SNATRange: p.snatRange, Accepting: enabled(p)})
+			err := want.Datapath.Steer(m.device, datapath.Listener{
+				Addr:      p.socket,
+				SNATRange: p.snatRange,
+				Accepting: enabled(p),
+			})
 			m.setupErrs[p] = cmp.Or(m.setupErrs[p], err)
 		}
 	}
-	m.listener.bypassed.Store(!want.Active) // last, or a client that it disconnects would come back to the listener
+
+	// This disconnects clients. It follows the kernel's update so that they reconnect to kube-dns.
+	m.listener.bypassed.Store(!want.Active)
 	m.report()
-}
-
-// check tests all paths, or only the new ones. A blocked path takes 1.5 s, so it does not hold mu.
-func (m *Manager) check(all bool) {
-	m.mu.Lock()
-	device := m.device
-	paths := slices.DeleteFunc(slices.Clone(m.paths), func(p listenerPath) bool {
-		_, checked := m.checked[p]
-		return checked && !all || !m.checkable(p)
-	})
-	m.mu.Unlock()
-	// A listener that is bypassed, full or slow fails the check although the path works.
-	conclusive := func() bool { return m.want.Load().Active && m.ctx.Err() == nil && !m.listener.hostBusy() }
-	if !conclusive() {
-		return
-	}
-	results := make([]error, len(paths))
-	var checks sync.WaitGroup
-	for i, p := range paths {
-		checks.Go(func() { results[i] = m.kernel.checkPath(m.ctx, device, p) })
-	}
-	checks.Wait()
-
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	before := maps.Clone(m.checked)
-	for i, p := range paths {
-		if results[i] == nil || conclusive() && !m.config.Watchdog.Slow() {
-			m.checked[p] = results[i]
-		}
-	}
-	if !maps.Equal(before, m.checked) {
-		m.program()
-	}
-}
-
-// checkable reports whether a path is set up and has its rules.
-func (m *Manager) checkable(p listenerPath) bool {
-	yielded := slices.ContainsFunc(m.status.Holders, func(h iptables.Holder) bool { return !h.Abandoned && h.Addr == p.server })
-	return m.setupErrs[p] == nil && !(p.kind == hostPath && m.status.HostUnsupported) && !(p.kind == directPath && yielded)
-}
-
-// checkFailOpen warns while a link-local address does not lead to kube-dns. That depends on the
-// network plugin, so one success is final.
-func (m *Manager) checkFailOpen() {
-	for again := true; again; again = ctxtime.Sleep(m.ctx, 2*checkInterval) {
-		var err error
-		if want := m.want.Load(); !want.FailOpenOptional {
-			err = m.kernel.checkFailOpen(m.ctx, want.Rules)
-		}
-		m.config.Warn(errors.Is(err, iptables.ErrNoPath) && m.ctx.Err() == nil, finding.FailOpenUnreachable, fmt.Sprint(err))
-		if err == nil {
-			return
-		}
-	}
-}
-
-// Delay returns how long the oldest query has been waiting at the listener.
-func (m *Manager) Delay() time.Duration { return m.listener.Delay() }
-
-// Beat keeps the rules redirecting for one heartbeat timeout. Like Pause it does not take mu,
-// because a transaction can wait for kube-proxy's for seconds.
-func (m *Manager) Beat() {
-	m.reportBusy()
-	m.signalRules(m.kernel.Beat)
-}
-
-// Pause leaves UDP queries and new connections to kube-dns until the next Beat. Open connections continue.
-func (m *Manager) Pause() { m.signalRules(m.kernel.Pause) }
-
-// Suspend is like Pause, but lets the heartbeat expire, which resets open connections.
-func (m *Manager) Suspend() { m.signalRules(m.kernel.Suspend) }
-
-func (m *Manager) reportBusy() {
-	if m.listener.hostBusy() {
-		m.signalRules(m.kernel.Busy)
-	}
-}
-
-func (m *Manager) signalRules(signal func()) {
-	if m.listener.rulesInstalled.Load() { // otherwise no rule would drop the datagram
-		signal()
-	}
 }
 
 // Stats returns the counters of the listener's sockets.
@@ -371,38 +296,11 @@ func (m *Manager) Drain() {
 	_ = m.listener.Shutdown(ctx) // queries still pending then get a stale answer or SERVFAIL
 }
 
+func (m *Manager) draining() bool { return m.ctx.Err() != nil }
+
 // Close removes everything except the fail-open table. Call it after Drain and the last heartbeat.
 func (m *Manager) Close() error {
 	m.tasks.Wait()
 	m.closeSockets(nil)
 	return errors.Join(m.kernel.closeRules(), m.kernel.removeDevice())
-}
-
-func (m *Manager) report() {
-	warn := m.config.Warn
-	affected := map[string][]string{} // by cause
-	for _, p := range m.paths {
-		if err := cmp.Or(m.setupErrs[p], m.checked[p]); err != nil {
-			affected[err.Error()] = append(affected[err.Error()], p.String())
-		}
-	}
-	var problems, inUse, abandoned []string
-	for _, cause := range slices.Sorted(maps.Keys(affected)) {
-		problems = append(problems, strings.Join(affected[cause], ", ")+" bypass the cache: "+cause)
-	}
-	warn(len(problems) > 0, finding.ListenerUnavailable, strings.Join(problems, ". Also, "))
-
-	var leftover string // the interface
-	for _, h := range m.status.Holders {
-		if text := fmt.Sprintf("%v on %s", h.Addr, h.Interface); h.Abandoned {
-			abandoned, leftover = append(abandoned, text), h.Interface
-		} else {
-			inUse = append(inUse, text)
-		}
-	}
-	warn(len(inUse) > 0, finding.AddressInUse, "another program, such as NodeLocal DNSCache, has "+strings.Join(inUse, ", ")+": it receives the queries that dnsguard bypasses")
-	// While one of its addresses is served, the interface is not a leftover.
-	warn(len(abandoned) > 0 && len(inUse) == 0, finding.NodeLocalLeftover,
-		"a removed NodeLocal DNSCache has left "+strings.Join(abandoned, ", ")+": the addresses still work; to clean up, run `ip link del "+leftover+"`")
-	warn(m.status.FailOpenErr != nil, finding.FailOpenFailed, fmt.Sprint("the link-local address may not fail open: ", m.status.FailOpenErr))
 }

@@ -34,12 +34,17 @@ func (s *Settings) paths(hasDatapath bool) (paths []listenerPath) {
 		return nil
 	}
 	for _, server := range s.Servers() {
-		socket, snatRange := s.Rules.Socket(server), s.snatRange(server)
+		socket := s.Rules.Socket(server)
+		snatRange := s.snatRange(server)
 		paths = append(paths, listenerPath{kind: hostPath, server: server, socket: socket})
-		tcp := listenerPath{kind: podTCPPath, socket: netip.AddrPortFrom(iptables.ListenerAddr(server), socket.Port()), snatRange: snatRange}
+		tcp := listenerPath{
+			kind:      podTCPPath,
+			socket:    netip.AddrPortFrom(iptables.ListenerAddr(server), socket.Port()),
+			snatRange: snatRange,
+		}
 		switch {
 		case s.direct():
-			paths = append(paths, listenerPath{directPath, server, socket, snatRange})
+			paths = append(paths, listenerPath{kind: directPath, server: server, socket: socket, snatRange: snatRange})
 		case hasDatapath && !slices.Contains(paths, tcp):
 			paths = append(paths, tcp)
 		}
@@ -58,9 +63,11 @@ func (s *Settings) rules(paths []listenerPath, enabled func(listenerPath) bool) 
 		if p.kind == hostPath {
 			l.Servers = append(l.Servers, p.server)
 		}
+		if !enabled(p) {
+			continue
+		}
 		switch {
-		case !enabled(p), p.kind == hostPath && s.DNSOnHost:
-		case p.kind == hostPath:
+		case p.kind == hostPath && !s.DNSOnHost:
 			l.Host = append(l.Host, p.server)
 		case p.kind == directPath:
 			l.Pods = append(l.Pods, p.server)
@@ -68,7 +75,8 @@ func (s *Settings) rules(paths []listenerPath, enabled func(listenerPath) bool) 
 	}
 	for _, prefix := range s.Exclude {
 		// Leaving pods to the datapath saves a transaction whenever an excluded one starts.
-		if s.direct() || !prefix.IsSingleIP() || !s.Pods[prefix.Addr()] {
+		leftToDatapath := !s.direct() && prefix.IsSingleIP() && s.Pods[prefix.Addr()]
+		if !leftToDatapath {
 			l.Exclude = append(l.Exclude, prefix)
 		}
 	}

@@ -1,0 +1,104 @@
+//go:build linux
+
+package listener
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/dnsguard/dnsguard/internal/finding"
+	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+	"github.com/dnsguard/dnsguard/iptables"
+)
+
+// checkScope selects the paths to check.
+type checkScope uint8
+
+const (
+	newPaths checkScope = iota // those without a result
+	allPaths
+)
+
+// check pings the listener along each path, and enables or disables the path accordingly. A blocked
+// path takes 1.5 s, so m.mu is not held meanwhile.
+func (m *Manager) check(scope checkScope) {
+	m.mu.Lock()
+	device := m.device
+	paths := m.pathsToCheck(scope)
+	m.mu.Unlock()
+	if !m.acceptsChecks() {
+		return
+	}
+
+	results := make([]error, len(paths))
+	var checks sync.WaitGroup
+	for i, p := range paths {
+		checks.Go(func() { results[i] = m.kernel.checkPath(m.ctx, device, p) })
+	}
+	checks.Wait()
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	before := maps.Clone(m.checked)
+	for i, p := range paths {
+		// A failure says nothing about the path if the listener could not answer in time.
+		conclusive := results[i] == nil || (m.acceptsChecks() && !m.config.Watchdog.Slow())
+		if conclusive {
+			m.checked[p] = results[i]
+		}
+	}
+	if !maps.Equal(before, m.checked) {
+		m.program()
+	}
+}
+
+// acceptsChecks reports whether the listener is active and has room for a check's connection.
+func (m *Manager) acceptsChecks() bool {
+	return m.want.Load().Active && !m.draining() && !m.listener.hostBusy()
+}
+
+// pathsToCheck requires m.mu.
+func (m *Manager) pathsToCheck(scope checkScope) (paths []listenerPath) {
+	for _, p := range m.paths {
+		_, hasResult := m.checked[p]
+		inScope := scope == allPaths || !hasResult
+		if inScope && m.checkable(p) {
+			paths = append(paths, p)
+		}
+	}
+	return paths
+}
+
+// checkable reports whether a path is set up and has its rules.
+func (m *Manager) checkable(p listenerPath) bool {
+	switch {
+	case m.setupErrs[p] != nil:
+		return false
+	case p.kind == hostPath:
+		return !m.status.HostUnsupported
+	case p.kind == directPath:
+		servesAddr := func(h iptables.Holder) bool { return !h.Abandoned && h.Addr == p.server }
+		return !slices.ContainsFunc(m.status.Holders, servesAddr)
+	default:
+		return true
+	}
+}
+
+// checkFailOpen warns while a link-local address does not lead to kube-dns. That depends on the
+// network plugin, so one success is final.
+func (m *Manager) checkFailOpen() {
+	for {
+		var err error
+		if want := m.want.Load(); !want.FailOpenOptional {
+			err = m.kernel.checkFailOpen(m.ctx, want.Rules)
+		}
+		unreachable := errors.Is(err, iptables.ErrNoPath) && !m.draining()
+		m.config.Warn(unreachable, finding.FailOpenUnreachable, fmt.Sprint(err))
+		if err == nil || !ctxtime.Sleep(m.ctx, 2*checkInterval) {
+			return
+		}
+	}
+}

@@ -1,0 +1,46 @@
+//go:build linux
+
+package listener
+
+import (
+	"time"
+)
+
+// Watchdog is the caller of [Manager.Beat], [Manager.Pause] and [Manager.Suspend].
+type Watchdog interface {
+	// Signal calls Beat, Pause or Suspend now, instead of at the next heartbeat.
+	Signal()
+	// QueryArrived is called before each query is handled. It must not block.
+	QueryArrived()
+	// Slow reports whether the daemon is not keeping up.
+	Slow() bool
+}
+
+// Delay returns how long the oldest query has been waiting at the listener.
+func (m *Manager) Delay() time.Duration { return m.listener.Delay() }
+
+// Beat keeps the rules redirecting for one heartbeat timeout. Like Pause it does not take mu,
+// because a transaction can wait for kube-proxy's for seconds.
+func (m *Manager) Beat() {
+	m.reportBusy()
+	m.signalRules(m.kernel.Beat)
+}
+
+// Pause leaves UDP queries and new connections to kube-dns until the next Beat. Open connections continue.
+func (m *Manager) Pause() { m.signalRules(m.kernel.Pause) }
+
+// Suspend is like Pause, but lets the heartbeat expire, which resets open connections.
+func (m *Manager) Suspend() { m.signalRules(m.kernel.Suspend) }
+
+// reportBusy makes the rules leave new connections to kube-dns if the listener has no room for them.
+func (m *Manager) reportBusy() {
+	if m.listener.hostBusy() {
+		m.signalRules(m.kernel.Busy)
+	}
+}
+
+func (m *Manager) signalRules(signal func()) {
+	if m.listener.rulesInstalled.Load() { // otherwise no rule would drop the datagram
+		signal()
+	}
+}
