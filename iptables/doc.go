@@ -37,7 +37,8 @@
 //	10.96.0.10:53      169.254.20.53:9553   169.254.20.53:9553
 //	169.254.20.10:53   169.254.20.53:53     169.254.20.10:9553
 //
-// A reply's source address thus identifies the address that the client queried.
+// A reply's source address thus identifies the address that the client queried. 169.254.20.53 is the
+// listener's private address ([ListenerAddr]), whose local route keeps the query on the node.
 //
 // # A packet's way
 //
@@ -71,7 +72,8 @@
 // # The heartbeat
 //
 // The rules know the daemon's state from three flags, which expire unless a [Heartbeat]
-// renews them. For the first two kinds of client:
+// renews them within Listener.HeartbeatTimeout. Until then a hung daemon still gets queries,
+// and leaves them unanswered. For host-network clients and Listener.Pods:
 //
 //	daemon  flags          UDP query  new connection  connection to the listener
 //	up      alive          listener   listener        continues

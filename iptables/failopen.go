@@ -98,7 +98,8 @@ func (c Config) failOpenServers() (servers []netip.Addr) {
 }
 
 // toKubeDNS returns the halves of the rule that puts queries for server on the
-// kube-proxy path.
+// kube-proxy path. A query to a ClusterIP is already on it, unless a NOTRACK rule that
+// NodeLocal DNSCache has left hides it from DNAT. Assigning a zone overrides that rule.
 func (c Config) toKubeDNS(server netip.Addr) (match, action rule) {
 	ip, _ := inFamily(c.ClusterIPs, server)
 	if server == ip {

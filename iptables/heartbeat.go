@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sets that act as flags with a timeout: each holds port 53 or is empty. See [Heartbeat].
+// Sets that act as flags with a timeout: each holds port 53 or is empty. A lookup needs a key, and
+// the destination port is one that queries share with the datagrams of a [Heartbeat].
 const (
 	aliveSet  = "alive"  // the daemon is responsive
 	pausedSet = "paused" // the daemon takes no new queries or connections

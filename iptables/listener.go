@@ -44,7 +44,7 @@ type listenerBuilder struct {
 
 	host        chain // dispatches packets to port 53 that the node sends
 	pods        chain // dispatches packets to port 53 that the node receives
-	prerouting  chain // drops packets that address the listener directly
+	prerouting  chain // drops packets that address the listener directly, then jumps to the pods chain
 	restoreAddr chain // before network policies: restores the address that a pod queried
 	deliver     chain // after network policies: sets the address and port of the socket
 	replies     chain // gives replies the source that the client queried

@@ -22,7 +22,7 @@ const connectionTimeout = time.Minute
 type redirector struct {
 	server      netip.Addr
 	prefix      string // of the chains' names
-	port        uint16 // the destination port after the redirect
+	port        uint16 // after the redirect; tells the two servers of an IP family apart
 	connections set    // the TCP connections whose SYN was redirected
 }
 

@@ -9,12 +9,12 @@
 //	podTCPPath  pod, over TCP ───────► eBPF datapath ──► dnsguard0 ──► socket
 //	directPath  pod, without eBPF ───► rules (prerouting) ───────────► socket
 //
-// With eBPF, pods' UDP queries do not use the listener. Their TCP connections arrive from a SNAT
-// address, which the datapath substitutes for the pod's and which identifies its lease. Package
-// [iptables] follows each kind through the chains.
+// With eBPF, pods' UDP queries do not use the listener. Their TCP connections do if the pod has a
+// lease (see package [datapath]). They arrive from a SNAT address, which Datapath.ClientOf maps back
+// to the client. Package [iptables] follows each kind through the chains.
 //
 // Every path fails open. The [Watchdog] sends a heartbeat to the rules, through the [Manager], and
-// another to the datapath:
+// another to the datapath. Both expire after intercept.heartbeatTimeout, 1 s by default:
 //
 //	daemon  the kernel sees               new queries and connections  open connections
 //	up      a heartbeat                   listener                     continue
@@ -22,6 +22,7 @@
 //	hung    an expired heartbeat          kube-dns                     are reset
 //	down    no listener table or sockets  kube-dns                     end with the process
 //
+// The reset answers the client's next segment, which TCP keepalive prompts if the client is silent.
 // A link-local address leads to kube-dns through the fail-open table, which outlives the process.
 //
 // # Reconciliation
@@ -30,7 +31,7 @@
 //	                    device,   rules,      a ping along   enable the paths
 //	                    sockets   datapath    each path      that passed
 //
-// A netlink event about the device triggers the first two steps.
+// The timer fires every 5 s. A netlink event about the device triggers the first two steps.
 //
 // paths.go derives the paths from the settings, manager.go sets them up, check.go tests them, and
 // warnings.go reports those that fail. heartbeat.go passes the daemon's state to the rules, and
@@ -39,8 +40,8 @@
 //
 // # Invariants
 //
-//   - A path is enabled only while it is set up and has passed its latest check. Otherwise its
-//     queries go to kube-dns.
+//   - A path is enabled only while it is set up and has passed its latest conclusive check.
+//     Otherwise its queries go to kube-dns.
 //   - No client is served unless the rules that protect the sockets are installed.
 //   - The heartbeat never waits for a netfilter transaction.
 package listener

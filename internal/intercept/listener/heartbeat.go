@@ -8,7 +8,7 @@ import (
 
 // Watchdog is the caller of [Manager.Beat], [Manager.Pause] and [Manager.Suspend].
 type Watchdog interface {
-	// Signal calls Beat, Pause or Suspend now, instead of at the next heartbeat.
+	// Signal calls Beat, Pause or Suspend now, unless the watchdog is letting the heartbeat expire.
 	Signal()
 	// QueryArrived is called before each query is handled. It must not block.
 	QueryArrived()

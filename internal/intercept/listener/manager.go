@@ -89,7 +89,7 @@ type Manager struct {
 	device    datapath.Device
 	paths     []listenerPath
 	setupErrs map[listenerPath]error
-	checked   map[listenerPath]error // the result of each path's latest check
+	checked   map[listenerPath]error // the result of each path's latest conclusive check
 }
 
 // New returns a Manager that does nothing until the first call of Reconcile. After that the caller
@@ -140,14 +140,18 @@ func (m *Manager) apply(want *State) (changed bool) {
 	return true
 }
 
-// maintain repairs and checks the paths until Drain begins.
+// maintain repairs and checks the paths until Drain begins. It wakes up for three reasons:
+//
+//   - checkInterval has passed: it sets up, programs and checks all paths, including failed ones.
+//   - The device has changed: it sets up and programs the paths.
+//   - holderInterval has passed while there are holders: it only programs the paths.
 func (m *Manager) maintain() {
 	lastCheck := time.Now()
 	for ctxtime.Sleep(m.ctx, repairInterval) {
 		m.mu.Lock()
 		next := checkInterval - time.Since(lastCheck)
 		if len(m.status.Holders) > 0 {
-			next = holderInterval - repairInterval
+			next = holderInterval - repairInterval // the loop has already slept for the latter
 		}
 		m.mu.Unlock()
 

@@ -25,7 +25,7 @@ type listenerPath struct {
 	kind      pathKind
 	server    netip.Addr     // the address that clients query; unset for podTCPPath, which serves all
 	socket    netip.AddrPort // where the listener receives
-	snatRange netip.Prefix   // unset for hostPath
+	snatRange netip.Prefix   // unset for hostPath; directPath uses it only for its check
 }
 
 // paths returns the paths that the settings call for.
