@@ -11,9 +11,13 @@ linters:
     - errorlint
     - gochecknoglobals
     - gochecknoinits
+    - gocognit
+    - gocritic
     - govet
     - ineffassign
+    - lll
     - modernize
+    - nestif
     - noctx
     - nolintlint
     - promlinter
@@ -83,6 +87,14 @@ linters:
 
     errorlint:
       errorf-multi: true
+    gocognit:
+      min-complexity: 20
+    gocritic:
+      disable-all: true
+      enabled-checks: [elseif, evalOrder, ifElseChain, initClause, sloppyReassign]
+    lll:
+      line-length: 120
+      tab-width: 4
     nolintlint:
       require-explanation: true
       require-specific: true
@@ -125,6 +137,9 @@ linters:
       # Tests ignore cleanup errors, and use globals for flags and fixtures.
       - path: (_test|^e2e/node/fixture\w*)\.go$
         linters: [gochecknoglobals, errcheck]
+      # A table of test cases reads best with one case per line.
+      - path: _test\.go$
+        linters: [gocognit, gocritic, lll, nestif]
       # A failed write to stdout or to an HTTP client cannot be reported.
       - path: ^(cmd|internal/admin|internal/cli)/
         linters: [errcheck]
