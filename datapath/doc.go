@@ -5,6 +5,7 @@
 //	pod ─► dnsguard_ingress ─┬─ UDP hit, client has a lease ─► answered in the kernel
 //	                         ├─ UDP miss, or unknown client ─► Handler ─► Reply or Reinject
 //	                         ├─ TCP, client has a lease ─────► the link-local listener
+//	                         ├─ TCP SYN, unknown client ─────► Handler ─► Replay or Reinject
 //	                         └─ anything else ───────────────► kube-proxy path, unchanged
 //
 //	pod ◄─ dnsguard_egress ◄── kube-proxy path (consumes probe replies, counts responses)

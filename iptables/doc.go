@@ -1,4 +1,5 @@
-// Package iptables manages dnsguard's netfilter rules. It uses the nftables netlink
+// Package iptables manages dnsguard's netfilter rules, which lead DNS queries to the listener,
+// the daemon's UDP and TCP sockets, or past it to kube-dns. It uses the nftables netlink
 // API, needs no helper programs, and works beside iptables-nft and iptables-legacy.
 //
 // Describe the nameserver addresses in a [Config], and call [Manager.Sync] after each change
@@ -26,7 +27,8 @@
 // is NodeLocal's and the address has refused a probe. NodeLocal was then killed, and its
 // interface and rules would blackhole DNS. The table turns tracking back on by assigning
 // a zone, and masquerades host clients, which pick the stale address as their source.
-// Pods' queries return to NodeLocal as soon as it has a socket, even without a daemon.
+// This begins and ends at a [Manager.Sync]. Without a daemon, pods' queries return to
+// NodeLocal as soon as it has a socket.
 //
 // # The listener table
 //
@@ -81,6 +83,8 @@
 //	paused  alive, paused  kube-dns   kube-dns        continues
 //	hung    expired        kube-dns   kube-dns        reset by the rules
 //	down    table deleted  kube-dns   kube-dns        ends with the process
+//
+// [Heartbeat.Suspend] acts like a pause until alive expires, and then like a hang.
 //
 // A query that is left to kube-dns continues to kube-proxy's rules. A link-local destination
 // is first replaced with the ClusterIP.

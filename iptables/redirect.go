@@ -80,7 +80,8 @@ func (r redirector) openConnectionRules() []rule {
 	}
 }
 
-// admitChain decides whether the listener takes a UDP query or a new connection.
+// admitChain decides whether the rules redirect a UDP query or a new connection. The datapath
+// decides separately for the pods that it intercepts.
 func (r redirector) admitChain(exclude []netip.Prefix) chain {
 	c := chain{name: r.admitName()}
 	for _, p := range exclude {

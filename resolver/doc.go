@@ -2,7 +2,7 @@
 // the misses, and keeps answering while the upstream fails. It has no sockets: package server calls it for
 // UDP and TCP clients, and the daemon for the packets that the eBPF datapath has intercepted.
 //
-// Create a [Resolver] with [New], from a cache and a [Forwarder], and pass each query to
+// Create a [Resolver] with [New], from a cache and [Settings] with a [Forwarder], and pass each query to
 // [Resolver.Resolve]. A hit is answered at once, without allocating. A miss returns [Pending], and its
 // result goes to a [Responder] later. Besides a reply, the result can be a request to reinject the query,
 // that is, to send the client's original packet on to kube-dns as if it had not been intercepted.
@@ -28,7 +28,9 @@
 //
 // An NXDOMAIN cut is an ancestor, such as com.cluster.local, whose NXDOMAIN also denies the name. If it is
 // not cached, it goes from miss to result in place of the name. The state leaveCut then derives the name's
-// answer, or returns to miss if the cut exists (cut.go).
+// answer, or returns to miss if that ancestor exists (cut.go).
+//
+// Expansion tries the search list after an NXDOMAIN, for a client that does not do so itself (expand.go).
 //
 // A [Request.CacheOnly] query can also go from miss to waiting and back, while its client's access is checked.
 //

@@ -9,9 +9,10 @@
 //	podTCPPath  pod, over TCP ───────► eBPF datapath ──► dnsguard0 ──► socket
 //	directPath  pod, without eBPF ───► rules (prerouting) ───────────► socket
 //
-// With eBPF, pods' UDP queries do not use the listener. Their TCP connections do if the pod has a
-// lease (see package [datapath]). They arrive from a SNAT address, which Datapath.ClientOf maps back
-// to the client. Package [iptables] follows each kind through the chains.
+// With eBPF, pods' UDP queries do not use the listener. Their TCP connections do. If the pod has no
+// lease, its SYN first waits for package access, which admits it or sends it on to kube-dns. A
+// connection arrives from a SNAT address, which Datapath.ClientOf maps back to the client. Package
+// [iptables] follows each kind through the chains.
 //
 // Every path fails open. The [Watchdog] sends a heartbeat to the rules, through the [Manager], and
 // another to the datapath. Both expire after intercept.heartbeatTimeout, 1 s by default:
@@ -22,6 +23,7 @@
 //	hung    an expired heartbeat          kube-dns                     are reset
 //	down    no listener table or sockets  kube-dns                     end with the process
 //
+// If a pause does not help, or the cache is invalidated during it, the watchdog lets the heartbeat expire.
 // The reset answers the client's next segment, which TCP keepalive prompts if the client is silent.
 // A link-local address leads to kube-dns through the fail-open table, which outlives the process.
 //
@@ -41,7 +43,7 @@
 // # Invariants
 //
 //   - A path is enabled only while it is set up and has passed its latest conclusive check.
-//     Otherwise its queries go to kube-dns.
+//     Otherwise its queries go to kube-dns, or to another server on the node that has their address.
 //   - No client is served unless the rules that protect the sockets are installed.
 //   - The heartbeat never waits for a netfilter transaction.
 package listener
