@@ -4,7 +4,11 @@ package node
 
 import (
 	"context"
+	"debug/buildinfo"
 	"os"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
 	"sync"
 	"testing"
 
@@ -53,4 +57,17 @@ func tool(t *testing.T, dir string) string {
 func libcProgram(t *testing.T, libc testbed.Libc) string {
 	t.Helper()
 	return buildOnce(t, string(libc), func(ctx context.Context) (string, error) { return libc.Compile(ctx, buildDir) })
+}
+
+// useReleaseBuild makes the node run a dnsguard without cgo, since no other can drop capabilities.
+func (n *node) useReleaseBuild() {
+	n.t.Helper()
+	info, err := buildinfo.ReadFile(n.exe)
+	must(n.t, err)
+	if slices.Contains(info.Settings, debug.BuildSetting{Key: "CGO_ENABLED", Value: "0"}) {
+		return
+	}
+	n.exe = buildOnce(n.t, "release", func(ctx context.Context) (string, error) {
+		return testbed.BuildDaemon(ctx, root, filepath.Join(buildDir, "release"))
+	})
 }

@@ -3,15 +3,12 @@
 package node
 
 import (
-	"context"
-	"debug/buildinfo"
 	"errors"
 	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
-	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -243,19 +240,6 @@ func (n *node) occupyPort(addr netip.AddrPort) {
 		n.t.Fatal(err)
 	}
 	n.t.Cleanup(func() { _ = c.Close() })
-}
-
-// useReleaseBuild makes the node run a dnsguard without cgo, since no other can drop capabilities.
-func (n *node) useReleaseBuild() {
-	n.t.Helper()
-	info, err := buildinfo.ReadFile(n.exe)
-	must(n.t, err)
-	if slices.Contains(info.Settings, debug.BuildSetting{Key: "CGO_ENABLED", Value: "0"}) {
-		return
-	}
-	n.exe = buildOnce(n.t, "release", func(ctx context.Context) (string, error) {
-		return testbed.BuildDaemon(ctx, root, filepath.Join(buildDir, "release"))
-	})
 }
 
 // capabilities returns all that any thread of the daemon has, in any set but the bounding one.
