@@ -17,9 +17,9 @@ const (
 	stateMiss               // decide whether to forward
 	stateJoin               // join or start a flight
 
-	// In these it has one.
+	// In these states it has an outcome.
 
-	stateResult   // tell answers from failures, and the outcome for a cut from both
+	stateResult   // dispatch on whether it is for a cut, a failure or an answer
 	stateLeaveCut // apply the outcome for a cut to the name below it
 	stateFailed   // replace the failure with something better, if possible
 	stateExpand   // after an answer, continue with the search list if the client has opted in
@@ -30,7 +30,7 @@ const (
 	stateDone
 	// stateWaiting means that the query waits for a flight or for [Request.Recheck]. It now belongs to the
 	// goroutine that will resume it, which may already be running, so the caller must not touch it again.
-	// That is the flight, one of its timers, resumeWithAccess, FailPending or ReinjectPending.
+	// Queries are resumed by their flight, its timers, resumeWithAccess, FailPending and ReinjectPending.
 	stateWaiting
 )
 
