@@ -3,9 +3,9 @@
 //
 // # Tests
 //
-// A file's name starts with the guarantee from the project's README that it tests:
+// A file's name starts with the guarantee or design goal from the project's README that it tests:
 //
-//	neverworse  never worse than without dnsguard
+//	neverworse  the design goal: never worse than without dnsguard
 //	failopen    fails open
 //	policies    respects NetworkPolicies
 //	answers     answers every query

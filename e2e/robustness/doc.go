@@ -1,4 +1,5 @@
-// Package robustness tests that a node is never worse off with dnsguard than without it.
+// Package robustness checks the design goal that a node is never worse off with dnsguard than
+// without it. EXCEPTIONS.md lists where dnsguard misses that goal.
 //
 //	schedule ─► faults ─┬─► guarded node ─┬─► history ─► package check ─► findings
 //	           clients ─┴─► control node ─┘

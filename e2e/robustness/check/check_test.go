@@ -305,11 +305,11 @@ func TestTotals(t *testing.T) {
 	}
 }
 
-var update = flag.Bool("update", false, "rewrite the tables of exceptions in docs, and the reports in testdata")
+var update = flag.Bool("update", false, "rewrite the tables of exceptions, and the reports in testdata")
 
 // TestDocumented checks that the documents have the current tables.
 func TestDocumented(t *testing.T) {
-	const limits, readme = "../../../docs/limits.md", "../README.md"
+	const limits, readme = "../EXCEPTIONS.md", "../README.md"
 	affectsAnswers := func(e exception) bool {
 		return slices.Contains(e.effect.rules, NeverWorse) || slices.Contains(e.effect.rules, Fresh)
 	}

@@ -6,7 +6,7 @@
 // names, and the windows during which something was wrong. [Check] is a pure function of
 // it: it reads no clock and nothing that dnsguard reports about its own behavior.
 //
-// rules.go states the guarantees. exceptions.go has the one table of everything that excuses a
-// lookup; docs/limits.md is generated from it. Each exception is bounded by the lookups that it
+// rules.go states what must hold. exceptions.go has the one table of everything that excuses a
+// lookup; ../EXCEPTIONS.md is generated from it. Each exception is bounded by the lookups that it
 // applies to (scopes.go) and by a time (periods.go). Any other finding fails the test.
 package check

@@ -60,8 +60,8 @@ const (
 	nextLookup = 500 * time.Millisecond
 )
 
-// exceptions is the only source of excuses, and of the tables in docs/limits.md and
-// e2e/robustness/README.md. The first row that matches applies.
+// exceptions is the only source of excuses, and of the tables in ../EXCEPTIONS.md and ../README.md.
+// docs/limits.md summarizes the limits by hand. The first row that matches applies.
 var exceptions = []exception{
 	{
 		kind:   limit,
@@ -321,7 +321,7 @@ var exceptions = []exception{
 	},
 	{
 		kind:   limit,
-		event:  "the node has [an eBPF dataplane](guide/ebpf-dataplanes.md)",
+		event:  "the node has [an eBPF dataplane](../../docs/guide/ebpf-dataplanes.md)",
 		scope:  listener,
 		effect: unprotected,
 		period: during(0, EBPFDataplane),

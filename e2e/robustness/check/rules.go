@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The limits of the guarantees, from README.md and docs/limits.md.
+// The bounds of the rules, from README.md and docs/limits.md.
 const (
 	noticeable = 500 * time.Millisecond // a lookup that is later than its twin by more is worse
 	freshness  = 2 * time.Second        // behind CoreDNS
@@ -32,7 +32,7 @@ const (
 	significance = 4
 )
 
-// Rule names a guarantee.
+// Rule names a guarantee or a design goal.
 type Rule string
 
 // The rules.
