@@ -163,18 +163,20 @@ func TestChartDashboard(t *testing.T) {
 
 const digest = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
-// TestPresets checks that each preset selects its DNS Service and passes the common checks.
+// TestPresets checks that each preset selects its DNS Service and link-local address, and passes
+// the common checks.
 func TestPresets(t *testing.T) {
-	for name, service := range map[string]config.ServiceName{
-		"rke2":      {Namespace: "kube-system", Name: "rke2-coredns-rke2-coredns"},
-		"openshift": {Namespace: "openshift-dns", Name: "dns-default"},
+	for name, tt := range map[string]struct{ namespace, service, listen string }{
+		"kubespray": {"kube-system", "coredns", "169.254.25.10:53"},
+		"openshift": {"openshift-dns", "dns-default", "169.254.20.10:53"},
+		"rke2":      {"kube-system", "rke2-coredns-rke2-coredns", "169.254.20.10:53"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			values, err := Presets(name)
 			if err != nil {
 				t.Fatal(err)
 			}
-			text, err := template(t, service.Namespace, values)
+			text, err := template(t, tt.namespace, values)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -183,8 +185,13 @@ func TestPresets(t *testing.T) {
 				t.Fatalf("%v\n%s", err, text)
 			}
 			check(t, all)
-			if got := configOf(t, all).Kubernetes.DNSService; got != service {
+			cfg := configOf(t, all)
+			service := config.ServiceName{Namespace: tt.namespace, Name: tt.service}
+			if got := cfg.Kubernetes.DNSService; got != service {
 				t.Errorf("DNS Service is %v, want %v", got, service)
+			}
+			if len(cfg.Listen) != 1 || cfg.Listen[0].String() != tt.listen {
+				t.Errorf("listen is %v, want %s", cfg.Listen, tt.listen)
 			}
 		})
 	}

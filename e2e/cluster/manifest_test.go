@@ -73,6 +73,7 @@ func TestChart(t *testing.T) {
 	w.apply("apiVersion: v1\nkind: Namespace\nmetadata: {name: openshift-dns}")
 	for _, flags := range []string{
 		"-n kube-system --set podMonitor.enabled=true,prometheusRule.enabled=true",
+		"-n kube-system -f presets/kubespray.yaml",
 		"-n kube-system -f presets/rke2.yaml",
 		"-n openshift-dns -f presets/openshift.yaml",
 	} {

@@ -4,7 +4,7 @@
 #     helm install dnsguard dist/dnsguard-0.1.0.tgz -n kube-system
 #
 # No image is published yet. docs/guide/install.md builds one, and that archive of the chart.
-# For RKE2 and OpenShift, add -f presets/NAME.yaml.
+# For Kubespray, OpenShift and RKE2, add -f presets/NAME.yaml.
 
 image:
   repository: localhost/dnsguard
