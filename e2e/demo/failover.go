@@ -60,7 +60,7 @@ func runHang(ctx context.Context, p *printer, exe string) error {
 	return runFailover(ctx, p, exe, "dnsguard hangs. Its heartbeat expires after 1 s, and queries go to CoreDNS.",
 		step{label: "SIGSTOP", seconds: 2, action: send(syscall.SIGSTOP), maxGap: maxHangGap},
 		step{label: "dnsguard hangs", seconds: 1, want: viaKubeProxy},
-		step{label: "SIGCONT, then a pause of 5 s", seconds: 7, action: send(syscall.SIGCONT)},
+		step{label: "SIGCONT, then a 5 s pause", seconds: 7, action: send(syscall.SIGCONT)},
 	)
 }
 
@@ -75,7 +75,7 @@ func runUpgrade(ctx context.Context, p *printer, exe string) error {
 	}
 	const heading = "dnsguard is upgraded. The old process drains, and CoreDNS answers until the new one is ready."
 	return runFailover(ctx, p, exe, heading,
-		step{label: "SIGTERM, then a new process", seconds: 3, action: replace},
+		step{label: "SIGTERM and a new process", seconds: 3, action: replace},
 	)
 }
 

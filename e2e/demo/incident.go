@@ -93,8 +93,7 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 	if err != nil {
 		return err
 	}
-	loadLabel := fmt.Sprintf("CoreDNS queries for %d lookups", len(cache[control].timeline))
-	cache.row(p, loadLabel, (*result).load)
+	cache.row(p, "queries to CoreDNS", (*result).load)
 
 	kill, err := phase{
 		heading:     "2. One CoreDNS pod is killed",
@@ -125,12 +124,22 @@ The second node runs only dnsguard's conntrack guard. The third also runs the ca
 		return err
 	}
 
-	p.section("Summary", "", columns()...)
-	cache.row(p, loadLabel, (*result).load)
-	kill.row(p, "one CoreDNS pod killed: answered", (*result).score)
-	kill.row(p, "  longest outage", (*result).outage)
-	outage.row(p, "all CoreDNS pods down: answered", (*result).score)
+	printSummary(p, cache, kill, outage)
 	return verify(cache, kill, outage)
+}
+
+// printSummary must make sense without the output before it, because README.md shows it alone.
+func printSummary(p *printer, cache, kill, outage results) {
+	const description = `The client reuses one UDP socket, as Envoy does. With "guard only", dnsguard
+deletes stale conntrack entries but does not cache.`
+	p.section("Summary", description, columns()...)
+	p.line(plain, fmt.Sprintf("Normal operation, %d lookups", len(cache[control].timeline)))
+	cache.row(p, "queries to CoreDNS", (*result).load)
+	p.line(plain, "One CoreDNS pod is killed")
+	kill.row(p, "lookups answered", (*result).score)
+	kill.row(p, "longest outage", (*result).outage)
+	p.line(plain, "All CoreDNS pods are down")
+	outage.row(p, "lookups answered", (*result).score)
 }
 
 // killServingPod kills the DNS pod that answered the client's latest query.

@@ -17,6 +17,19 @@ func TestUnknownScenario(t *testing.T) {
 	}
 }
 
+func TestSummaryWidth(t *testing.T) {
+	// A client that does not recover has the widest cell.
+	r := &result{timeline: testbed.Timeline{{Err: testbed.ErrTimeout, Took: queryTimeout}}}
+	all := results{r, r, r}
+	var out strings.Builder
+	printSummary(newPrinter(&out), all, all, all)
+	for line := range strings.SplitSeq(out.String(), "\n") {
+		if len(line) >= 80 {
+			t.Errorf("%q has %d columns, want fewer than 80", line, len(line))
+		}
+	}
+}
+
 // TestVerify checks that the incident fails if any one of its claims is false.
 func TestVerify(t *testing.T) {
 	// In a script, each character is one query per second: "." answered, "x" timed out.

@@ -65,15 +65,16 @@ func (p *printer) section(heading, description string, columns ...string) {
 	p.row("", cells...)
 }
 
+// row prints a row of a table. With three cells it fits a terminal of 80 columns.
 func (p *printer) row(label string, cells ...cell) {
 	var b strings.Builder
-	fmt.Fprintf(&b, "  %-36s", label)
+	fmt.Fprintf(&b, "  %-26s", label)
 	for _, c := range cells {
 		s := plain
 		if c.failed {
 			s = red
 		}
-		b.WriteString(p.styled(s, fmt.Sprintf("%18s", c.text)))
+		b.WriteString(p.styled(s, fmt.Sprintf("%17s", c.text)))
 	}
 	p.line(plain, b.String())
 }
