@@ -30,6 +30,23 @@ func TestReference(t *testing.T) {
 	golden(t, file, head+tables+b.String()+"\n## All keys with their defaults\n\n```yaml\n"+Default().String()+"```\n")
 }
 
+// TestCommonSettings checks that the hand-written examples in docs/configuration.md are valid.
+func TestCommonSettings(t *testing.T) {
+	page, err := os.ReadFile("../../docs/configuration.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	examples := regexp.MustCompile("(?m)\\| `(\\w+: [^`]+)` \\|$").FindAllSubmatch(page, -1)
+	if len(examples) == 0 {
+		t.Fatal("the page has no examples")
+	}
+	for _, example := range examples {
+		if _, err := Parse("example", example[1], nil); err != nil {
+			t.Errorf("%s: %v", example[1], err)
+		}
+	}
+}
+
 // TestFlagHelp checks that help_generated.go matches the comments in config.go.
 func TestFlagHelp(t *testing.T) {
 	var b strings.Builder
