@@ -16,7 +16,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
 
-// TestInstall runs scripts/quickstart.sh, both steps of docs/guide/install.md with the release's
+// TestInstall runs scripts/quickstart.sh, steps 1 and 2 of docs/guide/install.md with the release's
 // artifacts, and the runbook's commands from outside the cluster. The script and the guide apply
 // the same manifests, so they share each rollout.
 func TestInstall(t *testing.T) {

@@ -60,7 +60,7 @@ spec:
 `
 
 // TestChart checks that the API server accepts the chart, with monitoring and with each
-// preset.
+// preset, and the install guide's monitoring objects.
 func TestChart(t *testing.T) {
 	w := sharedFixture(t)
 	for _, d := range [][4]string{
@@ -81,6 +81,9 @@ func TestChart(t *testing.T) {
 		_, err := w.Shell(w.timeout(), "../../deploy/helm/dnsguard", "helm template dnsguard . --kube-version 1.25.0 "+flags+" | kubectl apply --dry-run=server -f -")
 		w.must(err)
 	}
+	alerts := guideCommand(t, "install.md", "3. Set up alerts", "kubectl apply")
+	_, err := w.Shell(w.timeout(), "../..", alerts+" --dry-run=server")
+	w.must(err)
 }
 
 // TestSwitch checks the two ways in which interception is turned off for the whole
