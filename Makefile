@@ -66,6 +66,7 @@ losses: root long-deps ## regenerate e2e/LOSSES.md on a real cluster
 	go test -C e2e/cluster -tags long -count=1 -v -timeout 90m -run TestLosses . -losses $(CURDIR)/e2e/LOSSES.md
 samples: root long-deps ## regenerate the sample output in README.md and the quick start on a real cluster
 	go test -C e2e/cluster -tags long -count=1 -v -timeout 40m -run TestInstall . -samples
+	go test -tags long -count=1 -v -run TestScenarios/incident ./e2e/demo -samples
 clean:
 	rm -rf bin dist .cache
 

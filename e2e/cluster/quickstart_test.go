@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"bytes"
+	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 var samples = flag.Bool("samples", false,
@@ -95,35 +97,35 @@ func (q *quickStart) writeSamples() {
 		``,
 	}
 	progress := regexp.MustCompile(`(?m)^(` + strings.Join(progressLines, "|") + `)\n`)
-	steps := map[string]string{}
 	for step, out := range q.output {
-		steps[step] = progress.ReplaceAllString(strings.ReplaceAll(out, q.root+"/", ""), "")
+		out = progress.ReplaceAllString(strings.ReplaceAll(out, q.root+"/", ""), "")
+		testenv.Sample(q.w.t, "../../docs/guide/quickstart.md", step, out, *samples)
 	}
-	_, top, _ := strings.Cut(steps["observe"], "$ kubectl dnsguard top")
-	q.writeSections("docs/guide/quickstart.md", steps)
-	q.writeSections("README.md", map[string]string{"top": "$ kubectl dnsguard top" + top})
+	var top string
+	if *samples { // takes over a minute
+		top = q.steadyTop()
+	}
+	testenv.Sample(q.w.t, "../../README.md", "top-cached", top, *samples)
 }
 
-// writeSections replaces the text between <!-- sample:NAME --> and <!-- /sample -->.
-func (q *quickStart) writeSections(page string, sections map[string]string) {
+// steadyTop returns a transcript of top for a whole minute of normal operation with the cache on.
+// It deletes the control, and waits until that and the outage have left top's window.
+func (q *quickStart) steadyTop() string {
 	q.w.t.Helper()
-	path := filepath.Join("../..", page)
-	data, err := os.ReadFile(path)
-	q.w.must(err)
-	text := string(data)
-	for name, content := range sections {
-		begin := "<!-- sample:" + name + " -->\n"
-		end := "<!-- /sample -->"
-		before, rest, _ := strings.Cut(text, begin)
-		old, after, ok := strings.Cut(rest, end)
-		if !ok || strings.Contains(old, "<!-- sample:") {
-			q.w.t.Fatalf("%s: restore the lines %q and %q", page, strings.TrimSpace(begin), end)
+	q.w.kubectl("-n", "shop", "delete", "--cascade=foreground", "deploy/control")
+	time.Sleep(time.Minute)
+
+	const command = "kubectl dnsguard top --all"
+	steady := regexp.MustCompile(`^WORKLOAD .*\n(shop/(frontend|worker) +[\d,]+ +(9\d|100)% +0 .*\n){2}$`)
+	var out string
+	q.w.await("a minute of cache hits without stale answers", func(ctx context.Context) (err error) {
+		out, err = q.w.Shell(ctx, ".", command)
+		if err == nil && !steady.MatchString(out) {
+			err = fmt.Errorf("top printed:\n%s", out)
 		}
-		text = before + begin + "```console\n" + content + "```\n" + end + after
-	}
-	if *samples && !q.w.t.Failed() {
-		q.w.must(os.WriteFile(path, []byte(text), 0o644))
-	}
+		return err
+	})
+	return "$ " + command + "\n" + out
 }
 
 // exportGoCaches returns a shell command that lets Go find its caches in Shell, which has

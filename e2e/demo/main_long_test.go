@@ -4,11 +4,15 @@ package main
 
 import (
 	"bytes"
+	"flag"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
+
+var samples = flag.Bool("samples", false, "make TestScenarios rewrite the summary in README.md")
 
 // TestScenarios runs the demo as a user does. A scenario returns an error unless its measurements
 // support its claims.
@@ -30,6 +34,13 @@ func TestScenarios(t *testing.T) {
 			t.Logf("output:\n%s", &out)
 			if !regexp.MustCompile(tt.want).Match(out.Bytes()) {
 				t.Errorf("output does not match %q", tt.want)
+			}
+			if tt.scenario == "incident" {
+				_, summary, ok := strings.Cut(out.String(), "\nSummary\n")
+				if !ok {
+					t.Fatal("output has no summary")
+				}
+				testenv.Sample(t, "../../README.md", "demo", "$ make demo\n...\n"+summary, *samples)
 			}
 		})
 	}
