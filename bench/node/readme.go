@@ -4,7 +4,6 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -159,8 +158,8 @@ func readmeTable(results runResults, title string, lines []figure) string {
 		fmt.Fprintf(&b, "\n| %s |%s", f.label, strings.Repeat(" |", int(f.first)))
 		var values []float64
 		for v := f.first; v <= dnsguard; v++ {
-			scale := math.Pow10(f.digits) // values that print alike are a tie
-			values = append(values, math.Round(scale*results[f.scenario].median(f.row, v))/scale)
+			// Values that print alike are a tie.
+			values = append(values, rounded(results[f.scenario].median(f.row, v), f.digits))
 		}
 		for _, v := range values {
 			cell := withCommas(v, f.digits)

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"runtime"
@@ -88,7 +89,7 @@ func table(s scenario, f figures) string {
 		for _, v := range s.variants() {
 			fmt.Fprintf(&b, " %.*f |", row.digits, f.median(row, v))
 		}
-		fmt.Fprintf(&b, " %s |\n", ratio(f.median(row, dnsguard), f.median(row, nodeLocal)))
+		fmt.Fprintf(&b, " %s |\n", row.ratio(f.median(row, dnsguard), f.median(row, nodeLocal)))
 	}
 	if s.pace == incident {
 		b.WriteString(seedsLine(s.rows[0], f))
@@ -111,11 +112,18 @@ func seedsLine(r row, f figures) string {
 	return b.String() + " |\n"
 }
 
-func ratio(value, peer float64) string {
-	if peer > 0 {
+// ratio formats value ÷ peer. There is none if the row prints peer as zero: it would only magnify noise.
+func (r row) ratio(value, peer float64) string {
+	if rounded(peer, r.digits) > 0 {
 		return fmt.Sprintf("%.2f", value/peer)
 	}
 	return "–"
+}
+
+// rounded returns v with the given number of digits after the decimal point.
+func rounded(v float64, digits int) float64 {
+	scale := math.Pow10(digits)
+	return math.RoundToEven(scale*v) / scale
 }
 
 // summaryLine compares a row of a scenario between dnsguard and a peer.
@@ -146,13 +154,13 @@ func summary(results runResults) string {
 		}
 		var bySeed []string
 		for seed, value := range f[line.row.label][dnsguard] {
-			bySeed = append(bySeed, ratio(value, f[line.row.label][line.peer][seed]))
+			bySeed = append(bySeed, line.row.ratio(value, f[line.row.label][line.peer][seed]))
 		}
 		ours := f.median(line.row, dnsguard)
 		theirs := f.median(line.row, line.peer)
 		fmt.Fprintf(&b, "| %s | %.*f | %v | %.*f | %s | %s |\n",
 			line.label, line.row.digits, ours, line.peer, line.row.digits, theirs,
-			ratio(ours, theirs), strings.Join(bySeed, ", "))
+			line.row.ratio(ours, theirs), strings.Join(bySeed, ", "))
 	}
 	if b.Len() == 0 {
 		return ""

@@ -78,3 +78,20 @@ func TestCheckpoint(t *testing.T) {
 		}
 	}
 }
+
+func TestRatio(t *testing.T) {
+	for _, tt := range []struct {
+		digits int
+		peer   float64
+		want   string
+	}{
+		{digits: 0, peer: 0, want: "–"},
+		{digits: 0, peer: 0.4, want: "–"},
+		{digits: 0, peer: 0.5, want: "–"},
+		{digits: 1, peer: 0.4, want: "5.00"},
+	} {
+		if got := (row{digits: tt.digits}).ratio(2, tt.peer); got != tt.want {
+			t.Errorf("2 ÷ %.*f = %s, want %s", tt.digits, tt.peer, got, tt.want)
+		}
+	}
+}
