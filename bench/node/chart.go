@@ -39,7 +39,7 @@ const chartFrame = `<svg xmlns="http://www.w3.org/2000/svg" role="img" width="%d
 %s</svg>
 `
 
-func chartVariants() []variant { return []variant{noCache, nodeLocal, staleNodeLocal, dnsguard} }
+func chartVariants() []variant { return []variant{noCache, nodeLocal, tunedNodeLocal, dnsguard} }
 
 // chart draws the share of bad lookups in each incident as SVG.
 func chart(results runResults) string {

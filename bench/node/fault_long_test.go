@@ -34,7 +34,7 @@ func TestKilled(t *testing.T) {
 	o, s := withDaemon(t, shortOptions(t)), scenarioNamed(t, "killed")
 	testenv.RealTime(t)
 	o.warmup, o.duration, s.numPods = 0, 6*time.Second, 3
-	if r, err := startNode(t, o, s, staleNodeLocal).measure(t.Context()); err != nil || r.failed == 0 || r.failed == len(r.latencies) {
+	if r, err := startNode(t, o, s, tunedNodeLocal).measure(t.Context()); err != nil || r.failed == 0 || r.failed == len(r.latencies) {
 		t.Errorf("NodeLocal: %d of %d lookups failed, error %v; want some", r.failed, len(r.latencies), err)
 	}
 	if _, err := startNode(t, o, s, dnsguard).measure(t.Context()); err != nil {

@@ -16,17 +16,17 @@ import (
 func sampleResults() runResults {
 	results := runResults{}
 	for _, s := range scenarios() {
-		var byVariant []result
+		byVariant := make([]result, s.variantSlots())
 		for _, v := range s.variants() {
-			rank := int(numVariants - 1 - v)
-			byVariant = append(byVariant, result{
+			rank := max(5-int(v), 0)
+			byVariant[v] = result{
 				elapsed:   time.Second,
 				latencies: make([]time.Duration, 10),
 				bad:       rank,
 				entries:   400 * rank,
 				memory:    int64(v) << 20,
 				paired:    pairedResult{hitRate: 1000 * float64(v)},
-			})
+			}
 		}
 		results[s.name] = evaluate(s, [][]result{byVariant})
 	}
@@ -75,7 +75,7 @@ func TestChart(t *testing.T) {
 	if err := xml.Unmarshal([]byte(svg), new(struct{})); err != nil {
 		t.Error(err)
 	}
-	if want := "5% packet loss: no cache 50.0%, NodeLocal 40.0%, NodeLocal + serve_stale 10.0%, dnsguard 20.0%."; !strings.Contains(svg, want) {
+	if want := "5% packet loss: no cache 50.0%, NodeLocal 40.0%, NodeLocal tuned 10.0%, dnsguard 20.0%."; !strings.Contains(svg, want) {
 		t.Errorf("the chart's title lacks %q", want)
 	}
 	for _, want := range []string{`width="75.0"`, ">50.0%<", `width="30.0"`, ">20.0%<"} {

@@ -31,7 +31,7 @@ func TestIncidentBySeed(t *testing.T) {
 	s := scenarioNamed(t, "dead")
 	var bySeed [][]result
 	for _, lookups := range []int{90, 0, 70} {
-		bySeed = append(bySeed, []result{nodeLocal: {bad: lookups}, staleNodeLocal: {bad: 1}})
+		bySeed = append(bySeed, []result{nodeLocal: {bad: lookups}, tunedNodeLocal: {bad: 1}})
 	}
 	want := "| Lookups that failed or took 5 s, by seed | 0, 0, 0 | 90, 0, 70 | 0, 0, 0 | 0, 0, 0 | 1, 1, 1 | |\n"
 	if got := table(s, evaluate(s, bySeed)); !strings.HasSuffix(got, want) {

@@ -39,7 +39,7 @@ type comparison struct {
 }
 
 func newComparison(s scenario, seed uint64) *comparison {
-	n := len(s.variants())
+	n := s.variantSlots()
 	return &comparison{
 		scenario: s,
 		seed:     seed,

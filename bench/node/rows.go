@@ -210,10 +210,10 @@ type runResults map[string]figures
 func evaluate(s scenario, bySeed [][]result) figures {
 	f := figures{}
 	for _, row := range append([]row{numLookups}, s.rows...) {
-		values := make([][]float64, len(s.variants()))
+		values := make([][]float64, s.variantSlots())
 		for _, results := range bySeed {
-			for v, r := range results {
-				values[v] = append(values[v], row.value(r))
+			for _, v := range s.variants() {
+				values[v] = append(values[v], row.value(results[v]))
 			}
 		}
 		f[row.label] = values

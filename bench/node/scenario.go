@@ -18,10 +18,10 @@ type scenario struct {
 	fault       fault             // nil for none
 	prelude     fault             // is injected in full between the warm-up and the measurement; nil for none
 	stopsCache  bool              // the fault interrupts interception
-	outage      bool              // the fault takes down all of CoreDNS
 	sidecars    bool              // clients are pods that query only A records, over UDP
 	musl        bool              // clients use musl instead of glibc
 	paired      pairedMeasurement // nil for none
+	extra       []variant         // beyond the four that every scenario compares
 	pace        pace
 	round       round
 	rows        []row
@@ -85,21 +85,18 @@ func (s scenario) reports(rows ...row) bool {
 }
 
 func (s scenario) variants() []variant {
-	variants := []variant{noCache, nodeLocal, unbound, dnsguard}
-	if s.pace == incident {
-		variants = append(variants, staleNodeLocal)
-	}
-	if s.outage {
-		variants = append(variants, fallbackDNSGuard)
-	}
-	return variants
+	return append([]variant{noCache, nodeLocal, unbound, dnsguard}, s.extra...)
 }
+
+// variantSlots returns the length of a slice that is indexed by the scenario's variants.
+func (s scenario) variantSlots() int { return int(slices.Max(s.variants())) + 1 }
 
 func newIncident(name, title string, f fault) scenario {
 	return scenario{
 		name:     name,
 		title:    title,
 		fault:    f,
+		extra:    []variant{tunedNodeLocal},
 		pace:     incident,
 		round:    waiting,
 		numPods:  usualPods,
@@ -113,7 +110,7 @@ func newIncident(name, title string, f fault) scenario {
 // incidents returns the scenarios of the README's chart.
 func incidents() []scenario {
 	outage := newIncident("outage", "All CoreDNS pods are down", crashPods)
-	outage.outage = true
+	outage.extra = append(outage.extra, fallbackDNSGuard)
 	killed := newIncident("killed", "The cache is killed, then hangs", killCache)
 	killed.stopsCache = true
 	return []scenario{
@@ -128,7 +125,7 @@ func incidents() []scenario {
 func outages() []scenario {
 	newPods := newIncident("new-pods", "All CoreDNS pods are down, and every pod has started since", nil)
 	newPods.prelude = replacePodsInOutage
-	newPods.outage = true
+	newPods.extra = append(newPods.extra, fallbackDNSGuard)
 	const title = "CoreDNS restarts while the API server is down"
 	glibc := newIncident("unsynced", title, restartUnsynced)
 	musl := newIncident("unsynced-musl", title+", and clients use musl", restartUnsynced)
@@ -138,7 +135,7 @@ func outages() []scenario {
 
 // scenarios returns those of the main report.
 func scenarios() []scenario {
-	typical := func(ttl int) scenario {
+	typical := func(ttl int, extra ...variant) scenario {
 		return scenario{
 			name:     fmt.Sprint("ttl", ttl),
 			title:    fmt.Sprintf("A typical node, cluster names with a TTL of %d s", ttl),
@@ -146,6 +143,7 @@ func scenarios() []scenario {
 			workload: poisson(20, popular),
 			ttl:      ttl,
 			delay:    externalDelay,
+			extra:    extra,
 			round:    separate,
 			rows: []row{
 				upstream, upstreamCluster, upstreamExternal, upstreamProbes, newEntries, heldEntries,
@@ -154,7 +152,8 @@ func scenarios() []scenario {
 		}
 	}
 	return append(incidents(), []scenario{
-		typical(30), typical(5),
+		typical(30, tunedNodeLocal, noCorefileDNSGuard),
+		typical(5),
 		{
 			name:     "quiet",
 			title:    "A quiet node",
@@ -173,6 +172,7 @@ func scenarios() []scenario {
 			ttl:      30,
 			delay:    externalDelay,
 			sidecars: true,
+			extra:    []variant{tunedNodeLocal},
 			pace:     periodic,
 			round:    alone,
 			rows:     []row{heldEntries, p50, p99, failed, inKernel, cacheLoad, totalLoad, memory},
