@@ -138,6 +138,7 @@ func summaryLines() []summaryLine {
 		{label: "Idle CPU, 245 pods (% of a core)", scenario: "idle", row: cacheLoad, peer: nodeLocal},
 		{label: "CPU on a quiet node (% of a core)", scenario: "quiet", row: cacheLoad, peer: nodeLocal},
 		{label: "CPU per external miss (µs)", scenario: "misses", row: cacheCPU, peer: nodeLocal},
+		{label: "The same at 50 a second", scenario: "few-misses", row: cacheCPU, peer: nodeLocal},
 		{label: "Conntrack entries per 1,000 misses", scenario: "misses", row: newEntries, peer: nodeLocal},
 		{label: "p99 of new names at 2% loss (ms)", scenario: "loss", row: p99, peer: unbound},
 		{label: "Memory after the new names of `misses` (MiB)", scenario: "misses", row: memory, peer: nodeLocal},

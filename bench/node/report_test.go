@@ -40,7 +40,7 @@ func TestIncidentBySeed(t *testing.T) {
 }
 
 func TestSummary(t *testing.T) {
-	if got, want := strings.Count(summary(sampleResults()), "\n| "), 1+6; got != want {
+	if got, want := strings.Count(summary(sampleResults()), "\n| "), 1+7; got != want {
 		t.Errorf("%d lines, want %d", got, want)
 	}
 }

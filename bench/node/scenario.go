@@ -57,6 +57,7 @@ type round int
 
 const (
 	alone      round = iota // one node at a time
+	sideBySide              // all variants of one scenario, one seed at a time
 	separate                // all variants and seeds of one scenario
 	nearlyIdle              // those of several scenarios; on a busier host, wake-ups would cost less
 	waiting                 // several scenarios that depend on timeouts rather than the CPU, one seed at a time
@@ -179,7 +180,7 @@ func scenarios() []scenario {
 		},
 		{
 			name:     "misses",
-			title:    "New external names",
+			title:    "New external names, 1,000 a second",
 			numPods:  usualPods,
 			workload: poisson(1000, unique),
 			ttl:      30,
@@ -187,6 +188,17 @@ func scenarios() []scenario {
 			pace:     busy,
 			round:    alone,
 			rows:     []row{upstream, newEntries, heldEntries, p50, failed, cacheCPU, memory},
+		},
+		{
+			name:     "few-misses",
+			title:    "New external names, 50 a second",
+			numPods:  usualPods,
+			workload: poisson(50, unique),
+			ttl:      30,
+			sidecars: true,
+			pace:     busy,
+			round:    sideBySide,
+			rows:     []row{upstream, p50, failed, cacheCPU, cacheLoad, checkLoad},
 		},
 		{
 			name:     "loss",
