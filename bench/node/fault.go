@@ -51,9 +51,31 @@ func losePackets(percent int) fault {
 	}
 }
 
-// killPod cuts the power of one CoreDNS pod's node. The pod remains an endpoint, as it does for
-// the node-monitor-grace-period: 40 s, or 50 s since Kubernetes 1.32.
-func killPod(_ context.Context, n *node) error { return n.coredns[0].Kill() }
+// silenceRules drop all of a pod's packets.
+const silenceRules = `table inet silence {
+    chain input { type filter hook input priority 0; policy drop; }
+    chain output { type filter hook output priority 0; policy drop; }
+}
+`
+
+// silencePodsInTurn makes each CoreDNS pod unreachable for half of the measurement, as if its node had lost
+// power. A cache with a connection to one of them therefore cannot escape by luck. The pod remains an
+// endpoint, as it does for the node-monitor-grace-period: 40 s, or 50 s since Kubernetes 1.32.
+func silencePodsInTurn(ctx context.Context, n *node) error {
+	first := n.coredns[0].Namespace
+	second := n.coredns[1].Namespace
+	if _, err := nft(ctx, first, silenceRules); err != nil {
+		return err
+	}
+	if !ctxtime.Sleep(ctx, n.duration/2) {
+		return ctx.Err()
+	}
+	if _, err := nft(ctx, first, "delete table inet silence"); err != nil {
+		return err
+	}
+	_, err := nft(ctx, second, silenceRules)
+	return err
+}
 
 // crashPods crashes both CoreDNS pods. Queries are refused rather than dropped, so glibc can go on
 // through its search list to an external name, which the peers resolve without CoreDNS.

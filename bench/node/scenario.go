@@ -116,7 +116,7 @@ func incidents() []scenario {
 	killed.stopsCache = true
 	return []scenario{
 		newIncident("lossy", "5% packet loss", losePackets(5)),
-		newIncident("dead", "One of two CoreDNS pods is dead", killPod),
+		newIncident("dead", "Each of two CoreDNS pods is dead in turn", silencePodsInTurn),
 		outage,
 		killed,
 	}
