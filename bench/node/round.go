@@ -16,7 +16,7 @@ import (
 // rounds groups the scenarios that run at the same time.
 func rounds(selected []scenario) (groups [][]scenario) {
 	for _, s := range selected {
-		shared := s.round == nearlyIdle || s.round == waiting
+		shared := s.round == nearlyIdle || s.round == waiting || s.round == restarting
 		i := slices.IndexFunc(groups, func(g []scenario) bool { return g[0].round == s.round })
 		if shared && i >= 0 {
 			groups[i] = append(groups[i], s)

@@ -61,6 +61,7 @@ const (
 	separate                // all variants and seeds of one scenario
 	nearlyIdle              // those of several scenarios; on a busier host, wake-ups would cost less
 	waiting                 // several scenarios that depend on timeouts rather than the CPU, one seed at a time
+	restarting              // like waiting, whose round has as many nodes as two CPUs can run
 )
 
 const (
@@ -108,7 +109,7 @@ func newIncident(name, title string, f fault) scenario {
 	}
 }
 
-// incidents returns the scenarios of the README's chart.
+// incidents returns the scenarios in which one component fails.
 func incidents() []scenario {
 	outage := newIncident("outage", "All CoreDNS pods are down", crashPods)
 	outage.extra = append(outage.extra, fallbackDNSGuard)
@@ -122,7 +123,7 @@ func incidents() []scenario {
 	}
 }
 
-// outages returns the incidents in which pods restart. They have their own report.
+// outages returns the incidents in which pods restart.
 func outages() []scenario {
 	newPods := newIncident("new-pods", "All CoreDNS pods are down, and every pod has started since", nil)
 	newPods.prelude = replacePodsInOutage
@@ -131,10 +132,15 @@ func outages() []scenario {
 	glibc := newIncident("unsynced", title, restartUnsynced)
 	musl := newIncident("unsynced-musl", title+", and clients use musl", restartUnsynced)
 	musl.musl = true
-	return []scenario{newPods, glibc, musl}
+
+	all := []scenario{newPods, glibc, musl}
+	for i := range all {
+		all[i].round = restarting
+	}
+	return all
 }
 
-// scenarios returns those of the main report.
+// scenarios returns all scenarios, in the order of the report.
 func scenarios() []scenario {
 	typical := func(ttl int, extra ...variant) scenario {
 		return scenario{
@@ -152,7 +158,7 @@ func scenarios() []scenario {
 			},
 		}
 	}
-	return append(incidents(), []scenario{
+	return slices.Concat(incidents(), outages(), []scenario{
 		typical(30, tunedNodeLocal, noCorefileDNSGuard),
 		typical(5),
 		{
@@ -247,5 +253,5 @@ func scenarios() []scenario {
 			round:    separate,
 			rows:     []row{hitRate, hitCPU, inKernel},
 		},
-	}...)
+	})
 }
