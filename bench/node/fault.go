@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -26,6 +25,13 @@ const (
 	abandonAfter = 15 * time.Second
 	// endpointDelay is how long kubelet, the EndpointSlice controller and kube-proxy take to react to a crash.
 	endpointDelay = 2 * time.Second
+)
+
+// How long kubelet leaves a cache down. The first two were measured with the real NodeLocal DNSCache.
+const (
+	restartDelay = time.Second      // after a first crash; later ones back off from 10 s
+	peerHang     = 57 * time.Second // three failed liveness probes, and the grace period of 30 s
+	dnsguardHang = 5 * time.Minute  // its DaemonSet allows 30 failed liveness probes
 )
 
 // lossRules drop a percentage of the packets that arrive at a server's pod from the node or its
@@ -122,30 +128,33 @@ func restartUnsynced(ctx context.Context, n *node) error {
 	return restarts.Wait()
 }
 
-// killCache divides the measurement into quarters, in which the cache is: dead after SIGKILL, as after
-// an OOM kill; started again; hung by SIGSTOP; and resumed. Neither signal lets it clean up. The node
-// without a cache is the control.
+// killCache ends the cache with SIGKILL, as the OOM killer does, and starts it again as kubelet would.
 func killCache(ctx context.Context, n *node) error {
 	if n.variant == noCache {
 		return nil
 	}
-	steps := []func() error{
-		func() error {
-			n.cache.Kill()
-			return nil
-		},
-		func() error { return n.startCache(ctx) },
-		func() error { return n.cache.Suspend() },
-		func() error { return n.cache.Signal(syscall.SIGCONT) },
+	n.cache.Kill()
+	if !ctxtime.Sleep(ctx, restartDelay) {
+		return ctx.Err()
 	}
-	start := time.Now()
-	for quarter, step := range steps {
-		if !ctxtime.Sleep(ctx, time.Duration(quarter)*n.duration/4-time.Since(start)) {
-			return ctx.Err()
-		}
-		if err := step(); err != nil {
-			return err
-		}
+	return n.startCache(ctx)
+}
+
+// hangCache stops the cache with SIGSTOP until kubelet would replace it, or until the measurement ends.
+func hangCache(ctx context.Context, n *node) error {
+	if n.variant == noCache {
+		return nil
 	}
-	return nil
+	if err := n.cache.Suspend(); err != nil {
+		return err
+	}
+	hang := peerHang
+	if n.variant.isDNSGuard() {
+		hang = dnsguardHang
+	}
+	if !ctxtime.Sleep(ctx, min(hang, n.duration)) {
+		return ctx.Err()
+	}
+	n.cache.Kill()
+	return n.startCache(ctx)
 }

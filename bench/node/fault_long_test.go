@@ -66,3 +66,18 @@ func TestInterruptedRun(t *testing.T) {
 		t.Errorf("the other scenario has the figures %v, want hits in the kernel", f)
 	}
 }
+
+// TestHung checks that a hang delays NodeLocal's clients, and that each cache is running again afterwards.
+func TestHung(t *testing.T) {
+	o := withDaemon(t, shortOptions(t))
+	testenv.RealTime(t)
+	o.warmup = 0
+	s := scenarioNamed(t, "hung")
+	s.numPods = 3
+	if r, err := startNode(t, o, s, nodeLocal).measure(t.Context()); err != nil || r.bad == 0 {
+		t.Errorf("NodeLocal: %d of %d lookups failed or were slow, error %v; want some", r.bad, len(r.latencies), err)
+	}
+	if _, err := startNode(t, o, s, dnsguard).measure(t.Context()); err != nil {
+		t.Errorf("dnsguard: %v", err)
+	}
+}

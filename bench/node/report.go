@@ -83,8 +83,9 @@ func table(s scenario, f figures) string {
 		}
 		fmt.Fprintf(&b, " %s |\n", row.ratio(f.median(row, dnsguard), f.median(row, nodeLocal)))
 	}
-	if s.pace == incident {
-		b.WriteString(seedsLine(s.rows[0], f))
+	if s.reports(bad) {
+		b.WriteString(seedsLine(bad, f))
+		b.WriteString(seedsLine(p99, f))
 	}
 	return b.String()
 }

@@ -34,8 +34,8 @@ func TestIncidentBySeed(t *testing.T) {
 		bySeed = append(bySeed, []result{nodeLocal: {bad: lookups}, tunedNodeLocal: {bad: 1}})
 	}
 	want := "| Lookups that failed or took 5 s, by seed | 0, 0, 0 | 90, 0, 70 | 0, 0, 0 | 0, 0, 0 | 1, 1, 1 | |\n"
-	if got := table(s, evaluate(s, bySeed)); !strings.HasSuffix(got, want) {
-		t.Errorf("the table does not end with %q:\n%s", want, got)
+	if got := table(s, evaluate(s, bySeed)); !strings.Contains(got, want) {
+		t.Errorf("the table lacks %q:\n%s", want, got)
 	}
 }
 

@@ -31,17 +31,20 @@ type scenario struct {
 type pace int
 
 const (
-	usual    pace = iota // 30 s and 60 s by default, which span two TTLs
-	incident             // 90 s, so that idle pods have made lookups, and 40 s
-	busy                 // 5 s and 20 s: 25,000 lookups at 1,000 a second
-	periodic             // 5 s and 30 s: whole periods of the mesh workload, and one TTL
-	instant              // there is only a paired measurement
+	usual        pace = iota // 30 s and 60 s by default, which span two TTLs
+	incident                 // 90 s, so that idle pods have made lookups, and 40 s
+	longIncident             // 90 s and 60 s, which outlasts peerHang
+	busy                     // 5 s and 20 s: 25,000 lookups at 1,000 a second
+	periodic                 // 5 s and 30 s: whole periods of the mesh workload, and one TTL
+	instant                  // there is only a paired measurement
 )
 
 func (p pace) scale(o options) (warmup, duration time.Duration) {
 	switch p {
 	case incident:
 		return o.warmup * 3, o.duration * 2 / 3
+	case longIncident:
+		return o.warmup * 3, o.duration
 	case busy:
 		return o.warmup / 6, o.duration / 3
 	case periodic:
@@ -113,13 +116,18 @@ func newIncident(name, title string, f fault) scenario {
 func incidents() []scenario {
 	outage := newIncident("outage", "All CoreDNS pods are down", crashPods)
 	outage.extra = append(outage.extra, fallbackDNSGuard)
-	killed := newIncident("killed", "The cache is killed, then hangs", killCache)
+	killed := newIncident("killed", "The cache crashes, and restarts after 1 s", killCache)
 	killed.stopsCache = true
+	hung := newIncident("hung", "The cache hangs until kubelet restarts it", hangCache)
+	hung.stopsCache = true
+	hung.pace = longIncident
+	hung.round = restarting
 	return []scenario{
 		newIncident("lossy", "5% packet loss", losePackets(5)),
 		newIncident("dead", "Each of two CoreDNS pods is dead in turn", silencePodsInTurn),
 		outage,
 		killed,
+		hung,
 	}
 }
 
