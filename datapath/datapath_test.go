@@ -17,7 +17,7 @@ import (
 
 // TestLeaseLifecycle follows a client from its first query to a denial.
 func TestLeaseLifecycle(t *testing.T) {
-	ignoreLatency := cmpopts.IgnoreFields(Counters{}, "BypassLatency")
+	ignoreLatency := cmpopts.IgnoreFields(Counters{}, "BypassLatency", "Loss")
 	onNode(t, []layout{routed, bridged, withoutTCX}, func(t *testing.T, n *node) {
 		n.start()
 		n.Put(wireName(t, testName), dns.TypeA, newEntry(t, addresses(t, 1), 0), 0)

@@ -96,7 +96,7 @@ func TestReinjectEarly(t *testing.T) {
 
 			want := Counters{Bypassed: 4, BypassResponses: [16]uint64{fromDNSPod: 3}}
 			got := n.Counters()[p.Key]
-			if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(Counters{}, "BypassLatency")); diff != "" || got.BypassLatency.Count() < 2 {
+			if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(Counters{}, "BypassLatency", "Loss")); diff != "" || got.BypassLatency.Count() < 2 {
 				t.Errorf("%s: %d queries were timed; counters (-want +got):\n%s", f.name, got.BypassLatency.Count(), diff)
 			}
 		}

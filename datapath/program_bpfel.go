@@ -96,6 +96,13 @@ type programEarlyQuery struct {
 	Serial   uint64
 }
 
+type programEpoch uint32
+
+const (
+	programEpochEPOCH_SHIFT programEpoch = 30
+	programEpochEPOCHS      programEpoch = 16
+)
+
 type programEvent struct {
 	_        structs.HostLayout
 	Time     uint64
@@ -248,11 +255,14 @@ type programTotals struct {
 }
 
 type programUsage struct {
-	_           structs.HostLayout
-	Window      uint32
-	Events      uint32
-	Outstanding int64
-	Counters    [38]uint64
+	_                structs.HostLayout
+	Window           uint32
+	Events           uint32
+	Outstanding      int64
+	Timed            [16]int32
+	UntimedQueries   uint64
+	UntimedResponses uint64
+	Counters         [38]uint64
 }
 
 type programVeth struct {
@@ -302,6 +312,7 @@ const (
 	programProgDnsguardListener = "dnsguard_listener"
 	programVarExportCounter     = "export_counter"
 	programVarExportEarly       = "export_early"
+	programVarExportEpoch       = "export_epoch"
 	programVarExportEvent       = "export_event"
 	programVarExportKind        = "export_kind"
 	programVarExportLimit       = "export_limit"
@@ -397,6 +408,7 @@ type programMapSpecs struct {
 type programVariableSpecs struct {
 	ExportCounter    *ebpf.VariableSpec `ebpf:"export_counter"`
 	ExportEarly      *ebpf.VariableSpec `ebpf:"export_early"`
+	ExportEpoch      *ebpf.VariableSpec `ebpf:"export_epoch"`
 	ExportEvent      *ebpf.VariableSpec `ebpf:"export_event"`
 	ExportKind       *ebpf.VariableSpec `ebpf:"export_kind"`
 	ExportLimit      *ebpf.VariableSpec `ebpf:"export_limit"`
@@ -485,6 +497,7 @@ func (m *programMaps) Close() error {
 type programVariables struct {
 	ExportCounter    *ebpf.Variable `ebpf:"export_counter"`
 	ExportEarly      *ebpf.Variable `ebpf:"export_early"`
+	ExportEpoch      *ebpf.Variable `ebpf:"export_epoch"`
 	ExportEvent      *ebpf.Variable `ebpf:"export_event"`
 	ExportKind       *ebpf.Variable `ebpf:"export_kind"`
 	ExportLimit      *ebpf.Variable `ebpf:"export_limit"`

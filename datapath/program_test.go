@@ -591,3 +591,24 @@ func TestLoadsWithoutPERFMON(t *testing.T) {
 	r := newRunner(t)
 	r.expect("query", r.cached(ipv4), answered)
 }
+
+func TestOverdueQueries(t *testing.T) {
+	const sent = 35 // an epoch
+	const element = sent % programEpochEPOCHS
+	var u programUsage
+	u.Timed[element] = 2
+	for name, tt := range map[string]struct{ from, to, want uint64 }{
+		"just sent":               {sent, sent, 0},
+		"in flight":               {sent + 6, sent + 6, 0},
+		"overdue during the read": {sent + 6, sent + 7, 0},
+		"overdue":                 {sent + 7, sent + 7, 2},
+		"about to be reused":      {sent + 15, sent + 15, 2},
+		"reused during the read":  {sent + 7, sent + 16, 0},
+	} {
+		var want LossCounters
+		want.Overdue[element] = tt.want
+		if got := u.loss(tt.from<<programEpochEPOCH_SHIFT, tt.to<<programEpochEPOCH_SHIFT); got != want {
+			t.Errorf("%s: got %v, want %v", name, got, want)
+		}
+	}
+}

@@ -86,6 +86,36 @@ type Counters struct {
 	// BypassLatency is the time from a bypassed query to its response. It omits some of the queries
 	// of a pod that has many in flight: about n in 128, with n in flight.
 	BypassLatency histogram.Histogram
+	// Loss is zero in the node's totals.
+	Loss LossCounters
+}
+
+// LossCounters tell a client's lost bypassed queries from those in flight.
+type LossCounters struct {
+	// Overdue counts the timed queries that have had no response for over 6 s. The elements are
+	// cumulative, and are used in turn for about a second each. One that may include younger queries
+	// reads as 0, so the caller must keep each element's maximum, and read at least every 9 s.
+	Overdue [programEpochEPOCHS]uint64
+	// These count the queries that found their timer in use, and the responses that matched no timer.
+	UntimedQueries, UntimedResponses uint64
+}
+
+// overdueEpochs is the age of an epoch whose last query is 6.4 s old. glibc and musl wait for 5 s.
+const overdueEpochs = 7
+
+// loss returns the counters of an entry that was read between two times of the programs' clock.
+func (u *programUsage) loss(from, to uint64) LossCounters {
+	const epochs = uint64(programEpochEPOCHS)
+	first := from >> programEpochEPOCH_SHIFT
+	last := to >> programEpochEPOCH_SHIFT
+
+	l := LossCounters{UntimedQueries: u.UntimedQueries, UntimedResponses: u.UntimedResponses}
+	// The oldest elements are skipped if they may have been reused during the read.
+	for age := uint64(overdueEpochs); age+(last-first) < epochs; age++ {
+		i := (first - age) % epochs
+		l.Overdue[i] = uint64(max(0, u.Timed[i]))
+	}
+	return l
 }
 
 func (c *Counters) add(kernel *[programCounterCOUNTERS]uint64) {
@@ -137,8 +167,9 @@ func (d *Datapath) Stats() (s Stats) {
 // unspecified addresses.
 func (d *Datapath) Counters() map[Key]Counters {
 	all := map[Key]Counters{}
+	began := d.now()
 	scanHash(d.objects.ClientUsage, func(client programClient, u *programUsage) {
-		var c Counters
+		c := Counters{Loss: u.loss(began, d.now())}
 		c.add(&u.Counters)
 		all[client.key()] = c
 	})

@@ -34,9 +34,10 @@ static __always_inline int bypass(struct __sk_buff *skb, struct packet *p, struc
 {
 	struct usage *u = get_usage(client, 1);
 	count_client(u, BYPASSED, 1);
-	if (u)
+	if (u) {
 		__sync_fetch_and_add(&u->outstanding, 1);
-	start_timer(skb, p, now);
+		start_timer(skb, p, u, now);
+	}
 	forget_early(skb, p, client);
 	return NEXT;
 }
@@ -129,7 +130,7 @@ static __always_inline void count_response(struct __sk_buff *skb, struct daemon_
 		count_client(u, BYPASSED, 1);
 	} else if (u->outstanding > 0) {
 		__sync_fetch_and_add(&u->outstanding, -1);
-		latency = stop_timer(skb->ifindex, query_tag(p->dport, h->id), now);
+		latency = stop_timer(skb->ifindex, u, query_tag(p->dport, h->id), now);
 	} else {
 		return;
 	}

@@ -57,9 +57,17 @@ struct {
 	__type(value, struct totals);
 } node_totals SEC(".maps");
 
+/* An epoch lasts 1.07 s. */
+enum epoch { EPOCH_SHIFT = 30, EPOCHS = 16 };
+EXPORT(enum, epoch);
+
 struct usage {
 	__u32 window, events; /* the current sampling window, and the events sent in it */
 	__s64 outstanding;    /* bypassed queries without a response */
+	/* Those that got a timer, by the epoch in which they were sent, modulo EPOCHS. An element is
+	 * never reset, so it keeps the losses of earlier epochs. */
+	__s32 timed[EPOCHS];
+	__u64 untimed_queries, untimed_responses;
 	__u64 counters[COUNTERS];
 };
 struct {

@@ -5,6 +5,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -259,6 +260,48 @@ func TestObserve(t *testing.T) {
 			t.Errorf("metrics:\n%s", metrics)
 		}
 	})
+}
+
+// A pod that always has about eight queries in flight must be reported for its losses, and only for those.
+func TestUnansweredOfBusyPod(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	d := n.start("a", observeMode, "listen: []")
+	defer d.stop()
+	for _, pod := range n.dns {
+		must(t, pod.Server.SetFaults(testbed.Faults{Delay: 200 * time.Millisecond}))
+	}
+	unanswered := func() int { return int(d.metric("dnsguard_unanswered_queries_total")) }
+
+	// The load lasts for 12 s, which is longer than it takes to count a loss.
+	load := testbed.Load{Server: clusterIP4, Rate: 40, Queries: 480, Sockets: 4, Names: []string{cachedName}}
+	result, err := load.Run(t.Context(), n.pod.Namespace)
+	must(t, err)
+	late := result.Lost // 0 unless the host stalls
+	if got := unanswered(); got > late {
+		t.Fatalf("%d queries are reported as unanswered, but the pod lost %d", got, late)
+	}
+
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, stopLoad := context.WithCancel(t.Context())
+	defer stopLoad()
+	load.Queries *= 20
+	running.Go(func() { _, _ = load.Run(ctx, n.pod.Namespace) }) // it ends with the context's error
+
+	const dropped = 10
+	nft(t, n.Node.Namespace, `table inet lossy { chain forward {
+		type filter hook forward priority 0; udp dport 53 udp length > 100 drop
+	}; }`)
+	for range dropped {
+		n.sendFrom(n.pod, n.pod.IP4, strings.Repeat("long.", 20))
+	}
+	await(t, "losses to be counted while the pod is busy", func() bool { return unanswered() > 0 })
+	stopLoad()
+	await(t, "all losses to be counted", func() bool { return unanswered() >= dropped })
+	if _, out := n.command("status", "--config", d.config); !strings.Contains(out, "default/client is losing queries") {
+		t.Errorf("status:\n%s", out)
+	}
 }
 
 // Observing does not depend on the node's own access to kube-dns, so that must not stop a rollout.

@@ -4,7 +4,6 @@ package traffic
 
 import (
 	"net/netip"
-	"slices"
 
 	"github.com/miekg/dns"
 
@@ -15,11 +14,11 @@ import (
 type kernelClient struct {
 	pod  netip.Addr
 	last datapath.Counters
-	// outstanding holds bypassed queries minus their responses at the last four ticks. They span
-	// 6 s, just over the 5 s timeout of glibc and musl.
-	outstanding [4]uint64
-	unanswered  uint64 // outstanding queries that are already counted, or whose responses cannot be seen
-	seen        int    // the tick of the last Update that had this client
+	// untimed holds Loss.UntimedQueries at the last four ticks, oldest first. They span 6 s, just
+	// over the 5 s timeout of glibc and musl.
+	untimed    [4]uint64
+	unanswered uint64 // outstanding queries that are already counted, or whose responses cannot be seen
+	seen       int    // the tick of the last Update that had this client
 }
 
 // Clients describes the clients of the datapath.
@@ -44,6 +43,9 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 			r.kernel[key] = k
 		}
 		k.seen = r.ticks
+		for i, n := range k.last.Loss.Overdue {
+			now.Loss.Overdue[i] = max(now.Loss.Overdue[i], n)
+		}
 		if now == k.last {
 			continue
 		}
@@ -82,13 +84,12 @@ func (r *Recorder) countBypassResponses(a *account, last, now *datapath.Counters
 	}
 }
 
-// countUnanswered counts the queries that have been outstanding at every recent tick. The datapath
-// does not match each response with its query, so a client that always has n slow queries in flight
-// appears to have lost n, once.
+// countUnanswered counts the queries that have turned out to be lost since the last tick.
 func (r *Recorder) countUnanswered() (found bool) {
 	for key, k := range r.kernel {
-		k.outstanding[r.ticks%len(k.outstanding)] = outstanding(&k.last)
-		if n := slices.Min(k.outstanding[:]); n > k.unanswered {
+		copy(k.untimed[:], k.untimed[1:])
+		k.untimed[len(k.untimed)-1] = k.last.Loss.UntimedQueries
+		if n := k.lost(); n > k.unanswered {
 			a, _ := r.accountOf(k.pod)
 			a.pending.Unanswered += n - k.unanswered
 			k.unanswered = n
@@ -97,11 +98,23 @@ func (r *Recorder) countUnanswered() (found bool) {
 
 		// Forget a client only after several ticks. One read of the map can miss an entry, whose
 		// counters would then be counted again from zero.
-		if r.ticks-k.seen > len(k.outstanding) {
+		if r.ticks-k.seen > len(k.untimed) {
 			delete(r.kernel, key)
 		}
 	}
 	return found
+}
+
+// lost returns a lower bound of the queries that have had no response for 6 s.
+func (k *kernelClient) lost() uint64 {
+	// Untimed responses cannot be matched with their queries, so assume that they answered the oldest.
+	old := k.untimed[0]
+	n := old - min(old, k.last.Loss.UntimedResponses)
+	for _, overdue := range k.last.Loss.Overdue {
+		n += overdue
+	}
+	// An overdue query may have been answered since.
+	return min(n, outstanding(&k.last))
 }
 
 // outstanding returns the number of bypassed queries without a response.

@@ -114,7 +114,9 @@ func TestMissingNames(t *testing.T) {
 func TestKernelCounters(t *testing.T) {
 	withRecorder(t, func(t *testing.T, r *Recorder) {
 		bypassed := func(queries, servfail uint64) datapath.Counters {
-			return datapath.Counters{Positive: 5, NoData: 3, NXDomain: 2, Bypassed: queries, BypassResponses: [16]uint64{dns.RcodeServerFailure: servfail}}
+			c := datapath.Counters{Positive: 5, NoData: 3, NXDomain: 2, Bypassed: queries, BypassResponses: [16]uint64{dns.RcodeServerFailure: servfail}}
+			c.Loss = datapath.LossCounters{UntimedQueries: queries, UntimedResponses: servfail}
+			return c
 		}
 		for _, step := range []struct {
 			name     string
@@ -144,6 +146,51 @@ func TestKernelCounters(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The client sends 100 queries per tick, and is never without queries in flight.
+func TestUnansweredOfBusyClient(t *testing.T) {
+	const ticks = 20
+	for name, tt := range map[string]struct {
+		timed          bool
+		inFlight       uint64
+		growth, losses uint64 // per tick
+		want           uint64
+	}{
+		"timed":                        {timed: true, inFlight: 3},
+		"timed, growing concurrency":   {timed: true, growth: 5},
+		"timed, losses":                {timed: true, inFlight: 3, losses: 1, want: ticks},
+		"untimed":                      {inFlight: 90},
+		"untimed, growing concurrency": {growth: 5},
+		// The last three ticks' losses are too young, and their responses hide as many older ones.
+		"untimed, losses": {losses: 60, want: (ticks-3)*60 - 3*40},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRecorder(t, func(t *testing.T, r *Recorder) {
+				var overdue [len(datapath.LossCounters{}.Overdue)]uint64
+				for tick := uint64(1); tick <= ticks; tick++ {
+					c := datapath.Counters{Bypassed: 100 * tick}
+					responses := c.Bypassed - tt.inFlight - tick*(tt.growth+tt.losses)
+					c.BypassResponses[dns.RcodeSuccess] = responses
+					if tt.timed {
+						i := tick % uint64(len(overdue))
+						overdue[i] += tt.losses
+						c.Loss.Overdue[i] = overdue[i]
+					} else {
+						c.Loss = datapath.LossCounters{UntimedQueries: c.Bypassed, UntimedResponses: responses}
+					}
+					r.Update(map[datapath.Key]datapath.Counters{cartKey: c}, Clients{
+						PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
+						SeesResponses: func(datapath.Key) bool { return true },
+					})
+					r.advance(TickInterval)
+				}
+				if got := r.Totals().Node.Unanswered; got != tt.want {
+					t.Errorf("%d unanswered queries, want %d", got, tt.want)
+				}
+			})
+		})
+	}
 }
 
 func TestWorkloadLifetime(t *testing.T) {
