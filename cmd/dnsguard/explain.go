@@ -50,19 +50,27 @@ func explainCommand() *cobra.Command {
 
 func writeExplanation(out io.Writer, x *inspect.Explanation) {
 	fmt.Fprintf(out, "%s %s\n", x.Name, x.Type)
-	switch x.Access {
-	case access.Denied.String():
+	switch {
+	case x.Access == access.Denied.String():
 		fmt.Fprintln(out, "access: denied, so the pod gets no answer.",
 			"kube-dns answers the node, but not probes from the pod's address.")
 		fmt.Fprintln(out, "Check whether a network policy or firewall rule blocks the pod:",
 			finding.WorkloadDenied.Runbook())
 		return
-	case access.Indirect.String():
+	case x.Access == access.Indirect.String():
 		fmt.Fprintln(out, "access: through a DNS proxy, or by a path that dnsguard does not watch.",
 			"The pod bypasses the cache. This is the result unless a DNS policy forbids the name.")
-	case access.Unknown.String():
-		fmt.Fprintln(out, "access: not known, because the pod is not intercepted or its probes were inconclusive.",
-			"This is the result if it reaches kube-dns.")
+	case x.Outage == inspect.OutageServed:
+		fmt.Fprintln(out, "access: allowed. kube-dns is down, and dnsguard keeps serving the pod.")
+	case x.Outage == inspect.OutageCacheOnly:
+		fmt.Fprintln(out, "access: cache only, because the pod cannot be probed while kube-dns is down.",
+			"It gets answers from the cache and the Service watch, but nothing is forwarded for it.")
+	case x.Outage == inspect.OutageBypassed:
+		fmt.Fprintln(out, "access: bypassed. kube-dns is down, and no earlier probe allows dnsguard to serve the pod.",
+			"This is the result for a pod that is served.")
+	case x.Access == access.Unknown.String():
+		fmt.Fprintln(out, "access: not known, because the pod has sent no query yet, is not intercepted,",
+			"or its probes were inconclusive. This is the result if it reaches kube-dns.")
 	}
 	fmt.Fprintf(out, "search list: %s\n\n", describeSearchList(x))
 	writeSteps(out, x)

@@ -285,6 +285,35 @@ func TestExplainDeniedPod(t *testing.T) {
 	expect("allowed again", exitOK, "NOERROR", "access:")
 }
 
+func TestExplainDuringOutage(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	denied := n.addPod("default/denied")
+	unprobed := n.addPod("default/unprobed")
+	n.denyEgress(denied.IP4)
+	d := n.start("a", intercepting(n)...)
+	defer d.stop()
+	d.prime(func() { must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName)) })
+	await(t, "the denial", func() bool {
+		n.sendFrom(denied, denied.IP4, cachedName)
+		return d.clients("denied") > 0
+	})
+
+	n.hangAllDNS()
+	d.awaitTotalOutage()
+	must(t, n.query(unprobed.Namespace, "udp", clusterIP4, cachedName))
+	for pod, want := range map[string]string{
+		"default/client":   "access: allowed",
+		"default/unprobed": "access: cache only",
+		"default/denied":   "access: bypassed",
+	} {
+		code, out := n.command("explain", cachedName, "--pod", pod, "--config", d.config)
+		if code != exitOK || !strings.Contains(out, want) {
+			t.Errorf("%s: exit code %d; want %d and %q:\n%s", pod, code, exitOK, want, out)
+		}
+	}
+}
+
 func TestExplainShowsCuts(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/dnsguard/dnsguard/datapath"
@@ -130,4 +131,18 @@ func (i *Interceptor) CheckAccess(selected func(pod netip.Addr) bool) access.Ver
 		return access.Unknown
 	}
 	return h.access.Verify(selected)
+}
+
+// OutageAction is [access.Table.OutageAction]. ok is also false if the pod is not being intercepted.
+func (i *Interceptor) OutageAction(selected func(pod netip.Addr) bool) (act access.Action, ok bool) {
+	h := i.handler.Load()
+	if h == nil || !i.status.Load().State.Active() {
+		return access.Bypass, false
+	}
+	exclude := i.settings.Load().Exclude
+	return h.access.OutageAction(func(pod netip.Addr) bool {
+		// A pod stays in the table when it is excluded.
+		excluded := slices.ContainsFunc(exclude, func(p netip.Prefix) bool { return p.Contains(pod) })
+		return selected(pod) && !excluded
+	})
 }

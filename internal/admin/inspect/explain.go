@@ -23,7 +23,16 @@ type Explanation struct {
 
 	// Access is the [access.Verdict] of the client. It is empty unless that is a pod.
 	Access string `json:"access,omitempty"`
+	// Outage says what happens to the pod's queries while an outage makes its probes inconclusive.
+	Outage string `json:"outage,omitempty"`
 }
+
+// The values of Explanation.Outage.
+const (
+	OutageServed    = "served"
+	OutageCacheOnly = "cache-only"
+	OutageBypassed  = "bypassed"
+)
 
 // ErrNoUpstream means that queries cannot be forwarded yet.
 var ErrNoUpstream = errors.New("no upstream is known yet")
@@ -43,7 +52,8 @@ func (s *State) Explain(ctx context.Context, name, qtype, client, namespace stri
 		return nil, fmt.Errorf("%w: %w", ErrNoUpstream, s.NoUpstream)
 	}
 
-	x := &Explanation{Access: s.access(addr)}
+	x := new(Explanation)
+	x.Access, x.Outage = s.access(addr)
 	if x.Access == access.Denied.String() {
 		x.Name = name
 		x.Type = qtype
@@ -61,18 +71,29 @@ func (s *State) Explain(ctx context.Context, name, qtype, client, namespace stri
 	return x, nil
 }
 
-// access returns Explanation.Access for a client.
-func (s *State) access(client netip.Addr) string {
+// access returns Explanation.Access and Explanation.Outage for a client.
+func (s *State) access(client netip.Addr) (verdict, outage string) {
 	if !client.IsValid() || s.Interceptor == nil || s.Cluster.Clients[client].HostNetwork {
-		return ""
+		return "", ""
 	}
-	selected := s.selectAddr(client)
-	verdict := s.Interceptor.CheckAccess(func(addr netip.Addr) bool {
-		return selected(addr, s.Cluster.Clients[addr].Pod())
-	})
-	if verdict == access.Denied && s.EBPFDataplane != "" {
+	matches := s.selectAddr(client)
+	selected := func(addr netip.Addr) bool { return matches(addr, s.Cluster.Clients[addr].Pod()) }
+
+	probed := s.Interceptor.CheckAccess(selected)
+	if probed == access.Denied && s.EBPFDataplane != "" {
 		// An eBPF dataplane may deliver the replies to probes where dnsguard does not see them.
-		verdict = access.Unknown
+		probed = access.Unknown
 	}
-	return verdict.String()
+
+	act, inOutage := s.Interceptor.OutageAction(selected)
+	switch {
+	case probed != access.Unknown || !inOutage:
+		return probed.String(), ""
+	case act == access.Serve:
+		return access.Allowed.String(), OutageServed
+	case act == access.ServeCached:
+		return access.Unknown.String(), OutageCacheOnly
+	default:
+		return access.Unknown.String(), OutageBypassed
+	}
 }

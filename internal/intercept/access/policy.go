@@ -62,7 +62,7 @@ func judgeSeries(e seriesEvidence) outcome {
 // Action is what happens to a client's queries.
 type Action uint8
 
-// The actions.
+// The actions. After hold, the most permissive comes first.
 const (
 	hold        Action = iota // wait for the probes; never returned to a caller
 	Serve                     // answer, and forward misses

@@ -76,6 +76,28 @@ func TestVerifyDeniedClient(t *testing.T) {
 	}
 }
 
+func TestOutageAction(t *testing.T) {
+	run(t, func(f *fake) {
+		expect := func(when string, key datapath.Key, want Action, wantOK bool) {
+			f.Helper()
+			got, ok := f.table.OutageAction(func(pod netip.Addr) bool { return pod == key.Client })
+			if got != want || ok != wantOK {
+				f.Errorf("%s: got %v, %v; want %v, %v", when, got, ok, want, wantOK)
+			}
+		}
+		<-f.send(podA)
+		expect("no outage", podA, Bypass, false)
+
+		f.beginOutage()
+		<-f.send(podB)
+		expect("unprobed", podB, ServeCached, true)
+		sleepFor(2 * testLease)
+		expect("allowed, with an expired lease", podA, Serve, true)
+		sleepFor(forwardLimit)
+		expect("allowed too long ago", podA, ServeCached, true)
+	})
+}
+
 // A call shares the round that is in progress, however late it joins.
 func TestVerifyJoinsARound(t *testing.T) {
 	run(t, func(f *fake) {

@@ -52,3 +52,24 @@ func (t *Table) ensureFullRounds(selected func(pod netip.Addr) bool) map[*client
 	}
 	return rounds
 }
+
+// OutageAction returns what happens to the selected pods' queries during an outage, when [Table.Verify]
+// is inconclusive. That is the most permissive action among their clients. ok is false if none of
+// those is affected by an outage. OutageAction has no side effects.
+func (t *Table) OutageAction(selected func(pod netip.Addr) bool) (act Action, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	act = Bypass
+	for c := range t.clients {
+		if !selected(t.config.Datapath.PodOf(c.Key)) || !t.outage(c) {
+			continue
+		}
+		if !t.config.CheckAccess || time.Now().Before(c.expires) {
+			return Serve, true
+		}
+		_, unleased := decide(t.withState(c, observation{nodeProbes: lost}))
+		act = min(act, unleased)
+		ok = true
+	}
+	return act, ok
+}
