@@ -202,6 +202,9 @@ func mmapArray[T any](d *Datapath, m *ebpf.Map) ([]T, error) {
 func explainLoadError(err error) error {
 	var rejected *ebpf.VerifierError
 	switch {
+	case errors.Is(err, fs.ErrPermission) && inUserNamespace():
+		err = fmt.Errorf("not permitted in a user namespace, as with rootless Docker or Podman, "+
+			"whatever the container's capabilities: run the node with a rootful container engine or in a VM: %w", err)
 	case errors.As(err, &rejected):
 		err = fmt.Errorf("not supported by this kernel: the verifier rejected the program; "+
 			"it needs Linux 5.10, and before 6.12 the capability PERFMON: %w", err)
@@ -214,6 +217,15 @@ func explainLoadError(err error) error {
 		err = fmt.Errorf("not supported by this kernel: it needs Linux 5.10 or later with eBPF enabled: %w", err)
 	}
 	return fmt.Errorf("load the eBPF datapath: %w", err)
+}
+
+// inUserNamespace reports whether the process is known to run outside the initial user namespace,
+// which is the one in which bpf(2) checks capabilities.
+func inUserNamespace() bool {
+	const initialInode = 0xEFFFFFFD // PROC_USER_INIT_INO, fixed since Linux 3.8
+	var ns unix.Stat_t
+	err := unix.Stat("/proc/self/ns/user", &ns)
+	return err == nil && ns.Ino != initialInode
 }
 
 // CheckPermissions returns an error if the calling thread may not make the calls to bpf(2) that a

@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -610,5 +611,32 @@ func TestOverdueQueries(t *testing.T) {
 		if got := u.loss(tt.from<<programEpochEPOCH_SHIFT, tt.to<<programEpochEPOCH_SHIFT); got != want {
 			t.Errorf("%s: got %v, want %v", name, got, want)
 		}
+	}
+}
+
+// Root in a user namespace has all capabilities, so the error must not advise adding any.
+func TestLoadInUserNamespace(t *testing.T) {
+	const childEnv = "DNSGUARD_TEST_USERNS"
+	if os.Getenv(childEnv) != "" {
+		_, err := New(Config{})
+		t.Log(err)
+		return
+	}
+	testenv.Require(t)
+	const advice = "give the container the capabilities"
+	if err := explainLoadError(unix.EPERM); !strings.Contains(err.Error(), advice) {
+		t.Errorf("in the initial user namespace: got %q, want %q", err, advice)
+	}
+
+	// A process with several threads cannot enter a user namespace.
+	child := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.run=^"+t.Name()+"$")
+	child.Env = append(os.Environ(), childEnv+"=1")
+	child.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags:  unix.CLONE_NEWUSER | unix.CLONE_NEWNET,
+		UidMappings: []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}},
+	}
+	out, err := child.CombinedOutput()
+	if err != nil || !bytes.Contains(out, []byte("in a user namespace")) || bytes.Contains(out, []byte(advice)) {
+		t.Errorf("want the user namespace as the only cause, got %v and:\n%s", err, out)
 	}
 }
