@@ -54,6 +54,6 @@ func (m *Manager) reportHolders() {
 			": it receives the queries that dnsguard bypasses")
 	// While one of its addresses is served, the interface is not a leftover.
 	m.config.Warn(len(abandoned) > 0 && len(inUse) == 0, finding.NodeLocalLeftover,
-		"a removed NodeLocal DNSCache has left "+strings.Join(abandoned, ", ")+
-			": the addresses still work; to clean up, run `ip link del "+leftover+"`")
+		"NodeLocal DNSCache is not running, and has left "+strings.Join(abandoned, ", ")+
+			": the addresses still work; if it was uninstalled, run `ip link del "+leftover+"`")
 }
