@@ -32,6 +32,8 @@ type cluster struct {
 	// forbidden is a resource that the user may not access.
 	forbidden string
 	stalled   string // a pod for which exec gets no response
+	// changed has the pods that change once they have been listed by label, by name. Nil means deleted.
+	changed map[string]*corev1.Pod
 	// protocol is the only one that exec supports: a WebSocket subprotocol, or "spdy".
 	protocol string
 	// pageSize is the most items of a list's page; a server may return fewer than the limit.
@@ -200,7 +202,14 @@ func (c *cluster) listPods(w http.ResponseWriter, r *http.Request) {
 		if namespace != "" && p.Namespace != namespace {
 			continue
 		}
-		if byLabel.Matches(labels.Set(p.Labels)) && byField.Matches(fields.Set{"spec.nodeName": p.Spec.NodeName}) {
+		if later, ok := c.changed[p.Name]; ok && byLabel.Empty() {
+			p = later
+		}
+		if p == nil {
+			continue
+		}
+		podFields := fields.Set{"metadata.name": p.Name, "spec.nodeName": p.Spec.NodeName}
+		if byLabel.Matches(labels.Set(p.Labels)) && byField.Matches(podFields) {
 			selected = append(selected, p)
 		}
 	}

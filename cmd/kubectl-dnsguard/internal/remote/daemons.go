@@ -34,6 +34,7 @@ type Daemon struct {
 	Releases []string
 
 	reason  string // why it is not running
+	deleted bool   // the pod is terminating or gone, whatever the state of its container
 	created metav1.Time
 }
 
@@ -93,6 +94,25 @@ func (c *Client) Daemons(ctx context.Context, node string) ([]Daemon, error) {
 	return onePerNode(daemons), nil
 }
 
+// refresh returns the current state of the daemon's pod, or d if the API server does not provide it.
+// It lists the pod, because users need no permission to get it.
+func (c *Client) refresh(ctx context.Context, d Daemon) Daemon {
+	byName := fields.OneTermEqualSelector("metadata.name", d.Pod).String()
+	var list corev1.PodList
+	data, err := c.do(ctx, c.pods(c.namespace).Param("fieldSelector", byName).Param("limit", pageSize))
+	if err == nil {
+		err = json.Unmarshal(data, &list)
+	}
+	if err != nil {
+		return d
+	}
+	if len(list.Items) == 0 {
+		d.deleted = true
+		return d
+	}
+	return newDaemon(&list.Items[0])
+}
+
 // onePerNode keeps the first of each node's consecutive daemons, with the releases of all.
 func onePerNode(daemons []Daemon) (kept []Daemon) {
 	for _, d := range daemons {
@@ -120,9 +140,10 @@ func newDaemon(p *corev1.Pod) Daemon {
 		Pod:     p.Name,
 		Phase:   NotRunning,
 		reason:  cmp.Or(p.Status.Reason, string(p.Status.Phase)),
+		deleted: p.DeletionTimestamp != nil,
 		created: p.CreationTimestamp,
 	}
-	if release := p.Labels[releaseLabel]; release != "" && p.DeletionTimestamp == nil {
+	if release := p.Labels[releaseLabel]; release != "" && !d.deleted {
 		d.Releases = []string{release}
 	}
 
@@ -143,7 +164,7 @@ func newDaemon(p *corev1.Pod) Daemon {
 		d.reason = s.State.Waiting.Reason
 	case s.State.Terminated != nil:
 		d.reason = s.State.Terminated.Reason
-	case p.DeletionTimestamp != nil:
+	case d.deleted:
 		d.Phase = Terminating
 	case ready:
 		d.Phase = Ready
@@ -213,7 +234,7 @@ func excluded(labels map[string]string) string {
 	}
 	if _, canary := labels[canaryLabel]; canary {
 		return "the node has the label " + canaryLabel + ", but no canary release has a pod there: " +
-			"remove the label, or check that release"
+			"if this lasts, check that release or remove the label"
 	}
 	return ""
 }

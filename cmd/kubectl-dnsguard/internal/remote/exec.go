@@ -103,7 +103,7 @@ func (c *Client) start(ctx context.Context, d Daemon, stdin stdinMode, args []st
 // run executes dnsguard with args in the daemon's pod, and waits for it to exit.
 func (c *Client) run(ctx context.Context, d Daemon, stdin stdinMode, args []string, stdout io.Writer) error {
 	if d.Phase == NotRunning {
-		return fmt.Errorf("dnsguard is not running (%s): see %s describe pod %s", d.reason, c.kubectl(), d.Pod)
+		return c.podError(d)
 	}
 
 	stderr := new(head)
@@ -128,11 +128,11 @@ func (c *Client) run(ctx context.Context, d Daemon, stdin stdinMode, args []stri
 		quiet := klog.NewContext(ctx, klog.Logger{}) // client-go would also log the errors that it returns
 		err = executor.StreamWithContext(quiet, streams)
 	}
-	return c.execError(err, d, args[0], string(*stderr))
+	return c.execError(ctx, err, d, args[0], string(*stderr))
 }
 
 // execError converts the result of running a subcommand of dnsguard to an error that says what to do.
-func (c *Client) execError(err error, d Daemon, subcommand, stderr string) error {
+func (c *Client) execError(ctx context.Context, err error, d Daemon, subcommand, stderr string) error {
 	exit, exited := errors.AsType[exec.CodeExitError](err)
 	switch {
 	case err == nil:
@@ -140,17 +140,38 @@ func (c *Client) execError(err error, d Daemon, subcommand, stderr string) error
 	case exited && (exit.Code == cli.ExitFailure || exit.Code == cli.ExitUsage):
 		line, _, _ := strings.Cut(stderr, "\n")
 		return &CommandError{Code: exit.Code, Message: strings.TrimPrefix(line, "dnsguard "+subcommand+": ")}
-	case exited && exit.Code == cli.ExitNoDaemon:
-		return fmt.Errorf("the daemon does not respond on its control socket: "+
-			"see %s logs %s, and pass --control if the path is not the default", c.kubectl(), d.Pod)
-	case exited:
-		return fmt.Errorf("%w: see %s describe pod %s", err, c.kubectl(), d.Pod)
 	case apierrors.IsForbidden(err),
 		strings.Contains(err.Error(), `cannot create resource "pods/exec"`): // SPDY's errors can lack a type
 		return fmt.Errorf("%w: ask a cluster administrator for get and create on pods/exec in namespace %s",
 			ErrForbidden, c.namespace)
 	}
+
+	// The pod may have stopped since it was listed. The error then depends on how far its shutdown has got.
+	if err := c.podError(c.refresh(ctx, d)); err != nil {
+		return err
+	}
+	switch {
+	case exited && exit.Code == cli.ExitNoDaemon:
+		return fmt.Errorf("the daemon does not respond on its control socket: "+
+			"see %s logs %s, and pass --control if the path is not the default", c.kubectl(), d.Pod)
+	case exited:
+		return fmt.Errorf("%w: see %s describe pod %s", err, c.kubectl(), d.Pod)
+	}
 	return fmt.Errorf("exec in pod %s: %w; check the node and its kubelet", d.Pod, err)
+}
+
+// podError returns an error if the state of the daemon's pod explains why a command cannot run in it.
+func (c *Client) podError(d Daemon) error {
+	describe := c.kubectl() + " describe pod " + d.Pod
+	switch {
+	case d.deleted: // on an unreachable node, a pod stays terminating
+		return errors.New("dnsguard's pod is being replaced or removed: try again; if this lasts, check the node")
+	case d.Phase != NotRunning:
+		return nil
+	case d.reason == "Pending", d.reason == "ContainerCreating", d.reason == "PodInitializing":
+		return fmt.Errorf("dnsguard's pod is starting: try again; if this lasts, see %s", describe)
+	}
+	return fmt.Errorf("dnsguard is not running (%s): see %s", d.reason, describe)
 }
 
 // kubectl returns the start of the commands that errors suggest.
