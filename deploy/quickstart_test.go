@@ -3,6 +3,7 @@
 package deploy
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,8 +14,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// fakeTool stands in for kind, kubectl and go. It records its command line, and then runs the
-// test's own case patterns before the default ones.
+// fakeTool stands in for kind, kubectl, go and the container engines. It records its command line,
+// and then runs the test's own case patterns before the default ones.
 const fakeTool = `#!/bin/sh
 echo "${0##*/} $*" >>calls
 case "${0##*/} $*" in
@@ -47,7 +48,7 @@ func quickStart(t *testing.T, patterns, missing string, steps ...string) (output
 		must(os.Symlink(path, filepath.Join(bin, name)))
 	}
 	script := strings.Replace(fakeTool, "PATTERNS", patterns, 1)
-	for _, name := range []string{"go", "kind", "kubectl", "sleep"} {
+	for _, name := range []string{"docker", "go", "kind", "kubectl", "podman", "sleep"} {
 		if name != missing {
 			must(os.WriteFile(filepath.Join(bin, name), []byte(script), 0o755))
 		}
@@ -69,12 +70,14 @@ func TestQuickStartCommands(t *testing.T) {
 		steps, want    []string
 	}{
 		{name: "all steps", want: []string{
+			"docker info",
 			"kind get clusters",
 			"kind create cluster" + own + " --wait 3m",
 			"go run -C deploy ./release -arch arm64",
 			"kind load image-archive dist/dnsguard-image-arm64.tar --name dnsguard-quickstart",
 		}},
 		{name: "existing cluster", patterns: `"kind get"*) echo dnsguard-quickstart ;;`, steps: []string{"cluster", "clean"}, want: []string{
+			"docker info",
 			"kind get clusters",
 			"kind export kubeconfig" + own,
 			"kind delete cluster" + own,
@@ -116,6 +119,42 @@ func TestQuickStartPrerequisites(t *testing.T) {
 	}
 }
 
+// TestQuickStartRootless checks that no cluster is created if the engine that kind would use is rootless.
+func TestQuickStartRootless(t *testing.T) {
+	const rootlessPodman = `"podman info") echo "    rootless: true" ;;`
+	for _, tt := range []struct{ name, patterns, missing, wantErr string }{
+		{"rootless Docker", `"docker info") printf ' Security Options:\n  rootless\n' ;;`, "", "docker is rootless"},
+		{"rootless Podman", rootlessPodman, "docker", "podman is rootless"},
+		{"rootful Podman", `"podman info") echo "    rootless: false" ;;`, "docker", ""},
+		{"unused Podman", rootlessPodman, "", ""},
+		{"no information", `"docker info") exit 1 ;;`, "", ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			out, _, ok := quickStart(t, tt.patterns, tt.missing, "cluster")
+			wantOK := tt.wantErr == ""
+			created := strings.Contains(out, "kind create")
+			if ok != wantOK || created != wantOK || !strings.Contains(out, tt.wantErr) {
+				t.Errorf("want the error %q, got success %v and:\n%s", tt.wantErr, ok, out)
+			}
+		})
+	}
+}
+
+// TestQuickStartWaitFails checks that a failed wait prints its pods' log, even if their events are unavailable.
+func TestQuickStartWaitFails(t *testing.T) {
+	for wait, logs := range map[string]string{
+		"status deploy/coredns": "kube-system logs -l k8s-app=kube-dns ",
+		"status ds/dnsguard":    "kube-system logs -l app.kubernetes.io/name=dnsguard ",
+		"wait deploy":           "shop logs -l app ",
+	} {
+		patterns := fmt.Sprintf(`*%q* | *"get events"*) exit 1 ;; *%q*) echo "the cause" ;;`, wait, logs)
+		out, _, ok := quickStart(t, patterns, "")
+		if ok || !strings.Contains(out, "the cause\nquickstart: ") {
+			t.Errorf("%s: want the log and an error, got success %v and:\n%s", wait, ok, out)
+		}
+	}
+}
+
 // TestQuickStartOutageFails checks that an outage step that goes wrong fails, and restores CoreDNS.
 func TestQuickStartOutageFails(t *testing.T) {
 	const restored, lookups, control = "restored CoreDNS", "frontend's lookups did not all succeed", "the control's lookups did not all fail"
@@ -124,6 +163,7 @@ func TestQuickStartOutageFails(t *testing.T) {
 		{"interrupted twice", `sleep* | *replicas=2*) kill -INT $PPID ;;`, restored},
 		{"terminated while scaling down", `*replicas=0*) kill -TERM $PPID ;;`, restored},
 		{"kubectl fails", `*"logs deploy/frontend"*) exit 1 ;;`, restored},
+		{"CoreDNS does not stop", `*--for=delete*) exit 1 ;;`, restored},
 		{"a lookup fails", `*"logs deploy/frontend"*) echo ok; echo "failed: timeout" ;;`, lookups},
 		{"a lookup fails during the shutdown", `*"frontend --since=45s"*) echo ok ;; *"logs deploy/frontend"*) echo "failed: timeout" ;;`, lookups},
 		{"no lookups", `*"logs deploy/frontend"*) ;;`, lookups},

@@ -51,16 +51,44 @@ need_file() { [ -e "$1" ] || fail "$1 is missing: run 'scripts/quickstart.sh $2'
 # The nodes' architecture differs from Go's if Go runs under emulation, such as Rosetta.
 node_arch() { kubectl get nodes -o 'jsonpath={.items[0].status.nodeInfo.architecture}'; }
 
-await_rollout() { run "kubectl -n kube-system rollout status $1 --timeout=3m"; }
+# A rootless engine runs the nodes in a user namespace. Engines are tried in kind's order, and kind
+# itself reports one that is missing or stopped.
+need_rootful_engine() {
+	local engine info
+	for engine in ${KIND_EXPERIMENTAL_PROVIDER:-docker nerdctl podman}; do
+		type -P "$engine" >/dev/null || continue
+		info=$("$engine" info 2>/dev/null) || return 0
+		# Docker and nerdctl list the security option "rootless", and Podman prints "rootless: true".
+		if grep -Eq '^[[:space:]]*rootless(: true)?$' <<<"$info"; then
+			fail "$engine is rootless, so dnsguard cannot load its eBPF programs: use rootful Docker or Podman"
+		fi
+		return 0
+	done
+}
+
+# await NAMESPACE SELECTOR COMMAND runs a kubectl command that waits, and shows the selected pods if it fails.
+await() {
+	run "kubectl -n $1 $3 --timeout=3m" && return
+	# A pod that never started has events, but no log.
+	run "kubectl -n $1 get pods -l $2" >&2 || true
+	run "kubectl -n $1 get events --field-selector type=Warning" >&2 || true
+	run "kubectl -n $1 logs -l $2 --prefix --tail=30" >&2 || true
+	fail "'kubectl $3' failed: see the pods' events and logs above"
+}
+
+await_coredns() { await kube-system k8s-app=kube-dns "rollout status deploy/coredns"; }
+
+await_dnsguard() { await kube-system app.kubernetes.io/name=dnsguard "rollout status ds/dnsguard"; }
 
 step_cluster() {
+	need_rootful_engine
 	mkdir -p .cache
 	if kind get clusters 2>/dev/null | grep -x "$cluster" >/dev/null; then
 		run "kind export kubeconfig --name $cluster --kubeconfig $kubeconfig"
 	else
 		run "kind create cluster --name $cluster --kubeconfig $kubeconfig --wait 3m"
 	fi
-	await_rollout deploy/coredns
+	await_coredns
 }
 
 step_build() {
@@ -80,8 +108,8 @@ step_observe() {
 	need_file "$kubeconfig" cluster
 	need_file dist/observe.yaml build
 	run "kubectl apply -f deploy/sample.yaml -f dist/observe.yaml"
-	run "kubectl -n shop wait deploy --all --for=condition=Available --timeout=3m"
-	await_rollout ds/dnsguard
+	await shop app "wait deploy --all --for=condition=Available"
+	await_dnsguard
 	run "kubectl dnsguard top --all"
 }
 
@@ -91,7 +119,7 @@ step_cache() {
 	need_file "$kubeconfig" cluster
 	need_file dist/install.yaml build
 	run "kubectl apply -f dist/install.yaml"
-	await_rollout ds/dnsguard
+	await_dnsguard
 	run "kubectl dnsguard top --all"
 }
 
@@ -114,7 +142,7 @@ step_outage() {
 	trap restore_on_exit EXIT
 	local begin=$SECONDS frontend control log
 	run "kubectl -n kube-system scale deploy/coredns --replicas=0"
-	run "kubectl -n kube-system wait pod -l k8s-app=kube-dns --for=delete --timeout=3m"
+	await kube-system k8s-app=kube-dns "wait pod -l k8s-app=kube-dns --for=delete"
 	run "sleep $outage_seconds"
 	frontend=$(run "kubectl -n shop logs deploy/frontend --since=${outage_seconds}s | sort | uniq -c")
 	echo "$frontend"
@@ -124,7 +152,7 @@ step_outage() {
 	log=$(kubectl -n shop logs deploy/frontend --since=$((SECONDS - begin))s)
 	run "$restore"
 	trap - EXIT HUP INT PIPE TERM
-	await_rollout deploy/coredns
+	await_coredns
 
 	if [[ $frontend != *" ok"* || $frontend$log == *failed:* ]]; then
 		echo "frontend's requests since the scale-down:" >&2
