@@ -120,7 +120,7 @@ func TestChoiceOfPods(t *testing.T) {
 
 	code, out, errs := c.run("status --all")
 	wantCode(t, code, cli.ExitOK, errs)
-	contains(t, out, "DNS has problems on 0 of 3 nodes.\n")
+	contains(t, out, "DNS is fine on 3 of 3 nodes.\n")
 	var want []string
 	for _, node := range []string{"n1", "n2", "n3"} {
 		want = append(want, "kube-system/dnsguard-"+node+": dnsguard status --output=json")
@@ -130,7 +130,7 @@ func TestChoiceOfPods(t *testing.T) {
 	}
 
 	_, out, _ = c.run("status --all -n tenant")
-	contains(t, out, "DNS has problems on 1 of 1 nodes.")
+	contains(t, out, "DNS has problems on 1 of 1 node.")
 }
 
 func TestBadInput(t *testing.T) {
@@ -203,7 +203,7 @@ func TestStatusAll(t *testing.T) {
 	c.addNode("win", map[string]string{"kubernetes.io/os": "windows"})
 	code, out, errs := c.run("status --all")
 	wantCode(t, code, cli.ExitNoDaemon, errs)
-	contains(t, out, "DNS has problems on 0 of 5 nodes. 4 could not be queried. dnsguard is absent from 2 other nodes.\n",
+	contains(t, out, "DNS is fine on 1 of 5 nodes. 4 could not be queried. dnsguard is absent from 2 other nodes.\n",
 		"\nfine fine 1 fine: all is well\n",
 		"\nunknown - 4 crashing, empty, garbled, unreachable\nabsent - 2 off, win\nserving v1 1 fine\n",
 		"\nnode unreachable: exec in pod dnsguard-unreachable: ",

@@ -76,7 +76,7 @@ func TestInstall(t *testing.T) {
 	}
 
 	run("kubectl dnsguard top --all", `(?m)^default/client +4,000 `)
-	run("kubectl dnsguard status --all", `DNS has problems on 0 of 2 nodes\.\n`)
+	run("kubectl dnsguard status --all", `DNS is fine on 2 of 2 nodes\.\n`)
 	run("kubectl dnsguard status --pod $POD", `(?m)^default/client `)
 	run("kubectl dnsguard flush cluster.local --all", "on 2 of 2 nodes")
 	run("kubectl dnsguard explain kubernetes --pod $POD", `(?s)of the pod .* \(forwarded, .*NOERROR`)

@@ -47,7 +47,7 @@ func TestStatus(t *testing.T) {
 		}
 	}
 	// Failures that earlier tests caused are reported for a minute.
-	healthy := prints("DNS has problems on 0 of 1 nodes.", `\nfine +fine +1 +n1: `, `\nserving +`+kubelab.ReleaseVersion+` +1 +n1\n`, `\nnode n2: .*dnsguard.io/off`)
+	healthy := prints("DNS is fine on 1 of 1 node.", `\nfine +fine +1 +n1: `, `\nserving +`+kubelab.ReleaseVersion+` +1 +n1\n`, `\nnode n2: .*dnsguard.io/off`)
 	w.await("a healthy cluster", func(ctx context.Context) error {
 		w.answer(w.with, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA) // idle pods are a notice
 		return healthy(ctx)
@@ -56,6 +56,6 @@ func TestStatus(t *testing.T) {
 	name, process := w.podOn(w.with, dnsLabel).Metadata.Name, w.process(w.with, dnsLabel)
 	w.must(syscall.Kill(process, syscall.SIGSTOP))
 	t.Cleanup(func() { _ = syscall.Kill(process, syscall.SIGCONT) }) // kubelet may have replaced it
-	w.await("the pod that hangs to be named", prints("DNS has problems on 1 of 1 nodes.", "No probe of DNS pod kube-system/"+name, `\ndegraded +dns-pods-unreachable +1 +n1: This node .*reach.*`+name))
+	w.await("the pod that hangs to be named", prints("DNS has problems on 1 of 1 node.", "No probe of DNS pod kube-system/"+name, `\ndegraded +dns-pods-unreachable +1 +n1: This node .*reach.*`+name))
 	t.Log(output)
 }

@@ -240,3 +240,21 @@ func TestLargeCluster(t *testing.T) {
 		}
 	}
 }
+
+func TestHeadline(t *testing.T) {
+	healthy := probed("healthy")
+	failing := Responding("failing", &status.Status{Severity: finding.Degraded})
+	silent := Unresponsive("silent", "pod", errors.New("timeout"))
+	off := WithoutDaemon("off", "")
+	for want, nodes := range map[string][]Node{
+		"DNS is fine on 2 of 2 nodes.":                              {healthy, healthy},
+		"DNS is fine on 1 of 1 node.":                               {healthy, off},
+		"DNS is fine on 1 of 2 nodes. 1 could not be queried.":      {healthy, silent},
+		"DNS has problems on 1 of 2 nodes.":                         {healthy, failing},
+		"The state of DNS is unknown: 1 node could not be queried.": {silent, off},
+	} {
+		if got := Summarize(nodes).headline(); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -22,10 +22,7 @@ const (
 
 // WriteText prints a summary, one row per finding, and the states of the nodes.
 func (r *Report) WriteText(out io.Writer) {
-	fmt.Fprintf(out, "DNS has problems on %d of %d nodes.", r.Failing, len(r.Nodes)-r.Absent)
-	if r.Unknown > 0 {
-		fmt.Fprintf(out, " %d could not be queried.", r.Unknown)
-	}
+	fmt.Fprint(out, r.headline())
 	if r.Absent > 0 {
 		fmt.Fprintf(out, " dnsguard is absent from %s.", count(r.Absent, "other node"))
 	}
@@ -39,6 +36,25 @@ func (r *Report) WriteText(out io.Writer) {
 	})
 	section(out, "\n", r.reasons(unknown), maxRows, OneLine)
 	section(out, "\n", r.reasons(absent), maxRows, OneLine)
+}
+
+// headline summarizes the nodes that have a dnsguard pod.
+func (r *Report) headline() string {
+	total := len(r.Nodes) - r.Absent
+	nodes := count(total, "node")
+	var text string
+	switch {
+	case r.Unknown == total:
+		return fmt.Sprintf("The state of DNS is unknown: %s could not be queried.", nodes)
+	case r.Failing > 0:
+		text = fmt.Sprintf("DNS has problems on %d of %s.", r.Failing, nodes)
+	default:
+		text = fmt.Sprintf("DNS is fine on %d of %s.", total-r.Unknown, nodes)
+	}
+	if r.Unknown > 0 {
+		text += fmt.Sprintf(" %d could not be queried.", r.Unknown)
+	}
+	return text
 }
 
 // section prints the header and up to limit rows in aligned columns, or nothing if there are no rows.
