@@ -16,11 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with: {go-version: "1.26", check-latest: true}
-      - uses: ./.github/actions/bpf-toolchain
-      # The tests need root to create network namespaces.
-      - run: sudo env "PATH=$PATH" .ci/run
+      - run: scripts/debian.sh .ci/run
 
   # The quick start as its readers run it. The runner has Docker and kubectl.
   kind:

@@ -13,10 +13,8 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with: {go-version: "1.26", check-latest: true}
       # FuzzKernelHits needs root to load the datapath.
-      - run: sudo env "PATH=$PATH" DNSGUARD_REQUIRE_KERNEL=1 FUZZTIME=2m make fuzz
+      - run: scripts/debian.sh DNSGUARD_REQUIRE_KERNEL=1 FUZZTIME=2m make fuzz
       - if: failure()
         run: git ls-files -z --others '*/testdata/fuzz/*' | tar --null -T - -cvf failing-inputs.tar
       - if: failure()

@@ -19,11 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with: {go-version: "1.26", check-latest: true}
-      - if: matrix.target == 'test-long'
-        uses: ./.github/actions/bpf-toolchain
-      - run: sudo env "PATH=$PATH" DNSGUARD_REQUIRE_KERNEL=1 make ${{ matrix.target }}
+      - run: scripts/debian.sh make ${{ matrix.target }}
       - if: failure()
         uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:

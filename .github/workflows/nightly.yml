@@ -13,11 +13,9 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with: {go-version: "1.26", check-latest: true}
       - run: |
           first=$((GITHUB_RUN_NUMBER * 30))
-          sudo env "PATH=$PATH" DNSGUARD_REQUIRE_KERNEL=1 make test-random "SEEDS=$first-$((first + 29))"
+          scripts/debian.sh make test-random "SEEDS=$first-$((first + 29))"
       - if: failure()
         uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with: {name: histories, path: .cache/test/robustness, include-hidden-files: true}
@@ -29,9 +27,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
-      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
-        with: {go-version: "1.26", check-latest: true}
-      - run: sudo env "PATH=$PATH" DNSGUARD_REQUIRE_KERNEL=1 KERNELS=newest make test-kernels
+      - run: scripts/debian.sh KERNELS=newest make test-kernels
 
   # The gate only vets for macOS.
   macos:
