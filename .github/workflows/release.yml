@@ -1,9 +1,16 @@
 # Publishes a tag such as v0.1.0: binaries, a multi-arch image, the chart and the kubectl plugin,
 # with keyless signatures and build provenance. Nothing is published unless all tests pass.
+# Started by hand, it is a dry run: it tests and builds, and keeps the files as an artifact.
 name: release
 on:
   push: {tags: ["v*"]}
+  workflow_dispatch:
 permissions: {contents: read}
+defaults:
+  run: {shell: bash} # with pipefail
+env:
+  VERSION: ${{ github.ref_type == 'tag' && github.ref_name || 'v0.0.0-dry-run' }}
+  REPOSITORY: ${{ github.server_url }}/${{ github.repository }}
 
 jobs:
   check:
@@ -12,8 +19,30 @@ jobs:
   long:
     uses: ./.github/workflows/long.yml
 
-  release:
-    needs: [check, long]
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    outputs:
+      image: ${{ steps.build.outputs.image }}
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: {persist-credentials: false}
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        with: {go-version: "1.26", check-latest: true, cache: false}
+      - name: Build
+        id: build
+        run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,} # an image's name must be in lower case
+          echo "image=$image" >>"$GITHUB_OUTPUT"
+          scripts/release-notes.sh "$VERSION" "$REPOSITORY" >>"$GITHUB_STEP_SUMMARY"
+          make release IMAGE="$image" RELEASEFLAGS="-repository $REPOSITORY"
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        with: {name: dist, path: dist, if-no-files-found: error, overwrite: true}
+
+  # The only job that can write. It builds again, so that it signs nothing from another job.
+  publish:
+    if: github.event_name == 'push'
+    needs: [check, long, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
@@ -22,8 +51,7 @@ jobs:
       id-token: write # the identity that signs
       attestations: write
     env:
-      VERSION: ${{ github.ref_name }}
-      IMAGE: ghcr.io/${{ github.repository }}
+      IMAGE: ${{ needs.build.outputs.image }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
@@ -33,13 +61,12 @@ jobs:
 
       - name: Build, push, sign
         id: push
-        shell: bash # with pipefail
         env:
           TOKEN: ${{ github.token }}
           ACTOR: ${{ github.actor }}
         run: |
           docker login ghcr.io --username "$ACTOR" --password-stdin <<<"$TOKEN"
-          make release RELEASEFLAGS="-push -repository $GITHUB_SERVER_URL/$GITHUB_REPOSITORY" | tee log
+          make release RELEASEFLAGS="-push -repository $REPOSITORY" | tee log
           digest=$(tail -n 1 log)
           echo "digest=$digest" >>"$GITHUB_OUTPUT"
           cosign sign --yes "$IMAGE@$digest"
@@ -56,4 +83,8 @@ jobs:
       - name: Publish the files
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$VERSION" --verify-tag --generate-notes dist/*
+        run: |
+          scripts/release-notes.sh "$VERSION" "$REPOSITORY" >notes.md
+          flags=(--verify-tag --title "$VERSION" --notes-file notes.md)
+          [[ $VERSION != *-* ]] || flags+=(--prerelease)
+          gh release create "$VERSION" "${flags[@]}" dist/*
