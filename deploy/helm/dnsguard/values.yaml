@@ -3,7 +3,7 @@
 #
 #     helm install dnsguard dist/dnsguard-0.1.0.tgz -n kube-system
 #
-# No image is published yet. docs/guide/install.md builds one, and that archive of the chart.
+# The packaged chart names the image that was built with it. docs/guide/install.md builds both.
 # For Kubespray, OpenShift and RKE2, add -f presets/NAME.yaml.
 
 image:
