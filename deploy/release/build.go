@@ -78,9 +78,14 @@ func (r *release) verify(ctx context.Context, source, scratch string) error {
 	return nil
 }
 
+// sourceDirs returns the directories that the binaries are built from.
+func sourceDirs() []string {
+	return []string{"cmd", "ctguard", "datapath", "internal", "iptables", "resolver"}
+}
+
 // copySource copies the files that the binaries are built from.
 func copySource(source, scratch string) error {
-	for _, dir := range []string{"cmd", "ctguard", "datapath", "internal", "iptables", "resolver"} {
+	for _, dir := range sourceDirs() {
 		if err := os.CopyFS(filepath.Join(scratch, dir), os.DirFS(filepath.Join(source, dir))); err != nil {
 			return err
 		}
