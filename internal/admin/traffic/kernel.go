@@ -16,7 +16,11 @@ type kernelClient struct {
 	last datapath.Counters
 	// untimed holds Loss.UntimedQueries at the last four ticks, oldest first. They span 6 s, just
 	// over the 5 s timeout of glibc and musl.
-	untimed    [4]uint64
+	untimed [4]uint64
+	// surplus is the most by which untimed responses have outnumbered untimed queries. Such responses
+	// belong to timed queries, which become overdue although they were answered. That happens if a query
+	// and its retransmission are both answered, or if two CPUs start the same timer at once.
+	surplus    uint64
 	unanswered uint64 // outstanding queries that are already counted, or whose responses cannot be seen
 	seen       int    // the tick of the last Update that had this client
 }
@@ -50,6 +54,9 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 			continue
 		}
 
+		if loss := &now.Loss; loss.UntimedResponses > loss.UntimedQueries {
+			k.surplus = max(k.surplus, loss.UntimedResponses-loss.UntimedQueries)
+		}
 		k.pod = clients.PodOf(key)
 		a, _ := r.accountOf(k.pod)
 		r.countKernelHits(a, &k.last, &now)
@@ -105,14 +112,15 @@ func (r *Recorder) countUnanswered() (found bool) {
 	return found
 }
 
-// lost returns a lower bound of the queries that have had no response for 6 s.
+// lost returns how many queries have had no response for 6 s. It can lag while the client is busy.
 func (k *kernelClient) lost() uint64 {
 	// Untimed responses cannot be matched with their queries, so assume that they answered the oldest.
 	old := k.untimed[0]
-	n := old - min(old, k.last.Loss.UntimedResponses)
+	n := old - min(old, k.last.Loss.UntimedResponses-k.surplus)
 	for _, overdue := range k.last.Loss.Overdue {
 		n += overdue
 	}
+	n -= min(n, k.surplus)
 	// An overdue query may have been answered since.
 	return min(n, outstanding(&k.last))
 }

@@ -193,6 +193,37 @@ func TestUnansweredOfBusyClient(t *testing.T) {
 	}
 }
 
+// Five timed queries become overdue because their responses matched no timer. Ten others are in flight.
+func TestUnmatchedResponses(t *testing.T) {
+	withRecorder(t, func(t *testing.T, r *Recorder) {
+		c := datapath.Counters{Bypassed: 100, BypassResponses: [16]uint64{dns.RcodeSuccess: 90}}
+		expect := func(when string, want uint64) {
+			t.Helper()
+			for range 4 {
+				r.Update(map[datapath.Key]datapath.Counters{cartKey: c}, Clients{
+					PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
+					SeesResponses: func(datapath.Key) bool { return true },
+				})
+				r.advance(TickInterval)
+			}
+			if got := r.Totals().Node.Unanswered; got != want {
+				t.Errorf("%s: %d unanswered queries, want %d", when, got, want)
+			}
+		}
+		c.Loss.Overdue[0] = 5
+		c.Loss.UntimedResponses = 5
+		expect("no loss", 0)
+
+		c.Bypassed++
+		c.Loss.Overdue[1]++
+		expect("a timed loss", 1)
+
+		c.Bypassed++
+		c.Loss.UntimedQueries++
+		expect("an untimed loss", 2)
+	})
+}
+
 func TestWorkloadLifetime(t *testing.T) {
 	withRecorder(t, func(t *testing.T, r *Recorder) {
 		r.SetCluster(Cluster{})
