@@ -492,6 +492,28 @@ func TestBypassedQueriesAreTimed(t *testing.T) {
 	}
 }
 
+// An answered retransmission must leave the loss among the timed queries, where other traffic cannot hide it.
+func TestRetransmissionKeepsLoss(t *testing.T) {
+	r := newRunner(t)
+	must(t, r.Update(Settings{Servers: serviceIPs, BypassAll: true}))
+	k := ipv4.key()
+	m := newQuery()
+	r.expect("query", k.query(pack(t, m)), passed)
+	r.expect("retransmission", k.query(pack(t, m)), passed)
+	m.Response = true
+	r.run(r.objects.DnsguardEgress, k.response(pack(t, m)))
+
+	var u programUsage
+	must(t, r.objects.ClientUsage.Lookup(k.kernel(), &u))
+	var timed int32
+	for _, n := range u.Timed {
+		timed += n
+	}
+	if timed != 1 || u.UntimedQueries != 0 {
+		t.Errorf("%d timed and %d untimed queries remain, want 1 and 0", timed, u.UntimedQueries)
+	}
+}
+
 // output runs a program of the eBPF toolchain.
 func output(t *testing.T, name string, args ...string) string {
 	t.Helper()

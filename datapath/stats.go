@@ -96,7 +96,7 @@ type LossCounters struct {
 	// cumulative, and are used in turn for about a second each. One that may include younger queries
 	// reads as 0, so the caller must keep each element's maximum, and read at least every 9 s.
 	Overdue [programEpochEPOCHS]uint64
-	// These count the queries that found their timer in use, and the responses that matched no timer.
+	// These count the queries whose timer another query was using, and the responses that matched no timer.
 	UntimedQueries, UntimedResponses uint64
 }
 

@@ -53,9 +53,12 @@ static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p,
 	int has_id = !bpf_skb_load_bytes(skb, udp_payload(p), &id, sizeof id);
 	__u32 tag = query_tag(p->sport, id);
 	__u32 tick = now >> TICK_SHIFT;
-	__u64 *timer = get_timer(skb->ifindex, tag);
-	if (has_id && timer && is_free(*timer, tick)) {
+	__u64 *timer = has_id ? get_timer(skb->ifindex, tag) : NULL;
+	if (timer && is_free(*timer, tick)) {
 		*timer = (__u64)tag << 32 | tick;
+		count_timed(u, tick, 1);
+	} else if (timer && *timer >> 32 == tag) {
+		/* A retransmission. Its response clears the first attempt's count, so this one records the loss. */
 		count_timed(u, tick, 1);
 	} else {
 		__sync_fetch_and_add(&u->untimed_queries, 1);

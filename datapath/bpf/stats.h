@@ -64,7 +64,7 @@ EXPORT(enum, epoch);
 struct usage {
 	__u32 window, events; /* the current sampling window, and the events sent in it */
 	__s64 outstanding;    /* bypassed queries without a response */
-	/* Those that got a timer, by the epoch in which they were sent, modulo EPOCHS. An element is
+	/* Those that have a timer, by the epoch in which they were sent, modulo EPOCHS. An element is
 	 * never reset, so it keeps the losses of earlier epochs. */
 	__s32 timed[EPOCHS];
 	__u64 untimed_queries, untimed_responses;
