@@ -463,3 +463,13 @@ func (d *daemon) remountCorefile(corefile string) {
 	replaceCorefile(d.t, d.proc, corefile)
 	d.awaitLog("applied a change", "Corefile")
 }
+
+// awaitTotalOutage waits until dnsguard considers kube-dns down in each IP family and over each transport.
+func (d *daemon) awaitTotalOutage() {
+	d.t.Helper()
+	d.awaitState("outage")
+	await(d.t, "all paths to be down", func() bool {
+		up := func(server netip.AddrPort) bool { return d.metric("dnsguard_upstream_up", server.Addr().String()) > 0 }
+		return !up(clusterIP4) && !up(clusterIP6)
+	})
+}

@@ -325,3 +325,20 @@ func (c *pinnedClients) at(d *testbed.DNSPod) []*pinned {
 	}
 	return out
 }
+
+// sendFrom sends a UDP query from any IPv4 address, without waiting for the response.
+func (n *node) sendFrom(pod *testbed.Pod, source netip.Addr, name string) {
+	n.t.Helper()
+	query, err := new(dns.Msg).SetQuestion(name, dns.TypeA).Pack()
+	must(n.t, err)
+	config := net.ListenConfig{Control: setTransparent}
+	must(n.t, pod.Do(func() error {
+		conn, err := config.ListenPacket(n.t.Context(), "udp4", netip.AddrPortFrom(source, 0).String())
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		_, err = conn.WriteTo(query, net.UDPAddrFromAddrPort(clusterIP4))
+		return err
+	}))
+}

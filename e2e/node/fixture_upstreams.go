@@ -124,3 +124,10 @@ func (n *node) crashDNS() {
 	}
 	n.setEndpoints()
 }
+
+func (n *node) hangAllDNS() {
+	n.t.Helper()
+	for _, pod := range n.dns {
+		must(n.t, pod.Hang())
+	}
+}

@@ -57,23 +57,6 @@ func (n *node) addAttachedPod(name string) *testbed.Pod {
 	return pod
 }
 
-// awaitTotalOutage waits until dnsguard considers kube-dns down in each IP family and over each transport.
-func (d *daemon) awaitTotalOutage() {
-	d.t.Helper()
-	d.awaitState("outage")
-	await(d.t, "all paths to be down", func() bool {
-		up := func(server netip.AddrPort) bool { return d.metric("dnsguard_upstream_up", server.Addr().String()) > 0 }
-		return !up(clusterIP4) && !up(clusterIP6)
-	})
-}
-
-func (n *node) hangAllDNS() {
-	n.t.Helper()
-	for _, pod := range n.dns {
-		must(n.t, pod.Hang())
-	}
-}
-
 // TestNewPodsDuringOutage looks up four names that another pod has resolved, and a Service that none
 // has. The pods are in another namespace, so their first search steps are new too.
 func TestNewPodsDuringOutage(t *testing.T) {
