@@ -2,11 +2,14 @@
 # Runs a command as root in a Debian 12 container with Go. The tests depend on that release's
 # packages: its clang reproduces the eBPF objects, and its keyring verifies the kernels.
 # The container is privileged and shares the host's network and cgroups, so treat this like sudo.
+# Files that the command creates belong to root.
 # Usage: scripts/debian.sh [VARIABLE=VALUE]... COMMAND...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-options=(--rm --privileged --network host --volume "$PWD:/src" --workdir /src)
+options=(--rm --pull always --privileged --network host --volume "$PWD:/src" --workdir /src)
+# Keep temporary files off the container's overlay file system.
+options+=(--volume /tmp)
 # Reap the orphans of the processes that tests kill.
 options+=(--init)
 # The root of a private cgroup namespace has processes, so it could not delegate controllers to the tests' cgroups.

@@ -16,6 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
+      - uses: ./.github/actions/prepare-runner
       - run: scripts/debian.sh .ci/run
 
   # The gate only reads the Dockerfile. This job compares its image with the release's.

@@ -13,12 +13,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-long, test-node-race, vulncheck]
+        target: [test-load, test-robustness, test-cluster, test-kernels, test-node-race, vulncheck]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
+      - uses: ./.github/actions/prepare-runner
       - run: scripts/debian.sh make ${{ matrix.target }}
       - if: failure()
         uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2

@@ -13,6 +13,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: {persist-credentials: false}
+      - uses: ./.github/actions/prepare-runner
       - run: |
           first=$((GITHUB_RUN_NUMBER * 30))
           scripts/debian.sh make test-random "SEEDS=$first-$((first + 29))"

@@ -1,0 +1,11 @@
+name: prepare-runner
+description: Applies the host-wide settings that the tests assume, and never change themselves.
+runs:
+  using: composite
+  steps:
+    - shell: bash
+      run: |
+        # kubelet refuses to start with swap, and the memory tests expect the OOM killer.
+        sudo swapoff -a
+        # All simulated nodes and pods share the neighbour tables and root's inotify instances.
+        sudo sysctl -w net.ipv{4,6}.neigh.default.gc_thresh{2=131072,3=262144} fs.inotify.max_user_instances=1024
