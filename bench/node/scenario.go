@@ -60,11 +60,10 @@ type round int
 
 const (
 	alone      round = iota // one node at a time
-	sideBySide              // all variants of one scenario, one seed at a time
 	separate                // all variants and seeds of one scenario
 	nearlyIdle              // those of several scenarios; on a busier host, wake-ups would cost less
 	waiting                 // several scenarios that depend on timeouts rather than the CPU, one seed at a time
-	restarting              // like waiting, whose round has as many nodes as two CPUs can run
+	restarting              // like waiting; two CPUs cannot run the nodes of both at once
 )
 
 const (
@@ -211,7 +210,7 @@ func scenarios() []scenario {
 			ttl:      30,
 			sidecars: true,
 			pace:     busy,
-			round:    sideBySide,
+			round:    alone,
 			rows:     []row{upstream, p50, failed, cacheCPU, cacheLoad, checkLoad},
 		},
 		{
