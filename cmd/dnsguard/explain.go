@@ -64,13 +64,13 @@ func writeExplanation(out io.Writer, x *inspect.Explanation) {
 		fmt.Fprintln(out, "access: allowed. kube-dns is down, and dnsguard keeps serving the pod.")
 	case x.Outage == inspect.OutageCacheOnly:
 		fmt.Fprintln(out, "access: cache only, because the pod cannot be probed while kube-dns is down.",
-			"It gets answers from the cache and the Service watch, but nothing is forwarded for it.")
+			"It gets answers from the cache and the Service watch, but none for the steps marked as forwarded.")
 	case x.Outage == inspect.OutageBypassed:
 		fmt.Fprintln(out, "access: bypassed. kube-dns is down, and no earlier probe allows dnsguard to serve the pod.",
 			"This is the result for a pod that is served.")
 	case x.Access == access.Unknown.String():
 		fmt.Fprintln(out, "access: not known, because the pod has sent no query yet, is not intercepted,",
-			"or its probes were inconclusive. This is the result if it reaches kube-dns.")
+			"or its probes were inconclusive. This is the result for a pod that is served.")
 	}
 	fmt.Fprintf(out, "search list: %s\n\n", describeSearchList(x))
 	writeSteps(out, x)
