@@ -12,7 +12,7 @@ import (
 	"github.com/dnsguard/dnsguard/bench/internal/page"
 )
 
-// figure is a line of a table in bench/README.md.
+// figure is a line of a table in a README.
 type figure struct {
 	label, scenario string
 	row             row
@@ -21,13 +21,35 @@ type figure struct {
 	best            func([]float64) float64 // nil if the line ranks nothing
 }
 
-// frontSections returns the marked sections of README.md. source says which run the chart comes from.
-func frontSections(source string) map[string]string {
+// frontSections returns the marked sections of README.md. source says which run the results come from.
+func frontSections(results runResults, source string) map[string]string {
 	return map[string]string{
 		// Beside the introduction, the chart leaves room on the first screen.
-		"chart":  fmt.Sprintf(`<img align="right" src=%q alt=%q>`, chartPath, chartTitle),
+		"chart":  fmt.Sprintf(`<img align="right" src=%q alt=%q>`, chartPath, chartSummary(results)),
+		"costs":  frontCosts(results),
 		"source": source,
 	}
+}
+
+// frontCosts renders the table of what dnsguard costs beside NodeLocal. It is narrow enough for a phone.
+func frontCosts(results runResults) string {
+	lines := []figure{
+		{label: "Unreclaimable memory (MiB)", scenario: "ttl30", row: memory},
+		{label: "Conntrack entries", scenario: "ttl30", row: heldEntries},
+		{label: "Idle CPU with 245 pods (% of a core)", scenario: "idle", row: cacheLoad, digits: 2},
+		{label: "CPU per cache miss, at 50 a second (µs)", scenario: "few-misses", row: cacheCPU},
+		{label: "CPU per cache miss, at 1,000 a second (µs)", scenario: "misses", row: cacheCPU},
+		{label: "CPU added to a non-DNS packet between pods (µs)", scenario: "idle", row: packetCost, digits: 2},
+		{label: "CPU-bound TCP throughput between pods (no cache = 1)", scenario: "idle", row: throughput, digits: 2},
+	}
+	var b strings.Builder
+	fmt.Fprintf(&b, "| Per node | %v | %v |\n|---|---:|---:|", nodeLocal, dnsguard)
+	for _, f := range lines {
+		theirs := results[f.scenario].median(f.row, nodeLocal)
+		ours := results[f.scenario].median(f.row, dnsguard)
+		fmt.Fprintf(&b, "\n| %s | %s | %s |", f.label, withCommas(theirs, f.digits), withCommas(ours, f.digits))
+	}
+	return b.String()
 }
 
 // costSections returns the marked sections of bench/README.md.
@@ -87,8 +109,16 @@ func costSections(results runResults) map[string]string {
 				best:     lowest,
 			},
 			{
-				label:    "CPU per external miss (µs)",
+				label:    "CPU per external miss, at 1,000 a second (µs)",
 				scenario: "misses",
+				row:      cacheCPU,
+				digits:   0,
+				first:    nodeLocal,
+				best:     lowest,
+			},
+			{
+				label:    "The same, at 50 a second",
+				scenario: "few-misses",
 				row:      cacheCPU,
 				digits:   0,
 				first:    nodeLocal,

@@ -39,7 +39,11 @@ func TestUpdateReadme(t *testing.T) {
 		sections map[string]string
 		want     []string
 	}{
-		frontPath: {frontSections("SOURCE"), []string{"SOURCE\n<!-- /bench -->\n", `src="` + chartPath + `"`}},
+		frontPath: {frontSections(sampleResults(), "SOURCE"), []string{
+			"SOURCE\n<!-- /bench -->\n",
+			`src="` + chartPath + `"`,
+			"| Conntrack entries | 1,600 | 800 |\n",
+		}},
 		costsPath: {costSections(sampleResults()), []string{
 			"| Conntrack entries held | 2,000 | 1,600 | 1,200 | **800** |\n",
 			"| Cache hits per second, one client | | 1,000 | 2,000 | **3,000** |\n",
@@ -75,12 +79,12 @@ func TestChart(t *testing.T) {
 	if err := xml.Unmarshal([]byte(svg), new(struct{})); err != nil {
 		t.Error(err)
 	}
-	if want := "5% packet loss: no cache 50.0%, NodeLocal 40.0%, NodeLocal tuned 10.0%, dnsguard 20.0%."; !strings.Contains(svg, want) {
+	if want := "take 5 s: no cache 50.0%; NodeLocal 40.0%; NodeLocal tuned 10.0%; dnsguard 20.0%."; !strings.Contains(svg, want) {
 		t.Errorf("the chart's title lacks %q", want)
 	}
-	for _, want := range []string{`width="75.0"`, ">50.0%<", `width="30.0"`, ">20.0%<"} {
-		if got := strings.Count(svg, want); got != len(incidents()) {
-			t.Errorf("%s occurs %d times, want once for each incident", want, got)
+	for _, want := range []string{`width="130.0"`, ">50.0%<", `width="52.0"`, ">20.0%<"} {
+		if got := strings.Count(svg, want); got != 3 {
+			t.Errorf("%s occurs %d times, want once for each of the three incidents", want, got)
 		}
 	}
 }
