@@ -3,7 +3,7 @@
 //
 // # Tests
 //
-// A file's name starts with the guarantee or design goal from the project's README that it tests:
+// A file's name starts with the property that it tests. The project's README gives the guarantees' bounds.
 //
 //	neverworse  the design goal: never worse than without dnsguard
 //	failopen    fails open

@@ -1,6 +1,6 @@
 //go:build linux && system
 
-// Guarantee: a lookup that succeeds without dnsguard succeeds with it, and has the same result.
+// Design goal: a lookup that succeeds without dnsguard succeeds with it, and has the same result.
 
 package node
 
