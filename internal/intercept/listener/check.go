@@ -33,6 +33,7 @@ func (m *Manager) check(scope checkScope) {
 		return
 	}
 
+	wasSlow := m.config.Watchdog.Slow()
 	results := make([]error, len(paths))
 	var checks sync.WaitGroup
 	for i, p := range paths {
@@ -43,10 +44,11 @@ func (m *Manager) check(scope checkScope) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before := maps.Clone(m.checked)
+	// A failure says nothing about the path if the listener could not answer in time. A pause outlasts
+	// a check, so one that overlaps the check includes its start or its end.
+	couldAnswer := m.acceptsChecks() && !wasSlow && !m.config.Watchdog.Slow()
 	for i, p := range paths {
-		// A failure says nothing about the path if the listener could not answer in time.
-		conclusive := results[i] == nil || (m.acceptsChecks() && !m.config.Watchdog.Slow())
-		if conclusive {
+		if results[i] == nil || couldAnswer {
 			m.checked[p] = results[i]
 		}
 	}

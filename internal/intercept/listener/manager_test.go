@@ -99,6 +99,27 @@ func TestSlowDaemonDoesNotBlameTheFirewall(t *testing.T) {
 	})
 }
 
+func TestPauseEndsDuringCheck(t *testing.T) {
+	run(t, func(f *fake) {
+		f.locked(func() {
+			f.slow = true
+			f.blocked = func(listenerPath) bool {
+				f.slow = false
+				return true
+			}
+		})
+		sleep(checkInterval)
+		if f.Slow() {
+			t.Fatal("no path was checked")
+		}
+		f.expectSteered(everything)
+		f.expectWarning(finding.ListenerUnavailable, "")
+
+		sleep(checkInterval)
+		f.expectSteered(nothing)
+	})
+}
+
 func TestUpstreamOnTheNode(t *testing.T) {
 	run(t, func(f *fake) {
 		f.update(func(s *State) { s.Upstreams = []netip.Addr{clusterIP, nodeIP} })
