@@ -20,8 +20,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/dnsguard/dnsguard/bench/internal/page"
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
+	"github.com/dnsguard/dnsguard/e2e/testbed/page"
 )
 
 const (
@@ -71,7 +71,7 @@ func run(ctx context.Context) error {
 
 	source := fmt.Sprintf("Measured by `make bench-api` at commit %s, with Kubernetes 1.%d on %d CPUs.",
 		strings.TrimSpace(string(commit)), programs.Minor, runtime.NumCPU())
-	text, err := page.Update(pagePath, string(old), sections(r, dns, source))
+	text, err := page.Bench.Update(pagePath, string(old), sections(r, dns, source))
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/bench/internal/page"
+	"github.com/dnsguard/dnsguard/e2e/testbed/page"
 )
 
 func readFile(t *testing.T, path string) string {
@@ -31,7 +31,7 @@ func TestPage(t *testing.T) {
 		observing: modeResult{start: cost{cpu: 100 * time.Millisecond}, restart: cost{1e6, 120 * time.Millisecond}, watches: 4},
 	}
 	generated := sections(r, dnsLoad{uncached: 104, cached: 10, probes: 1}, "source")
-	text, err := page.Update(pagePath, readFile(t, pagePath), generated)
+	text, err := page.Bench.Update(pagePath, readFile(t, pagePath), generated)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +48,7 @@ func TestPage(t *testing.T) {
 			t.Errorf("the page lacks %q", want)
 		}
 	}
-	if _, err := page.Update(pagePath, strings.Replace(text, "<!-- /bench -->", "", 1), generated); err == nil {
+	if _, err := page.Bench.Update(pagePath, strings.Replace(text, "<!-- /bench -->", "", 1), generated); err == nil {
 		t.Error("a page without an end marker was accepted")
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/dnsguard/dnsguard/bench/internal/page"
+	"github.com/dnsguard/dnsguard/e2e/testbed/page"
 )
 
 // figure is a line of a table in a README.
@@ -172,7 +172,7 @@ func updateFile(path string, sections map[string]string) error {
 	if err != nil {
 		return err
 	}
-	text, err := page.Update(path, string(old), sections)
+	text, err := page.Bench.Update(path, string(old), sections)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/bench/internal/page"
+	"github.com/dnsguard/dnsguard/e2e/testbed/page"
 )
 
 // sampleResults gives each variant its own values: 10 lookups, of which 5, 4, 3, 2, 1 and 0 are bad.
@@ -54,7 +54,7 @@ func TestUpdateReadme(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := page.Update(path, string(old), tt.sections)
+		got, err := page.Bench.Update(path, string(old), tt.sections)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +67,7 @@ func TestUpdateReadme(t *testing.T) {
 			t.Errorf("%s has %d lines, but %d when regenerated; run make bench-node", path, a, b)
 		}
 		for _, marker := range []string{"<!-- bench:", "<!-- /bench -->"} {
-			if _, err := page.Update(path, strings.Replace(got, marker, "", 1), tt.sections); err == nil {
+			if _, err := page.Bench.Update(path, strings.Replace(got, marker, "", 1), tt.sections); err == nil {
 				t.Errorf("%s: no error without %s", path, marker)
 			}
 		}
