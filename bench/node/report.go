@@ -83,20 +83,20 @@ func table(s scenario, f figures) string {
 		fmt.Fprintf(&b, " %s |\n", row.ratio(f.median(row, dnsguard), f.median(row, nodeLocal)))
 	}
 	if s.reports(bad) {
-		b.WriteString(seedsLine(bad, f))
-		b.WriteString(seedsLine(p99, f))
+		b.WriteString(seedsLine(s, bad, f))
+		b.WriteString(seedsLine(s, p99, f))
 	}
 	return b.String()
 }
 
 // seedsLine renders a row with the value of each seed. An incident's outcome can depend on chance, such as
 // which CoreDNS pod a cache is connected to, and the median hides that.
-func seedsLine(r row, f figures) string {
+func seedsLine(s scenario, r row, f figures) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "| %s, by seed |", strings.Trim(r.label, "*"))
-	for _, values := range f[r.label] {
+	for _, v := range s.variants() {
 		var cells []string
-		for _, value := range values {
+		for _, value := range f[r.label][v] {
 			cells = append(cells, fmt.Sprintf("%.*f", r.digits, value))
 		}
 		fmt.Fprintf(&b, " %s |", strings.Join(cells, ", "))

@@ -33,9 +33,10 @@ func TestIncidentBySeed(t *testing.T) {
 	for _, lookups := range []int{90, 0, 70} {
 		bySeed = append(bySeed, []result{nodeLocal: {bad: lookups}, tunedNodeLocal: {bad: 1}})
 	}
-	want := "| Lookups that failed or took 5 s, by seed | 0, 0, 0 | 90, 0, 70 | 0, 0, 0 | 0, 0, 0 | 1, 1, 1 | |\n"
-	if got := table(s, evaluate(s, bySeed)); !strings.Contains(got, want) {
-		t.Errorf("the table lacks %q:\n%s", want, got)
+	want := "| Lookups that failed or took 5 s, by seed | 0, 0, 0 | 90, 0, 70 | 0, 0, 0 | 0, 0, 0 | 1, 1, 1 | |\n" +
+		"| Lookup latency, p99 (ms), by seed |" + strings.Repeat(" NaN, NaN, NaN |", 5) + " |\n" // no latencies
+	if got := table(s, evaluate(s, bySeed)); !strings.HasSuffix(got, want) {
+		t.Errorf("the table does not end with %q:\n%s", want, got)
 	}
 }
 
