@@ -65,9 +65,7 @@ func TestNodeBusyCore(t *testing.T) {
 				t.Errorf("the firewall is blamed: %s", line)
 			}
 
-			for _, pod := range n.dns {
-				must(t, pod.Hang())
-			}
+			n.hangAllDNS()
 			took := await(t, "a cached answer during the outage", func() bool {
 				return n.answers(n.pod.Namespace, "tcp", linkLocal4, cachedName) // a pause stops new connections, but not hits
 			})

@@ -190,9 +190,7 @@ func TestServiceWatchLost(t *testing.T) {
 	})
 	n.expectFresh(cases)
 
-	for _, pod := range n.dns {
-		must(t, pod.Hang())
-	}
+	n.hangAllDNS()
 	d.awaitState("outage")
 	checkUnchanged("during an outage after the disconnect")
 }

@@ -194,9 +194,7 @@ func TestStaleExternalName(t *testing.T) {
 		}
 	}
 	d.prime(func() { check("before") })
-	for _, pod := range n.dns {
-		must(t, pod.Hang())
-	}
+	n.hangAllDNS()
 	check("during")
 }
 

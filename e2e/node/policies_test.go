@@ -142,9 +142,7 @@ func TestLeaseNeedsOwnProbe(t *testing.T) {
 		n.denyEgress(f.addr(replica))
 		d := n.startCache("intercept: {access: {strict: true}}")
 		n.awaitIntercepted(allowed, f.clusterIP)
-		for _, pod := range n.dns {
-			must(t, pod.Hang())
-		}
+		n.hangAllDNS()
 		d.awaitState("outage")
 		n.expectUnserved(replica)
 		clientPath{allowed.Namespace, "udp"}.expect(t, f.clusterIP, cachedName, "192.0.2.1")
