@@ -298,6 +298,7 @@ func (n *node) addPod(host int) *pod {
 			return errors.Join(connect(p.eth0, f.host(host), f.host(1)),
 				netlink.RouteAdd(&netlink.Route{LinkIndex: p.eth0.Attrs().Index, Gw: f.host(1).AsSlice()}))
 		}))
+		must(n.t, n.ns.AwaitAddresses(f.host(1)), p.AwaitAddresses(f.host(host)))
 	}
 	return p
 }

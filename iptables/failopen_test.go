@@ -78,6 +78,7 @@ func TestPaths(t *testing.T) {
 			ip addr add 10.244.0.1/32 dev cni0
 			ip route replace 10.244.0.4/32 dev cni0
 			ip -6 addr add fd00:10:244::1/128 dev cni0 nodad
+			timeout 60 sh -c 'until ip -6 route show table local dev cni0 | grep "local fd00:"; do sleep 0.01; done'
 			ip -6 route replace fd00:10:244::4/128 dev cni0
 			echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
 			echo 1 >/proc/sys/net/bridge/bridge-nf-call-ip6tables`},
@@ -91,6 +92,9 @@ func TestPaths(t *testing.T) {
 			t.Parallel()
 			f := newFixture(t)
 			shell(t, f.Node.Namespace, tc.prepare)
+			if tc.stale {
+				noError(t, f.Node.AwaitAddresses(all...))
+			}
 			dead := []netip.Addr{link4, link6}
 			if tc.stale || tc.untracked {
 				dead = all
@@ -160,7 +164,10 @@ func TestNodeLocal(t *testing.T) {
 		noError(t, err)
 		defer client.Close()
 	}
-	setUp := func() { shell(t, f.Node.Namespace, nodeLocal("iptables-nft", all...)) }
+	setUp := func() {
+		shell(t, f.Node.Namespace, nodeLocal("iptables-nft", all...))
+		noError(t, f.Node.AwaitAddresses(all...))
+	}
 	tearDown := func() { shell(t, f.Node.Namespace, "ip link del nodelocaldns") }
 	listen := func() {
 		var err error

@@ -121,13 +121,6 @@ func TestKernelEvents(t *testing.T) {
 		route{netip.MustParseAddrPort(vip4), netip.MustParseAddrPort(podA)},
 		route{netip.MustParseAddrPort(vip6), netip.MustParseAddrPort(pod6)},
 	)
-	// IPv6 drops packets in the first moments of a namespace.
-	for _, to := range []string{"[fd00:10:96::a]:55", "[fd00:10:244::3]:55"} {
-		eventually(t, "IPv6 flow", func() bool {
-			n.send(to)
-			return len(collect(t, k, to)) > 0
-		})
-	}
 	s, err := k.Subscribe([]uint16{53, 5300})
 	if err != nil {
 		t.Fatal(err)

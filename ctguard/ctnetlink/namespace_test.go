@@ -83,20 +83,29 @@ func (n *namespace) do(fn func() error) {
 	}
 }
 
-// addAddr gives a link an address, without duplicate detection.
+// addAddr gives a link an address, without duplicate detection, and waits for its local route.
+// For IPv6 the kernel adds that asynchronously.
 func (n *namespace) addAddr(link, addr string) {
 	n.t.Helper()
+	a, err := vnetlink.ParseAddr(addr)
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	a.Flags = unix.IFA_F_NODAD
 	n.do(func() error {
 		l, err := vnetlink.LinkByName(link)
 		if err != nil {
 			return err
 		}
-		a, err := vnetlink.ParseAddr(addr)
-		if err != nil {
-			return err
-		}
-		a.Flags = unix.IFA_F_NODAD
 		return vnetlink.AddrAdd(l, a)
+	})
+	eventually(n.t, "local route to "+addr, func() (local bool) {
+		n.do(func() error {
+			routes, err := vnetlink.RouteGet(a.IP)
+			local = err == nil && routes[0].Type == unix.RTN_LOCAL
+			return nil
+		})
+		return local
 	})
 }
 

@@ -244,14 +244,7 @@ func TestListenerBesideNodeLocal(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	install := func() (remove func()) {
-		n.run("ip", "link", "add", "nodelocaldns", "type", "bridge")
-		for _, server := range n.servers() {
-			n.run("ip", "address", "add", server.Addr().String(), "dev", "nodelocaldns", "nodad")
-		}
-		nft(t, n.Node.Namespace, `table inet nodelocal {
-			chain pre { type filter hook prerouting priority raw; th dport 53 fib daddr type local notrack; }
-			chain out { type filter hook output priority raw; th dport 53 fib daddr type local notrack; th sport 53 notrack; }
-		}`)
+		n.addNodeLocalInterface("nodelocaldns")
 		zones := []*testbed.Zone{wildcardZone(t, "nodelocal.example.", 0, "192.0.2.9"), testbed.ClusterZone()}
 		server, err := testbed.NewDNSServer(t.Context(), n.Node.Namespace, zones, n.servers()...)
 		must(t, err)
@@ -285,21 +278,30 @@ func TestListenerBesideNodeLocal(t *testing.T) {
 // Only NodeLocal DNSCache resolves this name, so an answer shows that the query was not diverted.
 const nodeLocalName, nodeLocalAnswer = "a.nodelocal.example.", "192.0.2.9"
 
-// addNodeLocal assigns the nameserver addresses to an interface and exempts them from tracking, as
-// NodeLocal DNSCache does. It also adds a policy that lets n.pod reach nothing else. The result starts
-// CoreDNS on the node, bound to the wildcard address.
+// addNodeLocalInterface assigns the nameserver addresses to a new interface and exempts them from
+// tracking, as NodeLocal DNSCache does before it listens.
+func (n *node) addNodeLocalInterface(iface string) {
+	n.t.Helper()
+	n.run("ip", "link", "add", iface, "type", "bridge")
+	for _, server := range n.servers() {
+		n.run("ip", "address", "add", server.Addr().String(), "dev", iface, "nodad")
+		must(n.t, n.Node.AwaitAddresses(server.Addr()))
+	}
+	nft(n.t, n.Node.Namespace, `table inet nodelocal {
+		chain pre { type filter hook prerouting priority raw; th dport 53 fib daddr type local notrack; }
+		chain out { type filter hook output priority raw; th dport 53 fib daddr type local notrack; th sport 53 notrack; }
+	}`)
+}
+
+// addNodeLocal adds NodeLocal DNSCache's interface, and a policy that lets n.pod reach nothing else.
+// The result starts CoreDNS on the node, bound to the wildcard address.
 func (n *node) addNodeLocal(iface string) (start func() *testbed.Process) {
 	n.t.Helper()
 	zone := wildcardZone(n.t, "nodelocal.example.", 0, nodeLocalAnswer)
 	stub, err := n.AddDNS(n.t.Context(), "stub", zone, testbed.ClusterZone())
 	must(n.t, err)
-	n.run("ip", "link", "add", iface, "type", "bridge")
-	for _, server := range n.servers() {
-		n.run("ip", "address", "add", server.Addr().String(), "dev", iface, "nodad")
-	}
+	n.addNodeLocalInterface(iface)
 	nft(n.t, n.Node.Namespace, fmt.Sprintf(`table inet nodelocal {
-		chain pre { type filter hook prerouting priority raw; th dport 53 fib daddr type local notrack; }
-		chain out { type filter hook output priority raw; th dport 53 fib daddr type local notrack; th sport 53 notrack; }
 		chain netpol { type filter hook forward priority 0; iifname %q drop; }
 	}`, n.pod.HostLink()))
 	return func() *testbed.Process {

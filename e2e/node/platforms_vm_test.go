@@ -44,6 +44,7 @@ func TestListenerIPVS(t *testing.T) {
 		}
 		return err
 	}))
+	must(t, n.Node.AwaitAddresses(clusterIP4.Addr(), clusterIP6.Addr()))
 	for _, p := range n.clientPaths() { // the control
 		p.expect(t, clusterIP4, cachedName, "192.0.2.1")
 		p.expect(t, clusterIP6, cachedName, "192.0.2.1")

@@ -136,6 +136,13 @@ func defaultRoute(via netip.Addr) *net.IPNet {
 	return ipNet(netip.PrefixFrom(via, 0).Masked())
 }
 
+// AwaitAddresses waits until the namespace receives packets for addresses that were just assigned.
+// Even without duplicate address detection, a new IPv6 address can be bound before that, and on a
+// busy host its first packets are lost. AwaitAddresses returns an error after a minute.
+func (n *Namespace) AwaitAddresses(addrs ...netip.Addr) error {
+	return n.Do(func() error { return awaitLocal(addrs...) })
+}
+
 // awaitLink waits until an interface and its addresses are usable.
 func (n *Namespace) awaitLink(name string, addrs ...netip.Addr) error {
 	return n.configure(name, func(link netlink.Link) error {
