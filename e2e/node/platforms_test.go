@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -243,36 +244,50 @@ func TestIPv6OnlyWithDefaultListen(t *testing.T) {
 func TestListenerBesideNodeLocal(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	install := func() (remove func()) {
-		n.addNodeLocalInterface("nodelocaldns")
-		zones := []*testbed.Zone{wildcardZone(t, "nodelocal.example.", 0, "192.0.2.9"), testbed.ClusterZone()}
-		server, err := testbed.NewDNSServer(t.Context(), n.Node.Namespace, zones, n.servers()...)
+	zones := []*testbed.Zone{wildcardZone(t, "nodelocal.example.", 0, nodeLocalAnswer), testbed.ClusterZone()}
+	listen := func(addrs ...netip.AddrPort) *testbed.DNSServer {
+		server, err := testbed.NewDNSServer(t.Context(), n.Node.Namespace, zones, addrs...)
 		must(t, err)
-		return func() {
-			must(t, server.Close())
-			n.run("ip", "link", "del", "nodelocaldns")
-			nft(t, n.Node.Namespace, "delete table inet nodelocal")
-		}
+		return server
 	}
-	expectNodeLocal := func() {
-		t.Helper()
-		for _, server := range n.servers() {
-			for _, p := range n.clientPaths() {
-				p.expect(t, server, "a.nodelocal.example.", "192.0.2.9")
-			}
-		}
-	}
+
+	// An address looks abandoned until NodeLocal has bound it. The daemon ends each takeover
+	// separately, and for host-network clients nothing else does.
 	d := n.start("a", intercepting(n)...)
-	remove := install() // it can bind while dnsguard runs
-	d.awaitWarning("such as NodeLocal DNSCache")
+	n.addNodeLocalInterface("nodelocaldns")
+	d.awaitWarningAbout("NodeLocal DNSCache is not running", n.servers()...)
+	var servers []*testbed.DNSServer
+	for _, addr := range n.servers() {
+		servers = append(servers, listen(addr))
+		d.awaitWarningAbout("such as NodeLocal DNSCache", addr)
+	}
 	d.kill()
-	expectNodeLocal()
-	remove()
+	n.expectNodeLocal("running", n.clientPaths())
+
+	for _, server := range servers {
+		must(t, server.Close())
+	}
+	n.run("ip", "link", "del", "nodelocaldns")
+	nft(t, n.Node.Namespace, "delete table inet nodelocal")
 	n.awaitServed("NodeLocal removed", noPath)
 
 	n.start("b", intercepting(n)...).kill()
-	defer install()()
-	expectNodeLocal()
+	n.addNodeLocalInterface("nodelocaldns")
+	defer listen(n.servers()...).Close()
+	n.expectNodeLocal("returned", n.clientPaths())
+}
+
+// awaitWarningAbout waits until one line of /readyz has the text and all of the servers' addresses.
+func (d *daemon) awaitWarningAbout(text string, servers ...netip.AddrPort) {
+	d.t.Helper()
+	texts := []string{text}
+	for _, server := range servers {
+		texts = append(texts, server.Addr().String())
+	}
+	await(d.t, fmt.Sprintf("a warning with %q", texts), func() bool {
+		lines := strings.Split(d.get("/readyz"), "\n")
+		return slices.ContainsFunc(lines, func(line string) bool { return containsAll(line, texts) })
+	})
 }
 
 // Only NodeLocal DNSCache resolves this name, so an answer shows that the query was not diverted.
