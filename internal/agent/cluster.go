@@ -102,17 +102,17 @@ func (a *agent) reportWatches() {
 	}
 	stats := a.watcher.Stats()
 	a.conditions.Set(finding.ServiceWatchFailing, serviceWatchWarning(stats.Services.Err))
-	if stats.Synced && a.settings.Cluster.DNS == nil {
-		return // the first state has not been applied yet
-	}
-	a.conditions.Set(finding.WatchUnsynced, unsyncedWarning(stats))
+	a.conditions.Set(finding.WatchUnsynced, unsyncedWarning(stats, a.settings.Cluster))
 	a.conditions.Set(finding.WatchFailing, outdatedWarning(stats))
 }
 
-// unsyncedWarning describes the watches that have not completed their first list, or returns "".
-func unsyncedWarning(stats kube.Stats) string {
-	if stats.Synced {
+// unsyncedWarning says why the applied state lacks a watch's first list, or returns "".
+func unsyncedWarning(stats kube.Stats, applied *kube.State) string {
+	if applied.Listed {
 		return ""
+	}
+	if stats.Synced {
+		return "the listed objects have not been applied yet"
 	}
 	text := "watches have not synced: " + strings.Join(unsyncedWatches(stats), "; ")
 	if advice := permissionAdvice(stats.Watches...); advice != "" {

@@ -65,6 +65,52 @@ func TestMissingPermission(t *testing.T) {
 	})
 }
 
+// The watches sync before the event loop has passed their objects to the guard and the resolver.
+func TestNotReadyUntilListsAreApplied(t *testing.T) {
+	api := httptest.NewServer(http.HandlerFunc(serveEmptyCluster))
+	t.Cleanup(api.Close) // after the agent has ended its watches
+	a := startedWithAPI(t, api.URL, closedPort)
+	eventually(t, "the watches to sync", func() bool { return a.watcher.Stats().Synced })
+
+	for _, step := range []struct {
+		applied      string
+		state        kube.State
+		wantUnsynced bool
+	}{
+		{"nothing", kube.State{}, true},
+		{"only the Service", kube.State{DNS: new(kube.DNSService)}, true},
+		{"all lists", kube.State{DNS: new(kube.DNSService), Listed: true}, false},
+	} {
+		if err := a.handleCluster(&step.state); err != nil {
+			t.Fatal(err)
+		}
+		a.reportWatches()
+		if got := a.conditions.Has(finding.WatchUnsynced); got != step.wantUnsynced {
+			t.Errorf("%s applied: watch-unsynced is %v, want %v", step.applied, got, step.wantUnsynced)
+		}
+	}
+}
+
+// serveEmptyCluster is an API server without objects, and without streaming lists.
+func serveEmptyCluster(w http.ResponseWriter, r *http.Request) {
+	lists := map[string]string{
+		"services":       `{"apiVersion":"v1","kind":"ServiceList"}`,
+		"pods":           `{"apiVersion":"v1","kind":"PodList"}`,
+		"namespaces":     `{"apiVersion":"v1","kind":"NamespaceList"}`,
+		"endpointslices": `{"apiVersion":"discovery.k8s.io/v1","kind":"EndpointSliceList"}`,
+	}
+	w.Header().Set("Content-Type", "application/json")
+	switch query := r.URL.Query(); {
+	case query.Has("sendInitialEvents"):
+		w.WriteHeader(http.StatusUnprocessableEntity)
+	case query.Has("watch"):
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	default:
+		fmt.Fprint(w, lists[path.Base(r.URL.Path)])
+	}
+}
+
 // A deleted DNS Service keeps its last ClusterIPs. The environment counts only if it
 // never existed.
 func TestServiceDeleted(t *testing.T) {
