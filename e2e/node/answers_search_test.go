@@ -24,8 +24,7 @@ import (
 func TestExpand(t *testing.T) {
 	t.Parallel()
 	forEachFamily(t, func(t *testing.T, f family) {
-		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		n.update(func(c *cluster) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile, func(c *cluster) {
 			c.namespaces["shop"] = `dnsguard.io/expand: "true"`
 			c.services["shop/set"] = testbed.ServiceSpec{Hosts: map[string]string{"a": "10.244.9.1"}}
 			c.services["pay/set"] = testbed.ServiceSpec{Hosts: map[string]string{"a": "10.244.9.2"}}

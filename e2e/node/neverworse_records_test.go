@@ -48,8 +48,7 @@ func TestSameAnswers(t *testing.T) {
 	t.Parallel()
 	zone := filepath.Join(t.TempDir(), "zone")
 	must(t, os.WriteFile(zone, []byte(corpZone), 0o600))
-	n := newCoreDNSNode(t, testbed.KubeadmCorefile+fmt.Sprintf(corpBlocks, zone))
-	n.update(func(c *cluster) {
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile+fmt.Sprintf(corpBlocks, zone), func(c *cluster) {
 		c.services["default/db"] = testbed.ServiceSpec{Hosts: map[string]string{"db-0": "10.244.9.1", "db-1": "10.244.9.2"}}
 		c.services["default/ext"] = testbed.ServiceSpec{ExternalName: "v4only.example.com"}
 		c.services["default/gone"] = testbed.ServiceSpec{ExternalName: "missing.example.com"}

@@ -203,13 +203,12 @@ func TestExternalNameWithFailingResolver(t *testing.T) {
 	t.Parallel()
 	withControl(t, func(t *testing.T, guarded bool) {
 		const services, addr = 12, "192.0.2.7"
-		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-		n.publish("db A " + addr)
-		n.update(func(c *cluster) {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile, func(c *cluster) {
 			for i := range services {
 				c.services[fmt.Sprint("default/ext", i)] = testbed.ServiceSpec{ExternalName: "db.test"}
 			}
 		})
+		n.publish("db A " + addr)
 		await(t, "CoreDNS to load the Services", func() bool { return n.coreDNSReturns(serviceName("ext11"), addr) })
 		d := n.startIf(guarded)
 		d.prime(func() {
