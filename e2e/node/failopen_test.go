@@ -412,6 +412,9 @@ func TestListenerBadInput(t *testing.T) {
 				undo = tt.obstruct(n)
 			}
 			d.awaitWarning(tt.warning)
+			if tt.late && n.IPv6 { // the rule may have been added between the two families' checks
+				d.awaitWarning("ip6tables")
+			}
 			t.Log(d.get("/readyz"))
 			n.awaitServed("obstructed", tt.served)
 			if undo != nil {

@@ -57,7 +57,8 @@ func (d *daemon) awaitDiagnosis(code int, want string) (findings string) {
 func (d *daemon) awaitProbed() {
 	d.t.Helper()
 	await(d.t, "the guard's first probes", func() bool {
-		return !slices.ContainsFunc(d.status().DNSPods, func(p status.DNSPod) bool { return !p.Answered })
+		pods := d.status().DNSPods
+		return len(pods) > 0 && !slices.ContainsFunc(pods, func(p status.DNSPod) bool { return !p.Answered })
 	})
 }
 

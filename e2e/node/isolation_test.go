@@ -58,6 +58,8 @@ func TestCachePoisoning(t *testing.T) {
 				n.awaitIntercepted(n.pod, server)
 				spoofer := bindForeign(t, attacker, netip.AddrPortFrom(f.addr(endpoint.Pod), 53))
 				nextQuery := sniffQueries(t, endpoint.Pod, f.addr(endpoint.Pod))
+				capture, err := testbed.NewCapture(endpoint.Pod)
+				must(t, err)
 
 				must(t, endpoint.Server.SetFaults(testbed.Faults{Unresponsive: true}))
 				var lookup sync.WaitGroup
@@ -81,6 +83,12 @@ func TestCachePoisoning(t *testing.T) {
 				if tt.wrongGuesses > 0 { // the query's other ports give no further guess either
 					guess(query.Id, from)
 					await(t, "the mismatch", func() bool { return d.metric("dnsguard_upstream_mismatched_responses_total") > 0 })
+					// The mismatch is counted just before it ends the exchange over UDP.
+					await(t, "the retry over TCP", func() bool {
+						queries, err := capture.Queries()
+						must(t, err)
+						return slices.ContainsFunc(queries, func(q testbed.CapturedQuery) bool { return q.TCP && q.Name == name })
+					})
 					guess(retry.Id, retryFrom)
 				} else {
 					lookup.Wait() // or a retransmission could get the real response first
@@ -253,7 +261,8 @@ func TestListenerSNATRangeUnreachable(t *testing.T) {
 func TestHTTPAccess(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	defer n.start("a", `http: ":9453"`).stop()
+	defer n.start("a", httpPort).stop()
+	n.awaitReadyPod("") // the port is bound in the background
 	status := func(from *testbed.Namespace, to netip.Addr, route string) int {
 		method, path, _ := strings.Cut(route, " ")
 		req, err := http.NewRequestWithContext(t.Context(), method, "http://"+to.String()+":9453"+path, http.NoBody)

@@ -168,6 +168,10 @@ func TestUpstreamTransports(t *testing.T) {
 	n.setEndpoints(n.dns[0])
 	d := n.start("a")
 	defer d.stop()
+	// The watch on all Services identifies ExternalNames, and is not part of readiness.
+	await(t, "the Service watch", func() bool {
+		return strings.Contains(d.get("/metrics"), "\ndnsguard_snapshot_age_seconds 0\n")
+	})
 	for _, tt := range []struct {
 		name, network string
 		wantTCP       bool

@@ -71,6 +71,7 @@ func (n *node) crashCoreDNS(d *daemon) {
 		n.tryBothTransports("detect.example.com.")
 		return d.metric("dnsguard_upstream_up", "10.96.0.10") == 0
 	})
+	d.awaitTotalOutage() // the fallback is used only if IPv6 is down too
 }
 
 // tryBothTransports queries a name from n.pod over UDP and TCP, and returns how many got an answer.

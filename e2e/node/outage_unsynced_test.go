@@ -57,6 +57,10 @@ func TestUnsyncedCoreDNS(t *testing.T) {
 	n.loseAPI()
 	d.awaitWarning("cannot watch Services")
 	d.awaitUnsynced()
+	await(t, "the resolver to learn of that state", func() bool {
+		got, _ := n.resolveA(clusterIP4, serviceName("missing"))
+		return got == "NXDOMAIN"
+	})
 
 	lookUpAll := func(pod *testbed.Pod) {
 		t.Helper()

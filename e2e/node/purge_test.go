@@ -151,10 +151,10 @@ func TestNodeGuardTerminating(t *testing.T) {
 	await(t, "the flows to be purged", func() bool {
 		return d.metric("dnsguard_guard_deleted_total", `reason="terminating_unresponsive"`) > 0
 	})
+	n.awaitRecovery(c.at(dead), alive) // the first deletion may have been in the other IP family
 	if s := fmt.Sprint(d.status().Facts); !strings.Contains(s, "unresponsive endpoints") || !strings.Contains(s, dead.Endpoints()[0].String()) {
 		t.Errorf("the status does not report the dead endpoint: %s", s)
 	}
-	n.awaitRecovery(c.at(dead), alive)
 	wantUndisturbed(t, d, c.at(alive))
 }
 
