@@ -129,8 +129,9 @@ func linkAttrs(t *testing.T, ns *testbed.Namespace, name string) *netlink.LinkAt
 // delivers to their veths.
 func (n *node) routeThroughGateway() {
 	n.t.Helper()
-	n.runIP("link add join0 up type veth peer join1")
-	n.runIP("link set join1 up")
+	// The sending end comes up last. Otherwise the kernel activates its queue asynchronously.
+	n.runIP("link add join1 up type veth peer join0")
+	n.runIP("link set join0 up")
 
 	gateways := map[string]string{"ip": "100.64.0.1", "ip6": "fe80::1"}
 	var rules strings.Builder

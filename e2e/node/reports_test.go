@@ -214,6 +214,9 @@ func TestObserve(t *testing.T) {
 		node := func() string {
 			return nft(t, n.Node.Namespace, "", "--stateless", "list", "ruleset") + n.run("ip", "-brief", "link") + n.run("ip", "route", "show", "table", "all")
 		}
+		await(t, "the kernel to add the new veth's link-local route", func() bool {
+			return !n.IPv6 || strings.Contains(n.run("ip", "-6", "route", "show", "table", "local", "dev", pod.HostLink()), "local fe80:")
+		})
 		before := node()
 		d := n.start("a", observeMode, "listen: []")
 		defer d.stop()
