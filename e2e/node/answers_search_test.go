@@ -119,7 +119,8 @@ func (e *fqdnProxy) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 		return
 	}
 	defer func() { _ = conn.Close() }()
-	m, _, err := new(dns.Client).ExchangeWithConn(q, &dns.Conn{Conn: conn})
+	client := dns.Client{Timeout: clientTimeout}
+	m, _, err := client.ExchangeWithConn(q, &dns.Conn{Conn: conn})
 	if err != nil {
 		return
 	}

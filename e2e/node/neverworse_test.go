@@ -345,7 +345,7 @@ func TestListenerBoundToDevice(t *testing.T) {
 		for _, server := range servers {
 			for _, network := range []string{"udp", "tcp"} {
 				if err := n.Node.Do(func() error {
-					client := dns.Client{Net: network, Dialer: bound}
+					client := dns.Client{Net: network, Dialer: bound, Timeout: clientTimeout}
 					_, _, err := client.Exchange(new(dns.Msg).SetQuestion(cachedName, dns.TypeA), server.String())
 					return err
 				}); err != nil {

@@ -47,7 +47,7 @@ func TestDebugLog(t *testing.T) {
 		return d.metric("dnsguard_intercept_clients", `"allowed"`) >= clientsPerVeth
 	})
 
-	d.stall(6 * time.Second) // longer than shortHeartbeat
+	d.stall(8 * time.Second) // shortHeartbeat, after the 2.5 s for which an idle watchdog sleeps anyway
 	expect("pause changed", "to=suspended", "average_delay=")
 
 	n.crashDNS()
