@@ -3,6 +3,8 @@
 package testbed
 
 import (
+	"errors"
+
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
 	"github.com/vishvananda/netlink"
@@ -16,7 +18,7 @@ func (n *Namespace) AttachedPrograms() (count int, err error) {
 		ebpf.AttachTCXEgress:  netlink.HANDLE_MIN_EGRESS,
 	}
 	err = n.Do(func() error {
-		links, err := netlink.LinkList()
+		links, err := listLinks()
 		for _, l := range links {
 			for attach, parent := range hooks {
 				// The queries fail without tcx (before Linux 6.6), or if the interface is gone.
@@ -31,4 +33,16 @@ func (n *Namespace) AttachedPrograms() (count int, err error) {
 		return err
 	})
 	return count, err
+}
+
+// listLinks returns all interfaces. It repeats a dump during which one was added or deleted.
+func listLinks() (links []netlink.Link, err error) {
+	err = await("consistent list of interfaces", func() (bool, error) {
+		links, err = netlink.LinkList()
+		if errors.Is(err, netlink.ErrDumpInterrupted) {
+			return false, nil
+		}
+		return true, err
+	})
+	return links, err
 }
