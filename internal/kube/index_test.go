@@ -118,6 +118,9 @@ func TestServicesLost(t *testing.T) {
 		for range 3 {
 			setDown(false)
 			expect("routine reconnects", time.Hour, 0) // the reflector's watches last 5 to 10 minutes
+			// The current watch may just have begun. client-go backs off if one ends within 1 s and had no event.
+			r.put(dnsService())
+			expect("an event", 0, 0)
 			r.disconnect()
 			expect("a closed connection", time.Minute, 0)
 			setDown(true)
