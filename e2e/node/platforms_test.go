@@ -273,8 +273,9 @@ func TestListenerBesideNodeLocal(t *testing.T) {
 
 	n.start("b", intercepting(n)...).kill()
 	n.addNodeLocalInterface("nodelocaldns")
-	defer listen(n.servers()...).Close()
+	returned := listen(n.servers()...)
 	n.expectNodeLocal("returned", n.clientPaths())
+	must(t, returned.Close())
 }
 
 // awaitWarningAbout waits until one line of /readyz has the text and all of the servers' addresses.
