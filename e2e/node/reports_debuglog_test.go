@@ -47,7 +47,8 @@ func TestDebugLog(t *testing.T) {
 		return d.metric("dnsguard_intercept_clients", `"allowed"`) >= clientsPerVeth
 	})
 
-	d.stall(8 * time.Second) // shortHeartbeat, after the 2.5 s for which an idle watchdog sleeps anyway
+	// An idle watchdog sleeps for up to 2.5 s. The rest of the stall must exceed shortHeartbeat.
+	d.stall(8 * time.Second)
 	expect("pause changed", "to=suspended", "average_delay=")
 
 	n.crashDNS()

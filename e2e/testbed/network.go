@@ -137,8 +137,8 @@ func defaultRoute(via netip.Addr) *net.IPNet {
 }
 
 // AwaitAddresses waits until the namespace receives packets for addresses that were just assigned.
-// Even without duplicate address detection, a new IPv6 address can be bound before that, and on a
-// busy host its first packets are lost. AwaitAddresses returns an error after a minute.
+// The kernel adds an IPv6 address's local route asynchronously, even without duplicate address
+// detection. AwaitAddresses returns an error if an address has no such route after a minute.
 func (n *Namespace) AwaitAddresses(addrs ...netip.Addr) error {
 	return n.Do(func() error { return awaitLocal(addrs...) })
 }
