@@ -3,7 +3,7 @@ package ctguard
 import "context"
 
 // deleteStale deletes a flow and reports whether it still existed. In a dry run it only calls
-// OnPurge. event is set if the flow is new.
+// OnPurge. event is set if a conntrack event reported the flow.
 func (g *Guard) deleteStale(ctx context.Context, d Decision, event bool) bool {
 	if g.cfg.DryRun {
 		// The flow remains, so every later sweep finds it again.
@@ -23,6 +23,7 @@ func (g *Guard) deleteStale(ctx context.Context, d Decision, event bool) bool {
 	}
 	g.mu.Lock()
 	g.stats.Deleted[d.Reason]++
+	g.pending.deleted = true
 	g.mu.Unlock()
 	g.reportPurge(Purge{Decision: d, Event: event})
 	return true

@@ -20,9 +20,10 @@
 //	Snapshot --> Guard.Update --> localState --> Policy (pure, immutable)
 //	Prober ------> endpointRecord -----^            |
 //	                                                v
-//	Table.Flows (sweeps) -----> Flow --------> Policy.Decide --> Table.Delete
-//	Events (new flows) -------> Flow ---------------^                `--> OnPurge, Stats
-//	flow cache (on a change) -> Flow ---------------^
+//	flow cache (on a change) --> Flow -------> Policy.Decide --> Table.Delete
+//	Table.Flows (sweeps) ---------^              |     ^             `--> OnPurge, Stats
+//	Events (new flows) -----------^              v     |
+//	                                            graceQueue (stale flows that may be new)
 //
 // [Guard] applies the policy in three ways, because none is sufficient alone:
 //
@@ -33,13 +34,15 @@
 //   - In between, conntrack events catch flows that kube-proxy's outdated rules recreate.
 //     Where there are no events, a series of sweeps follows each change.
 //
-// Start with policy.go, then read run.go and sweep.go. Package ctnetlink implements
+// Start with policy.go, then read run.go, sweep.go and grace.go. Package ctnetlink implements
 // [Table] on the kernel, and package ctguardtest in memory.
 //
 // # Invariants
 //
 //   - A flow to an endpoint that is serving and not terminating is never deleted while its
 //     frontend exists.
+//   - An endpoint that has left may still answer. After the first sweep for it, no flow to it is
+//     deleted before it is [GracePeriod] old.
 //   - Nothing is deleted before the first snapshot.
 //   - A passive guard, or one under IPVS, reads the table only for [Guard.Flows].
 //   - With a Prober, a flow to an endpoint that no recent snapshot lists is deleted only

@@ -68,7 +68,8 @@ func TestWatchLag(t *testing.T) {
 				l.guard.Update(kubeDNS(podB))
 				l.wantFlows()
 				l.add(flow(99, vip, podC))
-				l.wantFlows() // at once
+				time.Sleep(ctguard.GracePeriod)
+				l.wantFlows() // without a probe
 			})
 		})
 	}
@@ -112,7 +113,7 @@ func TestRestartWithDeadEndpoint(t *testing.T) {
 
 					// Outdated rules recreate the flow.
 					l.add(flow(2, vip, podA))
-					l.wantPurges("2 " + tt.want + " event")
+					l.wantPurgesAfterGrace("2 " + tt.want + " event")
 				})
 			})
 		}
@@ -136,7 +137,6 @@ func TestUnknownEndpoint(t *testing.T) {
 		p.set(podC, true)
 		time.Sleep(2 * time.Second)
 		l.add(flow(2, vip, podC))
-		l.wantPurges()
 		time.Sleep(600 * time.Second)
 		l.wantPurges()
 		l.wantFlows(2)
@@ -218,7 +218,7 @@ func TestRemovedEndpointExpires(t *testing.T) {
 				l.guard.Update(kubeDNS(podB))
 				time.Sleep(tt.after)
 				l.add(flow(1, vip, podA))
-				l.wantPurges(tt.purges...)
+				l.wantPurgesAfterGrace(tt.purges...)
 			})
 		})
 	}

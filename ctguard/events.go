@@ -1,7 +1,6 @@
 package ctguard
 
 import (
-	"context"
 	"errors"
 	"net"
 	"slices"
@@ -16,7 +15,7 @@ type eventStream struct {
 }
 
 // subscribe ensures that there is a working subscription for the ports.
-func (g *Guard) subscribe(ctx context.Context, ports []uint16) {
+func (g *Guard) subscribe(ports []uint16) {
 	if old := g.events; old != nil && !old.broken.Load() && slices.Equal(old.ports, ports) {
 		return
 	}
@@ -28,7 +27,7 @@ func (g *Guard) subscribe(ctx context.Context, ports []uint16) {
 	g.unsubscribe() // only now, so that no event is missed
 	stream := &eventStream{Subscription: sub, ports: ports}
 	g.events = stream
-	g.tasks.Go(func() { g.readEvents(ctx, stream) })
+	g.tasks.Go(func() { g.readEvents(stream) })
 }
 
 // unsubscribe ends the subscription, if any. While there is one, the kernel builds an event for
@@ -41,12 +40,12 @@ func (g *Guard) unsubscribe() {
 }
 
 // readEvents handles new flows until the subscription ends.
-func (g *Guard) readEvents(ctx context.Context, stream *eventStream) {
+func (g *Guard) readEvents(stream *eventStream) {
 	for {
 		f, err := stream.Next()
 		switch {
 		case err == nil:
-			g.handleNewFlow(ctx, f)
+			g.handleNewFlow(f)
 		case errors.Is(err, ErrEventsLost):
 			g.mu.Lock()
 			g.pending.eventsLost = true
@@ -62,16 +61,13 @@ func (g *Guard) readEvents(ctx context.Context, stream *eventStream) {
 	}
 }
 
-// handleNewFlow deletes a new flow if it is stale.
-func (g *Guard) handleNewFlow(ctx context.Context, f Flow) {
-	d := g.classify(f)
-	// A new flow to a removed frontend carries a query that may well be answered. It is left to
-	// the frontend's last sweep.
-	if d.Verdict != Stale || d.Reason == ServiceGone {
+// handleNewFlow starts the grace period of a new flow if it is stale.
+func (g *Guard) handleNewFlow(f Flow) {
+	if d := g.classify(f); d.Verdict != Stale {
 		return
 	}
 	g.mu.Lock()
 	g.stats.Recreated++
 	g.mu.Unlock()
-	g.deleteStale(ctx, d, true)
+	g.postpone(f, true)
 }

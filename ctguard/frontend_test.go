@@ -22,10 +22,10 @@ func TestUntranslated(t *testing.T) {
 		// Without a translated flow, netfilter may not be implementing the Service.
 		l.wantPurges()
 		l.add(flow(2, vip, podA))
-		l.wantPurges("1 untranslated")
+		l.wantPurgesAfterGrace("1 untranslated")
 		l.wantFlows(2)
 		l.add(flow(3, vip, vip))
-		l.wantPurges("3 untranslated event")
+		l.wantPurgesAfterGrace("3 untranslated event")
 	})
 }
 
@@ -56,7 +56,7 @@ func TestStates(t *testing.T) {
 		wantStates(ctguard.IPVS)
 		l.wantPurges("1 untranslated", "3 endpoint_gone event")
 		l.add(flow(4, vip, podB))
-		l.wantPurges()
+		l.wantPurgesAfterGrace()
 	})
 }
 
@@ -86,11 +86,10 @@ func TestRemovedFrontend(t *testing.T) {
 				recreated.Assured = false
 				recreated.SeenReply = false
 				l.add(recreated, flow(2, vip, podB))
-				l.wantPurges()
-				time.Sleep(90 * time.Second)
-				l.wantPurges("1 service_gone")
+				l.wantPurgesAfterGrace("1 service_gone event")
 
-				// The frontend has expired.
+				// The frontend expires.
+				time.Sleep(90 * time.Second)
 				l.add(recreated)
 				time.Sleep(resync + 67*time.Second)
 				l.wantFlows(1, 2)

@@ -71,7 +71,8 @@ type Decision struct {
 type Purge struct {
 	Decision
 
-	// Event is set if a conntrack event, rather than a sweep, found the flow.
+	// Event is set if a conntrack event, rather than a sweep, found the flow. The flow was then
+	// created [GracePeriod] ago.
 	Event bool
 
 	// DryRun is set if the flow was only reported.
@@ -90,10 +91,12 @@ type Guard struct {
 	mu        sync.Mutex // protects the fields up to stats
 	local     localState
 	pending   triggers
-	changedAt time.Time // time of the oldest change not yet swept, or zero
-	cache     []Flow    // assured flows that were not stale in the last sweep
+	changedAt time.Time               // time of the oldest change not yet swept, or zero
+	departed  map[netip.AddrPort]bool // endpoints whose flows have become stale, until their first sweep ends
+	cache     []Flow                  // assured flows that were not stale in the last sweep
 	stats     Stats
 
+	waiting  *graceQueue
 	reported *lru.Cache[flowKey, struct{}] // flows that a dry run has reported
 
 	// Used only by Run.
@@ -132,6 +135,8 @@ func New(cfg Config) (*Guard, error) {
 			Deleted: make(map[Reason]uint64),
 			Errors:  make(map[Op]uint64),
 		},
+		departed: make(map[netip.AddrPort]bool),
+		waiting:  newGraceQueue(),
 		reported: reported,
 		schedule: schedule{resync: cfg.Resync},
 	}, nil
@@ -152,8 +157,14 @@ func (g *Guard) Update(s *Snapshot) {
 func (g *Guard) updatePolicy() {
 	p := g.local.policy()
 	old := g.policy.Swap(p)
+	if old == nil {
+		old = NewPolicy(Snapshot{}, Facts{})
+	}
+	departed := p.departedSince(old)
+	maps.Copy(g.departed, departed)
+
 	// Without events, flows that were already stale under the old policy may have gone unnoticed.
-	if old == nil || g.mode() == modePolling || p.needsSweep(old) {
+	if len(departed) > 0 || p.addsFrontend(old) || g.mode() == modePolling {
 		g.pending.changed = true
 		if g.changedAt.IsZero() {
 			g.changedAt = time.Now()
@@ -163,9 +174,12 @@ func (g *Guard) updatePolicy() {
 }
 
 // wakeRun signals Run without blocking.
-func (g *Guard) wakeRun() {
+func (g *Guard) wakeRun() { signal(g.wake) }
+
+// signal sends on a channel of capacity 1, unless a signal is already pending.
+func signal(c chan<- struct{}) {
 	select {
-	case g.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -173,6 +187,11 @@ func (g *Guard) wakeRun() {
 // retryAfterError records an error and schedules a retry.
 func (g *Guard) retryAfterError(op Op, err error) {
 	g.recordError(op, err)
+	g.requestFollowUp()
+}
+
+// requestFollowUp schedules a sweep for flows that could not be handled now.
+func (g *Guard) requestFollowUp() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.pending.followUp = true

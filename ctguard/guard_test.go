@@ -158,6 +158,15 @@ func (l *fixture) wantPurges(want ...string) {
 	l.purges = nil
 }
 
+// wantPurgesAfterGrace checks that the purges come at the end of a grace period that begins now.
+func (l *fixture) wantPurgesAfterGrace(want ...string) {
+	l.t.Helper()
+	time.Sleep(ctguard.GracePeriod - time.Nanosecond)
+	l.wantPurges()
+	time.Sleep(time.Nanosecond)
+	l.wantPurges(want...)
+}
+
 // wantFlows compares the table by the client ports.
 func (l *fixture) wantFlows(want ...int) {
 	l.t.Helper()

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// removedFrontendTTL is the time from a frontend's removal to its last sweep, which deletes the
-// flows that a lagging kube-proxy has created since.
+// removedFrontendTTL is how long a removed frontend stays guarded, because a lagging kube-proxy
+// still creates flows to it.
 const removedFrontendTTL = time.Minute
 
 // removedFrontend is a frontend that has left the snapshot.
@@ -83,19 +83,9 @@ func (l *localState) noteRemovedFrontends(next *Snapshot, now time.Time) {
 	}
 }
 
-// hasExpiredFrontend reports whether a removed frontend is due for its last sweep.
-func (l *localState) hasExpiredFrontend(now time.Time) bool {
-	for _, f := range l.removed {
-		if now.After(f.expires) {
-			return true
-		}
-	}
-	return false
-}
-
-// expireFrontends drops the removed frontends that had expired by the given time.
-func (l *localState) expireFrontends(by time.Time) {
-	maps.DeleteFunc(l.removed, func(_ Frontend, f removedFrontend) bool { return by.After(f.expires) })
+// expireFrontends drops expired records of removed frontends.
+func (l *localState) expireFrontends(now time.Time) {
+	maps.DeleteFunc(l.removed, func(_ Frontend, f removedFrontend) bool { return now.After(f.expires) })
 }
 
 // expireEndpoints drops expired records of removed endpoints.

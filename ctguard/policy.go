@@ -238,28 +238,36 @@ func (p *Policy) ports() []uint16 {
 	return slices.Compact(ports)
 }
 
-// needsSweep reports whether a flow can be stale under p that was not under old. Adding a
-// replica, for example, needs no sweep. It compares the verdicts on sample flows to every
+// addsFrontend reports whether p has a current frontend that old does not.
+func (p *Policy) addsFrontend(old *Policy) bool {
+	return slices.ContainsFunc(p.currentFrontends(), func(f Frontend) bool {
+		before := old.frontends[f.Addr]
+		return before == nil || before.removed
+	})
+}
+
+// departedSince returns the endpoints to which a flow can be stale under p that was not under old.
+// There are none after adding a replica, for example. It compares the verdicts on sample flows to every
 // endpoint that either policy could treat specially, so it does not repeat the rules.
-func (p *Policy) needsSweep(old *Policy) bool {
+func (p *Policy) departedSince(old *Policy) map[netip.AddrPort]bool {
+	departed := make(map[netip.AddrPort]bool)
 	for frontend, t := range p.frontends {
-		before := old.frontends[frontend]
-		if before == nil || before.removed != t.removed {
-			return true
-		}
 		endpoints := []netip.AddrPort{frontend} // stands for untranslated flows
+		endpoints = append(endpoints, p.facts.Removed[t.frontend]...)
 		endpoints = slices.AppendSeq(endpoints, maps.Keys(t.endpoints))
-		endpoints = slices.AppendSeq(endpoints, maps.Keys(before.endpoints))
 		endpoints = slices.AppendSeq(endpoints, maps.Keys(p.facts.Unresponsive))
+		if before := old.frontends[frontend]; before != nil {
+			endpoints = slices.AppendSeq(endpoints, maps.Keys(before.endpoints))
+		}
 		for _, endpoint := range endpoints {
 			for _, f := range p.sampleFlows(frontend, endpoint) {
 				if p.Decide(f).Verdict == Stale && old.Decide(f).Verdict != Stale {
-					return true
+					departed[endpoint] = true
 				}
 			}
 		}
 	}
-	return false
+	return departed
 }
 
 // sampleFlows returns an idle and a busy flow from frontend to endpoint.

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// refreshInterval is how often the host's settings are read and removed endpoints expire.
+// refreshInterval is how often the host's settings are read and removed endpoints and frontends expire.
 const refreshInterval = 10 * time.Second
 
 // mode is how the guard learns of flows.
@@ -45,6 +45,7 @@ func (g *Guard) Run(ctx context.Context) error {
 	g.local.probes = g.cfg.Prober != nil
 	g.mu.Unlock()
 	g.refresh()
+	g.tasks.Go(func() { g.deletePostponed(ctx) })
 	refresh := time.NewTicker(refreshInterval)
 	defer refresh.Stop()
 
@@ -95,11 +96,7 @@ func (g *Guard) refresh() {
 	}
 	now := time.Now()
 	g.local.expireEndpoints(now)
-	if g.mode() == modeInactive {
-		g.local.expireFrontends(now)
-	} else if g.local.hasExpiredFrontend(now) {
-		g.pending.followUp = true // that sweep expires it
-	}
+	g.local.expireFrontends(now)
 	g.policy.Store(g.local.policy())
 }
 
@@ -126,12 +123,16 @@ func (g *Guard) processPending(ctx context.Context) mode {
 	if m == modeInactive { // no sweep will replace these
 		g.cache = nil
 		g.changedAt = time.Time{}
+		clear(g.departed)
 		clear(g.stats.Flows)
 	}
 	g.mu.Unlock()
 
 	var deleted uint64
 	for _, d := range stale {
+		if g.waiting.contains(d.Flow) {
+			continue // the entry was recreated after it was cached
+		}
 		if g.deleteStale(ctx, d, false) {
 			deleted++
 		}

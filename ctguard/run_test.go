@@ -26,9 +26,9 @@ func TestLaggingRules(t *testing.T) {
 		lag        time.Duration // of the rules
 		within     time.Duration // from the rule update until the client reaches a live endpoint
 	}{
-		{name: "short lag", lag: 4 * time.Second},
-		{name: "long lag", lag: 2 * time.Minute},
-		{name: "late client", firstQuery: time.Minute, lag: 2 * time.Minute},
+		{name: "short lag", lag: 4 * time.Second, within: ctguard.GracePeriod},
+		{name: "long lag", lag: 2 * time.Minute, within: ctguard.GracePeriod},
+		{name: "late client", firstQuery: time.Minute, lag: 2 * time.Minute, within: ctguard.GracePeriod},
 		{name: "short lag without events", noEvents: true, lag: 4 * time.Second, within: 5 * time.Second},
 		{name: "long lag without events", noEvents: true, lag: 2 * time.Minute, within: 30 * time.Second},
 		{name: "outdated for long, without events", noEvents: true, lag: 12 * time.Minute, within: 30 * time.Second},
@@ -67,7 +67,7 @@ func TestLaggingRules(t *testing.T) {
 						t.Fatalf("still pinned %v after the rules changed", pinned)
 					}
 				}
-				if got := l.guard.Stats().Recreated; (got > 10) == tt.noEvents {
+				if got := l.guard.Stats().Recreated; (got > 0) == tt.noEvents {
 					t.Errorf("%d flows counted as recreated", got)
 				}
 			})
@@ -133,7 +133,7 @@ func TestSubscribesBeforeFirstDump(t *testing.T) {
 		l.guard.Update(kubeDNS(podB))
 		time.Sleep(500 * time.Millisecond) // in the middle of the dump
 		l.add(flow(1, vip, podA))
-		l.wantPurges("1 endpoint_gone event")
+		l.wantPurgesAfterGrace("1 endpoint_gone event")
 	})
 }
 
@@ -145,16 +145,16 @@ func TestEventsLost(t *testing.T) {
 		before := l.table.Requests()
 		l.table.Set(flow(1, vip, podA)) // without an event
 		l.table.Fail(ctguard.OpEvents, ctguard.ErrEventsLost)
-		l.wantPurges("1 endpoint_gone")
+		l.wantPurgesAfterGrace("1 endpoint_gone")
 		l.add(flow(2, vip, podA))
-		l.wantPurges("2 endpoint_gone event")
+		l.wantPurgesAfterGrace("2 endpoint_gone event")
 		after := l.table.Requests()
 		if after.Subscribes != before.Subscribes || after.Dumps != before.Dumps+1 {
 			t.Errorf("requests before %+v, after %+v", before, after)
 		}
 		// This event is dropped while the guard drains the queue.
 		l.table.Set(flow(3, vip, podA))
-		time.Sleep(2001 * time.Millisecond)
+		time.Sleep(2 * time.Second)
 		l.wantPurges("3 endpoint_gone")
 	})
 }
@@ -168,7 +168,7 @@ func TestSubscriptionBreaks(t *testing.T) {
 		l.table.Fail(ctguard.OpEvents, errors.New("broken"))
 		time.Sleep(10 * time.Second)
 		l.add(flow(1, vip, podA))
-		l.wantPurges("1 endpoint_gone event")
+		l.wantPurgesAfterGrace("1 endpoint_gone event")
 		if diff := cmp.Diff(map[ctguard.Op]uint64{ctguard.OpEvents: 1, ctguard.OpSubscribe: 2}, l.guard.Stats().Errors); diff != "" {
 			t.Errorf("errors (-want +got):\n%s", diff)
 		}
@@ -187,7 +187,7 @@ func TestPortsChange(t *testing.T) {
 		l.guard.Update(s)
 		time.Sleep(time.Millisecond)
 		l.add(flow(1, "10.96.0.10:5300", podA), flow(2, vip, podA))
-		l.wantPurges("1 endpoint_gone event", "2 endpoint_gone event")
+		l.wantPurgesAfterGrace("1 endpoint_gone event", "2 endpoint_gone event")
 	})
 }
 
@@ -212,7 +212,7 @@ func TestFailures(t *testing.T) {
 				}
 				l.table.Fail(op, errs...)
 				l.guard.Update(kubeDNS(podB))
-				time.Sleep(6500 * time.Millisecond)
+				time.Sleep(6500*time.Millisecond + ctguard.GracePeriod)
 				l.wantPurges("1 endpoint_gone")
 				s := l.guard.Stats()
 				if s.Errors[op] != 3 || reported != 3 {
@@ -302,8 +302,9 @@ func TestSettingsChange(t *testing.T) {
 				l.add(flow(1, vip, podA))
 				l.table.SetHost(ctguard.Settings{})
 				time.Sleep(10 * time.Second)
+				l.wantPurges("1 endpoint_gone")
 				l.add(flow(2, vip, podA))
-				l.wantPurges("1 endpoint_gone", "2 endpoint_gone event")
+				l.wantPurgesAfterGrace("2 endpoint_gone event")
 			})
 		})
 	}

@@ -38,7 +38,7 @@ const (
 	TriggerStartup    Trigger = "startup"     // the first sweep
 	TriggerChange     Trigger = "change"      // the snapshot, the host's settings or other [Facts] have changed
 	TriggerEventsLost Trigger = "events_lost" // the event socket has overflowed
-	TriggerFollowUp   Trigger = "follow_up"   // an operation failed, or the last sweep may have left stale flows
+	TriggerFollowUp   Trigger = "follow_up"   // an operation failed, or stale flows may be left
 	TriggerResync     Trigger = "resync"      // [Config].Resync has passed
 	TriggerPoll       Trigger = "poll"        // there was a recent change or deletion, and events are unavailable
 )
@@ -47,8 +47,8 @@ const (
 type triggers struct {
 	changed    bool // existing flows may have become stale
 	eventsLost bool // new flows were missed
-	followUp   bool // an operation failed, or a flow will become stale with time
-	deleted    bool // a sweep deleted flows, which may be recreated
+	followUp   bool // an operation failed, the grace queue was full, or a flow will become stale with time
+	deleted    bool // flows were deleted, and may be recreated
 }
 
 // schedule computes the time of the next sweep.

@@ -2,6 +2,7 @@ package ctguard
 
 import (
 	"context"
+	"maps"
 	"time"
 )
 
@@ -10,13 +11,14 @@ const maxCachedFlows = 4096
 
 // Sweep describes a sweep that has ended. If it failed, the counts cover the entries read until then.
 type Sweep struct {
-	Trigger  Trigger
-	Scanned  int // UDP entries in the table
-	Matched  int // those among them that lead to a frontend
-	Stale    int // those among them that were to be deleted
-	Deleted  int // fewer than Stale in a dry run, or if entries had expired or could not be deleted
-	Duration time.Duration
-	Err      error // why the dump failed, or nil
+	Trigger   Trigger
+	Scanned   int // UDP entries in the table
+	Matched   int // those among them that lead to a frontend
+	Stale     int // those among them that were to be deleted
+	Postponed int // stale flows that were left for later, because they may be new; see [GracePeriod]
+	Deleted   int // the other stale flows, except in a dry run, or if entries had expired or could not be deleted
+	Duration  time.Duration
+	Err       error // why the dump failed, or nil
 }
 
 // sweepResult accumulates the results of one sweep.
@@ -33,7 +35,7 @@ func (g *Guard) startSweep(ctx context.Context, m mode) <-chan struct{} {
 	trigger := g.schedule.trigger(began)
 	g.schedule.begin(began)
 	if m == modeWatching {
-		g.subscribe(ctx, g.policy.Load().ports()) // first, so that flows created during the dump are not missed
+		g.subscribe(g.policy.Load().ports()) // first, so that flows created during the dump are not missed
 	}
 
 	done := make(chan struct{})
@@ -67,9 +69,9 @@ func (g *Guard) sweep(ctx context.Context) Sweep {
 	g.mu.Lock()
 	changedAt := g.changedAt
 	g.changedAt = time.Time{}
+	departed := maps.Clone(g.departed) // an endpoint that departs during this sweep needs the next one
 	g.mu.Unlock()
 
-	began := time.Now()
 	result := g.scan(ctx)
 
 	g.mu.Lock()
@@ -80,19 +82,19 @@ func (g *Guard) sweep(ctx context.Context) Sweep {
 		}
 		return result.summary
 	}
-	g.local.expireFrontends(began)
-	g.policy.Store(g.local.policy())
+	for endpoint := range departed {
+		delete(g.departed, endpoint)
+	}
 	g.cache = result.cache
 	g.stats.Flows = result.flows
 	g.stats.Sweeps++
-	g.pending.deleted = !result.deletedAt.IsZero()
-	if g.pending.deleted && !changedAt.IsZero() {
+	if !result.deletedAt.IsZero() && !changedAt.IsZero() {
 		g.stats.PurgeLatency.Observe(result.deletedAt.Sub(changedAt))
 	}
 	return result.summary
 }
 
-// scan dumps the table. It deletes each stale flow as soon as it is read: by the end of the dump,
+// scan dumps the table. It handles each stale flow as soon as it is read: by the end of the dump,
 // an idle flow may be in use again, and an endpoint may have returned.
 func (g *Guard) scan(ctx context.Context) *sweepResult {
 	result := &sweepResult{flows: make(map[Verdict]int)}
@@ -108,11 +110,7 @@ func (g *Guard) scan(ctx context.Context) *sweepResult {
 		case Foreign:
 			continue
 		case Stale:
-			result.summary.Stale++
-			if g.deleteStale(ctx, d, false) {
-				result.summary.Deleted++
-				result.deletedAt = time.Now()
-			}
+			g.sweepStale(ctx, d, result)
 		case Live, Deferred:
 			if f.Assured && len(result.cache) < maxCachedFlows {
 				result.cache = append(result.cache, f)
@@ -122,4 +120,30 @@ func (g *Guard) scan(ctx context.Context) *sweepResult {
 		result.flows[d.Verdict]++
 	}
 	return result
+}
+
+// sweepStale deletes or postpones a stale flow that a sweep has found.
+func (g *Guard) sweepStale(ctx context.Context, d Decision, result *sweepResult) {
+	result.summary.Stale++
+	switch {
+	case g.waiting.contains(d.Flow):
+		result.summary.Postponed++
+	case g.mayBeNew(d.Flow):
+		result.summary.Postponed++
+		g.postpone(d.Flow, false)
+	default:
+		if g.deleteStale(ctx, d, false) {
+			result.summary.Deleted++
+			result.deletedAt = time.Now()
+		}
+	}
+}
+
+// mayBeNew reports whether a stale flow from a dump needs a grace period. The first sweep after an
+// endpoint's departure finds the clients that were pinned to it. Later sweeps find what kube-proxy has
+// created since, and an entry shows only its idle time, not its age.
+func (g *Guard) mayBeNew(f Flow) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return !g.departed[f.Reply.Src] && g.policy.Load().facts.Timeouts.Idle(f) < GracePeriod
 }

@@ -92,13 +92,13 @@ func TestTerminatingEndpointThatIsDead(t *testing.T) {
 
 		// Outdated rules recreate the flow.
 		l.add(flow(3, vip, podA))
-		l.wantPurges("3 terminating_unresponsive event")
+		l.wantPurgesAfterGrace("3 terminating_unresponsive event")
 
 		// The endpoint recovers, and its flows are kept.
 		p.set(podA, true)
 		time.Sleep(2 * time.Second)
 		l.add(flow(4, vip, podA))
-		l.wantPurges()
+		l.wantPurgesAfterGrace()
 
 		// Probing stops when the endpoint is removed.
 		l.guard.Update(kubeDNS(podB))
@@ -141,7 +141,7 @@ func TestProbesBlocked(t *testing.T) {
 		l.guard.Update(kubeDNS("-"+podA, podB, podC))
 		time.Sleep(7 * time.Second)
 		l.add(flow(3, vip, podA))
-		l.wantPurges()
+		l.wantPurgesAfterGrace()
 		if s := l.guard.Stats(); len(s.Unresponsive) != 0 {
 			t.Errorf("unresponsive: %v", s.Unresponsive)
 		}
@@ -179,7 +179,7 @@ func TestProbesNotSent(t *testing.T) {
 		p.setSendFailure(true)
 		time.Sleep(2 * time.Second)
 		l.add(flow(2, vip, podA))
-		l.wantPurges("2 terminating_unresponsive event")
+		l.wantPurgesAfterGrace("2 terminating_unresponsive event")
 	})
 }
 

@@ -98,7 +98,7 @@ func (r Reason) Verdict() Verdict {
 	}
 }
 
-// Gone reports whether the flow's endpoint has stopped serving, so that its client gets
+// Gone reports whether the flow's endpoint has stopped serving, so that its client may get
 // no answers. That excludes ServiceGone, since the pod may outlive its Service.
 func (r Reason) Gone() bool {
 	switch r {

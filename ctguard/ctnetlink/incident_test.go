@@ -171,9 +171,9 @@ func TestLaggingProxy(t *testing.T) {
 	n.guard.Update(snapshotOf(up(podB)))
 	c := n.listen("127.0.0.1:0")
 	// The sweep that follows a change cannot purge this often, so it takes events.
-	eventually(t, "20 recreated flows", func() bool {
+	eventually(t, "3 recreated flows", func() bool {
 		query(t, c, vip4, time.Millisecond)
-		return n.guard.Stats().Recreated >= 20
+		return n.guard.Stats().Recreated >= 3
 	})
 	n.proxy(vip4, podB)
 	eventually(t, "recovery", func() bool { return query(t, c, vip4, noReplyTimeout) == podB })

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
 )
 
@@ -90,5 +91,5 @@ func TestNodeGuardLateClient(t *testing.T) {
 	}
 	d.awaitLog("deleted=true", "by_event=true", conn.LocalAddr().String())
 	must(t, n.Node.Proxy.Release())
-	awaitWithin(t, time.Second, "an answer", answered)
+	awaitWithin(t, time.Second+ctguard.GracePeriod, "an answer", answered)
 }

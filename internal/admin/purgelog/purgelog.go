@@ -35,7 +35,7 @@ type Log struct {
 type Flow struct {
 	Client   netip.Addr
 	Endpoint netip.AddrPort
-	Time     time.Time // of the deletion
+	Time     time.Time // of its deletion in [Log.Recent], and of its creation in [Log.Recreated]
 }
 
 // keptFlows is how many deleted flows are kept for the status.
@@ -86,6 +86,7 @@ func (l *Log) Record(p ctguard.Purge) {
 		l.last = tail.Append(l.last, flow, keptFlows)
 	}
 	if p.Event {
+		flow.Time = flow.Time.Add(-ctguard.GracePeriod)
 		l.fresh = slices.DeleteFunc(l.fresh, func(old Flow) bool { return old.Endpoint == flow.Endpoint })
 		l.fresh = tail.Append(l.fresh, flow, keptFlows)
 	}

@@ -61,3 +61,16 @@ func TestPurgeLog(t *testing.T) {
 		})
 	}
 }
+
+// The status measures kube-proxy's lag by these times, so they must not include the grace period.
+func TestRecreatedTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := New(slog.New(slog.DiscardHandler))
+		created := time.Now()
+		time.Sleep(ctguard.GracePeriod)
+		l.Record(ctguard.Purge{Decision: ctguard.Decision{Reason: ctguard.EndpointGone}, Event: true})
+		if got := l.Recreated()[0].Time; !got.Equal(created) {
+			t.Errorf("created at %v, want %v", got, created)
+		}
+	})
+}

@@ -15,6 +15,7 @@ func (l *Log) RecordSweep(s ctguard.Sweep) {
 		"matched", s.Matched,
 		"stale", s.Stale,
 		"deletions", s.Deleted,
+		"postponed", s.Postponed,
 		"duration", s.Duration.Round(time.Microsecond).String(),
 	}
 	if s.Err != nil {

@@ -13,8 +13,16 @@ import (
 )
 
 func TestSweepLog(t *testing.T) {
-	const evidence = "sweep trigger=change scanned=40 matched=30 stale=2 deletions=1 duration=12ms"
-	sweep := ctguard.Sweep{Trigger: ctguard.TriggerChange, Scanned: 40, Matched: 30, Stale: 2, Deleted: 1, Duration: 12 * time.Millisecond}
+	const evidence = "sweep trigger=change scanned=40 matched=30 stale=3 deletions=1 postponed=2 duration=12ms"
+	sweep := ctguard.Sweep{
+		Trigger:   ctguard.TriggerChange,
+		Scanned:   40,
+		Matched:   30,
+		Stale:     3,
+		Postponed: 2,
+		Deleted:   1,
+		Duration:  12 * time.Millisecond,
+	}
 	for _, tt := range []struct {
 		level slog.Level
 		err   error
