@@ -72,6 +72,14 @@ func (e *endpointRecord) shouldProbe() bool {
 	return e.mayBeDead() || (e.serving() && !e.answered)
 }
 
+// probeTimeout returns how long the endpoint may be silent before a probe fails.
+func (e *endpointRecord) probeTimeout() time.Duration {
+	if e.known() {
+		return probeTimeout
+	}
+	return unknownProbeTimeout
+}
+
 // nextPause returns the pause before the next probe, given the last probe's result and the pause before it.
 func (e *endpointRecord) nextPause(result probeResult, previous time.Duration) time.Duration {
 	switch {
@@ -151,13 +159,14 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 			g.mu.Unlock()
 			return
 		}
+		timeout := e.probeTimeout()
 		var peers []netip.AddrPort
 		if e.mayBeDead() {
 			peers = g.policy.Load().peers(e.addr, e.frontend)
 		}
 		g.mu.Unlock()
 
-		result := probeWithPeers(ctx, g.cfg.Prober, e.addr, peers)
+		result := probeWithPeers(ctx, g.cfg.Prober, e.addr, timeout, peers)
 
 		g.mu.Lock()
 		g.recordProbe(e, result)

@@ -14,7 +14,10 @@ const podC = "10.244.0.5:5353"
 
 // detectionTime is the time it takes to declare an unknown endpoint dead: two failed
 // probes and an answer from a peer.
-const detectionTime = 301 * time.Millisecond
+const detectionTime = 3001 * time.Millisecond
+
+// probeRound exceeds the longest pause between probes of a suspect endpoint, plus one silent probe.
+const probeRound = 1300*time.Millisecond + ctguard.GracePeriod
 
 func withProber(p *prober) func(*ctguard.Config) {
 	return func(c *ctguard.Config) { c.Prober = p }
@@ -132,10 +135,10 @@ func TestUnknownEndpoint(t *testing.T) {
 		time.Sleep(4 * time.Minute) // with no further event or sweep
 		l.wantPurges()
 		p.set(podC, false)
-		time.Sleep(7 * time.Second)
+		time.Sleep(5*time.Second + detectionTime)
 		l.wantPurges("1 endpoint_gone")
 		p.set(podC, true)
-		time.Sleep(2 * time.Second)
+		time.Sleep(detectionTime)
 		l.add(flow(2, vip, podC))
 		time.Sleep(600 * time.Second)
 		l.wantPurges()
@@ -172,7 +175,7 @@ func TestUnknownWithoutPeer(t *testing.T) {
 		time.Sleep(607 * time.Second)
 		l.wantPurges()
 		p.set(podB, true)
-		time.Sleep(2 * time.Second)
+		time.Sleep(probeRound + detectionTime)
 		l.wantPurges("1 endpoint_gone")
 	})
 }

@@ -12,7 +12,7 @@ import (
 // Flows dumps the table once and classifies every flow to a frontend, without deleting any.
 // The result is sorted by frontend and client, and nil before the first [Guard.Update].
 //
-// If flows lead to unknown endpoints, it probes them, which takes up to 600 ms. Without
+// If flows lead to unknown endpoints, it probes them, which takes up to 2 s. Without
 // [Guard.Run] nothing is probed, and unlisted endpoints count as removed.
 func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 	p := g.policy.Load()
@@ -54,7 +54,8 @@ func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 }
 
 // probeUnknown probes the flows' endpoints in parallel. It returns those that are unresponsive,
-// together with the ones that p already knows to be.
+// together with the ones that p already knows to be. The result deletes nothing, and an operator is
+// waiting for it, so the shorter timeout applies.
 func (g *Guard) probeUnknown(ctx context.Context, p *Policy, flows map[netip.AddrPort]Flow) map[netip.AddrPort]bool {
 	dead := maps.Clone(p.facts.Unresponsive)
 	var mu sync.Mutex // protects dead
@@ -62,7 +63,7 @@ func (g *Guard) probeUnknown(ctx context.Context, p *Policy, flows map[netip.Add
 	for endpoint, f := range flows {
 		peers := p.peers(endpoint, f.Orig.Dst)
 		probes.Go(func() {
-			if probeWithPeers(ctx, g.cfg.Prober, endpoint, peers) == unresponsive {
+			if probeWithPeers(ctx, g.cfg.Prober, endpoint, probeTimeout, peers) == unresponsive {
 				mu.Lock()
 				defer mu.Unlock()
 				dead[endpoint] = true

@@ -22,12 +22,13 @@ type Prober interface {
 var ErrNotSent = probe.ErrNotSent
 
 const (
-	// probeTimeout bounds both attempts of a probe. It is many cluster round trips, but
-	// short compared to the 10 s for which kube-proxy keeps flows to a dead endpoint.
-	probeTimeout = 300 * time.Millisecond
+	// probeTimeout bounds both attempts of a probe. An overloaded pod can be silent for hundreds of
+	// milliseconds, so a probe gets as long as a client's query.
+	probeTimeout = GracePeriod
 
-	// probeRetryDelay is the delay before the second attempt, which covers a lost packet.
-	probeRetryDelay = 100 * time.Millisecond
+	// unknownProbeTimeout applies to an unknown endpoint, which may be ready. Taking a slow one for dead
+	// would lose its replies for as long as the watch lags.
+	unknownProbeTimeout = idleAfter
 
 	// maxPeers is the number of other endpoints that are probed for comparison.
 	maxPeers = 2
@@ -43,8 +44,10 @@ const (
 )
 
 // probeWithPeers probes an endpoint and, if that fails, some of its peers.
-func probeWithPeers(ctx context.Context, p Prober, endpoint netip.AddrPort, peers []netip.AddrPort) probeResult {
-	r := probeTwice(ctx, p, endpoint)
+func probeWithPeers(
+	ctx context.Context, p Prober, endpoint netip.AddrPort, timeout time.Duration, peers []netip.AddrPort,
+) probeResult {
+	r := probeTwice(ctx, p, endpoint, timeout)
 	if r == unresponsive && !anyAnswers(ctx, p, peers) {
 		return inconclusive
 	}
@@ -56,19 +59,19 @@ func probeOnce(ctx context.Context, p Prober, endpoint netip.AddrPort) error {
 	return err
 }
 
-// probeTwice makes up to two attempts. It returns early if both fail, for example with
-// ICMP port unreachable.
-func probeTwice(ctx context.Context, p Prober, endpoint netip.AddrPort) probeResult {
+// probeTwice makes up to two attempts, far enough apart that a short burst of loss affects only one.
+// It returns early if both fail, for example with ICMP port unreachable.
+func probeTwice(ctx context.Context, p Prober, endpoint netip.AddrPort, timeout time.Duration) probeResult {
 	var probes sync.WaitGroup
 	defer probes.Wait()
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	const attempts = 2
 	results := make(chan error, attempts)
 	send := func() { results <- probeOnce(ctx, p, endpoint) }
 	probes.Go(send)
-	retry := time.NewTimer(probeRetryDelay)
+	retry := time.NewTimer(timeout / 2)
 	defer retry.Stop()
 
 	result := unresponsive

@@ -77,10 +77,7 @@ func TestTerminatingEndpointThatIsDead(t *testing.T) {
 
 		p.set(podA, false)
 		l.guard.Update(kubeDNS("-"+podA, podB))
-		time.Sleep(299 * time.Millisecond)
-		l.wantPurges()
-		time.Sleep(2 * time.Millisecond)
-		l.wantPurges("1 terminating_unresponsive")
+		l.wantPurgesAfterGrace("1 terminating_unresponsive")
 		l.wantFlows(2)
 		if n := p.probes(podA); n != 3 {
 			t.Errorf("%d probes, want the first and two more", n)
@@ -148,7 +145,7 @@ func TestProbesBlocked(t *testing.T) {
 
 		// Once the control succeeds, the dead endpoint is detected.
 		p.set(podB, true)
-		time.Sleep(2 * time.Second)
+		time.Sleep(probeRound + ctguard.GracePeriod)
 		l.wantFlows(2)
 		if n := l.guard.Stats().Deleted[ctguard.TerminatingUnresponsive]; n != 2 {
 			t.Errorf("%d flows deleted", n)
@@ -174,7 +171,7 @@ func TestProbesNotSent(t *testing.T) {
 
 		p.setSendFailure(false)
 		p.set(podA, false)
-		time.Sleep(2 * time.Second)
+		time.Sleep(probeRound)
 		l.wantPurges("1 terminating_unresponsive")
 		p.setSendFailure(true)
 		time.Sleep(2 * time.Second)
@@ -206,7 +203,7 @@ func TestTerminatingEndpointThatAnswers(t *testing.T) {
 
 		// The process exits before the endpoint is removed.
 		p.set(podA, false)
-		time.Sleep(2 * time.Second)
+		time.Sleep(probeRound)
 		l.wantPurges("1 terminating_unresponsive")
 
 		// No flow is deferred any more, so only periodic sweeps remain.

@@ -84,12 +84,12 @@ func TestNodeGuardLateClient(t *testing.T) {
 		_, err := queryOn(conn, 200*time.Millisecond)
 		return err == nil
 	}
-	for range 10 {
+	await(t, "a recreated flow to be deleted", func() bool {
 		if answered() {
 			t.Fatal("the rules are not outdated")
 		}
-	}
-	d.awaitLog("deleted=true", "by_event=true", conn.LocalAddr().String())
+		return d.logged("deleted=true", "by_event=true", conn.LocalAddr().String()) != ""
+	})
 	must(t, n.Node.Proxy.Release())
 	awaitWithin(t, time.Second+ctguard.GracePeriod, "an answer", answered)
 }
