@@ -55,5 +55,6 @@
 //   - The package does not log or export metrics. See [Stats] and the callbacks in
 //     [Config].
 //
-// The policy follows pkg/proxy/conntrack in Kubernetes, except for terminating endpoints.
+// The policy follows pkg/proxy/conntrack in Kubernetes, except for terminating endpoints and
+// [NotServingLast].
 package ctguard

@@ -26,9 +26,9 @@ const (
 
 // endpointRecord is the state of one endpoint. It is protected by Guard.mu.
 type endpointRecord struct {
-	addr     netip.AddrPort
-	phase    phase
-	servedAt time.Time // when it was last listed as serving or terminating
+	addr   netip.AddrPort
+	phase  phase
+	usedAt time.Time // when it was last serving, terminating or the last resort of its clients
 
 	probeUntil   time.Time      // for an unknown endpoint, when its flows are assumed to be gone
 	frontend     netip.AddrPort // for an unknown endpoint, the original destination of its latest flow
@@ -44,7 +44,7 @@ func (e *endpointRecord) serving() bool { return e.phase == phaseReady || e.phas
 // update applies the endpoint's conditions from a new snapshot.
 func (e *endpointRecord) update(listed Endpoint, now time.Time) {
 	if e.serving() || listed.Serving || listed.Terminating {
-		e.servedAt = now
+		e.usedAt = now
 	}
 	e.answered = e.answered && listed.Serving
 	// Ready and stopped take precedence over earlier probes.

@@ -239,3 +239,21 @@ func TestFirstSeenTerminating(t *testing.T) {
 		l.wantPurges("1 not_serving")
 	})
 }
+
+// While no pod is ready, an existing flow is its client's only way to one. However long that lasts,
+// the flow is deleted as soon as there is a better endpoint, even if its own still answers probes.
+func TestAllEndpointsUnready(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := start(t, &ctguardtest.Table{}, withProber(newProber(podA, podB)))
+		l.add(flow(1, vip, podA))
+		l.guard.Update(kubeDNS(podA))
+		time.Sleep(67 * time.Second)
+
+		l.guard.Update(notServing(podA))
+		time.Sleep(607 * time.Second)
+		l.wantPurges()
+
+		l.guard.Update(notServing(podA, podB))
+		l.wantPurges("1 not_serving")
+	})
+}

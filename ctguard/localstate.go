@@ -94,9 +94,15 @@ func (l *localState) expireEndpoints(now time.Time) {
 	if now.Sub(l.answeredAt) < removedTTLWithoutProbes {
 		ttl = removedTTL
 	}
-	maps.DeleteFunc(l.endpoints, func(_ netip.AddrPort, e *endpointRecord) bool {
-		return e.phase == phaseStopped && now.Sub(e.servedAt) > ttl
-	})
+	p := l.policy()
+	for at, e := range l.endpoints {
+		if p.lastResort(at) {
+			e.usedAt = now // its flows are kept, and must go without a probe once another endpoint serves
+		}
+		if e.phase == phaseStopped && now.Sub(e.usedAt) > ttl {
+			delete(l.endpoints, at)
+		}
+	}
 }
 
 // record returns an endpoint's record, creating it if necessary.

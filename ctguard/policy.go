@@ -164,6 +164,8 @@ func (p *Policy) reason(f Flow) Reason {
 		return Serving
 	case p.unknown(f) && !p.facts.Unresponsive[f.Reply.Src]:
 		return EndpointUnknown
+	case listed && !t.has(serving):
+		return NotServingLast
 	case !t.has(serving):
 		return NoEndpoints
 	case listed:
@@ -226,6 +228,16 @@ func (p *Policy) currentFrontends() (frontends []Frontend) {
 		}
 	}
 	return frontends
+}
+
+// lastResort reports whether the endpoint is listed behind a frontend at which none is serving.
+func (p *Policy) lastResort(endpoint netip.AddrPort) bool {
+	for _, t := range p.frontends {
+		if _, listed := t.endpoints[endpoint]; listed && !t.has(serving) {
+			return true
+		}
+	}
+	return false
 }
 
 // ports returns the distinct frontend ports in ascending order.

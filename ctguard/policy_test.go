@@ -104,7 +104,8 @@ func TestDecide(t *testing.T) {
 		{"gone, masqueraded, with remapped port", services(kubeDNS(up(podB))), Facts{}, replyTo(flow(client, vip4, podA), "172.30.0.2:14548"), EndpointGone},
 		{"not serving", services(kubeDNS(down(podA), up(podB))), Facts{}, flow(client, vip4, podA), NotServing},
 		{"no endpoints left (139628)", services(kubeDNS()), Facts{}, flow(client, vip4, podA), NoEndpoints},
-		{"no endpoint serves", services(kubeDNS(down(podA), down(podB))), Facts{}, flow(client, vip4, podA), NoEndpoints},
+		{"no endpoint serves", services(kubeDNS(down(podA), down(podB))), Facts{}, flow(client, vip4, podA), NotServingLast},
+		{"gone, and no endpoint serves", services(kubeDNS(down(podB))), Facts{}, flow(client, vip4, podA), NoEndpoints},
 		{"none of the flow's family", services(kubeDNS(up(pod6))), Facts{}, flow(client, vip4, podA), NoEndpoints},
 
 		// Endpoints that no snapshot has listed as serving.
@@ -202,7 +203,7 @@ func TestReasons(t *testing.T) {
 			t.Errorf("%v is %v", r, r.Verdict())
 		}
 	}
-	want := map[Verdict]int{Foreign: 3, Live: 1, Deferred: 5, Stale: 7}
+	want := map[Verdict]int{Foreign: 3, Live: 1, Deferred: 6, Stale: 7}
 	got := make(map[Verdict]int)
 	for r := range numReasons {
 		got[r.Verdict()]++

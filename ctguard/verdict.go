@@ -47,6 +47,9 @@ const (
 	TerminatingBusy
 	// TerminatingLast: the endpoint is terminating, but there is no better one.
 	TerminatingLast
+	// NotServingLast: the endpoint is listed but not serving, and no other is serving. The pod may
+	// still answer, whereas kube-proxy would reject a new flow.
+	NotServingLast
 	// UntranslatedDeferred: the flow was never translated, but either no endpoint is serving
 	// or netfilter does not appear to implement this frontend.
 	UntranslatedDeferred
@@ -60,7 +63,7 @@ const (
 	EndpointGone
 	// NotServing: the endpoint is listed but not serving.
 	NotServing
-	// NoEndpoints: the port has no serving endpoint.
+	// NoEndpoints: the endpoint has left the EndpointSlices, and no other is serving.
 	NoEndpoints
 	// Untranslated: the flow was created while the Service had no endpoints and missed
 	// DNAT. The Service has an endpoint now.
@@ -117,6 +120,7 @@ func (r Reason) String() string {
 		Serving:                 "serving",
 		TerminatingBusy:         "terminating_busy",
 		TerminatingLast:         "terminating_last",
+		NotServingLast:          "not_serving_last",
 		UntranslatedDeferred:    "untranslated_deferred",
 		IPVSDeferred:            "ipvs",
 		EndpointUnknown:         "endpoint_unknown",
