@@ -179,6 +179,31 @@ func TestLaggingProxy(t *testing.T) {
 	eventually(t, "recovery", func() bool { return query(t, c, vip4, noReplyTimeout) == podB })
 }
 
+// TestGracePeriod checks that the kernel keeps a new flow to an unready pod for its reply. A slow host
+// can only lengthen that time.
+func TestGracePeriod(t *testing.T) {
+	for name, change := range map[string]func(*ctguard.Config){
+		"events":      nil,
+		"sweeps only": func(c *ctguard.Config) { c.Events = nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newNode(t, change)
+			n.pod(podA)
+			n.proxy(vip4, podA)
+			n.guard.Update(snapshotOf(up(podA), up(podB)))
+			n.guard.Update(snapshotOf(ctguard.Endpoint{Addr: up(podA).Addr}, up(podB)))
+			n.settled()
+
+			sent := time.Now()
+			query(t, n.listen("127.0.0.1:0"), vip4, noReplyTimeout)
+			eventually(t, "purge", func() bool { return n.guard.Stats().Deleted[ctguard.NotServing] == 1 })
+			if age := time.Since(sent); age < ctguard.GracePeriod {
+				t.Errorf("the flow was deleted after %v", age)
+			}
+		})
+	}
+}
+
 // dial opens a socket in the node's namespace.
 func (n *node) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
 	n.do(func() error {
@@ -297,6 +322,7 @@ func TestLiveFlowsUnderLoad(t *testing.T) {
 		client := fmt.Sprintf("10.244.1.%d:%d", i%250+1, 1024+i)
 		n.guard.Update(snapshotOf(up(podA), up(podB)))
 		n.fill([]ctguard.Flow{flow(client, vip4, podA)})
+		n.settled() // or the flow may count as new, and get a grace period
 		n.guard.Update(snapshotOf(up(podB)))
 		purged++
 		eventually(t, "purge", func() bool {
