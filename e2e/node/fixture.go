@@ -286,6 +286,9 @@ func must(t *testing.T, err error) {
 // uncachedAddr is the address of every name under uncached.example.com.
 const uncachedAddr = "192.0.2.5"
 
+// usualReplyTime is the latency of a nearby resolver. The guard can delete a flow much sooner.
+const usualReplyTime = 20 * time.Millisecond
+
 // serviceName returns the full name of a Service in the namespace "default".
 func serviceName(name string) string { return name + ".default.svc.cluster.local." }
 

@@ -180,6 +180,17 @@ func (n *node) declareLocal(pods ...*testbed.DNSPod) {
 	})
 }
 
+// setUnready marks DNS pods as unready in the EndpointSlices. They keep answering, and the node's rules keep
+// sending new flows to them.
+func (n *node) setUnready(pods ...*testbed.DNSPod) {
+	n.t.Helper()
+	n.update(func(c *cluster) {
+		for _, d := range pods {
+			c.setEndpoint(d, "{ready: false, serving: false, terminating: false}")
+		}
+	})
+}
+
 // killBehindLaggingProxy kills a DNS pod and removes it from the EndpointSlices. Until
 // n.Node.Proxy.Release, the node's rules send every new flow to it.
 func (n *node) killBehindLaggingProxy(dead, alive *testbed.DNSPod) {

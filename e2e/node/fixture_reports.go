@@ -62,6 +62,12 @@ func (d *daemon) awaitProbed() {
 	})
 }
 
+// awaitEndpoints waits until the daemon's watch shows a number of serving DNS pods.
+func (d *daemon) awaitEndpoints(serving int) {
+	d.t.Helper()
+	await(d.t, "the watch to show the endpoints", func() bool { return len(d.status().DNSPods) == serving })
+}
+
 // outcomes counts queries by what the client received.
 type outcomes struct{ NoError, NXDomain, Errors, Unanswered float64 }
 

@@ -190,19 +190,22 @@ func TestUnprobedDeniedPod(t *testing.T) {
 
 // TestUnprobedMissAfterRecovery checks that misses succeed before dnsguard has noticed the recovery.
 // It cannot notice here: kube-dns drops the node's probes, and the health monitor's other probes
-// use the allowed pod, which is now denied.
+// use the allowed pod, which is now denied. The watch lags too, so the guard takes the new flows for stale.
 func TestUnprobedMissAfterRecovery(t *testing.T) {
 	t.Parallel()
 	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 	pod := n.addPod("default/new")
 	d := n.startWithFallback(n.external.IP4)
 	n.awaitIntercepted(n.pod, clusterIP4)
-	must(t, n.DNS.SetEndpoints()) // not in the API: the guard would delete new flows until it saw them return
+	n.setEndpoints()
+	d.awaitEndpoints(0)
 	d.awaitTotalOutage()
 	clientPath{pod.Namespace, "tcp"}.expect(t, clusterIP4, "before.uncached.example.com.", "SERVFAIL")
 
 	n.admitOnlyPods()
 	n.denyEgress(n.pod.IP4)
+	n.API.Hold(testbed.DaemonUser)
+	must(t, n.external.Server.SetFaults(testbed.Faults{Delay: usualReplyTime}))
 	n.setEndpoints(n.dns...)
 	clientPath{pod.Namespace, "udp"}.expect(t, clusterIP4, "udp.uncached.example.com.", uncachedAddr)
 	await(t, "an answer over TCP", func() bool {

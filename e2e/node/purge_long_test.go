@@ -3,6 +3,8 @@
 package node
 
 import (
+	"cmp"
+	"slices"
 	"testing"
 	"time"
 
@@ -92,4 +94,121 @@ func TestNodeGuardLateClient(t *testing.T) {
 	})
 	must(t, n.Node.Proxy.Release())
 	awaitWithin(t, time.Second+ctguard.GracePeriod, "an answer", answered)
+}
+
+// TestGuardSparesNewFlows looks up names while kube-proxy uses DNS pods that answer, although dnsguard's
+// watch shows them as unready or removed.
+func TestGuardSparesNewFlows(t *testing.T) {
+	oneUnready := func(n *node) { n.setUnready(n.dns[0]) }
+	bothUnready := func(n *node) { n.setUnready(n.dns...) }
+	bothRemoved := func(n *node) { n.setEndpoints() }
+	for _, tt := range []struct {
+		name      string
+		leave     func(*node)
+		returns   bool // unseen by dnsguard
+		cache     bool
+		noEvents  bool
+		replyTime time.Duration // 0 means usualReplyTime
+	}{
+		{name: "one unready", leave: oneUnready},
+		{name: "one unready, slow replies", leave: oneUnready, replyTime: 500 * time.Millisecond},
+		{name: "one unready, no events", leave: oneUnready, noEvents: true, replyTime: 500 * time.Millisecond},
+		{name: "both unready", leave: bothUnready},
+		{name: "both unready, very slow replies", leave: bothUnready, replyTime: 1800 * time.Millisecond},
+		{name: "both unready, with the cache", leave: bothUnready, cache: true},
+		{name: "both return", leave: bothRemoved, returns: true},
+		{name: "both return, with the cache", leave: bothRemoved, returns: true, cache: true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			withControl(t, func(t *testing.T, guarded bool) {
+				n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+				must(t, n.external.Server.SetFaults(testbed.Faults{Delay: cmp.Or(tt.replyTime, usualReplyTime)}))
+				if tt.noEvents {
+					must(t, n.Node.Sysctl("net.netfilter.nf_conntrack_events", "0"))
+				}
+				settings := guardOnly()
+				if tt.cache {
+					settings = nil
+				}
+				d := n.startIf(guarded, settings...)
+				n.pod = n.addPod("default/new")
+
+				tt.leave(n)
+				time.Sleep(300 * time.Millisecond) // for the first sweep
+				if tt.returns {
+					n.API.Hold(testbed.DaemonUser)
+					n.setEndpoints(n.dns...)
+				}
+
+				wait := drive(t, []*stream{
+					{name: "new sockets", ns: n.pod.Namespace, load: uncachedLoad(clusterIP4, 50, 100)},
+				})
+				// With one attempt, a lost reply fails the lookup.
+				const name = "libc.uncached.example.com"
+				if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, name, "attempts:1"); got != uncachedAddr {
+					t.Errorf("%s = %s, want %s", name, got, uncachedAddr)
+				}
+				if lost := wait(); lost > 0 {
+					t.Errorf("%d queries were lost", lost)
+				}
+				if guarded && d.metric("dnsguard_intercept_state_info", `"outage"`) > 0 {
+					t.Error("dnsguard reports an outage")
+				}
+			})
+		})
+	}
+}
+
+// TestKeptSocketsWhileProxyLags logs what busy sockets lose while kube-proxy still uses a removed pod.
+// A grace period after it has caught up, they must all be with the other pod.
+func TestKeptSocketsWhileProxyLags(t *testing.T) {
+	const (
+		removal = time.Second
+		synced  = removal + 5*time.Second
+		freed   = synced + ctguard.GracePeriod + 200*time.Millisecond
+	)
+	for _, tt := range []struct {
+		name      string
+		dead      bool
+		replyTime time.Duration
+	}{
+		{"dead", true, usualReplyTime},
+		{"alive", false, usualReplyTime},
+		{"slow", false, 500 * time.Millisecond},
+		{"very slow", false, 2 * time.Second},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			withControl(t, func(t *testing.T, guarded bool) {
+				n := newNode(t) // CoreDNS would not wait 2 s for its resolver
+				leaving := n.dns[0]
+				must(t, leaving.Server.SetFaults(testbed.Faults{Delay: tt.replyTime}))
+				n.startIf(guarded, guardOnly()...)
+				kept := &stream{name: "50 sockets", ns: n.pod.Namespace, load: cachedLoad(clusterIP4, 500, 5000)}
+				kept.load.Sockets = 50
+				start := time.Now()
+				wait := drive(t, []*stream{kept})
+
+				after(start, removal)
+				n.Node.Proxy.Hold()
+				if tt.dead {
+					must(t, leaving.Kill())
+				}
+				n.setEndpoints(n.dns[1])
+				after(start, synced)
+				must(t, n.Node.Proxy.Release())
+
+				after(start, freed)
+				pinned := slices.ContainsFunc(n.flowsFrom(n.pod.IP4), func(f testbed.Flow) bool {
+					return f.Endpoint.Addr() == leaving.IP4
+				})
+				if pinned == guarded {
+					t.Errorf("a socket is pinned: %t, want %t", pinned, !guarded)
+				}
+				wait()
+				if lost := kept.result.FailedAfter(freed); guarded && lost > 0 {
+					t.Errorf("%d queries were lost after the sockets had moved", lost)
+				}
+			})
+		})
+	}
 }

@@ -158,6 +158,27 @@ func TestNodeGuardTerminating(t *testing.T) {
 	wantUndisturbed(t, d, c.at(alive))
 }
 
+// While no DNS pod is ready, kube-proxy rejects new flows, but existing ones keep working.
+func TestNodeGuardAllUnready(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", guardOnly()...)
+	defer d.stop()
+	c := n.pinnedClients()
+
+	must(t, n.DNS.SetEndpoints())
+	n.setUnready(n.dns...)
+	await(t, "the flows to be deferred", func() bool { return strings.Contains(d.get("/flows"), "not_serving_last") })
+	for _, pod := range n.dns {
+		n.awaitRecovery(c.at(pod), pod)
+	}
+	wantUndisturbed(t, d, c.clients)
+
+	must(t, n.DNS.SetEndpoints(testbed.Endpoints(n.dns[1])...))
+	n.update(func(c *cluster) { c.setEndpoint(n.dns[1], "") })
+	n.awaitRecovery(c.clients, n.dns[1])
+}
+
 // Flows to a DNS pod that was removed while the daemon was down are purged after it
 // starts.
 func TestNodeGuardRestart(t *testing.T) {
