@@ -17,11 +17,11 @@ import (
 // allows. The retransmission then gets a new flow, instead of losing its reply with the old one.
 const GracePeriod = 950 * time.Millisecond
 
-// maxWaitingFlows limits the grace queue to about 3 MB.
-const maxWaitingFlows = 4096
+// maxPostponedFlows limits the grace queue to about 3 MB.
+const maxPostponedFlows = 4096
 
-// waitingFlow is a stale flow in its grace period.
-type waitingFlow struct {
+// postponedFlow is a stale flow in its grace period.
+type postponedFlow struct {
 	flow  Flow
 	event bool // see [Purge].Event
 	due   time.Time
@@ -33,11 +33,11 @@ type graceQueue struct {
 	added chan struct{} // wakes the consumer of an empty queue
 
 	mu    sync.Mutex
-	flows *simplelru.LRU[flowKey, waitingFlow] // all periods are equal, so the oldest flow is due first
+	flows *simplelru.LRU[flowKey, postponedFlow] // all periods are equal, so the oldest flow is due first
 }
 
 func newGraceQueue() *graceQueue {
-	flows, _ := simplelru.NewLRU[flowKey, waitingFlow](maxWaitingFlows, nil) // the size is positive
+	flows, _ := simplelru.NewLRU[flowKey, postponedFlow](maxPostponedFlows, nil) // the size is positive
 	return &graceQueue{added: make(chan struct{}, 1), flows: flows}
 }
 
@@ -46,10 +46,10 @@ func (q *graceQueue) add(f Flow, event bool) bool {
 	key := keyOf(f)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.flows.Len() == maxWaitingFlows && !q.flows.Contains(key) {
+	if q.flows.Len() == maxPostponedFlows && !q.flows.Contains(key) {
 		return false
 	}
-	q.flows.Add(key, waitingFlow{flow: f, event: event, due: time.Now().Add(GracePeriod)})
+	q.flows.Add(key, postponedFlow{flow: f, event: event, due: time.Now().Add(GracePeriod)})
 	signal(q.added)
 	return true
 }
@@ -62,7 +62,7 @@ func (q *graceQueue) contains(f Flow) bool {
 }
 
 // next waits until a flow is due, and removes it. It returns false when ctx is canceled.
-func (q *graceQueue) next(ctx context.Context) (waitingFlow, bool) {
+func (q *graceQueue) next(ctx context.Context) (postponedFlow, bool) {
 	for ctx.Err() == nil {
 		q.mu.Lock()
 		key, oldest, found := q.flows.GetOldest()
@@ -83,13 +83,13 @@ func (q *graceQueue) next(ctx context.Context) (waitingFlow, bool) {
 		case <-ctx.Done():
 		}
 	}
-	return waitingFlow{}, false
+	return postponedFlow{}, false
 }
 
-// postpone gives a stale flow its grace period. If too many flows are waiting, it leaves the flow
+// postpone gives a stale flow its grace period. If the queue is full, it leaves the flow
 // to a later sweep.
 func (g *Guard) postpone(f Flow, event bool) {
-	if !g.waiting.add(f, event) {
+	if !g.postponed.add(f, event) {
 		g.requestFollowUp()
 	}
 }
@@ -97,12 +97,12 @@ func (g *Guard) postpone(f Flow, event bool) {
 // deletePostponed deletes the flows that are still stale after their grace period, until ctx is canceled.
 func (g *Guard) deletePostponed(ctx context.Context) {
 	for {
-		w, ok := g.waiting.next(ctx)
+		p, ok := g.postponed.next(ctx)
 		if !ok {
 			return
 		}
-		if d := g.classify(w.flow); d.Verdict == Stale {
-			g.deleteStale(ctx, d, w.event)
+		if d := g.classify(p.flow); d.Verdict == Stale {
+			g.deleteStale(ctx, d, p.event)
 		}
 	}
 }

@@ -9,6 +9,15 @@ import (
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
 )
 
+// newFlow returns a flow to kube-dns whose first query is in flight.
+func newFlow(client int, endpoint string) ctguard.Flow {
+	f := flow(client, vip, endpoint)
+	f.Remaining = 29 * time.Second
+	f.SeenReply = false
+	f.Assured = false
+	return f
+}
+
 // afterRemoval runs test in a synctest bubble, just after podA has left the snapshot.
 func afterRemoval(t *testing.T, table *ctguardtest.Table, test func(*fixture)) {
 	t.Helper()
@@ -24,7 +33,7 @@ func afterRemoval(t *testing.T, table *ctguardtest.Table, test func(*fixture)) {
 
 func TestEndpointReturnsDuringGrace(t *testing.T) {
 	afterRemoval(t, &ctguardtest.Table{}, func(l *fixture) {
-		l.add(flow(1, vip, podA))
+		l.add(newFlow(1, podA))
 		time.Sleep(ctguard.GracePeriod / 2)
 		l.guard.Update(kubeDNS(podA, podB, podC))
 		l.wantPurgesAfterGrace()
@@ -37,18 +46,30 @@ func TestEndpointReturnsDuringGrace(t *testing.T) {
 
 func TestFlowCreatedDuringFirstSweep(t *testing.T) {
 	afterRemoval(t, &ctguardtest.Table{DumpTime: largeTable}, func(l *fixture) {
-		l.add(flow(1, vip, podA))
+		l.add(newFlow(1, podA))
 		l.wantPurgesAfterGrace("1 endpoint_gone event")
+	})
+}
+
+func TestDepartureDuringOwnSweep(t *testing.T) {
+	afterRemoval(t, &ctguardtest.Table{DumpTime: largeTable}, func(l *fixture) {
+		time.Sleep(largeTable / 2)
+		l.guard.Update(kubeDNS(podA, podB, podC))
+		l.guard.Update(kubeDNS(podB, podC))
+		time.Sleep(largeTable)
+		l.table.Set(newFlow(1, podA)) // the first dump has missed it
+		time.Sleep(largeTable)
+		l.wantPurges("1 endpoint_gone")
 	})
 }
 
 // kube-proxy deletes entries too, and the client's next query can create an identical one.
 func TestFlowRecreatedDuringGrace(t *testing.T) {
 	afterRemoval(t, &ctguardtest.Table{}, func(l *fixture) {
-		l.add(flow(1, vip, podA))
+		l.add(newFlow(1, podA))
 		time.Sleep(ctguard.GracePeriod / 2)
-		l.expire(flow(1, vip, podA))
-		l.add(flow(1, vip, podA))
+		l.expire(newFlow(1, podA))
+		l.add(newFlow(1, podA))
 		l.wantPurgesAfterGrace("1 endpoint_gone event")
 	})
 }
@@ -56,11 +77,11 @@ func TestFlowRecreatedDuringGrace(t *testing.T) {
 // The first sweep for one endpoint is a later sweep for another.
 func TestLaterSweep(t *testing.T) {
 	afterRemoval(t, &ctguardtest.Table{}, func(l *fixture) {
-		idle := flow(2, vip, podA)
+		idle := newFlow(2, podA)
 		idle.Remaining -= time.Second
-		l.table.Set(flow(1, vip, podA))
+		l.table.Set(newFlow(1, podA))
 		l.table.Set(idle)
-		l.table.Set(flow(3, vip, podB))
+		l.table.Set(newFlow(3, podB))
 
 		l.guard.Update(kubeDNS(podC))
 		time.Sleep(ctguard.GracePeriod - time.Nanosecond)
@@ -78,14 +99,14 @@ func TestGraceQueueOverflows(t *testing.T) {
 			capacity = 4096
 		)
 		for port := range flows {
-			l.table.Announce(flow(port+1, vip, podA))
+			l.table.Announce(newFlow(port+1, podA))
 		}
 		time.Sleep(ctguard.GracePeriod - time.Nanosecond)
 		l.wantPurges()
 
 		time.Sleep(time.Millisecond)
 		if got := l.table.Requests().Deletes; got != capacity {
-			l.t.Errorf("%d flows were waiting, want %d", got, capacity)
+			l.t.Errorf("%d flows were postponed, want %d", got, capacity)
 		}
 		time.Sleep(5 * time.Second)
 		l.wantFlows()

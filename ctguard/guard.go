@@ -91,13 +91,13 @@ type Guard struct {
 	mu        sync.Mutex // protects the fields up to stats
 	local     localState
 	pending   triggers
-	changedAt time.Time               // time of the oldest change not yet swept, or zero
-	departed  map[netip.AddrPort]bool // endpoints whose flows have become stale, until their first sweep ends
-	cache     []Flow                  // assured flows that were not stale in the last sweep
+	changedAt time.Time              // time of the oldest change not yet swept, or zero
+	departed  map[netip.AddrPort]int // departures by endpoint, until a whole sweep has followed the last one
+	cache     []Flow                 // assured flows that were not stale in the last sweep
 	stats     Stats
 
-	waiting  *graceQueue
-	reported *lru.Cache[flowKey, struct{}] // flows that a dry run has reported
+	postponed *graceQueue
+	reported  *lru.Cache[flowKey, struct{}] // flows that a dry run has reported
 
 	// Used only by Run.
 	tasks    sync.WaitGroup
@@ -135,10 +135,10 @@ func New(cfg Config) (*Guard, error) {
 			Deleted: make(map[Reason]uint64),
 			Errors:  make(map[Op]uint64),
 		},
-		departed: make(map[netip.AddrPort]bool),
-		waiting:  newGraceQueue(),
-		reported: reported,
-		schedule: schedule{resync: cfg.Resync},
+		departed:  make(map[netip.AddrPort]int),
+		postponed: newGraceQueue(),
+		reported:  reported,
+		schedule:  schedule{resync: cfg.Resync},
 	}, nil
 }
 
@@ -161,7 +161,9 @@ func (g *Guard) updatePolicy() {
 		old = NewPolicy(Snapshot{}, Facts{})
 	}
 	departed := p.departedSince(old)
-	maps.Copy(g.departed, departed)
+	for endpoint := range departed {
+		g.departed[endpoint]++
+	}
 
 	// Without events, flows that were already stale under the old policy may have gone unnoticed.
 	if len(departed) > 0 || p.addsFrontend(old) || g.mode() == modePolling {

@@ -130,7 +130,7 @@ func (g *Guard) processPending(ctx context.Context) mode {
 
 	var deleted uint64
 	for _, d := range stale {
-		if g.waiting.contains(d.Flow) {
+		if g.postponed.contains(d.Flow) {
 			continue // the entry was recreated after it was cached
 		}
 		if g.deleteStale(ctx, d, false) {

@@ -3,6 +3,7 @@ package ctguard
 import (
 	"context"
 	"maps"
+	"net/netip"
 	"time"
 )
 
@@ -69,7 +70,7 @@ func (g *Guard) sweep(ctx context.Context) Sweep {
 	g.mu.Lock()
 	changedAt := g.changedAt
 	g.changedAt = time.Time{}
-	departed := maps.Clone(g.departed) // an endpoint that departs during this sweep needs the next one
+	departed := maps.Clone(g.departed)
 	g.mu.Unlock()
 
 	result := g.scan(ctx)
@@ -82,9 +83,8 @@ func (g *Guard) sweep(ctx context.Context) Sweep {
 		}
 		return result.summary
 	}
-	for endpoint := range departed {
-		delete(g.departed, endpoint)
-	}
+	// An endpoint that has departed during this sweep needs the next one.
+	maps.DeleteFunc(g.departed, func(endpoint netip.AddrPort, n int) bool { return n == departed[endpoint] })
 	g.cache = result.cache
 	g.stats.Flows = result.flows
 	g.stats.Sweeps++
@@ -126,7 +126,7 @@ func (g *Guard) scan(ctx context.Context) *sweepResult {
 func (g *Guard) sweepStale(ctx context.Context, d Decision, result *sweepResult) {
 	result.summary.Stale++
 	switch {
-	case g.waiting.contains(d.Flow):
+	case g.postponed.contains(d.Flow):
 		result.summary.Postponed++
 	case g.mayBeNew(d.Flow):
 		result.summary.Postponed++
@@ -145,5 +145,5 @@ func (g *Guard) sweepStale(ctx context.Context, d Decision, result *sweepResult)
 func (g *Guard) mayBeNew(f Flow) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return !g.departed[f.Reply.Src] && g.policy.Load().facts.Timeouts.Idle(f) < GracePeriod
+	return g.departed[f.Reply.Src] == 0 && g.policy.Load().facts.Timeouts.Idle(f) < GracePeriod
 }
