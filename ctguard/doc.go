@@ -41,8 +41,8 @@
 //
 //   - A flow to an endpoint that is serving and not terminating is never deleted while its
 //     frontend exists.
-//   - An endpoint that has left may still answer. After the first sweep for it, no flow to it is
-//     deleted before it is [GracePeriod] old.
+//   - An endpoint that has left may still answer. After the first sweep for it, the first query
+//     of each flow to it gets [GracePeriod] for its reply.
 //   - Nothing is deleted before the first snapshot.
 //   - A passive guard, or one under IPVS, reads the table only for [Guard.Flows].
 //   - With a Prober, a flow to an endpoint that no recent snapshot lists is deleted only

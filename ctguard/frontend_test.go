@@ -22,7 +22,7 @@ func TestUntranslated(t *testing.T) {
 		// Without a translated flow, netfilter may not be implementing the Service.
 		l.wantPurges()
 		l.add(flow(2, vip, podA))
-		l.wantPurgesAfterGrace("1 untranslated")
+		l.wantPurges("1 untranslated")
 		l.wantFlows(2)
 		l.add(flow(3, vip, vip))
 		l.wantPurgesAfterGrace("3 untranslated event")

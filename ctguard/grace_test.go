@@ -112,3 +112,16 @@ func TestGraceQueueOverflows(t *testing.T) {
 		l.wantFlows()
 	})
 }
+
+// A neighbour that keeps the queue full must not keep an established flow with its removed pod.
+func TestAssuredFlowBesideFullQueue(t *testing.T) {
+	afterRemoval(t, &ctguardtest.Table{}, func(l *fixture) {
+		time.Sleep(7 * time.Second)
+		pinned := flow(1, vip, podA)
+		l.table.Set(pinned)
+		for port := range 5000 {
+			l.table.Announce(newFlow(port+2, podA))
+		}
+		l.wantPurges("1 endpoint_gone")
+	})
+}

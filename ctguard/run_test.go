@@ -145,7 +145,7 @@ func TestEventsLost(t *testing.T) {
 		before := l.table.Requests()
 		l.table.Set(flow(1, vip, podA)) // without an event
 		l.table.Fail(ctguard.OpEvents, ctguard.ErrEventsLost)
-		l.wantPurgesAfterGrace("1 endpoint_gone")
+		l.wantPurges("1 endpoint_gone")
 		l.add(flow(2, vip, podA))
 		l.wantPurgesAfterGrace("2 endpoint_gone event")
 		after := l.table.Requests()
@@ -154,7 +154,7 @@ func TestEventsLost(t *testing.T) {
 		}
 		// This event is dropped while the guard drains the queue.
 		l.table.Set(flow(3, vip, podA))
-		time.Sleep(2 * time.Second)
+		time.Sleep(2001*time.Millisecond - ctguard.GracePeriod)
 		l.wantPurges("3 endpoint_gone")
 	})
 }
@@ -212,7 +212,7 @@ func TestFailures(t *testing.T) {
 				}
 				l.table.Fail(op, errs...)
 				l.guard.Update(kubeDNS(podB))
-				time.Sleep(6500*time.Millisecond + ctguard.GracePeriod)
+				time.Sleep(6500 * time.Millisecond)
 				l.wantPurges("1 endpoint_gone")
 				s := l.guard.Stats()
 				if s.Errors[op] != 3 || reported != 3 {

@@ -141,9 +141,12 @@ func (g *Guard) sweepStale(ctx context.Context, d Decision, result *sweepResult)
 
 // mayBeNew reports whether a stale flow from a dump needs a grace period. The first sweep after an
 // endpoint's departure finds the clients that were pinned to it. Later sweeps find what kube-proxy has
-// created since, and an entry shows only its idle time, not its age.
+// created since. An entry does not show its age, but an assured or idle one has had its time.
 func (g *Guard) mayBeNew(f Flow) bool {
+	if f.Assured || g.policy.Load().facts.Timeouts.Idle(f) >= GracePeriod {
+		return false
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.departed[f.Reply.Src] == 0 && g.policy.Load().facts.Timeouts.Idle(f) < GracePeriod
+	return g.departed[f.Reply.Src] == 0
 }

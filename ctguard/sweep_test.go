@@ -30,9 +30,7 @@ func TestSweepReports(t *testing.T) {
 		}
 
 		foreign := flow(1, "10.96.0.99:53", podA)
-		idle := flow(2, vip, podA)
-		idle.Remaining -= 10 * time.Second
-		l.add(foreign, idle, flow(3, vip, podB), flow(4, vip, podB))
+		l.add(foreign, flow(2, vip, podA), flow(3, vip, podB), flow(4, vip, podB))
 		l.table.Fail(ctguard.OpDelete, unix.EBUSY)
 		l.guard.Update(kubeDNS(podB))
 		wantSweep(ctguard.Sweep{Trigger: ctguard.TriggerStartup, Scanned: 4, Matched: 3, Stale: 1})
@@ -47,7 +45,7 @@ func TestSweepReports(t *testing.T) {
 
 		l.table.SetHost(ctguard.Settings{NoEvents: true})
 		wantSweep(ctguard.Sweep{Trigger: ctguard.TriggerChange, Scanned: 2, Matched: 2})
-		l.add(flow(5, vip, podA))
+		l.add(newFlow(5, podA))
 		wantSweep(ctguard.Sweep{Trigger: ctguard.TriggerPoll, Scanned: 3, Matched: 3, Stale: 1, Postponed: 1})
 	})
 }
