@@ -62,13 +62,17 @@ func TestParseEvent(t *testing.T) {
 	complete := copy(e.Message[:], pack(t, newQuery())) - 2 // the class is not needed
 	for length := range complete + 1 {
 		e.Length = uint16(length)
-		if _, ok := e.parse(); ok != (length == complete) {
+		got, ok := e.parse()
+		if ok != (length >= dnsHeaderLen) {
 			t.Errorf("%d of %d bytes: ok = %v", length, complete, ok)
+		}
+		if named := got.Name != nil; named != (length == complete) {
+			t.Errorf("%d of %d bytes: name = %q", length, complete, got.Name)
 		}
 	}
 	e.Length = uint16(len(e.Message))
 	binary.BigEndian.PutUint16(e.Message[dnsHeaderLen:], 0xc00c)
-	if got, ok := e.parse(); ok {
+	if got, _ := e.parse(); got.Name != nil {
 		t.Errorf("a compression pointer was parsed as %q", got.Name)
 	}
 }

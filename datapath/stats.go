@@ -176,7 +176,8 @@ func (d *Datapath) Counters() map[Key]Counters {
 	return all
 }
 
-// Event describes a UDP response that the Handler did not send.
+// Event describes a UDP response that the Handler did not send. Name and Type are zero if the response has
+// no readable question, as is usual for FORMERR.
 type Event struct {
 	Time        time.Time
 	Client      netip.Addr // see Datapath.PodOf
@@ -218,19 +219,23 @@ func (d *Datapath) ReadEvents(f func(Event)) {
 	}
 }
 
-// parse returns false if the response has no well-formed question.
+// parse returns false if the response has no header.
 func (e *programEvent) parse() (Event, bool) {
 	msg := e.Message[:e.Length]
-	n, err := dnswire.PlainNameLen(msg, dnsHeaderLen)
-	if err != nil || len(msg) < dnsHeaderLen+n+2 {
+	if len(msg) < dnsHeaderLen {
 		return Event{}, false
 	}
-	questions, _, _, _ := dnswire.Counts(msg)
-	return Event{
-		Name:     msg[dnsHeaderLen:][:n],
-		Type:     binary.BigEndian.Uint16(msg[dnsHeaderLen+n:]),
+	event := Event{
 		Rcode:    dnswire.Rcode(msg),
 		Bypassed: e.Bypassed != 0,
 		Latency:  time.Duration(e.Latency),
-	}, questions == 1
+	}
+
+	questions, _, _, _ := dnswire.Counts(msg)
+	n, err := dnswire.PlainNameLen(msg, dnsHeaderLen)
+	if questions == 1 && err == nil && len(msg) >= dnsHeaderLen+n+2 {
+		event.Name = msg[dnsHeaderLen:][:n]
+		event.Type = binary.BigEndian.Uint16(msg[dnsHeaderLen+n:])
+	}
+	return event, true
 }
