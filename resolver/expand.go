@@ -74,7 +74,7 @@ func (r *Resolver) expand(s *Settings, q *query, answer outcome, now time.Durati
 
 // expansions returns the names to try after t has got the answer e, or none.
 func (s *Settings) expansions(t *target, e cache.Entry) [][]byte {
-	if !s.mayExpand(t.Name) || !isAddress(t.Type) || !deniesName(e) {
+	if !s.mayExpand(t.Name) || t.Class != dnswire.ClassIN || !isAddress(t.Type) || !deniesName(e) {
 		return nil
 	}
 	if t.DO {

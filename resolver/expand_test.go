@@ -72,6 +72,17 @@ func TestExpand(t *testing.T) {
 	}
 }
 
+// The CNAME record would have the query's class, and ANY is not valid in a record.
+func TestExpandOnlyClassIN(t *testing.T) {
+	f := &fakeForwarder{answer: zone{"db.shop.svc.cluster.local.": "A"}.answer(t)}
+	c := newClient(t, newTestResolver(t, f, withSearch(t, expanding)), "10.0.0.1", UDP)
+	q := newQuery("db.", dns.TypeA)
+	q.Question[0].Qclass = dns.ClassANY
+	if got := short(c.exchange(q)); got != "NXDOMAIN" {
+		t.Errorf("got %s, want NXDOMAIN", got)
+	}
+}
+
 // Clients that share one flight, and then one cache entry, each get their own expansion.
 func TestExpandIsPerClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -50,6 +50,7 @@ func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstrea
 	f.last = q
 	f.mu.Unlock()
 	m := new(dns.Msg).SetQuestion(name, q.Type)
+	m.Question[0].Qclass = q.Class
 	m.Response = true
 	m.RecursionAvailable = true
 	if err := f.answer(ctx, m); err != nil {

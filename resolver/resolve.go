@@ -56,12 +56,9 @@ func rejectionRcode(verdict dnswire.Verdict, h *dnswire.Query) uint16 {
 	case dnswire.NotImp:
 		return dnswire.RcodeNotImp
 	}
-	if h.Class != dnswire.ClassIN && h.Class != dnswire.ClassCH {
-		return dnswire.RcodeNotImp
-	}
 	switch h.Type {
-	case dnswire.TypeAXFR, dnswire.TypeIXFR, dnswire.TypeMAILA, dnswire.TypeMAILB, dnswire.TypeTKEY, dnswire.TypeTSIG:
-		return dnswire.RcodeNotImp // zone transfers and meta types (RFC 6895 section 3.1)
+	case dnswire.TypeAXFR, dnswire.TypeIXFR, dnswire.TypeTKEY, dnswire.TypeTSIG:
+		return dnswire.RcodeNotImp // zone transfers and key exchanges need more than the question
 	}
 	return dnswire.RcodeNoError
 }

@@ -136,7 +136,7 @@ func TestEchoRules(t *testing.T) {
 		"opcode NOTIFY":         {query: func(m *dns.Msg) { m.Opcode = dns.OpcodeNotify }, check: wantRcode(dns.RcodeNotImplemented)},
 		"opcode UPDATE":         {query: func(m *dns.Msg) { m.Opcode = dns.OpcodeUpdate }, check: wantRcode(dns.RcodeNotImplemented)},
 		"zone transfer":         {query: func(m *dns.Msg) { m.Question[0].Qtype = dns.TypeAXFR }, check: wantRcode(dns.RcodeNotImplemented)},
-		"class HESIOD":          {query: func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassHESIOD }, check: wantRcode(dns.RcodeNotImplemented)},
+		"class HESIOD":          {query: func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassHESIOD }, check: wantRcode(dns.RcodeSuccess)},
 		"cut in the name":       {raw: func(b []byte) []byte { return b[:15] }, query: func(*dns.Msg) {}, check: wantRcode(dns.RcodeFormatError)},
 		"an answer":             {query: func(m *dns.Msg) { m.Response = true }, check: nil},
 		"shorter than a header": {raw: func(b []byte) []byte { return b[:11] }, query: func(*dns.Msg) {}, check: nil},

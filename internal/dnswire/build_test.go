@@ -255,7 +255,7 @@ func TestConstants(t *testing.T) {
 		TypeA: "A", TypeSOA: "SOA",
 		TypeAAAA: "AAAA", TypeOPT: "OPT",
 		TypeTKEY: "TKEY", TypeTSIG: "TSIG", TypeIXFR: "IXFR",
-		TypeAXFR: "AXFR", TypeMAILB: "MAILB", TypeMAILA: "MAILA",
+		TypeAXFR: "AXFR",
 	}
 	for n, name := range types {
 		if got := dns.TypeToString[n]; got != name {

@@ -60,19 +60,16 @@ const (
 
 // The record types and classes that are handled in wire format. miekg/dns has the others.
 const (
-	TypeA     uint16 = 1
-	TypeSOA   uint16 = 6
-	TypeAAAA  uint16 = 28
-	TypeOPT   uint16 = 41
-	TypeTKEY  uint16 = 249
-	TypeTSIG  uint16 = 250
-	TypeIXFR  uint16 = 251
-	TypeAXFR  uint16 = 252
-	TypeMAILB uint16 = 253
-	TypeMAILA uint16 = 254
+	TypeA    uint16 = 1
+	TypeSOA  uint16 = 6
+	TypeAAAA uint16 = 28
+	TypeOPT  uint16 = 41
+	TypeTKEY uint16 = 249
+	TypeTSIG uint16 = 250
+	TypeIXFR uint16 = 251
+	TypeAXFR uint16 = 252
 
 	ClassIN uint16 = 1
-	ClassCH uint16 = 3
 )
 
 // ID returns the message ID. Like all header accessors, it requires at least HeaderLen

@@ -28,6 +28,7 @@ func (*fakeForwarder) Throttled(netip.Addr, int) bool { return false }
 
 func (f *fakeForwarder) Exchange(ctx context.Context, q upstream.Query) (upstream.Response, error) {
 	m := new(dns.Msg).SetQuestion(dnswire.NameString(q.Name), q.Type)
+	m.Question[0].Qclass = q.Class
 	m.Response = true
 	if err := f.answer(ctx, m); err != nil {
 		return upstream.Response{}, err

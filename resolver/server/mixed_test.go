@@ -153,7 +153,7 @@ func checkMixed(query, answer []byte) error {
 	}
 	records := 0
 	switch kind := q.Name(query)[1]; {
-	case q.Class != dnswire.ClassIN, q.Type == dnswire.TypeAXFR:
+	case q.Type == dnswire.TypeAXFR:
 		want = dns.RcodeNotImplemented
 	case kind == 'x':
 		want = dns.RcodeNameError
