@@ -26,7 +26,7 @@ const (
 	ReasonDaemonDown  = Reason(programOutcomeBYPASS_DAEMON_DOWN) // no heartbeat
 	ReasonDaemonSlow  = Reason(programOutcomeBYPASS_DAEMON_SLOW) // the Handler did not keep up
 	ReasonRingFull    = Reason(programOutcomeBYPASS_RING_FULL)
-	ReasonUnsupported = Reason(programOutcomeBYPASS_UNSUPPORTED) // fragments, IP options, GSO, VLAN, over 512 bytes
+	ReasonUnsupported = Reason(programOutcomeBYPASS_UNSUPPORTED) // such as a fragment or a malformed query
 	ReasonUpstream    = Reason(programOutcomeBYPASS_UPSTREAM)    // the node cannot use kube-dns
 	ReasonOverload    = Reason(programOutcomeBYPASS_OVERLOAD)
 	ReasonShutdown    = Reason(programOutcomeBYPASS_SHUTDOWN)

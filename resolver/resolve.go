@@ -46,6 +46,15 @@ func (r *Resolver) start(q *query, buf []byte) Result {
 	return r.immediateResult(q, &o, buf)
 }
 
+// Rejects reports whether [Resolver.Resolve] would answer msg with FORMERR, NOTIMP or BADVERS of its own,
+// because the query is malformed or unsupported. CoreDNS answers many such queries, so a caller that can
+// reinject msg should do that instead.
+func Rejects(msg []byte) bool {
+	var h dnswire.Query
+	verdict := dnswire.ParseQuery(msg, &h)
+	return verdict != dnswire.Drop && rejectionRcode(verdict, &h) != dnswire.RcodeNoError
+}
+
 // rejectionRcode returns the rcode with which a query is rejected, or NOERROR.
 func rejectionRcode(verdict dnswire.Verdict, h *dnswire.Query) uint16 {
 	switch verdict {

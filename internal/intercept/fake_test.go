@@ -223,12 +223,15 @@ func sleep(d time.Duration) {
 
 // send sends a packet that misses the kernel cache.
 func (f *fake) send(key datapath.Key, syn bool) <-chan fate {
-	p := &datapath.Packet{Origin: datapath.Origin{Key: key}, SYN: syn}
+	return f.sendPacket(&datapath.Packet{Origin: datapath.Origin{Key: key}, SYN: syn})
+}
+
+func (f *fake) sendPacket(p *datapath.Packet) <-chan fate {
 	result := make(chan fate, 1)
 	f.mu.Lock()
 	f.pending[p] = result
 	h := f.handler
-	bypassed := f.programmed.BypassAll || f.mode != modeServing || time.Now().Before(f.bypasses[key])
+	bypassed := f.programmed.BypassAll || f.mode != modeServing || time.Now().Before(f.bypasses[p.Key])
 	f.mu.Unlock()
 	if bypassed {
 		f.end(p, passed)

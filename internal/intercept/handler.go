@@ -38,9 +38,13 @@ func (h *handler) kernelTooOld(s *Settings) bool {
 
 func (h *handler) HandlePacket(p *datapath.Packet) {
 	h.watchdog.QueryArrived()
-	if h.access.Leased(p.Key) {
+	switch {
+	case !p.SYN && resolver.Rejects(p.Message):
+		// No lease is needed, because NetworkPolicies apply to the reinjected packet.
+		h.datapath.Reinject(p, datapath.ReasonUnsupported)
+	case h.access.Leased(p.Key):
 		h.dispatch(p, access.Serve, 0)
-	} else {
+	default:
 		h.awaitLease(p)
 	}
 }

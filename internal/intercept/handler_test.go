@@ -5,8 +5,10 @@ package intercept
 import (
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/resolver"
@@ -46,6 +48,24 @@ func TestOneLargeReplyPerPod(t *testing.T) {
 		reply(1, largeReply+1)
 		if diff := cmp.Diff([]int{1}, d.reinjected); diff != "" {
 			t.Errorf("veths of the reinjected queries (-want +got):\n%s", diff)
+		}
+	})
+}
+
+// An unsupported query is reinjected whether or not its client has a lease, and waits for no probe.
+func TestUnsupportedQuery(t *testing.T) {
+	transfer, err := new(dns.Msg).SetAxfr("example.com.").Pack()
+	if err != nil {
+		t.Fatal(err)
+	}
+	run(t, func(f *fake) {
+		f.expect(podA, forwarded, rtt)
+		for _, key := range []datapath.Key{podA, pod(2)} {
+			start := time.Now()
+			got := <-f.sendPacket(&datapath.Packet{Origin: datapath.Origin{Key: key}, Message: transfer})
+			if took := time.Since(start); got != reinjected || took != 0 {
+				f.Errorf("query from %v: %s after %v, want %s at once", key.Client, got, took, reinjected)
+			}
 		}
 	})
 }
