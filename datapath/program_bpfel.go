@@ -96,13 +96,6 @@ type programEarlyQuery struct {
 	Serial   uint64
 }
 
-type programEpoch uint32
-
-const (
-	programEpochEPOCH_SHIFT programEpoch = 30
-	programEpochEPOCHS      programEpoch = 16
-)
-
 type programEvent struct {
 	_        structs.HostLayout
 	Time     uint64
@@ -248,6 +241,13 @@ type programThrottle struct {
 	Until uint64
 }
 
+type programTimer uint32
+
+const (
+	programTimerTICK_SHIFT  programTimer = 10
+	programTimerTIMER_TICKS programTimer = 5859375
+)
+
 type programTotals struct {
 	_        structs.HostLayout
 	Outcomes [17]uint64
@@ -259,9 +259,10 @@ type programUsage struct {
 	Window           uint32
 	Events           uint32
 	Outstanding      int64
-	Timed            [16]int32
-	UntimedQueries   uint64
+	Expired          uint64
+	Timers           [64]uint64
 	UntimedResponses uint64
+	UntimedQueries   uint64
 	Counters         [38]uint64
 }
 
@@ -269,7 +270,6 @@ type programVeth struct {
 	_        structs.HostLayout
 	Clients  uint64
 	SynClock uint64
-	Timers   [128]uint64
 }
 
 type programWatch uint32
@@ -312,7 +312,6 @@ const (
 	programProgDnsguardListener = "dnsguard_listener"
 	programVarExportCounter     = "export_counter"
 	programVarExportEarly       = "export_early"
-	programVarExportEpoch       = "export_epoch"
 	programVarExportEvent       = "export_event"
 	programVarExportKind        = "export_kind"
 	programVarExportLimit       = "export_limit"
@@ -321,6 +320,7 @@ const (
 	programVarExportQuota       = "export_quota"
 	programVarExportRecord      = "export_record"
 	programVarExportSnat        = "export_snat"
+	programVarExportTimer       = "export_timer"
 	programVarExportWatch       = "export_watch"
 	programVarHeartbeatTimeout  = "heartbeat_timeout"
 	programVarLatencyBounds     = "latency_bounds"
@@ -408,7 +408,6 @@ type programMapSpecs struct {
 type programVariableSpecs struct {
 	ExportCounter    *ebpf.VariableSpec `ebpf:"export_counter"`
 	ExportEarly      *ebpf.VariableSpec `ebpf:"export_early"`
-	ExportEpoch      *ebpf.VariableSpec `ebpf:"export_epoch"`
 	ExportEvent      *ebpf.VariableSpec `ebpf:"export_event"`
 	ExportKind       *ebpf.VariableSpec `ebpf:"export_kind"`
 	ExportLimit      *ebpf.VariableSpec `ebpf:"export_limit"`
@@ -417,6 +416,7 @@ type programVariableSpecs struct {
 	ExportQuota      *ebpf.VariableSpec `ebpf:"export_quota"`
 	ExportRecord     *ebpf.VariableSpec `ebpf:"export_record"`
 	ExportSnat       *ebpf.VariableSpec `ebpf:"export_snat"`
+	ExportTimer      *ebpf.VariableSpec `ebpf:"export_timer"`
 	ExportWatch      *ebpf.VariableSpec `ebpf:"export_watch"`
 	HeartbeatTimeout *ebpf.VariableSpec `ebpf:"heartbeat_timeout"`
 	LatencyBounds    *ebpf.VariableSpec `ebpf:"latency_bounds"`
@@ -497,7 +497,6 @@ func (m *programMaps) Close() error {
 type programVariables struct {
 	ExportCounter    *ebpf.Variable `ebpf:"export_counter"`
 	ExportEarly      *ebpf.Variable `ebpf:"export_early"`
-	ExportEpoch      *ebpf.Variable `ebpf:"export_epoch"`
 	ExportEvent      *ebpf.Variable `ebpf:"export_event"`
 	ExportKind       *ebpf.Variable `ebpf:"export_kind"`
 	ExportLimit      *ebpf.Variable `ebpf:"export_limit"`
@@ -506,6 +505,7 @@ type programVariables struct {
 	ExportQuota      *ebpf.Variable `ebpf:"export_quota"`
 	ExportRecord     *ebpf.Variable `ebpf:"export_record"`
 	ExportSnat       *ebpf.Variable `ebpf:"export_snat"`
+	ExportTimer      *ebpf.Variable `ebpf:"export_timer"`
 	ExportWatch      *ebpf.Variable `ebpf:"export_watch"`
 	HeartbeatTimeout *ebpf.Variable `ebpf:"heartbeat_timeout"`
 	LatencyBounds    *ebpf.Variable `ebpf:"latency_bounds"`

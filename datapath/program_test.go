@@ -481,36 +481,65 @@ func TestBypassedQueriesAreTimed(t *testing.T) {
 		t.Errorf("latency %v at %v, after waiting %v of %v", e.Latency, e.Time.Sub(start), wait, time.Since(start))
 	}
 	want.Observe(e.Latency)
+	want.Observe(answer(0).Latency) // the retransmission's
 	if again := answer(0); again.Latency != 0 {
-		t.Errorf("the second response took %v", again.Latency)
+		t.Errorf("the third response took %v", again.Latency)
 	}
 	if n := want.Count(); n < flood*9/10 || n > flood {
-		t.Errorf("%d of %d queries were timed; only those that share the slow query's timer should not be", n, flood+1)
+		t.Errorf("%d of %d queries were timed; only those that share the slow query's timers should not be", n, flood+2)
 	}
 	if diff := cmp.Diff(want, r.Counters()[k].BypassLatency); diff != "" {
 		t.Errorf("histogram (-events +counters):\n%s", diff)
 	}
 }
 
-// An answered retransmission must leave the loss among the timed queries, where other traffic cannot hide it.
-func TestRetransmissionKeepsLoss(t *testing.T) {
+func TestLossOfTimedQueries(t *testing.T) {
 	r := newRunner(t)
 	must(t, r.Update(Settings{Servers: serviceIPs, BypassAll: true}))
 	k := ipv4.key()
-	m := newQuery()
-	r.expect("query", k.query(pack(t, m)), passed)
-	r.expect("retransmission", k.query(pack(t, m)), passed)
-	m.Response = true
-	r.run(r.objects.DnsguardEgress, k.response(pack(t, m)))
-
-	var u programUsage
-	must(t, r.objects.ClientUsage.Lookup(k.kernel(), &u))
-	var timed int32
-	for _, n := range u.Timed {
-		timed += n
+	message := func(id uint16, response bool) []byte {
+		m := newQuery()
+		m.Id = id
+		m.Response = response
+		return pack(t, m)
 	}
-	if timed != 1 || u.UntimedQueries != 0 {
-		t.Errorf("%d timed and %d untimed queries remain, want 1 and 0", timed, u.UntimedQueries)
+	send := func() { r.expect("query", k.query(message(1, false)), passed) }
+	answer := func() { r.run(r.objects.DnsguardEgress, k.response(message(1, true))) }
+	stray := func() { r.run(r.objects.DnsguardEgress, k.response(message(2, true))) }
+	expire := func() {
+		var u programUsage
+		must(t, r.objects.ClientUsage.Lookup(k.kernel(), &u))
+		for i, timer := range &u.Timers {
+			if timer != 0 {
+				start := uint32(timer) - 2*uint32(programTimerTIMER_TICKS)
+				u.Timers[i] = timer>>32<<32 | uint64(start)
+			}
+		}
+		must(t, r.objects.ClientUsage.Put(k.kernel(), u))
+	}
+
+	for name, tt := range map[string]struct {
+		steps []func()
+		want  LossCounters
+	}{
+		"in flight":                {[]func(){send}, LossCounters{}},
+		"answered":                 {[]func(){send, answer, expire}, LossCounters{}},
+		"lost":                     {[]func(){send, expire}, LossCounters{Expired: 1}},
+		"answered late":            {[]func(){send, expire, answer}, LossCounters{Expired: 1}},
+		"lost after a late answer": {[]func(){send, expire, answer, send, expire}, LossCounters{Expired: 2}},
+		"timer reused":             {[]func(){send, expire, send, answer, expire}, LossCounters{Expired: 1}},
+		"one attempt answered":     {[]func(){send, send, answer, expire}, LossCounters{Expired: 1}},
+		"both attempts answered":   {[]func(){send, send, answer, answer, expire}, LossCounters{}},
+		"no free timer":            {[]func(){send, send, send, expire}, LossCounters{Expired: 2, UntimedQueries: 1}},
+		"after a stray response":   {[]func(){send, stray, answer, expire}, LossCounters{UntimedResponses: 1}},
+	} {
+		must(t, r.objects.ClientUsage.Put(k.kernel(), programUsage{}))
+		for _, step := range tt.steps {
+			step()
+		}
+		if got := r.Counters()[k].Loss; got != tt.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, tt.want)
+		}
 	}
 }
 
@@ -615,23 +644,17 @@ func TestLoadsWithoutPERFMON(t *testing.T) {
 	r.expect("query", r.cached(ipv4), answered)
 }
 
-func TestOverdueQueries(t *testing.T) {
-	const sent = 35 // an epoch
-	const element = sent % programEpochEPOCHS
-	var u programUsage
-	u.Timed[element] = 2
-	for name, tt := range map[string]struct{ from, to, want uint64 }{
-		"just sent":               {sent, sent, 0},
-		"in flight":               {sent + 6, sent + 6, 0},
-		"overdue during the read": {sent + 6, sent + 7, 0},
-		"overdue":                 {sent + 7, sent + 7, 2},
-		"about to be reused":      {sent + 15, sent + 15, 2},
-		"reused during the read":  {sent + 7, sent + 16, 0},
+func TestHasExpired(t *testing.T) {
+	const timer = 1<<32 - 1 // started just before the ticks wrap
+	const started = time.Duration(timer << programTimerTICK_SHIFT)
+	for age, want := range map[time.Duration]bool{
+		-time.Second:            false, // started during the read
+		5999 * time.Millisecond: false,
+		6001 * time.Millisecond: true,
+		time.Hour:               true,
 	} {
-		var want LossCounters
-		want.Overdue[element] = tt.want
-		if got := u.loss(tt.from<<programEpochEPOCH_SHIFT, tt.to<<programEpochEPOCH_SHIFT); got != want {
-			t.Errorf("%s: got %v, want %v", name, got, want)
+		if got := hasExpired(timer, nanos(started+age)); got != want {
+			t.Errorf("after %v: got %v, want %v", age, got, want)
 		}
 	}
 }

@@ -84,7 +84,7 @@ type Counters struct {
 	Bypassed                   uint64     // queries bypassed or reinjected
 	BypassResponses            [16]uint64 // responses from the kube-proxy path, by rcode
 	// BypassLatency is the time from a bypassed query to its response. It omits some of the queries
-	// of a pod that has many in flight: about n in 128, with n in flight.
+	// of a client that has many in flight, because it has only 64 timers.
 	BypassLatency histogram.Histogram
 	// Loss is zero in the node's totals.
 	Loss LossCounters
@@ -92,30 +92,28 @@ type Counters struct {
 
 // LossCounters tell a client's lost bypassed queries from those in flight.
 type LossCounters struct {
-	// Overdue counts the timed queries that have had no response for over 6 s. The elements are
-	// cumulative, and are used in turn for about a second each. One that may include younger queries
-	// reads as 0, so the caller must keep each element's maximum, and read at least every 9 s.
-	Overdue [programEpochEPOCHS]uint64
-	// These count the queries whose timer another query was using, and the responses that matched no timer.
+	// Expired counts the timed queries that got no response within 6 s. A read can miss some that
+	// an earlier one included, so the caller must keep the maximum.
+	Expired uint64
+	// These count the queries that found no free timer, and the responses that matched no timer.
 	UntimedQueries, UntimedResponses uint64
 }
 
-// overdueEpochs is the age of an epoch whose last query is 6.4 s old. glibc and musl wait for 5 s.
-const overdueEpochs = 7
-
-// loss returns the counters of an entry that was read between two times of the programs' clock.
-func (u *programUsage) loss(from, to uint64) LossCounters {
-	const epochs = uint64(programEpochEPOCHS)
-	first := from >> programEpochEPOCH_SHIFT
-	last := to >> programEpochEPOCH_SHIFT
-
-	l := LossCounters{UntimedQueries: u.UntimedQueries, UntimedResponses: u.UntimedResponses}
-	// The oldest elements are skipped if they may have been reused during the read.
-	for age := uint64(overdueEpochs); age+(last-first) < epochs; age++ {
-		i := (first - age) % epochs
-		l.Overdue[i] = uint64(max(0, u.Timed[i]))
+// loss returns the counters of an entry that was read no earlier than now.
+func (u *programUsage) loss(now uint64) LossCounters {
+	l := LossCounters{Expired: u.Expired, UntimedQueries: u.UntimedQueries, UntimedResponses: u.UntimedResponses}
+	for _, timer := range &u.Timers {
+		if hasExpired(timer, now) {
+			l.Expired++
+		}
 	}
 	return l
+}
+
+// hasExpired must match has_expired in bpf/latency.h.
+func hasExpired(timer, now uint64) bool {
+	age := programTimer(now>>programTimerTICK_SHIFT - timer)
+	return timer != 0 && age > programTimerTIMER_TICKS && -age > programTimerTIMER_TICKS
 }
 
 func (c *Counters) add(kernel *[programCounterCOUNTERS]uint64) {
@@ -169,7 +167,7 @@ func (d *Datapath) Counters() map[Key]Counters {
 	all := map[Key]Counters{}
 	began := d.now()
 	scanHash(d.objects.ClientUsage, func(client programClient, u *programUsage) {
-		c := Counters{Loss: u.loss(began, d.now())}
+		c := Counters{Loss: u.loss(began)}
 		c.add(&u.Counters)
 		all[client.key()] = c
 	})

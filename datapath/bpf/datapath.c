@@ -128,11 +128,11 @@ static __always_inline void count_response(struct __sk_buff *skb, struct daemon_
 		return;
 	if (latency != NOT_EARLY) {
 		count_client(u, BYPASSED, 1);
-	} else if (u->outstanding > 0) {
-		__sync_fetch_and_add(&u->outstanding, -1);
-		latency = stop_timer(skb->ifindex, u, query_tag(p->dport, h->id), now);
 	} else {
-		return;
+		latency = stop_timer(u, query_tag(p->dport, h->id), now);
+		if (u->outstanding <= 0)
+			return;
+		__sync_fetch_and_add(&u->outstanding, -1);
 	}
 
 	struct response r = {

@@ -1,50 +1,49 @@
 /* Timing of bypassed queries. Nothing here affects how a packet is handled.
  *
- * Each veth has a fixed set of timers, so a pod can use up only its own. A query's source port and
- * ID select one. If that is running, the query is not timed: taking it over would discard mostly
- * slow queries. A retransmission finds its own timer running, so latency is measured from the
- * client's first attempt.
+ * A query starts a timer, and its response stops it. If the timer expires first, the query is lost.
+ * An expired timer stays in place, where the daemon sees it, until set_timer moves it to a counter.
  *
- * A timer also matches a response with its query, which tells lost queries from those in flight.
+ * Each client has a fixed set of timers. A query's source port and ID select two, so that there is
+ * one for a retransmission. If both are running, the query is not timed: taking one over would
+ * discard mostly slow queries.
  *
  * A timer holds the port and ID in its upper half and the start in its lower, or is 0. */
 #pragma once
 
 #include "stats.h"
 
-#define TICK_SHIFT 10 /* about 1 us, so 32 bits wrap after 73 minutes */
-/* After this long a query counts as lost. glibc retransmits after 5 s. */
-#define LOST_AFTER (6 * SECOND)
-#define TIMER_TICKS (LOST_AFTER >> TICK_SHIFT)
+enum timer {
+	TICK_SHIFT = 10,                        /* about 1 us, so 32 bits wrap after 73 minutes */
+	TIMER_TICKS = 6 * SECOND >> TICK_SHIFT, /* glibc and musl wait for 5 s */
+};
+EXPORT(enum, timer);
 
 static __always_inline __u32 query_tag(__be16 port, __be16 id)
 {
 	return (__u32)port << 16 | id;
 }
 
-static __always_inline __u64 *get_timer(__u32 ifindex, __u32 tag)
+static __always_inline __u64 *get_timer(struct usage *u, __u32 tag, int choice)
 {
 	const __u32 golden_ratio = 0x9e3779b1; /* Fibonacci hashing */
-	struct veth *v = bpf_map_lookup_elem(&veths, &ifindex);
-	if (!v)
-		return NULL;
 	__u32 index = tag * golden_ratio >> (32 - TIMER_BITS);
-	return &v->timers[BOUND(index, (1 << TIMER_BITS) - 1)];
+	return &u->timers[BOUND(index + choice, (1 << TIMER_BITS) - 1)];
 }
 
-/* is_free reports whether a timer is unused or has expired. Its age is slightly negative if another
+/* has_expired must match hasExpired in ../stats.go. A timer's age is slightly negative if another
  * CPU started it after tick was read. */
-static __always_inline int is_free(__u64 timer, __u32 tick)
+static __always_inline int has_expired(__u64 timer, __u32 tick)
 {
 	__u32 age = tick - (__u32)timer;
-	return !timer || (age > TIMER_TICKS && -age > TIMER_TICKS);
+	return timer && age > TIMER_TICKS && -age > TIMER_TICKS;
 }
 
-/* count_timed adds n to the client's outstanding queries of the epoch that contains tick. */
-static __always_inline void count_timed(struct usage *u, __u32 tick, __s32 n)
+static __always_inline void set_timer(struct usage *u, __u64 *timer, __u64 value, __u32 tick)
 {
-	__u32 epoch = tick >> (EPOCH_SHIFT - TICK_SHIFT);
-	__sync_fetch_and_add(&u->timed[BOUND(epoch, EPOCHS - 1)], n);
+	__u64 old = *timer;
+	*timer = value;
+	if (has_expired(old, tick))
+		__sync_fetch_and_add(&u->expired, 1);
 }
 
 static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p, struct usage *u, __u64 now)
@@ -53,32 +52,31 @@ static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p,
 	int has_id = !bpf_skb_load_bytes(skb, udp_payload(p), &id, sizeof id);
 	__u32 tag = query_tag(p->sport, id);
 	__u32 tick = now >> TICK_SHIFT;
-	__u64 *timer = has_id ? get_timer(skb->ifindex, tag) : NULL;
-	if (timer && is_free(*timer, tick)) {
-		*timer = (__u64)tag << 32 | tick;
-		count_timed(u, tick, 1);
-	} else if (timer && *timer >> 32 == tag) {
-		/* A retransmission. Its response clears the first attempt's count, so this one records the loss. */
-		count_timed(u, tick, 1);
-	} else {
-		__sync_fetch_and_add(&u->untimed_queries, 1);
+	UNROLL for (int choice = 0; choice < 2; choice++) {
+		__u64 *timer = get_timer(u, tag, choice);
+		if (has_id && (!*timer || has_expired(*timer, tick))) {
+			set_timer(u, timer, (__u64)tag << 32 | tick, tick);
+			return;
+		}
 	}
+	__sync_fetch_and_add(&u->untimed_queries, 1);
 }
 
 /* stop_timer returns the latency of the query that a response answers in ns, or 0 if the query
- * was not timed. */
-static __always_inline __u64 stop_timer(__u32 ifindex, struct usage *u, __u32 tag, __u64 now)
+ * was not timed. It searches in the order of start_timer, to find the client's first attempt. */
+static __always_inline __u64 stop_timer(struct usage *u, __u32 tag, __u64 now)
 {
-	__u64 *timer = get_timer(ifindex, tag);
-	__u64 started = timer ? *timer : 0;
-	if (!started || started >> 32 != tag) {
-		__sync_fetch_and_add(&u->untimed_responses, 1);
-		return 0;
+	__u32 tick = now >> TICK_SHIFT;
+	UNROLL for (int choice = 0; choice < 2; choice++) {
+		__u64 *timer = get_timer(u, tag, choice);
+		__u64 started = *timer;
+		if (started && started >> 32 == tag) {
+			set_timer(u, timer, 0, tick);
+			return ((__u64)(tick - (__u32)started) + 1) << TICK_SHIFT;
+		}
 	}
-	*timer = 0;
-	count_timed(u, (__u32)started, -1);
-	__u32 ticks = (__u32)(now >> TICK_SHIFT) - (__u32)started;
-	return ((__u64)ticks + 1) << TICK_SHIFT;
+	__sync_fetch_and_add(&u->untimed_responses, 1);
+	return 0;
 }
 
 static __always_inline void count_latency(struct usage *u, __u64 latency)

@@ -57,17 +57,14 @@ struct {
 	__type(value, struct totals);
 } node_totals SEC(".maps");
 
-/* An epoch lasts 1.07 s. */
-enum epoch { EPOCH_SHIFT = 30, EPOCHS = 16 };
-EXPORT(enum, epoch);
+#define TIMER_BITS 6 /* so that an entry of client_usage fits into 1 KiB */
 
 struct usage {
 	__u32 window, events; /* the current sampling window, and the events sent in it */
 	__s64 outstanding;    /* bypassed queries without a response */
-	/* Those that have a timer, by the epoch in which they were sent, modulo EPOCHS. An element is
-	 * never reset, so it keeps the losses of earlier epochs. */
-	__s32 timed[EPOCHS];
-	__u64 untimed_queries, untimed_responses;
+	/* See latency.h. In this order, a read that races with a packet does not overstate the losses. */
+	__u64 expired, timers[1 << TIMER_BITS];
+	__u64 untimed_responses, untimed_queries;
 	__u64 counters[COUNTERS];
 };
 struct {
@@ -78,13 +75,10 @@ struct {
 	__type(value, struct usage);
 } client_usage SEC(".maps");
 
-#define TIMER_BITS 7
-
 /* The quotas of each veth, which a pod cannot multiply by changing its source address. */
 struct veth {
 	__u64 clients;   /* its client_usage entries; further clients share one with zero addresses */
 	__u64 syn_clock; /* see within_syn_rate */
-	__u64 timers[1 << TIMER_BITS]; /* see latency.h */
 };
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);

@@ -307,6 +307,39 @@ func TestUnansweredOfBusyPod(t *testing.T) {
 	}
 }
 
+// CoreDNS hangs, and then answers its backlog. Those late responses must not hide later losses.
+func TestUnansweredAfterBacklog(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+	d := n.start("a", observeMode, "listen: []")
+	defer d.stop()
+	send := func(queries int) {
+		for range queries {
+			n.sendFrom(n.pod, n.pod.IP4, cartService)
+		}
+	}
+	awaitOutcomes := func(want outcomes) {
+		t.Helper()
+		awaitNoError(t, func() error {
+			if got := d.outcomes("dnsguard_"); got != want {
+				return fmt.Errorf("counted %+v, want %+v", got, want)
+			}
+			return nil
+		})
+	}
+
+	const backlog, dropped = 50, 40
+	must(t, errors.Join(n.dns[0].Hang(), n.dns[1].Hang()))
+	send(backlog)
+	awaitOutcomes(outcomes{Unanswered: backlog})
+	must(t, errors.Join(n.dns[0].Resume(), n.dns[1].Resume()))
+	awaitOutcomes(outcomes{NoError: backlog, Unanswered: backlog})
+
+	n.denyEgress(n.pod.IP4)
+	send(dropped)
+	awaitOutcomes(outcomes{NoError: backlog, Unanswered: backlog + dropped})
+}
+
 // Observing does not depend on the node's own access to kube-dns, so that must not stop a rollout.
 func TestObserveOnBlockedNode(t *testing.T) {
 	t.Parallel()

@@ -17,12 +17,11 @@ type kernelClient struct {
 	// untimed holds Loss.UntimedQueries at the last four ticks, oldest first. They span 6 s, just
 	// over the 5 s timeout of glibc and musl.
 	untimed [4]uint64
-	// surplus is the most by which untimed responses have outnumbered untimed queries. Such responses
-	// belong to timed queries, which become overdue although they were answered. That happens if a query
-	// and its retransmission are both answered, or if two CPUs start the same timer at once.
-	surplus    uint64
-	unanswered uint64 // outstanding queries that are already counted, or whose responses cannot be seen
-	seen       int    // the tick of the last Update that had this client
+	settled uint64 // the untimed queries that have been answered or counted as lost, oldest first
+	expired uint64 // the part of Loss.Expired that has been counted
+
+	countFrom int // the first tick whose losses cannot be queries with unseen responses
+	seen      int // the tick of the last Update that had this client
 }
 
 // Clients describes the clients of the datapath.
@@ -47,16 +46,14 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 			r.kernel[key] = k
 		}
 		k.seen = r.ticks
-		for i, n := range k.last.Loss.Overdue {
-			now.Loss.Overdue[i] = max(now.Loss.Overdue[i], n)
-		}
 		if now == k.last {
 			continue
 		}
 
-		if loss := &now.Loss; loss.UntimedResponses > loss.UntimedQueries {
-			k.surplus = max(k.surplus, loss.UntimedResponses-loss.UntimedQueries)
-		}
+		// An untimed response is taken to answer the oldest untimed query that is waiting, if there is one.
+		responses := now.Loss.UntimedResponses - k.last.Loss.UntimedResponses
+		k.settled = min(k.settled+responses, now.Loss.UntimedQueries)
+
 		k.pod = clients.PodOf(key)
 		a, _ := r.accountOf(k.pod)
 		r.countKernelHits(a, &k.last, &now)
@@ -64,7 +61,7 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 		if clients.SeesResponses(key) {
 			r.countBypassResponses(a, &k.last, &now)
 		} else {
-			k.unanswered = outstanding(&now)
+			k.countFrom = r.ticks + len(k.untimed) + 1
 		}
 		k.last = now
 	}
@@ -91,15 +88,16 @@ func (r *Recorder) countBypassResponses(a *account, last, now *datapath.Counters
 	}
 }
 
-// countUnanswered counts the queries that have turned out to be lost since the last tick.
+// countUnanswered counts the losses since the last tick: the timers that have expired, and the untimed
+// queries that have been waiting for 6 s.
 func (r *Recorder) countUnanswered() (found bool) {
 	for key, k := range r.kernel {
 		copy(k.untimed[:], k.untimed[1:])
 		k.untimed[len(k.untimed)-1] = k.last.Loss.UntimedQueries
-		if n := k.lost(); n > k.unanswered {
+		lost := raise(&k.expired, k.last.Loss.Expired) + raise(&k.settled, k.untimed[0])
+		if lost > 0 && r.ticks >= k.countFrom {
 			a, _ := r.accountOf(k.pod)
-			a.pending.Unanswered += n - k.unanswered
-			k.unanswered = n
+			a.pending.Unanswered += lost
 			found = true
 		}
 
@@ -112,26 +110,11 @@ func (r *Recorder) countUnanswered() (found bool) {
 	return found
 }
 
-// lost returns how many queries have had no response for 6 s. It can lag while the client is busy.
-func (k *kernelClient) lost() uint64 {
-	// Untimed responses cannot be matched with their queries, so assume that they answered the oldest.
-	old := k.untimed[0]
-	n := old - min(old, k.last.Loss.UntimedResponses-k.surplus)
-	for _, overdue := range k.last.Loss.Overdue {
-		n += overdue
-	}
-	n -= min(n, k.surplus)
-	// An overdue query may have been answered since.
-	return min(n, outstanding(&k.last))
-}
-
-// outstanding returns the number of bypassed queries without a response.
-func outstanding(c *datapath.Counters) uint64 {
-	n := c.Bypassed
-	for _, responses := range c.BypassResponses {
-		n -= min(n, responses)
-	}
-	return n
+// raise increases *n to at least floor, and returns by how much.
+func raise(n *uint64, floor uint64) uint64 {
+	increase := floor - min(floor, *n)
+	*n += increase
+	return increase
 }
 
 // wasReset reports whether any counter has decreased, which means that the client's entry was recreated.

@@ -167,15 +167,12 @@ func TestUnansweredOfBusyClient(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withRecorder(t, func(t *testing.T, r *Recorder) {
-				var overdue [len(datapath.LossCounters{}.Overdue)]uint64
 				for tick := uint64(1); tick <= ticks; tick++ {
 					c := datapath.Counters{Bypassed: 100 * tick}
 					responses := c.Bypassed - tt.inFlight - tick*(tt.growth+tt.losses)
 					c.BypassResponses[dns.RcodeSuccess] = responses
 					if tt.timed {
-						i := tick % uint64(len(overdue))
-						overdue[i] += tt.losses
-						c.Loss.Overdue[i] = overdue[i]
+						c.Loss.Expired = tick * tt.losses
 					} else {
 						c.Loss = datapath.LossCounters{UntimedQueries: c.Bypassed, UntimedResponses: responses}
 					}
@@ -193,35 +190,48 @@ func TestUnansweredOfBusyClient(t *testing.T) {
 	}
 }
 
-// Five timed queries become overdue because their responses matched no timer. Ten others are in flight.
-func TestUnmatchedResponses(t *testing.T) {
-	withRecorder(t, func(t *testing.T, r *Recorder) {
-		c := datapath.Counters{Bypassed: 100, BypassResponses: [16]uint64{dns.RcodeSuccess: 90}}
-		expect := func(when string, want uint64) {
-			t.Helper()
-			for range 4 {
-				r.Update(map[datapath.Key]datapath.Counters{cartKey: c}, Clients{
-					PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
-					SeesResponses: func(datapath.Key) bool { return true },
-				})
-				r.advance(TickInterval)
-			}
-			if got := r.Totals().Node.Unanswered; got != want {
-				t.Errorf("%s: %d unanswered queries, want %d", when, got, want)
-			}
-		}
-		c.Loss.Overdue[0] = 5
-		c.Loss.UntimedResponses = 5
-		expect("no loss", 0)
-
-		c.Bypassed++
-		c.Loss.Overdue[1]++
-		expect("a timed loss", 1)
-
-		c.Bypassed++
-		c.Loss.UntimedQueries++
-		expect("an untimed loss", 2)
-	})
+func TestLossesAreCountedOnce(t *testing.T) {
+	type loss = datapath.LossCounters
+	type step struct {
+		loss   loss
+		unseen bool // the client's responses
+		lasts  time.Duration
+		want   uint64
+	}
+	for name, steps := range map[string][]step{
+		"late responses do not hide later losses": {
+			{loss: loss{Expired: 50, UntimedQueries: 5}, lasts: 10 * time.Second, want: 55},
+			{loss: loss{Expired: 50, UntimedQueries: 5, UntimedResponses: 30}, lasts: TickInterval, want: 55},
+			{loss: loss{Expired: 90, UntimedQueries: 9, UntimedResponses: 30}, lasts: time.Hour, want: 99},
+		},
+		"a read misses an expired timer": {
+			{loss: loss{Expired: 2}, lasts: TickInterval, want: 2},
+			{loss: loss{Expired: 1}, lasts: TickInterval, want: 2},
+			{loss: loss{Expired: 3}, lasts: TickInterval, want: 3},
+		},
+		"timers expire after responses have become visible": {
+			{loss: loss{UntimedQueries: 1}, unseen: true, lasts: 8 * time.Second},
+			{loss: loss{Expired: 5, UntimedQueries: 1}, lasts: TickInterval},
+			{loss: loss{Expired: 6, UntimedQueries: 1}, lasts: TickInterval, want: 1},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRecorder(t, func(t *testing.T, r *Recorder) {
+				for i, s := range steps {
+					for range s.lasts / TickInterval {
+						r.Update(map[datapath.Key]datapath.Counters{cartKey: {Loss: s.loss}}, Clients{
+							PodOf:         func(datapath.Key) netip.Addr { return cartAddr },
+							SeesResponses: func(datapath.Key) bool { return !s.unseen },
+						})
+						r.advance(TickInterval)
+					}
+					if got := r.Totals().Node.Unanswered; got != s.want {
+						t.Errorf("step %d: %d unanswered queries, want %d", i, got, s.want)
+					}
+				}
+			})
+		})
+	}
 }
 
 func TestWorkloadLifetime(t *testing.T) {
