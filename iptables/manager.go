@@ -18,6 +18,8 @@ import (
 type Status struct {
 	// Holders are the configured addresses that are assigned to an interface.
 	Holders []Holder
+	// FailOpen lists the addresses that the fail-open table covers, if it is installed.
+	FailOpen []netip.Addr
 	// FailOpenErr says why a link-local address may not lead to kube-dns.
 	FailOpenErr error
 	// ListenerErr says why the listener table is not installed.
@@ -42,8 +44,8 @@ func (m *Manager) Sync(c Config) Status {
 		return Status{ListenerErr: m.removeListener()}
 	}
 
-	failOpenErr := m.syncFailOpen(c)
-	s := Status{Holders: m.node.holders, FailOpenErr: failOpenErr}
+	failOpen, failOpenErr := m.syncFailOpen(c)
+	s := Status{Holders: m.node.holders, FailOpen: failOpen, FailOpenErr: failOpenErr}
 	if c.Listener.Port == 0 {
 		s.ListenerErr = m.removeListener()
 		return s
@@ -55,15 +57,18 @@ func (m *Manager) Sync(c Config) Status {
 	return s
 }
 
-// syncFailOpen installs the fail-open table, and returns [Status.FailOpenErr].
-func (m *Manager) syncFailOpen(c Config) error {
-	err := m.inspect(c)
+// syncFailOpen installs the fail-open table, and returns [Status.FailOpen] and [Status.FailOpenErr].
+func (m *Manager) syncFailOpen(c Config) (covered []netip.Addr, err error) {
+	err = m.inspect(c)
 	if err == nil {
 		install := func() error { return m.failOpen.install(c.failOpenTable(m.node), c.Provisional) }
 		err = tryWithout(&m.node.noFib, func() error { return tryWithout(&m.node.noSocket, install) })
 	}
-	if err != nil {
-		err = fmt.Errorf("%w; give pods with a link-local nameserver the ClusterIP as a second one", err)
+	if err == nil {
+		covered = c.failOpenServers()
+	} else {
+		err = fmt.Errorf("%w; check that the kernel allows nftables with conntrack zones, "+
+			"or give pods with a link-local nameserver the ClusterIP as a second one", err)
 	}
 	for _, a := range c.Addresses {
 		if _, ok := inFamily(c.ClusterIPs, a); !ok && !c.Provisional {
@@ -71,7 +76,7 @@ func (m *Manager) syncFailOpen(c Config) error {
 				"the DNS Service has no ClusterIP in its IP family; remove it from listen", a))
 		}
 	}
-	return err
+	return covered, err
 }
 
 // inspect reads the node's holders and uplinks. After an error the previous ones remain.

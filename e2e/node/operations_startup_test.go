@@ -189,6 +189,71 @@ func TestNodeAwaitsLists(t *testing.T) {
 	}
 }
 
+// In link-local mode, pods have no other nameserver. A rollout must stop while nothing serves an address.
+func TestNodeAwaitsLinkLocalAddress(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		fault  func(*node) (repair func())
+		ebpf   bool
+		server netip.AddrPort
+		why    string
+	}{
+		"until the fail-open table is installed": {
+			fault: func(n *node) func() {
+				n.ownTable("dnsguard")
+				return n.ownTable("dnsguard-fallback")
+			},
+			server: linkLocal4,
+			why:    "install nftables table dnsguard-fallback",
+		},
+		"until the redirect is installed": {
+			fault: func(n *node) func() {
+				n.ownTable("dnsguard-fallback")
+				return n.ownTable("dnsguard")
+			},
+			server: linkLocal4,
+			why:    "install nftables table dnsguard-fallback",
+		},
+		"with a datapath whose probes lead nowhere": {
+			fault:  func(n *node) func() { return n.ownTable("dnsguard-fallback") },
+			ebpf:   true,
+			server: linkLocal4,
+			why:    "install nftables table dnsguard-fallback",
+		},
+		"in one IP family": {
+			fault: func(n *node) func() {
+				n.occupyPort(netip.MustParseAddrPort("[::]:9553"))
+				n.update(func(c *cluster) { c.clusterIPs = []netip.AddrPort{clusterIP4} })
+				return func() { n.update(func(c *cluster) { c.clusterIPs = nil }) }
+			},
+			server: linkLocal6,
+			why:    "remove it from listen",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+			repair := tt.fault(n)
+			mode := fmt.Sprintf("intercept: {mode: link-local, access: {check: %t}}", tt.ebpf)
+			d := n.launch("a", append(intercepting(n), mode)...)
+			defer d.stop()
+			d.awaitState("serving")
+			if n.answers(n.pod.Namespace, "udp", tt.server, cartService) {
+				t.Fatal("the address answers despite the fault")
+			}
+			code, out := n.command("health", "--ready", "--control", d.controlSocket)
+			want := []string{"address-unserved: pods' queries to " + tt.server.Addr().String(), tt.why}
+			if code != exitFailure || !containsAll(out, want) {
+				t.Fatalf("health --ready: code %d: %s", code, out)
+			}
+
+			repair()
+			d.awaitReady()
+			must(t, n.query(n.pod.Namespace, "udp", tt.server, cartService))
+		})
+	}
+}
+
 // Errors that waiting cannot fix end the process with an explanation.
 func TestNodeAwaitsServiceFatalErrors(t *testing.T) {
 	t.Parallel()

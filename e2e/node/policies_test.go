@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/netip"
 	"os/exec"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -271,13 +272,7 @@ func TestListenerIsNoEndpoint(t *testing.T) {
 func TestListenerWithoutTable(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	owner := exec.CommandContext(t.Context(), "nft", "-i")
-	commands, err := owner.StdinPipe()
-	must(t, errors.Join(err, n.Node.Do(owner.Start)))
-	t.Cleanup(func() { _ = owner.Wait() })
-	_, err = io.WriteString(commands, "add table inet dnsguard { flags owner; }\n")
-	must(t, err)
-	await(t, "the table", func() bool { return len(n.leftovers()) > 0 })
+	n.ownTable("dnsguard")
 
 	d := n.start("a", intercepting(n)...)
 	defer d.stop()
@@ -285,4 +280,18 @@ func TestListenerWithoutTable(t *testing.T) {
 	n.awaitServed("without the table", func(pod, tcp bool, _ netip.AddrPort) bool { return pod && !tcp })
 	n.expectNoReply("169.254.20.53:9553")
 	n.expectNoReply("[fd53:dd:20::53]:9553")
+}
+
+// ownTable has another process own an nftables table, so that the kernel refuses dnsguard's of that name.
+func (n *node) ownTable(name string) (release func()) {
+	t := n.t
+	t.Helper()
+	owner := exec.CommandContext(t.Context(), "nft", "-i")
+	commands, err := owner.StdinPipe()
+	must(t, errors.Join(err, n.Node.Do(owner.Start)))
+	t.Cleanup(func() { _ = owner.Wait() })
+	_, err = io.WriteString(commands, "add table inet "+name+" { flags owner; }\n")
+	must(t, err)
+	await(t, "the table", func() bool { return slices.Contains(n.leftovers(), "table inet "+name) })
+	return func() { must(t, commands.Close()) }
 }

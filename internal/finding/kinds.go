@@ -35,6 +35,7 @@ var (
 	InterceptWaiting = defineNotReady("intercept-waiting")
 	NodeLocked       = defineNotReady("node-locked")
 	DatapathFailed   = defineNotReady("datapath-failed")
+	AddressUnserved  = defineNotReady("address-unserved")
 	NodeCutOff       = defineNotReady("node-cut-off")
 	ShuttingDown     = defineNotReady("shutting-down")
 )

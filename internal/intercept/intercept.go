@@ -105,7 +105,7 @@ type Interceptor struct {
 
 // New returns an Interceptor that does nothing until it runs and has settings.
 func New(c Config) *Interceptor {
-	n := &linuxNode{config: c}
+	n := &linuxNode{config: c, served: map[netip.Addr]bool{}}
 	i := newInterceptor(n, c.Resolver, c)
 	n.admit = i.admit
 	n.recheck = i.recheck

@@ -65,7 +65,8 @@ type linuxNode struct {
 	listener atomic.Pointer[listener.Manager] // nil while stopped
 	current  atomic.Pointer[datapath.Datapath]
 
-	rulesOnly bool // as of the last call of syncListener
+	rulesOnly bool                // as of the last call of syncListener
+	served    map[netip.Addr]bool // see listener.Config
 }
 
 func (*linuxNode) lock() (io.Closer, error) { return Lock() }
@@ -117,6 +118,7 @@ func (n *linuxNode) syncListener(s *Settings, active bool) {
 			Admit:    n.admit,
 			Recheck:  n.recheck,
 			Watchdog: n.watchdog,
+			Served:   n.served,
 			Warn:     n.config.Conditions.SetIf,
 		})
 		n.watchdog.add(running)

@@ -72,7 +72,7 @@ func run(t *testing.T, test func(f *fake), setup ...func(f *fake)) {
 			s(f)
 		}
 		limits := server.Limits{Conns: 10, ConnsPerClient: 10}
-		f.manager = newManager(Config{Limits: limits, Admit: f.admit, Watchdog: f, Warn: f.warn}, f)
+		f.manager = newManager(Config{Limits: limits, Admit: f.admit, Watchdog: f, Served: map[netip.Addr]bool{}, Warn: f.warn}, f)
 		f.stop = sync.OnceFunc(func() {
 			f.manager.Drain()
 			if err := f.manager.Close(); err != nil {

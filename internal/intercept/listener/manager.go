@@ -44,7 +44,10 @@ type Config struct {
 	// Recheck provides [resolver.Request.Recheck] after Admit has returned CacheOnly.
 	Recheck  func(key datapath.Key, done func(allowed bool))
 	Watchdog Watchdog
-	// Warn sets or clears a warning for the operator. It is called concurrently.
+	// Served is where the Manager records the addresses that it has served at some time. Pass the same
+	// map to the Manager that replaces it. It must not be nil.
+	Served map[netip.Addr]bool
+	// Warn sets or clears a finding for the operator. It is called concurrently.
 	Warn func(set bool, kind finding.Kind, text string)
 }
 
@@ -110,7 +113,7 @@ func newManager(c Config, k kernel) *Manager {
 }
 
 // Reconcile applies a new state. It checks new paths before it returns, so that a ready daemon
-// serves all its clients. Failures become warnings and are retried.
+// serves all its clients. Failures become findings and are retried.
 func (m *Manager) Reconcile(want State) {
 	first := m.want.Load() == nil
 	if first {
@@ -280,6 +283,7 @@ func (m *Manager) program() {
 	// This disconnects clients. It follows the kernel's update so that they reconnect to kube-dns.
 	m.listener.bypassed.Store(!want.Active)
 	m.report()
+	m.reportUnserved(rules.Listener.Pods)
 }
 
 // Stats returns the counters of the listener's sockets.

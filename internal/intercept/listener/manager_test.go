@@ -201,3 +201,66 @@ func TestFailOpenWarning(t *testing.T) {
 		f.expectWarning(finding.FailOpenUnreachable, "")
 	}, func(f *fake) { f.failOpenErr = iptables.ErrNoPath })
 }
+
+// refuseTables selects link-local mode without eBPF, on a kernel that refuses both tables.
+func refuseTables(f *fake) {
+	f.want.Datapath = nil
+	f.want.InterceptClusterIPs = false
+	f.want.CheckAccess = false
+	f.status = iptables.Status{FailOpenErr: syscall.EPERM, ListenerErr: syscall.EPERM}
+}
+
+func TestUnservedAddress(t *testing.T) {
+	failOpen := func(f *fake) { f.status.FailOpen = []netip.Addr{linkLocal} }
+	redirect := func(f *fake) { f.status.ListenerErr = nil }
+	loaded := func(f *fake) { f.want.Datapath = f }
+	off := func(f *fake) { f.want.Active = false }
+	checkAccess := func(f *fake) { f.want.CheckAccess = true }
+	noSocket := func(f *fake) { f.listenErr = syscall.EADDRINUSE }
+	noReplies := func(f *fake) { f.failOpenErr = iptables.ErrNoPath }
+	noError := func(f *fake) { f.status.FailOpenErr = nil }
+	abandoned := func(f *fake) { f.status.Holders = []iptables.Holder{{Addr: nodeIP, Abandoned: true}} }
+	listen := func(addrs ...netip.Addr) func(*fake) {
+		return func(f *fake) { f.want.Rules.Addresses = addrs }
+	}
+	dualStack := listen(linkLocal, netip.MustParseAddr("fd53:dd:20::10"))
+
+	type setup []func(*fake)
+	for name, tt := range map[string]struct {
+		setup setup
+		want  string
+	}{
+		"nothing":                     {nil, "169.254.20.10 reach neither dnsguard nor kube-dns: operation not permitted"},
+		"fail-open table":             {setup{failOpen}, ""},
+		"fail-open table, no replies": {setup{failOpen, noReplies}, ""},
+		"redirect":                    {setup{redirect}, ""},
+		"redirect, no socket":         {setup{redirect, noSocket}, "169.254.20.10"},
+		"redirect, off":               {setup{redirect, off}, "169.254.20.10"},
+		"datapath":                    {setup{loaded}, ""},
+		"datapath, access probes":     {setup{loaded, checkAccess}, "169.254.20.10"},
+		"datapath, off":               {setup{loaded, off}, "169.254.20.10"},
+		"one family":                  {setup{dualStack, failOpen}, "to fd53:dd:20::10 reach"},
+		"one family not known yet":    {setup{dualStack, failOpen, noError}, ""},
+		"another server":              {setup{listen(nodeIP)}, ""},
+		"another server, killed":      {setup{listen(nodeIP), abandoned}, "192.0.2.1"},
+		"the ClusterIP":               {setup{listen(clusterIP)}, ""},
+		"cluster-ip mode":             {setup{func(f *fake) { f.want.InterceptClusterIPs = true }}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			check := func(f *fake) { f.expectWarning(finding.AddressUnserved, tt.want) }
+			run(t, check, append(setup{refuseTables}, tt.setup...)...)
+		})
+	}
+}
+
+func TestLaterFailureIsOnlyAWarning(t *testing.T) {
+	run(t, func(f *fake) {
+		f.expectWarning(finding.AddressUnserved, "169.254.20.10")
+		for _, err := range []error{nil, syscall.EPERM} {
+			f.locked(func() { f.status.ListenerErr = err })
+			sleep(2 * checkInterval)
+			f.expectWarning(finding.AddressUnserved, "")
+		}
+		f.expectWarning(finding.ListenerUnavailable, "not permitted")
+	}, refuseTables)
+}

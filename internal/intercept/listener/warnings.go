@@ -6,10 +6,12 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
 	"github.com/dnsguard/dnsguard/internal/finding"
+	"github.com/dnsguard/dnsguard/iptables"
 )
 
 // report sets or clears the warnings about the kernel's state. It requires m.mu.
@@ -56,4 +58,41 @@ func (m *Manager) reportHolders() {
 	m.config.Warn(len(abandoned) > 0 && len(inUse) == 0, finding.NodeLocalLeftover,
 		"NodeLocal DNSCache is not running, and has left "+strings.Join(abandoned, ", ")+
 			": the addresses still work; if it was uninstalled, run `ip link del "+leftover+"`")
+}
+
+// reportUnserved keeps the daemon unready until each link-local address has been served once, so that
+// a rollout stops. A later failure is only a warning, because a DaemonSet replaces all unready pods at
+// once. redirected are the addresses that the listener table redirects for pods. It requires m.mu.
+func (m *Manager) reportUnserved(redirected []netip.Addr) {
+	want := m.want.Load()
+	if want.InterceptClusterIPs { // pods do not depend on the link-local addresses
+		return
+	}
+	// Access probes reach kube-dns through the fail-open table, so without that table no pod gets a lease.
+	byDatapath := want.Datapath != nil && want.Active && !want.CheckAccess
+	var unserved []string
+	for _, addr := range want.Rules.Addresses {
+		byRedirect := m.status.ListenerErr == nil && slices.Contains(redirected, addr)
+		if byDatapath || byRedirect || slices.Contains(m.status.FailOpen, addr) {
+			m.config.Served[addr] = true
+		}
+		if !m.config.Served[addr] && !m.hasOtherServer(addr) {
+			unserved = append(unserved, addr.String())
+		}
+	}
+	addrs := strings.Join(unserved, " and ")
+	// Without an error, the fail-open table is only waiting for the ClusterIP of the address's family.
+	err := m.status.FailOpenErr
+	m.config.Warn(len(unserved) > 0 && err != nil, finding.AddressUnserved,
+		fmt.Sprintf("pods' queries to %s reach neither dnsguard nor kube-dns: %v", addrs, err))
+}
+
+// hasOtherServer reports whether addr works without dnsguard.
+func (m *Manager) hasOtherServer(addr netip.Addr) bool {
+	if slices.Contains(m.want.Load().Rules.ClusterIPs, addr) {
+		return true
+	}
+	// Holders can be incomplete after an error, so it is consulted only for abandoned addresses.
+	abandoned := func(h iptables.Holder) bool { return h.Addr == addr && h.Abandoned }
+	return m.kernel.isLocal(addr) && !slices.ContainsFunc(m.status.Holders, abandoned)
 }
