@@ -72,8 +72,8 @@ func (e *endpointRecord) shouldProbe() bool {
 	return e.mayBeDead() || (e.serving() && !e.answered)
 }
 
-// probeTimeout returns how long the endpoint may be silent before a probe fails.
-func (e *endpointRecord) probeTimeout() time.Duration {
+// maxSilence returns how long the endpoint may be silent before a probe fails.
+func (e *endpointRecord) maxSilence() time.Duration {
 	if e.known() {
 		return probeTimeout
 	}
@@ -159,7 +159,7 @@ func (g *Guard) probeEndpoint(ctx context.Context, e *endpointRecord, pause time
 			g.mu.Unlock()
 			return
 		}
-		timeout := e.probeTimeout()
+		timeout := e.maxSilence()
 		var peers []netip.AddrPort
 		if e.mayBeDead() {
 			peers = g.policy.Load().peers(e.addr, e.frontend)

@@ -125,3 +125,15 @@ func TestAssuredFlowBesideFullQueue(t *testing.T) {
 		l.wantPurges("1 endpoint_gone")
 	})
 }
+
+func TestFlowsShowsGracePeriod(t *testing.T) {
+	afterRemoval(t, &ctguardtest.Table{}, func(l *fixture) {
+		l.add(newFlow(1, podA))
+		l.table.Set(newFlow(2, podA)) // without an event
+		synctest.Wait()
+		flows, err := l.guard.Flows(l.t.Context())
+		if err != nil || len(flows) != 2 || !flows[0].Postponed || flows[1].Postponed {
+			l.t.Errorf("Flows = %+v, %v; want only the first to be postponed", flows, err)
+		}
+	})
+}

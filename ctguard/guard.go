@@ -65,6 +65,9 @@ type Decision struct {
 	Frontend Frontend
 	Verdict  Verdict
 	Reason   Reason
+
+	// Postponed is set by [Guard.Flows] for a flow in its [GracePeriod].
+	Postponed bool
 }
 
 // Purge is a stale flow that was deleted.

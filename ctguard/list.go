@@ -12,7 +12,7 @@ import (
 // Flows dumps the table once and classifies every flow to a frontend, without deleting any.
 // The result is sorted by frontend and client, and nil before the first [Guard.Update].
 //
-// If flows lead to unknown endpoints, it probes them, which takes up to 2 s. Without
+// If flows lead to unknown endpoints, it probes them, which takes up to 4 s. Without
 // [Guard.Run] nothing is probed, and unlisted endpoints count as removed.
 func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 	p := g.policy.Load()
@@ -30,6 +30,7 @@ func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 		if d.Verdict == Foreign {
 			continue
 		}
+		d.Postponed = g.postponed.contains(f)
 		decisions = append(decisions, d)
 		if p.translates(f) {
 			translated[f.Orig.Dst] = true
@@ -44,8 +45,9 @@ func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 	informed := *p
 	informed.facts.Translated = translated
 	informed.facts.Unresponsive = g.probeUnknown(ctx, p, unknown)
-	for i := range decisions {
-		decisions[i] = informed.Decide(decisions[i].Flow)
+	for i, d := range decisions {
+		decisions[i] = informed.Decide(d.Flow)
+		decisions[i].Postponed = d.Postponed
 	}
 	slices.SortFunc(decisions, func(a, b Decision) int {
 		return cmp.Or(a.Flow.Orig.Dst.Compare(b.Flow.Orig.Dst), a.Flow.Orig.Src.Compare(b.Flow.Orig.Src))
@@ -54,8 +56,7 @@ func (g *Guard) Flows(ctx context.Context) ([]Decision, error) {
 }
 
 // probeUnknown probes the flows' endpoints in parallel. It returns those that are unresponsive,
-// together with the ones that p already knows to be. The result deletes nothing, and an operator is
-// waiting for it, so the shorter timeout applies.
+// together with the ones that p already knows to be.
 func (g *Guard) probeUnknown(ctx context.Context, p *Policy, flows map[netip.AddrPort]Flow) map[netip.AddrPort]bool {
 	dead := maps.Clone(p.facts.Unresponsive)
 	var mu sync.Mutex // protects dead
@@ -63,7 +64,7 @@ func (g *Guard) probeUnknown(ctx context.Context, p *Policy, flows map[netip.Add
 	for endpoint, f := range flows {
 		peers := p.peers(endpoint, f.Orig.Dst)
 		probes.Go(func() {
-			if probeWithPeers(ctx, g.cfg.Prober, endpoint, probeTimeout, peers) == unresponsive {
+			if probeWithPeers(ctx, g.cfg.Prober, endpoint, unknownProbeTimeout, peers) == unresponsive {
 				mu.Lock()
 				defer mu.Unlock()
 				dead[endpoint] = true

@@ -27,7 +27,7 @@ const (
 	probeTimeout = GracePeriod
 
 	// unknownProbeTimeout applies to an unknown endpoint, which may be ready. Taking a slow one for dead
-	// would lose its replies for as long as the watch lags.
+	// would lose its replies for as long as the watch lags, so it gets the longest that a query can take.
 	unknownProbeTimeout = idleAfter
 
 	// maxPeers is the number of other endpoints that are probed for comparison.

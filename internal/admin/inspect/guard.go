@@ -168,7 +168,7 @@ func (in *Inspector) pinnedClients(now *State, flows []ctguard.Decision) (pinned
 		// In a dry run, the entries of finished lookups remain too. They have seen a reply, but only
 		// an entry that is used again becomes assured.
 		inUse := f.Flow.Assured || !f.Flow.SeenReply
-		if f.Reason.Gone() && inUse && !now.isNode(client) {
+		if f.Reason.Gone() && inUse && !f.Postponed && !now.isNode(client) {
 			pinned = append(pinned, status.Pinned{
 				Client:   now.clientName(client),
 				Endpoint: in.endpointName(f.Flow.Reply.Src),

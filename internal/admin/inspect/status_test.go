@@ -3,6 +3,7 @@
 package inspect
 
 import (
+	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/ctguard"
 	"github.com/dnsguard/dnsguard/ctguard/ctguardtest"
+	"github.com/dnsguard/dnsguard/internal/admin/purgelog"
 	"github.com/dnsguard/dnsguard/internal/admin/status"
 	"github.com/dnsguard/dnsguard/internal/config"
 	"github.com/dnsguard/dnsguard/internal/health"
@@ -200,5 +202,16 @@ func TestSamplePods(t *testing.T) {
 	}
 	if got := probed(1, scores); got["0"] != 1 || got["1"] != 1 {
 		t.Errorf("the reference pods are missing from %v", got)
+	}
+}
+
+// A flow in its grace period is no sign that the guard has failed to delete it.
+func TestPostponedFlowIsNotPinned(t *testing.T) {
+	in := New(Options{Purges: purgelog.New(slog.New(slog.DiscardHandler))})
+	for postponed, want := range map[bool]int{false: 1, true: 0} {
+		flows := []ctguard.Decision{{Reason: ctguard.EndpointGone, Postponed: postponed}}
+		if got := in.pinnedClients(&State{Cluster: &kube.State{}}, flows); len(got) != want {
+			t.Errorf("postponed %t: got %v, want %d pinned clients", postponed, got, want)
+		}
 	}
 }
