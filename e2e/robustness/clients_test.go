@@ -60,6 +60,16 @@ var clients = []*client{
 	{Client: check.Client{Kind: "restarted6"}, rhythm: restarting, ipv6: true},
 	{Client: check.Client{Kind: "restarted-tcp", TCP: true}, rhythm: restarting},
 	{Client: check.Client{Kind: "restarted-denied"}, rhythm: restarting, denied: true},
+	{Client: check.Client{Kind: "opted-out", OptedOut: true, Search: true, RetriesOverTCP: true}, libc: testbed.Glibc},
+	{Client: check.Client{Kind: "opted-out6-pinned", OptedOut: true, Pinned: true}, ipv6: true},
+}
+
+// podMetadata returns the additional metadata of the client's Pod, in YAML flow style.
+func (c *client) podMetadata() string {
+	if c.OptedOut {
+		return `annotations: {dnsguard.io/intercept: "false"}`
+	}
+	return ""
 }
 
 // runClient makes the client's lookups until ctx is done, and waits for their results.

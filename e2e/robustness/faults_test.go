@@ -117,6 +117,10 @@ var faults = []*fault{
 		sequence(update(func(o *objects) { o.dnsDeleted = false }), replace(replicas)),
 		check.Outage, check.ServiceDeleted),
 	{name: "dns-rollout", target: dnsPods, start: rollOut},
+	// The pods keep answering, and kube-proxy lags throughout. With api-lags, dnsguard misses their return.
+	dnsFault("dns-unready", setUnready(replicas), setUnready(0)), // no flow may be deleted
+	dnsFault("dns-unready-one", setUnready(1), setUnready(0), check.Unready),
+	{name: "dns-flap", target: dnsPods, usualLength: usual, sustain: flap},
 	// Only CoreDNS loses the API server. With api-down, dnsguard does too.
 	unsyncedFault("dns-unsynced", replicas, check.Outage, check.Unsynced),
 	unsyncedFault("dns-unsynced-one", 1, check.Lossy, check.PartlyUnsynced),
@@ -337,6 +341,32 @@ func replace(count int) action {
 
 func scaleToZero(n *node) error {
 	return errors.Join(n.setEndpoints(), onReplicas(replicas, (*testbed.DNSPod).Crash)(n))
+}
+
+// setUnready makes the first CoreDNS pods unready and the others ready, but only in the EndpointSlices.
+func setUnready(count int) action {
+	return func(n *node) error {
+		return n.update(func(o *objects) { o.unready = testbed.Endpoints(n.dns[:count]...) })
+	}
+}
+
+// flap toggles the readiness of a CoreDNS pod that keeps answering. kube-proxy is behind dnsguard when
+// the pod leaves, and ahead of it when the pod returns.
+func flap(ctx context.Context, n *node) (err error) {
+	const pause = 1200 * time.Millisecond // longer than the guard's grace period
+	for ctx.Err() == nil && err == nil {
+		returned := n.open(check.Unready, "")
+		err = setUnready(1)(n)
+		sleep(ctx, pause)
+		err = errors.Join(err, n.setEndpoints(n.dns[1:]...))
+		sleep(ctx, pause/2)
+		err = errors.Join(err, n.setEndpoints(n.dns...))
+		sleep(ctx, pause)
+		err = errors.Join(err, setUnready(0)(n))
+		returned()
+		sleep(ctx, pause/2)
+	}
+	return err
 }
 
 // rollOut replaces the CoreDNS pods gracefully. The old ones serve for their lameduck period.

@@ -38,7 +38,8 @@ type objects struct {
 	port        int // of the clients' Services
 	switchedOff bool
 	dnsDeleted  bool
-	manifests   []byte // additional objects
+	unready     []netip.AddrPort // endpoints of kube-dns
+	manifests   []byte           // additional objects
 }
 
 // populate starts everything but dnsguard.
@@ -118,14 +119,14 @@ func (n *node) update(change func(*objects)) error {
 	for _, c := range clients {
 		b = append(b, testbed.NamespaceManifest(c.Kind)...)
 		if !c.Host {
-			b = append(b, n.pod(c.Kind).Manifest("default", "")...)
+			b = append(b, n.pod(c.Kind).Manifest("default", c.podMetadata())...)
 		}
 		for _, name := range c.names(o.version, 0, 0) {
 			b = append(b, bytes.ReplaceAll(name.manifest, []byte("port: 80"), fmt.Append(nil, "port: ", o.port))...)
 		}
 	}
 
-	service := n.DNS.Manifest()
+	service := n.DNS.Manifest(o.unready...)
 	if o.switchedOff {
 		const annotated = `metadata: {annotations: {dnsguard.io/intercept: "false"}, `
 		service = bytes.Replace(service, []byte("metadata: {"), []byte(annotated), 1)

@@ -122,6 +122,14 @@ var plantedBugs = []plantedBug{
 		schedule:  "0+8:api-down 2+0:records-change",
 		violates:  check.NeverWorse,
 	},
+	{
+		name:      "no-grace-period",
+		file:      "ctguard/grace.go",
+		function:  "(g *Guard) postpone",
+		statement: "g.deleteStale(context.Background(), g.classify(f), event); return",
+		schedule:  "0+10:dns-unready-one",
+		violates:  check.NeverWorse,
+	},
 }
 
 // TestBugsCanBePlanted notices a renamed function without root.

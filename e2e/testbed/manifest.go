@@ -7,13 +7,16 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 )
 
-// Manifest returns the Service and its current EndpointSlices as YAML documents.
-func (s *Service) Manifest() []byte {
-	endpoints := s.Endpoints()
+// Manifest returns the Service and its current EndpointSlices as YAML documents. They list the
+// unready endpoints as such, whether or not the rules still have them.
+func (s *Service) Manifest(unready ...netip.AddrPort) []byte {
+	ready := slices.DeleteFunc(s.Endpoints(), func(e netip.AddrPort) bool { return slices.Contains(unready, e) })
+	endpoints := slices.Concat(ready, unready)
 	var b bytes.Buffer
 	fmt.Fprintf(&b, `---
 apiVersion: v1
@@ -43,8 +46,8 @@ ports:
 endpoints:
 `, s.name, kind)
 		for _, e := range ofFamily(endpoints, f.Addr().Is4()) {
-			const ready = "{ready: true, serving: true, terminating: false}"
-			fmt.Fprintf(&b, "- {addresses: [%q], conditions: %s}\n", e.Addr(), ready)
+			fmt.Fprintf(&b, "- {addresses: [%q], conditions: {ready: %t, serving: %[2]t, terminating: false}}\n",
+				e.Addr(), slices.Contains(ready, e))
 		}
 	}
 	return b.Bytes()

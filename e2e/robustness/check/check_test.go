@@ -61,6 +61,7 @@ func onHost(l *Lookup)       { l.Client.Host = true }
 func viaLinkLocal(l *Lookup) { l.Client.LinkLocal = true }
 func keepsSocket(l *Lookup)  { l.Client.Pinned = true }
 func searches(l *Lookup)     { l.Client.Search = true }
+func optedOut(l *Lookup)     { l.Client.OptedOut = true }
 func created(l *Lookup)      { l.Name.FQDN = "new.svc." }
 func clusterIP(l *Lookup)    { l.Name.ClusterIP = true }
 func large(l *Lookup)        { l.Name.Large = true }

@@ -56,6 +56,10 @@ const (
 	staleTimer = 1200 * time.Millisecond
 	// unprobedLimit is how long after an outage a pod may still be served without a probe.
 	unprobedLimit = 5 * time.Second
+	// gracePeriod is how long the guard keeps a new flow to an endpoint that has left.
+	gracePeriod = 950 * time.Millisecond
+	// removalTrusted is how long after an endpoint has left the guard deletes its flows without a probe.
+	removalTrusted = 30 * time.Second
 	// nextLookup is the time for a client to notice that its connection was closed.
 	nextLookup = 500 * time.Millisecond
 )
@@ -111,6 +115,27 @@ var exceptions = []exception{
 		scope:  pinned,
 		effect: fail,
 		period: during(detection, ConntrackFull),
+	},
+	{
+		kind:   limit,
+		event:  "a DNS pod that still answers leaves the endpoints, and the guard deletes its flows",
+		scope:  bypassedUDP,
+		effect: fail,
+		period: atDeparture,
+	},
+	{
+		kind:   limit,
+		event:  "kube-proxy still uses that pod, and the guard deletes a flow that is in use again",
+		scope:  oncePerGrace,
+		effect: fail,
+		period: whileDeparted,
+	},
+	{
+		kind:   limit,
+		event:  "kube-proxy still uses that pod, and a reply takes longer than the guard's grace period",
+		scope:  slowReply,
+		effect: fail,
+		period: whileDeparted,
 	},
 	{
 		kind:   limit,

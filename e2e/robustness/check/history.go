@@ -61,6 +61,7 @@ type Client struct {
 	Pinned    bool `json:",omitzero"` // one socket for all queries
 	LinkLocal bool `json:",omitzero"` // the control's twin uses the ClusterIP instead
 	Search    bool `json:",omitzero"` // libc, with a pod's search list
+	OptedOut  bool `json:",omitzero"` // its pod is never intercepted, so only the guard affects it
 
 	// RetriesOverTCP is set if the client repeats a truncated query over TCP. The key is that of the saved histories.
 	RetriesOverTCP bool `json:"Fallback,omitzero"`
@@ -137,6 +138,7 @@ const (
 	CoreDNSLags      State = "CoreDNS lags"       // it does not see changes to Services
 	CoreDNSHung      State = "CoreDNS hung"       // some of its processes are stopped, and will resume
 	Lameduck         State = "lameduck"           // CoreDNS pods are no longer endpoints, and exit at its end
+	Unready          State = "unready"            // one CoreDNS pod is unready, but answers; kube-proxy may use it
 	Denied           State = "denied"             // a policy denies DNS to the pod Subject
 	Firewalled       State = "firewalled"         // the host's rules block the listener
 	RulesFlushed     State = "rules flushed"      // another program deleted all nftables rules

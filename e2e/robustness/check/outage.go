@@ -8,7 +8,7 @@ import (
 // mustSurvive reports whether an upstream that the lookup needs is down, but dnsguard can answer from
 // its cache or the Service watch.
 func (h *History) mustSurvive(l Lookup) bool {
-	if h.neverAllowed(l) {
+	if l.Client.OptedOut || h.neverAllowed(l) {
 		return false
 	}
 	kubeDNSDown := h.overlaps(l.At, l.At, Outage)

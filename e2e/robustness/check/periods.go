@@ -56,6 +56,29 @@ var (
 		},
 	}
 
+	atDeparture = period{
+		text: "those in flight then; without enough CPU, dnsguard may do that late",
+		covers: func(h *History, l Lookup) bool {
+			from := l.At - Precision
+			to := l.At + l.Control.Took + ResolverLatency
+			caughtUp := h.ended(from, to, WatchStalled, Hung) || h.overlaps(from, to, Starved)
+			return h.began(from, to, Unready) || (caughtUp && whileDeparted.covers(h, l))
+		},
+	}
+
+	whileDeparted = period{
+		text: "until kube-proxy and dnsguard's watch agree, for at most " + inSeconds(removalTrusted),
+		covers: func(h *History, l Lookup) bool {
+			return h.any([]State{Unready}, func(w Window) bool {
+				unready := l.At-Precision <= w.To
+				stalled := h.covers(w.To+Precision, l.At-Precision, WatchStalled, Hung, Starved)
+				failed := h.overlaps(w.From, w.To+Precision, WatchFailed) // it resumes after a backoff
+				trusted := w.From <= l.due() && l.At <= w.From+removalTrusted
+				return trusted && (unready || stalled || failed)
+			})
+		},
+	}
+
 	unreportedChange = period{
 		text: inSeconds(maxTTL) + " from the change",
 		covers: func(h *History, l Lookup) bool {

@@ -137,7 +137,7 @@ func (h *History) lastDialed(l Lookup) (guarded, control time.Duration) {
 // mayBypass reports whether dnsguard was entitled to leave the client to kube-dns at some
 // time in [from, to].
 func (h *History) mayBypass(l Lookup, from, to time.Duration) bool {
-	if from <= h.resumed(to, l.usesRules()) {
+	if l.Client.OptedOut || from <= h.resumed(to, l.usesRules()) {
 		return true
 	}
 	if l.usesListener() && h.overlaps(from, to, EBPFDataplane) {

@@ -62,6 +62,27 @@ var (
 		},
 	}
 
+	bypassedUDP = scope{
+		text:     "bypassed UDP",
+		includes: func(h *History, l Lookup) bool { return !l.Client.TCP && h.mayBypass(l, l.At, l.At) },
+	}
+
+	oncePerGrace = scope{
+		text: "those in flight on a bypassed UDP socket that stays open, once in " + inSeconds(gracePeriod),
+		includes: func(h *History, l Lookup) bool {
+			lostJustBefore := func(e Lookup) bool {
+				recent := l.At-gracePeriod+Precision < e.At && e.At+e.Control.Took+ResolverLatency < l.At
+				return recent && e.Client == l.Client && h.worse(e, e.Guarded, e.Control)
+			}
+			return l.Client.Pinned && bypassedUDP.includes(h, l) && !slices.ContainsFunc(h.Lookups, lostJustBefore)
+		},
+	}
+
+	slowReply = scope{
+		text:     "external names, while the resolver is slow",
+		includes: func(h *History, l Lookup) bool { return l.Name.External && h.overlaps(l.At, l.due(), ResolverSlow) },
+	}
+
 	lateExternal = scope{
 		text:     "external names",
 		includes: func(h *History, l Lookup) bool { return l.Name.External && h.succeeded(l, l.Guarded) },
