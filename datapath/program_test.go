@@ -506,16 +506,20 @@ func TestLossOfTimedQueries(t *testing.T) {
 	send := func() { r.expect("query", k.query(message(1, false)), passed) }
 	answer := func() { r.run(r.objects.DnsguardEgress, k.response(message(1, true))) }
 	stray := func() { r.run(r.objects.DnsguardEgress, k.response(message(2, true))) }
-	expire := func() {
+	wait := func() { // for two thirds of a timer
 		var u programUsage
 		must(t, r.objects.ClientUsage.Lookup(k.kernel(), &u))
 		for i, timer := range &u.Timers {
 			if timer != 0 {
-				start := uint32(timer) - 2*uint32(programTimerTIMER_TICKS)
+				start := uint32(timer) - 2*uint32(programTimerTIMER_TICKS)/3
 				u.Timers[i] = timer>>32<<32 | uint64(start)
 			}
 		}
 		must(t, r.objects.ClientUsage.Put(k.kernel(), u))
+	}
+	expire := func() {
+		wait()
+		wait()
 	}
 
 	for name, tt := range map[string]struct {
@@ -529,6 +533,7 @@ func TestLossOfTimedQueries(t *testing.T) {
 		"lost after a late answer": {[]func(){send, expire, answer, send, expire}, LossCounters{Expired: 2}},
 		"timer reused":             {[]func(){send, expire, send, answer, expire}, LossCounters{Expired: 1}},
 		"one attempt answered":     {[]func(){send, send, answer, expire}, LossCounters{Expired: 1}},
+		"slow retransmission":      {[]func(){send, wait, send, wait, answer, expire}, LossCounters{Expired: 1}},
 		"both attempts answered":   {[]func(){send, send, answer, answer, expire}, LossCounters{}},
 		"no free timer":            {[]func(){send, send, send, expire}, LossCounters{Expired: 2, UntimedQueries: 1}},
 		"after a stray response":   {[]func(){send, stray, answer, expire}, LossCounters{UntimedResponses: 1}},

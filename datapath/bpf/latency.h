@@ -62,21 +62,29 @@ static __always_inline void start_timer(struct __sk_buff *skb, struct packet *p,
 	__sync_fetch_and_add(&u->untimed_queries, 1);
 }
 
+static __always_inline int has_tag(__u64 timer, __u32 tag)
+{
+	return timer && timer >> 32 == tag;
+}
+
 /* stop_timer returns the latency of the query that a response answers in ns, or 0 if the query
- * was not timed. It searches in the order of start_timer, to find the client's first attempt. */
+ * was not timed. Of two attempts, the first normally has the first timer. If that has expired, the
+ * attempt is lost already, and the response counts for the retransmission. */
 static __always_inline __u64 stop_timer(struct usage *u, __u32 tag, __u64 now)
 {
 	__u32 tick = now >> TICK_SHIFT;
-	UNROLL for (int choice = 0; choice < 2; choice++) {
-		__u64 *timer = get_timer(u, tag, choice);
-		__u64 started = *timer;
-		if (started && started >> 32 == tag) {
-			set_timer(u, timer, 0, tick);
-			return ((__u64)(tick - (__u32)started) + 1) << TICK_SHIFT;
-		}
+	__u64 *timer = get_timer(u, tag, 0);
+	__u64 *second = get_timer(u, tag, 1);
+	if (has_tag(*second, tag) && (!has_tag(*timer, tag) || has_expired(*timer, tick)))
+		timer = second;
+
+	__u64 started = *timer;
+	if (!has_tag(started, tag)) {
+		__sync_fetch_and_add(&u->untimed_responses, 1);
+		return 0;
 	}
-	__sync_fetch_and_add(&u->untimed_responses, 1);
-	return 0;
+	set_timer(u, timer, 0, tick);
+	return ((__u64)(tick - (__u32)started) + 1) << TICK_SHIFT;
 }
 
 static __always_inline void count_latency(struct usage *u, __u64 latency)

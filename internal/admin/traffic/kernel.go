@@ -132,5 +132,7 @@ func wasReset(old, now *datapath.Counters) bool {
 	return now.Positive < old.Positive ||
 		now.NoData < old.NoData ||
 		now.NXDomain < old.NXDomain ||
-		now.Bypassed < old.Bypassed
+		now.Bypassed < old.Bypassed ||
+		now.Loss.UntimedQueries < old.Loss.UntimedQueries ||
+		now.Loss.UntimedResponses < old.Loss.UntimedResponses
 }
