@@ -12,6 +12,7 @@
 //
 //	TestAnswers    pods and hosts get the same answers on both nodes
 //	TestIncident   c-ares clients with one UDP socket, while their CoreDNS pod hangs
+//	TestFlap       a bypassed pod, while a CoreDNS pod that answers keeps turning unready
 //	TestInstall    the quick start, the install guide and the plugin; see "make samples"
 //	TestLosses     queries lost while components fail or restart; see "make losses"
 //	TestPolicies   NetworkPolicies have the same effect on both nodes

@@ -343,6 +343,9 @@ func (c *Cluster) Logs(lines int) string {
 	return logs(lines, all...)
 }
 
+// SetResolverFaults changes how CoreDNS's upstream resolver answers.
+func (c *Cluster) SetResolverFaults(f testbed.Faults) error { return c.external.SetFaults(f) }
+
 // Close stops the cluster.
 func (c *Cluster) Close() error {
 	var errs []error
