@@ -67,13 +67,12 @@ func (m *Manager) syncFailOpen(c Config) (covered []netip.Addr, err error) {
 	if err == nil {
 		covered = c.failOpenServers()
 	} else {
-		err = fmt.Errorf("%w; check that the kernel allows nftables with conntrack zones, "+
-			"or give pods with a link-local nameserver the ClusterIP as a second one", err)
+		err = fmt.Errorf("%w; check that the kernel allows nftables with conntrack zones", err)
 	}
 	for _, a := range c.Addresses {
 		if _, ok := inFamily(c.ClusterIPs, a); !ok && !c.Provisional {
 			err = errors.Join(err, fmt.Errorf("%v has no path to kube-dns: "+
-				"the DNS Service has no ClusterIP in its IP family; remove it from listen", a))
+				"the DNS Service has no ClusterIP in its IP family; set listen to match the Service", a))
 		}
 	}
 	return covered, err
@@ -91,6 +90,9 @@ func (m *Manager) inspect(c Config) error {
 			h.Abandoned, err = m.tookOver(a)
 			if h.Abandoned || c.Listener.Port != 0 {
 				h.Abandoned = refusesQueries(a, h.Abandoned)
+			}
+			if h.Abandoned {
+				err = nil // a refusal is conclusive, even if the table cannot be read
 			}
 		}
 		if err != nil {

@@ -47,3 +47,20 @@ func TestFirstErrorSurvivesOverflow(t *testing.T) {
 		t.Errorf("got %v, want ErrNotSupported", err)
 	}
 }
+
+// Otherwise a killed NodeLocal DNSCache would pass for a server on a kernel without nftables.
+func TestAbandonedWhileTableIsUnreadable(t *testing.T) {
+	f := newFixture(t)
+	shell(t, f.Node.Namespace, nodeLocal("iptables-legacy", link4))
+	var m Manager
+	noError(t, f.Node.Do(func() (err error) {
+		m.failOpen.conn, err = dial()
+		if err != nil {
+			return err
+		}
+		return errors.Join(m.failOpen.conn.Close(), m.inspect(testConfig()))
+	}))
+	if h, _ := m.node.holder(link4); !h.Abandoned {
+		t.Errorf("got the holder %+v, want an abandoned one", h)
+	}
+}

@@ -227,7 +227,7 @@ func TestNodeAwaitsLinkLocalAddress(t *testing.T) {
 				return func() { n.update(func(c *cluster) { c.clusterIPs = nil }) }
 			},
 			server: linkLocal6,
-			why:    "remove it from listen",
+			why:    "set listen to",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -245,6 +245,10 @@ func TestNodeAwaitsLinkLocalAddress(t *testing.T) {
 			want := []string{"address-unserved: pods' queries to " + tt.server.Addr().String(), tt.why}
 			if code != exitFailure || !containsAll(out, want) {
 				t.Fatalf("health --ready: code %d: %s", code, out)
+			}
+			code, out = n.command("status", "--control", d.controlSocket)
+			if code != exitFailure || !strings.HasPrefix(out, "outage: ") {
+				t.Errorf("status: code %d: %s", code, out)
 			}
 
 			repair()

@@ -35,7 +35,7 @@ var (
 	InterceptWaiting = defineNotReady("intercept-waiting")
 	NodeLocked       = defineNotReady("node-locked")
 	DatapathFailed   = defineNotReady("datapath-failed")
-	AddressUnserved  = defineNotReady("address-unserved")
+	AddressUnserved  = register(Kind{Code: "address-unserved", Severity: Outage, NotReady: true})
 	NodeCutOff       = defineNotReady("node-cut-off")
 	ShuttingDown     = defineNotReady("shutting-down")
 )

@@ -99,7 +99,7 @@ func addClients(out *intercept.Settings, clients map[netip.Addr]kube.Client) {
 
 // linkLocalAddrs returns the addresses in listen. The default is for pods that were configured for
 // NodeLocal DNSCache over IPv4, which an IPv6-only cluster cannot have, so it is omitted there. In
-// link-local mode it is kept, so that the operator is warned that nothing can be intercepted.
+// link-local mode it is kept, so that the operator is told that nothing can be intercepted.
 func linkLocalAddrs(cfg *config.Config, clusterIPs []netip.Addr) (addrs []netip.Addr) {
 	ipv6Only := len(clusterIPs) == 1 && clusterIPs[0].Is6()
 	optional := cfg.Intercept.Mode != config.InterceptLinkLocal

@@ -20,7 +20,8 @@ func (m *Manager) report() {
 	m.reportHolders()
 
 	err := m.status.FailOpenErr
-	m.config.Warn(err != nil, finding.FailOpenFailed, fmt.Sprint("the link-local address may not fail open: ", err))
+	m.config.Warn(err != nil, finding.FailOpenFailed, fmt.Sprintf("the link-local address may not fail open: %v; "+
+		"meanwhile, give its pods the ClusterIP as a second nameserver", err))
 }
 
 // reportPaths warns about paths that do not work.
