@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -137,6 +138,10 @@ func (m *Manager) apply(want *State) (changed bool) {
 	old := m.want.Swap(want)
 	if old != nil && old.equivalent(want) {
 		return false
+	}
+	if old != nil && !old.Active {
+		// An inactive listener is not checked, so the firewall may have changed since a path passed.
+		maps.DeleteFunc(m.checked, func(_ listenerPath, err error) bool { return err == nil })
 	}
 	m.setUp()
 	m.program()

@@ -86,6 +86,16 @@ func TestFaults(t *testing.T) {
 	}
 }
 
+func TestFirewallChangesWhileInactive(t *testing.T) {
+	run(t, func(f *fake) {
+		f.update(func(s *State) { s.Active = false })
+		f.locked(func() { f.blocked = func(p listenerPath) bool { return p.kind == podTCPPath } })
+		sleep(time.Minute)
+		f.update(func(s *State) { s.Active = true })
+		f.expectSteered("host [169.254.20.10 10.96.0.10], pods [], pods' TCP false")
+	})
+}
+
 func TestSlowDaemonDoesNotBlameTheFirewall(t *testing.T) {
 	run(t, func(f *fake) {
 		f.locked(func() { f.slow, f.blocked = true, func(listenerPath) bool { return true } })
