@@ -96,6 +96,22 @@ func TestNodeGuardLateClient(t *testing.T) {
 	awaitWithin(t, time.Second+ctguard.GracePeriod, "an answer", answered)
 }
 
+// newDelayedNode returns a node whose DNS pods take a while to answer. Real CoreDNS can be delayed only for
+// external names, so allNames selects fake pods.
+func newDelayedNode(t *testing.T, delay time.Duration, allNames bool) *node {
+	t.Helper()
+	if !allNames {
+		n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+		must(t, n.external.Server.SetFaults(testbed.Faults{Delay: delay}))
+		return n
+	}
+	n := newNode(t)
+	for _, pod := range n.dns {
+		must(t, pod.Server.SetFaults(testbed.Faults{Delay: delay}))
+	}
+	return n
+}
+
 // TestGuardSparesNewFlows looks up names while kube-proxy uses DNS pods that answer, although dnsguard's
 // watch shows them as unready or removed.
 func TestGuardSparesNewFlows(t *testing.T) {
@@ -121,8 +137,8 @@ func TestGuardSparesNewFlows(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			withControl(t, func(t *testing.T, guarded bool) {
-				n := newCoreDNSNode(t, testbed.KubeadmCorefile)
-				must(t, n.external.Server.SetFaults(testbed.Faults{Delay: cmp.Or(tt.replyTime, usualReplyTime)}))
+				// With the cache, dnsguard's own probes must be as slow as the queries.
+				n := newDelayedNode(t, cmp.Or(tt.replyTime, usualReplyTime), tt.cache)
 				if tt.noEvents {
 					must(t, n.Node.Sysctl("net.netfilter.nf_conntrack_events", "0"))
 				}
