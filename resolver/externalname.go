@@ -2,6 +2,7 @@ package resolver
 
 import (
 	"bytes"
+	"time"
 
 	"github.com/miekg/dns"
 
@@ -41,6 +42,26 @@ func (r *Resolver) hidesFailure(f *flight, resp upstream.Response) bool {
 	negative := confirmation.Wire != nil && !confirmation.Positive && !confirmation.Truncated
 	blocked := confirmation.Block != 0
 	return !negative && !blocked
+}
+
+// mayHideFailure reports whether e, an expired answer for t, is NODATA for an alias that has no known address
+// in either IP family. CoreDNS may only have failed to resolve the target, so such an answer counts as SERVFAIL.
+// Beside an address in the other family NODATA is served, because getaddrinfo needs both responses.
+func (r *Resolver) mayHideFailure(s *Settings, t *target, e cache.Entry, now time.Duration) bool {
+	if e.Kind() != cache.Negative || e.Rcode() != dns.RcodeSuccess {
+		return false
+	}
+	isAlias := e.Dangling() || (s.Cluster != nil && s.Cluster.ExternalName(t.Name) != nil)
+	isAddress := t.Type == dns.TypeA || t.Type == dns.TypeAAAA
+	return isAlias && isAddress && !r.hasRecords(t, dns.TypeA, now) && !r.hasRecords(t, dns.TypeAAAA, now)
+}
+
+// hasRecords reports whether the cache has records of a type for t's name, however old.
+func (r *Resolver) hasRecords(t *target, qtype uint16, now time.Duration) bool {
+	key := cache.AppendKey(nil, t.Name, qtype, t.Class, t.DO, t.CD)
+	recent, _ := r.anyCached(key, now)
+	old, _ := r.cache.OutageOnly(key, now)
+	return recent.entry.Kind() == cache.Positive || old.Kind() == cache.Positive
 }
 
 // unresolvedTarget returns the last known name of an alias whose response has no data, or name itself

@@ -9,6 +9,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
+	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
 // aliases is a Cluster with these ExternalName Services.
@@ -107,5 +108,63 @@ func TestChainLosesItsAddresses(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// CoreDNS's NODATA for an alias may stand for a failure of its resolver, which must not return in an outage.
+func TestStaleNoDataOfAlias(t *testing.T) {
+	for name, tt := range map[string]struct {
+		name       string
+		cname, soa string // the target of a CNAME record, if any, and the owner of the SOA record
+		qtype      uint16
+		hasIPv4    bool
+		want       string
+	}{
+		"ExternalName":            {"db.svc.", "", "svc.", dns.TypeA, false, "SERVFAIL"},
+		"ExternalName, AAAA":      {"db.svc.", "", "svc.", dns.TypeAAAA, false, "SERVFAIL"},
+		"ExternalName, only IPv4": {"db.svc.", "", "svc.", dns.TypeAAAA, true, "stale NOERROR"},
+		"ExternalName, TXT":       {"db.svc.", "", "svc.", dns.TypeTXT, false, "stale NOERROR"},
+		"another Service":         {"web.svc.", "", "svc.", dns.TypeA, false, "stale NOERROR"},
+		"dangling CNAME":          {"db.corp.", "db.example.", "corp.", dns.TypeA, false, "SERVFAIL"},
+		"dangling, only IPv4":     {"db.corp.", "db.example.", "corp.", dns.TypeAAAA, true, "stale NOERROR"},
+		"resolved CNAME":          {"db.corp.", "db.example.", "example.", dns.TypeA, false, "stale NOERROR"},
+	} {
+		answer := func(ctx context.Context, m *dns.Msg) error {
+			if tt.hasIPv4 && m.Question[0].Qtype == dns.TypeA {
+				return addressOf(t, 60)(ctx, m)
+			}
+			if tt.cname != "" {
+				m.Answer = []dns.RR{rr(t, "%s 60 CNAME %s", tt.name, tt.cname)}
+			}
+			m.Ns = []dns.RR{rr(t, "%s 60 SOA ns. root. 1 1 1 1 60", tt.soa)}
+			return nil
+		}
+		for _, age := range []time.Duration{2 * time.Minute, 2 * time.Hour} {
+			t.Run(name+"/"+age.String(), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					f := &fakeForwarder{answer: answer}
+					c := newClient(t, newTestResolver(t, f, func(s *Settings) {
+						s.Cluster = aliases{"db.svc.": "db.example."}
+						s.CachePolicy = cache.Fixed(cache.TTLPolicy{
+							Positive: time.Minute, Negative: time.Minute, Stale: time.Hour, OutageStale: 24 * time.Hour,
+						})
+					}), "10.0.0.1", UDP)
+					c.Reinject = ReinjectUnavailable // a dead kube-dns would end the client's search
+					c.lookup(tt.name)
+					c.query(newQuery(tt.name, tt.qtype))
+					if got := c.result(); got != "NOERROR" {
+						t.Fatalf("got %s before the outage", got)
+					}
+
+					time.Sleep(age)
+					f.answer = servfail
+					f.down.Store(true)
+					c.query(newQuery(tt.name, tt.qtype))
+					if got := c.result(); got != tt.want {
+						t.Errorf("got %s, want %s", got, tt.want)
+					}
+				})
+			})
+		}
 	}
 }

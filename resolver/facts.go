@@ -1,6 +1,7 @@
 package resolver
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/miekg/dns"
@@ -73,6 +74,9 @@ func (r *Resolver) known(s *Settings, t *target, now time.Duration) known {
 		k.outageOnly, _ = r.cache.OutageOnly(t.key, now)
 	}
 	k.lastError, _ = r.cache.LastError(t.key, now)
+	if r.mayHideFailure(s, t, cmp.Or(k.expired, k.outageOnly), now) {
+		k = known{lastError: cmp.Or(k.lastError, dns.RcodeServerFailure)} // glibc's search continues after it
+	}
 	if e, kind := r.cache.Peek(t.key, now); isFresh(kind) {
 		k.fresh = e
 	}

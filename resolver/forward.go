@@ -63,7 +63,8 @@ func (r *Resolver) handleResponse(f *flight, resp upstream.Response) outcome {
 		now := r.cache.Now()
 		_, outageOnly := r.cache.OutageOnly(f.target.key, now)
 		superseded := outageOnly && resp.Positive
-		if o, ok := r.anyCached(f.target.key, now); ok && !superseded {
+		o, ok := r.anyCached(f.target.key, now)
+		if ok && !superseded && !r.mayHideFailure(f.settings, &f.target, o.entry, now) {
 			return o
 		}
 	}

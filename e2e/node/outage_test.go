@@ -231,6 +231,28 @@ func TestExternalNameWithFailingResolver(t *testing.T) {
 	})
 }
 
+// If that NODATA is all that dnsguard has seen of the name, it must not be served in a later outage.
+func TestExternalNameNeverResolved(t *testing.T) {
+	t.Parallel()
+	n := newCoreDNSNode(t, testbed.KubeadmCorefile, func(c *cluster) {
+		c.services["default/ext"] = testbed.ServiceSpec{ExternalName: "db.test"}
+	})
+	must(t, n.external.Server.SetFaults(testbed.Faults{Rcode: dns.RcodeServerFailure}))
+	await(t, "CoreDNS to load the Service", func() bool { return n.coreDNSReturns(serviceName("ext"), "NOERROR") })
+	d := n.startCache()
+	lookup := func() string { return n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, serviceName("ext")) }
+	d.prime(func() {
+		if got := lookup(); got == "EAI_AGAIN" {
+			t.Fatalf("got %s before the outage, want a negative answer", got)
+		}
+	})
+
+	must(t, n.dns[0].Crash())
+	must(t, n.dns[1].Crash())
+	d.awaitState("outage")
+	await(t, "a temporary failure, as without dnsguard", func() bool { return lookup() == "EAI_AGAIN" })
+}
+
 // The template plugin returns NOERROR and a bare CNAME record if it cannot resolve the target.
 func TestAliasWithFailingResolver(t *testing.T) {
 	t.Parallel()

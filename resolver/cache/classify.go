@@ -55,7 +55,7 @@ func DanglingTarget(m *dns.Msg) []byte {
 		return nil
 	}
 	class, chain := classify(m)
-	if class != classNoSOA || len(chain) == 1 {
+	if !dangles(class, chain) {
 		return nil
 	}
 	name, err := wireName(chain[len(chain)-1])
@@ -64,6 +64,8 @@ func DanglingTarget(m *dns.Msg) []byte {
 	}
 	return name
 }
+
+func dangles(c class, chain []string) bool { return c == classNoSOA && len(chain) > 1 }
 
 // cnameChain follows the CNAME records from the qname, for at most maxChain+1 steps.
 func cnameChain(m *dns.Msg) []string {

@@ -44,7 +44,7 @@ const (
 	blobStored  = 0  // int64: nanoseconds on the cache's clock
 	blobTTL     = 8  // uint32: milliseconds from then to expiry
 	blobStale   = 12 // uint32: milliseconds from expiry to the end of the stale window
-	blobFlags   = 16 // uint16: storedFlags and flagFixedTTLs
+	blobFlags   = 16 // uint16: storedFlags, flagFixedTTLs and flagDangling
 	blobCounts  = 18 // 3 uint16: records per section
 	blobNameLen = 24 // uint8: length of the qname in bytes
 	blobKind    = 25 // uint8
@@ -76,6 +76,8 @@ const (
 	storedFlags = dnswire.FlagAA | dnswire.FlagAD | rcodeMask
 	// flagFixedTTLs takes the place of the Z bit; see Policy.Lifetime.
 	flagFixedTTLs uint16 = 1 << 6
+	// flagDangling takes the place of the TC bit; see Entry.Dangling.
+	flagDangling = dnswire.FlagTC
 )
 
 // header is the unpacked form of a blob's header.
@@ -235,6 +237,9 @@ func (e Entry) Rcode() uint16 {
 
 // Answers returns the number of records in the answer section. The Entry must not be zero.
 func (e Entry) Answers() int { return int(e.count(answer)) }
+
+// Dangling reports whether the response has a [DanglingTarget]. The Entry must not be zero.
+func (e Entry) Dangling() bool { return e.flags()&flagDangling != 0 }
 
 // Len returns the length in bytes of the untruncated reply to a query without EDNS.
 func (e Entry) Len() int {

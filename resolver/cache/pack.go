@@ -72,6 +72,9 @@ func pack(key []byte, msg *dns.Msg, now time.Duration, p Policy) (e Entry, size 
 	}
 
 	h.flags |= dnswire.Flags(wire) & storedFlags
+	if dangles(class, chain) {
+		h.flags |= flagDangling
+	}
 	_, h.counts[answer], h.counts[authority], h.counts[additional] = dnswire.Counts(wire)
 
 	start := recordsStart(len(qname))
