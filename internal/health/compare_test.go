@@ -221,3 +221,39 @@ func TestNoOutageBesideAHealthyFamily(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyOverTCP(t *testing.T) {
+	withTCP := func(udp network) network {
+		return func(s sent) reply {
+			if s.Transport == upstream.TCP {
+				return healthy(s)
+			}
+			return udp(s)
+		}
+	}
+	for name, tt := range map[string]struct {
+		network network
+		want    bool
+	}{
+		"all UDP is lost":     {withTCP(onlyPods), true},
+		"some UDP is lost":    {withTCP(answering(0.5, 1)), false},
+		"TCP is lost as well": {onlyPods, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, healthy, func(f *fake) {
+				for range 60 {
+					f.fault(tt.network)
+					wait(time.Second)
+				}
+				if state, got := f.State(), f.OnlyOverTCP(); state != CutOff || got != tt.want {
+					t.Errorf("got %t in state %v, want %t while cut off", got, state, tt.want)
+				}
+				f.set(healthy)
+				f.expectWithin(time.Minute, Healthy)
+				if f.OnlyOverTCP() {
+					t.Error("still true after the recovery")
+				}
+			})
+		})
+	}
+}

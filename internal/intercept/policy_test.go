@@ -4,9 +4,11 @@ package intercept
 
 import (
 	"errors"
+	"net/netip"
 	"testing"
 
 	"github.com/dnsguard/dnsguard/internal/health"
+	"github.com/dnsguard/dnsguard/internal/intercept/listener"
 )
 
 func TestDecide(t *testing.T) {
@@ -41,6 +43,35 @@ func TestDecide(t *testing.T) {
 	} {
 		if got := decide(&tt.settings, tt.facts); got != tt.want {
 			t.Errorf("%s: got %+v, want %+v", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestListenerClients(t *testing.T) {
+	var direct Settings
+	direct.Upstreams = []netip.Addr{netip.MustParseAddr("192.0.2.53")}
+	silent := facts{allFamiliesOut: true}
+	overTCP := facts{allFamiliesOut: true, onlyOverTCP: true}
+
+	for _, tt := range []struct {
+		name     string
+		state    State
+		settings Settings
+		facts    facts
+		want     listener.Clients
+	}{
+		{"outage", Outage, Settings{}, silent, listener.AllClients},
+		{"cut off", CutOff, direct, facts{}, listener.NoClients},
+		{"cut off, but TCP works", CutOff, Settings{}, facts{onlyOverTCP: true}, listener.HostClients},
+		{"no response", Waiting, Settings{}, silent, listener.NoClients},
+		{"no response, but TCP works", Waiting, Settings{}, overTCP, listener.HostClients},
+		{"no response, but another upstream", Waiting, direct, silent, listener.HostClients},
+		{"unchecked", Waiting, direct, facts{}, listener.NoClients},
+		{"waiting for the cluster", Waiting, Settings{Waiting: errors.New("no list")}, overTCP, listener.NoClients},
+		{"off", Off, direct, overTCP, listener.NoClients},
+	} {
+		if got := listenerClients(tt.state, &tt.settings, tt.facts); got != tt.want {
+			t.Errorf("%s: got %d, want %d", tt.name, got, tt.want)
 		}
 	}
 }

@@ -75,3 +75,16 @@ func TestListenerChecksLeases(t *testing.T) {
 		f.expectAdmitted(podSNATAddr.Next(), podSNATAddr.Next(), server.Deny)
 	})
 }
+
+func TestHostClientsOutlastPods(t *testing.T) {
+	run(t, func(f *fake) {
+		f.podAccess = server.Allow
+		f.update(func(s *State) { s.Clients = HostClients })
+		for peer, want := range map[netip.Addr]server.Access{nodeIP: server.Allow, podSNATAddr: server.Deny} {
+			if _, got := f.manager.listener.admit(netip.AddrPortFrom(peer, 40000), resolver.TCP, time.Hour); got != want {
+				f.Errorf("an open connection from %v has access %d, want %d", peer, got, want)
+			}
+		}
+		f.expectAdmitted(podSNATAddr, podKey.Client, server.Allow) // it was redirected at the last moment
+	})
+}
