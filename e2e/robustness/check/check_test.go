@@ -168,6 +168,7 @@ func TestCheck(t *testing.T) {
 		{"partly cut off for longer", windows{window(PartlyCutOff, 10, 40)}, lookups{lookup(21, timeout, old, connected)}, NeverWorse},
 		{"no conntrack entry", windows{window(ConntrackFull, 10, 40)}, lookups{lookup(30, timeout, old, keepsSocket)}, excused},
 		{"SERVFAIL cached twice", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(48, servfail, old, outside)}, excused},
+		{"CoreDNS's last attempt failed late", windows{window(ResolverDown, 10, 40)}, lookups{lookup(46.5, servfail, old, outside)}, excused},
 		{"SERVFAIL for a new name", windows{window(ResolverDown, 10, 40)}, lookups{lookup(48, servfail, old, outside)}, NeverWorse},
 		{"SERVFAIL cached for longer", windows{window(ResolverDown, 10, 40)}, lookups{failed, lookup(51, servfail, old, outside)}, NeverWorse},
 		{"SERVFAIL after CoreDNS's hang", windows{dnsHung}, lookups{inFlight, lookup(44, servfail, old, outside)}, excused},

@@ -48,6 +48,8 @@ const (
 	failureTTL = 5 * time.Second
 	// forwardTimeout is how long CoreDNS's forward plugin tries to resolve a query.
 	forwardTimeout = 5 * time.Second
+	// readTimeout is how long one of its attempts waits. The query can fail that long after a recovery.
+	readTimeout = 2 * time.Second
 	// earlyReinjection is how long dnsguard holds an unanswered query before it reinjects it.
 	earlyReinjection = 300 * time.Millisecond
 	// searchSteps is the number of names that a client with a search list tries in turn.
@@ -537,7 +539,7 @@ var exceptions = []exception{
 		event:  "the resolver fails, and CoreDNS's pods have cached different names",
 		scope:  external,
 		effect: fail,
-		period: atControl(failureTTL, ResolverDown),
+		period: atControl(readTimeout+failureTTL, ResolverDown),
 	},
 	{
 		kind:   chance,
