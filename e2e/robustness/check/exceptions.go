@@ -180,6 +180,13 @@ var exceptions = []exception{
 	},
 	{
 		kind:   limit,
+		event:  "the node is cut off, and kube-dns fails during such a delay",
+		scope:  overtaken,
+		effect: fail,
+		period: untilCutOff,
+	},
+	{
+		kind:   limit,
 		event:  "the node is cut off, but its established flows still work",
 		scope:  hostConnection,
 		effect: failOrOutdated,

@@ -15,13 +15,16 @@ type period struct {
 // The periods that the functions below cannot express.
 var (
 	untilCutOff = period{
-		text: fmt.Sprintf("the first %s; %s if the node gets some answers",
+		text: fmt.Sprintf("the first %s; %s if the node gets some answers, "+
+			"counted again after a restart, an outage or a full conntrack table",
 			inSeconds(detection), inSeconds(comparison)),
 		covers: func(h *History, l Lookup) bool {
 			if first(detection, CutOff).covers(h, l) {
 				return true
 			}
-			return first(comparison, PartlyCutOff).covers(h, l) && during(0, PartlyCutOff).covers(h, l)
+			// A comparison needs a running daemon, and pods that are answered.
+			postponed := after(comparison, Down, Outage, ConntrackFull).covers(h, l)
+			return (first(comparison, PartlyCutOff).covers(h, l) || postponed) && during(0, PartlyCutOff).covers(h, l)
 		},
 	}
 

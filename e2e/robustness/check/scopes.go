@@ -149,6 +149,13 @@ var (
 		includes: func(h *History, l Lookup) bool { return h.lateBy(l, l.steps()*earlyReinjection) },
 	}
 
+	overtaken = scope{
+		text: "those in flight then, for up to " + inSeconds(staleTimer),
+		includes: func(h *History, l Lookup) bool {
+			return h.began(l.At, min(l.end(), l.At+staleTimer), Outage)
+		},
+	}
+
 	// No delay explains an answer to a pod that was never allowed.
 	onceAllowed = scope{
 		text:     "all, unless the pod was never allowed",
