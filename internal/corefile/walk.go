@@ -2,8 +2,6 @@ package corefile
 
 import (
 	"fmt"
-	"net/netip"
-	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -52,53 +50,28 @@ func (w *walker) plugin(p Directive) {
 	}
 }
 
-// hosts handles "hosts [FILE [ZONES...]]".
+// hosts adds the names of a hosts plugin's entries, and the zones for which it may answer beyond those.
 func (w *walker) hosts(p Directive) {
-	// The default file is the one that kubelet writes for the CoreDNS pod. It holds no names of interest.
-	const podHosts = "/etc/hosts"
-	file := podHosts
-	var zones []string
-	if args := p.Args(); len(args) > 0 {
-		file = args[0]
-		zones = args[1:]
-	}
-	text, mounted := w.files[path.Base(file)]
-	for _, line := range p.Body {
-		text += "\n" + strings.Join(line.Words, " ")
-	}
-
-	for _, zone := range w.inScope(zones) {
+	h := ParseHosts(p, w.files)
+	for _, zone := range w.inScope(h.Zones) {
 		switch {
-		case !mounted && file != podHosts:
-			w.addZone(p, zone, "reads "+file+", which is not available")
-		case hasVariable(text):
+		case !h.Mounted && h.File != DefaultHostsFile: // the CoreDNS pod's own file holds no names of interest
+			w.addZone(p, zone, "reads "+h.File+", which is not available")
+		case h.hasVariable:
 			w.addZone(p, zone, "has an environment variable in an entry")
 		case !fallsThrough(p, zone):
 			w.addZone(p, zone, "applies to the whole zone without fallthrough")
 		}
 	}
 
-	for line := range strings.Lines(text) {
-		line, _, _ = strings.Cut(line, "#")
-		if fields := strings.Fields(line); len(fields) > 1 {
-			w.hostsEntry(p, fields[0], fields[1:])
-		}
-	}
-}
-
-// hostsEntry adds the names on one line of a hosts file, and the reverse name of their address.
-func (w *walker) hostsEntry(p Directive, address string, names []string) {
-	addr, err := netip.ParseAddr(address)
-	if err != nil { // an option
-		return
-	}
-	reverse, _ := dns.ReverseAddr(addr.WithZone("").String()) // the address is valid
-	w.addName(reverse)
-	for _, name := range names {
-		if parent, ok := strings.CutPrefix(name, "*."); ok {
-			w.addZones(p, parent)
-		} else {
-			w.addName(name)
+	for _, entry := range h.Entries {
+		w.addName(entry.ReverseName())
+		for _, name := range entry.Names {
+			if parent, ok := strings.CutPrefix(name, "*."); ok {
+				w.addZones(p, parent)
+			} else {
+				w.addName(name)
+			}
 		}
 	}
 }
@@ -134,17 +107,10 @@ func templateMatches(p Directive) (exprs []string) {
 // rewrite handles "rewrite [continue|stop] FIELD ...". Rules that see an already rewritten name need no
 // special case: the rule that rewrote it has added the original.
 func (w *walker) rewrite(p Directive) {
-	words := p.allArgs()
-	is := func(keyword string) bool { return len(words) > 0 && strings.EqualFold(words[0], keyword) }
-	if is("continue") || is("stop") {
-		words = words[1:]
-	}
-	switch {
-	case is("ttl"): // changes no record's data
-	case is("name") && len(words) == 3, is("rcode") && len(words) == 4: // name FROM TO, or rcode NAME FROM TO
-		w.rewriteRule(p, "exact", words[1])
-	case (is("name") || is("rcode")) && len(words) > 3: // the same, with the kind of match first
-		w.rewriteRule(p, strings.ToLower(words[1]), words[2])
+	switch r := ParseRewrite(p); {
+	case r.Field == "ttl": // changes no record's data
+	case r.Kind != "":
+		w.rewriteRule(p, r.Kind, r.From)
 	default:
 		w.addScope(p, wholeZone)
 	}

@@ -24,7 +24,7 @@ func (p *planner) compareRoutes(zone string) {
 	}
 
 	after := p.draft.route(zone)
-	isEntry := len(before.effects) == 1 && len(p.nodeLocal.hosts[before.effects[0].plugin.Pos].entries[zone]) > 0
+	isEntry := len(before.effects) == 1 && len(p.nodeLocal.hosts[before.effects[0].plugin.Pos].byName[zone]) > 0
 	if isEntry { // zone is then a single name, which a pattern can be matched against
 		after.effects = slices.DeleteFunc(after.effects, func(e effect) bool { return e.spares(zone) })
 	}
@@ -169,7 +169,7 @@ func (p *planner) checkHostsFiles(r route) bool {
 	for _, e := range r.effects {
 		if table := p.nodeLocal.hosts[e.plugin.Pos]; table.unread {
 			p.problem("%s: the file %s cannot be read here, and CoreDNS's pods may have another. "+
-				"List its entries inline, and run migrate again.", e.plugin.Pos, table.file)
+				"List its entries inline, and run migrate again.", e.plugin.Pos, table.File)
 			return false
 		}
 	}

@@ -179,11 +179,11 @@ func (p *planner) mergeHosts(
 	block corefile.Directive, table hostsTable,
 ) (into corefile.Directive, lines []corefile.Directive) {
 	existing, merges := block.Find("hosts")
-	for _, name := range slices.Sorted(maps.Keys(table.entries)) {
+	for _, name := range slices.Sorted(maps.Keys(table.byName)) {
 		served := p.nodeLocal.route(name).has(effect{what: table.effect(name)})
-		taken := len(p.draft.hosts[existing.Pos].entries[name]) > 0
+		taken := len(p.draft.hosts[existing.Pos].byName[name]) > 0
 		if served && !taken && p.draft.route(name).block.Pos == block.Pos {
-			for _, entry := range table.entries[name] {
+			for _, entry := range table.byName[name] {
 				lines = append(lines, corefile.Directive{Words: strings.Fields(entry)})
 			}
 		}
@@ -193,8 +193,8 @@ func (p *planner) mergeHosts(
 	}
 
 	plugin := corefile.Directive{Words: []string{"hosts"}, Body: lines}
-	if len(table.zones) > 0 {
-		plugin.Words = append([]string{"hosts", defaultHostsFile}, table.zones...)
+	if len(table.Zones) > 0 {
+		plugin.Words = append([]string{"hosts", corefile.DefaultHostsFile}, table.Zones...)
 	}
 	for _, name := range []string{"ttl", "no_reverse", "fallthrough"} {
 		if option, ok := table.plugin.Find(name); ok {

@@ -44,6 +44,7 @@ func TestDraft(t *testing.T) {
 		"merged by hand":              {inRootBlocks(hosts, "hosts {\nttl 60\n10.0.0.1 n1 DB.corp.example.\nfallthrough\n}"), "", ""},
 		"merged as another block":     {separateBlock, "", ""},
 		"beside an unrelated pattern": {inRootBlocks(hosts, hosts+"\nrewrite name regex (.*).old {1}.new"), "", ""},
+		"beside an unrelated suffix":  {inRootBlocks(hosts, hosts+"\nrewrite name suffix old.example new.example"), "", ""},
 		"equivalent rewrite":          {inRootBlocks("rewrite name a.old b.new", "rewrite stop name exact a.old. b.new."), "", ""},
 
 		"conflicting entries":       {inRootBlocks(hosts, strings.Replace(hosts, ".1 ", ".2 ", 1)), "a second hosts there", ""},

@@ -2,13 +2,9 @@ package migrate
 
 import (
 	"fmt"
-	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/internal/corefile"
 )
@@ -28,15 +24,9 @@ func (e effect) rank() int {
 	return len(first)
 }
 
-// spares reports whether the plugin is "rewrite ... regex PATTERN ...", and does not match a name.
+// spares reports whether the plugin is a rewrite rule that does not match a name.
 func (e effect) spares(name string) bool {
-	args := e.plugin.Args()
-	i := slices.Index(args, "regex") + 1
-	if e.plugin.Name() != "rewrite" || i == 0 || i == len(args) {
-		return false
-	}
-	matches, err := regexp.MatchString(args[i], dns.Fqdn(name))
-	return err == nil && !matches
+	return e.plugin.Name() == "rewrite" && !corefile.MayRewrite(e.plugin, name)
 }
 
 // effectOf describes what a plugin does to a zone, or returns "" if it changes no answer there. forward is
@@ -85,82 +75,57 @@ func retriesOnRcode(forward corefile.Directive) bool {
 
 // exactRewrite parses "rewrite [stop] name [exact] FROM TO".
 func exactRewrite(plugin corefile.Directive) (from, to string, ok bool) {
-	isDefault := func(word string) bool { return word == "stop" || word == "exact" }
-	args := slices.DeleteFunc(slices.Clone(plugin.Args()), isDefault)
-	if len(args) != 3 || args[0] != "name" || len(plugin.Body) > 0 {
+	r := corefile.ParseRewrite(plugin)
+	if r.Continue || r.Field != "name" || r.Kind != "exact" || len(r.Rest) > 1 {
 		return "", "", false
 	}
-	return corefile.Zones(args[1])[0], corefile.Zones(args[2])[0], true
+	return corefile.Zones(r.From)[0], corefile.Zones(r.Rest[0])[0], true
 }
 
-const (
-	defaultHostsFile = "/etc/hosts"
-	// reverseEntry is the effect of a hosts entry on the reverse name of its address.
-	reverseEntry = "hosts PTR"
-)
+// reverseEntry is the effect of a hosts entry on the reverse name of its address.
+const reverseEntry = "hosts PTR"
 
 // hostsTable is the content of a hosts plugin.
 type hostsTable struct {
+	corefile.Hosts
 	plugin corefile.Directive
-	file   string
-	zones  []string
 	unread bool // the file is not in the input
-	// entries holds lines of the form "ADDRESS NAME" by name, or for a wildcard by its parent. The reverse
+	// byName holds lines of the form "ADDRESS NAME", for a wildcard under its parent. The reverse
 	// names of the addresses are keys without a line.
-	entries map[string][]string
+	byName map[string][]string
 }
 
-// readHosts reads "hosts [FILE [ZONES...]] { ENTRIES }".
 func readHosts(plugin corefile.Directive, files corefile.Files) hostsTable {
-	h := hostsTable{plugin: plugin, file: defaultHostsFile, entries: map[string][]string{}}
-	if args := plugin.Args(); len(args) > 0 {
-		h.file = args[0]
-		h.zones = args[1:]
-	}
-	text, mounted := files[path.Base(h.file)]
-	for line := range strings.Lines(text) {
-		line, _, _ = strings.Cut(line, "#")
-		h.add(strings.Fields(line))
-	}
-	for _, line := range plugin.Body {
-		h.add(line.Words)
-	}
-	if _, noReverse := plugin.Find("no_reverse"); noReverse {
-		maps.DeleteFunc(h.entries, func(_ string, lines []string) bool { return lines == nil })
-	}
-	// Beside inline entries, the default file is incidental.
-	h.unread = !mounted && (h.file != defaultHostsFile || len(h.entries) == 0)
-	return h
-}
-
-// add adds the words of a line, unless it is an option.
-func (h hostsTable) add(words []string) {
-	if len(words) < 2 || !address(words[0]).IsValid() {
-		return
-	}
-	addr := address(words[0]).WithZone("").String()
-	for _, name := range corefile.Zones(words[1:]...) {
-		if key := strings.TrimPrefix(name, "*."); appliesTo(h.zones, key) {
-			h.entries[key] = appendOnce(h.entries[key], addr+" "+name)
+	h := hostsTable{Hosts: corefile.ParseHosts(plugin, files), plugin: plugin, byName: map[string][]string{}}
+	_, noReverse := plugin.Find("no_reverse")
+	for _, entry := range h.Entries {
+		for _, name := range corefile.Zones(entry.Names...) {
+			if key := strings.TrimPrefix(name, "*."); appliesTo(h.Zones, key) {
+				h.byName[key] = appendOnce(h.byName[key], entry.Addr.String()+" "+name)
+			}
+		}
+		if !noReverse {
+			h.byName[strings.TrimSuffix(entry.ReverseName(), ".")] = nil
 		}
 	}
-	reverse, _ := dns.ReverseAddr(addr) // the address is valid
-	h.entries[strings.TrimSuffix(reverse, ".")] = nil
+	// Beside inline entries, the default file is incidental.
+	h.unread = !h.Mounted && (h.File != corefile.DefaultHostsFile || len(h.byName) == 0)
+	return h
 }
 
 // effect implements [server.effectOf].
 func (h hostsTable) effect(zone string) string {
-	lines, listed := h.entries[zone]
+	lines, listed := h.byName[zone]
 	next, fallsThrough := h.plugin.Find("fallthrough")
 	switch {
 	case len(lines) > 0:
 		return "hosts " + strings.Join(sortedSet(lines), ", ")
 	case listed:
 		return reverseEntry
-	case !appliesTo(h.zones, zone):
+	case !appliesTo(h.Zones, zone):
 		return ""
 	case h.unread:
-		return fmt.Sprintf("hosts from %s, fallthrough %t", h.file, fallsThrough)
+		return fmt.Sprintf("hosts from %s, fallthrough %t", h.File, fallsThrough)
 	case !fallsThrough || !appliesTo(next.Args(), zone):
 		return "hosts without fallthrough"
 	default:

@@ -57,8 +57,8 @@ func (p *planner) dropped(plugin corefile.Directive, zone string) []string {
 	case "cache", "forward":
 		return p.droppedOptions(plugin)
 	case "hosts":
-		if table := p.nodeLocal.hosts[plugin.Pos]; table.file == defaultHostsFile && !table.unread {
-			return []string{"hosts: any names in hostAliases or the node's " + defaultHostsFile}
+		if table := p.nodeLocal.hosts[plugin.Pos]; table.File == corefile.DefaultHostsFile && !table.unread {
+			return []string{"hosts: any names in hostAliases or the node's " + corefile.DefaultHostsFile}
 		}
 	case "loadbalance": // dnsguard rotates addresses where CoreDNS does
 		if _, inCoreDNS := p.draft.route(zone).block.Find(name); !inCoreDNS || len(plugin.Body) > 0 {

@@ -33,7 +33,7 @@ func newServer(c corefile.Corefile, files corefile.Files, nameservers []string) 
 			if plugin.Name() == "hosts" {
 				table := readHosts(plugin, files)
 				s.hosts[plugin.Pos] = table
-				words = slices.AppendSeq(words, maps.Keys(table.entries))
+				words = slices.AppendSeq(words, maps.Keys(table.byName))
 			}
 		}
 	}
@@ -64,9 +64,8 @@ func zoneArgs(plugin corefile.Directive) []string {
 		if from, _, ok := exactRewrite(plugin); ok {
 			return []string{from}
 		}
-		// rewrite [continue|stop] name suffix .ZONE TO
-		if i := slices.Index(args, "suffix") + 1; i > 0 && i < len(args) && strings.HasPrefix(args[i], ".") {
-			return []string{args[i][1:]}
+		if r := corefile.ParseRewrite(plugin); r.Kind == "suffix" && strings.HasPrefix(r.From, ".") {
+			return []string{r.From[1:]}
 		}
 	case "forward": // forward FROM TO... { except ZONES... }
 		from := args[:min(1, len(args))]

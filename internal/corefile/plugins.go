@@ -1,0 +1,100 @@
+package corefile
+
+import (
+	"net/netip"
+	"path"
+	"strings"
+
+	"github.com/miekg/dns"
+)
+
+// DefaultHostsFile is what a hosts plugin without arguments reads. In a pod, kubelet writes it.
+const DefaultHostsFile = "/etc/hosts"
+
+// Hosts is the configuration of "hosts [FILE [ZONES...]] { ENTRIES }".
+type Hosts struct {
+	File    string
+	Zones   []string
+	Mounted bool // File was available, so Entries includes its lines
+	Entries []HostsEntry
+
+	hasVariable bool
+}
+
+// A HostsEntry is a line of a hosts file.
+type HostsEntry struct {
+	Addr  netip.Addr // valid, and without a zone
+	Names []string   // as written; may be wildcards
+}
+
+// ReverseName returns the owner of the entry's PTR records, with a final dot.
+func (e HostsEntry) ReverseName() string {
+	name, _ := dns.ReverseAddr(e.Addr.String()) // the address is valid
+	return name
+}
+
+// ParseHosts reads a hosts plugin, and its file if files has that. Options and invalid lines are skipped.
+func ParseHosts(p Directive, files Files) Hosts {
+	h := Hosts{File: DefaultHostsFile}
+	if args := p.Args(); len(args) > 0 {
+		h.File = args[0]
+		h.Zones = args[1:]
+	}
+	text, mounted := files[path.Base(h.File)]
+	for _, line := range p.Body {
+		text += "\n" + strings.Join(line.Words, " ")
+	}
+	h.Mounted = mounted
+	h.hasVariable = hasVariable(text)
+
+	for line := range strings.Lines(text) {
+		line, _, _ = strings.Cut(line, "#")
+		fields := strings.Fields(line)
+		if len(fields) < 2 {
+			continue
+		}
+		if addr, err := netip.ParseAddr(fields[0]); err == nil {
+			h.Entries = append(h.Entries, HostsEntry{Addr: addr.WithZone(""), Names: fields[1:]})
+		}
+	}
+	return h
+}
+
+// Rewrite is the rule of "rewrite [continue|stop] FIELD ...".
+type Rewrite struct {
+	Continue bool   // later rules also apply to a query that matches
+	Field    string // in lowercase, such as "name" or "ttl"
+
+	// These are set for the fields "name" and "rcode".
+	Kind string   // of the match, in lowercase: exact, prefix, suffix, substring or regex
+	From string   // what the name is matched against
+	Rest []string // never empty; for "name", the replacement and any options
+}
+
+// ParseRewrite reads a rewrite plugin. It returns the zero Rewrite for any other.
+func ParseRewrite(p Directive) (r Rewrite) {
+	words := p.allArgs()
+	if p.Name() != "rewrite" || len(words) < 2 {
+		return r
+	}
+	r.Continue = strings.EqualFold(words[0], "continue")
+	if r.Continue || strings.EqualFold(words[0], "stop") {
+		words = words[1:]
+	}
+	r.Field = strings.ToLower(words[0])
+	switch args := words[1:]; {
+	case r.Field == "name" && len(args) == 2, r.Field == "rcode" && len(args) == 3: // FROM TO, or NAME FROM TO
+		r.Kind, r.From, r.Rest = "exact", args[0], args[1:]
+	case (r.Field == "name" || r.Field == "rcode") && len(args) > 2: // the same, with the kind of match first
+		r.Kind, r.From, r.Rest = strings.ToLower(args[0]), args[1], args[2:]
+	}
+	return r
+}
+
+// MayRewrite reports whether a rewrite plugin may change the records for a lowercase name.
+func MayRewrite(p Directive, name string) bool {
+	w := walker{topZones: []string{"."}, scope: "."}
+	w.rewrite(p)
+	wire, err := wireName(name)
+	return err != nil || w.result().Contains(wire)
+}
