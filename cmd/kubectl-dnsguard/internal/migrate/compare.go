@@ -55,15 +55,18 @@ func (p *planner) checkServers(r route) bool {
 // server block of CoreDNS. A query that CoreDNS rewrites itself stays in its block.
 func (p *planner) checkRewriteTarget(zone string, before route) bool {
 	for _, e := range before.effects {
-		_, to, ok := exactRewrite(e.plugin)
-		if !ok {
+		to, ok := rewriteTarget(e.plugin)
+		unrelated := !p.nodeLocal.hasBlock(zone) && e.spares(zone) // a pattern counts for its whole block
+		if !ok || unrelated {
 			continue
 		}
 		want := p.draft.route(to)
 		got := p.draft.routeIn(p.draft.route(zone).block, to)
+		got.effects = append(got.effects, e) // the target's block may have the same rule
 		if got.destination() != want.destination() || len(want.effectsMissingFrom(got)) > 0 {
-			p.problem("%s: dnsguard has no rewrite plugin. Move this line to CoreDNS's block %s, which resolves %s, "+
-				"and add %s to the zones of that block.", e.plugin.Pos, want.block.Pos, to, p.blockKey(zone))
+			p.problem("%s: dnsguard has no rewrite plugin, and a query that CoreDNS rewrites stays in its server "+
+				"block. Give CoreDNS this line in a block for %s that resolves %s as the block %s does.",
+				e.plugin.Pos, p.blockKey(zone), to, want.block.Pos)
 			return false
 		}
 	}
@@ -158,7 +161,7 @@ func (p *planner) reportLost(zone string, before route, e effect) {
 	coversCluster := p.nodeLocal.effectOf(e.plugin, cluster, before.forward) != ""
 	if sharesBlock && coversCluster && !p.nodeLocal.route(cluster).has(e) {
 		how = "In CoreDNS's existing block it would also apply to " + cluster + ". So first give that zone, " +
-			"in-addr.arpa and ip6.arpa a server block of their own, with the kubernetes plugin. " + how
+			"in-addr.arpa and ip6.arpa a server block of their own, with a copy of the kubernetes plugin. " + how
 	}
 	p.problem(lacks+"%s It must apply only to the names of NodeLocal's block %q:\n\n%s",
 		pos, name, how, before.block.Name(), formatDirective(e.plugin))

@@ -14,6 +14,13 @@ func inRootBlocks(nodeLocal, coreDNS string) cluster {
 	return cluster{replace: []string{external, quote(external + "\n" + nodeLocal), "loadbalance", quote("loadbalance\n" + coreDNS)}}
 }
 
+// throughKubeDNS returns c with a NodeLocal that forwards all names to kube-dns, and more server blocks in CoreDNS.
+func (c cluster) throughKubeDNS(blocks string) cluster {
+	c.replace[1] = strings.Replace(c.replace[1], c.replace[0], "10.96.0.11", 1)
+	c.coreDNS = blocks
+	return c
+}
+
 // TestMigrate in e2e/node gives such diffs to a real CoreDNS.
 func TestDraft(t *testing.T) {
 	const hosts = "hosts {\n10.0.0.1 db.corp.example\nfallthrough\n}"
@@ -59,8 +66,11 @@ func TestDraft(t *testing.T) {
 		"each pod's own hosts file": {inRootBlocks("hosts {\nfallthrough\n}", "hosts {\nfallthrough\n}"), "cannot be read", ""},
 		"template before hosts":     {inRootBlocks(hosts, hosts+"\ntemplate ANY ANY corp.example {\nrcode NXDOMAIN\n}"), "runs before this hosts", ""},
 		"rewrite into a stub zone": {
-			cluster{nodeLocal: "old {\nrewrite name a.old db.corp.example\nforward . 10.96.0.10\n}", coreDNS: stub}, "add a.old:53 to the zones", "",
+			cluster{nodeLocal: "old {\nrewrite name a.old db.corp.example\nforward . 10.96.0.10\n}", coreDNS: stub}, "a block for a.old:53", "",
 		},
+		"suffix into a stub zone": {inRootBlocks("rewrite name suffix .old .corp.example", "").throughKubeDNS(stub), "a block for old:53", ""},
+		"pattern into a stub zone": {inRootBlocks("rewrite name regex (.*).old {1}.corp.example", "").throughKubeDNS(
+			"corp.example {\nrewrite name regex (.*).old {1}.corp.example\nforward . 10.1.2.3\n}"), "that resolves corp.example", ""},
 		"client-dependent plugin": {inRootBlocks("rewrite edns0 subnet set 24 56", ""), "keep NodeLocal", ""},
 		"client-dependent zone":   {cluster{nodeLocal: "corp {\nacl {\nblock net 10.0.0.0/8\n}\nforward . 10.1.2.3\n}"}, "keep NodeLocal", ""},
 	} {

@@ -24,9 +24,10 @@ func (e effect) rank() int {
 	return len(first)
 }
 
-// spares reports whether the plugin is a rewrite rule that does not match a name.
+// spares reports whether the plugin is a rewrite rule that matches neither a name nor an arbitrary one below it.
 func (e effect) spares(name string) bool {
-	return e.plugin.Name() == "rewrite" && !corefile.MayRewrite(e.plugin, name)
+	matches := corefile.MayRewrite(e.plugin, name) || corefile.MayRewrite(e.plugin, "x."+name)
+	return e.plugin.Name() == "rewrite" && !matches
 }
 
 // effectOf describes what a plugin does to a zone, or returns "" if it changes no answer there. forward is
@@ -80,6 +81,17 @@ func exactRewrite(plugin corefile.Directive) (from, to string, ok bool) {
 		return "", "", false
 	}
 	return corefile.Zones(r.From)[0], corefile.Zones(r.Rest[0])[0], true
+}
+
+// rewriteTarget returns the name, or the zone of the names, to which a plugin rewrites queries, if that is known.
+func rewriteTarget(plugin corefile.Directive) (zone string, ok bool) {
+	r := corefile.ParseRewrite(plugin)
+	if r.Field != "name" || !slices.Contains([]string{"exact", "suffix", "regex"}, r.Kind) {
+		return "", false
+	}
+	to := r.Rest[0]
+	literal := strings.Trim(to[strings.LastIndex(to, "}")+1:], ".") // after the last group, as in {1}.example
+	return strings.ToLower(literal), literal != ""
 }
 
 // reverseEntry is the effect of a hosts entry on the reverse name of its address.
