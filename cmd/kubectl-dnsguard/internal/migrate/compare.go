@@ -28,9 +28,24 @@ func (p *planner) compareRoutes(zone string) {
 	if isEntry { // zone is then a single name, which a pattern can be matched against
 		after.effects = slices.DeleteFunc(after.effects, func(e effect) bool { return e.spares(zone) })
 	}
+	if viaKubeDNS && p.onlyFilters(before, after) { // it makes no difference that CoreDNS rewrites the name first
+		renames := func(e effect) bool { return corefile.ParseRewrite(e.plugin).Field == "name" }
+		after.effects = slices.DeleteFunc(after.effects, renames)
+	}
 	if len(before.effectsMissingFrom(after)) == 0 && p.checkOrder(before, after) && !viaKubeDNS {
 		p.reportGained(before, after)
 	}
+}
+
+// onlyFilters reports whether NodeLocal's plugins are all templates that, in CoreDNS, apply to any name, as one
+// that suppresses AAAA records does.
+func (p *planner) onlyFilters(before, after route) bool {
+	root := p.draft.route(".")
+	dependsOnName := func(e effect) bool {
+		_, matches := e.plugin.Find("match")
+		return e.plugin.Name() != "template" || matches || !root.has(e)
+	}
+	return after.block.Pos == root.block.Pos && !slices.ContainsFunc(before.effects, dependsOnName)
 }
 
 // checkServers reports servers that CoreDNS cannot be told to forward to, because it would query itself.
@@ -78,7 +93,8 @@ func (p *planner) checkOrder(before, after route) bool {
 	for i, e := range before.effects[:min(len(before.effects), len(after.effects))] {
 		if first := after.effects[i]; first.what != e.what {
 			p.problem("%s: in CoreDNS, the %s plugin at %s runs before this %s plugin, and may answer for its names. "+
-				"Give those names a server block of their own, with only NodeLocal's plugins in NodeLocal's order.",
+				"Give those names a server block of their own, with NodeLocal's plugins in NodeLocal's order, "+
+				"and whatever else resolves them today.",
 				e.plugin.Pos, first.plugin.Name(), first.plugin.Pos, e.plugin.Name())
 			return false
 		}

@@ -24,6 +24,7 @@ func (c cluster) throughKubeDNS(blocks string) cluster {
 // TestMigrate in e2e/node gives such diffs to a real CoreDNS.
 func TestDraft(t *testing.T) {
 	const hosts = "hosts {\n10.0.0.1 db.corp.example\nfallthrough\n}"
+	const noAAAA = "template ANY AAAA {\nrcode NOERROR\n}"
 	separateBlock := inRootBlocks(hosts, "")
 	separateBlock.coreDNS = "db.corp.example {\n" + hosts + "\nforward . /etc/resolv.conf\n}"
 	for name, tt := range map[string]struct {
@@ -52,12 +53,13 @@ func TestDraft(t *testing.T) {
 		"merged as another block":     {separateBlock, "", ""},
 		"beside an unrelated pattern": {inRootBlocks(hosts, hosts+"\nrewrite name regex (.*).old {1}.new"), "", ""},
 		"beside an unrelated suffix":  {inRootBlocks(hosts, hosts+"\nrewrite name suffix old.example new.example"), "", ""},
+		"filter behind a rewrite":     {inRootBlocks(noAAAA, noAAAA+"\nrewrite name a.old b.new").throughKubeDNS(""), "", ""},
 		"equivalent rewrite":          {inRootBlocks("rewrite name a.old b.new", "rewrite stop name exact a.old. b.new."), "", ""},
 
 		"conflicting entries":       {inRootBlocks(hosts, strings.Replace(hosts, ".1 ", ".2 ", 1)), "a second hosts there", ""},
 		"the node's hosts file":     {inRootBlocks("hosts /etc/hosts {\nfallthrough\n}", ""), "cannot be read", ""},
 		"would hide the cluster":    {inRootBlocks("hosts {\n10.0.0.1 db\n}", ""), "a server block of their own", ""},
-		"would change the cluster":  {inRootBlocks("template ANY AAAA {\nrcode NOERROR\n}", ""), "a server block of their own", ""},
+		"would change the cluster":  {inRootBlocks(noAAAA, ""), "a server block of their own", ""},
 		"zone file":                 {cluster{nodeLocal: "corp {\nfile /etc/zones/corp\n}"}, "any file or variable", ""},
 		"variable":                  {cluster{nodeLocal: "corp {\nforward . {$HOST_IP}\n}"}, "any file or variable", ""},
 		"second forward":            {cluster{nodeLocal: "corp {\nforward . 10.1.2.3 {\nnext NXDOMAIN\n}\nforward . 10.1.2.4\n}"}, "forward . 10.1.2.4", ""},
