@@ -24,6 +24,9 @@ func (p *planner) compareRoutes(zone string) {
 	}
 
 	after := p.draft.route(zone)
+	if viaKubeDNS {
+		p.checkDeadEnd(before, after)
+	}
 	isEntry := len(before.effects) == 1 && len(p.nodeLocal.hosts[before.effects[0].plugin.Pos].byName[zone]) > 0
 	if isEntry { // zone is then a single name, which a pattern can be matched against
 		after.effects = slices.DeleteFunc(after.effects, func(e effect) bool { return e.spares(zone) })
@@ -86,6 +89,18 @@ func (p *planner) checkRewriteTarget(zone string, before route) bool {
 		}
 	}
 	return true
+}
+
+// checkDeadEnd reports a plugin that passes queries on to kube-dns in NodeLocal, and to nothing in CoreDNS.
+func (p *planner) checkDeadEnd(before, after route) {
+	if after.servers != nil || len(after.effects) == 0 {
+		return
+	}
+	last := after.effects[len(after.effects)-1]
+	if before.has(last) && last.passesOn() {
+		p.problem("%s: no plugin follows this %s plugin, so the queries that it passes on get SERVFAIL. "+
+			"Add a forward plugin to its server block.", last.plugin.Pos, last.plugin.Name())
+	}
 }
 
 // checkOrder reports if another plugin of CoreDNS would answer before those that it shares with NodeLocal.

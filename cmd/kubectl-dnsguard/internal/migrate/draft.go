@@ -223,6 +223,8 @@ func (p *planner) finishDraft() {
 	p.Diff = udiff.Unified(name, name, p.coreDNS.files[name], p.draft.text())
 	if p.Diff != "" && strings.Contains(p.draft.text(), "custom/") {
 		p.note("Platforms such as AKS and k3s revert changes to CoreDNS's Corefile. There, put a server block for " +
-			"each zone or name in the diff into a *.server key of the ConfigMap coredns-custom.")
+			"each zone or name in the diff into a *.server key of the ConfigMap coredns-custom. " +
+			"Unless the diff gives the whole block, also copy the other plugins that serve those names, " +
+			"such as forward and cache.")
 	}
 }

@@ -30,6 +30,14 @@ func (e effect) spares(name string) bool {
 	return e.plugin.Name() == "rewrite" && !matches
 }
 
+// passesOn reports whether the plugin leaves some queries for its zones to the next plugin.
+func (e effect) passesOn() bool {
+	_, fallsThrough := e.plugin.Find("fallthrough")
+	args := e.plugin.Args()
+	oneType := e.plugin.Name() == "template" && len(args) > 1 && args[1] != "ANY"
+	return fallsThrough || oneType
+}
+
 // effectOf describes what a plugin does to a zone, or returns "" if it changes no answer there. forward is
 // the zone's first forward plugin. A plugin that is not known in detail applies to its whole server block.
 func (s server) effectOf(plugin corefile.Directive, zone string, forward corefile.Directive) string {
