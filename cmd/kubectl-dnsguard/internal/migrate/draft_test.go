@@ -74,6 +74,7 @@ func TestDraft(t *testing.T) {
 		"pattern into a stub zone": {inRootBlocks("rewrite name regex (.*).old {1}.corp.example", "").throughKubeDNS(
 			"corp.example {\nrewrite name regex (.*).old {1}.corp.example\nforward . 10.1.2.3\n}"), "that resolves corp.example", ""},
 		"block without a forward": {inRootBlocks(hosts, "").throughKubeDNS("db.corp.example {\n" + hosts + "\n}"), "no plugin follows", ""},
+		"pattern below an entry":  {inRootBlocks(hosts, hosts+"\nrewrite name regex (.*)[.]db.corp.example {1}.new"), "runs before this hosts", ""},
 		"client-dependent plugin": {inRootBlocks("rewrite edns0 subnet set 24 56", ""), "keep NodeLocal", ""},
 		"client-dependent zone":   {cluster{nodeLocal: "corp {\nacl {\nblock net 10.0.0.0/8\n}\nforward . 10.1.2.3\n}"}, "keep NodeLocal", ""},
 	} {

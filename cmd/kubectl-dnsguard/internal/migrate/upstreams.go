@@ -24,7 +24,7 @@ func (p *planner) planUpstreams() {
 	chosen := map[string]Upstream{ // at first, dnsguard's defaults
 		".": viaService, p.clusterDomain(): viaService, "in-addr.arpa": viaService, "ip6.arpa": viaService,
 	}
-	for _, zone := range topDown(p.nodeLocal.zones, slices.Collect(maps.Keys(chosen))) {
+	for _, zone := range topDown(p.nodeLocal.zones, p.coreDNS.zones, slices.Collect(maps.Keys(chosen))) {
 		u := viaService
 		if r := p.nodeLocal.route(zone); p.goesDirect(r) {
 			u.Servers = r.servers

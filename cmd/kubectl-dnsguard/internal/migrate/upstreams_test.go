@@ -78,3 +78,16 @@ func TestOutagePlan(t *testing.T) {
 		})
 	}
 }
+
+// A hosts entry sends its name to CoreDNS, and so also the names below it.
+func TestBelowHostsEntry(t *testing.T) {
+	const hosts = "hosts {\n10.0.0.1 example\nfallthrough\n}"
+	c := inRootBlocks(hosts, hosts)
+	c.coreDNS = stub
+	c.options.Direct = true
+	p := c.plan(t)
+	wantProblems(t, p, nil)
+	if direct := p.Config.Upstreams[0].Zones; !slices.Equal(direct, []string{".", "corp.example"}) {
+		t.Errorf("%q are forwarded past CoreDNS, want also the zone that only CoreDNS has", direct)
+	}
+}
