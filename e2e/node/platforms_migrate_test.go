@@ -72,16 +72,18 @@ func TestMigrate(t *testing.T) {
 		noAAAA = "template ANY AAAA {\nrcode NOERROR\n}"
 	)
 	for name, s := range map[string]setUp{
-		"published manifest":   {},
-		"AKS, with log":        {platform: "aks", root: "log"},
-		"stub zones":           {platform: "rke2", blocks: "corp.example 10.9.0.0/16 {\nforward . $STUB {\nforce_tcp\n}\n}"},
-		"second forward":       {platform: "eks", root: "forward corp.example $STUB"},
-		"stub zone local":      {blocks: "local {\nforward . $STUB\n}"},
-		"hosts":                {root: hosts},
-		"k3s, hosts in both":   {platform: "k3s", root: hosts},
-		"zone of hosts":        {blocks: "corp.example {\nhosts {\n10.9.9.9 db.corp.example\n}\n}"},
-		"blocked zone":         {root: "template ANY ANY corp.example {\nrcode NXDOMAIN\n}"},
-		"rewrite to a Service": {blocks: "corp.example {\nrewrite name db.corp.example db.pay.svc.cluster.local\nforward . $KUBE_DNS\n}"},
+		"published manifest":        {},
+		"AKS, with log":             {platform: "aks", root: "log"},
+		"stub zones":                {platform: "rke2", blocks: "corp.example 10.9.0.0/16 {\nforward . $STUB {\nforce_tcp\n}\n}"},
+		"second forward":            {platform: "eks", root: "forward corp.example $STUB"},
+		"stub zone local":           {blocks: "local {\nforward . $STUB\n}"},
+		"hosts":                     {root: hosts},
+		"k3s, hosts in both":        {platform: "k3s", root: hosts},
+		"zone of hosts":             {blocks: "corp.example {\nhosts {\n10.9.9.9 db.corp.example\n}\n}"},
+		"blocked zone":              {root: "template ANY ANY corp.example {\nrcode NXDOMAIN\n}"},
+		"rewrite to a Service":      {blocks: "corp.example {\nrewrite name db.corp.example db.pay.svc.cluster.local\nforward . $KUBE_DNS\n}"},
+		"hosts for a known address": {root: strings.Replace(hosts, "10.9.9.9", "10.9.0.1", 1)},
+		"rewritten suffix":          {blocks: "corp.example {\nrewrite name suffix .corp.example .pay.svc.cluster.local answer auto\nforward . $KUBE_DNS\n}"},
 		"no external AAAA": {root: noAAAA, indirect: true, byHand: func(corefile string) string {
 			cluster := strings.Replace(corefile, ".:53", "cluster.local:53 in-addr.arpa:53 ip6.arpa:53", 1)
 			return cluster + ".:53 {\n" + noAAAA + "\nforward . /etc/resolv.conf\n}\n"

@@ -123,6 +123,10 @@ func (p *planner) compareServers(zone string, before route) bool {
 	after := p.draft.route(zone)
 	switch inNodeLocal := p.nodeLocal.routesApart(zone); {
 	case before.destination() == after.destination():
+		if before.forcesTCP() && !after.forcesTCP() {
+			p.note("%s: unlike NodeLocal's, this forward lacks force_tcp. Add it if %s answers only over TCP.",
+				after.pos(), after.destination())
+		}
 	case inNodeLocal && !p.draft.hasBlock(zone):
 		return p.reportStubZone(zone, before)
 	case p.coreDNS.blocks == nil: // already a problem

@@ -188,7 +188,15 @@ func (p *planner) mergeHosts(
 			}
 		}
 	}
+	// NodeLocal usually has the reverse zones in other blocks.
+	servesPTR := slices.ContainsFunc(table.Entries, func(e corefile.HostsEntry) bool {
+		return p.nodeLocal.route(strings.TrimSuffix(e.ReverseName(), ".")).has(effect{what: reverseEntry})
+	})
 	if merges {
+		if _, off := existing.Find("no_reverse"); !off && !servesPTR {
+			p.note("%s: unlike NodeLocal, this plugin will also answer reverse lookups of the added addresses.",
+				existing.Pos)
+		}
 		return existing, lines
 	}
 
@@ -196,7 +204,10 @@ func (p *planner) mergeHosts(
 	if len(table.Zones) > 0 {
 		plugin.Words = append([]string{"hosts", corefile.DefaultHostsFile}, table.Zones...)
 	}
-	for _, name := range []string{"ttl", "no_reverse", "fallthrough"} {
+	if !servesPTR {
+		plugin.Body = append(plugin.Body, corefile.Directive{Words: []string{"no_reverse"}})
+	}
+	for _, name := range []string{"ttl", "fallthrough"} {
 		if option, ok := table.plugin.Find(name); ok {
 			plugin.Body = append(plugin.Body, option)
 		}

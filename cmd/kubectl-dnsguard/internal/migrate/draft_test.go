@@ -41,7 +41,7 @@ func TestDraft(t *testing.T) {
 			cluster{nodeLocal: "local {\nforward . 10.1.2.3\n}"},
 			"diff below", "cluster.local:53 .:53 { local:53 { errors forward . 10.1.2.3 }",
 		},
-		"hosts":            {inRootBlocks(hosts, ""), "diff below", "hosts { 10.0.0.1 db.corp.example fallthrough }"},
+		"hosts":            {inRootBlocks(hosts, ""), "diff below", "hosts { 10.0.0.1 db.corp.example no_reverse fallthrough }"},
 		"hosts in both":    {inRootBlocks(hosts, "hosts /etc/coredns/NodeHosts {\nfallthrough\n}"), "diff below", "10.0.0.1 db.corp.example"},
 		"rewritten suffix": {inRootBlocks("rewrite name suffix .old .new", ""), "diff below", "rewrite name suffix .old .new"},
 		"template for its block": {
@@ -75,6 +75,10 @@ func TestDraft(t *testing.T) {
 			"corp.example {\nrewrite name regex (.*).old {1}.corp.example\nforward . 10.1.2.3\n}"), "that resolves corp.example", ""},
 		"block without a forward": {inRootBlocks(hosts, "").throughKubeDNS("db.corp.example {\n" + hosts + "\n}"), "no plugin follows", ""},
 		"pattern below an entry":  {inRootBlocks(hosts, hosts+"\nrewrite name regex (.*)[.]db.corp.example {1}.new"), "runs before this hosts", ""},
+		"TLS without its server name": {
+			cluster{nodeLocal: "corp {\nforward . tls://10.1.2.3 {\ntls_servername dns.corp\n}\n}", coreDNS: "corp {\nforward . tls://10.1.2.3\n}"},
+			"tls://10.1.2.3 with tls_servername dns.corp, but", "",
+		},
 		"client-dependent plugin": {inRootBlocks("rewrite edns0 subnet set 24 56", ""), "keep NodeLocal", ""},
 		"client-dependent zone":   {cluster{nodeLocal: "corp {\nacl {\nblock net 10.0.0.0/8\n}\nforward . 10.1.2.3\n}"}, "keep NodeLocal", ""},
 	} {

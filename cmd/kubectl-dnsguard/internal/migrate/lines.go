@@ -57,9 +57,7 @@ func (p *planner) dropped(plugin corefile.Directive, zone string) []string {
 	case "cache", "forward":
 		return p.droppedOptions(plugin)
 	case "hosts":
-		if table := p.nodeLocal.hosts[plugin.Pos]; table.File == corefile.DefaultHostsFile && !table.unread {
-			return []string{"hosts: any names in hostAliases or the node's " + corefile.DefaultHostsFile}
-		}
+		return p.droppedHosts(p.nodeLocal.hosts[plugin.Pos])
 	case "loadbalance": // dnsguard rotates addresses where CoreDNS does
 		if _, inCoreDNS := p.draft.route(zone).block.Find(name); !inCoreDNS || len(plugin.Body) > 0 {
 			return []string{line}
@@ -72,6 +70,22 @@ func (p *planner) dropped(plugin corefile.Directive, zone string) []string {
 		}
 	}
 	return nil
+}
+
+// droppedHosts describes what is lost of a hosts plugin whose entries CoreDNS serves.
+func (p *planner) droppedHosts(table hostsTable) (lines []string) {
+	if table.File == corefile.DefaultHostsFile && !table.unread {
+		lines = append(lines, "hosts: any names in hostAliases or the node's "+corefile.DefaultHostsFile)
+	}
+	ttl, hasTTL := table.plugin.Find("ttl")
+	for name, entries := range table.byName {
+		successor, _ := p.draft.route(name).block.Find("hosts")
+		theirs, _ := successor.Find("ttl")
+		if hasTTL && len(entries) > 0 && !slices.Equal(ttl.Words, theirs.Words) {
+			return append(lines, "hosts: "+formatDirective(ttl))
+		}
+	}
+	return lines
 }
 
 // droppedOptions returns the options of a cache or forward plugin that have no equivalent.

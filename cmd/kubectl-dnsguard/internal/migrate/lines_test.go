@@ -44,3 +44,21 @@ func TestDroppedLines(t *testing.T) {
 		t.Errorf("%s\nwant %q", list, want)
 	}
 }
+
+func TestDifferingOptions(t *testing.T) {
+	const hosts = "hosts {\n10.0.0.1 db.example\nttl 5\nfallthrough\n}"
+	for want, c := range map[string]cluster{
+		"hosts: ttl 5":    inRootBlocks(hosts, strings.Replace(hosts, "ttl 5", "ttl 60", 1)),
+		"reverse lookups": inRootBlocks(hosts, "hosts {\n10.0.0.2 node\nfallthrough\n}"),
+		"lacks force_tcp": {nodeLocal: stub, coreDNS: strings.Replace(stub, "force_tcp", "expire 5s", 1)},
+	} {
+		if notes := strings.Join(c.plan(t).Notes, "\n"); !strings.Contains(notes, want) {
+			t.Errorf("no note has %q:\n%s", want, notes)
+		}
+		same := inRootBlocks(hosts, hosts)
+		same.nodeLocal, same.coreDNS = stub, stub
+		if notes := strings.Join(same.plan(t).Notes, "\n"); strings.Contains(notes, want) {
+			t.Errorf("a note has %q, although the options agree:\n%s", want, notes)
+		}
+	}
+}

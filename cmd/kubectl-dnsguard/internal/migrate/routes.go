@@ -148,12 +148,24 @@ func (r route) has(e effect) bool {
 // pos returns where NodeLocal's Corefile defines r, as precisely as that is known.
 func (r route) pos() string { return cmp.Or(r.forward.Pos, r.block.Pos, "NodeLocal") }
 
-// destination describes the servers. Their order matters only with "policy sequential".
+// destination describes the servers, and how they are authenticated. Their order matters only with
+// "policy sequential".
 func (r route) destination() string {
+	text := cmp.Or(strings.Join(sortedSet(r.servers), " or "), "no server")
 	if policy, _ := r.forward.Find("policy"); slices.Contains(policy.Args(), "sequential") {
-		return strings.Join(r.servers, ", then ")
+		text = strings.Join(r.servers, ", then ")
 	}
-	return cmp.Or(strings.Join(sortedSet(r.servers), " or "), "no server")
+	for _, name := range []string{"tls_servername", "tls"} {
+		if option, _ := r.forward.Find(name); len(option.Args()) > 0 {
+			text += " with " + formatDirective(option)
+		}
+	}
+	return text
+}
+
+func (r route) forcesTCP() bool {
+	_, ok := r.forward.Find("force_tcp")
+	return ok
 }
 
 // plainDNS reports whether dnsguard can forward to all of the servers.

@@ -28,7 +28,7 @@ func (p *planner) planUpstreams() {
 		u := viaService
 		if r := p.nodeLocal.route(zone); p.goesDirect(r) {
 			u.Servers = r.servers
-			if _, ok := r.forward.Find("force_tcp"); ok {
+			if r.forcesTCP() {
 				u.Protocol = "tcp"
 			}
 		}
