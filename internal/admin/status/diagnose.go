@@ -407,7 +407,7 @@ func (f *findings) staleAnswers(s *Status) {
 		}
 	}
 	if total >= minFailures {
-		f.add(finding.StaleAnswers, "Clients are being served stale answers: %s in the last minute, to %s, "+
+		f.add(finding.StaleAnswers, "Clients were served stale answers: %s in the last minute, to %s, "+
 			"because the upstream failed or was slow", thousands(total), listNames(workloads))
 	}
 }

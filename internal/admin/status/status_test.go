@@ -334,7 +334,7 @@ func TestOneNoticeForStaleAnswers(t *testing.T) {
 	for i := range 10 {
 		s.Workloads = append(s.Workloads, Workload{Namespace: "shop", Name: fmt.Sprint("app", i), Stale: 150})
 	}
-	want := []finding.Finding{finding.StaleAnswers.Newf("Clients are being served stale answers: 1,500 in the last " +
+	want := []finding.Finding{finding.StaleAnswers.Newf("Clients were served stale answers: 1,500 in the last " +
 		"minute, to shop/app0, shop/app1 and 8 more, because the upstream failed or was slow")}
 	if diff := cmp.Diff(want, diagnosed(s).Findings); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
