@@ -27,16 +27,30 @@ func (p *planner) compareRoutes(zone string) {
 	if viaKubeDNS {
 		p.checkDeadEnd(before, after)
 	}
-	isEntry := len(before.effects) == 1 && len(p.nodeLocal.hosts[before.effects[0].plugin.Pos].byName[zone]) > 0
-	if isEntry { // zone is then a single name, which a pattern can be matched against
-		after.effects = slices.DeleteFunc(after.effects, func(e effect) bool { return e.spares(zone) })
-	}
-	if viaKubeDNS && p.onlyFilters(before, after) { // it makes no difference that CoreDNS rewrites the name first
-		renames := func(e effect) bool { return corefile.ParseRewrite(e.plugin).Field == "name" }
-		after.effects = slices.DeleteFunc(after.effects, renames)
-	}
+	after.effects = slices.DeleteFunc(after.effects, p.harmlessRewrites(zone, before, after))
 	if len(before.effectsMissingFrom(after)) == 0 && p.checkOrder(before, after) && !viaKubeDNS {
 		p.reportGained(before, after)
+	}
+}
+
+// harmlessRewrites returns a test for the rewrite rules of CoreDNS that may run before NodeLocal's plugins
+// without changing a zone's answers.
+func (p *planner) harmlessRewrites(zone string, before, after route) func(effect) bool {
+	var table hostsTable
+	if len(before.effects) == 1 {
+		table = p.nodeLocal.hosts[before.effects[0].plugin.Pos]
+	}
+	singleName := len(table.byName[zone]) > 0 && table.wildcardAddrs(zone) == nil
+
+	switch viaKubeDNS := p.isKubeDNS(before); {
+	case singleName && viaKubeDNS:
+		return func(e effect) bool { return e.spares(zone) }
+	case singleName: // the names below it will also go to kube-dns
+		return func(e effect) bool { return e.sparesZone(zone) }
+	case viaKubeDNS && p.onlyFilters(before, after):
+		return func(e effect) bool { return corefile.ParseRewrite(e.plugin).Field == "name" }
+	default:
+		return func(effect) bool { return false }
 	}
 }
 
@@ -74,8 +88,7 @@ func (p *planner) checkServers(r route) bool {
 func (p *planner) checkRewriteTarget(zone string, before route) bool {
 	for _, e := range before.effects {
 		to, ok := rewriteTarget(e.plugin)
-		unrelated := !p.nodeLocal.hasBlock(zone) && e.spares(zone) // a pattern counts for its whole block
-		if !ok || unrelated {
+		if !ok || !p.rewritesIn(zone, e) {
 			continue
 		}
 		want := p.draft.route(to)
@@ -83,12 +96,19 @@ func (p *planner) checkRewriteTarget(zone string, before route) bool {
 		got.effects = append(got.effects, e) // the target's block may have the same rule
 		if got.destination() != want.destination() || len(want.effectsMissingFrom(got)) > 0 {
 			p.problem("%s: dnsguard has no rewrite plugin, and a query that CoreDNS rewrites stays in its server "+
-				"block. Give CoreDNS this line in a block for %s that resolves %s as the block %s does.",
-				e.plugin.Pos, p.blockKey(zone), to, want.block.Pos)
+				"block. Put this line in the block of CoreDNS that gets its names, or give them a new one. "+
+				"That block must resolve %s as the block %s does.", e.plugin.Pos, to, want.block.Pos)
 			return false
 		}
 	}
 	return true
+}
+
+// rewritesIn reports whether a rewrite rule's queries reach CoreDNS's block for a zone. A regular expression
+// has no zone of its own, so it counts for those that it matches, or else for its block in NodeLocal.
+func (p *planner) rewritesIn(zone string, e effect) bool {
+	matches := func(zone string) bool { return zone != "." && !e.sparesZone(zone) }
+	return matches(zone) || (p.nodeLocal.hasBlock(zone) && !slices.ContainsFunc(p.draft.zones, matches))
 }
 
 // checkDeadEnd reports a plugin that passes queries on to kube-dns in NodeLocal, and to nothing in CoreDNS.

@@ -189,8 +189,8 @@ func (p *planner) mergeHosts(
 		}
 	}
 	// NodeLocal usually has the reverse zones in other blocks.
-	servesPTR := slices.ContainsFunc(table.Entries, func(e corefile.HostsEntry) bool {
-		return p.nodeLocal.route(strings.TrimSuffix(e.ReverseName(), ".")).has(effect{what: reverseEntry})
+	servesPTR := slices.ContainsFunc(p.nodeLocal.zones, func(zone string) bool {
+		return p.nodeLocal.route(zone).has(effect{what: reverseEntry})
 	})
 	if merges {
 		if _, off := existing.Find("no_reverse"); !off && !servesPTR {

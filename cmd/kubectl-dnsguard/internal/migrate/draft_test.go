@@ -25,6 +25,8 @@ func (c cluster) throughKubeDNS(blocks string) cluster {
 func TestDraft(t *testing.T) {
 	const hosts = "hosts {\n10.0.0.1 db.corp.example\nfallthrough\n}"
 	const noAAAA = "template ANY AAAA {\nrcode NOERROR\n}"
+	const pattern = "rewrite name regex (.*).old {1}.corp.example"
+	wildcard := strings.Replace(hosts, "db.", "*.", 1)
 	separateBlock := inRootBlocks(hosts, "")
 	separateBlock.coreDNS = "db.corp.example {\n" + hosts + "\nforward . /etc/resolv.conf\n}"
 	for name, tt := range map[string]struct {
@@ -54,6 +56,8 @@ func TestDraft(t *testing.T) {
 		"beside an unrelated pattern": {inRootBlocks(hosts, hosts+"\nrewrite name regex (.*).old {1}.new"), "", ""},
 		"beside an unrelated suffix":  {inRootBlocks(hosts, hosts+"\nrewrite name suffix old.example new.example"), "", ""},
 		"filter behind a rewrite":     {inRootBlocks(noAAAA, noAAAA+"\nrewrite name a.old b.new").throughKubeDNS(""), "", ""},
+		"pattern in its own block":    {inRootBlocks(pattern, pattern).throughKubeDNS("corp.example old {\n" + pattern + "\nforward . 10.1.2.3\n}"), "", ""},
+		"pattern that applies today":  {inRootBlocks(hosts, hosts+"\nrewrite name regex (.*)[.]db.corp.example {1}.new").throughKubeDNS(""), "", ""},
 		"equivalent rewrite":          {inRootBlocks("rewrite name a.old b.new", "rewrite stop name exact a.old. b.new."), "", ""},
 
 		"conflicting entries":       {inRootBlocks(hosts, strings.Replace(hosts, ".1 ", ".2 ", 1)), "a second hosts there", ""},
@@ -68,17 +72,18 @@ func TestDraft(t *testing.T) {
 		"each pod's own hosts file": {inRootBlocks("hosts {\nfallthrough\n}", "hosts {\nfallthrough\n}"), "cannot be read", ""},
 		"template before hosts":     {inRootBlocks(hosts, hosts+"\ntemplate ANY ANY corp.example {\nrcode NXDOMAIN\n}"), "runs before this hosts", ""},
 		"rewrite into a stub zone": {
-			cluster{nodeLocal: "old {\nrewrite name a.old db.corp.example\nforward . 10.96.0.10\n}", coreDNS: stub}, "a block for a.old:53", "",
+			cluster{nodeLocal: "old {\nrewrite name a.old db.corp.example\nforward . 10.96.0.10\n}", coreDNS: stub}, "must resolve db.corp.example", "",
 		},
-		"suffix into a stub zone": {inRootBlocks("rewrite name suffix .old .corp.example", "").throughKubeDNS(stub), "a block for old:53", ""},
-		"pattern into a stub zone": {inRootBlocks("rewrite name regex (.*).old {1}.corp.example", "").throughKubeDNS(
-			"corp.example {\nrewrite name regex (.*).old {1}.corp.example\nforward . 10.1.2.3\n}"), "that resolves corp.example", ""},
+		"suffix into a stub zone": {inRootBlocks("rewrite name suffix .old .corp.example", "").throughKubeDNS(stub), "must resolve corp.example", ""},
+		"pattern into a stub zone": {inRootBlocks(pattern, "").throughKubeDNS(
+			"corp.example {\n" + pattern + "\nforward . 10.1.2.3\n}"), "must resolve corp.example", ""},
 		"block without a forward": {inRootBlocks(hosts, "").throughKubeDNS("db.corp.example {\n" + hosts + "\n}"), "no plugin follows", ""},
 		"pattern below an entry":  {inRootBlocks(hosts, hosts+"\nrewrite name regex (.*)[.]db.corp.example {1}.new"), "runs before this hosts", ""},
 		"TLS without its server name": {
 			cluster{nodeLocal: "corp {\nforward . tls://10.1.2.3 {\ntls_servername dns.corp\n}\n}", coreDNS: "corp {\nforward . tls://10.1.2.3\n}"},
 			"tls://10.1.2.3 with tls_servername dns.corp, but", "",
 		},
+		"prefix below a wildcard": {inRootBlocks(wildcard, wildcard+"\nrewrite name prefix db. pg."), "runs before this hosts", ""},
 		"client-dependent plugin": {inRootBlocks("rewrite edns0 subnet set 24 56", ""), "keep NodeLocal", ""},
 		"client-dependent zone":   {cluster{nodeLocal: "corp {\nacl {\nblock net 10.0.0.0/8\n}\nforward . 10.1.2.3\n}"}, "keep NodeLocal", ""},
 	} {

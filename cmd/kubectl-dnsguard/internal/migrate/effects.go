@@ -24,11 +24,13 @@ func (e effect) rank() int {
 	return len(first)
 }
 
-// spares reports whether the plugin is a rewrite rule that matches neither a name nor an arbitrary one below it.
+// spares reports whether the plugin is a rewrite rule that does not match a name.
 func (e effect) spares(name string) bool {
-	matches := corefile.MayRewrite(e.plugin, name) || corefile.MayRewrite(e.plugin, "x."+name)
-	return e.plugin.Name() == "rewrite" && !matches
+	return e.plugin.Name() == "rewrite" && !corefile.MayRewrite(e.plugin, name)
 }
+
+// sparesZone is like spares, and also tries one name below. It misses a pattern for particular subdomains.
+func (e effect) sparesZone(zone string) bool { return e.spares(zone) && e.spares("subdomain."+zone) }
 
 // passesOn reports whether the plugin leaves some queries for its zones to the next plugin.
 func (e effect) passesOn() bool {
@@ -133,9 +135,25 @@ func readHosts(plugin corefile.Directive, files corefile.Files) hostsTable {
 	return h
 }
 
+// wildcardAddrs returns the addresses of "*.ZONE".
+func (h hostsTable) wildcardAddrs(zone string) (addrs []string) {
+	for _, line := range h.byName[zone] {
+		if addr, _, ok := strings.Cut(line, " *."); ok {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
+}
+
 // effect implements [server.effectOf].
 func (h hostsTable) effect(zone string) string {
 	lines, listed := h.byName[zone]
+	for above := zone; len(lines) == 0 && above != "."; {
+		above = parent(above)
+		for _, addr := range h.wildcardAddrs(above) {
+			lines = append(lines, addr+" "+zone)
+		}
+	}
 	next, fallsThrough := h.plugin.Find("fallthrough")
 	switch {
 	case len(lines) > 0:

@@ -98,8 +98,9 @@ func (p *planner) noteDetours() {
 		why = "of --direct=false"
 	}
 	if len(zones) > 0 {
-		p.note("The zones %q will go through CoreDNS, because %s. Their answers may then be for another "+
-			"availability zone, and a stub zone's uncached names fail while CoreDNS is down.", zones, why)
+		p.note("The zones %q will go through CoreDNS, because %s. All names in them then meet its plugins, "+
+			"their answers may be for another availability zone, "+
+			"and a stub zone's uncached names fail while CoreDNS is down.", zones, why)
 	}
 }
 

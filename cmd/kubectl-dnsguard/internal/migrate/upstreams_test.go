@@ -91,3 +91,13 @@ func TestBelowHostsEntry(t *testing.T) {
 		t.Errorf("%q are forwarded past CoreDNS, want also the zone that only CoreDNS has", direct)
 	}
 }
+
+func TestBelowWildcardEntry(t *testing.T) {
+	c := inRootBlocks("hosts {\n10.0.0.1 *.example\nfallthrough\n}", "hosts {\n10.0.0.1 *.example a.example\nfallthrough\n}")
+	c.options.Direct = true
+	p := c.plan(t)
+	wantProblems(t, p, nil)
+	if direct := p.Config.Upstreams[0].Zones; !slices.Equal(direct, []string{"."}) {
+		t.Errorf("%q are forwarded past CoreDNS, and so past the wildcard", direct)
+	}
+}
