@@ -443,12 +443,23 @@ func (d *daemon) stall(length time.Duration) {
 	d.signal(syscall.SIGCONT)
 }
 
-// freeze stalls the daemon repeatedly until it pauses. Its heartbeat does not expire.
+// freeze stalls the daemon until it pauses. That takes two stalls in a row. A third would keep the daemon
+// late for so long that its heartbeat expires, so each pair is followed by time to recover.
 func (d *daemon) freeze() {
 	d.t.Helper()
+	const length = heartbeatTimeout * 4 / 10
+	slow := func() bool { return strings.Contains(d.get("/readyz"), "daemon-slow") }
 	await(d.t, "a pause", func() bool {
-		d.stall(heartbeatTimeout * 4 / 10)
-		return strings.Contains(d.get("/readyz"), "daemon-slow")
+		// An idle watchdog can sleep through a stall, and an idle pod's lease would expire meanwhile.
+		d.n.tryQuery(d.n.pod, "udp", clusterIP4, "wake.uncached.example.com.", dns.TypeA, length)
+		for range 2 {
+			if slow() { // the request also gives the watchdog time to notice the first stall
+				return true
+			}
+			d.stall(length)
+		}
+		time.Sleep(length) // the warning appears asynchronously
+		return slow()
 	})
 }
 
