@@ -236,14 +236,14 @@ func TestNodeLargeAnswerBursts(t *testing.T) {
 		network                   string
 		message                   []byte
 		sockets, messages, bursts int // messages are per burst
-		request                   int // of CPU in millicores, beside a workload with 2000
+		request                   int // of CPU, in millicores
 	}{
-		{"udp", query, 1, rate, 4, 500},
-		{"tcp", bytes.Repeat(testbed.Frame(query), 100), 90, 3 * 90, 2, 2000},
+		{"udp", query, 1, rate, 4, 200},
+		{"tcp", bytes.Repeat(testbed.Frame(query), 100), 90, 3 * 90, 2, 500},
 	} {
 		t.Run(tt.network, func(t *testing.T) {
 			core, n := newBusyCore(t), newCoreDNSNode(t, testbed.KubeadmCorefile)
-			must(t, core.daemon.Request(tt.request))
+			core.request(t, tt.request)
 			n.external.Server.SetZones(zone, testbed.ExternalZone(), testbed.RootZone())
 			attacker := n.addPod("evil/attacker")
 			n.spareKubeDNS(attacker, "\x04huge")
@@ -282,7 +282,7 @@ func TestNodeLargeAnswerBursts(t *testing.T) {
 func TestNodeMissFlood(t *testing.T) {
 	const seconds, rate = 3, 10000
 	core, n := newBusyCore(t), newNode(t)
-	must(t, core.daemon.Request(2000))
+	core.request(t, 500)
 	attacker := n.addPod("evil/attacker")
 	d := n.startCache()
 	must(t, n.query(attacker.Namespace, "udp", clusterIP4, cachedName))
