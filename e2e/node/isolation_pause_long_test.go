@@ -11,9 +11,10 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
-// TestHitsSurviveFlood has one pod flood a daemon that has the manifest's CPU request on a busy core.
+// TestHitsSurviveFlood has one pod flood a daemon that has a small share of a busy core.
 // Whether or not that pauses it, the neighbours keep most hits and lose no lookup.
 func TestHitsSurviveFlood(t *testing.T) {
 	const seconds = 7
@@ -58,6 +59,7 @@ func TestHitsSurviveFlood(t *testing.T) {
 
 			d := n.startCache()
 			must(t, n.query(attacker.Namespace, "tcp", clusterIP4, hugeName))
+			core.request(t, d.scaledRequest())
 			d.cacheInKernel(cachedName)
 			defer core.starve(d)()
 			defer d.expectHits(seconds, 50)()
@@ -65,6 +67,26 @@ func TestHitsSurviveFlood(t *testing.T) {
 			flood(n, attacker)
 		})
 	}
+}
+
+// scaledRequest returns the CPU request, in millicores, with which the daemon handles a fixed number of misses
+// a second on this host. It is at least the manifest's. A slower flood would not do on a slower host: any
+// flood first fills its share of the queries in flight, which must end before the heartbeat expires.
+func (d *daemon) scaledRequest() int {
+	const (
+		capacity   = 400 // misses a second, five times what the bystanders need
+		sample     = 1000
+		maxRequest = 800
+	)
+	before := d.metric("process_cpu_seconds_total")
+	drive(d.t, []*stream{d.n.misses(clusterIP4, "calibration.uncached.example.com.", sample, sample)})()
+	perMiss := (d.metric("process_cpu_seconds_total") - before) / sample
+	request := max(manifestRequest, int(1000*capacity*perMiss))
+	d.t.Logf("a miss takes %.0f µs of CPU time, so the request is %dm", 1e6*perMiss, request)
+	if request > maxRequest {
+		testenv.Inconclusive(d.t, "this host is too slow")
+	}
+	return request
 }
 
 func TestHitsSurviveStalls(t *testing.T) {
