@@ -85,6 +85,19 @@ func TestNodeBusyCore(t *testing.T) {
 	}
 }
 
+// The periodic check of the listener falls into the pause that follows a hang, in which there is no heartbeat.
+func TestHangDoesNotBlameTheFirewall(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	d := n.startCache(linkLocalOnly)
+	time.Sleep(time.Second)
+	d.stall(heartbeatTimeout * 3 / 2)
+	d.awaitLog("warning cleared", "daemon-slow")
+	if line := d.logged("firewall"); line != "" {
+		t.Errorf("the firewall is blamed: %s", line)
+	}
+}
+
 // An unready daemon would stall a rollout, although its node has working DNS.
 func TestNodeStartsOnBusyCore(t *testing.T) {
 	core, n := newBusyCore(t), newCoreDNSNode(t, testbed.KubeadmCorefile)

@@ -45,7 +45,7 @@ func (m *Manager) check(scope checkScope) (conclusive bool) {
 		return false
 	}
 
-	start := time.Now()
+	start, expires := time.Now(), m.expires.Load()
 	results := make([]error, len(paths))
 	var checks sync.WaitGroup
 	for i, p := range paths {
@@ -58,8 +58,10 @@ func (m *Manager) check(scope checkScope) (conclusive bool) {
 	before := maps.Clone(m.checked)
 	// A failure says nothing about the path if the listener could not answer in time.
 	couldAnswer := m.acceptsChecks() && !m.config.Watchdog.LateSince(start)
+	expiring := m.expires.Load() != expires
 	for i, p := range paths {
-		if results[i] == nil || couldAnswer {
+		undeliverable := expiring && p.kind == directPath // the rules deliver its ping only with a heartbeat
+		if results[i] == nil || (couldAnswer && !undeliverable) {
 			m.checked[p] = results[i]
 		}
 	}

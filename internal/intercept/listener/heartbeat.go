@@ -30,7 +30,10 @@ func (m *Manager) Beat() {
 func (m *Manager) Pause() { m.signalRules(m.kernel.Pause) }
 
 // Expire is like Pause, but lets the heartbeat expire, which resets open connections.
-func (m *Manager) Expire() { m.signalRules(m.kernel.Suspend) }
+func (m *Manager) Expire() {
+	m.expires.Add(1)
+	m.signalRules(m.kernel.Suspend)
+}
 
 // Suspend is the same as Expire, because the rules answer nothing themselves.
 func (m *Manager) Suspend() { m.Expire() }

@@ -101,6 +101,7 @@ type Manager struct {
 	cancel   context.CancelFunc
 	damaged  chan struct{} // capacity 1
 	tasks    sync.WaitGroup
+	expires  atomic.Uint64 // calls of Expire
 
 	mu        sync.Mutex
 	sockets   map[netip.AddrPort]func() // the functions close them

@@ -118,6 +118,23 @@ func TestSlowDaemonDoesNotBlameTheFirewall(t *testing.T) {
 	})
 }
 
+func TestExpiredHeartbeatDoesNotBlameTheFirewall(t *testing.T) {
+	run(t, func(f *fake) {
+		f.locked(func() {
+			f.blocked = func(p listenerPath) bool {
+				f.manager.Expire() // as the watchdog does at each beat
+				return p.kind == directPath
+			}
+		})
+		sleep(time.Minute)
+		f.expectWarning(finding.ListenerUnavailable, "")
+
+		f.locked(func() { f.blocked = func(p listenerPath) bool { return p.kind == directPath } })
+		sleep(checkInterval)
+		f.expectWarning(finding.ListenerUnavailable, errBlocked.Error())
+	}, func(f *fake) { f.want.InterceptClusterIPs, f.want.CheckAccess = false, false })
+}
+
 // The first check after a hang is inconclusive, and the next regular one follows the end of the pause.
 func TestFirewallChangesDuringHang(t *testing.T) {
 	run(t, func(f *fake) {
