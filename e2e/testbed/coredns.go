@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
+	"strings"
 	"syscall"
 	"time"
 
@@ -42,6 +44,24 @@ const KubeadmCorefile = `.:53 {
 
 const coreDNSStartTimeout = 2 * time.Minute
 
+// corefilePath is the key of the Corefile in [Command.Files], for both CoreDNS and dnsguard.
+const corefilePath = "etc/coredns/Corefile"
+
+// NodeResolvConf returns a resolv.conf with only the given nameservers.
+func NodeResolvConf(nameservers ...netip.Addr) string {
+	var text strings.Builder
+	for _, addr := range nameservers {
+		fmt.Fprintln(&text, "nameserver", addr)
+	}
+	return text.String()
+}
+
+// MountCorefile atomically replaces the Corefile of a CoreDNS or dnsguard process, as kubelet does.
+func (p *Process) MountCorefile(corefile string) error {
+	path := p.ScratchPath(corefilePath)
+	return errors.Join(os.WriteFile(path+".new", []byte(corefile), 0o600), os.Rename(path+".new", path))
+}
+
 // DNSPod is a pod that serves DNS on port 53. Either Server or CoreDNS is set.
 type DNSPod struct {
 	*Pod
@@ -61,20 +81,22 @@ type CoreDNS struct {
 
 // AddCoreDNS adds a pod that runs the CoreDNS binary exe with an unmodified
 // Corefile, and waits until it responds. The kubernetes plugin finds tb.API through
-// the in-cluster configuration, and /etc/resolv.conf names the given resolver. The
+// the in-cluster configuration, and /etc/resolv.conf names the given resolvers. The
 // pod receives Service traffic once it is passed to [Service.SetEndpoints].
-func (tb *Testbed) AddCoreDNS(ctx context.Context, name, exe, corefile string, resolver netip.Addr) (*DNSPod, error) {
+func (tb *Testbed) AddCoreDNS(
+	ctx context.Context, name, exe, corefile string, resolvers ...netip.Addr,
+) (*DNSPod, error) {
 	p, err := tb.AddPod(name)
 	if err != nil {
 		return nil, err
 	}
-	return tb.serveCoreDNS(ctx, p, exe, corefile, resolver)
+	return tb.serveCoreDNS(ctx, p, exe, corefile, resolvers...)
 }
 
 func (tb *Testbed) serveCoreDNS(
-	ctx context.Context, p *Pod, exe, corefile string, resolver netip.Addr,
+	ctx context.Context, p *Pod, exe, corefile string, resolvers ...netip.Addr,
 ) (*DNSPod, error) {
-	c, err := p.StartCoreDNS(ctx, exe, corefile, resolver)
+	c, err := p.StartCoreDNS(ctx, exe, corefile, resolvers...)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +110,7 @@ func (tb *Testbed) serveCoreDNS(
 }
 
 // StartCoreDNS is like [Testbed.AddCoreDNS] for an existing pod, and captures nothing.
-func (p *Pod) StartCoreDNS(ctx context.Context, exe, corefile string, resolver netip.Addr) (*CoreDNS, error) {
+func (p *Pod) StartCoreDNS(ctx context.Context, exe, corefile string, resolvers ...netip.Addr) (*CoreDNS, error) {
 	ca, err := p.tb.API.Listen(p.Namespace)
 	if err != nil {
 		return nil, err
@@ -102,8 +124,8 @@ func (p *Pod) StartCoreDNS(ctx context.Context, exe, corefile string, resolver n
 		Stderr: c.Log,
 		Env:    []string{"KUBERNETES_SERVICE_HOST=" + apiHost, "KUBERNETES_SERVICE_PORT=" + apiPort},
 		Files: map[string][]byte{
-			"etc/coredns/Corefile":                        []byte(corefile),
-			"etc/resolv.conf":                             fmt.Appendln(nil, "nameserver", resolver),
+			corefilePath:      []byte(corefile),
+			"etc/resolv.conf": []byte(NodeResolvConf(resolvers...)),
 			"secrets/kubernetes.io/serviceaccount/token":  []byte(CoreDNSUser),
 			"secrets/kubernetes.io/serviceaccount/ca.crt": ca,
 		},
@@ -131,6 +153,24 @@ func (c *CoreDNS) start(ctx context.Context) error {
 		return fmt.Errorf("start CoreDNS in pod %s: %w\n%s", c.pod.Name, err, c.Log)
 	}
 	return nil
+}
+
+// Reload gives CoreDNS another Corefile, also for later restarts, and waits until it serves with it.
+func (c *CoreDNS) Reload(ctx context.Context, corefile string) error {
+	reloads := func() int { return strings.Count(c.Log.String(), "Reloading complete") }
+	before := reloads()
+	c.command.Files[corefilePath] = []byte(corefile)
+	if err := errors.Join(c.MountCorefile(corefile), c.Signal(syscall.SIGUSR1)); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, coreDNSStartTimeout)
+	defer cancel()
+	return c.Await(ctx, func() error {
+		if reloads() == before {
+			return fmt.Errorf("CoreDNS in pod %s has not reloaded:\n%s", c.pod.Name, c.Log)
+		}
+		return nil
+	})
 }
 
 // RestartUnsynced restarts CoreDNS in its pod while it cannot reach the API server, and waits until

@@ -33,6 +33,7 @@ type Faults struct {
 	Unresponsive bool          // queries are counted, never answered
 	Truncate     bool          // UDP answers carry TC and no records
 	Rcode        int           // if not 0, the rcode of every response
+	Zone         string        // if set, the faults above apply only to its names
 	// BlockUDP and BlockTCP drop packets to port 53 with a firewall rule.
 	BlockUDP, BlockTCP bool
 }
@@ -201,6 +202,9 @@ func (s *DNSServer) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	_, overUDP := w.RemoteAddr().(*net.UDPAddr)
 	s.count(query.Question[0], overUDP)
 	faults := s.faults.Load()
+	if faults.Zone != "" && !dns.IsSubDomain(faults.Zone, query.Question[0].Name) {
+		faults = &Faults{}
+	}
 	if faults.Unresponsive {
 		return
 	}

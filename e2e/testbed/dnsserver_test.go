@@ -105,6 +105,8 @@ func TestDNSServerFaults(t *testing.T) {
 			}
 		}, answered},
 		{"servfail", testbed.Faults{Rcode: dns.RcodeServerFailure}, servfail, servfail},
+		{"in the name's zone", testbed.Faults{Rcode: dns.RcodeServerFailure, Zone: "."}, servfail, servfail},
+		{"in another zone", testbed.Faults{Unresponsive: true, Zone: "other."}, answered, answered},
 		{"udp blocked", testbed.Faults{BlockUDP: true}, nil, answered},
 		{"tcp blocked", testbed.Faults{BlockTCP: true}, answered, nil},
 		{"both blocked", testbed.Faults{BlockUDP: true, BlockTCP: true}, nil, nil},

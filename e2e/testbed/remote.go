@@ -31,13 +31,13 @@ func (tb *Testbed) AddRemoteDNS(ctx context.Context, name string, zones ...*Zone
 
 // AddRemoteCoreDNS is like [Testbed.AddCoreDNS] for a pod of another node.
 func (tb *Testbed) AddRemoteCoreDNS(
-	ctx context.Context, name, exe, corefile string, resolver netip.Addr,
+	ctx context.Context, name, exe, corefile string, resolvers ...netip.Addr,
 ) (*DNSPod, error) {
 	p, err := tb.AddRemotePod(name)
 	if err != nil {
 		return nil, err
 	}
-	return tb.serveCoreDNS(ctx, p, exe, corefile, resolver)
+	return tb.serveCoreDNS(ctx, p, exe, corefile, resolvers...)
 }
 
 // enableRouting makes the gateway a second node, unless it is one.
