@@ -91,20 +91,7 @@ func checkLines(p Directive, dependent func(Directive) bool, why string) error {
 // matchesSource reports whether an acl rule, "ACTION [type QTYPE...] [net SOURCE...]",
 // applies to only some clients.
 func matchesSource(rule Directive) bool {
-	inSources := false
-	for _, word := range rule.Args() {
-		switch strings.ToLower(word) {
-		case "net":
-			inSources = true
-		case "type":
-			inSources = false
-		default:
-			if inSources && word != "*" {
-				return true
-			}
-		}
-	}
-	return false
+	return slices.ContainsFunc(aclSection(rule, "net"), func(source string) bool { return source != "*" })
 }
 
 func rewritesEDNS(line Directive) bool {

@@ -145,10 +145,15 @@ func (c Corefile) Rotation() map[string]bool {
 	zones := map[string]bool{}
 	for zone, block := range c.Blocks() {
 		plugin, ok := block.Find("loadbalance")
-		_, prefer := plugin.Find("prefer")
-		zones[zone] = ok && !prefer && !slices.Contains(plugin.Args(), "weighted")
+		zones[zone] = ok && !OrdersAddresses(plugin)
 	}
 	return zones
+}
+
+// OrdersAddresses reports whether p is a loadbalance plugin that puts some addresses first.
+func OrdersAddresses(p Directive) bool {
+	_, prefer := p.Find("prefer")
+	return p.Name() == "loadbalance" && (prefer || slices.Contains(p.Args(), "weighted"))
 }
 
 // ClusterZones maps zones to the forward zone under which the kubernetes plugin serves this cluster's
