@@ -23,7 +23,7 @@ func (p *planner) checkPolicies() {
 			"Check that they allow the kube-dns pods, not only NodeLocal's addresses.", kind)
 	}
 
-	var allowKubeDNS, allowOnlyNodeLocal []*networkingv1.NetworkPolicy
+	var allowKubeDNS, allowOnlyNodeLocal, allowNeither []*networkingv1.NetworkPolicy
 	for i := range p.policies {
 		policy := &p.policies[i]
 		if !limitsEgress(policy) {
@@ -34,6 +34,8 @@ func (p *planner) checkPolicies() {
 			allowKubeDNS = append(allowKubeDNS, policy)
 		case allows(policy, dnsPort, p.coversNodeLocal):
 			allowOnlyNodeLocal = append(allowOnlyNodeLocal, policy)
+		default:
+			allowNeither = append(allowNeither, policy)
 		}
 	}
 
@@ -46,6 +48,55 @@ func (p *planner) checkPolicies() {
 				policy.Namespace, policy.Name, affected, p.egressRule())
 		}
 	}
+	p.checkIsolatedPods(allowNeither, slices.Concat(allowKubeDNS, allowOnlyNodeLocal))
+}
+
+// checkIsolatedPods reports the workloads that only policies without a rule for DNS select, such as a default
+// deny. Many network plugins still let them reach their own node, and so NodeLocal. Finished pods count, because
+// their job may run again.
+func (p *planner) checkIsolatedPods(denying, others []*networkingv1.NetworkPolicy) {
+	isolated := map[string]map[string]int{} // pods by namespace and workload
+	add := func(namespace, name string) {
+		if isolated[namespace] == nil {
+			isolated[namespace] = map[string]int{}
+		}
+		isolated[namespace][name]++
+	}
+	for i := range p.pods {
+		pod := &p.pods[i]
+		otherServers := pod.Spec.DNSPolicy == corev1.DNSNone && !p.listsNodeLocal(pod)
+		if !otherServers && !p.isDNSServer(pod) && anySelects(denying, pod) && !anySelects(others, pod) {
+			add(pod.Namespace, workload(pod))
+		}
+	}
+	for _, policy := range denying {
+		// A workload that is scaled to zero would have at least the labels that the policy names.
+		future := corev1.Pod{ObjectMeta: metav1.ObjectMeta{
+			Namespace: policy.Namespace,
+			Labels:    policy.Spec.PodSelector.MatchLabels,
+		}}
+		if selected, _ := p.countPods(policy, nil); selected == 0 && !anySelects(others, &future) {
+			add(policy.Namespace, policy.Namespace+" future pods of networkpolicy/"+policy.Name)
+		}
+	}
+	if len(isolated) == 0 {
+		return
+	}
+
+	var list strings.Builder
+	for _, namespace := range slices.Sorted(maps.Keys(isolated)) {
+		list.WriteString(countLines(isolated[namespace], maxIsolatedWorkloads))
+	}
+	p.problem("NetworkPolicies deny these workloads egress to kube-dns. They may still reach NodeLocal on their "+
+		"own node, and would then lose DNS:%s\nIgnore those that need none. For the others, add this to a policy's "+
+		"spec.egress:\n\n%s", &list, p.egressRule())
+}
+
+// maxIsolatedWorkloads limits the list for each namespace, where one policy usually repairs all.
+const maxIsolatedWorkloads = 5
+
+func anySelects(policies []*networkingv1.NetworkPolicy, pod *corev1.Pod) bool {
+	return slices.ContainsFunc(policies, func(policy *networkingv1.NetworkPolicy) bool { return selects(policy, pod) })
 }
 
 // countPods returns how many pods a policy selects, and how many of them none of the others selects.
@@ -57,7 +108,7 @@ func (p *planner) countPods(
 			continue
 		}
 		selected++
-		if !slices.ContainsFunc(others, func(other *networkingv1.NetworkPolicy) bool { return selects(other, &pod) }) {
+		if !anySelects(others, &pod) {
 			exclusive++
 		}
 	}

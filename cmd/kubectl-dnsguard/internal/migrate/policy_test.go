@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 )
 
@@ -37,7 +38,7 @@ spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Egress], egress: [{
 		{name: "all addresses", to: "{ipBlock: {cidr: 0.0.0.0/0}}", ports: udp},
 		{name: "kube-dns as well", to: "{ipBlock: {cidr: 169.254.20.10/32}}, {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, podSelector: {matchLabels: {k8s-app: kube-dns}}}", ports: udp},
 		{name: "any peer", ports: udp},
-		{name: "TCP only", to: "{ipBlock: {cidr: 169.254.20.10/32}}", ports: "{port: 53}"},
+		{name: "TCP only", to: "{ipBlock: {cidr: 169.254.20.10/32}}", ports: "{port: 53}", want: []string{"deny these workloads"}},
 		{name: "another policy completes it", to: "{ipBlock: {cidr: 169.254.20.10/32}}", ports: udp, more: `---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -48,6 +49,43 @@ spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{namespaceSelector
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			wantProblems(t, cluster{more: fmt.Sprintf(objects, c.to, c.ports) + c.more}.plan(t), c.want)
+		})
+	}
+}
+
+func TestDefaultDeny(t *testing.T) {
+	const (
+		policy = "---\n{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {namespace: shop}, spec: {policyTypes: [Egress], %s}}\n"
+		pod    = "---\n{kind: Pod, metadata: {namespace: shop, name: %s}, %s}\n"
+		owned  = "web-%d, labels: {app: web}, ownerReferences: [{kind: StatefulSet, name: web, controller: true}]"
+	)
+	var replicas, manyWorkloads strings.Builder
+	for i := range 500 {
+		fmt.Fprintf(&replicas, pod, fmt.Sprintf(owned, i), "")
+		fmt.Fprintf(&manyWorkloads, pod, fmt.Sprint("job", i), "")
+	}
+	allowWeb := fmt.Sprintf(policy, "podSelector: {matchLabels: {app: web}}, egress: [to: [namespaceSelector: {}]]")
+
+	for name, tt := range map[string]struct {
+		more string
+		want []string
+	}{
+		"replicas":       {replicas.String(), []string{"lose DNS:\n    shop statefulset/web (500 pods)\nIgnore"}},
+		"many workloads": {manyWorkloads.String(), []string{"\n    and 495 more\n"}},
+		"allowed":        {replicas.String() + allowWeb, nil},
+		"partly allowed": {replicas.String() + allowWeb + fmt.Sprintf(pod, "job", ""), []string{"lose DNS:\n    shop pod/job\nIgnore"}},
+		"host network":   {fmt.Sprintf(pod, "job", "spec: {hostNetwork: true}") + replicas.String() + allowWeb, nil},
+		"scaled to zero": {
+			replicas.String() + allowWeb + fmt.Sprintf(policy, "podSelector: {matchLabels: {app: batch}}"),
+			[]string{"shop future pods"},
+		},
+		"finished":         {fmt.Sprintf(pod, "job", "status: {phase: Succeeded}"), []string{"shop pod/job"}},
+		"no pods":          {"", []string{"shop future pods of networkpolicy/"}},
+		"other nameserver": {fmt.Sprintf(pod, "job", "spec: {dnsPolicy: None, dnsConfig: {nameservers: [192.0.2.1]}}"), nil},
+		"names NodeLocal":  {fmt.Sprintf(pod, "job", "spec: {dnsPolicy: None, dnsConfig: {nameservers: [169.254.20.10]}}"), []string{"shop pod/job"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			wantProblems(t, cluster{more: fmt.Sprintf(policy, "podSelector: {}") + tt.more}.plan(t), tt.want)
 		})
 	}
 }
@@ -68,7 +106,7 @@ spec: {%s}
 		"ingress: [from: [namespaceSelector: {}]]":                    false,
 		"ingress: [ports: [{port: 53, protocol: UDP}]]":               false,
 		"podSelector: {matchLabels: {app: other}}":                    false,
-		"policyTypes: [Egress]":                                       false,
+		"policyTypes: [Egress], egress: [{}]":                         false,
 	} {
 		t.Run(spec, func(t *testing.T) {
 			var want []string

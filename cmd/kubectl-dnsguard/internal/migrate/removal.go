@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strconv"
@@ -102,23 +103,19 @@ func (p *planner) checkTeardown() {
 // a socket that is connected to a local address is that same address, so the socket cannot send
 // once NodeLocal has removed it. Other pods' sockets have the pod's address.
 func (p *planner) listRestarts() {
-	served := p.nodeLocalAddrs()
-	isServed := func(server string) bool { return slices.Contains(served, address(server)) }
-
 	// Pods by workload: those that are configured with NodeLocal's address, and those that use the
 	// node's resolv.conf.
 	direct := map[string]int{}
 	viaNode := map[string]int{}
 	for i := range p.pods {
 		pod := &p.pods[i]
-		finished := pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed
-		if !pod.Spec.HostNetwork || finished {
+		if !pod.Spec.HostNetwork || finished(pod) {
 			continue
 		}
 		switch {
 		case p.isDNSServer(pod):
 			// DNS servers replace their upstream sockets, and need no restart.
-		case pod.Spec.DNSPolicy == corev1.DNSClusterFirstWithHostNet, slices.ContainsFunc(nameservers(pod), isServed):
+		case pod.Spec.DNSPolicy == corev1.DNSClusterFirstWithHostNet, p.listsNodeLocal(pod):
 			direct[workload(pod)]++
 		case pod.Spec.DNSPolicy != corev1.DNSNone: // on the host network, ClusterFirst means Default
 			viaNode[workload(pod)]++
@@ -127,12 +124,22 @@ func (p *planner) listRestarts() {
 
 	if len(direct) > 0 {
 		p.note("Restart these host-network pods after NodeLocal has left their node. "+
-			"Those that keep one socket have no DNS until then.%s", countLines(direct))
+			"Those that keep one socket have no DNS until then.%s", countLines(direct, len(direct)))
 	}
 	if len(viaNode) > 0 {
 		p.note("These host-network pods use the node's resolv.conf. If it lists NodeLocal's address, as on Kubespray, "+
-			"restart them after NodeLocal has left their node.%s", countLines(viaNode))
+			"restart them after NodeLocal has left their node.%s", countLines(viaNode, len(viaNode)))
 	}
+}
+
+// listsNodeLocal reports whether a pod's dnsConfig has one of NodeLocal's addresses.
+func (p *planner) listsNodeLocal(pod *corev1.Pod) bool {
+	isServed := func(a netip.Addr) bool { return slices.Contains(p.nodeLocalAddrs(), a) }
+	return slices.ContainsFunc(addresses(nameservers(pod)), isServed)
+}
+
+func finished(pod *corev1.Pod) bool {
+	return pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed
 }
 
 // isDNSServer reports whether a pod runs NodeLocal, dnsguard or kube-dns.
@@ -167,10 +174,14 @@ func workload(pod *corev1.Pod) string {
 	return pod.Namespace + " " + name
 }
 
-// countLines formats the number of pods per workload. Each line starts with a newline.
-func countLines(pods map[string]int) string {
+// countLines formats the number of pods for up to limit workloads. Each line starts with a newline.
+func countLines(pods map[string]int, limit int) string {
 	var b strings.Builder
-	for _, name := range slices.Sorted(maps.Keys(pods)) {
+	for i, name := range slices.Sorted(maps.Keys(pods)) {
+		if i == limit {
+			fmt.Fprintf(&b, "\n    and %d more", len(pods)-limit)
+			break
+		}
 		b.WriteString("\n    " + name)
 		if n := pods[name]; n > 1 {
 			fmt.Fprintf(&b, " (%d pods)", n)
