@@ -434,7 +434,7 @@ func TestHiddenOutages(t *testing.T) {
 		described("CoreDNS is unsynced", hiddenUnsynced, notSynced+livingOnStale),
 		described("an eBPF dataplane rejects queries at the socket", hiddenOutage.with(signals{stale: 0}), unavailable),
 		described("the cache is off", noFailures.with(signals{state("off"): 1, serviceFailing: 1}), unavailable),
-		steady("the fallback works", page, onNode("a"),
+		steady("external names go direct", page, onNode("a"),
 			only(hiddenOutage.with(signals{`upstream_up{upstream="192.0.2.53:53",transport="udp"}`: 1}))...),
 		steady("two hours without the API server", page, cluster,
 			fleet(hiddenUnsynced.with(signals{"snapshot_age_seconds{}": 100}), time.Minute, 2*time.Hour)...),

@@ -115,7 +115,7 @@ func newIncident(name, title string, f fault) scenario {
 // incidents returns the scenarios in which one component fails.
 func incidents() []scenario {
 	outage := newIncident("outage", "All CoreDNS pods are down", crashPods)
-	outage.extra = append(outage.extra, fallbackDNSGuard)
+	outage.extra = append(outage.extra, directDNSGuard)
 	killed := newIncident("killed", "The cache crashes, and restarts after 1 s", killCache)
 	killed.stopsCache = true
 	hung := newIncident("hung", "The cache hangs until kubelet restarts it", hangCache)
@@ -135,7 +135,7 @@ func incidents() []scenario {
 func outages() []scenario {
 	newPods := newIncident("new-pods", "All CoreDNS pods are down, and every pod has started since", nil)
 	newPods.prelude = replacePodsInOutage
-	newPods.extra = append(newPods.extra, fallbackDNSGuard)
+	newPods.extra = append(newPods.extra, directDNSGuard)
 	const title = "CoreDNS restarts while the API server is down"
 	glibc := newIncident("unsynced", title, restartUnsynced)
 	musl := newIncident("unsynced-musl", title+", and clients use musl", restartUnsynced)

@@ -6,4 +6,4 @@ metadata:
   labels: {{ include "dnsguard.labels" . }}
 data:
   config.yaml: |
-    {{- include "dnsguard.config" . | nindent 4 }}
+    {{- toYaml .Values.config | nindent 4 }}

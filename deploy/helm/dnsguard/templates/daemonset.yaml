@@ -28,7 +28,7 @@ spec:
       labels:
         {{- merge (include "dnsguard.selectorLabels" . | fromJson) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
-        {{- $checksum := dict "checksum/config" (include "dnsguard.config" . | sha256sum) }}
+        {{- $checksum := dict "checksum/config" (toYaml .Values.config | sha256sum) }}
         {{- $scrape := ternary (dict "prometheus.io/scrape" "true" "prometheus.io/port" $port) dict (ne $port "") }}
         {{- merge (.Values.podAnnotations | default dict) $scrape $checksum | toYaml | nindent 8 }}
     spec:
