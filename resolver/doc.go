@@ -43,16 +43,16 @@
 //  2. A stale answer: the expired one, or else the one that follows from the watch of the Services.
 //     A Service also overrides an expired NXDOMAIN. A response that blocks the name is never replaced, and
 //     REFUSED only by an earlier answer.
-//  3. The last error that kube-dns sent for the question, while kube-dns is unreachable.
+//  3. The last error that the upstream sent for the question, while kube-dns is unreachable.
 //  4. Reinjection, if the client's own query could fare better than the node's.
 //  5. The upstream's error, or SERVFAIL.
 //
 // It also decides when the upstream is merely slow. A query may then be reinjected early, while it stays
 // pending, or get its stale answer (timers.go). While the upstream is known to be down, 2 and 3 are given
-// at once, and only a query that has neither goes to the Forwarder's fallback server.
+// at once.
 //
 // Two kinds of response are second best without being failures: handleResponse prefers any cached answer to
-// the fallback server's, and handleResult prefers reinjection to a response that stays truncated.
+// that of kube-dns for a stub zone, and handleResult prefers reinjection to a response that stays truncated.
 //
 // # Invariants
 //

@@ -50,7 +50,7 @@ const ReinjectAfter = 300 * time.Millisecond
 
 // ReinjectPolicy selects the failures that may end with the action Reinject; a stale answer is usually
 // preferred. Names that are not forwarded to kube-dns are reinjected only while their own servers are
-// down, or with CacheOnly.
+// down, with CacheOnly, or if the Resolver itself declines them.
 type ReinjectPolicy uint8
 
 // The policies. Each includes the previous one.

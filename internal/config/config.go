@@ -48,7 +48,8 @@ type Config struct {
 
 	// Where cache misses are forwarded. The longest matching zone applies. The zone '.' defaults to
 	// 'service', or to '/etc/resolv.conf' with 'kubernetes.source: none'. 'clusterDomain', 'in-addr.arpa'
-	// and 'ip6.arpa' stay with 'service' unless an entry names them.
+	// and 'ip6.arpa' stay with 'service' unless an entry names them. Servers for '.' get only the names that
+	// CoreDNS would forward to them unchanged.
 	Upstreams []Upstream `yaml:"upstreams,flow" allowed:"entries of zones and servers"`
 
 	// Timers of a forwarded query. 'stale' must be less than 'total'.
@@ -203,9 +204,9 @@ type Upstream struct {
 	// The zones that are forwarded to these servers. '.' matches every name.
 	Zones []string `yaml:"zones,flow" default:"." allowed:"domain name"`
 
-	// The servers, in order of preference. 'service': the ClusterIPs of 'kubernetes.dnsService'. Servers
-	// after it are used only while it is down, and only for names that the Corefile forwards by default. A
-	// path: the nameservers in that resolv.conf file, which is reloaded when it changes.
+	// The servers, which must give the same answers. 'service': the ClusterIPs of 'kubernetes.dnsService',
+	// which cannot be combined with others. A path: the nameservers in that resolv.conf file, which is
+	// reloaded when it changes.
 	Servers []Server `yaml:"servers,flow" allowed:"service, a path, or IP[:port]"`
 
 	// 'auto': UDP for cluster names, and the client's transport for other names. Each transport falls back

@@ -88,7 +88,8 @@ var flagHelp = map[string]string{
 	"upstreams": "" +
 		"Where cache misses are forwarded. The longest matching zone applies. The zone '.' defaults to" +
 		" 'service', or to '/etc/resolv.conf' with 'kubernetes.source: none'. 'clusterDomain', 'in-addr.arpa'" +
-		" and 'ip6.arpa' stay with 'service' unless an entry names them.",
+		" and 'ip6.arpa' stay with 'service' unless an entry names them. Servers for '.' get only the names that" +
+		" CoreDNS would forward to them unchanged.",
 
 	"timeouts.stale": "" +
 		"Wait before serving a stale answer, if there is one (RFC 8767).",

@@ -17,7 +17,7 @@ type Rules struct {
 	AlwaysForwarded corefile.Names
 	// AAAA says for which of the other names the Corefile turns AAAA off, and how.
 	AAAA corefile.AAAARules
-	// Rerouted is true for the names that dnsguard sends to another server before kube-dns.
+	// Rerouted is true for the names that dnsguard sends to other servers than kube-dns.
 	Rerouted dnswire.Zones[bool]
 	// Dependencies says which of the plugin's answers depend on more than the Services.
 	Dependencies corefile.Dependencies

@@ -1,7 +1,7 @@
 // Package health decides whether the node can reach kube-dns and its other upstreams. The forwarder,
 // the access policy, readiness and the status all read it from here.
 //
-// A path is a server's address over UDP or TCP. A probe is an SOA query on a new flow. A node probe is
+// A path is a server's address over UDP or TCP. A probe is a query on a new flow. A node probe is
 // sent from the node's address, and a pod probe from a pod's.
 //
 // # States

@@ -380,13 +380,33 @@ func TestSilentRoutes(t *testing.T) {
 				f.Errorf("got %v, want %s", f.Status().Silent, want)
 			}
 		}
-		expect("[{[a.example] [192.0.2.1:53] 0}]")
+		expect("[{[a.example] [192.0.2.1:53] 0 false}]")
 		f.set(healthy)
 		expect("[]")
 		f.set(silent)
 		f.Suspect(upstream.Path{Addr: stub})
 		expect("[]")
 	})
+}
+
+// The root and a stub zone share a resolver, which answers the probe for only one of them.
+func TestServerOfTwoRoutes(t *testing.T) {
+	servers := []netip.AddrPort{stub}
+	for _, silentAbout := range []string{"corp.example.", "1.0.0.127.in-addr.arpa."} {
+		run(t, dropIf(func(s sent) bool { return s.zone == silentAbout }), func(f *fake) {
+			f.Watch(upstream.Config{Routes: []upstream.Route{
+				{Zones: []string{"."}, Servers: servers},
+				{Zones: []string{"corp.example"}, Servers: servers},
+			}})
+			wait(3 * time.Second)
+			p := upstream.Path{Addr: stub, Transport: upstream.UDP}
+			f.Suspect(p)
+			wait(3 * time.Second)
+			if silent := f.Status().Silent; len(silent) > 0 || f.Down(p) {
+				f.Errorf("without %s: silent routes %v, and Down is %t", silentAbout, silent, f.Down(p))
+			}
+		})
+	}
 }
 
 func TestUnknownZones(t *testing.T) {

@@ -9,30 +9,40 @@ import (
 	"testing"
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
-	"github.com/dnsguard/dnsguard/resolver/upstream"
+	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
 // Only the names whose upstream servers change are expired.
 func TestMovedNames(t *testing.T) {
-	const corp = "{zones: [corp.example], servers: [192.0.2.1]}"
-	for _, tt := range []struct{ name, old, next, want string }{
-		{"the same", corp, corp, ""},
-		{"the Service at another address", "{zones: [corp.example], servers: [service]}", "{zones: [corp.example], servers: [service]}", ""},
-		{"other servers", corp, "{zones: [corp.example], servers: [192.0.2.2]}", "corp.example db.corp.example x.eu.corp.example"},
-		{"a new zone", corp, corp + ", {zones: [eu.corp.example], servers: [192.0.2.2]}", "x.eu.corp.example"},
-		{"a removed zone", corp, "", "corp.example db.corp.example x.eu.corp.example"},
-		{"the root zone", corp, corp + ", {zones: [.], servers: [192.0.2.3]}", "example.org notcorp.example"},
-		{"another protocol", corp, "{zones: [corp.example], servers: [192.0.2.1], protocol: tcp}", ""},
+	const (
+		corp = "{zones: [corp.example], servers: [192.0.2.2]}"
+		root = "{servers: [192.0.2.1]}"
+		rule = "hosts {\n10.0.0.1 db.corp.example\nfallthrough\n}"
+	)
+	type input struct{ upstreams, plugins string }
+	for _, tt := range []struct {
+		name      string
+		old, next input
+		want      string
+	}{
+		{"the same", input{corp, ""}, input{corp, ""}, ""},
+		{"the Service at another address", input{"{zones: [corp.example], servers: [service]}", ""}, input{}, ""},
+		{"other servers", input{corp, ""}, input{"{zones: [corp.example], servers: [192.0.2.3]}", ""}, "corp.example db.corp.example x.eu.corp.example"},
+		{"a new zone", input{corp, ""}, input{corp + ", {zones: [eu.corp.example], servers: [192.0.2.3]}", ""}, "x.eu.corp.example"},
+		{"a removed zone", input{corp, ""}, input{}, "corp.example db.corp.example x.eu.corp.example"},
+		{"the root zone", input{corp, ""}, input{corp + ", " + root, ""}, "example.org notcorp.example"},
+		{"another protocol", input{corp, ""}, input{"{zones: [corp.example], servers: [192.0.2.2], protocol: tcp}", ""}, ""},
+		{"a new rule", input{root, ""}, input{root, rule}, "db.corp.example"},
+		{"a removed rule", input{root, rule}, input{root, ""}, "db.corp.example"},
+		{"a rule in a stub zone", input{root + ", " + corp, ""}, input{root + ", " + corp, rule}, ""},
+		{"a rule for all names", input{root + ", " + corp, ""}, input{root + ", " + corp, "dns64"}, "example.org notcorp.example"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			addr := netip.MustParseAddr("10.96.0.1")
-			of := func(text string) upstream.Config {
+			of := func(in input) *Settings {
 				addr = addr.Next()
-				u, err := upstreamConfig(parse(t, "upstreams: ["+text+"]"), []netip.Addr{addr}, Host{})
-				if err != nil {
-					t.Fatal(err)
-				}
-				return u
+				h := Host{envClusterIP: addr.String(), coreDNS: withCorefile(t, rootBlock("192.0.2.1", in.plugins))}
+				return mustBuild(t, "upstreams: ["+in.upstreams+"]", new(kube.State), h)
 			}
 			moved := MovedNames(of(tt.old), of(tt.next))
 			got := matching(t, moved, "example.org", "corp.example", "db.corp.example", "x.eu.corp.example", "notcorp.example")

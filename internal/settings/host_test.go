@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/dnsguard/dnsguard/internal/kube"
 )
 
 func writeFile(t *testing.T, text string) string {
@@ -41,7 +43,7 @@ func TestNameservers(t *testing.T) {
 // the previous ones.
 func TestNameserversOfFiles(t *testing.T) {
 	file := writeFile(t, "nameserver 192.0.2.1\nnameserver 127.0.0.1\n")
-	cfg := parse(t, "listen: [127.0.0.1]\nupstreams: [{servers: ["+file+"]}]\n")
+	cfg := parse(t, "listen: [127.0.0.1]\nupstreams: [{zones: [corp.example], servers: ["+file+"]}]\n")
 	h := Host{}
 	for _, step := range []struct{ text, want string }{
 		{"", "192.0.2.1:53"},
@@ -55,19 +57,20 @@ func TestNameserversOfFiles(t *testing.T) {
 			}
 		}
 		h = ReadHost(cfg, h)
-		u, err := upstreamConfig(cfg, nil, h)
+		s, err := Build(cfg, new(kube.State), h)
 		if err != nil {
 			t.Fatal(err)
 		}
+		u := s.Upstream
 		if got := fmt.Sprint(u.Routes[0].Servers[0]); got != step.want || len(u.Routes[0].Servers) != 1 {
 			t.Errorf("%q: %v, want %s", step.text, u.Routes[0].Servers, step.want)
 		}
 	}
-	if _, err := upstreamConfig(cfg, nil, ReadHost(cfg, Host{})); err == nil || !strings.Contains(err.Error(), file) {
+	if _, err := Build(cfg, new(kube.State), ReadHost(cfg, Host{})); err == nil || !strings.Contains(err.Error(), file) {
 		t.Errorf("none from the start: %v", err)
 	}
 	cfg = parse(t, "listen: [0.0.0.0]\nupstreams: [{servers: [192.0.2.9]}]\n")
-	if _, err := upstreamConfig(cfg, nil, Host{Addrs: []netip.Addr{netip.MustParseAddr("192.0.2.9")}}); err == nil || !strings.Contains(err.Error(), "loop") {
+	if _, err := Build(cfg, new(kube.State), Host{Addrs: []netip.Addr{netip.MustParseAddr("192.0.2.9")}}); err == nil || !strings.Contains(err.Error(), "loop") {
 		t.Errorf("ourselves: %v", err)
 	}
 }

@@ -125,7 +125,7 @@ func (a *attempt) evaluate(wire []byte) event {
 	}
 	a.observe(wire, rtt)
 
-	resp := Response{Server: a.path.Addr, Transport: a.path.Transport}
+	resp := Response{Server: a.path.Addr, Transport: a.path.Transport, Direct: !a.x.pool.isService()}
 	if size > largeResponse {
 		a.report(event{outcome: decoding})
 		resp.decoding = a.x.f.decoding
@@ -140,7 +140,7 @@ func (a *attempt) evaluate(wire []byte) event {
 	switch {
 	case outcome == mismatched, outcome == truncated && a.path.Transport == TCP:
 		return a.mismatch()
-	case outcome == referral && a.x.server.Service:
+	case outcome == referral && a.x.pool.isService():
 		outcome = negative // a delegation in one of its zones, which clients also get during fail-open
 	case outcome == truncated:
 		wire, _ = msg.Pack() // without an incomplete last record; nil counts as an invalid response
@@ -178,8 +178,8 @@ func (a *attempt) observe(wire []byte, rtt time.Duration) {
 		return
 	}
 	x := a.x
-	x.server.rtos[x.latency].observe(x.client, rtt)
-	if x.server.Service && dnswire.Rcode(wire) == dnswire.RcodeRefused {
+	x.pool.rtos[x.latency].observe(x.client, rtt)
+	if x.pool.isService() && dnswire.Rcode(wire) == dnswire.RcodeRefused {
 		a.suspect()
 	} else {
 		x.f.health.Responded(a.path.Path, a.opened)

@@ -53,7 +53,7 @@ func TestTCPConnectionsArePerClient(t *testing.T) {
 			}
 		})
 		time.Sleep(100 * ms)
-		if open := len(n.open("tcp")); open < maxSlots || open > maxSlots*n.servers[0].maxAttempts() {
+		if open := len(n.open("tcp")); open < maxSlots || open > maxSlots*(&pool{servers: n.servers}).maxAttempts() {
 			t.Errorf("%d connections are open, want those of %d queries", open, maxSlots)
 		}
 		n.expect(external, "NOERROR", ms)

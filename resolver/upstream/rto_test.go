@@ -47,7 +47,7 @@ func TestStallIsForgotten(t *testing.T) {
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			wg.Go(func() { n.load(inCluster, 1, 0) })
-			if time.Sleep(1400 * ms); n.service.acceptsFlows(Auto) {
+			if time.Sleep(1400 * ms); n.service.pool.acceptsFlows(Auto) {
 				t.Error("the outage was not detected within 1.4 s")
 			}
 		})
@@ -119,7 +119,7 @@ func TestOutageIsForgotten(t *testing.T) {
 			n.set(broken, healthy)
 			time.Sleep(5 * time.Second)
 			// There is one probe a second, and half of them reach the broken endpoint.
-			for i := 0; i < 25 && !n.service.acceptsFlows(UDPOnly); i++ {
+			for i := 0; i < 25 && !n.service.pool.acceptsFlows(UDPOnly); i++ {
 				time.Sleep(time.Second)
 			}
 			if failed, _ := n.load(external, 300, 100*ms); failed > 0 {

@@ -31,19 +31,19 @@ type spare struct {
 	closed    atomic.Bool
 }
 
-// keepSpare maintains s.spare until ctx is done. The old connection stays until a new one has
+// keepSpare maintains p.spare until ctx is done. The old connection stays until a new one has
 // answered, because none can be opened while the table is full.
-func (s *server) keepSpare(ctx context.Context) {
-	defer func() { s.spare.Load().close() }()
+func (p *pool) keepSpare(ctx context.Context) {
+	defer func() { p.spare.Load().close() }()
 	keepalive := time.Tick(keepaliveInterval)
 	for ctx.Err() == nil {
-		old := s.spare.Load()
+		old := p.spare.Load()
 		keep := old.ready() && rand.N(keepalivesPerConn) > 0 // ready is false if the previous keepalive is unanswered
 		if old != nil {
 			old.ping(ctx)
 		}
 		if !keep {
-			s.replaceSpare(ctx)
+			p.replaceSpare(ctx)
 		}
 		select {
 		case <-keepalive:
@@ -52,11 +52,12 @@ func (s *server) keepSpare(ctx context.Context) {
 	}
 }
 
-func (s *server) replaceSpare(ctx context.Context) {
-	for _, to := range slices.DeleteFunc(s.pathsFor(TCPOnly, TCP), (*path).down) {
+func (p *pool) replaceSpare(ctx context.Context) {
+	service := p.servers[0]
+	for _, to := range slices.DeleteFunc(service.pathsFor(TCPOnly, TCP), (*path).down) {
 		if c := openSpare(ctx, to); c != nil {
-			old := s.spare.Swap(c)
-			time.AfterFunc(s.f.config.Timeout, old.close) // once its queries have ended
+			old := p.spare.Swap(c)
+			time.AfterFunc(service.f.config.Timeout, old.close) // once its queries have ended
 			return
 		}
 	}
@@ -100,7 +101,7 @@ func (c *spare) read() {
 func (c *spare) ping(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, stubTimeout)
 	defer cancel()
-	wire, err := c.exchange(ctx, probe.NewQuery(c.path.server.Zone))
+	wire, err := c.exchange(ctx, probe.NewQuery(c.path.server.Zones[0]))
 	return err == nil && dnswire.Rcode(wire) != dnswire.RcodeRefused
 }
 

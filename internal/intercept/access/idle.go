@@ -12,7 +12,7 @@ import (
 
 const (
 	// idleInterval is the longest time between the probes of an allowed client. It is less than
-	// strictForwardLimit, so that even an idle client can use the fallback when an outage begins.
+	// strictForwardLimit, so that even an idle client can use direct servers when an outage begins.
 	idleInterval = 4 * time.Minute
 	// idleRetry is the time until an idle round that was inconclusive or impossible is tried again.
 	idleRetry = 30 * time.Second
