@@ -142,6 +142,7 @@ func TestSearchReports(t *testing.T) {
 	n := newNode(t)
 	world := testenv.AddPod(t, n.Testbed, "world")
 	serveDNS(t, world.Namespace, netip.AddrPortFrom(world.IP4, 53), dns.HandlerFunc(answerReported))
+	must(t, n.DNS.SetEndpoints(world.Endpoints()[0]))
 
 	update := func(namespaces ...string) {
 		text := fmt.Appendf(nil, `---
@@ -165,8 +166,7 @@ status: {phase: Running, podIP: %[1]q, podIPs: [{ip: %[1]q}]}
 		t.Fatal(err)
 	}
 	d := n.start("reports", // the node's domain is not configured
-		fmt.Sprintf("listen: [%v]", addr), "intercept: {mode: none}", "guard: {enabled: false}",
-		fmt.Sprintf("upstreams: [{zones: [., cluster.local, in-addr.arpa, ip6.arpa], servers: ['%v']}]", world.IP4))
+		fmt.Sprintf("listen: [%v]", addr), "intercept: {mode: none}", "guard: {enabled: false}")
 	t.Cleanup(d.stop)
 	const without, with = "without dnsguard", "with dnsguard"
 	servers := map[string]netip.Addr{without: world.IP4, with: addr}

@@ -14,6 +14,7 @@
 //	purge       purges stale conntrack entries
 //	isolation   isolates tenants
 //	reports     reports what clients saw
+//	direct      all of these, while external names are forwarded past CoreDNS
 //
 // The files named operations cover configuration, startup and removal, and those named platforms other
 // network plugins, proxies and DNS servers. smoke is the system test of "make test", and fixture_test.go
@@ -39,6 +40,7 @@
 //	fixture_flood.go         floods from one pod, for the long tests
 //	fixture_interception.go  whether dnsguard or kube-dns answered
 //	fixture_upstreams.go     Corefiles, zones and outages
+//	fixture_direct.go        forwarding past CoreDNS
 //	fixture_hostile.go       an upstream that sends invalid or huge responses
 //	fixture_network.go       policies, routes, nftables and conntrack
 //	fixture_dataplane.go     nodes with a model of Cilium or Calico's eBPF dataplane

@@ -37,13 +37,14 @@ const cachedName = "www.example.com."
 // dnsguard runs only after start, so an untouched node is a control.
 type node struct {
 	*testbed.Testbed
-	t        *testing.T
-	dns      []*testbed.DNSPod
-	external *testbed.DNSPod // the resolver that CoreDNS forwards to; nil with fake DNS pods
-	pod      *testbed.Pod    // default/client
-	dir      string          // for configuration files and sockets
-	exe      string          // the dnsguard binary
-	cluster  cluster
+	t           *testing.T
+	dns         []*testbed.DNSPod
+	external    *testbed.DNSPod // the resolver that CoreDNS forwards to; nil with fake DNS pods
+	nameservers []netip.Addr    // of CoreDNS pods that are started afterwards; at first, external's
+	pod         *testbed.Pod    // default/client
+	dir         string          // for configuration files and sockets
+	exe         string          // the dnsguard binary
+	cluster     cluster
 
 	// These apply to dnsguard processes that are started afterwards.
 	corefile     string   // mounted as /etc/coredns/Corefile, unless empty
@@ -69,9 +70,15 @@ func newNode(t *testing.T) *node {
 func newCoreDNSNode(t *testing.T, corefile string, changes ...func(*cluster)) *node {
 	t.Helper()
 	n := newCoreDNSNodeWithoutPods(t, corefile, changes...)
+	n.startCoreDNS()
+	return n
+}
+
+// startCoreDNS starts two CoreDNS pods, and makes them the endpoints of kube-dns.
+func (n *node) startCoreDNS() {
+	n.t.Helper()
 	n.dns = []*testbed.DNSPod{n.addCoreDNS("dns-a"), n.addCoreDNS("dns-b")}
 	n.setEndpoints(n.dns...)
-	return n
 }
 
 // newCoreDNSNodeWithoutPods is newCoreDNSNode without the DNS pods.
@@ -89,9 +96,8 @@ func newCoreDNSNodeWithoutPods(t *testing.T, corefile string, changes ...func(*c
 		change(&n.cluster)
 	}
 	n.pod = n.addPod("default/client")
-	var err error
-	n.external, err = n.AddDNS(t.Context(), "external", testbed.ExternalZone(), testbed.RootZone())
-	must(t, err)
+	n.external = n.addResolver("external")
+	n.nameservers = []netip.Addr{n.external.IP4}
 	return n
 }
 
@@ -125,7 +131,7 @@ func newEmptyNode(t *testing.T) *node {
 // addCoreDNS starts a CoreDNS pod with n.corefile. It is not yet an endpoint.
 func (n *node) addCoreDNS(name string) *testbed.DNSPod {
 	n.t.Helper()
-	d, err := n.AddCoreDNS(n.t.Context(), name, tool(n.t, "e2e/tools/coredns"), n.corefile, n.external.IP4)
+	d, err := n.AddCoreDNS(n.t.Context(), name, tool(n.t, "e2e/tools/coredns"), n.corefile, n.nameservers...)
 	must(n.t, err)
 	return d
 }

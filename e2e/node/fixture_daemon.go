@@ -463,18 +463,10 @@ func (d *daemon) freeze() {
 	})
 }
 
-// replaceCorefile atomically replaces the Corefile that is mounted in a process.
-func replaceCorefile(t *testing.T, p *testbed.Process, corefile string) {
-	t.Helper()
-	file := p.ScratchPath("etc/coredns/Corefile")
-	must(t, os.WriteFile(file+".new", []byte(corefile), 0o600))
-	must(t, os.Rename(file+".new", file))
-}
-
 // remountCorefile gives the daemon another Corefile and waits until it uses it. It works once.
 func (d *daemon) remountCorefile(corefile string) {
 	d.t.Helper()
-	replaceCorefile(d.t, d.proc, corefile)
+	must(d.t, d.proc.MountCorefile(corefile))
 	d.awaitLog("applied a change", "Corefile")
 }
 

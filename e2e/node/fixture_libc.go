@@ -24,6 +24,9 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
+// libcs are the C libraries of container images.
+var libcs = []testbed.Libc{testbed.Glibc, testbed.Musl}
+
 // getaddrinfo resolves name in a new process with the search list of the pod, or
 // of the namespace "default" on the host. options are added to resolv.conf. It returns
 // the sorted addresses separated by spaces, or an error code such as "EAI_AGAIN".
@@ -52,11 +55,43 @@ func (n *node) getaddrinfo(
 	return result
 }
 
+// resolvingPod is a pod with its search list.
+type resolvingPod struct {
+	*testbed.Pod
+	namespace   string
+	nodeDomains string // appended to the search list
+}
+
+// expectLookups resolves names with glibc over UDP and TCP, and with musl. want maps them to their results.
+func (n *node) expectLookups(pod resolvingPod, server netip.AddrPort, want map[string]string) {
+	n.t.Helper()
+	for _, client := range []struct {
+		libc    testbed.Libc
+		options []string
+	}{
+		{testbed.Glibc, nil},
+		{testbed.Glibc, []string{"use-vc"}},
+		{testbed.Musl, nil},
+	} {
+		resolvConf := testbed.ResolvConf(server.Addr(), pod.namespace, client.options...)
+		resolvConf = strings.Replace(resolvConf, "\n", " "+pod.nodeDomains+"\n", 1)
+		stub, err := testbed.StartStub(pod.Namespace, testbed.Command{Path: libcProgram(n.t, client.libc)}, resolvConf)
+		must(n.t, err)
+		for name, result := range want {
+			out, err := stub.Lookup(name)
+			must(n.t, err)
+			if got, _, _ := strings.Cut(out, "\n"); got != result {
+				n.t.Errorf("%v in %s: %s = %s, want %s", client, pod.Name, name, got, result)
+			}
+		}
+		must(n.t, stub.Close())
+	}
+}
+
 // lookUpAll resolves count names from n.pod at once, with glibc and musl in turn. format has a verb
 // for the name's number. It returns how many results differ from want.
 func (n *node) lookUpAll(format string, count int, want string) (wrong int) {
 	var wg sync.WaitGroup
-	libcs := []testbed.Libc{testbed.Glibc, testbed.Musl}
 	results := make([]string, count)
 	for i := range count {
 		wg.Go(func() {

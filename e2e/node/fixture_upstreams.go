@@ -131,3 +131,27 @@ func (n *node) hangAllDNS() {
 		must(n.t, pod.Hang())
 	}
 }
+
+// reloadCoreDNS gives the CoreDNS pods another Corefile, and waits until they use it.
+func (n *node) reloadCoreDNS(corefile string) {
+	n.t.Helper()
+	for _, pod := range n.dns {
+		must(n.t, pod.CoreDNS.Reload(n.t.Context(), corefile))
+	}
+}
+
+// addResolver adds a pod that serves testbed.ExternalZone, and NXDOMAIN for other names.
+func (n *node) addResolver(name string) *testbed.DNSPod {
+	n.t.Helper()
+	resolver, err := n.AddDNS(n.t.Context(), name, testbed.ExternalZone(), testbed.RootZone())
+	must(n.t, err)
+	return resolver
+}
+
+// askedOf returns how many A queries for a name a server has received.
+func askedOf(t *testing.T, server *testbed.DNSPod, name string) int {
+	t.Helper()
+	counts, err := server.Counts()
+	must(t, err)
+	return counts[testbed.Question{Name: name, Type: dns.TypeA}]
+}

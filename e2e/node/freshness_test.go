@@ -6,7 +6,6 @@
 package node
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -316,12 +315,12 @@ func TestCorefileChangesBelowCut(t *testing.T) {
 
 			corefile := ttl.Replace(withPlugin(fmt.Sprintf("hosts {\n%s %s\nfallthrough\n}", addr, strings.Join(names, " "))))
 			if first == "CoreDNS" {
-				n.reloadCoreDNS(corefile, names[0])
+				n.reloadCoreDNS(corefile)
 				d.remountCorefile(corefile)
 			} else {
 				d.remountCorefile(corefile)
 				d.cacheNXDomain(names[0])
-				n.reloadCoreDNS(corefile, names[0])
+				n.reloadCoreDNS(corefile)
 			}
 			for _, name := range names {
 				if lag := n.lag(name, addr); lag > maxLag {
@@ -334,28 +333,6 @@ func TestCorefileChangesBelowCut(t *testing.T) {
 			}
 			d.awaitState("outage")
 			checkKnown("in an outage after the change")
-		})
-	}
-}
-
-// reloadCoreDNS gives the CoreDNS pods another Corefile, and waits until they resolve a name that it adds.
-func (n *node) reloadCoreDNS(corefile, name string) {
-	n.t.Helper()
-	for _, pod := range n.dns {
-		replaceCorefile(n.t, pod.CoreDNS.Process, corefile)
-		must(n.t, pod.CoreDNS.Signal(syscall.SIGUSR1))
-		n.t.Cleanup(func() {
-			if n.t.Failed() {
-				n.t.Logf("log of %s:\n%s", pod.Name, pod.CoreDNS.Log)
-			}
-		})
-	}
-	for _, pod := range n.dns {
-		await(n.t, pod.Name+" to reload", func() bool {
-			ctx, cancel := context.WithTimeout(n.t.Context(), time.Second)
-			defer cancel()
-			reply, err := testbed.Query(ctx, pod.Namespace, "udp", pod.Endpoints()[0], name, dns.TypeA)
-			return err == nil && len(reply.Answer) > 0
 		})
 	}
 }

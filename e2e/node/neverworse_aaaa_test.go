@@ -45,7 +45,6 @@ func TestCorefileTurnsAAAAOff(t *testing.T) {
 					t.Errorf("%s: %s = %s, want %s", libc, name, got, want)
 				}
 			}
-			libcs := []testbed.Libc{testbed.Glibc, testbed.Musl}
 			for i := range 20 {
 				compare(libcs[i%len(libcs)], fmt.Sprintf("n%d.example.org", i))
 			}

@@ -326,7 +326,7 @@ func TestBrokenCorefile(t *testing.T) {
 	}
 	d.awaitDenied(denied, clusterIP4)
 
-	replaceCorefile(t, d.proc, strings.Replace(n.corefile, "kubernetes", "kubernets", 1))
+	must(t, d.proc.MountCorefile(strings.Replace(n.corefile, "kubernetes", "kubernets", 1)))
 	d.awaitWarning("plugin kubernets")
 	await(t, "interception to stop", func() bool { return !n.intercepted(n.pod, clusterIP4) })
 	if n.intercepted(late, clusterIP4) {
@@ -351,7 +351,7 @@ func TestCorefileSyntaxError(t *testing.T) {
 	broken := strings.TrimSuffix(n.corefile, "}\n")
 
 	coreDNS := n.dns[0].CoreDNS
-	replaceCorefile(t, coreDNS.Process, broken)
+	must(t, coreDNS.MountCorefile(broken))
 	must(t, coreDNS.Signal(syscall.SIGUSR1))
 	await(t, "CoreDNS to reject the Corefile", func() bool { return strings.Contains(coreDNS.Log.String(), "Syntax error") })
 	d.remountCorefile(broken)
