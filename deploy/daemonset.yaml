@@ -111,7 +111,7 @@ spec:
               - matchExpressions:
                   - {key: dnsguard.io/off, operator: DoesNotExist}
                   - {key: type, operator: NotIn, values: [virtual-kubelet]}
-                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate, auto]}
                   - {key: dnsguard.io/canary, operator: DoesNotExist} # left to a canary release
       tolerations:
         - operator: Exists

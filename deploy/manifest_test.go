@@ -241,6 +241,7 @@ func checkScheduling(t *testing.T, spec corev1.PodSpec) {
 		"dnsguard.io/off=true":                   false,
 		"type=virtual-kubelet":                   false,
 		"eks.amazonaws.com/compute-type=fargate": false,
+		"eks.amazonaws.com/compute-type=auto":    false,
 		"eks.amazonaws.com/compute-type=ec2":     true,
 	} {
 		if got := runsOn(t, spec.Affinity, stage, label); got != want {

@@ -24,7 +24,7 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - {key: type, operator: NotIn, values: [virtual-kubelet]}
-                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate, auto]}
       tolerations:
         - operator: Exists
       hostNetwork: true
