@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/dnsguard/dnsguard/e2e/robustness/check"
@@ -29,13 +30,17 @@ type daemon struct {
 	memory          *testenv.MemoryGroup
 	cpu             *testenv.CPUGroup
 	logs            []*testbed.LogBuffer // of all processes
+	mounting        sync.Mutex           // keeps an edit of the Corefile from meeting a process that starts or exits
 }
 
 // launch starts a process with the memory limit and a CPU share of its own, as in a pod.
 func (d *daemon) launch() error {
+	d.mounting.Lock()
+	defer d.mounting.Unlock()
 	n := d.node
 	serviceEnv := "KUBE_DNS_SERVICE_HOST=" + n.DNS.Addr(true).Addr().String()
-	p, err := n.LaunchDaemon(n.programs.dnsguard, d.settings(), goMemoryLimit, serviceEnv)
+	resolvConf := testbed.NodeResolvConf(n.nameservers()...)
+	p, err := n.LaunchDaemonWith(n.programs.dnsguard, d.settings(), n.corefile(), resolvConf, goMemoryLimit, serviceEnv)
 	if err != nil {
 		return err
 	}
@@ -50,7 +55,7 @@ func (d *daemon) settings() string {
 		settings = "intercept: {mode: cluster-ip, ebpfDataplane: true}\n"
 	}
 	if d.node.direct {
-		settings += fmt.Sprintf("upstreams: [{servers: [%v]}]\n", d.node.resolverIP)
+		settings += "upstreams: [{servers: [/etc/resolv.conf]}]\n"
 	}
 	return settings
 }
@@ -83,6 +88,8 @@ func awaitReady(ctx context.Context, p *testbed.Daemon) error {
 
 // kill returns an error if the process has already exited.
 func (d *daemon) kill() error {
+	d.mounting.Lock()
+	defer d.mounting.Unlock()
 	select {
 	case <-d.Done():
 		return fmt.Errorf("dnsguard exited by itself: %w", d.Err())
@@ -92,4 +99,8 @@ func (d *daemon) kill() error {
 	}
 }
 
-func (d *daemon) shutDown() error { return d.Shutdown(d.node.t.Context()) }
+func (d *daemon) shutDown() error {
+	d.mounting.Lock()
+	defer d.mounting.Unlock()
+	return d.Shutdown(d.node.t.Context())
+}

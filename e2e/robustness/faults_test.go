@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"syscall"
@@ -70,11 +69,8 @@ func (f *fault) lasting(d time.Duration) *fault {
 // Cilium from the start, with translation at the socket and a tunnel.
 var ebpfDataplane = &fault{name: "ebpf-dataplane", target: plugin}
 
-// direct is no fault either. dnsguard then forwards external names to CoreDNS's resolver, as after a migration.
-var direct = &fault{name: "direct", target: configuration}
-
 func faultNamed(name string) *fault {
-	all := append([]*fault{ebpfDataplane, direct}, faults...)
+	all := slices.Concat([]*fault{ebpfDataplane, direct, direct6}, faults, directFaults)
 	if i := slices.IndexFunc(all, func(f *fault) bool { return f.name == name }); i >= 0 {
 		return all[i]
 	}
@@ -97,7 +93,7 @@ var faults = []*fault{
 	daemonFault("upgrade", quietTime, (*daemon).shutDown, (*daemon).restart, check.Down),
 	daemonFault("restart", 0, (*daemon).shutDown, (*daemon).restart, check.Down), // as for a new configuration
 	// CoreDNS would reject the file and keep its configuration, so only dnsguard gets it.
-	daemonFault("corefile-broken", usual, mountCorefile(brokenCorefile), mountCorefile(testbed.KubeadmCorefile)),
+	daemonFault("corefile-broken", usual, breakCorefile, mountCorefile),
 	{name: "delete-dnsguard0", target: device, states: states{check.DeviceDeleted}, start: onDaemon(deleteDevice)},
 	{
 		name:        "switch-off",
@@ -130,9 +126,9 @@ var faults = []*fault{
 	unsyncedFault("dns-unsynced", replicas, check.Outage, check.Unsynced),
 	unsyncedFault("dns-unsynced-one", 1, check.Lossy, check.PartlyUnsynced),
 
-	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}, check.ResolverDown),
+	resolverFault("resolver-dead", testbed.Faults{Unresponsive: true}, check.ResolverDown, check.NoResolver),
 	resolverFault("resolver-servfail", testbed.Faults{Rcode: dns.RcodeServerFailure, Delay: check.ResolverLatency},
-		check.ResolverDown),
+		check.ResolverDown, check.NoResolver),
 	resolverFault("resolver-slow", testbed.Faults{Delay: 900 * time.Millisecond}, check.ResolverSlow),
 	resolverFault("resolver-slower", testbed.Faults{Delay: check.SlowestResolver},
 		check.ResolverSlow, check.BeyondStaleTimer),
@@ -222,7 +218,7 @@ func unsyncedFault(name string, count int, restarting, unsynced check.State) *fa
 var healthyResolver = testbed.Faults{Delay: check.ResolverLatency}
 
 func resolverFault(name string, f testbed.Faults, s ...check.State) *fault {
-	set := func(f testbed.Faults) action { return func(n *node) error { return n.resolver.SetFaults(f) } }
+	set := func(f testbed.Faults) action { return func(n *node) error { return n.setServerFaults(f) } }
 	return &fault{name: name, target: upstream, usualLength: usual, states: s, start: set(f), end: set(healthyResolver)}
 }
 
@@ -235,11 +231,15 @@ func networkFault(name, rules string, s ...check.State) *fault {
 		usualLength: usual,
 		states:      s,
 		start: func(n *node) error {
+			var exempt string
+			for _, addr := range append(n.nameservers(), n.stub.addr) {
+				exempt += fmt.Sprintf("; %s daddr %v accept", map[bool]string{true: "ip", false: "ip6"}[addr.Is4()], addr)
+			}
 			return n.nftIn(n.Gateway, fmt.Sprintf(`table inet fault { chain forward {
 				type filter hook forward priority 0
-				ip saddr %v meta mark set 1; ip6 saddr %v meta mark set 1; ip daddr %v accept
+				ip saddr %v meta mark set 1; ip6 saddr %v meta mark set 1%s
 				meta l4proto { tcp, udp } th dport 53 jump { %s; }
-			}; }`, n.Node.IP4, n.Node.IP6, n.resolverIP, rules))
+			}; }`, n.Node.IP4, n.Node.IP6, exempt, rules))
 		},
 		end: func(n *node) error { return n.nftIn(n.Gateway, "delete table inet fault") },
 	}
@@ -303,14 +303,20 @@ func signal(s syscall.Signal) func(*daemon) error {
 // throttle leaves the daemon enough CPU for its heartbeat, but not for its clients.
 func throttle(d *daemon) error { return d.cpu.Throttle(time.Millisecond, 200*time.Millisecond) }
 
-// brokenCorefile lacks its last brace.
-var brokenCorefile = strings.TrimSuffix(testbed.KubeadmCorefile, "}\n")
+// breakCorefile mounts the Corefile without its last brace.
+func breakCorefile(d *daemon) error {
+	return d.MountCorefile(strings.TrimSuffix(d.node.corefile(), "}\n"))
+}
 
-// mountCorefile replaces the daemon's Corefile atomically, as kubelet does.
-func mountCorefile(corefile string) func(*daemon) error {
-	return func(d *daemon) error {
-		path := d.ScratchPath("etc/coredns/Corefile")
-		return errors.Join(os.WriteFile(path+".new", []byte(corefile), 0o600), os.Rename(path+".new", path))
+// mountCorefile mounts CoreDNS's current Corefile.
+func mountCorefile(d *daemon) error {
+	d.mounting.Lock()
+	defer d.mounting.Unlock()
+	select {
+	case <-d.Done():
+		return nil // the next process starts with it
+	default:
+		return d.MountCorefile(d.node.corefile())
 	}
 }
 
@@ -407,7 +413,7 @@ func rollOut(n *node) error {
 func changeRecords(n *node) error {
 	defer n.open(check.CoreDNSLags, "")() // until the change is published
 	version := n.objects.version + 1
-	n.declareVersion(version)
+	n.declare(func() { n.version = version })
 	return errors.Join(n.update(func(o *objects) { o.version = version }), n.setZones(version))
 }
 

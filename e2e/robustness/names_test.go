@@ -21,10 +21,12 @@ const externalTTL = 5 * time.Second
 // name is a name with its true answer, and the data that gives it that answer.
 type name struct {
 	check.Name
-	qtype    uint16 // for a client that does not use libc
-	answer   string
-	manifest []byte // for the API server
-	records  string // for the zone example.com
+	qtype       uint16 // for a client that does not use libc
+	answer      string
+	manifest    []byte // for the API server
+	records     string // for the resolvers' zone example.com
+	stubRecords string // for the server of stubZone
+	hosts       string // for CoreDNS's hosts plugin
 }
 
 // short returns the name as an application would pass it to getaddrinfo.

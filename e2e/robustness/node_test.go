@@ -21,15 +21,21 @@ const replicas = 2 // of CoreDNS
 type node struct {
 	*world
 	*testbed.Testbed
-	daemon     *daemon            // nil on the control
-	dataplane  *testbed.Dataplane // nil with kube-proxy
-	resolver   *testbed.DNSServer // behind CoreDNS
-	resolverIP netip.Addr
-	dns        []*testbed.DNSPod // owned by the faults of the target dnsPods
-	pods       sync.Map          // *testbed.Pod by kind of client
+	daemon    *daemon            // nil on the control
+	dataplane *testbed.Dataplane // nil with kube-proxy
+	resolvers []server           // behind CoreDNS
+	stub      server             // for stubZone
+	dns       []*testbed.DNSPod  // owned by the faults of the target dnsPods
+	pods      sync.Map           // *testbed.Pod by kind of client
 
 	mu      sync.Mutex // guards objects and the Testbed's own methods
 	objects objects
+}
+
+// server is a DNS server outside the cluster.
+type server struct {
+	*testbed.DNSServer
+	addr netip.Addr
 }
 
 // objects is the part of the cluster's state that faults change.
@@ -63,25 +69,52 @@ func (n *node) populate() error {
 		}
 	}
 
-	p, err := n.AddRemotePod("resolver")
-	if err != nil {
+	if err := n.addServers(); err != nil {
 		return err
 	}
-	n.resolver, err = testbed.NewDNSServer(n.t.Context(), p.Namespace, nil, p.Endpoints()...)
-	if err != nil {
-		return err
-	}
-	n.t.Cleanup(func() { n.resolver.Close() })
-	n.resolverIP = p.IP4
-	err = errors.Join(
+	err := errors.Join(
 		n.update(func(o *objects) { o.port = 80 }),
 		n.setZones(0),
-		n.resolver.SetFaults(healthyResolver),
+		n.setServerFaults(healthyResolver),
 	)
 	if err != nil {
 		return err
 	}
 	return n.scaleUp()
+}
+
+// addServers starts the server of stubZone, and one resolver, or two for direct forwarding.
+func (n *node) addServers() error {
+	servers := make([]server, 2)
+	if n.direct {
+		servers = make([]server, 3)
+	}
+	for i := range servers {
+		p, err := n.AddRemotePod("resolver")
+		if err != nil {
+			return err
+		}
+		s, err := testbed.NewDNSServer(n.t.Context(), p.Namespace, nil, p.Endpoints()...)
+		if err != nil {
+			return err
+		}
+		n.t.Cleanup(func() { s.Close() })
+		servers[i] = server{s, p.IP4}
+		if n.overIPv6 {
+			servers[i].addr = p.IP6
+		}
+	}
+	n.stub, n.resolvers = servers[0], servers[1:]
+	return nil
+}
+
+// setServerFaults applies faults to all servers behind CoreDNS.
+func (n *node) setServerFaults(f testbed.Faults) error {
+	err := n.stub.SetFaults(f)
+	for _, r := range n.resolvers {
+		err = errors.Join(err, r.SetFaults(f))
+	}
+	return err
 }
 
 func (n *node) pod(kind string) *testbed.Pod {
@@ -139,20 +172,26 @@ func (n *node) update(change func(*objects)) error {
 
 func (n *node) publish() error { return n.update(func(*objects) {}) }
 
-// setZones gives the resolver a version of the external names.
+// setZones gives the servers a version of the external names.
 func (n *node) setZones(version int) error {
-	text := fmt.Appendf(nil, "$TTL %d\n@ SOA ns hostmaster 1 7200 1800 86400 %[1]d\n", externalTTL/time.Second)
+	public := fmt.Sprintf("$TTL %d\n@ SOA ns hostmaster 1 7200 1800 86400 %[1]d\n", externalTTL/time.Second)
+	private := public
 	for _, c := range clients {
-		for _, name := range c.names(version, 0, 0) {
-			text = append(text, name.records...)
+		for _, name := range append(c.names(version, 0, 0), c.corefileNames(false)...) {
+			public += name.records
+			private += name.stubRecords
 		}
 	}
-	zone, err := testbed.ParseZone("example.com.", string(text))
+	zone, err := testbed.ParseZone("example.com.", public)
+	stub, stubErr := testbed.ParseZone(stubZone, private)
 	hostile, hostileErr := hostileZone()
-	if err := errors.Join(err, hostileErr); err != nil {
+	if err := errors.Join(err, stubErr, hostileErr); err != nil {
 		return err
 	}
-	n.resolver.SetZones(zone, hostile, testbed.RootZone())
+	for _, r := range n.resolvers {
+		r.SetZones(zone, hostile, testbed.RootZone())
+	}
+	n.stub.SetZones(stub)
 	return nil
 }
 
@@ -165,7 +204,7 @@ func (n *node) scaleUp() error {
 		if err != nil {
 			return err
 		}
-		c, err := p.StartCoreDNS(n.t.Context(), n.programs.coreDNS, testbed.KubeadmCorefile, n.resolverIP)
+		c, err := p.StartCoreDNS(n.t.Context(), n.programs.coreDNS, n.corefile(), n.nameservers()...)
 		if err != nil {
 			return err
 		}

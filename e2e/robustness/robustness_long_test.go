@@ -27,7 +27,7 @@ var (
 	scheduleFlag = flag.String("schedule", "", "TestSchedules: play this `schedule`")
 	seedsFlag    = flag.String("seeds", "", "TestSchedules: play the random schedules `FIRST[-LAST]`")
 	shrinkFlag   = flag.String("shrink", "", "with -schedule: find the fewest events that violate this `rule`")
-	directFlag   = flag.Bool("direct", false, "TestFaults: play every fault with external names forwarded past CoreDNS")
+	directFlag   = flag.Bool("direct", false, "play every fault with direct forwarding, or only the seeds that have it")
 	recheckFlag  = flag.Bool("recheck", false, "judge the histories of the last runs instead of playing them")
 )
 
@@ -43,6 +43,9 @@ func TestFaults(t *testing.T) {
 		} else if !slices.ContainsFunc(played, func(r regression) bool { return r.isolates(f) }) {
 			verify(t, f.name, schedule{{length: f.usualLength, fault: f}})
 		}
+	}
+	for _, f := range directFaults {
+		verify(t, f.name, schedule{{fault: direct}, {length: f.usualLength, fault: f}})
 	}
 }
 
@@ -76,7 +79,10 @@ func TestSchedules(t *testing.T) {
 			t.Fatalf("-seeds is %q, want a number or a range such as 1-8", *seedsFlag)
 		}
 		for seed := first; seed <= last; seed++ {
-			verify(t, fmt.Sprint("seed-", seed), randomSchedule(seed))
+			s := randomSchedule(seed)
+			if s.direct() || !*directFlag {
+				verify(t, fmt.Sprint("seed-", seed), s)
+			}
 		}
 	default:
 		for _, r := range regressions(t) {

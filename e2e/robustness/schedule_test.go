@@ -58,7 +58,7 @@ func parseSchedule(text string) (s schedule, err error) {
 			return nil, err
 		}
 	}
-	return s, nil
+	return s, s.validateForDirect()
 }
 
 // validateForDataplane rejects the faults that cannot be played with ebpfDataplane.
@@ -100,10 +100,10 @@ func (s schedule) isolates(f *fault) bool {
 }
 
 // randomSchedule draws bursts of overlapping events from a few faults. With all faults in
-// every run, the control would rarely be healthy enough for a comparison.
+// every run, the control would rarely be healthy enough for a comparison. Odd seeds forward directly.
 func randomSchedule(seed uint64) (s schedule) {
 	const (
-		kinds          = 6 // of faults, in addition to records-change
+		kinds          = 6 // of faults, in addition to those that every run has
 		bursts         = 4
 		eventsPerBurst = 4
 		interval       = 30 * time.Second // between bursts
@@ -117,6 +117,13 @@ func randomSchedule(seed uint64) (s schedule) {
 	pool := slices.DeleteFunc(slices.Clone(faults), func(f *fault) bool { return f.target == neighbor })
 	rng.Shuffle(len(pool), func(i, j int) { pool[i], pool[j] = pool[j], pool[i] })
 	pool = append(pool[:kinds], faultNamed("records-change"))
+	if seed%2 == 1 {
+		s = schedule{{fault: []*fault{direct, direct6}[rng.IntN(2)]}}
+		pool = append(pool, oneResolverFaults[rng.IntN(len(oneResolverFaults))])
+		if !slices.Contains(pool, faultNamed("corefile-broken")) {
+			pool = append(pool, corefileEdit)
+		}
+	}
 
 	for burst := range time.Duration(bursts) {
 		for range eventsPerBurst {
@@ -191,8 +198,10 @@ func TestParseScheduleErrors(t *testing.T) {
 		"1..5+2:hang":                        "duration",
 		"0+0:ebpf-dataplane 0+1:loss-5":      "loss-5 needs netfilter",
 		"0+0:ebpf-dataplane 0+0:dns-rollout": "dns-rollout removes endpoints",
-		"0+1:meteor":                         "unknown fault",
-		"0+5:hang 4+1:kill":                  "overlaps another fault of the daemon",
+		"0+1:resolver-dead-one":              "needs the event 0+0:direct",
+		"0+0:direct 0+1:corefile-edit 5+1:corefile-broken": "can hide corefile-edit",
+		"0+1:meteor":        "unknown fault",
+		"0+5:hang 4+1:kill": "overlaps another fault of the daemon",
 	} {
 		if _, err := parseSchedule(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("parseSchedule(%q) = %v, want an error with %q", text, err, want)

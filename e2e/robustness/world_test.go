@@ -42,12 +42,14 @@ type world struct {
 	programs    programs
 	onDataplane bool // see ebpfDataplane
 	direct      bool // see direct
+	overIPv6    bool // see direct6
 	nodes       [2]*node
 	restarts    sync.WaitGroup // of the daemon, until it is ready
 
 	namesMu sync.Mutex
-	version int // of the names
-	faults  int // that have begun
+	version int  // of the names
+	faults  int  // that have begun
+	edited  bool // see corefileEdit
 }
 
 // settingUp staggers parallel runs: building one takes more CPU than playing it.
@@ -58,7 +60,7 @@ func newWorld(t *testing.T, p programs, s schedule) *world {
 	settingUp.Lock()
 	defer settingUp.Unlock()
 
-	w := &world{t: t, programs: p, onDataplane: s.has(ebpfDataplane), direct: s.has(direct)}
+	w := &world{t: t, programs: p, onDataplane: s.has(ebpfDataplane), direct: s.direct(), overIPv6: s.has(direct6)}
 	d := &daemon{memory: testenv.NewMemoryGroup(t, memoryLimit), cpu: testenv.NewCPUGroup(t)}
 	for i := range w.nodes {
 		n := &node{world: w, Testbed: testenv.New(t)}
@@ -108,7 +110,7 @@ func (w *world) onBoth(a action) bool {
 func (w *world) run(s schedule) *check.History {
 	w.zero = time.Now().Add(warmUp)
 	w.history = check.History{Schedule: s.String(), Versions: map[string][]check.Version{}}
-	w.declareVersion(0)
+	w.declare(func() { w.version = 0 })
 	if w.onDataplane {
 		w.openAt(-check.Forever, check.EBPFDataplane, "")
 	}
@@ -198,16 +200,19 @@ func (w *world) declareNames(c *client, serial int) []name {
 	w.namesMu.Lock()
 	defer w.namesMu.Unlock()
 	names := c.names(w.version, serial, w.faults)
+	if w.direct {
+		names = c.directNames(names, w.edited)
+	}
 	for _, n := range names {
 		w.setAnswer(n.FQDN, n.answer)
 	}
 	return names
 }
 
-// declareVersion records a change of the names. Call it before a node makes the change.
-func (w *world) declareVersion(version int) {
+// declare records a change of the names, which runs with w.namesMu. Call it before a node makes the change.
+func (w *world) declare(change func()) {
 	w.namesMu.Lock()
-	w.version = version
+	change()
 	w.namesMu.Unlock()
 	for _, c := range clients {
 		w.declareNames(c, 0)

@@ -161,9 +161,8 @@ var exceptions = []exception{
 		period: period{text: "the first " + inSeconds(detection)},
 	},
 	{
-		kind: limit,
-		event: "the node is cut off or kube-dns recovers, " +
-			"and the name has such an error or goes to a server after `service`",
+		kind:  limit,
+		event: "the node is cut off or kube-dns recovers, and the name has such an error",
 		scope: untested("pods' UDP"),
 		effect: effect{
 			text:  "are up to " + inSeconds(staleTimer) + " late for each search step",
@@ -500,7 +499,7 @@ var exceptions = []exception{
 	},
 	{
 		kind:   noise,
-		event:  "a CoreDNS pod exits, at a different moment on each node",
+		event:  "a CoreDNS pod exits or reloads, at a different moment on each node",
 		scope:  wasToKubeDNS,
 		effect: reset,
 		period: atExit,
@@ -593,6 +592,6 @@ var (
 	unprotected     = effect{text: "fail in an outage, as on the control", rules: []Rule{SurvivesOutage}}
 	anyEffect       = effect{
 		text:  "break any rule, except by a false answer",
-		rules: []Rule{NeverWorse, Fresh, Policies, StaysOff, SurvivesOutage, WaitsOnce, ResetOnce},
+		rules: []Rule{NeverWorse, Fresh, Policies, StaysOff, SurvivesOutage, WaitsOnce, FailsOver, ResetOnce},
 	}
 )

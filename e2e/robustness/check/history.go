@@ -71,6 +71,7 @@ type Client struct {
 type Name struct {
 	Kind, FQDN string
 	External   bool          `json:",omitzero"` // CoreDNS needs its upstream resolver to answer
+	Direct     bool          `json:",omitzero"` // dnsguard forwards it to that resolver itself
 	Alias      bool          `json:",omitzero"` // an ExternalName Service
 	Large      bool          `json:",omitzero"` // over 1,232 bytes
 	TTL        time.Duration `json:",omitzero"` // how long CoreDNS itself may return an old value
@@ -128,6 +129,7 @@ const (
 	Unsynced         State = "unsynced"           // kube-dns answers SERVFAIL for cluster names
 	PartlyUnsynced   State = "partly unsynced"    // one of its endpoints does
 	ResolverDown     State = "resolver down"      // CoreDNS cannot forward some or all queries
+	NoResolver       State = "no resolver"        // a ResolverDown of all resolvers
 	ResolverSlow     State = "resolver slow"      // CoreDNS's cache decides the latency of external names
 	BeyondStaleTimer State = "beyond stale timer" // the resolver takes longer than timeouts.stale
 	CutOff           State = "cut off"            // kube-dns answers pods but not the node
@@ -138,6 +140,7 @@ const (
 	CoreDNSLags      State = "CoreDNS lags"       // it does not see changes to Services
 	CoreDNSHung      State = "CoreDNS hung"       // some of its processes are stopped, and will resume
 	Lameduck         State = "lameduck"           // CoreDNS pods are no longer endpoints, and exit at its end
+	Reloading        State = "reloading"          // CoreDNS pods close their connections for a new Corefile
 	Unready          State = "unready"            // one CoreDNS pod is unready, but answers; kube-proxy may use it
 	Denied           State = "denied"             // a policy denies DNS to the pod Subject
 	Firewalled       State = "firewalled"         // the host's rules block the listener

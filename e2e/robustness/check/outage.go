@@ -6,7 +6,7 @@ import (
 )
 
 // mustSurvive reports whether an upstream that the lookup needs is down, but dnsguard can answer from
-// its cache or the Service watch.
+// its cache, the Service watch or a resolver of the node.
 func (h *History) mustSurvive(l Lookup) bool {
 	if l.Client.OptedOut || h.neverAllowed(l) {
 		return false
@@ -19,7 +19,30 @@ func (h *History) mustSurvive(l Lookup) bool {
 	}
 	_, known := h.lastResolved(l)
 	fromWatch := l.Name.ClusterIP && h.admittedWhileIdle(l)
-	return known || fromWatch || h.onlySearchFails(l)
+	return known || fromWatch || h.onlySearchFails(l) || h.directInOutage(l)
+}
+
+// directInOutage reports whether l goes past kube-dns, in an outage that dnsguard must have noticed.
+func (h *History) directInOutage(l Lookup) bool {
+	return l.Name.Direct && h.any([]State{Outage}, func(w Window) bool {
+		noticed := w.From+detection+Precision < l.At && l.end() <= w.To
+		return noticed && h.goesDirect(l, w.From-detection)
+	})
+}
+
+// mustFailOver reports whether l goes past a healthy kube-dns to resolvers of which one fails.
+func (h *History) mustFailOver(l Lookup) bool {
+	kubeDNSFails := h.overlaps(l.At-detection, l.end(), Outage, Lossy, Unsynced, PartlyUnsynced)
+	return l.Name.Direct && h.overlaps(l.At, l.At, ResolverDown) && !kubeDNSFails && h.goesDirect(l, l.At)
+}
+
+// goesDirect reports whether dnsguard has served the client since the given time, may forward for it, and
+// has a resolver that works.
+func (h *History) goesDirect(l Lookup, since time.Duration) bool {
+	if h.overlaps(l.At-2*failureTTL, l.end(), NoResolver, ResolverSlow, ConntrackFull) {
+		return false
+	}
+	return !h.mayBypass(l, since, l.end()) && !h.connectedToKubeDNS(l) && h.probed(l)
 }
 
 // admittedWhileIdle reports whether dnsguard must have noticed the end of the pod's denial, even if the

@@ -131,3 +131,23 @@ func TestWaitsOnce(t *testing.T) {
 		{"in the next failure", windows{window(ResolverDown, 60, 90)}, lookups{waits(15), waits(65)}, ""},
 	})
 }
+
+func TestDirectForwarding(t *testing.T) {
+	direct := func(l *Lookup) {
+		created(l)
+		outside(l)
+		l.Name.Direct = true
+	}
+	lost := lookups{lookup(20, timeout, timeout, direct)}
+	outage, oneDown := window(Outage, 10, 40), window(ResolverDown, 10, 40)
+	checkOutage(t, nil, []outageCase{
+		{"new name in an outage", windows{outage}, lost, SurvivesOutage},
+		{"before the detection", windows{outage}, lookups{lookup(11, timeout, timeout, direct)}, ""},
+		{"new pod", windows{outage}, lookups{lookup(20, timeout, timeout, direct, inNewPod)}, ""},
+		{"no resolver either", windows{outage, oneDown, window(NoResolver, 10, 40)}, lost, ""},
+		{"one resolver fails", windows{oneDown}, lost, FailsOver},
+		{"slow failover", windows{oneDown}, lookups{lookup(20, nxdomain.after(1), timeout, direct)}, FailsOver},
+		{"quick failover", windows{oneDown}, lookups{lookup(20, nxdomain.after(0.3), timeout, direct)}, ""},
+		{"bypassed", windows{oneDown, window(SwitchedOff, 5, 30)}, lost, ""},
+	})
+}

@@ -160,7 +160,10 @@ var (
 		text: "once, within " + inSeconds(nextLookup),
 		covers: func(h *History, l Lookup) bool {
 			previous, _ := h.lastDialed(l)
-			return h.any([]State{Lameduck}, func(w Window) bool {
+			reloaded := h.any([]State{Reloading}, func(w Window) bool {
+				return previous <= w.To && w.From <= l.Guarded.Dialed && l.Guarded.Dialed <= w.To+nextLookup+Precision
+			})
+			return reloaded || h.any([]State{Lameduck}, func(w Window) bool {
 				sinceExit := l.Guarded.Dialed - w.To
 				return previous <= w.From+Precision && -Precision <= sinceExit && sinceExit <= nextLookup+Precision
 			})

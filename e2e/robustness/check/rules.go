@@ -14,6 +14,7 @@ const (
 	lease      = 30 * time.Second       // for a new policy to apply
 	idleProbe  = 4 * time.Minute        // for it to apply to a pod that sends no query
 	switchOff  = 2 * time.Second        // for the annotation to apply
+	failover   = time.Second            // for a lookup while one of the node's resolvers fails
 	// resumption is the time to serve all clients again after a fault.
 	resumption = 6 * time.Second
 	// maxResumption replaces it after repeated pauses, which dnsguard makes longer.
@@ -47,6 +48,7 @@ const (
 	StaysOff       Rule = "stays off"
 	SurvivesOutage Rule = "survives an outage"
 	WaitsOnce      Rule = "one wait for a stale answer"
+	FailsOver      Rule = "fails over to another resolver"
 )
 
 // lookupRule is a rule that each lookup must satisfy. It makes no allowances: those are exceptions.
@@ -63,6 +65,7 @@ func (h *History) lookupRules() []lookupRule {
 	notWorse := func(l Lookup) bool { return !h.worse(l, l.Guarded, l.Control) }
 	fresh := func(l Lookup) bool { return !h.outdated(l) }
 	prompt := func(l Lookup) bool { return l.Guarded.Took <= noticeable }
+	failedOver := func(l Lookup) bool { return wasTrue(l) && l.Guarded.Took < failover }
 	answeredOnConnection := func(l Lookup) bool { return l.keepsConnection() && answered(l) }
 
 	return []lookupRule{
@@ -73,6 +76,7 @@ func (h *History) lookupRules() []lookupRule {
 		{name: StaysOff, applies: h.offDuringOutage, holds: unanswered},
 		{name: SurvivesOutage, applies: h.mustSurvive, holds: wasTrue},
 		{name: WaitsOnce, applies: h.refreshFailed, holds: prompt},
+		{name: FailsOver, applies: h.mustFailOver, holds: failedOver},
 		{name: ResetOnce, applies: answeredOnConnection, holds: h.keptConnection},
 	}
 }
