@@ -156,9 +156,11 @@ func TestGuardSparesNewFlows(t *testing.T) {
 					n.setEndpoints(n.dns...)
 				}
 
-				wait := drive(t, []*stream{
-					{name: "new sockets", ns: n.pod.Namespace, load: uncachedLoad(clusterIP4, 50, 100)},
-				})
+				// Each query has its own port. One that got a closed socket's would continue that flow, which
+				// TestKeptSocketsWhileProxyLags covers.
+				load := uncachedLoad(clusterIP4, 50, 100)
+				load.Sockets = load.Queries
+				wait := drive(t, []*stream{{name: "new sockets", ns: n.pod.Namespace, load: load}})
 				// With one attempt, a lost reply fails the lookup.
 				const name = "libc.uncached.example.com"
 				if got := n.getaddrinfo(testbed.Glibc, n.pod.Namespace, clusterIP4, name, "attempts:1"); got != uncachedAddr {
