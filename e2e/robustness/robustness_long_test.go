@@ -220,13 +220,11 @@ func built(t *testing.T) programs {
 }
 
 func TestMain(m *testing.M) {
-	// A run uses a fifth of a CPU on average, but all of one while it starts CoreDNS or the daemon.
-	// The command line is parsed later and takes precedence.
-	const (
-		runsPerCPU = 2
-		maxRuns    = 8
-	)
-	err := flag.Set("test.parallel", strconv.Itoa(min(runsPerCPU*runtime.GOMAXPROCS(0), maxRuns)))
+	// A run needs all of a CPU while it starts CoreDNS or the daemon. With two runs for each CPU, a slower
+	// host then delays the others' lookups by half a second. The command line is parsed later and takes precedence.
+	const maxRuns = 8
+	runs := min(runtime.GOMAXPROCS(0)*3/2, maxRuns)
+	err := flag.Set("test.parallel", strconv.Itoa(runs))
 	if err == nil {
 		buildDir, err = os.MkdirTemp("", "dnsguard-test")
 	}
