@@ -4,6 +4,7 @@ package node
 
 import (
 	"fmt"
+	"net"
 	"net/netip"
 	"strings"
 	"sync"
@@ -86,14 +87,18 @@ func (n *node) publish(records string) {
 // serveDNS serves a handler on an address in the namespace until the test ends.
 func serveDNS(t *testing.T, ns *testbed.Namespace, addr netip.AddrPort, h dns.Handler) {
 	t.Helper()
-	pc, err := ns.ListenPacket(t.Context(), "udp", addr.String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	l, err := ns.Listen(t.Context(), "tcp", addr.String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	// The address may be that of a server which was just closed. A child that a parallel test has forked holds
+	// a copy of its sockets until it calls execve.
+	var pc net.PacketConn
+	var l net.Listener
+	awaitNoError(t, func() (err error) {
+		pc, err = ns.ListenPacket(t.Context(), "udp", addr.String())
+		return err
+	})
+	awaitNoError(t, func() (err error) {
+		l, err = ns.Listen(t.Context(), "tcp", addr.String())
+		return err
+	})
 	servers := []*dns.Server{{PacketConn: pc, Handler: h}, {Listener: l, Handler: h}}
 	var serving sync.WaitGroup
 	for _, s := range servers {
