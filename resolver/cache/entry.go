@@ -189,6 +189,8 @@ func (e Entry) key() string { return e.blob[blobHeader:e.keyEnd()] }
 // name returns the lowercased qname.
 func (e Entry) name() string { return e.blob[blobHeader:][:e.blob[blobNameLen]] }
 
+func (e Entry) qtype() uint16 { return be16(e.blob, e.keyEnd()-keySuffixLen) }
+
 // firstRecord returns the offset of the first record in a message.
 func (e Entry) firstRecord() int { return recordsStart(int(e.blob[blobNameLen])) }
 

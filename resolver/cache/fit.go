@@ -1,40 +1,49 @@
 package cache
 
-// fit truncates a reply to limit bytes. It returns how many
-// records remain, where they end, and whether TC must be set.
+import "github.com/miekg/dns"
+
+// fit truncates a reply to limit bytes. It returns how many records remain, where they end, and whether
+// TC must be set.
 //
-// The additional section is dropped first, then the authority section. That needs no
-// TC, unless the authority section is required for validation or negative caching. An
-// answer section that is too long is sent in part, with TC (RFC 2181 section 9), as
-// BIND and CoreDNS do: clients without TCP (musl before 1.2.4, busybox) use what they
-// get. A client with DO gets no records, because a partial RRset fails validation.
+// Optional sections are dropped whole and without TC, the additional one first. If the required records
+// are too long, they are sent in part, with TC (RFC 2181 section 9), as BIND and CoreDNS do: clients
+// without TCP (musl before 1.2.4, busybox) use what they get. A client with DO gets no records, because a
+// partial RRset fails validation.
 func (e Entry) fit(limit int, do bool) (n, end int, tc bool) {
 	answers := int(e.count(answer))
 	withAuthority := answers + int(e.count(authority))
-	needed := answers
-	if do || e.Kind() == Negative {
-		needed = withAuthority
-	}
-
-	for n < withAuthority && e.recordEnd(n) <= limit {
+	for n < e.records() && e.recordEnd(n) <= limit {
 		n++
 	}
+
+	tc = n < e.required(do)
 	switch {
-	case n == withAuthority: // only the additional section is dropped
-	case n >= needed:
-		n = needed
-	case do:
+	case tc && do:
 		n = 0
-		tc = true
-	default:
+	case n < withAuthority:
 		n = min(n, answers)
-		tc = true
+	case !tc:
+		n = withAuthority
 	}
 
 	if n == 0 {
 		return 0, e.firstRecord(), tc
 	}
 	return n, e.recordEnd(n - 1), tc
+}
+
+// required returns how many of the first records a reply without TC must have.
+func (e Entry) required(do bool) int {
+	switch {
+	case e.qtype() == dns.TypeSRV:
+		// Some clients, such as HAProxy, take the targets' addresses from the additional section, and CoreDNS
+		// sets TC if one is missing.
+		return e.records()
+	case do, e.Kind() == Negative: // validation and negative caching use the authority section
+		return int(e.count(answer)) + int(e.count(authority))
+	default:
+		return int(e.count(answer))
+	}
 }
 
 // kept returns the section counts of the first n records.
