@@ -327,9 +327,20 @@ func (l *links) remove(v *veth, removed func(ifindex int)) error {
 	err := v.detach()
 	_ = l.objects.Veths.Delete(kernelIndex(v.Index)) // absent if it was never attached
 	deleteClients(l.objects.Leases, clientsOn(l.objects.Leases, v.Index))
+	l.deleteProbes(v.Index)
 	counted := clientsOn(l.objects.ClientUsage, v.Index)
 	time.AfterFunc(counterRetention, func() { deleteClients(l.objects.ClientUsage, counted) })
 	return err
+}
+
+// deleteProbes forgets the probes in flight on a veth. A late reply would otherwise admit the next pod that
+// gets the same index and address.
+func (l *links) deleteProbes(ifindex int) {
+	scanHash(l.objects.Probes, func(key programProbeKey, p *programProbe) {
+		if int(p.Client.Ifindex) == ifindex {
+			_ = l.objects.Probes.Delete(key) // fails only if the key is already gone
+		}
+	})
 }
 
 // pending reports whether the programs have yet to be attached.

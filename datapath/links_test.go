@@ -62,6 +62,9 @@ func TestReusedIfindex(t *testing.T) {
 		}
 		reconcile()
 		must(t, d.SetLease(n.client.key(ipv4), time.Hour), d.SetLease(n.dns.key(ipv4), time.Hour), netlink.LinkDel(device(n.client.ifindex)))
+		for port, p := range []*pod{n.client, n.dns} { // a reply to the first would admit the successor
+			must(t, d.probes.put(programProbeKey{Port: uint32(port)}, programProbe{Client: p.key(ipv4).kernel()}))
+		}
 		successor := n.addPod(n.client.host)
 		reconcile()
 
@@ -71,6 +74,10 @@ func TestReusedIfindex(t *testing.T) {
 		leases, err := readMap[programClient, programLease](d.objects.Leases)
 		if _, ok := leases[n.dns.key(ipv4).kernel()]; err != nil || !ok || len(leases) != 1 {
 			t.Errorf("leases %v, %v; want only the other pod's", leases, err)
+		}
+		probes, err := readMap[programProbeKey, programProbe](d.objects.Probes)
+		if _, ok := probes[programProbeKey{Port: 1}]; err != nil || !ok || len(probes) != 1 {
+			t.Errorf("probes %v, %v; want only the other pod's", probes, err)
 		}
 		successor.awaitDNS()
 		if d.Counters()[successor.key(ipv4)].Bypassed == 0 {
