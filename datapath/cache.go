@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
@@ -64,29 +65,48 @@ func (a *answers) init(kernel answerMap, used []atomic.Uint64) {
 // Put is best effort. Queries for names over 126 bytes, for records over 500 bytes, or for an
 // entry that the kernel had no memory for keep going to the Handler.
 func (d *Datapath) Put(name []byte, qtype uint16, e cache.Entry, now time.Duration) {
-	if len(name) <= int(programLimitMAX_NAME) {
-		d.answers.put(name, qtype, e, now, d.now())
-	}
+	d.answers.put(name, qtype, offer{entry: e, view: cache.Entry.View, age: now - e.Stored(), left: e.TTL(now)}, d.now())
 }
 
-func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duration, kernelNow uint64) {
+// PutStale is like Put for an expired entry, which the kernel serves as a stale answer for the given time.
+func (d *Datapath) PutStale(name []byte, qtype uint16, e cache.Entry, lifetime time.Duration) {
+	d.answers.put(name, qtype, offer{entry: e, view: cache.Entry.StaleView, left: lifetime}, d.now())
+}
+
+// offer is a cache entry, and how the kernel is to serve it.
+type offer struct {
+	entry cache.Entry
+	view  func(cache.Entry) cache.View // allocates, so it is called only for an offer that is taken
+	age   time.Duration                // by which the TTLs are lowered at first
+	left  time.Duration                // until the kernel's copy expires
+}
+
+// supersedes reports whether o replaces the answer in s. The same entry does so only after it has expired there.
+func (o *offer) supersedes(s *slot, kernelNow uint64) bool {
+	if o.entry.Stored() == s.entry.Stored() {
+		return s.expires <= kernelNow
+	}
+	return o.entry.Stored() > s.entry.Stored()
+}
+
+func (a *answers) put(name []byte, qtype uint16, o offer, kernelNow uint64) {
+	if len(name) > int(programLimitMAX_NAME) || o.left <= 0 {
+		return
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	if e.TTL(now) <= 0 {
-		return
-	}
 	i, replaces := a.index[question{name: string(name), qtype: qtype}]
-	if replaces && a.slots[i].entry.Stored() >= e.Stored() {
+	if replaces && !o.supersedes(&a.slots[i], kernelNow) {
 		return
 	}
 
 	// Check the length first. An answer that is too large is offered again on each hit in user space,
-	// which would otherwise pay for View.
+	// which would otherwise pay for its view.
 	var value *programAnswer
 	maxLen := dnsHeaderLen + len(name) + typeAndClassLen + int(programLimitMAX_BODY)
-	if e.Len() <= maxLen {
-		value = packAnswer(e.View())
+	if o.entry.Len() <= maxLen {
+		value = packAnswer(o.view(o.entry))
 	}
 	if value == nil {
 		if replaces {
@@ -105,12 +125,12 @@ func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duratio
 	value.Question = *q.kernel()
 	value.NameLength = uint16(len(name))
 	value.Slot = uint32(i)
-	value.Stored = kernelNow - nanos(now-e.Stored())
-	value.Expires = kernelNow + nanos(e.TTL(now))
+	value.Stored = kernelNow - nanos(o.age)
+	value.Expires = kernelNow + nanos(o.left)
 
 	a.slots[i] = slot{
 		question:   q,
-		entry:      e,
+		entry:      o.entry,
 		expires:    value.Expires,
 		referenced: a.slots[i].referenced,
 	}
@@ -120,12 +140,20 @@ func (a *answers) put(name []byte, qtype uint16, e cache.Entry, now time.Duratio
 	}
 }
 
-// optRecord advertises a UDP payload size of 1,232 bytes (DNS flag day 2020).
-const optRecord = "\x00\x00\x29\x04\xd0\x00\x00\x00\x00\x00\x00"
+// The OPT records advertise a UDP payload size of 1,232 bytes (DNS flag day 2020).
+var (
+	freshOPT = dnswire.AppendOPT(nil, &dnswire.OPT{Size: dnswire.UDPSize})
+	staleOPT = dnswire.AppendOPT(nil, &dnswire.OPT{Size: dnswire.UDPSize, HasEDE: true, EDE: dnswire.EDEStale})
+)
 
 // packAnswer converts the records of an entry. It returns nil if the kernel cannot serve them.
 func packAnswer(v cache.View) *programAnswer {
-	if len(v.Records) > int(programLimitMAX_BODY) || len(v.TTLs) > int(programLimitMAX_RECORDS) {
+	opt := freshOPT
+	if v.Stale {
+		opt = staleOPT
+	}
+	optionsLen := len(opt) - len(freshOPT)
+	if len(v.Records)+optionsLen > int(programLimitMAX_BODY) || len(v.TTLs) > int(programLimitMAX_RECORDS) {
 		return nil
 	}
 
@@ -133,6 +161,7 @@ func packAnswer(v cache.View) *programAnswer {
 		Flags:   bits.ReverseBytes16(v.Flags),
 		Records: uint16(len(v.TTLs)),
 		Length:  uint16(len(v.Records)),
+		Stale:   uint16(kernelBool(v.Stale)),
 	}
 	for i, n := range v.Counts {
 		a.Counts[i] = bits.ReverseBytes16(n)
@@ -142,7 +171,7 @@ func packAnswer(v cache.View) *programAnswer {
 		a.Records = 0 // keeps the kernel from decrementing the TTLs
 	}
 	end := copy(a.Body[:], v.Records)
-	copy(a.Body[end:], optRecord)
+	copy(a.Body[end:], opt)
 
 	if v.Rotating > 1 { // the cache only rotates records of equal length
 		// Offsets from a record's TTL field (RFC 1035, section 4.1.3).

@@ -124,6 +124,32 @@ func TestPutExpiresWithTheEntry(t *testing.T) {
 	})
 }
 
+func TestPutStale(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, kernel := withFakeAnswers(1)
+		name, old := wireName(t, testName), newEntry(t, addresses(t, 1), 0)
+		expect := func(when string, stale uint16, left time.Duration) {
+			t.Helper()
+			if a := kernel["api"]; a.Stale != stale || -d.since(a.Expires) != left {
+				t.Errorf("%s: stale %d with %v left, want %d and %v", when, a.Stale, -d.since(a.Expires), stale, left)
+			}
+		}
+
+		d.Put(name, dns.TypeA, old, 0)
+		time.Sleep(testTTL)
+		for range 2 {
+			d.PutStale(name, dns.TypeA, old, time.Second)
+			expect("after the previous copy has expired", 1, time.Second)
+			time.Sleep(time.Second)
+		}
+		d.PutStale(name, dns.TypeA, old, time.Second)
+		d.Put(name, dns.TypeA, newEntry(t, addresses(t, 1), time.Hour), time.Hour)
+		expect("after a refresh", 0, testTTL)
+		d.PutStale(name, dns.TypeA, old, time.Second)
+		expect("after a late offer of the old entry", 0, testTTL)
+	})
+}
+
 func TestPutKeepsTheNewestEntry(t *testing.T) {
 	d, kernel := withFakeAnswers(1)
 	for _, step := range []struct {
@@ -199,6 +225,64 @@ func (r runner) compare(reply *dns.Msg, query []byte, age time.Duration, f famil
 		r.t.Errorf("query %x (-daemon +kernel):\n%s", query, diff)
 	}
 	return true
+}
+
+// The kernel's stale answer equals the daemon's, including its TTLs and extended error.
+func TestKernelStaleHits(t *testing.T) {
+	r := newRunner(t)
+	var want Counters
+	for _, c := range hitCases(t) {
+		entry, query := newEntry(t, c.reply, 0), c.query(t, 1)
+		r.Invalidate(func(string) bool { return true })
+		r.PutStale(wireName(t, c.reply.Question[0].Name), c.reply.Question[0].Qtype, entry, time.Hour)
+		verdict, got := r.run(r.objects.DnsguardIngress, offloaded(ipv4.key().query(query)))
+		if (verdict == answered) != c.hit {
+			t.Errorf("%s: verdict %v", c.name, verdict)
+		}
+		var q dnswire.Query
+		if verdict != answered || dnswire.ParseQuery(query, &q) != dnswire.Accept {
+			continue
+		}
+		fromDaemon := entry.AppendReply(nil, query, &q, cache.ReplyOptions{Now: time.Hour, Limit: int(q.UDPSize), Stale: true})
+		if diff := cmp.Diff(offloaded(ipv4.key().response(fromDaemon)), got); diff != "" {
+			t.Errorf("%s (-daemon +kernel):\n%s", c.name, diff)
+		}
+		if c.reply.Rcode == dns.RcodeNameError {
+			want.StaleNXDomain++
+		} else {
+			want.StaleNoError++
+		}
+	}
+
+	if got := r.Stats().Counters; got != want {
+		t.Errorf("counted %+v, want %+v", got, want)
+	}
+	var events []bool
+	r.ReadEvents(func(e Event) { events = append(events, e.Stale) })
+	if len(events) == 0 || slices.Contains(events, false) {
+		t.Errorf("events are marked as stale: %v", events)
+	}
+}
+
+// The extended error takes room from the records, and from the client's buffer.
+func TestLargestStaleHit(t *testing.T) {
+	r := newRunner(t)
+	for _, c := range []struct {
+		text   int // bytes in the second string of a TXT record
+		buffer uint16
+		want   verdict
+	}{
+		{193, 512, answered}, // a response of 512 bytes
+		{194, 512, missed},
+		{225, 1232, answered}, // 494 bytes of records
+		{226, 1232, missed},
+	} {
+		reply := response(t, testName, dns.TypeTXT, "@ TXT "+strings.Repeat("x", 255)+" "+strings.Repeat("y", c.text))
+		r.Invalidate(func(string) bool { return true })
+		r.PutStale(wireName(t, testName), dns.TypeTXT, newEntry(t, reply, 0), time.Hour)
+		query := hitCase{reply: reply, edit: edns(c.buffer)}.query(t, 1)
+		r.expect(fmt.Sprintf("%+v", c), ipv4.key().query(query), c.want)
+	}
 }
 
 func edns(size uint16, options ...dns.EDNS0) func(*dns.Msg) {

@@ -35,8 +35,9 @@ type programAnswer struct {
 	Step       uint16
 	Size       uint16
 	Rotating   uint16
+	Stale      uint16
 	Body       [528]uint8
-	_          [4]byte
+	_          [2]byte
 	Check      uint64
 }
 
@@ -53,11 +54,13 @@ const (
 	programCounterHIT_POSITIVE       programCounter = 0
 	programCounterHIT_NODATA         programCounter = 1
 	programCounterHIT_NXDOMAIN       programCounter = 2
-	programCounterBYPASSED           programCounter = 3
-	programCounterBYPASS_RESPONSES   programCounter = 4
-	programCounterBYPASS_LATENCY     programCounter = 20
-	programCounterBYPASS_LATENCY_SUM programCounter = 37
-	programCounterCOUNTERS           programCounter = 38
+	programCounterHIT_STALE_NOERROR  programCounter = 3
+	programCounterHIT_STALE_NXDOMAIN programCounter = 4
+	programCounterBYPASSED           programCounter = 5
+	programCounterBYPASS_RESPONSES   programCounter = 6
+	programCounterBYPASS_LATENCY     programCounter = 22
+	programCounterBYPASS_LATENCY_SUM programCounter = 39
+	programCounterCOUNTERS           programCounter = 40
 )
 
 type programDaemonState struct {
@@ -101,7 +104,8 @@ type programEvent struct {
 	Time     uint64
 	Latency  uint64
 	Client   programClient
-	Bypassed uint16
+	Bypassed uint8
+	Stale    uint8
 	Length   uint16
 	Message  [272]uint8
 }
@@ -251,7 +255,7 @@ const (
 type programTotals struct {
 	_        structs.HostLayout
 	Outcomes [17]uint64
-	Counters [38]uint64
+	Counters [40]uint64
 }
 
 type programUsage struct {
@@ -263,7 +267,7 @@ type programUsage struct {
 	Timers           [64]uint64
 	UntimedResponses uint64
 	UntimedQueries   uint64
-	Counters         [38]uint64
+	Counters         [40]uint64
 }
 
 type programVeth struct {

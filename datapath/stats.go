@@ -80,9 +80,10 @@ func (r DropReason) String() string {
 
 // Counters counts the UDP queries that the Handler did not answer first. Probes are not included.
 type Counters struct {
-	Positive, NoData, NXDomain uint64     // kernel cache hits
-	Bypassed                   uint64     // queries bypassed or reinjected
-	BypassResponses            [16]uint64 // responses from the kube-proxy path, by rcode
+	Positive, NoData, NXDomain  uint64     // kernel cache hits with a fresh answer
+	StaleNoError, StaleNXDomain uint64     // and those with a stale one
+	Bypassed                    uint64     // queries bypassed or reinjected
+	BypassResponses             [16]uint64 // responses from the kube-proxy path, by rcode
 	// BypassLatency is the time from a bypassed query to its response. It omits some of the queries
 	// of a client that has many in flight, because it has only 64 timers.
 	BypassLatency histogram.Histogram
@@ -120,6 +121,8 @@ func (c *Counters) add(kernel *[programCounterCOUNTERS]uint64) {
 	c.Positive += kernel[programCounterHIT_POSITIVE]
 	c.NoData += kernel[programCounterHIT_NODATA]
 	c.NXDomain += kernel[programCounterHIT_NXDOMAIN]
+	c.StaleNoError += kernel[programCounterHIT_STALE_NOERROR]
+	c.StaleNXDomain += kernel[programCounterHIT_STALE_NXDOMAIN]
 	c.Bypassed += kernel[programCounterBYPASSED]
 	for rcode, n := range kernel[programCounterBYPASS_RESPONSES:programCounterBYPASS_LATENCY] {
 		c.BypassResponses[rcode] += n
@@ -182,6 +185,7 @@ type Event struct {
 	Name        []byte     // wire format, in the client's case; valid only during the callback
 	Type, Rcode uint16
 	Bypassed    bool          // it came from the kube-proxy path rather than the kernel cache
+	Stale       bool          // it is a stale answer from the kernel cache
 	Latency     time.Duration // 0 for a cache hit, or if the query was not timed
 }
 
@@ -226,6 +230,7 @@ func (e *programEvent) parse() (Event, bool) {
 	event := Event{
 		Rcode:    dnswire.Rcode(msg),
 		Bypassed: e.Bypassed != 0,
+		Stale:    e.Stale != 0,
 		Latency:  time.Duration(e.Latency),
 	}
 

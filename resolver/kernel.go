@@ -18,7 +18,10 @@ type KernelCache interface {
 	// concurrently: when a reinjectable query hits an answer in the Resolver, and when an answer
 	// replaces a fresh or stale one. It must not retain name.
 	Put(name []byte, qtype uint16, e cache.Entry, now time.Duration)
-	// Invalidate removes the matching names. It never runs concurrently with Put.
+	// PutStale is like Put for an expired entry that a reinjectable query has got in an outage. It must
+	// be served as with [cache.ReplyOptions.Stale], and for no longer than lifetime.
+	PutStale(name []byte, qtype uint16, e cache.Entry, lifetime time.Duration)
+	// Invalidate removes the matching names. It never runs concurrently with Put or PutStale.
 	Invalidate(match func(name string) bool)
 }
 
@@ -55,14 +58,38 @@ func (r *Resolver) fillKernel(t *target, now time.Duration) {
 	}
 }
 
-// putKernelLocked offers e, if the kernel can serve it. The caller holds storeMu.
-func (r *Resolver) putKernelLocked(t *target, e cache.Entry, now time.Duration) {
-	if r.kernel == nil || r.scanning || t.Class != dnswire.ClassIN || t.DO || t.CD {
+// kernelStaleTime is how long the kernel repeats a stale answer, and therefore by how much that can outlast
+// an outage. Without the repetition the daemon would have to answer every query of the node in an outage,
+// which takes far more CPU than it has on an ordinary day.
+const kernelStaleTime = time.Second
+
+// repeatInKernel offers the expired entry with which q is about to be answered, if the kernel's clients
+// would all get it for the time being.
+func (r *Resolver) repeatInKernel(s *Settings, q *query, now time.Duration) {
+	t := &q.target
+	leased := q.Reinject != ReinjectNever && !q.CacheOnly
+	if !leased || !r.inOutage(s, t.Name) || !r.storeMu.TryRLock() {
 		return
+	}
+	defer r.storeMu.RUnlock()
+	// Read the entry again, because an invalidation may have removed it before the lock was taken.
+	if e, ok := r.cache.Stale(t.key, now); ok && r.kernelServesLocked(t, e) {
+		r.kernel.PutStale(t.Name, t.Type, e, kernelStaleTime)
+	}
+}
+
+// putKernelLocked offers a fresh entry, if the kernel can serve it. The caller holds storeMu.
+func (r *Resolver) putKernelLocked(t *target, e cache.Entry, now time.Duration) {
+	if r.kernelServesLocked(t, e) {
+		r.kernel.Put(t.Name, t.Type, e, now)
+	}
+}
+
+// kernelServesLocked reports whether e may be copied to the kernel now. The caller holds storeMu.
+func (r *Resolver) kernelServesLocked(t *target, e cache.Entry) bool {
+	if r.kernel == nil || r.scanning || t.Class != dnswire.ClassIN || t.DO || t.CD {
+		return false
 	}
 	// The kernel gives all clients the same answer, which would preempt expansion.
-	if e.Rcode() == dnswire.RcodeNXDomain && r.settings.Load().mayExpand(t.Name) {
-		return
-	}
-	r.kernel.Put(t.Name, t.Type, e, now)
+	return e.Rcode() != dnswire.RcodeNXDomain || !r.settings.Load().mayExpand(t.Name)
 }

@@ -65,6 +65,38 @@ func TestRefreshGoesToKernel(t *testing.T) {
 	}
 }
 
+func TestStaleAnswerGoesToKernel(t *testing.T) {
+	outage := func(f *fakeForwarder, _ *client) { f.down.Store(true) }
+	for name, tt := range map[string]struct {
+		change func(*fakeForwarder, *client)
+		want   bool
+	}{
+		"outage":                 {outage, true},
+		"only this name fails":   {func(f *fakeForwarder, _ *client) { f.answer = servfail }, false},
+		"client without a lease": {func(f *fakeForwarder, c *client) { outage(f, c); c.CacheOnly = true }, false},
+		"client of a socket":     {func(f *fakeForwarder, c *client) { outage(f, c); c.Reinject = ReinjectNever }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeForwarder{answer: addressOf(t, 60)}
+				r := newTestResolver(t, f)
+				k, c := newFakeKernel(r), newClient(t, r, "10.0.0.1", UDP)
+				c.Reinject = ReinjectUnavailable
+				c.lookup("target.")
+				time.Sleep(2 * time.Minute)
+
+				tt.change(f, c)
+				if m := c.lookup("target."); len(m.Answer) != 1 {
+					t.Fatalf("no stale answer: %v", m)
+				}
+				if got := k.has("target. A"); got != tt.want {
+					t.Errorf("in the kernel: %v, want %v", got, tt.want)
+				}
+			})
+		})
+	}
+}
+
 // An entry that only the kernel serves is prefetched in the last tenth of its TTL.
 func TestTouch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -151,7 +151,8 @@ func (r *Resolver) handleResult(s *Settings, q *query, o outcome) (state, outcom
 func (r *Resolver) handleFailure(s *Settings, q *query, o outcome, now time.Duration) (state, outcome) {
 	f := r.failureFacts(s, q, &o, now)
 	switch c := decide(f); c {
-	case serveExpired, serveOutageOnly, serveFromWatch, serveFresh:
+	case serveExpired:
+		r.repeatInKernel(s, q, now)
 		return stateExpand, f.known.outcome(c)
 	case repeatLastError:
 		return stateDone, f.known.outcome(c)

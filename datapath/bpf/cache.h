@@ -19,6 +19,7 @@ EXPORT(enum, limit);
 
 #define OPT_LEN 11    /* an OPT record without options */
 #define COOKIE_LEN 12 /* a COOKIE option with only a client cookie (RFC 7873) */
+#define EDE_LEN 6     /* an extended error without text (RFC 8914) */
 
 /* A question of class IN. The name is lowercased and padded with zeros. */
 struct question {
@@ -44,6 +45,7 @@ struct answer {
 	__u16 ttls[MAX_RECORDS]; /* offsets in body */
 	__u16 first, step;       /* offset of the first rotating address, and distance to the next */
 	__u16 size, rotating;    /* bytes per address, and their number */
+	__u16 stale;             /* 1 if the OPT record has the extended error Stale Answer, otherwise 0 */
 	__u8 body[512 + 16];     /* the verifier must see room for an address at any masked offset */
 	__u64 check;
 };
@@ -271,7 +273,7 @@ static __always_inline int write_message(struct __sk_buff *skb, __u32 l4, struct
 {
 	struct dnshdr *h = &q->head.dns;
 	__u32 edns = bpf_ntohs(h->arcount);
-	__u32 length = a->length + edns * OPT_LEN;
+	__u32 length = a->length + edns * (OPT_LEN + a->stale * EDE_LEN);
 	__u32 body = l4 + sizeof q->head + q->name_length + TYPE_CLASS_LEN;
 	__u32 size = body + length - l4 - sizeof(struct udphdr);
 	if (size > MIN_UDP_SIZE && size > q->max_size)
@@ -291,6 +293,8 @@ static __always_inline int write_message(struct __sk_buff *skb, __u32 l4, struct
 	if (!age_ttls(skb, a, body, now) || !rotate(skb, a, body, h->id))
 		return REWRITE_FAILED;
 
+	if (a->stale)
+		return DNS_RCODE(h->flags) ? HIT_STALE_NXDOMAIN : HIT_STALE_NOERROR;
 	if (DNS_RCODE(h->flags))
 		return HIT_NXDOMAIN;
 	return h->ancount ? HIT_POSITIVE : HIT_NODATA;

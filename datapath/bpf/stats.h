@@ -38,6 +38,8 @@ enum counter {
 	HIT_POSITIVE,
 	HIT_NODATA,
 	HIT_NXDOMAIN,
+	HIT_STALE_NOERROR,
+	HIT_STALE_NXDOMAIN,
 	BYPASSED,
 	BYPASS_RESPONSES,                                 /* one per rcode */
 	BYPASS_LATENCY = BYPASS_RESPONSES + 16,           /* one per bucket */
@@ -96,7 +98,8 @@ EXPORT(enum, quota);
 struct event {
 	__u64 time, latency; /* the latency is 0 unless a bypassed query was timed */
 	struct client client;
-	__u16 bypassed, length;
+	__u8 bypassed, stale;
+	__u16 length;
 	__u8 message[sizeof(struct dnshdr) + 256 + 4]; /* enough for the header and any question */
 };
 EXPORT(struct, event);
@@ -159,7 +162,8 @@ struct response {
 	__u64 latency;
 	__u32 l4;
 	__u32 rcode;
-	__u32 bypassed;
+	__u16 bypassed;
+	__u16 stale;
 };
 
 /* report_response sends an event for the response in skb, unless it is sampled out. The daemon
@@ -196,6 +200,7 @@ static __always_inline void report_response(struct __sk_buff *skb, struct daemon
 	e->time = r.now;
 	e->latency = r.latency;
 	e->bypassed = r.bypassed;
+	e->stale = r.stale;
 	e->length = bpf_skb_load_bytes(skb, offset, e->message, length) ? 0 : length;
 	bpf_ringbuf_submit(e, BPF_RB_NO_WAKEUP);
 }

@@ -581,3 +581,45 @@ func TestMeshInOutage(t *testing.T) {
 		t.Error("the daemon has paused interception")
 	}
 }
+
+// TestOutageOnBusyCore has the load of a mesh node, on which the daemon gets no more CPU than it requests.
+// That is enough in an outage only because the kernel repeats stale answers.
+func TestOutageOnBusyCore(t *testing.T) {
+	const pods, names, rate, seconds = 10, 100, 4000, 8 // 1,000 lookups a second, each with three search steps
+	const ttl = 5
+	core, n := newBusyCore(t), newNode(t)
+	for _, pod := range n.dns {
+		pod.Server.SetZones(wildcardZone(t, "mesh.example.", ttl, "192.0.2.9"), testbed.ClusterZone(), testbed.ExternalZone())
+	}
+	load := cachedLoad(clusterIP4, rate/pods, seconds*rate/pods)
+	load.Sockets = 10
+	load.Names = nil
+	for i := range names {
+		load.Names = append(load.Names, fmt.Sprintf("n%d.mesh.example.", i))
+	}
+	var sidecars []clientPath
+	for i := range pods {
+		sidecars = append(sidecars, clientPath{n.addPod(fmt.Sprint("default/sidecar", i)).Namespace, "udp"})
+	}
+	d := n.startCache()
+	run := func(when string) (failed int) {
+		streams := streamsOver(sidecars, load)
+		failed = drive(t, streams)()
+		t.Logf("%s: median %v", when, streams[0].result.Percentile(50))
+		return failed
+	}
+	d.prime(func() { run("on a normal day") })
+
+	n.hangAllDNS()
+	d.awaitTotalOutage()
+	time.Sleep(ttl * time.Second) // until all answers have expired
+	defer core.starve(d)()
+	cpu := d.metric("process_cpu_seconds_total")
+	if failed := run("in the outage"); failed > 0 {
+		t.Errorf("%d queries failed", failed)
+	}
+	t.Logf("the daemon used %.1f%% of the core", 100*(d.metric("process_cpu_seconds_total")-cpu)/seconds)
+	if stale := d.metric("dnsguard_responses_total", `source="stale"`); stale < rate*seconds {
+		t.Errorf("%v responses were counted as stale, want at least %d", stale, rate*seconds)
+	}
+}

@@ -67,8 +67,11 @@ func (in *Inspector) readEvents() {
 			Source:  traffic.Kernel,
 			Latency: e.Latency,
 		}
-		if e.Bypassed {
+		switch {
+		case e.Bypassed:
 			r.Source = traffic.Bypass
+		case e.Stale:
+			r.Source = traffic.Stale
 		}
 		in.traffic.Sample(&r)
 		in.Queries.Add(&r, e.Time)

@@ -351,7 +351,8 @@ func collectInterception(
 }
 
 func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats, sockets server.Stats, kernel *datapath.Stats) {
-	kernelHits := kernel.Positive + kernel.NoData + kernel.NXDomain
+	staleHits := kernel.StaleNoError + kernel.StaleNXDomain
+	kernelHits := kernel.Positive + kernel.NoData + kernel.NXDomain + staleHits
 	counter(ch, descQueries, s.Queries[resolver.UDP]+kernelHits, "udp")
 	counter(ch, descQueries, s.Queries[resolver.TCP], "tcp")
 	counter(ch, descDropped, s.Dropped)
@@ -370,6 +371,7 @@ func collectResolver(ch chan<- prometheus.Metric, s resolver.Stats, sockets serv
 
 	s.Hits[resolver.HitPositive] += kernel.Positive
 	s.Hits[resolver.HitNegative] += kernel.NoData + kernel.NXDomain
+	s.Hits[resolver.HitStale] += staleHits
 	for kind, n := range s.Hits {
 		counter(ch, descHits, n, resolver.Hit(kind).String())
 	}

@@ -68,14 +68,16 @@ func (r *Recorder) Update(counters map[datapath.Key]datapath.Counters, clients C
 }
 
 func (r *Recorder) countKernelHits(a *account, last, now *datapath.Counters) {
-	noerror := (now.Positive - last.Positive) + (now.NoData - last.NoData)
-	nxdomain := now.NXDomain - last.NXDomain
-	hits := noerror + nxdomain
-
-	a.pending.Queries += hits
-	a.pending.Latency.Counts[0] += hits // a kernel hit takes microseconds
-	r.count(a, Kernel, dns.RcodeSuccess, noerror)
-	r.count(a, Kernel, dns.RcodeNameError, nxdomain)
+	count := func(source Source, rcode int, hits uint64) {
+		a.pending.Queries += hits
+		a.pending.Latency.Counts[0] += hits // a kernel hit takes microseconds
+		r.count(a, source, rcode, hits)
+	}
+	count(Kernel, dns.RcodeSuccess, now.Positive-last.Positive)
+	count(Kernel, dns.RcodeSuccess, now.NoData-last.NoData)
+	count(Kernel, dns.RcodeNameError, now.NXDomain-last.NXDomain)
+	count(Stale, dns.RcodeSuccess, now.StaleNoError-last.StaleNoError)
+	count(Stale, dns.RcodeNameError, now.StaleNXDomain-last.StaleNXDomain)
 }
 
 func (r *Recorder) countBypassResponses(a *account, last, now *datapath.Counters) {
@@ -132,6 +134,8 @@ func wasReset(old, now *datapath.Counters) bool {
 	return now.Positive < old.Positive ||
 		now.NoData < old.NoData ||
 		now.NXDomain < old.NXDomain ||
+		now.StaleNoError < old.StaleNoError ||
+		now.StaleNXDomain < old.StaleNXDomain ||
 		now.Bypassed < old.Bypassed ||
 		now.Loss.UntimedQueries < old.Loss.UntimedQueries ||
 		now.Loss.UntimedResponses < old.Loss.UntimedResponses
