@@ -44,12 +44,14 @@
 //     A Service also overrides an expired NXDOMAIN. A response that blocks the name is never replaced, and
 //     REFUSED only by an earlier answer.
 //  3. The last error that the upstream sent for the question, while kube-dns is unreachable.
-//  4. Reinjection, if the client's own query could fare better than the node's.
-//  5. The upstream's error, or SERVFAIL.
+//  4. In a confirmed outage, a response for a question that only accompanies an address lookup: a negative
+//     answer for AAAA, or SERVFAIL for gRPC's optional records (companion.go).
+//  5. Reinjection, if the client's own query could fare better than the node's.
+//  6. The upstream's error, or SERVFAIL.
 //
 // It also decides when the upstream is merely slow. A query may then be reinjected early, while it stays
-// pending, or get its stale answer (timers.go). While the upstream is known to be down, 2 and 3 are given
-// at once.
+// pending, or get its stale answer (timers.go). While the upstream is known to be down, 2 to 4 are given
+// at once, and the kernel repeats an expired answer for a second (kernel.go).
 //
 // Two kinds of response are second best without being failures: handleResponse prefers any cached answer to
 // that of kube-dns for a stub zone, and handleResult prefers reinjection to a response that stays truncated.

@@ -55,6 +55,12 @@ func noResponse(f cache.Failure) bool {
 	return f.EDE == dnswire.EDENoReachable || f.EDE == dnswire.EDENetworkError || f.EDE == dnswire.EDEInvalidData
 }
 
+// refusesName reports whether a failure means that the upstream will not answer the question, rather than
+// that it cannot.
+func refusesName(f cache.Failure) bool {
+	return f.Rcode == dnswire.RcodeRefused || dnswire.IsBlock(f.EDE)
+}
+
 // present reports whether e is not the zero Entry.
 func present(e cache.Entry) bool { return e.Kind() != cache.Miss }
 

@@ -103,7 +103,7 @@ type Source uint8
 // The sources.
 const (
 	SourceCache    Source = iota // a fresh cache entry
-	SourceStale                  // an expired cache entry (RFC 8767), or the last known Services
+	SourceStale                  // an expired cache entry (RFC 8767), or what follows from one or from the Services
 	SourceUpstream               // an upstream query, or its recent failure (RFC 9520)
 	SourceLocal                  // an error of our own: a malformed query, overload
 	NumSources

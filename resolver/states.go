@@ -154,6 +154,10 @@ func (r *Resolver) handleFailure(s *Settings, q *query, o outcome, now time.Dura
 	case serveExpired:
 		r.repeatInKernel(s, q, now)
 		return stateExpand, f.known.outcome(c)
+	case serveOutageOnly, serveFromWatch, serveFresh:
+		return stateExpand, f.known.outcome(c)
+	case serveCompanion:
+		return stateExpand, outcome{entry: f.companion.negative, source: SourceStale}
 	case repeatLastError:
 		return stateDone, f.known.outcome(c)
 	case reinject:

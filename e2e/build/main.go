@@ -27,7 +27,7 @@ func main() {
 func build(ctx context.Context, suite string) error {
 	switch suite {
 	case "node":
-		for _, dir := range []string{"e2e/tools/coredns", "e2e/sidecar"} {
+		for _, dir := range []string{"e2e/tools/coredns", "e2e/tools/grpc-client", "e2e/sidecar"} {
 			if _, err := testbed.BuildTool(ctx, ".", dir); err != nil {
 				return err
 			}

@@ -207,6 +207,13 @@ var exceptions = []exception{
 	},
 	{
 		kind:   limit,
+		event:  "kube-dns recovers, and only type A is cached for a name",
+		scope:  untested("AAAA for that name"),
+		effect: effect{text: "get no IPv6 address", rules: []Rule{NeverWorse}},
+		period: period{text: "the first " + inSeconds(detection)},
+	},
+	{
+		kind:   limit,
 		event:  "CoreDNS's resolver recovers, and CoreDNS and then dnsguard still cache its SERVFAIL",
 		scope:  cachedFailure,
 		effect: fail,
