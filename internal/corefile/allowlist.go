@@ -51,7 +51,7 @@ func Transparent(plugin string) bool {
 	switch plugin {
 	case "bind", "bufsize", "cache", "cancel", "debug", "dnstap", "errors", "geoip", "grpc_server", "health",
 		"https", "https3", "k8s_event", "kubeapi", "loadbalance", "log", "loop", "metadata", "minimal", "multisocket",
-		"nsid", "pprof", "prometheus", "quic", "ready", "reload", "root", "timeouts", "tls", "trace":
+		"nsid", "on", "pprof", "prometheus", "quic", "ready", "reload", "root", "shed", "timeouts", "tls", "trace":
 		return true
 	}
 	return false
@@ -60,11 +60,14 @@ func Transparent(plugin string) bool {
 // checkPlugin returns nil if a plugin is known to give all clients the same answer.
 func checkPlugin(p Directive) error {
 	switch p.Name() {
-	case "any", "auto", "azure", "chaos", "clouddns", "dns64", "dnssec", "etcd", "file", "forward", "grpc", "header",
-		"hosts", "k8s_external", "kubernetes", "local", "multicluster", "nomad", "route53", "secondary", "sign":
+	case "any", "auto", "azure", "chaos", "clouddns", "dns64", "dnssec", "erratic", "etcd", "file", "forward", "grpc",
+		"header", "hosts", "k8s_external", "kubernetes", "local", "multicluster", "nomad", "route53", "secondary",
+		"sign", "siit":
 		return nil
 	case "autopath", "firewall", "tsig", "view", "whoami":
 		return fmt.Errorf("%s: plugin %s depends on the client", p.Pos, p.Name())
+	case "dynupdate", "proxyproto", "transfer":
+		return fmt.Errorf("%s: plugin %s takes messages over TCP that dnsguard does not relay", p.Pos, p.Name())
 	case "acl":
 		return checkLines(p, matchesSource, "matches the client's address")
 	case "rewrite":

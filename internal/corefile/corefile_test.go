@@ -41,6 +41,8 @@ func TestCheckCacheable(t *testing.T) {
 		{"autopath @kubernetes", "Corefile:2: plugin autopath"},
 		{"view blue {\nexpr incidr(client_ip(), '10.0.0.0/8')\n}", "Corefile:2: plugin view"},
 		{"kubeapi\nk8s_event\nmulticluster clusterset.local\nnomad\nhttps\nhttps3\nquic\ngrpc_server", ""},
+		{"shed\nsiit\nerratic\non startup /bin/true", ""},
+		{"transfer {\nto *\n}", "Corefile:2: plugin transfer takes messages over TCP"},
 		{"# view blue", ""},
 		{"log . a,\nwhoami", "Corefile:3: plugin whoami"},
 		{"erors\nlgo", "Corefile:2: plugin erors is not known"},
