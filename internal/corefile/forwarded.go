@@ -8,8 +8,9 @@ import (
 
 // AlwaysForwarded returns the names in the cluster's zones whose addresses may not follow from the Services
 // alone, because another plugin or server block may answer for them. It errs towards including a name.
-// The quirks of the kubernetes plugin itself, such as ns.dns, are not included. Neither are the lines that
-// only turn AAAA off, so the caller must apply [Corefile.AAAARules] too.
+// The quirks of the kubernetes plugin itself, such as ns.dns, are not included, and neither are rules for
+// other types of query. Lines that only turn AAAA off are left to [Corefile.AAAARules], which the caller
+// must apply too.
 //
 // files supplies hosts files, and domain is as for [Corefile.ClusterZones]. Zones, hosts entries and
 // rewritten names that lie outside the cluster's zones do not affect the result.
@@ -46,7 +47,7 @@ func (w *walker) clusterPart(part clusterPart) {
 			w.kubernetes(p)
 		default:
 			onlyTurnsAAAAOff := aaaaEffect(p, part.block.Body[:i]) != AAAAUnknown
-			if !onlyTurnsAAAAOff {
+			if !onlyTurnsAAAAOff && !sparesAddresses(p) {
 				w.plugin(p)
 			}
 		}

@@ -115,6 +115,10 @@ func TestAlwaysForwarded(t *testing.T) {
 		{plugins: "rewrite name {$FROM} x", all: "Corefile:2: rewrite matches an environment variable"},
 		{plugins: "rewrite rcode a.@ NXDOMAIN NOERROR\nrewrite rcode prefix b 3 0", in: "a.@ b.x.@", out: "c.@"},
 		{plugins: "rewrite ttl regex .* 5", out: "a.@"},
+		{plugins: "template ANY HINFO . {\nrcode NXDOMAIN\n}\nrewrite stop type ANY HINFO", out: "web.shop.svc.@"},
+		{plugins: "acl {\nallow type A\nblock type TXT SRV\n}", out: "web.shop.svc.@"},
+		{plugins: "acl {\nblock type TXT\nfilter type AAAA\n}", all: "Corefile:2: acl"},
+		{plugins: "template IN {$TYPE}", all: "Corefile:2: template"},
 		{plugins: "rewrite type A AAAA", all: "Corefile:2: rewrite"},
 		{plugins: "rewrite", all: "Corefile:2: rewrite"},
 

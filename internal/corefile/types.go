@@ -3,6 +3,8 @@ package corefile
 import (
 	"slices"
 	"strings"
+
+	"github.com/miekg/dns"
 )
 
 // OnlyForObsoleteTypes reports whether a plugin concerns only queries of type ANY or HINFO (RFC 8482), on which no
@@ -10,6 +12,16 @@ import (
 func OnlyForObsoleteTypes(p Directive) bool {
 	types := matchedTypes(p)
 	return types != nil && !slices.ContainsFunc(types, func(t string) bool { return t != "ANY" && t != "HINFO" })
+}
+
+// sparesAddresses reports whether a plugin is known to leave all A and AAAA queries alone.
+func sparesAddresses(p Directive) bool {
+	mayBeAddress := func(name string) bool {
+		qtype, known := dns.StringToType[name] // an environment variable is not
+		return !known || qtype == dns.TypeA || qtype == dns.TypeAAAA
+	}
+	types := matchedTypes(p)
+	return types != nil && !slices.ContainsFunc(types, mayBeAddress)
 }
 
 // matchedTypes returns the types, in uppercase, of the only queries that a plugin answers or alters. It returns
