@@ -174,13 +174,13 @@ spec:
             - {name: config, mountPath: /etc/dnsguard, readOnly: true}
             - {name: run, mountPath: /run/dnsguard}
             - {name: corefile, mountPath: /etc/coredns, readOnly: true}
+            - {name: corefile-imports-0, mountPath: /etc/coredns/coredns-custom, readOnly: true}
       volumes:
         - name: config
           configMap: {name: dnsguard}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: corefile # checked for client-dependent answers
-          projected:
-            sources:
-              - configMap: {name: coredns, optional: true}
-              - configMap: {name: coredns-custom, optional: true}
+          configMap: {name: coredns, optional: true}
+        - name: corefile-imports-0 # a volume of its own, because it may also have a key Corefile
+          configMap: {name: coredns-custom, optional: true}

@@ -120,4 +120,14 @@ func TestSwitch(t *testing.T) {
 	intercepting(false)
 	patch(corefile, "null")
 	intercepting(true)
+
+	// As with AKS Engine, coredns-custom has a key Corefile. It must neither replace the real one nor be lost.
+	w.kubectl("-n", "kube-system", "create", "configmap", "coredns-custom", "--from-literal=Corefile=example {\nwhoami\n}")
+	defer w.kubectl("-n", "kube-system", "delete", "configmap", "coredns-custom")
+	w.rollGuard()
+	intercepting(true)
+	patch("import custom/Corefile*\n"+corefile, "null")
+	intercepting(false)
+	patch(corefile, "null")
+	intercepting(true)
 }

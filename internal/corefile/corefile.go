@@ -190,6 +190,14 @@ func (c Corefile) ClusterZones(domain string) map[string]string {
 	return zones
 }
 
+// HasKubernetes reports whether any server block has the kubernetes plugin.
+func (c Corefile) HasKubernetes() bool {
+	return slices.ContainsFunc(c, func(block Directive) bool {
+		_, found := block.Find("kubernetes")
+		return found
+	})
+}
+
 // onKubernetesPort returns the server blocks that share a port with the first kubernetes plugin.
 func (c Corefile) onKubernetesPort() Corefile {
 	for _, block := range c {

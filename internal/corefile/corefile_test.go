@@ -78,8 +78,10 @@ func TestParse(t *testing.T) {
 		{"unused snippet and files", "(s) {\nwhoami\n}\n. {\n}", ""},
 		{"imported plugins", ". {\nimport custom/*.override\n}", "a.override:2: plugin whoami"},
 		{"imported server block", "import /etc/coredns/custom/*.server", "a.override:2: plugin whoami"},
-		{"empty glob", "import custom/*.conf", ""},
-		{"empty glob elsewhere", ". {\nimport /etc/acl/*.conf\n}", "Corefile:2: import /etc/acl/*.conf matches no available file"},
+		{"another ConfigMap's Corefile", "import conf.d/Corefile*", "custom/Corefile:2: plugin view"},
+		{"equal keys", ". {\nimport log.conf\n}", "custom/log.conf:1: plugin autopath"},
+		{"empty glob", "import custom/*.cfg", ""},
+		{"empty glob elsewhere", ". {\nimport /etc/acl/*.cfg\n}", "Corefile:2: import /etc/acl/*.cfg matches no available file"},
 		{"missing file", ". {\nimport extra\n}", "Corefile:2: imported file extra is not available"},
 		{"cycle", "import loop", "loop:1: import cycle"},
 		{"open block", "\n. {\nerrors\n", "Corefile:2: block is not closed"},
@@ -88,6 +90,7 @@ func TestParse(t *testing.T) {
 	} {
 		got := check(Files{
 			"Corefile": tt.text, "a.override": "log\nwhoami", "b.server": "example {\nimport a.override\n}", "loop": "import loop",
+			"custom/Corefile": "example {\nview blue\n}", "log.conf": "log", "custom/log.conf": "autopath",
 		})
 		if !strings.HasPrefix(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
@@ -161,12 +164,17 @@ func TestReadDir(t *testing.T) {
 		os.WriteFile(filepath.Join(dir, "..v1", "Corefile"), []byte("."), 0o600),
 		os.Symlink("..v1", filepath.Join(dir, "..data")),
 		os.Symlink("..data/Corefile", filepath.Join(dir, "Corefile")),
+		os.Mkdir(filepath.Join(dir, "custom"), 0o700), // the mount point of another volume
+		os.WriteFile(filepath.Join(dir, "custom", "Corefile"), []byte("#"), 0o600),
 	} {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	for path, want := range map[string]Files{dir: {"Corefile": "."}, filepath.Join(dir, "missing"): {}} {
+	for path, want := range map[string]Files{
+		dir:                           {"Corefile": ".", "custom/Corefile": "#"},
+		filepath.Join(dir, "missing"): {},
+	} {
 		if got, err := ReadDir(path); err != nil || !cmp.Equal(got, want) {
 			t.Errorf("ReadDir(%s) = %v, %v; want %v", path, got, err, want)
 		}

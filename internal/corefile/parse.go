@@ -18,30 +18,40 @@ import (
 // running a configuration that is valid, but unknown here.
 var ErrUnmounted = errors.New("matches no available file, so its ConfigMap may not be mounted")
 
-// Files maps file names to their contents, like the data of a ConfigMap. Imports are
-// matched by base name, because the directories that CoreDNS mounts them in are unknown.
+// Files maps paths to the contents of files. Imports are matched by base name, because the directories that
+// CoreDNS mounts them in are unknown. The rest of a path only keeps equal keys of different ConfigMaps apart.
 type Files map[string]string
 
-// ReadDir reads the files in dir, following symbolic links. A missing directory is
-// treated as empty.
+// ReadDir reads the files in dir and its subdirectories, by their relative paths. It follows symbolic links
+// to files. A missing directory is treated as empty.
 func ReadDir(dir string) (Files, error) {
-	entries, err := os.ReadDir(dir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
 	files := Files{}
-	for _, e := range entries {
-		// kubelet keeps the versions of a volume under names that start with "..".
-		if e.IsDir() || strings.HasPrefix(e.Name(), "..") {
-			continue
-		}
-		data, err := os.ReadFile(filepath.Join(dir, e.Name()))
-		if err != nil {
-			return nil, err
-		}
-		files[e.Name()] = string(data)
+	return files, files.read(dir, "")
+}
+
+// read adds the files below root/dir.
+func (f Files) read(root, dir string) error {
+	entries, err := os.ReadDir(filepath.Join(root, dir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
-	return files, nil
+	for _, e := range entries {
+		name := path.Join(dir, e.Name())
+		switch {
+		case strings.HasPrefix(e.Name(), ".."): // where kubelet keeps the versions of a volume
+		case e.IsDir():
+			if err := f.read(root, name); err != nil {
+				return err
+			}
+		default:
+			data, err := os.ReadFile(filepath.Join(root, name))
+			if err != nil {
+				return err
+			}
+			f[name] = string(data)
+		}
+	}
+	return nil
 }
 
 // Parse parses files[name] and expands imports of snippets and of other files. An import that
@@ -141,7 +151,7 @@ func (e *expander) targets(d Directive, root string) ([]string, error) {
 	}
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(e.files)) {
-		match, err := path.Match(path.Base(pattern), name)
+		match, err := path.Match(path.Base(pattern), path.Base(name))
 		if err != nil {
 			return nil, fmt.Errorf("%s: import %s: %w", d.Pos, pattern, err)
 		}

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -47,6 +48,7 @@ func TestAdvice(t *testing.T) {
 
 func TestHiddenRules(t *testing.T) {
 	const blocked = "ads.example {\ntemplate ANY ANY {\nrcode NXDOMAIN\n}\n}"
+	const custom = "{kind: ConfigMap, metadata: {name: coredns-custom, namespace: kube-system}, data: {Corefile: %q}}"
 	for name, tt := range map[string]struct {
 		cluster
 		want string // empty if no rule is hidden
@@ -58,6 +60,7 @@ func TestHiddenRules(t *testing.T) {
 		"block list":            {cluster{coreDNS: blocked}, "the zone ads.example"},
 		"second cluster domain": {cluster{replace: []string{"kubernetes cluster.local", "kubernetes cluster.local k8s.example"}}, "kubernetes cluster.local k8s.example"},
 		"in a stub zone":        {cluster{nodeLocal: stub, coreDNS: strings.Replace(stub, "cache 60", hostsBlock, 1)}, ": hosts"},
+		"imported Corefile":     {cluster{coreDNS: "import conf.d/Corefile*", more: fmt.Sprintf(custom, blocked)}, "the zone ads.example"},
 		"only for HINFO":        {inRootBlocks("", "template ANY HINFO . {\nrcode NXDOMAIN\n}"), ""},
 		"already in use":        {cluster{nodeLocal: "ads.example {\nforward . 10.96.0.11\n}", coreDNS: blocked}, ""},
 	} {

@@ -94,6 +94,9 @@ spec:
             - {name: config, mountPath: /etc/dnsguard, readOnly: true}
             - {name: run, mountPath: {{ dir $control }}}
             - {name: corefile, mountPath: /etc/coredns, readOnly: true}
+            {{- range $i, $name := rest .Values.corefile }}
+            - {name: corefile-imports-{{ $i }}, mountPath: /etc/coredns/{{ $name }}, readOnly: true}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -103,11 +106,11 @@ spec:
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
         - name: corefile
-          projected:
-            sources:
-              {{- range .Values.corefile }}
-              - configMap: {name: {{ . }}, optional: true}
-              {{- end }}
+          configMap: {name: {{ first .Values.corefile }}, optional: true}
+        {{- range $i, $name := rest .Values.corefile }}
+        - name: corefile-imports-{{ $i }}
+          configMap: {name: {{ $name }}, optional: true}
+        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
