@@ -7,8 +7,8 @@ import "github.com/miekg/dns"
 //
 // Optional sections are dropped whole and without TC, the additional one first. If the required records
 // are too long, they are sent in part, with TC (RFC 2181 section 9), as BIND and CoreDNS do: clients
-// without TCP (musl before 1.2.4, busybox) use what they get. A client with DO gets no records, because a
-// partial RRset fails validation.
+// without TCP (musl before 1.2.4, busybox) use what they get. A client with DO gets no partial section,
+// because a partial RRset fails validation.
 func (e Entry) fit(limit int, do bool) (n, end int, tc bool) {
 	answers := int(e.count(answer))
 	withAuthority := answers + int(e.count(authority))
@@ -18,11 +18,11 @@ func (e Entry) fit(limit int, do bool) (n, end int, tc bool) {
 
 	tc = n < e.required(do)
 	switch {
-	case tc && do:
+	case n < withAuthority && do:
 		n = 0
 	case n < withAuthority:
 		n = min(n, answers)
-	case !tc:
+	case !tc, do:
 		n = withAuthority
 	}
 

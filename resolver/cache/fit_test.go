@@ -199,3 +199,20 @@ func TestFit(t *testing.T) {
 		})
 	}
 }
+
+func TestFitSRV(t *testing.T) {
+	m := new(dns.Msg).SetQuestion("www.example.", dns.TypeSRV)
+	m.Response = true
+	for _, host := range []string{"a.example.", "b.example."} {
+		header := dns.RR_Header{Name: "www.example.", Rrtype: dns.TypeSRV, Class: dns.ClassINET, Ttl: 60}
+		m.Answer = append(m.Answer, &dns.SRV{Hdr: header, Target: host})
+		header.Name, header.Rrtype = host, dns.TypeA
+		m.Extra = append(m.Extra, &dns.A{Hdr: header, A: []byte{192, 0, 2, 1}})
+	}
+	e, _, _ := packResponse(t, m, nil)
+	for do, want := range map[bool]int{false: 3, true: 2} {
+		if n, _, tc := e.fit(e.Len()-1, do); n != want || !tc {
+			t.Errorf("DO %v: %d records and TC %v, want %d and TC", do, n, tc, want)
+		}
+	}
+}

@@ -202,6 +202,9 @@ func FuzzReply(f *testing.F) {
 		cut.Extra = slices.DeleteFunc(cut.Extra, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })
 		isPrefix(t, &got, &cut, do)
 		missed := len(cut.Answer) < len(got.Answer) || len(cut.Ns) < len(got.Ns) && (do || e.Kind() == Negative)
+		if got.Question[0].Qtype == dns.TypeSRV {
+			missed = missed || len(cut.Ns) < len(got.Ns) || len(cut.Extra) < len(got.Extra)
+		}
 		if cut.Truncated != missed {
 			t.Fatalf("TC is %v for %d of %d answer and %d of %d authority records", cut.Truncated, len(cut.Answer), len(got.Answer), len(cut.Ns), len(got.Ns))
 		}
@@ -209,7 +212,7 @@ func FuzzReply(f *testing.F) {
 }
 
 // isPrefix checks that short is a prefix of whole. It may end inside an RRset only in
-// the answer section, with TC and without DO.
+// the answer section or, for SRV, the additional section, with TC and without DO.
 func isPrefix(t *testing.T, whole, short *dns.Msg, do bool) {
 	t.Helper()
 	open := true // no record has been omitted yet
@@ -226,7 +229,7 @@ func isPrefix(t *testing.T, whole, short *dns.Msg, do bool) {
 		}
 		if n := len(some); n < len(all) {
 			open = false
-			partial := i == 0 && short.Truncated && !do
+			partial := (i == 0 || i == 2 && whole.Question[0].Qtype == dns.TypeSRV) && short.Truncated && !do
 			if n > 0 && sameSetRR(all[n-1], all[n]) && !partial {
 				t.Fatalf("section %d: RRset of %v is partial", i, all[n])
 			}
