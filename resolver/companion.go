@@ -15,21 +15,30 @@ import (
 // companion is the response that lets such a lookup finish. The zero value means that there is none.
 type companion struct {
 	negative cache.Entry // for AAAA, what the answer for A suggests; never stored
-	optional bool        // the client goes on after an error
+	failFast bool        // the client goes on after an error, so it gets one at once
 }
 
-func (c *companion) responds() bool { return present(c.negative) || c.optional }
+func (c *companion) responds() bool { return present(c.negative) || c.failFast }
 
 // companion returns the response of last resort for q's target. Since that is a guess, there is one only
-// in a confirmed outage, in which neither the Forwarder nor reinjection can get an answer.
+// if the query could get no other.
 func (r *Resolver) companion(s *Settings, q *query, now time.Duration) companion {
-	t := &q.target
-	// A CacheOnly client can reach only kube-dns, even for a name whose own servers work.
-	unanswerable := r.inOutage(s, t.Name) || (q.CacheOnly && s.Forwarder.ServiceDown())
-	if !r.outage.Load() || !unanswerable {
+	if !r.unanswerable(s, q) {
 		return companion{}
 	}
-	return companion{negative: r.negativeAAAA(t, now), optional: isOptional(t)}
+	return companion{negative: r.negativeAAAA(&q.target, now), failFast: isOptional(&q.target)}
+}
+
+// unanswerable reports whether a confirmed outage keeps both the Forwarder and reinjection from answering q.
+func (r *Resolver) unanswerable(s *Settings, q *query) bool {
+	switch name := q.target.Name; {
+	case !r.outage.Load():
+		return false
+	case s.Forwarder.ServiceDown():
+		return s.Forwarder.Down(name) || q.CacheOnly // such a client may not use the name's own servers
+	default: // an unsynced CoreDNS still forwards the other names
+		return s.Cluster != nil && s.Cluster.Contains(name)
+	}
 }
 
 // negativeAAAATTL is short, because the name may have an IPv6 address that clients can use after the outage.

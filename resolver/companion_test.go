@@ -104,6 +104,18 @@ func TestNegativeAAAAWithoutLease(t *testing.T) {
 	})
 }
 
+// An unsynced CoreDNS may still reach the servers of a stub zone that this node does not.
+func TestNoNegativeAAAAWhileKubeDNSMayAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, c := afterLookupsForA(t)
+		f.stubDown = true
+		c.r.SetOutage(true)
+		if got := c.immediateResult(newQuery("host.stub.example.", dns.TypeAAAA)); got != "reinjected" {
+			t.Errorf("got %s, want the query reinjected", got)
+		}
+	})
+}
+
 func TestNegativeAAAAEndsWithTheOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, c := afterLookupsForA(t)

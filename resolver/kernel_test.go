@@ -92,6 +92,9 @@ func TestStaleAnswerGoesToKernel(t *testing.T) {
 				if got := k.has("target. A"); got != tt.want {
 					t.Errorf("in the kernel: %v, want %v", got, tt.want)
 				}
+				if r.Flush([]byte("\x06target\x00")); k.has("target. A") {
+					t.Error("the stale answer has survived a flush")
+				}
 			})
 		})
 	}

@@ -98,7 +98,8 @@ func comparedCorefiles() []comparedCorefile {
 
 // TestSameAsCoreDNS compares dnsguard's responses for generated Services and names with those of a
 // CoreDNS pod that is not an endpoint: first while kube-dns is up, and then while it is down. In
-// the outage a query may fail, but it may not get a different answer.
+// the outage a query may fail, but it may not get a different answer. The exception is a negative answer
+// for AAAA that follows from the one for A.
 func TestSameAsCoreDNS(t *testing.T) {
 	t.Parallel()
 	for i, c := range comparedCorefiles() {
@@ -203,6 +204,11 @@ func (n *node) compare(c comparedCorefile, control netip.AddrPort, queries []*co
 				if q.failed && outage {
 					return
 				}
+				if outage && isNegativeAAAA(got) {
+					n.checkNegativeAAAA(control, got)
+					q.failed = true // CoreDNS's answer was not known
+					return
+				}
 				if c.addsSOA && q.qtype == dns.TypeAAAA && !q.failed && len(want.Ns) == 0 {
 					got.Ns = nil
 				}
@@ -220,6 +226,24 @@ func (n *node) compare(c comparedCorefile, control netip.AddrPort, queries []*co
 		})
 	}
 	wg.Wait()
+}
+
+// isNegativeAAAA reports whether m is the response of last resort for an AAAA query.
+func isNegativeAAAA(m *dns.Msg) bool {
+	if m.Question[0].Qtype != dns.TypeAAAA || len(m.Ns) != 1 {
+		return false
+	}
+	soa, ok := m.Ns[0].(*dns.SOA)
+	return ok && soa.Ns == "dnsguard.invalid."
+}
+
+// checkNegativeAAAA checks that such a response agrees with CoreDNS's answer for type A.
+func (n *node) checkNegativeAAAA(control netip.AddrPort, got *dns.Msg) {
+	name := got.Question[0].Name
+	a := n.tryQuery(n.pod, "udp", control, name, dns.TypeA, answerTime)
+	if a == nil || a.Rcode != got.Rcode || (a.Rcode == dns.RcodeSuccess && len(a.Answer) == 0) {
+		n.t.Errorf("%s AAAA got %s in the outage, but CoreDNS's answer for A is\n%v", name, dns.RcodeToString[got.Rcode], a)
+	}
 }
 
 // nameServer is the prefix by which CoreDNS recognizes its own name.
