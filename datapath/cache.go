@@ -65,12 +65,14 @@ func (a *answers) init(kernel answerMap, used []atomic.Uint64) {
 // Put is best effort. Queries for names over 126 bytes, for records over 500 bytes, or for an
 // entry that the kernel had no memory for keep going to the Handler.
 func (d *Datapath) Put(name []byte, qtype uint16, e cache.Entry, now time.Duration) {
-	d.answers.put(name, qtype, offer{entry: e, view: cache.Entry.View, age: now - e.Stored(), left: e.TTL(now)}, d.now())
+	o := offer{entry: e, view: cache.Entry.View, age: now - e.Stored(), left: e.TTL(now)}
+	d.answers.put(name, qtype, o, d.now())
 }
 
 // PutStale is like Put for an expired entry, which the kernel serves as a stale answer for the given time.
 func (d *Datapath) PutStale(name []byte, qtype uint16, e cache.Entry, lifetime time.Duration) {
-	d.answers.put(name, qtype, offer{entry: e, view: cache.Entry.StaleView, left: lifetime}, d.now())
+	o := offer{entry: e, view: cache.Entry.StaleView, left: lifetime}
+	d.answers.put(name, qtype, o, d.now())
 }
 
 // offer is a cache entry, and how the kernel is to serve it.
@@ -140,19 +142,10 @@ func (a *answers) put(name []byte, qtype uint16, o offer, kernelNow uint64) {
 	}
 }
 
-// The OPT records advertise a UDP payload size of 1,232 bytes (DNS flag day 2020).
-var (
-	freshOPT = dnswire.AppendOPT(nil, &dnswire.OPT{Size: dnswire.UDPSize})
-	staleOPT = dnswire.AppendOPT(nil, &dnswire.OPT{Size: dnswire.UDPSize, HasEDE: true, EDE: dnswire.EDEStale})
-)
-
 // packAnswer converts the records of an entry. It returns nil if the kernel cannot serve them.
 func packAnswer(v cache.View) *programAnswer {
-	opt := freshOPT
-	if v.Stale {
-		opt = staleOPT
-	}
-	optionsLen := len(opt) - len(freshOPT)
+	opt := dnswire.OPT{Size: dnswire.UDPSize, HasEDE: v.Stale, EDE: dnswire.EDEStale}
+	optionsLen := opt.Len() - new(dnswire.OPT).Len()
 	if len(v.Records)+optionsLen > int(programLimitMAX_BODY) || len(v.TTLs) > int(programLimitMAX_RECORDS) {
 		return nil
 	}
@@ -171,7 +164,7 @@ func packAnswer(v cache.View) *programAnswer {
 		a.Records = 0 // keeps the kernel from decrementing the TTLs
 	}
 	end := copy(a.Body[:], v.Records)
-	copy(a.Body[end:], opt)
+	copy(a.Body[end:], dnswire.AppendOPT(nil, &opt))
 
 	if v.Rotating > 1 { // the cache only rotates records of equal length
 		// Offsets from a record's TTL field (RFC 1035, section 4.1.3).

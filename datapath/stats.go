@@ -81,7 +81,7 @@ func (r DropReason) String() string {
 // Counters counts the UDP queries that the Handler did not answer first. Probes are not included.
 type Counters struct {
 	Positive, NoData, NXDomain  uint64     // kernel cache hits with a fresh answer
-	StaleNoError, StaleNXDomain uint64     // and those with a stale one
+	StaleNoError, StaleNXDomain uint64     // kernel cache hits with a stale answer
 	Bypassed                    uint64     // queries bypassed or reinjected
 	BypassResponses             [16]uint64 // responses from the kube-proxy path, by rcode
 	// BypassLatency is the time from a bypassed query to its response. It omits some of the queries

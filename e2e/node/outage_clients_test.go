@@ -39,6 +39,7 @@ func TestGRPCConnectsDuringOutage(t *testing.T) {
 		fail(n)
 		d.awaitTotalOutage()
 
+		bypassed := d.metric("dnsguard_intercept_bypassed_total")
 		for _, pod := range []*testbed.Pod{n.pod, n.addAttachedPod("default/new")} {
 			// With this timeout, the test fails if the client waits for any response.
 			resolvConf := testbed.ResolvConf(clusterIP4.Addr(), "default", "timeout:30")
@@ -52,6 +53,9 @@ func TestGRPCConnectsDuringOutage(t *testing.T) {
 				t.Fatalf("%s: the channel is %q, want READY: %v", pod.Name, state, err)
 			}
 			must(t, client.Close())
+		}
+		if got := d.metric("dnsguard_intercept_bypassed_total") - bypassed; got > 0 {
+			t.Errorf("%v queries were left to kube-dns", got)
 		}
 	})
 }
@@ -130,8 +134,9 @@ func TestKernelRepeatsStaleAnswers(t *testing.T) {
 	if got := staleResponses() - before; got < 2 {
 		t.Errorf("%v of 2 stale responses were counted", got)
 	}
-	n.expectUnserved(denied)
 
+	isStale() // renews the kernel's copy
+	n.expectUnserved(denied)
 	isStale()
 	if code, out := n.command("flush", "--control", d.controlSocket, cachedName); code != exitOK {
 		t.Fatalf("flush: %s", out)

@@ -585,7 +585,7 @@ func TestMeshInOutage(t *testing.T) {
 // TestOutageOnBusyCore has the load of a mesh node, on which the daemon gets no more CPU than it requests.
 // That is enough in an outage only because the kernel repeats stale answers.
 func TestOutageOnBusyCore(t *testing.T) {
-	const pods, names, rate, seconds = 10, 100, 4000, 8 // 1,000 lookups a second, each with three search steps
+	const pods, names, rate, seconds = 10, 100, 4000, 8 // the queries of 1,000 lookups a second with ndots:5
 	const ttl = 5
 	core, n := newBusyCore(t), newNode(t)
 	for _, pod := range n.dns {
