@@ -67,9 +67,7 @@ func TestHarmlessCorefileLines(t *testing.T) {
 			}
 			d.prime(func() { n.expectLookups(pod, clusterIP4, want) })
 			d.awaitKernelHit(func() { n.resolveA(clusterIP4, serviceName("cart")) })
-			if step := "api.example.com.cluster.local."; n.count(step, dns.TypeA) > 0 {
-				t.Errorf("CoreDNS was asked for the search step %s", step)
-			}
+			n.awaitCut("com.cluster.local.")
 
 			n.crashDNS()
 			d.awaitTotalOutage()

@@ -64,9 +64,9 @@ func checkPlugin(p Directive) error {
 		"header", "hosts", "k8s_external", "kubernetes", "local", "multicluster", "nomad", "route53", "secondary",
 		"sign", "siit":
 		return nil
-	case "autopath", "firewall", "tsig", "view", "whoami":
+	case "autopath", "firewall", "proxyproto", "tsig", "view", "whoami":
 		return fmt.Errorf("%s: plugin %s depends on the client", p.Pos, p.Name())
-	case "dynupdate", "proxyproto", "transfer":
+	case "dynupdate", "transfer":
 		return fmt.Errorf("%s: plugin %s takes messages over TCP that dnsguard does not relay", p.Pos, p.Name())
 	case "acl":
 		return checkLines(p, matchesSource, "matches the client's address")
