@@ -131,7 +131,7 @@ spec:
             # Probes name it too, because another release's daemon may have the port.
             - name: RELEASE_NAME
               value: dnsguard
-            # The default, one per core of the node, only adds wake-ups and memory.
+            # The most that dnsguard uses under load. The default, one per core, only adds wake-ups and memory.
             - name: GOMAXPROCS
               value: "2"
             # Most of the heap is the cache, which the default of 100 would double.

@@ -129,6 +129,7 @@ func newInterceptor(n node, r queryResolver, c Config) *Interceptor {
 		changed:       i.wake,
 		invalidations: r.Invalidations,
 		arrived:       make(chan struct{}, 1),
+		delayed:       make(chan struct{}, 1),
 	}
 	i.settings.Store(&Settings{Waiting: errStarting})
 	i.publish(Status{Reason: errStarting})
@@ -142,9 +143,16 @@ func (i *Interceptor) Update(s Settings) {
 	i.wake()
 }
 
-func (i *Interceptor) wake() {
+// Delayed returns a channel that is signalled several times a second while queries or timers wait for the
+// daemon, long before it would pause. That is from an average delay of 5 ms.
+func (i *Interceptor) Delayed() <-chan struct{} { return i.watchdog.delayed }
+
+func (i *Interceptor) wake() { signal(i.changed) }
+
+// signal sends on a channel of capacity 1, unless a signal is already pending.
+func signal(c chan<- struct{}) {
 	select {
-	case i.changed <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }

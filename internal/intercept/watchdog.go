@@ -19,8 +19,9 @@ const (
 	// idleBeatsPerTimeout applies until a query arrives. At the full rate, the watchdog's wake-ups
 	// would be half of an idle daemon's CPU time.
 	idleBeatsPerTimeout = 2
-	// idleDelaysPerBeat keeps the full rate until the average delay is below 5 ms.
-	idleDelaysPerBeat = 20
+	// From an average delay of noticeableDelay, the watchdog keeps the full rate and signals delayed. Timers
+	// alone are late by less.
+	noticeableDelay = 5 * time.Millisecond
 	// The daemon is slow once its delay averages half a beat, 50 ms. With this weight of the
 	// moving average, that takes one stall of 400 ms or six delays of 100 ms.
 	delayWeight = 8
@@ -69,6 +70,7 @@ type watchdog struct {
 	changed       func()                       // called when a pause begins or ends
 	invalidations func() (begun, ended uint64) // of the cache; must not block
 	arrived       chan struct{}                // capacity 1; see QueryArrived
+	delayed       chan struct{}                // capacity 1; see Interceptor.Delayed
 	observer      Observer                     // may be nil
 
 	hasDatapath atomic.Bool               // pods' UDP queries do not depend on the listener
@@ -132,12 +134,7 @@ func (w *watchdog) Signal() {
 }
 
 // QueryArrived schedules a sample within one beat. The intakes call it before they handle a query.
-func (w *watchdog) QueryArrived() {
-	select {
-	case w.arrived <- struct{}{}:
-	default:
-	}
-}
+func (w *watchdog) QueryArrived() { signal(w.arrived) }
 
 // waitIdle waits until the next idle beat, or until a query arrives. It returns when the next sample is due.
 func (w *watchdog) waitIdle(ctx context.Context) (due time.Time, arrived bool) {
@@ -171,11 +168,15 @@ func (w *watchdog) run(ctx context.Context) {
 
 		s := w.takeSample(due)
 		w.applySample(s)
+		delayed := w.average >= noticeableDelay
+		if delayed {
+			signal(w.delayed)
+		}
 
 		// One reading of the clock ends an interval and starts the next, so that a stall anywhere in this
 		// loop is counted.
 		due = s.time.Add(w.beat())
-		idle = !arrived && !s.slow && s.queued == 0 && w.average < w.beat()/idleDelaysPerBeat
+		idle = !arrived && !s.slow && s.queued == 0 && !delayed
 	}
 }
 
