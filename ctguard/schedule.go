@@ -21,8 +21,8 @@ const (
 	maxFollowUpDelay = 30 * time.Second
 )
 
-// Without events, only sweeps find the flows that kube-proxy's outdated rules recreate. They run
-// about 1, 3, 9 and 27 s after a change, and then every maxPollInterval. They stop when
+// Where the kernel sends no events, only sweeps find the flows that kube-proxy's outdated rules
+// recreate. They run about 1, 3, 9 and 27 s after a change, and then every maxPollInterval. They stop when
 // there has been no change and no deletion for pollTimeout.
 const (
 	minPollInterval = time.Second // kube-proxy's default minSyncPeriod
@@ -36,7 +36,7 @@ type Trigger string
 // The triggers. If several apply to a sweep, the first is reported.
 const (
 	TriggerStartup    Trigger = "startup"     // the first sweep
-	TriggerChange     Trigger = "change"      // the snapshot, the host's settings or other [Facts] have changed
+	TriggerChange     Trigger = "change"      // the snapshot, the settings or [Facts] have changed, or a rest has ended
 	TriggerEventsLost Trigger = "events_lost" // the event socket has overflowed
 	TriggerFollowUp   Trigger = "follow_up"   // an operation failed, or stale flows may be left
 	TriggerResync     Trigger = "resync"      // [Config].Resync has passed
@@ -48,6 +48,7 @@ type triggers struct {
 	changed    bool // existing flows may have become stale
 	eventsLost bool // new flows were missed
 	followUp   bool // an operation failed, the grace queue was full, or a flow will become stale with time
+	restEnded  bool // the guard has to subscribe again; see endRest
 	deleted    bool // flows were deleted, and may be recreated
 }
 
