@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -184,9 +185,10 @@ func (m *meshClient) stop() meshResult {
 // TestIncident hangs and deletes a CoreDNS pod. kube-proxy keeps the conntrack entries
 // of a terminating pod, so on the control a client with one UDP socket fails until the
 // pod is gone. With dnsguard no lookup may fail, whether the client is intercepted or
-// only guarded.
+// only guarded. The guard is resting when that begins, as it is on an ordinary day.
 func TestIncident(t *testing.T) {
 	w := realTimeFixture(t)
+	defer w.shortenResync()()
 	without := startMesh(t, w.without.pod)
 	hangs := w.endpointOf(w.without, "app=client", without)
 	answered := startMesh(t, w.with.pod)
@@ -213,6 +215,13 @@ func TestIncident(t *testing.T) {
 		t.Fatalf("no CoreDNS pod has the address %v", hangs)
 	}
 	name := w.podOn(victim, dnsLabel).Metadata.Name
+	w.await("the guard to rest", func(context.Context) error {
+		listens, err := w.with.HasConntrackListener()
+		if listens {
+			return errors.New("it listens to conntrack events")
+		}
+		return err
+	})
 	w.must(syscall.Kill(w.process(victim, dnsLabel), syscall.SIGSTOP))
 	w.kubectl("-n", "kube-system", "delete", "pod", name) // returns when kubelet has killed it
 	w.kubectl("-n", "kube-system", "rollout", "status", "deploy/coredns")
@@ -231,6 +240,17 @@ func TestIncident(t *testing.T) {
 		if r.failed > r.early {
 			t.Errorf("%s: %d resolutions failed:\n%s", what, r.failed-r.early, r.output)
 		}
+	}
+}
+
+// shortenResync restarts dnsguard with a guard that rests after 20 s.
+func (w *fixture) shortenResync() (restore func()) {
+	const section = "  config.yaml: |\n"
+	w.apply(strings.Replace(manifest(w.t), section, section+"    guard: {resync: 20s}\n", 1))
+	w.rollGuard()
+	return func() {
+		w.apply(manifest(w.t))
+		w.rollGuard()
 	}
 }
 

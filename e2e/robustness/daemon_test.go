@@ -57,6 +57,9 @@ func (d *daemon) settings() string {
 	if d.node.direct {
 		settings += "upstreams: [{servers: [/etc/resolv.conf]}]\n"
 	}
+	if d.node.rests {
+		settings += "guard: {resync: 10s}\n"
+	}
 	return settings
 }
 
@@ -84,6 +87,20 @@ func awaitReady(ctx context.Context, p *testbed.Daemon) error {
 		return fmt.Errorf("dnsguard: %w", err)
 	}
 	return nil
+}
+
+// awaitRest waits until the guard has stopped listening to conntrack events.
+func (d *daemon) awaitRest() error {
+	ctx, cancel := context.WithTimeout(d.node.t.Context(), readyTimeout)
+	defer cancel()
+	time.Sleep(warmUp) // by now it has begun to listen, and the clients have resolved their names
+	return d.Await(ctx, func() error {
+		listens, err := d.node.Node.HasConntrackListener()
+		if listens {
+			return errors.New("the guard is not resting")
+		}
+		return err
+	})
 }
 
 // kill returns an error if the process has already exited.

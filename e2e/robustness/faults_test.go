@@ -49,6 +49,7 @@ const (
 	policies      target = "policies"
 	neighbor      target = "neighbor"
 	plugin        target = "network plugin"
+	guard         target = "conntrack guard"
 	configuration target = "configuration"
 )
 
@@ -69,8 +70,12 @@ func (f *fault) lasting(d time.Duration) *fault {
 // Cilium from the start, with translation at the socket and a tunnel.
 var ebpfDataplane = &fault{name: "ebpf-dataplane", target: plugin}
 
+// restingGuard is no fault either. If a schedule has it, the faults begin only once the guard is resting. The
+// lost queries of denied pods would prevent that, so those pods start then too.
+var restingGuard = &fault{name: "resting-guard", target: guard}
+
 func faultNamed(name string) *fault {
-	all := slices.Concat([]*fault{ebpfDataplane, direct, direct6}, faults, directFaults)
+	all := slices.Concat([]*fault{ebpfDataplane, restingGuard, direct, direct6}, faults, directFaults)
 	if i := slices.IndexFunc(all, func(f *fault) bool { return f.name == name }); i >= 0 {
 		return all[i]
 	}

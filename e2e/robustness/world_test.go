@@ -41,6 +41,7 @@ type world struct {
 	t           *testing.T
 	programs    programs
 	onDataplane bool // see ebpfDataplane
+	rests       bool // see restingGuard
 	direct      bool // see direct
 	overIPv6    bool // see direct6
 	nodes       [2]*node
@@ -60,7 +61,14 @@ func newWorld(t *testing.T, p programs, s schedule) *world {
 	settingUp.Lock()
 	defer settingUp.Unlock()
 
-	w := &world{t: t, programs: p, onDataplane: s.has(ebpfDataplane), direct: s.direct(), overIPv6: s.has(direct6)}
+	w := &world{
+		t:           t,
+		programs:    p,
+		onDataplane: s.has(ebpfDataplane),
+		rests:       s.has(restingGuard),
+		direct:      s.direct(),
+		overIPv6:    s.has(direct6),
+	}
 	d := &daemon{memory: testenv.NewMemoryGroup(t, memoryLimit), cpu: testenv.NewCPUGroup(t)}
 	for i := range w.nodes {
 		n := &node{world: w, Testbed: testenv.New(t)}
@@ -117,9 +125,19 @@ func (w *world) run(s schedule) *check.History {
 	stopWatching := w.watchStalls()
 	var running sync.WaitGroup
 	traffic, stopTraffic := context.WithCancel(w.t.Context())
+	rested := make(chan struct{})
 	for _, c := range clients {
-		running.Go(func() { w.runClient(traffic, c) })
+		running.Go(func() {
+			if c.denied {
+				<-rested
+			}
+			w.runClient(traffic, c)
+		})
 	}
+	if w.rests {
+		w.onBoth(onDaemon((*daemon).awaitRest))
+	}
+	close(rested)
 
 	w.play(s)
 

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
+	"strings"
 	"time"
 
 	"github.com/ti-mo/conntrack"
@@ -119,4 +121,25 @@ func (n *Namespace) conntrack(f func(*conntrack.Conn) error) error {
 		defer func() { _ = c.Close() }()
 		return f(c)
 	})
+}
+
+// HasConntrackListener reports whether a process in the namespace subscribes to the events for new flows.
+func (n *Namespace) HasConntrackListener() (bool, error) {
+	var sockets []byte
+	err := n.Do(func() (err error) {
+		sockets, err = os.ReadFile("/proc/thread-self/net/netlink")
+		return err
+	})
+	if err != nil {
+		return false, fmt.Errorf("list the netlink sockets of %s: %w", n, err)
+	}
+	for line := range strings.Lines(string(sockets)) {
+		var address string
+		var family, port, groups uint32
+		_, err := fmt.Sscanf(line, "%s %d %d %x", &address, &family, &port, &groups) // fails for the heading
+		if err == nil && family == unix.NETLINK_NETFILTER && groups&(1<<(unix.NFNLGRP_CONNTRACK_NEW-1)) != 0 {
+			return true, nil
+		}
+	}
+	return false, nil
 }

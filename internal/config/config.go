@@ -294,6 +294,7 @@ type Guard struct {
 	DryRun bool `yaml:"dryRun" default:"false"`
 
 	// Interval between periodic scans of the conntrack table. Endpoint changes trigger their own.
+	// It is also how long the guard keeps listening to conntrack events after a change.
 	Resync time.Duration `yaml:"resync" default:"5m" allowed:"1s to 10m"`
 }
 

@@ -135,7 +135,8 @@ var flagHelp = map[string]string{
 		" deleted, and the table is watched only if this is set.",
 
 	"guard.resync": "" +
-		"Interval between periodic scans of the conntrack table. Endpoint changes trigger their own.",
+		"Interval between periodic scans of the conntrack table. Endpoint changes trigger their own." +
+		" It is also how long the guard keeps listening to conntrack events after a change.",
 
 	"limits.inFlight": "" +
 		"Upstream queries in flight. An unanswered one uses about 50 KiB.",

@@ -4,6 +4,7 @@ package intercept
 
 import (
 	"errors"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -147,6 +148,40 @@ func TestDatapathFailures(t *testing.T) {
 		f.expectCondition(finding.DatapathFailed, "ring buffer")
 		equal(f, "calls until the exit", &f.calls, []string{"stop steering", "unload", "stop steering", "unlock"})
 	}, func(f *fake) { f.loadErr = errors.New("no eBPF") })
+}
+
+func TestCountsLosses(t *testing.T) {
+	for name, tt := range map[string]struct {
+		setup, then func(*fake)
+		want        bool
+	}{
+		"default":      {want: true},
+		"switched off": {setup: func(f *fake) { f.settings.Off = errors.New("by annotation") }, want: true},
+		"no eBPF":      {setup: func(f *fake) { f.loadErr = errors.New("no eBPF") }},
+		"attaching":    {setup: func(f *fake) { f.attachedAt = time.Now().Add(time.Hour) }},
+		"link-local only": {setup: func(f *fake) {
+			f.settings.InterceptClusterIPs = false
+			f.settings.Rules.Addresses = []netip.Addr{netip.MustParseAddr("169.254.20.10")}
+		}},
+		"eBPF dataplane": {setup: func(f *fake) { f.settings.Dataplane = new(datapath.Dataplane) }},
+		"replies skip the veth": {then: func(f *fake) {
+			f.expect(podA, forwarded, rtt)
+			f.handler.IndirectReply(podA)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var setup []func(*fake)
+			if tt.setup != nil {
+				setup = append(setup, tt.setup)
+			}
+			run(t, func(f *fake) {
+				if tt.then != nil {
+					tt.then(f)
+				}
+				equal(f, "CountsLosses", new(f.interceptor.CountsLosses()), tt.want)
+			}, setup...)
+		})
+	}
 }
 
 func TestFailedUpdateExits(t *testing.T) {

@@ -123,6 +123,19 @@ func (i *Interceptor) SeesResponses(key datapath.Key) bool {
 	return h != nil && i.settings.Load().Dataplane == nil && h.access.Verdict(key) != access.Indirect
 }
 
+// CountsLosses reports whether the datapath notices when a pod's bypassed query to a ClusterIP gets no response.
+// Pods that have no veth are not considered.
+func (i *Interceptor) CountsLosses() bool {
+	h := i.handler.Load()
+	s := i.settings.Load()
+	status := i.status.Load()
+	if h == nil || status.DatapathErr != nil || s.Dataplane != nil {
+		return false
+	}
+	unseen := func(clusterIP netip.Addr) bool { return !slices.Contains(status.Servers, clusterIP) }
+	return !slices.ContainsFunc(s.Rules.ClusterIPs, unseen) && !h.access.AnyHas(access.Indirect)
+}
+
 // CheckAccess probes whether the selected pod may reach kube-dns; see [access.Table.Verify]. It can
 // block for a few seconds. Nothing is sent unless queries are being intercepted.
 func (i *Interceptor) CheckAccess(selected func(pod netip.Addr) bool) access.Verdict {

@@ -144,6 +144,18 @@ func (t *Table) Verdict(key datapath.Key) Verdict {
 	return Unknown
 }
 
+// AnyHas reports whether v is the latest verdict of any client.
+func (t *Table) AnyHas(v Verdict) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for c := range t.clients {
+		if c.verdict == v {
+			return true
+		}
+	}
+	return false
+}
+
 // RemoveVeth deletes the clients of a veth, so that a pod that reuses the ifindex starts unknown.
 func (t *Table) RemoveVeth(ifindex int) {
 	var held []func(Action)
