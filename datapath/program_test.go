@@ -472,15 +472,17 @@ func TestBypassedQueriesAreTimed(t *testing.T) {
 	}
 
 	// Neither a retransmission nor a flood may restart the timer of a slow query.
-	const wait, flood = 30 * time.Millisecond, 1000
+	const wait, maxFlood, floodTime = 30 * time.Millisecond, 1000, 3 * time.Second // a timer expires after 6 s
 	start := time.Now()
 	send(0)
 	time.Sleep(wait)
 	send(0)
 	var want histogram.Histogram
-	for id := range uint16(flood) {
-		send(1 + id)
-		if e := answer(1 + id); e.Latency > 0 {
+	var flood uint64
+	for flood < maxFlood && time.Since(start) < floodTime {
+		flood++
+		send(uint16(flood))
+		if e := answer(uint16(flood)); e.Latency > 0 {
 			want.Observe(e.Latency)
 		}
 	}
