@@ -119,6 +119,7 @@ func (w *fixture) checkLosses(e event, got []losses, took time.Duration) {
 		}
 		return
 	}
+	w.requireWorkingControl(sum(got, without))
 	if e.spared != nil {
 		spared := sum(got, func(l losses) bool { return with(l) && e.spared(l) })
 		if spared.lost > 0 {
@@ -133,6 +134,19 @@ func (w *fixture) checkLosses(e event, got []losses, took time.Duration) {
 	if all.share() > noise.share()+0.05 {
 		w.t.Errorf("with dnsguard %v were lost, without %v", all, noise)
 	}
+}
+
+// requireWorkingControl ends the test if the control has lost many queries in an event that should not affect it.
+// A query that fails open is then no better off, which says nothing about dnsguard.
+func (w *fixture) requireWorkingControl(control tally) {
+	const maxShare = 0.1 // draining the node costs about half of that
+	if control.share() <= maxShare {
+		return
+	}
+	rules, err := kubelab.Output(w.timeout(), w.without.Namespace, "nft", "list", "ruleset")
+	w.t.Logf("the control's rules (error: %v):\n%s", err, rules)
+	w.t.Log(w.kubectl("-n", "kube-system", "get", "endpointslices", "-o", "yaml"))
+	testenv.Inconclusive(w.t, "the control lost %v; the cluster itself is broken", control)
 }
 
 // tally counts lost and sent queries.
