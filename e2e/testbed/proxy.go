@@ -57,6 +57,13 @@ func (s *Service) SetEndpoints(endpoints ...netip.AddrPort) error {
 	return s.proxy.sync()
 }
 
+// OnlyIPv4 removes the Service's IPv6 frontend. The next call of SetEndpoints applies that.
+func (s *Service) OnlyIPv4() {
+	s.proxy.mu.Lock()
+	defer s.proxy.mu.Unlock()
+	s.frontends = slices.DeleteFunc(slices.Clone(s.frontends), func(f netip.AddrPort) bool { return f.Addr().Is6() })
+}
+
 // Endpoints returns the Service's endpoints.
 func (s *Service) Endpoints() []netip.AddrPort {
 	s.proxy.mu.Lock()
