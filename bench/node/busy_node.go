@@ -16,10 +16,11 @@ import (
 // busySetup describes a busy node.
 type busySetup struct {
 	title   string
-	variant variant // noCache or dnsguard
+	variant variant // noCache, dnsguard, or nodeLocal for its rules alone
 	pods    int
-	entries int  // in the conntrack table
-	mesh    bool // the entries are in the pods' namespaces
+	entries int    // in the conntrack table
+	config  string // added to dnsguard's
+	mesh    bool   // the entries are in the pods' namespaces
 }
 
 // busyNode is a node with many pods or conntrack entries. It has no glibc clients, and its DNS
@@ -43,6 +44,8 @@ func newBusyNode(ctx context.Context, o options, s busySetup) (*busyNode, error)
 		return nil, err
 	}
 	n.container = dnsguardContainer(o, n.staying.IP4, dnsguard, plainCluster)
+	files := n.container.command.Files
+	files[configFile] = append(files[configFile], s.config...)
 	return n, nil
 }
 
