@@ -17,7 +17,6 @@ import (
 
 	"github.com/dnsguard/dnsguard/bench/internal/proc"
 	"github.com/dnsguard/dnsguard/e2e/testbed"
-	"github.com/dnsguard/dnsguard/e2e/testbed/testenv"
 )
 
 const (
@@ -28,8 +27,6 @@ const (
 	pinnedFlows = 10
 	// purgeTimeout bounds the wait for a purge.
 	purgeTimeout = time.Minute
-	// cpuRequest is the daemon's request in deploy/daemonset.yaml, in millicores.
-	cpuRequest = 100
 )
 
 // purge holds the figures of one removal of a DNS pod.
@@ -267,32 +264,4 @@ func (n *busyNode) awaitPurge(ctx context.Context, flows []testbed.Flow, p *purg
 	p.longLived = longLived.Sub(changed)
 	p.recent = recent.Sub(changed)
 	return wait(ctx, changeWindow-time.Since(changed))
-}
-
-// onSaturatedCore runs f while the daemon has its CPU request, and shares one core with a busy loop
-// that has requested the rest. It then kills both.
-func (n *busyNode) onSaturatedCore(ctx context.Context, f func() error) (err error) {
-	loop, err := n.Node.Start(testbed.Command{Path: "sh", Args: []string{"-c", "while :; do :; done"}})
-	if err != nil {
-		return err
-	}
-	var groups []*testenv.CPUGroup
-	defer func() {
-		loop.Kill()
-		n.cache.Kill()
-		for _, g := range groups {
-			err = errors.Join(err, g.Remove())
-		}
-	}()
-	for pid, millicores := range map[int]int{n.cache.Pid(): cpuRequest, loop.Pid(): 1000 - cpuRequest} {
-		group, err := testenv.CreateCPUGroup(millicores)
-		if err != nil {
-			return err
-		}
-		groups = append(groups, group)
-		if err := group.AddPinned(ctx, pid); err != nil {
-			return err
-		}
-	}
-	return f()
 }

@@ -81,3 +81,16 @@ func TestHung(t *testing.T) {
 		t.Errorf("dnsguard: %v", err)
 	}
 }
+
+// TestSaturated checks that a cache which falls behind shows as lookups that were never made, and does not
+// prolong the run.
+func TestSaturated(t *testing.T) {
+	o, s := shortOptions(t), scenarioNamed(t, "saturated-mesh")
+	testenv.RealTime(t)
+	o.warmup, o.duration, s.numPods = 0, 4*time.Second, 3
+	s.workload = poisson(50_000, unique) // more than a whole core could answer
+	r, err := startNode(t, o, s, nodeLocal).measure(t.Context())
+	if share := succeeded.value(r); err != nil || share <= 0 || share >= 100 {
+		t.Errorf("%v%% of %d lookups succeeded, error %v; want some", share, r.scheduled, err)
+	}
+}

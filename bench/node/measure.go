@@ -29,11 +29,13 @@ const (
 	externalQueries                // for other names, at CoreDNS or sent directly to the external resolver
 	probeQueries                   // SOA and NS queries, which no client sends
 	conntrackEntries
-	cacheNanoseconds  // CPU time of the cache process and its children
-	checkNanoseconds  // the part of it that NodeLocal's iptables checks take
-	clientNanoseconds // CPU time of the clients, which includes the kernel's hits
-	responses         // that dnsguard counted
+	cacheNanoseconds   // CPU time of the cache process and its children
+	checkNanoseconds   // the part of it that NodeLocal's iptables checks take
+	coreDNSNanoseconds // CPU time of both CoreDNS pods
+	clientNanoseconds  // CPU time of the clients, which includes the kernel's hits
+	responses          // that dnsguard counted
 	kernelResponses
+	bypassResponses
 	numCounters
 )
 
@@ -41,6 +43,7 @@ const (
 type result struct {
 	elapsed   time.Duration
 	counts    [numCounters]int
+	scheduled int             // lookups in the workload; on a saturated core, not all are made
 	latencies []time.Duration // of all lookups, sorted
 	failed    int             // lookups that did not return the target's address
 	bad       int             // lookups that failed or took slowLookup
@@ -85,6 +88,9 @@ func (n *node) measure(ctx context.Context) (result, error) {
 		return result{}, err
 	}
 
+	if n.saturated {
+		return n.measureSaturated(ctx, random, warmup.asked)
+	}
 	if n.prelude != nil {
 		if err := n.prelude(ctx, n); err != nil {
 			return result{}, err
@@ -109,6 +115,16 @@ func (n *node) measure(ctx context.Context) (result, error) {
 	r.counts[cacheNanoseconds] += int(checks)
 	flows, err := n.Node.Flows()
 	r.entries = len(slices.DeleteFunc(flows, func(f testbed.Flow) bool { return n.isCoreDNS(f.Client.Addr()) }))
+	return r, err
+}
+
+// measureSaturated measures on a saturated core, and ends the cache. dnsguard may pause there, which is part
+// of the result.
+func (n *node) measureSaturated(ctx context.Context, random *rand.Rand, known map[question]bool) (r result, err error) {
+	err = n.onSaturatedCore(ctx, func() (err error) {
+		r, err = n.replayAndCount(ctx, random, known)
+		return err
+	})
 	return r, err
 }
 
@@ -146,24 +162,26 @@ func (n *node) replayAndCount(ctx context.Context, random *rand.Rand, known map[
 	}
 	last, err := n.scrape(ctx)
 	r.countResponses(first, last)
-	if err == nil && !n.hasFault() {
+	if err == nil && !n.hasFault() && !n.saturated {
 		err = last.checkOverload(first, len(r.latencies))
 	}
 	return r, err
 }
 
 func (r *result) countResponses(first, last metrics) {
-	const (
-		name   = "dnsguard_responses_total"
-		kernel = `source="kernel"`
-	)
-	r.counts[responses] = last.sum(name, "") - first.sum(name, "")
-	r.counts[kernelResponses] = last.sum(name, kernel) - first.sum(name, kernel)
+	const name = "dnsguard_responses_total"
+	labels := map[counter]string{responses: "", kernelResponses: `source="kernel"`, bypassResponses: `source="bypass"`}
+	for c, label := range labels {
+		r.counts[c] = last.sum(name, label) - first.sum(name, label)
+	}
 }
 
 func (n *node) isCoreDNS(addr netip.Addr) bool {
 	return addr == n.coredns[0].IP4 || addr == n.coredns[1].IP4
 }
+
+// catchUpTime is how long after the end of a measurement on a saturated core a late lookup may still start.
+const catchUpTime = time.Second
 
 // replay runs the workload. A client that is still waiting delays its next lookup, except in a scenario
 // with a fault: there every lookup starts on time, so that all variants meet the fault with the same ones.
@@ -193,9 +211,11 @@ func (n *node) replay(
 	}
 
 	for c := range lookups {
+		r.scheduled += len(lookups[c])
 		wg.Go(func() {
 			for _, l := range lookups[c] {
-				if !ctxtime.Sleep(ctx, l.at-time.Since(start)) {
+				tooLate := n.saturated && time.Since(start) > length+catchUpTime
+				if tooLate || !ctxtime.Sleep(ctx, l.at-time.Since(start)) {
 					return
 				}
 				if n.hasFault() {
@@ -240,6 +260,11 @@ func (n *node) counts(ctx context.Context) (counts [numCounters]int, err error) 
 			return counts, err
 		}
 		counts[cacheNanoseconds] = int(cpu)
+	}
+	for _, d := range n.coredns {
+		// A fault may have ended or replaced the process. The scenarios that report this have none.
+		cpu, _ := proc.CPU(d.CoreDNS.Pid())
+		counts[coreDNSNanoseconds] += int(cpu)
 	}
 	for _, p := range n.stubs {
 		cpu, err := p.cpu()

@@ -13,12 +13,12 @@ func TestMedianOfSeeds(t *testing.T) {
 	s := scenarioNamed(t, "misses")
 	var bySeed [][]result
 	for _, mib := range [][2]int64{{10, 90}, {20, 30}, {40, 20}} {
-		bySeed = append(bySeed, []result{nodeLocal: {memory: mib[0] << 20}, dnsguard: {memory: mib[1] << 20}})
+		bySeed = append(bySeed, []result{nodeLocal: {memory: mib[0] << 20}, dnsguard: {memory: mib[1] << 20}, directDNSGuard: {}})
 	}
 	f := evaluate(s, bySeed)
 	got := table(s, f) + summary(runResults{s.name: f})
 	for _, want := range []string{
-		"| Unreclaimable memory of the cache (MiB) | 0.0 | 20.0 | 0.0 | 30.0 | 1.50 |\n",
+		"| Unreclaimable memory of the cache (MiB) | 0.0 | 20.0 | 0.0 | 30.0 | 0.0 | 1.50 |\n",
 		"(MiB) | 30.0 | NodeLocal | 20.0 | 1.50 | 9.00, 1.50, 0.50 |\n",
 	} {
 		if !strings.Contains(got, want) {

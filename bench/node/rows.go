@@ -60,6 +60,11 @@ var (
 		digits: 0,
 		value:  func(r result) float64 { return float64(r.failed) },
 	}
+	succeeded = row{
+		label:  "**Scheduled lookups that succeeded (%)**",
+		digits: 1,
+		value:  func(r result) float64 { return 100 * float64(len(r.latencies)-r.failed) / float64(r.scheduled) },
+	}
 	bad = row{
 		label:  "**Lookups that failed or took 5 s**",
 		digits: 0,
@@ -89,6 +94,16 @@ var (
 		label:  "CPU of cache and clients per lookup (µs)",
 		digits: 0,
 		value:  perLookup(1e-3, cacheNanoseconds, clientNanoseconds),
+	}
+	coreDNSCPU = row{
+		label:  "CPU of CoreDNS per lookup (µs)",
+		digits: 0,
+		value:  perLookup(1e-3, coreDNSNanoseconds),
+	}
+	neededRequest = row{
+		label:  "CPU request that covers this rate (millicores)",
+		digits: 0,
+		value:  func(r result) float64 { return 10 * percentOfCore(cacheNanoseconds)(r) },
 	}
 	cacheLoad = row{
 		label:  "CPU of the cache (% of a core)",
@@ -123,7 +138,12 @@ var (
 	inKernel = row{
 		label:  "Queries answered in the kernel (%)",
 		digits: 1,
-		value:  kernelShare,
+		value:  shareOf(kernelResponses),
+	}
+	bypassed = row{
+		label:  "Queries that bypassed the cache (%)",
+		digits: 1,
+		value:  shareOf(bypassResponses),
 	}
 )
 
@@ -183,8 +203,9 @@ func percentOfCore(counters ...counter) func(r result) float64 {
 	return func(r result) float64 { return 100 * r.sum(counters) / float64(r.elapsed) }
 }
 
-func kernelShare(r result) float64 {
-	return 100 * float64(r.counts[kernelResponses]) / float64(max(r.counts[responses], 1))
+// shareOf returns a counter as a percentage of dnsguard's responses.
+func shareOf(c counter) func(r result) float64 {
+	return func(r result) float64 { return 100 * float64(r.counts[c]) / float64(max(r.counts[responses], 1)) }
 }
 
 func percentile(p int) row {

@@ -19,6 +19,7 @@ type scenario struct {
 	fault       fault             // nil for none
 	prelude     fault             // is injected in full between the warm-up and the measurement; nil for none
 	stopsCache  bool              // the fault interrupts interception
+	saturated   bool              // after the warm-up, the cache shares a core with a busy loop
 	sidecars    bool              // clients are pods that query only A records, over UDP
 	musl        bool              // clients use musl instead of glibc
 	paired      pairedMeasurement // nil for none
@@ -37,6 +38,7 @@ const (
 	longIncident             // 90 s and 60 s, which outlasts peerHang
 	busy                     // 5 s and 20 s: 25,000 lookups at 1,000 a second
 	periodic                 // 5 s and 30 s: whole periods of the mesh workload, and one TTL
+	halved                   // 15 s and 30 s
 	instant                  // there is only a paired measurement
 )
 
@@ -50,6 +52,8 @@ func (p pace) scale(o options) (warmup, duration time.Duration) {
 		return o.warmup / 6, o.duration / 3
 	case periodic:
 		return o.warmup / 6, o.duration / 2
+	case halved:
+		return o.warmup / 2, o.duration / 2
 	case instant:
 		return 0, 0
 	}
@@ -148,6 +152,18 @@ func outages() []scenario {
 	return all
 }
 
+// onBusyCore returns a scenario with the workload of s, on a node where the cache gets only the CPU that it requests.
+func onBusyCore(s scenario, name, title string, p pace) scenario {
+	s.name = name
+	s.title = title
+	s.saturated = true
+	s.extra = []variant{generousNodeLocal}
+	s.pace = p
+	s.round = alone
+	s.rows = []row{succeeded, p50, p90, p99, failed, inKernel, bypassed}
+	return s
+}
+
 // scenarios returns all scenarios, in the order of the report.
 func scenarios() []scenario {
 	typical := func(ttl int, extra ...variant) scenario {
@@ -162,7 +178,7 @@ func scenarios() []scenario {
 			round:    separate,
 			rows: []row{
 				upstream, upstreamCluster, upstreamExternal, upstreamProbes, newEntries, heldEntries,
-				p50, p90, p99, failed, inKernel, cacheCPU, totalCPU, memory,
+				p50, p90, p99, failed, inKernel, cacheCPU, totalCPU, coreDNSCPU, memory,
 			},
 		}
 	}
@@ -171,6 +187,20 @@ func scenarios() []scenario {
 	cloud.title = "A cloud node, with a search domain and four TLDs"
 	cloud.cluster = cloudCluster
 	cloud.workload = poisson(20, cloudCluster.popular)
+
+	mesh := scenario{
+		name:     "mesh",
+		title:    "A mesh node",
+		numPods:  100,
+		workload: refresh,
+		ttl:      30,
+		delay:    externalDelay,
+		sidecars: true,
+		extra:    []variant{tunedNodeLocal},
+		pace:     periodic,
+		round:    alone,
+		rows:     []row{heldEntries, p50, p99, failed, inKernel, cacheLoad, totalLoad, memory},
+	}
 
 	return slices.Concat(incidents(), outages(), []scenario{
 		typical(30, tunedNodeLocal, noCorefileDNSGuard),
@@ -186,19 +216,9 @@ func scenarios() []scenario {
 			round:    nearlyIdle,
 			rows:     []row{upstream, upstreamProbes, p50, failed, cacheLoad, checkLoad, memory},
 		},
-		{
-			name:     "mesh",
-			title:    "A mesh node",
-			numPods:  100,
-			workload: refresh,
-			ttl:      30,
-			delay:    externalDelay,
-			sidecars: true,
-			extra:    []variant{tunedNodeLocal},
-			pace:     periodic,
-			round:    alone,
-			rows:     []row{heldEntries, p50, p99, failed, inKernel, cacheLoad, totalLoad, memory},
-		},
+		mesh,
+		onBusyCore(typical(30), "saturated", "A typical node, with the cache on a busy core", halved),
+		onBusyCore(mesh, "saturated-mesh", "A mesh node, with the cache on a busy core", periodic),
 		{
 			name:     "misses",
 			title:    "New external names, 1,000 a second",
@@ -206,9 +226,12 @@ func scenarios() []scenario {
 			workload: poisson(1000, unique),
 			ttl:      30,
 			sidecars: true,
+			extra:    []variant{directDNSGuard},
 			pace:     busy,
 			round:    alone,
-			rows:     []row{upstream, newEntries, heldEntries, p50, failed, cacheCPU, memory},
+			rows: []row{
+				upstream, newEntries, heldEntries, p50, failed, cacheCPU, neededRequest, coreDNSCPU, memory,
+			},
 		},
 		{
 			name:     "few-misses",
@@ -217,9 +240,10 @@ func scenarios() []scenario {
 			workload: poisson(50, unique),
 			ttl:      30,
 			sidecars: true,
+			extra:    []variant{directDNSGuard},
 			pace:     busy,
 			round:    alone,
-			rows:     []row{upstream, p50, failed, cacheCPU, cacheLoad, checkLoad},
+			rows:     []row{upstream, p50, failed, cacheCPU, cacheLoad, checkLoad, coreDNSCPU},
 		},
 		{
 			name:     "loss",
