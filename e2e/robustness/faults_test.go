@@ -325,12 +325,23 @@ func mountCorefile(d *daemon) error {
 	}
 }
 
+// deleteDevice returns when the daemon has restored the device's routes, because the fault ends only then.
+// A daemon that takes longer than a second gets no further allowance.
 func deleteDevice(d *daemon) error {
-	err := command("ip link delete dnsguard0")(d.node)
-	if err != nil && d.node.holds(check.Down, check.Hung, check.Starved, check.SwitchedOff) {
-		return nil // the device need not exist
+	n := d.node
+	if err := command("ip link delete dnsguard0")(n); err != nil {
+		if n.holds(check.Down, check.Hung, check.Starved, check.SwitchedOff) {
+			return nil // the device need not exist
+		}
+		return err
 	}
-	return err
+	for start := time.Now(); time.Since(start) < time.Second; time.Sleep(10 * time.Millisecond) {
+		routes, _ := n.Node.Run(n.t.Context(), "", "ip", "route", "show", "table", "local")
+		if strings.Contains(routes, "dnsguard0") {
+			break
+		}
+	}
+	return nil
 }
 
 func onReplicas(count int, f func(*testbed.DNSPod) error) action {
