@@ -70,7 +70,7 @@ func panels() []panel {
 			unit:     " ms",
 			peer:     generousNodeLocal,
 		},
-		incident("The cache hangs, until it is restarted", "hung"),
+		incident("The first minute after the cache hangs", "hung"),
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/dnsguard/dnsguard/e2e/testbed/page"
 )
 
-// figure is a line of a table in a README.
+// figure is a line of a table in bench/README.md.
 type figure struct {
 	label, scenario string
 	row             row
@@ -30,26 +30,39 @@ func frontSections(results runResults, source string) map[string]string {
 	}
 }
 
-// frontCosts renders the table of dnsguard's main gains and costs.
+// frontCosts renders the table of dnsguard's main gains and costs. Its CPU times include CoreDNS's, because
+// a cache can save work there, or move its own there.
 func frontCosts(results runResults) string {
-	lines := []figure{
-		{label: "Upstream queries per 1,000 lookups, typical node", scenario: "ttl30", row: upstream},
-		{label: "The same on a quiet node", scenario: "quiet", row: upstream},
-		{label: "Median lookup, typical node (ms)", scenario: "ttl30", row: p50, digits: 1},
-		{label: "Median lookup of an uncached name (ms)", scenario: "few-misses", row: p50, digits: 1},
-		{label: "CPU of client and cache per lookup, typical node (µs)", scenario: "ttl30", row: totalCPU},
-		{label: "CPU of the cache per uncached name (µs)", scenario: "few-misses", row: cacheCPU},
-		{label: "CPU added to any other packet between pods (µs)", scenario: "idle", row: packetCost, digits: 1},
-		{label: "Memory of the cache (MiB)", scenario: "ttl30", row: memory},
-	}
-	var b strings.Builder
-	fmt.Fprintf(&b, "| Lower is better | %v | %v | %v |\n|---|---:|---:|---:|", noCache, nodeLocal, dnsguard)
-	for _, f := range lines {
-		fmt.Fprintf(&b, "\n| %s |", f.label)
-		for _, v := range []variant{noCache, nodeLocal, dnsguard} {
-			fmt.Fprintf(&b, " %s |", withCommas(results[f.scenario].median(f.row, v), f.digits))
+	sum := func(scenario string, rows ...row) func(variant) float64 {
+		return func(v variant) (total float64) {
+			for _, r := range rows {
+				total += results[scenario].median(r, v)
+			}
+			return total
 		}
 	}
+	lostThroughput := func(v variant) float64 { return 100 * max(0, 1-results["idle"].median(throughput, v)) }
+
+	var b strings.Builder
+	fmt.Fprintf(&b, "| Lower is better | %v | %v | %v |\n|---|---:|---:|---:|", noCache, nodeLocal, dnsguard)
+	line := func(label string, digits int, value func(variant) float64) {
+		fmt.Fprintf(&b, "\n| %s |", label)
+		for _, v := range []variant{noCache, nodeLocal, dnsguard} {
+			fmt.Fprintf(&b, " %s |", withCommas(value(v), digits))
+		}
+	}
+	line("Upstream queries per 1,000 lookups, typical node", 0, sum("ttl30", upstream))
+	line("The same on a quiet node", 0, sum("quiet", upstream))
+	line("Median lookup, typical node (ms)", 1, sum("ttl30", p50))
+	line("Median lookup of an uncached external name (ms)", 1, sum("few-misses", p50))
+	line("CPU of client, cache and CoreDNS per lookup, typical node (µs)", 0, sum("ttl30", totalCPU, coreDNSCPU))
+	line("CPU of cache and CoreDNS per uncached external name (µs)", 0, sum("few-misses", cacheCPU, coreDNSCPU))
+	line("CPU added to a non-DNS packet between pods (µs)", 1, sum("idle", packetCost))
+	line("TCP throughput lost between pods, per core (%)", 0, lostThroughput)
+	line("Memory of the cache (MiB)", 0, sum("ttl30", memory))
+
+	tuned := results["ttl30"].median(upstream, tunedNodeLocal)
+	fmt.Fprintf(&b, "\n\nTuning lowers NodeLocal's first figure to %s.", withCommas(tuned, 0))
 	return b.String()
 }
 
@@ -110,7 +123,7 @@ func costSections(results runResults) map[string]string {
 				best:     lowest,
 			},
 			{
-				label:    "CPU per external miss, at 1,000 a second (µs)",
+				label:    "The cache's CPU per external miss, at 1,000 a second (µs)",
 				scenario: "misses",
 				row:      cacheCPU,
 				digits:   0,
@@ -123,6 +136,14 @@ func costSections(results runResults) map[string]string {
 				row:      cacheCPU,
 				digits:   0,
 				first:    nodeLocal,
+				best:     lowest,
+			},
+			{
+				label:    "CoreDNS's CPU per external miss, at 1,000 a second (µs)",
+				scenario: "misses",
+				row:      coreDNSCPU,
+				digits:   0,
+				first:    noCache,
 				best:     lowest,
 			},
 			{

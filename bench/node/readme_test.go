@@ -27,6 +27,9 @@ func sampleResults() runResults {
 				memory:    int64(v) << 20,
 				paired:    pairedResult{hitRate: 1000 * float64(v)},
 			}
+			byVariant[v].counts[cacheNanoseconds] = 10_000 * int(v)
+			byVariant[v].counts[coreDNSNanoseconds] = 100_000
+			byVariant[v].paired.bulkWrite.speed = 1 - float64(v)/100
 		}
 		results[s.name] = evaluate(s, [][]result{byVariant})
 	}
@@ -42,6 +45,8 @@ func TestUpdateReadme(t *testing.T) {
 		frontPath: {frontSections(sampleResults(), "SOURCE"), []string{
 			"SOURCE\n<!-- /bench -->\n",
 			`src="` + chartPath + `"`,
+			"| CPU of cache and CoreDNS per uncached external name (µs) | 10 | 11 | 13 |\n",
+			"| TCP throughput lost between pods, per core (%) | 0 | 1 | 3 |\n",
 			"| Memory of the cache (MiB) | 0 | 1 | 3 |\n",
 		}},
 		costsPath: {costSections(sampleResults()), []string{
