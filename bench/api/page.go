@@ -55,9 +55,13 @@ func parseDNSLoad(report string) (dnsLoad, error) {
 	return dnsLoad{uncached: rate(m[1]), cached: rate(m[2]), probes: rate(m[4])}, nil
 }
 
+// startCPU returns the API server's CPU time for a start, with or without gzip, whichever is longer. So the
+// advice for rollouts also holds before Kubernetes 1.37.
+func (m modeResult) startCPU() time.Duration { return max(m.start.cpu, m.plainStart.cpu) }
+
 // maxUnavailable returns the largest batch of pods whose starts stay within rolloutCores.
-func maxUnavailable(start cost) float64 {
-	return max(1, math.Floor(rolloutCores*batchPeriod.Seconds()/start.cpu.Seconds()))
+func (m modeResult) maxUnavailable() float64 {
+	return max(1, math.Floor(rolloutCores*batchPeriod.Seconds()/m.startCPU().Seconds()))
 }
 
 // sections returns the generated parts of the page, by the name in their marker.
@@ -127,11 +131,11 @@ func apiSection(r results) string {
 func rolloutTable(r results) string {
 	t := newModeTable(r, "5,000 nodes, extrapolated")
 	t.add("API server cores at the default of 10%", func(m modeResult) float64 {
-		return fleet * defaultPercent / 100 * m.start.cpu.Seconds() / batchPeriod.Seconds()
+		return fleet * defaultPercent / 100 * m.startCPU().Seconds() / batchPeriod.Seconds()
 	})
-	t.add("**`maxUnavailable` for 4 cores**", func(m modeResult) float64 { return maxUnavailable(m.start) })
+	t.add("**`maxUnavailable` for 4 cores**", modeResult.maxUnavailable)
 	t.add("Shortest rollout with it (minutes)", func(m modeResult) float64 {
-		return math.Ceil(fleet/maxUnavailable(m.start)) * batchPeriod.Minutes()
+		return math.Ceil(fleet/m.maxUnavailable()) * batchPeriod.Minutes()
 	})
 	return t.text
 }

@@ -30,6 +30,8 @@ func TestPage(t *testing.T) {
 		caching:   modeResult{start: cost{cpu: time.Second}, restart: cost{16e6, 1200 * time.Millisecond}, watches: 5},
 		observing: modeResult{start: cost{cpu: 100 * time.Millisecond}, restart: cost{1e6, 120 * time.Millisecond}, watches: 4},
 	}
+	r.caching.plainStart.cpu = 500 * time.Millisecond
+	r.observing.plainStart.cpu = 200 * time.Millisecond
 	generated := sections(r, dnsLoad{uncached: 104, cached: 10, probes: 1}, "source")
 	text, err := page.Bench.Update(pagePath, readFile(t, pagePath), generated)
 	if err != nil {
@@ -39,9 +41,9 @@ func TestPage(t *testing.T) {
 		"| Watches | 25,000 | 20,000 |",
 		"data sent (GB) | 80 | 5 |",
 		"all lists in 60 s | 100 | 10 |",
-		"default of 10% | 50 | 5 |",
-		"for 4 cores** | 40 | 400 |",
-		"(minutes) | 21 | 2.2 |",
+		"default of 10% | 50 | 10 |",
+		"for 4 cores** | 40 | 200 |",
+		"(minutes) | 21 | 4.2 |",
 		"switched off | 100 | 520,000 |",
 	} {
 		if !strings.Contains(text, want) {
