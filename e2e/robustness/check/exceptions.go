@@ -92,6 +92,13 @@ var exceptions = []exception{
 	},
 	{
 		kind:   limit,
+		event:  "an outage ends while dnsguard is short of CPU, and it does not pause until it has noticed",
+		scope:  all,
+		effect: failOrOutdated,
+		period: starvedRecovery,
+	},
+	{
+		kind:   limit,
 		event:  "`dnsguard0` is deleted",
 		scope:  listener,
 		effect: fail,

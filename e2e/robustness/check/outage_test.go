@@ -113,6 +113,21 @@ func TestUnsynced(t *testing.T) {
 	})
 }
 
+func TestStarvedRecovery(t *testing.T) {
+	starved, cutOff := window(Starved, 11, 60), window(CutOff, 15, 40)
+	late := func(at float64) lookups { return lookups{lookup(at, old.after(2), old)} }
+	checkOutage(t, windows{window(Outage, 10, 20)}, []outageCase{
+		{"at the recovery", windows{starved}, late(21), excused},
+		{"later", windows{starved}, late(24), NeverWorse},
+		{"while cut off", windows{starved, cutOff}, late(30), excused},
+		{"at the end of the cut-off", windows{starved, cutOff}, late(41), excused},
+		{"after the cut-off", windows{starved, cutOff}, late(45), NeverWorse},
+		{"cut off with enough CPU", windows{cutOff}, late(30), NeverWorse},
+		{"starved since the recovery", windows{window(Starved, 22, 60), cutOff}, late(30), NeverWorse},
+		{"cut off since the recovery", windows{starved, window(CutOff, 22, 40)}, late(30), NeverWorse},
+	})
+}
+
 func TestPartlyUnsynced(t *testing.T) {
 	checkOutage(t, windows{window(PartlyUnsynced, 10, 40)}, []outageCase{
 		{"unlucky", nil, rates(30, 20), excused},

@@ -143,6 +143,20 @@ var (
 		},
 	}
 
+	// One answered probe ends an outage. A node that is cut off gets none, and needs a whole series of pod
+	// probes instead, each of which waits for the CPU.
+	starvedRecovery = period{
+		text: fmt.Sprintf("the first %s, counted from the end of any cut-off that continues the outage",
+			inSeconds(detection)),
+		covers: func(h *History, l Lookup) bool {
+			return h.any([]State{Outage}, func(w Window) bool {
+				unnoticedSince := l.At - detection - Precision
+				unnoticed := unnoticedSince <= w.To || h.covers(w.To, unnoticedSince, CutOff)
+				return w.To <= l.due() && unnoticed && h.covers(w.To, l.At, Starved)
+			})
+		},
+	}
+
 	invalidatedSince = period{
 		text: "until the name is resolved again; a failed watch resumes within " + inSeconds(watchBackoff),
 		covers: func(h *History, l Lookup) bool {

@@ -22,6 +22,7 @@ func TestSavedHistories(t *testing.T) {
 		"new-port-during-outage":  nil,
 		"unsynced-without-api":    nil,
 		"seed-406":                nil,
+		"starved-through-outage":  nil,
 
 		// Planted bugs, with the rules that they violate in alphabetical order.
 		"denied-pod-gets-lease":       {Policies},
