@@ -92,7 +92,7 @@ func TestStatusDiagnosesWithoutTraffic(t *testing.T) {
 		{"slow pod", nil, fault(testbed.Faults{Delay: 300 * time.Millisecond}), exitFailure, "DNS pod dns-a is slow"},
 		{"no endpoints", nil, func(n *node) { n.setEndpoints() }, exitFailure, "The DNS Service kube-system/kube-dns has no ready pod"},
 		{"pinned", append(guardOnly(), "guard: {dryRun: true}"), pinned, exitFailure, "Queries from default/client go to a removed DNS pod (dns-a)"},
-		{"purged", guardOnly(), pinned, exitOK, "DNS on this node is fine: dnsguard purged conntrack entries from default/client to a removed DNS pod (dns-a)"},
+		{"purged", guardOnly(), pinned, exitOK, statusFine},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -106,10 +106,11 @@ func TestStatusDiagnosesWithoutTraffic(t *testing.T) {
 			must(t, n.query(n.pod.Namespace, "udp", clusterIP4, cachedName))
 			d.awaitDiagnosis(exitOK, statusFine)
 			tt.inject(n)
-			d.awaitDiagnosis(tt.code, tt.want)
 			if tt.name == "purged" {
+				await(t, "the counter of purged flows", func() bool { return d.status().Saved.Purged > 0 })
 				d.awaitLog("deleted=true")
 			}
+			d.awaitDiagnosis(tt.code, tt.want)
 			if tt.name != "pinned" {
 				return
 			}

@@ -19,8 +19,6 @@ import (
 )
 
 const (
-	// purgeRetention is how long the status mentions a purged flow.
-	purgeRetention = 10 * time.Minute
 	// normalProxyLag is how long kube-proxy may keep a removed endpoint. Its minSyncPeriod is 1 s,
 	// and a sync of a large cluster takes a few more.
 	normalProxyLag = 5 * time.Second
@@ -160,8 +158,7 @@ func (in *Inspector) countFlows(s *status.Status, now *State, flows []ctguard.De
 	}
 }
 
-// pinnedClients returns the pods that have a flow to a removed endpoint, followed by those whose flow the
-// guard has recently deleted.
+// pinnedClients returns the pods that have a flow to a removed endpoint.
 func (in *Inspector) pinnedClients(now *State, flows []ctguard.Decision) (pinned []status.Pinned) {
 	for _, f := range flows {
 		client := f.Flow.Orig.Src.Addr()
@@ -172,15 +169,6 @@ func (in *Inspector) pinnedClients(now *State, flows []ctguard.Decision) (pinned
 			pinned = append(pinned, status.Pinned{
 				Client:   now.clientName(client),
 				Endpoint: in.endpointName(f.Flow.Reply.Src),
-			})
-		}
-	}
-	for _, f := range in.opts.Purges.Recent() {
-		if !now.isNode(f.Client) && time.Since(f.Time) < purgeRetention {
-			pinned = append(pinned, status.Pinned{
-				Client:   now.clientName(f.Client),
-				Endpoint: in.endpointName(f.Endpoint),
-				Purged:   f.Time,
 			})
 		}
 	}

@@ -51,18 +51,12 @@ func TestStatusFlows(t *testing.T) {
 	if err != nil || len(flows) != 2 {
 		t.Fatal(flows, err)
 	}
-	for _, f := range flows {
-		in.opts.Purges.Record(ctguard.Purge{Decision: f})
-	}
 	finished := netip.AddrPortFrom(client.Addr(), client.Port()+1)
 	table.Set(ctguard.Flow{Proto: unix.IPPROTO_UDP, Orig: ctguard.Tuple{Src: finished, Dst: vip}, Reply: ctguard.Tuple{Src: gone, Dst: finished}, SeenReply: true})
 	s := new(status.Status)
 	in.addGuard(s, now, now.dumpOnce(t.Context()), nil)
-	for i := range s.Pinned {
-		s.Pinned[i].Purged = time.Time{}
-	}
 	pinned := status.Pinned{Client: client.Addr().String(), Endpoint: gone.String()}
-	if diff := cmp.Diff([]status.Pinned{pinned, pinned}, s.Pinned); diff != "" { // in the table, and purged
+	if diff := cmp.Diff([]status.Pinned{pinned}, s.Pinned); diff != "" {
 		t.Error(diff)
 	}
 }

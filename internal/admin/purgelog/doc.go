@@ -1,5 +1,5 @@
-// Package purgelog is the audit log of the conntrack guard. It also remembers the latest deletions,
-// from which the status finds pinned clients and outdated Service rules.
+// Package purgelog is the audit log of the conntrack guard. It also remembers the latest new
+// flows to removed endpoints, from which the status finds outdated Service rules.
 //
 // # Invariants
 //

@@ -27,29 +27,20 @@ type Log struct {
 
 	mu     sync.Mutex
 	counts map[kind]int // since the last Flush
-	last   []Flow       // oldest first
 	fresh  []Flow       // the last new flow to each removed endpoint, also in a dry run
 }
 
-// Flow is a deleted flow that pointed to a removed endpoint.
+// Flow is a flow that was created to an endpoint after its removal.
 type Flow struct {
-	Client   netip.Addr
 	Endpoint netip.AddrPort
-	Time     time.Time // of its deletion in [Log.Recent], and of its creation in [Log.Recreated]
+	Time     time.Time // of its creation
 }
 
-// keptFlows is how many deleted flows are kept for the status.
+// keptFlows is how many of those are kept for the status.
 const keptFlows = 20
 
 // New returns a Log that writes to log.
 func New(log *slog.Logger) *Log { return &Log{log: log, flows: newFlowLog(log)} }
-
-// Recent returns the most recently deleted flows, oldest first.
-func (l *Log) Recent() []Flow {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.last)
-}
 
 // Recreated returns the last flow that was created to each of the endpoints after its removal.
 func (l *Log) Recreated() []Flow {
@@ -78,15 +69,8 @@ func (l *Log) Record(p ctguard.Purge) {
 	k := kind{service: p.Frontend.Service, endpoint: p.Flow.Reply.Src, reason: p.Reason, dryRun: p.DryRun}
 	l.counts[k]++
 
-	if !p.Reason.Gone() {
-		return
-	}
-	flow := Flow{Client: p.Flow.Orig.Src.Addr(), Endpoint: p.Flow.Reply.Src, Time: time.Now()}
-	if !p.DryRun {
-		l.last = tail.Append(l.last, flow, keptFlows)
-	}
-	if p.Event {
-		flow.Time = flow.Time.Add(-ctguard.GracePeriod)
+	if p.Event && p.Reason.Gone() {
+		flow := Flow{Endpoint: p.Flow.Reply.Src, Time: time.Now().Add(-ctguard.GracePeriod)}
 		l.fresh = slices.DeleteFunc(l.fresh, func(old Flow) bool { return old.Endpoint == flow.Endpoint })
 		l.fresh = tail.Append(l.fresh, flow, keptFlows)
 	}

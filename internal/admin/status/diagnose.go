@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/util/histogram"
@@ -94,7 +93,7 @@ func (f *findings) allFine(s *Status) {
 		f.add(finding.NoneObserved, "DNS on this node is fine: dnsguard is only observing")
 		return
 	}
-	f.add(finding.None, "DNS on this node is fine%s", purged(s))
+	f.add(finding.None, "DNS on this node is fine")
 }
 
 // has reports whether a component reports a condition of one of the kinds.
@@ -281,10 +280,8 @@ func (f *findings) staleFlows(s *Status) {
 
 	var clients, endpoints []string
 	for _, p := range s.Pinned {
-		if p.Purged.IsZero() {
-			clients = append(clients, p.Client)
-			endpoints = append(endpoints, p.Endpoint)
-		}
+		clients = append(clients, p.Client)
+		endpoints = append(endpoints, p.Endpoint)
 	}
 	if len(clients) == 0 {
 		return
@@ -480,24 +477,6 @@ func (f *findings) missingNames(w *Workload) {
 		f.add(finding.MissingName.About(w.ID()), "%s keeps looking up %s and gets NXDOMAIN",
 			w.ID(), listNames(w.MissingNames))
 	}
-}
-
-// purged describes the clients whose stale conntrack entries the guard recently deleted.
-func purged(s *Status) string {
-	var clients, endpoints []string
-	var last time.Time
-	for _, p := range s.Pinned {
-		clients = append(clients, p.Client)
-		endpoints = append(endpoints, p.Endpoint)
-		if p.Purged.After(last) {
-			last = p.Purged
-		}
-	}
-	if len(clients) == 0 {
-		return ""
-	}
-	return fmt.Sprintf(": dnsguard purged conntrack entries from %s to a removed DNS pod (%s) %v ago",
-		listNames(clients), listPods(endpoints), s.Time.Sub(last).Round(time.Second))
 }
 
 // listNames joins up to three distinct names. Of more, it shows two and counts the others.

@@ -69,9 +69,8 @@ type DNSPod struct {
 
 // Pinned is a client with a conntrack entry that points to a removed endpoint.
 type Pinned struct {
-	Client   string    `json:"client"`
-	Endpoint string    `json:"endpoint"`
-	Purged   time.Time `json:"purged,omitzero"` // when the guard deleted the entry
+	Client   string `json:"client"`
+	Endpoint string `json:"endpoint"`
 }
 
 // Lookup is a query and its response: one line of dnsguard log.

@@ -236,7 +236,6 @@ func TestDiagnose(t *testing.T) {
 			s.Workloads[0].Unanswered = 4
 		}}, finding.Outage, "cannot reach any DNS pod"},
 		{"no queries", []change{func(s *Status) { s.SilentPods, s.Uptime = 12, 9 }}, finding.Notice, "in the last 9 s: its 12 pods are idle, or use another nameserver"},
-		{"purged", []change{pinned, func(s *Status) { s.Pinned[0].Purged = noon.Add(-time.Second) }}, finding.Fine, "from shop/envoy to a removed DNS pod (old) 1s ago"},
 		{"dead forwarder", []change{fail(562, "a.com", "x.b.org", "c.net", "d.io")}, finding.Degraded, "a.com, b.org and 2 more: 562 of 2,120 queries failed in the last minute; check the servers that CoreDNS forwards to"},
 		{"dead domain", []change{fail(50, "a.b.org", "c.b.org")}, finding.Degraded, "shop/cart cannot resolve names under b.org: 50 of"},
 		{"rare errors", []change{fail(4, "a.b.org")}, finding.Notice, "shop/cart cannot resolve a.b.org: 4 of"},
