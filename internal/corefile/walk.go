@@ -2,6 +2,9 @@ package corefile
 
 import (
 	"fmt"
+	"maps"
+	"net/netip"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -50,28 +53,71 @@ func (w *walker) plugin(p Directive) {
 	}
 }
 
-// hosts adds the names of a hosts plugin's entries, and the zones for which it may answer beyond those.
+// podHostsFile is what a hosts plugin without arguments reads. kubelet writes it, so it holds no names of
+// interest.
+const podHostsFile = "/etc/hosts"
+
+// hosts handles "hosts [FILE [ZONES...]] { ENTRIES }". It adds the entries' names, and the zones for which the
+// plugin may answer beyond those.
 func (w *walker) hosts(p Directive) {
-	h := ParseHosts(p, w.files)
-	for _, zone := range w.inScope(h.Zones) {
+	file := podHostsFile
+	var zones []string
+	if args := p.Args(); len(args) > 0 {
+		file = args[0]
+		zones = args[1:]
+	}
+	entries, mounted := w.hostsEntries(p, file)
+
+	for _, zone := range w.inScope(zones) {
 		switch {
-		case !h.Mounted && h.File != DefaultHostsFile: // the CoreDNS pod's own file holds no names of interest
-			w.addZone(p, zone, "reads "+h.File+", which is not available")
-		case h.hasVariable:
+		case !mounted && file != podHostsFile:
+			w.addZone(p, zone, "reads "+file+", which is not available")
+		case hasVariable(entries):
 			w.addZone(p, zone, "has an environment variable in an entry")
 		case !fallsThrough(p, zone):
 			w.addZone(p, zone, "applies to the whole zone without fallthrough")
 		}
 	}
+	for line := range strings.Lines(entries) {
+		w.hostsEntry(p, line)
+	}
+}
 
-	for _, entry := range h.Entries {
-		w.addName(entry.ReverseName())
-		for _, name := range entry.Names {
-			if parent, ok := strings.CutPrefix(name, "*."); ok {
-				w.addZones(p, parent)
-			} else {
-				w.addName(name)
-			}
+// hostsEntries returns the lines of a hosts plugin's file, if that is mounted, and those of its body.
+func (w *walker) hostsEntries(p Directive, file string) (entries string, mounted bool) {
+	var parts []string
+	for _, name := range slices.Sorted(maps.Keys(w.files)) {
+		if path.Base(name) == path.Base(file) { // of several, CoreDNS may read any
+			parts = append(parts, w.files[name])
+			mounted = true
+		}
+	}
+	for _, line := range p.Body {
+		parts = append(parts, strings.Join(line.Words, " "))
+	}
+	return strings.Join(parts, "\n"), mounted
+}
+
+// hostsEntry adds the names in a line of a hosts file, and the reverse name of its address. It skips options
+// and invalid lines.
+func (w *walker) hostsEntry(p Directive, line string) {
+	line, _, _ = strings.Cut(line, "#")
+	fields := strings.Fields(line)
+	if len(fields) < 2 {
+		return
+	}
+	addr, err := netip.ParseAddr(fields[0])
+	if err != nil {
+		return
+	}
+
+	reverse, _ := dns.ReverseAddr(addr.WithZone("").String()) // the address is valid
+	w.addName(reverse)
+	for _, name := range fields[1:] {
+		if parent, ok := strings.CutPrefix(name, "*."); ok {
+			w.addZones(p, parent)
+		} else {
+			w.addName(name)
 		}
 	}
 }
@@ -107,10 +153,21 @@ func templateMatches(p Directive) (exprs []string) {
 // rewrite handles "rewrite [continue|stop] FIELD ...". Rules that see an already rewritten name need no
 // special case: the rule that rewrote it has added the original.
 func (w *walker) rewrite(p Directive) {
-	switch r := ParseRewrite(p); {
-	case r.Field == "ttl": // changes no record's data
-	case r.Kind != "":
-		w.rewriteRule(p, r.Kind, r.From)
+	words := p.allArgs()
+	if len(words) < 2 {
+		w.addScope(p, wholeZone)
+		return
+	}
+	if strings.EqualFold(words[0], "continue") || strings.EqualFold(words[0], "stop") {
+		words = words[1:]
+	}
+
+	switch field, args := strings.ToLower(words[0]), words[1:]; {
+	case field == "ttl": // changes no record's data
+	case field == "name" && len(args) == 2, field == "rcode" && len(args) == 3: // FROM TO, or NAME FROM TO
+		w.rewriteRule(p, "exact", args[0])
+	case (field == "name" || field == "rcode") && len(args) > 2: // the same, with the kind of match first
+		w.rewriteRule(p, strings.ToLower(args[0]), args[1])
 	default:
 		w.addScope(p, wholeZone)
 	}
