@@ -93,13 +93,12 @@ static __always_inline int same_address(struct address *a, struct address *b)
 
 /* HEADER points ptr at the header at an offset below 256, and yields 0 if the frame is too short.
  * Like skb_header_pointer it copies to buffer only if it must, because the helper call would
- * double the cost of every packet. Without CAP_PERFMON the verifier wants the buffer initialized,
- * and would not let callers compare ptr with NULL. */
+ * double the cost of every packet. */
 #define HEADER(skb, offset, ptr, buffer) ({                                   \
 	int _ok = 1;                                                          \
 	ptr = (void *)(long)skb->data + BOUND(offset, 255);                   \
 	if ((void *)(ptr + 1) > (void *)(long)skb->data_end) {                \
-		ptr = __builtin_memset(&buffer, 0, sizeof buffer);            \
+		ptr = &buffer;                                                \
 		_ok = !bpf_skb_load_bytes(skb, offset, ptr, sizeof buffer);   \
 	}                                                                     \
 	_ok;                                                                  \
