@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 )
 
 // GracePeriod is how long a new stale flow is kept, so that its query can be answered. A pod that
@@ -50,7 +51,7 @@ func (q *graceQueue) add(f Flow, event bool) bool {
 		return false
 	}
 	q.flows.Add(key, postponedFlow{flow: f, event: event, due: time.Now().Add(GracePeriod)})
-	signal(q.added)
+	wakeup.Signal(q.added)
 	return true
 }
 

@@ -14,6 +14,8 @@ import (
 	mdnetlink "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 )
 
 // LinkState says whether a pod's veth is intercepted.
@@ -131,10 +133,7 @@ func (l *links) update(s *Settings) {
 }
 
 func (l *links) trigger() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(l.wake)
 }
 
 // watch triggers a reconciliation for every netlink event. Their contents are not needed, so an

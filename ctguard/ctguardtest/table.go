@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/dnsguard/dnsguard/ctguard"
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 )
 
 // Requests counts the operations on a [Table], as a proxy for their cost in the kernel.
@@ -264,10 +265,7 @@ func (s *subscription) push(f ctguard.Flow, err error) {
 }
 
 func (s *subscription) notify() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(s.wake)
 }
 
 func (s *subscription) Next() (ctguard.Flow, error) {

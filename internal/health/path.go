@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
@@ -66,8 +67,5 @@ func (p *path) suspect() {
 // requestCheck makes watchPath run a check, unless the path responds first.
 func (p *path) requestCheck() {
 	p.checkDue = true
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(p.wake)
 }

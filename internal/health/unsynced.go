@@ -7,6 +7,7 @@ import (
 
 	"github.com/dnsguard/dnsguard/internal/dnswire"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 )
 
 // syncInterval is the mean time between two sync checks, and between probes while CoreDNS is unsynced.
@@ -15,10 +16,7 @@ const syncInterval = time.Second
 // SuspectUnsynced implements [upstream.Health]. It requests a check of whether CoreDNS is [Unsynced],
 // which takes one probe if all endpoints work.
 func (m *Monitor) SuspectUnsynced() {
-	select {
-	case m.syncCheckDue <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(m.syncCheckDue)
 }
 
 // watchSync keeps m.unsynced up to date until the Monitor is closed.

@@ -17,6 +17,7 @@ import (
 	"github.com/dnsguard/dnsguard/internal/health"
 	"github.com/dnsguard/dnsguard/internal/intercept/access"
 	"github.com/dnsguard/dnsguard/internal/util/capability"
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
 )
@@ -152,15 +153,7 @@ func (i *Interceptor) Update(s Settings) {
 // daemon, long before it would pause. That is from an average delay of 5 ms.
 func (i *Interceptor) Delayed() <-chan struct{} { return i.watchdog.delayed }
 
-func (i *Interceptor) wake() { signal(i.changed) }
-
-// signal sends on a channel of capacity 1, unless a signal is already pending.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
+func (i *Interceptor) wake() { wakeup.Signal(i.changed) }
 
 // Run reconciles until ctx ends. It then drains the intercepted queries, for which the resolver
 // must still be running, and removes everything except the persistent rules. It does the same, and

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 )
 
 const (
@@ -134,7 +135,7 @@ func (w *watchdog) Signal() {
 }
 
 // QueryArrived schedules a sample within one beat. The intakes call it before they handle a query.
-func (w *watchdog) QueryArrived() { signal(w.arrived) }
+func (w *watchdog) QueryArrived() { wakeup.Signal(w.arrived) }
 
 // waitIdle waits until the next idle beat, or until a query arrives. It returns when the next sample is due.
 func (w *watchdog) waitIdle(ctx context.Context) (due time.Time, arrived bool) {
@@ -170,7 +171,7 @@ func (w *watchdog) run(ctx context.Context) {
 		w.applySample(s)
 		delayed := w.average >= noticeableDelay
 		if delayed {
-			signal(w.delayed)
+			wakeup.Signal(w.delayed)
 		}
 
 		// One reading of the clock ends an interval and starts the next, so that a stall anywhere in this

@@ -12,6 +12,8 @@ import (
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
+
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 )
 
 // maxInterruption is how long a watch may be interrupted before it counts as lost. A routine
@@ -152,10 +154,7 @@ func (w *watch) report(err error) {
 }
 
 func (w *watch) wake() {
-	select {
-	case w.changed <- struct{}{}:
-	default:
-	}
+	wakeup.Signal(w.changed)
 }
 
 func (w *watch) stats() WatchStats {

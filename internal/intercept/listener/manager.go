@@ -18,6 +18,7 @@ import (
 	"github.com/dnsguard/dnsguard/datapath"
 	"github.com/dnsguard/dnsguard/internal/finding"
 	"github.com/dnsguard/dnsguard/internal/util/ctxtime"
+	"github.com/dnsguard/dnsguard/internal/util/wakeup"
 	"github.com/dnsguard/dnsguard/iptables"
 	"github.com/dnsguard/dnsguard/resolver"
 	"github.com/dnsguard/dnsguard/resolver/server"
@@ -213,10 +214,7 @@ func (m *Manager) watch() {
 	}
 	changed := func() {
 		m.config.Warn(false, finding.DeviceUnwatched, "")
-		select {
-		case m.damaged <- struct{}{}:
-		default:
-		}
+		wakeup.Signal(m.damaged)
 	}
 	for {
 		err := m.kernel.watchDevice(m.ctx, device, changed)
