@@ -46,6 +46,7 @@ type Options struct {
 	QueryLog      slog.Handler    // receives the records of log.queries
 	LoggedQueries config.QueryLog // the value of log.queries
 	// OnUnanswered is called, at most every [traffic.TickInterval], when bypassed queries got no response.
+	// The daemon relies on it to wake a resting conntrack guard, and to check for an outage.
 	OnUnanswered func()
 }
 
@@ -90,7 +91,7 @@ func New(o Options) *Inspector {
 	return in
 }
 
-// Start samples the traffic and writes the query log until stop is called.
+// Start samples the traffic, calls Options.OnUnanswered and writes the query log until stop is called.
 func (in *Inspector) Start() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var sampling sync.WaitGroup

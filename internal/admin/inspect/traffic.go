@@ -98,6 +98,10 @@ func (in *Inspector) currentTraffic() *traffic.Recorder {
 func (in *Inspector) Totals() traffic.Totals { return in.currentTraffic().Totals() }
 
 // trackTraffic drives the recorder, and samples it every minute for the status page's charts.
+//
+// This loop is not only for reports. A resting conntrack guard learns of a pinned client only from
+// Options.OnUnanswered, so the loop must run even if nobody reads the status, and a longer interval
+// keeps such a client pinned for longer.
 func (in *Inspector) trackTraffic(ctx context.Context) {
 	var before traffic.Counts
 	for tick := 1; ctxtime.Sleep(ctx, ctxtime.UntilTick(traffic.TickInterval)); tick++ {

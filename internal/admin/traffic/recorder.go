@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// TickInterval is how often [Recorder.Tick] must be called.
+	// TickInterval is how often [Recorder.Tick] must be called. Ticks find the lost queries that wake a
+	// resting conntrack guard, so this is part of the delay in docs/reference/guard.md#limits.
 	TickInterval = 2 * time.Second
 	// Window is the period that [Recorder.Recent] covers. It advances in steps of Window/slots.
 	Window = time.Minute
