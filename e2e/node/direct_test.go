@@ -53,13 +53,13 @@ func TestDirectFollowsTheCorefile(t *testing.T) {
 		n.setNameservers(f.addr(n.external.Pod))
 		n.startCoreDNS()
 
-		var reserved []string
+		var serviceOnly []string
 		for _, label := range []string{"hosts", "rewrite", "template", "acl", "forward", "except", "block"} {
-			reserved = append(reserved, label+".uncached.example.com")
+			serviceOnly = append(serviceOnly, label+".uncached.example.com")
 		}
 		results := func() map[string]string {
 			all := map[string]string{}
-			for _, name := range reserved {
+			for _, name := range serviceOnly {
 				for _, libc := range libcs {
 					all[fmt.Sprint(libc, " ", name)] = n.getaddrinfo(libc, n.pod.Namespace, f.clusterIP, name)
 				}
@@ -79,7 +79,7 @@ func TestDirectFollowsTheCorefile(t *testing.T) {
 		n.crashDNS()
 		d.awaitTotalOutage()
 		n.expectDirect(n.pod.Namespace, f.clusterIP, "outage")
-		for _, name := range append(reserved, "new.shop.svc.cluster.local", "1.0.96.10.in-addr.arpa") {
+		for _, name := range append(serviceOnly, "new.shop.svc.cluster.local", "1.0.96.10.in-addr.arpa") {
 			for _, network := range []string{"udp", "tcp"} {
 				n.tryQuery(n.pod, network, f.clusterIP, name+".", dns.TypeMX, pollTimeout)
 			}

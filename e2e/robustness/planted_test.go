@@ -126,7 +126,7 @@ var plantedBugs = []plantedBug{
 	{
 		name:      "corefile-rules-skipped",
 		file:      "resolver/upstream/forwarder.go",
-		function:  "(f *Forwarder) Reserve",
+		function:  "(f *Forwarder) SetServiceOnly",
 		statement: "return",
 		schedule:  "0+0:direct",
 		violates:  check.TrueAnswers,

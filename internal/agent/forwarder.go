@@ -33,7 +33,7 @@ func (a *agent) newForwarder(s *settings.Settings) (*upstream.Forwarder, error) 
 	if err != nil {
 		return nil, fmt.Errorf("upstreams: %w", err)
 	}
-	f.Reserve(s.Reserved.Contains)
+	f.SetServiceOnly(s.ServiceOnly.Contains)
 	return f, nil
 }
 

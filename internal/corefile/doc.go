@@ -2,14 +2,14 @@
 // between clients, and which of them follow from the cluster's Services alone.
 //
 //	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation, ClusterZones,
-//	                                                            AlwaysForwarded, AAAARules, Dependencies, Reserved
+//	                                                            AlwaysForwarded, AAAARules, Dependencies, ServiceOnly
 //
 // A shared cache is correct only if CoreDNS gives every client the same answer.
 // [Corefile.CheckCacheable] uses an allowlist for this, so an unknown plugin or an
 // unreadable import disables caching instead of leaking an answer to another tenant.
 // [ErrUnknownPlugin] tells a possible misspelling from a line that is known to depend on the client.
 //
-// [Corefile.AlwaysForwarded] and [Corefile.Reserved] find the names that only CoreDNS can answer. They
+// [Corefile.AlwaysForwarded] and [Corefile.ServiceOnly] find the names that only CoreDNS can answer. They
 // share walk.go, which follows the plugins of CoreDNS 1.15 and errs towards including a name.
 // [Corefile.AAAARules] evaluates the lines that turn AAAA off. They cover whole zones, so every name
 // would otherwise be always forwarded.

@@ -16,7 +16,7 @@ func withCorefile(lines string) Rules {
 	return Rules{
 		Zones:           zones,
 		AlwaysForwarded: c.AlwaysForwarded(nil, "cluster.local"),
-		Reserved:        c.Reserved(nil),
+		ServiceOnly:     c.ServiceOnly(nil),
 		AAAA:            c.AAAARules("cluster.local"),
 		Dependencies:    c.Dependencies("cluster.local"),
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/upstream"
 )
 
-// setUpstreams sets Upstream, Reserved and NotDirect. lastGood is the Corefile that the cached answers follow.
+// setUpstreams sets Upstream, ServiceOnly and NotDirect. lastGood is the Corefile that the cached answers follow.
 func (s *Settings) setUpstreams(lastGood coreDNS) error {
 	cfg := s.Config
 	s.Upstream = upstream.Config{
@@ -91,13 +91,13 @@ func (s *Settings) directRoot(root upstream.Route, entry config.Upstream) upstre
 	if s.NotDirect != nil {
 		return upstream.Route{Zones: root.Zones, Servers: s.Upstream.Service.Addrs}
 	}
-	s.Reserved = s.Host.coreDNS.reserved
+	s.ServiceOnly = s.Host.coreDNS.serviceOnly
 	root.Optional = true
 	return root
 }
 
 // checkDirect returns why CoreDNS may answer any external name differently from servers, with the remedy. It
-// returns nil if the two agree on the names that the Corefile does not reserve.
+// returns nil if the two agree on all names that are not service-only.
 func (s *Settings) checkDirect(servers []netip.AddrPort) error {
 	c := s.Host.coreDNS
 	switch {
@@ -109,8 +109,8 @@ func (s *Settings) checkDirect(servers []netip.AddrPort) error {
 			corefileDir, s.Config.Kubernetes.DNSService, kube.SkipSafetyChecksAnnotation)
 	case !c.parsed():
 		return errors.New(c.uncacheable + "; fix the Corefile, and mount the files that it imports")
-	case c.reserved.All != "":
-		return errors.New(c.reserved.All + "; remove that line or limit it to its zones, " +
+	case c.serviceOnly.All != "":
+		return errors.New(c.serviceOnly.All + "; remove that line or limit it to its zones, " +
 			"and mount any file that it reads; if it turns AAAA off, replace it with dnsguard's aaaa: nodata")
 	}
 

@@ -2,7 +2,7 @@ package corefile
 
 import "testing"
 
-func TestReserved(t *testing.T) {
+func TestServiceOnly(t *testing.T) {
 	files := Files{"NodeHosts": "192.0.2.1 node-1\n"}
 	for _, tt := range []namesTest{
 		{plugins: "cache\nlog\nrewrite ttl regex .* 5", out: "example.org ."},
@@ -48,14 +48,14 @@ func TestReserved(t *testing.T) {
 		{blocks: "{$STUB} {\nwhoami\n}", all: "Corefile:5: {$STUB} is a server block for an unknown zone"},
 		{blocks: ".:5353 {\nlog\n}", all: `Corefile:5: .:5353 is a server block without "forward ."`},
 	} {
-		tt.check(t, tt.corefile(t, "forward . tls://192.0.2.53").Reserved(files))
+		tt.check(t, tt.corefile(t, "forward . tls://192.0.2.53").ServiceOnly(files))
 	}
-	namesTest{all: "the Corefile has no server block"}.check(t, mustParse(t, "a.test {\nforward . 192.0.2.1\n}").Reserved(nil))
+	namesTest{all: "the Corefile has no server block"}.check(t, mustParse(t, "a.test {\nforward . 192.0.2.1\n}").ServiceOnly(nil))
 }
 
-func TestDistributionsReserveOnlyTheirOwnNames(t *testing.T) {
+func TestDistributionsKeepOnlyTheirOwnNames(t *testing.T) {
 	for name, c := range distributions(t) {
 		tt := namesTest{plugins: name, in: "web.shop.svc.@ 1.0.96.10.in-addr.arpa ip6.arpa", out: "example.org vm.internal.cloudapp.net"}
-		tt.check(t, c.Reserved(Files{"NodeHosts": "192.0.2.1 node-1\n"}))
+		tt.check(t, c.ServiceOnly(Files{"NodeHosts": "192.0.2.1 node-1\n"}))
 	}
 }

@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// Reserved returns the names that CoreDNS may serve in another way than by passing them to its default
+// ServiceOnly returns the names that CoreDNS may serve in another way than by passing them to its default
 // "forward .", so that no other resolver can stand in for it. It errs towards including a name, and
 // therefore counts the server blocks of all ports. files supplies hosts files.
-func (c Corefile) Reserved(files Files) Names {
+func (c Corefile) ServiceOnly(files Files) Names {
 	w := walker{files: files, topZones: []string{"."}, scope: "."}
 	if _, ok := c.Blocks()["."]; !ok {
 		return Names{All: "the Corefile has no server block for the root zone"}
