@@ -9,16 +9,16 @@ import (
 	"github.com/dnsguard/dnsguard/resolver/cache"
 )
 
-// A client often asks a second question beside the one for the address that it needs, and waits for both.
-// In an outage, a known address is of no use unless that companion question gets a response too.
+// A client often asks a companion question beside the one for the address that it needs, and waits for
+// both. In an outage, a known address is of no use unless the companion gets a response too.
 
 // companion is the response that lets such a lookup finish. The zero value means that there is none.
 type companion struct {
-	negative cache.Entry // for AAAA, what the answer for A suggests; never stored
-	failFast bool        // the client goes on after an error, so it gets one at once
+	negative     cache.Entry // for AAAA, what the answer for A suggests; never stored
+	grpcMetadata bool        // the client goes on after an error, so it gets one at once
 }
 
-func (c *companion) responds() bool { return present(c.negative) || c.failFast }
+func (c *companion) responds() bool { return present(c.negative) || c.grpcMetadata }
 
 // companion returns the response of last resort for q's target. Since that is a guess, there is one only
 // if the query could get no other.
@@ -26,7 +26,7 @@ func (r *Resolver) companion(s *Settings, q *query, now time.Duration) companion
 	if !r.unanswerable(s, q) {
 		return companion{}
 	}
-	return companion{negative: r.negativeAAAA(&q.target, now), failFast: isOptional(&q.target)}
+	return companion{negative: r.negativeAAAA(&q.target, now), grpcMetadata: isGRPCMetadata(&q.target)}
 }
 
 // unanswerable reports whether a confirmed outage keeps both the Forwarder and reinjection from answering q.
@@ -66,10 +66,10 @@ func (r *Resolver) negativeAAAA(t *target, now time.Duration) cache.Entry {
 	return cache.Pack(t.key, m, now, cache.Fixed(cache.TTLPolicy{Negative: negativeAAAATTL}))
 }
 
-// isOptional reports whether t is a question on which gRPC clients wait before they connect, although they
+// isGRPCMetadata reports whether t is a question on which gRPC clients wait before they connect, although they
 // accept an error. Other TXT and SRV questions must not be included: a mongodb+srv client, for example,
 // fails or loses its options after an error.
-func isOptional(t *target) bool {
+func isGRPCMetadata(t *target) bool {
 	switch t.Type {
 	case dns.TypeTXT: // the service config (gRFC A2)
 		return bytes.HasPrefix(t.Name, []byte("\x0c_grpc_config"))

@@ -45,7 +45,7 @@
 //     REFUSED only by an earlier answer.
 //  3. The last error that the upstream sent for the question, while kube-dns is unreachable.
 //  4. In a confirmed outage, a response for a question that only accompanies an address lookup: a negative
-//     answer for AAAA, or SERVFAIL for gRPC's optional records (companion.go).
+//     answer for AAAA, or SERVFAIL for gRPC's metadata (companion.go).
 //  5. Reinjection, if the client's own query could fare better than the node's.
 //  6. The upstream's error, or SERVFAIL.
 //

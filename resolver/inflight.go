@@ -192,9 +192,9 @@ func (t *flightTable) takeOverdue(f *flight) []*query {
 	return t.takeLocked(f, nil)
 }
 
-// transparentWaiters returns the Responders of f's waiters that can be reinjected early, and whether f is
+// earlyWaiters returns the Responders of f's waiters that can be reinjected early, and whether f is
 // still running. They make system calls, so the caller uses them without the lock.
-func (t *flightTable) transparentWaiters(f *flight) (responders []Responder, running bool) {
+func (t *flightTable) earlyWaiters(f *flight) (responders []Responder, running bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, q := range f.waiters {

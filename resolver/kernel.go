@@ -68,7 +68,7 @@ const kernelStaleTime = time.Second
 func (r *Resolver) repeatInKernel(s *Settings, q *query, now time.Duration) {
 	t := &q.target
 	leased := q.Reinject != ReinjectNever && !q.CacheOnly
-	if !leased || !r.inOutage(s, t.Name) || !r.storeMu.TryRLock() {
+	if !leased || !r.upstreamFailing(s, t.Name) || !r.storeMu.TryRLock() {
 		return
 	}
 	defer r.storeMu.RUnlock()

@@ -1,6 +1,6 @@
 //go:build linux && system
 
-// Guarantee: a lookup whose address is known finishes in an outage, also if its client asks a second question.
+// Guarantee: a lookup whose address is known finishes in an outage, also if its client asks a companion question.
 
 package node
 

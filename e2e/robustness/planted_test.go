@@ -69,7 +69,7 @@ var plantedBugs = []plantedBug{
 	},
 	{
 		name:      "switch-off-ignored",
-		file:      "internal/settings/bypass.go",
+		file:      "internal/settings/corefile.go",
 		function:  "notIntercepted",
 		statement: `return ""`,
 		schedule:  "0+15:switch-off 3+11:dns-hang",

@@ -45,9 +45,9 @@ func (c Corefile) CheckDualStack() error {
 	return nil
 }
 
-// Transparent reports whether a plugin leaves the set of records in an answer unchanged.
+// PreservesRecords reports whether a plugin leaves the set of records in an answer unchanged.
 // That includes metadata and geoip: the plugins that use their values are checked instead.
-func Transparent(plugin string) bool {
+func PreservesRecords(plugin string) bool {
 	switch plugin {
 	case "bind", "bufsize", "cache", "cancel", "debug", "dnstap", "errors", "geoip", "grpc_server", "health",
 		"https", "https3", "k8s_event", "kubeapi", "loadbalance", "log", "loop", "metadata", "minimal", "multisocket",
@@ -75,7 +75,7 @@ func checkPlugin(p Directive) error {
 	case "template":
 		return checkLines(p, templateUsesClient, "may use the client's address, metadata or EDNS options")
 	}
-	if !Transparent(p.Name()) {
+	if !PreservesRecords(p.Name()) {
 		return fmt.Errorf("%s: plugin %s is %w", p.Pos, p.Name(), ErrUnknownPlugin)
 	}
 	return nil

@@ -2,7 +2,8 @@
 // between clients, and which of them follow from the cluster's Services alone.
 //
 //	ReadDir or a ConfigMap --> Files --> Parse --> Corefile --> CheckCacheable, Rotation, ClusterZones,
-//	                                                            AlwaysForwarded, AAAARules, Dependencies, ServiceOnly
+//	                                                            AlwaysForwarded, AAAARules,
+//	                                                            Dependencies, ServiceOnly
 //
 // A shared cache is correct only if CoreDNS gives every client the same answer.
 // [Corefile.CheckCacheable] uses an allowlist for this, so an unknown plugin or an

@@ -47,7 +47,7 @@ func (w *walker) plugin(p Directive) {
 	case "template":
 		w.template(p)
 	default:
-		if !Transparent(p.Name()) {
+		if !PreservesRecords(p.Name()) {
 			w.addScope(p, "may answer for any name")
 		}
 	}

@@ -120,7 +120,7 @@ func (i *Interceptor) ListenerStats() server.Stats { return i.node.listenerStats
 // queries.
 func (i *Interceptor) SeesResponses(key datapath.Key) bool {
 	h := i.handler.Load()
-	return h != nil && i.settings.Load().Dataplane == nil && h.access.Verdict(key) != access.Indirect
+	return h != nil && i.settings.Load().Dataplane == nil && h.access.Verdict(key) != access.Proxied
 }
 
 // KubeDNSFails reports whether the last reconciliation found kube-dns down or unsynced.
@@ -136,7 +136,7 @@ func (i *Interceptor) CountsLosses() bool {
 		return false
 	}
 	unseen := func(clusterIP netip.Addr) bool { return !slices.Contains(status.Servers, clusterIP) }
-	return !slices.ContainsFunc(s.Rules.ClusterIPs, unseen) && !h.access.AnyHas(access.Indirect)
+	return !slices.ContainsFunc(s.Rules.ClusterIPs, unseen) && !h.access.AnyHas(access.Proxied)
 }
 
 // CheckAccess probes whether the selected pod may reach kube-dns; see [access.Table.Verify]. It can

@@ -23,7 +23,7 @@ type client struct {
 	veth *veth
 
 	verdict    Verdict
-	bypassedAt time.Time // when the verdict became Denied or Indirect
+	bypassedAt time.Time // when the verdict became Denied or Proxied
 	expires    time.Time // of the lease
 	renewal    *time.Timer
 	idleProbe  *time.Timer
@@ -109,7 +109,7 @@ func (t *Table) remove(c *client) {
 	delete(c.veth.clients, c.Key)
 }
 
-// bypassedSince reports whether v has a denied or indirect client that became so after the given time.
+// bypassedSince reports whether v has a denied or proxied client that became so after the given time.
 func (v *veth) bypassedSince(since time.Time) bool {
 	for _, c := range v.clients {
 		if c.verdict.bypassed() && c.bypassedAt.After(since) {

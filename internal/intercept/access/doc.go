@@ -6,7 +6,7 @@
 //
 // A lease that is in use is renewed by a probe shortly before it expires. A new NetworkPolicy thus takes
 // effect within [Settings.Lease]: the pod is then bypassed, so that the policy engine sees its queries.
-// Except in an outage, they start new probes at most every 5 s, and the first direct reply lifts the denial.
+// Except in an outage, they start new probes at most every 5 s, and the first reply from kube-dns itself lifts the denial.
 // Clients that send no queries are probed too, but rarely; see idle.go.
 //
 // # Verdicts
@@ -18,22 +18,22 @@
 //	   │                                         ▼
 //	Unknown ── answered ─► Allowed ── lost ──► Denied
 //	   │                    │ ▲ ▲               │ │
-//	   │           indirect │ │ └── answered ───┘ │
+//	   │            proxied │ │ └── answered ───┘ │
 //	   │                    ▼ │ answered          │
-//	   └────── indirect ─► Indirect ◄─ indirect ──┘
+//	   └────── proxied ──► Proxied ◄── proxied ───┘
 //
-// An indirect reply comes from a DNS proxy, or by a path that the datapath does not watch. "Lost" means that
+// A proxied reply comes from a DNS proxy, or by a path that the datapath does not watch. "Lost" means that
 // a whole series of pod probes was lost while node probes, the same query from the node's address, were
 // answered. If most node probes are lost too, the verdict stays. An inconclusive series is repeated.
-// Denied and Indirect clients get only a few pod probes instead of a series, except from [Table.Verify],
-// which alone can turn Indirect into Denied.
+// Denied and Proxied clients get only a few pod probes instead of a series, except from [Table.Verify],
+// which alone can turn Proxied into Denied.
 //
 // With the default [Settings], this happens to a query without a lease:
 //
 //	verdict            normally               in an outage
 //	Unknown            held for the probes    ServeCached
 //	Allowed            held for the probes    Serve for an hour, then ServeCached
-//	Denied, Indirect   Bypass                 Bypass
+//	Denied, Proxied    Bypass                 Bypass
 //
 // The hour counts from the client's last answered probe or, if later, from when kube-dns last had no endpoints.
 //

@@ -19,7 +19,7 @@ const (
 	// long, and a series must fit in the last second of a lease; see renewAfter. If 30 % of all probes go
 	// unanswered, an allowed client loses one series in two million, and is then denied until its next reply.
 	seriesLength = health.SeriesLength
-	// briefProbes are sent for a denied or indirect client, for which no direct reply is expected.
+	// briefProbes are sent for a denied or proxied client, for which no reply from kube-dns is expected.
 	briefProbes = 3
 	// edgeNodeProbes is how many node probes count as the start of a series, and how many follow its end.
 	edgeNodeProbes = 3
@@ -64,7 +64,7 @@ func (t *Table) ProbeReply(key datapath.Key, msg []byte) {
 	t.conclude(t.ctx, c, observation{probes: answered}, why)
 }
 
-// recordReply records the direct reply to the probe with the given ID. It requires Table.mu.
+// recordReply records kube-dns's own reply to the probe with the given ID. It requires Table.mu.
 func (c *client) recordReply(id uint16) {
 	c.lastReply = time.Now()
 	if c.firstReply.IsZero() {
@@ -77,9 +77,9 @@ func (c *client) recordReply(id uint16) {
 	}
 }
 
-// IndirectReply handles a reply that does not prove direct access. The client is bypassed, because a
+// ProxiedReply handles a reply that does not prove access to kube-dns. The client is bypassed, because a
 // DNS proxy has to see all of its queries. The reply says nothing about the health of kube-dns.
-func (t *Table) IndirectReply(key datapath.Key) {
+func (t *Table) ProxiedReply(key datapath.Key) {
 	t.mu.Lock()
 	c := t.find(key)
 	t.mu.Unlock()
@@ -88,7 +88,7 @@ func (t *Table) IndirectReply(key datapath.Key) {
 	}
 
 	// Verify reads the verdict as soon as the round ends, so it has to be set first.
-	t.conclude(t.ctx, c, observation{probes: indirect}, Evidence{Cause: CauseIndirectReply})
+	t.conclude(t.ctx, c, observation{probes: proxied}, Evidence{Cause: CauseProxiedReply})
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c.endRound()

@@ -7,7 +7,7 @@
 //
 //	hostPath    host-network client ─► rules (output) ─► lo ─────────► socket
 //	podTCPPath  pod, over TCP ───────► eBPF datapath ──► dnsguard0 ──► socket
-//	directPath  pod, without eBPF ───► rules (prerouting) ───────────► socket
+//	noEBPFPath  pod, without eBPF ───► rules (prerouting) ───────────► socket
 //
 // With eBPF, pods' UDP queries do not use the listener. Their TCP connections do. If the pod has no
 // lease, its SYN first waits for package access, which admits it or sends it on to kube-dns. A

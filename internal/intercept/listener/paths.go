@@ -16,7 +16,7 @@ type pathKind uint8
 const (
 	hostPath   pathKind = iota // host-network clients, by the rules
 	podTCPPath                 // pods' TCP, by the datapath
-	directPath                 // pods' UDP and TCP, by the rules; see Settings.direct
+	noEBPFPath                 // pods' UDP and TCP, by the rules; see Settings.withoutEBPF
 )
 
 // listenerPath is one way to the listener. Each is set up, checked and enabled on its own, so a
@@ -25,7 +25,7 @@ type listenerPath struct {
 	kind      pathKind
 	server    netip.Addr     // the address that clients query; unset for podTCPPath, which serves all
 	socket    netip.AddrPort // where the listener receives
-	snatRange netip.Prefix   // unset for hostPath; directPath uses it only for its check
+	snatRange netip.Prefix   // unset for hostPath; noEBPFPath uses it only for its check
 }
 
 // paths returns the paths that the settings call for.
@@ -43,8 +43,8 @@ func (s *Settings) paths(hasDatapath bool) (paths []listenerPath) {
 			snatRange: snatRange,
 		}
 		switch {
-		case s.direct():
-			paths = append(paths, listenerPath{kind: directPath, server: server, socket: socket, snatRange: snatRange})
+		case s.withoutEBPF():
+			paths = append(paths, listenerPath{kind: noEBPFPath, server: server, socket: socket, snatRange: snatRange})
 		case hasDatapath && !slices.Contains(paths, tcp):
 			paths = append(paths, tcp)
 		}
@@ -69,13 +69,13 @@ func (s *Settings) rules(paths []listenerPath, enabled func(listenerPath) bool) 
 		switch {
 		case p.kind == hostPath && !s.DNSOnHost && !s.CacheOnHost:
 			l.Host = append(l.Host, p.server)
-		case p.kind == directPath:
+		case p.kind == noEBPFPath:
 			l.Pods = append(l.Pods, p.server)
 		}
 	}
 	for _, prefix := range s.Exclude {
 		// Leaving pods to the datapath saves a transaction whenever an excluded one starts.
-		leftToDatapath := !s.direct() && prefix.IsSingleIP() && s.Pods[prefix.Addr()]
+		leftToDatapath := !s.withoutEBPF() && prefix.IsSingleIP() && s.Pods[prefix.Addr()]
 		if !leftToDatapath {
 			l.Exclude = append(l.Exclude, prefix)
 		}
@@ -96,7 +96,7 @@ func (p listenerPath) String() string {
 	switch {
 	case p.kind == hostPath:
 		return fmt.Sprintf("host-network queries to %v", p.server)
-	case p.kind == directPath:
+	case p.kind == noEBPFPath:
 		return fmt.Sprintf("pods' queries to %v", p.server)
 	case p.socket.Addr().Is4():
 		return "pods' TCP queries over IPv4"

@@ -50,15 +50,15 @@ func (s *Settings) Servers() []netip.Addr {
 }
 
 // NeedsDatapath reports whether the eBPF programs have to be loaded.
-func (s *Settings) NeedsDatapath() bool { return !s.RulesOnly && !s.direct() }
+func (s *Settings) NeedsDatapath() bool { return !s.RulesOnly && !s.withoutEBPF() }
 
 // OpensPacketSockets reports whether checking the paths needs the capability NET_RAW. It ignores
 // RulesOnly, which can end while the daemon runs.
-func (s *Settings) OpensPacketSockets() bool { return s.direct() }
+func (s *Settings) OpensPacketSockets() bool { return s.withoutEBPF() }
 
-// direct reports whether the rules bring pods' queries to the listener, without eBPF. They cannot
+// withoutEBPF reports whether the rules bring pods' queries to the listener, without eBPF. They cannot
 // check access, and policies would block a ClusterIP that is delivered to the node.
-func (s *Settings) direct() bool {
+func (s *Settings) withoutEBPF() bool {
 	isClusterIP := func(a netip.Addr) bool { return slices.Contains(s.Rules.ClusterIPs, a) }
 	return !s.CheckAccess && !slices.ContainsFunc(s.Servers(), isClusterIP)
 }
