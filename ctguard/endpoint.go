@@ -32,7 +32,7 @@ type endpointRecord struct {
 
 	probeUntil   time.Time      // for an unknown endpoint, when its flows are assumed to be gone
 	frontend     netip.AddrPort // for an unknown endpoint, the original destination of its latest flow
-	answered     bool           // it has answered a probe
+	answered     bool           // the endpoint has answered a probe
 	blocked      bool           // probes failed while it was ready, perhaps due to a NetworkPolicy
 	unresponsive bool           // probes fail while another endpoint answers them
 	probing      bool           // probeEndpoint is running

@@ -11,7 +11,7 @@ import (
 type eventStream struct {
 	Subscription
 	ports  []uint16
-	broken atomic.Bool // it failed and must be replaced
+	broken atomic.Bool // the subscription failed and must be replaced
 }
 
 // subscribe ensures that there is a working subscription for the ports.

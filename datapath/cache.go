@@ -50,7 +50,7 @@ type slot struct {
 	question
 	entry      cache.Entry
 	expires    uint64
-	referenced bool // it had a hit since the hand last passed
+	referenced bool // the entry has had a hit since the clock's hand last passed
 }
 
 func (a *answers) init(kernel answerMap, used []atomic.Uint64) {

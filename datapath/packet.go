@@ -141,8 +141,8 @@ func (d *Datapath) Reinject(p *Packet, why Reason) {
 	d.reinject(p, why)
 }
 
-// Replay passes a SYN through the programs again. They steer it to the listener even if its client has
-// no lease, unless the client is bypassed.
+// Replay continues a connection whose SYN has waited for its client's access to be checked. The programs
+// send the SYN to the listener even if the client has no lease yet, or to kube-dns if the client is bypassed.
 func (d *Datapath) Replay(p *Packet) {
 	defer d.inFlight.remove(p)
 	if p.end() != packetEnded {

@@ -184,8 +184,8 @@ type Event struct {
 	Client      netip.Addr // see Datapath.PodOf
 	Name        []byte     // wire format, in the client's case; valid only during the callback
 	Type, Rcode uint16
-	Bypassed    bool          // it came from the kube-proxy path rather than the kernel cache
-	Stale       bool          // it is a stale answer from the kernel cache
+	Bypassed    bool          // the response came from the kube-proxy path rather than the kernel cache
+	Stale       bool          // the response is a stale answer from the kernel cache
 	Latency     time.Duration // 0 for a cache hit, or if the query was not timed
 }
 

@@ -12,7 +12,7 @@ import (
 // steps lie below a few cuts: one upstream query for com.cluster.local answers example.com.cluster.local
 // and all names like it.
 
-// belowCut is a target whose answer follows from that for its cut.
+// belowCut is the name to answer once its NXDOMAIN cut has been resolved.
 type belowCut struct {
 	target target
 	rcode  uint16 // of its answer if the cut gets NXDOMAIN; see [Cluster.Cut]

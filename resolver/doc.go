@@ -61,7 +61,7 @@
 //
 //   - A query ends in exactly one way: one reply, or one request to reinject it.
 //   - A reinjectable query gets no SERVFAIL of our own for lack of a response from kube-dns, unless its
-//     expansion runs out of time.
+//     expansion runs out of time, or it asks for gRPC's metadata in a confirmed outage.
 //   - A response that follows from the Services only replaces a failure or a late response, and is
 //     never stored.
 //   - A cached failure fails only queries with the same name, type and transport. The last error is

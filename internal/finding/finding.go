@@ -39,7 +39,7 @@ func (s *Severity) UnmarshalText(text []byte) error {
 type Kind struct {
 	Code     string   `json:"code"`
 	Severity Severity `json:"severity"`           // the default; see [Kind.As]
-	NotReady bool     `json:"notReady,omitempty"` // it makes /readyz fail
+	NotReady bool     `json:"notReady,omitempty"` // the finding makes /readyz fail
 	// Subject is the workload, DNS pod or part of dnsguard that the finding is about, if it is about a
 	// single one. Findings with different subjects are set, cleared and listed independently.
 	Subject string `json:"subject,omitempty"`

@@ -32,7 +32,7 @@ type evidence uint8
 const (
 	none      evidence = iota // the watch says nothing, so the TTL applies
 	confirmed                 // the response matches the watch, which would report a change
-	volatile                  // it contradicts the watch, or can change without an event
+	volatile                  // the answer contradicts the watch, or can change without an event
 )
 
 // Lifetime returns how long the response m stays fresh, as the cache's Policy.Lifetime. chain holds the
@@ -74,9 +74,9 @@ func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
 
 	switch {
 	case fromTemplate && !rules.alwaysForwards(name):
-		return confirmed // it does not depend on the Services
+		return confirmed // the answer does not depend on the Services
 	case nxdomain && knownAbsent:
-		if rules.alwaysForwards(name) { // it may come from another server
+		if rules.alwaysForwards(name) { // the answer may come from another server
 			return none
 		}
 		return confirmed
@@ -87,7 +87,7 @@ func (t *Tracker) judge(name, target []byte, m *dns.Msg) evidence {
 	case !current, rules.Dependencies.Services:
 		return volatile
 	case n.Place == search.BelowService, nxdomain:
-		return volatile // it may depend on EndpointSlices, which are too expensive to watch
+		return volatile // the answer may depend on EndpointSlices, which are too expensive to watch
 	case s.Type == kube.ServiceExternalName:
 		return judgeExternalName(s, target, qtype, m)
 	case s.Type == kube.ServiceClusterIP && target == nil:

@@ -22,7 +22,7 @@ type path struct {
 	checkDue   bool
 	responses  responses
 	probes     probeLog
-	silent     bool // it has failed a check, and not responded since
+	silent     bool // the path has failed a check, and not responded since
 	podsSilent bool // no pod probe has been answered since the last node probe
 
 	comparing      bool      // a comparison is running

@@ -6,10 +6,10 @@ type State uint8
 // The states, from worst to best. The order matters: the Service takes the maximum of its paths.
 // A state takes effect through [State.Down], [State.Failing], [Monitor.StateFor] and decide in package intercept.
 const (
-	Starting State = iota // it has neither responded nor failed a check; see also [Monitor.State]
-	Outage                // it does not respond
-	CutOff                // it responds to pods, but to the node clearly less often or never
-	Unsynced              // it responds, but with SERVFAIL for cluster names; never the state of a path
+	Starting State = iota // the path has neither responded nor failed a check; see also [Monitor.State]
+	Outage                // the server does not respond
+	CutOff                // the server responds to pods, but to the node clearly less often or never
+	Unsynced              // CoreDNS responds, but with SERVFAIL for cluster names; never the state of a path
 	Healthy
 )
 

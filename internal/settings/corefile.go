@@ -28,7 +28,7 @@ type corefileState uint8
 const (
 	corefileMissing corefileState = iota
 	corefileCacheable
-	corefileBroken          // it cannot be parsed, has an unknown plugin, or is not CoreDNS's
+	corefileBroken          // the file cannot be parsed, has an unknown plugin, or is not CoreDNS's
 	corefileClientDependent // a line is known to depend on the client, or a valid import is not mounted
 )
 

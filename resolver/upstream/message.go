@@ -36,7 +36,7 @@ func parse(wire, query []byte) (outcome, *dns.Msg) {
 		if !m.Truncated {
 			return mismatched, nil
 		}
-		if err != nil { // it may end in the middle of a record (RFC 2181 section 9)
+		if err != nil { // the message may end in the middle of a record (RFC 2181 section 9)
 			m.Answer = nil
 			m.Ns = nil
 			m.Extra = nil

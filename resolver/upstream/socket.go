@@ -36,7 +36,7 @@ type socket struct {
 
 	// Guarded by pool.mu.
 	waiting *attempt // nil once a datagram has arrived
-	retired bool     // it takes no more queries
+	retired bool     // the socket takes no more queries
 }
 
 // get returns a socket that delivers its next datagram to a. If reuse is false, it is a new one.

@@ -62,7 +62,7 @@ type DNSPod struct {
 	Errors   int     `json:"errors"`          // answers other than NOERROR
 	Rcode    string  `json:"rcode,omitempty"` // of the last error
 	Latency  float64 `json:"latencySeconds"`  // of the fastest probe
-	Answered bool    `json:"answeredBefore"`  // it has answered the guard, so no policy blocks the node
+	Answered bool    `json:"answeredBefore"`  // the pod has answered the guard, so no policy blocks the node
 	Flows    int     `json:"flows"`           // conntrack entries
 	Waiting  int     `json:"waitingFlows"`    // pods' entries that have seen no reply
 }
