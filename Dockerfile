@@ -25,6 +25,12 @@ RUN CGO_ENABLED=0 GOOS=linux GOARCH=$TARGETARCH \
     go build -trimpath -buildvcs=false -ldflags "-s -w -X main.version=$VERSION" -o /out/dnsguard ./cmd/dnsguard
 RUN setcap "$CAPABILITIES" /out/dnsguard
 RUN install -d -o 65532 -g 65532 /out/run/dnsguard
+# The licence texts of dnsguard, and of each module that is linked into it.
+RUN install -D -m 644 -t /out/licenses LICENSE datapath/bpf/LICENSE.* && \
+    CGO_ENABLED=0 GOOS=linux go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}' ./cmd/dnsguard | \
+    sort -u | while read -r module dir; do \
+      find "$dir" -maxdepth 1 \( -name 'LICENSE*' -o -name 'NOTICE*' \) -exec install -D -m 644 -t "/out/licenses/$module" {} + || exit; \
+    done
 
 # Some builders drop file capabilities between stages, which would otherwise show only when the pod starts:
 # https://github.com/GoogleContainerTools/kaniko/issues/2866. If this stage fails, use BuildKit, Buildah or
@@ -35,6 +41,7 @@ RUN setcap -v "$CAPABILITIES" /out/dnsguard
 
 FROM $BASE_IMAGE
 COPY --from=build /out/run /run
+COPY --from=build /out/licenses /licenses
 COPY --from=verify /out/dnsguard /usr/bin/dnsguard
 ARG VERSION=dev
 ARG REPOSITORY=https://github.com/dnsguard/dnsguard

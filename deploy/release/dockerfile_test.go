@@ -9,7 +9,9 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -30,7 +32,11 @@ var built = flag.String("built", "", "an `archive` of the Dockerfile's image, fr
 // image. With -built, it also compares the two images.
 func TestDockerfile(t *testing.T) {
 	labels := (&release{repository: "$REPOSITORY", version: "$VERSION"}).labels() // the build's arguments
-	released, err := newImage("amd64", nil, labels)
+	licenses, err := readLicenses(t.Context(), "../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	released, err := newImage("amd64", nil, licenses, labels)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +54,9 @@ func TestDockerfile(t *testing.T) {
 	}
 	for name, f := range want.Files {
 		switch {
-		case !f.Mode.IsDir():
+		case name == "/"+licenseDir: // see TestLicenses
+			instructions = append(instructions, "COPY --from=build /out"+name+" "+name)
+		case len(f.Capabilities) > 0:
 			instructions = append(instructions,
 				"COPY --from=verify /out/"+path.Base(name)+" "+name,
 				"ENV CAPABILITIES="+setcapText(f.Capabilities))
@@ -74,6 +82,37 @@ func TestDockerfile(t *testing.T) {
 	}
 }
 
+// TestLicenses runs the Dockerfile's command, which must collect the same texts as the release.
+func TestLicenses(t *testing.T) {
+	want, err := readLicenses(t.Context(), "../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"LICENSE", "LICENSE.GPL-2.0", "LICENSE.MIT", "github.com/miekg/dns/LICENSE"} {
+		if len(want[path.Join(licenseDir, name)]) == 0 {
+			t.Errorf("the release lacks %s", name)
+		}
+	}
+
+	out := t.TempDir()
+	script := regexp.MustCompile(`(?m)^RUN (.*/out/licenses(?:.*\\\n)*.*)`).FindStringSubmatch(readSource(t, "Dockerfile"))[1]
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", strings.ReplaceAll(script, "/out/", out+"/"))
+	cmd.Dir = "../.."
+	if text, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", script, err, text)
+	}
+	got := map[string][]byte{}
+	err = fs.WalkDir(os.DirFS(out), ".", func(name string, d fs.DirEntry, err error) error {
+		if err == nil && !d.IsDir() {
+			got[name], err = os.ReadFile(filepath.Join(out, name))
+		}
+		return err
+	})
+	if diff := cmp.Diff(want, got); err != nil || diff != "" {
+		t.Errorf("%v; the texts differ (-release +Dockerfile):\n%s", err, diff)
+	}
+}
+
 func TestDockerignore(t *testing.T) {
 	var included []string
 	for line := range strings.SplitSeq(readSource(t, ".dockerignore"), "\n") {
@@ -81,7 +120,7 @@ func TestDockerignore(t *testing.T) {
 			included = append(included, name)
 		}
 	}
-	want := append([]string{"go.mod", "go.sum"}, sourceDirs()...)
+	want := append([]string{"LICENSE", "go.mod", "go.sum"}, sourceDirs()...)
 	if diff := cmp.Diff(want, included); diff != "" {
 		t.Errorf("the sources differ (-release +.dockerignore):\n%s", diff)
 	}

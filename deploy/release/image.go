@@ -7,8 +7,11 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"math"
 	"os"
+	"path"
+	"slices"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/empty"
@@ -57,29 +60,41 @@ func fileCapabilities() string {
 	return string(data)
 }
 
-// newLayer returns a layer that contains only the binary and the directory of its socket.
-func newLayer(program []byte) (v1.Layer, error) {
-	var files bytes.Buffer
-	w := tar.NewWriter(&files)
-	for _, h := range []tar.Header{
-		{Name: "run/", Typeflag: tar.TypeDir, Mode: 0o755},
-		{Name: "run/dnsguard/", Typeflag: tar.TypeDir, Mode: 0o755, Uid: user, Gid: user},
-		{Name: "usr/", Typeflag: tar.TypeDir, Mode: 0o755},
-		{Name: "usr/bin/", Typeflag: tar.TypeDir, Mode: 0o755},
-		{
-			Name:       "usr/bin/dnsguard",
+// newLayer returns a layer that contains only the binary, the directory of its socket and the licence texts,
+// which are given by their path.
+func newLayer(program []byte, licenses map[string][]byte) (v1.Layer, error) {
+	const programPath = "usr/bin/dnsguard"
+	headers := map[string]tar.Header{
+		"run/dnsguard/": {Typeflag: tar.TypeDir, Mode: 0o755, Uid: user, Gid: user},
+		programPath: {
 			Typeflag:   tar.TypeReg,
 			Mode:       0o755,
-			Size:       int64(len(program)),
 			PAXRecords: map[string]string{"SCHILY.xattr.security.capability": fileCapabilities()},
 		},
-	} {
+	}
+	contents := map[string][]byte{programPath: program}
+	for name, text := range licenses {
+		headers[name] = tar.Header{Typeflag: tar.TypeReg, Mode: 0o644}
+		contents[name] = text
+	}
+	for _, name := range slices.Collect(maps.Keys(headers)) {
+		for dir := path.Dir(path.Clean(name)); dir != "."; dir = path.Dir(dir) {
+			headers[dir+"/"] = tar.Header{Typeflag: tar.TypeDir, Mode: 0o755}
+		}
+	}
+
+	var files bytes.Buffer
+	w := tar.NewWriter(&files)
+	for _, name := range slices.Sorted(maps.Keys(headers)) { // a directory precedes its files
+		h := headers[name]
+		h.Name = name
+		h.Size = int64(len(contents[name]))
 		if err := w.WriteHeader(&h); err != nil {
 			return nil, err
 		}
-	}
-	if _, err := w.Write(program); err != nil {
-		return nil, err
+		if _, err := w.Write(contents[name]); err != nil {
+			return nil, err
+		}
 	}
 	if err := w.Close(); err != nil {
 		return nil, err
@@ -89,8 +104,8 @@ func newLayer(program []byte) (v1.Layer, error) {
 }
 
 // newImage returns an image that runs the binary as an unprivileged user.
-func newImage(arch string, program []byte, labels map[string]string) (v1.Image, error) {
-	layer, err := newLayer(program)
+func newImage(arch string, program []byte, licenses map[string][]byte, labels map[string]string) (v1.Image, error) {
+	layer, err := newLayer(program, licenses)
 	if err != nil {
 		return nil, err
 	}

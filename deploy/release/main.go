@@ -80,7 +80,8 @@ type release struct {
 	out        string // the directory for the release's files
 	repository string // the URL under which they are published
 	arches     []string
-	plugins    []target // none: only this host's, unpackaged
+	plugins    []target          // none: only this host's, unpackaged
+	licenses   map[string][]byte // see readLicenses
 
 	// Set by write.
 	images []mutate.IndexAddendum // one per architecture
@@ -122,6 +123,10 @@ func (r *release) run(ctx context.Context, verify, push bool) error {
 		}
 	}
 
+	r.licenses, err = readLicenses(ctx, "..")
+	if err != nil {
+		return err
+	}
 	if err := r.write(); err != nil {
 		return err
 	}
@@ -215,7 +220,7 @@ func (r *release) writeArchitecture(arch string) error {
 	if err := os.WriteFile(file+".cdx.json", bom, 0o644); err != nil {
 		return err
 	}
-	img, err := newImage(arch, binary, r.labels())
+	img, err := newImage(arch, binary, r.licenses, r.labels())
 	if err != nil {
 		return err
 	}

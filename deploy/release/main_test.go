@@ -69,6 +69,7 @@ func TestRelease(t *testing.T) {
 	r := release{
 		version: "v1.2.3", image: host + "/dnsguard", repository: "https://example.com/r", bin: bin, out: out,
 		arches: []string{"amd64", "arm64"}, plugins: []target{{"kubectl-dnsguard", "darwin", "arm64"}, {"kubectl-dnsguard", "windows", "amd64"}},
+		licenses: map[string][]byte{"licenses/example.com/m/LICENSE": []byte("the text")},
 	}
 	if err := r.write(); err != nil {
 		t.Fatal(err)
@@ -168,13 +169,14 @@ func TestRelease(t *testing.T) {
 			t.Fatal(err)
 		}
 		files := tar.NewReader(content)
-		var got []byte
+		got := map[string][]byte{}
 		for h, err := files.Next(); err == nil; h, err = files.Next() {
-			if h.Name == "usr/bin/dnsguard" {
-				got, _ = io.ReadAll(files)
-			}
+			got[h.Name], _ = io.ReadAll(files)
 		}
-		if !bytes.Equal(got, slices.Concat(program, []byte(arch))) {
+		if text := got["licenses/example.com/m/LICENSE"]; string(text) != "the text" {
+			t.Errorf("%s: the image has the licence %q", arch, text)
+		}
+		if !bytes.Equal(got["usr/bin/dnsguard"], slices.Concat(program, []byte(arch))) {
 			t.Errorf("%s: the image holds another program", arch)
 		}
 	}
