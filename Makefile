@@ -14,7 +14,7 @@ export PATH := $(PATH):/usr/local/go/bin
 
 .PHONY: build dist release demo check check-tests test-long test-all test test-race test-kernel test-system test-deploy
 .PHONY: test-load test-robustness test-cluster test-kernels test-node-race test-random fuzz lint vulncheck fmt
-.PHONY: bench-node bench-api samples clean root test-deps long-deps
+.PHONY: bench-node bench-api samples clean help root test-deps long-deps
 .NOTPARALLEL:
 
 build: ## bin/kubectl-dnsguard and, on Linux, bin/dnsguard; static binaries
@@ -40,7 +40,7 @@ check-tests: root test-deps test ## the gate without lint
 	scripts/test.sh race kernel system deploy
 test-long: root long-deps .cache/gotestsum ## load, differential, cluster and other kernels; needs an idle host
 	scripts/test.sh load robustness cluster kernels
-test-all: check test-long
+test-all: check test-long ## the gate and the long suite
 
 # Only make test may pass by skipping the tests whose prerequisites are missing.
 check-tests: export DNSGUARD_REQUIRE_KERNEL = 1
@@ -63,7 +63,7 @@ lint: $(TOOLS) ## static checks
 	scripts/lint.sh
 vulncheck: ## known vulnerabilities; not in the gate, because the result changes with the database
 	go tool -modfile=tools/go.mod govulncheck ./...
-fmt: $(TOOLS)
+fmt: $(TOOLS) ## format the Go code
 	.cache/bin/gofumpt -w $$(git ls-files '*.go')
 
 bench-node: root build ## compare with NodeLocal DNSCache and unbound, and regenerate the results; needs an idle host
@@ -74,8 +74,11 @@ bench-api: root build ## measure the load on a real API server, and regenerate d
 samples: root long-deps ## regenerate the sample output in README.md and the quick start on a real cluster
 	go test -C e2e/cluster -tags long -count=1 -v -timeout 40m -run TestInstall . -samples
 	go test -tags long -count=1 -v -run TestScenarios/incident ./e2e/demo -samples
-clean:
+clean: ## delete bin/, dist/ and .cache/
 	rm -rf bin dist .cache
+help: ## this list
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s %s\n", $$1, $$2 }' Makefile
+	@echo 'test-STAGE   one of the stages in scripts/test.sh'
 
 root:
 	$(if $(and $(LINUX),$(ROOT)),,$(error make $(MAKECMDGOALS) needs Linux and root))
