@@ -56,7 +56,7 @@ func TestGuide(t *testing.T) {
 	}
 
 	// Each Helm command must render objects that pass the common checks.
-	helm := regexp.MustCompile(`helm (?:install|upgrade) (\S+) oci://REGISTRY/charts/dnsguard(?: --version \S+)? -n (\S+)([^\n]*)`).FindAllStringSubmatch(guide, -1)
+	helm := regexp.MustCompile(`helm (?:install|upgrade) (\S+) oci://REGISTRY/charts/dnsguard --version \S+ -n (\S+)([^\n]*)`).FindAllStringSubmatch(guide, -1)
 	for _, m := range helm {
 		var presets []string
 		for _, file := range regexp.MustCompile(`-f deploy/helm/dnsguard/presets/(\w+)`).FindAllStringSubmatch(m[3], -1) {
@@ -98,6 +98,40 @@ func TestGuide(t *testing.T) {
 	for _, path := range regexp.MustCompile(`(?:deploy|scripts)/[a-zA-Z0-9_./-]+`).FindAllString(guide, -1) {
 		if _, err := os.Stat(filepath.Join("..", strings.TrimSuffix(path, "."))); err != nil {
 			t.Error(err)
+		}
+	}
+}
+
+func chartVersion(t *testing.T) string {
+	t.Helper()
+	chart, err := chartutil.LoadChartfile(filepath.Join(chartDir, chartutil.ChartfileName))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return chart.Version
+}
+
+// TestDocumentedVersion checks that the documents name the chart's own version. That is the one which a user's
+// build pushes, and the only one that the release workflow publishes. Without a version, Helm would skip a
+// pre-release, and a change of values could also upgrade dnsguard.
+func TestDocumentedVersion(t *testing.T) {
+	const prefix = `--version |targetRevision: |version: |version=|charts/dnsguard:|dist/dnsguard-`
+	version := regexp.MustCompile(`(` + prefix + `)\d+\.\d+\.\d+(?:-[a-z]+\.\d+)?`)
+	unversioned := regexp.MustCompile(`oci://REGISTRY/charts/dnsguard (?:[^-]|-[^-]|--[^v]).*`)
+	for _, pattern := range []string{"../README.md", "../SECURITY.md", "../docs/*/*.md", "helm/dnsguard/README.md"} {
+		files, err := filepath.Glob(pattern)
+		if err != nil || len(files) == 0 {
+			t.Fatalf("no file matches %s: %v", pattern, err)
+		}
+		for _, file := range files {
+			data, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			checkGenerated(t, file, version.ReplaceAllString(string(data), "${1}"+chartVersion(t)))
+			for _, command := range unversioned.FindAll(data, -1) {
+				t.Errorf("%s: --version does not follow the chart: %s", file, command)
+			}
 		}
 	}
 }

@@ -32,7 +32,7 @@ func TestReleaseNames(t *testing.T) {
 		}
 		want := map[string]string{
 			nameLabel: "dnsguard", instanceLabel: release,
-			"app.kubernetes.io/managed-by": "Helm", "app.kubernetes.io/version": "dev", "helm.sh/chart": "dnsguard-0.1.0",
+			"app.kubernetes.io/managed-by": "Helm", "app.kubernetes.io/version": "dev", "helm.sh/chart": "dnsguard-" + chartVersion(t),
 		}
 		for key, o := range renderRelease(t, release, "{"+allMonitoring+"}") {
 			if strings.TrimSuffix(o.GetName(), "-dashboard") != name || !labels.SelectorFromSet(want).Matches(labels.Set(o.GetLabels())) {

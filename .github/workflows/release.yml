@@ -33,6 +33,14 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with: {go-version: "1.26", check-latest: true, cache: false}
+      - name: Check that the documents name this version
+        if: github.event_name == 'push'
+        run: |
+          chart=$(awk '$1 == "version:" { print $2 }' deploy/helm/dnsguard/Chart.yaml)
+          if [ "v$chart" != "$VERSION" ]; then
+            echo "::error::Chart.yaml has the version $chart, but the tag is $VERSION; see Releasing in CONTRIBUTING.md"
+            exit 1
+          fi
       - name: Build
         id: build
         run: |

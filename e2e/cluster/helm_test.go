@@ -102,7 +102,8 @@ func TestHelm(t *testing.T) {
 	expectAll("observing", first)
 
 	// A release that selects a node of the main release waits there, while the other node moves.
-	run(`helm install other oci://REGISTRY/charts/dnsguard --version 0.1.0 -n kube-system --set 'nodeSelector.kubernetes\.io/hostname=` + w.without.Name + "'")
+	run(commandIn(t, "../../deploy/helm/dnsguard/README.md", "", "helm install")+
+		` --set 'nodeSelector.kubernetes\.io/hostname=`+w.without.Name+"'", "install dnsguard", "install other")
 	staged("NODE dnsguard.io/canary=true")
 	expect(w.with, "dnsguard-canary", "serving", first)
 	w.expectWaiting(w.without)
@@ -117,7 +118,7 @@ func TestHelm(t *testing.T) {
 		}
 	}
 
-	run(guideCommand(t, "guide/upgrade.md", "Upgrade", "helm upgrade"))
+	run(guideCommand(t, "guide/upgrade.md", "Upgrade", "helm upgrade"), "NEW_VERSION", "0.2.0")
 	expectAll("serving", "v0.2.0")
 	run(guideCommand(t, "guide/upgrade.md", "Roll back", "helm rollback"))
 	expectAll("serving", first)
