@@ -4,6 +4,8 @@
 #     kubectl apply -f remove.yaml
 #     kubectl -n kube-system rollout status ds/dnsguard-remove
 #     kubectl delete -f remove.yaml
+#
+# If your registry needs a password, first add imagePullSecrets to the pod's spec below.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

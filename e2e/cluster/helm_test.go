@@ -4,10 +4,13 @@ package cluster
 
 import (
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"strings"
@@ -40,15 +43,7 @@ func TestHelm(t *testing.T) {
 	}
 	linkLocal := netip.MustParseAddrPort("169.254.20.10:53")
 
-	run := func(command string, replace ...string) {
-		t.Helper()
-		replace = append(replace, "REGISTRY", kubelab.Registry, "--version", "--plain-http --version")
-		command = strings.NewReplacer(replace...).Replace(command)
-		begin := time.Now()
-		out, err := w.Shell(w.timeout(), "../..", command)
-		t.Logf("%v:\n%s\n%s", time.Since(begin).Round(100*time.Millisecond), command, out)
-		w.must(err)
-	}
+	run := w.runDocumented
 	// expect waits until a node's only dnsguard pod is a ready one of the release, and the plugin
 	// reports the state and the version.
 	expect := func(n *node, release, state, version string) {
@@ -134,6 +129,8 @@ func TestHelm(t *testing.T) {
 	run(guideCommand(t, "guide/upgrade.md", "Remove", "remove.yaml"), "dist/", pushed+"/")
 	w.expectNoLoss(kubelab.DNS4, stop)
 
+	w.usePrivateRegistry()
+
 	for _, n := range []*node{w.with, w.without} {
 		if state := w.networkState(n); strings.Contains(state, "dnsguard") || strings.Contains(state, "169.254.20.10") {
 			t.Errorf("left on %s:\n%s", n.Name, state)
@@ -149,6 +146,75 @@ func TestHelm(t *testing.T) {
 		}
 		return err
 	})
+}
+
+// runDocumented runs commands of a guide in the repository's root, with the cluster's registry. replace holds
+// pairs of a placeholder and its value.
+func (w *fixture) runDocumented(command string, replace ...string) {
+	w.t.Helper()
+	replace = append(replace, "REGISTRY", kubelab.Registry, "--version", "--plain-http --version")
+	command = strings.NewReplacer(replace...).Replace(command)
+	begin := time.Now()
+	out, err := w.Shell(w.timeout(), "../..", command)
+	w.t.Logf("%v:\n%s\n%s", time.Since(begin).Round(100*time.Millisecond), command, out)
+	w.must(err)
+}
+
+// usePrivateRegistry installs and removes dnsguard from a registry that needs a password. Each step has an image
+// of its own, because before Kubernetes 1.35 a pod needs no Secret for one that its node has.
+func (w *fixture) usePrivateRegistry() {
+	t := w.t
+	t.Helper()
+	login, pushed := t.TempDir(), t.TempDir()
+	auth := base64.StdEncoding.EncodeToString([]byte("user:secret"))
+	config := fmt.Appendf(nil, `{"auths": {%q: {"auth": %q}}}`, kubelab.Registry, auth)
+	w.must(os.WriteFile(filepath.Join(login, "config.json"), config, 0o600))
+	run := func(command string) {
+		t.Helper()
+		w.runDocumented("export DOCKER_CONFIG="+login+"\n"+command, "REGISTRY", kubelab.Registry+"/private", "HOST", kubelab.Registry,
+			"USER", "user", "PASSWORD", "secret", "amd64", runtime.GOARCH, "dist/", pushed+"/")
+	}
+	push := func(version string) {
+		t.Helper()
+		build := guideCommand(t, "start/install.md", "Build the image", "-push")
+		run(fmt.Sprintf("%s\n%s -out %q -version %s", w.exportGoCaches(), build, pushed, version))
+	}
+	step := func(text string) string {
+		return guideCommand(t, "start/install.md", "A registry with a password", text)
+	}
+	remove := func(text string) string { return guideCommand(t, "guide/upgrade.md", "Remove", text) }
+	awaitPullFailure := func(label string) {
+		t.Helper()
+		w.await("a failed pull without the Secret", func(context.Context) error {
+			if pods := w.kubectl("-n", "kube-system", "get", "pods", "-l", label); !strings.Contains(pods, "ImagePull") {
+				return errors.New(pods)
+			}
+			return nil
+		})
+	}
+	t.Cleanup(func() {
+		w.kubectl("-n", "kube-system", "delete", "--ignore-not-found", "secret/dnsguard-registry", "ds/dnsguard-remove")
+	})
+
+	push("private-helm")
+	run(step("create secret"))
+	run(step("helm install") + "\nkubectl -n kube-system rollout status ds/dnsguard")
+	run(remove("helm uninstall"))
+
+	push("private-manifest")
+	apply, rollout, _ := strings.Cut(guideCommand(t, "start/install.md", "Without Helm", "install.yaml"), "\n")
+	run(apply)
+	awaitPullFailure(guardLabel)
+	run(step("patch"))
+	run(strings.Split(rollout, "\n")[0])
+	run(remove("install.yaml"))
+
+	push("private-remove")
+	apply, rest, _ := strings.Cut(remove("remove.yaml"), "\n")
+	run(apply)
+	awaitPullFailure("app.kubernetes.io/name=dnsguard-remove")
+	run(remove("patch") + "\n" + rest)
+	w.kubectl("-n", "kube-system", "delete", "secret/dnsguard-registry")
 }
 
 // expectNoLoss stops the clients of a server, which must all have been answered.
