@@ -8,11 +8,14 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/kubelab"
 )
@@ -161,6 +164,47 @@ func TestMigration(t *testing.T) {
 		w.follow(rollback[1:]...)
 	})
 	coreDNS("the migration and its rollback")
+}
+
+// TestMigrationFromObserving observes beside NodeLocal DNSCache, stops, observes again and then migrates with Helm.
+func TestMigrationFromObserving(t *testing.T) {
+	const guide = "guide/migrate.md"
+	w := newMigration(t)
+	t.Cleanup(func() { w.shell("helm uninstall dnsguard -n kube-system --ignore-not-found --wait") })
+	chart := kubelab.ReleaseDir + "/dnsguard-" + strings.TrimPrefix(kubelab.ReleaseVersion, "v") + ".tgz"
+	fromFile := func(command string) string {
+		return regexp.MustCompile(`oci://\S+ --version \S+`).ReplaceAllString(command, chart)
+	}
+	observe := fromFile(guideCommand(t, guide, "Look first", "helm install"))
+	nodeLocal := w.unchanged("pods", "-l", nodeLocalLabel, "-o", podIdentity)
+
+	w.follow(observe)
+	const queries = 7
+	for range queries {
+		w.answer(w.with, "pod", "udp", nodeLocalDNS, apiName, dns.TypeA)
+	}
+	top, err := w.Shell(w.timeout(), ".", guideCommand(t, guide, "Look first", "top"))
+	if want := fmt.Sprintf(`\ndefault/client +%d +0%% +0 +0 +0%% +0 +0 `, queries); err != nil || !regexp.MustCompile(want).MatchString(top) {
+		t.Errorf("top does not show %d answered queries to %v, none from dnsguard: %v\n%s", queries, nodeLocalDNS, err, top)
+	}
+	w.underLoad("removal and installation", func() { w.follow(guideCommand(t, guide, "Look first", "helm uninstall"), observe) })
+	nodeLocal("observing")
+
+	page, err := os.ReadFile("../../docs/" + guide)
+	w.must(err)
+	values := filepath.Join(t.TempDir(), "values.yaml")
+	upgrade := strings.Trim(regexp.MustCompile("`helm upgrade [^`]*`").FindString(string(page)), "`")
+	withHelm := strings.NewReplacer("kubectl apply -f dist/install.yaml", strings.Replace(fromFile(upgrade), "values.yaml", values, 1))
+	canary := guideSection(t, guide, "2. Migrate one node")
+	w.underLoad("the first node", func() {
+		w.follow(fmt.Sprintf("kubectl dnsguard migrate >%[1]s.in; (echo config:; sed 's/^/  /' %[1]s.in) >%[1]s", values))
+		w.follow(withHelm.Replace(canary[0]), canary[1])
+		w.awaitNodes(nodeLocalLabel, w.without.Name)
+	})
+	w.awaitNodes(guardLabel, w.with.Name)
+	if w.metric(w.metricsPath(w.with), "dnsguard_intercept_active") == 0 {
+		t.Error("the cache is off on the migrated node")
+	}
 }
 
 const (
