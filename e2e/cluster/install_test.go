@@ -84,6 +84,8 @@ func TestInstall(t *testing.T) {
 	run("kubectl dnsguard explain kubernetes --pod $POD", `\(cached, `)
 
 	w.answer(&node{w.with.Node, w.netns(w.with, "app=excluded")}, "pod", "udp", kubelab.DNS4, apiName, dns.TypeA)
+	whyNotCached := guideSection(t, "guide/troubleshooting.md", "A workload is not cached")[0]
+	run(strings.Replace(whyNotCached, "NAMESPACE/NAME", "$EXCLUDED", 1), `\naccess: .* has opted out`)
 	run("kubectl dnsguard flows --pod $EXCLUDED", `EXPIRES\n($EXCLUDED .* kube-system/coredns-.*\n)+$`)
 
 	stop := w.startClients(kubelab.DNS4)

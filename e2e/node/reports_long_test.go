@@ -7,6 +7,10 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -16,6 +20,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/dnsguard/dnsguard/e2e/testbed"
+	"github.com/dnsguard/dnsguard/internal/finding"
 )
 
 func (o outcomes) within2Percent(want outcomes) bool {
@@ -188,6 +193,61 @@ func TestAdviceUnderPacketLoss(t *testing.T) {
 	})
 	if t.Log(findings); strings.Contains(findings, "the servers") || !strings.Contains(findings, "packet loss") {
 		t.Error("want packet loss to be suggested, and no DNS server")
+	}
+}
+
+// TestTroubleshootingWhileObserving follows the table under "Lookups take 5 s". A lost query also makes its
+// retransmission slow, which must not send the reader to the resolver.
+func TestTroubleshootingWhileObserving(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile(filepath.Join(root, "docs/guide/troubleshooting.md"))
+	must(t, err)
+	rows := regexp.MustCompile("(?m)^\\| (`.*?) \\| (.*?) \\|").FindAllStringSubmatch(string(page), -1)
+	causes := regexp.MustCompile("Packets are lost|CoreDNS's own resolver is slow")
+
+	for cause, inject := range map[string]func(*node){
+		"Packets are lost": func(n *node) {
+			for _, server := range n.dns { // only pods' queries, or status could blame a DNS pod by chance
+				nft(n.t, server.Namespace, fmt.Sprintf(`table ip loss { chain in { type filter hook input priority 0;
+					ip saddr != %v udp dport 53 numgen inc mod 10 == 0 drop; }; }`, n.Node.IP4))
+			}
+		},
+		"CoreDNS's own resolver is slow": func(n *node) {
+			must(n.t, n.external.Server.SetFaults(testbed.Faults{Delay: time.Second}))
+		},
+	} {
+		t.Run(cause, func(t *testing.T) {
+			t.Parallel()
+			n := newCoreDNSNode(t, testbed.KubeadmCorefile)
+			pod := n.addDeploymentPod(cartPod)
+			d := n.startCache(observeMode)
+			await(t, "the pod to be observed", func() bool {
+				return n.answers(pod.Namespace, "udp", clusterIP4, cartService) && len(d.status().Workloads) > 0
+			})
+			inject(n)
+			var lookups sync.WaitGroup
+			for i := range 20 {
+				lookups.Go(func() {
+					n.getaddrinfo(testbed.Glibc, pod.Namespace, clusterIP4, fmt.Sprint("n", i, ".uncached.example.com"))
+				})
+				time.Sleep(200 * time.Millisecond)
+			}
+			lookups.Wait()
+
+			var findings []finding.Finding
+			await(t, "the page to lead to the cause", func() bool {
+				findings = d.status().Findings
+				reported := func(row []string) bool {
+					return slices.ContainsFunc(findings, func(f finding.Finding) bool { return strings.Contains(row[1], "`"+f.Code+"`") })
+				}
+				if !strings.Contains(fmt.Sprint(findings), "workload-slow") {
+					return false
+				}
+				first := rows[slices.IndexFunc(rows, reported)]
+				return slices.Equal(causes.FindAllString(first[2], -1), []string{cause})
+			})
+			t.Log(findings)
+		})
 	}
 }
 
