@@ -121,6 +121,9 @@ func TestHelm(t *testing.T) {
 	if w.attachedPrograms(w.with) == 0 {
 		t.Error("no eBPF program is attached while dnsguard serves")
 	}
+	run(guideCommand(t, "guide/upgrade.md", "Roll back", "mode=observe"))
+	expectAll("observing", first)
+
 	run(guideCommand(t, "guide/upgrade.md", "Remove", "helm uninstall"))
 	if !strings.Contains(w.networkState(w.with), "dnsguard") {
 		t.Error("the fail-open table did not outlive the chart")
