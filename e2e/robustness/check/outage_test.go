@@ -114,17 +114,18 @@ func TestUnsynced(t *testing.T) {
 }
 
 func TestStarvedRecovery(t *testing.T) {
-	starved, cutOff := window(Starved, 11, 60), window(CutOff, 15, 40)
-	late := func(at float64) lookups { return lookups{lookup(at, old.after(2), old)} }
-	checkOutage(t, windows{window(Outage, 10, 20)}, []outageCase{
-		{"at the recovery", windows{starved}, late(21), excused},
-		{"later", windows{starved}, late(24), NeverWorse},
-		{"while cut off", windows{starved, cutOff}, late(30), excused},
-		{"at the end of the cut-off", windows{starved, cutOff}, late(41), excused},
-		{"after the cut-off", windows{starved, cutOff}, late(45), NeverWorse},
-		{"cut off with enough CPU", windows{cutOff}, late(30), NeverWorse},
-		{"starved since the recovery", windows{window(Starved, 22, 60), cutOff}, late(30), NeverWorse},
-		{"cut off since the recovery", windows{starved, window(CutOff, 22, 40)}, late(30), NeverWorse},
+	starved, cutOff := window(Starved, 91, 160), window(CutOff, 95, 106)
+	late := func(at float64) lookups { return lookups{lookup(at, current.after(2), current, outside)} }
+	checkOutage(t, windows{window(Outage, 90, 100)}, []outageCase{
+		{"at the recovery", windows{starved}, late(101), excused},
+		{"later", windows{starved}, late(104), NeverWorse},
+		{"while cut off", windows{starved, cutOff}, late(104), excused},
+		{"outdated", windows{starved, cutOff}, lookups{lookup(107, old, current)}, excused},
+		{"after the cut-off", windows{starved, cutOff}, late(109), NeverWorse},
+		{"cut off for long", windows{starved, window(CutOff, 95, 140)}, late(112), NeverWorse},
+		{"cut off with enough CPU", windows{cutOff}, late(104), NeverWorse},
+		{"starved since the recovery", windows{window(Starved, 101, 160), cutOff}, late(105), NeverWorse},
+		{"cut off since the recovery", windows{starved, window(CutOff, 101, 140)}, late(105), NeverWorse},
 	})
 }
 

@@ -146,13 +146,14 @@ var (
 	// One answered probe ends an outage. A node that is cut off gets none, and needs a whole series of pod
 	// probes instead, each of which waits for the CPU.
 	starvedRecovery = period{
-		text: fmt.Sprintf("the first %s, counted from the end of any cut-off that continues the outage",
-			inSeconds(detection)),
+		text: fmt.Sprintf("the first %[1]s; if the node is cut off, until %[1]s after that ends, for at most %[2]s",
+			inSeconds(detection), inSeconds(comparison)),
 		covers: func(h *History, l Lookup) bool {
 			return h.any([]State{Outage}, func(w Window) bool {
 				unnoticedSince := l.At - detection - Precision
 				unnoticed := unnoticedSince <= w.To || h.covers(w.To, unnoticedSince, CutOff)
-				return w.To <= l.due() && unnoticed && h.covers(w.To, l.At, Starved)
+				recent := w.To <= l.due() && l.At <= w.To+comparison+Precision
+				return recent && unnoticed && h.covers(w.To, l.At, Starved)
 			})
 		},
 	}
