@@ -6,7 +6,7 @@
 //
 // A lease that is in use is renewed by a probe shortly before it expires. A new NetworkPolicy thus takes
 // effect within [Settings.Lease]: the pod is then bypassed, so that the policy engine sees its queries.
-// Except in an outage, they start new probes at most every 5 s, and the first reply from kube-dns itself lifts the denial.
+// Except in an outage, they start new probes at most every 5 s, and a reply from kube-dns lifts the denial.
 // Clients that send no queries are probed too, but rarely; see idle.go.
 //
 // # Verdicts
