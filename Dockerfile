@@ -27,9 +27,10 @@ RUN setcap "$CAPABILITIES" /out/dnsguard
 RUN install -d -o 65532 -g 65532 /out/run/dnsguard
 # The licence texts of dnsguard, and of each module that is linked into it.
 RUN install -D -m 644 -t /out/licenses LICENSE datapath/bpf/LICENSE.* && \
-    CGO_ENABLED=0 GOOS=linux go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}' ./cmd/dnsguard | \
-    sort -u | while read -r module dir; do \
-      find "$dir" -maxdepth 1 \( -name 'LICENSE*' -o -name 'NOTICE*' \) -exec install -D -m 644 -t "/out/licenses/$module" {} + || exit; \
+    modules=$(CGO_ENABLED=0 GOOS=linux go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}' ./cmd/dnsguard) && \
+    echo "$modules" | sort -u | grep . | while read -r module dir; do \
+      cd "$dir" && find . -type f \( -name 'LICENSE*' -o -name 'NOTICE*' \) -print0 | \
+        xargs -0 -I FILE install -D -m 644 FILE "/out/licenses/$module/FILE" || exit; \
     done
 
 # Some builders drop file capabilities between stages, which would otherwise show only when the pod starts:

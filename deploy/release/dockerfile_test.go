@@ -88,7 +88,7 @@ func TestLicenses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"LICENSE", "LICENSE.GPL-2.0", "LICENSE.MIT", "github.com/miekg/dns/LICENSE"} {
+	for _, name := range []string{"LICENSE", "LICENSE.GPL-2.0", "LICENSE.MIT", "github.com/hashicorp/golang-lru/v2/simplelru/LICENSE_list"} {
 		if len(want[path.Join(licenseDir, name)]) == 0 {
 			t.Errorf("the release lacks %s", name)
 		}

@@ -2,11 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 )
@@ -30,38 +31,36 @@ func readLicenses(ctx context.Context, source string) (map[string][]byte, error)
 	}
 
 	texts := map[string][]byte{}
-	for _, dir := range []string{source, filepath.Join(source, "datapath", "bpf")} {
-		if err := addLicenses(texts, dir, licenseDir); err != nil {
+	for _, file := range []string{"LICENSE", "datapath/bpf/LICENSE.GPL-2.0", "datapath/bpf/LICENSE.MIT"} {
+		texts[path.Join(licenseDir, path.Base(file))], err = fs.ReadFile(os.DirFS(source), file)
+		if err != nil {
 			return nil, err
 		}
 	}
 	for _, line := range slices.Compact(slices.Sorted(strings.Lines(string(modules)))) {
 		module, dir, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if err := addLicenses(texts, dir, path.Join(licenseDir, module)); err != nil {
-			return nil, err
+		if err := addLicenses(texts, os.DirFS(dir), path.Join(licenseDir, module)); err != nil {
+			return nil, fmt.Errorf("%s: %w", module, err)
 		}
 	}
 	return texts, nil
 }
 
-// addLicenses adds the licence files and notices in the directory from, as files of the directory to.
-func addLicenses(texts map[string][]byte, from, to string) error {
-	files, err := os.ReadDir(from)
-	if err != nil {
-		return err
-	}
+// addLicenses adds a module's licence files and notices below the directory to. It searches the whole module,
+// because code that was copied into it has its own.
+func addLicenses(texts map[string][]byte, module fs.FS, to string) error {
 	before := len(texts)
-	for _, f := range files {
-		name := f.Name()
-		if strings.HasPrefix(name, "LICENSE") || strings.HasPrefix(name, "NOTICE") {
-			texts[path.Join(to, name)], err = os.ReadFile(filepath.Join(from, name))
-			if err != nil {
-				return err
-			}
+	err := fs.WalkDir(module, ".", func(file string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
 		}
+		if strings.HasPrefix(d.Name(), "LICENSE") || strings.HasPrefix(d.Name(), "NOTICE") {
+			texts[path.Join(to, file)], err = fs.ReadFile(module, file)
+		}
+		return err
+	})
+	if err == nil && len(texts) == before {
+		return errors.New("no file is named LICENSE*: check that the image may contain this module")
 	}
-	if len(texts) == before {
-		return fmt.Errorf("%s has no file LICENSE*: check that the image may contain its code", from)
-	}
-	return nil
+	return err
 }
