@@ -121,7 +121,8 @@ func TestHelm(t *testing.T) {
 	if w.attachedPrograms(w.with) == 0 {
 		t.Error("no eBPF program is attached while dnsguard serves")
 	}
-	run(guideCommand(t, "guide/upgrade.md", "Roll back", "mode=observe"))
+	const installed = `$(helm get metadata dnsguard -n kube-system | sed -n 's/^VERSION: //p')`
+	run(guideCommand(t, "guide/upgrade.md", "Roll back", "mode=observe"), "YOUR_VERSION", installed)
 	expectAll("observing", first)
 
 	run(guideCommand(t, "guide/upgrade.md", "Remove", "helm uninstall"))
@@ -129,7 +130,7 @@ func TestHelm(t *testing.T) {
 		t.Error("the fail-open table did not outlive the chart")
 	}
 	w.expectNoLoss(linkLocal, stopLinkLocal)
-	run(guideCommand(t, "guide/upgrade.md", "Remove", "remove.yaml"), "dist/", pushed+"/")
+	run(guideCommand(t, "guide/upgrade.md", "Delete the nftables table", "remove.yaml"), "dist/", pushed+"/")
 	w.expectNoLoss(kubelab.DNS4, stop)
 
 	w.usePrivateRegistry()
@@ -213,11 +214,10 @@ func (w *fixture) usePrivateRegistry() {
 	run(remove("install.yaml"))
 
 	push("private-remove")
-	apply, rest, _ := strings.Cut(remove("remove.yaml"), "\n")
+	apply, rest, _ := strings.Cut(guideCommand(t, "guide/upgrade.md", "Delete the nftables table", "patch"), "\n")
 	run(apply)
 	awaitPullFailure("app.kubernetes.io/name=dnsguard-remove")
-	run(remove("patch") + "\n" + rest)
-	w.kubectl("-n", "kube-system", "delete", "secret/dnsguard-registry")
+	run(rest)
 }
 
 // expectNoLoss stops the clients of a server, which must all have been answered.

@@ -192,12 +192,15 @@ func TestMigrationFromObserving(t *testing.T) {
 
 	page, err := os.ReadFile("../../docs/" + guide)
 	w.must(err)
-	values := filepath.Join(t.TempDir(), "values.yaml")
-	upgrade := strings.Trim(regexp.MustCompile("`helm upgrade [^`]*`").FindString(string(page)), "`")
-	withHelm := strings.NewReplacer("kubectl apply -f dist/install.yaml", strings.Replace(fromFile(upgrade), "values.yaml", values, 1))
+	dir := t.TempDir()
+	inDir := strings.NewReplacer("config.yaml", dir+"/config.yaml", "values.yaml", dir+"/values.yaml").Replace
+	inline := func(start string) string {
+		return inDir(strings.Trim(regexp.MustCompile("`"+regexp.QuoteMeta(start)+"[^`]*`").FindString(string(page)), "`"))
+	}
+	withHelm := strings.NewReplacer("kubectl apply -f dist/install.yaml", fromFile(inline("helm upgrade")))
 	canary := guideSection(t, guide, "2. Migrate one node")
 	w.underLoad("the first node", func() {
-		w.follow(fmt.Sprintf("kubectl dnsguard migrate >%[1]s.in; (echo config:; sed 's/^/  /' %[1]s.in) >%[1]s", values))
+		w.follow(inDir(guideCommand(t, guide, "1. Plan", "migrate")), inline("(echo config:"))
 		w.follow(withHelm.Replace(canary[0]), canary[1])
 		w.awaitNodes(nodeLocalLabel, w.without.Name)
 	})

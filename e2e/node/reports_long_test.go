@@ -203,20 +203,27 @@ func TestTroubleshootingWhileObserving(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join(root, "docs/guide/troubleshooting.md"))
 	must(t, err)
 	rows := regexp.MustCompile("(?m)^\\| (`.*?) \\| (.*?) \\|").FindAllStringSubmatch(string(page), -1)
-	causes := regexp.MustCompile("Packets are lost|CoreDNS's own resolver is slow")
+	const loss, resolver = "Packets are lost", "CoreDNS's own resolver is slow"
+	causes := regexp.MustCompile(loss + "|" + resolver)
+	losePackets := func(n *node) {
+		for _, server := range n.dns { // only pods' queries, or status could blame a DNS pod by chance
+			nft(n.t, server.Namespace, fmt.Sprintf(`table ip loss { chain in { type filter hook input priority 0;
+				ip saddr != %v udp dport 53 numgen inc mod 10 == 0 drop; }; }`, n.Node.IP4))
+		}
+	}
+	resolverFault := func(f testbed.Faults) func(*node) {
+		return func(n *node) { must(n.t, n.external.Server.SetFaults(f)) }
+	}
 
-	for cause, inject := range map[string]func(*node){
-		"Packets are lost": func(n *node) {
-			for _, server := range n.dns { // only pods' queries, or status could blame a DNS pod by chance
-				nft(n.t, server.Namespace, fmt.Sprintf(`table ip loss { chain in { type filter hook input priority 0;
-					ip saddr != %v udp dport 53 numgen inc mod 10 == 0 drop; }; }`, n.Node.IP4))
-			}
-		},
-		"CoreDNS's own resolver is slow": func(n *node) {
-			must(n.t, n.external.Server.SetFaults(testbed.Faults{Delay: time.Second}))
-		},
+	for name, tt := range map[string]struct {
+		inject func(*node)
+		cause  string
+	}{
+		"loss":          {losePackets, loss},
+		"slow resolver": {resolverFault(testbed.Faults{Delay: time.Second}), resolver},
+		"hung resolver": {resolverFault(testbed.Faults{Unresponsive: true}), resolver},
 	} {
-		t.Run(cause, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newCoreDNSNode(t, testbed.KubeadmCorefile)
 			pod := n.addDeploymentPod(cartPod)
@@ -224,7 +231,7 @@ func TestTroubleshootingWhileObserving(t *testing.T) {
 			await(t, "the pod to be observed", func() bool {
 				return n.answers(pod.Namespace, "udp", clusterIP4, cartService) && len(d.status().Workloads) > 0
 			})
-			inject(n)
+			tt.inject(n)
 			var lookups sync.WaitGroup
 			for i := range 20 {
 				lookups.Go(func() {
@@ -244,7 +251,7 @@ func TestTroubleshootingWhileObserving(t *testing.T) {
 					return false
 				}
 				first := rows[slices.IndexFunc(rows, reported)]
-				return slices.Equal(causes.FindAllString(first[2], -1), []string{cause})
+				return slices.Equal(causes.FindAllString(first[2], -1), []string{tt.cause})
 			})
 			t.Log(findings)
 		})
