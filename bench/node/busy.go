@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -77,7 +76,7 @@ func runBusy(ctx context.Context, o options, names string) error {
 	if names != busyName {
 		return nil
 	}
-	return os.WriteFile(busyReportPath, report, 0o644)
+	return publish(busyReportPath, string(report))
 }
 
 // describeBusy returns the introduction of the report.

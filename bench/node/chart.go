@@ -15,7 +15,7 @@ const (
 	chartWidth  = 2*panelWidth + margin
 	margin      = 16
 	barLeft     = 188 // leaves room for the longest label in a wide font, such as DejaVu Sans
-	barWidth    = 130 // of 100%, or of a panel's largest value
+	barWidth    = 130 // of 100%
 	barHeight   = 14
 	lineHeight  = 22
 )
@@ -39,60 +39,32 @@ const chartFrame = `<svg xmlns="http://www.w3.org/2000/svg" role="img" width="%d
 %s</svg>
 `
 
-// panel compares the variants in one row of a scenario. Lower values are better.
-type panel struct {
-	heading, quantity string
-	scenario          string
-	row               row
-	unit              string  // follows each value
-	peer              variant // the better NodeLocal
-}
+// chartQuantity is what all panels show.
+const chartQuantity = "Lookups that fail or take 5 s"
+
+// panel compares the variants in one incident.
+type panel struct{ heading, scenario string }
 
 func panels() []panel {
-	incident := func(heading, scenario string) panel {
-		return panel{
-			heading:  heading,
-			quantity: "Lookups that fail or take 5 s",
-			scenario: scenario,
-			row:      badShare,
-			unit:     "%",
-			peer:     tunedNodeLocal,
-		}
-	}
 	return []panel{
-		incident("A dead CoreDNS pod is still an endpoint", "dead"),
-		incident("All CoreDNS pods are down", "outage"),
-		{
-			heading:  "The cache's core is saturated",
-			quantity: "Lookup time, 90th percentile",
-			scenario: "saturated",
-			row:      p90,
-			unit:     " ms",
-			peer:     generousNodeLocal,
-		},
-		incident("The first minute after the cache hangs", "hung"),
+		{"5% of packets are lost", "lossy"},
+		{"A dead CoreDNS pod is still an endpoint", "dead"},
+		{"All CoreDNS pods are down", "outage"},
+		{"The first minute after the cache hangs", "hung"},
 	}
 }
 
 // bar is a variant's result in a panel.
 type bar struct {
 	variant variant
-	value   float64
-	label   string // the value with its unit
+	percent float64
 }
 
-// name is the variant's, in words that need no knowledge of the benchmark.
-func (b bar) name() string {
-	if b.variant == generousNodeLocal {
-		return "NodeLocal, equal CPU"
-	}
-	return b.variant.String()
-}
+func (b bar) label() string { return withCommas(b.percent, 1) + "%" }
 
 func (p panel) bars(results runResults) (bars []bar) {
-	for _, v := range []variant{noCache, nodeLocal, p.peer, dnsguard} {
-		value := results[p.scenario].median(p.row, v)
-		bars = append(bars, bar{variant: v, value: value, label: withCommas(value, 1) + p.unit})
+	for _, v := range []variant{noCache, nodeLocal, tunedNodeLocal, dnsguard} {
+		bars = append(bars, bar{variant: v, percent: results[p.scenario].median(badShare, v)})
 	}
 	return bars
 }
@@ -109,17 +81,16 @@ func (c *canvas) text(class string, x int, s string) {
 		class, c.left+x, c.baseline, html.EscapeString(s))
 }
 
-// bar draws b to the scale on which largest fills barWidth.
-func (c *canvas) bar(b bar, largest float64) {
+func (c *canvas) bar(b bar) {
 	class := "peer"
 	if b.variant.isDNSGuard() {
 		class = "dnsguard"
 	}
-	width := barWidth * b.value / largest
-	c.text(class, margin, b.name())
+	width := barWidth * b.percent / 100
+	c.text(class, margin, b.variant.String())
 	fmt.Fprintf(&c.svg, "<rect class=%q x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"%d\"/>\n",
 		class, c.left+barLeft, c.baseline-barHeight+2, width, barHeight)
-	c.text(class, barLeft+int(width)+6, b.label)
+	c.text(class, barLeft+int(width)+6, b.label())
 }
 
 // chart draws the README's panels as SVG.
@@ -130,19 +101,10 @@ func chart(results runResults) string {
 		c.baseline = i/2*panelHeight + 2*margin
 		c.text("heading", margin, p.heading)
 		c.baseline += lineHeight
-		c.text("unit", margin, p.quantity)
-
-		bars := p.bars(results)
-		largest := 1.0
-		if p.unit == "%" {
-			largest = 100
-		}
-		for _, b := range bars {
-			largest = max(largest, b.value)
-		}
-		for _, b := range bars {
+		c.text("unit", margin, chartQuantity)
+		for _, b := range p.bars(results) {
 			c.baseline += lineHeight
-			c.bar(b, largest)
+			c.bar(b)
 		}
 	}
 
@@ -153,13 +115,13 @@ func chart(results runResults) string {
 
 // chartSummary describes the chart for screen readers.
 func chartSummary(results runResults) string {
-	var sentences []string
+	sentences := []string{chartQuantity + "."}
 	for _, p := range panels() {
 		var scores []string
 		for _, b := range p.bars(results) {
-			scores = append(scores, b.name()+" "+b.label)
+			scores = append(scores, b.variant.String()+" "+b.label())
 		}
-		sentences = append(sentences, fmt.Sprintf("%s. %s: %s.", p.heading, p.quantity, strings.Join(scores, "; ")))
+		sentences = append(sentences, fmt.Sprintf("%s: %s.", p.heading, strings.Join(scores, "; ")))
 	}
 	return strings.Join(sentences, " ")
 }

@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,17 +22,45 @@ type figure struct {
 	best            func([]float64) float64 // nil if the line ranks nothing
 }
 
-// frontSections returns the marked sections of README.md. source says which run the results come from.
-func frontSections(results runResults, source string) map[string]string {
+// renderPages returns the new contents of the chart and both READMEs in the repository at root, by their path.
+func renderPages(root string) (map[string]string, error) {
+	results, err := readReports(root)
+	if err != nil {
+		return nil, err
+	}
+	pages := map[string]string{chartPath: chart(results)}
+	for path, sections := range map[string]map[string]string{
+		frontPath: frontSections(results),
+		costsPath: costSections(results),
+	} {
+		old, err := os.ReadFile(filepath.Join(root, path))
+		if err != nil {
+			return nil, err
+		}
+		pages[path], err = page.Bench.Update(path, string(old), sections)
+		if err != nil {
+			return nil, err
+		}
+		for line := range strings.Lines(pages[path]) {
+			if strings.Contains(line, "NaN") {
+				return nil, fmt.Errorf("%s: the reports lack a figure; run make bench-node for it: %s", path, line)
+			}
+		}
+	}
+	return pages, nil
+}
+
+// frontSections returns the marked sections of README.md.
+func frontSections(results runResults) map[string]string {
 	return map[string]string{
-		"chart":  fmt.Sprintf(`<img src=%q width="100%%" alt=%q>`, chartPath, chartSummary(results)),
-		"costs":  frontCosts(results),
-		"source": source,
+		"chart": fmt.Sprintf(`<img src=%q width="100%%" alt=%q>`, chartPath, chartSummary(results)),
+		"costs": frontCosts(results),
 	}
 }
 
-// frontCosts renders the table of dnsguard's main gains and costs. Its CPU times include CoreDNS's, because
-// a cache can save work there, or move its own there.
+// frontCosts renders the table of dnsguard's main gains and costs. No time in it comes from nodes that ran at
+// once. CoreDNS's CPU counts only where CoreDNS is busy: a typical node has two nearly idle pods to itself, which
+// spend more on a query than a cluster's shared pods would.
 func frontCosts(results runResults) string {
 	sum := func(scenario string, rows ...row) func(variant) float64 {
 		return func(v variant) (total float64) {
@@ -41,7 +70,15 @@ func frontCosts(results runResults) string {
 			return total
 		}
 	}
-	lostThroughput := func(v variant) float64 { return 100 * max(0, 1-results["idle"].median(throughput, v)) }
+	saturated := func(v variant) float64 {
+		if v == nodeLocal {
+			v = generousNodeLocal
+		}
+		return results["saturated"].median(p90, v)
+	}
+	perPacket := func(v variant) float64 { return results["idle"].median(podPacket, v) / 1000 }
+	perFlow := func(v variant) float64 { return results[connectionsHeading].median(listeningCost(), v) }
+	perByte := func(v variant) float64 { return 100 * max(0, 1/results["idle"].median(throughput, v)-1) }
 
 	var b strings.Builder
 	fmt.Fprintf(&b, "| Lower is better | %v | %v | %v |\n|---|---:|---:|---:|", noCache, nodeLocal, dnsguard)
@@ -51,15 +88,18 @@ func frontCosts(results runResults) string {
 			fmt.Fprintf(&b, " %s |", withCommas(value(v), digits))
 		}
 	}
-	line("Upstream queries per 1,000 lookups, typical node", 0, sum("ttl30", upstream))
+	line("Queries leaving a typical node, per 1,000 lookups", 0, sum(typicalName, upstream))
 	line("The same on a quiet node", 0, sum("quiet", upstream))
-	line("Median lookup, typical node (ms)", 1, sum("ttl30", p50))
-	line("Median lookup of an uncached external name (ms)", 1, sum("few-misses", p50))
-	line("CPU of client, cache and CoreDNS per lookup, typical node (µs)", 0, sum("ttl30", totalCPU, coreDNSCPU))
-	line("CPU of cache and CoreDNS per uncached external name (µs)", 0, sum("few-misses", cacheCPU, coreDNSCPU))
-	line("CPU added to a non-DNS packet between pods (µs)", 1, sum("idle", packetCost))
-	line("TCP throughput lost between pods, per core (%)", 0, lostThroughput)
-	line("Memory of the cache (MiB)", 0, sum("ttl30", memory))
+	line("Median lookup, typical node (ms)", 1, sum(typicalName, p50))
+	line("Median lookup, uncached external name (ms)", 1, sum("few-misses", p50))
+	line("p90 lookup if the cache's core is saturated; both request 100m (ms)", 1, saturated)
+	line("A typical node's CPU per lookup, without CoreDNS (µs)", 0, sum(typicalName, totalCPU))
+	line("CPU of cache and CoreDNS per uncached external name, under load (µs)", 0, sum("misses", cacheCPU, coreDNSCPU))
+	line("Extra CPU per non-DNS packet (µs)", 1, perPacket)
+	line("Extra CPU per new connection, [for minutes after DNS changes or faults]"+
+		"(docs/reference/guard.md#resting) (µs)", 1, perFlow)
+	line("Increase in CPU for bulk TCP within a node (%)", 0, perByte)
+	line("Unreclaimable memory (MiB)", 0, sum(typicalName, memory))
 
 	tuned := results["ttl30"].median(upstream, tunedNodeLocal)
 	fmt.Fprintf(&b, "\n\nTuning lowers NodeLocal's first figure to %s.", withCommas(tuned, 0))
@@ -187,18 +227,6 @@ func costSections(results runResults) map[string]string {
 			},
 		}),
 	}
-}
-
-func updateFile(path string, sections map[string]string) error {
-	old, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	text, err := page.Bench.Update(path, string(old), sections)
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(path, []byte(text), 0o644)
 }
 
 // readmeTable renders a Markdown table with the best value of each line in bold.

@@ -4,18 +4,20 @@ package main
 
 import (
 	"encoding/xml"
+	"flag"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/dnsguard/dnsguard/e2e/testbed/page"
+	"github.com/google/go-cmp/cmp"
 )
 
 // sampleResults gives each variant its own values: 10 lookups, of which 5, 4, 3, 2, 1 and 0 are bad.
 func sampleResults() runResults {
 	results := runResults{}
-	for _, s := range scenarios() {
+	for _, s := range append(scenarios(), typicalAlone()) {
 		byVariant := make([]result, s.variantSlots())
 		for _, v := range s.variants() {
 			rank := max(5-int(v), 0)
@@ -36,45 +38,59 @@ func sampleResults() runResults {
 	return results
 }
 
-// TestUpdateReadme uses the real pages, so that a damaged marker is found before a long run.
-func TestUpdateReadme(t *testing.T) {
-	for path, tt := range map[string]struct {
-		sections map[string]string
-		want     []string
-	}{
-		frontPath: {frontSections(sampleResults(), "SOURCE"), []string{
-			"SOURCE\n<!-- /bench -->\n",
-			`src="` + chartPath + `"`,
-			"| CPU of cache and CoreDNS per uncached external name (µs) | 10 | 11 | 13 |\n",
-			"| TCP throughput lost between pods, per core (%) | 0 | 1 | 3 |\n",
-			"| Memory of the cache (MiB) | 0 | 1 | 3 |\n",
-		}},
-		costsPath: {costSections(sampleResults()), []string{
-			"| Conntrack entries held | 2,000 | 1,600 | 1,200 | **800** |\n",
-			"| Cache hits per second, one client | | 1,000 | 2,000 | **3,000** |\n",
-			"| Unreclaimable memory (MiB) | | **1** | 2 | 3 |\n",
-		}},
+var update = flag.Bool("update", false, "rewrite the chart and the READMEs' figures from the reports")
+
+// TestPagesAreCurrent also finds a damaged marker before a long run does.
+func TestPagesAreCurrent(t *testing.T) {
+	const root = "../.."
+	pages, err := renderPages(root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range pages {
+		file := filepath.Join(root, path)
+		if *update {
+			if err := os.WriteFile(file, []byte(want), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		got, err := os.ReadFile(file)
+		if diff := cmp.Diff(want, string(got)); err != nil || diff != "" {
+			t.Errorf("%s: %v; run go test ./bench/node -update (-reports +page):\n%s", path, err, diff)
+		}
+	}
+}
+
+// TestSections passes the results through the reports' format, as a run does.
+func TestSections(t *testing.T) {
+	results := sampleResults()
+	parsed := runResults{}
+	for _, s := range append(scenarios(), typicalAlone()) {
+		_, text, _ := strings.Cut(table(s, results[s.name]), "\n\n")
+		name, f := parseTable(text)
+		parsed[name] = f
+	}
+	_, parsed[connectionsHeading] = parseTable(strings.TrimSpace(markdownTable([][]string{
+		{connectionsHeading, listeningCost().label},
+		{"no cache", "0.0"},
+		{"no cache again (A/A)", "0.1"},
+		{"NodeLocal", "0.3"},
+		{"dnsguard", "5.2"},
+	})))
+
+	got := frontSections(parsed)["costs"] + costSections(parsed)["costs"]
+	for _, want := range []string{
+		"| A typical node's CPU per lookup, without CoreDNS (µs) | 0 | 1 | 3 |\n",
+		"| CPU of cache and CoreDNS per uncached external name, under load (µs) | 10 | 11 | 13 |\n",
+		"#resting) (µs) | 0.0 | 0.3 | 5.2 |\n",
+		"| Increase in CPU for bulk TCP within a node (%) | 0 | 1 | 3 |\n",
+		"| Unreclaimable memory (MiB) | 0 | 1 | 3 |\n",
+		"| Conntrack entries held | 2,000 | 1,600 | 1,200 | **800** |\n",
+		"| Cache hits per second, one client | | 1,000 | 2,000 | **3,000** |\n",
+		"| Unreclaimable memory (MiB) | | **1** | 2 | 3 |\n",
 	} {
-		old, err := os.ReadFile("../../" + path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		got, err := page.Bench.Update(path, string(old), tt.sections)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, want := range tt.want {
-			if !strings.Contains(got, want) {
-				t.Errorf("%s lacks %q", path, want)
-			}
-		}
-		if a, b := strings.Count(string(old), "\n"), strings.Count(got, "\n"); a != b {
-			t.Errorf("%s has %d lines, but %d when regenerated; run make bench-node", path, a, b)
-		}
-		for _, marker := range []string{"<!-- bench:", "<!-- /bench -->"} {
-			if _, err := page.Bench.Update(path, strings.Replace(got, marker, "", 1), tt.sections); err == nil {
-				t.Errorf("%s: no error without %s", path, marker)
-			}
+		if !strings.Contains(got, want) {
+			t.Errorf("the sections lack %q:\n%s", want, got)
 		}
 	}
 }
@@ -84,12 +100,12 @@ func TestChart(t *testing.T) {
 	if err := xml.Unmarshal([]byte(svg), new(struct{})); err != nil {
 		t.Error(err)
 	}
-	if want := "take 5 s: no cache 50.0%; NodeLocal 40.0%; NodeLocal tuned 10.0%; dnsguard 20.0%."; !strings.Contains(svg, want) {
+	if want := "are lost: no cache 50.0%; NodeLocal 40.0%; NodeLocal tuned 10.0%; dnsguard 20.0%."; !strings.Contains(svg, want) {
 		t.Errorf("the chart's title lacks %q", want)
 	}
 	for _, want := range []string{`width="65.0"`, ">50.0%<", `width="26.0"`, ">20.0%<"} {
-		if got := strings.Count(svg, want); got != 3 {
-			t.Errorf("%s occurs %d times, want once for each of the three incidents", want, got)
+		if got := strings.Count(svg, want); got != 4 {
+			t.Errorf("%s occurs %d times, want once for each of the four incidents", want, got)
 		}
 	}
 }

@@ -14,30 +14,29 @@ import (
 	"time"
 )
 
-// describe returns the introduction of the report, and a line about the run for the README.
-func describe(ctx context.Context, o options) (intro, source string, err error) {
+// describe returns the introduction of a report. names is the value of -run.
+func describe(ctx context.Context, o options, names string) (string, error) {
 	version, err := exec.CommandContext(ctx, o.dnsguard, "version").Output()
 	if err != nil {
-		return "", "", fmt.Errorf("run %s (build it with make build): %w", o.dnsguard, err)
+		return "", fmt.Errorf("run %s (build it with make build): %w", o.dnsguard, err)
 	}
 	load, err := os.ReadFile("/proc/loadavg")
 	if err != nil {
-		return "", "", err
+		return "", err
 	}
 	host, err := describeHost(ctx)
 	if err != nil {
-		return "", "", err
+		return "", err
 	}
 
-	release, _, _ := strings.Cut(string(bytes.TrimSpace(version)), " (")
 	seeds := fmt.Sprint(o.seeds, " seeds")
-	runs := fmt.Sprint("as medians of ", o.seeds, " runs")
 	if o.seeds == 1 {
 		seeds = "1 seed"
-		runs = "in one run"
 	}
-	source = fmt.Sprintf("Measured with %s, %s: [all results](%s), [method](bench/README.md).",
-		release, runs, reportPath)
+	command := "make bench-node"
+	if names != "" {
+		command += fmt.Sprintf(" NODEFLAGS='-run %s'", names)
+	}
 
 	return fmt.Sprintf(`# Benchmark results
 
@@ -46,9 +45,9 @@ Host: %s.
 Medians of %s, from seed %d, with %#q. Load average at the start: %s.
 The daemon's environment: %#q.
 [The scenarios and the counters](../README.md#what-is-compared) are described in the README.
-`, "make bench-node", time.Now().UTC().Format(time.DateOnly), bytes.TrimSpace(version), host,
+`, command, time.Now().UTC().Format(time.DateOnly), bytes.TrimSpace(version), host,
 		seeds, o.seed, fmt.Sprintf("-warmup %v -duration %v", o.warmup, o.duration), bytes.Fields(load)[0],
-		strings.Join(o.daemonSet.env, " ")), source, nil
+		strings.Join(o.daemonSet.env, " ")), nil
 }
 
 // describeHost returns the number of CPUs, and the versions of the kernel and iptables.

@@ -242,8 +242,14 @@ func evaluate(s scenario, bySeed [][]result) figures {
 	return f
 }
 
-// median returns the published value: the median over the seeds.
-func (f figures) median(r row, v variant) float64 { return median(f[r.label][v]) }
+// median returns the published value: the median over the seeds. It is NaN if f lacks the row or the variant.
+func (f figures) median(r row, v variant) float64 {
+	byVariant := f[r.label]
+	if int(v) >= len(byVariant) || len(byVariant[v]) == 0 {
+		return math.NaN()
+	}
+	return median(byVariant[v])
+}
 
 func median(values []float64) float64 {
 	sorted := slices.Sorted(slices.Values(values))

@@ -23,7 +23,8 @@ type scenario struct {
 	sidecars    bool              // clients are pods that query only A records, over UDP
 	musl        bool              // clients use musl instead of glibc
 	paired      pairedMeasurement // nil for none
-	extra       []variant         // beyond the four that every scenario compares
+	extra       []variant         // beyond the four that scenarios usually compare
+	omitted     []variant         // of those four
 	pace        pace
 	round       round
 	rows        []row
@@ -94,7 +95,8 @@ func (s scenario) reports(rows ...row) bool {
 }
 
 func (s scenario) variants() []variant {
-	return append([]variant{noCache, nodeLocal, unbound, dnsguard}, s.extra...)
+	all := append([]variant{noCache, nodeLocal, unbound, dnsguard}, s.extra...)
+	return slices.DeleteFunc(all, func(v variant) bool { return slices.Contains(s.omitted, v) })
 }
 
 // variantSlots returns the length of a slice that is indexed by the scenario's variants.
@@ -164,24 +166,37 @@ func onBusyCore(s scenario, name, title string, p pace) scenario {
 	return s
 }
 
-// scenarios returns all scenarios, in the order of the report.
-func scenarios() []scenario {
-	typical := func(ttl int, extra ...variant) scenario {
-		return scenario{
-			name:     fmt.Sprint("ttl", ttl),
-			title:    fmt.Sprintf("A typical node, cluster names with a TTL of %d s", ttl),
-			numPods:  usualPods,
-			workload: poisson(20, plainCluster.popular),
-			ttl:      ttl,
-			delay:    externalDelay,
-			extra:    extra,
-			round:    separate,
-			rows: []row{
-				upstream, upstreamCluster, upstreamExternal, upstreamProbes, newEntries, heldEntries,
-				p50, p90, p99, failed, inKernel, cacheCPU, totalCPU, coreDNSCPU, memory,
-			},
-		}
+// typical returns a typical node whose cluster names have the given TTL, in seconds.
+func typical(ttl int, extra ...variant) scenario {
+	return scenario{
+		name:     fmt.Sprint("ttl", ttl),
+		title:    fmt.Sprintf("A typical node, cluster names with a TTL of %d s", ttl),
+		numPods:  usualPods,
+		workload: poisson(20, plainCluster.popular),
+		ttl:      ttl,
+		delay:    externalDelay,
+		extra:    extra,
+		round:    separate,
+		rows: []row{
+			upstream, upstreamCluster, upstreamExternal, upstreamProbes, newEntries, heldEntries,
+			p50, p90, p99, failed, inKernel, cacheCPU, totalCPU, coreDNSCPU, memory,
+		},
 	}
+}
+
+// typicalAlone returns the typical node of README.md. Its variants run one at a time, because among other nodes a
+// lookup mostly waits for a CPU.
+func typicalAlone() scenario {
+	s := typical(30)
+	s.name = typicalName
+	s.title = "A typical node, alone on its host"
+	s.omitted = []variant{unbound}
+	s.round = alone
+	return s
+}
+
+// scenarios returns the scenarios of the main report, in its order.
+func scenarios() []scenario {
 	cloud := typical(30, tunedNodeLocal, noCorefileDNSGuard)
 	cloud.name = "cloud"
 	cloud.title = "A cloud node, with a search domain and four TLDs"
